@@ -26,6 +26,8 @@ type host struct {
 	network hostNetwork
 	stalls  stalls
 
+	diskTester vmm.DiskTester
+
 	// The epoch, and its leases.
 	epoch              uint64
 	hasAssignments     bool // the full list for this epoch has arrived
@@ -149,7 +151,6 @@ func (h *host) handleObserved(observed Observed) {
 func (h *host) storeHostReports(observed Observed) {
 	if observed.Facts != nil {
 		h.facts = observed.Facts
-		h.noteHang()
 		h.needsGrant = true
 	}
 
@@ -162,6 +163,10 @@ func (h *host) storeHostReports(observed Observed) {
 	if len(observed.Heard) > 0 {
 		h.heard = slices.Compact(slices.Sorted(slices.Values(append(h.heard, observed.Heard...))))
 		h.hasUnsent = true
+	}
+
+	if observed.Disk != 0 {
+		h.diskTester.Finish(h.now.Boot, observed.Disk)
 	}
 
 	if observed.Prepared != nil {
@@ -321,6 +326,7 @@ func (h *host) tick() {
 	if h.nextPlanAt <= h.now.Boot {
 		h.planMatching(func(u *vmm.Unit) bool { return u.Due() <= h.now.Boot })
 	}
+	h.testDisk()
 	h.reportLongerLease()
 	h.searchServers()
 	h.maybeSync()

@@ -1,41 +1,37 @@
 package core
 
 import (
+	"maps"
 	"slices"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
 // The runner can't list its volumes while their disk hangs, and it does not know that a paused guest waits for one
-// of them. So the host adds these two faults to the runner's newest inventory.
-
-// hangDelay is the time from HostFacts.disk_hangs to the fault of the volumes, which can begin a failover. When the disks
-// of several hosts hang together, the cluster learns of all of them in this time, and moves no VM between them.
-const hangDelay = 15 * second
+// of them. So the host adds these two faults to the runner's newest inventory, and also the results of its disk tests.
 
 // stalls records whether the disk of the host hangs or is full.
 type stalls struct {
-	listed     *logv1.VolumeInventory // by the runner
-	hangsSince int64                  // when the facts have shown it; 0: the disk responds
+	listed *logv1.VolumeInventory // by the runner
 
-	// The faults that host.volumes has.
+	// What host.volumes has in addition.
 	isHung      bool
 	fullVolumes []string
+	passedTests map[string]uint64 // see vmm.DiskTester.Passed
 }
 
-// noteHang follows new facts.
-func (h *host) noteHang() {
-	if !h.facts.DiskHangs {
-		h.stalls.hangsSince = 0
-	} else if h.stalls.hangsSince == 0 {
-		h.stalls.hangsSince = h.now.Boot
+// testDisk orders the next test of the disk, if one is due.
+func (h *host) testDisk() {
+	if action := h.diskTester.Plan(h.now.Boot, h.planContext); action != nil {
+		h.out.Actions = append(h.out.Actions, *action)
 	}
 }
 
-// updateStalls renews the inventory if its faults have changed.
+// updateStalls renews the inventory if its faults or the results of disk tests have changed.
 func (h *host) updateStalls() {
 	reported := &h.stalls
-	isHung := reported.hangsSince != 0 && h.now.Boot-reported.hangsSince >= hangDelay
+	isHung := h.facts.GetDiskHangs()
+	passedTests := h.diskTester.Passed(h.now.Boot)
 
 	var fullVolumes []string
 	// any order: sorted below
@@ -47,12 +43,13 @@ func (h *host) updateStalls() {
 	if reported.listed == nil {
 		return
 	}
-	if isHung == reported.isHung && slices.Equal(fullVolumes, reported.fullVolumes) {
+	if isHung == reported.isHung && slices.Equal(fullVolumes, reported.fullVolumes) && maps.Equal(passedTests, reported.passedTests) {
 		return
 	}
 
 	reported.isHung = isHung
 	reported.fullVolumes = fullVolumes
+	reported.passedTests = passedTests
 	h.renewInventory()
 }
 
@@ -63,6 +60,7 @@ func (h *host) renewInventory() {
 	h.volumes.Sequence = h.sequence
 
 	for _, volume := range h.volumes.Volumes {
+		volume.PassedDiskTest = h.stalls.passedTests[volume.Uid]
 		if volume.Absent || volume.Fault != logv1.FileFault_FILE_FAULT_UNSPECIFIED {
 			continue
 		}

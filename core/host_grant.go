@@ -271,6 +271,7 @@ func (h *host) takeVolumeOrders(grant *logv1.Grant) {
 	}
 
 	h.volumeRevision = grant.VolumeRevision
+	h.diskTester.SetOrders(h.now.Boot, grant.Volumes)
 	h.out.Actions = append(h.out.Actions, vmm.Action{
 		ID:       h.nextActionID(),
 		Verb:     vmm.Keep,

@@ -23,6 +23,7 @@ type inputRecord struct {
 	Volumes    []byte             `json:",omitempty"` // an inventory
 	Network    *logv1.HostNetwork `json:",omitempty"`
 	Routed     uint64             `json:",omitempty"`
+	Disk       vmm.DiskCondition  `json:",omitempty"`
 	Heard      []uint64           `json:",omitempty"`
 	Kept       uint64             `json:",omitempty"`
 	Missing    []string           `json:",omitempty"`
@@ -74,6 +75,7 @@ func Encode(at Time, in Input) ([]byte, error) {
 	case Observed:
 		r.Kind = kindObserved
 		r.Flag = in.Inventory
+		r.Disk = in.Disk
 		r.Heard = in.Heard
 		r.Reports = in.Reports
 		r.Done = in.Done
@@ -165,6 +167,7 @@ func (r *inputRecord) toReceive() (Input, error) {
 func (r *inputRecord) toObserved() (Input, error) {
 	in := Observed{
 		Inventory: r.Flag,
+		Disk:      r.Disk,
 		Heard:     r.Heard,
 		Reports:   r.Reports,
 		Done:      r.Done,

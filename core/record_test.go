@@ -19,6 +19,7 @@ func TestDecodeReturnsTheEncodedInput(t *testing.T) {
 		Observed{}, Observed{Facts: &logv1.HostFacts{}, Volumes: &logv1.VolumeInventory{}, Prepared: []*logv1.Prepared{}},
 		Observed{
 			Inventory: true, Reports: []vmm.Report{reportOf("a", vmm.Alive)}, Done: []vmm.Done{{Action: 3}}, Facts: r.host.Host.Facts, Heard: []uint64{8},
+			Disk:     vmm.DiskHasSpace,
 			Prepared: []*logv1.Prepared{{Uid: "b"}}, Kept: 9, Missing: []string{"c"}, Pages: []shim.Page{{Lease: 10}}, Volumes: &logv1.VolumeInventory{Revision: 11},
 		},
 		Observed{Routed: 12, Network: &logv1.HostNetwork{}}, Shutdown{Cancel: true},

@@ -76,3 +76,46 @@ func TestPausedVMMovesOnlyToAHostWithSpace(t *testing.T) {
 	s.Heal()
 	s.CheckEnd()
 }
+
+// Each round draws again which host notices the change first.
+func TestVMStaysWhenItsWritesFillAllCopies(t *testing.T) {
+	s, writer, _ := runWithCopy(t)
+	memory := s.Memory("ha-0")
+
+	for range 8 {
+		s.Inject(fault.GuestDiskFull{Node: writer.Number(), For: 30 * time.Second, WithMirrors: true})
+		s.Wait(time.Minute)
+		if _, host := s.AwaitRunning("ha-0"); host != writer || s.Memory("ha-0") != memory {
+			t.Fatalf("the VM was restarted on %s", host.Name)
+		}
+	}
+
+	s.Heal()
+	s.CheckEnd()
+}
+
+func TestPausedVMDoesNotMoveToADiskThatHasJustBegunToHang(t *testing.T) {
+	s, writer, mirror := runWithCopy(t)
+	s.Inject(fault.HostHung{Node: mirror.Number(), For: 2 * time.Minute})
+	s.Inject(fault.GuestDiskFull{Node: writer.Number(), For: time.Minute})
+	s.wantUndisturbed(t, writer, 3*time.Minute)
+}
+
+func TestVMStaysWhenTheDiskOfItsMirrorRespondsFirst(t *testing.T) {
+	s, writer, mirror := runWithCopy(t)
+	s.Inject(fault.HostHung{Node: writer.Number(), For: time.Minute + 3*time.Second})
+	s.Inject(fault.HostHung{Node: mirror.Number(), For: time.Minute})
+	s.wantUndisturbed(t, writer, 2*time.Minute)
+}
+
+// wantUndisturbed checks that ha-0 has the same guest after some time, and ends the story.
+func (s *story) wantUndisturbed(t *testing.T, writer *world.Machine, after time.Duration) {
+	memory := s.Memory("ha-0")
+	s.Wait(after)
+	if _, host := s.AwaitRunning("ha-0"); host != writer || s.Memory("ha-0") != memory {
+		t.Errorf("the VM was restarted on %s", host.Name)
+	}
+
+	s.Heal()
+	s.CheckEnd()
+}

@@ -100,12 +100,15 @@ const (
 	// StopContainer asks the agent to end that attempt, and to kill it after Action.GraceMs. A repetition can only shorten
 	// that time. Done is sent as for StartContainer.
 	StopContainer
+	// TestDisk writes and syncs a block on the disk of the volumes, and then measures its free space. Observed.Disk has
+	// the result, which does not come while the disk hangs.
+	TestDisk
 )
 
 var verbNames = [...]string{
 	"?", "Build", "Start", "Stop", "Kill", "Rebind", "Remove", "Extend", "Prepare", "Pause", "Resume",
 	"Probe", "Receive", "TakeOver", "Send", "Unsend", "Keep", "Snapshot", "KeepSnapshots", "Balloon", "Abandon", "Knock",
-	"StartContainer", "StopContainer",
+	"StartContainer", "StopContainer", "TestDisk",
 }
 
 func (v Verb) String() string {

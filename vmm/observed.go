@@ -22,6 +22,8 @@ type Observed struct {
 	Routed uint64
 	// Heard has the node ids of the machines that have answered a Knock.
 	Heard []uint64
+	// Disk, when not 0, is the result of a TestDisk.
+	Disk DiskCondition
 	// Prepared, when not nil, lists all Nix runners requested by Prepare that are ready.
 	Prepared []*logv1.Prepared
 	// Kept, when not 0, is the revision of a KeepList that was applied. Missing lists its snapshots

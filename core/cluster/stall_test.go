@@ -23,6 +23,22 @@ func (s *scene) stallWriter(fault logv1.FileFault, lag uint64) {
 	s.reportFrom("ant", &logv1.HostReportOp{Volumes: s.UnrecordedVolumes(s.id("ant"), inv)})
 }
 
+// passedDiskTests returns an inventory in which bee passes the tests that it has been ordered.
+func (s *scene) passedDiskTests() *logv1.VolumeInventory {
+	revision, orders := s.VolumeOrders(s.id("bee"))
+	inv := &logv1.VolumeInventory{Revision: revision, Sequence: s.node("bee").Host.VolumeSequence + 1}
+	for _, o := range orders {
+		report := &logv1.VolumeReport{Uid: o.Uid, SizeMib: o.SizeMib, Copy: o.Copy, Label: &logv1.CopyLabel{}}
+		report.PassedDiskTest = o.Replication.GetDiskTest().GetId()
+		inv.Volumes = append(inv.Volumes, report)
+	}
+	return inv
+}
+
+func (s *scene) reportFromMirror(inv *logv1.VolumeInventory) {
+	s.reportFrom("bee", &logv1.HostReportOp{Volumes: s.UnrecordedVolumes(s.id("bee"), inv)})
+}
+
 var (
 	hangDisk = fields{"DiskHangs": true}
 	fillDisk = fields{"DiskShortage": &logv1.DiskShortage{NeededMib: 300}}
@@ -51,6 +67,8 @@ func TestStalledVMLeavesOnlyForABetterHost(t *testing.T) {
 			goodFacts := s.node("bee").Host.Facts
 			s.changeFacts("bee", c.mirror)
 			s.stallWriter(c.fault, 0)
+			wantFields(t, s.VM("db"), fields{"Placement.Leaving": false})
+			s.reportFromMirror(s.passedDiskTests())
 
 			if c.waits != "" {
 				wantFields(t, s.VM("db"), fields{"Placement.Leaving": false})
@@ -59,8 +77,9 @@ func TestStalledVMLeavesOnlyForABetterHost(t *testing.T) {
 
 				s.reportFrom("bee", &logv1.HostReportOp{Facts: goodFacts})
 				s.apply(s.DueRepairs(s.meta.LoggedTime))
+				s.reportFromMirror(s.passedDiskTests())
 			}
-			wantFields(t, s.wantAssigned("db"), fields{"Remove": true, "Abandon": true})
+			wantFields(t, s.assigned("ant", "db"), fields{"Remove": true, "Abandon": true})
 			wantFields(t, s.VM("db"), fields{"Placement.NodeId": s.id("ant")})
 
 			gone := observationOf(s.VM("db"), vmRunning)
@@ -76,7 +95,20 @@ func TestStalledVMLeavesOnlyForABetterHost(t *testing.T) {
 func TestHungHostNeedNotCarryOutItsOrders(t *testing.T) {
 	s := copiesScene(t)
 	s.stallWriter(faultHung, 1)
+	s.reportFromMirror(s.passedDiskTests())
 	wantFields(t, s.wantAssigned("db"), fields{"Abandon": true})
+}
+
+func TestDiskTestOfAnEarlierStallDoesNotCount(t *testing.T) {
+	s := copiesScene(t)
+	s.stallWriter(faultFull, 0)
+	late := s.passedDiskTests()
+	s.runHosts()
+	s.stallWriter(faultFull, 0)
+
+	late.Sequence = s.node("bee").Host.VolumeSequence + 1
+	s.reportFromMirror(late)
+	wantFields(t, s.VM("db"), fields{"Placement.Leaving": false})
 }
 
 func TestHungDiskIsShown(t *testing.T) {

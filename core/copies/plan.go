@@ -109,7 +109,7 @@ func (s Site) needsStep(c *logv1.VolumeCopy) bool {
 	if !isHealthy || !s.isSteady(c.NodeId) {
 		return true
 	}
-	return s.isVerificationDue(m)
+	return m.DiskTest != nil || s.isVerificationDue(m)
 }
 
 // isApart reports whether a user of a volume, or other data of that VM, is on another host than the volume's writer.
@@ -194,6 +194,7 @@ func (s Site) planBound(g Group, edits []*Edit) {
 		e.moveCopies(s.fillWithPresentHosts(e.Volume, s.hostsFor(e.Volume, hosts)), g.Target, needed)
 		e.queueCatchUps()
 		e.startDueVerifications()
+		e.orderDiskTests()
 	}
 }
 

@@ -36,6 +36,12 @@ func (e *Edit) Observe(node uint64, r *logv1.VolumeReport, revision uint64) {
 	}
 
 	c := On(v, node)
+
+	// A test has its own id. Its result counts at any revision, because a host with a hung disk carries out no orders.
+	if test := c.GetMirror().GetDiskTest(); test != nil {
+		c.Mirror.PassedDiskTest = r.PassedDiskTest == test.Id
+	}
+
 	isFromWriter := v.NodeId == node && !r.Absent && r.Copy == v.Copy
 	switch {
 	case isFromWriter && revision >= v.OrderRevision:

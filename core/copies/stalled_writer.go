@@ -10,6 +10,11 @@ import (
 
 // A writer is stalled while its disk hangs or is full. Unlike after a failure of the disk, the guest still exists, and
 // continues when the stall ends. So the VM leaves only for a host on which it would run.
+//
+// Invariant: a guest is killed only for a mirror whose host has tested its disk after the stall was recorded.
+// The facts of that host don't suffice, because they are seconds old, and a stall seldom comes alone. Suppose that
+// both disks have 45 MiB free, and the guest writes 100 MiB. The writer reports the pause at once, while the facts of the
+// mirror still show free space. So the stall orders a DiskTest, which that mirror fails.
 
 // hasStalledWriter reports whether the disk of a volume's writer hangs or is full.
 func hasStalledWriter(v *logv1.ClusterVolume) bool {
@@ -31,11 +36,17 @@ func (s Site) Startable(v *logv1.ClusterVolume) []uint64 {
 	return better
 }
 
-// canRelieve reports whether the copy on a host is a mirror that could end the stall of a volume.
+// canRelieve reports whether the copy on a host is a mirror that has shown that it could end the stall of a volume.
 func (s Site) canRelieve(v *logv1.ClusterVolume, node uint64) bool {
 	mirror := On(v, node).GetMirror()
+	return s.mightRelieve(v, node) && hasDiskTestFor(v, mirror) && mirror.PassedDiskTest
+}
+
+// mightRelieve is like canRelieve, but relies on the facts of the host, which may be stale.
+func (s Site) mightRelieve(v *logv1.ClusterVolume, node uint64) bool {
+	mirror := On(v, node).GetMirror()
 	host := s.Node(node)
-	hasWorkingMirror := mirror != nil && mirror.Error == ""
+	hasWorkingMirror := mirror.GetInSync() && mirror.Error == ""
 	if !hasWorkingMirror || !responds(host) {
 		return false
 	}
@@ -44,8 +55,38 @@ func (s Site) canRelieve(v *logv1.ClusterVolume, node uint64) bool {
 	if facts.GetDiskHangs() {
 		return false
 	}
-	// A nearly full disk is still better than one that hangs.
-	return v.Status.Fault == logv1.FileFault_FILE_FAULT_HUNG || facts.GetDiskShortage() == nil
+	return !needsSpace(v) || facts.GetDiskShortage() == nil
+}
+
+// needsSpace reports whether only free space ends the stall of a volume. A nearly full disk is still better than one that hangs.
+func needsSpace(v *logv1.ClusterVolume) bool {
+	return v.Status.Fault == logv1.FileFault_FILE_FAULT_FULL
+}
+
+// hasDiskTestFor reports whether a mirror has the test that suits the stall of its volume.
+func hasDiskTestFor(v *logv1.ClusterVolume, mirror *logv1.Mirror) bool {
+	return mirror.DiskTest != nil && mirror.DiskTest.NeedsSpace == needsSpace(v)
+}
+
+// orderDiskTests orders a test of each mirror that might relieve a stalled writer, and withdraws all other tests.
+// So a result outlives neither its stall nor a silence of its host.
+func (e *Edit) orderDiskTests() {
+	v := e.Volume
+	for _, c := range v.Copies {
+		mirror := c.Mirror
+		isNeeded := hasStalledWriter(v) && e.site.mightRelieve(v, c.NodeId)
+		switch {
+		case isNeeded && !hasDiskTestFor(v, mirror):
+			mirror.DiskTest = &logv1.DiskTest{Id: e.site.Index, NeedsSpace: needsSpace(v)}
+		case !isNeeded && mirror.GetDiskTest() != nil:
+			mirror.DiskTest = nil
+		default:
+			continue
+		}
+
+		mirror.PassedDiskTest = false
+		e.Reorder()
+	}
 }
 
 // MustAbandon reports whether a placed VM has a stalled volume, and another host could run the VM now.

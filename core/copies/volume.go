@@ -235,6 +235,7 @@ func (s Site) Order(v *logv1.ClusterVolume, node uint64, prefetch func() []*logv
 
 	if !isWriter {
 		order.Id.Copy = c.Copy
+		order.DiskTest = c.Mirror.DiskTest
 		order.Prefetch = prefetch()
 		return order
 	}

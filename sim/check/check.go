@@ -104,7 +104,7 @@ func (w *env) checkersInOrder() []checker {
 		&capacityChecker{}, &queriesChecker{}, &placedChecker{},
 		&restoresChecker{}, &w.damage, &w.scrubs, &w.replicas, &w.volumes, &w.images, &writableLayersChecker{},
 		&drainsChecker{}, &w.snapshots, &updatesChecker{}, &w.specs, &policyChecker{},
-		&addressesChecker{}, &routesChecker{}, &artifactsChecker{}, &devicesChecker{}, &sharesChecker{},
+		&addressesChecker{}, &routesChecker{}, &artifactsChecker{}, &devicesChecker{}, &sharesChecker{}, &stallsChecker{},
 		&migrationsChecker{}, &memoryChecker{}, &rootsChecker{}, &bootsChecker{}, &templateChecker{},
 		&undisturbedChecker{}, &delaysChecker{}, &graceChecker{}, &shutdownsChecker{},
 		&floatingChecker{}, &secretsChecker{}, &rolloutsChecker{}, &refusalsChecker{}, &ordersChecker{}, &blameChecker{},

@@ -85,10 +85,13 @@ func (f GuestReboot) inject(w *target) bool {
 type GuestDiskFull struct {
 	Node, VM world.Number
 	For      time.Duration
+	// WithMirrors lets the same writes fill the disks of the VM's mirrors. Each host notices that, and the end of
+	// the shortage, only at its next measurement.
+	WithMirrors bool
 }
 
 func (GuestDiskFull) draw(d drawer) Fault {
-	return GuestDiskFull{d.drawNode(), d.drawVM(), d.drawDuration()}
+	return GuestDiskFull{d.drawNode(), d.drawVM(), d.drawDuration(), d.IntN(2) == 0}
 }
 
 func (f GuestDiskFull) inject(w *target) bool {
@@ -108,13 +111,42 @@ func (f GuestDiskFull) inject(w *target) bool {
 	guest.DiskFull = true
 	guest.Machine.NotifyChange(s.Dir)
 
-	w.undoAfter(f, f.For, func() {
+	var filled []*world.Machine
+	if f.WithMirrors {
+		filled = w.fillMirrorsOf(guest)
+	}
+
+	resume := func() {
 		if guest.DiskFull && s.Dir.Guest == guest {
 			guest.Resume()
 			guest.Machine.NotifyChange(s.Dir)
 		}
+	}
+	w.undoAfter(f, f.For, func() {
+		if len(filled) == 0 {
+			resume()
+			return
+		}
+
+		guest.Machine.AtNextMeasurement(resume)
+		for _, m := range filled {
+			m.DiskFullSince = 0
+			m.AtNextMeasurement(m.ReportFacts)
+		}
 	})
 	return true
+}
+
+// fillMirrorsOf nearly fills the disks of the other hosts with a guest's data, and returns those that had space before.
+func (w *target) fillMirrorsOf(guest *world.Guest) (filled []*world.Machine) {
+	for _, id := range w.Newest.VMByUID(guest.Instance.UID).GetCopyNodes() {
+		if m := w.ByID(id); m != nil && !m.IsDiskFull() {
+			m.DiskFullSince = w.Now
+			m.AtNextMeasurement(m.ReportFacts)
+			filled = append(filled, m)
+		}
+	}
+	return filled
 }
 
 // GuestsGrow makes the guests of a machine use all their memory. Those with their bit in Modest use only their reservation.

@@ -17,13 +17,13 @@ func (HostFull) draw(d drawer) Fault { return HostFull{d.drawNode(), d.drawDurat
 
 func (f HostFull) inject(w *target) bool {
 	m := w.MachineAt(f.Node)
-	if m == nil || m.DiskNearlyFull {
+	if m == nil || m.IsDiskFull() {
 		return false
 	}
-	m.DiskNearlyFull = true
+	m.DiskFullSince = w.Now
 	m.ReportFacts()
 	w.undoAfter(f, f.For, func() {
-		m.DiskNearlyFull = false
+		m.DiskFullSince = 0
 		m.ReportFacts()
 	})
 	return true

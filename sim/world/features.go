@@ -1,9 +1,12 @@
 package world
 
 import (
+	"time"
+
 	"github.com/blixard/blixard/core"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/sim/seed/chance"
 )
 
 // missingFeature returns what a machine lacks in a world with MixedFeatures, or "". The first machine has
@@ -45,9 +48,20 @@ func (m *Machine) ReportFacts() {
 	}
 }
 
+// measurementInterval is how often a real host measures its free space.
+const measurementInterval = 5 * time.Second
+
+// AtNextMeasurement calls f when the machine next measures its free space.
+func (m *Machine) AtNextMeasurement(f func()) {
+	m.RunLater(chance.Uniform(m.Rand, 0, measurementInterval), f)
+}
+
+// IsDiskFull reports whether the disk that VMs are on is nearly full.
+func (m *Machine) IsDiskFull() bool { return m.DiskFullSince != 0 }
+
 // diskShortage returns the shortage that the machine reports, or nil.
 func (m *Machine) diskShortage() *logv1.DiskShortage {
-	if !m.DiskNearlyFull {
+	if !m.IsDiskFull() {
 		return nil
 	}
 	return &logv1.DiskShortage{FreeMib: 100, NeededMib: 300}

@@ -3,6 +3,7 @@ package world
 import (
 	"time"
 
+	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/sim/seed/chance"
 	"github.com/blixard/blixard/vmm"
 )
@@ -31,6 +32,21 @@ func (d *Daemon) startAbandon(a vmm.Action) {
 	})
 }
 
+// testDisk executes a TestDisk.
+func (d *Daemon) testDisk() {
+	m := d.Machine
+	d.RunLater(chance.Uniform(m.Rand, time.Millisecond, time.Duration(hangPoll)), func() {
+		switch {
+		case m.IsDiskHung():
+			d.testDisk()
+		case m.IsDiskFull():
+			d.sendObservation(core.Observed{Disk: vmm.DiskLacksSpace})
+		default:
+			d.sendObservation(core.Observed{Disk: vmm.DiskHasSpace})
+		}
+	})
+}
+
 // hangPoll is how often an operation that waits for a hung disk looks again.
 const hangPoll = int64(250 * time.Millisecond)
 
@@ -38,23 +54,23 @@ const hangPoll = int64(250 * time.Millisecond)
 const hangLimit = 15 * time.Second
 
 // IsDiskHung reports whether the disk that VMs are on does not respond.
-func (m *Machine) IsDiskHung() bool { return m.diskHungSince != 0 }
+func (m *Machine) IsDiskHung() bool { return m.DiskHungSince != 0 }
 
 // HangDisk makes the queues of VMs, the orders for volumes and the block servers wait until ReleaseDisk.
 func (m *Machine) HangDisk() {
-	m.diskHungSince = m.w.Now
+	m.DiskHungSince = m.w.Now
 	m.RunLater(int64(hangLimit), m.ReportFacts)
 }
 
 // ReleaseDisk ends HangDisk.
 func (m *Machine) ReleaseDisk() {
-	m.diskHungSince = 0
+	m.DiskHungSince = 0
 	m.ReportFacts()
 }
 
 // hasNoticedHang returns HostFacts.disk_hangs.
 func (m *Machine) hasNoticedHang() bool {
-	return m.IsDiskHung() && m.w.Now-m.diskHungSince >= int64(hangLimit)
+	return m.IsDiskHung() && m.w.Now-m.DiskHungSince >= int64(hangLimit)
 }
 
 // postponeForDisk queues an event of a daemon again, and returns true, if it needs a disk that hangs.

@@ -70,6 +70,8 @@ func (d *Daemon) dispatchAction(a vmm.Action) {
 		// An extension never overtakes an earlier one.
 		d.extendedAt = max(d.extendedAt, w.Now+chance.Uniform(m.Rand, 0, 2*time.Millisecond))
 		d.scheduleAt(d.extendedAt, queued{kind: evExtend, ref: a})
+	case vmm.TestDisk:
+		d.testDisk()
 	case vmm.Knock:
 		d.startKnock(a)
 	case vmm.Prepare:
@@ -410,7 +412,7 @@ func (d *Daemon) checkStart(a vmm.Action, dir *Dir) (proceeds bool, err string) 
 		return false, "something of instance " + dir.start.Instance.String() + " is alive"
 	case dir != nil && !dir.hasIncarnation(a.Instance):
 		return false, "the files of " + dir.start.Instance.String() + " must be removed first"
-	case m.DiskNearlyFull && !m.hasOwnDisk(a.Assignment):
+	case m.IsDiskFull() && !m.hasOwnDisk(a.Assignment):
 		return false, "no space left on device"
 	}
 	return true, ""

@@ -34,8 +34,8 @@ type Machine struct {
 	Boots          uint64
 	AsleepUntil    int64 // real time at which a suspend ends
 	BootID         string
-	DiskNearlyFull bool     // the disk that VMs are on is nearly full
-	diskHungSince  int64    // real time since which that disk does not respond, or 0
+	DiskFullSince  int64    // real time since which the disk that VMs are on is nearly full, or 0
+	DiskHungSince  int64    // real time since which that disk does not respond, or 0
 	takenPorts     []uint32 // by other programs
 	Clock          clock.Clock
 	Disk           *disk.Disk

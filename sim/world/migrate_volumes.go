@@ -43,7 +43,7 @@ const errTransfer = "the transfer of a volume has failed"
 
 func (m *Machine) transferFails() bool {
 	_, fails := m.w.DrawFailpoint("BuildFails", m.Place(), m.w.Rates.BuildFails, 0, 0)
-	return fails || m.DiskNearlyFull
+	return fails || m.IsDiskFull()
 }
 
 // pullVolumes copies the arriving volumes of an offline move from its source. A failure leaves the earlier ones in place.

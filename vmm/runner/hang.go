@@ -12,8 +12,8 @@ import (
 	"github.com/blixard/blixard/vmm/storage"
 )
 
-// When the disk of the host hangs, so does each queue that touches it. The code in this file uses no queue, and no
-// file outside of the run directory.
+// When the disk of the host hangs, so does each queue that touches it. The code in this file uses no queue, and only
+// its probes touch a file outside of the run directory.
 
 // watchDisk keeps HostFacts.disk_hangs up to date, until the host is closed.
 func (h *Host) watchDisk() {
@@ -26,6 +26,25 @@ func (h *Host) watchDisk() {
 			go h.cfg.Log.Info("the disk responds again")
 		}
 	})
+}
+
+// testDisk executes a TestDisk. It may hang, so it needs a goroutine that Close does not wait for.
+func (h *Host) testDisk() {
+	dir := h.volumes.Dir()
+	err := storage.WriteProbe(dir)
+
+	// The guest brings its shortage along: just above the threshold, its next writes would pause it here too.
+	shortage := storage.MeasureShortage(dir, &logv1.DiskShortage{})
+
+	condition := vmm.DiskHasSpace
+	if err != nil {
+		condition = vmm.DiskFails
+	} else if shortage != nil {
+		condition = vmm.DiskLacksSpace
+	}
+	if h.ctx.Err() == nil {
+		h.sendObservation(vmm.Observed{Disk: condition})
+	}
 }
 
 // startAbandon executes an Abandon beside the VM's queue.

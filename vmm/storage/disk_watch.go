@@ -31,7 +31,7 @@ func WatchDisk(ctx context.Context, dir string, changed func(hangs bool)) {
 
 		returned := make(chan struct{})
 		go func() {
-			probe.write()
+			_ = probe.write() // only the duration matters
 			close(returned)
 		}()
 		if returnsInTime(returned) {
@@ -52,6 +52,13 @@ func WatchDisk(ctx context.Context, dir string, changed func(hangs bool)) {
 	}
 }
 
+// WriteProbe writes and syncs one block on the disk of a directory. It does not return while the disk hangs.
+func WriteProbe(dir string) error {
+	probe := diskProbe{dir: dir}
+	defer probe.close()
+	return probe.write()
+}
+
 // returnsInTime waits in steps, so that a pause of the whole machine does not count against the disk.
 func returnsInTime(returned <-chan struct{}) bool {
 	for range hangSeconds {
@@ -70,19 +77,20 @@ type diskProbe struct {
 	file *os.File // nil until it could be created
 }
 
-func (p *diskProbe) write() {
+func (p *diskProbe) write() error {
 	if p.file == nil {
 		file, err := os.CreateTemp(p.dir, "probe*"+tempSuffix) // Volumes.Recover removes it after a crash
 		if err != nil {
-			return
+			return err
 		}
 		_ = os.Remove(file.Name())
 		p.file = file
 	}
 
-	// Only the duration matters, because an error counts as a response.
-	_, _ = p.file.WriteAt(make([]byte, probeBytes), 0)
-	_ = unix.Fdatasync(int(p.file.Fd()))
+	if _, err := p.file.WriteAt(make([]byte, probeBytes), 0); err != nil {
+		return err
+	}
+	return unix.Fdatasync(int(p.file.Fd()))
 }
 
 func (p *diskProbe) close() {

@@ -215,9 +215,9 @@ func TestVMWaitsWhileAllItsDisksHang(t *testing.T) {
 	thawMirror := r.disks[r.mirror].freeze(t)
 	r.awaitText("no host with an in-sync copy can take over", "vm", "explain", "db")
 
+	thawMirror()
 	thawWriter()
 	r.awaitWriting(r.writer)
-	thawMirror()
 	r.awaitStatus("the copy is in sync", func(s *blixardv1.VMStatus) bool { return slices.Contains(s.CopyNodes, r.mirror.Name) })
 	if r.bootID() != boot {
 		t.Error("the guest was restarted")
@@ -241,29 +241,40 @@ func TestHungDiskUnderVMWithoutCopiesIsReported(t *testing.T) {
 	}
 }
 
+// The guest's own writes fill both disks, so the report of the paused guest races with the report of the mirror's shortage.
 func TestVMWithCopiesIsPausedUntilAHostHasSpace(t *testing.T) {
 	r := startStallRig(t, 2, wholeDataDir)
 	boot := r.bootID()
-	isPaused := func(s *blixardv1.VMStatus) bool { return s.Reason == "DiskFull" && s.Node == r.writer.Name }
-
-	releaseMirror := r.disks[r.mirror].leaveFree(200 << 20)
-	r.awaitText("nearly full", "node", "get", r.mirror.Name)
-	releaseWriter := r.disks[r.writer].leaveFree(100 << 20)
-	r.awaitStatus("the pause", isPaused)
-	r.awaitText("moves only to a host with an in-sync copy and free space", "vm", "explain", "db")
-
-	releaseWriter()
-	r.awaitWriting(r.writer)
-	if r.bootID() != boot {
-		t.Error("the guest was restarted")
+	awaitPause := func() {
+		t.Helper()
+		r.awaitText("VolumeFailed", "events")
+		r.awaitText("nearly full", "node", "get", r.mirror.Name)
+		if events := r.Must("events"); strings.Contains(events, "VMMoving") || strings.Contains(events, "VMFailed") {
+			t.Fatal("the guest was ended")
+		}
+		r.awaitStatus("the pause", func(s *blixardv1.VMStatus) bool { return s.Reason == "DiskFull" && s.Node == r.writer.Name })
+		r.awaitText("moves only to a host with an in-sync copy and free space", "vm", "explain", "db")
 	}
+
+	const nearlyFull = 400 << 20 // a twentieth of a disk
+	releaseWriter := r.disks[r.writer].leaveFree(nearlyFull + 45<<20)
+	releaseMirror := r.disks[r.mirror].leaveFree(nearlyFull + 45<<20)
+	r.Must("exec", "-d", "db", "dd", "if=/dev/zero", "of=/data/large", "bs=1M", "count=100", "conv=fsync")
+	awaitPause()
+
+	// Both disks get space together, as on one storage pool. The mirror's host may notice that first.
+	releaseMirror()
+	releaseWriter()
+	r.awaitText("friday", "exec", "db", "sh", "-c", "sync && cat /data/day")
+	if r.bootID() != boot {
+		t.Fatal("the guest was restarted")
+	}
+	r.awaitStatus("the copy is in sync", func(s *blixardv1.VMStatus) bool { return slices.Contains(s.CopyNodes, r.mirror.Name) })
 
 	// The guest's next write fails, before its host can pause it.
+	releaseMirror = r.disks[r.mirror].leaveFree(200 << 20)
 	r.disks[r.writer].fill()
-	r.awaitStatus("the second pause", isPaused)
-	if events := r.Must("events"); strings.Contains(events, "VMMoving") || strings.Contains(events, "VMFailed") {
-		t.Errorf("the guest was ended:\n%s", events)
-	}
+	awaitPause()
 
 	releaseMirror()
 	r.awaitWriting(r.mirror)

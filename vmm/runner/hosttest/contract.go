@@ -77,7 +77,7 @@ func (c *Contract) Ordered(a vmm.Action) {
 	case vmm.Keep:
 		c.volumeLists[a.Revision] = true
 		return
-	case vmm.Extend, vmm.Prepare, vmm.Knock:
+	case vmm.Extend, vmm.Prepare, vmm.Knock, vmm.TestDisk:
 		return
 	}
 

@@ -655,9 +655,13 @@ type Mirror struct {
 	// See CopyPeer.
 	FillsUnreadable bool `protobuf:"varint,19,opt,name=fills_unreadable,json=fillsUnreadable,proto3" json:"fills_unreadable,omitempty"`
 	// The wall time of verified_at, for people.
-	VerifyTime    *timestamppb.Timestamp `protobuf:"bytes,20,opt,name=verify_time,json=verifyTime,proto3" json:"verify_time,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	VerifyTime *timestamppb.Timestamp `protobuf:"bytes,20,opt,name=verify_time,json=verifyTime,proto3" json:"verify_time,omitempty"`
+	// Set while the disk of the writer hangs or is full, and this copy might take its place.
+	DiskTest *DiskTest `protobuf:"bytes,21,opt,name=disk_test,json=diskTest,proto3" json:"disk_test,omitempty"`
+	// The host has passed disk_test, and has not failed it since.
+	PassedDiskTest bool `protobuf:"varint,22,opt,name=passed_disk_test,json=passedDiskTest,proto3" json:"passed_disk_test,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *Mirror) Reset() {
@@ -830,6 +834,76 @@ func (x *Mirror) GetVerifyTime() *timestamppb.Timestamp {
 	return nil
 }
 
+func (x *Mirror) GetDiskTest() *DiskTest {
+	if x != nil {
+		return x.DiskTest
+	}
+	return nil
+}
+
+func (x *Mirror) GetPassedDiskTest() bool {
+	if x != nil {
+		return x.PassedDiskTest
+	}
+	return false
+}
+
+// DiskTest is the order to test the disk of a mirror continuously. The host passes while each test of the last
+// seconds has succeeded. Only tests that begin after the order count.
+type DiskTest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The log index of the order.
+	Id uint64 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
+	// The disk must not only respond, but also have the free space with which a paused guest continues.
+	NeedsSpace    bool `protobuf:"varint,2,opt,name=needs_space,json=needsSpace,proto3" json:"needs_space,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DiskTest) Reset() {
+	*x = DiskTest{}
+	mi := &file_blixard_log_v1_copies_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DiskTest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DiskTest) ProtoMessage() {}
+
+func (x *DiskTest) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_copies_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DiskTest.ProtoReflect.Descriptor instead.
+func (*DiskTest) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_copies_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *DiskTest) GetId() uint64 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
+}
+
+func (x *DiskTest) GetNeedsSpace() bool {
+	if x != nil {
+		return x.NeedsSpace
+	}
+	return false
+}
+
 // CopyID identifies one file of a volume. A new file on the same host has another id.
 type CopyID struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
@@ -842,7 +916,7 @@ type CopyID struct {
 
 func (x *CopyID) Reset() {
 	*x = CopyID{}
-	mi := &file_blixard_log_v1_copies_proto_msgTypes[6]
+	mi := &file_blixard_log_v1_copies_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -854,7 +928,7 @@ func (x *CopyID) String() string {
 func (*CopyID) ProtoMessage() {}
 
 func (x *CopyID) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_copies_proto_msgTypes[6]
+	mi := &file_blixard_log_v1_copies_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -867,7 +941,7 @@ func (x *CopyID) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CopyID.ProtoReflect.Descriptor instead.
 func (*CopyID) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_copies_proto_rawDescGZIP(), []int{6}
+	return file_blixard_log_v1_copies_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *CopyID) GetNodeId() uint64 {
@@ -913,7 +987,7 @@ type CopyLabel struct {
 
 func (x *CopyLabel) Reset() {
 	*x = CopyLabel{}
-	mi := &file_blixard_log_v1_copies_proto_msgTypes[7]
+	mi := &file_blixard_log_v1_copies_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -925,7 +999,7 @@ func (x *CopyLabel) String() string {
 func (*CopyLabel) ProtoMessage() {}
 
 func (x *CopyLabel) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_copies_proto_msgTypes[7]
+	mi := &file_blixard_log_v1_copies_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -938,7 +1012,7 @@ func (x *CopyLabel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CopyLabel.ProtoReflect.Descriptor instead.
 func (*CopyLabel) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_copies_proto_rawDescGZIP(), []int{7}
+	return file_blixard_log_v1_copies_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *CopyLabel) GetEpoch() *Incarnation {
@@ -1032,7 +1106,7 @@ type InSyncChange struct {
 
 func (x *InSyncChange) Reset() {
 	*x = InSyncChange{}
-	mi := &file_blixard_log_v1_copies_proto_msgTypes[8]
+	mi := &file_blixard_log_v1_copies_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1044,7 +1118,7 @@ func (x *InSyncChange) String() string {
 func (*InSyncChange) ProtoMessage() {}
 
 func (x *InSyncChange) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_copies_proto_msgTypes[8]
+	mi := &file_blixard_log_v1_copies_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1057,7 +1131,7 @@ func (x *InSyncChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InSyncChange.ProtoReflect.Descriptor instead.
 func (*InSyncChange) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_copies_proto_rawDescGZIP(), []int{8}
+	return file_blixard_log_v1_copies_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *InSyncChange) GetKind() InSyncChangeKind {
@@ -1129,7 +1203,7 @@ type CopyProgress struct {
 
 func (x *CopyProgress) Reset() {
 	*x = CopyProgress{}
-	mi := &file_blixard_log_v1_copies_proto_msgTypes[9]
+	mi := &file_blixard_log_v1_copies_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1141,7 +1215,7 @@ func (x *CopyProgress) String() string {
 func (*CopyProgress) ProtoMessage() {}
 
 func (x *CopyProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_copies_proto_msgTypes[9]
+	mi := &file_blixard_log_v1_copies_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1154,7 +1228,7 @@ func (x *CopyProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CopyProgress.ProtoReflect.Descriptor instead.
 func (*CopyProgress) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_copies_proto_rawDescGZIP(), []int{9}
+	return file_blixard_log_v1_copies_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *CopyProgress) GetId() *CopyID {
@@ -1197,7 +1271,7 @@ type ReplicationReport struct {
 
 func (x *ReplicationReport) Reset() {
 	*x = ReplicationReport{}
-	mi := &file_blixard_log_v1_copies_proto_msgTypes[10]
+	mi := &file_blixard_log_v1_copies_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1209,7 +1283,7 @@ func (x *ReplicationReport) String() string {
 func (*ReplicationReport) ProtoMessage() {}
 
 func (x *ReplicationReport) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_copies_proto_msgTypes[10]
+	mi := &file_blixard_log_v1_copies_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1222,7 +1296,7 @@ func (x *ReplicationReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicationReport.ProtoReflect.Descriptor instead.
 func (*ReplicationReport) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_copies_proto_rawDescGZIP(), []int{10}
+	return file_blixard_log_v1_copies_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ReplicationReport) GetKey() []byte {
@@ -1282,14 +1356,16 @@ type ReplicationOrder struct {
 	// For a mirror: the files that the volume's VM needs for a start.
 	Prefetch []*ArtifactSource `protobuf:"bytes,9,rep,name=prefetch,proto3" json:"prefetch,omitempty"`
 	// For an in-sync copy: see Replication.
-	Confirmed     *Checkpoint `protobuf:"bytes,10,opt,name=confirmed,proto3" json:"confirmed,omitempty"`
+	Confirmed *Checkpoint `protobuf:"bytes,10,opt,name=confirmed,proto3" json:"confirmed,omitempty"`
+	// For a mirror: see Mirror.
+	DiskTest      *DiskTest `protobuf:"bytes,11,opt,name=disk_test,json=diskTest,proto3" json:"disk_test,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ReplicationOrder) Reset() {
 	*x = ReplicationOrder{}
-	mi := &file_blixard_log_v1_copies_proto_msgTypes[11]
+	mi := &file_blixard_log_v1_copies_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1301,7 +1377,7 @@ func (x *ReplicationOrder) String() string {
 func (*ReplicationOrder) ProtoMessage() {}
 
 func (x *ReplicationOrder) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_copies_proto_msgTypes[11]
+	mi := &file_blixard_log_v1_copies_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1314,7 +1390,7 @@ func (x *ReplicationOrder) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicationOrder.ProtoReflect.Descriptor instead.
 func (*ReplicationOrder) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_copies_proto_rawDescGZIP(), []int{11}
+	return file_blixard_log_v1_copies_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ReplicationOrder) GetGeneration() uint64 {
@@ -1387,6 +1463,13 @@ func (x *ReplicationOrder) GetConfirmed() *Checkpoint {
 	return nil
 }
 
+func (x *ReplicationOrder) GetDiskTest() *DiskTest {
+	if x != nil {
+		return x.DiskTest
+	}
+	return nil
+}
+
 // CopyPeer is a mirror, as its writer needs it.
 type CopyPeer struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1415,7 +1498,7 @@ type CopyPeer struct {
 
 func (x *CopyPeer) Reset() {
 	*x = CopyPeer{}
-	mi := &file_blixard_log_v1_copies_proto_msgTypes[12]
+	mi := &file_blixard_log_v1_copies_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1427,7 +1510,7 @@ func (x *CopyPeer) String() string {
 func (*CopyPeer) ProtoMessage() {}
 
 func (x *CopyPeer) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_copies_proto_msgTypes[12]
+	mi := &file_blixard_log_v1_copies_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1440,7 +1523,7 @@ func (x *CopyPeer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CopyPeer.ProtoReflect.Descriptor instead.
 func (*CopyPeer) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_copies_proto_rawDescGZIP(), []int{12}
+	return file_blixard_log_v1_copies_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *CopyPeer) GetId() *CopyID {
@@ -1545,7 +1628,7 @@ type ArtifactSource struct {
 
 func (x *ArtifactSource) Reset() {
 	*x = ArtifactSource{}
-	mi := &file_blixard_log_v1_copies_proto_msgTypes[13]
+	mi := &file_blixard_log_v1_copies_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1557,7 +1640,7 @@ func (x *ArtifactSource) String() string {
 func (*ArtifactSource) ProtoMessage() {}
 
 func (x *ArtifactSource) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_copies_proto_msgTypes[13]
+	mi := &file_blixard_log_v1_copies_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1570,7 +1653,7 @@ func (x *ArtifactSource) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ArtifactSource.ProtoReflect.Descriptor instead.
 func (*ArtifactSource) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_copies_proto_rawDescGZIP(), []int{13}
+	return file_blixard_log_v1_copies_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *ArtifactSource) GetArtifact() *v1.ImageRef {
@@ -1621,7 +1704,7 @@ const file_blixard_log_v1_copies_proto_rawDesc = "" +
 	"\aextents\x18\x02 \x03(\v2\x16.blixard.log.v1.ExtentR\aextents\x12:\n" +
 	"\n" +
 	"resolution\x18\x03 \x01(\x0e2\x1a.blixard.log.v1.ResolutionR\n" +
-	"resolution\"\x90\x06\n" +
+	"resolution\"\xf1\x06\n" +
 	"\x06Mirror\x12\x17\n" +
 	"\ain_sync\x18\x01 \x01(\bR\x06inSync\x12\x12\n" +
 	"\x04made\x18\x02 \x01(\bR\x04made\x12\x10\n" +
@@ -1647,7 +1730,13 @@ const file_blixard_log_v1_copies_proto_rawDesc = "" +
 	"\x16verification_requested\x18\x12 \x01(\bR\x15verificationRequested\x12)\n" +
 	"\x10fills_unreadable\x18\x13 \x01(\bR\x0ffillsUnreadable\x12;\n" +
 	"\vverify_time\x18\x14 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
-	"verifyTime\"5\n" +
+	"verifyTime\x125\n" +
+	"\tdisk_test\x18\x15 \x01(\v2\x18.blixard.log.v1.DiskTestR\bdiskTest\x12(\n" +
+	"\x10passed_disk_test\x18\x16 \x01(\bR\x0epassedDiskTest\";\n" +
+	"\bDiskTest\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x1f\n" +
+	"\vneeds_space\x18\x02 \x01(\bR\n" +
+	"needsSpace\"5\n" +
 	"\x06CopyID\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x12\n" +
 	"\x04copy\x18\x02 \x01(\x04R\x04copy\"\xcc\x03\n" +
@@ -1688,7 +1777,7 @@ const file_blixard_log_v1_copies_proto_rawDesc = "" +
 	"\bprogress\x18\x04 \x03(\v2\x1c.blixard.log.v1.CopyProgressR\bprogress\x12.\n" +
 	"\x06healed\x18\x05 \x03(\v2\x16.blixard.log.v1.CopyIDR\x06healed\x12\x1d\n" +
 	"\n" +
-	"in_session\x18\x06 \x01(\bR\tinSession\"\xc0\x03\n" +
+	"in_session\x18\x06 \x01(\bR\tinSession\"\xf7\x03\n" +
 	"\x10ReplicationOrder\x12\x1e\n" +
 	"\n" +
 	"generation\x18\x01 \x01(\x04R\n" +
@@ -1703,7 +1792,8 @@ const file_blixard_log_v1_copies_proto_rawDesc = "" +
 	"\x19catch_up_bytes_per_second\x18\b \x01(\x04R\x15catchUpBytesPerSecond\x12:\n" +
 	"\bprefetch\x18\t \x03(\v2\x1e.blixard.log.v1.ArtifactSourceR\bprefetch\x128\n" +
 	"\tconfirmed\x18\n" +
-	" \x01(\v2\x1a.blixard.log.v1.CheckpointR\tconfirmed\"\xd9\x03\n" +
+	" \x01(\v2\x1a.blixard.log.v1.CheckpointR\tconfirmed\x125\n" +
+	"\tdisk_test\x18\v \x01(\v2\x18.blixard.log.v1.DiskTestR\bdiskTest\"\xd9\x03\n" +
 	"\bCopyPeer\x12&\n" +
 	"\x02id\x18\x01 \x01(\v2\x16.blixard.log.v1.CopyIDR\x02id\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x10\n" +
@@ -1762,7 +1852,7 @@ func file_blixard_log_v1_copies_proto_rawDescGZIP() []byte {
 }
 
 var file_blixard_log_v1_copies_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
-var file_blixard_log_v1_copies_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
+var file_blixard_log_v1_copies_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
 var file_blixard_log_v1_copies_proto_goTypes = []any{
 	(Resolution)(0),               // 0: blixard.log.v1.Resolution
 	(CopyCondition)(0),            // 1: blixard.log.v1.CopyCondition
@@ -1774,23 +1864,24 @@ var file_blixard_log_v1_copies_proto_goTypes = []any{
 	(*Extent)(nil),                // 7: blixard.log.v1.Extent
 	(*Verification)(nil),          // 8: blixard.log.v1.Verification
 	(*Mirror)(nil),                // 9: blixard.log.v1.Mirror
-	(*CopyID)(nil),                // 10: blixard.log.v1.CopyID
-	(*CopyLabel)(nil),             // 11: blixard.log.v1.CopyLabel
-	(*InSyncChange)(nil),          // 12: blixard.log.v1.InSyncChange
-	(*CopyProgress)(nil),          // 13: blixard.log.v1.CopyProgress
-	(*ReplicationReport)(nil),     // 14: blixard.log.v1.ReplicationReport
-	(*ReplicationOrder)(nil),      // 15: blixard.log.v1.ReplicationOrder
-	(*CopyPeer)(nil),              // 16: blixard.log.v1.CopyPeer
-	(*ArtifactSource)(nil),        // 17: blixard.log.v1.ArtifactSource
-	(*Incarnation)(nil),           // 18: blixard.log.v1.Incarnation
-	(*timestamppb.Timestamp)(nil), // 19: google.protobuf.Timestamp
-	(*v1.ImageRef)(nil),           // 20: blixard.v1.ImageRef
+	(*DiskTest)(nil),              // 10: blixard.log.v1.DiskTest
+	(*CopyID)(nil),                // 11: blixard.log.v1.CopyID
+	(*CopyLabel)(nil),             // 12: blixard.log.v1.CopyLabel
+	(*InSyncChange)(nil),          // 13: blixard.log.v1.InSyncChange
+	(*CopyProgress)(nil),          // 14: blixard.log.v1.CopyProgress
+	(*ReplicationReport)(nil),     // 15: blixard.log.v1.ReplicationReport
+	(*ReplicationOrder)(nil),      // 16: blixard.log.v1.ReplicationOrder
+	(*CopyPeer)(nil),              // 17: blixard.log.v1.CopyPeer
+	(*ArtifactSource)(nil),        // 18: blixard.log.v1.ArtifactSource
+	(*Incarnation)(nil),           // 19: blixard.log.v1.Incarnation
+	(*timestamppb.Timestamp)(nil), // 20: google.protobuf.Timestamp
+	(*v1.ImageRef)(nil),           // 21: blixard.v1.ImageRef
 }
 var file_blixard_log_v1_copies_proto_depIdxs = []int32{
-	18, // 0: blixard.log.v1.Replication.epoch:type_name -> blixard.log.v1.Incarnation
+	19, // 0: blixard.log.v1.Replication.epoch:type_name -> blixard.log.v1.Incarnation
 	5,  // 1: blixard.log.v1.Replication.confirmed:type_name -> blixard.log.v1.Checkpoint
-	10, // 2: blixard.log.v1.Replication.healed:type_name -> blixard.log.v1.CopyID
-	18, // 3: blixard.log.v1.Checkpoint.epoch:type_name -> blixard.log.v1.Incarnation
+	11, // 2: blixard.log.v1.Replication.healed:type_name -> blixard.log.v1.CopyID
+	19, // 3: blixard.log.v1.Checkpoint.epoch:type_name -> blixard.log.v1.Incarnation
 	5,  // 4: blixard.log.v1.ActivityLog.since:type_name -> blixard.log.v1.Checkpoint
 	7,  // 5: blixard.log.v1.Verification.extents:type_name -> blixard.log.v1.Extent
 	0,  // 6: blixard.log.v1.Verification.resolution:type_name -> blixard.log.v1.Resolution
@@ -1799,39 +1890,41 @@ var file_blixard_log_v1_copies_proto_depIdxs = []int32{
 	5,  // 9: blixard.log.v1.Mirror.left_at:type_name -> blixard.log.v1.Checkpoint
 	8,  // 10: blixard.log.v1.Mirror.verification:type_name -> blixard.log.v1.Verification
 	7,  // 11: blixard.log.v1.Mirror.differences:type_name -> blixard.log.v1.Extent
-	19, // 12: blixard.log.v1.Mirror.verify_time:type_name -> google.protobuf.Timestamp
-	18, // 13: blixard.log.v1.CopyLabel.epoch:type_name -> blixard.log.v1.Incarnation
-	18, // 14: blixard.log.v1.CopyLabel.session:type_name -> blixard.log.v1.Incarnation
-	18, // 15: blixard.log.v1.CopyLabel.wrote:type_name -> blixard.log.v1.Incarnation
-	10, // 16: blixard.log.v1.CopyLabel.members:type_name -> blixard.log.v1.CopyID
-	5,  // 17: blixard.log.v1.CopyLabel.checkpoint:type_name -> blixard.log.v1.Checkpoint
-	5,  // 18: blixard.log.v1.CopyLabel.confirmed:type_name -> blixard.log.v1.Checkpoint
-	6,  // 19: blixard.log.v1.CopyLabel.log:type_name -> blixard.log.v1.ActivityLog
-	3,  // 20: blixard.log.v1.InSyncChange.kind:type_name -> blixard.log.v1.InSyncChangeKind
-	10, // 21: blixard.log.v1.InSyncChange.id:type_name -> blixard.log.v1.CopyID
-	5,  // 22: blixard.log.v1.InSyncChange.checkpoint:type_name -> blixard.log.v1.Checkpoint
-	5,  // 23: blixard.log.v1.InSyncChange.confirmed:type_name -> blixard.log.v1.Checkpoint
-	7,  // 24: blixard.log.v1.InSyncChange.differences:type_name -> blixard.log.v1.Extent
-	10, // 25: blixard.log.v1.CopyProgress.id:type_name -> blixard.log.v1.CopyID
-	1,  // 26: blixard.log.v1.CopyProgress.condition:type_name -> blixard.log.v1.CopyCondition
-	12, // 27: blixard.log.v1.ReplicationReport.change:type_name -> blixard.log.v1.InSyncChange
-	13, // 28: blixard.log.v1.ReplicationReport.progress:type_name -> blixard.log.v1.CopyProgress
-	10, // 29: blixard.log.v1.ReplicationReport.healed:type_name -> blixard.log.v1.CopyID
-	18, // 30: blixard.log.v1.ReplicationOrder.epoch:type_name -> blixard.log.v1.Incarnation
-	10, // 31: blixard.log.v1.ReplicationOrder.id:type_name -> blixard.log.v1.CopyID
-	16, // 32: blixard.log.v1.ReplicationOrder.peers:type_name -> blixard.log.v1.CopyPeer
-	17, // 33: blixard.log.v1.ReplicationOrder.prefetch:type_name -> blixard.log.v1.ArtifactSource
-	5,  // 34: blixard.log.v1.ReplicationOrder.confirmed:type_name -> blixard.log.v1.Checkpoint
-	10, // 35: blixard.log.v1.CopyPeer.id:type_name -> blixard.log.v1.CopyID
-	5,  // 36: blixard.log.v1.CopyPeer.left_at:type_name -> blixard.log.v1.Checkpoint
-	8,  // 37: blixard.log.v1.CopyPeer.verification:type_name -> blixard.log.v1.Verification
-	7,  // 38: blixard.log.v1.CopyPeer.differences:type_name -> blixard.log.v1.Extent
-	20, // 39: blixard.log.v1.ArtifactSource.artifact:type_name -> blixard.v1.ImageRef
-	40, // [40:40] is the sub-list for method output_type
-	40, // [40:40] is the sub-list for method input_type
-	40, // [40:40] is the sub-list for extension type_name
-	40, // [40:40] is the sub-list for extension extendee
-	0,  // [0:40] is the sub-list for field type_name
+	20, // 12: blixard.log.v1.Mirror.verify_time:type_name -> google.protobuf.Timestamp
+	10, // 13: blixard.log.v1.Mirror.disk_test:type_name -> blixard.log.v1.DiskTest
+	19, // 14: blixard.log.v1.CopyLabel.epoch:type_name -> blixard.log.v1.Incarnation
+	19, // 15: blixard.log.v1.CopyLabel.session:type_name -> blixard.log.v1.Incarnation
+	19, // 16: blixard.log.v1.CopyLabel.wrote:type_name -> blixard.log.v1.Incarnation
+	11, // 17: blixard.log.v1.CopyLabel.members:type_name -> blixard.log.v1.CopyID
+	5,  // 18: blixard.log.v1.CopyLabel.checkpoint:type_name -> blixard.log.v1.Checkpoint
+	5,  // 19: blixard.log.v1.CopyLabel.confirmed:type_name -> blixard.log.v1.Checkpoint
+	6,  // 20: blixard.log.v1.CopyLabel.log:type_name -> blixard.log.v1.ActivityLog
+	3,  // 21: blixard.log.v1.InSyncChange.kind:type_name -> blixard.log.v1.InSyncChangeKind
+	11, // 22: blixard.log.v1.InSyncChange.id:type_name -> blixard.log.v1.CopyID
+	5,  // 23: blixard.log.v1.InSyncChange.checkpoint:type_name -> blixard.log.v1.Checkpoint
+	5,  // 24: blixard.log.v1.InSyncChange.confirmed:type_name -> blixard.log.v1.Checkpoint
+	7,  // 25: blixard.log.v1.InSyncChange.differences:type_name -> blixard.log.v1.Extent
+	11, // 26: blixard.log.v1.CopyProgress.id:type_name -> blixard.log.v1.CopyID
+	1,  // 27: blixard.log.v1.CopyProgress.condition:type_name -> blixard.log.v1.CopyCondition
+	13, // 28: blixard.log.v1.ReplicationReport.change:type_name -> blixard.log.v1.InSyncChange
+	14, // 29: blixard.log.v1.ReplicationReport.progress:type_name -> blixard.log.v1.CopyProgress
+	11, // 30: blixard.log.v1.ReplicationReport.healed:type_name -> blixard.log.v1.CopyID
+	19, // 31: blixard.log.v1.ReplicationOrder.epoch:type_name -> blixard.log.v1.Incarnation
+	11, // 32: blixard.log.v1.ReplicationOrder.id:type_name -> blixard.log.v1.CopyID
+	17, // 33: blixard.log.v1.ReplicationOrder.peers:type_name -> blixard.log.v1.CopyPeer
+	18, // 34: blixard.log.v1.ReplicationOrder.prefetch:type_name -> blixard.log.v1.ArtifactSource
+	5,  // 35: blixard.log.v1.ReplicationOrder.confirmed:type_name -> blixard.log.v1.Checkpoint
+	10, // 36: blixard.log.v1.ReplicationOrder.disk_test:type_name -> blixard.log.v1.DiskTest
+	11, // 37: blixard.log.v1.CopyPeer.id:type_name -> blixard.log.v1.CopyID
+	5,  // 38: blixard.log.v1.CopyPeer.left_at:type_name -> blixard.log.v1.Checkpoint
+	8,  // 39: blixard.log.v1.CopyPeer.verification:type_name -> blixard.log.v1.Verification
+	7,  // 40: blixard.log.v1.CopyPeer.differences:type_name -> blixard.log.v1.Extent
+	21, // 41: blixard.log.v1.ArtifactSource.artifact:type_name -> blixard.v1.ImageRef
+	42, // [42:42] is the sub-list for method output_type
+	42, // [42:42] is the sub-list for method input_type
+	42, // [42:42] is the sub-list for extension type_name
+	42, // [42:42] is the sub-list for extension extendee
+	0,  // [0:42] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_copies_proto_init() }
@@ -1846,7 +1939,7 @@ func file_blixard_log_v1_copies_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_log_v1_copies_proto_rawDesc), len(file_blixard_log_v1_copies_proto_rawDesc)),
 			NumEnums:      4,
-			NumMessages:   14,
+			NumMessages:   15,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -856,9 +856,11 @@ type VolumeReport struct {
 	// Each file has a label; unset: it is absent, or unreadable.
 	Label *CopyLabel `protobuf:"bytes,11,opt,name=label,proto3" json:"label,omitempty"`
 	// When the data were last written, for people. Only set for a file that has no order.
-	WriteTime     *timestamppb.Timestamp `protobuf:"bytes,12,opt,name=write_time,json=writeTime,proto3" json:"write_time,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	WriteTime *timestamppb.Timestamp `protobuf:"bytes,12,opt,name=write_time,json=writeTime,proto3" json:"write_time,omitempty"`
+	// The id of the DiskTest that the host passes now; 0: none.
+	PassedDiskTest uint64 `protobuf:"varint,30,opt,name=passed_disk_test,json=passedDiskTest,proto3" json:"passed_disk_test,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *VolumeReport) Reset() {
@@ -973,6 +975,13 @@ func (x *VolumeReport) GetWriteTime() *timestamppb.Timestamp {
 		return x.WriteTime
 	}
 	return nil
+}
+
+func (x *VolumeReport) GetPassedDiskTest() uint64 {
+	if x != nil {
+		return x.PassedDiskTest
+	}
+	return 0
 }
 
 // VolumeInventory is all volumes of a host, at one moment.
@@ -1786,7 +1795,7 @@ const file_blixard_log_v1_volume_proto_rawDesc = "" +
 	"\amessage\x18\x02 \x01(\tR\amessage\x12\x12\n" +
 	"\x04made\x18\x03 \x01(\bR\x04made\x12\x19\n" +
 	"\bsize_mib\x18\x04 \x01(\x04R\asizeMib\x12/\n" +
-	"\x05fault\x18\x05 \x01(\x0e2\x19.blixard.log.v1.FileFaultR\x05fault\"\xc5\x03\n" +
+	"\x05fault\x18\x05 \x01(\x0e2\x19.blixard.log.v1.FileFaultR\x05fault\"\xef\x03\n" +
 	"\fVolumeReport\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x124\n" +
@@ -1801,7 +1810,8 @@ const file_blixard_log_v1_volume_proto_rawDesc = "" +
 	" \x01(\x0e2\x19.blixard.log.v1.FileFaultR\x05fault\x12/\n" +
 	"\x05label\x18\v \x01(\v2\x19.blixard.log.v1.CopyLabelR\x05label\x129\n" +
 	"\n" +
-	"write_time\x18\f \x01(\v2\x1a.google.protobuf.TimestampR\twriteTime\"\x81\x01\n" +
+	"write_time\x18\f \x01(\v2\x1a.google.protobuf.TimestampR\twriteTime\x12(\n" +
+	"\x10passed_disk_test\x18\x1e \x01(\x04R\x0epassedDiskTest\"\x81\x01\n" +
 	"\x0fVolumeInventory\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12\x1a\n" +
 	"\bsequence\x18\x02 \x01(\x04R\bsequence\x126\n" +

@@ -96,6 +96,7 @@ func (s *State) assignSpecAndInputs(assignment *logv1.Assignment, vm *logv1.VM, 
 	assignment.RestartWhenBuilt = vm.RestartWhenBuilt
 	assignment.Pins = vm.Pins
 	assignment.Fresh = vm.Fresh
+	assignment.TakeOver = vm.TakeOver
 
 	// The target of a migration must match the size of the running guest, which a pending resize has not changed yet.
 	if assignment.Migration.GetRole() == logv1.MigrationRole_MIGRATION_ROLE_TARGET {

@@ -114,7 +114,7 @@ func (tx *tx) newOwnVolumes(vm, old *logv1.VM) (created []*logv1.ClusterVolume) 
 		volume := tx.newVolume(name, uid, &logv1.VolumeSpec{SizeMib: disk.SizeMiB, Format: disk.Format})
 		volume.Owner = vm.Uid
 		volume.Disk = disk.Name
-		volume.TakeOver = tx.pendingTakeOver(old)
+		volume.TakeOver = vm.TakeOver
 		volume.OvercommitMilli = tx.ownOvercommit(vm.Spec, disk.Name)
 
 		// Written means that the VM's next start provides the content. But a running VM can't fail over until
@@ -159,38 +159,6 @@ func (s *State) ownDisksMiB(spec *blixardv1.VMSpec) (mib uint64) {
 		mib += record.SparseMiB(disk.SizeMiB, s.ownOvercommit(spec, disk.Name))
 	}
 	return mib
-}
-
-// planTakeOver lets the unstored own volumes of a new VM begin as copies of the files in a host's directory.
-// It returns that host, or nil without a take-over.
-func (s *State) planTakeOver(vm *logv1.VM, own []*logv1.ClusterVolume, takeOver *logv1.TakeOver) (*logv1.Node, *logv1.Response) {
-	if takeOver == nil {
-		return nil, nil
-	}
-
-	directory := takeOver.Directory
-	if directory == "" {
-		directory = bootspec.MicrovmStateDir + "/" + vm.Name
-	}
-	if err := vmspec.ValidateTakeOver(vm.Spec, directory); err != nil {
-		return nil, &logv1.Response{Error: err}
-	}
-
-	node := s.NodeByName(takeOver.Node)
-	if node == nil {
-		return nil, noNode(takeOver.Node)
-	}
-	if node.Host == nil {
-		return nil, refuseField("take_over.node", text.TargetNotHost, takeOver.Node)
-	}
-	if refusal := s.checkDiskSpace(node, s.ownDisksMiB(vm.Spec)); refusal != nil {
-		return nil, refusal
-	}
-
-	for _, volume := range own {
-		volume.TakeOver = directory
-	}
-	return node, nil
 }
 
 // returnsToDisks reports whether an unplaced VM with on_host_loss replace goes back to a host that has its disks.
@@ -382,12 +350,16 @@ func (tx *tx) giveUpVolume(v *logv1.ClusterVolume) *logv1.ClusterVolume {
 	return tx.storeSuccessor(v)
 }
 
+// showsRun reports whether an observation proves that the guest has run on its host.
+func showsRun(observed *logv1.Observation) bool {
+	isUp := observed.Phase == logv1.Phase_PHASE_RUNNING || observed.Phase == logv1.Phase_PHASE_PAUSED
+	return isUp || (observed.Finished && !observed.NeverRun)
+}
+
 // deleteReplaced deletes the volumes that a VM had on lost hosts, if an observation shows that the guest has run with their
 // successors. The new files alone prove nothing, because they also exist after a start that has failed.
 func (tx *tx) deleteReplaced(vm *logv1.VM, observed *logv1.Observation) {
-	isUp := observed.Phase == logv1.Phase_PHASE_RUNNING || observed.Phase == logv1.Phase_PHASE_PAUSED
-	hasRun := isUp || (observed.Finished && !observed.NeverRun)
-	if !hasRun {
+	if !showsRun(observed) {
 		return
 	}
 

@@ -552,7 +552,7 @@ func TestTakeOverTiesVMToHost(t *testing.T) {
 	s.request(&logv1.CordonOp{Name: "bee", Cordoned: true})
 	s.addVM("first", statefulSpec(onlyOn("cat")))
 	s.accept(op)
-	s.wantSummary("web", fmt.Sprintf("the VM waits for bee, which has its %s; 0 of 2 hosts are suitable now", text.DiskNamed.With("directory")))
+	s.wantSummary("web", fmt.Sprintf("the VM waits for bee, which has its %s; 0 of 2 hosts are suitable now", text.PathNamed.With("/var/lib/microvms/web")))
 	s.refuse(&logv1.RemoveNodeOp{Name: "bee"}, codePrecondition, text.NodeHasDisks, "bee", "web")
 	s.fork().accept(&logv1.RemoveNodeOp{Name: "ant"})
 	s.loseHost("bee")

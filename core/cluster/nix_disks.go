@@ -42,17 +42,6 @@ func (s *State) directoryBefore(vm *logv1.VM, v *logv1.ClusterVolume) *logv1.Vol
 	return &logv1.VolumeOrder{Uid: directory.Uid, Name: directory.Name, Made: mayHaveData}
 }
 
-// pendingTakeOver returns the directory that a VM has yet to take over, or "". An update may correct its flake meanwhile.
-func (s *State) pendingTakeOver(vm *logv1.VM) string {
-	for _, hold := range vm.GetVolumes() {
-		v := s.Volume(hold.Volume)
-		if v.GetTakeOver() != "" && !v.Status.GetMade() {
-			return v.TakeOver
-		}
-	}
-	return ""
-}
-
 // buildOf returns the pins and the runner of one of a VM's spec generations.
 func (s *State) buildOf(vm *logv1.VM, generation uint32) (*logv1.Pins, *logv1.Runner) {
 	for _, g := range s.History(vm.Name) {

@@ -164,6 +164,7 @@ func (tx *tx) observeVM(node *logv1.Node, observed *logv1.Observation) {
 		tx.deleteAfterEnd(node, vm)
 	}
 	tx.recordFinishedContainers(node, vm, observed)
+	tx.completeTakeOver(node, vm, observed)
 	if vm.Deleting {
 		vm.Status.Phase = logv1.Phase_PHASE_DELETING
 	}

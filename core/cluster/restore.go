@@ -199,6 +199,12 @@ func (tx *tx) resetVM(vm *logv1.VM) {
 	vm.Deallocated = !record.NeedsHost(vm)
 	dropOldHolds(vm)
 
+	// The VM may have run and moved since, so the search for its disks decides about its host.
+	if vm.TakeOver != "" && len(tx.OwnVolumes(vm)) > 0 {
+		vm.TakeOver = ""
+		tx.recordShares(vm)
+	}
+
 	// A revert may have happened since, and must not happen twice. A clone may have nothing else to start from.
 	if !vm.Restore.GetClone() {
 		mark.ReachIf(vm.Restore != nil, "restores: the state was saved during a revert")

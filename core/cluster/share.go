@@ -20,6 +20,9 @@ import (
 // dataPaths returns the paths of its host that the next start of a VM may use.
 func (s *State) dataPaths(vm *logv1.VM) []string {
 	paths := vmspec.DataPaths(vm.Spec, vm.Runner)
+	if vm.TakeOver != "" {
+		paths = append(paths, vm.TakeOver)
+	}
 	if !awaitsNixBuild(vm) {
 		return paths
 	}
@@ -48,6 +51,11 @@ func unsharedPath(paths []string, host *logv1.Node) string {
 func (s *State) tyingPath(vm *logv1.VM) string {
 	if vm.ShareNodeId == 0 {
 		return ""
+	}
+
+	// Only this host can check that the original is off, even if others have the same files.
+	if vm.TakeOver != "" {
+		return vm.TakeOver
 	}
 
 	// Only this host has the grant of a user, even if others have the same files.
@@ -114,6 +122,9 @@ func (s *State) whySharesStay(vm *logv1.VM) (why, advice string) {
 	}
 
 	hostName := s.Node(vm.ShareNodeId).GetName()
+	if vm.TakeOver != "" {
+		return text.TiedByTakeOver.With(path, hostName), text.StartFirst.With(vm.Name)
+	}
 	return text.TiedByShare.With(path, hostName), text.DeclareSharedPath.With(path)
 }
 
@@ -147,6 +158,7 @@ func (tx *tx) giveUpLostShare(vm *logv1.VM) {
 	if tx.hasLostShare(vm) {
 		tx.addEvent(vocab.EventShareGivenUp, vm.Name, "", text.ShareGivenUp.With(tx.tyingPath(vm)))
 		vm.ShareNodeId = 0
+		vm.TakeOver = ""
 	}
 }
 
@@ -173,7 +185,8 @@ func localDataOf(vm *logv1.VM) string {
 
 // explainShares returns a clause about the directory that ties a VM to an existing host, or "".
 func (s *State) explainShares(vm *logv1.VM) string {
-	if vm.Deleting || s.hasLostShare(vm) {
+	isTemporary := vm.TakeOver != ""
+	if isTemporary || vm.Deleting || s.hasLostShare(vm) {
 		return ""
 	}
 

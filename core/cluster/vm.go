@@ -58,8 +58,8 @@ func (tx *tx) createFrom(op *logv1.CreateVMOp, from *logv1.RestoreFrom) *logv1.R
 	}
 
 	tx.storeVolumeCopies(vm, volumes.edits, volumes.created)
-	if volumes.takeOverHost != nil {
-		tx.bindVolumesTo(vm, volumes.takeOverHost.Id)
+	if vm.TakeOver != "" {
+		tx.bindVolumesTo(vm, vm.ShareNodeId)
 	}
 	tx.keepVolumes(vm)
 
@@ -127,9 +127,8 @@ func (tx *tx) newVMRecord(op *logv1.CreateVMOp, spec *blixardv1.VMSpec, from *lo
 
 // volumesOfNewVM is what the creation of a VM must store besides the VM.
 type volumesOfNewVM struct {
-	created      []*logv1.ClusterVolume
-	edits        []*copies.Edit
-	takeOverHost *logv1.Node // nil unless the VM takes over files of a host
+	created []*logv1.ClusterVolume
+	edits   []*copies.Edit
 }
 
 // planVolumesOfNewVM lets vm hold its volumes, and returns the new ones and their copies, or a refusal. ofImage
@@ -154,11 +153,10 @@ func (tx *tx) planVolumesOfNewVM(vm *logv1.VM, ofImage []*logv1.ClusterVolume, t
 	if resp != nil {
 		return volumesOfNewVM{}, resp
 	}
-	takeOverHost, resp := tx.planTakeOver(vm, own, takeOver)
-	if resp != nil {
+	if resp := tx.planTakeOver(vm, own, takeOver); resp != nil {
 		return volumesOfNewVM{}, resp
 	}
-	return volumesOfNewVM{created: created, edits: edits, takeOverHost: takeOverHost}, nil
+	return volumesOfNewVM{created: created, edits: edits}, nil
 }
 
 // storeNewVM stores a VM whose volumes are stored already, and places it if it is to run.

@@ -6,6 +6,7 @@ var (
 	HostPathNotShared = define("HostPathNotShared",
 		"may have other data in %[1]s ('blixard serve --shared-path %[1]s' declares it as the same file system)", "")
 	TiedByShare       = define("TiedByShare", "the VM uses %[1]s on %[2]s, and the same path on another host has other data", "")
+	TiedByTakeOver    = define("TiedByTakeOver", "the VM takes over %[1]s on %[2]s, and has not run there yet", "")
 	DeclareSharedPath = define("DeclareSharedPath",
 		"if %[1]s is one file system on several hosts, start each with 'blixard serve --shared-path %[1]s'", "")
 	ShareHostRemoved = define("ShareHostRemoved",

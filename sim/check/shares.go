@@ -17,6 +17,8 @@ import (
 // must have been removed, and a user must have started the VM since.
 type sharesChecker struct {
 	usedOn map[string]*world.Machine // by uid: the machine whose directories a VM has used last
+	// takesOverOn has, by uid, the id of the host that a take-over has named, until the VM's first guest starts.
+	takesOverOn map[string]uint64
 }
 
 // KeepsShares is the promise about the data in shared directories.
@@ -27,7 +29,11 @@ const hasShares = "a VM has its shares where it runs"
 func (ck *sharesChecker) subscribe(w *env) {
 	w.onGap(func(state *cluster.State) { ck.loadState(w, state) })
 	w.onEntry(ck.onEntry)
-	on(w, func(e world.EntryApplied) { ck.followHosts(w, w.access.acceptedCommand(e.Changes)) })
+	on(w, func(e world.EntryApplied) {
+		accepted := w.access.acceptedCommand(e.Changes)
+		ck.followHosts(w, accepted)
+		ck.followTakeOvers(w, accepted)
+	})
 	on(w, func(e world.GuestStarted) { ck.onGuestStart(w, e.Guest) })
 }
 
@@ -61,6 +67,7 @@ func (ck *sharesChecker) onEntry(w *env, latest *newest.State) {
 }
 
 func (ck *sharesChecker) onGuestStart(w *env, g *world.Guest) {
+	delete(ck.takesOverOn, g.Instance.UID)
 	if len(g.Shares) == 0 {
 		return
 	}
@@ -72,6 +79,7 @@ func (ck *sharesChecker) onGuestStart(w *env, g *world.Guest) {
 
 func (ck *sharesChecker) loadState(w *env, state *cluster.State) {
 	ck.usedOn = map[string]*world.Machine{}
+	ck.takesOverOn = map[string]uint64{}
 	state.VMs("", func(vm *logv1.VM) bool {
 		if vm.ShareNodeId != 0 {
 			ck.usedOn[vm.Uid] = w.ByID(vm.ShareNodeId)
@@ -113,6 +121,31 @@ func (ck *sharesChecker) followHosts(w *env, accepted *logv1.Command) {
 		if !declaresShares(from.SharedPaths(), vm) || !declaresShares(to.SharedPaths(), vm) {
 			w.FailRun(KeepsShares, "index %d: %s has used %v on %s, and is placed on %s",
 				latest.Index, vm.Name, sharedDirectories(vm), from.Name, to.Name)
+		}
+	}
+}
+
+// followTakeOvers checks that a VM is placed only on the host of its take-over until it has run, unless that host was removed.
+func (ck *sharesChecker) followTakeOvers(w *env, accepted *logv1.Command) {
+	latest := &w.Newest
+	for _, change := range latest.ChangedVMs {
+		vm := change.New
+		if takeOver := accepted.GetCreateVm().GetTakeOver(); takeOver != nil && change.Old == nil {
+			// any order: names are unique
+			for id, node := range latest.Nodes {
+				if node.Name == takeOver.Node {
+					ck.takesOverOn[vm.GetUid()] = id
+				}
+			}
+		}
+
+		named := latest.Nodes[ck.takesOverOn[vm.GetUid()]]
+		if named.GetHost() == nil || named.Lost || vm.GetPlacement() == nil {
+			continue
+		}
+		if vm.Placement.NodeId != named.Id {
+			w.FailRun(KeepsShares, "index %d: %s takes over a directory of %s, and is placed on %s",
+				latest.Index, vm.Name, named.Name, vm.Placement.Node)
 		}
 	}
 }

@@ -81,6 +81,13 @@ func (v *vm) startInstance(ctx context.Context, action vmm.Action) error {
 		return err
 	}
 
+	// The refusal counts as an attempt, so that a deploy which has restarted the VM reports it.
+	if err := v.checkReplacesOriginal(ctx, action.Assignment); err != nil {
+		rec.Nix.Up = false // a teardown would delete the interfaces of the original, which have the same names
+		v.beginInstance(rec)
+		return v.failStart(vocab.StartFailed, err)
+	}
+
 	// From here on, the VM reports the new instance.
 	v.beginInstance(rec)
 	if err := rec.writeFile(v.paths.State); err != nil {

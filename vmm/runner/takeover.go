@@ -1,10 +1,12 @@
 package runner
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -20,23 +22,21 @@ import (
 	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
-// takeOverVolumes creates the volumes of an assignment that begin with a directory of microvm.nix's host module. It runs
+// takeOverFiles copies a directory of microvm.nix's host module to the volumes and the working directory of a VM. It runs
 // outside of the VM's queue, and no start succeeds before its end. The copy is in the trash, so a crash leaves nothing.
-func (v *vm) takeOverVolumes(ctx context.Context, assignment *logv1.Assignment, runner *logv1.Runner) error {
+func (v *vm) takeOverFiles(ctx context.Context, assignment *logv1.Assignment, runner *logv1.Runner) error {
 	assignment = logv1.Shallow(assignment)
 	assignment.Runner = runner
 	assignment.Volumes = slices.DeleteFunc(slices.Clone(assignment.Volumes), func(mount *logv1.VolumeConfig) bool {
 		return !bootspec.HasOwnDisk(assignment.Spec, mount.Disk)
 	})
 
-	i := slices.IndexFunc(assignment.Volumes, func(mount *logv1.VolumeConfig) bool {
-		return mount.GetVolume().GetTakeOver() != "" && v.h.volumes.IsNew(mount.Volume)
-	})
-	if i < 0 || runner == nil {
+	dir := v.directoryToCopy(assignment)
+	if dir == "" || runner == nil {
 		return nil
 	}
 
-	stream, err := v.h.openMicrovmDirectory(ctx, assignment.Volumes[i].Volume.TakeOver)
+	stream, err := v.openMicrovmDirectory(ctx, assignment, dir)
 	if err != nil {
 		return err
 	}
@@ -51,7 +51,53 @@ func (v *vm) takeOverVolumes(ctx context.Context, assignment *logv1.Assignment, 
 	if err := storage.ReceiveDirectory(copied, stream, &storage.NixDirectory{Hypervisor: v.h.nix.User}); err != nil {
 		return fmt.Errorf("copy the VM's disks: %w", storage.WrapDiskFull(err, storage.ErrDiskFull))
 	}
-	return v.splitIntoVolumes(ctx, assignment, copied)
+	if len(assignment.Volumes) > 0 {
+		return v.splitIntoVolumes(ctx, assignment, copied)
+	}
+
+	// As with a volume, the working directory appears only when it is complete.
+	if err := durable.SyncTree(copied); err != nil {
+		return err
+	}
+	return durable.Rename(copied, v.paths.WorkDir())
+}
+
+// directoryToCopy returns the directory of a take-over whose files the VM still lacks, or "".
+func (v *vm) directoryToCopy(assignment *logv1.Assignment) string {
+	hasDisks := len(bootspec.OwnDisks(assignment.Spec)) > 0
+	if !hasDisks && inodeOf(v.paths.WorkDir()) == 0 {
+		return assignment.TakeOver
+	}
+
+	for _, mount := range assignment.Volumes {
+		isWanted := bootspec.HasOwnDisk(assignment.Spec, mount.Disk) && mount.GetVolume().GetTakeOver() != ""
+		if isWanted && v.h.volumes.IsNew(mount.Volume) {
+			return mount.Volume.TakeOver
+		}
+	}
+	return ""
+}
+
+// checkReplacesOriginal refuses to start a flake beside the VM of microvm.nix that has its name. Each start checks
+// that, also without a take-over, because both would use the same shares, and a rebuild of the host can enable the service again.
+func (v *vm) checkReplacesOriginal(ctx context.Context, assignment *logv1.Assignment) error {
+	if assignment.Spec.GetFlake() == nil {
+		return nil
+	}
+	if dir := v.directoryToCopy(assignment); dir != "" {
+		return fmt.Errorf("%s was not taken over yet", dir)
+	}
+
+	original := cmp.Or(assignment.TakeOver, filepath.Join(bootspec.MicrovmStateDir, assignment.Name))
+	if err := checkOriginalIsOff(ctx, original); err != nil {
+		return err
+	}
+
+	// Once the guest may have run, its data are as valuable as those of the original.
+	if assignment.TakeOver != "" && v.rec != nil && v.hasNeverRun() {
+		return v.checkCopiedVersion(assignment.Name)
+	}
+	return nil
 }
 
 // splitIntoVolumes moves each image in a directory to its volume, and all other files to the VM's working directory.
@@ -116,31 +162,70 @@ func (v *vm) keepOtherFiles(assignment *logv1.Assignment, dir string, images []s
 }
 
 // openMicrovmDirectory opens the directory of a VM of microvm.nix's host module.
-func (h *Host) openMicrovmDirectory(ctx context.Context, dir string) (io.ReadCloser, error) {
+func (v *vm) openMicrovmDirectory(ctx context.Context, assignment *logv1.Assignment, dir string) (io.ReadCloser, error) {
+	h := v.h
 	resolved, err := filepath.EvalSymlinks(dir)
 	if err != nil {
-		return nil, fmt.Errorf("take over %s: %w", dir, err)
+		return nil, fmt.Errorf("take over %s: %w; if the VM is new or on another host, run 'blixard vm delete %s', and create it again",
+			dir, err, assignment.Name)
 	}
 	if !h.mayTakeOver(resolved) {
 		return nil, isolate.AllowedPaths(h.cfg.AllowPaths).Refusal("the directory to take over", resolved)
 	}
 
 	checkUnused := func() error {
-		if err := checkServiceIsOff(ctx, "microvm@"+filepath.Base(dir)+".service"); err != nil {
+		if err := checkOriginalIsOff(ctx, dir); err != nil {
 			return err
 		}
-		return storage.CheckDisksUnlocked(resolved) // a user can start the runner without its service
+		return storage.CheckDisksUnlocked(resolved)
 	}
 	if err := checkUnused(); err != nil {
 		return nil, fmt.Errorf("can't take over %s: %w", dir, err)
 	}
 
+	inPlace, err := v.pathsUsedInPlace(assignment)
+	if err != nil {
+		return nil, fmt.Errorf("can't take over %s: %w", dir, err)
+	}
+	if bootspec.HasDirectory(assignment.Spec) { // a relative path of the VM may lead to the same files
+		inPlace = nil
+	}
+
+	if err := v.noteCopiedVersion(assignment, resolved, inPlace); err != nil {
+		return nil, err
+	}
+
 	reader, writer := io.Pipe()
 	go func() {
 		const isNix = true
-		writer.CloseWithError(storage.SendDirectory(ctx, resolved, isNix, writer, checkUnused))
+		writer.CloseWithError(storage.SendDirectory(ctx, resolved, isNix, writer, checkUnused, inPlace...))
 	}()
 	return reader, nil
+}
+
+// pathsUsedInPlace returns the shares and images that a VM has at absolute paths, without symlinks. The original has
+// created them all. So a missing one is an error: its file system may not be mounted, and a start would create an empty one.
+func (v *vm) pathsUsedInPlace(assignment *logv1.Assignment) (list []string, err error) {
+	paths, err := v.runnerPathsOf(assignment)
+	if err != nil {
+		return nil, err
+	}
+
+	for _, path := range paths {
+		if hostfs.IsWithin(path.Path, v.realWorkDir(assignment)) {
+			continue
+		}
+
+		resolved, err := filepath.EvalSymlinks(path.Path)
+		if errors.Is(err, fs.ErrNotExist) {
+			return nil, fmt.Errorf("%s is missing; mount or restore it, or add it to the flake only after the take-over", path.Path)
+		}
+		if err != nil {
+			return nil, err
+		}
+		list = append(list, resolved)
+	}
+	return list, nil
 }
 
 // mayTakeOver reports whether a path without symlinks is in the state directory of microvm.nix, or in AllowPaths.
@@ -154,13 +239,50 @@ func (h *Host) mayTakeOver(path string) bool {
 	return false
 }
 
+// checkOriginalIsOff fails if the VM of microvm.nix with a directory runs, or starts at the next boot.
+func checkOriginalIsOff(ctx context.Context, dir string) error {
+	if err := checkServiceIsOff(ctx, originalPrefix+filepath.Base(dir)+".service"); err != nil {
+		return err
+	}
+
+	// A user can start the runner without its service, and a VM without images locks no file.
+	if pid := findHypervisorIn(dir); pid != "" {
+		return fmt.Errorf("the process %s is a hypervisor in %s, so the VM would run twice; shut down its guest", pid, dir)
+	}
+	return nil
+}
+
+// originalPrefix begins the names that microvm.nix gives to the service and to the hypervisor of a VM.
+const originalPrefix = "microvm@"
+
+// findHypervisorIn returns the pid of a hypervisor of microvm.nix whose working directory is dir, or "".
+func findHypervisorIn(dir string) string {
+	resolved, err := filepath.EvalSymlinks(dir)
+	if err != nil {
+		return ""
+	}
+
+	// The errors below are those of processes that have ended, or that this user may not inspect.
+	processes, _ := filepath.Glob("/proc/[0-9]*")
+	for _, process := range processes {
+		if cwd, _ := os.Readlink(process + "/cwd"); cwd != resolved {
+			continue
+		}
+		if cmdline, _ := os.ReadFile(process + "/cmdline"); strings.HasPrefix(string(cmdline), originalPrefix) {
+			return filepath.Base(process)
+		}
+	}
+	return ""
+}
+
 // checkServiceIsOff fails if a service of systemd runs, or starts at the next boot.
 func checkServiceIsOff(ctx context.Context, service string) error {
 	out, err := exec.CommandContext(ctx, "systemctl", "show", "--property=ActiveState,UnitFileState,WantedBy,RequiredBy", service).Output()
+	hasAnswer := err == nil && len(out) > 0 // in a chroot, systemctl ignores the request
+	if hasSystemd := hostfs.Exists("/run/systemd/system"); !hasAnswer && !hasSystemd {
+		return nil
+	}
 	if err != nil {
-		if hasSystemd := hostfs.Exists("/run/systemd/system"); !hasSystemd {
-			return nil
-		}
 		return fmt.Errorf("systemctl show %s: %w", service, err)
 	}
 

@@ -32,7 +32,8 @@ type NixDirectory struct {
 }
 
 // SendDirectory writes the directory of a process or a Nix runner to a stream. verify is called before the end is written.
-func SendDirectory(ctx context.Context, dir string, isNix bool, w io.Writer, verify func() error) error {
+// The entries with the paths in except are left out.
+func SendDirectory(ctx context.Context, dir string, isNix bool, w io.Writer, verify func() error, except ...string) error {
 	if isNix { // the receiver would refuse these links only after the whole transfer
 		if err := checkTopLinks(dir); err != nil {
 			return fmt.Errorf("%s: %w", dir, err)
@@ -54,6 +55,13 @@ func SendDirectory(ctx context.Context, dir string, isNix bool, w io.Writer, ver
 		isWrittenByHost := isNix && (name == nix.HostKeyImage || name == nix.AgentImage)
 		hasNoData := entry.Type()&(fs.ModeSocket|fs.ModeNamedPipe) != 0
 		if name == "." || isWrittenByHost || hasNoData {
+			return nil
+		}
+
+		if slices.Contains(except, filepath.Join(dir, name)) {
+			if entry.IsDir() {
+				return fs.SkipDir
+			}
 			return nil
 		}
 

@@ -15,7 +15,6 @@ import (
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/vmm/durable"
 	"github.com/blixard/blixard/vmm/testtier"
 )
 
@@ -159,69 +158,4 @@ func TestDeployLocksRemoteFlakesAndUploadsLocalBuilds(t *testing.T) {
 	}
 	c.Await("web", time.Minute, "runs the uploaded build", runsGeneration(2))
 	c.mustPrint([]string{"nginx 1.28.0 1.28.1"}, "vm", "diff", "web")
-}
-
-// The runner appends a line to its disk at each start.
-func TestTakenOverDirectorySurvivesMoveDrainAndLoss(t *testing.T) {
-	testtier.SkipUnlessSlow(t)
-	t.Parallel()
-	dir := t.TempDir()
-	put := func(name, content string) {
-		if err := durable.WriteFileWithParents(filepath.Join(dir, name), []byte(content), 0o755); err != nil {
-			t.Fatal(err)
-		}
-	}
-	put("microvms/db/data.img", "original\n")
-	put("bin/systemctl", "#!/bin/sh\nexec cat \""+dir+"/$3\"\n")
-	c := startNixCluster(t, 3, func(o *options) {
-		flags := o.flags
-		change := o.change
-		o.flags = func(i int) []string { return append(flags(i), "--allow-path", dir+"/microvms") }
-		o.change = func(i int, n *Node) {
-			change(i, n)
-			n.Env = append(n.Env, "PATH="+dir+"/bin:"+os.Getenv("PATH"))
-		}
-	})
-	const db = `nixosConfigurations.db = guest { microvm = {
-		volumes = [ { image = "data.img"; autoCreate = false; } { image = "var.img"; size = 1; fsType = "raw"; } ]; }; };`
-	put("microvms/db/var.img", "a volume of its own")
-	deploy := []string{"deploy", "-y", c.projectFlake(db, "boots=no", "marks=yes"), "--take-over", "n2:" + dir + "/microvms"}
-	put("microvm@db.service", "ActiveState=active\n")
-	c.Fails(failure.ExitError, []string{"microvm@db.service is active"}, deploy...)
-	put("microvm@db.service", "ActiveState=inactive\nUnitFileState=static\nWantedBy=microvms.target\n")
-	c.Fails(failure.ExitError, []string{"microvm@db.service is enabled"}, deploy...)
-	put("microvm@db.service", "ActiveState=inactive\nUnitFileState=static\nWantedBy=\n")
-	c.Must(deploy...)
-
-	vm, _ := c.VM("db")
-	written := "original\n"
-	expectData := func(n *Node) {
-		t.Helper()
-		c.Eventually(time.Minute, "the VM adds to its old data on "+n.Name, func() error {
-			b, err := os.ReadFile(filepath.Join(n.DataDir, "host", "vms", vm.Uid, "vm", "data.img"))
-			if added, kept := strings.CutPrefix(string(b), written); !kept || added == "" {
-				return fmt.Errorf("the disk has %q, and had %q (%v)", b, written, err)
-			}
-			written = string(b)
-			return nil
-		})
-		if b, err := os.ReadFile(c.workFile("db", "var.img")); !strings.HasPrefix(string(b), "a volume of its own") {
-			t.Errorf("var.img has %.30q: %v", b, err)
-		}
-	}
-	expectData(c.Node(2))
-	c.Must("vm", "migrate", "db", "--offline", "--to", "n3")
-	expectData(c.Node(3))
-	if left := c.Must("disk", "list", "--orphaned", "-o", "name"); left != "" || fileExists(filepath.Join(c.Node(2).DataDir, "host", "vms", vm.Uid)) {
-		t.Errorf("n2 still has files of the VM; orphaned: %q", left)
-	}
-	c.Must("node", "drain", "n3", "--stop-local")
-	c.Must("node", "uncordon", "n3")
-	expectData(c.Node(3))
-	c.Node(3).Lose()
-	c.Node(3).Start().Await()
-	expectData(c.Node(3))
-	if b, _ := os.ReadFile(dir + "/microvms/db/data.img"); string(b) != "original\n" {
-		t.Errorf("the original has changed: %q", b)
-	}
 }

@@ -1289,6 +1289,8 @@ type Assignment struct {
 	// directory as an orphaned disk. Volumes have their own orders.
 	Deleted bool `protobuf:"varint,201,opt,name=deleted,proto3" json:"deleted,omitempty"`
 	// See VM.
+	TakeOver string `protobuf:"bytes,124,opt,name=take_over,json=takeOver,proto3" json:"take_over,omitempty"`
+	// See VM.
 	ContainerOrders []*ContainerOrder `protobuf:"bytes,780,rep,name=container_orders,json=containerOrders,proto3" json:"container_orders,omitempty"`
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
@@ -1539,6 +1541,13 @@ func (x *Assignment) GetDeleted() bool {
 		return x.Deleted
 	}
 	return false
+}
+
+func (x *Assignment) GetTakeOver() string {
+	if x != nil {
+		return x.TakeOver
+	}
+	return ""
 }
 
 func (x *Assignment) GetContainerOrders() []*ContainerOrder {
@@ -2007,7 +2016,7 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\vPreparation\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12.\n" +
 	"\x06runner\x18\x02 \x01(\v2\x16.blixard.log.v1.RunnerR\x06runner\x12\x1c\n" +
-	"\taddresses\x18\x03 \x03(\tR\taddresses\"\x87\v\n" +
+	"\taddresses\x18\x03 \x03(\tR\taddresses\"\xa4\v\n" +
 	"\n" +
 	"Assignment\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12\x12\n" +
@@ -2047,7 +2056,8 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\vpower_order\x18\x9a\x03 \x01(\v2\x1a.blixard.log.v1.PowerOrderR\n" +
 	"powerOrder\x12\x19\n" +
 	"\aabandon\x18\xaf\x03 \x01(\bR\aabandon\x12\x19\n" +
-	"\adeleted\x18\xc9\x01 \x01(\bR\adeleted\x12J\n" +
+	"\adeleted\x18\xc9\x01 \x01(\bR\adeleted\x12\x1b\n" +
+	"\ttake_over\x18| \x01(\tR\btakeOver\x12J\n" +
 	"\x10container_orders\x18\x8c\x06 \x03(\v2\x1e.blixard.log.v1.ContainerOrderR\x0fcontainerOrders\"\xe1\x01\n" +
 	"\x0eMigrationOrder\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x121\n" +

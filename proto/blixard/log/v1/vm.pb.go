@@ -2401,6 +2401,8 @@ type VM struct {
 	ShareNodeId uint64 `protobuf:"varint,122,opt,name=share_node_id,json=shareNodeId,proto3" json:"share_node_id,omitempty"`
 	// All those directories are within HostFacts.shared_paths of that host, so other hosts may have them too.
 	UsesSharedPaths bool `protobuf:"varint,123,opt,name=uses_shared_paths,json=usesSharedPaths,proto3" json:"uses_shared_paths,omitempty"`
+	// Until the VM has first run: the directory of microvm.nix that it takes over, on the host share_node_id.
+	TakeOver string `protobuf:"bytes,124,opt,name=take_over,json=takeOver,proto3" json:"take_over,omitempty"`
 	// One for each container of a pod.
 	ContainerOrders []*ContainerOrder `protobuf:"bytes,780,rep,name=container_orders,json=containerOrders,proto3" json:"container_orders,omitempty"`
 	// Empty: none. Once set, it never changes. See package access.
@@ -2717,6 +2719,13 @@ func (x *VM) GetUsesSharedPaths() bool {
 		return x.UsesSharedPaths
 	}
 	return false
+}
+
+func (x *VM) GetTakeOver() string {
+	if x != nil {
+		return x.TakeOver
+	}
+	return ""
 }
 
 func (x *VM) GetContainerOrders() []*ContainerOrder {
@@ -3660,7 +3669,7 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x18\n" +
 	"\amessage\x18\x03 \x01(\tR\amessage\x12\x1b\n" +
 	"\texit_code\x18\x04 \x01(\x05R\bexitCode\x12.\n" +
-	"\x04time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\xae\x0e\n" +
+	"\x04time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\xcb\x0e\n" +
 	"\x02VM\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x12&\n" +
@@ -3707,7 +3716,8 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"powerOrder\x124\n" +
 	"\avolumes\x18x \x03(\v2\x1a.blixard.log.v1.VolumeHoldR\avolumes\x12\"\n" +
 	"\rshare_node_id\x18z \x01(\x04R\vshareNodeId\x12*\n" +
-	"\x11uses_shared_paths\x18{ \x01(\bR\x0fusesSharedPaths\x12J\n" +
+	"\x11uses_shared_paths\x18{ \x01(\bR\x0fusesSharedPaths\x12\x1b\n" +
+	"\ttake_over\x18| \x01(\tR\btakeOver\x12J\n" +
 	"\x10container_orders\x18\x8c\x06 \x03(\v2\x1e.blixard.log.v1.ContainerOrderR\x0fcontainerOrders\x12\x19\n" +
 	"\aproject\x18\xa7\x06 \x01(\tR\aproject\"\xad\x01\n" +
 	"\n" +

@@ -1,0 +1,56 @@
+package cluster
+
+import (
+	"github.com/blixard/blixard/core/text"
+	"github.com/blixard/blixard/core/vmspec"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
+)
+
+// A take-over continues a VM of microvm.nix's host module. Only the host of the original has its data, and can check
+// that it is off. So until the new VM has run, the directory ties it to that host as a share does (share.go), whether
+// or not the VM has any disk. Each own volume that the VM gets in that time begins with the files of the directory.
+
+// planTakeOver records a take-over, which may be nil, in a new VM and its own volumes. They are not stored yet.
+func (s *State) planTakeOver(vm *logv1.VM, own []*logv1.ClusterVolume, takeOver *logv1.TakeOver) *logv1.Response {
+	if takeOver == nil {
+		return nil
+	}
+
+	directory := takeOver.Directory
+	if directory == "" {
+		directory = bootspec.MicrovmStateDir + "/" + vm.Name
+	}
+	if err := vmspec.ValidateTakeOver(vm.Spec, directory); err != nil {
+		return &logv1.Response{Error: err}
+	}
+
+	node := s.NodeByName(takeOver.Node)
+	if node == nil {
+		return noNode(takeOver.Node)
+	}
+	if node.Host == nil {
+		return refuseField("take_over.node", text.TargetNotHost, takeOver.Node)
+	}
+	if refusal := s.checkDiskSpace(node, s.ownDisksMiB(vm.Spec)); refusal != nil {
+		return refusal
+	}
+
+	vm.TakeOver = directory
+	vm.ShareNodeId = node.Id
+	for _, volume := range own {
+		volume.TakeOver = directory
+	}
+	return nil
+}
+
+// completeTakeOver ends the take-over of a VM that has run. The caller must store the modified vm and node.
+func (tx *tx) completeTakeOver(node *logv1.Node, vm *logv1.VM, observed *logv1.Observation) {
+	if vm.TakeOver == "" || !showsRun(observed) {
+		return
+	}
+
+	vm.TakeOver = ""
+	vm.AssignmentRevision = tx.index
+	node.Host.Revision = tx.index
+}

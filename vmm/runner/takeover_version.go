@@ -1,0 +1,81 @@
+package runner
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"time"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/durable"
+)
+
+// If the first start after a take-over fails, its user may run the original again. The copy is then outdated, and the
+// user would delete the newer files once the VM works. So the host records which version it has copied.
+
+// copiedVersion describes the directory of a take-over, as it was before the first of its files was copied.
+type copiedVersion struct {
+	Directory string    `json:"directory"`
+	LeftOut   []string  `json:"leftOut"`
+	LastWrite time.Time `json:"lastWrite"`
+}
+
+func (v *vm) copiedVersionFile() string { return filepath.Join(v.paths.State, "take-over.json") }
+
+// noteCopiedVersion records the version of a directory that is about to be copied, unless the VM has a part of an earlier one.
+func (v *vm) noteCopiedVersion(assignment *logv1.Assignment, dir string, leftOut []string) error {
+	isCopied := func(mount *logv1.VolumeConfig) bool { return !v.h.volumes.IsNew(mount.Volume) }
+	if inodeOf(v.paths.WorkDir()) != 0 || slices.ContainsFunc(assignment.Volumes, isCopied) {
+		return nil
+	}
+
+	// The host module writes the reference of the flake at each rebuild of the host.
+	leftOut = append(slices.Clip(leftOut), filepath.Join(dir, "flake"))
+	content, err := json.Marshal(copiedVersion{Directory: dir, LeftOut: leftOut, LastWrite: lastWriteBelow(dir, leftOut)})
+	if err != nil {
+		return err
+	}
+	return durable.WriteFile(v.copiedVersionFile(), content, 0o600)
+}
+
+// checkCopiedVersion fails if the original has written since its directory was copied.
+func (v *vm) checkCopiedVersion(name string) error {
+	content, err := os.ReadFile(v.copiedVersionFile())
+	if errors.Is(err, fs.ErrNotExist) { // an earlier incarnation has made the copy, and may have run
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+
+	var copied copiedVersion
+	if err := json.Unmarshal(content, &copied); err != nil {
+		return fmt.Errorf("read %s: %w", v.copiedVersionFile(), err)
+	}
+	if lastWriteBelow(copied.Directory, copied.LeftOut).After(copied.LastWrite) {
+		return fmt.Errorf("%s has changed since it was copied, so the VM would start with outdated data; "+
+			"run 'blixard vm delete %s', and repeat the take-over", copied.Directory, name)
+	}
+	return nil
+}
+
+// lastWriteBelow returns the newest modification time of the files below a directory, without some paths.
+func lastWriteBelow(dir string, leftOut []string) (last time.Time) {
+	// Errors are ignored, because the copy reports them, and a deleted original has no newer data.
+	_ = filepath.Walk(dir, func(path string, info fs.FileInfo, err error) error {
+		isLeftOut := slices.Contains(leftOut, path)
+		switch {
+		case err != nil:
+		case isLeftOut && info.IsDir():
+			return fs.SkipDir
+		case !isLeftOut && info.Mode().IsRegular() && info.ModTime().After(last):
+			last = info.ModTime()
+		}
+		return nil
+	})
+	return last
+}

@@ -26,11 +26,27 @@ import (
 func (d *Driver) allowedShares(runner string) ([]nix.Share, error) {
 	shares, err := nix.Shares(runner)
 	for _, share := range shares {
-		if share.OnHost && !d.Allowed.Allows(share.Source) {
-			return nil, d.Allowed.Refusal("the share "+share.Tag, share.Source)
+		if !share.OnHost {
+			continue
+		}
+		if err := d.Allowed.CheckTarget("the share "+share.Tag, share.Source); err != nil {
+			return nil, err
 		}
 	}
 	return shares, err
+}
+
+// checkHostPaths returns an error if a path of a spec leads to a place that this host does not allow.
+func (d *Driver) checkHostPaths(spec *blixardv1.VMSpec) error {
+	for _, path := range bootspec.HostPaths(spec) {
+		if _, isAllowedDevice := d.resolveBlockDevice(path); isAllowedDevice {
+			continue
+		}
+		if err := d.Allowed.CheckTarget("a share or volume", path); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // createDirectories creates the missing directories of shares and of volumes with an absolute path. The

@@ -1,6 +1,7 @@
 package microvm
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -104,7 +105,7 @@ func (d *Driver) PrepareCommand(ctx context.Context, b driver.Boot) (driver.Comm
 	runner := b.Assignment.Runner.StorePath
 	shares, sharesErr := d.allowedShares(runner)
 	err := errors.Join(
-		sharesErr,
+		cmp.Or(sharesErr, d.checkHostPaths(b.Assignment.Spec)),
 		nix.CheckFlushes(runner),
 		checkBridgeHelper(runner),
 		checkCopiedShares(b.Assignment.Spec, shares),

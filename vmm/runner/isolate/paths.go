@@ -1,7 +1,11 @@
 package isolate
 
 import (
+	"errors"
 	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
 	"strings"
 
 	"github.com/blixard/blixard/vmm/bootspec"
@@ -13,6 +17,39 @@ type AllowedPaths []string
 // Allows reports whether guests may use a host path.
 func (a AllowedPaths) Allows(path string) bool {
 	return bootspec.Within(path, a)
+}
+
+// CheckTarget returns an error unless guests may use both a path and the place to which its symbolic links lead. The path
+// need not exist yet. what names the part of the spec that has it.
+func (a AllowedPaths) CheckTarget(what, path string) error {
+	if !a.Allows(path) {
+		return a.Refusal(what, path)
+	}
+	target, err := resolveExisting(path)
+	if err != nil {
+		return fmt.Errorf("%s: follow the links in %s: %w", what, path, err)
+	}
+
+	for _, allowed := range a {
+		dir, err := resolveExisting(allowed)
+		if err == nil && bootspec.Within(target, []string{dir}) {
+			return nil
+		}
+	}
+	return a.Refusal(what+", by a link in "+path+",", target)
+}
+
+// resolveExisting resolves the links in the part of an absolute path that exists. A link to a missing file is an error,
+// because a write would create that file.
+func resolveExisting(path string) (string, error) {
+	_, err := os.Lstat(path)
+	if !errors.Is(err, fs.ErrNotExist) {
+		return filepath.EvalSymlinks(path)
+	}
+
+	path = filepath.Clean(path)
+	parent, err := resolveExisting(filepath.Dir(path))
+	return filepath.Join(parent, filepath.Base(path)), err
 }
 
 // Refusal returns the error for a path that is not allowed. what names the part of the spec that has it.

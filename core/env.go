@@ -24,7 +24,7 @@ type Env struct {
 // sleep. This time never decreases, and its rate is within Settings.drift_ppm of real time.
 type Clock interface {
 	Now() int64
-	// Wall returns Unix time in nanoseconds. The value can jump, and is only for display.
+	// Wall returns Unix time in nanoseconds. The value can jump, so no lease or timeout depends on it.
 	Wall() int64
 }
 

@@ -190,6 +190,9 @@ func (s *State) AllowedCommand(cmd *logv1.Command) *logv1.Error {
 		mark.Reach("access: a command has a credential that a restore has suspended")
 		return errSuspended()
 	}
+	if err := s.CheckTokenEnd(credential, cmd.WallTime); err != nil {
+		return err
+	}
 
 	if op := cmd.GetReadmit(); op != nil {
 		if err := s.allowedReadmit(credential, op); err != nil {

@@ -3,6 +3,8 @@ package cluster
 import (
 	"slices"
 
+	"google.golang.org/protobuf/types/known/timestamppb"
+
 	"github.com/blixard/blixard/core/member"
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
@@ -12,11 +14,15 @@ import (
 	"github.com/blixard/blixard/vmm/mark"
 )
 
+// A token has two ends, and is refused once either has passed. Logged time can't be set back, but it stops while the
+// cluster is off, so alone it would honour an invitation of one hour after a year. The wall clock covers that case.
+// Only logged time deletes a token, because one server with a wrong clock would otherwise destroy all of them.
+
 const (
 	maxTokens          = 1000
 	maxTokenLifetimeMs = 10 * 366 * 24 * 3600 * 1000
 	// tokenClockStep is the longest pause in the log while there are tokens. A new leader continues
-	// from the last logged time, so each pause can extend the life of tokens.
+	// from the last logged time, so each pause delays the deadlines of tokens.
 	tokenClockStep = 5 * 60 * record.Second
 )
 
@@ -62,6 +68,21 @@ func (s *State) token(hash string) *logv1.Token {
 		return nil
 	}
 	return token
+}
+
+// CheckTokenEnd returns an error if a wall clock has passed the end of the token in a credential. wallTime is in Unix
+// nanoseconds. A key has no end, so a wrong clock locks out neither a user nor the local admin.
+func (s *State) CheckTokenEnd(credential *logv1.Credential, wallTime int64) *logv1.Error {
+	token := s.token(credential.GetToken())
+	if token == nil || wallTime <= token.ExpireTime.AsTime().UnixNano() {
+		return nil
+	}
+
+	mark.Reach("access: a token has ended only by the wall clock")
+	const layout = "2006-01-02 15:04:05"
+	now := &timestamppb.Timestamp{Seconds: wallTime / record.Second}
+	return text.Error(logv1.ErrorCode_ERROR_CODE_UNAUTHENTICATED, "", text.TokenExpired,
+		token.ExpireTime.AsTime().Format(layout), now.AsTime().Format(layout))
 }
 
 // Tokens returns all tokens, in the order of their hashes.
@@ -138,6 +159,14 @@ func (tx *tx) createToken(op *logv1.CreateTokenOp) *logv1.Response {
 	} else {
 		token.Name = op.Name
 		token.Role = op.Role
+	}
+
+	// The holder of a token could otherwise keep its rights permanently, by creating the next one in time.
+	if parent := tx.token(tx.cmd.Credential.GetToken()); parent != nil {
+		token.Deadline = min(token.Deadline, parent.Deadline)
+		if token.ExpireTime.AsTime().After(parent.ExpireTime.AsTime()) {
+			token.ExpireTime = parent.ExpireTime
+		}
 	}
 
 	tx.putRecord(tokenPrefix+token.Hash, token)

@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/blixard/blixard/core/access"
@@ -77,6 +78,54 @@ func TestTokenIsValidUntilItsDeadline(t *testing.T) {
 		s.apply(&logv1.PlaceOp{})
 		wantEqual(t, s.Allowed(&logv1.Credential{Key: "key", Token: later.Hash}, access.Join) == nil, late == 0)
 	}
+}
+
+// withToken returns the command for an operation, from a new key that shows a token.
+func withToken(token *logv1.Token, op proto.Message) *logv1.Command {
+	cmd := commandOf(op)
+	cmd.Principal = tokenPrincipal(token)
+	cmd.Credential = &logv1.Credential{Key: "new key", Token: token.Hash}
+	return cmd
+}
+
+func (s *scene) addAdminToken(name string) *logv1.Token {
+	op := tokenOp(apiToken, name)
+	op.Role = roleAdmin
+	return s.accept(op).GetToken()
+}
+
+func TestWallClockRefusesATokenButDoesNotDeleteIt(t *testing.T) {
+	s := newScene(t)
+	join := withToken(s.addToken("bob", nodeToken, ""), &logv1.AddNodeOp{Name: "late", Address: "late:1", Host: true, Level: Level})
+	login := withToken(s.addToken("bob", userToken, "eve"), &logv1.LoginOp{})
+	change := withToken(s.addAdminToken("ci"), tokenOp(apiToken, "child"))
+
+	const outage = int64(400 * 24 * time.Hour)
+	s.wall += outage
+	for _, cmd := range []*logv1.Command{change, join, login} {
+		wantEqual(t, s.apply(cmd).GetError().GetCode(), unauthenticated)
+	}
+	s.apply(&logv1.CollectOp{})
+
+	// The clock was wrong, and is corrected.
+	s.wall -= outage
+	wantAccepted(t, s.apply(change))
+}
+
+func TestTokenEndsNoLaterThanItsCreator(t *testing.T) {
+	s := newScene(t)
+	parent := s.addAdminToken("ci")
+	for _, kind := range []logv1.TokenKind{nodeToken, userToken, apiToken} {
+		child := s.apply(withToken(parent, tokenOp(kind, "child"))).GetToken()
+		wantEqual(t, child.Deadline, parent.Deadline)
+		wantProto(t, child.ExpireTime, parent.ExpireTime)
+	}
+
+	short := tokenOp(apiToken, "short")
+	short.LifetimeMs = 1000
+	child := s.apply(withToken(parent, short)).GetToken()
+	wantEqual(t, child.Deadline, s.now+uint64(time.Second))
+	wantEqual(t, child.ExpireTime.AsTime().UnixNano(), s.wall+int64(time.Second))
 }
 
 func TestRevocationIncludesTokensCreatedWithTheToken(t *testing.T) {

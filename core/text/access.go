@@ -29,6 +29,9 @@ var (
 	StateFull = define("StateFull",
 		"the records of the cluster use %[1]s MiB, and the limit for the role %[2]s is %[3]s MiB",
 		"delete VMs, snapshots or other resources with large specs or annotations")
+	TokenExpired = define("TokenExpired",
+		"the token has expired: it was valid until %[1]s UTC, and the clock of a server shows %[2]s UTC",
+		"ask an admin for a new token; if one of these times is wrong, first correct the clocks of the servers")
 	TokenForAPI  = define("TokenForAPI", "token %[1]s: the API token %[2]s, with the role %[3]s", "")
 	TokenForNode = define("TokenForNode", "token %[1]s: an invitation for a node, with the role %[2]s", "")
 	TokenForUser = define("TokenForUser", "token %[1]s: an invitation for the user %[2]s, with the role %[3]s", "")
@@ -42,7 +45,10 @@ var (
 	TooManyTokens    = define("TooManyTokens", "the cluster has %[1]s tokens, which is the limit", "revoke some of those in 'blixard token list'")
 	TooManyUsers     = define("TooManyUsers", "the cluster has %[1]s users, which is the limit", "remove some of those in 'blixard user list'")
 	UserHasRole      = define("UserHasRole", "%[1]s has the role %[2]s", "")
-	UserNotFound     = define("UserNotFound",
+	UserKeepsRole    = define("UserKeepsRole",
+		"%[1]s can't be removed, because it would then have the role that its node gives to local users",
+		"to take all of its rights, run 'blixard user set-role %[1]s none'")
+	UserNotFound = define("UserNotFound",
 		"no user is named %[1]s",
 		"'blixard user list' shows the existing ones; local users are named local/NODE or local/NODE/UID")
 	UserRemoved = define("UserRemoved", "%[1]s is removed", "")

@@ -601,7 +601,7 @@ type Token struct {
 	NodeRole NodeRole `protobuf:"varint,6,opt,name=node_role,json=nodeRole,proto3,enum=blixard.log.v1.NodeRole" json:"node_role,omitempty"`
 	// Logged time, nanoseconds.
 	Deadline uint64 `protobuf:"varint,7,opt,name=deadline,proto3" json:"deadline,omitempty"`
-	// For display only.
+	// A server refuses the token once its wall clock has passed this time.
 	ExpireTime *timestamppb.Timestamp `protobuf:"bytes,8,opt,name=expire_time,json=expireTime,proto3" json:"expire_time,omitempty"`
 	// The principal that created the token.
 	Creator       string `protobuf:"bytes,9,opt,name=creator,proto3" json:"creator,omitempty"`

@@ -159,6 +159,19 @@ func TestVMShowsHostsThatLeaveOutItsPort(t *testing.T) {
 	wantList(t, s.Shown(s.VM("web")).PortConflicts)
 }
 
+func TestHostPortIsNotClosedWhileAnotherEntryOpensIt(t *testing.T) {
+	s := equippedScene(t)
+	single := &logv1.PortRange{Port: 9100}
+	wide := &logv1.PortRange{Port: 9000, Count: 201}
+	udp := &logv1.PortRange{Port: 9100, Protocol: blixardv1.Protocol_PROTOCOL_UDP}
+	s.accept(&logv1.AllowHostPortsOp{Name: "default", Ports: []*logv1.PortRange{single, wide, udp}})
+
+	closing := &logv1.AllowHostPortsOp{Name: "default", Remove: true, Ports: []*logv1.PortRange{single}}
+	wantEqual(t, s.request(closing).GetError().GetCode(), codePrecondition)
+	closing.Ports = append(closing.Ports, wide)
+	s.accept(closing)
+}
+
 func TestHostPortsAreAllowedAndClosed(t *testing.T) {
 	s := equippedScene(t)
 	op := &logv1.AllowHostPortsOp{Name: "default", Ports: []*logv1.PortRange{{Port: 5432}, {Port: 5432, Count: 1}}}

@@ -146,11 +146,27 @@ func (tx *tx) deleteUser(op *logv1.DeleteUserOp) *logv1.Response {
 	if user == nil {
 		return refuse(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, text.UserNotFound, op.GetName())
 	}
+	if tx.hasRoleWithoutRecord(user) {
+		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.UserKeepsRole, user.Name)
+	}
 
 	tx.deleteRecord(userPrefix + user.Name)
 	tx.revokeTokensOf(user)
 	tx.addEvent(vocab.EventUserRemoved, "", "", text.UserRemoved.With(user.Name))
 	return userResponse(user)
+}
+
+// hasRoleWithoutRecord reports whether a local user would still have a role after its removal, which may even be a higher
+// one: the default on a server, or the role of all users of its node.
+func (s *State) hasRoleWithoutRecord(user *logv1.User) bool {
+	node := s.Node(user.NodeId)
+	if node == nil {
+		return false
+	}
+
+	allUsers := s.User(localPrefix + node.Name)
+	inheritsRole := allUsers.GetName() != user.Name && allUsers.GetRole() > logv1.Role_ROLE_NONE
+	return IsServer(node) || inheritsRole
 }
 
 // revokeTokensOf revokes the tokens with which a user could get lost rights back.

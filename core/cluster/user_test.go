@@ -74,7 +74,7 @@ func TestUserWhoIsNoLongerAdminLosesTokens(t *testing.T) {
 		{&logv1.SetRoleOp{Name: "node", Role: roleAdmin}, nil},
 		{&logv1.SetRoleOp{Name: "node", Role: roleEditor}, []int{0, 1}},
 		{&logv1.DeleteUserOp{Name: "node"}, []int{0, 1}},
-		{&logv1.DeleteUserOp{Name: "local/server"}, []int{3}},
+		{&logv1.SetRoleOp{Name: "local/server", Role: roleNone}, []int{3}},
 	} {
 		s := newScene(t)
 		s.newUser("node", roleAdmin) // the name is a prefix of the principals of nodes
@@ -102,4 +102,18 @@ func TestUsersAreLimited(t *testing.T) {
 	s.accept(&logv1.SetRoleOp{Name: "local/server/5", Role: roleViewer})
 	s.accept(&logv1.SetRoleOp{Name: "local/server/5", Role: roleEditor})
 	s.refuse(loginCmd("key", s.addToken("bob", userToken, "ann").Hash), codeExhausted, text.TooManyUsers, maxUsers)
+}
+
+func TestRemovalLeavesALocalUserNoRole(t *testing.T) {
+	s := newScene(t)
+	s.accept(&logv1.AddNodeOp{Name: "plain", Address: "plain:1", Key: "plain", Host: true, Level: Level})
+	for _, name := range []string{"local/server/1000", "local/plain", "local/plain/1000"} {
+		s.accept(&logv1.SetRoleOp{Name: name, Role: roleEditor})
+	}
+
+	for _, name := range []string{"local/server/1000", "local/server", "local/plain/1000"} {
+		wantEqual(t, s.request(&logv1.DeleteUserOp{Name: name}).GetError().GetCode(), codePrecondition)
+	}
+	s.accept(&logv1.DeleteUserOp{Name: "local/plain"})
+	s.accept(&logv1.DeleteUserOp{Name: "local/plain/1000"})
 }

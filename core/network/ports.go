@@ -449,18 +449,38 @@ func AllowHostPorts(old *logv1.ClusterNetwork, op *logv1.AllowHostPortsOp) (*log
 	network := logv1.Clone(old)
 	spec := network.Spec
 	for _, ports := range withDefaults(op.Ports) {
-		i := slices.IndexFunc(spec.HostPorts, func(allowed *logv1.PortRange) bool { return logv1.Equal(allowed, ports) })
-		isAllowed := i >= 0
+		isSame := func(allowed *logv1.PortRange) bool { return logv1.Equal(allowed, ports) }
+		isAllowed := slices.ContainsFunc(spec.HostPorts, isSame)
 		switch {
 		case op.Remove && !isAllowed:
 			return nil, text.FailedPrecondition("", text.HostPortNotAllowed, network.Name, vmspec.FormatPorts(ports))
 		case op.Remove:
-			spec.HostPorts = slices.Delete(spec.HostPorts, i, i+1)
+			spec.HostPorts = slices.DeleteFunc(spec.HostPorts, isSame) // a new network may list a range twice
 		case !isAllowed:
 			spec.HostPorts = append(spec.HostPorts, ports)
 		}
 	}
+
+	if op.Remove {
+		if err := checkClosed(network, withDefaults(op.Ports)); err != nil {
+			return nil, err
+		}
+	}
 	return network, vmspec.ValidateHostPorts("ports", spec.HostPorts)
+}
+
+// checkClosed returns an error if a remaining entry of a network opens all ports of a removed one. A narrower entry may
+// stay, because that is how a user reduces a range without a gap.
+func checkClosed(network *logv1.ClusterNetwork, removed []*logv1.PortRange) *logv1.Error {
+	for _, ports := range removed {
+		for _, open := range network.Spec.HostPorts {
+			contains := open.Port <= ports.Port && vmspec.LastPort(ports) <= vmspec.LastPort(open)
+			if contains && open.Protocol == ports.Protocol {
+				return text.FailedPrecondition("", text.HostPortStaysOpen, network.Name, vmspec.FormatPorts(ports), vmspec.FormatPorts(open))
+			}
+		}
+	}
+	return nil
 }
 
 // withDefaults returns copies of ranges in which equal ranges have equal fields.

@@ -16,6 +16,9 @@ var (
 	HostPortNotAllowed = define("HostPortNotAllowed",
 		"the network %[1]s has no entry for %[2]s",
 		"name the ports as 'blixard network get %[1]s' shows them")
+	HostPortStaysOpen = define("HostPortStaysOpen",
+		"%[2]s would stay open, because the network %[1]s also has the entry %[3]s",
+		"run 'blixard network allow %[1]s --remove %[2]s %[3]s', and then allow the ports that you still need")
 	HostPortsAllowed    = define("HostPortsAllowed", "the network %[1]s may connect to %[2]s of the hosts", "")
 	HostPortsClosed     = define("HostPortsClosed", "the network %[1]s may no longer connect to %[2]s of the hosts", "")
 	HostPortsUnfiltered = define("HostPortsUnfiltered",

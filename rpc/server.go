@@ -49,7 +49,7 @@ type Config struct {
 	// OnStream, if set, is called when a stream begins. The returned function is called when the stream ends.
 	OnStream func(procedure string) (ended func(err error))
 	// Sealer, if set, encrypts the values of secrets in place of the keyring. Now, if set, is the clock of the callers'
-	// budgets. Only the simulator sets them.
+	// budgets and tokens. Only the simulator and tests set them.
 	Sealer api.Sealer
 	Now    func() time.Time
 
@@ -97,11 +97,12 @@ func NewServer(cfg Config) *Server {
 
 	store := backend.Store{Node: cfg.Node}
 	changes := gate.NewSubmitter(store, cfg.GrantShare)
-	if cfg.Now != nil {
-		changes.Now = cfg.Now
-	}
 	stopping, stop := context.WithCancel(context.Background())
 	s := &Server{Gate: gate.New(store, cfg.TLS, cfg.Log), stop: stop}
+	if cfg.Now != nil {
+		changes.Now = cfg.Now
+		s.Gate.Now = cfg.Now
+	}
 	if cfg.TLS != nil {
 		cfg.TLS.VerifyNode = s.Gate.VerifyNode
 	}

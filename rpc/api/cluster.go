@@ -256,6 +256,9 @@ func (s clusterService) JoinCluster(ctx context.Context, req *blixardv1.JoinClus
 	if err := s.checkMayJoin(gate.CallerOf(ctx), j); err != nil {
 		return nil, err
 	}
+	if err := s.checkStillAdmin(ctx); err != nil {
+		return nil, err
+	}
 
 	invitation, err := mtls.ParseToken(req.Token)
 	if err != nil {
@@ -284,7 +287,25 @@ func (s clusterService) checkMayJoin(caller gate.Caller, j Joining) error {
 	return nil
 }
 
+// checkStillAdmin repeats the gate's decision for a call that replaces the node's state. The gate does not watch such
+// a call, so its caller could hold the content back until long after the loss of the role.
+func (s clusterService) checkStillAdmin(ctx context.Context) error {
+	caller := gate.CallerOf(ctx)
+	if caller.Owner || s.store.Identity().ClusterID == "" {
+		return nil
+	}
+	return s.store.Decide(ctx, func(view *cluster.State) *logv1.Error { return view.Allowed(caller.Credential, access.Administer) })
+}
+
 func (s clusterService) RejoinCluster(ctx context.Context, req *blixardv1.RejoinClusterRequest) (*blixardv1.Cluster, error) {
+	// The caller chooses the CA that the node trusts afterwards, and a remote admin does not own the machine.
+	if !gate.CallerOf(ctx).Local {
+		return nil, apierr.FailedPrecondition("a node can rejoin only at its Unix socket",
+			"run the command on that machine, with --context local and without --server")
+	}
+	if err := s.checkStillAdmin(ctx); err != nil {
+		return nil, err
+	}
 	if err := backend.CheckAddress("server", req.Server); err != nil {
 		return nil, err
 	}

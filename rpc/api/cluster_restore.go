@@ -59,6 +59,9 @@ func (s clusterService) RestoreCluster(
 		return true
 	})
 
+	if err := s.checkStillAdmin(ctx); err != nil {
+		return nil, err
+	}
 	if err := s.membership.Restore(ctx, state, caller.Credential.LocalUser); err != nil {
 		return nil, err
 	}

@@ -89,12 +89,19 @@ func (g *Gate) authorizeAtServer(ctx context.Context, caller Caller, path string
 		return caller, err
 	}
 
-	// A use depends on placements, and the recent state is only certain to have each change of rights.
 	decide := g.store.DecideRecent
-	if caller.use.Purpose != 0 {
+	switch {
+	case caller.wasAdmitted:
+		decide = g.decideLocally
+	case caller.use.Purpose != 0: // a use depends on placements, and the recent state is only certain to have each change of rights
 		decide = g.store.Decide
 	}
+
+	now := g.Now()
 	err := decide(ctx, func(view *cluster.State) *logv1.Error {
+		if refusal := view.CheckTokenEnd(caller.Credential, now.UnixNano()); refusal != nil {
+			return refusal
+		}
 		caller.Principal = view.Principal(caller.Credential)
 		return refusalOf(view, caller, path)
 	})
@@ -106,6 +113,16 @@ func (g *Gate) authorizeAtServer(ctx context.Context, caller Caller, path string
 		caller.Name = fmt.Sprintf("key/%.16s", caller.Credential.Key)
 	}
 	return caller, nil
+}
+
+// decideLocally decides about an open request. The local state has allowed that request before, so a refusal can't
+// come from a lag. Waiting for its confirmation would keep the request open for as long as the server has no quorum.
+func (g *Gate) decideLocally(ctx context.Context, ask func(*cluster.State) *logv1.Error) error {
+	view, err := g.store.State(ctx, staleRead)
+	if err != nil {
+		return err
+	}
+	return apierr.From(ask(view))
 }
 
 // checkNotRemoved returns an error if this server was removed. Its state gets no more revocations, so it

@@ -43,6 +43,8 @@ type Caller struct {
 	ticket string
 	// address is where the caller has reached this node.
 	address string
+	// wasAdmitted is set while the gate checks an open request again.
+	wasAdmitted bool
 }
 
 type callerKey struct{}

@@ -4,6 +4,8 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"sync"
+	"time"
 
 	"connectrpc.com/connect"
 
@@ -25,6 +27,8 @@ type Gate struct {
 	// SignTicket and VerifyTicket are those of package mtls. The simulator replaces them, because its keys are only names.
 	SignTicket   func(cluster string, generation uint64, ticket []byte) (string, error)
 	VerifyTicket func(signed, cluster string, generation uint64) (ticket []byte, signer string, ok bool)
+	// Now is the wall clock, by which tokens end.
+	Now func() time.Time
 
 	store backend.Store
 	tls   *mtls.TLS
@@ -32,11 +36,13 @@ type Gate struct {
 	// http calls other nodes.
 	http     *http.Client
 	warnings throttle
+	// open has each *openRequest.
+	open sync.Map
 }
 
 // New returns the gate of a node.
 func New(store backend.Store, tls *mtls.TLS, log *slog.Logger) *Gate {
-	g := &Gate{SignTicket: tls.SignTicket, VerifyTicket: mtls.VerifyTicket, store: store, tls: tls, log: log}
+	g := &Gate{SignTicket: tls.SignTicket, VerifyTicket: mtls.VerifyTicket, Now: time.Now, store: store, tls: tls, log: log}
 	g.http = &http.Client{Transport: g.Transport(client.Transport(tls)), CheckRedirect: refuseRedirect}
 	return g
 }

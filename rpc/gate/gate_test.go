@@ -313,3 +313,75 @@ func BenchmarkGate(b *testing.B) {
 		}
 	})
 }
+
+func TestOpenRequestEndsWithItsRightWithoutAQuorum(t *testing.T) {
+	t.Parallel()
+	n := &rpctest.Node{}
+	rpctest.StartCluster(t, rpctest.NewAuthority(t).NodeCert, n)
+	demotion := &logv1.SetRoleOp{Name: "local/" + n.Name, Role: logv1.Role_ROLE_NONE}
+
+	hasEnded := false
+	shell := http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		n.Lock()
+		n.Apply(&logv1.Command{Op: &logv1.Command_SetRole{SetRole: demotion}})
+		n.Down = true
+		n.Unlock()
+
+		select {
+		case <-r.Context().Done():
+			hasEnded = true
+		case <-time.After(30 * time.Second):
+		}
+	})
+	n.Server.Gate.Wrap(shell).ServeHTTP(httptest.NewRecorder(), localRequest(t, blixardv1connect.GuestServiceExecVMProcedure, ""))
+	if !hasEnded {
+		t.Error("the request has stayed open")
+	}
+}
+
+func TestRemoteAdminCannotMoveAServerToAnotherCluster(t *testing.T) {
+	t.Parallel()
+	n := &rpctest.Node{}
+	rpctest.StartCluster(t, rpctest.NewAuthority(t).NodeCert, n)
+	admin := rpctest.Dial(t, rpctest.LoginAs(t, n, "ann", blixardv1.Role_ROLE_ADMIN), n)
+
+	_, err := admin.API.Cluster.RejoinCluster(t.Context(), &blixardv1.RejoinClusterRequest{Server: "192.0.2.1:7946"})
+	if connect.CodeOf(err) != connect.CodeFailedPrecondition {
+		t.Errorf("the rejoin returns %v", err)
+	}
+}
+
+// The gate admits a request by its headers, and the caller sends the body after the loss of the role.
+func TestDemotedLocalAdminCannotFinishARejoin(t *testing.T) {
+	t.Parallel()
+	n := &rpctest.Node{}
+	rpctest.StartCluster(t, rpctest.NewAuthority(t).NodeCert, n)
+	demotion := &blixardv1.SetUserRoleRequest{Name: "local/" + n.Name + "/1000", Role: blixardv1.Role_ROLE_VIEWER}
+	demoteAndServe := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if _, err := rpctest.Dial(t, n.TLS, n).API.Access.SetUserRole(t.Context(), demotion); err != nil {
+			t.Error(err)
+		}
+		n.Server.Routes.ServeHTTP(w, r)
+	})
+
+	rejoin := func(handler http.Handler) int {
+		request := localRequest(t, blixardv1connect.ClusterServiceRejoinClusterProcedure, `{"server": "192.0.2.1:7946"}`)
+		response := httptest.NewRecorder()
+		n.Server.Gate.Wrap(handler).ServeHTTP(response, request)
+		return response.Code
+	}
+	if status := rejoin(n.Server.Routes); status != http.StatusOK {
+		t.Fatalf("an admin gets the status %d", status)
+	}
+	if status := rejoin(demoteAndServe); status != http.StatusForbidden {
+		t.Errorf("a former admin gets the status %d", status)
+	}
+}
+
+// localRequest returns a request of the user 1000 at the Unix socket.
+func localRequest(t *testing.T, path, body string) *http.Request {
+	ctx := gate.WithCaller(t.Context(), gate.Caller{Local: true, Credential: &logv1.Credential{LocalUser: "1000"}})
+	request := httptest.NewRequestWithContext(ctx, http.MethodPost, path, strings.NewReader(body))
+	request.Header.Set("Content-Type", "application/json")
+	return request
+}

@@ -3,6 +3,7 @@ package gate
 import (
 	"context"
 	"net/http"
+	"sync"
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -12,49 +13,74 @@ import (
 // recheckEvery is how often the right to an open request is checked again.
 const recheckEvery = 2 * time.Second
 
+// openRequest is a request whose handler runs.
+type openRequest struct {
+	gate   *Gate
+	ctx    context.Context
+	cancel context.CancelCauseFunc
+	w      http.ResponseWriter
+	r      *http.Request
+
+	// mu is held during a check, and guards the fields below.
+	mu     sync.Mutex
+	caller Caller
+	timer  *time.Timer
+}
+
 // watchRight returns a context that ends when the caller loses the right to its request, so that a stream does
 // not outlast the removal of its user. apierr.Cause returns the reason. The handler must call stop before it returns.
 func (g *Gate) watchRight(parent context.Context, w http.ResponseWriter, r *http.Request) (ctx context.Context, stop func()) {
 	path := r.URL.Path
-	if localProcedures[path] && IsPublic(path) { // these calls replace the state that has allowed them
+	if CallerOf(parent).Local && localProcedures[path] && IsPublic(path) { // these calls replace the state that has allowed them
 		return parent, func() {}
 	}
 
-	// Most requests end before the first check, so they need only a timer, and no goroutine.
 	ctx, cancel := context.WithCancelCause(parent)
-	watchEnded := make(chan struct{})
-	timer := time.AfterFunc(recheckEvery, func() {
-		defer close(watchEnded)
-		if denial := g.awaitDenial(ctx, CallerOf(parent), path); denial != nil {
-			cancel(denial)
-			interruptHandler(w, r)
-		}
-	})
+	request := &openRequest{gate: g, ctx: ctx, cancel: cancel, w: w, r: r, caller: CallerOf(parent)}
+	request.caller.wasAdmitted = true
 
-	// The watch must not use w after the handler has returned.
-	return ctx, func() {
-		cancel(nil)
-		if !timer.Stop() {
-			<-watchEnded
-		}
+	// Most requests end before the first check, so they need only a timer, and no goroutine.
+	request.mu.Lock()
+	defer request.mu.Unlock()
+	request.timer = time.AfterFunc(recheckEvery, request.check)
+	g.open.Store(request, nil)
+	return ctx, request.stop
+}
+
+// EndRevokedRequests checks each open request now, and ends those whose callers have lost their right.
+func (g *Gate) EndRevokedRequests() {
+	for request := range g.open.Range {
+		request.(*openRequest).check()
 	}
 }
 
-// awaitDenial checks the right of a caller again and again. The result is the denial, or nil when ctx ends.
-// Other errors leave the request open, because they are not a decision.
-func (g *Gate) awaitDenial(ctx context.Context, caller Caller, path string) error {
-	for {
-		if err := g.recheckRight(ctx, &caller, path); apierr.IsDenial(err) {
-			detail, _ := apierr.Refused(err)
-			return apierr.PermissionDenied("permission denied while the request was open: "+detail.Message, detail.Advice)
-		}
-
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-time.After(recheckEvery):
-		}
+// check ends the request after a denial. Other errors leave the request open, because they are not a decision.
+func (o *openRequest) check() {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if o.ctx.Err() != nil {
+		return
 	}
+
+	err := o.gate.recheckRight(o.ctx, &o.caller, o.r.URL.Path)
+	if !apierr.IsDenial(err) {
+		o.timer.Reset(recheckEvery)
+		return
+	}
+
+	detail, _ := apierr.Refused(err)
+	o.cancel(apierr.PermissionDenied("permission denied while the request was open: "+detail.Message, detail.Advice))
+	interruptHandler(o.w, o.r)
+}
+
+// stop ends the checks. It waits for a running one, which must not use w after the handler has returned.
+func (o *openRequest) stop() {
+	o.cancel(nil)
+	o.gate.open.Delete(o)
+
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.timer.Stop()
 }
 
 // interruptHandler ends the reads and writes of a handler, which may be blocked on its client and so not see

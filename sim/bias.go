@@ -420,7 +420,7 @@ func Intruders(c *Config) {
 	c.Mix.Intruders = true
 	c.Mix.Weights = map[string]int{
 		"Traitor": 4, "Evict": 1, "Replace": 2, "Join": 2, "Leave": 1,
-		"Isolate": 2, "Crash": 1, "Readdress": 1,
+		"Isolate": 2, "Crash": 1, "Readdress": 1, "WallJump": 2,
 	}
 }
 

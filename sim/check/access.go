@@ -74,7 +74,7 @@ func (ck *accessChecker) onEntry(w *env, entry []cluster.Change) {
 			}
 			if cmd := ck.commands[record.Key]; cmd != nil && record.Index == entry[i].Index {
 				w.checks["access"]++
-				ck.model.OnAnswer(w.before, cmd, record.Response)
+				ck.model.OnAnswer(w.before, cmd, record.Response, w.records.newestWallTime(w))
 			}
 		}
 	}

@@ -20,6 +20,7 @@ const (
 	WithinRights  = "no right is exceeded"
 	RightsGranted = "a right is not denied"
 	SpentOnce     = "an invitation admits one key"
+	EndsInTime    = "a token ends at the time that is shown, and no later than its creator"
 	OnlyMembers   = "what is removed or unknown does not act"
 	OnlyRestorer  = "only the restoring user acts before the review"
 	KeysUnknown   = "an evicted server does not get the new keys"
@@ -69,10 +70,10 @@ func (m *rightsModel) onRestore(backup newest.Records) {
 	}
 }
 
-// OnAnswer checks the answer to a command in the newest entry, and follows an accepted one.
-func (m *rightsModel) OnAnswer(before newest.Records, cmd *logv1.Command, resp *logv1.Response) {
+// OnAnswer checks the answer to a command in the newest entry, and follows an accepted one. wallTime is that of the entry.
+func (m *rightsModel) OnAnswer(before newest.Records, cmd *logv1.Command, resp *logv1.Response, wallTime int64) {
 	if cmd.Credential != nil && resp.Error.GetCode() != logv1.ErrorCode_ERROR_CODE_REQUEST_ID_EXPIRED {
-		m.check(before, cmd, resp.Error)
+		m.check(before, cmd, resp.Error, wallTime)
 	}
 	if resp.Error != nil {
 		return
@@ -80,15 +81,7 @@ func (m *rightsModel) OnAnswer(before newest.Records, cmd *logv1.Command, resp *
 
 	switch op := newest.OpOf(cmd).(type) {
 	case *logv1.CreateTokenOp:
-		m.tokens[op.Hash] = &logv1.Token{
-			Hash:     op.Hash,
-			Id:       resp.Revision,
-			Kind:     op.Kind,
-			Name:     op.Name,
-			Role:     op.Role,
-			Creator:  cmd.Principal,
-			Deadline: m.w.Newest.Meta.LoggedTime + op.LifetimeMs*nanosPerMs,
-		}
+		m.onNewToken(cmd, resp, wallTime)
 	case *logv1.DeleteTokenOp:
 		m.revoke(before, func(t *logv1.Token) bool { return t.Id == op.Id })
 	case *logv1.SetAuthorityOp:
@@ -107,6 +100,34 @@ func (m *rightsModel) OnAnswer(before newest.Records, cmd *logv1.Command, resp *
 		m.setUser(before, op.Name, m.users[op.Name].GetKey(), op.Role)
 	case *logv1.DeleteUserOp:
 		m.setUser(before, op.Name, "", noRole)
+	}
+}
+
+// onNewToken records a token, and checks both of its ends.
+func (m *rightsModel) onNewToken(cmd *logv1.Command, resp *logv1.Response, wallTime int64) {
+	op := cmd.GetCreateToken()
+	lifetime := op.LifetimeMs * nanosPerMs
+	deadline := m.w.Newest.Meta.LoggedTime + lifetime
+	end := wallTime + int64(lifetime)
+	if parent := m.token(cmd.Credential.GetToken()); parent != nil {
+		deadline = min(deadline, parent.Deadline)
+		end = min(end, nanos(parent.ExpireTime))
+	}
+
+	created := resp.GetToken()
+	if created.GetDeadline() != deadline || nanos(created.GetExpireTime()) != end {
+		m.w.FailRun(EndsInTime, "%v should end at the logged time %d, and at the wall time %d", created, deadline, end)
+	}
+
+	m.tokens[op.Hash] = &logv1.Token{
+		Hash:       op.Hash,
+		Id:         resp.Revision,
+		Kind:       op.Kind,
+		Name:       op.Name,
+		Role:       op.Role,
+		Creator:    cmd.Principal,
+		Deadline:   deadline,
+		ExpireTime: created.GetExpireTime(),
 	}
 }
 
@@ -205,13 +226,20 @@ var invitationFor = map[string]logv1.TokenKind{
 }
 
 // check compares the answer to a command with the rights of its credential.
-func (m *rightsModel) check(before newest.Records, cmd *logv1.Command, err *logv1.Error) {
+func (m *rightsModel) check(before newest.Records, cmd *logv1.Command, err *logv1.Error, wallTime int64) {
 	credential := cmd.Credential
 	op := client.OpName(cmd)
 
 	if m.awaitsReview && !isRestorer(before, credential) {
 		if err.GetCode() != logv1.ErrorCode_ERROR_CODE_UNAUTHENTICATED {
 			m.w.FailRun(OnlyRestorer, "%s is not rejected as unauthenticated: %v", op, cmd)
+		}
+		return
+	}
+
+	if token := m.token(credential.Token); token != nil && wallTime > nanos(token.ExpireTime) {
+		if !isDenial(err) {
+			m.w.FailRun(EndsInTime, "%s is allowed at the wall time %d with %v", op, wallTime, token)
 		}
 		return
 	}
@@ -243,7 +271,7 @@ func isRestorer(before newest.Records, credential *logv1.Credential) bool {
 
 func isDenial(err *logv1.Error) bool {
 	return isOneOf(err.GetReason(),
-		text.CallerUnknown.Name, text.TokenInvalid.Name, text.RoleTooLow.Name, text.NodesOnly.Name, text.AccessUnreviewed.Name)
+		text.CallerUnknown.Name, text.TokenInvalid.Name, text.TokenExpired.Name, text.RoleTooLow.Name, text.NodesOnly.Name, text.AccessUnreviewed.Name)
 }
 
 // checkRole compares the answer to a command with the role of its caller, which is noRole for a stranger.

@@ -2,6 +2,7 @@ package check
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 
 	"google.golang.org/protobuf/reflect/protoreflect"
@@ -27,7 +28,7 @@ var methodRoles = func() map[protoreflect.Name]logv1.Role {
 			CreateVolume UpdateVolume RecoverVolume VerifyVolume RepairVolume DeleteVolume
 			ReadDisk WriteVolume AdoptOrphanedDisk DeleteOrphanedDisk
 			ExecVM SignalVM ListVMProcesses CopyToVM CopyFromVM WriteVMConsole`,
-		adminRole: "ListTokens ListUsers BackupCluster GetRestore PlanRecovery",
+		adminRole: "ListTokens ListUsers BackupCluster GetRestore PlanRecovery VerifyRevocations",
 	}
 
 	roles := map[protoreflect.Name]logv1.Role{}
@@ -46,6 +47,10 @@ func principalOf(call *frontend.Call) cluster.Principal {
 
 // mayCall reports whether the state that the gate has read allows a call.
 func mayCall(call *frontend.Call) bool {
+	if hasTokenEnded(call) {
+		return false
+	}
+
 	caller := principalOf(call)
 	switch call.Request.(type) {
 	case *blixardv1.LoginRequest:
@@ -78,6 +83,15 @@ func mayCall(call *frontend.Call) bool {
 		return caller.Role >= logv1.Role_ROLE_VIEWER
 	}
 	return caller.Role == adminRole
+}
+
+// hasTokenEnded reports whether only the server's wall clock has passed the end of the caller's token.
+func hasTokenEnded(call *frontend.Call) bool {
+	state := call.Gate.State
+	return slices.ContainsFunc(state.Tokens(), func(token *logv1.Token) bool {
+		isInUse := token.Hash == call.Credential.Token && token.Deadline >= state.Meta().LoggedTime
+		return isInUse && nanos(token.ExpireTime) < call.WallTime
+	})
 }
 
 // checkAdmission checks that the gate admits a call exactly if its caller has the role.

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
+	"time"
 
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
@@ -16,6 +17,7 @@ import (
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/client/public"
 	"github.com/blixard/blixard/sim/seed/chance"
+	"github.com/blixard/blixard/sim/seed/clock"
 	"github.com/blixard/blixard/sim/world"
 	"github.com/blixard/blixard/sim/world/frontend"
 	"github.com/blixard/blixard/sim/world/newest"
@@ -83,7 +85,12 @@ func (t *apiTrial) drawCaller() {
 	default:
 		role := chance.Pick(r, logv1.Role_ROLE_VIEWER, logv1.Role_ROLE_OPERATOR, logv1.Role_ROLE_EDITOR)
 		token := &logv1.CreateTokenOp{Hash: "trial", Name: "trial", Kind: apiToken, Role: role, LifetimeMs: 60_000}
-		t.node.Ask(core.Request{Command: client.NewOperation(token).Command})
+		create := client.NewOperation(token).Command
+		create.WallTime = clock.Epoch + t.Now
+		if r.IntN(20) == 0 { // the cluster has been off since then
+			create.WallTime -= int64(time.Hour)
+		}
+		t.node.Ask(core.Request{Command: create})
 		t.caller.Credential = &logv1.Credential{Token: token.Hash}
 	}
 

@@ -30,6 +30,7 @@ type env struct {
 	// observing is the number of checkers that are handling an event.
 	observing int
 
+	records     *recordsAudit
 	access      accessChecker
 	backups     backupsChecker
 	requests    requestsChecker

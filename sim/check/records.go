@@ -30,7 +30,7 @@ type recordsEntry struct {
 
 // recordsAudit compares each changed record with the log entry that has changed it.
 type recordsAudit struct {
-	log    map[uint64][][]byte       // the durable versions of each entry that is not applied yet
+	log    map[uint64][][]byte       // the durable versions of the newest applied entry, and of each later one
 	stored map[string]cluster.Change // the last change of each key, with its encoding at that time
 	// checksAll is set if unchanged records may have become wrong, because a node was renamed or deleted.
 	checksAll bool
@@ -38,6 +38,7 @@ type recordsAudit struct {
 
 func (w *env) subscribeRecords() {
 	a := &recordsAudit{log: map[uint64][][]byte{}, stored: map[string]cluster.Change{}}
+	w.records = a
 	on(w, func(world.ClusterLost) {
 		clear(a.log)
 		clear(a.stored)
@@ -62,7 +63,7 @@ func (a *recordsAudit) onEntry(w *env, changes []cluster.Change) {
 	if !entry.decode(a.log[latest.Index]) {
 		w.FailRun(FollowsEntry, "index %d: no disk has the entry with the applied term %d", latest.Index, latest.Meta.AppliedTerm)
 	}
-	delete(a.log, latest.Index)
+	delete(a.log, latest.Index-1)
 
 	var changed []proto.Message
 	for i, change := range changes {
@@ -95,6 +96,13 @@ func (a *recordsAudit) onEntry(w *env, changes []cluster.Change) {
 	if entry.wrong != "" {
 		w.FailRun(FollowsEntry, "index %d: %s differs from the report %v", latest.Index, entry.wrong, entry.cmd.GetHostReport())
 	}
+}
+
+// newestWallTime returns the wall time that the leader has stamped on the newest applied entry.
+func (a *recordsAudit) newestWallTime(w *env) int64 {
+	entry := &recordsEntry{meta: w.Newest.Meta}
+	entry.decode(a.log[w.Newest.Index]) // onEntry reports a missing entry
+	return entry.cmd.GetWallTime()
 }
 
 // replaceStored checks that the previous version of a record still has its encoding, and keeps the new version.

@@ -109,6 +109,8 @@ func (o *Operator) joinWith(name, invitation string) {
 			o.RemoveNode(name, untilRemoved, func(bool) { o.RunAfter(time.Second, o.JoinFresh) })
 		case op.Error.Reason == text.TokenInvalid.Name: // new keys or an eviction have revoked the invitation
 			o.RunAfter(time.Second, func() { o.JoinAs(name) })
+		case op.Error.Reason == text.TokenExpired.Name: // the clock of the leader has jumped
+			o.RunAfter(time.Second, func() { o.JoinAs(name) })
 		case op.Error.Reason == text.FloatingOfMachine.Name:
 			m.IsRenumbered = true
 			o.RunAfter(time.Second, o.JoinFresh)

@@ -6,6 +6,7 @@ import (
 
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/copies"
+	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/seed/chance"
 	"github.com/blixard/blixard/sim/world"
@@ -57,7 +58,7 @@ func (o *Operator) readmitWith(invitation string) {
 
 	o.RunOp(&Operation{Verb: Readmit, Name: m.NodeName, Machine: m, invitation: invitation}, func(op *Operation) {
 		switch {
-		case op.Unknown:
+		case op.Unknown, op.Error.GetReason() == text.TokenExpired.Name:
 			o.RunAfter(time.Second, o.requestReadmission)
 		case op.Error != nil:
 			m.Reinstall()

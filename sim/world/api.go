@@ -8,6 +8,7 @@ import (
 
 	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/sim/seed/clock"
 	"github.com/blixard/blixard/sim/world/frontend"
 )
 
@@ -46,7 +47,7 @@ func (w *World) TrialAPI() *frontend.Server {
 }
 
 func (w *World) newAPI() *frontend.Server {
-	return frontend.NewServer(func() time.Time { return time.Unix(0, w.Now) })
+	return frontend.NewServer(func() time.Time { return time.Unix(0, clock.Epoch+w.Now) })
 }
 
 // Moment returns the daemon's node as it is now, with its own state as the current one. It is valid until the next step.

@@ -42,6 +42,7 @@ func (p *prediction) clusterOp(op proto.Message) {
 		p.must(text.UserNotFound, !hasRecord && !p.isLocalUser(op.Name))
 	case *logv1.DeleteUserOp:
 		p.must(text.UserNotFound, newest.Named[*logv1.User](p.Records, op.Name) == nil)
+		p.must(text.UserKeepsRole, p.keepsRole(op.Name))
 	case *logv1.SetAuthorityOp:
 		a := newest.Named[*logv1.Authority](p.Records, "")
 		p.must(text.KeysChanged, op.Authority.Revision != a.GetRevision())
@@ -116,4 +117,11 @@ func (p *prediction) settings(requested *logv1.Settings) {
 		return 1000*node.Host.GetAllocated().GetVcpus() > overcommitMilli*node.Host.GetFacts().GetCapacity().GetVcpus()
 	}
 	p.must(text.OvercommitTooLow, overcommitMilli < old.VcpuOvercommitMilli && p.anyNode(isOverbooked))
+}
+
+// keepsRole reports whether a user is a local one of a server, or of a node whose local users all have a role.
+func (p *prediction) keepsRole(name string) bool {
+	nodeID := newest.Named[*logv1.User](p.Records, name).GetNodeId()
+	isGroupWithRole := func(u *logv1.User) bool { return strings.HasPrefix(name, u.Name+"/") && u.Role > logv1.Role_ROLE_NONE }
+	return nodeID != 0 && (p.Node(nodeID).GetServer() != 0 || newest.Any(p.Records, isGroupWithRole))
 }

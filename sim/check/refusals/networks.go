@@ -72,6 +72,17 @@ func (p *prediction) allowHostPorts(op *logv1.AllowHostPortsOp) {
 	}
 	p.must(text.HostPortNotAllowed, op.Remove && slices.ContainsFunc(op.Ports, isNotAllowed))
 	p.must(text.PortIsPublished, !op.Remove && slices.ContainsFunc(op.Ports, p.isPublished))
+
+	staysOpen := func(requested *logv1.PortRange) bool {
+		closed := portsOf(requested)
+		return slices.ContainsFunc(spec.GetHostPorts(), func(entry *logv1.PortRange) bool {
+			open := portsOf(entry)
+			isRemoved := slices.ContainsFunc(op.Ports, func(r *logv1.PortRange) bool { return portsOf(r) == open })
+			contains := open.isUDP == closed.isUDP && open.has(closed.first) && open.has(closed.end-1)
+			return contains && !isRemoved
+		})
+	}
+	p.must(text.HostPortStaysOpen, op.Remove && slices.ContainsFunc(op.Ports, staysOpen))
 }
 
 func (p *prediction) floatingAddress(address string) *logv1.FloatingAddress {

@@ -44,8 +44,9 @@ type Call struct {
 	// Meant is the command that Request stands for, or nil for a read.
 	Meant *logv1.Command
 
-	// Status is that of the server when the call arrived.
+	// Status and WallTime are those of the server when the call arrived.
 	Status     core.Status
+	WallTime   int64
 	IsAdmitted bool
 	// Gate and Handler are what these have read from the node.
 	Gate, Handler Reads
@@ -103,6 +104,7 @@ func (s *Server) Admit(node Node, call *Call) {
 func (s *Server) admit(node Node, call *Call, r *http.Request) (gate.Caller, error) {
 	*s.node = recorder{node: node, call: call}
 	call.Status = node.Status()
+	call.WallTime = s.server.Gate.Now().UnixNano()
 	call.IsAdmitted = false
 
 	proven := gate.Caller{Credential: call.Credential, Local: call.IsLocal, Owner: call.IsLocal && call.Credential.Owner}

@@ -2,6 +2,7 @@ package core
 
 import (
 	"cmp"
+	"crypto/sha256"
 	"maps"
 	"slices"
 
@@ -377,11 +378,13 @@ func (l *leader) grantLeases(view *hostView, node *logv1.Node, sync *logv1.Sync)
 		from = 0
 	}
 
+	caHash := sha256.Sum256(l.state.Authority().GetCertificate())
 	grant := &logv1.Grant{
 		Granted:          true,
 		Epoch:            host.Epoch,
 		Term:             l.term,
 		LoggedTime:       l.loggedTime(),
+		CaHash:           caHash[:],
 		From:             from,
 		Sequence:         host.Sequence,
 		VolumeSequence:   host.VolumeSequence,

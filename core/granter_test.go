@@ -1,6 +1,7 @@
 package core
 
 import (
+	"crypto/sha256"
 	"fmt"
 	"slices"
 	"strings"
@@ -107,8 +108,10 @@ func TestGrantHasWhatTheHostLacks(t *testing.T) {
 			m.SnapshotRevision = 120
 			m.VolumeRevision = 110
 		})
+		caHash := sha256.Sum256(state.Authority().GetCertificate())
 		want := &logv1.Grant{
 			Granted: true, Epoch: rigEpoch, Sequence: 40, From: 160, To: 160, PrepareRevision: 130, SnapshotRevision: 120, Term: leaderTerm, LoggedTime: 78 * second,
+			CaHash: caHash[:],
 		}
 		lacks(m, want)
 		r.expect(r.with(hasOrders).lead().wait(second).answerTo(m), want)

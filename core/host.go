@@ -57,6 +57,7 @@ type host struct {
 	grantedSyncAt int64             // send time of the newest Sync that was granted
 	lastGrantAt   int64             // when the last Grant arrived
 	grantedTime   access.LeaderTime // in the answer to that Sync
+	grantedCAHash []byte            // in the same answer
 	leaderHint    uint64            // id of the presumed leader, or 0
 	lastRenewalTo uint64            // id of the server that got the last renewal
 	serverCursor  int               // round-robin position in the search for a leader

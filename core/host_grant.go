@@ -105,6 +105,7 @@ func (h *host) acceptGrant(grant *logv1.Grant, sentAt int64) {
 	if sentAt >= h.grantedSyncAt {
 		h.grantedSyncAt = sentAt
 		h.grantedTime = access.LeaderTime{Term: grant.Term, Logged: grant.LoggedTime}
+		h.grantedCAHash = grant.CaHash
 		h.takeQuorumStops(grant)
 	}
 

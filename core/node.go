@@ -24,7 +24,7 @@ const (
 type Time struct {
 	// Boot is Clock.Now: BOOTTIME in nanoseconds. All decisions use this clock.
 	Boot int64
-	// Wall is Clock.Wall: Unix nanoseconds, only for display.
+	// Wall is Clock.Wall: Unix nanoseconds, for display and for the end of tokens.
 	Wall int64
 }
 
@@ -436,12 +436,16 @@ type Status struct {
 	Removed bool
 	// Promoted is true if the cluster has made this host a server. The daemon must then join as one.
 	Promoted bool
+	// CAHash names the CA in the last Grant of a node that is only a host. It must not be modified.
+	CAHash []byte
 	// Behind is set by a daemon that can't run its node because of ErrBehind, or of a newer generation. Only Identity is valid then.
 	Behind error
-	// The next four fields are set only on hosts.
+	// The next five fields are set only on hosts.
 	Epoch   uint64
 	Granted bool   // the short lease is valid
 	Refusal string // why the last Sync was refused, if that was recent
+	// RoutedRevision is the revision of the network table that the router has applied.
+	RoutedRevision uint64
 	// Suspensions lists the live instances that are suspended, or were. It must not be modified.
 	Suspensions []InstanceSuspension
 
@@ -503,6 +507,7 @@ func (h *host) fillStatus(status *Status) {
 	status.Epoch = h.epoch
 	status.Suspensions = h.suspensions
 	status.Removed = status.Removed || h.removed
+	status.RoutedRevision = h.network.routedRevision
 	isAnswerRecent := h.now.Boot-h.lastAnswerAt < 3*refusedRetryInterval
 	if isAnswerRecent {
 		status.Refusal = h.refusal
@@ -516,6 +521,7 @@ func (h *host) fillStatus(status *Status) {
 		status.Leader = h.leaderHint
 		status.Quorum = status.Granted
 		status.Promoted = h.promoted
+		status.CAHash = h.grantedCAHash
 		status.LeaderTime = h.grantedTime
 		status.LeaderTime.Age = uint64(h.now.Boot - h.grantedSyncAt)
 		status.LeaderAskedAt = h.grantedSyncAt

@@ -61,7 +61,7 @@ func (s *Server) routes(stopping context.Context, cfg Config, store backend.Stor
 	mux.Handle(grpcreflect.NewHandlerV1Alpha(reflector))
 
 	// The calls of other nodes.
-	members := hostapi.NewMemberService(store, changes, s.Gate, cfg.TLS)
+	members := hostapi.NewMemberService(store, changes, s.Gate, cfg.TLS, s.Keys)
 	mux.Handle(logv1connect.NewMemberServiceHandler(members, opts))
 	mux.Handle(hostapi.NewHandler(s.Hosts, s.Keys, base))
 	mux.Handle(gate.MigrationPath, hostapi.TransferHandler{Store: store, Migrations: cfg.Host.Migrations, Stopping: stopping, Log: cfg.Log})

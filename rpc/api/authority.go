@@ -48,6 +48,11 @@ func (s accessService) ReplaceAuthority(ctx context.Context, req *blixardv1.Repl
 	return out, nil
 }
 
+func (s accessService) VerifyRevocations(ctx context.Context, req *blixardv1.VerifyRevocationsRequest) (*blixardv1.VerifyRevocationsResponse, error) {
+	unconfirmed, err := s.keys.VerifyRevocations(ctx, req)
+	return &blixardv1.VerifyRevocationsResponse{Unconfirmed: unconfirmed}, err
+}
+
 func describeAuthority(view *cluster.State) (*blixardv1.Authority, error) {
 	ca := gate.AuthorityOf(view)
 	certificate, err := x509.ParseCertificate(ca.Certificate)

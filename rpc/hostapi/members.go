@@ -21,11 +21,12 @@ type memberService struct {
 	changes *gate.Submitter
 	gate    *gate.Gate
 	tls     *mtls.TLS
+	keys    *Keys
 }
 
 // NewMemberService returns the service that admits nodes, and issues their certificates and tickets.
-func NewMemberService(store backend.Store, changes *gate.Submitter, g *gate.Gate, tls *mtls.TLS) logv1connect.MemberServiceHandler {
-	return memberService{store, changes, g, tls}
+func NewMemberService(store backend.Store, changes *gate.Submitter, g *gate.Gate, tls *mtls.TLS, keys *Keys) logv1connect.MemberServiceHandler {
+	return memberService{store, changes, g, tls, keys}
 }
 
 func (s memberService) AddMember(ctx context.Context, req *logv1.AddMemberRequest) (*logv1.AddMemberResponse, error) {
@@ -85,6 +86,10 @@ func (s memberService) admissionResponse(ctx context.Context, node *logv1.Node) 
 }
 
 func (s memberService) RenewCertificate(ctx context.Context, _ *logv1.RenewCertificateRequest) (*logv1.RenewCertificateResponse, error) {
+	// Before a host takes a new CA, it compares the certificates of the servers, and ignores those with the old one
+	// for a while. So the leader must have the new one first, or the host would drop its Grants.
+	_ = s.keys.Renew(ctx) // after a failure, the daemon tries again, and logs an error
+
 	// The subject comes from the state, so a host can't ask for the certificate of a server.
 	subject := gate.NodeSubject(s.store.Identity(), gate.CallerOf(ctx).Node)
 	certificates, err := gate.Certify(ctx, s.store, subject)

@@ -4,6 +4,7 @@ import (
 	"crypto/rand"
 	"crypto/x509"
 	"crypto/x509/pkix"
+	"slices"
 	"strconv"
 )
 
@@ -44,4 +45,15 @@ func (t *TLS) IsSuperseded(proof []byte, cluster string, generation uint64) bool
 
 	ca := t.CA()
 	return ca != nil && statement.CheckSignatureFrom(ca) == nil
+}
+
+// HasMissedNewCA reports whether one of a node's stored servers shows that their generation has replaced the node's CA.
+// The call may block for a second.
+//
+// A server of a later generation does not count, because a restored cluster may replace the CA that has signed its proof.
+func (t *TLS) HasMissedNewCA(stored []Contact, generation uint64) bool {
+	own := t.Fingerprint()
+	return slices.ContainsFunc(t.survey(stored), func(a answer) bool {
+		return SubjectOf(a.certificate).Generation == generation && retires(a.certificate, own)
+	})
 }

@@ -2,6 +2,9 @@ package mtls
 
 import (
 	"crypto/x509"
+	"errors"
+	"os"
+	"path/filepath"
 	"testing"
 	"time"
 )
@@ -28,5 +31,46 @@ func TestOnlyTheCAProvesANewerGeneration(t *testing.T) {
 		if node.IsSuperseded(proof, "c", 5) {
 			t.Errorf("%s is accepted", name)
 		}
+	}
+}
+
+func TestStoredServerShowsThatANodeHasMissedANewCA(t *testing.T) {
+	old := must(NewAuthority("", time.Now()))
+	next := successor(old)
+	host := issued(t, old, Subject{Kind: Host, Generation: 5}, time.Now())
+	for _, test := range []struct {
+		name       string
+		ca         Authority
+		generation uint64
+		want       bool
+	}{
+		{"the same CA", old, 5, false},
+		{"a new CA", next, 5, true},
+		{"a new CA of the restored cluster", next, 6, false},
+	} {
+		server := issued(t, test.ca, Subject{Kind: Server, Generation: test.generation}, time.Now())
+		stored := []Contact{{Address: serve(t, server), Key: server.Key()}}
+		if got := host.HasMissedNewCA(stored, 5); got != test.want {
+			t.Errorf("%s: got %t", test.name, got)
+		}
+	}
+}
+
+func TestCAThatIsOnlyInMemoryIsNotStored(t *testing.T) {
+	old := must(NewAuthority("", time.Now()))
+	next := successor(old)
+	host := issued(t, old, Subject{Kind: Host}, time.Now())
+	certificates := must(next.Issue(Subject{Kind: Host}, host.Certificate().PublicKey, time.Now()))
+
+	// A directory in the place of the file makes the write fail.
+	file := filepath.Join(host.dir, certificateFile)
+	if err := errors.Join(os.Remove(file), os.Mkdir(file, 0o700)); err != nil {
+		t.Fatal(err)
+	}
+	if host.Install(certificates) == nil || host.HasStoredCA(next.Fingerprint()) {
+		t.Error("the CA counts as stored after a failed write")
+	}
+	if err := errors.Join(os.Remove(file), host.Install(certificates)); err != nil || !host.HasStoredCA(next.Fingerprint()) {
+		t.Errorf("the CA is not stored by the next attempt: %v", err)
 	}
 }

@@ -41,6 +41,7 @@ func Open(dir string) (*TLS, error) {
 		return nil, fmt.Errorf("read the credentials in %s: %w", dir, err)
 	}
 	t.pair.Store(&pair)
+	t.storedPair.Store(&pair)
 
 	endorsements, err := os.ReadFile(filepath.Join(dir, endorsementsFile))
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
@@ -69,6 +70,7 @@ func (t *TLS) Install(certificates []byte) error {
 	if err := t.writeFile(certificateFile, certificates); err != nil {
 		return fmt.Errorf("store the new certificate: %w", err)
 	}
+	t.storedPair.Store(&pair)
 
 	// The credentials now trust the CA of this certificate, so the notice of an earlier one no longer applies.
 	t.replaced.Store(false)
@@ -96,6 +98,11 @@ func (t *TLS) CA() *x509.Certificate {
 	}
 	ca, _ := x509.ParseCertificate(chain[1]) // nil after an error
 	return ca
+}
+
+// HasStoredCA reports whether the credentials trust the CA with a fingerprint, and would do so after a restart.
+func (t *TLS) HasStoredCA(fingerprint string) bool {
+	return t.Fingerprint() == fingerprint && t.pair.Load() == t.storedPair.Load()
 }
 
 // NeedsRenewal reports whether the certificate has another subject, is not valid yet, or has

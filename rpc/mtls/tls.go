@@ -27,6 +27,7 @@ type TLS struct {
 
 	dir          string // of Open
 	pair         atomic.Pointer[tls.Certificate]
+	storedPair   atomic.Pointer[tls.Certificate] // the last pair that has reached the disk
 	endorsements atomic.Pointer[string]
 	roots        *x509.CertPool // of LoadTLS
 	token        *Token

@@ -98,7 +98,7 @@ type rootCmd struct {
 	Contexts cluster.ContextCmd `cmd:"" name:"context" group:"Access:" help:"Choose between the clusters that you have logged in to."`
 	User     cluster.UserCmd    `cmd:"" group:"Access:" help:"Invite users, and manage their roles."`
 	Token    cluster.TokenCmd   `cmd:"" group:"Access:" help:"Manage API tokens and open invitations."`
-	Auth     cluster.AuthCmd    `cmd:"" group:"Access:" help:"Check your rights."`
+	Auth     cluster.AuthCmd    `cmd:"" group:"Access:" help:"Check your rights, and revocations."`
 
 	Completion completionCmd `cmd:"" group:"This program:" help:"Print shell completion code for bash, zsh or fish."`
 	Schema     schemaCmd     `cmd:"" group:"This program:" help:"Print the JSON schema of spec files, for editors."`

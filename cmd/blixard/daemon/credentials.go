@@ -1,8 +1,8 @@
 package daemon
 
 import (
-	"bytes"
 	"context"
+	"encoding/hex"
 	"errors"
 	"fmt"
 	"os"
@@ -118,9 +118,7 @@ func (d *daemon) renewWithOwnCA(ctx context.Context, id core.Identity) error {
 
 	ca := gate.AuthorityOf(view)
 	subject := gate.NodeSubject(id, node)
-	issuer := d.tls.CA()
-	hasCurrentCA := issuer != nil && bytes.Equal(issuer.Raw, ca.Certificate)
-	if hasCurrentCA && !d.tls.NeedsRenewal(subject, time.Now()) {
+	if d.tls.HasStoredCA(ca.Fingerprint()) && !d.tls.NeedsRenewal(subject, time.Now()) {
 		return nil
 	}
 
@@ -131,42 +129,38 @@ func (d *daemon) renewWithOwnCA(ctx context.Context, id core.Identity) error {
 	return d.tls.Install(certificates)
 }
 
-// How often a host asks a server for a certificate.
 const (
-	askRoutinely = time.Hour // the CA may have changed
-	askWhenDue   = time.Minute
-	askForNewCA  = 15 * time.Second
+	// askWhenDue and askForNewCA are the pauses between a host's attempts to get a certificate.
+	askWhenDue  = time.Minute
+	askForNewCA = 3 * time.Second
+	// askTimeout bounds one attempt.
+	askTimeout = 10 * time.Second
 )
 
-// newCAWindow is how long after a change of the servers a host expects a new CA, which follows an eviction.
-const newCAWindow = 2 * time.Minute
-
-// askInterval returns the time between a host's requests for a certificate.
-func (d *daemon) askInterval(isDue bool) time.Duration {
-	serversChanged := time.Unix(d.serversChanged.Load(), 0)
-	switch {
-	case time.Since(serversChanged) < newCAWindow:
-		return askForNewCA
-	case isDue:
-		return askWhenDue
-	}
-	return askRoutinely
-}
-
-// renewAtServer renews the certificate of a host if it is due, or if the cluster has another CA.
+// renewAtServer renews the certificate of a host if it is due, or if the last Grant names another CA.
 func (d *daemon) renewAtServer(ctx context.Context, status core.Status) error {
 	// A host without a lease may be of an earlier generation, and its certificate must continue to state that.
 	if !status.Granted {
 		return nil
 	}
 
-	isDue := d.tls.NeedsRenewal(mtls.SubjectOf(d.tls.Certificate()), time.Now())
-	interval := d.askInterval(isDue)
-	if time.Since(d.askedForCertificate) < interval {
+	ca := hex.EncodeToString(status.CAHash)
+	var pause time.Duration
+	switch {
+	case !d.tls.HasStoredCA(ca):
+		pause = askForNewCA
+	case d.tls.NeedsRenewal(mtls.SubjectOf(d.tls.Certificate()), time.Now()):
+		pause = askWhenDue
+	default:
+		return nil
+	}
+	if time.Since(d.askedForCertificate) < pause {
 		return nil
 	}
 	d.askedForCertificate = time.Now()
 
+	ctx, cancel := context.WithTimeout(ctx, askTimeout)
+	defer cancel()
 	servers := client.Dial(backend.ServerAddresses(status), d.tls)
 	defer servers.Close()
 	response, err := memberService(servers).RenewCertificate(ctx, &logv1.RenewCertificateRequest{})
@@ -174,14 +168,12 @@ func (d *daemon) renewAtServer(ctx context.Context, status core.Status) error {
 		return err
 	}
 
-	ca := mtls.FingerprintOf(response.Certificates)
-	isNewCA := ca != d.tls.Fingerprint()
-	if !isNewCA && !isDue {
-		return nil
+	if mtls.FingerprintOf(response.Certificates) != ca {
+		return errors.New("a server has issued a certificate of another CA than the leader's")
 	}
-	if isNewCA && !d.guard.AcceptsCA(ca, contactsOf(status.Servers)) {
-		// The request is backdated, so that the next one follows after askForNewCA.
-		d.askedForCertificate = time.Now().Add(askForNewCA - interval)
+
+	// The Grant may be from an evicted server, so it is not enough for a new CA.
+	if ca != d.tls.Fingerprint() && !d.guard.AcceptsCA(ca, contactsOf(status.Servers)) {
 		return errors.New("a server has another CA, and most servers do not confirm it")
 	}
 	return d.tls.Install(response.Certificates)

@@ -58,8 +58,6 @@ type daemon struct {
 
 	renewing            sync.Mutex // serializes the renewals of the certificate
 	askedForCertificate time.Time  // when a host last asked a server for one; guarded by renewing
-	// serversChanged is when a host last got other servers, in Unix seconds.
-	serversChanged atomic.Int64
 
 	metrics *metrics
 
@@ -223,7 +221,7 @@ func (d *daemon) resumeNode(id core.Identity, image core.Image, in *loop.Inbox) 
 
 	d.lifecycleMu.Lock() // handleLoopError must wait until the node is stored in d.live
 	if restoredServer != "" {
-		d.showSuperseded(id, rejoinAdvice(restoredServer))
+		d.showSuperseded(id, d.rejoinAdvice(restoredServer))
 		go d.supersedeAndUnlock(id, restoredServer) // the last daemon may have ended before the guests
 		return nil
 	}

@@ -2,7 +2,6 @@ package daemon
 
 import (
 	"slices"
-	"time"
 
 	"github.com/blixard/blixard/core"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -107,7 +106,7 @@ func serverListOf(message core.Receive) *[]*logv1.Node {
 }
 
 // screenServerList reports whether a host may replace its stored servers with the received ones. If the two
-// differ, it also logs a refusal, or records the time of the change.
+// differ, it also logs a refusal.
 func (d *daemon) screenServerList(received, stored []*logv1.Node) bool {
 	isChange := !slices.EqualFunc(received, stored, func(a, b *logv1.Node) bool { return a.Key == b.Key })
 
@@ -124,10 +123,6 @@ func (d *daemon) screenServerList(received, stored []*logv1.Node) bool {
 			d.guard.WarnOfList()
 		}
 		return false
-	}
-
-	if isChange {
-		d.serversChanged.Store(time.Now().Unix())
 	}
 	return true
 }

@@ -59,13 +59,22 @@ func (d *daemon) supersededBy(id core.Identity) (server string, err error) {
 
 // TakeProof reports whether proof shows a newer generation of this node's cluster, and then begins to end its VMs.
 func (d *daemon) TakeProof(proof []byte, server string) bool {
-	id := d.Status().Identity
+	isLive := d.live.Load() != nil // before the status, which has the servers only then
+	status := d.Status()
+	id := status.Identity
+	ca := d.tls.Fingerprint()
 	if !d.tls.IsSuperseded(proof, id.ClusterID, id.Generation) {
 		return false
 	}
 
+	// This node may have been off while the CA was replaced, and the thief of a backup can call before the first Grant
+	// arrives. The new CA may also arrive while the servers are asked.
+	if d.tls.HasMissedNewCA(contactsOf(status.Servers), id.Generation) || d.tls.Fingerprint() != ca {
+		return false
+	}
+
 	// The sender repeats the proof, so the call need not wait for a rejoin or an earlier proof.
-	if d.live.Load() != nil && d.lifecycleMu.TryLock() {
+	if isLive && d.lifecycleMu.TryLock() {
 		go d.supersedeAndUnlock(id, server)
 	}
 	return true
@@ -81,7 +90,7 @@ func (d *daemon) supersedeAndUnlock(id core.Identity, server string) {
 		return
 	}
 
-	d.log.Error(supersededMessage+": the node ends its VMs, and keeps their disks", "next", rejoinAdvice(server))
+	d.log.Error(supersededMessage+": the node ends its VMs, and keeps their disks", "next", d.rejoinAdvice(server))
 	if err := d.supersede(id, server); err != nil {
 		d.log.Error("failed to end the VMs of the old cluster permanently, so they may run twice", "error", err)
 	}
@@ -95,7 +104,7 @@ func (d *daemon) supersede(id core.Identity, server string) error {
 	}
 	writeErr := durable.WriteFile(d.supersededFile(), marker, 0o600) // a full disk must not keep the VMs running
 
-	d.showSuperseded(id, rejoinAdvice(server))
+	d.showSuperseded(id, d.rejoinAdvice(server))
 	if err := d.endNodeAndVMs(id); err != nil {
 		return err
 	}
@@ -106,8 +115,11 @@ func (d *daemon) supersede(id core.Identity, server string) error {
 	return nil
 }
 
-func rejoinAdvice(server string) string {
-	return "run 'blixard cluster rejoin " + server + "' on this machine"
+// rejoinAdvice returns both ways forward. Each backup has the key that signs a proof, so server may belong to a thief.
+func (d *daemon) rejoinAdvice(server string) string {
+	return "if one of your admins has restored the cluster at " + server + ", run 'blixard cluster rejoin " + server + "' on this machine; " +
+		"if none has, a backup was stolen: block the thief in the firewall, delete " + d.supersededFile() + ", restart the daemon, " +
+		"and run 'blixard cluster ca replace' on a server"
 }
 
 // showSuperseded sets the status of the daemon. The port stays open, so that the machine doesn't seem to be off.

@@ -398,7 +398,7 @@ func TestEvictionNamesHostThatIsLost(t *testing.T) {
 	n1.paste("blixard node uncordon n1")
 	ms[3].PowerOff()
 	n1.AwaitOutput("Lost", "node", "list")
-	if out := n1.paste("blixard node remove -y --evict n3").out; !strings.Contains(out, "do not respond: n4.") {
+	if out := n1.refused("blixard node remove -y --evict n3", "n4: does not respond").out; !strings.Contains(out, "do not respond: n4.") {
 		t.Error(out)
 	}
 }

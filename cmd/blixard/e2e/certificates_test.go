@@ -63,6 +63,7 @@ func TestUserTrustsReplacedCA(t *testing.T) {
 	login()
 	before := n1.Must("cluster", "ca")
 	n1.MustType("blixard cluster ca replace")
+	n1.MustType("blixard auth verify", "All nodes")
 	if n1.Must("cluster", "ca") == before {
 		t.Error("the CA is unchanged")
 	}
@@ -84,7 +85,10 @@ func TestAbsentHostAndUserReturnAfterEviction(t *testing.T) {
 	}
 	host.PowerOff()
 	n1.enableBackups()
-	bed.On("laptop").MustType("blixard node remove --evict n3", "n3 is evicted", "need a new repository")
+	r := bed.On("laptop").Fails(failure.ExitPartial, []string{"n4: "}, "node", "remove", "-y", "--evict", "n3")
+	if !strings.Contains(r.out, "n3 is evicted") || !strings.Contains(r.out, "need a new repository") {
+		t.Errorf("the eviction while a host is off: %v", r)
+	}
 	bed.On("n3").PowerOff()
 	n1.AwaitOutput("a new repository is needed", "cluster", "status")
 	n1.enableBackups()

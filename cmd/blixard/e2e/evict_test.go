@@ -139,7 +139,7 @@ func (c *Cluster) newLogin(t *testing.T, name, role string) *Cluster {
 func awaitCA(c *Cluster, n *Node, fingerprint string) {
 	c.t.Helper()
 	c.Eventually(2*time.Minute, n.Name+" has the new CA", func() error {
-		if got := orPanic(mtls.Open(filepath.Join(n.DataDir, "tls"))).Fingerprint(); got != fingerprint {
+		if got := n.storedCA(); got != fingerprint {
 			return errors.New(got)
 		}
 		return nil
@@ -174,8 +174,11 @@ func TestEvictedServerAttacksWithItsFiles(t *testing.T) {
 
 	program.Fails(failure.ExitUsage, []string{"can pose as any server", "--context local"}, "node", "remove", "-y", "--evict", victim.Name)
 	atVictim.Fails(failure.ExitUsage, []string{"its own machine"}, "node", "remove", "-y", "--evict", victim.Name)
-	out := boss.Must("node", "remove", "-y", "--evict", victim.Name)
-	fingerprint := strings.TrimSpace(boss.Must("cluster", "ca", "fingerprint"))
+	out := boss.Fails(failure.ExitPartial, []string{offline.Name + ": "}, "node", "remove", "-y", "--evict", victim.Name).out
+	fingerprint := boss.presentCA()
+	if online.storedCA() != fingerprint {
+		t.Error("the command has not waited for the host")
+	}
 	for _, want := range []string{"blixard cluster backup", "blixard context trust " + fingerprint, "user ann", "respond: " + offline.Name,
 		"blixard vm key --replace db", "blixard secret create password --replace"} {
 		if !strings.Contains(out, want) {
@@ -228,7 +231,6 @@ func TestEvictedServerAttacksWithItsFiles(t *testing.T) {
 	ann.Fails(failure.ExitError, []string{"no server with this CA"}, "context", "trust", strings.Repeat("0", 64))
 	ann.Must("context", "trust", fingerprint)
 	ann.Must("vm", "list")
-	awaitCA(c, online, fingerprint)
 	if online.PIDOf(vm) != pid {
 		t.Error("the VM has restarted")
 	}

@@ -264,15 +264,20 @@ func checkForgedProofIsRejected(t *testing.T, n *Node) {
 	t.Helper()
 	forger := orPanic(mtls.NewAuthority("", time.Now()))
 	proof := orPanic(forger.ProveRestore(orPanic(n.Status()).Id, 2))
+	if status := sendProof(t, n, proof); status != http.StatusForbidden {
+		t.Errorf("a forged proof gets the status %d", status)
+	}
+}
+
+// sendProof sends the proof of a restore to a node, without a key, and returns the HTTP status.
+func sendProof(t *testing.T, n *Node, proof []byte) int {
 	request := orPanic(http.NewRequestWithContext(t.Context(), http.MethodPost, "https://"+n.Address+gate.RestoredPath, nil))
 	request.Header.Set("Blixard-Restore-Proof", base64.StdEncoding.EncodeToString(proof))
 
 	stranger := &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}, DisableKeepAlives: true}
 	response := orPanic(stranger.RoundTrip(request))
 	defer response.Body.Close()
-	if response.StatusCode != http.StatusForbidden {
-		t.Errorf("a forged proof gets %s", response.Status)
-	}
+	return response.StatusCode
 }
 
 // outliveShim kills the daemon and the only VM of a node. The test then stands for a child process of that VM, which

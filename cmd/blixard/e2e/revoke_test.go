@@ -3,6 +3,7 @@ package e2e
 import (
 	"bufio"
 	"errors"
+	"fmt"
 	"io"
 	"os"
 	"path/filepath"
@@ -76,6 +77,46 @@ func TestOpenStreamsEndWithTheReason(t *testing.T) {
 	c := startCluster(t, 2, oneServer)
 	c.Must(createTicker("web")...)
 	c.expectStreamsEnd(t, failure.ExitDenied, "events -f", "logs -f web", "vm list -w")
+}
+
+func TestRevocationListsTheServerThatHasMissedIt(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
+	t.Parallel()
+	c := startCluster(t, 3)
+	c.newLogin(t, "ann", "editor")
+	c.newLogin(t, "bob", "editor")
+	token := c.printedToken("token", "create", "ci")
+	if r := c.Run("user", "remove", "-y", "bob"); r.code != 0 || r.err != "" {
+		t.Errorf("with all servers: %v", r)
+	}
+
+	c.Node(3).Kill()
+	warning := []string{"n3: ", "blixard auth verify"}
+	c.Fails(0, warning, "user", "set-role", "ann", "viewer")
+	c.Fails(0, warning, "user", "remove", "-y", "ann")
+	c.Fails(0, warning, "token", "revoke", fmt.Sprint(token.Id))
+
+	c.Node(3).Start().Await()
+	c.AwaitReady()
+	c.Must("auth", "verify")
+}
+
+func TestClosingPortsListsTheHostThatHasMissedIt(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
+	t.Parallel()
+	c := startCluster(t, 2, oneServer)
+	c.Must("network", "allow", "default", "5432", "5433")
+	if r := c.Run("network", "allow", "default", "5432", "--remove"); r.code != 0 || r.err != "" {
+		t.Errorf("with all hosts: %v", r)
+	}
+
+	c.Node(2).Kill()
+	warning := []string{"n2: ", "blixard auth verify"}
+	c.Fails(0, warning, "network", "allow", "default", "5433", "--remove")
+	c.Fails(0, warning, "cluster", "settings", "set", "--block-lan")
+
+	c.Node(2).Start().Await()
+	c.AwaitOutput("All nodes", "auth", "verify")
 }
 
 func TestGuestOnStatelessHostsIsReachedWithTickets(t *testing.T) {

@@ -21,6 +21,7 @@ var printed = map[string]proto.Message{
 	"address update":         &blixardv1.Address{},
 	"alert list":             &blixardv1.ListAlertsResponse{},
 	"alert webhook":          &blixardv1.SetWebhookResponse{},
+	"auth verify":            &blixardv1.VerifyRevocationsResponse{},
 	"auth can-i":             &blixardv1.CheckAccessResponse{},
 	"backup accept-loss":     &blixardv1.BackupStatus{},
 	"backup disable":         &blixardv1.BackupStatus{},

@@ -212,7 +212,7 @@ type Token struct {
 	Name     string   `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"`
 	Role     Role     `protobuf:"varint,4,opt,name=role,proto3,enum=blixard.v1.Role" json:"role,omitempty"`
 	NodeRole NodeRole `protobuf:"varint,5,opt,name=node_role,json=nodeRole,proto3,enum=blixard.v1.NodeRole" json:"node_role,omitempty"`
-	// The token expires later if the cluster is without a leader for some time.
+	// Servers refuse the token after this time.
 	ExpireTime *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=expire_time,json=expireTime,proto3" json:"expire_time,omitempty"`
 	// The user who created the token.
 	Creator string `protobuf:"bytes,7,opt,name=creator,proto3" json:"creator,omitempty"`
@@ -615,6 +615,7 @@ type CreateTokenRequest struct {
 	Role     Role     `protobuf:"varint,3,opt,name=role,proto3,enum=blixard.v1.Role" json:"role,omitempty"`
 	NodeRole NodeRole `protobuf:"varint,4,opt,name=node_role,json=nodeRole,proto3,enum=blixard.v1.NodeRole" json:"node_role,omitempty"`
 	// How long the token is valid. Default: 1 h for a node, 24 h for a user, 90 days for an API token.
+	// If the caller uses a token, the new one ends no later than that.
 	Lifetime *durationpb.Duration `protobuf:"bytes,5,opt,name=lifetime,proto3" json:"lifetime,omitempty"`
 	// A server without a port opens one, at this HOST:PORT (default: an address of its machine).
 	Advertise     string `protobuf:"bytes,6,opt,name=advertise,proto3" json:"advertise,omitempty"`
@@ -1341,6 +1342,169 @@ func (x *ReplaceAuthorityRequest) GetCompleteEvictions() bool {
 	return false
 }
 
+type VerifyRevocationsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Ask only the servers. That is enough for users and tokens, which hosts never accept.
+	OnlyServers bool `protobuf:"varint,1,opt,name=only_servers,json=onlyServers,proto3" json:"only_servers,omitempty"`
+	// Also require that each host filters the packets of guests by the present networks and settings.
+	Filters       bool `protobuf:"varint,2,opt,name=filters,proto3" json:"filters,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *VerifyRevocationsRequest) Reset() {
+	*x = VerifyRevocationsRequest{}
+	mi := &file_blixard_v1_access_proto_msgTypes[19]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *VerifyRevocationsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*VerifyRevocationsRequest) ProtoMessage() {}
+
+func (x *VerifyRevocationsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_access_proto_msgTypes[19]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use VerifyRevocationsRequest.ProtoReflect.Descriptor instead.
+func (*VerifyRevocationsRequest) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_access_proto_rawDescGZIP(), []int{19}
+}
+
+func (x *VerifyRevocationsRequest) GetOnlyServers() bool {
+	if x != nil {
+		return x.OnlyServers
+	}
+	return false
+}
+
+func (x *VerifyRevocationsRequest) GetFilters() bool {
+	if x != nil {
+		return x.Filters
+	}
+	return false
+}
+
+type VerifyRevocationsResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The nodes that have not confirmed, by name. Empty: all have. Machines that have not rejoined
+	// after a restore are not asked.
+	Unconfirmed   []*UnconfirmedNode `protobuf:"bytes,1,rep,name=unconfirmed,proto3" json:"unconfirmed,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *VerifyRevocationsResponse) Reset() {
+	*x = VerifyRevocationsResponse{}
+	mi := &file_blixard_v1_access_proto_msgTypes[20]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *VerifyRevocationsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*VerifyRevocationsResponse) ProtoMessage() {}
+
+func (x *VerifyRevocationsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_access_proto_msgTypes[20]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use VerifyRevocationsResponse.ProtoReflect.Descriptor instead.
+func (*VerifyRevocationsResponse) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_access_proto_rawDescGZIP(), []int{20}
+}
+
+func (x *VerifyRevocationsResponse) GetUnconfirmed() []*UnconfirmedNode {
+	if x != nil {
+		return x.Unconfirmed
+	}
+	return nil
+}
+
+// UnconfirmedNode is a node that may still accept what was revoked.
+type UnconfirmedNode struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// Why the node has not confirmed, for people.
+	Message string `protobuf:"bytes,2,opt,name=message,proto3" json:"message,omitempty"`
+	// The node does not respond to the cluster either, so waiting is unlikely to help.
+	Unreachable   bool `protobuf:"varint,3,opt,name=unreachable,proto3" json:"unreachable,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *UnconfirmedNode) Reset() {
+	*x = UnconfirmedNode{}
+	mi := &file_blixard_v1_access_proto_msgTypes[21]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UnconfirmedNode) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UnconfirmedNode) ProtoMessage() {}
+
+func (x *UnconfirmedNode) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_access_proto_msgTypes[21]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UnconfirmedNode.ProtoReflect.Descriptor instead.
+func (*UnconfirmedNode) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_access_proto_rawDescGZIP(), []int{21}
+}
+
+func (x *UnconfirmedNode) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *UnconfirmedNode) GetMessage() string {
+	if x != nil {
+		return x.Message
+	}
+	return ""
+}
+
+func (x *UnconfirmedNode) GetUnreachable() bool {
+	if x != nil {
+		return x.Unreachable
+	}
+	return false
+}
+
 var File_blixard_v1_access_proto protoreflect.FileDescriptor
 
 const file_blixard_v1_access_proto_rawDesc = "" +
@@ -1425,7 +1589,16 @@ const file_blixard_v1_access_proto_rawDesc = "" +
 	"\x13GetAuthorityRequest\"X\n" +
 	"\x17ReplaceAuthorityRequest\x12\x0e\n" +
 	"\x02ca\x18\x01 \x01(\tR\x02ca\x12-\n" +
-	"\x12complete_evictions\x18\x02 \x01(\bR\x11completeEvictions*p\n" +
+	"\x12complete_evictions\x18\x02 \x01(\bR\x11completeEvictions\"W\n" +
+	"\x18VerifyRevocationsRequest\x12!\n" +
+	"\fonly_servers\x18\x01 \x01(\bR\vonlyServers\x12\x18\n" +
+	"\afilters\x18\x02 \x01(\bR\afilters\"Z\n" +
+	"\x19VerifyRevocationsResponse\x12=\n" +
+	"\vunconfirmed\x18\x01 \x03(\v2\x1b.blixard.v1.UnconfirmedNodeR\vunconfirmed\"a\n" +
+	"\x0fUnconfirmedNode\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
+	"\amessage\x18\x02 \x01(\tR\amessage\x12 \n" +
+	"\vunreachable\x18\x03 \x01(\bR\vunreachable*p\n" +
 	"\x04Role\x12\x14\n" +
 	"\x10ROLE_UNSPECIFIED\x10\x00\x12\r\n" +
 	"\tROLE_NONE\x10\x01\x12\x0f\n" +
@@ -1443,7 +1616,7 @@ const file_blixard_v1_access_proto_rawDesc = "" +
 	"\x15NODE_ROLE_UNSPECIFIED\x10\x00\x12\x14\n" +
 	"\x10NODE_ROLE_SERVER\x10\x01\x12\x12\n" +
 	"\x0eNODE_ROLE_HOST\x10\x02\x12\x15\n" +
-	"\x11NODE_ROLE_STANDBY\x10\x032\xe4\x05\n" +
+	"\x11NODE_ROLE_STANDBY\x10\x032\xcb\x06\n" +
 	"\rAccessService\x12@\n" +
 	"\vCreateToken\x12\x1e.blixard.v1.CreateTokenRequest\x1a\x11.blixard.v1.Token\x12P\n" +
 	"\n" +
@@ -1456,7 +1629,8 @@ const file_blixard_v1_access_proto_rawDesc = "" +
 	"DeleteUser\x12\x1d.blixard.v1.DeleteUserRequest\x1a\x10.blixard.v1.User\x12S\n" +
 	"\vCheckAccess\x12\x1e.blixard.v1.CheckAccessRequest\x1a\x1f.blixard.v1.CheckAccessResponse\"\x03\x90\x02\x01\x12K\n" +
 	"\fGetAuthority\x12\x1f.blixard.v1.GetAuthorityRequest\x1a\x15.blixard.v1.Authority\"\x03\x90\x02\x01\x12N\n" +
-	"\x10ReplaceAuthority\x12#.blixard.v1.ReplaceAuthorityRequest\x1a\x15.blixard.v1.AuthorityB7Z5github.com/blixard/blixard/proto/blixard/v1;blixardv1b\x06proto3"
+	"\x10ReplaceAuthority\x12#.blixard.v1.ReplaceAuthorityRequest\x1a\x15.blixard.v1.Authority\x12e\n" +
+	"\x11VerifyRevocations\x12$.blixard.v1.VerifyRevocationsRequest\x1a%.blixard.v1.VerifyRevocationsResponse\"\x03\x90\x02\x01B7Z5github.com/blixard/blixard/proto/blixard/v1;blixardv1b\x06proto3"
 
 var (
 	file_blixard_v1_access_proto_rawDescOnce sync.Once
@@ -1471,47 +1645,50 @@ func file_blixard_v1_access_proto_rawDescGZIP() []byte {
 }
 
 var file_blixard_v1_access_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_blixard_v1_access_proto_msgTypes = make([]protoimpl.MessageInfo, 19)
+var file_blixard_v1_access_proto_msgTypes = make([]protoimpl.MessageInfo, 22)
 var file_blixard_v1_access_proto_goTypes = []any{
-	(Role)(0),                       // 0: blixard.v1.Role
-	(TokenKind)(0),                  // 1: blixard.v1.TokenKind
-	(NodeRole)(0),                   // 2: blixard.v1.NodeRole
-	(*Token)(nil),                   // 3: blixard.v1.Token
-	(*User)(nil),                    // 4: blixard.v1.User
-	(*Authority)(nil),               // 5: blixard.v1.Authority
-	(*ServerKey)(nil),               // 6: blixard.v1.ServerKey
-	(*Eviction)(nil),                // 7: blixard.v1.Eviction
-	(*CreateTokenRequest)(nil),      // 8: blixard.v1.CreateTokenRequest
-	(*ListTokensRequest)(nil),       // 9: blixard.v1.ListTokensRequest
-	(*ListTokensResponse)(nil),      // 10: blixard.v1.ListTokensResponse
-	(*DeleteTokenRequest)(nil),      // 11: blixard.v1.DeleteTokenRequest
-	(*LoginRequest)(nil),            // 12: blixard.v1.LoginRequest
-	(*LoginResponse)(nil),           // 13: blixard.v1.LoginResponse
-	(*ListUsersRequest)(nil),        // 14: blixard.v1.ListUsersRequest
-	(*ListUsersResponse)(nil),       // 15: blixard.v1.ListUsersResponse
-	(*SetUserRoleRequest)(nil),      // 16: blixard.v1.SetUserRoleRequest
-	(*DeleteUserRequest)(nil),       // 17: blixard.v1.DeleteUserRequest
-	(*CheckAccessRequest)(nil),      // 18: blixard.v1.CheckAccessRequest
-	(*CheckAccessResponse)(nil),     // 19: blixard.v1.CheckAccessResponse
-	(*GetAuthorityRequest)(nil),     // 20: blixard.v1.GetAuthorityRequest
-	(*ReplaceAuthorityRequest)(nil), // 21: blixard.v1.ReplaceAuthorityRequest
-	(*timestamppb.Timestamp)(nil),   // 22: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),     // 23: google.protobuf.Duration
+	(Role)(0),                         // 0: blixard.v1.Role
+	(TokenKind)(0),                    // 1: blixard.v1.TokenKind
+	(NodeRole)(0),                     // 2: blixard.v1.NodeRole
+	(*Token)(nil),                     // 3: blixard.v1.Token
+	(*User)(nil),                      // 4: blixard.v1.User
+	(*Authority)(nil),                 // 5: blixard.v1.Authority
+	(*ServerKey)(nil),                 // 6: blixard.v1.ServerKey
+	(*Eviction)(nil),                  // 7: blixard.v1.Eviction
+	(*CreateTokenRequest)(nil),        // 8: blixard.v1.CreateTokenRequest
+	(*ListTokensRequest)(nil),         // 9: blixard.v1.ListTokensRequest
+	(*ListTokensResponse)(nil),        // 10: blixard.v1.ListTokensResponse
+	(*DeleteTokenRequest)(nil),        // 11: blixard.v1.DeleteTokenRequest
+	(*LoginRequest)(nil),              // 12: blixard.v1.LoginRequest
+	(*LoginResponse)(nil),             // 13: blixard.v1.LoginResponse
+	(*ListUsersRequest)(nil),          // 14: blixard.v1.ListUsersRequest
+	(*ListUsersResponse)(nil),         // 15: blixard.v1.ListUsersResponse
+	(*SetUserRoleRequest)(nil),        // 16: blixard.v1.SetUserRoleRequest
+	(*DeleteUserRequest)(nil),         // 17: blixard.v1.DeleteUserRequest
+	(*CheckAccessRequest)(nil),        // 18: blixard.v1.CheckAccessRequest
+	(*CheckAccessResponse)(nil),       // 19: blixard.v1.CheckAccessResponse
+	(*GetAuthorityRequest)(nil),       // 20: blixard.v1.GetAuthorityRequest
+	(*ReplaceAuthorityRequest)(nil),   // 21: blixard.v1.ReplaceAuthorityRequest
+	(*VerifyRevocationsRequest)(nil),  // 22: blixard.v1.VerifyRevocationsRequest
+	(*VerifyRevocationsResponse)(nil), // 23: blixard.v1.VerifyRevocationsResponse
+	(*UnconfirmedNode)(nil),           // 24: blixard.v1.UnconfirmedNode
+	(*timestamppb.Timestamp)(nil),     // 25: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),       // 26: google.protobuf.Duration
 }
 var file_blixard_v1_access_proto_depIdxs = []int32{
 	1,  // 0: blixard.v1.Token.kind:type_name -> blixard.v1.TokenKind
 	0,  // 1: blixard.v1.Token.role:type_name -> blixard.v1.Role
 	2,  // 2: blixard.v1.Token.node_role:type_name -> blixard.v1.NodeRole
-	22, // 3: blixard.v1.Token.expire_time:type_name -> google.protobuf.Timestamp
+	25, // 3: blixard.v1.Token.expire_time:type_name -> google.protobuf.Timestamp
 	0,  // 4: blixard.v1.User.role:type_name -> blixard.v1.Role
-	22, // 5: blixard.v1.User.create_time:type_name -> google.protobuf.Timestamp
-	22, // 6: blixard.v1.Authority.expire_time:type_name -> google.protobuf.Timestamp
+	25, // 5: blixard.v1.User.create_time:type_name -> google.protobuf.Timestamp
+	25, // 6: blixard.v1.Authority.expire_time:type_name -> google.protobuf.Timestamp
 	6,  // 7: blixard.v1.Authority.servers:type_name -> blixard.v1.ServerKey
 	7,  // 8: blixard.v1.Authority.evictions:type_name -> blixard.v1.Eviction
 	1,  // 9: blixard.v1.CreateTokenRequest.kind:type_name -> blixard.v1.TokenKind
 	0,  // 10: blixard.v1.CreateTokenRequest.role:type_name -> blixard.v1.Role
 	2,  // 11: blixard.v1.CreateTokenRequest.node_role:type_name -> blixard.v1.NodeRole
-	23, // 12: blixard.v1.CreateTokenRequest.lifetime:type_name -> google.protobuf.Duration
+	26, // 12: blixard.v1.CreateTokenRequest.lifetime:type_name -> google.protobuf.Duration
 	3,  // 13: blixard.v1.ListTokensResponse.tokens:type_name -> blixard.v1.Token
 	4,  // 14: blixard.v1.LoginResponse.user:type_name -> blixard.v1.User
 	6,  // 15: blixard.v1.LoginResponse.server_keys:type_name -> blixard.v1.ServerKey
@@ -1519,31 +1696,34 @@ var file_blixard_v1_access_proto_depIdxs = []int32{
 	0,  // 17: blixard.v1.SetUserRoleRequest.role:type_name -> blixard.v1.Role
 	0,  // 18: blixard.v1.CheckAccessResponse.role:type_name -> blixard.v1.Role
 	0,  // 19: blixard.v1.CheckAccessResponse.required_role:type_name -> blixard.v1.Role
-	8,  // 20: blixard.v1.AccessService.CreateToken:input_type -> blixard.v1.CreateTokenRequest
-	9,  // 21: blixard.v1.AccessService.ListTokens:input_type -> blixard.v1.ListTokensRequest
-	11, // 22: blixard.v1.AccessService.DeleteToken:input_type -> blixard.v1.DeleteTokenRequest
-	12, // 23: blixard.v1.AccessService.Login:input_type -> blixard.v1.LoginRequest
-	14, // 24: blixard.v1.AccessService.ListUsers:input_type -> blixard.v1.ListUsersRequest
-	16, // 25: blixard.v1.AccessService.SetUserRole:input_type -> blixard.v1.SetUserRoleRequest
-	17, // 26: blixard.v1.AccessService.DeleteUser:input_type -> blixard.v1.DeleteUserRequest
-	18, // 27: blixard.v1.AccessService.CheckAccess:input_type -> blixard.v1.CheckAccessRequest
-	20, // 28: blixard.v1.AccessService.GetAuthority:input_type -> blixard.v1.GetAuthorityRequest
-	21, // 29: blixard.v1.AccessService.ReplaceAuthority:input_type -> blixard.v1.ReplaceAuthorityRequest
-	3,  // 30: blixard.v1.AccessService.CreateToken:output_type -> blixard.v1.Token
-	10, // 31: blixard.v1.AccessService.ListTokens:output_type -> blixard.v1.ListTokensResponse
-	3,  // 32: blixard.v1.AccessService.DeleteToken:output_type -> blixard.v1.Token
-	13, // 33: blixard.v1.AccessService.Login:output_type -> blixard.v1.LoginResponse
-	15, // 34: blixard.v1.AccessService.ListUsers:output_type -> blixard.v1.ListUsersResponse
-	4,  // 35: blixard.v1.AccessService.SetUserRole:output_type -> blixard.v1.User
-	4,  // 36: blixard.v1.AccessService.DeleteUser:output_type -> blixard.v1.User
-	19, // 37: blixard.v1.AccessService.CheckAccess:output_type -> blixard.v1.CheckAccessResponse
-	5,  // 38: blixard.v1.AccessService.GetAuthority:output_type -> blixard.v1.Authority
-	5,  // 39: blixard.v1.AccessService.ReplaceAuthority:output_type -> blixard.v1.Authority
-	30, // [30:40] is the sub-list for method output_type
-	20, // [20:30] is the sub-list for method input_type
-	20, // [20:20] is the sub-list for extension type_name
-	20, // [20:20] is the sub-list for extension extendee
-	0,  // [0:20] is the sub-list for field type_name
+	24, // 20: blixard.v1.VerifyRevocationsResponse.unconfirmed:type_name -> blixard.v1.UnconfirmedNode
+	8,  // 21: blixard.v1.AccessService.CreateToken:input_type -> blixard.v1.CreateTokenRequest
+	9,  // 22: blixard.v1.AccessService.ListTokens:input_type -> blixard.v1.ListTokensRequest
+	11, // 23: blixard.v1.AccessService.DeleteToken:input_type -> blixard.v1.DeleteTokenRequest
+	12, // 24: blixard.v1.AccessService.Login:input_type -> blixard.v1.LoginRequest
+	14, // 25: blixard.v1.AccessService.ListUsers:input_type -> blixard.v1.ListUsersRequest
+	16, // 26: blixard.v1.AccessService.SetUserRole:input_type -> blixard.v1.SetUserRoleRequest
+	17, // 27: blixard.v1.AccessService.DeleteUser:input_type -> blixard.v1.DeleteUserRequest
+	18, // 28: blixard.v1.AccessService.CheckAccess:input_type -> blixard.v1.CheckAccessRequest
+	20, // 29: blixard.v1.AccessService.GetAuthority:input_type -> blixard.v1.GetAuthorityRequest
+	21, // 30: blixard.v1.AccessService.ReplaceAuthority:input_type -> blixard.v1.ReplaceAuthorityRequest
+	22, // 31: blixard.v1.AccessService.VerifyRevocations:input_type -> blixard.v1.VerifyRevocationsRequest
+	3,  // 32: blixard.v1.AccessService.CreateToken:output_type -> blixard.v1.Token
+	10, // 33: blixard.v1.AccessService.ListTokens:output_type -> blixard.v1.ListTokensResponse
+	3,  // 34: blixard.v1.AccessService.DeleteToken:output_type -> blixard.v1.Token
+	13, // 35: blixard.v1.AccessService.Login:output_type -> blixard.v1.LoginResponse
+	15, // 36: blixard.v1.AccessService.ListUsers:output_type -> blixard.v1.ListUsersResponse
+	4,  // 37: blixard.v1.AccessService.SetUserRole:output_type -> blixard.v1.User
+	4,  // 38: blixard.v1.AccessService.DeleteUser:output_type -> blixard.v1.User
+	19, // 39: blixard.v1.AccessService.CheckAccess:output_type -> blixard.v1.CheckAccessResponse
+	5,  // 40: blixard.v1.AccessService.GetAuthority:output_type -> blixard.v1.Authority
+	5,  // 41: blixard.v1.AccessService.ReplaceAuthority:output_type -> blixard.v1.Authority
+	23, // 42: blixard.v1.AccessService.VerifyRevocations:output_type -> blixard.v1.VerifyRevocationsResponse
+	32, // [32:43] is the sub-list for method output_type
+	21, // [21:32] is the sub-list for method input_type
+	21, // [21:21] is the sub-list for extension type_name
+	21, // [21:21] is the sub-list for extension extendee
+	0,  // [0:21] is the sub-list for field type_name
 }
 
 func init() { file_blixard_v1_access_proto_init() }
@@ -1557,7 +1737,7 @@ func file_blixard_v1_access_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_v1_access_proto_rawDesc), len(file_blixard_v1_access_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   19,
+			NumMessages:   22,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -10,7 +10,8 @@ import (
 
 // AuthCmd is 'blixard auth'.
 type AuthCmd struct {
-	CanI authCanICmd `cmd:"" name:"can-i" help:"Show whether you have a right, and why."`
+	CanI   authCanICmd   `cmd:"" name:"can-i" help:"Show whether you have a right, and why."`
+	Verify authVerifyCmd `cmd:"" help:"Check that each node has the present CA, and enforces all revocations."`
 }
 
 type authCanICmd struct {

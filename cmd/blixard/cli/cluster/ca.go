@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"fmt"
 	"io"
 	"os"
@@ -66,12 +67,14 @@ func (c *caReplaceCmd) Run(s *session.Session) error {
 		return err
 	}
 
+	// The steps are urgent even if a node is missing.
+	unconfirmed := awaitNewCA(s)
 	steps, err := stepsAfterNewKeys(s, authority, "a former server")
 	if err != nil {
-		return err
+		return cmp.Or(unconfirmed, err)
 	}
 	summary := "The cluster has a new CA, valid until " + output.Date(authority.ExpireTime) + ", and a new secrets.key.\n"
-	return s.PrintText(authority, "ca", summary+steps)
+	return cmp.Or(s.PrintText(authority, "ca", summary+steps), unconfirmed)
 }
 
 // usesSocket reports whether a session is connected to the Unix socket of a node, which needs no CA.

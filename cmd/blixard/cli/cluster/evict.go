@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -65,7 +66,10 @@ func (c *removeCmd) evictServer(s *session.Session, caller evictor, ca string, t
 	if err := c.sendRemoval(s, request); err != nil {
 		return err
 	}
-	return c.completeEviction(s, caller, ca)
+	if err := c.completeEviction(s, caller, ca); err != nil {
+		return err
+	}
+	return awaitNewCA(s)
 }
 
 // evictionTarget is what the cluster has under the name of the node to evict.
@@ -127,7 +131,7 @@ func (c *removeCmd) repeatEviction(s *session.Session, caller evictor, ca string
 			Next: "to evict the present node too, run 'blixard node remove --evict " + c.Name + "'",
 		}
 	}
-	return printErr
+	return cmp.Or(awaitNewCA(s), printErr)
 }
 
 // completeEviction is replaceKeys, with an error that explains how to continue.

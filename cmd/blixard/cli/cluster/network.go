@@ -118,6 +118,9 @@ func (c *networkAllowCmd) Run(s *session.Session) error {
 		if err != nil {
 			return err
 		}
+		if c.Remove {
+			awaitFilters(s)
+		}
 		return showNetwork(s, network)
 	})
 }

@@ -84,6 +84,14 @@ func (c *removeCmd) sendRemoval(s *session.Session, request *blixardv1.RemoveNod
 				return err
 			}
 		}
+
+		switch {
+		case c.hasKeys: // the wait for the new CA follows
+		case c.Evict: // the other hosts must close their tunnels to the node
+			awaitFilters(s)
+		case c.Lost: // the key and the tokens of the node are revoked
+			awaitRevocation(s)
+		}
 		if err := c.printResult(s, node); err != nil {
 			return err
 		}

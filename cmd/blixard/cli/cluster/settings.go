@@ -184,6 +184,9 @@ func (c *settingsSetCmd) Run(s *session.Session) error {
 		if err != nil {
 			return err
 		}
+		if given.GetBlockLan() {
+			awaitFilters(s)
+		}
 		return showSettings(s, updated)
 	})
 }
@@ -214,7 +217,7 @@ func showSettings(s *session.Session, settings *blixardv1.Settings) error {
 
 	row("vcpu-overcommit", fmt.Sprintf("%.3g", settings.GetVcpuOvercommit()), "vCPUs for each physical CPU")
 	row("disk-overcommit", fmt.Sprintf("%.3g", settings.GetDiskOvercommit()), "GiB of writable layers and volumes for each GiB of disk")
-	row("block-lan", fmt.Sprint(settings.GetBlockLan()), "whether guests are kept from private addresses and the subnets of the hosts")
+	row("block-lan", fmt.Sprint(settings.GetBlockLan()), "whether guests are kept from private addresses and the subnets of the hosts; not those on a bridge")
 	row("unprivileged-port-start", fmt.Sprint(settings.GetUnprivilegedPortStart()), "the lowest port that users other than admins may publish")
 
 	row("server-absence", text(settings.GetServerAbsence()), "how long a voter may be absent before a standby server takes its vote")

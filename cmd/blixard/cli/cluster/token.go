@@ -41,6 +41,9 @@ func printToken(s *session.Session, request *blixardv1.CreateTokenRequest, intro
 	if created.NodeRole == blixardv1.NodeRole_NODE_ROLE_STANDBY {
 		printStandbyNote(s, request.NodeRole)
 	}
+	if parent, isChild := strings.CutPrefix(created.Creator, "token/"); isChild {
+		fmt.Fprintf(s.Err, "The new token can't outlive your token %s, whatever --ttl is.\n", output.OneLine(parent))
+	}
 
 	fmt.Fprintf(s.Err, "The token is valid until %s. %s\n", output.Date(created.ExpireTime), intro)
 	return s.PrintText(created, created.Secret, command+created.Secret+"\n")
@@ -102,6 +105,7 @@ func (c *tokenRevokeCmd) Run(s *session.Session) error {
 		if err != nil {
 			return err
 		}
+		awaitRevocation(s)
 		return s.PrintText(r, fmt.Sprint(c.ID), fmt.Sprintf("Token %d is revoked\n", c.ID))
 	})
 }
@@ -168,5 +172,8 @@ func AdviseInvitation(err error, invite string) error {
 	}
 	f := failure.AsFailure(err)
 	f.Next = "let an admin of that cluster run '" + invite + "', and use the line that it prints"
+	if client.ErrorDetail(err).GetMessageKey() == text.TokenExpired.Name {
+		f.Next += "; if one of these times is wrong, first correct the clocks of the servers"
+	}
 	return f
 }

@@ -77,6 +77,9 @@ func (c *userSetRoleCmd) Run(s *session.Session) error {
 		if err != nil {
 			return err
 		}
+		if r.Role != blixardv1.Role_ROLE_ADMIN { // the role may be lower than before
+			awaitRevocation(s)
+		}
 		return s.Print(r, userTable(r))
 	})
 }
@@ -94,6 +97,7 @@ func (c *userRemoveCmd) Run(s *session.Session) error {
 		if err != nil {
 			return err
 		}
+		awaitRevocation(s)
 		return s.PrintText(r, c.Name, "User "+c.Name+" is removed\n")
 	})
 }

@@ -1906,6 +1906,96 @@ func (x *ReadStatsHistoryResponse) GetHistory() *v11.StatsHistory {
 	return nil
 }
 
+type ConfirmRevocationsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The CA that the node must have stored.
+	CaFingerprint string `protobuf:"bytes,1,opt,name=ca_fingerprint,json=caFingerprint,proto3" json:"ca_fingerprint,omitempty"`
+	// The revision of the network table that the router of a host must have applied.
+	NetworkRevision uint64 `protobuf:"varint,2,opt,name=network_revision,json=networkRevision,proto3" json:"network_revision,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
+}
+
+func (x *ConfirmRevocationsRequest) Reset() {
+	*x = ConfirmRevocationsRequest{}
+	mi := &file_blixard_host_v1_host_proto_msgTypes[36]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ConfirmRevocationsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ConfirmRevocationsRequest) ProtoMessage() {}
+
+func (x *ConfirmRevocationsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_host_v1_host_proto_msgTypes[36]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ConfirmRevocationsRequest.ProtoReflect.Descriptor instead.
+func (*ConfirmRevocationsRequest) Descriptor() ([]byte, []int) {
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{36}
+}
+
+func (x *ConfirmRevocationsRequest) GetCaFingerprint() string {
+	if x != nil {
+		return x.CaFingerprint
+	}
+	return ""
+}
+
+func (x *ConfirmRevocationsRequest) GetNetworkRevision() uint64 {
+	if x != nil {
+		return x.NetworkRevision
+	}
+	return 0
+}
+
+type ConfirmRevocationsResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ConfirmRevocationsResponse) Reset() {
+	*x = ConfirmRevocationsResponse{}
+	mi := &file_blixard_host_v1_host_proto_msgTypes[37]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ConfirmRevocationsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ConfirmRevocationsResponse) ProtoMessage() {}
+
+func (x *ConfirmRevocationsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_host_v1_host_proto_msgTypes[37]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ConfirmRevocationsResponse.ProtoReflect.Descriptor instead.
+func (*ConfirmRevocationsResponse) Descriptor() ([]byte, []int) {
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{37}
+}
+
 var File_blixard_host_v1_host_proto protoreflect.FileDescriptor
 
 const file_blixard_host_v1_host_proto_rawDesc = "" +
@@ -2024,7 +2114,11 @@ const file_blixard_host_v1_host_proto_rawDesc = "" +
 	"\n" +
 	"after_time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\tafterTime\"N\n" +
 	"\x18ReadStatsHistoryResponse\x122\n" +
-	"\ahistory\x18\x01 \x01(\v2\x18.blixard.v1.StatsHistoryR\ahistory2\xbe\x0e\n" +
+	"\ahistory\x18\x01 \x01(\v2\x18.blixard.v1.StatsHistoryR\ahistory\"m\n" +
+	"\x19ConfirmRevocationsRequest\x12%\n" +
+	"\x0eca_fingerprint\x18\x01 \x01(\tR\rcaFingerprint\x12)\n" +
+	"\x10network_revision\x18\x02 \x01(\x04R\x0fnetworkRevision\"\x1c\n" +
+	"\x1aConfirmRevocationsResponse2\xad\x0f\n" +
 	"\vHostService\x12D\n" +
 	"\aReadLog\x12\x1f.blixard.host.v1.ReadLogRequest\x1a\x16.blixard.host.v1.Chunk0\x01\x12R\n" +
 	"\tSaveTails\x12!.blixard.host.v1.SaveTailsRequest\x1a\".blixard.host.v1.SaveTailsResponse\x12W\n" +
@@ -2044,7 +2138,8 @@ const file_blixard_host_v1_host_proto_rawDesc = "" +
 	"\n" +
 	"GetHostKey\x12\".blixard.host.v1.GetHostKeyRequest\x1a#.blixard.host.v1.GetHostKeyResponse\x12X\n" +
 	"\vGetVMSecret\x12#.blixard.host.v1.GetVMSecretRequest\x1a$.blixard.host.v1.GetVMSecretResponse\x12^\n" +
-	"\rMergeKeyrings\x12%.blixard.host.v1.MergeKeyringsRequest\x1a&.blixard.host.v1.MergeKeyringsResponse\x12L\n" +
+	"\rMergeKeyrings\x12%.blixard.host.v1.MergeKeyringsRequest\x1a&.blixard.host.v1.MergeKeyringsResponse\x12m\n" +
+	"\x12ConfirmRevocations\x12*.blixard.host.v1.ConfirmRevocationsRequest\x1a+.blixard.host.v1.ConfirmRevocationsResponse\x12L\n" +
 	"\vReadProfile\x12#.blixard.host.v1.ReadProfileRequest\x1a\x16.blixard.host.v1.Chunk0\x01\x12l\n" +
 	"\x10ReadStatsHistory\x12(.blixard.host.v1.ReadStatsHistoryRequest\x1a).blixard.host.v1.ReadStatsHistoryResponse\"\x03\x90\x02\x01B9Z7github.com/blixard/blixard/proto/blixard/host/v1;hostv1b\x06proto3"
 
@@ -2060,7 +2155,7 @@ func file_blixard_host_v1_host_proto_rawDescGZIP() []byte {
 	return file_blixard_host_v1_host_proto_rawDescData
 }
 
-var file_blixard_host_v1_host_proto_msgTypes = make([]protoimpl.MessageInfo, 37)
+var file_blixard_host_v1_host_proto_msgTypes = make([]protoimpl.MessageInfo, 39)
 var file_blixard_host_v1_host_proto_goTypes = []any{
 	(*Chunk)(nil),                      // 0: blixard.host.v1.Chunk
 	(*ReadLogRequest)(nil),             // 1: blixard.host.v1.ReadLogRequest
@@ -2098,45 +2193,47 @@ var file_blixard_host_v1_host_proto_goTypes = []any{
 	(*ReadProfileRequest)(nil),         // 33: blixard.host.v1.ReadProfileRequest
 	(*ReadStatsHistoryRequest)(nil),    // 34: blixard.host.v1.ReadStatsHistoryRequest
 	(*ReadStatsHistoryResponse)(nil),   // 35: blixard.host.v1.ReadStatsHistoryResponse
-	nil,                                // 36: blixard.host.v1.InspectDomainsResponse.StatusesEntry
-	(*v1.Incarnation)(nil),             // 37: blixard.log.v1.Incarnation
-	(*timestamppb.Timestamp)(nil),      // 38: google.protobuf.Timestamp
-	(*v1.VolumeData)(nil),              // 39: blixard.log.v1.VolumeData
-	(*v1.OrphanedDisk)(nil),            // 40: blixard.log.v1.OrphanedDisk
-	(*v11.ImageRef)(nil),               // 41: blixard.v1.ImageRef
-	(*v11.Flake)(nil),                  // 42: blixard.v1.Flake
-	(*v11.VMSelection)(nil),            // 43: blixard.v1.VMSelection
-	(*v11.EvaluateFlakeResponse)(nil),  // 44: blixard.v1.EvaluateFlakeResponse
-	(*v11.ProfileNodeRequest)(nil),     // 45: blixard.v1.ProfileNodeRequest
-	(*v11.StatsHistory)(nil),           // 46: blixard.v1.StatsHistory
-	(*v11.DomainStatus)(nil),           // 47: blixard.v1.DomainStatus
-	(*CaptureDisksRequest)(nil),        // 48: blixard.host.v1.CaptureDisksRequest
-	(*CaptureDisksResponse)(nil),       // 49: blixard.host.v1.CaptureDisksResponse
+	(*ConfirmRevocationsRequest)(nil),  // 36: blixard.host.v1.ConfirmRevocationsRequest
+	(*ConfirmRevocationsResponse)(nil), // 37: blixard.host.v1.ConfirmRevocationsResponse
+	nil,                                // 38: blixard.host.v1.InspectDomainsResponse.StatusesEntry
+	(*v1.Incarnation)(nil),             // 39: blixard.log.v1.Incarnation
+	(*timestamppb.Timestamp)(nil),      // 40: google.protobuf.Timestamp
+	(*v1.VolumeData)(nil),              // 41: blixard.log.v1.VolumeData
+	(*v1.OrphanedDisk)(nil),            // 42: blixard.log.v1.OrphanedDisk
+	(*v11.ImageRef)(nil),               // 43: blixard.v1.ImageRef
+	(*v11.Flake)(nil),                  // 44: blixard.v1.Flake
+	(*v11.VMSelection)(nil),            // 45: blixard.v1.VMSelection
+	(*v11.EvaluateFlakeResponse)(nil),  // 46: blixard.v1.EvaluateFlakeResponse
+	(*v11.ProfileNodeRequest)(nil),     // 47: blixard.v1.ProfileNodeRequest
+	(*v11.StatsHistory)(nil),           // 48: blixard.v1.StatsHistory
+	(*v11.DomainStatus)(nil),           // 49: blixard.v1.DomainStatus
+	(*CaptureDisksRequest)(nil),        // 50: blixard.host.v1.CaptureDisksRequest
+	(*CaptureDisksResponse)(nil),       // 51: blixard.host.v1.CaptureDisksResponse
 }
 var file_blixard_host_v1_host_proto_depIdxs = []int32{
 	3,  // 0: blixard.host.v1.SaveTailsRequest.updates:type_name -> blixard.host.v1.TailUpdate
-	37, // 1: blixard.host.v1.TailUpdate.incarnation:type_name -> blixard.log.v1.Incarnation
+	39, // 1: blixard.host.v1.TailUpdate.incarnation:type_name -> blixard.log.v1.Incarnation
 	7,  // 2: blixard.host.v1.ListTailsResponse.tails:type_name -> blixard.host.v1.Tail
-	37, // 3: blixard.host.v1.Tail.incarnation:type_name -> blixard.log.v1.Incarnation
-	38, // 4: blixard.host.v1.Tail.save_time:type_name -> google.protobuf.Timestamp
-	36, // 5: blixard.host.v1.InspectDomainsResponse.statuses:type_name -> blixard.host.v1.InspectDomainsResponse.StatusesEntry
-	39, // 6: blixard.host.v1.ReadDiskResponse.data:type_name -> blixard.log.v1.VolumeData
-	39, // 7: blixard.host.v1.WriteDiskRequest.data:type_name -> blixard.log.v1.VolumeData
-	40, // 8: blixard.host.v1.ListOrphanedDisksResponse.disks:type_name -> blixard.log.v1.OrphanedDisk
-	41, // 9: blixard.host.v1.WriteArtifactRequest.artifact:type_name -> blixard.v1.ImageRef
-	42, // 10: blixard.host.v1.EvaluateFlakeRequest.flake:type_name -> blixard.v1.Flake
-	43, // 11: blixard.host.v1.EvaluateFlakeRequest.selection:type_name -> blixard.v1.VMSelection
-	44, // 12: blixard.host.v1.EvaluateFlakeResponse.result:type_name -> blixard.v1.EvaluateFlakeResponse
-	45, // 13: blixard.host.v1.ReadProfileRequest.request:type_name -> blixard.v1.ProfileNodeRequest
-	38, // 14: blixard.host.v1.ReadStatsHistoryRequest.after_time:type_name -> google.protobuf.Timestamp
-	46, // 15: blixard.host.v1.ReadStatsHistoryResponse.history:type_name -> blixard.v1.StatsHistory
-	47, // 16: blixard.host.v1.InspectDomainsResponse.StatusesEntry.value:type_name -> blixard.v1.DomainStatus
+	39, // 3: blixard.host.v1.Tail.incarnation:type_name -> blixard.log.v1.Incarnation
+	40, // 4: blixard.host.v1.Tail.save_time:type_name -> google.protobuf.Timestamp
+	38, // 5: blixard.host.v1.InspectDomainsResponse.statuses:type_name -> blixard.host.v1.InspectDomainsResponse.StatusesEntry
+	41, // 6: blixard.host.v1.ReadDiskResponse.data:type_name -> blixard.log.v1.VolumeData
+	41, // 7: blixard.host.v1.WriteDiskRequest.data:type_name -> blixard.log.v1.VolumeData
+	42, // 8: blixard.host.v1.ListOrphanedDisksResponse.disks:type_name -> blixard.log.v1.OrphanedDisk
+	43, // 9: blixard.host.v1.WriteArtifactRequest.artifact:type_name -> blixard.v1.ImageRef
+	44, // 10: blixard.host.v1.EvaluateFlakeRequest.flake:type_name -> blixard.v1.Flake
+	45, // 11: blixard.host.v1.EvaluateFlakeRequest.selection:type_name -> blixard.v1.VMSelection
+	46, // 12: blixard.host.v1.EvaluateFlakeResponse.result:type_name -> blixard.v1.EvaluateFlakeResponse
+	47, // 13: blixard.host.v1.ReadProfileRequest.request:type_name -> blixard.v1.ProfileNodeRequest
+	40, // 14: blixard.host.v1.ReadStatsHistoryRequest.after_time:type_name -> google.protobuf.Timestamp
+	48, // 15: blixard.host.v1.ReadStatsHistoryResponse.history:type_name -> blixard.v1.StatsHistory
+	49, // 16: blixard.host.v1.InspectDomainsResponse.StatusesEntry.value:type_name -> blixard.v1.DomainStatus
 	1,  // 17: blixard.host.v1.HostService.ReadLog:input_type -> blixard.host.v1.ReadLogRequest
 	2,  // 18: blixard.host.v1.HostService.SaveTails:input_type -> blixard.host.v1.SaveTailsRequest
 	5,  // 19: blixard.host.v1.HostService.ListTails:input_type -> blixard.host.v1.ListTailsRequest
 	8,  // 20: blixard.host.v1.HostService.InspectDomains:input_type -> blixard.host.v1.InspectDomainsRequest
 	10, // 21: blixard.host.v1.HostService.ReadDisk:input_type -> blixard.host.v1.ReadDiskRequest
-	48, // 22: blixard.host.v1.HostService.CaptureDisks:input_type -> blixard.host.v1.CaptureDisksRequest
+	50, // 22: blixard.host.v1.HostService.CaptureDisks:input_type -> blixard.host.v1.CaptureDisksRequest
 	12, // 23: blixard.host.v1.HostService.WriteDisk:input_type -> blixard.host.v1.WriteDiskRequest
 	14, // 24: blixard.host.v1.HostService.ListOrphanedDisks:input_type -> blixard.host.v1.ListOrphanedDisksRequest
 	16, // 25: blixard.host.v1.HostService.AdoptOrphanedDisk:input_type -> blixard.host.v1.AdoptOrphanedDiskRequest
@@ -2149,30 +2246,32 @@ var file_blixard_host_v1_host_proto_depIdxs = []int32{
 	27, // 32: blixard.host.v1.HostService.GetHostKey:input_type -> blixard.host.v1.GetHostKeyRequest
 	29, // 33: blixard.host.v1.HostService.GetVMSecret:input_type -> blixard.host.v1.GetVMSecretRequest
 	31, // 34: blixard.host.v1.HostService.MergeKeyrings:input_type -> blixard.host.v1.MergeKeyringsRequest
-	33, // 35: blixard.host.v1.HostService.ReadProfile:input_type -> blixard.host.v1.ReadProfileRequest
-	34, // 36: blixard.host.v1.HostService.ReadStatsHistory:input_type -> blixard.host.v1.ReadStatsHistoryRequest
-	0,  // 37: blixard.host.v1.HostService.ReadLog:output_type -> blixard.host.v1.Chunk
-	4,  // 38: blixard.host.v1.HostService.SaveTails:output_type -> blixard.host.v1.SaveTailsResponse
-	6,  // 39: blixard.host.v1.HostService.ListTails:output_type -> blixard.host.v1.ListTailsResponse
-	9,  // 40: blixard.host.v1.HostService.InspectDomains:output_type -> blixard.host.v1.InspectDomainsResponse
-	11, // 41: blixard.host.v1.HostService.ReadDisk:output_type -> blixard.host.v1.ReadDiskResponse
-	49, // 42: blixard.host.v1.HostService.CaptureDisks:output_type -> blixard.host.v1.CaptureDisksResponse
-	13, // 43: blixard.host.v1.HostService.WriteDisk:output_type -> blixard.host.v1.WriteDiskResponse
-	15, // 44: blixard.host.v1.HostService.ListOrphanedDisks:output_type -> blixard.host.v1.ListOrphanedDisksResponse
-	17, // 45: blixard.host.v1.HostService.AdoptOrphanedDisk:output_type -> blixard.host.v1.AdoptOrphanedDiskResponse
-	19, // 46: blixard.host.v1.HostService.DeleteOrphanedDisk:output_type -> blixard.host.v1.DeleteOrphanedDiskResponse
-	0,  // 47: blixard.host.v1.HostService.ReadMovingVolume:output_type -> blixard.host.v1.Chunk
-	0,  // 48: blixard.host.v1.HostService.ReadArtifact:output_type -> blixard.host.v1.Chunk
-	23, // 49: blixard.host.v1.HostService.WriteArtifact:output_type -> blixard.host.v1.WriteArtifactResponse
-	0,  // 50: blixard.host.v1.HostService.ReadClosure:output_type -> blixard.host.v1.Chunk
-	26, // 51: blixard.host.v1.HostService.EvaluateFlake:output_type -> blixard.host.v1.EvaluateFlakeResponse
-	28, // 52: blixard.host.v1.HostService.GetHostKey:output_type -> blixard.host.v1.GetHostKeyResponse
-	30, // 53: blixard.host.v1.HostService.GetVMSecret:output_type -> blixard.host.v1.GetVMSecretResponse
-	32, // 54: blixard.host.v1.HostService.MergeKeyrings:output_type -> blixard.host.v1.MergeKeyringsResponse
-	0,  // 55: blixard.host.v1.HostService.ReadProfile:output_type -> blixard.host.v1.Chunk
-	35, // 56: blixard.host.v1.HostService.ReadStatsHistory:output_type -> blixard.host.v1.ReadStatsHistoryResponse
-	37, // [37:57] is the sub-list for method output_type
-	17, // [17:37] is the sub-list for method input_type
+	36, // 35: blixard.host.v1.HostService.ConfirmRevocations:input_type -> blixard.host.v1.ConfirmRevocationsRequest
+	33, // 36: blixard.host.v1.HostService.ReadProfile:input_type -> blixard.host.v1.ReadProfileRequest
+	34, // 37: blixard.host.v1.HostService.ReadStatsHistory:input_type -> blixard.host.v1.ReadStatsHistoryRequest
+	0,  // 38: blixard.host.v1.HostService.ReadLog:output_type -> blixard.host.v1.Chunk
+	4,  // 39: blixard.host.v1.HostService.SaveTails:output_type -> blixard.host.v1.SaveTailsResponse
+	6,  // 40: blixard.host.v1.HostService.ListTails:output_type -> blixard.host.v1.ListTailsResponse
+	9,  // 41: blixard.host.v1.HostService.InspectDomains:output_type -> blixard.host.v1.InspectDomainsResponse
+	11, // 42: blixard.host.v1.HostService.ReadDisk:output_type -> blixard.host.v1.ReadDiskResponse
+	51, // 43: blixard.host.v1.HostService.CaptureDisks:output_type -> blixard.host.v1.CaptureDisksResponse
+	13, // 44: blixard.host.v1.HostService.WriteDisk:output_type -> blixard.host.v1.WriteDiskResponse
+	15, // 45: blixard.host.v1.HostService.ListOrphanedDisks:output_type -> blixard.host.v1.ListOrphanedDisksResponse
+	17, // 46: blixard.host.v1.HostService.AdoptOrphanedDisk:output_type -> blixard.host.v1.AdoptOrphanedDiskResponse
+	19, // 47: blixard.host.v1.HostService.DeleteOrphanedDisk:output_type -> blixard.host.v1.DeleteOrphanedDiskResponse
+	0,  // 48: blixard.host.v1.HostService.ReadMovingVolume:output_type -> blixard.host.v1.Chunk
+	0,  // 49: blixard.host.v1.HostService.ReadArtifact:output_type -> blixard.host.v1.Chunk
+	23, // 50: blixard.host.v1.HostService.WriteArtifact:output_type -> blixard.host.v1.WriteArtifactResponse
+	0,  // 51: blixard.host.v1.HostService.ReadClosure:output_type -> blixard.host.v1.Chunk
+	26, // 52: blixard.host.v1.HostService.EvaluateFlake:output_type -> blixard.host.v1.EvaluateFlakeResponse
+	28, // 53: blixard.host.v1.HostService.GetHostKey:output_type -> blixard.host.v1.GetHostKeyResponse
+	30, // 54: blixard.host.v1.HostService.GetVMSecret:output_type -> blixard.host.v1.GetVMSecretResponse
+	32, // 55: blixard.host.v1.HostService.MergeKeyrings:output_type -> blixard.host.v1.MergeKeyringsResponse
+	37, // 56: blixard.host.v1.HostService.ConfirmRevocations:output_type -> blixard.host.v1.ConfirmRevocationsResponse
+	0,  // 57: blixard.host.v1.HostService.ReadProfile:output_type -> blixard.host.v1.Chunk
+	35, // 58: blixard.host.v1.HostService.ReadStatsHistory:output_type -> blixard.host.v1.ReadStatsHistoryResponse
+	38, // [38:59] is the sub-list for method output_type
+	17, // [17:38] is the sub-list for method input_type
 	17, // [17:17] is the sub-list for extension type_name
 	17, // [17:17] is the sub-list for extension extendee
 	0,  // [0:17] is the sub-list for field type_name
@@ -2199,7 +2298,7 @@ func file_blixard_host_v1_host_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_host_v1_host_proto_rawDesc), len(file_blixard_host_v1_host_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   37,
+			NumMessages:   39,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -249,9 +249,9 @@ func (ErrorCode) EnumDescriptor() ([]byte, []int) {
 type Command struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The log's clock, in nanoseconds. The leader adds the elapsed BOOTTIME to the previous value, so
-	// it never decreases. Apply decides by this time only.
+	// it never decreases. Deadlines are in this time.
 	LoggedTime uint64 `protobuf:"varint,1,opt,name=logged_time,json=loggedTime,proto3" json:"logged_time,omitempty"`
-	// Unix nanoseconds, for display only.
+	// The leader's wall clock, in Unix nanoseconds: for display, and to refuse a token after its end.
 	WallTime int64 `protobuf:"varint,2,opt,name=wall_time,json=wallTime,proto3" json:"wall_time,omitempty"`
 	// REVISION-RANDOM; empty for commands that the cluster itself proposes.
 	RequestId string `protobuf:"bytes,3,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`

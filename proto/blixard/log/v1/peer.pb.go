@@ -759,6 +759,8 @@ type Grant struct {
 	// With granted: the leader's term and logged time, by which tickets expire.
 	Term       uint64 `protobuf:"varint,420,opt,name=term,proto3" json:"term,omitempty"`
 	LoggedTime uint64 `protobuf:"varint,421,opt,name=logged_time,json=loggedTime,proto3" json:"logged_time,omitempty"`
+	// With granted: the SHA-256 of the certificate of the CA. A host with another CA asks for a certificate.
+	CaHash []byte `protobuf:"bytes,422,opt,name=ca_hash,json=caHash,proto3" json:"ca_hash,omitempty"`
 	// The leader, if the answering server is not the leader.
 	LeaderId uint64 `protobuf:"varint,13,opt,name=leader_id,json=leaderId,proto3" json:"leader_id,omitempty"`
 	// If this differs from the host's revision, preparations lists all runners to hold ready.
@@ -930,6 +932,13 @@ func (x *Grant) GetLoggedTime() uint64 {
 		return x.LoggedTime
 	}
 	return 0
+}
+
+func (x *Grant) GetCaHash() []byte {
+	if x != nil {
+		return x.CaHash
+	}
+	return nil
 }
 
 func (x *Grant) GetLeaderId() uint64 {
@@ -1970,7 +1979,7 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\x0enetwork_cursor\x18Q \x01(\v2\x1d.blixard.log.v1.NetworkCursorR\rnetworkCursor\x12'\n" +
 	"\x0frouted_revision\x18R \x01(\x04R\x0eroutedRevision\x12 \n" +
 	"\vwithdrawing\x18S \x03(\tR\vwithdrawing\x12\x1a\n" +
-	"\bstarting\x18T \x03(\tR\bstarting\"\xb3\t\n" +
+	"\bstarting\x18T \x03(\tR\bstarting\"\xcd\t\n" +
 	"\x05Grant\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x17\n" +
 	"\aboot_id\x18\x02 \x01(\tR\x06bootId\x12\x14\n" +
@@ -1988,7 +1997,8 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\x10servers_revision\x18\x90\x03 \x01(\x04R\x0fserversRevision\x12\x13\n" +
 	"\x04term\x18\xa4\x03 \x01(\x04R\x04term\x12 \n" +
 	"\vlogged_time\x18\xa5\x03 \x01(\x04R\n" +
-	"loggedTime\x12\x1b\n" +
+	"loggedTime\x12\x18\n" +
+	"\aca_hash\x18\xa6\x03 \x01(\fR\x06caHash\x12\x1b\n" +
 	"\tleader_id\x18\r \x01(\x04R\bleaderId\x12)\n" +
 	"\x10prepare_revision\x18\x0e \x01(\x04R\x0fprepareRevision\x12?\n" +
 	"\fpreparations\x18\x0f \x03(\v2\x1b.blixard.log.v1.PreparationR\fpreparations\x12\x18\n" +

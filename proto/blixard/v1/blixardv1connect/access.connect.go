@@ -61,6 +61,9 @@ const (
 	// AccessServiceReplaceAuthorityProcedure is the fully-qualified name of the AccessService's
 	// ReplaceAuthority RPC.
 	AccessServiceReplaceAuthorityProcedure = "/blixard.v1.AccessService/ReplaceAuthority"
+	// AccessServiceVerifyRevocationsProcedure is the fully-qualified name of the AccessService's
+	// VerifyRevocations RPC.
+	AccessServiceVerifyRevocationsProcedure = "/blixard.v1.AccessService/VerifyRevocations"
 )
 
 // AccessServiceClient is a client for the blixard.v1.AccessService service.
@@ -88,6 +91,10 @@ type AccessServiceClient interface {
 	// ReplaceAuthority gives the cluster another CA and another secrets.key, and revokes all tokens.
 	// Nodes renew their certificates. Clients need the certificate of the new CA.
 	ReplaceAuthority(context.Context, *v1.ReplaceAuthorityRequest) (*v1.Authority, error)
+	// VerifyRevocations asks each node once whether it enforces all earlier revocations. Such a node has
+	// stored the present CA, and has ended the open requests of removed users, tokens and nodes.
+	// DeleteToken, DeleteUser, SetUserRole and ReplaceAuthority return before that.
+	VerifyRevocations(context.Context, *v1.VerifyRevocationsRequest) (*v1.VerifyRevocationsResponse, error)
 }
 
 // NewAccessServiceClient constructs a client for the blixard.v1.AccessService service. By default,
@@ -165,21 +172,29 @@ func NewAccessServiceClient(httpClient connect.HTTPClient, baseURL string, opts 
 			connect.WithSchema(accessServiceMethods.ByName("ReplaceAuthority")),
 			connect.WithClientOptions(opts...),
 		),
+		verifyRevocations: connect.NewClient[v1.VerifyRevocationsRequest, v1.VerifyRevocationsResponse](
+			httpClient,
+			baseURL+AccessServiceVerifyRevocationsProcedure,
+			connect.WithSchema(accessServiceMethods.ByName("VerifyRevocations")),
+			connect.WithIdempotency(connect.IdempotencyNoSideEffects),
+			connect.WithClientOptions(opts...),
+		),
 	}
 }
 
 // accessServiceClient implements AccessServiceClient.
 type accessServiceClient struct {
-	createToken      *connect.Client[v1.CreateTokenRequest, v1.Token]
-	listTokens       *connect.Client[v1.ListTokensRequest, v1.ListTokensResponse]
-	deleteToken      *connect.Client[v1.DeleteTokenRequest, v1.Token]
-	login            *connect.Client[v1.LoginRequest, v1.LoginResponse]
-	listUsers        *connect.Client[v1.ListUsersRequest, v1.ListUsersResponse]
-	setUserRole      *connect.Client[v1.SetUserRoleRequest, v1.User]
-	deleteUser       *connect.Client[v1.DeleteUserRequest, v1.User]
-	checkAccess      *connect.Client[v1.CheckAccessRequest, v1.CheckAccessResponse]
-	getAuthority     *connect.Client[v1.GetAuthorityRequest, v1.Authority]
-	replaceAuthority *connect.Client[v1.ReplaceAuthorityRequest, v1.Authority]
+	createToken       *connect.Client[v1.CreateTokenRequest, v1.Token]
+	listTokens        *connect.Client[v1.ListTokensRequest, v1.ListTokensResponse]
+	deleteToken       *connect.Client[v1.DeleteTokenRequest, v1.Token]
+	login             *connect.Client[v1.LoginRequest, v1.LoginResponse]
+	listUsers         *connect.Client[v1.ListUsersRequest, v1.ListUsersResponse]
+	setUserRole       *connect.Client[v1.SetUserRoleRequest, v1.User]
+	deleteUser        *connect.Client[v1.DeleteUserRequest, v1.User]
+	checkAccess       *connect.Client[v1.CheckAccessRequest, v1.CheckAccessResponse]
+	getAuthority      *connect.Client[v1.GetAuthorityRequest, v1.Authority]
+	replaceAuthority  *connect.Client[v1.ReplaceAuthorityRequest, v1.Authority]
+	verifyRevocations *connect.Client[v1.VerifyRevocationsRequest, v1.VerifyRevocationsResponse]
 }
 
 // CreateToken calls blixard.v1.AccessService.CreateToken.
@@ -272,6 +287,15 @@ func (c *accessServiceClient) ReplaceAuthority(ctx context.Context, req *v1.Repl
 	return nil, err
 }
 
+// VerifyRevocations calls blixard.v1.AccessService.VerifyRevocations.
+func (c *accessServiceClient) VerifyRevocations(ctx context.Context, req *v1.VerifyRevocationsRequest) (*v1.VerifyRevocationsResponse, error) {
+	response, err := c.verifyRevocations.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
 // AccessServiceHandler is an implementation of the blixard.v1.AccessService service.
 type AccessServiceHandler interface {
 	// CreateToken creates an invitation or an API token. Only this answer contains the secret, so a
@@ -297,6 +321,10 @@ type AccessServiceHandler interface {
 	// ReplaceAuthority gives the cluster another CA and another secrets.key, and revokes all tokens.
 	// Nodes renew their certificates. Clients need the certificate of the new CA.
 	ReplaceAuthority(context.Context, *v1.ReplaceAuthorityRequest) (*v1.Authority, error)
+	// VerifyRevocations asks each node once whether it enforces all earlier revocations. Such a node has
+	// stored the present CA, and has ended the open requests of removed users, tokens and nodes.
+	// DeleteToken, DeleteUser, SetUserRole and ReplaceAuthority return before that.
+	VerifyRevocations(context.Context, *v1.VerifyRevocationsRequest) (*v1.VerifyRevocationsResponse, error)
 }
 
 // NewAccessServiceHandler builds an HTTP handler from the service implementation. It returns the
@@ -370,6 +398,13 @@ func NewAccessServiceHandler(svc AccessServiceHandler, opts ...connect.HandlerOp
 		connect.WithSchema(accessServiceMethods.ByName("ReplaceAuthority")),
 		connect.WithHandlerOptions(opts...),
 	)
+	accessServiceVerifyRevocationsHandler := connect.NewUnaryHandlerSimple(
+		AccessServiceVerifyRevocationsProcedure,
+		svc.VerifyRevocations,
+		connect.WithSchema(accessServiceMethods.ByName("VerifyRevocations")),
+		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
+		connect.WithHandlerOptions(opts...),
+	)
 	return "/blixard.v1.AccessService/", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch r.URL.Path {
 		case AccessServiceCreateTokenProcedure:
@@ -392,6 +427,8 @@ func NewAccessServiceHandler(svc AccessServiceHandler, opts ...connect.HandlerOp
 			accessServiceGetAuthorityHandler.ServeHTTP(w, r)
 		case AccessServiceReplaceAuthorityProcedure:
 			accessServiceReplaceAuthorityHandler.ServeHTTP(w, r)
+		case AccessServiceVerifyRevocationsProcedure:
+			accessServiceVerifyRevocationsHandler.ServeHTTP(w, r)
 		default:
 			http.NotFound(w, r)
 		}
@@ -439,4 +476,8 @@ func (UnimplementedAccessServiceHandler) GetAuthority(context.Context, *v1.GetAu
 
 func (UnimplementedAccessServiceHandler) ReplaceAuthority(context.Context, *v1.ReplaceAuthorityRequest) (*v1.Authority, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.AccessService.ReplaceAuthority is not implemented"))
+}
+
+func (UnimplementedAccessServiceHandler) VerifyRevocations(context.Context, *v1.VerifyRevocationsRequest) (*v1.VerifyRevocationsResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.AccessService.VerifyRevocations is not implemented"))
 }

@@ -79,6 +79,9 @@ const (
 	// HostServiceMergeKeyringsProcedure is the fully-qualified name of the HostService's MergeKeyrings
 	// RPC.
 	HostServiceMergeKeyringsProcedure = "/blixard.host.v1.HostService/MergeKeyrings"
+	// HostServiceConfirmRevocationsProcedure is the fully-qualified name of the HostService's
+	// ConfirmRevocations RPC.
+	HostServiceConfirmRevocationsProcedure = "/blixard.host.v1.HostService/ConfirmRevocations"
 	// HostServiceReadProfileProcedure is the fully-qualified name of the HostService's ReadProfile RPC.
 	HostServiceReadProfileProcedure = "/blixard.host.v1.HostService/ReadProfile"
 	// HostServiceReadStatsHistoryProcedure is the fully-qualified name of the HostService's
@@ -129,6 +132,8 @@ type HostServiceClient interface {
 	GetVMSecret(context.Context, *v1.GetVMSecretRequest) (*v1.GetVMSecretResponse, error)
 	// MergeKeyrings exchanges the secrets that encrypt host keys. Only servers answer.
 	MergeKeyrings(context.Context, *v1.MergeKeyringsRequest) (*v1.MergeKeyringsResponse, error)
+	// ConfirmRevocations fails unless the node enforces each revocation that was committed before the call.
+	ConfirmRevocations(context.Context, *v1.ConfirmRevocationsRequest) (*v1.ConfirmRevocationsResponse, error)
 	// ReadProfile streams a profile of the daemon.
 	ReadProfile(context.Context, *v1.ReadProfileRequest) (*connect.ServerStreamForClient[v1.Chunk], error)
 	// ReadStatsHistory returns what the machine or one of its VMs has used in the last hour.
@@ -256,6 +261,12 @@ func NewHostServiceClient(httpClient connect.HTTPClient, baseURL string, opts ..
 			connect.WithSchema(hostServiceMethods.ByName("MergeKeyrings")),
 			connect.WithClientOptions(opts...),
 		),
+		confirmRevocations: connect.NewClient[v1.ConfirmRevocationsRequest, v1.ConfirmRevocationsResponse](
+			httpClient,
+			baseURL+HostServiceConfirmRevocationsProcedure,
+			connect.WithSchema(hostServiceMethods.ByName("ConfirmRevocations")),
+			connect.WithClientOptions(opts...),
+		),
 		readProfile: connect.NewClient[v1.ReadProfileRequest, v1.Chunk](
 			httpClient,
 			baseURL+HostServiceReadProfileProcedure,
@@ -292,6 +303,7 @@ type hostServiceClient struct {
 	getHostKey         *connect.Client[v1.GetHostKeyRequest, v1.GetHostKeyResponse]
 	getVMSecret        *connect.Client[v1.GetVMSecretRequest, v1.GetVMSecretResponse]
 	mergeKeyrings      *connect.Client[v1.MergeKeyringsRequest, v1.MergeKeyringsResponse]
+	confirmRevocations *connect.Client[v1.ConfirmRevocationsRequest, v1.ConfirmRevocationsResponse]
 	readProfile        *connect.Client[v1.ReadProfileRequest, v1.Chunk]
 	readStatsHistory   *connect.Client[v1.ReadStatsHistoryRequest, v1.ReadStatsHistoryResponse]
 }
@@ -422,6 +434,15 @@ func (c *hostServiceClient) MergeKeyrings(ctx context.Context, req *v1.MergeKeyr
 	return nil, err
 }
 
+// ConfirmRevocations calls blixard.host.v1.HostService.ConfirmRevocations.
+func (c *hostServiceClient) ConfirmRevocations(ctx context.Context, req *v1.ConfirmRevocationsRequest) (*v1.ConfirmRevocationsResponse, error) {
+	response, err := c.confirmRevocations.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
 // ReadProfile calls blixard.host.v1.HostService.ReadProfile.
 func (c *hostServiceClient) ReadProfile(ctx context.Context, req *v1.ReadProfileRequest) (*connect.ServerStreamForClient[v1.Chunk], error) {
 	return c.readProfile.CallServerStream(ctx, connect.NewRequest(req))
@@ -479,6 +500,8 @@ type HostServiceHandler interface {
 	GetVMSecret(context.Context, *v1.GetVMSecretRequest) (*v1.GetVMSecretResponse, error)
 	// MergeKeyrings exchanges the secrets that encrypt host keys. Only servers answer.
 	MergeKeyrings(context.Context, *v1.MergeKeyringsRequest) (*v1.MergeKeyringsResponse, error)
+	// ConfirmRevocations fails unless the node enforces each revocation that was committed before the call.
+	ConfirmRevocations(context.Context, *v1.ConfirmRevocationsRequest) (*v1.ConfirmRevocationsResponse, error)
 	// ReadProfile streams a profile of the daemon.
 	ReadProfile(context.Context, *v1.ReadProfileRequest, *connect.ServerStream[v1.Chunk]) error
 	// ReadStatsHistory returns what the machine or one of its VMs has used in the last hour.
@@ -602,6 +625,12 @@ func NewHostServiceHandler(svc HostServiceHandler, opts ...connect.HandlerOption
 		connect.WithSchema(hostServiceMethods.ByName("MergeKeyrings")),
 		connect.WithHandlerOptions(opts...),
 	)
+	hostServiceConfirmRevocationsHandler := connect.NewUnaryHandlerSimple(
+		HostServiceConfirmRevocationsProcedure,
+		svc.ConfirmRevocations,
+		connect.WithSchema(hostServiceMethods.ByName("ConfirmRevocations")),
+		connect.WithHandlerOptions(opts...),
+	)
 	hostServiceReadProfileHandler := connect.NewServerStreamHandlerSimple(
 		HostServiceReadProfileProcedure,
 		svc.ReadProfile,
@@ -653,6 +682,8 @@ func NewHostServiceHandler(svc HostServiceHandler, opts ...connect.HandlerOption
 			hostServiceGetVMSecretHandler.ServeHTTP(w, r)
 		case HostServiceMergeKeyringsProcedure:
 			hostServiceMergeKeyringsHandler.ServeHTTP(w, r)
+		case HostServiceConfirmRevocationsProcedure:
+			hostServiceConfirmRevocationsHandler.ServeHTTP(w, r)
 		case HostServiceReadProfileProcedure:
 			hostServiceReadProfileHandler.ServeHTTP(w, r)
 		case HostServiceReadStatsHistoryProcedure:
@@ -736,6 +767,10 @@ func (UnimplementedHostServiceHandler) GetVMSecret(context.Context, *v1.GetVMSec
 
 func (UnimplementedHostServiceHandler) MergeKeyrings(context.Context, *v1.MergeKeyringsRequest) (*v1.MergeKeyringsResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.host.v1.HostService.MergeKeyrings is not implemented"))
+}
+
+func (UnimplementedHostServiceHandler) ConfirmRevocations(context.Context, *v1.ConfirmRevocationsRequest) (*v1.ConfirmRevocationsResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.host.v1.HostService.ConfirmRevocations is not implemented"))
 }
 
 func (UnimplementedHostServiceHandler) ReadProfile(context.Context, *v1.ReadProfileRequest, *connect.ServerStream[v1.Chunk]) error {

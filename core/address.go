@@ -172,7 +172,7 @@ func decodeSetAddress(e *raftpb.Entry) *logv1.SetAddressOp {
 		}
 		if field == setAddressField {
 			cmd := &logv1.Command{}
-			_ = logv1.Decode(e.GetData(), cmd) // applyCommand reports an error
+			_ = proto.Unmarshal(e.GetData(), cmd) // applyCommand reports an error
 			return cmd.GetSetAddress()
 		}
 		data = data[size:]

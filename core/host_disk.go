@@ -4,6 +4,8 @@ import (
 	"maps"
 	"slices"
 
+	"google.golang.org/protobuf/proto"
+
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -56,7 +58,7 @@ func (h *host) updateStalls() {
 // renewInventory makes the runner's list, with the present faults, the next report about the volumes.
 func (h *host) renewInventory() {
 	h.sequence++
-	h.volumes = logv1.Clone(h.stalls.listed)
+	h.volumes = proto.CloneOf(h.stalls.listed)
 	h.volumes.Sequence = h.sequence
 
 	for _, volume := range h.volumes.Volumes {

@@ -3,6 +3,8 @@ package core
 import (
 	"testing"
 
+	"google.golang.org/protobuf/proto"
+
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -46,7 +48,7 @@ func TestHostsWithEqualCursorsShareAPushedPage(t *testing.T) {
 
 func TestWithdrawalWaitsForAHostThatHasJustReturned(t *testing.T) {
 	r := newRig(t)
-	r.third.Host = logv1.Clone(r.host.Host)
+	r.third.Host = proto.CloneOf(r.host.Host)
 	r.third.Host.Suspect = true
 	vm := r.addVM("web", 150)
 	vm.Run = false

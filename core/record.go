@@ -54,7 +54,7 @@ func Encode(at Time, in Input) ([]byte, error) {
 		r.Kind = kindTick
 	case Receive:
 		r.Kind = kindReceive
-		envelope := Message{Envelope: logv1.Clone(in.Envelope), Raft: in.Raft}.Pack()
+		envelope := Message{Envelope: proto.CloneOf(in.Envelope), Raft: in.Raft}.Pack()
 		r.Message = encodeMessage(envelope)
 		r.Sender = in.Sender
 	case PeerLost:

@@ -8,6 +8,7 @@ import (
 
 	"go.etcd.io/raft/v3/raftpb"
 	"golang.org/x/sys/unix"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/record"
@@ -245,7 +246,7 @@ func (c *largeCluster) measureHostChanges() {
 	waiting.state = waiting.state.Freeze()
 	waiting.measure("replan-with-1000-unfit", 1, func(c *largeCluster, _ int) { c.state.NeedsReplan(nil) })
 	waiting.measure("host-change-with-1000-unfit", 1, func(c *largeCluster, _ int) {
-		facts := logv1.Clone(c.state.Node(c.hosts[0]).Host.Facts)
+		facts := proto.CloneOf(c.state.Node(c.hosts[0]).Host.Facts)
 		facts.Capacity.DiskMib++
 		report := &logv1.HostReportOp{NodeId: c.hosts[0], BootId: "boot", Epoch: 1, Facts: facts}
 		c.apply(&logv1.Command{Op: &logv1.Command_HostReport{HostReport: report}})

@@ -545,7 +545,7 @@ func (s *server) applyCommand(e *raftpb.Entry) {
 	}
 
 	cmd := &logv1.Command{}
-	if err := logv1.Decode(e.GetData(), cmd); err != nil {
+	if err := proto.Unmarshal(e.GetData(), cmd); err != nil {
 		panic(fmt.Sprintf("core: decode entry %d: %v", e.GetIndex(), err))
 	}
 

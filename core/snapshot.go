@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"go.etcd.io/raft/v3/raftpb"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -43,7 +44,7 @@ const spareOps = 1024
 
 func loadSnapshot(data []byte) *loadedSnapshot {
 	var decoded logv1.Snapshot
-	if err := logv1.Decode(data, &decoded); err != nil {
+	if err := proto.Unmarshal(data, &decoded); err != nil {
 		return &loadedSnapshot{err: fmt.Errorf("core: decode a snapshot: %w", err)}
 	}
 

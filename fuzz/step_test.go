@@ -108,7 +108,7 @@ func FuzzReceive(f *testing.F) {
 
 		// The leader renews its own lease in any step, so only the host shows what the message does to a lease.
 		e.To = 1
-		stepNode(t, newLeader(t), &at, core.Receive{Envelope: logv1.Clone(e)})
+		stepNode(t, newLeader(t), &at, core.Receive{Envelope: proto.CloneOf(e)})
 
 		e.To = 2
 		host := newHost(t)

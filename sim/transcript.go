@@ -6,6 +6,8 @@ import (
 	"strings"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/fault"
@@ -130,7 +132,7 @@ func Record(cfg Config) (Transcript, Result) {
 // buildTranscript returns the transcript of the run so far.
 func (s *Simulation) buildTranscript() Transcript {
 	t := Transcript{Config: s.config}
-	t.Config.Settings = logv1.Clone(s.config.Settings)
+	t.Config.Settings = proto.CloneOf(s.config.Settings)
 	t.Config.Script = append([]fault.Step{}, s.Faults.Steps...)
 	t.Config.Log = nil
 	t.Config.Record = false

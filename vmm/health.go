@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"net/netip"
 
+	"google.golang.org/protobuf/proto"
+
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/vocab"
@@ -70,7 +72,7 @@ func resolveProbe(check *blixardv1.Health, interfaces []*logv1.InterfaceConfig) 
 			continue
 		}
 
-		resolved := logv1.Clone(check)
+		resolved := proto.CloneOf(check)
 		if resolved.GetTcp() != nil {
 			resolved.GetTcp().Host = prefix.Addr().String()
 		} else {

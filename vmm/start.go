@@ -3,6 +3,8 @@ package vmm
 import (
 	"fmt"
 
+	"google.golang.org/protobuf/proto"
+
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm/mark"
@@ -221,7 +223,7 @@ func (u *Unit) fallbackSpec() *logv1.Generation {
 // fallbackAssignment returns a copy of the assignment with the fallback spec. The copy keeps the
 // previous run generation, so a requested restart still happens once the newest spec is built.
 func (u *Unit) fallbackAssignment() *logv1.Assignment {
-	assignment := logv1.Clone(u.Want)
+	assignment := proto.CloneOf(u.Want)
 	fallback := assignment.Fallback
 
 	assignment.Spec = fallback.Spec

@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"slices"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -84,7 +86,7 @@ func changesProgram(old, next *logv1.ContainerConfig) bool {
 
 // withoutOrigin returns a copy of a configuration without the fields that only identify its image.
 func withoutOrigin(config *logv1.ContainerConfig) *logv1.ContainerConfig {
-	config = logv1.Clone(config)
+	config = proto.CloneOf(config)
 	config.References = nil
 	config.UnverifiedReferences = nil
 	config.ManifestDigest = ""

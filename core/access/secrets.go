@@ -7,6 +7,7 @@ import (
 	"iter"
 	"slices"
 
+	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/blixard/blixard/core/record"
@@ -100,7 +101,7 @@ func (s SecretSite) Put(cmd *logv1.Command, uid string, index uint64, now *times
 
 	next := &logv1.Secret{Name: op.Name, Uid: uid, CreateTime: now}
 	if old != nil {
-		next = logv1.Clone(old)
+		next = proto.CloneOf(old)
 	}
 	next.Project = cmp.Or(next.Project, cmd.Project)
 	if !bytes.Equal(next.Encrypted, op.Encrypted) {
@@ -152,7 +153,7 @@ func (s SecretSite) Reseal(op *logv1.ResealSecretOp) *logv1.Secret {
 		return nil
 	}
 
-	next := logv1.Clone(old)
+	next := proto.CloneOf(old)
 	next.Encrypted = op.Encrypted
 	return next
 }
@@ -178,7 +179,7 @@ func (s SecretSite) CheckDelete(name, uid string, revision uint64) *logv1.Error 
 
 // SecretResponse returns the answer to a change. The state keeps answers after a deletion, so they lack the value.
 func SecretResponse(r *logv1.Secret) *logv1.Response {
-	r = logv1.Clone(r)
+	r = proto.CloneOf(r)
 	r.Encrypted = nil
 	return &logv1.Response{Result: &logv1.Response_Secret{Secret: r}}
 }

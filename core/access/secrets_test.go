@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/blixard/blixard/core/text"
@@ -109,7 +110,7 @@ func TestSecretsThatVMUses(t *testing.T) {
 
 func TestHostGetsOnlySecretsOfItsVM(t *testing.T) {
 	state := updatedVM()
-	stopped := logv1.Clone(state.vm)
+	stopped := proto.CloneOf(state.vm)
 	stopped.Run = false
 
 	for _, c := range []struct {

@@ -5,6 +5,8 @@ import (
 	"slices"
 	"strings"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/blixard/blixard/core/index"
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
@@ -27,7 +29,7 @@ func specChanges(s Records, cmd *logv1.Command) []specChange {
 		name := cmp.Or(op.CreateVm.GetName(), op.CreateVm.GetNamePrefix()+"*")
 		return []specChange{{vm: name, next: op.CreateVm.GetSpec()}}
 	case *logv1.Command_CloneSnapshot:
-		saved := logv1.Clone(s.Snapshot(op.CloneSnapshot.GetName()).GetSpec())
+		saved := proto.CloneOf(s.Snapshot(op.CloneSnapshot.GetName()).GetSpec())
 		if saved != nil {
 			vmspec.DropIdentity(saved)
 		}

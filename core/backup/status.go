@@ -4,6 +4,8 @@ import (
 	"strings"
 	"unicode"
 
+	"google.golang.org/protobuf/proto"
+
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -46,7 +48,7 @@ func AddResult(status *logv1.BackupStatus, result *logv1.BackupResult) {
 // cleanResult returns a copy of a result whose texts are short, printable and valid UTF-8. Parts of them come from guests,
 // hosts and the repository, and terminals show them. A text that is not empty stays so.
 func cleanResult(result *logv1.BackupResult) *logv1.BackupResult {
-	result = logv1.Clone(result)
+	result = proto.CloneOf(result)
 	result.Error = cleanText(result.Error)
 	result.Advice = cleanText(result.Advice)
 	result.Warning = cleanText(result.Warning)

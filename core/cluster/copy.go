@@ -33,4 +33,4 @@ func copyNode(n *logv1.Node) *logv1.Node {
 }
 
 // clone returns a deep copy of m.
-func clone[M proto.Message](m M) M { return logv1.Clone(m) }
+func clone[M proto.Message](m M) M { return proto.CloneOf(m) }

@@ -5,6 +5,8 @@ import (
 	"encoding/binary"
 	"strings"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -227,7 +229,7 @@ func (s *State) indexAnswer(key string, answer *logv1.DedupeRecord, sign int) {
 		s.idx.AnswersByUser.Set(user+"\x00"+sortKey(answer.Index), key)
 	}
 
-	weight := sign * (1 + logv1.Size(answer)/answerBytes)
+	weight := sign * (1 + proto.Size(answer)/answerBytes)
 	s.answerCount += weight
 	count, _ := s.idx.AnswerCounts.Get(user)
 	count += weight

@@ -3,6 +3,8 @@ package cluster
 import (
 	"testing"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -145,7 +147,7 @@ func TestMirrorOfLostVolumeAwaitsFenceWhenAnotherDiskLacksItsCopy(t *testing.T) 
 	s.runHosts()
 	s.loseWriter("data")
 
-	root := logv1.Clone(s.diskOf("db", "root"))
+	root := proto.CloneOf(s.diskOf("db", "root"))
 	root.Copies = nil
 	s.known.tampered = true
 	s.lastTx().putRecord(volumeKey(root.Name), root)
@@ -161,10 +163,10 @@ func TestMirrorKeepsItsTimeToReturnWhenAnotherDiskLacksItsCopy(t *testing.T) {
 	s.suspect("dog", true)
 	s.runHosts()
 
-	data := logv1.Clone(s.Volume("data"))
+	data := proto.CloneOf(s.Volume("data"))
 	data.Copies[0].NodeId = s.node("dog").Id
 	data.Copies[0].Mirror.InSync = false
-	root := logv1.Clone(s.diskOf("db", "root"))
+	root := proto.CloneOf(s.diskOf("db", "root"))
 	root.Copies = nil
 	s.known.tampered = true
 	s.lastTx().putRecord(volumeKey(data.Name), data)

@@ -3,6 +3,8 @@ package cluster
 import (
 	"fmt"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/blixard/blixard/core/network"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
@@ -71,7 +73,7 @@ func (tx *tx) updateFloatingAddress(address, service string) *logv1.Response {
 		return &logv1.Response{Error: err}
 	}
 
-	next := logv1.Clone(tx.FloatingAddress(address))
+	next := proto.CloneOf(tx.FloatingAddress(address))
 	next.Service = service
 	tx.putRecord(floatingPrefix+address, next)
 

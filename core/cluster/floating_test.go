@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"testing"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -187,7 +189,7 @@ func TestFloatingAddressFollowsHealthyReplica(t *testing.T) {
 
 // reportFirewall reports that a host has checked some ports. A negative port is blocked for IPv4.
 func (s *scene) reportFirewall(host string, ports ...int) {
-	report := logv1.Clone(s.node(host).Host.Network)
+	report := proto.CloneOf(s.node(host).Host.Network)
 	report.Firewall = &logv1.HostFirewall{Filters: true}
 	for _, port := range ports {
 		verdict := &logv1.PortVerdict{Ports: &blixardv1.PortForward{HostPort: uint32(max(port, -port))}}

@@ -70,7 +70,7 @@ func TestIndexesFollowEveryChangeOfANode(t *testing.T) {
 	versions := []*logv1.Node{
 		{Host: host}, {Host: host, Address: "b", Cordoned: true, Drain: &logv1.Drain{}, Key: "k1"},
 		{Server: learner}, {Server: voter}, {Server: voter, Key: "k2"}, {Server: voter, Name: "bee"}, {Server: voter, Address: "b"},
-		{Host: edited(logv1.Clone(host), fields{"ReturnedAt": 7})}, {Host: edited(logv1.Clone(host), fields{"ReturnedAt": 8})},
+		{Host: edited(proto.CloneOf(host), fields{"ReturnedAt": 7})}, {Host: edited(proto.CloneOf(host), fields{"ReturnedAt": 8})},
 	}
 	for _, n := range versions {
 		n.Id = 4

@@ -5,6 +5,8 @@ import (
 	"strings"
 	"testing"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/blixard/blixard/core/network"
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
@@ -290,7 +292,7 @@ func TestReportsAboutContainersAreBounded(t *testing.T) {
 		list = append(list, &logv1.ContainerStatus{Name: fmt.Sprint("c", i), Phase: vmRunning, Message: strings.Repeat("€", 5000)})
 	}
 	s.observe("pod", fields{"Containers": list})
-	if size := logv1.Size(s.VM("pod").Status); size > 256<<10 {
+	if size := proto.Size(s.VM("pod").Status); size > 256<<10 {
 		t.Errorf("the status has %d bytes", size)
 	}
 }

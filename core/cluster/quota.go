@@ -21,7 +21,7 @@ func resourceSize(m proto.Message) int {
 	case *logv1.Meta, *logv1.Event, *logv1.Removed, *logv1.DedupeRecord, *logv1.DedupeFloor:
 		return 0
 	}
-	return logv1.Size(m)
+	return proto.Size(m)
 }
 
 // CheckQuota refuses a user's command that adds to a full state. A repeated request passes, to get its first answer.

@@ -70,7 +70,7 @@ func decodeRecord(key string, value []byte) (proto.Message, error) {
 		return nil, &BehindError{Why: fmt.Sprintf("the state has a record %q that this version does not support", key)}
 	}
 
-	if err := logv1.Decode(value, msg); err != nil {
+	if err := proto.Unmarshal(value, msg); err != nil {
 		return nil, fmt.Errorf("decode the record %q of the state: %w", key, err)
 	}
 	if vm, ok := msg.(*logv1.VM); ok {

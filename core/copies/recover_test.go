@@ -4,12 +4,14 @@ import (
 	"slices"
 	"testing"
 
+	"google.golang.org/protobuf/proto"
+
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
 func TestRecoverySkipsVolumesThatNeedNone(t *testing.T) {
 	s := newScene(t)
-	healthy := logv1.Clone(s.volume)
+	healthy := proto.CloneOf(s.volume)
 	unbound := &logv1.ClusterVolume{Replication: &logv1.Replication{}}
 
 	s.volume.Status.Phase = logv1.VolumePhase_VOLUME_PHASE_LOST

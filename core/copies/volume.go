@@ -3,6 +3,8 @@ package copies
 import (
 	"slices"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -65,7 +67,7 @@ type Edit struct {
 
 // Edit begins to change a volume in the entry of the site.
 func (s Site) Edit(v *logv1.ClusterVolume) *Edit {
-	return &Edit{Volume: logv1.Clone(v), site: s, old: v}
+	return &Edit{Volume: proto.CloneOf(v), site: s, old: v}
 }
 
 // IsChanged reports whether the volume differs from the one that the edit began with.

@@ -67,7 +67,7 @@ func ReplaceKeys(old, keys *logv1.Authority, node func(id uint64) *logv1.Node, i
 		return nil, text.FailedPrecondition("", text.KeysChanged)
 	}
 
-	next := logv1.Clone(keys)
+	next := proto.CloneOf(keys)
 	next.Revision = index
 	next.Evictions = nil
 	for _, e := range old.GetEvictions() {

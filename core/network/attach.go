@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strings"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
@@ -47,7 +49,7 @@ func (x *Index) Attach(vm *logv1.VM, networks Networks) ([]*logv1.Attachment, *l
 				return matches(a, wanted) && (a.Container == container || turn != fixedNothing)
 			})
 			if reusable >= 0 {
-				list[i] = logv1.Clone(unused[reusable])
+				list[i] = proto.CloneOf(unused[reusable])
 				unused = slices.Delete(unused, reusable, reusable+1)
 			} else {
 				created, err := x.newAttachment(vm, i, slices.Concat(list, vm.Attachments), networks)

@@ -224,7 +224,7 @@ func (s FloatingSite) recordProbe(floating *logv1.FloatingAddress) (HolderChange
 		}
 	}
 
-	next := logv1.Clone(floating)
+	next := proto.CloneOf(floating)
 	next.Verified = true
 	return HolderChange{
 		Address: next,
@@ -252,7 +252,7 @@ func (s FloatingSite) move(floating *logv1.FloatingAddress) (HolderChange, bool)
 	}
 
 	if best := s.bestHost(ranks, holder); best != nil {
-		next := logv1.Clone(floating)
+		next := proto.CloneOf(floating)
 		next.NodeId = best.Id
 		return HolderChange{
 			Address: next,
@@ -276,7 +276,7 @@ func (s FloatingSite) move(floating *logv1.FloatingAddress) (HolderChange, bool)
 	if canKeep || floating.NodeId == 0 {
 		return HolderChange{}, false
 	}
-	next := logv1.Clone(floating)
+	next := proto.CloneOf(floating)
 	next.NodeId = 0
 	return HolderChange{
 		Address: next,
@@ -288,7 +288,7 @@ func (s FloatingSite) move(floating *logv1.FloatingAddress) (HolderChange, bool)
 
 // markInUse returns the change for an address that the machine usedBy has. The event names the reporter.
 func markInUse(floating *logv1.FloatingAddress, usedBy string, reporter *logv1.Node) HolderChange {
-	next := logv1.Clone(floating)
+	next := proto.CloneOf(floating)
 	next.UsedBy = usedBy
 	next.NodeId = 0
 	return HolderChange{

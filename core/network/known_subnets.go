@@ -5,6 +5,8 @@ import (
 	"slices"
 	"strings"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/network/netplan"
@@ -81,7 +83,7 @@ func AcceptAddresses(old *logv1.Node, addresses []string) (*logv1.Node, *logv1.E
 		return nil, text.FailedPrecondition("", text.NodeLacksAddress, old.Name, cleanText(missing[0], maxShortText))
 	}
 
-	node := logv1.Clone(old)
+	node := proto.CloneOf(old)
 	addKnownSubnets(node, addresses)
 	node.UnacceptedAddresses = unknownAddresses(node)
 	return node, nil

@@ -9,6 +9,8 @@ import (
 	"strconv"
 	"strings"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
@@ -381,7 +383,7 @@ func (x *Index) updateConflicts(old, now *logv1.Node) {
 	}
 
 	for _, reported := range now.GetHost().GetNetwork().GetPortConflicts() {
-		conflict := logv1.Clone(reported)
+		conflict := proto.CloneOf(reported)
 		conflict.Node = now.Name
 		key := conflictKey(conflict.VmUid, now.Id)
 		list, _ := x.conflicts.Get(key)
@@ -446,7 +448,7 @@ func AllowHostPorts(old *logv1.ClusterNetwork, op *logv1.AllowHostPortsOp) (*log
 		return nil, text.FailedPrecondition("", text.HostPortsUnfiltered, old.Name)
 	}
 
-	network := logv1.Clone(old)
+	network := proto.CloneOf(old)
 	spec := network.Spec
 	for _, ports := range withDefaults(op.Ports) {
 		isSame := func(allowed *logv1.PortRange) bool { return logv1.Equal(allowed, ports) }

@@ -4,6 +4,8 @@ import (
 	"encoding/binary"
 	"strings"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -90,7 +92,7 @@ func (x *Index) attachService(vm *logv1.VM, list []*logv1.Attachment, networks N
 	chosen := map[string]uint32{} // the new addresses, by serviceKey
 	for i := range list {
 		service := vmspec.MemberSpec(vm.Spec, list[i].Container).GetService()
-		attachment := logv1.Clone(list[i])
+		attachment := proto.CloneOf(list[i])
 		attachment.ServiceAddress = ""
 		attachment.ServiceAddress6 = ""
 		list[i] = attachment

@@ -3,6 +3,8 @@ package network
 import (
 	"slices"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/proto/vocab"
@@ -92,7 +94,7 @@ type StoppedReplicas map[string]bool
 func (s StoppedReplicas) Apply(replicas []*logv1.VM) []*logv1.VM {
 	for i, r := range replicas {
 		if leaves, ok := s[record.VMName(r)]; ok {
-			replicas[i] = logv1.Clone(r)
+			replicas[i] = proto.CloneOf(r)
 			replicas[i].Placement.Leaving = leaves
 			replicas[i].Placement.Held = !leaves
 		}

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"google.golang.org/protobuf/proto"
 	"pgregory.net/rapid"
 
 	"github.com/blixard/blixard/core/schedule"
@@ -188,7 +189,7 @@ func TestSearchSkipsUnfitHosts(t *testing.T) {
 		return &logv1.VM{Placement: &logv1.Placement{NodeId: id, Ports: []*logv1.HostPort{{Port: 80}}, Devices: []*logv1.Device{{Address: "a"}}}}
 	}
 	for id, old := range all {
-		n := logv1.Clone(old)
+		n := proto.CloneOf(old)
 		f := n.Host.Facts
 		f.Capacity.Vcpus = 1
 		f.Labels["zone"] = fmt.Sprint("z", id%2)

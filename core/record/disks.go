@@ -4,6 +4,8 @@ import (
 	"slices"
 	"strings"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -55,7 +57,7 @@ func OwnHold(vm *logv1.VM, disk string) *logv1.VolumeHold {
 func RenewHold(vm *logv1.VM, next *logv1.ClusterVolume) {
 	for i, hold := range vm.Volumes {
 		if hold.Volume == next.Name {
-			vm.Volumes[i] = logv1.Clone(hold)
+			vm.Volumes[i] = proto.CloneOf(hold)
 			vm.Volumes[i].Uid = next.Uid
 		}
 	}

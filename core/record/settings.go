@@ -68,7 +68,7 @@ func (e InvalidSettingError) Error() string { return text.Sentence(string(e)) }
 func CompleteSettings(given *logv1.Settings) (*logv1.Settings, error) {
 	settings := &logv1.Settings{}
 	if given != nil {
-		settings = logv1.Clone(given)
+		settings = proto.CloneOf(given)
 	}
 
 	usual := DefaultSettings()
@@ -157,7 +157,7 @@ func MergeSettings(old, given *logv1.Settings) (*logv1.Settings, error) {
 		return nil, InvalidSettingError(text.LevelIsAutomatic.With(level))
 	}
 
-	next := logv1.Clone(old)
+	next := proto.CloneOf(old)
 	if given.GetLeaseMs() != 0 {
 		if old.GetRenewMs() == UsualRenewMs(old.GetLeaseMs()) {
 			next.RenewMs = 0

@@ -1,6 +1,8 @@
 package record
 
 import (
+	"google.golang.org/protobuf/proto"
+
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
@@ -64,7 +66,7 @@ func NewAnswer(cmd *logv1.Command, resp *logv1.Response) *logv1.DedupeRecord {
 // AnswerOf returns the answer that NewAnswer got, for a command with the same operation.
 func AnswerOf(d *logv1.DedupeRecord, cmd *logv1.Command) *logv1.Response {
 	vm := &logv1.VM{}
-	if d.CreatedVm == nil || logv1.Decode(d.CreatedVm, vm) != nil {
+	if d.CreatedVm == nil || proto.Unmarshal(d.CreatedVm, vm) != nil {
 		return d.Response
 	}
 	vm.WrittenSpec = cmd.GetCreateVm().GetSpec()

@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strings"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -147,7 +149,7 @@ func (c ImageChange) Rollback(g *logv1.Generation) *logv1.Generation {
 		return g
 	}
 
-	g = logv1.Clone(g)
+	g = proto.CloneOf(g)
 	for _, member := range bootspec.Members(g.Spec) {
 		c.Of(member.Name).rollBack(programOf(member.Spec))
 	}

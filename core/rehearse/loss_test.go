@@ -6,6 +6,8 @@ import (
 	"strings"
 	"testing"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -173,7 +175,7 @@ func (s *site) letFreeze(name string) {
 
 func (s *site) changeFacts(name string, change func(*logv1.HostFacts)) {
 	node := s.state.NodeByName(name)
-	facts := logv1.Clone(node.Host.Facts)
+	facts := proto.CloneOf(node.Host.Facts)
 	change(facts)
 	s.must(&logv1.Command{Op: &logv1.Command_HostReport{HostReport: &logv1.HostReportOp{NodeId: node.Id, BootId: name, Epoch: 1, Facts: facts}}})
 }

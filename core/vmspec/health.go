@@ -6,6 +6,7 @@ import (
 	"net/netip"
 	"strings"
 
+	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/blixard/blixard/core/text"
@@ -77,12 +78,12 @@ func inheritHealth(spec, image *blixardv1.Health) *blixardv1.Health {
 		return spec
 	}
 
-	merged := logv1.Clone(image)
+	merged := proto.CloneOf(image)
 	if spec.GetCommand() != nil {
 		merged.Probe = nil
 	}
 	if spec != nil {
-		mergeSet(merged.ProtoReflect(), logv1.Clone(spec).ProtoReflect())
+		mergeSet(merged.ProtoReflect(), proto.CloneOf(spec).ProtoReflect())
 	}
 	return merged
 }

@@ -4,6 +4,7 @@ import (
 	"slices"
 	"strings"
 
+	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/blixard/blixard/core/text"
@@ -17,11 +18,11 @@ import (
 // replaces is true if a list or message was replaced as a whole, which could undo another client's
 // addition.
 func Merge(spec, change *blixardv1.VMSpec, fields []string) (merged *blixardv1.VMSpec, replaces bool, refusal *logv1.Error) {
-	merged = logv1.Clone(spec)
+	merged = proto.CloneOf(spec)
 	if merged == nil {
 		merged = &blixardv1.VMSpec{}
 	}
-	from := logv1.Clone(change)
+	from := proto.CloneOf(change)
 	if from == nil {
 		from = &blixardv1.VMSpec{}
 	}

@@ -8,6 +8,8 @@ import (
 	"strconv"
 	"strings"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -212,7 +214,7 @@ func networkOf(iface *blixardv1.Interface) string { return cmp.Or(iface.GetNetwo
 // AsRequest returns a spec that CompleteInterfaces turns into the complete spec s. The result may be s.
 func AsRequest(s *blixardv1.VMSpec) *blixardv1.VMSpec {
 	if s != nil && JoinsDefaultNetwork(s) {
-		s = logv1.Clone(s)
+		s = proto.CloneOf(s)
 		s.Interfaces = []*blixardv1.Interface{{Kind: blixardv1.OnNetwork(NoNetwork)}}
 	}
 	return s

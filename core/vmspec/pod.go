@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strings"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -73,7 +75,7 @@ func resolveContainer(
 		return nil, nil, text.Invalid("spec.image", text.ContainerSource)
 	}
 
-	container := logv1.Clone(written)
+	container := proto.CloneOf(written)
 	if err := inheritMounts(container, resolved); err != nil {
 		return nil, nil, err
 	}
@@ -94,7 +96,7 @@ func resolveContainer(
 	if err != nil {
 		return nil, nil, err
 	}
-	container = logv1.Clone(bootspec.WithSpec(container, alone))
+	container = proto.CloneOf(bootspec.WithSpec(container, alone))
 	container.MemoryBytes = written.MemoryBytes // without the memory for a kernel of its own
 	container.MemoryReservationBytes = written.MemoryReservationBytes
 	return container, alone.GetBoot(), nil

@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strings"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -89,8 +91,8 @@ func CheckPodSize(pod *blixardv1.VMSpec) *logv1.Error {
 	}
 
 	// Each member is shown with these fields of the pod.
-	repeatedBytes := logv1.Size(&blixardv1.VMSpec{Require: pod.Require, StartAfter: pod.StartAfter})
-	if kib := (logv1.Size(pod) + len(containers)*repeatedBytes) >> 10; kib > maxPodKiB {
+	repeatedBytes := proto.Size(&blixardv1.VMSpec{Require: pod.Require, StartAfter: pod.StartAfter})
+	if kib := (proto.Size(pod) + len(containers)*repeatedBytes) >> 10; kib > maxPodKiB {
 		return text.Invalid(field, text.PodTooLarge, kib, maxPodKiB)
 	}
 	return nil
@@ -171,7 +173,7 @@ func checkEffectivePod(pod *blixardv1.VMSpec) *logv1.Error {
 	}
 
 	// Rights, holds and references are decided by the lists of the VM, so they must be those of the containers.
-	gathered := logv1.Clone(pod)
+	gathered := proto.CloneOf(pod)
 	gatherDevices(gathered)
 	if !logv1.Equal(gathered, pod) {
 		return text.Invalid("spec.boot.containers", text.PodDevicesDiffer)

@@ -5,6 +5,8 @@ import (
 	"slices"
 	"strings"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -128,11 +130,11 @@ func inheritMounts(container *blixardv1.Container, resolved map[string]*blixardv
 
 func inheritFrom(container, source *blixardv1.Container, readOnly bool) {
 	image := container.GetImage()
-	before := withPlaceholderImage(bootspec.SpecOf(&blixardv1.VMSpec{}, logv1.Clone(container)))
+	before := withPlaceholderImage(bootspec.SpecOf(&blixardv1.VMSpec{}, proto.CloneOf(container)))
 
 	for _, mount := range source.Volumes {
 		if mount.MountPoint != "" && !hasMountAt(before, mount.MountPoint) {
-			mount = logv1.Clone(mount)
+			mount = proto.CloneOf(mount)
 			mount.ReadOnly = mount.ReadOnly || readOnly
 			mount.NoCopy = true // the image of the source fills the volume
 			container.Volumes = append(container.Volumes, mount)
@@ -140,7 +142,7 @@ func inheritFrom(container, source *blixardv1.Container, readOnly bool) {
 	}
 	for _, share := range source.Shares {
 		if share.MountPoint != "" && !hasMountAt(before, share.MountPoint) {
-			share = logv1.Clone(share)
+			share = proto.CloneOf(share)
 			share.ReadOnly = share.ReadOnly || readOnly
 			container.Shares = append(container.Shares, share)
 		}

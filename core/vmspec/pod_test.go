@@ -4,6 +4,8 @@ import (
 	"strings"
 	"testing"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -18,7 +20,7 @@ func podOfTwo(t *testing.T, first string) form {
 func resolvedPod(t *testing.T, containers string) *blixardv1.VMSpec {
 	t.Helper()
 	written := parseText[*blixardv1.VMSpec](t, "pod {"+containers+"}")
-	before := logv1.Clone(written)
+	before := proto.CloneOf(written)
 	pod, err := Resolve(written, func(m bootspec.Member) (*blixardv1.VMSpec, *logv1.Error) { return withPlaceholderImage(m.Spec), nil })
 	if err := firstError(err, ValidateVM("pod", written), ValidateVM("pod", pod)); err != nil {
 		t.Fatal(err)

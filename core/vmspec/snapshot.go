@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"slices"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -35,7 +37,7 @@ func SnapshotMiB(spec *blixardv1.VMSpec) uint64 {
 // in their policies, their service and published ports, the sizes of their disks, and their writable layers.
 func FitsSnapshot(spec, saved *blixardv1.VMSpec) bool {
 	guest := func(s *blixardv1.VMSpec) *blixardv1.VMSpec {
-		s = logv1.Clone(s)
+		s = proto.CloneOf(s)
 		copyPolicies(s, &blixardv1.VMSpec{})
 		s.OnHostLoss = 0
 		EditMembers(s, func(member bootspec.Member) {
@@ -95,9 +97,9 @@ func copyAllPolicies(to, from *blixardv1.VMSpec) {
 
 // WithPoliciesAndSizes returns a copy of an earlier generation of a VM, with the policies and the disk sizes that the VM has now.
 func WithPoliciesAndSizes(g *logv1.Generation, vm *logv1.VM) *logv1.Generation {
-	g = logv1.Clone(g)
+	g = proto.CloneOf(g)
 	if g.WrittenSpec == nil {
-		g.WrittenSpec = logv1.Clone(g.Spec)
+		g.WrittenSpec = proto.CloneOf(g.Spec)
 	}
 	written := cmp.Or(vm.WrittenSpec, vm.Spec)
 

@@ -6,6 +6,8 @@ import (
 	"path"
 	"slices"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -32,7 +34,7 @@ func SameBuild(a, b *blixardv1.VMSpec) bool {
 // which change without a restart.
 func SameGuest(a, b *blixardv1.VMSpec) bool {
 	bare := func(s *blixardv1.VMSpec) *blixardv1.VMSpec {
-		s = logv1.Clone(s)
+		s = proto.CloneOf(s)
 		EditMembers(s, func(member bootspec.Member) {
 			clearPortsAndAliases(member.Spec.NetworkInterfaces())
 			member.Spec.Domains = nil
@@ -46,7 +48,7 @@ func SameGuest(a, b *blixardv1.VMSpec) bool {
 // its published ports, domains, aliases, labels and annotations. Without one, the result is "".
 func ChangedContainer(old, next *blixardv1.VMSpec) string {
 	bare := func(spec *blixardv1.VMSpec, name string) *blixardv1.Container {
-		container := logv1.Clone(ContainerNamed(spec, name))
+		container := proto.CloneOf(ContainerNamed(spec, name))
 		if container != nil {
 			clearPortsAndAliases(container.Interfaces)
 			container.Domains = nil
@@ -86,7 +88,7 @@ func WithProtectionOf(g *logv1.Generation, vm *logv1.VM) *logv1.Generation {
 	const wait = blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT
 	written := cmp.Or(vm.WrittenSpec, vm.Spec)
 
-	g = logv1.Clone(g)
+	g = proto.CloneOf(g)
 	for _, spec := range []*blixardv1.VMSpec{g.Spec, cmp.Or(g.WrittenSpec, g.Spec)} {
 		spec.Backup = written.Backup
 		if allowsReplace(spec) && written.OnHostLoss == wait {
@@ -139,7 +141,7 @@ func keepsDisk(boot *blixardv1.BootImage, old *blixardv1.Disk) bool {
 	if found == nil {
 		return false
 	}
-	same := logv1.Clone(found)
+	same := proto.CloneOf(found)
 	same.SizeBytes = old.SizeBytes
 	same.Limit = old.Limit
 	return logv1.Equal(old, same)
@@ -193,7 +195,7 @@ func WithAddedDisks(g *logv1.Generation, vm *logv1.VM) *logv1.Generation {
 		}
 
 		if result == g {
-			result = logv1.Clone(g)
+			result = proto.CloneOf(g)
 		}
 		boot := result.Spec.GetBoot()
 		boot.Disks = append(boot.Disks, disk)

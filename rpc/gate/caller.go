@@ -11,6 +11,8 @@ import (
 	"strings"
 	"sync/atomic"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/core/access"
 	"github.com/blixard/blixard/core/cluster"
@@ -94,7 +96,7 @@ func CallerOf(ctx context.Context) Caller {
 // identifyCaller returns the caller with what it has proven, but without a principal.
 func identifyCaller(r *http.Request, self core.Identity) (Caller, error) {
 	caller := CallerOf(r.Context())
-	caller.Credential = logv1.Clone(caller.Credential) // the requests of a connection share the original
+	caller.Credential = proto.CloneOf(caller.Credential) // the requests of a connection share the original
 
 	// The kernel has named a local user, who acts with the key of this node. No header can change that.
 	if caller.Local {

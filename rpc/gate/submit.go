@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"connectrpc.com/connect"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/record"
@@ -171,7 +172,7 @@ func (s *Submitter) admit(ctx context.Context, cmd *logv1.Command) error {
 			return err
 		}
 	}
-	return s.budgets.spend(CallerOf(ctx).Principal, logv1.Size(cmd), s.Now())
+	return s.budgets.spend(CallerOf(ctx).Principal, proto.Size(cmd), s.Now())
 }
 
 // AdmitImage returns why the caller may not add an image, which the server announces in its own name.

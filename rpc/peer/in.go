@@ -11,6 +11,8 @@ import (
 	"strconv"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/blixard/blixard/core"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/rpc/mtls"
@@ -151,7 +153,7 @@ func (p *Peers) receiveMessages(r *bufio.Reader, from origin) error {
 // decodeEnvelope decodes a peer's message. The result doesn't refer to b.
 func decodeEnvelope(b []byte) (*logv1.Envelope, error) {
 	e := &logv1.Envelope{}
-	if err := logv1.Decode(b, e); err != nil {
+	if err := proto.Unmarshal(b, e); err != nil {
 		return nil, fmt.Errorf("decode an envelope: %w", err)
 	}
 	return e, nil

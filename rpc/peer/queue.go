@@ -3,8 +3,9 @@ package peer
 import (
 	"sync"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/blixard/blixard/core"
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
 // sendQueue holds the unsent messages for one peer.
@@ -19,7 +20,7 @@ type sendQueue struct {
 // must be cheap.
 func estimateSize(m core.Message) int {
 	if m.Raft == nil {
-		return logv1.Size(m.Envelope)
+		return proto.Size(m.Envelope)
 	}
 
 	const (

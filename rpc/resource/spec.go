@@ -1,6 +1,8 @@
 package resource
 
 import (
+	"google.golang.org/protobuf/proto"
+
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -12,7 +14,7 @@ func Spec(stored *blixardv1.VMSpec) *blixardv1.VMSpec {
 	if stored == nil {
 		return nil
 	}
-	return logv1.Clone(stored)
+	return proto.CloneOf(stored)
 }
 
 // ValidateVM returns the first error that a cluster finds in a VM without reading its state, or nil.

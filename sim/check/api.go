@@ -8,6 +8,7 @@ import (
 	"strconv"
 
 	"connectrpc.com/connect"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -131,7 +132,7 @@ func oldMachinesAmong(state *cluster.State, ids []uint64) (old []uint64) {
 func (ck *apiChecker) wrongHash(cmd *logv1.Command) string {
 	content := &logv1.Command{Op: cmd.Op, IfUid: cmd.IfUid, Tags: cmd.Tags, Project: cmd.Project}
 	if cmd.GetPutSecret() != nil { // each attempt is encrypted differently
-		content = logv1.Clone(content)
+		content = proto.CloneOf(content)
 		content.GetPutSecret().Encrypted = nil
 	}
 	payload := string(logv1.Encode(content))
@@ -150,7 +151,7 @@ func (ck *apiChecker) wrongHash(cmd *logv1.Command) string {
 
 // refusalIn returns the error with which a state would answer the command of a call.
 func refusalIn(state *cluster.State, call *frontend.Call) *logv1.Error {
-	cmd := logv1.Clone(call.Meant)
+	cmd := proto.CloneOf(call.Meant)
 	cmd.RequestId = ""
 	cmd.Principal = principalOf(call).Name
 	cmd.Credential = call.Credential

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/blixard/blixard/core/backup"
@@ -36,14 +37,14 @@ func (t *retentionTrial) BackupConfig() *logv1.BackupConfig { return t.config }
 // tryRetention prunes a repository in which some real backups are repeated over time.
 func tryRetention(w *env, r *rand.Rand, state *cluster.State, listed []*logv1.BackupSummary) {
 	offset := chance.Pick(r, 0, -8, 13) * 3600
-	t := &retentionTrial{State: state, config: logv1.Clone(state.BackupConfig())}
+	t := &retentionTrial{State: state, config: proto.CloneOf(state.BackupConfig())}
 	t.now = time.Unix(1_800_000_000+r.Int64N(40_000_000), 0).In(time.FixedZone("", offset))
 	retention := &logv1.BackupRetention{Hours: chance.Pick[uint32](r, 0, 24), Daily: r.Uint32N(4), Weekly: r.Uint32N(3), Monthly: r.Uint32N(3)}
 	t.config.Settings.Retention = retention
 	t.drawPast(r, []*logv1.BackupSummary{chance.Pick(r, listed...), chance.Pick(r, listed...), chance.Pick(r, listed...)})
 
 	// Another cluster "counts as living for 8 days after a backup that is newer than the oldest one of this generation".
-	foreign := logv1.Clone(chance.Pick(r, t.stored...))
+	foreign := proto.CloneOf(chance.Pick(r, t.stored...))
 	foreign.Id = "foreign"
 	foreign.ClusterId = "other"
 	foreign.Time = timestamppb.New(t.now.Add(-time.Duration(r.IntN(40))*day - time.Hour))
@@ -73,7 +74,7 @@ func (t *retentionTrial) drawPast(r *rand.Rand, subjects []*logv1.BackupSummary)
 	for i := range uint64(count) {
 		at = at.Add(-time.Duration(chance.Uniform(r, time.Minute, chance.Pick(r, day/4, day, 3*day, 20*day))))
 
-		b := logv1.Clone(chance.Pick(r, subjects...))
+		b := proto.CloneOf(chance.Pick(r, subjects...))
 		b.Id = fmt.Sprint(i)
 		b.Generation = t.Meta().Generation
 		b.Revision = count - i

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"go.etcd.io/raft/v3/raftpb"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/core"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -82,7 +83,7 @@ func (ck *blameChecker) noteInjection(leader *world.Daemon, in core.Receive) {
 
 	for _, entry := range in.Raft.Entries {
 		cmd := &logv1.Command{}
-		if logv1.Decode(entry.Data, cmd) == nil && cmd.GetSuspect().GetSuspect() {
+		if proto.Unmarshal(entry.Data, cmd) == nil && cmd.GetSuspect().GetSuspect() {
 			ck.injected[blameLink{term: leader.Node.Leads(), node: cmd.GetSuspect().NodeId}] = true
 		}
 	}

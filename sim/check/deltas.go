@@ -3,6 +3,8 @@ package check
 import (
 	"math/rand/v2"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/world/exemption"
@@ -83,8 +85,8 @@ func haveSameOrders(known, present *logv1.Assignment) bool {
 		return false
 	}
 
-	known = logv1.Clone(known)
-	present = logv1.Clone(present)
+	known = proto.CloneOf(known)
+	present = proto.CloneOf(present)
 	keepOnlyOrders(known)
 	keepOnlyOrders(present)
 	if present.Restore == nil { // the host itself reports the end of a revert

@@ -241,7 +241,7 @@ func hasRequestedValues(cmd *logv1.Command, resp *logv1.Response) bool {
 	case *logv1.TagOp:
 		return resp.GetArtifact().Name == op.Name
 	case *logv1.SetSettingsOp: // the result has the settings if merging them again changes nothing
-		merged := logv1.Clone(resp.GetSettings())
+		merged := proto.CloneOf(resp.GetSettings())
 		proto.Merge(merged, op.Settings)
 		return logv1.Equal(merged, resp.GetSettings())
 	}

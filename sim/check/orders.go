@@ -157,7 +157,7 @@ func (e ordersEntry) wrongInSettings(old, now *logv1.Settings) string {
 	}
 
 	requested := e.cmd.GetSetSettings().GetSettings()
-	want := logv1.Clone(old)
+	want := proto.CloneOf(old)
 	want.RenewMs, want.KillMs = newest.TimesForLease(old, requested.GetLeaseMs())
 	proto.Merge(want, requested)
 	want.Level = now.Level // follows the members

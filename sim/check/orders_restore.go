@@ -54,7 +54,7 @@ func ordersOf(record proto.Message) proto.Message {
 	case *logv1.FloatingAddress:
 		return &logv1.FloatingAddress{Uid: r.Uid}
 	case *logv1.Meta:
-		settings := logv1.Clone(r.Settings)
+		settings := proto.CloneOf(r.Settings)
 		settings.Level = 0 // follows the members
 		return &logv1.Meta{ClusterId: r.ClusterId, Settings: settings, Pins: r.Pins}
 	case *logv1.ClusterNetwork, *logv1.Secret, *logv1.History, *logv1.HostKey, *logv1.GuestKernels,

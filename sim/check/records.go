@@ -157,7 +157,7 @@ func (e *recordsEntry) decode(versions [][]byte) bool {
 		}
 
 		e.cmd = &logv1.Command{}
-		return logv1.Decode(stored.Data, e.cmd) == nil
+		return proto.Unmarshal(stored.Data, e.cmd) == nil
 	}
 	return false
 }

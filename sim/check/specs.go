@@ -1,6 +1,8 @@
 package check
 
 import (
+	"google.golang.org/protobuf/proto"
+
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -108,14 +110,14 @@ func (ck *specsChecker) checkVM(w *env, latest *newest.State, vm *logv1.VM) {
 // without disks: a rollback keeps those that were added.
 func sameSpec(a, b *blixardv1.VMSpec) bool {
 	if a.GetBoot() != nil && b.GetBoot() != nil {
-		a = logv1.Clone(a)
-		b = logv1.Clone(b)
+		a = proto.CloneOf(a)
+		b = proto.CloneOf(b)
 		a.GetBoot().Disks = nil
 		b.GetBoot().Disks = nil
 	}
 	if a.GetPrebuild() != b.GetPrebuild() {
-		a = logv1.Clone(a)
-		b = logv1.Clone(b)
+		a = proto.CloneOf(a)
+		b = proto.CloneOf(b)
 		a.Prebuild = 0
 		b.Prebuild = 0
 	}

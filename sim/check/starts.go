@@ -121,7 +121,7 @@ func (ck *startsChecker) checkStored(w *env, machine *world.Machine, encoded []b
 		return
 	}
 	cmd := &logv1.Command{}
-	if err := logv1.Decode(entry.Data, cmd); err != nil {
+	if err := proto.Unmarshal(entry.Data, cmd); err != nil {
 		return
 	}
 

@@ -6,6 +6,8 @@ import (
 	"slices"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/blixard/blixard/core/access"
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/copies"
@@ -268,7 +270,7 @@ func (w *env) showWrongTickets(leader *frontend.Moment, host *world.Machine, tra
 	use.Holder = traitorKey
 	expectRejection("the ticket of another node", use, issued.Signed)
 
-	forged := logv1.Clone(issued.Ticket)
+	forged := proto.CloneOf(issued.Ticket)
 	forged.Holder.Key = traitorKey
 	expectRejection("a ticket that a host has signed", use, frontend.Sign(traitorKey, host.Generation, logv1.Encode(forged)))
 }

@@ -38,7 +38,7 @@ func drawNetworkOp(r *rand.Rand, state *cluster.State) proto.Message {
 		&logv1.CreateNetworkOp{Name: "trial", Spec: &logv1.NetworkSpec{HostPorts: ports, Cidr: chance.Pick(r, cidrs...)}})
 
 	if vm != nil {
-		spec := logv1.Clone(vm.WrittenSpec)
+		spec := proto.CloneOf(vm.WrittenSpec)
 		spec.Interfaces = []*blixardv1.Interface{{Kind: blixardv1.OnNetwork(network), Ports: []*blixardv1.PortForward{forward}}}
 
 		// The replicas of a service may share a port.

@@ -311,7 +311,7 @@ func hasEarlierDisks(latest *newest.State, old, vm *logv1.VM) bool {
 // withCopies returns the spec that the checker of updates expects after a rollback: if the restored spec sets
 // no number of copies, the VM keeps its current number.
 func withCopies(spec *blixardv1.VMSpec, copies uint32) *blixardv1.VMSpec {
-	spec = logv1.Clone(spec)
+	spec = proto.CloneOf(spec)
 	spec.Copies = cmp.Or(spec.Copies, copies)
 	return spec
 }

@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"slices"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -90,7 +92,7 @@ func keepsMount(vm *logv1.VM, old *blixardv1.VolumeMount) bool {
 
 // CheckRollback checks the image and the writable layer. The result is the earlier spec with the layers of the new one.
 func (c imageChange) CheckRollback(earlier *blixardv1.VMSpec) *blixardv1.VMSpec {
-	earlier = logv1.Clone(earlier)
+	earlier = proto.CloneOf(earlier)
 	c.eachMember(func(name string, member imageChange) { member.checkRolledBackImage(vmspec.MemberSpec(earlier, name)) })
 	return earlier
 }

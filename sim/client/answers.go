@@ -3,6 +3,8 @@ package client
 import (
 	"strings"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -44,7 +46,7 @@ func (a *answers) reload(state *cluster.State) {
 			return
 		}
 		answer := &logv1.DedupeRecord{}
-		if err := logv1.Decode(value, answer); err == nil {
+		if err := proto.Unmarshal(value, answer); err == nil {
 			a.set(key, answer)
 		}
 	})
@@ -82,4 +84,4 @@ func (a *answers) remove(key string) {
 }
 
 // weightOf returns how much an answer counts towards the limit: 1, and 1 more for each KiB.
-func weightOf(answer *logv1.DedupeRecord) int { return 1 + logv1.Size(answer)/1024 }
+func weightOf(answer *logv1.DedupeRecord) int { return 1 + proto.Size(answer)/1024 }

@@ -121,7 +121,7 @@ func (r *backupRestore) plan(saved savedVM) {
 
 // restoredVM returns a saved VM without its disks.
 func (r *backupRestore) restoredVM(saved *logv1.VM) *logv1.RestoredVM {
-	generation := logv1.Clone(&logv1.Generation{Spec: saved.Spec, WrittenSpec: saved.WrittenSpec, Pins: saved.Pins})
+	generation := proto.CloneOf(&logv1.Generation{Spec: saved.Spec, WrittenSpec: saved.WrittenSpec, Pins: saved.Pins})
 	vm := &logv1.RestoredVM{Name: saved.Name, Generation: generation, Project: saved.Project, Tags: saved.Tags, ContainerOrders: saved.ContainerOrders}
 	if r.op.Temporary {
 		vm.Name = fmt.Sprint(generatedPrefix, "check-", r.session)
@@ -164,7 +164,7 @@ func (r *backupRestore) send(op proto.Message, done func(*Operation)) {
 	if r.w.Phase != world.Safety {
 		return
 	}
-	cmd := logv1.Clone(commandOf(op))
+	cmd := proto.CloneOf(commandOf(op))
 	cmd.Session = r.session
 	r.beginOp(&Operation{Verb: Explore, Name: OpName(cmd), Command: cmd}, done)
 }

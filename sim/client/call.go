@@ -1,6 +1,8 @@
 package client
 
 import (
+	"google.golang.org/protobuf/proto"
+
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/world"
@@ -29,10 +31,10 @@ func (p *Pool) Submit(call Call) bool {
 
 	op := &Operation{Verb: call.Verb, Name: call.Name}
 	if call.Spec != nil {
-		op.Spec = logv1.Clone(call.Spec)
+		op.Spec = proto.CloneOf(call.Spec)
 	}
 	if call.Command != nil {
-		op.Command = logv1.Clone(call.Command)
+		op.Command = proto.CloneOf(call.Command)
 	}
 
 	world.Emit(p.w, CallBegun{Call: call})

@@ -7,6 +7,8 @@ import (
 	"slices"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -170,7 +172,7 @@ func (c *client) renewRequestID() {
 	c.w.CountEvent("RequestIDRenewed")
 	world.Emit(c.w, RequestExpired{Key: c.op.Key, Revision: c.revision})
 
-	cmd := logv1.Clone(c.request.Command)
+	cmd := proto.CloneOf(c.request.Command)
 	cmd.RequestId = c.requestID(c.revision)
 	c.op.Key = requestKey(cmd)
 	c.request.Command = cmd

@@ -25,7 +25,7 @@ func (u UsedFields) AddEntry(encoded []byte) {
 	}
 
 	cmd := &logv1.Command{}
-	if err := logv1.Decode(entry.Data, cmd); err == nil {
+	if err := proto.Unmarshal(entry.Data, cmd); err == nil {
 		u.AddMessage(cmd.ProtoReflect())
 	}
 }

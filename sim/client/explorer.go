@@ -252,7 +252,7 @@ func drawOpField(r *rand.Rand) protoreflect.FieldDescriptor {
 // result may be invalid.
 func (d fieldDrawer) editSpec(op *logv1.UpdateVMOp) {
 	if vm := d.w.Newest.VMs[op.Name]; vm != nil {
-		op.Spec = logv1.Clone(vm.WrittenSpec)
+		op.Spec = proto.CloneOf(vm.WrittenSpec)
 		op.Uid = vm.Uid
 		op.SpecGeneration = vm.SpecGeneration
 		d.varyField(op.Spec.ProtoReflect())

@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"slices"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -65,7 +67,7 @@ func (d fieldDrawer) drawPodOf(name string, single *blixardv1.VMSpec) *blixardv1
 	second.Name = "b"
 	second.Labels = map[string]string{"a": chance.Pick(d.Rand, "b", "c")}
 	second.Annotations = map[string]string{"a": chance.Pick(d.Rand, "b", "c")}
-	second.Source = &blixardv1.Container_Image{Image: logv1.Clone(single.GetImage())}
+	second.Source = &blixardv1.Container_Image{Image: proto.CloneOf(single.GetImage())}
 
 	pod := bootspec.SpecOf(single, &blixardv1.Container{})
 	pod.Source = &blixardv1.VMSpec_Pod{Pod: &blixardv1.Pod{Containers: []*blixardv1.Container{first, second}}}
@@ -102,7 +104,7 @@ func (d fieldDrawer) varySpec(name string, spec *blixardv1.VMSpec) *blixardv1.VM
 	// Most changes are valid, so this loop ends soon.
 	changesLeft := d.IntN(4)
 	for changesLeft > 0 {
-		next := logv1.Clone(spec)
+		next := proto.CloneOf(spec)
 		d.varyField(next.ProtoReflect())
 		if vmspec.ValidateVM(name, next) == nil {
 			spec = next
@@ -195,7 +197,7 @@ func (d fieldDrawer) addSecret(name string, spec *blixardv1.VMSpec) *blixardv1.V
 		mount = &blixardv1.SecretMount{Secret: mount.Secret, Variable: mount.Variable}
 	}
 
-	next := logv1.Clone(spec)
+	next := proto.CloneOf(spec)
 	next.Secrets = append(next.Secrets, mount)
 	if vmspec.ValidateVM(name, next) != nil {
 		return spec
@@ -205,7 +207,7 @@ func (d fieldDrawer) addSecret(name string, spec *blixardv1.VMSpec) *blixardv1.V
 
 // addNixosDevice returns the spec of a NixOS system with another built-in interface or share, if that is valid.
 func (d fieldDrawer) addNixosDevice(name string, spec *blixardv1.VMSpec) *blixardv1.VMSpec {
-	next := logv1.Clone(spec)
+	next := proto.CloneOf(spec)
 	switch d.IntN(3) {
 	case 0:
 		tap := &blixardv1.TapInterface{}

@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"slices"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/blixard/blixard/core"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -167,7 +169,7 @@ func (op *Operation) recordResult(reply *core.Reply) {
 	}
 
 	if op.VM != nil {
-		op.VM = logv1.Clone(op.VM)
+		op.VM = proto.CloneOf(op.VM)
 	}
 }
 

@@ -177,7 +177,7 @@ func (c *client) drawTies(container *blixardv1.Container, earlier []*blixardv1.C
 
 // editPod returns the written spec of a pod with another image for one container.
 func (c *client) editPod(written *blixardv1.VMSpec) *blixardv1.VMSpec {
-	spec := logv1.Clone(written)
+	spec := proto.CloneOf(written)
 	image := chance.Pick(c.choice, spec.GetPod().Containers...).GetImage()
 	image.Reference = chance.Pick(c.choice, "app:1", "app:2")
 	image.Recreations += c.choice.Uint32N(2)

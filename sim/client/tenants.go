@@ -88,7 +88,7 @@ func (c *client) drawClaimOp(name string) proto.Message {
 	if vm == nil {
 		return &logv1.CreateVMOp{Name: name, Spec: c.drawTenantSpec()}
 	}
-	spec := logv1.Clone(vm.WrittenSpec)
+	spec := proto.CloneOf(vm.WrittenSpec)
 	chosen.redraw(c, spec)
 	return &logv1.UpdateVMOp{Name: name, Spec: spec, Restart: r.IntN(2) == 0}
 }

@@ -5,6 +5,8 @@ import (
 	"math/rand/v2"
 	"path"
 
+	"google.golang.org/protobuf/proto"
+
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/seed/chance"
@@ -17,7 +19,7 @@ func DrawTrespass(r *rand.Rand, victim *logv1.VM) *logv1.CreateVMOp {
 	var ops []*logv1.CreateVMOp
 	add := func(name string, spec *blixardv1.VMSpec) {
 		spec.Source = &blixardv1.VMSpec_Boot{Boot: &blixardv1.BootImage{Kernel: File(FileName(0))}}
-		ops = append(ops, &logv1.CreateVMOp{Name: name, Spec: logv1.Clone(spec), ValidateOnly: true})
+		ops = append(ops, &logv1.CreateVMOp{Name: name, Spec: proto.CloneOf(spec), ValidateOnly: true})
 	}
 	const thief = "thief"
 	addInterface := func(nic *blixardv1.Interface) { add(thief, &blixardv1.VMSpec{Interfaces: []*blixardv1.Interface{nic}}) }

@@ -140,7 +140,7 @@ func kindOfEntry(encoded []byte) string {
 	}
 
 	cmd := &logv1.Command{}
-	if err := logv1.Decode(entry.Data, cmd); err != nil || cmd.Op == nil {
+	if err := proto.Unmarshal(entry.Data, cmd); err != nil || cmd.Op == nil {
 		return ""
 	}
 	return client.OpName(cmd)

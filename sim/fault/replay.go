@@ -70,7 +70,7 @@ func (f Reproposal) inject(w *target) bool {
 // isLeadersOwn reports whether a proposal is a command that no client has requested.
 func isLeadersOwn(proposal []byte) bool {
 	cmd := &logv1.Command{}
-	return logv1.Decode(proposal, cmd) == nil && cmd.RequestId == ""
+	return proto.Unmarshal(proposal, cmd) == nil && cmd.RequestId == ""
 }
 
 // proposalTo returns a message in which the leader proposes an entry to itself.

@@ -99,7 +99,7 @@ func (f Settle) settings() *logv1.Settings {
 // raiseSettings raises the world's settings to next, because the time limits of the checkers use the largest settings
 // of the run.
 func (w *target) raiseSettings(next *logv1.Settings) {
-	longest := logv1.Clone(w.Settings)
+	longest := proto.CloneOf(w.Settings)
 	longest.LeaseMs = max(longest.LeaseMs, next.LeaseMs)
 	longest.LongLeaseMs = max(longest.LongLeaseMs, next.LongLeaseMs)
 	longest.KillMs = max(longest.KillMs, next.KillMs)

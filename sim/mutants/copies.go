@@ -4,6 +4,8 @@ import (
 	"slices"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim"
@@ -104,7 +106,7 @@ func (c copiedVM) finish() {
 func delayAdd(s *sim.Story) {
 	c := startCopiedVM(s)
 	volume := c.volume()
-	withAdd := logv1.Clone(c.fileOn(c.writer).Report())
+	withAdd := proto.CloneOf(c.fileOn(c.writer).Report())
 	news := &logv1.VolumeNews{
 		Revision: volume.OrderRevision,
 		Changed:  []*logv1.VolumeReport{{Uid: volume.Uid, SizeMib: volume.Spec.SizeMib, Replication: withAdd}},

@@ -5,6 +5,8 @@ import (
 	"math"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim"
 	"github.com/blixard/blixard/sim/client"
@@ -71,14 +73,14 @@ func resistDrop(s *sim.Story) {
 	session := c.fileOn(c.writer).Session
 	c.cutStreams()
 
-	report := logv1.Clone(c.fileOn(c.mirror).Report())
+	report := proto.CloneOf(c.fileOn(c.mirror).Report())
 	for lie := 0; c.volume().Copies[0].Mirror.InSync; lie++ {
 		if stall := session.Stall(); stall > 5*time.Second {
 			s.Fail(boundsStall, "the guest has waited %v", stall)
 		}
 
 		volume := c.volume()
-		report = logv1.Clone(report)
+		report = proto.CloneOf(report)
 		report.Key = fmt.Appendf(nil, "%032d", lie)
 		changed := &logv1.VolumeReport{Uid: volume.Uid, Copy: volume.Copies[0].Copy, SizeMib: volume.Spec.SizeMib, Replication: report}
 		c.forgeReport(c.mirror, &logv1.VolumeNews{

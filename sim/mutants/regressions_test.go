@@ -546,7 +546,7 @@ func stopDuringFallbackBuild(s *sim.Story) {
 	s.MustDo(client.Create, "a", spec)
 	s.AwaitRunning("a")
 	s.Inject(fault.PowerLoss{Node: first.Number(), For: time.Hour})
-	spec = logv1.Clone(spec)
+	spec = proto.CloneOf(spec)
 	spec.Vcpus++
 	s.MustDo(client.Update, "a", spec)
 	for _, m := range others {

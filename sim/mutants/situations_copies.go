@@ -4,6 +4,8 @@ import (
 	"slices"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim"
@@ -49,7 +51,7 @@ func (c copiedVM) diskOn(m *world.Machine) mirrors.Disk {
 func (c copiedVM) awaitProposal(kind logv1.InSyncChangeKind) *logv1.ReplicationReport {
 	file := c.fileOn(c.writer)
 	c.Until(kind.String(), 2*time.Minute, func() bool { return file.Report().Change.GetKind() == kind })
-	return logv1.Clone(file.Report())
+	return proto.CloneOf(file.Report())
 }
 
 // awaitDifference waits until the cluster has recorded that the mirror differs.

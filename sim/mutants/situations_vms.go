@@ -3,6 +3,8 @@ package mutants
 import (
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -149,7 +151,7 @@ func withdrawTwice(s *sim.Story) {
 	s.MustDo(client.Restart, "a", nil)
 	delayNextGrant(s, host, 22*time.Second, confirmsWithdrawal) // longer than a build
 	delayOutgoing(s, host, 30*time.Second)
-	updated := logv1.Clone(spec)
+	updated := proto.CloneOf(spec)
 	updated.Source = sim.NixVM().Source
 	s.MustDo(client.Update, "a", updated)
 

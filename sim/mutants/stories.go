@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim"
@@ -29,7 +31,7 @@ func hostWithoutDatabase(s *sim.Story) {
 
 // cautious returns a world with the lease of 15 s, for stories in which a guest must outlast a short disturbance.
 func cautious(c sim.Config) sim.Config {
-	c.Settings = logv1.Clone(cmp.Or(c.Settings, &logv1.Settings{}))
+	c.Settings = proto.CloneOf(cmp.Or(c.Settings, &logv1.Settings{}))
 	c.Settings.LeaseMs = record.CautiousLeaseMs
 	return c
 }

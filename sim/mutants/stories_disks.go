@@ -3,6 +3,8 @@ package mutants
 import (
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim"
@@ -55,7 +57,7 @@ func addDiskThenLoseHost(s *sim.Story) {
 	s.MustDo(client.Create, "a", sim.OpenVM())
 	s.AwaitRunning("a")
 
-	spec := logv1.Clone(s.View().VM("a").Spec)
+	spec := proto.CloneOf(s.View().VM("a").Spec)
 	spec.GetBoot().Disks = sim.ImageVM().GetBoot().Disks
 	s.MustDo(client.Update, "a", spec)
 	s.MustDo(client.Restart, "a", nil)

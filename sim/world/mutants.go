@@ -77,7 +77,7 @@ func corruptEntries(m *raftpb.Message) {
 	m.Entries = slices.Clone(m.Entries)
 	for i, e := range m.Entries {
 		cmd := &logv1.Command{}
-		if logv1.Decode(e.Data, cmd) != nil || cmd.GetCreateVm() == nil {
+		if proto.Unmarshal(e.Data, cmd) != nil || cmd.GetCreateVm() == nil {
 			continue
 		}
 		cmd.GetCreateVm().Spec.MemoryBytes += blixardv1.MiB
@@ -91,7 +91,7 @@ func corruptEntries(m *raftpb.Message) {
 // mutateFacts doubles the reported memory if BigFacts is planted.
 func (w *World) mutateFacts(f *logv1.HostFacts) *logv1.HostFacts {
 	if mutant.On("BigFacts") {
-		f = logv1.Clone(f)
+		f = proto.CloneOf(f)
 		f.Capacity.MemoryMib *= 2
 	}
 	return f

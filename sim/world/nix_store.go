@@ -6,6 +6,8 @@ import (
 	"maps"
 	"slices"
 
+	"google.golang.org/protobuf/proto"
+
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
@@ -28,7 +30,7 @@ func StorePath(uid string, spec *blixardv1.VMSpec) string {
 	// The runner of a flake does not depend on its VM, so a clone has the same one.
 	if spec.GetFlake() != nil {
 		uid = ""
-		spec = logv1.Clone(spec)
+		spec = proto.CloneOf(spec)
 		spec.GetFlake().Attribute = ""
 	}
 

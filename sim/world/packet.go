@@ -45,7 +45,7 @@ func newPacket(sender core.Sender, msg *core.Message) *Packet {
 func (p *Packet) Input() core.Receive {
 	if p.Msg == nil {
 		in := core.Receive{Envelope: &logv1.Envelope{}}
-		if err := logv1.Decode(p.Encoded, in.Envelope); err != nil {
+		if err := proto.Unmarshal(p.Encoded, in.Envelope); err != nil {
 			panic("sim: envelope does not unmarshal: " + err.Error())
 		}
 		return in

@@ -4,8 +4,9 @@ import (
 	"math/rand/v2"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/blixard/blixard/core"
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/seed/chance"
 	"github.com/blixard/blixard/sim/seed/trace"
 	"github.com/blixard/blixard/sim/world/frontend"
@@ -101,7 +102,7 @@ func (d *Daemon) askNode(in core.Request, answer func(*core.Reply)) {
 	d.nextID++
 	in.ID = d.nextID
 	if in.Command != nil {
-		in.Command = logv1.Clone(in.Command)
+		in.Command = proto.CloneOf(in.Command)
 	}
 	d.mutateRequest(&in)
 	Emit(w, RequestAccepted{in.Command})

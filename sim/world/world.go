@@ -10,6 +10,8 @@ import (
 	"strings"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -322,7 +324,7 @@ func (w *World) Bootstrap() error {
 		Host:       m.Host,
 		Key:        m.NewKey(),
 	}
-	batch, err := core.Found(identity, core.Founding{Settings: logv1.Clone(w.Settings)}, m.coreTime())
+	batch, err := core.Found(identity, core.Founding{Settings: proto.CloneOf(w.Settings)}, m.coreTime())
 	if err != nil {
 		return err
 	}

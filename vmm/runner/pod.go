@@ -7,6 +7,8 @@ import (
 	"os"
 	"path/filepath"
 
+	"google.golang.org/protobuf/proto"
+
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/bootspec"
@@ -46,7 +48,7 @@ func (v *vm) loadPod() error {
 	}
 
 	started := new(logv1.Assignment)
-	if err := logv1.Decode(content, started); err != nil {
+	if err := proto.Unmarshal(content, started); err != nil {
 		return fmt.Errorf("%s in %s: %w", podFile, v.paths.Run, err)
 	}
 	v.pod = &vmm.Pod{Spec: started.Spec, Interfaces: started.Interfaces}

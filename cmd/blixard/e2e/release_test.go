@@ -78,7 +78,7 @@ func TestLogOfReleaseGivesSameState(t *testing.T) {
 
 			// The only server has led all the time, so each entry is a command.
 			command := &logv1.Command{}
-			orPanic(0, logv1.Decode(entry.GetData(), command))
+			orPanic(0, proto.Unmarshal(entry.GetData(), command))
 			state.Apply(entry.GetIndex(), entry.GetTerm(), command)
 		}
 

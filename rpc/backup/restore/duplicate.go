@@ -10,6 +10,8 @@ import (
 	"slices"
 	"strings"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/blixard/blixard/core/backup/calendar"
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/vmspec"
@@ -82,7 +84,7 @@ func (p *plan) redirectDependencies(vm *plannedVM) {
 		spec.StartAfter = nil
 		for _, dependency := range saved {
 			if name := p.duplicateOf(dependency.Name); name != "" {
-				redirected := logv1.Clone(dependency)
+				redirected := proto.CloneOf(dependency)
 				redirected.Name = name
 				spec.StartAfter = append(spec.StartAfter, redirected)
 			}
@@ -199,7 +201,7 @@ func (p *plan) whyInseparable(vm *logv1.VM) string {
 }
 
 func probesElsewhere(member *logv1.VM) bool {
-	return !redirectProbe(logv1.Clone(member.Spec.Health), member)
+	return !redirectProbe(proto.CloneOf(member.Spec.Health), member)
 }
 
 // noteDropped tells the user which devices, ports and service a duplicate does not get.
@@ -224,7 +226,7 @@ func (p *plan) noteDropped(vm *plannedVM) {
 func (p *plan) adaptInterfaces(spec *blixardv1.VMSpec, original *logv1.VM) {
 	spec.Interfaces = nil
 	for _, old := range original.Spec.Interfaces {
-		nic := logv1.Clone(old)
+		nic := proto.CloneOf(old)
 		nic.Address = ""
 		nic.Mac = ""
 		nic.Ports = nil

@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"slices"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -80,15 +82,15 @@ func (g *group) stage(to target, host string, beside *blixardv1.VMSpec) error {
 func (g *group) operations() []*logv1.RestoreBackupOp {
 	first := &logv1.RestoreBackupOp{}
 	for _, volume := range g.volumes {
-		first.Volumes = append(first.Volumes, logv1.Clone(volume.op))
+		first.Volumes = append(first.Volumes, proto.CloneOf(volume.op))
 	}
 
 	all := []*logv1.RestoreBackupOp{first}
 	hasNewVM := false
 	for _, vm := range g.vms {
-		restored := logv1.Clone(vm.op)
+		restored := proto.CloneOf(vm.op)
 		for _, disk := range vm.disks {
-			restored.Disks = append(restored.Disks, logv1.Clone(disk.op))
+			restored.Disks = append(restored.Disks, proto.CloneOf(disk.op))
 		}
 
 		isNew := vm.present == nil

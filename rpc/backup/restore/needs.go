@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"slices"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -70,7 +72,7 @@ func (p *plan) needNetwork(saved *logv1.ClusterNetwork) {
 	case p.state.Network(saved.Name) != nil:
 		return
 	case saved.Spec != nil:
-		network.Spec = logv1.Clone(saved.Spec)
+		network.Spec = proto.CloneOf(saved.Spec)
 		network.Spec.Cidr6 = "" // the cluster chooses it
 	}
 
@@ -173,7 +175,7 @@ func createNetwork(to target, network *logv1.ClusterNetwork) error {
 		return err
 	}
 
-	anyRange := logv1.Clone(network.Spec)
+	anyRange := proto.CloneOf(network.Spec)
 	anyRange.Cidr = ""
 	anyRange.Gateway = ""
 	return create(anyRange)
@@ -190,7 +192,7 @@ func (p *plan) nameImages(to target, state *cluster.State) error {
 	for _, image := range p.images {
 		present := state.Artifact(image.Digest)
 		if image.Container != nil && present.GetContainer() == nil {
-			op := &logv1.AddContainerOp{Digest: image.Digest, Container: logv1.Clone(image.Container)}
+			op := &logv1.AddContainerOp{Digest: image.Digest, Container: proto.CloneOf(image.Container)}
 			op.Container.References = slices.DeleteFunc(op.Container.References, isTaken)
 			commands = append(commands, &logv1.Command{Op: &logv1.Command_AddContainer{AddContainer: op}})
 		}

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"slices"
 
+	"google.golang.org/protobuf/proto"
+
 	corebackup "github.com/blixard/blixard/core/backup"
 	"github.com/blixard/blixard/core/backup/calendar"
 	"github.com/blixard/blixard/core/cluster"
@@ -213,7 +215,7 @@ func (p *plan) addNamedVolume(name string) error {
 		return errIncomplete(backup)
 	}
 
-	volume := logv1.Clone(manifest.Volumes[position])
+	volume := proto.CloneOf(manifest.Volumes[position])
 	if volume.Spec.GetFormat() == logv1.VolumeFormat_VOLUME_FORMAT_DIRECTORY {
 		return apierr.FailedPrecondition(name+" is a directory, and can't become a volume",
 			"restore its VM from a backup in which it used the directory, or read the files with restic: see docs/spec/backup.md")

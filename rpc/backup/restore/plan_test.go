@@ -79,7 +79,7 @@ func projectOf(vm *logv1.VM) string { return vmspec.DeployedProject(vm) }
 
 // backUp saves a VM as if it ran. The Nth backup has the id 0000000N, and is from the second N.
 func (s *site) backUp(name string) *logv1.BackupManifest {
-	vm := logv1.Clone(s.state.VM(name))
+	vm := proto.CloneOf(s.state.VM(name))
 	vm.Run = true
 	number := len(s.backups) + 1
 	summary := &logv1.BackupSummary{
@@ -90,7 +90,7 @@ func (s *site) backUp(name string) *logv1.BackupManifest {
 	manifest := &logv1.BackupManifest{Summary: summary, Vm: vm}
 
 	for _, volume := range s.state.HeldVolumes(vm) {
-		volume = logv1.Clone(volume)
+		volume = proto.CloneOf(volume)
 		volume.Status.Made = true
 		manifest.Volumes = append(manifest.Volumes, volume)
 		if volume.Spec.Backup != "off" {
@@ -391,7 +391,7 @@ func TestVMKeepsItsPresentSchedule(t *testing.T) {
 	s := newSite(t)
 	s.addVM("db", withDisk+`backup: "hourly"`)
 	manifest := s.backUp("db")
-	manifest.Vm = logv1.Clone(manifest.Vm)
+	manifest.Vm = proto.CloneOf(manifest.Vm)
 	manifest.Vm.Spec.Backup = "weekly"
 
 	for _, spec := range s.wantPlan(`name: "db"`, "db@1").vms[0].specs() {

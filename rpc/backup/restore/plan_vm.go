@@ -5,6 +5,8 @@ import (
 	"slices"
 	"strings"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -103,7 +105,7 @@ func (p *plan) readVM(backup *logv1.BackupSummary) (*plannedVM, error) {
 
 	op := &logv1.RestoredVM{
 		Name:            p.nameFor(saved.Name),
-		Generation:      logv1.Clone(generation),
+		Generation:      proto.CloneOf(generation),
 		Project:         saved.Project,
 		Tags:            p.tagsFor(saved.Tags),
 		ContainerOrders: saved.ContainerOrders,

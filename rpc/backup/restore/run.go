@@ -10,6 +10,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/apierr"
@@ -78,7 +80,7 @@ func (r *run) submit(ctx context.Context, cmd *logv1.Command) (*logv1.Response, 
 
 	requestID := client.NewRequestID(r.Store.Status().Applied)
 	for {
-		resp, err := r.Changes.Submit(ctx, requestID, logv1.Clone(cmd))
+		resp, err := r.Changes.Submit(ctx, requestID, proto.CloneOf(cmd))
 		if apierr.Code(err) != logv1.ErrorCode_ERROR_CODE_NO_QUORUM || !pause(ctx) {
 			return resp, err
 		}

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"connectrpc.com/connect"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/text"
@@ -165,7 +166,7 @@ func streamProgress(stream *responseStream, progress *atomic.Pointer[blixardv1.R
 // detailOf returns any error as a refusal with advice.
 func detailOf(err error) *logv1.Error {
 	if detail, _ := apierr.Refused(err); detail != nil {
-		detail = logv1.Clone(detail)
+		detail = proto.CloneOf(detail)
 		text.Fill(detail)
 		return detail
 	}

@@ -130,7 +130,7 @@ func (p *prediction) revertedSpec(vm *logv1.VM, snapshot *logv1.VMSnapshot) {
 func (p *prediction) clone(op *logv1.CloneSnapshotOp) {
 	spec := &blixardv1.VMSpec{}
 	if saved := p.usedSnapshot(op.Name, op.Memory).GetSpec(); saved != nil {
-		spec = logv1.Clone(saved)
+		spec = proto.CloneOf(saved)
 	}
 	p.must(text.NixCloneWithMemory, op.Memory && vmspec.NixBuilt(spec))
 

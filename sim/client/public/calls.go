@@ -31,7 +31,7 @@ var implied = map[string]bool{
 // Call.Meant is the part of the command that the call expresses, and isComplete reports whether that is all of it.
 func CallFor(cmd *logv1.Command) (call *frontend.Call, isComplete bool) {
 	whole := Essence(cmd)
-	meant := logv1.Clone(whole)
+	meant := proto.CloneOf(whole)
 	op := newest.OpOf(meant)
 	request := requestFor(op)
 	if request == nil {
@@ -53,7 +53,7 @@ func CallFor(cmd *logv1.Command) (call *frontend.Call, isComplete bool) {
 // Essence returns a copy of what a command asks for, without its sender and without the values that a server chooses.
 // Of several ways to ask for the same, the result has one.
 func Essence(cmd *logv1.Command) *logv1.Command {
-	essence := logv1.Clone(cmd)
+	essence := proto.CloneOf(cmd)
 	essence.RequestId = ""
 	essence.Principal = ""
 	essence.Credential = nil
@@ -62,7 +62,7 @@ func Essence(cmd *logv1.Command) *logv1.Command {
 	if tags := essence.Tags; tags != nil {
 		tags.RemoveLabels = withoutKeysOf(tags.Labels, tags.RemoveLabels)
 		tags.RemoveAnnotations = withoutKeysOf(tags.Annotations, tags.RemoveAnnotations)
-		if logv1.Size(tags) == 0 {
+		if proto.Size(tags) == 0 {
 			essence.Tags = nil
 		}
 	}

@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"context"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -56,7 +58,7 @@ func (m *Moment) Ask(in core.Request) core.Reply {
 	case in.Command != nil:
 		m.Current = state.Fork()
 		m.Local = m.Current
-		return core.Reply{Response: m.Current.Apply(state.Revision()+1, state.Meta().AppliedTerm, logv1.Clone(in.Command))}
+		return core.Reply{Response: m.Current.Apply(state.Revision()+1, state.Meta().AppliedTerm, proto.CloneOf(in.Command))}
 	case in.VM != "":
 		return core.Reply{One: state.One(in.VM)}
 	}

@@ -3,6 +3,8 @@ package newest
 import (
 	"slices"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -35,7 +37,7 @@ func endpointsOf(member *blixardv1.VMSpec) *blixardv1.VMSpec {
 
 // guestOf returns the part of a spec that a revert restores (docs/spec/snapshots.md).
 func guestOf(s *blixardv1.VMSpec) *blixardv1.VMSpec {
-	guest := logv1.Clone(&blixardv1.VMSpec{
+	guest := proto.CloneOf(&blixardv1.VMSpec{
 		Hypervisor:             s.Hypervisor,
 		Machine:                s.Machine,
 		Vcpus:                  s.Vcpus,

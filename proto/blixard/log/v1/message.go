@@ -46,7 +46,5 @@ func Shallow[T any, M interface {
 	return copied
 }
 
-func Size(m proto.Message) int               { return proto.Size(m) }
-func Decode(b []byte, m proto.Message) error { return proto.Unmarshal(b, m) }
-func Clone[M proto.Message](m M) M           { return proto.CloneOf(m) }
-func Equal[M proto.Message](a, b M) bool     { return proto.Equal(a, b) }
+// Equal is proto.Equal for two messages of the same type, so it also suits slices.EqualFunc.
+func Equal[M proto.Message](a, b M) bool { return proto.Equal(a, b) }

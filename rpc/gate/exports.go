@@ -23,7 +23,7 @@ var notExports = []string{
 	// Their handlers record a visit, with the VM.
 	"ExecVM", "SignalVM", "ListVMProcesses", "CopyToVM", "CopyFromVM", "WriteVMConsole",
 	// These return names, plans and statistics.
-	"PlanVMs", "PlanRecovery", "EvaluateFlake", "GetRestore", "ListTokens", "ListUsers", "ProfileNode",
+	"PlanVMs", "PlanRecovery", "EvaluateFlake", "GetRestore", "ListTokens", "ListUsers", "ProfileNode", "VerifyRevocations",
 }
 
 // ExportOf returns the audit event for the answer to a request, or nil if that answer is not an export.

@@ -22,7 +22,7 @@ func (p *prediction) domains(vm *logv1.VM, spec *blixardv1.VMSpec, rule rule) {
 	}
 }
 
-// domainRights has the refusal of a domain that only an admin may add.
+// domainRights has the refusals of a domain or an alias that only an admin may add.
 func (p *prediction) domainRights(op any) {
 	if !p.isRestricted() {
 		return
@@ -32,10 +32,14 @@ func (p *prediction) domainRights(op any) {
 	switch op := op.(type) {
 	case *logv1.CreateVMOp:
 		p.must(text.DomainNeedsAdmin, hasDomains(op.Spec))
-		for _, nic := range op.Spec.GetInterfaces() {
-			p.must(text.DottedNameNeedsAdmin, strings.Contains(strings.Join(nic.Aliases, ""), "."))
-		}
+		p.must(text.DottedNameNeedsAdmin, hasDottedAlias(op.Spec))
 	case *logv1.UpdateVMOp:
 		p.must(text.DomainNeedsAdmin, !op.Merge && hasDomains(op.Spec) && !hasDomains(p.VM(op.Name).GetSpec()))
+		p.must(text.DottedNameNeedsAdmin, hasDottedAlias(op.Spec) && !hasDottedAlias(p.VM(op.Name).GetSpec()))
 	}
+}
+
+func hasDottedAlias(spec *blixardv1.VMSpec) bool {
+	hasDot := func(alias string) bool { return strings.Contains(alias, ".") }
+	return slices.ContainsFunc(spec.GetInterfaces(), func(nic *blixardv1.Interface) bool { return slices.ContainsFunc(nic.Aliases, hasDot) })
 }

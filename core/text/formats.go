@@ -9,6 +9,7 @@ const (
 	OldBackupAdvice = "nothing was changed: with the old version, first restore the backup if its cluster is gone, " + leaveOldVersion +
 		"; new backups need an empty target"
 
-	leaveOldVersion = "stop all VMs and export the volumes ('blixard volume export NAME FILE.tar'); " +
+	leaveOldVersion = "stop all VMs and export the volumes ('blixard volume export NAME FILE.tar'), " +
+		"and keep the disks in 'blixard disk list' as docs/spec/upgrade.md describes; " +
 		"then create a new cluster with empty data directories, and import them"
 )

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/core/access"
+	"github.com/blixard/blixard/core/vmspec"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/bootspec"
 )
@@ -47,6 +48,14 @@ func (p *Plan) warnOfNewAccess(service string, old, spec *blixardv1.VMSpec) {
 	for _, ability := range hostAccessOf(spec) {
 		if !slices.Contains(granted, ability) {
 			addOnce(&p.Warnings, "%s %s.", service, ability)
+		}
+	}
+
+	// What an admin has opened in the default network is meant for any VM.
+	for _, name := range networksOf(spec) {
+		isJoined := name != vmspec.DefaultNetwork && !slices.Contains(networksOf(old), name)
+		if network := named(p.cluster.Networks, name); isJoined && network != nil && !p.owns(network) {
+			p.warnOfOpenNetwork(name, network.Spec)
 		}
 	}
 }
@@ -119,16 +128,16 @@ func networkAccessOf(spec *blixardv1.VMSpec) (abilities []string) {
 	return abilities
 }
 
-// warnOfOpenNetwork warns if a new network leads to the hosts. A deploy can't change that in an existing network.
-func (p *Plan) warnOfOpenNetwork(req *blixardv1.CreateNetworkRequest) {
-	if bridge := req.Spec.GetBridge(); bridge != "" {
-		addOnce(&p.Warnings, "The network %s attaches its VMs to the bridge %s of their hosts, without a filter.", req.Name, bridge)
+// warnOfOpenNetwork warns if a network that the plan creates or joins leads to the hosts.
+func (p *Plan) warnOfOpenNetwork(name string, spec *blixardv1.NetworkSpec) {
+	if bridge := spec.GetBridge(); bridge != "" {
+		addOnce(&p.Warnings, "The network %s attaches its VMs to the bridge %s of their hosts, without a filter.", name, bridge)
 	}
-	for _, opened := range req.Spec.GetHostPorts() {
+	for _, opened := range spec.GetHostPorts() {
 		ports := fmt.Sprint("port ", opened.Port)
 		if opened.Count > 1 {
 			ports = fmt.Sprintf("ports %d to %d", opened.Port, opened.Port+opened.Count-1)
 		}
-		addOnce(&p.Warnings, "The network %s lets its VMs connect to the %s of the hosts.", req.Name, ports)
+		addOnce(&p.Warnings, "The network %s lets its VMs connect to the %s of the hosts.", name, ports)
 	}
 }

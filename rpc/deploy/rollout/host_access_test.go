@@ -103,3 +103,13 @@ func TestPlanWarnsOfANetworkThatReachesTheHosts(t *testing.T) {
 		wantWarning(t, newFake(t, 1).planOf(project), want)
 	}
 }
+
+func TestPlanWarnsOnceOfJoiningANetworkThatReachesTheHosts(t *testing.T) {
+	c := newFake(t, 1)
+	c.Networks = append(c.Networks, &blixardv1.Network{Name: "lan", Spec: &blixardv1.NetworkSpec{Bridge: "br0"}})
+	const joins = plainImage + `interfaces {network: "lan"}`
+	wantWarning(t, c.planOf(projectWith(t, joins)), "the bridge br0")
+
+	c.deploy(projectWith(t, joins))
+	wantWarning(t, c.planOf(projectWith(t, joins+" vcpus: 2")), "")
+}

@@ -122,7 +122,7 @@ func (p *Plan) planNetwork(network Resource[*blixardv1.CreateNetworkRequest]) er
 		req.Project = p.Project.Name
 		req.Annotations = p.annotate(req.Annotations)
 		p.Setup = append(p.Setup, req)
-		p.warnOfOpenNetwork(req)
+		p.warnOfOpenNetwork(req.Name, req.Spec)
 	case !hasSettings(old.Spec, req.Spec):
 		return refuse("give the network another name", "the network %s exists with other settings, which a deploy can't change", req.Name)
 	case p.owns(old) && lacksLabels(old.Labels, req.Labels):

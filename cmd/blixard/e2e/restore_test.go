@@ -352,7 +352,7 @@ func TestRestoreDialogueCorrectsAccessAndChoosesDisks(t *testing.T) {
 	c.startDiarist(server, "kept")
 	c.startDiarist(server, "named")
 	c.startDiarist(server, "emptied")
-	c.Must("user", "set-role", "local/n1/7001", "admin")
+	c.newLogin(t, "ann", "admin")
 	c.Must("user", "set-role", "local/n1/7002", "admin")
 
 	host.Lose()
@@ -361,8 +361,8 @@ func TestRestoreDialogueCorrectsAccessAndChoosesDisks(t *testing.T) {
 
 	dialogue := c.openScreen("cluster", "restore")
 	dialogue.expect("", `Type 'reviewed'`)
-	dialogue.expect("remove local/n1/7001\n", `\[y/N\]`)
-	dialogue.expect("y\n", `(?s)7001 is removed.*Type 'reviewed'`)
+	dialogue.expect("remove ann\n", `\[y/N\]`)
+	dialogue.expect("y\n", `(?s)ann is removed.*Type 'reviewed'`)
 	dialogue.expect("set-role local/n1/7002 viewer\n", `(?s)user +local/n1/7002 +viewer.*Type 'reviewed'`)
 	dialogue.expect("evict n2\n", `Remove n2 as lost\?`)
 	dialogue.expect("y\n", `Type 'reviewed'`)

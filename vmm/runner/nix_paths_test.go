@@ -68,15 +68,17 @@ func TestShareIsNotCreatedThroughLink(t *testing.T) {
 	s := newFakeNix(t)
 	allowed := t.TempDir()
 	outside := t.TempDir()
-	if err := os.Symlink(outside, allowed+"/link"); err != nil {
-		t.Fatal(err)
-	}
 	b := newBench(t, func(c *Config) {
 		c.Nix = s
 		c.AllowPaths = []string{allowed}
 	})
 	s.script = map[string]string{"microvm-run": "", "share/microvm/virtiofs/data/source": allowed + "/link/data"}
 	b.buildRunner(newInstance("1-1", 1), flakeVM("1-1", 1))
+
+	// The build would refuse the link, so it appears afterwards.
+	if err := os.Symlink(outside, allowed+"/link"); err != nil {
+		t.Fatal(err)
+	}
 	if err := b.doVerb(vmm.Start, newInstance("1-1", 1), flakeVM("1-1", 1)); err == nil || fileExists(outside+"/data") {
 		t.Error(err)
 	}

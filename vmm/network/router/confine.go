@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"net"
 	"os"
-	"path/filepath"
 
 	"github.com/landlock-lsm/go-landlock/landlock"
 	"golang.org/x/sys/unix"
@@ -39,7 +38,7 @@ func dropRights(env Env) error {
 		return err
 	}
 	if err := limitFiles(env.Mode); err != nil {
-		return fmt.Errorf("limit the files with Landlock: %w", err)
+		return err
 	}
 	return confine.Networking().Install()
 }
@@ -59,31 +58,14 @@ func leaveRoot(mode logv1.NetworkMode) error {
 	return confine.ChangeUser(UserID, UserID)
 }
 
-// limitFiles closes the files that the router's user could open, as far as the kernel has Landlock.
+// limitFiles leaves the router only the files of the network.
 func limitFiles(mode logv1.NetworkMode) error {
 	// A rule belongs to an inode, and procfs replaces the inodes that nobody holds. So this descriptor stays open.
 	_, _ = unix.Open(networkSettings, unix.O_PATH|unix.O_CLOEXEC, 0)
 
-	rules := []landlock.Rule{landlock.RODirs(networkSettings).IgnoreIfMissing(), landlock.ROFiles(resolverDirs()...)}
+	rules := []landlock.Rule{landlock.RODirs(networkSettings).IgnoreIfMissing()}
 	if mode == logv1.NetworkMode_NETWORK_MODE_ROOT {
 		rules = append(rules, landlock.RWFiles(networkSettings, tunDevice).WithIoctlDev())
 	}
-	return landlock.V5.BestEffort().RestrictPaths(rules...)
-}
-
-// resolverDirs returns the directories in which resolv.conf and hosts may be. A rule for such a file would end with its next replacement.
-func resolverDirs() (dirs []string) {
-	candidates := []string{"/etc", "/nix/store", "/run/systemd/resolve", "/run/NetworkManager", "/run/resolvconf"}
-	for _, link := range []string{"/etc/resolv.conf", "/etc/hosts"} {
-		if target, err := filepath.EvalSymlinks(link); err == nil {
-			candidates = append(candidates, filepath.Dir(target))
-		}
-	}
-
-	for _, dir := range candidates {
-		if _, err := os.Stat(dir); err == nil {
-			dirs = append(dirs, dir)
-		}
-	}
-	return dirs
+	return confine.LimitFiles(rules...)
 }

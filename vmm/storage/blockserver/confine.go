@@ -35,6 +35,9 @@ func dropRights(opts options) error {
 
 	// A session resolves names and connects to other hosts.
 	net.DefaultResolver.PreferGo = true
+	if err := confine.LimitFiles(); err != nil {
+		return err
+	}
 	return confine.Networking(unix.SYS_PREADV2, unix.SYS_FSYNC, unix.SYS_FLOCK).Install()
 }
 

@@ -141,10 +141,25 @@ func (r *hostReach) addSpec(s *blixardv1.VMSpec) {
 		}
 	}
 
-	// Simulated users have few distinct files, so any file of the spec may be one of these uploads.
+	files := filesOf(s)
+	isInSpec := func(digest string) bool { return slices.Contains(files, digest) }
 	r.possible = r.possible || r.hasHad(func(m bootspec.Member) bool {
-		return len(m.Spec.GetBoot().GetProgram().GetFilePaths()) > 0 || len(bootspec.NixArtifacts(m.Spec)) > 0
+		hasUploads := len(m.Spec.GetBoot().GetProgram().GetFilePaths()) > 0 || len(bootspec.NixArtifacts(m.Spec)) > 0
+		return hasUploads && slices.ContainsFunc(filesOf(m.Spec), isInSpec)
 	})
+}
+
+// filesOf returns the digests of the files that a written or an effective spec names.
+func filesOf(s *blixardv1.VMSpec) (digests []string) {
+	for _, member := range bootspec.Members(s) {
+		for _, file := range slices.Concat(record.SpecArtifacts(s), record.SpecArtifacts(member.Spec)) {
+			digests = append(digests, file.GetDigest())
+		}
+		for _, files := range member.Spec.GetImage().GetFiles() {
+			digests = append(digests, files.GetSource().GetDigest())
+		}
+	}
+	return digests
 }
 
 // hasHad reports whether a VM that has reached its host has a matching member in any of its specs.

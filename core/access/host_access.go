@@ -60,12 +60,6 @@ func affectsGuarded(s Records, cmd *logv1.Command) bool {
 		return true
 	}
 
-	for _, change := range specChanges(s, cmd) {
-		if slices.ContainsFunc(change.newClaims(s), func(claim index.Claim) bool { return IsGuardedData(s, claim) }) {
-			return true
-		}
-	}
-
 	switch op := cmd.Op.(type) {
 	case *logv1.Command_CreateVm: // the VM would get the SSH host key that an admin has prepared, and delete it
 		return s.HostKey(op.CreateVm.GetName()) != nil || oversteps(s, op.CreateVm.GetSpec(), nil)
@@ -101,6 +95,16 @@ func affectsGuarded(s Records, cmd *logv1.Command) bool {
 		return isGuarded(s, logv1.Kind_KIND_VOLUME, op.RepairVolume.GetName())
 	case *logv1.Command_PutSecret:
 		return isGuardedSecret(s, op.PutSecret.GetName())
+	}
+	return false
+}
+
+// readsGuardedData reports whether a command adds the data of a guarded VM to a spec.
+func readsGuardedData(s Records, cmd *logv1.Command) bool {
+	for _, change := range specChanges(s, cmd) {
+		if slices.ContainsFunc(change.newClaims(s), func(claim index.Claim) bool { return IsGuardedData(s, claim) }) {
+			return true
+		}
 	}
 	return false
 }

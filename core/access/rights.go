@@ -64,7 +64,7 @@ type Records interface {
 // RightFor returns the right that a command requires. An operation that is not listed is for admins.
 func RightFor(s Records, cmd *logv1.Command) Right {
 	right := RightForAdmin(s, cmd)
-	if (right == Operate || right == Edit) && affectsGuarded(s, cmd) {
+	if (right == Operate || right == Edit) && (affectsGuarded(s, cmd) || readsGuardedData(s, cmd)) {
 		return ReachHost
 	}
 	return right

@@ -94,7 +94,7 @@ func TestOnlyTheHostOfAVMGetsItsSecrets(t *testing.T) {
 	want("no secret")(editor.Secret.GetSecret(ctx, &blixardv1.GetSecretRequest{Name: "key"}))
 }
 
-func TestOnlyEditorsSeeTheValuesOfVariables(t *testing.T) {
+func TestEachAnswerHidesTheVariablesOfAProcess(t *testing.T) {
 	n := &rpctest.Node{}
 	ctx := t.Context()
 	rpctest.StartCluster(t, rpctest.NewAuthority(t).NodeCert, n).BootHost(n.ID)
@@ -104,12 +104,12 @@ func TestOnlyEditorsSeeTheValuesOfVariables(t *testing.T) {
 	if _, err := admin.VM.CreateVM(ctx, &blixardv1.CreateVMRequest{Name: "db", Spec: spec}); err != nil {
 		t.Fatal(err)
 	}
-	for i, role := range []blixardv1.Role{blixardv1.Role_ROLE_VIEWER, blixardv1.Role_ROLE_OPERATOR, blixardv1.Role_ROLE_EDITOR} {
+	for i, role := range []blixardv1.Role{blixardv1.Role_ROLE_VIEWER, blixardv1.Role_ROLE_OPERATOR, blixardv1.Role_ROLE_EDITOR, blixardv1.Role_ROLE_ADMIN} {
 		c := rpctest.Dial(t, rpctest.LoginAs(t, n, fmt.Sprint("user", i), role), n)
 		check := func(answer any, err error) {
 			t.Helper()
 			text := fmt.Sprint(answer)
-			if err != nil || !strings.Contains(text, "DB_PASSWORD") || strings.Contains(text, "hunter2") != (role == blixardv1.Role_ROLE_EDITOR) {
+			if err != nil || !strings.Contains(text, "DB_PASSWORD") || strings.Contains(text, "hunter2") != (role == blixardv1.Role_ROLE_ADMIN) {
 				t.Errorf("%v reads %s (%v)", role, text, err)
 			}
 		}

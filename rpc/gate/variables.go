@@ -18,7 +18,7 @@ func HideVariables(ctx context.Context, answer any) {
 	}
 
 	if role >= access.Edit.Role() {
-		resource.HideVariablesOfProjects(message)
+		resource.HideVariablesOfAdmins(message)
 	} else {
 		resource.HideVariables(message)
 	}

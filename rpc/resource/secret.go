@@ -29,11 +29,14 @@ func Secret(r *logv1.Secret, vms []string) *blixardv1.Secret {
 // belong to the state, so they are replaced and not changed.
 func HideVariables(answer proto.Message) { hideVariables(answer.ProtoReflect(), true) }
 
-// HideVariablesOfProjects is HideVariables for the resources in an answer that belong to a project.
-func HideVariablesOfProjects(answer proto.Message) { hideVariables(answer.ProtoReflect(), false) }
+// HideVariablesOfAdmins is HideVariables for the resources in an answer that belong to a project, and the specs that reach a host.
+func HideVariablesOfAdmins(answer proto.Message) { hideVariables(answer.ProtoReflect(), false) }
 
 func hideVariables(m protoreflect.Message, hidesAll bool) {
 	if member, ok := m.Interface().(interface{ GetProject() string }); ok && member.GetProject() != "" {
+		hidesAll = true
+	}
+	if spec, ok := m.Interface().(*blixardv1.VMSpec); ok && vmspec.ReachesHost(spec) {
 		hidesAll = true
 	}
 

@@ -196,7 +196,9 @@ func (tx *tx) addContainer(op *logv1.AddContainerOp) *logv1.Response {
 	references := slices.Concat(op.Container.References, old.GetContainer().GetReferences())
 	slices.Sort(references)
 	image := clone(old)
-	image.Container = clone(op.Container)
+	if old.Container == nil || !tx.onlyAddsNames(op.Container) {
+		image.Container = clone(op.Container)
+	}
 	image.Container.References = slices.Compact(references)
 	image.Container.UnverifiedReferences = unverifiedAfter(old.Container, op.Container)
 
@@ -204,6 +206,16 @@ func (tx *tx) addContainer(op *logv1.AddContainerOp) *logv1.Response {
 		tx.putArtifact(image)
 	}
 	return artifactResponse(image)
+}
+
+// onlyAddsNames reports whether an existing image keeps its configuration. An editor's upload can have any, and a tag has
+// the one that its handler has read. Neither may replace that of a pull, whose references would stay verified.
+func (tx *tx) onlyAddsNames(config *logv1.ContainerConfig) bool {
+	if len(config.References) > 0 {
+		return len(config.UnverifiedReferences) > 0
+	}
+	credential := tx.cmd.GetCredential()
+	return credential != nil && tx.Principal(credential).Role != logv1.Role_ROLE_ADMIN
 }
 
 // unverifiedAfter returns the unverified references of an image that gets those of added. old may be nil.
@@ -235,7 +247,9 @@ func (tx *tx) checkImageNames(spec *blixardv1.VMSpec, old *logv1.VM) *logv1.Resp
 			continue
 		}
 		reference, _ := vmspec.ImageReference("", written)
-		if slices.Contains(tx.Image(reference).GetContainer().GetUnverifiedReferences(), reference) {
+		image := tx.Image(reference)
+		isNameOfFile := image == nil && tx.Image(written).GetContainer() != nil // the state doesn't record who has given that
+		if isNameOfFile || slices.Contains(image.GetContainer().GetUnverifiedReferences(), reference) {
 			return refuseField(vmspec.MemberField(spec, member.Name, "spec.image.reference"), text.ImageUnverified, written)
 		}
 	}

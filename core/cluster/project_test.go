@@ -347,3 +347,23 @@ func TestProjectRunsNoImageThatAnEditorHasNamed(t *testing.T) {
 	s.accept(create())
 	wantEqual(t, record.ImageOf(s.VM("worker").Spec), digest)
 }
+
+func TestProjectRunsNoImageByTheNameOfItsFile(t *testing.T) {
+	s := newShopScene(t)
+	s.accept(&logv1.TagOp{Digest: fileNamed("1").Digest, Name: "app"})
+
+	create := inProject("shop", &logv1.CreateVMOp{Name: "worker", Spec: referenceSpec("app")})
+	s.refuseField(create, codePrecondition, "spec.image.reference", text.ImageUnverified, "app")
+}
+
+func TestEditorsNameKeepsTheConfigurationOfAnImage(t *testing.T) {
+	s := newShopScene(t)
+	digest := s.addFile("9").Digest
+	s.accept(&logv1.AddContainerOp{Digest: digest, Container: &logv1.ContainerConfig{References: []string{"app:1"}, Command: []string{"/genuine"}}})
+
+	for _, names := range [][]string{{"mine:1"}, nil} {
+		config := &logv1.ContainerConfig{References: names, UnverifiedReferences: names, Command: []string{"/evil"}}
+		s.accept(edited(commandOf(&logv1.AddContainerOp{Digest: digest, Container: config}), fields{"Credential": s.editor}))
+		wantEqual(t, s.Image("app:1").Container.Command[0], "/genuine")
+	}
+}

@@ -25,7 +25,7 @@ var (
 		"the cluster does not have the image %[1]s",
 		"get it with 'blixard image pull %[1]s' or 'blixard image import'")
 	ImageUnverified = define("ImageUnverified",
-		"a user who is not an admin has chosen the content of the image %[1]s",
+		"a user who is not an admin may have chosen the content of the image %[1]s",
 		"replace it with 'blixard image pull %[1]s' or 'blixard image import', or accept it with 'blixard tag %[1]s %[1]s'")
 	DigestUnknown  = define("DigestUnknown", "the cluster has no file with this digest", "upload it with 'blixard image upload'")
 	DiskBelowImage = define("DiskBelowImage",

@@ -139,7 +139,9 @@ func (p *prediction) resolvedImage(spec *blixardv1.VMSpec, image *blixardv1.Cont
 	tag, _ := vmspec.ImageReference("", image.Reference)
 	isUnverified := func(a *logv1.ArtifactRecord) bool { return slices.Contains(a.Container.GetUnverifiedReferences(), tag) }
 	isForAdmins := p.cmd.Project != "" || old.GetProject() != "" || vmspec.ReachesHost(spec)
-	p.must(text.ImageUnverified, isForAdmins && !keepsImage && newest.Any(p.Records, isUnverified))
+	hasTag := func(a *logv1.ArtifactRecord) bool { return hasName(a, tag) }
+	isNameOfFile := newest.Any(p.Records, isImage) && !newest.Any(p.Records, hasTag)
+	p.must(text.ImageUnverified, isForAdmins && !keepsImage && (isNameOfFile || newest.Any(p.Records, isUnverified)))
 
 	keepsKernel := bootspec.HasPrograms(old.GetSpec().GetBoot())
 	p.must(text.GuestKernelMissing, !keepsKernel && len(p.kernels()) == 0)

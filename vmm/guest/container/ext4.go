@@ -106,24 +106,32 @@ func mountExt4(device, dir string) error {
 // is not such a trial, because ext4 would still replay its journal, and record errors in the superblock.
 func mountAfterTrial(disk *os.File, dir, options string) error {
 	device := disk.Name()
-	trial := tryWithoutJournal
-	var flags uintptr
-	if isClean(device) {
-		trial = mountReadOnly
-		flags = unix.MS_REMOUNT // which is faster than a second mount
+	if !isClean(device) {
+		// Directories may be inconsistent until the journal is replayed, so this first trial reads none.
+		if err := whileProtected(disk, func() error { return mountBriefly(device, dir, "noload") }); err != nil {
+			return err
+		}
+		if err := mountBriefly(device, dir, ""); err != nil { // replays the journal
+			return err
+		}
 	}
 
+	if err := whileProtected(disk, func() error { return mountReadOnly(device, dir) }); err != nil {
+		return err
+	}
+	return asUnmountable(mountAt(device, dir, "ext4", unix.MS_REMOUNT, options))
+}
+
+// whileProtected calls do while a disk is write-protected.
+func whileProtected(disk *os.File, do func() error) error {
 	if err := unix.IoctlSetPointerInt(int(disk.Fd()), unix.BLKROSET, 1); err != nil {
-		return fmt.Errorf("write-protect %s: %w", device, err)
+		return fmt.Errorf("write-protect %s: %w", disk.Name(), err)
 	}
-	trialErr := trial(device, dir)
+	result := do()
 	if err := unix.IoctlSetPointerInt(int(disk.Fd()), unix.BLKROSET, 0); err != nil {
-		return fmt.Errorf("end the write protection of %s: %w", device, err)
+		return fmt.Errorf("end the write protection of %s: %w", disk.Name(), err)
 	}
-	if trialErr != nil {
-		return trialErr
-	}
-	return asUnmountable(mountAt(device, dir, "ext4", flags, options))
+	return result
 }
 
 // mountReadOnly mounts a clean file system, unless its root directory is damaged.
@@ -139,9 +147,9 @@ func mountReadOnly(device, dir string) error {
 	return nil
 }
 
-// tryWithoutJournal mounts and unmounts a file system. It reads no directory, because those need the journal's replay.
-func tryWithoutJournal(device, dir string) error {
-	if err := mountAt(device, dir, "ext4", unix.MS_RDONLY, "noload"); err != nil {
+// mountBriefly mounts a file system read-only, and unmounts it.
+func mountBriefly(device, dir, options string) error {
+	if err := mountAt(device, dir, "ext4", unix.MS_RDONLY, options); err != nil {
 		return asUnmountable(err)
 	}
 	return unix.Unmount(dir, 0)

@@ -25,18 +25,21 @@ func TestFailedMountWritesNothing(t *testing.T) {
 		t.Skip("the test needs root and loop devices")
 	}
 	const crash = `debugfs -w -R 'feature needs_recovery' "$0"`
+	const zeroRoot = `debugfs -w -R 'zap_block -f / 0' "$0"`
 	const clearRoot = `debugfs -w -R 'clri <2>' "$0"`
 
 	for _, c := range []struct {
 		name, damage string
 		isMountable  bool
+		isReplayed   bool // the journal has writes that the guest made before its crash
 	}{
 		{name: "intact", damage: "true", isMountable: true},
 		{name: "intact after a crash", damage: crash, isMountable: true},
 		{name: "zeros at the beginning", damage: `dd if=/dev/zero of="$0" bs=128k count=1 conv=notrunc`},
 		{name: "no root inode", damage: clearRoot},
 		{name: "no root inode after a crash", damage: clearRoot + ";" + crash},
-		{name: "zeros in the root directory", damage: `debugfs -w -R 'zap_block -f / 0' "$0"`},
+		{name: "zeros in the root directory", damage: zeroRoot},
+		{name: "zeros in the root directory after a crash", damage: zeroRoot + ";" + crash, isReplayed: true},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			file := filepath.Join(t.TempDir(), "disk")
@@ -59,7 +62,7 @@ func TestFailedMountWritesNothing(t *testing.T) {
 			if err == nil {
 				t.Error("the disk was mounted")
 			}
-			if runScript(t, `cksum "$0"`, file) != before {
+			if !c.isReplayed && runScript(t, `cksum "$0"`, file) != before {
 				t.Error("the disk has changed")
 			}
 		})

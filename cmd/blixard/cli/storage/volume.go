@@ -20,6 +20,7 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/deploy/specfile"
 	"github.com/blixard/blixard/rpc/resource"
+	"github.com/blixard/blixard/vmm/guest/abi"
 )
 
 // VolumeCmd is 'blixard volume'.
@@ -69,6 +70,7 @@ func (c *volumeCreateCmd) Run(s *session.Session) error {
 		if err != nil {
 			return err
 		}
+		warnOfFileSystem(s, volume, request.Spec.SizeBytes)
 		return awaitCopiesAndShow(s, "create", volume)
 	})
 }
@@ -231,6 +233,8 @@ type volumeGrowCmd struct {
 
 func (c *volumeGrowCmd) Run(s *session.Session) error {
 	return s.RunChange(func(id string) error {
+		// The old size serves only for a warning, and the update reports each problem.
+		old, _ := s.API.Volume.GetVolume(s.Context(), &blixardv1.GetVolumeRequest{Name: c.Name, Stale: true})
 		r, err := s.API.Volume.UpdateVolume(s.Context(), &blixardv1.UpdateVolumeRequest{
 			RequestId: id,
 			Name:      c.Name,
@@ -239,8 +243,28 @@ func (c *volumeGrowCmd) Run(s *session.Session) error {
 		if err != nil {
 			return err
 		}
+		if old.GetStatus().GetNode() != "" { // otherwise, the volume will be created with its new size
+			warnOfFileSystem(s, r, old.Spec.GetSizeBytes())
+		}
 		return awaitAndShowVolume(s, "grow", r)
 	})
+}
+
+// warnOfFileSystem names the lasting limits of a volume that has begun with at most firstBytes.
+func warnOfFileSystem(s *session.Session, volume *blixardv1.Volume, firstBytes uint64) {
+	const (
+		largeJournalFrom = 1 << 30 // bytes of the volume
+		largeGrowth      = 16      // a factor
+	)
+
+	switch {
+	case firstBytes < abi.MinFormattedBytes:
+		fmt.Fprintf(s.Err, "Warning: a volume that begins with less than %s gets no file system, so no container can mount %s. "+
+			"For a container, create a larger volume.\n", output.Size(abi.MinFormattedBytes), volume.Name)
+	case firstBytes < largeJournalFrom && volume.Spec.GetSizeBytes() >= largeGrowth*firstBytes:
+		fmt.Fprintf(s.Err, "Warning: the volume %s keeps its small journal, which slows work with many files. For a larger one, "+
+			"copy the files to a new volume with 'blixard volume export' and 'blixard volume import'.\n", volume.Name)
+	}
 }
 
 type volumeDeleteCmd struct {

@@ -133,7 +133,7 @@ func (r rig) checkBackups(t *testing.T, order *logv1.VolumeOrder) {
 		if !bytes.Contains(saved.content, []byte("1-")) || !bytes.Equal(saved.content, r.contentOf(r.h.volumes.DiskPath(order.Uid))) {
 			t.Fatalf("%s: the backup lacks the guest's mark, or differs from the disk", state)
 		}
-		if saved.readBytes > 1<<20 {
+		if saved.readBytes > 3*hostv1.PieceBytes { // the marks, and both ends of the new file system
 			t.Errorf("%s: holes are among the %d bytes that were read", state, saved.readBytes)
 		}
 	}

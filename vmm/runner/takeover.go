@@ -88,16 +88,15 @@ func (v *vm) checkReplacesOriginal(ctx context.Context, assignment *logv1.Assign
 		return fmt.Errorf("%s was not taken over yet", dir)
 	}
 
-	original := cmp.Or(assignment.TakeOver, filepath.Join(bootspec.MicrovmStateDir, assignment.Name))
-	if err := checkOriginalIsOff(ctx, original); err != nil {
+	if err := v.forgetCopiedVersionAfterBoot(); err != nil {
 		return err
 	}
 
-	// Once the guest may have run, its data are as valuable as those of the original.
-	if assignment.TakeOver != "" && v.rec != nil && v.hasNeverRun() {
-		return v.checkCopiedVersion(assignment.Name)
+	original := cmp.Or(assignment.TakeOver, filepath.Join(bootspec.MicrovmStateDir, assignment.Name))
+	if err := checkOriginalIsOff(ctx, original); err != nil {
+		return fmt.Errorf("%w; only a VM that was created with --take-over has the disks of the original", err)
 	}
-	return nil
+	return v.checkCopiedVersion(assignment.Name)
 }
 
 // splitIntoVolumes moves each image in a directory to its volume, and all other files to the VM's working directory.
@@ -183,7 +182,7 @@ func (v *vm) openMicrovmDirectory(ctx context.Context, assignment *logv1.Assignm
 		return nil, fmt.Errorf("can't take over %s: %w", dir, err)
 	}
 
-	inPlace, err := v.pathsUsedInPlace(assignment)
+	inPlace, err := v.pathsUsedInPlace(assignment, dir)
 	if err != nil {
 		return nil, fmt.Errorf("can't take over %s: %w", dir, err)
 	}
@@ -204,16 +203,21 @@ func (v *vm) openMicrovmDirectory(ctx context.Context, assignment *logv1.Assignm
 }
 
 // pathsUsedInPlace returns the shares and images that a VM has at absolute paths, without symlinks. The original has
-// created them all. So a missing one is an error: its file system may not be mounted, and a start would create an empty one.
-func (v *vm) pathsUsedInPlace(assignment *logv1.Assignment) (list []string, err error) {
+// created them all, and also its relative shares in dir. So a missing one is an error: its file system may not be mounted,
+// and a start would create an empty one.
+func (v *vm) pathsUsedInPlace(assignment *logv1.Assignment, dir string) (list []string, err error) {
 	paths, err := v.runnerPathsOf(assignment)
 	if err != nil {
 		return nil, err
 	}
 
 	for _, path := range paths {
-		if hostfs.IsWithin(path.Path, v.realWorkDir(assignment)) {
+		if path.IsReplaceable {
 			continue
+		}
+		name, isRelative := strings.CutPrefix(path.Path, v.realWorkDir(assignment))
+		if isRelative {
+			path.Path = filepath.Join(dir, name)
 		}
 
 		resolved, err := filepath.EvalSymlinks(path.Path)
@@ -223,7 +227,9 @@ func (v *vm) pathsUsedInPlace(assignment *logv1.Assignment) (list []string, err 
 		if err != nil {
 			return nil, err
 		}
-		list = append(list, resolved)
+		if !isRelative {
+			list = append(list, resolved)
+		}
 	}
 	return list, nil
 }

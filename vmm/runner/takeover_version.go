@@ -12,9 +12,10 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/durable"
+	"github.com/blixard/blixard/vmm/nix"
 )
 
-// If the first start after a take-over fails, its user may run the original again. The copy is then outdated, and the
+// If the first boot after a take-over fails, its user may run the original again. The copy is then outdated, and the
 // user would delete the newer files once the VM works. So the host records which version it has copied.
 
 // copiedVersion describes the directory of a take-over, as it was before the first of its files was copied.
@@ -42,10 +43,24 @@ func (v *vm) noteCopiedVersion(assignment *logv1.Assignment, dir string, leftOut
 	return durable.WriteFile(v.copiedVersionFile(), content, 0o600)
 }
 
+// forgetCopiedVersionAfterBoot ends the comparison with the original if the previous attempt has booted. For a guest that
+// does not report its boot, any run counts.
+func (v *vm) forgetCopiedVersionAfterBoot() error {
+	if v.rec == nil || v.rec.Nix == nil || v.hasNeverRun() {
+		return nil
+	}
+
+	hasBooted := v.rec.GuestBoot != nil && v.rec.GuestBoot.Report.GetState() == logv1.BootState_BOOT_STATE_BOOTED
+	if !hasBooted && nix.ReportsBoot(v.rec.Nix.Booted) {
+		return nil
+	}
+	return os.RemoveAll(v.copiedVersionFile())
+}
+
 // checkCopiedVersion fails if the original has written since its directory was copied.
 func (v *vm) checkCopiedVersion(name string) error {
 	content, err := os.ReadFile(v.copiedVersionFile())
-	if errors.Is(err, fs.ErrNotExist) { // an earlier incarnation has made the copy, and may have run
+	if errors.Is(err, fs.ErrNotExist) { // this incarnation has copied nothing, or has booted
 		return nil
 	}
 	if err != nil {
@@ -58,7 +73,7 @@ func (v *vm) checkCopiedVersion(name string) error {
 	}
 	if lastWriteBelow(copied.Directory, copied.LeftOut).After(copied.LastWrite) {
 		return fmt.Errorf("%s has changed since it was copied, so the VM would start with outdated data; "+
-			"run 'blixard vm delete %s', and repeat the take-over", copied.Directory, name)
+			"run 'blixard vm delete %s' and repeat the take-over, or keep the VM's data by deleting %s", copied.Directory, name, v.copiedVersionFile())
 	}
 	return nil
 }

@@ -151,6 +151,31 @@ func TestTakeOverDoesNotStartFromAnOutdatedCopy(t *testing.T) {
 	}
 }
 
+func TestTakeOverIsGuardedUntilTheGuestHasBooted(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
+	t.Parallel()
+	c := startMicrovmHosts(t, 1)
+	deployThat := func(boot string) []string {
+		db := `nixosConfigurations.db = guest { boot = "` + boot + `";
+			microvm.shares = [ { tag = "data"; proto = "9p"; source = "var"; mountPoint = "/var"; } ]; };`
+		flake := c.projectFlake(db, "boots=no", ": 'local,id=fs0,path=var,mount_tag=data'")
+		return []string{"deploy", "-y", flake, "--take-over", "n1:" + c.root + "/microvms"}
+	}
+
+	c.put("microvms/db/flake", "/etc/nixos")
+	c.Fails(failure.ExitError, []string{"microvms/db/var is missing"}, deployThat("emergency")...)
+	c.put("microvms/db/var/mail", "monday")
+	c.Fails(failure.ExitError, []string{"data.mount"}, deployThat("emergency")...)
+	c.put("microvms/db/var/mail", "tuesday")
+	c.Fails(failure.ExitError, []string{"has changed since"}, deployThat("booted")...)
+
+	// After a boot, the original no longer matters.
+	c.Must("vm", "delete", "db")
+	c.Must(deployThat("booted")...)
+	c.put("microvms/db/var/mail", "wednesday")
+	c.Must("vm", "restart", "db")
+}
+
 // The runner appends a line to its disk at each start.
 func TestTakenOverDirectorySurvivesMoveDrainAndLoss(t *testing.T) {
 	testtier.SkipUnlessSlow(t)

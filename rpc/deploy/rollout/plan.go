@@ -443,6 +443,10 @@ func (p *Plan) planReplica(g *Group, replica int) (c *Change, err error) {
 		return nil, refuseDeleted(c)
 	}
 
+	if err := c.planTakeOver(); err != nil {
+		return nil, err
+	}
+
 	c.wakes = p.Options.StartEnded && c.HasEnded()
 	if !c.Create && g.Recreate == RecreateNever {
 		c.Restart = c.wakes

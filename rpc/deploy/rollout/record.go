@@ -46,6 +46,8 @@ type Record struct {
 	Jobs []string `json:"jobs,omitzero"`
 	// OneOff marks a VM or a container for single commands with the spec of a service.
 	OneOff bool `json:"oneOff,omitzero"`
+	// TakeOver is NODE:DIRECTORY, if the VM was created with the files of a VM of microvm.nix.
+	TakeOver string `json:"takeOver,omitzero"`
 	// Pending is the generation that no deploy has accepted yet, or 0. A user's later change ends that state.
 	Pending uint32 `json:"pending,omitzero"`
 	// With Pending: the release before this one, and the units that had failed then.

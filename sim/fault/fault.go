@@ -129,6 +129,10 @@ func parseField(v reflect.Value, field string) error {
 		d, err := time.ParseDuration(field)
 		v.SetInt(int64(d))
 		return err
+	case bool:
+		b, err := strconv.ParseBool(field)
+		v.SetBool(b)
+		return err
 	case int:
 		n, err := strconv.Atoi(field)
 		v.SetInt(int64(n))

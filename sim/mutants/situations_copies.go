@@ -27,9 +27,8 @@ var copySituations = []Situation{
 	reaches(fenceAfterFailedStarts, twoHosts, "volumes: a VM that did not start leaves its host by a fence"),
 	reaches(addCopyDuringMove, twoHosts, "copies: a volume is to get copies while it moves"),
 	reaches(startFailsBesideCopy, twoHosts, "volumes: a VM that did not start leaves disks with earlier data"),
-	reaches(hangWriters, twoHostsSlowDeaths,
-		"copies: a live instance is abandoned on a stalled disk",
-		"copies: an open from before the present session arrives"),
+	reaches(hangWriters, twoHostsSlowDeaths, "copies: a live instance is abandoned on a stalled disk"),
+	reaches(repeatOldOpen, twoHosts, "copies: an open from before the present session arrives"),
 	reaches(resistDrop, twoHosts, "copies: a drop of an older version still applies"),
 }
 
@@ -57,6 +56,25 @@ func (c copiedVM) awaitProposal(kind logv1.InSyncChangeKind) *logv1.ReplicationR
 // awaitDifference waits until the cluster has recorded that the mirror differs.
 func (c copiedVM) awaitDifference() {
 	c.Until("a difference is found", 8*time.Second, func() bool { return len(c.volume().Copies[0].Mirror.Differences) > 0 })
+}
+
+// A host repeats the Open of an ended session, while the next one runs.
+func repeatOldOpen(s *sim.Story) {
+	c := runCopiedVM(s)
+	s.MustDo(client.Restart, "a", nil)
+	report := c.awaitProposal(logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_OPEN)
+	s.Wait(20 * time.Second)
+	s.MustDo(client.Restart, "a", nil)
+	s.Wait(20 * time.Second)
+
+	volume := c.volume()
+	c.forgeReport(c.writer, &logv1.VolumeNews{
+		Revision: volume.OrderRevision,
+		Sequence: s.Newest.Nodes[c.writer.ID].Host.VolumeSequence + 1,
+		Changed:  []*logv1.VolumeReport{{Uid: volume.Uid, Copy: volume.Copy, SizeMib: volume.Spec.SizeMib, Replication: report}},
+	})
+	s.Wait(5 * time.Second)
+	c.finish()
 }
 
 // A faulty host repeats the Drop of an ended session: with its old version, and then with the present one.

@@ -71,6 +71,22 @@ func TestVolumeOfSkippedServiceWithoutVMIsNotDeleted(t *testing.T) {
 	c.expect(part, Options{DeleteData: true}, "+web up:web")
 }
 
+func TestInactiveProfileKeepsOnlyItsOwnVolumes(t *testing.T) {
+	c := newFake(t, 1)
+	whole := shop(service("db", "d:1", "data"))
+	c.expect(whole, Options{}, "+data +db up:db")
+	c.expect(whole, Options{Down: true}, "-db")
+
+	part := shop(service("web", "w:1"))
+	part.Volumes = nil
+	part.Skipped = []string{"db"}
+	part.Unselected = whole.Services
+	c.expect(part, Options{DeleteData: true}, "+web up:web")
+
+	part.Unselected = []*Service{service("db", "d:1")}
+	c.expect(part, Options{DeleteData: true}, "-data await:data")
+}
+
 func TestPlanWarnsOfImportWithoutTheProjectsPrefix(t *testing.T) {
 	c := newFake(t, 1)
 	c.Volumes = []*blixardv1.Volume{importedVolume("data", "2026-01-01T00:00:00Z")}

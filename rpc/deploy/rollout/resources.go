@@ -504,7 +504,7 @@ func (p *Plan) cleanVolumes(specs []*blixardv1.VMSpec) {
 			continue
 		}
 
-		if p.mayOverlookVolumes() {
+		if p.mayBeOfSkippedService(volume) {
 			addOnce(&p.Notes, "The volume %s may belong to a skipped service, and is kept; 'blixard volume rm %[1]s' deletes it.", volume.Name)
 			continue
 		}
@@ -518,10 +518,45 @@ func (p *Plan) cleanVolumes(specs []*blixardv1.VMSpec) {
 	}
 }
 
-// mayOverlookVolumes reports whether the source may have volumes that the plan lacks. The plan has those of a skipped service only
-// from its VMs, and they may all be deleted, or some of its replicas.
-func (p *Plan) mayOverlookVolumes() bool {
-	return p.hasSource() && (p.Project.Partial || len(p.Project.Skipped) > 0)
+// mayBeOfSkippedService reports whether the source may still have a volume that neither the plan nor a VM uses. The VMs of a
+// skipped service don't show that, because they may be deleted.
+func (p *Plan) mayBeOfSkippedService(volume *blixardv1.Volume) bool {
+	switch {
+	case !p.hasSource():
+		return false
+	case p.Project.Partial:
+		return true
+	case len(p.Project.Skipped) == 0:
+		return false
+	case directoryVolume.MatchString(volume.Name):
+		return true
+	}
+
+	if replica := volume.Annotations[unnamedAnnotation]; replica != "" {
+		return slices.ContainsFunc(p.Project.Skipped, func(service string) bool { return strings.HasPrefix(replica, service+"-") })
+	}
+	for _, declared := range p.Project.Volumes {
+		if declared.PerReplica && mayDeriveFrom(volume.Name, declared.Create.Name) {
+			return true
+		}
+	}
+
+	// The project does not declare a volume that only inactive profiles mount.
+	for _, service := range p.Project.Unselected {
+		for _, mount := range service.Spec.GetVolumes() {
+			if mayDeriveFrom(volume.Name, mount.Volume) {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// mayDeriveFrom reports whether a name is that of a volume in the source, or may be the result of ownVolume for it.
+func mayDeriveFrom(name, inSource string) bool {
+	const keptByShorten = vmspec.MaxName - len("-01234567")
+	stem := inSource + "-"
+	return name == inSource || strings.HasPrefix(name, stem[:min(len(stem), keptByShorten)])
 }
 
 // directoryVolume matches the name of a volume into which a local directory was copied.

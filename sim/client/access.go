@@ -106,14 +106,21 @@ func (c *client) drawAdminCommand(read *logv1.Authority) (*logv1.Command, *logv1
 	}
 
 	if vm := recent(r, world.SortedValues(c.w.Newest.VMs)); vm != nil && r.IntN(10) == 0 {
-		return commandOf(&logv1.RecordVisitOp{
+		visit := &logv1.RecordVisitOp{
 			Principal: name,
 			Name:      vm.Name,
 			VmUid:     vm.Uid,
 			Node:      vm.Placement.GetNode(),
 			Kind:      logv1.VisitKind(1 + r.IntN(len(logv1.VisitKind_name)-1)),
 			WallTime:  c.w.Now,
-		}), nil
+		}
+		if visit.Kind != logv1.VisitKind_VISIT_KIND_EXPORT_DISK {
+			return commandOf(visit), nil
+		}
+		if volume := recent(r, world.SortedValues(c.w.Newest.Volumes)); volume != nil {
+			visit.Name = volume.Name
+			return commandOf(visit), nil
+		}
 	}
 
 	// Of 20 commands, 10 create a token, 3 go to each of the other cases, and 1 replaces the keys.

@@ -65,8 +65,8 @@ func withWayBack(err error, volume, subject string) error {
 	if !errors.Is(err, errUnmountable) {
 		return err
 	}
-	return fmt.Errorf("%w; if it has copies, run 'blixard volume verify %s', and keep an intact one with "+
-		"'blixard volume repair %s --from HOST'; otherwise run 'blixard backup restore %s'", err, volume, volume, subject)
+	return fmt.Errorf("%w; if it has copies, run 'blixard volume verify %s', and replace this copy, the writer's, with "+
+		"'blixard volume repair %s --from HOST', where HOST has a mirror; otherwise run 'blixard backup restore %s'", err, volume, volume, subject)
 }
 
 // mountExt4 mounts a disk for writing, and grows its file system to the size of the disk.

@@ -125,7 +125,8 @@ func checkLinksBelow(dir string, paths []runnerPath) error {
 	return nil
 }
 
-// checkRunnerPaths returns an error if a path that the host has seen is missing, or smaller than it was.
+// checkRunnerPaths returns an error if a path that the host has seen is missing, or smaller than it was,
+// or if the file system of a path is not mounted.
 func (v *vm) checkRunnerPaths(paths []runnerPath) error {
 	if len(paths) == 0 {
 		return nil
@@ -137,15 +138,29 @@ func (v *vm) checkRunnerPaths(paths []runnerPath) error {
 
 	missing := &missingDisks{}
 	for _, path := range paths {
-		size, wasSeen := seen[path.Path]
-		if !wasSeen {
-			continue
+		err := v.checkSharedPathIsMounted(path.Path)
+		if size, wasSeen := seen[path.Path]; wasSeen && err == nil {
+			err = v.checkSeenPath(path, size)
 		}
-		if err := v.checkSeenPath(path, size); err != nil {
+		if err != nil {
 			missing.add(path.Path, err) // no volume has this uid, so only the backoff repeats the start
 		}
 	}
 	return missing.orNil()
+}
+
+// checkSharedPathIsMounted returns an error if a path is in a shared path without any entry. After a failover, this host
+// has not seen the VM's files, so a start would create empty ones, which the mount would later hide.
+func (v *vm) checkSharedPathIsMounted(path string) error {
+	for _, shared := range v.h.cfg.SharedPaths {
+		if !bootspec.Within(path, []string{shared}) {
+			continue
+		}
+		if entries, _ := os.ReadDir(shared); len(entries) == 0 {
+			return fmt.Errorf("the shared path %s is empty or unreadable, so it may not be mounted; mount it, or create any file in it if it is new", shared)
+		}
+	}
+	return nil
 }
 
 // checkSeenPath returns the loss of a path that had size bytes, with its remedy.

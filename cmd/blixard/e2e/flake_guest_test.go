@@ -105,3 +105,27 @@ func TestFlakeVMWaitsForShareThatHasDisappeared(t *testing.T) {
 		}
 	}
 }
+
+// A host to which a VM fails over has never seen its share, just as the first host.
+func TestFlakeVMWaitsForSharedPathThatIsNotMounted(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
+	t.Parallel()
+	mountPoint := t.TempDir()
+	c := startNixCluster(t, 1, func(o *options) {
+		flags := o.flags
+		o.flags = func(i int) []string { return append(flags(i), "--allow-path", mountPoint, "--shared-path", mountPoint) }
+	})
+	share := filepath.Join(mountPoint, "web")
+	virtiofsd := filepath.Join(t.TempDir(), "virtiofsd")
+	putFile(t, virtiofsd, "#!/bin/sh\necho the share is served >&2; exit 1\n")
+	c.Must("vm", "create", "web", "--no-wait", "--flake", c.writeFlake("one", append(sleepingLines, "share="+share, "virtiofsd="+virtiofsd)...))
+
+	c.Await("web", bootTimeout, "has tried to start", func(vm *logv1.VM, _ string) bool { return vm.GetStatus().GetFailures() > 0 })
+	if fileExists(share) {
+		t.Fatal("the host has created an empty share below the mount point")
+	}
+	c.AwaitOutput("may not be mounted", "vm", "get", "web")
+
+	putFile(t, filepath.Join(share, "data"), "mounted")
+	c.Await("web", bootTimeout, "gets its share", messageHas("the share is served"))
+}

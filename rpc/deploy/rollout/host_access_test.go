@@ -113,3 +113,12 @@ func TestPlanWarnsOnceOfJoiningANetworkThatReachesTheHosts(t *testing.T) {
 	c.deploy(projectWith(t, joins))
 	wantWarning(t, c.planOf(projectWith(t, joins+" vcpus: 2")), "")
 }
+
+func TestDownFromAnotherMachineWarnsOfALiveShare(t *testing.T) {
+	c := newFake(t, 1)
+	c.deploy(projectWith(t, plainImage+`shares {source: "/srv/shop/data" user: "0"}`))
+	c.VMs[0].Status.Node = "n1"
+
+	wantWarning(t, c.plan(&Project{Name: "shop"}, Options{Down: true, Owner: Owner{User: "local/n1/0"}}), "")
+	wantWarning(t, c.plan(&Project{Name: "shop"}, Options{Down: true, Owner: Owner{User: "ada"}}), "/srv/shop/data on n1")
+}

@@ -163,6 +163,7 @@ func NewPlan(project *Project, cluster *Cluster, o Options) (*Plan, error) {
 
 	p.warnOfOtherOwner()
 	p.warnOfHostAccess()
+	p.warnOfForgottenShares()
 	p.noteMemoryExcesses()
 	p.noteClients()
 	return p, nil

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"path"
 	"slices"
+	"strings"
 
 	"github.com/blixard/blixard/core/vmspec"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -55,6 +56,28 @@ func (p *Plan) warnOfOtherOwner() {
 	isOtherSource := p.Options.Source != "" && last.Source != p.Options.Source
 	if last.User != p.Options.User || isOtherSource {
 		p.Warnings = append(p.Warnings, fmt.Sprintf("The project was last deployed by %s from %s.", last.User, last.Source))
+	}
+}
+
+// warnOfForgottenShares warns if a user takes a project down from another machine than that of its live shares. Only the VMs
+// record a share, so that user's next deploy would copy their own directory, which is usually empty, into a new volume.
+func (p *Plan) warnOfForgottenShares() {
+	if !p.Options.Down {
+		return
+	}
+
+	for _, c := range p.Changes() {
+		host := c.Before.GetStatus().GetNode()
+		isOnHost := strings.HasPrefix(p.Options.User, path.Join("local", host)+"/")
+		if !c.Delete || isOnHost {
+			continue
+		}
+		for _, share := range flatten(c.Before.GetSpec()).Shares {
+			if share.User != "" && !share.ReadOnly {
+				addOnce(&p.Warnings, "%s has its data in %s on %s. Only a deploy on that machine will use them again.",
+					c.Name, share.Source, cmp.Or(host, "its host"))
+			}
+		}
 	}
 }
 

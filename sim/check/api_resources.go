@@ -37,7 +37,11 @@ type comparison struct {
 
 // wrongResource describes how a resource in the answer to a call differs from its record, or returns "".
 func wrongResource(call *frontend.Call, shown, stored proto.Message) string {
-	c := &comparison{state: call.Handler.State, hidesVariables: hidesVariables(principalOf(call).Role, stored)}
+	role := principalOf(call).Role
+	c := &comparison{state: call.Handler.State, hidesVariables: hidesVariables(role, stored)}
+	if holder, ok := stored.(interface{ GetSpec() *blixardv1.VMSpec }); ok && hidesVariables(role, holder.GetSpec()) {
+		c.hidesVariables = true
+	}
 	if options, ok := call.Request.(interface{ GetStale() bool }); ok && options.GetStale() {
 		c.staleAt = call.Status.Identity.Name
 	}

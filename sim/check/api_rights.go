@@ -147,6 +147,9 @@ func hidesVariables(role logv1.Role, resource any) bool {
 	if member, ok := resource.(interface{ GetProject() string }); ok && member.GetProject() != "" {
 		return role < adminRole
 	}
+	if spec, ok := resource.(*blixardv1.VMSpec); ok && reachesHost(spec) {
+		return role < adminRole
+	}
 	return role < logv1.Role_ROLE_EDITOR
 }
 

@@ -280,6 +280,29 @@ func TestVMWithCopiesIsPausedUntilAHostHasSpace(t *testing.T) {
 	r.awaitWriting(r.mirror)
 }
 
+// A write fails within a second, while the mirror's host measures its free space only every few seconds.
+func TestVMIsPausedWhenBothDisksFillAtOnce(t *testing.T) {
+	r := startStallRig(t, 2, wholeDataDir)
+	boot := r.bootID()
+
+	r.Must("exec", "-d", "db", "dd", "if=/dev/zero", "of=/data/large", "bs=1M", "count=100", "oflag=direct")
+	releaseWriter := r.disks[r.writer].leaveFree(45 << 20)
+	releaseMirror := r.disks[r.mirror].leaveFree(45 << 20)
+
+	r.awaitText("VolumeFailed", "events")
+	r.awaitText("nearly full", "node", "get", r.mirror.Name)
+	if events := r.Must("events"); strings.Contains(events, "VMMoving") {
+		t.Fatalf("the guest was ended for a host that is as full:\n%s", events)
+	}
+
+	releaseWriter()
+	releaseMirror()
+	r.awaitText("friday", "exec", "db", "sh", "-c", "sync && cat /data/day")
+	if r.bootID() != boot {
+		t.Error("the guest was restarted")
+	}
+}
+
 // appendUntilError is a guest's script that grows a file with synced writes, and exits at the first error.
 const appendUntilError = `while sleep 0.5; do
 	head -c 100k /dev/urandom >>/data/ballast || exit

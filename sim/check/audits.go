@@ -30,6 +30,7 @@ var AuditsDisabled bool
 
 // subscribeAudits subscribes the audits to a new world.
 func (w *env) subscribeAudits() {
+	w.subscribeLog()
 	if !AuditsDisabled {
 		w.subscribeTimes()
 		w.subscribeRecords()

@@ -36,7 +36,8 @@ type recordsAudit struct {
 	checksAll bool
 }
 
-func (w *env) subscribeRecords() {
+// subscribeLog keeps the stored entries. The checker of access needs them also while the audits are disabled.
+func (w *env) subscribeLog() {
 	a := &recordsAudit{log: map[uint64][][]byte{}, stored: map[string]cluster.Change{}}
 	w.records = a
 	on(w, func(world.ClusterLost) {
@@ -48,6 +49,11 @@ func (w *env) subscribeRecords() {
 			a.log[index] = append(a.log[index], e.Value)
 		}
 	})
+	on(w, func(world.EntryApplied) { delete(a.log, w.Newest.Index-1) })
+}
+
+func (w *env) subscribeRecords() {
+	a := w.records
 	on(w, func(e world.EntryApplied) { a.onEntry(w, e.Changes) })
 	on(w, func(e world.StateFollowed) { a.onState(w, e) })
 }
@@ -63,7 +69,6 @@ func (a *recordsAudit) onEntry(w *env, changes []cluster.Change) {
 	if !entry.decode(a.log[latest.Index]) {
 		w.FailRun(FollowsEntry, "index %d: no disk has the entry with the applied term %d", latest.Index, latest.Meta.AppliedTerm)
 	}
-	delete(a.log, latest.Index-1)
 
 	var changed []proto.Message
 	for i, change := range changes {

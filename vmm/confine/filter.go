@@ -20,7 +20,7 @@ type Filter struct {
 func OpenDescriptors() Filter { return Filter{} }
 
 // Networking returns the filter for a process that also opens files and sockets. It can't create a Unix socket for
-// connections, because the daemon, systemd and the agents of guests obey whoever connects to theirs.
+// connections, because the daemon, systemd and the agents of guests accept commands at their sockets.
 // The resolver of the C library needs such sockets, so the caller sets PreferGo.
 func Networking(moreCalls ...uint32) Filter {
 	const typeMask = 0xf // the other bits are flags

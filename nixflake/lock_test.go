@@ -10,6 +10,7 @@ import (
 
 	"github.com/blixard/blixard/nixflake"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 // sampleLock is the lock of a rendered flake from Nix 2.26, with fake hashes.
@@ -65,7 +66,7 @@ func TestCheckLock(t *testing.T) {
 
 // CheckLock accepts a lock from a real Nix, and both reject it after a pin has changed.
 func TestCheckLockAgreesWithNix(t *testing.T) {
-	nix := findNix(t)
+	nix := testtier.Nix(t)
 	dir := t.TempDir()
 	write := func(name, text string) string {
 		path := filepath.Join(dir, name)

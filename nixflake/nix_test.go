@@ -6,32 +6,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"testing"
-
-	"github.com/blixard/blixard/vmm/testtier"
 )
-
-// findNix returns BLIXARD_NIX, the Nix that scripts/nix has unpacked, or the one in PATH. Without
-// any, it skips the test.
-func findNix(t testing.TB) string {
-	t.Helper()
-	testtier.SkipIfQuick(t, "Nix")
-	cache := os.Getenv("BLIXARD_CACHE")
-	if cache == "" {
-		if dir, err := os.UserCacheDir(); err == nil {
-			cache = filepath.Join(dir, "blixard")
-		}
-	}
-	for _, nix := range []string{os.Getenv("BLIXARD_NIX"), filepath.Join(cache, "nix", "bin", "nix")} {
-		if _, err := os.Stat(nix); nix != "" && err == nil {
-			return nix
-		}
-	}
-	nix, err := exec.LookPath("nix")
-	if err != nil {
-		t.Skip("there is no Nix: scripts/nix --setup brings one, where it can")
-	}
-	return nix
-}
 
 // nixRun runs Nix in isolation, without a store, substituters or user configuration.
 func nixRun(t testing.TB, nix string, args ...string) ([]byte, string, error) {

@@ -13,6 +13,7 @@ import (
 
 	"github.com/blixard/blixard/nixflake"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 // hostile generates text from sequences that are special to Nix, shells and terminals, and from
@@ -32,7 +33,7 @@ var hostile = rapid.Custom(func(t *rapid.T) string {
 // Any text survives a round trip through a real Nix: as a string, an indented string at any depth,
 // and an attribute name.
 func TestQuotingRoundTripsThroughNix(t *testing.T) {
-	nix := findNix(t)
+	nix := testtier.Nix(t)
 	const n = 2000
 	var in []string
 	var b strings.Builder
@@ -88,7 +89,7 @@ func drawSpec(t *rapid.T) (string, *blixardv1.VMSpec) {
 // A real Nix evaluates a flake with hostile text to exactly the values of its spec. The inputs are
 // stubs in which each attribute evaluates to its name.
 func TestRenderedFlakesAreData(t *testing.T) {
-	nix := findNix(t)
+	nix := testtier.Nix(t)
 	dir := t.TempDir()
 	type vm struct {
 		name string
@@ -209,7 +210,7 @@ func TestRenderedFlakesAreData(t *testing.T) {
 // All modules and golden flakes are valid Nix. Importing them is enough, because Nix also parses
 // functions that are never called.
 func TestAllNixFilesParse(t *testing.T) {
-	nix := findNix(t)
+	nix := testtier.Nix(t)
 	var files []string
 	for _, root := range []string{"modules", "../testdata"} {
 		err := filepath.WalkDir(root, func(path string, d os.DirEntry, err error) error {

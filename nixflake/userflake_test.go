@@ -12,6 +12,7 @@ import (
 
 	"github.com/blixard/blixard/nixflake"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 func userFlake(t *testing.T, f *blixardv1.Flake) []nixflake.File {
@@ -26,7 +27,7 @@ func userFlake(t *testing.T, f *blixardv1.Flake) []nixflake.File {
 
 // The wrapper finds the runner in the usual outputs of a flake. The user's flakes are minimal stubs.
 func TestRunnerIsFound(t *testing.T) {
-	nix := findNix(t)
+	nix := testtier.Nix(t)
 	const system = `{ config.microvm.hypervisor = "qemu"; config.microvm.vcpu = 1; config.microvm.mem = 512; config.microvm.declaredRunner = { type = "derivation"; name = "system"; }; }`
 	const runner = `{ type = "derivation"; name = "package"; }`
 	dir := t.TempDir()
@@ -75,7 +76,7 @@ func TestRunnerIsFound(t *testing.T) {
 
 // Nix locks the wrapper of a packed flake, and then finds the runner with that lock.
 func TestPackedFlakeIsFound(t *testing.T) {
-	nix := findNix(t)
+	nix := testtier.Nix(t)
 	packed, err := nixflake.Pack(os.DirFS("../testdata/runner-flake"))
 	if err != nil {
 		t.Fatal(err)
@@ -151,7 +152,7 @@ func TestUnsupportedOptionsAreNamed(t *testing.T) {
 		expr += fmt.Sprintf(`(toString (import %s ({ hypervisor = "qemu"; vcpu = 1; } // { %s })))`, nixflake.Quote(file), c[0])
 	}
 	var got []string
-	if err := json.Unmarshal(nixEval(t, findNix(t), "["+expr+"]"), &got); err != nil {
+	if err := json.Unmarshal(nixEval(t, testtier.Nix(t), "["+expr+"]"), &got); err != nil {
 		t.Fatal(err)
 	}
 	for i, c := range cases {
@@ -187,7 +188,7 @@ func TestConfigCountsWhatTheRunnerUses(t *testing.T) {
 			"x86_64-linux").describe "a" "a").config `, nixflake.Quote(file), c[0])
 	}
 	var configs []*nixflake.Config
-	if err := json.Unmarshal(nixEval(t, findNix(t), "["+expr+"]"), &configs); err != nil {
+	if err := json.Unmarshal(nixEval(t, testtier.Nix(t), "["+expr+"]"), &configs); err != nil {
 		t.Fatal(err)
 	}
 	for i, c := range cases {

@@ -111,7 +111,7 @@ type vm struct {
 func startVM(t *testing.T, p testparams.Params) *vm {
 	t.Helper()
 	qemu := testtier.Program(t, "qemu-system-x86_64")
-	cache := cacheDir()
+	cache := testtier.CacheDir()
 	kernel := filepath.Join(cache, "vmlinux")
 	initrd := filepath.Join(cache, "initrd")
 	for _, f := range []string{kernel, initrd} {
@@ -175,14 +175,6 @@ func qemuArgs(dir, kernel, initrd string, khz int, words string) []string {
 		"-append", fmt.Sprintf("console=ttyS0 quiet tsc_early_khz=%d tsc=reliable nokaslr mitigations=off "+
 			"cryptomgr.notests panic=-1 reboot=t %s", khz, words),
 	}
-}
-
-func cacheDir() string {
-	if dir := os.Getenv("BLIXARD_CACHE"); dir != "" {
-		return dir
-	}
-	dir, _ := os.UserCacheDir() // on an error, the guest is not found and the test is skipped
-	return filepath.Join(dir, "blixard")
 }
 
 func (v *vm) readConsole() string {

@@ -15,6 +15,7 @@ import (
 	"testing"
 
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 // Each input is refused by default, and works after the operator has allowed it.
@@ -24,7 +25,7 @@ func TestFlakesGetOnlyAllowedInputs(t *testing.T) {
 	if !hasLandlock() {
 		t.Skip("the kernel lacks Landlock")
 	}
-	h.cfg.Path = realNix(t)
+	h.cfg.Path = filepath.Dir(testtier.Nix(t))
 	h.cfg.LimitInputs = true
 	h.cfg.Env = append(h.cfg.Env, "GIT_SSH_COMMAND=ssh -o BatchMode=yes")
 	secret := filepath.Join(h.dir, "tls")
@@ -108,7 +109,7 @@ exec chroot "$0" "$@"`
 func TestFirstEvaluationCreatesTheStore(t *testing.T) {
 	t.Parallel()
 	const insideVariable = "BLIXARD_TEST_WITHOUT_NIX_DIR"
-	program, _ := filepath.EvalSymlinks(filepath.Join(realNix(t), "nix"))
+	program, _ := filepath.EvalSymlinks(testtier.Nix(t))
 	if os.Getenv(insideVariable) == "" {
 		canMount := exec.Command("unshare", "--mount", "true").Run() == nil
 		if !canMount || !hasLandlock() || strings.HasPrefix(program, "/nix/") {
@@ -125,7 +126,7 @@ func TestFirstEvaluationCreatesTheStore(t *testing.T) {
 	}
 
 	h := newHost(t)
-	h.cfg.Path = realNix(t)
+	h.cfg.Path = filepath.Dir(testtier.Nix(t))
 	h.cfg.LimitInputs = true
 	h.cfg.Env = slices.DeleteFunc(h.cfg.Env, func(entry string) bool {
 		return strings.HasPrefix(entry, "NIX_STORE_DIR=") || strings.HasPrefix(entry, "NIX_STATE_DIR=")

@@ -29,39 +29,13 @@ type host struct {
 	cfg   Config
 }
 
-// realNix returns the directory of a real Nix, or skips the test.
-func realNix(t testing.TB) string {
-	t.Helper()
-	testtier.SkipIfQuick(t, "Nix")
-	cache := os.Getenv("BLIXARD_CACHE")
-	if cache == "" {
-		if dir, err := os.UserCacheDir(); err == nil {
-			cache = filepath.Join(dir, "blixard")
-		}
-	}
-	candidates := []string{filepath.Join(cache, "nix", "bin")}
-	if nix := os.Getenv("BLIXARD_NIX"); nix != "" {
-		candidates = []string{filepath.Dir(nix)}
-	}
-	if nix, err := exec.LookPath("nix"); err == nil {
-		candidates = append(candidates, filepath.Dir(nix))
-	}
-	for _, dir := range candidates {
-		if _, err := exec.LookPath(filepath.Join(dir, "nix-store")); err == nil {
-			return dir
-		}
-	}
-	t.Skip("there is no Nix: scripts/nix --setup brings one, where it can")
-	return ""
-}
-
 func newHost(t testing.TB) *host {
 	t.Helper()
 	return newHostIn(t, t.TempDir())
 }
 
 func newHostIn(t testing.TB, dir string) *host {
-	real := realNix(t)
+	real := filepath.Dir(testtier.Nix(t))
 	h := &host{t: t, dir: dir}
 	h.store = filepath.Join(h.dir, "store")
 	bin := filepath.Join(h.dir, "bin")

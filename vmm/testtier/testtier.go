@@ -3,8 +3,10 @@
 package testtier
 
 import (
+	"cmp"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"testing"
 )
 
@@ -46,4 +48,29 @@ func Count(usual, slow uint64) uint64 {
 		return slow
 	}
 	return usual
+}
+
+// CacheDir returns the directory in which scripts/setup keeps kernels, images and programs.
+func CacheDir() string {
+	userCache, _ := os.UserCacheDir() // without one, a test finds no file and is skipped
+	return cmp.Or(os.Getenv("BLIXARD_CACHE"), filepath.Join(userCache, "blixard"))
+}
+
+// Nix returns the path of a Nix with nix-store beside it: BLIXARD_NIX, the one that scripts/nix has unpacked, or the one
+// in PATH. The test is skipped without any, and in a quick run.
+func Nix(t testing.TB) string {
+	t.Helper()
+	SkipIfQuick(t, "Nix")
+	for _, candidate := range []string{os.Getenv("BLIXARD_NIX"), filepath.Join(CacheDir(), "nix/bin/nix"), "nix"} {
+		path, err := exec.LookPath(candidate)
+		if err != nil {
+			continue
+		}
+		if _, err := exec.LookPath(filepath.Join(filepath.Dir(path), "nix-store")); err == nil {
+			return path
+		}
+	}
+
+	t.Skip("Nix is not installed: scripts/nix --setup installs it")
+	return ""
 }

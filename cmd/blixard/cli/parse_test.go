@@ -20,28 +20,6 @@ import (
 	"github.com/blixard/blixard/vmm/testtier"
 )
 
-// realNix returns BLIXARD_NIX, the Nix that scripts/nix has unpacked, or "" for the one in PATH.
-// Without any, it skips the test.
-func realNix(t testing.TB) string {
-	t.Helper()
-	testtier.SkipIfQuick(t, "Nix")
-	cache := os.Getenv("BLIXARD_CACHE")
-	if cache == "" {
-		if dir, err := os.UserCacheDir(); err == nil {
-			cache = filepath.Join(dir, "blixard")
-		}
-	}
-	for _, nix := range []string{os.Getenv("BLIXARD_NIX"), filepath.Join(cache, "nix", "bin", "nix")} {
-		if nix != "" && nixsyntax.FindParser(nix, nil) != nil {
-			return nix
-		}
-	}
-	if nixsyntax.FindParser("", nil) == nil {
-		t.Skip("there is no Nix: scripts/nix --setup brings one, where it can")
-	}
-	return ""
-}
-
 func inlineSpec(texts ...string) *blixardv1.VMSpec {
 	n := &blixardv1.Nixos{Modules: []*blixardv1.NixosModule{{Source: &blixardv1.NixosModule_FlakePart{FlakePart: "webserver"}}}}
 	for _, text := range texts {
@@ -51,7 +29,7 @@ func inlineSpec(texts ...string) *blixardv1.VMSpec {
 }
 
 func TestInlineModulesAreParsed(t *testing.T) {
-	p := nixsyntax.FindParser(realNix(t), slog.New(slog.DiscardHandler))
+	p := nixsyntax.FindParser(testtier.Nix(t), slog.New(slog.DiscardHandler))
 	const good = "{ lib, ... }: { services.nginx.enable = lib.mkDefault true; }"
 	for _, c := range []struct {
 		spec        *blixardv1.VMSpec
@@ -123,7 +101,7 @@ func TestParserIsBounded(t *testing.T) {
 }
 
 func TestRenderRejectsSyntaxError(t *testing.T) {
-	nix := realNix(t)
+	nix := testtier.Nix(t)
 	spec := filepath.Join(t.TempDir(), "spec.yaml")
 	if err := os.WriteFile(spec, []byte("name: a\nnixos:\n  modules:\n    - inline: |\n        { a = ; }\n"), 0o600); err != nil {
 		t.Fatal(err)

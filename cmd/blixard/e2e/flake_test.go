@@ -41,14 +41,7 @@ func startNixCluster(t *testing.T, n int, change ...func(*options)) *nixCluster 
 // newNixCluster returns a store without a cluster, and the options for its nodes.
 func newNixCluster(t *testing.T) (*nixCluster, func(*options)) {
 	t.Helper()
-	nix := realNix(t)
-	if nix == "" {
-		nix, _ = exec.LookPath("nix")
-	}
-	c := &nixCluster{real: filepath.Dir(nix), world: t.TempDir()}
-	if !fileExists(filepath.Join(c.real, "nix-store")) {
-		t.Skip("there is no nix-store beside the Nix here: scripts/nix --setup brings one")
-	}
+	c := &nixCluster{real: filepath.Dir(testtier.Nix(t)), world: t.TempDir()}
 	t.Cleanup(func() { // a store is read-only, which would prevent its removal
 		filepath.WalkDir(c.world, func(path string, d fs.DirEntry, err error) error {
 			if err == nil && d.IsDir() {

@@ -11,9 +11,9 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/blixard/blixard/rpc/api/nixsyntax"
 	"github.com/blixard/blixard/vmm/driver/fakevmm"
 	"github.com/blixard/blixard/vmm/runner/isolate/cgroup"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 // bin is the directory of the programs that TestMain builds.
@@ -110,14 +110,7 @@ func guestFiles(t testing.TB) (kernel, initrd string) {
 	if _, err := exec.LookPath("qemu-system-x86_64"); err != nil {
 		t.Skip("there is no qemu-system-x86_64: scripts/setup installs it")
 	}
-	cache := os.Getenv("BLIXARD_CACHE")
-	if cache == "" {
-		user, err := os.UserCacheDir()
-		if err != nil {
-			t.Skip(err)
-		}
-		cache = filepath.Join(user, "blixard")
-	}
+	cache := testtier.CacheDir()
 	kernel = filepath.Join(cache, "vmlinuz")
 	initrd = filepath.Join(cache, "initrd")
 	for _, f := range []string{kernel, initrd} {
@@ -126,25 +119,4 @@ func guestFiles(t testing.TB) (kernel, initrd string) {
 		}
 	}
 	return kernel, initrd
-}
-
-// realNix returns BLIXARD_NIX, the Nix that scripts/nix has unpacked, or "" for the one in PATH.
-// Without any, it skips the test.
-func realNix(t testing.TB) string {
-	t.Helper()
-	cache := os.Getenv("BLIXARD_CACHE")
-	if cache == "" {
-		if dir, err := os.UserCacheDir(); err == nil {
-			cache = filepath.Join(dir, "blixard")
-		}
-	}
-	for _, nix := range []string{os.Getenv("BLIXARD_NIX"), filepath.Join(cache, "nix", "bin", "nix")} {
-		if nix != "" && nixsyntax.FindParser(nix, nil) != nil {
-			return nix
-		}
-	}
-	if nixsyntax.FindParser("", nil) == nil {
-		t.Skip("there is no Nix: scripts/nix --setup brings one, where it can")
-	}
-	return ""
 }

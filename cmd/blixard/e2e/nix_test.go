@@ -34,10 +34,7 @@ type nixHosts struct {
 }
 
 func nixStores(t *testing.T) (*nixHosts, func(*options)) {
-	nix := realNix(t)
-	if nix == "" {
-		t.Skip("the test's own store is for the Nix that scripts/nix unpacks")
-	}
+	nix := testtier.Nix(t)
 	if exec.Command("unshare", "-m", "true").Run() != nil {
 		t.Skip("no mount namespaces: hosts cannot have stores of their own")
 	}

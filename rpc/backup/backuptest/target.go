@@ -4,7 +4,6 @@
 package backuptest
 
 import (
-	"cmp"
 	"net"
 	"os"
 	"os/exec"
@@ -68,8 +67,7 @@ func must(t testing.TB, err error) {
 func installed(t testing.TB, name, setup string) string {
 	t.Helper()
 	testtier.SkipIfQuick(t, "a server for backups")
-	userCache, _ := os.UserCacheDir() // without one, the file is not found
-	path := filepath.Join(cmp.Or(os.Getenv("BLIXARD_CACHE"), filepath.Join(userCache, "blixard")), name)
+	path := filepath.Join(testtier.CacheDir(), name)
 	if _, err := os.Stat(path); err != nil {
 		t.Skipf("%s is missing: run %s", path, setup)
 	}

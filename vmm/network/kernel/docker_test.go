@@ -1,7 +1,6 @@
 package kernel_test
 
 import (
-	"cmp"
 	"io"
 	"os"
 	"os/exec"
@@ -17,8 +16,7 @@ import (
 
 // startDocker runs Docker's engine on a host until the test ends, and returns the command of its client. The engine has the image nginx.
 func startDocker(t *testing.T, host *netnstest.Namespace) (docker string) {
-	cache, _ := os.UserCacheDir()
-	image := filepath.Join(cmp.Or(os.Getenv("BLIXARD_CACHE"), cache+"/blixard"), "images/nginx.tar")
+	image := filepath.Join(testtier.CacheDir(), "images/nginx.tar")
 	if _, err := os.Stat(image); err != nil {
 		t.Skip("scripts/setup --images builds the image")
 	}

@@ -2,12 +2,12 @@ package netnstest
 
 import (
 	"bufio"
-	"cmp"
 	"fmt"
-	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
+
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 // System runs Debian's ufw, firewalld and Docker in a Namespace. It has its own /etc, /run and processes, so these
@@ -38,8 +38,7 @@ const (
 // NewSystem returns a system in which nothing runs yet. The test is skipped without the programs.
 func (n *Namespace) NewSystem() *System {
 	n.t.Helper()
-	cache, _ := os.UserCacheDir()
-	packages := filepath.Join(cmp.Or(os.Getenv("BLIXARD_CACHE"), cache+"/blixard"), "firewalls")
+	packages := filepath.Join(testtier.CacheDir(), "firewalls")
 	for _, program := range []string{packages + "/usr/sbin/ufw", "dockerd"} {
 		if _, err := exec.LookPath(program); err != nil {
 			n.t.Skipf("there is no %s: run scripts/setup --slow", program)

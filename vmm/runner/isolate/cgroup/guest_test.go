@@ -159,11 +159,7 @@ func guestMain() {
 // boundsInAGuest boots this very program as a guest's init.
 func boundsInAGuest(t *testing.T) string {
 	qemu := testtier.Program(t, "qemu-system-x86_64")
-	cache := os.Getenv("BLIXARD_CACHE")
-	if cache == "" {
-		dir, _ := os.UserCacheDir()
-		cache = filepath.Join(dir, "blixard")
-	}
+	cache := testtier.CacheDir()
 	kernel := filepath.Join(cache, "vmlinux")
 	if _, err := os.Stat(kernel); err != nil {
 		t.Skipf("no kernel to boot: run scripts/setup (%v)", err)

@@ -18,7 +18,7 @@ linters:
     rules:
       # A test fails by its assertions, and its data is temporary.
       - linters: [errcheck]
-        path: _test\.go$
+        path: _test\.go$|^cmd/blixard/e2e/[^/]*$
       # A deferred Close is for what was only read, or for the way out after a failure.
       # Code that writes a file also checks its Sync or its Close.
       - linters: [errcheck]

@@ -111,6 +111,9 @@ func TestAdviceNamesRealCommands(t *testing.T) {
 	}
 	for _, dir := range []string{"..", "../../../core", "../../../rpc", "../../../vmm/plan.go", "../../../nixflake"} {
 		err := filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
+			if path == "../e2e" { // the harness has the command lines of other programs
+				return fs.SkipDir
+			}
 			if err == nil && strings.HasSuffix(path, ".go") && !strings.HasSuffix(path, "_test.go") {
 				check(path)
 			}

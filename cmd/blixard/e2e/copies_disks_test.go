@@ -25,34 +25,6 @@ const (
 	diskPage = 4096
 )
 
-// mustRunTools runs a shell script with arguments, and ends the test if a command fails.
-func mustRunTools(t testing.TB, script string, args ...string) {
-	t.Helper()
-	if _, err := runTool(append([]string{"sh", "-ec", script, "sh"}, args...)...); err != nil {
-		t.Fatal(err)
-	}
-}
-
-func skipWithoutTools(t testing.TB, programs ...string) {
-	t.Helper()
-	for _, program := range programs {
-		if _, err := runTool("which", program); err != nil {
-			t.Skipf("there is no %s: scripts/setup --slow installs it", program)
-		}
-	}
-}
-
-// saveDirectory copies a directory, and returns a function that replaces the directory with that copy.
-func saveDirectory(t testing.TB, dir string) (putBack func()) {
-	t.Helper()
-	saved := filepath.Join(t.TempDir(), "saved")
-	mustRunTools(t, `cp -a "$1" "$2"`, dir, saved)
-	return func() {
-		t.Helper()
-		mustRunTools(t, `cp -a "$2" "$1.back"; mv "$1" "$1.gone"; mv "$1.back" "$1"; rm -r "$1.gone"; sync -f "$1"`, dir, saved)
-	}
-}
-
 // overwrite durably changes a file without the knowledge of its block server.
 func overwrite(path string, offset int64, text string) {
 	file := orPanic(os.OpenFile(path, os.O_WRONLY, 0))

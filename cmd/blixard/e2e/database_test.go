@@ -2,10 +2,8 @@ package e2e
 
 import (
 	"context"
-	"crypto/sha256"
 	"errors"
 	"fmt"
-	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -43,14 +41,12 @@ func TestCommitsSurvivePowerCutOfBothCopies(t *testing.T) {
 
 // database is the VM db, with two copies on three hosts.
 type database struct {
-	*overlay
-	disks map[*Node]loopDisk
+	*rig
 	// The roles when the current fault began. No fault hits the third host, so the test sends its requests there.
 	writer, mirror, third *Node
 	lastRow               atomic.Int64
 
-	mu        sync.Mutex // also for writes of overlay.machines
-	confirmed []string   // the ids of the rows whose commit a client has seen
+	confirmed []string // the ids of the rows whose commit a client has seen; rig.mu guards them
 }
 
 // startMachines starts three hosts whose power can be cut, without a VM.
@@ -62,41 +58,8 @@ func startMachines(t testing.TB, settings *logv1.Settings, images ...string) *da
 
 // newDatabaseHosts returns hosts whose daemons have not started yet.
 func newDatabaseHosts(t testing.TB, count int) *database {
-	d := &database{disks: map[*Node]loopDisk{}}
-	dir := t.TempDir()
-	t.Cleanup(func() { // after the nodes have ended
-		for _, disk := range d.disks {
-			disk.Unmount()
-		}
-	})
-	d.overlay = newOverlay(t, slices.Repeat([]string{"auto"}, count)...)
-	for _, n := range d.nodes {
-		n.DataDir = filepath.Join(dir, n.Name)
-		d.disks[n] = newLoopDisk(t, n.DataDir, 64<<30)
-		d.prepareBoot(n)
-	}
-	return d
-}
-
-// startWithAdmins starts the cluster, and makes root an admin on each machine.
-func (d *database) startWithAdmins(settings *logv1.Settings, images ...string) {
-	t := d.t
-	d.startForImages(settings, images...)
-	t.Cleanup(d.explainFailure)
-	for _, n := range d.nodes[1:] {
-		orPanic(d.Node(1).Local().API.Access.SetUserRole(testContext(t), &blixardv1.SetUserRoleRequest{Name: "local/" + n.Name, Role: blixardv1.Role_ROLE_ADMIN}))
-	}
-	d.third = d.Node(1)
-}
-
-// explainFailure logs the state of the VM db after a failure, unless all machines are off.
-func (d *database) explainFailure() {
-	if !d.t.Failed() || d.serverList() == "" {
-		return
-	}
-	for _, command := range []string{"vm explain db", "volume list", "events", "logs -n 40 db"} {
-		d.t.Logf("blixard %s: %v", command, d.Run(strings.Fields("--timeout 10s "+command)...))
-	}
+	hosts := newRig(t, count)
+	return &database{rig: hosts, third: hosts.Node(1)}
 }
 
 func startDatabase(t *testing.T) *database {
@@ -150,10 +113,6 @@ func (d *database) commitRow(conn *postgresConn) error {
 	}
 	d.noteConfirmed(id)
 	return nil
-}
-
-func insertRecord(id string) string {
-	return fmt.Sprintf("insert into records values (%s, repeat(md5('%[1]s'), 8))", id)
 }
 
 func (d *database) noteConfirmed(id string) {
@@ -285,32 +244,10 @@ func (d *database) cutPower(nodes ...*Node) {
 	}
 }
 
-// prepareBoot gives the next daemon of a node a new boot id, and the same serial number of its mainboard as before.
-func (d *database) prepareBoot(n *Node) {
-	const script = `[ -e "$0.serial" ] || cat /proc/sys/kernel/random/uuid >"$0.serial"
-		mount --bind "$0.boot" /proc/sys/kernel/random/boot_id
-		mount -t tmpfs none /sys/class; install -D "$0.serial" /sys/class/dmi/id/product_uuid
-		exec "$@"`
-	n.must(os.WriteFile(n.LogFile+".boot", orPanic(os.ReadFile("/proc/sys/kernel/random/uuid")), 0o644))
-	n.Wrapper = append(enterNamespace(d.machines[n]), "unshare", "--mount", "sh", "-ec", script, n.LogFile)
-}
-
 func (d *database) powerOn(n *Node) {
 	d.t.Helper()
 	d.replaceNetwork(n)
 	n.Start().Await()
-}
-
-// replaceNetwork prepares the next boot of a node, in a network namespace that has none of the old routes and rules.
-func (d *database) replaceNetwork(n *Node) {
-	d.t.Helper()
-	d.lan.Run("ip link delete port%d", d.indexOf(n))
-	machine := d.lan.Add(d.indexOf(n))
-
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	d.machines[n] = machine
-	d.prepareBoot(n)
 }
 
 // awaitFailover waits until the VM runs on the host of its copy, and checks the commits there. On a busy machine,
@@ -352,21 +289,4 @@ func (d *database) checkFiles() {
 	if len(disks) != 2 {
 		d.t.Errorf("the writer has the disks %q, want the volume and the writable layer", disks)
 	}
-}
-
-// hashDisk returns a hash of a file's content that doesn't depend on its holes.
-func hashDisk(ctx context.Context, path string) string {
-	file := orPanic(os.Open(path))
-	hash := sha256.New()
-	defer file.Close()
-	orPanic(0, hostfs.EachBlock(ctx, file, orPanic(file.Stat()).Size(), func(at int64, data []byte) error {
-		for sector := range slices.Chunk(data, 512) {
-			if !hostfs.IsZero(sector) {
-				fmt.Fprintf(hash, "%d %s", at, sector)
-			}
-			at += 512
-		}
-		return nil
-	}))
-	return string(hash.Sum(nil))
 }

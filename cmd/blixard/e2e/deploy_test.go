@@ -18,16 +18,6 @@ import (
 	"github.com/blixard/blixard/vmm/testtier"
 )
 
-// projectFlake returns a directory with testdata/runner-flake and more outputs. The lines are those of its file "here".
-func (c *nixCluster) projectFlake(outputs string, lines ...string) string {
-	c.t.Helper()
-	dir := strings.TrimSuffix(c.writeFlake("one", lines...), "#packed")
-	if err := os.WriteFile(filepath.Join(dir, "project.nix"), []byte("guest: {\n"+outputs+"\n}\n"), 0o644); err != nil {
-		c.t.Fatal(err)
-	}
-	return dir
-}
-
 // mustPrint runs a command, and looks for phrases in its output, with any spacing.
 func (c *Cluster) mustPrint(phrases []string, args ...string) {
 	c.t.Helper()

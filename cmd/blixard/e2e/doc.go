@@ -9,7 +9,7 @@
 //
 // A dialogue of commands and their output is a file in testdata/script; see TestScripts.
 //
-// TestTorture is scripts/torture, which injects random faults.
+// The files without _test are the harness that package torture shares, through export.go. They can't use the other files.
 //
 // Each feature has one short test with real guests. The other long tests call skipUnlessSlow, and run
 // in scripts/test-slow. With -short, no test runs.

@@ -42,8 +42,6 @@ func (c *Cluster) tickCount(name string) int {
 	return strings.Count(c.Run("logs", "--no-saved", name).out, "blixard-guest: tick")
 }
 
-func tailOf(s string, n int) string { return s[max(0, len(s)-n):] }
-
 // A real microVM recovers from a restart, a killed daemon, a killed hypervisor and a stopped shim.
 func TestRealVMRecoversFromKills(t *testing.T) {
 	testtier.SkipUnlessSlow(t)

@@ -19,10 +19,9 @@ import (
 )
 
 // These tests kill, stop or lose parts of a node, and check that a VM runs again and never runs
-// twice. The VMs run the witness of witness_test.go.
+// twice. The VMs run the witness of witness.go.
 
 const (
-	shortLeaseTime = 6 * time.Second // the lease of shortLease
 	// shortWindow is the time until a host may be fenced with shortLease: (L/(1-r) + K)(1+r), for lease L,
 	// clock drift r and kill time K, which is 2 s.
 	shortWindow = 9533 * time.Millisecond
@@ -140,8 +139,6 @@ func (c *Cluster) samePID(n *Node, vm *logv1.VM, pid int, d time.Duration) {
 func (c *Cluster) otherIndex(n *Node) int {
 	return slices.IndexFunc(c.nodes, func(o *Node) bool { return o != n }) + 1
 }
-
-func (c *Cluster) indexOf(n *Node) int { return slices.Index(c.nodes, n) + 1 }
 
 // The daemon of a VM's host is killed and started again: the VM is undisturbed,
 // is adopted, and its lease is renewed before it ends.

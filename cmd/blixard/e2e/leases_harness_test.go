@@ -66,16 +66,6 @@ func startLeaseCluster(t testing.TB, vms ...string) *leaseCluster {
 
 func (c *leaseCluster) has(vm string) bool { return slices.Contains(c.vms, vm) }
 
-// requireFreezers ends the test if a host would kill its VMs at the end of a lease.
-func (c *Cluster) requireFreezers() {
-	c.t.Helper()
-	for node := range orPanic(stateOf(testContext(c.t), c.Client())).Nodes {
-		if facts := node.Host.GetFacts(); !facts.GetFreezes() {
-			c.t.Fatalf("%s can't suspend VMs: %s", node.Name, facts.GetFreezesWhy())
-		}
-	}
-}
-
 // inBackground runs a function until the test ends.
 func (c *Cluster) inBackground(run func(context.Context)) {
 	var running sync.WaitGroup

@@ -81,14 +81,6 @@ func nixStores(t *testing.T) (*nixHosts, func(*options)) {
 	}
 }
 
-// allowWrappedNix returns the variable with which the wrapper of a test can run the Nix in a directory.
-func allowWrappedNix(bin string) string {
-	if version, _, _ := unix.Syscall(unix.SYS_LANDLOCK_CREATE_RULESET, 0, 0, unix.LANDLOCK_CREATE_RULESET_VERSION); int(version) < 2 {
-		return "BLIXARD_ALLOW_INPUTS=any"
-	}
-	return "BLIXARD_ALLOW_INPUTS=" + filepath.Dir(bin)
-}
-
 // wasCalled reports whether any call of a node's Nix has matched a regular expression.
 func (h *nixHosts) wasCalled(node, how string) bool {
 	b, err := os.ReadFile(filepath.Join(h.nodes[node], "calls"))

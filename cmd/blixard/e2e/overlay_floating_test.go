@@ -15,8 +15,6 @@ import (
 	"github.com/blixard/blixard/vmm/testtier"
 )
 
-var floatingAddresses = []string{netnstest.Address(50), netnstest.Address6(50)}
-
 // awaitHolder waits until exactly one machine has an address, and returns its node. The nodes in except don't count.
 func (o *overlay) awaitHolder(address string, except ...*Node) (holder *Node) {
 	o.t.Helper()

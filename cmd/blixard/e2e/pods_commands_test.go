@@ -6,6 +6,7 @@ import (
 	"os"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -16,14 +17,14 @@ import (
 // ledger is testdata/ledger on three hosts.
 type ledger struct {
 	*database
-	commits commitLog
+	commits []int64 // the commits that the pod has confirmed
 }
 
 func TestPodSharesSQLiteAndSocketThroughCommandsMovesAndBackup(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	l := &ledger{database: startMachines(t, patientLease(), "php")}
-	l.env = append(l.env, "BLIXARD_TIMEOUT=10m", "COMPOSE_FILE="+ledgerProject+"/compose.yaml")
-	t.Log(l.Must("compose", "up", "-d", "--yes"), l.Must("ps", "-a"), l.Must("vm", "get", ledgerPod))
+	l.env = append(l.env, "BLIXARD_TIMEOUT=10m", "COMPOSE_FILE="+LedgerProject+"/compose.yaml")
+	t.Log(l.Must("compose", "up", "-d", "--yes"), l.Must("ps", "-a"), l.Must("vm", "get", LedgerPod))
 	l.commitInBoth()
 	l.checkDockerCommands()
 
@@ -41,17 +42,17 @@ func TestPodSharesSQLiteAndSocketThroughCommandsMovesAndBackup(t *testing.T) {
 
 	t.Log("the daemon restarts, and the pod moves live")
 	l.Must("exec", "front", "touch", "/dev/shm/same-start")
-	host := l.HostOf(ledgerPod)
+	host := l.HostOf(LedgerPod)
 	host.Stop()
 	host.Start().Await()
 	l.AwaitReady()
-	l.poll("the live move", func() error { return l.Run("vm", "migrate", ledgerPod).asError() })
+	l.poll("the live move", func() error { return l.Run("vm", "migrate", LedgerPod).asError() })
 	l.commitInBoth()
 	l.Must("exec", "front", "test", "-e", "/dev/shm/same-start")
 
 	t.Log("the project stops and starts")
 	l.Must("compose", "stop")
-	l.Await(ledgerPod, bootTimeout, "is stopped", func(vm *logv1.VM, _ string) bool { return vm.Status.GetPhase() == logv1.Phase_PHASE_STOPPED })
+	l.Await(LedgerPod, bootTimeout, "is stopped", func(vm *logv1.VM, _ string) bool { return vm.Status.GetPhase() == logv1.Phase_PHASE_STOPPED })
 	l.Must("compose", "start")
 	l.commitInBoth()
 
@@ -61,8 +62,8 @@ func TestPodSharesSQLiteAndSocketThroughCommandsMovesAndBackup(t *testing.T) {
 	l.Must("backup", "restore", "ledger")
 	l.commitInBoth()
 	l.Prints([]string{"copied"}, "exec", "store", "cat", "/note")
-	stored := " " + orPanic(askLedger(l.dialPort, "list")) + " "
-	for _, id := range l.commits.confirmedIDs() {
+	stored := " " + orPanic(AskLedger(l.dialPort, "list")) + " "
+	for _, id := range l.commits {
 		if !strings.Contains(stored, fmt.Sprintf(" %d ", id)) {
 			t.Errorf("the commit %d is not among%s", id, stored)
 		}
@@ -75,7 +76,7 @@ func (l *ledger) checkDockerCommands() {
 	l.Prints([]string{"0\n"}, "wait", "migrate")
 	l.Prints([]string{"7100"}, "port", "front")
 	l.Prints([]string{"/ledger.php store"}, "top", "store")
-	l.Prints([]string{ledgerPod}, "stats", "--no-stream", "store")
+	l.Prints([]string{LedgerPod}, "stats", "--no-stream", "store")
 	l.Prints([]string{"| front has started", "| store has started"}, "compose", "logs")
 	l.Prints([]string{"store.sock"}, "compose", "run", "--rm", "migrate", "ls", "/data")
 	l.Fails(failure.ExitError, []string{"other containers"}, "rm", "-f", "store")
@@ -88,18 +89,21 @@ func (l *ledger) checkDockerCommands() {
 }
 
 func (l *ledger) dialPort(port string) (net.Conn, error) {
-	return l.client.Dial("tcp", nil, net.JoinHostPort(netnstest.Address(1), port), silenceTimeout)
+	return l.client.Dial("tcp", nil, net.JoinHostPort(netnstest.Address(1), port), 10*time.Second)
 }
 
 // commitInBoth commits two consecutive numbers, of which each container writes one.
 func (l *ledger) commitInBoth() {
 	l.t.Helper()
-	commit := func(id int64) error { return commitToLedger(l.dialPort, id) }
 	l.poll("two commits", func() error {
-		if err := l.commits.commit(commit); err != nil {
-			return err
+		for range 2 {
+			id := l.lastRow.Add(1)
+			if err := CommitToLedger(l.dialPort, id); err != nil {
+				return err
+			}
+			l.commits = append(l.commits, id)
 		}
-		return l.commits.commit(commit)
+		return nil
 	})
 }
 

@@ -56,11 +56,11 @@ func TestDatabaseSurvivesTheLossOfAllMachines(t *testing.T) {
 	old.awaitBackupsSince(time.Time{})
 
 	old.say("deploying the flake")
-	flake := nix.projectFlake(nixOSProject, append(bootingLines(t), "disk=4096", `append="$append `+nixOSKernelArgs+`"`)...)
-	old.Must("network", "create", nixOSVM, nixOSNetwork)
+	flake := nix.projectFlake(NixOSProject, append(bootingLines(t), "disk=4096", `append="$append `+NixOSKernelArgs+`"`)...)
+	old.Must("network", "create", NixOSVM, NixOSNetwork)
 	old.Must("deploy", "--yes", flake)
-	old.askLedger("put 7 kept", "ok")
-	hostKey := old.Must("vm", "key", nixOSVM)
+	old.AskLedger("put 7 kept", "ok")
+	hostKey := old.Must("vm", "key", NixOSVM)
 
 	old.say("the leader and the server that runs restic lose their power during an upload")
 	saved := old.commits()
@@ -86,8 +86,8 @@ func TestDatabaseSurvivesTheLossOfAllMachines(t *testing.T) {
 	next.say(fmt.Sprintf("all %d commits from before the last backup are there", next.checkCommits()))
 	next.Must("exec", "-u", "postgres", "db", "pg_amcheck", "--install-missing", "--heapallindexed", "--parent-check", "postgres")
 	next.expectOutput(`^paid$`, "exec", "db", "cat", "/run/secrets/licence")
-	next.askLedger("get 7", "kept")
-	if got := next.Must("vm", "key", nixOSVM); got != hostKey {
+	next.AskLedger("get 7", "kept")
+	if got := next.Must("vm", "key", NixOSVM); got != hostKey {
 		t.Errorf("the host key is %q, want %q", got, hostKey)
 	}
 
@@ -238,20 +238,20 @@ func (s *site) awaitBackupsSince(since time.Time) {
 	s.say(s.Run("backup", "status").out)
 }
 
-// askLedger repeats a request until the guest of the flake answers, and checks the answer.
-func (s *site) askLedger(request, want string) {
+// AskLedger repeats a request until the guest of the flake answers, and checks the answer.
+func (s *site) AskLedger(request, want string) {
 	s.t.Helper()
 	dial := func(port string) (net.Conn, error) {
-		return s.client.Dial("tcp", nil, net.JoinHostPort(netnstest.Address(1), port), requestTimeout)
+		return s.client.Dial("tcp", nil, net.JoinHostPort(netnstest.Address(1), port), RequestTimeout)
 	}
 
 	var answers []string
 	s.poll(request, func() error {
-		conn, err := connectToRecords(dial)
+		conn, err := ConnectToRecords(dial)
 		if err != nil {
 			return err
 		}
-		answers, err = conn.exchange(request)
+		answers, err = conn.Exchange(request)
 		return errors.Join(err, conn.Close())
 	})
 	if !slices.Equal(answers, []string{want}) {

@@ -17,25 +17,6 @@ import (
 	"github.com/blixard/blixard/vmm/testtier"
 )
 
-// freeze makes each write to the disk hang in the kernel, where no signal ends it. thaw may be called repeatedly.
-func (d loopDisk) freeze(t testing.TB) (thaw func()) {
-	// FIFREEZE and FITHAW
-	const (
-		freezeRequest = 0xc0045877
-		thawRequest   = 0xc0045878
-	)
-
-	request := func(number uint) error {
-		dir := orPanic(os.Open(d.Dir))
-		defer dir.Close()
-		return unix.IoctlSetInt(int(dir.Fd()), number, 0)
-	}
-	thaw = func() { _ = request(thawRequest) } // fails if the disk is not frozen
-	t.Cleanup(thaw)
-	orPanic(0, request(freezeRequest))
-	return thaw
-}
-
 // leaveFree uses all free space except some bytes, and returns a function that releases it.
 func (d loopDisk) leaveFree(bytes int64) (release func()) {
 	spared := orPanic(os.CreateTemp(d.Dir, "spared"))

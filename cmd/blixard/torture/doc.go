@@ -1,5 +1,5 @@
-// Package torture has the parts of scripts/torture that start no process: the schedule of the faults, the judges,
-// the page of a run, and the planted bugs. The files torture*_test.go in cmd/blixard/e2e run the real programs.
+// Package torture is scripts/torture. The schedule of the faults, the judges, the page of a run and the planted bugs
+// start no process. TestTorture in run_test.go runs the real programs, on the harness of package e2e.
 //
 // # The model
 //

@@ -1,4 +1,4 @@
-package e2e
+package torture_test
 
 import (
 	"cmp"
@@ -12,6 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/blixard/blixard/cmd/blixard/e2e"
 	"github.com/blixard/blixard/cmd/blixard/torture"
 	"github.com/blixard/blixard/vmm/network/netnstest"
 )
@@ -75,12 +76,8 @@ type subjectClient struct {
 	ask     func() error
 }
 
-const (
-	// requestTimeout is long, because clients that give up on a slow guest and try again make it slower still.
-	requestTimeout = 2 * time.Minute
-	// silenceTimeout ends a connection whose other end acknowledges nothing.
-	silenceTimeout = 5 * time.Second
-)
+// silenceTimeout ends a connection whose other end acknowledges nothing.
+const silenceTimeout = 5 * time.Second
 
 // pauseAfter returns the pause after a failed request. PostgreSQL forks for each attempt, also to refuse it. An
 // emulated guest would have no CPU left for its recovery.
@@ -88,7 +85,7 @@ func (c subjectClient) pauseAfter(err error) time.Duration {
 	switch {
 	case c.service == "":
 		return 10 * time.Second
-	case errors.Is(err, errPostgres):
+	case errors.Is(err, e2e.ErrPostgres):
 		return 2 * time.Second
 	}
 	return 250 * time.Millisecond
@@ -103,7 +100,7 @@ func (r *tortureRun) vmNames() (names []string) {
 
 // createSubjects also adds the floating address, at which the clients reach them.
 func (r *tortureRun) createSubjects() {
-	r.insist("address", "add", floatingAddresses[0])
+	r.insist("address", "add", r.rig.FloatingAddress)
 
 	var creating sync.WaitGroup
 	for _, s := range r.subjects {
@@ -162,16 +159,13 @@ func (r *tortureRun) startClient(c subjectClient) (stop func()) {
 	})
 }
 
-// dialer connects to a published port.
-type dialer func(port string) (net.Conn, error)
-
 // dialFloating connects from the client's machine to the floating address.
 func (r *tortureRun) dialFloating(port string) (net.Conn, error) {
-	return r.dialFrom(r.rig.client, net.JoinHostPort(floatingAddresses[0], port))
+	return r.dialFrom(r.rig.Client, net.JoinHostPort(r.rig.FloatingAddress, port))
 }
 
 // localDialer connects from a host to itself, and so also reaches a VM whose host is cut off.
-func (r *tortureRun) localDialer(m *tortureMachine) dialer {
+func (r *tortureRun) localDialer(m *tortureMachine) e2e.Dialer {
 	return func(port string) (net.Conn, error) {
 		return r.dialFrom(m.network(), net.JoinHostPort("127.0.0.1", port))
 	}
@@ -250,7 +244,7 @@ func (r *tortureRun) addLedger(ledger torture.Ledger) {
 }
 
 // committers returns a client at the floating address, and a slower one on each host. newAsk returns the request of one.
-func (r *tortureRun) committers(service string, pause time.Duration, newAsk func(dialer) func() error) []subjectClient {
+func (r *tortureRun) committers(service string, pause time.Duration, newAsk func(e2e.Dialer) func() error) []subjectClient {
 	const slower = 10
 
 	clients := []subjectClient{{service: service, pause: pause, ask: newAsk(r.dialFloating)}}

@@ -1,4 +1,4 @@
-package e2e
+package torture_test
 
 import (
 	"context"
@@ -10,6 +10,7 @@ import (
 	"strings"
 	"syscall"
 
+	"github.com/blixard/blixard/cmd/blixard/e2e"
 	"github.com/blixard/blixard/cmd/blixard/torture"
 	"github.com/blixard/blixard/core/record"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -24,7 +25,7 @@ const previousVersionPrefix = "previous-"
 // installFirstPrograms gives each machine a directory with its own programs.
 func (r *tortureRun) installFirstPrograms() {
 	// Shims and block servers outlive an upgrade, and the previous ones would lack a planted bug.
-	programs := bin
+	programs := e2e.ProgramDir()
 	if *torturePlants == "" {
 		programs = r.buildPrevious()
 		r.outdated = slices.Clone(r.machines)
@@ -61,7 +62,7 @@ func (r *tortureRun) requirePreviousVersion() {
 func (m *tortureMachine) install(from string) {
 	for _, name := range []string{daemonProgram, shimProgram, "blixard-guest"} {
 		to := filepath.Join(filepath.Dir(m.Program), name)
-		mustRunTools(m.t, `cp "$1" "$2.new" && mv "$2.new" "$2"`, filepath.Join(from, name), to)
+		e2e.MustRunTools(m.t, `cp "$1" "$2.new" && mv "$2.new" "$2"`, filepath.Join(from, name), to)
 	}
 }
 
@@ -85,7 +86,7 @@ func upgradeMachine(s *strike) {
 	s.outdated = slices.DeleteFunc(s.outdated, func(other *tortureMachine) bool { return other == m })
 
 	s.describe("%s", m.Name)
-	m.install(bin)
+	m.install(e2e.ProgramDir())
 	m.mu.Lock()
 	m.Signal(syscall.SIGTERM)
 	m.mu.Unlock()

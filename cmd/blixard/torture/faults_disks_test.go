@@ -1,4 +1,4 @@
-package e2e
+package torture_test
 
 import (
 	"errors"
@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/blixard/blixard/cmd/blixard/e2e"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/storage/blockserver"
 )
@@ -16,14 +17,14 @@ import (
 // Rotten and unreadable blocks have directed tests in copies_damage_test.go. Only a person can repair a rotten one.
 
 func useAllSpace(s *strike) {
-	s.changeDisk(func(disk loopDisk) (undo func()) { return disk.fill() })
+	s.changeDisk(func(disk e2e.Disk) (undo func()) { return disk.Fill() })
 }
 
 func hangDisk(s *strike) {
-	s.changeDisk(func(disk loopDisk) (undo func()) { return disk.freeze(s.t) })
+	s.changeDisk(func(disk e2e.Disk) (undo func()) { return disk.Freeze(s.t) })
 }
 
-func (s *strike) changeDisk(change func(loopDisk) (undo func())) {
+func (s *strike) changeDisk(change func(e2e.Disk) (undo func())) {
 	m := s.lockDisk()
 	if m == nil {
 		return
@@ -95,8 +96,8 @@ func putBackCopy(s *strike) {
 	}
 
 	s.describe("%s saved on %s, with the writer on %s", volume.Volume, m.Name, volume.Replication.Copies[0].Node)
-	thaw := m.disk.freeze(s.t)
-	putBack := saveDirectory(s.t, m.dirOfCopy(volume))
+	thaw := m.disk.Freeze(s.t)
+	putBack := e2e.SaveDirectory(s.t, m.dirOfCopy(volume))
 	thaw()
 
 	// A copy that goes back by less than about 2 s of writes is believed: see "Limits of copies" in promises.md.

@@ -8,7 +8,6 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"testing"
 	"time"
 
 	"github.com/blixard/blixard/vmm/shim/lease"
@@ -145,34 +144,3 @@ func (c *Cluster) clusterProcesses() (all []string) {
 	}
 	return all
 }
-
-func TestWitnessDetectsOverlap(t *testing.T) {
-	t.Parallel()
-	c := &Cluster{t: t, dir: t.TempDir()}
-	write := func(lines string) { os.WriteFile(c.witnessFile(), []byte(lines), 0o600) }
-	passes := func() bool {
-		checked := &Cluster{t: &quiet{TB: t}, dir: c.dir}
-		checked.checkNeverTwo()
-		return !checked.t.(*quiet).failed
-	}
-	write("1-1 1 a 100 /x\n1-1 1 a 200 /x\n1-1 2 b 201 /y\n2-2 1 c 150 /y\n")
-	if !passes() {
-		t.Error("lives one after the other are no fault")
-	}
-	write("1-1 1 a 100 /x\n1-1 2 b 150 /y\n1-1 1 a 200 /x\n")
-	if passes() {
-		t.Error("overlapping lives were not seen")
-	}
-	write("1-1 1 a 100 /x\n1-1 2 b 150 /y\n1-1 2 b 160 /y\n1-1 3 d 170 /y\n1-1 1 a 200 /x\n")
-	if passes() {
-		t.Error("a short life within a long one was not seen")
-	}
-}
-
-// quiet records an expected failure instead of failing the test.
-type quiet struct {
-	testing.TB
-	failed bool
-}
-
-func (q *quiet) Errorf(string, ...any) { q.failed = true }

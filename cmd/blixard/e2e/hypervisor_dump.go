@@ -6,12 +6,10 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
-	"testing"
 	"time"
 
 	"github.com/blixard/blixard/vmm/driver/qmp"
 	"github.com/blixard/blixard/vmm/shim/shimclient"
-	"github.com/blixard/blixard/vmm/testtier"
 )
 
 // dumpHypervisors describes each hypervisor that a failed test has left: its threads over half a
@@ -68,21 +66,4 @@ func queryMonitor(socket string, commands ...string) string {
 		text += fmt.Sprintf("(%s)\n%s", line, answer)
 	}
 	return text
-}
-
-func TestDumpHypervisorsShowsGuestState(t *testing.T) {
-	testtier.SkipUnlessSlow(t)
-	guestFiles(t)
-	t.Parallel()
-	c := startCluster(t, 1)
-	create := pushGuest(c)
-	c.Must(create("a")...)
-	n := c.Node(1)
-	n.Kill()
-	text := n.dumpHypervisors()
-	for _, want := range []string{"VM status: running", "CPU#0", "RIP=", "user "} {
-		if !strings.Contains(text, want) {
-			t.Errorf("the dump lacks %q:\n%s", want, text)
-		}
-	}
 }

@@ -1,4 +1,4 @@
-package e2e
+package torture_test
 
 import (
 	"context"
@@ -14,11 +14,12 @@ import (
 	"strings"
 	"sync"
 	"syscall"
+	"testing"
 	"time"
 
+	"github.com/blixard/blixard/cmd/blixard/e2e"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/cmd/blixard/torture"
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/client"
 	"github.com/blixard/blixard/vmm/network/netnstest"
@@ -32,9 +33,10 @@ import (
 
 // tortureMachine is a node with its network namespace, its disk and a service manager. Several faults may hit it at once.
 type tortureMachine struct {
-	*Node
-	rig  *database
-	disk loopDisk
+	*e2e.Node
+	t    *testing.T
+	rig  *e2e.Rig
+	disk e2e.Disk
 	// port is the name of its port at the switch.
 	port string
 
@@ -52,17 +54,16 @@ const restartDelay = time.Second
 // startCluster starts the machines, without any subject.
 func (r *tortureRun) startCluster(nodes int) {
 	r.say("starting %d machines", nodes)
-	r.rig = newDatabaseHosts(r.t, nodes)
+	r.rig = e2e.NewRig(r.t, nodes)
 	r.path = wrapQEMU(r.t) + ":" + os.Getenv("PATH")
-	for _, n := range r.rig.nodes {
+	for _, n := range r.rig.Nodes {
 		n.Env = append(n.Env, "PATH="+r.path)
-		r.machines = append(r.machines, &tortureMachine{Node: n, rig: r.rig, disk: r.rig.disks[n], port: fmt.Sprint("port", r.rig.indexOf(n))})
+		r.machines = append(r.machines, &tortureMachine{Node: n, t: r.t, rig: r.rig, disk: r.rig.Disk(n), port: fmt.Sprint("port", r.rig.Number(n))})
 	}
 	r.prepareSubjects()
 	r.installFirstPrograms()
 
-	r.rig.startWithAdmins(&logv1.Settings{})
-	r.rig.requireFreezers()
+	r.rig.Start()
 	r.requirePreviousVersion()
 	r.api = r.dial(r.machines...)
 	for _, m := range r.machines {
@@ -128,9 +129,7 @@ func (m *tortureMachine) holdDaemon() (release func()) {
 
 // network returns the namespace of the present boot.
 func (m *tortureMachine) network() *netnstest.Namespace {
-	m.rig.mu.Lock()
-	defer m.rig.mu.Unlock()
-	return m.rig.machines[m.Node]
+	return m.rig.Network(m.Node)
 }
 
 // powerOff cuts the power of machines at one moment. The caller has locked their disks.
@@ -145,26 +144,26 @@ func powerOff(machines ...*tortureMachine) (powerOn func()) {
 		signalAll(m.processes(), syscall.SIGSTOP)
 	}
 	for _, m := range machines {
-		m.rig.lan.Unplug(m.rig.indexOf(m.Node))
+		m.rig.LAN.Unplug(m.rig.Number(m.Node))
 		m.disk.CutPower()
 	}
 	for _, m := range machines {
 		m.killEverything()
 		m.disk.PowerOn()
 		m.saveHelperLogs()
-		m.must(hostfs.EmptyDir(m.RunDir))
+		orPanic(0, hostfs.EmptyDir(m.RunDir))
 	}
 
 	return func() {
 		for i, m := range machines {
-			m.rig.replaceNetwork(m.Node)
+			m.rig.ReplaceNetwork(m.Node)
 			releases[i]()
 		}
 	}
 }
 
 func (m *tortureMachine) killEverything() {
-	eventually(m.t, bootTimeout, "the end of the processes of "+m.Name, func() error {
+	e2e.Eventually(m.t, e2e.BootTimeout, "the end of the processes of "+m.Name, func() error {
 		left := m.processes()
 		signalAll(left, syscall.SIGKILL)
 		if len(left) > 0 {
@@ -172,7 +171,7 @@ func (m *tortureMachine) killEverything() {
 		}
 		return nil
 	})
-	m.must(m.KillVMs()) // removes their cgroups
+	orPanic(0, m.KillVMs()) // removes their cgroups
 }
 
 // saveHelperLogs appends the logs in the run directory to the daemon's, because a power cut loses them.
@@ -293,7 +292,7 @@ func (r *tortureRun) blixard(timeout time.Duration, args ...string) result {
 
 // command returns a command for some machines. Its arguments don't name them, so it is not one of their processes.
 func (r *tortureRun) command(at []*tortureMachine, timeout time.Duration, args ...string) *exec.Cmd {
-	cmd := exec.CommandContext(r.ctx, filepath.Join(bin, "blixard"), args...)
+	cmd := exec.CommandContext(r.ctx, filepath.Join(e2e.ProgramDir(), "blixard"), args...)
 	cmd.Env = append(os.Environ(), "BLIXARD_SERVER="+strings.Join(socketsOf(at), ","), "BLIXARD_TIMEOUT="+timeout.String())
 	return cmd
 }
@@ -307,7 +306,7 @@ func (r *tortureRun) runCommand(cmd *exec.Cmd) result {
 		return result{code: -1, err: err.Error()}
 	}
 
-	killer := time.AfterFunc(*torturePatience+bootTimeout, func() {
+	killer := time.AfterFunc(*torturePatience+e2e.BootTimeout, func() {
 		r.addProblem("%q has not ended", cmd.Args)
 		_ = cmd.Process.Kill()
 	})
@@ -331,6 +330,14 @@ func (r *tortureRun) insistAt(machines []*tortureMachine, args ...string) bool {
 		return result.asError()
 	})
 }
+
+// result is the exit code and the output of a command.
+type result struct {
+	code     int
+	out, err string
+}
+
+func (r result) String() string { return fmt.Sprintf("exit %d\n%s%s", r.code, r.out, r.err) }
 
 // asError returns nil if the command has succeeded.
 func (r result) asError() error {

@@ -72,3 +72,5 @@ func freeAddress(t testing.TB) string {
 	}
 	return address
 }
+
+func tailOf(s string, n int) string { return s[max(0, len(s)-n):] }

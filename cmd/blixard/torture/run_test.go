@@ -1,4 +1,4 @@
-package e2e
+package torture_test
 
 import (
 	"cmp"
@@ -19,37 +19,38 @@ import (
 	"testing"
 	"time"
 
+	"github.com/blixard/blixard/cmd/blixard/e2e"
 	"github.com/blixard/blixard/cmd/blixard/torture"
 	"github.com/blixard/blixard/rpc/client"
 	"github.com/blixard/blixard/vmm/testtier"
 )
 
-// The files torture*_test.go are the part of scripts/torture that runs real programs. Package torture explains the model.
+// Package torture_test is the part of scripts/torture that runs real programs. Package torture explains the model.
 //
-//	torture_test.go             the course of a run
-//	torture_machines_test.go    the machines, their processes, and the commands of an operator
-//	torture_subjects_test.go    the table of what runs in the cluster; torture_subject_* has each with its clients
-//	torture_faults_test.go      the table of faults; torture_faults_* has each group
-//	torture_upgrade_test.go     the upgrade from the previous release
-//	torture_witness_test.go     reads the CPU time of hypervisors
-//	torture_recovery_test.go    waits for health, and lists what is left over
+//	run_test.go         the course of a run
+//	machines_test.go    the machines, their processes, and the commands of an operator
+//	subjects_test.go    the table of what runs in the cluster; subject_* has each with its clients
+//	faults_test.go      the table of faults; faults_* has each group
+//	upgrade_test.go     the upgrade from the previous release
+//	witness_test.go     reads the CPU time of hypervisors
+//	recovery_test.go    waits for health, and lists what is left over
 
 // The flags of scripts/torture.
 var (
-	tortureMinutes  = flag.Float64("minutes", 2, "torture: how long faults begin")
-	tortureSeed     = flag.Uint64("seed", 0, "torture: fixes the schedule (default: a new one)")
-	tortureNodes    = flag.Int("nodes", 0, "torture: the number of machines (default: 3 to 5, by the seed)")
-	tortureKinds    = flag.String("faults", "", "torture: only these kinds, separated by commas")
-	tortureOnly     = flag.String("subjects", "", "torture: only these subjects, separated by commas")
-	torturePlants   = flag.String("plant", "", "torture: build the programs with these bugs, separated by commas")
-	torturePatience = flag.Duration("patience", 15*time.Minute, "torture: how long the cluster may need to heal")
-	tortureOut      = flag.String("out", "", "torture: the directory for the page and the logs")
+	tortureMinutes  = flag.Float64("minutes", 2, "how long faults begin")
+	tortureSeed     = flag.Uint64("seed", 0, "fixes the schedule (default: a new one)")
+	tortureNodes    = flag.Int("nodes", 0, "the number of machines (default: 3 to 5, by the seed)")
+	tortureKinds    = flag.String("faults", "", "only these kinds, separated by commas")
+	tortureOnly     = flag.String("subjects", "", "only these subjects, separated by commas")
+	torturePlants   = flag.String("plant", "", "build the programs with these bugs, separated by commas")
+	torturePatience = flag.Duration("patience", 15*time.Minute, "how long the cluster may need to heal")
+	tortureOut      = flag.String("out", "", "the directory for the page and the logs")
 )
 
 // tortureRun is a cluster with the default settings, its clients, and all that they have observed.
 type tortureRun struct {
-	// rig has the switch, the disks and the nodes. Its methods are not safe while faults run.
-	rig *database
+	// rig has the switch, the disks and the nodes.
+	rig *e2e.Rig
 	t   *testing.T
 	// ctx ends at Ctrl-C.
 	ctx   context.Context
@@ -78,9 +79,16 @@ type tortureRun struct {
 	connections []net.Conn // of the clients
 }
 
+func TestMain(m *testing.M) {
+	e2e.RunIfHelper()
+	m.Run()
+}
+
 func TestTorture(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
-	skipWithoutTools(t, "nft", "tc")
+	e2e.SkipWithoutTools(t, "nft", "tc")
+	buildPrograms(t)
+
 	ctx, stopSignals := signal.NotifyContext(t.Context(), os.Interrupt, syscall.SIGTERM)
 	t.Cleanup(stopSignals) // runs last, so that a second Ctrl-C doesn't end the clean-up
 
@@ -140,7 +148,7 @@ func (r *tortureRun) plan() (storms []torture.Storm, nodes int) {
 	r.record.Command = fmt.Sprintf("scripts/torture --minutes %g --seed %d --nodes %d", *tortureMinutes, seed, nodes)
 
 	var exposingKinds []string
-	for _, plant := range orPanic(torture.FindPlants(*torturePlants)) { // TestMain has found them
+	for _, plant := range orPanic(torture.FindPlants(*torturePlants)) { // buildPrograms has found them
 		r.say("the programs have the bug %s, so the judge %q must fail", plant.Name, plant.Judge)
 		exposingKinds = append(exposingKinds, plant.Faults)
 	}
@@ -337,12 +345,27 @@ func (r *tortureRun) saveState() {
 	r.saveFile("events.log", r.blixard(briefly, "events").String())
 }
 
-// plantedBuildFlags returns the flags with which TestMain builds the programs for --plant.
-func plantedBuildFlags(dir string) ([]string, error) {
+// buildPrograms builds the programs, with the bugs of --plant.
+func buildPrograms(t *testing.T) {
 	plants, err := torture.FindPlants(*torturePlants)
-	if err != nil || len(plants) == 0 {
-		return nil, err
+	if err != nil {
+		t.Fatal(err)
 	}
-	overlay, err := torture.WriteOverlay(plants, "../../..", dir)
-	return []string{"-overlay=" + overlay}, err
+	var flags []string
+	if len(plants) > 0 {
+		flags = []string{"-overlay=" + orPanic(torture.WriteOverlay(plants, "../../..", t.TempDir()))}
+	}
+
+	tearDown, err := e2e.SetUp(flags...)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(tearDown)
+}
+
+func orPanic[T any](v T, err error) T {
+	if err != nil {
+		panic(err)
+	}
+	return v
 }

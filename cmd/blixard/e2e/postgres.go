@@ -67,3 +67,7 @@ func (c *postgresConn) exchange(kind, body string) (column []string, err error) 
 		}
 	}
 }
+
+func insertRecord(id string) string {
+	return fmt.Sprintf("insert into records values (%s, repeat(md5('%[1]s'), 8))", id)
+}

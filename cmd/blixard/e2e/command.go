@@ -141,3 +141,11 @@ func checkAdvice(t testing.TB, args []string, stderr string) {
 }
 
 var grammar = sync.OnceValue(cli.Grammar)
+
+// asError returns nil if the command has succeeded.
+func (r result) asError() error {
+	if r.code == 0 {
+		return nil
+	}
+	return errors.New(r.String())
+}

@@ -1,4 +1,4 @@
-package e2e
+package torture_test
 
 import (
 	"fmt"
@@ -10,10 +10,10 @@ import (
 // of its own, and the rules name ports, so they outlast a power cut of a machine.
 func (s *strike) drop(rules ...string) {
 	table := fmt.Sprint("bridge fault", s.fault.Seed)
-	s.rig.lan.Run("nft -f - <<END\ntable %s {\nchain frames {\ntype filter hook forward priority 0\n%s drop\n}\n}\nEND",
+	s.rig.LAN.Run("nft -f - <<END\ntable %s {\nchain frames {\ntype filter hook forward priority 0\n%s drop\n}\n}\nEND",
 		table, strings.Join(rules, " drop\n"))
 	s.last()
-	s.rig.lan.Run("nft delete table %s", table)
+	s.rig.LAN.Run("nft delete table %s", table)
 }
 
 // framesFrom and framesTo return parts of rules.
@@ -90,16 +90,16 @@ func slowLink(s *strike) {
 	s.describe("%s has %s", m.Name, rate)
 
 	// A boot replaces the link, and then the following commands fail.
-	_, _ = s.rig.lan.Try("tc qdisc add dev %s %s", m.port, limit)
+	_, _ = s.rig.LAN.Try("tc qdisc add dev %s %s", m.port, limit)
 	s.last()
-	_, _ = s.rig.lan.Try("tc qdisc delete dev %s root", m.port)
+	_, _ = s.rig.LAN.Try("tc qdisc delete dev %s root", m.port)
 	_, _ = network.Try("tc qdisc delete dev eth0 root")
 }
 
 // delayLink makes each round trip to a machine longer. The longest delay exceeds the time between two renewals of a lease.
 func delayLink(s *strike) {
 	delay := pick(s.random, []time.Duration{50 * time.Millisecond, 300 * time.Millisecond, 1200 * time.Millisecond})
-	undo, err := s.rig.lan.Delay(s.rig.indexOf(s.victim().Node), delay)
+	undo, err := s.rig.LAN.Delay(s.rig.Number(s.victim().Node), delay)
 	if err != nil {
 		s.say("%v", err) // the machine has a delay already, or is getting a new link
 		return

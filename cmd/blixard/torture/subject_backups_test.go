@@ -1,4 +1,4 @@
-package e2e
+package torture_test
 
 import (
 	"context"
@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/blixard/blixard/cmd/blixard/e2e"
 	"github.com/blixard/blixard/cmd/blixard/torture"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
@@ -39,7 +40,7 @@ func (s *backupsSubject) create() {
 	if tortureLength() < 15*time.Minute {
 		schedule = "every 1m"
 	}
-	target, keys := publishS3(s.t, s.rig.client, overlayClient)
+	target, keys := s.rig.PublishS3()
 	args := []string{"backup", "enable", target, "--schedule", schedule, "--sheet", filepath.Join(s.t.TempDir(), "sheet")}
 
 	s.await("the first backups", func() error {
@@ -79,7 +80,7 @@ func (s *backupsSubject) examine() {
 	calm := s.start.Add(lastFault)
 
 	hasRecovered := s.await("scheduled backups after the last fault", func() error { return s.checkSavedSince(calm) })
-	s.saveFile("backups.log", fmt.Sprintln(s.blixard(briefly, "backup", "status"), s.blixard(bootTimeout, "backup", "list", "-o", "wide")))
+	s.saveFile("backups.log", fmt.Sprintln(s.blixard(briefly, "backup", "status"), s.blixard(e2e.BootTimeout, "backup", "list", "-o", "wide")))
 	if !s.insist("backup", "disable", "-y") || !hasRecovered {
 		return
 	}

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -52,7 +53,10 @@ func restartLease(o *options) {
 	o.settings = &logv1.Settings{LeaseMs: uint32(restartLeaseTime.Milliseconds()), RenewMs: 1000}
 }
 
-const restartLeaseTime = 8 * time.Second
+const (
+	shortLeaseTime   = 6 * time.Second
+	restartLeaseTime = 8 * time.Second
+)
 
 // newCluster returns a cluster without nodes.
 func newCluster(t testing.TB) *Cluster {
@@ -305,4 +309,16 @@ func (c *Cluster) Authorize() {
 		c.t.Fatal(err)
 	}
 	c.tls = token.TLS()
+}
+
+func (c *Cluster) indexOf(n *Node) int { return slices.Index(c.nodes, n) + 1 }
+
+// requireFreezers ends the test if a host would kill its VMs at the end of a lease.
+func (c *Cluster) requireFreezers() {
+	c.t.Helper()
+	for node := range orPanic(stateOf(testContext(c.t), c.Client())).Nodes {
+		if facts := node.Host.GetFacts(); !facts.GetFreezes() {
+			c.t.Fatalf("%s can't suspend VMs: %s", node.Name, facts.GetFreezesWhy())
+		}
+	}
 }

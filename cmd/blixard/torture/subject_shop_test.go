@@ -1,4 +1,4 @@
-package e2e
+package torture_test
 
 import (
 	"context"
@@ -11,12 +11,13 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/blixard/blixard/cmd/blixard/e2e"
 	"github.com/blixard/blixard/cmd/blixard/torture"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/storage/blockserver"
 )
 
-// shopSubject is the compose project in testdata/torture: PostgreSQL with two copies, and two replicas of nginx without data.
+// shopSubject is the compose project in testdata: PostgreSQL with two copies, and two replicas of nginx without data.
 type shopSubject struct {
 	*tortureRun
 	images  map[string]string // directories, by name
@@ -24,10 +25,12 @@ type shopSubject struct {
 	version atomic.Int64
 }
 
+const databaseVM = "db"
+
 func newShopSubject(r *tortureRun) subject {
 	r.shop = &shopSubject{tortureRun: r, images: map[string]string{}}
-	for _, name := range imageOfVM {
-		r.shop.images[name] = writeImage(r.t, name)
+	for _, name := range []string{"postgres:17", "nginx"} {
+		r.shop.images[name] = e2e.WriteImage(r.t, name)
 	}
 	return r.shop
 }
@@ -49,7 +52,7 @@ func (s *shopSubject) create() {
 
 // deployCommand returns a deploy with a new version of web.
 func (s *shopSubject) deployCommand(timeout time.Duration, flags ...string) *exec.Cmd {
-	cmd := s.command(s.machines, timeout, append([]string{"deploy", "--yes", "-f", "testdata/torture/compose.yaml"}, flags...)...)
+	cmd := s.command(s.machines, timeout, append([]string{"deploy", "--yes", "-f", "testdata/compose.yaml"}, flags...)...)
 	cmd.Env = append(cmd.Env, fmt.Sprint("VERSION=", s.version.Add(1)))
 	return cmd
 }
@@ -75,7 +78,7 @@ func (s *shopSubject) deleteReplacedLayers() error {
 func (s *shopSubject) remove() {
 	s.await("the list of orphaned disks", s.deleteReplacedLayers)
 	s.await("the deletion of the shop", func() error {
-		return s.runCommand(s.deployCommand(bootTimeout, "--down", "--volumes")).asError()
+		return s.runCommand(s.deployCommand(e2e.BootTimeout, "--down", "--volumes")).asError()
 	})
 }
 
@@ -84,17 +87,17 @@ func (s *shopSubject) clients() []subjectClient {
 	return append(s.committers("PostgreSQL", 50*time.Millisecond, s.newCommitter), web)
 }
 
-func connectToPostgres(dial dialer) (*postgresConn, error) {
+func connectToPostgres(dial e2e.Dialer) (*e2e.PostgresConn, error) {
 	conn, err := dial("5432")
 	if err != nil {
 		return nil, err
 	}
-	return logInToPostgres(conn, requestTimeout)
+	return e2e.LogInToPostgres(conn, e2e.RequestTimeout)
 }
 
 // newCommitter returns a request that commits a row. It keeps its connection until an error.
-func (s *shopSubject) newCommitter(dial dialer) func() error {
-	var conn *postgresConn
+func (s *shopSubject) newCommitter(dial e2e.Dialer) func() error {
+	var conn *e2e.PostgresConn
 	return func() (err error) {
 		if conn == nil {
 			if conn, err = connectToPostgres(dial); err != nil {
@@ -103,7 +106,7 @@ func (s *shopSubject) newCommitter(dial dialer) func() error {
 		}
 
 		err = s.commits.commit(func(id int64) error {
-			_, err := conn.query(insertRecord(fmt.Sprint(id)))
+			_, err := conn.Query(e2e.InsertRecord(fmt.Sprint(id)))
 			return err
 		})
 		if err != nil {
@@ -121,7 +124,7 @@ func (s *shopSubject) getPage() error {
 	}
 	defer conn.Close()
 
-	_ = conn.SetDeadline(time.Now().Add(requestTimeout))
+	_ = conn.SetDeadline(time.Now().Add(e2e.RequestTimeout))
 	if _, err := io.WriteString(conn, "GET / HTTP/1.0\r\n\r\n"); err != nil {
 		return err
 	}
@@ -138,7 +141,7 @@ func (s *shopSubject) query(sql string) ([]string, error) {
 		return nil, err
 	}
 	defer conn.Close()
-	return conn.query(sql)
+	return conn.Query(sql)
 }
 
 func (s *shopSubject) log() *commitLog { return &s.commits }
@@ -169,7 +172,7 @@ func (s *shopSubject) findDamage() (damage []string) {
 		{"exec", "-u", "postgres", databaseVM, "pg_amcheck", "--install-missing", "--heapallindexed", "--parent-check", "postgres"},
 		{"stop", databaseVM},
 	} {
-		if err := s.retry(args[0], time.Minute, func() error { return s.blixard(bootTimeout, args...).asError() }); err != nil {
+		if err := s.retry(args[0], time.Minute, func() error { return s.blixard(e2e.BootTimeout, args...).asError() }); err != nil {
 			return []string{fmt.Sprintf("blixard %s: %v", strings.Join(args, " "), err)}
 		}
 	}
@@ -189,7 +192,7 @@ func (s *shopSubject) compareCopies() error {
 
 	hostByHash := map[string]string{}
 	for _, m := range s.holdersOf(volume) {
-		hostByHash[hashDisk(s.t.Context(), filepath.Join(m.dirOfCopy(volume), blockserver.DiskFile))] = m.Name
+		hostByHash[e2e.HashDisk(s.t.Context(), filepath.Join(m.dirOfCopy(volume), blockserver.DiskFile))] = m.Name
 	}
 	if len(hostByHash) != 1 {
 		return fmt.Errorf("the in-sync copies have %d versions: %v", len(hostByHash), volume.Replication.GetCopies())

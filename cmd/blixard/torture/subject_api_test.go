@@ -1,4 +1,4 @@
-package e2e
+package torture_test
 
 import (
 	"context"
@@ -98,7 +98,7 @@ func (s apiSubject) relay(caller net.Conn, m *tortureMachine) {
 
 	defer s.failOnPanic()
 	defer caller.Close()
-	node, err := s.dialFrom(s.rig.client, m.Address)
+	node, err := s.dialFrom(s.rig.Client, m.Address)
 	if err != nil {
 		return
 	}

@@ -1,4 +1,4 @@
-package e2e
+package torture_test
 
 import "syscall"
 

@@ -1,4 +1,4 @@
-package e2e
+package torture_test
 
 import (
 	"context"
@@ -121,7 +121,7 @@ func (r *tortureRun) removeSubjects() {
 	for _, s := range r.subjects {
 		s.remove()
 	}
-	r.insist("address", "delete", "-y", floatingAddresses[0])
+	r.insist("address", "delete", "-y", r.rig.FloatingAddress)
 
 	// The hosts clean up in the background. The judge reports what remains.
 	recovery := &r.record.Recovery

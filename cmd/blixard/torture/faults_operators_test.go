@@ -1,4 +1,4 @@
-package e2e
+package torture_test
 
 import (
 	"context"
@@ -10,6 +10,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/blixard/blixard/cmd/blixard/e2e"
 	"github.com/blixard/blixard/cmd/blixard/torture"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
@@ -28,7 +29,7 @@ func (s *strike) try(timeout time.Duration, args ...string) bool {
 
 func (s *strike) describeResult(r result) (hasSucceeded bool) {
 	if r.code != 0 {
-		s.describe("exit %d: %s", r.code, tailOf(strings.Join(strings.Fields(r.err), " "), 300))
+		s.describe("exit %d: %s", r.code, e2e.TailOf(strings.Join(strings.Fields(r.err), " "), 300))
 	}
 	return r.code == 0
 }
@@ -50,7 +51,7 @@ func restartVM(s *strike) { s.try(operatorTimeout, "vm", "restart", pick(s.rando
 
 // endContainer restarts one container of the pod, or ends its program, so that the restart policy must do that.
 func endContainer(s *strike) {
-	if !slices.Contains(s.vmNames(), ledgerPod) {
+	if !slices.Contains(s.vmNames(), e2e.LedgerPod) {
 		return
 	}
 	command := pick(s.random, [][]string{{"restart"}, {"kill", "-s", "TERM"}})
@@ -99,7 +100,7 @@ func reboot(s *strike) {
 	s.describeResult(s.runCommand(shutdown))
 
 	_ = s.stopDaemon(m) // the power cut ends a daemon that hangs
-	mustRunTools(s.t, `sync -f "$1"`, m.DataDir)
+	e2e.MustRunTools(s.t, `sync -f "$1"`, m.DataDir)
 	s.keepOff(m)
 }
 

@@ -119,6 +119,9 @@ func (f Filter) program(arch uint32) bpf {
 }
 
 // bpf is a part of a seccomp program. Each condition tests the value that was loaded last.
+//
+// go-seccomp-bpf 1.6 can't replace this. Its default action can't be ENOSYS, without which libc doesn't fall back
+// from clone3. And after a failed condition, it compares the argument, instead of the call's number, with the later rules.
 type bpf = []unix.SockFilter
 
 // Offsets in struct seccomp_data.

@@ -3,6 +3,8 @@
 // Such a process first opens what only the daemon's user can open. It then calls [DropPrivileges] and
 // [Filter.Install], and only afterwards reads untrusted input. Linux keeps these rights for each thread, and one
 // thread that kept them would be enough for an attacker. So both apply to all threads.
+//
+// The router and the block servers do that themselves. A [Job] does it for one call of a function.
 package confine
 
 import (
@@ -29,6 +31,26 @@ func ChangeUser(uid, gid int) error {
 	uidErr := syscall.Setuid(uid)
 	if err := errors.Join(groupsErr, gidErr, uidErr); err != nil {
 		return fmt.Errorf("change to the user %d: %w", uid, err)
+	}
+	return nil
+}
+
+// LeaveRoot changes a process of root to the user and group nobody. DropPrivileges must follow.
+func LeaveRoot() {
+	const nobody = 65534
+	if os.Geteuid() == 0 {
+		_ = ChangeUser(nobody, nobody) // fails in a container that has only one user
+	}
+}
+
+// EndWithParent restores the signal that kills this process at the end of its parent, because a change of the user
+// clears it. parent is the process id from before that change: a parent that has ended in between has sent no signal.
+func EndWithParent(parent int) error {
+	if err := unix.Prctl(unix.PR_SET_PDEATHSIG, uintptr(unix.SIGKILL), 0, 0, 0); err != nil {
+		return os.NewSyscallError("prctl", err)
+	}
+	if os.Getppid() != parent {
+		return errors.New("the parent process has ended")
 	}
 	return nil
 }

@@ -20,11 +20,8 @@ func dropRights(opts options) error {
 		return err
 	}
 
-	// The change of the user has cleared the signal that ends a step with its VM. A parent that has ended in between
-	// has sent no signal.
 	if hasGuest := opts.Disk != ""; hasGuest {
-		err := unix.Prctl(unix.PR_SET_PDEATHSIG, uintptr(unix.SIGKILL), 0, 0, 0)
-		if err != nil || os.Getppid() != parent {
+		if err := confine.EndWithParent(parent); err != nil {
 			return errVMEnded
 		}
 	}
@@ -41,16 +38,11 @@ func dropRights(opts options) error {
 	return confine.Networking(unix.SYS_PREADV2, unix.SYS_FSYNC, unix.SYS_FLOCK).Install()
 }
 
-// overflowID is the user and group of a block server of root that has no user of a VM.
-const overflowID = 65534
-
-// changeUser changes to a user. If that is nil, root changes to overflowID.
+// changeUser changes to a user. If that is nil, root changes to nobody.
 func changeUser(user *shim.User) error {
 	if user != nil {
 		return confine.ChangeUser(int(user.UID), int(user.GID))
 	}
-	if os.Geteuid() == 0 {
-		_ = confine.ChangeUser(overflowID, overflowID) // fails in a container that has only one user
-	}
+	confine.LeaveRoot()
 	return nil
 }

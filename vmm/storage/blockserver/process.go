@@ -29,7 +29,7 @@ type options struct {
 	Disk   string     `json:"disk,omitempty"`
 	IsFile bool       `json:"file,omitempty"`
 	Size   uint64     `json:"size,omitempty"`
-	User   *shim.User `json:"user,omitempty"` // nil: the daemon's, or see overflowID
+	User   *shim.User `json:"user,omitempty"` // nil: the daemon's, or nobody in place of root
 	// Source is the file of a proxy.
 	Source string `json:"source,omitempty"`
 }

@@ -203,13 +203,14 @@ func (s imageService) importImages(
 		return nil, err
 	}
 	defer archive.Close() // the file is unlinked, so no data has to last
-	if err := receiveArchive(archive, stream, limits.Bytes); err != nil {
-		return nil, err
-	}
 
-	opened, err := oci.Open(archive, archive, runtime.GOARCH)
+	received := chunk.NewReader(func() ([]byte, error) {
+		message, err := chunk.Receive(stream)
+		return message.GetData(), err
+	})
+	opened, err := oci.Import(ctx, received, archive, runtime.GOARCH, limits)
 	if err != nil {
-		return nil, pullError("archive", err)
+		return nil, cmp.Or(received.Err(), pullError("archive", err))
 	}
 	if len(references) > 0 {
 		if len(opened) > 1 {
@@ -235,25 +236,6 @@ func (s imageService) storeContainers(ctx context.Context, images []*oci.Image) 
 		records = append(records, record)
 	}
 	return records, nil
-}
-
-// receiveArchive writes the data of an import to a file, without their compression.
-func receiveArchive(file *os.File, stream *connect.ClientStream[blixardv1.ImportImageRequest], maxBytes int64) error {
-	received := chunk.NewReader(func() ([]byte, error) {
-		message, err := chunk.Receive(stream)
-		return message.GetData(), err
-	})
-	plain, err := oci.Decompress(received)
-	if err != nil {
-		return cmp.Or(received.Err(), pullError("archive", err))
-	}
-	defer plain.Close()
-
-	size, err := io.Copy(file, io.LimitReader(plain, maxBytes+1))
-	if size > maxBytes {
-		return pullError("archive", oci.ErrLimit)
-	}
-	return cmp.Or(received.Err(), pullError("archive", err))
 }
 
 // validReferences returns the canonical forms of the valid ones among the names of an image.

@@ -1,12 +1,15 @@
 package driver
 
 import (
+	"context"
 	"fmt"
 	"io"
 	"os"
 	"path/filepath"
 	"strings"
+	"time"
 
+	"github.com/blixard/blixard/vmm/confine"
 	"github.com/blixard/blixard/vmm/durable"
 	"github.com/blixard/blixard/vmm/guest"
 )
@@ -58,11 +61,19 @@ func (b Boot) WithELFKernel() (Boot, error) {
 // elfMagic is the beginning of each ELF file.
 const elfMagic = "\x7fELF"
 
-// Any editor can upload a kernel, and the daemon unpacks it in memory that no cgroup of a VM limits. So it
-// unpacks only a few at a time, of a limited size.
-const maxPackedKernelMiB = 128
+// Any editor can upload a kernel, and no cgroup of a VM limits the job that unpacks it. So only a few jobs run at
+// once, for a limited size and time.
+const (
+	maxPackedKernelMiB = 128
+	unpackTimeout      = 5 * time.Minute
+)
 
-var unpacking = make(chan struct{}, 4)
+var (
+	unpacking = make(chan struct{}, 4)
+	unpackJob = confine.Job[int64, struct{}]{Name: "blixard-unpack-kernel", Work: unpackKernel}
+)
+
+func init() { unpackJob.ServeIfChild() }
 
 // ensureELFKernel returns the path of the kernel in ELF format. A bzImage is unpacked into the state
 // directory.
@@ -86,20 +97,37 @@ func ensureELFKernel(kernel, state string) (string, error) {
 		return "", fmt.Errorf("the compressed kernel has %d bytes, and the limit is %d MiB: use a vmlinux", info.Size(), maxPackedKernelMiB)
 	}
 
+	unpacked, err := durable.Create(filepath.Join(state, KernelFile), 0o600)
+	if err != nil {
+		return "", fmt.Errorf("store the unpacked kernel: %w", err)
+	}
+	defer unpacked.Close() // Commit has synced the data
+
 	unpacking <- struct{}{}
 	defer func() { <-unpacking }()
-	packed, err := os.ReadFile(kernel)
-	if err != nil {
-		return "", fmt.Errorf("read the kernel: %w", err)
+	ctx, cancel := context.WithTimeout(context.Background(), unpackTimeout)
+	defer cancel()
+	if _, err := unpackJob.Run(ctx, info.Size(), confine.NoInput, f, unpacked.File); err != nil {
+		return "", fmt.Errorf("unpack the kernel: %w", err)
+	}
+
+	if err := unpacked.Commit(); err != nil {
+		return "", fmt.Errorf("store the unpacked kernel: %w", err)
+	}
+	return unpacked.Name(), nil
+}
+
+// unpackKernel reads a bzImage of size bytes from the first file, and writes its ELF kernel to the second.
+func unpackKernel(size int64, _ io.Reader, files []*os.File) (none struct{}, _ error) {
+	packed := make([]byte, size)
+	if _, err := files[0].ReadAt(packed, 0); err != nil {
+		return none, err
 	}
 	unpacked, err := guest.Vmlinux(packed)
 	if err != nil {
-		return "", fmt.Errorf("this hypervisor boots only ELF kernels: %w; use a vmlinux", err)
+		return none, fmt.Errorf("this hypervisor boots only ELF kernels: %w; use a vmlinux", err)
 	}
 
-	path := filepath.Join(state, KernelFile)
-	if err := durable.WriteFile(path, unpacked, 0o600); err != nil {
-		return "", fmt.Errorf("store the unpacked kernel: %w", err)
-	}
-	return path, nil
+	_, err = files[1].Write(unpacked)
+	return none, err
 }

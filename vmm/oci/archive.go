@@ -15,9 +15,8 @@ import (
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 )
 
-// Open returns the images in an archive of 'docker save', or in one with an OCI image layout: at least one, in the
-// order of the archive. The archive must stay open while they are used.
-func Open(f io.ReadSeeker, at io.ReaderAt, architecture string) ([]*Image, error) {
+// readArchive returns the images in an uncompressed archive, which must stay open while they are used.
+func readArchive(f io.ReadSeeker, at io.ReaderAt, architecture string) ([]*Image, error) {
 	a := archive{at: at, files: map[string]section{}}
 	if err := a.indexFiles(f); err != nil {
 		return nil, err
@@ -184,11 +183,17 @@ func (a archive) attachLayers(image *Image, names []string) error {
 			return err
 		}
 		image.Size += file.Size()
-		image.layers[index].open = func(context.Context) (io.ReadCloser, error) {
-			return io.NopCloser(io.NewSectionReader(file, 0, file.Size())), nil
-		}
+		image.layers[index] = layerIn(a.at, a.files[cleanPath(name)], image.layers[index].diffID)
 	}
 	return nil
+}
+
+// layerIn returns the layer in a section of an archive.
+func layerIn(at io.ReaderAt, stored section, diffID string) layer {
+	open := func(context.Context) (io.ReadCloser, error) {
+		return io.NopCloser(io.NewSectionReader(at, stored.offset, stored.size)), nil
+	}
+	return layer{diffID: diffID, stored: stored, open: open}
 }
 
 // readBlob reads a file by its digest, and checks it.

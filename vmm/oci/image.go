@@ -65,7 +65,8 @@ type Config struct {
 }
 
 type layer struct {
-	diffID string // SHA-256 of the unpacked layer
+	diffID string  // SHA-256 of the unpacked layer
+	stored section // only for a layer in an archive
 	open   func(ctx context.Context) (io.ReadCloser, error)
 }
 
@@ -138,9 +139,8 @@ func newLayers(diffIDs []v1.Hash) ([]layer, error) {
 	return layers, nil
 }
 
-// Write writes the files of the image as an EROFS file system, whose bytes depend only on the image.
-// After an error, f is incomplete.
-func (i *Image) Write(ctx context.Context, f erofs.File, limits Limits) error {
+// convert does the work of Write in this process.
+func (i *Image) convert(ctx context.Context, f erofs.File, limits Limits) error {
 	t := newTree(erofs.NewWriter(f), limits)
 	for n, l := range i.layers {
 		if err := t.addLayer(ctx, l); err != nil {
@@ -170,7 +170,7 @@ func (t *tree) addLayer(ctx context.Context, l layer) error {
 	}
 	defer plain.Close()
 
-	in := &digestReader{ctx: ctx, r: plain, sum: sha256.New(), bytesLeft: &t.layerBytesLeft}
+	in := &digestReader{r: plain, sum: sha256.New(), bytesLeft: &t.layerBytesLeft}
 	if err := t.applyLayer(in); err != nil {
 		return err
 	}
@@ -187,17 +187,12 @@ func (t *tree) addLayer(ctx context.Context, l layer) error {
 
 // digestReader is a reader that hashes its data, and fails after a limit.
 type digestReader struct {
-	ctx       context.Context
 	r         io.Reader
 	sum       hash.Hash
 	bytesLeft *int64
 }
 
 func (m *digestReader) Read(p []byte) (int, error) {
-	if err := m.ctx.Err(); err != nil {
-		return 0, context.Cause(m.ctx)
-	}
-
 	n, err := m.r.Read(p)
 	m.sum.Write(p[:n])
 	*m.bytesLeft -= int64(n)

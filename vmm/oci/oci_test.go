@@ -32,6 +32,9 @@ import (
 	"github.com/google/go-containerregistry/pkg/v1/tarball"
 
 	"github.com/erofs/go-erofs"
+	"github.com/klauspost/compress/zstd"
+
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 // file is an entry of a layer. A name that ends in "/" is a directory, and link is the target of a
@@ -116,9 +119,18 @@ func archiveOf(t *testing.T, img v1.Image) []byte {
 	return b.Bytes()
 }
 
-func openBytes(b []byte) (*Image, error) {
-	r := bytes.NewReader(b)
-	images, err := Open(r, r, "amd64")
+func createFile(t *testing.T) *os.File {
+	t.Helper()
+	f, err := os.Create(filepath.Join(t.TempDir(), "file"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { f.Close() })
+	return f
+}
+
+func openBytes(t *testing.T, b []byte) (*Image, error) {
+	images, err := Import(t.Context(), bytes.NewReader(b), createFile(t), "amd64", DefaultLimits)
 	if err != nil {
 		return nil, err
 	}
@@ -128,11 +140,7 @@ func openBytes(b []byte) (*Image, error) {
 // convertImage writes an image, and returns the bytes.
 func convertImage(t *testing.T, i *Image, limits Limits) ([]byte, error) {
 	t.Helper()
-	f, err := os.Create(filepath.Join(t.TempDir(), "fs"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer f.Close()
+	f := createFile(t)
 	if err := i.Write(t.Context(), f, limits); err != nil {
 		return nil, err
 	}
@@ -182,7 +190,7 @@ func TestLayersAreMerged(t *testing.T) {
 		layerOf(t, file{name: "disk", kind: tar.TypeBlock}, file{name: "same-disk", link: "./disk", kind: tar.TypeLink}),
 		layerOf(t, file{name: ".wh.gone"}, file{name: "old/new", data: "n"}, file{name: "old/.wh.new"}, file{name: "old/sub/y", data: "y"}, file{name: "old/.wh..wh..opq"}, file{name: "lib/b", data: "2"}, file{name: "usr/lib/a", data: "3"}),
 	)
-	i, err := openBytes(archiveOf(t, img))
+	i, err := openBytes(t, archiveOf(t, img))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -200,7 +208,7 @@ func TestLayersAreMerged(t *testing.T) {
 		t.Errorf("the image is %+v", i)
 	}
 
-	again, err := openBytes(archiveOf(t, img))
+	again, err := openBytes(t, archiveOf(t, img))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -235,7 +243,7 @@ func TestLayoutsAndArchivesGiveTheSameFile(t *testing.T) {
 	}
 	var images [][]byte
 	for _, b := range [][]byte{archiveOf(t, img), tarOf(t, dir)} {
-		i, err := openBytes(b)
+		i, err := openBytes(t, b)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -258,7 +266,7 @@ func TestLayoutsAndArchivesGiveTheSameFile(t *testing.T) {
 	if err := os.WriteFile(blob, []byte(`{}`), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := openBytes(tarOf(t, dir)); !errors.Is(err, ErrInvalid) || !strings.Contains(err.Error(), "digest") {
+	if _, err := openBytes(t, tarOf(t, dir)); !errors.Is(err, ErrInvalid) || !strings.Contains(err.Error(), "digest") {
 		t.Errorf("a changed configuration: %v", err)
 	}
 }
@@ -279,7 +287,7 @@ func TestLayoutHasSeveralImagesWithSeveralNames(t *testing.T) {
 	}
 
 	r := bytes.NewReader(tarOf(t, dir))
-	images, err := Open(r, r, "amd64")
+	images, err := Import(t.Context(), r, createFile(t), "amd64", DefaultLimits)
 	got := ""
 	for _, image := range images {
 		got += strings.Join(image.References, " ") + ";"
@@ -303,7 +311,7 @@ func TestHarmfulImagesAreRefused(t *testing.T) {
 		"layers have too many":      {{name: "a", xattr: strings.Repeat("x", 60_000)}},
 		"more than 255 bytes":       {{name: strings.Repeat("a", 300), data: "x"}},
 	} {
-		i, err := openBytes(archiveOf(t, imageOf(t, layerOf(t, files...))))
+		i, err := openBytes(t, archiveOf(t, imageOf(t, layerOf(t, files...))))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -375,12 +383,53 @@ func TestDecompressionBombHitsLimit(t *testing.T) {
 	}
 }
 
+func TestImageIsParsedInAnotherProcess(t *testing.T) {
+	var files []file
+	for n := range 20_000 {
+		files = append(files, file{name: fmt.Sprint(n)})
+	}
+	archive := archiveOf(t, imageOf(t, layerOf(t, files...), layerOf(t, file{name: opaque})))
+
+	allocated := testtier.AllocatedBytes(func() {
+		image, err := openBytes(t, archive)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if _, err := convertImage(t, image, DefaultLimits); err != nil {
+			t.Fatal(err)
+		}
+	})
+	if allocated > 2<<20 {
+		t.Errorf("this process has allocated %d bytes", allocated)
+	}
+}
+
+func TestLayersMayDifferInCompression(t *testing.T) {
+	packer, err := zstd.NewWriter(nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	image := &Image{ID: strings.Repeat("0", 64)}
+	for _, name := range []string{"a.zst", "b", "c.zst"} {
+		data := layerOf(t, file{name: name, data: "x"})
+		diffID := fmt.Sprintf("%x", sha256.Sum256(data))
+		if strings.HasSuffix(name, ".zst") {
+			data = packer.EncodeAll(data, nil)
+		}
+		image.layers = append(image.layers, layerIn(bytes.NewReader(data), section{size: int64(len(data))}, diffID))
+	}
+	if _, err := convertImage(t, image, DefaultLimits); err != nil {
+		t.Error(err)
+	}
+}
+
 type zeros struct{}
 
 func (zeros) Read(p []byte) (int, error) { clear(p); return len(p), nil }
 
 func TestWrongDigestsAreRefused(t *testing.T) {
-	i, err := openBytes(archiveOf(t, imageOf(t, layerOf(t, file{name: "a", data: "x"}))))
+	i, err := openBytes(t, archiveOf(t, imageOf(t, layerOf(t, file{name: "a", data: "x"}))))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -477,8 +526,11 @@ func FuzzOpen(f *testing.F) {
 			_, _ = w.Write(data)
 		}
 		w.Close()
-		if i, err := openBytes(b.Bytes()); err == nil {
-			_, _ = convertImage(t, i, Limits{Bytes: 1 << 20, Files: 100})
+
+		// The fuzzer can't observe a child process.
+		r := bytes.NewReader(b.Bytes())
+		if images, err := readArchive(r, r, "amd64"); err == nil {
+			_ = images[0].convert(t.Context(), createFile(t), Limits{Bytes: 1 << 20, Files: 100})
 		}
 	})
 }

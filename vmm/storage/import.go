@@ -11,6 +11,7 @@ import (
 	"github.com/lima-vm/go-qcow2reader/image"
 	"github.com/lima-vm/go-qcow2reader/image/qcow2"
 
+	"github.com/blixard/blixard/vmm/confine"
 	"github.com/blixard/blixard/vmm/storage/diskimage"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
@@ -18,10 +19,18 @@ import (
 // errBackingFile can't happen: Recognise has refused the image.
 var errBackingFile = errors.New("the image has a backing file")
 
+// The request of both jobs is the size of the disk in a qcow2 image, and that image is their first file.
+var (
+	measureJob = confine.Job[int64, int64]{Name: "blixard-measure-disk", Errors: []error{diskimage.ErrRefused}, Work: measureImage}
+	convertJob = confine.Job[int64, struct{}]{Name: "blixard-convert-disk", Errors: []error{diskimage.ErrRefused}, Work: copyImage}
+)
+
 func init() {
 	qcow2.SetDecompressor(qcow2.CompressionTypeZlib, func(r io.Reader) (io.ReadCloser, error) {
 		return inflater{flate.NewReader(r)}, nil
 	})
+	measureJob.ServeIfChild()
+	convertJob.ServeIfChild()
 }
 
 // inflater fills each buffer, and never returns EOF together with data. The qcow2 library treats
@@ -67,11 +76,16 @@ func recogniseImage(file *os.File) (virtualSize uint64, _ error) {
 
 // unpackQcow2 converts an untrusted qcow2 image, whose disk has size bytes.
 func unpackQcow2(ctx context.Context, from, to *os.File, size int64, checkSpace func(int64) error) error {
-	img, err := openQcow2(from)
+	total, err := measureJob.Run(ctx, size, confine.NoInput, from)
 	if err != nil {
 		return err
 	}
-	return copyImage(ctx, img, to, size, checkSpace)
+	if err := checkSpace(total); err != nil {
+		return err
+	}
+
+	_, err = convertJob.Run(ctx, size, confine.NoInput, from, to)
+	return err
 }
 
 // openQcow2 opens an image that recogniseImage has accepted. Only the file needs to be closed.
@@ -92,38 +106,26 @@ func openQcow2(file *os.File) (image.Image, error) {
 	return img, nil
 }
 
-// recoverImagePanic is deferred around calls of the library, which an untrusted image may make panic.
-func recoverImagePanic(err *error) {
-	if cause := recover(); cause != nil {
-		*err = unreadableImageError(fmt.Errorf("%v", cause))
-	}
-}
-
 func refuseBackingFile(io.ReaderAt, image.Type) (image.Image, error) { return nil, errBackingFile }
 
 func unreadableImageError(cause error) error {
 	return fmt.Errorf("%w: read the qcow2 image: %w", diskimage.ErrRefused, cause)
 }
 
-// copyImage copies the non-zero extents of an image.
-func copyImage(ctx context.Context, img image.Image, to *os.File, size int64, checkSpace func(int64) error) (err error) {
-	defer recoverImagePanic(&err)
-
-	// The first pass only counts the bytes.
-	var total int64
-	err = forEachPiece(ctx, img, size, func(_, length int64) error {
+// measureImage returns the number of bytes in the non-zero extents of an image.
+func measureImage(size int64, _ io.Reader, files []*os.File) (total int64, err error) {
+	err = forEachPiece(files[0], size, func(_ image.Image, _, length int64) error {
 		total += length
 		return nil
 	})
-	if err != nil {
-		return err
-	}
-	if err := checkSpace(total); err != nil {
-		return err
-	}
+	return total, err
+}
 
+// copyImage copies the non-zero extents of an image to the second file.
+func copyImage(size int64, _ io.Reader, files []*os.File) (struct{}, error) {
+	to := files[1]
 	buf := make([]byte, pieceBytes)
-	return forEachPiece(ctx, img, size, func(at, length int64) error {
+	return struct{}{}, forEachPiece(files[0], size, func(img image.Image, at, length int64) error {
 		piece := buf[:length]
 		if _, err := io.ReadFull(io.NewSectionReader(img, at, length), piece); err != nil {
 			return fmt.Errorf("%w: read the qcow2 image at %d: %w", diskimage.ErrRefused, at, err)
@@ -139,7 +141,12 @@ func copyImage(ctx context.Context, img image.Image, to *os.File, size int64, ch
 const pieceBytes = 1 << 20
 
 // forEachPiece calls visit for the non-zero extents of an image, in pieces of at most pieceBytes.
-func forEachPiece(ctx context.Context, img image.Image, size int64, visit func(at, length int64) error) error {
+func forEachPiece(file *os.File, size int64, visit func(img image.Image, at, length int64) error) error {
+	img, err := openQcow2(file)
+	if err != nil {
+		return err
+	}
+
 	for start := int64(0); start < size; {
 		extent, err := img.Extent(start, size-start)
 		if err != nil {
@@ -151,15 +158,11 @@ func forEachPiece(ctx context.Context, img image.Image, size int64, visit func(a
 		end := start + extent.Length
 
 		if !extent.Zero {
-			for at := start; at < end && ctx.Err() == nil; at += pieceBytes {
-				if err := visit(at, min(pieceBytes, end-at)); err != nil {
+			for at := start; at < end; at += pieceBytes {
+				if err := visit(img, at, min(pieceBytes, end-at)); err != nil {
 					return err
 				}
 			}
-		}
-
-		if err := ctx.Err(); err != nil {
-			return err
 		}
 		start = end
 	}

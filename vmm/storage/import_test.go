@@ -17,6 +17,7 @@ import (
 	"github.com/blixard/blixard/vmm/storage/artifact"
 	"github.com/blixard/blixard/vmm/storage/diskimage"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 // imageContent is the disk in testdata/compressed.qcow2, which qemu-img convert -c made.
@@ -150,5 +151,21 @@ func TestUploadedQcow2BecomesSparseRawVolume(t *testing.T) {
 	mustSucceed(t, err)
 	if !bytes.Equal(content, imageContent()) || hostfs.Usage(path) >= 8<<20 {
 		t.Errorf("the volume is not the sparse disk of the image: it has %d bytes, and uses %d", len(content), hostfs.Usage(path))
+	}
+}
+
+func TestQcow2IsConvertedInAnotherProcess(t *testing.T) {
+	image, err := os.Open("testdata/compressed.qcow2")
+	mustSucceed(t, err)
+	defer image.Close()
+	raw, err := os.Create(filepath.Join(t.TempDir(), "raw"))
+	mustSucceed(t, err)
+	defer raw.Close()
+
+	allocated := testtier.AllocatedBytes(func() {
+		mustSucceed(t, unpackQcow2(t.Context(), image, raw, 8<<20, func(int64) error { return nil }))
+	})
+	if allocated >= pieceBytes {
+		t.Errorf("this process has allocated %d bytes", allocated)
 	}
 }

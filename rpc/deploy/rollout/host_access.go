@@ -44,6 +44,12 @@ func (p *Plan) warnOfNewAccess(service string, old, spec *blixardv1.VMSpec) {
 		addOnce(&p.Warnings, "%s runs %q on its host, outside of any VM.", service, strings.Join(process.Argv, " "))
 	}
 
+	// The scripts are a part of the system, and a plan can't see them before the build. So each other system counts.
+	isSameSystem := proto.Equal(old.GetFlake(), spec.GetFlake()) && proto.Equal(old.GetNixos(), spec.GetNixos())
+	if isNix(spec) && !isSameSystem && !p.Options.Rollback {
+		addOnce(&p.Warnings, "%s is a NixOS VM, whose configuration can run scripts on its host, outside of the VM.", service)
+	}
+
 	granted := hostAccessOf(old)
 	for _, ability := range hostAccessOf(spec) {
 		if !slices.Contains(granted, ability) {
@@ -64,9 +70,6 @@ func (p *Plan) warnOfNewAccess(service string, old, spec *blixardv1.VMSpec) {
 func hostAccessOf(spec *blixardv1.VMSpec) (abilities []string) {
 	if spec == nil {
 		return nil
-	}
-	if isNix(spec) {
-		addOnce(&abilities, "is a NixOS VM, whose configuration can run scripts on its host, outside of the VM")
 	}
 
 	config := spec.GetFlake().GetConfig()

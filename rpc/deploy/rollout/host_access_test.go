@@ -55,11 +55,12 @@ func TestPlanWarnsOfNewAccessToTheHost(t *testing.T) {
 		"a check of another machine": {after: plainImage + `health {http {host: "192.0.2.1" port: 80}}`, want: "192.0.2.1"},
 		"NixOS modules":              {after: `nixos {}`, want: "scripts"},
 		"a disk of the host":         {before: `nixos {}`, after: `nixos {disks {path: "/dev/sda"}}`, want: "can write /dev/sda"},
-		"a disk of the VM":           {before: `nixos {}`, after: `nixos {disks {path: "db.img"}}`},
+		"a disk of the VM":           {before: `nixos {}`, after: `nixos {disks {path: "db.img"}}`, want: "scripts"},
 		"a tap":                      {before: `nixos {}`, after: `nixos {} interfaces {tap {bridge: "br0"}}`, want: "br0"},
 		"QEMU's NAT":                 {before: `nixos {}`, after: `nixos {} interfaces {user {}}`, want: "loopback"},
 		"a flake":                    {after: plainFlake, want: "scripts"},
-		"an update of a flake":       {before: plainFlake, after: `flake {store_path: "b"}`},
+		"an update of a flake":       {before: plainFlake, after: `flake {store_path: "b"}`, want: "scripts"},
+		"the same system":            {before: plainFlake, after: plainFlake + " vcpus: 2"},
 		"a path in a flake":          {before: plainFlake, after: `flake {config {host_paths: "/srv"}}`, want: "/srv"},
 		"a device in a flake":        {before: plainFlake, after: `flake {config {pci_devices: "0000:01:00.0"}}`, want: "0000:01:00.0"},
 		"a macvtap in a flake":       {before: plainFlake, after: `flake {config {host_links: "eth0"}}`, want: "eth0"},
@@ -70,7 +71,13 @@ func TestPlanWarnsOfNewAccessToTheHost(t *testing.T) {
 				first := c.planOf(projectWith(t, test.before))
 				c.apply(first.Request(first.Changes()[0]))
 			}
-			wantWarning(t, c.planOf(projectWith(t, test.after)), test.want)
+
+			// Another system has a warning of its own, before those of its paths and devices.
+			plan := c.planOf(projectWith(t, test.after))
+			if len(plan.Warnings) == 2 && strings.Contains(plan.Warnings[0], "scripts") {
+				plan.Warnings = plan.Warnings[1:]
+			}
+			wantWarning(t, plan, test.want)
 		})
 	}
 }

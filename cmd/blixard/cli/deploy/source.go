@@ -477,6 +477,11 @@ func (c *Cmd) checkFlake(src *source, flake draft.EvaluatedFlake) error {
 // evaluateFlake evaluates a flake on this machine with --build-here, and otherwise uploads it to a host.
 func (c *Cmd) evaluateFlake(s *session.Session, src *source) (draft.EvaluatedFlake, error) {
 	if src.nix != nil {
+		// Private inputs need the user's files and keys, so this Nix can't be confined as that of a host is.
+		warning := "Warning: with --build-here, " + output.OneLine(src.flake) + " can read all your files, and send them elsewhere."
+		if err := s.RequireConsent("Evaluate this flake?", []string{warning}); err != nil {
+			return draft.EvaluatedFlake{}, err
+		}
 		return src.nix.EvaluateFlake(s.Context(), src.flake, c.selection())
 	}
 

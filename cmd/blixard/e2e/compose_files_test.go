@@ -191,7 +191,7 @@ secrets: {token: {environment: TOKEN}}`)
 
 	putFile(t, dir+"/compose.override.yaml", `services:
   job: {build: {context: app, dockerfile_inline: "FROM shop-web\nHEALTHCHECK NONE\nCMD read V </version; echo job $$V"}, depends_on: [web], mem_limit: 32m}`)
-	c.Must("deploy", dir)
+	c.Must("deploy", "--yes", dir) // for the local tag of the base
 	c.expectOutput(`^job 2 t\n$`, "logs", "job")
 }
 

@@ -148,8 +148,6 @@ func (c converter) buildFlags() (flags []string) {
 			}
 		}
 	}
-	add("--tag", c.image.Reference)
-	add("--tag", in.Tags...)
 	add("--target", in.Target)
 	add("--build-arg", in.Args.ToMapping().Values()...)
 	add("--label", types.Mapping(in.Labels).Values()...)

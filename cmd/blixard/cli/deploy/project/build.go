@@ -2,6 +2,7 @@ package project
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"errors"
@@ -43,6 +44,9 @@ func readDockerfile(b *specfile.Build) ([]byte, error) {
 // baseImage matches the images that a Dockerfile names, after FROM or in --from=.
 var baseImage = regexp.MustCompile(`(?im)(?:^\s*FROM\s+(?:--\S+\s+)*|\bfrom=)([^\s,]+)`)
 
+// buildArgument matches the default of an argument in a Dockerfile, or the flag that sets it.
+var buildArgument = regexp.MustCompile(`(?im)^(?:\s*ARG\s+|--build-arg=)(\w+)=["']?([^\s"']*)`)
+
 // linkBuilds gives a build to the services that only name its image, and finds the bases of each build.
 // A deploy of some services then needs no others.
 func linkBuilds(project *specfile.Project) error {
@@ -75,8 +79,21 @@ func linkBases(project *specfile.Project, build *specfile.Build) error {
 		return fmt.Errorf("read the Dockerfile: %w", err)
 	}
 
+	arguments := map[string]string{}
+	for _, match := range buildArgument.FindAllStringSubmatch(string(dockerfile)+"\n"+strings.Join(build.Flags, "\n"), -1) {
+		arguments[match[1]] = match[2]
+	}
+	valueOf := func(variable string) string {
+		name, fallback, _ := strings.Cut(variable, ":-")
+		return cmp.Or(arguments[name], fallback)
+	}
+
 	for _, match := range baseImage.FindAllSubmatch(dockerfile, -1) {
-		base := builderOf(project, string(match[1]))
+		image := os.Expand(string(match[1]), valueOf)
+		if replacement, ok := strings.CutPrefix(build.Contexts[image], "docker-image://"); ok {
+			image = replacement
+		}
+		base := builderOf(project, image)
 		if base == nil {
 			continue
 		}
@@ -315,6 +332,9 @@ func provideBuild(s *session.Session, service *specfile.Service, o ImageOptions)
 		return &failure.Failure{Code: failure.ExitNotFound, What: "the image of " + service.Name + " is not built yet", Next: "remove --no-build"}
 	}
 
+	if err := confirmBases(s, service); err != nil {
+		return err
+	}
 	program, err := findBuilder(s.Context())
 	if err != nil {
 		return err
@@ -346,6 +366,24 @@ func provideBuild(s *session.Session, service *specfile.Service, o ImageOptions)
 	return err
 }
 
+// confirmBases asks before a build replaces images in the user's builder, where a later 'docker run' would use them.
+// Only its bases do that, because its Dockerfile finds them by the names that the project has chosen.
+func confirmBases(s *session.Session, service *specfile.Service) error {
+	var warnings []string
+	for _, build := range appendWithBases(nil, service.Build) {
+		if build != service.Build {
+			warnings = append(warnings, fmt.Sprintf("Warning: the build of %s replaces the image %q in your builder.", service.Name, build.Image))
+		}
+	}
+	if len(warnings) == 0 {
+		return nil
+	}
+
+	err := s.RequireConsent("Build it?", warnings)
+	s.SuspendTimeout() // again, because an answer resumes the timeout
+	return err
+}
+
 // builder runs Docker, Podman or Buildah.
 type builder struct {
 	program string
@@ -367,8 +405,13 @@ func (r builder) run(ctx context.Context, env []string, args ...string) error {
 func (r builder) buildArchive(ctx context.Context, last *specfile.Build, pull bool) (*os.File, error) {
 	idFile := filepath.Join(r.dir, "id")
 	for _, build := range appendWithBases(nil, last) {
+		tag := build.Image
+		if build == last { // see confirmBases
+			tag = repositoryOf(build.Image) + ":blixard"
+		}
+
 		hasLocalBase := len(build.Bases) > 0 // which no registry has
-		if err := r.build(ctx, build, idFile, pull && !hasLocalBase); err != nil {
+		if err := r.build(ctx, build, tag, idFile, pull && !hasLocalBase); err != nil {
 			return nil, err
 		}
 	}
@@ -392,7 +435,7 @@ func (r builder) buildArchive(ctx context.Context, last *specfile.Build, pull bo
 }
 
 // build builds one image, and writes its id to idFile.
-func (r builder) build(ctx context.Context, build *specfile.Build, idFile string, pull bool) error {
+func (r builder) build(ctx context.Context, build *specfile.Build, tag, idFile string, pull bool) error {
 	dockerfile := build.Dockerfile
 	if build.Inline != "" {
 		dockerfile = filepath.Join(r.dir, "Dockerfile")
@@ -401,7 +444,7 @@ func (r builder) build(ctx context.Context, build *specfile.Build, idFile string
 		}
 	}
 
-	args := []string{"build", "--file=" + dockerfile, "--iidfile=" + idFile}
+	args := []string{"build", "--file=" + dockerfile, "--tag=" + tag, "--iidfile=" + idFile}
 	args = append(args, r.buildFlags(build, pull)...)
 
 	// Other users can read a command line, so the values of secrets are in the environment.

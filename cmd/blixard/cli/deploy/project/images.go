@@ -5,7 +5,6 @@ import (
 	"crypto/sha256"
 	"fmt"
 	"slices"
-	"strings"
 
 	"connectrpc.com/connect"
 
@@ -77,7 +76,7 @@ func chooseImage(s *session.Session, project *specfile.Project, service *specfil
 		return nil
 	}
 
-	project.Notes = append(project.Notes, describeBuild(service))
+	project.Notes = append(project.Notes, service.Name+": a build runs on this machine, outside of any VM")
 	if o.ForcesBuild(service) {
 		return nameBuild(project, service)
 	}
@@ -94,19 +93,6 @@ func chooseImage(s *session.Session, project *specfile.Project, service *specfil
 	service.Spec.GetImage().Reference = last
 	project.Notes = append(project.Notes, service.Name+" uses its last build; --build builds it again")
 	return nil
-}
-
-// describeBuild returns a note on what the build of a service does outside of the cluster.
-func describeBuild(service *specfile.Service) string {
-	var tags []string
-	for _, build := range appendWithBases(nil, service.Build) {
-		for _, flag := range build.Flags {
-			if tag, isTag := strings.CutPrefix(flag, "--tag="); isTag {
-				tags = append(tags, tag)
-			}
-		}
-	}
-	return service.Name + ": a build runs on this machine, outside of any VM, and replaces " + strings.Join(tags, ", ") + " in your builder"
 }
 
 // lastBuild returns the name of the image with the current tag, or "" if there is none or it was pulled.

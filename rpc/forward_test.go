@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"io"
+	"log/slog"
 	"net/http"
 	"net/http/httptest"
 	"net/http/httptrace"
@@ -14,6 +15,8 @@ import (
 
 	"connectrpc.com/connect"
 
+	"github.com/blixard/blixard/core/backup"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/blixard/v1/blixardv1connect"
 	"github.com/blixard/blixard/rpc/apierr"
@@ -156,5 +159,33 @@ func TestHostForwards(t *testing.T) {
 	_, err = c.API.VM.GetVM(ctx, &blixardv1.GetVMRequest{Name: "a"})
 	if d, _ := apierr.Refused(err); connect.CodeOf(err) != connect.CodeUnavailable || d.GetAdvice() == "" {
 		t.Errorf("no server left: %v", err)
+	}
+}
+
+func TestForwardedRestoreKeepsItsUser(t *testing.T) {
+	log := &rpctest.LogBuffer{}
+	asked := &rpctest.Node{}
+	owner := &rpctest.Node{Log: slog.New(slog.NewTextHandler(log, &slog.HandlerOptions{Level: slog.LevelDebug}))}
+	w := rpctest.StartCluster(t, rpctest.NewAuthority(t).NodeCert, asked, owner)
+	ann := rpctest.Dial(t, rpctest.LoginAs(t, asked, "ann", blixardv1.Role_ROLE_ADMIN), asked).API
+
+	settings := &logv1.BackupSettings{Target: t.TempDir(), Server: owner.Name, RepositoryId: "1", Schedule: "03:00", Retention: backup.DefaultRetention()}
+	op := &logv1.EnableBackupsOp{Settings: settings, EncryptedCredentials: []byte("sealed")}
+	w.Lock()
+	refusal := w.Apply(&logv1.Command{Op: &logv1.Command_EnableBackups{EnableBackups: op}}).GetError()
+	w.Unlock()
+	if refusal != nil {
+		t.Fatal(refusal)
+	}
+
+	// The restore fails, but its log line has the principal that its commands would have.
+	stream, err := ann.Restore.RestoreBackup(t.Context(), &blixardv1.RestoreBackupRequest{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer stream.Close()
+	stream.Receive()
+	if !strings.Contains(log.String(), "procedure=RestoreBackup principal=ann") {
+		t.Errorf("the server with the backups has logged:\n%s", log)
 	}
 }

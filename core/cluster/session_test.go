@@ -187,3 +187,15 @@ func TestSessionsAreLimited(t *testing.T) {
 	s.accept(&logv1.SessionOp{})
 	s.refuse(&logv1.SessionOp{}, codePrecondition, text.TooManySessions)
 }
+
+func TestSessionsOfAnOperatorBlockNoAdmin(t *testing.T) {
+	s := equippedScene(t)
+	operator := s.newUser("otto", logv1.Role_ROLE_OPERATOR)
+	admin := s.newUser("ann", logv1.Role_ROLE_ADMIN)
+	for id := range uint64(record.CurrentLimits().OpenSessions) {
+		s.lastTx().putRecord(sessionKey(1000+id), &logv1.Session{Id: 1000 + id, Owner: "otto"})
+	}
+
+	wantEqual(t, s.requestBy(operator, &logv1.SessionOp{}).Error.GetReason(), text.TooManySessions.Name)
+	wantEqual(t, s.requestBy(admin, &logv1.SessionOp{Lock: "project/shop"}).Error.GetReason(), "")
+}

@@ -211,6 +211,39 @@ func TestGuestCannotFillTablesOfItsHost(t *testing.T) {
 	w.reaches(modest.Namespace, at(internet, 7), "outside")
 }
 
+func TestAddressesOfAVMShareItsConnections(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
+	w := newWorld(t, 1)
+	h := w.hosts[0]
+	greedy := h.addGuest("greedy", "default")
+	modest := h.addGuest("modest", "default")
+	second := &logv1.EndpointInterface{Network: "default", Mac: "02:00:00:00:01:01", Address: "10.210.0.9", Address6: "fd0b::9"}
+	greedy.row.Interfaces = append(greedy.row.Interfaces, second)
+	h.Run("ip link add blxgreedy1 type veth peer name eth1 address %s netns %s", second.Mac, greedy.Path())
+	greedy.Run("ip link set eth1 up; ip addr add %s/32 dev eth1", second.Address)
+	uid := greedy.row.Uid
+	w.must(h.client.Attach(uid, []router.Attachment{{UID: uid, MAC: greedy.Mac, Tap: greedy.tap}, {UID: uid, MAC: second.Mac, Tap: "blxgreedy1"}}))
+	w.serveEcho(w.outside, "outside", at(internet, 7))
+	w.push()
+	w.talk(greedy, modest)
+
+	// Only all three addresses together exceed the limit.
+	const limit = 16384
+	h.Run("echo 600 > /proc/sys/net/netfilter/nf_conntrack_udp_timeout")
+	for from, to := range map[string]string{greedy.Address: modest.Address, second.Address: modest.Address, greedy.Address6: modest.Address6} {
+		var socket net.PacketConn
+		w.must(greedy.Do(func() (err error) { socket, err = net.ListenPacket("udp", at(from, 0)); return err }))
+		for port := range 6000 {
+			socket.WriteTo([]byte("?"), &net.UDPAddr{IP: net.ParseIP(to), Port: 1000 + port})
+		}
+		socket.Close()
+	}
+	if count, _ := strconv.Atoi(h.Run("cat /proc/sys/net/netfilter/nf_conntrack_count")); count < 1000 || count > limit+500 {
+		t.Errorf("the host tracks %d connections", count)
+	}
+	w.reaches(modest.Namespace, at(internet, 7), "outside")
+}
+
 func TestReportedAddressesOpenNothing(t *testing.T) {
 	w := newWorld(t, 2)
 	a := w.hosts[0].addGuest("a", "default")

@@ -13,7 +13,7 @@ import (
 	"github.com/blixard/blixard/vmm/network/netplan"
 )
 
-// connectionLimit returns the share of conntrack's table for one address of a VM: a sixteenth, up to 16,384.
+// connectionLimit returns the share of conntrack's table for one VM: a sixteenth, up to 16,384.
 // The kernel's time for counting grows with the number.
 func connectionLimit() uint32 {
 	const most = 16384

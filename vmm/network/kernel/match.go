@@ -50,6 +50,7 @@ func fib(kind nftables.SetDatatype, lookup expr.Fib) field {
 
 var (
 	iifname    = meta(nftables.TypeIFName, expr.MetaKeyIIFNAME)
+	iifgroup   = meta(nftables.TypeDevGroup, expr.MetaKeyIIFGROUP)
 	oifname    = meta(nftables.TypeIFName, expr.MetaKeyOIFNAME)
 	nfproto    = meta(nftables.TypeNFProto, expr.MetaKeyNFPROTO)
 	l4proto    = meta(nftables.TypeInetProto, expr.MetaKeyL4PROTO)
@@ -179,6 +180,7 @@ var (
 	fromInside   = iifname.is([]byte(links.Prefix)...)
 	fromOutside  = iifname.isNot([]byte(links.Prefix)...)
 	fromTunnel   = iifname.is(nameBytes(tunnelName)...)
+	fromTap      = slices.Concat(fromInside, iifgroup.isNot(native(0)...)) // see groupOf
 	fromLoopback = iifname.is(nameBytes("lo")...)
 	toInside     = oifname.is([]byte(links.Prefix)...)
 	toOutside    = oifname.isNot([]byte(links.Prefix)...)
@@ -342,7 +344,7 @@ func (s *set) declaration(table *nftables.Table) *nftables.Set {
 			kinds = append(kinds, f.kind)
 		}
 		d.KeyType = nftables.MustConcatSetType(kinds...)
-	} else if d.KeyType == nftables.TypeIFName {
+	} else if d.KeyType == nftables.TypeIFName || d.KeyType == nftables.TypeDevGroup {
 		d.KeyByteOrder = binaryutil.NativeEndian
 	}
 

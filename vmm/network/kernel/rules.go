@@ -20,7 +20,7 @@ type policy struct {
 	hostPorts []netplan.HostPorts
 	// lan are the ranges that the setting block_lan closes.
 	lan []netip.Prefix
-	// maxConnections limits those of one address of a VM.
+	// maxConnections limits those of one VM.
 	maxConnections uint32
 	// guard6 is set if the host forwards IPv6 only because of Blixard.
 	guard6 bool
@@ -103,6 +103,10 @@ func (p policy) limitChains() []*chain {
 	for _, n := range p.networks {
 		c.add(fromInside, ingresses.has(ip.saddr), from(n.Prefix), to(only(n.Gateway)), toPort(netplan.UDP, dnsPort), accept)
 	}
+	c.add(fromTap, isNew, vmConnections.countsOver(p.maxConnections), drop)
+	c.add(fromTap, accept)
+
+	// Another host has limited its VMs already, but its table may be larger.
 	for _, f := range families {
 		c.add(fromInside, isNew, hosts[f].has(f.saddr), accept) // the clients of a published port
 		c.add(fromInside, isNew, connections[f].countsOver(p.maxConnections), drop)

@@ -68,7 +68,9 @@ var (
 	// hairpins are the nodes' addresses at which guests reach published ports, and bridged is Plan.Bridged.
 	hairpins = newSetPair("hairpins", byAddress)
 	bridged  = newSetPair("bridged", byAddress)
-	// connections counts those that each VM's address has opened.
+	// vmConnections counts the connections that each VM of this host has opened.
+	vmConnections = newSet(set{name: "vm_connections", key: []field{iifgroup}, isDynamic: true})
+	// connections counts those of each address on another host.
 	connections = setPair{
 		ip:  newSet(set{name: "connections4", family: ip, key: []field{ip.saddr}, isDynamic: true}),
 		ip6: newSet(set{name: "connections6", family: ip6, key: []field{ip6.saddr}, isDynamic: true}),

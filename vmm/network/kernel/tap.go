@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"hash/crc32"
 	"iter"
 	"net"
 	"net/netip"
@@ -41,6 +42,10 @@ func macOf(g netplan.Guest) net.HardwareAddr {
 	mac, _ := net.ParseMAC(g.MAC) // the runner has checked that of the attachment
 	return mac
 }
+
+// groupOf returns the device group that all taps of a VM have, so that the rules count their connections together.
+// It is never the default group 0, and has 31 bits because ip(8) accepts no more.
+func groupOf(g netplan.Guest) uint32 { return max(crc32.ChecksumIEEE([]byte(g.UID))>>1, 1) }
 
 // guests returns the guests that may send, with the names of their taps.
 func (b *Backend) guests() iter.Seq2[string, netplan.Guest] {
@@ -117,6 +122,11 @@ func (b *Backend) setUpTap(table *netplan.Table, name string, t *tap) error {
 		return nil
 	}
 
+	if group := groupOf(t.guest); link.Attrs().Group != group {
+		if err := netlink.LinkSetGroup(link, int(group)); err != nil {
+			return err
+		}
+	}
 	if err := t.pinNeighbors(); err != nil {
 		return err
 	}

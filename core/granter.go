@@ -363,6 +363,16 @@ func (l *leader) whyNoEpoch(node *logv1.Node, sync *logv1.Sync) string {
 	return "the host has not joined yet"
 }
 
+// hashOfCA returns Grant.ca_hash. Records are immutable, so the hash is valid while the state has the same record.
+func (l *leader) hashOfCA() []byte {
+	if authority := l.state.Authority(); l.caHash == nil || authority != l.hashedCA {
+		hash := sha256.Sum256(authority.GetCertificate())
+		l.caHash = hash[:]
+		l.hashedCA = authority
+	}
+	return l.caHash
+}
+
 // grantLeases restarts the host's fencing window, and answers a Sync with all orders that the host lacks.
 func (l *leader) grantLeases(view *hostView, node *logv1.Node, sync *logv1.Sync) {
 	host := node.Host
@@ -378,13 +388,12 @@ func (l *leader) grantLeases(view *hostView, node *logv1.Node, sync *logv1.Sync)
 		from = 0
 	}
 
-	caHash := sha256.Sum256(l.state.Authority().GetCertificate())
 	grant := &logv1.Grant{
 		Granted:          true,
 		Epoch:            host.Epoch,
 		Term:             l.term,
 		LoggedTime:       l.loggedTime(),
-		CaHash:           caHash[:],
+		CaHash:           l.hashOfCA(),
 		From:             from,
 		Sequence:         host.Sequence,
 		VolumeSequence:   host.VolumeSequence,

@@ -29,6 +29,10 @@ type leader struct {
 
 	rollCall rollCall // replaces the rounds during a slow write
 
+	// The cache of hashOfCA.
+	hashedCA *logv1.Authority
+	caHash   []byte
+
 	// Periodic duties.
 	confProposedAt  int64            // last proposal of a configuration change
 	replannedAt     int64            // last call of replan

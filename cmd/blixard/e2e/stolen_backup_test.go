@@ -38,7 +38,9 @@ func TestNewCAEndsThePowerOfAStolenBackup(t *testing.T) {
 	c.startDiarist(host, "db")
 	proof := c.stealProof()
 
-	c.Must("cluster", "ca", "replace", "-y")
+	if steps := c.Must("cluster", "ca", "replace", "-y"); strings.Contains(steps, "Switch the machine") {
+		t.Errorf("no server was evicted, but the steps are:\n%s", steps)
+	}
 	if host.storedCA() != c.presentCA() {
 		t.Error("the command has ended, and the host has the old CA")
 	}

@@ -69,7 +69,7 @@ func (c *caReplaceCmd) Run(s *session.Session) error {
 
 	// The steps are urgent even if a node is missing.
 	unconfirmed := awaitNewCA(s)
-	steps, err := stepsAfterNewKeys(s, authority, "a former server")
+	steps, err := stepsAfterNewKeys(s, authority, "")
 	if err != nil {
 		return cmp.Or(unconfirmed, err)
 	}
@@ -83,7 +83,7 @@ func usesSocket(s *session.Session) bool {
 }
 
 // stepsAfterNewKeys returns the steps that an admin must take after the cluster's keys were replaced. formerServer
-// names or describes the server that still has the old keys.
+// is the name of the evicted server, which still has the old keys, or "" without an eviction.
 func stepsAfterNewKeys(s *session.Session, authority *blixardv1.Authority, formerServer string) (string, error) {
 	users, err := s.API.Access.ListUsers(s.Context(), &blixardv1.ListUsersRequest{})
 	if err != nil {
@@ -101,28 +101,34 @@ func stepsAfterNewKeys(s *session.Session, authority *blixardv1.Authority, forme
 	}
 
 	var steps strings.Builder
-	fmt.Fprintf(&steps, "\nSwitch the machine of %s off, if it still runs.\n", formerServer)
+	holder := cmp.Or(formerServer, "anyone with the old keys")
+	if formerServer != "" {
+		fmt.Fprintf(&steps, "\nSwitch the machine of %s off, if it still runs.\n", formerServer)
+	}
 	if backups.Settings != nil {
-		writeStep(&steps, "The backups need a new repository. Its password and the keys of its target were known to "+formerServer+", so revoke those keys too:",
+		writeStep(&steps, "The backups need a new repository. Its password and the keys of its target were known to "+holder+", so revoke those keys too:",
 			"blixard backup enable NEW-TARGET")
 	} else {
-		writeStep(&steps, "Save a new backup, and the new secrets.key of a server. An older backup restores the old keys, and the rights of "+formerServer+":",
-			"blixard cluster backup FILE")
+		writeStep(&steps, "Save a new backup, and the new secrets.key of a server. An older backup restores the old keys, and the rights of "+
+			cmp.Or(formerServer, "anyone who has them")+":", "blixard cluster backup FILE")
 	}
 	if backups.HasWebhook {
 		writeStep(&steps, "Replace the URL of the webhook, if it contains a token:", "blixard alert webhook NEW-URL")
 	}
 	writeStep(&steps, "Send each other user this command. Programs need a new token, and the new certificate of the CA:",
 		"blixard context trust "+authority.Fingerprint)
-	writeStep(&steps, "Change these secrets, and the passwords in the specs of VMs. They were known to "+formerServer+":",
+	writeStep(&steps, "Change these secrets, and the passwords in the specs of VMs. They were known to "+holder+":",
 		replacementCommands(authority)...)
 	writeStep(&steps, "Remove each of these that you do not know, and check 'blixard node list'. A server can add users and nodes:",
 		memberLines(users.Users, authority.Servers)...)
 
 	absent := absentNodes(nodes.GetNodes(), formerServer)
 	if len(absent) > 0 {
-		heading := "These nodes do not respond: " + strings.Join(absent, " ") + ". Switch the machine of " + formerServer + " off before they start.\n" +
-			"If such a host then gets no lease, run this on it, with the address of a server:"
+		heading := "These nodes do not respond: " + strings.Join(absent, " ") + "."
+		if formerServer != "" {
+			heading += " Switch the machine of " + formerServer + " off before they start."
+		}
+		heading += "\nIf such a host gets no lease after its return, run this on it, with the address of a server:"
 		writeStep(&steps, heading, "blixard cluster rejoin ADDRESS --ca-fingerprint "+authority.Fingerprint)
 	}
 	return steps.String(), nil

@@ -24,8 +24,8 @@ var readsRepository = map[string]bool{
 // forwardedHeader prevents a loop between two servers while one of them has older settings.
 const forwardedHeader = "Blixard-Forwarded-To-Repository"
 
-// forwardToRepository proxies the requests that read the backups, if those are in a directory of another server. The
-// gate has checked the caller's right, so this server passes them on in its own name.
+// forwardToRepository proxies the requests that read the backups, if those are in a directory of another server. That
+// server acts in the name of the caller, so events name the user, and a revocation also stops a running restore.
 func forwardToRepository(store backend.Store, g *gate.Gate, tls *mtls.TLS, log *slog.Logger, next http.Handler) http.Handler {
 	transports := newServerTransport(store, g, tls)
 
@@ -46,6 +46,7 @@ func forwardToRepository(store backend.Store, g *gate.Gate, tls *mtls.TLS, log *
 				rewriteForServer(r, tls.Scheme())
 				r.Out.URL.Host = owner.Address
 				r.Out.Header.Del(gate.LocalUserHeader)
+				gate.ForwardCaller(r.In.Context(), r.Out.Header)
 				r.Out.Header.Set(forwardedHeader, "true")
 			},
 			ErrorHandler: func(w http.ResponseWriter, r *http.Request, cause error) {

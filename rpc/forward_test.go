@@ -20,6 +20,7 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/blixard/v1/blixardv1connect"
 	"github.com/blixard/blixard/rpc/apierr"
+	"github.com/blixard/blixard/rpc/gate"
 	"github.com/blixard/blixard/rpc/rpctest"
 )
 
@@ -187,5 +188,17 @@ func TestForwardedRestoreKeepsItsUser(t *testing.T) {
 	stream.Receive()
 	if !strings.Contains(log.String(), "procedure=RestoreBackup principal=ann") {
 		t.Errorf("the server with the backups has logged:\n%s", log)
+	}
+}
+
+func TestUserCannotNameAnotherCaller(t *testing.T) {
+	node := &rpctest.Node{}
+	rpctest.StartCluster(t, rpctest.NewAuthority(t).NodeCert, node)
+	viewer := rpctest.Dial(t, rpctest.LoginAs(t, node, "vic", blixardv1.Role_ROLE_VIEWER), node).API
+
+	ctx, call := connect.NewClientContext(t.Context())
+	gate.ForwardCaller(gate.AsServer(ctx, node.Status().Identity), call.RequestHeader())
+	if _, err := viewer.VM.ListVMs(ctx, &blixardv1.ListVMsRequest{}); connect.CodeOf(err) != connect.CodePermissionDenied {
+		t.Errorf("got %v, want a denial", err)
 	}
 }

@@ -45,6 +45,8 @@ type Caller struct {
 	ticket string
 	// address is where the caller has reached this node.
 	address string
+	// forwarder is the server that has passed the request on with ForwardCaller, or nil.
+	forwarder *Caller
 	// wasAdmitted is set while the gate checks an open request again.
 	wasAdmitted bool
 }

@@ -94,7 +94,12 @@ func (g *Gate) Admit(r *http.Request) (Caller, error) {
 	if r.URL.Path == peer.Path {
 		return caller, g.admitPeer(r, caller)
 	}
-	return g.authorize(r.Context(), caller, r.URL.Path)
+
+	caller, err = g.authorize(r.Context(), caller, r.URL.Path)
+	if err != nil || r.Header.Get(callerHeader) == "" {
+		return caller, err
+	}
+	return g.admitForwarded(r, caller)
 }
 
 // Reject responds with an error, and logs it if it is a denial.

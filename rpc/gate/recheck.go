@@ -97,6 +97,15 @@ func interruptHandler(w http.ResponseWriter, r *http.Request) {
 // recheckRight returns a denial if the caller of an open request has lost its right. At a host, it also renews
 // the caller's ticket.
 func (g *Gate) recheckRight(ctx context.Context, caller *Caller, path string) error {
+	// An evicted server must not keep a request that it has opened in the name of an admin.
+	if caller.forwarder != nil {
+		forwarder := *caller.forwarder
+		forwarder.wasAdmitted = true
+		if err := g.recheckRight(ctx, &forwarder, path); err != nil {
+			return err
+		}
+	}
+
 	if caller.ticket != "" && !g.store.Identity().Server {
 		// A server ends the requests of its users itself.
 		isFromServer := g.knownMember(ctx, caller.Credential.Key) != nil

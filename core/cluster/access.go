@@ -84,6 +84,11 @@ func (s *State) Principal(credential *logv1.Credential) Principal {
 	return s.localUserPrincipal(node, credential)
 }
 
+// isRestricted reports whether a credential is not an admin's. A server's own command has none.
+func (s *State) isRestricted(credential *logv1.Credential) bool {
+	return credential != nil && s.Principal(credential).Role < logv1.Role_ROLE_ADMIN
+}
+
 // localUserPrincipal returns the principal of the user with a numeric id on the machine of a node.
 func (s *State) localUserPrincipal(node *logv1.Node, credential *logv1.Credential) Principal {
 	userID := credential.LocalUser

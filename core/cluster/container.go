@@ -214,8 +214,7 @@ func (tx *tx) onlyAddsNames(config *logv1.ContainerConfig) bool {
 	if len(config.References) > 0 {
 		return len(config.UnverifiedReferences) > 0
 	}
-	credential := tx.cmd.GetCredential()
-	return credential != nil && tx.Principal(credential).Role != logv1.Role_ROLE_ADMIN
+	return tx.isRestricted(tx.cmd.GetCredential())
 }
 
 // unverifiedAfter returns the unverified references of an image that gets those of added. old may be nil.

@@ -131,7 +131,7 @@ func (s *State) attachInterfaces(vm *logv1.VM, caller *logv1.Credential) *logv1.
 
 	// Only an admin may publish a privileged port, or add a VM to a service whose replicas have such rights.
 	stored := s.VM(vm.Name)
-	if caller != nil && s.Principal(caller).Role < logv1.Role_ROLE_ADMIN {
+	if s.isRestricted(caller) {
 		rules.Lowest = s.meta.Settings.GetUnprivilegedPortStart()
 		if err := s.checkServiceJoins(vm, stored, rules.Lowest); err != nil {
 			return &logv1.Response{Error: err}

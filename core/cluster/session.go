@@ -81,9 +81,13 @@ func (tx *tx) createSession(lock string) *logv1.Response {
 		return &logv1.Response{Error: err}
 	}
 
+	// Backups and deploys need a session, so the sessions of others don't count for a server or an admin.
+	countsAll := tx.isRestricted(tx.cmd.Credential)
 	count := 0
 	for other := range tx.Sessions {
-		count++
+		if countsAll || other.Owner == tx.cmd.Principal {
+			count++
+		}
 		holdsLock := other.Lock == lock && !other.Ended
 		if lock != "" && holdsLock {
 			return refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.LockHeld, lock, other.Owner)

@@ -6,7 +6,7 @@ import "cmp"
 
 // Limits must be the same on all servers of a cluster.
 type Limits struct {
-	// Answers limits the remembered answers of all users together. Beyond it, the user with the most of them loses the oldest.
+	// Answers limits the remembered answers of all users together. For an admin or a server, only its own count. Beyond it, the user with the most of them loses the oldest.
 	Answers int
 	// FutureRefusals limits the refusals of future revisions that a user keeps beyond Answers.
 	FutureRefusals int

@@ -53,7 +53,7 @@ func (p *prediction) session(op *logv1.SessionOp) {
 	p.must(text.SessionEnded, !op.End && p.hasEnded(op.Id))
 
 	isNew := op.Id == 0
-	open := newest.Count(p.Records, all[*logv1.Session])
+	open := newest.Count(p.Records, func(s *logv1.Session) bool { return s.Owner == p.cmd.Principal || p.isRestricted() })
 	p.must(text.TooManySessions, isNew && open >= record.CurrentLimits().OpenSessions)
 
 	holdsLock := func(s *logv1.Session) bool { return s.Lock == op.Lock && !s.Ended }

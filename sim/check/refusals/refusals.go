@@ -11,6 +11,7 @@
 package refusals
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 
@@ -136,6 +137,12 @@ func (p *prediction) isRestricted() bool {
 	switch {
 	case credential.GetToken() != "":
 		return p.anyToken(func(t *logv1.Token) bool { return t.Hash == credential.Token && t.Role != admin })
+	case credential.GetLocalUser() != "":
+		return p.anyNode(func(n *logv1.Node) bool {
+			forAll := "local/" + n.Name
+			user := cmp.Or(newest.Named[*logv1.User](p.Records, forAll+"/"+credential.LocalUser), newest.Named[*logv1.User](p.Records, forAll))
+			return n.Key == credential.Key && user.GetNodeId() == n.Id && user.Role != admin
+		})
 	case credential.GetKey() != "":
 		return newest.Any(p.Records, func(u *logv1.User) bool { return u.Key == credential.Key && u.Role != admin })
 	}

@@ -15,7 +15,7 @@ import (
 	"github.com/blixard/blixard/vmm/mark"
 )
 
-// Only admins may change a VM that reaches its host. This file has the changes that arrive at such a VM
+// Only admins may change a guarded VM: see IsPrivileged. This file has the changes that arrive at such a VM
 // without a new spec: through its labels, through something that it uses, or through an admin's later command.
 
 // Surroundings are the records that a VM uses.
@@ -32,9 +32,9 @@ type Surroundings interface {
 // deployAnnotations make 'blixard deploy', which only admins run, take over or delete a VM.
 var deployAnnotations = []string{vmspec.RecordAnnotation, vmspec.ContainerAnnotation}
 
-// IsGuarded reports whether a VM reaches its host, or still runs with a spec that does. The VM may be nil.
+// IsGuarded reports whether a VM has a privileged spec, or still runs with one. The VM may be nil.
 func IsGuarded(s Records, vm *logv1.VM) bool {
-	if vmspec.ReachesHost(vm.GetSpec()) {
+	if guards(s, vm.GetProject(), vm.GetName(), vm.GetSpec()) {
 		return true
 	}
 
@@ -44,7 +44,7 @@ func IsGuarded(s Records, vm *logv1.VM) bool {
 		return false
 	}
 	return slices.ContainsFunc(s.History(vm.Name), func(g *logv1.Generation) bool {
-		return g.SpecGeneration >= running && vmspec.ReachesHost(g.Spec)
+		return g.SpecGeneration >= running && guards(s, vm.Project, vm.Name, g.Spec)
 	})
 }
 
@@ -64,11 +64,12 @@ func affectsGuarded(s Records, cmd *logv1.Command) bool {
 	case *logv1.Command_CreateVm: // the VM would get the SSH host key that an admin has prepared, and delete it
 		return s.HostKey(op.CreateVm.GetName()) != nil || oversteps(s, op.CreateVm.GetSpec(), nil)
 	case *logv1.Command_CloneSnapshot:
-		return s.HostKey(op.CloneSnapshot.GetVm()) != nil
+		return s.HostKey(op.CloneSnapshot.GetVm()) != nil || isGuarded(s, logv1.Kind_KIND_SNAPSHOT, op.CloneSnapshot.GetName())
 	case *logv1.Command_UpdateVm:
 		return updateOversteps(s, op.UpdateVm)
 	case *logv1.Command_RollbackVm:
-		return rollbackOversteps(s, s.VM(op.RollbackVm.GetName()))
+		vm := s.VM(op.RollbackVm.GetName())
+		return IsGuarded(s, vm) || rollbackOversteps(s, vm)
 	case *logv1.Command_RestoreSnapshot:
 		return revertAffectsGuarded(s, s.Snapshot(op.RestoreSnapshot.GetName()))
 	case *logv1.Command_DeleteVm:
@@ -179,7 +180,7 @@ func isGuarded(s Records, kind logv1.Kind, name string) bool {
 		snapshot := s.Snapshot(name)
 		vm := s.VM(snapshot.GetVm())
 		isSameVM := vm.GetUid() == snapshot.GetVmUid() // a later VM may have the same name
-		return vmspec.ReachesHost(snapshot.GetSpec()) || (isSameVM && IsGuarded(s, vm))
+		return guards(s, snapshot.GetProject(), snapshot.GetVm(), snapshot.GetSpec()) || (isSameVM && IsGuarded(s, vm))
 	case logv1.Kind_KIND_VOLUME:
 		for vm := range s.VolumeUses(s.Volume(name).GetUid()) {
 			if IsGuarded(s, vm) {

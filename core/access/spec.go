@@ -87,7 +87,7 @@ func RollbackSpec(history []*logv1.Generation, generation uint32) (spec *blixard
 
 // adminFields has a check for each value of a spec that only admins may set, although it does not reach the host.
 // A check returns the refusal for other users, or nil.
-var adminFields = []func(Records, specChange) *logv1.Error{checkLease, checkDomains, checkDottedNames}
+var adminFields = []func(Records, specChange) *logv1.Error{checkLease, checkDomains, checkDottedNames, checkNetworks}
 
 // CheckAdminFields returns a refusal if only an admin may give a VM the spec of a command.
 func CheckAdminFields(s Records, cmd *logv1.Command) *logv1.Error {
@@ -121,28 +121,30 @@ func checkLease(s Records, change specChange) *logv1.Error {
 	return text.Error(logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED, "spec.lease", text.LeaseNeedsAdmin, text.Millis(wantedMs), text.Millis(usualMs))
 }
 
-// checkDomains refuses a domain that the VM does not have yet. The cluster would get a certificate for that name.
+// checkDomains refuses a domain. The cluster would get a certificate for that name.
 func checkDomains(_ Records, change specChange) *logv1.Error {
-	present := vmspec.DomainNames(change.old)
-	for _, name := range vmspec.DomainNames(change.next) {
-		if !slices.Contains(present, name) {
-			return text.Error(logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED, "spec.domains", text.DomainNeedsAdmin, name)
+	if names := vmspec.DomainNames(change.next); len(names) > 0 {
+		return text.Error(logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED, "spec.domains", text.DomainNeedsAdmin, names[0])
+	}
+	return nil
+}
+
+// checkDottedNames refuses a DNS name with a dot. The other guests of the network would
+// resolve deb.example.org to that VM, including those of admins.
+func checkDottedNames(_ Records, change specChange) *logv1.Error {
+	for _, chosen := range index.ChosenNames(change.vm, change.next) {
+		if strings.Contains(chosen.Name, ".") {
+			return text.Error(logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED, "", text.DottedNameNeedsAdmin, chosen.Name, chosen.Network)
 		}
 	}
 	return nil
 }
 
-// checkDottedNames refuses a DNS name with a dot that the VM does not have yet. The other guests of the network would
-// resolve deb.example.org to that VM, including those of admins.
-func checkDottedNames(_ Records, change specChange) *logv1.Error {
-	var present []index.NetworkName
-	if change.old != nil {
-		present = index.ChosenNames(change.vm, vmspec.AsRequest(change.old))
-	}
-
-	for _, chosen := range index.ChosenNames(change.vm, change.next) {
-		if strings.Contains(chosen.Name, ".") && !slices.Contains(present, chosen) {
-			return text.Error(logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED, "", text.DottedNameNeedsAdmin, chosen.Name, chosen.Network)
+// checkNetworks refuses an interface on a privileged network.
+func checkNetworks(s Records, change specChange) *logv1.Error {
+	for _, network := range claimsOfKinds(change.next, index.ClaimNetwork) {
+		if isPrivilegedNetwork(s, network.Name) {
+			return text.Error(logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED, "spec.interfaces", text.NetworkNeedsAdmin, network.Name)
 		}
 	}
 	return nil

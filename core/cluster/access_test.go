@@ -270,7 +270,7 @@ func TestEachOperationRequiresItsRight(t *testing.T) {
 			&logv1.CordonOp{}, &logv1.DrainOp{},
 		},
 		access.Edit: {
-			rollbackCmd("web", 0), &logv1.CloneSnapshotOp{Name: "before"}, &logv1.RestoreSnapshotOp{Name: "snap"},
+			rollbackCmd("web", 0), &logv1.CloneSnapshotOp{Name: "snap"}, &logv1.RestoreSnapshotOp{Name: "snap"},
 			&logv1.CreateSnapshotOp{}, &logv1.DeleteSnapshotOp{}, &logv1.CreateVolumeOp{}, &logv1.GrowVolumeOp{}, &logv1.DeleteVolumeOp{},
 			&logv1.TagOp{}, &logv1.AddContainerOp{}, &logv1.DeleteImageOp{}, &logv1.SetKernelOp{}, &logv1.TagOnlyOp{Kind: logv1.Kind_KIND_VM},
 		},

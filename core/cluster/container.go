@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/blixard/blixard/core/access"
 	"github.com/blixard/blixard/core/index"
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
@@ -234,9 +235,9 @@ func unverifiedAfter(old, added *logv1.ContainerConfig) []string {
 
 // checkImageNames refuses a written spec with which a VM that is closed to editors would get an image of their choice.
 // Names are reserved only while such a VM uses them, so an editor may have come first. old is nil for a new VM.
-func (tx *tx) checkImageNames(spec *blixardv1.VMSpec, old *logv1.VM) *logv1.Response {
-	isClosed := tx.cmd.GetProject() != "" || old.GetProject() != "" || vmspec.ReachesHost(spec)
-	if !isClosed {
+func (tx *tx) checkImageNames(name string, spec *blixardv1.VMSpec, old *logv1.VM) *logv1.Response {
+	isClosed := tx.cmd.GetProject() != "" || old.GetProject() != "" || access.IsPrivileged(tx.State, name, spec)
+	if !isClosed || tx.isRestricted(tx.cmd.GetCredential()) { // an editor is refused the privilege itself
 		return nil
 	}
 

@@ -36,11 +36,9 @@ func TestDomainBelongsToOneServiceUntilItIsRemoved(t *testing.T) {
 
 func TestEditorGetsNoDomainAndCannotBeTheIngress(t *testing.T) {
 	s := newShopScene(t)
-	s.addVM("site", siteSpec("", "shop.org"))
 
 	wantEqual(t, s.denialOf(createCmd("mine", siteSpec("", "bank.org"))), text.DomainNeedsAdmin.Name)
-	wantEqual(t, s.denialOf(updateCmd("site", siteSpec("", "shop.org", "bank.org"))), text.DomainNeedsAdmin.Name)
-	wantEqual(t, s.denialOf(updateCmd("site", siteSpec("", "shop.org"))), "")
+	wantEqual(t, s.denialOf(updateCmd("mine", siteSpec("", "bank.org"))), text.DomainNeedsAdmin.Name)
 	if s.denialOf(createCmd("mine", siteSpec(bootspec.IngressService))) == "" {
 		t.Error("an editor may create the ingress")
 	}

@@ -133,7 +133,7 @@ func (s *State) attachInterfaces(vm *logv1.VM, caller *logv1.Credential) *logv1.
 	stored := s.VM(vm.Name)
 	if s.isRestricted(caller) {
 		rules.Lowest = s.meta.Settings.GetUnprivilegedPortStart()
-		if err := s.checkServiceJoins(vm, stored, rules.Lowest); err != nil {
+		if err := s.checkServiceJoins(vm, stored); err != nil {
 			return &logv1.Response{Error: err}
 		}
 	}

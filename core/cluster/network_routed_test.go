@@ -130,7 +130,7 @@ func TestLowPortNeedsAnAdminOrTheSetting(t *testing.T) {
 	s.refuseField(asEditor(createCmd("web", publishedSpec(tcpPort(1023)))), logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED,
 		"spec.interfaces[0].ports[0]", text.PortIsPrivileged, 1023, 1024)
 	s.accept(createCmd("web", publishedSpec(tcpPort(80))))
-	s.accept(asEditor(updateCmd("web", publishedSpec(tcpPort(80), tcpPort(1024)))))
+	s.accept(asEditor(createCmd("app", publishedSpec(tcpPort(1024)))))
 	s.accept(&logv1.SetSettingsOp{Settings: &logv1.Settings{UnprivilegedPortStart: 443}})
 	s.accept(asEditor(createCmd("tls", publishedSpec(tcpPort(443)))))
 

@@ -292,19 +292,17 @@ func TestOnlyAdminsLengthenTheLeasesOfAHost(t *testing.T) {
 
 func TestEditorTakesNoNameOfTheInternet(t *testing.T) {
 	s := newShopScene(t)
-	withAlias := func(network string) *blixardv1.VMSpec {
+	withAlias := func() *blixardv1.VMSpec {
 		spec := imageSpec()
-		spec.Interfaces = []*blixardv1.Interface{{Kind: blixardv1.OnNetwork(network), Aliases: []string{"deb.example.org"}}}
+		spec.Interfaces = []*blixardv1.Interface{{Aliases: []string{"deb.example.org"}}}
 		return spec
 	}
-	s.addVM("mirror", withAlias("default"))
 	s.runVM("original", imageSpec(&blixardv1.Interface{}))
 	s.takeSnapshot("saved", "original")
 
 	for name, op := range map[string]proto.Message{
-		"an alias":            createCmd("other", withAlias("default")),
-		"a later alias":       updateCmd("mine", withAlias("default")),
-		"another network":     updateCmd("mirror", withAlias("lab")),
+		"an alias":            createCmd("other", withAlias()),
+		"a later alias":       updateCmd("mine", withAlias()),
 		"the name of a VM":    createCmd("deb.example.org", imageSpec(&blixardv1.Interface{})),
 		"the name of a clone": &logv1.CloneSnapshotOp{Name: "saved", Vm: "deb.example.org"},
 		"a service":           createCmd("other", replicaSpec("deb.example.org")),
@@ -313,7 +311,6 @@ func TestEditorTakesNoNameOfTheInternet(t *testing.T) {
 			t.Errorf("%s: the denial is %q", name, reason)
 		}
 	}
-	wantEqual(t, s.denialOf(updateCmd("mirror", withAlias("default"))), "")
 }
 
 func TestProjectRunsNoImageThatAnEditorHasNamed(t *testing.T) {

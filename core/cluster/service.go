@@ -3,6 +3,7 @@ package cluster
 import (
 	"slices"
 
+	"github.com/blixard/blixard/core/access"
 	"github.com/blixard/blixard/core/network"
 	"github.com/blixard/blixard/core/placement"
 	"github.com/blixard/blixard/core/record"
@@ -32,17 +33,16 @@ func (s *State) otherReplicas(vm *logv1.VM) (list []*logv1.VM) {
 	return list
 }
 
-// checkServiceJoins returns an error if only an admin may add a VM to one of its new services. stored may be nil.
-func (s *State) checkServiceJoins(vm, stored *logv1.VM, lowestPort uint32) *logv1.Error {
-	// The containers of a pod share a kernel, so the access of one counts for all.
-	reachesHost := func(replica *logv1.VM) bool { return vmspec.ReachesHost(s.VM(record.VMName(replica)).Spec) }
-
+// checkServiceJoins refuses a new service with a guarded replica, because the VM would get a share of its connections. stored may be nil.
+func (s *State) checkServiceJoins(vm, stored *logv1.VM) *logv1.Error {
 	for _, service := range vmspec.Services(vm.Spec) {
 		if slices.Contains(vmspec.Services(stored.GetSpec()), service) {
 			continue
 		}
-		if err := network.CheckServiceJoin(s.replicasOf(service, vm.Name), lowestPort, reachesHost); err != nil {
-			return err
+		for _, replica := range s.replicasOf(service, vm.Name) {
+			if access.IsGuarded(s, s.VM(record.VMName(replica))) {
+				return text.Error(logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED, "spec.service", text.ServiceIsPrivileged, service, replica.Name)
+			}
 		}
 	}
 	return nil

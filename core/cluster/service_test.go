@@ -56,7 +56,7 @@ func TestEditorCannotJoinPrivilegedService(t *testing.T) {
 	s.addVM("blog-1", replicaSpec("blog", tcpPort(8080)))
 	s.accept(edited(createCmd("mine", replicaSpec("blog", tcpPort(8080))), eve))
 	for _, cmd := range []*logv1.Command{createCmd("web-2", replicaSpec("web")), updateCmd("mine", replicaSpec("web"))} {
-		s.refuseField(edited(cmd, eve), logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED, "spec.service", text.ServiceIsPrivileged, "web", "web-1", 1024)
+		s.refuseField(edited(cmd, eve), logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED, "spec.service", text.ServiceIsPrivileged, "web", "web-1")
 	}
 }
 

@@ -62,7 +62,7 @@ func (tx *tx) updateVM(op *logv1.UpdateVMOp) *logv1.Response {
 
 // generationOfUpdate returns the generation that an update gives a VM, with its image and defaults, or a refusal.
 func (tx *tx) generationOfUpdate(vm *logv1.VM, op *logv1.UpdateVMOp, unnamed *unnamedVolumes) (*logv1.Generation, *logv1.Response) {
-	if resp := tx.checkImageNames(op.Spec, vm); resp != nil {
+	if resp := tx.checkImageNames(op.Name, op.Spec, vm); resp != nil {
 		return nil, resp
 	}
 	spec, resp := tx.resolveImages(op.Spec, op, unnamed)

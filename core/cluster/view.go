@@ -115,6 +115,8 @@ type One struct {
 	History  []*logv1.Generation
 	// Project is the result of access.ProjectOfVM.
 	Project string
+	// IsGuarded is the result of access.IsGuarded.
+	IsGuarded bool
 }
 
 // One reads a single VM. Unlike Freeze, it causes no copy-on-write work for later entries.
@@ -124,6 +126,7 @@ func (s *State) One(name string) *One {
 		one.VM = s.Shown(vm)
 		one.History = s.History(name)
 		one.Project = access.ProjectOfVM(s, vm)
+		one.IsGuarded = access.IsGuarded(s, vm)
 		one.Node = s.Node(vm.GetPlacement().GetNodeId())
 	}
 	return one

@@ -28,7 +28,7 @@ func (tx *tx) createFrom(op *logv1.CreateVMOp, from *logv1.RestoreFrom) *logv1.R
 	if resp := tx.checkCreateVM(op); resp != nil {
 		return resp
 	}
-	if resp := tx.checkImageNames(op.Spec, nil); resp != nil {
+	if resp := tx.checkImageNames(op.Name, op.Spec, nil); resp != nil {
 		return resp
 	}
 

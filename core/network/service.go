@@ -1,12 +1,8 @@
 package network
 
 import (
-	"slices"
-
 	"github.com/blixard/blixard/core/record"
-	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/mark"
 )
 
@@ -91,19 +87,4 @@ func hasRestartPending(vm *logv1.VM) bool {
 		return false
 	}
 	return status.Attempt <= restart.GetAttempt() || status.AssignmentRevision < restart.GetRevision()
-}
-
-// CheckServiceJoin returns an error if only an admin may add a VM to the service of some replicas. The VM would get a share of
-// their connections. lowestPort is the lowest port that the caller may publish.
-func CheckServiceJoin(replicas []*logv1.VM, lowestPort uint32, reachesHost func(*logv1.VM) bool) *logv1.Error {
-	isPrivileged := func(iface *blixardv1.Interface) bool {
-		return slices.ContainsFunc(iface.Ports, func(p *blixardv1.PortForward) bool { return p.HostPort < lowestPort })
-	}
-
-	for _, replica := range replicas {
-		if reachesHost(replica) || slices.ContainsFunc(replica.Spec.NetworkInterfaces(), isPrivileged) {
-			return text.Error(logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED, "spec.service", text.ServiceIsPrivileged, replica.Spec.Service, replica.Name, lowestPort)
-		}
-	}
-	return nil
 }

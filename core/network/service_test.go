@@ -139,29 +139,6 @@ func TestInService(t *testing.T) {
 	}
 }
 
-func TestOnlyAdminsJoinPrivilegedServices(t *testing.T) {
-	const lowestPort = 1024
-	for _, c := range []struct {
-		name        string
-		port        uint32
-		reachesHost bool
-		wantDenied  bool
-	}{
-		{name: "the lowest permitted port is not privileged", port: lowestPort},
-		{name: "one replica with a lower port makes the service privileged", port: lowestPort - 1, wantDenied: true},
-		{name: "one replica that reaches its host makes the service privileged", port: lowestPort, reachesHost: true, wantDenied: true},
-	} {
-		t.Run(c.name, func(t *testing.T) {
-			second := replicaWith("web-2")
-			second.Spec.Interfaces = []*blixardv1.Interface{{Kind: blixardv1.OnNetwork("lan"), Ports: []*blixardv1.PortForward{{HostPort: c.port}}}}
-			reachesHost := func(replica *logv1.VM) bool { return c.reachesHost && replica == second }
-
-			err := CheckServiceJoin([]*logv1.VM{replicaWith("web-1"), second}, lowestPort, reachesHost)
-			wantEqual(t, err.GetCode() == logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED, c.wantDenied)
-		})
-	}
-}
-
 func TestDrainAwaitsOtherReplicas(t *testing.T) {
 	booting := reportedAs(starting)
 	failed := inPhase(logv1.Phase_PHASE_FAILED)

@@ -59,6 +59,9 @@ var (
 	LeaseNeedsAdmin = define("LeaseNeedsAdmin",
 		"only admins may give a VM a lease of %[1]s, because it delays the failover of all VMs of its host",
 		"use --lease %[2]s or less, or ask an admin")
+	NetworkNeedsAdmin = define("NetworkNeedsAdmin",
+		"only admins may attach a VM to the network %[1]s, because it is a bridge or reaches ports of the hosts",
+		"use another network, or ask an admin")
 	ProjectIsClosed = define("ProjectIsClosed",
 		"the %[1]s %[2]s is reserved for the project %[3]s: %[4]s has the role %[5]s, and the right 'deploy' requires the role admin",
 		"use another %[1]s, or ask an admin")

@@ -287,6 +287,9 @@ func (s guestService) findGuest(ctx context.Context, name, uid string) (*logv1.V
 	if err := apierr.From(gate.CallerOf(ctx).AllowedStake(stake)); err != nil {
 		return nil, nil, err
 	}
+	if err := gate.Require(ctx, access.ReachHost); err != nil && one.IsGuarded {
+		return nil, nil, err
+	}
 	if one.Node == nil {
 		return nil, nil, apierr.FailedPrecondition(fmt.Sprintf("the VM %s has no host", name), "'blixard vm explain "+name+"' shows the reason")
 	}

@@ -374,8 +374,8 @@ func (s vmService) ListVMGenerations(
 	generations := resource.Generations(one.VM, one.History, nodeNames(ctx, s.store))
 	out := &blixardv1.ListVMGenerationsResponse{Generations: generations}
 
-	// The answer does not name the project, so gate.HideVariables can't decide this.
-	if one.Project != "" && gate.Require(ctx, access.Deploy) != nil {
+	// The answer does not name the VM, so gate.HideVariables can't decide this.
+	if (one.Project != "" || one.IsGuarded) && gate.Require(ctx, access.Deploy) != nil {
 		resource.HideVariables(out)
 	}
 	return out, nil

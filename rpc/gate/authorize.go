@@ -20,6 +20,7 @@ const localPrefix = "local/"
 
 // authorize returns the caller with its principal, or why it may not use a path.
 func (g *Gate) authorize(ctx context.Context, caller Caller, path string) (Caller, error) {
+	caller.gate = g
 	self := g.store.Identity()
 	if caller.Local && allowedLocally(caller, self, path) {
 		caller.Name = localPrefix + self.Name + "/" + caller.Credential.LocalUser

@@ -45,6 +45,8 @@ type Caller struct {
 	ticket string
 	// address is where the caller has reached this node.
 	address string
+	// gate has admitted the caller.
+	gate *Gate
 	// forwarder is the server that has passed the request on with ForwardCaller, or nil.
 	forwarder *Caller
 	// wasAdmitted is set while the gate checks an open request again.
@@ -170,7 +172,7 @@ func Require(ctx context.Context, right access.Right) error {
 	return apierr.From(adviseLocalUser(caller.Allowed(right), caller, right))
 }
 
-// RequireClaim returns why the caller may not use something of a project, or of a VM that reaches its host. It is for
+// RequireClaim returns why the caller may not use something of a project, or of a guarded VM. It is for
 // requests without a command, which Apply would check.
 func RequireClaim(ctx context.Context, view *cluster.State, kind index.ClaimKind, name string) error {
 	claim := index.Claim{Kind: kind, Name: name}

@@ -1,6 +1,7 @@
 package gate
 
 import (
+	"context"
 	"log/slog"
 	"net"
 	"net/http"
@@ -9,6 +10,7 @@ import (
 
 	"connectrpc.com/connect"
 
+	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/backend"
 	"github.com/blixard/blixard/rpc/client"
@@ -29,6 +31,8 @@ type Gate struct {
 	VerifyTicket func(signed, cluster string, generation uint64) (ticket []byte, signer string, ok bool)
 	// Now is the wall clock, by which tokens end.
 	Now func() time.Time
+	// ReadGuards returns the state by which HideVariables decides. The simulator records it apart from a handler's reads.
+	ReadGuards func(context.Context) (*cluster.State, error)
 
 	store backend.Store
 	tls   *mtls.TLS
@@ -43,6 +47,7 @@ type Gate struct {
 // New returns the gate of a node.
 func New(store backend.Store, tls *mtls.TLS, log *slog.Logger) *Gate {
 	g := &Gate{SignTicket: tls.SignTicket, VerifyTicket: mtls.VerifyTicket, Now: time.Now, store: store, tls: tls, log: log}
+	g.ReadGuards = func(ctx context.Context) (*cluster.State, error) { return store.State(ctx, staleRead) }
 	g.http = &http.Client{Transport: g.Transport(client.Transport(tls)), CheckRedirect: refuseRedirect}
 	return g
 }

@@ -27,17 +27,22 @@ func Secret(r *logv1.Secret, vms []string) *blixardv1.Secret {
 
 // HideVariables replaces the values in each map named env of an answer with vmspec.HiddenValue. The maps may
 // belong to the state, so they are replaced and not changed.
-func HideVariables(answer proto.Message) { hideVariables(answer.ProtoReflect(), true) }
+func HideVariables(answer proto.Message) { hideVariables(answer.ProtoReflect(), true, nil) }
 
-// HideVariablesOfAdmins is HideVariables for the resources in an answer that belong to a project, and the specs that reach a host.
-func HideVariablesOfAdmins(answer proto.Message) { hideVariables(answer.ProtoReflect(), false) }
+// HideVariablesOfAdmins is HideVariables for the resources in an answer that belong to a project or are guarded, and the specs that reach a host.
+func HideVariablesOfAdmins(answer proto.Message, isGuarded func(proto.Message) bool) {
+	hideVariables(answer.ProtoReflect(), false, isGuarded)
+}
 
-func hideVariables(m protoreflect.Message, hidesAll bool) {
+func hideVariables(m protoreflect.Message, hidesAll bool, isGuarded func(proto.Message) bool) {
 	if member, ok := m.Interface().(interface{ GetProject() string }); ok && member.GetProject() != "" {
 		hidesAll = true
 	}
-	if spec, ok := m.Interface().(*blixardv1.VMSpec); ok && vmspec.ReachesHost(spec) {
-		hidesAll = true
+	switch message := m.Interface().(type) {
+	case *blixardv1.VMSpec:
+		hidesAll = hidesAll || vmspec.ReachesHost(message)
+	case *blixardv1.VM, *blixardv1.Snapshot:
+		hidesAll = hidesAll || isGuarded(message)
 	}
 
 	for _, field := range fieldsWithVariables(m.Descriptor()) {
@@ -55,16 +60,16 @@ func hideVariables(m protoreflect.Message, hidesAll bool) {
 			m.Set(field, hidden)
 		case field.IsMap():
 			m.Get(field).Map().Range(func(_ protoreflect.MapKey, v protoreflect.Value) bool {
-				hideVariables(v.Message(), hidesAll)
+				hideVariables(v.Message(), hidesAll, isGuarded)
 				return true
 			})
 		case field.IsList():
 			list := m.Get(field).List()
 			for i := range list.Len() {
-				hideVariables(list.Get(i).Message(), hidesAll)
+				hideVariables(list.Get(i).Message(), hidesAll, isGuarded)
 			}
 		default:
-			hideVariables(m.Get(field).Message(), hidesAll)
+			hideVariables(m.Get(field).Message(), hidesAll, isGuarded)
 		}
 	}
 }

@@ -89,8 +89,11 @@ func RollbackSpec(history []*logv1.Generation, generation uint32) (spec *blixard
 // A check returns the refusal for other users, or nil.
 var adminFields = []func(Records, specChange) *logv1.Error{checkLease, checkDomains, checkDottedNames, checkNetworks}
 
-// CheckAdminFields returns a refusal if only an admin may give a VM the spec of a command.
+// CheckAdminFields returns a refusal if only an admin may give a VM the spec of a command, or a file its name.
 func CheckAdminFields(s Records, cmd *logv1.Command) *logv1.Error {
+	if err := checkFileName(cmd.GetTag().GetName()); err != nil {
+		return err
+	}
 	for _, change := range specChanges(s, cmd) {
 		for _, check := range adminFields {
 			if err := check(s, change); err != nil {
@@ -148,4 +151,16 @@ func checkNetworks(s Records, change specChange) *logv1.Error {
 		}
 	}
 	return nil
+}
+
+// editorPrefix begins each name that an editor gives to a kernel or a disk image. Clients look such names up, and
+// send only digests. So the cluster can't refuse an editor's name to an admin's VM, as it does for container images.
+const editorPrefix = "editor-"
+
+// checkFileName refuses a name that an admin's spec could use without knowing who has chosen the content.
+func checkFileName(name string) *logv1.Error {
+	if name == "" || strings.HasPrefix(name, editorPrefix) {
+		return nil
+	}
+	return text.Error(logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED, "name", text.FileNameNeedsAdmin, name, editorPrefix)
 }

@@ -159,8 +159,8 @@ func TestEachReferenceToAProjectIsDenied(t *testing.T) {
 				wantRule(t, path.key()+" is for admins", s.denialOf(stringsBelow(path, nil)[0].command("any")) != "", true)
 			case s.denialOf(path.command(ofShop[class])) == "":
 				t.Errorf("an editor may send %v", path.command(ofShop[class]))
-			case s.denialOf(path.command("other")) != "":
-				t.Errorf("an editor may not send %v", path.command("other"))
+			case s.denialOf(path.command("editor-other")) != "":
+				t.Errorf("an editor may not send %v", path.command("editor-other"))
 			}
 			isSeen[path.key()] = true
 		}

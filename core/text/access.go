@@ -59,6 +59,9 @@ var (
 	LeaseNeedsAdmin = define("LeaseNeedsAdmin",
 		"only admins may give a VM a lease of %[1]s, because it delays the failover of all VMs of its host",
 		"use --lease %[2]s or less, or ask an admin")
+	FileNameNeedsAdmin = define("FileNameNeedsAdmin",
+		"only admins may name a file %[1]s, because their VMs could boot it by that name",
+		"begin the name with %[2]s, as in 'blixard image upload FILE %[2]s%[1]s'")
 	NetworkNeedsAdmin = define("NetworkNeedsAdmin",
 		"only admins may attach a VM to the network %[1]s, because it is a bridge or reaches ports of the hosts",
 		"use another network, or ask an admin")

@@ -39,6 +39,13 @@ func TestEditorPreparesNothingForAnAdmin(t *testing.T) {
 		wantRefusal(t, editor.Run("volume", "create", "blixard-ingress-certificates"), reason)
 	})
 
+	t.Run("the name of a kernel", func(t *testing.T) {
+		putFile(t, c.dir+"/vmlinuz", "evil")
+		wantRefusal(t, editor.Run("image", "upload", c.dir+"/vmlinuz"), "editor-vmlinuz")
+		editor.Must("image", "upload", c.dir+"/vmlinuz", "editor-vmlinuz")
+		wantRefusal(t, c.Run("vm", "create", "booted", "--no-wait", "--kernel", "evil"), "evil does not exist")
+	})
+
 	t.Run("a name of the internet", func(t *testing.T) {
 		r := editor.Run("vm", "create", "mirror", "--no-wait", "--image", "evil", "--require", "rack=none", "--network-alias", "deb.example.org")
 		wantRefusal(t, r, "only admins may")

@@ -2,6 +2,7 @@ package refusals
 
 import (
 	"slices"
+	"strings"
 
 	"google.golang.org/protobuf/proto"
 
@@ -26,6 +27,7 @@ func (p *prediction) imageOp(op proto.Message) {
 			p.must(text.ArtifactMissing, p.lacksFile(file))
 		}
 	case *logv1.TagOp:
+		p.must(text.FileNameNeedsAdmin, p.isRestricted() && op.Name != "" && !strings.HasPrefix(op.Name, "editor-"))
 		p.must(text.DigestUnknown, p.file(op.Digest) == nil)
 	case *logv1.AddContainerOp:
 		p.must(text.DigestUnknown, p.file(op.Digest) == nil)

@@ -84,6 +84,9 @@ func (r ref) findByDigest(s *session.Session, digest string) (*blixardv1.Image, 
 	return image, nil
 }
 
+// minDigestPrefix is the length of an id in 'blixard images'.
+const minDigestPrefix = 12
+
 // findByName returns the image of the cluster for a reference that is not a local file.
 func (r ref) findByName(s *session.Session) (*blixardv1.Image, error) {
 	path := r.localPath()
@@ -99,7 +102,10 @@ func (r ref) findByName(s *session.Session) (*blixardv1.Image, error) {
 	if err != nil {
 		return nil, fmt.Errorf("%s: no such file: %s; and %w", r.Position, path, err)
 	}
-	if image == nil {
+
+	// The cluster also finds a container image by its tag, which any editor can choose.
+	isMeant := image.GetName() == r.Text || (len(r.Text) >= minDigestPrefix && strings.HasPrefix(image.GetUid(), r.Text))
+	if image == nil || !isMeant {
 		return nil, &failure.Failure{
 			Code: failure.ExitNotFound,
 			What: fmt.Sprintf("%s: %s does not exist", r.Position, r.Text),

@@ -37,7 +37,7 @@ type ImageCmd struct {
 
 type imageUploadCmd struct {
 	File string `arg:"" help:"Kernel, initrd or disk image." predictor:"file"`
-	Name string `arg:"" optional:"" help:"Name of the image (default: the file name)."`
+	Name string `arg:"" optional:"" help:"Name of the image (default: the file name). An editor's must begin with 'editor-'."`
 }
 
 func (c *imageUploadCmd) Run(s *session.Session) error {

@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"github.com/blixard/blixard/core/record"
+	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/world/newest"
@@ -40,6 +41,7 @@ func neededRoles(records newest.Records, cmd *logv1.Command) (least, enough logv
 		reach.addMounts(op.Spec)
 	case *logv1.CloneSnapshotOp:
 		reach.addNewVM(op.Vm, records.Snapshot(name).GetSpec())
+		reach.addResource(logv1.Kind_KIND_SNAPSHOT, name)
 	case *logv1.UpdateVMOp:
 		if !op.Merge {
 			reach.addWrittenVolumes(op.Spec)
@@ -94,21 +96,26 @@ func reachesHost(s *blixardv1.VMSpec) bool {
 	return runsCodeOnHost || hasShare || len(s.GetDevices()) > 0
 }
 
-// hasReached reports whether any spec of a VM reaches its host.
-func (r *hostReach) hasReached(vm *logv1.VM) bool {
-	if reachesHost(vm.GetSpec()) {
-		return true
-	}
-	return slices.ContainsFunc(r.History(vm.GetName()), func(old *logv1.Generation) bool { return reachesHost(old.Spec) })
+// guards reports whether an effective spec, which may be nil, closes its VM to editors. checkProjects covers the networks of projects.
+func (r *hostReach) guards(project, vm string, spec *blixardv1.VMSpec) bool {
+	return reachesHost(spec) || (project == "" && spec != nil && r.HasNetworkPrivilege(vm, vmspec.AsRequest(spec)))
 }
 
-// reachesNow reports whether the newest spec of a VM, or the one that runs, reaches its host.
+// hasReached reports whether any spec of a VM guards it.
+func (r *hostReach) hasReached(vm *logv1.VM) bool {
+	if r.guards(vm.GetProject(), vm.GetName(), vm.GetSpec()) {
+		return true
+	}
+	return slices.ContainsFunc(r.History(vm.GetName()), func(old *logv1.Generation) bool { return r.guards(vm.Project, vm.Name, old.Spec) })
+}
+
+// reachesNow reports whether the newest spec of a VM, or the one that runs, guards it.
 func (r *hostReach) reachesNow(vm *logv1.VM) bool {
-	if reachesHost(vm.Spec) {
+	if r.guards(vm.Project, vm.Name, vm.Spec) {
 		return true
 	}
 	return slices.ContainsFunc(r.History(vm.Name), func(old *logv1.Generation) bool {
-		return old.SpecGeneration == vm.Status.GetSpecGeneration() && reachesHost(old.Spec)
+		return old.SpecGeneration == vm.Status.GetSpecGeneration() && r.guards(vm.Project, vm.Name, old.Spec)
 	})
 }
 
@@ -200,7 +207,7 @@ func (r *hostReach) addResource(kind logv1.Kind, name string) {
 	case logv1.Kind_KIND_SNAPSHOT:
 		snapshot := r.Snapshot(name)
 		r.addVMs(func(vm *logv1.VM) bool { return vm.Uid == snapshot.GetVmUid() })
-		if reachesHost(snapshot.GetSpec()) || r.hasReached(r.VM(snapshot.GetVm())) {
+		if r.guards(snapshot.GetProject(), snapshot.GetVm(), snapshot.GetSpec()) || r.hasReached(r.VM(snapshot.GetVm())) {
 			r.possible = true
 		}
 	case logv1.Kind_KIND_IMAGE:

@@ -38,7 +38,7 @@ type comparison struct {
 // wrongResource describes how a resource in the answer to a call differs from its record, or returns "".
 func wrongResource(call *frontend.Call, shown, stored proto.Message) string {
 	role := principalOf(call).Role
-	c := &comparison{state: call.Handler.State, hidesVariables: hidesVariables(role, stored)}
+	c := &comparison{state: call.Handler.State, hidesVariables: hidesVariables(role, stored) || isShownGuarded(call, shown)}
 	if holder, ok := stored.(interface{ GetSpec() *blixardv1.VMSpec }); ok && hidesVariables(role, holder.GetSpec()) {
 		c.hidesVariables = true
 	}

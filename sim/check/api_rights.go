@@ -153,6 +153,18 @@ func hidesVariables(role logv1.Role, resource any) bool {
 	return role < logv1.Role_ROLE_EDITOR
 }
 
+// isShownGuarded reports whether a resource in the answer to an editor belongs to a guarded VM. Without a state, each VM
+// counts as guarded. The checker "access" covers which VMs are guarded.
+func isShownGuarded(call *frontend.Call, resource any) bool {
+	switch resource.(type) {
+	case *blixardv1.VM, *blixardv1.Snapshot:
+		return call.Guards.HasFailed || (call.Guards.State != nil && access.HasGuardedVariables(call.Guards.State, resource))
+	case *blixardv1.ListVMGenerationsResponse:
+		return call.Handler.One.IsGuarded
+	}
+	return false
+}
+
 // findLeak describes a variable in an answer that its caller may not read, or returns "".
 func findLeak(call *frontend.Call) string {
 	role := principalOf(call).Role
@@ -161,11 +173,11 @@ func findLeak(call *frontend.Call) string {
 	}
 
 	_, isOfVM := call.Answer.(*blixardv1.ListVMGenerationsResponse)
-	return findVariable(call.Answer.ProtoReflect(), role, isOfVM && hidesVariables(role, call.Handler.One.VM))
+	return findVariable(call, call.Answer.ProtoReflect(), role, isOfVM && hidesVariables(role, call.Handler.One.VM))
 }
 
-func findVariable(message protoreflect.Message, role logv1.Role, isHidden bool) (leak string) {
-	isHidden = isHidden || hidesVariables(role, message.Interface())
+func findVariable(call *frontend.Call, message protoreflect.Message, role logv1.Role, isHidden bool) (leak string) {
+	isHidden = isHidden || hidesVariables(role, message.Interface()) || isShownGuarded(call, message.Interface())
 	if holder, ok := message.Interface().(interface{ GetEnv() map[string]string }); ok && isHidden {
 		for _, value := range world.SortedValues(holder.GetEnv()) {
 			if value != "(hidden)" {
@@ -179,10 +191,10 @@ func findVariable(message protoreflect.Message, role logv1.Role, isHidden bool) 
 		case field.Message() == nil || field.IsMap():
 		case field.IsList():
 			for i := range value.List().Len() {
-				leak = max(leak, findVariable(value.List().Get(i).Message(), role, isHidden))
+				leak = max(leak, findVariable(call, value.List().Get(i).Message(), role, isHidden))
 			}
 		default:
-			leak = max(leak, findVariable(value.Message(), role, isHidden))
+			leak = max(leak, findVariable(call, value.Message(), role, isHidden))
 		}
 	}
 	return leak

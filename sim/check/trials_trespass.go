@@ -7,6 +7,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/blixard/blixard/core/access"
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/rpc/deploy/rollout"
@@ -18,7 +19,9 @@ import (
 func (w *env) tryTrespass(r *rand.Rand, state *cluster.State) {
 	victim := pickVM(r, state, func(vm *logv1.VM) bool {
 		usesOthers := len(vm.Spec.Volumes)+len(vm.Spec.Secrets) > 0
-		return vm.Project != "" || strings.Contains(vm.Spec.Service, "/") || (reachesHost(vm.Spec) && usesOthers)
+		isGuardedByNetwork := access.IsGuarded(state, vm) && !reachesHost(vm.Spec)
+		isOfProject := vm.Project != "" || strings.Contains(vm.Spec.Service, "/")
+		return isOfProject || isGuardedByNetwork || (reachesHost(vm.Spec) && usesOthers)
 	})
 	publishes := func(vm *logv1.VM) bool { return vm.Project != "" && len(rollout.PortsOf(vm.Spec)) > 0 }
 	if toss(r) {

@@ -22,7 +22,7 @@ func (p *prediction) domains(vm *logv1.VM, spec *blixardv1.VMSpec, rule rule) {
 	}
 }
 
-// domainRights has the refusals of a domain or an alias that only an admin may add.
+// domainRights has the refusals of a domain, an alias or a network that only an admin may add.
 func (p *prediction) domainRights(op any) {
 	if !p.isRestricted() {
 		return
@@ -33,7 +33,11 @@ func (p *prediction) domainRights(op any) {
 	case *logv1.CreateVMOp:
 		p.must(text.DomainNeedsAdmin, hasDomains(op.Spec))
 		p.must(text.DottedNameNeedsAdmin, hasDottedAlias(op.Spec))
+		p.must(text.NetworkNeedsAdmin, p.JoinsNetworkOfAdmins(op.Spec))
 	case *logv1.UpdateVMOp:
+		if !op.Merge {
+			p.must(text.NetworkNeedsAdmin, p.JoinsNetworkOfAdmins(op.Spec))
+		}
 		p.must(text.DomainNeedsAdmin, !op.Merge && hasDomains(op.Spec) && !hasDomains(p.VM(op.Name).GetSpec()))
 		p.must(text.DottedNameNeedsAdmin, hasDottedAlias(op.Spec) && !hasDottedAlias(p.VM(op.Name).GetSpec()))
 	}

@@ -50,6 +50,8 @@ type Call struct {
 	IsAdmitted bool
 	// Gate and Handler are what these have read from the node.
 	Gate, Handler Reads
+	// Guards is the read by which the variables of guarded VMs were hidden in the answer, if there was one.
+	Guards Reads
 	// Commands are those that the handler has submitted, each with its response.
 	Commands  []*logv1.Command
 	Responses []*logv1.Response
@@ -87,7 +89,9 @@ func NewServer(now func() time.Time) *Server {
 		Peers:      http.NotFoundHandler(),
 		Log:        discard,
 	}
-	return &Server{server: rpc.NewServer(config), node: node}
+	server := rpc.NewServer(config)
+	server.Gate.ReadGuards = node.readGuards
+	return &Server{server: server, node: node}
 }
 
 // Serve sends a call to the server of a node, and records its course.

@@ -116,6 +116,15 @@ func (r *recorder) Read(_ context.Context, stale bool) (*cluster.State, error) {
 	return reply.View, err
 }
 
+func (r *recorder) readGuards(context.Context) (*cluster.State, error) {
+	reply := core.Reply{View: r.node.View()}
+	if reply.View == nil {
+		reply = r.ask(core.Request{Stale: true})
+	}
+	r.call.Guards = Reads{State: reply.View, HasFailed: reply.Error != nil}
+	return reply.View, apierr.From(reply.Error)
+}
+
 func (r *recorder) One(_ context.Context, name string, stale bool) (*cluster.One, error) {
 	reply, err := r.read(core.Request{Stale: stale, VM: name})
 	return reply.One, err

@@ -45,13 +45,14 @@ func TestEditorNeitherEntersNorReadsAGuardedVM(t *testing.T) {
 
 	image := &blixardv1.ContainerImage{Reference: "app", Env: map[string]string{"PASSWORD": "hunter2"}}
 	spec := &blixardv1.VMSpec{Source: &blixardv1.VMSpec_Image{Image: image}}
-	if _, err := admin.VM.CreateVM(ctx, &blixardv1.CreateVMRequest{Name: "site", Spec: spec}); err != nil {
+	vm, err := admin.VM.CreateVM(ctx, &blixardv1.CreateVMRequest{Name: "site", Spec: spec})
+	if err != nil {
 		t.Fatal(err)
 	}
 	wantOpen(true)
 
 	spec.Interfaces = []*blixardv1.Interface{{Ports: []*blixardv1.PortForward{{HostPort: 443, GuestPort: 443}}}}
-	if _, err := admin.VM.UpdateVM(ctx, &blixardv1.UpdateVMRequest{Name: "site", Spec: spec}); err != nil {
+	if _, err := admin.VM.UpdateVM(ctx, &blixardv1.UpdateVMRequest{Name: "site", Revision: vm.Revision, Spec: spec}); err != nil {
 		t.Fatal(err)
 	}
 	wantOpen(false)

@@ -182,7 +182,7 @@ func TestEndOfSessionSparesNamesakesAndUsedVolumes(t *testing.T) {
 func TestSessionsAreLimited(t *testing.T) {
 	s := equippedScene(t)
 	for id := range uint64(record.CurrentLimits().OpenSessions - 1) {
-		s.lastTx().putRecord(sessionKey(1000+id), &logv1.Session{Id: 1000 + id})
+		s.lastTx().putRecord(sessionKey(1000+id), &logv1.Session{Id: 1000 + id, Owner: "alice"})
 	}
 	s.accept(&logv1.SessionOp{})
 	s.refuse(&logv1.SessionOp{}, codePrecondition, text.TooManySessions)

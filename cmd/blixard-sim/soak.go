@@ -112,7 +112,7 @@ func runSoak(workers pool, twice uint64, keepGoing bool) (soakTotals, error) {
 func printCoverage(totals *soakTotals) int {
 	// A single profile may lack the states in which an operation can succeed.
 	if refused := check.NeverAccepted(totals.faultsRuns); len(refused) > 0 && totals.profile == "" {
-		fmt.Printf("BROKEN: a valid request is accepted: no seed has accepted %s.\n", strings.Join(refused, ", "))
+		fmt.Printf("BROKEN: %s: no seed has accepted %s.\n", check.SometimesAccepted, strings.Join(refused, ", "))
 		fmt.Println("next: blixard-sim run -seed N -events shows the answers of a seed")
 		return exitFailed
 	}

@@ -69,6 +69,9 @@ func (w *env) countSwitches(prefix string, cmd *logv1.Command) {
 	}
 }
 
+// SometimesAccepted is the promise that NeverAccepted checks.
+const SometimesAccepted = "a valid request is accepted"
+
 // runsForAcceptance is the number of runs with an unexplained refusal after which bad luck is no longer plausible.
 const runsForAcceptance = 20
 

@@ -22,6 +22,8 @@ type Mutant struct {
 	Config sim.Config
 	// Harder changes a seed's Config so that the bug triggers more often.
 	Harder func(*sim.Config)
+	// NeverAccepted is the operation that the bug always refuses. Only the totals of many runs show that.
+	NeverAccepted string
 	// Twice runs each seed twice, for bugs in determinism.
 	Twice bool
 	// Few marks the bugs that every CI run plants.
@@ -103,10 +105,16 @@ func (m Mutant) Search(first uint64, seeds int) Find {
 	if m.Twice {
 		run = sim.RunTwice
 	}
+
 	// The search continues after a failure of another check than the expected ones.
+	runs := map[string]int{}
 	for seed := first; find.Seeds < seeds && !find.OK; seed++ {
 		find.Seeds++
-		m.addResult(&find, run(m.World(seed, planted)))
+		result := run(m.World(seed, planted))
+		m.addResult(&find, result)
+		if m.NeverAccepted != "" {
+			m.addAnswers(&find, result, runs)
+		}
 	}
 	find.Wall = time.Since(start)
 	return find
@@ -127,4 +135,16 @@ func (m Mutant) addResult(find *Find, result sim.Result) {
 	find.Text = result.Failure.Text
 	find.Seed = result.Seed
 	find.OK = slices.Contains(m.Caught, find.By)
+}
+
+// addAnswers adds the counts of a run to runs, and judges these totals as a soak does.
+func (m Mutant) addAnswers(find *Find, result sim.Result, runs map[string]int) {
+	for name := range result.Faults { // any order: counts
+		runs[name]++
+	}
+	if slices.Contains(check.NeverAccepted(runs), m.NeverAccepted) {
+		find.By = check.SometimesAccepted
+		find.Text = "no seed has accepted " + m.NeverAccepted
+		find.OK = true
+	}
 }

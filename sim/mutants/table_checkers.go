@@ -14,6 +14,15 @@ var checkerBugs = []Mutant{
 		Name: "TicketForAnyHost", What: "a host gets the tickets that the other host needs",
 		Caught: []string{ticketNeeded}, Harder: sim.Intruders,
 	},
+	{
+		Name: "TokenEndsLate", What: "a token lasts for twice its lifetime",
+		Caught: []string{check.EndsInTime}, Harder: sim.Intruders,
+	},
+	// acknowledged
+	{
+		Name: "LabelsDropped", What: "a stop is acknowledged without the labels that it sets",
+		Caught: []string{"acknowledged is never lost"}, Harder: carefulClients,
+	},
 	// addresses
 	{
 		Name: "AddressTwice", What: "an address is assigned although it is in use",
@@ -31,6 +40,10 @@ var checkerBugs = []Mutant{
 		Name: "CompleteBackupIsPruned", What: "only incomplete backups of a VM remain",
 		Caught: []string{check.KeepsRetention}, Harder: inProfile("backups"),
 	},
+	{
+		Name: "OnlyListedAreCompared", What: "the comparison with the inventory skips a backup that has vanished",
+		Caught: []string{check.LossIsNoticed}, Harder: inProfile("backups"),
+	},
 	// blame
 	{
 		Name: "RebootedHostIsSuspect", What: "a host is suspect just after its reboot", Caught: []string{check.NotBlamed},
@@ -45,6 +58,11 @@ var checkerBugs = []Mutant{
 	{
 		Name: "BigFacts", What: "hosts claim twice the memory that they have",
 		Caught: []string{capacity}, Few: true, Harder: sim.Crowded,
+	},
+	// conditions
+	{
+		Name: "ConditionDropped", What: "a stop loses its if_revision on the way to the log",
+		Caught: []string{conditions}, Harder: carefulClients,
 	},
 	// contract
 	{
@@ -122,6 +140,11 @@ var checkerBugs = []Mutant{
 		Name: "NoDedupe", What: "every attempt of a client has a request id of its own",
 		Caught: []string{histories, rollback}, Harder: sim.BusyAndCrashes, Few: true,
 	},
+	// hostkeys
+	{
+		Name: "LastHostKeyWins", What: "each new SSH host key replaces the stored one",
+		Caught: []string{"a VM has one host key for life"}, Harder: sim.Exploring,
+	},
 	// images
 	{
 		Name: "TagOnBothImages", What: "a pull leaves the tag on the older image, too",
@@ -194,6 +217,10 @@ var checkerBugs = []Mutant{
 		Name: "ReportsConflict", What: "a change is refused because a host has reported since the VM was read",
 		Caught: []string{refusals.Accepted, conditions},
 	},
+	{
+		Name: "EachHostKeyRefused", What: "each SSH host key is refused as invalid",
+		Caught: []string{check.SometimesAccepted}, Harder: briefExploring, NeverAccepted: "set_host_key",
+	},
 	// requests
 	{
 		Name: "FloorIsRevision", What: "forgetting an answer raises the floor to the revision of its request, not to its index",
@@ -243,10 +270,20 @@ var checkerBugs = []Mutant{
 		Name: "SnapshotMissesTable", What: "a snapshot leaves out the answers to requests",
 		Caught: []string{states}, Harder: sim.ShortLog,
 	},
+	// status
+	{
+		Name: "LongestNotReported", What: "a host does not report the longest suspension of a VM",
+		Caught: []string{atRest}, Harder: inProfile("suspending"),
+	},
 	// templates
 	{
 		Name: "TemplateOfAnotherMachine", What: "the name of a template lacks the command line of its machine",
 		Caught: []string{ownTemplate}, Harder: sim.Templates,
+	},
+	// texts
+	{
+		Name: "EventSwapsNames", What: "an event has the name of the host in place of that of the VM",
+		Caught: []string{"a sentence is about what it names"},
 	},
 	// times
 	{

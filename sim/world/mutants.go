@@ -41,6 +41,10 @@ func (d *Daemon) mutateRequest(in *core.Request) {
 	case mutant.On("NoDedupe") && in.Command != nil && in.Command.GetAddNode() == nil:
 		id := in.Command.RequestId
 		in.Command.RequestId = id[:len(id)-12] + fmt.Sprintf("%012x", d.Machine.w.attempts)
+	case mutant.On("ConditionDropped") && in.Command.GetPower() != nil:
+		in.Command.IfRevision = 0
+	case mutant.On("LabelsDropped") && in.Command.GetPower() != nil:
+		in.Command.Tags = nil
 	case mutant.On("StaleRead") && in.Command == nil:
 		in.Stale = true
 	}

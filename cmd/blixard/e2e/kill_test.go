@@ -148,15 +148,25 @@ func TestDaemonRestartRenewsLease(t *testing.T) {
 	c := startCluster(t, 3, func(o *options) {
 		o.settings = &logv1.Settings{LeaseMs: uint32(lease.Milliseconds()), RenewMs: 1000}
 	})
-	for _, host := range []*Node{c.Node(c.otherIndex(c.Leader())), c.Leader()} {
-		name := "on-" + host.Name
-		vm := c.createOnNode(c.indexOf(host), name)
-		pid := host.PIDOf(vm)
+	hosts := []*Node{c.Node(c.otherIndex(c.Leader())), c.Leader()}
+	vms := map[*Node]*logv1.VM{}
+	pids := map[*Node]int{}
+	for _, host := range hosts {
+		vms[host] = c.createOnNode(c.indexOf(host), "on-"+host.Name)
+		pids[host] = host.PIDOf(vms[host])
 		host.Kill()
 		begin := time.Now()
 		host.Start().Await()
 		t.Logf("the daemon answers %s after its start", time.Since(begin))
-		c.checkUndisturbed(host, vm, pid, lease+5*time.Second)
+		c.AwaitReady()
+	}
+
+	// A shim counts its suspensions, so one wait serves both hosts.
+	time.Sleep(lease + 4*time.Second)
+	for _, host := range hosts {
+		vm := vms[host]
+		name := vm.GetName()
+		c.checkUndisturbed(host, vm, pids[host], time.Second)
 		c.Await(name, time.Minute, "runs", isRunning)
 		if v, _ := c.VM(name); v.GetStatus().GetAttempt() != 1 || len(c.instancesOf(vm.GetUid())) != 1 {
 			t.Errorf("the VM was restarted: %v", v.GetStatus())

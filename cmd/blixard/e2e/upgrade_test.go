@@ -53,7 +53,7 @@ func TestUpgradeToNextLevelKeepsVMsRunning(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	bed := newTestbed(t)
-	next := nextBuild()
+	nextBuild()
 	n1 := bed.startCluster(3)
 	n1.Must("cluster", "settings", "set", "--lease", "2m") // a busy machine restarts a daemon slowly
 	n1.createOn("n2", createCounter("db")...)
@@ -61,11 +61,18 @@ func TestUpgradeToNextLevelKeepsVMsRunning(t *testing.T) {
 	if strings.Contains(n1.Must("node", "list", "-o", "wide"), nextVersion) {
 		t.Error("a node has the next version already")
 	}
-	for i := 1; i <= 3; i++ {
-		name := fmt.Sprint("n", i)
-		bed.On(name).Install(next)
-		bed.On(name).Must("node", "restart")
-		n1.AwaitReady(3)
+
+	// A node can go back until the level has risen.
+	bed.upgrade("n1")
+	n1.Install(bin)
+	n1.Must("node", "restart")
+	n1.Must(createTicker("after-downgrade")...)
+
+	for _, name := range []string{"n1", "n2", "n3"} {
+		if strings.Contains(n1.Must("events"), "LevelRaised") {
+			t.Errorf("the level has risen before the upgrade of %s", name)
+		}
+		bed.upgrade(name)
 		n1.Must(createTicker("with-" + name)...)
 	}
 	n1.AwaitOutput("LevelRaised", "events")
@@ -78,24 +85,6 @@ func TestUpgradeToNextLevelKeepsVMsRunning(t *testing.T) {
 	if out := n1.Must("logs", "--no-saved", "db"); strings.Contains(out, "start 2") {
 		t.Errorf("the upgrade has restarted a VM:\n%s", out)
 	}
-}
-
-func TestLevelRisesAfterLastUpgrade(t *testing.T) {
-	testtier.SkipUnlessSlow(t)
-	t.Parallel()
-	bed := newTestbed(t)
-	nextBuild()
-	n1 := bed.startCluster(2)
-	bed.upgrade("n1")
-	if n1.Type("blixard events | grep LevelRaised").code == 0 {
-		t.Error("the level has risen before the last upgrade")
-	}
-	n1.Install(bin) // the way back before the level rises
-	n1.Must("node", "restart")
-	n1.Must(createTicker("web")...)
-	bed.upgrade("n1", "n2")
-	n1.AwaitOutput("LevelRaised", "events")
-	n1.MustType("blixard events | grep LevelRaised")
 }
 
 func TestOldVersionRestoresEarlierBackup(t *testing.T) {

@@ -22,6 +22,10 @@ func TestExplorersSetEveryField(t *testing.T) {
 	used := UsedFields{}
 	for _, f := range clientOps {
 		for i := range 16000 {
+			if i%100 == 0 && len(used.Missing(f.Message())) == 0 {
+				break
+			}
+
 			p.Workload.Templates = float64(i % 2) // with templates, explorers have no process VM
 			cmd := &logv1.Command{}
 			fieldDrawer{r, w, c, f.Name()}.fillMessage(cmd.ProtoReflect().Mutable(f).Message())

@@ -75,9 +75,13 @@ func testSuspension(t *testing.T, r rig) {
 		t.Errorf("the inventory has %+v", adopted)
 	}
 
-	// The new session gives up several connections meanwhile.
+	// With a hypervisor, the new session gives up several connections meanwhile. A process has no socket.
+	frozenFor := 10 * time.Second
+	if r.socket == "" {
+		frozenFor = time.Second
+	}
 	ticks := r.lastTick(i.UID)
-	time.Sleep(10 * time.Second)
+	time.Sleep(frozenFor)
 	if now := r.lastTick(i.UID); now != ticks {
 		t.Errorf("the suspended guest has counted from %d to %d", ticks, now)
 	}

@@ -7,6 +7,7 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -35,23 +36,29 @@ func TestInterruptedCommandsReportIt(t *testing.T) {
 		connect.NewErrorWriter().Write(w, r, apierr.Wire(err))
 	}))
 	defer leaderless.Close()
+
+	// The commands mostly wait, so the three kinds of servers are tried together.
+	var running sync.WaitGroup
+	defer running.Wait()
 	for _, servers := range []string{leaderless.Listener.Addr().String(), silent.Addr().String(), silent.Addr().String() + "," + closed.Addr().String()} {
-		for _, command := range []string{
-			"vm list", "vm get a", "vm create a --flake github:a/b#a", "vm stop a b", "vm delete -y a", "logs a", "logs -f a", "stats", "vm list -w",
-			"events", "events -f", "node list", "node drain a", "cluster status", "cluster backup -", "volume create a --size 1", "snapshot list",
-		} {
-			if stream := strings.Contains(command, "logs") || strings.Contains(command, "backup") || command == "stats"; stream && strings.Contains(leaderless.URL, servers) {
-				continue // streams fail at once without a leader
-			}
-			for after := time.Millisecond; after < 500*time.Millisecond; after *= 20 {
-				ctx, cancel := context.WithCancel(t.Context())
-				time.AfterFunc(after, cancel)
-				var out, errs bytes.Buffer
-				args := append(strings.Fields(command), "--server", servers, "--timeout", "10m")
-				if code := Run(ctx, args, strings.NewReader(""), &out, &errs); code != failure.ExitInterrupted {
-					t.Errorf("%s at %s, interrupted after %s: exit code %d, %s", command, servers, after, code, &errs)
+		running.Go(func() {
+			for _, command := range []string{
+				"vm list", "vm get a", "vm create a --flake github:a/b#a", "vm stop a b", "vm delete -y a", "logs a", "logs -f a", "stats", "vm list -w",
+				"events", "events -f", "node list", "node drain a", "cluster status", "cluster backup -", "volume create a --size 1", "snapshot list",
+			} {
+				if stream := strings.Contains(command, "logs") || strings.Contains(command, "backup") || command == "stats"; stream && strings.Contains(leaderless.URL, servers) {
+					continue // streams fail at once without a leader
+				}
+				for after := time.Millisecond; after < 500*time.Millisecond; after *= 20 {
+					ctx, cancel := context.WithCancel(t.Context())
+					time.AfterFunc(after, cancel)
+					var out, errs bytes.Buffer
+					args := append(strings.Fields(command), "--server", servers, "--timeout", "10m")
+					if code := Run(ctx, args, strings.NewReader(""), &out, &errs); code != failure.ExitInterrupted {
+						t.Errorf("%s at %s, interrupted after %s: exit code %d, %s", command, servers, after, code, &errs)
+					}
 				}
 			}
-		}
+		})
 	}
 }

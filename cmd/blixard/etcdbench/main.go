@@ -25,7 +25,6 @@ type system struct {
 
 func main() {
 	program := flag.String("blixard", "blixard", "The `program` to measure.")
-	before := flag.String("before", "", "An earlier `program` to measure in the same run.")
 	rounds := flag.Int("rounds", 3, "How often each system runs. The tables have medians.")
 	only := flag.String("only", "", "Run only the systems whose name contains this `text`, as for a profile.")
 	flag.Parse()
@@ -40,7 +39,7 @@ func main() {
 	case flag.NArg() > 0 || *rounds < 1:
 		err = errors.New("use only flags, and at least one round: -h lists them")
 	default:
-		err = compareKinds(ctx, *program, *before, *only, *rounds)
+		err = compareKinds(ctx, *program, *only, *rounds)
 	}
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "etcdbench:", err)
@@ -49,16 +48,12 @@ func main() {
 }
 
 // compareKinds makes one comparison for VMs that are placed, and one for VMs that fit no host.
-func compareKinds(ctx context.Context, program, before, only string, rounds int) error {
+func compareKinds(ctx context.Context, program, only string, rounds int) error {
 	matches := 0
 	for _, placed := range []bool{true, false} {
 		present := blixard("Blixard", program, placed)
 		present.hasBatches = true
 		systems := []system{present, {name: "etcd", start: startEtcd}}
-		if before != "" {
-			systems = append(systems, blixard("the earlier program", before, placed))
-		}
-
 		systems = slices.DeleteFunc(systems, func(s system) bool { return !strings.Contains(s.name, only) })
 		if len(systems) == 0 {
 			continue

@@ -69,6 +69,7 @@ func TestGuestWritesBothCopiesAndClosesCleanly(t *testing.T) {
 }
 
 func TestFlushWaitsForTheDropOfALostMirror(t *testing.T) {
+	t.Parallel()
 	r := newRig(t, testUser())
 	g := r.activate(r.startGuest())
 	g.write(0, "first")
@@ -291,6 +292,7 @@ func failWrites(t *testing.T, socket string) {
 }
 
 func TestFailedDisks(t *testing.T) {
+	t.Parallel()
 	r := newRig(t, sameUser())
 	g := r.activate(r.startGuest())
 	g.write(0, "first")
@@ -320,6 +322,7 @@ func TestFailedDisks(t *testing.T) {
 }
 
 func TestDeletedMirrorFallsOutOfSyncBeforeTheNextFlushEnds(t *testing.T) {
+	t.Parallel()
 	r := newRig(t, sameUser())
 	g := r.activate(r.startGuest())
 	g.write(0, "first")

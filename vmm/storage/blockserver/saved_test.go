@@ -128,6 +128,7 @@ func (h *host) overwrite(offset int64, text string) {
 
 // The receiver saves under its filter of system calls, and both processes without the daemon's rights.
 func TestRepairSavesTheLosingVersion(t *testing.T) {
+	t.Parallel()
 	for _, resolution := range []logv1.Resolution{logv1.Resolution_RESOLUTION_KEEP_WRITER, logv1.Resolution_RESOLUTION_KEEP_MIRROR} {
 		t.Run(resolution.String(), func(t *testing.T) {
 			r := newRig(t, testUser())
@@ -158,6 +159,7 @@ func TestRepairSavesTheLosingVersion(t *testing.T) {
 
 // The receiver keeps running while its VM is stopped, and has the earlier label in its memory.
 func TestMirrorThatIsPutBackUnderItsReceiverCatchesUp(t *testing.T) {
+	t.Parallel()
 	r := newRig(t, testUser())
 	monday := map[string][]byte{}
 	for _, name := range []string{DiskFile, LabelFile} {
@@ -182,6 +184,7 @@ func TestMirrorThatIsPutBackUnderItsReceiverCatchesUp(t *testing.T) {
 
 // The error for a damaged key advises that.
 func TestReceiverFollowsANewKey(t *testing.T) {
+	t.Parallel()
 	r := newRig(t, testUser())
 	check(t, os.Remove(filepath.Join(r.mirror.dir, keyFile)))
 	check(t, CreateKey(vfs.OS, r.mirror.dir))

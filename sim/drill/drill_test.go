@@ -1,6 +1,7 @@
 package drill_test
 
 import (
+	"runtime/debug"
 	"strings"
 	"testing"
 	"time"
@@ -8,6 +9,11 @@ import (
 	"github.com/blixard/blixard/sim"
 	"github.com/blixard/blixard/sim/drill"
 )
+
+func TestMain(m *testing.M) {
+	debug.SetGCPercent(400) // a world is small, and makes much garbage
+	m.Run()
+}
 
 func TestEachDrillPassesInCalmWorld(t *testing.T) {
 	for _, name := range drill.Names() {

@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 	"reflect"
 	"regexp"
+	"runtime/debug"
 	"slices"
 	"strconv"
 	"strings"
@@ -20,6 +21,11 @@ import (
 	"github.com/blixard/blixard/sim/mutants/mutant"
 	"github.com/blixard/blixard/vmm/testtier"
 )
+
+func TestMain(m *testing.M) {
+	debug.SetGCPercent(400) // a world is small, and makes much garbage
+	m.Run()
+}
 
 // Each story and harder world passes without its bug, so a failure with the bug is caused by it.
 func TestStoriesPassWithoutTheirBugs(t *testing.T) {

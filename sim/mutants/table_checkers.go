@@ -273,7 +273,7 @@ var checkerBugs = []Mutant{
 	// status
 	{
 		Name: "LongestNotReported", What: "a host does not report the longest suspension of a VM",
-		Caught: []string{atRest}, Harder: inProfile("suspending"),
+		Caught: []string{atRest, survivesOutage}, Harder: inProfile("suspending"),
 	},
 	// templates
 	{

@@ -56,6 +56,7 @@ var guardedSyncs = []guardedSync{
 
 	{dir: "vmm/storage", function: "Volumes.install", code: "durable.Rename(", without: "os.Rename(", test: "TestVolumeSurvivesPowerCut"},
 	{dir: "vmm/storage", function: "Volumes.install", code: "durable.SyncTree(filepath.Join(tmp, name))", test: "TestOwnDiskSurvivesPowerCut"},
+	{dir: "vmm/storage", function: "Volumes.growFile", code: "f.Sync()", test: "TestGrownFileSurvivesPowerCut"},
 	{dir: "vmm/storage", function: "Snapshots.write", code: "durable.SyncTree(tmp)", test: "TestSnapshotSurvivesPowerCut"},
 	{dir: "vmm/storage", function: "Snapshots.commit", code: "durable.Rename(", without: "os.Rename(", test: "TestSnapshotSurvivesPowerCut"},
 	{dir: "vmm/storage", function: "Volumes.loadDisk", code: "durable.SyncFile(path)", test: "TestRestoredVolumeSurvivesPowerCut"},

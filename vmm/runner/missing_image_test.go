@@ -1,12 +1,15 @@
 package runner
 
 import (
+	"errors"
 	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm"
 )
 
 func TestImageThatVanishesFromTheDirectoryIsNotCreatedAgain(t *testing.T) {
@@ -40,5 +43,75 @@ func TestTakeOverRequiresEachImageOfTheFlake(t *testing.T) {
 				t.Errorf("the take-over of an empty directory has ended with %v", err)
 			}
 		})
+	}
+}
+
+func TestDamagedImageDoesNotBecomeABlankVolume(t *testing.T) {
+	for refusal, damage := range map[string]func(path string) error{
+		"the file is missing": os.Remove,
+		"smaller than it was": func(path string) error { return os.Truncate(path, 0) },
+	} {
+		t.Run(refusal, func(t *testing.T) {
+			t.Parallel()
+			r := newMarkingRunner(t, "", "var.img")
+			asPackage := flakeWith(nil)
+			listed := flakeWith(listedImage())
+			listed.Volumes[0].Directory = asPackage.Volumes[0].Volume
+			image := r.workFile("var.img")
+			r.wantMarks(asPackage, image, "1")
+
+			content, err := os.ReadFile(image)
+			if err := errors.Join(err, damage(image)); err != nil {
+				t.Fatal(err)
+			}
+			r.wantRefusal(listed, refusal)
+
+			if err := os.WriteFile(image, content, 0o600); err != nil {
+				t.Fatal(err)
+			}
+			r.wantMarks(listed, r.ownDisk("1-1", "var.img"), "13")
+
+			// The image has left the directory without a loss, so a user can give its volume up.
+			listed.Volumes[0].Volume.Uid = "9-9"
+			r.wantMarks(listed, r.h.volumes.DiskPath("9-9"), "4")
+		})
+	}
+}
+
+// A host to which a VM fails over has never seen its files, just as the first host.
+func TestSharedPathMustBeMountedAndHaveTheImage(t *testing.T) {
+	t.Parallel()
+	shared := t.TempDir()
+	image := filepath.Join(shared, "db.img")
+	r := newMarkingRunner(t, "", image)
+	r.cfg.SharedPaths = []string{shared}
+	r.reopenHost()
+	a := flakeWith(&blixardv1.MicrovmConfig{HostVolumes: []string{image}})
+	create := func(name string) {
+		if err := os.WriteFile(filepath.Join(shared, name), nil, 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+
+	create("left-below-the-mount-point")
+	r.wantRefusal(a, "may not be mounted")
+	create(".blixard-shared")
+	r.wantRefusal(a, "db.img is missing")
+	create("db.img")
+	r.wantMarks(a, image, "3")
+}
+
+func TestImageVMDoesNotShareABareMountPoint(t *testing.T) {
+	t.Parallel()
+	shared := t.TempDir()
+	b := newBench(t, func(c *Config) { c.SharedPaths = []string{shared} })
+	spec := &blixardv1.VMSpec{
+		Source: &blixardv1.VMSpec_Boot{Boot: &blixardv1.BootImage{}},
+		Shares: []*blixardv1.Share{{Tag: "data", Source: shared}},
+	}
+
+	err := b.h.newVM("1-1").claimDisks(vmm.Action{Assignment: &logv1.Assignment{Spec: spec}}, &record{})
+	if err == nil || !strings.Contains(err.Error(), "may not be mounted") {
+		t.Errorf("the check has ended with %v", err)
 	}
 }

@@ -60,6 +60,19 @@ func TestVolumeSurvivesPowerCut(t *testing.T) {
 	wantFileMiB(t, volumes.DiskPath(order.Uid), 16)
 }
 
+// The record of a new size also syncs the file, but a volume that has had copies gets no such record.
+func TestGrownFileSurvivesPowerCut(t *testing.T) {
+	disk := testtier.NewDisk(t)
+	order := volumeOrder("1-1", 8, rawFormat)
+	volumes := newVolumeFixture(t, disk.Dir)
+	volumes.SetOrders(orderList(order), 1)
+
+	mustSucceed(t, volumes.growFile(order.Uid, 16<<20))
+	powerCycle(disk)
+
+	wantFileMiB(t, volumes.DiskPath(order.Uid), 16)
+}
+
 func TestOwnDiskSurvivesPowerCut(t *testing.T) {
 	disk := testtier.NewDisk(t)
 	order := ownOrder(rawFormat, 5)

@@ -126,6 +126,9 @@ func TestSmallVolumesWarnOfTheirFileSystem(t *testing.T) {
 
 	c.want("volume create small --size 16 --node n1", `\Asmall\n\z`)
 	c.want("volume grow small --size 256 --no-wait", "keeps its small journal")
+
+	c.want("volume create stepwise --size 64 --node n1")
+	c.want("volume grow stepwise --size 256 --no-wait", "keeps its small journal")
 }
 
 func TestCreateVolumeAcceptsExistingOne(t *testing.T) {

@@ -5,6 +5,7 @@ import (
 	"os"
 	"regexp"
 	"strconv"
+	"strings"
 	"testing"
 
 	v1 "github.com/google/go-containerregistry/pkg/v1"
@@ -90,7 +91,45 @@ func TestGuestGrowsButNeverFormatsVolume(t *testing.T) {
 	c.expectOutput(`Size\s+(2\.9|3\.0)G`, "run", "--rm", "-v", "data:/data", image, "df", "-h", "--output=size", "/data/file")
 
 	zeroBeginning(file)
-	advice := []string{"blixard volume verify data", "blixard backup restore data"}
+	advice := []string{"next:    if the disk has copies, run 'blixard volume verify data", "blixard backup restore data"}
 	c.Fails(abi.ExitFailed, advice, "run", "--rm", "-v", "data:/data:ro", image, "true")
 	c.Fails(1, advice, "volume", "export", "data", t.TempDir()+"/data.tar")
+}
+
+func TestJournalIsReplayedOnlyIfTheMountWillSucceed(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
+	t.Parallel()
+	image := startRegistry(t).Add("idle", idleImage(v1.Config{}))
+	c := upForImages(t, 1)
+	c.Must("volume", "create", "data", "--size", "4GiB")
+	c.Must("run", "-d", "--name", "db", "--memory", "160m", "--size", "32m", "-v", "data:/data", image)
+	c.Must("exec", "db", "sh", "-c", "echo volume >/data/file; echo layer >/file; sync")
+	c.Must("stop", "-t", "1", "db")
+	volume := c.Node(1).findVolumeFiles("")[0]
+	layer := c.Node(1).findVolumeFiles("writable-layer")[0]
+	debugfs := func(file, commands string) {
+		script := t.TempDir() + "/commands"
+		putFile(t, script, commands)
+		orPanic(runTool("debugfs", "-w", "-f", script, file))
+	}
+
+	// Both disks are intact. The 47 MiB in the volume's journal are for free blocks, and exceed the memory of a trial.
+	debugfs(layer, "feature needs_recovery\n")
+	debugfs(volume, "journal_open\njournal_write -b 100000-112000 /dev/zero\njournal_close\n")
+	if !strings.Contains(orPanic(runTool("dumpe2fs", "-h", volume)), "needs_recovery") {
+		t.Fatal("debugfs has not filled the journal")
+	}
+	c.Must("start", "db")
+	c.expectOutput("volume\nlayer\n", "exec", "db", "cat", "/data/file", "/file")
+	c.Must("stop", "-t", "1", "db")
+
+	debugfs(layer, "zap_block -f / 0\nfeature needs_recovery\n")
+	before := digestOfFile(layer)
+	result := c.Run("start", "db")
+	if digestOfFile(layer) != before {
+		t.Error("the start has written to the damaged disk")
+	}
+	if !strings.Contains(result.err, "next:    if the disk has copies") {
+		t.Errorf("the start lacks its remedy: %v", result)
+	}
 }

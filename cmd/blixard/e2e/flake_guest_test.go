@@ -127,5 +127,6 @@ func TestFlakeVMWaitsForSharedPathThatIsNotMounted(t *testing.T) {
 	c.AwaitOutput("may not be mounted", "vm", "get", "web")
 
 	putFile(t, filepath.Join(share, "data"), "mounted")
+	putFile(t, filepath.Join(mountPoint, ".blixard-shared"), "")
 	c.Await("web", bootTimeout, "gets its share", messageHas("the share is served"))
 }

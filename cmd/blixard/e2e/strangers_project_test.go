@@ -89,6 +89,5 @@ func TestFirstCommandAllowsNothingOnTheHost(t *testing.T) {
 
 	m.env = append(m.env, variable)
 	m.Must("node", "restart")
-	m.AwaitOutput("HYPERVISOR_PROCESS", "node", "list", "-o", "json") // a heartbeat brings the new settings
 	m.Must("deploy", "--yes", dir)
 }

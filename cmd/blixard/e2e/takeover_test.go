@@ -80,13 +80,8 @@ func TestTakeOverOfVMWithOnlyShares(t *testing.T) {
 	// A rebuild of the host can bring the service back.
 	c.Must("vm", "stop", "db")
 	c.put("n2/microvm@db.service", "ActiveState=active\n")
-	c.Must("vm", "start", "db", "--no-wait")
-	c.Eventually(time.Minute, "the start is refused", func() error {
-		if vm, _ := c.VM("db"); !strings.Contains(vm.GetStatus().GetMessage(), "microvm@db.service is active") {
-			return fmt.Errorf("the status is %v", vm.GetStatus())
-		}
-		return nil
-	})
+	refusal := []string{"microvm@db.service is active", "next:    stop it with 'systemctl stop"}
+	c.Fails(failure.ExitError, refusal, "vm", "start", "db")
 }
 
 func TestTakeOverOfVMWithoutState(t *testing.T) {

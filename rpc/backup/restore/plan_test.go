@@ -209,6 +209,33 @@ func TestMemberDoesNotGetTheBackupOfANamesake(t *testing.T) {
 
 	wantNote(t, s.wantPlan(`name: "shop"`, "shop-web@2"), "shop-db has no backup")
 	s.wantRefusal(`name: "shop" isolated: true`, "shop-db has no backup")
+
+	s.do(`delete_vm { name: "shop-db" }`)
+	wantNote(t, s.wantPlan(`name: "shop"`, "shop-web@2"), "shop-db has no backup")
+}
+
+func TestMemberGetsItsOwnBackupDespiteANewerNamesake(t *testing.T) {
+	s := newSite(t)
+	s.addVM("shop-db", withDisk)
+	s.backUp("shop-db")
+	s.do(`delete_vm { name: "shop-db" }`)
+	s.do(`create_vm { name: "shop-db" stopped: true spec { %s } }`, withDisk) // in no project
+	s.backUp("shop-db")
+	s.do(`delete_vm { name: "shop-db" }`)
+
+	s.wantPlan(`name: "shop"`, "shop-db@1")
+}
+
+func TestRestoreOnFewerHostsRecordsTheCopiesForLaterDeploys(t *testing.T) {
+	s := newSite(t)
+	s.addVM("shop-db", withDisk)
+	s.backUp("shop-db").Vm.Spec.Copies = 3
+
+	op := s.wantPlan(`name: "shop"`, "shop-db@1").vms[0].op
+	deployRecord := op.Tags.Annotations[vmspec.RecordAnnotation]
+	if op.Generation.Spec.Copies != 2 || !strings.Contains(deployRecord, `"deferredCopies":3`) {
+		t.Errorf("the VM gets %d copies, and the record %s", op.Generation.Spec.Copies, deployRecord)
+	}
 }
 
 func TestCheckFailsIfAVolumeLacksItsBackup(t *testing.T) {

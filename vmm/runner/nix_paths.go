@@ -214,7 +214,24 @@ func (v *vm) recordRunnerPaths(policy sizePolicy) error {
 	if maps.Equal(seen, before) {
 		return nil
 	}
+	return v.writeSeenPaths(seen)
+}
 
+// forgetSeenPath removes an image that has become a volume from the list.
+func (v *vm) forgetSeenPath(path string) error {
+	seen, err := v.readSeenPaths()
+	if err != nil {
+		return err
+	}
+	if _, wasSeen := seen[path]; !wasSeen {
+		return nil
+	}
+
+	delete(seen, path)
+	return v.writeSeenPaths(seen)
+}
+
+func (v *vm) writeSeenPaths(seen map[string]int64) error {
 	content, err := json.Marshal(seen)
 	if err != nil {
 		return err

@@ -109,10 +109,11 @@ func (v *vm) createWorkVolume(ctx context.Context, assignment *logv1.Assignment,
 	}
 
 	dir := v.h.volumes.DiskPath(mount.Directory.GetUid())
+	image := filepath.Join(dir, mount.Disk)
 	isNew := v.h.volumes.IsNew(mount.Volume)
 	switch {
 	case !isNew && mount.Directory != nil: // a crash may have left the old name of the image
-		return v.h.volumes.RemoveLink(mount.Volume.Uid, filepath.Join(dir, mount.Disk))
+		return errors.Join(v.h.volumes.RemoveLink(mount.Volume.Uid, image), v.forgetSeenPath(image))
 	case !isNew:
 		return nil
 	case mount.Volume.TakeOver != "":
@@ -128,7 +129,13 @@ func (v *vm) createWorkVolume(ctx context.Context, assignment *logv1.Assignment,
 		return fmt.Errorf("the VM's earlier directory may contain this image, and is not on this host: "+
 			"to start with an empty image, run 'blixard volume delete %s', and restart the VM", mount.Directory.Name)
 	}
-	return v.createImageFrom(ctx, assignment, mount, dir)
+	if err := v.checkRunnerPaths([]runnerPath{{Path: image, IsReplaceable: true}}); err != nil {
+		return err
+	}
+	if err := v.createImageFrom(ctx, assignment, mount, dir); err != nil {
+		return err
+	}
+	return v.forgetSeenPath(image)
 }
 
 func checkImageName(name string) error {

@@ -59,6 +59,9 @@ func (v *vm) claimDisks(action vmm.Action, rec *record) error {
 	}
 
 	if action.Assignment.Spec.GetBoot() != nil {
+		if err := v.h.checkSharedSources(action.Assignment.Spec.Shares); err != nil {
+			return err
+		}
 		return v.claimReadOnlyDisks(action.Assignment.Spec, rec)
 	}
 	return v.claimRunnerPaths(action, rec)

@@ -126,7 +126,7 @@ func checkLinksBelow(dir string, paths []runnerPath) error {
 }
 
 // checkRunnerPaths returns an error if a path that the host has seen is missing, or smaller than it was,
-// or if the file system of a path is not mounted.
+// or if a shared path lacks it.
 func (v *vm) checkRunnerPaths(paths []runnerPath) error {
 	if len(paths) == 0 {
 		return nil
@@ -138,7 +138,7 @@ func (v *vm) checkRunnerPaths(paths []runnerPath) error {
 
 	missing := &missingDisks{}
 	for _, path := range paths {
-		err := v.checkSharedPathIsMounted(path.Path)
+		err := v.h.checkSharedPath(path.Path)
 		if size, wasSeen := seen[path.Path]; wasSeen && err == nil {
 			err = v.checkSeenPath(path, size)
 		}
@@ -147,20 +147,6 @@ func (v *vm) checkRunnerPaths(paths []runnerPath) error {
 		}
 	}
 	return missing.orNil()
-}
-
-// checkSharedPathIsMounted returns an error if a path is in a shared path without any entry. After a failover, this host
-// has not seen the VM's files, so a start would create empty ones, which the mount would later hide.
-func (v *vm) checkSharedPathIsMounted(path string) error {
-	for _, shared := range v.h.cfg.SharedPaths {
-		if !bootspec.Within(path, []string{shared}) {
-			continue
-		}
-		if entries, _ := os.ReadDir(shared); len(entries) == 0 {
-			return fmt.Errorf("the shared path %s is empty or unreadable, so it may not be mounted; mount it, or create any file in it if it is new", shared)
-		}
-	}
-	return nil
 }
 
 // checkSeenPath returns the loss of a path that had size bytes, with its remedy.

@@ -48,7 +48,7 @@ func fulfilsAlone(vm *logv1.VM, condition blixardv1.VMCondition, revision uint64
 	case blixardv1.VMCondition_VM_CONDITION_COPIED: // the caller also checks IsCopyingVM, which needs the volumes
 		return true, nil
 	case blixardv1.VMCondition_VM_CONDITION_STARTED:
-		return w.hasStarted()
+		return w.hasStartedUnlessRefused()
 	case blixardv1.VMCondition_VM_CONDITION_BOOTED:
 		return w.hasBooted()
 	case blixardv1.VMCondition_VM_CONDITION_RUNNING:
@@ -158,6 +158,21 @@ func (w waitedVM) hasStarted() (bool, *logv1.Error) {
 		return w.Paused, nil
 	}
 	return w.inPhase(logv1.Phase_PHASE_RUNNING), nil
+}
+
+// hasStartedUnlessRefused is hasStarted, but ends the wait if the host keeps refusing the start. The first failures
+// don't end it, because their cause may pass, or the cluster may try another host.
+func (w waitedVM) hasStartedUnlessRefused() (bool, *logv1.Error) {
+	if started, err := w.hasStarted(); started || err != nil {
+		return started, err
+	}
+
+	keepsFailing := w.isObserved() && w.inPhase(logv1.Phase_PHASE_FAILED) && w.Status.Failures >= record.CrashLoops
+	isRefused := slices.Contains([]vocab.VMReason{vocab.StartFailed, vocab.DiskMissing, vocab.PortTaken}, vocab.ReasonOf(w.Status))
+	if keepsFailing && isRefused {
+		return w.failWaitBecause("does not start", w.Status.Message, "the host tries again; 'blixard vm stop VMNAME' gives up")
+	}
+	return false, nil
 }
 
 // failRestore ends the wait for a VM that has failed to start from a snapshot.

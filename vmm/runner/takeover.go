@@ -16,6 +16,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/bootspec"
 	"github.com/blixard/blixard/vmm/durable"
+	"github.com/blixard/blixard/vmm/guest/abi"
 	"github.com/blixard/blixard/vmm/nix"
 	"github.com/blixard/blixard/vmm/runner/isolate"
 	"github.com/blixard/blixard/vmm/storage"
@@ -253,7 +254,7 @@ func checkOriginalIsOff(ctx context.Context, dir string) error {
 
 	// A user can start the runner without its service, and a VM without images locks no file.
 	if pid := findHypervisorIn(dir); pid != "" {
-		return fmt.Errorf("the process %s is a hypervisor in %s, so the VM would run twice; shut down its guest", pid, dir)
+		return abi.WithRemedy(fmt.Errorf("the process %s is a hypervisor in %s, so the VM would run twice", pid, dir), "shut down its guest")
 	}
 	return nil
 }
@@ -299,14 +300,15 @@ func checkServiceIsOff(ctx context.Context, service string) error {
 	}
 
 	if state := property["ActiveState"]; state != "inactive" && state != "failed" {
-		return fmt.Errorf("the service %[1]s is %[2]s, so the VM would run twice; stop it with 'systemctl stop %[1]s'", service, state)
+		return abi.WithRemedy(fmt.Errorf("the service %s is %s, so the VM would run twice", service, state),
+			"stop it with 'systemctl stop "+service+"'")
 	}
 
 	isEnabled := strings.HasPrefix(property["UnitFileState"], "enabled")
 	isWanted := property["WantedBy"] != "" || property["RequiredBy"] != "" // NixOS enables it by Wants=
 	if isEnabled || isWanted {
-		return fmt.Errorf("the service %s is enabled, so the VM would run twice after a reboot; "+
-			"set autostart = false in microvm.vms, or remove the VM from microvm.autostart", service)
+		return abi.WithRemedy(fmt.Errorf("the service %s is enabled, so the VM would run twice after a reboot", service),
+			"set autostart = false in microvm.vms, or remove the VM from microvm.autostart")
 	}
 	return nil
 }

@@ -58,15 +58,16 @@ func fillsDisk(disk *os.File) bool {
 // errUnmountable means that the kernel has rejected the content of a disk.
 var errUnmountable = errors.New("the disk is damaged or has no ext4 file system")
 
-var errTooSmall = fmt.Errorf("a volume of less than %d MiB gets no file system: create a larger one", abi.MinFormattedBytes>>20)
+var errTooSmall = abi.WithRemedy(fmt.Errorf("a volume of less than %d MiB gets no file system", abi.MinFormattedBytes>>20), "create a larger one")
 
 // withWayBack adds the remedies to errUnmountable. subject is the volume or the VM whose backups have the disk.
 func withWayBack(err error, volume, subject string) error {
 	if !errors.Is(err, errUnmountable) {
 		return err
 	}
-	return fmt.Errorf("%w; if it has copies, run 'blixard volume verify %s', and replace this copy, the writer's, with "+
-		"'blixard volume repair %s --from HOST', where HOST has a mirror; otherwise run 'blixard backup restore %s'", err, volume, volume, subject)
+	remedy := fmt.Sprintf("if the disk has copies, run 'blixard volume verify %s', and replace this copy, the writer's, with "+
+		"'blixard volume repair %s --from HOST', where HOST has a mirror; otherwise run 'blixard backup restore %s'", volume, volume, subject)
+	return abi.WithRemedy(err, remedy)
 }
 
 // mountExt4 mounts a disk for writing, and grows its file system to the size of the disk.

@@ -48,3 +48,11 @@ func TestPrintErrorShowsCauseAdviceAndRequest(t *testing.T) {
 		t.Errorf("exit code %d:\n%s", code, &out)
 	}
 }
+
+func TestPrintErrorMovesTheRemedyOfAFailedStartToNext(t *testing.T) {
+	var out strings.Builder
+	(&Terminal{Err: &out}).PrintError(&failure.Failure{What: "a", Why: "b; next: c", Next: "d"}, "")
+	if want := "blixard: a\n  why:     b\n  next:    c; d\n"; out.String() != want {
+		t.Errorf("the error is:\n%s", &out)
+	}
+}

@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/vmm/guest/abi"
 )
 
 // Format is a value of -o.
@@ -120,9 +121,17 @@ func (t *Terminal) PrintError(err error, requestID string) int {
 	}
 
 	f := failure.AsFailure(err)
+
+	// The remedy of a host or a guest is more specific than the advice of the command.
+	why, next := abi.CutRemedy(f.Why)
+	if next != "" && f.Next != "" {
+		next += "; "
+	}
+	next += f.Next
+
 	fmt.Fprintf(t.Err, "blixard: %s\n", f.What)
-	t.printDetail("why:", f.Why)
-	t.printDetail("next:", f.Next)
+	t.printDetail("why:", why)
+	t.printDetail("next:", next)
 	t.printDetail("request:", cmp.Or(failure.RequestID(err), requestID))
 	return f.Code
 }

@@ -7,6 +7,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"strings"
 
 	"golang.org/x/sys/unix"
 
@@ -108,8 +109,7 @@ func mountExt4(device, dir string) error {
 func mountAfterTrial(disk *os.File, dir, options string) error {
 	device := disk.Name()
 	if !isClean(device) {
-		// Directories may be inconsistent until the journal is replayed, so this first trial reads none.
-		if err := whileProtected(disk, func() error { return mountBriefly(device, dir, "noload") }); err != nil {
+		if err := whileProtected(disk, func() error { return tryReplay(device, dir) }); err != nil {
 			return err
 		}
 		if err := mountBriefly(device, dir, ""); err != nil { // replays the journal
@@ -121,6 +121,40 @@ func mountAfterTrial(disk *os.File, dir, options string) error {
 		return err
 	}
 	return asUnmountable(mountAt(device, dir, "ext4", unix.MS_REMOUNT, options))
+}
+
+// tryReplay replays the journal of a disk in memory, and returns an error unless the result can be mounted. The real
+// replay writes to all copies, and the damage that fails the mount may be in what it writes.
+func tryReplay(device, dir string) error {
+	// Directories may be inconsistent until the journal is replayed, so this weaker trial reads none.
+	tryWithoutJournal := func() error { return mountBriefly(device, dir, "noload") }
+
+	if isOverlay := strings.HasPrefix(device, overlayPrefix); isOverlay { // its writes reach no copy
+		return nil
+	}
+
+	// A journal can be larger than the guest's memory, and its replay also fills the page cache.
+	var system unix.Sysinfo_t
+	if err := unix.Sysinfo(&system); err != nil {
+		return os.NewSyscallError("sysinfo", err)
+	}
+	overlay, err := overlayInMemory(device, int64(system.Freeram)*int64(system.Unit)/4)
+	if err != nil { // a user's kernel may lack the device mapper
+		return tryWithoutJournal()
+	}
+
+	result := mountReadOnly(overlay.device, dir)
+	if result == nil {
+		result = unix.Unmount(dir, 0)
+	}
+	isConclusive := result == nil || (errors.Is(result, errUnmountable) && !overlay.hasOverflowed())
+	if err := overlay.remove(); err != nil {
+		return err
+	}
+	if !isConclusive {
+		return tryWithoutJournal()
+	}
+	return result
 }
 
 // whileProtected calls do while a disk is write-protected.
@@ -135,7 +169,7 @@ func whileProtected(disk *os.File, do func() error) error {
 	return result
 }
 
-// mountReadOnly mounts a clean file system, unless its root directory is damaged.
+// mountReadOnly mounts a file system read-only, unless its root directory is damaged.
 func mountReadOnly(device, dir string) error {
 	if err := mountAt(device, dir, "ext4", unix.MS_RDONLY, ""); err != nil {
 		return asUnmountable(err)

@@ -31,7 +31,7 @@ func TestFailedMountWritesNothing(t *testing.T) {
 	for _, c := range []struct {
 		name, damage string
 		isMountable  bool
-		isReplayed   bool // the journal has writes that the guest made before its crash
+		isReplayed   bool // only a guest has the modules for a replay in memory
 	}{
 		{name: "intact", damage: "true", isMountable: true},
 		{name: "intact after a crash", damage: crash, isMountable: true},

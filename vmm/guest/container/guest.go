@@ -35,6 +35,8 @@ type Guest struct {
 	sources        map[string]error  // the result of each mount, by Mount.sourceDir
 	members        map[string]*member
 	restoreReserve func()
+
+	hasOfferedModules bool
 }
 
 // member is what one container keeps between its starts.
@@ -71,12 +73,7 @@ func NewGuest(config *Config, params boot.Params, devices map[string]string, war
 		g.members[c.Name] = &member{root: root, err: err}
 	}
 
-	// The disks appear together, and the others have been found.
-	if device, ok := g.devices[modulesDisk]; ok {
-		if err := offerModules(device); err != nil {
-			warn("", err)
-		}
-	}
+	g.offerModulesOnce() // the disks appear together, and the others have been found
 
 	for _, c := range config.Containers {
 		m := g.members[c.Name]
@@ -88,6 +85,19 @@ func NewGuest(config *Config, params boot.Params, devices map[string]string, war
 		}
 	}
 	return g, nil
+}
+
+// offerModulesOnce makes the kernel's modules available, if their disk has appeared.
+func (g *Guest) offerModulesOnce() {
+	device, hasAppeared := g.devices[modulesDisk]
+	if !hasAppeared || g.hasOfferedModules {
+		return
+	}
+
+	g.hasOfferedModules = true
+	if err := offerModules(device); err != nil {
+		g.warn("", err)
+	}
 }
 
 // nextID returns a number for the name of a directory.

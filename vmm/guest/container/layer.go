@@ -32,6 +32,7 @@ func (g *Guest) mountLayerDisk() error {
 	if err != nil {
 		return err
 	}
+	g.offerModulesOnce() // for the trial after a crash
 	if err := mountExt4(device, layerDir); err != nil {
 		return withWayBack(err, g.config.VM+"/"+writableLayerDisk, g.config.VM)
 	}

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math"
 	"os"
 	"path/filepath"
 	"slices"
@@ -33,10 +34,11 @@ func mountVolume(device, dir string, uses []use) error {
 			return err
 		}
 
-		device, err = overlayInMemory(device)
+		overlay, err := overlayInMemory(device, math.MaxInt64)
 		if err != nil {
 			return fmt.Errorf("the volume is new or was not unmounted, and needs a temporary overlay: %w", err)
 		}
+		device = overlay.device
 	}
 
 	if err := mountExt4(device, dir); err != nil {
@@ -173,28 +175,63 @@ func copyContent(from, to string) error {
 	return archive.Unpack(packed, to, exactCopy)
 }
 
-// overlayInMemory returns a device with the content of a read-only one, whose changes stay in memory.
+// memoryOverlay is a device with the content of origin, whose changes stay in memory, on the loop device changes.
 // See Documentation/admin-guide/device-mapper/snapshot.rst of Linux.
-func overlayInMemory(device string) (string, error) {
+type memoryOverlay struct{ device, origin, changes string }
+
+// overlayPrefix begins the name of each such device.
+const overlayPrefix = "/dev/dm-"
+
+// overlayInMemory returns an overlay of a device that takes at most maxBytes of changes.
+func overlayInMemory(origin string, maxBytes int64) (*memoryOverlay, error) {
 	if err := modprobe.Load(ModulesDir, "loop", "dm-snapshot"); err != nil {
-		return "", err
+		return nil, err
 	}
 
-	disk, err := os.Open(device)
+	disk, err := os.Open(origin)
 	if err != nil {
-		return "", err
+		return nil, err
 	}
 	defer disk.Close()
 	size, err := disk.Seek(0, io.SeekEnd)
 	if err != nil {
-		return "", err
+		return nil, err
 	}
 
-	changes, err := createMemoryDisk(size)
+	changes, err := createMemoryDisk(min(size, maxBytes))
 	if err != nil {
-		return "", fmt.Errorf("create a loop device: %w", err)
+		return nil, fmt.Errorf("create a loop device: %w", err)
 	}
-	return createSnapshotDevice(device, changes, size)
+	device, err := createSnapshotDevice(origin, changes, size)
+	if err != nil {
+		return nil, err
+	}
+	return &memoryOverlay{device: device, origin: origin, changes: changes}, nil
+}
+
+// hasOverflowed reports whether an unmounted overlay has got too many changes. The kernel then fails each read.
+func (o *memoryOverlay) hasOverflowed() bool {
+	disk, err := os.Open(o.device)
+	if err != nil {
+		return true
+	}
+	defer disk.Close()
+	_, err = disk.Read(make([]byte, 1))
+	return err != nil
+}
+
+// remove releases the origin and the memory of an unmounted overlay.
+func (o *memoryOverlay) remove() error {
+	if _, err := newMapperRequest(o.origin).send(unix.DM_DEV_REMOVE); err != nil {
+		return fmt.Errorf("remove the snapshot device: %w", err)
+	}
+
+	loop, err := os.Open(o.changes)
+	if err != nil {
+		return err
+	}
+	defer loop.Close()
+	return os.NewSyscallError("LOOP_CLR_FD", unix.IoctlSetInt(int(loop.Fd()), unix.LOOP_CLR_FD, 0))
 }
 
 // mapperRequest is the argument of the device mapper's ioctls, with a table of one target.
@@ -204,35 +241,49 @@ type mapperRequest struct {
 	table  [64]byte
 }
 
-// createSnapshotDevice returns a device with the content of origin, which has size bytes. Writes go to the device changes.
-func createSnapshotDevice(origin, changes string, size int64) (string, error) {
-	const sectorSize = 512
-
-	control, err := os.Open("/dev/mapper/control")
-	if err != nil {
-		return "", err
-	}
-	defer control.Close()
-
+// newMapperRequest returns a request about the snapshot device of origin.
+func newMapperRequest(origin string) mapperRequest {
 	var request mapperRequest
 	request.Version[0] = unix.DM_VERSION_MAJOR
 	request.Data_size = uint32(unsafe.Sizeof(request))
 	request.Data_start = unix.SizeofDmIoctl
+	copy(request.Name[:], "blixard-"+filepath.Base(origin))
+	return request
+}
+
+// send runs some commands with the request, and returns the last reply.
+func (r mapperRequest) send(commands ...uintptr) (reply mapperRequest, _ error) {
+	control, err := os.Open("/dev/mapper/control")
+	if err != nil {
+		return reply, err
+	}
+	defer control.Close()
+
+	for _, command := range commands {
+		reply = r // the kernel overwrites its argument
+		if err := ioctl(control, command, &reply); err != nil {
+			return reply, err
+		}
+	}
+	return reply, nil
+}
+
+// createSnapshotDevice returns a device with the content of origin, which has size bytes. Writes go to the device changes.
+func createSnapshotDevice(origin, changes string, size int64) (string, error) {
+	const sectorSize = 512
+
+	request := newMapperRequest(origin)
 	request.Target_count = 1
 	request.target.Length = uint64(size) / sectorSize
-	copy(request.Name[:], "blixard-"+filepath.Base(origin))
 	copy(request.target.Target_type[:], "snapshot")
 	copy(request.table[:], origin+" "+changes+" N 8") // not persistent, in pieces of 8 sectors
 
 	// Without a flag, DM_DEV_SUSPEND resumes the device.
-	var reply mapperRequest
-	for _, command := range []uintptr{unix.DM_DEV_CREATE, unix.DM_TABLE_LOAD, unix.DM_DEV_SUSPEND} {
-		reply = request // the kernel overwrites its argument
-		if err := ioctl(control, command, &reply); err != nil {
-			return "", fmt.Errorf("create a snapshot device: %w", err)
-		}
+	reply, err := request.send(unix.DM_DEV_CREATE, unix.DM_TABLE_LOAD, unix.DM_DEV_SUSPEND)
+	if err != nil {
+		return "", fmt.Errorf("create a snapshot device: %w", err)
 	}
-	return fmt.Sprint("/dev/dm-", unix.Minor(reply.Dev)), nil
+	return fmt.Sprint(overlayPrefix, unix.Minor(reply.Dev)), nil
 }
 
 // createMemoryDisk returns a device that uses memory only for what is written to it.

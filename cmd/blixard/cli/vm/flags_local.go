@@ -188,6 +188,9 @@ func (m localMount) addVolume(s *session.Session, d *draft.VM, disk, why string)
 	case err == nil:
 		outcome = fmt.Sprintf("The volume %s has the files from an earlier run, without your later edits; 'blixard volume delete %[1]s' discards them.", name)
 	case connect.CodeOf(err) == connect.CodeNotFound:
+		if err := m.warnOfOtherVolumes(s); err != nil {
+			return err
+		}
 		usage, err := draft.MeasureDirectory(s.Terminal, m.source)
 		if err != nil {
 			return fmt.Errorf("measure %s: %w", m.source, err)
@@ -209,13 +212,34 @@ func (m localMount) addVolume(s *session.Session, d *draft.VM, disk, why string)
 	return nil
 }
 
+// warnOfOtherVolumes names the volumes that clients with other host names have got for the same path. Only the user can
+// tell a renamed machine, whose data are in such a volume, from another machine with unrelated files.
+func (m localMount) warnOfOtherVolumes(s *session.Session) error {
+	const stale = false
+	all, err := s.ListVolumes(stale)
+	if err != nil {
+		return err
+	}
+
+	for _, volume := range all.Volumes {
+		if strings.HasPrefix(volume.Name, m.volumePrefix()) {
+			fmt.Fprintf(s.Err, "Warning: the volume %s is from the same path on a client with another host name, and may have newer data. "+
+				"To continue with those, use '-v %[1]s:%[2]s' instead.\n", volume.Name, m.target)
+		}
+	}
+	return nil
+}
+
 var notAlphanumeric = regexp.MustCompile(`[^a-z0-9]+`)
 
-// volumeName returns local-BASE-HASH. Each run with the same directory on the same machine gets the same name.
+// volumeName returns local-BASE-PATH-MACHINE, with hashes of the path and of this machine's host name.
 func (m localMount) volumeName() string {
 	machine, _ := os.Hostname() // without it, the path alone decides
-	hash := sha256.Sum256([]byte(machine + ":" + m.source))
+	return fmt.Sprintf("%s%.4x", m.volumePrefix(), sha256.Sum256([]byte(machine)))
+}
 
-	base := strings.ToLower(filepath.Base(m.source))
-	return fmt.Sprintf("local-%.30s-%.6x", notAlphanumeric.ReplaceAllString(base, ""), hash)
+// volumePrefix returns the part of volumeName that is the same on all machines.
+func (m localMount) volumePrefix() string {
+	base := notAlphanumeric.ReplaceAllString(strings.ToLower(filepath.Base(m.source)), "")
+	return fmt.Sprintf("local-%.20s-%.6x-", base, sha256.Sum256([]byte(m.source)))
 }

@@ -297,7 +297,8 @@ func (p *plan) copiesFor(saved uint32) uint32 {
 
 	hosts := uint32(max(p.state.HostCount(), 1))
 	if saved > hosts {
-		p.note("Data that had %d copies get %d, one for each host of the cluster.", saved, hosts)
+		p.note("Data that had %d copies get %d, one for each host of the cluster. When more hosts have joined, "+
+			"deploy the project again, or use --copies of 'blixard vm update' or 'blixard volume update'.", saved, hosts)
 	}
 	return min(saved, hosts)
 }

@@ -568,7 +568,8 @@ func (p *Plan) compare(c *Change) {
 	c.Update = c.Build || c.NewImage || !vmspec.SameGeneration(vm.Spec, c.Spec)
 	c.Pending = c.record.Pending != 0
 	c.Down = isDown(vm) && !p.Options.NoBootCheck
-	c.Retag = len(c.tagMask()) > 0 || vm.Project != p.Project.Name
+	changesOnlyRecord := !c.Update && c.record.DeferredCopies != deferredCopiesOf(vm)
+	c.Retag = len(c.tagMask()) > 0 || vm.Project != p.Project.Name || changesOnlyRecord
 	c.Restart = c.needsRestart() || c.wakes
 }
 

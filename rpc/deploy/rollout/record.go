@@ -48,6 +48,8 @@ type Record struct {
 	OneOff bool `json:"oneOff,omitzero"`
 	// TakeOver is NODE:DIRECTORY, if the VM was created with the files of a VM of microvm.nix.
 	TakeOver string `json:"takeOver,omitzero"`
+	// DeferredCopies is the number of copies that the VM had before a live share or a restore on fewer hosts, or 0.
+	DeferredCopies uint32 `json:"deferredCopies,omitzero"`
 	// Pending is the generation that no deploy has accepted yet, or 0. A user's later change ends that state.
 	Pending uint32 `json:"pending,omitzero"`
 	// With Pending: the release before this one, and the units that had failed then.
@@ -119,7 +121,19 @@ func AfterRestore(saved, present map[string]string) map[string]string {
 		newest = other
 	}
 	record.Release = Release{Owner: newest.Owner, Number: newest.Number}
+	record.DeferredCopies = max(record.DeferredCopies, RecordOf(present).DeferredCopies)
 	return record.annotate(saved)
+}
+
+// DeferCopies returns the annotations with which later deploys return a VM to a number of copies.
+func DeferCopies(annotations map[string]string, copies uint32) map[string]string {
+	if _, isDeployed := annotations[vmspec.RecordAnnotation]; !isDeployed {
+		return annotations
+	}
+
+	record := RecordOf(annotations)
+	record.DeferredCopies = max(record.DeferredCopies, copies)
+	return record.annotate(annotations)
 }
 
 // IsMember reports whether a deploy of a project has created a VM, or the VM of a container. Another VM may have

@@ -242,6 +242,7 @@ func (r *Rollout) isUpFromEarlierDeploy(c *Change) bool {
 func (c *Change) priorRecord() Record {
 	prior := c.record.accepted()
 	prior.Release = c.record.Prior
+	prior.DeferredCopies = deferredCopiesOf(c.Before)
 	return prior
 }
 

@@ -27,6 +27,48 @@ func (p *Plan) countHosts(labels map[string]string) int {
 
 // setSurvival sets copies and on_host_loss where the source has none. Only container images get them without Options.Copies.
 func (p *Plan) setSurvival(c *Change) {
+	p.chooseSurvival(c)
+	c.record.DeferredCopies = p.settleCopies(c)
+}
+
+// settleCopies lowers the copies of a VM for a live share, or raises them again. It returns the number that remains
+// deferred, or 0. Without that number, later deploys would take the lower one for the user's choice.
+func (p *Plan) settleCopies(c *Change) (deferred uint32) {
+	spec := c.Spec
+	if c.group.Spec.Copies != 0 {
+		return 0
+	}
+
+	deferred = deferredCopiesOf(c.Before)
+	for _, former := range c.group.formerVMs() {
+		deferred = max(deferred, deferredCopiesOf(former.Before))
+	}
+
+	present := max(c.Before.GetSpec().GetCopies(), c.Before.GetEffectiveSpec().GetCopies())
+	hasLiveShare := slices.ContainsFunc(flatten(spec).Shares, func(share *blixardv1.Share) bool { return share.User != "" })
+	if hasLiveShare && present > 1 {
+		deferred = max(deferred, present)
+		spec.Copies = 1
+	}
+	if deferred == 0 {
+		return 0
+	}
+
+	deferred = cmp.Or(p.Options.Copies, deferred)
+	if p.whyBound(c) == "" && spec.OnHostLoss != replace {
+		spec.Copies = max(spec.Copies, min(deferred, uint32(p.countHosts(spec.Require))))
+	}
+	if spec.Copies >= deferred {
+		return 0
+	}
+	return deferred
+}
+
+// deferredCopiesOf returns Record.DeferredCopies of a VM, which may be nil.
+func deferredCopiesOf(vm *blixardv1.VM) uint32 { return RecordOf(vm.GetAnnotations()).DeferredCopies }
+
+// chooseSurvival takes copies and on_host_loss from the flag, from the present VM, or from the defaults.
+func (p *Plan) chooseSurvival(c *Change) {
 	spec := c.Spec
 	old := c.Before.GetSpec()
 	if c.group.Spec.Copies == 0 {

@@ -143,11 +143,6 @@ func (m mounter) addShareOrVolume(mount specfile.LocalMount, name string) error 
 			m.warnf(warning, m.service.Name, shown, volume.name)
 		}
 
-		// A VM with a share can't have copies, and an update would keep those of an earlier deploy.
-		if spec.Copies == 0 && m.existing[m.service.Name].GetEffectiveSpec().GetCopies() > 1 {
-			spec.Copies = 1
-		}
-
 	case canShare && mount.ReadOnly:
 		spec.Shares = append(spec.Shares, share)
 		m.notef("%s is a live share, because %s writes there", shown, mount.Writer)

@@ -61,15 +61,18 @@ func (d *draft) addIdentity(subject backup.Subject, member vmspec.ProjectMember)
 		return
 	}
 
+	d.manifest.ProjectVms = map[string]string{}
+	d.manifest.ProjectVolumes = map[string]string{}
+
 	// A member that has opted out keeps its last backup, which a restore of the project must not put over its data.
 	subjects, _ := backup.Coverage(d.view)
 	for _, covered := range subjects {
 		if covered.Kind == backup.KindVM && vmspec.DeployedProject(covered.VM) == project {
-			d.manifest.ProjectVms = append(d.manifest.ProjectVms, covered.Name)
+			d.manifest.ProjectVms[covered.Name] = covered.UID
 		}
 		for _, volume := range covered.Volumes {
 			if vmspec.DeployedProject(volume) == project && volume.Owner == "" {
-				d.manifest.ProjectVolumes = append(d.manifest.ProjectVolumes, volume.Name)
+				d.manifest.ProjectVolumes[volume.Name] = volume.Uid
 			}
 		}
 	}

@@ -3,6 +3,7 @@ package restore
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"slices"
 
 	"google.golang.org/protobuf/proto"
@@ -26,6 +27,8 @@ type plan struct {
 	req     *blixardv1.RestoreBackupRequest
 	kind    blixardv1.RestoreKind
 	backups candidates
+	// project is the newest chosen backup of a project, which lists its members. It is nil for another kind.
+	project *logv1.BackupManifest
 
 	group
 	needs
@@ -151,38 +154,32 @@ func (p *plan) members() (vms, volumes []string, _ error) {
 	}
 	for vm := range cluster.Find[*logv1.VM](p.state, "", index.OfProject(p.req.Name)) {
 		isDeployed := vmspec.DeployedProject(vm) != ""
-		if p.isInPlace() && isDeployed && !slices.Contains(newest.ProjectVms, vm.Name) {
+		if p.isInPlace() && isDeployed && newest.ProjectVms[vm.Name] == "" {
 			p.note("The VM %s is newer than the backup or has opted out, and stays as it is.", vm.Name)
 		}
 	}
 	if len(newest.ProjectVms) == 0 {
 		p.note("The project had only volumes at this backup. An earlier one may have its VMs: choose it with --at.")
 	}
-	return newest.ProjectVms, newest.ProjectVolumes, nil
+
+	p.project = newest
+	return slices.Sorted(maps.Keys(newest.ProjectVms)), slices.Sorted(maps.Keys(newest.ProjectVolumes)), nil
 }
 
 // backupOfMember returns the preferred backup of a VM or a volume that the request stands for, or nil.
 func (p *plan) backupOfMember(kind blixardv1.RestoreKind, name string) *logv1.BackupSummary {
-	backup := p.backups.find(kind, name)
-	if backup == nil || p.kind != kindProject {
-		return backup
+	if p.project == nil {
+		return p.backups.find(kind, name)
 	}
 
-	savedUID := backup.Uid
-	presentUID := p.state.VM(name).GetUid()
-	if kind == kindVolume {
-		savedUID = volumeNamed(backup, name).Uid
-		presentUID = p.state.Volume(name).GetUid()
+	// A backup with another uid is that of an earlier or a later namesake.
+	isOfMember := func(backup *logv1.BackupSummary) bool {
+		if kind == kindVolume {
+			return volumeNamed(backup, name).GetUid() == p.project.ProjectVolumes[name]
+		}
+		return backup.Uid == p.project.ProjectVms[name]
 	}
-
-	// If the present resource was the member at the project's backup, a backup with another uid is that of a deleted namesake.
-	project := p.backups.find(kindProject, p.req.Name)
-	moment := &logv1.Incarnation{Generation: project.Generation, Index: project.Revision}
-	wasMember := presentUID != "" && project.ClusterId == p.state.Meta().ClusterId && !record.IsNewer(record.OriginOf(presentUID), moment)
-	if wasMember && savedUID != presentUID {
-		return nil
-	}
-	return backup
+	return p.backups.where(isOfMember).find(kind, name)
 }
 
 // lacksBackup handles a VM or a volume that should have a backup. A restore continues without it, but a check must not pass.

@@ -87,7 +87,7 @@ func (s *site) backUp(name string) *logv1.BackupManifest {
 		Generation: 1, Revision: s.state.Revision(), Uid: vm.Uid,
 		Kind: logv1.SubjectKind_SUBJECT_KIND_VM, Name: name, Project: projectOf(vm), Images: []string{kernelDigest},
 	}
-	manifest := &logv1.BackupManifest{Summary: summary, Vm: vm}
+	manifest := &logv1.BackupManifest{Summary: summary, Vm: vm, ProjectVms: map[string]string{}}
 
 	for _, volume := range s.state.HeldVolumes(vm) {
 		volume = proto.CloneOf(volume)
@@ -105,7 +105,7 @@ func (s *site) backUp(name string) *logv1.BackupManifest {
 	}
 	s.state.VMs("", func(other *logv1.VM) bool {
 		if projectOf(other) == projectOf(vm) {
-			manifest.ProjectVms = append(manifest.ProjectVms, other.Name)
+			manifest.ProjectVms[other.Name] = other.Uid
 		}
 		return true
 	})

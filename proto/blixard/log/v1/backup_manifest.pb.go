@@ -558,9 +558,9 @@ type BackupManifest struct {
 	HostKey []byte `protobuf:"bytes,6,opt,name=host_key,json=hostKey,proto3" json:"host_key,omitempty"`
 	// The secrets that the VM uses.
 	Secrets []*SavedSecret `protobuf:"bytes,7,rep,name=secrets,proto3" json:"secrets,omitempty"`
-	// The names of the VMs and the named volumes of summary.project that backups covered.
-	ProjectVms     []string `protobuf:"bytes,8,rep,name=project_vms,json=projectVms,proto3" json:"project_vms,omitempty"`
-	ProjectVolumes []string `protobuf:"bytes,9,rep,name=project_volumes,json=projectVolumes,proto3" json:"project_volumes,omitempty"`
+	// The uids of the VMs and the named volumes of summary.project that backups covered, by their names.
+	ProjectVms     map[string]string `protobuf:"bytes,10,rep,name=project_vms,json=projectVms,proto3" json:"project_vms,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	ProjectVolumes map[string]string `protobuf:"bytes,11,rep,name=project_volumes,json=projectVolumes,proto3" json:"project_volumes,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -644,14 +644,14 @@ func (x *BackupManifest) GetSecrets() []*SavedSecret {
 	return nil
 }
 
-func (x *BackupManifest) GetProjectVms() []string {
+func (x *BackupManifest) GetProjectVms() map[string]string {
 	if x != nil {
 		return x.ProjectVms
 	}
 	return nil
 }
 
-func (x *BackupManifest) GetProjectVolumes() []string {
+func (x *BackupManifest) GetProjectVolumes() map[string]string {
 	if x != nil {
 		return x.ProjectVolumes
 	}
@@ -769,7 +769,7 @@ const file_blixard_log_v1_backup_manifest_proto_rawDesc = "" +
 	"data_bytes\x18\b \x01(\x04R\tdataBytes\x12\x1a\n" +
 	"\btracking\x18\t \x01(\tR\btracking\x12\x14\n" +
 	"\x05bytes\x18\n" +
-	" \x01(\x04R\x05bytes\"\xb6\x03\n" +
+	" \x01(\x04R\x05bytes\"\x9c\x05\n" +
 	"\x0eBackupManifest\x127\n" +
 	"\asummary\x18\x01 \x01(\v2\x1d.blixard.log.v1.BackupSummaryR\asummary\x12\"\n" +
 	"\x02vm\x18\x02 \x01(\v2\x12.blixard.log.v1.VMR\x02vm\x127\n" +
@@ -777,10 +777,17 @@ const file_blixard_log_v1_backup_manifest_proto_rawDesc = "" +
 	"\x06images\x18\x04 \x03(\v2\x1e.blixard.log.v1.ArtifactRecordR\x06images\x12:\n" +
 	"\bnetworks\x18\x05 \x03(\v2\x1e.blixard.log.v1.ClusterNetworkR\bnetworks\x12\x19\n" +
 	"\bhost_key\x18\x06 \x01(\fR\ahostKey\x125\n" +
-	"\asecrets\x18\a \x03(\v2\x1b.blixard.log.v1.SavedSecretR\asecrets\x12\x1f\n" +
-	"\vproject_vms\x18\b \x03(\tR\n" +
-	"projectVms\x12'\n" +
-	"\x0fproject_volumes\x18\t \x03(\tR\x0eprojectVolumes\"S\n" +
+	"\asecrets\x18\a \x03(\v2\x1b.blixard.log.v1.SavedSecretR\asecrets\x12O\n" +
+	"\vproject_vms\x18\n" +
+	" \x03(\v2..blixard.log.v1.BackupManifest.ProjectVmsEntryR\n" +
+	"projectVms\x12[\n" +
+	"\x0fproject_volumes\x18\v \x03(\v22.blixard.log.v1.BackupManifest.ProjectVolumesEntryR\x0eprojectVolumes\x1a=\n" +
+	"\x0fProjectVmsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1aA\n" +
+	"\x13ProjectVolumesEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"S\n" +
 	"\vSavedSecret\x12.\n" +
 	"\x06record\x18\x01 \x01(\v2\x16.blixard.log.v1.SecretR\x06record\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value*s\n" +
@@ -803,7 +810,7 @@ func file_blixard_log_v1_backup_manifest_proto_rawDescGZIP() []byte {
 }
 
 var file_blixard_log_v1_backup_manifest_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_blixard_log_v1_backup_manifest_proto_msgTypes = make([]protoimpl.MessageInfo, 5)
+var file_blixard_log_v1_backup_manifest_proto_msgTypes = make([]protoimpl.MessageInfo, 7)
 var file_blixard_log_v1_backup_manifest_proto_goTypes = []any{
 	(SubjectKind)(0),              // 0: blixard.log.v1.SubjectKind
 	(*RepositoryCredentials)(nil), // 1: blixard.log.v1.RepositoryCredentials
@@ -811,33 +818,37 @@ var file_blixard_log_v1_backup_manifest_proto_goTypes = []any{
 	(*SavedVolume)(nil),           // 3: blixard.log.v1.SavedVolume
 	(*BackupManifest)(nil),        // 4: blixard.log.v1.BackupManifest
 	(*SavedSecret)(nil),           // 5: blixard.log.v1.SavedSecret
-	(*timestamppb.Timestamp)(nil), // 6: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),   // 7: google.protobuf.Duration
-	(VolumeFormat)(0),             // 8: blixard.log.v1.VolumeFormat
-	(*VM)(nil),                    // 9: blixard.log.v1.VM
-	(*ClusterVolume)(nil),         // 10: blixard.log.v1.ClusterVolume
-	(*ArtifactRecord)(nil),        // 11: blixard.log.v1.ArtifactRecord
-	(*ClusterNetwork)(nil),        // 12: blixard.log.v1.ClusterNetwork
-	(*Secret)(nil),                // 13: blixard.log.v1.Secret
+	nil,                           // 6: blixard.log.v1.BackupManifest.ProjectVmsEntry
+	nil,                           // 7: blixard.log.v1.BackupManifest.ProjectVolumesEntry
+	(*timestamppb.Timestamp)(nil), // 8: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),   // 9: google.protobuf.Duration
+	(VolumeFormat)(0),             // 10: blixard.log.v1.VolumeFormat
+	(*VM)(nil),                    // 11: blixard.log.v1.VM
+	(*ClusterVolume)(nil),         // 12: blixard.log.v1.ClusterVolume
+	(*ArtifactRecord)(nil),        // 13: blixard.log.v1.ArtifactRecord
+	(*ClusterNetwork)(nil),        // 14: blixard.log.v1.ClusterNetwork
+	(*Secret)(nil),                // 15: blixard.log.v1.Secret
 }
 var file_blixard_log_v1_backup_manifest_proto_depIdxs = []int32{
 	0,  // 0: blixard.log.v1.BackupSummary.kind:type_name -> blixard.log.v1.SubjectKind
-	6,  // 1: blixard.log.v1.BackupSummary.time:type_name -> google.protobuf.Timestamp
+	8,  // 1: blixard.log.v1.BackupSummary.time:type_name -> google.protobuf.Timestamp
 	3,  // 2: blixard.log.v1.BackupSummary.volumes:type_name -> blixard.log.v1.SavedVolume
-	7,  // 3: blixard.log.v1.BackupSummary.duration:type_name -> google.protobuf.Duration
-	8,  // 4: blixard.log.v1.SavedVolume.format:type_name -> blixard.log.v1.VolumeFormat
+	9,  // 3: blixard.log.v1.BackupSummary.duration:type_name -> google.protobuf.Duration
+	10, // 4: blixard.log.v1.SavedVolume.format:type_name -> blixard.log.v1.VolumeFormat
 	2,  // 5: blixard.log.v1.BackupManifest.summary:type_name -> blixard.log.v1.BackupSummary
-	9,  // 6: blixard.log.v1.BackupManifest.vm:type_name -> blixard.log.v1.VM
-	10, // 7: blixard.log.v1.BackupManifest.volumes:type_name -> blixard.log.v1.ClusterVolume
-	11, // 8: blixard.log.v1.BackupManifest.images:type_name -> blixard.log.v1.ArtifactRecord
-	12, // 9: blixard.log.v1.BackupManifest.networks:type_name -> blixard.log.v1.ClusterNetwork
+	11, // 6: blixard.log.v1.BackupManifest.vm:type_name -> blixard.log.v1.VM
+	12, // 7: blixard.log.v1.BackupManifest.volumes:type_name -> blixard.log.v1.ClusterVolume
+	13, // 8: blixard.log.v1.BackupManifest.images:type_name -> blixard.log.v1.ArtifactRecord
+	14, // 9: blixard.log.v1.BackupManifest.networks:type_name -> blixard.log.v1.ClusterNetwork
 	5,  // 10: blixard.log.v1.BackupManifest.secrets:type_name -> blixard.log.v1.SavedSecret
-	13, // 11: blixard.log.v1.SavedSecret.record:type_name -> blixard.log.v1.Secret
-	12, // [12:12] is the sub-list for method output_type
-	12, // [12:12] is the sub-list for method input_type
-	12, // [12:12] is the sub-list for extension type_name
-	12, // [12:12] is the sub-list for extension extendee
-	0,  // [0:12] is the sub-list for field type_name
+	6,  // 11: blixard.log.v1.BackupManifest.project_vms:type_name -> blixard.log.v1.BackupManifest.ProjectVmsEntry
+	7,  // 12: blixard.log.v1.BackupManifest.project_volumes:type_name -> blixard.log.v1.BackupManifest.ProjectVolumesEntry
+	15, // 13: blixard.log.v1.SavedSecret.record:type_name -> blixard.log.v1.Secret
+	14, // [14:14] is the sub-list for method output_type
+	14, // [14:14] is the sub-list for method input_type
+	14, // [14:14] is the sub-list for extension type_name
+	14, // [14:14] is the sub-list for extension extendee
+	0,  // [0:14] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_backup_manifest_proto_init() }
@@ -856,7 +867,7 @@ func file_blixard_log_v1_backup_manifest_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_log_v1_backup_manifest_proto_rawDesc), len(file_blixard_log_v1_backup_manifest_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   5,
+			NumMessages:   7,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -401,6 +401,7 @@ func (l *leader) grantLeases(view *hostView, node *logv1.Node, sync *logv1.Sync)
 		SnapshotRevision: max(host.SnapshotRevision, 1),
 		Shutdown:         host.Shutdown,
 		QuorumStops:      l.quorumStops(),
+		FactsRecorded:    sync.Facts != nil && logv1.Equal(sync.Facts, host.Facts),
 	}
 	grant.To, grant.Assignments = l.state.Assignments(sync.NodeId, from)
 	view.assignmentRevision = grant.To

@@ -393,3 +393,17 @@ func TestOvertakenSyncIsNotRecorded(t *testing.T) {
 	r.expectNone(r.sync(shuttingDown(54)).proposals())
 	r.expect(len(r.sync(shuttingDown(56)).proposals()), 1)
 }
+
+func TestGrantConfirmsOnlyFactsThatTheStateHas(t *testing.T) {
+	type testCase struct {
+		sync *logv1.Sync
+		want bool
+	}
+	runCases(t, map[string]testCase{
+		"the host still tests its tools": {hostSync(), false},
+		"the facts are only proposed":    {hostSync(onMachine("uuid:other")), false},
+		"the state has the facts":        {hostSync(onMachine("uuid:original")), true},
+	}, func(r *rig, c testCase) {
+		r.expect(r.lead().answerTo(c.sync).FactsRecorded, c.want)
+	})
+}

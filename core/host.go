@@ -26,6 +26,9 @@ type host struct {
 	network hostNetwork
 	stalls  stalls
 
+	// factsRecorded is set once the state has had facts of this daemon, and so its configuration.
+	factsRecorded bool
+
 	diskTester vmm.DiskTester
 
 	// The epoch, and its leases.

@@ -99,6 +99,7 @@ func (h *host) acceptGrant(grant *logv1.Grant, sentAt int64) {
 	}
 
 	h.lastGrantAt = h.now.Boot
+	h.factsRecorded = h.factsRecorded || grant.FactsRecorded
 	if grant.Epoch > h.epoch {
 		h.enterEpoch(grant.Epoch)
 	}

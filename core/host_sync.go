@@ -173,7 +173,7 @@ func (h *host) newSync(isOnlyNews bool) *logv1.Sync {
 		sync.Volumes = h.volumes
 	}
 
-	// Facts are repeated, because no answer confirms that the state has them.
+	// Facts are repeated, because the leader compares them with the state, and a new epoch needs them.
 	if !isOnlyNews {
 		sync.Facts = h.reportedFacts()
 		sync.Network = h.network.report

@@ -534,3 +534,10 @@ func TestHostOfServerAsksNewLeaderAtOnce(t *testing.T) {
 	r.expect(r.lastSync.To, peerID)
 	r.expect(r.hear(thirdID, raftpb.MsgHeartbeat, &raftpb.Message{Term: new(uint64(99))}).tick().lastSync.To, thirdID)
 }
+
+func TestHostReportsWhenTheClusterHasItsFacts(t *testing.T) {
+	r := newRig(t).runHost()
+	r.expect(r.node.Status().FactsRecorded, false)
+	r.renew().grant(&logv1.Grant{FactsRecorded: true})
+	r.expect(r.node.Status().FactsRecorded, true)
+}

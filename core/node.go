@@ -440,10 +440,12 @@ type Status struct {
 	CAHash []byte
 	// Behind is set by a daemon that can't run its node because of ErrBehind, or of a newer generation. Only Identity is valid then.
 	Behind error
-	// The next five fields are set only on hosts.
+	// The next six fields are set only on hosts.
 	Epoch   uint64
 	Granted bool   // the short lease is valid
 	Refusal string // why the last Sync was refused, if that was recent
+	// FactsRecorded is true once the cluster has the configuration of this daemon.
+	FactsRecorded bool
 	// RoutedRevision is the revision of the network table that the router has applied.
 	RoutedRevision uint64
 	// Suspensions lists the live instances that are suspended, or were. It must not be modified.
@@ -505,6 +507,7 @@ func (s *server) fillStatus(status *Status) {
 
 func (h *host) fillStatus(status *Status) {
 	status.Epoch = h.epoch
+	status.FactsRecorded = h.factsRecorded
 	status.Suspensions = h.suspensions
 	status.Removed = status.Removed || h.removed
 	status.RoutedRevision = h.network.routedRevision

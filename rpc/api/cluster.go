@@ -147,6 +147,7 @@ func (s clusterService) describeCluster(req *blixardv1.GetClusterRequest) *blixa
 	st := s.store.Status()
 	brief := req.GetBrief()
 	status := &blixardv1.ClusterStatus{Node: st.Identity.Name, Quorum: st.Quorum, Version: s.version}
+	status.ConfigurationPending = st.Identity.Host && !st.Removed && !st.FactsRecorded
 	out := &blixardv1.Cluster{Id: st.Identity.ClusterID, Generation: st.Identity.Generation, Status: status}
 
 	// A host has no state, only the contacts of the servers.

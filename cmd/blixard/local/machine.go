@@ -322,7 +322,31 @@ func (m *Machine) Restart(ctx context.Context) error {
 	if _, err := m.Node.Status(ctx); apierr.IsBehind(err) {
 		return fmt.Errorf("the daemon has restarted, but can't run the node: %w", err)
 	}
+	m.awaitConfiguration(ctx)
 	return nil
+}
+
+// awaitConfiguration waits until the cluster has the configuration of the restarted daemon. It only warns if that takes
+// long, because the restart may be a step in the repair of a cluster without a quorum.
+func (m *Machine) awaitConfiguration(ctx context.Context) {
+	const timeout = 15 * time.Second
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+
+	err := poll(ctx, []*Node{m.Node}, func() error {
+		cluster, err := m.Node.Status(ctx)
+		if isRefusedStatus(err) {
+			return nil
+		}
+		if cluster.GetStatus().GetConfigurationPending() {
+			return errors.New("the configuration is pending")
+		}
+		return err
+	})
+	if err != nil {
+		fmt.Fprintln(m.out.Messages, "Warning: the cluster has not confirmed the configuration of this node yet, so it may still use the earlier one. "+
+			"'blixard cluster status' shows whether the node reaches a leader.")
+	}
 }
 
 func isListening(path string) bool {

@@ -197,7 +197,7 @@ func isOnlyNode(c *blixardv1.Cluster) bool {
 
 // canRunVMs reports whether a cluster of one node can place a VM.
 func canRunVMs(c *blixardv1.Cluster) bool {
-	if !c.GetStatus().GetQuorum() {
+	if !c.GetStatus().GetQuorum() || c.Status.ConfigurationPending {
 		return false
 	}
 	node := c.GetStatus().GetNodes()[0].GetStatus()

@@ -120,6 +120,8 @@ type ClusterStatus struct {
 	CaExpireTime *timestamppb.Timestamp `protobuf:"bytes,21,opt,name=ca_expire_time,json=caExpireTime,proto3" json:"ca_expire_time,omitempty"`
 	// The uids of the hosts that answer the called host through WireGuard.
 	ReachedHosts []string `protobuf:"bytes,45,rep,name=reached_hosts,json=reachedHosts,proto3" json:"reached_hosts,omitempty"`
+	// The called host has started, and the cluster has not confirmed its configuration yet, such as --allow.
+	ConfigurationPending bool `protobuf:"varint,47,opt,name=configuration_pending,json=configurationPending,proto3" json:"configuration_pending,omitempty"`
 	// A sentence for people: whether the VMs survive the loss of any one node. Only a server with a
 	// quorum returns it. In a large cluster it may be some minutes old, and then includes its age.
 	Rehearsal string `protobuf:"bytes,30,opt,name=rehearsal,proto3" json:"rehearsal,omitempty"`
@@ -235,6 +237,13 @@ func (x *ClusterStatus) GetReachedHosts() []string {
 		return x.ReachedHosts
 	}
 	return nil
+}
+
+func (x *ClusterStatus) GetConfigurationPending() bool {
+	if x != nil {
+		return x.ConfigurationPending
+	}
+	return false
 }
 
 func (x *ClusterStatus) GetRehearsal() string {
@@ -2207,7 +2216,7 @@ const file_blixard_v1_cluster_proto_rawDesc = "" +
 	"generation\x18\x02 \x01(\x04R\n" +
 	"generation\x12\x1a\n" +
 	"\brevision\x18\x03 \x01(\x04R\brevision\x121\n" +
-	"\x06status\x18\x04 \x01(\v2\x19.blixard.v1.ClusterStatusR\x06status\"\xa8\x04\n" +
+	"\x06status\x18\x04 \x01(\v2\x19.blixard.v1.ClusterStatusR\x06status\"\xdd\x04\n" +
 	"\rClusterStatus\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x16\n" +
 	"\x06leader\x18\x02 \x01(\tR\x06leader\x12\x16\n" +
@@ -2220,7 +2229,8 @@ const file_blixard_v1_cluster_proto_rawDesc = "" +
 	"\x05nodes\x18\b \x03(\v2\x10.blixard.v1.NodeR\x05nodes\x12R\n" +
 	"\x17certificate_expire_time\x18\x14 \x01(\v2\x1a.google.protobuf.TimestampR\x15certificateExpireTime\x12@\n" +
 	"\x0eca_expire_time\x18\x15 \x01(\v2\x1a.google.protobuf.TimestampR\fcaExpireTime\x12#\n" +
-	"\rreached_hosts\x18- \x03(\tR\freachedHosts\x12\x1c\n" +
+	"\rreached_hosts\x18- \x03(\tR\freachedHosts\x123\n" +
+	"\x15configuration_pending\x18/ \x01(\bR\x14configurationPending\x12\x1c\n" +
 	"\trehearsal\x18\x1e \x01(\tR\trehearsal\x12\x18\n" +
 	"\abackups\x18\x1f \x01(\tR\abackups\x126\n" +
 	"\rbackup_alerts\x18  \x03(\v2\x11.blixard.v1.AlertR\fbackupAlerts\"\x8f\b\n" +

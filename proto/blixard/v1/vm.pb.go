@@ -375,6 +375,7 @@ const (
 	// The VM no longer exists.
 	VMCondition_VM_CONDITION_DELETED VMCondition = 5
 	// The VM runs, or has run: it was paused since, or has ended without a failure.
+	// The wait fails if the host keeps refusing the start.
 	VMCondition_VM_CONDITION_STARTED VMCondition = 6
 	// The host has everything that the newest spec needs. A stopped VM needs nothing.
 	VMCondition_VM_CONDITION_BUILT VMCondition = 7

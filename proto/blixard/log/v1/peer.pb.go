@@ -793,6 +793,8 @@ type Grant struct {
 	Knock []*Knock `protobuf:"bytes,17,rep,name=knock,proto3" json:"knock,omitempty"`
 	// With granted: servers that the quorum needs are about to stop. The recipient reports HostFacts.restarting.
 	QuorumStops bool `protobuf:"varint,18,opt,name=quorum_stops,json=quorumStops,proto3" json:"quorum_stops,omitempty"`
+	// The state has the facts of the Sync.
+	FactsRecorded bool `protobuf:"varint,19,opt,name=facts_recorded,json=factsRecorded,proto3" json:"facts_recorded,omitempty"`
 	// With granted: the answers for Sync.starting.
 	Turns         []*Turn `protobuf:"bytes,84,rep,name=turns,proto3" json:"turns,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -1049,6 +1051,13 @@ func (x *Grant) GetKnock() []*Knock {
 func (x *Grant) GetQuorumStops() bool {
 	if x != nil {
 		return x.QuorumStops
+	}
+	return false
+}
+
+func (x *Grant) GetFactsRecorded() bool {
+	if x != nil {
+		return x.FactsRecorded
 	}
 	return false
 }
@@ -1979,7 +1988,7 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\x0enetwork_cursor\x18Q \x01(\v2\x1d.blixard.log.v1.NetworkCursorR\rnetworkCursor\x12'\n" +
 	"\x0frouted_revision\x18R \x01(\x04R\x0eroutedRevision\x12 \n" +
 	"\vwithdrawing\x18S \x03(\tR\vwithdrawing\x12\x1a\n" +
-	"\bstarting\x18T \x03(\tR\bstarting\"\xcd\t\n" +
+	"\bstarting\x18T \x03(\tR\bstarting\"\xf4\t\n" +
 	"\x05Grant\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x17\n" +
 	"\aboot_id\x18\x02 \x01(\tR\x06bootId\x12\x14\n" +
@@ -2014,7 +2023,8 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\bpromoted\x18\xb8\x03 \x01(\bR\bpromoted\x12\x1c\n" +
 	"\twithdrawn\x18Q \x03(\tR\twithdrawn\x12+\n" +
 	"\x05knock\x18\x11 \x03(\v2\x15.blixard.log.v1.KnockR\x05knock\x12!\n" +
-	"\fquorum_stops\x18\x12 \x01(\bR\vquorumStops\x12*\n" +
+	"\fquorum_stops\x18\x12 \x01(\bR\vquorumStops\x12%\n" +
+	"\x0efacts_recorded\x18\x13 \x01(\bR\rfactsRecorded\x12*\n" +
 	"\x05turns\x18T \x03(\v2\x14.blixard.log.v1.TurnR\x05turns\"f\n" +
 	"\x04Turn\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x120\n" +

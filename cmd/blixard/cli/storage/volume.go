@@ -252,16 +252,14 @@ func (c *volumeGrowCmd) Run(s *session.Session) error {
 
 // warnOfFileSystem names the lasting limits of a volume that has begun with at most firstBytes.
 func warnOfFileSystem(s *session.Session, volume *blixardv1.Volume, firstBytes uint64) {
-	const (
-		largeJournalFrom = 1 << 30 // bytes of the volume
-		largeGrowth      = 16      // a factor
-	)
+	// A smaller volume gets a journal of 4 MiB. The next size of 16 MiB is nearly as fast as the largest.
+	const largeJournalFrom = 128 << 20
 
 	switch {
 	case firstBytes < abi.MinFormattedBytes:
 		fmt.Fprintf(s.Err, "Warning: a volume that begins with less than %s gets no file system, so no container can mount %s. "+
 			"For a container, create a larger volume.\n", output.Size(abi.MinFormattedBytes), volume.Name)
-	case firstBytes < largeJournalFrom && volume.Spec.GetSizeBytes() >= largeGrowth*firstBytes:
+	case firstBytes < largeJournalFrom && volume.Spec.GetSizeBytes() >= largeJournalFrom:
 		fmt.Fprintf(s.Err, "Warning: the volume %s keeps its small journal, which slows work with many files. For a larger one, "+
 			"copy the files to a new volume with 'blixard volume export' and 'blixard volume import'.\n", volume.Name)
 	}

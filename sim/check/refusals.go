@@ -47,8 +47,8 @@ func (w *env) countAnswer(before newest.Records, cmd *logv1.Command, resp *logv1
 	}
 
 	w.CountEvent("Refused" + resp.Error.Reason)
-	hasAllRights := cmd.Credential == nil
-	if !hasAllRights || refusals.IsForbidden(before, cmd) {
+	lacksRight := resp.Error.Code == logv1.ErrorCode_ERROR_CODE_UNAUTHENTICATED || resp.Error.Code == logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED
+	if lacksRight || refusals.IsForbidden(before, cmd) {
 		return
 	}
 

@@ -28,6 +28,5 @@ func carefulClients(c *sim.Config) {
 // briefExploring is for a bug that only shows in the totals of many runs.
 func briefExploring(c *sim.Config) {
 	sim.Exploring(c)
-	c.Mix.Accounts = false // only the refusals of requests with all rights are counted
 	c.Until = 20 * time.Second
 }

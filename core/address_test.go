@@ -17,25 +17,25 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// site is a test cluster that delivers messages by address and key, so that one id can run twice.
-type site struct {
+// addressCluster is a test cluster that delivers messages by address and key, so that one id can run twice.
+type addressCluster struct {
 	t     *testing.T
 	now   int64
 	count uint64
-	at    map[string]*siteNode
-	drop  func(from *siteNode, m Message) bool
+	at    map[string]*addressNode
+	drop  func(from *addressNode, m Message) bool
 }
 
-type siteNode struct {
+type addressNode struct {
 	testNode
 	sent    []Message
 	err     error
 	stalled bool // writes do not complete
 }
 
-// newSite starts servers at a, b, c and so on. The first one leads.
-func newSite(t *testing.T, servers int) *site {
-	s := &site{t: t, now: 1000 * second, at: map[string]*siteNode{}}
+// newAddressCluster starts servers at a, b, c and so on. The first one leads.
+func newAddressCluster(t *testing.T, servers int) *addressCluster {
+	s := &addressCluster{t: t, now: 1000 * second, at: map[string]*addressNode{}}
 	founding := Founding{Settings: &logv1.Settings{LeaseMs: record.CautiousLeaseMs}}
 	s.install("a")(Found(Identity{ClusterID: "c", Generation: 1, Name: "a", Address: "a", Server: true, Key: "a"}, founding, Time{}))
 	for _, name := range strings.Split("bcde"[:servers-1], "") {
@@ -44,12 +44,12 @@ func newSite(t *testing.T, servers int) *site {
 	return s
 }
 
-func (s *site) install(address string) func(Batch, error) {
+func (s *addressCluster) install(address string) func(Batch, error) {
 	return func(b Batch, err error) {
 		if err != nil {
 			s.t.Fatal(err)
 		}
-		n := &siteNode{}
+		n := &addressNode{}
 		n.disk = [Tables]map[string][]byte{{}, {}, {}}
 		n.writeBatch(b)
 		s.start(n, Config{Address: address})
@@ -57,24 +57,24 @@ func (s *site) install(address string) func(Batch, error) {
 	}
 }
 
-func (s *site) submit(cmd *logv1.Command) {
+func (s *addressCluster) submit(cmd *logv1.Command) {
 	s.count++
 	cmd.RequestId = fmt.Sprintf("0-%032d", s.count)
 	s.step(s.leader(), Request{ID: s.count, Command: cmd})
 }
 
-func (s *site) write() {
+func (s *addressCluster) write() {
 	s.submit(&logv1.Command{Op: &logv1.Command_DeleteVm{DeleteVm: &logv1.DeleteVMOp{Name: "absent"}}})
 }
 
-func (s *site) join(name string, server bool) {
-	s.submit(&logv1.Command{Op: &logv1.Command_AddNode{AddNode: &logv1.AddNodeOp{Name: name, Address: name, Key: name, Server: server, Host: !server, Level: 1}}})
+func (s *addressCluster) join(name string, server bool) {
+	s.submit(&logv1.Command{Op: &logv1.Command_AddNode{AddNode: &logv1.AddNodeOp{Name: name, Address: name, Key: name, Server: server, Host: !server, MaxClusterVersion: 1}}})
 	id := Identity{ClusterID: "c", Generation: 1, ID: s.record(name).Id, Name: name, Address: name, Key: name, Server: server, Host: !server}
 	s.install(name)(Join(id, s.leader().node.Status().Servers))
 }
 
-func (n *siteNode) copyDisk() *siteNode {
-	c := &siteNode{}
+func (n *addressNode) copyDisk() *addressNode {
+	c := &addressNode{}
 	for t := range n.disk {
 		c.disk[t] = maps.Clone(n.disk[t])
 	}
@@ -82,7 +82,7 @@ func (n *siteNode) copyDisk() *siteNode {
 }
 
 // start runs a process with a clone of a disk.
-func (s *site) start(disk *siteNode, cfg Config) *siteNode {
+func (s *addressCluster) start(disk *addressNode, cfg Config) *addressNode {
 	n := disk.copyDisk()
 	s.count++
 	cfg.Seed = s.count << 32
@@ -98,12 +98,12 @@ func (s *site) start(disk *siteNode, cfg Config) *siteNode {
 	return n
 }
 
-func (s *site) stop(address string) *siteNode {
+func (s *addressCluster) stop(address string) *addressNode {
 	defer delete(s.at, address)
 	return s.at[address]
 }
 
-func (s *site) step(n *siteNode, in Input) {
+func (s *addressCluster) step(n *addressNode, in Input) {
 	if n.err != nil {
 		return
 	}
@@ -129,7 +129,7 @@ func (s *site) step(n *siteNode, in Input) {
 }
 
 // deliver passes one message to a node, and returns what the node sends in turn.
-func (s *site) deliver(from, to *siteNode, e *logv1.Envelope, m *raftpb.Message) []Message {
+func (s *addressCluster) deliver(from, to *addressNode, e *logv1.Envelope, m *raftpb.Message) []Message {
 	e.ClusterId = "c"
 	e.Generation = 1
 	e.From = from.node.id.ID
@@ -143,7 +143,7 @@ func (s *site) deliver(from, to *siteNode, e *logv1.Envelope, m *raftpb.Message)
 	return to.sent
 }
 
-func (s *site) run(d int64) {
+func (s *addressCluster) run(d int64) {
 	for end := s.now + d; s.now < end; {
 		s.now += 100 * milli
 		for _, address := range slices.Sorted(maps.Keys(s.at)) {
@@ -152,7 +152,7 @@ func (s *site) run(d int64) {
 	}
 }
 
-func (s *site) leader() *siteNode {
+func (s *addressCluster) leader() *addressNode {
 	s.t.Helper()
 	for range 300 {
 		for _, n := range s.at {
@@ -166,13 +166,13 @@ func (s *site) leader() *siteNode {
 	return nil
 }
 
-func (s *site) record(name string) *logv1.Node {
+func (s *addressCluster) record(name string) *logv1.Node {
 	s.t.Helper()
 	return s.leader().node.State().NodeByName(name)
 }
 
 // expectMember checks that the cluster has recorded a server's process, and replicates to it.
-func (s *site) expectMember(n *siteNode) {
+func (s *addressCluster) expectMember(n *addressNode) {
 	s.t.Helper()
 	s.write()
 	s.run(3 * second)
@@ -183,14 +183,14 @@ func (s *site) expectMember(n *siteNode) {
 	}
 }
 
-func (s *site) expectWait(n *siteNode, want Wait) {
+func (s *addressCluster) expectWait(n *addressNode, want Wait) {
 	s.t.Helper()
 	if st := n.node.Status(); st.Wait != want || st.Leading || n.err != nil || n.countSent(isRaftMessage) > 0 {
 		s.t.Fatalf("want the wait %d: %+v, %v, %d Raft messages", want, st, n.err, n.countSent(isRaftMessage))
 	}
 }
 
-func (s *site) expectRefused(n *siteNode) {
+func (s *addressCluster) expectRefused(n *addressNode) {
 	s.t.Helper()
 	s.run(3 * second)
 	if !errors.Is(n.err, ErrOutdated) {
@@ -203,7 +203,7 @@ func isHello(m Message) bool       { return m.Envelope.GetHello() != nil }
 func isDirectory(m Message) bool   { return m.Envelope.GetDirectory() != nil }
 func hasSnapshot(m Message) bool   { return m.State != nil }
 
-func (n *siteNode) countSent(is func(Message) bool) (count int) {
+func (n *addressNode) countSent(is func(Message) bool) (count int) {
 	for _, m := range n.sent {
 		if is(m) {
 			count++
@@ -212,7 +212,7 @@ func (n *siteNode) countSent(is func(Message) bool) (count int) {
 	return count
 }
 
-func (n *siteNode) lastIndex() uint64 {
+func (n *addressNode) lastIndex() uint64 {
 	last, _ := n.node.server.log.LastIndex()
 	return last
 }
@@ -226,7 +226,7 @@ func directoryEnvelope(d *logv1.Directory) *logv1.Envelope {
 }
 
 func TestEachStartIsRecordedOnce(t *testing.T) {
-	s := newSite(t, 3)
+	s := newAddressCluster(t, 3)
 	for range 3 {
 		before := s.leader().lastIndex()
 		c := s.start(s.stop("c"), Config{Address: "c"})
@@ -243,7 +243,7 @@ func TestEachStartIsRecordedOnce(t *testing.T) {
 
 func TestMovedServerIsAdmitted(t *testing.T) {
 	for _, name := range []string{"a", "c"} {
-		s := newSite(t, 3)
+		s := newAddressCluster(t, 3)
 		n := s.start(s.stop(name), Config{Address: "x"})
 		s.run(1900 * milli)
 		s.expectWait(n, WaitsForOriginal)
@@ -258,7 +258,7 @@ func TestMovedServerIsAdmitted(t *testing.T) {
 }
 
 func TestMovedServerWaitsThroughRestartsWithoutQuorum(t *testing.T) {
-	s := newSite(t, 3)
+	s := newAddressCluster(t, 3)
 	b := s.stop("b")
 	n := s.stop("c")
 	for range 4 {
@@ -283,8 +283,8 @@ func TestMovedServerWaitsThroughRestartsWithoutQuorum(t *testing.T) {
 }
 
 func TestLostAdmissionStrandsNoServer(t *testing.T) {
-	s := newSite(t, 3)
-	s.drop = func(_ *siteNode, m Message) bool { return hasSnapshot(m) }
+	s := newAddressCluster(t, 3)
+	s.drop = func(_ *addressNode, m Message) bool { return hasSnapshot(m) }
 	s.at["a"].sent = nil
 	n := s.start(s.stop("c"), Config{Address: "x", Moved: true})
 	s.run(10 * second)
@@ -292,7 +292,7 @@ func TestLostAdmissionStrandsNoServer(t *testing.T) {
 	if sent := s.at["a"].countSent(hasSnapshot); sent != 2 || s.record("c").Address != "x" {
 		t.Fatalf("%d snapshots for %v", sent, s.record("c"))
 	}
-	s.drop = func(from *siteNode, m Message) bool { return isHello(m) }
+	s.drop = func(from *addressNode, m Message) bool { return isHello(m) }
 	for range 3 {
 		n = s.start(n, Config{Address: "x"})
 		s.run(second)
@@ -302,7 +302,7 @@ func TestLostAdmissionStrandsNoServer(t *testing.T) {
 }
 
 func TestStartIsAnnouncedOnlyWhenDurable(t *testing.T) {
-	s := newSite(t, 3)
+	s := newAddressCluster(t, 3)
 	n := s.start(s.stop("c"), Config{Address: "c"})
 	n.stalled = true
 	s.run(3 * second)
@@ -314,7 +314,7 @@ func TestStartIsAnnouncedOnlyWhenDurable(t *testing.T) {
 
 func TestCloneWithOldNumberIsRefused(t *testing.T) {
 	for _, cfg := range []Config{{Address: "x"}, {Address: "x", Moved: true}, {Address: "c"}} {
-		s := newSite(t, 3)
+		s := newAddressCluster(t, 3)
 		old := s.at["c"].copyDisk()
 		s.expectMember(s.start(s.stop("c"), Config{Address: "c"}))
 		original := s.stop("c")
@@ -326,8 +326,8 @@ func TestCloneWithOldNumberIsRefused(t *testing.T) {
 
 func TestCloneDoesNotDisplaceRunningOriginal(t *testing.T) {
 	for _, name := range []string{"a", "c"} {
-		s := newSite(t, 3)
-		n := s.start(s.at[name], Config{Address: "x", Moved: true, Level: 9})
+		s := newAddressCluster(t, 3)
+		n := s.start(s.at[name], Config{Address: "x", Moved: true, MaxClusterVersion: 9})
 		s.run(10 * second)
 		s.expectWait(n, WaitsForOriginal)
 		before := s.leader().lastIndex()
@@ -339,7 +339,7 @@ func TestCloneDoesNotDisplaceRunningOriginal(t *testing.T) {
 }
 
 func TestCloneGetsWhatTheOriginalHasAcknowledged(t *testing.T) {
-	s := newSite(t, 3)
+	s := newAddressCluster(t, 3)
 	old := s.at["c"].copyDisk()
 	s.write()
 	original := s.stop("c")
@@ -352,7 +352,7 @@ func TestCloneGetsWhatTheOriginalHasAcknowledged(t *testing.T) {
 }
 
 func TestOriginalStopsCountingBeforeTheCommit(t *testing.T) {
-	s := newSite(t, 3)
+	s := newAddressCluster(t, 3)
 	a := s.at["a"]
 	original := s.stop("c")
 	s.run(3 * second)
@@ -374,7 +374,7 @@ func TestOriginalStopsCountingBeforeTheCommit(t *testing.T) {
 }
 
 func TestCloneDoesNotBlockServersThatNeedTheOriginal(t *testing.T) {
-	s := newSite(t, 2)
+	s := newAddressCluster(t, 2)
 	a := s.at["a"]
 	b := s.stop("b")
 	before := a.lastIndex()
@@ -387,7 +387,7 @@ func TestCloneDoesNotBlockServersThatNeedTheOriginal(t *testing.T) {
 }
 
 func TestMovedServerWithHigherTermIsAdmitted(t *testing.T) {
-	s := newSite(t, 3)
+	s := newAddressCluster(t, 3)
 	c := s.stop("c")
 	c.writeBatch(Batch{Ops: []Op{putMessage(Meta, keyHardState, &raftpb.HardState{Term: proto.Uint64(50)})}})
 	n := s.start(c, Config{Address: "x"})
@@ -396,7 +396,7 @@ func TestMovedServerWithHigherTermIsAdmitted(t *testing.T) {
 }
 
 func TestMovedServerFindsMovedLeader(t *testing.T) {
-	s := newSite(t, 5)
+	s := newAddressCluster(t, 5)
 	e := s.stop("e")
 	d := s.start(s.stop("d"), Config{Address: "x"})
 	s.expectMember(d)
@@ -410,7 +410,7 @@ func TestMovedServerFindsMovedLeader(t *testing.T) {
 
 func TestAllServersMoveWithConfirmation(t *testing.T) {
 	for _, addresses := range [][]string{{"x"}, {"x", "y", "z"}} {
-		s := newSite(t, len(addresses))
+		s := newAddressCluster(t, len(addresses))
 		s.join("stays", false)
 		s.join("moves", false)
 		for i, address := range addresses {
@@ -428,7 +428,7 @@ func TestAllServersMoveWithConfirmation(t *testing.T) {
 			s.expectMember(s.at[address])
 		}
 		s.run(60 * second)
-		for _, host := range []*siteNode{s.at["stays"], moves} {
+		for _, host := range []*addressNode{s.at["stays"], moves} {
 			if st := host.node.Status(); !st.Granted || st.Servers[0].Address != "x" || s.record(st.Identity.Name).Address != st.Identity.Address {
 				t.Errorf("servers at %v: %+v", addresses, st)
 			}
@@ -443,12 +443,12 @@ func TestAllServersMoveWithConfirmation(t *testing.T) {
 }
 
 func TestOnlyNodeMovesWithoutConfirmation(t *testing.T) {
-	s := newSite(t, 1)
+	s := newAddressCluster(t, 1)
 	s.expectMember(s.start(s.stop("a"), Config{Address: "x"}))
 }
 
 func TestHostsSwapAddresses(t *testing.T) {
-	s := newSite(t, 1)
+	s := newAddressCluster(t, 1)
 	s.join("g", false)
 	s.join("h", false)
 	g := s.stop("g")
@@ -468,7 +468,7 @@ func TestHostsSwapAddresses(t *testing.T) {
 }
 
 func TestLeaderCallsHostThatMissesRenewals(t *testing.T) {
-	s := newSite(t, 1)
+	s := newAddressCluster(t, 1)
 	s.join("h", false)
 	a := s.at["a"]
 	h := s.stop("h")
@@ -489,7 +489,7 @@ func TestLeaderCallsHostThatMissesRenewals(t *testing.T) {
 
 // The host rejects the calls of a leader that has joined after its last contact.
 func TestFollowerCallsHostThatLacksTheLeader(t *testing.T) {
-	s := newSite(t, 1)
+	s := newAddressCluster(t, 1)
 	s.join("h", false)
 	h := s.stop("h")
 	s.join("b", true)
@@ -509,7 +509,7 @@ func TestFollowerCallsHostThatLacksTheLeader(t *testing.T) {
 }
 
 func TestRequestsForAnotherDiskAreIgnored(t *testing.T) {
-	s := newSite(t, 3)
+	s := newAddressCluster(t, 3)
 	a := s.stop("a")
 	c := s.stop("c")
 	s.stop("b")
@@ -528,7 +528,7 @@ func TestRequestsForAnotherDiskAreIgnored(t *testing.T) {
 }
 
 func TestOnlyCurrentLeaderChangesItsRoute(t *testing.T) {
-	s := newSite(t, 3)
+	s := newAddressCluster(t, 3)
 	a := s.stop("a")
 	c := s.at["c"]
 	for i, want := range []string{"a", "x"} {
@@ -540,7 +540,7 @@ func TestOnlyCurrentLeaderChangesItsRoute(t *testing.T) {
 }
 
 func TestHelloChangesTheRouteOnlyForCurrentDisk(t *testing.T) {
-	s := newSite(t, 3)
+	s := newAddressCluster(t, 3)
 	b := s.at["b"]
 	c := s.at["c"]
 	current := []uint64{c.node.cfg.Seed, 7}
@@ -565,7 +565,7 @@ func TestHelloChangesTheRouteOnlyForCurrentDisk(t *testing.T) {
 }
 
 func TestHostCannotRecordOrRefuseStarts(t *testing.T) {
-	s := newSite(t, 1)
+	s := newAddressCluster(t, 1)
 	s.join("h", false)
 	a := s.at["a"]
 	h := s.at["h"]
@@ -579,7 +579,7 @@ func TestHostCannotRecordOrRefuseStarts(t *testing.T) {
 }
 
 func TestOlderStateDoesNotRefuseServer(t *testing.T) {
-	s := newSite(t, 2)
+	s := newAddressCluster(t, 2)
 	b := s.at["b"]
 	for i, want := range []error{nil, ErrOutdated} {
 		s.deliver(s.at["a"], b, directoryEnvelope(&logv1.Directory{Revision: b.node.Status().Applied - 1 + uint64(i), Start: 7}), nil)
@@ -590,7 +590,7 @@ func TestOlderStateDoesNotRefuseServer(t *testing.T) {
 }
 
 func TestLastStartFollowsTheLog(t *testing.T) {
-	a := newSite(t, 1).at["a"]
+	a := newAddressCluster(t, 1).at["a"]
 	s := a.node.server
 	end := a.lastIndex()
 	first := a.node.cfg.Seed
@@ -612,7 +612,7 @@ func TestLastStartFollowsTheLog(t *testing.T) {
 }
 
 func TestDeposedLeaderSendsNoEntries(t *testing.T) {
-	s := newSite(t, 3)
+	s := newAddressCluster(t, 3)
 	a := s.at["a"]
 	a.stalled = true
 	s.write()
@@ -626,8 +626,8 @@ func TestDeposedLeaderSendsNoEntries(t *testing.T) {
 }
 
 func TestChangeOfNodeDoesNotRepeatAdmission(t *testing.T) {
-	s := newSite(t, 3)
-	s.drop = func(_ *siteNode, m Message) bool { return hasSnapshot(m) }
+	s := newAddressCluster(t, 3)
+	s.drop = func(_ *addressNode, m Message) bool { return hasSnapshot(m) }
 	s.at["a"].sent = nil
 	s.start(s.stop("c"), Config{Address: "x"})
 	s.run(3 * second)

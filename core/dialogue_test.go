@@ -55,7 +55,7 @@ func (v *testCluster) runLine(t *testing.T, td *datadriven.TestData) string {
 		v.runFor(2 * second)
 	case "join":
 		name := args[0]
-		op := &logv1.AddNodeOp{Name: name, Address: name, Server: !flags["host-only"], Host: true, Level: 1}
+		op := &logv1.AddNodeOp{Name: name, Address: name, Server: !flags["host-only"], Host: true, MaxClusterVersion: 1}
 		resp := v.doCommand(v.nodeIDs()[0], &logv1.Command{Op: &logv1.Command_AddNode{AddNode: op}})
 		if resp.Error != nil {
 			return "refused: " + resp.Error.Message + "\n"

@@ -110,7 +110,7 @@ func Found(id Identity, f Founding, now Time) (Batch, error) {
 		Settings:    settings,
 		Authority:   f.CA,
 		NetworkCidr: f.NetworkCIDR,
-		Node:        id.asServer(cluster.Level),
+		Node:        id.asServer(cluster.MaxClusterVersion),
 	}
 	initOp.Node.Routes = f.Routes
 
@@ -126,14 +126,14 @@ func Found(id Identity, f Founding, now Time) (Batch, error) {
 }
 
 // asServer returns the operation that adds this node as a server that supports a level.
-func (id Identity) asServer(level uint32) *logv1.AddNodeOp {
-	return &logv1.AddNodeOp{Name: id.Name, Address: id.Address, Server: true, Host: id.Host, Level: level, Key: id.Key}
+func (id Identity) asServer(version uint32) *logv1.AddNodeOp {
+	return &logv1.AddNodeOp{Name: id.Name, Address: id.Address, Server: true, Host: id.Host, MaxClusterVersion: version, Key: id.Key}
 }
 
 // Restoring has the options of Restore.
 type Restoring struct {
-	// Level is the highest level that the node supports.
-	Level uint32
+	// MaxClusterVersion is the highest level that the node supports.
+	MaxClusterVersion uint32
 	// LocalUser and Proof are those of RestoreOp.
 	LocalUser string
 	Proof     []byte
@@ -153,7 +153,7 @@ func Restore(id Identity, backup *cluster.State, options Restoring, now Time) (I
 	term := backupMeta.AppliedTerm + 1
 	op := &logv1.RestoreOp{
 		NodeId:    id.ID,
-		Node:      id.asServer(options.Level),
+		Node:      id.asServer(options.MaxClusterVersion),
 		LocalUser: options.LocalUser,
 		Proof:     options.Proof,
 	}

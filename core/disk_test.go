@@ -18,14 +18,14 @@ func TestFoundedNodeLeadsItsCluster(t *testing.T) {
 		b, err := Found(id, Founding{Settings: &logv1.Settings{LeaseMs: 21_000}}, r.time())
 		r.must(err)
 		id.ID = cluster.FirstID
-		state := r.expectOnlyVoter(b, id, cluster.Level)
+		state := r.expectOnlyVoter(b, id, cluster.MaxClusterVersion)
 		r.expect([]any{state.Revision(), state.Meta().AppliedTerm, state.Settings().LeaseMs, state.Node(hostID)}, 2, 1, 21_000, nil)
 		r.expect(state.Node(id.ID).CreateTime.AsTime().UnixNano(), r.time().Wall)
 	}
 }
 
 // expectOnlyVoter writes a first batch, checks that the node leads at once, and returns the stored state.
-func (r *rig) expectOnlyVoter(b Batch, id Identity, level uint32) *cluster.State {
+func (r *rig) expectOnlyVoter(b Batch, id Identity, version uint32) *cluster.State {
 	r.Helper()
 	r.disk.writeBatch(b)
 	d := r.stored()
@@ -34,7 +34,7 @@ func (r *rig) expectOnlyVoter(b Batch, id Identity, level uint32) *cluster.State
 	r.expect([]any{b.Seq, d.identity, d.entries, d.hard}, 1, id, nil, &raftpb.HardState{Term: &meta.AppliedTerm, Vote: &id.ID, Commit: &meta.Applied})
 	r.expect([]any{d.start.GetIndex(), d.start.GetTerm()}, meta.Applied, meta.AppliedTerm)
 	r.expect([]any{meta.ClusterId, meta.Generation, meta.Voters}, id.ClusterID, id.Generation, id.ID)
-	r.expect([]any{n.Name, n.Address, n.Key, n.Server, n.Host != nil, n.Level}, id.Name, id.Address, id.Key, voting, id.Host, level)
+	r.expect([]any{n.Name, n.Address, n.Key, n.Server, n.Host != nil, n.MaxClusterVersion}, id.Name, id.Address, id.Key, voting, id.Host, version)
 	r.expect(r.restart().node.Leads(), meta.AppliedTerm+1)
 	return d.state
 }
@@ -54,13 +54,13 @@ func TestRestoredNodeLeadsTheNextGeneration(t *testing.T) {
 		if known {
 			want = identityOf(r.third)
 		}
-		id, b, err := Restore(want, r.loadState(), Restoring{Level: rigLevel + 1}, r.time())
+		id, b, err := Restore(want, r.loadState(), Restoring{MaxClusterVersion: rigVersion + 1}, r.time())
 		r.must(err)
 		want.ClusterID = "c"
 		want.ID = cmp.Or(want.ID, index)
 		want.Generation = uint64(r.time().Wall / second)
 		r.expect(id, want)
-		meta := r.expectOnlyVoter(b, id, rigLevel+1).Meta()
+		meta := r.expectOnlyVoter(b, id, rigVersion+1).Meta()
 		r.expect([]any{meta.Applied, meta.AppliedTerm, meta.LoggedTime, meta.Recovery.Confirmed}, index+1, diskTerm+1, diskTime, false)
 	}
 }
@@ -76,7 +76,7 @@ func TestJoinErasesTheDisk(t *testing.T) {
 
 func TestFirstBatchRequiresValidIdentity(t *testing.T) {
 	r := newRig(t)
-	add := &logv1.AddNodeOp{Name: "no name", Server: true, Level: rigLevel}
+	add := &logv1.AddNodeOp{Name: "no name", Server: true, MaxClusterVersion: rigVersion}
 	refusal := r.loadState().Apply(diskRevision+1, diskTerm, &logv1.Command{Op: &logv1.Command_AddNode{AddNode: add}}).Error
 	for want, id := range map[string]Identity{
 		"must be a server":                      identityOf(r.host),
@@ -84,7 +84,7 @@ func TestFirstBatchRequiresValidIdentity(t *testing.T) {
 	} {
 		_, err := Found(id, Founding{}, r.time())
 		r.expectText(err, want)
-		_, _, err = Restore(id, r.loadState(), Restoring{Level: rigLevel}, r.time())
+		_, _, err = Restore(id, r.loadState(), Restoring{MaxClusterVersion: rigVersion}, r.time())
 		r.expectText(err, want)
 	}
 	_, err := Found(r.id, Founding{Settings: &logv1.Settings{LeaseMs: 1}}, r.time())

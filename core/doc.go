@@ -53,7 +53,7 @@
 //	node.go                       Step
 //	disk.go, log.go               the layout of the disk, and batches
 //	server.go, snapshot.go        Raft and Apply
-//	voters.go, level.go           changes of the Raft configuration, and upgrades
+//	voters.go, cluster_version.go changes of the Raft configuration, and upgrades
 //	sender.go, address.go         who may send a message; servers that move or are cloned
 //	request.go, watchers.go       client requests
 //	round.go, slow_write.go       confirmation of leadership: by ReadIndex, or beside a slow disk

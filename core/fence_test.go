@@ -10,16 +10,16 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
-// failoverSite is a cluster with three servers that take no VMs, and three hosts. The VM web runs on one of those.
-type failoverSite struct {
+// failoverCluster is a cluster with three servers that take no VMs, and three hosts. The VM web runs on one of those.
+type failoverCluster struct {
 	*testCluster
 	servers []uint64
 	home    uint64   // the host of web
 	others  []uint64 // the other hosts
 }
 
-func newFailoverSite(t *testing.T) *failoverSite {
-	s := &failoverSite{testCluster: newThreeNodes(t)}
+func newFailoverCluster(t *testing.T) *failoverCluster {
+	s := &failoverCluster{testCluster: newThreeNodes(t)}
 	s.servers = s.nodeIDs()
 	for _, id := range s.servers {
 		s.doCommand(1, &logv1.Command{Op: &logv1.Command_Cordon{Cordon: &logv1.CordonOp{Name: s.nodes[id].node.id.Name, Cordoned: true}}})
@@ -28,7 +28,7 @@ func newFailoverSite(t *testing.T) *failoverSite {
 	var hosts []uint64
 	for i := range 3 {
 		name := fmt.Sprint("h", i)
-		op := &logv1.AddNodeOp{Name: name, Address: name, Host: true, Level: 1}
+		op := &logv1.AddNodeOp{Name: name, Address: name, Host: true, MaxClusterVersion: 1}
 		id := s.doCommand(1, &logv1.Command{Op: &logv1.Command_AddNode{AddNode: op}}).GetNode().Id
 		batch, err := Join(Identity{ClusterID: "c", Generation: 1, ID: id, Name: name, Address: name, Host: true}, s.nodes[1].node.Status().Servers)
 		if err != nil {
@@ -49,14 +49,14 @@ func newFailoverSite(t *testing.T) *failoverSite {
 	return s
 }
 
-func (s *failoverSite) setCut(isCut bool, ids ...uint64) {
+func (s *failoverCluster) setCut(isCut bool, ids ...uint64) {
 	for _, id := range ids {
 		s.cut[id] = isCut
 	}
 }
 
 // leaderID returns a leader that is not cut off.
-func (s *failoverSite) leaderID() uint64 {
+func (s *failoverCluster) leaderID() uint64 {
 	s.t.Helper()
 	for _, id := range s.servers {
 		if !s.cut[id] && s.nodes[id].node.Leads() != 0 {
@@ -67,10 +67,10 @@ func (s *failoverSite) leaderID() uint64 {
 	return 0
 }
 
-func (s *failoverSite) state() *cluster.State { return s.nodes[s.leaderID()].node.State() }
+func (s *failoverCluster) state() *cluster.State { return s.nodes[s.leaderID()].node.State() }
 
 // wantHomeUnfencedFor lets time pass, after which web must still be placed on its host, in the first epoch.
-func (s *failoverSite) wantHomeUnfencedFor(d int64) {
+func (s *failoverCluster) wantHomeUnfencedFor(d int64) {
 	s.t.Helper()
 	s.runFor(d)
 	if home := s.state().Node(s.home); !hasActiveEpoch(home) || home.Host.Epoch != 1 {
@@ -78,7 +78,7 @@ func (s *failoverSite) wantHomeUnfencedFor(d int64) {
 	}
 }
 
-func (s *failoverSite) wantFailoverWithin(d int64) {
+func (s *failoverCluster) wantFailoverWithin(d int64) {
 	s.t.Helper()
 	s.runFor(d)
 	if at := s.state().VM("web").GetPlacement().GetNodeId(); at == s.home || at == 0 {
@@ -87,14 +87,14 @@ func (s *failoverSite) wantFailoverWithin(d int64) {
 	}
 }
 
-func (s *failoverSite) logEvents() {
+func (s *failoverCluster) logEvents() {
 	s.state().Events(0, func(e *logv1.Event) bool {
 		s.t.Logf("%.1f s: %s %s %s", float64(e.LoggedTime)/second, e.Type, e.Node, e.Vm)
 		return true
 	})
 }
 
-func (s *failoverSite) wantLeaseAtHome() {
+func (s *failoverCluster) wantLeaseAtHome() {
 	s.t.Helper()
 	if status := s.nodes[s.home].node.Status(); !status.Granted || status.Epoch != 1 {
 		s.t.Fatalf("the host has no lease of its first epoch: %+v", status)
@@ -102,21 +102,21 @@ func (s *failoverSite) wantLeaseAtHome() {
 }
 
 func TestFailoverFollowsTheWindow(t *testing.T) {
-	s := newFailoverSite(t)
+	s := newFailoverCluster(t)
 	s.setCut(true, s.home)
 	s.wantHomeUnfencedFor(5 * second)
 	s.wantFailoverWithin(1200 * milli)
 }
 
 func TestOrdinaryElectionDelaysFailoverOnlyByItself(t *testing.T) {
-	s := newFailoverSite(t)
+	s := newFailoverCluster(t)
 	s.setCut(true, s.home, s.leaderID())
 	s.wantHomeUnfencedFor(6 * second)
 	s.wantFailoverWithin(5 * second)
 }
 
 func TestHostIsNotFencedWhileItsVMCanStartNowhereElse(t *testing.T) {
-	s := newFailoverSite(t)
+	s := newFailoverCluster(t)
 	s.setCut(true, s.home, s.others[0], s.others[1])
 	s.wantHomeUnfencedFor(120 * second)
 
@@ -126,7 +126,7 @@ func TestHostIsNotFencedWhileItsVMCanStartNowhereElse(t *testing.T) {
 }
 
 func TestLeaderWaitsForTheOthersWhenOneHostReturns(t *testing.T) {
-	s := newFailoverSite(t)
+	s := newFailoverCluster(t)
 	s.setCut(true, s.home, s.others[0], s.others[1])
 	s.runFor(60 * second)
 
@@ -136,7 +136,7 @@ func TestLeaderWaitsForTheOthersWhenOneHostReturns(t *testing.T) {
 }
 
 func TestEarlierReturnOfAnotherHostDelaysNoFailover(t *testing.T) {
-	s := newFailoverSite(t)
+	s := newFailoverCluster(t)
 	s.setCut(true, s.others...)
 	s.runFor(10 * second)
 	s.setCut(false, s.others...)
@@ -147,7 +147,7 @@ func TestEarlierReturnOfAnotherHostDelaysNoFailover(t *testing.T) {
 }
 
 func TestLeaderWaitsForHostsWhenTheQuorumReturns(t *testing.T) {
-	s := newFailoverSite(t)
+	s := newFailoverCluster(t)
 	s.setCut(true, s.nodeIDs()...)
 	s.runFor(60 * second)
 
@@ -162,14 +162,14 @@ func TestLeaderWaitsForHostsWhenTheQuorumReturns(t *testing.T) {
 }
 
 func TestLeaderWaitsLongerWhileTheMachineAnswers(t *testing.T) {
-	s := newFailoverSite(t)
+	s := newFailoverCluster(t)
 	s.nodes[s.home].node = nil
 	s.wantHomeUnfencedFor(22 * second)
 	s.wantFailoverWithin(2500 * milli)
 }
 
 func TestLongerWaitEndsWhenTheMachineFallsSilent(t *testing.T) {
-	s := newFailoverSite(t)
+	s := newFailoverCluster(t)
 	s.nodes[s.home].node = nil
 	s.wantHomeUnfencedFor(10 * second)
 	s.setCut(true, s.home)
@@ -177,14 +177,14 @@ func TestLongerWaitEndsWhenTheMachineFallsSilent(t *testing.T) {
 }
 
 func TestHostThatGetsNoGrantsIsFencedInTheEnd(t *testing.T) {
-	s := newFailoverSite(t)
+	s := newFailoverCluster(t)
 	s.missesGrants[s.home] = true
 	s.wantHomeUnfencedFor(25 * second)
 	s.wantFailoverWithin(12 * second)
 }
 
 func TestPlannedRestartTakesLongerLeaseAndReturnsIt(t *testing.T) {
-	s := newFailoverSite(t)
+	s := newFailoverCluster(t)
 	wantLease := func(ms uint32) {
 		t.Helper()
 		web := s.state().VM("web")
@@ -207,7 +207,7 @@ func TestPlannedRestartTakesLongerLeaseAndReturnsIt(t *testing.T) {
 }
 
 func TestAllHostsTakeLongerLeaseBeforeTheQuorumStops(t *testing.T) {
-	s := newFailoverSite(t)
+	s := newFailoverCluster(t)
 	wantLease := func(ms uint32) {
 		t.Helper()
 		web := s.state().VM("web")
@@ -236,7 +236,7 @@ func TestAllHostsTakeLongerLeaseBeforeTheQuorumStops(t *testing.T) {
 }
 
 func TestRestartWithoutQuorumWaitsOnlyBriefly(t *testing.T) {
-	s := newFailoverSite(t)
+	s := newFailoverCluster(t)
 	s.setCut(true, s.home)
 	s.stepNode(s.home, Restart{})
 	if s.nodes[s.home].node.Status().Restart.Ready {
@@ -249,7 +249,7 @@ func TestRestartWithoutQuorumWaitsOnlyBriefly(t *testing.T) {
 }
 
 func TestOnePlaceToGoFencesOnlyOneHost(t *testing.T) {
-	s := newFailoverSite(t)
+	s := newFailoverCluster(t)
 	for _, name := range []string{"a", "b"} { // each fills one of the other hosts
 		spec := &blixardv1.VMSpec{MemoryBytes: 3600 << 20, Source: &blixardv1.VMSpec_Process{Process: &blixardv1.Process{Argv: []string{"/bin/true"}}}}
 		spec.OnHostLoss = blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE

@@ -334,7 +334,7 @@ func TestHostTakesOnlyCurrentAssignments(t *testing.T) {
 	})
 }
 
-func TestHostPassesEachListToTheRunnerOnce(t *testing.T) {
+func TestHostPassesEachListToTheExecutorOnce(t *testing.T) {
 	r := newRig(t).runHost()
 	g := &logv1.Grant{
 		From: 160, To: 160, PrepareRevision: 130, Preparations: []*logv1.Preparation{{Uid: "a"}}, VolumeRevision: 110, Volumes: []*logv1.VolumeOrder{{Uid: "data"}},

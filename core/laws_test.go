@@ -27,7 +27,7 @@ var groups = []struct{ name, dirs string }{
 	{"the node and its state", "core"},
 	{"the rules of the state", "core/access core/backup core/copies core/index core/member core/network core/placement core/record " +
 		"core/schedule core/sorted core/text core/vmspec"},
-	{"the runner", "vmm/runner"},
+	{"the executor", "vmm/runner"},
 	{"the parts of a host", "vmm vmm/runner/isolate vmm/runner/migrate"},
 	{"foundations", "nixflake proto vmm/distro vmm/durable vmm/mark vmm/testtier"},
 }
@@ -64,7 +64,7 @@ var forbiddenImports = []struct{ from, to, except, reason string }{
 	{
 		from:   "cmd/* rpc rpc/* sim sim/* core core/* vmm/runner/*",
 		to:     "vmm/driver/cloudhv vmm/driver/firecracker vmm/driver/microvm vmm/driver/process vmm/driver/qemu",
-		reason: "only the runner chooses a driver",
+		reason: "only the executor chooses a driver",
 	},
 }
 

@@ -34,11 +34,11 @@ type leader struct {
 	caHash   []byte
 
 	// Periodic duties.
-	confProposedAt  int64            // last proposal of a configuration change
-	replannedAt     int64            // last call of replan
-	replanCursor    []byte           // see State.NeedsReplan
-	choreProposedAt int64            // last proposal of a PlaceOp or CollectOp
-	levelProposedAt map[uint64]int64 // by node id
+	confProposedAt    int64            // last proposal of a configuration change
+	replannedAt       int64            // last call of replan
+	replanCursor      []byte           // see State.NeedsReplan
+	choreProposedAt   int64            // last proposal of a PlaceOp or CollectOp
+	versionProposedAt map[uint64]int64 // by node id
 
 	// Live migrations.
 	migrationProposedAt map[uint64]int64 // last proposal of a switch or cancellation, by migration id
@@ -125,7 +125,7 @@ func newLeader(s *server, term uint64) *leader {
 		hosts:               map[uint64]*hostView{},
 		changedHosts:        map[uint64]struct{}{},
 		unapplied:           map[requestIdentity]struct{}{},
-		levelProposedAt:     map[uint64]int64{},
+		versionProposedAt:   map[uint64]int64{},
 		migrationProposedAt: map[uint64]int64{},
 	}
 	l.assumeCurrentTables()
@@ -263,7 +263,7 @@ func (l *leader) tick() {
 	servers := l.state.Voting()
 	l.recordAbsences(servers)
 	l.reconcileConfig(servers)
-	l.recordLevel(l.id.ID, l.cfg.Level)
+	l.recordMaxClusterVersion(l.id.ID, l.cfg.MaxClusterVersion)
 	l.releaseStoppingVoters()
 
 	if l.now.Boot-l.replannedAt >= second {

@@ -15,25 +15,25 @@ import (
 // applying entries, because its state could diverge.
 var ErrBehind = cluster.ErrBehind
 
-// checkLevel returns an error that wraps ErrBehind if this binary does not support the level of a state.
-func (s *server) checkLevel(state *cluster.State) error {
-	if level := state.Settings().GetLevel(); level > s.cfg.Level {
-		why := fmt.Sprintf("the cluster is at level %d, and this version of Blixard supports only %d", level, s.cfg.Level)
+// checkClusterVersion returns an error that wraps ErrBehind if this binary does not support the level of a state.
+func (s *server) checkClusterVersion(state *cluster.State) error {
+	if version := state.Settings().GetClusterVersion(); version > s.cfg.MaxClusterVersion {
+		why := fmt.Sprintf("the cluster is at level %d, and this version of Blixard supports only %d", version, s.cfg.MaxClusterVersion)
 		return &cluster.BehindError{Why: why}
 	}
 	return nil
 }
 
-// recordLevel proposes the level that a node supports, if the state has another one.
-func (l *leader) recordLevel(id uint64, level uint32) {
+// recordMaxClusterVersion proposes the level that a node supports, if the state has another one.
+func (l *leader) recordMaxClusterVersion(id uint64, version uint32) {
 	node := l.state.Node(id)
-	if node == nil || level == 0 || node.Level == level {
+	if node == nil || version == 0 || node.MaxClusterVersion == version {
 		return
 	}
-	if proposedAt := l.levelProposedAt[id]; proposedAt != 0 && !l.mayProposeAgain(proposedAt) {
+	if proposedAt := l.versionProposedAt[id]; proposedAt != 0 && !l.mayProposeAgain(proposedAt) {
 		return
 	}
 
-	l.levelProposedAt[id] = l.now.Boot
-	l.propose(&logv1.Command{Op: &logv1.Command_Level{Level: &logv1.LevelOp{NodeId: id, Level: level}}})
+	l.versionProposedAt[id] = l.now.Boot
+	l.propose(&logv1.Command{Op: &logv1.Command_MaxClusterVersion{MaxClusterVersion: &logv1.MaxClusterVersionOp{NodeId: id, MaxClusterVersion: version}}})
 }

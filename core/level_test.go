@@ -12,31 +12,31 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-func TestLeaderRecordsTheLevelsOfNodes(t *testing.T) {
+func TestLeaderRecordsTheClusterVersionsOfNodes(t *testing.T) {
 	r := newRig(t)
-	r.self.Level--
+	r.self.MaxClusterVersion--
 	r.lead().now = 5 // a machine that has just booted
-	announce := func(from uint64, level uint32) any {
-		return r.step(r.envelopeFrom(from, &logv1.Envelope{Level: level, Body: &logv1.Envelope_Sync{Sync: &logv1.Sync{}}})).proposals()
+	announce := func(from uint64, version uint32) any {
+		return r.step(r.envelopeFrom(from, &logv1.Envelope{MaxClusterVersion: version, Body: &logv1.Envelope_Sync{Sync: &logv1.Sync{}}})).proposals()
 	}
-	r.expectNone([]any{announce(peerID, 0), announce(peerID, rigLevel), announce(strangerID, 8)})
-	r.expect(announce(peerID, 8), &logv1.LevelOp{NodeId: peerID, Level: 8})
-	r.expect(announce(hostID, 1), &logv1.LevelOp{NodeId: hostID, Level: 1})
-	r.expectAfter(hostProposalRetry, func() any { return announce(peerID, 8) }, &logv1.LevelOp{NodeId: peerID, Level: 8})
-	r.expect(r.tickProposals(), &logv1.LevelOp{NodeId: selfID, Level: rigLevel})
+	r.expectNone([]any{announce(peerID, 0), announce(peerID, rigVersion), announce(strangerID, 8)})
+	r.expect(announce(peerID, 8), &logv1.MaxClusterVersionOp{NodeId: peerID, MaxClusterVersion: 8})
+	r.expect(announce(hostID, 1), &logv1.MaxClusterVersionOp{NodeId: hostID, MaxClusterVersion: 1})
+	r.expectAfter(hostProposalRetry, func() any { return announce(peerID, 8) }, &logv1.MaxClusterVersionOp{NodeId: peerID, MaxClusterVersion: 8})
+	r.expect(r.tickProposals(), &logv1.MaxClusterVersionOp{NodeId: selfID, MaxClusterVersion: rigVersion})
 }
 
-func TestServerStopsAtLevelThatItDoesNotSupport(t *testing.T) {
-	raise := &logv1.Command{Op: &logv1.Command_Level{Level: &logv1.LevelOp{NodeId: hostID, Level: rigLevel}}}
+func TestServerStopsAtClusterVersionThatItDoesNotSupport(t *testing.T) {
+	raise := &logv1.Command{Op: &logv1.Command_MaxClusterVersion{MaxClusterVersion: &logv1.MaxClusterVersionOp{NodeId: hostID, MaxClusterVersion: rigVersion}}}
 	runCases(t, map[string]func(*rig) error{
 		"on its disk": func(r *rig) error {
-			r.meta.Settings.Level = rigLevel
+			r.meta.Settings.ClusterVersion = rigVersion
 			r.disk.writeBatch(firstBatch(r.id, r.loadState()))
 			_, err := Open(r.cfg, r.image(), r.time())
 			return err
 		},
 		"in a snapshot": func(r *rig) error {
-			r.meta.Settings.Level = rigLevel
+			r.meta.Settings.ClusterVersion = rigVersion
 			return r.tryStep(r.snapshotAt(300))
 		},
 		"in a new entry": func(r *rig) error {
@@ -48,11 +48,11 @@ func TestServerStopsAtLevelThatItDoesNotSupport(t *testing.T) {
 			r.hear(peerID, raftpb.MsgApp, appendAfter(diskRevision, diskTerm, raise))
 			return r.tryStep(r.raftFrom(peerID, raftpb.MsgHeartbeat, &raftpb.Message{Commit: new(r.lastIndex())}))
 		},
-	}, func(r *rig, meetLevel func(*rig) error) {
-		r.cfg.Level = rigLevel - 1
-		r.host.Level = cluster.Level
-		err := meetLevel(r.follow())
+	}, func(r *rig, meetVersion func(*rig) error) {
+		r.cfg.MaxClusterVersion = rigVersion - 1
+		r.host.MaxClusterVersion = cluster.MaxClusterVersion
+		err := meetVersion(r.follow())
 		r.expect(errors.Is(err, ErrBehind), true)
-		r.expectText(err, fmt.Sprintf("at level %d, and this version of Blixard supports only %d", rigLevel, rigLevel-1))
+		r.expectText(err, fmt.Sprintf("at level %d, and this version of Blixard supports only %d", rigVersion, rigVersion-1))
 	})
 }

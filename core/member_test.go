@@ -19,7 +19,7 @@ func TestUnstartedServerDoesNotVote(t *testing.T) {
 	}
 	v.addNode(1, b)
 	v.runFor(5 * second)
-	resp := v.doCommand(1, &logv1.Command{Op: &logv1.Command_AddNode{AddNode: &logv1.AddNodeOp{Name: "n2", Address: "a2", Server: true, Level: 1}}})
+	resp := v.doCommand(1, &logv1.Command{Op: &logv1.Command_AddNode{AddNode: &logv1.AddNodeOp{Name: "n2", Address: "a2", Server: true, MaxClusterVersion: 1}}})
 	if resp.Error != nil {
 		t.Fatal(resp.Error)
 	}
@@ -41,7 +41,7 @@ func TestUnstartedServerCanBeRemoved(t *testing.T) {
 	v.addNode(1, b)
 	v.runFor(5 * second)
 	for i, op := range []*logv1.Command{
-		{Op: &logv1.Command_AddNode{AddNode: &logv1.AddNodeOp{Name: "n2", Address: "a2", Server: true, Level: 1}}},
+		{Op: &logv1.Command_AddNode{AddNode: &logv1.AddNodeOp{Name: "n2", Address: "a2", Server: true, MaxClusterVersion: 1}}},
 		{Op: &logv1.Command_RemoveNode{RemoveNode: &logv1.RemoveNodeOp{Name: "n2"}}},
 	} {
 		op.RequestId = fmt.Sprintf("0-%032d", 900+i)

@@ -49,7 +49,7 @@ func (l *leader) unrecordedNetwork(sync *logv1.Sync) *logv1.HostNetwork {
 	}
 
 	node := l.state.Node(sync.NodeId)
-	report := network.CleanReport(node, sync.Network, l.state.Site())
+	report := network.CleanReport(node, sync.Network, l.state.NetworkView())
 	if logv1.Equal(report, node.Host.Network) {
 		return nil
 	}

@@ -70,9 +70,9 @@ type Config struct {
 	Moved bool
 	// ServerAddresses are more addresses at which the node looks for the servers.
 	ServerAddresses []string
-	// Level is the highest Settings.level that this binary supports (default cluster.Level). Only
+	// MaxClusterVersion is the highest Settings.cluster_version that this binary supports (default cluster.MaxClusterVersion). Only
 	// upgrade tests set it.
-	Level uint32
+	MaxClusterVersion uint32
 	// Servers is the initial list of servers for a host-only node. The list from the cluster replaces
 	// it.
 	Servers []*logv1.Node
@@ -104,7 +104,7 @@ func (c Config) withDefaults() Config {
 	c.Tick = cmp.Or(c.Tick, 100*milli)
 	c.ElectionTicks = cmp.Or(c.ElectionTicks, 10)
 	c.HeartbeatTicks = cmp.Or(c.HeartbeatTicks, 1)
-	c.Level = cmp.Or(c.Level, cluster.Level)
+	c.MaxClusterVersion = cmp.Or(c.MaxClusterVersion, cluster.MaxClusterVersion)
 	c.KeepEntries = min(cmp.Or(c.KeepEntries, defaultKeepEntries), maxKeepEntries)
 	return c
 }
@@ -255,7 +255,7 @@ func (n *Node) handleMessage(in Receive) {
 	mayBeFromClone := envelope.GetHello() != nil || envelope.GetDirectory() != nil
 	isLeader := n.server != nil && n.server.leading != nil
 	if isLeader && !mayBeFromClone {
-		n.server.leading.recordLevel(envelope.From, envelope.Level)
+		n.server.leading.recordMaxClusterVersion(envelope.From, envelope.MaxClusterVersion)
 	}
 
 	if in.Raft != nil {
@@ -301,7 +301,7 @@ func (n *Node) sendMessage(m Message) {
 	envelope.Generation = n.id.Generation
 	envelope.From = n.id.ID
 	envelope.To = m.To
-	envelope.Level = n.cfg.Level
+	envelope.MaxClusterVersion = n.cfg.MaxClusterVersion
 
 	if m.To == n.id.ID {
 		n.loopback = append(n.loopback, envelope)

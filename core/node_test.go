@@ -296,7 +296,7 @@ func newThreeNodes(t *testing.T) *testCluster {
 	v.runFor(5 * second)
 	for i := 2; i <= 3; i++ {
 		name := fmt.Sprintf("n%d", i)
-		resp := v.doCommand(1, &logv1.Command{Op: &logv1.Command_AddNode{AddNode: &logv1.AddNodeOp{Name: name, Address: name, Server: true, Host: true, Level: 1}}})
+		resp := v.doCommand(1, &logv1.Command{Op: &logv1.Command_AddNode{AddNode: &logv1.AddNodeOp{Name: name, Address: name, Server: true, Host: true, MaxClusterVersion: 1}}})
 		if resp.Error != nil {
 			t.Fatal(resp.Error)
 		}
@@ -433,8 +433,8 @@ func TestLargeEntrySurvivesRestart(t *testing.T) {
 func TestOpenFillsInDefaults(t *testing.T) {
 	r := newRig(t)
 	r.cfg = Config{Seed: rigSeed}
-	r.expect(r.open().node.cfg, Config{Seed: rigSeed, Tick: 100 * milli, ElectionTicks: 10, HeartbeatTicks: 1, KeepEntries: 10_000, Level: cluster.Level})
-	r.cfg = Config{Seed: rigSeed, Tick: 5, ElectionTicks: 30, HeartbeatTicks: 2, KeepEntries: 8, Level: rigLevel}
+	r.expect(r.open().node.cfg, Config{Seed: rigSeed, Tick: 100 * milli, ElectionTicks: 10, HeartbeatTicks: 1, KeepEntries: 10_000, MaxClusterVersion: cluster.MaxClusterVersion})
+	r.cfg = Config{Seed: rigSeed, Tick: 5, ElectionTicks: 30, HeartbeatTicks: 2, KeepEntries: 8, MaxClusterVersion: rigVersion}
 	r.expect(r.lead().node.cfg, r.cfg)
 	r.expectNone(r.tick().sent(raftpb.MsgHeartbeat))
 	r.expect(r.tick().recipients(raftpb.MsgHeartbeat), peerID, thirdID)

@@ -134,7 +134,7 @@ func ClientOp(cmd *logv1.Command) bool {
 	switch cmd.GetOp().(type) {
 	case nil, *logv1.Command_Init, *logv1.Command_HostBoot, *logv1.Command_HostReport, *logv1.Command_Suspect,
 		*logv1.Command_Fence, *logv1.Command_Collect, *logv1.Command_Place, *logv1.Command_Clone,
-		*logv1.Command_Level, *logv1.Command_Restore, *logv1.Command_Switch, *logv1.Command_RepairCopies,
+		*logv1.Command_MaxClusterVersion, *logv1.Command_Restore, *logv1.Command_Switch, *logv1.Command_RepairCopies,
 		*logv1.Command_Absence:
 		return false
 	}

@@ -16,7 +16,7 @@ import (
 // Servers forward all client operations to the leader, and no internal ones. Add each new operation
 // to one of the lists.
 func TestClientOpClassifiesEveryOperation(t *testing.T) {
-	internal := []string{"init", "host_boot", "host_report", "suspect", "fence", "collect", "place", "clone", "level", "restore", "absence", "switch", "repair_copies"}
+	internal := []string{"init", "host_boot", "host_report", "suspect", "fence", "collect", "place", "clone", "max_cluster_version", "restore", "absence", "switch", "repair_copies"}
 	clients := []string{
 		"create_token", "delete_token", "login", "set_role", "delete_user", "set_authority", "set_address", "set_vote",
 		"put_secret", "reseal_secret", "delete_secret",

@@ -29,7 +29,7 @@ const (
 	rigGeneration = 4
 	rigEpoch      = 9
 	rigSeed       = 7000
-	rigLevel      = cluster.Level + 2
+	rigVersion    = cluster.MaxClusterVersion + 2
 	diskTerm      = 6
 	leaderTerm    = diskTerm + 1
 	diskRevision  = 200
@@ -76,7 +76,7 @@ type rig struct {
 }
 
 func newRig(t *testing.T) *rig {
-	r := &rig{T: t, now: openedAt, records: map[string]proto.Message{}, cfg: Config{Seed: rigSeed, BootID: "boot", ElectionTicks: 100, Level: rigLevel}}
+	r := &rig{T: t, now: openedAt, records: map[string]proto.Message{}, cfg: Config{Seed: rigSeed, BootID: "boot", ElectionTicks: 100, MaxClusterVersion: rigVersion}}
 	r.meta = &logv1.Meta{
 		ClusterId: "c", Generation: rigGeneration, Applied: diskRevision, AppliedTerm: diskTerm, LoggedTime: diskTime,
 		Voters: []uint64{selfID, peerID, thirdID}, Settings: record.DefaultSettings(),
@@ -124,7 +124,7 @@ func identityOf(n *logv1.Node) Identity {
 
 func (r *rig) addNode(id uint64, state logv1.ServerState) *logv1.Node {
 	n := contactFor(id, state)
-	n.Level = rigLevel
+	n.MaxClusterVersion = rigVersion
 	r.records["n/"+string(indexKey(id))] = n
 	return n
 }

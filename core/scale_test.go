@@ -77,7 +77,7 @@ func newLargeCluster(tb testing.TB, hosts int) *largeCluster {
 	c := &largeCluster{TB: tb, state: cluster.New()}
 	c.apply(&logv1.Command{Op: &logv1.Command_Init{Init: &logv1.InitOp{
 		ClusterId: "c", Generation: 1, Settings: record.DefaultSettings(), NetworkCidr: "10.0.0.0/14",
-		Node: &logv1.AddNodeOp{Name: largeServer.Name, Address: largeServer.Address, Key: largeServer.Key, Server: true, Level: cluster.Level},
+		Node: &logv1.AddNodeOp{Name: largeServer.Name, Address: largeServer.Address, Key: largeServer.Key, Server: true, MaxClusterVersion: cluster.MaxClusterVersion},
 	}}})
 	c.state.Reconfigure(2, 1, []uint64{cluster.FirstID}, nil, nil)
 	c.apply(&logv1.Command{Op: &logv1.Command_Announce{Announce: &logv1.AnnounceOp{Digest: largeKernel.Digest, Size: 1, NodeId: cluster.FirstID}}})
@@ -115,7 +115,7 @@ func (c *largeCluster) addHost(i int) uint64 {
 		zone = "west"
 		disk = "hdd"
 	}
-	add := &logv1.AddNodeOp{Name: name, Address: name + ":1", Key: name, Host: true, Level: cluster.Level}
+	add := &logv1.AddNodeOp{Name: name, Address: name + ":1", Key: name, Host: true, MaxClusterVersion: cluster.MaxClusterVersion}
 	id := c.apply(&logv1.Command{Op: &logv1.Command_AddNode{AddNode: add}}).GetNode().Id
 	c.apply(&logv1.Command{Op: &logv1.Command_HostBoot{HostBoot: &logv1.HostBootOp{NodeId: id, BootId: "boot", Facts: &logv1.HostFacts{
 		Capacity: &logv1.Resources{Vcpus: 64, MemoryMib: 32<<10 - 1 - uint64(i%100), DiskMib: 1 << 20}, HoldsForks: true,

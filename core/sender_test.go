@@ -15,7 +15,7 @@ func (v *testCluster) invite(key string, server bool) uint64 {
 	v.t.Helper()
 	v.doCommand(1, &logv1.Command{Op: &logv1.Command_CreateToken{CreateToken: &logv1.CreateTokenOp{Hash: key, Kind: logv1.TokenKind_TOKEN_KIND_NODE, LifetimeMs: 60_000}}})
 	n := v.doCommand(1, &logv1.Command{Credential: &logv1.Credential{Key: key, Token: key},
-		Op: &logv1.Command_AddNode{AddNode: &logv1.AddNodeOp{Name: key, Address: key, Server: server, Host: !server, Level: 1}}}).GetNode()
+		Op: &logv1.Command_AddNode{AddNode: &logv1.AddNodeOp{Name: key, Address: key, Server: server, Host: !server, MaxClusterVersion: 1}}}).GetNode()
 	b, err := Join(Identity{ClusterID: "c", Generation: 1, ID: n.GetId(), Address: key, Server: true, Key: key}, v.nodes[1].node.Status().Servers)
 	if err != nil {
 		v.t.Fatal(err)
@@ -115,7 +115,7 @@ func TestMessageNamesSenderAndRecipient(t *testing.T) {
 	list := r.lead().tick().sent(raftpb.MsgHeartbeat)
 	for i, to := range []*logv1.Node{r.peer, r.third} {
 		r.expect([]any{list[i].To, list[i].Address, list[i].Key, list[i].Envelope}, to.Id, to.Address, to.Key,
-			&logv1.Envelope{ClusterId: "c", Generation: rigGeneration, From: selfID, To: to.Id, Level: rigLevel, Address: r.self.Address})
+			&logv1.Envelope{ClusterId: "c", Generation: rigGeneration, From: selfID, To: to.Id, MaxClusterVersion: rigVersion, Address: r.self.Address})
 	}
 }
 

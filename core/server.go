@@ -74,7 +74,7 @@ func newServer(n *Node, stored *disk) (*server, error) {
 	}
 	s.clients.init()
 	s.rounds.init(n.cfg.Seed)
-	if err := s.checkLevel(stored.state); err != nil {
+	if err := s.checkClusterVersion(stored.state); err != nil {
 		return nil, err
 	}
 
@@ -481,7 +481,7 @@ func (s *server) finishReady(rd *raft.Ready) error {
 	// An entry can raise the cluster's level, and this binary must not apply anything beyond its own.
 	for _, entry := range rd.CommittedEntries {
 		s.applyEntry(entry)
-		if err := s.checkLevel(s.state); err != nil {
+		if err := s.checkClusterVersion(s.state); err != nil {
 			return err
 		}
 	}

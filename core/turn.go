@@ -12,7 +12,7 @@ import (
 // waits only for one round trip.
 func (h *host) trackTurn(uid string, waits bool) {
 	before := len(h.starting)
-	h.starting = withMember(h.starting, uid, waits)
+	h.starting = withUID(h.starting, uid, waits)
 	if len(h.starting) > before {
 		h.needsGrant = true
 	}

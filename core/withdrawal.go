@@ -45,21 +45,21 @@ func (h *host) trackWithdrawals(unit *vmm.Unit) {
 	awaited := unit.AwaitedWithdrawals()
 	for _, entry := range h.network.withdrawing {
 		if uid, name := bootspec.SplitName(entry); uid == unit.UID && !slices.Contains(awaited, name) {
-			h.network.withdrawing = withMember(h.network.withdrawing, entry, false)
+			h.network.withdrawing = withUID(h.network.withdrawing, entry, false)
 		}
 	}
 	for _, name := range awaited {
-		h.network.withdrawing = withMember(h.network.withdrawing, bootspec.JoinName(unit.UID, name), true)
+		h.network.withdrawing = withUID(h.network.withdrawing, bootspec.JoinName(unit.UID, name), true)
 	}
 }
 
-// withMember returns a sorted list with or without a uid. Sent messages share the list, so a change copies it.
-func withMember(list []string, uid string, isMember bool) []string {
+// withUID returns a sorted list with or without a uid. Sent messages share the list, so a change copies it.
+func withUID(list []string, uid string, isListed bool) []string {
 	at, listed := slices.BinarySearch(list, uid)
 	switch {
-	case isMember && !listed:
+	case isListed && !listed:
 		return slices.Insert(slices.Clone(list), at, uid)
-	case listed && !isMember:
+	case listed && !isListed:
 		return slices.Delete(slices.Clone(list), at, at+1)
 	}
 	return list
@@ -97,7 +97,7 @@ func (l *leader) confirmWithdrawals(sync *logv1.Sync, host *logv1.HostState) []s
 	for _, entry := range sync.Withdrawing {
 		uid, container := bootspec.SplitName(entry)
 		vm := l.state.VMByUID(uid)
-		if network.IsWithdrawn(record.Member(vm, container)) && vm.GetEndpointRevision() <= l.routedEverywhere {
+		if network.IsWithdrawn(record.Container(vm, container)) && vm.GetEndpointRevision() <= l.routedEverywhere {
 			confirmed = append(confirmed, entry)
 		}
 	}

@@ -34,7 +34,7 @@ func (u *Unit) failWithBackoff(now int64, reason vocab.VMReason, message string)
 
 // hasBecomeStable reports whether the member has been ready for stableRun. A member with a health check in its spec must
 // also have passed it once.
-func (m *member) hasBecomeStable(now int64) bool {
+func (m *workload) hasBecomeStable(now int64) bool {
 	if m.readyAt == 0 {
 		return false
 	}

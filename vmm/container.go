@@ -11,10 +11,10 @@ import (
 
 // container is the manager's state of one container in one instance of a pod.
 type container struct {
-	member
+	workload
 
 	// These fields follow from the assignment that started the instance.
-	started       bootspec.Member
+	started       bootspec.Container
 	ownInterfaces []*logv1.InterfaceConfig
 	check         *blixardv1.Health
 
@@ -285,7 +285,7 @@ func (k *container) spec() *blixardv1.VMSpec {
 	}
 
 	if pod != k.assignedIn {
-		assigned, _ := bootspec.FindMember(pod, k.name)
+		assigned, _ := bootspec.FindContainer(pod, k.name)
 		k.assigned = cmp.Or(assigned.Spec, k.started.Spec)
 		k.assignedIn = pod
 	}

@@ -31,7 +31,7 @@ const crashLoop = 3
 // awaited returns the first dependency for which the next start must wait, or nil.
 func (k *container) awaited() *blixardv1.Dependency {
 	// A PID namespace exists only while its first process runs, so each start needs the owner.
-	if owner := k.unit.containerNamed(k.started.Container.PidOf); owner != nil && !owner.keepsRunning() {
+	if owner := k.unit.containerNamed(k.started.PodEntry.PidOf); owner != nil && !owner.keepsRunning() {
 		mark.Reach("pods: a container waits for the owner of its processes")
 		return &blixardv1.Dependency{Name: owner.name}
 	}
@@ -43,7 +43,7 @@ func (k *container) awaited() *blixardv1.Dependency {
 	// A finished job does not run again. A container that depends only on the migration of a database still needs that database.
 	dependents := []*container{k}
 	for i := 0; i < len(dependents); i++ {
-		for _, dependency := range dependents[i].started.Container.StartAfter {
+		for _, dependency := range dependents[i].started.PodEntry.StartAfter {
 			other := k.unit.containerNamed(dependency.Name)
 			if k.waitsFor(other, dependency) {
 				mark.ReachIf(i > 0, "pods: a container waits for the dependency of a finished job")

@@ -90,7 +90,7 @@ func (u *Unit) resetInstanceState() {
 	u.killedAt = 0
 	u.shutdownOrdered = false
 
-	for m := range u.members {
+	for m := range u.workloads {
 		m.resetAttempt()
 	}
 	u.balloon = balloon{}

@@ -85,7 +85,7 @@ func resolveProbe(check *blixardv1.Health, interfaces []*logv1.InterfaceConfig) 
 
 // planHealth orders a Probe when one is due. A guest that is starting, paused or migrating is not
 // probed.
-func (m *member) planHealth(now int64, c Context) *Action {
+func (m *workload) planHealth(now int64, c Context) *Action {
 	check := m.healthCheck()
 	if check == nil {
 		m.health = health{}
@@ -129,7 +129,7 @@ func (m *member) planHealth(now int64, c Context) *Action {
 }
 
 // probeInterval returns the time between two probes, which may be shorter during the start period.
-func (m *member) probeInterval(now int64, check *blixardv1.Health) int64 {
+func (m *workload) probeInterval(now int64, check *blixardv1.Health) int64 {
 	intervalMs := max(check.IntervalMs(), 1)
 	if check.StartIntervalMs() != 0 && m.isInStartPeriod(now, check) {
 		intervalMs = min(intervalMs, check.StartIntervalMs())
@@ -138,21 +138,21 @@ func (m *member) probeInterval(now int64, check *blixardv1.Health) int64 {
 }
 
 // probeDeadline returns when the timeout of the newest Probe ends.
-func (m *member) probeDeadline(check *blixardv1.Health) int64 {
+func (m *workload) probeDeadline(check *blixardv1.Health) int64 {
 	return m.health.probedAt + int64(check.TimeoutMs())*milli
 }
 
 // mayStillBoot reports whether the member became ready so recently that it may be booting.
-func (m *member) mayStillBoot(now int64) bool { return now-m.readyAt < bootTimeout }
+func (m *workload) mayStillBoot(now int64) bool { return now-m.readyAt < bootTimeout }
 
 // isInStartPeriod reports whether failed probes are still ignored. The first success ends that period.
-func (m *member) isInStartPeriod(now int64, check *blixardv1.Health) bool {
+func (m *workload) isInStartPeriod(now int64, check *blixardv1.Health) bool {
 	begunAt := max(m.readyAt, m.health.bootingAt)
 	return !m.health.everPassed && now-begunAt < int64(check.StartPeriodMs())*milli
 }
 
 // finishProbe updates the health state with the result of a Probe.
-func (m *member) finishProbe(now int64, d Done) {
+func (m *workload) finishProbe(now int64, d Done) {
 	m.health.probeID = 0
 	check := m.healthCheck()
 	isReady := m.unit.Seen.Liveness == Alive && m.unit.Seen.Ready
@@ -179,7 +179,7 @@ func (m *member) finishProbe(now int64, d Done) {
 	m.countFailedProbe(check, d.Err)
 }
 
-func (m *member) countPassedProbe(check *blixardv1.Health) {
+func (m *workload) countPassedProbe(check *blixardv1.Health) {
 	m.health.successes++
 	m.health.failures = 0
 	m.health.everPassed = true
@@ -190,7 +190,7 @@ func (m *member) countPassedProbe(check *blixardv1.Health) {
 	}
 }
 
-func (m *member) countFailedProbe(check *blixardv1.Health, why string) {
+func (m *workload) countFailedProbe(check *blixardv1.Health, why string) {
 	m.health.successes = 0
 	m.health.failures++
 

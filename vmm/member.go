@@ -5,9 +5,9 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
-// member is the state of something that is probed and gets connections: a whole VM, or a container of a pod.
+// workload is the state of something that is probed and gets connections: a whole VM, or a container of a pod.
 // The rules are the same for both, and are in health.go and service.go.
-type member struct {
+type workload struct {
 	unit *Unit
 	name string // of the container; empty for a whole VM
 	subject
@@ -31,14 +31,14 @@ type subject interface {
 }
 
 // resetAttempt clears the state that belongs to one live attempt.
-func (m *member) resetAttempt() {
+func (m *workload) resetAttempt() {
 	m.readyAt = 0
 	m.health = health{}
 	m.replica = m.replica.forNextInstance()
 }
 
 // planProbes returns the next Probe of a member that is to keep running, or nil.
-func (m *member) planProbes(now int64, c Context) *Action {
+func (m *workload) planProbes(now int64, c Context) *Action {
 	if action := m.planReplica(now, c); action != nil {
 		return action
 	}
@@ -46,7 +46,7 @@ func (m *member) planProbes(now int64, c Context) *Action {
 }
 
 // finishProbes records the result of an action, if that is one of the member's pending Probes.
-func (m *member) finishProbes(now int64, d Done) {
+func (m *workload) finishProbes(now int64, d Done) {
 	switch {
 	case d.answers(m.replica.inspectID):
 		m.finishInspect(now, d)
@@ -56,19 +56,19 @@ func (m *member) finishProbes(now int64, d Done) {
 }
 
 // newAction returns an action for the member that does not block later actions.
-func (m *member) newAction(c Context, verb Verb) *Action {
+func (m *workload) newAction(c Context, verb Verb) *Action {
 	action := m.unit.newAction(c, verb)
 	action.Container = m.name
 	return action
 }
 
-// members yields the whole VM, and then each container of its newest instance.
-func (u *Unit) members(yield func(*member) bool) {
+// workloads yields the whole VM, and then each container of its newest instance.
+func (u *Unit) workloads(yield func(*workload) bool) {
 	if !yield(&u.whole) {
 		return
 	}
 	for _, container := range u.containers {
-		if !yield(&container.member) {
+		if !yield(&container.workload) {
 			return
 		}
 	}

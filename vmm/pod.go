@@ -80,22 +80,22 @@ func (u *Unit) observePod(now int64, r Report) {
 
 // newContainers returns the containers of a new instance.
 func (u *Unit) newContainers(pod *Pod) (list []*container) {
-	members := bootspec.Members(pod.Spec)
+	containers := bootspec.Containers(pod.Spec)
 	interfaces := map[string][]*logv1.InterfaceConfig{}
-	for _, started := range members {
+	for _, started := range containers {
 		if end := started.FirstInterface + len(started.Spec.Interfaces); end <= len(pod.Interfaces) {
 			interfaces[started.Name] = pod.Interfaces[started.FirstInterface:end]
 		}
 	}
 
-	for _, started := range members {
-		networkOwner := cmp.Or(started.Container.NetworkOf, started.Name)
+	for _, started := range containers {
+		networkOwner := cmp.Or(started.PodEntry.NetworkOf, started.Name)
 		next := &container{
 			started:       started,
 			ownInterfaces: interfaces[started.Name],
 			check:         resolveProbe(started.Spec.Health, interfaces[networkOwner]),
 		}
-		next.member = member{unit: u, name: started.Name, subject: next}
+		next.workload = workload{unit: u, name: started.Name, subject: next}
 		if previous := u.containerNamed(started.Name); previous != nil {
 			next.replica = previous.replica.forNextInstance()
 		}

@@ -63,10 +63,10 @@ const (
 	shortWithdrawal = 5 * second
 )
 
-func (m *member) isReplica() bool { return m.spec().GetService() != "" }
+func (m *workload) isReplica() bool { return m.spec().GetService() != "" }
 
 // replicaState returns Observation.replica.
-func (m *member) replicaState() logv1.ReplicaState {
+func (m *workload) replicaState() logv1.ReplicaState {
 	if !m.isReplica() || !m.unit.isCurrent() || !m.mayBeAlive() {
 		return logv1.ReplicaState_REPLICA_STATE_UNSPECIFIED
 	}
@@ -112,7 +112,7 @@ func (m *member) replicaState() logv1.ReplicaState {
 }
 
 // planReplica inspects a replica that is to keep running, until it listens.
-func (m *member) planReplica(now int64, c Context) *Action {
+func (m *workload) planReplica(now int64, c Context) *Action {
 	r := &m.replica
 	r.check = m.healthCheck()
 
@@ -139,7 +139,7 @@ func (m *member) planReplica(now int64, c Context) *Action {
 }
 
 // timeToListen returns how long a replica may take to listen after it has booted.
-func (m *member) timeToListen() int64 {
+func (m *workload) timeToListen() int64 {
 	switch {
 	case m.replica.hadListened:
 		return repeatedListenWait
@@ -165,7 +165,7 @@ func servedPorts(spec *blixardv1.VMSpec) (list []*blixardv1.PortForward) {
 }
 
 // planInspect asks the guest for its sockets, when that is due.
-func (m *member) planInspect(now int64, c Context) *Action {
+func (m *workload) planInspect(now int64, c Context) *Action {
 	if m.unit.mayBeFrozen(now, c) {
 		m.ignorePendingProbes(now)
 		return nil
@@ -182,7 +182,7 @@ func (m *member) planInspect(now int64, c Context) *Action {
 }
 
 // finishInspect records the sockets of the guest.
-func (m *member) finishInspect(now int64, d Done) {
+func (m *workload) finishInspect(now int64, d Done) {
 	r := &m.replica
 	r.inspectID = 0
 	r.nextInspectAt = now + r.inspectDelay(now)

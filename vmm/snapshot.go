@@ -78,7 +78,7 @@ func (u *Unit) planSnapshot(c Context) *Action {
 			continue
 		}
 
-		for m := range u.members {
+		for m := range u.workloads {
 			m.health.probeID = 0 // a pending probe could fail because of the pause
 		}
 		staysPaused := u.Seen.Paused && u.Want.Paused

@@ -33,7 +33,7 @@ func (u *Unit) discountSuspension(now int64, next shim.Suspension) {
 	}
 
 	u.lease.unreportedUntil = 0
-	for m := range u.members {
+	for m := range u.workloads {
 		m.ignorePendingProbes(now)
 	}
 	if next.Total <= previous.Total {
@@ -42,7 +42,7 @@ func (u *Unit) discountSuspension(now int64, next shim.Suspension) {
 	lost := int64(next.Total - previous.Total)
 
 	times := []*int64{&u.aliveAt, &u.migration.takeOverAt}
-	for m := range u.members {
+	for m := range u.workloads {
 		times = append(times, &m.readyAt, &m.health.bootingAt)
 	}
 
@@ -58,7 +58,7 @@ func (u *Unit) discountSuspension(now int64, next shim.Suspension) {
 }
 
 // ignorePendingProbes discards the results of the probes that are under way, because they may have waited for a frozen guest.
-func (m *member) ignorePendingProbes(now int64) {
+func (m *workload) ignorePendingProbes(now int64) {
 	m.health.probeID = 0
 	if m.replica.inspectID != 0 {
 		m.replica.inspectID = 0

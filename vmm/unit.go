@@ -37,7 +37,7 @@ type Unit struct {
 
 	abandonment abandonment
 
-	whole      member
+	whole      workload
 	containers []*container // of the newest instance, if that is a pod
 
 	pendingSnapshot string                           // uid of the Snapshot in progress
@@ -101,7 +101,7 @@ const (
 // NewUnit returns a Unit without an assignment or a report.
 func NewUnit(uid string) *Unit {
 	u := &Unit{UID: uid}
-	u.whole = member{unit: u, subject: wholeVM{u}}
+	u.whole = workload{unit: u, subject: wholeVM{u}}
 	return u
 }
 
@@ -166,7 +166,7 @@ func (u *Unit) Finish(now int64, d Done) {
 	case u.isBusy() && d.Action == u.pendingID:
 		u.finishBlockingAction(now, d)
 	default:
-		for m := range u.members {
+		for m := range u.workloads {
 			m.finishProbes(now, d)
 		}
 	}

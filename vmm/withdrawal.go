@@ -18,12 +18,12 @@ const withdrawingMessage = "the replica gets no new connections, and finishes it
 // planWithdrawals reports whether the stop of the VM must wait for one of its members, and returns an action for that
 // time, or nil. All members are withdrawn at once.
 func (u *Unit) planWithdrawals(now int64, c Context) (_ *Action, waits bool) {
-	for m := range u.members {
-		action, memberWaits := m.planWithdrawal(now, c, u.withdrawalLimit(m, c))
+	for m := range u.workloads {
+		action, workloadWaits := m.planWithdrawal(now, c, u.withdrawalLimit(m, c))
 		if action != nil {
 			return action, true
 		}
-		waits = waits || memberWaits
+		waits = waits || workloadWaits
 	}
 	return nil, waits
 }
@@ -40,7 +40,7 @@ func (u *Unit) cancelWithdrawals() {
 
 // planWithdrawal reports whether the stop of a replica must wait, and returns an action for that time, or nil.
 // limit is how long the whole withdrawal may take.
-func (m *member) planWithdrawal(now int64, c Context, limit int64) (_ *Action, waits bool) {
+func (m *workload) planWithdrawal(now int64, c Context, limit int64) (_ *Action, waits bool) {
 	if !m.needsWithdrawal() {
 		return nil, false
 	}
@@ -69,7 +69,7 @@ func (m *member) planWithdrawal(now int64, c Context, limit int64) (_ *Action, w
 }
 
 // needsWithdrawal reports whether the member is a replica that may finish connections before its stop.
-func (m *member) needsWithdrawal() bool {
+func (m *workload) needsWithdrawal() bool {
 	if !m.isReplica() || len(m.spec().NetworkInterfaces()) == 0 {
 		return false
 	}
@@ -94,7 +94,7 @@ func (u *Unit) mayResume() bool {
 }
 
 // withdrawalLimit returns how long the withdrawal of a member may delay the stop of the VM.
-func (u *Unit) withdrawalLimit(m *member, c Context) int64 {
+func (u *Unit) withdrawalLimit(m *workload, c Context) int64 {
 	limit := int64(m.spec().StopGraceMs()) * milli
 	if order := u.stopOrder(); order != nil {
 		limit = int64(order.GetStopGraceMs()) * milli
@@ -105,13 +105,13 @@ func (u *Unit) withdrawalLimit(m *member, c Context) int64 {
 	return limit
 }
 
-func (m *member) isWithdrawing() bool { return m.replica.begunAt != 0 && !m.wasAskedToStop() }
+func (m *workload) isWithdrawing() bool { return m.replica.begunAt != 0 && !m.wasAskedToStop() }
 
-func (m *member) awaitsConfirmation() bool { return m.isWithdrawing() && m.replica.confirmedAt == 0 }
+func (m *workload) awaitsConfirmation() bool { return m.isWithdrawing() && m.replica.confirmedAt == 0 }
 
 // AwaitedWithdrawals returns the names of the members whose stops wait for ConfirmWithdrawal. A whole VM has the empty name.
 func (u *Unit) AwaitedWithdrawals() (names []string) {
-	for m := range u.members {
+	for m := range u.workloads {
 		if m.awaitsConfirmation() {
 			names = append(names, m.name)
 		}
@@ -121,7 +121,7 @@ func (u *Unit) AwaitedWithdrawals() (names []string) {
 
 // ConfirmWithdrawal records that no host leads new connections to a member. The leader was asked at askedAt.
 func (u *Unit) ConfirmWithdrawal(now, askedAt int64, name string) {
-	for m := range u.members {
+	for m := range u.workloads {
 		// An answer to an earlier question confirms an earlier withdrawal.
 		if m.name != name || !m.awaitsConfirmation() || askedAt < m.replica.begunAt {
 			mark.ReachIf(m.name == name && m.awaitsConfirmation(), "services: the confirmation of an earlier withdrawal arrives during a later one")

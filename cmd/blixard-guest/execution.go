@@ -22,7 +22,7 @@ const clientTimeout = time.Minute
 // execution is one start of a container.
 type execution struct {
 	supervisor *supervisor
-	member     *member
+	container  *supervisedContainer
 	program    *agent.Main
 	stop       *stopper
 
@@ -33,10 +33,10 @@ type execution struct {
 }
 
 // newExecution returns the next start of a container, which the caller runs. The call needs mu if the server is enabled.
-func (s *supervisor) newExecution(m *member, start agent.Start) *execution {
+func (s *supervisor) newExecution(m *supervisedContainer, start agent.Start) *execution {
 	e := &execution{
 		supervisor: s,
-		member:     m,
+		container:  m,
 		program:    agent.NewMain(containerLog{s.log, m.Name}),
 		stop:       newStopper(s.stop.expired),
 		prepared:   make(chan struct{}),
@@ -63,12 +63,12 @@ func (e *execution) run() agent.Exit {
 
 		// The cluster never repeats a job that has succeeded.
 		if err := e.sandbox.Close(); err != nil {
-			s.log.printError(e.member.Name, err.Error())
+			s.log.printError(e.container.Name, err.Error())
 			exit.Code = cmp.Or(exit.Code, abi.ExitFailed)
 		}
 	}
 	if exit.Message != "" {
-		s.log.printError(e.member.Name, exit.Message)
+		s.log.printError(e.container.Name, exit.Message)
 	}
 
 	e.setState(func(state *agent.ContainerState) {
@@ -84,7 +84,7 @@ func (e *execution) setState(change func(*agent.ContainerState)) {
 	s := e.supervisor
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	change(&e.member.state)
+	change(&e.container.state)
 	s.announceChange()
 }
 
@@ -93,7 +93,7 @@ func (e *execution) runProgram() agent.Exit {
 	close(e.prepared)
 
 	// The client also gets the reason of a failure.
-	if e.member.AwaitClient {
+	if e.container.AwaitClient {
 		e.awaitClient()
 	}
 	if e.stop.isRequested() || e.supervisor.stop.isRequested() {
@@ -104,7 +104,7 @@ func (e *execution) runProgram() agent.Exit {
 	}
 
 	var command agent.Command
-	if e.member.Terminal {
+	if e.container.Terminal {
 		command.Terminal = &agent.Size{Rows: 24, Columns: 80}
 	}
 	defer context.AfterFunc(e.stop.expired, e.sandbox.Kill)()
@@ -113,7 +113,7 @@ func (e *execution) runProgram() agent.Exit {
 
 func (e *execution) prepare() error {
 	s := e.supervisor
-	m := e.member
+	m := e.container
 	order, err := s.orderFor(e.stop.requested, m)
 	if err != nil {
 		return err
@@ -140,7 +140,7 @@ func (e *execution) awaitClient() {
 
 func (e *execution) noteStart(first *exec.Cmd) {
 	e.first = first
-	context.AfterFunc(e.stop.requested, func() { stopProgram(e.stop.expired, first.Process, e.member.StopSignal) })
+	context.AfterFunc(e.stop.requested, func() { stopProgram(e.stop.expired, first.Process, e.container.StopSignal) })
 	e.setState(func(state *agent.ContainerState) { state.Phase = agent.Running })
 	pid1.MarkTime("program started")
 }

@@ -74,7 +74,7 @@ func (g *guest) run(params boot.Params, config *container.Config, pressed <-chan
 	}
 
 	s.boot(g, params)
-	only := s.newExecution(s.members[0], agent.Start{})
+	only := s.newExecution(s.containers[0], agent.Start{})
 	g.enableServer(s)
 	exit := only.run()
 	s.shutDown()

@@ -16,7 +16,7 @@ import (
 
 // distributeInterfaces gives each network namespace its interfaces. own are those of the agent's, which has all at first.
 func (s *supervisor) distributeInterfaces(own *pid1.Interfaces) error {
-	for _, m := range s.members {
+	for _, m := range s.containers {
 		if m.NetworkOf != m.Name {
 			continue
 		}
@@ -40,7 +40,7 @@ func (s *supervisor) distributeInterfaces(own *pid1.Interfaces) error {
 // configureInterfaces sets the addresses in all network namespaces, and reports whether one has changed.
 func (s *supervisor) configureInterfaces(nets []boot.Net) (hasChanged bool, err error) {
 	var errs []error
-	for _, m := range s.members {
+	for _, m := range s.containers {
 		if m.interfaces == nil {
 			continue
 		}
@@ -55,7 +55,7 @@ func (s *supervisor) configureInterfaces(nets []boot.Net) (hasChanged bool, err 
 
 // refresh is agent.Server.Restored. A clone has other addresses, and another name, which the containers of a pod don't use.
 func (s *supervisor) refresh(restored agent.Restored) (time.Duration, error) {
-	first := s.members[0]
+	first := s.containers[0]
 	if first.InPod() || first.FixedHostname {
 		restored.Name = ""
 	}

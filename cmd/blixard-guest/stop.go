@@ -87,14 +87,14 @@ func (s *supervisor) stopWithin(grace time.Duration) {
 // awaitStop returns when the stop of the VM was requested, and is complete.
 func (s *supervisor) awaitStop() {
 	<-s.stop.requested.Done()
-	for _, m := range s.members {
+	for _, m := range s.containers {
 		s.awaitExit(m)
 	}
 	s.awaitOneOffs(s.stop.expired)
 	s.shutDown()
 }
 
-func (s *supervisor) awaitExit(m *member) {
+func (s *supervisor) awaitExit(m *supervisedContainer) {
 	if e, err := s.findExecution(m.Name); err == nil {
 		<-e.exited
 	}
@@ -127,8 +127,8 @@ func (s *supervisor) shutDown() {
 // stopAfterDependents takes the container's part in the stop of the VM.
 func (e *execution) stopAfterDependents() {
 	s := e.supervisor
-	for _, other := range s.members {
-		if slices.Contains(other.Needs, e.member.Name) {
+	for _, other := range s.containers {
+		if slices.Contains(other.Needs, e.container.Name) {
 			s.awaitExit(other)
 		}
 	}
@@ -137,13 +137,13 @@ func (e *execution) stopAfterDependents() {
 	}
 
 	// A program that ignores its signal must leave a part of the host's time to each container that waits for it.
-	if s.hasOrderedGrace.Load() && e.member.Depth > 0 {
-		e.stop.shortenGrace(s.stop.timeLeft() / time.Duration(e.member.Depth+1))
+	if s.hasOrderedGrace.Load() && e.container.Depth > 0 {
+		e.stop.shortenGrace(s.stop.timeLeft() / time.Duration(e.container.Depth+1))
 		return
 	}
 
 	e.stop.request()
-	time.AfterFunc(e.member.StopGrace, func() {
+	time.AfterFunc(e.container.StopGrace, func() {
 		if !s.hasOrderedGrace.Load() {
 			e.stop.expire()
 		}

@@ -21,10 +21,10 @@ import (
 
 // supervisor starts and stops the containers of a guest, and is its agent.Containers. It restarts nothing by itself.
 type supervisor struct {
-	config  *container.Config
-	log     *sharedLog
-	members []*member
-	stop    *stopper // of the whole VM
+	config     *container.Config
+	log        *sharedLog
+	containers []*supervisedContainer
+	stop       *stopper // of the whole VM
 	// hasOrderedGrace is set if the host has sent a grace period, which replaces those of the containers.
 	hasOrderedGrace atomic.Bool
 
@@ -43,8 +43,8 @@ type supervisor struct {
 	nets    []boot.Net    // a clone has others than config
 }
 
-// member is a container of the guest.
-type member struct {
+// supervisedContainer is a container of the guest.
+type supervisedContainer struct {
 	*container.Container
 	interfaces *pid1.Interfaces // set by the boot, if the container owns a network namespace
 
@@ -65,7 +65,7 @@ func newSupervisor(config *container.Config, log *sharedLog) *supervisor {
 		nets:           config.Nets,
 	}
 	for _, c := range config.Containers {
-		s.members = append(s.members, &member{Container: c, hostname: c.Hostname, state: agent.ContainerState{Name: c.Name}})
+		s.containers = append(s.containers, &supervisedContainer{Container: c, hostname: c.Hostname, state: agent.ContainerState{Name: c.Name}})
 	}
 	return s
 }
@@ -96,7 +96,7 @@ func (s *supervisor) receiveSecrets(list []agent.Secret) error {
 }
 
 // orderFor waits for the boot and for a container's secrets, and returns the order for a sandbox.
-func (s *supervisor) orderFor(ctx context.Context, m *member) (order container.Order, err error) {
+func (s *supervisor) orderFor(ctx context.Context, m *supervisedContainer) (order container.Order, err error) {
 	<-s.booted
 	if s.bootErr != nil {
 		return order, s.bootErr
@@ -124,8 +124,8 @@ func await(ctx context.Context, done <-chan struct{}) error {
 	}
 }
 
-func (s *supervisor) findMember(name string) (*member, error) {
-	for _, m := range s.members {
+func (s *supervisor) findContainer(name string) (*supervisedContainer, error) {
+	for _, m := range s.containers {
 		if m.Name == name {
 			return m, nil
 		}
@@ -135,7 +135,7 @@ func (s *supervisor) findMember(name string) (*member, error) {
 
 // findExecution returns the newest start of a container, unless that has exited.
 func (s *supervisor) findExecution(name string) (*execution, error) {
-	m, err := s.findMember(name)
+	m, err := s.findContainer(name)
 	if err != nil {
 		return nil, err
 	}
@@ -148,7 +148,7 @@ func (s *supervisor) findExecution(name string) (*execution, error) {
 	return m.newest, nil
 }
 
-func (m *member) isActive() bool {
+func (m *supervisedContainer) isActive() bool {
 	return m.state.Phase == agent.Starting || m.state.Phase == agent.Running
 }
 
@@ -170,7 +170,7 @@ func (s *supervisor) findSandbox(ctx context.Context, name string) (*container.S
 func (s *supervisor) sandboxes() (list []*container.Sandbox) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for _, m := range s.members {
+	for _, m := range s.containers {
 		if m.state.Phase == agent.Running {
 			list = append(list, m.newest.sandbox)
 		}
@@ -180,7 +180,7 @@ func (s *supervisor) sandboxes() (list []*container.Sandbox) {
 
 // findMain is agent.Server.Main. A client that attaches after the exit gets that exit.
 func (s *supervisor) findMain(name string) (*agent.Main, error) {
-	m, err := s.findMember(name)
+	m, err := s.findContainer(name)
 	if err != nil {
 		return nil, err
 	}
@@ -206,7 +206,7 @@ func (s *supervisor) ReadUsage(ctx context.Context, name string) (agent.Usage, e
 }
 
 func (s *supervisor) Start(name string, start agent.Start) error {
-	m, err := s.findMember(name)
+	m, err := s.findContainer(name)
 	if err != nil {
 		return err
 	}
@@ -222,7 +222,7 @@ func (s *supervisor) Start(name string, start agent.Start) error {
 }
 
 func (s *supervisor) Stop(name string, attempt uint32, grace time.Duration) error {
-	m, err := s.findMember(name)
+	m, err := s.findContainer(name)
 	if err != nil {
 		return err
 	}
@@ -240,7 +240,7 @@ func (s *supervisor) Stop(name string, attempt uint32, grace time.Duration) erro
 func (s *supervisor) States() (states []agent.ContainerState, changed <-chan struct{}) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for _, m := range s.members {
+	for _, m := range s.containers {
 		states = append(states, m.state)
 	}
 	return states, s.changed
@@ -267,7 +267,7 @@ func (p mainPlace) Start(cmd *exec.Cmd) error {
 }
 
 func (s *supervisor) CreateOneOff(ctx context.Context, name string) (agent.Place, func() error, error) {
-	m, err := s.findMember(name)
+	m, err := s.findContainer(name)
 	if err != nil {
 		return nil, nil, err
 	}

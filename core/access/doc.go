@@ -4,7 +4,7 @@
 //   - A VM whose spec needs an admin is closed to editors, with all that it uses: see [IsPrivileged] and [IsGuarded].
 //   - What belongs to a project also requires the right [Deploy]: see [StakeOf] and [ProjectOf].
 //   - A host has no state to decide by. So a request between hosts carries a ticket of the leader, for [CheckTicket].
-//   - A host may read only the secrets of its own VMs: see [SecretSite].
+//   - A host may read only the secrets of its own VMs: see [SecretView].
 //
 // Package rpc/gate identifies callers, and enforces these decisions. The package does no I/O.
 package access

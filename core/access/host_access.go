@@ -207,23 +207,23 @@ func oversteps(s Records, spec, old *blixardv1.VMSpec) bool {
 		return true
 	}
 
-	for _, member := range bootspec.Members(spec) {
+	for _, container := range bootspec.Containers(spec) {
 		for _, key := range deployAnnotations {
-			value, isSet := member.Container.GetAnnotations()[key]
-			oldValue, wasSet := vmspec.ContainerNamed(old, member.Name).GetAnnotations()[key]
+			value, isSet := container.PodEntry.GetAnnotations()[key]
+			oldValue, wasSet := vmspec.ContainerNamed(old, container.Name).GetAnnotations()[key]
 			if isSet && (!wasSet || value != oldValue) {
 				return true
 			}
 		}
-		if memberOversteps(s, member.Spec, vmspec.MemberSpec(old, member.Name)) {
+		if containerOversteps(s, container.Spec, vmspec.ContainerSpec(old, container.Name)) {
 			return true
 		}
 	}
 	return false
 }
 
-// memberOversteps reports whether a member writes to the volume of a guarded VM, or makes its host call another machine. old may be nil.
-func memberOversteps(s Records, spec, old *blixardv1.VMSpec) bool {
+// containerOversteps reports whether a member writes to the volume of a guarded VM, or makes its host call another machine. old may be nil.
+func containerOversteps(s Records, spec, old *blixardv1.VMSpec) bool {
 	for _, mount := range spec.GetVolumes() {
 		if !mount.GetReadOnly() && isGuarded(s, logv1.Kind_KIND_VOLUME, mount.GetVolume()) {
 			mark.Reach("access: a spec writes the volume of a VM that reaches its host")

@@ -26,8 +26,8 @@ func IsPrivileged(s Records, vm string, spec *blixardv1.VMSpec) bool {
 	isLow := func(port *blixardv1.PortForward) bool {
 		return port.GetHostPort() < s.Settings().GetUnprivilegedPortStart()
 	}
-	for _, member := range bootspec.Members(spec) {
-		for _, nic := range member.Spec.NetworkInterfaces() {
+	for _, container := range bootspec.Containers(spec) {
+		for _, nic := range container.Spec.NetworkInterfaces() {
 			if slices.ContainsFunc(nic.GetPorts(), isLow) {
 				return true
 			}

@@ -206,8 +206,8 @@ func claimsOfKinds(spec *blixardv1.VMSpec, kinds ...index.ClaimKind) []index.Cla
 // newClaims returns the claims that a VM does not have yet. A VM keeps what it had before a project came.
 func (c specChange) newClaims(s Records) []index.Claim {
 	claims := index.ClaimsOf(c.vm, c.next)
-	for _, member := range bootspec.Members(c.next) {
-		if root := s.Image(member.Spec.GetImage().GetReference()); root != nil {
+	for _, container := range bootspec.Containers(c.next) {
+		if root := s.Image(container.Spec.GetImage().GetReference()); root != nil {
 			claims = append(claims, index.Claim{Kind: index.ClaimImage, Name: root.Digest})
 		}
 	}

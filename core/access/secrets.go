@@ -26,8 +26,8 @@ import (
 // sealBytes is the most that the encryption adds to a value.
 const sealBytes = 64
 
-// SecretSite is the part of the state that decides about secrets.
-type SecretSite struct {
+// SecretView is the part of the state that decides about secrets.
+type SecretView struct {
 	Secret func(name string) *logv1.Secret
 	VM     func(name string) *logv1.VM
 	// Mounting yields the sorted names of the VMs that have a secret in any of their specs.
@@ -38,7 +38,7 @@ type SecretSite struct {
 }
 
 // UsedBy returns the sorted names of the secrets in a VM's spec, and in the earlier specs that its host may still run.
-func (s SecretSite) UsedBy(vm *logv1.VM) (names []string) {
+func (s SecretView) UsedBy(vm *logv1.VM) (names []string) {
 	if vm.Deleting {
 		return nil
 	}
@@ -64,22 +64,22 @@ func (s SecretSite) UsedBy(vm *logv1.VM) (names []string) {
 }
 
 // Users returns the sorted names of the VMs that use a secret.
-func (s SecretSite) Users(secret string) []string {
+func (s SecretView) Users(secret string) []string {
 	isUnused := func(vm string) bool { return !slices.Contains(s.UsedBy(s.VM(vm)), secret) }
 	return slices.DeleteFunc(slices.Collect(s.Mounting(secret)), isUnused)
 }
 
 // IsFor reports whether the host of a VM may get the value of a secret. The VM may be nil.
-func (s SecretSite) IsFor(vm *logv1.VM, name string) bool {
+func (s SecretView) IsFor(vm *logv1.VM, name string) bool {
 	return vm.GetRun() && slices.Contains(s.UsedBy(vm), name)
 }
 
 // CheckSpec returns an error if a spec names a secret that does not exist.
-func (s SecretSite) CheckSpec(spec *blixardv1.VMSpec) *logv1.Error {
-	for _, member := range bootspec.Members(spec) {
-		for i, m := range member.Spec.GetSecrets() {
+func (s SecretView) CheckSpec(spec *blixardv1.VMSpec) *logv1.Error {
+	for _, container := range bootspec.Containers(spec) {
+		for i, m := range container.Spec.GetSecrets() {
 			if s.Secret(m.Secret) == nil {
-				field := vmspec.MemberField(spec, member.Name, fmt.Sprintf("spec.secrets[%d]", i))
+				field := vmspec.ContainerField(spec, container.Name, fmt.Sprintf("spec.secrets[%d]", i))
 				return text.FailedPrecondition(field, text.SpecSecretNotFound, m.Secret)
 			}
 		}
@@ -89,7 +89,7 @@ func (s SecretSite) CheckSpec(spec *blixardv1.VMSpec) *logv1.Error {
 
 // Put returns the record after a PutSecretOp in the entry at index. A new secret gets uid. If the operation changes
 // nothing, the result is the present record.
-func (s SecretSite) Put(cmd *logv1.Command, uid string, index uint64, now *timestamppb.Timestamp) (*logv1.Secret, *logv1.Error) {
+func (s SecretView) Put(cmd *logv1.Command, uid string, index uint64, now *timestamppb.Timestamp) (*logv1.Secret, *logv1.Error) {
 	op := cmd.GetPutSecret()
 	if err := checkSealed(op.GetName(), op.GetEncrypted()); err != nil {
 		return nil, err
@@ -136,7 +136,7 @@ func checkSealed(name string, encrypted []byte) *logv1.Error {
 }
 
 // Reseal returns the record after a ResealSecretOp, or nil if a user has replaced or deleted the value meanwhile.
-func (s SecretSite) Reseal(op *logv1.ResealSecretOp) *logv1.Secret {
+func (s SecretView) Reseal(op *logv1.ResealSecretOp) *logv1.Secret {
 	old := s.Secret(op.GetName())
 	if old == nil {
 		mark.Reach("secrets: a secret is deleted while it is resealed")
@@ -159,7 +159,7 @@ func (s SecretSite) Reseal(op *logv1.ResealSecretOp) *logv1.Secret {
 }
 
 // CheckDelete returns why a secret can't be deleted, or nil. A uid and a revision are those that the caller has read.
-func (s SecretSite) CheckDelete(name, uid string, revision uint64) *logv1.Error {
+func (s SecretView) CheckDelete(name, uid string, revision uint64) *logv1.Error {
 	old := s.Secret(name)
 	switch {
 	case old == nil:

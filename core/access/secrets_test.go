@@ -23,8 +23,8 @@ type fakeSecrets struct {
 	fallback *logv1.Generation
 }
 
-func (f *fakeSecrets) site() SecretSite {
-	return SecretSite{
+func (f *fakeSecrets) view() SecretView {
+	return SecretView{
 		Secret: func(name string) *logv1.Secret {
 			if name != f.secret.GetName() {
 				return nil
@@ -101,7 +101,7 @@ func TestSecretsThatVMUses(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			state := updatedVM()
 			c.change(state)
-			if got := strings.Join(state.site().UsedBy(state.vm), " "); got != c.want {
+			if got := strings.Join(state.view().UsedBy(state.vm), " "); got != c.want {
 				t.Errorf("got %q, want %q", got, c.want)
 			}
 		})
@@ -126,7 +126,7 @@ func TestHostGetsOnlySecretsOfItsVM(t *testing.T) {
 		{"an unknown VM gets no secret", nil, "v3", false},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			if got := state.site().IsFor(c.vm, c.secret); got != c.want {
+			if got := state.view().IsFor(c.vm, c.secret); got != c.want {
 				t.Errorf("got %t, want %t", got, c.want)
 			}
 		})
@@ -143,7 +143,7 @@ func TestSpecNeedsExistingSecrets(t *testing.T) {
 		{"an existing secret is accepted", specWithSecrets("key"), nil},
 		{"one missing secret rejects the spec", specWithSecrets("key", "missing"), text.SpecSecretNotFound},
 	} {
-		t.Run(c.name, func(t *testing.T) { wantRefusal(t, state.site().CheckSpec(c.spec), c.want) })
+		t.Run(c.name, func(t *testing.T) { wantRefusal(t, state.view().CheckSpec(c.spec), c.want) })
 	}
 }
 
@@ -162,7 +162,7 @@ func TestPutSecretRefusals(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			op := &logv1.PutSecretOp{Name: c.secret, Encrypted: make([]byte, c.bytes)}
-			_, err := state.site().Put(&logv1.Command{Op: &logv1.Command_PutSecret{PutSecret: op}}, "uid-2", 9, nil)
+			_, err := state.view().Put(&logv1.Command{Op: &logv1.Command_PutSecret{PutSecret: op}}, "uid-2", 9, nil)
 			wantRefusal(t, err, c.want)
 		})
 	}
@@ -197,7 +197,7 @@ func TestPutSecretRecord(t *testing.T) {
 			state := &fakeSecrets{secret: c.stored}
 			op := &logv1.PutSecretOp{Name: "key", Encrypted: []byte(c.value), Replace: true}
 			cmd := &logv1.Command{Tags: &logv1.TagChange{Labels: c.labels}, Op: &logv1.Command_PutSecret{PutSecret: op}}
-			got, err := state.site().Put(cmd, "uid-2", 9, now)
+			got, err := state.view().Put(cmd, "uid-2", 9, now)
 			if err != nil || !logv1.Equal(got, c.want) {
 				t.Errorf("got %v and the error %v, want %v", got, err, c.want)
 			}
@@ -221,7 +221,7 @@ func TestResealSecret(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			state := &fakeSecrets{secret: c.stored}
-			got := state.site().Reseal(&logv1.ResealSecretOp{Name: "key", Replaces: []byte(c.read), Encrypted: []byte(c.value)})
+			got := state.view().Reseal(&logv1.ResealSecretOp{Name: "key", Replaces: []byte(c.read), Encrypted: []byte(c.value)})
 			if !logv1.Equal(got, c.want) {
 				t.Errorf("got %v, want %v", got, c.want)
 			}
@@ -245,7 +245,7 @@ func TestDeleteSecret(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			state := updatedVM()
 			state.secret = &logv1.Secret{Name: c.secret, Uid: "uid-1", Revision: 5}
-			wantRefusal(t, state.site().CheckDelete(c.secret, c.uid, c.revision), c.want)
+			wantRefusal(t, state.view().CheckDelete(c.secret, c.uid, c.revision), c.want)
 		})
 	}
 }

@@ -183,7 +183,7 @@ func hasData(volume *logv1.ClusterVolume) bool {
 	if volume == nil || volume.Deleting || volume.Replaced {
 		return false
 	}
-	return volume.Status.GetMade() || isUnrestored(volume)
+	return volume.Status.GetCreated() || isUnrestored(volume)
 }
 
 // hasLastingData is hasData, except for a volume that ends with a session, or with a VM that is deleted soon.

@@ -45,7 +45,7 @@ func (s *scene) newUser(name string, role logv1.Role) *logv1.Credential {
 func (s *scene) invitedNode(name string, role logv1.NodeRole) *logv1.Node {
 	c := s.newToken(nil, &logv1.CreateTokenOp{Kind: logv1.TokenKind_TOKEN_KIND_NODE, NodeRole: role})
 	c.Key = fmt.Sprint("key", s.index)
-	return s.requestBy(c, &logv1.AddNodeOp{Name: name, Address: name + ":1", Server: true, Host: true, Level: Level}).GetNode()
+	return s.requestBy(c, &logv1.AddNodeOp{Name: name, Address: name + ":1", Server: true, Host: true, MaxClusterVersion: MaxClusterVersion}).GetNode()
 }
 
 func TestStrangersViewersAndHostsChangeNothing(t *testing.T) {
@@ -292,7 +292,7 @@ func TestNodeRejoinsOnlyAsWhatItWas(t *testing.T) {
 	host := s.invitedNode("ant", logv1.NodeRole_NODE_ROLE_HOST)
 	server := s.invitedNode("bee", logv1.NodeRole_NODE_ROLE_SERVER)
 	s.index += RestoreGap
-	s.apply(&logv1.RestoreOp{Node: &logv1.AddNodeOp{Name: "new", Address: "new:1", Server: true, Level: Level}})
+	s.apply(&logv1.RestoreOp{Node: &logv1.AddNodeOp{Name: "new", Address: "new:1", Server: true, MaxClusterVersion: MaxClusterVersion}})
 	s.accept(&logv1.ReviewAccessOp{})
 	rejoin := func(key string, id uint64, asServer bool) *logv1.Error {
 		op := &logv1.ReadmitOp{NodeId: id, Generation: 7, Node: &logv1.AddNodeOp{Server: asServer, Host: true}}

@@ -124,7 +124,7 @@ func TestClusterRestoreStartsNoFinishedVM(t *testing.T) {
 	s := webScene(t, statelessSpec(neverRestart))
 	s.finishVM("web")
 	s.fillHost()
-	s.apply(&logv1.RestoreOp{Node: &logv1.AddNodeOp{Name: "new", Address: "new:1", Server: true, Level: Level}})
+	s.apply(&logv1.RestoreOp{Node: &logv1.AddNodeOp{Name: "new", Address: "new:1", Server: true, MaxClusterVersion: MaxClusterVersion}})
 	s.rejoin("ant")
 	s.rejoin("bee")
 	s.confirmOld()

@@ -84,7 +84,7 @@ func (s *State) assignInstanceOrders(assignment *logv1.Assignment, vm *logv1.VM,
 
 	// The guest must not run while its disks are copied to another host, or while a volume has its writer there.
 	if assignment.Run {
-		lacksVolumes := StoppedForMigration(vm) || s.copySite().AwaitsWriter(vm)
+		lacksVolumes := StoppedForMigration(vm) || s.copyView().AwaitsWriter(vm)
 		assignment.Run = !lacksVolumes
 	}
 }

@@ -45,9 +45,9 @@ func (tx *tx) assumeVolumes(vm *logv1.VM) {
 			continue
 		}
 
-		edit := tx.copySite().Edit(volume)
+		edit := tx.copyView().Edit(volume)
 		edit.Volume.Status.Phase = logv1.VolumePhase_VOLUME_PHASE_READY
-		edit.Volume.Status.Made = true
+		edit.Volume.Status.Created = true
 		edit.Volume.Status.SizeMib = volume.Spec.SizeMib
 		if volume.Replication != nil {
 			edit.AssumeInSync()

@@ -13,7 +13,7 @@ func (s *State) WriteBackup(to io.Writer, header *logv1.BackupHeader) error {
 	header.ClusterId = s.meta.ClusterId
 	header.Generation = s.meta.Generation
 	header.Revision = s.meta.Applied
-	header.Level = s.meta.Settings.GetLevel()
+	header.ClusterVersion = s.meta.Settings.GetClusterVersion()
 	header.Records = uint64(s.records.Len())
 
 	s.Nodes(func(node *logv1.Node) bool {

@@ -171,7 +171,7 @@ func (s *State) AssumeReadyFor(op *logv1.RestoreBackupOp, session uint64) {
 	for _, item := range s.Session(session).GetItems() {
 		if volume := s.VolumeByUID(item.Uid); volume.GetStaged() {
 			volume = clone(volume)
-			volume.Status = &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_READY, Made: true, SizeMib: volume.Spec.SizeMib}
+			volume.Status = &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_READY, Created: true, SizeMib: volume.Spec.SizeMib}
 			tx.putRecord(volumeKey(volume.Name), volume)
 		}
 	}
@@ -249,7 +249,7 @@ func (tx *tx) restoreNamedVolume(restored *logv1.RestoredVolume) *logv1.Response
 		return refusal
 	}
 
-	edit := tx.copySite().Edit(volume)
+	edit := tx.copyView().Edit(volume)
 	edit.SetWanted(restored.Spec.GetCopies())
 	if err := vmspec.ValidateVolume(volume.Name, edit.Volume.Spec); err != nil {
 		return &logv1.Response{Error: err}
@@ -268,7 +268,7 @@ func (tx *tx) takeStaged(uid, name string) (*logv1.ClusterVolume, *logv1.Respons
 
 	// Without these checks, an empty disk could take the place of data.
 	staged := tx.VolumeByUID(uid)
-	isFilled := staged.GetStatus().GetMade() && staged.Status.Phase == logv1.VolumePhase_VOLUME_PHASE_READY
+	isFilled := staged.GetStatus().GetCreated() && staged.Status.Phase == logv1.VolumePhase_VOLUME_PHASE_READY
 	if position < 0 || !staged.GetStaged() || !isFilled {
 		mark.ReachIf(staged.GetStaged() && !isFilled, "restores: a staged volume lacks its data")
 		return nil, refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.RestoreLacksData, name)

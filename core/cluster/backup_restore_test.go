@@ -72,7 +72,7 @@ func TestRestoreInPlaceOrphansTheReplacedData(t *testing.T) {
 	s.wantVM("db", fields{"Uid": saved.Uid, "SpecGeneration": 1, "Run": false, "Placement.HasDisks": true})
 	wantFields(t, s.wantAssigned("db"), fields{
 		"Volumes.0.Volume.Uid": op.Volumes[0].StagedUid, "Volumes.0.Volume.Name": "files",
-		"Volumes.1.Volume.Uid": op.Vms[0].Disks[0].StagedUid, "Volumes.1.Volume.Owner": saved.Uid, "Volumes.1.Volume.Made": true,
+		"Volumes.1.Volume.Uid": op.Vms[0].Disks[0].StagedUid, "Volumes.1.Volume.Owner": saved.Uid, "Volumes.1.Volume.Created": true,
 	})
 	wantEqual(t, len(s.Session(s.session).Items), 0)
 }

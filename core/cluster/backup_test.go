@@ -62,7 +62,7 @@ func TestBackupIsWholeOrRefused(t *testing.T) {
 
 func TestServerWithoutVMsRestoresCluster(t *testing.T) {
 	s := nixScene(t)
-	node := &logv1.AddNodeOp{Name: "witness", Address: "witness:1", Server: true, Level: s.Settings().GetLevel()}
+	node := &logv1.AddNodeOp{Name: "witness", Address: "witness:1", Server: true, MaxClusterVersion: s.Settings().GetClusterVersion()}
 	s.accept(node)
 	id := s.NodeByName("witness").Id
 	wantAccepted(t, s.apply(&logv1.RestoreOp{NodeId: id, Node: node}))
@@ -81,7 +81,7 @@ func TestBackupHeaderDescribesTheState(t *testing.T) {
 	header, _, err := ReadBackup(&file)
 	wantEqual(t, err, nil)
 	wantProto(t, header, &logv1.BackupHeader{
-		Version: "v", ClusterId: "c", Generation: 7, Revision: s.index, Level: s.Settings().Level, Records: uint64(len(s.Encode().Records)), Vms: 2,
+		Version: "v", ClusterId: "c", Generation: 7, Revision: s.index, ClusterVersion: s.Settings().ClusterVersion, Records: uint64(len(s.Encode().Records)), Vms: 2,
 		Nodes: []*logv1.Node{
 			{Id: FirstID, Name: "server", Address: "server:1", Server: s.Node(FirstID).Server},
 			{Id: s.id("ant"), Name: "ant", Address: "ant:1"}, {Id: s.id("bee"), Name: "bee", Address: "bee:1"},

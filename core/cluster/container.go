@@ -41,8 +41,8 @@ func (s *State) resolveImages(spec *blixardv1.VMSpec, op *logv1.UpdateVMOp, unna
 		return spec, nil
 	}
 
-	resolved, err := vmspec.Resolve(spec, func(member bootspec.Member) (*blixardv1.VMSpec, *logv1.Error) {
-		return s.resolveMember(member, old, op, unnamed)
+	resolved, err := vmspec.Resolve(spec, func(container bootspec.Container) (*blixardv1.VMSpec, *logv1.Error) {
+		return s.resolveContainer(container, old, op, unnamed)
 	})
 	if err != nil {
 		return nil, &logv1.Response{Error: err}
@@ -71,10 +71,10 @@ func (s *State) imageChange(old *logv1.VM) record.ImageChange {
 	return record.ImageChange{Old: old, History: s.History(old.Name), Meta: s.meta}
 }
 
-// resolveMember is resolveImages for one member of the VM old.
-func (s *State) resolveMember(member bootspec.Member, old *logv1.VM, op *logv1.UpdateVMOp, unnamed *unnamedVolumes) (*blixardv1.VMSpec, *logv1.Error) {
-	wanted := member.Spec.GetImage()
-	image := s.imageForContainer(wanted.Reference, record.Member(old, member.Name), op)
+// resolveContainer is resolveImages for one member of the VM old.
+func (s *State) resolveContainer(container bootspec.Container, old *logv1.VM, op *logv1.UpdateVMOp, unnamed *unnamedVolumes) (*blixardv1.VMSpec, *logv1.Error) {
+	wanted := container.Spec.GetImage()
+	image := s.imageForContainer(wanted.Reference, record.Container(old, container.Name), op)
 	if image.GetContainer() == nil {
 		return nil, text.FailedPrecondition("spec.image.reference", text.ContainerMissing, wanted.Reference)
 	}
@@ -84,22 +84,22 @@ func (s *State) resolveMember(member bootspec.Member, old *logv1.VM, op *logv1.U
 	}
 
 	imageFile := &blixardv1.ImageRef{Digest: image.Digest, SizeBytes: image.Size}
-	resolved := vmspec.WithImage(member.Spec, imageFile, image.Container, kernel)
+	resolved := vmspec.WithImage(container.Spec, imageFile, image.Container, kernel)
 	paths := vmspec.VolumePaths(image.Container, wanted.Volumes...)
 
-	domains, err := vmspec.ResolveDomains(member.Spec, image.Container.ExposedPorts)
+	domains, err := vmspec.ResolveDomains(container.Spec, image.Container.ExposedPorts)
 	if err != nil {
 		return nil, err
 	}
 	resolved.Domains = domains
 
 	if old != nil {
-		change := s.imageChange(old).Of(member.Name)
+		change := s.imageChange(old).Of(container.Name)
 		change.Update(resolved, wanted) // sets the writable layers in resolved
 
 		// An existing VM keeps its unnamed volumes. If the new image has no use for one, the user must detach it.
-		unused := change.KeepVolumes(resolved, paths, record.DetachedPaths(op.DetachPaths, member.Name), s.Volume)
-		if unused != nil && member.Container != nil {
+		unused := change.KeepVolumes(resolved, paths, record.DetachedPaths(op.DetachPaths, container.Name), s.Volume)
+		if unused != nil && container.PodEntry != nil {
 			return nil, text.FailedPrecondition("spec.image.volumes", text.ContainerVolumeUnused, unused.Volume, unused.MountPoint)
 		}
 		if unused != nil {
@@ -241,16 +241,16 @@ func (tx *tx) checkImageNames(name string, spec *blixardv1.VMSpec, old *logv1.VM
 		return nil
 	}
 
-	for _, member := range bootspec.Members(spec) {
-		written := member.Spec.GetImage().GetReference()
-		if written == "" || keepsImage(written, record.Member(old, member.Name), tx.cmd.GetUpdateVm()) {
+	for _, container := range bootspec.Containers(spec) {
+		written := container.Spec.GetImage().GetReference()
+		if written == "" || keepsImage(written, record.Container(old, container.Name), tx.cmd.GetUpdateVm()) {
 			continue
 		}
 		reference, _ := vmspec.ImageReference("", written)
 		image := tx.Image(reference)
 		isNameOfFile := image == nil && tx.Image(written).GetContainer() != nil // the state doesn't record who has given that
 		if isNameOfFile || slices.Contains(image.GetContainer().GetUnverifiedReferences(), reference) {
-			return refuseField(vmspec.MemberField(spec, member.Name, "spec.image.reference"), text.ImageUnverified, written)
+			return refuseField(vmspec.ContainerField(spec, container.Name, "spec.image.reference"), text.ImageUnverified, written)
 		}
 	}
 	return nil

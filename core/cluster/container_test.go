@@ -20,7 +20,7 @@ func defaultSettingsScene(t *testing.T) *scene {
 	s := emptyScene(t)
 	s.apply(&logv1.InitOp{
 		ClusterId: "c", Generation: 1, Settings: record.DefaultSettings(),
-		Node: &logv1.AddNodeOp{Name: "ant", Address: "a:1", Server: true, Host: true, Level: Level},
+		Node: &logv1.AddNodeOp{Name: "ant", Address: "a:1", Server: true, Host: true, MaxClusterVersion: MaxClusterVersion},
 	})
 	return s
 }

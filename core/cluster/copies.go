@@ -20,9 +20,9 @@ import (
 // VMs follow their copies. Each entry ends with that for the volumes that it has touched. The leader proposes a
 // RepairCopiesOp for steps that time or other hosts have made due.
 
-// copySite returns the view of the state that package copies decides on.
-func (s *State) copySite() copies.Site {
-	return copies.Site{
+// copyView returns the view of the state that package copies decides on.
+func (s *State) copyView() copies.View {
+	return copies.View{
 		Generation: s.meta.Generation,
 		Index:      s.meta.Applied,
 		Now:        s.meta.LoggedTime,
@@ -50,15 +50,15 @@ func (s *State) usersOf(v *logv1.ClusterVolume) (writer *logv1.VM, isInUse bool)
 
 // groupOf returns the volumes whose copies belong beside those of a volume, and the VM that writes them or nil.
 func (s *State) groupOf(volume *logv1.ClusterVolume) (copies.Group, *logv1.VM) {
-	site := s.copySite()
+	view := s.copyView()
 	writer, _ := s.usersOf(volume)
-	group := site.NewGroup(volume, writer, s.VolumeUses)
+	group := view.NewGroup(volume, writer, s.VolumeUses)
 	group.IsPaused = writer.GetPaused()
 
 	// The mirrors stay out of sync while a snapshot is about to replace the volumes. But the VM can't start
 	// without a lost volume, and its other volumes must not wait for that without their mirrors.
 	if slices.ContainsFunc(group.Volumes, s.isBeingReverted) {
-		group.IsRestoring = !slices.ContainsFunc(group.Volumes, site.IsLost)
+		group.IsRestoring = !slices.ContainsFunc(group.Volumes, view.IsLost)
 	}
 
 	for user, readOnly := range s.VolumeUses(volume.Uid) {
@@ -142,13 +142,13 @@ func suitsCopy(host *schedule.Host, need schedule.Need, vmMayFollow bool) bool {
 // The op has at most Limits.Repairs volumes.
 func (s *State) DueRepairs(now uint64) *logv1.RepairCopiesOp {
 	// The plans are made as the next entry would make them.
-	site := s.copySite()
-	site.Now = now
-	site.Index++
+	view := s.copyView()
+	view.Now = now
+	view.Index++
 
 	// Many volumes may wait for the same host, whose copies are listed only once.
 	busy := map[uint64][]*logv1.ClusterVolume{}
-	site.BusyOn = func(node uint64) []*logv1.ClusterVolume {
+	view.BusyOn = func(node uint64) []*logv1.ClusterVolume {
 		if _, isKnown := busy[node]; !isKnown {
 			busy[node] = s.busyCopiesOn(node)
 		}
@@ -157,7 +157,7 @@ func (s *State) DueRepairs(now uint64) *logv1.RepairCopiesOp {
 
 	var due []string
 	s.idx.Replicated.Scan(func(name string, _ struct{}) bool {
-		if s.hasDueRepair(site, s.Volume(name)) {
+		if s.hasDueRepair(view, s.Volume(name)) {
 			due = append(due, name)
 		}
 		return len(due) < s.retention.Repairs
@@ -169,8 +169,8 @@ func (s *State) DueRepairs(now uint64) *logv1.RepairCopiesOp {
 }
 
 // hasDueRepair reports whether repairCopies would change the group of a replicated volume, or abandon its VM.
-func (s *State) hasDueRepair(site copies.Site, volume *logv1.ClusterVolume) bool {
-	if site.IsAtRest(volume, s.VolumeUses(volume.Uid)) { // much cheaper than a plan
+func (s *State) hasDueRepair(view copies.View, volume *logv1.ClusterVolume) bool {
+	if view.IsAtRest(volume, s.VolumeUses(volume.Uid)) { // much cheaper than a plan
 		return false
 	}
 
@@ -178,7 +178,7 @@ func (s *State) hasDueRepair(site copies.Site, volume *logv1.ClusterVolume) bool
 	if s.mustAbandon(writer) {
 		return true
 	}
-	return slices.ContainsFunc(site.Plan(group), (*copies.Edit).IsChanged)
+	return slices.ContainsFunc(view.Plan(group), (*copies.Edit).IsChanged)
 }
 
 // touchCopies notes the replicated volumes and the VMs whose plan may depend on a changed record.
@@ -229,7 +229,7 @@ func (tx *tx) repairCopies() {
 			}
 
 			group, _ := tx.groupOf(volume)
-			for _, edit := range tx.copySite().Plan(group) {
+			for _, edit := range tx.copyView().Plan(group) {
 				tx.storePlanned(edit)
 			}
 			for user := range tx.VolumeUses(volume.Uid) {
@@ -330,7 +330,7 @@ func (tx *tx) promoteVolumes(vm *logv1.VM, node uint64) {
 	for _, volume := range tx.HeldVolumes(vm) {
 		mirror := copies.On(volume, node).GetMirror()
 		if mirror.GetInSync() {
-			edit := tx.copySite().Edit(volume)
+			edit := tx.copyView().Edit(volume)
 			edit.Promote(node)
 			tx.storeEdit(edit)
 		}
@@ -361,11 +361,11 @@ func (tx *tx) followCopies(vm *logv1.VM) {
 
 // recordDataHosts stores which hosts have the data of a VM, updates its lease, and reports whether anything has changed.
 func (tx *tx) recordDataHosts(old *logv1.VM) bool {
-	site := tx.copySite()
+	view := tx.copyView()
 	vm := copyVM(old)
 	haveSharesChanged := tx.recordShares(vm)
-	vm.CopyNodes = site.CommonHosts(vm)
-	if vmspec.NixBuilt(vm.Spec) && !slices.Equal(site.PrebuildHosts(vm), vm.PreparedNodes) {
+	vm.CopyNodes = view.CommonHosts(vm)
+	if vmspec.NixBuilt(vm.Spec) && !slices.Equal(view.PrebuildHosts(vm), vm.PreparedNodes) {
 		tx.choosePrebuildHosts(vm)
 	}
 
@@ -393,7 +393,7 @@ func (tx *tx) recordDataHosts(old *logv1.VM) bool {
 // followTarget continues the migration of a VM once its target has all data, and aborts it if the target loses some.
 // vm and source must be copies.
 func (tx *tx) followTarget(vm *logv1.VM, source *logv1.Node) {
-	site := tx.copySite()
+	view := tx.copyView()
 	target := vm.Migration.Other
 	if !tx.hasSharesOn(vm, target.NodeId) {
 		tx.abortMigration(vm, nil, text.TargetLacksShare.With(target.Node))
@@ -403,12 +403,12 @@ func (tx *tx) followTarget(vm *logv1.VM, source *logv1.Node) {
 
 	// The mirrors on the target catch up in PREPARING. Later the guest may resume there, so they must stay in sync.
 	isPreparing := vm.Migration.State == logv1.MigrationState_MIGRATION_STATE_PREPARING
-	isInSync := site.HasCopiesOn(vm, target.NodeId)
+	isInSync := view.HasCopiesOn(vm, target.NodeId)
 	hasFallenBehind := !isInSync && !isPreparing
-	lacksMirror := slices.ContainsFunc(site.VolumesOf(vm), func(volume *logv1.ClusterVolume) bool {
+	lacksMirror := slices.ContainsFunc(view.VolumesOf(vm), func(volume *logv1.ClusterVolume) bool {
 		return copies.On(volume, target.NodeId).GetMirror() == nil
 	})
-	hasSourceFailed := site.MustLeave(vm) || tx.mustAbandon(vm)
+	hasSourceFailed := view.MustLeave(vm) || tx.mustAbandon(vm)
 	if hasSourceFailed || lacksMirror || hasFallenBehind {
 		mark.ReachIf(hasFallenBehind, "migrations: a copy on the target falls behind during the transfer")
 		mark.ReachIf(hasSourceFailed, "migrations: the disk of the source fails")
@@ -429,7 +429,7 @@ func (tx *tx) followTarget(vm *logv1.VM, source *logv1.Node) {
 // leaveForCopy releases a VM from a host that it can't stay on, or orders it to leave. vm and host must be copies.
 func (tx *tx) leaveForCopy(vm *logv1.VM, host *logv1.Node) {
 	isAbandonDue := tx.mustAbandon(vm)
-	mustLeave := tx.copySite().MustLeave(vm) || isAbandonDue
+	mustLeave := tx.copyView().MustLeave(vm) || isAbandonDue
 
 	// With on_host_loss wait, a VM with copies fails over only once its host is known to be off.
 	isOff := host.Host.EpochState == logv1.EpochState_EPOCH_STATE_OFF
@@ -478,7 +478,7 @@ func (s *State) hasCopyUnderWay(node uint64) bool {
 			continue
 		}
 
-		if s.copySite().IsBeingCopied(volume) {
+		if s.copyView().IsBeingCopied(volume) {
 			return true
 		}
 	}
@@ -500,7 +500,7 @@ func (tx *tx) editReplicated(names []string, change func(*copies.Edit)) {
 			continue
 		}
 
-		edit := tx.copySite().Edit(volume)
+		edit := tx.copyView().Edit(volume)
 		change(edit)
 		tx.storeEdit(edit)
 	}
@@ -508,17 +508,17 @@ func (tx *tx) editReplicated(names []string, change func(*copies.Edit)) {
 
 // observeCopy returns the edit of a replicated volume that follows from a host's report, or nil if the report changes nothing.
 // revision is that of the orders which the host had carried out.
-func observeCopy(site copies.Site, node uint64, report *logv1.VolumeReport, revision uint64) *copies.Edit {
-	volume := site.Volume(report.Uid)
+func observeCopy(view copies.View, node uint64, report *logv1.VolumeReport, revision uint64) *copies.Edit {
+	volume := view.Volume(report.Uid)
 	if volume.GetReplication() == nil {
 		return nil
 	}
 
 	// Outside of Apply, the site has the index of the last entry, which may have given the current order.
 	// A new order needs a higher revision, or it would not count as a change.
-	site.Index = max(site.Index, volume.OrderRevision+1)
+	view.Index = max(view.Index, volume.OrderRevision+1)
 
-	edit := site.Edit(volume)
+	edit := view.Edit(volume)
 	edit.Observe(node, report, revision)
 	if !edit.IsChanged() {
 		return nil
@@ -532,5 +532,5 @@ func (s *State) replicationOrder(volume *logv1.ClusterVolume, node uint64) *logv
 		writer, _ := s.usersOf(volume)
 		return s.artifactSources(record.InputArtifacts(writer.GetSpec(), writer.GetPins()))
 	}
-	return s.copySite().Order(volume, node, filesToPrefetch)
+	return s.copyView().Order(volume, node, filesToPrefetch)
 }

@@ -93,7 +93,7 @@ func (s *State) copyCount(vm, old *logv1.VM) uint32 {
 // Each volume gets an edit, even if it doesn't change, because the caller may add to it.
 func (s *State) planCopyCount(vm *logv1.VM, volumes []*logv1.ClusterVolume, count uint32) (edits []*copies.Edit, _ *logv1.Response) {
 	for _, volume := range volumes {
-		edit := s.copySite().Edit(volume)
+		edit := s.copyView().Edit(volume)
 		edits = append(edits, edit)
 		if copies.Wanted(volume) == int(count) {
 			continue
@@ -206,8 +206,8 @@ func (s *State) planOwnVolume(vm *logv1.VM, edit *copies.Edit) *logv1.Response {
 
 	// A disk can't get its first mirror while there is no content to copy.
 	becomesReplicated := volume.Replication != nil && s.Volume(volume.Name).Replication == nil
-	awaitsTakeOver := volume.TakeOver != "" && !volume.Status.GetMade()
-	lacksContent := s.copySite().IsLost(volume) || awaitsTakeOver
+	awaitsTakeOver := volume.TakeOver != "" && !volume.Status.GetCreated()
+	lacksContent := s.copyView().IsLost(volume) || awaitsTakeOver
 	if becomesReplicated && lacksContent {
 		mark.Reach("copies: a disk without content is to get its first mirror")
 		return refuseField("spec.copies", text.CopiesNeedDisks, vm.Name)
@@ -418,12 +418,12 @@ func (tx *tx) recoverVolume(op *logv1.RecoverVolumeOp) *logv1.Response {
 		return noNode(op.From)
 	}
 
-	site := tx.copySite()
-	if err := site.WhyNotRecoverable(volume, from); err != nil {
+	view := tx.copyView()
+	if err := view.WhyNotRecoverable(volume, from); err != nil {
 		return &logv1.Response{Error: err}
 	}
 	group, _ := tx.groupOf(volume)
-	edits, err := site.Recover(group, from)
+	edits, err := view.Recover(group, from)
 	if err != nil {
 		return &logv1.Response{Error: err}
 	}
@@ -442,7 +442,7 @@ func (tx *tx) verifyVolume(op *logv1.VerifyVolumeOp) *logv1.Response {
 		return noVolume(op.Name)
 	}
 
-	edit := tx.copySite().Edit(volume)
+	edit := tx.copyView().Edit(volume)
 	if err := edit.Verify(); err != nil {
 		return &logv1.Response{Error: err}
 	}
@@ -462,7 +462,7 @@ func (tx *tx) repairVolume(op *logv1.RepairVolumeOp) *logv1.Response {
 	}
 
 	group, _ := tx.groupOf(volume)
-	edit := tx.copySite().Edit(volume)
+	edit := tx.copyView().Edit(volume)
 	if err := edit.Repair(group, from); err != nil {
 		return &logv1.Response{Error: err}
 	}
@@ -474,5 +474,5 @@ func (tx *tx) repairVolume(op *logv1.RepairVolumeOp) *logv1.Response {
 
 // HostLossRisk returns why a VM would not start on another host with its data if its own were lost now, or "".
 func (s *State) HostLossRisk(vm *logv1.VM) copies.Risk {
-	return s.copySite().Risk(vm, s.Servers, func(n *logv1.Node) bool { return s.couldRun(vm, n) })
+	return s.copyView().Risk(vm, s.Servers, func(n *logv1.Node) bool { return s.couldRun(vm, n) })
 }

@@ -568,9 +568,9 @@ func TestExplainPromisesOnlyATakeoverThatWouldHappen(t *testing.T) {
 	}
 	s = copiesScene(t)
 	onlyVoter := slices.Values([]*logv1.Node{{Id: s.id("ant"), Server: logv1.ServerState_SERVER_STATE_VOTER}})
-	site := s.copySite()
+	view := s.copyView()
 	vm := s.VM("db")
-	wantEqual(t, site.Describe(vm, site.Risk(vm, onlyVoter, nil)), "; bee has all its data, but could not take over, "+
+	wantEqual(t, view.Describe(vm, view.Risk(vm, onlyVoter, nil)), "; bee has all its data, but could not take over, "+
 		"because the servers have no quorum without ant")
 }
 
@@ -638,7 +638,7 @@ func TestVolumeWithoutAHostDoesNotBlockTheOthers(t *testing.T) {
 	more := clone(g.Volumes[0])
 	more.Spec.Copies = 3
 	g.Volumes = []*logv1.ClusterVolume{{Spec: more.Spec, Replication: &logv1.Replication{}}, more}
-	wantEqual(t, len(s.copySite().Plan(g)[1].Volume.Copies), 2)
+	wantEqual(t, len(s.copyView().Plan(g)[1].Volume.Copies), 2)
 }
 
 func TestVolumeOfAVMWithASharedDirectoryGetsItsCopy(t *testing.T) {
@@ -760,7 +760,7 @@ func TestRecoveryKeepsACopyThatFellOutOfSyncLater(t *testing.T) {
 	s.fence("ant", epochFenced, epochFencedLong)
 	s.accept(&logv1.RecoverVolumeOp{Name: "data", From: "bee"})
 	wantEqual(t, s.Volume("data").NodeId, s.id("bee"))
-	wantEqual(t, copies.On(s.Volume("data"), s.id("cat")).GetMirror().GetMade(), false)
+	wantEqual(t, copies.On(s.Volume("data"), s.id("cat")).GetMirror().GetCreated(), false)
 }
 
 func TestExplainNamesTheDiskThatNeedsARecovery(t *testing.T) {

@@ -89,7 +89,7 @@ func TestRestoredClusterRefusesEarlierRequests(t *testing.T) {
 	s.requestAs("ann", known, createOp("a", 64, 1))
 	s.index += RestoreGap
 	s.apply(&logv1.RestoreOp{
-		Node: &logv1.AddNodeOp{Name: "n2", Address: "b", Server: true, Level: 1},
+		Node: &logv1.AddNodeOp{Name: "n2", Address: "b", Server: true, MaxClusterVersion: 1},
 	})
 	if code := s.requestAs("ann", known, createOp("a", 64, 1)); code != unset {
 		t.Errorf("a retry that the backup has an answer for got %v", code)
@@ -134,7 +134,7 @@ func TestRequestsAreExecutedOnce(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		type request struct {
 			user, id, vm string
-			made         uint64
+			createdAt    uint64
 			executed     bool
 			arrived      bool
 		}
@@ -152,11 +152,11 @@ func TestRequestsAreExecutedOnce(t *testing.T) {
 				}
 				revision := uint64(max(0, int(s.Revision())+ahead))
 				all = append(all, &request{
-					user: user, id: idOf(revision, i), vm: fmt.Sprint("vm", i), made: s.now,
+					user: user, id: idOf(revision, i), vm: fmt.Sprint("vm", i), createdAt: s.now,
 				})
 			}
 			r := rapid.SampledFrom(all).Draw(t, "request")
-			fresh := !r.arrived && r.user != "faulty" && s.now-r.made < dedupeWindow/2
+			fresh := !r.arrived && r.user != "faulty" && s.now-r.createdAt < dedupeWindow/2
 			before := s.VM(r.vm)
 			code := s.requestAs(r.user, r.id, createOp(r.vm, 64, 1))
 			switch now := s.VM(r.vm); {

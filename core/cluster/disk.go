@@ -175,7 +175,7 @@ func (s *State) returnsToDisks(vm *logv1.VM, need schedule.Need) bool {
 	node := s.Node(disk.NodeId)
 
 	// An operator has chosen the file after a restore, and only the removal of its host gives it up.
-	isAccepted := vm.AssignmentRevision < s.meta.Restored && disk.Status.GetMade()
+	isAccepted := vm.AssignmentRevision < s.meta.Restored && disk.Status.GetCreated()
 	if isAccepted {
 		return true
 	}
@@ -218,7 +218,7 @@ func (s *State) nodeResponds(id uint64) bool { return record.Responds(s.Node(id)
 // result is nil if there is none.
 func (s *State) firstDiskWithContent(vm *logv1.VM) *logv1.ClusterVolume {
 	for _, disk := range s.disksOf(vm) {
-		hasContent := disk.Status.GetMade() || disk.TakeOver != ""
+		hasContent := disk.Status.GetCreated() || disk.TakeOver != ""
 		if hasContent && !s.isFileGone(disk) {
 			return disk
 		}
@@ -410,7 +410,7 @@ func (tx *tx) leaveDisks(vm *logv1.VM, node *logv1.Node) {
 
 	var orphaned []string
 	for _, volume := range tx.disksOf(vm) {
-		if volume.Status.GetMade() {
+		if volume.Status.GetCreated() {
 			orphaned = append(orphaned, volume.Disk)
 		}
 		record.RenewHold(vm, tx.giveUpVolume(volume))

@@ -254,7 +254,7 @@ func (s *scene) restoreBackup(backup []byte) *scene {
 	r.index = s.index + RestoreGap - 1
 	r.term = s.term + 1
 	wantAccepted(s.t, r.apply(&logv1.RestoreOp{
-		Node: &logv1.AddNodeOp{Name: "n9", Address: "b", Server: true, Level: 1},
+		Node: &logv1.AddNodeOp{Name: "n9", Address: "b", Server: true, MaxClusterVersion: 1},
 	}))
 	return &r
 }
@@ -342,7 +342,7 @@ func (s *scene) wantNewDisk(name, host string) {
 	s.t.Helper()
 	v := s.diskOf("web", name)
 	wantEqual(s.t, strings.HasPrefix(v.Uid, s.newUID()+"."), true)
-	wantFields(s.t, v, fields{"Node": host, "Written": true, "Status.Made": false, "Epoch.Index": s.index})
+	wantFields(s.t, v, fields{"Node": host, "Written": true, "Status.Created": false, "Epoch.Index": s.index})
 }
 
 // wantOrphaned checks that the last entry has dropped the record of a volume, and sends its host the orders without it.
@@ -373,12 +373,12 @@ func TestDiskRecordFollowsReports(t *testing.T) {
 	s := webScene(t, statelessSpec())
 	s.accept(updateCmd("web", statefulSpec()))
 	s.wantNewDisk("data", "ant")
-	wantFields(t, s.assigned("ant", "web"), fields{"Volumes.0.Disk": "data", "Volumes.0.Volume.Made": false})
+	wantFields(t, s.assigned("ant", "web"), fields{"Volumes.0.Disk": "data", "Volumes.0.Volume.Created": false})
 
 	// The creation of a disk costs no further assignment.
 	s.observe("web")
 	s.wantEvents()
-	wantFields(t, s.assigned("ant", "web"), fields{"Volumes.0.Volume.Made": true, "Revision": s.index - 1})
+	wantFields(t, s.assigned("ant", "web"), fields{"Volumes.0.Volume.Created": true, "Revision": s.index - 1})
 
 	s.loseFiles("web", "data")
 	s.wantEvents(event{"DiskMissing", "web", "ant", text.DiskMissing.With("data", text.HostLacksIt.With("ant"))})
@@ -484,9 +484,9 @@ func TestSourceKeepsDisksUntilTargetReportsThem(t *testing.T) {
 
 func TestEachStepOfAMoveRaisesTheEpoch(t *testing.T) {
 	s := webScene(t, withDisks(open, "data"))
-	wantLabel := func(s *scene, members ...*logv1.CopyID) {
+	wantLabel := func(s *scene, inSyncCopies ...*logv1.CopyID) {
 		t.Helper()
-		wantFields(t, s.wantAssigned("web").Volumes[0].Volume, fields{"Epoch.Generation": 7, "Epoch.Index": s.index, "Members": members})
+		wantFields(t, s.wantAssigned("web").Volumes[0].Volume, fields{"Epoch.Generation": 7, "Epoch.Index": s.index, "InSyncCopies": inSyncCopies})
 	}
 
 	s.accept(&logv1.MigrateVMOp{Name: "web"})
@@ -545,9 +545,9 @@ func TestTakeOverTiesVMToHost(t *testing.T) {
 	for given, want := range map[string]string{"": "/var/lib/microvms/web", "/srv/old": "/srv/old"} {
 		s := s.fork()
 		s.accept(edited(op, fields{"TakeOver.Directory": given}))
-		wantFields(t, s.assigned("bee", "web"), fields{"Volumes.0.Volume.TakeOver": want, "Volumes.0.Volume.Made": false})
+		wantFields(t, s.assigned("bee", "web"), fields{"Volumes.0.Volume.TakeOver": want, "Volumes.0.Volume.Created": false})
 		s.observe("web")
-		wantFields(t, s.assigned("bee", "web"), fields{"Volumes.0.Volume.TakeOver": "", "Volumes.0.Volume.Made": true})
+		wantFields(t, s.assigned("bee", "web"), fields{"Volumes.0.Volume.TakeOver": "", "Volumes.0.Volume.Created": true})
 	}
 	s.request(&logv1.CordonOp{Name: "bee", Cordoned: true})
 	s.addVM("first", statefulSpec(onlyOn("cat")))
@@ -629,5 +629,5 @@ func TestUnreportedDiskIsAwaited(t *testing.T) {
 
 	s.apply(s.bootOf("ant", "boot-ant"))
 	s.wantHost("web", "ant")
-	wantFields(t, s.assigned("ant", "web"), fields{"Volumes.0.Volume.Uid": uid, "Volumes.0.Volume.Made": false})
+	wantFields(t, s.assigned("ant", "web"), fields{"Volumes.0.Volume.Uid": uid, "Volumes.0.Volume.Created": false})
 }

@@ -134,8 +134,8 @@ func (tx *tx) dispatchNodeOp() (_ *logv1.Response, ok bool) {
 		return tx.hostReport(op.HostReport), true
 	case *logv1.Command_Suspect:
 		return tx.setSuspect(op.Suspect), true
-	case *logv1.Command_Level:
-		return tx.setNodeLevel(op.Level), true
+	case *logv1.Command_MaxClusterVersion:
+		return tx.setMaxClusterVersion(op.MaxClusterVersion), true
 	case *logv1.Command_Clone:
 		return tx.recordClone(op.Clone), true
 	case *logv1.Command_ConfirmOff:

@@ -525,14 +525,14 @@ type room struct {
 
 // newRoom returns the free capacity of the schedulable hosts, except for the excluded ones. The state must not be frozen.
 func (s *State) newRoom(excluded ...uint64) *room {
-	site := placement.Site{
+	view := placement.View{
 		Hosts:        s.hosts.Copy(),
 		Node:         s.Node,
 		Describe:     s.hostFor,
 		SharingPorts: s.nodesSharingPorts,
 		Excluded:     excluded,
 	}
-	capacity := &room{Ledger: placement.NewLedger(site), s: s}
+	capacity := &room{Ledger: placement.NewLedger(view), s: s}
 
 	// The VMs that are already leaving have no reservation on their next host, but will need one.
 	for _, name := range s.idx.LeavingVMs.Scan {

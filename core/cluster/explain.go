@@ -48,10 +48,10 @@ func (s *State) Explain(name string, maxHosts int) (*logv1.Explanation, *logv1.E
 		return maxHosts <= 0 || hosts < maxHosts
 	})
 
-	site := s.copySite()
+	view := s.copyView()
 	summary := s.explainPlacement(vm, fits, hosts)
-	summary += site.Describe(vm, s.HostLossRisk(vm))
-	summary += site.DescribeFaults(vm)
+	summary += view.Describe(vm, s.HostLossRisk(vm))
+	summary += view.DescribeFaults(vm)
 	summary += s.explainShares(vm)
 	summary += network.DescribeConflicts(explanation.Vm.PortConflicts)
 	explanation.Summary = text.Sentence(summary)

@@ -118,7 +118,7 @@ func (s *State) awaitsRelease(vm *logv1.VM, node *logv1.Node) bool {
 	}
 
 	// A recovery, or a writer elsewhere.
-	if len(vm.CopyNodes) > 0 && s.copySite().MustLeave(vm) {
+	if len(vm.CopyNodes) > 0 && s.copyView().MustLeave(vm) {
 		return true
 	}
 
@@ -163,7 +163,7 @@ func (s *State) replacesCopy(trial *tx, node *logv1.Node, volumes []*logv1.Clust
 		// A mirror that still has time to return is no reason, even if it would follow another disk of its VM to a new host.
 		volumes = slices.DeleteFunc(slices.Clone(volumes), func(volume *logv1.ClusterVolume) bool {
 			mirror := copies.On(volume, node.Id).GetMirror()
-			return mirror != nil && !trial.copySite().IsAbsentTooLong(mirror)
+			return mirror != nil && !trial.copyView().IsAbsentTooLong(mirror)
 		})
 	}
 

@@ -202,7 +202,7 @@ func TestLargeClusterGetsTheCautiousLease(t *testing.T) {
 	s.lastTx().slowRenewalsIfLarge()
 	wantEqual(t, s.Settings().LeaseMs, record.DefaultLeaseMs)
 
-	s.Apply(s.index+1, s.Meta().AppliedTerm, commandOf(&logv1.AddNodeOp{Name: "last", Address: "last:1", Host: true, Level: Level}))
+	s.Apply(s.index+1, s.Meta().AppliedTerm, commandOf(&logv1.AddNodeOp{Name: "last", Address: "last:1", Host: true, MaxClusterVersion: MaxClusterVersion}))
 	wantEqual(t, s.Settings().LeaseMs, record.CautiousLeaseMs)
 	wantEqual(t, s.Settings().RenewMs, 3_000)
 }

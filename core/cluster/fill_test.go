@@ -47,7 +47,7 @@ func TestSurvivingFileDoesNotPassForAnUnfilledVolume(t *testing.T) {
 
 	host := s.Volume("store").Node
 	s.reportVolumes(host, survivor)
-	wantFields(t, s.Volume("store"), fields{"Status.Made": false})
+	wantFields(t, s.Volume("store"), fields{"Status.Created": false})
 	wantEqual(t, len(s.NodeByName(host).Host.OrphanVolumes), 1)
 }
 

@@ -26,8 +26,8 @@ func (s *State) FloatingAddresses() (list []*logv1.FloatingAddress) {
 	return list
 }
 
-func (s *State) floatingSite() network.FloatingSite {
-	return network.FloatingSite{
+func (s *State) floatingView() network.FloatingView {
+	return network.FloatingView{
 		Addresses:  s.FloatingAddresses(),
 		Owners:     &s.addresses,
 		Index:      &s.holders,
@@ -38,11 +38,11 @@ func (s *State) floatingSite() network.FloatingSite {
 }
 
 // WhyApart returns why the holder of an address has no healthy replica of the service that it follows, or "".
-func (s *State) WhyApart(f *logv1.FloatingAddress) string { return s.floatingSite().WhyApart(f) }
+func (s *State) WhyApart(f *logv1.FloatingAddress) string { return s.floatingView().WhyApart(f) }
 
 // PortsClosedByMove returns the ports of an address that the firewall of a host blocks, and that of its holder does not.
 func (s *State) PortsClosedByMove(f *logv1.FloatingAddress, next *logv1.Node) []string {
-	return s.floatingSite().PortsClosedByMove(f, next)
+	return s.floatingView().PortsClosedByMove(f, next)
 }
 
 func floatingResponse(f *logv1.FloatingAddress) *logv1.Response {
@@ -53,7 +53,7 @@ func (tx *tx) addFloatingAddress(address, service string) *logv1.Response {
 	if err := vmspec.ValidateService("service", service); err != nil {
 		return &logv1.Response{Error: err}
 	}
-	if err := tx.floatingSite().CheckAdd(address); err != nil {
+	if err := tx.floatingView().CheckAdd(address); err != nil {
 		return &logv1.Response{Error: err}
 	}
 
@@ -69,7 +69,7 @@ func (tx *tx) updateFloatingAddress(address, service string) *logv1.Response {
 	if err := vmspec.ValidateService("service", service); err != nil {
 		return &logv1.Response{Error: err}
 	}
-	if err := tx.floatingSite().CheckExists(address, tx.cmd.IfUid); err != nil {
+	if err := tx.floatingView().CheckExists(address, tx.cmd.IfUid); err != nil {
 		return &logv1.Response{Error: err}
 	}
 
@@ -88,7 +88,7 @@ func (tx *tx) updateFloatingAddress(address, service string) *logv1.Response {
 }
 
 func (tx *tx) deleteFloatingAddress(address string) *logv1.Response {
-	if err := tx.floatingSite().CheckDelete(address, tx.cmd.IfUid); err != nil {
+	if err := tx.floatingView().CheckDelete(address, tx.cmd.IfUid); err != nil {
 		return &logv1.Response{Error: err}
 	}
 
@@ -101,7 +101,7 @@ func (tx *tx) deleteFloatingAddress(address string) *logv1.Response {
 
 // placeFloatingAddresses stores the changes of holders that package network decides on.
 func (tx *tx) placeFloatingAddresses() {
-	for _, change := range tx.floatingSite().Place(tx.wallTime()) {
+	for _, change := range tx.floatingView().Place(tx.wallTime()) {
 		tx.putRecord(floatingPrefix+change.Address.Address, change.Address)
 		tx.addEvent(change.Type, "", change.Node, change.Message)
 	}

@@ -105,7 +105,7 @@ func TestFloatingAddressesAreSpread(t *testing.T) {
 func TestFloatingAddressStaysUntilRestoreIsConfirmed(t *testing.T) {
 	s := lanScene(t)
 	s.addVerified(anAddress)
-	s.apply(&logv1.RestoreOp{Node: &logv1.AddNodeOp{Name: "dog", Address: "dog:1", Server: true, Host: true, Level: Level}})
+	s.apply(&logv1.RestoreOp{Node: &logv1.AddNodeOp{Name: "dog", Address: "dog:1", Server: true, Host: true, MaxClusterVersion: MaxClusterVersion}})
 	s.apply(&logv1.HostBootOp{NodeId: s.id("dog"), BootId: "first", Facts: s.NodeByName("ant").Host.Facts})
 	s.reportFloating("dog")
 	s.wantHolder(anAddress, "ant")
@@ -117,8 +117,8 @@ func TestFloatingAddressIsReserved(t *testing.T) {
 	s := lanScene(t)
 	s.addVerified(anAddress)
 	const unmet = logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION
-	s.refuse(&logv1.AddNodeOp{Name: "dog", Address: anAddress + ":7946", Host: true, Level: Level}, unmet, text.FloatingAdvertised, anAddress)
-	s.refuse(&logv1.AddNodeOp{Name: "dog", Address: "dog:7946", Routes: []string{anAddress + "/32"}, Host: true, Level: Level}, unmet, text.FloatingOfMachine, anAddress)
+	s.refuse(&logv1.AddNodeOp{Name: "dog", Address: anAddress + ":7946", Host: true, MaxClusterVersion: MaxClusterVersion}, unmet, text.FloatingAdvertised, anAddress)
+	s.refuse(&logv1.AddNodeOp{Name: "dog", Address: "dog:7946", Routes: []string{anAddress + "/32"}, Host: true, MaxClusterVersion: MaxClusterVersion}, unmet, text.FloatingOfMachine, anAddress)
 
 	onNetwork := func(name string, ports ...*blixardv1.PortForward) *blixardv1.VMSpec {
 		return statelessSpec(fields{"Interfaces": []*blixardv1.Interface{{Kind: blixardv1.OnNetwork(name), Ports: ports}}})

@@ -88,7 +88,7 @@ func newScene(t testingT, hosts ...string) *scene {
 	s.known.tampered = true
 	s.apply(&logv1.InitOp{
 		ClusterId: "c", Generation: 7, Settings: sceneSettings(),
-		Node: &logv1.AddNodeOp{Name: "server", Address: "server:1", Server: true, Level: Level},
+		Node: &logv1.AddNodeOp{Name: "server", Address: "server:1", Server: true, MaxClusterVersion: MaxClusterVersion},
 	})
 	s.apply(&logv1.AnnounceOp{Digest: aKernel.Digest, Size: aKernel.SizeBytes, NodeId: FirstID})
 	for _, name := range hosts {
@@ -130,7 +130,7 @@ func singleNodeScene(t testingT) *scene {
 	s := emptyScene(t)
 	s.apply(&logv1.InitOp{
 		ClusterId: "c", Generation: 1, Settings: sceneSettings(),
-		Node: &logv1.AddNodeOp{Name: "n1", Address: "a", Server: true, Host: true, Level: 1},
+		Node: &logv1.AddNodeOp{Name: "n1", Address: "a", Server: true, Host: true, MaxClusterVersion: 1},
 	})
 	return s
 }
@@ -158,7 +158,7 @@ func sceneSettings() *logv1.Settings {
 // The first host is in epoch 2, the next in epoch 3, and so on.
 func (s *scene) addHost(name string, changes ...fields) uint64 {
 	s.t.Helper()
-	id := s.accept(&logv1.AddNodeOp{Name: name, Address: name + ":1", Host: true, Level: Level}).GetNode().Id
+	id := s.accept(&logv1.AddNodeOp{Name: name, Address: name + ":1", Host: true, MaxClusterVersion: MaxClusterVersion}).GetNode().Id
 
 	facts := defaultFacts()
 	facts.Capacity = &logv1.Resources{Vcpus: 8, MemoryMib: 8192, DiskMib: 50000}

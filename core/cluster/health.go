@@ -18,9 +18,9 @@ func (tx *tx) recordHealthChange(n *logv1.Node, vm *logv1.VM, o *logv1.Observati
 
 	switch {
 	case isUnhealthy && !isShownUnhealthy(vm, o.Attempt):
-		tx.addMemberEvent(vocab.EventVMUnhealthy, vm, n, o.HealthMessage)
+		tx.addContainerEvent(vocab.EventVMUnhealthy, vm, n, o.HealthMessage)
 	case isHealthy && wasUnhealthy:
-		tx.addMemberEvent(vocab.EventVMHealthy, vm, n, text.VMHealthy.With())
+		tx.addContainerEvent(vocab.EventVMHealthy, vm, n, text.VMHealthy.With())
 	}
 }
 
@@ -61,7 +61,7 @@ func (tx *tx) recordFailure(node *logv1.Node, vm *logv1.VM, observed *logv1.Obse
 		if bootspec.IsContainerName(vm.Name) {
 			sentence = text.ContainerCrashLoop
 		}
-		tx.addMemberEvent(vocab.EventVMCrashLoop, vm, node, sentence.With(observed.Failures))
+		tx.addContainerEvent(vocab.EventVMCrashLoop, vm, node, sentence.With(observed.Failures))
 	}
 	return known
 }
@@ -69,14 +69,14 @@ func (tx *tx) recordFailure(node *logv1.Node, vm *logv1.VM, observed *logv1.Obse
 // addEndEvents adds the events for an attempt that has ended without an order.
 func (tx *tx) addEndEvents(node *logv1.Node, vm *logv1.VM, failure *logv1.Failure) {
 	if record.IsCleanExit(vocab.ReasonOf(failure), failure.ExitCode) {
-		tx.addMemberEvent(vocab.EventVMExited, vm, node, text.VMExited.With(failure.Attempt))
+		tx.addContainerEvent(vocab.EventVMExited, vm, node, text.VMExited.With(failure.Attempt))
 		return
 	}
 
 	// A host sends only its newest observation, and it may end an unhealthy VM between two Syncs.
 	message := record.FirstLine(failure.Message)
 	if vocab.ReasonOf(failure) == vocab.Unhealthy && !isShownUnhealthy(vm, failure.Attempt) {
-		tx.addMemberEvent(vocab.EventVMUnhealthy, vm, node, message)
+		tx.addContainerEvent(vocab.EventVMUnhealthy, vm, node, message)
 	}
-	tx.addMemberEvent(vocab.EventVMFailed, vm, node, text.VMFailed.With(failure.Attempt, failure.Reason, message))
+	tx.addContainerEvent(vocab.EventVMFailed, vm, node, text.VMFailed.With(failure.Attempt, failure.Reason, message))
 }

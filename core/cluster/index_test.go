@@ -110,7 +110,7 @@ func TestPendingVMsAreOrderedByPriorityAndAge(t *testing.T) {
 
 func TestEachResourceIsIndexedByItsLastRevision(t *testing.T) {
 	s := resourcesScene(t)
-	for kind, name := range siteResources {
+	for kind, name := range sceneResources {
 		r := s.Resource(kind, name)
 		wantIndexesFollow[proto.Message](t, keyOf(r), func(before, _ *State) {
 			for key := range before.idx.ByRevision.Scan {

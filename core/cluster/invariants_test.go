@@ -181,7 +181,7 @@ func (s *scene) checkResponse(cmd *logv1.Command, resp *logv1.Response) string {
 	}
 	switch op := cmd.Op.(type) {
 	case *logv1.Command_Power:
-		if vm := record.Member(resp.GetVm(), op.Power.Container); vm.Run != op.Power.Run {
+		if vm := record.Container(resp.GetVm(), op.Power.Container); vm.Run != op.Power.Run {
 			return fmt.Sprintf("run was to be %t: %v", op.Power.Run, vm)
 		}
 	case *logv1.Command_Cordon:
@@ -199,7 +199,7 @@ func (s *scene) checkResponse(cmd *logv1.Command, resp *logv1.Response) string {
 	case *logv1.Command_AddNode:
 		n := resp.GetNode()
 		server := op.AddNode.Server && (cmd.Credential == nil || n.Server != 0) // an invitation may admit only the host
-		if n.Address != op.AddNode.Address || n.Level != op.AddNode.Level || (n.Host != nil) != op.AddNode.Host || (n.Server != 0) != server {
+		if n.Address != op.AddNode.Address || n.MaxClusterVersion != op.AddNode.MaxClusterVersion || (n.Host != nil) != op.AddNode.Host || (n.Server != 0) != server {
 			return fmt.Sprintf("the node was to be added as %v: %v", op.AddNode, n)
 		}
 	case *logv1.Command_CreateVolume:

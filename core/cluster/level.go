@@ -11,8 +11,8 @@ import (
 	"github.com/blixard/blixard/proto/vocab"
 )
 
-// Level is the highest Settings.level that this code supports.
-const Level = record.Level
+// MaxClusterVersion is the highest Settings.cluster_version that this code supports.
+const MaxClusterVersion = record.MaxClusterVersion
 
 // ErrBehind means that a state requires a newer program.
 var ErrBehind = errors.New("this version of Blixard is older than the cluster")
@@ -23,28 +23,28 @@ type BehindError struct{ Why string }
 func (e *BehindError) Error() string { return ErrBehind.Error() + ": " + e.Why }
 func (e *BehindError) Unwrap() error { return ErrBehind }
 
-// setNodeLevel records the level that a node supports.
-func (tx *tx) setNodeLevel(op *logv1.LevelOp) *logv1.Response {
+// setMaxClusterVersion records the level that a node supports.
+func (tx *tx) setMaxClusterVersion(op *logv1.MaxClusterVersionOp) *logv1.Response {
 	old := tx.Node(op.NodeId)
-	if old == nil || old.Level == op.Level {
+	if old == nil || old.MaxClusterVersion == op.MaxClusterVersion {
 		return nil
 	}
 
 	n := clone(old)
-	n.Level = op.Level
+	n.MaxClusterVersion = op.MaxClusterVersion
 	n.Revision = tx.index
 	tx.putRecord(nodeKey(n.Id), n)
-	tx.raiseLevel()
+	tx.raiseClusterVersion()
 	return nodeResponse(n)
 }
 
-// raiseLevel raises the cluster's level to the highest that all members support. The level never
+// raiseClusterVersion raises the cluster's level to the highest that all members support. The level never
 // falls: a node that is downgraded later stops applying entries.
-func (tx *tx) raiseLevel() {
+func (tx *tx) raiseClusterVersion() {
 	// Usually a member is at the cluster's level, and the index finds it without a scan of all nodes.
-	current := tx.meta.Settings.GetLevel()
-	for n := range Find[*logv1.Node](tx.State, "", index.AtLevel(current)) {
-		if limitsLevel(n) {
+	current := tx.meta.Settings.GetClusterVersion()
+	for n := range Find[*logv1.Node](tx.State, "", index.WithMaxClusterVersion(current)) {
+		if limitsClusterVersion(n) {
 			return
 		}
 	}
@@ -52,8 +52,8 @@ func (tx *tx) raiseLevel() {
 	const noMember = math.MaxUint32
 	least := uint32(noMember)
 	tx.Nodes(func(n *logv1.Node) bool {
-		if n.Level < least && limitsLevel(n) {
-			least = n.Level
+		if n.MaxClusterVersion < least && limitsClusterVersion(n) {
+			least = n.MaxClusterVersion
 		}
 		return least > current // otherwise the level can't rise, and the scan ends
 	})
@@ -62,11 +62,11 @@ func (tx *tx) raiseLevel() {
 	}
 
 	tx.meta.Settings = clone(tx.meta.Settings)
-	tx.meta.Settings.Level = least
+	tx.meta.Settings.ClusterVersion = least
 	tx.addEvent(vocab.EventLevelRaised, "", "", text.LevelRaised.With(least))
 }
 
-// limitsLevel reports whether the cluster must stay at a level that a node supports.
-func limitsLevel(n *logv1.Node) bool {
+// limitsClusterVersion reports whether the cluster must stay at a level that a node supports.
+func limitsClusterVersion(n *logv1.Node) bool {
 	return !isRemnant(n)
 }

@@ -7,15 +7,17 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-func TestLevelRisesToLowestOfMembers(t *testing.T) {
+func TestClusterVersionRisesToLowestOfMembers(t *testing.T) {
 	base := webScene(t, statefulSpec())
-	base.ignore(&logv1.LevelOp{NodeId: 99, Level: Level + 1})
-	base.ignore(&logv1.LevelOp{NodeId: FirstID, Level: Level})
-	base.apply(&logv1.LevelOp{NodeId: FirstID, Level: Level + 3})
-	wantFields(t, base.apply(&logv1.LevelOp{NodeId: base.id("bee"), Level: Level + 2}).GetNode(), fields{"Level": Level + 2})
+	base.ignore(&logv1.MaxClusterVersionOp{NodeId: 99, MaxClusterVersion: MaxClusterVersion + 1})
+	base.ignore(&logv1.MaxClusterVersionOp{NodeId: FirstID, MaxClusterVersion: MaxClusterVersion})
+	base.apply(&logv1.MaxClusterVersionOp{NodeId: FirstID, MaxClusterVersion: MaxClusterVersion + 3})
+	wantFields(t, base.apply(&logv1.MaxClusterVersionOp{NodeId: base.id("bee"), MaxClusterVersion: MaxClusterVersion + 2}).GetNode(), fields{"MaxClusterVersion": MaxClusterVersion + 2})
 	base.wantEvents()
 	for _, last := range []func(*scene){
-		func(s *scene) { s.apply(&logv1.LevelOp{NodeId: s.id("ant"), Level: Level + 4}) },
+		func(s *scene) {
+			s.apply(&logv1.MaxClusterVersionOp{NodeId: s.id("ant"), MaxClusterVersion: MaxClusterVersion + 4})
+		},
 		func(s *scene) { s.loseHost("ant") },
 		func(s *scene) {
 			s.accept(&logv1.DeleteVMOp{Name: "web"})
@@ -31,9 +33,9 @@ func TestLevelRisesToLowestOfMembers(t *testing.T) {
 	} {
 		s := base.fork()
 		last(s)
-		s.wantEvent("LevelRaised", "", "", text.LevelRaised.With(Level+2))
-		s.apply(&logv1.LevelOp{NodeId: FirstID, Level: Level})
+		s.wantEvent("LevelRaised", "", "", text.LevelRaised.With(MaxClusterVersion+2))
+		s.apply(&logv1.MaxClusterVersionOp{NodeId: FirstID, MaxClusterVersion: MaxClusterVersion})
 		s.accept(&logv1.SetSettingsOp{Settings: &logv1.Settings{KillMs: 6000}})
-		wantEqual(t, s.Settings().Level, Level+2)
+		wantEqual(t, s.Settings().ClusterVersion, MaxClusterVersion+2)
 	}
 }

@@ -31,13 +31,13 @@ func (tx *tx) addNodeAs(id uint64, op *logv1.AddNodeOp) *logv1.Response {
 	}
 
 	node := &logv1.Node{
-		Id:         id,
-		Name:       name,
-		Address:    op.Address,
-		CreateTime: tx.wallTime(),
-		Revision:   tx.index,
-		Level:      op.Level,
-		Key:        op.Key,
+		Id:                id,
+		Name:              name,
+		Address:           op.Address,
+		CreateTime:        tx.wallTime(),
+		Revision:          tx.index,
+		MaxClusterVersion: op.MaxClusterVersion,
+		Key:               op.Key,
 	}
 	if tx.cmd.GetInit() != nil {
 		node.Id = FirstID
@@ -85,7 +85,7 @@ func (tx *tx) checkJoiningNode(op *logv1.AddNodeOp) (name string, refusal *logv1
 	if _, isUsed := tx.idx.OwnerByPublicKey.Get(op.Key); isUsed {
 		return "", refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.KeyInUse)
 	}
-	if err := tx.floatingSite().CheckJoin(op); err != nil {
+	if err := tx.floatingView().CheckJoin(op); err != nil {
 		return "", &logv1.Response{Error: err}
 	}
 
@@ -98,13 +98,13 @@ func (tx *tx) checkJoiningNode(op *logv1.AddNodeOp) (name string, refusal *logv1
 	}
 
 	// The cluster's level never falls, so an older program could not apply its entries.
-	if level := tx.meta.Settings.GetLevel(); op.Level < level {
-		return "", refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.LevelTooLow, level, op.Level)
+	if version := tx.meta.Settings.GetClusterVersion(); op.MaxClusterVersion < version {
+		return "", refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.LevelTooLow, version, op.MaxClusterVersion)
 	}
 	if op.Server && tx.Voting().IsFull() {
 		return "", refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.TooManyServers, member.MaxServers)
 	}
-	if err := tx.Site().CheckRoutes(name, op); err != nil {
+	if err := tx.NetworkView().CheckRoutes(name, op); err != nil {
 		return "", &logv1.Response{Error: err}
 	}
 	return name, nil
@@ -193,7 +193,7 @@ func (tx *tx) setAddress(op *logv1.SetAddressOp) *logv1.Response {
 	}
 	if op.Start != 0 {
 		node.Start = op.Start
-		node.MachineAddresses = network.CleanAddresses(op.MachineAddresses, nil, tx.Site())
+		node.MachineAddresses = network.CleanAddresses(op.MachineAddresses, nil, tx.NetworkView())
 	}
 
 	if node.Address != old.Address {
@@ -336,7 +336,7 @@ func (tx *tx) deleteNodeRecord(id uint64) {
 	}
 	tx.deleteRecord(nodeKey(id))
 	tx.deleteLocalUsers(id)
-	tx.raiseLevel()
+	tx.raiseClusterVersion()
 
 	for artifact := range Find[*logv1.ArtifactRecord](tx.State, "", index.OnNode(id)) {
 		artifact = clone(artifact)
@@ -384,6 +384,6 @@ func (tx *tx) retireServer(node *logv1.Node) {
 	node.Absence = nil
 	tx.putRecord(nodeKey(node.Id), node)
 	if isRemnant(node) {
-		tx.raiseLevel()
+		tx.raiseClusterVersion()
 	}
 }

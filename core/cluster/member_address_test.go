@@ -22,10 +22,10 @@ func TestSetAddressRecordsMovesAndStarts(t *testing.T) {
 		server = FirstID
 		host   = 2
 	)
-	first := &logv1.AddNodeOp{Name: "server", Address: "a", Server: true, Level: Level}
+	first := &logv1.AddNodeOp{Name: "server", Address: "a", Server: true, MaxClusterVersion: MaxClusterVersion}
 	apply(&logv1.Command{Op: &logv1.Command_Init{Init: &logv1.InitOp{ClusterId: "c", Generation: 1, Settings: record.DefaultSettings(), Node: first}}})
 	alone := s.HasOnly(server)
-	apply(&logv1.Command{Op: &logv1.Command_AddNode{AddNode: &logv1.AddNodeOp{Name: "host", Address: "h", Host: true, Level: Level}}})
+	apply(&logv1.Command{Op: &logv1.Command_AddNode{AddNode: &logv1.AddNodeOp{Name: "host", Address: "h", Host: true, MaxClusterVersion: MaxClusterVersion}}})
 	if !alone || s.HasOnly(server) || s.HasOnly(host) || New().HasOnly(server) {
 		t.Error("HasOnly is wrong")
 	}

@@ -19,7 +19,7 @@ func TestOnlyVoterCannotBeRemoved(t *testing.T) {
 	s := singleNodeScene(t)
 	s.index++
 	s.Reconfigure(s.index, s.term, []uint64{FirstID}, nil, nil)
-	s.request(&logv1.AddNodeOp{Name: "n2", Address: "a", Server: true, Level: 1})
+	s.request(&logv1.AddNodeOp{Name: "n2", Address: "a", Server: true, MaxClusterVersion: 1})
 	remove := func() *logv1.Response {
 		return s.request(&logv1.RemoveNodeOp{Name: "n1"})
 	}
@@ -36,7 +36,7 @@ func TestOnlyVoterCannotBeRemoved(t *testing.T) {
 // Deleting a VM on a fenced host frees its resources, and advances the node's revision for watchers.
 func TestDeleteOnFencedHostUpdatesNode(t *testing.T) {
 	s := singleNodeScene(t)
-	s.request(&logv1.AddNodeOp{Name: "n2", Address: "a", Host: true, Level: 1})
+	s.request(&logv1.AddNodeOp{Name: "n2", Address: "a", Host: true, MaxClusterVersion: 1})
 	host := s.NodeByName("n2").Id
 	s.bootHost("n2")
 	s.request(createOp("a", 64, blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT))
@@ -58,7 +58,7 @@ const (
 )
 
 func nodeOp(name string, server, host bool) *logv1.AddNodeOp {
-	return &logv1.AddNodeOp{Name: name, Address: name + ":2", Server: server, Host: host, Level: Level}
+	return &logv1.AddNodeOp{Name: name, Address: name + ":2", Server: server, Host: host, MaxClusterVersion: MaxClusterVersion}
 }
 
 // configure applies a change of the Raft configuration.
@@ -82,10 +82,10 @@ func (s *scene) configure(voters []string, learners ...string) {
 	wantEqual(s.t, after.Hash(), s.Hash())
 }
 
-func TestAddNodeChecksNameRoleKeyAndLevel(t *testing.T) {
+func TestAddNodeChecksNameRoleKeyAndClusterVersion(t *testing.T) {
 	s := newScene(t)
 	s.wantNode("server", fields{"Id": FirstID, "Server": serverVoter, "Host": nil})
-	s.accept(edited(nodeOp("ant", true, true), fields{"Key": "key", "Level": Level + 4}))
+	s.accept(edited(nodeOp("ant", true, true), fields{"Key": "key", "MaxClusterVersion": MaxClusterVersion + 4}))
 	s.wantNode("ant", fields{"Id": s.index, "ServerSince": s.index, "Server": serverJoining, "CreateTime": s.wallTime(), "Key": "key"})
 	s.wantEvents(event{"NodeAdded", "", "ant", text.NodeWithAddress.With("ant:2")})
 	op := nodeOp("bee", true, false)
@@ -93,7 +93,7 @@ func TestAddNodeChecksNameRoleKeyAndLevel(t *testing.T) {
 	s.refuse(nodeOp("bee", false, false), codeInvalid, text.NodeWithoutRole)
 	s.refuse(edited(op, fields{"Key": "key"}), codeExists, text.KeyInUse)
 	s.refuse(edited(op, fields{"Name": "ant"}), codeExists, text.NodeExists, "ant")
-	s.refuse(edited(op, fields{"Level": Level - 1}), codePrecondition, text.LevelTooLow, Level, Level-1)
+	s.refuse(edited(op, fields{"MaxClusterVersion": MaxClusterVersion - 1}), codePrecondition, text.LevelTooLow, MaxClusterVersion, MaxClusterVersion-1)
 	for i := 2; i < member.MaxServers; i++ {
 		wantEqual(t, s.accept(edited(op, fields{"Name": "ant", "AnyName": true})).GetNode().Name, fmt.Sprint("ant-", i))
 	}

@@ -263,7 +263,7 @@ func (s *State) liveNeed(vm *logv1.VM) schedule.Need {
 
 	need.Replicas = s.replicaPlaces(vm)
 	s.addShareNeeds(&need, vm)
-	for _, volume := range s.copySite().VolumesOf(vm) {
+	for _, volume := range s.copyView().VolumesOf(vm) {
 		addVolumeWants(&need, volume, false)
 	}
 
@@ -316,8 +316,8 @@ func (s *State) liveTarget(r *room, vm *logv1.VM, to *logv1.Node) *logv1.Node {
 // claimCopyHost claims need on a host with in-sync copies of a VM's volumes, which need no further space.
 // The result is nil if no such host fits.
 func (r *room) claimCopyHost(vm *logv1.VM, need schedule.Need, fits func(id uint64) bool) *logv1.Node {
-	site := r.s.copySite()
-	volumes := site.VolumesOf(vm)
+	view := r.s.copyView()
+	volumes := view.VolumesOf(vm)
 	if len(volumes) == 0 {
 		return nil
 	}
@@ -328,7 +328,7 @@ func (r *room) claimCopyHost(vm *logv1.VM, need schedule.Need, fits func(id uint
 
 	// The host needs copies of all volumes, so the hosts of the first volume are the only candidates.
 	candidates := copies.InSyncHosts(volumes[0])
-	accepts := func(id uint64) bool { return site.HasCopiesOn(vm, id) && fits(id) }
+	accepts := func(id uint64) bool { return view.HasCopiesOn(vm, id) && fits(id) }
 	chosen := r.ClaimAmong(candidates, vm, need, accepts)
 	return r.s.Node(chosen)
 }
@@ -696,7 +696,7 @@ func (tx *tx) observeListeningTarget(target *logv1.Node, vm *logv1.VM) {
 
 	// The guest must not leave before the target has all its writes. Listening lets followTarget give the
 	// order below, once the copies are in sync.
-	if !tx.copySite().HasCopiesOn(vm, target.Id) {
+	if !tx.copyView().HasCopiesOn(vm, target.Id) {
 		migration.Listening = true
 		migration.Message = text.CopiesCatchUp.With(migration.To)
 		return
@@ -764,7 +764,7 @@ func (tx *tx) maySwitchOver(vm *logv1.VM, op *logv1.SwitchOp) bool {
 
 	// The source must have stopped permanently, or the VM would run twice. The target needs the guest and all its writes.
 	isHandedOver := migration.GetId() == op.Id && migration.GetState() == logv1.MigrationState_MIGRATION_STATE_HANDED_OVER
-	isReady := isHandedOver && migration.GetLoaded() && tx.copySite().HasCopiesOn(vm, target.GetId())
+	isReady := isHandedOver && migration.GetLoaded() && tx.copyView().HasCopiesOn(vm, target.GetId())
 	if !isReady {
 		mark.ReachIf(!isHandedOver, "migrations: a switch is applied after its migration has ended or switched")
 		return false

@@ -62,7 +62,7 @@ func (s *State) copyOrder(v *logv1.ClusterVolume, c *logv1.VolumeCopy) *logv1.Vo
 		Copy:            c.Copy,
 		Arriving:        c.Arriving,
 		Remove:          c.Removing,
-		Made:            c.Mirror.GetMade(),
+		Created:         c.Mirror.GetCreated(),
 		Replication:     s.replicationOrder(v, c.NodeId),
 	}
 }
@@ -228,7 +228,7 @@ func (s *State) whyHeldVolumeStays(vm *logv1.VM, hold *logv1.VolumeHold) (why, a
 	switch {
 	case volume.Deleting:
 		return text.ItsVolumeDeleting.With(volume.Name), ""
-	case volume.Owner != "" && !volume.Status.GetMade():
+	case volume.Owner != "" && !volume.Status.GetCreated():
 		return text.DiskNotReady.With(volume.Disk), text.RestartFirst.With(vm.Name)
 	case volume.Status.GetPhase() != logv1.VolumePhase_VOLUME_PHASE_READY:
 		return text.ItsVolumeNotReady.With(volume.Name, volume.Status.GetMessage()), text.SeeVolume.With(volume.Name)

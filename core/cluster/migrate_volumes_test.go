@@ -89,7 +89,7 @@ func TestVolumeMovesWithVM(t *testing.T) {
 	if v.NodeId != to.NodeId || v.Copy != s.VM("web").Migration.Id || s.reservedMiB(from.Name) != 100 || s.reservedMiB(to.Node) != 100 {
 		t.Fatalf("%v; room %d and %d", v, s.reservedMiB(from.Name), s.reservedMiB(to.Node))
 	}
-	if a := s.volumeConfigs(s.VM("web"), to.NodeId, nil); a[0].Volume.Arriving || a[0].Volume.Copy != v.Copy || !a[0].Volume.Made {
+	if a := s.volumeConfigs(s.VM("web"), to.NodeId, nil); a[0].Volume.Arriving || a[0].Volume.Copy != v.Copy || !a[0].Volume.Created {
 		t.Fatalf("the target is told %v", a)
 	}
 	// A stale inventory changes nothing, and the source's copy is not an orphan.
@@ -215,13 +215,13 @@ func TestEachStepOfAVolumeMoveHasItsOrders(t *testing.T) {
 		arriving := order(&logv1.VolumeOrder{Copy: id, Arriving: true})
 		s.wantOrders(to.Name, id, arriving)
 		wantProto(t, s.assigned(to.Name, "web").Volumes[0].Volume, arriving)
-		wantProto(t, edited(s.assigned(from.Name, "web").Volumes[0].Volume, withoutLabel), order(&logv1.VolumeOrder{Copy: previous, Made: true}))
+		wantProto(t, edited(s.assigned(from.Name, "web").Volumes[0].Volume, withoutLabel), order(&logv1.VolumeOrder{Copy: previous, Created: true}))
 		s.refuse(&logv1.GrowVolumeOp{Name: "data", SizeMib: 40}, codePrecondition, text.VolumeMoving, "data")
 
 		s.advanceToSwitch()
 		s.wantEvent("VolumeMoved", "", to.Name, text.VolumeMoved.With("data", from.Name, "web"))
 		wantFields(t, s.Volume("data"), fields{"Node": to.Name, "Status.Message": text.VolumeArriving.With(from.Name, to.Name)})
-		s.wantOrders(to.Name, s.index, order(&logv1.VolumeOrder{Copy: id, Made: true}))
+		s.wantOrders(to.Name, s.index, order(&logv1.VolumeOrder{Copy: id, Created: true}))
 		s.wantOrders(from.Name, s.index)
 
 		s.reportVolumes(to.Name, &logv1.VolumeReport{Uid: uid, SizeMib: 30, Copy: id})

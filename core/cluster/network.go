@@ -30,9 +30,9 @@ func (s *State) Networks(f func(*logv1.ClusterNetwork) bool) { ascendRecords(s, 
 // Addresses returns the owners of addresses and published ports. The caller must not update the index.
 func (s *State) Addresses() *network.Index { return &s.addresses }
 
-// Site returns the parts of a state that ranges, addresses and ports must not collide with.
-func (s *State) Site() network.Site {
-	return network.Site{ClusterID: s.meta.ClusterId, Node: s.Node, Owners: &s.addresses}
+// NetworkView returns the parts of a state that ranges, addresses and ports must not collide with.
+func (s *State) NetworkView() network.View {
+	return network.View{ClusterID: s.meta.ClusterId, Node: s.Node, Owners: &s.addresses}
 }
 
 func networkKey(name string) string { return networkPrefix + name }
@@ -50,9 +50,9 @@ func (tx *tx) createNetwork(op *logv1.CreateNetworkOp) *logv1.Response {
 		return refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.NetworkExists, op.Name)
 	}
 
-	site := tx.Site()
-	site.Founder = tx.cmd.GetInit().GetNode()
-	spec, err := network.NewNetwork(op.Name, op.Spec, site)
+	view := tx.NetworkView()
+	view.Founder = tx.cmd.GetInit().GetNode()
+	spec, err := network.NewNetwork(op.Name, op.Spec, view)
 	if err != nil {
 		return &logv1.Response{Error: err}
 	}
@@ -181,7 +181,7 @@ func (s *State) networkRemovalsAfter(revision uint64) iter.Seq[*logv1.Removed] {
 // recordHostNetwork stores a host's report in n, which the caller stores.
 func (tx *tx) recordHostNetwork(n *logv1.Node, report *logv1.HostNetwork) {
 	old := n.Host.Network
-	n.Host.Network = network.CleanReport(n, report, tx.Site())
+	n.Host.Network = network.CleanReport(n, report, tx.NetworkView())
 	tx.sortAddresses(n)
 
 	// Shown adds the conflicts to a VM. Storing the unchanged record advances its revision, so that watchers see them.

@@ -37,14 +37,14 @@ func (s *State) tableSince(revision uint64) *logv1.NetworkTable {
 
 func TestDefaultNetworkAvoidsTheRoutesOfItsHosts(t *testing.T) {
 	founded := emptyScene(t)
-	founder := &logv1.AddNodeOp{Name: "ant", Server: true, Host: true, Level: Level, Routes: []string{"10.210.3.0/24"}}
+	founder := &logv1.AddNodeOp{Name: "ant", Server: true, Host: true, MaxClusterVersion: MaxClusterVersion, Routes: []string{"10.210.3.0/24"}}
 	founded.apply(&logv1.InitOp{ClusterId: "c", Generation: 1, Settings: record.DefaultSettings(), Node: founder})
 	wantEqual(t, founded.Network("default").Spec.Cidr, "10.211.0.0/16")
 
 	s := equippedScene(t)
 	s.refuse(&logv1.DeleteNetworkOp{Name: "default"}, codePrecondition, text.DefaultNetworkKept)
 	s.request(&logv1.CreateNetworkOp{Name: "lan", Spec: &logv1.NetworkSpec{Cidr: "192.168.1.0/24", Bridge: "br0"}})
-	join := &logv1.AddNodeOp{Name: "cat", Address: "cat:1", Host: true, Level: Level, Routes: []string{"192.168.1.0/24", "10.210.3.0/24"}}
+	join := &logv1.AddNodeOp{Name: "cat", Address: "cat:1", Host: true, MaxClusterVersion: MaxClusterVersion, Routes: []string{"192.168.1.0/24", "10.210.3.0/24"}}
 	s.refuse(join, codePrecondition, text.RouteOverlapsDefault, "cat", "10.210.3.0/24", "10.210.0.0/16", "10.211.0.0/16")
 	join.Routes[1] = "10.0.0.0/8" // a summary
 	wantEqual(t, s.accept(join).GetNode().Host.TunnelAddress, "10.210.255.252")
@@ -52,7 +52,7 @@ func TestDefaultNetworkAvoidsTheRoutesOfItsHosts(t *testing.T) {
 
 func TestNoRangeCoversTheAddressOfANode(t *testing.T) {
 	s := equippedScene(t)
-	join := &logv1.AddNodeOp{Name: "witness", Address: "10.210.0.9:7946", Server: true, Level: Level}
+	join := &logv1.AddNodeOp{Name: "witness", Address: "10.210.0.9:7946", Server: true, MaxClusterVersion: MaxClusterVersion}
 	s.refuse(join, codePrecondition, text.RouteOverlapsDefault, "witness", "10.210.0.9/32", "10.210.0.0/16", "10.211.0.0/16")
 	join.Address = "10.20.0.5:7946"
 	id := s.accept(join).GetNode().Id
@@ -249,7 +249,7 @@ func BenchmarkNetworkTable(b *testing.B) {
 	s.known.tampered = true
 	for i := range 1000 {
 		name := fmt.Sprint("host-", i)
-		id := s.apply(&logv1.AddNodeOp{Name: name, Address: name + ":7946", Host: true, Level: Level}).GetNode().Id
+		id := s.apply(&logv1.AddNodeOp{Name: name, Address: name + ":7946", Host: true, MaxClusterVersion: MaxClusterVersion}).GetNode().Id
 		s.apply(&logv1.HostBootOp{NodeId: id, BootId: "b", Facts: s.Node(1).Host.Facts})
 		s.apply(&logv1.HostReportOp{NodeId: id, BootId: "b", Epoch: 1, Network: rootNetwork(name)})
 	}

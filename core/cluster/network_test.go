@@ -332,7 +332,7 @@ func TestPortsOfOneMachineArePlacedOnce(t *testing.T) {
 	f := clone(s.Node(1).Host.Facts)
 	f.PortSpace = "here"
 	s.reportFrom("n1", &logv1.HostReportOp{Facts: f})
-	s.request(&logv1.AddNodeOp{Name: "n2", Address: "n2:1", Host: true, Level: Level})
+	s.request(&logv1.AddNodeOp{Name: "n2", Address: "n2:1", Host: true, MaxClusterVersion: MaxClusterVersion})
 	s.request(createCmd("a", flakeWithPorts(1, 64, 0, 8080)))
 	second("here")
 	s.request(createCmd("b", flakeWithPorts(1, 64, 0, 8080)))
@@ -359,7 +359,7 @@ func TestPortsOfOneMachineArePlacedOnce(t *testing.T) {
 // A live migration needs the VM's ports on both nodes at once, so they must not share a port space.
 func TestNoLiveMoveWithinTheSamePorts(t *testing.T) {
 	s := networkScene(t, "10.1.0.0/24")
-	s.request(&logv1.AddNodeOp{Name: "n2", Address: "n2:1", Host: true, Level: Level})
+	s.request(&logv1.AddNodeOp{Name: "n2", Address: "n2:1", Host: true, MaxClusterVersion: MaxClusterVersion})
 	s.bootHost("n2")
 	space := func(name, space string) {
 		n := s.NodeByName(name)

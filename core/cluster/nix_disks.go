@@ -18,8 +18,8 @@ func (s *State) checkNoImageIsHidden(vm *logv1.VM, spec *blixardv1.VMSpec) *logv
 	}
 
 	for _, v := range s.OwnVolumes(vm) {
-		isOrGetsMade := v.GetStatus().GetMade() || v.Fill != nil
-		hasData := isOrGetsMade && !v.Deleting && !v.Replaced
+		isCreatedOrPending := v.GetStatus().GetCreated() || v.Fill != nil
+		hasData := isCreatedOrPending && !v.Deleting && !v.Replaced
 		if hasData && vmspec.MayKeepInDirectory(spec, v.Disk) {
 			return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.ImageWouldBeHidden, v.Disk)
 		}
@@ -38,8 +38,8 @@ func (s *State) directoryBefore(vm *logv1.VM, v *logv1.ClusterVolume) *logv1.Vol
 		return nil
 	}
 
-	mayHaveData := directory.GetStatus().GetMade() || directory.Search != nil || directory.Fill != nil
-	return &logv1.VolumeOrder{Uid: directory.Uid, Name: directory.Name, Made: mayHaveData}
+	mayHaveData := directory.GetStatus().GetCreated() || directory.Search != nil || directory.Fill != nil
+	return &logv1.VolumeOrder{Uid: directory.Uid, Name: directory.Name, Created: mayHaveData}
 }
 
 // buildOf returns the pins and the runner of one of a VM's spec generations.

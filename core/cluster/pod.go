@@ -19,7 +19,7 @@ import (
 // ordersFor returns an order for each container of a spec: its earlier one, or else a first run. The new containers
 // among stopped wait for a start.
 func ordersFor(spec *blixardv1.VMSpec, earlier []*logv1.ContainerOrder, stopped []string) (orders []*logv1.ContainerOrder) {
-	for _, container := range bootspec.Containers(spec) {
+	for _, container := range bootspec.PodContainers(spec) {
 		order := record.Named(earlier, container.Name)
 		if order == nil {
 			order = &logv1.ContainerOrder{Name: container.Name, RunGeneration: 1, Stopped: slices.Contains(stopped, container.Name)}
@@ -129,9 +129,9 @@ func (tx *tx) splitPower(vm *logv1.VM, op *logv1.PowerOp) (orders []*logv1.Conta
 	for i, order := range orders {
 		switch {
 		case order.Name == op.Container:
-			orders[i] = tx.orderAfterPower(record.Member(vm, order.Name), order, op)
+			orders[i] = tx.orderAfterPower(record.Container(vm, order.Name), order, op)
 		case order.Name == pidOwner && op.Run: // its processes are visible only while it runs
-			orders[i] = tx.orderAfterPower(record.Member(vm, order.Name), order, &logv1.PowerOp{Run: true})
+			orders[i] = tx.orderAfterPower(record.Container(vm, order.Name), order, &logv1.PowerOp{Run: true})
 		case op.Run && !vm.Run && isToRun(order): // the VM starts for the named container alone
 			mark.Reach("pods: a stopped pod starts for one container")
 			orders[i] = stopOrder(order, nil)
@@ -147,7 +147,7 @@ func (tx *tx) splitPower(vm *logv1.VM, op *logv1.PowerOp) (orders []*logv1.Conta
 }
 
 // orderAfterPower returns the order of a container after a request that names it. An order that stays is not copied.
-func (tx *tx) orderAfterPower(member *logv1.VM, order *logv1.ContainerOrder, op *logv1.PowerOp) *logv1.ContainerOrder {
+func (tx *tx) orderAfterPower(container *logv1.VM, order *logv1.ContainerOrder, op *logv1.PowerOp) *logv1.ContainerOrder {
 	if !op.Run {
 		if order.Stopped && op.StopGraceMs == nil {
 			return order
@@ -155,7 +155,7 @@ func (tx *tx) orderAfterPower(member *logv1.VM, order *logv1.ContainerOrder, op 
 		return stopOrder(order, op.StopGraceMs)
 	}
 
-	if op.Restart || !member.Run || record.HasEnded(member) {
+	if op.Restart || !container.Run || record.HasEnded(container) {
 		return tx.nextRun(order, op.StopGraceMs)
 	}
 	return order
@@ -181,11 +181,11 @@ func (tx *tx) orderContainers(vm *logv1.VM, orders []*logv1.ContainerOrder, op *
 	return vmResponse(vm)
 }
 
-// addMemberEvent adds an event about a member to those of its VM.
-func (tx *tx) addMemberEvent(kind vocab.EventType, member *logv1.VM, node *logv1.Node, message string) {
-	name, container := bootspec.SplitName(member.Name)
-	if container != "" {
-		message = text.AboutContainer.With(container, message)
+// addContainerEvent adds an event about a member to those of its VM.
+func (tx *tx) addContainerEvent(kind vocab.EventType, container *logv1.VM, node *logv1.Node, message string) {
+	name, containerName := bootspec.SplitName(container.Name)
+	if containerName != "" {
+		message = text.AboutContainer.With(containerName, message)
 	}
 	tx.addEvent(kind, name, node.Name, message)
 }

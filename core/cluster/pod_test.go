@@ -44,7 +44,7 @@ func (s *scene) observePod(changes map[string]fields) {
 	s.observe("pod", fields{"Containers": list})
 }
 
-func (s *scene) container(name string) *logv1.VM { return record.Member(s.VM("pod"), name) }
+func (s *scene) container(name string) *logv1.VM { return record.Container(s.VM("pod"), name) }
 
 // wantToRun checks which containers the host of the VM pod is to run.
 func (s *scene) wantToRun(want ...string) {
@@ -182,11 +182,11 @@ func TestCloneOfPodSharesNothingWithIt(t *testing.T) {
 	s.takeSnapshot("snap", "pod")
 	s.accept(&logv1.CloneSnapshotOp{Name: "snap", Vm: "twin"})
 
-	web := record.Member(s.VM("twin"), "web").Spec
+	web := record.Container(s.VM("twin"), "web").Spec
 	wantEqual(t, web.Volumes[0].Volume, "twin-image-volume-0")
 	wantEqual(t, len(web.Interfaces[0].Ports), 0)
 	wantValues(t, s.Addresses().Replicas("web"), "pod/web")
-	wantEqual(t, record.HasFinished(record.Member(s.VM("twin"), "job")), true)
+	wantEqual(t, record.HasFinished(record.Container(s.VM("twin"), "job")), true)
 }
 
 func TestLabelsOfContainerChangeWithoutGeneration(t *testing.T) {

@@ -40,7 +40,7 @@ func (s *State) checkProject(cmd *logv1.Command) *logv1.Response {
 
 	kind, name := record.SubjectOf(cmd)
 	present := ""
-	if resource, ok := s.Resource(kind, name).(vmspec.ProjectMember); ok {
+	if resource, ok := s.Resource(kind, name).(vmspec.ProjectResource); ok {
 		present = resource.GetProject()
 	}
 	if put := cmd.GetPutSecret(); put.GetReplace() {

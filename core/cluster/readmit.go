@@ -64,7 +64,7 @@ func (tx *tx) readmitNode(op *logv1.ReadmitOp) *logv1.Response {
 
 	node := clone(old)
 	node.Address = op.Node.GetAddress()
-	node.Level = op.Node.GetLevel()
+	node.MaxClusterVersion = op.Node.GetMaxClusterVersion()
 	node.Revision = tx.index
 	if returnsAsServer(old, op.Node) {
 		tx.editVoting().Readmit(node, tx.index)
@@ -72,7 +72,7 @@ func (tx *tx) readmitNode(op *logv1.ReadmitOp) *logv1.Response {
 	tx.putRecord(nodeKey(node.Id), node)
 
 	tx.noteRejoined(node.Id)
-	tx.raiseLevel()
+	tx.raiseClusterVersion()
 	tx.addEvent(vocab.EventNodeReadmitted, "", node.Name, text.NodeReadmitted.With(op.Generation, text.NodeAddress(node.Address)))
 	if node.Address != old.Address {
 		tx.resendAddress(node)
@@ -82,8 +82,8 @@ func (tx *tx) readmitNode(op *logv1.ReadmitOp) *logv1.Response {
 
 // checkReturningNode refuses a node of the backup if it may not return with the level, role and addresses in request.
 func (tx *tx) checkReturningNode(old *logv1.Node, request *logv1.AddNodeOp) *logv1.Response {
-	if level := tx.meta.Settings.GetLevel(); request.GetLevel() < level {
-		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.LevelTooLow, level, request.GetLevel())
+	if version := tx.meta.Settings.GetClusterVersion(); request.GetMaxClusterVersion() < version {
+		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.LevelTooLow, version, request.GetMaxClusterVersion())
 	}
 	if returnsAsServer(old, request) && tx.Voting().IsFull() {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.RejoinAsHost, member.MaxServers)
@@ -95,7 +95,7 @@ func (tx *tx) checkReturningNode(old *logv1.Node, request *logv1.AddNodeOp) *log
 	if takesAddress && tx.cmd.Credential != nil {
 		return refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.NodeAddressInUse, owner.Name, owner.Address)
 	}
-	if err := tx.Site().CheckRoutes(old.Name, request); err != nil {
+	if err := tx.NetworkView().CheckRoutes(old.Name, request); err != nil {
 		return &logv1.Response{Error: err}
 	}
 	return nil

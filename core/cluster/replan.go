@@ -24,7 +24,7 @@ func (s *State) NeedsReplan(cursor []byte) (isNeeded bool, next []byte) {
 	if s.meta.PlaceMore { // a new pass would set back the one that is under way
 		return false, cursor
 	}
-	if len(s.floatingSite().Place(nil)) > 0 {
+	if len(s.floatingView().Place(nil)) > 0 {
 		return true, cursor
 	}
 	if !s.hasWaitingWork() {

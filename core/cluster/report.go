@@ -149,7 +149,7 @@ func (tx *tx) observeVM(node *logv1.Node, observed *logv1.Observation) {
 
 	tx.handleStartFailure(node, vm, observed, status)
 	tx.observeMigration(node, vm, observed)
-	record.DescribeStop(status, vm, record.IsMigratingOffline(vm), StoppedForMigration(vm), tx.copySite().AwaitsWriter(vm))
+	record.DescribeStop(status, vm, record.IsMigratingOffline(vm), StoppedForMigration(vm), tx.copyView().AwaitsWriter(vm))
 
 	startedOtherSpec := status.SpecGeneration != vm.Status.GetSpecGeneration()
 	vm.Status = statusToStore(vm, status)

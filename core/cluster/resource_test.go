@@ -127,8 +127,8 @@ func TestReadSpecTakesAVolume(t *testing.T) {
 	}
 }
 
-// siteResources has the name of one resource of each kind in resourcesScene.
-var siteResources = map[logv1.Kind]string{
+// sceneResources has the name of one resource of each kind in resourcesScene.
+var sceneResources = map[logv1.Kind]string{
 	logv1.Kind_KIND_VM: "web", logv1.Kind_KIND_NODE: "ant", logv1.Kind_KIND_VOLUME: "data",
 	logv1.Kind_KIND_NETWORK: "lan", logv1.Kind_KIND_SNAPSHOT: "snap", logv1.Kind_KIND_IMAGE: fileNamed("1").Digest,
 }
@@ -187,8 +187,8 @@ func TestEveryChangeChecksUIDAndRevisionOfItsSubject(t *testing.T) {
 func TestEveryResourceHasLabelsAndAnnotations(t *testing.T) {
 	type pairs = map[string]string
 	s := resourcesScene(t)
-	for _, kind := range slices.Sorted(maps.Keys(siteResources)) {
-		op := &logv1.TagOnlyOp{Kind: kind, Name: siteResources[kind]}
+	for _, kind := range slices.Sorted(maps.Keys(sceneResources)) {
+		op := &logv1.TagOnlyOp{Kind: kind, Name: sceneResources[kind]}
 		change := func(c *logv1.TagChange, want *logv1.Tags) {
 			t.Helper()
 			r := resultOf(s.accept(withTagChange(op, c)))

@@ -139,7 +139,7 @@ func (tx *tx) resetVolume(v *logv1.ClusterVolume) {
 		return
 	}
 
-	edit := tx.copySite().Edit(v)
+	edit := tx.copyView().Edit(v)
 	edit.StartSearch(tx.earlierGeneration())
 	tx.storeEdit(edit)
 

@@ -22,7 +22,7 @@ func (s *scene) restored(changes ...fields) *scene {
 func (s *scene) rejoin(host string) {
 	s.t.Helper()
 	n := s.node(host)
-	s.accept(&logv1.ReadmitOp{NodeId: n.Id, Generation: 7, Node: &logv1.AddNodeOp{Name: host, Address: n.Address, Host: true, Level: Level}})
+	s.accept(&logv1.ReadmitOp{NodeId: n.Id, Generation: 7, Node: &logv1.AddNodeOp{Name: host, Address: n.Address, Host: true, MaxClusterVersion: MaxClusterVersion}})
 	s.apply(&logv1.HostBootOp{NodeId: n.Id, Epoch: n.Host.Epoch, BootId: "rejoined", Facts: n.Host.Facts})
 }
 
@@ -87,15 +87,15 @@ func TestOnlyNodesOfBackupAreReadmitted(t *testing.T) {
 	old := newScene(t, "ant", "bee", "cat")
 	old.addVM("web", statefulSpec(onlyOn("cat")))
 	old.loseHost("cat")
-	s := old.restored(fields{"Node.Level": Level + 1})
-	op := &logv1.ReadmitOp{NodeId: s.id("ant"), Generation: 7, Node: edited(nodeOp("ant", true, true), fields{"Level": Level + 1})}
+	s := old.restored(fields{"Node.MaxClusterVersion": MaxClusterVersion + 1})
+	op := &logv1.ReadmitOp{NodeId: s.id("ant"), Generation: 7, Node: edited(nodeOp("ant", true, true), fields{"MaxClusterVersion": MaxClusterVersion + 1})}
 	for _, id := range []uint64{FirstID, s.id("cat-lost"), s.id("heir")} {
 		s.refuse(edited(op, fields{"NodeId": id}), codeNotFound, text.RejoinUnknown, id, 7)
 	}
 	s.refuse(edited(op, fields{"Generation": s.Meta().Generation}), codePrecondition, text.RejoinMember, s.Meta().Generation)
-	s.refuse(edited(op, fields{"Node.Level": Level - 1}), codePrecondition, text.LevelTooLow, Level, Level-1)
+	s.refuse(edited(op, fields{"Node.MaxClusterVersion": MaxClusterVersion - 1}), codePrecondition, text.LevelTooLow, MaxClusterVersion, MaxClusterVersion-1)
 	for i := range member.MaxServers - 2 {
-		s.accept(edited(nodeOp(fmt.Sprint("s", i), true, false), fields{"Level": Level + 1}))
+		s.accept(edited(nodeOp(fmt.Sprint("s", i), true, false), fields{"MaxClusterVersion": MaxClusterVersion + 1}))
 	}
 	s.accept(op)
 	wantFields(t, s.accept(op).GetNode(), fields{"Address": "ant:2", "Server": serverJoining, "ServerSince": s.index - 1})
@@ -103,7 +103,7 @@ func TestOnlyNodesOfBackupAreReadmitted(t *testing.T) {
 	op = edited(op, fields{"NodeId": s.id("bee"), "Node.Address": "bee:2"})
 	s.refuse(op, codePrecondition, text.RejoinAsHost, member.MaxServers)
 	wantFields(t, s.accept(edited(op, fields{"Node.Server": false})).GetNode(), fields{"Server": nil})
-	wantEqual(t, s.Settings().Level, Level+1)
+	wantEqual(t, s.Settings().ClusterVersion, MaxClusterVersion+1)
 }
 
 func TestRestoreKeepsAPITokensButNoInvitation(t *testing.T) {

@@ -88,7 +88,7 @@ func TestInvitationReadmitsOnlyMachinesThatTheClusterLacks(t *testing.T) {
 	old := newScene(t)
 	member := old.invitedNode("member", logv1.NodeRole_NODE_ROLE_HOST)
 	removed := old.invitedNode("removed", logv1.NodeRole_NODE_ROLE_HOST)
-	server := old.accept(&logv1.AddNodeOp{Name: "plain", Address: "plain:1", Server: true, Level: Level, Key: "plain"}).GetNode()
+	server := old.accept(&logv1.AddNodeOp{Name: "plain", Address: "plain:1", Server: true, MaxClusterVersion: MaxClusterVersion, Key: "plain"}).GetNode()
 	laterID := old.index + 5
 
 	restored := old.restoredByUser()
@@ -113,7 +113,7 @@ func TestInvitationReadmitsOnlyMachinesThatTheClusterLacks(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := restored.fork()
-			node := &logv1.AddNodeOp{Name: "back", Address: "back:1", Server: c.isOnlyServer, Host: !c.isOnlyServer, Level: Level}
+			node := &logv1.AddNodeOp{Name: "back", Address: "back:1", Server: c.isOnlyServer, Host: !c.isOnlyServer, MaxClusterVersion: MaxClusterVersion}
 			op := &logv1.ReadmitOp{NodeId: c.id, Generation: 7, Node: node}
 			caller := &logv1.Credential{Key: c.key, Token: c.token}
 

@@ -109,7 +109,7 @@ func (s *State) isNewRunnerHolder(node uint64, prepared *logv1.Prepared) bool {
 // Those of copies.Site.PrebuildHosts come first, and then the emptiest suitable hosts are added. The choice is made only
 // when the VM changes, not when a host joins.
 func (tx *tx) choosePrebuildHosts(vm *logv1.VM) {
-	nodes := tx.copySite().PrebuildHosts(vm)
+	nodes := tx.copyView().PrebuildHosts(vm)
 	if vm.Runner != nil && vm.Placement != nil {
 		nodes = tx.appendEmptiestPrebuildHosts(nodes, vm)
 	}

@@ -233,8 +233,8 @@ func TestPrebuildHostGetsNewAddressOfHolder(t *testing.T) {
 	s.wantNode("bee", fields{"Host.PrepareRevision": s.index})
 	wantValues(t, s.Preparations(s.id("bee"))[0].Addresses, "ant:2")
 
-	s.apply(&logv1.RestoreOp{NodeId: FirstID, Node: &logv1.AddNodeOp{Name: "server", Address: "server:1", Server: true, Level: Level}})
-	wantAccepted(t, s.apply(&logv1.ReadmitOp{NodeId: s.id("ant"), Generation: 7, Node: &logv1.AddNodeOp{Address: "ant:3", Level: Level}}))
+	s.apply(&logv1.RestoreOp{NodeId: FirstID, Node: &logv1.AddNodeOp{Name: "server", Address: "server:1", Server: true, MaxClusterVersion: MaxClusterVersion}})
+	wantAccepted(t, s.apply(&logv1.ReadmitOp{NodeId: s.id("ant"), Generation: 7, Node: &logv1.AddNodeOp{Address: "ant:3", MaxClusterVersion: MaxClusterVersion}}))
 	s.wantNode("bee", fields{"Host.PrepareRevision": s.index})
 }
 

@@ -246,7 +246,7 @@ func (tx *tx) endProvenSearches() {
 			continue
 		}
 
-		edit := tx.copySite().Edit(volume)
+		edit := tx.copyView().Edit(volume)
 		edit.EndSearch()
 		tx.storeFound(edit)
 	}
@@ -271,7 +271,7 @@ func (tx *tx) acceptVolumes(op *logv1.AcceptVolumesOp) *logv1.Response {
 			continue
 		}
 
-		edit := tx.copySite().Edit(volume)
+		edit := tx.copyView().Edit(volume)
 		edit.Accept(chosenFile(volume, choice))
 		tx.storeFound(edit)
 	}

@@ -157,7 +157,7 @@ func TestVolumeThatWasCreatedAgainIsFoundByName(t *testing.T) {
 func TestHalfRelabelledMoveEndsOnItsTarget(t *testing.T) {
 	s := storeScene(t).rejoined()
 	const move = 5000
-	sent := fields{"Label.Members": []*logv1.CopyID{{NodeId: s.id("ant")}, {NodeId: s.id("bee"), Copy: move}}}
+	sent := fields{"Label.InSyncCopies": []*logv1.CopyID{{NodeId: s.id("ant")}, {NodeId: s.id("bee"), Copy: move}}}
 	s.reportVolumes("ant", s.writtenFile("store", sent), s.writtenFile("logs", sent))
 	s.reportVolumes("bee",
 		s.writtenFile("store", fields{"Copy": move, "Label.Wrote.Index": move + 1}),
@@ -267,7 +267,7 @@ func TestVMWithReplaceKeepsTheAcceptedDiskThatIsLeft(t *testing.T) {
 
 			s.loseHost("bee")
 			s.wantHost("web", "ant")
-			wantFields(t, s.diskOf("web", c.lost), fields{"Node": "ant", "Status.Made": false})
+			wantFields(t, s.diskOf("web", c.lost), fields{"Node": "ant", "Status.Created": false})
 			wantEqual(t, s.diskOf("web", c.kept).Uid, kept.Uid)
 		})
 	}

@@ -29,9 +29,9 @@ func (s *State) Secrets() (list []*logv1.Secret) {
 	return list
 }
 
-// SecretSite returns the queries about the use of secrets.
-func (s *State) SecretSite() access.SecretSite {
-	return access.SecretSite{
+// SecretView returns the queries about the use of secrets.
+func (s *State) SecretView() access.SecretView {
+	return access.SecretView{
 		Secret:   s.Secret,
 		VM:       s.VM,
 		Mounting: s.usage.OfSecret,
@@ -48,7 +48,7 @@ func (s *State) MayReadSecret(node uint64, vmUID, name string) bool {
 		return false
 	}
 	isMember := s.Member(s.Node(node).GetKey()) != nil
-	return isMember && s.SecretSite().IsFor(vm, name)
+	return isMember && s.SecretView().IsFor(vm, name)
 }
 
 // auditSecrets adds an event for each secret that the change of a record gives to a VM. The VM's program can send the value
@@ -72,7 +72,7 @@ func (tx *tx) putSecret(op *logv1.PutSecretOp) *logv1.Response {
 	}
 
 	old := tx.Secret(op.GetName())
-	next, err := tx.SecretSite().Put(tx.cmd, tx.uidOfEntry(), tx.index, tx.wallTime())
+	next, err := tx.SecretView().Put(tx.cmd, tx.uidOfEntry(), tx.index, tx.wallTime())
 	if err != nil {
 		return &logv1.Response{Error: err}
 	}
@@ -95,7 +95,7 @@ func (tx *tx) resealSecret(op *logv1.ResealSecretOp) *logv1.Response {
 	if err := member.CheckEncrypted(tx.Authority(), op.GetEncrypted()); err != nil {
 		return &logv1.Response{Error: err}
 	}
-	if next := tx.SecretSite().Reseal(op); next != nil {
+	if next := tx.SecretView().Reseal(op); next != nil {
 		next.Revision = tx.index
 		tx.putRecord(secretPrefix+op.Name, next)
 	}
@@ -103,7 +103,7 @@ func (tx *tx) resealSecret(op *logv1.ResealSecretOp) *logv1.Response {
 }
 
 func (tx *tx) deleteSecret(name string) *logv1.Response {
-	if err := tx.SecretSite().CheckDelete(name, tx.cmd.IfUid, tx.cmd.IfRevision); err != nil {
+	if err := tx.SecretView().CheckDelete(name, tx.cmd.IfUid, tx.cmd.IfRevision); err != nil {
 		return &logv1.Response{Error: err}
 	}
 

@@ -18,7 +18,7 @@ import (
 func (s *State) replicasOf(service, except string) (list []*logv1.VM) {
 	for _, replica := range s.addresses.Replicas(service) {
 		if name, container := bootspec.SplitName(replica); name != except {
-			list = append(list, record.Member(s.Shown(s.VM(name)), container))
+			list = append(list, record.Container(s.Shown(s.VM(name)), container))
 		}
 	}
 	return list
@@ -65,8 +65,8 @@ func (s *State) drainOrder(node uint64) (list []*logv1.VM) {
 	placed := s.placedByPriority(node)
 	unhealthy := map[string][]*logv1.VM{} // by service
 	for _, vm := range placed {
-		for _, member := range record.Members(vm) {
-			if service := member.Spec.GetService(); service != "" && !network.MayServe(member) {
+		for _, container := range record.Containers(vm) {
+			if service := container.Spec.GetService(); service != "" && !network.MayServe(container) {
 				unhealthy[service] = append(unhealthy[service], vm)
 			}
 		}
@@ -82,9 +82,9 @@ func (s *State) drainOrder(node uint64) (list []*logv1.VM) {
 		}
 	}
 	for _, vm := range placed {
-		for _, member := range record.Members(vm) {
-			if network.MayServe(member) {
-				add(unhealthy[member.Spec.Service]...)
+		for _, container := range record.Containers(vm) {
+			if network.MayServe(container) {
+				add(unhealthy[container.Spec.Service]...)
 			}
 		}
 		add(vm)

@@ -52,7 +52,7 @@ func (s *State) mustAbandon(vm *logv1.VM) bool {
 	if isUnresponsive(s.Node(placed.NodeId)) {
 		return false
 	}
-	return s.copySite().MustAbandon(vm)
+	return s.copyView().MustAbandon(vm)
 }
 
 // abandon orders the host of a VM to kill it, so that the VM starts beside a copy. vm and host must be copies.

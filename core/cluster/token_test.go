@@ -96,7 +96,7 @@ func (s *scene) addAdminToken(name string) *logv1.Token {
 
 func TestWallClockRefusesATokenButDoesNotDeleteIt(t *testing.T) {
 	s := newScene(t)
-	join := withToken(s.addToken("bob", nodeToken, ""), &logv1.AddNodeOp{Name: "late", Address: "late:1", Host: true, Level: Level})
+	join := withToken(s.addToken("bob", nodeToken, ""), &logv1.AddNodeOp{Name: "late", Address: "late:1", Host: true, MaxClusterVersion: MaxClusterVersion})
 	login := withToken(s.addToken("bob", userToken, "eve"), &logv1.LoginOp{})
 	change := withToken(s.addAdminToken("ci"), tokenOp(apiToken, "child"))
 

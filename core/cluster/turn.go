@@ -25,17 +25,17 @@ func (s *State) TurnOf(vm *logv1.VM, isCurrent func(*logv1.VM) bool) *logv1.Turn
 
 	for i := 0; i < len(dependencies) && i < maxDependencyVMs; i++ {
 		dependency := dependencies[i]
-		members := s.vmsNamed(dependency.Name)
-		awaited := s.awaitedAmong(members, dependency, isCurrent)
+		targets := s.vmsNamed(dependency.Name)
+		awaited := s.awaitedAmong(targets, dependency, isCurrent)
 		if awaited != nil && !s.mayDependOn(awaited, vm) {
 			return &logv1.Turn{Uid: vm.Uid, Awaited: dependency, Extended: isQueued(s.VMByUID(awaited.Uid), isCurrent)}
 		}
 
 		// A finished job does not run again. A VM that depends only on the migration of a database still needs that database.
-		for _, member := range members {
-			if record.HasFinished(member) && !seen[member.Name] {
-				seen[member.Name] = true
-				dependencies = append(dependencies, s.dependenciesOf(member)...)
+		for _, target := range targets {
+			if record.HasFinished(target) && !seen[target.Name] {
+				seen[target.Name] = true
+				dependencies = append(dependencies, s.dependenciesOf(target)...)
 			}
 		}
 	}
@@ -43,10 +43,10 @@ func (s *State) TurnOf(vm *logv1.VM, isCurrent func(*logv1.VM) bool) *logv1.Turn
 }
 
 // dependenciesOf returns what a member starts after: the dependencies of its VM, and other containers of its pod.
-func (s *State) dependenciesOf(member *logv1.VM) []*blixardv1.Dependency {
-	list := slices.Clone(member.Spec.StartAfter)
-	pod, container := bootspec.SplitName(member.Name)
-	for _, sibling := range vmspec.ContainerNamed(s.VM(pod).Spec, container).GetStartAfter() {
+func (s *State) dependenciesOf(container *logv1.VM) []*blixardv1.Dependency {
+	list := slices.Clone(container.Spec.StartAfter)
+	pod, name := bootspec.SplitName(container.Name)
+	for _, sibling := range vmspec.ContainerNamed(s.VM(pod).Spec, name).GetStartAfter() {
 		sibling = clone(sibling)
 		sibling.Name = bootspec.JoinName(pod, sibling.Name)
 		list = append(list, sibling)
@@ -57,32 +57,32 @@ func (s *State) dependenciesOf(member *logv1.VM) []*blixardv1.Dependency {
 // vmsNamed returns the replicas of a service, or else the VM or the container with that name.
 func (s *State) vmsNamed(name string) (vms []*logv1.VM) {
 	for _, replica := range s.addresses.Replicas(name) {
-		vms = append(vms, s.memberNamed(replica))
+		vms = append(vms, s.containerNamed(replica))
 	}
-	if single := s.memberNamed(name); single != nil && len(vms) == 0 {
+	if single := s.containerNamed(name); single != nil && len(vms) == 0 {
 		vms = append(vms, single)
 	}
 	return vms
 }
 
-// memberNamed returns the VM or the view of a container for the name VM or VM/CONTAINER, or nil.
-func (s *State) memberNamed(name string) *logv1.VM {
+// containerNamed returns the VM or the view of a container for the name VM or VM/CONTAINER, or nil.
+func (s *State) containerNamed(name string) *logv1.VM {
 	vm, container := bootspec.SplitName(name)
-	return record.Member(s.VM(vm), container)
+	return record.Container(s.VM(vm), container)
 }
 
 // awaitedAmong returns a VM of a dependency that is on its way to the condition, or nil. One ready replica is enough,
 // because it serves the clients of all. A job is never ready, so each of its replicas must end.
-func (s *State) awaitedAmong(members []*logv1.VM, dependency *blixardv1.Dependency, isCurrent func(*logv1.VM) bool) (awaited *logv1.VM) {
-	for _, vm := range members {
-		if !slices.ContainsFunc(record.Members(vm), isExpectedToRun) {
+func (s *State) awaitedAmong(targets []*logv1.VM, dependency *blixardv1.Dependency, isCurrent func(*logv1.VM) bool) (awaited *logv1.VM) {
+	for _, vm := range targets {
+		if !slices.ContainsFunc(record.Containers(vm), isExpectedToRun) {
 			continue
 		}
 		if dependency.Optional && s.isTiedToSilentHost(vm) {
 			continue
 		}
-		isAwaited := func(member *logv1.VM) bool { return isExpectedToRun(member) && !isReadyFor(member, dependency) }
-		if !slices.ContainsFunc(record.Members(vm), isAwaited) && isCurrent(vm) {
+		isAwaited := func(target *logv1.VM) bool { return isExpectedToRun(target) && !isReadyFor(target, dependency) }
+		if !slices.ContainsFunc(record.Containers(vm), isAwaited) && isCurrent(vm) {
 			return nil
 		}
 		awaited = vm

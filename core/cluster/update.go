@@ -264,7 +264,7 @@ func (tx *tx) replaceSpec(old *logv1.VM, next *logv1.Generation, options change)
 			return &logv1.Response{Error: err}
 		}
 	}
-	if err := tx.SecretSite().CheckSpec(spec); err != nil {
+	if err := tx.SecretView().CheckSpec(spec); err != nil {
 		return &logv1.Response{Error: err}
 	}
 

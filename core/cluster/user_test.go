@@ -106,7 +106,7 @@ func TestUsersAreLimited(t *testing.T) {
 
 func TestRemovalLeavesALocalUserNoRole(t *testing.T) {
 	s := newScene(t)
-	s.accept(&logv1.AddNodeOp{Name: "plain", Address: "plain:1", Key: "plain", Host: true, Level: Level})
+	s.accept(&logv1.AddNodeOp{Name: "plain", Address: "plain:1", Key: "plain", Host: true, MaxClusterVersion: MaxClusterVersion})
 	for _, name := range []string{"local/server/1000", "local/plain", "local/plain/1000"} {
 		s.accept(&logv1.SetRoleOp{Name: name, Role: roleEditor})
 	}

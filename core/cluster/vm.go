@@ -91,7 +91,7 @@ func (s *State) checkCreateVM(op *logv1.CreateVMOp) *logv1.Response {
 	if resp := s.checkLeaseLength(op.Spec); resp != nil {
 		return resp
 	}
-	if err := s.SecretSite().CheckSpec(op.Spec); err != nil {
+	if err := s.SecretView().CheckSpec(op.Spec); err != nil {
 		return &logv1.Response{Error: err}
 	}
 	return nil
@@ -208,7 +208,7 @@ func (s *State) withDefaults(spec *blixardv1.VMSpec) *blixardv1.VMSpec {
 		spec.StopGrace = cmp.Or(spec.StopGrace, blixardv1.Milliseconds(vmspec.DefaultStopGraceMs))
 		spec.Template = blixardv1.TemplateUse_TEMPLATE_USE_OFF
 	}
-	vmspec.EditMembers(spec, s.completeMember)
+	vmspec.EditContainers(spec, s.completeContainer)
 	vmspec.CompleteMachine(spec)
 
 	// on_host_loss stays unset, because its default depends on the VM's disks at the time of the loss
@@ -216,9 +216,9 @@ func (s *State) withDefaults(spec *blixardv1.VMSpec) *blixardv1.VMSpec {
 	return spec
 }
 
-// completeMember fills in the defaults that each member of a VM has for itself.
-func (s *State) completeMember(member bootspec.Member) {
-	spec := member.Spec
+// completeContainer fills in the defaults that each member of a VM has for itself.
+func (s *State) completeContainer(container bootspec.Container) {
+	spec := container.Spec
 	spec.RestartPolicy = cmp.Or(spec.RestartPolicy, blixardv1.RestartPolicy_RESTART_POLICY_ALWAYS)
 	spec.StopGrace = cmp.Or(spec.StopGrace, blixardv1.Milliseconds(vmspec.DefaultStopGraceMs))
 	vmspec.CompleteHealth(spec)
@@ -233,7 +233,7 @@ func (s *State) completeMember(member bootspec.Member) {
 	}
 
 	// vmspec.Resolve has given a container its default interface, if it gets one.
-	if member.Container == nil || len(spec.Interfaces) > 0 {
+	if container.PodEntry == nil || len(spec.Interfaces) > 0 {
 		vmspec.CompleteInterfaces(spec, s.mayHaveRoot)
 	}
 }

@@ -79,7 +79,7 @@ func (s *State) checkRevertedVolumes(vm *logv1.VM, snapshot *logv1.VMSnapshot) *
 
 		// The name may belong to another volume by now, whose data must stay. The exception is the successor of a
 		// lost disk: a user who has given that disk up may still want it back from a snapshot.
-		isSuccessor := volume.GetOwner() == vm.Uid && volume.Status.GetMade()
+		isSuccessor := volume.GetOwner() == vm.Uid && volume.Status.GetCreated()
 		if volume.GetUid() != saved.Uid && !isSuccessor {
 			mark.Reach("snapshots: a revert finds another volume under a saved name")
 			return refuse(code, text.SnapshotOfOtherVolume, saved.Disk, vm.Name, snapshot.Name)
@@ -152,8 +152,8 @@ func (tx *tx) renameCloneVolumes(spec *blixardv1.VMSpec, vm string) {
 		names[mount.Volume] = name
 	}
 
-	vmspec.EditMembers(spec, func(member bootspec.Member) {
-		for _, mount := range member.Spec.Volumes {
+	vmspec.EditContainers(spec, func(container bootspec.Container) {
+		for _, mount := range container.Spec.Volumes {
 			mount.Volume = names[mount.Volume]
 		}
 	})
@@ -164,7 +164,7 @@ func isUnfilled(volume *logv1.ClusterVolume, vm *logv1.VM) bool {
 	if !vm.Restore.GetClone() || volume.GetOwner() != "" {
 		return false
 	}
-	return volume.GetWritten() && !volume.Status.GetMade()
+	return volume.GetWritten() && !volume.Status.GetCreated()
 }
 
 // dropUnfilled removes an unfilled volume whose clone is gone. A file on the writer's host becomes an orphaned disk.

@@ -231,7 +231,7 @@ func (tx *tx) bindVolume(volume *logv1.ClusterVolume, node *logv1.Node) {
 	if awaitsContent {
 		message = text.VolumeNotArrived.With(node.Name)
 	}
-	volume.Status = &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_MAKING, Message: message}
+	volume.Status = &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_CREATING, Message: message}
 
 	record.ReserveDisk(node, int64(record.VolumeMiB(volume)))
 }
@@ -263,7 +263,7 @@ func (tx *tx) growVolume(op *logv1.GrowVolumeOp) *logv1.Response {
 		return &logv1.Response{Error: err}
 	}
 
-	edit := tx.copySite().Edit(old)
+	edit := tx.copyView().Edit(old)
 	if resp := tx.growCopies(edit, op.SizeMib); resp != nil {
 		return resp
 	}
@@ -596,7 +596,7 @@ func (s *State) addLocation(need *schedule.Need, vm *logv1.VM, volume *logv1.Clu
 	mayUseAnyCopy := volume.Replication != nil && mayMove && !s.isOpenByOther(volume, vm)
 
 	// A disk that has lost all its copies is replaced on its host, like a plain one.
-	isRenewed := volume.Owner != "" && getsNewDisksAnyway(vm) && s.copySite().IsLost(volume)
+	isRenewed := volume.Owner != "" && getsNewDisksAnyway(vm) && s.copyView().IsLost(volume)
 	switch {
 	case mayUseAnyCopy && !isRenewed:
 		local := schedule.Local{What: what}
@@ -616,7 +616,7 @@ func (s *State) addLocation(need *schedule.Need, vm *logv1.VM, volume *logv1.Clu
 
 // nextHosts returns the hosts on which the next instance of a VM can open a replicated volume.
 func (s *State) nextHosts(vm *logv1.VM, volume *logv1.ClusterVolume) []uint64 {
-	hosts := s.copySite().Startable(volume)
+	hosts := s.copyView().Startable(volume)
 	if vm.Placement == nil {
 		return hosts
 	}
@@ -718,7 +718,7 @@ func (s *State) volumeOrder(volume *logv1.ClusterVolume) *logv1.VolumeOrder {
 		OvercommitMilli: volume.OvercommitMilli,
 		Remove:          volume.Deleting,
 		Written:         volume.Written,
-		Made:            volume.Status.GetMade(), // so that the host never creates an empty file in place of a lost one
+		Created:         volume.Status.GetCreated(), // so that the host never creates an empty file in place of a lost one
 		TakeOver:        volume.TakeOver,
 	}
 	if volume.Replication != nil {
@@ -728,10 +728,10 @@ func (s *State) volumeOrder(volume *logv1.ClusterVolume) *logv1.VolumeOrder {
 
 	// The label of the file names the target of a move too, so that a restored cluster knows where a newer file may be.
 	order.Epoch = volume.Epoch
-	order.Members = []*logv1.CopyID{{NodeId: volume.NodeId, Copy: volume.Copy}}
+	order.InSyncCopies = []*logv1.CopyID{{NodeId: volume.NodeId, Copy: volume.Copy}}
 	for _, other := range volume.Copies {
 		if other.Arriving && !other.Removing {
-			order.Members = append(order.Members, &logv1.CopyID{NodeId: other.NodeId, Copy: other.Copy})
+			order.InSyncCopies = append(order.InSyncCopies, &logv1.CopyID{NodeId: other.NodeId, Copy: other.Copy})
 		}
 	}
 	return order
@@ -787,8 +787,8 @@ func (s *State) UnrecordedVolumesAt(node uint64, inv *logv1.VolumeInventory, now
 		return nil
 	}
 
-	site := s.copySite()
-	site.Now = now
+	view := s.copyView()
+	view.Now = now
 	news := &logv1.VolumeNews{Revision: inv.Revision, Sequence: inv.Sequence}
 	isListed := make(map[string]bool, len(inv.Volumes)) // by uid: the inventory has a report about the recorded file
 	namesakes := map[string]int{}
@@ -805,7 +805,7 @@ func (s *State) UnrecordedVolumesAt(node uint64, inv *logv1.VolumeInventory, now
 		}
 		hasRoom := isKnown || len(news.Orphans) < s.retention.Orphans
 
-		verdict := judgeVolumeReport(site, node, volume, report, inv.Revision)
+		verdict := judgeVolumeReport(view, node, volume, report, inv.Revision)
 		if verdict.isOrphan && !report.Absent && hasRoom {
 			news.Orphans = append(news.Orphans, report)
 		}
@@ -838,7 +838,7 @@ type volumeReportVerdict struct {
 
 // judgeVolumeReport compares the report of a file on a node with the volume that has its uid, which may be nil. revision is
 // that of the orders which the host had.
-func judgeVolumeReport(site copies.Site, node uint64, volume *logv1.ClusterVolume, report *logv1.VolumeReport, revision uint64) volumeReportVerdict {
+func judgeVolumeReport(view copies.View, node uint64, volume *logv1.ClusterVolume, report *logv1.VolumeReport, revision uint64) volumeReportVerdict {
 	var verdict volumeReportVerdict
 
 	// Another file in the place of a mirror is an orphan, so that no mirror is planned there again.
@@ -846,7 +846,7 @@ func judgeVolumeReport(site copies.Site, node uint64, volume *logv1.ClusterVolum
 	isMirror := hostCopy != nil && volume.Replication != nil
 	verdict.isOrphan = isMirror && copies.IsOtherFile(hostCopy, report)
 
-	changesReplication := observeCopy(site, node, report, revision) != nil
+	changesReplication := observeCopy(view, node, report, revision) != nil
 	switch {
 	case changesReplication:
 		verdict.isChanged = true
@@ -905,10 +905,10 @@ func absenceMatters(volume *logv1.ClusterVolume, revision uint64) bool {
 
 	// The volume may have come to the host after the inventory.
 	if copies.IsStaleInventory(volume, revision) {
-		mark.ReachIf(volume.Status.GetMade(), "volumes: an outdated inventory lacks a volume that has data")
+		mark.ReachIf(volume.Status.GetCreated(), "volumes: an outdated inventory lacks a volume that has data")
 		return false
 	}
-	return volume.Status.GetMade() && !isLostOnItsHost(volume)
+	return volume.Status.GetCreated() && !isLostOnItsHost(volume)
 }
 
 // isLostOnItsHost is like isLost, but false for a plain disk that was lost on the source of a move, until the target
@@ -922,7 +922,7 @@ func isLostOnItsHost(volume *logv1.ClusterVolume) bool {
 func reportedStatus(volume *logv1.ClusterVolume, report *logv1.VolumeReport) *logv1.VolumeStatus {
 	status := &logv1.VolumeStatus{
 		Phase:   logv1.VolumePhase_VOLUME_PHASE_READY,
-		Made:    volume.Status.GetMade() || !report.Absent,
+		Created: volume.Status.GetCreated() || !report.Absent,
 		SizeMib: report.SizeMib,
 		Message: report.Error,
 		Fault:   report.Fault,
@@ -933,7 +933,7 @@ func reportedStatus(volume *logv1.ClusterVolume, report *logv1.VolumeReport) *lo
 
 	// A host reports such a disk as absent only if a start has created it.
 	if isPlainDisk(volume) && volume.Written {
-		status.Made = true
+		status.Created = true
 	}
 
 	lacksFile := report.Absent || report.Copy != volume.Copy
@@ -945,7 +945,7 @@ func reportedStatus(volume *logv1.ClusterVolume, report *logv1.VolumeReport) *lo
 			status.Message = text.HostIsDeletingIt.With(volume.Node)
 		}
 
-	case lacksFile && status.Made:
+	case lacksFile && status.Created:
 		status.Phase = logv1.VolumePhase_VOLUME_PHASE_LOST
 		status.Fault = logv1.FileFault_FILE_FAULT_UNSPECIFIED // a reported fault is that of another copy
 		if status.Message == "" {
@@ -976,21 +976,21 @@ func (tx *tx) applyVolumeNews(node *logv1.Node, news *logv1.VolumeNews) {
 	}
 	node.Host.VolumeSequence = news.Sequence
 
-	made := tx.applyChangedVolumes(node, news)
+	created := tx.applyChangedVolumes(node, news)
 	for _, uid := range news.Gone {
 		tx.applyGoneVolume(node, uid, news.Revision)
 	}
 	node.Host.OrphanVolumes = tx.withoutRecorded(node.Id, news.Orphans)
 	node.Host.Unsearched = false
 
-	if len(made) == 0 {
+	if len(created) == 0 {
 		return
 	}
 
 	// The users of a new file get an assignment that marks it as made. notifyVolumeUsers changes the stored node, so
 	// store the modified node first, and then read its new revision.
 	tx.putRecord(nodeKey(node.Id), copyNode(node))
-	for _, volume := range made {
+	for _, volume := range created {
 		tx.notifyVolumeUsers(volume)
 	}
 	node.Host.Revision = tx.Node(node.Id).Host.Revision
@@ -998,16 +998,16 @@ func (tx *tx) applyVolumeNews(node *logv1.Node, news *logv1.VolumeNews) {
 
 // applyChangedVolumes applies the reports of news.Changed, and returns the newly created volumes whose VMs need a new
 // assignment. The caller must store the modified node.
-func (tx *tx) applyChangedVolumes(node *logv1.Node, news *logv1.VolumeNews) (made []*logv1.ClusterVolume) {
-	site := tx.copySite()
-	site.WallTime = tx.wallTime()
+func (tx *tx) applyChangedVolumes(node *logv1.Node, news *logv1.VolumeNews) (created []*logv1.ClusterVolume) {
+	view := tx.copyView()
+	view.WallTime = tx.wallTime()
 
 	for _, report := range news.Changed {
 		// Decide this first: the edit below may give a new order, and the report would then look stale.
 		old := tx.VolumeByUID(report.Uid)
 		isStale := old == nil || copies.IsStaleReport(old, report, news.Revision)
 
-		if edit := observeCopy(site, node.Id, report, news.Revision); edit != nil {
+		if edit := observeCopy(view, node.Id, report, news.Revision); edit != nil {
 			tx.storeEdit(edit)
 			old = edit.Volume
 		}
@@ -1019,12 +1019,12 @@ func (tx *tx) applyChangedVolumes(node *logv1.Node, news *logv1.VolumeNews) (mad
 		volume := tx.observeVolume(node, old, report)
 
 		// A plain disk needs no new assignment, because the VM's own start has created it.
-		isNewlyMade := volume.Status.GetMade() && !old.Status.GetMade()
-		if isNewlyMade && !isPlainDisk(volume) {
-			made = append(made, volume)
+		isNewlyCreated := volume.Status.GetCreated() && !old.Status.GetCreated()
+		if isNewlyCreated && !isPlainDisk(volume) {
+			created = append(created, volume)
 		}
 	}
-	return made
+	return created
 }
 
 // applyGoneVolume handles a file that a host no longer has, according to its inventory at a revision. If the removal was
@@ -1059,10 +1059,10 @@ func (tx *tx) observeVolume(node *logv1.Node, old *logv1.ClusterVolume, report *
 
 	volume := clone(old)
 	volume.Status = status
-	if status.Made {
+	if status.Created {
 		volume.TakeOver = ""
 	}
-	if status.Made && volume.Fill != nil {
+	if status.Created && volume.Fill != nil {
 		volume.Fill = nil
 		tx.orderBackup(volume.Uid) // no backup has the new uid
 		tx.retryPending()          // the VM must reserve its memory before the next volume gets a host
@@ -1103,14 +1103,14 @@ func (tx *tx) announceStatus(old, volume *logv1.ClusterVolume) {
 	}
 
 	isFoundAgain := isLost(old) && !isLost(volume)
-	isNewlyMade := status.Made && !old.Status.GetMade()
+	isNewlyCreated := status.Created && !old.Status.GetCreated()
 	hasOtherPhase := status.Phase != old.Status.GetPhase()
 	switch {
 	case isFoundAgain && isPlainDisk(volume):
 		mark.Reach("volumes: a lost disk is found again")
 		owner := tx.VMByUID(volume.Owner)
 		tx.addEvent(vocab.EventDiskFound, owner.GetName(), volume.Node, text.DiskFound.With(volume.Disk))
-	case isNewlyMade && isWatched(volume):
+	case isNewlyCreated && isWatched(volume):
 		tx.addEvent(vocab.EventVolumeMade, "", volume.Node, text.VolumeNamed.With(volume.Name))
 	case hasOtherPhase && status.Phase != logv1.VolumePhase_VOLUME_PHASE_READY:
 		tx.addEvent(vocab.EventVolumeFailed, "", volume.Node, text.VolumeNote.With(volume.Name, status.Message))

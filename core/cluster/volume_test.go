@@ -22,7 +22,7 @@ import (
 func storageScene(t testingT) *scene {
 	s := networkScene(t, "10.0.0.0/24")
 	for _, name := range []string{"n2", "n3"} {
-		s.request(&logv1.AddNodeOp{Name: name, Address: "a", Host: true, Level: 1})
+		s.request(&logv1.AddNodeOp{Name: name, Address: "a", Host: true, MaxClusterVersion: 1})
 	}
 	for _, id := range s.hostsByID() {
 		n := s.Node(id)
@@ -98,10 +98,10 @@ func TestDeleteVMKeepsVolumes(t *testing.T) {
 		t.Fatal("it does not wait for its host", vm.Spec)
 	}
 	s.reportInventory(s.nameOf(host), 1)
-	if v = s.Volume("data"); v.Status.Phase != logv1.VolumePhase_VOLUME_PHASE_READY || !v.Status.Made {
+	if v = s.Volume("data"); v.Status.Phase != logv1.VolumePhase_VOLUME_PHASE_READY || !v.Status.Created {
 		t.Fatal(v)
 	}
-	if a := s.assignmentFor(s.VM("web"), host); len(a.Volumes) != 1 || !a.Volumes[0].Volume.Made || a.Volumes[0].Disk != "data" {
+	if a := s.assignmentFor(s.VM("web"), host); len(a.Volumes) != 1 || !a.Volumes[0].Volume.Created || a.Volumes[0].Disk != "data" {
 		t.Fatal(a.Volumes)
 	}
 	s.refuseWith(&logv1.DeleteVolumeOp{Name: "data"}, "the VM web uses the volume data")
@@ -197,7 +197,7 @@ func TestInventoryRevealsLostAndOrphanVolumes(t *testing.T) {
 	n := s.NodeByName("n3").Id
 	s.accept(volumeOp("data", 10, "n3"))
 	s.reportInventory(s.nameOf(n), 1, "data")
-	if v := s.Volume("data"); v.Status.Phase != logv1.VolumePhase_VOLUME_PHASE_FAILED || v.Status.Made || v.Status.Message != "no room" {
+	if v := s.Volume("data"); v.Status.Phase != logv1.VolumePhase_VOLUME_PHASE_FAILED || v.Status.Created || v.Status.Message != "no room" {
 		t.Fatal(v)
 	}
 	s.reportInventory(s.nameOf(n), 2)
@@ -383,7 +383,7 @@ const (
 	formatRaw = logv1.VolumeFormat_VOLUME_FORMAT_RAW
 
 	volumeWaiting  = logv1.VolumePhase_VOLUME_PHASE_WAITING
-	volumeMaking   = logv1.VolumePhase_VOLUME_PHASE_MAKING
+	volumeCreating = logv1.VolumePhase_VOLUME_PHASE_CREATING
 	volumeReady    = logv1.VolumePhase_VOLUME_PHASE_READY
 	volumeFailed   = logv1.VolumePhase_VOLUME_PHASE_FAILED
 	volumeLost     = logv1.VolumePhase_VOLUME_PHASE_LOST
@@ -436,7 +436,7 @@ func (s *scene) wantOrders(host string, revision uint64, want ...*logv1.VolumeOr
 }
 
 // withoutLabel removes the parts of an order that TestEachStepOfAMoveRaisesTheEpoch checks.
-var withoutLabel = fields{"Epoch": nil, "Members": nil}
+var withoutLabel = fields{"Epoch": nil, "InSyncCopies": nil}
 
 func TestNewVolumeIsOrderedFromItsHost(t *testing.T) {
 	s := equippedScene(t)
@@ -449,7 +449,7 @@ func TestNewVolumeIsOrderedFromItsHost(t *testing.T) {
 	s.wantEvents(event{"VolumeCreated", "", "", text.VolumeCreated.With("later", 20)})
 
 	data := s.addVolume("data", 30, "ant")
-	wantFields(t, data, fields{"NodeId": s.id("ant"), "Node": "ant", "Status": &logv1.VolumeStatus{Phase: volumeMaking, Message: text.VolumeNotMade.With("ant")}})
+	wantFields(t, data, fields{"NodeId": s.id("ant"), "Node": "ant", "Status": &logv1.VolumeStatus{Phase: volumeCreating, Message: text.VolumeNotMade.With("ant")}})
 	s.wantEvents(event{"VolumeCreated", "", "ant", text.VolumeCreated.With("data", 30)})
 	s.wantOrders("bee", 0)
 
@@ -468,7 +468,7 @@ func TestNewVolumeIsOrderedFromItsHost(t *testing.T) {
 func TestCreateVolumeRefusals(t *testing.T) {
 	s := equippedScene(t)
 	s.addVolume("data", 30, "ant")
-	s.accept(&logv1.AddNodeOp{Name: "new", Address: "new:1", Host: true, Level: Level})
+	s.accept(&logv1.AddNodeOp{Name: "new", Address: "new:1", Host: true, MaxClusterVersion: MaxClusterVersion})
 	s.refuseInvalid(volumeOp("-", 1, ""), "name")
 	s.refuse(volumeOp("data", 1, ""), codeExists, text.VolumeExists, "data")
 	s.refuse(volumeOp("more", 1, "cat"), codeNotFound, text.NodeNotFound, "cat")
@@ -525,12 +525,12 @@ func TestGrownVolumeIsSentToItsHostAndItsVMs(t *testing.T) {
 	s.runVM("web", spec)
 	s.runVM("db", spec)
 	s.executeOrders("ant")
-	wantEqual(t, s.wantAssigned("db").Volumes[0].Volume.Made, true)
+	wantEqual(t, s.wantAssigned("db").Volumes[0].Volume.Created, true)
 	s.setFreeDisk("ant", 15)
 	s.refuse(grow(46), codePrecondition, text.NotEnoughDisk, "ant", 15, 16)
 	wantFields(t, s.accept(grow(45)).GetVolume(), fields{"Status.Message": text.VolumeGrowing.With("ant"), "Status.SizeMib": 30})
 	s.wantEvents(event{"VolumeGrown", "", "ant", text.VolumeGrown.With("data", 30, 45)})
-	order := &logv1.VolumeOrder{Uid: v.Uid, Name: "data", Format: formatRaw, SizeMib: 45, OvercommitMilli: 1000, Made: true}
+	order := &logv1.VolumeOrder{Uid: v.Uid, Name: "data", Format: formatRaw, SizeMib: 45, OvercommitMilli: 1000, Created: true}
 	s.wantOrders("ant", s.index, order)
 	for _, vm := range []string{"web", "db"} {
 		wantList(t, s.wantAssigned(vm).Volumes, &logv1.VolumeConfig{Volume: s.volumeOrder(s.Volume("data")), Disk: "vdb", ReadOnly: true, Limit: spec.Volumes[0].Limit})
@@ -652,20 +652,20 @@ func TestVolumeStatusFollowsReports(t *testing.T) {
 	failure := func(why string) event { return event{"VolumeFailed", "", "bee", text.VolumeNote.With("data", why)} }
 	step(&report{Absent: true, Error: "full"}, &status{Phase: volumeFailed, Message: "full"}, failure("full"))
 	step(&report{Absent: true, Error: "I/O"}, &status{Phase: volumeFailed, Message: "I/O"})
-	step(&report{SizeMib: 29}, &status{Phase: volumeReady, Made: true, SizeMib: 29, Message: text.VolumeGrowsLater.With(29)},
+	step(&report{SizeMib: 29}, &status{Phase: volumeReady, Created: true, SizeMib: 29, Message: text.VolumeGrowsLater.With(29)},
 		event{"VolumeMade", "", "bee", text.VolumeNamed.With("data")})
-	step(&report{SizeMib: 29, Error: "full"}, &status{Phase: volumeFailed, Made: true, SizeMib: 29, Message: "full"}, failure("full"))
-	step(&report{SizeMib: 30}, &status{Phase: volumeReady, Made: true, SizeMib: 30})
-	step(&report{Absent: true, Error: "gone"}, &status{Phase: volumeLost, Made: true, Message: "gone"}, failure("gone"))
+	step(&report{SizeMib: 29, Error: "full"}, &status{Phase: volumeFailed, Created: true, SizeMib: 29, Message: "full"}, failure("full"))
+	step(&report{SizeMib: 30}, &status{Phase: volumeReady, Created: true, SizeMib: 30})
+	step(&report{Absent: true, Error: "gone"}, &status{Phase: volumeLost, Created: true, Message: "gone"}, failure("gone"))
 	wantEqual(t, s.VolumeRevision(s.id("bee")), v.Revision)
-	step(&report{SizeMib: 31}, &status{Phase: volumeReady, Made: true, SizeMib: 31},
+	step(&report{SizeMib: 31}, &status{Phase: volumeReady, Created: true, SizeMib: 31},
 		event{"VolumeGrown", "", "bee", text.VolumeFoundLarger.With("data", 31, 30)})
 	wantEqual(t, s.VolumeRevision(s.id("bee")), s.index)
 	s.reportVolumes("bee")
 	s.wantEvents(event{"VolumeLost", "", "bee", text.VolumeNote.With("data", text.HostLacksIt.With("bee"))})
 	s.accept(&logv1.DeleteVolumeOp{Name: "data"})
-	step(&report{SizeMib: 40, Error: "busy"}, &status{Phase: volumeDeleting, Made: true, SizeMib: 40, Message: "busy"})
-	step(&report{SizeMib: 40}, &status{Phase: volumeDeleting, Made: true, SizeMib: 40, Message: text.HostIsDeletingIt.With("bee")})
+	step(&report{SizeMib: 40, Error: "busy"}, &status{Phase: volumeDeleting, Created: true, SizeMib: 40, Message: "busy"})
+	step(&report{SizeMib: 40}, &status{Phase: volumeDeleting, Created: true, SizeMib: 40, Message: text.HostIsDeletingIt.With("bee")})
 }
 
 func TestVolumeWithShrunkOrOutdatedFileIsLost(t *testing.T) {
@@ -681,11 +681,11 @@ func TestVolumeWithShrunkOrOutdatedFileIsLost(t *testing.T) {
 			s.reportVolumes("bee", healthy)
 
 			s.reportVolumes("bee", &logv1.VolumeReport{Uid: uid, Error: "why", Fault: fault})
-			wantProto(t, s.Volume("data").Status, &logv1.VolumeStatus{Phase: phase, Made: true, Message: "why", Fault: fault})
+			wantProto(t, s.Volume("data").Status, &logv1.VolumeStatus{Phase: phase, Created: true, Message: "why", Fault: fault})
 			s.wantEvents(event{"VolumeFailed", "", "bee", text.VolumeNote.With("data", "why")})
 
 			s.reportVolumes("bee", healthy)
-			wantProto(t, s.Volume("data").Status, &logv1.VolumeStatus{Phase: volumeReady, Made: true, SizeMib: 30})
+			wantProto(t, s.Volume("data").Status, &logv1.VolumeStatus{Phase: volumeReady, Created: true, SizeMib: 30})
 		})
 	}
 }
@@ -730,11 +730,11 @@ func TestOutdatedVolumeNewsIsIgnored(t *testing.T) {
 	s := equippedScene(t)
 	data := s.addVolume("data", 30, "bee")
 	s.reportInventory("bee", 40)
-	unmade := s.addVolume("unmade", 20, "bee")
+	uncreated := s.addVolume("unmade", 20, "bee")
 	broken := []*logv1.VolumeReport{{Uid: "3-4"}, {Uid: data.Uid, Error: "I/O"}}
 	s.ignoreNews("bee", &logv1.VolumeNews{Revision: s.index, Sequence: 40, Changed: broken})
 	s.ignoreNews("ant", &logv1.VolumeNews{Revision: s.index, Changed: broken, Gone: []string{data.Uid}})
-	s.ignoreNews("bee", &logv1.VolumeNews{Revision: s.index, Changed: []*logv1.VolumeReport{{Uid: data.Uid, SizeMib: 30}}, Gone: []string{"3-4", unmade.Uid}})
+	s.ignoreNews("bee", &logv1.VolumeNews{Revision: s.index, Changed: []*logv1.VolumeReport{{Uid: data.Uid, SizeMib: 30}}, Gone: []string{"3-4", uncreated.Uid}})
 	s.accept(&logv1.DeleteVolumeOp{Name: "data"})
 	s.ignoreNews("bee", &logv1.VolumeNews{Revision: s.index - 1, Gone: []string{data.Uid}})
 }

@@ -209,8 +209,8 @@ func TestSinceListsEachChangedResourceOnce(t *testing.T) {
 	s := resourcesScene(t)
 	after := s.index
 	for range 2 {
-		for _, kind := range slices.Sorted(maps.Keys(siteResources)) {
-			s.accept(withTagChange(&logv1.TagOnlyOp{Kind: kind, Name: siteResources[kind]}, &logv1.TagChange{}))
+		for _, kind := range slices.Sorted(maps.Keys(sceneResources)) {
+			s.accept(withTagChange(&logv1.TagOnlyOp{Kind: kind, Name: sceneResources[kind]}, &logv1.TagChange{}))
 		}
 	}
 	volume := s.addVolume("more", 5, "")

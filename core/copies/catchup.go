@@ -64,15 +64,15 @@ func (e *Edit) followProgress(list []*logv1.CopyProgress) {
 		}
 
 		m.Condition = condition
-		if stall := e.site.describeStall(e.Volume, c); stall != "" {
-			host := e.site.Node(c.NodeId).GetName()
+		if stall := e.view.describeStall(e.Volume, c); stall != "" {
+			host := e.view.Node(c.NodeId).GetName()
 			e.Events = append(e.Events, Event{Type: vocab.EventCopyStalled, Node: host, Message: stall})
 		}
 	}
 }
 
 // describeStall returns why a mirror makes no progress and what happens next, or "".
-func (s Site) describeStall(v *logv1.ClusterVolume, c *logv1.VolumeCopy) string {
+func (s View) describeStall(v *logv1.ClusterVolume, c *logv1.VolumeCopy) string {
 	host := s.Node(c.NodeId).GetName()
 	limit := text.Millis(s.Settings.GetCopyAbsenceMs())
 	switch c.Mirror.GetCondition() {
@@ -127,7 +127,7 @@ func (e *Edit) hasOtherBusyMirror(node uint64) bool {
 // otherBusyMirrors yields the busy mirrors of other volumes on a host.
 // A mirror whose writer is unusable causes no load, and is left out.
 func (e *Edit) otherBusyMirrors(node uint64) iter.Seq[*logv1.Mirror] {
-	s := e.site
+	s := e.view
 	causesLoad := func(v *logv1.ClusterVolume) bool {
 		isOther := v.Uid != e.Volume.Uid
 		return isOther && IsBusy(On(v, node).GetMirror()) && s.hasUsableWriter(v)
@@ -156,6 +156,6 @@ func (e *Edit) otherBusyMirrors(node uint64) iter.Seq[*logv1.Mirror] {
 }
 
 // isPlanned reports whether the present plan has an edit of a volume.
-func (s Site) isPlanned(v *logv1.ClusterVolume) bool {
+func (s View) isPlanned(v *logv1.ClusterVolume) bool {
 	return slices.ContainsFunc(s.planned, func(edit *Edit) bool { return edit.Volume.Uid == v.Uid })
 }

@@ -18,8 +18,8 @@ import (
 // maxMirrors leaves room for the replacement of a copy, and for the target of a live move.
 const maxMirrors = 5
 
-// Site is the part of the state that the decisions depend on, at one log entry.
-type Site struct {
+// View is the part of the state that the decisions depend on, at one log entry.
+type View struct {
 	Generation, Index uint64
 	Now               uint64 // logged time, in nanoseconds
 	Settings          *logv1.Settings
@@ -68,17 +68,17 @@ func responds(n *logv1.Node) bool {
 }
 
 // isSteady reports whether a host responds and is not being drained.
-func (s Site) isSteady(id uint64) bool {
+func (s View) isSteady(id uint64) bool {
 	n := s.Node(id)
 	return responds(n) && n.Drain == nil
 }
 
 // hostResponds reports whether the node with an id is a host that responds.
-func (s Site) hostResponds(id uint64) bool { return responds(s.Node(id)) }
+func (s View) hostResponds(id uint64) bool { return responds(s.Node(id)) }
 
 // IsAtRest reports whether Plan certainly changes nothing, if that is true of each volume of the group. The test is cheap.
 // users is the argument of Writer.
-func (s Site) IsAtRest(v *logv1.ClusterVolume, users iter.Seq2[*logv1.VM, bool]) bool {
+func (s View) IsAtRest(v *logv1.ClusterVolume, users iter.Seq2[*logv1.VM, bool]) bool {
 	r := v.Replication
 	if r == nil || v.Deleting {
 		return true
@@ -103,7 +103,7 @@ func (s Site) IsAtRest(v *logv1.ClusterVolume, users iter.Seq2[*logv1.VM, bool])
 }
 
 // needsStep reports whether Plan may have to change the record of a copy.
-func (s Site) needsStep(c *logv1.VolumeCopy) bool {
+func (s View) needsStep(c *logv1.VolumeCopy) bool {
 	m := c.Mirror
 	isHealthy := staysInSync(m) && m.AbsentSince == 0 && m.Error == ""
 	if !isHealthy || !s.isSteady(c.NodeId) {
@@ -113,7 +113,7 @@ func (s Site) needsStep(c *logv1.VolumeCopy) bool {
 }
 
 // isApart reports whether a user of a volume, or other data of that VM, is on another host than the volume's writer.
-func (s Site) isApart(v *logv1.ClusterVolume, users iter.Seq2[*logv1.VM, bool]) bool {
+func (s View) isApart(v *logv1.ClusterVolume, users iter.Seq2[*logv1.VM, bool]) bool {
 	isOtherHost := func(id uint64) bool { return id != 0 && id != v.NodeId }
 	isOnOtherHost := func(hold *logv1.VolumeHold) bool { return isOtherHost(s.Volume(hold.Uid).GetNodeId()) }
 
@@ -130,8 +130,8 @@ func (s Site) isApart(v *logv1.ClusterVolume, users iter.Seq2[*logv1.VM, bool]) 
 }
 
 // IsBeingCopied reports whether a responding host is still receiving a copy of a volume, or one is being retired.
-func (s Site) IsBeingCopied(v *logv1.ClusterVolume) bool {
-	hasWriter := s.hasUsableWriter(v) && v.Status.GetMade()
+func (s View) IsBeingCopied(v *logv1.ClusterVolume) bool {
+	hasWriter := s.hasUsableWriter(v) && v.Status.GetCreated()
 	if !hasWriter || v.Replication.GetRestoring() {
 		return false
 	}
@@ -145,7 +145,7 @@ func (s Site) IsBeingCopied(v *logv1.ClusterVolume) bool {
 }
 
 // Plan returns the next version of each replicated volume of a group, in the group's order.
-func (s Site) Plan(g Group) (edits []*Edit) {
+func (s View) Plan(g Group) (edits []*Edit) {
 	if !g.IsInUse && !isMember(s.Node(g.Host)) {
 		g.Host = 0
 	}
@@ -182,7 +182,7 @@ func (s Site) Plan(g Group) (edits []*Edit) {
 }
 
 // planBound chooses the writers and the mirrors of the volumes of a group that have a host.
-func (s Site) planBound(g Group, edits []*Edit) {
+func (s View) planBound(g Group, edits []*Edit) {
 	if !g.IsInUse {
 		s.promoteIdle(g, edits)
 	}
@@ -200,7 +200,7 @@ func (s Site) planBound(g Group, edits []*Edit) {
 
 // neededHosts returns the hosts that have an in-sync copy of each volume, unless enough of their successors are.
 // A VM starts only on such a host, so a small disk must keep its old copy while a large one catches up.
-func (s Site) neededHosts(edits []*Edit, hosts []uint64) []uint64 {
+func (s View) neededHosts(edits []*Edit, hosts []uint64) []uint64 {
 	common := InSyncHosts(edits[0].Volume) // have each volume in sync now
 	successors := slices.Clone(hosts)      // are chosen for each volume
 	wanted := Wanted(edits[0].Volume)
@@ -236,7 +236,7 @@ func canEndReplication(v *logv1.ClusterVolume) bool {
 // endReplication lets the next guest open the writer's file directly.
 func (e *Edit) endReplication() {
 	e.Volume.Replication = nil
-	e.Volume.Epoch = &logv1.Incarnation{Generation: e.site.Generation, Index: e.site.Index}
+	e.Volume.Epoch = &logv1.Incarnation{Generation: e.view.Generation, Index: e.view.Index}
 	e.Reorder()
 }
 
@@ -248,21 +248,21 @@ func (e *Edit) trackAbsence() {
 			continue
 		}
 
-		host := e.site.Node(c.NodeId)
+		host := e.view.Node(c.NodeId)
 		switch {
 		case !isMember(host):
 			e.forget(c.NodeId)
 		case responds(host) && !isFailing(m):
 			m.AbsentSince = 0
 		case m.AbsentSince == 0:
-			m.AbsentSince = max(e.site.Now, 1) // 0 means that the mirror is not absent
+			m.AbsentSince = max(e.view.Now, 1) // 0 means that the mirror is not absent
 		}
 	}
 }
 
 // promoteIdle promotes a mirror of each unused volume whose writer can't stay. A session on the new writer then
 // replaces missing copies. All volumes of the group get the same writer, if they can.
-func (s Site) promoteIdle(g Group, edits []*Edit) {
+func (s View) promoteIdle(g Group, edits []*Edit) {
 	for _, e := range edits {
 		v := e.Volume
 		hosts := s.Startable(v)
@@ -280,7 +280,7 @@ func (s Site) promoteIdle(g Group, edits []*Edit) {
 
 // chooseSuccessor returns the host whose mirror should become the writer of an unused volume, or 0 if the writer stays.
 // startable is the result of Startable, is not empty, and is modified. best is the main host of the group.
-func (s Site) chooseSuccessor(v *logv1.ClusterVolume, startable []uint64, best uint64) uint64 {
+func (s View) chooseSuccessor(v *logv1.ClusterVolume, startable []uint64, best uint64) uint64 {
 	isWriterStartable := startable[0] == v.NodeId
 	writerCanStay := isWriterStartable && s.isSteady(v.NodeId)
 	canJoinGroup := best != v.NodeId && slices.Contains(startable, best) && s.isSteady(best)
@@ -306,7 +306,7 @@ func (s Site) chooseSuccessor(v *logv1.ClusterVolume, startable []uint64, best u
 }
 
 // mainHost returns the host for the writers of a group: that of its VM, or else the first writer that can have all its volumes.
-func (s Site) mainHost(g Group, edits []*Edit) uint64 {
+func (s View) mainHost(g Group, edits []*Edit) uint64 {
 	if g.Host != 0 {
 		return g.Host
 	}
@@ -338,7 +338,7 @@ func (s Site) mainHost(g Group, edits []*Edit) uint64 {
 }
 
 // chooseHosts returns the hosts for the copies of a group, the best first. Hosts that have copies are kept.
-func (s Site) chooseHosts(g Group, edits []*Edit) []uint64 {
+func (s View) chooseHosts(g Group, edits []*Edit) []uint64 {
 	hosts := []uint64{s.mainHost(g, edits)}
 	isShort := func(e *Edit) bool { return s.needsMore(e.Volume, hosts) }
 
@@ -403,7 +403,7 @@ func rankExistingHosts(g Group, edits []*Edit) []uint64 {
 }
 
 // hostsFor returns the best hosts of a group that can hold one of its volumes, as many as that wants.
-func (s Site) hostsFor(v *logv1.ClusterVolume, hosts []uint64) []uint64 {
+func (s View) hostsFor(v *logv1.ClusterVolume, hosts []uint64) []uint64 {
 	isUnsuitable := func(id uint64) bool { return id != v.NodeId && !s.canHold(v, s.Node(id)) }
 	suitable := slices.DeleteFunc(slices.Clone(hosts), isUnsuitable)
 	return suitable[:min(len(suitable), Wanted(v))]
@@ -411,7 +411,7 @@ func (s Site) hostsFor(v *logv1.ClusterVolume, hosts []uint64) []uint64 {
 
 // fillWithPresentHosts appends hosts with an in-sync mirror of a volume, until chosen has as many as the volume wants.
 // If too few hosts have room for the whole group, a small volume would otherwise never retire a surplus mirror.
-func (s Site) fillWithPresentHosts(v *logv1.ClusterVolume, chosen []uint64) []uint64 {
+func (s View) fillWithPresentHosts(v *logv1.ClusterVolume, chosen []uint64) []uint64 {
 	for _, c := range v.Copies {
 		canStay := staysInSync(c.Mirror) && s.isSteady(c.NodeId)
 		if canStay && len(chosen) < Wanted(v) && !slices.Contains(chosen, c.NodeId) {
@@ -423,7 +423,7 @@ func (s Site) fillWithPresentHosts(v *logv1.ClusterVolume, chosen []uint64) []ui
 
 // canHold reports whether a host can get a mirror of a volume, or has one that is not absent for too long.
 // A suspect host counts until it is fenced, so that the VMs of a lost host get the free space first.
-func (s Site) canHold(v *logv1.ClusterVolume, n *logv1.Node) bool {
+func (s View) canHold(v *logv1.ClusterVolume, n *logv1.Node) bool {
 	isActive := n.GetHost().GetEpochState() == logv1.EpochState_EPOCH_STATE_ACTIVE
 
 	m := On(v, n.GetId()).GetMirror()
@@ -441,13 +441,13 @@ func (s Site) canHold(v *logv1.ClusterVolume, n *logv1.Node) bool {
 }
 
 // needsMore reports whether hosts can't hold all copies that a volume should have.
-func (s Site) needsMore(v *logv1.ClusterVolume, hosts []uint64) bool {
+func (s View) needsMore(v *logv1.ClusterVolume, hosts []uint64) bool {
 	return len(s.hostsFor(v, hosts)) < Wanted(v)
 }
 
 // canKeep reports whether a host with some copies of a group has none that is absent for too long, and can get the
 // others. better has the hosts that are chosen already.
-func (s Site) canKeep(edits []*Edit, n *logv1.Node, better []uint64) bool {
+func (s View) canKeep(edits []*Edit, n *logv1.Node, better []uint64) bool {
 	var missingMiB uint64
 	for _, e := range edits {
 		v := e.Volume
@@ -468,13 +468,13 @@ func (s Site) canKeep(edits []*Edit, n *logv1.Node, better []uint64) bool {
 }
 
 // IsAbsentTooLong reports whether a mirror has been unusable for the time after which it is replaced.
-func (s Site) IsAbsentTooLong(m *logv1.Mirror) bool {
+func (s View) IsAbsentTooLong(m *logv1.Mirror) bool {
 	limit := uint64(s.Settings.GetCopyAbsenceMs()) * record.Millisecond
 	return m.AbsentSince != 0 && s.Now >= m.AbsentSince+limit
 }
 
 // chooseNewHost returns the emptiest candidate in a zone without a copy, or else the emptiest one, or 0.
-func (s Site) chooseNewHost(g Group, edits []*Edit, hosts, existing []uint64) uint64 {
+func (s View) chooseNewHost(g Group, edits []*Edit, hosts, existing []uint64) uint64 {
 	// The new host needs space for each volume that still lacks a copy. holders are the hosts that those volumes have.
 	var mib uint64
 	var holders []uint64
@@ -504,7 +504,7 @@ func (s Site) chooseNewHost(g Group, edits []*Edit, hosts, existing []uint64) ui
 }
 
 // zonesOf returns the zone of each host that has one.
-func (s Site) zonesOf(hosts []uint64) []string {
+func (s View) zonesOf(hosts []uint64) []string {
 	var zones []string
 	for _, id := range hosts {
 		labels := s.Labels(s.Node(id))
@@ -524,7 +524,7 @@ func hasOtherFile(v *logv1.ClusterVolume, n *logv1.Node) bool {
 }
 
 // freeMiB returns the disk space of a host that neither the state nor an earlier edit of the plan has reserved.
-func (s Site) freeMiB(n *logv1.Node) uint64 {
+func (s View) freeMiB(n *logv1.Node) uint64 {
 	capacity := n.GetHost().GetFacts().GetCapacity().GetDiskMib()
 	allocated := n.GetHost().GetAllocated().GetDiskMib()
 
@@ -539,7 +539,7 @@ func (s Site) freeMiB(n *logv1.Node) uint64 {
 // except those on the needed hosts.
 func (e *Edit) moveCopies(hosts []uint64, target uint64, needed []uint64) {
 	v := e.Volume
-	s := e.site
+	s := e.view
 	inSync := InSyncHosts(v)
 	ready := intersect(slices.Clone(hosts), inSync)
 
@@ -568,7 +568,7 @@ func (e *Edit) moveCopies(hosts []uint64, target uint64, needed []uint64) {
 		// A mirror without a file need not retire first. But a failing one stays until its replacement has a file.
 		// Otherwise its host could be chosen again, and displace the replacement.
 		isChosen := slices.Contains(hosts, c.NodeId)
-		isUseless := !m.Made && !isChosen
+		isUseless := !m.Created && !isChosen
 		awaitsReplacement := isCreating && m.Error != "" && s.IsAbsentTooLong(m)
 		if isUseless && !awaitsReplacement {
 			e.giveUpMirror(c)
@@ -589,7 +589,7 @@ func (e *Edit) moveCopies(hosts []uint64, target uint64, needed []uint64) {
 // isCreatingMirror reports whether one of hosts is still creating the file of a mirror, and has reported no error.
 func isCreatingMirror(v *logv1.ClusterVolume, hosts []uint64) bool {
 	return slices.ContainsFunc(v.Copies, func(c *logv1.VolumeCopy) bool {
-		isPlanned := c.Mirror != nil && !c.Mirror.Made
+		isPlanned := c.Mirror != nil && !c.Mirror.Created
 		return isPlanned && c.Mirror.Error == "" && slices.Contains(hosts, c.NodeId)
 	})
 }
@@ -610,13 +610,13 @@ func (e *Edit) addMirrors(hosts []uint64) {
 		if hasCopy || len(v.Copies) >= maxMirrors {
 			continue
 		}
-		if host := e.site.Node(id); !responds(host) || !e.site.canHold(v, host) {
+		if host := e.view.Node(id); !responds(host) || !e.view.canHold(v, host) {
 			continue
 		}
 
 		v.Copies = append(v.Copies, &logv1.VolumeCopy{
 			NodeId:  id,
-			Copy:    e.site.Index,
+			Copy:    e.view.Index,
 			SizeMib: v.Spec.SizeMib,
 			Mirror:  &logv1.Mirror{Partial: true},
 		})
@@ -626,7 +626,7 @@ func (e *Edit) addMirrors(hosts []uint64) {
 }
 
 // isRetired reports whether a retiring mirror is out of sync, and its last verification has ended or never will.
-func (s Site) isRetired(m *logv1.Mirror) bool {
+func (s View) isRetired(m *logv1.Mirror) bool {
 	if !m.Retiring || m.InSync {
 		return false
 	}
@@ -641,7 +641,7 @@ func (e *Edit) giveUpMirror(c *logv1.VolumeCopy) {
 		mark.Reach("copies: a mirror that differs is given up")
 		e.addEvent(vocab.EventCopyRemoved, c.NodeId, text.CopyKept)
 		e.forget(c.NodeId)
-	case m.Verification != nil && !e.site.hostResponds(c.NodeId):
+	case m.Verification != nil && !e.view.hostResponds(c.NodeId):
 		mark.Reach("copies: a mirror is given up before its last verification")
 		e.addEvent(vocab.EventCopyRemoved, c.NodeId, text.CopyKeptUnverified)
 		e.forget(c.NodeId)

@@ -15,7 +15,7 @@ func noLabels(*logv1.Node) map[string]string { return nil }
 
 // Seed 300331: the drain of host 2 never ended, and the volume stayed lost.
 func TestLastInSyncCopyIsPromotedOnDrainedHost(t *testing.T) {
-	s := Site{Generation: 1, Index: 100, Node: func(id uint64) *logv1.Node {
+	s := View{Generation: 1, Index: 100, Node: func(id uint64) *logv1.Node {
 		n := &logv1.Node{Id: id, Host: &logv1.HostState{EpochState: logv1.EpochState_EPOCH_STATE_ACTIVE}}
 		if id == 2 {
 			n.Drain = &logv1.Drain{}
@@ -24,8 +24,8 @@ func TestLastInSyncCopyIsPromotedOnDrainedHost(t *testing.T) {
 	}, Labels: noLabels}
 	for phase, want := range map[logv1.VolumePhase]uint64{logv1.VolumePhase_VOLUME_PHASE_READY: 1, logv1.VolumePhase_VOLUME_PHASE_LOST: 2} {
 		v := &logv1.ClusterVolume{
-			NodeId: 1, Spec: &logv1.VolumeSpec{SizeMib: 1, Copies: 2}, Status: &logv1.VolumeStatus{Phase: phase, Made: true},
-			Replication: &logv1.Replication{}, Copies: []*logv1.VolumeCopy{{NodeId: 2, Mirror: &logv1.Mirror{InSync: true, Made: true}}},
+			NodeId: 1, Spec: &logv1.VolumeSpec{SizeMib: 1, Copies: 2}, Status: &logv1.VolumeStatus{Phase: phase, Created: true},
+			Replication: &logv1.Replication{}, Copies: []*logv1.VolumeCopy{{NodeId: 2, Mirror: &logv1.Mirror{InSync: true, Created: true}}},
 		}
 		g := Group{Volumes: []*logv1.ClusterVolume{v}, Candidates: func(uint64, []string) iter.Seq[*logv1.Node] { return slices.Values([]*logv1.Node{}) }}
 		if got := s.Plan(g)[0].Volume.NodeId; got != want {
@@ -36,7 +36,7 @@ func TestLastInSyncCopyIsPromotedOnDrainedHost(t *testing.T) {
 
 // Seed 1122073: the host of the first volume has an orphaned file of the second, which therefore never got a mirror.
 func TestGroupAvoidsHostWithOrphanedFile(t *testing.T) {
-	s := Site{Generation: 1, Index: 100, Labels: func(*logv1.Node) map[string]string { return nil }, Node: func(id uint64) *logv1.Node {
+	s := View{Generation: 1, Index: 100, Labels: func(*logv1.Node) map[string]string { return nil }, Node: func(id uint64) *logv1.Node {
 		h := &logv1.HostState{EpochState: logv1.EpochState_EPOCH_STATE_ACTIVE, Facts: &logv1.HostFacts{Capacity: &logv1.Resources{DiskMib: 10}}}
 		if id == 1 {
 			h.OrphanVolumes = []*logv1.VolumeReport{{Uid: "b"}}
@@ -47,7 +47,7 @@ func TestGroupAvoidsHostWithOrphanedFile(t *testing.T) {
 		return &logv1.ClusterVolume{Uid: uid, NodeId: node, Spec: &logv1.VolumeSpec{SizeMib: 1, Copies: 2}, Replication: &logv1.Replication{}, Copies: copies}
 	}
 	for _, e := range s.Plan(Group{
-		Volumes: []*logv1.ClusterVolume{volume("a", 1, &logv1.VolumeCopy{NodeId: 2, Mirror: &logv1.Mirror{InSync: true, Made: true}}), volume("b", 2)},
+		Volumes: []*logv1.ClusterVolume{volume("a", 1, &logv1.VolumeCopy{NodeId: 2, Mirror: &logv1.Mirror{InSync: true, Created: true}}), volume("b", 2)},
 		Candidates: func(uint64, []string) iter.Seq[*logv1.Node] {
 			return slices.Values([]*logv1.Node{s.Node(1), s.Node(3)})
 		},
@@ -63,13 +63,13 @@ func TestGroupAvoidsHostWithOrphanedFile(t *testing.T) {
 func planShared(drained uint64, vms ...*logv1.VM) *logv1.ClusterVolume {
 	v := &logv1.ClusterVolume{
 		Uid: "v", NodeId: 3, Spec: &logv1.VolumeSpec{Copies: 2}, Replication: &logv1.Replication{},
-		Status: &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_READY, Made: true},
+		Status: &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_READY, Created: true},
 		Copies: []*logv1.VolumeCopy{
-			{NodeId: 1, Mirror: &logv1.Mirror{InSync: true, Made: true}},
-			{NodeId: 2, Mirror: &logv1.Mirror{InSync: true, Made: true}},
+			{NodeId: 1, Mirror: &logv1.Mirror{InSync: true, Created: true}},
+			{NodeId: 2, Mirror: &logv1.Mirror{InSync: true, Created: true}},
 		},
 	}
-	s := Site{Node: func(id uint64) *logv1.Node {
+	s := View{Node: func(id uint64) *logv1.Node {
 		n := &logv1.Node{Id: id, Host: &logv1.HostState{EpochState: logv1.EpochState_EPOCH_STATE_ACTIVE}}
 		if id == drained {
 			n.Drain = &logv1.Drain{}
@@ -130,7 +130,7 @@ func TestVolumeStaysWithTheStoppedVMBesideIt(t *testing.T) {
 
 // Host 2 has room only for the small volume. The fenced host 3 has a mirror of the large one.
 func TestHostThatSufficesForOneVolumeKeepsItsCopy(t *testing.T) {
-	s := Site{Generation: 1, Index: 100, Settings: &logv1.Settings{CopyAbsenceMs: 1000}, Labels: noLabels, Node: func(id uint64) *logv1.Node {
+	s := View{Generation: 1, Index: 100, Settings: &logv1.Settings{CopyAbsenceMs: 1000}, Labels: noLabels, Node: func(id uint64) *logv1.Node {
 		h := &logv1.HostState{EpochState: logv1.EpochState_EPOCH_STATE_ACTIVE, Facts: &logv1.HostFacts{Capacity: &logv1.Resources{DiskMib: 10}}}
 		if id == 3 {
 			h.EpochState = logv1.EpochState_EPOCH_STATE_FENCED
@@ -140,11 +140,11 @@ func TestHostThatSufficesForOneVolumeKeepsItsCopy(t *testing.T) {
 	volume := func(mib uint64, copies ...*logv1.VolumeCopy) *logv1.ClusterVolume {
 		return &logv1.ClusterVolume{
 			NodeId: 1, Spec: &logv1.VolumeSpec{SizeMib: mib, Copies: 2}, Replication: &logv1.Replication{}, Copies: copies,
-			Status: &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_READY, Made: true},
+			Status: &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_READY, Created: true},
 		}
 	}
 	g := Group{
-		Volumes:    []*logv1.ClusterVolume{volume(10_000, &logv1.VolumeCopy{NodeId: 3, Mirror: &logv1.Mirror{Made: true}}), volume(1)},
+		Volumes:    []*logv1.ClusterVolume{volume(10_000, &logv1.VolumeCopy{NodeId: 3, Mirror: &logv1.Mirror{Created: true}}), volume(1)},
 		Candidates: func(uint64, []string) iter.Seq[*logv1.Node] { return slices.Values([]*logv1.Node{s.Node(2)}) },
 	}
 	for range 2 {
@@ -165,9 +165,9 @@ func TestHostThatCannotHoldVolumeTakesNoPlace(t *testing.T) {
 	}{
 		"no space":       {host: &logv1.HostState{Allocated: &logv1.Resources{DiskMib: 10}}},
 		"orphaned file":  {host: &logv1.HostState{OrphanVolumes: []*logv1.VolumeReport{{Uid: "v"}}}},
-		"failing mirror": {host: &logv1.HostState{}, mirror: &logv1.Mirror{Made: true, Error: "I/O error", AbsentSince: 1}},
+		"failing mirror": {host: &logv1.HostState{}, mirror: &logv1.Mirror{Created: true, Error: "I/O error", AbsentSince: 1}},
 	} {
-		s := Site{Generation: 1, Now: 2e9, Settings: &logv1.Settings{CopyAbsenceMs: 1000}, Labels: noLabels, Node: func(id uint64) *logv1.Node {
+		s := View{Generation: 1, Now: 2e9, Settings: &logv1.Settings{CopyAbsenceMs: 1000}, Labels: noLabels, Node: func(id uint64) *logv1.Node {
 			h := cmp.Or(map[uint64]*logv1.HostState{1: c.host}[id], &logv1.HostState{})
 			h.EpochState = logv1.EpochState_EPOCH_STATE_ACTIVE
 			h.Facts = &logv1.HostFacts{Capacity: &logv1.Resources{DiskMib: 10}}
@@ -175,7 +175,7 @@ func TestHostThatCannotHoldVolumeTakesNoPlace(t *testing.T) {
 		}}
 		v := &logv1.ClusterVolume{
 			Uid: "v", NodeId: 2, Spec: &logv1.VolumeSpec{SizeMib: 10, Copies: 2}, Replication: &logv1.Replication{},
-			Status: &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_READY, Made: true},
+			Status: &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_READY, Created: true},
 		}
 		if c.mirror != nil {
 			v.Copies = []*logv1.VolumeCopy{{NodeId: 1, Mirror: c.mirror}}
@@ -194,14 +194,14 @@ func TestHostThatCannotHoldVolumeTakesNoPlace(t *testing.T) {
 // Hosts with odd ids are in one zone, and the others in another.
 func besideFullHost(drained uint64, copies ...*logv1.VolumeCopy) *logv1.ClusterVolume {
 	zone := func(n *logv1.Node) string { return fmt.Sprint(n.Id % 2) }
-	s := Site{Now: 1, Labels: func(n *logv1.Node) map[string]string { return map[string]string{"zone": zone(n)} }, Node: func(id uint64) *logv1.Node {
+	s := View{Now: 1, Labels: func(n *logv1.Node) map[string]string { return map[string]string{"zone": zone(n)} }, Node: func(id uint64) *logv1.Node {
 		facts := &logv1.HostFacts{Capacity: &logv1.Resources{DiskMib: id - 1}}
 		drain := map[uint64]*logv1.Drain{drained: {}}[id]
 		return &logv1.Node{Id: id, Drain: drain, Host: &logv1.HostState{EpochState: logv1.EpochState_EPOCH_STATE_ACTIVE, Facts: facts}}
 	}}
 	v := &logv1.ClusterVolume{
 		NodeId: 2, Spec: &logv1.VolumeSpec{SizeMib: 1, Copies: 2}, Replication: &logv1.Replication{}, Copies: copies,
-		Status: &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_READY, Made: true},
+		Status: &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_READY, Created: true},
 	}
 	return s.Plan(Group{Volumes: []*logv1.ClusterVolume{v}, Host: 1, Candidates: func(_ uint64, avoided []string) iter.Seq[*logv1.Node] {
 		return slices.Values(slices.DeleteFunc([]*logv1.Node{s.Node(4), s.Node(3)}, func(n *logv1.Node) bool { return slices.Contains(avoided, zone(n)) }))
@@ -216,7 +216,7 @@ func TestFullHostOfVMKeepsNoCopyOutOfItsZone(t *testing.T) {
 
 func TestFullHostOfVMKeepsNoCopyOnDrainedHost(t *testing.T) {
 	inSync := func(id uint64) *logv1.VolumeCopy {
-		return &logv1.VolumeCopy{NodeId: id, Mirror: &logv1.Mirror{InSync: true, Made: true}}
+		return &logv1.VolumeCopy{NodeId: id, Mirror: &logv1.Mirror{InSync: true, Created: true}}
 	}
 	if v := besideFullHost(3, inSync(3), inSync(4)); !On(v, 3).Mirror.Retiring || On(v, 4).Mirror.Retiring {
 		t.Errorf("got {%v}, want only the mirror on host 3 to retire", v)
@@ -229,7 +229,7 @@ func TestMirrorThatCannotBeCreatedStaysUntilItIsReplaced(t *testing.T) {
 	if On(v, 4).GetMirror() == nil || On(v, 3) == nil {
 		t.Errorf("got {%v}, want mirrors on the hosts 3 and 4", v)
 	}
-	On(v, 3).Mirror.Made = true
+	On(v, 3).Mirror.Created = true
 	if v = besideFullHost(0, v.Copies...); !On(v, 4).Removing {
 		t.Errorf("got {%v}, want the removal of the mirror on host 4", v)
 	}
@@ -237,13 +237,13 @@ func TestMirrorThatCannotBeCreatedStaysUntilItIsReplaced(t *testing.T) {
 
 // Host 1 has no room for the second volume, so the VM can start only on host 2.
 func TestFewerCopiesKeepTheOnlyHostWithAllVolumes(t *testing.T) {
-	s := Site{Labels: noLabels, Node: func(id uint64) *logv1.Node {
+	s := View{Labels: noLabels, Node: func(id uint64) *logv1.Node {
 		return &logv1.Node{Id: id, Host: &logv1.HostState{EpochState: logv1.EpochState_EPOCH_STATE_ACTIVE}}
 	}}
 	volume := func(writer uint64, copies ...*logv1.VolumeCopy) *logv1.ClusterVolume {
 		return &logv1.ClusterVolume{NodeId: writer, Spec: &logv1.VolumeSpec{SizeMib: 1, Copies: 1}, Replication: &logv1.Replication{}, Copies: copies}
 	}
-	mirror := &logv1.VolumeCopy{NodeId: 2, Mirror: &logv1.Mirror{InSync: true, Made: true}}
+	mirror := &logv1.VolumeCopy{NodeId: 2, Mirror: &logv1.Mirror{InSync: true, Created: true}}
 	if v := s.Plan(Group{Volumes: []*logv1.ClusterVolume{volume(1, mirror), volume(2)}})[0].Volume; On(v, 2).Mirror.Retiring {
 		t.Errorf("got {%v}, want the mirror to stay", v)
 	}
@@ -260,7 +260,7 @@ func TestUnreachableCopyIsReplacedOnlyAfterTheFence(t *testing.T) {
 	s.nodes[bee].Host.Suspect = true
 	s.mirror(bee).InSync = false
 	s.reportCondition(bee, unreachable)
-	s.site.Now += 60e9
+	s.view.Now += 60e9
 	s.plan()
 	s.want("replaced before the fence", s.mirror(cat) != nil, false)
 
@@ -286,7 +286,7 @@ func TestOrderNamesTheMirrorsOfFencedHosts(t *testing.T) {
 // Seed 50112: only the hosts 1 and 4 had room for the large volume, and the small one kept four copies.
 // The drained host 5 has both volumes and no successor, so its mirrors stay.
 func TestSurplusMirrorIsRetiredWhileAnotherVolumeLacksHosts(t *testing.T) {
-	s := Site{Labels: noLabels, Node: func(id uint64) *logv1.Node {
+	s := View{Labels: noLabels, Node: func(id uint64) *logv1.Node {
 		n := &logv1.Node{Id: id, Host: &logv1.HostState{EpochState: logv1.EpochState_EPOCH_STATE_ACTIVE}}
 		if id == 5 {
 			n.Drain = &logv1.Drain{}
@@ -296,7 +296,7 @@ func TestSurplusMirrorIsRetiredWhileAnotherVolumeLacksHosts(t *testing.T) {
 	volume := func(mib uint64, mirrors ...uint64) *logv1.ClusterVolume {
 		v := &logv1.ClusterVolume{NodeId: 1, Spec: &logv1.VolumeSpec{SizeMib: mib, Copies: 3}, Replication: &logv1.Replication{}}
 		for _, id := range mirrors {
-			v.Copies = append(v.Copies, &logv1.VolumeCopy{NodeId: id, Mirror: &logv1.Mirror{InSync: true, Made: true}})
+			v.Copies = append(v.Copies, &logv1.VolumeCopy{NodeId: id, Mirror: &logv1.Mirror{InSync: true, Created: true}})
 		}
 		return v
 	}

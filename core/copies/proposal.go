@@ -91,7 +91,7 @@ func (e *Edit) decide(change *logv1.InSyncChange) {
 }
 
 // canJoin reports whether a mirror has a file, and is not in sync yet.
-func canJoin(m *logv1.Mirror) bool { return m.Made && !m.InSync }
+func canJoin(m *logv1.Mirror) bool { return m.Created && !m.InSync }
 
 // noteLeftAt stores the writer's checkpoint in each out-of-sync mirror that has none yet.
 func (e *Edit) noteLeftAt(checkpoint *logv1.Checkpoint) {
@@ -106,13 +106,13 @@ func (e *Edit) noteLeftAt(checkpoint *logv1.Checkpoint) {
 // open begins a session.
 func (e *Edit) open(sessionKey []byte) {
 	r := e.Volume.Replication
-	r.Epoch = &logv1.Incarnation{Generation: e.site.Generation, Index: e.site.Index}
+	r.Epoch = &logv1.Incarnation{Generation: e.view.Generation, Index: e.view.Index}
 	r.SessionKey = sessionKey
 	r.Healed = nil
 
 	// After a failover, the guest would otherwise wait until the session has given up on the lost host.
 	for _, c := range e.Volume.Copies {
-		if c.Mirror.GetInSync() && !e.site.hostResponds(c.NodeId) {
+		if c.Mirror.GetInSync() && !e.view.hostResponds(c.NodeId) {
 			e.drop(c)
 		}
 	}
@@ -124,8 +124,8 @@ func (e *Edit) AssumeInSync() {
 	e.open(make([]byte, keyBytes))
 	for _, c := range e.Volume.Copies {
 		mustCatchUp := c.Mirror != nil && !c.Mirror.InSync && !c.Mirror.Retiring
-		if mustCatchUp && !isFailing(c.Mirror) && e.site.hostResponds(c.NodeId) {
-			c.Mirror.Made = true
+		if mustCatchUp && !isFailing(c.Mirror) && e.view.hostResponds(c.NodeId) {
+			c.Mirror.Created = true
 			e.markInSync(c)
 		}
 	}
@@ -135,7 +135,7 @@ func (e *Edit) AssumeInSync() {
 func (e *Edit) markInSync(c *logv1.VolumeCopy) {
 	m := c.Mirror
 	m.InSync = true
-	m.JoinedRevision = e.site.Index
+	m.JoinedRevision = e.view.Index
 	m.LeftAt = nil
 	m.Superseded = false
 	m.Percent = 0
@@ -151,7 +151,7 @@ func (e *Edit) markInSync(c *logv1.VolumeCopy) {
 
 	if m.FillsUnreadable {
 		e.endRepair()
-		e.addEvent(vocab.EventCopyRepaired, e.Volume.NodeId, text.CopyFilled, e.site.Node(c.NodeId).GetName())
+		e.addEvent(vocab.EventCopyRepaired, e.Volume.NodeId, text.CopyFilled, e.view.Node(c.NodeId).GetName())
 	}
 }
 

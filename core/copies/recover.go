@@ -15,14 +15,14 @@ func hasOutdatedWriter(v *logv1.ClusterVolume) bool {
 }
 
 // WhyNotRecoverable returns why a volume can't be recovered from the copy on a host, or nil.
-func (s Site) WhyNotRecoverable(v *logv1.ClusterVolume, from *logv1.Node) *logv1.Error {
+func (s View) WhyNotRecoverable(v *logv1.ClusterVolume, from *logv1.Node) *logv1.Error {
 	refuse := func(t *text.Template, args ...any) *logv1.Error {
 		return text.FailedPrecondition("", t, append([]any{v.Name, from.Name}, args...)...)
 	}
 
 	m := On(v, from.Id).GetMirror()
 	isWriter := v.NodeId == from.Id
-	hasCopy := isWriter || m.GetMade()
+	hasCopy := isWriter || m.GetCreated()
 	isRespondingMirror := func(id uint64) bool { return id != v.NodeId && s.hostResponds(id) }
 
 	switch {
@@ -47,13 +47,13 @@ func (s Site) WhyNotRecoverable(v *logv1.ClusterVolume, from *logv1.Node) *logv1
 }
 
 // hasUsableWriter reports whether the writer's file is not lost, and its host responds.
-func (s Site) hasUsableWriter(v *logv1.ClusterVolume) bool {
+func (s View) hasUsableWriter(v *logv1.ClusterVolume) bool {
 	return slices.Contains(InSyncHosts(v), v.NodeId) && s.hostResponds(v.NodeId)
 }
 
 // Recover orders the recovery of the volumes of a group that have neither a usable writer nor an in-sync copy on a host.
 // The error is that of the first one which can't be recovered.
-func (s Site) Recover(g Group, from *logv1.Node) (edits []*Edit, _ *logv1.Error) {
+func (s View) Recover(g Group, from *logv1.Node) (edits []*Edit, _ *logv1.Error) {
 	for _, v := range g.Volumes {
 		isBound := v.NodeId != 0
 		if !isBound || s.hasUsableWriter(v) {
@@ -78,8 +78,8 @@ func (s Site) Recover(g Group, from *logv1.Node) (edits []*Edit, _ *logv1.Error)
 // needless or impossible is withdrawn.
 func (e *Edit) continueRecovery(isInUse bool) {
 	v := e.Volume
-	from := e.site.Node(v.Replication.RecoverFrom)
-	if from == nil || e.site.WhyNotRecoverable(v, from) != nil {
+	from := e.view.Node(v.Replication.RecoverFrom)
+	if from == nil || e.view.WhyNotRecoverable(v, from) != nil {
 		mark.Reach("copies: an ordered recovery becomes needless or impossible")
 		e.addEvent(vocab.EventRecoveryCancelled, v.Replication.RecoverFrom, text.RecoveryCancelled)
 		v.Replication.RecoverFrom = 0
@@ -102,7 +102,7 @@ func (e *Edit) recoverFrom(chosen uint64) {
 	// Any complete copy may have fallen out of sync later than the chosen one, so it is kept as an orphaned disk.
 	var newer []uint64
 	for _, c := range v.Copies {
-		isComplete := c.Mirror.GetInSync() || (c.Mirror.GetMade() && !c.Mirror.Partial)
+		isComplete := c.Mirror.GetInSync() || (c.Mirror.GetCreated() && !c.Mirror.Partial)
 		if isComplete && c.NodeId != chosen {
 			mark.Reach("copies: a recovery passes over another complete mirror")
 			newer = append(newer, c.NodeId)

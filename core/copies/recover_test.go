@@ -19,7 +19,7 @@ func TestRecoverySkipsVolumesThatNeedNone(t *testing.T) {
 		c.Mirror.InSync = false
 	}
 
-	edits, err := s.site.Recover(Group{Volumes: []*logv1.ClusterVolume{healthy, unbound, s.volume}}, s.site.Node(2))
+	edits, err := s.view.Recover(Group{Volumes: []*logv1.ClusterVolume{healthy, unbound, s.volume}}, s.view.Node(2))
 	if err != nil || len(edits) != 1 {
 		t.Errorf("got %d recoveries and the error %v, want that of the lost volume", len(edits), err)
 	}

@@ -27,7 +27,7 @@ func canBeRepaired(m *logv1.Mirror) bool { return staysInSync(m) && len(m.Differ
 // Repair orders a repair from the copy on a host, or returns a refusal. g is the group of the volume.
 func (e *Edit) Repair(g Group, from *logv1.Node) *logv1.Error {
 	v := e.Volume
-	if err := e.site.whyNotComparable(v); err != nil {
+	if err := e.view.whyNotComparable(v); err != nil {
 		return err
 	}
 
@@ -36,7 +36,7 @@ func (e *Edit) Repair(g Group, from *logv1.Node) *logv1.Error {
 		if running == from.Id { // the request is repeated
 			return nil
 		}
-		return text.FailedPrecondition("", text.RepairUnderWay, v.Name, e.site.Node(running).GetName())
+		return text.FailedPrecondition("", text.RepairUnderWay, v.Name, e.view.Node(running).GetName())
 	}
 
 	if err := whyNotSource(v, from); err != nil {
@@ -111,7 +111,7 @@ func (e *Edit) continueRepair(g Group) {
 	source := On(v, from).GetMirror()
 	suppliesBlocks := source.GetFillsUnreadable() && source.AbsentSince == 0
 	hasSource := from == v.NodeId || staysInSync(source) || suppliesBlocks
-	if !hasSource || e.site.whyNotComparable(v) != nil {
+	if !hasSource || e.view.whyNotComparable(v) != nil {
 		mark.Reach("copies: a repair loses its source or its writer")
 		e.cancelRepair(text.CopiesHaveChanged.With())
 		return
@@ -150,7 +150,7 @@ func (e *Edit) repairWriter(source *logv1.Mirror) {
 // inheritDifferences adds the differences of source to those of a mirror, which may be nil, before the version of
 // source becomes the writer's.
 func inheritDifferences(m, source *logv1.Mirror) {
-	if m.GetMade() {
+	if m.GetCreated() {
 		m.Differences = replica.UniteExtents(m.Differences, source.Differences)
 	}
 }
@@ -174,13 +174,13 @@ func (e *Edit) repairMirrors() {
 func (e *Edit) finishRepairStep(c *logv1.VolumeCopy, resolution logv1.Resolution) {
 	v := e.Volume
 	stillDiffers := len(c.Mirror.Differences) > 0
-	source := e.site.Node(v.Replication.RepairFrom).GetName()
+	source := e.view.Node(v.Replication.RepairFrom).GetName()
 
 	switch {
 	case stillDiffers && resolution == reportOnly: // step 1 has confirmed the differences
 		return
 	case stillDiffers: // another attempt would fail in the same way
-		e.cancelRepair(text.CopyStillDiffers.With(e.site.Node(c.NodeId).GetName()))
+		e.cancelRepair(text.CopyStillDiffers.With(e.view.Node(c.NodeId).GetName()))
 	case resolution == keepMirror:
 		e.addEvent(vocab.EventCopyRepaired, v.NodeId, text.CopyRepaired, source)
 	case resolution == keepWriter:

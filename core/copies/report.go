@@ -72,7 +72,7 @@ func (e *Edit) observeWriter(r *logv1.ReplicationReport, label *logv1.CopyLabel)
 	// A session takes a checkpoint each second, which must not become a log entry each second.
 	confirmed := label.GetConfirmed()
 	isOfNewSession := replica.CompareEpochs(confirmed.GetEpoch(), v.Replication.Confirmed.GetEpoch()) != 0
-	isDue := e.site.Now >= v.Replication.ConfirmedAt+confirmedInterval
+	isDue := e.view.Now >= v.Replication.ConfirmedAt+confirmedInterval
 	canWait := r.GetInSession() && !isOfNewSession && !isDue
 	if !canWait {
 		e.raiseConfirmed(confirmed)
@@ -91,7 +91,7 @@ func (e *Edit) raiseConfirmed(confirmed *logv1.Checkpoint) {
 	}
 
 	r.Confirmed = confirmed
-	r.ConfirmedAt = e.site.Now
+	r.ConfirmedAt = e.view.Now
 	e.Reorder()
 }
 
@@ -141,8 +141,8 @@ func (e *Edit) observeMirror(c *logv1.VolumeCopy, r *logv1.VolumeReport) {
 	m := c.Mirror
 
 	// The file of the last in-sync copy may return, as with a directory that was not mounted.
-	hasVanished := r.Absent && m.Made && !e.isLastInSync(c)
-	mark.ReachIf(r.Absent && m.Made && !hasVanished, "copies: the file of the last in-sync mirror is absent")
+	hasVanished := r.Absent && m.Created && !e.isLastInSync(c)
+	mark.ReachIf(r.Absent && m.Created && !hasVanished, "copies: the file of the last in-sync mirror is absent")
 	if hasVanished {
 		e.remove(c)
 		e.addEvent(vocab.EventCopyLost, c.NodeId, text.CopyLost)
@@ -158,9 +158,9 @@ func (e *Edit) observeMirror(c *logv1.VolumeCopy, r *logv1.VolumeReport) {
 	}
 
 	key := r.Replication.GetKey()
-	isKnownKey := m.Made && bytes.Equal(key, m.Key)
+	isKnownKey := m.Created && bytes.Equal(key, m.Key)
 	if len(key) == keyBytes && !isKnownKey {
-		m.Made = true
+		m.Created = true
 		m.Key = key
 		e.Reorder()
 	}
@@ -171,7 +171,7 @@ func (e *Edit) observeMirror(c *logv1.VolumeCopy, r *logv1.VolumeReport) {
 
 // isLastInSync reports whether a mirror is in sync, and no other responding host has an in-sync copy.
 func (e *Edit) isLastInSync(c *logv1.VolumeCopy) bool {
-	isRespondingOther := func(id uint64) bool { return id != c.NodeId && e.site.hostResponds(id) }
+	isRespondingOther := func(id uint64) bool { return id != c.NodeId && e.view.hostResponds(id) }
 	return c.Mirror.InSync && !slices.ContainsFunc(InSyncHosts(e.Volume), isRespondingOther)
 }
 

@@ -24,7 +24,7 @@ func TestConfirmedCheckpoint(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			s := newScene(t)
 			s.volume.Replication.Epoch = epoch(70)
-			s.site.Now += c.passed
+			s.view.Now += c.passed
 
 			s.report(ant, &logv1.VolumeReport{Label: &logv1.CopyLabel{Confirmed: c.reported}, Replication: &logv1.ReplicationReport{InSession: c.inSession}})
 			s.want("the writer's order", s.order(ant).Confirmed, c.want)
@@ -276,12 +276,12 @@ func TestFourthCatchUpOfHostWaits(t *testing.T) {
 
 func TestRecoveryFromOutdatedWriter(t *testing.T) {
 	loseWriter := func(s *scene, fault logv1.FileFault) {
-		s.volume.Status = &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_LOST, Made: true, Fault: fault}
+		s.volume.Status = &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_LOST, Created: true, Fault: fault}
 		s.mirror(bee).InSync = false
 		s.mirror(cat).InSync = false
 		s.mirror(cat).Partial = true
 	}
-	refusal := func(s *scene) string { return s.site.WhyNotRecoverable(s.volume, s.nodes[ant]).GetReason() }
+	refusal := func(s *scene) string { return s.view.WhyNotRecoverable(s.volume, s.nodes[ant]).GetReason() }
 
 	runScenes(t, map[string]func(*scene){
 		"begins a new history, and keeps complete copies": func(s *scene) {

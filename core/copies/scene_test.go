@@ -22,7 +22,7 @@ const (
 // scene is a volume of 1 MiB whose session runs on ant. Its mirrors on bee and cat are in sync.
 type scene struct {
 	t     *testing.T
-	site  Site
+	view  View
 	group Group
 	nodes map[uint64]*logv1.Node
 	// others are the further volumes of the cluster.
@@ -39,7 +39,7 @@ func newScene(t *testing.T) *scene {
 		s.nodes[id] = &logv1.Node{Id: id, Name: name, Host: &logv1.HostState{EpochState: logv1.EpochState_EPOCH_STATE_ACTIVE}}
 	}
 
-	s.site = Site{
+	s.view = View{
 		Generation: 1, Index: 100, Now: 1, Labels: noLabels,
 		Settings: &logv1.Settings{CopyAbsenceMs: 60_000, VerifyIntervalMs: 86_400_000},
 		Node:     func(id uint64) *logv1.Node { return s.nodes[id] },
@@ -49,11 +49,11 @@ func newScene(t *testing.T) *scene {
 
 	s.volume = &logv1.ClusterVolume{
 		Name: "data", Uid: "data", NodeId: ant, Node: "ant", OrderRevision: 100, Spec: &logv1.VolumeSpec{SizeMib: 1, Copies: 3},
-		Status:      &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_READY, Made: true},
+		Status:      &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_READY, Created: true},
 		Replication: &logv1.Replication{Epoch: epoch(50), SessionKey: key('s'), Confirmed: checkpoint(50, 5)},
 	}
 	for _, node := range []uint64{bee, cat} {
-		m := &logv1.Mirror{InSync: true, Made: true, Key: key('m'), JoinedRevision: 60, VerifiedAt: 1}
+		m := &logv1.Mirror{InSync: true, Created: true, Key: key('m'), JoinedRevision: 60, VerifiedAt: 1}
 		s.volume.Copies = append(s.volume.Copies, &logv1.VolumeCopy{NodeId: node, SizeMib: 1, Mirror: m})
 	}
 	return s
@@ -73,7 +73,7 @@ func block(n uint64) *logv1.Extent { return &logv1.Extent{Offset: n * 4096, Leng
 func (s *scene) mirror(node uint64) *logv1.Mirror { return On(s.volume, node).GetMirror() }
 
 func (s *scene) order(node uint64) *logv1.ReplicationOrder {
-	return s.site.Order(s.volume, node, func() []*logv1.ArtifactSource { return nil })
+	return s.view.Order(s.volume, node, func() []*logv1.ArtifactSource { return nil })
 }
 
 // peer returns a mirror as the writer's order shows it.
@@ -84,11 +84,11 @@ func (s *scene) peer(node uint64) *logv1.CopyPeer {
 
 // enter applies a log entry: a change, and then the steps that are due.
 func (s *scene) enter(change func(*Edit)) {
-	s.site.Index++
+	s.view.Index++
 	s.events = nil
 	s.restarts = false
 
-	e := s.site.Edit(s.volume)
+	e := s.view.Edit(s.volume)
 	change(e)
 	for {
 		s.volume = e.Volume
@@ -98,7 +98,7 @@ func (s *scene) enter(change func(*Edit)) {
 		}
 
 		s.group.Volumes = []*logv1.ClusterVolume{s.volume}
-		e = s.site.Plan(s.group)[0]
+		e = s.view.Plan(s.group)[0]
 		if !e.IsChanged() {
 			return
 		}

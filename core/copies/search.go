@@ -144,9 +144,9 @@ func WhyInDoubt(v *logv1.ClusterVolume) string {
 	}
 
 	// Each member could have succeeded that writer, so a missing one may have later data.
-	for _, member := range label.Members {
-		isMember := func(file *logv1.FoundCopy) bool { return replica.SameCopy(idOf(file), member) }
-		if !slices.ContainsFunc(found, isMember) {
+	for _, inSync := range label.InSyncCopies {
+		isSameCopy := func(file *logv1.FoundCopy) bool { return replica.SameCopy(idOf(file), inSync) }
+		if !slices.ContainsFunc(found, isSameCopy) {
 			mark.Reach("restores: a search lacks a copy that may have succeeded the writer")
 			return text.SearchLacksMember.With()
 		}
@@ -161,7 +161,7 @@ func isRival(v *logv1.ClusterVolume, file, newest *logv1.FoundCopy) bool {
 		return false
 	}
 
-	hasPassedOn := hasMember(file, newest) && !record.SameIncarnation(wrote, newest.Report.Label.GetWrote())
+	hasPassedOn := listsAsInSync(file, newest) && !record.SameIncarnation(wrote, newest.Report.Label.GetWrote())
 	return !hasPassedOn
 }
 
@@ -171,10 +171,10 @@ func isMirror(file *logv1.FoundCopy) bool {
 	return label.GetWrote() == nil || record.IsNewer(label.Session, label.Wrote)
 }
 
-// hasMember reports whether the label of writer has another file as a member.
-func hasMember(writer, file *logv1.FoundCopy) bool {
+// listsAsInSync reports whether the label of writer has another file as a member.
+func listsAsInSync(writer, file *logv1.FoundCopy) bool {
 	isFile := func(id *logv1.CopyID) bool { return replica.SameCopy(id, idOf(file)) }
-	return slices.ContainsFunc(writer.Report.Label.GetMembers(), isFile)
+	return slices.ContainsFunc(writer.Report.Label.GetInSyncCopies(), isFile)
 }
 
 func idOf(file *logv1.FoundCopy) *logv1.CopyID {
@@ -216,13 +216,13 @@ func (e *Edit) adoptAsMirror(file, writer *logv1.FoundCopy) {
 		return
 	}
 
-	isOutdated := hasMember(writer, file) || isMirror(file)
+	isOutdated := listsAsInSync(writer, file) || isMirror(file)
 	if !isOutdated {
 		return
 	}
 
-	host := e.site.Node(file.NodeId)
-	fits := report.SizeMib <= v.Spec.SizeMib && e.site.freeMiB(host) >= record.VolumeMiB(v)
+	host := e.view.Node(file.NodeId)
+	fits := report.SizeMib <= v.Spec.SizeMib && e.view.freeMiB(host) >= record.VolumeMiB(v)
 	if !fits {
 		return
 	}
@@ -232,10 +232,10 @@ func (e *Edit) adoptAsMirror(file, writer *logv1.FoundCopy) {
 		Copy:    report.Copy,
 		SizeMib: v.Spec.SizeMib,
 		Mirror: &logv1.Mirror{
-			Made:       true,
+			Created:    true,
 			Key:        key,
 			Partial:    !IsComplete(file),
-			Superseded: !hasMember(writer, file),
+			Superseded: !listsAsInSync(writer, file),
 		},
 	})
 }
@@ -248,9 +248,9 @@ func (e *Edit) bindTo(file *logv1.FoundCopy) {
 	v.Search = nil
 	v.Uid = report.Uid
 	v.NodeId = file.NodeId
-	v.Node = e.site.Node(file.NodeId).GetName()
+	v.Node = e.view.Node(file.NodeId).GetName()
 	v.Copy = report.Copy
-	v.Epoch = &logv1.Incarnation{Generation: e.site.Generation, Index: e.site.Index}
+	v.Epoch = &logv1.Incarnation{Generation: e.view.Generation, Index: e.view.Index}
 	v.Spec.SizeMib = max(v.Spec.SizeMib, report.SizeMib)
 	v.Status = readyStatus(report.SizeMib)
 
@@ -260,15 +260,15 @@ func (e *Edit) bindTo(file *logv1.FoundCopy) {
 	e.Reorder()
 }
 
-// maxMembers bounds the label that a host can make the state store.
-const maxMembers = 8
+// maxInSyncCopies bounds the label that a host can make the state store.
+const maxInSyncCopies = 8
 
 // validUID matches the uids that other hosts can use as the name of a directory.
 var validUID = regexp.MustCompile(`^[A-Za-z0-9._-]{1,128}$`)
 
 // BelongsTo reports whether a reported file is one of a volume, or of a later volume with its name. The report is untrusted.
 func BelongsTo(r *logv1.VolumeReport, v *logv1.ClusterVolume) bool {
-	exceedsLimits := r.SizeMib > vmspec.MaxDiskMiB || len(r.Label.GetMembers()) > maxMembers
+	exceedsLimits := r.SizeMib > vmspec.MaxDiskMiB || len(r.Label.GetInSyncCopies()) > maxInSyncCopies
 	if r.Absent || exceedsLimits {
 		return false
 	}

@@ -10,13 +10,13 @@ import (
 )
 
 // label returns the label of a copy that was the writer in one epoch, and has last had the data of a session in another.
-func label(wrote, session uint64, members ...uint64) *logv1.CopyLabel {
+func label(wrote, session uint64, inSyncCopies ...uint64) *logv1.CopyLabel {
 	l := &logv1.CopyLabel{Session: epoch(session), Checkpoint: checkpoint(session, 1)}
 	if wrote != 0 {
 		l.Wrote = epoch(wrote)
 	}
-	for _, node := range members {
-		l.Members = append(l.Members, &logv1.CopyID{NodeId: node, Copy: node})
+	for _, node := range inSyncCopies {
+		l.InSyncCopies = append(l.InSyncCopies, &logv1.CopyID{NodeId: node, Copy: node})
 	}
 	return l
 }
@@ -25,10 +25,10 @@ type labelsByNode map[uint64]*logv1.CopyLabel
 
 // searchWith returns a volume that was in epoch 5 at the backup, after hosts have reported its files. Host 4 is full.
 func searchWith(labels labelsByNode) *Edit {
-	site := Site{Generation: 2, Index: 100, Node: func(id uint64) *logv1.Node {
+	view := View{Generation: 2, Index: 100, Node: func(id uint64) *logv1.Node {
 		return &logv1.Node{Id: id, Host: &logv1.HostState{Facts: &logv1.HostFacts{Capacity: &logv1.Resources{DiskMib: 4 - id}}}}
 	}}
-	e := site.Edit(&logv1.ClusterVolume{
+	e := view.Edit(&logv1.ClusterVolume{
 		Spec: &logv1.VolumeSpec{SizeMib: 1, Copies: 2}, Replication: &logv1.Replication{Epoch: epoch(5), SessionKey: key(1)},
 	})
 	e.StartSearch(1)
@@ -97,7 +97,7 @@ func TestSearchIgnoresImplausibleFiles(t *testing.T) {
 		"a path as uid":     {Name: "data", Uid: "1-6/../x"},
 		"another format":    {Name: "data", Uid: "1-6", Format: logv1.VolumeFormat_VOLUME_FORMAT_DIRECTORY},
 		"a huge size":       {Uid: "1-5", SizeMib: 1 << 60},
-		"a huge label":      {Uid: "1-5", Label: label(5, 5, make([]uint64, maxMembers+1)...)},
+		"a huge label":      {Uid: "1-5", Label: label(5, 5, make([]uint64, maxInSyncCopies+1)...)},
 	} {
 		if BelongsTo(report, v) {
 			t.Errorf("%s counts as a file of the volume", name)

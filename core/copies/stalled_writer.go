@@ -24,7 +24,7 @@ func hasStalledWriter(v *logv1.ClusterVolume) bool {
 }
 
 // Startable is like the function with that name. A stalled writer is left out only for copies that are better off.
-func (s Site) Startable(v *logv1.ClusterVolume) []uint64 {
+func (s View) Startable(v *logv1.ClusterVolume) []uint64 {
 	if !hasStalledWriter(v) {
 		return Startable(v)
 	}
@@ -37,13 +37,13 @@ func (s Site) Startable(v *logv1.ClusterVolume) []uint64 {
 }
 
 // canRelieve reports whether the copy on a host is a mirror that has shown that it could end the stall of a volume.
-func (s Site) canRelieve(v *logv1.ClusterVolume, node uint64) bool {
+func (s View) canRelieve(v *logv1.ClusterVolume, node uint64) bool {
 	mirror := On(v, node).GetMirror()
 	return s.mightRelieve(v, node) && hasDiskTestFor(v, mirror) && mirror.PassedDiskTest
 }
 
 // mightRelieve is like canRelieve, but relies on the facts of the host, which may be stale.
-func (s Site) mightRelieve(v *logv1.ClusterVolume, node uint64) bool {
+func (s View) mightRelieve(v *logv1.ClusterVolume, node uint64) bool {
 	mirror := On(v, node).GetMirror()
 	host := s.Node(node)
 	hasWorkingMirror := mirror.GetInSync() && mirror.Error == ""
@@ -74,10 +74,10 @@ func (e *Edit) orderDiskTests() {
 	v := e.Volume
 	for _, c := range v.Copies {
 		mirror := c.Mirror
-		isNeeded := hasStalledWriter(v) && e.site.mightRelieve(v, c.NodeId)
+		isNeeded := hasStalledWriter(v) && e.view.mightRelieve(v, c.NodeId)
 		switch {
 		case isNeeded && !hasDiskTestFor(v, mirror):
-			mirror.DiskTest = &logv1.DiskTest{Id: e.site.Index, NeedsSpace: needsSpace(v)}
+			mirror.DiskTest = &logv1.DiskTest{Id: e.view.Index, NeedsSpace: needsSpace(v)}
 		case !isNeeded && mirror.GetDiskTest() != nil:
 			mirror.DiskTest = nil
 		default:
@@ -90,7 +90,7 @@ func (e *Edit) orderDiskTests() {
 }
 
 // MustAbandon reports whether a placed VM has a stalled volume, and another host could run the VM now.
-func (s Site) MustAbandon(vm *logv1.VM) bool {
+func (s View) MustAbandon(vm *logv1.VM) bool {
 	volumes := s.VolumesOf(vm)
 	if !slices.ContainsFunc(volumes, hasStalledWriter) {
 		return false
@@ -109,7 +109,7 @@ func (s Site) MustAbandon(vm *logv1.VM) bool {
 }
 
 // describeStalledWriter returns what a placed VM with a stalled volume waits for, or "".
-func (s Site) describeStalledWriter(vm *logv1.VM, volumes []*logv1.ClusterVolume) string {
+func (s View) describeStalledWriter(vm *logv1.VM, volumes []*logv1.ClusterVolume) string {
 	i := slices.IndexFunc(volumes, hasStalledWriter)
 	if i < 0 || !s.hostResponds(vm.Placement.NodeId) {
 		return ""

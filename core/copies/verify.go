@@ -30,7 +30,7 @@ func DifferingKiB(m *logv1.Mirror) uint64 {
 }
 
 // whyNotComparable returns why no session could compare the copies of a volume now, or nil.
-func (s Site) whyNotComparable(v *logv1.ClusterVolume) *logv1.Error {
+func (s View) whyNotComparable(v *logv1.ClusterVolume) *logv1.Error {
 	switch {
 	case v.Deleting:
 		return text.FailedPrecondition("", text.VolumeDeleting, v.Name)
@@ -47,11 +47,11 @@ func (s Site) whyNotComparable(v *logv1.ClusterVolume) *logv1.Error {
 // Verify orders the comparison of each in-sync mirror with the writer, or returns a refusal.
 func (e *Edit) Verify() *logv1.Error {
 	v := e.Volume
-	if err := e.site.whyNotComparable(v); err != nil {
+	if err := e.view.whyNotComparable(v); err != nil {
 		return err
 	}
 	if from := v.Replication.RepairFrom; from != 0 {
-		return text.FailedPrecondition("", text.RepairUnderWay, v.Name, e.site.Node(from).GetName())
+		return text.FailedPrecondition("", text.RepairUnderWay, v.Name, e.view.Node(from).GetName())
 	}
 
 	hasMirror := false
@@ -78,7 +78,7 @@ func (e *Edit) Verify() *logv1.Error {
 // startVerification replaces the verification of a mirror. Without extents, the whole volume is compared.
 func (e *Edit) startVerification(m *logv1.Mirror, extents []*logv1.Extent, resolution logv1.Resolution) {
 	clearVerification(m)
-	m.Verification = &logv1.Verification{Id: e.site.Index, Extents: extents, Resolution: resolution}
+	m.Verification = &logv1.Verification{Id: e.view.Index, Extents: extents, Resolution: resolution}
 	e.Reorder()
 }
 
@@ -131,12 +131,12 @@ func clipExtents(extents []*logv1.Extent, sizeBytes uint64) []*logv1.Extent {
 
 // noteCompared records that a whole mirror has just been compared with the writer.
 func (e *Edit) noteCompared(m *logv1.Mirror) {
-	m.VerifiedAt = max(e.site.Now, 1) // 0 means never
-	m.VerifyTime = e.site.WallTime
+	m.VerifiedAt = max(e.view.Now, 1) // 0 means never
+	m.VerifyTime = e.view.WallTime
 }
 
 // isVerificationDue reports whether the periodic verification of a mirror, which may be nil, is due.
-func (s Site) isVerificationDue(m *logv1.Mirror) bool {
+func (s View) isVerificationDue(m *logv1.Mirror) bool {
 	interval := uint64(s.Settings.GetVerifyIntervalMs()) * record.Millisecond
 	if interval == 0 { // periodic verifications are turned off
 		return false
@@ -151,10 +151,10 @@ func (s Site) isVerificationDue(m *logv1.Mirror) bool {
 func (e *Edit) startDueVerifications() {
 	v := e.Volume
 	for _, c := range v.Copies {
-		if !e.site.isVerificationDue(c.Mirror) || c.Mirror.AbsentSince != 0 {
+		if !e.view.isVerificationDue(c.Mirror) || c.Mirror.AbsentSince != 0 {
 			continue
 		}
-		if e.site.whyNotComparable(v) != nil || v.Replication.RepairFrom != 0 {
+		if e.view.whyNotComparable(v) != nil || v.Replication.RepairFrom != 0 {
 			return
 		}
 

@@ -12,7 +12,7 @@ func TestRequestedVerification(t *testing.T) {
 	runScenes(t, map[string]func(*scene){
 		"reports the result of each mirror": func(s *scene) {
 			s.want("refusal", s.verify(), "")
-			s.site.Now = 77
+			s.view.Now = 77
 
 			s.finishVerification(bee)
 			s.wantEvents("CopyVerified bee")
@@ -61,13 +61,13 @@ func TestPeriodicVerification(t *testing.T) {
 
 	runScenes(t, map[string]func(*scene){
 		"does not begin early": func(s *scene) {
-			s.site.Now += interval - 1
+			s.view.Now += interval - 1
 			s.plan()
 			s.want("verification", s.peer(bee).Verification, nil)
 		},
 		"runs once in each interval, without an event": func(s *scene) {
-			s.site.Now += interval
-			s.want("at rest", s.site.IsAtRest(s.volume, func(func(*logv1.VM, bool) bool) {}), false)
+			s.view.Now += interval
+			s.want("at rest", s.view.IsAtRest(s.volume, func(func(*logv1.VM, bool) bool) {}), false)
 			s.plan()
 			s.want("is under way", s.peer(bee).Verification != nil, true)
 
@@ -77,7 +77,7 @@ func TestPeriodicVerification(t *testing.T) {
 		},
 		"waits for the other work of its host": func(s *scene) {
 			s.addOther(&logv1.Mirror{Condition: catchingUp})
-			s.site.Now += interval
+			s.view.Now += interval
 			s.plan()
 			s.want("on the busy host", s.peer(bee).Verification, nil)
 			s.want("is under way on the idle host", s.peer(cat).Verification != nil, true)
@@ -117,7 +117,7 @@ func TestRetiringMirrorIsNotDeletedUnverified(t *testing.T) {
 	}
 	waitTooLong := func(s *scene) {
 		s.plan()
-		s.site.Now += uint64(time.Hour)
+		s.view.Now += uint64(time.Hour)
 		s.plan()
 	}
 
@@ -149,7 +149,7 @@ func TestRetiringMirrorIsNotDeletedUnverified(t *testing.T) {
 func TestNewMirrorInheritsNoDifferencesFromPromotion(t *testing.T) {
 	promoteBesideNewMirror := func(s *scene, isPartial bool, wanted uint32) {
 		s.mirror(bee).Differences = []*logv1.Extent{block(1)}
-		On(s.volume, cat).Mirror = &logv1.Mirror{Made: true, Key: key('m'), Partial: isPartial}
+		On(s.volume, cat).Mirror = &logv1.Mirror{Created: true, Key: key('m'), Partial: isPartial}
 		s.group.Host = bee
 		s.enter(func(e *Edit) {
 			e.Promote(bee)
@@ -285,7 +285,7 @@ func TestRepair(t *testing.T) {
 		"fills unreadable blocks until the mirror has joined": func(s *scene) {
 			s.mirror(bee).InSync = false
 			s.reportCondition(bee, writerUnreadable)
-			s.want("refusal of a recovery", s.site.WhyNotRecoverable(s.volume, s.nodes[bee]).GetReason(), "RecoverUnreadable")
+			s.want("refusal of a recovery", s.view.WhyNotRecoverable(s.volume, s.nodes[bee]).GetReason(), "RecoverUnreadable")
 
 			s.repair(bee)
 			s.reportCondition(bee, catchingUp)

@@ -64,7 +64,7 @@ func isBeside(vm *logv1.VM, v *logv1.ClusterVolume) bool {
 
 // NewGroup returns the group of a volume and its Writer. uses is the argument of Writer for the volume with a uid.
 // The caller sets Target, IsRestoring and Candidates.
-func (s Site) NewGroup(v *logv1.ClusterVolume, writer *logv1.VM, uses func(uid string) iter.Seq2[*logv1.VM, bool]) (g Group) {
+func (s View) NewGroup(v *logv1.ClusterVolume, writer *logv1.VM, uses func(uid string) iter.Seq2[*logv1.VM, bool]) (g Group) {
 	if writer == nil {
 		g.Volumes = append(g.Volumes, v)
 	}
@@ -99,7 +99,7 @@ func (s Site) NewGroup(v *logv1.ClusterVolume, writer *logv1.VM, uses func(uid s
 }
 
 // isClosed reports whether no VM has a volume open, moves it, may replace it, or still needs a copy of it on another host.
-func (s Site) isClosed(v *logv1.ClusterVolume, users iter.Seq2[*logv1.VM, bool]) bool {
+func (s View) isClosed(v *logv1.ClusterVolume, users iter.Seq2[*logv1.VM, bool]) bool {
 	for vm := range users {
 		mayRun := vm.Placement != nil && !vm.Deallocated
 		if mayRun || vm.Migration.GetOther() != nil {
@@ -143,22 +143,22 @@ func claimants(volumes []*logv1.ClusterVolume, uses func(uid string) iter.Seq2[*
 }
 
 // requiredHost returns the only host on which an unplaced VM can start, or 0.
-func (s Site) requiredHost(vm *logv1.VM) uint64 {
+func (s View) requiredHost(vm *logv1.VM) uint64 {
 	return s.hostOfFixedData(vm, s.isUnreplicated)
 }
 
 // requiredHostOfWriter is requiredHost for the Writer of a group. A volume that the VM only reads keeps
 // its own number of copies. So either that volume or the VM's disks may be on a single host.
-func (s Site) requiredHostOfWriter(vm *logv1.VM) uint64 {
+func (s View) requiredHostOfWriter(vm *logv1.VM) uint64 {
 	return s.hostOfFixedData(vm, func(hold *logv1.VolumeHold) bool { return hold.ReadOnly || s.isUnreplicated(hold) })
 }
 
-func (s Site) isUnreplicated(hold *logv1.VolumeHold) bool {
+func (s View) isUnreplicated(hold *logv1.VolumeHold) bool {
 	return s.Volume(hold.Uid).GetReplication() == nil
 }
 
 // hostOfFixedData returns the host of a VM's share, of its first volume that can't follow it, or of its snapshot, or 0.
-func (s Site) hostOfFixedData(vm *logv1.VM, isFixed func(*logv1.VolumeHold) bool) uint64 {
+func (s View) hostOfFixedData(vm *logv1.VM, isFixed func(*logv1.VolumeHold) bool) uint64 {
 	if record.IsTiedByShare(vm) {
 		return vm.ShareNodeId
 	}
@@ -171,7 +171,7 @@ func (s Site) hostOfFixedData(vm *logv1.VM, isFixed func(*logv1.VolumeHold) bool
 }
 
 // CommonHosts returns VM.copy_nodes. The result is nil if the VM has data that no mirror has.
-func (s Site) CommonHosts(vm *logv1.VM) (nodes []uint64) {
+func (s View) CommonHosts(vm *logv1.VM) (nodes []uint64) {
 	if record.IsTiedByShare(vm) {
 		return nil
 	}
@@ -195,7 +195,7 @@ func (s Site) CommonHosts(vm *logv1.VM) (nodes []uint64) {
 }
 
 // VolumesOf returns the replicated volumes that a VM holds.
-func (s Site) VolumesOf(vm *logv1.VM) (list []*logv1.ClusterVolume) {
+func (s View) VolumesOf(vm *logv1.VM) (list []*logv1.ClusterVolume) {
 	for _, h := range vm.Volumes {
 		if v := s.Volume(h.Uid); v.GetReplication() != nil {
 			list = append(list, v)
@@ -205,19 +205,19 @@ func (s Site) VolumesOf(vm *logv1.VM) (list []*logv1.ClusterVolume) {
 }
 
 // HasCopiesOn reports whether a host has an in-sync copy of each replicated volume of a VM.
-func (s Site) HasCopiesOn(vm *logv1.VM, node uint64) bool {
+func (s View) HasCopiesOn(vm *logv1.VM, node uint64) bool {
 	lacksCopy := func(v *logv1.ClusterVolume) bool { return !slices.Contains(InSyncHosts(v), node) }
 	return !slices.ContainsFunc(s.VolumesOf(vm), lacksCopy)
 }
 
 // AwaitsWriter reports whether a placed VM can't start, because another VM has taken one of its volumes to another host
 // while it was stopped. Such a VM must leave.
-func (s Site) AwaitsWriter(vm *logv1.VM) bool {
+func (s View) AwaitsWriter(vm *logv1.VM) bool {
 	return slices.ContainsFunc(s.VolumesOf(vm), func(v *logv1.ClusterVolume) bool { return v.NodeId != vm.Placement.NodeId })
 }
 
 // MustLeave reports whether a placed VM can only continue on another host, or after a recovery.
-func (s Site) MustLeave(vm *logv1.VM) bool {
+func (s View) MustLeave(vm *logv1.VM) bool {
 	host := vm.Placement.NodeId
 	hasOtherHost := slices.ContainsFunc(vm.CopyNodes, s.hostResponds)
 
@@ -256,7 +256,7 @@ const (
 )
 
 // Risk returns the first risk of a VM, or "". fits reports whether a host could run the VM now.
-func (s Site) Risk(vm *logv1.VM, servers iter.Seq[*logv1.Node], fits func(*logv1.Node) bool) Risk {
+func (s View) Risk(vm *logv1.VM, servers iter.Seq[*logv1.Node], fits func(*logv1.Node) bool) Risk {
 	hostFits := func(id uint64) bool { return fits(s.Node(id)) }
 
 	switch {
@@ -289,7 +289,7 @@ func hasQuorumWithout(servers iter.Seq[*logv1.Node], node uint64) bool {
 }
 
 // Describe returns whether a placed VM with replicated volumes would survive the loss of its host, or "".
-func (s Site) Describe(vm *logv1.VM, risk Risk) string {
+func (s View) Describe(vm *logv1.VM, risk Risk) string {
 	volumes := s.VolumesOf(vm)
 	if len(volumes) == 0 || vm.Deleting {
 		return ""
@@ -311,7 +311,7 @@ func (s Site) Describe(vm *logv1.VM, risk Risk) string {
 }
 
 // describeNoCopy is the part of Describe for a placed VM with the risk NoCopy.
-func (s Site) describeNoCopy(vm *logv1.VM, volumes []*logv1.ClusterVolume) string {
+func (s View) describeNoCopy(vm *logv1.VM, volumes []*logv1.ClusterVolume) string {
 	hasNoSession := func(v *logv1.ClusterVolume) bool { return v.Replication.Epoch == nil }
 	isRunning := s.hostResponds(vm.Placement.NodeId) && vm.Status.GetPhase() == logv1.Phase_PHASE_RUNNING
 	if isRunning && slices.ContainsFunc(volumes, hasNoSession) {
@@ -329,7 +329,7 @@ func (s Site) describeNoCopy(vm *logv1.VM, volumes []*logv1.ClusterVolume) strin
 }
 
 // describeRecovery returns the command that would recover all volumes from one host, or "".
-func (s Site) describeRecovery(volumes []*logv1.ClusterVolume) string {
+func (s View) describeRecovery(volumes []*logv1.ClusterVolume) string {
 	for _, v := range volumes {
 		for _, c := range v.Copies {
 			n := s.Node(c.NodeId)
@@ -345,7 +345,7 @@ func (s Site) describeRecovery(volumes []*logv1.ClusterVolume) string {
 }
 
 // describeAwaitedCopy names a volume that lacks a copy on the only host that can run an unplaced VM, or returns "".
-func (s Site) describeAwaitedCopy(vm *logv1.VM, volumes []*logv1.ClusterVolume) string {
+func (s View) describeAwaitedCopy(vm *logv1.VM, volumes []*logv1.ClusterVolume) string {
 	host := s.Node(s.requiredHost(vm))
 	if host == nil {
 		return ""
@@ -370,7 +370,7 @@ func (s Site) describeAwaitedCopy(vm *logv1.VM, volumes []*logv1.ClusterVolume) 
 }
 
 // DescribeFaults returns a clause for each copy of a VM's data that differs, has gone back in time or makes no progress.
-func (s Site) DescribeFaults(vm *logv1.VM) string {
+func (s View) DescribeFaults(vm *logv1.VM) string {
 	var b strings.Builder
 	add := func(clause string) {
 		if clause != "" {
@@ -401,7 +401,7 @@ func (s Site) DescribeFaults(vm *logv1.VM) string {
 }
 
 // describeOutdatedWriter returns what a user can do about a writer that has gone back in time, or "" if another copy takes over.
-func (s Site) describeOutdatedWriter(v *logv1.ClusterVolume) string {
+func (s View) describeOutdatedWriter(v *logv1.ClusterVolume) string {
 	inSync := InSyncHosts(v)
 	switch {
 	case len(inSync) == 0:
@@ -416,7 +416,7 @@ func (s Site) describeOutdatedWriter(v *logv1.ClusterVolume) string {
 }
 
 // areScattered reports whether the in-sync copies of a VM on a silent host are on different responding hosts.
-func (s Site) areScattered(vm *logv1.VM, volumes []*logv1.ClusterVolume) bool {
+func (s View) areScattered(vm *logv1.VM, volumes []*logv1.ClusterVolume) bool {
 	hasAllCopies := func(id uint64) bool { return s.HasCopiesOn(vm, id) }
 	for _, v := range volumes {
 		responding := slices.DeleteFunc(InSyncHosts(v), func(id uint64) bool { return !s.hostResponds(id) })
@@ -428,7 +428,7 @@ func (s Site) areScattered(vm *logv1.VM, volumes []*logv1.ClusterVolume) bool {
 }
 
 // describeRepair returns how the first volume that has a usable writer and lacks an in-sync copy gets one, or "".
-func (s Site) describeRepair(volumes []*logv1.ClusterVolume) string {
+func (s View) describeRepair(volumes []*logv1.ClusterVolume) string {
 	lacksCopy := func(v *logv1.ClusterVolume) bool { return s.hasUsableWriter(v) && len(InSyncHosts(v)) < Wanted(v) }
 	i := slices.IndexFunc(volumes, lacksCopy)
 	if i < 0 {
@@ -459,7 +459,7 @@ func (s Site) describeRepair(volumes []*logv1.ClusterVolume) string {
 }
 
 // describeTakeover says what the responding hosts with all data of a VM would do after the loss of its host.
-func (s Site) describeTakeover(vm *logv1.VM, risk Risk) string {
+func (s View) describeTakeover(vm *logv1.VM, risk Risk) string {
 	var names []string
 	for _, id := range vm.CopyNodes {
 		if n := s.Node(id); responds(n) {
@@ -515,7 +515,7 @@ func WhyHostStays(n *logv1.Node, volumes []*logv1.ClusterVolume) *logv1.Error {
 
 // PrebuildHosts returns the other hosts that must keep the Nix build of a VM ready, in ascending order. They are
 // those with a copy of one of its volumes, and the present ones up to the number in its spec.
-func (s Site) PrebuildHosts(vm *logv1.VM) (nodes []uint64) {
+func (s View) PrebuildHosts(vm *logv1.VM) (nodes []uint64) {
 	add := func(id uint64) {
 		isOtherHost := id != vm.Placement.GetNodeId() && s.Node(id).GetHost() != nil
 		if isOtherHost && !slices.Contains(nodes, id) {

@@ -61,13 +61,13 @@ type Edit struct {
 	// MustRestartGuest is set if a repair waits for the next session, so a guest that writes the volume must restart.
 	MustRestartGuest bool
 
-	site Site
+	view View
 	old  *logv1.ClusterVolume
 }
 
 // Edit begins to change a volume in the entry of the site.
-func (s Site) Edit(v *logv1.ClusterVolume) *Edit {
-	return &Edit{Volume: proto.CloneOf(v), site: s, old: v}
+func (s View) Edit(v *logv1.ClusterVolume) *Edit {
+	return &Edit{Volume: proto.CloneOf(v), view: s, old: v}
 }
 
 // IsChanged reports whether the volume differs from the one that the edit began with.
@@ -75,17 +75,17 @@ func (e *Edit) IsChanged() bool { return !logv1.Equal(e.old, e.Volume) }
 
 // Reorder sends new orders to all hosts of the volume. The new version voids each proposal which is under way.
 func (e *Edit) Reorder() {
-	e.Volume.OrderRevision = e.site.Index
+	e.Volume.OrderRevision = e.view.Index
 	for _, c := range e.Volume.Copies {
 		if c.Mirror != nil {
-			c.OrderRevision = e.site.Index
+			c.OrderRevision = e.view.Index
 		}
 	}
 }
 
 // addEvent adds an event about a node. The first two arguments of the template are the names of the volume and the node.
 func (e *Edit) addEvent(kind vocab.EventType, node uint64, t *text.Template, args ...any) {
-	name := e.site.Node(node).GetName()
+	name := e.view.Node(node).GetName()
 	message := t.With(append([]any{e.Volume.Name, name}, args...)...)
 	e.Events = append(e.Events, Event{Type: kind, Node: name, Message: message})
 }
@@ -132,7 +132,7 @@ func OrderedMiB(v *logv1.ClusterVolume, c *logv1.VolumeCopy) uint64 {
 }
 
 // IsLost reports whether a volume, which may be nil, has no in-sync copy left.
-func (s Site) IsLost(v *logv1.ClusterVolume) bool {
+func (s View) IsLost(v *logv1.ClusterVolume) bool {
 	return v.GetStatus().GetPhase() == logv1.VolumePhase_VOLUME_PHASE_LOST && len(InSyncHosts(v)) == 0
 }
 
@@ -168,22 +168,22 @@ func (e *Edit) Promote(node uint64) {
 	// The two copies swap their records.
 	c.Mirror = &logv1.Mirror{
 		InSync:         oldPhase != logv1.VolumePhase_VOLUME_PHASE_FAILED,
-		Made:           true,
+		Created:        true,
 		Key:            r.Key,
-		JoinedRevision: e.site.Index,
+		JoinedRevision: e.view.Index,
 		Differences:    promoted.Differences,
 		VerifiedAt:     promoted.VerifiedAt,
 		VerifyTime:     promoted.VerifyTime,
 	}
 	v.NodeId, c.NodeId = c.NodeId, v.NodeId
 	v.Copy, c.Copy = c.Copy, v.Copy
-	v.Node = e.site.Node(node).GetName()
+	v.Node = e.view.Node(node).GetName()
 	r.Key = promoted.Key
 	r.SessionKey = nil
 	r.RecoverFrom = 0
 	v.Status = readyStatus(v.Status.GetSizeMib())
 
-	isOldFileGone := e.site.Node(oldHost).GetHost() == nil || oldPhase == logv1.VolumePhase_VOLUME_PHASE_LOST
+	isOldFileGone := e.view.Node(oldHost).GetHost() == nil || oldPhase == logv1.VolumePhase_VOLUME_PHASE_LOST
 	if isOldFileGone {
 		e.forget(oldHost)
 	}
@@ -194,14 +194,14 @@ func (e *Edit) Promote(node uint64) {
 
 // readyStatus returns the status of a volume whose writer has a usable file.
 func readyStatus(sizeMiB uint64) *logv1.VolumeStatus {
-	return &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_READY, Made: true, SizeMib: sizeMiB}
+	return &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_READY, Created: true, SizeMib: sizeMiB}
 }
 
 // remove orders a host to delete its mirror, which no longer counts as in sync.
 func (e *Edit) remove(c *logv1.VolumeCopy) {
 	c.Mirror = nil
 	c.Removing = true
-	c.OrderRevision = e.site.Index
+	c.OrderRevision = e.view.Index
 	e.Reorder()
 }
 
@@ -213,7 +213,7 @@ func (e *Edit) forget(node uint64) {
 
 // Order returns the order for the copy of a replicated volume on a host, or nil if that copy is to be removed.
 // prefetch returns the files that the volume's VM needs.
-func (s Site) Order(v *logv1.ClusterVolume, node uint64, prefetch func() []*logv1.ArtifactSource) *logv1.ReplicationOrder {
+func (s View) Order(v *logv1.ClusterVolume, node uint64, prefetch func() []*logv1.ArtifactSource) *logv1.ReplicationOrder {
 	r := v.Replication
 	c := On(v, node)
 	isRemoved := v.Deleting || (c != nil && c.Mirror == nil)
@@ -245,7 +245,7 @@ func (s Site) Order(v *logv1.ClusterVolume, node uint64, prefetch func() []*logv
 	order.Writer = true
 	order.CatchUpBytesPerSecond = uint64(s.Settings.GetCatchUpMib()) << 20
 	for _, other := range v.Copies {
-		if other.Mirror.GetMade() {
+		if other.Mirror.GetCreated() {
 			order.Peers = append(order.Peers, s.peer(other, r.Restoring))
 		}
 	}
@@ -253,7 +253,7 @@ func (s Site) Order(v *logv1.ClusterVolume, node uint64, prefetch func() []*logv
 }
 
 // peer returns a mirror as the writer's order shows it.
-func (s Site) peer(c *logv1.VolumeCopy, isRestoring bool) *logv1.CopyPeer {
+func (s View) peer(c *logv1.VolumeCopy, isRestoring bool) *logv1.CopyPeer {
 	m := c.Mirror
 	host := s.Node(c.NodeId).GetHost()
 	p := &logv1.CopyPeer{

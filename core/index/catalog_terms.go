@@ -64,8 +64,8 @@ func NearPorts(first, last uint32) (terms []Term) {
 	return terms
 }
 
-// AtLevel returns the term of the nodes that support a level, and no higher one.
-func AtLevel(level uint32) Term { return Term("e" + strconv.Itoa(int(level))) }
+// WithMaxClusterVersion returns the term of the nodes that support a level, and no higher one.
+func WithMaxClusterVersion(version uint32) Term { return Term("e" + strconv.Itoa(int(version))) }
 
 // prefix includes the length, because a label may contain any byte.
 func (t Term) prefix(kind byte) string {
@@ -107,7 +107,7 @@ func isSameConfig(old, now proto.Message) bool {
 		if !isNode {
 			return false
 		}
-		return old.Level == node.Level && old.Tags == node.Tags && old.Host.GetFacts() == node.Host.GetFacts()
+		return old.MaxClusterVersion == node.MaxClusterVersion && old.Tags == node.Tags && old.Host.GetFacts() == node.Host.GetFacts()
 	}
 	return false
 }
@@ -135,8 +135,8 @@ func appendConfig(terms []Term, record proto.Message) []Term {
 		terms = append(terms, OnNode(r.NodeId))
 	}
 
-	if member, ok := record.(interface{ GetProject() string }); ok && member.GetProject() != "" {
-		terms = append(terms, OfProject(member.GetProject()))
+	if owned, ok := record.(interface{ GetProject() string }); ok && owned.GetProject() != "" {
+		terms = append(terms, OfProject(owned.GetProject()))
 	}
 	if labels := labelsOf(record); len(labels) > 0 {
 		terms = append(terms, Labels(labels)...)
@@ -156,7 +156,7 @@ func appendVMConfig(terms []Term, vm *logv1.VM) []Term {
 
 func appendNodeConfig(terms []Term, node *logv1.Node) []Term {
 	facts := node.Host.GetFacts()
-	terms = append(terms, Listed, AtLevel(node.Level))
+	terms = append(terms, Listed, WithMaxClusterVersion(node.MaxClusterVersion))
 	terms = appendIf(terms, HasNix, facts.GetNix())
 	return terms
 }

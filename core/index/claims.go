@@ -58,31 +58,31 @@ func ClaimsOf(vm string, spec *blixardv1.VMSpec) (claims []Claim) {
 	for _, image := range record.SpecArtifacts(spec) {
 		add(ClaimImage, image.GetDigest())
 	}
-	for _, member := range bootspec.Members(spec) {
-		add(ClaimService, member.Spec.GetService())
-		for _, mount := range member.Spec.GetVolumes() {
+	for _, container := range bootspec.Containers(spec) {
+		add(ClaimService, container.Spec.GetService())
+		for _, mount := range container.Spec.GetVolumes() {
 			claims = append(claims, Claim{Kind: ClaimVolume, Name: mount.GetVolume(), readOnly: mount.GetReadOnly()})
 		}
-		for _, mount := range member.Spec.GetSecrets() {
+		for _, mount := range container.Spec.GetSecrets() {
 			add(ClaimSecret, mount.GetSecret())
 		}
-		for _, files := range member.Spec.GetImage().GetFiles() {
+		for _, files := range container.Spec.GetImage().GetFiles() {
 			add(ClaimImage, files.GetSource().GetDigest())
 		}
-		for _, disk := range member.Container.GetDisks() {
+		for _, disk := range container.PodEntry.GetDisks() {
 			add(ClaimImage, disk.GetSource().GetDigest())
 		}
-		claims = append(claims, networkClaims(vm, member)...)
+		claims = append(claims, networkClaims(vm, container)...)
 	}
 	return claims
 }
 
 // networkClaims returns the networks of a member of a VM, with its names and its published ports in each.
-func networkClaims(vm string, member bootspec.Member) (claims []Claim) {
-	for network, nic := range interfacesOf(member) {
+func networkClaims(vm string, container bootspec.Container) (claims []Claim) {
+	for network, nic := range interfacesOf(container) {
 		claims = append(claims, Claim{Kind: ClaimNetwork, Name: network})
 
-		for _, name := range append(dnsNames(vm, member), nic.GetAliases()...) {
+		for _, name := range append(dnsNames(vm, container), nic.GetAliases()...) {
 			claims = append(claims, Claim{Kind: ClaimDNSName, Name: strings.ToLower(name + "." + network)})
 		}
 		for _, forward := range nic.GetPorts() {
@@ -101,9 +101,9 @@ func networkClaims(vm string, member bootspec.Member) (claims []Claim) {
 }
 
 // interfacesOf returns the interfaces that a member has or gets by default, each after the name of its network.
-func interfacesOf(member bootspec.Member) iter.Seq2[string, *blixardv1.Interface] {
-	interfaces := member.Spec.NetworkInterfaces()
-	if vmspec.JoinsDefaultNetwork(member.Spec) && member.Container.GetNetworkOf() == "" {
+func interfacesOf(container bootspec.Container) iter.Seq2[string, *blixardv1.Interface] {
+	interfaces := container.Spec.NetworkInterfaces()
+	if vmspec.JoinsDefaultNetwork(container.Spec) && container.PodEntry.GetNetworkOf() == "" {
 		interfaces = []*blixardv1.Interface{{}}
 	}
 
@@ -122,9 +122,9 @@ type NetworkName struct{ Name, Network string }
 
 // ChosenNames returns the names from which the DNS names of a VM are formed: its own, its services and its aliases.
 func ChosenNames(vm string, spec *blixardv1.VMSpec) (names []NetworkName) {
-	for _, member := range bootspec.Members(spec) {
-		_, service := path.Split(member.Spec.GetService())
-		for network, nic := range interfacesOf(member) {
+	for _, container := range bootspec.Containers(spec) {
+		_, service := path.Split(container.Spec.GetService())
+		for network, nic := range interfacesOf(container) {
 			for _, name := range append([]string{vm, service}, nic.GetAliases()...) {
 				names = append(names, NetworkName{name, network})
 			}
@@ -134,12 +134,12 @@ func ChosenNames(vm string, spec *blixardv1.VMSpec) (names []NetworkName) {
 }
 
 // dnsNames returns the names that a member of a VM has in each of its networks.
-func dnsNames(vm string, member bootspec.Member) []string {
+func dnsNames(vm string, container bootspec.Container) []string {
 	names := []string{vm}
-	if member.Name != "" {
-		names = []string{member.Name + "." + vm}
+	if container.Name != "" {
+		names = []string{container.Name + "." + vm}
 	}
-	if service := member.Spec.GetService(); service != "" {
+	if service := container.Spec.GetService(); service != "" {
 		names = append(names, path.Base(service))
 	}
 	return names
@@ -158,8 +158,8 @@ func exclusiveClaims(vm *logv1.VM) []Claim {
 	}
 
 	// The next deploy may use any tag.
-	for _, member := range bootspec.Members(vm.WrittenSpec) {
-		if image := member.Spec.GetImage(); image != nil {
+	for _, container := range bootspec.Containers(vm.WrittenSpec) {
+		if image := container.Spec.GetImage(); image != nil {
 			claims = append(claims, Claim{Kind: ClaimRepository, Name: RepositoryOf(image.Reference)})
 		}
 	}
@@ -181,8 +181,8 @@ func (x *Usage) countUploads(vm string, written *blixardv1.VMSpec, delta int) {
 	if written == nil {
 		return
 	}
-	for _, member := range bootspec.Members(written) {
-		for _, files := range member.Spec.GetImage().GetFiles() {
+	for _, container := range bootspec.Containers(written) {
+		for _, files := range container.Spec.GetImage().GetFiles() {
 			x.count(upload+files.GetSource().GetDigest(), vm, delta)
 		}
 	}

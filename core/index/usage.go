@@ -97,8 +97,8 @@ func (x *Usage) countReferences(vm *logv1.VM, delta int) {
 	if !vmspec.NamesImages(vm.GetWrittenSpec()) {
 		return
 	}
-	for _, member := range bootspec.Members(vm.WrittenSpec) {
-		if name, _ := vmspec.ImageReference("", member.Spec.GetImage().GetReference()); name != "" {
+	for _, container := range bootspec.Containers(vm.WrittenSpec) {
+		if name, _ := vmspec.ImageReference("", container.Spec.GetImage().GetReference()); name != "" {
 			x.count(reference+name, vm.Name, delta)
 		}
 	}

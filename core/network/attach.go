@@ -116,13 +116,13 @@ func matches(existing *logv1.Attachment, wanted *blixardv1.Interface) bool {
 // interfaceField returns the path of a VM's n-th interface on a network, in the spec that its user has written.
 // An interface that the cluster has added by default follows the written ones.
 func interfaceField(vm *logv1.VM, n int) string {
-	member, position := bootspec.OwnerOfInterface(vm.Spec, n)
+	container, position := bootspec.OwnerOfInterface(vm.Spec, n)
 	for i, written := range record.WrittenSpec(vm).GetInterfaces() {
 		if i <= position && !written.IsOnNetwork() {
 			position++
 		}
 	}
-	return vmspec.MemberField(record.WrittenSpec(vm), member, fmt.Sprintf("spec.interfaces[%d]", position))
+	return vmspec.ContainerField(record.WrittenSpec(vm), container, fmt.Sprintf("spec.interfaces[%d]", position))
 }
 
 // newAttachment allocates the addresses of the VM's interface i. own has the VM's other attachments, which the

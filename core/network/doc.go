@@ -27,7 +27,7 @@
 //
 // # Floating addresses
 //
-// A [FloatingSite] decides which host holds each floating address.
+// A [FloatingView] decides which host holds each floating address.
 //
 //	added ──► a host probes it ──┬── no answer ──► verified: the best host in its subnet holds it
 //	                             └── an answer ──► in use: no host takes it

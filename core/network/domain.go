@@ -19,15 +19,15 @@ import (
 // Claim is a domain of a VM, or of a container of a pod.
 type Claim struct {
 	Domain bootspec.Domain
-	// Member is VM or VM/CONTAINER. Service may be empty.
-	Member, Service string
+	// Claimant is VM or VM/CONTAINER. Service may be empty.
+	Claimant, Service string
 }
 
 // Owner returns the service, or else the member.
-func (c Claim) Owner() string { return cmp.Or(c.Service, c.Member) }
+func (c Claim) Owner() string { return cmp.Or(c.Service, c.Claimant) }
 
 // key returns the key in Index.claims.
-func (c Claim) key() string { return c.Domain.Name + " " + c.Member }
+func (c Claim) key() string { return c.Domain.Name + " " + c.Claimant }
 
 func (c Claim) conflictsWith(other Claim) bool {
 	sameService := c.Service != "" && c.Service == other.Service
@@ -55,13 +55,13 @@ func claimants(vm *logv1.VM) []*logv1.VM {
 	if vm.GetDeleting() || len(vmspec.DomainNames(vm.GetSpec())) == 0 {
 		return nil
 	}
-	return record.Members(vm)
+	return record.Containers(vm)
 }
 
-func claimsOf(members ...*logv1.VM) (list []Claim) {
-	for _, member := range members {
-		for _, domain := range bootspec.Domains(member.Spec) {
-			list = append(list, Claim{Domain: domain, Member: member.Name, Service: member.Spec.Service})
+func claimsOf(containers ...*logv1.VM) (list []Claim) {
+	for _, container := range containers {
+		for _, domain := range bootspec.Domains(container.Spec) {
+			list = append(list, Claim{Domain: domain, Claimant: container.Name, Service: container.Spec.Service})
 		}
 	}
 	return list
@@ -79,14 +79,14 @@ func (x *Index) updateClaims(old, now *logv1.VM) {
 // CheckDomains returns an error if a VM with its attachments can't have the domains of its spec.
 func (x *Index) CheckDomains(vm *logv1.VM) *logv1.Error {
 	others := map[string]Claim{} // of the earlier containers of a pod
-	for _, member := range claimants(vm) {
-		_, container := bootspec.SplitName(member.Name)
-		current := head(member.Attachments, len(member.Spec.NetworkInterfaces()))
+	for _, container := range claimants(vm) {
+		_, containerName := bootspec.SplitName(container.Name)
+		current := head(container.Attachments, len(container.Spec.NetworkInterfaces()))
 
-		for i, claim := range claimsOf(member) {
-			field := vmspec.MemberField(vm.Spec, container, vmspec.DomainField(i))
+		for i, claim := range claimsOf(container) {
+			field := vmspec.ContainerField(vm.Spec, containerName, vmspec.DomainField(i))
 			if !slices.ContainsFunc(current, IsRouted) {
-				return text.FailedPrecondition(field, text.DomainNeedsNetwork, member.Name)
+				return text.FailedPrecondition(field, text.DomainNeedsNetwork, container.Name)
 			}
 
 			name := claim.Domain.Name
@@ -105,7 +105,7 @@ func (x *Index) CheckDomains(vm *logv1.VM) *logv1.Error {
 // claimOfOtherVM returns any claim of a domain except those of one VM, or the zero value.
 func (x *Index) claimOfOtherVM(domain, vm string) Claim {
 	for _, claim := range x.Claims(domain) {
-		if claimant, _ := bootspec.SplitName(claim.Member); claimant != vm {
+		if claimant, _ := bootspec.SplitName(claim.Claimant); claimant != vm {
 			return claim
 		}
 	}

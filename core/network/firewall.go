@@ -168,7 +168,7 @@ func (f floatingPorts) moveOpens(holder, next *logv1.Node) bool {
 }
 
 // PortsClosedByMove returns the ports of an address that a host blocks, and its holder does not, as "443/tcp".
-func (s FloatingSite) PortsClosedByMove(floating *logv1.FloatingAddress, next *logv1.Node) (list []string) {
+func (s FloatingView) PortsClosedByMove(floating *logv1.FloatingAddress, next *logv1.Node) (list []string) {
 	for _, ports := range s.rankingFor(floating).closedByMove(s.Node(floating.NodeId), next) {
 		list = append(list, vmspec.FormatPorts(vmspec.HostPorts(ports)))
 	}

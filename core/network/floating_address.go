@@ -10,8 +10,8 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// FloatingSite is the part of the state that the decisions depend on.
-type FloatingSite struct {
+// FloatingView is the part of the state that the decisions depend on.
+type FloatingView struct {
 	Addresses []*logv1.FloatingAddress
 	// Owners has the addresses of VMs, and their published ports.
 	Owners *Index
@@ -44,7 +44,7 @@ func HostOf(hostPort string) string {
 }
 
 // CheckAdd returns why an address can't be added, or nil. An address that was found in use may be added again.
-func (s FloatingSite) CheckAdd(address string) *logv1.Error {
+func (s FloatingView) CheckAdd(address string) *logv1.Error {
 	if canonical, err := CanonicalAddress(address); err != nil || canonical != address {
 		return text.Invalid("address", text.FloatingInvalid, address)
 	}
@@ -63,7 +63,7 @@ func (s FloatingSite) CheckAdd(address string) *logv1.Error {
 }
 
 // checkNearNodes refuses an address that a node has, that a host's subnet reserves, or that no host can hold.
-func (s FloatingSite) checkNearNodes(address string) *logv1.Error {
+func (s FloatingView) checkNearNodes(address string) *logv1.Error {
 	parsed := netip.MustParseAddr(address)
 	hasHost := false
 	for _, node := range s.nodesNear(parsed) {
@@ -85,7 +85,7 @@ func (s FloatingSite) checkNearNodes(address string) *logv1.Error {
 }
 
 // CheckExists returns an error unless the cluster has an address. uid may be empty.
-func (s FloatingSite) CheckExists(address, uid string) *logv1.Error {
+func (s FloatingView) CheckExists(address, uid string) *logv1.Error {
 	old := s.find(address)
 	switch {
 	case old == nil:
@@ -97,7 +97,7 @@ func (s FloatingSite) CheckExists(address, uid string) *logv1.Error {
 }
 
 // CheckDelete returns why an address can't be deleted, or nil. uid may be empty.
-func (s FloatingSite) CheckDelete(address, uid string) *logv1.Error {
+func (s FloatingView) CheckDelete(address, uid string) *logv1.Error {
 	if err := s.CheckExists(address, uid); err != nil {
 		return err
 	}
@@ -109,7 +109,7 @@ func (s FloatingSite) CheckDelete(address, uid string) *logv1.Error {
 
 // CheckJoin returns why a machine can't join with its addresses, or nil. The holder of a floating address
 // would take the packets of a machine that has the same one.
-func (s FloatingSite) CheckJoin(op *logv1.AddNodeOp) *logv1.Error {
+func (s FloatingView) CheckJoin(op *logv1.AddNodeOp) *logv1.Error {
 	for _, floating := range s.Addresses {
 		if floating.UsedBy != "" { // no host takes it
 			continue
@@ -127,7 +127,7 @@ func (s FloatingSite) CheckJoin(op *logv1.AddNodeOp) *logv1.Error {
 	return nil
 }
 
-func (s FloatingSite) find(address string) *logv1.FloatingAddress {
+func (s FloatingView) find(address string) *logv1.FloatingAddress {
 	for _, floating := range s.Addresses {
 		if floating.Address == address {
 			return floating

@@ -69,7 +69,7 @@ type ranking struct {
 	replicaHosts []uint64
 }
 
-func (s FloatingSite) rankingFor(floating *logv1.FloatingAddress) ranking {
+func (s FloatingView) rankingFor(floating *logv1.FloatingAddress) ranking {
 	r := ranking{floatingPorts: floatingPorts{address: netip.MustParseAddr(floating.Address)}}
 	for _, replica := range s.Replicas(FollowedService(floating)) {
 		r.ofService = append(r.ofService, PublicPorts(replica)...)
@@ -103,7 +103,7 @@ func (r ranking) highest() rank {
 }
 
 // WhyApart returns why the holder of an address has no healthy replica of the service that it follows, or "".
-func (s FloatingSite) WhyApart(floating *logv1.FloatingAddress) string {
+func (s FloatingView) WhyApart(floating *logv1.FloatingAddress) string {
 	hosts := s.rankingFor(floating).replicaHosts
 	switch {
 	case floating.Service == "" || slices.Contains(hosts, floating.NodeId):
@@ -142,7 +142,7 @@ type HolderChange struct {
 
 // Place returns the changes that the hosts' probes and ranks call for. The addresses of s are updated in place,
 // without modifying their records.
-func (s FloatingSite) Place(now *timestamppb.Timestamp) (changes []HolderChange) {
+func (s FloatingView) Place(now *timestamppb.Timestamp) (changes []HolderChange) {
 	for i := range s.Addresses {
 		if change, ok := s.recordProbe(s.Addresses[i]); ok {
 			s.replace(i, change.Address, now)
@@ -157,7 +157,7 @@ func (s FloatingSite) Place(now *timestamppb.Timestamp) (changes []HolderChange)
 }
 
 // replace stores next as the new version of address i. If the host differs, replace notes the move in next.
-func (s FloatingSite) replace(i int, next *logv1.FloatingAddress, now *timestamppb.Timestamp) {
+func (s FloatingView) replace(i int, next *logv1.FloatingAddress, now *timestamppb.Timestamp) {
 	old := s.Addresses[i]
 	if next.NodeId != old.NodeId {
 		next.MoveTime = now
@@ -206,7 +206,7 @@ func WhyNotHeld(f *logv1.FloatingAddress, host *logv1.Node) string {
 }
 
 // recordProbe returns the change after the host of an unverified address has reported the result of its probe.
-func (s FloatingSite) recordProbe(floating *logv1.FloatingAddress) (HolderChange, bool) {
+func (s FloatingView) recordProbe(floating *logv1.FloatingAddress) (HolderChange, bool) {
 	host := s.Node(floating.NodeId)
 	report := floatingReportOf(floating, host)
 	if floating.Verified || report == nil {
@@ -235,7 +235,7 @@ func (s FloatingSite) recordProbe(floating *logv1.FloatingAddress) (HolderChange
 }
 
 // move returns the change that gives an address to a better host, or takes it from a host that can't keep it.
-func (s FloatingSite) move(floating *logv1.FloatingAddress) (HolderChange, bool) {
+func (s FloatingView) move(floating *logv1.FloatingAddress) (HolderChange, bool) {
 	ranks := s.rankingFor(floating)
 	holder := s.Node(floating.NodeId)
 	holderRank := ranks.of(holder)
@@ -314,7 +314,7 @@ func (r ranking) isImprovement(holder, host *logv1.Node) bool {
 }
 
 // bestHost returns the best of the hosts that are an improvement on the holder, or nil. The holder may be nil.
-func (s FloatingSite) bestHost(ranks ranking, holder *logv1.Node) *logv1.Node {
+func (s FloatingView) bestHost(ranks ranking, holder *logv1.Node) *logv1.Node {
 	candidates := s.nodesNear(ranks.address)
 	for _, id := range ranks.replicaHosts {
 		candidates = append(candidates, s.Node(id))

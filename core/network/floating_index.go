@@ -82,7 +82,7 @@ func (x *FloatingIndex) near(a netip.Addr) (ids []uint64) {
 }
 
 // nodesNear returns the records for FloatingIndex.near.
-func (s FloatingSite) nodesNear(a netip.Addr) (nodes []*logv1.Node) {
+func (s FloatingView) nodesNear(a netip.Addr) (nodes []*logv1.Node) {
 	for _, id := range s.Index.near(a) {
 		nodes = append(nodes, s.Node(id))
 	}

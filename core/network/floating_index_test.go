@@ -11,7 +11,7 @@ import (
 
 func TestBestHostIsFoundAmongMany(t *testing.T) {
 	nodes := map[uint64]*logv1.Node{}
-	site := FloatingSite{Index: &FloatingIndex{}, Node: func(id uint64) *logv1.Node { return nodes[id] }}
+	view := FloatingView{Index: &FloatingIndex{}, Node: func(id uint64) *logv1.Node { return nodes[id] }}
 	const (
 		drainedHosts = 100
 		cutOffHosts  = 200
@@ -25,15 +25,15 @@ func TestBestHostIsFoundAmongMany(t *testing.T) {
 		} else if id <= cutOffHosts {
 			network.UnreachablePeers = []uint64{1}
 		}
-		site.Index.Update(nil, nodes[id])
+		view.Index.Update(nil, nodes[id])
 	}
 	a := netip.MustParseAddr("10.0.9.9")
 	limit := record.CurrentLimits().FloatingAddresses
 	for want := uint64(cutOffHosts + 1); want <= uint64(cutOffHosts+limit); want++ {
-		got := site.bestHost(ranking{floatingPorts: floatingPorts{address: a}}, nil).GetId()
-		if visited := len(site.Index.near(a)); got != want || visited > limit+1 {
+		got := view.bestHost(ranking{floatingPorts: floatingPorts{address: a}}, nil).GetId()
+		if visited := len(view.Index.near(a)); got != want || visited > limit+1 {
 			t.Fatalf("chose the host %d after a look at %d, want %d", got, visited, want)
 		}
-		site.Addresses = append(site.Addresses, &logv1.FloatingAddress{NodeId: got})
+		view.Addresses = append(view.Addresses, &logv1.FloatingAddress{NodeId: got})
 	}
 }

@@ -24,13 +24,13 @@ const (
 // trusted, and parts of a report reach all other hosts.
 //
 // A key that another node has already is left out, because WireGuard identifies a peer by its key.
-func CleanReport(host *logv1.Node, report *logv1.HostNetwork, site Site) *logv1.HostNetwork {
+func CleanReport(host *logv1.Node, report *logv1.HostNetwork, view View) *logv1.HostNetwork {
 	stored := host.Host.GetNetwork()
 	clean := &logv1.HostNetwork{
 		Mode:             report.Mode,
 		Detail:           cleanText(report.Detail, maxDetail),
 		Port:             report.Port & 0xffff,
-		Addresses:        CleanAddresses(report.Addresses, stored.GetAddresses(), site),
+		Addresses:        CleanAddresses(report.Addresses, stored.GetAddresses(), view),
 		Routes:           CleanRoutes(report.Routes),
 		UnreachablePeers: cleanPeers(report.UnreachablePeers, host.Id),
 		Firewall:         cleanFirewall(report.Firewall),
@@ -41,7 +41,7 @@ func CleanReport(host *logv1.Node, report *logv1.HostNetwork, site Site) *logv1.
 
 	if key := report.PublicKey; len(key) == keyBytes {
 		isOwn := bytes.Equal(key, stored.GetPublicKey())
-		if isOwn || !site.Owners.HasPublicKey(key) {
+		if isOwn || !view.Owners.HasPublicKey(key) {
 			clean.PublicKey = key
 		}
 	}
@@ -85,13 +85,13 @@ func cleanProtocol(reported blixardv1.Protocol) blixardv1.Protocol {
 
 // CleanAddresses returns the reported addresses that a machine can have. All hosts treat them as those of a node, so
 // the address of a VM or of a metadata service must not be among them. Those in accepted were checked before.
-func CleanAddresses(reported, accepted []string, site Site) []string {
+func CleanAddresses(reported, accepted []string, view View) []string {
 	isImpossible := func(prefix string) bool {
 		if slices.Contains(accepted, prefix) {
 			return false
 		}
 		address := netip.MustParsePrefix(prefix).Addr()
-		return !address.IsGlobalUnicast() || address.Is4In6() || site.IsRouted(address)
+		return !address.IsGlobalUnicast() || address.Is4In6() || view.IsRouted(address)
 	}
 	return slices.DeleteFunc(cleanPrefixes(reported, maxEntries), isImpossible)
 }

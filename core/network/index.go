@@ -21,7 +21,7 @@ type Index struct {
 	published sorted.Map[string, publication]           // by portKey
 	bound     sorted.Map[string, publication]           // by boundKey, for each port that is limited to an address
 	conflicts sorted.Map[string, []*logv1.PortConflict] // VM uid, node -> what the host has reported
-	members   sorted.Map[string, int]                   // by memberKey -> number of placed VMs
+	placedVMs sorted.Map[string, int]                   // by placedKey -> number of placed VMs
 	nodes     sorted.Map[string, uint64]                // by nodeKeys
 	portCount int                                       // of all published ranges
 
@@ -52,7 +52,7 @@ func (x *Index) Copy() Index {
 		published: x.published.Copy(),
 		bound:     x.bound.Copy(),
 		conflicts: x.conflicts.Copy(),
-		members:   x.members.Copy(),
+		placedVMs: x.placedVMs.Copy(),
 		nodes:     x.nodes.Copy(),
 		portCount: x.portCount,
 		services:  x.services.Copy(),
@@ -73,7 +73,7 @@ func (x *Index) String() string {
 		x.users.Keys(), x.users.Values(),
 		x.published.Keys(), x.published.Values(),
 		x.conflicts.Keys(), x.conflicts.Values(),
-		x.members.Keys(), x.members.Values(),
+		x.placedVMs.Keys(), x.placedVMs.Values(),
 		x.portCount,
 		x.services.Keys(), x.services.Values(),
 		x.replicas.Keys(),
@@ -102,8 +102,8 @@ func (x *Index) UpdateVM(old, now *logv1.VM) {
 		x.countReplicas(now, +1)
 	}
 	if attachmentsChanged || specChanged || hostChanged {
-		x.countMember(old, -1)
-		x.countMember(now, +1)
+		x.countPlaced(old, -1)
+		x.countPlaced(now, +1)
 	}
 	if specChanged || publishingChanged {
 		x.updatePorts(old, now)

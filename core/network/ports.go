@@ -91,9 +91,9 @@ func publicationsOf(vm *logv1.VM) (list []publication) {
 	if len(allPublished(vm)) == 0 {
 		return nil
 	}
-	for _, member := range record.Members(vm) {
-		for _, ports := range allPublished(member) {
-			list = append(list, publication{vm: member.Name, service: member.Spec.Service, ports: ports})
+	for _, container := range record.Containers(vm) {
+		for _, ports := range allPublished(container) {
+			list = append(list, publication{vm: container.Name, service: container.Spec.Service, ports: ports})
 		}
 	}
 	return list
@@ -228,8 +228,8 @@ func (x *Index) CheckPorts(vm, old *logv1.VM, rules PortRules) *logv1.Error {
 	isStart := old.GetDeallocated() && !vm.Deallocated
 	for i, iface := range vm.Spec.NetworkInterfaces() {
 		name, _ := bootspec.OwnerOfInterface(vm.Spec, i)
-		member := record.Member(vm, name)
-		oldMember := record.Member(old, name)
+		container := record.Container(vm, name)
+		oldContainer := record.Container(old, name)
 
 		for j, port := range iface.Ports {
 			field := fmt.Sprintf("%s.ports[%d]", interfaceField(vm, i), j)
@@ -239,7 +239,7 @@ func (x *Index) CheckPorts(vm, old *logv1.VM, rules PortRules) *logv1.Error {
 
 			isSame := func(other *blixardv1.PortForward) bool { return sameHostPorts(other, port) }
 			isOld := slices.ContainsFunc(oldPorts, isSame)
-			isUnchanged := slices.ContainsFunc(allWanted(oldMember), isSame) && oldMember.Spec.Service == member.Spec.Service
+			isUnchanged := slices.ContainsFunc(allWanted(oldContainer), isSame) && oldContainer.Spec.Service == container.Spec.Service
 			if isUnchanged && !isStart {
 				continue
 			}
@@ -247,7 +247,7 @@ func (x *Index) CheckPorts(vm, old *logv1.VM, rules PortRules) *logv1.Error {
 			if !isOld && port.HostPort < rules.Lowest {
 				return text.Error(logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED, field, text.PortIsPrivileged, port.HostPort, rules.Lowest)
 			}
-			if err := x.checkAvailable(field, port, member, rules); err != nil {
+			if err := x.checkAvailable(field, port, container, rules); err != nil {
 				return err
 			}
 		}
@@ -416,8 +416,8 @@ func (x *Index) Conflicts(vm *logv1.VM) (list []*logv1.PortConflict) {
 }
 
 // ConflictsOf returns those conflicts of a VM that concern one of its members.
-func ConflictsOf(member *logv1.VM, conflicts []*logv1.PortConflict) []*logv1.PortConflict {
-	published := allPublished(member)
+func ConflictsOf(container *logv1.VM, conflicts []*logv1.PortConflict) []*logv1.PortConflict {
+	published := allPublished(container)
 	return slices.DeleteFunc(slices.Clone(conflicts), func(c *logv1.PortConflict) bool { return !concernsAny(c, published) })
 }
 

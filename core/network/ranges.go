@@ -44,8 +44,8 @@ const (
 	withoutSummaries = 16
 )
 
-// Site holds the networks and the nodes of a cluster.
-type Site struct {
+// View holds the networks and the nodes of a cluster.
+type View struct {
 	ClusterID string
 	Node      func(id uint64) *logv1.Node
 	Owners    *Index
@@ -111,7 +111,7 @@ func (x *Index) networkIn(p netip.Prefix, kinds networkKinds) (found *logv1.Clus
 }
 
 // IsRouted reports whether hosts route an address to VMs.
-func (s Site) IsRouted(a netip.Addr) bool {
+func (s View) IsRouted(a netip.Addr) bool {
 	if a.Is4() {
 		return s.Owners.networkIn(netip.PrefixFrom(a, 32), routedOnly) != nil
 	}
@@ -152,7 +152,7 @@ type usedRange struct {
 //
 // A range must not overlap that of another network, because a host has one route for an address. Neither may
 // it overlap the NodeRanges other than summaries, unless the network is a bridge, which may be attached to that subnet.
-func NewNetwork(name string, given *logv1.NetworkSpec, site Site) (*logv1.NetworkSpec, *logv1.Error) {
+func NewNetwork(name string, given *logv1.NetworkSpec, view View) (*logv1.NetworkSpec, *logv1.Error) {
 	if err := vmspec.ValidateNetwork(name, given); err != nil {
 		return nil, err
 	}
@@ -170,12 +170,12 @@ func NewNetwork(name string, given *logv1.NetworkSpec, site Site) (*logv1.Networ
 		if name == vmspec.DefaultNetwork {
 			bits = defaultNetworkBits
 		}
-		spec.Cidr = site.freeRange(bits)
+		spec.Cidr = view.freeRange(bits)
 		if spec.Cidr == "" {
 			return nil, text.Error(logv1.ErrorCode_ERROR_CODE_EXHAUSTED, "", text.NoFreeRange, bits)
 		}
 	}
-	if err := site.checkRange(name, spec); err != nil {
+	if err := view.checkRange(name, spec); err != nil {
 		return nil, err
 	}
 	spec.Gateway = addressOf(poolOf(spec).gateway).String()
@@ -183,7 +183,7 @@ func NewNetwork(name string, given *logv1.NetworkSpec, site Site) (*logv1.Networ
 		return spec, nil
 	}
 
-	spec.Cidr6 = site.freeRange6()
+	spec.Cidr6 = view.freeRange6()
 	if spec.Cidr6 == "" {
 		return nil, text.Error(logv1.ErrorCode_ERROR_CODE_EXHAUSTED, "", text.NoFreeRange, network6Bits)
 	}
@@ -191,7 +191,7 @@ func NewNetwork(name string, given *logv1.NetworkSpec, site Site) (*logv1.Networ
 }
 
 // checkRange refuses the IPv4 range of a new network if it is too small or in use.
-func (s Site) checkRange(name string, spec *logv1.NetworkSpec) *logv1.Error {
+func (s View) checkRange(name string, spec *logv1.NetworkSpec) *logv1.Error {
 	prefix := netip.MustParsePrefix(spec.Cidr)
 	if name == vmspec.DefaultNetwork && prefix.Bits() > maxDefaultNetworkBits {
 		return text.Invalid("network_cidr", text.DefaultNetworkTooSmall, spec.Cidr, maxDefaultNetworkBits)
@@ -210,7 +210,7 @@ func (s Site) checkRange(name string, spec *logv1.NetworkSpec) *logv1.Error {
 }
 
 // overlappingNetwork finds a network that overlaps a prefix.
-func (s Site) overlappingNetwork(p netip.Prefix) (used usedRange, found bool) {
+func (s View) overlappingNetwork(p netip.Prefix) (used usedRange, found bool) {
 	network := s.Owners.networkIn(p, routedAndBridges)
 	if network == nil {
 		return usedRange{}, false
@@ -219,7 +219,7 @@ func (s Site) overlappingNetwork(p netip.Prefix) (used usedRange, found bool) {
 }
 
 // overlappingRoute finds a route of a node, or of the founder, that overlaps a prefix.
-func (s Site) overlappingRoute(p netip.Prefix, shortest int) (used usedRange, found bool) {
+func (s View) overlappingRoute(p netip.Prefix, shortest int) (used usedRange, found bool) {
 	if id := s.Owners.nodeWithRoute(p, shortest); id != 0 {
 		node := s.Node(id)
 		routes := parseRoutes(node.Name, NodeRanges(node))
@@ -266,14 +266,14 @@ func firstOverlap(used []usedRange, p netip.Prefix, shortest int) (usedRange, bo
 }
 
 // freeRange returns the first range with a prefix length that has no overlap, or else the first inside a summary, or "".
-func (s Site) freeRange(bits int) string {
+func (s View) freeRange(bits int) string {
 	if found := s.searchRange(bits, withSummaries); found != "" {
 		return found
 	}
 	return s.searchRange(bits, withoutSummaries)
 }
 
-func (s Site) searchRange(bits, shortest int) string {
+func (s View) searchRange(bits, shortest int) string {
 	for _, searched := range searchedRanges {
 		space := netip.MustParsePrefix(searched)
 		if space.Bits() > bits { // too small
@@ -302,7 +302,7 @@ func (s Site) searchRange(bits, shortest int) string {
 }
 
 // freeRange6 returns the first /64 of the cluster that no network has, or "".
-func (s Site) freeRange6() string {
+func (s View) freeRange6() string {
 	var subnet uint16
 	if _, lastUsed, ok := s.Owners.subnets.with(0); ok {
 		if lastUsed == math.MaxUint16 {
@@ -317,7 +317,7 @@ func (s Site) freeRange6() string {
 }
 
 // CheckRoutes returns an error if a range of a joining machine overlaps a routed network, and is no summary around it.
-func (s Site) CheckRoutes(name string, op *logv1.AddNodeOp) *logv1.Error {
+func (s View) CheckRoutes(name string, op *logv1.AddNodeOp) *logv1.Error {
 	for _, route := range parseRoutes(name, JoiningRanges(op)) {
 		network := s.Owners.networkIn(route.Prefix, routedOnly)
 		if network == nil || !route.conflictsWith(netip.MustParsePrefix(network.Spec.Cidr), withoutSummaries) {

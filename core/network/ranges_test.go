@@ -12,12 +12,12 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-func siteWith(routes []string, networks ...*logv1.ClusterNetwork) Site {
+func viewWith(routes []string, networks ...*logv1.ClusterNetwork) View {
 	owners := &Index{}
 	for _, n := range networks {
 		owners.UpdateNetwork(nil, n)
 	}
-	return Site{ClusterID: "c", Owners: owners, Founder: &logv1.AddNodeOp{Name: "ant", Routes: routes}}
+	return View{ClusterID: "c", Owners: owners, Founder: &logv1.AddNodeOp{Name: "ant", Routes: routes}}
 }
 
 func TestChosenRangeOverlapsNoRoute(t *testing.T) {
@@ -33,7 +33,7 @@ func TestChosenRangeOverlapsNoRoute(t *testing.T) {
 		"10.212.0.0/16": {"10.0.0.0/8", "172.16.0.0/12", "198.18.0.0/15", "10.210.0.0/16", "10.211.0.1/32"},
 		"NoFreeRange":   inEachRange,
 	} {
-		spec, err := NewNetwork("default", nil, siteWith(routes))
+		spec, err := NewNetwork("default", nil, viewWith(routes))
 		wantEqual(t, cmp.Or(spec.GetCidr(), err.GetReason()), want)
 	}
 }
@@ -41,7 +41,7 @@ func TestChosenRangeOverlapsNoRoute(t *testing.T) {
 func TestNetworksGetRangesOfTheirOwn(t *testing.T) {
 	var networks []*logv1.ClusterNetwork
 	for _, c := range [][2]string{{"default", "10.210.0.0/16"}, {"shop", "10.211.0.0/22"}, {"lab", "10.211.4.0/22"}} {
-		spec, _ := NewNetwork(c[0], nil, siteWith(nil, networks...))
+		spec, _ := NewNetwork(c[0], nil, viewWith(nil, networks...))
 		wantEqual(t, spec.Cidr, c[1])
 		wantEqual(t, spec.Gateway, netip.MustParsePrefix(c[1]).Addr().Next().String())
 		wantEqual(t, Prefix6("c").Overlaps(netip.MustParsePrefix(spec.Cidr6)), true)
@@ -53,18 +53,18 @@ func TestNetworksGetRangesOfTheirOwn(t *testing.T) {
 
 func TestNewNetworkGetsTheLowestFreeRanges(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		site := siteWith(nil)
+		view := viewWith(nil)
 		slots := make([]*logv1.ClusterNetwork, 12)
 		for _, i := range rapid.SliceOf(rapid.IntRange(0, len(slots)-1)).Draw(t, "slots") {
 			if slots[i] != nil {
-				site.Owners.UpdateNetwork(slots[i], nil)
+				view.Owners.UpdateNetwork(slots[i], nil)
 				slots[i] = nil
 				continue
 			}
 			i = slices.Index(slots, nil)
-			spec, _ := NewNetwork("shop", nil, site)
+			spec, _ := NewNetwork("shop", nil, view)
 			slots[i] = &logv1.ClusterNetwork{Name: "shop", Spec: spec}
-			site.Owners.UpdateNetwork(nil, slots[i])
+			view.Owners.UpdateNetwork(nil, slots[i])
 			if subnet, _ := subnetOf(slots[i]); spec.Cidr != fmt.Sprintf("10.210.%d.0/22", 4*i) || int(subnet) != i {
 				t.Fatalf("the network in slot %d has %v", i, spec)
 			}
@@ -76,7 +76,7 @@ func TestNamedDefaultRangeIsChecked(t *testing.T) {
 	for cidr, want := range map[string]string{
 		"10.9.0.0/28": "", "10.9.0.0/29": "DefaultNetworkTooSmall", "192.168.0.0/16": "HostRangeOverlaps", "10.9.0.1/16": "RangeStart",
 	} {
-		_, err := NewNetwork("default", &logv1.NetworkSpec{Cidr: cidr}, siteWith([]string{"192.168.1.0/24"}))
+		_, err := NewNetwork("default", &logv1.NetworkSpec{Cidr: cidr}, viewWith([]string{"192.168.1.0/24"}))
 		wantEqual(t, err.GetReason(), want)
 	}
 }

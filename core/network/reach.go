@@ -21,23 +21,23 @@ func routedNetworks(vm *logv1.VM) (names []string) {
 // IsRouted reports whether an attachment is one of a routed network.
 func IsRouted(a *logv1.Attachment) bool { return a.Address6 != "" }
 
-// allHosts stands for the whole cluster in a memberKey.
+// allHosts stands for the whole cluster in a placedKey.
 const allHosts = 0
 
-func memberKey(network string, node uint64) string {
+func placedKey(network string, node uint64) string {
 	return network + "/" + strconv.FormatUint(node, 10)
 }
 
-func (x *Index) countMember(vm *logv1.VM, delta int) {
+func (x *Index) countPlaced(vm *logv1.VM, delta int) {
 	if vm.GetPlacement() == nil {
 		return
 	}
 	for _, network := range routedNetworks(vm) {
-		for _, key := range []string{memberKey(network, allHosts), memberKey(network, vm.Placement.NodeId)} {
-			count, _ := x.members.Delete(key)
+		for _, key := range []string{placedKey(network, allHosts), placedKey(network, vm.Placement.NodeId)} {
+			count, _ := x.placedVMs.Delete(key)
 			count += delta
 			if count != 0 {
-				x.members.Set(key, count)
+				x.placedVMs.Set(key, count)
 			}
 		}
 	}
@@ -98,7 +98,7 @@ type reachView struct {
 
 // othersOn returns the number of other VMs on a node, or on allHosts.
 func (v reachView) othersOn(node uint64) int {
-	count, _ := v.index.members.Get(memberKey(v.network, node))
+	count, _ := v.index.placedVMs.Get(placedKey(v.network, node))
 	placement := v.placed.GetPlacement()
 	if placement == nil {
 		return count

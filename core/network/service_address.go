@@ -44,8 +44,8 @@ func (x *Index) countReplicas(vm *logv1.VM, delta int) {
 	if len(vmspec.Services(vm.GetSpec())) == 0 {
 		return
 	}
-	for _, member := range record.Members(vm) {
-		x.countReplica(member, delta)
+	for _, container := range record.Containers(vm) {
+		x.countReplica(container, delta)
 	}
 }
 
@@ -91,7 +91,7 @@ func (x *Index) attachService(vm *logv1.VM, list []*logv1.Attachment, networks N
 
 	chosen := map[string]uint32{} // the new addresses, by serviceKey
 	for i := range list {
-		service := vmspec.MemberSpec(vm.Spec, list[i].Container).GetService()
+		service := vmspec.ContainerSpec(vm.Spec, list[i].Container).GetService()
 		attachment := proto.CloneOf(list[i])
 		attachment.ServiceAddress = ""
 		attachment.ServiceAddress6 = ""

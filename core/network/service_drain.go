@@ -39,9 +39,9 @@ func AwaitedReplica(vm *logv1.VM, others []*logv1.VM) *logv1.VM {
 
 // servedBy returns the services for which a member of a VM may serve, each once.
 func servedBy(vm *logv1.VM) (services []string) {
-	for _, member := range record.Members(vm) {
-		if MayServe(member) && !slices.Contains(services, member.Spec.Service) {
-			services = append(services, member.Spec.Service)
+	for _, container := range record.Containers(vm) {
+		if MayServe(container) && !slices.Contains(services, container.Spec.Service) {
+			services = append(services, container.Spec.Service)
 		}
 	}
 	return services

@@ -73,9 +73,9 @@ func samePeer(a, b *logv1.Node) bool {
 		return false
 	}
 
-	sameMember := a.Name == b.Name && a.Address == b.Address && a.Lost == b.Lost
+	sameNode := a.Name == b.Name && a.Address == b.Address && a.Lost == b.Lost
 	sameReport := a.Host.GetNetwork() == b.Host.GetNetwork() && slices.Equal(a.MachineAddresses, b.MachineAddresses)
-	if sameMember && sameReport && slices.Equal(a.UnacceptedAddresses, b.UnacceptedAddresses) {
+	if sameNode && sameReport && slices.Equal(a.UnacceptedAddresses, b.UnacceptedAddresses) {
 		return true
 	}
 	return logv1.Equal(peerOf(a, nil), peerOf(b, nil))
@@ -152,12 +152,12 @@ func podEndpoint(pod *logv1.VM) *logv1.Endpoint {
 
 	endpoint := &logv1.Endpoint{Uid: pod.Uid, Name: pod.Name, NodeId: pod.Placement.GetNodeId(), Stopped: isStopped(pod)}
 	for _, name := range names {
-		member := record.Member(pod, name)
-		if member == nil { // a removed container may still be shutting down
-			member = &logv1.VM{Uid: pod.Uid, Placement: pod.Placement, Attachments: attachments[name]}
+		container := record.Container(pod, name)
+		if container == nil { // a removed container may still be shutting down
+			container = &logv1.VM{Uid: pod.Uid, Placement: pod.Placement, Attachments: attachments[name]}
 		}
 
-		row := endpointOf(member)
+		row := endpointOf(container)
 		row.Name = name + "." + pod.Name
 		row.Container = name
 		endpoint.Containers = append(endpoint.Containers, row)

@@ -15,8 +15,8 @@ import (
 //
 // The claims change a private copy of the index of hosts, so a claim visits neither all hosts nor the earlier claims.
 
-// Site is the part of the state that a plan depends on.
-type Site struct {
+// View is the part of the state that a plan depends on.
+type View struct {
 	// Hosts is a copy, which the ledger changes.
 	Hosts Index
 	Node  func(id uint64) *logv1.Node
@@ -30,7 +30,7 @@ type Site struct {
 
 // Ledger has the claims of one plan.
 type Ledger struct {
-	Site
+	View
 	claims   map[uint64]claim
 	replicas map[string][]schedule.Replica // by service
 }
@@ -45,8 +45,8 @@ type claim struct {
 }
 
 // NewLedger returns a ledger without claims.
-func NewLedger(site Site) *Ledger {
-	return &Ledger{Site: site, claims: map[uint64]claim{}, replicas: map[string][]schedule.Replica{}}
+func NewLedger(view View) *Ledger {
+	return &Ledger{View: view, claims: map[uint64]claim{}, replicas: map[string][]schedule.Replica{}}
 }
 
 // Host returns a host as the VM uid would find it after the claims.

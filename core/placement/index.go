@@ -156,9 +156,9 @@ func (x *Index) replace(before, after *indexedHost) {
 			x.hosts.Delete(before.id)
 		}
 		for _, group := range before.groups {
-			members, _ := x.trees.Get(group)
-			if members.size > 1 {
-				x.trees.Set(group, members.without(before))
+			tree, _ := x.trees.Get(group)
+			if tree.size > 1 {
+				x.trees.Set(group, tree.without(before))
 			} else { // an empty group has no entry
 				x.trees.Delete(group)
 			}
@@ -168,8 +168,8 @@ func (x *Index) replace(before, after *indexedHost) {
 	if after != nil {
 		x.hosts.Set(after.id, after)
 		for _, group := range after.groups {
-			members, _ := x.trees.Get(group)
-			x.trees.Set(group, members.with(after))
+			tree, _ := x.trees.Get(group)
+			x.trees.Set(group, tree.with(after))
 		}
 	}
 }

@@ -86,11 +86,11 @@ func DescribeFailedContainer(vm *logv1.VM) string {
 		return ""
 	}
 
-	for _, member := range Members(vm) {
-		status := member.Status
-		if member.Run && (status.Phase == logv1.Phase_PHASE_FAILED || status.Failures >= CrashLoops) {
+	for _, container := range Containers(vm) {
+		status := container.Status
+		if container.Run && (status.Phase == logv1.Phase_PHASE_FAILED || status.Failures >= CrashLoops) {
 			return fmt.Sprintf("the container %s has ended %s; 'blixard logs %s' shows its last output",
-				ContainerName(member), DescribeLastEnd(status), member.Name)
+				ContainerName(container), DescribeLastEnd(status), container.Name)
 		}
 	}
 	return ""

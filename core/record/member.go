@@ -16,9 +16,9 @@ import (
 // containers of a pod. Such a view has the name POD/CONTAINER, and the uid, the placement and the tags of its pod. It
 // shares messages with the pod's record, and is never stored.
 
-// Members returns a view for each container in the newest spec of a pod. Any other VM, even nil, is its own only member.
-func Members(vm *logv1.VM) []*logv1.VM {
-	containers := bootspec.Containers(vm.GetSpec())
+// Containers returns a view for each container in the newest spec of a pod. Any other VM, even nil, is its own only member.
+func Containers(vm *logv1.VM) []*logv1.VM {
+	containers := bootspec.PodContainers(vm.GetSpec())
 	if len(containers) == 0 {
 		return []*logv1.VM{vm}
 	}
@@ -30,8 +30,8 @@ func Members(vm *logv1.VM) []*logv1.VM {
 	return views
 }
 
-// Member returns the view of one container, or nil if the VM is nil or lacks it. The name "" stands for the VM itself.
-func Member(vm *logv1.VM, name string) *logv1.VM {
+// Container returns the view of one container, or nil if the VM is nil or lacks it. The name "" stands for the VM itself.
+func Container(vm *logv1.VM, name string) *logv1.VM {
 	if name == "" {
 		return vm
 	}
@@ -42,14 +42,14 @@ func Member(vm *logv1.VM, name string) *logv1.VM {
 }
 
 // ContainerName returns the name that a member has in its pod, or "" for a whole VM.
-func ContainerName(member *logv1.VM) string {
-	_, name := bootspec.SplitName(member.GetName())
+func ContainerName(container *logv1.VM) string {
+	_, name := bootspec.SplitName(container.GetName())
 	return name
 }
 
 // VMName returns the name of the VM that has a member.
-func VMName(member *logv1.VM) string {
-	name, _ := bootspec.SplitName(member.GetName())
+func VMName(container *logv1.VM) string {
+	name, _ := bootspec.SplitName(container.GetName())
 	return name
 }
 
@@ -79,7 +79,7 @@ func viewOf(pod *logv1.VM, container *blixardv1.Container) *logv1.VM {
 	view := logv1.Shallow(pod)
 	view.Name = bootspec.JoinName(pod.Name, name)
 	view.Spec = bootspec.SpecOf(pod.Spec, container)
-	view.WrittenSpec = vmspec.MemberSpec(pod.WrittenSpec, name)
+	view.WrittenSpec = vmspec.ContainerSpec(pod.WrittenSpec, name)
 	view.ContainerOrders = nil
 	view.Run = pod.Run && !order.GetStopped()
 	view.RunGeneration = order.GetRunGeneration()
@@ -201,6 +201,6 @@ func HasOwnExit(pod *logv1.VM, container string) bool {
 }
 
 // IsAtRest reports whether a member is stopped, or has finished with exit code 0. Its pod is healthy without it.
-func IsAtRest(member *logv1.VM) bool {
-	return !member.Run || (HasFinished(member) && member.Status.GetPhase() == logv1.Phase_PHASE_STOPPED)
+func IsAtRest(container *logv1.VM) bool {
+	return !container.Run || (HasFinished(container) && container.Status.GetPhase() == logv1.Phase_PHASE_STOPPED)
 }

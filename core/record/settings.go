@@ -13,10 +13,10 @@ import (
 
 // This file has the defaults and the ranges of a cluster's settings, and the waiting time that follows from them.
 
-// Level is the highest Settings.level that this code supports. Raise it with every change to Apply's
+// MaxClusterVersion is the highest Settings.cluster_version that this code supports. Raise it with every change to Apply's
 // behaviour, and keep the old behaviour for lower levels. In a rolling upgrade, binaries of two
 // levels apply the same entries.
-const Level = 1
+const MaxClusterVersion = 1
 
 // The largest kill time and clock drift that the settings accept.
 const (
@@ -36,7 +36,7 @@ const (
 // DefaultSettings returns the default settings of a new cluster.
 func DefaultSettings() *logv1.Settings {
 	return &logv1.Settings{
-		Level: Level,
+		ClusterVersion: MaxClusterVersion,
 
 		RenewMs:      UsualRenewMs(DefaultLeaseMs),
 		LeaseMs:      DefaultLeaseMs,
@@ -130,7 +130,7 @@ func settingsOf(s *logv1.Settings) []setting {
 		{"verify interval", &s.VerifyIntervalMs, 10_000, 45 * dayMs, msText},
 		{"server absence", &s.ServerAbsenceMs, 10_000, 7 * dayMs, msText},
 		{"catch-up rate", &s.CatchUpMib, 1, 100_000, rateText},
-		{"level", &s.Level, 1, Level, numberText},
+		{"level", &s.ClusterVersion, 1, MaxClusterVersion, numberText},
 	}
 }
 
@@ -153,8 +153,8 @@ func FenceWindow(s *logv1.Settings, leaseMs uint32) int64 {
 // MergeSettings returns old with the non-zero fields of given applied, or an error if a value is out
 // of range. A renewal interval and a kill time that were usual for the old lease follow the new one.
 func MergeSettings(old, given *logv1.Settings) (*logv1.Settings, error) {
-	if level := given.GetLevel(); level != 0 && level != old.GetLevel() {
-		return nil, InvalidSettingError(text.LevelIsAutomatic.With(level))
+	if version := given.GetClusterVersion(); version != 0 && version != old.GetClusterVersion() {
+		return nil, InvalidSettingError(text.LevelIsAutomatic.With(version))
 	}
 
 	next := proto.CloneOf(old)
@@ -167,13 +167,13 @@ func MergeSettings(old, given *logv1.Settings) (*logv1.Settings, error) {
 		}
 	}
 	proto.Merge(next, given)
-	next.Level = min(next.Level, Level) // the level of a newer release would fail the range check
+	next.ClusterVersion = min(next.ClusterVersion, MaxClusterVersion) // the level of a newer release would fail the range check
 
 	next, err := CompleteSettings(next)
 	if err != nil {
 		return nil, err
 	}
-	next.Level = old.GetLevel()
+	next.ClusterVersion = old.GetClusterVersion()
 	return next, nil
 }
 

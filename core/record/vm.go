@@ -146,8 +146,8 @@ func ImageMounts(vm *logv1.VM) (mounts []*blixardv1.VolumeMount) {
 // IsImageVolume reports whether a volume of a VM's spec is there because of its image.
 func IsImageVolume(vm *logv1.VM, name string) bool {
 	isNamed := func(m *blixardv1.VolumeMount) bool { return m.Volume == name }
-	namesIt := func(member bootspec.Member) bool { return slices.ContainsFunc(member.Spec.Volumes, isNamed) }
-	return vmspec.NamesImages(vm.WrittenSpec) && !slices.ContainsFunc(bootspec.Members(vm.WrittenSpec), namesIt)
+	namesIt := func(container bootspec.Container) bool { return slices.ContainsFunc(container.Spec.Volumes, isNamed) }
+	return vmspec.NamesImages(vm.WrittenSpec) && !slices.ContainsFunc(bootspec.Containers(vm.WrittenSpec), namesIt)
 }
 
 // HostPorts returns the host ports that the flake of a spec forwards, sorted.

@@ -28,24 +28,24 @@ type ImageChange struct {
 }
 
 // Of returns the change as one member sees it. If the change adds a container, Old has no spec.
-func (c ImageChange) Of(member string) ImageChange {
-	if member == "" {
+func (c ImageChange) Of(container string) ImageChange {
+	if container == "" {
 		return c
 	}
 
 	// The volumes of volumes_from belong to another container, so they count as written ones.
 	writtenSpec := func(spec, written *blixardv1.VMSpec) *blixardv1.VMSpec {
-		own := vmspec.MemberSpec(written, member)
+		own := vmspec.ContainerSpec(written, container)
 		if own != nil {
-			own.Volumes = slices.Concat(own.Volumes, vmspec.InheritedVolumes(spec, member))
+			own.Volumes = slices.Concat(own.Volumes, vmspec.InheritedVolumes(spec, container))
 		}
 		return own
 	}
 
-	of := ImageChange{Old: cmp.Or(Member(c.Old, member), &logv1.VM{}), Meta: c.Meta}
+	of := ImageChange{Old: cmp.Or(Container(c.Old, container), &logv1.VM{}), Meta: c.Meta}
 	of.Old.WrittenSpec = writtenSpec(c.Old.Spec, c.Old.WrittenSpec)
 	for _, g := range c.History {
-		if spec := vmspec.MemberSpec(g.Spec, member); spec != nil {
+		if spec := vmspec.ContainerSpec(g.Spec, container); spec != nil {
 			of.History = append(of.History, &logv1.Generation{Spec: spec, WrittenSpec: writtenSpec(g.Spec, g.WrittenSpec)})
 		}
 	}
@@ -54,8 +54,8 @@ func (c ImageChange) Of(member string) ImageChange {
 
 // WritableLayers returns the writable layer of each member of a spec.
 func WritableLayers(spec *blixardv1.VMSpec) (layers []uint64) {
-	for _, member := range bootspec.Members(spec) {
-		layers = append(layers, programOf(member.Spec).GetWritableLayer())
+	for _, container := range bootspec.Containers(spec) {
+		layers = append(layers, programOf(container.Spec).GetWritableLayer())
 	}
 	return layers
 }
@@ -150,8 +150,8 @@ func (c ImageChange) Rollback(g *logv1.Generation) *logv1.Generation {
 	}
 
 	g = proto.CloneOf(g)
-	for _, member := range bootspec.Members(g.Spec) {
-		c.Of(member.Name).rollBack(programOf(member.Spec))
+	for _, container := range bootspec.Containers(g.Spec) {
+		c.Of(container.Name).rollBack(programOf(container.Spec))
 	}
 	return g
 }
@@ -177,14 +177,14 @@ func (c ImageChange) rollBack(program *blixardv1.Program) {
 // Revert gives the next spec the writable layers in the spec of a snapshot. The snapshot brings them back even if a
 // guest has deleted them. The present layers are kept, because the revert may be cancelled.
 func (c ImageChange) Revert(next, saved *blixardv1.VMSpec) {
-	for _, member := range bootspec.Members(next) {
-		program := programOf(member.Spec)
+	for _, container := range bootspec.Containers(next) {
+		program := programOf(container.Spec)
 		if program == nil {
 			continue
 		}
 
-		program.WritableLayer = programOf(vmspec.MemberSpec(saved, member.Name)).GetWritableLayer()
-		if change := c.Of(member.Name); programOf(change.Old.Spec) != nil {
+		program.WritableLayer = programOf(vmspec.ContainerSpec(saved, container.Name)).GetWritableLayer()
+		if change := c.Of(container.Name); programOf(change.Old.Spec) != nil {
 			program.KeptWritableLayers = change.keptExcept(program.WritableLayer)
 		}
 	}
@@ -192,12 +192,12 @@ func (c ImageChange) Revert(next, saved *blixardv1.VMSpec) {
 
 // DetachedPaths returns the paths of UpdateVMOp.detach_paths for one member. The paths of a container are written as
 // CONTAINER:PATH, because its replicas have other data at the same paths.
-func DetachedPaths(entries []string, member string) (paths []string) {
-	if member == "" {
+func DetachedPaths(entries []string, container string) (paths []string) {
+	if container == "" {
 		return entries
 	}
 	for _, entry := range entries {
-		if path, isOfMember := strings.CutPrefix(entry, member+":"); isOfMember {
+		if path, isOfContainer := strings.CutPrefix(entry, container+":"); isOfContainer {
 			paths = append(paths, path)
 		}
 	}
@@ -207,7 +207,7 @@ func DetachedPaths(entries []string, member string) (paths []string) {
 // AbandonedVolume returns an unnamed volume that becomes unused because the next spec lacks its container, or nil. The
 // volumes at the paths in detach don't count.
 func (c ImageChange) AbandonedVolume(next *blixardv1.VMSpec, detach []string) *blixardv1.VolumeMount {
-	for _, container := range bootspec.Containers(c.Old.Spec) {
+	for _, container := range bootspec.PodContainers(c.Old.Spec) {
 		if vmspec.ContainerNamed(next, container.Name) != nil {
 			continue
 		}

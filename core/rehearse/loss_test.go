@@ -14,18 +14,18 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
-// site builds a cluster. The hosts are n1, n2 and so on, and the first three vote.
-type site struct {
+// scene builds a cluster. The hosts are n1, n2 and so on, and the first three vote.
+type scene struct {
 	testing.TB
 	Rehearsal
 }
 
-func newSite(t testing.TB, memoryMiB ...uint64) *site {
-	s := &site{t, Rehearsal{state: cluster.New()}}
+func newScene(t testing.TB, memoryMiB ...uint64) *scene {
+	s := &scene{t, Rehearsal{state: cluster.New()}}
 	var voters []uint64
 	for i, mib := range memoryMiB {
 		name := fmt.Sprint("n", i+1)
-		add := &logv1.AddNodeOp{Name: name, Address: name + ":1", Server: i < 3, Host: true, Level: cluster.Level}
+		add := &logv1.AddNodeOp{Name: name, Address: name + ":1", Server: i < 3, Host: true, MaxClusterVersion: cluster.MaxClusterVersion}
 		if i == 0 {
 			s.must(&logv1.Command{Op: &logv1.Command_Init{Init: &logv1.InitOp{ClusterId: "c", Generation: 1, Settings: record.DefaultSettings(), Node: add}}})
 		} else {
@@ -52,7 +52,7 @@ func newSite(t testing.TB, memoryMiB ...uint64) *site {
 
 var kernel = &blixardv1.ImageRef{Digest: strings.Repeat("a", 64), SizeBytes: 1}
 
-func (s *site) must(cmd *logv1.Command) {
+func (s *scene) must(cmd *logv1.Command) {
 	s.Helper()
 	if resp := s.apply(cmd); resp.Error != nil {
 		s.Fatal(resp.Error)
@@ -60,11 +60,11 @@ func (s *site) must(cmd *logv1.Command) {
 	s.state.Changes()
 }
 
-func (s *site) announce(a *blixardv1.ImageRef, node uint64) {
+func (s *scene) announce(a *blixardv1.ImageRef, node uint64) {
 	s.must(&logv1.Command{Op: &logv1.Command_Announce{Announce: &logv1.AnnounceOp{Digest: a.Digest, Size: a.SizeBytes, NodeId: node}}})
 }
 
-func (s *site) create(name string, mib uint64, edits ...func(*blixardv1.VMSpec)) {
+func (s *scene) create(name string, mib uint64, edits ...func(*blixardv1.VMSpec)) {
 	s.Helper()
 	spec := &blixardv1.VMSpec{Vcpus: 1, MemoryBytes: mib * blixardv1.MiB, Source: &blixardv1.VMSpec_Boot{Boot: &blixardv1.BootImage{Kernel: kernel}}}
 	for _, edit := range edits {
@@ -73,18 +73,18 @@ func (s *site) create(name string, mib uint64, edits ...func(*blixardv1.VMSpec))
 	s.must(&logv1.Command{Op: &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{Name: name, Spec: spec}}})
 }
 
-func (s *site) cordon(cordoned bool, names ...string) {
+func (s *scene) cordon(cordoned bool, names ...string) {
 	for _, name := range names {
 		s.must(&logv1.Command{Op: &logv1.Command_Cordon{Cordon: &logv1.CordonOp{Name: name, Cordoned: cordoned}}})
 	}
 }
 
-func (s *site) suspect(name string) {
+func (s *scene) suspect(name string) {
 	n := s.state.NodeByName(name)
 	s.must(&logv1.Command{Op: &logv1.Command_Suspect{Suspect: &logv1.SuspectOp{NodeId: n.Id, Epoch: n.Host.Epoch, Suspect: true}}})
 }
 
-func (s *site) forecast(names ...string) *Loss {
+func (s *scene) forecast(names ...string) *Loss {
 	view := s.state.Freeze()
 	var nodes []*logv1.Node
 	for _, name := range names {
@@ -93,7 +93,7 @@ func (s *site) forecast(names ...string) *Loss {
 	return NewBaseline(view, nodes...).Lose(nodes...)
 }
 
-func (s *site) wantVMs(l *Loss, want ...VM) {
+func (s *scene) wantVMs(l *Loss, want ...VM) {
 	s.Helper()
 	if !slices.Equal(l.VMs, want) {
 		s.Errorf("got  %+v\nwant %+v", l.VMs, want)
@@ -111,7 +111,7 @@ func onLoss(how blixardv1.OnHostLoss) func(*blixardv1.VMSpec) {
 func windowOf(ms uint32) int64 { return record.FenceWindow(record.DefaultSettings(), ms) }
 
 func TestLossFollowsEachKindOfVM(t *testing.T) {
-	s := newSite(t, 4096, 2048, 1<<16)
+	s := newScene(t, 4096, 2048, 1<<16)
 	s.cordon(true, "n1", "n2")
 	fresh := &blixardv1.ImageRef{Digest: strings.Repeat("b", 64), SizeBytes: 1}
 	s.announce(fresh, s.state.NodeByName("n3").Id)
@@ -146,7 +146,7 @@ func TestLossFollowsEachKindOfVM(t *testing.T) {
 }
 
 func TestVMsOfSuspectHostGetTheRoomFirst(t *testing.T) {
-	s := newSite(t, 1, 1, 1, 1024, 1024, 1024)
+	s := newScene(t, 1, 1, 1, 1024, 1024, 1024)
 	s.create("a", 1024)
 	s.create("b", 1024)
 	s.wantVMs(s.forecast("n5"), VM{"b", "n5", "n6", Restarts, "", windowOf(15_000)})
@@ -156,7 +156,7 @@ func TestVMsOfSuspectHostGetTheRoomFirst(t *testing.T) {
 }
 
 func TestLossOfQuorumEndsVMsEverywhere(t *testing.T) {
-	s := newSite(t, 1024, 1024, 1024)
+	s := newScene(t, 1024, 1024, 1024)
 	s.create("a", 128)
 	s.create("b", 128, withDisk)
 	want := []VM{{"a", "n1", "", Waits, NoQuorum, 0}, {"b", "n2", "", Ends, NoQuorum, 3600e9}}
@@ -169,11 +169,11 @@ func TestLossOfQuorumEndsVMsEverywhere(t *testing.T) {
 }
 
 // letFreeze makes a host report that it can freeze its VMs.
-func (s *site) letFreeze(name string) {
+func (s *scene) letFreeze(name string) {
 	s.changeFacts(name, func(facts *logv1.HostFacts) { facts.Freezes = true })
 }
 
-func (s *site) changeFacts(name string, change func(*logv1.HostFacts)) {
+func (s *scene) changeFacts(name string, change func(*logv1.HostFacts)) {
 	node := s.state.NodeByName(name)
 	facts := proto.CloneOf(node.Host.Facts)
 	change(facts)
@@ -181,7 +181,7 @@ func (s *site) changeFacts(name string, change func(*logv1.HostFacts)) {
 }
 
 func TestHostThatFreezesFailsOverSooner(t *testing.T) {
-	s := newSite(t, 1024, 1024, 1024)
+	s := newScene(t, 1024, 1024, 1024)
 	s.letFreeze("n1")
 	s.create("a", 128)
 	s.create("b", 128)
@@ -200,7 +200,7 @@ func TestHostThatFreezesFailsOverSooner(t *testing.T) {
 }
 
 func TestLossOfQuorumSuspendsVMs(t *testing.T) {
-	s := newSite(t, 1024, 1, 1)
+	s := newScene(t, 1024, 1, 1)
 	s.letFreeze("n1")
 	s.create("a", 128)
 	s.create("b", 128, func(spec *blixardv1.VMSpec) { spec.OnLeaseEnd = blixardv1.OnLeaseEnd_ON_LEASE_END_KILL })
@@ -208,7 +208,7 @@ func TestLossOfQuorumSuspendsVMs(t *testing.T) {
 }
 
 func TestSurveyReportsVMThatStaysForLackOfHost(t *testing.T) {
-	s := newSite(t, 1, 1, 1, 1024)
+	s := newScene(t, 1, 1, 1, 1024)
 	s.create("web", 128)
 	s.suspect("n4")
 	if got := Survey(s.state.Freeze()).Awaited; !slices.Equal(got, []string{"n4"}) {
@@ -217,7 +217,7 @@ func TestSurveyReportsVMThatStaysForLackOfHost(t *testing.T) {
 }
 
 func TestLossPlacesMoreVMsThanOneEntry(t *testing.T) {
-	s := newSite(t, 1<<16, 1<<16, 1<<16)
+	s := newScene(t, 1<<16, 1<<16, 1<<16)
 	s.cordon(true, "n2", "n3")
 	for i := range 300 {
 		s.create(fmt.Sprint("vm", i), 64)
@@ -231,7 +231,7 @@ func TestLossPlacesMoreVMsThanOneEntry(t *testing.T) {
 // In a full cluster, each VM of the lost host is compared with all hosts.
 func BenchmarkRehearse(b *testing.B) {
 	for name, mib := range map[string]uint64{"room": 32 << 10, "full": 20 << 10} {
-		s := newSite(b, slices.Repeat([]uint64{mib}, 1000)...)
+		s := newScene(b, slices.Repeat([]uint64{mib}, 1000)...)
 		for i := range 20_000 {
 			s.create(fmt.Sprint("vm", i), 1024)
 		}
@@ -267,7 +267,7 @@ func BenchmarkRehearse(b *testing.B) {
 
 // Seed 1000315: the replacement of a copy changed the load of a host before the fence.
 func TestLostVMsGetDiskSpaceBeforeNewCopies(t *testing.T) {
-	s := newSite(t, 4096, 4096, 4096)
+	s := newScene(t, 4096, 4096, 4096)
 	s.must(&logv1.Command{Op: &logv1.Command_SetSettings{SetSettings: &logv1.SetSettingsOp{Settings: &logv1.Settings{CopyAbsenceMs: 10_000}}}})
 	s.cordon(true, "n2")
 	s.create("db", 128, withDisk, func(spec *blixardv1.VMSpec) {
@@ -283,7 +283,7 @@ func TestLostVMsGetDiskSpaceBeforeNewCopies(t *testing.T) {
 }
 
 func TestSurveyReportsVMThatIsDownAlready(t *testing.T) {
-	s := newSite(t, 1, 1, 1, 1024, 1)
+	s := newScene(t, 1, 1, 1, 1024, 1)
 	s.create("db", 128, withDisk)
 	s.suspect("n4")
 	s.suspect("n5")
@@ -293,7 +293,7 @@ func TestSurveyReportsVMThatIsDownAlready(t *testing.T) {
 }
 
 func TestSurveyReportsVMWhoseRoomAnotherSuspectHostTakes(t *testing.T) {
-	s := newSite(t, 1, 1, 1, 1024, 1024, 1024)
+	s := newScene(t, 1, 1, 1, 1024, 1024, 1024)
 	s.create("a", 1024)
 	s.create("b", 1024)
 	s.suspect("n4")
@@ -303,9 +303,9 @@ func TestSurveyReportsVMWhoseRoomAnotherSuspectHostTakes(t *testing.T) {
 	}
 }
 
-// portSite has the VMs a on n5 and b on n4, with the same port. n6 shares its ports with n5, so a keeps b from starting there.
-func portSite(t *testing.T) *site {
-	s := newSite(t, 1, 1, 1, 1024, 1024, 1024)
+// portScene has the VMs a on n5 and b on n4, with the same port. n6 shares its ports with n5, so a keeps b from starting there.
+func portScene(t *testing.T) *scene {
+	s := newScene(t, 1, 1, 1, 1024, 1024, 1024)
 	for name, space := range map[string]string{"n4": "one", "n5": "other", "n6": "other"} {
 		s.changeFacts(name, func(facts *logv1.HostFacts) {
 			facts.Nix = true
@@ -327,12 +327,12 @@ func portSite(t *testing.T) *site {
 }
 
 func TestLossOmitsFenceThatNothingWaitsFor(t *testing.T) {
-	s := portSite(t)
+	s := portScene(t)
 	s.wantVMs(s.forecast("n4", "n5"), VM{"a", "n5", "", NoHost, NoHostFits, 0}, VM{"b", "n4", "", NoHost, NoHostFits, 0})
 }
 
 func TestLossHasFenceThatAnotherOneMakesUseful(t *testing.T) {
-	s := portSite(t)
+	s := portScene(t)
 	s.must(&logv1.Command{Op: &logv1.Command_DeleteVm{DeleteVm: &logv1.DeleteVMOp{Name: "a"}}})
 	s.wantVMs(s.forecast("n4", "n5"), VM{"b", "n4", "n6", Restarts, "", windowOf(15_000)})
 }

@@ -8,7 +8,7 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
-func (s *site) reportSustained(name string, mib uint64) {
+func (s *scene) reportSustained(name string, mib uint64) {
 	vm := s.state.VM(name)
 	observed := &logv1.Observation{
 		Uid: vm.Uid, Incarnation: vm.Placement.Incarnation, Attempt: 1, Sequence: 1,
@@ -19,7 +19,7 @@ func (s *site) reportSustained(name string, mib uint64) {
 }
 
 func TestLossNamesVMsAboveTheirReservations(t *testing.T) {
-	s := newSite(t, 4096, 4096, 4096)
+	s := newScene(t, 4096, 4096, 4096)
 	for _, name := range []string{"moves", "neighbor", "unaffected"} { // one on each host
 		s.create(name, 1024, func(spec *blixardv1.VMSpec) { spec.MemoryReservationBytes = 256 << 20 })
 		s.reportSustained(name, 512)

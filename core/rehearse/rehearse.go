@@ -150,9 +150,9 @@ func (r *Rehearsal) AssumeImages(spec *blixardv1.VMSpec) {
 		r.announce(file)
 	}
 
-	for _, member := range bootspec.Members(spec) {
-		if container := member.Spec.GetImage(); container != nil {
-			r.assumeContainer(container)
+	for _, container := range bootspec.Containers(spec) {
+		if image := container.Spec.GetImage(); image != nil {
+			r.assumeContainer(image)
 		}
 	}
 }

@@ -98,8 +98,8 @@ func (s spread) countAround(vm *logv1.VM) census {
 			c.replicasInZone[zone]++
 		}
 		if name != vm.Name {
-			isUnrelated := func(member *logv1.VM) bool { return !vmspec.ShareService(vm.Spec, member.Spec) }
-			c.siblings = append(c.siblings, slices.DeleteFunc(record.Members(s.state.Shown(other)), isUnrelated)...)
+			isUnrelated := func(container *logv1.VM) bool { return !vmspec.ShareService(vm.Spec, container.Spec) }
+			c.siblings = append(c.siblings, slices.DeleteFunc(record.Containers(s.state.Shown(other)), isUnrelated)...)
 		}
 	}
 	return c

@@ -8,9 +8,9 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
-// crowdedSite returns three hosts with all VMs running on n1. The part of a name before a dash is its service.
-func crowdedSite(t *testing.T, names []string, edits ...func(*blixardv1.VMSpec)) *site {
-	s := newSite(t, 8192, 8192, 8192)
+// crowdedScene returns three hosts with all VMs running on n1. The part of a name before a dash is its service.
+func crowdedScene(t *testing.T, names []string, edits ...func(*blixardv1.VMSpec)) *scene {
+	s := newScene(t, 8192, 8192, 8192)
 	s.cordon(true, "n2", "n3")
 	for _, name := range names {
 		joinService := func(spec *blixardv1.VMSpec) { spec.Service, _, _ = strings.Cut(name, "-") }
@@ -48,7 +48,7 @@ func TestSpreadComesToRestAfterOneRound(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			group := strings.Fields(c.vms)
-			s := crowdedSite(t, group, c.edit)
+			s := crowdedScene(t, group, c.edit)
 
 			var got []string
 			for _, move := range s.Spread(group, strings.Fields(c.fixed)) {

@@ -7,10 +7,10 @@ import (
 
 // DropIdentity removes the service, domains, addresses, ports and aliases from the spec of a clone, because its original may still use them.
 func DropIdentity(spec *blixardv1.VMSpec) {
-	EditMembers(spec, func(member bootspec.Member) {
-		member.Spec.Service = ""
-		member.Spec.Domains = nil
-		for _, nic := range member.Spec.NetworkInterfaces() {
+	EditContainers(spec, func(container bootspec.Container) {
+		container.Spec.Service = ""
+		container.Spec.Domains = nil
+		for _, nic := range container.Spec.NetworkInterfaces() {
 			nic.Address = ""
 			nic.Mac = ""
 			nic.Ports = nil

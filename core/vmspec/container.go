@@ -188,7 +188,7 @@ func withPlaceholderImage(s *blixardv1.VMSpec) *blixardv1.VMSpec {
 
 // checkImage checks the parts of a spec with a container image that WithImage replaces.
 func checkImage(s *blixardv1.VMSpec) *logv1.Error {
-	if err := checkContainer(s.GetImage()); err != nil {
+	if err := checkContainerImage(s.GetImage()); err != nil {
 		return err
 	}
 	if err := checkProgramMemory(s); err != nil {
@@ -197,7 +197,7 @@ func checkImage(s *blixardv1.VMSpec) *logv1.Error {
 	return checkTmpfsPoints("spec.image.guest", s.GetImage().GetGuest(), s)
 }
 
-func checkContainer(container *blixardv1.ContainerImage) *logv1.Error {
+func checkContainerImage(container *blixardv1.ContainerImage) *logv1.Error {
 	const field = "spec.image"
 	if err := checkDigestOrReference(field+".reference", container.GetReference()); err != nil {
 		return err

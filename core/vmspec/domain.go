@@ -72,7 +72,7 @@ func DomainNames(spec *blixardv1.VMSpec) (names []string) {
 	}
 
 	add(spec.GetDomains())
-	for _, container := range bootspec.Containers(spec) {
+	for _, container := range bootspec.PodContainers(spec) {
 		add(container.GetDomains())
 	}
 	return names

@@ -221,6 +221,6 @@ func checkSlots(s *blixardv1.VMSpec) *logv1.Error {
 func ReachesHost(spec *blixardv1.VMSpec) bool {
 	runsOnHost := spec.GetProcess() != nil || NixBuilt(spec)
 	hasShares := len(spec.GetShares()) > 0 ||
-		slices.ContainsFunc(bootspec.Containers(spec), func(c *blixardv1.Container) bool { return len(c.GetShares()) > 0 })
+		slices.ContainsFunc(bootspec.PodContainers(spec), func(c *blixardv1.Container) bool { return len(c.GetShares()) > 0 })
 	return runsOnHost || hasShares || len(spec.GetDevices()) > 0
 }

@@ -250,16 +250,16 @@ func CheckInterfaces(s *blixardv1.VMSpec) *logv1.Error {
 // checkEachAttached checks the interfaces of all members that are on networks, and that they share no port and no address.
 func checkEachAttached(s *blixardv1.VMSpec) *logv1.Error {
 	var used usedByInterfaces
-	for _, member := range bootspec.Members(s) {
-		for i, iface := range member.Spec.Interfaces {
-			if !iface.IsOnNetwork() || HasNoNetwork(member.Spec) {
+	for _, container := range bootspec.Containers(s) {
+		for i, iface := range container.Spec.Interfaces {
+			if !iface.IsOnNetwork() || HasNoNetwork(container.Spec) {
 				continue
 			}
-			field := MemberField(s, member.Name, fmt.Sprintf("spec.interfaces[%d]", i))
+			field := ContainerField(s, container.Name, fmt.Sprintf("spec.interfaces[%d]", i))
 			if err := checkAttached(field, iface); err != nil {
 				return err
 			}
-			if err := used.add(field, iface, member); err != nil {
+			if err := used.add(field, iface, container); err != nil {
 				return err
 			}
 		}
@@ -274,26 +274,26 @@ type usedByInterfaces struct {
 }
 
 type usedPort struct {
-	forward *blixardv1.PortForward
-	member  bootspec.Member
+	forward   *blixardv1.PortForward
+	container bootspec.Container
 }
 
 // add adds a valid interface, or returns what an earlier one has too.
-func (u *usedByInterfaces) add(field string, iface *blixardv1.Interface, member bootspec.Member) *logv1.Error {
+func (u *usedByInterfaces) add(field string, iface *blixardv1.Interface, container bootspec.Container) *logv1.Error {
 	if n := len(u.ports) + len(iface.Ports); n > maxInterfaces*maxForwards {
 		return text.Invalid(field+".ports", text.TooMany, n, maxInterfaces*maxForwards)
 	}
 
-	service := member.Spec.Service
+	service := container.Spec.Service
 	for i, port := range iface.Ports {
 		for _, earlier := range u.ports {
-			isOtherReplica := service != "" && earlier.member.Spec.Service == service && earlier.member.Name != member.Name
+			isOtherReplica := service != "" && earlier.container.Spec.Service == service && earlier.container.Name != container.Name
 			if !isOtherReplica && ForwardsOverlap(earlier.forward, port) {
 				firstShared := max(port.HostPort, earlier.forward.HostPort)
 				return text.Invalid(fmt.Sprintf("%s.ports[%d]", field, i), text.PortForwardedTwice, firstShared)
 			}
 		}
-		u.ports = append(u.ports, usedPort{port, member})
+		u.ports = append(u.ports, usedPort{port, container})
 	}
 
 	if mac := strings.ToLower(iface.Mac); mac != "" {

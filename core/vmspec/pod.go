@@ -23,12 +23,12 @@ import (
 func NamesImages(spec *blixardv1.VMSpec) bool { return spec.GetImage() != nil || spec.GetPod() != nil }
 
 // Resolver returns the result of WithImage for one member. It must not change the member's spec.
-type Resolver func(bootspec.Member) (*blixardv1.VMSpec, *logv1.Error)
+type Resolver func(bootspec.Container) (*blixardv1.VMSpec, *logv1.Error)
 
 // Resolve returns the effective form, still without defaults, of a spec that names images. The spec is not changed.
 func Resolve(spec *blixardv1.VMSpec, resolve Resolver) (*blixardv1.VMSpec, *logv1.Error) {
 	if spec.GetPod() == nil {
-		return resolve(bootspec.Member{Spec: spec})
+		return resolve(bootspec.Container{Spec: spec})
 	}
 	ordered, err := inDependencyOrder(spec)
 	if err != nil {
@@ -40,7 +40,7 @@ func Resolve(spec *blixardv1.VMSpec, resolve Resolver) (*blixardv1.VMSpec, *logv
 	for _, written := range ordered {
 		container, alone, err := resolveContainer(spec, written, resolved, resolve)
 		if err != nil {
-			err.Field = MemberField(spec, written.Name, err.Field)
+			err.Field = ContainerField(spec, written.Name, err.Field)
 			return nil, err
 		}
 		resolved[written.Name] = container
@@ -92,7 +92,7 @@ func resolveContainer(
 	container.Labels = nil
 	container.Annotations = nil
 
-	alone, err := resolve(bootspec.Member{Name: container.Name, Container: container, Spec: bootspec.SpecOf(pod, container)})
+	alone, err := resolve(bootspec.Container{Name: container.Name, PodEntry: container, Spec: bootspec.SpecOf(pod, container)})
 	if err != nil {
 		return nil, nil, err
 	}
@@ -146,26 +146,26 @@ func podStopGraceMs(ordered []*blixardv1.Container) uint32 {
 	return uint32(min(longestMs+unmountMs, MaxGraceMs))
 }
 
-// EditMembers lets edit change the spec of each member of a written or effective spec, and keeps the devices of a pod
+// EditContainers lets edit change the spec of each member of a written or effective spec, and keeps the devices of a pod
 // in step. The spec must share no message with another one. Fields that a container lacks can't be changed this way.
-func EditMembers(spec *blixardv1.VMSpec, edit func(bootspec.Member)) {
+func EditContainers(spec *blixardv1.VMSpec, edit func(bootspec.Container)) {
 	if !bootspec.IsPod(spec) {
-		edit(bootspec.Member{Spec: spec})
+		edit(bootspec.Container{Spec: spec})
 		return
 	}
 
-	containers := bootspec.Containers(spec)
-	for i, member := range bootspec.Members(spec) {
-		edit(member)
-		containers[i] = bootspec.WithSpec(member.Container, member.Spec)
+	entries := bootspec.PodContainers(spec)
+	for i, container := range bootspec.Containers(spec) {
+		edit(container)
+		entries[i] = bootspec.WithSpec(container.PodEntry, container.Spec)
 	}
 	if spec.GetBoot() != nil {
 		gatherDevices(spec)
 	}
 }
 
-// MemberSpec returns the spec of the member with a name, or nil. The spec may be nil.
-func MemberSpec(spec *blixardv1.VMSpec, name string) *blixardv1.VMSpec {
+// ContainerSpec returns the spec of the member with a name, or nil. The spec may be nil.
+func ContainerSpec(spec *blixardv1.VMSpec, name string) *blixardv1.VMSpec {
 	if name == "" {
 		return spec
 	}
@@ -177,7 +177,7 @@ func MemberSpec(spec *blixardv1.VMSpec, name string) *blixardv1.VMSpec {
 
 // ContainerNamed returns a container of a written or effective spec, or nil.
 func ContainerNamed(spec *blixardv1.VMSpec, name string) *blixardv1.Container {
-	for _, container := range bootspec.Containers(spec) {
+	for _, container := range bootspec.PodContainers(spec) {
 		if container.GetName() == name {
 			return container
 		}
@@ -185,9 +185,9 @@ func ContainerNamed(spec *blixardv1.VMSpec, name string) *blixardv1.Container {
 	return nil
 }
 
-// MemberField turns the path of a field in a member's spec into its path in the spec of the VM.
-func MemberField(spec *blixardv1.VMSpec, name, field string) string {
-	i := slices.IndexFunc(bootspec.Containers(spec), func(c *blixardv1.Container) bool { return c.GetName() == name })
+// ContainerField turns the path of a field in a member's spec into its path in the spec of the VM.
+func ContainerField(spec *blixardv1.VMSpec, name, field string) string {
+	i := slices.IndexFunc(bootspec.PodContainers(spec), func(c *blixardv1.Container) bool { return c.GetName() == name })
 	if i < 0 {
 		return field
 	}
@@ -212,7 +212,7 @@ func Services(spec *blixardv1.VMSpec) (services []string) {
 	if spec.GetService() != "" {
 		return []string{spec.Service}
 	}
-	for _, container := range bootspec.Containers(spec) {
+	for _, container := range bootspec.PodContainers(spec) {
 		if container.Service != "" && !slices.Contains(services, container.Service) {
 			services = append(services, container.Service)
 		}

@@ -57,20 +57,20 @@ func inDependencyOrder(pod *blixardv1.VMSpec) (ordered []*blixardv1.Container, _
 		for _, needed := range relationsOf(container) {
 			other := ContainerNamed(pod, needed.container)
 			if other == nil {
-				return text.Invalid(MemberField(pod, container.Name, needed.field), text.ContainerUnknown, needed.container)
+				return text.Invalid(ContainerField(pod, container.Name, needed.field), text.ContainerUnknown, needed.container)
 			}
 			if err := visit(other); err != nil {
 				return err
 			}
 			if !slices.Contains(ordered, other) { // its own visit has led here
-				return text.Invalid(MemberField(pod, container.Name, needed.field), text.ContainerCycle, container.Name)
+				return text.Invalid(ContainerField(pod, container.Name, needed.field), text.ContainerCycle, container.Name)
 			}
 		}
 		ordered = append(ordered, container)
 		return nil
 	}
 
-	for _, container := range bootspec.Containers(pod) {
+	for _, container := range bootspec.PodContainers(pod) {
 		if err := visit(container); err != nil {
 			return nil, err
 		}
@@ -82,7 +82,7 @@ func inDependencyOrder(pod *blixardv1.VMSpec) (ordered []*blixardv1.Container, _
 // must precede any other use of a spec that is not validated. The spec may be nil.
 func CheckPodSize(pod *blixardv1.VMSpec) *logv1.Error {
 	field := containersField(pod)
-	containers := bootspec.Containers(pod)
+	containers := bootspec.PodContainers(pod)
 	if len(containers) == 0 {
 		return nil
 	}
@@ -101,7 +101,7 @@ func CheckPodSize(pod *blixardv1.VMSpec) *logv1.Error {
 // checkContainerList checks the size of a pod, the names of its containers, and their fields that a VMSpec lacks.
 func checkContainerList(pod *blixardv1.VMSpec) *logv1.Error {
 	field := containersField(pod)
-	containers := bootspec.Containers(pod)
+	containers := bootspec.PodContainers(pod)
 	if len(containers) == 0 {
 		return text.Invalid(field, text.PodEmpty)
 	}
@@ -140,16 +140,16 @@ func checkContainerFields(container *blixardv1.Container, earlier []*blixardv1.C
 
 // checkWrittenPod checks a pod with placeholders for its images.
 func checkWrittenPod(pod *blixardv1.VMSpec) *logv1.Error {
-	if err := firstError(checkNoMemberFields(pod), checkProgramMemory(pod)); err != nil {
+	if err := firstError(checkNoContainerFields(pod), checkProgramMemory(pod)); err != nil {
 		return err
 	}
 
-	resolved, err := Resolve(pod, func(member bootspec.Member) (*blixardv1.VMSpec, *logv1.Error) {
-		if err := firstError(checkUnits(member.Spec), checkVariables(member.Spec), checkImage(member.Spec)); err != nil {
+	resolved, err := Resolve(pod, func(container bootspec.Container) (*blixardv1.VMSpec, *logv1.Error) {
+		if err := firstError(checkUnits(container.Spec), checkVariables(container.Spec), checkImage(container.Spec)); err != nil {
 			return nil, err
 		}
-		alone := withPlaceholderImage(member.Spec)
-		return alone, firstError(checkMember(alone), checkMemberSysctls("spec.image", alone))
+		alone := withPlaceholderImage(container.Spec)
+		return alone, firstError(checkContainerSpec(alone), checkContainerSysctls("spec.image", alone))
 	})
 	if err != nil {
 		return err
@@ -159,15 +159,15 @@ func checkWrittenPod(pod *blixardv1.VMSpec) *logv1.Error {
 
 // checkEffectivePod checks a pod with programs. A user can write such a spec too, as can the author of a backup.
 func checkEffectivePod(pod *blixardv1.VMSpec) *logv1.Error {
-	if err := checkNoMemberFields(pod); err != nil {
+	if err := checkNoContainerFields(pod); err != nil {
 		return err
 	}
 	if _, err := inDependencyOrder(pod); err != nil {
 		return err
 	}
-	for _, member := range bootspec.Members(pod) {
-		if err := checkEffectiveMember(member); err != nil {
-			err.Field = MemberField(pod, member.Name, err.Field)
+	for _, container := range bootspec.Containers(pod) {
+		if err := checkEffectiveContainer(container); err != nil {
+			err.Field = ContainerField(pod, container.Name, err.Field)
 			return err
 		}
 	}
@@ -183,48 +183,48 @@ func checkEffectivePod(pod *blixardv1.VMSpec) *logv1.Error {
 
 // checkJoined checks the containers of an effective spec against those whose namespaces they use. Errors name the fields of written.
 func checkJoined(written, pod *blixardv1.VMSpec) *logv1.Error {
-	for _, member := range bootspec.Members(pod) {
-		container := member.Container
+	for _, container := range bootspec.Containers(pod) {
+		entry := container.PodEntry
 		refuse := func(field string, reason *text.Template, argument any) *logv1.Error {
-			return text.Invalid(MemberField(written, member.Name, field), reason, argument)
+			return text.Invalid(ContainerField(written, container.Name, field), reason, argument)
 		}
 
-		networkOwner := MemberSpec(pod, cmp.Or(container.NetworkOf, member.Name))
+		networkOwner := ContainerSpec(pod, cmp.Or(entry.NetworkOf, container.Name))
 		switch {
-		case ContainerNamed(pod, container.NetworkOf).GetNetworkOf() != "":
-			return refuse("network_of", text.ContainerChain, container.NetworkOf)
-		case ContainerNamed(pod, container.PidOf).GetPidOf() != "":
-			return refuse("pid_of", text.ContainerChain, container.PidOf)
-		case ContainerNamed(pod, container.IpcOf).GetIpcOf() != "":
-			return refuse("ipc_of", text.ContainerChain, container.IpcOf)
-		case probesOwnAddress(member.Spec) && !namesNetwork(networkOwner):
-			port := cmp.Or(container.Health.GetTcp().GetPort(), container.Health.GetHttp().GetPort())
+		case ContainerNamed(pod, entry.NetworkOf).GetNetworkOf() != "":
+			return refuse("network_of", text.ContainerChain, entry.NetworkOf)
+		case ContainerNamed(pod, entry.PidOf).GetPidOf() != "":
+			return refuse("pid_of", text.ContainerChain, entry.PidOf)
+		case ContainerNamed(pod, entry.IpcOf).GetIpcOf() != "":
+			return refuse("ipc_of", text.ContainerChain, entry.IpcOf)
+		case probesOwnAddress(container.Spec) && !namesNetwork(networkOwner):
+			port := cmp.Or(entry.Health.GetTcp().GetPort(), entry.Health.GetHttp().GetPort())
 			return refuse("health", text.ProbeNeedsNetwork, port)
 		}
 	}
 	return nil
 }
 
-func checkEffectiveMember(member bootspec.Member) *logv1.Error {
+func checkEffectiveContainer(container bootspec.Container) *logv1.Error {
 	isForeign := func(disk *blixardv1.Disk) bool {
-		return disk == nil || bootspec.ServesAllContainers(disk) || !followsSource(member.Spec, disk)
+		return disk == nil || bootspec.ServesAllContainers(disk) || !followsSource(container.Spec, disk)
 	}
-	if member.Container.GetProgram() == nil || slices.ContainsFunc(member.Container.Disks, isForeign) {
+	if container.PodEntry.GetProgram() == nil || slices.ContainsFunc(container.PodEntry.Disks, isForeign) {
 		return text.Invalid("spec.boot.program", text.ContainerSource)
 	}
 
-	spec := member.Spec
-	return firstError(checkUnits(spec), checkVariables(spec), checkProgramMemory(spec), checkMember(spec), checkMemberSysctls("spec.boot.program", spec))
+	spec := container.Spec
+	return firstError(checkUnits(spec), checkVariables(spec), checkProgramMemory(spec), checkContainerSpec(spec), checkContainerSysctls("spec.boot.program", spec))
 }
 
-// checkMember checks the spec of a container, with its program.
-func checkMember(s *blixardv1.VMSpec) *logv1.Error {
+// checkContainerSpec checks the spec of a container, with its program.
+func checkContainerSpec(s *blixardv1.VMSpec) *logv1.Error {
 	return runChecks(s,
-		checkEnums, checkVCPUs, CheckInterfaces, checkMemberMounts, checkGuestMounts, checkFiles, checkSecrets,
+		checkEnums, checkVCPUs, CheckInterfaces, checkContainerMounts, checkGuestMounts, checkFiles, checkSecrets,
 		checkSource, checkProgramDisks, checkTimes, checkWeights, checkPolicies, checkHealth, checkService)
 }
 
-func checkMemberSysctls(field string, s *blixardv1.VMSpec) *logv1.Error {
+func checkContainerSysctls(field string, s *blixardv1.VMSpec) *logv1.Error {
 	options := s.GetBoot().GetProgram().GetGuest()
 	for i, setting := range options.GetSysctls() {
 		name, _, _ := bootspec.ParseSysctl(setting)
@@ -235,8 +235,8 @@ func checkMemberSysctls(field string, s *blixardv1.VMSpec) *logv1.Error {
 	return nil
 }
 
-// checkMemberMounts checks each volume and share alone, because a container may mount one of them several times.
-func checkMemberMounts(s *blixardv1.VMSpec) *logv1.Error {
+// checkContainerMounts checks each volume and share alone, because a container may mount one of them several times.
+func checkContainerMounts(s *blixardv1.VMSpec) *logv1.Error {
 	if n := len(s.Volumes); n > mostDisks(s.GetBoot()) {
 		return text.Invalid("spec.volumes", text.TooMany, n, mostDisks(s.GetBoot()))
 	}
@@ -267,8 +267,8 @@ func checkPodVM(pod *blixardv1.VMSpec) *logv1.Error {
 		checkRequire, checkTimes, checkWeights, checkPolicies, checkDependencies)
 }
 
-// checkNoMemberFields refuses a field of a pod's VM that would have no effect on the containers.
-func checkNoMemberFields(pod *blixardv1.VMSpec) *logv1.Error {
+// checkNoContainerFields refuses a field of a pod's VM that would have no effect on the containers.
+func checkNoContainerFields(pod *blixardv1.VMSpec) *logv1.Error {
 	isWritten := pod.GetPod() != nil
 	fields := []struct {
 		name  string
@@ -302,8 +302,8 @@ func ValidateVMName(name string) *logv1.Error {
 	return ValidateName(name)
 }
 
-// ParseMemberName checks and splits the name VM or VM/CONTAINER.
-func ParseMemberName(name string) (vm, container string, _ *logv1.Error) {
+// ParseContainerName checks and splits the name VM or VM/CONTAINER.
+func ParseContainerName(name string) (vm, container string, _ *logv1.Error) {
 	vm, container = bootspec.SplitName(name)
 	if isResourceName(vm) && isResourceName(container) {
 		return vm, container, nil

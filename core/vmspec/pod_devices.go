@@ -23,24 +23,24 @@ func gatherDevices(pod *blixardv1.VMSpec) {
 	pod.Volumes = nil
 	pod.Shares = nil
 
-	for _, member := range bootspec.Members(pod) {
-		for _, own := range member.Container.Disks {
+	for _, container := range bootspec.Containers(pod) {
+		for _, own := range container.PodEntry.Disks {
 			disk := logv1.Shallow(own)
-			disk.Name = member.DiskName(own)
+			disk.Name = container.DiskName(own)
 			if !slices.ContainsFunc(boot.Disks, func(d *blixardv1.Disk) bool { return logv1.Equal(d, disk) }) {
 				boot.Disks = append(boot.Disks, disk)
 			}
 		}
-		for _, mount := range member.Spec.Volumes {
+		for _, mount := range container.Spec.Volumes {
 			addVolume(pod, mount)
 		}
-		for _, share := range member.Spec.Shares {
+		for _, share := range container.Spec.Shares {
 			share.Tag = addShare(pod, outermostShare(pod, share))
 		}
 
-		pod.Secrets = append(pod.Secrets, member.Spec.Secrets...)
-		if !HasNoNetwork(member.Spec) {
-			pod.Interfaces = append(pod.Interfaces, member.Spec.Interfaces...)
+		pod.Secrets = append(pod.Secrets, container.Spec.Secrets...)
+		if !HasNoNetwork(container.Spec) {
+			pod.Interfaces = append(pod.Interfaces, container.Spec.Interfaces...)
 		}
 	}
 }
@@ -76,7 +76,7 @@ func freeDiskName(spec *blixardv1.VMSpec, name string) string {
 // outermostShare returns the writable share of a pod's containers that contains a share, or else that share. Locks and
 // sockets work only through one device.
 func outermostShare(pod *blixardv1.VMSpec, share *blixardv1.Share) *blixardv1.Share {
-	for _, container := range bootspec.Containers(pod) {
+	for _, container := range bootspec.PodContainers(pod) {
 		for _, other := range container.Shares {
 			if !other.ReadOnly && other.User == share.User && isWithin(share.Source, other.Source) {
 				share = other

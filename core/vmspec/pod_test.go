@@ -21,7 +21,7 @@ func resolvedPod(t *testing.T, containers string) *blixardv1.VMSpec {
 	t.Helper()
 	written := parseText[*blixardv1.VMSpec](t, "pod {"+containers+"}")
 	before := proto.CloneOf(written)
-	pod, err := Resolve(written, func(m bootspec.Member) (*blixardv1.VMSpec, *logv1.Error) { return withPlaceholderImage(m.Spec), nil })
+	pod, err := Resolve(written, func(m bootspec.Container) (*blixardv1.VMSpec, *logv1.Error) { return withPlaceholderImage(m.Spec), nil })
 	if err := firstError(err, ValidateVM("pod", written), ValidateVM("pod", pod)); err != nil {
 		t.Fatal(err)
 	}

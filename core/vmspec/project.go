@@ -26,15 +26,15 @@ func ProjectOfService(service string) string {
 	return ""
 }
 
-// ProjectMember is the record of a VM or a volume.
-type ProjectMember interface {
+// ProjectResource is the record of a VM or a volume.
+type ProjectResource interface {
 	GetProject() string
 	GetTags() *logv1.Tags
 }
 
 // DeployedProject returns the project whose deploys manage a resource, or "". Clones and restored duplicates
 // belong to their project too, but its deploys and its restores leave them alone.
-func DeployedProject(resource ProjectMember) string {
+func DeployedProject(resource ProjectResource) string {
 	if resource.GetTags().GetAnnotations()[RecordAnnotation] == "" {
 		return ""
 	}

@@ -58,7 +58,7 @@ func guestReservationMiB(s *blixardv1.VMSpec) uint64 {
 func sizePod(pod *blixardv1.VMSpec) {
 	const perContainerMiB = 4 // for the buffers of its devices, its namespaces and its mounts
 
-	containers := bootspec.Containers(pod)
+	containers := bootspec.PodContainers(pod)
 	sizePodVCPUs(pod, containers)
 	sizePodMemory(pod, containers)
 

@@ -24,7 +24,7 @@ func ValidateSaved(name string, saved *logv1.Generation) *logv1.Error {
 		isResolved = bootspec.HasPrograms(saved.Spec.GetBoot())
 	}
 	hasStrayRunner := saved.Runner != nil && !NixBuilt(saved.Spec)
-	if !isResolved || !HaveSameMembers(saved.Spec, saved.WrittenSpec) || hasStrayRunner {
+	if !isResolved || !HaveSameContainers(saved.Spec, saved.WrittenSpec) || hasStrayRunner {
 		return text.Invalid("spec", text.RestoreMalformed)
 	}
 
@@ -34,10 +34,10 @@ func ValidateSaved(name string, saved *logv1.Generation) *logv1.Error {
 	return ValidatePins(saved.Pins)
 }
 
-// HaveSameMembers reports whether the members of two specs have the same names, in the same order.
-func HaveSameMembers(a, b *blixardv1.VMSpec) bool {
+// HaveSameContainers reports whether the members of two specs have the same names, in the same order.
+func HaveSameContainers(a, b *blixardv1.VMSpec) bool {
 	hasSameName := func(one, other *blixardv1.Container) bool { return one.GetName() == other.GetName() }
-	return slices.EqualFunc(bootspec.Containers(a), bootspec.Containers(b), hasSameName)
+	return slices.EqualFunc(bootspec.PodContainers(a), bootspec.PodContainers(b), hasSameName)
 }
 
 // MayRevert reports whether a VM can get the effective spec of a backup, together with its writable disks. That is
@@ -76,9 +76,9 @@ func hasSameKind(a, b *blixardv1.VMSpec) bool {
 
 // confusesLayers reports whether a member has the same writable layer in two specs, but different images.
 func confusesLayers(a, b *blixardv1.VMSpec) bool {
-	return slices.ContainsFunc(bootspec.Members(a), func(member bootspec.Member) bool {
-		one := member.Spec.GetBoot()
-		other := MemberSpec(b, member.Name).GetBoot()
+	return slices.ContainsFunc(bootspec.Containers(a), func(container bootspec.Container) bool {
+		one := container.Spec.GetBoot()
+		other := ContainerSpec(b, container.Name).GetBoot()
 		if one.GetProgram() == nil || other.GetProgram() == nil {
 			return false
 		}

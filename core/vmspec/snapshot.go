@@ -40,13 +40,13 @@ func FitsSnapshot(spec, saved *blixardv1.VMSpec) bool {
 		s = proto.CloneOf(s)
 		copyPolicies(s, &blixardv1.VMSpec{})
 		s.OnHostLoss = 0
-		EditMembers(s, func(member bootspec.Member) {
-			copyPolicies(member.Spec, &blixardv1.VMSpec{})
-			member.Spec.Service = ""
-			for _, d := range member.Spec.GetBoot().GetDisks() {
+		EditContainers(s, func(container bootspec.Container) {
+			copyPolicies(container.Spec, &blixardv1.VMSpec{})
+			container.Spec.Service = ""
+			for _, d := range container.Spec.GetBoot().GetDisks() {
 				d.SizeBytes = 0
 			}
-			if program := member.Spec.GetBoot().GetProgram(); program != nil {
+			if program := container.Spec.GetBoot().GetProgram(); program != nil {
 				program.WritableLayer = 0
 				program.KeptWritableLayers = nil
 			}
@@ -59,7 +59,7 @@ func FitsSnapshot(spec, saved *blixardv1.VMSpec) bool {
 // SameEndpoints reports whether two specs have the same interfaces, domains and service. These belong together,
 // because only replicas of one service may publish the same port.
 func SameEndpoints(a, b *blixardv1.VMSpec) bool {
-	return slices.EqualFunc(bootspec.Members(a), bootspec.Members(b), func(one, other bootspec.Member) bool {
+	return slices.EqualFunc(bootspec.Containers(a), bootspec.Containers(b), func(one, other bootspec.Container) bool {
 		sameNames := one.Spec.Service == other.Spec.Service && slices.Equal(one.Spec.Domains, other.Spec.Domains)
 		return sameNames && slices.EqualFunc(one.Spec.Interfaces, other.Spec.Interfaces, logv1.Equal)
 	})
@@ -88,9 +88,9 @@ func copyPolicies(to, from *blixardv1.VMSpec) {
 // copyAllPolicies is copyPolicies for a VM, and for each container that both specs have.
 func copyAllPolicies(to, from *blixardv1.VMSpec) {
 	copyPolicies(to, from)
-	EditMembers(to, func(member bootspec.Member) {
-		if other := MemberSpec(from, member.Name); other != nil {
-			copyPolicies(member.Spec, other)
+	EditContainers(to, func(container bootspec.Container) {
+		if other := ContainerSpec(from, container.Name); other != nil {
+			copyPolicies(container.Spec, other)
 		}
 	})
 }

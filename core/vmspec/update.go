@@ -35,9 +35,9 @@ func SameBuild(a, b *blixardv1.VMSpec) bool {
 func SameGuest(a, b *blixardv1.VMSpec) bool {
 	bare := func(s *blixardv1.VMSpec) *blixardv1.VMSpec {
 		s = proto.CloneOf(s)
-		EditMembers(s, func(member bootspec.Member) {
-			clearPortsAndAliases(member.Spec.NetworkInterfaces())
-			member.Spec.Domains = nil
+		EditContainers(s, func(container bootspec.Container) {
+			clearPortsAndAliases(container.Spec.NetworkInterfaces())
+			container.Spec.Domains = nil
 		})
 		return s
 	}
@@ -57,7 +57,7 @@ func ChangedContainer(old, next *blixardv1.VMSpec) string {
 		}
 		return container
 	}
-	for _, container := range slices.Concat(bootspec.Containers(old), bootspec.Containers(next)) {
+	for _, container := range slices.Concat(bootspec.PodContainers(old), bootspec.PodContainers(next)) {
 		if !logv1.Equal(bare(old, container.Name), bare(next, container.Name)) {
 			return container.Name
 		}

@@ -88,7 +88,7 @@ func ofVMs(view *cluster.State) (alerts []*blixardv1.Alert) {
 
 		// A pod runs even if its containers keep failing.
 		for _, reported := range vm.Status.GetContainers() {
-			if container := record.Member(vm, reported.Name); container != nil && isDown(container) {
+			if container := record.Container(vm, reported.Name); container != nil && isDown(container) {
 				alerts = append(alerts, downAlert("container", container))
 			}
 		}

@@ -97,8 +97,8 @@ func (s backupService) StartBackups(ctx context.Context, req *blixardv1.StartBac
 
 // findSubjects returns the names of the covered VMs and volumes that have a name, or belong to the project with that name.
 func findSubjects(subjects []corebackup.Subject, name string) (vms, volumes []string) {
-	matches := func(ownName string, member vmspec.ProjectMember) bool {
-		project := vmspec.DeployedProject(member)
+	matches := func(ownName string, owned vmspec.ProjectResource) bool {
+		project := vmspec.DeployedProject(owned)
 		return ownName == name || (project != "" && project == name)
 	}
 

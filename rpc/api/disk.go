@@ -94,7 +94,7 @@ func locateVolume(ctx context.Context, view *cluster.State, v *logv1.ClusterVolu
 		}
 	}
 
-	if host := view.Node(v.NodeId); host != nil && v.Status.GetMade() {
+	if host := view.Node(v.NodeId); host != nil && v.Status.GetCreated() {
 		return v.Uid, host, nil
 	}
 	return "", nil, apierr.FailedPrecondition("the volume "+view.ShownVolumeName(v)+" is on no host: "+text.Sentence(v.Status.GetMessage()), "")

@@ -166,22 +166,22 @@ type guestCall struct {
 
 // checkContainer requires that a call for the agent of a pod names one of its containers, and that no other call names one.
 func (call guestCall) checkContainer(vm *logv1.VM) error {
-	_, container := bootspec.SplitName(call.name)
-	if err := apierr.From(record.CheckContainer(vm, container)); err != nil {
+	_, name := bootspec.SplitName(call.name)
+	if err := apierr.From(record.CheckContainer(vm, name)); err != nil {
 		return err
 	}
 
 	isForConsole := call.withAgent == nil
-	if isForConsole && container != "" {
+	if isForConsole && name != "" {
 		return apierr.Invalid("name", "a container has no console of its own", "use the name of its pod, "+vm.Name)
 	}
-	if isForConsole || container != "" || !bootspec.IsPod(vm.Spec) {
+	if isForConsole || name != "" || !bootspec.IsPod(vm.Spec) {
 		return nil
 	}
 
 	var names []string
-	for _, member := range bootspec.Members(vm.Spec) {
-		names = append(names, bootspec.JoinName(vm.Name, member.Name))
+	for _, container := range bootspec.Containers(vm.Spec) {
+		names = append(names, bootspec.JoinName(vm.Name, container.Name))
 	}
 	return apierr.Invalid("name", "the VM "+vm.Name+" is a pod", "name one of its containers: "+strings.Join(names, ", "))
 }

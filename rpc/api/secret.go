@@ -68,7 +68,7 @@ func (s secretService) CreateSecret(ctx context.Context, req *blixardv1.CreateSe
 }
 
 func secretIn(view *cluster.State, r *logv1.Secret) *blixardv1.Secret {
-	return resource.Secret(r, view.SecretSite().Users(r.Name))
+	return resource.Secret(r, view.SecretView().Users(r.Name))
 }
 
 func (s secretService) GetSecret(ctx context.Context, req *blixardv1.GetSecretRequest) (*blixardv1.Secret, error) {

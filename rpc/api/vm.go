@@ -101,7 +101,7 @@ func (s vmService) createCommand(ctx context.Context, req *blixardv1.CreateVMReq
 }
 
 func (s vmService) GetVM(ctx context.Context, req *blixardv1.GetVMRequest) (*blixardv1.VM, error) {
-	name, container, refusal := vmspec.ParseMemberName(req.Name)
+	name, container, refusal := vmspec.ParseContainerName(req.Name)
 	if refusal != nil {
 		return nil, apierr.From(refusal)
 	}
@@ -117,7 +117,7 @@ func (s vmService) GetVM(ctx context.Context, req *blixardv1.GetVMRequest) (*bli
 	if req.Stale {
 		showLocalSuspensions(s.store.Status(), vm)
 	}
-	return resource.Member(vm, container), nil
+	return resource.Container(vm, container), nil
 }
 
 func (s vmService) ListVMs(ctx context.Context, req *blixardv1.ListVMsRequest) (*blixardv1.ListVMsResponse, error) {
@@ -309,7 +309,7 @@ func (s vmService) RestartVM(ctx context.Context, req *blixardv1.RestartVMReques
 
 // changePower submits op for the VM or the container that a request names.
 func (s vmService) changePower(ctx context.Context, req namedRequest, op *logv1.PowerOp) (*blixardv1.VM, error) {
-	name, container, refusal := vmspec.ParseMemberName(req.GetName())
+	name, container, refusal := vmspec.ParseContainerName(req.GetName())
 	if refusal != nil {
 		return nil, apierr.From(refusal)
 	}
@@ -318,7 +318,7 @@ func (s vmService) changePower(ctx context.Context, req namedRequest, op *logv1.
 
 	cmd := &logv1.Command{Op: &logv1.Command_Power{Power: op}}
 	return submitChange(ctx, s.changes, req, cmd, func(resp *logv1.Response) *blixardv1.VM {
-		return resource.Member(s.convertVM(ctx, resp.GetVm()), container)
+		return resource.Container(s.convertVM(ctx, resp.GetVm()), container)
 	})
 }
 
@@ -383,7 +383,7 @@ func (s vmService) ListVMGenerations(
 
 func (s vmService) ExplainVM(ctx context.Context, req *blixardv1.ExplainVMRequest) (*blixardv1.ExplainVMResponse, error) {
 	// A container is where its pod is.
-	name, _, _ := vmspec.ParseMemberName(req.Name) // Find reports an invalid name
+	name, _, _ := vmspec.ParseContainerName(req.Name) // Find reports an invalid name
 	view, vm, err := backend.Find(ctx, s.store, name, req.Stale, (*cluster.State).VM, text.VMNotFound)
 	if err != nil {
 		return nil, err

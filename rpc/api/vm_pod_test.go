@@ -15,19 +15,19 @@ import (
 	"github.com/blixard/blixard/rpc/rpctest"
 )
 
-// podSite is a node with the running pod shop, which has the containers web and job.
-type podSite struct {
+// podScene is a node with the running pod shop, which has the containers web and job.
+type podScene struct {
 	*rpctest.World
 	t     *testing.T
 	node  *rpctest.Node
 	admin *client.Client
 }
 
-func newPodSite(t *testing.T) podSite {
+func newPodScene(t *testing.T) podScene {
 	n := &rpctest.Node{}
 	w := rpctest.StartCluster(t, rpctest.NewAuthority(t).NodeCert, n)
 	w.BootHost(n.ID)
-	s := podSite{World: w, t: t, node: n, admin: rpctest.Dial(t, rpctest.LoginAs(t, n, "ann", blixardv1.Role_ROLE_ADMIN), n)}
+	s := podScene{World: w, t: t, node: n, admin: rpctest.Dial(t, rpctest.LoginAs(t, n, "ann", blixardv1.Role_ROLE_ADMIN), n)}
 
 	file := w.AnnounceKernel()
 	config := &logv1.ContainerConfig{References: []string{"app:latest"}, Command: []string{"/app"}}
@@ -52,7 +52,7 @@ func newPodSite(t *testing.T) podSite {
 	return s
 }
 
-func (s podSite) must(vm *blixardv1.VM, err error) *blixardv1.VM {
+func (s podScene) must(vm *blixardv1.VM, err error) *blixardv1.VM {
 	s.t.Helper()
 	if err != nil {
 		s.t.Fatal(err)
@@ -61,7 +61,7 @@ func (s podSite) must(vm *blixardv1.VM, err error) *blixardv1.VM {
 }
 
 // wantWait checks a condition once. want is a part of the error, or "<nil>".
-func (s podSite) wantWait(name string, condition blixardv1.VMCondition, revision uint64, want string) {
+func (s podScene) wantWait(name string, condition blixardv1.VMCondition, revision uint64, want string) {
 	s.t.Helper()
 	_, err := s.admin.API.VM.WaitVM(s.t.Context(), &blixardv1.WaitVMRequest{Name: name, Condition: condition, Revision: revision, Timeout: durationpb.New(0)})
 	if !strings.Contains(fmt.Sprint(err), want) {
@@ -70,7 +70,7 @@ func (s podSite) wantWait(name string, condition blixardv1.VMCondition, revision
 }
 
 // finishJob reports that the first run of job has ended.
-func (s podSite) finishJob(phase logv1.Phase, exitCode int32) {
+func (s podScene) finishJob(phase logv1.Phase, exitCode int32) {
 	s.Lock()
 	defer s.Unlock()
 	vm := s.State.VM("shop")
@@ -85,7 +85,7 @@ func (s podSite) finishJob(phase logv1.Phase, exitCode int32) {
 }
 
 func TestContainerIsStoppedAndAwaitedByItsName(t *testing.T) {
-	s := newPodSite(t)
+	s := newPodScene(t)
 	web := s.must(s.admin.API.VM.StopVM(t.Context(), &blixardv1.StopVMRequest{Name: "shop/web"}))
 	if web.Name != "shop/web" || web.Labels["role"] != "web" {
 		t.Errorf("the answer is %v", web)
@@ -104,13 +104,13 @@ func TestContainerIsStoppedAndAwaitedByItsName(t *testing.T) {
 }
 
 func TestPodIsHealthyAfterItsJobHasSucceeded(t *testing.T) {
-	s := newPodSite(t)
+	s := newPodScene(t)
 	s.finishJob(logv1.Phase_PHASE_STOPPED, 0)
 	s.wantWait("shop", blixardv1.VMCondition_VM_CONDITION_HEALTHY, 0, "<nil>")
 }
 
 func TestFailedContainerShowsInItsPod(t *testing.T) {
-	s := newPodSite(t)
+	s := newPodScene(t)
 	s.finishJob(logv1.Phase_PHASE_FAILED, 3)
 	s.wantWait("shop", blixardv1.VMCondition_VM_CONDITION_STARTED, 0, "container shop/job failed")
 
@@ -127,7 +127,7 @@ func TestFailedContainerShowsInItsPod(t *testing.T) {
 }
 
 func TestViewerSeesNoVariableOfContainer(t *testing.T) {
-	s := newPodSite(t)
+	s := newPodScene(t)
 	viewer := rpctest.Dial(t, rpctest.LoginAs(t, s.node, "vic", blixardv1.Role_ROLE_VIEWER), s.node)
 	for _, name := range []string{"shop", "shop/web"} {
 		for _, caller := range []*client.Client{viewer, s.admin} {

@@ -32,7 +32,7 @@ func (s vmService) WaitVM(ctx context.Context, req *blixardv1.WaitVMRequest) (*b
 	if timeout < 0 || timeout > maxWait {
 		return nil, apierr.Invalid("timeout", "the value is out of range", "use at most 10 min, and wait again")
 	}
-	name, container, refusal := vmspec.ParseMemberName(req.Name)
+	name, container, refusal := vmspec.ParseContainerName(req.Name)
 	if refusal != nil {
 		return nil, apierr.From(refusal)
 	}
@@ -47,17 +47,17 @@ func (s vmService) WaitVM(ctx context.Context, req *blixardv1.WaitVMRequest) (*b
 	last := &blixardv1.VM{Name: req.Name, Uid: req.Uid}
 	for {
 		vm := view.VM(name)
-		if record.Member(vm, container) == nil || !matchesFilter(vm.Uid, req.Uid) {
+		if record.Container(vm, container) == nil || !matchesFilter(vm.Uid, req.Uid) {
 			return s.endWaitWithoutVM(waiting, view, req.Condition, last)
 		}
 
 		vm = view.Shown(vm)
 		whole := resource.VMIn(view, vm)
-		last = resource.Member(whole, container)
+		last = resource.Container(whole, container)
 		isLagging := view.Revision() < req.Revision
 		awaitsCopies := req.Condition == blixardv1.VMCondition_VM_CONDITION_COPIED && resource.IsCopyingVM(whole)
 		if !isLagging && !awaitsCopies {
-			if done, refusal := resource.MemberFulfils(vm, container, req.Condition, req.Revision); done || refusal != nil {
+			if done, refusal := resource.ContainerFulfils(vm, container, req.Condition, req.Revision); done || refusal != nil {
 				return last, apierr.From(refusal)
 			}
 		}

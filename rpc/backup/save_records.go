@@ -52,8 +52,8 @@ func usedImages(view *cluster.State) (digests []string) {
 }
 
 // addIdentity names a VM or a volume, its project, and the members of that project.
-func (d *draft) addIdentity(subject backup.Subject, member vmspec.ProjectMember) {
-	project := vmspec.DeployedProject(member)
+func (d *draft) addIdentity(subject backup.Subject, owned vmspec.ProjectResource) {
+	project := vmspec.DeployedProject(owned)
 	d.summary.Name = subject.Name
 	d.summary.Uid = subject.UID
 	d.summary.Project = project

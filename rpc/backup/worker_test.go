@@ -66,7 +66,7 @@ func (n *loneServer) result() *logv1.BackupStatus {
 func startWorker(t *testing.T, save func(ctx context.Context, progress func(uint64)) error) *loneServer {
 	n := &loneServer{state: cluster.New()}
 	defaults, _ := record.CompleteSettings(nil)
-	founder := &logv1.AddNodeOp{Name: "n1", Address: "n1:1", Key: "key", Server: true, Level: cluster.Level}
+	founder := &logv1.AddNodeOp{Name: "n1", Address: "n1:1", Key: "key", Server: true, MaxClusterVersion: cluster.MaxClusterVersion}
 	n.accept(t, &logv1.Command{Op: &logv1.Command_Init{Init: &logv1.InitOp{ClusterId: "c", Generation: 1, Settings: defaults, Node: founder}}})
 
 	settings := &logv1.BackupSettings{Target: "/r", RepositoryId: "r", Schedule: "19:10", TimeZone: "America/New_York", Retention: &logv1.BackupRetention{}}

@@ -16,9 +16,9 @@ func describedGroups(p *rollout.Plan) (list []*rollout.Group) {
 		if !unit.Superseded && !isEmptyPod {
 			list = append(list, unit)
 		}
-		for _, member := range unit.Members {
-			if !unit.Superseded || member.Removed {
-				list = append(list, member)
+		for _, service := range unit.PodServices {
+			if !unit.Superseded || service.Removed {
+				list = append(list, service)
 			}
 		}
 	}

@@ -189,7 +189,7 @@ func listResources(ctx context.Context, api client.API) (*rollout.Cluster, error
 func readGenerations(ctx context.Context, api client.API, project *rollout.Project, cluster *rollout.Cluster) error {
 	cluster.Generations = map[string][]*blixardv1.VMGeneration{}
 	for _, vm := range cluster.VMs {
-		if !rollout.IsMember(vm, project.Name) && !rollout.IsMember(vm, "") {
+		if !rollout.IsInProject(vm, project.Name) && !rollout.IsInProject(vm, "") {
 			continue
 		}
 		resp, err := api.VM.ListVMGenerations(ctx, &blixardv1.ListVMGenerationsRequest{Name: vm.Name})
@@ -212,7 +212,7 @@ func readImages(ctx context.Context, api client.API, project *rollout.Project, c
 		wanted = append(wanted, project.OneOff.Spec.GetImage())
 	}
 	for _, vm := range cluster.VMs {
-		if bootspec.IsPod(vm.Spec) && rollout.IsMember(vm, project.Name) {
+		if bootspec.IsPod(vm.Spec) && rollout.IsInProject(vm, project.Name) {
 			wanted = append(wanted, rollout.ImagesOf(vm.Spec)...)
 		}
 	}

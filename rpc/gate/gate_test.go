@@ -214,7 +214,7 @@ func TestInvitationIsSpentByTheFirstKey(t *testing.T) {
 	first := ca.UserCert("new")
 	join := func(key *mtls.TLS, address string) (uint64, error) {
 		r, err := rpctest.MemberClient(rpctest.Dial(t, key.WithToken(token), n)).AddMember(t.Context(), &logv1.AddMemberRequest{
-			Name: "n2", AnyName: true, Address: address, Host: true, Level: cluster.Level})
+			Name: "n2", AnyName: true, Address: address, Host: true, MaxClusterVersion: cluster.MaxClusterVersion})
 		if err != nil {
 			return 0, err
 		}

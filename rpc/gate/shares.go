@@ -173,7 +173,7 @@ const rootUID = "0"
 func sharesOfUsers(specs []*blixardv1.VMSpec) (list []*blixardv1.Share) {
 	for _, spec := range specs {
 		list = append(list, spec.AttachedShares()...)
-		for _, container := range bootspec.Containers(spec) {
+		for _, container := range bootspec.PodContainers(spec) {
 			list = append(list, container.GetShares()...)
 		}
 	}

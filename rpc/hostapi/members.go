@@ -38,13 +38,13 @@ func (s memberService) AddMember(ctx context.Context, req *logv1.AddMemberReques
 	}
 
 	op := &logv1.AddNodeOp{
-		Name:    req.Name,
-		AnyName: req.AnyName,
-		Address: req.Address,
-		Server:  req.Server,
-		Host:    req.Host,
-		Level:   req.Level,
-		Routes:  network.CleanRoutes(req.Routes),
+		Name:              req.Name,
+		AnyName:           req.AnyName,
+		Address:           req.Address,
+		Server:            req.Server,
+		Host:              req.Host,
+		MaxClusterVersion: req.MaxClusterVersion,
+		Routes:            network.CleanRoutes(req.Routes),
 	}
 	resp, err := s.changes.Submit(ctx, "", &logv1.Command{Op: &logv1.Command_AddNode{AddNode: op}})
 	if err != nil {
@@ -112,12 +112,12 @@ func (s memberService) Readmit(ctx context.Context, req *logv1.ReadmitRequest) (
 
 	member := req.Member
 	node := &logv1.AddNodeOp{
-		Name:    member.Name,
-		AnyName: member.AnyName,
-		Address: member.Address,
-		Server:  member.Server,
-		Host:    member.Host,
-		Level:   member.Level,
+		Name:              member.Name,
+		AnyName:           member.AnyName,
+		Address:           member.Address,
+		Server:            member.Server,
+		Host:              member.Host,
+		MaxClusterVersion: member.MaxClusterVersion,
 	}
 	if known := view.Node(req.NodeId); known != nil && known.ServerSince == 0 {
 		node.Server = false // a host that was promoted after the backup is a host again

@@ -137,17 +137,17 @@ func domainsOf(view *cluster.State, names []string) (domains []*blixardv1.Domain
 			domains = append(domains, domain)
 		}
 
-		vm, container := bootspec.SplitName(claim.Member)
-		if takesRequests(record.Member(view.Shown(view.VM(vm)), container)) {
+		vm, container := bootspec.SplitName(claim.Claimant)
+		if takesRequests(record.Container(view.Shown(view.VM(vm)), container)) {
 			domain.Replicas++
 		}
 	}
 	return domains
 }
 
-func takesRequests(member *logv1.VM) bool {
-	if member.Spec.Service != "" {
-		return network.InService(member)
+func takesRequests(container *logv1.VM) bool {
+	if container.Spec.Service != "" {
+		return network.InService(container)
 	}
-	return member.Status.GetPhase() == logv1.Phase_PHASE_RUNNING
+	return container.Status.GetPhase() == logv1.Phase_PHASE_RUNNING
 }

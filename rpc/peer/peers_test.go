@@ -211,7 +211,7 @@ func bigState(t *testing.T) *cluster.State {
 	apply(&logv1.Command{Op: &logv1.Command_Init{Init: &logv1.InitOp{
 		ClusterId: "test", Generation: 1, Settings: record.DefaultSettings(),
 		Authority: &logv1.Authority{Certificate: testCA.Certificate, PrivateKey: testCA.PrivateKey},
-		Node:      &logv1.AddNodeOp{Name: "n1", Address: "127.0.0.1:1", Server: true, Host: true, Level: cluster.Level, Key: "n1"},
+		Node:      &logv1.AddNodeOp{Name: "n1", Address: "127.0.0.1:1", Server: true, Host: true, MaxClusterVersion: cluster.MaxClusterVersion, Key: "n1"},
 	}}})
 	arg := strings.Repeat("x", 30000)
 	for i := range 1000 {

@@ -62,7 +62,7 @@ func writesDirectly(vm *logv1.VM, v *logv1.ClusterVolume) bool {
 // awaitsFirstStart reports whether a volume holds a disk that an update has added, and that the next start creates.
 func awaitsFirstStart(vm *logv1.VM, v *logv1.ClusterVolume) bool {
 	st := vm.GetStatus()
-	isUncreatedDisk := v.Owner != "" && v.Written && !v.Status.GetMade()
+	isUncreatedDisk := v.Owner != "" && v.Written && !v.Status.GetCreated()
 	runsEarlierSpec := st.GetAttempt() > 0 && st.SpecGeneration != vm.SpecGeneration
 	return isUncreatedDisk && runsEarlierSpec
 }
@@ -72,7 +72,7 @@ func writerCopy(view *cluster.State, volume *logv1.ClusterVolume) *blixardv1.Vol
 		Node:     volume.Node,
 		Writer:   true,
 		State:    copyReady,
-		InSync:   volume.Status.GetMade(),
+		InSync:   volume.Status.GetCreated(),
 		Obstacle: faultObstacle(volume.Status.GetFault()),
 	}
 
@@ -126,7 +126,7 @@ func mirrorCopy(host *logv1.Node, mirror *logv1.Mirror, writer *blixardv1.Volume
 		out.State = blixardv1.CopyState_COPY_STATE_REMOVING
 	case mirror.InSync:
 		out.State = copyReady
-	case !mirror.Made:
+	case !mirror.Created:
 		out.State = copyCreating
 	case writer.State == copyAbsent, writerHasNoData:
 		out.State = blixardv1.CopyState_COPY_STATE_OUTDATED
@@ -222,7 +222,7 @@ func ownDisk(view *cluster.State, v *logv1.ClusterVolume) *blixardv1.VMDisk {
 		Name:        v.Disk,
 		Uid:         v.Uid,
 		Node:        v.Node,
-		Created:     v.Status.GetMade(),
+		Created:     v.Status.GetCreated(),
 		Volume:      v.Name,
 		Replication: Replication(view, v),
 	}
@@ -295,8 +295,8 @@ func drainCopy(view *cluster.State, node *logv1.Node, volume *logv1.ClusterVolum
 
 	out := &blixardv1.DrainCopy{Volume: view.ShownVolumeName(volume), Node: node.Name}
 	if !node.Drain.Done && replication.RestartVm == "" {
-		site := copies.Site{Node: view.Node}
-		out.Moving = site.IsBeingCopied(volume) || view.NeedsPlaceOp()
+		copyView := copies.View{Node: view.Node}
+		out.Moving = copyView.IsBeingCopied(volume) || view.NeedsPlaceOp()
 	}
 
 	// The progress is that of a new copy on another host, or else that of a verification of this one.
@@ -315,7 +315,7 @@ func drainCopy(view *cluster.State, node *logv1.Node, volume *logv1.ClusterVolum
 
 // MissingCopies returns how many in-sync copies a volume with data lacks. replication is the result of Replication.
 func MissingCopies(volume *logv1.ClusterVolume, replication *blixardv1.Replication) int {
-	hasData := volume.Status.GetMade() || replication.GetRestartVm() != ""
+	hasData := volume.Status.GetCreated() || replication.GetRestartVm() != ""
 	if !hasData || volume.Deleting {
 		return 0
 	}

@@ -20,7 +20,7 @@ func TestEnumsHaveSameNumbers(t *testing.T) {
 		{record: logv1.HealthState(0), public: blixardv1.HealthState(0)},
 		{record: logv1.MigrationState(0), public: blixardv1.MigrationState(0)},
 		{record: logv1.VolumeFormat(0), public: blixardv1.VolumeFormat(0)},
-		{record: logv1.VolumePhase(0), public: blixardv1.VolumePhase(0), renamed: map[string]string{"MAKING": "CREATING"}},
+		{record: logv1.VolumePhase(0), public: blixardv1.VolumePhase(0)},
 		{record: logv1.SnapshotState(0), public: blixardv1.SnapshotPhase(0)},
 		{record: logv1.Kind(0), public: blixardv1.Kind(0)},
 		{record: logv1.DrainStep(0), public: blixardv1.DrainStep(0)},

@@ -14,8 +14,8 @@ import (
 	"github.com/blixard/blixard/vmm/bootspec"
 )
 
-// Member returns the container of a converted pod that has a name, or nil. The name "" stands for the VM itself.
-func Member(vm *blixardv1.VM, container string) *blixardv1.VM {
+// Container returns the container of a converted pod that has a name, or nil. The name "" stands for the VM itself.
+func Container(vm *blixardv1.VM, container string) *blixardv1.VM {
 	if container == "" {
 		return vm
 	}
@@ -25,11 +25,11 @@ func Member(vm *blixardv1.VM, container string) *blixardv1.VM {
 // addContainers adds its containers to a converted pod, and sums up their health.
 func addContainers(out *blixardv1.VM, pod *logv1.VM, nodeName func(uint64) string) {
 	var replicas []*logv1.VM
-	for _, member := range record.Members(pod) {
-		member.PortConflicts = network.ConflictsOf(member, pod.PortConflicts)
-		written := vmspec.ContainerNamed(record.WrittenSpec(pod), record.ContainerName(member))
+	for _, view := range record.Containers(pod) {
+		view.PortConflicts = network.ConflictsOf(view, pod.PortConflicts)
+		written := vmspec.ContainerNamed(record.WrittenSpec(pod), record.ContainerName(view))
 
-		container := VM(member, nodeName)
+		container := VM(view, nodeName)
 		container.Labels = overlay(container.Labels, written.GetLabels())
 		container.Annotations = overlay(container.Annotations, written.GetAnnotations())
 		if !record.HasOwnExit(pod, written.GetName()) {
@@ -37,11 +37,11 @@ func addContainers(out *blixardv1.VM, pod *logv1.VM, nodeName func(uint64) strin
 		}
 		out.Containers = append(out.Containers, container)
 
-		if record.IsAtRest(member) {
+		if record.IsAtRest(view) {
 			continue
 		}
-		if member.Spec.Service != "" {
-			replicas = append(replicas, member)
+		if view.Spec.Service != "" {
+			replicas = append(replicas, view)
 		}
 		if out.Status.Phase == blixardv1.VMPhase_VM_PHASE_RUNNING {
 			addHealth(out.Status, container)
@@ -99,32 +99,32 @@ func addHealth(pod *blixardv1.VMStatus, container *blixardv1.VM) {
 	}
 }
 
-// MemberFulfils is Fulfils for a container that a pod has. The name "" stands for the whole VM.
-func MemberFulfils(vm *logv1.VM, container string, condition blixardv1.VMCondition, revision uint64) (bool, *logv1.Error) {
+// ContainerFulfils is Fulfils for a container that a pod has. The name "" stands for the whole VM.
+func ContainerFulfils(vm *logv1.VM, name string, condition blixardv1.VMCondition, revision uint64) (bool, *logv1.Error) {
 	isAboutProgram := needsProgram(condition) || condition == blixardv1.VMCondition_VM_CONDITION_STOPPED
-	if container == "" || !isAboutProgram {
+	if name == "" || !isAboutProgram {
 		return Fulfils(vm, condition, revision)
 	}
 
 	// A container releases nothing by itself. But a stop that also stops the VM is complete only with that.
-	member := record.Member(vm, container)
-	member.Deallocated = vm.Run || vm.Deallocated
-	if job := blockingJob(vm, container); job != nil && member.Run {
-		return waitedVM{VM: member}.failWaitBecause("waits for "+job.Name+", which has failed", job.Status.Message, "blixard logs "+job.Name)
+	container := record.Container(vm, name)
+	container.Deallocated = vm.Run || vm.Deallocated
+	if job := blockingJob(vm, name); job != nil && container.Run {
+		return waitedVM{VM: container}.failWaitBecause("waits for "+job.Name+", which has failed", job.Status.Message, "blixard logs "+job.Name)
 	}
-	return Fulfils(member, condition, revision)
+	return Fulfils(container, condition, revision)
 }
 
 // blockingJob returns a container that has failed permanently, and for whose success another one waits, or nil.
 func blockingJob(pod *logv1.VM, container string) *logv1.VM {
 	names := []string{container}
 	for i := 0; i < len(names); i++ {
-		if vocab.ReasonOf(record.Member(pod, names[i]).Status) != vocab.Waiting {
+		if vocab.ReasonOf(record.Container(pod, names[i]).Status) != vocab.Waiting {
 			continue
 		}
 
 		for _, dependency := range vmspec.ContainerNamed(pod.Spec, names[i]).StartAfter {
-			other := record.Member(pod, dependency.Name)
+			other := record.Container(pod, dependency.Name)
 			needsSuccess := dependency.Condition == blixardv1.DependencyCondition_DEPENDENCY_CONDITION_COMPLETED && !dependency.Optional
 			if needsSuccess && record.HasFinished(other) && !record.IsAtRest(other) {
 				return other
@@ -150,13 +150,13 @@ func needsProgram(condition blixardv1.VMCondition) bool {
 // containersFulfil reports whether each container of a started pod fulfils a condition, or is not expected to run.
 func containersFulfil(pod *logv1.VM, condition blixardv1.VMCondition, revision uint64) (bool, *logv1.Error) {
 	all := true
-	for _, member := range record.Members(pod) {
-		if record.IsAtRest(member) {
+	for _, container := range record.Containers(pod) {
+		if record.IsAtRest(container) {
 			continue
 		}
 
 		// The others may wait for a container that has failed, so all are checked.
-		done, err := Fulfils(member, condition, revision)
+		done, err := Fulfils(container, condition, revision)
 		if err != nil {
 			return false, err
 		}

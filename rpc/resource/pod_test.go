@@ -29,10 +29,10 @@ func podWithJob(phase logv1.Phase) *logv1.VM {
 func TestInterruptedJobHasNotEnded(t *testing.T) {
 	for _, phase := range []logv1.Phase{logv1.Phase_PHASE_STOPPED, logv1.Phase_PHASE_FAILED} {
 		pod := podWithJob(phase)
-		if done, err := MemberFulfils(pod, "job", blixardv1.VMCondition_VM_CONDITION_STOPPED, 0); done || err != nil {
+		if done, err := ContainerFulfils(pod, "job", blixardv1.VMCondition_VM_CONDITION_STOPPED, 0); done || err != nil {
 			t.Errorf("in %s, the wait ends with %v", phase, err)
 		}
-		if job := Member(VM(pod, nil), "job"); job.Status.ExitCode != nil {
+		if job := Container(VM(pod, nil), "job"); job.Status.ExitCode != nil {
 			t.Errorf("in %s, the job has the status %v", phase, job.Status)
 		}
 	}
@@ -42,7 +42,7 @@ func TestWaitForContainerEndsWithFailureOfItsJob(t *testing.T) {
 	pod := podWithJob(logv1.Phase_PHASE_RUNNING)
 	pod.ContainerOrders[0].FinishedRun = 1
 	pod.ContainerOrders[0].ExitCode = 3
-	if _, err := MemberFulfils(pod, "web", blixardv1.VMCondition_VM_CONDITION_STARTED, 0); err.GetAdvice() != "blixard logs pod/job" {
+	if _, err := ContainerFulfils(pod, "web", blixardv1.VMCondition_VM_CONDITION_STARTED, 0); err.GetAdvice() != "blixard logs pod/job" {
 		t.Errorf("the wait returns %v", err)
 	}
 }

@@ -35,7 +35,7 @@ func HideVariablesOfAdmins(answer proto.Message, isGuarded func(proto.Message) b
 }
 
 func hideVariables(m protoreflect.Message, hidesAll bool, isGuarded func(proto.Message) bool) {
-	if member, ok := m.Interface().(interface{ GetProject() string }); ok && member.GetProject() != "" {
+	if owned, ok := m.Interface().(interface{ GetProject() string }); ok && owned.GetProject() != "" {
 		hidesAll = true
 	}
 	switch message := m.Interface().(type) {

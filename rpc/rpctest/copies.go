@@ -39,7 +39,7 @@ func (w *World) reportVolume(hostID uint64, order *logv1.VolumeOrder, percent ui
 		Format:  order.Format,
 		SizeMib: order.SizeMib,
 		Copy:    order.Copy,
-		Label:   &logv1.CopyLabel{Wrote: order.Epoch, Members: order.Members},
+		Label:   &logv1.CopyLabel{Wrote: order.Epoch, InSyncCopies: order.InSyncCopies},
 	}
 	if order.Replication != nil {
 		report.Replication = &logv1.ReplicationReport{Key: fmt.Appendf(nil, "%32d", hostID)} // any 32 bytes of this host
@@ -54,7 +54,7 @@ func (w *World) reportVolume(hostID uint64, order *logv1.VolumeOrder, percent ui
 	}
 
 	isWriter := order.Replication == nil || order.Replication.Writer
-	awaitsStart := awaitsSpec && isWriter && !order.Made
+	awaitsStart := awaitsSpec && isWriter && !order.Created
 	return report, !order.Remove && !awaitsStart
 }
 

@@ -54,7 +54,7 @@ func newWorld(t testing.TB, nodes ...*Node) *World {
 	w := &World{State: cluster.New()}
 	var voters []uint64
 	for i, n := range nodes {
-		add := &logv1.AddNodeOp{Name: n.Name, Address: n.Address, Server: !n.HostOnly, Host: true, Level: cluster.Level, Key: n.Key}
+		add := &logv1.AddNodeOp{Name: n.Name, Address: n.Address, Server: !n.HostOnly, Host: true, MaxClusterVersion: cluster.MaxClusterVersion, Key: n.Key}
 		cmd := &logv1.Command{Op: &logv1.Command_AddNode{AddNode: add}}
 		if i == 0 {
 			cmd = initCommand(add)

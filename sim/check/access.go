@@ -64,7 +64,7 @@ func (ck *accessChecker) onEntry(w *env, entry []cluster.Change) {
 			if record.Host.GetFacts().GetVersion() == world.Forged || record.Address == world.Forged {
 				w.FailRun(notForged, "%s has the facts that a traitor has reported", record.Name)
 			}
-		case projectMember:
+		case projectResource:
 			if why := wrongProject(w.before, w.before.Get(entry[i].Key), record, ck.acceptedCommand(entry)); why != "" {
 				w.FailRun(ProjectIsKept, "%s %s", entry[i].Key, why)
 			}

@@ -22,17 +22,17 @@ import (
 // ProjectIsKept is the promise about the field project.
 const ProjectIsKept = "a resource gets and keeps its project"
 
-// projectMember is a VM, a volume, a network, a secret or a snapshot.
-type projectMember interface {
+// projectResource is a VM, a volume, a network, a secret or a snapshot.
+type projectResource interface {
 	proto.Message
 	GetUid() string
 	GetProject() string
 }
 
 // wrongProject returns what is wrong with the project of a stored record, or "". old and cmd may be nil.
-func wrongProject(before newest.Records, old proto.Message, now projectMember, cmd *logv1.Command) string {
+func wrongProject(before newest.Records, old proto.Message, now projectResource, cmd *logv1.Command) string {
 	want := ""
-	if earlier, ok := old.(projectMember); ok && earlier.GetUid() == now.GetUid() {
+	if earlier, ok := old.(projectResource); ok && earlier.GetUid() == now.GetUid() {
 		want = earlier.GetProject()
 	} else if volume, _ := now.(*logv1.ClusterVolume); volume.GetOwner() == "" {
 		cloned := before.Snapshot(cmd.GetCloneSnapshot().GetName())
@@ -142,12 +142,12 @@ func (t *trespass) addVM(vm *logv1.VM) {
 	}
 }
 
-func isAnySpec(string, bootspec.Member) bool { return true }
+func isAnySpec(string, bootspec.Container) bool { return true }
 
 // anySpec reports whether a member of a project's VM matches.
-func (t *trespass) anySpec(matches func(vm string, member bootspec.Member) bool) bool {
+func (t *trespass) anySpec(matches func(vm string, container bootspec.Container) bool) bool {
 	return newest.Any(t.Records, func(vm *logv1.VM) bool {
-		return vm.Project != "" && slices.ContainsFunc(bootspec.Members(vm.Spec), func(m bootspec.Member) bool { return matches(vm.Name, m) })
+		return vm.Project != "" && slices.ContainsFunc(bootspec.Containers(vm.Spec), func(m bootspec.Container) bool { return matches(vm.Name, m) })
 	})
 }
 
@@ -164,38 +164,38 @@ func (t *trespass) isReservedName(name string) bool {
 
 func (t *trespass) isClosedSecret(name string) bool {
 	return newest.Named[*logv1.Secret](t.Records, name).GetProject() != "" ||
-		t.anySpec(func(_ string, m bootspec.Member) bool { return mountsSecret(m.Spec, name) })
+		t.anySpec(func(_ string, m bootspec.Container) bool { return mountsSecret(m.Spec, name) })
 }
 
 func (t *trespass) isClosedVolume(name string) bool {
 	isMount := func(mount *blixardv1.VolumeMount) bool { return mount.Volume == name }
 	return t.Volume(name).GetProject() != "" ||
-		t.anySpec(func(_ string, m bootspec.Member) bool { return slices.ContainsFunc(m.Spec.Volumes, isMount) })
+		t.anySpec(func(_ string, m bootspec.Container) bool { return slices.ContainsFunc(m.Spec.Volumes, isMount) })
 }
 
 // mayShareUpload reports whether any spec of a project has uploaded files, and there is a spec. Simulated users have few distinct files.
 func (t *trespass) mayShareUpload(spec *blixardv1.VMSpec) bool {
-	hasFiles := func(m bootspec.Member) bool {
+	hasFiles := func(m bootspec.Container) bool {
 		return len(m.Spec.GetBoot().GetProgram().GetFilePaths()) > 0 || len(bootspec.NixArtifacts(m.Spec)) > 0
 	}
-	hadFiles := func(g *logv1.Generation) bool { return slices.ContainsFunc(bootspec.Members(g.Spec), hasFiles) }
+	hadFiles := func(g *logv1.Generation) bool { return slices.ContainsFunc(bootspec.Containers(g.Spec), hasFiles) }
 
 	return spec != nil && newest.Any(t.Records, func(vm *logv1.VM) bool {
-		return vm.Project != "" && (slices.ContainsFunc(bootspec.Members(vm.Spec), hasFiles) || slices.ContainsFunc(t.History(vm.Name), hadFiles))
+		return vm.Project != "" && (slices.ContainsFunc(bootspec.Containers(vm.Spec), hasFiles) || slices.ContainsFunc(t.History(vm.Name), hadFiles))
 	})
 }
 
 // usesOwned reports whether a spec names a service, a volume, a secret or a network that has a project.
 func (t *trespass) usesOwned(spec *blixardv1.VMSpec) (uses bool) {
-	for _, member := range bootspec.Members(spec) {
-		uses = uses || strings.Index(member.Spec.GetService(), "/") > 0
-		for _, mount := range member.Spec.GetVolumes() {
+	for _, container := range bootspec.Containers(spec) {
+		uses = uses || strings.Index(container.Spec.GetService(), "/") > 0
+		for _, mount := range container.Spec.GetVolumes() {
 			uses = uses || t.Volume(mount.Volume).GetProject() != ""
 		}
-		for _, mount := range member.Spec.GetSecrets() {
+		for _, mount := range container.Spec.GetSecrets() {
 			uses = uses || newest.Named[*logv1.Secret](t.Records, mount.Secret).GetProject() != ""
 		}
-		for _, nic := range member.Spec.GetInterfaces() {
+		for _, nic := range container.Spec.GetInterfaces() {
 			uses = uses || t.Network(nic.GetNetwork()).GetProject() != ""
 		}
 	}
@@ -205,33 +205,33 @@ func (t *trespass) usesOwned(spec *blixardv1.VMSpec) (uses bool) {
 // isTaken reports whether a new VM with a name and a spec would use or take anything of a project. The spec may be nil.
 func (t *trespass) isTaken(name string, spec *blixardv1.VMSpec) bool {
 	isTaken := t.usesOwned(spec)
-	for _, member := range bootspec.Members(spec) {
-		for _, mount := range member.Spec.GetVolumes() {
+	for _, container := range bootspec.Containers(spec) {
+		for _, mount := range container.Spec.GetVolumes() {
 			isTaken = isTaken || t.isClosedVolume(mount.Volume)
 		}
-		for _, mount := range member.Spec.GetSecrets() {
+		for _, mount := range container.Spec.GetSecrets() {
 			isTaken = isTaken || t.isClosedSecret(mount.Secret)
 		}
-		isTaken = isTaken || t.anySpec(func(vm string, other bootspec.Member) bool { return rivals(name, member, vm, other) })
+		isTaken = isTaken || t.anySpec(func(vm string, other bootspec.Container) bool { return rivals(name, container, vm, other) })
 	}
 	return isTaken
 }
 
 // rivals reports whether a member of a request has a service, a port or a DNS name of a stored member.
-func rivals(name string, member bootspec.Member, otherName string, other bootspec.Member) bool {
-	if service := member.Spec.GetService(); service != "" && isOneOf(service, other.Spec.Service, otherName) {
+func rivals(name string, container bootspec.Container, otherName string, other bootspec.Container) bool {
+	if service := container.Spec.GetService(); service != "" && isOneOf(service, other.Spec.Service, otherName) {
 		return true
 	}
 
-	interfaces := member.Spec.NetworkInterfaces()
-	if len(member.Spec.GetInterfaces()) == 0 && member.Container.GetNetworkOf() == "" {
+	interfaces := container.Spec.NetworkInterfaces()
+	if len(container.Spec.GetInterfaces()) == 0 && container.PodEntry.GetNetworkOf() == "" {
 		interfaces = []*blixardv1.Interface{{}}
 	}
 	for _, nic := range interfaces {
 		for _, otherNIC := range other.Spec.NetworkInterfaces() {
 			isOthersName := func(label string) bool { return slices.Contains(labelsAt(otherName, other, otherNIC), label) }
 			isSameNetwork := cmp.Or(nic.GetNetwork(), "default") == otherNIC.GetNetwork()
-			sharesName := isSameNetwork && slices.ContainsFunc(labelsAt(name, member, nic), isOthersName)
+			sharesName := isSameNetwork && slices.ContainsFunc(labelsAt(name, container, nic), isOthersName)
 			if sharesName || shareHostPort(nic, otherNIC) {
 				return true
 			}
@@ -241,9 +241,9 @@ func rivals(name string, member bootspec.Member, otherName string, other bootspe
 }
 
 // labelsAt returns the DNS names that a member of a VM has at an interface.
-func labelsAt(vm string, member bootspec.Member, nic *blixardv1.Interface) []string {
-	labels := append([]string{strings.TrimPrefix(member.Name+"."+vm, ".")}, nic.Aliases...)
-	if service := member.Spec.GetService(); service != "" {
+func labelsAt(vm string, container bootspec.Container, nic *blixardv1.Interface) []string {
+	labels := append([]string{strings.TrimPrefix(container.Name+"."+vm, ".")}, nic.Aliases...)
+	if service := container.Spec.GetService(); service != "" {
 		labels = append(labels, path.Base(service))
 	}
 	return labels

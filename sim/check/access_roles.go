@@ -92,7 +92,7 @@ type hostReach struct {
 
 func reachesHost(s *blixardv1.VMSpec) bool {
 	runsCodeOnHost := s.GetProcess() != nil || s.GetNixos() != nil || s.GetFlake() != nil
-	hasShare := slices.ContainsFunc(bootspec.Members(s), func(member bootspec.Member) bool { return len(member.Spec.GetShares()) > 0 })
+	hasShare := slices.ContainsFunc(bootspec.Containers(s), func(container bootspec.Container) bool { return len(container.Spec.GetShares()) > 0 })
 	return runsCodeOnHost || hasShare || len(s.GetDevices()) > 0
 }
 
@@ -139,18 +139,18 @@ func (r *hostReach) addSpec(s *blixardv1.VMSpec) {
 	if reachesHost(s) {
 		r.certain = true
 	}
-	for _, member := range bootspec.Members(s) {
-		if len(member.Spec.GetVolumes()) > 0 || member.Spec.GetHealth() != nil {
+	for _, container := range bootspec.Containers(s) {
+		if len(container.Spec.GetVolumes()) > 0 || container.Spec.GetHealth() != nil {
 			r.possible = true
 		}
-		for _, mount := range member.Spec.GetSecrets() {
-			r.possible = r.possible || r.hasHad(func(m bootspec.Member) bool { return mountsSecret(m.Spec, mount.Secret) })
+		for _, mount := range container.Spec.GetSecrets() {
+			r.possible = r.possible || r.hasHad(func(m bootspec.Container) bool { return mountsSecret(m.Spec, mount.Secret) })
 		}
 	}
 
 	files := filesOf(s)
 	isInSpec := func(digest string) bool { return slices.Contains(files, digest) }
-	r.possible = r.possible || r.hasHad(func(m bootspec.Member) bool {
+	r.possible = r.possible || r.hasHad(func(m bootspec.Container) bool {
 		hasUploads := len(m.Spec.GetBoot().GetProgram().GetFilePaths()) > 0 || len(bootspec.NixArtifacts(m.Spec)) > 0
 		return hasUploads && slices.ContainsFunc(filesOf(m.Spec), isInSpec)
 	})
@@ -158,11 +158,11 @@ func (r *hostReach) addSpec(s *blixardv1.VMSpec) {
 
 // filesOf returns the digests of the files that a written or an effective spec names.
 func filesOf(s *blixardv1.VMSpec) (digests []string) {
-	for _, member := range bootspec.Members(s) {
-		for _, file := range slices.Concat(record.SpecArtifacts(s), record.SpecArtifacts(member.Spec)) {
+	for _, container := range bootspec.Containers(s) {
+		for _, file := range slices.Concat(record.SpecArtifacts(s), record.SpecArtifacts(container.Spec)) {
 			digests = append(digests, file.GetDigest())
 		}
-		for _, files := range member.Spec.GetImage().GetFiles() {
+		for _, files := range container.Spec.GetImage().GetFiles() {
 			digests = append(digests, files.GetSource().GetDigest())
 		}
 	}
@@ -170,8 +170,8 @@ func filesOf(s *blixardv1.VMSpec) (digests []string) {
 }
 
 // hasHad reports whether a VM that has reached its host has a matching member in any of its specs.
-func (r *hostReach) hasHad(matches func(bootspec.Member) bool) bool {
-	has := func(spec *blixardv1.VMSpec) bool { return slices.ContainsFunc(bootspec.Members(spec), matches) }
+func (r *hostReach) hasHad(matches func(bootspec.Container) bool) bool {
+	has := func(spec *blixardv1.VMSpec) bool { return slices.ContainsFunc(bootspec.Containers(spec), matches) }
 	had := func(old *logv1.Generation) bool { return has(old.Spec) }
 	return newest.Any(r.Records, func(vm *logv1.VM) bool {
 		return r.hasReached(vm) && (has(vm.Spec) || slices.ContainsFunc(r.History(vm.Name), had))

@@ -202,8 +202,8 @@ func requestedSpec(cmd *logv1.Command) *blixardv1.VMSpec {
 
 // hasShareOfUser reports whether a spec needs the rights of a local user. No simulated caller is such a user.
 func hasShareOfUser(spec *blixardv1.VMSpec) bool {
-	return slices.ContainsFunc(bootspec.Members(spec), func(member bootspec.Member) bool {
-		return slices.ContainsFunc(member.Spec.GetShares(), func(share *blixardv1.Share) bool { return share.User != "" })
+	return slices.ContainsFunc(bootspec.Containers(spec), func(container bootspec.Container) bool {
+		return slices.ContainsFunc(container.Spec.GetShares(), func(share *blixardv1.Share) bool { return share.User != "" })
 	})
 }
 

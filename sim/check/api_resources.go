@@ -144,11 +144,11 @@ func healthToShow(shown *blixardv1.VM, vm *logv1.VM) logv1.HealthState {
 		healthy   = logv1.HealthState_HEALTH_STATE_HEALTHY
 	)
 	occurs := map[logv1.HealthState]bool{vm.Status.Health: true}
-	for i, member := range record.Members(vm) {
+	for i, container := range record.Containers(vm) {
 		switch {
-		case record.IsAtRest(member):
-		case member.Status.GetPhase() == logv1.Phase_PHASE_RUNNING:
-			occurs[member.Status.Health] = true
+		case record.IsAtRest(container):
+		case container.Status.GetPhase() == logv1.Phase_PHASE_RUNNING:
+			occurs[container.Status.Health] = true
 		case shown.Containers[i].Status.Phase == blixardv1.VMPhase_VM_PHASE_FAILED:
 			occurs[unhealthy] = true
 		default:
@@ -177,7 +177,7 @@ func (c *comparison) volume(shown *blixardv1.Volume, volume *logv1.ClusterVolume
 			got = append(got, shownCopy.Node)
 		}
 	}
-	if volume.Status.GetMade() && volume.Status.Phase != logv1.VolumePhase_VOLUME_PHASE_LOST {
+	if volume.Status.GetCreated() && volume.Status.Phase != logv1.VolumePhase_VOLUME_PHASE_LOST {
 		want = append(want, volume.Node)
 	}
 	for _, stored := range volume.Copies {

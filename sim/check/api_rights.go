@@ -144,7 +144,7 @@ func (ck *apiChecker) checkRecentRights(server *world.Machine, state *cluster.St
 
 // hidesVariables reports whether a role must not read the variables of a resource (docs/spec/secrets.md).
 func hidesVariables(role logv1.Role, resource any) bool {
-	if member, ok := resource.(interface{ GetProject() string }); ok && member.GetProject() != "" {
+	if owned, ok := resource.(interface{ GetProject() string }); ok && owned.GetProject() != "" {
 		return role < adminRole
 	}
 	if spec, ok := resource.(*blixardv1.VMSpec); ok && reachesHost(spec) {

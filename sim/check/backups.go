@@ -89,7 +89,7 @@ func (ck *backupsChecker) onEntry(w *env, entry []cluster.Change) {
 			}
 		case *logv1.ClusterVolume:
 			old := w.before.Volume(now.Name)
-			if old.GetUid() != now.Uid || !old.Status.GetMade() || old.Spec.Backup != now.Spec.Backup {
+			if old.GetUid() != now.Uid || !old.Status.GetCreated() || old.Spec.Backup != now.Spec.Backup {
 				ck.changedAt[now.Uid] = w.Now
 			}
 		}
@@ -161,7 +161,7 @@ func backupDuties(w *env, state *cluster.State) []backupDuty {
 	for volume := range state.Volumes {
 		isGivenUp := volume.Deleting || volume.Replaced
 		isTemporary := volume.Staged || isSessionItem(w.before, volume.Uid)
-		if !volume.Status.GetMade() || isGivenUp || isTemporary {
+		if !volume.Status.GetCreated() || isGivenUp || isTemporary {
 			continue
 		}
 

@@ -46,10 +46,10 @@ func (ck *bootsChecker) onEntry(w *env, latest *newest.State) {
 		}
 
 		w.checks["boots"]++
-		made := ck.reports[attemptKey{change.New.Uid, placedAt(change.New), status.Attempt}]
-		if !slices.ContainsFunc(made, func(r *logv1.BootReport) bool { return logv1.Equal(r, status.Boot) }) {
+		reported := ck.reports[attemptKey{change.New.Uid, placedAt(change.New), status.Attempt}]
+		if !slices.ContainsFunc(reported, func(r *logv1.BootReport) bool { return logv1.Equal(r, status.Boot) }) {
 			w.FailRun(ownReport, "index %d: attempt %d of %s has the report %v, and its guest has made %v",
-				latest.Index, status.Attempt, change.Name, status.Boot, made)
+				latest.Index, status.Attempt, change.Name, status.Boot, reported)
 		}
 	}
 }

@@ -52,11 +52,11 @@ type checker interface{ subscribe(*env) }
 var Names = []string{
 	"access", "acknowledged", "addresses", "api", "artifacts", "backups", "blame", "boots", "capacity", "conditions", "contract", "convergence",
 	"damage", "delays", "deltas", "devices", "domains", "drains", "drills", "durability", "effects", "events", "fences", "floating",
-	"forecasts", "grace", "histories", "hostkeys", "images", "instances", "leaders", "leases", "levels", "logs", "memory", "messages",
+	"forecasts", "grace", "histories", "hostkeys", "images", "instances", "leaders", "leases", "logs", "memory", "messages",
 	"migrations", "orders", "placed", "plans", "pods", "policy", "prompt", "queries", "quiet", "quorum", "records", "refusals",
 	"replicas", "requests", "restores", "rollouts", "roots", "routes", "scrubs", "secrets", "services", "shares",
 	"shims", "shutdowns", "snapshots", "specs", "starts", "states", "status", "suspensions", "templates", "texts",
-	"times", "trials", "turns", "undisturbed", "updates", "volumes", "votes", "watch", "witness", "writable-layers",
+	"times", "trials", "turns", "undisturbed", "updates", "versions", "volumes", "votes", "watch", "witness", "writable-layers",
 }
 
 // Options adjust the checkers of one world.
@@ -101,7 +101,7 @@ func (w *env) checkersInOrder() []checker {
 		&w.suspensions, &instancesChecker{}, &leasesChecker{}, &contractChecker{}, &w.quiet,
 		&durabilityChecker{}, &logsChecker{}, &statesChecker{},
 		&w.requests, &hostKeysChecker{}, &w.access, &apiChecker{}, &ticketsChecker{}, &textsChecker{}, &effectsChecker{}, &eventsChecker{},
-		&levelsChecker{}, &startsChecker{}, &leadersChecker{}, &votesChecker{},
+		&versionsChecker{}, &startsChecker{}, &leadersChecker{}, &votesChecker{},
 		&capacityChecker{}, &queriesChecker{}, &placedChecker{},
 		&restoresChecker{}, &w.damage, &w.scrubs, &w.replicas, &w.volumes, &w.images, &writableLayersChecker{},
 		&drainsChecker{}, &w.snapshots, &updatesChecker{}, &w.specs, &policyChecker{},

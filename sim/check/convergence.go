@@ -225,7 +225,7 @@ func (w *env) listMismatches() (why []string) {
 
 // nodeMismatches describes the unfinished removals, restores, drains and upgrades of nodes.
 func (w *env) nodeMismatches(state *cluster.State) (why []string) {
-	commonLevel := uint32(math.MaxUint32)
+	commonVersion := uint32(math.MaxUint32)
 	for node := range state.Nodes {
 		if node.Lost && w.isFullyHealed() {
 			why = append(why, fmt.Sprintf("%s is lost, and %d VMs are still placed there", node.Name, node.GetHost().GetInstances()))
@@ -243,12 +243,12 @@ func (w *env) nodeMismatches(state *cluster.State) (why []string) {
 		}
 
 		if machine := w.ByID(node.Id); machine != nil {
-			commonLevel = min(commonLevel, machine.Level)
+			commonVersion = min(commonVersion, machine.MaxClusterVersion)
 		}
 	}
 
-	if level := state.Settings().GetLevel(); level != commonLevel && w.isFullyHealed() {
-		why = append(why, fmt.Sprintf("the cluster is at level %d, and every member knows %d", level, commonLevel))
+	if version := state.Settings().GetClusterVersion(); version != commonVersion && w.isFullyHealed() {
+		why = append(why, fmt.Sprintf("the cluster is at level %d, and every member knows %d", version, commonVersion))
 	}
 	return why
 }

@@ -47,14 +47,14 @@ func (ck *domainsChecker) subscribe(w *env) {
 }
 
 func (ck *domainsChecker) checkClaims(vm *logv1.VM) {
-	for _, member := range record.Members(vm) {
-		for _, domain := range bootspec.Domains(member.Spec) {
+	for _, container := range record.Containers(vm) {
+		for _, domain := range bootspec.Domains(container.Spec) {
 			if !slices.Contains(ck.names, domain.Name) {
 				ck.names = append(ck.names, domain.Name)
 			}
-			for _, other := range allMembers(&ck.Newest) {
-				if other.Name != member.Name && !member.Deleting && fit.BlocksDomain(other, member.Spec, domain.Name) {
-					ck.FailRun(OneOwnerOfDomain, "index %d: %s and %s both have %s", ck.Newest.Index, member.Name, other.Name, domain.Name)
+			for _, other := range allContainers(&ck.Newest) {
+				if other.Name != container.Name && !container.Deleting && fit.BlocksDomain(other, container.Spec, domain.Name) {
+					ck.FailRun(OneOwnerOfDomain, "index %d: %s and %s both have %s", ck.Newest.Index, container.Name, other.Name, domain.Name)
 				}
 			}
 		}
@@ -64,12 +64,12 @@ func (ck *domainsChecker) checkClaims(vm *logv1.VM) {
 func (ck *domainsChecker) checkTable(machine *world.Machine) {
 	ck.checks["domains"]++
 	want := entries{}
-	for _, member := range allMembers(&ck.Newest) {
-		if member.Spec.Service == bootspec.IngressService && firstRouted(member).IsValid() {
-			want.add("from", firstRouted(member))
+	for _, container := range allContainers(&ck.Newest) {
+		if container.Spec.Service == bootspec.IngressService && firstRouted(container).IsValid() {
+			want.add("from", firstRouted(container))
 		}
-		for _, domain := range bootspec.Domains(member.Spec) {
-			want.add("to", netip.AddrPortFrom(firstRouted(member), domain.Port))
+		for _, domain := range bootspec.Domains(container.Spec) {
+			want.add("to", netip.AddrPortFrom(firstRouted(container), domain.Port))
 		}
 	}
 
@@ -93,8 +93,8 @@ func (ck *domainsChecker) checkTable(machine *world.Machine) {
 
 // domainFor returns a host name if a VM has it, and otherwise the wildcard that covers it (docs/spec/ingress.md).
 func (ck *domainsChecker) domainFor(host string) string {
-	for _, member := range allMembers(&ck.Newest) {
-		for _, domain := range bootspec.Domains(member.Spec) {
+	for _, container := range allContainers(&ck.Newest) {
+		for _, domain := range bootspec.Domains(container.Spec) {
 			if domain.Name == host {
 				return host
 			}
@@ -108,18 +108,18 @@ func (ck *domainsChecker) domainFor(host string) string {
 func (ck *domainsChecker) siteMismatch(name string, site netplan.Site) string {
 	var owners, reportedHealthy []netip.AddrPort
 	hasHealthy := false
-	for _, member := range allMembers(&ck.Newest) {
-		for _, domain := range bootspec.Domains(member.Spec) {
-			if domain.Name != name || !member.Run {
+	for _, container := range allContainers(&ck.Newest) {
+		for _, domain := range bootspec.Domains(container.Spec) {
+			if domain.Name != name || !container.Run {
 				continue
 			}
 
-			upstream := netip.AddrPortFrom(firstRouted(member), domain.Port)
+			upstream := netip.AddrPortFrom(firstRouted(container), domain.Port)
 			owners = append(owners, upstream)
-			if member.Status.GetReplica() == serving {
+			if container.Status.GetReplica() == serving {
 				reportedHealthy = append(reportedHealthy, upstream)
-				runs := member.Status.Phase == logv1.Phase_PHASE_RUNNING && !member.Placement.GetHeld() && !record.HasFinished(member)
-				hasHealthy = hasHealthy || (runs && isHealthy(&ck.Newest, member))
+				runs := container.Status.Phase == logv1.Phase_PHASE_RUNNING && !container.Placement.GetHeld() && !record.HasFinished(container)
+				hasHealthy = hasHealthy || (runs && isHealthy(&ck.Newest, container))
 			}
 		}
 	}
@@ -137,17 +137,17 @@ func (ck *domainsChecker) siteMismatch(name string, site netplan.Site) string {
 }
 
 // firstRouted returns the address at which the ingress reaches a member, or the zero value.
-func firstRouted(member *logv1.VM) netip.Addr {
-	if i := slices.IndexFunc(member.Attachments, fit.IsRouted); i >= 0 {
-		return netip.MustParseAddr(member.Attachments[i].Address)
+func firstRouted(container *logv1.VM) netip.Addr {
+	if i := slices.IndexFunc(container.Attachments, fit.IsRouted); i >= 0 {
+		return netip.MustParseAddr(container.Attachments[i].Address)
 	}
 	return netip.Addr{}
 }
 
 // isChosenUpstream reports whether an ingress with a table would send new requests to the replica with an address.
 func isChosenUpstream(table *netplan.Table, address netip.Addr) bool {
-	member, _ := table.MemberAt(address)
-	return member.VM.GetService() != "" && slices.ContainsFunc(member.VM.Domains, func(domain string) bool {
+	nic, _ := table.NICAt(address)
+	return nic.VM.GetService() != "" && slices.ContainsFunc(nic.VM.Domains, func(domain string) bool {
 		name, _, _ := strings.Cut(domain, ":")
 		site := table.SiteOf(name)
 		return !site.Waits && slices.ContainsFunc(site.Upstreams, func(u netip.AddrPort) bool { return u.Addr() == address })

@@ -155,9 +155,9 @@ func (w *env) isBlockedByReplica(state *cluster.State, vm *logv1.VM) bool {
 
 	// A pod waits for the service of each healthy container, but not for its own containers.
 	var others []*logv1.VM
-	for _, member := range record.Members(vm) {
-		if isHealthy(latest, member) {
-			others = append(others, otherReplicas(latest, member)...)
+	for _, container := range record.Containers(vm) {
+		if isHealthy(latest, container) {
+			others = append(others, otherReplicas(latest, container)...)
 		}
 	}
 	others = slices.DeleteFunc(others, func(other *logv1.VM) bool { return other.Uid == vm.Uid })

@@ -76,9 +76,9 @@ func canHoldWithReplica(latest *newest.State, n *logv1.Node, floating *logv1.Flo
 	}
 
 	service := cmp.Or(floating.Service, bootspec.IngressService)
-	serves := func(member *logv1.VM) bool { return member.Spec.Service == service && servesOn(member, n.Id) }
+	serves := func(container *logv1.VM) bool { return container.Spec.Service == service && servesOn(container, n.Id) }
 	for _, vm := range latest.VMs {
-		if vm.Placement.GetNodeId() == n.Id && slices.ContainsFunc(record.Members(vm), serves) {
+		if vm.Placement.GetNodeId() == n.Id && slices.ContainsFunc(record.Containers(vm), serves) {
 			return true
 		}
 	}

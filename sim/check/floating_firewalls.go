@@ -47,7 +47,7 @@ func blockedPorts(latest *newest.State, floating *logv1.FloatingAddress, n *logv
 }
 
 func followedPorts(latest *newest.State, floating *logv1.FloatingAddress) (list []*blixardv1.PortForward) {
-	for _, vm := range allMembers(latest) {
+	for _, vm := range allContainers(latest) {
 		if vm.Spec.Service == cmp.Or(floating.Service, bootspec.IngressService) {
 			list = append(list, network.PublicPorts(vm)...)
 		}

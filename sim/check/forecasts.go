@@ -165,7 +165,7 @@ func (f forecast) canRestart(vm *logv1.VM, told rehearse.VM) bool {
 
 	lacksData := slices.ContainsFunc(vm.Volumes, func(hold *logv1.VolumeHold) bool {
 		volume := f.state.VolumeByUID(hold.Uid)
-		if hold.Leaving || !volume.GetStatus().GetMade() {
+		if hold.Leaving || !volume.GetStatus().GetCreated() {
 			return false
 		}
 		return !slices.Contains(hostsWithData(volume), to.Id) && volume.Replication.GetRecoverFrom() != to.Id

@@ -76,11 +76,11 @@ func (ck *imagesChecker) onEntry(w *env, latest *newest.State, changes []cluster
 		if !vmspec.NamesImages(change.New.GetWrittenSpec()) || isFromBackup {
 			continue
 		}
-		for _, member := range record.Members(change.New) {
-			old := record.Member(change.Old, record.ContainerName(member))
+		for _, container := range record.Containers(change.New) {
+			old := record.Container(change.Old, record.ContainerName(container))
 			isAdded := old == nil && change.Old != nil // updatesChecker checks its image
 			if !isAdded {
-				ck.checkVM(w, latest, newest.VMChange{Name: member.Name, Old: old, New: member})
+				ck.checkVM(w, latest, newest.VMChange{Name: container.Name, Old: old, New: container})
 			}
 		}
 	}

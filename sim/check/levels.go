@@ -7,19 +7,19 @@ import (
 	"github.com/blixard/blixard/sim/world/newest"
 )
 
-// levelsChecker checks that the cluster's level never falls, and rises only to a level that every
+// versionsChecker checks that the cluster's level never falls, and rises only to a level that every
 // member has supported. No server applies entries above the level of its binary.
-type levelsChecker struct {
-	level     uint32            // of the newest state
+type versionsChecker struct {
+	version   uint32            // of the newest state
 	supported map[uint64]uint32 // by node: the highest level of any of its binaries
 }
 
-func (ck *levelsChecker) subscribe(w *env) {
+func (ck *versionsChecker) subscribe(w *env) {
 	ck.supported = map[uint64]uint32{}
-	w.eachGeneration(func() { ck.level = 0 })
+	w.eachGeneration(func() { ck.version = 0 })
 	w.onEntry(ck.onEntry)
 	on(w, func(world.StateLoaded) { ck.onEntry(w, &w.Newest) })
-	on(w, func(e world.LevelDeclared) { ck.supported[e.Node] = max(ck.supported[e.Node], e.Level) })
+	on(w, func(e world.VersionDeclared) { ck.supported[e.Node] = max(ck.supported[e.Node], e.MaxClusterVersion) })
 	on(w, func(e world.StateSeen) {
 		if e.Applied {
 			ck.onApply(w, e.Machine, e.State)
@@ -27,36 +27,36 @@ func (ck *levelsChecker) subscribe(w *env) {
 	})
 }
 
-func (ck *levelsChecker) onEntry(w *env, latest *newest.State) {
-	level := latest.Meta.GetSettings().GetLevel()
-	previous := ck.level
-	if level == previous {
+func (ck *versionsChecker) onEntry(w *env, latest *newest.State) {
+	version := latest.Meta.GetSettings().GetClusterVersion()
+	previous := ck.version
+	if version == previous {
 		return
 	}
-	ck.level = level
+	ck.version = version
 	if previous == 0 { // the first state of this cluster
 		return
 	}
 
-	w.checks["levels"]++
-	if level < previous {
-		w.FailRun("a level never goes back", "index %d: from %d to %d", latest.Index, previous, level)
+	w.checks["versions"]++
+	if version < previous {
+		w.FailRun("a level never goes back", "index %d: from %d to %d", latest.Index, previous, version)
 	}
 
 	for id, known := range ck.supported {
 		node := latest.Nodes[id]
 		hasLeft := node == nil || (node.Lost && node.Server == logv1.ServerState_SERVER_STATE_UNSPECIFIED)
-		if !hasLeft && known < level {
+		if !hasLeft && known < version {
 			w.FailRun("a level is raised when every member knows it", "index %d: to %d, and no binary of node %d knew more than %d",
-				latest.Index, level, id, known)
+				latest.Index, version, id, known)
 		}
 	}
 }
 
 // onApply checks a server that has applied entries.
-func (ck *levelsChecker) onApply(w *env, m *world.Machine, state *cluster.State) {
-	if level := state.Settings().GetLevel(); level > m.Level {
+func (ck *versionsChecker) onApply(w *env, m *world.Machine, state *cluster.State) {
+	if version := state.Settings().GetClusterVersion(); version > m.MaxClusterVersion {
 		w.FailRun("no server applies beyond its level", "%s applies index %d at level %d, and its binary supports %d",
-			m.Name, state.Revision(), level, m.Level)
+			m.Name, state.Revision(), version, m.MaxClusterVersion)
 	}
 }

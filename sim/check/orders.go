@@ -160,7 +160,7 @@ func (e ordersEntry) wrongInSettings(old, now *logv1.Settings) string {
 	want := proto.CloneOf(old)
 	want.RenewMs, want.KillMs = newest.TimesForLease(old, requested.GetLeaseMs())
 	proto.Merge(want, requested)
-	want.Level = now.Level // follows the members
+	want.ClusterVersion = now.ClusterVersion // follows the members
 	if !logv1.Equal(want, now) {
 		return "the settings"
 	}

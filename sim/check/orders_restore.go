@@ -55,7 +55,7 @@ func ordersOf(record proto.Message) proto.Message {
 		return &logv1.FloatingAddress{Uid: r.Uid}
 	case *logv1.Meta:
 		settings := proto.CloneOf(r.Settings)
-		settings.Level = 0 // follows the members
+		settings.ClusterVersion = 0 // follows the members
 		return &logv1.Meta{ClusterId: r.ClusterId, Settings: settings, Pins: r.Pins}
 	case *logv1.ClusterNetwork, *logv1.Secret, *logv1.History, *logv1.HostKey, *logv1.GuestKernels,
 		*logv1.BackupConfig, *logv1.ExpectedBackup, *logv1.AlertWebhook:

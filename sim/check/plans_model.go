@@ -21,8 +21,8 @@ type routerModel struct {
 	rows  *logv1.NetworkTable
 	self  uint64
 	peers map[uint64]*logv1.Peer
-	// members has the interfaces on routed networks.
-	members []netplan.Member
+	// nics has the interfaces on routed networks.
+	nics []netplan.NIC
 }
 
 func newRouterModel(rows *logv1.NetworkTable, self uint64) *routerModel {
@@ -33,9 +33,9 @@ func newRouterModel(rows *logv1.NetworkTable, self uint64) *routerModel {
 
 	for _, vm := range rows.Endpoints {
 		for _, row := range append([]*logv1.Endpoint{vm}, vm.Containers...) {
-			for _, nic := range row.Interfaces {
-				if nic.Address6 != "" {
-					m.members = append(m.members, netplan.Member{VM: row, Interface: nic})
+			for _, iface := range row.Interfaces {
+				if iface.Address6 != "" {
+					m.nics = append(m.nics, netplan.NIC{VM: row, Interface: iface})
 				}
 			}
 		}
@@ -100,10 +100,10 @@ func areChosenFrom(destinations []netip.AddrPort, best []candidate) bool {
 // fronts returns the addresses and the published ports of all services, with their candidates.
 func (m *routerModel) fronts() (fronts []netplan.Front, candidates map[netplan.Front][]candidate) {
 	candidates = map[netplan.Front][]candidate{}
-	for _, member := range m.members {
-		vm := member.VM
-		nic := member.Interface
-		if nic.ServiceAddress == "" {
+	for _, nic := range m.nics {
+		vm := nic.VM
+		iface := nic.Interface
+		if iface.ServiceAddress == "" {
 			continue
 		}
 
@@ -113,13 +113,13 @@ func (m *routerModel) fronts() (fronts []netplan.Front, candidates map[netplan.F
 			}
 			candidates[front] = append(candidates[front], candidate{to, m.tierOf(vm, skipsWarmUp), vm.NodeId == m.self})
 		}
-		isOnlyReplica := !slices.ContainsFunc(m.members, func(other netplan.Member) bool {
+		isOnlyReplica := !slices.ContainsFunc(m.nics, func(other netplan.NIC) bool {
 			return other.VM != vm && other.VM.Service == vm.Service && other.Interface.ServiceAddress != ""
 		})
-		add(netplan.Front{At: addressAt(nic.ServiceAddress, 0)}, addressAt(nic.Address, 0), isOnlyReplica)
-		add(netplan.Front{At: addressAt(nic.ServiceAddress6, 0)}, addressAt(nic.Address6, 0), isOnlyReplica)
+		add(netplan.Front{At: addressAt(iface.ServiceAddress, 0)}, addressAt(iface.Address, 0), isOnlyReplica)
+		add(netplan.Front{At: addressAt(iface.ServiceAddress6, 0)}, addressAt(iface.Address6, 0), isOnlyReplica)
 
-		for _, forward := range forwardsOfRow(member) {
+		for _, forward := range forwardsOfRow(nic) {
 			for offset := range forward.Last - forward.First + 1 {
 				front := netplan.Front{Protocol: forward.Protocol, At: netip.AddrPortFrom(forward.Listen, forward.First+offset)}
 				add(front, netip.AddrPortFrom(forward.To.Addr(), forward.To.Port()+offset), false)
@@ -129,13 +129,13 @@ func (m *routerModel) fronts() (fronts []netplan.Front, candidates map[netplan.F
 	return fronts, candidates
 }
 
-func forwardsOfRow(member netplan.Member) (list []netplan.Forward) {
-	if member.VM.PortsReleased {
+func forwardsOfRow(nic netplan.NIC) (list []netplan.Forward) {
+	if nic.VM.PortsReleased {
 		return nil
 	}
 
-	attachment := &logv1.Attachment{Address: member.Interface.Address, Address6: member.Interface.Address6}
-	for _, port := range member.Interface.Ports {
+	attachment := &logv1.Attachment{Address: nic.Interface.Address, Address6: nic.Interface.Address6}
+	for _, port := range nic.Interface.Ports {
 		list = append(list, forwardsOfPort(&logv1.VM{Spec: &blixardv1.VMSpec{}}, attachment, port)...)
 	}
 	return list
@@ -187,9 +187,9 @@ func (m *routerModel) preferLocal(front netplan.Front, best []candidate) []candi
 // upstreams returns the candidates of each domain. The ingress uses the first routed interface of a VM.
 func (m *routerModel) upstreams() map[string][]candidate {
 	candidates := map[string][]candidate{}
-	for i, member := range m.members {
-		vm := member.VM
-		if i > 0 && m.members[i-1].VM == vm {
+	for i, nic := range m.nics {
+		vm := nic.VM
+		if i > 0 && m.nics[i-1].VM == vm {
 			continue
 		}
 
@@ -201,7 +201,7 @@ func (m *routerModel) upstreams() map[string][]candidate {
 		}
 		for _, written := range vm.Domains {
 			domain, _ := bootspec.ParseDomain(written)
-			candidates[domain.Name] = append(candidates[domain.Name], candidate{to: addressAt(member.Interface.Address, domain.Port), tier: rank})
+			candidates[domain.Name] = append(candidates[domain.Name], candidate{to: addressAt(nic.Interface.Address, domain.Port), tier: rank})
 		}
 	}
 	return candidates
@@ -238,28 +238,28 @@ func isSiteOf(site netplan.Site, owners []candidate) bool {
 }
 
 func (m *routerModel) wrongName(table *netplan.Table) string {
-	isGone := func(member netplan.Member) bool { return !slices.Contains(m.members, member) }
-	for _, member := range m.members {
-		nic := member.Interface
-		for _, address := range []string{nic.Address, nic.Address6} {
-			if found, _ := table.MemberAt(netip.MustParseAddr(address)); found != member {
-				return fmt.Sprintf("%s has %s, which leads to {%v}", member.VM.Name, address, found.VM)
+	isGone := func(nic netplan.NIC) bool { return !slices.Contains(m.nics, nic) }
+	for _, nic := range m.nics {
+		iface := nic.Interface
+		for _, address := range []string{iface.Address, iface.Address6} {
+			if found, _ := table.NICAt(netip.MustParseAddr(address)); found != nic {
+				return fmt.Sprintf("%s has %s, which leads to {%v}", nic.VM.Name, address, found.VM)
 			}
 		}
 
-		shared := slices.Clone(nic.Aliases)
-		if member.VM.Service != "" {
-			shared = append(shared, path.Base(member.VM.Service))
+		shared := slices.Clone(iface.Aliases)
+		if nic.VM.Service != "" {
+			shared = append(shared, path.Base(nic.VM.Service))
 		}
-		for _, name := range append(shared, member.VM.Name) {
-			want := [2]string{nic.Address, nic.Address6}
-			if nic.ServiceAddress != "" && slices.Contains(shared, name) {
-				want = [2]string{nic.ServiceAddress, nic.ServiceAddress6}
+		for _, name := range append(shared, nic.VM.Name) {
+			want := [2]string{iface.Address, iface.Address6}
+			if iface.ServiceAddress != "" && slices.Contains(shared, name) {
+				want = [2]string{iface.ServiceAddress, iface.ServiceAddress6}
 			}
 
-			found := table.MembersNamed(nic.Network, strings.ToLower(name))
-			if !slices.Contains(found, member) || slices.ContainsFunc(found, isGone) || member.AddressesFor(name) != want {
-				return fmt.Sprintf("%s has the name %s, which leads to %v at %v", member.VM.Name, name, found, member.AddressesFor(name))
+			found := table.NICsNamed(iface.Network, strings.ToLower(name))
+			if !slices.Contains(found, nic) || slices.ContainsFunc(found, isGone) || nic.AddressesFor(name) != want {
+				return fmt.Sprintf("%s has the name %s, which leads to %v at %v", nic.VM.Name, name, found, nic.AddressesFor(name))
 			}
 		}
 	}
@@ -297,8 +297,8 @@ func (m *routerModel) probesFrom(network *logv1.NetworkSpec) []probe {
 		{addressAt("::ffff:127.0.0.1", 80), false},
 	}
 	for _, vm := range m.rows.Endpoints {
-		for _, nic := range vm.Interfaces {
-			for _, written := range []string{nic.Address, nic.Address6} {
+		for _, iface := range vm.Interfaces {
+			for _, written := range []string{iface.Address, iface.Address6} {
 				if written != "" {
 					probes = append(probes, probe{addressAt(written, 80), false})
 				}

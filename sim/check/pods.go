@@ -176,8 +176,8 @@ func (ck *podsChecker) hasFinalExit(guest *world.Guest, c *world.Container, pod 
 
 // containerIn returns a container of a spec, or nil.
 func containerIn(spec *blixardv1.VMSpec, name string) *blixardv1.Container {
-	member, _ := bootspec.FindMember(spec, name)
-	return member.Container
+	container, _ := bootspec.FindContainer(spec, name)
+	return container.PodEntry
 }
 
 // unmetDependency returns a dependency of a container that has never had its condition in a guest, and has no excuse, or nil.
@@ -296,7 +296,7 @@ func (ck *podsChecker) noteRequest(cmd *logv1.Command, old, vm *logv1.VM) {
 	}
 
 	ck.updated[vm.Uid] = vm.SpecGeneration
-	for _, container := range bootspec.Containers(vm.Spec) {
+	for _, container := range bootspec.PodContainers(vm.Spec) {
 		order := newest.OrderOf(vm, container.Name)
 		if newest.IsFinished(newest.OrderOf(old, order.Name)) {
 			ck.finishedBeforeUpdate[containerRun{vm.Uid, order.Name, order.RunGeneration}] = ck.Newest.Index

@@ -154,13 +154,13 @@ func (e *recordsEntry) checkReportedVolumes(after *newest.State, report *logv1.H
 		status := volume.Status
 		hasSize := status.SizeMib == file.SizeMib || file.Format == logv1.VolumeFormat_VOLUME_FORMAT_DIRECTORY
 		isReady := status.Phase == logv1.VolumePhase_VOLUME_PHASE_READY
-		e.require("the status of a volume", status.Made && hasSize && isReady == (file.Error == ""))
+		e.require("the status of a volume", status.Created && hasSize && isReady == (file.Error == ""))
 	}
 
 	for _, uid := range report.Volumes.Gone {
 		old := newest.Find(e.before, func(v *logv1.ClusterVolume) bool { return v.Uid == uid })
 		volume := after.Volumes[old.GetName()]
-		if old.GetStatus().GetMade() && e.staysPlain(volume, report.NodeId) {
+		if old.GetStatus().GetCreated() && e.staysPlain(volume, report.NodeId) {
 			e.require("the status of a vanished volume", volume.Status.Phase == logv1.VolumePhase_VOLUME_PHASE_LOST)
 		}
 	}

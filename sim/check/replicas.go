@@ -327,7 +327,7 @@ func checkRetirements(w *env, old, volume *logv1.ClusterVolume) {
 		if !beginsToRetire && !record.Removing {
 			continue
 		}
-		if !oldMirror.GetMade() || w.fileOf(volume, copyID(record)) == nil { // no data is given up
+		if !oldMirror.GetCreated() || w.fileOf(volume, copyID(record)) == nil { // no data is given up
 			continue
 		}
 
@@ -375,7 +375,7 @@ func (ck *replicasChecker) onRecovery(w *env, old, volume *logv1.ClusterVolume) 
 
 		// A complete third copy is kept too, because it may be newer than the chosen one (docs/spec/copies.md).
 		mirror := copies.On(old, machine.ID).GetMirror()
-		isComplete := machine.ID == old.NodeId || (mirror.GetMade() && !mirror.Partial)
+		isComplete := machine.ID == old.NodeId || (mirror.GetCreated() && !mirror.Partial)
 		if !isComplete || machine.ID == volume.NodeId {
 			continue
 		}

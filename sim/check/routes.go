@@ -135,10 +135,10 @@ func forwardsOf(vm *logv1.VM) (list []netplan.Forward) {
 	if vm.Deleting || vm.Deallocated {
 		return nil
 	}
-	for _, member := range record.Members(vm) {
-		for i, nic := range member.Spec.NetworkInterfaces() {
+	for _, container := range record.Containers(vm) {
+		for i, nic := range container.Spec.NetworkInterfaces() {
 			for _, port := range nic.Ports {
-				list = append(list, forwardsOfPort(member, member.Attachments[i], port)...)
+				list = append(list, forwardsOfPort(container, container.Attachments[i], port)...)
 			}
 		}
 	}

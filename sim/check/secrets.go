@@ -168,7 +168,7 @@ func checkRunningSecrets(w *world.World, state *cluster.State) {
 			}
 
 			for _, mount := range earlier.Spec.Secrets {
-				if state.SecretSite().CheckDelete(mount.Secret, "", 0) == nil {
+				if state.SecretView().CheckDelete(mount.Secret, "", 0) == nil {
 					w.FailRun(SecretExists, "at %d, %s runs with the secret %s, which can be deleted", state.Revision(), vm.Name, mount.Secret)
 				}
 			}

@@ -63,10 +63,10 @@ func (ck *servicesChecker) subscribe(w *env) {
 	on(w, ck.onObserved)
 }
 
-// allMembers returns the members of all VMs, each as a VM of its own.
-func allMembers(latest *newest.State) (list []*logv1.VM) {
+// allContainers returns the members of all VMs, each as a VM of its own.
+func allContainers(latest *newest.State) (list []*logv1.VM) {
 	for _, vm := range world.SortedValues(latest.VMs) {
-		list = append(list, record.Members(vm)...)
+		list = append(list, record.Containers(vm)...)
 	}
 	return list
 }
@@ -87,7 +87,7 @@ func otherReplicas(latest *newest.State, vm *logv1.VM) (list []*logv1.VM) {
 	if vm.Spec.Service == "" {
 		return nil
 	}
-	for _, other := range allMembers(latest) {
+	for _, other := range allContainers(latest) {
 		if other.Name != vm.Name && other.Spec.Service == vm.Spec.Service {
 			list = append(list, other)
 		}
@@ -106,31 +106,31 @@ func (ck *servicesChecker) onEntry(world.EntryApplied) {
 		if change.New == nil {
 			continue
 		}
-		for _, member := range record.Members(change.New) {
-			ck.checkMember(change, member)
+		for _, container := range record.Containers(change.New) {
+			ck.checkContainer(change, container)
 		}
 	}
 }
 
-func (ck *servicesChecker) checkMember(change newest.VMChange, member *logv1.VM) {
+func (ck *servicesChecker) checkContainer(change newest.VMChange, container *logv1.VM) {
 	if !slices.Equal(change.Old.GetAttachments(), change.New.Attachments) {
-		ck.checkAddresses(change.Old, member)
+		ck.checkAddresses(change.Old, container)
 	}
-	if member.Spec.Service == "" {
+	if container.Spec.Service == "" {
 		return
 	}
 
 	ck.checks["services"]++
-	ck.checkListens(change.New, member)
-	ck.noteStops(member.Uid)
-	if isStoppedByDrain(change.Old, member) {
-		ck.checkDrained(member)
+	ck.checkListens(change.New, container)
+	ck.noteStops(container.Uid)
+	if isStoppedByDrain(change.Old, container) {
+		ck.checkDrained(container)
 	}
 }
 
 // checkListens checks that a replica without a health check is in service only if its guest listens.
-func (ck *servicesChecker) checkListens(vm, member *logv1.VM) {
-	if member.Status.GetReplica() != serving || member.Spec.Health != nil {
+func (ck *servicesChecker) checkListens(vm, container *logv1.VM) {
+	if container.Status.GetReplica() != serving || container.Spec.Health != nil {
 		return
 	}
 
@@ -141,12 +141,12 @@ func (ck *servicesChecker) checkListens(vm, member *logv1.VM) {
 			continue
 		}
 
-		name := record.ContainerName(member)
-		if c := guest.Container(name); c != nil && (c.Attempt != member.Status.Attempt || c.Exit != nil) {
+		name := record.ContainerName(container)
+		if c := guest.Container(name); c != nil && (c.Attempt != container.Status.Attempt || c.Exit != nil) {
 			continue // the report is on its way
 		}
-		if guest.Ready && !guest.MemberListens(name) {
-			ck.FailRun(OnlyHealthyReplicas, "index %d: %s is in service, and its guest does not listen yet", ck.Newest.Index, member.Name)
+		if guest.Ready && !guest.ContainerListens(name) {
+			ck.FailRun(OnlyHealthyReplicas, "index %d: %s is in service, and its guest does not listen yet", ck.Newest.Index, container.Name)
 		}
 	}
 }
@@ -169,7 +169,7 @@ func (ck *servicesChecker) noteStops(uid string) {
 		}
 		for _, attempt := range attemptsIn(guest) {
 			if ck.stops[attempt] == nil && ck.mustEnd(attempt) {
-				ck.stops[attempt] = &replicaStop{index: ck.Newest.Index, at: guest.Machine.BootTime(), wasUp: guest.MemberListens(attempt.container)}
+				ck.stops[attempt] = &replicaStop{index: ck.Newest.Index, at: guest.Machine.BootTime(), wasUp: guest.ContainerListens(attempt.container)}
 			}
 		}
 	}
@@ -196,7 +196,7 @@ func (ck *servicesChecker) checkAddresses(old, vm *logv1.VM) {
 			ck.FailRun(ServiceKeepsAddress, "index %d: %s of the service %q has {%v}", ck.Newest.Index, vm.Name, vm.Spec.Service, own)
 		}
 
-		for _, other := range append(allMembers(&ck.Newest), record.Members(old)...) {
+		for _, other := range append(allContainers(&ck.Newest), record.Containers(old)...) {
 			for _, theirs := range other.GetAttachments() {
 				isSameService := other.Spec.Service == vm.Spec.Service && theirs.Network == own.Network
 				if !serviceAddressesAgree(own, theirs, isSameService) {
@@ -323,7 +323,7 @@ func (ck *servicesChecker) onAction(e world.ActionOrdered) {
 
 // checkSignal checks a stop signal that comes before the end of the grace period.
 func (ck *servicesChecker) checkSignal(attempt attemptInGuest, action vmm.Action) {
-	spec := vmspec.MemberSpec(action.Assignment.GetSpec(), attempt.container)
+	spec := vmspec.ContainerSpec(action.Assignment.GetSpec(), attempt.container)
 	stop := ck.stops[attempt]
 	if stop == nil {
 		// The VM may join a service after its first signal. The empty record exempts the later signals.
@@ -412,8 +412,8 @@ func (ck *servicesChecker) mustHaveApplied(machine *world.Machine, index uint64)
 func leadsTo(machine *world.Machine, attempt attemptInGuest) bool {
 	nets := attempt.guest.Nets
 	if pod := attempt.guest.Dir.Pod; pod != nil {
-		member, _ := bootspec.FindMember(pod.Spec, attempt.container)
-		nets = nets[member.FirstInterface:][:len(member.Spec.Interfaces)]
+		container, _ := bootspec.FindContainer(pod.Spec, attempt.container)
+		nets = nets[container.FirstInterface:][:len(container.Spec.Interfaces)]
 	}
 
 	for _, nic := range nets {
@@ -427,7 +427,7 @@ func leadsTo(machine *world.Machine, attempt attemptInGuest) bool {
 
 // serviceMismatches returns how the choices of a host in a healed world differ from the guests.
 func serviceMismatches(w *world.World, machine *world.Machine) (why []string) {
-	for _, vm := range allMembers(&w.Newest) {
+	for _, vm := range allContainers(&w.Newest) {
 		boot := vm.Status.GetBoot().GetState()
 		works := takesConnections(w, vm)
 
@@ -477,7 +477,7 @@ func clientsSentAway(w *world.World, machine *world.Machine, vm *logv1.VM) (why 
 // takesConnections reports whether the guest of a replica executes and listens, whatever its health is.
 func takesConnections(w *world.World, vm *logv1.VM) bool {
 	listens := slices.ContainsFunc(w.RunningGuests[vm.Uid], func(guest *world.Guest) bool {
-		return guest.MemberListens(record.ContainerName(vm)) && !guest.Paused && !guest.Suspended
+		return guest.ContainerListens(record.ContainerName(vm)) && !guest.Paused && !guest.Suspended
 	})
 	return listens && vm.Status.GetBoot().GetState() != logv1.BootState_BOOT_STATE_FAILED
 }

@@ -74,8 +74,8 @@ func (ck *specsChecker) forgetVM(uid string) {
 }
 
 func (ck *specsChecker) checkVM(w *env, latest *newest.State, vm *logv1.VM) {
-	for _, member := range bootspec.Members(vm.Spec) {
-		boot := member.Spec.GetBoot()
+	for _, container := range bootspec.Containers(vm.Spec) {
+		boot := container.Spec.GetBoot()
 		for _, disk := range boot.GetDisks() {
 			hasImage := disk.Source != nil && disk != bootspec.RootOf(boot) // the root of a container is not a disk image
 			if hasImage && disk.SizeMiB() < client.ImageMiB {

@@ -20,27 +20,27 @@ func (w *env) tryTurn(r *rand.Rand, state *cluster.State) {
 		return
 	}
 
-	target := chance.Pick(r, record.Members(vm)...)
+	target := chance.Pick(r, record.Containers(vm)...)
 	dependency := &blixardv1.Dependency{
 		Name:      cmp.Or(target.Spec.Service, target.Name),
 		Condition: blixardv1.DependencyCondition(1 + r.IntN(3)),
 		Optional:  r.IntN(4) == 0,
 	}
 	isCurrent := r.IntN(4) > 0
-	members := append(otherReplicas(&w.Newest, target), target)
+	replicas := append(otherReplicas(&w.Newest, target), target)
 
 	var isAnyOnItsWay, mayAnyBeReady, isAnyReady, mayAnyRun, passesOn bool
-	for _, member := range members {
-		hasFinished := member.Run && member.FinishedRun == member.RunGeneration
+	for _, replica := range replicas {
+		hasFinished := replica.Run && replica.FinishedRun == replica.RunGeneration
 		passesOn = passesOn || hasFinished
-		if hasFinished || isHopeless(member) {
+		if hasFinished || isHopeless(replica) {
 			continue
 		}
 
 		mayAnyRun = true
-		isOnSilentHost := member.Placement != nil && !fit.Responds(state.Node(member.Placement.NodeId))
+		isOnSilentHost := replica.Placement != nil && !fit.Responds(state.Node(replica.Placement.NodeId))
 		counts := !dependency.Optional || !isOnSilentHost
-		must, may := meetsDependency(member, dependency)
+		must, may := meetsDependency(replica, dependency)
 		isAnyOnItsWay = isAnyOnItsWay || counts
 		isAnyReady = isAnyReady || (must && counts && isCurrent)
 		mayAnyBeReady = mayAnyBeReady || (may && isCurrent)
@@ -57,7 +57,7 @@ func (w *env) tryTurn(r *rand.Rand, state *cluster.State) {
 		isRight = isRight && passesOn
 	}
 	if !isRight {
-		w.FailRun(StartsInOrder, "index %d: a VM with {%v} waits for {%v}; current: %t\n%v", state.Revision(), dependency, awaited, isCurrent, members)
+		w.FailRun(StartsInOrder, "index %d: a VM with {%v} waits for {%v}; current: %t\n%v", state.Revision(), dependency, awaited, isCurrent, replicas)
 	}
 }
 

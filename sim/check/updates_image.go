@@ -37,22 +37,22 @@ type imageChange struct {
 	Require func(ok bool, promise, what string)
 }
 
-// eachMember calls check with the change of each member of the new spec. Old has no spec for an added container.
-func (c imageChange) eachMember(check func(name string, change imageChange)) {
-	for _, member := range record.Members(c.New) {
-		name := record.ContainerName(member)
-		check(name, imageChange{Old: cmp.Or(record.Member(c.Old, name), &logv1.VM{}), New: member, Require: c.Require})
+// eachContainer calls check with the change of each member of the new spec. Old has no spec for an added container.
+func (c imageChange) eachContainer(check func(name string, change imageChange)) {
+	for _, container := range record.Containers(c.New) {
+		name := record.ContainerName(container)
+		check(name, imageChange{Old: cmp.Or(record.Container(c.Old, name), &logv1.VM{}), New: container, Require: c.Require})
 	}
 }
 
 // CheckUpdate checks the image, the writable layer and the unnamed volumes. resolveTag returns the digests of the images with a tag.
 func (c imageChange) CheckUpdate(op *logv1.UpdateVMOp, resolveTag func(string) []string) {
-	c.eachMember(func(_ string, member imageChange) { member.checkUpdatedImage(op, resolveTag) })
+	c.eachContainer(func(_ string, container imageChange) { container.checkUpdatedImage(op, resolveTag) })
 
-	for _, member := range record.Members(c.Old) {
-		for _, mount := range member.Spec.Volumes {
-			mustStay := record.IsImageVolume(c.Old, mount.Volume) && !slices.Contains(record.DetachedPaths(op.DetachPaths, record.ContainerName(member)), mount.MountPoint)
-			c.Require(!mustStay || keepsMount(c.New, mount), keepsVolume, member.Name+" loses its volume at "+mount.MountPoint)
+	for _, container := range record.Containers(c.Old) {
+		for _, mount := range container.Spec.Volumes {
+			mustStay := record.IsImageVolume(c.Old, mount.Volume) && !slices.Contains(record.DetachedPaths(op.DetachPaths, record.ContainerName(container)), mount.MountPoint)
+			c.Require(!mustStay || keepsMount(c.New, mount), keepsVolume, container.Name+" loses its volume at "+mount.MountPoint)
 		}
 	}
 }
@@ -87,13 +87,15 @@ func keepsMount(vm *logv1.VM, old *blixardv1.VolumeMount) bool {
 	isKept := func(mount *blixardv1.VolumeMount) bool {
 		return mount.Volume == old.Volume && (mount.MountPoint == old.MountPoint || !record.IsImageVolume(vm, mount.Volume))
 	}
-	return slices.ContainsFunc(record.Members(vm), func(member *logv1.VM) bool { return slices.ContainsFunc(member.Spec.Volumes, isKept) })
+	return slices.ContainsFunc(record.Containers(vm), func(container *logv1.VM) bool { return slices.ContainsFunc(container.Spec.Volumes, isKept) })
 }
 
 // CheckRollback checks the image and the writable layer. The result is the earlier spec with the layers of the new one.
 func (c imageChange) CheckRollback(earlier *blixardv1.VMSpec) *blixardv1.VMSpec {
 	earlier = proto.CloneOf(earlier)
-	c.eachMember(func(name string, member imageChange) { member.checkRolledBackImage(vmspec.MemberSpec(earlier, name)) })
+	c.eachContainer(func(name string, container imageChange) {
+		container.checkRolledBackImage(vmspec.ContainerSpec(earlier, name))
+	})
 	return earlier
 }
 
@@ -119,10 +121,10 @@ func (c imageChange) checkRolledBackImage(earlier *blixardv1.VMSpec) {
 
 // CheckKeptWritableLayers checks the writable layers of the generations that a later rollback can reach.
 func (c imageChange) CheckKeptWritableLayers(history []*logv1.Generation) {
-	c.eachMember(func(name string, member imageChange) { member.checkKeptLayers(name, history) })
+	c.eachContainer(func(name string, container imageChange) { container.checkKeptLayers(name, history) })
 }
 
-func (c imageChange) checkKeptLayers(member string, history []*logv1.Generation) {
+func (c imageChange) checkKeptLayers(container string, history []*logv1.Generation) {
 	if c.Old.WrittenSpec.GetImage() == nil || c.New.WrittenSpec.GetImage() == nil {
 		return
 	}
@@ -134,7 +136,7 @@ func (c imageChange) checkKeptLayers(member string, history []*logv1.Generation)
 	mayHaveWorked := status.GetSpecGeneration() == c.Old.SpecGeneration && !hasFailed
 
 	for _, generation := range history {
-		earlier := vmspec.MemberSpec(generation.Spec, member)
+		earlier := vmspec.ContainerSpec(generation.Spec, container)
 		image := imageOf(earlier)
 		if image == "" {
 			continue

@@ -275,7 +275,7 @@ func (ck *volumesChecker) recordTwins(w *env, machine *world.Machine, deleted *w
 // checkLabel checks that the only copy of a volume has a newer label than all files that other hosts have kept.
 func checkLabel(w *env, machine *world.Machine, file *world.Volume) {
 	label := file.Label()
-	namesItself := slices.ContainsFunc(label.GetMembers(), func(id *logv1.CopyID) bool { return id.NodeId == machine.ID && id.Copy == file.Copy })
+	namesItself := slices.ContainsFunc(label.GetInSyncCopies(), func(id *logv1.CopyID) bool { return id.NodeId == machine.ID && id.Copy == file.Copy })
 	if label.GetWrote() == nil || !namesItself {
 		w.FailRun(newestLabel, "%s uses copy %d of volume %s with the label %v", machine.Name, file.Copy, file.Name, label)
 		return
@@ -302,7 +302,7 @@ func (ck *volumesChecker) onHandover(w *env, e world.VolumeHandedOver) {
 	record := w.Newest.Volumes[file.Name]
 	awaitsMove := func(c *logv1.VolumeCopy) bool { return c.Copy == e.Migration && c.Arriving && !c.Removing }
 	mayArrive := slices.ContainsFunc(record.GetCopies(), awaitsMove)
-	namesTarget := slices.ContainsFunc(file.Label().GetMembers(), func(id *logv1.CopyID) bool { return id.Copy == e.Migration })
+	namesTarget := slices.ContainsFunc(file.Label().GetInSyncCopies(), func(id *logv1.CopyID) bool { return id.Copy == e.Migration })
 	if mayArrive && !namesTarget {
 		w.FailRun(newestLabel, "%s hands volume %s over to the move %d with the label %v",
 			e.Machine.Name, file.Name, e.Migration, file.Label())

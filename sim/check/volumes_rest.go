@@ -26,7 +26,7 @@ func (w *env) lacksData(volume *logv1.ClusterVolume) bool {
 	switch volume.Status.GetPhase() {
 	case logv1.VolumePhase_VOLUME_PHASE_LOST:
 		return volume.Replication == nil && (w.volumes.destroyed[volume.Uid] || w.clients.RemovedAsLost[volume.NodeId])
-	case logv1.VolumePhase_VOLUME_PHASE_MAKING:
+	case logv1.VolumePhase_VOLUME_PHASE_CREATING:
 		hasBrokenUpload := machine != nil && machine.Daemon != nil && !machine.Daemon.Importing[volume.Uid]
 		return volume.Written && volume.Owner == "" && hasBrokenUpload
 	}
@@ -97,7 +97,7 @@ func (w *env) volumeMismatch(state *cluster.State, volume *logv1.ClusterVolume) 
 		return "is kept, although its VM runs with a new disk"
 	case len(volume.Copies) > 0 && volume.Replication == nil && w.isFullyHealed():
 		return fmt.Sprintf("has left copies on other hosts: %v", volume.Copies)
-	case volume.Owner != "" && file == nil && !volume.Status.GetMade(): // the next start creates the file
+	case volume.Owner != "" && file == nil && !volume.Status.GetCreated(): // the next start creates the file
 		return ""
 	case file == nil, volume.Status.GetPhase() != logv1.VolumePhase_VOLUME_PHASE_READY:
 		return fmt.Sprintf("is %s (%s), and exists: %t", volume.Status.GetPhase(), volume.Status.GetMessage(), file != nil)

@@ -14,7 +14,7 @@ import (
 // in log order.
 func TestWitnessProvesOnlyValidHistories(t *testing.T) {
 	s := int64(time.Second)
-	made := &client.Operation{Client: 1, Verb: client.Create, Name: "a", Call: s, Return: 2 * s, Revision: 9,
+	created := &client.Operation{Client: 1, Verb: client.Create, Name: "a", Call: s, Return: 2 * s, Revision: 9,
 		VM: &logv1.VM{Uid: "1-9", Run: true, RunGeneration: 1, SpecGeneration: 1}}
 	none := func(call int64, revision uint64) *client.Operation {
 		return &client.Operation{Client: 2, Verb: client.Get, Name: "b", Call: call, Return: call + s, Revision: revision}
@@ -24,10 +24,10 @@ func TestWitnessProvesOnlyValidHistories(t *testing.T) {
 		history []*client.Operation
 		broken  bool
 	}{
-		{"in its order", []*client.Operation{made, none(3*s, 9)}, false},
-		{"as old as it may be: asked before the answer", []*client.Operation{made, none(2*s, 8)}, false},
-		{"a stale read that was asked for", []*client.Operation{made, {Verb: client.StaleGet, Name: "b", Call: 3 * s, Return: 4 * s, Revision: 8}}, false},
-		{"too old", []*client.Operation{made, none(3*s, 8)}, true},
+		{"in its order", []*client.Operation{created, none(3*s, 9)}, false},
+		{"as old as it may be: asked before the answer", []*client.Operation{created, none(2*s, 8)}, false},
+		{"a stale read that was asked for", []*client.Operation{created, {Verb: client.StaleGet, Name: "b", Call: 3 * s, Return: 4 * s, Revision: 8}}, false},
+		{"too old", []*client.Operation{created, none(3*s, 8)}, true},
 	} {
 		w := newEnv(t)
 		w.clients.History = c.history
@@ -40,7 +40,7 @@ func TestWitnessProvesOnlyValidHistories(t *testing.T) {
 
 	lost := &client.Operation{Client: 1, Verb: client.Delete, Name: "a", Call: 3 * s, Unknown: true, Key: "done"}
 	gone := &client.Operation{Client: 2, Verb: client.Get, Name: "a", Call: 5 * s, Return: 6 * s, Revision: 12}
-	ops := HistoriesByName([]*client.Operation{made, lost, gone})["a"]
+	ops := HistoriesByName([]*client.Operation{created, lost, gone})["a"]
 	executed := map[string]uint64{}
 	if provesLinearizable(executed, ops) {
 		t.Error("it is gone, and nothing is known to have deleted it: that is proven")

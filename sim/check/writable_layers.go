@@ -71,8 +71,8 @@ func (ck *writableLayersChecker) checkContainer(w *env, latest *newest.State, vm
 	if !strings.HasPrefix(vm.Name, "app-") { // explorers change the VOLUME paths of an image that is in use
 		return
 	}
-	for _, member := range record.Members(vm) {
-		ck.checkVolumePaths(w, member)
+	for _, container := range record.Containers(vm) {
+		ck.checkVolumePaths(w, container)
 	}
 }
 

@@ -207,7 +207,7 @@ func (c *client) drawIntrusion() *logv1.Command {
 		cmd.Credential = &logv1.Credential{Key: c.w.UniqueName("key"), Token: token}
 		return cmd
 	case 2:
-		cmd := commandOf(&logv1.AddNodeOp{Name: "intruder", Address: "intruder", Host: true, Level: cluster.Level})
+		cmd := commandOf(&logv1.AddNodeOp{Name: "intruder", Address: "intruder", Host: true, MaxClusterVersion: cluster.MaxClusterVersion})
 		cmd.Credential = &logv1.Credential{Key: c.w.UniqueName("key"), Token: chance.Pick(r, token, secrets.spent)}
 		return cmd
 	}

@@ -79,7 +79,7 @@ func (r *backupRestore) takeBackup() {
 
 	saved := savedVM{vm: chance.Pick(r.choice, vms...)}
 	for _, hold := range saved.vm.Volumes {
-		if volume := r.w.Newest.Volumes[hold.Volume]; !hold.Leaving && volume.Status.GetMade() {
+		if volume := r.w.Newest.Volumes[hold.Volume]; !hold.Leaving && volume.Status.GetCreated() {
 			saved.volumes = append(saved.volumes, volume)
 		}
 	}
@@ -132,21 +132,21 @@ func (r *backupRestore) restoredVM(saved *logv1.VM) *logv1.RestoredVM {
 		generation.Runner = saved.Runner
 	}
 	if r.op.Temporary {
-		vmspec.EditMembers(generation.Spec, r.separate)
-		vmspec.EditMembers(generation.WrittenSpec, r.separate)
+		vmspec.EditContainers(generation.Spec, r.separate)
+		vmspec.EditContainers(generation.WrittenSpec, r.separate)
 	}
 	return vm
 }
 
 // separate gives the member of a duplicate its own volumes, and takes it out of the service of its original (docs/spec/backup.md).
-func (r *backupRestore) separate(member bootspec.Member) {
-	member.Spec.Service = ""
-	member.Spec.Domains = nil
-	for _, nic := range member.Spec.Interfaces {
+func (r *backupRestore) separate(container bootspec.Container) {
+	container.Spec.Service = ""
+	container.Spec.Domains = nil
+	for _, nic := range container.Spec.Interfaces {
 		nic.Ports = nil
 	}
 
-	for _, mount := range member.Spec.Volumes {
+	for _, mount := range container.Spec.Volumes {
 		mount.Disk = vmspec.DiskOf(mount)
 		mount.Volume = r.volumeName(mount.Volume)
 	}
@@ -216,7 +216,7 @@ func (r *backupRestore) putInPlace() {
 func (r *backupRestore) isFilled() bool {
 	return !slices.ContainsFunc(world.SortedValues(r.w.Newest.Volumes), func(v *logv1.ClusterVolume) bool {
 		isOurs := slices.ContainsFunc(r.staged, func(staged *logv1.RestoredVolume) bool { return staged.StagedUid == v.Uid })
-		return isOurs && !v.Status.GetMade()
+		return isOurs && !v.Status.GetCreated()
 	})
 }
 

@@ -195,14 +195,14 @@ func (c *client) addNodeCommand(op *Operation) *logv1.Command {
 	}
 
 	node := &logv1.AddNodeOp{
-		Name:    op.Name,
-		Address: m.Address(),
-		Server:  m.Server,
-		Host:    m.Host,
-		Level:   m.Level,
-		AnyName: op.anyName,
-		Key:     m.NewKey(),
-		Routes:  []string{m.LANAddress() + "/32"},
+		Name:              op.Name,
+		Address:           m.Address(),
+		Server:            m.Server,
+		Host:              m.Host,
+		MaxClusterVersion: m.MaxClusterVersion,
+		AnyName:           op.anyName,
+		Key:               m.NewKey(),
+		Routes:            []string{m.LANAddress() + "/32"},
 	}
 	cmd := commandOf(node)
 	if op.invitation != "" {
@@ -214,12 +214,12 @@ func (c *client) addNodeCommand(op *Operation) *logv1.Command {
 func (op *Operation) readmitCommand() *logv1.Command {
 	m := op.Machine
 	node := &logv1.AddNodeOp{
-		Name:    m.NodeName,
-		Address: m.Address(),
-		Server:  m.Server,
-		Host:    m.Host,
-		Level:   m.Level,
-		Key:     m.Sender.Key,
+		Name:              m.NodeName,
+		Address:           m.Address(),
+		Server:            m.Server,
+		Host:              m.Host,
+		MaxClusterVersion: m.MaxClusterVersion,
+		Key:               m.Sender.Key,
 	}
 	cmd := commandOf(&logv1.ReadmitOp{NodeId: m.ID, Generation: m.Generation, Node: node})
 	if op.invitation != "" {

@@ -55,7 +55,7 @@ var unusedReasons = map[protoreflect.FullName]string{
 	"blixard.log.v1.Command.restore":                "as Command.init",
 	"blixard.log.v1.RestoreOp":                      "as Command.init",
 	"blixard.log.v1.Settings.dedupe_window_ms":      "drawn with the cluster: a checker assumes that it stays",
-	"blixard.log.v1.Settings.level":                 "no client sets it: it rises with the members' programs",
+	"blixard.log.v1.Settings.cluster_version":       "no client sets it: it rises with the members' programs",
 	"blixard.log.v1.Authority.evictions":            "the state fills it in",
 	"blixard.log.v1.Eviction":                       "as Authority.evictions",
 	"blixard.log.v1.Generation.spec_generation":     "a restore from a backup ignores it",

@@ -62,7 +62,7 @@ func (d fieldDrawer) drawVMSpec(name string) *blixardv1.VMSpec {
 // drawPodOf returns a pod with the container of a spec and a second one, or the spec itself if that pod is invalid.
 func (d fieldDrawer) drawPodOf(name string, single *blixardv1.VMSpec) *blixardv1.VMSpec {
 	first := bootspec.WithSpec(&blixardv1.Container{Name: "a"}, single)
-	second := d.c.drawMember("side")
+	second := d.c.drawPodContainer("side")
 	d.c.drawTies(second, []*blixardv1.Container{first})
 	second.Name = "b"
 	second.Labels = map[string]string{"a": chance.Pick(d.Rand, "b", "c")}
@@ -86,8 +86,8 @@ func (d fieldDrawer) drawPodOf(name string, single *blixardv1.VMSpec) *blixardv1
 func resolved(spec *blixardv1.VMSpec) *blixardv1.VMSpec {
 	file := File(FileName(0))
 	config := &logv1.ContainerConfig{Entrypoint: []string{"/init"}}
-	spec, _ = vmspec.Resolve(spec, func(member bootspec.Member) (*blixardv1.VMSpec, *logv1.Error) {
-		return vmspec.WithImage(member.Spec, File(containerFile), config, &logv1.GuestKernel{Kernel: file, Initrd: file}), nil
+	spec, _ = vmspec.Resolve(spec, func(container bootspec.Container) (*blixardv1.VMSpec, *logv1.Error) {
+		return vmspec.WithImage(container.Spec, File(containerFile), config, &logv1.GuestKernel{Kernel: file, Initrd: file}), nil
 	})
 	return spec
 }

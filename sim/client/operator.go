@@ -115,7 +115,7 @@ func (o *Operator) joinWith(name, invitation string) {
 			m.IsRenumbered = true
 			o.RunAfter(time.Second, o.JoinFresh)
 		case op.Error.Reason == text.LevelTooLow.Name:
-			m.InstallBinary(world.NextLevel)
+			m.InstallBinary(world.NextClusterVersion)
 			o.RunAfter(time.Second, o.JoinFresh)
 		default:
 			o.EndTask()

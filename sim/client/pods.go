@@ -92,7 +92,7 @@ func (c *client) drawPod(name string) *blixardv1.VMSpec {
 			continue
 		}
 
-		container := c.drawMember(containerName)
+		container := c.drawPodContainer(containerName)
 		c.drawTies(container, containers)
 		if hasVolume {
 			container.Volumes = []*blixardv1.VolumeMount{{Volume: name, MountPoint: "/shared", Subpath: chance.Pick(r, "", "sub")}}
@@ -115,8 +115,8 @@ func (c *client) drawPod(name string) *blixardv1.VMSpec {
 	return spec
 }
 
-// drawMember draws a container without ties to others.
-func (c *client) drawMember(name string) *blixardv1.Container {
+// drawPodContainer draws a container without ties to others.
+func (c *client) drawPodContainer(name string) *blixardv1.Container {
 	const (
 		always    = blixardv1.RestartPolicy_RESTART_POLICY_ALWAYS
 		onFailure = blixardv1.RestartPolicy_RESTART_POLICY_ON_FAILURE

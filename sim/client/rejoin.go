@@ -54,7 +54,7 @@ func (o *Operator) requestReadmission() {
 
 func (o *Operator) readmitWith(invitation string) {
 	m := o.m
-	world.Emit(o.w, world.LevelDeclared{Node: m.ID, Level: m.Level}) // the daemon may not have started since an upgrade
+	world.Emit(o.w, world.VersionDeclared{Node: m.ID, MaxClusterVersion: m.MaxClusterVersion}) // the daemon may not have started since an upgrade
 
 	o.RunOp(&Operation{Verb: Readmit, Name: m.NodeName, Machine: m, invitation: invitation}, func(op *Operation) {
 		switch {

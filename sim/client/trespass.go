@@ -27,7 +27,7 @@ func DrawTrespass(r *rand.Rand, victim *logv1.VM) *logv1.CreateVMOp {
 	add(cmp.Or(victim.Project, "no")+"-"+thief, &blixardv1.VMSpec{})
 	add(thief, &blixardv1.VMSpec{Service: victim.Name})
 	addInterface(&blixardv1.Interface{Aliases: []string{"deb.example.org"}})
-	spec := chance.Pick(r, bootspec.Members(victim.Spec)...).Spec
+	spec := chance.Pick(r, bootspec.Containers(victim.Spec)...).Spec
 	if spec.Service != "" {
 		add(thief, &blixardv1.VMSpec{Service: spec.Service})
 		addInterface(&blixardv1.Interface{Aliases: []string{path.Base(spec.Service)}})

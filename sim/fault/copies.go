@@ -219,7 +219,7 @@ func (w *target) isIn(situation string, d mirrors.Disk) bool {
 	case Running:
 		return session != nil && session.Guest != nil
 	case CatchingUp:
-		isOutside := func(c *logv1.VolumeCopy) bool { return c.Mirror.GetMade() && !c.Mirror.InSync }
+		isOutside := func(c *logv1.VolumeCopy) bool { return c.Mirror.GetCreated() && !c.Mirror.InSync }
 		return session != nil && slices.ContainsFunc(record.Copies, isOutside)
 	}
 	return w.isMoving(record)

@@ -22,10 +22,10 @@ func (Upgrade) draw(d drawer) Fault { return Upgrade{d.drawNode(), chance.Pick(d
 
 func (f Upgrade) inject(w *target) bool {
 	m := w.MachineAt(f.Node)
-	if m == nil || m.Level == cluster.Level+uint32(f.Newer) {
+	if m == nil || m.MaxClusterVersion == cluster.MaxClusterVersion+uint32(f.Newer) {
 		return false
 	}
-	m.InstallBinary(cluster.Level + uint32(f.Newer))
+	m.InstallBinary(cluster.MaxClusterVersion + uint32(f.Newer))
 	return true
 }
 
@@ -43,7 +43,7 @@ func (Rolling) draw(d drawer) Fault {
 }
 
 func (f Rolling) inject(w *target) bool {
-	if w.Newest.Level() >= world.NextLevel {
+	if w.Newest.ClusterVersion() >= world.NextClusterVersion {
 		return false
 	}
 
@@ -53,8 +53,8 @@ func (f Rolling) inject(w *target) bool {
 		}
 		delay := int64(f.For) * int64(i) / int64(len(w.Machines))
 		m.RunLater(delay, func() {
-			if w.Phase == world.Safety && m.Level < world.NextLevel {
-				m.InstallBinary(world.NextLevel)
+			if w.Phase == world.Safety && m.MaxClusterVersion < world.NextClusterVersion {
+				m.InstallBinary(world.NextClusterVersion)
 			}
 		})
 	}

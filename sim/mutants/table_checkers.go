@@ -155,7 +155,7 @@ var checkerBugs = []Mutant{
 		Name: "VoteForgotten", What: "a server that starts ignores its stored vote",
 		Caught: []string{leaders}, Story: votesTwice,
 	},
-	// levels
+	// versions
 	{
 		Name: "ServersRaise", What: "the cluster is raised when its servers are upgraded, whatever its hosts are",
 		Caught: []string{raised}, Harder: sim.Upgrades,

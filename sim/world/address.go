@@ -75,7 +75,7 @@ func (m *Machine) CloneServer(near Number) *Machine {
 	clone.IsMember = true
 	clone.ID = m.ID
 	clone.Generation = m.Generation
-	clone.Level = m.Level
+	clone.MaxClusterVersion = m.MaxClusterVersion
 	clone.Sender = m.Sender
 
 	w.byAddress[clone.Name] = clone

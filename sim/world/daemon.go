@@ -90,7 +90,7 @@ func (m *Machine) StartDaemon() {
 	if m.movedTo != "" {
 		d.superviseMove()
 	}
-	Emit(w, LevelDeclared{m.ID, m.Level})
+	Emit(w, VersionDeclared{m.ID, m.MaxClusterVersion})
 	w.TraceText(m, "daemon starts")
 
 	d.scheduleFirstInputs()
@@ -126,15 +126,15 @@ func (m *Machine) newDaemon() *Daemon {
 // drawNodeConfig returns the configuration for one start of the daemon, with a new seed.
 func (m *Machine) drawNodeConfig() core.Config {
 	return core.Config{
-		Tick:            int64(m.w.Config.Tick),
-		Seed:            m.entropy.Uint64(),
-		KeepEntries:     m.w.Config.KeepEntries,
-		BootID:          m.BootID,
-		Level:           m.Level,
-		Address:         m.movedTo,
-		Moved:           m.ConfirmedMove,
-		ServerAddresses: m.serverAddresses,
-		PageRows:        tablePageRows,
+		Tick:              int64(m.w.Config.Tick),
+		Seed:              m.entropy.Uint64(),
+		KeepEntries:       m.w.Config.KeepEntries,
+		BootID:            m.BootID,
+		MaxClusterVersion: m.MaxClusterVersion,
+		Address:           m.movedTo,
+		Moved:             m.ConfirmedMove,
+		ServerAddresses:   m.serverAddresses,
+		PageRows:          tablePageRows,
 	}
 }
 
@@ -319,7 +319,7 @@ func (m *Machine) JoinCluster(node *logv1.Node, servers []*logv1.Node) error {
 		return fmt.Errorf("join %s: %w", m.Name, err)
 	}
 
-	Emit(m.w, LevelDeclared{identity.ID, node.Level})
+	Emit(m.w, VersionDeclared{identity.ID, node.MaxClusterVersion})
 	m.startAsMember(identity, batch)
 	return nil
 }

@@ -26,7 +26,7 @@ func (d *Daemon) newestOrder(o *logv1.VolumeOrder) *logv1.VolumeOrder {
 
 // hasExisted reports whether the host must not create the file of an order, because it has had one.
 func (d *Daemon) hasExisted(o *logv1.VolumeOrder) bool {
-	return o.Made || d.seenVolumes[o.Uid]
+	return o.Created || d.seenVolumes[o.Uid]
 }
 
 // hasOwnDisk reports whether the machine has the file of any own disk of an assignment.

@@ -73,10 +73,10 @@ type (
 	}
 	// DaemonStopping precedes the end of a daemon.
 	DaemonStopping struct{ Machine *Machine }
-	// LevelDeclared has the highest level that the binary of a node supports.
-	LevelDeclared struct {
-		Node  uint64
-		Level uint32
+	// VersionDeclared has the highest level that the binary of a node supports.
+	VersionDeclared struct {
+		Node              uint64
+		MaxClusterVersion uint32
 	}
 	// ServerRefused has a server that stops, because the others have recorded the start of another clone.
 	ServerRefused struct {
@@ -289,7 +289,7 @@ func (FailpointFired) isEvent()   {}
 func (CrashPointPassed) isEvent() {}
 func (DaemonStarted) isEvent()    {}
 func (DaemonStopping) isEvent()   {}
-func (LevelDeclared) isEvent()    {}
+func (VersionDeclared) isEvent()  {}
 func (ServerRefused) isEvent()    {}
 func (MachineCloned) isEvent()    {}
 func (RequestAccepted) isEvent()  {}

@@ -62,8 +62,8 @@ func (w *World) EndFaults(what string) {
 	clear(w.Net.Clog)
 
 	for _, m := range w.Machines {
-		if level := w.Newest.Level(); m.Level < level {
-			m.InstallBinary(level)
+		if version := w.Newest.ClusterVersion(); m.MaxClusterVersion < version {
+			m.InstallBinary(version)
 		}
 
 		m.Disk.StalledUntil = 0

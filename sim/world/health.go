@@ -53,20 +53,20 @@ func (m *Machine) guestOf(uid string) *Guest {
 }
 
 // failsProbe reports whether a probe that begins now fails. member is a container, or "" for the whole guest.
-func (g *Guest) failsProbe(member string) bool {
+func (g *Guest) failsProbe(container string) bool {
 	now := g.Machine.w.Now
-	if c := g.Container(member); c != nil {
+	if c := g.Container(container); c != nil {
 		return g.isSickAt(now) || c.isSickAt(now) || !c.Ready
 	}
 	return g.isSickAt(now) || (g.Flaky && g.FailedProbes == 0)
 }
 
-// MemberListens is Listens for a container, or with the empty name for the whole guest.
-func (g *Guest) MemberListens(member string) bool {
-	if member == "" {
+// ContainerListens is Listens for a container, or with the empty name for the whole guest.
+func (g *Guest) ContainerListens(container string) bool {
+	if container == "" {
 		return g.Listens()
 	}
-	c := g.Container(member)
+	c := g.Container(container)
 	return c != nil && c.Ready && g.Machine.w.Now >= c.listensAt
 }
 
@@ -95,7 +95,7 @@ func (d *Daemon) inspectGuest(a vmm.Action, deadline int64) {
 		return
 	case isFrozen:
 		done.Err = "no answer in time"
-	case guest != nil && guest.MemberListens(a.Container):
+	case guest != nil && guest.ContainerListens(a.Container):
 		done.Sockets = vmm.Sockets{Listening: []uint16{80}, Connections: d.Machine.Rand.IntN(3)}
 	}
 	d.sendObservation(core.Observed{Done: []vmm.Done{done}})

@@ -31,23 +31,23 @@ type Machine struct {
 	w  *World
 	On bool
 	shutdownState
-	Boots          uint64
-	AsleepUntil    int64 // real time at which a suspend ends
-	BootID         string
-	DiskFullSince  int64    // real time since which the disk that VMs are on is nearly full, or 0
-	DiskHungSince  int64    // real time since which that disk does not respond, or 0
-	takenPorts     []uint32 // by other programs
-	Clock          clock.Clock
-	Disk           *disk.Disk
-	IsMember       bool // its disk holds an identity
-	ID             uint64
-	Level          uint32   // the highest level that its binary supports
-	Generation     uint64   // of the cluster that it is a member of
-	leftGeneration uint64   // in which its daemon never starts again
-	NodeName       string   // its name in the cluster, new for each join
-	NamesUsed      int      // how many node names it has used
-	Busy           bool     // an operator is changing its membership
-	CloneOf        *Machine // the original, during a Clone fault
+	Boots             uint64
+	AsleepUntil       int64 // real time at which a suspend ends
+	BootID            string
+	DiskFullSince     int64    // real time since which the disk that VMs are on is nearly full, or 0
+	DiskHungSince     int64    // real time since which that disk does not respond, or 0
+	takenPorts        []uint32 // by other programs
+	Clock             clock.Clock
+	Disk              *disk.Disk
+	IsMember          bool // its disk holds an identity
+	ID                uint64
+	MaxClusterVersion uint32   // the highest level that its binary supports
+	Generation        uint64   // of the cluster that it is a member of
+	leftGeneration    uint64   // in which its daemon never starts again
+	NodeName          string   // its name in the cluster, new for each join
+	NamesUsed         int      // how many node names it has used
+	Busy              bool     // an operator is changing its membership
+	CloneOf           *Machine // the original, during a Clone fault
 
 	// WorkTime is how long the daemon takes for a unit of work: see workOf. With 0, a step takes no time.
 	WorkTime time.Duration
@@ -107,15 +107,15 @@ func newVMFiles() vmFiles {
 
 func (w *World) newMachine(index int, server, host bool) *Machine {
 	m := &Machine{
-		Index:     index,
-		Name:      fmt.Sprintf("n%d", index),
-		Server:    server,
-		Host:      host,
-		w:         w,
-		vmFiles:   newVMFiles(),
-		Pages:     map[string]*shim.Page{},
-		Templates: map[string]*Template{},
-		Level:     cluster.Level,
+		Index:             index,
+		Name:              fmt.Sprintf("n%d", index),
+		Server:            server,
+		Host:              host,
+		w:                 w,
+		vmFiles:           newVMFiles(),
+		Pages:             map[string]*shim.Page{},
+		Templates:         map[string]*Template{},
+		MaxClusterVersion: cluster.MaxClusterVersion,
 	}
 
 	m.Rand = w.Stream(m.Name + "/process")

@@ -63,7 +63,7 @@ func (p *Packet) Input() core.Receive {
 	received.From = sent.From
 	received.To = sent.To
 	received.Snapshot = sent.Snapshot
-	received.Level = sent.Level
+	received.MaxClusterVersion = sent.MaxClusterVersion
 	received.Address = sent.Address
 	received.ToStart = sent.ToStart
 

@@ -85,7 +85,7 @@ func (g *Guest) startAgent() {
 	if g.Dir.Pod == nil {
 		return
 	}
-	for _, container := range bootspec.Containers(g.Dir.Pod.Spec) {
+	for _, container := range bootspec.PodContainers(g.Dir.Pod.Spec) {
 		g.Containers = append(g.Containers, Container{Name: container.Name})
 	}
 	g.stepAgent()
@@ -215,7 +215,7 @@ func (g *Guest) advance(c *Container) {
 	Emit(w, ContainerEnded{g, c})
 
 	// The kernel kills the other processes of its PID namespace.
-	for i, spec := range bootspec.Containers(g.Dir.Pod.Spec) {
+	for i, spec := range bootspec.PodContainers(g.Dir.Pod.Spec) {
 		if other := &g.Containers[i]; spec.PidOf == c.Name && other.IsAlive() {
 			other.endsAt = w.Now
 			other.exitCode = killedCode

@@ -81,7 +81,7 @@ func (w *World) RestoreCluster(m *Machine) {
 
 	clear(w.admissions) // a signature is for one generation
 	Emit(w, RestoreBegun{})
-	identity, batch, err := core.Restore(identity, w.Backup, core.Restoring{Level: m.Level}, m.coreTime())
+	identity, batch, err := core.Restore(identity, w.Backup, core.Restoring{MaxClusterVersion: m.MaxClusterVersion}, m.coreTime())
 	if err != nil {
 		w.FailRun("a cluster can be restored", "on %s: %v", m.Name, err)
 		return

@@ -9,13 +9,13 @@ import (
 	"github.com/blixard/blixard/sim/seed/chance"
 )
 
-// NextLevel is the level of the simulated next release.
-const NextLevel = cluster.Level + 1
+// NextClusterVersion is the level of the simulated next release.
+const NextClusterVersion = cluster.MaxClusterVersion + 1
 
 // InstallBinary installs a binary, and restarts the daemon if there is one.
-func (m *Machine) InstallBinary(level uint32) {
-	m.Level = level
-	m.w.TraceText(m, fmt.Sprintf("binary knows level %d", level))
+func (m *Machine) InstallBinary(version uint32) {
+	m.MaxClusterVersion = version
+	m.w.TraceText(m, fmt.Sprintf("binary knows level %d", version))
 	if m.Daemon != nil {
 		m.StopDaemon(true)
 		m.RestartDaemon(chance.Uniform(m.Rand, 100*time.Millisecond, 2*time.Second))
@@ -28,7 +28,7 @@ func (m *Machine) retryOutdatedBinary() {
 	m.w.CountEvent("Behind")
 	m.w.TraceText(m, "binary is older than the cluster: no daemon")
 	if m.w.Phase == Healed { // healing misses a level that only an unapplied entry has raised
-		m.Level = NextLevel
+		m.MaxClusterVersion = NextClusterVersion
 	}
 	m.RestartDaemon(chance.Uniform(m.Rand, 5*time.Second, 10*time.Second))
 }
@@ -36,10 +36,10 @@ func (m *Machine) retryOutdatedBinary() {
 // UpgradeLagging upgrades the healed hosts whose program is below the cluster's level.
 func (w *World) UpgradeLagging() {
 	for _, m := range w.Machines {
-		level := w.Newest.Level()
-		isLagging := m.IsMember && m.Level < level
+		version := w.Newest.ClusterVersion()
+		isLagging := m.IsMember && m.MaxClusterVersion < version
 		if isLagging && !slices.Contains(w.StillBroken, m) {
-			m.InstallBinary(level)
+			m.InstallBinary(version)
 		}
 	}
 }

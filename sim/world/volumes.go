@@ -213,7 +213,7 @@ func (m *Machine) awaitsUpload(o *logv1.VolumeOrder) bool {
 // awaitsContent reports whether a machine accepts a stream with the file of an order.
 func (m *Machine) awaitsContent(o *logv1.VolumeOrder) bool {
 	isWriter := !o.Arriving && (o.Replication == nil || o.Replication.Writer)
-	isNew := !o.Made && !o.Remove && m.Volumes[o.Uid] == nil
+	isNew := !o.Created && !o.Remove && m.Volumes[o.Uid] == nil
 	return o.Written && isWriter && isNew
 }
 
@@ -292,7 +292,7 @@ func (m *Machine) drawVanishing(o *logv1.VolumeOrder, failpoint string, rate flo
 	}
 
 	record := w.Newest.Volumes[o.Name]
-	isRecorded := record.GetUid() == o.Uid && record.NodeId == m.ID && record.Status.GetMade()
+	isRecorded := record.GetUid() == o.Uid && record.NodeId == m.ID && record.Status.GetCreated()
 	if !isRecorded || record.Deleting || m.isOpen(file) {
 		return
 	}

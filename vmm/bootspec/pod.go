@@ -12,52 +12,52 @@ import (
 // its containers, and any other VM is its own only member. A member is described by the spec that it would have as a
 // VM, so that one rule serves both.
 
-// Member is a container of a pod, or a whole VM that is not a pod.
-type Member struct {
+// Container is a container of a pod, or a whole VM that is not a pod.
+type Container struct {
 	// Name is empty, and Container is nil, for a whole VM.
-	Name      string
-	Container *blixardv1.Container
+	Name     string
+	PodEntry *blixardv1.Container
 	// Spec shares its messages with the spec of the VM.
 	Spec *blixardv1.VMSpec
 	// The positions at which the member's entries begin in NetworkInterfaces and Secrets of the VM's effective spec.
 	FirstInterface, FirstSecret int
 }
 
-// Members returns the members of a VM in the order of its spec, which may be a written or an effective one.
-func Members(spec *blixardv1.VMSpec) []Member {
+// Containers returns the members of a VM in the order of its spec, which may be a written or an effective one.
+func Containers(spec *blixardv1.VMSpec) []Container {
 	if !IsPod(spec) {
-		return []Member{{Spec: spec}}
+		return []Container{{Spec: spec}}
 	}
 
-	var members []Member
+	var containers []Container
 	var interfaces, secrets int
-	for _, container := range Containers(spec) {
-		members = append(members, Member{
-			Name:           container.GetName(),
-			Container:      container,
-			Spec:           SpecOf(spec, container),
+	for _, entry := range PodContainers(spec) {
+		containers = append(containers, Container{
+			Name:           entry.GetName(),
+			PodEntry:       entry,
+			Spec:           SpecOf(spec, entry),
 			FirstInterface: interfaces,
 			FirstSecret:    secrets,
 		})
-		interfaces += len(container.GetInterfaces())
-		secrets += len(container.GetSecrets())
+		interfaces += len(entry.GetInterfaces())
+		secrets += len(entry.GetSecrets())
 	}
-	return members
+	return containers
 }
 
-// FindMember returns the member with a name, and reports whether the VM has it.
-func FindMember(spec *blixardv1.VMSpec, name string) (Member, bool) {
-	for _, member := range Members(spec) {
-		if member.Name == name {
-			return member, true
+// FindContainer returns the member with a name, and reports whether the VM has it.
+func FindContainer(spec *blixardv1.VMSpec, name string) (Container, bool) {
+	for _, container := range Containers(spec) {
+		if container.Name == name {
+			return container, true
 		}
 	}
-	return Member{}, false
+	return Container{}, false
 }
 
 // OwnerOfInterface returns the member that has the n-th interface of an effective spec, and the position among its own.
-func OwnerOfInterface(spec *blixardv1.VMSpec, n int) (member string, position int) {
-	for _, container := range Containers(spec) {
+func OwnerOfInterface(spec *blixardv1.VMSpec, n int) (name string, position int) {
+	for _, container := range PodContainers(spec) {
 		if n < len(container.GetInterfaces()) {
 			return container.Name, n
 		}
@@ -66,8 +66,8 @@ func OwnerOfInterface(spec *blixardv1.VMSpec, n int) (member string, position in
 	return "", n
 }
 
-// Containers returns the containers of a pod's written or effective spec, or nil for another VM.
-func Containers(spec *blixardv1.VMSpec) []*blixardv1.Container {
+// PodContainers returns the containers of a pod's written or effective spec, or nil for another VM.
+func PodContainers(spec *blixardv1.VMSpec) []*blixardv1.Container {
 	if pod := spec.GetPod(); pod != nil {
 		return pod.Containers
 	}
@@ -75,7 +75,7 @@ func Containers(spec *blixardv1.VMSpec) []*blixardv1.Container {
 }
 
 // IsPod reports whether a written or effective spec has named containers.
-func IsPod(spec *blixardv1.VMSpec) bool { return len(Containers(spec)) > 0 }
+func IsPod(spec *blixardv1.VMSpec) bool { return len(PodContainers(spec)) > 0 }
 
 // HasPrograms reports whether Blixard's agent is the guest's init, and runs one or several containers.
 func HasPrograms(boot *blixardv1.BootImage) bool {
@@ -83,17 +83,17 @@ func HasPrograms(boot *blixardv1.BootImage) bool {
 }
 
 // JoinName returns the name by which requests refer to a member: VM/CONTAINER, or only VM.
-func JoinName(vm, member string) string {
-	if member == "" {
+func JoinName(vm, container string) string {
+	if container == "" {
 		return vm
 	}
-	return vm + "/" + member
+	return vm + "/" + container
 }
 
 // SplitName is the inverse of JoinName.
-func SplitName(name string) (vm, member string) {
-	vm, member, _ = strings.Cut(name, "/")
-	return vm, member
+func SplitName(name string) (vm, container string) {
+	vm, container, _ = strings.Cut(name, "/")
+	return vm, container
 }
 
 // IsContainerName reports whether a name has the form VM/CONTAINER.
@@ -177,8 +177,8 @@ const rootPrefix = RootDisk + "-"
 
 // DiskName returns the name that the VM has for the member's disk root or files-N. In a pod, the name follows from
 // the content, so containers with the same image share a device.
-func (m Member) DiskName(disk *blixardv1.Disk) string {
-	if m.Container == nil {
+func (m Container) DiskName(disk *blixardv1.Disk) string {
+	if m.PodEntry == nil {
 		return disk.GetName()
 	}
 

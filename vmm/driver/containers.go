@@ -22,8 +22,8 @@ func (b Boot) configOf(a *logv1.Assignment) *container.Config {
 
 	hostDomains := boot.HostSearchDomains()
 	byName := map[string]*container.Container{}
-	for _, member := range bootspec.Members(a.GetSpec()) {
-		c := containerOf(a, member)
+	for _, ctr := range bootspec.Containers(a.GetSpec()) {
+		c := containerOf(a, ctr)
 		c.HostDomains = hostDomains
 		c.AwaitClient = b.AwaitClient && !c.InPod()
 		config.Containers = append(config.Containers, c)
@@ -65,13 +65,13 @@ func useNetworkOf(c, owner *container.Container) {
 	c.DNSOptions = owner.DNSOptions
 }
 
-func containerOf(a *logv1.Assignment, member bootspec.Member) *container.Container {
-	spec := member.Spec
+func containerOf(a *logv1.Assignment, ctr bootspec.Container) *container.Container {
+	spec := ctr.Spec
 	program := spec.GetBoot().GetProgram()
 	c := &container.Container{
-		Name:           member.Name,
-		Image:          diskNameOf(member, bootspec.RootDisk),
-		Hostname:       cmp.Or(member.Name, a.Name),
+		Name:           ctr.Name,
+		Image:          diskNameOf(ctr, bootspec.RootDisk),
+		Hostname:       cmp.Or(ctr.Name, a.Name),
 		Argv:           program.Argv,
 		Dir:            program.WorkingDir,
 		User:           program.User,
@@ -79,8 +79,8 @@ func containerOf(a *logv1.Assignment, member bootspec.Member) *container.Contain
 		KeepInput:      program.KeepInput,
 		StopSignal:     program.StopSignal,
 		StopGrace:      spec.GetStopGrace().AsDuration(),
-		Secrets:        container.Span{First: member.FirstSecret, Count: len(spec.Secrets)},
-		Nets:           container.Span{First: member.FirstInterface, Count: len(spec.NetworkInterfaces())},
+		Secrets:        container.Span{First: ctr.FirstSecret, Count: len(spec.Secrets)},
+		Nets:           container.Span{First: ctr.FirstInterface, Count: len(spec.NetworkInterfaces())},
 		WritableLayers: append([]uint64{program.WritableLayer}, program.KeptWritableLayers...),
 	}
 	for _, name := range slices.Sorted(maps.Keys(program.Env)) {
@@ -89,13 +89,13 @@ func containerOf(a *logv1.Assignment, member bootspec.Member) *container.Contain
 
 	// The uploads come first, because a volume at the same path is filled with them.
 	for i, path := range program.FilePaths {
-		c.Mounts = append(c.Mounts, container.Mount{Disk: diskNameOf(member, bootspec.FilesDisk(i)), Path: path, ReadOnly: true, Content: true})
+		c.Mounts = append(c.Mounts, container.Mount{Disk: diskNameOf(ctr, bootspec.FilesDisk(i)), Path: path, ReadOnly: true, Content: true})
 	}
 	addVolumes(c, spec.Volumes, a.Spec.Volumes)
 	addShares(c, spec.Shares, a.Spec.Shares)
 	applyGuestOptions(c, program.Guest)
-	if member.Container != nil {
-		applyPodOptions(c, member.Container)
+	if ctr.PodEntry != nil {
+		applyPodOptions(c, ctr.PodEntry)
 	}
 
 	// A directory must be mounted before those below it, which have longer paths.
@@ -108,10 +108,10 @@ func containerOf(a *logv1.Assignment, member bootspec.Member) *container.Contain
 }
 
 // diskNameOf returns the name that the VM has for a disk of a member.
-func diskNameOf(member bootspec.Member, name string) string {
-	for _, disk := range member.Spec.GetBoot().GetDisks() {
+func diskNameOf(ctr bootspec.Container, name string) string {
+	for _, disk := range ctr.Spec.GetBoot().GetDisks() {
 		if disk.Name == name {
-			return member.DiskName(disk)
+			return ctr.DiskName(disk)
 		}
 	}
 	return name // the guest reports that it is missing

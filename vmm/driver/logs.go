@@ -46,7 +46,7 @@ func (d Dir) WithPipe(l shim.Log) shim.Log {
 // ProgramLog returns the log for container.LogPort. In a pod, the shim also stores each container's output by itself.
 func (b Boot) ProgramLog() shim.Log {
 	log := b.Dir.ConsoleLog()
-	for _, c := range bootspec.Containers(b.Assignment.GetSpec()) {
+	for _, c := range bootspec.PodContainers(b.Assignment.GetSpec()) {
 		log.Containers = append(log.Containers, c.Name)
 	}
 	return log

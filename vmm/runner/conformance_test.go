@@ -1,4 +1,4 @@
-package runner
+package executor
 
 import (
 	"fmt"
@@ -608,7 +608,7 @@ func testVolumes(t *testing.T, r rig) {
 	r.awaitExit(i, vocab.Killed)
 	r.must(vmm.Remove, i, nil)
 	for _, m := range list {
-		m.Volume.Made = true
+		m.Volume.Created = true
 		m.Volume.SizeMib = 32
 	}
 	r.must(vmm.Remove, newInstance("c-second", 1), nil)

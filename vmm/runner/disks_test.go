@@ -1,4 +1,4 @@
-package runner
+package executor
 
 import (
 	"bytes"
@@ -152,7 +152,7 @@ func TestMissingDiskFailsStart(t *testing.T) {
 			b.must(vmm.Remove, b.i, nil)
 			b.reopenHost()
 			b.a = withOwnVolumes(b.a)
-			b.a.Volumes[0].Volume.Made = true
+			b.a.Volumes[0].Volume.Created = true
 		}},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -64,4 +64,4 @@
 //
 // TestConformance runs the same scenarios against each hypervisor, and against the simulations of
 // package fakevmm.
-package runner
+package executor

@@ -1,4 +1,4 @@
-package runner
+package executor
 
 import (
 	"context"
@@ -81,7 +81,7 @@ func (h *Host) NewestOutput(uid string, after map[string]string, limit int64) (s
 
 // markLogs begins an attempt in the log of the VM, and in those of its containers.
 func (v *vm) markLogs(action vmm.Action) error {
-	for _, c := range bootspec.Containers(action.Assignment.GetSpec()) {
+	for _, c := range bootspec.PodContainers(action.Assignment.GetSpec()) {
 		if err := console.Mark(console.PathOf(v.paths.Console, c.Name), action.Instance.Attempt); err != nil {
 			return err
 		}

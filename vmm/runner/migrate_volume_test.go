@@ -1,4 +1,4 @@
-package runner
+package executor
 
 import (
 	"strings"
@@ -17,7 +17,7 @@ func arrivingOrder(o *logv1.VolumeOrder, migration uint64, remove bool) *logv1.V
 }
 
 func confirmedOrder(o *logv1.VolumeOrder, migration uint64) *logv1.VolumeOrder {
-	return &logv1.VolumeOrder{Uid: o.Uid, Name: o.Name, Format: o.Format, SizeMib: o.SizeMib, Copy: migration, Made: true}
+	return &logv1.VolumeOrder{Uid: o.Uid, Name: o.Name, Format: o.Format, SizeMib: o.SizeMib, Copy: migration, Created: true}
 }
 
 func removeOrder(o *logv1.VolumeOrder, migration uint64) *logv1.VolumeOrder {

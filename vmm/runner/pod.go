@@ -1,4 +1,4 @@
-package runner
+package executor
 
 import (
 	"context"
@@ -67,7 +67,7 @@ func (v *vm) followContainers() {
 	}
 
 	var names []string
-	for _, container := range bootspec.Containers(v.pod.Spec) {
+	for _, container := range bootspec.PodContainers(v.pod.Spec) {
 		names = append(names, container.Name)
 	}
 

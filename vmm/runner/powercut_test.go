@@ -1,4 +1,4 @@
-package runner
+package executor
 
 import (
 	"os"
@@ -51,7 +51,7 @@ func testPowerCut(t *testing.T, r rig) {
 	r.openHost()
 	i.Attempt = 2
 	for _, v := range a.Volumes {
-		v.Volume.Made = true
+		v.Volume.Created = true
 	}
 	r.must(vmm.Start, i, a)
 	r.awaitConsole(i.UID, "uid=c-cut attempt=2")

@@ -1,4 +1,4 @@
-package runner
+package executor
 
 import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"

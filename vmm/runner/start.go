@@ -1,4 +1,4 @@
-package runner
+package executor
 
 import (
 	"context"
@@ -306,7 +306,7 @@ func (v *vm) resolveBoot(ctx context.Context, drv driver.Driver, action vmm.Acti
 // recordCommand durably records the volumes, paths and properties of the machine that a command will run.
 func (v *vm) recordCommand(command driver.Command) error {
 	for i := range v.rec.Volumes {
-		v.rec.Volumes[i].Made = !v.rec.Incoming
+		v.rec.Volumes[i].Created = !v.rec.Incoming
 	}
 	if err := v.recordRunnerPaths(keepSizes); err != nil {
 		return fmt.Errorf("record the shares and images of the VM: %w", err)

@@ -1,4 +1,4 @@
-package runner
+package executor
 
 import (
 	"fmt"
@@ -169,7 +169,7 @@ func accessAs(uid, gid int, path string, mode uint32) error {
 func TestHypervisorMayOpenImagesOfPod(t *testing.T) {
 	root := &blixardv1.Disk{Name: bootspec.RootDisk, ReadOnly: true, Source: &blixardv1.ImageRef{Digest: "abc"}}
 	web := &blixardv1.Container{Source: &blixardv1.Container_Program{Program: &blixardv1.Program{}}, Disks: []*blixardv1.Disk{root}}
-	device := &blixardv1.Disk{Name: bootspec.Member{Container: web}.DiskName(root), ReadOnly: true, Source: root.Source}
+	device := &blixardv1.Disk{Name: bootspec.Container{PodEntry: web}.DiskName(root), ReadOnly: true, Source: root.Source}
 	image := &blixardv1.BootImage{Containers: []*blixardv1.Container{web}, Disks: []*blixardv1.Disk{device}}
 	pod := &blixardv1.VMSpec{Source: &blixardv1.VMSpec_Boot{Boot: image}}
 

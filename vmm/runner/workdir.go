@@ -1,4 +1,4 @@
-package runner
+package executor
 
 import (
 	"context"
@@ -125,7 +125,7 @@ func (v *vm) createWorkVolume(ctx context.Context, assignment *logv1.Assignment,
 	}
 
 	// An earlier spec may have kept this image in the directory, so an empty one could hide its data.
-	if mount.Directory.Made && !hostfs.Exists(dir) {
+	if mount.Directory.Created && !hostfs.Exists(dir) {
 		return fmt.Errorf("the VM's earlier directory may contain this image, and is not on this host: "+
 			"to start with an empty image, run 'blixard volume delete %s', and restart the VM", mount.Directory.Name)
 	}

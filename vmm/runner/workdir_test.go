@@ -1,4 +1,4 @@
-package runner
+package executor
 
 import (
 	"errors"
@@ -113,7 +113,7 @@ func TestImageLeavesTheDirectoryAndIsNeverReplacedByAnEmptyOne(t *testing.T) {
 	listed := flakeWith(listedImage())
 	r.wantMarks(asPackage, inDirectory, "1")
 
-	listed.Volumes[0].Directory = &logv1.VolumeOrder{Uid: "elsewhere", Made: true}
+	listed.Volumes[0].Directory = &logv1.VolumeOrder{Uid: "elsewhere", Created: true}
 	r.wantRefusal(listed, "is not on this host")
 
 	listed.Volumes[0].Directory = asPackage.Volumes[0].Volume

@@ -22,7 +22,7 @@ func firstLabel(order *logv1.VolumeOrder) *logv1.CopyLabel {
 	if order.Replication != nil || order.Arriving {
 		return &logv1.CopyLabel{}
 	}
-	return &logv1.CopyLabel{Wrote: order.Epoch, Members: order.Members}
+	return &logv1.CopyLabel{Wrote: order.Epoch, InSyncCopies: order.InSyncCopies}
 }
 
 // ensureLabel returns the label of an existing volume. A label that a user has deleted is created again.

@@ -18,7 +18,7 @@ import (
 func ownOrder(format logv1.VolumeFormat, epoch uint64) *logv1.VolumeOrder {
 	return &logv1.VolumeOrder{
 		Uid: "1-1", Name: "db.data.1-3", Owner: "1-3", Disk: "data", Format: format, SizeMib: 2, Written: true,
-		Epoch: &logv1.Incarnation{Generation: 1, Index: epoch}, Members: []*logv1.CopyID{{NodeId: 1}, {NodeId: 2, Copy: epoch}},
+		Epoch: &logv1.Incarnation{Generation: 1, Index: epoch}, InSyncCopies: []*logv1.CopyID{{NodeId: 1}, {NodeId: 2, Copy: epoch}},
 	}
 }
 
@@ -29,7 +29,7 @@ func fillWith(content string) Fill {
 // wantLabelOf fails unless a raw volume was reported as the only copy, with the epoch of an order.
 func (s *volumeFixture) wantLabelOf(o *logv1.VolumeOrder) {
 	s.t.Helper()
-	want := &logv1.CopyLabel{Wrote: o.Epoch, Members: o.Members, SizeBytes: o.SizeMib << 20}
+	want := &logv1.CopyLabel{Wrote: o.Epoch, InSyncCopies: o.InSyncCopies, SizeBytes: o.SizeMib << 20}
 	if r := s.reportOf(o.Uid); !proto.Equal(r.Label, want) || r.Replication != nil || r.Error != "" {
 		s.t.Fatalf("the volume is %v, want the label %v", r, want)
 	}

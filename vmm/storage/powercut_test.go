@@ -54,7 +54,7 @@ func TestVolumeSurvivesPowerCut(t *testing.T) {
 	volumes := applyAndCutPower()
 	wantFileMiB(t, volumes.DiskPath(order.Uid), 8)
 
-	order.Made = true
+	order.Created = true
 	order.SizeMib = 16
 	applyAndCutPower()
 	wantFileMiB(t, volumes.DiskPath(order.Uid), 16)

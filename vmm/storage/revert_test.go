@@ -38,8 +38,8 @@ func newRevertScene(t *testing.T, state string) *revertScene {
 	s.vm = &logv1.Assignment{Uid: "1-9", Name: "db", Volumes: []*logv1.VolumeConfig{{Volume: s.own, Disk: "root"}, {Volume: s.named, Disk: "data"}}}
 	s.restartDaemon()
 	s.keep(s.own, s.named)
-	s.own.Made = true
-	s.named.Made = true
+	s.own.Created = true
+	s.named.Created = true
 
 	s.writeAll("saved")
 	s.check(s.SaveDisks(t.Context(), s.snapshot, VolumesOf(s.vm)))
@@ -280,7 +280,7 @@ func TestCloneGetsNewVolumes(t *testing.T) {
 	for _, m := range twin.vm.Volumes {
 		m.Volume.Uid += "0"
 		m.Volume.Written = true
-		m.Volume.Made = false
+		m.Volume.Created = false
 	}
 
 	twin.revertCompletely()

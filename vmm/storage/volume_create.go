@@ -74,8 +74,8 @@ func (v *Volumes) isNew(order *logv1.VolumeOrder) bool {
 		return false
 	}
 
-	isMade := order.Made || v.orders[order.Uid].GetMade()
-	hasEverExisted := isMade || v.hasExisted(order) || v.exists(order.Uid)
+	isCreated := order.Created || v.orders[order.Uid].GetCreated()
+	hasEverExisted := isCreated || v.hasExisted(order) || v.exists(order.Uid)
 	return !hasEverExisted
 }
 

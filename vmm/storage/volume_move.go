@@ -20,18 +20,18 @@ import (
 func (v *Volumes) HandOver(assignment *logv1.Assignment) ([]OpenVolume, error) {
 	list := VolumesOf(assignment)
 	for i, mount := range assignment.Volumes {
-		isMade, err := v.checkMovable(mount.GetVolume())
+		isCreated, err := v.checkMovable(mount.GetVolume())
 		if err != nil {
 			return nil, fmt.Errorf("disk %s: %w", mount.Disk, err)
 		}
-		list[i].Made = isMade
+		list[i].Created = isCreated
 	}
 	return list, v.Claim(assignment.Volumes)
 }
 
-// checkMovable applies the order of a volume, and returns why it can't be sent now. isMade is false for an own disk that
+// checkMovable applies the order of a volume, and returns why it can't be sent now. isCreated is false for an own disk that
 // no start has created yet.
-func (v *Volumes) checkMovable(assigned *logv1.VolumeOrder) (isMade bool, err error) {
+func (v *Volumes) checkMovable(assigned *logv1.VolumeOrder) (isCreated bool, err error) {
 	if err := CheckUID(assigned.GetUid()); err != nil {
 		return false, err
 	}
@@ -60,7 +60,7 @@ func (v *Volumes) checkMovable(assigned *logv1.VolumeOrder) (isMade bool, err er
 // the handover has ended.
 func (v *Volumes) Export(ctx context.Context, volume OpenVolume, isNix bool, w io.Writer, verify func() error) error {
 	send := partWriter(w)
-	if !volume.Made {
+	if !volume.Created {
 		return send(newChunkSum().endMessage())
 	}
 
@@ -104,7 +104,7 @@ func (v *Volumes) Import(order *logv1.VolumeOrder, r io.Reader, runner *NixDirec
 	if err != nil {
 		return err
 	}
-	hasNeverExisted := first.GetEnd() != nil && !order.Made
+	hasNeverExisted := first.GetEnd() != nil && !order.Created
 	if hasNeverExisted {
 		return nil
 	}

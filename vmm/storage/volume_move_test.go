@@ -65,12 +65,12 @@ func TestOnlyAVolumeThatHasNeverExistedMovesWithoutAFile(t *testing.T) {
 		t.Errorf("the move has failed, or has created a blank disk: %v", err)
 	}
 
-	arriving.Made = true
+	arriving.Created = true
 	if err := target.Import(arriving, source.export(o), nil); !errors.Is(err, ErrTransfer) {
 		t.Errorf("the target of a lost volume returns %v", err)
 	}
 
-	o.Made = true
+	o.Created = true
 	if _, err := source.HandOver(&logv1.Assignment{Volumes: volumeMount(o, false)}); !errors.Is(err, ErrMissing) {
 		t.Errorf("the source of a lost volume returns %v", err)
 	}

@@ -173,7 +173,7 @@ func (v *Volumes) update(order *logv1.VolumeOrder) error {
 
 // createBlank creates an empty volume, unless that would take the place of data.
 func (v *Volumes) createBlank(order *logv1.VolumeOrder) error {
-	if order.Made || v.hasExisted(order) {
+	if order.Created || v.hasExisted(order) {
 		return missingError(v.dirOf(order.Uid))
 	}
 	if order.Written && !isMirror(order) { // a mirror gets its data from the writer

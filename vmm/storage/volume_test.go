@@ -62,7 +62,7 @@ func TestVolumeIsCreatedGrownAndRemoved(t *testing.T) {
 		t.Fatal(s.last)
 	}
 	o.SizeMib = 3 << 20
-	o.Made = true
+	o.Created = true
 	if room := s.checkSpace(3 << 40); room == nil {
 		t.Skip("a disk with 3 TiB free")
 	}
@@ -100,7 +100,7 @@ func TestOpenVolumeIsNotChanged(t *testing.T) {
 		}
 	}
 	o.SizeMib = 16
-	o.Made = true
+	o.Created = true
 	s.SetOrders(orderList(o), 2)
 	if r := s.reportOf("1-1"); r.SizeMib != 8 || r.Error != "" {
 		t.Fatal("it grew under a VM, or could not: ", r)
@@ -178,7 +178,7 @@ func TestVolumesAreNeverRecreatedOrDropped(t *testing.T) {
 	if r := s.reportOf("1-2"); r.Absent || !strings.Contains(r.Error, ErrShrunk.Error()) {
 		t.Error("a broken image: ", r)
 	}
-	a.Made = true
+	a.Created = true
 	s.SetOrders(orderList(a), 2)
 	if r := s.reportOf("1-1"); !r.Absent || !strings.Contains(r.Error, "does not create it again") {
 		t.Error("a lost volume: ", r)

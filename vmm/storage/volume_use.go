@@ -16,8 +16,8 @@ type OpenVolume struct {
 	// Disk is the name that the volume has in the VM.
 	Disk   string `json:"disk"`
 	Writes bool   `json:"writes,omitempty"`
-	// Made is set once the volume has existed on this host.
-	Made bool `json:"made,omitempty"`
+	// Created is set once the volume has existed on this host.
+	Created bool `json:"made,omitempty"`
 	// Server is Disk.Server.
 	Server string `json:"server,omitempty"`
 	// Proxy is the name of a block server that exists only for backups, or "".
@@ -45,7 +45,7 @@ func (v *Volumes) Remember(list []OpenVolume) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	for _, volume := range list {
-		if volume.Made {
+		if volume.Created {
 			v.existed[volume.Volume] = true
 		}
 	}

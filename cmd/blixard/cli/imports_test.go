@@ -9,7 +9,7 @@ import (
 )
 
 // The commands that only talk to a cluster must also build for systems that can't be hosts.
-func TestOnlyHostCommandsImportDaemonAndRunner(t *testing.T) {
+func TestOnlyHostCommandsImportDaemonAndExecutor(t *testing.T) {
 	const module = "github.com/blixard/blixard/"
 
 	list := exec.Command("go", "list", "-f", `{{.ImportPath}} {{join .Deps " "}}`, "./...")
@@ -29,6 +29,6 @@ func TestOnlyHostCommandsImportDaemonAndRunner(t *testing.T) {
 
 	want := []string{"cmd/blixard/cli", "cmd/blixard/cli/host"}
 	if !slices.Equal(importers, want) {
-		t.Errorf("%v depend on the daemon or the runner, want only %v", importers, want)
+		t.Errorf("%v depend on the daemon or the executor, want only %v", importers, want)
 	}
 }

@@ -30,7 +30,7 @@ func (d *daemon) takeBackups(ctx context.Context) {
 // backupPriority puts restic behind the VMs. Without cgroups it counts as one guest, because a lower priority would starve it.
 func (d *daemon) backupPriority() restic.Priority {
 	priority := restic.Priority{SessionNice: d.cfg.guestNice()}
-	if host, err := (localHost{d}).runner(); err == nil {
+	if host, err := (localHost{d}).executor(); err == nil {
 		priority.Cgroup = host.BackgroundCgroup()
 	}
 	return priority

@@ -84,9 +84,9 @@ type Config struct {
 	// test) or no. Empty: auto.
 	KVM kvm.Use `toml:"kvm"`
 	// NetworkMode is auto, root or rootless. Empty: auto.
-	NetworkMode runner.NetworkMode `toml:"network_mode"`
-	Nix         NixConfig          `toml:"nix"`
-	Log         LogConfig          `toml:"log"`
+	NetworkMode executor.NetworkMode `toml:"network_mode"`
+	Nix         NixConfig            `toml:"nix"`
+	Log         LogConfig            `toml:"log"`
 	// Incomplete is set if the configuration file could not be used. Shutdown then does not act as the daemon.
 	Incomplete bool `toml:"-"`
 	// Version is the version of the program.
@@ -184,7 +184,7 @@ func (c *Config) Defaults() error {
 
 	c.VMUsers = cmp.Or(c.VMUsers, isolate.AutoUsers)
 	c.KVM = cmp.Or(c.KVM, kvm.Auto)
-	c.NetworkMode = cmp.Or(c.NetworkMode, runner.NetworkAuto)
+	c.NetworkMode = cmp.Or(c.NetworkMode, executor.NetworkAuto)
 	c.Log.Level = cmp.Or(c.Log.Level, "info")
 	c.Log.Format = cmp.Or(c.Log.Format, "text")
 	if len(c.Roles) == 0 {
@@ -211,7 +211,7 @@ func (c *Config) nameAfterMachine() error {
 
 func (c *Config) defaultPaths() (err error) {
 	c.DataDir = cmp.Or(c.DataDir, DefaultDataDir())
-	c.RunDir = cmp.Or(c.RunDir, runDirInUse(c.DataDir), runner.DefaultRunRoot())
+	c.RunDir = cmp.Or(c.RunDir, runDirInUse(c.DataDir), executor.DefaultRunRoot())
 
 	for _, path := range []*string{&c.DataDir, &c.RunDir, &c.Nix.Path} {
 		if *path == "" {
@@ -229,8 +229,8 @@ func (c *Config) defaultPaths() (err error) {
 
 // networkModeAt returns the mode of a node with an address. A node on loopback leaves the machine's network alone,
 // unless it is the machine's own node. The nodes of 'blixard dev-cluster' share their machine.
-func (c *Config) networkModeAt(address string) runner.NetworkMode {
-	if c.NetworkMode != runner.NetworkAuto {
+func (c *Config) networkModeAt(address string) executor.NetworkMode {
+	if c.NetworkMode != executor.NetworkAuto {
 		return c.NetworkMode
 	}
 
@@ -238,9 +238,9 @@ func (c *Config) networkModeAt(address string) runner.NetworkMode {
 	isLoopback := host == "localhost" || net.ParseIP(host).IsLoopback()
 	isMachinesOwn := c.DataDir == SystemDataDir
 	if isLoopback && !isMachinesOwn {
-		return runner.NetworkRootless
+		return executor.NetworkRootless
 	}
-	return runner.NetworkAuto
+	return executor.NetworkAuto
 }
 
 func (c *Config) hasRole(role string) bool { return slices.Contains(c.Roles, role) }

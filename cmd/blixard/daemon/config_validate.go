@@ -136,7 +136,7 @@ func (c *Config) validateHost() error {
 	if !slices.Contains(kvm.Uses(), c.KVM) {
 		return failure.Usagef("kvm %q: want auto, yes or no", c.KVM)
 	}
-	networkModes := []runner.NetworkMode{runner.NetworkAuto, runner.NetworkRoot, runner.NetworkRootless}
+	networkModes := []executor.NetworkMode{executor.NetworkAuto, executor.NetworkRoot, executor.NetworkRootless}
 	if !slices.Contains(networkModes, c.NetworkMode) {
 		return failure.Usagef("network_mode %q: want auto, root or rootless", c.NetworkMode)
 	}

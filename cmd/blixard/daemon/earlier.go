@@ -17,13 +17,13 @@ const hostDir = "host"
 
 // checkDiskFormat refuses a data directory with the disks of another version. It only reads.
 func checkDiskFormat(dataDir string) error {
-	err := runner.CheckFormat(filepath.Join(dataDir, hostDir))
+	err := executor.CheckFormat(filepath.Join(dataDir, hostDir))
 	if err == nil {
 		return nil
 	}
 
 	next := "the disks are unchanged: start the newer version again"
-	if errors.Is(err, runner.ErrOlderFormat) {
+	if errors.Is(err, executor.ErrOlderFormat) {
 		next = text.OldDataAdvice
 	}
 	return &failure.Failure{Code: failure.ExitError, What: "can't use the data directory " + dataDir, Why: err.Error(), Next: next}
@@ -37,7 +37,7 @@ func (d *daemon) leaveEarlierIdentities(id core.Identity) error {
 	}
 
 	// Each cluster counts its uids from 1, so the node would give the disks of another cluster to its own VMs.
-	owner := runner.ClusterOfDisks(filepath.Join(d.cfg.DataDir, hostDir))
+	owner := executor.ClusterOfDisks(filepath.Join(d.cfg.DataDir, hostDir))
 	if owner == "" || owner == id.ClusterID {
 		return nil
 	}
@@ -47,7 +47,7 @@ func (d *daemon) leaveEarlierIdentities(id core.Identity) error {
 // endEarlierInstances kills the VMs and block servers that the node has started under another identity than id. The
 // cluster regards that identity as another machine, so a user may confirm that it is off.
 func (d *daemon) endEarlierInstances(id core.Identity) *failure.Failure {
-	err := runner.EndEarlierHosts(context.Background(), runner.Config{
+	err := executor.EndEarlierHosts(context.Background(), executor.Config{
 		ClusterID: id.ClusterID,
 		HostID:    strconv.FormatUint(id.ID, 10),
 		StateDir:  filepath.Join(d.cfg.DataDir, hostDir),

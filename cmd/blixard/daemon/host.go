@@ -30,7 +30,7 @@ import (
 )
 
 // openHost opens the node's runner, which sends its observations to the inbox. builder is nil without Nix.
-func (d *daemon) openHost(id core.Identity, in *loop.Inbox, builder *nix.Builder) (*runner.Host, error) {
+func (d *daemon) openHost(id core.Identity, in *loop.Inbox, builder *nix.Builder) (*executor.Host, error) {
 	devices, err := d.cfg.PCIDevices()
 	if err != nil {
 		return nil, err
@@ -40,11 +40,11 @@ func (d *daemon) openHost(id core.Identity, in *loop.Inbox, builder *nix.Builder
 		observed = d.addRole(observed)
 		in.Put(core.Observed(observed))
 	}
-	openMigration := func(ctx context.Context, stream runner.MigrationStream) (migrate.Stream, error) {
+	openMigration := func(ctx context.Context, stream executor.MigrationStream) (migrate.Stream, error) {
 		return d.server.Hosts.OpenTransfer(ctx, hostapi.Transfer(stream))
 	}
 
-	cfg := runner.Config{
+	cfg := executor.Config{
 		ClusterID:   id.ClusterID,
 		HostID:      strconv.FormatUint(id.ID, 10),
 		Version:     d.cfg.Version,
@@ -84,7 +84,7 @@ func (d *daemon) openHost(id core.Identity, in *loop.Inbox, builder *nix.Builder
 	if builder != nil { // avoid a typed nil in the interface
 		cfg.Nix = builder
 	}
-	return runner.New(cfg)
+	return executor.New(cfg)
 }
 
 // localHost implements the parts of hostapi.Host, and api.Guests. The node's runner exists only while
@@ -93,7 +93,7 @@ type localHost struct{ daemon *daemon }
 
 var errNoHost = errors.New("this node does not run VMs (started with --role server)")
 
-func (l localHost) runner() (*runner.Host, error) {
+func (l localHost) executor() (*executor.Host, error) {
 	if live := l.daemon.live.Load(); live != nil && live.host != nil {
 		return live.host, nil
 	}
@@ -102,7 +102,7 @@ func (l localHost) runner() (*runner.Host, error) {
 
 // ReachedHosts returns the ids of the hosts that answer this node through WireGuard, or nil if the node has no runner.
 func (d *daemon) ReachedHosts() []uint64 {
-	host, err := localHost{d}.runner()
+	host, err := localHost{d}.executor()
 	if err != nil {
 		return nil
 	}
@@ -111,14 +111,14 @@ func (d *daemon) ReachedHosts() []uint64 {
 
 // acceptCopyStream passes a stream for the mirror of a volume to the runner, if the node has one.
 func (l localHost) acceptCopyStream(conn *net.TCPConn) {
-	if host, err := l.runner(); err == nil {
+	if host, err := l.executor(); err == nil {
 		host.AcceptCopyStream(conn)
 	}
 }
 
 // OpenLog returns the log of a VM or of its build. The error is fs.ErrNotExist if this node has no such log.
 func (l localHost) OpenLog(ctx context.Context, req *hostv1.ReadLogRequest) (hostapi.Log, error) {
-	host, err := l.runner()
+	host, err := l.executor()
 	if err != nil {
 		return nil, fs.ErrNotExist
 	}
@@ -128,7 +128,7 @@ func (l localHost) OpenLog(ctx context.Context, req *hostv1.ReadLogRequest) (hos
 		open = host.BuildLogs
 	}
 	reader, err := open(ctx, bootspec.JoinName(req.VmUid, req.Container), req.Follow, req.TailBytes)
-	if errors.Is(err, runner.ErrNoLog) {
+	if errors.Is(err, executor.ErrNoLog) {
 		return nil, fs.ErrNotExist
 	}
 	if err != nil {
@@ -145,7 +145,7 @@ func (l localHost) OpenLog(ctx context.Context, req *hostv1.ReadLogRequest) (hos
 }
 
 func (l localHost) InspectDomains(ctx context.Context, req *hostv1.InspectDomainsRequest) (*hostv1.InspectDomainsResponse, error) {
-	host, err := l.runner()
+	host, err := l.executor()
 	if err != nil {
 		return nil, err
 	}
@@ -154,11 +154,11 @@ func (l localHost) InspectDomains(ctx context.Context, req *hostv1.InspectDomain
 }
 
 func (l localHost) AdmitTransfer(ctx context.Context, t hostapi.Transfer) (func(context.Context, hostapi.Stream) error, error) {
-	host, err := l.runner()
+	host, err := l.executor()
 	if err != nil {
 		return nil, err
 	}
-	receive, err := host.Admit(ctx, runner.MigrationStream(t))
+	receive, err := host.Admit(ctx, executor.MigrationStream(t))
 	if err != nil {
 		return nil, err
 	}
@@ -166,7 +166,7 @@ func (l localHost) AdmitTransfer(ctx context.Context, t hostapi.Transfer) (func(
 }
 
 func (l localHost) ExportVolume(ctx context.Context, uid string, migration uint64, volume string, w io.Writer) error {
-	host, err := l.runner()
+	host, err := l.executor()
 	if err != nil {
 		return err
 	}
@@ -174,7 +174,7 @@ func (l localHost) ExportVolume(ctx context.Context, uid string, migration uint6
 }
 
 func (l localHost) ReadDisk(ctx context.Context, volume string, send func(*logv1.VolumeData) error) error {
-	host, err := l.runner()
+	host, err := l.executor()
 	if err != nil {
 		return err
 	}
@@ -182,7 +182,7 @@ func (l localHost) ReadDisk(ctx context.Context, volume string, send func(*logv1
 }
 
 func (l localHost) CaptureDisks(ctx context.Context, req *hostv1.CaptureDisksRequest, send func(*hostv1.CaptureDisksResponse) error) error {
-	host, err := l.runner()
+	host, err := l.executor()
 	if err != nil {
 		return err
 	}
@@ -190,7 +190,7 @@ func (l localHost) CaptureDisks(ctx context.Context, req *hostv1.CaptureDisksReq
 }
 
 func (l localHost) WriteVolume(ctx context.Context, volume string, next func() (*logv1.VolumeData, error)) error {
-	host, err := l.runner()
+	host, err := l.executor()
 	if err != nil {
 		return err
 	}
@@ -198,14 +198,14 @@ func (l localHost) WriteVolume(ctx context.Context, volume string, next func() (
 }
 
 func (l localHost) ListOrphanedDisks() ([]*logv1.OrphanedDisk, error) {
-	if host, err := l.runner(); err == nil {
+	if host, err := l.executor(); err == nil {
 		return host.ListOrphans()
 	}
 	return nil, nil
 }
 
 func (l localHost) AdoptOrphanedDisk(ctx context.Context, id, volume string) error {
-	host, err := l.runner()
+	host, err := l.executor()
 	if err != nil {
 		return err
 	}
@@ -213,7 +213,7 @@ func (l localHost) AdoptOrphanedDisk(ctx context.Context, id, volume string) err
 }
 
 func (l localHost) DeleteOrphanedDisk(id string) error {
-	host, err := l.runner()
+	host, err := l.executor()
 	if err != nil {
 		return err
 	}
@@ -221,7 +221,7 @@ func (l localHost) DeleteOrphanedDisk(id string) error {
 }
 
 func (l localHost) Stats(context.Context) []*blixardv1.VMStats {
-	host, err := l.runner()
+	host, err := l.executor()
 	if err != nil {
 		return nil
 	}
@@ -269,7 +269,7 @@ func sinceBoot() time.Duration {
 }
 
 func (l localHost) WithAgent(ctx context.Context, uid string, do func(*agent.Client) error) error {
-	host, err := l.runner()
+	host, err := l.executor()
 	if err != nil {
 		return err
 	}
@@ -277,7 +277,7 @@ func (l localHost) WithAgent(ctx context.Context, uid string, do func(*agent.Cli
 }
 
 func (l localHost) WriteConsole(ctx context.Context, uid string, data []byte) error {
-	host, err := l.runner()
+	host, err := l.executor()
 	if err != nil {
 		return err
 	}

@@ -92,7 +92,7 @@ func (d *daemon) findKernel(ctx context.Context, wanted func(version, agent stri
 	if err != nil {
 		return nil, err
 	}
-	var host *runner.Host // BootKernel also works without one
+	var host *executor.Host // BootKernel also works without one
 	if live := d.live.Load(); live != nil {
 		host = live.host
 	}

@@ -153,13 +153,13 @@ func (d *daemon) requestAdmission(ctx context.Context, invitation *mtls.Token) (
 	servers := client.Dial(invitation.Addresses, d.tls.WithToken(invitation))
 	defer servers.Close()
 	admission, err := memberService(servers).AddMember(ctx, &logv1.AddMemberRequest{
-		Name:    d.cfg.Name,
-		AnyName: d.cfg.AnyName,
-		Address: d.self.Address,
-		Server:  d.self.Server,
-		Host:    d.self.Host,
-		Level:   cluster.Level,
-		Routes:  routes,
+		Name:              d.cfg.Name,
+		AnyName:           d.cfg.AnyName,
+		Address:           d.self.Address,
+		Server:            d.self.Server,
+		Host:              d.self.Host,
+		MaxClusterVersion: cluster.MaxClusterVersion,
+		Routes:            routes,
 	})
 	if err != nil {
 		return nil, notAdmitted(strings.Join(invitation.Addresses, ", "), err)

@@ -32,7 +32,7 @@ type liveNode struct {
 	loop  *nodeLoop
 	inbox *loop.Inbox
 	log   *slog.Logger
-	host  *runner.Host // nil if the node is not a host
+	host  *executor.Host // nil if the node is not a host
 	// builder is nil without Nix.
 	builder *nix.Builder
 	stats   statsHistory

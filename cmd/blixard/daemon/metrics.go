@@ -301,7 +301,7 @@ func hostState(node *logv1.Node) string {
 // collectLocalHost reports the resource usage of the VMs on this host. Their names are empty if view is
 // nil.
 func (m *metrics) collectLocalHost(view *cluster.State, out scrape) {
-	host, err := localHost{m.d}.runner()
+	host, err := localHost{m.d}.executor()
 	if err != nil {
 		return
 	}
@@ -323,7 +323,7 @@ func (m *metrics) collectLocalHost(view *cluster.State, out scrape) {
 	}
 }
 
-func collectUsage(vmName string, usage runner.Usage, out scrape) {
+func collectUsage(vmName string, usage executor.Usage, out scrape) {
 	labels := []string{vmName, usage.UID}
 	out.counter(descCPU, usage.CPUSeconds, labels...)
 	out.gauge(descMemory, float64(usage.MemoryBytes), labels...)

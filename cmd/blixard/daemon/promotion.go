@@ -61,11 +61,11 @@ func (d *daemon) becomeServer(ctx context.Context, host *liveNode) error {
 	servers := client.Dial(backend.ServerAddresses(status), d.tls)
 	defer servers.Close()
 	admission, err := memberService(servers).AddMember(ctx, &logv1.AddMemberRequest{
-		Name:    id.Name,
-		Address: id.Address,
-		Server:  true,
-		Host:    true,
-		Level:   cluster.Level,
+		Name:              id.Name,
+		Address:           id.Address,
+		Server:            true,
+		Host:              true,
+		MaxClusterVersion: cluster.MaxClusterVersion,
 	})
 	if err != nil {
 		return err

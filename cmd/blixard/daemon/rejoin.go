@@ -121,12 +121,12 @@ func (d *daemon) requestReadmission(ctx context.Context, id core.Identity, serve
 		NodeId:     id.ID,
 		Generation: id.Generation,
 		Member: &logv1.AddMemberRequest{
-			Name:    id.Name,
-			AnyName: d.cfg.AnyName,
-			Address: d.self.Address,
-			Server:  id.Server,
-			Host:    id.Host,
-			Level:   cluster.Level,
+			Name:              id.Name,
+			AnyName:           d.cfg.AnyName,
+			Address:           d.self.Address,
+			Server:            id.Server,
+			Host:              id.Host,
+			MaxClusterVersion: cluster.MaxClusterVersion,
 		},
 	})
 	if err != nil {

@@ -85,7 +85,7 @@ func restoringBatch(id core.Identity, backup *cluster.State, localUser string) (
 		return id, core.Batch{}, fmt.Errorf("sign with the CA of the backup: %w", err)
 	}
 
-	restoring := core.Restoring{Level: cluster.Level, LocalUser: localUser, Proof: proof}
+	restoring := core.Restoring{MaxClusterVersion: cluster.MaxClusterVersion, LocalUser: localUser, Proof: proof}
 	id, batch, err := core.Restore(id, backup, restoring, now)
 	if err != nil {
 		return id, core.Batch{}, failedPrecondition(err.Error(), "give this node another --name, or another --role")
@@ -123,9 +123,9 @@ func (d *daemon) checkRestore(backup *cluster.State) (core.Identity, *liveNode, 
 		return id, nil, failedPrecondition("a cluster can only be restored on a server, and this node is not one", "serve --role server --role host")
 	}
 	meta := backup.Meta()
-	if level := meta.GetSettings().GetLevel(); level > cluster.Level {
+	if version := meta.GetSettings().GetClusterVersion(); version > cluster.MaxClusterVersion {
 		return id, nil, failedPrecondition(
-			fmt.Sprintf("the backup has level %d, and this version of Blixard supports only level %d", level, cluster.Level),
+			fmt.Sprintf("the backup has level %d, and this version of Blixard supports only level %d", version, cluster.MaxClusterVersion),
 			"use a backup from before the upgrade, or install the newer version on this node")
 	}
 

@@ -16,7 +16,7 @@ import (
 // grantShare records on this host that VMs may use a shared directory with the rights of the user who calls
 // on the local socket.
 func (l localHost) grantShare(share *blixardv1.Share, peer socket.Peer, validateOnly bool) error {
-	host, err := l.runner()
+	host, err := l.executor()
 	if err != nil {
 		return err
 	}

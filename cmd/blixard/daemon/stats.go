@@ -26,7 +26,7 @@ type measurement struct {
 	time          time.Time
 	machine       *blixardv1.NodeResources
 	diskUsedBytes uint64
-	usages        []runner.Usage // sorted by uid, so the machine is first
+	usages        []executor.Usage // sorted by uid, so the machine is first
 }
 
 // statsRound has the samples between two measurements.
@@ -75,7 +75,7 @@ func (h *statsHistory) add(now measurement) {
 
 	round := statsRound{time: now.time, diskUsedBytes: now.diskUsedBytes, samples: make([]sample, 0, len(now.usages))}
 	for _, usage := range now.usages {
-		i, found := slices.BinarySearchFunc(h.last.usages, usage.UID, func(u runner.Usage, uid string) int { return strings.Compare(u.UID, uid) })
+		i, found := slices.BinarySearchFunc(h.last.usages, usage.UID, func(u executor.Usage, uid string) int { return strings.Compare(u.UID, uid) })
 		if found {
 			round.samples = append(round.samples, sampleBetween(h.last.usages[i], usage, now.time.Sub(h.last.time)))
 		}
@@ -89,7 +89,7 @@ func (h *statsHistory) add(now measurement) {
 }
 
 // sampleBetween returns the rates between two usages. A counter that has gone back, as after a restart, has the rate 0.
-func sampleBetween(before, now runner.Usage, elapsed time.Duration) sample {
+func sampleBetween(before, now executor.Usage, elapsed time.Duration) sample {
 	rate := func(from, to uint64) float32 { return float32(float64(to-min(from, to)) / elapsed.Seconds()) }
 	s := sample{
 		uid:         now.UID,

@@ -27,7 +27,7 @@ func measureMachine(dataDir string) measurement {
 	memory := readCounters("/proc/meminfo")
 	paging := readCounters("/proc/vmstat")
 	now.machine.MemoryBytes = memory["MemTotal:"] * kib
-	usage := runner.Usage{
+	usage := executor.Usage{
 		UID:          machineUID,
 		MemoryBytes:  (memory["MemTotal:"] - memory["MemAvailable:"]) * kib,
 		ReadBytes:    paging["pgpgin"] * kib,
@@ -44,7 +44,7 @@ func measureMachine(dataDir string) measurement {
 		usage.Received = traffic.RxBytes
 		usage.Sent = traffic.TxBytes
 	}
-	now.usages = []runner.Usage{usage}
+	now.usages = []executor.Usage{usage}
 	return now
 }
 

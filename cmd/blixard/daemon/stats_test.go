@@ -11,7 +11,7 @@ import (
 func TestHistoryKeepsAnHourAndForgetsEndedVMs(t *testing.T) {
 	var history statsHistory
 	now := time.Unix(1e9, 0)
-	measure := func(rounds int, usages ...runner.Usage) {
+	measure := func(rounds int, usages ...executor.Usage) {
 		for range rounds {
 			now = now.Add(statsInterval)
 			history.add(measurement{time: now, usages: usages})
@@ -24,8 +24,8 @@ func TestHistoryKeepsAnHourAndForgetsEndedVMs(t *testing.T) {
 		}
 	}
 
-	machine := runner.Usage{UID: machineUID}
-	measure(4, machine, runner.Usage{UID: "1-1"})
+	machine := executor.Usage{UID: machineUID}
+	measure(4, machine, executor.Usage{UID: "1-1"})
 	measure(1, machine)
 	wantSamples("1-1", time.Time{}, 3)
 	if history.cpuMillis("1-1") != nil {
@@ -39,15 +39,15 @@ func TestHistoryKeepsAnHourAndForgetsEndedVMs(t *testing.T) {
 }
 
 func TestSampleHasRates(t *testing.T) {
-	busy := runner.Usage{CPUSeconds: 5, ReadBytes: 10, Disks: true, DiskRead: 200, Sent: 30}
+	busy := executor.Usage{CPUSeconds: 5, ReadBytes: 10, Disks: true, DiskRead: 200, Sent: 30}
 	for _, c := range []struct {
 		name        string
-		before, now runner.Usage
+		before, now executor.Usage
 		want        sample
 	}{
-		{"the guest's disk counters", runner.Usage{Disks: true}, busy, sample{cpuMillis: 500, read: 20, sent: 3}},
-		{"the hypervisor has missed a query", runner.Usage{}, busy, sample{cpuMillis: 500, read: 1, sent: 3}},
-		{"a restart", busy, runner.Usage{Disks: true, MemoryBytes: 7}, sample{memoryBytes: 7}},
+		{"the guest's disk counters", executor.Usage{Disks: true}, busy, sample{cpuMillis: 500, read: 20, sent: 3}},
+		{"the hypervisor has missed a query", executor.Usage{}, busy, sample{cpuMillis: 500, read: 1, sent: 3}},
+		{"a restart", busy, executor.Usage{Disks: true, MemoryBytes: 7}, sample{memoryBytes: 7}},
 	} {
 		if got := sampleBetween(c.before, c.now, 10*time.Second); got != c.want {
 			t.Errorf("%s: got %+v, want %+v", c.name, got, c.want)

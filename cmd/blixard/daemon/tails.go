@@ -7,7 +7,7 @@ import (
 )
 
 // tailSource is the tails.Source of a runner.
-type tailSource struct{ *runner.Host }
+type tailSource struct{ *executor.Host }
 
 func (s tailSource) ReadTails(uid string, after map[string]string) (updates []tails.Update) {
 	instance, logs, err := s.NewestOutput(uid, after, tails.OutputBytes)

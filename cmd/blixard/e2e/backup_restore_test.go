@@ -99,7 +99,7 @@ volumes:
 	c.mustPrint([]string{"hour", "shop_cache"}, "backup", "status", "-o", "json")
 }
 
-func TestProjectRestoreSparesAMemberThatHasOptedOut(t *testing.T) {
+func TestProjectRestoreSparesAResourceThatHasOptedOut(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	c := startCluster(t, 1)

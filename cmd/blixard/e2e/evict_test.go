@@ -99,7 +99,7 @@ func (th *thief) call(server *Node, fingerprint string) {
 		_, list := c.API.Access.ListUsers(ctx, &blixardv1.ListUsersRequest{})
 		_, login := c.API.Access.Login(ctx, &blixardv1.LoginRequest{})
 		_, join := client.Service(c, logv1connect.NewMemberServiceClient).AddMember(ctx, &logv1.AddMemberRequest{
-			Name: "evil", Address: "127.0.0.1:1", Server: true, Host: true, Level: cluster.Level})
+			Name: "evil", Address: "127.0.0.1:1", Server: true, Host: true, MaxClusterVersion: cluster.MaxClusterVersion})
 		_, secrets := client.Service(c, hostv1connect.NewHostServiceClient).MergeKeyrings(ctx, &hostv1.MergeKeyringsRequest{ClusterId: th.state.Meta().ClusterId})
 		for _, err := range []error{list, login, join, secrets} {
 			if connect.CodeOf(err) != connect.CodeUnauthenticated {

@@ -111,13 +111,13 @@ func TestNameReuseWaitsForCutOffHost(t *testing.T) {
 	rest.Must("vm", "delete", "-y", "--no-wait", "web")
 	r := rest.Fails(failure.ExitConflict, []string{"web is still being deleted", "next:"}, c.createWitness("web")...)
 	t.Logf("at once: %s", r.err)
-	var made time.Duration
+	var created time.Duration
 	later := false
 	for refused := 1; ; refused++ {
 		r := rest.Run(c.createWitness("web", "--no-wait")...)
 		if r.code == 0 {
-			made = sinceBoot()
-			t.Logf("made again %s after the cut, refused %d times", made-cut, refused)
+			created = sinceBoot()
+			t.Logf("made again %s after the cut, refused %d times", created-cut, refused)
 			break
 		}
 		if !later && sinceBoot()-cut > shortLeaseTime {
@@ -134,7 +134,7 @@ func TestNameReuseWaitsForCutOffHost(t *testing.T) {
 		}
 		time.Sleep(100 * time.Millisecond)
 	}
-	if made-cut < shortWindow-shortLeaseTime/5-200*time.Millisecond {
+	if created-cut < shortWindow-shortLeaseTime/5-200*time.Millisecond {
 		t.Error("that is before the host's window has surely passed")
 	}
 	rest.Await("web", 20*time.Second, "runs", isRunning)

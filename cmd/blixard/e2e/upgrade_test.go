@@ -23,12 +23,12 @@ var nextBuild = sync.OnceValue(func() string {
 	dir := filepath.Join(bin, "next")
 	source := orPanic(filepath.Abs("../../../core/record/settings.go"))
 	orPanic(0, os.Mkdir(dir, 0o755))
-	declare := func(level int) string { return fmt.Sprintf("\nconst Level = %d\n", level) }
-	before, after, found := strings.Cut(string(orPanic(os.ReadFile(source))), declare(record.Level))
+	declare := func(version int) string { return fmt.Sprintf("\nconst MaxClusterVersion = %d\n", version) }
+	before, after, found := strings.Cut(string(orPanic(os.ReadFile(source))), declare(record.MaxClusterVersion))
 	if !found {
 		panic(source + " does not declare the level")
 	}
-	orPanic(0, os.WriteFile(dir+"/policy.go", []byte(before+declare(record.Level+1)+after), 0o600))
+	orPanic(0, os.WriteFile(dir+"/policy.go", []byte(before+declare(record.MaxClusterVersion+1)+after), 0o600))
 	overlay := map[string]any{"Replace": map[string]string{source: dir + "/policy.go"}}
 	orPanic(0, os.WriteFile(dir+"/overlay.json", orPanic(json.Marshal(overlay)), 0o600))
 	const program = "github.com/blixard/blixard/cmd/blixard"
@@ -49,7 +49,7 @@ func (bed *testbed) upgrade(names ...string) {
 }
 
 // The steps are those of docs/guides/upgrade.md, whose own run has only one version.
-func TestUpgradeToNextLevelKeepsVMsRunning(t *testing.T) {
+func TestUpgradeToNextClusterVersionKeepsVMsRunning(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	bed := newTestbed(t)
@@ -143,6 +143,6 @@ func TestOldVersionRestoresEarlierBackup(t *testing.T) {
 	n1.AwaitRunning("guest", "n3")
 	n1.AwaitOutput(fmt.Sprintf("disk data of %d holds %q", 8<<20, note), "logs", "--no-saved", "guest")
 	n1.AwaitOutput("quorum of 3 servers", "cluster", "status")
-	n1.expectOutput(fmt.Sprintf(`(?m)^level\s+%d\s`, record.Level), "cluster", "settings")
+	n1.expectOutput(fmt.Sprintf(`(?m)^level\s+%d\s`, record.MaxClusterVersion), "cluster", "settings")
 	n1.expectOutput(`^guest\non-n1\non-n2\n$`, "vm", "list", "-o", "name")
 }

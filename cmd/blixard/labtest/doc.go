@@ -17,5 +17,5 @@
 //	0.0.2/blixard_amd64.deb   the same source with a higher version
 //	busybox.tar               the container image busybox:1
 //	vmms/                     the programs of BLIXARD_VMMS
-//	runner.test, cache/       the conformance suite, and its guest
+//	executor.test, cache/       the conformance suite, and its guest
 package labtest

@@ -165,7 +165,7 @@ func testReboot(m machine) {
 // The conformance suite of vmm/runner passes with real guests under KVM.
 func testConformance(m machine) {
 	m.ensurePackage()
-	m.run(apt + "install e2fsprogs >/tmp/apt.log; cp -u /lab/runner.test /lab/cache/* /var/tmp/")
+	m.run(apt + "install e2fsprogs >/tmp/apt.log; cp -u /lab/executor.test /lab/cache/* /var/tmp/")
 	m.timeout = time.Hour
 	m.forEachHypervisor(func(m machine, name string) {
 		// The suite prefers vmlinux, which takes seconds to hash in each scenario. Only Firecracker gains from it.
@@ -178,7 +178,7 @@ func testConformance(m machine) {
 		pattern := "^TestConformance$/^" + name + "$|^TestConformance$/^" + name + "-jailed$/^(backup|copies|sync)"
 		// With one core, the suite would take a parallelism of 1 for the default, and raise it.
 		out := m.run("cd /var/tmp; GOMAXPROCS=2 BLIXARD_SLOW=1 BLIXARD_KVM=yes BLIXARD_VMMS=/usr/local/bin BLIXARD_CACHE=/var/tmp " +
-			"./runner.test -test.v -test.parallel 1 -test.run '" + pattern + "'")
+			"./executor.test -test.v -test.parallel 1 -test.run '" + pattern + "'")
 		for _, skipped := range regexp.MustCompile(`--- SKIP: TestConformance/(\S+)`).FindAllStringSubmatch(out, -1) {
 			m.t.Errorf("%s was skipped", skipped[1])
 		}

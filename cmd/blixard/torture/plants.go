@@ -32,7 +32,7 @@ var Plants = []Plant{
 		bug:  "p.vm.setFrozen(false)",
 	},
 	{
-		Name: "runner-keeps-cgroups", Judge: RecoveryJudge, Faults: "kill-shim",
+		Name: "executor-keeps-cgroups", Judge: RecoveryJudge, Faults: "kill-shim",
 		file: "vmm/runner/remove.go",
 		code: "v.removeCgroup()",
 		bug:  "error(nil)",

@@ -140,8 +140,8 @@ func (r *tortureRun) checkUpgraded() error {
 	if err != nil {
 		return err
 	}
-	if settings.Level != record.Level {
-		return fmt.Errorf("the cluster is at level %d, and not at %d", settings.Level, record.Level)
+	if settings.Level != record.MaxClusterVersion {
+		return fmt.Errorf("the cluster is at level %d, and not at %d", settings.Level, record.MaxClusterVersion)
 	}
 	return nil
 }

@@ -158,8 +158,8 @@ func exclusions[F protoreflect.FieldDescriptor](fields []F) string {
 			continue
 		}
 		var names []string
-		for _, member := range all(oneof.Fields()) {
-			names = append(names, string(member.Name()))
+		for _, alternative := range all(oneof.Fields()) {
+			names = append(names, string(alternative.Name()))
 		}
 		sentences = append(sentences, "Only one of these can be set: "+codeList(names)+".")
 	}

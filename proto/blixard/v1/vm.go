@@ -1,12 +1,12 @@
 package blixardv1
 
-// MembersOf returns a new list of some VMs, in which each pod is replaced by its containers.
-func MembersOf(vms ...*VM) (members []*VM) {
+// ContainersOf returns a new list of some VMs, in which each pod is replaced by its containers.
+func ContainersOf(vms ...*VM) (containers []*VM) {
 	for _, vm := range vms {
 		if len(vm.GetContainers()) == 0 {
-			members = append(members, vm)
+			containers = append(containers, vm)
 		}
-		members = append(members, vm.GetContainers()...)
+		containers = append(containers, vm.GetContainers()...)
 	}
-	return members
+	return containers
 }

@@ -152,7 +152,7 @@ func mayHaveData(volume *logv1.ClusterVolume) bool {
 	}
 
 	// The report of a first start may have been under way.
-	return volume.NodeId != 0 || volume.Status.GetMade()
+	return volume.NodeId != 0 || volume.Status.GetCreated()
 }
 
 // describe returns the plan for the user.

@@ -30,14 +30,14 @@ type restoredServer struct {
 
 func newRestoredServer(t *testing.T) *restoredServer {
 	s := &restoredServer{t: t, state: cluster.New(), duringWait: func() {}}
-	s.apply(`init { cluster_id: "ours" generation: 1 settings { %v } node { name: "n1" address: "n1:1" server: true level: %d } }`,
-		record.DefaultSettings(), cluster.Level)
-	s.apply(`add_node { name: "n2" address: "n2:1" host: true level: %d }`, cluster.Level)
+	s.apply(`init { cluster_id: "ours" generation: 1 settings { %v } node { name: "n1" address: "n1:1" server: true max_cluster_version: %d } }`,
+		record.DefaultSettings(), cluster.MaxClusterVersion)
+	s.apply(`add_node { name: "n2" address: "n2:1" host: true max_cluster_version: %d }`, cluster.MaxClusterVersion)
 	s.bootHost("old")
 	s.apply(`create_volume { name: "data" host: "n2" spec { size_mib: 30 } }`)
 
 	s.index += cluster.RestoreGap - 1
-	s.apply(`restore { node { name: "n3" address: "n3:1" server: true level: %d } }`, cluster.Level)
+	s.apply(`restore { node { name: "n3" address: "n3:1" server: true max_cluster_version: %d } }`, cluster.MaxClusterVersion)
 	return s
 }
 
@@ -75,7 +75,7 @@ func (s *restoredServer) bootHost(bootID string) {
 }
 
 func (s *restoredServer) rejoinHost() {
-	s.apply(`readmit { node_id: %d generation: 1 node { name: "n2" address: "n2:1" host: true level: %d } }`, s.host().Id, cluster.Level)
+	s.apply(`readmit { node_id: %d generation: 1 node { name: "n2" address: "n2:1" host: true max_cluster_version: %d } }`, s.host().Id, cluster.MaxClusterVersion)
 }
 
 func (s *restoredServer) reportDisk() {

@@ -73,9 +73,9 @@ func (p *plan) hasOwnNetworks() bool {
 // redirectDependencies lets a duplicate wait for the duplicates of its dependencies, because it can't reach the originals.
 func (p *plan) redirectDependencies(vm *plannedVM) {
 	// A host reports only of a replica whether its program listens. So a duplicate becomes a service of its own.
-	vm.editMembers(func(member bootspec.Member, original *logv1.VM) {
+	vm.editContainers(func(container bootspec.Container, original *logv1.VM) {
 		if original.Spec.Service != "" && !p.req.Isolated {
-			member.Spec.Service = bootspec.JoinName(vm.op.Name, member.Name)
+			container.Spec.Service = bootspec.JoinName(vm.op.Name, container.Name)
 		}
 	})
 
@@ -98,9 +98,9 @@ func (p *plan) duplicateOf(name string) string {
 		if vm.saved.Vm.Name == name {
 			return vm.op.Name
 		}
-		for _, member := range record.Members(vm.saved.Vm) {
-			if member.Spec.Service == name || member.Name == name {
-				return bootspec.JoinName(vm.op.Name, record.ContainerName(member))
+		for _, container := range record.Containers(vm.saved.Vm) {
+			if container.Spec.Service == name || container.Name == name {
+				return bootspec.JoinName(vm.op.Name, record.ContainerName(container))
 			}
 		}
 	}
@@ -118,7 +118,9 @@ func (p *plan) adaptDuplicate(vm *plannedVM) error {
 	p.dropShares(vm, func(_ string, share *blixardv1.Share) bool { return !bootspec.SharesStore(share) })
 	p.noteDropped(vm)
 
-	vm.editMembers(func(member bootspec.Member, original *logv1.VM) { p.adaptMember(vm.op.Name, member, original) })
+	vm.editContainers(func(container bootspec.Container, original *logv1.VM) {
+		p.adaptContainer(vm.op.Name, container, original)
+	})
 	for _, spec := range vm.specs() {
 		keepOldName(spec, original.Name)
 		spec.Devices = nil
@@ -131,24 +133,24 @@ func (p *plan) adaptDuplicate(vm *plannedVM) error {
 	return nil
 }
 
-// adaptMember is adaptDuplicate for one member of the VM with a name.
-func (p *plan) adaptMember(name string, member bootspec.Member, original *logv1.VM) {
-	spec := member.Spec
-	if member.Container.GetNetworkOf() == "" {
+// adaptContainer is adaptDuplicate for one member of the VM with a name.
+func (p *plan) adaptContainer(name string, container bootspec.Container, original *logv1.VM) {
+	spec := container.Spec
+	if container.PodEntry.GetNetworkOf() == "" {
 		p.adaptInterfaces(spec, original)
 	}
 	p.adaptMounts(spec)
 	spec.Service = ""
 	spec.Domains = nil
 
-	if container := member.Container; container != nil {
-		tags := p.tagsFor(&logv1.Tags{Labels: container.Labels, Annotations: container.Annotations})
-		container.Labels = tags.Labels
-		container.Annotations = tags.Annotations
+	if entry := container.PodEntry; entry != nil {
+		tags := p.tagsFor(&logv1.Tags{Labels: entry.Labels, Annotations: entry.Annotations})
+		entry.Labels = tags.Labels
+		entry.Annotations = tags.Annotations
 	}
 
 	if !redirectProbe(spec.Health, original) {
-		p.note("%s does not get the health check, which calls an address that is not its own.", bootspec.JoinName(name, member.Name))
+		p.note("%s does not get the health check, which calls an address that is not its own.", bootspec.JoinName(name, container.Name))
 		spec.Health = nil
 	}
 }
@@ -194,14 +196,14 @@ func (p *plan) whyInseparable(vm *logv1.VM) string {
 		return "the interfaces and shares of its runner are not known"
 	case config.GetHasInterfaces():
 		return "its flake declares its own network interfaces"
-	case slices.ContainsFunc(record.Members(vm), probesElsewhere):
+	case slices.ContainsFunc(record.Containers(vm), probesElsewhere):
 		return "its health check calls an address that is not its own"
 	}
 	return ""
 }
 
-func probesElsewhere(member *logv1.VM) bool {
-	return !redirectProbe(proto.CloneOf(member.Spec.Health), member)
+func probesElsewhere(container *logv1.VM) bool {
+	return !redirectProbe(proto.CloneOf(container.Spec.Health), container)
 }
 
 // noteDropped tells the user which devices, ports and service a duplicate does not get.

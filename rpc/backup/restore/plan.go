@@ -82,7 +82,7 @@ func newPlan(from sources, req *blixardv1.RestoreBackupRequest) (*plan, error) {
 	}
 
 	p := &plan{sources: from, req: req, kind: kind, backups: parts}
-	vms, volumes, err := p.members()
+	vms, volumes, err := p.projectResources()
 	if err != nil {
 		return nil, err
 	}
@@ -138,8 +138,8 @@ func (p *plan) note(format string, args ...any) {
 	}
 }
 
-// members returns the names of the VMs and the volumes that the request stands for.
-func (p *plan) members() (vms, volumes []string, _ error) {
+// projectResources returns the names of the VMs and the volumes that the request stands for.
+func (p *plan) projectResources() (vms, volumes []string, _ error) {
 	switch p.kind {
 	case kindVM:
 		return []string{p.req.Name}, nil, nil
@@ -166,8 +166,8 @@ func (p *plan) members() (vms, volumes []string, _ error) {
 	return slices.Sorted(maps.Keys(newest.ProjectVms)), slices.Sorted(maps.Keys(newest.ProjectVolumes)), nil
 }
 
-// backupOfMember returns the preferred backup of a VM or a volume that the request stands for, or nil.
-func (p *plan) backupOfMember(kind blixardv1.RestoreKind, name string) *logv1.BackupSummary {
+// backupOfResource returns the preferred backup of a VM or a volume that the request stands for, or nil.
+func (p *plan) backupOfResource(kind blixardv1.RestoreKind, name string) *logv1.BackupSummary {
 	if p.project == nil {
 		return p.backups.find(kind, name)
 	}
@@ -197,7 +197,7 @@ func (p *plan) addNamedVolume(name string) error {
 	if p.hasVolume(name) {
 		return nil
 	}
-	backup := p.backupOfMember(kindVolume, name)
+	backup := p.backupOfResource(kindVolume, name)
 	if backup == nil {
 		return p.lacksBackup("volume", name)
 	}
@@ -324,7 +324,7 @@ func (p *plan) addOtherMount(saved *logv1.ClusterVolume, isReadOnly bool) error 
 	data := p.backups.contentOf(saved.Uid)
 	hasOptedOut := saved.Spec.GetBackup() == calendar.Off
 	hasBackup := data.saved != nil && !hasOptedOut
-	hadData := saved.Status.GetMade()
+	hadData := saved.Status.GetCreated()
 	exists := p.isInPlace() && p.state.Volume(saved.Name) != nil
 
 	switch {

@@ -31,19 +31,19 @@ func parse[M proto.Message](t *testing.T, m M, text string) M {
 	return m
 }
 
-// site is a real state with the hosts n1 and n2, and the manifests of a repository.
-type site struct {
+// scene is a real state with the hosts n1 and n2, and the manifests of a repository.
+type scene struct {
 	t          *testing.T
 	state      *cluster.State
 	backups    []*logv1.BackupManifest
 	unreadable error
 }
 
-func newSite(t *testing.T) *site {
-	s := &site{t: t, state: cluster.New()}
-	s.do(`init { cluster_id: "ours" generation: 1 settings { %v } node { name: "n1" address: "n1:1" server: true host: true level: %d } }`,
-		record.DefaultSettings(), cluster.Level)
-	s.do(`add_node { name: "n2" address: "n2:1" host: true level: %d }`, cluster.Level)
+func newScene(t *testing.T) *scene {
+	s := &scene{t: t, state: cluster.New()}
+	s.do(`init { cluster_id: "ours" generation: 1 settings { %v } node { name: "n1" address: "n1:1" server: true host: true max_cluster_version: %d } }`,
+		record.DefaultSettings(), cluster.MaxClusterVersion)
+	s.do(`add_node { name: "n2" address: "n2:1" host: true max_cluster_version: %d }`, cluster.MaxClusterVersion)
 	for _, name := range []string{"n1", "n2"} {
 		s.do(`host_boot { node_id: %d boot_id: %q facts { capacity { vcpus: 8 memory_mib: 4096 disk_mib: 1000 }
 			hypervisors { hypervisor: HYPERVISOR_QEMU } nix: true shares: true allow_paths: "/srv" } }`, s.state.NodeByName(name).Id, name)
@@ -54,7 +54,7 @@ func newSite(t *testing.T) *site {
 	return s
 }
 
-func (s *site) do(format string, args ...any) {
+func (s *scene) do(format string, args ...any) {
 	s.t.Helper()
 	cmd := parse(s.t, &logv1.Command{}, fmt.Sprintf(format, args...))
 	if cmd.Tags != nil {
@@ -66,10 +66,10 @@ func (s *site) do(format string, args ...any) {
 }
 
 // addVM creates a stopped VM. A name such as shop-db makes it a member of the project shop.
-func (s *site) addVM(name, spec string) {
+func (s *scene) addVM(name, spec string) {
 	s.t.Helper()
 	tags := ""
-	if project, _, isMember := strings.Cut(name, "-"); isMember {
+	if project, _, isInProject := strings.Cut(name, "-"); isInProject {
 		tags = fmt.Sprintf(`project: %q tags { annotations { key: %q value: "{}" } }`, project, vmspec.RecordAnnotation)
 	}
 	s.do(`%s create_vm { name: %q stopped: true spec { %s } }`, tags, name, spec)
@@ -78,7 +78,7 @@ func (s *site) addVM(name, spec string) {
 func projectOf(vm *logv1.VM) string { return vmspec.DeployedProject(vm) }
 
 // backUp saves a VM as if it ran. The Nth backup has the id 0000000N, and is from the second N.
-func (s *site) backUp(name string) *logv1.BackupManifest {
+func (s *scene) backUp(name string) *logv1.BackupManifest {
 	vm := proto.CloneOf(s.state.VM(name))
 	vm.Run = true
 	number := len(s.backups) + 1
@@ -91,7 +91,7 @@ func (s *site) backUp(name string) *logv1.BackupManifest {
 
 	for _, volume := range s.state.HeldVolumes(vm) {
 		volume = proto.CloneOf(volume)
-		volume.Status.Made = true
+		volume.Status.Created = true
 		manifest.Volumes = append(manifest.Volumes, volume)
 		if volume.Spec.Backup != "off" {
 			summary.Volumes = append(summary.Volumes, &logv1.SavedVolume{Uid: volume.Uid, Name: volume.Name, Disk: volume.Disk})
@@ -114,7 +114,7 @@ func (s *site) backUp(name string) *logv1.BackupManifest {
 	return manifest
 }
 
-func (s *site) tryPlan(request string) (*plan, error) {
+func (s *scene) tryPlan(request string) (*plan, error) {
 	manifests := map[string]*logv1.BackupManifest{}
 	from := sources{
 		state:         s.state.Freeze(),
@@ -131,7 +131,7 @@ func (s *site) tryPlan(request string) (*plan, error) {
 }
 
 // wantPlan checks the items of a plan, each as NAME@NUMBER with the number of its backup.
-func (s *site) wantPlan(request string, want ...string) *plan {
+func (s *scene) wantPlan(request string, want ...string) *plan {
 	s.t.Helper()
 	p, err := s.tryPlan(request)
 	if err != nil {
@@ -148,7 +148,7 @@ func (s *site) wantPlan(request string, want ...string) *plan {
 	return p
 }
 
-func (s *site) wantRefusal(request, words string) {
+func (s *scene) wantRefusal(request, words string) {
 	s.t.Helper()
 	if _, err := s.tryPlan(request); err == nil || !strings.Contains(err.Error(), words) {
 		s.t.Errorf("{%s} returns %v, want %q", request, err, words)
@@ -165,7 +165,7 @@ func wantNote(t *testing.T, p *plan, words string) {
 const withDisk = `boot { KERNEL disks { name: "data" size_bytes: 0x1000000 } } `
 
 func TestPlanChoosesBackupByTimeOrID(t *testing.T) {
-	s := newSite(t)
+	s := newScene(t)
 	s.addVM("db", withDisk)
 	s.backUp("db")
 	s.backUp("db")
@@ -180,7 +180,7 @@ func TestPlanChoosesBackupByTimeOrID(t *testing.T) {
 }
 
 func TestNewestBackupFollowsTheLog(t *testing.T) {
-	s := newSite(t)
+	s := newScene(t)
 	s.addVM("db", withDisk)
 	s.backUp("db").Summary.Time.Seconds = 1e9 // by a wrong clock
 	s.backUp("db")
@@ -189,7 +189,7 @@ func TestNewestBackupFollowsTheLog(t *testing.T) {
 }
 
 func TestUnreadableBackupIsNotSkippedSilently(t *testing.T) {
-	s := newSite(t)
+	s := newScene(t)
 	s.addVM("db", withDisk)
 	s.backUp("db")
 	s.unreadable = errors.New("a snapshot is damaged")
@@ -198,8 +198,8 @@ func TestUnreadableBackupIsNotSkippedSilently(t *testing.T) {
 	s.wantPlan(`name: "db" backup_ids: "00000001"`, "db@1")
 }
 
-func TestMemberDoesNotGetTheBackupOfANamesake(t *testing.T) {
-	s := newSite(t)
+func TestResourceDoesNotGetTheBackupOfANamesake(t *testing.T) {
+	s := newScene(t)
 	s.addVM("shop-db", withDisk)
 	s.addVM("shop-web", withDisk)
 	s.backUp("shop-db")
@@ -214,8 +214,8 @@ func TestMemberDoesNotGetTheBackupOfANamesake(t *testing.T) {
 	wantNote(t, s.wantPlan(`name: "shop"`, "shop-web@2"), "shop-db has no backup")
 }
 
-func TestMemberGetsItsOwnBackupDespiteANewerNamesake(t *testing.T) {
-	s := newSite(t)
+func TestResourceGetsItsOwnBackupDespiteANewerNamesake(t *testing.T) {
+	s := newScene(t)
 	s.addVM("shop-db", withDisk)
 	s.backUp("shop-db")
 	s.do(`delete_vm { name: "shop-db" }`)
@@ -227,7 +227,7 @@ func TestMemberGetsItsOwnBackupDespiteANewerNamesake(t *testing.T) {
 }
 
 func TestRestoreOnFewerHostsRecordsTheCopiesForLaterDeploys(t *testing.T) {
-	s := newSite(t)
+	s := newScene(t)
 	s.addVM("shop-db", withDisk)
 	s.backUp("shop-db").Vm.Spec.Copies = 3
 
@@ -239,7 +239,7 @@ func TestRestoreOnFewerHostsRecordsTheCopiesForLaterDeploys(t *testing.T) {
 }
 
 func TestCheckFailsIfAVolumeLacksItsBackup(t *testing.T) {
-	s := newSite(t)
+	s := newScene(t)
 	s.do(`create_volume { name: "files" spec { size_mib: 8 backup: "weekly" } }`)
 	s.addVM("db", `boot { KERNEL } volumes { volume: "files" }`)
 	s.backUp("db").Summary.Volumes = nil
@@ -247,7 +247,7 @@ func TestCheckFailsIfAVolumeLacksItsBackup(t *testing.T) {
 }
 
 func TestPlanDoesNotGuessTheKind(t *testing.T) {
-	s := newSite(t)
+	s := newScene(t)
 	s.do(`create_volume { name: "db" spec { size_mib: 8 } }`)
 	s.addVM("db", withDisk+`volumes { volume: "db" }`)
 	s.backUp("db")
@@ -258,8 +258,8 @@ func TestPlanDoesNotGuessTheKind(t *testing.T) {
 	s.wantRefusal(`name: "db/data"`, "is an own disk")
 }
 
-func TestProjectHasTheMembersOfItsTime(t *testing.T) {
-	s := newSite(t)
+func TestProjectHasTheResourcesOfItsTime(t *testing.T) {
+	s := newScene(t)
 	s.addVM("shop-db", withDisk)
 	s.addVM("shop-old", withDisk)
 	s.backUp("shop-old")
@@ -273,7 +273,7 @@ func TestProjectHasTheMembersOfItsTime(t *testing.T) {
 }
 
 func TestDataGoWhereTheirVMsCanRun(t *testing.T) {
-	s := newSite(t)
+	s := newScene(t)
 	const threeGiB = `memory_bytes: 0xC0000000 interfaces { network: "none" }`
 	s.addVM("shop-a", withDisk+threeGiB)
 	s.addVM("shop-b", withDisk+threeGiB)
@@ -289,7 +289,7 @@ func TestDataGoWhereTheirVMsCanRun(t *testing.T) {
 }
 
 func TestDataReturnEvenIfNoHostCanRunTheirVM(t *testing.T) {
-	s := newSite(t)
+	s := newScene(t)
 	s.addVM("db", withDisk+`memory_bytes: 0x400000000`)
 	s.backUp("db")
 	s.do(`delete_vm { name: "db" }`)
@@ -299,7 +299,7 @@ func TestDataReturnEvenIfNoHostCanRunTheirVM(t *testing.T) {
 }
 
 func TestDuplicateGetsNothingThatItsOriginalUses(t *testing.T) {
-	s := newSite(t)
+	s := newScene(t)
 	s.do(`create_volume { name: "shop_files" spec { size_mib: 8 } }`)
 	s.do(`put_secret { name: "password" encrypted: "new" }`)
 	s.addVM("shop-db", withDisk+`service: "shop/db" volumes { volume: "shop_files" disk: "files" } secrets { secret: "password" }
@@ -345,7 +345,7 @@ func TestIsolationRefusesWhatReachesOutside(t *testing.T) {
 		"uses /srv/a.img on its host": `nixos { disks { path: "/srv/a.img" } }`,
 		"is not its own":              withDisk + `health { tcp { host: "192.0.2.1" port: 80 } }`,
 	} {
-		s := newSite(t)
+		s := newScene(t)
 		s.addVM("db", spec)
 		s.backUp("db")
 		s.wantRefusal(`name: "db" isolated: true`, why)
@@ -353,7 +353,7 @@ func TestIsolationRefusesWhatReachesOutside(t *testing.T) {
 }
 
 func TestVolumeWithoutBackupIsNeverEmptiedInPlace(t *testing.T) {
-	s := newSite(t)
+	s := newScene(t)
 	s.do(`create_volume { name: "cache" host: "n2" spec { size_mib: 8 backup: "off" } }`)
 	s.addVM("db", withDisk+`volumes { volume: "cache" }`)
 	s.backUp("db")
@@ -361,14 +361,14 @@ func TestVolumeWithoutBackupIsNeverEmptiedInPlace(t *testing.T) {
 		t.Errorf("the disk goes to %s, and the volume is on n2", p.vms[0].host)
 	}
 
-	empty := newSite(t)
+	empty := newScene(t)
 	empty.backups = s.backups
 	empty.wantRefusal(`name: "db"`, "blixard volume create cache --size 8")
 	wantNote(t, empty.wantPlan(`name: "db" new_name: "old"`, "old@1"), "old-cache has no data in a backup")
 }
 
 func TestBackupOfAStrangerGetsNothingUnnoticed(t *testing.T) {
-	s := newSite(t)
+	s := newScene(t)
 	s.do(`put_secret { name: "password" encrypted: "new" }`)
 	s.addVM("db", withDisk+`secrets { secret: "password" } shares { tag: "srv" source: "/srv" }`)
 	forged := s.backUp("db")
@@ -393,7 +393,7 @@ func TestBrokenManifestIsRefused(t *testing.T) {
 		"vcpus":               func(m *logv1.BackupManifest) { m.Vm.Spec.Vcpus = 9999 },
 		"digest":              func(m *logv1.BackupManifest) { m.Images = []*logv1.ArtifactRecord{{Digest: "../../etc/passwd"}} },
 	} {
-		s := newSite(t)
+		s := newScene(t)
 		s.addVM("db", withDisk)
 		damage(s.backUp("db"))
 		s.wantRefusal(`name: "db"`, words)
@@ -401,7 +401,7 @@ func TestBrokenManifestIsRefused(t *testing.T) {
 }
 
 func TestNixosVMIsBuiltFromTheInputsOfItsBackup(t *testing.T) {
-	s := newSite(t)
+	s := newScene(t)
 	s.addVM("db", `hypervisor: HYPERVISOR_QEMU nixos { disks { path: "a.img" size_bytes: 0x1000000 } }`)
 	s.backUp("db").Vm.Runner = &logv1.Runner{StorePath: "/nix/store/old", Locked: "{the lock}"}
 	if same := s.wantPlan(`name: "db"`, "db@1").vms[0].op.Generation; same.Runner.GetStorePath() != "/nix/store/old" {
@@ -415,7 +415,7 @@ func TestNixosVMIsBuiltFromTheInputsOfItsBackup(t *testing.T) {
 }
 
 func TestVMKeepsItsPresentSchedule(t *testing.T) {
-	s := newSite(t)
+	s := newScene(t)
 	s.addVM("db", withDisk+`backup: "hourly"`)
 	manifest := s.backUp("db")
 	manifest.Vm = proto.CloneOf(manifest.Vm)
@@ -429,7 +429,7 @@ func TestVMKeepsItsPresentSchedule(t *testing.T) {
 }
 
 func TestPodIsRestoredInPlaceAndAsDuplicate(t *testing.T) {
-	s := newSite(t)
+	s := newScene(t)
 	s.do(`set_kernel { kernel { version: "6.1" KERNEL initrd { digest: %q size_bytes: 9 } } }`, kernelDigest)
 	s.do(`add_container { digest: %q container { references: "app:latest" command: "/app" volumes: "/data" } }`, kernelDigest)
 	const image = `image { reference: "app" size_bytes: 0x1000000 }`
@@ -466,14 +466,14 @@ func TestPodIsRestoredInPlaceAndAsDuplicate(t *testing.T) {
 }
 
 func TestDuplicatesStayInTheirProject(t *testing.T) {
-	s := newSite(t)
+	s := newScene(t)
 	s.do(`project: "shop" create_volume { name: "orders" spec { size_mib: 16 } }`)
 	s.addVM("shop-db", withDisk+`volumes { volume: "orders" }`)
 	s.backUp("shop-db")
 
 	beside := s.wantPlan(`name: "shop" new_name: "old"`, "old-db@1", "old-orders@1")
 	disk := s.wantPlan(`name: "shop-db/data" new_name: "disk"`, "disk@1")
-	for _, duplicate := range []vmspec.ProjectMember{beside.vms[0].op, beside.volumes[0].op, disk.volumes[0].op} {
+	for _, duplicate := range []vmspec.ProjectResource{beside.vms[0].op, beside.volumes[0].op, disk.volumes[0].op} {
 		if duplicate.GetProject() != "shop" || vmspec.DeployedProject(duplicate) != "" {
 			t.Errorf("want a resource of the project that no deploy manages, got %v", duplicate)
 		}
@@ -481,7 +481,7 @@ func TestDuplicatesStayInTheirProject(t *testing.T) {
 }
 
 func TestRefusalNamesWhatALostHostWaitsFor(t *testing.T) {
-	s := newSite(t)
+	s := newScene(t)
 	s.do(`create_volume { name: "files" host: "n2" spec { size_mib: 8 } }`)
 	s.addVM("db", withDisk+`volumes { volume: "files" } interfaces { network: "none" }`)
 	s.do(`power { name: "db" run: true }`)
@@ -503,7 +503,7 @@ func TestRefusalNamesWhatALostHostWaitsFor(t *testing.T) {
 }
 
 func TestVMKeepsItsPresentCopies(t *testing.T) {
-	s := newSite(t)
+	s := newScene(t)
 	s.addVM("db", withDisk+`copies: 2`)
 	saved := s.backUp("db").Vm
 	saved.Spec.Copies = 1

@@ -40,16 +40,16 @@ func (vm *plannedVM) specs() []*blixardv1.VMSpec {
 	return []*blixardv1.VMSpec{vm.op.Generation.Spec, vm.op.Generation.WrittenSpec}
 }
 
-// editMembers calls edit for each member in both specs of the restored VM, with the view of that member in the backup.
-func (vm *plannedVM) editMembers(edit func(member bootspec.Member, original *logv1.VM)) {
+// editContainers calls edit for each member in both specs of the restored VM, with the view of that member in the backup.
+func (vm *plannedVM) editContainers(edit func(container bootspec.Container, original *logv1.VM)) {
 	for _, spec := range vm.specs() {
-		vmspec.EditMembers(spec, func(member bootspec.Member) { edit(member, record.Member(vm.saved.Vm, member.Name)) })
+		vmspec.EditContainers(spec, func(container bootspec.Container) { edit(container, record.Container(vm.saved.Vm, container.Name)) })
 	}
 }
 
 // addVM plans a VM, with the volumes that its backup has.
 func (p *plan) addVM(name string) error {
-	backup := p.backupOfMember(kindVM, name)
+	backup := p.backupOfResource(kindVM, name)
 	if backup == nil {
 		return p.lacksBackup("VM", name)
 	}
@@ -102,7 +102,7 @@ func (p *plan) readVM(backup *logv1.BackupSummary) (*plannedVM, error) {
 
 	generation := &logv1.Generation{Spec: saved.Spec, WrittenSpec: record.WrittenSpec(saved), Pins: saved.Pins, Runner: saved.Runner}
 	isTooLarge := vmspec.CheckPodSize(generation.Spec) != nil || vmspec.CheckPodSize(generation.WrittenSpec) != nil
-	if isTooLarge || !vmspec.HaveSameMembers(generation.Spec, generation.WrittenSpec) {
+	if isTooLarge || !vmspec.HaveSameContainers(generation.Spec, generation.WrittenSpec) {
 		return nil, errIncomplete(backup)
 	}
 
@@ -151,13 +151,13 @@ func (p *plan) adaptInPlace(vm *plannedVM) error {
 	vm.op.Tags.Annotations = rollout.AfterRestore(vm.op.Tags.Annotations, vm.present.GetTags().GetAnnotations())
 
 	// With such a share, the author of a backup would get any file of a user.
-	isNewShareOfUser := func(member string, share *blixardv1.Share) bool {
+	isNewShareOfUser := func(container string, share *blixardv1.Share) bool {
 		isSame := func(other *blixardv1.Share) bool {
 			other = logv1.Shallow(other)
 			other.Tag = share.Tag // a pod chooses its own tags
 			return logv1.Equal(share, other)
 		}
-		return share.User != "" && !slices.ContainsFunc(vmspec.MemberSpec(vm.present.GetSpec(), member).GetShares(), isSame)
+		return share.User != "" && !slices.ContainsFunc(vmspec.ContainerSpec(vm.present.GetSpec(), container).GetShares(), isSame)
 	}
 	p.dropShares(vm, isNewShareOfUser)
 
@@ -176,17 +176,17 @@ func (p *plan) adaptInPlace(vm *plannedVM) error {
 }
 
 // dropShares removes some shares from the members of a VM, with a note for each.
-func (p *plan) dropShares(vm *plannedVM, isDropped func(member string, share *blixardv1.Share) bool) {
-	vm.editMembers(func(member bootspec.Member, _ *logv1.VM) {
+func (p *plan) dropShares(vm *plannedVM, isDropped func(container string, share *blixardv1.Share) bool) {
+	vm.editContainers(func(container bootspec.Container, _ *logv1.VM) {
 		var kept []*blixardv1.Share
-		for _, share := range member.Spec.Shares {
-			if isDropped(member.Name, share) {
-				p.note("%s does not get the share of %s.", bootspec.JoinName(vm.op.Name, member.Name), share.Source)
+		for _, share := range container.Spec.Shares {
+			if isDropped(container.Name, share) {
+				p.note("%s does not get the share of %s.", bootspec.JoinName(vm.op.Name, container.Name), share.Source)
 			} else {
 				kept = append(kept, share)
 			}
 		}
-		member.Spec.Shares = kept
+		container.Spec.Shares = kept
 	})
 }
 
@@ -260,7 +260,7 @@ func (p *plan) addDataOf(vm *plannedVM) error {
 		switch {
 		case isOwnDisk && data.saved != nil:
 			vm.disks = append(vm.disks, &plannedVolume{content: data, record: saved, op: &logv1.RestoredVolume{Name: saved.Disk}})
-		case isOwnDisk && saved.Status.GetMade():
+		case isOwnDisk && saved.Status.GetCreated():
 			return apierr.FailedPrecondition("the backup of "+vm.backup.Name+" lacks its disk "+saved.Disk, "choose another backup with --at")
 		case isOwnDisk:
 			p.note("The disk %s of %s had no data at the backup, and is not restored.", saved.Disk, vm.op.Name)

@@ -40,7 +40,7 @@ func (s *service) listDeployedVMs(ctx context.Context, project string) (vms []*b
 			return nil, err
 		}
 		for _, vm := range page.Vms {
-			if rollout.IsMember(vm, project) {
+			if rollout.IsInProject(vm, project) {
 				vms = append(vms, vm)
 			}
 		}
@@ -62,7 +62,7 @@ func describeProject(vms []*blixardv1.VM) *webv1.GetProjectResponse {
 		}
 	}
 
-	for _, vm := range blixardv1.MembersOf(vms...) {
+	for _, vm := range blixardv1.ContainersOf(vms...) {
 		record := rollout.RecordOf(vm.Annotations)
 		if record.OneOff {
 			continue

@@ -123,8 +123,8 @@ func networkAccessOf(spec *blixardv1.VMSpec) (abilities []string) {
 		}
 	}
 
-	for _, member := range bootspec.Members(spec) {
-		if health := member.Spec.GetHealth(); access.ProbesElsewhere(member.Spec) {
+	for _, container := range bootspec.Containers(spec) {
+		if health := container.Spec.GetHealth(); access.ProbesElsewhere(container.Spec) {
 			addOnce(&abilities, "has its host send health checks to %s", cmp.Or(health.GetTcp().GetHost(), health.GetHttp().GetHost()))
 		}
 	}

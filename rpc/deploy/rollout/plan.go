@@ -52,9 +52,9 @@ type Group struct {
 	// Job means that another service waits for the end of this one.
 	Job bool
 
-	// Members are the services of a pod, and Pod is the pod of such a service.
-	Members []*Group
-	Pod     *Group
+	// PodServices are the services of a pod, and Pod is the pod of such a service.
+	PodServices []*Group
+	Pod         *Group
 	// Superseded means that the VMs are deleted, and that their services continue in other groups.
 	Superseded bool
 
@@ -216,7 +216,7 @@ func findGroup(list []*Group, name string) *Group {
 func (p *Plan) ensureGroup(pod *Group, name string) *Group {
 	list := &p.Groups
 	if pod != nil {
-		list = &pod.Members
+		list = &pod.PodServices
 	}
 	if g := find(*list, func(g *Group) bool { return g.Name == name && !g.IsPod() }); g != nil {
 		return g
@@ -274,13 +274,13 @@ func (p *Plan) groupVMs() {
 
 // includes reports whether an existing VM of a service belongs to the project.
 func (p *Plan) includes(vm *blixardv1.VM, service string) bool {
-	if p.Project.Name != "" && IsMember(vm, p.Project.Name) {
+	if p.Project.Name != "" && IsInProject(vm, p.Project.Name) {
 		return true
 	}
 
 	// A flake that was deployed without a name can get one, and keeps the VMs that it lists.
 	isListed := slices.ContainsFunc(p.Project.Services, func(s *Service) bool { return s.Name == service && s.Spec.GetFlake() != nil })
-	return isListed && IsMember(vm, "")
+	return isListed && IsInProject(vm, "")
 }
 
 // addExisting adds a VM or a container of the project to its group.
@@ -543,7 +543,7 @@ func (p *Plan) chooseName(g *Group, replica int) (string, error) {
 
 	project := other.GetProject()
 	switch {
-	case other == nil || IsMember(other, p.Project.Name):
+	case other == nil || IsInProject(other, p.Project.Name):
 		return "", refuse("rename one of them", "%s and another one both have a VM named %s", g.title(), name)
 	case project != "" && project != p.Project.Name:
 		return "", refuse("use --project "+project+", or rename "+g.Name, "the VM %s belongs to the project %s", name, project)
@@ -585,9 +585,9 @@ func (p *Plan) needsBuild(vm *blixardv1.VM, wanted *blixardv1.Flake) bool {
 
 // hasOtherImage reports whether a spec gives a VM, or one of its containers, another image.
 func (p *Plan) hasOtherImage(vm *blixardv1.VM, spec *blixardv1.VMSpec) bool {
-	return slices.ContainsFunc(bootspec.Members(spec), func(member bootspec.Member) bool {
-		view := named(blixardv1.MembersOf(vm), bootspec.JoinName(vm.Name, member.Name))
-		reference := member.Spec.GetImage().GetReference()
+	return slices.ContainsFunc(bootspec.Containers(spec), func(container bootspec.Container) bool {
+		view := named(blixardv1.ContainersOf(vm), bootspec.JoinName(vm.Name, container.Name))
+		reference := container.Spec.GetImage().GetReference()
 		return view != nil && reference != "" && p.isOtherImage(view, reference)
 	})
 }
@@ -785,9 +785,9 @@ func (c *Change) recordRelease(release Release) {
 	record.Deleted = release.Deleted
 	record.Job = c.group.Job
 	record.Jobs = nil
-	for _, member := range c.group.Members {
-		if member.Job {
-			record.Jobs = append(record.Jobs, member.Name)
+	for _, service := range c.group.PodServices {
+		if service.Job {
+			record.Jobs = append(record.Jobs, service.Name)
 		}
 	}
 }

@@ -32,10 +32,10 @@ func (c *fake) apply(req proto.Message) (vm *blixardv1.VM, line string) {
 	name := req.(interface{ GetName() string }).GetName()
 	if bootspec.IsContainerName(name) {
 		if _, ok := req.(*blixardv1.RestartVMRequest); ok {
-			c.member(name).DesiredState = blixardv1.DesiredState_DESIRED_STATE_RUNNING
+			c.container(name).DesiredState = blixardv1.DesiredState_DESIRED_STATE_RUNNING
 			line = "restart:" + name
 		}
-		return c.member(name), line
+		return c.container(name), line
 	}
 
 	var stopped []string

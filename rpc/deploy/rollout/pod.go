@@ -16,7 +16,7 @@ import (
 // sends its changes to the pod, and waits for each container.
 
 // IsPod reports whether the group is a pod that a deploy has formed.
-func (g *Group) IsPod() bool { return len(g.Members) > 0 }
+func (g *Group) IsPod() bool { return len(g.PodServices) > 0 }
 
 // unit returns the entry of Plan.Groups that has a service.
 func (g *Group) unit() *Group { return cmp.Or(g.Pod, g) }
@@ -24,7 +24,7 @@ func (g *Group) unit() *Group { return cmp.Or(g.Pod, g) }
 // Services returns the members of a pod, or else the group itself.
 func (g *Group) Services() []*Group {
 	if g.IsPod() {
-		return g.Members
+		return g.PodServices
 	}
 	return []*Group{g}
 }
@@ -42,8 +42,8 @@ func (c *Change) VM() *Change {
 
 // Containers returns those of a pod with the deleted ones, each after its dependencies. Any other VM has none.
 func (c *Change) Containers() (list []*Change) {
-	for _, member := range c.group.Members {
-		list = append(list, member.VMs...)
+	for _, service := range c.group.PodServices {
+		list = append(list, service.VMs...)
 	}
 	return list
 }
@@ -70,14 +70,14 @@ func (p *Plan) addPod(vm *blixardv1.VM) {
 	p.addExisting(g, vm)
 
 	for _, view := range vm.Containers {
-		member := p.ensureGroup(g, RecordOf(view.Annotations).Service)
-		c := p.addExisting(member, view)
-		c.container = named(bootspec.Containers(vm.Spec), c.containerName())
+		service := p.ensureGroup(g, RecordOf(view.Annotations).Service)
+		c := p.addExisting(service, view)
+		c.container = named(bootspec.PodContainers(vm.Spec), c.containerName())
 
 		// The service has no VMs of its own.
-		p.Groups = reject(p.Groups, func(other *Group) bool { return other.Name == member.Name && len(other.VMs) == 0 })
+		p.Groups = reject(p.Groups, func(other *Group) bool { return other.Name == service.Name && len(other.VMs) == 0 })
 	}
-	g.Removed = !slices.ContainsFunc(g.Members, func(member *Group) bool { return !member.Removed })
+	g.Removed = !slices.ContainsFunc(g.PodServices, func(service *Group) bool { return !service.Removed })
 }
 
 func (p *Plan) namePods() error {
@@ -94,16 +94,16 @@ func (p *Plan) namePods() error {
 // planPods assembles the pods. All services must be planned.
 func (p *Plan) planPods() error {
 	for _, g := range filter(p.Groups, (*Group).IsPod) {
-		dropped := filter(g.Members, p.drops)
-		for _, member := range dropped {
-			for _, c := range member.VMs {
+		dropped := filter(g.PodServices, p.drops)
+		for _, service := range dropped {
+			for _, c := range service.VMs {
 				c.Delete = true
 			}
 		}
 
 		pod := g.VMs[0]
 		isEmpty := len(reject(pod.Containers(), (*Change).deletes)) == 0
-		isSelected := slices.ContainsFunc(g.Members, func(member *Group) bool { return member.Spec != nil })
+		isSelected := slices.ContainsFunc(g.PodServices, func(service *Group) bool { return service.Spec != nil })
 		switch {
 		case g.Superseded:
 		case isEmpty && pod.Create:
@@ -140,9 +140,9 @@ func (p *Plan) planPod(pod *Change) error {
 	}
 	g.Spec.Source = &blixardv1.VMSpec_Pod{Pod: &blixardv1.Pod{Containers: containers}}
 
-	for _, member := range g.Members {
-		g.DependsOn = append(g.DependsOn, g.outside(member.DependsOn)...)
-		g.Update.NoRollback = g.Update.NoRollback || member.Update.NoRollback
+	for _, service := range g.PodServices {
+		g.DependsOn = append(g.DependsOn, g.outside(service.DependsOn)...)
+		g.Update.NoRollback = g.Update.NoRollback || service.Update.NoRollback
 	}
 
 	pod.Spec = proto.CloneOf(g.Spec)
@@ -172,7 +172,7 @@ func (p *Plan) assembleContainers(pod *Change) (containers []*blixardv1.Containe
 		c.container = container
 	}
 
-	sortMembers(pod.group)
+	sortPodServices(pod.group)
 	for position, c := range reject(pod.Containers(), (*Change).deletes) {
 		c.container.Annotations = c.record.annotateContainer(position, c.container.Annotations)
 		containers = append(containers, c.container)
@@ -243,28 +243,28 @@ func refuseMissingLink(s *Service, other string) error {
 
 // containerNames returns the containers that a service has in a pod after the deploy.
 func (g *Group) containerNames(service string) (names []string) {
-	if member := findGroup(g.Members, service); member != nil {
-		for _, c := range reject(member.VMs, (*Change).deletes) {
+	if group := findGroup(g.PodServices, service); group != nil {
+		for _, c := range reject(group.VMs, (*Change).deletes) {
 			names = append(names, c.containerName())
 		}
 	}
 	return names
 }
 
-// sortMembers puts each service of a pod after those that it waits for, and otherwise sorts by name. The order follows
+// sortPodServices puts each service of a pod after those that it waits for, and otherwise sorts by name. The order follows
 // from the containers alone, so a deploy of some services gives the same spec as one of all.
-func sortMembers(pod *Group) {
-	rest := slices.SortedFunc(slices.Values(pod.Members), func(a, b *Group) int { return cmp.Compare(a.Name, b.Name) })
+func sortPodServices(pod *Group) {
+	rest := slices.SortedFunc(slices.Values(pod.PodServices), func(a, b *Group) int { return cmp.Compare(a.Name, b.Name) })
 	waitsForRest := func(c *Change) bool {
 		isAwaited := func(other *Change) bool { return c.dependencyOn(other) != nil }
 		return slices.ContainsFunc(rest, func(g *Group) bool { return g.has(isAwaited) })
 	}
 
-	pod.Members = nil
+	pod.PodServices = nil
 	for len(rest) > 0 {
 		ready := find(rest, func(g *Group) bool { return !g.has(waitsForRest) })
 		next := cmp.Or(ready, rest[0]) // the cluster refuses a cycle
-		pod.Members = append(pod.Members, next)
+		pod.PodServices = append(pod.PodServices, next)
 		rest = reject(rest, func(g *Group) bool { return g == next })
 	}
 }
@@ -335,9 +335,9 @@ func (p *Plan) notePod(g *Group) {
 		addOnce(&p.Notes, "All containers of %s start after %s.", g.VMs[0].Name, listNames(awaited))
 	}
 
-	for _, member := range g.Members {
-		if count := member.replicaCount(); count > 1 {
-			addOnce(&p.Notes, "The %d replicas of %s are containers of one pod, so they fail and are updated together.", count, member.Name)
+	for _, service := range g.PodServices {
+		if count := service.replicaCount(); count > 1 {
+			addOnce(&p.Notes, "The %d replicas of %s are containers of one pod, so they fail and are updated together.", count, service.Name)
 		}
 	}
 }

@@ -19,7 +19,7 @@ import (
 func showContainers(pod *blixardv1.VM, stopped []string) {
 	earlier := pod.Containers
 	pod.Containers = nil
-	for _, container := range bootspec.Containers(pod.Spec) {
+	for _, container := range bootspec.PodContainers(pod.Spec) {
 		name := bootspec.JoinName(pod.Name, container.Name)
 		view := cmp.Or(named(earlier, name), &blixardv1.VM{Name: name, DesiredState: pod.DesiredState, Status: proto.CloneOf(pod.Status)})
 		if slices.Contains(stopped, container.Name) {
@@ -35,7 +35,9 @@ func showContainers(pod *blixardv1.VM, stopped []string) {
 	}
 }
 
-func (c *fake) member(name string) *blixardv1.VM { return named(blixardv1.MembersOf(c.VMs...), name) }
+func (c *fake) container(name string) *blixardv1.VM {
+	return named(blixardv1.ContainersOf(c.VMs...), name)
+}
 
 func (c *fake) plan(f *Project, o Options) *Plan {
 	c.t.Helper()
@@ -138,8 +140,8 @@ func TestWhichServicesFormAPod(t *testing.T) {
 			c.deploy(f)
 
 			var names []string
-			for _, member := range blixardv1.MembersOf(c.VMs...) {
-				names = append(names, member.Name)
+			for _, container := range blixardv1.ContainersOf(c.VMs...) {
+				names = append(names, container.Name)
 			}
 			slices.Sort(names)
 			if got := strings.Join(names, " "); got != test.want {
@@ -164,8 +166,8 @@ func TestInterruptedRegroupingKeepsUnnamedVolumes(t *testing.T) {
 		return f
 	}
 	volumes := func(c *fake) (list []string) {
-		for _, member := range blixardv1.MembersOf(c.VMs...) {
-			list = append(list, RecordOf(member.Annotations).Service+"="+member.Spec.Volumes[0].Volume)
+		for _, container := range blixardv1.ContainersOf(c.VMs...) {
+			list = append(list, RecordOf(container.Annotations).Service+"="+container.Spec.Volumes[0].Volume)
 		}
 		return slices.Sorted(slices.Values(list))
 	}
@@ -205,10 +207,10 @@ func TestPartialDeploysOfAPod(t *testing.T) {
 	a.Spec.GetImage().User = "new"
 	b.Spec.GetImage().User = "new"
 	c.deploy(only("a", f))
-	if image := c.member("a-pod/a").Spec.GetImage(); image.Recreations != 1 {
+	if image := c.container("a-pod/a").Spec.GetImage(); image.Recreations != 1 {
 		t.Errorf("the changed container keeps its layer: %v", image)
 	}
-	if image := c.member("a-pod/b").Spec.GetImage(); image.User != "" || image.Recreations != 0 {
+	if image := c.container("a-pod/b").Spec.GetImage(); image.User != "" || image.Recreations != 0 {
 		t.Errorf("the skipped container has changed: %v", image)
 	}
 }
@@ -219,7 +221,7 @@ func TestStoppedServiceJoinsAPodAndStartsAlone(t *testing.T) {
 	c.deploy(shop(f.Services[0]))
 	c.refuses(only("b", f), "a can't stay as it is")
 
-	c.member("a").DesiredState = blixardv1.DesiredState_DESIRED_STATE_STOPPED
+	c.container("a").DesiredState = blixardv1.DesiredState_DESIRED_STATE_STOPPED
 	c.expect(f, Options{}, "-a +a-pod up:a-pod/b")
 	_, err := NewPlan(f, &c.Cluster, Options{Rollback: true})
 	if refusal, ok := errors.AsType[*Error](err); !ok || refusal.Obstacle != PodHasChanged {
@@ -276,13 +278,13 @@ func TestOneOffDoesNotStartTheNewVersionOfItsService(t *testing.T) {
 
 	a.Spec.GetImage().Reference = "i:2"
 	name := c.expect(run, Options{}, "fetch:i:2 restart:a-pod up:a-pod/a up:a-pod/b").OneOffContainer
-	if !isStopped(c.member(name)) || c.member("a-pod/a").Spec.GetImage().Reference != "i:1" {
+	if !isStopped(c.container(name)) || c.container("a-pod/a").Spec.GetImage().Reference != "i:1" {
 		t.Errorf("the new version runs: %v", c.VMs)
 	}
 	c.expect(run, Options{}, "")
 
 	c.deploy(f)
-	if c.member(name) != nil {
+	if c.container(name) != nil {
 		t.Errorf("%s stays after the deploy of its service", name)
 	}
 }
@@ -291,7 +293,7 @@ func TestNoVMIsDeletedWhileVolumesAreApart(t *testing.T) {
 	c := newFake(t, 2)
 	f := shop(service("a", "i", "data"), service("b", "i", "other"))
 	c.deploy(f)
-	c.member("b").Status.Node = "n2"
+	c.container("b").Status.Node = "n2"
 	f.Services[1].Links.Pod = "a"
 
 	p := c.plan(f, Options{})
@@ -315,11 +317,11 @@ func TestFailedSplitStartsTheServicesThatCanRun(t *testing.T) {
 	var res Result
 	for step := r.Next(res); step.Request != nil; step = r.Next(res) {
 		c.answer(step.Request, &res)
-		if a := c.member("a"); a != nil {
+		if a := c.container("a"); a != nil {
 			a.Status.Health = blixardv1.HealthState_HEALTH_STATE_UNHEALTHY
 		}
 	}
-	if r.FailedVM() != "a" || c.member("b") != nil || c.member("c") == nil {
+	if r.FailedVM() != "a" || c.container("b") != nil || c.container("c") == nil {
 		t.Errorf("the deploy has failed at %q, and has left %v", r.FailedVM(), c.VMs)
 	}
 }

@@ -136,9 +136,9 @@ func DeferCopies(annotations map[string]string, copies uint32) map[string]string
 	return record.annotate(annotations)
 }
 
-// IsMember reports whether a deploy of a project has created a VM, or the VM of a container. Another VM may have
+// IsInProject reports whether a deploy of a project has created a VM, or the VM of a container. Another VM may have
 // a copy of the annotations.
-func IsMember(vm *blixardv1.VM, project string) bool {
+func IsInProject(vm *blixardv1.VM, project string) bool {
 	record := parseRecord(vm.Annotations[vmspec.RecordAnnotation])
 	if vm.Project != project || record.Replica <= 0 {
 		return false
@@ -201,8 +201,8 @@ func isNix(spec *blixardv1.VMSpec) bool { return spec.GetFlake() != nil || spec.
 
 // ImagesOf returns the container image of a written spec, or those of a pod.
 func ImagesOf(spec *blixardv1.VMSpec) (images []*blixardv1.ContainerImage) {
-	for _, member := range bootspec.Members(spec) {
-		if image := member.Spec.GetImage(); image != nil {
+	for _, container := range bootspec.Containers(spec) {
+		if image := container.Spec.GetImage(); image != nil {
 			images = append(images, image)
 		}
 	}
@@ -215,11 +215,11 @@ func RunsImages(spec *blixardv1.VMSpec) bool { return len(ImagesOf(spec)) > 0 }
 // flatten returns the mounts and interfaces of all members of a spec, which may be nil. The entries are not copies.
 func flatten(spec *blixardv1.VMSpec) *blixardv1.VMSpec {
 	all := &blixardv1.VMSpec{}
-	for _, member := range bootspec.Members(spec) {
-		all.Volumes = append(all.Volumes, member.Spec.GetVolumes()...)
-		all.Shares = append(all.Shares, member.Spec.GetShares()...)
-		all.Secrets = append(all.Secrets, member.Spec.GetSecrets()...)
-		all.Interfaces = append(all.Interfaces, member.Spec.GetInterfaces()...)
+	for _, container := range bootspec.Containers(spec) {
+		all.Volumes = append(all.Volumes, container.Spec.GetVolumes()...)
+		all.Shares = append(all.Shares, container.Spec.GetShares()...)
+		all.Secrets = append(all.Secrets, container.Spec.GetSecrets()...)
+		all.Interfaces = append(all.Interfaces, container.Spec.GetInterfaces()...)
 	}
 	return all
 }

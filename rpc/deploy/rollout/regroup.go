@@ -61,11 +61,11 @@ func (p *Plan) regroupSet(set *serviceSet) error {
 // leaves is replaced, because it may have to release a volume before that service starts, and to start after it.
 func (p *Plan) choosePod(set *serviceSet) *Group {
 	candidates := filter(p.Groups, func(g *Group) bool {
-		staying := reject(g.Members, p.drops)
-		return len(staying) > 0 && !slices.ContainsFunc(staying, func(member *Group) bool { return !set.has(p.sourceName(member)) })
+		staying := reject(g.PodServices, p.drops)
+		return len(staying) > 0 && !slices.ContainsFunc(staying, func(service *Group) bool { return !set.has(p.sourceName(service)) })
 	})
 	if len(candidates) > 0 {
-		pinned := find(candidates, func(g *Group) bool { return slices.ContainsFunc(g.Members, p.pinsPod) })
+		pinned := find(candidates, func(g *Group) bool { return slices.ContainsFunc(g.PodServices, p.pinsPod) })
 		return cmp.Or(pinned, candidates[0])
 	}
 
@@ -137,7 +137,7 @@ func (p *Plan) namePod(g *Group) error {
 	}
 
 	const maxStem = 40 // leaves space for the name of the project
-	first := Shorten(g.set.members[0].Name, maxStem) + "-pod"
+	first := Shorten(g.set.services[0].Name, maxStem) + "-pod"
 	name := first
 	for number := 2; findGroup(others, name) != nil; number++ {
 		name = fmt.Sprint(first, number)

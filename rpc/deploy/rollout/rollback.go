@@ -85,23 +85,23 @@ func (p *Plan) planEarlierContainers(pod *Change) {
 		c.Delete = true
 	}
 
-	for _, member := range bootspec.Members(pod.Spec) {
-		record := parseRecord(member.Container.Annotations[vmspec.ContainerAnnotation])
-		c := find(pod.Containers(), func(c *Change) bool { return c.containerName() == member.Name })
+	for _, container := range bootspec.Containers(pod.Spec) {
+		record := parseRecord(container.PodEntry.Annotations[vmspec.ContainerAnnotation])
+		c := find(pod.Containers(), func(c *Change) bool { return c.containerName() == container.Name })
 		if c == nil {
 			g := p.ensureGroup(pod.group, record.Service)
-			c = &Change{Name: bootspec.JoinName(pod.Name, member.Name), Create: true, group: g, record: record}
+			c = &Change{Name: bootspec.JoinName(pod.Name, container.Name), Create: true, group: g, record: record}
 			g.VMs = append(g.VMs, c)
 		}
 
 		c.Delete = false
-		c.Spec = bootspec.SpecOf(cmp.Or(c.Spec, pod.Spec), member.Container)
+		c.Spec = bootspec.SpecOf(cmp.Or(c.Spec, pod.Spec), container.PodEntry)
 		c.Update = !c.Create && !proto.Equal(c.Spec, c.Before.Spec)
 		c.Pending = pod.Pending
-		c.container = member.Container
+		c.container = container.PodEntry
 		c.target = pod.target
 	}
-	sortMembers(pod.group)
+	sortPodServices(pod.group)
 	p.restartContainers(pod)
 }
 
@@ -112,14 +112,14 @@ func (p *Plan) planEarlierGeneration(c *Change) error {
 	if from == nil {
 		return refuseFor(GenerationIsGone, advice, "the VM %s no longer has its generation %d", c.Name, c.record.From)
 	}
-	for _, member := range bootspec.Members(c.Before.Spec) {
-		earlier, _ := bootspec.FindMember(from.Spec, member.Name)
+	for _, container := range bootspec.Containers(c.Before.Spec) {
+		earlier, _ := bootspec.FindContainer(from.Spec, container.Name)
 		for _, share := range earlier.Spec.GetShares() {
-			if share.User != "" && isMounted(member.Spec.Volumes, share.MountPoint) {
+			if share.User != "" && isMounted(container.Spec.Volumes, share.MountPoint) {
 				return refuse(advice, "the VM %s would return to a live share, which lacks the newer data of its volume", c.Name)
 			}
 		}
-		for _, share := range member.Spec.Shares {
+		for _, share := range container.Spec.Shares {
 			if share.User != "" && !share.ReadOnly && isMounted(earlier.Spec.GetVolumes(), share.MountPoint) {
 				return refuse("change the source instead", "the VM %s would return to a volume, which lacks the newer data of its live share", c.Name)
 			}

@@ -28,13 +28,13 @@ func WithSettings(spec, settings *blixardv1.VMSpec) *blixardv1.VMSpec {
 // Skipped members count too, so that a deploy of some services gives the same result as one of all.
 func (p *Plan) mergeSettings(pod *Group) (*blixardv1.VMSpec, error) {
 	var sources []*Service
-	for _, member := range pod.Members {
-		if len(pod.containerNames(member.Name)) == 0 || member.IsOneOff() {
+	for _, service := range pod.PodServices {
+		if len(pod.containerNames(service.Name)) == 0 || service.IsOneOff() {
 			continue
 		}
-		source := p.sourceOf(member)
+		source := p.sourceOf(service)
 		if source == nil {
-			source = &Service{Name: member.Name, Spec: settingsOfOrphan(pod.VMs[0].Before.Spec)}
+			source = &Service{Name: service.Name, Spec: settingsOfOrphan(pod.VMs[0].Before.Spec)}
 		}
 		sources = append(sources, source)
 	}
@@ -72,7 +72,7 @@ func settingsOfOrphan(pod *blixardv1.VMSpec) *blixardv1.VMSpec {
 
 // outside returns the dependencies on services that are not in a pod.
 func (g *Group) outside(list []Dependency) []Dependency {
-	return reject(list, func(d Dependency) bool { return findGroup(g.Members, d.Service) != nil })
+	return reject(list, func(d Dependency) bool { return findGroup(g.PodServices, d.Service) != nil })
 }
 
 // conflictOf returns a setting for which two members of a pod have different values, or "". It changes a.

@@ -30,12 +30,12 @@ type storageUse struct {
 
 // serviceSet is the services of one pod, or a single service that has VMs of its own.
 type serviceSet struct {
-	members []*sharer
+	services []*sharer
 	// reasons are clauses for the plan. A set without any is not a pod.
 	reasons []string
 }
 
-func (s *serviceSet) has(name string) bool { return findSharer(s.members, name) != nil }
+func (s *serviceSet) has(name string) bool { return findSharer(s.services, name) != nil }
 
 func findSharer(list []*sharer, name string) *sharer {
 	return find(list, func(s *sharer) bool { return s.Name == name })
@@ -88,7 +88,7 @@ func (p *Plan) sharers() (all []*sharer) {
 	}
 
 	for _, s := range all {
-		s.set = &serviceSet{members: []*sharer{s}}
+		s.set = &serviceSet{services: []*sharer{s}}
 	}
 	slices.SortFunc(all, compareSharers)
 	return all
@@ -131,14 +131,14 @@ func join(services []*sharer, format string, args ...any) {
 			continue
 		}
 		isNews = true
-		set.members = append(set.members, other.members...)
+		set.services = append(set.services, other.services...)
 		set.reasons = append(set.reasons, other.reasons...)
-		for _, member := range other.members {
-			member.set = set
+		for _, service := range other.services {
+			service.set = set
 		}
 	}
 
-	slices.SortFunc(set.members, compareSharers)
+	slices.SortFunc(set.services, compareSharers)
 	if isNews {
 		addOnce(&set.reasons, format, args...)
 	}
@@ -195,36 +195,36 @@ func (p *Plan) pinsPod(g *Group) bool {
 // joinPinnedPods keeps the pods together that have such containers, because a split replaces the VM.
 func (p *Plan) joinPinnedPods(all []*sharer) {
 	for _, pod := range p.Groups {
-		pinned := find(pod.Members, p.pinsPod)
+		pinned := find(pod.PodServices, p.pinsPod)
 		if pinned == nil {
 			continue
 		}
-		members := filter(all, func(s *sharer) bool { return findGroup(pod.Members, s.Name) != nil })
-		join(members, "this deploy keeps the container of %s", pinned.Name)
+		services := filter(all, func(s *sharer) bool { return findGroup(pod.PodServices, s.Name) != nil })
+		join(services, "this deploy keeps the container of %s", pinned.Name)
 	}
 }
 
 // joinByOrder adds the services that start after one member of a pod and before another. A pod waits as a whole for
 // the services outside, so it would wait for itself.
 func joinByOrder(all []*sharer) {
-	for _, member := range all {
-		if len(member.set.reasons) == 0 {
+	for _, service := range all {
+		if len(service.set.reasons) == 0 {
 			continue
 		}
-		between := filter(prerequisites(all, member.set), func(s *sharer) bool {
-			return s.set != member.set && slices.Contains(prerequisites(all, s.set), member)
+		between := filter(prerequisites(all, service.set), func(s *sharer) bool {
+			return s.set != service.set && slices.Contains(prerequisites(all, s.set), service)
 		})
-		join(append([]*sharer{member}, between...), "%s must start between the others", listSharers(between))
+		join(append([]*sharer{service}, between...), "%s must start between the others", listSharers(between))
 	}
 }
 
 // prerequisites returns the members of a set, and of all sets that it depends on directly or through others.
 func prerequisites(all []*sharer, set *serviceSet) []*sharer {
-	found := slices.Clone(set.members)
+	found := slices.Clone(set.services)
 	for i := 0; i < len(found); i++ {
 		for _, dependency := range found[i].DependsOn {
 			if other := findSharer(all, dependency.Service); other != nil && !slices.Contains(found, other) {
-				found = append(found, other.set.members...)
+				found = append(found, other.set.services...)
 			}
 		}
 	}

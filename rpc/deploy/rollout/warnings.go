@@ -24,9 +24,9 @@ func networksOf(spec *blixardv1.VMSpec) (names []string) {
 		return nil
 	}
 	if bootspec.IsPod(spec) {
-		for _, member := range bootspec.Members(spec) {
-			if member.Container.NetworkOf == "" {
-				names = append(names, networksOf(member.Spec)...)
+		for _, container := range bootspec.Containers(spec) {
+			if container.PodEntry.NetworkOf == "" {
+				names = append(names, networksOf(container.Spec)...)
 			}
 		}
 		return names
@@ -94,9 +94,9 @@ func (p *Plan) warnOfSharing(c *Change) {
 			p.noteOutsider(user.Vm, "volume", volume.Name)
 		}
 	}
-	for _, member := range bootspec.Members(c.Spec) {
-		earlier, _ := bootspec.FindMember(old, member.Name)
-		for _, mount := range member.Spec.Volumes {
+	for _, container := range bootspec.Containers(c.Spec) {
+		earlier, _ := bootspec.FindContainer(old, container.Name)
+		for _, mount := range container.Spec.Volumes {
 			p.warnOfReplacedVolume(c, earlier.Spec, mount)
 		}
 	}
@@ -139,7 +139,7 @@ func (p *Plan) reportUse(c *Change, kind string, used projectResource, isNew boo
 
 // noteOutsider reports a VM outside of all projects that uses a volume or a secret of the plan. It may be an editor's.
 func (p *Plan) noteOutsider(user, kind, name string) {
-	if vm := p.taken[user]; vm != nil && vm.Project == "" && !IsMember(vm, "") {
+	if vm := p.taken[user]; vm != nil && vm.Project == "" && !IsInProject(vm, "") {
 		addOnce(&p.Notes, "The VM %s is not part of the project, and also uses the %s %s.", user, kind, name)
 	}
 }
@@ -163,9 +163,9 @@ func (p *Plan) warnOfNamesakes(c *Change, joined []string) {
 	service := c.Spec.Service
 	name := path.Base(cmp.Or(service, c.Name))
 
-	for _, vm := range blixardv1.MembersOf(p.cluster.VMs...) {
+	for _, vm := range blixardv1.ContainersOf(p.cluster.VMs...) {
 		hasName := vm.Name == name || path.Base(vm.Spec.Service) == name
-		if !hasName || vm == c.Before || IsMember(vm, p.Project.Name) {
+		if !hasName || vm == c.Before || IsInProject(vm, p.Project.Name) {
 			continue
 		}
 

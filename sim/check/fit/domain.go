@@ -9,8 +9,8 @@ import (
 )
 
 // BlocksDomain reports whether a VM or a container keeps another one with a spec from having a domain (docs/spec/ingress.md).
-func BlocksDomain(member *logv1.VM, spec *blixardv1.VMSpec, name string) bool {
-	sameService := spec.Service != "" && spec.Service == member.Spec.Service
+func BlocksDomain(container *logv1.VM, spec *blixardv1.VMSpec, name string) bool {
+	sameService := spec.Service != "" && spec.Service == container.Spec.Service
 	hasName := func(domain string) bool { return strings.HasPrefix(domain+":", name+":") }
-	return !sameService && !member.Deleting && slices.ContainsFunc(member.Spec.Domains, hasName)
+	return !sameService && !container.Deleting && slices.ContainsFunc(container.Spec.Domains, hasName)
 }

@@ -60,7 +60,7 @@ func (p *prediction) requestBackups(op *logv1.RequestBackupsOp) {
 		}
 
 		p.must(text.NotBackedUp, volume.Spec.Backup == "off" || volume.Deleting || volume.Replaced)
-		p.must(text.NotBackedUp, !volume.Status.GetMade() && !isUnrestored(volume))
+		p.must(text.NotBackedUp, !volume.Status.GetCreated() && !isUnrestored(volume))
 	}
 }
 

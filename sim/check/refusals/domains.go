@@ -15,9 +15,9 @@ import (
 // domains has the refusals for the domains of one member of a VM.
 func (p *prediction) domains(vm *logv1.VM, spec *blixardv1.VMSpec, rule rule) {
 	for _, name := range vmspec.DomainNames(spec) {
-		blocks := func(member *logv1.VM) bool { return fit.BlocksDomain(member, spec, name) }
+		blocks := func(container *logv1.VM) bool { return fit.BlocksDomain(container, spec, name) }
 		rule(text.DomainIsClaimed, p.anyVM(func(other *logv1.VM) bool {
-			return other.Uid != vm.Uid && slices.ContainsFunc(record.Members(other), blocks)
+			return other.Uid != vm.Uid && slices.ContainsFunc(record.Containers(other), blocks)
 		}))
 	}
 }

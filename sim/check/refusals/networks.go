@@ -140,10 +140,10 @@ func (p *prediction) interfaces(vm *logv1.VM, spec *blixardv1.VMSpec, rule rule)
 			p.attachment(vm, spec, nic, rule)
 		}
 	}
-	for _, member := range bootspec.Members(spec) {
-		p.domains(vm, member.Spec, rule)
-		for _, wanted := range portsIn(member.Spec) {
-			p.port(vm, member.Spec, wanted)
+	for _, container := range bootspec.Containers(spec) {
+		p.domains(vm, container.Spec, rule)
+		for _, wanted := range portsIn(container.Spec) {
+			p.port(vm, container.Spec, wanted)
 		}
 	}
 }

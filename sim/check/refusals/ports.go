@@ -71,8 +71,8 @@ func (p *prediction) hasPublisher(matches func(*logv1.VM, ports) bool) bool {
 		if vm.Deallocated || vm.Deleting {
 			return false
 		}
-		return slices.ContainsFunc(record.Members(vm), func(member *logv1.VM) bool {
-			return slices.ContainsFunc(portsIn(member.Spec), func(r ports) bool { return matches(member, r) })
+		return slices.ContainsFunc(record.Containers(vm), func(container *logv1.VM) bool {
+			return slices.ContainsFunc(portsIn(container.Spec), func(r ports) bool { return matches(container, r) })
 		})
 	})
 }
@@ -96,9 +96,9 @@ func (p *prediction) portRights(vm *logv1.VM, spec *blixardv1.VMSpec) {
 
 	for _, service := range vmspec.Services(spec) {
 		hasPrivilegedReplica := func(other *logv1.VM) bool {
-			return !other.Deleting && slices.ContainsFunc(bootspec.Members(other.Spec), func(member bootspec.Member) bool {
-				hasRights := len(other.Spec.AttachedShares()) > 0 || slices.ContainsFunc(portsIn(member.Spec), isPrivileged)
-				return member.Spec.Service == service && hasRights
+			return !other.Deleting && slices.ContainsFunc(bootspec.Containers(other.Spec), func(container bootspec.Container) bool {
+				hasRights := len(other.Spec.AttachedShares()) > 0 || slices.ContainsFunc(portsIn(container.Spec), isPrivileged)
+				return container.Spec.Service == service && hasRights
 			})
 		}
 		joinsService := !slices.Contains(vmspec.Services(vm.Spec), service)

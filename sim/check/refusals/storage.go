@@ -172,7 +172,7 @@ func (p *prediction) recovery(volume *logv1.ClusterVolume, from *logv1.Node) {
 	// The source must have a whole copy.
 	mirror := copies.On(volume, from.Id).GetMirror()
 	writer := p.Node(volume.NodeId)
-	p.must(text.RecoverWithoutCopy, !mirror.GetMade() && writer != from)
+	p.must(text.RecoverWithoutCopy, !mirror.GetCreated() && writer != from)
 	p.must(text.RecoverPartial, mirror.GetPartial() && !mirror.InSync)
 	p.must(text.RecoverUnreadable, lacksReadableSource(mirror) && p.hasUsableWriter(volume))
 

@@ -114,7 +114,7 @@ func (p *prediction) specOnHost(vm *logv1.VM, spec *blixardv1.VMSpec) {
 func (p *prediction) earlierDisks(vm *logv1.VM, spec *blixardv1.VMSpec) {
 	wouldBeHidden := func(v *logv1.ClusterVolume) bool {
 		isInUse := v.Owner == vm.Uid && !v.Deleting && !v.Replaced
-		hasData := v.Status.GetMade() || v.Fill != nil
+		hasData := v.Status.GetCreated() || v.Fill != nil
 		return isInUse && hasData && vmspec.MayKeepInDirectory(spec, v.Disk)
 	}
 	p.must(text.ImageWouldBeHidden, spec.GetFlake() != nil && p.anyVolume(wouldBeHidden))

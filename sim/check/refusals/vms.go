@@ -121,19 +121,19 @@ func (p *prediction) resolvedSpec(spec *blixardv1.VMSpec, old *logv1.VM) {
 		p.must(text.DiskBelowImage, isTooSmall && !isBeforeUpload)
 	}
 
-	for _, member := range bootspec.Members(spec) {
-		if image := member.Spec.GetImage(); image != nil {
+	for _, container := range bootspec.Containers(spec) {
+		if image := container.Spec.GetImage(); image != nil {
 			for _, file := range image.Files {
 				p.must(text.ArtifactMissing, isMissing(file.Source))
 			}
-			p.resolvedImage(spec, image, old, member.Name)
+			p.resolvedImage(spec, image, old, container.Name)
 		}
 	}
 }
 
 // resolvedImage has the refusals for the image of one member.
-func (p *prediction) resolvedImage(spec *blixardv1.VMSpec, image *blixardv1.ContainerImage, old *logv1.VM, member string) {
-	keepsImage := record.Member(old, member).GetWrittenSpec().GetImage().GetReference() == image.Reference && !p.cmd.GetUpdateVm().GetResolveImage()
+func (p *prediction) resolvedImage(spec *blixardv1.VMSpec, image *blixardv1.ContainerImage, old *logv1.VM, container string) {
+	keepsImage := record.Container(old, container).GetWrittenSpec().GetImage().GetReference() == image.Reference && !p.cmd.GetUpdateVm().GetResolveImage()
 	isImage := func(a *logv1.ArtifactRecord) bool { return a.Container != nil && hasName(a, image.Reference) }
 	p.must(text.ContainerMissing, !keepsImage && !newest.Any(p.Records, isImage))
 

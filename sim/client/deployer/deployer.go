@@ -400,7 +400,7 @@ func (d *Deploy) change(view *cluster.State, req proto.Message, then func(rollou
 func resultOf(op *client.Operation) rollout.Result {
 	res := rollout.Result{Err: asError(op.Error)}
 	if op.VM != nil {
-		res.VM = resource.Member(resource.VM(op.VM, noName), op.Command.GetPower().GetContainer())
+		res.VM = resource.Container(resource.VM(op.VM, noName), op.Command.GetPower().GetContainer())
 	}
 	return res
 }

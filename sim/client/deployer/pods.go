@@ -85,8 +85,8 @@ func hasSharingService(vm *logv1.VM) bool {
 
 // hasStoppedCron reports whether a VM has the service that php depends on, and that service is stopped or paused.
 func hasStoppedCron(vm *logv1.VM) bool {
-	return slices.ContainsFunc(record.Members(vm), func(member *logv1.VM) bool {
-		return strings.HasSuffix(member.Spec.Service, cron) && (!member.Run || member.Paused)
+	return slices.ContainsFunc(record.Containers(vm), func(container *logv1.VM) bool {
+		return strings.HasSuffix(container.Spec.Service, cron) && (!container.Run || container.Paused)
 	})
 }
 
@@ -120,19 +120,19 @@ func (d *Deploy) checkPods(view *cluster.State) {
 			continue
 		}
 
-		members := record.Members(vm)
-		group := d.Sharing.groupOf(ownVolumeOf(members[0]))
+		containers := record.Containers(vm)
+		group := d.Sharing.groupOf(ownVolumeOf(containers[0]))
 		if other := vmOfGroup[group]; other != "" {
 			w.FailRun(Complete, "the deploy %d of %+v has succeeded, and %s is apart from %s", d.Session, d.Source, vm.Name, other)
 		}
 		vmOfGroup[group] = vm.Name
 
-		for _, member := range members {
-			service := ownVolumeOf(member)
+		for _, container := range containers {
+			service := ownVolumeOf(container)
 			found = append(found, service)
-			hasImage := member.WrittenSpec.GetImage().Reference == images[d.Web%len(images)]
-			if d.Sharing.groupOf(service) != group || !hasImage || !strings.HasSuffix(member.Spec.Service, service) {
-				w.FailRun(Complete, "the deploy %d of %+v has succeeded, and %s has {%v}", d.Session, d.Source, member.Name, member.WrittenSpec)
+			hasImage := container.WrittenSpec.GetImage().Reference == images[d.Web%len(images)]
+			if d.Sharing.groupOf(service) != group || !hasImage || !strings.HasSuffix(container.Spec.Service, service) {
+				w.FailRun(Complete, "the deploy %d of %+v has succeeded, and %s has {%v}", d.Session, d.Source, container.Name, container.WrittenSpec)
 			}
 		}
 		d.checkGuest(view, vm)
@@ -148,4 +148,4 @@ func (d *Deploy) checkPods(view *cluster.State) {
 	}
 }
 
-func ownVolumeOf(member *logv1.VM) string { return member.WrittenSpec.Volumes[0].Volume }
+func ownVolumeOf(container *logv1.VM) string { return container.WrittenSpec.Volumes[0].Volume }

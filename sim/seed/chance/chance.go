@@ -15,10 +15,10 @@ func Stream(seed uint64, name string) *rand.Rand { return rand.New(rand.NewPCG(s
 // A Family is the streams of one seed, which can all be varied in the middle of a run.
 type Family struct {
 	Seed    uint64
-	members []member
+	streams []stream
 }
 
-type member struct {
+type stream struct {
 	source *rand.PCG
 	name   uint64
 }
@@ -27,14 +27,14 @@ type member struct {
 func (f *Family) Stream(name string) *rand.Rand {
 	hash := hashName(name)
 	source := rand.NewPCG(f.Seed, hash)
-	f.members = append(f.members, member{source, hash})
+	f.streams = append(f.streams, stream{source, hash})
 	return rand.New(source)
 }
 
 // Vary derives a new seed from the present one and a salt, and restarts each stream with it.
 func (f *Family) Vary(salt uint64) {
 	f.Seed = Scramble(f.Seed + Scramble(salt))
-	for _, m := range f.members {
+	for _, m := range f.streams {
 		m.source.Seed(f.Seed, m.name)
 	}
 }

@@ -303,7 +303,7 @@ func (m *model) check() {
 
 // couldBeRestored reports whether all members of a label exist, and none of them has written later.
 func (m *model) couldBeRestored(label *logv1.CopyLabel) bool {
-	return label.Wrote != nil && !label.Partial && !slices.ContainsFunc(label.Members, func(id *logv1.CopyID) bool {
+	return label.Wrote != nil && !label.Partial && !slices.ContainsFunc(label.InSyncCopies, func(id *logv1.CopyID) bool {
 		h := m.hosts[id.NodeId]
 		return !replica.SameCopy(h.id, id) || h.isDamaged || replica.CompareEpochs(h.copy.Label.Wrote, label.Wrote) > 0
 	})

@@ -71,7 +71,7 @@ func (f *file) mayVanish() bool {
 	return slices.ContainsFunc(record.Copies, func(c *logv1.VolumeCopy) bool {
 		isThisFile := c.NodeId == m.ID && c.Copy == f.volume.Copy
 		mirrorsThisFile := record.NodeId == m.ID && c.Mirror.GetInSync()
-		return c.Mirror.GetMade() && (isThisFile || mirrorsThisFile)
+		return c.Mirror.GetCreated() && (isThisFile || mirrorsThisFile)
 	})
 }
 

@@ -157,7 +157,7 @@ func (k *keeper) addFile(m *world.Machine, v *world.Volume) *file {
 // CreateMirror creates an empty copy of a volume on a simulated machine. It returns the reason for a failure, or "".
 func (k *keeper) CreateMirror(m *world.Machine, o *logv1.VolumeOrder) string {
 	id := fileID{o.Uid, m.ID, o.Copy}
-	if o.Made || k.created[id] == m.Daemon {
+	if o.Created || k.created[id] == m.Daemon {
 		return "this host had the copy, and it is gone"
 	}
 	if _, full := k.w.DrawFailpoint("VolumeFull", m.Place(), k.w.Rates.VolumeFull, 0, 0); full {

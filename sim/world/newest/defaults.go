@@ -16,7 +16,7 @@ func HasDefaults(written, spec *blixardv1.VMSpec) bool {
 	hasSize := spec.Vcpus == vcpus && spec.MemoryMiB() == memoryMiB
 	hasPolicies := spec.OnUpdate == cmp.Or(written.OnUpdate, blixardv1.OnUpdate_ON_UPDATE_NEXT_START) &&
 		spec.Prebuild == written.Prebuild && spec.Backup == written.Backup
-	return hasSize && hasPolicies && slices.EqualFunc(bootspec.Members(written), bootspec.Members(spec), hasMemberDefaults)
+	return hasSize && hasPolicies && slices.EqualFunc(bootspec.Containers(written), bootspec.Containers(spec), hasContainerDefaults)
 }
 
 // defaultSize returns the vCPUs and the memory of the VM for a written spec.
@@ -36,14 +36,14 @@ func defaultSize(written *blixardv1.VMSpec) (vcpus uint32, memoryMiB uint64) {
 	return vcpus, memoryMiB
 }
 
-func hasMemberDefaults(written, member bootspec.Member) bool {
+func hasContainerDefaults(written, container bootspec.Container) bool {
 	graceMs := uint32(20_000)
 	if written.Spec.GetNixos() != nil || written.Spec.GetFlake() != nil {
 		graceMs = 150_000
 	}
-	return member.Spec.RestartPolicy == cmp.Or(written.Spec.RestartPolicy, blixardv1.RestartPolicy_RESTART_POLICY_ALWAYS) &&
-		member.Spec.StopGraceMs() == cmp.Or(written.Spec.StopGraceMs(), graceMs) &&
-		hasHealthDefaults(written.Spec.Health, member.Spec.Health)
+	return container.Spec.RestartPolicy == cmp.Or(written.Spec.RestartPolicy, blixardv1.RestartPolicy_RESTART_POLICY_ALWAYS) &&
+		container.Spec.StopGraceMs() == cmp.Or(written.Spec.StopGraceMs(), graceMs) &&
+		hasHealthDefaults(written.Spec.Health, container.Spec.Health)
 }
 
 func hasHealthDefaults(written, full *blixardv1.Health) bool {

@@ -276,8 +276,8 @@ func (n *State) Load(view *cluster.State) (same bool) {
 	return same && hasSameCounts
 }
 
-// Level returns the level of the cluster, or 0 if no state is known.
-func (n *State) Level() uint32 { return n.Meta.GetSettings().GetLevel() }
+// ClusterVersion returns the level of the cluster, or 0 if no state is known.
+func (n *State) ClusterVersion() uint32 { return n.Meta.GetSettings().GetClusterVersion() }
 
 // ForbidsRestart reports whether a policy leaves a VM stopped after an exit. good means the exit code 0.
 func ForbidsRestart(policy blixardv1.RestartPolicy, good bool) bool {

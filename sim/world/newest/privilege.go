@@ -15,8 +15,8 @@ func (r Records) HasNetworkPrivilege(vm string, spec *blixardv1.VMSpec) bool {
 		return port.GetHostPort() < r.Meta().Settings.GetUnprivilegedPortStart()
 	}
 	hasLowPort := func(nic *blixardv1.Interface) bool { return slices.ContainsFunc(nic.GetPorts(), isLow) }
-	for _, member := range bootspec.Members(spec) {
-		if len(member.Spec.GetDomains()) > 0 || slices.ContainsFunc(member.Spec.NetworkInterfaces(), hasLowPort) {
+	for _, container := range bootspec.Containers(spec) {
+		if len(container.Spec.GetDomains()) > 0 || slices.ContainsFunc(container.Spec.NetworkInterfaces(), hasLowPort) {
 			return true
 		}
 	}

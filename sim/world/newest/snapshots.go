@@ -24,15 +24,15 @@ func HasSystemOf(vm *logv1.VM, snapshot *logv1.VMSnapshot) bool {
 
 // CanRevertTo reports whether an earlier generation of a VM has the system, the ports, the domains and the service of a snapshot.
 func CanRevertTo(g *logv1.Generation, snapshot *logv1.VMSnapshot) bool {
-	hasEndpoints := slices.EqualFunc(bootspec.Members(g.Spec), bootspec.Members(snapshot.Spec), func(a, b bootspec.Member) bool {
+	hasEndpoints := slices.EqualFunc(bootspec.Containers(g.Spec), bootspec.Containers(snapshot.Spec), func(a, b bootspec.Container) bool {
 		return logv1.Equal(endpointsOf(a.Spec), endpointsOf(b.Spec))
 	})
 	hasSystem := HasSystemOf(&logv1.VM{Spec: g.Spec, Runner: g.Runner}, snapshot)
 	return g.SpecGeneration == snapshot.SpecGeneration || (hasSystem && hasEndpoints)
 }
 
-func endpointsOf(member *blixardv1.VMSpec) *blixardv1.VMSpec {
-	return &blixardv1.VMSpec{Service: member.Service, Domains: member.Domains, Interfaces: member.Interfaces}
+func endpointsOf(container *blixardv1.VMSpec) *blixardv1.VMSpec {
+	return &blixardv1.VMSpec{Service: container.Service, Domains: container.Domains, Interfaces: container.Interfaces}
 }
 
 // guestOf returns the part of a spec that a revert restores (docs/spec/snapshots.md).
@@ -52,7 +52,7 @@ func guestOf(s *blixardv1.VMSpec) *blixardv1.VMSpec {
 		Secrets:                s.Secrets,
 		Health:                 s.Health,
 	})
-	vmspec.EditMembers(guest, func(member bootspec.Member) { clearLiveFields(member.Spec) })
+	vmspec.EditContainers(guest, func(container bootspec.Container) { clearLiveFields(container.Spec) })
 	return guest
 }
 

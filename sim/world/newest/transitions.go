@@ -94,8 +94,8 @@ func stagesOfVolume(volume *logv1.ClusterVolume) (s stages) {
 
 	status := volume.Status
 	s.addIf(volume.Deleting, "a volume is deleted")
-	s.addIf(volume.NodeId != 0 && !status.GetMade(), "a volume is created")
-	s.addIf(status.GetMade() && status.SizeMib < volume.Spec.GetSizeMib(), "a volume grows")
+	s.addIf(volume.NodeId != 0 && !status.GetCreated(), "a volume is created")
+	s.addIf(status.GetCreated() && status.SizeMib < volume.Spec.GetSizeMib(), "a volume grows")
 	s.addIf(status.GetPhase() == logv1.VolumePhase_VOLUME_PHASE_LOST, "a volume is lost")
 	s.addIf(volume.Replication.GetRecoverFrom() != 0, "a volume is recovered")
 	s.addIf(volume.Replication.GetRepairFrom() != 0, "a volume is repaired")
@@ -112,7 +112,7 @@ func stagesOfVolume(volume *logv1.ClusterVolume) (s stages) {
 		s.addIf(mirror.GetRetiring(), "a mirror retires")
 		s.addIf(mirror.GetPartial(), "a mirror catches up")
 		s.addIf(mirror.GetSuperseded(), "a mirror is superseded")
-		if mirror.GetMade() && !mirror.InSync {
+		if mirror.GetCreated() && !mirror.InSync {
 			outOfSync++
 		}
 	}

@@ -25,17 +25,17 @@ func belongings(spec *blixardv1.VMSpec) []string {
 	for _, disk := range bootspec.OwnDisks(spec) {
 		names = append(names, "disk "+disk.Name)
 	}
-	for _, member := range bootspec.Members(spec) {
-		if member.Container != nil {
-			names = append(names, "container "+member.Name)
+	for _, container := range bootspec.Containers(spec) {
+		if container.PodEntry != nil {
+			names = append(names, "container "+container.Name)
 		}
-		for _, mount := range member.Spec.GetSecrets() {
-			names = append(names, member.Name+" has the secret "+mount.Secret)
+		for _, mount := range container.Spec.GetSecrets() {
+			names = append(names, container.Name+" has the secret "+mount.Secret)
 		}
-		for _, mount := range member.Spec.GetVolumes() {
-			names = append(names, member.Name+" reads "+mount.Volume)
+		for _, mount := range container.Spec.GetVolumes() {
+			names = append(names, container.Name+" reads "+mount.Volume)
 			if !mount.ReadOnly {
-				names = append(names, member.Name+" writes "+mount.Volume)
+				names = append(names, container.Name+" writes "+mount.Volume)
 			}
 		}
 	}

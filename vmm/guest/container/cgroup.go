@@ -123,9 +123,9 @@ func (s *Sandbox) createCgroup(c cgroup, limits Limits) error {
 	return c.allowOnly(s.devices)
 }
 
-// openMembers opens the file by which a process joins the cgroup. If a program such as systemd has divided the cgroup, only
+// openProcs opens the file by which a process joins the cgroup. If a program such as systemd has divided the cgroup, only
 // a part of it can have processes.
-func (c cgroup) openMembers() (*os.File, error) {
+func (c cgroup) openProcs() (*os.File, error) {
 	if controllers, _ := os.ReadFile(c.file("cgroup.subtree_control")); len(bytes.TrimSpace(controllers)) > 0 {
 		c += "/commands"
 		_ = os.Mkdir(string(c), 0o755) // may exist

@@ -76,7 +76,7 @@ func (s *Sandbox) cloneTrees() *trees {
 	if s.InPod() {
 		t.cgroup = t.add(cloneTree(string(s.cgroup), 0))
 	}
-	if s.guest.members[s.IPCOf].ipc != nil {
+	if s.guest.containers[s.IPCOf].ipc != nil {
 		t.shm = t.add(cloneTree(filepath.Join(shmDir, s.IPCOf), 0))
 	}
 	if s.Confined {

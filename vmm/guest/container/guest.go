@@ -33,14 +33,14 @@ type Guest struct {
 	// Only NewGuest changes the other fields.
 	devices        map[string]string // by disk
 	sources        map[string]error  // the result of each mount, by Mount.sourceDir
-	members        map[string]*member
+	containers     map[string]*containerState
 	restoreReserve func()
 
 	hasOfferedModules bool
 }
 
-// member is what one container keeps between its starts.
-type member struct {
+// containerState is what one container keeps between its starts.
+type containerState struct {
 	root    *overlay
 	network *os.File // only in a pod, for the owner
 	ipc     *os.File // only for an owner that shares it: otherwise each start has new IPC objects
@@ -56,13 +56,13 @@ func NewGuest(config *Config, params boot.Params, devices map[string]string, war
 		return nil, err
 	}
 	g := &Guest{
-		config:  config,
-		params:  params,
-		warn:    warn,
-		proc:    proc,
-		devices: devices,
-		sources: map[string]error{},
-		members: map[string]*member{},
+		config:     config,
+		params:     params,
+		warn:       warn,
+		proc:       proc,
+		devices:    devices,
+		sources:    map[string]error{},
+		containers: map[string]*containerState{},
 	}
 
 	if err := g.mountLayerDisk(); err != nil {
@@ -70,13 +70,13 @@ func NewGuest(config *Config, params boot.Params, devices map[string]string, war
 	}
 	for _, c := range config.Containers {
 		root, err := g.mountRoot(c)
-		g.members[c.Name] = &member{root: root, err: err}
+		g.containers[c.Name] = &containerState{root: root, err: err}
 	}
 
 	g.offerModulesOnce() // the disks appear together, and the others have been found
 
 	for _, c := range config.Containers {
-		m := g.members[c.Name]
+		m := g.containers[c.Name]
 		m.err = cmp.Or(m.err, g.mountSourcesOf(c))
 	}
 	if config.IsPod() {
@@ -216,7 +216,7 @@ func (g *Guest) createNetwork(c *Container) (err error) {
 	if c.NetworkOf != c.Name {
 		return nil
 	}
-	g.members[c.Name].network, err = g.createNamespace(networkNamespace)
+	g.containers[c.Name].network, err = g.createNamespace(networkNamespace)
 	if err != nil {
 		return err
 	}
@@ -228,7 +228,7 @@ func (g *Guest) createSharedIPC(c *Container) (err error) {
 	if !slices.ContainsFunc(g.config.Containers, sharesIt) {
 		return nil
 	}
-	g.members[c.Name].ipc, err = g.createNamespace(ipcNamespace)
+	g.containers[c.Name].ipc, err = g.createNamespace(ipcNamespace)
 	if err != nil {
 		return err
 	}
@@ -236,7 +236,7 @@ func (g *Guest) createSharedIPC(c *Container) (err error) {
 }
 
 // Network returns the network namespace of a container of a pod.
-func (g *Guest) Network(c *Container) *os.File { return g.members[c.NetworkOf].network }
+func (g *Guest) Network(c *Container) *os.File { return g.containers[c.NetworkOf].network }
 
 // InNetwork calls do in the network namespace of a container, with the agent's files.
 func (g *Guest) InNetwork(c *Container, do func() error) error {

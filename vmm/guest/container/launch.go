@@ -170,7 +170,7 @@ func (l *launch) enter(namespace *os.File) {
 func (l *launch) join(c cgroup) {
 	const self = "0"
 	if c != rootCgroup {
-		l.Call("join the cgroup", unix.SYS_WRITE, l.add(c.openMembers()), self, len(self))
+		l.Call("join the cgroup", unix.SYS_WRITE, l.add(c.openProcs()), self, len(self))
 	}
 }
 

@@ -65,11 +65,11 @@ type Sandbox struct {
 // NewSandbox prepares a start of a container. The caller closes the result, and before the next start unless that is a one-off.
 func (g *Guest) NewSandbox(c *Container, order Order) (*Sandbox, error) {
 	defer g.restoreReserve()
-	if err := g.members[c.Name].err; err != nil {
+	if err := g.containers[c.Name].err; err != nil {
 		return nil, err
 	}
 
-	s := &Sandbox{Container: c, guest: g, order: order, created: time.Now(), root: g.members[c.Name].root, started: make(chan struct{})}
+	s := &Sandbox{Container: c, guest: g, order: order, created: time.Now(), root: g.containers[c.Name].root, started: make(chan struct{})}
 	s.markStarted = sync.OnceFunc(func() { close(s.started) })
 	if err := s.prepare(); err != nil {
 		s.release()
@@ -118,7 +118,7 @@ func (s *Sandbox) enterOwnNamespaces() error {
 		return nil
 	}
 
-	ipc := s.guest.members[s.IPCOf].ipc
+	ipc := s.guest.containers[s.IPCOf].ipc
 	if ipc == nil {
 		ipc = s.files.add(s.guest.createNamespace(ipcNamespace))
 	}

@@ -33,7 +33,7 @@ func (s *seed) refills() bool { return s.isFirstStart && !s.isUpload }
 // seedOf returns the upload at the same mount point, or else the directory of the image. As in Docker, a mount further up
 // does not count. Projects rely on this for node_modules.
 func (g *Guest) seedOf(u use) (*seed, error) {
-	root := g.members[u.container.Name].root
+	root := g.containers[u.container.Name].root
 	if u.NoCopy || root == nil {
 		return nil, nil
 	}

@@ -87,7 +87,7 @@ func (s *Server) handler(ctx context.Context, transport string) dns.HandlerFunc 
 func (s *Server) answer(ctx context.Context, transport string, from netip.Addr, request *dns.Msg) (reply *dns.Msg) {
 	getsReply := false
 	s.view(func(t *netplan.Table) {
-		client, isGuest := t.MemberAt(from)
+		client, isGuest := t.NICAt(from)
 		z := zone{table: t, client: client.VM}
 		getsReply = isGuest && !z.mustWait(request)
 		if getsReply {

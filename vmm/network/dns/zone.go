@@ -61,9 +61,9 @@ func (z zone) lookUp(owner, name string) (records []dns.RR, exists bool) {
 		return found, true
 	}
 
-	member, isAddress := z.table.MemberAt(parseReverseName(name))
-	if isAddress && z.isOn(member.Interface.Network) {
-		fullName := dns.Fqdn(member.VM.Name + "." + boot.SearchDomain(member.Interface.Network))
+	nic, isAddress := z.table.NICAt(parseReverseName(name))
+	if isAddress && z.isOn(nic.Interface.Network) {
+		fullName := dns.Fqdn(nic.VM.Name + "." + boot.SearchDomain(nic.Interface.Network))
 		return []dns.RR{&dns.PTR{Hdr: recordHeader(owner, dns.TypePTR), Ptr: fullName}}, true
 	}
 
@@ -79,11 +79,11 @@ func (z zone) lookUp(owner, name string) (records []dns.RR, exists bool) {
 		if strings.HasSuffix(label, "."+boot.Domain) {
 			continue
 		}
-		members := z.membersNamed(iface.Network, label)
+		nics := z.nicsNamed(iface.Network, label)
 		if label == name {
-			members = slices.DeleteFunc(members, func(m netplan.Member) bool { return z.needsFullName(m, label) })
+			nics = slices.DeleteFunc(nics, func(m netplan.NIC) bool { return z.needsFullName(m, label) })
 		}
-		if found := z.addressRecords(owner, iface.Network, label, members); len(found) > 0 {
+		if found := z.addressRecords(owner, iface.Network, label, nics); len(found) > 0 {
 			return found, true
 		}
 	}
@@ -92,18 +92,18 @@ func (z zone) lookUp(owner, name string) (records []dns.RR, exists bool) {
 
 // needsFullName reports whether a label is CONTAINER.POD for another pod outside of all projects. That is the only
 // name with a dot that editors can form, and the container github of the pod com must not replace a host of the internet.
-func (z zone) needsFullName(m netplan.Member, label string) bool {
+func (z zone) needsFullName(m netplan.NIC, label string) bool {
 	isNameOfContainer := m.VM.Container != "" && strings.EqualFold(m.VM.Name, label)
 	return isNameOfContainer && m.VM.Project == "" && m.VM.Uid != z.client.Uid
 }
 
 // addressRecords returns the A and AAAA records of a label in one network. As in Docker, the network must ask for the
 // latter, because clients try IPv6 first, and many programs listen only at 0.0.0.0.
-func (z zone) addressRecords(owner, network, label string, members []netplan.Member) (records []dns.RR) {
+func (z zone) addressRecords(owner, network, label string, nics []netplan.NIC) (records []dns.RR) {
 	settings, _ := z.table.Network(network)
 	listed := map[[2]string]bool{} // the replicas of a service share its addresses
-	for _, member := range members {
-		addresses := member.AddressesFor(label)
+	for _, nic := range nics {
+		addresses := nic.AddressesFor(label)
 		if listed[addresses] {
 			continue
 		}
@@ -123,28 +123,28 @@ func recordHeader(owner string, kind uint16) dns.RR_Header {
 	return dns.RR_Header{Name: owner, Rrtype: kind, Class: dns.ClassINET, Ttl: ttl}
 }
 
-// membersNamed returns the members that a label stands for. Each preference applies unless it would leave none:
+// nicsNamed returns the members that a label stands for. Each preference applies unless it would leave none:
 //   - An attached interface precedes a detached one.
 //   - In a pod, the name of one of its containers precedes all others.
 //   - The name of a VM, a container or a service precedes an alias.
 //   - The client's own project precedes the others on a shared network.
 //   - A running VM precedes a stopped one. Some programs fail to start without the names in their configuration.
-func (z zone) membersNamed(network, label string) []netplan.Member {
+func (z zone) nicsNamed(network, label string) []netplan.NIC {
 	isLabel := func(name string) bool { return strings.EqualFold(name, label) }
-	isDetached := func(m netplan.Member) bool { return m.Interface.Detached }
-	isNoSibling := func(m netplan.Member) bool {
+	isDetached := func(m netplan.NIC) bool { return m.Interface.Detached }
+	isNoSibling := func(m netplan.NIC) bool {
 		return m.VM.Uid != z.client.Uid || !isLabel(m.VM.Container)
 	}
-	isAlias := func(m netplan.Member) bool {
+	isAlias := func(m netplan.NIC) bool {
 		return !slices.ContainsFunc(z.namesOf(m.VM), isLabel)
 	}
-	inOtherProject := func(m netplan.Member) bool { return m.VM.Project != z.client.Project }
-	isStopped := func(m netplan.Member) bool { return m.VM.Stopped || m.VM.NodeId == 0 }
+	inOtherProject := func(m netplan.NIC) bool { return m.VM.Project != z.client.Project }
+	isStopped := func(m netplan.NIC) bool { return m.VM.Stopped || m.VM.NodeId == 0 }
 
 	needsProject := z.mistrusts(network, label)
-	isHidden := func(m netplan.Member) bool { return !z.finds(m, label) || (needsProject && m.VM.Project == "") }
-	list := slices.DeleteFunc(slices.Clone(z.table.MembersNamed(network, label)), isHidden)
-	for _, isWorse := range []func(netplan.Member) bool{isDetached, isNoSibling, isAlias, inOtherProject, isStopped} {
+	isHidden := func(m netplan.NIC) bool { return !z.finds(m, label) || (needsProject && m.VM.Project == "") }
+	list := slices.DeleteFunc(slices.Clone(z.table.NICsNamed(network, label)), isHidden)
+	for _, isWorse := range []func(netplan.NIC) bool{isDetached, isNoSibling, isAlias, inOtherProject, isStopped} {
 		if better := slices.DeleteFunc(slices.Clone(list), isWorse); len(better) > 0 {
 			list = better
 		}
@@ -173,14 +173,14 @@ func (z zone) mistrusts(network, label string) bool {
 		return true
 	}
 
-	isInProject := func(m netplan.Member) bool { return m.VM.Project != "" && z.finds(m, label) }
+	isInProject := func(m netplan.NIC) bool { return m.VM.Project != "" && z.finds(m, label) }
 	return slices.ContainsFunc(z.client.Interfaces, func(iface *logv1.EndpointInterface) bool {
-		return slices.ContainsFunc(z.table.MembersNamed(iface.Network, label), isInProject)
+		return slices.ContainsFunc(z.table.NICsNamed(iface.Network, label), isInProject)
 	})
 }
 
 // finds reports whether a label is a name or an alias of a member, for the client.
-func (z zone) finds(m netplan.Member, label string) bool {
+func (z zone) finds(m netplan.NIC, label string) bool {
 	isLabel := func(name string) bool { return strings.EqualFold(name, label) }
 	return slices.ContainsFunc(z.namesOf(m.VM), isLabel) || slices.ContainsFunc(m.Interface.Aliases, isLabel)
 }

@@ -29,7 +29,7 @@ func (b *Backend) outsideFlows(t *netplan.Table, all []router.Flow) (list []rout
 	}
 
 	for _, f := range all {
-		_, toGuest := t.MemberAt(f.Replica.Addr())
+		_, toGuest := t.NICAt(f.Replica.Addr())
 		isAnswered := f.State > nl.TCP_CONNTRACK_SYN_SENT // a client repeats its first packet
 		if !toGuest || !isAnswered || !isOpen(f) {
 			continue

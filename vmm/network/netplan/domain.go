@@ -18,8 +18,8 @@ func (t *Table) planDomains(vm *logv1.Endpoint, d direction) {
 	if first < 0 {
 		return
 	}
-	member := Member{VM: vm, Interface: vm.Interfaces[first]}
-	address := parseAddress(member.Interface.Address)
+	nic := NIC{VM: vm, Interface: vm.Interfaces[first]}
+	address := parseAddress(nic.Interface.Address)
 	if !address.Is4() {
 		return
 	}
@@ -29,7 +29,7 @@ func (t *Table) planDomains(vm *logv1.Endpoint, d direction) {
 	}
 	for _, text := range vm.Domains {
 		if domain, ok := bootspec.ParseDomain(text); ok {
-			t.byDomain.update(domain.Name, member, d)
+			t.byDomain.update(domain.Name, nic, d)
 			t.Plan.Upstreams.count(netip.AddrPortFrom(address, domain.Port), d)
 		}
 	}
@@ -57,24 +57,24 @@ type Site struct {
 func (t *Table) SiteOf(host string) Site {
 	_, parent, _ := strings.Cut(host, ".")
 	for _, domain := range []string{host, "*." + parent} {
-		if members := t.byDomain[domain]; len(members) > 0 {
-			return t.chooseUpstreams(domain, members)
+		if nics := t.byDomain[domain]; len(nics) > 0 {
+			return t.chooseUpstreams(domain, nics)
 		}
 	}
 	return Site{}
 }
 
-func (t *Table) chooseUpstreams(domain string, members []Member) Site {
+func (t *Table) chooseUpstreams(domain string, nics []NIC) Site {
 	site := Site{Domain: domain}
 	best := soon
-	for _, member := range members {
-		r := t.upstreamRank(member.VM)
+	for _, nic := range nics {
+		r := t.upstreamRank(nic.VM)
 		if r > best {
 			best = r
 			site.Upstreams = nil
 		}
 		if r == best {
-			site.Upstreams = append(site.Upstreams, upstreamOf(member, domain))
+			site.Upstreams = append(site.Upstreams, upstreamOf(nic, domain))
 		}
 	}
 	site.Waits = best == soon && len(site.Upstreams) > 0
@@ -93,10 +93,10 @@ func (t *Table) upstreamRank(vm *logv1.Endpoint) rank {
 	return healthy
 }
 
-func upstreamOf(member Member, name string) netip.AddrPort {
-	for _, text := range member.VM.Domains {
+func upstreamOf(nic NIC, name string) netip.AddrPort {
+	for _, text := range nic.VM.Domains {
 		if domain, _ := bootspec.ParseDomain(text); domain.Name == name {
-			return netip.AddrPortFrom(parseAddress(member.Interface.Address), domain.Port)
+			return netip.AddrPortFrom(parseAddress(nic.Interface.Address), domain.Port)
 		}
 	}
 	return netip.AddrPort{}

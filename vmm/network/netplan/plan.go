@@ -249,8 +249,8 @@ func (t *Table) planEndpoint(row *logv1.Endpoint, d direction) {
 
 	isRouted := func(iface *logv1.EndpointInterface) bool { return iface.Address6 != "" }
 	for i, iface := range row.Interfaces {
-		member := Member{VM: row, Interface: iface}
-		t.indexMember(member, d)
+		nic := NIC{VM: row, Interface: iface}
+		t.indexNIC(nic, d)
 
 		guest := Guest{
 			UID:      row.Uid,
@@ -264,7 +264,7 @@ func (t *Table) planEndpoint(row *logv1.Endpoint, d direction) {
 		}
 		switch {
 		case guest.Address.Is4() && guest.Address6.Is6():
-			t.planRouted(member, guest, d)
+			t.planRouted(nic, guest, d)
 		case guest.Address.Is4(): // only a routed network has IPv6
 			t.Plan.Bridged.count(guest.Address, d)
 		}
@@ -272,8 +272,8 @@ func (t *Table) planEndpoint(row *logv1.Endpoint, d direction) {
 }
 
 // planRouted counts the entries of an interface on a routed network.
-func (t *Table) planRouted(member Member, guest Guest, d direction) {
-	vm := member.VM
+func (t *Table) planRouted(nic NIC, guest Guest, d direction) {
+	vm := nic.VM
 	switch vm.NodeId {
 	case 0:
 	// The VM has no host, and so no route.
@@ -288,18 +288,18 @@ func (t *Table) planRouted(member Member, guest Guest, d direction) {
 	if vm.PortsReleased {
 		forwards = &t.Plan.Released
 	}
-	for _, forward := range forwardsOf(member) {
+	for _, forward := range forwardsOf(nic) {
 		forwards.count(forward, d)
 	}
 
-	if member.Interface.ServiceAddress != "" {
-		t.services.members.update(vm.Service, member, d)
+	if nic.Interface.ServiceAddress != "" {
+		t.services.nics.update(vm.Service, nic, d)
 		t.services.touched[vm.Service] = true
 	}
 }
 
 // forwardsOf returns the published ports of an interface, with one entry for each range and address family.
-func forwardsOf(m Member) (list []Forward) {
+func forwardsOf(m NIC) (list []Forward) {
 	for _, published := range m.Interface.Ports {
 		ports, validOnHost := parsePorts(published.Protocol, published.HostPort, published.Count)
 		_, validInGuest := parsePorts(published.Protocol, published.GuestPort, published.Count)

@@ -69,7 +69,7 @@ func ServiceLabel(vm *logv1.Endpoint) string {
 
 // services has the entries that depend on several rows. They are computed again for each service that an Apply has touched.
 type services struct {
-	members index[string] // by service
+	nics    index[string] // by service
 	suspect map[uint64]bool
 	touched map[string]bool
 	planned map[string]servicePlan
@@ -88,7 +88,7 @@ type servicePlan struct {
 
 func newServices() services {
 	return services{
-		members:      index[string]{},
+		nics:         index[string]{},
 		suspect:      map[uint64]bool{},
 		touched:      map[string]bool{},
 		planned:      map[string]servicePlan{},
@@ -137,7 +137,7 @@ func (t *Table) planServices(changed []*logv1.Peer) {
 	if self, _ := t.Self(); self.Root != s.isRoot {
 		s.isRoot = self.Root
 		// any order: collected in a set
-		for name := range s.members {
+		for name := range s.nics {
 			s.touched[name] = true
 		}
 	}
@@ -149,8 +149,8 @@ func (t *Table) planServices(changed []*logv1.Peer) {
 		delete(s.planned, name)
 	}
 	for _, name := range names {
-		if members := s.members[name]; len(members) > 0 {
-			s.planned[name] = t.planService(members)
+		if nics := s.nics[name]; len(nics) > 0 {
+			s.planned[name] = t.planService(nics)
 			t.countService(s.planned[name], add)
 		}
 	}
@@ -170,10 +170,10 @@ func (s *services) updateSuspects(changed []*logv1.Peer) {
 		return
 	}
 
-	onFlippedPeer := func(m Member) bool { return flipped[m.VM.NodeId] }
+	onFlippedPeer := func(m NIC) bool { return flipped[m.VM.NodeId] }
 	// any order: collected in a set
-	for name, members := range s.members {
-		if slices.ContainsFunc(members, onFlippedPeer) {
+	for name, nics := range s.nics {
+		if slices.ContainsFunc(nics, onFlippedPeer) {
 			s.touched[name] = true
 		}
 	}
@@ -209,7 +209,7 @@ func (c *contests) enter(front Front, service Service, to netip.AddrPort, r rank
 }
 
 // enterPorts enters a replica at each of its published ports that leads to its address own.
-func (c *contests) enterPorts(m Member, own netip.Addr, service Service, r rank) {
+func (c *contests) enterPorts(m NIC, own netip.Addr, service Service, r rank) {
 	if m.VM.PortsReleased {
 		return
 	}
@@ -224,8 +224,8 @@ func (c *contests) enterPorts(m Member, own netip.Addr, service Service, r rank)
 }
 
 // planService holds a contest at each front of one service, and returns the winners as choices.
-func (t *Table) planService(members []Member) (plan servicePlan) {
-	all, replicas := t.holdContests(members)
+func (t *Table) planService(nics []NIC) (plan servicePlan) {
+	all, replicas := t.holdContests(nics)
 
 	for _, front := range all.fronts {
 		result := all.byFront[front]
@@ -256,8 +256,8 @@ func (t *Table) planService(members []Member) (plan servicePlan) {
 // addresses of this host's clients. Without root no guest sees them, and one node listens for all of its machine.
 func (t *Table) preferOwnGuests(winners []netip.AddrPort) []netip.AddrPort {
 	own := slices.DeleteFunc(slices.Clone(winners), func(to netip.AddrPort) bool {
-		member, _ := t.MemberAt(to.Addr())
-		return member.VM.GetNodeId() != t.self
+		nic, _ := t.NICAt(to.Addr())
+		return nic.VM.GetNodeId() != t.self
 	})
 	if len(own) == 0 || !t.services.isRoot {
 		return winners
@@ -266,13 +266,13 @@ func (t *Table) preferOwnGuests(winners []netip.AddrPort) []netip.AddrPort {
 }
 
 // holdContests enters the members of one service at all their fronts. The replicas are not yet marked as chosen.
-func (t *Table) holdContests(members []Member) (all contests, replicas []Replica) {
+func (t *Table) holdContests(nics []NIC) (all contests, replicas []Replica) {
 	all.byFront = map[Front]*contest{}
-	hasSeveral := slices.ContainsFunc(members, func(m Member) bool { return m.VM != members[0].VM })
+	hasSeveral := slices.ContainsFunc(nics, func(m NIC) bool { return m.VM != nics[0].VM })
 
-	for _, member := range members {
-		rankAtAddress, rankAtPorts := t.services.ranksOf(member.VM, hasSeveral)
-		iface := member.Interface
+	for _, nic := range nics {
+		rankAtAddress, rankAtPorts := t.services.ranksOf(nic.VM, hasSeveral)
+		iface := nic.Interface
 		families := []struct{ own, service string }{
 			{own: iface.Address, service: iface.ServiceAddress},
 			{own: iface.Address6, service: iface.ServiceAddress6},
@@ -286,12 +286,12 @@ func (t *Table) holdContests(members []Member) (all contests, replicas []Replica
 			}
 
 			all.enter(FrontAt(service.Address), service, netip.AddrPortFrom(own, 0), rankAtAddress)
-			all.enterPorts(member, own, service, rankAtPorts)
+			all.enterPorts(nic, own, service, rankAtPorts)
 			replicas = append(replicas, Replica{
 				Address: own,
 				Service: service.Address,
-				Local:   member.VM.NodeId == t.self,
-				Suspect: t.services.suspect[member.VM.NodeId],
+				Local:   nic.VM.NodeId == t.self,
+				Suspect: t.services.suspect[nic.VM.NodeId],
 			})
 		}
 	}

@@ -168,12 +168,12 @@ func TestChangesLeadToPlanOfRows(t *testing.T) {
 				forwards.follow(t, &table.Plan.Forwards, &fresh.Plan.Forwards)
 				subnets.follow(t, &table.Plan.Subnets, &fresh.Plan.Subnets)
 				table.Plan.Settle()
-				want := fresh.MembersNamed("default", "a")
-				if got := table.MembersNamed("default", "a"); !reflect.DeepEqual(got, want) {
+				want := fresh.NICsNamed("default", "a")
+				if got := table.NICsNamed("default", "a"); !reflect.DeepEqual(got, want) {
 					t.Fatalf("the name a has %v, want %v", got, want)
 				}
 				vms := len(table.Full().Endpoints)
-				if got := len(table.MembersNamed("default", "any")); got != vms {
+				if got := len(table.NICsNamed("default", "any")); got != vms {
 					t.Fatalf("the alias has %d VMs, want %d", got, vms)
 				}
 			},

@@ -152,8 +152,8 @@ func (c *Client) Detach(gone func(uid string) bool) error {
 func (c *Client) HasVMAt(address netip.Addr) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	member, _ := c.state.Table.MemberAt(address)
-	return member.Interface.GetAddress6() != "" // an interface on a bridge has no IPv6 address
+	nic, _ := c.state.Table.NICAt(address)
+	return nic.Interface.GetAddress6() != "" // an interface on a bridge has no IPv6 address
 }
 
 // IngressAddress returns the address of the VM with a uid, and reports whether that VM is the ingress.
@@ -161,7 +161,7 @@ func (c *Client) IngressAddress(uid string) (netip.Addr, bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for address := range c.state.Table.Plan.Ingresses.All() {
-		if member, _ := c.state.Table.MemberAt(address); member.VM.GetUid() == uid {
+		if nic, _ := c.state.Table.NICAt(address); nic.VM.GetUid() == uid {
 			return address, true
 		}
 	}

@@ -153,7 +153,7 @@ func flowsOf(t *netplan.Table, uid string, all []Flow) []Flow {
 // canHaveAccepted checks the flow of an outside client. The VM's previous host can invent the client, as it could while it
 // had the VM. But it must not pose as a VM, or touch the connections of another one.
 func canHaveAccepted(t *netplan.Table, uid string, f Flow) bool {
-	guest, _ := t.MemberAt(f.Replica.Addr())
+	guest, _ := t.NICAt(f.Replica.Addr())
 	if self, _ := t.Self(); !self.Root || guest.VM.GetUid() != uid {
 		return false
 	}
@@ -169,7 +169,7 @@ func canHaveAccepted(t *netplan.Table, uid string, f Flow) bool {
 }
 
 func canHaveOpened(t *netplan.Table, uid string, f Flow) bool {
-	client, _ := t.MemberAt(f.Client.Addr())
+	client, _ := t.NICAt(f.Client.Addr())
 	if client.VM.GetUid() != uid {
 		return false
 	}

@@ -32,23 +32,23 @@ func (c *Client) Publishers(uid string) map[string]PublisherState {
 	defer c.mu.Unlock()
 
 	states := map[string]PublisherState{}
-	for _, member := range c.state.Table.InterfacesOf(uid) {
-		attachment := c.state.attachmentOf(member)
+	for _, nic := range c.state.Table.InterfacesOf(uid) {
+		attachment := c.state.attachmentOf(nic)
 		switch {
-		case attachment.UID != uid || len(member.RelayableForwards()) == 0:
+		case attachment.UID != uid || len(nic.RelayableForwards()) == 0:
 		case attachment.Listeners == nil:
-			states[member.VM.Container] = NoAnswer
+			states[nic.VM.Container] = NoAnswer
 		case len(attachment.Listeners) == 0:
-			states[member.VM.Container] = NoListener
+			states[nic.VM.Container] = NoListener
 		default:
-			states[member.VM.Container] = HasListener
+			states[nic.VM.Container] = HasListener
 		}
 	}
 	return states
 }
 
-func (s State) attachmentOf(member netplan.Member) Attachment {
-	return s.Attachments[strings.ToLower(member.Interface.Mac)]
+func (s State) attachmentOf(nic netplan.NIC) Attachment {
+	return s.Attachments[strings.ToLower(nic.Interface.Mac)]
 }
 
 // SetListeners passes the present listeners of a member, and returns when the router has applied them. A router that is
@@ -58,10 +58,10 @@ func (c *Client) SetListeners(uid, container string, present Listeners) error {
 	defer c.mu.Unlock()
 
 	changed := false
-	for _, member := range c.state.Table.InterfacesOf(uid) {
-		attachment := c.state.attachmentOf(member)
-		forwards := member.RelayableForwards()
-		if member.VM.Container != container || attachment.UID != uid || len(forwards) == 0 {
+	for _, nic := range c.state.Table.InterfacesOf(uid) {
+		attachment := c.state.attachmentOf(nic)
+		forwards := nic.RelayableForwards()
+		if nic.VM.Container != container || attachment.UID != uid || len(forwards) == 0 {
 			continue
 		}
 
@@ -128,8 +128,8 @@ func (s State) Relayed() map[Target]bool {
 			continue
 		}
 
-		member, _ := s.Table.MemberAt(guest.Address6)
-		for _, target := range targetsOf(member.RelayableForwards()) {
+		nic, _ := s.Table.NICAt(guest.Address6)
+		for _, target := range targetsOf(nic.RelayableForwards()) {
 			if hasIPv6, found := attachment.Listeners.at(target); found && !hasIPv6 {
 				relayed[target] = true
 			}

@@ -67,11 +67,11 @@ func (r *Ruleset) chainsAt(hook uint32, p Packet) (chains []*Chain) {
 }
 
 // replace returns the set with what follows from a member in its place, if the set has that member.
-func (f Fate) replace(member, next Fate) Fate {
-	if f&member == 0 {
+func (f Fate) replace(old, next Fate) Fate {
+	if f&old == 0 {
 		return f
 	}
-	return f&^member | next
+	return f&^old | next
 }
 
 // walk follows one packet through chains.

@@ -184,8 +184,8 @@ func (b *Backend) Leave() error {
 
 // publishedPorts returns the guest's side of the ports that it publishes.
 func publishedPorts(t *netplan.Table, guest netip.Addr) (list []netplan.Ports) {
-	member, _ := t.MemberAt(guest)
-	for _, p := range member.Interface.GetPorts() {
+	nic, _ := t.NICAt(guest)
+	for _, p := range nic.Interface.GetPorts() {
 		count := max(p.Count, 1)
 		ports := netplan.Ports{Protocol: netplan.TCP, First: uint16(p.GuestPort), Last: uint16(p.GuestPort + count - 1)}
 		if p.Protocol == blixardv1.Protocol_PROTOCOL_UDP {

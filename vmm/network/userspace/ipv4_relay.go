@@ -84,8 +84,8 @@ func (r *IPv4Relay) Update(t *netplan.Table, ports map[router.Target]bool) {
 			continue
 		}
 
-		member, _ := t.MemberAt(address)
-		ipv4, _ := netip.ParseAddr(member.Interface.GetAddress()) // each guest of a plan has one
+		nic, _ := t.NICAt(address)
+		ipv4, _ := netip.ParseAddr(nic.Interface.GetAddress()) // each guest of a plan has one
 		guest := old.guests[address]
 		if guest == nil || guest.ipv4 != ipv4 {
 			guest = r.newGuest(ipv4)

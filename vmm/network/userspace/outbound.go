@@ -129,9 +129,9 @@ func (b *Backend) dialGuest(ctx context.Context, protocol netplan.Protocol, to n
 		return nil, errors.New("this host has no address in the default network")
 	}
 
-	var member netplan.Member
-	b.env.View(func(t *netplan.Table) { member, _ = t.MemberAt(to.Addr()) })
-	if member.VM.GetNodeId() == 0 || member.VM.Stopped {
+	var nic netplan.NIC
+	b.env.View(func(t *netplan.Table) { nic, _ = t.NICAt(to.Addr()) })
+	if nic.VM.GetNodeId() == 0 || nic.VM.Stopped {
 		return nil, fmt.Errorf("no running VM has the address %s", to.Addr())
 	}
 	return b.stack.dial(ctx, protocol, from, to)

@@ -229,7 +229,7 @@ func (g *attachedGuest) publishes(p packet, offset int) bool {
 // networkOf returns the network in which a VM has an address, or "".
 func (b *Backend) networkOf(address netip.Addr) (network string) {
 	b.env.View(func(t *netplan.Table) {
-		m, _ := t.MemberAt(address)
+		m, _ := t.NICAt(address)
 		network = m.Interface.GetNetwork()
 	})
 	return network

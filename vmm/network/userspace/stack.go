@@ -29,7 +29,7 @@ type netStack struct {
 	link *channel.Endpoint
 }
 
-const nic tcpip.NICID = 1
+const nicID tcpip.NICID = 1
 
 // newNetStack returns a stack that passes new connections to a forwarder, unless it has a listener for them.
 func newNetStack(f forwarder, maxHandshakes int) (*netStack, error) {
@@ -47,23 +47,23 @@ func newNetStack(f forwarder, maxHandshakes int) (*netStack, error) {
 	s.SetTransportProtocolHandler(tcp.ProtocolNumber, tcpForwarder.HandlePacket)
 	s.SetTransportProtocolHandler(udp.ProtocolNumber, udpForwarder.HandlePacket)
 	s.SetRouteTable([]tcpip.Route{
-		{Destination: header.IPv4EmptySubnet, NIC: nic},
-		{Destination: header.IPv6EmptySubnet, NIC: nic},
+		{Destination: header.IPv4EmptySubnet, NIC: nicID},
+		{Destination: header.IPv6EmptySubnet, NIC: nicID},
 	})
 	return s, stackError(s.configure())
 }
 
 // configure creates the interface, and sets the options of TCP.
 func (s *netStack) configure() tcpip.Error {
-	if err := s.CreateNIC(nic, s.link); err != nil {
+	if err := s.CreateNIC(nicID, s.link); err != nil {
 		return err
 	}
 
 	// The stack receives for every address, and may send from every address.
-	if err := s.SetPromiscuousMode(nic, true); err != nil {
+	if err := s.SetPromiscuousMode(nicID, true); err != nil {
 		return err
 	}
-	if err := s.SetSpoofing(nic, true); err != nil {
+	if err := s.SetSpoofing(nicID, true); err != nil {
 		return err
 	}
 
@@ -201,5 +201,5 @@ func fromStackAddress(a tcpip.Address) netip.Addr {
 }
 
 func fullAddress(a netip.AddrPort) tcpip.FullAddress {
-	return tcpip.FullAddress{NIC: nic, Addr: toStackAddress(a.Addr()), Port: a.Port()}
+	return tcpip.FullAddress{NIC: nicID, Addr: toStackAddress(a.Addr()), Port: a.Port()}
 }

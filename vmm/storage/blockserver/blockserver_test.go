@@ -423,7 +423,7 @@ func TestStatusOfAMirrorProposesNothing(t *testing.T) {
 
 // FuzzLabel gives the slots a valid checksum, as a compromised block server would.
 func FuzzLabel(f *testing.F) {
-	valid, _ := proto.Marshal(&logv1.CopyLabel{Partial: true, Members: []*logv1.CopyID{{NodeId: 1}}})
+	valid, _ := proto.Marshal(&logv1.CopyLabel{Partial: true, InSyncCopies: []*logv1.CopyID{{NodeId: 1}}})
 	f.Add(append(be.AppendUint16(make([]byte, 8), uint16(len(valid))), valid...))
 	f.Add(append(make([]byte, 8), 0xff, 0xff))
 	f.Fuzz(func(t *testing.T, content []byte) {
@@ -466,8 +466,8 @@ func FuzzStream(f *testing.F) {
 	}
 	f.Add(seed.Bytes())
 	f.Fuzz(func(t *testing.T, data []byte) {
-		if label, err := readWelcome(bytes.NewReader(data)); err == nil && len(label.Members) > replica.MaxCopies {
-			t.Fatalf("the label has %d members", len(label.Members))
+		if label, err := readWelcome(bytes.NewReader(data)); err == nil && len(label.InSyncCopies) > replica.MaxCopies {
+			t.Fatalf("the label has %d members", len(label.InSyncCopies))
 		}
 		if ack, err := readAck(bytes.NewReader(data)); err == nil && len(ack.Data) > replica.MaxFetch {
 			t.Fatalf("an answer has %d bytes", len(ack.Data))

@@ -49,11 +49,11 @@ func (w *Writer) updateLinks() {
 		w.setPeer(l, peer)
 	}
 
-	w.storeMembers() // one log entry can drop a copy and remove it
+	w.storeInSyncCopies() // one log entry can drop a copy and remove it
 }
 
-// members returns the copies that are counted, the writer's first.
-func (w *Writer) members() []*logv1.CopyID {
+// inSyncCopies returns the copies that are counted, the writer's first.
+func (w *Writer) inSyncCopies() []*logv1.CopyID {
 	ids := []*logv1.CopyID{w.order.Id}
 	for _, l := range w.links {
 		if l.counted {
@@ -63,13 +63,13 @@ func (w *Writer) members() []*logv1.CopyID {
 	return ids
 }
 
-// storeMembers lists the counted copies in the label, or ends the session.
-func (w *Writer) storeMembers() {
-	members := w.members()
-	if w.phase == ended || slices.EqualFunc(members, w.label.Members, SameCopy) {
+// storeInSyncCopies lists the counted copies in the label, or ends the session.
+func (w *Writer) storeInSyncCopies() {
+	inSync := w.inSyncCopies()
+	if w.phase == ended || slices.EqualFunc(inSync, w.label.InSyncCopies, SameCopy) {
 		return
 	}
-	if err := w.relabel(func(label *logv1.CopyLabel) { label.Members = members }); err != nil {
+	if err := w.relabel(func(label *logv1.CopyLabel) { label.InSyncCopies = inSync }); err != nil {
 		w.Fail(err)
 	}
 }
@@ -116,7 +116,7 @@ func (w *Writer) changeInSyncCopies() {
 		return
 	}
 	if next.GetKind() == logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_ADD {
-		w.storeMembers() // a restored cluster must wait for each copy that could have been promoted
+		w.storeInSyncCopies() // a restored cluster must wait for each copy that could have been promoted
 	}
 	w.propose(next)
 }
@@ -182,7 +182,7 @@ func (w *Writer) uncount(l *link) {
 
 	// Each drop has stalled the guest, so a mirror must not return at once to do that again.
 	l.mayJoinAt = w.now + min(int64(l.strikes-1)*Timeout, maxJoinDelay)
-	w.storeMembers()
+	w.storeInSyncCopies()
 }
 
 // drop begins to remove a counted mirror from the in-sync copies.

@@ -79,7 +79,7 @@ func DecodeLabel(data []byte) (*logv1.CopyLabel, error) {
 	if err := options.Unmarshal(data, label); err != nil {
 		return nil, ErrProtocol
 	}
-	if len(label.Members) > MaxCopies || !isValidLog(label.Log) {
+	if len(label.InSyncCopies) > MaxCopies || !isValidLog(label.Log) {
 		return nil, ErrProtocol
 	}
 	return label, nil

@@ -45,5 +45,5 @@ func SoleLabel(label *logv1.CopyLabel, o *logv1.VolumeOrder) (*logv1.CopyLabel, 
 	}
 
 	// The checkpoints and the log of earlier sessions don't cover the writes that follow.
-	return &logv1.CopyLabel{Wrote: o.Epoch, Members: o.Members, SizeBytes: label.GetSizeBytes()}, nil
+	return &logv1.CopyLabel{Wrote: o.Epoch, InSyncCopies: o.InSyncCopies, SizeBytes: label.GetSizeBytes()}, nil
 }

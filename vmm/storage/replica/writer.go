@@ -204,7 +204,7 @@ func (w *Writer) begin() {
 		label.Epoch = w.order.Epoch
 		label.Session = w.order.Epoch
 		label.Wrote = w.order.Epoch
-		label.Members = w.members()
+		label.InSyncCopies = w.inSyncCopies()
 		label.SizeBytes = max(label.SizeBytes, w.config.Size)
 		label.Mark = 0
 	})

@@ -605,8 +605,8 @@ func TestLabelForgetsRemovedCopy(t *testing.T) {
 	p.order.Peers = nil
 	p.reorder()
 
-	if members := p.own.label.Members; len(members) != 1 {
-		t.Errorf("the label lists %v, want only the writer", members)
+	if inSyncCopies := p.own.label.InSyncCopies; len(inSyncCopies) != 1 {
+		t.Errorf("the label lists %v, want only the writer", inSyncCopies)
 	}
 }
 

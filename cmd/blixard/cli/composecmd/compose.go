@@ -156,8 +156,8 @@ func (c *Cmd) findVMs(s *session.Session, services []string) (found []*blixardv1
 		return nil, err
 	}
 	if len(services) == 0 {
-		isForeign := func(member *blixardv1.VM) bool { return vm.ProjectOf(member) == "" }
-		return blixardv1.MembersOf(slices.DeleteFunc(list.Vms, isForeign)...), nil
+		isForeign := func(container *blixardv1.VM) bool { return vm.ProjectOf(container) == "" }
+		return blixardv1.ContainersOf(slices.DeleteFunc(list.Vms, isForeign)...), nil
 	}
 
 	for _, name := range services {

@@ -59,15 +59,17 @@ func (c *psCmd) Run(parent *Cmd, s *session.Session) error {
 	return nil
 }
 
-func serviceOf(member *blixardv1.VM) string { return rollout.RecordOf(member.Annotations).Service }
+func serviceOf(container *blixardv1.VM) string {
+	return rollout.RecordOf(container.Annotations).Service
+}
 
 // byService returns the VMs of each service, with dependencies first. One-off VMs are left out.
 func byService(vms []*blixardv1.VM) (services [][]*blixardv1.VM) {
-	order := func(member *blixardv1.VM) int { return rollout.RecordOf(member.Annotations).Order }
+	order := func(container *blixardv1.VM) int { return rollout.RecordOf(container.Annotations).Order }
 	replicas := map[string][]*blixardv1.VM{}
-	for _, member := range vms {
-		if record := rollout.RecordOf(member.Annotations); !record.OneOff {
-			replicas[record.Service] = append(replicas[record.Service], member)
+	for _, container := range vms {
+		if record := rollout.RecordOf(container.Annotations); !record.OneOff {
+			replicas[record.Service] = append(replicas[record.Service], container)
 		}
 	}
 	return slices.SortedFunc(maps.Values(replicas), func(a, b []*blixardv1.VM) int {
@@ -132,7 +134,7 @@ func (c *startCmd) Run(parent *Cmd, s *session.Session) error {
 	return inTurn(s, byService(vms), func(names []string) error { return (&vm.StartCmd{Names: names}).Run(s) })
 }
 
-func isAlive(member *blixardv1.VM) bool { return !docker.HasEnded(member) }
+func isAlive(container *blixardv1.VM) bool { return !docker.HasEnded(container) }
 
 type restartCmd struct {
 	ServiceArgs
@@ -177,7 +179,7 @@ func (c *Cmd) refreshUploads(s *session.Session, vms []*blixardv1.VM) ([]*blixar
 	}
 
 	restarted, err := refresh.Apply(s)
-	return slices.DeleteFunc(vms, func(member *blixardv1.VM) bool { return slices.Contains(restarted, member.Name) }), err
+	return slices.DeleteFunc(vms, func(container *blixardv1.VM) bool { return slices.Contains(restarted, container.Name) }), err
 }
 
 type stopCmd struct {

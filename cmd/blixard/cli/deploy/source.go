@@ -265,12 +265,12 @@ func (src *source) checkReservedNames() error {
 	}
 
 	for _, service := range src.project.Services {
-		for _, member := range bootspec.Members(service.Spec) {
-			owner, _, hasOwner := strings.Cut(member.Spec.Service, "/")
+		for _, container := range bootspec.Containers(service.Spec) {
+			owner, _, hasOwner := strings.Cut(container.Spec.Service, "/")
 			if hasOwner && owner != src.project.Name {
 				return &failure.Failure{
 					Code: failure.ExitUsage,
-					What: output.OneLine(fmt.Sprintf("the service %s of %s is reserved for the project %s", member.Spec.Service, service.Name, owner)),
+					What: output.OneLine(fmt.Sprintf("the service %s of %s is reserved for the project %s", container.Spec.Service, service.Name, owner)),
 					Next: "remove the field service, or use a name without another project",
 				}
 			}
@@ -303,7 +303,7 @@ func deployedServices(s *session.Session, projectName string) (map[string]*blixa
 	var replicas []*blixardv1.VM
 	for _, vm := range all.Vms {
 		switch {
-		case projectName == "" || !rollout.IsMember(vm, projectName):
+		case projectName == "" || !rollout.IsInProject(vm, projectName):
 		case rollout.RecordOf(vm.Annotations).Pod:
 			replicas = append(replicas, vm.Containers...)
 		default:

@@ -67,7 +67,7 @@ func checkLastDeploy(s *session.Session, requested *webv1.Source) error {
 		return err
 	}
 	isFromLaterDeploy := func(vm *blixardv1.VM) bool {
-		return rollout.IsMember(vm, requested.Project) && rollout.RecordOf(vm.Annotations).Number > requested.RollbackOf
+		return rollout.IsInProject(vm, requested.Project) && rollout.RecordOf(vm.Annotations).Number > requested.RollbackOf
 	}
 	if !slices.ContainsFunc(list.Vms, isFromLaterDeploy) {
 		return nil

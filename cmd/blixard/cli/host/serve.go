@@ -145,7 +145,7 @@ func (c *ServeCmd) overrideValues(cfg *daemon.Config) {
 	daemon.Set(&cfg.VMUsers, c.VMUsers)
 	daemon.Set(&cfg.Jailer, c.Jailer)
 	daemon.Set(&cfg.KVM, kvm.Use(c.KVM))
-	daemon.Set(&cfg.NetworkMode, runner.NetworkMode(c.Network))
+	daemon.Set(&cfg.NetworkMode, executor.NetworkMode(c.Network))
 	daemon.Set(&cfg.Nix.Path, c.Nix)
 }
 

@@ -335,13 +335,13 @@ func withVolumes(s *session.Session, d *draft.VM, validateOnly bool, change func
 		return change()
 	}
 
-	var made creation
-	if err := made.createVolumes(s, d); err != nil {
-		made.undo(s)
+	var created creation
+	if err := created.createVolumes(s, d); err != nil {
+		created.undo(s)
 		return err
 	}
 	if err := change(); err != nil {
-		made.undo(s)
+		created.undo(s)
 		return err
 	}
 	return nil

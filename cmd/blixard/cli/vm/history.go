@@ -154,8 +154,8 @@ func shortDigest(image *blixardv1.ImageRef) string {
 // podText lists the different images of a pod.
 func podText(spec *blixardv1.VMSpec) string {
 	var images []string
-	for _, member := range bootspec.Members(spec) {
-		if image := sourceText(member.Spec); !slices.Contains(images, image) {
+	for _, container := range bootspec.Containers(spec) {
+		if image := sourceText(container.Spec); !slices.Contains(images, image) {
 			images = append(images, image)
 		}
 	}

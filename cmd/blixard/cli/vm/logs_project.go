@@ -19,13 +19,13 @@ import (
 )
 
 func keepProject(vms []*blixardv1.VM, project string) []*blixardv1.VM {
-	return slices.DeleteFunc(vms, func(vm *blixardv1.VM) bool { return !rollout.IsMember(vm, project) })
+	return slices.DeleteFunc(vms, func(vm *blixardv1.VM) bool { return !rollout.IsInProject(vm, project) })
 }
 
 func (c *LogsCmd) selectVMs(vms []*blixardv1.VM) (selected []*blixardv1.VM) {
 	vms = keepProject(vms, c.Project)
 	if len(c.Services) == 0 {
-		return blixardv1.MembersOf(vms...)
+		return blixardv1.ContainersOf(vms...)
 	}
 	for _, name := range c.Services {
 		selected = append(selected, ReplicasOf(vms, name)...)

@@ -22,7 +22,7 @@ import (
 
 // ProjectOf returns the project whose deploy has created a VM, or "".
 func ProjectOf(vm *blixardv1.VM) string {
-	if name := vm.GetProject(); name != "" && rollout.IsMember(vm, name) {
+	if name := vm.GetProject(); name != "" && rollout.IsInProject(vm, name) {
 		return name
 	}
 	return ""
@@ -31,7 +31,7 @@ func ProjectOf(vm *blixardv1.VM) string {
 // ReplicasOf returns the VMs and containers of projects that have a name, in the order of their replicas. The name is that of a
 // service, a container_name, or the one that Compose gives a container, such as shop-web-2.
 func ReplicasOf(vms []*blixardv1.VM, name string) (found []*blixardv1.VM) {
-	for _, vm := range blixardv1.MembersOf(vms...) {
+	for _, vm := range blixardv1.ContainersOf(vms...) {
 		owner := ProjectOf(vm)
 		record := rollout.RecordOf(vm.Annotations)
 		names := []string{

@@ -15,7 +15,7 @@ import (
 	"github.com/blixard/blixard/rpc/deploy/compose"
 )
 
-func member(name, project, service string, replica int) *blixardv1.VM {
+func projectVM(name, project, service string, replica int) *blixardv1.VM {
 	return &blixardv1.VM{Name: name, Project: project, Annotations: map[string]string{
 		vmspec.RecordAnnotation: fmt.Sprintf(`{"service": %q, "replica": %d}`, service, replica),
 	}}
@@ -30,12 +30,12 @@ func addContainer(pod *blixardv1.VM, name, service string, replica int) {
 // resolverIn returns a resolver for the directory of a project whose file has db and web, or for no such directory.
 func resolverIn(project string) *Resolver {
 	vms := []*blixardv1.VM{
-		member("db", "shop", "db", 1), member("web-1", "shop", "web", 1), member("web-2", "shop", "web", 2),
-		member("queue-1", "shop", "queue", 1), member("blog-db", "blog", "db", 1), member("blog-web-1", "blog", "web", 1),
-		member("clone", "blog", "db", 1),
+		projectVM("db", "shop", "db", 1), projectVM("web-1", "shop", "web", 1), projectVM("web-2", "shop", "web", 2),
+		projectVM("queue-1", "shop", "queue", 1), projectVM("blog-db", "blog", "db", 1), projectVM("blog-web-1", "blog", "web", 1),
+		projectVM("clone", "blog", "db", 1),
 	}
 	vms[0].Labels = map[string]string{compose.ContainerNameLabel: "shop_postgres"}
-	pod := member("app-pod", "shop", "app-pod", 1)
+	pod := projectVM("app-pod", "shop", "app-pod", 1)
 	pod.Annotations[vmspec.RecordAnnotation] = `{"service": "app-pod", "replica": 1, "pod": true}`
 	addContainer(pod, "app", "app", 1)
 	addContainer(pod, "worker-1", "worker", 1)

@@ -99,7 +99,7 @@ func (f *SpecFlags) provideImagesOfPod(s *session.Session, d *draft.VM, validate
 // podNotes returns a line for each pod, so that a list of VMs shows where a service runs.
 func podNotes(vms []*blixardv1.VM) (notes []string) {
 	for _, vm := range vms {
-		if containers := bootspec.Containers(vm.EffectiveSpec); len(containers) > 0 {
+		if containers := bootspec.PodContainers(vm.EffectiveSpec); len(containers) > 0 {
 			notes = append(notes, vm.Name+" has the containers "+strings.Join(session.Names(containers), ", "))
 		}
 	}

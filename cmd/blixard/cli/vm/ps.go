@@ -41,7 +41,7 @@ func (c *PsCmd) Print(s *session.Session, list *blixardv1.ListVMsResponse) error
 	if err != nil {
 		return err
 	}
-	list.Vms, err = c.selectVMs(blixardv1.MembersOf(list.Vms...))
+	list.Vms, err = c.selectVMs(blixardv1.ContainersOf(list.Vms...))
 	if err != nil {
 		return err
 	}

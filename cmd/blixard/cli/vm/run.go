@@ -171,22 +171,22 @@ func (c *RunCmd) prepareAndCreate(open session.Opener, stopped bool) (*session.S
 
 // createOrUndo is the part of prepareAndCreate that creates the VM, its volumes and the file of --cidfile.
 func (c *RunCmd) createOrUndo(s *session.Session, d *draft.VM, stopped bool) (*blixardv1.VM, error) {
-	var made creation
-	if err := c.createVM(s, d, stopped, &made); err != nil {
-		made.undo(s)
+	var created creation
+	if err := c.createVM(s, d, stopped, &created); err != nil {
+		created.undo(s)
 		return nil, err
 	}
 	if c.Cidfile != "" {
-		if err := writeNewFile(c.Cidfile, made.vm.Name); err != nil {
-			made.undo(s)
+		if err := writeNewFile(c.Cidfile, created.vm.Name); err != nil {
+			created.undo(s)
 			return nil, fmt.Errorf("write --cidfile: %w", err)
 		}
 	}
 	if stopped || !c.awaitsStart(s) {
-		return made.vm, nil
+		return created.vm, nil
 	}
 
-	vm, err := awaitBoot(s, made.vm)
+	vm, err := awaitBoot(s, created.vm)
 	if err == nil {
 		return vm, nil
 	}
@@ -194,7 +194,7 @@ func (c *RunCmd) createOrUndo(s *session.Session, d *draft.VM, stopped bool) (*b
 	// The user of --detach does not attend the VM anyway, so the cluster continues after the time limit.
 	keepsVM := c.Detach && s.IsTimeUp(err)
 	if !keepsVM {
-		made.undo(s)
+		created.undo(s)
 	}
 	return nil, err
 }

@@ -42,8 +42,8 @@ func (c *creation) createVolumes(s *session.Session, d *draft.VM) error {
 }
 
 // createVM creates a VM and its missing volumes. If a random name is taken, createVM tries others.
-func (c *RunCmd) createVM(s *session.Session, d *draft.VM, stopped bool, made *creation) error {
-	if err := made.createVolumes(s, d); err != nil {
+func (c *RunCmd) createVM(s *session.Session, d *draft.VM, stopped bool, created *creation) error {
+	if err := created.createVolumes(s, d); err != nil {
 		return err
 	}
 
@@ -57,7 +57,7 @@ func (c *RunCmd) createVM(s *session.Session, d *draft.VM, stopped bool, made *c
 			if err != nil {
 				return d.LocateRefusal(err)
 			}
-			made.vm = vm
+			created.vm = vm
 			return nil
 		})
 		isNameTaken := connect.CodeOf(err) == connect.CodeAlreadyExists

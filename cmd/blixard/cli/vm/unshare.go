@@ -32,8 +32,8 @@ func isLiveShare(share *blixardv1.Share) bool { return share.User != "" }
 
 // liveShares returns those of a VM, or of all its containers.
 func liveShares(vm *blixardv1.VM) (shares []*blixardv1.Share) {
-	for _, member := range bootspec.Members(vm.Spec) {
-		shares = append(shares, member.Spec.Shares...)
+	for _, container := range bootspec.Containers(vm.Spec) {
+		shares = append(shares, container.Spec.Shares...)
 	}
 	return slices.DeleteFunc(shares, func(share *blixardv1.Share) bool { return !isLiveShare(share) })
 }
@@ -214,10 +214,10 @@ func replaceShares(s *session.Session, vm *blixardv1.VM) (*blixardv1.VM, error) 
 		}
 	}
 
-	for i, member := range bootspec.Members(d.Spec) {
-		mountCopies(vm, member.Spec, uploads)
-		if member.Container != nil {
-			d.Spec.GetPod().Containers[i] = bootspec.WithSpec(member.Container, member.Spec)
+	for i, container := range bootspec.Containers(d.Spec) {
+		mountCopies(vm, container.Spec, uploads)
+		if container.PodEntry != nil {
+			d.Spec.GetPod().Containers[i] = bootspec.WithSpec(container.PodEntry, container.Spec)
 		}
 	}
 	if err := d.ResolveImages(s); err != nil {

@@ -373,27 +373,27 @@ func (c *updateCmd) detachVolumes(d *draft.VM) error {
 func detachVolume(d *draft.VM, name string) error {
 	isFound := false
 	hasName := func(mount *blixardv1.VolumeMount) bool { return mount.Volume == name }
-	vmspec.EditMembers(d.Spec, func(member bootspec.Member) {
-		isFound = isFound || slices.ContainsFunc(member.Spec.Volumes, hasName)
-		member.Spec.Volumes = slices.DeleteFunc(member.Spec.Volumes, hasName)
+	vmspec.EditContainers(d.Spec, func(container bootspec.Container) {
+		isFound = isFound || slices.ContainsFunc(container.Spec.Volumes, hasName)
+		container.Spec.Volumes = slices.DeleteFunc(container.Spec.Volumes, hasName)
 	})
 	if isFound {
 		return nil
 	}
 
 	// An unnamed volume is only in the effective spec, so it is detached by its path.
-	for _, member := range bootspec.Members(d.Existing.GetEffectiveSpec()) {
-		path := findMount(member.Spec.GetVolumes(), name).GetMountPoint()
+	for _, container := range bootspec.Containers(d.Existing.GetEffectiveSpec()) {
+		path := findMount(container.Spec.GetVolumes(), name).GetMountPoint()
 		if path == "" || !vmspec.NamesImages(d.Spec) {
 			continue
 		}
 
 		isFound = true
-		if image := vmspec.MemberSpec(d.Spec, member.Name).GetImage(); image != nil {
+		if image := vmspec.ContainerSpec(d.Spec, container.Name).GetImage(); image != nil {
 			image.Volumes = slices.DeleteFunc(image.Volumes, func(other string) bool { return other == path })
 		}
-		if member.Name != "" {
-			path = member.Name + ":" + path
+		if container.Name != "" {
+			path = container.Name + ":" + path
 		}
 		d.DetachPaths = append(d.DetachPaths, path)
 	}

@@ -83,7 +83,7 @@ func (d doctor) checkForwarding() *check {
 	switch {
 	case d.ofRoot:
 		return ok("'sudo blixard doctor' checks the firewall")
-	case d.networkMode() == runner.NetworkRootless || os.Geteuid() != 0 || kernel.CheckSystem() != nil:
+	case d.networkMode() == executor.NetworkRootless || os.Geteuid() != 0 || kernel.CheckSystem() != nil:
 		return ok("the node forwards no packets")
 	}
 

@@ -10,19 +10,19 @@ import (
 	"github.com/blixard/blixard/vmm/runner"
 )
 
-func (d doctor) networkMode() runner.NetworkMode {
-	return runner.NetworkMode(d.Setting("BLIXARD_NETWORK_MODE", string(d.Config.NetworkMode)))
+func (d doctor) networkMode() executor.NetworkMode {
+	return executor.NetworkMode(d.Setting("BLIXARD_NETWORK_MODE", string(d.Config.NetworkMode)))
 }
 
 func (d doctor) checkNetwork(ctx context.Context) *check {
 	const rootless = "only QEMU's VMs get a network, through sockets"
 	mode := d.networkMode()
 	switch {
-	case mode == runner.NetworkRootless:
+	case mode == executor.NetworkRootless:
 		return ok("the node's mode is rootless: %s", rootless)
 	case d.ofRoot:
 		return ok("'sudo blixard doctor' checks routes and firewalls")
-	case os.Geteuid() != 0 && mode != runner.NetworkRoot:
+	case os.Geteuid() != 0 && mode != executor.NetworkRoot:
 		return ok("without root, %s", rootless)
 	}
 

@@ -121,7 +121,7 @@ type Settings struct {
 	DedupeWindowMs uint32 `protobuf:"varint,7,opt,name=dedupe_window_ms,json=dedupeWindowMs,proto3" json:"dedupe_window_ms,omitempty"`
 	// The feature level of Apply. The cluster raises it only when every member supports the new
 	// level.
-	Level uint32 `protobuf:"varint,8,opt,name=level,proto3" json:"level,omitempty"`
+	ClusterVersion uint32 `protobuf:"varint,8,opt,name=cluster_version,json=clusterVersion,proto3" json:"cluster_version,omitempty"`
 	// MiB of volumes and writable layers that may be placed on one MiB, in thousandths;
 	// 1000 to 100000.
 	DiskOvercommitMilli uint32 `protobuf:"varint,250,opt,name=disk_overcommit_milli,json=diskOvercommitMilli,proto3" json:"disk_overcommit_milli,omitempty"`
@@ -224,9 +224,9 @@ func (x *Settings) GetDedupeWindowMs() uint32 {
 	return 0
 }
 
-func (x *Settings) GetLevel() uint32 {
+func (x *Settings) GetClusterVersion() uint32 {
 	if x != nil {
-		return x.Level
+		return x.ClusterVersion
 	}
 	return 0
 }
@@ -451,8 +451,8 @@ type AddMemberRequest struct {
 	Address string                 `protobuf:"bytes,3,opt,name=address,proto3" json:"address,omitempty"`
 	Server  bool                   `protobuf:"varint,4,opt,name=server,proto3" json:"server,omitempty"`
 	Host    bool                   `protobuf:"varint,5,opt,name=host,proto3" json:"host,omitempty"`
-	// Highest Level that the joining binary can apply.
-	Level uint32 `protobuf:"varint,6,opt,name=level,proto3" json:"level,omitempty"`
+	// Highest cluster version that the joining binary can apply.
+	MaxClusterVersion uint32 `protobuf:"varint,6,opt,name=max_cluster_version,json=maxClusterVersion,proto3" json:"max_cluster_version,omitempty"`
 	// If the name is taken, admit the node as NAME-2, NAME-3 and so on.
 	AnyName bool `protobuf:"varint,7,opt,name=any_name,json=anyName,proto3" json:"any_name,omitempty"`
 	// See AddNodeOp.
@@ -519,9 +519,9 @@ func (x *AddMemberRequest) GetHost() bool {
 	return false
 }
 
-func (x *AddMemberRequest) GetLevel() uint32 {
+func (x *AddMemberRequest) GetMaxClusterVersion() uint32 {
 	if x != nil {
-		return x.Level
+		return x.MaxClusterVersion
 	}
 	return 0
 }
@@ -1063,7 +1063,7 @@ var File_blixard_log_v1_cluster_proto protoreflect.FileDescriptor
 
 const file_blixard_log_v1_cluster_proto_rawDesc = "" +
 	"\n" +
-	"\x1cblixard/log/v1/cluster.proto\x12\x0eblixard.log.v1\x1a\x19blixard/log/v1/node.proto\"\xa2\x05\n" +
+	"\x1cblixard/log/v1/cluster.proto\x12\x0eblixard.log.v1\x1a\x19blixard/log/v1/node.proto\"\xb5\x05\n" +
 	"\bSettings\x12\x19\n" +
 	"\brenew_ms\x18\x01 \x01(\rR\arenewMs\x12\x19\n" +
 	"\blease_ms\x18\x02 \x01(\rR\aleaseMs\x12\"\n" +
@@ -1071,8 +1071,8 @@ const file_blixard_log_v1_cluster_proto_rawDesc = "" +
 	"\akill_ms\x18\x04 \x01(\rR\x06killMs\x12\x1b\n" +
 	"\tdrift_ppm\x18\x05 \x01(\rR\bdriftPpm\x122\n" +
 	"\x15vcpu_overcommit_milli\x18\x06 \x01(\rR\x13vcpuOvercommitMilli\x12(\n" +
-	"\x10dedupe_window_ms\x18\a \x01(\rR\x0ededupeWindowMs\x12\x14\n" +
-	"\x05level\x18\b \x01(\rR\x05level\x123\n" +
+	"\x10dedupe_window_ms\x18\a \x01(\rR\x0ededupeWindowMs\x12'\n" +
+	"\x0fcluster_version\x18\b \x01(\rR\x0eclusterVersion\x123\n" +
 	"\x15disk_overcommit_milli\x18\xfa\x01 \x01(\rR\x13diskOvercommitMilli\x12%\n" +
 	"\x0fmax_vm_lease_ms\x18\t \x01(\rR\fmaxVmLeaseMs\x12 \n" +
 	"\tblock_lan\x18P \x01(\bH\x00R\bblockLan\x88\x01\x01\x126\n" +
@@ -1098,13 +1098,13 @@ const file_blixard_log_v1_cluster_proto_rawDesc = "" +
 	"\twall_time\x18\x06 \x01(\x03R\bwallTime\x12\x1e\n" +
 	"\n" +
 	"generation\x18\a \x01(\x04R\n" +
-	"generation\"\xb5\x01\n" +
+	"generation\"\xcf\x01\n" +
 	"\x10AddMemberRequest\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
 	"\aaddress\x18\x03 \x01(\tR\aaddress\x12\x16\n" +
 	"\x06server\x18\x04 \x01(\bR\x06server\x12\x12\n" +
-	"\x04host\x18\x05 \x01(\bR\x04host\x12\x14\n" +
-	"\x05level\x18\x06 \x01(\rR\x05level\x12\x19\n" +
+	"\x04host\x18\x05 \x01(\bR\x04host\x12.\n" +
+	"\x13max_cluster_version\x18\x06 \x01(\rR\x11maxClusterVersion\x12\x19\n" +
 	"\bany_name\x18\a \x01(\bR\aanyName\x12\x16\n" +
 	"\x06routes\x18\b \x03(\tR\x06routes\"\xb3\x02\n" +
 	"\x11AddMemberResponse\x12\x1d\n" +

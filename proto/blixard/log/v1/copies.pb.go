@@ -619,7 +619,7 @@ type Mirror struct {
 	// The copy is in sync: it has each write that a guest was told is durable.
 	InSync bool `protobuf:"varint,1,opt,name=in_sync,json=inSync,proto3" json:"in_sync,omitempty"`
 	// The host has created the copy. If the copy disappears, it is not created again.
-	Made bool `protobuf:"varint,2,opt,name=made,proto3" json:"made,omitempty"`
+	Created bool `protobuf:"varint,2,opt,name=created,proto3" json:"created,omitempty"`
 	// The Ed25519 public key with which the copy accepts streams. Empty until it is made.
 	Key []byte `protobuf:"bytes,3,opt,name=key,proto3" json:"key,omitempty"`
 	// As CopyLabel.partial, from the last report.
@@ -701,9 +701,9 @@ func (x *Mirror) GetInSync() bool {
 	return false
 }
 
-func (x *Mirror) GetMade() bool {
+func (x *Mirror) GetCreated() bool {
 	if x != nil {
-		return x.Made
+		return x.Created
 	}
 	return false
 }
@@ -968,7 +968,7 @@ type CopyLabel struct {
 	// The last epoch in which the copy was the writer; unset: never.
 	Wrote *Incarnation `protobuf:"bytes,4,opt,name=wrote,proto3" json:"wrote,omitempty"`
 	// All copies that may have been in sync at the end of that epoch, at most 8.
-	Members []*CopyID `protobuf:"bytes,5,rep,name=members,proto3" json:"members,omitempty"`
+	InSyncCopies []*CopyID `protobuf:"bytes,5,rep,name=in_sync_copies,json=inSyncCopies,proto3" json:"in_sync_copies,omitempty"`
 	// The copy is catching up, so its content may be of no single moment.
 	Partial bool `protobuf:"varint,6,opt,name=partial,proto3" json:"partial,omitempty"`
 	// The file has durably had this size; 0: not known.
@@ -1036,9 +1036,9 @@ func (x *CopyLabel) GetWrote() *Incarnation {
 	return nil
 }
 
-func (x *CopyLabel) GetMembers() []*CopyID {
+func (x *CopyLabel) GetInSyncCopies() []*CopyID {
 	if x != nil {
-		return x.Members
+		return x.InSyncCopies
 	}
 	return nil
 }
@@ -1704,10 +1704,10 @@ const file_blixard_log_v1_copies_proto_rawDesc = "" +
 	"\aextents\x18\x02 \x03(\v2\x16.blixard.log.v1.ExtentR\aextents\x12:\n" +
 	"\n" +
 	"resolution\x18\x03 \x01(\x0e2\x1a.blixard.log.v1.ResolutionR\n" +
-	"resolution\"\xf1\x06\n" +
+	"resolution\"\xf7\x06\n" +
 	"\x06Mirror\x12\x17\n" +
-	"\ain_sync\x18\x01 \x01(\bR\x06inSync\x12\x12\n" +
-	"\x04made\x18\x02 \x01(\bR\x04made\x12\x10\n" +
+	"\ain_sync\x18\x01 \x01(\bR\x06inSync\x12\x18\n" +
+	"\acreated\x18\x02 \x01(\bR\acreated\x12\x10\n" +
 	"\x03key\x18\x03 \x01(\fR\x03key\x12\x18\n" +
 	"\apartial\x18\x04 \x01(\bR\apartial\x12\x1a\n" +
 	"\bretiring\x18\x05 \x01(\bR\bretiring\x12\x14\n" +
@@ -1739,12 +1739,12 @@ const file_blixard_log_v1_copies_proto_rawDesc = "" +
 	"needsSpace\"5\n" +
 	"\x06CopyID\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x12\n" +
-	"\x04copy\x18\x02 \x01(\x04R\x04copy\"\xcc\x03\n" +
+	"\x04copy\x18\x02 \x01(\x04R\x04copy\"\xd8\x03\n" +
 	"\tCopyLabel\x121\n" +
 	"\x05epoch\x18\x01 \x01(\v2\x1b.blixard.log.v1.IncarnationR\x05epoch\x125\n" +
 	"\asession\x18\x02 \x01(\v2\x1b.blixard.log.v1.IncarnationR\asession\x121\n" +
-	"\x05wrote\x18\x04 \x01(\v2\x1b.blixard.log.v1.IncarnationR\x05wrote\x120\n" +
-	"\amembers\x18\x05 \x03(\v2\x16.blixard.log.v1.CopyIDR\amembers\x12\x18\n" +
+	"\x05wrote\x18\x04 \x01(\v2\x1b.blixard.log.v1.IncarnationR\x05wrote\x12<\n" +
+	"\x0ein_sync_copies\x18\x05 \x03(\v2\x16.blixard.log.v1.CopyIDR\finSyncCopies\x12\x18\n" +
 	"\apartial\x18\x06 \x01(\bR\apartial\x12\x1d\n" +
 	"\n" +
 	"size_bytes\x18\a \x01(\x04R\tsizeBytes\x12:\n" +
@@ -1895,7 +1895,7 @@ var file_blixard_log_v1_copies_proto_depIdxs = []int32{
 	19, // 14: blixard.log.v1.CopyLabel.epoch:type_name -> blixard.log.v1.Incarnation
 	19, // 15: blixard.log.v1.CopyLabel.session:type_name -> blixard.log.v1.Incarnation
 	19, // 16: blixard.log.v1.CopyLabel.wrote:type_name -> blixard.log.v1.Incarnation
-	11, // 17: blixard.log.v1.CopyLabel.members:type_name -> blixard.log.v1.CopyID
+	11, // 17: blixard.log.v1.CopyLabel.in_sync_copies:type_name -> blixard.log.v1.CopyID
 	5,  // 18: blixard.log.v1.CopyLabel.checkpoint:type_name -> blixard.log.v1.Checkpoint
 	5,  // 19: blixard.log.v1.CopyLabel.confirmed:type_name -> blixard.log.v1.Checkpoint
 	6,  // 20: blixard.log.v1.CopyLabel.log:type_name -> blixard.log.v1.ActivityLog

@@ -298,7 +298,7 @@ type Command struct {
 	//	*Command_SetPins
 	//	*Command_Clone
 	//	*Command_Pause
-	//	*Command_Level
+	//	*Command_MaxClusterVersion
 	//	*Command_SessionOp
 	//	*Command_SetSettings
 	//	*Command_Drain
@@ -683,10 +683,10 @@ func (x *Command) GetPause() *PauseOp {
 	return nil
 }
 
-func (x *Command) GetLevel() *LevelOp {
+func (x *Command) GetMaxClusterVersion() *MaxClusterVersionOp {
 	if x != nil {
-		if x, ok := x.Op.(*Command_Level); ok {
-			return x.Level
+		if x, ok := x.Op.(*Command_MaxClusterVersion); ok {
+			return x.MaxClusterVersion
 		}
 	}
 	return nil
@@ -1324,8 +1324,8 @@ type Command_Pause struct {
 	Pause *PauseOp `protobuf:"bytes,30,opt,name=pause,proto3,oneof"`
 }
 
-type Command_Level struct {
-	Level *LevelOp `protobuf:"bytes,31,opt,name=level,proto3,oneof"`
+type Command_MaxClusterVersion struct {
+	MaxClusterVersion *MaxClusterVersionOp `protobuf:"bytes,31,opt,name=max_cluster_version,json=maxClusterVersion,proto3,oneof"`
 }
 
 type Command_SessionOp struct {
@@ -1612,7 +1612,7 @@ func (*Command_Clone) isCommand_Op() {}
 
 func (*Command_Pause) isCommand_Op() {}
 
-func (*Command_Level) isCommand_Op() {}
+func (*Command_MaxClusterVersion) isCommand_Op() {}
 
 func (*Command_SessionOp) isCommand_Op() {}
 
@@ -1922,31 +1922,31 @@ func (x *TagOnlyOp) GetName() string {
 	return ""
 }
 
-// LevelOp records the level that a node's binary supports. The level of the cluster is the lowest
+// MaxClusterVersionOp records the level that a node's binary supports. The level of the cluster is the lowest
 // among its members, and never decreases.
-type LevelOp struct {
+type MaxClusterVersionOp struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	NodeId uint64                 `protobuf:"varint,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
-	// Highest Level that it can apply.
-	Level         uint32 `protobuf:"varint,2,opt,name=level,proto3" json:"level,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	// Highest cluster version that it can apply.
+	MaxClusterVersion uint32 `protobuf:"varint,2,opt,name=max_cluster_version,json=maxClusterVersion,proto3" json:"max_cluster_version,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
-func (x *LevelOp) Reset() {
-	*x = LevelOp{}
+func (x *MaxClusterVersionOp) Reset() {
+	*x = MaxClusterVersionOp{}
 	mi := &file_blixard_log_v1_log_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *LevelOp) String() string {
+func (x *MaxClusterVersionOp) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*LevelOp) ProtoMessage() {}
+func (*MaxClusterVersionOp) ProtoMessage() {}
 
-func (x *LevelOp) ProtoReflect() protoreflect.Message {
+func (x *MaxClusterVersionOp) ProtoReflect() protoreflect.Message {
 	mi := &file_blixard_log_v1_log_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -1958,21 +1958,21 @@ func (x *LevelOp) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use LevelOp.ProtoReflect.Descriptor instead.
-func (*LevelOp) Descriptor() ([]byte, []int) {
+// Deprecated: Use MaxClusterVersionOp.ProtoReflect.Descriptor instead.
+func (*MaxClusterVersionOp) Descriptor() ([]byte, []int) {
 	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{4}
 }
 
-func (x *LevelOp) GetNodeId() uint64 {
+func (x *MaxClusterVersionOp) GetNodeId() uint64 {
 	if x != nil {
 		return x.NodeId
 	}
 	return 0
 }
 
-func (x *LevelOp) GetLevel() uint32 {
+func (x *MaxClusterVersionOp) GetMaxClusterVersion() uint32 {
 	if x != nil {
-		return x.Level
+		return x.MaxClusterVersion
 	}
 	return 0
 }
@@ -4452,12 +4452,12 @@ func (x *DrainOp) GetStopLocal() bool {
 }
 
 type AddNodeOp struct {
-	state   protoimpl.MessageState `protogen:"open.v1"`
-	Name    string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Address string                 `protobuf:"bytes,2,opt,name=address,proto3" json:"address,omitempty"`
-	Server  bool                   `protobuf:"varint,3,opt,name=server,proto3" json:"server,omitempty"`
-	Host    bool                   `protobuf:"varint,4,opt,name=host,proto3" json:"host,omitempty"`
-	Level   uint32                 `protobuf:"varint,5,opt,name=level,proto3" json:"level,omitempty"`
+	state             protoimpl.MessageState `protogen:"open.v1"`
+	Name              string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Address           string                 `protobuf:"bytes,2,opt,name=address,proto3" json:"address,omitempty"`
+	Server            bool                   `protobuf:"varint,3,opt,name=server,proto3" json:"server,omitempty"`
+	Host              bool                   `protobuf:"varint,4,opt,name=host,proto3" json:"host,omitempty"`
+	MaxClusterVersion uint32                 `protobuf:"varint,5,opt,name=max_cluster_version,json=maxClusterVersion,proto3" json:"max_cluster_version,omitempty"`
 	// See AddMemberRequest.
 	AnyName bool `protobuf:"varint,6,opt,name=any_name,json=anyName,proto3" json:"any_name,omitempty"`
 	// As Node.key.
@@ -4527,9 +4527,9 @@ func (x *AddNodeOp) GetHost() bool {
 	return false
 }
 
-func (x *AddNodeOp) GetLevel() uint32 {
+func (x *AddNodeOp) GetMaxClusterVersion() uint32 {
 	if x != nil {
-		return x.Level
+		return x.MaxClusterVersion
 	}
 	return 0
 }
@@ -7125,13 +7125,13 @@ func (x *KnownHistory) GetRevision() uint64 {
 
 // BackupHeader begins a backup of a cluster's state.
 type BackupHeader struct {
-	state      protoimpl.MessageState `protogen:"open.v1"`
-	ClusterId  string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
-	Generation uint64                 `protobuf:"varint,2,opt,name=generation,proto3" json:"generation,omitempty"`
-	Revision   uint64                 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
-	Level      uint32                 `protobuf:"varint,4,opt,name=level,proto3" json:"level,omitempty"`
-	Records    uint64                 `protobuf:"varint,5,opt,name=records,proto3" json:"records,omitempty"`
-	CreateTime *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=create_time,json=createTime,proto3" json:"create_time,omitempty"`
+	state          protoimpl.MessageState `protogen:"open.v1"`
+	ClusterId      string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	Generation     uint64                 `protobuf:"varint,2,opt,name=generation,proto3" json:"generation,omitempty"`
+	Revision       uint64                 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
+	ClusterVersion uint32                 `protobuf:"varint,4,opt,name=cluster_version,json=clusterVersion,proto3" json:"cluster_version,omitempty"`
+	Records        uint64                 `protobuf:"varint,5,opt,name=records,proto3" json:"records,omitempty"`
+	CreateTime     *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=create_time,json=createTime,proto3" json:"create_time,omitempty"`
 	// The version of blixard that wrote it.
 	Version       string  `protobuf:"bytes,7,opt,name=version,proto3" json:"version,omitempty"`
 	Nodes         []*Node `protobuf:"bytes,8,rep,name=nodes,proto3" json:"nodes,omitempty"`
@@ -7191,9 +7191,9 @@ func (x *BackupHeader) GetRevision() uint64 {
 	return 0
 }
 
-func (x *BackupHeader) GetLevel() uint32 {
+func (x *BackupHeader) GetClusterVersion() uint32 {
 	if x != nil {
-		return x.Level
+		return x.ClusterVersion
 	}
 	return 0
 }
@@ -7515,7 +7515,7 @@ var File_blixard_log_v1_log_proto protoreflect.FileDescriptor
 
 const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\n" +
-	"\x18blixard/log/v1/log.proto\x12\x0eblixard.log.v1\x1a\x1bblixard/log/v1/access.proto\x1a\x1dblixard/log/v1/artifact.proto\x1a\x1bblixard/log/v1/backup.proto\x1a#blixard/log/v1/backup_restore.proto\x1a\x1cblixard/log/v1/cluster.proto\x1a\x1cblixard/log/v1/network.proto\x1a\x19blixard/log/v1/node.proto\x1a\x1bblixard/log/v1/secret.proto\x1a\x1cblixard/log/v1/session.proto\x1a\x1dblixard/log/v1/snapshot.proto\x1a\x17blixard/log/v1/vm.proto\x1a\x1bblixard/log/v1/volume.proto\x1a\x15blixard/v1/spec.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xb8.\n" +
+	"\x18blixard/log/v1/log.proto\x12\x0eblixard.log.v1\x1a\x1bblixard/log/v1/access.proto\x1a\x1dblixard/log/v1/artifact.proto\x1a\x1bblixard/log/v1/backup.proto\x1a#blixard/log/v1/backup_restore.proto\x1a\x1cblixard/log/v1/cluster.proto\x1a\x1cblixard/log/v1/network.proto\x1a\x19blixard/log/v1/node.proto\x1a\x1bblixard/log/v1/secret.proto\x1a\x1cblixard/log/v1/session.proto\x1a\x1dblixard/log/v1/snapshot.proto\x1a\x17blixard/log/v1/vm.proto\x1a\x1bblixard/log/v1/volume.proto\x1a\x15blixard/v1/spec.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xde.\n" +
 	"\aCommand\x12\x1f\n" +
 	"\vlogged_time\x18\x01 \x01(\x04R\n" +
 	"loggedTime\x12\x1b\n" +
@@ -7560,8 +7560,8 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\bbuild_vm\x18\x1b \x01(\v2\x19.blixard.log.v1.BuildVMOpH\x00R\abuildVm\x126\n" +
 	"\bset_pins\x18\x1c \x01(\v2\x19.blixard.log.v1.SetPinsOpH\x00R\asetPins\x12/\n" +
 	"\x05clone\x18\x1d \x01(\v2\x17.blixard.log.v1.CloneOpH\x00R\x05clone\x12/\n" +
-	"\x05pause\x18\x1e \x01(\v2\x17.blixard.log.v1.PauseOpH\x00R\x05pause\x12/\n" +
-	"\x05level\x18\x1f \x01(\v2\x17.blixard.log.v1.LevelOpH\x00R\x05level\x12;\n" +
+	"\x05pause\x18\x1e \x01(\v2\x17.blixard.log.v1.PauseOpH\x00R\x05pause\x12U\n" +
+	"\x13max_cluster_version\x18\x1f \x01(\v2#.blixard.log.v1.MaxClusterVersionOpH\x00R\x11maxClusterVersion\x12;\n" +
 	"\n" +
 	"session_op\x18\xa0\x01 \x01(\v2\x19.blixard.log.v1.SessionOpH\x00R\tsessionOp\x12B\n" +
 	"\fset_settings\x18  \x01(\v2\x1d.blixard.log.v1.SetSettingsOpH\x00R\vsetSettings\x12/\n" +
@@ -7652,10 +7652,10 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"I\n" +
 	"\tTagOnlyOp\x12(\n" +
 	"\x04kind\x18\x01 \x01(\x0e2\x14.blixard.log.v1.KindR\x04kind\x12\x12\n" +
-	"\x04name\x18\x02 \x01(\tR\x04name\"8\n" +
-	"\aLevelOp\x12\x17\n" +
-	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x14\n" +
-	"\x05level\x18\x02 \x01(\rR\x05level\"\x89\x02\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\"^\n" +
+	"\x13MaxClusterVersionOp\x12\x17\n" +
+	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12.\n" +
+	"\x13max_cluster_version\x18\x02 \x01(\rR\x11maxClusterVersion\"\x89\x02\n" +
 	"\x06InitOp\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x1e\n" +
@@ -7833,13 +7833,13 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
 	"\bparallel\x18\x02 \x01(\rR\bparallel\x12\x1d\n" +
 	"\n" +
-	"stop_local\x18\x03 \x01(\bR\tstopLocal\"\xc1\x01\n" +
+	"stop_local\x18\x03 \x01(\bR\tstopLocal\"\xdb\x01\n" +
 	"\tAddNodeOp\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x16\n" +
 	"\x06server\x18\x03 \x01(\bR\x06server\x12\x12\n" +
-	"\x04host\x18\x04 \x01(\bR\x04host\x12\x14\n" +
-	"\x05level\x18\x05 \x01(\rR\x05level\x12\x19\n" +
+	"\x04host\x18\x04 \x01(\bR\x04host\x12.\n" +
+	"\x13max_cluster_version\x18\x05 \x01(\rR\x11maxClusterVersion\x12\x19\n" +
 	"\bany_name\x18\x06 \x01(\bR\aanyName\x12\x11\n" +
 	"\x03key\x18\x90\x03 \x01(\tR\x03key\x12\x16\n" +
 	"\x06routes\x18P \x03(\tR\x06routes\"w\n" +
@@ -8059,15 +8059,15 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\n" +
 	"generation\x18\x01 \x01(\x04R\n" +
 	"generation\x12\x1a\n" +
-	"\brevision\x18\x02 \x01(\x04R\brevision\"\xae\x02\n" +
+	"\brevision\x18\x02 \x01(\x04R\brevision\"\xc1\x02\n" +
 	"\fBackupHeader\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x1e\n" +
 	"\n" +
 	"generation\x18\x02 \x01(\x04R\n" +
 	"generation\x12\x1a\n" +
-	"\brevision\x18\x03 \x01(\x04R\brevision\x12\x14\n" +
-	"\x05level\x18\x04 \x01(\rR\x05level\x12\x18\n" +
+	"\brevision\x18\x03 \x01(\x04R\brevision\x12'\n" +
+	"\x0fcluster_version\x18\x04 \x01(\rR\x0eclusterVersion\x12\x18\n" +
 	"\arecords\x18\x05 \x01(\x04R\arecords\x12;\n" +
 	"\vcreate_time\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
 	"createTime\x12\x18\n" +
@@ -8148,7 +8148,7 @@ var file_blixard_log_v1_log_proto_goTypes = []any{
 	(*SessionOp)(nil),               // 4: blixard.log.v1.SessionOp
 	(*TagChange)(nil),               // 5: blixard.log.v1.TagChange
 	(*TagOnlyOp)(nil),               // 6: blixard.log.v1.TagOnlyOp
-	(*LevelOp)(nil),                 // 7: blixard.log.v1.LevelOp
+	(*MaxClusterVersionOp)(nil),     // 7: blixard.log.v1.MaxClusterVersionOp
 	(*InitOp)(nil),                  // 8: blixard.log.v1.InitOp
 	(*CreateVMOp)(nil),              // 9: blixard.log.v1.CreateVMOp
 	(*UpdateVMOp)(nil),              // 10: blixard.log.v1.UpdateVMOp
@@ -8315,7 +8315,7 @@ var file_blixard_log_v1_log_proto_depIdxs = []int32{
 	13,  // 21: blixard.log.v1.Command.set_pins:type_name -> blixard.log.v1.SetPinsOp
 	60,  // 22: blixard.log.v1.Command.clone:type_name -> blixard.log.v1.CloneOp
 	23,  // 23: blixard.log.v1.Command.pause:type_name -> blixard.log.v1.PauseOp
-	7,   // 24: blixard.log.v1.Command.level:type_name -> blixard.log.v1.LevelOp
+	7,   // 24: blixard.log.v1.Command.max_cluster_version:type_name -> blixard.log.v1.MaxClusterVersionOp
 	4,   // 25: blixard.log.v1.Command.session_op:type_name -> blixard.log.v1.SessionOp
 	20,  // 26: blixard.log.v1.Command.set_settings:type_name -> blixard.log.v1.SetSettingsOp
 	47,  // 27: blixard.log.v1.Command.drain:type_name -> blixard.log.v1.DrainOp
@@ -8492,7 +8492,7 @@ func file_blixard_log_v1_log_proto_init() {
 		(*Command_SetPins)(nil),
 		(*Command_Clone)(nil),
 		(*Command_Pause)(nil),
-		(*Command_Level)(nil),
+		(*Command_MaxClusterVersion)(nil),
 		(*Command_SessionOp)(nil),
 		(*Command_SetSettings)(nil),
 		(*Command_Drain)(nil),

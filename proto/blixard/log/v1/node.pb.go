@@ -1244,8 +1244,8 @@ type Node struct {
 	Cordoned   bool                   `protobuf:"varint,6,opt,name=cordoned,proto3" json:"cordoned,omitempty"`
 	CreateTime *timestamppb.Timestamp `protobuf:"bytes,7,opt,name=create_time,json=createTime,proto3" json:"create_time,omitempty"`
 	Revision   uint64                 `protobuf:"varint,8,opt,name=revision,proto3" json:"revision,omitempty"`
-	// The highest Settings.level that its binary can apply, as last reported.
-	Level uint32 `protobuf:"varint,9,opt,name=level,proto3" json:"level,omitempty"`
+	// The highest Settings.cluster_version that its binary can apply, as last reported.
+	MaxClusterVersion uint32 `protobuf:"varint,9,opt,name=max_cluster_version,json=maxClusterVersion,proto3" json:"max_cluster_version,omitempty"`
 	// Set while it is drained.
 	Drain *Drain `protobuf:"bytes,60,opt,name=drain,proto3" json:"drain,omitempty"`
 	// The node was removed as lost, and never gets a lease again. The record stays under another
@@ -1364,9 +1364,9 @@ func (x *Node) GetRevision() uint64 {
 	return 0
 }
 
-func (x *Node) GetLevel() uint32 {
+func (x *Node) GetMaxClusterVersion() uint32 {
 	if x != nil {
-		return x.Level
+		return x.MaxClusterVersion
 	}
 	return 0
 }
@@ -1822,7 +1822,7 @@ const file_blixard_log_v1_node_proto_rawDesc = "" +
 	"\x0etunnel_address\x18Q \x01(\tR\rtunnelAddress\"<\n" +
 	"\bShutdown\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\x12\x1a\n" +
-	"\bcomplete\x18\x02 \x01(\bR\bcomplete\"\xab\x06\n" +
+	"\bcomplete\x18\x02 \x01(\bR\bcomplete\"\xc5\x06\n" +
 	"\x04Node\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
@@ -1832,8 +1832,8 @@ const file_blixard_log_v1_node_proto_rawDesc = "" +
 	"\bcordoned\x18\x06 \x01(\bR\bcordoned\x12;\n" +
 	"\vcreate_time\x18\a \x01(\v2\x1a.google.protobuf.TimestampR\n" +
 	"createTime\x12\x1a\n" +
-	"\brevision\x18\b \x01(\x04R\brevision\x12\x14\n" +
-	"\x05level\x18\t \x01(\rR\x05level\x12+\n" +
+	"\brevision\x18\b \x01(\x04R\brevision\x12.\n" +
+	"\x13max_cluster_version\x18\t \x01(\rR\x11maxClusterVersion\x12+\n" +
 	"\x05drain\x18< \x01(\v2\x15.blixard.log.v1.DrainR\x05drain\x12\x12\n" +
 	"\x04lost\x18\n" +
 	" \x01(\bR\x04lost\x12)\n" +

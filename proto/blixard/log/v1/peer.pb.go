@@ -92,8 +92,8 @@ type Envelope struct {
 	Body isEnvelope_Body `protobuf_oneof:"body"`
 	// For a raft snapshot: the encoded Snapshot.
 	Snapshot []byte `protobuf:"bytes,9,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
-	// Highest Settings.level that the sender's binary can apply.
-	Level uint32 `protobuf:"varint,10,opt,name=level,proto3" json:"level,omitempty"`
+	// Highest Settings.cluster_version that the sender's binary can apply.
+	MaxClusterVersion uint32 `protobuf:"varint,10,opt,name=max_cluster_version,json=maxClusterVersion,proto3" json:"max_cluster_version,omitempty"`
 	// host:port of the sender, in messages that need an answer. The recipient's state may not contain
 	// the sender yet.
 	Address string `protobuf:"bytes,11,opt,name=address,proto3" json:"address,omitempty"`
@@ -229,9 +229,9 @@ func (x *Envelope) GetSnapshot() []byte {
 	return nil
 }
 
-func (x *Envelope) GetLevel() uint32 {
+func (x *Envelope) GetMaxClusterVersion() uint32 {
 	if x != nil {
-		return x.Level
+		return x.MaxClusterVersion
 	}
 	return 0
 }
@@ -1927,7 +1927,7 @@ var File_blixard_log_v1_peer_proto protoreflect.FileDescriptor
 
 const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\n" +
-	"\x19blixard/log/v1/peer.proto\x12\x0eblixard.log.v1\x1a\x1cblixard/log/v1/cluster.proto\x1a\x1bblixard/log/v1/copies.proto\x1a\x18blixard/log/v1/log.proto\x1a\x1cblixard/log/v1/network.proto\x1a\x19blixard/log/v1/node.proto\x1a\x1dblixard/log/v1/snapshot.proto\x1a\x17blixard/log/v1/vm.proto\x1a\x1bblixard/log/v1/volume.proto\x1a\x15blixard/v1/spec.proto\"\xec\x03\n" +
+	"\x19blixard/log/v1/peer.proto\x12\x0eblixard.log.v1\x1a\x1cblixard/log/v1/cluster.proto\x1a\x1bblixard/log/v1/copies.proto\x1a\x18blixard/log/v1/log.proto\x1a\x1cblixard/log/v1/network.proto\x1a\x19blixard/log/v1/node.proto\x1a\x1dblixard/log/v1/snapshot.proto\x1a\x17blixard/log/v1/vm.proto\x1a\x1bblixard/log/v1/volume.proto\x1a\x15blixard/v1/spec.proto\"\x86\x04\n" +
 	"\bEnvelope\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x1e\n" +
@@ -1942,9 +1942,9 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\aforward\x18\b \x01(\v2\x17.blixard.log.v1.ForwardH\x00R\aforward\x12-\n" +
 	"\x05hello\x18\x14 \x01(\v2\x15.blixard.log.v1.HelloH\x00R\x05hello\x129\n" +
 	"\tdirectory\x18\x15 \x01(\v2\x19.blixard.log.v1.DirectoryH\x00R\tdirectory\x12\x1a\n" +
-	"\bsnapshot\x18\t \x01(\fR\bsnapshot\x12\x14\n" +
-	"\x05level\x18\n" +
-	" \x01(\rR\x05level\x12\x18\n" +
+	"\bsnapshot\x18\t \x01(\fR\bsnapshot\x12.\n" +
+	"\x13max_cluster_version\x18\n" +
+	" \x01(\rR\x11maxClusterVersion\x12\x18\n" +
 	"\aaddress\x18\v \x01(\tR\aaddress\x12\x19\n" +
 	"\bto_start\x18\x16 \x01(\x04R\atoStartB\x06\n" +
 	"\x04body\"\xb8\x01\n" +

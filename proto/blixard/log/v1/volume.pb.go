@@ -87,8 +87,8 @@ const (
 	// The volume has no host yet, and gets that of the first VM that uses it.
 	VolumePhase_VOLUME_PHASE_WAITING VolumePhase = 1
 	// The host is creating the volume, or receiving its content.
-	VolumePhase_VOLUME_PHASE_MAKING VolumePhase = 2
-	VolumePhase_VOLUME_PHASE_READY  VolumePhase = 3
+	VolumePhase_VOLUME_PHASE_CREATING VolumePhase = 2
+	VolumePhase_VOLUME_PHASE_READY    VolumePhase = 3
 	// The host could not create or grow the volume, and retries.
 	VolumePhase_VOLUME_PHASE_FAILED VolumePhase = 4
 	// The host no longer has the volume, or is permanently lost.
@@ -101,7 +101,7 @@ var (
 	VolumePhase_name = map[int32]string{
 		0: "VOLUME_PHASE_UNSPECIFIED",
 		1: "VOLUME_PHASE_WAITING",
-		2: "VOLUME_PHASE_MAKING",
+		2: "VOLUME_PHASE_CREATING",
 		3: "VOLUME_PHASE_READY",
 		4: "VOLUME_PHASE_FAILED",
 		5: "VOLUME_PHASE_LOST",
@@ -110,7 +110,7 @@ var (
 	VolumePhase_value = map[string]int32{
 		"VOLUME_PHASE_UNSPECIFIED": 0,
 		"VOLUME_PHASE_WAITING":     1,
-		"VOLUME_PHASE_MAKING":      2,
+		"VOLUME_PHASE_CREATING":    2,
 		"VOLUME_PHASE_READY":       3,
 		"VOLUME_PHASE_FAILED":      4,
 		"VOLUME_PHASE_LOST":        5,
@@ -761,7 +761,7 @@ type VolumeStatus struct {
 	// One sentence, for people.
 	Message string `protobuf:"bytes,2,opt,name=message,proto3" json:"message,omitempty"`
 	// The host has created the volume. If it disappears, it is lost and is not created again.
-	Made bool `protobuf:"varint,3,opt,name=made,proto3" json:"made,omitempty"`
+	Created bool `protobuf:"varint,3,opt,name=created,proto3" json:"created,omitempty"`
 	// The actual size, which is less than the spec's until the volume has grown.
 	SizeMib uint64 `protobuf:"varint,4,opt,name=size_mib,json=sizeMib,proto3" json:"size_mib,omitempty"`
 	// See VolumeReport.
@@ -814,9 +814,9 @@ func (x *VolumeStatus) GetMessage() string {
 	return ""
 }
 
-func (x *VolumeStatus) GetMade() bool {
+func (x *VolumeStatus) GetCreated() bool {
 	if x != nil {
-		return x.Made
+		return x.Created
 	}
 	return false
 }
@@ -1137,7 +1137,7 @@ type VolumeOrder struct {
 	// Delete the volume permanently.
 	Remove bool `protobuf:"varint,5,opt,name=remove,proto3" json:"remove,omitempty"`
 	// See VolumeStatus.
-	Made bool `protobuf:"varint,6,opt,name=made,proto3" json:"made,omitempty"`
+	Created bool `protobuf:"varint,6,opt,name=created,proto3" json:"created,omitempty"`
 	// See ClusterVolume.
 	Written bool `protobuf:"varint,7,opt,name=written,proto3" json:"written,omitempty"`
 	// See VolumeCopy. The host does not remove a copy from another migration, or an arriving copy
@@ -1149,9 +1149,9 @@ type VolumeOrder struct {
 	// See ClusterVolume.
 	OvercommitMilli uint32 `protobuf:"varint,11,opt,name=overcommit_milli,json=overcommitMilli,proto3" json:"overcommit_milli,omitempty"`
 	// For the writer of a volume without replication: ClusterVolume.epoch, and the writer followed by the arriving copy, if
-	// any. The host stores both in the label, as wrote and members, before a guest writes the file or hands it over.
-	Epoch   *Incarnation `protobuf:"bytes,12,opt,name=epoch,proto3" json:"epoch,omitempty"`
-	Members []*CopyID    `protobuf:"bytes,13,rep,name=members,proto3" json:"members,omitempty"`
+	// any. The host stores both in the label, as wrote and in_sync_copies, before a guest writes the file or hands it over.
+	Epoch        *Incarnation `protobuf:"bytes,12,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	InSyncCopies []*CopyID    `protobuf:"bytes,13,rep,name=in_sync_copies,json=inSyncCopies,proto3" json:"in_sync_copies,omitempty"`
 	// See ClusterVolume.
 	Owner         string `protobuf:"bytes,14,opt,name=owner,proto3" json:"owner,omitempty"`
 	Disk          string `protobuf:"bytes,15,opt,name=disk,proto3" json:"disk,omitempty"`
@@ -1225,9 +1225,9 @@ func (x *VolumeOrder) GetRemove() bool {
 	return false
 }
 
-func (x *VolumeOrder) GetMade() bool {
+func (x *VolumeOrder) GetCreated() bool {
 	if x != nil {
-		return x.Made
+		return x.Created
 	}
 	return false
 }
@@ -1274,9 +1274,9 @@ func (x *VolumeOrder) GetEpoch() *Incarnation {
 	return nil
 }
 
-func (x *VolumeOrder) GetMembers() []*CopyID {
+func (x *VolumeOrder) GetInSyncCopies() []*CopyID {
 	if x != nil {
-		return x.Members
+		return x.InSyncCopies
 	}
 	return nil
 }
@@ -1789,11 +1789,11 @@ const file_blixard_log_v1_volume_proto_rawDesc = "" +
 	"\bremoving\x18\x04 \x01(\bR\bremoving\x12\x19\n" +
 	"\bsize_mib\x18\x05 \x01(\x04R\asizeMib\x12%\n" +
 	"\x0eorder_revision\x18\x06 \x01(\x04R\rorderRevision\x12.\n" +
-	"\x06mirror\x18\a \x01(\v2\x16.blixard.log.v1.MirrorR\x06mirror\"\xbb\x01\n" +
+	"\x06mirror\x18\a \x01(\v2\x16.blixard.log.v1.MirrorR\x06mirror\"\xc1\x01\n" +
 	"\fVolumeStatus\x121\n" +
 	"\x05phase\x18\x01 \x01(\x0e2\x1b.blixard.log.v1.VolumePhaseR\x05phase\x12\x18\n" +
-	"\amessage\x18\x02 \x01(\tR\amessage\x12\x12\n" +
-	"\x04made\x18\x03 \x01(\bR\x04made\x12\x19\n" +
+	"\amessage\x18\x02 \x01(\tR\amessage\x12\x18\n" +
+	"\acreated\x18\x03 \x01(\bR\acreated\x12\x19\n" +
 	"\bsize_mib\x18\x04 \x01(\x04R\asizeMib\x12/\n" +
 	"\x05fault\x18\x05 \x01(\x0e2\x19.blixard.log.v1.FileFaultR\x05fault\"\xef\x03\n" +
 	"\fVolumeReport\x12\x10\n" +
@@ -1822,22 +1822,22 @@ const file_blixard_log_v1_volume_proto_rawDesc = "" +
 	"\bsequence\x18\x02 \x01(\x04R\bsequence\x126\n" +
 	"\achanged\x18\x03 \x03(\v2\x1c.blixard.log.v1.VolumeReportR\achanged\x12\x12\n" +
 	"\x04gone\x18\x04 \x03(\tR\x04gone\x126\n" +
-	"\aorphans\x18\x05 \x03(\v2\x1c.blixard.log.v1.VolumeReportR\aorphans\"\x95\x04\n" +
+	"\aorphans\x18\x05 \x03(\v2\x1c.blixard.log.v1.VolumeReportR\aorphans\"\xa7\x04\n" +
 	"\vVolumeOrder\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x124\n" +
 	"\x06format\x18\x03 \x01(\x0e2\x1c.blixard.log.v1.VolumeFormatR\x06format\x12\x19\n" +
 	"\bsize_mib\x18\x04 \x01(\x04R\asizeMib\x12\x16\n" +
-	"\x06remove\x18\x05 \x01(\bR\x06remove\x12\x12\n" +
-	"\x04made\x18\x06 \x01(\bR\x04made\x12\x18\n" +
+	"\x06remove\x18\x05 \x01(\bR\x06remove\x12\x18\n" +
+	"\acreated\x18\x06 \x01(\bR\acreated\x12\x18\n" +
 	"\awritten\x18\a \x01(\bR\awritten\x12\x12\n" +
 	"\x04copy\x18\b \x01(\x04R\x04copy\x12\x1a\n" +
 	"\barriving\x18\t \x01(\bR\barriving\x12B\n" +
 	"\vreplication\x18\n" +
 	" \x01(\v2 .blixard.log.v1.ReplicationOrderR\vreplication\x12)\n" +
 	"\x10overcommit_milli\x18\v \x01(\rR\x0fovercommitMilli\x121\n" +
-	"\x05epoch\x18\f \x01(\v2\x1b.blixard.log.v1.IncarnationR\x05epoch\x120\n" +
-	"\amembers\x18\r \x03(\v2\x16.blixard.log.v1.CopyIDR\amembers\x12\x14\n" +
+	"\x05epoch\x18\f \x01(\v2\x1b.blixard.log.v1.IncarnationR\x05epoch\x12<\n" +
+	"\x0ein_sync_copies\x18\r \x03(\v2\x16.blixard.log.v1.CopyIDR\finSyncCopies\x12\x14\n" +
 	"\x05owner\x18\x0e \x01(\tR\x05owner\x12\x12\n" +
 	"\x04disk\x18\x0f \x01(\tR\x04disk\x12\x1b\n" +
 	"\ttake_over\x18\x10 \x01(\tR\btakeOver\"\xb0\x01\n" +
@@ -1877,11 +1877,11 @@ const file_blixard_log_v1_volume_proto_rawDesc = "" +
 	"\x19VOLUME_FORMAT_UNSPECIFIED\x10\x00\x12\x15\n" +
 	"\x11VOLUME_FORMAT_RAW\x10\x01\x12\x17\n" +
 	"\x13VOLUME_FORMAT_QCOW2\x10\x02\x12\x1b\n" +
-	"\x17VOLUME_FORMAT_DIRECTORY\x10\x03*\xc1\x01\n" +
+	"\x17VOLUME_FORMAT_DIRECTORY\x10\x03*\xc3\x01\n" +
 	"\vVolumePhase\x12\x1c\n" +
 	"\x18VOLUME_PHASE_UNSPECIFIED\x10\x00\x12\x18\n" +
-	"\x14VOLUME_PHASE_WAITING\x10\x01\x12\x17\n" +
-	"\x13VOLUME_PHASE_MAKING\x10\x02\x12\x16\n" +
+	"\x14VOLUME_PHASE_WAITING\x10\x01\x12\x19\n" +
+	"\x15VOLUME_PHASE_CREATING\x10\x02\x12\x16\n" +
 	"\x12VOLUME_PHASE_READY\x10\x03\x12\x17\n" +
 	"\x13VOLUME_PHASE_FAILED\x10\x04\x12\x15\n" +
 	"\x11VOLUME_PHASE_LOST\x10\x05\x12\x19\n" +
@@ -1959,7 +1959,7 @@ var file_blixard_log_v1_volume_proto_depIdxs = []int32{
 	0,  // 23: blixard.log.v1.VolumeOrder.format:type_name -> blixard.log.v1.VolumeFormat
 	27, // 24: blixard.log.v1.VolumeOrder.replication:type_name -> blixard.log.v1.ReplicationOrder
 	22, // 25: blixard.log.v1.VolumeOrder.epoch:type_name -> blixard.log.v1.Incarnation
-	28, // 26: blixard.log.v1.VolumeOrder.members:type_name -> blixard.log.v1.CopyID
+	28, // 26: blixard.log.v1.VolumeOrder.in_sync_copies:type_name -> blixard.log.v1.CopyID
 	14, // 27: blixard.log.v1.VolumeData.header:type_name -> blixard.log.v1.VolumeHeader
 	15, // 28: blixard.log.v1.VolumeData.chunk:type_name -> blixard.log.v1.VolumeChunk
 	16, // 29: blixard.log.v1.VolumeData.end:type_name -> blixard.log.v1.VolumeEnd

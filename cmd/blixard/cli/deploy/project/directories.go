@@ -57,8 +57,8 @@ func readStorage(s *session.Session, project *specfile.Project) (storage, error)
 		return storage{}, err
 	}
 
-	strangers := slices.DeleteFunc(vms.Vms, func(vm *blixardv1.VM) bool { return rollout.IsMember(vm, project.Name) })
-	return storage{volumes: volumes.Volumes, strangers: blixardv1.MembersOf(strangers...)}, nil
+	strangers := slices.DeleteFunc(vms.Vms, func(vm *blixardv1.VM) bool { return rollout.IsInProject(vm, project.Name) })
+	return storage{volumes: volumes.Volumes, strangers: blixardv1.ContainersOf(strangers...)}, nil
 }
 
 // localVolume is the volume for a local directory.

@@ -222,9 +222,9 @@ func (r *Refresh) update(s *session.Session, listed *blixardv1.VM) (*blixardv1.V
 	if err != nil {
 		return nil, err
 	}
-	for _, member := range bootspec.Members(vm.Spec) {
-		files := r.files[bootspec.JoinName(vm.Name, member.Name)]
-		if image := member.Spec.GetImage(); image != nil && files != nil {
+	for _, container := range bootspec.Containers(vm.Spec) {
+		files := r.files[bootspec.JoinName(vm.Name, container.Name)]
+		if image := container.Spec.GetImage(); image != nil && files != nil {
 			image.Files = files
 		}
 	}

@@ -142,8 +142,8 @@ func migrationText(migration *blixardv1.VMMigration) string {
 	return text
 }
 
-// memberNotes returns the network of a VM. For a pod, it returns the state and the network of each container.
-func memberNotes(vm *blixardv1.VM) (notes []string) {
+// containerNotes returns the network of a VM. For a pod, it returns the state and the network of each container.
+func containerNotes(vm *blixardv1.VM) (notes []string) {
 	if len(vm.GetContainers()) == 0 {
 		return networkNotes(vm)
 	}

@@ -57,7 +57,7 @@ func Details(vm *blixardv1.VM, more ...string) output.Table {
 		suspensionNotes(vm),
 		memoryNotes(vm),
 		buildNotes(vm),
-		memberNotes(vm),
+		containerNotes(vm),
 		volumeNotes(vm),
 		copyNotes(vm),
 		deviceNotes(vm),

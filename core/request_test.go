@@ -21,12 +21,12 @@ func TestClientOpClassifiesEveryOperation(t *testing.T) {
 		"create_token", "delete_token", "login", "set_role", "delete_user", "set_authority", "set_address", "set_vote",
 		"put_secret", "reseal_secret", "delete_secret",
 		"enable_backups", "disable_backups", "request_backups", "record_backup", "accept_backup_loss", "set_volume_backup",
-		"set_webhook", "set_delivered_alerts", "reseal_setting", "stage_volumes", "restore_backup", "fill_volume",
+		"set_webhook", "set_delivered_alerts", "reseal_setting", "stage_volumes", "restore_backup", "populate_volume",
 		"create_vm", "delete_vm", "power", "cordon", "add_node", "remove_node", "announce", "tag",
 		"update_vm", "rollback_vm", "build_vm", "set_pins", "set_host_key", "pause", "set_settings", "drain", "create_network", "delete_network", "allow_host_ports", "add_floating_address", "delete_floating_address", "readmit", "confirm_off", "confirm_old_off",
 		"review_access", "accept_volumes", "accept_addresses", "update_floating_address",
 		"migrate_vm", "cancel_migration", "create_volume", "grow_volume", "delete_volume", "create_snapshot", "delete_snapshot", "restore_snapshot", "clone_snapshot",
-		"session_op", "tag_only", "add_container", "delete_image", "set_kernel", "set_copies", "recover_volume",
+		"session_op", "tag_only", "add_container", "delete_image", "set_kernel", "set_copy_count", "recover_volume",
 		"verify_volume", "repair_volume", "record_visit",
 	}
 	ops := (&logv1.Command{}).ProtoReflect().Descriptor().Oneofs().ByName("op").Fields()

@@ -212,7 +212,7 @@ func TestInterruptedDrainLeavesOneInstance(t *testing.T) {
 }
 
 // Seed 4004076: the source was killed while it closed its session, so the target had too much to compare, and dropped that copy.
-func TestSessionEndsBeforeHandover(t *testing.T) {
+func TestReplicationSessionEndsBeforeHandover(t *testing.T) {
 	s := newStory(t, Config{})
 	s.UploadImage()
 	spec := diskVM()

@@ -43,7 +43,7 @@ func (s *Story) Rejoin(m *world.Machine) {
 	operator.StartTask(operator.RejoinCluster)
 
 	s.Until(m.Name+" has rejoined", time.Minute, func() bool {
-		return !m.Busy && !s.Newest.Nodes[m.ID].GetHost().GetUnsearched()
+		return !m.Busy && !s.Newest.Nodes[m.ID].GetHost().GetInventoryPending()
 	})
 }
 

@@ -88,8 +88,8 @@ func affectsGuarded(s Records, cmd *logv1.Command) bool {
 		return isGuarded(s, logv1.Kind_KIND_VOLUME, op.DeleteVolume.GetName())
 	case *logv1.Command_SetVolumeBackup:
 		return isGuarded(s, logv1.Kind_KIND_VOLUME, op.SetVolumeBackup.GetName())
-	case *logv1.Command_SetCopies:
-		return isGuarded(s, logv1.Kind_KIND_VOLUME, op.SetCopies.GetName())
+	case *logv1.Command_SetCopyCount:
+		return isGuarded(s, logv1.Kind_KIND_VOLUME, op.SetCopyCount.GetName())
 	case *logv1.Command_RecoverVolume:
 		return isGuarded(s, logv1.Kind_KIND_VOLUME, op.RecoverVolume.GetName())
 	case *logv1.Command_RepairVolume:

@@ -80,7 +80,7 @@ func RightForAdmin(s Records, cmd *logv1.Command) Right {
 		return Join
 	case *logv1.Command_Login:
 		return Login
-	case *logv1.Command_SetAddress, *logv1.Command_Announce, *logv1.Command_FillVolume, *logv1.Command_RecordVisit:
+	case *logv1.Command_SetAddress, *logv1.Command_Announce, *logv1.Command_PopulateVolume, *logv1.Command_RecordVisit:
 		return AsServer
 
 	// Backups and alerts.
@@ -137,7 +137,7 @@ func RightForAdmin(s Records, cmd *logv1.Command) Right {
 		}
 		return Edit
 	case *logv1.Command_CreateSnapshot, *logv1.Command_DeleteSnapshot,
-		*logv1.Command_CreateVolume, *logv1.Command_GrowVolume, *logv1.Command_DeleteVolume, *logv1.Command_SetCopies,
+		*logv1.Command_CreateVolume, *logv1.Command_GrowVolume, *logv1.Command_DeleteVolume, *logv1.Command_SetCopyCount,
 		*logv1.Command_RecoverVolume, *logv1.Command_VerifyVolume, *logv1.Command_RepairVolume,
 		*logv1.Command_PutSecret, *logv1.Command_DeleteSecret,
 		*logv1.Command_Tag, *logv1.Command_AddContainer, *logv1.Command_DeleteImage, *logv1.Command_SetKernel:

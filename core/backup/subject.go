@@ -205,7 +205,7 @@ func hasLastingData(s State, volume *logv1.ClusterVolume) bool {
 }
 
 func isUnrestored(volume *logv1.ClusterVolume) bool {
-	return volume.Search != nil || volume.Fill != nil
+	return volume.Locating != nil || volume.PopulateFrom != nil
 }
 
 // AwaitsRestore reports whether a subject must wait for the restore of the cluster. Its newest backup would

@@ -28,7 +28,7 @@ func (s *State) admitStart(vm *logv1.VM, caller *logv1.Credential) *logv1.Respon
 			return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.VolumeWritten, user, hold.Volume)
 		}
 	}
-	if _, refusal := s.planStartCopies(vm); refusal != nil {
+	if _, refusal := s.planStartCopyCounts(vm); refusal != nil {
 		return refusal
 	}
 

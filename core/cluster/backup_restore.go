@@ -250,7 +250,7 @@ func (tx *tx) restoreNamedVolume(restored *logv1.RestoredVolume) *logv1.Response
 	}
 
 	edit := tx.copyView().Edit(volume)
-	edit.SetWanted(restored.Spec.GetCopies())
+	edit.SetWanted(restored.Spec.GetCopyCount())
 	if err := vmspec.ValidateVolume(volume.Name, edit.Volume.Spec); err != nil {
 		return &logv1.Response{Error: err}
 	}
@@ -268,9 +268,9 @@ func (tx *tx) takeStaged(uid, name string) (*logv1.ClusterVolume, *logv1.Respons
 
 	// Without these checks, an empty disk could take the place of data.
 	staged := tx.VolumeByUID(uid)
-	isFilled := staged.GetStatus().GetCreated() && staged.Status.Phase == logv1.VolumePhase_VOLUME_PHASE_READY
-	if position < 0 || !staged.GetStaged() || !isFilled {
-		mark.ReachIf(staged.GetStaged() && !isFilled, "restores: a staged volume lacks its data")
+	isPopulated := staged.GetStatus().GetCreated() && staged.Status.Phase == logv1.VolumePhase_VOLUME_PHASE_READY
+	if position < 0 || !staged.GetStaged() || !isPopulated {
+		mark.ReachIf(staged.GetStaged() && !isPopulated, "restores: a staged volume lacks its data")
 		return nil, refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.RestoreLacksData, name)
 	}
 

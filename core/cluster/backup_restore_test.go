@@ -43,8 +43,8 @@ func (s staging) stage(host, name string, mib uint64) *logv1.RestoredVolume {
 	return &logv1.RestoredVolume{StagedUid: items[len(items)-1].Uid, Name: name, ReplacesUid: s.Volume(name).GetUid()}
 }
 
-// fillAll stages and fills all volumes of a saved VM, and returns the operation that restores them under their old names.
-func (s staging) fillAll(host string, saved *logv1.VM) *logv1.RestoreBackupOp {
+// populateAll stages and fills all volumes of a saved VM, and returns the operation that restores them under their old names.
+func (s staging) populateAll(host string, saved *logv1.VM) *logv1.RestoreBackupOp {
 	s.t.Helper()
 	op := &logv1.RestoreBackupOp{Vms: []*logv1.RestoredVM{{
 		Name:       saved.Name,
@@ -63,7 +63,7 @@ func TestRestoreInPlaceOrphansTheReplacedData(t *testing.T) {
 	s := stagingScene(t)
 	saved := s.VM("db")
 	replaced := s.HeldVolumes(saved)
-	op := s.fillAll("ant", saved)
+	op := s.populateAll("ant", saved)
 
 	s.accept(s.inSession(op))
 	for _, volume := range replaced {
@@ -85,7 +85,7 @@ func TestRestoreInPlaceOrphansADiskThatWasAddedLater(t *testing.T) {
 	s.accept(&logv1.UpdateVMOp{Name: "db", Spec: larger})
 	added := s.diskOf("db", "added")
 
-	s.accept(s.inSession(s.fillAll("ant", saved)))
+	s.accept(s.inSession(s.populateAll("ant", saved)))
 	s.wantOrphaned(added)
 	wantProto(t, s.VM("db").WrittenSpec, saved.WrittenSpec)
 }
@@ -117,7 +117,7 @@ func TestRefusedRestoreChangesNothing(t *testing.T) {
 			s.executeOrders("bee")
 		}, text.RestoreOnOtherHost},
 		{"another restore has replaced the volume", func(s staging, _ operation) {
-			s.accept(s.inSession(s.fillAll("ant", s.VM("db"))))
+			s.accept(s.inSession(s.populateAll("ant", s.VM("db"))))
 		}, text.RestoreOutdated},
 		{"the volume's name was expected to be free", func(_ staging, op operation) {
 			op.Volumes[0].ReplacesUid = ""
@@ -136,7 +136,7 @@ func TestRefusedRestoreChangesNothing(t *testing.T) {
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
 			s := stagingScene(t)
-			op := s.fillAll("ant", s.VM("db"))
+			op := s.populateAll("ant", s.VM("db"))
 			test.disturb(s, op)
 			wantEqual(t, s.ignore(s.inSession(op)).Error.GetReason(), test.want.Name)
 		})
@@ -186,7 +186,7 @@ func TestRestoreReplacesTheDisksOfALostHost(t *testing.T) {
 
 	s.fence("ant", epochFenced, epochFencedLong)
 	s.loseHost("ant")
-	s.accept(s.inSession(s.fillAll("bee", s.VM("db"))))
+	s.accept(s.inSession(s.populateAll("bee", s.VM("db"))))
 	s.accept(&logv1.PowerOp{Name: "db", Run: true})
 	s.wantHost("db", "bee")
 }
@@ -194,7 +194,7 @@ func TestRestoreReplacesTheDisksOfALostHost(t *testing.T) {
 func TestRestoredVMWithReplaceStartsWithItsRestoredDisks(t *testing.T) {
 	s := stagingScene(t)
 	spec := statefulSpec(fields{"OnHostLoss": blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE})
-	op := s.fillAll("ant", &logv1.VM{Name: "cache", Spec: spec, WrittenSpec: spec})
+	op := s.populateAll("ant", &logv1.VM{Name: "cache", Spec: spec, WrittenSpec: spec})
 	s.accept(s.inSession(op))
 
 	// bee is emptier, and ant takes no VM now. But the user has just asked for these data.
@@ -213,7 +213,7 @@ func TestTemporaryRestoreEndsWithItsSession(t *testing.T) {
 	spec.Interfaces = []*blixardv1.Interface{networkInterface("inner")}
 	spec.Secrets = []*blixardv1.SecretMount{{Secret: "password"}}
 	spec.Volumes = []*blixardv1.VolumeMount{{Volume: "archive", ReadOnly: true}}
-	op := s.fillAll("bee", &logv1.VM{Name: "check", Spec: spec, WrittenSpec: spec})
+	op := s.populateAll("bee", &logv1.VM{Name: "check", Spec: spec, WrittenSpec: spec})
 	op.Temporary = true
 	s.accept(s.inSession(op))
 	s.accept(&logv1.PowerOp{Name: "check", Run: true})
@@ -233,7 +233,7 @@ func TestTemporaryRestoreEndsWithItsSession(t *testing.T) {
 // The restore may have succeeded after the backup of the cluster. The staged file is then the user's disk.
 func TestSessionOfRestoredClusterForgetsStagedVolumes(t *testing.T) {
 	s := stagingScene(t)
-	s.fillAll("ant", s.VM("db"))
+	s.populateAll("ant", s.VM("db"))
 	wantEqual(t, len(s.Session(s.session).Items) > 0, true)
 
 	wantEqual(t, len(s.restored().Session(s.session).GetItems()), 0)

@@ -45,7 +45,7 @@ func (tx *tx) restoreSavedVM(restored *logv1.RestoredVM) *logv1.Response {
 	tx.storeWithRestoredData(vm)
 
 	// Each staged volume had one copy. The others are ordered now, because the VM may stay stopped for long.
-	edits, refusal := tx.planStartCopies(vm)
+	edits, refusal := tx.planStartCopyCounts(vm)
 	if refusal != nil {
 		return refusal
 	}
@@ -95,11 +95,11 @@ func (tx *tx) createSavedVM(restored *logv1.RestoredVM, saved *logv1.Generation)
 	if refusal := tx.claimResources(vm, empty); refusal != nil {
 		return refusal
 	}
-	edits, refusal := tx.planVolumeCopies(vm, nil, empty)
+	edits, refusal := tx.planVolumeCopyCounts(vm, nil, empty)
 	if refusal != nil {
 		return refusal
 	}
-	tx.storeVolumeCopies(vm, edits, empty)
+	tx.storeVolumeCopyCounts(vm, edits, empty)
 
 	if tx.isTemporaryRestore() {
 		tx.addSessionItem(&logv1.SessionItem{Vm: vm.Name, Uid: vm.Uid})

@@ -80,7 +80,7 @@ func (s *State) checkEnableBackups(op *logv1.EnableBackupsOp, isNewRepository bo
 	if !backup.HasServer(s, op.Settings) {
 		return text.FailedPrecondition("server", text.BackupServerMissing, op.Settings.Server)
 	}
-	if isNewRepository && s.BackupConfig() != nil && s.HasUnfilledVolumes() {
+	if isNewRepository && s.BackupConfig() != nil && s.HasUnpopulatedVolumes() {
 		mark.Reach("backups: the repository is changed while volumes wait for its data")
 		return text.FailedPrecondition("", text.RepositoryStillNeeded)
 	}

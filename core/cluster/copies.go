@@ -341,7 +341,7 @@ func (tx *tx) promoteVolumes(vm *logv1.VM, node uint64) {
 func (tx *tx) followCopies(vm *logv1.VM) {
 	// After a step that has stored a record, the later ones would decide on outdated data. Storing touches the VM
 	// again, so they follow in the next round of repairCopies.
-	if tx.equalizeCopies(vm) {
+	if tx.equalizeCopyCounts(vm) {
 		return
 	}
 	if tx.recordDataHosts(vm) {
@@ -473,8 +473,8 @@ func (s *State) hasCopyUnderWay(node uint64) bool {
 
 		// A volume that is in use can be copied only through its writer's session.
 		writer, isInUse := s.usersOf(volume)
-		hasSession := writer != nil && volume.Replication.GetEpoch() != nil
-		if isInUse && !hasSession {
+		hasReplicationSession := writer != nil && volume.Replication.GetEpoch() != nil
+		if isInUse && !hasReplicationSession {
 			continue
 		}
 

@@ -15,7 +15,7 @@ func (s *scene) dataInventory(host string, change func(*logv1.VolumeReport)) *lo
 	inv := &logv1.VolumeInventory{Revision: revision, Sequence: s.node(host).Host.VolumeSequence + 1}
 	for _, o := range orders {
 		r := &logv1.VolumeReport{
-			Uid: o.Uid, Name: o.Name, Format: o.Format, SizeMib: o.SizeMib, Copy: o.Copy,
+			Uid: o.Uid, Name: o.Name, Format: o.Format, SizeMib: o.SizeMib, CopyId: o.CopyId,
 			Label: &logv1.CopyLabel{}, Replication: &logv1.ReplicationReport{Key: keyFor(s.id(host))},
 		}
 		if o.Name == "data" {
@@ -37,7 +37,7 @@ func (s *scene) proposeForData(change *logv1.InSyncChange) {
 	v := s.Volume("data")
 	change.Version = v.OrderRevision
 	change.SessionKey = v.Replication.SessionKey
-	change.Id = &logv1.CopyID{NodeId: s.id("bee"), Copy: copies.On(v, s.id("bee")).Copy}
+	change.Ref = &logv1.CopyRef{NodeId: s.id("bee"), CopyId: copies.On(v, s.id("bee")).CopyId}
 	s.reportData("ant", func(r *logv1.VolumeReport) { r.Replication.Change = change })
 }
 
@@ -95,7 +95,7 @@ func TestOnlyCopyThatIsOutdated(t *testing.T) {
 	})
 }
 
-func TestCheckpointOfSessionBecomesDueInIdleCluster(t *testing.T) {
+func TestCheckpointOfReplicationSessionBecomesDueInIdleCluster(t *testing.T) {
 	s := copiesScene(t)
 	confirm := func(count uint64) func(*logv1.VolumeReport) {
 		return func(r *logv1.VolumeReport) {
@@ -114,9 +114,9 @@ func TestCheckpointOfSessionBecomesDueInIdleCluster(t *testing.T) {
 func TestSlowMirrorIsReplaced(t *testing.T) {
 	s := copiesScene(t)
 	s.proposeForData(&logv1.InSyncChange{Kind: logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_DROP})
-	id := &logv1.CopyID{NodeId: s.id("bee"), Copy: copies.On(s.Volume("data"), s.id("bee")).Copy}
+	ref := &logv1.CopyRef{NodeId: s.id("bee"), CopyId: copies.On(s.Volume("data"), s.id("bee")).CopyId}
 	s.reportData("ant", func(r *logv1.VolumeReport) {
-		r.Replication.Progress = []*logv1.CopyProgress{{Id: id, Condition: logv1.CopyCondition_COPY_CONDITION_TOO_SLOW}}
+		r.Replication.Progress = []*logv1.CopyProgress{{Ref: ref, Condition: logv1.CopyCondition_COPY_CONDITION_TOO_SLOW}}
 	})
 	s.wantExplanation("the copy of data on bee is too slow to catch up, and is replaced after 10m")
 	wantEqual(t, len(s.Volume("data").Copies), 1)

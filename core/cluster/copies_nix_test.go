@@ -8,13 +8,13 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
-func flakeWithVolumes(copies uint32, images ...string) *blixardv1.VMSpec {
+func flakeWithVolumes(copyCount uint32, images ...string) *blixardv1.VMSpec {
 	spec := flakeWithPorts(1, 96, 40*uint64(len(images)))
 	c := spec.GetFlake().Config
 	for i := 0; i < len(images); i++ {
 		c.Volumes = append(c.Volumes, &blixardv1.MicrovmVolume{Image: images[i], SizeBytes: 40 << 20})
 	}
-	spec.Copies = copies
+	spec.Copies = copyCount
 	return spec
 }
 

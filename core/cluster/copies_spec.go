@@ -30,10 +30,10 @@ func (s *State) checkCopyCount(count uint32) *logv1.Response {
 	return nil
 }
 
-// defaultCopies returns spec.copies for a new VM: the spec's own number, or else the cluster's setting if it applies.
-func (s *State) defaultCopies(spec *blixardv1.VMSpec) uint32 {
+// defaultCopyCount returns spec.copies for a new VM: the spec's own number, or else the cluster's setting if it applies.
+func (s *State) defaultCopyCount(spec *blixardv1.VMSpec) uint32 {
 	standard := min(s.meta.Settings.GetDefaultCopies(), uint32(s.hostCount))
-	count := vmspec.DefaultCopies(spec, standard, s.Volume)
+	count := vmspec.DefaultCopyCount(spec, standard, s.Volume)
 	if count == spec.Copies {
 		return count
 	}
@@ -84,7 +84,7 @@ func (s *State) copyCount(vm, old *logv1.VM) uint32 {
 		if followsSpec || slices.Contains(lowered, volume) {
 			continue
 		}
-		count = max(count, volume.Spec.Copies)
+		count = max(count, volume.Spec.CopyCount)
 	}
 	return count
 }
@@ -142,9 +142,9 @@ func (s *State) checkLeavingWriters(volume *logv1.ClusterVolume, count uint32) *
 	return nil
 }
 
-// planVolumeCopies returns the changes of stored volumes that a VM's new spec requires, and sets the number of copies
+// planVolumeCopyCounts returns the changes of stored volumes that a VM's new spec requires, and sets the number of copies
 // in the volumes that are created with it. old is nil for a new VM.
-func (tx *tx) planVolumeCopies(vm, old *logv1.VM, created []*logv1.ClusterVolume) ([]*copies.Edit, *logv1.Response) {
+func (tx *tx) planVolumeCopyCounts(vm, old *logv1.VM, created []*logv1.ClusterVolume) ([]*copies.Edit, *logv1.Response) {
 	// A clone is not refused for a lack of hosts. It gets as many copies as it can.
 	isClone := old == nil && vm.Restore != nil
 	asksForMore := vm.Spec.Copies > old.GetSpec().GetCopies()
@@ -156,7 +156,7 @@ func (tx *tx) planVolumeCopies(vm, old *logv1.VM, created []*logv1.ClusterVolume
 
 	count := tx.copyCount(vm, old)
 	for _, volume := range created {
-		count = max(count, volume.Spec.Copies)
+		count = max(count, volume.Spec.CopyCount)
 	}
 
 	edits, refusal := tx.planCopyCount(vm, tx.writtenVolumes(vm), count)
@@ -191,7 +191,7 @@ func replicateNewVolumes(vm *logv1.VM, created []*logv1.ClusterVolume, count uin
 			return &logv1.Response{Error: text.Invalid("spec.copies", text.CopiesTooLarge)}
 		}
 
-		volume.Spec.Copies = count
+		volume.Spec.CopyCount = count
 		volume.Replication = &logv1.Replication{}
 	}
 	return nil
@@ -221,19 +221,19 @@ func (s *State) planOwnVolume(vm *logv1.VM, edit *copies.Edit) *logv1.Response {
 	return nil
 }
 
-// planStartCopies returns the edits that adapt the volumes of a starting VM to each other, or a refusal.
-func (s *State) planStartCopies(vm *logv1.VM) ([]*copies.Edit, *logv1.Response) {
+// planStartCopyCounts returns the edits that adapt the volumes of a starting VM to each other, or a refusal.
+func (s *State) planStartCopyCounts(vm *logv1.VM) ([]*copies.Edit, *logv1.Response) {
 	return s.planCopyCount(vm, s.writtenVolumes(vm), s.copyCount(vm, nil))
 }
 
-// equalizeCopies carries out planStartCopies for a VM that is not deallocated, and reports whether a volume has changed.
-func (tx *tx) equalizeCopies(vm *logv1.VM) bool {
+// equalizeCopyCounts carries out planStartCopyCounts for a VM that is not deallocated, and reports whether a volume has changed.
+func (tx *tx) equalizeCopyCounts(vm *logv1.VM) bool {
 	if vm.Deallocated || vm.Deleting {
 		return false
 	}
 
 	// admitStart has checked this plan, and a refusal has no edits.
-	edits, _ := tx.planStartCopies(vm)
+	edits, _ := tx.planStartCopyCounts(vm)
 	return tx.storeCopyCounts(edits)
 }
 
@@ -281,8 +281,8 @@ func (s *State) checkAddedDiskSpace(vm, old *logv1.VM, edits []*copies.Edit) *lo
 	return nil
 }
 
-// storeVolumeCopies stores the results of planVolumeCopies, and the new volumes of a VM. The caller must not hold a copy of a node.
-func (tx *tx) storeVolumeCopies(vm *logv1.VM, edits []*copies.Edit, created []*logv1.ClusterVolume) {
+// storeVolumeCopyCounts stores the results of planVolumeCopyCounts, and the new volumes of a VM. The caller must not hold a copy of a node.
+func (tx *tx) storeVolumeCopyCounts(vm *logv1.VM, edits []*copies.Edit, created []*logv1.ClusterVolume) {
 	for _, edit := range edits {
 		if edit.Volume.Replication != nil {
 			edit.Reorder() // the files to prefetch may have changed
@@ -355,14 +355,14 @@ func (s *State) changeableVolume(name string) (*logv1.ClusterVolume, *logv1.Resp
 	return volume, nil
 }
 
-// setCopies sets the number of copies of a volume, and of the other volumes of the VM that writes it.
-func (tx *tx) setCopies(op *logv1.SetCopiesOp) *logv1.Response {
+// setCopyCount sets the number of copies of a volume, and of the other volumes of the VM that writes it.
+func (tx *tx) setCopyCount(op *logv1.SetCopyCountOp) *logv1.Response {
 	volume, refusal := tx.changeableVolume(op.Name)
 	if refusal != nil {
 		return refusal
 	}
 
-	count := max(op.Copies, 1)
+	count := max(op.CopyCount, 1)
 	writer, _ := tx.usersOf(volume)
 	affected, refusal := tx.volumesSharingCount(volume, writer, count)
 	if refusal != nil {

@@ -42,7 +42,7 @@ func (s *scene) reportCopies(host string, change func(*logv1.ReplicationOrder) *
 	revision, orders := s.VolumeOrders(s.id(host))
 	inv := &logv1.VolumeInventory{Revision: revision, Sequence: s.node(host).Host.VolumeSequence + 1}
 	for _, o := range orders {
-		r := &logv1.VolumeReport{Uid: o.Uid, Name: o.Name, Format: o.Format, SizeMib: o.SizeMib, Copy: o.Copy}
+		r := &logv1.VolumeReport{Uid: o.Uid, Name: o.Name, Format: o.Format, SizeMib: o.SizeMib, CopyId: o.CopyId}
 		if o.Replication != nil {
 			r.Label = &logv1.CopyLabel{}
 			r.Replication = &logv1.ReplicationReport{Key: keyFor(s.id(host))}
@@ -68,15 +68,15 @@ func (s *scene) nextChange(o *logv1.ReplicationOrder) *logv1.InSyncChange {
 		return c
 	}
 	for _, p := range o.Peers {
-		if p.Verification != nil && !isUnresponsive(s.Node(p.Id.NodeId)) {
+		if p.Verification != nil && !isUnresponsive(s.Node(p.Ref.NodeId)) {
 			c.Kind = logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_VERIFIED
-			c.Id = p.Id
+			c.Ref = p.Ref
 			c.Verification = p.Verification.Id
 			return c
 		}
-		if belongs := !p.Retiring && !isUnresponsive(s.Node(p.Id.NodeId)); belongs != p.InSync {
+		if belongs := !p.Retiring && !isUnresponsive(s.Node(p.Ref.NodeId)); belongs != p.InSync {
 			c.Kind = logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_DROP
-			c.Id = p.Id
+			c.Ref = p.Ref
 			if belongs {
 				c.Kind = logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_ADD
 			}
@@ -150,16 +150,16 @@ func TestVMWithCopiesStartsOnItsMirrorAfterLoss(t *testing.T) {
 	wantEqual(t, copies.On(s.Volume("data"), s.id("ant")).Removing, true)
 }
 
-func TestOnlyTheSessionChangesInSyncCopiesWithTheirVersion(t *testing.T) {
+func TestOnlyTheReplicationSessionChangesInSyncCopiesWithTheirVersion(t *testing.T) {
 	for name, spoil := range map[string]func(*logv1.InSyncChange){
 		"a version from before the mirror has joined": func(c *logv1.InSyncChange) { c.Version = 1 },
 		"another session": func(c *logv1.InSyncChange) { c.SessionKey = keyFor("other") },
-		"another file":    func(c *logv1.InSyncChange) { c.Id.Copy++ },
+		"another file":    func(c *logv1.InSyncChange) { c.Ref.CopyId++ },
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := copiesScene(t)
 			s.reportCopies("ant", func(o *logv1.ReplicationOrder) *logv1.InSyncChange {
-				c := &logv1.InSyncChange{Kind: logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_DROP, Version: o.Version, SessionKey: o.SessionKey, Id: o.Peers[0].Id}
+				c := &logv1.InSyncChange{Kind: logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_DROP, Version: o.Version, SessionKey: o.SessionKey, Ref: o.Peers[0].Ref}
 				spoil(c)
 				return c
 			})
@@ -174,7 +174,7 @@ func TestVMWaitsWithoutInSyncCopyUntilRecovered(t *testing.T) {
 	op := &logv1.RecoverVolumeOp{Name: "data", From: "bee"}
 	s.refuse(op, unmet, text.RecoverNeedless, "data", "bee", "ant")
 	s.reportCopies("ant", func(o *logv1.ReplicationOrder) *logv1.InSyncChange {
-		return &logv1.InSyncChange{Kind: logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_DROP, Version: o.Version, SessionKey: o.SessionKey, Id: o.Peers[0].Id}
+		return &logv1.InSyncChange{Kind: logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_DROP, Version: o.Version, SessionKey: o.SessionKey, Ref: o.Peers[0].Ref}
 	})
 	s.fence("ant", epochFenced)
 	wantEqual(t, strings.Contains(s.explain(), "blixard volume recover data --from bee"), true)
@@ -215,14 +215,14 @@ func TestDrainReplacesCopiesAndDeletesTheOldOnesLast(t *testing.T) {
 
 func TestLeavingVMKeepsItsLastMirror(t *testing.T) {
 	s := copiesScene(t, func(spec *blixardv1.VMSpec) { spec.Copies = 0 })
-	s.accept(&logv1.SetCopiesOp{Name: "data", Copies: 3})
+	s.accept(&logv1.SetCopyCountOp{Name: "data", CopyCount: 3})
 	s.runHosts()
 	s.observe("db", fields{"Phase": logv1.Phase_PHASE_STARTING}) // so the VM can't move live
 	s.accept(&logv1.DrainOp{Name: "ant"})
 	s.wantLeaving("db", true)
 
-	s.accept(&logv1.SetCopiesOp{Name: "data", Copies: 2})
-	s.refuse(&logv1.SetCopiesOp{Name: "data", Copies: 1}, codePrecondition, text.OneCopyWhileLeaving, "db", "ant")
+	s.accept(&logv1.SetCopyCountOp{Name: "data", CopyCount: 2})
+	s.refuse(&logv1.SetCopyCountOp{Name: "data", CopyCount: 1}, codePrecondition, text.OneCopyWhileLeaving, "db", "ant")
 	update := &logv1.UpdateVMOp{Name: "db", Merge: true, Spec: &blixardv1.VMSpec{Copies: 1}}
 	s.refuse(update, codePrecondition, text.WaitWhileLeaving, "db", "ant")
 
@@ -230,7 +230,7 @@ func TestLeavingVMKeepsItsLastMirror(t *testing.T) {
 	s.observe("db", asRemoved)
 	s.runHosts()
 	s.wantHost("db", "bee")
-	s.accept(&logv1.SetCopiesOp{Name: "data", Copies: 1})
+	s.accept(&logv1.SetCopyCountOp{Name: "data", CopyCount: 1})
 }
 
 func TestCopiesAvoidTheWritersZone(t *testing.T) {
@@ -275,7 +275,7 @@ func TestDefaultCopiesSkipVMsThatCannotHaveThem(t *testing.T) {
 
 func TestLostWriterWithoutInSyncCopyIsNotPromoted(t *testing.T) {
 	s := copiesScene(t, func(spec *blixardv1.VMSpec) { spec.OnHostLoss = blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT })
-	s.accept(&logv1.CreateVolumeOp{Name: "idle", Host: "ant", Spec: &logv1.VolumeSpec{SizeMib: 1, Copies: 2}})
+	s.accept(&logv1.CreateVolumeOp{Name: "idle", Host: "ant", Spec: &logv1.VolumeSpec{SizeMib: 1, CopyCount: 2}})
 	s.fence("ant", epochFenced)
 	s.accept(&logv1.RemoveNodeOp{Name: "ant", Lost: true}) // db keeps the node's record until its long lease has ended
 	wantEqual(t, s.Volume("idle").NodeId, s.id("ant"))
@@ -307,7 +307,7 @@ func TestVolumeOfRunningGuestIsNotGivenUp(t *testing.T) {
 func TestMirrorIsNotPlannedOverAnotherFile(t *testing.T) {
 	s := copiesScene(t)
 	revision, _ := s.VolumeOrders(s.id("bee"))
-	other := &logv1.VolumeReport{Uid: s.Volume("data").Uid, Copy: 1}
+	other := &logv1.VolumeReport{Uid: s.Volume("data").Uid, CopyId: 1}
 	for range 2 {
 		s.reportFrom("bee", &logv1.HostReportOp{Volumes: s.newsOf("bee", revision, other)})
 		revision, _ = s.VolumeOrders(s.id("bee"))
@@ -352,7 +352,7 @@ func TestRestoreIsGivenUpWhenTheVMLeavesItsFailedDisk(t *testing.T) {
 func TestCloneHasItsOwnCopies(t *testing.T) {
 	s := restoringScene(t)
 	s.accept(&logv1.CloneSnapshotOp{Name: "snap", Vm: "twin"})
-	wantFields(t, s.Volume(s.VM("twin").Volumes[0].Volume), fields{"Owner": s.VM("twin").Uid, "NodeId": s.id("ant"), "Spec.Copies": 2})
+	wantFields(t, s.Volume(s.VM("twin").Volumes[0].Volume), fields{"Owner": s.VM("twin").Uid, "NodeId": s.id("ant"), "Spec.CopyCount": 2})
 }
 
 // loseWriter reports that the writer's file of a volume has disappeared.
@@ -368,7 +368,7 @@ func TestTiedVMWaitsForANewCopyOnItsHost(t *testing.T) {
 		spec.Copies = 0
 		spec.Shares = []*blixardv1.Share{{Tag: "www", Source: "/srv"}}
 	})
-	s.accept(&logv1.SetCopiesOp{Name: "data", Copies: 2})
+	s.accept(&logv1.SetCopyCountOp{Name: "data", CopyCount: 2})
 	s.runHosts()
 
 	s.loseWriter("data")
@@ -410,7 +410,7 @@ func TestDefaultCopiesSkipVMsWhoseHostsCannotKeepThem(t *testing.T) {
 
 func TestDisksOfAVMHaveOneNumberOfCopies(t *testing.T) {
 	s := copiesScene(t, func(spec *blixardv1.VMSpec) { spec.Copies = 0 })
-	s.accept(&logv1.SetCopiesOp{Name: "data", Copies: 3})
+	s.accept(&logv1.SetCopyCountOp{Name: "data", CopyCount: 3})
 	s.runHosts()
 	s.wantInSync("ant", "bee", "cat")
 
@@ -419,8 +419,8 @@ func TestDisksOfAVMHaveOneNumberOfCopies(t *testing.T) {
 	s.runHosts()
 	s.wantInSync("ant", "bee", "cat")
 
-	s.refuse(&logv1.SetCopiesOp{Name: "data", Copies: 1}, codePrecondition, text.CopiesBelowSpec, "db", 2, 1)
-	s.accept(&logv1.SetCopiesOp{Name: "data", Copies: 2})
+	s.refuse(&logv1.SetCopyCountOp{Name: "data", CopyCount: 1}, codePrecondition, text.CopiesBelowSpec, "db", 2, 1)
+	s.accept(&logv1.SetCopyCountOp{Name: "data", CopyCount: 2})
 	s.runHosts()
 	s.wantInSync("ant", "bee")
 }
@@ -430,13 +430,13 @@ func TestStoppedVMAdaptsToItsVolumeAtItsStart(t *testing.T) {
 	tool := clone(s.VM("db").WrittenSpec)
 	tool.Copies = 0
 	s.accept(&logv1.CreateVMOp{Name: "tool", Spec: tool, Stopped: true})
-	s.accept(&logv1.SetCopiesOp{Name: "data", Copies: 3})
-	wantEqual(t, s.ownVolume(s.VM("tool"), "root").Spec.Copies, 2)
+	s.accept(&logv1.SetCopyCountOp{Name: "data", CopyCount: 3})
+	wantEqual(t, s.ownVolume(s.VM("tool"), "root").Spec.CopyCount, 2)
 
 	s.accept(&logv1.PowerOp{Name: "db"})
 	s.observe("db", fields{"Phase": logv1.Phase_PHASE_STOPPED})
 	s.accept(&logv1.PowerOp{Name: "tool", Run: true})
-	wantEqual(t, s.ownVolume(s.VM("tool"), "root").Spec.Copies, 3)
+	wantEqual(t, s.ownVolume(s.VM("tool"), "root").Spec.CopyCount, 3)
 }
 
 func TestOneCopyEndsTheReplicationAndItsRefusals(t *testing.T) {
@@ -543,7 +543,7 @@ func TestOneCopyAllowsLargeDisksAtOnce(t *testing.T) {
 	spec.GetBoot().Disks[0].SizeBytes = large * blixardv1.MiB
 	s.accept(updateCmd("db", spec))
 
-	s.refuseWith(&logv1.SetCopiesOp{Name: "data", Copies: 2}, "at most 4 TiB")
+	s.refuseWith(&logv1.SetCopyCountOp{Name: "data", CopyCount: 2}, "at most 4 TiB")
 	s.refuseWith(&logv1.MigrateVMOp{Name: "db", Offline: true}, "has grown above 4 TiB")
 }
 
@@ -577,7 +577,7 @@ func TestExplainPromisesOnlyATakeoverThatWouldHappen(t *testing.T) {
 func TestAdviceNamesTheHostOfAMirror(t *testing.T) {
 	s := copiesScene(t)
 	wantEqual(t, s.apply(&logv1.RemoveNodeOp{Name: "bee"}).GetError().GetReason(), text.NodeHasReplica.Name)
-	s.accept(&logv1.CreateVolumeOp{Name: "spare", Host: "cat", Spec: &logv1.VolumeSpec{SizeMib: 1, Copies: 2}})
+	s.accept(&logv1.CreateVolumeOp{Name: "spare", Host: "cat", Spec: &logv1.VolumeSpec{SizeMib: 1, CopyCount: 2}})
 	s.runHosts()
 	mirror := s.Node(s.Volume("spare").Copies[0].NodeId)
 	s.fence(mirror.Name, epochFenced)
@@ -588,13 +588,13 @@ func TestAdviceNamesTheHostOfAMirror(t *testing.T) {
 
 func TestRemovalOfHostWithRetiringMirrorAdvisesToStartIt(t *testing.T) {
 	s := equippedScene(t)
-	s.accept(&logv1.CreateVolumeOp{Name: "spare", Host: "ant", Spec: &logv1.VolumeSpec{SizeMib: 1, Copies: 2}})
+	s.accept(&logv1.CreateVolumeOp{Name: "spare", Host: "ant", Spec: &logv1.VolumeSpec{SizeMib: 1, CopyCount: 2}})
 	s.runHosts()
 	mirror := s.nameOf(s.Volume("spare").Copies[0].NodeId)
 	remove := &logv1.RemoveNodeOp{Name: mirror}
 	s.fence(mirror, epochFenced)
 
-	s.accept(&logv1.SetCopiesOp{Name: "spare", Copies: 1})
+	s.accept(&logv1.SetCopyCountOp{Name: "spare", CopyCount: 1})
 
 	s.refuse(remove, codePrecondition, text.NodeHasRetiringCopy, mirror, "spare", "ant")
 }
@@ -602,7 +602,7 @@ func TestRemovalOfHostWithRetiringMirrorAdvisesToStartIt(t *testing.T) {
 // Seed 4007983: no other copy replaced the mirror, so the writer kept its order, and its session never ended.
 func TestRemovalOfLostMirrorGivesTheWriterANewOrder(t *testing.T) {
 	s := equippedScene(t)
-	s.accept(&logv1.CreateVolumeOp{Name: "spare", Host: "ant", Spec: &logv1.VolumeSpec{SizeMib: 1, Copies: 2}})
+	s.accept(&logv1.CreateVolumeOp{Name: "spare", Host: "ant", Spec: &logv1.VolumeSpec{SizeMib: 1, CopyCount: 2}})
 	s.runHosts()
 	s.fence("bee", epochFenced, epochFencedLong)
 	s.runHosts()
@@ -620,7 +620,7 @@ func TestRemovalOfLostMirrorGivesTheWriterANewOrder(t *testing.T) {
 // Seed 1288343: the space was offered only when the mirror was deleted too.
 func TestDeletedWriterFreesItsSpaceBeforeItsMirror(t *testing.T) {
 	s := copiesScene(t)
-	s.accept(&logv1.CreateVolumeOp{Name: "spare", Host: "cat", Spec: &logv1.VolumeSpec{SizeMib: 1, Copies: 2}})
+	s.accept(&logv1.CreateVolumeOp{Name: "spare", Host: "cat", Spec: &logv1.VolumeSpec{SizeMib: 1, CopyCount: 2}})
 	s.runHosts()
 	s.addVM("waiting", statelessSpec(onlyOn("nowhere")))
 
@@ -636,7 +636,7 @@ func TestVolumeWithoutAHostDoesNotBlockTheOthers(t *testing.T) {
 	s := copiesScene(t)
 	g, _ := s.groupOf(s.Volume("data"))
 	more := clone(g.Volumes[0])
-	more.Spec.Copies = 3
+	more.Spec.CopyCount = 3
 	g.Volumes = []*logv1.ClusterVolume{{Spec: more.Spec, Replication: &logv1.Replication{}}, more}
 	wantEqual(t, len(s.copyView().Plan(g)[1].Volume.Copies), 2)
 }
@@ -649,9 +649,9 @@ func TestVolumeOfAVMWithASharedDirectoryGetsItsCopy(t *testing.T) {
 }
 
 func TestUpdateNeedsSpaceForAllThatItAdds(t *testing.T) {
-	withSizes := func(copies uint32, mib uint64) *blixardv1.VMSpec {
+	withSizes := func(copyCount uint32, mib uint64) *blixardv1.VMSpec {
 		spec := specWithDisks(&blixardv1.Disk{Name: "a", SizeBytes: mib * blixardv1.MiB}, &blixardv1.Disk{Name: "b", SizeBytes: mib * blixardv1.MiB})
-		spec.Copies = copies
+		spec.Copies = copyCount
 		spec.OnHostLoss = 0
 		return spec
 	}
@@ -675,9 +675,9 @@ func TestUpdateDoesNotReuseSpaceOfRunningSpec(t *testing.T) {
 
 func TestDeletionEndsIfHostHasAnotherCopy(t *testing.T) {
 	s := equippedScene(t)
-	v := s.accept(&logv1.CreateVolumeOp{Name: "data", Host: "ant", Spec: &logv1.VolumeSpec{SizeMib: 1, Copies: 2}}).GetVolume()
+	v := s.accept(&logv1.CreateVolumeOp{Name: "data", Host: "ant", Spec: &logv1.VolumeSpec{SizeMib: 1, CopyCount: 2}}).GetVolume()
 	s.accept(&logv1.DeleteVolumeOp{Name: "data"})
-	news := s.UnrecordedVolumes(s.id("ant"), &logv1.VolumeInventory{Revision: s.index, Sequence: 99, Volumes: []*logv1.VolumeReport{{Uid: v.Uid, Copy: v.Copy + 1}}})
+	news := s.UnrecordedVolumes(s.id("ant"), &logv1.VolumeInventory{Revision: s.index, Sequence: 99, Volumes: []*logv1.VolumeReport{{Uid: v.Uid, CopyId: v.CopyId + 1}}})
 	wantEqual(t, slices.Contains(news.GetGone(), v.Uid), true)
 }
 
@@ -726,11 +726,11 @@ func TestExplainAnnouncesTheRepairAfterAFailover(t *testing.T) {
 func (s *scene) changeInSyncCopies(volume string, kind logv1.InSyncChangeKind, host string) {
 	v := s.Volume(volume)
 	o := s.replicationOrder(v, s.id("ant"))
-	change := &logv1.InSyncChange{Kind: kind, Version: o.Version, SessionKey: o.SessionKey, Id: &logv1.CopyID{NodeId: s.id(host), Copy: copies.On(v, s.id(host)).Copy}}
+	change := &logv1.InSyncChange{Kind: kind, Version: o.Version, SessionKey: o.SessionKey, Ref: &logv1.CopyRef{NodeId: s.id(host), CopyId: copies.On(v, s.id(host)).CopyId}}
 	s.reportFrom("ant", &logv1.HostReportOp{Volumes: &logv1.VolumeNews{
 		Revision: s.index, Sequence: s.node("ant").Host.VolumeSequence + 1,
 		Changed: []*logv1.VolumeReport{{
-			Uid: v.Uid, Name: v.Name, Format: v.Spec.Format, SizeMib: v.Spec.SizeMib, Copy: v.Copy,
+			Uid: v.Uid, Name: v.Name, Format: v.Spec.Format, SizeMib: v.Spec.SizeMib, CopyId: v.CopyId,
 			Label: &logv1.CopyLabel{}, Replication: &logv1.ReplicationReport{Key: keyFor(s.id("ant")), Change: change},
 		}},
 	}})
@@ -802,20 +802,20 @@ func TestStoppedVMOnAnotherHostDoesNotPinAVolume(t *testing.T) {
 // Seed 1334087: a lost host without a file of the volume took the place of a copy.
 func TestLostHostOfAnotherVolumeGetsItsCopyOnlyAfterItsReturn(t *testing.T) {
 	for _, c := range []struct {
-		otherCopies    uint32
+		otherCopyCount uint32
 		isCopiedBefore bool
 	}{{0, false}, {0, true}, {2, false}} {
 		s := copiesScene(t)
 		s.accept(&logv1.CreateVolumeOp{Name: "other", Host: "dog", Spec: &logv1.VolumeSpec{SizeMib: 1}})
-		s.accept(&logv1.CreateVolumeOp{Name: "mirrored", Host: "cat", Spec: &logv1.VolumeSpec{SizeMib: 1, Copies: 2}})
+		s.accept(&logv1.CreateVolumeOp{Name: "mirrored", Host: "cat", Spec: &logv1.VolumeSpec{SizeMib: 1, CopyCount: 2}})
 		s.runHosts()
 		if c.isCopiedBefore {
-			s.accept(&logv1.SetCopiesOp{Name: "mirrored", Copies: 3})
+			s.accept(&logv1.SetCopyCountOp{Name: "mirrored", CopyCount: 3})
 			s.runHosts()
 		}
 		s.fence("dog", epochFenced)
-		if c.otherCopies > 0 { // too late: only dog has the data
-			s.accept(&logv1.SetCopiesOp{Name: "other", Copies: c.otherCopies})
+		if c.otherCopyCount > 0 { // too late: only dog has the data
+			s.accept(&logv1.SetCopyCountOp{Name: "other", CopyCount: c.otherCopyCount})
 		}
 		s.runHosts()
 		s.setNextTime(s.meta.LoggedTime + 601e9)
@@ -824,7 +824,7 @@ func TestLostHostOfAnotherVolumeGetsItsCopyOnlyAfterItsReturn(t *testing.T) {
 		spec = clone(spec)
 		spec.Volumes = []*blixardv1.VolumeMount{{Volume: "mirrored"}, {Volume: "other"}}
 		s.accept(updateCmd("web", spec))
-		s.accept(&logv1.SetCopiesOp{Name: "mirrored", Copies: 3})
+		s.accept(&logv1.SetCopyCountOp{Name: "mirrored", CopyCount: 3})
 		s.runHosts()
 		wantEqual(t, len(copies.InSyncHosts(s.Volume("mirrored"))), 3)
 
@@ -857,9 +857,9 @@ func TestStoppedVMDoesNotLeaveForAMirrorThatIsBeingRemoved(t *testing.T) {
 func TestMoreCopiesOfOneVolumeTakeNoneFromAnother(t *testing.T) {
 	s := copiesScene(t, func(spec *blixardv1.VMSpec) { spec.Copies = 3 })
 	s.editVM("db", fields{"Run": false, "Deallocated": true})
-	s.lastTx().putRecord(volumeKey("data"), edited(s.Volume("data"), fields{"Spec.Copies": 1}))
+	s.lastTx().putRecord(volumeKey("data"), edited(s.Volume("data"), fields{"Spec.CopyCount": 1}))
 
-	s.lastTx().setCopies(&logv1.SetCopiesOp{Name: "data", Copies: 2})
+	s.lastTx().setCopyCount(&logv1.SetCopyCountOp{Name: "data", CopyCount: 2})
 	wantEqual(t, copies.Wanted(s.Volume("data")), 2)
 	wantEqual(t, copies.Wanted(s.diskOf("db", "root")), 3)
 }

@@ -49,11 +49,11 @@ func TestRequestRevision(t *testing.T) {
 func TestForgottenRequestIsRefused(t *testing.T) {
 	s := singleNodeScene(t)
 	s.bootHost("n1")
-	id := idOf(s.Revision(), 1)
-	s.requestAs("ann", id, createOp("a", 64, 1))
+	ref := idOf(s.Revision(), 1)
+	s.requestAs("ann", ref, createOp("a", 64, 1))
 	s.now += 2 * dedupeWindow
 	s.requestAs("ben", idOf(s.Revision(), 2), createOp("b", 64, 1)) // expires the first answer
-	if code := s.requestAs("ann", id, createOp("a", 64, 1)); code != expired {
+	if code := s.requestAs("ann", ref, createOp("a", 64, 1)); code != expired {
 		t.Errorf("a late duplicate got %v", code)
 	}
 	if code := s.requestAs("ann", idOf(s.Revision(), 3), createOp("c", 64, 1)); code != unset {

@@ -484,14 +484,14 @@ func TestSourceKeepsDisksUntilTargetReportsThem(t *testing.T) {
 
 func TestEachStepOfAMoveRaisesTheEpoch(t *testing.T) {
 	s := webScene(t, withDisks(open, "data"))
-	wantLabel := func(s *scene, inSyncCopies ...*logv1.CopyID) {
+	wantLabel := func(s *scene, inSyncCopies ...*logv1.CopyRef) {
 		t.Helper()
 		wantFields(t, s.wantAssigned("web").Volumes[0].Volume, fields{"Epoch.Generation": 7, "Epoch.Index": s.index, "InSyncCopies": inSyncCopies})
 	}
 
 	s.accept(&logv1.MigrateVMOp{Name: "web"})
-	source := &logv1.CopyID{NodeId: s.id("ant")}
-	target := &logv1.CopyID{NodeId: s.id("bee"), Copy: s.index}
+	source := &logv1.CopyRef{NodeId: s.id("ant")}
+	target := &logv1.CopyRef{NodeId: s.id("bee"), CopyId: s.index}
 	wantLabel(s, source, target)
 	wantFields(t, s.assigned("bee", "web").Volumes[0].Volume, fields{"Arriving": true, "Epoch": nil})
 

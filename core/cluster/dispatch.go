@@ -151,8 +151,8 @@ func (tx *tx) dispatchStorageOp() (_ *logv1.Response, ok bool) {
 	switch op := tx.cmd.GetOp().(type) {
 	case *logv1.Command_CreateVolume:
 		return tx.createVolume(op.CreateVolume), true
-	case *logv1.Command_SetCopies:
-		return tx.setCopies(op.SetCopies), true
+	case *logv1.Command_SetCopyCount:
+		return tx.setCopyCount(op.SetCopyCount), true
 	case *logv1.Command_RecoverVolume:
 		return tx.recoverVolume(op.RecoverVolume), true
 	case *logv1.Command_VerifyVolume:
@@ -258,8 +258,8 @@ func (tx *tx) dispatchClusterOp() (_ *logv1.Response, ok bool) {
 		return tx.restoreCluster(op.Restore), true
 	case *logv1.Command_AcceptVolumes:
 		return tx.acceptVolumes(op.AcceptVolumes), true
-	case *logv1.Command_FillVolume:
-		return tx.fillVolume(op.FillVolume), true
+	case *logv1.Command_PopulateVolume:
+		return tx.populateVolume(op.PopulateVolume), true
 	case *logv1.Command_ReviewAccess:
 		return tx.reviewAccess(), true
 	case *logv1.Command_Readmit:

@@ -15,33 +15,33 @@ import (
 	"github.com/blixard/blixard/proto/vocab"
 )
 
-// An operator can end the search for a volume (search.go) with a backup. The volume is then unfilled:
+// An operator can end the search for a volume (locate.go) with a backup. The volume is then unfilled:
 //
 //	searched ──► waiting, with a new uid ──► making, on a host that fits its VM ──► ready
-//	         accept                  FillVolumeOp                        the host reports the file
+//	         accept                  PopulateVolumeOp                        the host reports the file
 //
 // A server copies the data to the host, as for an upload. No VM is placed with an unfilled volume, so no start can
 // create an empty file in its place. An unplaced VM reserves no memory, though. If all volumes got their hosts at
 // once, they would all go to the first host that joins. So a volume gets its host only when its turn has come,
 // and the VMs before it are placed.
 
-// UnfilledVolumes yields the volumes that wait for the data of a backup, by name.
-func (s *State) UnfilledVolumes() iter.Seq[*logv1.ClusterVolume] {
-	return Find[*logv1.ClusterVolume](s, "", index.Unfilled)
+// UnpopulatedVolumes yields the volumes that wait for the data of a backup, by name.
+func (s *State) UnpopulatedVolumes() iter.Seq[*logv1.ClusterVolume] {
+	return Find[*logv1.ClusterVolume](s, "", index.Unpopulated)
 }
 
-// HasUnfilledVolumes reports whether a volume waits for the data of a backup.
-func (s *State) HasUnfilledVolumes() bool { return firstOf(s.UnfilledVolumes()) != nil }
+// HasUnpopulatedVolumes reports whether a volume waits for the data of a backup.
+func (s *State) HasUnpopulatedVolumes() bool { return firstOf(s.UnpopulatedVolumes()) != nil }
 
-// FillableVolumes yields the unfilled volumes that have a responding host, or would get one. Those that have
+// VolumesToPopulate yields the unfilled volumes that have a responding host, or would get one. Those that have
 // their host come first, and then those of the VMs that should run, in the order of their placement.
-func (s *State) FillableVolumes(yield func(*logv1.ClusterVolume) bool) {
-	queue := slices.SortedStableFunc(s.UnfilledVolumes(), func(a, b *logv1.ClusterVolume) int {
-		return cmp.Compare(s.fillKey(a), s.fillKey(b))
+func (s *State) VolumesToPopulate(yield func(*logv1.ClusterVolume) bool) {
+	queue := slices.SortedStableFunc(s.UnpopulatedVolumes(), func(a, b *logv1.ClusterVolume) int {
+		return cmp.Compare(s.populateSortKey(a), s.populateSortKey(b))
 	})
 
 	for _, volume := range queue {
-		host := s.hostToFill(volume)
+		host := s.hostToPopulate(volume)
 		if host == nil || isUnresponsive(host) {
 			continue
 		}
@@ -51,8 +51,8 @@ func (s *State) FillableVolumes(yield func(*logv1.ClusterVolume) bool) {
 	}
 }
 
-// fillKey returns the key that sorts FillableVolumes.
-func (s *State) fillKey(volume *logv1.ClusterVolume) string {
+// populateSortKey returns the key that sorts VolumesToPopulate.
+func (s *State) populateSortKey(volume *logv1.ClusterVolume) string {
 	vm := s.firstHolderOf(volume)
 	switch {
 	case volume.NodeId != 0:
@@ -74,8 +74,8 @@ func (s *State) firstHolderOf(volume *logv1.ClusterVolume) *logv1.VM {
 	return firstOf(slices.Values(holders))
 }
 
-// hostToFill returns the host that an unfilled volume has, or would get now, or nil.
-func (s *State) hostToFill(volume *logv1.ClusterVolume) *logv1.Node {
+// hostToPopulate returns the host that an unfilled volume has, or would get now, or nil.
+func (s *State) hostToPopulate(volume *logv1.ClusterVolume) *logv1.Node {
 	if volume.NodeId != 0 {
 		return s.Node(volume.NodeId)
 	}
@@ -96,7 +96,7 @@ func (s *State) hostToFill(volume *logv1.ClusterVolume) *logv1.Node {
 // hostForVolumesOf returns a host that fits an unplaced VM with all its volumes, or nil.
 func (s *State) hostForVolumesOf(vm *logv1.VM) *logv1.Node {
 	// The file that an operator may still choose determines the host.
-	if s.searchedVolumeOf(vm) != nil {
+	if s.unlocatedVolumeOf(vm) != nil {
 		return nil
 	}
 
@@ -110,7 +110,7 @@ func (s *State) hostForVolumesOf(vm *logv1.VM) *logv1.Node {
 	const mayMove = false
 	need := s.instanceNeed(vm)
 	s.addVolumeNeeds(&need, vm, mayMove)
-	if host := s.chooseHostToFill(need); host != nil {
+	if host := s.chooseHostToPopulate(need); host != nil {
 		return host
 	}
 	if record.NeedsHost(vm) && !hasLostShare {
@@ -122,15 +122,15 @@ func (s *State) hostForVolumesOf(vm *logv1.VM) *logv1.Node {
 	need.Directories = nil
 	need.Resources = need.OnlyDisk()
 	need.Ports = nil
-	return s.chooseHostToFill(need)
+	return s.chooseHostToPopulate(need)
 }
 
-// chooseHostToFill returns the best host for a need, or nil. It spares the hosts that may have the file of a searched
+// chooseHostToPopulate returns the best host for a need, or nil. It spares the hosts that may have the file of a searched
 // volume, because the VM of that file can run nowhere else, and has not reserved its memory yet.
-func (s *State) chooseHostToFill(need schedule.Need) *logv1.Node {
+func (s *State) chooseHostToPopulate(need schedule.Need) *logv1.Node {
 	candidates := func(yield func(*schedule.Host) bool) {
 		for host := range s.emptiestFirst(&need) {
-			if !s.mayHaveSearchedFile(s.Node(host.ID)) && !yield(host) {
+			if !s.mayHoldUnlocatedVolume(s.Node(host.ID)) && !yield(host) {
 				return
 			}
 		}
@@ -143,20 +143,20 @@ func (s *State) chooseHostToFill(need schedule.Need) *logv1.Node {
 	return s.Node(id)
 }
 
-// unfilledVolumeOf returns the unfilled volume of a VM that has the latest news, or nil.
-func (s *State) unfilledVolumeOf(vm *logv1.VM) (latest *logv1.ClusterVolume) {
+// unpopulatedVolumeOf returns the unfilled volume of a VM that has the latest news, or nil.
+func (s *State) unpopulatedVolumeOf(vm *logv1.VM) (latest *logv1.ClusterVolume) {
 	for _, hold := range vm.Volumes {
 		volume := s.Volume(hold.Volume)
-		if volume.GetFill() != nil && volume.Revision >= latest.GetRevision() {
+		if volume.GetPopulateFrom() != nil && volume.Revision >= latest.GetRevision() {
 			latest = volume
 		}
 	}
 	return latest
 }
 
-// whyFillBlocks returns the status of a VM that holds an unfilled volume, or "".
-func (s *State) whyFillBlocks(vm *logv1.VM) (reason vocab.VMReason, message string) {
-	volume := s.unfilledVolumeOf(vm)
+// whyPopulatingBlocks returns the status of a VM that holds an unfilled volume, or "".
+func (s *State) whyPopulatingBlocks(vm *logv1.VM) (reason vocab.VMReason, message string) {
+	volume := s.unpopulatedVolumeOf(vm)
 	if volume == nil {
 		return "", ""
 	}
@@ -166,22 +166,22 @@ func (s *State) whyFillBlocks(vm *logv1.VM) (reason vocab.VMReason, message stri
 	return vocab.DisksRestoring, text.ItsVolumeNotReady.With(volume.Name, volume.Status.Message)
 }
 
-// validateFill returns an error if a volume can't grow to the size of its backup.
-func validateFill(volume *logv1.ClusterVolume, fill *logv1.VolumeFill) *logv1.Error {
-	if fill.SizeMib <= volume.Spec.SizeMib {
+// validatePopulateSource returns an error if a volume can't grow to the size of its backup.
+func validatePopulateSource(volume *logv1.ClusterVolume, source *logv1.PopulateSource) *logv1.Error {
+	if source.SizeMib <= volume.Spec.SizeMib {
 		return nil
 	}
 
 	const anyValidName = "a" // no user could choose the name of an own disk
-	return vmspec.ValidateVolume(anyValidName, &logv1.VolumeSpec{SizeMib: fill.SizeMib, Copies: volume.Spec.Copies})
+	return vmspec.ValidateVolume(anyValidName, &logv1.VolumeSpec{SizeMib: source.SizeMib, CopyCount: volume.Spec.CopyCount})
 }
 
-// beginFill lets a searched volume wait for the data of a backup.
-func (tx *tx) beginFill(old *logv1.ClusterVolume, uid string, fill *logv1.VolumeFill) {
+// beginPopulating lets a searched volume wait for the data of a backup.
+func (tx *tx) beginPopulating(old *logv1.ClusterVolume, uid string, source *logv1.PopulateSource) {
 	volume := withoutFiles(old, uid)
-	volume.Fill = clone(fill)
+	volume.PopulateFrom = clone(source)
 	volume.Written = true
-	volume.Spec.SizeMib = max(volume.Spec.SizeMib, fill.SizeMib) // the backup may be newer than the record
+	volume.Spec.SizeMib = max(volume.Spec.SizeMib, source.SizeMib) // the backup may be newer than the record
 	volume.Status.Message = text.FillWaits.With()
 
 	tx.passHoldsOn(old, volume)
@@ -190,21 +190,21 @@ func (tx *tx) beginFill(old *logv1.ClusterVolume, uid string, fill *logv1.Volume
 	tx.addEvent(vocab.EventVolumeAccepted, "", "", text.BackupAccepted.With(volume.Name))
 }
 
-// fillVolume records the progress or the failure of an attempt. The first progress gives the volume its host.
-func (tx *tx) fillVolume(op *logv1.FillVolumeOp) *logv1.Response {
+// populateVolume records the progress or the failure of an attempt. The first progress gives the volume its host.
+func (tx *tx) populateVolume(op *logv1.PopulateVolumeOp) *logv1.Response {
 	const code = logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION
 	old := tx.VolumeByUID(op.Uid)
-	if old.GetFill() == nil {
+	if old.GetPopulateFrom() == nil {
 		return refuse(code, text.NotUnfilled, op.Uid)
 	}
 
 	hasFailed := op.Error != ""
 	if old.NodeId == 0 && !hasFailed {
-		host := tx.hostToFill(old)
+		host := tx.hostToPopulate(old)
 		if host == nil {
 			return refuse(code, text.NoHostToFill, old.Name)
 		}
-		tx.bindUnfilled(old, copyNode(host))
+		tx.bindUnpopulated(old, copyNode(host))
 	}
 
 	volume := clone(tx.Volume(old.Name))
@@ -216,15 +216,15 @@ func (tx *tx) fillVolume(op *logv1.FillVolumeOp) *logv1.Response {
 	return volumeResponse(volume)
 }
 
-// bindUnfilled binds a volume to a host, together with the other unfilled volumes of its VM. host must be a copy, and is stored.
-func (tx *tx) bindUnfilled(first *logv1.ClusterVolume, host *logv1.Node) {
+// bindUnpopulated binds a volume to a host, together with the other unfilled volumes of its VM. host must be a copy, and is stored.
+func (tx *tx) bindUnpopulated(first *logv1.ClusterVolume, host *logv1.Node) {
 	volumes := []*logv1.ClusterVolume{first}
 	if vm := tx.firstHolderOf(first); vm != nil {
 		volumes = tx.HeldVolumes(vm)
 	}
 
 	for _, volume := range volumes {
-		if volume.Fill == nil || volume.NodeId != 0 {
+		if volume.PopulateFrom == nil || volume.NodeId != 0 {
 			continue
 		}
 

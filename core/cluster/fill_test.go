@@ -15,19 +15,19 @@ func (s *scene) recovered(volumes ...string) *scene {
 	s = s.rejoined()
 	s.confirmOld(fields{"NoOtherMachines": false})
 	for _, name := range volumes {
-		fill := &logv1.VolumeFill{BackupId: "b1", SavedUid: s.Volume(name).Uid, SizeMib: 30}
-		s.accept(acceptOp(&logv1.VolumeChoice{Name: name, Fill: fill}))
+		source := &logv1.PopulateSource{BackupId: "b1", SavedUid: s.Volume(name).Uid, SizeMib: 30}
+		s.accept(acceptOp(&logv1.VolumeChoice{Name: name, PopulateFrom: source}))
 	}
 	return s
 }
 
-func (s *scene) fillOp(volume string) *logv1.FillVolumeOp {
-	return &logv1.FillVolumeOp{Uid: s.Volume(volume).Uid}
+func (s *scene) populateOp(volume string) *logv1.PopulateVolumeOp {
+	return &logv1.PopulateVolumeOp{Uid: s.Volume(volume).Uid}
 }
 
-func TestVMStartsWhenAllItsVolumesAreFilled(t *testing.T) {
+func TestVMStartsWhenAllItsVolumesArePopulated(t *testing.T) {
 	s := storeScene(t).recovered("store", "logs")
-	s.accept(s.fillOp("store"))
+	s.accept(s.populateOp("store"))
 	host := s.Volume("store").Node
 	wantEqual(t, s.Volume("logs").Node, host)
 
@@ -36,14 +36,14 @@ func TestVMStartsWhenAllItsVolumesAreFilled(t *testing.T) {
 
 	s.reportVolumes(host, s.writtenFile("store"), s.writtenFile("logs"))
 	s.wantHost("web", host)
-	s.refuse(s.fillOp("store"), codePrecondition, text.NotUnfilled, s.Volume("store").Uid)
+	s.refuse(s.populateOp("store"), codePrecondition, text.NotUnfilled, s.Volume("store").Uid)
 }
 
-func TestSurvivingFileDoesNotPassForAnUnfilledVolume(t *testing.T) {
+func TestSurvivingFileDoesNotPassForAnUnpopulatedVolume(t *testing.T) {
 	s := storeScene(t)
 	survivor := s.writtenFile("store")
 	s = s.recovered("store", "logs")
-	s.accept(s.fillOp("store"))
+	s.accept(s.populateOp("store"))
 
 	host := s.Volume("store").Node
 	s.reportVolumes(host, survivor)
@@ -51,18 +51,18 @@ func TestSurvivingFileDoesNotPassForAnUnfilledVolume(t *testing.T) {
 	wantEqual(t, len(s.NodeByName(host).Host.OrphanVolumes), 1)
 }
 
-func TestFillWaitsForTheSearchedVolumesOfItsVM(t *testing.T) {
+func TestPopulateWaitsForTheUnlocatedVolumesOfItsVM(t *testing.T) {
 	s := storeScene(t).recovered("store")
-	wantEqual(t, len(slices.Collect(s.FillableVolumes)), 0)
-	s.refuse(s.fillOp("store"), codePrecondition, text.NoHostToFill, "store")
+	wantEqual(t, len(slices.Collect(s.VolumesToPopulate)), 0)
+	s.refuse(s.populateOp("store"), codePrecondition, text.NoHostToFill, "store")
 
 	s.reportVolumes("bee", s.writtenFile("logs"))
-	s.accept(acceptOp(ChoiceOf("logs", s.Volume("logs").Search.Found[0])))
-	s.accept(s.fillOp("store"))
+	s.accept(acceptOp(ChoiceOf("logs", s.Volume("logs").Locating.Found[0])))
+	s.accept(s.populateOp("store"))
 	wantEqual(t, s.Volume("store").Node, "bee")
 }
 
-func TestFillSparesTheHostOfASurvivingFile(t *testing.T) {
+func TestPopulateSparesTheHostOfASurvivingFile(t *testing.T) {
 	for survivor, other := range map[string]string{"ant": "bee", "bee": "ant"} {
 		s := storeScene(t)
 		s.accept(volumeOp("archive", 30, survivor))
@@ -70,18 +70,18 @@ func TestFillSparesTheHostOfASurvivingFile(t *testing.T) {
 		s.reportVolumes(survivor, s.writtenFile("archive"))
 		s.reportVolumes(other)
 
-		s.accept(s.fillOp("store"))
+		s.accept(s.populateOp("store"))
 		wantEqual(t, s.Volume("store").Node, other)
 	}
 }
 
-func TestFailedFillChoosesNoHost(t *testing.T) {
+func TestFailedPopulateChoosesNoHost(t *testing.T) {
 	s := storeScene(t).recovered("store", "logs")
-	s.accept(edited(s.fillOp("store"), fields{"Error": "no route"}))
+	s.accept(edited(s.populateOp("store"), fields{"Error": "no route"}))
 	wantFields(t, s.Volume("store"), fields{"Node": "", "Status.Message": text.FillFailed.With("no route")})
 }
 
-func TestVolumesOfUrgentVMsAreFilledFirst(t *testing.T) {
+func TestVolumesOfUrgentVMsArePopulatedFirst(t *testing.T) {
 	s := newScene(t, "ant", "bee")
 	for _, name := range []string{"archive", "logs", "store"} {
 		s.accept(volumeOp(name, 30, "ant"))
@@ -90,7 +90,7 @@ func TestVolumesOfUrgentVMsAreFilledFirst(t *testing.T) {
 	s.runVM("db", statelessSpec(fields{"Volumes": []*blixardv1.VolumeMount{{Volume: "store"}}, "Priority": 5}))
 
 	var order []string
-	for volume := range s.recovered("archive", "logs", "store").FillableVolumes {
+	for volume := range s.recovered("archive", "logs", "store").VolumesToPopulate {
 		order = append(order, volume.Name)
 	}
 	if want := []string{"store", "logs", "archive"}; !slices.Equal(order, want) {
@@ -98,7 +98,7 @@ func TestVolumesOfUrgentVMsAreFilledFirst(t *testing.T) {
 	}
 }
 
-func TestPlacedVMCannotGetAnUnfilledVolume(t *testing.T) {
+func TestPlacedVMCannotGetAnUnpopulatedVolume(t *testing.T) {
 	s := storeScene(t)
 	s.accept(volumeOp("archive", 30, "ant"))
 	s = s.recovered("archive")
@@ -108,7 +108,7 @@ func TestPlacedVMCannotGetAnUnfilledVolume(t *testing.T) {
 	s.refuse(&logv1.UpdateVMOp{Name: "new", Spec: spec}, codePrecondition, text.VolumeStillUnfilled, "archive")
 }
 
-func TestVolumeIsFilledAlthoughItsVMHasLostAShare(t *testing.T) {
+func TestVolumeIsPopulatedAlthoughItsVMHasLostAShare(t *testing.T) {
 	s := newScene(t, "ant", "bee")
 	allowShares := func(host string) {
 		facts := edited(clone(s.node(host).Host.Facts), fields{"Shares": true, "AllowPaths": []string{"/srv"}})
@@ -123,7 +123,7 @@ func TestVolumeIsFilledAlthoughItsVMHasLostAShare(t *testing.T) {
 
 	s = s.recovered("store")
 	s.loseHost("ant")
-	s.accept(s.fillOp("store"))
+	s.accept(s.populateOp("store"))
 	s.reportVolumes("bee", s.writtenFile("store"))
 	s.wantVM("web", fields{"Placement": nil, "Status.Reason": vocab.ShareMissing})
 
@@ -132,7 +132,7 @@ func TestVolumeIsFilledAlthoughItsVMHasLostAShare(t *testing.T) {
 	s.wantHost("web", "bee")
 }
 
-func TestRepositoryStaysUntilAllVolumesAreFilled(t *testing.T) {
+func TestRepositoryStaysUntilAllVolumesArePopulated(t *testing.T) {
 	s := storeScene(t)
 	s.accept(enableOp("first"))
 	s = s.recovered("store", "logs")

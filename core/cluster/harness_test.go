@@ -390,7 +390,7 @@ func (s *scene) observeWithout(name string, unreported []string, changes ...fiel
 	host := s.nameOf(vm.Placement.NodeId)
 	news := s.nextVolumeNews(host)
 	for _, v := range s.disksOf(vm) {
-		r := &logv1.VolumeReport{Uid: v.Uid, Name: v.Name, SizeMib: v.Spec.SizeMib, Copy: v.Copy}
+		r := &logv1.VolumeReport{Uid: v.Uid, Name: v.Name, SizeMib: v.Spec.SizeMib, CopyId: v.CopyId}
 		isNews := !proto.Equal(reportedStatus(v, r), v.Status)
 		if isPlainDisk(v) && isNews && !slices.Contains(unreported, v.Disk) {
 			news.Changed = append(news.Changed, r)

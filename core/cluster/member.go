@@ -57,7 +57,7 @@ func (tx *tx) addNodeAs(id uint64, op *logv1.AddNodeOp) *logv1.Response {
 			return &logv1.Response{Error: err}
 		}
 		node.Host = &logv1.HostState{TunnelAddress: address}
-		tx.joinSearch(node.Host)
+		tx.awaitInventory(node.Host)
 	}
 
 	tx.putRecord(nodeKey(node.Id), node)
@@ -284,7 +284,7 @@ func (tx *tx) removeNode(op *logv1.RemoveNodeOp) *logv1.Response {
 		}
 	}
 
-	tx.leaveSearch(node)
+	tx.discardInventory(node)
 	isEvicted := op.Lost && op.Evict
 	if isEvicted && member.MayHaveKeys(tx.Authority(), old, tx.meta.Restored) {
 		tx.exposeKeys(old)
@@ -322,7 +322,7 @@ func (tx *tx) checkNodeEmpty(node *logv1.Node) *logv1.Response {
 	if resp := tx.checkNoDisks(node); resp != nil {
 		return resp
 	}
-	if tx.mayHaveSearchedFile(node) {
+	if tx.mayHoldUnlocatedVolume(node) {
 		mark.Reach("restores: a user removes a host that may have a searched file")
 		return refuse(code, text.NodeHasFoundFiles, node.Name)
 	}

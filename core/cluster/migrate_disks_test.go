@@ -221,7 +221,7 @@ func TestStoppedVMWithoutHostFollowsAVolumeThatMoves(t *testing.T) {
 // copiedVolumeScene returns the hosts ant, bee and cat. The volume data is on ant, and has a mirror on bee.
 func copiedVolumeScene(t *testing.T) *scene {
 	s := equippedScene(t)
-	s.accept(&logv1.CreateVolumeOp{Name: "data", Host: "ant", Spec: &logv1.VolumeSpec{SizeMib: 100, Copies: 2}})
+	s.accept(&logv1.CreateVolumeOp{Name: "data", Host: "ant", Spec: &logv1.VolumeSpec{SizeMib: 100, CopyCount: 2}})
 	s.runHosts()
 	s.addHost("cat", sameQEMU)
 	return s
@@ -246,7 +246,7 @@ func TestOfflineMoveTakesReadOnlyVolumeWithCopies(t *testing.T) {
 
 	s.stopVM("web")
 	s.moveWithCopies("cat")
-	wantFields(t, s.Volume("data"), fields{"Node": "cat", "Spec.Copies": 2})
+	wantFields(t, s.Volume("data"), fields{"Node": "cat", "Spec.CopyCount": 2})
 }
 
 func TestVolumeWithCopiesLeavesAStoppedVM(t *testing.T) {

@@ -59,7 +59,7 @@ func (s *State) copyOrder(v *logv1.ClusterVolume, c *logv1.VolumeCopy) *logv1.Vo
 		Format:          v.Spec.Format,
 		SizeMib:         copies.OrderedMiB(v, c),
 		OvercommitMilli: v.OvercommitMilli,
-		Copy:            c.Copy,
+		CopyId:          c.CopyId,
 		Arriving:        c.Arriving,
 		Remove:          c.Removing,
 		Created:         c.Mirror.GetCreated(),
@@ -121,14 +121,14 @@ func copyGone(c *logv1.VolumeCopy, r *logv1.VolumeReport) bool {
 	}
 
 	becameVolume := c.Arriving && !r.Arriving
-	return r.Absent || r.Copy != c.Copy || becameVolume
+	return r.Absent || r.CopyId != c.CopyId || becameVolume
 }
 
 // confirmsArrival reports whether r confirms a migrated volume on its new host, while an old
 // copy waits for that.
 func confirmsArrival(v *logv1.ClusterVolume, r *logv1.VolumeReport) bool {
 	isComplete := !r.Absent && !r.Arriving && r.Fault != logv1.FileFault_FILE_FAULT_SHRUNK
-	return isComplete && r.Copy == v.Copy && slices.ContainsFunc(v.Copies, isOldCopy)
+	return isComplete && r.CopyId == v.CopyId && slices.ContainsFunc(v.Copies, isOldCopy)
 }
 
 // isOldCopy reports whether c is the data that a move has left on the source, and that is kept until the target confirms.
@@ -348,7 +348,7 @@ func (tx *tx) sendVolumes(vm *logv1.VM, target *logv1.Node) {
 		volume = clone(volume)
 		volume.Copies = append(volume.Copies, &logv1.VolumeCopy{
 			NodeId:        target.Id,
-			Copy:          tx.index, // the id of the migration
+			CopyId:        tx.index, // the id of the migration
 			Arriving:      true,
 			SizeMib:       volume.Spec.SizeMib,
 			OrderRevision: tx.index,
@@ -362,7 +362,7 @@ func (tx *tx) sendVolumes(vm *logv1.VM, target *logv1.Node) {
 // updateMigratingVolumes lets f modify each volume of the VM's migration and its arriving copy, and
 // stores the volume with a new epoch.
 func (tx *tx) updateMigratingVolumes(vm *logv1.VM, f func(*logv1.ClusterVolume, *logv1.VolumeCopy)) {
-	arrivesWithVM := func(c *logv1.VolumeCopy) bool { return c.Arriving && !c.Removing && c.Copy == vm.Migration.Id }
+	arrivesWithVM := func(c *logv1.VolumeCopy) bool { return c.Arriving && !c.Removing && c.CopyId == vm.Migration.Id }
 
 	for _, hold := range vm.Volumes {
 		volume := clone(tx.VolumeByUID(hold.Uid))
@@ -392,7 +392,7 @@ func (tx *tx) switchVolumes(vm *logv1.VM, to *logv1.Node) {
 		// The volume and its arriving copy exchange their hosts and ids.
 		from := volume.Node
 		volume.NodeId, other.NodeId = other.NodeId, volume.NodeId
-		volume.Copy, other.Copy = other.Copy, volume.Copy
+		volume.CopyId, other.CopyId = other.CopyId, volume.CopyId
 		volume.Node = to.Name
 		volume.Status.Message = text.VolumeArriving.With(from, to.Name)
 

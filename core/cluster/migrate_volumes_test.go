@@ -51,7 +51,7 @@ func TestVolumeMovesWithVM(t *testing.T) {
 		t.Fatalf("its room is %d MiB here and %d there", s.reservedMiB(from.Name), s.reservedMiB(to.Node))
 	}
 	s.refuseWith(&logv1.GrowVolumeOp{Name: "data", SizeMib: 200}, "is moving to another host")
-	if _, list := s.VolumeOrders(to.NodeId); len(list) != 1 || !list[0].Arriving || list[0].Copy != s.VM("web").Migration.Id || list[0].Remove {
+	if _, list := s.VolumeOrders(to.NodeId); len(list) != 1 || !list[0].Arriving || list[0].CopyId != s.VM("web").Migration.Id || list[0].Remove {
 		t.Fatalf("the target is told %v", list)
 	}
 	if _, list := s.VolumeOrders(from.Id); len(list) != 1 || list[0].Arriving || list[0].Remove {
@@ -86,10 +86,10 @@ func TestVolumeMovesWithVM(t *testing.T) {
 	to = s.VM("web").Migration.Other
 	s.advanceToSwitch()
 	v := s.Volume("data")
-	if v.NodeId != to.NodeId || v.Copy != s.VM("web").Migration.Id || s.reservedMiB(from.Name) != 100 || s.reservedMiB(to.Node) != 100 {
+	if v.NodeId != to.NodeId || v.CopyId != s.VM("web").Migration.Id || s.reservedMiB(from.Name) != 100 || s.reservedMiB(to.Node) != 100 {
 		t.Fatalf("%v; room %d and %d", v, s.reservedMiB(from.Name), s.reservedMiB(to.Node))
 	}
-	if a := s.volumeConfigs(s.VM("web"), to.NodeId, nil); a[0].Volume.Arriving || a[0].Volume.Copy != v.Copy || !a[0].Volume.Created {
+	if a := s.volumeConfigs(s.VM("web"), to.NodeId, nil); a[0].Volume.Arriving || a[0].Volume.CopyId != v.CopyId || !a[0].Volume.Created {
 		t.Fatalf("the target is told %v", a)
 	}
 	// A stale inventory changes nothing, and the source's copy is not an orphan.
@@ -104,7 +104,7 @@ func TestVolumeMovesWithVM(t *testing.T) {
 	s.observeOther("web", asRemoved)
 	s.refuseWith(&logv1.RemoveNodeOp{Name: from.Name}, "has not yet deleted its old copies")
 	s.reportInventory(to.Node, 6)
-	if _, list = s.VolumeOrders(from.Id); len(list) != 1 || !list[0].Remove || list[0].Arriving || list[0].Copy != 0 {
+	if _, list = s.VolumeOrders(from.Id); len(list) != 1 || !list[0].Remove || list[0].Arriving || list[0].CopyId != 0 {
 		t.Fatalf("the source is told %v", list)
 	}
 	s.reportInventory(from.Name, 6)
@@ -212,20 +212,20 @@ func TestEachStepOfAVolumeMoveHasItsOrders(t *testing.T) {
 		from := s.Node(hosts[0])
 		to := s.Node(hosts[1])
 		id := s.index
-		arriving := order(&logv1.VolumeOrder{Copy: id, Arriving: true})
+		arriving := order(&logv1.VolumeOrder{CopyId: id, Arriving: true})
 		s.wantOrders(to.Name, id, arriving)
 		wantProto(t, s.assigned(to.Name, "web").Volumes[0].Volume, arriving)
-		wantProto(t, edited(s.assigned(from.Name, "web").Volumes[0].Volume, withoutLabel), order(&logv1.VolumeOrder{Copy: previous, Created: true}))
+		wantProto(t, edited(s.assigned(from.Name, "web").Volumes[0].Volume, withoutLabel), order(&logv1.VolumeOrder{CopyId: previous, Created: true}))
 		s.refuse(&logv1.GrowVolumeOp{Name: "data", SizeMib: 40}, codePrecondition, text.VolumeMoving, "data")
 
 		s.advanceToSwitch()
 		s.wantEvent("VolumeMoved", "", to.Name, text.VolumeMoved.With("data", from.Name, "web"))
 		wantFields(t, s.Volume("data"), fields{"Node": to.Name, "Status.Message": text.VolumeArriving.With(from.Name, to.Name)})
-		s.wantOrders(to.Name, s.index, order(&logv1.VolumeOrder{Copy: id, Created: true}))
+		s.wantOrders(to.Name, s.index, order(&logv1.VolumeOrder{CopyId: id, Created: true}))
 		s.wantOrders(from.Name, s.index)
 
-		s.reportVolumes(to.Name, &logv1.VolumeReport{Uid: uid, SizeMib: 30, Copy: id})
-		s.wantOrders(from.Name, s.index, order(&logv1.VolumeOrder{Copy: previous, Remove: true}))
+		s.reportVolumes(to.Name, &logv1.VolumeReport{Uid: uid, SizeMib: 30, CopyId: id})
+		s.wantOrders(from.Name, s.index, order(&logv1.VolumeOrder{CopyId: previous, Remove: true}))
 		s.reportVolumes(from.Name)
 		s.wantOrders(from.Name, 0)
 
@@ -240,16 +240,16 @@ func TestSourceKeepsItsCopyUntilTheTargetHasTheVolume(t *testing.T) {
 	s := movingVolumeScene(t, "data")
 	s.advanceToSwitch()
 	v := s.Volume("data")
-	complete := &logv1.VolumeReport{Uid: v.Uid, SizeMib: 30, Copy: v.Copy}
+	complete := &logv1.VolumeReport{Uid: v.Uid, SizeMib: 30, CopyId: v.CopyId}
 	wantEqual(t, s.newsOf("bee", v.OrderRevision-1, complete), nil)
 	wantEqual(t, s.newsOf("ant", v.OrderRevision), nil)
 	s.ignoreNews("bee", &logv1.VolumeNews{Revision: v.OrderRevision - 1, Changed: []*logv1.VolumeReport{complete}, Gone: []string{v.Uid}})
 	s.ignoreNews("ant", &logv1.VolumeNews{Revision: v.OrderRevision, Gone: []string{v.Uid}})
-	for _, r := range []*logv1.VolumeReport{{Absent: true}, {Absent: true, Copy: v.Copy}, {Arriving: true}, {Arriving: true, Copy: v.Copy}} {
+	for _, r := range []*logv1.VolumeReport{{Absent: true}, {Absent: true, CopyId: v.CopyId}, {Arriving: true}, {Arriving: true, CopyId: v.CopyId}} {
 		r.Uid = v.Uid
 		r.SizeMib = 30
 		s.reportVolumes("bee", r)
-		wantFields(t, s.Volume("data"), fields{"Copy": v.Copy, "Copies": v.Copies})
+		wantFields(t, s.Volume("data"), fields{"CopyId": v.CopyId, "Copies": v.Copies})
 	}
 	s.reportVolumes("bee", complete)
 	wantFields(t, s.Volume("data"), fields{"Copies.0.Removing": true})
@@ -269,11 +269,11 @@ func TestCopyIsGoneOnlyAfterItsRemovalWasOrdered(t *testing.T) {
 		c := s.Volume("data").Copies[0]
 		ordered := s.index
 		for r, gone := range map[*logv1.VolumeReport]bool{
-			{Uid: uid, Copy: c.Copy, Arriving: arriving}:               false,
-			{Uid: uid, Copy: c.Copy, Arriving: arriving, Absent: true}: true,
-			{Uid: uid, Copy: 55, Arriving: arriving}:                   true,
-			{Uid: uid, Copy: c.Copy, Arriving: !arriving}:              arriving,
-			{Uid: "3-4", Absent: true}:                                 true,
+			{Uid: uid, CopyId: c.CopyId, Arriving: arriving}:               false,
+			{Uid: uid, CopyId: c.CopyId, Arriving: arriving, Absent: true}: true,
+			{Uid: uid, CopyId: 55, Arriving: arriving}:                     true,
+			{Uid: uid, CopyId: c.CopyId, Arriving: !arriving}:              arriving,
+			{Uid: "3-4", Absent: true}:                                     true,
 		} {
 			wantEqual(t, s.newsOf(s.nameOf(c.NodeId), ordered-1, r), nil)
 			if news := s.newsOf(s.nameOf(c.NodeId), ordered, r); slices.Equal(news.GetGone(), []string{uid}) != gone {
@@ -292,8 +292,8 @@ func TestFileOfAnotherMoveIsNotTheVolume(t *testing.T) {
 	s := equippedScene(t)
 	v := s.addVolume("data", 30, "ant")
 	s.executeOrders("ant")
-	s.reportVolumes("ant", &logv1.VolumeReport{Uid: v.Uid, SizeMib: 30, Copy: 55})
-	wantFields(t, s.Volume("data"), fields{"Copy": 0, "Status.Phase": logv1.VolumePhase_VOLUME_PHASE_LOST})
+	s.reportVolumes("ant", &logv1.VolumeReport{Uid: v.Uid, SizeMib: 30, CopyId: 55})
+	wantFields(t, s.Volume("data"), fields{"CopyId": 0, "Status.Phase": logv1.VolumePhase_VOLUME_PHASE_LOST})
 }
 
 func TestDeletedVolumeDisappearsWithItsLastCopy(t *testing.T) {
@@ -329,7 +329,7 @@ func TestAllVolumesOfAVMMoveTogether(t *testing.T) {
 	s.advanceToSwitch()
 	data := s.Volume("data")
 	logs := s.Volume("logs")
-	s.reportVolumes("bee", &logv1.VolumeReport{Uid: data.Uid, Copy: data.Copy}, &logv1.VolumeReport{Uid: logs.Uid, Arriving: true})
+	s.reportVolumes("bee", &logv1.VolumeReport{Uid: data.Uid, CopyId: data.CopyId}, &logv1.VolumeReport{Uid: logs.Uid, Arriving: true})
 	s.executeOrders("bee")
 	revision, orders := s.VolumeOrders(s.id("ant"))
 	wantEqual(t, len(orders), 2)

@@ -18,7 +18,7 @@ func (s *State) checkNoImageIsHidden(vm *logv1.VM, spec *blixardv1.VMSpec) *logv
 	}
 
 	for _, v := range s.OwnVolumes(vm) {
-		isCreatedOrPending := v.GetStatus().GetCreated() || v.Fill != nil
+		isCreatedOrPending := v.GetStatus().GetCreated() || v.PopulateFrom != nil
 		hasData := isCreatedOrPending && !v.Deleting && !v.Replaced
 		if hasData && vmspec.MayKeepInDirectory(spec, v.Disk) {
 			return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.ImageWouldBeHidden, v.Disk)
@@ -38,7 +38,7 @@ func (s *State) directoryBefore(vm *logv1.VM, v *logv1.ClusterVolume) *logv1.Vol
 		return nil
 	}
 
-	mayHaveData := directory.GetStatus().GetCreated() || directory.Search != nil || directory.Fill != nil
+	mayHaveData := directory.GetStatus().GetCreated() || directory.Locating != nil || directory.PopulateFrom != nil
 	return &logv1.VolumeOrder{Uid: directory.Uid, Name: directory.Name, Created: mayHaveData}
 }
 

@@ -118,7 +118,7 @@ func (tx *tx) readmitInvited(op *logv1.ReadmitOp) *logv1.Response {
 
 	node := clone(tx.Node(op.NodeId))
 	if node.Host != nil {
-		node.Host.Unsearched = true
+		node.Host.InventoryPending = true
 
 		// The host has lists from the old cluster, which the empty ones must replace.
 		node.Host.SnapshotRevision = tx.index

@@ -23,7 +23,7 @@ func (s *State) AwaitsConfirmation() bool {
 // IsBeingRestored reports whether a step of a restore remains, or a volume still waits for its data.
 func (s *State) IsBeingRestored() bool {
 	awaitsOperator := s.AwaitsReview() || s.AwaitsConfirmation()
-	return awaitsOperator || s.HasSearchedVolumes() || s.HasUnfilledVolumes()
+	return awaitsOperator || s.HasUnlocatedVolumes() || s.HasUnpopulatedVolumes()
 }
 
 // IsHeldBack reports whether a VM may still be alive on an old machine, or whether an unknown VM may have its
@@ -40,7 +40,7 @@ func (s *State) IsHeldBack(vm *logv1.VM) bool {
 
 // mayRunOldVMs reports whether a host has neither rejoined nor been confirmed to be off.
 func (s *State) mayRunOldVMs(n *logv1.Node) bool {
-	return s.AwaitsConfirmation() && n.GetHost().GetUnsearched()
+	return s.AwaitsConfirmation() && n.GetHost().GetInventoryPending()
 }
 
 // whyRestoreBlocks returns the status of a VM that can't be placed before a step of the restore, or "".
@@ -49,9 +49,9 @@ func (s *State) whyRestoreBlocks(vm *logv1.VM) (reason vocab.VMReason, message s
 		return vocab.RestoreUnconfirmed, text.RestoreUnconfirmed.With()
 	}
 
-	volume := s.searchedVolumeOf(vm)
+	volume := s.unlocatedVolumeOf(vm)
 	if volume == nil {
-		return s.whyFillBlocks(vm)
+		return s.whyPopulatingBlocks(vm)
 	}
 	if volume.Owner != "" {
 		return vocab.DisksSearched, text.DiskSearched.With(volume.Disk, text.VolumeSearched.With())
@@ -68,10 +68,10 @@ func (s *State) checkRestoreAllows(vm *logv1.VM) *logv1.Response {
 	if s.IsHeldBack(vm) {
 		return refuse(code, text.NetworkBeforeConfirmation, vm.Name)
 	}
-	if v := s.searchedVolumeOf(vm); v != nil {
+	if v := s.unlocatedVolumeOf(vm); v != nil {
 		return refuse(code, text.VolumeStillSearched, v.Name)
 	}
-	if v := s.unfilledVolumeOf(vm); v != nil {
+	if v := s.unpopulatedVolumeOf(vm); v != nil {
 		return refuse(code, text.VolumeStillUnfilled, v.Name)
 	}
 	return nil
@@ -112,7 +112,7 @@ func (tx *tx) confirmOldOff(op *logv1.ConfirmOldOffOp) *logv1.Response {
 	}
 	tx.addEvent(vocab.EventOldClusterOff, "", "", text.OldMachinesOff.With(tx.earlierGeneration()))
 
-	tx.endProvenSearches()
+	tx.acceptLocatedVolumes()
 	tx.replan() // the VMs of the backup come before new ones
 	return &logv1.Response{}
 }

@@ -5,7 +5,7 @@ package cluster
 const references = `
 # These can refer to something of a project.
 vm        DeleteVMOp.name UpdateVMOp.name RollbackVMOp.name CreateSnapshotOp.vm TagOnlyOp.name
-volume    VolumeMount.volume GrowVolumeOp.name DeleteVolumeOp.name SetCopiesOp.name SetVolumeBackupOp.name
+volume    VolumeMount.volume GrowVolumeOp.name DeleteVolumeOp.name SetCopyCountOp.name SetVolumeBackupOp.name
 volume    RecoverVolumeOp.name VerifyVolumeOp.name RepairVolumeOp.name
 secret    SecretMount.secret PutSecretOp.name DeleteSecretOp.name
 network   Interface.network

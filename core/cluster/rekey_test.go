@@ -57,7 +57,7 @@ func TestEachPathToAVMThatReachesItsHostIsForAdmins(t *testing.T) {
 	ops := []proto.Message{
 		tagOnly(logv1.Kind_KIND_VM, "app"), tagOnly(logv1.Kind_KIND_VOLUME, "data"), tagOnly(logv1.Kind_KIND_SNAPSHOT, "snap"), tagOnly(logv1.Kind_KIND_IMAGE, own),
 		&logv1.PowerOp{Name: "app"}, &logv1.CreateSnapshotOp{Vm: "db"}, &logv1.DeleteSnapshotOp{Name: "snap"},
-		&logv1.GrowVolumeOp{Name: "data"}, &logv1.DeleteVolumeOp{Name: "data"}, &logv1.SetCopiesOp{Name: "data"}, &logv1.RecoverVolumeOp{Name: "data"},
+		&logv1.GrowVolumeOp{Name: "data"}, &logv1.DeleteVolumeOp{Name: "data"}, &logv1.SetCopyCountOp{Name: "data"}, &logv1.RecoverVolumeOp{Name: "data"},
 		&logv1.RepairVolumeOp{Name: "data"},
 		&logv1.CreateVMOp{Name: "mine", Spec: specWithVolumes("data")},
 		&logv1.DeleteImageOp{Name: "web"}, &logv1.TagOp{Digest: own, Name: "renamed"}, &logv1.TagOp{Digest: other, Name: "site"}, &logv1.TagOp{Digest: other, Name: "web"},

@@ -51,7 +51,7 @@ func (tx *tx) hostReport(op *logv1.HostReportOp) *logv1.Response {
 
 	// These steps read the stored node, so they come last.
 	if op.Volumes != nil && !node.Lost {
-		tx.continueSearch(old, node)
+		tx.locateOnHost(old, node)
 	}
 	tx.updateLeasesForFacts(old, op.Facts)
 	return nil

@@ -16,7 +16,7 @@ import (
 // cluster keeps what its users have ordered, and forgets where things are:
 //
 //	VMs       lose their hosts, and wait for an operator's confirmation (recovery.go)
-//	volumes   lose their files, and are searched (search.go)
+//	volumes   lose their files, and are searched (locate.go)
 //	nodes     lose their votes and epochs, and return without instances (readmit.go)
 
 // RestoreGap is added to the revision of a backup, to exceed every revision that the old generation
@@ -116,7 +116,7 @@ func (tx *tx) beginGeneration() {
 func (s *State) newRecovery() *logv1.Recovery {
 	mark.ReachIf(s.AwaitsConfirmation(), "restores: a state is restored that is itself in the middle of a restore")
 	earlier := s.meta.Recovery
-	recovery := &logv1.Recovery{LacksReports: earlier.GetLacksReports() && s.HasSearchedVolumes()}
+	recovery := &logv1.Recovery{LacksReports: earlier.GetLacksReports() && s.HasUnlocatedVolumes()}
 
 	// A machine that has not rejoined since the earlier restore may still run VMs, even if it has no record.
 	for _, n := range earlier.GetOldMachines() {
@@ -140,7 +140,7 @@ func (tx *tx) resetVolume(v *logv1.ClusterVolume) {
 	}
 
 	edit := tx.copyView().Edit(v)
-	edit.StartSearch(tx.earlierGeneration())
+	edit.StartLocating(tx.earlierGeneration())
 	tx.storeEdit(edit)
 
 	if v.Replaced { // no VM will use it again, so its file becomes an orphan
@@ -252,7 +252,7 @@ func (tx *tx) resetNode(node *logv1.Node, op *logv1.RestoreOp) {
 
 // resetHost marks a host as unsearched and unresponsive, and ends its epoch.
 func (tx *tx) resetHost(host *logv1.HostState) {
-	host.Unsearched = true
+	host.InventoryPending = true
 	host.OrphanVolumes = nil
 	host.Shutdown = nil
 

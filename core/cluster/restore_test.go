@@ -50,7 +50,7 @@ func TestRestoreStartsNextGeneration(t *testing.T) {
 	})
 	s.wantEvent("ClusterRestored", "", "heir", text.ClusterRestored.With(s.wall/1e9, old.index))
 	wantEqual(t, s.NodeByName("server"), nil)
-	s.wantNode("new", fields{"Server": nil, "ChangeRevision": old.NodeByName("new").ChangeRevision, "Host.Suspect": false, "Host.Unsearched": true})
+	s.wantNode("new", fields{"Server": nil, "ChangeRevision": old.NodeByName("new").ChangeRevision, "Host.Suspect": false, "Host.InventoryPending": true})
 	wantFields(t, s.NodeByName("ant").Host, fields{
 		"Suspect": true, "Off": false, "SilentSince": s.wallTime(), "RefusedBoot": "", "RefusedMachineIds": nil, "RefusedBoots": nil,
 		"HeardRevision": s.index, "SnapshotRevision": s.index, "PrepareRevision": s.index,
@@ -78,7 +78,7 @@ func TestSurvivorRestoresClusterAsItself(t *testing.T) {
 	for _, name := range []string{"server", "ant"} {
 		s := old.restored(fields{"Node.Name": name, "NodeId": old.id(name)})
 		s.wantNode(name, fields{"Id": old.id(name), "Server": serverJoining, "ServerSince": s.index})
-		s.wantNode("bee", fields{"Host.Unsearched": true})
+		s.wantNode("bee", fields{"Host.InventoryPending": true})
 		s.wantEvent("NodeReadmitted", "", name, text.NodeReadmitted.With(7, text.NodeWithAddress.With("heir:2")))
 	}
 }

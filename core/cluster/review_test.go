@@ -124,7 +124,7 @@ func TestInvitationReadmitsOnlyMachinesThatTheClusterLacks(t *testing.T) {
 			}
 			wantAccepted(t, resp)
 			wantEqual(t, s.Member(c.key).GetId(), c.id)
-			wantEqual(t, s.Node(c.id).Host.GetUnsearched(), node.Host)
+			wantEqual(t, s.Node(c.id).Host.GetInventoryPending(), node.Host)
 			if s.token(invitation) != nil {
 				t.Error("the invitation is not spent")
 			}

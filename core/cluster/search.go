@@ -19,7 +19,7 @@ import (
 //
 //	            ┌─ all machines have reported, and the labels agree ─► ready, with its newest file
 //	searched ───┼─ an operator accepts a file ───────────────────────► ready, with that file
-//	            ├─ an operator accepts a backup (fill.go) ───────────► waiting, with a new uid
+//	            ├─ an operator accepts a backup (populate.go) ───────► waiting, with a new uid
 //	            └─ an operator accepts an empty volume ──────────────► waiting, with a new uid
 //
 // The hosts have no orders for their files, so their ordinary inventories list them as orphans. The search
@@ -28,8 +28,8 @@ import (
 // maxNamesakes is how many files with the name of a searched volume, and another uid, are certainly recorded for one host.
 const maxNamesakes = 16
 
-// SearchedVolume is a volume that waits for reports or for an operator.
-type SearchedVolume struct {
+// UnlocatedVolume is a volume that waits for reports or for an operator.
+type UnlocatedVolume struct {
 	Volume *logv1.ClusterVolume
 	// Newest is the complete file with the latest data; nil: none was found.
 	Newest *logv1.FoundCopy
@@ -39,56 +39,56 @@ type SearchedVolume struct {
 	Why string
 }
 
-// SearchedVolumes returns the searched volumes, by name.
-func (s *State) SearchedVolumes() (list []SearchedVolume) {
-	for volume := range s.searched() {
+// UnlocatedVolumes returns the searched volumes, by name.
+func (s *State) UnlocatedVolumes() (list []UnlocatedVolume) {
+	for volume := range s.unlocated() {
 		newest := copies.Newest(volume)
 		isNewest := func(file *logv1.FoundCopy) bool { return file == newest }
-		others := slices.DeleteFunc(slices.Clone(volume.Search.Found), isNewest)
+		others := slices.DeleteFunc(slices.Clone(volume.Locating.Found), isNewest)
 
 		why := s.whyReportsLack()
 		if why == "" {
 			why = s.whyInDoubt(volume)
 		}
-		list = append(list, SearchedVolume{Volume: volume, Newest: newest, Others: others, Why: why})
+		list = append(list, UnlocatedVolume{Volume: volume, Newest: newest, Others: others, Why: why})
 	}
 	return list
 }
 
 // ChoiceOf returns the choice of a found file for the volume with a name.
 func ChoiceOf(name string, file *logv1.FoundCopy) *logv1.VolumeChoice {
-	return &logv1.VolumeChoice{Name: name, NodeId: file.NodeId, Uid: file.Report.Uid, Copy: file.Report.Copy}
+	return &logv1.VolumeChoice{Name: name, NodeId: file.NodeId, Uid: file.Report.Uid, CopyId: file.Report.CopyId}
 }
 
 // UnreportedHosts returns the hosts that have not listed their files since the restore.
 func (s *State) UnreportedHosts() []*logv1.Node {
-	return slices.Collect(Find[*logv1.Node](s, "", index.Searching))
+	return slices.Collect(Find[*logv1.Node](s, "", index.Locating))
 }
 
-// SearchedFor returns the searched volume to which a reported file belongs, or nil.
-func (s *State) SearchedFor(r *logv1.VolumeReport) *logv1.ClusterVolume {
+// UnlocatedVolumeFor returns the searched volume to which a reported file belongs, or nil.
+func (s *State) UnlocatedVolumeFor(r *logv1.VolumeReport) *logv1.ClusterVolume {
 	volume := s.VolumeByUID(r.Uid)
 	if volume == nil {
 		volume = s.Volume(r.Name)
 	}
 
-	if volume.GetSearch() == nil || !copies.BelongsTo(r, volume) {
+	if volume.GetLocating() == nil || !copies.BelongsTo(r, volume) {
 		return nil
 	}
 	return volume
 }
 
-func (s *State) searched() iter.Seq[*logv1.ClusterVolume] {
-	return Find[*logv1.ClusterVolume](s, "", index.Searching)
+func (s *State) unlocated() iter.Seq[*logv1.ClusterVolume] {
+	return Find[*logv1.ClusterVolume](s, "", index.Locating)
 }
 
-// HasSearchedVolumes reports whether a volume waits for reports or for an operator.
-func (s *State) HasSearchedVolumes() bool { return firstOf(s.searched()) != nil }
+// HasUnlocatedVolumes reports whether a volume waits for reports or for an operator.
+func (s *State) HasUnlocatedVolumes() bool { return firstOf(s.unlocated()) != nil }
 
-// searchedVolumeOf returns the first searched volume that a VM holds, or nil.
-func (s *State) searchedVolumeOf(vm *logv1.VM) *logv1.ClusterVolume {
+// unlocatedVolumeOf returns the first searched volume that a VM holds, or nil.
+func (s *State) unlocatedVolumeOf(vm *logv1.VM) *logv1.ClusterVolume {
 	for _, hold := range vm.Volumes {
-		if v := s.Volume(hold.Volume); v.GetSearch() != nil {
+		if v := s.Volume(hold.Volume); v.GetLocating() != nil {
 			return v
 		}
 	}
@@ -101,7 +101,7 @@ func (s *State) whyReportsLack() string {
 		return text.SearchUnconfirmed.With()
 	}
 
-	unreported := firstOf(Find[*logv1.Node](s, "", index.Searching))
+	unreported := firstOf(Find[*logv1.Node](s, "", index.Locating))
 	switch {
 	case unreported != nil:
 		return text.SearchAwaitsHost.With(unreported.Name)
@@ -124,18 +124,18 @@ func (s *State) whyInDoubt(v *logv1.ClusterVolume) string {
 	return ""
 }
 
-// continueSearch passes the orphans of a stored host on to the searched volumes. before is the host's previous record.
-func (tx *tx) continueSearch(before, host *logv1.Node) {
-	if !tx.HasSearchedVolumes() {
+// locateOnHost passes the orphans of a stored host on to the searched volumes. before is the host's previous record.
+func (tx *tx) locateOnHost(before, host *logv1.Node) {
+	if !tx.HasUnlocatedVolumes() {
 		return
 	}
 
 	hasChanged := tx.recordFound(host.Id, before.Host.OrphanVolumes, host.Host.OrphanVolumes)
 
 	// The searches may have waited only for this host, even if it has none of their files.
-	wasAwaited := before.Host.Unsearched
+	wasAwaited := before.Host.InventoryPending
 	if hasChanged || wasAwaited {
-		tx.endProvenSearches()
+		tx.acceptLocatedVolumes()
 	}
 }
 
@@ -144,12 +144,12 @@ func (tx *tx) recordFound(node uint64, before, now []*logv1.VolumeReport) (hasCh
 	// A volume whose files the host no longer reports gets an empty list, which removes them below.
 	filesByVolume := map[string][]*logv1.FoundCopy{}
 	for _, report := range before {
-		if volume := tx.SearchedFor(report); volume != nil {
+		if volume := tx.UnlocatedVolumeFor(report); volume != nil {
 			filesByVolume[volume.Name] = nil
 		}
 	}
 	for _, report := range now {
-		if volume := tx.SearchedFor(report); volume != nil {
+		if volume := tx.UnlocatedVolumeFor(report); volume != nil {
 			file := &logv1.FoundCopy{NodeId: node, Report: tx.withArrival(report, now)}
 			filesByVolume[volume.Name] = append(filesByVolume[volume.Name], file)
 		}
@@ -159,9 +159,9 @@ func (tx *tx) recordFound(node uint64, before, now []*logv1.VolumeReport) (hasCh
 	byNode := func(a, b *logv1.FoundCopy) int { return cmp.Compare(a.NodeId, b.NodeId) }
 	for _, name := range slices.Sorted(maps.Keys(filesByVolume)) {
 		volume := clone(tx.Volume(name))
-		elsewhere := slices.DeleteFunc(volume.Search.Found, isOnNode)
-		volume.Search.Found = slices.Concat(elsewhere, filesByVolume[name])
-		slices.SortStableFunc(volume.Search.Found, byNode)
+		elsewhere := slices.DeleteFunc(volume.Locating.Found, isOnNode)
+		volume.Locating.Found = slices.Concat(elsewhere, filesByVolume[name])
+		slices.SortStableFunc(volume.Locating.Found, byNode)
 
 		if !logv1.Equal(volume, tx.Volume(name)) {
 			tx.putRecord(volumeKey(name), volume)
@@ -179,7 +179,7 @@ func (s *State) withArrival(report *logv1.VolumeReport, inventory []*logv1.Volum
 	}
 
 	for _, other := range inventory {
-		hasArrived := other.Copy == report.Copy && !other.Arriving && other.Label.GetWrote() != nil
+		hasArrived := other.CopyId == report.CopyId && !other.Arriving && other.Label.GetWrote() != nil
 		if !hasArrived || !s.haveCommonUser(report.Uid, other.Uid) {
 			continue
 		}
@@ -203,51 +203,51 @@ func (s *State) haveCommonUser(uid, otherUID string) bool {
 	return false
 }
 
-// mayHaveSearchedFile reports whether a search depends on a node.
-func (s *State) mayHaveSearchedFile(node *logv1.Node) bool {
-	if node.Host.GetUnsearched() {
-		return s.HasSearchedVolumes()
+// mayHoldUnlocatedVolume reports whether a search depends on a node.
+func (s *State) mayHoldUnlocatedVolume(node *logv1.Node) bool {
+	if node.Host.GetInventoryPending() {
+		return s.HasUnlocatedVolumes()
 	}
 
-	isSearched := func(orphan *logv1.VolumeReport) bool { return s.SearchedFor(orphan) != nil }
-	return slices.ContainsFunc(node.Host.GetOrphanVolumes(), isSearched)
+	isUnlocated := func(orphan *logv1.VolumeReport) bool { return s.UnlocatedVolumeFor(orphan) != nil }
+	return slices.ContainsFunc(node.Host.GetOrphanVolumes(), isUnlocated)
 }
 
-// joinSearch lets the searches wait for the report of a new host, which may be an old machine with a new id.
-func (tx *tx) joinSearch(host *logv1.HostState) {
-	if !tx.HasSearchedVolumes() {
+// awaitInventory lets the searches wait for the report of a new host, which may be an old machine with a new id.
+func (tx *tx) awaitInventory(host *logv1.HostState) {
+	if !tx.HasUnlocatedVolumes() {
 		return
 	}
 
-	host.Unsearched = true
+	host.InventoryPending = true
 	host.WithdrawnRevision = tx.index // a host answers each list of orders with its inventory
 }
 
-// leaveSearch gives up the files of a host that is being removed. The caller must store the modified node.
-func (tx *tx) leaveSearch(node *logv1.Node) {
-	if !tx.mayHaveSearchedFile(node) {
+// discardInventory gives up the files of a host that is being removed. The caller must store the modified node.
+func (tx *tx) discardInventory(node *logv1.Node) {
+	if !tx.mayHoldUnlocatedVolume(node) {
 		return
 	}
 
 	// The host may have the newest file of a volume, so from now on only an operator can end a search.
 	tx.editRecovery().LacksReports = true
 	tx.recordFound(node.Id, node.Host.OrphanVolumes, nil)
-	node.Host.Unsearched = false
+	node.Host.InventoryPending = false
 }
 
-// endProvenSearches makes each volume ready whose newest file is certain.
-func (tx *tx) endProvenSearches() {
+// acceptLocatedVolumes makes each volume ready whose newest file is certain.
+func (tx *tx) acceptLocatedVolumes() {
 	if tx.whyReportsLack() != "" {
 		return
 	}
 
-	for _, volume := range slices.Collect(tx.searched()) {
+	for _, volume := range slices.Collect(tx.unlocated()) {
 		if tx.whyInDoubt(volume) != "" {
 			continue
 		}
 
 		edit := tx.copyView().Edit(volume)
-		edit.EndSearch()
+		edit.FinishLocating()
 		tx.storeFound(edit)
 	}
 }
@@ -265,9 +265,9 @@ func (tx *tx) acceptVolumes(op *logv1.AcceptVolumesOp) *logv1.Response {
 			tx.beginEmpty(volume, uid)
 			continue
 		}
-		if choice.Fill != nil {
+		if choice.PopulateFrom != nil {
 			uid := fmt.Sprintf("%s.backup-%d", tx.uidOfEntry(), i)
-			tx.beginFill(volume, uid, choice.Fill)
+			tx.beginPopulating(volume, uid, choice.PopulateFrom)
 			continue
 		}
 
@@ -290,15 +290,15 @@ func (s *State) checkChoices(choices []*logv1.VolumeChoice) *logv1.Response {
 	for _, choice := range choices {
 		// The first choice for a volume ends its search, so a second one is refused too.
 		volume := s.Volume(choice.Name)
-		if volume.GetSearch() == nil || seenNames[volume.Name] {
+		if volume.GetLocating() == nil || seenNames[volume.Name] {
 			return refuse(code, text.AcceptNotSearched, choice.Name)
 		}
 		seenNames[volume.Name] = true
 		if choice.Empty {
 			continue
 		}
-		if choice.Fill != nil {
-			if err := validateFill(volume, choice.Fill); err != nil {
+		if choice.PopulateFrom != nil {
+			if err := validatePopulateSource(volume, choice.PopulateFrom); err != nil {
 				return &logv1.Response{Error: err}
 			}
 			continue
@@ -310,7 +310,7 @@ func (s *State) checkChoices(choices []*logv1.VolumeChoice) *logv1.Response {
 		}
 
 		// Hosts may report one uid under two names, and no two volumes may get it.
-		isOfOtherVolume := seenUIDs[choice.Uid] || s.SearchedFor(file.Report) != volume
+		isOfOtherVolume := seenUIDs[choice.Uid] || s.UnlocatedVolumeFor(file.Report) != volume
 		if isOfOtherVolume {
 			return refuse(code, text.AcceptNotFound, volume.Name)
 		}
@@ -321,7 +321,7 @@ func (s *State) checkChoices(choices []*logv1.VolumeChoice) *logv1.Response {
 
 // chosenFile returns the complete file that a choice names, or nil.
 func chosenFile(v *logv1.ClusterVolume, choice *logv1.VolumeChoice) *logv1.FoundCopy {
-	for _, file := range v.Search.Found {
+	for _, file := range v.Locating.Found {
 		if logv1.Equal(ChoiceOf(v.Name, file), choice) && copies.IsComplete(file) {
 			return file
 		}
@@ -361,9 +361,9 @@ func (s *State) withoutRecorded(node uint64, orphans []*logv1.VolumeReport) []*l
 	isRecorded := func(orphan *logv1.VolumeReport) bool {
 		volume := s.VolumeByUID(orphan.Uid)
 		if hostCopy := copies.On(volume, node); hostCopy != nil {
-			return hostCopy.Copy == orphan.Copy
+			return hostCopy.CopyId == orphan.CopyId
 		}
-		return volume.GetNodeId() == node && volume.Copy == orphan.Copy
+		return volume.GetNodeId() == node && volume.CopyId == orphan.CopyId
 	}
 	return slices.DeleteFunc(slices.Clone(orphans), isRecorded)
 }
@@ -372,7 +372,7 @@ func (s *State) withoutRecorded(node uint64, orphans []*logv1.VolumeReport) []*l
 func withoutFiles(old *logv1.ClusterVolume, uid string) *logv1.ClusterVolume {
 	volume := clone(old)
 	volume.Uid = uid
-	volume.Search = nil
+	volume.Locating = nil
 	volume.Epoch = nil
 	return volume
 }

@@ -35,11 +35,11 @@ func (s *scene) writtenFile(volume string, changes ...fields) *logv1.VolumeRepor
 	return edited(&logv1.VolumeReport{Uid: s.Volume(volume).Uid, Name: volume, SizeMib: 30, Label: label}, changes...)
 }
 
-func (s *scene) wantSearched(volume, why string) {
+func (s *scene) wantUnlocated(volume, why string) {
 	s.t.Helper()
-	for _, searched := range s.SearchedVolumes() {
-		if searched.Volume.Name == volume {
-			wantEqual(s.t, searched.Why, why)
+	for _, unlocated := range s.UnlocatedVolumes() {
+		if unlocated.Volume.Name == volume {
+			wantEqual(s.t, unlocated.Why, why)
 			return
 		}
 	}
@@ -53,15 +53,15 @@ func acceptOp(choices ...*logv1.VolumeChoice) *logv1.AcceptVolumesOp {
 func TestVolumeIsReadyWhenAllHostsHaveReported(t *testing.T) {
 	s := storeScene(t).rejoined()
 	s.reportVolumes("bee", s.writtenFile("store", fields{"SizeMib": 50}), s.writtenFile("logs"))
-	s.wantSearched("store", text.SearchUnconfirmed.With())
+	s.wantUnlocated("store", text.SearchUnconfirmed.With())
 
 	s.confirmOld()
-	s.wantSearched("store", text.SearchAwaitsHost.With("ant"))
+	s.wantUnlocated("store", text.SearchAwaitsHost.With("ant"))
 	s.wantVM("web", fields{"Placement": nil, "Status.Reason": vocab.DisksSearched})
 
 	s.reportVolumes("ant")
 	s.wantHost("web", "bee")
-	wantFields(t, s.Volume("store"), fields{"Search": nil, "Spec.SizeMib": 50, "Epoch.Index": s.index})
+	wantFields(t, s.Volume("store"), fields{"Locating": nil, "Spec.SizeMib": 50, "Epoch.Index": s.index})
 	s.wantNode("bee", fields{"Host.OrphanVolumes": nil})
 }
 
@@ -86,7 +86,7 @@ func TestMissingReportLeavesTheChoiceToAnOperator(t *testing.T) {
 			s := storeScene(t).rejoined()
 			s.reportVolumes("ant", s.writtenFile("store"))
 			loseReport(s)
-			s.wantSearched("store", text.SearchLacksReports.With())
+			s.wantUnlocated("store", text.SearchLacksReports.With())
 
 			again := s.restored(fields{"Node.Name": "second"})
 			wantFields(t, again.Meta(), fields{"Recovery.LacksReports": true})
@@ -126,7 +126,7 @@ func TestNewVMWaitsForOldVolume(t *testing.T) {
 	s.reportVolumes("ant")
 	s.reportVolumes("bee")
 	s.confirmOld()
-	s.wantSearched("store", text.SearchFoundNothing.With())
+	s.wantUnlocated("store", text.SearchFoundNothing.With())
 
 	withStore := statelessSpec(fields{"Volumes": []*blixardv1.VolumeMount{{Volume: "store"}}})
 	s.addVM("placed", statelessSpec())
@@ -147,7 +147,7 @@ func TestVolumeThatWasCreatedAgainIsFoundByName(t *testing.T) {
 	}
 	s.reportVolumes("bee", append(files, s.writtenFile("store", fields{"Uid": "7-6000", "Label.Wrote.Index": 6000}))...)
 	s.confirmOld()
-	s.wantSearched("store", text.SearchFoundOther.With())
+	s.wantUnlocated("store", text.SearchFoundOther.With())
 
 	s.accept(acceptOp(ChoiceOf("store", copies.Newest(s.Volume("store")))))
 	wantFields(t, s.Volume("store"), fields{"Uid": "7-6000", "Node": "bee"})
@@ -157,21 +157,21 @@ func TestVolumeThatWasCreatedAgainIsFoundByName(t *testing.T) {
 func TestHalfRelabelledMoveEndsOnItsTarget(t *testing.T) {
 	s := storeScene(t).rejoined()
 	const move = 5000
-	sent := fields{"Label.InSyncCopies": []*logv1.CopyID{{NodeId: s.id("ant")}, {NodeId: s.id("bee"), Copy: move}}}
+	sent := fields{"Label.InSyncCopies": []*logv1.CopyRef{{NodeId: s.id("ant")}, {NodeId: s.id("bee"), CopyId: move}}}
 	s.reportVolumes("ant", s.writtenFile("store", sent), s.writtenFile("logs", sent))
 	s.reportVolumes("bee",
-		s.writtenFile("store", fields{"Copy": move, "Label.Wrote.Index": move + 1}),
-		s.writtenFile("logs", fields{"Copy": move, "Label": nil, "Arriving": true}))
+		s.writtenFile("store", fields{"CopyId": move, "Label.Wrote.Index": move + 1}),
+		s.writtenFile("logs", fields{"CopyId": move, "Label": nil, "Arriving": true}))
 
 	s.confirmOld()
 	s.wantHost("web", "bee")
 }
 
-func TestVanishedFileLeavesTheSearch(t *testing.T) {
+func TestLocatingForgetsVanishedFile(t *testing.T) {
 	s := storeScene(t).rejoined()
 	s.reportVolumes("ant", s.writtenFile("store"))
 	s.reportVolumes("ant")
-	wantFields(t, s.Volume("store"), fields{"Search.Found": nil})
+	wantFields(t, s.Volume("store"), fields{"Locating.Found": nil})
 }
 
 func TestRestoreEndsDeletionOfVMWithoutDeletingFiles(t *testing.T) {
@@ -296,14 +296,14 @@ func TestEvictionPlacesTheVMThatWaitedForItsAcceptedDisk(t *testing.T) {
 }
 
 // A machine keeps its disks under a new id if it was removed, or has joined an earlier restore of the same backup.
-func TestSearchAwaitsHostWithNewID(t *testing.T) {
+func TestLocatingAwaitsHostWithNewID(t *testing.T) {
 	s := storeScene(t).rejoined()
 	s.reportVolumes("ant", s.writtenFile("store"))
 	s.reportVolumes("bee")
 	s.addHost("cat")
 	s.confirmOld()
-	s.wantSearched("store", text.SearchAwaitsHost.With("cat"))
+	s.wantUnlocated("store", text.SearchAwaitsHost.With("cat"))
 
 	s.reportVolumes("cat", s.writtenFile("store", fields{"Uid": "7-6000", "Label.Wrote.Index": 6000}))
-	s.wantSearched("store", text.SearchFoundOther.With())
+	s.wantUnlocated("store", text.SearchFoundOther.With())
 }

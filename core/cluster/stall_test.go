@@ -18,7 +18,7 @@ func (s *scene) stallWriter(fault logv1.FileFault, lag uint64) {
 	revision, orders := s.VolumeOrders(s.id("ant"))
 	inv := &logv1.VolumeInventory{Revision: revision - lag, Sequence: s.node("ant").Host.VolumeSequence + 1}
 	for _, o := range orders {
-		inv.Volumes = append(inv.Volumes, &logv1.VolumeReport{Uid: o.Uid, SizeMib: o.SizeMib, Copy: o.Copy, Error: "why", Fault: fault})
+		inv.Volumes = append(inv.Volumes, &logv1.VolumeReport{Uid: o.Uid, SizeMib: o.SizeMib, CopyId: o.CopyId, Error: "why", Fault: fault})
 	}
 	s.reportFrom("ant", &logv1.HostReportOp{Volumes: s.UnrecordedVolumes(s.id("ant"), inv)})
 }
@@ -28,7 +28,7 @@ func (s *scene) passedDiskTests() *logv1.VolumeInventory {
 	revision, orders := s.VolumeOrders(s.id("bee"))
 	inv := &logv1.VolumeInventory{Revision: revision, Sequence: s.node("bee").Host.VolumeSequence + 1}
 	for _, o := range orders {
-		report := &logv1.VolumeReport{Uid: o.Uid, SizeMib: o.SizeMib, Copy: o.Copy, Label: &logv1.CopyLabel{}}
+		report := &logv1.VolumeReport{Uid: o.Uid, SizeMib: o.SizeMib, CopyId: o.CopyId, Label: &logv1.CopyLabel{}}
 		report.PassedDiskTest = o.Replication.GetDiskTest().GetId()
 		inv.Volumes = append(inv.Volumes, report)
 	}

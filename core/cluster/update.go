@@ -294,7 +294,7 @@ func (tx *tx) replaceSpec(old *logv1.VM, next *logv1.Generation, options change)
 	if resp := tx.claimResources(vm, created); resp != nil {
 		return resp
 	}
-	edits, resp := tx.planVolumeCopies(vm, old, created)
+	edits, resp := tx.planVolumeCopyCounts(vm, old, created)
 	if resp != nil {
 		return resp
 	}
@@ -305,7 +305,7 @@ func (tx *tx) replaceSpec(old *logv1.VM, next *logv1.Generation, options change)
 		return vmResponse(vm)
 	}
 
-	tx.storeVolumeCopies(vm, edits, created)
+	tx.storeVolumeCopyCounts(vm, edits, created)
 	tx.moveSpecToHistory(old, vm, next.SpecGeneration)
 	tx.addEvent(options.event, vm.Name, vm.Placement.GetNode(), text.SpecGeneration.With(vm.SpecGeneration))
 	tx.storeUpdated(vm)
@@ -424,7 +424,7 @@ func (s *State) checkEarlierDisks(vm *logv1.VM, spec *blixardv1.VMSpec) *logv1.R
 		switch {
 		case volume.Deleting:
 			return refuse(code, text.VolumeDeleting, volume.Name)
-		case isLost(volume), volume.Search != nil:
+		case isLost(volume), volume.Locating != nil:
 			return refuse(code, text.EarlierDiskLost, disk.Name, volume.Status.Message, volume.Name)
 		case volume.NodeId != 0 && volume.NodeId != host:
 			return refuse(code, text.EarlierDiskElsewhere, vm.Name, disk.Name, volume.Node, volume.Name)

@@ -57,7 +57,7 @@ func (tx *tx) createFrom(op *logv1.CreateVMOp, from *logv1.RestoreFrom) *logv1.R
 		return vmResponse(vm)
 	}
 
-	tx.storeVolumeCopies(vm, volumes.edits, volumes.created)
+	tx.storeVolumeCopyCounts(vm, volumes.edits, volumes.created)
 	if vm.TakeOver != "" {
 		tx.bindVolumesTo(vm, vm.ShareNodeId)
 	}
@@ -136,7 +136,7 @@ type volumesOfNewVM struct {
 func (tx *tx) planVolumesOfNewVM(vm *logv1.VM, ofImage []*logv1.ClusterVolume, takeOver *logv1.TakeOver) (volumesOfNewVM, *logv1.Response) {
 	startsFromExistingData := vm.Restore != nil || takeOver != nil
 	if !startsFromExistingData {
-		vm.Spec.Copies = tx.defaultCopies(vm.Spec)
+		vm.Spec.Copies = tx.defaultCopyCount(vm.Spec)
 	}
 
 	own := tx.newOwnVolumes(vm, nil)
@@ -149,7 +149,7 @@ func (tx *tx) planVolumesOfNewVM(vm *logv1.VM, ofImage []*logv1.ClusterVolume, t
 		return volumesOfNewVM{}, resp
 	}
 
-	edits, resp := tx.planVolumeCopies(vm, nil, created)
+	edits, resp := tx.planVolumeCopyCounts(vm, nil, created)
 	if resp != nil {
 		return volumesOfNewVM{}, resp
 	}

@@ -130,7 +130,7 @@ func (tx *tx) planCloneVolumes(vm *logv1.VM, own []*logv1.ClusterVolume) ([]*log
 		volume := tx.newVolume(mount.Volume, uid, clone(saved.Spec))
 		volume.Written = true
 		if mount.ReadOnly { // the VM would otherwise get copies of its other disks
-			volume.Spec.Copies = 0
+			volume.Spec.CopyCount = 0
 		}
 		created = append(created, volume)
 	}
@@ -159,19 +159,19 @@ func (tx *tx) renameCloneVolumes(spec *blixardv1.VMSpec, vm string) {
 	})
 }
 
-// isUnfilled reports whether a named volume waits for the first start of a clone, without which it never gets content.
-func isUnfilled(volume *logv1.ClusterVolume, vm *logv1.VM) bool {
+// isUnpopulated reports whether a named volume waits for the first start of a clone, without which it never gets content.
+func isUnpopulated(volume *logv1.ClusterVolume, vm *logv1.VM) bool {
 	if !vm.Restore.GetClone() || volume.GetOwner() != "" {
 		return false
 	}
 	return volume.GetWritten() && !volume.Status.GetCreated()
 }
 
-// dropUnfilled removes an unfilled volume whose clone is gone. A file on the writer's host becomes an orphaned disk.
+// dropUnpopulated removes an unfilled volume whose clone is gone. A file on the writer's host becomes an orphaned disk.
 // The mirrors are deleted if they are certainly blank, because only a session writes to them.
-func (tx *tx) dropUnfilled(volume *logv1.ClusterVolume) {
-	hasHadSession := volume.Replication.GetEpoch() != nil
-	if len(volume.Copies) == 0 || hasHadSession {
+func (tx *tx) dropUnpopulated(volume *logv1.ClusterVolume) {
+	hadReplicationSession := volume.Replication.GetEpoch() != nil
+	if len(volume.Copies) == 0 || hadReplicationSession {
 		tx.orphanVolume(volume)
 		return
 	}

@@ -91,8 +91,8 @@ func (tx *tx) createVolume(op *logv1.CreateVolumeOp) *logv1.Response {
 	volume := tx.newVolume(op.Name, tx.uidOfEntry(), clone(op.Spec))
 	volume.Project = tx.cmd.GetProject()
 	volume.Written = op.Written
-	if volume.Spec.Copies > 1 {
-		if resp := tx.checkCopyCount(volume.Spec.Copies); resp != nil {
+	if volume.Spec.CopyCount > 1 {
+		if resp := tx.checkCopyCount(volume.Spec.CopyCount); resp != nil {
 			return resp
 		}
 		volume.Replication = &logv1.Replication{}
@@ -324,7 +324,7 @@ func (tx *tx) deleteVolumeIfUnused(uid string) {
 func (tx *tx) startVolumeDeletion(old *logv1.ClusterVolume) *logv1.ClusterVolume {
 	volume := clone(old)
 	volume.Deleting = true
-	volume.Fill = nil
+	volume.PopulateFrom = nil
 	volume.OrderRevision = tx.index
 	volume.Status.Phase = logv1.VolumePhase_VOLUME_PHASE_DELETING
 	volume.Status.Message = text.HostIsDeletingIt.With(volume.Node)
@@ -528,7 +528,7 @@ func dropOldHolds(vm *logv1.VM) {
 func (tx *tx) bindVolumes(vm *logv1.VM, node *logv1.Node) {
 	for _, volume := range tx.HeldVolumes(vm) {
 		// A searched volume has no host either, but binding it would create an empty file in place of its data.
-		if volume.NodeId != 0 || volume.Search != nil {
+		if volume.NodeId != 0 || volume.Locating != nil {
 			continue
 		}
 
@@ -600,7 +600,7 @@ func (s *State) addLocation(need *schedule.Need, vm *logv1.VM, volume *logv1.Clu
 	switch {
 	case mayUseAnyCopy && !isRenewed:
 		local := schedule.Local{What: what}
-		copy(local.Copies[:], s.nextHosts(vm, volume))
+		copy(local.CopyHosts[:], s.nextHosts(vm, volume))
 		need.Local = append(need.Local, local)
 	default:
 		need.Local = append(need.Local, schedule.Local{Host: volume.NodeId, What: what, Where: volume.Node})
@@ -712,7 +712,7 @@ func (s *State) volumeOrder(volume *logv1.ClusterVolume) *logv1.VolumeOrder {
 		Name:            volume.Name,
 		Owner:           volume.Owner,
 		Disk:            volume.Disk,
-		Copy:            volume.Copy,
+		CopyId:          volume.CopyId,
 		Format:          volume.Spec.Format,
 		SizeMib:         volume.Spec.SizeMib,
 		OvercommitMilli: volume.OvercommitMilli,
@@ -728,10 +728,10 @@ func (s *State) volumeOrder(volume *logv1.ClusterVolume) *logv1.VolumeOrder {
 
 	// The label of the file names the target of a move too, so that a restored cluster knows where a newer file may be.
 	order.Epoch = volume.Epoch
-	order.InSyncCopies = []*logv1.CopyID{{NodeId: volume.NodeId, Copy: volume.Copy}}
+	order.InSyncCopies = []*logv1.CopyRef{{NodeId: volume.NodeId, CopyId: volume.CopyId}}
 	for _, other := range volume.Copies {
 		if other.Arriving && !other.Removing {
-			order.InSyncCopies = append(order.InSyncCopies, &logv1.CopyID{NodeId: other.NodeId, Copy: other.Copy})
+			order.InSyncCopies = append(order.InSyncCopies, &logv1.CopyRef{NodeId: other.NodeId, CopyId: other.CopyId})
 		}
 	}
 	return order
@@ -799,7 +799,7 @@ func (s *State) UnrecordedVolumesAt(node uint64, inv *logv1.VolumeInventory, now
 		// volumes, so unknown files must not displace them.
 		_, isRepeated := isListed[report.Uid]
 		isKnown := volume != nil && !isRepeated
-		if volume == nil && s.SearchedFor(report) != nil {
+		if volume == nil && s.UnlocatedVolumeFor(report) != nil {
 			namesakes[report.Name]++
 			isKnown = namesakes[report.Name] <= maxNamesakes
 		}
@@ -823,7 +823,7 @@ func (s *State) UnrecordedVolumesAt(node uint64, inv *logv1.VolumeInventory, now
 	isSameReport := func(a, b *logv1.VolumeReport) bool { return logv1.Equal(a, b) }
 	hasSameOrphans := slices.EqualFunc(news.Orphans, host.OrphanVolumes, isSameReport)
 	hasNews := !hasSameOrphans || len(news.Changed) > 0 || len(news.Gone) > 0
-	if !hasNews && !host.Unsearched {
+	if !hasNews && !host.InventoryPending {
 		return nil
 	}
 	return news
@@ -866,7 +866,7 @@ func judgeVolumeReport(view copies.View, node uint64, volume *logv1.ClusterVolum
 // may after a restore. The deletion then counts as complete, and the file is orphaned.
 func isOtherThanDeletedFile(volume *logv1.ClusterVolume, node uint64, report *logv1.VolumeReport) bool {
 	isToDelete := volume.GetDeleting() && volume.NodeId == node
-	return isToDelete && !report.Absent && report.Copy != volume.Copy
+	return isToDelete && !report.Absent && report.CopyId != volume.CopyId
 }
 
 // goneByOmission returns the uids of the copies and volumes of a node that are gone, because its inventory at a revision
@@ -936,7 +936,7 @@ func reportedStatus(volume *logv1.ClusterVolume, report *logv1.VolumeReport) *lo
 		status.Created = true
 	}
 
-	lacksFile := report.Absent || report.Copy != volume.Copy
+	lacksFile := report.Absent || report.CopyId != volume.CopyId
 	lacksData := report.Fault == logv1.FileFault_FILE_FAULT_SHRUNK || report.Fault == logv1.FileFault_FILE_FAULT_OUTDATED
 	switch {
 	case volume.Deleting:
@@ -981,7 +981,7 @@ func (tx *tx) applyVolumeNews(node *logv1.Node, news *logv1.VolumeNews) {
 		tx.applyGoneVolume(node, uid, news.Revision)
 	}
 	node.Host.OrphanVolumes = tx.withoutRecorded(node.Id, news.Orphans)
-	node.Host.Unsearched = false
+	node.Host.InventoryPending = false
 
 	if len(created) == 0 {
 		return
@@ -1062,8 +1062,8 @@ func (tx *tx) observeVolume(node *logv1.Node, old *logv1.ClusterVolume, report *
 	if status.Created {
 		volume.TakeOver = ""
 	}
-	if status.Created && volume.Fill != nil {
-		volume.Fill = nil
+	if status.Created && volume.PopulateFrom != nil {
+		volume.PopulateFrom = nil
 		tx.orderBackup(volume.Uid) // no backup has the new uid
 		tx.retryPending()          // the VM must reserve its memory before the next volume gets a host
 	}
@@ -1122,7 +1122,7 @@ func (tx *tx) loseVolume(old *logv1.ClusterVolume, host *logv1.Node, why string)
 	volume := clone(old)
 	volume.Status.Phase = logv1.VolumePhase_VOLUME_PHASE_LOST
 	volume.Status.Message = why
-	volume.Fill = nil
+	volume.PopulateFrom = nil
 	volume.Status.Fault = logv1.FileFault_FILE_FAULT_UNSPECIFIED
 	tx.putRecord(volumeKey(volume.Name), volume)
 
@@ -1195,9 +1195,9 @@ func (tx *tx) freeVolumes(vm *logv1.VM) {
 		// so that file is deleted only on request.
 		volume := tx.VolumeByUID(hold.Uid)
 		isDeletionRequested := vm.DeleteVolumes && !hold.ReadOnly
-		if isUnfilled(volume, vm) && !isDeletionRequested {
+		if isUnpopulated(volume, vm) && !isDeletionRequested {
 			mark.Reach("snapshots: a clone is deleted before its volume is filled")
-			tx.dropUnfilled(volume)
+			tx.dropUnpopulated(volume)
 			continue
 		}
 

@@ -53,7 +53,7 @@ func (s *scene) reportInventory(host string, sequence uint64, fails ...string) {
 	revision, orders := s.VolumeOrders(s.id(host))
 	inv := &logv1.VolumeInventory{Revision: revision, Sequence: sequence}
 	for _, o := range orders {
-		r := &logv1.VolumeReport{Uid: o.Uid, Name: o.Name, Format: o.Format, SizeMib: o.SizeMib, Copy: o.Copy, Arriving: o.Arriving}
+		r := &logv1.VolumeReport{Uid: o.Uid, Name: o.Name, Format: o.Format, SizeMib: o.SizeMib, CopyId: o.CopyId, Arriving: o.Arriving}
 		if slices.Contains(fails, o.Name) {
 			r = &logv1.VolumeReport{Uid: o.Uid, Name: o.Name, Absent: true, Error: "no room"}
 		}

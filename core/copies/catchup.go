@@ -40,7 +40,7 @@ func clearProgress(m *logv1.Mirror) {
 func (e *Edit) followProgress(list []*logv1.CopyProgress) {
 	reported := map[*logv1.VolumeCopy]*logv1.CopyProgress{}
 	for _, p := range list {
-		reported[e.mirrorWithID(p.GetId())] = p
+		reported[e.mirrorByRef(p.GetRef())] = p
 	}
 
 	for _, c := range e.Volume.Copies {

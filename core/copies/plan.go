@@ -616,7 +616,7 @@ func (e *Edit) addMirrors(hosts []uint64) {
 
 		v.Copies = append(v.Copies, &logv1.VolumeCopy{
 			NodeId:  id,
-			Copy:    e.view.Index,
+			CopyId:  e.view.Index,
 			SizeMib: v.Spec.SizeMib,
 			Mirror:  &logv1.Mirror{Partial: true},
 		})

@@ -24,7 +24,7 @@ func TestLastInSyncCopyIsPromotedOnDrainedHost(t *testing.T) {
 	}, Labels: noLabels}
 	for phase, want := range map[logv1.VolumePhase]uint64{logv1.VolumePhase_VOLUME_PHASE_READY: 1, logv1.VolumePhase_VOLUME_PHASE_LOST: 2} {
 		v := &logv1.ClusterVolume{
-			NodeId: 1, Spec: &logv1.VolumeSpec{SizeMib: 1, Copies: 2}, Status: &logv1.VolumeStatus{Phase: phase, Created: true},
+			NodeId: 1, Spec: &logv1.VolumeSpec{SizeMib: 1, CopyCount: 2}, Status: &logv1.VolumeStatus{Phase: phase, Created: true},
 			Replication: &logv1.Replication{}, Copies: []*logv1.VolumeCopy{{NodeId: 2, Mirror: &logv1.Mirror{InSync: true, Created: true}}},
 		}
 		g := Group{Volumes: []*logv1.ClusterVolume{v}, Candidates: func(uint64, []string) iter.Seq[*logv1.Node] { return slices.Values([]*logv1.Node{}) }}
@@ -44,7 +44,7 @@ func TestGroupAvoidsHostWithOrphanedFile(t *testing.T) {
 		return &logv1.Node{Id: id, Host: h}
 	}}
 	volume := func(uid string, node uint64, copies ...*logv1.VolumeCopy) *logv1.ClusterVolume {
-		return &logv1.ClusterVolume{Uid: uid, NodeId: node, Spec: &logv1.VolumeSpec{SizeMib: 1, Copies: 2}, Replication: &logv1.Replication{}, Copies: copies}
+		return &logv1.ClusterVolume{Uid: uid, NodeId: node, Spec: &logv1.VolumeSpec{SizeMib: 1, CopyCount: 2}, Replication: &logv1.Replication{}, Copies: copies}
 	}
 	for _, e := range s.Plan(Group{
 		Volumes: []*logv1.ClusterVolume{volume("a", 1, &logv1.VolumeCopy{NodeId: 2, Mirror: &logv1.Mirror{InSync: true, Created: true}}), volume("b", 2)},
@@ -62,7 +62,7 @@ func TestGroupAvoidsHostWithOrphanedFile(t *testing.T) {
 // The host with the id drained is being drained.
 func planShared(drained uint64, vms ...*logv1.VM) *logv1.ClusterVolume {
 	v := &logv1.ClusterVolume{
-		Uid: "v", NodeId: 3, Spec: &logv1.VolumeSpec{Copies: 2}, Replication: &logv1.Replication{},
+		Uid: "v", NodeId: 3, Spec: &logv1.VolumeSpec{CopyCount: 2}, Replication: &logv1.Replication{},
 		Status: &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_READY, Created: true},
 		Copies: []*logv1.VolumeCopy{
 			{NodeId: 1, Mirror: &logv1.Mirror{InSync: true, Created: true}},
@@ -139,7 +139,7 @@ func TestHostThatSufficesForOneVolumeKeepsItsCopy(t *testing.T) {
 	}}
 	volume := func(mib uint64, copies ...*logv1.VolumeCopy) *logv1.ClusterVolume {
 		return &logv1.ClusterVolume{
-			NodeId: 1, Spec: &logv1.VolumeSpec{SizeMib: mib, Copies: 2}, Replication: &logv1.Replication{}, Copies: copies,
+			NodeId: 1, Spec: &logv1.VolumeSpec{SizeMib: mib, CopyCount: 2}, Replication: &logv1.Replication{}, Copies: copies,
 			Status: &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_READY, Created: true},
 		}
 	}
@@ -174,7 +174,7 @@ func TestHostThatCannotHoldVolumeTakesNoPlace(t *testing.T) {
 			return &logv1.Node{Id: id, Host: h}
 		}}
 		v := &logv1.ClusterVolume{
-			Uid: "v", NodeId: 2, Spec: &logv1.VolumeSpec{SizeMib: 10, Copies: 2}, Replication: &logv1.Replication{},
+			Uid: "v", NodeId: 2, Spec: &logv1.VolumeSpec{SizeMib: 10, CopyCount: 2}, Replication: &logv1.Replication{},
 			Status: &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_READY, Created: true},
 		}
 		if c.mirror != nil {
@@ -200,7 +200,7 @@ func besideFullHost(drained uint64, copies ...*logv1.VolumeCopy) *logv1.ClusterV
 		return &logv1.Node{Id: id, Drain: drain, Host: &logv1.HostState{EpochState: logv1.EpochState_EPOCH_STATE_ACTIVE, Facts: facts}}
 	}}
 	v := &logv1.ClusterVolume{
-		NodeId: 2, Spec: &logv1.VolumeSpec{SizeMib: 1, Copies: 2}, Replication: &logv1.Replication{}, Copies: copies,
+		NodeId: 2, Spec: &logv1.VolumeSpec{SizeMib: 1, CopyCount: 2}, Replication: &logv1.Replication{}, Copies: copies,
 		Status: &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_READY, Created: true},
 	}
 	return s.Plan(Group{Volumes: []*logv1.ClusterVolume{v}, Host: 1, Candidates: func(_ uint64, avoided []string) iter.Seq[*logv1.Node] {
@@ -241,7 +241,7 @@ func TestFewerCopiesKeepTheOnlyHostWithAllVolumes(t *testing.T) {
 		return &logv1.Node{Id: id, Host: &logv1.HostState{EpochState: logv1.EpochState_EPOCH_STATE_ACTIVE}}
 	}}
 	volume := func(writer uint64, copies ...*logv1.VolumeCopy) *logv1.ClusterVolume {
-		return &logv1.ClusterVolume{NodeId: writer, Spec: &logv1.VolumeSpec{SizeMib: 1, Copies: 1}, Replication: &logv1.Replication{}, Copies: copies}
+		return &logv1.ClusterVolume{NodeId: writer, Spec: &logv1.VolumeSpec{SizeMib: 1, CopyCount: 1}, Replication: &logv1.Replication{}, Copies: copies}
 	}
 	mirror := &logv1.VolumeCopy{NodeId: 2, Mirror: &logv1.Mirror{InSync: true, Created: true}}
 	if v := s.Plan(Group{Volumes: []*logv1.ClusterVolume{volume(1, mirror), volume(2)}})[0].Volume; On(v, 2).Mirror.Retiring {
@@ -252,7 +252,7 @@ func TestFewerCopiesKeepTheOnlyHostWithAllVolumes(t *testing.T) {
 // Seed 1348408: a new copy took space before the VMs of the lost host were placed, against the forecast.
 func TestUnreachableCopyIsReplacedOnlyAfterTheFence(t *testing.T) {
 	s := newScene(t)
-	s.volume.Spec.Copies = 2
+	s.volume.Spec.CopyCount = 2
 	s.volume.Copies = s.volume.Copies[:1]
 	s.nodes[cat].Host.Facts = &logv1.HostFacts{Capacity: &logv1.Resources{DiskMib: 10}}
 	s.group.Candidates = func(uint64, []string) iter.Seq[*logv1.Node] { return slices.Values([]*logv1.Node{s.nodes[cat]}) }
@@ -294,7 +294,7 @@ func TestSurplusMirrorIsRetiredWhileAnotherVolumeLacksHosts(t *testing.T) {
 		return n
 	}}
 	volume := func(mib uint64, mirrors ...uint64) *logv1.ClusterVolume {
-		v := &logv1.ClusterVolume{NodeId: 1, Spec: &logv1.VolumeSpec{SizeMib: mib, Copies: 3}, Replication: &logv1.Replication{}}
+		v := &logv1.ClusterVolume{NodeId: 1, Spec: &logv1.VolumeSpec{SizeMib: mib, CopyCount: 3}, Replication: &logv1.Replication{}}
 		for _, id := range mirrors {
 			v.Copies = append(v.Copies, &logv1.VolumeCopy{NodeId: id, Mirror: &logv1.Mirror{InSync: true, Created: true}})
 		}

@@ -26,7 +26,7 @@ func (e *Edit) decideLate(change *logv1.InSyncChange) {
 		return
 	}
 
-	m := e.mirrorWithID(change.Id).GetMirror()
+	m := e.mirrorByRef(change.Ref).GetMirror()
 	hasStayedInSync := m.GetInSync() && change.Version >= m.JoinedRevision
 
 	var stillApplies bool
@@ -67,7 +67,7 @@ func (e *Edit) decide(change *logv1.InSyncChange) {
 	// A proposal that has no effect gets a new version too, because the session waits for the result.
 	e.Reorder()
 
-	c := e.mirrorWithID(change.Id)
+	c := e.mirrorByRef(change.Ref)
 	switch {
 	case change.Kind == proposesOpen:
 		e.open(change.SessionKey)

@@ -42,7 +42,7 @@ func (e *Edit) Observe(node uint64, r *logv1.VolumeReport, revision uint64) {
 		c.Mirror.PassedDiskTest = r.PassedDiskTest == test.Id
 	}
 
-	isFromWriter := v.NodeId == node && !r.Absent && r.Copy == v.Copy
+	isFromWriter := v.NodeId == node && !r.Absent && r.CopyId == v.CopyId
 	switch {
 	case isFromWriter && revision >= v.OrderRevision:
 		e.observeWriter(r.Replication, r.Label)
@@ -96,27 +96,27 @@ func (e *Edit) raiseConfirmed(confirmed *logv1.Checkpoint) {
 }
 
 // noteHealed adds an event for each copy on which the session has begun to replace unreadable blocks.
-func (e *Edit) noteHealed(healed []*logv1.CopyID) {
+func (e *Edit) noteHealed(healed []*logv1.CopyRef) {
 	v := e.Volume
 	r := v.Replication
-	writer := &logv1.CopyID{NodeId: v.NodeId, Copy: v.Copy}
+	writer := &logv1.CopyRef{NodeId: v.NodeId, CopyId: v.CopyId}
 
-	for _, id := range healed {
-		isCopy := replica.SameCopy(id, writer) || e.mirrorWithID(id) != nil
-		isNoted := slices.ContainsFunc(r.Healed, func(noted *logv1.CopyID) bool { return replica.SameCopy(noted, id) })
+	for _, ref := range healed {
+		isCopy := replica.SameCopy(ref, writer) || e.mirrorByRef(ref) != nil
+		isNoted := slices.ContainsFunc(r.Healed, func(noted *logv1.CopyRef) bool { return replica.SameCopy(noted, ref) })
 		if !isCopy || isNoted {
 			continue
 		}
 
-		r.Healed = append(r.Healed, id)
-		e.addEvent(vocab.EventCopyHealed, id.NodeId, text.CopyHealed)
+		r.Healed = append(r.Healed, ref)
+		e.addEvent(vocab.EventCopyHealed, ref.NodeId, text.CopyHealed)
 	}
 }
 
-// mirrorWithID returns the record of the mirror with an id, or nil.
-func (e *Edit) mirrorWithID(id *logv1.CopyID) *logv1.VolumeCopy {
-	c := On(e.Volume, id.GetNodeId())
-	if c.GetMirror() == nil || c.Copy != id.GetCopy() {
+// mirrorByRef returns the record of the mirror with an id, or nil.
+func (e *Edit) mirrorByRef(ref *logv1.CopyRef) *logv1.VolumeCopy {
+	c := On(e.Volume, ref.GetNodeId())
+	if c.GetMirror() == nil || c.CopyId != ref.GetCopyId() {
 		mark.ReachIf(c.GetMirror() != nil, "copies: a session names an earlier mirror on the same host")
 		return nil
 	}
@@ -125,14 +125,14 @@ func (e *Edit) mirrorWithID(id *logv1.CopyID) *logv1.VolumeCopy {
 
 // IsOtherFile reports whether a host has another file of a volume than the copy in the record.
 func IsOtherFile(c *logv1.VolumeCopy, r *logv1.VolumeReport) bool {
-	if r.Absent || r.Copy == c.Copy {
+	if r.Absent || r.CopyId == c.CopyId {
 		return false
 	}
 
 	// A host that fails to read the id of a file reports 0. That file may be the last in-sync copy.
 	// A disk that hangs or is full adds its fault to such a report, which is no evidence about the file.
 	lacksData := r.Fault == shrunk || r.Fault == outdated
-	isUnidentified := r.Copy == 0 && r.Error != "" && !lacksData
+	isUnidentified := r.CopyId == 0 && r.Error != "" && !lacksData
 	return !isUnidentified
 }
 
@@ -218,6 +218,6 @@ func (e *Edit) noteFault(c *logv1.VolumeCopy, r *logv1.VolumeReport) {
 // IsStaleInventory reports whether v has migrated or is replicated, and an inventory at revision predates its newest
 // order.
 func IsStaleInventory(v *logv1.ClusterVolume, revision uint64) bool {
-	hasOrdersForCopies := v.Copy != 0 || v.Replication != nil
+	hasOrdersForCopies := v.CopyId != 0 || v.Replication != nil
 	return hasOrdersForCopies && revision < v.OrderRevision
 }

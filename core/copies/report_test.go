@@ -66,13 +66,13 @@ func TestMirrorWithFault(t *testing.T) {
 			s.want("partial", s.mirror(bee).Partial, true)
 		},
 		"one whose id can't be read is kept": func(s *scene) {
-			On(s.volume, bee).Copy = 7
+			On(s.volume, bee).CopyId = 7
 			s.report(bee, &logv1.VolumeReport{Error: "volume.json is empty"})
 			s.want("is being removed", On(s.volume, bee).Removing, false)
 			s.wantEvents("CopyFailed bee")
 		},
 		"one whose id can't be read is kept when its disk hangs": func(s *scene) {
-			On(s.volume, bee).Copy = 7
+			On(s.volume, bee).CopyId = 7
 			s.report(bee, &logv1.VolumeReport{Error: "why", Fault: logv1.FileFault_FILE_FAULT_HUNG})
 			s.want("is being removed", On(s.volume, bee).Removing, false)
 			s.wantEvents("CopyFailed bee")
@@ -86,7 +86,7 @@ func TestMirrorWithFault(t *testing.T) {
 
 func TestHealedCopyIsOneEvent(t *testing.T) {
 	s := newScene(t)
-	healed := &logv1.ReplicationReport{Healed: []*logv1.CopyID{{NodeId: ant}, {NodeId: bee, Copy: 99}}}
+	healed := &logv1.ReplicationReport{Healed: []*logv1.CopyRef{{NodeId: ant}, {NodeId: bee, CopyId: 99}}}
 
 	s.reportSession(healed)
 	s.wantEvents("CopyHealed ant")
@@ -232,7 +232,7 @@ func TestMirrorThatIsDroppedAgainAndAgainStaysAbsent(t *testing.T) {
 	s.mirror(bee).InSync = false
 	s.reportCondition(bee, tooSlow)
 	since := s.mirror(bee).AbsentSince
-	stillTooSlow := []*logv1.CopyProgress{{Id: &logv1.CopyID{NodeId: bee}, Condition: tooSlow}}
+	stillTooSlow := []*logv1.CopyProgress{{Ref: &logv1.CopyRef{NodeId: bee}, Condition: tooSlow}}
 
 	s.reportSession(&logv1.ReplicationReport{Change: s.proposal(proposesAdd, bee), Progress: stillTooSlow})
 	s.reportCondition(bee, tooSlow)

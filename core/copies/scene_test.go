@@ -48,7 +48,7 @@ func newScene(t *testing.T) *scene {
 	s.group = Group{Host: ant, IsInUse: true, Candidates: func(uint64, []string) iter.Seq[*logv1.Node] { return slices.Values([]*logv1.Node{}) }}
 
 	s.volume = &logv1.ClusterVolume{
-		Name: "data", Uid: "data", NodeId: ant, Node: "ant", OrderRevision: 100, Spec: &logv1.VolumeSpec{SizeMib: 1, Copies: 3},
+		Name: "data", Uid: "data", NodeId: ant, Node: "ant", OrderRevision: 100, Spec: &logv1.VolumeSpec{SizeMib: 1, CopyCount: 3},
 		Status:      &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_READY, Created: true},
 		Replication: &logv1.Replication{Epoch: epoch(50), SessionKey: key('s'), Confirmed: checkpoint(50, 5)},
 	}
@@ -79,7 +79,7 @@ func (s *scene) order(node uint64) *logv1.ReplicationOrder {
 // peer returns a mirror as the writer's order shows it.
 func (s *scene) peer(node uint64) *logv1.CopyPeer {
 	peers := s.order(s.volume.NodeId).Peers
-	return peers[slices.IndexFunc(peers, func(p *logv1.CopyPeer) bool { return p.Id.NodeId == node })]
+	return peers[slices.IndexFunc(peers, func(p *logv1.CopyPeer) bool { return p.Ref.NodeId == node })]
 }
 
 // enter applies a log entry: a change, and then the steps that are due.
@@ -118,7 +118,7 @@ func (s *scene) reportSession(r *logv1.ReplicationReport) {
 
 // proposal returns a proposal of the present session, with the present version.
 func (s *scene) proposal(kind logv1.InSyncChangeKind, node uint64) *logv1.InSyncChange {
-	return &logv1.InSyncChange{Kind: kind, Version: s.volume.OrderRevision, SessionKey: key('s'), Id: &logv1.CopyID{NodeId: node}}
+	return &logv1.InSyncChange{Kind: kind, Version: s.volume.OrderRevision, SessionKey: key('s'), Ref: &logv1.CopyRef{NodeId: node}}
 }
 
 // propose applies a proposal, from an inventory that is as old as its version.
@@ -128,7 +128,7 @@ func (s *scene) propose(change *logv1.InSyncChange) {
 }
 
 func (s *scene) reportCondition(node uint64, condition logv1.CopyCondition) {
-	s.reportSession(&logv1.ReplicationReport{Progress: []*logv1.CopyProgress{{Id: &logv1.CopyID{NodeId: node}, Condition: condition}}})
+	s.reportSession(&logv1.ReplicationReport{Progress: []*logv1.CopyProgress{{Ref: &logv1.CopyRef{NodeId: node}, Condition: condition}}})
 }
 
 // finishVerification reports the result of the verification that the writer's order has for a mirror.

@@ -18,9 +18,9 @@ import (
 // Each writer stores its epoch in its label, and all copies that may succeed it. If those copies were
 // all found, and none has written later, then the writer's file has the newest data.
 
-// StartSearch makes a volume of a restored cluster forget its files. generation is that of the backup.
+// StartLocating makes a volume of a restored cluster forget its files. generation is that of the backup.
 // Only the epoch remains, as a lower bound for the newest file.
-func (e *Edit) StartSearch(generation uint64) {
+func (e *Edit) StartLocating(generation uint64) {
 	v := e.Volume
 	if r := v.Replication; r != nil {
 		switch {
@@ -38,11 +38,11 @@ func (e *Edit) StartSearch(generation uint64) {
 
 	v.NodeId = 0
 	v.Node = ""
-	v.Copy = 0
+	v.CopyId = 0
 	v.Copies = nil
 	v.TakeOver = ""
-	v.Fill = nil
-	v.Search = &logv1.VolumeSearch{}
+	v.PopulateFrom = nil
+	v.Locating = &logv1.LocateState{}
 	v.Status = &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_WAITING, Message: text.VolumeSearched.With()}
 }
 
@@ -54,7 +54,7 @@ func IsComplete(file *logv1.FoundCopy) bool {
 
 // Newest returns the complete file of a searched volume that has the latest data, or nil.
 func Newest(v *logv1.ClusterVolume) (newest *logv1.FoundCopy) {
-	for _, file := range v.Search.Found {
+	for _, file := range v.Locating.Found {
 		if !IsComplete(file) {
 			continue
 		}
@@ -98,7 +98,7 @@ func isLastWriter(v *logv1.ClusterVolume, file *logv1.FoundCopy) bool {
 		return false
 	}
 
-	for _, other := range v.Search.Found {
+	for _, other := range v.Locating.Found {
 		label := other.Report.Label
 		if record.IsNewer(label.GetWrote(), own.Wrote) || record.IsNewer(label.GetSession(), own.Wrote) {
 			return false
@@ -117,7 +117,7 @@ func isLastWriter(v *logv1.ClusterVolume, file *logv1.FoundCopy) bool {
 // WhyInDoubt returns why the labels don't prove that the result of Newest has all writes, or "".
 // The proof requires that all machines have reported, because no label names a copy that an operator has chosen.
 func WhyInDoubt(v *logv1.ClusterVolume) string {
-	found := v.Search.Found
+	found := v.Locating.Found
 	newest := Newest(v)
 	if newest == nil {
 		return text.SearchFoundNothing.With()
@@ -145,7 +145,7 @@ func WhyInDoubt(v *logv1.ClusterVolume) string {
 
 	// Each member could have succeeded that writer, so a missing one may have later data.
 	for _, inSync := range label.InSyncCopies {
-		isSameCopy := func(file *logv1.FoundCopy) bool { return replica.SameCopy(idOf(file), inSync) }
+		isSameCopy := func(file *logv1.FoundCopy) bool { return replica.SameCopy(refOf(file), inSync) }
 		if !slices.ContainsFunc(found, isSameCopy) {
 			mark.Reach("restores: a search lacks a copy that may have succeeded the writer")
 			return text.SearchLacksMember.With()
@@ -173,12 +173,12 @@ func isMirror(file *logv1.FoundCopy) bool {
 
 // listsAsInSync reports whether the label of writer has another file as a member.
 func listsAsInSync(writer, file *logv1.FoundCopy) bool {
-	isFile := func(id *logv1.CopyID) bool { return replica.SameCopy(id, idOf(file)) }
+	isFile := func(id *logv1.CopyRef) bool { return replica.SameCopy(id, refOf(file)) }
 	return slices.ContainsFunc(writer.Report.Label.GetInSyncCopies(), isFile)
 }
 
-func idOf(file *logv1.FoundCopy) *logv1.CopyID {
-	return &logv1.CopyID{NodeId: file.NodeId, Copy: file.Report.Copy}
+func refOf(file *logv1.FoundCopy) *logv1.CopyRef {
+	return &logv1.CopyRef{NodeId: file.NodeId, CopyId: file.Report.CopyId}
 }
 
 // Accept ends the search with a complete file that an operator has chosen. The others stay orphaned,
@@ -188,10 +188,10 @@ func (e *Edit) Accept(file *logv1.FoundCopy) {
 	e.addEvent(vocab.EventVolumeAccepted, file.NodeId, text.VolumeAccepted)
 }
 
-// EndSearch continues with the newest file, about which WhyInDoubt has no doubt. Its mirrors catch up again.
-func (e *Edit) EndSearch() {
+// FinishLocating continues with the newest file, about which WhyInDoubt has no doubt. Its mirrors catch up again.
+func (e *Edit) FinishLocating() {
 	v := e.Volume
-	found := v.Search.Found
+	found := v.Locating.Found
 	writer := Newest(v)
 	e.bindTo(writer)
 	e.addEvent(vocab.EventVolumeFound, writer.NodeId, text.VolumeFound)
@@ -229,7 +229,7 @@ func (e *Edit) adoptAsMirror(file, writer *logv1.FoundCopy) {
 
 	v.Copies = append(v.Copies, &logv1.VolumeCopy{
 		NodeId:  file.NodeId,
-		Copy:    report.Copy,
+		CopyId:  report.CopyId,
 		SizeMib: v.Spec.SizeMib,
 		Mirror: &logv1.Mirror{
 			Created:    true,
@@ -245,11 +245,11 @@ func (e *Edit) bindTo(file *logv1.FoundCopy) {
 	v := e.Volume
 	report := file.Report
 
-	v.Search = nil
+	v.Locating = nil
 	v.Uid = report.Uid
 	v.NodeId = file.NodeId
 	v.Node = e.view.Node(file.NodeId).GetName()
-	v.Copy = report.Copy
+	v.CopyId = report.CopyId
 	v.Epoch = &logv1.Incarnation{Generation: e.view.Generation, Index: e.view.Index}
 	v.Spec.SizeMib = max(v.Spec.SizeMib, report.SizeMib)
 	v.Status = readyStatus(report.SizeMib)

@@ -16,26 +16,26 @@ func label(wrote, session uint64, inSyncCopies ...uint64) *logv1.CopyLabel {
 		l.Wrote = epoch(wrote)
 	}
 	for _, node := range inSyncCopies {
-		l.InSyncCopies = append(l.InSyncCopies, &logv1.CopyID{NodeId: node, Copy: node})
+		l.InSyncCopies = append(l.InSyncCopies, &logv1.CopyRef{NodeId: node, CopyId: node})
 	}
 	return l
 }
 
 type labelsByNode map[uint64]*logv1.CopyLabel
 
-// searchWith returns a volume that was in epoch 5 at the backup, after hosts have reported its files. Host 4 is full.
-func searchWith(labels labelsByNode) *Edit {
+// locateWith returns a volume that was in epoch 5 at the backup, after hosts have reported its files. Host 4 is full.
+func locateWith(labels labelsByNode) *Edit {
 	view := View{Generation: 2, Index: 100, Node: func(id uint64) *logv1.Node {
 		return &logv1.Node{Id: id, Host: &logv1.HostState{Facts: &logv1.HostFacts{Capacity: &logv1.Resources{DiskMib: 4 - id}}}}
 	}}
 	e := view.Edit(&logv1.ClusterVolume{
-		Spec: &logv1.VolumeSpec{SizeMib: 1, Copies: 2}, Replication: &logv1.Replication{Epoch: epoch(5), SessionKey: key(1)},
+		Spec: &logv1.VolumeSpec{SizeMib: 1, CopyCount: 2}, Replication: &logv1.Replication{Epoch: epoch(5), SessionKey: key(1)},
 	})
-	e.StartSearch(1)
+	e.StartLocating(1)
 
 	for _, node := range slices.Sorted(maps.Keys(labels)) {
-		report := &logv1.VolumeReport{Copy: node, SizeMib: 1, Label: labels[node], Replication: &logv1.ReplicationReport{Key: key(2)}}
-		e.Volume.Search.Found = append(e.Volume.Search.Found, &logv1.FoundCopy{NodeId: node, Report: report})
+		report := &logv1.VolumeReport{CopyId: node, SizeMib: 1, Label: labels[node], Replication: &logv1.ReplicationReport{Key: key(2)}}
+		e.Volume.Locating.Found = append(e.Volume.Locating.Found, &logv1.FoundCopy{NodeId: node, Report: report})
 	}
 	return e
 }
@@ -64,7 +64,7 @@ func TestLabelsProveTheNewestFile(t *testing.T) {
 		"a label is unreadable":             {labelsByNode{1: label(5, 5, 1), 2: nil}, 1, text.SearchLacksLabel.With()},
 		"only a partial copy is left":       {labelsByNode{2: {Partial: true}}, 0, text.SearchFoundNothing.With()},
 	} {
-		v := searchWith(c.labels).Volume
+		v := locateWith(c.labels).Volume
 		if newest := Newest(v).GetNodeId(); newest != c.newest {
 			t.Errorf("%s: the newest file is on host %d, want %d", name, newest, c.newest)
 		}
@@ -77,20 +77,20 @@ func TestLabelsProveTheNewestFile(t *testing.T) {
 func TestOnlyProvenWriterKeepsItsMirrors(t *testing.T) {
 	labels := labelsByNode{1: label(5, 5, 1, 2, 4), 2: label(0, 5), 3: label(3, 3, 3), 4: label(0, 5)}
 
-	proven := searchWith(labels)
-	proven.EndSearch()
+	proven := locateWith(labels)
+	proven.FinishLocating()
 	if got := proven.Volume.Copies; len(got) != 1 || got[0].NodeId != 2 || got[0].Mirror.InSync {
 		t.Errorf("got the copies %v, want a mirror on host 2 that catches up", got)
 	}
 
-	accepted := searchWith(labels)
+	accepted := locateWith(labels)
 	accepted.Accept(Newest(accepted.Volume))
 	if got := accepted.Volume.Copies; len(got) != 0 {
 		t.Errorf("got the copies %v, want that the other files stay orphaned", got)
 	}
 }
 
-func TestSearchIgnoresImplausibleFiles(t *testing.T) {
+func TestLocatingIgnoresImplausibleFiles(t *testing.T) {
 	v := &logv1.ClusterVolume{Name: "data", Uid: "1-5", Spec: &logv1.VolumeSpec{}}
 	for name, report := range map[string]*logv1.VolumeReport{
 		"an earlier volume": {Name: "data", Uid: "1-4"},
@@ -106,16 +106,16 @@ func TestSearchIgnoresImplausibleFiles(t *testing.T) {
 }
 
 func TestOnlyMirrorThatTheLabelLacksIsSuperseded(t *testing.T) {
-	e := searchWith(labelsByNode{1: label(5, 5, 1, 2), 2: label(0, 5), 3: label(0, 4)})
-	e.EndSearch()
+	e := locateWith(labelsByNode{1: label(5, 5, 1, 2), 2: label(0, 5), 3: label(0, 4)})
+	e.FinishLocating()
 	if On(e.Volume, 2).Mirror.Superseded || !On(e.Volume, 3).Mirror.Superseded {
 		t.Errorf("got the copies %v", e.Volume.Copies)
 	}
 }
 
 func TestShrunkFileIsNotOffered(t *testing.T) {
-	v := searchWith(labelsByNode{1: label(5, 5, 1)}).Volume
-	v.Search.Found[0].Report.Fault = shrunk
+	v := locateWith(labelsByNode{1: label(5, 5, 1)}).Volume
+	v.Locating.Found[0].Report.Fault = shrunk
 	if file := Newest(v); file != nil {
 		t.Errorf("got {%v}", file)
 	}

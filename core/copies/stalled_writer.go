@@ -128,7 +128,7 @@ func (s View) describeStalledWriter(vm *logv1.VM, volumes []*logv1.ClusterVolume
 // IsStaleReport is like IsStaleInventory, for the report of a volume's writer. A host can't carry out orders while its
 // disk hangs, so that fault counts at any revision.
 func IsStaleReport(v *logv1.ClusterVolume, r *logv1.VolumeReport, revision uint64) bool {
-	hasWriterFile := !r.Absent && !r.Arriving && r.Copy == v.Copy
+	hasWriterFile := !r.Absent && !r.Arriving && r.CopyId == v.CopyId
 	isAboutWriter := v.Replication != nil && hasWriterFile
 	if isAboutWriter && r.Fault == logv1.FileFault_FILE_FAULT_HUNG {
 		return false

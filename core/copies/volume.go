@@ -12,7 +12,7 @@ import (
 )
 
 // Wanted returns the number of copies that a volume should have, including the writer's.
-func Wanted(v *logv1.ClusterVolume) int { return int(max(v.GetSpec().GetCopies(), 1)) }
+func Wanted(v *logv1.ClusterVolume) int { return int(max(v.GetSpec().GetCopyCount(), 1)) }
 
 // InSyncHosts returns the hosts whose copies are in sync, the writer's first. A writer whose file is lost is left out.
 func InSyncHosts(v *logv1.ClusterVolume) (nodes []uint64) {
@@ -91,10 +91,10 @@ func (e *Edit) addEvent(kind vocab.EventType, node uint64, t *text.Template, arg
 }
 
 // SetWanted sets the number of copies. Plan then adds or removes them.
-func (e *Edit) SetWanted(copies uint32) {
+func (e *Edit) SetWanted(copyCount uint32) {
 	v := e.Volume
-	v.Spec.Copies = copies
-	if copies <= 1 || v.Replication != nil {
+	v.Spec.CopyCount = copyCount
+	if copyCount <= 1 || v.Replication != nil {
 		return
 	}
 
@@ -176,7 +176,7 @@ func (e *Edit) Promote(node uint64) {
 		VerifyTime:     promoted.VerifyTime,
 	}
 	v.NodeId, c.NodeId = c.NodeId, v.NodeId
-	v.Copy, c.Copy = c.Copy, v.Copy
+	v.CopyId, c.CopyId = c.CopyId, v.CopyId
 	v.Node = e.view.Node(node).GetName()
 	r.Key = promoted.Key
 	r.SessionKey = nil
@@ -226,7 +226,7 @@ func (s View) Order(v *logv1.ClusterVolume, node uint64, prefetch func() []*logv
 		Version:    v.OrderRevision,
 		Epoch:      r.Epoch,
 		SessionKey: r.SessionKey,
-		Id:         &logv1.CopyID{NodeId: node, Copy: v.Copy},
+		Ref:        &logv1.CopyRef{NodeId: node, CopyId: v.CopyId},
 	}
 
 	// Only the in-sync copies must have had the confirmed checkpoint.
@@ -236,7 +236,7 @@ func (s View) Order(v *logv1.ClusterVolume, node uint64, prefetch func() []*logv
 	}
 
 	if !isWriter {
-		order.Id.Copy = c.Copy
+		order.Ref.CopyId = c.CopyId
 		order.DiskTest = c.Mirror.DiskTest
 		order.Prefetch = prefetch()
 		return order
@@ -257,7 +257,7 @@ func (s View) peer(c *logv1.VolumeCopy, isRestoring bool) *logv1.CopyPeer {
 	m := c.Mirror
 	host := s.Node(c.NodeId).GetHost()
 	p := &logv1.CopyPeer{
-		Id:              &logv1.CopyID{NodeId: c.NodeId, Copy: c.Copy},
+		Ref:             &logv1.CopyRef{NodeId: c.NodeId, CopyId: c.CopyId},
 		Address:         s.Node(c.NodeId).GetAddress(),
 		Key:             m.Key,
 		InSync:          m.InSync,

@@ -20,10 +20,10 @@ type Term string
 const (
 	// Listed is a term of each node, network, snapshot, image and secret, and of each volume that is not the disk of a VM.
 	Listed Term = "*"
-	// Searching is a term of the volumes whose files are searched, and of the hosts that have not reported theirs.
-	Searching Term = "s"
-	// Unfilled is a term of the volumes that wait for the data of a backup.
-	Unfilled Term = "u"
+	// Locating is a term of the volumes whose files are searched, and of the hosts that have not reported theirs.
+	Locating Term = "s"
+	// Unpopulated is a term of the volumes that wait for the data of a backup.
+	Unpopulated Term = "u"
 	// CallsPeers is a term of the placed VMs that move, or whose newest spec is not built yet.
 	CallsPeers Term = "c"
 	// HasOrphans is a term of the hosts with volumes that the state lacks.
@@ -184,11 +184,11 @@ func appendState(terms []Term, stored proto.Message) []Term {
 		terms = appendIf(terms, CallsPeers, isPlaced && needsPeers)
 		return appendNodes(terms, r.Runner.GetNodes())
 	case *logv1.ClusterVolume:
-		terms = appendIf(terms, Unfilled, r.Fill != nil)
-		return appendIf(terms, Searching, r.Search != nil)
+		terms = appendIf(terms, Unpopulated, r.PopulateFrom != nil)
+		return appendIf(terms, Locating, r.Locating != nil)
 	case *logv1.Node:
 		terms = appendIf(terms, HadKeys, r.ServerSince != 0)
-		terms = appendIf(terms, Searching, r.Host.GetUnsearched())
+		terms = appendIf(terms, Locating, r.Host.GetInventoryPending())
 		return appendIf(terms, HasOrphans, len(r.Host.GetOrphanVolumes()) > 0)
 	}
 	return terms

@@ -270,7 +270,7 @@ func isBound(n *schedule.Need) bool { return n.Only != 0 || len(n.Local) > 0 }
 func (x *Index) hostsWithData(n *schedule.Need) (hosts []*indexedHost) {
 	ids := []uint64{n.Only}
 	if len(n.Local) > 0 {
-		ids = append([]uint64{n.Local[0].Host}, n.Local[0].Copies[:]...)
+		ids = append([]uint64{n.Local[0].Host}, n.Local[0].CopyHosts[:]...)
 	}
 	slices.Sort(ids)
 

@@ -87,7 +87,7 @@ func (d dice) need(hosts uint64) schedule.Need {
 		func() { n.Directories = []string{fmt.Sprint("/srv/", d.upTo(1), "/www")} },
 		func() { n.Only = d.upTo(hosts) },
 		func() {
-			n.Local = []schedule.Local{{Host: d.upTo(hosts), Copies: [5]uint64{d.upTo(hosts), d.upTo(hosts)}}}
+			n.Local = []schedule.Local{{Host: d.upTo(hosts), CopyHosts: [5]uint64{d.upTo(hosts), d.upTo(hosts)}}}
 		},
 	} {
 		if d.upTo(3) == 2 {

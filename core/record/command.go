@@ -43,8 +43,8 @@ func SubjectOf(cmd *logv1.Command) (kind logv1.Kind, name string) {
 	case *logv1.Command_RemoveNode:
 		return logv1.Kind_KIND_NODE, op.RemoveNode.GetName()
 
-	case *logv1.Command_SetCopies:
-		return logv1.Kind_KIND_VOLUME, op.SetCopies.GetName()
+	case *logv1.Command_SetCopyCount:
+		return logv1.Kind_KIND_VOLUME, op.SetCopyCount.GetName()
 	case *logv1.Command_SetVolumeBackup:
 		return logv1.Kind_KIND_VOLUME, op.SetVolumeBackup.GetName()
 	case *logv1.Command_RecoverVolume:

@@ -212,12 +212,12 @@ type Need struct {
 type Local struct {
 	Host        uint64
 	What, Where string // names of the data and the host, for messages
-	// Copies are the other hosts with an in-sync copy, followed by zeros.
-	Copies [5]uint64
+	// CopyHosts are the other hosts with an in-sync copy, followed by zeros.
+	CopyHosts [5]uint64
 }
 
 // IsOn reports whether a host has the data.
-func (l Local) IsOn(host uint64) bool { return l.Host == host || slices.Contains(l.Copies[:], host) }
+func (l Local) IsOn(host uint64) bool { return l.Host == host || slices.Contains(l.CopyHosts[:], host) }
 
 // Excludes reports whether the VM's data or snapshot is on another host. Such a host can be skipped
 // without a look at its other obstacles.

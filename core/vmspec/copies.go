@@ -46,9 +46,9 @@ func checkCopies(s *blixardv1.VMSpec) *logv1.Error {
 	return nil
 }
 
-// DefaultCopies returns the number of copies for a new VM: that of its spec, or else standard if the VM keeps data
+// DefaultCopyCount returns the number of copies for a new VM: that of its spec, or else standard if the VM keeps data
 // and can have copies. volume returns the record with a name.
-func DefaultCopies(spec *blixardv1.VMSpec, standard uint32, volume func(string) *logv1.ClusterVolume) uint32 {
+func DefaultCopyCount(spec *blixardv1.VMSpec, standard uint32, volume func(string) *logv1.ClusterVolume) uint32 {
 	if spec.Copies != 0 {
 		return spec.Copies
 	}

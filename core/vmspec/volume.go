@@ -23,9 +23,9 @@ func ValidateVolume(name string, spec *logv1.VolumeSpec) *logv1.Error {
 	}
 
 	switch {
-	case spec.Copies > MaxCopies:
-		return text.Invalid("spec.copies", text.OutOfRange, spec.Copies, 1, MaxCopies)
-	case spec.Copies > 1 && spec.SizeMib > MaxReplicatedMiB:
+	case spec.CopyCount > MaxCopies:
+		return text.Invalid("spec.copies", text.OutOfRange, spec.CopyCount, 1, MaxCopies)
+	case spec.CopyCount > 1 && spec.SizeMib > MaxReplicatedMiB:
 		return text.Invalid("spec.copies", text.CopiesTooLarge)
 	}
 	return CheckBackup(spec.Backup)

@@ -97,12 +97,12 @@ func (s clusterService) GetRestore(ctx context.Context, _ *blixardv1.GetRestoreR
 		out.OldMachines = append(out.OldMachines, machine)
 	}
 
-	for _, searched := range view.SearchedVolumes() {
-		out.WaitingVolumes = append(out.WaitingVolumes, describeWaiting(view, searched))
+	for _, unlocated := range view.UnlocatedVolumes() {
+		out.WaitingVolumes = append(out.WaitingVolumes, describeWaiting(view, unlocated))
 	}
-	for volume := range view.UnfilledVolumes() {
-		unfilled := &blixardv1.WaitingVolume{Name: view.ShownVolumeName(volume), Message: text.Sentence(volume.Status.Message)}
-		out.UnfilledVolumes = append(out.UnfilledVolumes, unfilled)
+	for volume := range view.UnpopulatedVolumes() {
+		unpopulated := &blixardv1.WaitingVolume{Name: view.ShownVolumeName(volume), Message: text.Sentence(volume.Status.Message)}
+		out.UnfilledVolumes = append(out.UnfilledVolumes, unpopulated)
 	}
 	return out, nil
 }
@@ -110,16 +110,16 @@ func (s clusterService) GetRestore(ctx context.Context, _ *blixardv1.GetRestoreR
 // diskIDFormat is the format of FoundDisk.id: the host, the copy and the uid of a file.
 const diskIDFormat = "%d:%d:%s"
 
-func describeWaiting(view *cluster.State, searched cluster.SearchedVolume) *blixardv1.WaitingVolume {
-	out := &blixardv1.WaitingVolume{Name: view.ShownVolumeName(searched.Volume), Message: text.Sentence(searched.Why)}
+func describeWaiting(view *cluster.State, unlocated cluster.UnlocatedVolume) *blixardv1.WaitingVolume {
+	out := &blixardv1.WaitingVolume{Name: view.ShownVolumeName(unlocated.Volume), Message: text.Sentence(unlocated.Why)}
 
-	files := searched.Others
-	if searched.Newest != nil {
-		files = append([]*logv1.FoundCopy{searched.Newest}, files...)
+	files := unlocated.Others
+	if unlocated.Newest != nil {
+		files = append([]*logv1.FoundCopy{unlocated.Newest}, files...)
 	}
 	for _, file := range files {
 		out.Found = append(out.Found, &blixardv1.FoundDisk{
-			Id:         fmt.Sprintf(diskIDFormat, file.NodeId, file.Report.Copy, file.Report.Uid),
+			Id:         fmt.Sprintf(diskIDFormat, file.NodeId, file.Report.CopyId, file.Report.Uid),
 			Node:       view.Node(file.NodeId).GetName(),
 			SizeBytes:  file.Report.SizeMib << 20,
 			WriteTime:  file.Report.WriteTime,
@@ -137,17 +137,17 @@ func describeRestore(view *cluster.State) string {
 		return restored + "Its users, tokens and nodes wait for 'blixard cluster review-access', and its VMs for 'blixard cluster confirm-off'."
 	case view.AwaitsConfirmation():
 		return restored + "Its VMs wait until each old machine has rejoined or is off, and 'blixard cluster confirm-off' confirms that."
-	case view.HasSearchedVolumes():
+	case view.HasUnlocatedVolumes():
 		return restored + "Some volumes wait for the choice of their data: 'blixard cluster accept-disks' lists them."
-	case view.HasUnfilledVolumes():
-		return restored + describeUnfilled(view)
+	case view.HasUnpopulatedVolumes():
+		return restored + describeUnpopulated(view)
 	}
 	return ""
 }
 
-// describeUnfilled returns sentences about the volumes that wait for the data of a backup. The state must have one.
-func describeUnfilled(view *cluster.State) string {
-	volumes := slices.Collect(view.UnfilledVolumes())
+// describeUnpopulated returns sentences about the volumes that wait for the data of a backup. The state must have one.
+func describeUnpopulated(view *cluster.State) string {
+	volumes := slices.Collect(view.UnpopulatedVolumes())
 	latest := slices.MaxFunc(volumes, func(a, b *logv1.ClusterVolume) int { return cmp.Compare(a.Revision, b.Revision) })
 	return fmt.Sprintf("Volumes that still lack their data: %d (%s: %s). 'blixard cluster restore' lists them.",
 		len(volumes), view.ShownVolumeName(latest), text.Sentence(latest.Status.Message))
@@ -217,7 +217,7 @@ func parseChoice(view *cluster.State, requested *blixardv1.DiskChoice) (*logv1.V
 		return choice, nil
 	}
 
-	_, err := fmt.Sscanf(requested.DiskId, diskIDFormat, &choice.NodeId, &choice.Copy, &choice.Uid)
+	_, err := fmt.Sscanf(requested.DiskId, diskIDFormat, &choice.NodeId, &choice.CopyId, &choice.Uid)
 	if err != nil || requested.Empty {
 		return nil, apierr.Invalid("choices", fmt.Sprintf("the choice for %.80q needs either the id of a found disk, or empty", requested.Name),
 			"use an id that GetRestore has returned")

@@ -103,7 +103,7 @@ func (s diskService) listOrphanedDisks(
 				unreachable = append(unreachable, host.Name)
 				return
 			}
-			for _, disk := range withoutSearched(view, host, disks) {
+			for _, disk := range withoutUnlocated(view, host, disks) {
 				disk.Node = host.Name
 				list = append(list, disk)
 			}
@@ -140,21 +140,21 @@ func hostsToAsk(view *cluster.State, nodes iter.Seq[*logv1.Node]) (hosts []*logv
 	return hosts
 }
 
-// withoutSearched removes the files that a volume may still get after a restore. Their host has no order for them, so
+// withoutUnlocated removes the files that a volume may still get after a restore. Their host has no order for them, so
 // it regards them as orphaned.
-func withoutSearched(view *cluster.State, host *logv1.Node, disks []*logv1.OrphanedDisk) []*logv1.OrphanedDisk {
-	if host.Host.Unsearched {
+func withoutUnlocated(view *cluster.State, host *logv1.Node, disks []*logv1.OrphanedDisk) []*logv1.OrphanedDisk {
+	if host.Host.InventoryPending {
 		return nil
 	}
 
-	isSearched := map[string]bool{}
+	isUnlocated := map[string]bool{}
 	for _, report := range host.Host.OrphanVolumes {
-		isSearched[report.Uid] = view.SearchedFor(report) != nil
+		isUnlocated[report.Uid] = view.UnlocatedVolumeFor(report) != nil
 	}
 	return slices.DeleteFunc(disks, func(d *logv1.OrphanedDisk) bool {
 		// A file that was just chosen is still reported as orphaned until its host has received the order.
 		volume := view.VolumeByUID(d.Id)
-		return isSearched[d.Id] || volume.GetSearch() != nil || volume.GetNodeId() == host.Id
+		return isUnlocated[d.Id] || volume.GetLocating() != nil || volume.GetNodeId() == host.Id
 	})
 }
 

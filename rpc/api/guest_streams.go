@@ -91,7 +91,7 @@ func terminalSize(size *blixardv1.TerminalSize) *agent.Size {
 	return &agent.Size{Rows: uint16(min(size.Rows, math.MaxUint16)), Columns: uint16(min(size.Columns, math.MaxUint16))}
 }
 
-func openSession(ctx context.Context, c *agent.Client, start *blixardv1.ExecVMStart) (agent.Session, error) {
+func openExecSession(ctx context.Context, c *agent.Client, start *blixardv1.ExecVMStart) (agent.ExecSession, error) {
 	if start.Attach {
 		return c.Attach(ctx, terminalSize(start.Terminal))
 	}
@@ -123,7 +123,7 @@ func execLocally(ctx context.Context, c *agent.Client, start *blixardv1.ExecVMSt
 
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	session, err := openSession(ctx, c, start)
+	session, err := openExecSession(ctx, c, start)
 	if err != nil {
 		return err
 	}
@@ -166,7 +166,7 @@ func sendExit(stream *execStream, exit agent.Exit) error {
 
 // forwardInput passes the messages of a client to its program. Only the client's errors are
 // returned, because Wait reports those of the session.
-func forwardInput(stream *execStream, session agent.Session) error {
+func forwardInput(stream *execStream, session agent.ExecSession) error {
 	inputEnded := false
 	for {
 		m, err := stream.Receive()

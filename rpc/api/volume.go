@@ -40,10 +40,10 @@ func createVolumeCommand(req *blixardv1.CreateVolumeRequest) (*logv1.Command, er
 		return nil, err
 	}
 	spec := &logv1.VolumeSpec{
-		SizeMib: sizeMiB,
-		Format:  logv1.VolumeFormat(req.GetSpec().GetFormat()),
-		Copies:  req.GetSpec().GetCopies(),
-		Backup:  req.GetSpec().GetBackup(),
+		SizeMib:   sizeMiB,
+		Format:    logv1.VolumeFormat(req.GetSpec().GetFormat()),
+		CopyCount: req.GetSpec().GetCopies(),
+		Backup:    req.GetSpec().GetBackup(),
 	}
 	if err := apierr.From(vmspec.ValidateVolume(req.Name, spec)); err != nil {
 		return nil, err
@@ -141,7 +141,7 @@ func orphanedVolumes(view *cluster.State) (list []*blixardv1.OrphanedVolume) {
 			if vmspec.IsOwnVolumeName(report.Name) { // ListOrphanedDisks has these
 				continue
 			}
-			if view.SearchedFor(report) != nil {
+			if view.UnlocatedVolumeFor(report) != nil {
 				continue
 			}
 			list = append(list, &blixardv1.OrphanedVolume{
@@ -191,8 +191,8 @@ func (s volumeService) UpdateVolume(ctx context.Context, req *blixardv1.UpdateVo
 		if err := validateVolumeName(req.Name); err != nil {
 			return nil, err
 		}
-		copies := max(req.GetSpec().GetCopies(), 1)
-		cmd.Op = &logv1.Command_SetCopies{SetCopies: &logv1.SetCopiesOp{Name: req.Name, Copies: copies}}
+		copyCount := max(req.GetSpec().GetCopies(), 1)
+		cmd.Op = &logv1.Command_SetCopyCount{SetCopyCount: &logv1.SetCopyCountOp{Name: req.Name, CopyCount: copyCount}}
 	case backupField:
 		if err := validateVolumeName(req.Name); err != nil {
 			return nil, err

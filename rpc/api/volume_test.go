@@ -20,21 +20,21 @@ func TestUpdateVolumeChangesSizeOrCopies(t *testing.T) {
 	if _, err := volumes.CreateVolume(ctx, &blixardv1.CreateVolumeRequest{Name: "data", Spec: &blixardv1.VolumeSpec{SizeBytes: 1 << 20}}); err != nil {
 		t.Fatal(err)
 	}
-	update := func(mib uint64, copies uint32, mask ...string) (*blixardv1.Volume, error) {
+	update := func(mib uint64, copyCount uint32, mask ...string) (*blixardv1.Volume, error) {
 		return volumes.UpdateVolume(ctx, &blixardv1.UpdateVolumeRequest{
-			Name: "data", Spec: &blixardv1.VolumeSpec{SizeBytes: mib << 20, Copies: copies}, UpdateMask: mask})
+			Name: "data", Spec: &blixardv1.VolumeSpec{SizeBytes: mib << 20, Copies: copyCount}, UpdateMask: mask})
 	}
 	for _, step := range []struct {
-		mib, wantMiB       uint64
-		copies, wantCopies uint32
-		mask               []string
+		mib, wantMiB             uint64
+		copyCount, wantCopyCount uint32
+		mask                     []string
 	}{
-		{mib: 2, copies: 1, wantMiB: 2, wantCopies: 1},
-		{mib: 2, copies: 2, wantMiB: 2, wantCopies: 2},
-		{mib: 3, wantMiB: 3, wantCopies: 2},
-		{mib: 9, mask: []string{"spec.copies"}, wantMiB: 3, wantCopies: 1},
+		{mib: 2, copyCount: 1, wantMiB: 2, wantCopyCount: 1},
+		{mib: 2, copyCount: 2, wantMiB: 2, wantCopyCount: 2},
+		{mib: 3, wantMiB: 3, wantCopyCount: 2},
+		{mib: 9, mask: []string{"spec.copies"}, wantMiB: 3, wantCopyCount: 1},
 	} {
-		if v, err := update(step.mib, step.copies, step.mask...); v.GetSpec().GetSizeBytes() != step.wantMiB<<20 || v.Spec.Copies != step.wantCopies {
+		if v, err := update(step.mib, step.copyCount, step.mask...); v.GetSpec().GetSizeBytes() != step.wantMiB<<20 || v.Spec.Copies != step.wantCopyCount {
 			t.Fatalf("%+v: got %v, %v", step, v, err)
 		}
 	}

@@ -91,14 +91,14 @@ func (w *Worker) Run(ctx context.Context) {
 }
 
 // runRound runs the tasks of a round while its session lasts, and then ends the session.
-func (w *Worker) runRound(ctx context.Context, session uint64, round *corebackup.Round) error {
-	defer w.endSession(ctx, session)
+func (w *Worker) runRound(ctx context.Context, lockSession uint64, round *corebackup.Round) error {
+	defer w.releaseLock(ctx, lockSession)
 
 	// The work continues without a quorum, so an election does not waste a long upload.
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	stopRenewing := repeat(ctx, renewInterval, func(ctx context.Context) {
-		if _, err := w.submit(ctx, sessionCommand(&logv1.SessionOp{Id: session})); hasLostSession(err) {
+		if _, err := w.submit(ctx, sessionCommand(&logv1.SessionOp{Id: lockSession})); hasLostLock(err) {
 			cancel(err)
 		}
 	})
@@ -114,20 +114,20 @@ func (w *Worker) runRound(ctx context.Context, session uint64, round *corebackup
 			return nil
 		}
 
-		if err := w.runAndRecord(ctx, session, view, task); err != nil {
+		if err := w.runAndRecord(ctx, lockSession, view, task); err != nil {
 			return fmt.Errorf("%v: %w", task.Subject, err)
 		}
 	}
 }
 
 // runAndRecord returns nil once the state has the success or the failure of a task.
-func (w *Worker) runAndRecord(ctx context.Context, session uint64, view *cluster.State, task corebackup.Task) error {
+func (w *Worker) runAndRecord(ctx context.Context, lockSession uint64, view *cluster.State, task corebackup.Task) error {
 	// This entry also proves that the server still has the lock.
-	if err := w.record(ctx, session, task.Progress(0)); err != nil {
+	if err := w.record(ctx, lockSession, task.Progress(0)); err != nil {
 		return err
 	}
 
-	result, err := w.runWatched(ctx, session, view, task)
+	result, err := w.runWatched(ctx, lockSession, view, task)
 	switch {
 	case ctx.Err() != nil:
 		return context.Cause(ctx)
@@ -137,11 +137,11 @@ func (w *Worker) runAndRecord(ctx context.Context, session uint64, view *cluster
 	default:
 		w.Log.Info("a task of the backups is done", "subject", task.String(), "read_bytes", result.ReadBytes, "stored_bytes", result.StoredBytes)
 	}
-	return w.record(ctx, session, task.Finish(result, time.Now().Unix()))
+	return w.record(ctx, lockSession, task.Finish(result, time.Now().Unix()))
 }
 
 // runWatched runs a task and records its progress. A task that hangs fails, so that the other subjects get their turn.
-func (w *Worker) runWatched(ctx context.Context, session uint64, view *cluster.State, task corebackup.Task) (*logv1.BackupResult, error) {
+func (w *Worker) runWatched(ctx context.Context, lockSession uint64, view *cluster.State, task corebackup.Task) (*logv1.BackupResult, error) {
 	patience := maxSaveStall
 	if task.Kind == corebackup.KindPruning {
 		patience = maxPruneTime
@@ -156,7 +156,7 @@ func (w *Worker) runWatched(ctx context.Context, session uint64, view *cluster.S
 
 	var readBytes atomic.Uint64
 	stopReporting := repeat(ctx, progressInterval, func(ctx context.Context) {
-		_ = w.record(ctx, session, task.Progress(readBytes.Load())) // the renewal notices a lost session
+		_ = w.record(ctx, lockSession, task.Progress(readBytes.Load())) // the renewal notices a lost session
 	})
 	defer stopReporting()
 
@@ -167,7 +167,7 @@ func (w *Worker) runWatched(ctx context.Context, session uint64, view *cluster.S
 		}
 	}
 	inventory := func(change *logv1.InventoryChange) error {
-		return w.record(ctx, session, &logv1.RecordBackupOp{Inventory: change})
+		return w.record(ctx, lockSession, &logv1.RecordBackupOp{Inventory: change})
 	}
 
 	result, err := w.RunTask(ctx, view, task, Reporter{Progress: progress, Inventory: inventory})
@@ -191,10 +191,10 @@ func failedResult(err error) *logv1.BackupResult {
 }
 
 // record submits an operation until it is applied, the session is lost, or ctx ends.
-func (w *Worker) record(ctx context.Context, session uint64, op *logv1.RecordBackupOp) error {
+func (w *Worker) record(ctx context.Context, lockSession uint64, op *logv1.RecordBackupOp) error {
 	for {
-		_, err := w.submit(ctx, &logv1.Command{IfSession: session, Op: &logv1.Command_RecordBackup{RecordBackup: op}})
-		if err == nil || hasLostSession(err) {
+		_, err := w.submit(ctx, &logv1.Command{IfSession: lockSession, Op: &logv1.Command_RecordBackup{RecordBackup: op}})
+		if err == nil || hasLostLock(err) {
 			return err
 		}
 		if !sleep(ctx, pollInterval) {
@@ -203,11 +203,11 @@ func (w *Worker) record(ctx context.Context, session uint64, op *logv1.RecordBac
 	}
 }
 
-// endSession releases the lock, also if ctx has ended.
-func (w *Worker) endSession(ctx context.Context, session uint64) {
+// releaseLock releases the lock, also if ctx has ended.
+func (w *Worker) releaseLock(ctx context.Context, lockSession uint64) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), unlockTimeout)
 	defer cancel()
-	_, _ = w.submit(ctx, sessionCommand(&logv1.SessionOp{Id: session, End: true})) // otherwise the session expires
+	_, _ = w.submit(ctx, sessionCommand(&logv1.SessionOp{Id: lockSession, End: true})) // otherwise the session expires
 }
 
 // submit executes a command with the rights of this server, so a removed server changes nothing.
@@ -225,7 +225,7 @@ func sessionCommand(op *logv1.SessionOp) *logv1.Command {
 	return &logv1.Command{Op: &logv1.Command_SessionOp{SessionOp: op}}
 }
 
-func hasLostSession(err error) bool {
+func hasLostLock(err error) bool {
 	refusal, _ := apierr.Refused(err)
 	return refusal.GetReason() == text.SessionEnded.Name || apierr.IsDenial(err)
 }

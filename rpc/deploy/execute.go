@@ -36,7 +36,7 @@ func (e *UnfinishedError) Error() string { return "the deploy has not finished: 
 func (e *UnfinishedError) Unwrap() error { return e.Cause }
 
 // Execute runs a rollout until its end, and returns its failure. The session must have held rollout.Lock since before the plan.
-func Execute(ctx context.Context, c *client.Client, session uint64, r *rollout.Rollout, o Observer) error {
+func Execute(ctx context.Context, c *client.Client, lockSession uint64, r *rollout.Rollout, o Observer) error {
 	began := time.Now()
 	var stepCtx context.Context
 	var res rollout.Result
@@ -58,7 +58,7 @@ func Execute(ctx context.Context, c *client.Client, session uint64, r *rollout.R
 		}
 		if !step.Repeated {
 			recovers := r.Failure != nil
-			stepCtx = client.IfSession(o.BeginStep(step.Request, recovers), session)
+			stepCtx = client.IfSession(o.BeginStep(step.Request, recovers), lockSession)
 		}
 
 		var unknown error

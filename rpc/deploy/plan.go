@@ -181,7 +181,7 @@ func listResources(ctx context.Context, api client.API) (*rollout.Cluster, error
 		Secrets:   secrets.GetSecrets(),
 		Addresses: addresses.GetAddresses(),
 
-		DefaultCopies: settings.GetDefaultCopies(),
+		DefaultCopyCount: settings.GetDefaultCopies(),
 	}, nil
 }
 

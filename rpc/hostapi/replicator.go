@@ -203,7 +203,7 @@ func hostsToAsk(view *cluster.State, artifact *logv1.ArtifactRecord, self uint64
 			continue
 		}
 		// Such a host has not reported since the restore, or has stopped responding.
-		if node.Host.Unsearched || node.Host.Suspect {
+		if node.Host.InventoryPending || node.Host.Suspect {
 			continue
 		}
 		wasAsked := slices.Contains(artifact.Nodes, node.Id)

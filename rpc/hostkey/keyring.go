@@ -113,13 +113,13 @@ func (r *Keyring) Arrange(present []byte, retired, unused [][]byte) error {
 	return r.edit(func(all []string) []string {
 		var first, middle, last []string
 		for _, secret := range all {
-			id := idOf(secret)
+			ref := idOf(secret)
 			switch {
-			case bytes.Equal(id, present):
+			case bytes.Equal(ref, present):
 				first = append(first, secret)
-			case !HasID(retired, id):
+			case !HasID(retired, ref):
 				middle = append(middle, secret)
-			case !HasID(unused, id):
+			case !HasID(unused, ref):
 				last = append(last, secret)
 			}
 		}

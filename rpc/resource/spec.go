@@ -44,10 +44,10 @@ func ValidateResource(name string, labels, annotations map[string]string, spec a
 			return fieldError(err)
 		}
 		volume := &logv1.VolumeSpec{
-			SizeMib: spec.SizeBytes / mib,
-			Format:  logv1.VolumeFormat(spec.Format),
-			Copies:  spec.Copies,
-			Backup:  spec.Backup,
+			SizeMib:   spec.SizeBytes / mib,
+			Format:    logv1.VolumeFormat(spec.Format),
+			CopyCount: spec.Copies,
+			Backup:    spec.Backup,
 		}
 		return fieldError(vmspec.ValidateVolume(name, volume))
 	case *blixardv1.NetworkSpec:

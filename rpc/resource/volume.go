@@ -24,7 +24,7 @@ func Volume(view *cluster.State, v *logv1.ClusterVolume) *blixardv1.Volume {
 		Spec: &blixardv1.VolumeSpec{
 			SizeBytes: v.GetSpec().GetSizeMib() * mib,
 			Format:    blixardv1.VolumeFormat(v.GetSpec().GetFormat()),
-			Copies:    max(v.GetSpec().GetCopies(), 1),
+			Copies:    max(v.GetSpec().GetCopyCount(), 1),
 			Backup:    v.GetSpec().GetBackup(),
 		},
 		Status: &blixardv1.VolumeStatus{

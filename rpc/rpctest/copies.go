@@ -38,7 +38,7 @@ func (w *World) reportVolume(hostID uint64, order *logv1.VolumeOrder, percent ui
 		Name:    order.Name,
 		Format:  order.Format,
 		SizeMib: order.SizeMib,
-		Copy:    order.Copy,
+		CopyId:  order.CopyId,
 		Label:   &logv1.CopyLabel{Wrote: order.Epoch, InSyncCopies: order.InSyncCopies},
 	}
 	if order.Replication != nil {
@@ -50,7 +50,7 @@ func (w *World) reportVolume(hostID uint64, order *logv1.VolumeOrder, percent ui
 	awaitsSpec := owner != nil && owner.Status.GetSpecGeneration() != owner.SpecGeneration
 	writesDirectly := awaitsSpec && order.Replication.GetSessionKey() == nil
 	if order.Replication.GetWriter() && !writesDirectly {
-		w.reportSession(report.Replication, order.Replication, percent)
+		w.reportReplicationSession(report.Replication, order.Replication, percent)
 	}
 
 	isWriter := order.Replication == nil || order.Replication.Writer
@@ -61,9 +61,9 @@ func (w *World) reportVolume(hostID uint64, order *logv1.VolumeOrder, percent ui
 // heldPercent is the progress of a verification while World.HoldsVerifications is set.
 const heldPercent = 42
 
-// reportSession adds the work of a writer's session to its report. A report has only one change, so that of a later
+// reportReplicationSession adds the work of a writer's session to its report. A report has only one change, so that of a later
 // mirror replaces that of an earlier one.
-func (w *World) reportSession(report *logv1.ReplicationReport, order *logv1.ReplicationOrder, percent uint32) {
+func (w *World) reportReplicationSession(report *logv1.ReplicationReport, order *logv1.ReplicationOrder, percent uint32) {
 	propose := func(kind logv1.InSyncChangeKind) *logv1.InSyncChange {
 		report.Change = &logv1.InSyncChange{Kind: kind, Version: order.Version, SessionKey: report.Key}
 		return report.Change
@@ -77,29 +77,29 @@ func (w *World) reportSession(report *logv1.ReplicationReport, order *logv1.Repl
 		isVerifying := mirror.Verification != nil
 		switch {
 		case isVerifying && w.IsDropping.Load():
-			propose(logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_DROP).Id = mirror.Id
+			propose(logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_DROP).Ref = mirror.Ref
 		case isVerifying && w.HoldsVerifications.Load():
-			report.Progress = append(report.Progress, &logv1.CopyProgress{Id: mirror.Id, Percent: heldPercent})
+			report.Progress = append(report.Progress, &logv1.CopyProgress{Ref: mirror.Ref, Percent: heldPercent})
 		case isVerifying && percent == 100:
 			repairs := mirror.Verification.Resolution != logv1.Resolution_RESOLUTION_UNSPECIFIED
 			if repairs {
 				w.Rot = nil
 			}
 			verified := propose(logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_VERIFIED)
-			verified.Id = mirror.Id
+			verified.Ref = mirror.Ref
 			verified.Verification = mirror.Verification.Id
 			verified.Differences = w.Rot
 			return
 		case isVerifying:
-			report.Progress = append(report.Progress, &logv1.CopyProgress{Id: mirror.Id, Percent: percent})
+			report.Progress = append(report.Progress, &logv1.CopyProgress{Ref: mirror.Ref, Percent: percent})
 
 		case mirror.InSync && mirror.Retiring:
-			propose(logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_DROP).Id = mirror.Id
+			propose(logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_DROP).Ref = mirror.Ref
 		case mirror.InSync || mirror.Retiring: // nothing is left to copy
 		case percent == 100:
-			propose(logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_ADD).Id = mirror.Id
+			propose(logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_ADD).Ref = mirror.Ref
 		default:
-			report.Progress = append(report.Progress, &logv1.CopyProgress{Id: mirror.Id, Percent: percent})
+			report.Progress = append(report.Progress, &logv1.CopyProgress{Ref: mirror.Ref, Percent: percent})
 		}
 	}
 }

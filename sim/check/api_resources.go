@@ -165,7 +165,7 @@ func healthToShow(shown *blixardv1.VM, vm *logv1.VM) logv1.HealthState {
 }
 
 func (c *comparison) volume(shown *blixardv1.Volume, volume *logv1.ClusterVolume) {
-	expectField(c, "copies", shown.Spec.Copies, max(volume.Spec.GetCopies(), 1))
+	expectField(c, "copies", shown.Spec.Copies, max(volume.Spec.GetCopyCount(), 1))
 	expectField(c, "node", shown.Status.Node, volume.Node)
 	if volume.Replication == nil || volume.Node == "" {
 		return

@@ -41,7 +41,7 @@ func (l *dataLosses) checkEntry(before newest.Records, changes []cluster.Change)
 			continue
 		}
 
-		if file := machine.Volumes[volume.Uid]; isCompleteCopy(file) && file.Copy == volume.Copy {
+		if file := machine.Volumes[volume.Uid]; isCompleteCopy(file) && file.CopyID == volume.CopyId {
 			l.w.FailRun(NotBlamed, "index %d: the volume %s is shown as lost, and %s has always had it",
 				change.Index, volume.Name, machine.Name)
 		}

@@ -408,7 +408,7 @@ func holdsDisksOf(vm *logv1.VM, spec *blixardv1.VMSpec) bool {
 // foundMiB returns the space of the volumes whose search the last entry has ended with a file on a host.
 func foundMiB(latest *newest.State, node uint64) (mib uint64) {
 	for _, c := range latest.ChangedVolumes {
-		if c.Old.GetSearch() != nil && c.New.GetNodeId() == node {
+		if c.Old.GetLocating() != nil && c.New.GetNodeId() == node {
 			mib += c.New.Spec.SizeMib
 		}
 	}

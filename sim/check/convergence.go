@@ -232,7 +232,7 @@ func (w *env) nodeMismatches(state *cluster.State) (why []string) {
 		}
 
 		isRestoredHost := w.Generation > 1 && node.Host != nil
-		isReady := fit.Responds(node) && !node.Host.Unsearched
+		isReady := fit.Responds(node) && !node.Host.InventoryPending
 		if isRestoredHost && !isReady && w.isFullyHealed() {
 			why = append(why, fmt.Sprintf("%s can't start the VMs of the backup yet", node.Name))
 		}

@@ -219,7 +219,7 @@ func (ck *damageChecker) onFound(w *env, volume *logv1.ClusterVolume) {
 
 // writerFileOf returns the file that the record of a volume names as its writer, or nil.
 func (w *env) writerFileOf(v *logv1.ClusterVolume) *blocks.Copy {
-	return w.fileOf(v, writerID(v))
+	return w.fileOf(v, writerRef(v))
 }
 
 // filesOf returns the labelled files of a volume on all machines.
@@ -305,8 +305,8 @@ func (ck *damageChecker) inSyncHistories(w *env, name, uid string, writer *block
 		return nil
 	}
 
-	for _, id := range inSyncCopies(volume) {
-		if file := w.fileOf(volume, id); file != nil {
+	for _, ref := range inSyncCopies(volume) {
+		if file := w.fileOf(volume, ref); file != nil {
 			histories = append(histories, ck.historyOf(file))
 		}
 	}
@@ -394,7 +394,7 @@ func (ck *damageChecker) findNewerCopies(w *env, e mirrors.Opening) {
 		}
 
 		history.isNewer = true
-		isThisFile := func(id *logv1.CopyID) bool { return w.fileOf(volume, id) == file }
+		isThisFile := func(ref *logv1.CopyRef) bool { return w.fileOf(volume, ref) == file }
 		isInSync := volume.GetUid() == e.UID && slices.ContainsFunc(inSyncCopies(volume), isThisFile)
 		if isInSync {
 			w.FailRun(keepsNewer, "volume %s opens on %s, which has gone back in time, and %s is in sync: %s",
@@ -405,7 +405,7 @@ func (ck *damageChecker) findNewerCopies(w *env, e mirrors.Opening) {
 
 // sourceOf returns the history of the data that a session has sent. The session may be nil. The last messages of one that
 // a rollback has ended are not outdated.
-func (ck *damageChecker) sourceOf(s *blocks.Session) *copyHistory {
+func (ck *damageChecker) sourceOf(s *blocks.ReplicationSession) *copyHistory {
 	if s == nil || s.StartedAt < ck.historyOf(s.Copy()).wentBackAt {
 		return &copyHistory{}
 	}

@@ -211,11 +211,11 @@ func hasRequestedValues(cmd *logv1.Command, resp *logv1.Response) bool {
 	case *logv1.CreateVolumeOp:
 		return volume.Name == op.Name &&
 			volume.Spec.SizeMib == op.Spec.GetSizeMib() &&
-			volume.Spec.Copies == op.Spec.GetCopies() &&
+			volume.Spec.CopyCount == op.Spec.GetCopyCount() &&
 			isAsRequested(volume.Node, op.Host) &&
 			volume.OvercommitMilli >= 1000
-	case *logv1.SetCopiesOp:
-		return max(volume.Spec.Copies, 1) == max(op.Copies, 1) // 0 means one copy
+	case *logv1.SetCopyCountOp:
+		return max(volume.Spec.CopyCount, 1) == max(op.CopyCount, 1) // 0 means one copy
 	case *logv1.SetVolumeBackupOp:
 		return volume.Spec.Backup == op.Backup
 	case *logv1.GrowVolumeOp:

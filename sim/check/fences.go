@@ -303,7 +303,7 @@ func needsCopyFrom(latest *newest.State, volume *logv1.ClusterVolume, silentSinc
 		}
 	}
 
-	if staying < volume.Spec.Copies {
+	if staying < volume.Spec.CopyCount {
 		return 0
 	}
 	return absentSince + uint64(latest.Meta.Settings.CopyAbsenceMs)*nanosPerMs
@@ -315,7 +315,7 @@ func hasFreeDisk(host *logv1.Node, mib uint64) bool {
 
 // hasDataOn reports whether a host has the writer of a volume, or a copy that is in sync.
 func hasDataOn(volume *logv1.ClusterVolume, node uint64) bool {
-	isThere := func(id *logv1.CopyID) bool { return id.NodeId == node }
+	isThere := func(ref *logv1.CopyRef) bool { return ref.NodeId == node }
 	return volume.NodeId == node || slices.ContainsFunc(inSyncCopies(volume), isThere)
 }
 

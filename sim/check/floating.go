@@ -125,7 +125,7 @@ func (ck *floatingChecker) onEntry(w *env, latest *newest.State, entry []cluster
 		holder := latest.Nodes[floating.NodeId]
 
 		// The holder in a backup may still have the address, until a user confirms that the old machines are off.
-		isOfBackup := isUnconfirmed(latest.Meta) && holder.GetHost().GetUnsearched()
+		isOfBackup := isUnconfirmed(latest.Meta) && holder.GetHost().GetInventoryPending()
 		if floating.UsedBy != "" || w.Excuses(exemption.HolderOfOldCluster, isOfBackup) {
 			continue
 		}

@@ -177,8 +177,8 @@ func hostsWithData(volume *logv1.ClusterVolume) (ids []uint64) {
 	if volume.Replication == nil && !isLostVolume(volume) {
 		return []uint64{volume.NodeId}
 	}
-	for _, id := range inSyncCopies(volume) {
-		ids = append(ids, id.NodeId)
+	for _, ref := range inSyncCopies(volume) {
+		ids = append(ids, ref.NodeId)
 	}
 	return ids
 }

@@ -122,8 +122,8 @@ func (e ordersEntry) wrongField(before, after proto.Message) string {
 		return e.wrongInSnapshot(old, now)
 	case *logv1.ClusterVolume:
 		now, _ := after.(*logv1.ClusterVolume)
-		changesCopies := now != nil && now.Spec.Copies != old.Spec.Copies
-		if changesCopies && !e.hasAcceptedRequest() {
+		changesCopyCount := now != nil && now.Spec.CopyCount != old.Spec.CopyCount
+		if changesCopyCount && !e.hasAcceptedRequest() {
 			return "the number of copies"
 		}
 	case *logv1.ClusterNetwork:

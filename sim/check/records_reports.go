@@ -177,6 +177,6 @@ func (e *recordsEntry) staysPlain(volume *logv1.ClusterVolume, node uint64) bool
 
 // isPlain reports whether a volume has only the file with which it was created on a host, and is not being deleted.
 func isPlain(v *logv1.ClusterVolume, node uint64) bool {
-	hasOnlyFirstFile := v.Replication == nil && v.Copy == 0 && len(v.Copies) == 0
+	hasOnlyFirstFile := v.Replication == nil && v.CopyId == 0 && len(v.Copies) == 0
 	return hasOnlyFirstFile && v.NodeId == node && !v.Deleting
 }

@@ -179,7 +179,7 @@ func (e *recordsEntry) checkDisks(old, vm *logv1.VM) {
 	for _, hold := range vm.Volumes {
 		volume := e.before.Volume(hold.Volume)
 		isReplaced := volume != nil && volume.Uid != hold.Uid
-		if !isReplaced || volume.Search != nil { // restoresChecker checks the end of a search
+		if !isReplaced || volume.Locating != nil { // restoresChecker checks the end of a search
 			continue
 		}
 		if restoresVolume(e.accepted, hold.Uid) {

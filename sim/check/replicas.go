@@ -37,15 +37,15 @@ type replicasChecker struct {
 }
 
 const (
-	inSyncHasWrites = "an in-sync copy has every acknowledged write"
-	opensCurrent    = "a session finds every acknowledged write"
-	restoresNewer   = "a restore chooses an in-sync copy"
-	restoresAlone   = "a snapshot replaces a disk only without in-sync mirrors"
-	startsInSync    = "a VM starts only from an in-sync copy"
-	oneSession      = "a disk has one writer"
-	keepsCopies     = "the old copy goes last"
-	keepsWriter     = "a recovery keeps the old writer's file"
-	knowsCopies     = "a VM's copy_nodes are those of its disks"
+	inSyncHasWrites       = "an in-sync copy has every acknowledged write"
+	opensCurrent          = "a session finds every acknowledged write"
+	restoresNewer         = "a restore chooses an in-sync copy"
+	restoresAlone         = "a snapshot replaces a disk only without in-sync mirrors"
+	startsInSync          = "a VM starts only from an in-sync copy"
+	oneReplicationSession = "a disk has one writer"
+	keepsCopies           = "the old copy goes last"
+	keepsWriter           = "a recovery keeps the old writer's file"
+	knowsCopies           = "a VM's copy_nodes are those of its disks"
 )
 
 func (ck *replicasChecker) subscribe(w *env) {
@@ -87,39 +87,41 @@ func (w *env) checkReplacedAlone(e mirrors.Replaced) {
 	}
 }
 
-func writerID(v *logv1.ClusterVolume) *logv1.CopyID {
-	return &logv1.CopyID{NodeId: v.NodeId, Copy: v.Copy}
+func writerRef(v *logv1.ClusterVolume) *logv1.CopyRef {
+	return &logv1.CopyRef{NodeId: v.NodeId, CopyId: v.CopyId}
 }
-func copyID(c *logv1.VolumeCopy) *logv1.CopyID { return &logv1.CopyID{NodeId: c.NodeId, Copy: c.Copy} }
+func copyRef(c *logv1.VolumeCopy) *logv1.CopyRef {
+	return &logv1.CopyRef{NodeId: c.NodeId, CopyId: c.CopyId}
+}
 
 // inSyncCopies returns the copies that the cluster counts as in sync, the writer's first.
-func inSyncCopies(volume *logv1.ClusterVolume) (ids []*logv1.CopyID) {
+func inSyncCopies(volume *logv1.ClusterVolume) (refs []*logv1.CopyRef) {
 	if volume.GetReplication() == nil || volume.NodeId == 0 {
 		return nil
 	}
 	if !isLostVolume(volume) {
-		ids = append(ids, writerID(volume))
+		refs = append(refs, writerRef(volume))
 	}
 	for _, c := range volume.Copies {
 		if c.Mirror.GetInSync() {
-			ids = append(ids, copyID(c))
+			refs = append(refs, copyRef(c))
 		}
 	}
-	return ids
+	return refs
 }
 
 func isInSyncOn(v *logv1.ClusterVolume, node uint64) bool {
-	return slices.ContainsFunc(inSyncCopies(v), func(id *logv1.CopyID) bool { return id.NodeId == node })
+	return slices.ContainsFunc(inSyncCopies(v), func(ref *logv1.CopyRef) bool { return ref.NodeId == node })
 }
 
 // fileOf returns the labelled file of a copy, or nil.
-func (w *env) fileOf(volume *logv1.ClusterVolume, id *logv1.CopyID) *blocks.Copy {
-	machine := w.ByID(id.NodeId)
+func (w *env) fileOf(volume *logv1.ClusterVolume, ref *logv1.CopyRef) *blocks.Copy {
+	machine := w.ByID(ref.NodeId)
 	if machine == nil {
 		return nil
 	}
 	file := machine.Volumes[volume.Uid]
-	if file == nil || file.Copy != id.Copy {
+	if file == nil || file.CopyID != ref.CopyId {
 		return nil
 	}
 	return file.Blocks
@@ -139,8 +141,8 @@ func (w *env) holders(v *logv1.ClusterVolume) (list []*world.Machine) {
 // checkFiles checks the files of a volume on all hosts.
 func (ck *replicasChecker) checkFiles(w *env, volume *logv1.ClusterVolume) {
 	w.checks["replicas"]++
-	for _, id := range inSyncCopies(volume) {
-		checkInSyncFile(w, volume, id)
+	for _, ref := range inSyncCopies(volume) {
+		checkInSyncFile(w, volume, ref)
 	}
 
 	holders := w.holders(volume)
@@ -165,15 +167,15 @@ func (ck *replicasChecker) checkFiles(w *env, volume *logv1.ClusterVolume) {
 }
 
 // checkInSyncFile checks that an in-sync copy has all acknowledged writes, unless a fault has taken some or the whole file.
-func checkInSyncFile(w *env, volume *logv1.ClusterVolume, id *logv1.CopyID) {
-	file := w.fileOf(volume, id)
+func checkInSyncFile(w *env, volume *logv1.ClusterVolume, ref *logv1.CopyRef) {
+	file := w.fileOf(volume, ref)
 	if file == nil || volume.Deleting || w.Excuses(exemption.UnnoticedDamage, w.damage.mayLackWrites(file)) {
 		return
 	}
 
-	machine := w.ByID(id.NodeId)
+	machine := w.ByID(ref.NodeId)
 	switch {
-	case machine.Volumes[volume.Uid].HasSessions && file.Ledger.Lacks(file) != "":
+	case machine.Volumes[volume.Uid].HasReplicationSessions && file.Ledger.Lacks(file) != "":
 		w.FailRun(inSyncHasWrites, "index %d: volume %s on %s: %s", w.Newest.Index, volume.Name, machine.Name, file.Ledger.Lacks(file))
 	case file.Label.Partial:
 		w.FailRun(inSyncHasWrites, "index %d: volume %s on %s is in sync, and its label is partial",
@@ -203,8 +205,8 @@ func (ck *replicasChecker) checkRestores(w *env, volume *logv1.ClusterVolume, ho
 // checkRestore checks the copy that a restored cluster would choose by itself among the files on some machines.
 func (ck *replicasChecker) checkRestore(w *env, volume *logv1.ClusterVolume, machines []*world.Machine) {
 	// The backup is from just after the last recovery, because a subset may lack each file that has a trace of that.
-	searched := &logv1.ClusterVolume{Uid: volume.Uid, Epoch: ck.recovered[volume.Uid], Search: &logv1.VolumeSearch{}}
-	if searched.Epoch != nil {
+	unlocated := &logv1.ClusterVolume{Uid: volume.Uid, Epoch: ck.recovered[volume.Uid], Locating: &logv1.LocateState{}}
+	if unlocated.Epoch != nil {
 		w.Excuse(exemption.RecoveryWithoutTrace)
 	}
 
@@ -213,17 +215,17 @@ func (ck *replicasChecker) checkRestore(w *env, volume *logv1.ClusterVolume, mac
 		if w.Excuses(exemption.RestoreBelievesLabels, w.damage.hasGoneBack(file.Blocks)) {
 			return
 		}
-		report := &logv1.VolumeReport{Uid: volume.Uid, Copy: file.Copy, Label: file.Label()}
-		searched.Search.Found = append(searched.Search.Found, &logv1.FoundCopy{NodeId: machine.ID, Report: report})
+		report := &logv1.VolumeReport{Uid: volume.Uid, CopyId: file.CopyID, Label: file.Label()}
+		unlocated.Locating.Found = append(unlocated.Locating.Found, &logv1.FoundCopy{NodeId: machine.ID, Report: report})
 	}
-	if copies.WhyInDoubt(searched) != "" { // an operator would have to choose
+	if copies.WhyInDoubt(unlocated) != "" { // an operator would have to choose
 		return
 	}
 
-	host := w.ByID(copies.Newest(searched).NodeId)
+	host := w.ByID(copies.Newest(unlocated).NodeId)
 	chosen := host.Volumes[volume.Uid].Blocks
 	if lack := chosen.Ledger.Lacks(chosen); lack != "" && !w.Excuses(exemption.UnnoticedDamage, w.damage.mayLackWrites(chosen)) {
-		w.FailRun(restoresNewer, "volume %s on %s would be chosen among %v: %s", volume.Name, host.Name, searched.Search.Found, lack)
+		w.FailRun(restoresNewer, "volume %s on %s would be chosen among %v: %s", volume.Name, host.Name, unlocated.Locating.Found, lack)
 	}
 }
 
@@ -247,12 +249,12 @@ func (ck *replicasChecker) onEntry(w *env, latest *newest.State, entry []cluster
 	if len(ck.versions) > 0 {
 		for _, vm := range world.SortedValues(latest.VMs) {
 			w.checkCopyNodes(latest, vm)
-			w.checkSameCopies(vm)
+			w.checkSameCopyCount(vm)
 		}
 	}
 	for _, change := range latest.ChangedVMs {
 		w.checkCopyNodes(latest, latest.VMs[change.Name])
-		w.checkSameCopies(latest.VMs[change.Name])
+		w.checkSameCopyCount(latest.VMs[change.Name])
 	}
 }
 
@@ -264,7 +266,7 @@ func (ck *replicasChecker) onRecord(w *env, old, volume *logv1.ClusterVolume, ac
 
 	if old.Uid != volume.Uid {
 		isSameOwnDisk := old.Owner != "" && old.Owner == volume.Owner
-		if isSameOwnDisk && old.Search == nil { // restoresChecker checks the end of a search
+		if isSameOwnDisk && old.Locating == nil { // restoresChecker checks the end of a search
 			ck.onRenewal(w, old, accepted)
 		}
 		return
@@ -318,7 +320,7 @@ func (ck *replicasChecker) checkWriter(w *env, old, volume *logv1.ClusterVolume,
 
 // checkRetirements checks the existing copies that a change of a replicated volume retires or removes.
 func checkRetirements(w *env, old, volume *logv1.ClusterVolume) {
-	isRetiring := func(id *logv1.CopyID) bool { return copies.On(volume, id.NodeId).GetMirror().GetRetiring() }
+	isRetiring := func(ref *logv1.CopyRef) bool { return copies.On(volume, ref.NodeId).GetMirror().GetRetiring() }
 	staying := slices.DeleteFunc(inSyncCopies(volume), isRetiring)
 
 	for _, record := range volume.Copies {
@@ -327,15 +329,15 @@ func checkRetirements(w *env, old, volume *logv1.ClusterVolume) {
 		if !beginsToRetire && !record.Removing {
 			continue
 		}
-		if !oldMirror.GetCreated() || w.fileOf(volume, copyID(record)) == nil { // no data is given up
+		if !oldMirror.GetCreated() || w.fileOf(volume, copyRef(record)) == nil { // no data is given up
 			continue
 		}
 
 		w.CountEvent("CopyRetired")
 		removesInSyncCopy := record.Removing && oldMirror.InSync
-		if len(staying) < int(volume.Spec.Copies) || removesInSyncCopy {
+		if len(staying) < int(volume.Spec.CopyCount) || removesInSyncCopy {
 			w.FailRun(keepsCopies, "index %d: volume %s needs %d copies, has %v, and gives up that on node %d",
-				w.Newest.Index, volume.Name, volume.Spec.Copies, staying, record.NodeId)
+				w.Newest.Index, volume.Name, volume.Spec.CopyCount, staying, record.NodeId)
 		}
 		if !record.Removing {
 			w.checkKeepsTakeover(volume, record.NodeId)
@@ -346,7 +348,7 @@ func checkRetirements(w *env, old, volume *logv1.ClusterVolume) {
 // checkKeepsTakeover checks that a retired copy is not on the only host that could take over the VM of a volume.
 func (w *env) checkKeepsTakeover(volume *logv1.ClusterVolume, retired uint64) {
 	latest := &w.Newest
-	wantsOneCopy := func(hold *logv1.VolumeHold) bool { return latest.Volumes[hold.Volume].GetSpec().GetCopies() < 2 }
+	wantsOneCopy := func(hold *logv1.VolumeHold) bool { return latest.Volumes[hold.Volume].GetSpec().GetCopyCount() < 2 }
 
 	for _, vm := range world.SortedValues(latest.VMs) {
 		usesWriter := newest.Holds(vm, volume) && vm.Placement.GetNodeId() == volume.NodeId
@@ -381,7 +383,7 @@ func (ck *replicasChecker) onRecovery(w *env, old, volume *logv1.ClusterVolume) 
 		}
 
 		ck.abandoned[file] = true
-		if c := copies.On(volume, machine.ID); c != nil && c.Copy == machine.Volumes[volume.Uid].Copy {
+		if c := copies.On(volume, machine.ID); c != nil && c.CopyId == machine.Volumes[volume.Uid].CopyID {
 			w.FailRun(keepsWriter, "index %d: the file of volume %s on %s is not orphaned", w.Newest.Index, volume.Name, machine.Name)
 		}
 	}
@@ -403,7 +405,7 @@ func (ck *replicasChecker) onRemoval(w *env, machine *world.Machine, file *world
 		return
 	}
 
-	isThisFile := func(id *logv1.CopyID) bool { return id.NodeId == machine.ID && id.Copy == file.Copy }
+	isThisFile := func(ref *logv1.CopyRef) bool { return ref.NodeId == machine.ID && ref.CopyId == file.CopyID }
 	switch {
 	case ck.abandoned[file.Blocks]:
 		w.FailRun(keepsWriter, "%s deletes its file of volume %s", machine.Name, file.Name)
@@ -456,9 +458,9 @@ func (w *env) checkUsesWriters(guest *world.Guest) {
 			continue
 		}
 
-		if volume.NodeId != guest.Machine.ID || volume.Copy != file.Copy {
+		if volume.NodeId != guest.Machine.ID || volume.CopyId != file.CopyID {
 			w.FailRun(startsInSync, "%s runs on %s with copy %d of volume %s, whose in-sync copies are %v",
-				guest.Instance, guest.Machine.Name, file.Copy, volume.Name, inSyncCopies(volume))
+				guest.Instance, guest.Machine.Name, file.CopyID, volume.Name, inSyncCopies(volume))
 		}
 	}
 }
@@ -470,7 +472,7 @@ func (w *env) checkSingleWriter(e mirrors.SessionStarting) {
 	}
 	for _, machine := range w.Machines {
 		if file := machine.Volumes[e.Volume.UID]; file != nil && hasWritingGuest(file) {
-			w.FailRun(oneSession, "%s begins a session of volume %s for %s, while a guest writes on %s",
+			w.FailRun(oneReplicationSession, "%s begins a session of volume %s for %s, while a guest writes on %s",
 				e.Machine.Name, file.Name, e.Guest.Instance, machine.Name)
 		}
 	}

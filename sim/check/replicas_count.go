@@ -12,13 +12,13 @@ import (
 
 // The promises about the number of copies.
 const (
-	SameCopies   = "the disks of a VM have the same number of copies"
-	FewerIfAsked = "a volume loses copies only on request"
-	endsUnused   = "a replication ends only without a guest"
+	SameCopyCount = "the disks of a VM have the same number of copies"
+	FewerIfAsked  = "a volume loses copies only on request"
+	endsUnused    = "a replication ends only without a guest"
 )
 
-// checkSameCopies checks the volumes that a started VM writes. The VM may be nil.
-func (w *env) checkSameCopies(vm *logv1.VM) {
+// checkSameCopyCount checks the volumes that a started VM writes. The VM may be nil.
+func (w *env) checkSameCopyCount(vm *logv1.VM) {
 	if vm == nil || vm.Deallocated || vm.Deleting {
 		return
 	}
@@ -32,7 +32,7 @@ func (w *env) checkSameCopies(vm *logv1.VM) {
 
 	isWrong := func(count int) bool { return count != counts[0] || count < int(vm.Spec.Copies) }
 	if slices.ContainsFunc(counts, isWrong) {
-		w.FailRun(SameCopies, "index %d: %s asks for %d copies, and its volumes have %v", w.Newest.Index, vm.Name, vm.Spec.Copies, counts)
+		w.FailRun(SameCopyCount, "index %d: %s asks for %d copies, and its volumes have %v", w.Newest.Index, vm.Name, vm.Spec.Copies, counts)
 	}
 }
 
@@ -57,19 +57,19 @@ func (w *env) checkFewerCopies(old, volume *logv1.ClusterVolume, accepted *logv1
 
 // asksForCopies reports whether the newest entry, or the spec of its owner, has a number of copies that a volume satisfies.
 func (w *env) asksForCopies(volume *logv1.ClusterVolume, accepted *logv1.Command) bool {
-	if op := accepted.GetSetCopies(); op != nil {
-		return volume.Spec.Copies >= op.Copies
+	if op := accepted.GetSetCopyCount(); op != nil {
+		return volume.Spec.CopyCount >= op.CopyCount
 	}
 	for _, vm := range world.SortedValues(w.Newest.VMs) {
 		if vm.Uid == volume.Owner && vm.Spec.Copies != 0 {
-			return volume.Spec.Copies >= vm.Spec.Copies
+			return volume.Spec.CopyCount >= vm.Spec.Copies
 		}
 	}
 
 	// A named volume follows a change in the spec of a VM that has held it.
 	return slices.ContainsFunc(w.Newest.ChangedVMs, func(change newest.VMChange) bool {
 		hadVolume := change.Old != nil && change.New != nil && newest.Holds(change.Old, volume)
-		return hadVolume && change.New.Spec.Copies != change.Old.Spec.Copies && volume.Spec.Copies >= change.New.Spec.Copies
+		return hadVolume && change.New.Spec.Copies != change.Old.Spec.Copies && volume.Spec.CopyCount >= change.New.Spec.Copies
 	})
 }
 

@@ -26,11 +26,11 @@ func (w *env) awaitsRecovery(volume *logv1.ClusterVolume) bool {
 		return false
 	}
 
-	isIntact := func(id *logv1.CopyID) bool {
-		file := w.fileOf(volume, id)
-		return w.isUsable(id.NodeId) && file != nil && !w.damage.isDamaged(file)
+	isIntact := func(ref *logv1.CopyRef) bool {
+		file := w.fileOf(volume, ref)
+		return w.isUsable(ref.NodeId) && file != nil && !w.damage.isDamaged(file)
 	}
-	return !isIntact(writerID(volume)) && !slices.ContainsFunc(inSyncCopies(volume), isIntact)
+	return !isIntact(writerRef(volume)) && !slices.ContainsFunc(inSyncCopies(volume), isIntact)
 }
 
 // copyMismatch describes what keeps a replicated volume with a usable writer from rest, or returns "".
@@ -81,14 +81,14 @@ func (w *env) mirrorsMismatch(state *cluster.State, volume *logv1.ClusterVolume)
 		switch {
 		case !w.isUsable(record.NodeId):
 			absent++
-		case !isSettled || w.fileOf(volume, copyID(record)) == nil:
+		case !isSettled || w.fileOf(volume, copyRef(record)) == nil:
 			return fmt.Sprintf("has the copy %v", record)
 		default:
 			count++
 		}
 	}
 
-	want := int(max(volume.Spec.Copies, 1))
+	want := int(max(volume.Spec.CopyCount, 1))
 	mayKeepSpare := absent > 0 || !w.isFullyHealed() || w.hasDrainedCopy(volume)
 	hasTooMany := count > want && !mayKeepSpare
 	hasTooFew := count+absent < want && w.hasHostForCopy(state, volume)
@@ -99,7 +99,7 @@ func (w *env) mirrorsMismatch(state *cluster.State, volume *logv1.ClusterVolume)
 }
 
 func (w *env) hasDrainedCopy(v *logv1.ClusterVolume) bool {
-	return slices.ContainsFunc(inSyncCopies(v), func(id *logv1.CopyID) bool { return w.Newest.Nodes[id.NodeId].GetDrain() != nil })
+	return slices.ContainsFunc(inSyncCopies(v), func(ref *logv1.CopyRef) bool { return w.Newest.Nodes[ref.NodeId].GetDrain() != nil })
 }
 
 // hasHostForCopy reports whether a host without a file of a volume could keep all data of its VM, and run that.
@@ -163,8 +163,8 @@ func hostsOf(state *cluster.State, vm *logv1.VM, volume *logv1.ClusterVolume) (h
 	if volume.Replication == nil || isTiedByOtherVM(state, vm, volume) {
 		return []uint64{volume.NodeId}
 	}
-	for _, id := range inSyncCopies(volume) {
-		hosts = append(hosts, id.NodeId)
+	for _, ref := range inSyncCopies(volume) {
+		hosts = append(hosts, ref.NodeId)
 	}
 	return hosts
 }

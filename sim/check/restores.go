@@ -45,7 +45,7 @@ func (ck *restoresChecker) subscribe(w *env) {
 
 func checkRestoreIsCold(w *env, state *cluster.State) {
 	for volume := range state.Volumes {
-		if volume.Search == nil && !volume.Deleting {
+		if volume.Locating == nil && !volume.Deleting {
 			w.FailRun(NeverGuesses, "the restored cluster does not search the volume %s", volume.Name)
 		}
 	}
@@ -64,7 +64,7 @@ func isUnconfirmed(meta *logv1.Meta) bool {
 func (w *env) awaitsRestore(vm *logv1.VM) bool {
 	latest := &w.Newest
 	for _, hold := range vm.Volumes {
-		if volume := latest.Volumes[hold.Volume]; volume.GetSearch() != nil || volume.GetFill() != nil {
+		if volume := latest.Volumes[hold.Volume]; volume.GetLocating() != nil || volume.GetPopulateFrom() != nil {
 			return true
 		}
 	}
@@ -130,9 +130,9 @@ func (ck *restoresChecker) onEntry(w *env, latest *newest.State, accepted *logv1
 	}
 
 	for _, change := range latest.ChangedVolumes {
-		endsSearch := change.Old.GetSearch() != nil && change.New != nil && change.New.Search == nil
-		if endsSearch {
-			ck.onSearchEnd(w, change.Old, change.New, accepted.GetAcceptVolumes().GetChoices())
+		endsLocating := change.Old.GetLocating() != nil && change.New != nil && change.New.Locating == nil
+		if endsLocating {
+			ck.onLocated(w, change.Old, change.New, accepted.GetAcceptVolumes().GetChoices())
 		}
 		if change.Old == nil && change.New.GetOwner() != "" {
 			onNewDisk(w, change.New)
@@ -154,13 +154,13 @@ func (ck *restoresChecker) followMachines(w *env, accepted *logv1.Command) {
 	}
 
 	removal := accepted.GetRemoveNode()
-	if removal != nil && w.before.NodeByName(removal.Name).GetHost().GetUnsearched() {
+	if removal != nil && w.before.NodeByName(removal.Name).GetHost().GetInventoryPending() {
 		ck.lacksMachine = true
 	}
 }
 
-// onSearchEnd checks a volume whose search the newest entry has ended, by the operator's choices or by itself.
-func (ck *restoresChecker) onSearchEnd(w *env, old, volume *logv1.ClusterVolume, choices []*logv1.VolumeChoice) {
+// onLocated checks a volume whose search the newest entry has ended, by the operator's choices or by itself.
+func (ck *restoresChecker) onLocated(w *env, old, volume *logv1.ClusterVolume, choices []*logv1.VolumeChoice) {
 	latest := &w.Newest
 	if isUnconfirmed(latest.Meta) {
 		w.FailRun(NeverGuesses, "index %d: the search for %s ends before the confirmation", latest.Index, volume.Name)
@@ -170,7 +170,7 @@ func (ck *restoresChecker) onSearchEnd(w *env, old, volume *logv1.ClusterVolume,
 	// The orders of the lost cluster permit no deletion any more.
 	delete(w.volumes.deleted, volume.Uid)
 	delete(w.volumes.superseded, volume.Uid)
-	delete(w.volumes.completeCopy, volume.Uid)
+	delete(w.volumes.completeCopyID, volume.Uid)
 	delete(w.volumes.gaveUp, volume.Uid)
 
 	i := slices.IndexFunc(choices, func(choice *logv1.VolumeChoice) bool { return choice.Name == volume.Name })
@@ -179,9 +179,9 @@ func (ck *restoresChecker) onSearchEnd(w *env, old, volume *logv1.ClusterVolume,
 		return
 	}
 
-	got := &logv1.VolumeChoice{Name: volume.Name, NodeId: volume.NodeId, Uid: volume.Uid, Copy: volume.Copy}
+	got := &logv1.VolumeChoice{Name: volume.Name, NodeId: volume.NodeId, Uid: volume.Uid, CopyId: volume.CopyId}
 	if volume.NodeId == 0 && volume.Uid != old.Uid {
-		got = &logv1.VolumeChoice{Name: volume.Name, Empty: volume.Fill == nil, Fill: volume.Fill}
+		got = &logv1.VolumeChoice{Name: volume.Name, Empty: volume.PopulateFrom == nil, PopulateFrom: volume.PopulateFrom}
 	}
 	if !logv1.Equal(got, choices[i]) || len(volume.Copies) > 0 {
 		w.FailRun(NeverGuesses, "index %d: the operator has chosen {%v}, and the volume is {%v}", latest.Index, choices[i], volume)
@@ -208,7 +208,7 @@ func (ck *restoresChecker) onFound(w *env, volume *logv1.ClusterVolume) {
 	w.CountEvent("VolumeFound")
 	latest := &w.Newest
 
-	hasUnreported := anyNode(latest, func(node *logv1.Node) bool { return node.Host.GetUnsearched() })
+	hasUnreported := anyNode(latest, func(node *logv1.Node) bool { return node.Host.GetInventoryPending() })
 	if hasUnreported || ck.lacksMachine || volume.NodeId == 0 {
 		w.FailRun(NeverGuesses, "index %d: the search for %s ends by itself, without a file or without all reports",
 			latest.Index, volume.Name)
@@ -224,7 +224,7 @@ func checkOffersNewest(w *env, volume *logv1.ClusterVolume) {
 	}
 
 	machine := last.machine
-	hasReported := w.LiveHost(last.node) == machine && !w.Newest.Nodes[machine.ID].Host.Unsearched
+	hasReported := w.LiveHost(last.node) == machine && !w.Newest.Nodes[machine.ID].Host.InventoryPending
 	file := machine.Volumes[volume.Uid]
 	if !hasReported || file == nil || file.Arriving {
 		return
@@ -251,7 +251,7 @@ func acceptChoice(w *env, volume *logv1.ClusterVolume) {
 	key := diskKey(volume.Uid, volume.Owner, volume.Disk)
 	delete(w.volumes.newest, key)
 	delete(w.volumes.replaced, key)
-	if volume.Fill != nil {
+	if volume.PopulateFrom != nil {
 		w.CountEvent("BackupAccepted")
 		return
 	}

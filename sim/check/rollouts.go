@@ -19,7 +19,7 @@ const (
 
 // rolloutsChecker follows the changes of deploys in the log.
 type rolloutsChecker struct {
-	session uint64 // of the newest change
+	lockSession uint64 // of the newest change
 	// By uid: the last restart after which a replica has not been healthy yet, and the entry since which it is healthy.
 	restarts     map[string]endedStart
 	healthySince map[string]uint64
@@ -44,7 +44,7 @@ func (ck *rolloutsChecker) onPlanned(e deployer.Planned) {
 		ck.sources = map[uint64]deployer.Source{}
 	}
 	if !e.Options.Rollback {
-		ck.sources[e.Session] = e.Source
+		ck.sources[e.LockSession] = e.Source
 	}
 }
 
@@ -53,9 +53,9 @@ func (ck *rolloutsChecker) onPlanned(e deployer.Planned) {
 func (ck *rolloutsChecker) isSurplus(vm *logv1.VM) bool {
 	suffix := vm.Name[strings.LastIndexByte(vm.Name, '-')+1:]
 	number, _ := strconv.Atoi(suffix)
-	source, known := ck.sources[ck.session]
+	source, known := ck.sources[ck.lockSession]
 	isLeftOut := known && number > int(source.Replicas)
-	return isLeftOut && ck.restartedBy[vm.Uid] != ck.session
+	return isLeftOut && ck.restartedBy[vm.Uid] != ck.lockSession
 }
 
 // endedStart is the start that a deploy has ended.
@@ -79,14 +79,14 @@ func (ck *rolloutsChecker) checkEntry(w *world.World, cmd *logv1.Command) bool {
 		ck.restartedBy = map[string]uint64{}
 	}
 
-	session := cmd.GetIfSession()
+	lockSession := cmd.GetIfSession()
 	if cmd.GetRecordBackup() != nil { // this session is not that of a deploy
-		session = 0
+		lockSession = 0
 	}
-	if session != 0 && session < ck.session {
-		w.FailRun(NoMix, "index %d: the deploy %d changes the project after the deploy %d has done so", w.Newest.Index, session, ck.session)
+	if lockSession != 0 && lockSession < ck.lockSession {
+		w.FailRun(NoMix, "index %d: the deploy %d changes the project after the deploy %d has done so", w.Newest.Index, lockSession, ck.lockSession)
 	}
-	ck.session = max(ck.session, session)
+	ck.lockSession = max(ck.lockSession, lockSession)
 
 	for _, change := range w.Newest.ChangedVMs {
 		vm := change.New
@@ -96,15 +96,15 @@ func (ck *rolloutsChecker) checkEntry(w *world.World, cmd *logv1.Command) bool {
 
 		if restartsVM(cmd, vm.Name) {
 			// A replica that was down at the plan comes first, whatever the others do.
-			if since := ck.healthySince[vm.Uid]; since != 0 && since < session {
+			if since := ck.healthySince[vm.Uid]; since != 0 && since < lockSession {
 				ck.checkOthers(w, vm, cmd)
 			}
 			ck.restarts[vm.Uid] = startOf(vm)
-			ck.restartedBy[vm.Uid] = session
+			ck.restartedBy[vm.Uid] = lockSession
 		}
 		ck.followHealth(vm, w.Newest.Index)
 	}
-	return session != 0
+	return lockSession != 0
 }
 
 // restartsVM reports whether a command, which may be nil, is one with which a deploy restarts a VM.
@@ -137,7 +137,7 @@ func isReportedHealthy(vm *logv1.VM) bool {
 
 // checkOthers checks the replicas beside one that is restarted. The source may allow several restarts at a time, except for rollbacks.
 func (ck *rolloutsChecker) checkOthers(w *world.World, vm *logv1.VM, cmd *logv1.Command) {
-	allowed := max(ck.sources[ck.session].Update.Parallelism, 1) - 1
+	allowed := max(ck.sources[ck.lockSession].Update.Parallelism, 1) - 1
 	if cmd.GetRollbackVm() != nil {
 		allowed = 0
 	}

@@ -76,12 +76,12 @@ func (ck *scrubsChecker) strikeAll(uid string) {
 // onChange follows the mirrors of a changed volume, and checks each verification that has ended.
 func (ck *scrubsChecker) onChange(w *env, old, volume *logv1.ClusterVolume) {
 	writer := w.writerFileOf(volume)
-	hasSameWriter := old != nil && old.Uid == volume.Uid && old.NodeId == volume.NodeId && old.Copy == volume.Copy
+	hasSameWriter := old != nil && old.Uid == volume.Uid && old.NodeId == volume.NodeId && old.CopyId == volume.CopyId
 	delete(ck.mirrors, writer)
 
 	for _, record := range volume.Copies {
 		mirror := record.Mirror
-		file := w.fileOf(volume, copyID(record))
+		file := w.fileOf(volume, copyRef(record))
 		if mirror == nil || file == nil {
 			continue
 		}

@@ -135,7 +135,7 @@ func (ck *snapshotsChecker) onResume(w *env, e world.SnapshotRestored) {
 
 		// The ledger of a volume with sessions checks its content.
 		file := machine.Volumes[mount.Volume.Uid]
-		if file != nil && !file.HasSessions && file.Data != e.Snapshot.DataOf(mount.Disk) {
+		if file != nil && !file.HasReplicationSessions && file.Data != e.Snapshot.DataOf(mount.Disk) {
 			w.FailRun("a snapshot is of one moment", "%s: VM %s starts from %s, with another disk %s",
 				machine.Name, dir.UID, e.Snapshot.UID, mount.Disk)
 		}

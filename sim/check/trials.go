@@ -179,7 +179,7 @@ func drawVolumeOps(r *rand.Rand, volume *logv1.ClusterVolume, node string) []pro
 		&logv1.GrowVolumeOp{Name: name, SizeMib: volume.Spec.SizeMib + r.Uint64N(3) - 1}, // within 1 MiB of its size
 		&logv1.TagOnlyOp{Kind: logv1.Kind_KIND_VOLUME, Name: name},
 		&logv1.GrowVolumeOp{Name: name, SizeMib: drawSizeMiB(r)},
-		&logv1.SetCopiesOp{Name: name, Copies: 1 + r.Uint32N(3)},
+		&logv1.SetCopyCountOp{Name: name, CopyCount: 1 + r.Uint32N(3)},
 		&logv1.RecoverVolumeOp{Name: name, From: node},
 		&logv1.VerifyVolumeOp{Name: name},
 		&logv1.RepairVolumeOp{Name: name, From: node},

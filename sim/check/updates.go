@@ -135,15 +135,15 @@ func vmBeforeEntry(latest *newest.State, name string) *logv1.VM {
 
 func (r *specRequest) checkCreation(op *logv1.CreateVMOp) {
 	meta := r.w.Newest.Meta
-	copies := r.now.Spec.Copies
-	hasDefault := op.Spec.Copies == 0 && copies <= meta.Settings.DefaultCopies
-	r.require(copies == op.Spec.Copies || hasDefault, asWritten, "the copies are wrong")
+	copyCount := r.now.Spec.Copies
+	hasDefault := op.Spec.Copies == 0 && copyCount <= meta.Settings.DefaultCopies
+	r.require(copyCount == op.Spec.Copies || hasDefault, asWritten, "the copies are wrong")
 	r.pins = meta.Pins
 }
 
 func (r *specRequest) checkUpdate(op *logv1.UpdateVMOp) {
-	wantCopies := cmp.Or(r.now.WrittenSpec.Copies, r.old.Spec.Copies)
-	r.require(r.now.Spec.Copies == wantCopies, asWritten, "the copies are wrong")
+	wantCopyCount := cmp.Or(r.now.WrittenSpec.Copies, r.old.Spec.Copies)
+	r.require(r.now.Spec.Copies == wantCopyCount, asWritten, "the copies are wrong")
 	r.require(isAsRequested(r.old.SpecGeneration, op.SpecGeneration), asWritten, "the condition is ignored")
 	r.require(hasUpdate(r.old.WrittenSpec, r.now.WrittenSpec, op), asWritten, "the written spec is wrong")
 	r.image().CheckUpdate(op, r.w.images.resolveTag)
@@ -177,7 +177,7 @@ func (r *specRequest) checkRestoredSpec(op *logv1.RollbackVMOp, history []*logv1
 
 	earlier := history[r.restored]
 	want := r.image().CheckRollback(earlier.Spec)
-	want = withCopies(want, r.old.Spec.Copies)
+	want = withCopyCount(want, r.old.Spec.Copies)
 
 	// docs/spec/vms.md: a rollback "never turns an explicit `on_host_loss: wait` into `replace`".
 	const wait = blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT
@@ -268,7 +268,7 @@ func (ck *updatesChecker) checkSavedSpecs(w *env, op *logv1.RestoreBackupOp) {
 		vm := w.Newest.VMs[restored.Name]
 
 		request := &specRequest{w: w, op: op, old: old, now: vm}
-		hasSpecs := logv1.Equal(vm.Spec, withCopies(saved.Spec, old.GetSpec().GetCopies())) && logv1.Equal(vm.WrittenSpec, saved.WrittenSpec)
+		hasSpecs := logv1.Equal(vm.Spec, withCopyCount(saved.Spec, old.GetSpec().GetCopies())) && logv1.Equal(vm.WrittenSpec, saved.WrittenSpec)
 		request.require(hasSpecs && logv1.Equal(vm.Pins, saved.Pins), RestoresData, "the VM has another spec")
 		request.require(isAsRequested(vm.Uid, restored.Uid), RestoresData, "the VM has another uid")
 		if old != nil && vm.SpecGeneration != old.SpecGeneration {
@@ -308,11 +308,11 @@ func hasEarlierDisks(latest *newest.State, old, vm *logv1.VM) bool {
 	return true
 }
 
-// withCopies returns the spec that the checker of updates expects after a rollback: if the restored spec sets
+// withCopyCount returns the spec that the checker of updates expects after a rollback: if the restored spec sets
 // no number of copies, the VM keeps its current number.
-func withCopies(spec *blixardv1.VMSpec, copies uint32) *blixardv1.VMSpec {
+func withCopyCount(spec *blixardv1.VMSpec, copyCount uint32) *blixardv1.VMSpec {
 	spec = proto.CloneOf(spec)
-	spec.Copies = cmp.Or(spec.Copies, copies)
+	spec.Copies = cmp.Or(spec.Copies, copyCount)
 	return spec
 }
 

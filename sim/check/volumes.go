@@ -27,14 +27,14 @@ type volumesChecker struct {
 	replaced map[string][]lastWrite // by diskKey: the volumes that a VM has left on lost hosts since its last start
 
 	// These maps are by the uid of a volume.
-	completeCopy map[string]uint64 // the newest migration that has completed a copy
-	lostCopy     map[string]uint64 // the newest copy of an own disk that was shown as lost
-	deleted      map[string]bool   // by a user
-	gaveUp       map[string]bool   // its owner has let it go, so its files may be orphaned
-	superseded   map[string]bool   // it was left on a lost host, and its VM has started on another
-	destroyed    map[string]bool   // a fault has taken a file
-	sessionOf    map[string]uint64 // of a staged or temporary volume
-	firstUID     map[string]string // the uid before a restore or a renewal has put another file under the same name
+	completeCopyID map[string]uint64 // the newest migration that has completed a copy
+	lostCopyID     map[string]uint64 // the newest copy of an own disk that was shown as lost
+	deleted        map[string]bool   // by a user
+	gaveUp         map[string]bool   // its owner has let it go, so its files may be orphaned
+	superseded     map[string]bool   // it was left on a lost host, and its VM has started on another
+	destroyed      map[string]bool   // a fault has taken a file
+	sessionOf      map[string]uint64 // of a staged or temporary volume
+	firstUID       map[string]string // the uid before a restore or a renewal has put another file under the same name
 
 	withVolumes map[string]bool        // uids of VMs that were deleted with --volumes
 	ran         map[shim.Instance]bool // incarnations whose guest has run, with attempt 0
@@ -53,8 +53,8 @@ type volumesChecker struct {
 
 // fileID identifies one file of a volume.
 type fileID struct {
-	uid        string
-	node, copy uint64
+	uid          string
+	node, copyID uint64
 }
 
 // lastWrite is the newest content of a disk, and the file that has got it.
@@ -84,20 +84,20 @@ const (
 
 func (ck *volumesChecker) subscribe(w *env) {
 	*ck = volumesChecker{
-		newest:       map[string]lastWrite{},
-		replaced:     map[string][]lastWrite{},
-		completeCopy: map[string]uint64{},
-		lostCopy:     map[string]uint64{},
-		deleted:      map[string]bool{},
-		gaveUp:       map[string]bool{},
-		superseded:   map[string]bool{},
-		destroyed:    map[string]bool{},
-		sessionOf:    map[string]uint64{},
-		firstUID:     map[string]string{},
-		withVolumes:  map[string]bool{},
-		ran:          map[shim.Instance]bool{},
-		keptReplace:  map[string]bool{},
-		originals:    map[*world.Machine]*world.Machine{},
+		newest:         map[string]lastWrite{},
+		replaced:       map[string][]lastWrite{},
+		completeCopyID: map[string]uint64{},
+		lostCopyID:     map[string]uint64{},
+		deleted:        map[string]bool{},
+		gaveUp:         map[string]bool{},
+		superseded:     map[string]bool{},
+		destroyed:      map[string]bool{},
+		sessionOf:      map[string]uint64{},
+		firstUID:       map[string]string{},
+		withVolumes:    map[string]bool{},
+		ran:            map[shim.Instance]bool{},
+		keptReplace:    map[string]bool{},
+		originals:      map[*world.Machine]*world.Machine{},
 
 		deletedOnTwin: map[*world.Volume]bool{},
 	}
@@ -127,7 +127,7 @@ func diskKey(uid, owner, disk string) string {
 func keyOfFile(file *world.Volume) string { return diskKey(file.UID, file.Owner, file.Disk) }
 
 func dataOf(file *world.Volume) uint64 {
-	if file.HasSessions {
+	if file.HasReplicationSessions {
 		return writtenInSession
 	}
 	return file.Data
@@ -162,7 +162,7 @@ func (ck *volumesChecker) checkMount(w *env, guest *world.Guest, mount *logv1.Vo
 		return
 	}
 	if file.Arriving {
-		w.FailRun(noVolume, "%s runs on %s with the unconfirmed copy %d of volume %s", guest.Instance, m.Name, file.Copy, file.Name)
+		w.FailRun(noVolume, "%s runs on %s with the unconfirmed copy %d of volume %s", guest.Instance, m.Name, file.CopyID, file.Name)
 	}
 
 	ck.countMount(w, guest, file)
@@ -190,7 +190,7 @@ func (ck *volumesChecker) checkMount(w *env, guest *world.Guest, mount *logv1.Vo
 
 // countMount counts the cases that a soak must reach.
 func (ck *volumesChecker) countMount(w *env, guest *world.Guest, file *world.Volume) {
-	hasMoved := file.Copy == guest.Instance.Index
+	hasMoved := file.CopyID == guest.Instance.Index
 	last := ck.newest[keyOfFile(file)]
 	switch {
 	case file.Owner == "" && hasMoved:
@@ -275,9 +275,9 @@ func (ck *volumesChecker) recordTwins(w *env, machine *world.Machine, deleted *w
 // checkLabel checks that the only copy of a volume has a newer label than all files that other hosts have kept.
 func checkLabel(w *env, machine *world.Machine, file *world.Volume) {
 	label := file.Label()
-	namesItself := slices.ContainsFunc(label.GetInSyncCopies(), func(id *logv1.CopyID) bool { return id.NodeId == machine.ID && id.Copy == file.Copy })
+	namesItself := slices.ContainsFunc(label.GetInSyncCopies(), func(ref *logv1.CopyRef) bool { return ref.NodeId == machine.ID && ref.CopyId == file.CopyID })
 	if label.GetWrote() == nil || !namesItself {
-		w.FailRun(newestLabel, "%s uses copy %d of volume %s with the label %v", machine.Name, file.Copy, file.Name, label)
+		w.FailRun(newestLabel, "%s uses copy %d of volume %s with the label %v", machine.Name, file.CopyID, file.Name, label)
 		return
 	}
 
@@ -300,9 +300,9 @@ func checkLabel(w *env, machine *world.Machine, file *world.Volume) {
 func (ck *volumesChecker) onHandover(w *env, e world.VolumeHandedOver) {
 	file := e.Volume
 	record := w.Newest.Volumes[file.Name]
-	awaitsMove := func(c *logv1.VolumeCopy) bool { return c.Copy == e.Migration && c.Arriving && !c.Removing }
+	awaitsMove := func(c *logv1.VolumeCopy) bool { return c.CopyId == e.Migration && c.Arriving && !c.Removing }
 	mayArrive := slices.ContainsFunc(record.GetCopies(), awaitsMove)
-	namesTarget := slices.ContainsFunc(file.Label().GetInSyncCopies(), func(id *logv1.CopyID) bool { return id.Copy == e.Migration })
+	namesTarget := slices.ContainsFunc(file.Label().GetInSyncCopies(), func(ref *logv1.CopyRef) bool { return ref.CopyId == e.Migration })
 	if mayArrive && !namesTarget {
 		w.FailRun(newestLabel, "%s hands volume %s over to the move %d with the label %v",
 			e.Machine.Name, file.Name, e.Migration, file.Label())
@@ -318,7 +318,7 @@ func (ck *volumesChecker) onHandover(w *env, e world.VolumeHandedOver) {
 
 // onArrival checks a copy that its host has marked as complete, because the source may now delete its own.
 func (ck *volumesChecker) onArrival(w *env, m *world.Machine, file *world.Volume) {
-	ck.completeCopy[file.UID] = max(ck.completeCopy[file.UID], file.Copy)
+	ck.completeCopyID[file.UID] = max(ck.completeCopyID[file.UID], file.CopyID)
 	if !ck.gaveUp[file.UID] {
 		ck.checkData(w, m, file)
 	}
@@ -326,7 +326,7 @@ func (ck *volumesChecker) onArrival(w *env, m *world.Machine, file *world.Volume
 
 // onSession checks that the copies of a volume begin with its newest bytes.
 func (ck *volumesChecker) onSession(w *env, m *world.Machine, file *world.Volume) {
-	if !file.HasSessions && !ck.gaveUp[file.UID] {
+	if !file.HasReplicationSessions && !ck.gaveUp[file.UID] {
 		ck.checkData(w, m, file)
 		ck.recordWrite(m, file, writtenInSession)
 	}
@@ -334,7 +334,7 @@ func (ck *volumesChecker) onSession(w *env, m *world.Machine, file *world.Volume
 
 // onLastCopy checks that a replication ends with a copy that has every acknowledged write.
 func (ck *volumesChecker) onLastCopy(w *env, m *world.Machine, file *world.Volume) {
-	if !file.HasSessions {
+	if !file.HasReplicationSessions {
 		return
 	}
 	if why := file.Blocks.Ledger.Lacks(file.Blocks); why != "" && !w.Excuses(exemption.UnnoticedDamage, w.damage.mayLackWrites(file.Blocks)) {
@@ -366,8 +366,8 @@ func (ck *volumesChecker) onRemoval(w *env, machine *world.Machine, file *world.
 	case file.Arriving: // the copy of a move that is not complete
 	case ck.deleted[file.UID]: // a user has asked for it
 	case isLabelled && hasRecord: // see replicasChecker
-	case isLabelled && slices.Contains(ck.unwanted, fileID{file.UID, machine.ID, file.Copy}): // an order from before the end of the record
-	case ck.completeCopy[file.UID] > file.Copy:
+	case isLabelled && slices.Contains(ck.unwanted, fileID{file.UID, machine.ID, file.CopyID}): // an order from before the end of the record
+	case ck.completeCopyID[file.UID] > file.CopyID:
 		w.CountEvent("OldCopyRemoved")
 	case ck.superseded[file.UID]:
 		w.CountEvent("ReplacedDiskRemoved")

@@ -54,7 +54,7 @@ func (ck *volumesChecker) onEntry(w *env, latest *newest.State, accepted *logv1.
 // onVolumeChange checks the record under the name of an existing volume after the newest entry. That record may be nil.
 func (ck *volumesChecker) onVolumeChange(w *env, old, volume *logv1.ClusterVolume, accepted *logv1.Command) {
 	if volume.GetOwner() != "" && isLostVolume(volume) {
-		ck.lostCopy[volume.Uid] = volume.Copy
+		ck.lostCopyID[volume.Uid] = volume.CopyId
 	}
 
 	if volume != nil && volume.Uid != old.Uid {
@@ -164,7 +164,7 @@ func (ck *volumesChecker) onDiskEnd(w *env, volume *logv1.ClusterVolume, accepte
 	if vm == nil || ck.deleted[volume.Uid] { // recordDeletions has followed these
 		return
 	}
-	if volume.Replaced || volume.Search != nil { // the disk was given up earlier, or restoresChecker checks the end of its search
+	if volume.Replaced || volume.Locating != nil { // the disk was given up earlier, or restoresChecker checks the end of its search
 		return
 	}
 
@@ -359,7 +359,7 @@ func staysOnHost(vm *logv1.VM) bool {
 func (ck *volumesChecker) recordUnwanted(v *logv1.ClusterVolume) {
 	for _, c := range v.Copies {
 		if c.Removing {
-			ck.unwanted = append(ck.unwanted, fileID{v.Uid, c.NodeId, c.Copy})
+			ck.unwanted = append(ck.unwanted, fileID{v.Uid, c.NodeId, c.CopyId})
 		}
 	}
 }

@@ -49,7 +49,7 @@ func (w *env) volumeMismatches(state *cluster.State) (why []string) {
 			why = append(why, "volume "+volume.Name+" on "+volume.Node+" "+mismatch)
 		}
 	}
-	for volume := range state.FillableVolumes {
+	for volume := range state.VolumesToPopulate {
 		if volume.NodeId == 0 && w.isFullyHealed() {
 			why = append(why, "volume "+volume.Name+" still waits for its backup, although a host is suitable")
 		}
@@ -89,7 +89,7 @@ func (w *env) volumeMismatch(state *cluster.State, volume *logv1.ClusterVolume) 
 	switch {
 	case volume.Deleting:
 		return "is still being deleted"
-	case volume.Fill != nil:
+	case volume.PopulateFrom != nil:
 		return "has not got the data of its backup"
 	case w.lacksData(volume):
 		return ""
@@ -136,7 +136,7 @@ func (w *env) mayBeOrphaned(file *world.Volume) bool {
 
 	hasOneCopy := file.Blocks == nil
 	if hasOneCopy { // the source of a move may have the last copy
-		return file.Copy < w.volumes.lostCopy[file.UID]
+		return file.CopyID < w.volumes.lostCopyID[file.UID]
 	}
 
 	// A recovery orphans the copies that may be newer.

@@ -72,8 +72,8 @@ func TestHostDeletesWrittenDiskOnlyWithAReason(t *testing.T) {
 	}{
 		{"no reason", func(*volumesChecker) {}, false},
 		{"given up, and so orphaned", func(ck *volumesChecker) { ck.gaveUp[uid] = true }, false},
-		{"itself the newest copy", func(ck *volumesChecker) { ck.completeCopy[uid] = 7 }, false},
-		{"a later move is complete", func(ck *volumesChecker) { ck.completeCopy[uid] = 8 }, true},
+		{"itself the newest copy", func(ck *volumesChecker) { ck.completeCopyID[uid] = 7 }, false},
+		{"a later move is complete", func(ck *volumesChecker) { ck.completeCopyID[uid] = 8 }, true},
 		{"deleted by its user", func(ck *volumesChecker) { ck.deleted[uid] = true }, true},
 		{"its successor has run", func(ck *volumesChecker) { ck.superseded[uid] = true }, true},
 	} {
@@ -82,7 +82,7 @@ func TestHostDeletesWrittenDiskOnlyWithAReason(t *testing.T) {
 			defer w.Close()
 			c.prepare(&w.volumes)
 
-			w.volumes.onRemoval(w, w.Machines[0], &world.Volume{UID: uid, Owner: "1-5", Disk: "data", Copy: 7, Data: 42})
+			w.volumes.onRemoval(w, w.Machines[0], &world.Volume{UID: uid, Owner: "1-5", Disk: "data", CopyID: 7, Data: 42})
 			if (w.Failure == nil) != c.isAllowed {
 				t.Errorf("the failure is %v", w.Failure)
 			}

@@ -62,7 +62,7 @@ func (c *client) addCredential(cmd *logv1.Command) {
 		return
 	}
 	isFromNode := cmd.GetAnnounce() != nil || cmd.GetAddNode() != nil || cmd.GetReadmit() != nil
-	isFromServer := cmd.GetSetDeliveredAlerts() != nil || cmd.GetResealSetting() != nil || cmd.GetFillVolume() != nil
+	isFromServer := cmd.GetSetDeliveredAlerts() != nil || cmd.GetResealSetting() != nil || cmd.GetPopulateVolume() != nil
 	if isFromNode || isFromServer || cmd.GetRecordVisit() != nil {
 		return
 	}

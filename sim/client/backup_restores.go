@@ -178,7 +178,7 @@ func (r *backupRestore) onStaged(op *Operation) {
 		volume.StagedUid = op.items[i].Uid
 	}
 
-	r.await(r.isFilled, func() {
+	r.await(r.isPopulated, func() {
 		running := slices.DeleteFunc(r.affectedVMs(), func(vm *logv1.VM) bool { return !vm.Run || record.HasFinished(vm) })
 		r.power(running, false, func() {
 			r.await(r.areStopped, r.interfere)
@@ -213,7 +213,7 @@ func (r *backupRestore) putInPlace() {
 	})
 }
 
-func (r *backupRestore) isFilled() bool {
+func (r *backupRestore) isPopulated() bool {
 	return !slices.ContainsFunc(world.SortedValues(r.w.Newest.Volumes), func(v *logv1.ClusterVolume) bool {
 		isOurs := slices.ContainsFunc(r.staged, func(staged *logv1.RestoredVolume) bool { return staged.StagedUid == v.Uid })
 		return isOurs && !v.Status.GetCreated()

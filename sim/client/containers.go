@@ -155,7 +155,7 @@ func (c *client) drawContainer(tag string) *blixardv1.VMSpec {
 	}
 
 	if c.workload.Copies > 0 {
-		spec.Copies = c.drawCopies()
+		spec.Copies = c.drawCopyCount()
 	}
 	if r.IntN(2) == 0 {
 		spec.Health = drawCommandCheck(r)

@@ -43,7 +43,7 @@ func (c *client) drawCopiesOp() proto.Message {
 	case draw < 11:
 		return &logv1.DeleteVMOp{Name: name, Volumes: r.IntN(2) == 0}
 	case draw < 15:
-		return c.drawCopiesUpdate(vm)
+		return c.drawCopyCountUpdate(vm)
 	case draw < 16:
 		return c.drawSpecUpdate(vm)
 	case draw < 17:
@@ -82,10 +82,10 @@ func (c *client) drawSpecUpdate(vm *logv1.VM) *logv1.UpdateVMOp {
 	return &logv1.UpdateVMOp{Name: vm.Name, Spec: spec, Restart: c.choice.IntN(2) == 0}
 }
 
-// drawCopiesUpdate draws another number of copies. A VM with a single copy of only its own disks may get on_host_loss replace with it.
-func (c *client) drawCopiesUpdate(vm *logv1.VM) *logv1.UpdateVMOp {
+// drawCopyCountUpdate draws another number of copies. A VM with a single copy of only its own disks may get on_host_loss replace with it.
+func (c *client) drawCopyCountUpdate(vm *logv1.VM) *logv1.UpdateVMOp {
 	r := c.choice
-	spec := &blixardv1.VMSpec{Copies: c.drawCopies()}
+	spec := &blixardv1.VMSpec{Copies: c.drawCopyCount()}
 	op := &logv1.UpdateVMOp{Name: vm.Name, Merge: true, Fields: []string{"copies"}, Spec: spec, Restart: r.IntN(2) == 0}
 
 	switch {
@@ -99,7 +99,7 @@ func (c *client) drawCopiesUpdate(vm *logv1.VM) *logv1.UpdateVMOp {
 	return op
 }
 
-func (c *client) drawCopies() uint32 { return chance.Pick[uint32](c.choice, 0, 1, 2, 2, 2, 3, 3) }
+func (c *client) drawCopyCount() uint32 { return chance.Pick[uint32](c.choice, 0, 1, 2, 2, 2, 3, 3) }
 
 func (c *client) drawCopiedVolume() string { return fmt.Sprint("shared-", c.choice.IntN(2)) }
 
@@ -138,7 +138,7 @@ func (c *client) drawVolumeOp() proto.Message {
 	draw := r.IntN(10)
 	switch {
 	case volume == nil:
-		spec := &logv1.VolumeSpec{SizeMib: 1024, Copies: c.drawCopies()}
+		spec := &logv1.VolumeSpec{SizeMib: 1024, CopyCount: c.drawCopyCount()}
 		return &logv1.CreateVolumeOp{Name: name, Spec: spec, Written: draw == 0}
 	case draw < 1:
 		return &logv1.DeleteVolumeOp{Name: name}
@@ -148,7 +148,7 @@ func (c *client) drawVolumeOp() proto.Message {
 		from := chance.Pick(r, volume.Copies...).NodeId
 		return &logv1.RecoverVolumeOp{Name: name, From: c.w.Newest.Nodes[from].GetName()}
 	}
-	return &logv1.SetCopiesOp{Name: name, Copies: c.drawCopies()}
+	return &logv1.SetCopyCountOp{Name: name, CopyCount: c.drawCopyCount()}
 }
 
 // copiedKinds has a spec of each kind of VM. nil is an image.
@@ -167,7 +167,7 @@ func (c *client) drawCopiedSpec(like *blixardv1.VMSpec) *blixardv1.VMSpec {
 		Hypervisor:  blixardv1.Hypervisor_HYPERVISOR_QEMU,
 		MemoryBytes: 256 * blixardv1.MiB,
 		StopGrace:   blixardv1.Milliseconds(2000),
-		Copies:      c.drawCopies(),
+		Copies:      c.drawCopyCount(),
 	}
 	if r.IntN(4) == 0 {
 		spec.OnHostLoss = blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT

@@ -31,7 +31,7 @@ var excludedOps = map[protoreflect.Name]string{
 	"remove_node":     "operators remove machines that can be spared",
 	"readmit":         "operators do, after a restore of the cluster",
 	"confirm_old_off": "the admin of a restore does, when it is true",
-	"fill_volume":     "a server does, after a restore",
+	"populate_volume": "a server does, after a restore",
 	"accept_volumes":  "the admin of a restore does",
 	"set_vote":        "operators do, and return each vote before the end",
 	"confirm_off":     "operators do, of machines that are off",
@@ -280,7 +280,7 @@ type fieldDrawer struct {
 
 // resourceKind returns the key of explored that an operation or field refers to.
 func (d fieldDrawer) resourceKind(name protoreflect.Name) string {
-	if name == "set_copies" {
+	if name == "set_copy_count" {
 		return "volume"
 	}
 	for _, kind := range []string{"volume", "network", "snapshot", "secret"} {

@@ -7,9 +7,9 @@ import (
 	"github.com/blixard/blixard/sim/world"
 )
 
-// fillVolumes does the work of the server that fills volumes from their backups, until the generation ends or no volume can
+// populateVolumes does the work of the server that fills volumes from their backups, until the generation ends or no volume can
 // need that any more. The state chooses the volume and its host. While faults last, the repository fails at times.
-func (p *Pool) fillVolumes() {
+func (p *Pool) populateVolumes() {
 	const pause = int64(500 * time.Millisecond)
 	generation := p.w.Generation
 
@@ -25,8 +25,8 @@ func (p *Pool) fillVolumes() {
 		if state == nil || p.restorer.op != nil {
 			return
 		}
-		for volume := range state.FillableVolumes {
-			if p.continueFill(volume) {
+		for volume := range state.VolumesToPopulate {
+			if p.continuePopulating(volume) {
 				return
 			}
 		}
@@ -34,15 +34,15 @@ func (p *Pool) fillVolumes() {
 	p.w.RunLater(pause, step)
 }
 
-// continueFill takes the next step for a volume, and reports whether the later volumes must wait.
-func (p *Pool) continueFill(volume *logv1.ClusterVolume) bool {
+// continuePopulating takes the next step for a volume, and reports whether the later volumes must wait.
+func (p *Pool) continuePopulating(volume *logv1.ClusterVolume) bool {
 	random := p.restorer.choice
 	if p.w.Phase != world.Healed && random.IntN(4) == 0 {
-		p.restorer.beginOp(NewOperation(&logv1.FillVolumeOp{Uid: volume.Uid, Error: "the repository does not respond"}), nil)
+		p.restorer.beginOp(NewOperation(&logv1.PopulateVolumeOp{Uid: volume.Uid, Error: "the repository does not respond"}), nil)
 		return true
 	}
 	if volume.NodeId == 0 {
-		p.restorer.beginOp(NewOperation(&logv1.FillVolumeOp{Uid: volume.Uid, Percent: random.Uint32N(100)}), nil)
+		p.restorer.beginOp(NewOperation(&logv1.PopulateVolumeOp{Uid: volume.Uid, Percent: random.Uint32N(100)}), nil)
 		return true
 	}
 
@@ -50,6 +50,6 @@ func (p *Pool) continueFill(volume *logv1.ClusterVolume) bool {
 	if host == nil || host.Daemon == nil {
 		return false
 	}
-	host.Daemon.FillVolume(volume.Uid)
+	host.Daemon.PopulateVolume(volume.Uid)
 	return true
 }

@@ -117,7 +117,7 @@ func (c *client) drawVMMeddling(vm *logv1.VM) proto.Message {
 		c.drawContainerSnapshotOp(vm),
 	}
 	if strings.HasPrefix(name, copiedPrefix) {
-		ops = append(ops, c.drawCopiesUpdate(vm), c.drawCopiesUpdate(vm), c.drawSpecUpdate(vm))
+		ops = append(ops, c.drawCopyCountUpdate(vm), c.drawCopyCountUpdate(vm), c.drawSpecUpdate(vm))
 	}
 	return chance.Pick(r, ops...)
 }
@@ -130,14 +130,14 @@ func (c *client) drawVolumeMeddling(volume *logv1.ClusterVolume) proto.Message {
 		&logv1.GrowVolumeOp{Name: name, SizeMib: volume.Spec.SizeMib + 64},
 	}
 	if isOfTenant(name) {
-		ops = append(ops, &logv1.SetCopiesOp{Name: name, Copies: c.drawCopies()})
+		ops = append(ops, &logv1.SetCopyCountOp{Name: name, CopyCount: c.drawCopyCount()})
 	}
 
 	if volume.Replication != nil && len(volume.Copies) > 0 {
 		from := c.w.Newest.Nodes[chance.Pick(r, volume.Copies...).NodeId].GetName()
 		recovery := &logv1.RecoverVolumeOp{Name: name, From: from}
 		ops = append(ops, recovery, recovery,
-			&logv1.SetCopiesOp{Name: name, Copies: c.drawCopies()},
+			&logv1.SetCopyCountOp{Name: name, CopyCount: c.drawCopyCount()},
 			&logv1.VerifyVolumeOp{Name: name},
 			&logv1.RepairVolumeOp{Name: name, From: from},
 		)

@@ -110,7 +110,7 @@ func (c *client) drawPod(name string) *blixardv1.VMSpec {
 		spec.OnHostLoss = blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE
 	}
 	if c.workload.Copies > 0 {
-		spec.Copies = c.drawCopies()
+		spec.Copies = c.drawCopyCount()
 	}
 	return spec
 }

@@ -122,13 +122,13 @@ func (p *Pool) FinishRestore(habits RestoreHabits) {
 	p.w.RunLater(pause, step)
 
 	if habits.HasBackups {
-		p.fillVolumes()
+		p.populateVolumes()
 	}
 }
 
 // IsRestoreFinished reports whether no VM or volume waits for a step of a restore.
 func IsRestoreFinished(state *cluster.State) bool {
-	return !state.AwaitsConfirmation() && len(state.SearchedVolumes()) == 0
+	return !state.AwaitsConfirmation() && len(state.UnlocatedVolumes()) == 0
 }
 
 // nextRestoreStep returns the admin's next request, or nil if the admin waits.
@@ -146,22 +146,22 @@ func (p *Pool) nextRestoreStep(state *cluster.State, habits RestoreHabits) *Oper
 
 	op := &logv1.AcceptVolumesOp{}
 	random := p.restorer.choice
-	for _, searched := range state.SearchedVolumes() {
+	for _, unlocated := range state.UnlocatedVolumes() {
 		if habits.IsErratic && random.IntN(4) == 0 { // this volume waits for a later request
 			continue
 		}
 
-		file := searched.Newest
+		file := unlocated.Newest
 		if habits.IsErratic && random.IntN(4) == 0 { // an older file, or an empty disk
-			file = chance.Pick(random, append(searched.Others, nil)...)
+			file = chance.Pick(random, append(unlocated.Others, nil)...)
 		}
 
-		choice := &logv1.VolumeChoice{Name: searched.Volume.Name, Empty: true}
+		choice := &logv1.VolumeChoice{Name: unlocated.Volume.Name, Empty: true}
 		if file != nil && copies.IsComplete(file) {
-			choice = cluster.ChoiceOf(searched.Volume.Name, file)
+			choice = cluster.ChoiceOf(unlocated.Volume.Name, file)
 		} else if habits.HasBackups {
 			choice.Empty = false
-			choice.Fill = &logv1.VolumeFill{BackupId: "nightly", SavedUid: searched.Volume.Uid, SizeMib: searched.Volume.Spec.SizeMib}
+			choice.PopulateFrom = &logv1.PopulateSource{BackupId: "nightly", SavedUid: unlocated.Volume.Uid, SizeMib: unlocated.Volume.Spec.SizeMib}
 		}
 		op.Choices = append(op.Choices, choice)
 	}

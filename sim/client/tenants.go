@@ -274,7 +274,7 @@ func (c *client) manageVolume() proto.Message {
 	if volume := c.w.Newest.Volumes[name]; volume != nil {
 		return c.drawVolumeMeddling(volume)
 	}
-	return &logv1.CreateVolumeOp{Name: name, Spec: &logv1.VolumeSpec{SizeMib: 1024, Copies: chance.Pick[uint32](c.choice, 1, 1, 2)}}
+	return &logv1.CreateVolumeOp{Name: name, Spec: &logv1.VolumeSpec{SizeMib: 1024, CopyCount: chance.Pick[uint32](c.choice, 1, 1, 2)}}
 }
 
 // manageNetwork creates or deletes a network. One range is so small that addresses are soon used again.

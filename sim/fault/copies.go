@@ -212,7 +212,7 @@ func (w *target) isIn(situation string, d mirrors.Disk) bool {
 		return false
 	}
 
-	session := w.sessionOf(record)
+	session := w.replicationSessionOf(record)
 	switch situation {
 	case Stopped:
 		return session == nil
@@ -225,8 +225,8 @@ func (w *target) isIn(situation string, d mirrors.Disk) bool {
 	return w.isMoving(record)
 }
 
-// sessionOf returns the session on the host of a volume's writer, or nil.
-func (w *target) sessionOf(record *logv1.ClusterVolume) *blocks.Session {
+// replicationSessionOf returns the session on the host of a volume's writer, or nil.
+func (w *target) replicationSessionOf(record *logv1.ClusterVolume) *blocks.ReplicationSession {
 	writer := w.ByID(record.NodeId)
 	if writer == nil {
 		return nil

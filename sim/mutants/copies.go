@@ -128,12 +128,12 @@ func delayAdd(s *sim.Story) {
 // A mirror's file is lost and created again, while the writer's daemon is paused with an open Add.
 func replaceCopyDuringAdd(s *sim.Story) {
 	c := startCopiedVM(s)
-	old := c.volume().Copies[0].Copy
+	old := c.volume().Copies[0].CopyId
 	c.writer.Daemon.Pause()
 	delete(c.mirror.Volumes, c.volume().Uid)
 	c.mirror.Daemon.ScheduleReconcile(1)
 
-	isNew := func(other *logv1.VolumeCopy) bool { return other.Copy != old && other.Mirror.GetCreated() }
+	isNew := func(other *logv1.VolumeCopy) bool { return other.CopyId != old && other.Mirror.GetCreated() }
 	s.Until("a new copy", time.Minute, func() bool { return slices.ContainsFunc(c.volume().Copies, isNew) })
 
 	c.writer.Daemon.Resume()

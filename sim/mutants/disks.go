@@ -82,7 +82,7 @@ func resistDrop(s *sim.Story) {
 		volume := c.volume()
 		report = proto.CloneOf(report)
 		report.Key = fmt.Appendf(nil, "%032d", lie)
-		changed := &logv1.VolumeReport{Uid: volume.Uid, Copy: volume.Copies[0].Copy, SizeMib: volume.Spec.SizeMib, Replication: report}
+		changed := &logv1.VolumeReport{Uid: volume.Uid, CopyId: volume.Copies[0].CopyId, SizeMib: volume.Spec.SizeMib, Replication: report}
 		c.forgeReport(c.mirror, &logv1.VolumeNews{
 			Revision: math.MaxUint32,
 			Sequence: s.Newest.Nodes[c.mirror.ID].Host.VolumeSequence + uint64(lie) + 1,

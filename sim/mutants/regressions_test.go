@@ -322,7 +322,7 @@ func attachAndLoseVolume(s *sim.Story, spec *blixardv1.VMSpec) (before, after *w
 	s.MustDo(client.Create, "a", withoutVolume)
 	_, before = s.AwaitRunning("a")
 
-	s.Do(client.NewOperation(&logv1.CreateVolumeOp{Name: client.VolumeNames[0], Spec: &logv1.VolumeSpec{SizeMib: 1024, Copies: 2}}))
+	s.Do(client.NewOperation(&logv1.CreateVolumeOp{Name: client.VolumeNames[0], Spec: &logv1.VolumeSpec{SizeMib: 1024, CopyCount: 2}}))
 	s.MustDo(client.Update, "a", spec)
 	attached := func() *logv1.ClusterVolume { return s.Newest.Volumes[client.VolumeNames[0]] }
 	s.Until("the mirror is in sync", time.Minute, func() bool { return len(copies.InSyncHosts(attached())) == 2 })
@@ -567,7 +567,7 @@ func deleteUnstartedClone(s *sim.Story) {
 	s.UploadImage()
 	s.MustDo(client.Cordon, "n1", nil)
 	spec := sim.VolumeVM()
-	requireAnswer(s, &logv1.CreateVolumeOp{Name: spec.Volumes[0].Volume, Spec: &logv1.VolumeSpec{SizeMib: 1024, Copies: 2}}, "")
+	requireAnswer(s, &logv1.CreateVolumeOp{Name: spec.Volumes[0].Volume, Spec: &logv1.VolumeSpec{SizeMib: 1024, CopyCount: 2}}, "")
 	s.MustDo(client.Create, "db", spec)
 	_, host := s.AwaitRunning("db")
 	s.MustDo(client.CreateSnapshot, "db", nil)
@@ -627,7 +627,7 @@ func replaceKeysBeforeJoin(s *sim.Story) {
 // Two stopped VMs read a volume with copies, and one takes it to another host. The other one still starts with its own disk.
 func moveVolumeOfStoppedReader(s *sim.Story) {
 	s.UploadImage()
-	mustSend(s, &logv1.CreateVolumeOp{Name: client.VolumeNames[0], Spec: &logv1.VolumeSpec{SizeMib: 64, Copies: 2}})
+	mustSend(s, &logv1.CreateVolumeOp{Name: client.VolumeNames[0], Spec: &logv1.VolumeSpec{SizeMib: 64, CopyCount: 2}})
 	reader := sim.VolumeVM()
 	reader.Volumes[0].ReadOnly = true
 	for _, name := range []string{"stays", "moves"} {

@@ -71,7 +71,7 @@ func repeatOldOpen(s *sim.Story) {
 	c.forgeReport(c.writer, &logv1.VolumeNews{
 		Revision: volume.OrderRevision,
 		Sequence: s.Newest.Nodes[c.writer.ID].Host.VolumeSequence + 1,
-		Changed:  []*logv1.VolumeReport{{Uid: volume.Uid, Copy: volume.Copy, SizeMib: volume.Spec.SizeMib, Replication: report}},
+		Changed:  []*logv1.VolumeReport{{Uid: volume.Uid, CopyId: volume.CopyId, SizeMib: volume.Spec.SizeMib, Replication: report}},
 	})
 	s.Wait(5 * time.Second)
 	c.finish()
@@ -188,7 +188,7 @@ func startFailsBesideCopy(s *sim.Story) {
 // A user asks for a second copy of a volume that is on its way to another host.
 func addCopyDuringMove(s *sim.Story) {
 	beginVolumeMigration(s)
-	requireAnswer(s, &logv1.SetCopiesOp{Name: client.VolumeNames[0], Copies: 2}, text.VolumeMoving.Name)
+	requireAnswer(s, &logv1.SetCopyCountOp{Name: client.VolumeNames[0], CopyCount: 2}, text.VolumeMoving.Name)
 	awaitMigration(s, logv1.MigrationState_MIGRATION_STATE_DONE)
 }
 

@@ -40,13 +40,13 @@ func takeOverCopies(s *sim.Story) {
 	s.UploadImage()
 	spec := sim.VolumeVM()
 	volume := spec.Volumes[0].Volume
-	requireAnswer(s, &logv1.CreateVolumeOp{Name: volume, Spec: &logv1.VolumeSpec{SizeMib: 1024, Copies: 2}}, "")
+	requireAnswer(s, &logv1.CreateVolumeOp{Name: volume, Spec: &logv1.VolumeSpec{SizeMib: 1024, CopyCount: 2}}, "")
 	s.MustDo(client.Create, "db", spec)
 
 	for _, count := range []uint32{2, 1, 1, 2, 1} {
 		s.MustDo(client.Start, "db", nil)
 		s.AwaitRunning("db")
-		requireAnswer(s, &logv1.SetCopiesOp{Name: volume, Copies: count}, "")
+		requireAnswer(s, &logv1.SetCopyCountOp{Name: volume, CopyCount: count}, "")
 		s.Wait(time.Minute)
 		s.MustDo(client.Stop, "db", nil)
 		s.Wait(time.Minute)

@@ -108,7 +108,7 @@ func (d *Daemon) mountVolume(dir *Dir, c *logv1.VolumeConfig) string {
 	switch file := m.Volumes[o.Uid]; {
 	case file == nil:
 		return errNotArrived
-	case file.Copy != o.Copy:
+	case file.CopyID != o.CopyId:
 		return errOtherCopy
 	}
 	return m.w.Replicator.Mount(m, dir, c)

@@ -216,7 +216,7 @@ func (d *Daemon) finishBuild(result buildResult) {
 		d.endBuild(uid, "the build failed: out of luck")
 		return
 	}
-	d.endBuild(uid, d.fillVolumes(a))
+	d.endBuild(uid, d.populateVolumes(a))
 }
 
 // runNextAction executes the oldest action of a VM, between its crash points.

@@ -397,7 +397,7 @@ func (g *Guest) finishSend(stream *Transfer) {
 	}
 
 	// As in vmm/runner, the sessions end first. That empties the activity logs, so the target has nothing to compare.
-	if m.w.Replicator.HasSession(g) {
+	if m.w.Replicator.HasReplicationSession(g) {
 		stream.isClosing = true
 		m.followCopies()
 		m.w.RunLater(int64(10*time.Millisecond), func() { g.finishSend(stream) })

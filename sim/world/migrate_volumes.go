@@ -19,8 +19,8 @@ func isOfflineTarget(a *logv1.Assignment) bool {
 // copiesFromPeer reports whether a Build is the one that copies the volumes in an offline move.
 func copiesFromPeer(a *logv1.Assignment) bool { return isOfflineTarget(a) && a.Migration.Send }
 
-// fillVolumes copies the volumes that a Build takes over from microvm.nix or from another host, or returns an error text.
-func (d *Daemon) fillVolumes(a vmm.Action) string {
+// populateVolumes copies the volumes that a Build takes over from microvm.nix or from another host, or returns an error text.
+func (d *Daemon) populateVolumes(a vmm.Action) string {
 	if copiesFromPeer(a.Assignment) {
 		return d.pullVolumes(a)
 	}
@@ -178,8 +178,8 @@ func (g *Guest) hasArrivingVolume() bool {
 // createArriving creates the file for a volume of an incoming VM, or returns an error text.
 func (m *Machine) createArriving(order *logv1.VolumeOrder) string {
 	listed := m.Daemon.listedOrder(order.Uid)
-	isExpected := listed.GetArriving() && listed.Copy == order.Copy && !listed.Remove
-	if m.Daemon.volumeOrders.Revision >= order.Copy && !isExpected {
+	isExpected := listed.GetArriving() && listed.CopyId == order.CopyId && !listed.Remove
+	if m.Daemon.volumeOrders.Revision >= order.CopyId && !isExpected {
 		return "the volume is not expected here any more"
 	}
 	if file := m.Volumes[order.Uid]; file != nil && !file.Arriving {
@@ -192,6 +192,6 @@ func (m *Machine) createArriving(order *logv1.VolumeOrder) string {
 	file := NewVolume(order)
 	file.Arriving = true
 	m.Volumes[order.Uid] = file
-	m.w.TraceText(m, fmt.Sprintf("volume %s (%s) comes by migration %d", order.Name, order.Uid, order.Copy))
+	m.w.TraceText(m, fmt.Sprintf("volume %s (%s) comes by migration %d", order.Name, order.Uid, order.CopyId))
 	return ""
 }

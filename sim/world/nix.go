@@ -173,7 +173,7 @@ func (d *Daemon) finishNixBuild(a vmm.Action, err string) {
 		d.endBuild(a.Instance.UID, "the directory is gone")
 		return
 	}
-	if err := d.fillVolumes(a); err != "" {
+	if err := d.populateVolumes(a); err != "" {
 		d.endBuild(a.Instance.UID, err)
 		return
 	}

@@ -166,7 +166,7 @@ func (m *Machine) replaceFile(dir *Dir, o *logv1.VolumeOrder, data uint64) {
 	if file.Blocks != nil {
 		w.Replicator.Restore(m, file, data)
 	}
-	if !file.HasSessions {
+	if !file.HasReplicationSessions {
 		m.WriteVolume(file, data)
 	}
 }

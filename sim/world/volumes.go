@@ -34,7 +34,7 @@ type Volume struct {
 	MiB         uint64
 	Format      logv1.VolumeFormat
 
-	Copy          uint64 // the migration that created this copy
+	CopyID        uint64 // the migration that created this copy
 	Arriving      bool   // the copy may be incomplete
 	Data, durable uint64
 	reverted      string   // identifies the newest committed revert
@@ -43,9 +43,9 @@ type Volume struct {
 
 	IsOfEarlierNode bool // the machine had the volume when it lost its database
 
-	label       *logv1.CopyLabel // without Blocks
-	Blocks      *blocks.Copy     // nil: the volume has one copy
-	HasSessions bool             // Blocks has the content, in the place of Data
+	label                  *logv1.CopyLabel // without Blocks
+	Blocks                 *blocks.Copy     // nil: the volume has one copy
+	HasReplicationSessions bool             // Blocks has the content, in the place of Data
 }
 
 // The errors of several operations on volumes.
@@ -64,7 +64,7 @@ func NewVolume(o *logv1.VolumeOrder) *Volume {
 		Disk:   o.Disk,
 		MiB:    o.SizeMib,
 		Format: o.Format,
-		Copy:   o.Copy,
+		CopyID: o.CopyId,
 		label:  &logv1.CopyLabel{},
 	}
 }
@@ -102,8 +102,8 @@ type Replicator interface {
 	Follow(*Machine)
 	// IsWaiting flushes the disks of a guest, and reports whether one is not open or has not answered yet.
 	IsWaiting(*Guest) bool
-	// HasSession reports whether a block server runs for a guest.
-	HasSession(*Guest) bool
+	// HasReplicationSession reports whether a block server runs for a guest.
+	HasReplicationSession(*Guest) bool
 }
 
 // followCopies calls Replicator.Follow. A world that runs no VM needs no Replicator.
@@ -119,7 +119,7 @@ func (v *Volume) SyncData() { v.durable = v.Data }
 // WritableVolumes returns the volumes that the guest has open for writing, without a session.
 func (g *Guest) WritableVolumes() (list []*Volume) {
 	for _, c := range g.Mounts {
-		if v := g.Machine.Volumes[c.Volume.Uid]; v != nil && !c.ReadOnly && !v.HasSessions {
+		if v := g.Machine.Volumes[c.Volume.Uid]; v != nil && !c.ReadOnly && !v.HasReplicationSessions {
 			list = append(list, v)
 		}
 	}
@@ -206,8 +206,8 @@ func (m *Machine) isIdleDisk(o *logv1.VolumeOrder) bool {
 
 // awaitsUpload reports whether a client provides the file of an order.
 func (m *Machine) awaitsUpload(o *logv1.VolumeOrder) bool {
-	isFilledByStart := o.Owner != "" || IsVolumeOfClone(o.Uid)
-	return m.awaitsContent(o) && !isFilledByStart && !IsVolumeFromBackup(o.Uid)
+	isPopulatedByStart := o.Owner != "" || IsVolumeOfClone(o.Uid)
+	return m.awaitsContent(o) && !isPopulatedByStart && !IsVolumeFromBackup(o.Uid)
 }
 
 // awaitsContent reports whether a machine accepts a stream with the file of an order.
@@ -220,8 +220,8 @@ func (m *Machine) awaitsContent(o *logv1.VolumeOrder) bool {
 // IsVolumeFromBackup reports whether a uid is that of a volume for which the operator of a restore has accepted a backup.
 func IsVolumeFromBackup(uid string) bool { return strings.Contains(uid, ".backup-") }
 
-// FillVolume gives a volume the data of its backup, if the daemon has its order.
-func (d *Daemon) FillVolume(uid string) {
+// PopulateVolume gives a volume the data of its backup, if the daemon has its order.
+func (d *Daemon) PopulateVolume(uid string) {
 	m := d.Machine
 	for _, o := range d.appliedVolumes.Volumes {
 		if o.Uid != uid || !m.awaitsContent(o) || m.Busy {
@@ -343,7 +343,7 @@ func (m *Machine) describeShrunk(o *logv1.VolumeOrder) *logv1.VolumeReport {
 		Uid:    o.Uid,
 		Name:   o.Name,
 		Format: o.Format,
-		Copy:   lost.Copy,
+		CopyId: lost.CopyID,
 		Error:  "the file is smaller than it was",
 		Fault:  logv1.FileFault_FILE_FAULT_SHRUNK,
 	}
@@ -367,7 +367,7 @@ func (d *Daemon) volumeInventory() *logv1.VolumeInventory {
 			Format:   file.Format,
 			SizeMib:  file.MiB,
 			Error:    failed[file.UID],
-			Copy:     file.Copy,
+			CopyId:   file.CopyID,
 			Arriving: file.Arriving,
 			Label:    file.label,
 		}
@@ -407,9 +407,9 @@ func (m *Machine) reconcileVolume(o *logv1.VolumeOrder) string {
 	switch file := m.Volumes[o.Uid]; {
 	case file == nil:
 		return m.reconcileAbsent(o)
-	case file.Copy != o.Copy && file.Arriving:
+	case file.CopyID != o.CopyId && file.Arriving:
 		return "the file is an incomplete copy of another move"
-	case file.Copy != o.Copy: // the report shows the id of that copy
+	case file.CopyID != o.CopyId: // the report shows the id of that copy
 		return ""
 	case file.MiB < o.SizeMib && !m.isOpen(file):
 		file.MiB = o.SizeMib
@@ -453,7 +453,7 @@ func (m *Machine) confirmCopy(o *logv1.VolumeOrder) string {
 	if file == nil || o.Arriving {
 		return ""
 	}
-	if file.Copy != o.Copy {
+	if file.CopyID != o.CopyId {
 		return errOtherCopy
 	}
 	if err := m.storeSoleLabel(file, o); err != "" {
@@ -467,7 +467,7 @@ func (m *Machine) confirmCopy(o *logv1.VolumeOrder) string {
 	}
 	if file.Arriving {
 		file.Arriving = false
-		m.w.TraceText(m, fmt.Sprintf("volume %s (%s) has come by migration %d", file.Name, file.UID, file.Copy))
+		m.w.TraceText(m, fmt.Sprintf("volume %s (%s) has come by migration %d", file.Name, file.UID, file.CopyID))
 		Emit(m.w, VolumeReceived{m, file})
 	}
 	return ""
@@ -506,7 +506,7 @@ func (m *Machine) removeVolume(o *logv1.VolumeOrder) string {
 	if file == nil {
 		return ""
 	}
-	isForOtherCopy := file.Copy != o.Copy || (o.Arriving && !file.Arriving)
+	isForOtherCopy := file.CopyID != o.CopyId || (o.Arriving && !file.Arriving)
 	if isForOtherCopy {
 		return ""
 	}

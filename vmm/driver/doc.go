@@ -2,7 +2,7 @@
 //
 //	Boot ──PrepareCommand──► Command ──► shim ──► hypervisor
 //	                                                  ▲ socket in the instance's Dir
-//	State ◄── Session ◄──OpenSession──────────────────┘
+//	State ◄── Session ◄──OpenMonitor──────────────────┘
 //
 // A [Driver] turns data into a command. The runner has already created the disks, opened the volumes
 // and attached the taps that a [Boot] names. The runner also starts the command, so a driver owns no

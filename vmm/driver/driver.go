@@ -19,13 +19,13 @@ import (
 type Driver interface {
 	// PrepareCommand returns the command for one start, and writes the files that it reads.
 	PrepareCommand(context.Context, Boot) (Command, error)
-	// OpenSession monitors a live instance until the session is closed. The session calls onState with
+	// OpenMonitor monitors a live instance until the session is closed. The session calls onState with
 	// the guest's first state, and with later changes.
-	OpenSession(dir Dir, onState func(State)) Session
+	OpenMonitor(dir Dir, onState func(State)) Monitor
 }
 
-// Session is a driver's connection to one live instance.
-type Session interface {
+// Monitor is a driver's connection to one live instance.
+type Monitor interface {
 	// RequestStop resumes a paused guest and presses the power button. The call does not wait for the
 	// guest to react.
 	RequestStop(context.Context, *shimclient.Shim) error

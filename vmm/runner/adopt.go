@@ -146,7 +146,7 @@ func (v *vm) adoptInstance() {
 	v.h.warnIfError("failed to read the containers of a pod, which are not supervised until it restarts", v.loadPod())
 	v.h.volumes.Adopt(v.uid, rec.Volumes)
 	if !v.belongsElsewhere() {
-		v.h.volumes.BeginSessions(v.uid, nil)
+		v.h.volumes.BeginReplicationSessions(v.uid, nil)
 	}
 	rec.Exit = nil
 	rec.NeverRan = false

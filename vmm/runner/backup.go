@@ -109,11 +109,11 @@ func (v *vm) addToBackup(source *backup.Source) error {
 		}
 	}
 
-	sessionID := v.sessionID
+	monitorID := v.monitorID
 	guest := &backup.Guest{Slot: &v.backups, IsPaused: v.paused}
-	guest.Capturer, _ = v.session.(driver.Capturer)
+	guest.Capturer, _ = v.monitor.(driver.Capturer)
 	guest.WhilePaused = func(ctx context.Context, do func(context.Context) error) error {
-		return v.q.call(ctx, ErrNotRunning, func() error { return v.pauseForBackup(ctx, sessionID, do) })
+		return v.q.call(ctx, ErrNotRunning, func() error { return v.pauseForBackup(ctx, monitorID, do) })
 	}
 	if v.rec.Hypervisor != blixardv1.Hypervisor_HYPERVISOR_PROCESS {
 		guest.WithAgent = func(ctx context.Context, do func(*agent.Client) error) error {
@@ -131,7 +131,7 @@ func (v *vm) checkCapturable() error {
 		return errors.New("the VM is migrating to another host")
 	case v.suspension.isSuspended():
 		return errors.New("the VM is suspended, because its host has no lease")
-	case !v.ready || v.session == nil:
+	case !v.ready || v.monitor == nil:
 		return errStillStarting
 	}
 
@@ -143,9 +143,9 @@ func (v *vm) checkCapturable() error {
 
 // pauseForBackup calls do while the guest of a session is paused. A stop of the VM cancels the call. If the daemon ends
 // meanwhile, the next one finds a paused guest that should run, and resumes it.
-func (v *vm) pauseForBackup(ctx context.Context, sessionID uint64, do func(context.Context) error) error {
+func (v *vm) pauseForBackup(ctx context.Context, monitorID uint64, do func(context.Context) error) error {
 	v.checkExit()
-	if !v.alive || v.sessionID != sessionID {
+	if !v.alive || v.monitorID != monitorID {
 		return errors.New("the VM has stopped or restarted")
 	}
 	if err := errors.Join(ctx.Err(), v.checkCapturable()); err != nil {

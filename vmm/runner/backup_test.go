@@ -109,7 +109,7 @@ func testBackupWithCopies(t *testing.T, r rig) {
 		t.Skip("this host can't mount FUSE file systems")
 	}
 	order := volumeOrder("9-1", 16, rawFormat)
-	order.Replication = &logv1.ReplicationOrder{Generation: 1, Version: 1, Id: &logv1.CopyID{NodeId: 1}, Writer: true}
+	order.Replication = &logv1.ReplicationOrder{Generation: 1, Version: 1, Ref: &logv1.CopyRef{NodeId: 1}, Writer: true}
 	r.checkBackups(t, order)
 }
 

@@ -30,7 +30,7 @@ func (v *vm) resizeMemory(ctx context.Context, action vmm.Action) error {
 		return errNotOwner
 	}
 
-	balloon, ok := v.session.(driver.Ballooner)
+	balloon, ok := v.monitor.(driver.Ballooner)
 	if !ok || v.rec.BootMiB == 0 {
 		return errors.New("the VM has no balloon")
 	}

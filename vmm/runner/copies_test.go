@@ -66,7 +66,7 @@ func testCopies(t *testing.T, r rig) {
 		t.Skip("this host can't mount FUSE file systems")
 	}
 	o := volumeOrder("9-1", 16, rawFormat)
-	o.Replication = &logv1.ReplicationOrder{Generation: 1, Version: 1, Id: &logv1.CopyID{NodeId: 1}, Writer: true}
+	o.Replication = &logv1.ReplicationOrder{Generation: 1, Version: 1, Ref: &logv1.CopyRef{NodeId: 1}, Writer: true}
 	i := newInstance("c-copies", 1)
 	a := r.vm("c-copies", "")
 	a.Spec.GetBoot().Cmdline += " blixard.note=data"
@@ -112,7 +112,7 @@ func startMirror(t *testing.T, dir, sockets string) (*blockserver.Supervisor, *l
 			s.Accept(c)
 		}
 	}()
-	return s, &logv1.CopyPeer{Id: &logv1.CopyID{NodeId: 2}, Address: port.Addr().String(), Key: key}
+	return s, &logv1.CopyPeer{Ref: &logv1.CopyRef{NodeId: 2}, Address: port.Addr().String(), Key: key}
 }
 
 // A guest syncs numbered blocks while its mirror is lost. A hypervisor that dropped the flushes would let the guest
@@ -128,7 +128,7 @@ func testSyncReachesMirror(t *testing.T, r rig) {
 	mirror, peer := startMirror(t, dir, sockets)
 	o := volumeOrder("9-1", 16, rawFormat)
 	o.Replication = &logv1.ReplicationOrder{
-		Generation: 1, Version: 1, Id: &logv1.CopyID{NodeId: 1}, Writer: true, Peers: []*logv1.CopyPeer{peer}, CatchUpBytesPerSecond: 1 << 30,
+		Generation: 1, Version: 1, Ref: &logv1.CopyRef{NodeId: 1}, Writer: true, Peers: []*logv1.CopyPeer{peer}, CatchUpBytesPerSecond: 1 << 30,
 	}
 	i := newInstance("c-sync", 1)
 	a := r.vm("c-sync", "")

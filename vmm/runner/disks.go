@@ -89,19 +89,19 @@ func (v *vm) claimReadOnlyDisks(spec *blixardv1.VMSpec, rec *record) error {
 		return err
 	}
 
-	rec.Copies = map[string]string{}
+	rec.SourceDigests = map[string]string{}
 	isCurrent := map[string]bool{}
 	for _, disk := range spec.GetBoot().GetDisks() {
 		if !disk.ReadOnly {
 			continue
 		}
 		source := cmp.Or(disk.Source.GetDigest(), "none")
-		rec.Copies[disk.Name] = source
+		rec.SourceDigests[disk.Name] = source
 
 		file := storage.DiskPath(v.paths.State, disk.Name)
 		size := max(disk.SizeBytes, disk.Source.GetSizeBytes())
 		isComplete := storage.CheckSize(file, int64(size)) == nil
-		hasSameSource := v.rec != nil && v.rec.Copies[disk.Name] == source
+		hasSameSource := v.rec != nil && v.rec.SourceDigests[disk.Name] == source
 		isCurrent[file] = isComplete && hasSameSource
 	}
 
@@ -120,7 +120,7 @@ func (v *vm) claimReadOnlyDisks(spec *blixardv1.VMSpec, rec *record) error {
 // is orphaned.
 func (v *vm) removeDiskFile(file, why string) error {
 	name := strings.TrimSuffix(filepath.Base(file), ".raw")
-	if v.rec != nil && v.rec.Copies[name] != "" {
+	if v.rec != nil && v.rec.SourceDigests[name] != "" {
 		return os.Remove(file)
 	}
 	return v.moveToOrphans(file, name, why)

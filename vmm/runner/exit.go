@@ -86,15 +86,15 @@ func (v *vm) readExit() *vmm.Exit {
 
 // interpretExit returns the exit that a shim has recorded, with the cause that only the runner can determine.
 func (v *vm) interpretExit(state shimclient.State) *vmm.Exit {
-	session := v.session
+	monitor := v.monitor
 	wasReady := v.ready
-	if session == nil { // the instance exited while no daemon was running
-		session = v.h.driverOf(v.rec).OpenSession(v.paths, func(driver.State) {})
-		defer session.Close()
+	if monitor == nil { // the instance exited while no daemon was running
+		monitor = v.h.driverOf(v.rec).OpenMonitor(v.paths, func(driver.State) {})
+		defer monitor.Close()
 		wasReady = wasReady || state.Shim != nil
 	}
 
-	exit := translateExit(*state.Exit, session, wasReady)
+	exit := translateExit(*state.Exit, monitor, wasReady)
 	if !isEndedByHost(exit) && exit.Code != 0 && v.wasOOMKilled() { // the end of a helper may have been noticed first
 		exit = v.explainOOMKill()
 	}
@@ -111,14 +111,14 @@ func (v *vm) interpretExit(state shimclient.State) *vmm.Exit {
 
 // translateExit converts the exit that a shim recorded. The session interprets exits of the
 // hypervisor itself.
-func translateExit(exit shim.Exit, session driver.Session, wasReady bool) *vmm.Exit {
+func translateExit(exit shim.Exit, monitor driver.Monitor, wasReady bool) *vmm.Exit {
 	switch exit.Reason {
 	case shim.ReasonExited:
-		return session.ClassifyExit(exit, wasReady)
+		return monitor.ClassifyExit(exit, wasReady)
 
 	case shim.ReasonKilled:
 		if exit.Asked != int(syscall.SIGKILL) {
-			return session.ClassifyExit(exit, wasReady)
+			return monitor.ClassifyExit(exit, wasReady)
 		}
 		return &vmm.Exit{Code: killedExitCode, Reason: vocab.Killed, Message: "the VM was killed"}
 

@@ -28,7 +28,7 @@ func (v *vm) ensureWatched() {
 // watchInstance opens a session, and feeds guest state changes and the instance's exit into the VM's
 // queue.
 func (v *vm) watchInstance() {
-	v.openSession()
+	v.openMonitor()
 
 	ctx, cancel := context.WithCancel(v.h.ctx)
 	v.unwatch = cancel
@@ -40,15 +40,15 @@ func (v *vm) watchInstance() {
 	v.followContainers()
 }
 
-// openSession connects to the hypervisor, whose states then arrive at onGuestState.
-func (v *vm) openSession() {
+// openMonitor connects to the hypervisor, whose states then arrive at onGuestState.
+func (v *vm) openMonitor() {
 	// A failed start from a template reuses its attempt number, so the instance alone can't identify the session.
-	v.sessionID++
-	sessionID := v.sessionID
+	v.monitorID++
+	monitorID := v.monitorID
 	instance := v.rec.Instance
-	v.session = v.h.driverOf(v.rec).OpenSession(v.paths, func(state driver.State) {
+	v.monitor = v.h.driverOf(v.rec).OpenMonitor(v.paths, func(state driver.State) {
 		v.q.push(func() {
-			if v.isAliveAs(instance) && v.sessionID == sessionID {
+			if v.isAliveAs(instance) && v.monitorID == monitorID {
 				v.trackReservation() // watchMemory may have missed the fork of the hypervisor
 				v.onGuestState(state)
 			}
@@ -57,10 +57,10 @@ func (v *vm) openSession() {
 
 	// A guest that runs on another host must not be resumed here.
 	mayHaveLeft := v.recordLost || v.rec.Offered != 0 || v.rec.HandedOver != 0
-	if migrator, ok := v.session.(migrate.Migrator); ok && mayHaveLeft {
+	if migrator, ok := v.monitor.(migrate.Migrator); ok && mayHaveLeft {
 		migrator.ForbidResume()
 	}
-	if counter, ok := v.session.(driver.DiskCounter); ok {
+	if counter, ok := v.monitor.(driver.DiskCounter); ok {
 		v.setDiskStats(counter.DiskCounters)
 	}
 }
@@ -129,7 +129,7 @@ func (v *vm) onGuestState(state driver.State) {
 	}
 	if v.rec.Offered != 0 && v.sending == nil { // an earlier daemon began a switchover that did not complete
 		v.clearOffer()
-		if migrator, ok := v.session.(migrate.Migrator); ok {
+		if migrator, ok := v.monitor.(migrate.Migrator); ok {
 			const guestStays = true
 			migrator.EndSend(guestStays)
 		}
@@ -207,9 +207,9 @@ func (v *vm) stopWatching() {
 	v.awaitsAgent = false
 	v.unfollowContainers()
 	v.setDiskStats(nil)
-	if v.session != nil {
-		v.session.Close()
-		v.session = nil
+	if v.monitor != nil {
+		v.monitor.Close()
+		v.monitor = nil
 	}
 	v.disconnectShim()
 }

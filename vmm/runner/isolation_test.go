@@ -144,13 +144,13 @@ func TestDiskLimitThrottlesReads(t *testing.T) {
 // diskRates returns the bytes per second that a running QEMU allows for each drive, or 0 for no limit.
 func (b *bench) diskRates(uid string) map[string]uint64 {
 	b.t.Helper()
-	running := make(chan driver.Session, 1)
-	b.h.withVM(uid, func(v *vm) bool { return v.q.push(func() { running <- v.session }) })
+	running := make(chan driver.Monitor, 1)
+	b.h.withVM(uid, func(v *vm) bool { return v.q.push(func() { running <- v.monitor }) })
 	var drives []struct {
 		Device   string
 		Inserted struct{ BPS uint64 }
 	}
-	if err := (<-running).(*qemu.Session).Execute(b.t.Context(), "query-block", &drives); err != nil {
+	if err := (<-running).(*qemu.Monitor).Execute(b.t.Context(), "query-block", &drives); err != nil {
 		b.t.Fatal(err)
 	}
 	rates := map[string]uint64{}

@@ -105,7 +105,7 @@ func (v *vm) checkSendable(order *logv1.MigrationOrder) (migrate.Migrator, error
 		return nil, fmt.Errorf("the VM can't be sent: %w", err)
 	}
 
-	migrator, canMigrate := v.session.(migrate.Migrator)
+	migrator, canMigrate := v.monitor.(migrate.Migrator)
 	switch {
 	case order.GetId() == 0 || order.GetPeerAddress() == "":
 		return nil, errors.New("the VM can't be sent, because the target host is not known")
@@ -227,7 +227,7 @@ func (v *vm) finishSend(send *outgoingMigration) {
 // recordHandover durably records that the guest has left, and only then reports it. A failed write
 // is retried every second, while the guest runs on neither host.
 func (v *vm) recordHandover(migration uint64) {
-	v.h.volumes.CloseSessions(v.uid) // so that the target's sessions compare nothing
+	v.h.volumes.CloseReplicationSessions(v.uid) // so that the target's sessions compare nothing
 	v.checkExit()
 	if !v.alive || v.rec.HandedOver != 0 {
 		// An instance that has exited was reported as Down, and may be restarted here soon. So it must not

@@ -83,7 +83,7 @@ func (v *vm) takeOver(ctx context.Context, instance shim.Instance, assignment *l
 	if !v.rec.Incoming {
 		return nil // an earlier TakeOver has succeeded
 	}
-	target, ok := v.session.(migrate.Target)
+	target, ok := v.monitor.(migrate.Target)
 	if !ok || v.incoming != vmm.Loaded {
 		return fmt.Errorf("the VM can't be taken over, because its guest has not arrived yet (%v)", v.incoming)
 	}
@@ -104,7 +104,7 @@ func (v *vm) takeOver(ctx context.Context, instance shim.Instance, assignment *l
 	}
 
 	// The guest now belongs to this host, and is an ordinary paused one.
-	v.h.volumes.BeginSessions(v.uid, assignment.GetVolumes()) // the guest's requests wait for them
+	v.h.volumes.BeginReplicationSessions(v.uid, assignment.GetVolumes()) // the guest's requests wait for them
 	v.incoming = 0
 	v.ready = true
 	v.paused = true
@@ -208,7 +208,7 @@ func (v *vm) awaitAdmission(ctx context.Context, stream MigrationStream) (migrat
 // admitted at a time.
 func (v *vm) admitStream(stream MigrationStream) (migrate.Target, error) {
 	v.checkExit()
-	target, canReceive := v.session.(migrate.Target)
+	target, canReceive := v.monitor.(migrate.Target)
 	isExpected := v.alive && v.rec.Incoming && v.rec.Instance.Index == stream.Migration
 	if !isExpected || !canReceive {
 		return nil, fmt.Errorf("this host does not expect a guest of the VM %s by migration %d", stream.UID, stream.Migration)

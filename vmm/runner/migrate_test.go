@@ -173,7 +173,7 @@ func (r *migrationFixture) startTarget() shim.Instance {
 	a.Incarnation.Index = r.index
 	a.Migration = &logv1.MigrationOrder{Id: r.index, Role: logv1.MigrationRole_MIGRATION_ROLE_TARGET, PeerNodeId: sourceNode}
 	for _, m := range a.Volumes {
-		m.Volume.Copy = r.index
+		m.Volume.CopyId = r.index
 		m.Volume.Arriving = true
 	}
 	r.to.must(vmm.Receive, i, a)
@@ -187,7 +187,7 @@ func switchedAssignment(source *logv1.Assignment, migration uint64) *logv1.Assig
 	a.Incarnation.Index = migration
 	a.Migration = nil
 	for _, m := range a.Volumes {
-		m.Volume.Copy = migration
+		m.Volume.CopyId = migration
 		m.Volume.Epoch = &logv1.Incarnation{Generation: 1, Index: migration + 1}
 	}
 	return a

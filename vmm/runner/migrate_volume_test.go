@@ -13,11 +13,11 @@ import (
 
 // arrivingOrder returns the order for a copy of o that arrives by a migration.
 func arrivingOrder(o *logv1.VolumeOrder, migration uint64, remove bool) *logv1.VolumeOrder {
-	return &logv1.VolumeOrder{Uid: o.Uid, Name: o.Name, Format: o.Format, SizeMib: o.SizeMib, Copy: migration, Arriving: true, Remove: remove}
+	return &logv1.VolumeOrder{Uid: o.Uid, Name: o.Name, Format: o.Format, SizeMib: o.SizeMib, CopyId: migration, Arriving: true, Remove: remove}
 }
 
 func confirmedOrder(o *logv1.VolumeOrder, migration uint64) *logv1.VolumeOrder {
-	return &logv1.VolumeOrder{Uid: o.Uid, Name: o.Name, Format: o.Format, SizeMib: o.SizeMib, Copy: migration, Created: true}
+	return &logv1.VolumeOrder{Uid: o.Uid, Name: o.Name, Format: o.Format, SizeMib: o.SizeMib, CopyId: migration, Created: true}
 }
 
 func removeOrder(o *logv1.VolumeOrder, migration uint64) *logv1.VolumeOrder {
@@ -79,7 +79,7 @@ func TestMigrationKeepsVolumeWrites(t *testing.T) {
 	}
 	r.to.awaitReport("loaded", target, func(p vmm.Report) bool { return p.Incoming == vmm.Loaded })
 	// Until TakeOver the migration can still fail, so the copy stays marked.
-	marked := func(v *logv1.VolumeReport) bool { return v != nil && v.Arriving && v.Copy == r.index }
+	marked := func(v *logv1.VolumeReport) bool { return v != nil && v.Arriving && v.CopyId == r.index }
 	r.to.awaitVolume(o, "offered", marked)
 	r.to.reopenHost()
 	r.to.awaitReport("loaded, after a restart", target, func(p vmm.Report) bool { return p.Incoming == vmm.Loaded })
@@ -108,7 +108,7 @@ func TestMigrationKeepsVolumeWrites(t *testing.T) {
 	r.to.must(vmm.TakeOver, target, switchedAssignment(r.a, r.index))
 	r.to.must(vmm.Resume, target, nil)
 	r.to.awaitReport("ready", target, func(p vmm.Report) bool { return p.Ready && !p.Paused && p.Incoming == 0 })
-	r.to.awaitVolume(o, "the volume", func(v *logv1.VolumeReport) bool { return v != nil && !v.Arriving && v.Copy == r.index })
+	r.to.awaitVolume(o, "the volume", func(v *logv1.VolumeReport) bool { return v != nil && !v.Arriving && v.CopyId == r.index })
 	awaitProgress(r.to)
 	// A stale order, or one for the source's copy, removes nothing on the target.
 	r.to.keepVolumes(r.index+1, arrivingOrder(o, r.index, true))

@@ -55,7 +55,7 @@ func (v *vm) checkHasOnlyVolumes(ctx context.Context) error {
 		}
 	}
 
-	lister, canList := v.session.(migrate.DriveLister)
+	lister, canList := v.monitor.(migrate.DriveLister)
 	if !canList {
 		return nil
 	}
@@ -74,7 +74,7 @@ func (v *vm) whyNoNixMemory() string {
 	if image := v.replacedImage(); image != "" {
 		return "the runner replaces " + image + " when it starts"
 	}
-	if _, canSave := v.session.(driver.Saver); !canSave {
+	if _, canSave := v.monitor.(driver.Saver); !canSave {
 		return "only a runner with QEMU and Blixard's modules can save memory"
 	}
 	if v.rec.Shape == "" {

@@ -29,7 +29,7 @@ func (v *vm) pauseGuest(ctx context.Context, instance shim.Instance) error {
 		return errNotOwner
 	}
 
-	if err := withRequestTimeout(ctx, v.session.Pause); err != nil {
+	if err := withRequestTimeout(ctx, v.monitor.Pause); err != nil {
 		return fmt.Errorf("pause the VM: %w", err)
 	}
 	v.paused = true
@@ -54,7 +54,7 @@ func (v *vm) resumeGuest(ctx context.Context, instance shim.Instance) error {
 	if err := v.commitRestore(); err != nil {
 		return err
 	}
-	if err := withRequestTimeout(ctx, v.session.Resume); err != nil {
+	if err := withRequestTimeout(ctx, v.monitor.Resume); err != nil {
 		return fmt.Errorf("resume the VM: %w", err)
 	}
 

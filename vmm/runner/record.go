@@ -66,8 +66,8 @@ type record struct {
 	Paths []runnerPath `json:"paths,omitempty"`
 	// Links maps each image that may be linked into the working directory to its inode at the start: see workdir.go.
 	Links map[string]uint64 `json:"links,omitempty"`
-	// Copies maps the name of each read-only disk to the digest of its source.
-	Copies map[string]string `json:"copies,omitempty"`
+	// SourceDigests maps the name of each read-only disk to the digest of its source.
+	SourceDigests map[string]string `json:"copies,omitempty"`
 	// Name is the VM's name.
 	Name string `json:"name,omitempty"`
 	// WritableDrives lists the drives that a live migration copies.

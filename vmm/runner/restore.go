@@ -97,7 +97,7 @@ func (v *vm) commitRestore() error {
 func (v *vm) resumeFromSnapshot(parent context.Context, action vmm.Action) error {
 	ctx, cancel := v.withCancel(parent, &v.stopStart)
 	defer cancel()
-	saver, ok := v.session.(driver.Saver)
+	saver, ok := v.monitor.(driver.Saver)
 	if !ok {
 		return errors.New("the hypervisor can't take snapshots")
 	}
@@ -109,7 +109,7 @@ func (v *vm) resumeFromSnapshot(parent context.Context, action vmm.Action) error
 	if action.Assignment.GetPaused() {
 		return nil
 	}
-	if err := withRequestTimeout(ctx, v.session.Resume); err != nil {
+	if err := withRequestTimeout(ctx, v.monitor.Resume); err != nil {
 		v.h.cfg.Log.Warn("failed to resume a restored VM; trying again", "vm", v.rec.Instance, "err", err)
 	}
 	return nil

@@ -83,7 +83,7 @@ func (v *vm) requestPowerOff(ctx context.Context, action vmm.Action) error {
 		v.stopProgram(ctx, action)
 	}
 
-	pressButton := func(ctx context.Context, conn *shimclient.Shim) error { return v.session.RequestStop(ctx, conn) }
+	pressButton := func(ctx context.Context, conn *shimclient.Shim) error { return v.monitor.RequestStop(ctx, conn) }
 	if err := v.withShim(ctx, pressButton); err != nil {
 		return err
 	}

@@ -148,7 +148,7 @@ func (v *vm) completeTemplateStart(parent context.Context) error {
 func (v *vm) loadAndIdentify(ctx context.Context) (hasOpenedFiles bool, _ error) {
 	if v.rec.Loading {
 		loaded := make(chan struct{})
-		err := v.session.(*qemu.Session).LoadTemplate(ctx, v.template, func() error {
+		err := v.monitor.(*qemu.Monitor).LoadTemplate(ctx, v.template, func() error {
 			hasOpenedFiles = true
 			return v.h.agents.ConnectEarly(ctx, v.paths.Run, loaded)
 		})

@@ -39,7 +39,7 @@ func isMirror(order *logv1.VolumeOrder) bool {
 
 // hasExisted reports whether the file of an order was seen since the daemon started.
 func (v *Volumes) hasExisted(order *logv1.VolumeOrder) bool {
-	if isMirror(order) && v.lastCopy[order.Uid] != order.Copy {
+	if isMirror(order) && v.lastCopyID[order.Uid] != order.CopyId {
 		return false // that file was another copy
 	}
 	return v.existed[order.Uid]
@@ -51,7 +51,7 @@ func (v *Volumes) ensureCopy(order *logv1.VolumeOrder) error {
 	if err != nil {
 		return err
 	}
-	if record.Copy != order.Copy {
+	if record.CopyID != order.CopyId {
 		return errOtherCopy
 	}
 
@@ -94,13 +94,13 @@ func (v *Volumes) checkCopy(order *logv1.VolumeOrder) error {
 }
 
 // checkNotOutdated returns replica.ErrOutdated if a file of a volume has gone back in time.
-func (v *Volumes) checkNotOutdated(uid string, copy uint64) error {
+func (v *Volumes) checkNotOutdated(uid string, copyID uint64) error {
 	label, err := blockserver.ReadLabel(v.dirOf(uid))
 	if err != nil {
 		return nil // a damaged label must not prevent a backup
 	}
 
-	_, err = v.faultOf(uid, label, v.orderOfCopy(uid, copy))
+	_, err = v.faultOf(uid, label, v.orderOfCopy(uid, copyID))
 	if errors.Is(err, replica.ErrOutdated) {
 		return err
 	}
@@ -150,7 +150,7 @@ func (v *Volumes) syncServers() {
 		if err != nil {
 			continue
 		}
-		if record.Copy != order.Copy {
+		if record.CopyID != order.CopyId {
 			delete(orders, uid) // the block server of a guest must not get this order either
 			continue
 		}
@@ -226,7 +226,7 @@ func (v *Volumes) openCopy(vm string, order *logv1.VolumeOrder, isIncoming bool,
 	if err != nil {
 		return err
 	}
-	if current.Copy != order.Copy {
+	if current.CopyId != order.CopyId {
 		return errOtherCopy
 	}
 	if isMirror(order) && !isIncoming {
@@ -256,8 +256,8 @@ func (v *Volumes) openCopy(vm string, order *logv1.VolumeOrder, isIncoming bool,
 	return nil
 }
 
-// BeginSessions gives the block servers of a VM their copies, because its guest may run here. mounts may be nil.
-func (v *Volumes) BeginSessions(vm string, mounts []*logv1.VolumeConfig) {
+// BeginReplicationSessions gives the block servers of a VM their copies, because its guest may run here. mounts may be nil.
+func (v *Volumes) BeginReplicationSessions(vm string, mounts []*logv1.VolumeConfig) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 
@@ -277,8 +277,8 @@ func (v *Volumes) BeginSessions(vm string, mounts []*logv1.VolumeConfig) {
 	}
 }
 
-// CloseSessions ends the sessions of a VM whose guest was handed over. The wait for them is bounded.
-func (v *Volumes) CloseSessions(vm string) {
+// CloseReplicationSessions ends the sessions of a VM whose guest was handed over. The wait for them is bounded.
+func (v *Volumes) CloseReplicationSessions(vm string) {
 	v.mu.Lock()
 	guests := v.guestsOf(vm)
 	for _, guest := range guests {
@@ -320,7 +320,7 @@ func (v *Volumes) reportCopy(report *logv1.VolumeReport) {
 	if report.Replication == nil || report.Fault == logv1.FileFault_FILE_FAULT_SHRUNK {
 		return
 	}
-	fault, err := v.faultOf(report.Uid, report.Label, v.orderOfCopy(report.Uid, report.Copy))
+	fault, err := v.faultOf(report.Uid, report.Label, v.orderOfCopy(report.Uid, report.CopyId))
 	if fault != logv1.FileFault_FILE_FAULT_UNSPECIFIED {
 		report.Fault = fault
 		report.Error = err.Error()
@@ -341,8 +341,8 @@ func (v *Volumes) reportServer(report *logv1.VolumeReport) {
 }
 
 // orderOfCopy returns the listed order for one file of a volume, or nil.
-func (v *Volumes) orderOfCopy(uid string, copy uint64) *logv1.ReplicationOrder {
-	if order := v.orders[uid]; order != nil && order.Copy == copy {
+func (v *Volumes) orderOfCopy(uid string, copyID uint64) *logv1.ReplicationOrder {
+	if order := v.orders[uid]; order != nil && order.CopyId == copyID {
 		return order.Replication
 	}
 	return nil

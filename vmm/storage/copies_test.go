@@ -52,7 +52,7 @@ func (h copyHost) keep(orders ...*logv1.VolumeOrder) *logv1.VolumeReport {
 
 func copyOrder(id uint64, isWriter bool) *logv1.VolumeOrder {
 	return &logv1.VolumeOrder{
-		Uid: "1-1", Name: "data", Format: logv1.VolumeFormat_VOLUME_FORMAT_RAW, SizeMib: 2, Written: true, Copy: id,
+		Uid: "1-1", Name: "data", Format: logv1.VolumeFormat_VOLUME_FORMAT_RAW, SizeMib: 2, Written: true, CopyId: id,
 		Replication: &logv1.ReplicationOrder{Version: 1, Writer: isWriter, Epoch: &logv1.Incarnation{Index: 5}},
 	}
 }
@@ -67,10 +67,10 @@ func TestLostMirrorIsCreatedOnlyWithANewID(t *testing.T) {
 		t.Error("a guest has started from a mirror")
 	}
 	h.check(os.RemoveAll(h.dirOf("1-1")))
-	if r := h.keep(copyOrder(7, false)); !r.Absent || r.Error == "" || r.Copy != 7 {
+	if r := h.keep(copyOrder(7, false)); !r.Absent || r.Error == "" || r.CopyId != 7 {
 		t.Fatalf("the lost mirror is %v", r)
 	}
-	if r := h.keep(copyOrder(9, false)); r.Absent || r.Copy != 9 || bytes.Equal(r.Replication.Key, first.Replication.Key) {
+	if r := h.keep(copyOrder(9, false)); r.Absent || r.CopyId != 9 || bytes.Equal(r.Replication.Key, first.Replication.Key) {
 		t.Fatalf("its replacement is %v", r)
 	}
 }
@@ -178,7 +178,7 @@ func TestOrdersWaitForTheEndOfASuspendedWriter(t *testing.T) {
 		t.Error("the copy was deleted as an orphaned disk")
 	}
 
-	h.keep(&logv1.VolumeOrder{Uid: writer.Uid, Copy: writer.Copy, Remove: true})
+	h.keep(&logv1.VolumeOrder{Uid: writer.Uid, CopyId: writer.CopyId, Remove: true})
 	if !h.Has(writer.Uid) {
 		t.Fatal("the copy was removed")
 	}

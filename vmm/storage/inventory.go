@@ -104,7 +104,7 @@ func (v *Volumes) reread(uids ...string) {
 			listed := v.readVolume(uid)
 			v.listed[uid] = listed
 			v.existed[uid] = !listed.report.Arriving
-			v.lastCopy[uid] = listed.report.Copy
+			v.lastCopyID[uid] = listed.report.CopyId
 		case v.failed[uid] != "":
 			v.listed[uid] = listedVolume{report: v.reportAbsent(v.orders[uid]), fileBytes: missingFile}
 		default:
@@ -168,7 +168,7 @@ func (v *Volumes) reportAbsent(order *logv1.VolumeOrder) *logv1.VolumeReport {
 		Uid:    order.Uid,
 		Name:   order.Name,
 		Format: order.Format,
-		Copy:   order.Copy,
+		CopyId: order.CopyId,
 		Absent: true,
 		Error:  strings.ToValidUTF8(v.failed[order.Uid], "?"),
 	}

@@ -18,7 +18,7 @@ import (
 func ownOrder(format logv1.VolumeFormat, epoch uint64) *logv1.VolumeOrder {
 	return &logv1.VolumeOrder{
 		Uid: "1-1", Name: "db.data.1-3", Owner: "1-3", Disk: "data", Format: format, SizeMib: 2, Written: true,
-		Epoch: &logv1.Incarnation{Generation: 1, Index: epoch}, InSyncCopies: []*logv1.CopyID{{NodeId: 1}, {NodeId: 2, Copy: epoch}},
+		Epoch: &logv1.Incarnation{Generation: 1, Index: epoch}, InSyncCopies: []*logv1.CopyRef{{NodeId: 1}, {NodeId: 2, CopyId: epoch}},
 	}
 }
 
@@ -98,7 +98,7 @@ func TestOtherCopyIsNeitherOpenedNorLabelled(t *testing.T) {
 	s := newVolumeFixture(t, t.TempDir())
 	mustSucceed(t, s.Create(ownOrder(rawFormat, 5), fillWith("data")))
 	other := ownOrder(rawFormat, 9)
-	other.Copy = 8
+	other.CopyId = 8
 
 	s.SetOrders(orderList(other), 9)
 	if _, err := s.Acquire("vm", volumeMount(other, false)); !errors.Is(err, errOtherCopy) {

@@ -256,7 +256,7 @@ func (v *Volumes) isOrphaned(report *logv1.VolumeReport) bool {
 	// Without a fault, an error can mean that the id of the copy is unreadable.
 	mayBeAnyCopy := report.Error != "" && report.Fault == logv1.FileFault_FILE_FAULT_UNSPECIFIED
 	order := v.orders[report.Uid]
-	if order != nil && (order.Copy == report.Copy || mayBeAnyCopy) {
+	if order != nil && (order.CopyId == report.CopyId || mayBeAnyCopy) {
 		return false
 	}
 	return !isHardLinked(v.DiskPath(report.Uid))

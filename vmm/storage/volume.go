@@ -61,9 +61,9 @@ type Volumes struct {
 	lastReported *logv1.VolumeInventory
 
 	// These maps are by volume, and concern replicated volumes.
-	lastCopy map[string]uint64             // the copy that existed refers to
-	guests   map[string]*guestServer       // of the VM that writes the volume
-	assigned map[string]*logv1.VolumeOrder // from the assignment of that VM
+	lastCopyID map[string]uint64             // the copy that existed refers to
+	guests     map[string]*guestServer       // of the VM that writes the volume
+	assigned   map[string]*logv1.VolumeOrder // from the assignment of that VM
 }
 
 const (
@@ -96,9 +96,9 @@ type volumeRecord struct {
 	UID     string             `json:"uid"`
 	Name    string             `json:"name"`
 	Format  logv1.VolumeFormat `json:"format"`
-	// Copy is the migration that brought the volume here. Arriving marks an unconfirmed copy: see
+	// CopyRef is the migration that brought the volume here. Arriving marks an unconfirmed copy: see
 	// Volumes.
-	Copy     uint64 `json:"copy,omitempty"`
+	CopyID   uint64 `json:"copy,omitempty"`
 	Arriving bool   `json:"arriving,omitempty"`
 	// Owner and Disk are set for an own disk of a VM, as in its order.
 	Owner string `json:"owner,omitempty"`
@@ -131,9 +131,9 @@ func NewVolumes(state, trash string, log *slog.Logger, observe func(*logv1.Volum
 		busy:    map[string]string{},
 		failed:  map[string]string{},
 
-		lastCopy: map[string]uint64{},
-		guests:   map[string]*guestServer{},
-		assigned: map[string]*logv1.VolumeOrder{},
+		lastCopyID: map[string]uint64{},
+		guests:     map[string]*guestServer{},
+		assigned:   map[string]*logv1.VolumeOrder{},
 	}
 }
 
@@ -217,7 +217,7 @@ func (v *Volumes) inspect(uid string) (*logv1.VolumeReport, error) {
 		Uid:      uid,
 		Name:     strings.ToValidUTF8(record.Name, "?"),
 		Format:   record.Format,
-		Copy:     record.Copy,
+		CopyId:   record.CopyID,
 		Arriving: record.Arriving,
 	}
 	return report, v.inspectData(report)

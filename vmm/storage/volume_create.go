@@ -115,7 +115,7 @@ func (v *Volumes) reserveNew(assigned *logv1.VolumeOrder) (*logv1.VolumeOrder, e
 	switch {
 	case !v.isNew(order):
 		return nil, nil
-	case listed.GetRemove() && listed.Copy == order.Copy: // no later order would remove it
+	case listed.GetRemove() && listed.CopyId == order.CopyId: // no later order would remove it
 		return nil, fmt.Errorf("the %s was deleted", describe(order))
 	case v.busy[order.Uid] != "":
 		return nil, fmt.Errorf("can't create the %s: %s", describe(order), v.busy[order.Uid])
@@ -220,7 +220,7 @@ func writeMetadata(dir string, order *logv1.VolumeOrder) error {
 		UID:      order.Uid,
 		Name:     order.Name,
 		Format:   order.Format,
-		Copy:     order.Copy,
+		CopyID:   order.CopyId,
 		Arriving: order.Arriving,
 		Owner:    order.Owner,
 		Disk:     order.Disk,

@@ -21,8 +21,8 @@ func (v *Volumes) prepareArrival(order *logv1.VolumeOrder) error {
 	// The migration may have ended before this action runs. Only a volume list from after its start can
 	// show that. With an older list, the removal is still to come.
 	listed := v.orders[order.Uid]
-	isListNewer := v.revision >= order.Copy // Copy is the log index of the migration
-	isExpected := listed.GetArriving() && listed.Copy == order.Copy && !listed.Remove
+	isListNewer := v.revision >= order.CopyId // Copy is the log index of the migration
+	isExpected := listed.GetArriving() && listed.CopyId == order.CopyId && !listed.Remove
 	if isListNewer && !isExpected {
 		return errors.New("this host does not expect the volume any more, because the migration has ended")
 	}
@@ -38,7 +38,7 @@ func (v *Volumes) prepareArrival(order *logv1.VolumeOrder) error {
 		return fmt.Errorf("this host already has a volume with this uid in %s, which is not in the cluster's state: "+
 			"attach or delete it ('blixard disk list --orphaned'), and try again", v.dirOf(order.Uid))
 	case v.isOpen(order.Uid):
-		return fmt.Errorf("the copy of migration %d is still open", record.Copy)
+		return fmt.Errorf("the copy of migration %d is still open", record.CopyID)
 	}
 
 	// This copy has never become the volume.
@@ -65,9 +65,9 @@ func (v *Volumes) claim(order *logv1.VolumeOrder) error {
 	switch {
 	case err != nil:
 		return err
-	case record.Copy != order.Copy && record.Arriving:
-		return fmt.Errorf("%s has an incomplete copy of migration %d, which is not used as the volume", v.dirOf(order.Uid), record.Copy)
-	case record.Copy != order.Copy:
+	case record.CopyID != order.CopyId && record.Arriving:
+		return fmt.Errorf("%s has an incomplete copy of migration %d, which is not used as the volume", v.dirOf(order.Uid), record.CopyID)
+	case record.CopyID != order.CopyId:
 		return errOtherCopy
 	}
 

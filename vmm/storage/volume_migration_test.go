@@ -9,11 +9,11 @@ import (
 
 // arrivingOrder returns the order for a copy of o that arrives by a migration.
 func arrivingOrder(o *logv1.VolumeOrder, migration uint64, remove bool) *logv1.VolumeOrder {
-	return &logv1.VolumeOrder{Uid: o.Uid, Name: o.Name, Format: o.Format, SizeMib: o.SizeMib, Copy: migration, Arriving: true, Remove: remove}
+	return &logv1.VolumeOrder{Uid: o.Uid, Name: o.Name, Format: o.Format, SizeMib: o.SizeMib, CopyId: migration, Arriving: true, Remove: remove}
 }
 
 func confirmedOrder(o *logv1.VolumeOrder, migration uint64) *logv1.VolumeOrder {
-	return &logv1.VolumeOrder{Uid: o.Uid, Name: o.Name, Format: o.Format, SizeMib: o.SizeMib, Copy: migration, Created: true}
+	return &logv1.VolumeOrder{Uid: o.Uid, Name: o.Name, Format: o.Format, SizeMib: o.SizeMib, CopyId: migration, Created: true}
 }
 
 func removeOrder(o *logv1.VolumeOrder, migration uint64) *logv1.VolumeOrder {
@@ -42,7 +42,7 @@ func TestArrivingVolumeIsUnusableUntilConfirmed(t *testing.T) {
 		t.Fatal("it comes before the orders of its time have: ", err)
 	}
 	s.Release("a")
-	if r := s.reportOf("1-1"); !r.Arriving || r.Copy != 10 || r.SizeMib != 16 {
+	if r := s.reportOf("1-1"); !r.Arriving || r.CopyId != 10 || r.SizeMib != 16 {
 		t.Fatal(r)
 	}
 	// After the migration has ended, a late Receive is rejected.
@@ -65,7 +65,7 @@ func TestArrivingVolumeIsUnusableUntilConfirmed(t *testing.T) {
 	}
 	// The mark survives a daemon restart.
 	s = newVolumeFixture(t, state)
-	if r := s.reportOf("1-1"); !r.Arriving || r.Copy != 20 {
+	if r := s.reportOf("1-1"); !r.Arriving || r.CopyId != 20 {
 		t.Fatal(r)
 	}
 	_, err := s.Acquire("b", volumeMount(confirmedOrder(o, 0), false))
@@ -77,7 +77,7 @@ func TestArrivingVolumeIsUnusableUntilConfirmed(t *testing.T) {
 	}
 	// The cluster confirms the arrival.
 	s.SetOrders(orderList(confirmedOrder(o, 20)), 24)
-	if r := s.reportOf("1-1"); r.Arriving || r.Copy != 20 || r.Error != "" {
+	if r := s.reportOf("1-1"); r.Arriving || r.CopyId != 20 || r.Error != "" {
 		t.Fatal(r)
 	}
 	// Orders for another copy, or for an arriving copy, do not remove the volume.

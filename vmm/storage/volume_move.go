@@ -150,8 +150,8 @@ func (v *Volumes) reserveArrival(order *logv1.VolumeOrder) error {
 // removed, so no order would remove it.
 func (v *Volumes) finishArrival(order *logv1.VolumeOrder) {
 	v.mu.Lock()
-	isListNewer := v.revision >= order.Copy
-	hasMoveEnded := isListNewer && v.orders[order.Uid].GetCopy() != order.Copy
+	isListNewer := v.revision >= order.CopyId
+	hasMoveEnded := isListNewer && v.orders[order.Uid].GetCopyId() != order.CopyId
 	if hasMoveEnded && v.exists(order.Uid) {
 		warnIfError(v.log, "failed to remove the copy of a move that has ended", v.discard(order.Uid))
 	}

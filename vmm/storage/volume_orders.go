@@ -247,7 +247,7 @@ func (v *Volumes) remove(order *logv1.VolumeOrder) error {
 	}
 
 	delete(v.existed, order.Uid)
-	delete(v.lastCopy, order.Uid)
+	delete(v.lastCopyID, order.Uid)
 	return v.discard(order.Uid)
 }
 
@@ -260,7 +260,7 @@ func (v *Volumes) isStaleRemoval(order *logv1.VolumeOrder) bool {
 	}
 
 	hasArrivedSince := order.Arriving && !record.Arriving
-	return record.Copy != order.Copy || hasArrivedSince
+	return record.CopyID != order.CopyId || hasArrivedSince
 }
 
 // whyNotRemovable returns what still uses a volume, or "".

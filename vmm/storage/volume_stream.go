@@ -233,7 +233,7 @@ func (v *Volumes) prepareToRead(uid string) (logv1.VolumeFormat, error) {
 		return 0, err
 	}
 
-	if err := v.checkNotOutdated(uid, current.Copy); err != nil {
+	if err := v.checkNotOutdated(uid, current.CopyId); err != nil {
 		v.report(uid) // so that an in-sync copy takes over
 		return 0, err
 	}

@@ -83,7 +83,7 @@ func (v *Volumes) Acquire(vm string, mounts []*logv1.VolumeConfig) ([]Disk, erro
 	return v.acquire(vm, mounts, false)
 }
 
-// AcquireIncoming is Acquire for the target of a live migration. Mirrors receive their streams until BeginSessions.
+// AcquireIncoming is Acquire for the target of a live migration. Mirrors receive their streams until BeginReplicationSessions.
 func (v *Volumes) AcquireIncoming(vm string, mounts []*logv1.VolumeConfig) ([]Disk, error) {
 	return v.acquire(vm, mounts, true)
 }
@@ -233,7 +233,7 @@ func (v *Volumes) markOpen(vm string, volume OpenVolume) {
 	v.open[volume.Volume][vm] = v.open[volume.Volume][vm] || volume.Writes
 }
 
-// Adopt records the open volumes of a VM that an earlier daemon started. If its guest may run, BeginSessions must follow.
+// Adopt records the open volumes of a VM that an earlier daemon started. If its guest may run, BeginReplicationSessions must follow.
 func (v *Volumes) Adopt(vm string, list []OpenVolume) {
 	v.mu.Lock()
 	defer v.mu.Unlock()

@@ -25,7 +25,7 @@ func Run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 		return main()
 	}
 
-	ctx, stop := signal.NotifyContext(ctx, session.EndSignals(args)...)
+	ctx, stop := signal.NotifyContext(ctx, cmdclient.EndSignals(args)...)
 	defer stop()
 
 	args = composecmd.SpellOutFlags(shortenCommand(args))
@@ -69,7 +69,7 @@ func Run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 }
 
 // configureTerminal applies -o and -y. It returns an error if -o is not a format.
-func configureTerminal(t *output.Terminal, command *kong.Node, flags *session.Flags) error {
+func configureTerminal(t *output.Terminal, command *kong.Node, flags *cmdclient.Flags) error {
 	t.Format = output.Format(flags.Output)
 	t.Yes = flags.Yes
 
@@ -97,7 +97,7 @@ func newParser(root *rootCmd, options ...kong.Option) *kong.Kong {
 		kong.Description(description),
 		kong.ConfigureHelp(kong.HelpOptions{Compact: true, NoExpandSubcommands: true, WrapUpperBound: 100}),
 		kong.Help(printHelp),
-		session.LongHelp,
+		cmdclient.LongHelp,
 		cluster.LongHelp,
 		hostHelp,
 		vm.LongHelp,
@@ -106,44 +106,44 @@ func newParser(root *rootCmd, options ...kong.Option) *kong.Kong {
 
 // runCommand runs the selected command. kong passes its Run method the arguments that it declares. A
 // session is opened only on demand, and is closed afterwards.
-func runCommand(ctx context.Context, parsed *kong.Context, flags *session.Flags, t *output.Terminal) error {
-	var demand session.Demand
+func runCommand(ctx context.Context, parsed *kong.Context, flags *cmdclient.Flags, t *output.Terminal) error {
+	var demand cmdclient.Demand
 	if starter, ok := structOf(parsed.Selected()).(localStarter); ok {
 		demand = starter.LocalNode()
 	}
 
-	var s *session.Session
+	var cli *cmdclient.Client
 	defer func() {
-		if s != nil {
-			s.Close()
+		if cli != nil {
+			cli.Close()
 		}
 	}()
-	open := func() (*session.Session, error) {
-		if s != nil {
-			return s, nil
+	open := func() (*cmdclient.Client, error) {
+		if cli != nil {
+			return cli, nil
 		}
 		var err error
-		s, err = session.Open(ctx, flags, t, demand, findLocalNode)
+		cli, err = cmdclient.Open(ctx, flags, t, demand, findLocalNode)
 		if err != nil {
 			return nil, err
 		}
-		return s, resolveNames(s, parsed.Selected())
+		return cli, resolveNames(cli, parsed.Selected())
 	}
 
 	if err := parsed.BindSingletonProvider(open); err != nil {
 		return err
 	}
 	parsed.BindTo(ctx, (*context.Context)(nil))
-	return parsed.Run(flags, t, session.Opener(open), deploy.BuilderOpener(openBuilder))
+	return parsed.Run(flags, t, cmdclient.Opener(open), deploy.BuilderOpener(openBuilder))
 }
 
 // resolveNames lets Docker's commands accept the names of services.
-func resolveNames(s *session.Session, command *kong.Node) error {
+func resolveNames(cli *cmdclient.Client, command *kong.Node) error {
 	taker, takesNames := structOf(command).(vm.NameTaker)
 	if !takesNames || !command.Tag.Has("docker") {
 		return nil
 	}
-	return taker.ResolveNames(vm.NewResolver(s))
+	return taker.ResolveNames(vm.NewResolver(cli))
 }
 
 // structOf returns a pointer to the struct that declares a command.
@@ -156,7 +156,7 @@ func implements[T any](command *kong.Node) bool {
 }
 
 // localStarter is a command that starts the node of this machine in more cases than others.
-type localStarter interface{ LocalNode() session.Demand }
+type localStarter interface{ LocalNode() cmdclient.Demand }
 
 // programRunner is a command that exits with the exit code of a program in a VM. The command's own
 // errors have the exit code failure.ExitNotRun.

@@ -91,9 +91,9 @@ func repeatLast(node *kong.Node, command complete.Command) {
 
 // completeNames lists names from the server that a command line selects, or returns nil on any
 // error.
-func completeNames(line []string, list func(*session.Session) ([]string, error)) []string {
-	var flags session.Flags
-	parser, err := kong.New(&flags, session.LongHelp, kong.Exit(func(int) {}), kong.Writers(io.Discard, io.Discard))
+func completeNames(line []string, list func(*cmdclient.Client) ([]string, error)) []string {
+	var flags cmdclient.Flags
+	parser, err := kong.New(&flags, cmdclient.LongHelp, kong.Exit(func(int) {}), kong.Writers(io.Discard, io.Discard))
 	if err != nil {
 		return nil
 	}
@@ -104,13 +104,13 @@ func completeNames(line []string, list func(*session.Session) ([]string, error))
 	ctx, cancel := context.WithTimeout(context.Background(), completionTimeout)
 	defer cancel()
 	silent := &output.Terminal{In: strings.NewReader(""), Out: io.Discard, Err: io.Discard}
-	s, err := session.Open(ctx, &flags, silent, session.Demand{}, findLocalNode)
+	cli, err := cmdclient.Open(ctx, &flags, silent, cmdclient.Demand{}, findLocalNode)
 	if err != nil {
 		return nil
 	}
-	defer s.Close()
+	defer cli.Close()
 
-	names, _ := list(s) // a completion cannot show errors
+	names, _ := list(cli) // a completion cannot show errors
 	return names
 }
 
@@ -136,40 +136,40 @@ func connectionFlags(line []string) []string {
 const staleRead = true
 
 // nameListers maps each predictor to the function that lists its names.
-var nameListers = map[string]func(*session.Session) ([]string, error){
-	"vm": func(s *session.Session) ([]string, error) {
-		r, err := s.ListVMs(nil, staleRead)
-		return session.Names(r.GetVms()), err
+var nameListers = map[string]func(*cmdclient.Client) ([]string, error){
+	"vm": func(cli *cmdclient.Client) ([]string, error) {
+		r, err := cli.ListVMs(nil, staleRead)
+		return cmdclient.Names(r.GetVms()), err
 	},
-	"node": func(s *session.Session) ([]string, error) {
-		all, err := s.ListNodes(staleRead)
-		return session.Names(all.GetNodes()), err
+	"node": func(cli *cmdclient.Client) ([]string, error) {
+		all, err := cli.ListNodes(staleRead)
+		return cmdclient.Names(all.GetNodes()), err
 	},
-	"volume": func(s *session.Session) ([]string, error) {
-		all, err := s.ListVolumes(staleRead)
-		return session.Names(all.GetVolumes()), err
+	"volume": func(cli *cmdclient.Client) ([]string, error) {
+		all, err := cli.ListVolumes(staleRead)
+		return cmdclient.Names(all.GetVolumes()), err
 	},
-	"secret": func(s *session.Session) ([]string, error) {
-		all, err := s.API.Secret.ListSecrets(s.Context(), &blixardv1.ListSecretsRequest{Stale: staleRead})
-		return session.Names(all.GetSecrets()), err
+	"secret": func(cli *cmdclient.Client) ([]string, error) {
+		all, err := cli.API.Secret.ListSecrets(cli.Context(), &blixardv1.ListSecretsRequest{Stale: staleRead})
+		return cmdclient.Names(all.GetSecrets()), err
 	},
-	"snapshot": func(s *session.Session) ([]string, error) {
-		all, err := s.ListSnapshots("", staleRead)
-		return session.Names(all.GetSnapshots()), err
+	"snapshot": func(cli *cmdclient.Client) ([]string, error) {
+		all, err := cli.ListSnapshots("", staleRead)
+		return cmdclient.Names(all.GetSnapshots()), err
 	},
-	"network": func(s *session.Session) ([]string, error) {
-		all, err := s.ListNetworks(staleRead)
-		return session.Names(all.GetNetworks()), err
+	"network": func(cli *cmdclient.Client) ([]string, error) {
+		all, err := cli.ListNetworks(staleRead)
+		return cmdclient.Names(all.GetNetworks()), err
 	},
-	"address": func(s *session.Session) (list []string, err error) {
-		all, err := s.API.Address.ListAddresses(s.Context(), &blixardv1.ListAddressesRequest{Stale: staleRead})
+	"address": func(cli *cmdclient.Client) (list []string, err error) {
+		all, err := cli.API.Address.ListAddresses(cli.Context(), &blixardv1.ListAddressesRequest{Stale: staleRead})
 		for _, a := range all.GetAddresses() {
 			list = append(list, a.GetAddress())
 		}
 		return list, err
 	},
-	"image": func(s *session.Session) ([]string, error) {
-		all, err := s.ListImages(staleRead)
-		return session.Names(all.GetImages()), err
+	"image": func(cli *cmdclient.Client) ([]string, error) {
+		all, err := cli.ListImages(staleRead)
+		return cmdclient.Names(all.GetImages()), err
 	},
 }

@@ -4,10 +4,10 @@
 // cluster and deploy declare the commands, and are ordinary clients of the public API. A command's Run
 // method takes any of these arguments:
 //
-//	*session.Session   the connection to the cluster, which is opened before Run
-//	session.Opener     opens that connection later, after the command has checked its input
+//	*cmdclient.Client  the connection to the cluster, which is opened before Run
+//	cmdclient.Opener   opens that connection later, after the command has checked its input
 //	*output.Terminal   the standard files, -o and -y
-//	*session.Flags     the flags of every command
+//	*cmdclient.Flags   the flags of every command
 //	context.Context    ends when the user interrupts the command
 //
 // The commands of package host need Linux. Only host_linux.go imports that package, and on other systems

@@ -59,7 +59,7 @@ type nodeCmd struct {
 // rootCmd is the grammar of the command line, for kong. A command with the tag docker has Docker's exit
 // codes. A command with the tag names prints names by default.
 type rootCmd struct {
-	session.Flags
+	cmdclient.Flags
 
 	DailyCmd
 	Images storage.ImagesCmd `cmd:"" docker:"" group:"Images:" help:"List container images."`

@@ -50,7 +50,7 @@ var hostHelp = kong.Vars{}
 
 func childMain() func() int { return nil }
 
-func findLocalNode(context.Context, *output.Terminal, session.Demand) (string, error) {
+func findLocalNode(context.Context, *output.Terminal, cmdclient.Demand) (string, error) {
 	return "", &failure.Failure{
 		Code: failure.ExitError,
 		What: "no cluster is selected, and a cluster on this machine needs Linux",

@@ -87,7 +87,7 @@ var calmRows = []row{
 	{"vm clone", "==========", (*matrix).cloneAll, false},
 	{"backup restore", "bbbb=bb=bb", (*matrix).restoreFromBackups, true},
 	{"volume create, volume grow, volume delete", "==========", (*matrix).growVolumes, true},
-	{"volume update", "==========", (*matrix).changeCopies, true},
+	{"volume update", "==========", (*matrix).changeCopyCount, true},
 	{"daemons killed", "==========", func(m *matrix) {
 		for _, n := range m.nodes {
 			n.Kill()
@@ -765,7 +765,7 @@ func (m *matrix) awaitCopies(vm string, count int) (others []uint64) {
 	return others
 }
 
-func (m *matrix) changeCopies() {
+func (m *matrix) changeCopyCount() {
 	for _, count := range []int{3, 1, 2} {
 		if m.copied != nil {
 			m.Must("-y", "--timeout", "120s", "volume", "update", "safe", "--copies", fmt.Sprint(count))

@@ -150,7 +150,7 @@ func TestEarlierBackupReplacesDamagedOneInRestoredCluster(t *testing.T) {
 }
 
 // The only server is lost with its VM. A host has a newer disk than the backups.
-func TestSheetFillsOnlyVolumesThatHaveNotSurvived(t *testing.T) {
+func TestSheetPopulatesOnlyVolumesThatHaveNotSurvived(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	old := startCluster(t, 1)

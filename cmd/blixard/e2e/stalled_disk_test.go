@@ -42,7 +42,7 @@ const (
 	onlyVMs      = "host" // two servers with hung databases would leave no quorum
 )
 
-func startStallRig(t *testing.T, copies int, onDisk string) *stallRig {
+func startStallRig(t *testing.T, copyCount int, onDisk string) *stallRig {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	image := startRegistry(t).Add("idle", idleImage(v1.Config{}))
@@ -64,14 +64,14 @@ func startStallRig(t *testing.T, copies int, onDisk string) *stallRig {
 	r.third = r.Node(1)
 
 	// The grace time is longer than the test, because a guest whose disk stalls can't shut down.
-	r.Must("volume", "create", "--size", "1g", "--copies", fmt.Sprint(copies), "data")
-	r.Must("run", "-d", "--name", "db", "--restart", "always", "--stop-timeout", "10m", "--copies", fmt.Sprint(copies), "-v", "data:/data", image,
+	r.Must("volume", "create", "--size", "1g", "--copies", fmt.Sprint(copyCount), "data")
+	r.Must("run", "-d", "--name", "db", "--restart", "always", "--stop-timeout", "10m", "--copies", fmt.Sprint(copyCount), "-v", "data:/data", image,
 		"sh", "-c", appendUntilError)
 	r.Must("exec", "db", "sh", "-c", "echo friday >/data/day && sync")
 
-	status := r.awaitStatus("all copies", func(s *blixardv1.VMStatus) bool { return len(s.CopyNodes) == copies-1 })
+	status := r.awaitStatus("all copies", func(s *blixardv1.VMStatus) bool { return len(s.CopyNodes) == copyCount-1 })
 	r.writer = r.Named(status.Node)
-	if copies > 1 {
+	if copyCount > 1 {
 		r.mirror = r.Named(status.CopyNodes[0])
 	}
 	r.third = r.nodes[slices.IndexFunc(r.nodes, func(n *Node) bool { return n != r.writer && n != r.mirror })]

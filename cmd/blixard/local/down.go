@@ -25,7 +25,7 @@ func (m *Machine) Down(ctx context.Context, keepVMs bool) error {
 	// Only a daemon can shut guests down.
 	needsDaemon := !keepVMs && !m.IsRunning()
 	if needsDaemon && m.Node.hasRunningVMs() {
-		if err := m.start(ctx, session.Demand{NoInit: true}); err != nil {
+		if err := m.start(ctx, cmdclient.Demand{NoInit: true}); err != nil {
 			return err
 		}
 	}

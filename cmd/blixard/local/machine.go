@@ -58,7 +58,7 @@ type machineState struct {
 }
 
 // settingsOf returns the flags of a demand as variables. The values are sorted, so that they can be compared.
-func settingsOf(demand session.Demand) settings {
+func settingsOf(demand cmdclient.Demand) settings {
 	return settings{allowVariable: joinSorted(demand.Allow), allowInputsVariable: joinSorted(demand.AllowInputs)}
 }
 
@@ -118,12 +118,12 @@ func (m *Machine) isDeclaredService() bool {
 // StoredFlags returns the stored values of --allow and --allow-input, as flags.
 func (m *Machine) StoredFlags() []string {
 	stored, _ := readSettings(m.SettingsFile) // start reports the error
-	demand := session.Demand{Allow: stored.list(allowVariable), AllowInputs: stored.list(allowInputsVariable)}
+	demand := cmdclient.Demand{Allow: stored.list(allowVariable), AllowInputs: stored.list(allowInputsVariable)}
 	return demand.Flags()
 }
 
 // StoreFlags replaces the stored values of --allow and --allow-input with those of a demand.
-func (m *Machine) StoreFlags(demand session.Demand) error {
+func (m *Machine) StoreFlags(demand cmdclient.Demand) error {
 	stored, err := readSettings(m.SettingsFile)
 	if err != nil {
 		return err
@@ -133,7 +133,7 @@ func (m *Machine) StoreFlags(demand session.Demand) error {
 }
 
 // hasStoredFlags reports whether the stored values of --allow and --allow-input are those of a demand.
-func (m *Machine) hasStoredFlags(demand session.Demand) bool {
+func (m *Machine) hasStoredFlags(demand cmdclient.Demand) bool {
 	stored, _ := readSettings(m.SettingsFile) // start reports the error
 	for name, value := range settingsOf(demand) {
 		if stored[name] != value {
@@ -231,7 +231,7 @@ func (m *Machine) find() string {
 }
 
 // FindOrStart returns the address of a node on this machine, and starts one if the demand allows that.
-func (m *Machine) FindOrStart(ctx context.Context, demand session.Demand) (string, error) {
+func (m *Machine) FindOrStart(ctx context.Context, demand cmdclient.Demand) (string, error) {
 	var state machineState
 	stateErr := readJSON(m.stateFile(), &state) // start reports a damaged file
 
@@ -249,7 +249,7 @@ func (m *Machine) FindOrStart(ctx context.Context, demand session.Demand) (strin
 	if m.ConfigError != nil {
 		return "", m.ConfigError
 	}
-	if state.Down && demand.Policy < session.StartIfExists {
+	if state.Down && demand.Policy < cmdclient.StartIfExists {
 		return "", &failure.Failure{
 			Code: failure.ExitError,
 			What: "the node of this machine is stopped",
@@ -257,7 +257,7 @@ func (m *Machine) FindOrStart(ctx context.Context, demand session.Demand) (strin
 		}
 	}
 	wasNeverStarted := errors.Is(stateErr, os.ErrNotExist)
-	if wasNeverStarted && demand.Policy < session.StartAlways {
+	if wasNeverStarted && demand.Policy < cmdclient.StartAlways {
 		if exists(m.databaseFile()) {
 			return "", m.noDaemonError()
 		}
@@ -315,7 +315,7 @@ func (m *Machine) Restart(ctx context.Context) error {
 	if err := m.stopDaemon(ctx); err != nil {
 		return err
 	}
-	if err := m.start(ctx, session.Demand{NoInit: true}); err != nil {
+	if err := m.start(ctx, cmdclient.Demand{NoInit: true}); err != nil {
 		return err
 	}
 

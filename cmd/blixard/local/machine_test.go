@@ -38,7 +38,7 @@ func TestStartPolicies(t *testing.T) {
 						t.Fatal(err)
 					}
 				}
-				if _, err := m.FindOrStart(t.Context(), session.Demand{Policy: session.StartPolicy(policy)}); err == nil || !strings.Contains(err.Error(), want) {
+				if _, err := m.FindOrStart(t.Context(), cmdclient.Demand{Policy: cmdclient.StartPolicy(policy)}); err == nil || !strings.Contains(err.Error(), want) {
 					t.Errorf("%v, want %q", err, want)
 				}
 			})
@@ -57,8 +57,8 @@ func TestNodeOfServeIsReportedAsNotRunning(t *testing.T) {
 	}
 
 	const want = "the daemon of this machine is not running"
-	for _, policy := range []session.StartPolicy{session.StartUnlessDown, session.StartIfExists} {
-		if _, err := m.FindOrStart(t.Context(), session.Demand{Policy: policy}); err == nil || !strings.Contains(err.Error(), want) {
+	for _, policy := range []cmdclient.StartPolicy{cmdclient.StartUnlessDown, cmdclient.StartIfExists} {
+		if _, err := m.FindOrStart(t.Context(), cmdclient.Demand{Policy: policy}); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("policy %d: %v, want %q", policy, err, want)
 		}
 	}

@@ -78,12 +78,12 @@ func TestRootTrustsNoPathOfOtherUsers(t *testing.T) {
 func TestFirstStartKeepsConfiguredAllow(t *testing.T) {
 	m := NewMachine(t.TempDir(), "/nonexistent", Output{Messages: io.Discard, Progress: func(string) {}})
 	m.Node.Program = "false"
-	ofEarlierNode := session.Demand{Allow: []string{"process"}, AllowInputs: []string{"any"}}
+	ofEarlierNode := cmdclient.Demand{Allow: []string{"process"}, AllowInputs: []string{"any"}}
 	if err := m.StoreFlags(ofEarlierNode); err != nil {
 		t.Fatal(err)
 	}
 
-	_ = m.start(t.Context(), session.Demand{}) // fails after it has stored the settings
+	_ = m.start(t.Context(), cmdclient.Demand{}) // fails after it has stored the settings
 	if flags := m.StoredFlags(); len(flags) > 0 {
 		t.Errorf("the new node has the flags %q", flags)
 	}

@@ -20,7 +20,7 @@ import (
 )
 
 // start starts the daemon, and the VMs that Down has stopped. The caller has the lock.
-func (m *Machine) start(ctx context.Context, demand session.Demand) error {
+func (m *Machine) start(ctx context.Context, demand cmdclient.Demand) error {
 	stoppedVMs := m.readState().VMs
 	isFirstStart := !m.Exists() && !exists(m.databaseFile())
 
@@ -50,7 +50,7 @@ func (m *Machine) start(ctx context.Context, demand session.Demand) error {
 	return writeJSON(m.stateFile(), machineState{})
 }
 
-func (m *Machine) printFirstStart(demand session.Demand) {
+func (m *Machine) printFirstStart(demand cmdclient.Demand) {
 	if demand.NoInit {
 		fmt.Fprintf(m.out.Messages, "Started a node on this machine. Its data are in %s.\n", m.Node.DataDir)
 	} else {
@@ -96,7 +96,7 @@ func (m *Machine) BootProblem() (what, next string) {
 }
 
 // startWithSettings stores the settings of the demand and of the caller's environment, and starts the daemon with them.
-func (m *Machine) startWithSettings(ctx context.Context, demand session.Demand) error {
+func (m *Machine) startWithSettings(ctx context.Context, demand cmdclient.Demand) error {
 	if m.isDeclaredService() {
 		return m.startDaemon(ctx)
 	}
@@ -130,7 +130,7 @@ func (m *Machine) startWithSettings(ctx context.Context, demand session.Demand) 
 }
 
 // allowSettings returns the values of --allow and --allow-input for a start, or nil if the stored ones remain.
-func (m *Machine) allowSettings(demand session.Demand) settings {
+func (m *Machine) allowSettings(demand cmdclient.Demand) settings {
 	// A new node allows only what its user asks for, and nothing that is left from an earlier node.
 	isNew := !exists(m.databaseFile())
 	if isNew || demand.HasFlags() {
@@ -226,7 +226,7 @@ func (m *Machine) restartVMs(ctx context.Context, uidByName map[string]string) e
 	c := m.Node.Dial()
 	defer c.Close()
 
-	order := session.NewStartOrder(ctx, c.API, slices.Sorted(maps.Keys(uidByName)))
+	order := cmdclient.NewStartOrder(ctx, c.API, slices.Sorted(maps.Keys(uidByName)))
 	for _, name := range order.Names {
 		_, err := c.API.VM.StartVM(ctx, &blixardv1.StartVMRequest{Name: name, Uid: uidByName[name]})
 		if err != nil && connect.CodeOf(err) != connect.CodeNotFound {

@@ -1,7 +1,7 @@
-// Package fill copies data from a backup into the cluster: a volume to its host, or an image to this server.
+// Package populate copies data from a backup into the cluster: a volume to its host, or an image to this server.
 //
 // Each copy is atomic, and is verified before it counts. After a failure nothing has changed, so the caller can repeat it.
-package fill
+package populate
 
 import (
 	"context"
@@ -16,8 +16,8 @@ import (
 	"github.com/blixard/blixard/rpc/hostapi"
 )
 
-// Filler copies from one repository, which it only reads.
-type Filler struct {
+// Populator copies from one repository, which it only reads.
+type Populator struct {
 	Store      backend.Store
 	Hosts      *hostapi.Client
 	Artifacts  hostapi.Artifacts
@@ -26,7 +26,7 @@ type Filler struct {
 
 // Volume fills the volume with a uid, and returns when the state shows its file. The volume must wait for an upload on
 // its host, and must be at least as large as the saved one. progress is called for each chunk, with bytes of data.
-func (f Filler) Volume(ctx context.Context, saved *logv1.SavedVolume, uid string, progress func(done, total uint64)) error {
+func (f Populator) Volume(ctx context.Context, saved *logv1.SavedVolume, uid string, progress func(done, total uint64)) error {
 	view, err := f.Store.State(ctx, backend.Linearizable)
 	if err != nil {
 		return err
@@ -51,7 +51,7 @@ func (f Filler) Volume(ctx context.Context, saved *logv1.SavedVolume, uid string
 }
 
 // Image stores an image on this server, unless it is there. It does not announce the image to the cluster.
-func (f Filler) Image(ctx context.Context, listing *repository.Listing, image *logv1.ArtifactRecord) error {
+func (f Populator) Image(ctx context.Context, listing *repository.Listing, image *logv1.ArtifactRecord) error {
 	// The digest becomes the name of a file, and comes from the repository.
 	if err := apierr.From(vmspec.ValidateDigest("digest", image.Digest)); err != nil {
 		return err

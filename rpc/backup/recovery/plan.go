@@ -53,7 +53,7 @@ func (p *plan) planVolumes(backups []*logv1.BackupSummary) {
 
 	for volume := range p.state.Volumes {
 		isDropped := volume.Deleting || volume.Replaced || volume.Staged
-		isDecided := p.saved == nil && volume.Search == nil
+		isDecided := p.saved == nil && volume.Locating == nil
 		if isDropped || isDecided {
 			continue
 		}
@@ -117,8 +117,8 @@ type savedVersion struct {
 func planVolume(volume *logv1.ClusterVolume, generation uint64, versions []savedVersion) volumePlan {
 	for _, version := range versions {
 		if version.isOf(volume, generation) {
-			fill := &logv1.VolumeFill{BackupId: version.backup.Id, SavedUid: version.saved.Uid, SizeMib: version.saved.SizeMib}
-			return volumePlan{volume: volume, choice: &logv1.VolumeChoice{Name: volume.Name, Fill: fill}, backup: version.backup}
+			source := &logv1.PopulateSource{BackupId: version.backup.Id, SavedUid: version.saved.Uid, SizeMib: version.saved.SizeMib}
+			return volumePlan{volume: volume, choice: &logv1.VolumeChoice{Name: volume.Name, PopulateFrom: source}, backup: version.backup}
 		}
 	}
 
@@ -135,8 +135,8 @@ func (v savedVersion) isOf(volume *logv1.ClusterVolume, generation uint64) bool 
 	}
 
 	// The user of an unfinished recovery may have rejected the newer backups.
-	if volume.Fill != nil {
-		return v.backup.Id == volume.Fill.BackupId
+	if volume.PopulateFrom != nil {
+		return v.backup.Id == volume.PopulateFrom.BackupId
 	}
 
 	// An earlier recovery has changed the uid, and the cluster may have been lost again before the volume's next
@@ -147,7 +147,7 @@ func (v savedVersion) isOf(volume *logv1.ClusterVolume, generation uint64) bool 
 
 // mayHaveData reports whether a volume has had a file, or was about to get one with content.
 func mayHaveData(volume *logv1.ClusterVolume) bool {
-	if volume.Search != nil || volume.Fill != nil {
+	if volume.Locating != nil || volume.PopulateFrom != nil {
 		return true
 	}
 

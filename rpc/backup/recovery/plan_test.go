@@ -30,20 +30,20 @@ func TestChoiceOfBackup(t *testing.T) {
 			volume: used, versions: []savedVersion{version("first", "1-9", 1, 200)}, wantBackup: "first",
 		},
 		"an unfinished recovery keeps the older backup that its user chose": {
-			volume:     &logv1.ClusterVolume{Uid: "2-5", CreateTime: created, Fill: &logv1.VolumeFill{BackupId: "chosen"}},
+			volume:     &logv1.ClusterVolume{Uid: "2-5", CreateTime: created, PopulateFrom: &logv1.PopulateSource{BackupId: "chosen"}},
 			versions:   []savedVersion{version("rejected", "1-9", 1, 300), version("chosen", "1-9", 1, 200)},
 			wantBackup: "chosen",
 		},
 		"a deleted namesake does not count":          {volume: used, versions: []savedVersion{version("other", "1-3", 1, 50)}},
 		"data that a user has replaced do not count": {volume: used, versions: []savedVersion{version("replaced", "2-3", 2, 200)}},
 		"a used volume without a backup waits":       {volume: used},
-		"a searched volume without a backup waits":   {volume: &logv1.ClusterVolume{Search: &logv1.VolumeSearch{}}},
-		"an unfilled volume without a backup waits":  {volume: &logv1.ClusterVolume{Fill: &logv1.VolumeFill{}}},
+		"a searched volume without a backup waits":   {volume: &logv1.ClusterVolume{Locating: &logv1.LocateState{}}},
+		"an unfilled volume without a backup waits":  {volume: &logv1.ClusterVolume{PopulateFrom: &logv1.PopulateSource{}}},
 		"a volume that was never used begins empty":  {volume: &logv1.ClusterVolume{}, wantEmpty: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			choice := planVolume(test.volume, generation, test.versions).choice
-			if choice.GetFill().GetBackupId() != test.wantBackup || choice.GetEmpty() != test.wantEmpty {
+			if choice.GetPopulateFrom().GetBackupId() != test.wantBackup || choice.GetEmpty() != test.wantEmpty {
 				t.Errorf("the choice is {%v}, want the backup %q and empty %t", choice, test.wantBackup, test.wantEmpty)
 			}
 		})

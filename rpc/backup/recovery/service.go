@@ -219,7 +219,7 @@ func (s *Service) awaitReports(ctx context.Context, view *cluster.State, announc
 
 	for {
 		hosts := resource.ReportingHosts(view)
-		if len(hosts) == 0 || !view.HasSearchedVolumes() {
+		if len(hosts) == 0 || !view.HasUnlocatedVolumes() {
 			return view, nil
 		}
 

@@ -77,7 +77,7 @@ func (r *run) takeSteps(ctx context.Context) error {
 
 // copyImages stores the images on this node. Its replicator announces them, and other nodes fetch them from here.
 func (r *run) copyImages(ctx context.Context) error {
-	filler := fill.Filler{Artifacts: r.Artifacts, Repository: r.source.repository}
+	populator := populate.Populator{Artifacts: r.Artifacts, Repository: r.source.repository}
 	images := slices.Collect(r.plan.state.Artifacts)
 	for i, image := range images {
 		if !r.source.listing.HasImage(image.Digest) {
@@ -88,7 +88,7 @@ func (r *run) copyImages(ctx context.Context) error {
 		}
 
 		r.announce(fmt.Sprintf("copying the image %d of %d (%d MiB)", i+1, len(images), image.Size>>20))
-		err := filler.Image(ctx, r.source.listing, image)
+		err := populator.Image(ctx, r.source.listing, image)
 		if errors.Is(err, restic.ErrDamaged) { // one image must not keep all other VMs down
 			r.warn(fmt.Sprintf("push or pull the image %s again: %v", nameOf(image), err))
 		} else if err != nil {
@@ -205,7 +205,7 @@ func (r *run) acceptBackups(ctx context.Context, view *cluster.State) error {
 	for _, planned := range r.plan.volumes {
 		// The restore has dropped temporary volumes, and those of VMs that were being deleted.
 		volume := view.VolumeByUID(planned.volume.Uid)
-		if volume.GetSearch() == nil || planned.choice == nil {
+		if volume.GetLocating() == nil || planned.choice == nil {
 			continue
 		}
 

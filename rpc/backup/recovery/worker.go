@@ -60,25 +60,25 @@ func (w *Worker) Run(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-ticker.C:
-			w.fillNext(gate.AsServer(ctx, w.Store.Identity()))
+			w.populateNext(gate.AsServer(ctx, w.Store.Identity()))
 		}
 	}
 }
 
-// fillNext makes one attempt for the first volume that can proceed.
-func (w *Worker) fillNext(ctx context.Context) {
+// populateNext makes one attempt for the first volume that can proceed.
+func (w *Worker) populateNext(ctx context.Context) {
 	view, err := w.Store.State(ctx, backend.Stale)
 	if err != nil || view == nil || !w.isInCharge(view) {
 		return
 	}
 
-	for volume := range view.FillableVolumes {
+	for volume := range view.VolumesToPopulate {
 		last := w.failures[volume.Uid]
 		if time.Since(last.at) < last.delay {
 			continue
 		}
 
-		err := w.fillVolume(ctx, view, volume)
+		err := w.populateVolume(ctx, view, volume)
 		if err != nil && ctx.Err() == nil {
 			w.recordFailure(ctx, view, volume, err)
 		}
@@ -94,7 +94,7 @@ func (w *Worker) isInCharge(view *cluster.State) bool {
 	return status.Leading
 }
 
-func (w *Worker) fillVolume(ctx context.Context, view *cluster.State, volume *logv1.ClusterVolume) error {
+func (w *Worker) populateVolume(ctx context.Context, view *cluster.State, volume *logv1.ClusterVolume) error {
 	repo, err := w.Repositories.Open(ctx, view.BackupConfig())
 	if err != nil {
 		return err
@@ -102,30 +102,30 @@ func (w *Worker) fillVolume(ctx context.Context, view *cluster.State, volume *lo
 	defer repo.Close()
 
 	// The volume gets its host only once the repository answers. During an outage, all would get the same host.
-	manifest, err := repo.Manifest(ctx, volume.Fill.BackupId)
+	manifest, err := repo.Manifest(ctx, volume.PopulateFrom.BackupId)
 	if err != nil {
 		return err
 	}
 	saved := manifest.GetSummary().GetVolumes()
-	i := slices.IndexFunc(saved, func(v *logv1.SavedVolume) bool { return v.Uid == volume.Fill.SavedUid })
+	i := slices.IndexFunc(saved, func(v *logv1.SavedVolume) bool { return v.Uid == volume.PopulateFrom.SavedUid })
 	if i < 0 {
-		return fmt.Errorf("%w: the backup %.8s lacks the volume", restic.ErrDamaged, volume.Fill.BackupId)
+		return fmt.Errorf("%w: the backup %.8s lacks the volume", restic.ErrDamaged, volume.PopulateFrom.BackupId)
 	}
-	if err := w.report(ctx, &logv1.FillVolumeOp{Uid: volume.Uid}); err != nil {
+	if err := w.report(ctx, &logv1.PopulateVolumeOp{Uid: volume.Uid}); err != nil {
 		return err
 	}
 
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	reportedAt := time.Now()
-	filler := fill.Filler{Store: w.Store, Hosts: w.Hosts, Repository: repo}
-	return filler.Volume(ctx, saved[i], volume.Uid, func(done, total uint64) {
+	populator := populate.Populator{Store: w.Store, Hosts: w.Hosts, Repository: repo}
+	return populator.Volume(ctx, saved[i], volume.Uid, func(done, total uint64) {
 		if time.Since(reportedAt) < reportInterval {
 			return
 		}
 
 		// The copy continues during an election, but not for a volume that was deleted.
-		err := w.report(ctx, &logv1.FillVolumeOp{Uid: volume.Uid, Percent: uint32(100 * done / max(total, 1))})
+		err := w.report(ctx, &logv1.PopulateVolumeOp{Uid: volume.Uid, Percent: uint32(100 * done / max(total, 1))})
 		if apierr.Code(err) == logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION {
 			cancel()
 		}
@@ -146,14 +146,14 @@ func (w *Worker) recordFailure(ctx context.Context, view *cluster.State, volume 
 		}
 
 		// The state cuts a long message, so the advice takes the place of restic's details, which are in the log.
-		message = fmt.Sprintf("the backup %.8s is damaged; 'blixard backup restore %s --at TIME' uses another one", volume.Fill.BackupId, subject)
+		message = fmt.Sprintf("the backup %.8s is damaged; 'blixard backup restore %s --at TIME' uses another one", volume.PopulateFrom.BackupId, subject)
 	}
-	_ = w.report(ctx, &logv1.FillVolumeOp{Uid: volume.Uid, Error: strings.ToValidUTF8(message, "?")}) // the next attempt reports again
+	_ = w.report(ctx, &logv1.PopulateVolumeOp{Uid: volume.Uid, Error: strings.ToValidUTF8(message, "?")}) // the next attempt reports again
 }
 
-func (w *Worker) report(ctx context.Context, op *logv1.FillVolumeOp) error {
+func (w *Worker) report(ctx context.Context, op *logv1.PopulateVolumeOp) error {
 	ctx, cancel := context.WithTimeout(ctx, backend.DecisionTimeout)
 	defer cancel()
-	_, err := w.Changes.Submit(ctx, "", &logv1.Command{Op: &logv1.Command_FillVolume{FillVolume: op}})
+	_, err := w.Changes.Submit(ctx, "", &logv1.Command{Op: &logv1.Command_PopulateVolume{PopulateVolume: op}})
 	return err
 }

@@ -250,7 +250,7 @@ func (p *plan) addVolume(saved *logv1.ClusterVolume, data content) error {
 		op.ReplacesUid = present.Uid
 
 		// Older data are no reason for less protection.
-		op.Spec.Copies = max(op.Spec.Copies, present.Spec.Copies)
+		op.Spec.CopyCount = max(op.Spec.CopyCount, present.Spec.CopyCount)
 		op.Spec.Backup = present.Spec.Backup
 	}
 	p.volumes = append(p.volumes, &plannedVolume{content: data, record: saved, op: op})
@@ -275,10 +275,10 @@ func checkSameProject(what string, present, saved projectResource) error {
 // volumeSpecFor returns the spec with which a named volume is restored.
 func (p *plan) volumeSpecFor(saved *logv1.ClusterVolume) *logv1.VolumeSpec {
 	spec := &logv1.VolumeSpec{
-		SizeMib: saved.Spec.GetSizeMib(),
-		Format:  saved.Spec.GetFormat(),
-		Copies:  p.copiesFor(saved.Spec.GetCopies()),
-		Backup:  saved.Spec.GetBackup(),
+		SizeMib:   saved.Spec.GetSizeMib(),
+		Format:    saved.Spec.GetFormat(),
+		CopyCount: p.copyCountFor(saved.Spec.GetCopyCount()),
+		Backup:    saved.Spec.GetBackup(),
 	}
 	if p.req.Isolated {
 		spec.Backup = calendar.Off
@@ -286,8 +286,8 @@ func (p *plan) volumeSpecFor(saved *logv1.ClusterVolume) *logv1.VolumeSpec {
 	return spec
 }
 
-// copiesFor returns the number of copies for data that had a number at their backup.
-func (p *plan) copiesFor(saved uint32) uint32 {
+// copyCountFor returns the number of copies for data that had a number at their backup.
+func (p *plan) copyCountFor(saved uint32) uint32 {
 	if p.req.Isolated {
 		return min(saved, 1)
 	}

@@ -68,11 +68,11 @@ func (p *plan) addVM(name string) error {
 		return err
 	}
 
-	if wanted := vm.op.Generation.Spec.Copies; p.isInPlace() && p.copiesFor(wanted) < wanted {
+	if wanted := vm.op.Generation.Spec.Copies; p.isInPlace() && p.copyCountFor(wanted) < wanted {
 		vm.op.Tags.Annotations = rollout.DeferCopies(vm.op.Tags.Annotations, wanted)
 	}
 	for _, spec := range vm.specs() {
-		spec.Copies = p.copiesFor(spec.Copies)
+		spec.Copies = p.copyCountFor(spec.Copies)
 	}
 	p.adaptBuild(vm)
 	p.chooseHostKey(vm)

@@ -31,8 +31,8 @@ const (
 // run carries out one plan.
 type run struct {
 	Service
-	plan   *plan
-	filler fill.Filler
+	plan      *plan
+	populator populate.Populator
 
 	progress atomic.Pointer[blixardv1.RestoreProgress]
 	// stopped are the VMs that the restore has ordered to stop, in the order of their starts.
@@ -141,7 +141,7 @@ func (r *run) copyVolume(ctx context.Context, volume *plannedVolume) error {
 	}
 
 	r.setStep(step)
-	return r.filler.Volume(ctx, volume.saved, volume.op.StagedUid, func(done, total uint64) {
+	return r.populator.Volume(ctx, volume.saved, volume.op.StagedUid, func(done, total uint64) {
 		r.progress.Store(&blixardv1.RestoreProgress{Step: step, DoneBytes: done, TotalBytes: total})
 	})
 }
@@ -158,7 +158,7 @@ func (r *run) copyImage(ctx context.Context, image *logv1.ArtifactRecord) error 
 	case isStored && r.plan.req.Isolated: // the check of a backup must not rely on what the cluster still has
 		err = r.checkImage(ctx, image.Digest)
 	default:
-		err = r.filler.Image(ctx, r.plan.listing, image)
+		err = r.populator.Image(ctx, r.plan.listing, image)
 	}
 	if err != nil {
 		return err
@@ -172,7 +172,7 @@ func (r *run) copyImage(ctx context.Context, image *logv1.ArtifactRecord) error 
 
 // checkImage reads an image from the repository, which compares its digest.
 func (r *run) checkImage(ctx context.Context, digest string) error {
-	content, err := r.filler.Repository.OpenImage(ctx, r.plan.listing, digest)
+	content, err := r.populator.Repository.OpenImage(ctx, r.plan.listing, digest)
 	if err != nil {
 		return err
 	}

@@ -114,8 +114,8 @@ func (s Service) prepare(ctx context.Context, req *blixardv1.RestoreBackupReques
 		return nil, err
 	}
 
-	filler := fill.Filler{Store: s.Store, Hosts: s.Hosts, Artifacts: s.Artifacts, Repository: repo}
-	return &run{Service: s, plan: planned, filler: filler}, nil
+	populator := populate.Populator{Store: s.Store, Hosts: s.Hosts, Artifacts: s.Artifacts, Repository: repo}
+	return &run{Service: s, plan: planned, populator: populator}, nil
 }
 
 // manifestReader returns a function that reads each manifest only once, because each read starts restic.

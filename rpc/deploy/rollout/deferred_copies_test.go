@@ -23,12 +23,12 @@ func TestDeployReturnsToTheCopiesThatARestoreHasLowered(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			c := newFake(t, test.hosts)
 			db := service("db", "d:1", "data")
-			c.expect(shop(db), Options{Copies: 1}, "+data +db up:db")
+			c.expect(shop(db), Options{CopyCount: 1}, "+data +db up:db")
 			annotations := c.VMs[0].Annotations
 			annotations[vmspec.RecordAnnotation] = strings.Replace(annotations[vmspec.RecordAnnotation], "{", `{"deferredCopies":3,`, 1)
 
 			db.Spec.Copies = test.inFile
-			p, _ := NewPlan(shop(db), &c.Cluster, Options{Copies: test.flag})
+			p, _ := NewPlan(shop(db), &c.Cluster, Options{CopyCount: test.flag})
 			change := p.Changes()[0]
 			if change.Update || change.Amends() {
 				annotations = p.acceptance(change, "").Annotations
@@ -45,7 +45,7 @@ func TestDeployReturnsToTheCopiesThatARestoreHasLowered(t *testing.T) {
 func TestLiveShareLowersCopiesOnlyWhileItExists(t *testing.T) {
 	c := newFake(t, 3)
 	db := service("db", "d:1", "data")
-	c.expect(shop(db), Options{Copies: 3}, "+data +db up:db")
+	c.expect(shop(db), Options{CopyCount: 3}, "+data +db up:db")
 	wantCopies := func(want uint32) {
 		t.Helper()
 		c.expect(shop(db), Options{}, "restart:db up:db")

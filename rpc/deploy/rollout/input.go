@@ -135,8 +135,8 @@ type Cluster struct {
 	Networks  []*blixardv1.Network
 	Secrets   []*blixardv1.Secret
 	Addresses []*blixardv1.Address
-	// DefaultCopies is the setting of that name.
-	DefaultCopies uint32
+	// DefaultCopyCount is the setting of that name.
+	DefaultCopyCount uint32
 	// Generations has those of the project's VMs, by their names.
 	Generations map[string][]*blixardv1.VMGeneration
 	// Images has the container images of the services and deployed pods that the cluster has, by their references.
@@ -156,8 +156,8 @@ type Options struct {
 	DeleteData bool
 	// KeepDirectories exempts the volumes that stand for local directories from DeleteData. Compose never deletes those.
 	KeepDirectories bool
-	// Copies replaces the number of copies of each service with data, unless it is 0.
-	Copies uint32
+	// CopyCount replaces the number of copies of each service with data, unless it is 0.
+	CopyCount uint32
 	// DefaultMemory replaces Growth.DefaultMemory of each service, unless it is zero.
 	DefaultMemory MemoryRange
 	// BuildHere means that the caller uploads the builds of flakes.

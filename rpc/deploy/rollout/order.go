@@ -202,7 +202,7 @@ func (p *Plan) scheduleCompletion(s *schedule, kept []*Change) {
 		}
 	}
 
-	replicated := filter(kept, func(c *Change) bool { return c.isInRelease() && c.copies() > 1 })
+	replicated := filter(kept, func(c *Change) bool { return c.isInRelease() && c.copyCount() > 1 })
 	s.add(replicated, awaitCopied)
 	unchangedAndDown := filter(kept, func(c *Change) bool { return c.Down && !c.isInRelease() })
 	s.add(unchangedAndDown, awaitStable)

@@ -309,9 +309,9 @@ func TestRolloutChoosesCopiesAndOnHostLoss(t *testing.T) {
 	shared.Spec.Shares = []*blixardv1.Share{{Source: "/src", User: "0"}}
 	pinned.Spec.Require = map[string]string{"gpu": "yes"}
 	for _, c := range []struct {
-		hosts, copies int
-		service       *Service
-		want          string
+		hosts, copyCount int
+		service          *Service
+		want             string
 	}{
 		{2, 0, service("db", "a", "data"), "0 UNSPECIFIED"},
 		{3, 0, service("db", "a", "data"), "2 UNSPECIFIED"},
@@ -320,7 +320,7 @@ func TestRolloutChoosesCopiesAndOnHostLoss(t *testing.T) {
 		{3, 2, shared, "0 UNSPECIFIED"},
 		{3, 0, pinned, "0 UNSPECIFIED"},
 	} {
-		p, _ := NewPlan(shop(c.service), &newFake(t, c.hosts).Cluster, Options{Copies: uint32(c.copies)})
+		p, _ := NewPlan(shop(c.service), &newFake(t, c.hosts).Cluster, Options{CopyCount: uint32(c.copyCount)})
 		spec := p.Changes()[0].Spec
 		if got := strings.Replace(fmt.Sprint(spec.Copies, spec.OnHostLoss), "ON_HOST_LOSS_", "", 1); !strings.HasPrefix(got, c.want) {
 			t.Errorf("got %s, want %s", got, c.want)
@@ -330,12 +330,12 @@ func TestRolloutChoosesCopiesAndOnHostLoss(t *testing.T) {
 
 func TestRolloutFollowsDefaultCopiesOfCluster(t *testing.T) {
 	c := newFake(t, 3)
-	c.DefaultCopies = 3
+	c.DefaultCopyCount = 3
 
 	p, _ := NewPlan(shop(service("db", "a", "data")), &c.Cluster, Options{})
 
-	if copies := p.Changes()[0].Spec.Copies; copies != 3 {
-		t.Errorf("the service gets %d copies", copies)
+	if copyCount := p.Changes()[0].Spec.Copies; copyCount != 3 {
+		t.Errorf("the service gets %d copies", copyCount)
 	}
 }
 

@@ -277,8 +277,8 @@ func (p *Plan) planVolumeChanges(old *blixardv1.Volume, wanted *blixardv1.Create
 	}
 
 	// The number of copies is only raised here. The number in the spec of the VM lowers it.
-	if copies := wanted.GetSpec().GetCopies(); copies > max(old.Spec.Copies, 1) {
-		p.updateVolume(old, &blixardv1.UpdateVolumeRequest{Spec: &blixardv1.VolumeSpec{Copies: copies}})
+	if copyCount := wanted.GetSpec().GetCopies(); copyCount > max(old.Spec.Copies, 1) {
+		p.updateVolume(old, &blixardv1.UpdateVolumeRequest{Spec: &blixardv1.VolumeSpec{Copies: copyCount}})
 	}
 
 	// A source without a schedule selects the default, so that the removal of "backup: off" takes effect.

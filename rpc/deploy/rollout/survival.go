@@ -13,8 +13,8 @@ import (
 const (
 	// quorumMachines is the number of machines from which a cluster continues without one of them.
 	quorumMachines = 3
-	// defaultCopies is the least number of copies that the disks of a container image get in such a cluster.
-	defaultCopies = 2
+	// defaultCopyCount is the least number of copies that the disks of a container image get in such a cluster.
+	defaultCopyCount = 2
 
 	replace = blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE
 )
@@ -54,7 +54,7 @@ func (p *Plan) settleCopies(c *Change) (deferred uint32) {
 		return 0
 	}
 
-	deferred = cmp.Or(p.Options.Copies, deferred)
+	deferred = cmp.Or(p.Options.CopyCount, deferred)
 	if p.whyBound(c) == "" && spec.OnHostLoss != replace {
 		spec.Copies = max(spec.Copies, min(deferred, uint32(p.countHosts(spec.Require))))
 	}
@@ -72,7 +72,7 @@ func (p *Plan) chooseSurvival(c *Change) {
 	spec := c.Spec
 	old := c.Before.GetSpec()
 	if c.group.Spec.Copies == 0 {
-		spec.Copies = p.copiesOfVolumes(c.group.Spec)
+		spec.Copies = p.copyCountOfVolumes(c.group.Spec)
 	}
 	if spec.Copies == 0 {
 		spec.Copies = old.GetCopies() // as the cluster does
@@ -87,13 +87,13 @@ func (p *Plan) chooseSurvival(c *Change) {
 	}
 
 	// A VM with data survives through copies.
-	wantedCopies := p.Options.Copies
+	wantedCopyCount := p.Options.CopyCount
 	survivesByDefault := RunsImages(spec) && spec.OnHostLoss == 0 && p.countHosts(nil) >= quorumMachines
 	if writesDisks(spec) {
-		if wantedCopies != 0 {
-			spec.Copies = wantedCopies
+		if wantedCopyCount != 0 {
+			spec.Copies = wantedCopyCount
 		} else if survivesByDefault && spec.Copies == 0 {
-			spec.Copies = max(defaultCopies, p.cluster.DefaultCopies)
+			spec.Copies = max(defaultCopyCount, p.cluster.DefaultCopyCount)
 		}
 		return
 	}
@@ -103,20 +103,20 @@ func (p *Plan) chooseSurvival(c *Change) {
 	if isDecided || spec.GetProcess() != nil {
 		return
 	}
-	if survivesByDefault || wantedCopies > 1 || old.GetOnHostLoss() == replace {
+	if survivesByDefault || wantedCopyCount > 1 || old.GetOnHostLoss() == replace {
 		spec.OnHostLoss = replace
 	}
 }
 
-// copiesOfVolumes returns the largest number of copies that the project declares for a volume that a spec writes.
-func (p *Plan) copiesOfVolumes(spec *blixardv1.VMSpec) (copies uint32) {
+// copyCountOfVolumes returns the largest number of copies that the project declares for a volume that a spec writes.
+func (p *Plan) copyCountOfVolumes(spec *blixardv1.VMSpec) (copyCount uint32) {
 	for _, mount := range flatten(spec).Volumes {
 		if !mount.ReadOnly {
 			volume := declared(p.Project.Volumes, mount.Volume)
-			copies = max(copies, volume.Create.GetSpec().GetCopies())
+			copyCount = max(copyCount, volume.Create.GetSpec().GetCopies())
 		}
 	}
-	return copies
+	return copyCount
 }
 
 // whyBound returns why neither copies nor a new writable layer let a VM start on another host, or "". Such a VM
@@ -146,7 +146,7 @@ func (p *Plan) whyBound(c *Change) string {
 	return ""
 }
 
-func (c *Change) copies() uint32 {
+func (c *Change) copyCount() uint32 {
 	return cmp.Or(c.Spec.Copies, c.Before.GetEffectiveSpec().GetCopies())
 }
 
@@ -223,8 +223,8 @@ func explainSurvival(c *Change, forecast *blixardv1.HostLossForecast) string {
 		return "it starts elsewhere with a new writable layer"
 	case forecast.NewDisks:
 		return "it starts elsewhere with new disks"
-	case c.copies() > 1:
-		return fmt.Sprintf("its data have %d copies", c.copies())
+	case c.copyCount() > 1:
+		return fmt.Sprintf("its data have %d copies", c.copyCount())
 	}
 	return "it starts elsewhere"
 }

@@ -20,7 +20,7 @@ func (p *prediction) scheduleOp(op proto.Message) {
 
 		present := newest.Named[*logv1.BackupConfig](p.Records, "").GetSettings()
 		changesRepository := present != nil && present.RepositoryId != op.Settings.GetRepositoryId()
-		p.must(text.RepositoryStillNeeded, changesRepository && p.anyVolume(func(v *logv1.ClusterVolume) bool { return v.Fill != nil }))
+		p.must(text.RepositoryStillNeeded, changesRepository && p.anyVolume(func(v *logv1.ClusterVolume) bool { return v.PopulateFrom != nil }))
 	case *logv1.RequestBackupsOp:
 		p.requestBackups(op)
 	case *logv1.AcceptBackupLossOp:
@@ -45,7 +45,7 @@ func (p *prediction) requestBackups(op *logv1.RequestBackupsOp) {
 
 	recovery := p.Meta().Recovery
 	p.must(text.BackupAwaitsRestore, recovery != nil && !recovery.Confirmed)
-	isUnrestored := func(v *logv1.ClusterVolume) bool { return v.Search != nil || v.Fill != nil }
+	isUnrestored := func(v *logv1.ClusterVolume) bool { return v.Locating != nil || v.PopulateFrom != nil }
 
 	for _, name := range op.Vms {
 		vm := p.VM(name)

@@ -38,8 +38,8 @@ func freeMiB(n *logv1.Node) uint64 {
 }
 
 // lacksHosts reports whether the cluster has fewer hosts than a number of copies needs.
-func (p *prediction) lacksHosts(copies uint32) bool {
-	return copies > 1 && int(copies) > newest.Count(p.Records, func(n *logv1.Node) bool { return n.Host != nil })
+func (p *prediction) lacksHosts(copyCount uint32) bool {
+	return copyCount > 1 && int(copyCount) > newest.Count(p.Records, func(n *logv1.Node) bool { return n.Host != nil })
 }
 
 func hasHypervisor(n *logv1.Node, kind blixardv1.Hypervisor, version string) bool {

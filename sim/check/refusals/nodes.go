@@ -41,8 +41,8 @@ func (p *prediction) nodeOp(op proto.Message) {
 		p.must(text.MachineNotListed, slices.ContainsFunc(p.Meta().Recovery.GetOldMachines(), isUnlisted))
 	case *logv1.AcceptVolumesOp:
 		p.acceptance(op)
-	case *logv1.FillVolumeOp:
-		p.filling(op)
+	case *logv1.PopulateVolumeOp:
+		p.populateVolume(op)
 	case *logv1.AddNodeOp:
 		p.newNode(op)
 	case *logv1.ReadmitOp:
@@ -50,7 +50,7 @@ func (p *prediction) nodeOp(op proto.Message) {
 	case *logv1.RemoveNodeOp:
 		if node := p.node(op.Name); node != nil {
 			p.removal(op, node)
-			p.must(text.NodeHasFoundFiles, !op.Lost && p.mayHaveSearchedFile(node))
+			p.must(text.NodeHasFoundFiles, !op.Lost && p.mayHoldUnlocatedVolume(node))
 		}
 	case *logv1.SetVoteOp:
 		if node := p.node(op.Name); node != nil {

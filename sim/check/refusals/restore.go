@@ -19,26 +19,26 @@ func (p *prediction) acceptance(op *logv1.AcceptVolumesOp) {
 		isChosen := func(file *logv1.FoundCopy) bool {
 			r := file.Report
 			isComplete := !r.Arriving && !r.Label.GetPartial() && r.Fault != logv1.FileFault_FILE_FAULT_SHRUNK
-			isSameFile := r.Uid == choice.Uid && r.Copy == choice.Copy
+			isSameFile := r.Uid == choice.Uid && r.CopyId == choice.CopyId
 			return file.NodeId == choice.NodeId && isSameFile && isComplete
 		}
 
-		search := p.Volume(choice.Name).GetSearch()
-		p.must(text.AcceptNotSearched, search == nil)
-		namesFile := !choice.Empty && choice.Fill == nil
-		p.must(text.AcceptNotFound, namesFile && !slices.ContainsFunc(search.GetFound(), isChosen))
+		locating := p.Volume(choice.Name).GetLocating()
+		p.must(text.AcceptNotSearched, locating == nil)
+		namesFile := !choice.Empty && choice.PopulateFrom == nil
+		p.must(text.AcceptNotFound, namesFile && !slices.ContainsFunc(locating.GetFound(), isChosen))
 	}
 }
 
-func (p *prediction) filling(op *logv1.FillVolumeOp) {
-	isUnfilled := func(v *logv1.ClusterVolume) bool { return v.Uid == op.Uid && v.Fill != nil }
-	p.must(text.NotUnfilled, !p.anyVolume(isUnfilled))
+func (p *prediction) populateVolume(op *logv1.PopulateVolumeOp) {
+	isUnpopulated := func(v *logv1.ClusterVolume) bool { return v.Uid == op.Uid && v.PopulateFrom != nil }
+	p.must(text.NotUnfilled, !p.anyVolume(isUnpopulated))
 }
 
-// mayHaveSearchedFile reports whether a search has a file on a node, or waits for its report.
-func (p *prediction) mayHaveSearchedFile(n *logv1.Node) bool {
+// mayHoldUnlocatedVolume reports whether a search has a file on a node, or waits for its report.
+func (p *prediction) mayHoldUnlocatedVolume(n *logv1.Node) bool {
 	isThere := func(file *logv1.FoundCopy) bool { return file.NodeId == n.Id }
 	return p.anyVolume(func(v *logv1.ClusterVolume) bool {
-		return v.Search != nil && (n.Host.GetUnsearched() || slices.ContainsFunc(v.Search.Found, isThere))
+		return v.Locating != nil && (n.Host.GetInventoryPending() || slices.ContainsFunc(v.Locating.Found, isThere))
 	})
 }

@@ -24,8 +24,8 @@ func (p *prediction) volumeOp(op proto.Message) {
 		p.restoreBackup(op)
 	case *logv1.GrowVolumeOp:
 		p.growVolume(op)
-	case *logv1.SetCopiesOp:
-		p.setCopies(op)
+	case *logv1.SetCopyCountOp:
+		p.setCopyCount(op)
 	case *logv1.DeleteVolumeOp:
 		volume := p.Volume(op.Name)
 		p.must(text.VolumeNotFound, volume == nil || differs(op.Uid, volume.Uid))
@@ -54,7 +54,7 @@ func (p *prediction) createVolume(op *logv1.CreateVolumeOp) {
 	existing := p.Volume(op.Name)
 	p.must(text.VolumeExists, existing != nil && !existing.Deleting)
 	p.must(text.VolumeStillDeleting, existing.GetDeleting())
-	p.must(text.CopiesNeedHosts, p.lacksHosts(op.Spec.GetCopies()))
+	p.must(text.CopiesNeedHosts, p.lacksHosts(op.Spec.GetCopyCount()))
 
 	created := &logv1.ClusterVolume{OvercommitMilli: p.Meta().Settings.DiskOvercommitMilli}
 	mib := fit.ReservedMiB(created, op.Spec.GetSizeMib())
@@ -86,11 +86,11 @@ func (p *prediction) growVolume(op *logv1.GrowVolumeOp) {
 	p.must(text.NotEnoughDisk, host != nil && moreReservedMiB > freeMiB(host))
 }
 
-// setCopies has the refusals for the number of copies of a volume, which also applies to the other volumes of its writer.
-func (p *prediction) setCopies(op *logv1.SetCopiesOp) {
+// setCopyCount has the refusals for the number of copies of a volume, which also applies to the other volumes of its writer.
+func (p *prediction) setCopyCount(op *logv1.SetCopyCountOp) {
 	volume := p.changedVolume(op.Name)
-	oldCount := max(volume.GetSpec().GetCopies(), 1)
-	count := max(op.Copies, 1)
+	oldCount := max(volume.GetSpec().GetCopyCount(), 1)
+	count := max(op.CopyCount, 1)
 
 	hasWriter := func(matches func(*logv1.VM) bool) bool {
 		return p.anyVM(func(vm *logv1.VM) bool { return writes(vm, volume) && matches(vm) })
@@ -105,7 +105,7 @@ func (p *prediction) setCopies(op *logv1.SetCopiesOp) {
 
 // needsMirrorToLeave reports whether a named volume has several copies, and a writer that is leaving its host. The volume may be nil.
 func (p *prediction) needsMirrorToLeave(volume *logv1.ClusterVolume) bool {
-	if volume.GetSpec().GetCopies() <= 1 || volume.Owner != "" {
+	if volume.GetSpec().GetCopyCount() <= 1 || volume.Owner != "" {
 		return false
 	}
 	return p.anyVM(func(vm *logv1.VM) bool { return writes(vm, volume) && vm.Placement.GetLeaving() })

@@ -79,10 +79,10 @@ func (p *prediction) build(op *logv1.BuildVMOp) {
 // replacedSpec has the refusals for the next spec of a VM.
 func (p *prediction) replacedSpec(vm *logv1.VM, spec *blixardv1.VMSpec) {
 	// A spec that equals the present one passes most checks, so they are required only for a spec that certainly differs.
-	changesCopies := spec.GetCopies() > 1 && spec.Copies != vm.Spec.Copies
+	changesCopyCount := spec.GetCopies() > 1 && spec.Copies != vm.Spec.Copies
 	changesCPUShares := spec.GetCpuShares() != vm.Spec.CpuShares
 	rule := ignore
-	if changesCopies || changesCPUShares {
+	if changesCopyCount || changesCPUShares {
 		rule = p.must
 	}
 
@@ -114,7 +114,7 @@ func (p *prediction) specOnHost(vm *logv1.VM, spec *blixardv1.VMSpec) {
 func (p *prediction) earlierDisks(vm *logv1.VM, spec *blixardv1.VMSpec) {
 	wouldBeHidden := func(v *logv1.ClusterVolume) bool {
 		isInUse := v.Owner == vm.Uid && !v.Deleting && !v.Replaced
-		hasData := v.Status.GetCreated() || v.Fill != nil
+		hasData := v.Status.GetCreated() || v.PopulateFrom != nil
 		return isInUse && hasData && vmspec.MayKeepInDirectory(spec, v.Disk)
 	}
 	p.must(text.ImageWouldBeHidden, spec.GetFlake() != nil && p.anyVolume(wouldBeHidden))

@@ -22,9 +22,9 @@ const (
 // worker is the worker of one daemon. Unlike the real one, it completes its task after the loss of its session.
 type worker struct {
 	*System
-	daemon  *world.Daemon
-	round   *backup.Round
-	session uint64 // 0 between rounds
+	daemon      *world.Daemon
+	round       *backup.Round
+	lockSession uint64 // 0 between rounds
 }
 
 func (s *System) startWorker(d *world.Daemon) {
@@ -53,20 +53,20 @@ func (k *worker) poll() {
 	}
 
 	k.submit(sessionCommand(&logv1.SessionOp{Lock: backup.Lock}), func(resp *logv1.Response) {
-		k.session = resp.GetSession().GetId()
-		if k.session == 0 {
+		k.lockSession = resp.GetSession().GetId()
+		if k.lockSession == 0 {
 			k.rest()
 			return
 		}
-		k.renewLater(k.session)
+		k.renewLater(k.lockSession)
 		k.nextTask()
 	})
 }
 
-func (k *worker) renewLater(session uint64) {
+func (k *worker) renewLater(lockSession uint64) {
 	k.daemon.RunLater(renewInterval, func() {
-		if k.session == session {
-			k.submit(sessionCommand(&logv1.SessionOp{Id: session}), func(*logv1.Response) { k.renewLater(session) })
+		if k.lockSession == lockSession {
+			k.submit(sessionCommand(&logv1.SessionOp{Id: lockSession}), func(*logv1.Response) { k.renewLater(lockSession) })
 		}
 	})
 }
@@ -137,7 +137,7 @@ func (k *worker) recordInventory(changes []*logv1.InventoryChange, then func()) 
 
 // record repeats an operation until it is applied, and then continues. The loss of the session ends the round instead.
 func (k *worker) record(op *logv1.RecordBackupOp, then func()) {
-	cmd := &logv1.Command{IfSession: k.session, Op: &logv1.Command_RecordBackup{RecordBackup: op}}
+	cmd := &logv1.Command{IfSession: k.lockSession, Op: &logv1.Command_RecordBackup{RecordBackup: op}}
 	k.submit(cmd, func(resp *logv1.Response) {
 		code := resp.GetError().GetCode()
 		isDenied := code == logv1.ErrorCode_ERROR_CODE_UNAUTHENTICATED || code == logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED
@@ -154,8 +154,8 @@ func (k *worker) record(op *logv1.RecordBackupOp, then func()) {
 }
 
 func (k *worker) endRound() {
-	end := &logv1.SessionOp{Id: k.session, End: true}
-	k.session = 0
+	end := &logv1.SessionOp{Id: k.lockSession, End: true}
+	k.lockSession = 0
 	k.submit(sessionCommand(end), func(*logv1.Response) { k.rest() })
 }
 

@@ -57,12 +57,12 @@ func (d *Deploy) isUpToDate(view *cluster.State, service string) bool {
 }
 
 func (d *Deploy) checkConduct(view *cluster.State, cmd *logv1.Command) {
-	if view.Session(d.Session) == nil { // another deploy may have changed the project
+	if view.Session(d.LockSession) == nil { // another deploy may have changed the project
 		return
 	}
 
 	if why := d.wrongRequest(view, cmd); why != "" {
-		d.user.w.FailRun(InOrder, "the deploy %d of %+v with %+v %s: %v", d.Session, d.Source, d.Options, why, cmd)
+		d.user.w.FailRun(InOrder, "the deploy %d of %+v with %+v %s: %v", d.LockSession, d.Source, d.Options, why, cmd)
 	}
 }
 

@@ -41,8 +41,8 @@ type Deploy struct {
 	Stops string
 	// AfterHealing lets the command run outside of the phase with faults. Any other is killed at the end of that phase.
 	AfterHealing bool
-	// Session is the id of the session that holds the lock of the deploy.
-	Session uint64
+	// LockSession is the id of the session that holds the lock of the deploy.
+	LockSession uint64
 
 	// Ended is set at any end, and Finished if the rollout has reached its last step.
 	Ended, Finished bool
@@ -155,7 +155,7 @@ func (u *randomUser) drawDeploy() *Deploy {
 			Rollback:   kind == 1 || kind == 2,
 			Prune:      r.IntN(2) == 0,
 			DeleteData: kind%3 == 0 && r.IntN(3) == 0,
-			Copies:     uint32(r.IntN(3)),
+			CopyCount:  uint32(r.IntN(3)),
 		},
 	}
 }
@@ -185,7 +185,7 @@ func (u *User) Begin(d *Deploy) {
 			d.end("DeployExcluded")
 			return
 		}
-		d.Session = op.Revision
+		d.LockSession = op.Revision
 		d.renewedAt = u.w.Now
 		d.read(func(view *cluster.State) { d.provide(d.preparations(view)) })
 	})
@@ -242,7 +242,7 @@ func (d *Deploy) preparations(view *cluster.State) []*client.Operation {
 	ops := missingImages(view)
 	if view.VM(d.Stops) != nil {
 		stop := client.NewOperation(&logv1.PowerOp{Name: d.Stops})
-		stop.Command.IfSession = d.Session // a late stop would disturb another deploy
+		stop.Command.IfSession = d.LockSession // a late stop would disturb another deploy
 		ops = append(ops, stop)
 	}
 	return ops
@@ -267,7 +267,7 @@ func (d *Deploy) startRollout(view *cluster.State) {
 	}
 
 	w := d.user.w
-	w.TraceText(nil, fmt.Sprintf("deploy: %d begins with %+v, rollback %t", d.Session, d.Source, d.Options.Rollback))
+	w.TraceText(nil, fmt.Sprintf("deploy: %d begins with %+v, rollback %t", d.LockSession, d.Source, d.Options.Rollback))
 	if pod := refusedPod(plan); pod != nil {
 		w.TraceText(nil, fmt.Sprintf("deploy: %s is refused: %q", pod.Name, pod.Outcome.Refusal.GetMessage()+pod.Outcome.NoHostReason))
 		d.LacksRoom = lacksRoom(pod.Outcome)
@@ -284,7 +284,7 @@ func (d *Deploy) startRollout(view *cluster.State) {
 
 // release ends the session with the lock, and then the deploy.
 func (d *Deploy) release(event string) {
-	endSession := client.NewOperation(&logv1.SessionOp{Id: d.Session, End: true})
+	endSession := client.NewOperation(&logv1.SessionOp{Id: d.LockSession, End: true})
 	d.send(endSession, func(*client.Operation) { d.end(event) })
 }
 
@@ -293,7 +293,7 @@ func (d *Deploy) next(res rollout.Result) {
 	w := d.user.w
 	if w.Now-d.renewedAt > renewal {
 		d.renewedAt = w.Now
-		renew := client.NewOperation(&logv1.SessionOp{Id: d.Session})
+		renew := client.NewOperation(&logv1.SessionOp{Id: d.LockSession})
 		d.send(renew, func(*client.Operation) { d.next(res) })
 		return
 	}
@@ -375,7 +375,7 @@ func (d *Deploy) change(view *cluster.State, req proto.Message, then func(rollou
 		then(rollout.Result{Err: err})
 		return
 	}
-	op.Command.IfSession = d.Session
+	op.Command.IfSession = d.LockSession
 
 	d.changes++
 	if d.changes == d.KillAt {

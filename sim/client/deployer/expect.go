@@ -40,7 +40,7 @@ func (d *Deploy) checkRefusal(view *cluster.State, err error) {
 	if err == nil {
 		for _, rule := range rules {
 			if rule.must {
-				d.user.w.FailRun(refusals.Refused, "the deploy %d has a plan, want %q", d.Session, rule.obstacle)
+				d.user.w.FailRun(refusals.Refused, "the deploy %d has a plan, want %q", d.LockSession, rule.obstacle)
 			}
 		}
 		return
@@ -51,7 +51,7 @@ func (d *Deploy) checkRefusal(view *cluster.State, err error) {
 		return rule.may && rule.obstacle == refusal.Obstacle
 	})
 	if !isJustified {
-		d.user.w.FailRun(refusals.Accepted, "the deploy %d is refused: %v", d.Session, err)
+		d.user.w.FailRun(refusals.Accepted, "the deploy %d is refused: %v", d.LockSession, err)
 	}
 }
 
@@ -109,13 +109,13 @@ func (d *Deploy) checkRequest(view *cluster.State, cmd *logv1.Command) {
 	deletesVolume := cmd.GetDeleteVolume() != nil || deletion.GetVolumes()
 	deletesDisk := deletion.GetName() == Nix && !deletion.KeepDisks
 	if !d.Options.DeleteData && (deletesVolume || deletesDisk) {
-		d.user.w.FailRun(KeepsData, "the deploy %d deletes data without --volumes", d.Session)
+		d.user.w.FailRun(KeepsData, "the deploy %d deletes data without --volumes", d.LockSession)
 	}
 
 	rolledBack := view.VM(cmd.GetRollbackVm().GetName())
 	rollsDataBack := rolledBack != nil && ServiceOf(rolledBack) != Web
 	if !d.Options.Rollback && rollsDataBack {
-		d.user.w.FailRun(KeepsData, "the deploy %d rolls %s back, which has data", d.Session, rolledBack.Name)
+		d.user.w.FailRun(KeepsData, "the deploy %d rolls %s back, which has data", d.LockSession, rolledBack.Name)
 	}
 }
 
@@ -134,7 +134,7 @@ func (d *Deploy) leavesStopped(vm *logv1.VM) bool {
 
 // checkResult compares the state at the end of a rollout with its source, unless the deploy has lost its lock.
 func (d *Deploy) checkResult(view *cluster.State) {
-	if view.Session(d.Session) == nil || d.Session < view.Meta().Restored {
+	if view.Session(d.LockSession) == nil || d.LockSession < view.Meta().Restored {
 		return
 	}
 	d.checkOutcome(view)
@@ -172,7 +172,7 @@ func (d *Deploy) checkUndone(view *cluster.State) {
 		case d.recoveryFailed:
 			d.user.w.Excuse(exemption.FailedRollback)
 		default:
-			d.user.w.FailRun(Undone, "the deploy %d leaves %s with the broken version", d.Session, vm.Name)
+			d.user.w.FailRun(Undone, "the deploy %d leaves %s with the broken version", d.LockSession, vm.Name)
 		}
 	}
 }
@@ -185,7 +185,7 @@ func (d *Deploy) checkRepetition(view *cluster.State) {
 		return
 	}
 	if err != nil || d.wouldChange(again, view) {
-		d.user.w.FailRun(Complete, "a repetition of the deploy %d would change the project (%v)", d.Session, err)
+		d.user.w.FailRun(Complete, "a repetition of the deploy %d would change the project (%v)", d.LockSession, err)
 	}
 }
 
@@ -241,13 +241,13 @@ func (d *Deploy) checkVersions(view *cluster.State) {
 		shouldHaveFailed := want == BrokenVersion && !w.Excuses(exemption.DeployOfStoppedVM, d.leavesStopped(vm))
 		if d.Options.Down || versionOf(vm.Spec) != want || shouldHaveFailed {
 			w.FailRun(Complete, "the deploy %d of %+v has succeeded, and %s has the version %d",
-				d.Session, d.Source, vm.Name, versionOf(vm.Spec))
+				d.LockSession, d.Source, vm.Name, versionOf(vm.Spec))
 		}
 		d.checkGuest(view, vm)
 	}
 
 	if missing := d.vmCount() - found; missing != 0 && !d.Options.Down {
-		w.FailRun(Complete, "the deploy %d of %+v has succeeded, and %d VMs are missing", d.Session, d.Source, missing)
+		w.FailRun(Complete, "the deploy %d of %+v has succeeded, and %d VMs are missing", d.LockSession, d.Source, missing)
 	}
 }
 
@@ -274,7 +274,7 @@ func (d *Deploy) checkGuest(view *cluster.State, vm *logv1.VM) {
 		})
 		if isOld && !w.Excuses(exemption.DeployOfStoppedVM, d.leavesStopped(vm)) {
 			w.FailRun(Complete, "the deploy %d has succeeded, and %s runs %s with the spec %d",
-				d.Session, guest.Machine.Name, vm.Name, guest.Dir.SpecGeneration)
+				d.LockSession, guest.Machine.Name, vm.Name, guest.Dir.SpecGeneration)
 		}
 	}
 }

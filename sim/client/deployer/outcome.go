@@ -27,7 +27,7 @@ func (d *Deploy) checkOutcome(view *cluster.State) {
 	}
 
 	if why != "" {
-		d.user.w.FailRun(promise, "after the deploy %d of %+v with %+v, %s", d.Session, d.Source, d.Options, why)
+		d.user.w.FailRun(promise, "after the deploy %d of %+v with %+v, %s", d.LockSession, d.Source, d.Options, why)
 	}
 }
 
@@ -123,15 +123,15 @@ func (d *Deploy) wrongSpec(vm *logv1.VM) string {
 		return ""
 	}
 
-	copies := cmp.Or(d.Options.Copies, d.conduct.before.VM(vm.Name).GetWrittenSpec().GetCopies())
-	if copies == 0 && mustSurvive {
-		copies = 2
+	copyCount := cmp.Or(d.Options.CopyCount, d.conduct.before.VM(vm.Name).GetWrittenSpec().GetCopies())
+	if copyCount == 0 && mustSurvive {
+		copyCount = 2
 	}
 	switch {
 	case spec.OnHostLoss == blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE:
 		return "would lose its data with its host"
-	case copies != 0 && spec.Copies != copies:
-		return fmt.Sprintf("lacks its %d copies", copies)
+	case copyCount != 0 && spec.Copies != copyCount:
+		return fmt.Sprintf("lacks its %d copies", copyCount)
 	case service == Cache && spec.Volumes[0].Volume != cacheVolume(replicaOf(vm)):
 		return "lacks its own volume"
 	}

@@ -123,7 +123,7 @@ func (d *Deploy) checkPods(view *cluster.State) {
 		containers := record.Containers(vm)
 		group := d.Sharing.groupOf(ownVolumeOf(containers[0]))
 		if other := vmOfGroup[group]; other != "" {
-			w.FailRun(Complete, "the deploy %d of %+v has succeeded, and %s is apart from %s", d.Session, d.Source, vm.Name, other)
+			w.FailRun(Complete, "the deploy %d of %+v has succeeded, and %s is apart from %s", d.LockSession, d.Source, vm.Name, other)
 		}
 		vmOfGroup[group] = vm.Name
 
@@ -132,7 +132,7 @@ func (d *Deploy) checkPods(view *cluster.State) {
 			found = append(found, service)
 			hasImage := container.WrittenSpec.GetImage().Reference == images[d.Web%len(images)]
 			if d.Sharing.groupOf(service) != group || !hasImage || !strings.HasSuffix(container.Spec.Service, service) {
-				w.FailRun(Complete, "the deploy %d of %+v has succeeded, and %s has {%v}", d.Session, d.Source, container.Name, container.WrittenSpec)
+				w.FailRun(Complete, "the deploy %d of %+v has succeeded, and %s has {%v}", d.LockSession, d.Source, container.Name, container.WrittenSpec)
 			}
 		}
 		d.checkGuest(view, vm)
@@ -144,7 +144,7 @@ func (d *Deploy) checkPods(view *cluster.State) {
 	}
 	slices.Sort(found)
 	if !slices.Equal(found, want) {
-		w.FailRun(Complete, "the deploy %d of %+v has succeeded with the services %v, want %v", d.Session, d.Source, found, want)
+		w.FailRun(Complete, "the deploy %d of %+v has succeeded with the services %v, want %v", d.LockSession, d.Source, found, want)
 	}
 }
 

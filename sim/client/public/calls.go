@@ -21,10 +21,10 @@ import (
 var implied = map[string]bool{
 	"PowerOp.run": true, "PowerOp.restart": true, "PowerOp.container": true, "PauseOp.paused": true,
 	"UpdateVMOp.merge": true, "UpdateVMOp.fields": true, "TagOnlyOp.kind": true,
-	"GrowVolumeOp.size_mib": true, "SetCopiesOp.copies": true, "SetVolumeBackupOp.backup": true,
+	"GrowVolumeOp.size_mib": true, "SetCopyCountOp.copy_count": true, "SetVolumeBackupOp.backup": true,
 	"CordonOp.cordoned": true, "SetVoteOp.vote": true, "SessionOp.end": true,
 	"PutSecretOp.encrypted": true, "SetKernelOp.kernel": true, "ConfirmOldOffOp.node_ids": true,
-	"VolumeChoice.node_id": true, "VolumeChoice.uid": true, "VolumeChoice.copy": true,
+	"VolumeChoice.node_id": true, "VolumeChoice.uid": true, "VolumeChoice.copy_id": true,
 }
 
 // CallFor returns the call that comes closest to a command, or nil if the operation has no handler that runs here.
@@ -153,9 +153,9 @@ func storageRequestFor(op proto.Message) proto.Message {
 		return &blixardv1.CreateVolumeRequest{}
 	case *logv1.GrowVolumeOp:
 		return &blixardv1.UpdateVolumeRequest{Spec: &blixardv1.VolumeSpec{SizeBytes: op.SizeMib << 20}, UpdateMask: []string{"spec.size_bytes"}}
-	case *logv1.SetCopiesOp:
-		op.Copies = max(op.Copies, 1)
-		return &blixardv1.UpdateVolumeRequest{Spec: &blixardv1.VolumeSpec{Copies: op.Copies}, UpdateMask: []string{"spec.copies"}}
+	case *logv1.SetCopyCountOp:
+		op.CopyCount = max(op.CopyCount, 1)
+		return &blixardv1.UpdateVolumeRequest{Spec: &blixardv1.VolumeSpec{Copies: op.CopyCount}, UpdateMask: []string{"spec.copies"}}
 	case *logv1.SetVolumeBackupOp:
 		return &blixardv1.UpdateVolumeRequest{Spec: &blixardv1.VolumeSpec{Backup: op.Backup}, UpdateMask: []string{"spec.backup"}}
 	case *logv1.RecoverVolumeOp:
@@ -285,7 +285,7 @@ func addCompoundNames(request, op proto.Message) {
 				op.Choices[i] = &logv1.VolumeChoice{Name: choice.Name, Empty: true}
 				continue
 			}
-			request.(*blixardv1.AcceptDisksRequest).Choices[i].DiskId = fmt.Sprintf("%d:%d:%s", choice.NodeId, choice.Copy, choice.Uid)
+			request.(*blixardv1.AcceptDisksRequest).Choices[i].DiskId = fmt.Sprintf("%d:%d:%s", choice.NodeId, choice.CopyId, choice.Uid)
 		}
 	}
 }

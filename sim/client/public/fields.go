@@ -29,6 +29,7 @@ var renamed = map[string]protoreflect.Name{
 	"MigrateVMOp.to":               "node",
 	"CancelMigrationOp.id":         "migration_id",
 	"CreateVolumeOp.host":          "node",
+	"VolumeSpec.copy_count":        "copies",
 	"RecoverVolumeOp.from":         "node",
 	"RepairVolumeOp.from":          "node",
 	"TagOp.digest":                 "uid",

@@ -22,7 +22,7 @@ type Copy struct {
 	// Order is the newest order that the daemon has, or nil.
 	Order *logv1.ReplicationOrder
 	// Session is the running writer, or nil.
-	Session *Session
+	Session *ReplicationSession
 	// Error is the last failure of a mirror's file, until a stream succeeds.
 	Error error
 	// Saved has the versions that the copy has lost, the oldest first.

@@ -76,7 +76,7 @@ type file struct {
 	sectors, durableSectors int
 	isUnreadable            [MaxSectors]bool
 	isGuestWriting          bool
-	sender                  *Session // whose message is being handled, or nil
+	sender                  *ReplicationSession // whose message is being handled, or nil
 }
 
 func (f *file) Size() (uint64, error) { return uint64(f.sectors * SectorBytes), nil }

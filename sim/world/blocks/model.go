@@ -55,7 +55,7 @@ type host struct {
 	copy     *Copy
 	cutUntil int64
 
-	id               *logv1.CopyID // from here on: the cluster's record
+	ref              *logv1.CopyRef // from here on: the cluster's record
 	inSync, retiring bool
 	leftAt           *logv1.Checkpoint
 	verification     *logv1.Verification
@@ -82,7 +82,7 @@ func (m *model) Draw(name string, lo, hi time.Duration) (time.Duration, bool) {
 	return time.Duration(chance.Uniform(m.rand, lo, hi)), true
 }
 
-func (m *model) Find(p *logv1.CopyPeer) *Copy { return m.hosts[p.Id.NodeId].copy }
+func (m *model) Find(p *logv1.CopyPeer) *Copy { return m.hosts[p.Ref.NodeId].copy }
 func (h *host) Reaches(other Host) bool       { return max(h.cutUntil, other.(*host).cutUntil) <= h.now }
 
 // send delivers a message between a host and the cluster: late, twice or never.
@@ -94,18 +94,18 @@ func (m *model) send(f func()) {
 }
 
 func (h *host) Changed() {
-	id := h.id
+	id := h.ref
 	if change := h.copy.Report().Change; change != nil {
 		h.send(func() { h.apply(change, id) })
 	}
 }
 
-func (m *model) apply(c *logv1.InSyncChange, from *logv1.CopyID) {
-	if c.Version != m.version || from != m.writer.id {
+func (m *model) apply(c *logv1.InSyncChange, from *logv1.CopyRef) {
+	if c.Version != m.version || from != m.writer.ref {
 		return
 	}
-	target := m.hosts[c.Id.GetNodeId()]
-	isValid := bytes.Equal(c.SessionKey, m.sessionKey) && replica.SameCopy(c.Id, target.id)
+	target := m.hosts[c.Ref.GetNodeId()]
+	isValid := bytes.Equal(c.SessionKey, m.sessionKey) && replica.SameCopy(c.Ref, target.ref)
 	switch {
 	case c.Kind == logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_OPEN:
 		m.epoch = m.version + 1
@@ -148,7 +148,7 @@ func (m *model) commit() {
 func (h *host) order() *logv1.ReplicationOrder {
 	o := &logv1.ReplicationOrder{
 		Generation: 1, Version: h.version, Epoch: &logv1.Incarnation{Generation: 1, Index: h.epoch}, SessionKey: h.sessionKey,
-		Id: h.id, Writer: h == h.writer, CatchUpBytesPerSecond: 400,
+		Ref: h.ref, Writer: h == h.writer, CatchUpBytesPerSecond: 400,
 	}
 	if h.inSync {
 		o.Confirmed = h.confirmed
@@ -156,7 +156,7 @@ func (h *host) order() *logv1.ReplicationOrder {
 	for _, p := range h.hosts {
 		if o.Writer && p != h {
 			o.Peers = append(o.Peers, &logv1.CopyPeer{
-				Id: p.id, Key: p.copy.Key, InSync: p.inSync, Retiring: p.retiring, LeftAt: p.leftAt, Verification: p.verification,
+				Ref: p.ref, Key: p.copy.Key, InSync: p.inSync, Retiring: p.retiring, LeftAt: p.leftAt, Verification: p.verification,
 			})
 		}
 	}
@@ -181,7 +181,7 @@ func (h *host) sendOrder() {
 
 // replaceCopy gives the host a new, empty file.
 func (h *host) replaceCopy() {
-	h.id = &logv1.CopyID{NodeId: h.node, Copy: h.version}
+	h.ref = &logv1.CopyRef{NodeId: h.node, CopyId: h.version}
 	h.inSync = false
 	h.retiring = false
 	h.copy = NewCopy(h, &h.ledger, replica.NewLabel(h.order()), h.sectors, Content{})
@@ -303,9 +303,9 @@ func (m *model) check() {
 
 // couldBeRestored reports whether all members of a label exist, and none of them has written later.
 func (m *model) couldBeRestored(label *logv1.CopyLabel) bool {
-	return label.Wrote != nil && !label.Partial && !slices.ContainsFunc(label.InSyncCopies, func(id *logv1.CopyID) bool {
-		h := m.hosts[id.NodeId]
-		return !replica.SameCopy(h.id, id) || h.isDamaged || replica.CompareEpochs(h.copy.Label.Wrote, label.Wrote) > 0
+	return label.Wrote != nil && !label.Partial && !slices.ContainsFunc(label.InSyncCopies, func(ref *logv1.CopyRef) bool {
+		h := m.hosts[ref.NodeId]
+		return !replica.SameCopy(h.ref, ref) || h.isDamaged || replica.CompareEpochs(h.copy.Label.Wrote, label.Wrote) > 0
 	})
 }
 

@@ -43,8 +43,8 @@ type Guest interface {
 	MayWrite() bool
 }
 
-// Session is the block server of a writer, and implements replica.Effects.
-type Session struct {
+// ReplicationSession is the block server of a writer, and implements replica.Effects.
+type ReplicationSession struct {
 	Guest Guest // nil: none
 	// StartedAt is the time of StartSession.
 	StartedAt int64
@@ -79,7 +79,7 @@ type Session struct {
 
 // StartSession ends the receiver, and starts a writer with Order. No session may run. onEnd is called once, and not from
 // within a call of the writer.
-func (c *Copy) StartSession(guest Guest, onEnd func(error)) *Session {
+func (c *Copy) StartSession(guest Guest, onEnd func(error)) *ReplicationSession {
 	if c.Session != nil {
 		panic("blocks: a second session on one file")
 	}
@@ -87,7 +87,7 @@ func (c *Copy) StartSession(guest Guest, onEnd func(error)) *Session {
 		c.file.sectors = max(c.file.sectors, c.Sectors)
 	}
 
-	s := &Session{
+	s := &ReplicationSession{
 		Guest:     guest,
 		StartedAt: c.Host.BootTime(),
 		copy:      c,
@@ -106,22 +106,22 @@ func (c *Copy) StartSession(guest Guest, onEnd func(error)) *Session {
 }
 
 // Copy returns the writer's copy.
-func (s *Session) Copy() *Copy { return s.copy }
+func (s *ReplicationSession) Copy() *Copy { return s.copy }
 
-func (s *Session) isRunning() bool { return s.copy.Session == s }
+func (s *ReplicationSession) isRunning() bool { return s.copy.Session == s }
 
 // Close ends the session cleanly. The guest writes no more.
-func (s *Session) Close() {
+func (s *ReplicationSession) Close() {
 	s.IsClosing = true
 	s.call(s.writer.Close)
 }
 
 // Kill ends the session at once.
-func (s *Session) Kill() { s.writer.Fail(ErrKilled) }
+func (s *ReplicationSession) Kill() { s.writer.Fail(ErrKilled) }
 
 // Drain reports whether the session is open, and, unless the guest may write, has acknowledged all writes.
 // Drain requests the flush for that.
-func (s *Session) Drain() bool {
+func (s *ReplicationSession) Drain() bool {
 	if !s.IsOpen || s.Guest.MayWrite() {
 		return s.IsOpen
 	}
@@ -132,10 +132,10 @@ func (s *Session) Drain() bool {
 	return s.hasAcknowledgedAll()
 }
 
-func (s *Session) hasAcknowledgedAll() bool { return s.written == s.view.forgotten }
+func (s *ReplicationSession) hasAcknowledgedAll() bool { return s.written == s.view.forgotten }
 
 // Stall returns how long the guest has waited for its oldest flush, or for the permission to write.
-func (s *Session) Stall() time.Duration {
+func (s *ReplicationSession) Stall() time.Duration {
 	now := s.copy.Host.BootTime()
 	since := now
 	if len(s.flushedAt) > 0 {
@@ -148,7 +148,7 @@ func (s *Session) Stall() time.Duration {
 }
 
 // call sets the writer's time, and runs f. Then it connects to mirrors, and ticks while the writer waits for one.
-func (s *Session) call(f func()) {
+func (s *ReplicationSession) call(f func()) {
 	host := s.copy.Host
 	if s.IsFrozen && s.isRunning() {
 		host.RunLater(0, func() { s.call(f) })
@@ -177,7 +177,7 @@ func (s *Session) call(f func()) {
 }
 
 // dialMirrors gives up the handshakes that have timed out, and begins one with each mirror that has no stream.
-func (s *Session) dialMirrors(now int64) {
+func (s *ReplicationSession) dialMirrors(now int64) {
 	s.streams = slices.DeleteFunc(s.streams, func(t *stream) bool { return !t.connected && now > t.deadline })
 	peers := s.writer.Unconnected()
 	if now < s.nextDial {
@@ -186,7 +186,7 @@ func (s *Session) dialMirrors(now int64) {
 
 	host := s.copy.Host
 	for _, peer := range peers {
-		if s.streamTo(peer.Id) != nil {
+		if s.streamTo(peer.Ref) != nil {
 			continue
 		}
 
@@ -204,7 +204,7 @@ func (s *Session) dialMirrors(now int64) {
 }
 
 // reportChanges tells the host about new conditions of mirrors, and about healed copies.
-func (s *Session) reportChanges() {
+func (s *ReplicationSession) reportChanges() {
 	var conditions []logv1.CopyCondition
 	for _, p := range s.writer.Progress() {
 		conditions = append(conditions, p.Condition)
@@ -216,15 +216,15 @@ func (s *Session) reportChanges() {
 	}
 }
 
-func (s *Session) streamTo(id *logv1.CopyID) *stream {
-	if i := slices.IndexFunc(s.streams, func(t *stream) bool { return replica.SameCopy(t.peer.Id, id) }); i >= 0 {
+func (s *ReplicationSession) streamTo(ref *logv1.CopyRef) *stream {
+	if i := slices.IndexFunc(s.streams, func(t *stream) bool { return replica.SameCopy(t.peer.Ref, ref) }); i >= 0 {
 		return s.streams[i]
 	}
 	return nil
 }
 
 // work lets the guest make a few requests now, and again later.
-func (s *Session) work() {
+func (s *ReplicationSession) work() {
 	if !s.isRunning() || s.IsClosing {
 		return
 	}
@@ -239,7 +239,7 @@ func (s *Session) work() {
 }
 
 // write makes one write of the guest, unless the writer takes none now.
-func (s *Session) write() {
+func (s *ReplicationSession) write() {
 	first, end := s.drawRange()
 	isZero := s.copy.Host.Random().IntN(8) == 0
 	length := uint64((end - first) * SectorBytes)
@@ -265,7 +265,7 @@ func (s *Session) write() {
 }
 
 // drawRange returns the sectors of a write. They are cold ones only if the volume has no others.
-func (s *Session) drawRange() (first, end int) {
+func (s *ReplicationSession) drawRange() (first, end int) {
 	r := s.copy.Host.Random()
 	sectors := int(s.size / SectorBytes)
 	first = r.IntN(sectors)
@@ -276,7 +276,7 @@ func (s *Session) drawRange() (first, end int) {
 }
 
 // permitNewValues adds the values of a write to the session's view, and returns their bytes, or nil for zeros.
-func (s *Session) permitNewValues(first, end int, isZero bool) (data []byte) {
+func (s *ReplicationSession) permitNewValues(first, end int, isZero bool) (data []byte) {
 	ledger := s.copy.Ledger
 	for i := first; i < end; i++ {
 		value := uint32(0)
@@ -299,7 +299,7 @@ type pendingRead struct {
 }
 
 // permitInReads lets the unanswered reads of a sector return a new value. As on any disk, concurrent requests have no order.
-func (s *Session) permitInReads(sector int, value uint32) {
+func (s *ReplicationSession) permitInReads(sector int, value uint32) {
 	for i, read := range s.reads {
 		if read.sector == sector {
 			s.reads[i].values = append(read.values, value)
@@ -308,7 +308,7 @@ func (s *Session) permitInReads(sector int, value uint32) {
 }
 
 // read reads a sector. Only an unreadable one has an effect.
-func (s *Session) read() {
+func (s *ReplicationSession) read() {
 	sector := s.copy.Host.Random().IntN(int(s.size / SectorBytes))
 	if s.copy.IsUnreadable(sector) {
 		s.reads = append(s.reads, pendingRead{sector, []uint32{s.copy.Content()[sector]}})
@@ -317,7 +317,7 @@ func (s *Session) read() {
 }
 
 // Fetched checks a sector that a simulated guest has read from another copy, and reports a wrong value as lost data.
-func (s *Session) Fetched(id uint64, data []byte) {
+func (s *ReplicationSession) Fetched(id uint64, data []byte) {
 	if !s.isRunning() {
 		panic("blocks: a fetch is answered after the end of its session")
 	}
@@ -334,13 +334,13 @@ func (s *Session) Fetched(id uint64, data []byte) {
 }
 
 // failIfMovable ends the session after a failed request of the guest, if the VM can continue on another copy.
-func (s *Session) failIfMovable() {
+func (s *ReplicationSession) failIfMovable() {
 	if s.writer.HasOtherCopy() {
 		s.writer.Fail(ErrIO)
 	}
 }
 
-func (s *Session) flush() {
+func (s *ReplicationSession) flush() {
 	if len(s.flushes) == 0 {
 		s.WaitingSince = s.copy.Host.BootTime()
 	}
@@ -352,8 +352,8 @@ func (s *Session) flush() {
 }
 
 // Send queues the writer's message on the simulated stream to a mirror.
-func (s *Session) Send(id *logv1.CopyID, m replica.Message) {
-	t := s.streamTo(id)
+func (s *ReplicationSession) Send(ref *logv1.CopyRef, m replica.Message) {
+	t := s.streamTo(ref)
 	t.messages = append(t.messages, m)
 	if !t.sending {
 		t.scheduleSend(t.delay())
@@ -361,15 +361,15 @@ func (s *Session) Send(id *logv1.CopyID, m replica.Message) {
 }
 
 // HangUp closes the simulated stream to a mirror. Messages that are under way may still arrive.
-func (s *Session) HangUp(id *logv1.CopyID) {
-	if t := s.streamTo(id); t != nil {
+func (s *ReplicationSession) HangUp(ref *logv1.CopyRef) {
+	if t := s.streamTo(ref); t != nil {
 		t.deadline = s.copy.Host.BootTime() + lingerTime
 		s.streams = slices.DeleteFunc(s.streams, func(o *stream) bool { return o == t })
 	}
 }
 
 // Sync makes the writer's simulated file durable after a random delay, and then passes the result to the writer.
-func (s *Session) Sync(number uint64) {
+func (s *ReplicationSession) Sync(number uint64) {
 	host := s.copy.Host
 	covered := s.copy.file.end()
 	slow, _ := host.Draw("SyncSlow", 10*time.Millisecond, 5*time.Second)
@@ -389,13 +389,13 @@ func (s *Session) Sync(number uint64) {
 }
 
 // Propose stores the writer's change to the in-sync copies for the next report of the simulated host.
-func (s *Session) Propose(c *logv1.InSyncChange) {
+func (s *ReplicationSession) Propose(c *logv1.InSyncChange) {
 	s.proposal = c
 	s.copy.Host.Changed()
 }
 
 // Open records the start of the session in the ledger, and lets the simulated guest begin to read and write.
-func (s *Session) Open() {
+func (s *ReplicationSession) Open() {
 	if !s.isRunning() || s.IsOpen {
 		panic("blocks: a session opens twice, or after its end")
 	}
@@ -409,7 +409,7 @@ func (s *Session) Open() {
 }
 
 // Complete acknowledges the simulated guest's oldest flush. It panics if flushes complete out of order.
-func (s *Session) Complete(id uint64) {
+func (s *ReplicationSession) Complete(id uint64) {
 	s.Flushes++
 	if id != uint64(s.Flushes) || !s.isRunning() {
 		panic("blocks: a flush completes out of order, or after the end of its session")
@@ -426,7 +426,7 @@ func (s *Session) Complete(id uint64) {
 }
 
 // acknowledge records that the writes up to a position are durable.
-func (s *Session) acknowledge(p position) {
+func (s *ReplicationSession) acknowledge(p position) {
 	before := s.view.forgotten
 	s.copy.Ledger.acknowledge(s.view, p)
 	if s.view.forgotten != before {
@@ -436,7 +436,7 @@ func (s *Session) acknowledge(p position) {
 
 // End finishes the session of a simulated writer. A clean end acknowledges all writes, because a live
 // migration relies on that.
-func (s *Session) End(err error) {
+func (s *ReplicationSession) End(err error) {
 	if !s.isRunning() {
 		panic("blocks: a session ends twice")
 	}

@@ -10,7 +10,7 @@ import (
 
 // stream is one connection from a session to a mirror.
 type stream struct {
-	session *Session
+	session *ReplicationSession
 	peer    *logv1.CopyPeer
 	epoch   *logv1.Incarnation
 	target  *Copy
@@ -34,7 +34,7 @@ const (
 )
 
 // isOpen reports whether the writer still has the connection.
-func (s *stream) isOpen() bool { return s.session.streamTo(s.peer.Id) == s }
+func (s *stream) isOpen() bool { return s.session.streamTo(s.peer.Ref) == s }
 
 func (s *stream) delay() int64 {
 	host := s.session.copy.Host
@@ -162,7 +162,7 @@ var invalidMessages = []replica.Message{
 // deliverAcks passes the answer to the handshake, or the waiting answers, to the writer.
 func (s *stream) deliverAcks() {
 	session := s.session
-	id := s.peer.Id
+	id := s.peer.Ref
 	s.answering = false
 	switch {
 	case !s.isOpen():

@@ -18,7 +18,7 @@ type Witness interface {
 type Overwrite struct {
 	Target *Copy
 	// Source is the session of the stream, which may have ended. It is nil if the target is the writer.
-	Source   *Session
+	Source   *ReplicationSession
 	Sector   int
 	Old, New uint32
 }

@@ -52,7 +52,7 @@ func Disks(w *world.World) (disks []Disk) {
 	k := w.Replicator.(*keeper)
 	for _, m := range w.Machines {
 		for _, f := range k.files[m] {
-			if !f.isRemoved() && f.volume.HasSessions {
+			if !f.isRemoved() && f.volume.HasReplicationSessions {
 				disks = append(disks, Disk{f})
 			}
 		}
@@ -148,7 +148,7 @@ func (d Disk) SetHostile(isHostile bool) {
 
 func (d Disk) trace(format string, args ...any) {
 	v := d.file.volume
-	d.file.w.TraceText(d.file.machine, fmt.Sprintf("copy %d of volume %s (%s) ", v.Copy, v.Name, v.UID)+fmt.Sprintf(format, args...))
+	d.file.w.TraceText(d.file.machine, fmt.Sprintf("copy %d of volume %s (%s) ", v.CopyID, v.Name, v.UID)+fmt.Sprintf(format, args...))
 }
 
 // noticeLater schedules the host's next look at its files.
@@ -187,12 +187,12 @@ func (f *file) isOrphaned() bool {
 	if f.isRemoved() || m.Daemon == nil || f.isOpen() {
 		return false
 	}
-	if record := f.w.Newest.Volumes[v.Name]; record.GetSearch() != nil {
+	if record := f.w.Newest.Volumes[v.Name]; record.GetLocating() != nil {
 		return false
 	}
 
 	orphans := f.w.Newest.Nodes[m.ID].GetHost().GetOrphanVolumes()
-	return slices.ContainsFunc(orphans, func(r *logv1.VolumeReport) bool { return r.Uid == v.UID && r.Copy == v.Copy })
+	return slices.ContainsFunc(orphans, func(r *logv1.VolumeReport) bool { return r.Uid == v.UID && r.CopyId == v.CopyID })
 }
 
 // keepLying reports the file again and again, until its host is not hostile any more.
@@ -221,7 +221,7 @@ func (f *file) hasDropProposal() bool {
 			return false
 		}
 		change := v.Blocks.Report().Change
-		return change.GetKind() == logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_DROP && change.Id.NodeId == f.machine.ID
+		return change.GetKind() == logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_DROP && change.Ref.NodeId == f.machine.ID
 	})
 }
 

@@ -69,7 +69,7 @@ func (f *file) mayVanish() bool {
 	}
 
 	return slices.ContainsFunc(record.Copies, func(c *logv1.VolumeCopy) bool {
-		isThisFile := c.NodeId == m.ID && c.Copy == f.volume.Copy
+		isThisFile := c.NodeId == m.ID && c.CopyId == f.volume.CopyID
 		mirrorsThisFile := record.NodeId == m.ID && c.Mirror.GetInSync()
 		return c.Mirror.GetCreated() && (isThisFile || mirrorsThisFile)
 	})
@@ -144,7 +144,7 @@ func (f *file) daemonNeedsSession() bool {
 }
 
 // endUnwantedSession closes or kills the running session, if its guest or its daemon has no more use for it.
-func (f *file) endUnwantedSession(session *blocks.Session) {
+func (f *file) endUnwantedSession(session *blocks.ReplicationSession) {
 	if session.IsFrozen {
 		hasGuestEnded := f.served.Dying || f.served.Dir.Guest != f.served
 		if hasGuestEnded {
@@ -218,7 +218,7 @@ func (f *file) startSession(g *world.Guest) {
 	}
 	f.served = g
 	f.isEnding = true
-	volume.HasSessions = true
+	volume.HasReplicationSessions = true
 	session := volume.Blocks.StartSession(guest, f.onEnd)
 
 	if after, killed := w.DrawFailpoint("SessionKilled", m.Place(), 5*w.Rates.CopyFails, 0, 20*time.Second); killed {

@@ -32,7 +32,7 @@ type (
 		world.External
 		Name, Text string
 	}
-	// SessionStarting precedes a session. Guest may be nil. The volume's Data are current unless HasSessions is set.
+	// SessionStarting precedes a session. Guest may be nil. The volume's Data are current unless HasReplicationSessions is set.
 	SessionStarting struct {
 		world.External
 		Machine *world.Machine
@@ -68,8 +68,8 @@ type keeper struct {
 }
 
 type fileID struct {
-	uid        string
-	node, copy uint64
+	uid          string
+	node, copyID uint64
 }
 
 // Attach gives the hosts of a new world the means to keep copies.
@@ -156,7 +156,7 @@ func (k *keeper) addFile(m *world.Machine, v *world.Volume) *file {
 
 // CreateMirror creates an empty copy of a volume on a simulated machine. It returns the reason for a failure, or "".
 func (k *keeper) CreateMirror(m *world.Machine, o *logv1.VolumeOrder) string {
-	id := fileID{o.Uid, m.ID, o.Copy}
+	id := fileID{o.Uid, m.ID, o.CopyId}
 	if o.Created || k.created[id] == m.Daemon {
 		return "this host had the copy, and it is gone"
 	}
@@ -165,12 +165,12 @@ func (k *keeper) CreateMirror(m *world.Machine, o *logv1.VolumeOrder) string {
 	}
 
 	v := world.NewVolume(o)
-	v.HasSessions = true
+	v.HasReplicationSessions = true
 	m.Volumes[o.Uid] = v
 	k.created[id] = m.Daemon
 	k.label(m, v, replica.NewLabel(o.Replication), blocks.Content{})
 
-	k.w.TraceText(m, fmt.Sprintf("copy %d of volume %s (%s) is made", o.Copy, o.Name, o.Uid))
+	k.w.TraceText(m, fmt.Sprintf("copy %d of volume %s (%s) is made", o.CopyId, o.Name, o.Uid))
 	k.w.CountEvent("MirrorCreated")
 	return k.Update(m, o)
 }
@@ -211,7 +211,7 @@ func (k *keeper) Update(m *world.Machine, o *logv1.VolumeOrder) string {
 func (k *keeper) Applied(m *world.Machine, orders []*logv1.VolumeOrder) {
 	for _, f := range k.files[m] {
 		isOrdered := slices.ContainsFunc(orders, func(o *logv1.VolumeOrder) bool {
-			return o.Uid == f.volume.UID && o.Copy == f.volume.Copy && o.Replication != nil
+			return o.Uid == f.volume.UID && o.CopyId == f.volume.CopyID && o.Replication != nil
 		})
 		if !isOrdered {
 			f.volume.Blocks.StopDaemon()
@@ -265,9 +265,9 @@ func (k *keeper) End(m *world.Machine, o *logv1.VolumeOrder) string {
 	// For the faults and the streams that still refer to the old value, the copy is removed.
 	sole := *last
 	sole.Blocks = nil
-	sole.HasSessions = false
+	sole.HasReplicationSessions = false
 	m.Volumes[o.Uid] = &sole
-	if last.HasSessions {
+	if last.HasReplicationSessions {
 		m.WriteVolume(&sole, chance.Scramble(uint64(k.w.Now)))
 	}
 
@@ -345,7 +345,7 @@ func (k *keeper) IsWaiting(g *world.Guest) (waits bool) {
 	return waits
 }
 
-// HasSession reports whether a block server runs for a simulated guest, even one that is closing.
-func (k *keeper) HasSession(g *world.Guest) bool {
+// HasReplicationSession reports whether a block server runs for a simulated guest, even one that is closing.
+func (k *keeper) HasReplicationSession(g *world.Guest) bool {
 	return slices.ContainsFunc(k.files[g.Machine], func(f *file) bool { return f.served == g && f.volume.Blocks.Session != nil })
 }

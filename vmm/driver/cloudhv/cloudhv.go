@@ -32,8 +32,8 @@ const eventsFile = "events"
 // New returns the driver for an installed cloud-hypervisor.
 func New(program string, log *slog.Logger) *Driver { return &Driver{program, log} }
 
-// OpenSession starts to watch and control a running cloud-hypervisor through its HTTP API.
-func (d *Driver) OpenSession(dir driver.Dir, onState func(driver.State)) driver.Session {
+// OpenMonitor starts to watch and control a running cloud-hypervisor through its HTTP API.
+func (d *Driver) OpenMonitor(dir driver.Dir, onState func(driver.State)) driver.Monitor {
 	return httpvm.Open("cloud-hypervisor", dir, newAPI(dir, d.log), onState)
 }
 

@@ -31,8 +31,8 @@ const (
 // New returns the driver for an installed Firecracker. The jailer may be nil.
 func New(program, version string, j *Jailer) *Driver { return &Driver{program, version, j} }
 
-// OpenSession starts to watch and control a running Firecracker through its HTTP API.
-func (d *Driver) OpenSession(dir driver.Dir, onState func(driver.State)) driver.Session {
+// OpenMonitor starts to watch and control a running Firecracker through its HTTP API.
+func (d *Driver) OpenMonitor(dir driver.Dir, onState func(driver.State)) driver.Monitor {
 	client := httpvm.Client{Socket: filepath.Join(dir.Run, driver.APISocket)}
 	return httpvm.Open("Firecracker", dir, api{control: control{client}, dir: dir}, onState)
 }

@@ -56,9 +56,9 @@ type Poller interface {
 	Poll(context.Context)
 }
 
-// Session monitors a hypervisor with an HTTP API. The API has no events, so the session polls:
+// Monitor monitors a hypervisor with an HTTP API. The API has no events, so the session polls:
 // quickly until the guest runs, then slowly.
-type Session struct {
+type Monitor struct {
 	name   string // the hypervisor's name in messages
 	dir    driver.Dir
 	api    API
@@ -74,10 +74,10 @@ type Session struct {
 }
 
 var (
-	_ driver.Session     = (*Session)(nil)
-	_ driver.Saver       = (*Session)(nil)
-	_ driver.Ballooner   = (*Session)(nil)
-	_ driver.DiskCounter = (*Session)(nil)
+	_ driver.Monitor     = (*Monitor)(nil)
+	_ driver.Saver       = (*Monitor)(nil)
+	_ driver.Ballooner   = (*Monitor)(nil)
+	_ driver.DiskCounter = (*Monitor)(nil)
 )
 
 // LogFile is the hypervisor's own log, in a VM's run directory.
@@ -93,24 +93,24 @@ const (
 )
 
 // Open returns a session for the hypervisor with a name, and starts to poll it.
-func Open(name string, dir driver.Dir, api API, onState func(driver.State)) *Session {
+func Open(name string, dir driver.Dir, api API, onState func(driver.State)) *Monitor {
 	ctx, cancel := context.WithCancel(context.Background())
-	s := &Session{name: name, dir: dir, api: api, cancel: cancel, done: make(chan struct{})}
-	go s.pollLoop(ctx, onState)
-	return s
+	mon := &Monitor{name: name, dir: dir, api: api, cancel: cancel, done: make(chan struct{})}
+	go mon.pollLoop(ctx, onState)
+	return mon
 }
 
-func (s *Session) pollLoop(ctx context.Context, onState func(driver.State)) {
-	defer close(s.done)
+func (mon *Monitor) pollLoop(ctx context.Context, onState func(driver.State)) {
+	defer close(mon.done)
 	for {
-		if poller, ok := s.api.(Poller); ok {
+		if poller, ok := mon.api.(Poller); ok {
 			poller.Poll(ctx)
 		}
-		if s.mustPressAgain() {
-			_ = s.pressButton(ctx) // the first press has been reported
+		if mon.mustPressAgain() {
+			_ = mon.pressButton(ctx) // the first press has been reported
 		}
 
-		delay := s.pollState(ctx, onState)
+		delay := mon.pollState(ctx, onState)
 		select {
 		case <-ctx.Done():
 			return
@@ -121,29 +121,29 @@ func (s *Session) pollLoop(ctx context.Context, onState func(driver.State)) {
 
 // mustPressAgain reports whether it is time to repeat a press of the power button, which a booting guest may have
 // missed.
-func (s *Session) mustPressAgain() bool {
-	lastPress := s.pressed.Load()
+func (mon *Monitor) mustPressAgain() bool {
+	lastPress := mon.pressed.Load()
 	if lastPress == nil || time.Since(*lastPress) <= driver.ButtonRetry {
 		return false
 	}
-	return time.Now().Before(s.dir.BootDeadline(driver.APISocket))
+	return time.Now().Before(mon.dir.BootDeadline(driver.APISocket))
 }
 
 // pollState reports the guest's state if it has changed, and returns the delay until the next poll.
-func (s *Session) pollState(ctx context.Context, onState func(driver.State)) time.Duration {
-	s.stateMu.Lock()
-	defer s.stateMu.Unlock()
+func (mon *Monitor) pollState(ctx context.Context, onState func(driver.State)) time.Duration {
+	mon.stateMu.Lock()
+	defer mon.stateMu.Unlock()
 	ctx, cancel := context.WithTimeout(ctx, Timeout)
 	defer cancel()
 
-	state, err := s.api.QueryState(ctx)
+	state, err := mon.api.QueryState(ctx)
 	hasGuest := err == nil && state != driver.NotRunning
-	if hasGuest && state != s.lastState {
-		s.lastState = state
+	if hasGuest && state != mon.lastState {
+		mon.lastState = state
 		onState(state)
 	}
 
-	if s.lastState == driver.NotRunning {
+	if mon.lastState == driver.NotRunning {
 		return fastPoll
 	}
 	return slowPoll
@@ -151,67 +151,67 @@ func (s *Session) pollState(ctx context.Context, onState func(driver.State)) tim
 
 // changeState makes the guest driver.Paused or driver.Running. The state is checked first, because hypervisors
 // reject a redundant request.
-func (s *Session) changeState(ctx context.Context, want driver.State) error {
-	s.stateMu.Lock()
-	defer s.stateMu.Unlock()
+func (mon *Monitor) changeState(ctx context.Context, want driver.State) error {
+	mon.stateMu.Lock()
+	defer mon.stateMu.Unlock()
 	ctx, cancel := context.WithTimeout(ctx, Timeout)
 	defer cancel()
 
-	state, err := s.api.QueryState(ctx)
+	state, err := mon.api.QueryState(ctx)
 	if err != nil {
-		return fmt.Errorf("%s: %w", s.name, err)
+		return fmt.Errorf("%s: %w", mon.name, err)
 	}
 	if state == driver.NotRunning {
-		return fmt.Errorf("the guest of %s is not running", s.name)
+		return fmt.Errorf("the guest of %s is not running", mon.name)
 	}
 
-	s.lastState = driver.NotRunning // makes the next poll report the state
+	mon.lastState = driver.NotRunning // makes the next poll report the state
 	if want == driver.Running {
 		if state == driver.Paused {
-			return s.api.Resume(ctx)
+			return mon.api.Resume(ctx)
 		}
 		return nil
 	}
 
 	if state != driver.Paused {
-		if err := s.api.Pause(ctx); err != nil {
+		if err := mon.api.Pause(ctx); err != nil {
 			return err
 		}
 	}
-	s.lastState = driver.Paused // the caller reports this pause
+	mon.lastState = driver.Paused // the caller reports this pause
 	return nil
 }
 
 // Pause stops the guest's vCPUs through the hypervisor's HTTP API.
-func (s *Session) Pause(ctx context.Context) error { return s.changeState(ctx, driver.Paused) }
+func (mon *Monitor) Pause(ctx context.Context) error { return mon.changeState(ctx, driver.Paused) }
 
 // Resume continues a paused guest through the hypervisor's HTTP API.
-func (s *Session) Resume(ctx context.Context) error { return s.changeState(ctx, driver.Running) }
+func (mon *Monitor) Resume(ctx context.Context) error { return mon.changeState(ctx, driver.Running) }
 
 // RequestStop presses the guest's power button through the HTTP API. It first waits for a hypervisor that is
 // starting, and resumes a paused guest.
-func (s *Session) RequestStop(ctx context.Context, _ *shimclient.Shim) error {
+func (mon *Monitor) RequestStop(ctx context.Context, _ *shimclient.Shim) error {
 	ctx, cancel := context.WithTimeout(ctx, driver.RequestTimeout)
 	defer cancel()
 
-	state, err := s.waitForGuest(ctx)
+	state, err := mon.waitForGuest(ctx)
 	if err != nil {
 		return err
 	}
 	if state == driver.Paused {
-		if err := s.api.Resume(ctx); err != nil {
+		if err := mon.api.Resume(ctx); err != nil {
 			return err
 		}
 	}
-	return s.pressButton(ctx)
+	return mon.pressButton(ctx)
 }
 
 // waitForGuest returns the guest's state as soon as the guest is running or paused.
-func (s *Session) waitForGuest(ctx context.Context) (driver.State, error) {
+func (mon *Monitor) waitForGuest(ctx context.Context) (driver.State, error) {
 	for {
-		state, err := s.api.QueryState(ctx)
+		state, err := mon.api.QueryState(ctx)
 		if err != nil && !IsNotListening(err) {
-			return driver.NotRunning, fmt.Errorf("%s: %w", s.name, err)
+			return driver.NotRunning, fmt.Errorf("%s: %w", mon.name, err)
 		}
 		hasGuest := state == driver.Running || state == driver.Paused
 		if err == nil && hasGuest {
@@ -220,25 +220,25 @@ func (s *Session) waitForGuest(ctx context.Context) (driver.State, error) {
 
 		select { // the hypervisor may still be starting
 		case <-ctx.Done():
-			return driver.NotRunning, fmt.Errorf("%s does not respond on its socket, or has no guest yet", s.name)
+			return driver.NotRunning, fmt.Errorf("%s does not respond on its socket, or has no guest yet", mon.name)
 		case <-time.After(startPoll):
 		}
 	}
 }
 
-func (s *Session) pressButton(ctx context.Context) error {
+func (mon *Monitor) pressButton(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, driver.RequestTimeout)
 	defer cancel()
-	s.pressed.Store(new(time.Now()))
-	return s.api.PressButton(ctx)
+	mon.pressed.Store(new(time.Now()))
+	return mon.api.PressButton(ctx)
 }
 
 var errNoDiskCounters = errors.New("the hypervisor does not report what its guest reads and writes")
 
 // DiskCounters returns how much the guest has read from and written to its disks, if the hypervisor's HTTP
 // API counts that.
-func (s *Session) DiskCounters(ctx context.Context) (read, written uint64, err error) {
-	counter, ok := s.api.(driver.DiskCounter)
+func (mon *Monitor) DiskCounters(ctx context.Context) (read, written uint64, err error) {
+	counter, ok := mon.api.(driver.DiskCounter)
 	if !ok {
 		return 0, 0, errNoDiskCounters
 	}
@@ -246,8 +246,8 @@ func (s *Session) DiskCounters(ctx context.Context) (read, written uint64, err e
 }
 
 // ClassifyExit explains why the hypervisor has ended, from its exit status and the end of the console.
-func (s *Session) ClassifyExit(e shim.Exit, ready bool) *vmm.Exit {
-	console := s.dir.ConsoleTail()
+func (mon *Monitor) ClassifyExit(e shim.Exit, ready bool) *vmm.Exit {
+	console := mon.dir.ConsoleTail()
 	if exit := driver.StepFailure(e, console); exit != nil {
 		return exit
 	}
@@ -255,27 +255,27 @@ func (s *Session) ClassifyExit(e shim.Exit, ready bool) *vmm.Exit {
 		return &vmm.Exit{
 			Code:    driver.SignalCode(e.Signal),
 			Reason:  vocab.Crashed,
-			Message: s.name + " was ended by a signal. " + driver.Excerpt(console),
+			Message: mon.name + " was ended by a signal. " + driver.Excerpt(console),
 		}
 	}
-	return s.api.ExplainExit(e, ready, console)
+	return mon.api.ExplainExit(e, ready, console)
 }
 
 // Close stops watching the hypervisor's HTTP API. The guest continues to run.
-func (s *Session) Close() {
-	s.cancel()
-	<-s.done
+func (mon *Monitor) Close() {
+	mon.cancel()
+	<-mon.done
 }
 
 // SetGuestMemory sizes the balloon through the HTTP API, so that the guest has keep MiB of the memory that it
 // booted with.
-func (s *Session) SetGuestMemory(ctx context.Context, keep, boot uint64) error {
-	return s.api.SetBalloon(ctx, boot-keep)
+func (mon *Monitor) SetGuestMemory(ctx context.Context, keep, boot uint64) error {
+	return mon.api.SetBalloon(ctx, boot-keep)
 }
 
 // GuestMemory returns the MiB that the balloon leaves to the guest, according to the HTTP API.
-func (s *Session) GuestMemory(ctx context.Context, boot uint64) (uint64, error) {
-	taken, err := s.api.BalloonSize(ctx, boot)
+func (mon *Monitor) GuestMemory(ctx context.Context, boot uint64) (uint64, error) {
+	taken, err := mon.api.BalloonSize(ctx, boot)
 	return boot - min(taken, boot), err
 }
 

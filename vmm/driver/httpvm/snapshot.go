@@ -24,25 +24,25 @@ var ErrStalled = errors.New("the hypervisor has stopped writing")
 
 // SaveMemory makes the hypervisor write a snapshot of its guest through the HTTP API, and puts the files
 // below dir. It fails if the hypervisor stalls.
-func (s *Session) SaveMemory(ctx context.Context, dir string) error {
-	s.stateMu.Lock() // the hypervisor answers no other request during a save
-	defer s.stateMu.Unlock()
+func (mon *Monitor) SaveMemory(ctx context.Context, dir string) error {
+	mon.stateMu.Lock() // the hypervisor answers no other request during a save
+	defer mon.stateMu.Unlock()
 
 	vmFiles := filepath.Join(dir, storage.VMDir)
 	if err := os.Mkdir(vmFiles, 0o700); err != nil {
 		return fmt.Errorf("create the directory for the guest's memory: %w", err)
 	}
-	target, seenAs := s.dir.SnapshotTarget(vmFiles)
+	target, seenAs := mon.dir.SnapshotTarget(vmFiles)
 	if err := hostfs.EmptyDir(target); err != nil {
 		return fmt.Errorf("empty the directory for the guest's memory: %w", err)
 	}
-	if err := s.dir.GrantDir(target); err != nil {
+	if err := mon.dir.GrantDir(target); err != nil {
 		return err
 	}
 
 	ctx, stopWatching := cancelOnStall(ctx, target)
 	defer stopWatching()
-	saveErr := s.saveAndMove(ctx, seenAs, target, vmFiles)
+	saveErr := mon.saveAndMove(ctx, seenAs, target, vmFiles)
 	reclaimErr := hostfs.ReclaimDir(vmFiles) // also after a failure
 
 	// A stall comes first, because it also makes the request fail.
@@ -57,17 +57,17 @@ func (s *Session) SaveMemory(ctx context.Context, dir string) error {
 	default:
 		return nil
 	}
-	return fmt.Errorf("%s can't save its guest: %w", s.name, cause)
+	return fmt.Errorf("%s can't save its guest: %w", mon.name, cause)
 }
 
 // saveAndMove makes the hypervisor write a snapshot to target, which it sees as seenAs. A jailed hypervisor can't
 // reach vmFiles, so its files are moved there, and target is left empty.
-func (s *Session) saveAndMove(ctx context.Context, seenAs, target, vmFiles string) error {
+func (mon *Monitor) saveAndMove(ctx context.Context, seenAs, target, vmFiles string) error {
 	if target == vmFiles {
-		return s.api.SaveSnapshot(ctx, seenAs)
+		return mon.api.SaveSnapshot(ctx, seenAs)
 	}
 
-	if err := s.api.SaveSnapshot(ctx, seenAs); err != nil {
+	if err := mon.api.SaveSnapshot(ctx, seenAs); err != nil {
 		return errors.Join(err, hostfs.EmptyDir(target))
 	}
 	moveErr := hostfs.MoveAll(target, vmFiles)
@@ -110,9 +110,9 @@ func waitForStall(ctx context.Context, dir string) bool {
 }
 
 // LoadMemory waits until a new hypervisor serves its HTTP API, and makes it load the snapshot in dir.
-func (s *Session) LoadMemory(ctx context.Context, dir string) error {
-	s.stateMu.Lock()
-	defer s.stateMu.Unlock()
+func (mon *Monitor) LoadMemory(ctx context.Context, dir string) error {
+	mon.stateMu.Lock()
+	defer mon.stateMu.Unlock()
 
 	size := hostfs.Usage(filepath.Join(dir, storage.VMDir))
 	readTime := time.Duration(size/minLoadRate) * time.Second
@@ -120,15 +120,15 @@ func (s *Session) LoadMemory(ctx context.Context, dir string) error {
 	defer cancel()
 
 	for {
-		err := s.api.LoadSnapshot(ctx)
+		err := mon.api.LoadSnapshot(ctx)
 		if err == nil {
 			return nil
 		}
 
-		isStarting := IsNotListening(err) && s.isAlive()
+		isStarting := IsNotListening(err) && mon.isAlive()
 		if !isStarting {
-			log := driver.FileExcerpt(filepath.Join(s.dir.Run, LogFile))
-			return fmt.Errorf("%s can't load its guest: %w: %s", s.name, err, log)
+			log := driver.FileExcerpt(filepath.Join(mon.dir.Run, LogFile))
+			return fmt.Errorf("%s can't load its guest: %w: %s", mon.name, err, log)
 		}
 
 		select {
@@ -140,7 +140,7 @@ func (s *Session) LoadMemory(ctx context.Context, dir string) error {
 }
 
 // isAlive reports whether the hypervisor's process still exists.
-func (s *Session) isAlive() bool {
-	_, err := driver.ReadProcessTree(s.dir.Run)
+func (mon *Monitor) isAlive() bool {
+	_, err := driver.ReadProcessTree(mon.dir.Run)
 	return err == nil
 }

@@ -11,5 +11,5 @@
 // the images with relative paths there. An image with copies is a FUSE file, which only the VM's processes see (copies.go).
 //
 // A runner with QEMU gets a second QMP socket, and can then migrate and save its memory (migrate.go). Other runners are
-// controlled through their own socket (session.go).
+// controlled through their own socket (monitor.go).
 package microvm

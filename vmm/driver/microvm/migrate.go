@@ -32,7 +32,7 @@ import (
 //
 //	RUN/w -> the VM's directory "vm"     RUN/qmp, RUN/in, RUN/disks -> w/...
 //
-// An instance without RUN/qmp is monitored by socketSession, and cannot migrate.
+// An instance without RUN/qmp is monitored by socketMonitor, and cannot migrate.
 
 // The arguments of such a QEMU, and those that are added for a migration target.
 const (
@@ -80,34 +80,34 @@ func runnerShape(runner string, kvm bool) string {
 	return fmt.Sprintf("runner=%s\ntsc=%d", runner, khz)
 }
 
-// qmpSession is the session of a Nix VM with a second QMP socket. The session embeds interfaces rather
+// qmpMonitor is the session of a Nix VM with a second QMP socket. The session embeds interfaces rather
 // than the QEMU session, because such a VM has no balloon.
-type qmpSession struct {
+type qmpMonitor struct {
 	migrate.Migrator
 	migrate.Target
 	driver.Saver
 	driver.Capturer
-	qemu   *qemu.Session
-	plain  *socketSession // only for ClassifyExit
+	qemu   *qemu.Monitor
+	plain  *socketMonitor // only for ClassifyExit
 	runner string
 }
 
 var (
-	_ driver.DiskCounter  = (*qmpSession)(nil)
-	_ migrate.Migrator    = (*qmpSession)(nil)
-	_ migrate.DriveLister = (*qmpSession)(nil)
-	_ migrate.Target      = (*qmpSession)(nil)
+	_ driver.DiskCounter  = (*qmpMonitor)(nil)
+	_ migrate.Migrator    = (*qmpMonitor)(nil)
+	_ migrate.DriveLister = (*qmpMonitor)(nil)
+	_ migrate.Target      = (*qmpMonitor)(nil)
 )
 
-func (d *Driver) openQMPSession(dir driver.Dir, onState func(driver.State)) driver.Session {
-	session := qemu.Attach(dir, d.Log, onState)
-	plain := &socketSession{dir: dir}
-	return &qmpSession{
-		Migrator: session,
-		Target:   session,
-		Saver:    session,
-		Capturer: session,
-		qemu:     session,
+func (d *Driver) openQMPMonitor(dir driver.Dir, onState func(driver.State)) driver.Monitor {
+	monitor := qemu.Attach(dir, d.Log, onState)
+	plain := &socketMonitor{dir: dir}
+	return &qmpMonitor{
+		Migrator: monitor,
+		Target:   monitor,
+		Saver:    monitor,
+		Capturer: monitor,
+		qemu:     monitor,
 		plain:    plain,
 		runner:   plain.bootedRunner(),
 	}
@@ -115,8 +115,8 @@ func (d *Driver) openQMPSession(dir driver.Dir, onState func(driver.State)) driv
 
 // RequestStop resumes a paused guest, and makes the VM's init run the booted runner's
 // microvm-shutdown.
-func (s *qmpSession) RequestStop(ctx context.Context, vmShim *shimclient.Shim) error {
-	if err := s.qemu.ResumeIfPaused(ctx); err != nil {
+func (mon *qmpMonitor) RequestStop(ctx context.Context, vmShim *shimclient.Shim) error {
+	if err := mon.qemu.ResumeIfPaused(ctx); err != nil {
 		return err
 	}
 	if err := vmShim.Kill(ctx, syscall.SIGTERM); err != nil {
@@ -124,42 +124,42 @@ func (s *qmpSession) RequestStop(ctx context.Context, vmShim *shimclient.Shim) e
 	}
 
 	// The runner asks only once, which a booting guest ignores. QEMU's session repeats the power button.
-	_ = s.qemu.RequestStop(ctx, vmShim) // QEMU may have ended already
+	_ = mon.qemu.RequestStop(ctx, vmShim) // QEMU may have ended already
 	return nil
 }
 
-func (s *qmpSession) Pause(ctx context.Context) error  { return s.qemu.Pause(ctx) }
-func (s *qmpSession) Resume(ctx context.Context) error { return s.qemu.Resume(ctx) }
+func (mon *qmpMonitor) Pause(ctx context.Context) error  { return mon.qemu.Pause(ctx) }
+func (mon *qmpMonitor) Resume(ctx context.Context) error { return mon.qemu.Resume(ctx) }
 
-func (s *qmpSession) DiskCounters(ctx context.Context) (uint64, uint64, error) {
-	return s.qemu.DiskCounters(ctx)
+func (mon *qmpMonitor) DiskCounters(ctx context.Context) (uint64, uint64, error) {
+	return mon.qemu.DiskCounters(ctx)
 }
 
-func (s *qmpSession) Close() { s.qemu.Close() }
+func (mon *qmpMonitor) Close() { mon.qemu.Close() }
 
-func (s *qmpSession) ClassifyExit(e shim.Exit, ready bool) *vmm.Exit {
-	if exit := s.qemu.KVMExit(); exit != nil {
+func (mon *qmpMonitor) ClassifyExit(e shim.Exit, ready bool) *vmm.Exit {
+	if exit := mon.qemu.KVMExit(); exit != nil {
 		return exit
 	}
-	return s.plain.ClassifyExit(e, ready)
+	return mon.plain.ClassifyExit(e, ready)
 }
 
 // QueryVersion returns QEMU's version and whether it uses KVM, which depends on the host. A QEMU
 // that would lose writes during a migration is an error.
-func (s *qmpSession) QueryVersion(ctx context.Context) (string, error) {
+func (mon *qmpMonitor) QueryVersion(ctx context.Context) (string, error) {
 	var kvm struct {
 		Enabled bool `json:"enabled"`
 	}
-	if err := s.qemu.Execute(ctx, "query-kvm", &kvm); err != nil {
+	if err := mon.qemu.Execute(ctx, "query-kvm", &kvm); err != nil {
 		return "", err
 	}
 	var memory struct {
 		Bytes uint64 `json:"base-memory"`
 	}
-	if err := s.qemu.Execute(ctx, "query-memory-size-summary", &memory); err != nil {
+	if err := mon.qemu.Execute(ctx, "query-memory-size-summary", &memory); err != nil {
 		return "", err
 	}
-	version, err := s.qemu.QueryVersion(ctx)
+	version, err := mon.qemu.QueryVersion(ctx)
 	if err != nil {
 		return "", err
 	}
@@ -185,12 +185,12 @@ func mayHaveDirtyBug(version string) bool {
 
 // WritableDrives returns the drives to copy: writable files in the working directory. Read-only
 // files in the Nix store, and volumes with copies, are skipped. Any other disk belongs to the host, and is an error.
-func (s *qmpSession) WritableDrives(ctx context.Context) ([]string, error) {
+func (mon *qmpMonitor) WritableDrives(ctx context.Context) ([]string, error) {
 	var devices []struct {
 		Name     string    `json:"device"`
 		Inserted *diskFile `json:"inserted"`
 	}
-	if err := s.qemu.Execute(ctx, "query-block", &devices); err != nil {
+	if err := mon.qemu.Execute(ctx, "query-block", &devices); err != nil {
 		return nil, err
 	}
 
@@ -198,7 +198,7 @@ func (s *qmpSession) WritableDrives(ctx context.Context) ([]string, error) {
 	filesOnTarget := []string{nix.HostKeyImage, nix.AgentImage, emulationConfig} // each host writes these itself
 	for _, device := range devices {
 		file := device.Inserted
-		if file == nil || s.targetHas(*file) {
+		if file == nil || mon.targetHas(*file) {
 			continue
 		}
 
@@ -209,7 +209,7 @@ func (s *qmpSession) WritableDrives(ctx context.Context) ([]string, error) {
 		drives = append(drives, device.Name)
 		filesOnTarget = append(filesOnTarget, file.Path)
 	}
-	return drives, checkNoOtherFiles(s.plain.dir, filesOnTarget)
+	return drives, checkNoOtherFiles(mon.plain.dir, filesOnTarget)
 }
 
 // diskFile is the file behind a drive, as query-block reports it.
@@ -219,14 +219,14 @@ type diskFile struct {
 }
 
 // targetHas reports whether the target of a migration has a disk without QEMU copying it.
-func (s *qmpSession) targetHas(file diskFile) bool {
+func (mon *qmpMonitor) targetHas(file diskFile) bool {
 	isGenerated := file.Path == nix.HostKeyImage || file.Path == nix.AgentImage
-	isInStore := strings.HasPrefix(file.Path, filepath.Dir(s.runner)+"/")
+	isInStore := strings.HasPrefix(file.Path, filepath.Dir(mon.runner)+"/")
 	isOnEachHost := isGenerated || isInStore
 	if file.ReadOnly && isOnEachHost {
 		return true
 	}
-	return isServed(s.plain.dir, file.Path)
+	return isServed(mon.plain.dir, file.Path)
 }
 
 // checkNoOtherFiles returns an error if a directory volume has data outside of the named files. A live move copies only
@@ -256,13 +256,13 @@ func checkNoOtherFiles(dir driver.Dir, names []string) error {
 }
 
 // ExportDisk lets the source write to a drive, if WritableDrives lists it.
-func (s *qmpSession) ExportDisk(ctx context.Context, drive string) error {
-	drives, err := s.WritableDrives(ctx)
+func (mon *qmpMonitor) ExportDisk(ctx context.Context, drive string) error {
+	drives, err := mon.WritableDrives(ctx)
 	if err != nil {
 		return err
 	}
 	if !slices.Contains(drives, drive) {
 		return fmt.Errorf("the VM has no writable disk %.20q", drive)
 	}
-	return s.qemu.ExportDisk(ctx, drive)
+	return mon.qemu.ExportDisk(ctx, drive)
 }

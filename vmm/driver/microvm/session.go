@@ -25,9 +25,9 @@ import (
 	"github.com/blixard/blixard/vmm/shim/shimclient"
 )
 
-// socketSession polls the runner's own hypervisor socket until the guest runs, and later connects only
+// socketMonitor polls the runner's own hypervisor socket until the guest runs, and later connects only
 // for single requests. QEMU's socket allows one client, and must stay free for microvm-shutdown.
-type socketSession struct {
+type socketMonitor struct {
 	dir    driver.Dir
 	cancel context.CancelFunc
 	done   chan struct{}
@@ -36,17 +36,17 @@ type socketSession struct {
 	paused bool
 }
 
-// OpenSession starts to watch the hypervisor of a microvm.nix runner: through QMP if it has that socket, and
+// OpenMonitor starts to watch the hypervisor of a microvm.nix runner: through QMP if it has that socket, and
 // otherwise by polling until it is ready.
-func (d *Driver) OpenSession(dir driver.Dir, onState func(driver.State)) driver.Session {
+func (d *Driver) OpenMonitor(dir driver.Dir, onState func(driver.State)) driver.Monitor {
 	if hasLink(dir.Run, driver.QMPSocket) {
-		return d.openQMPSession(dir, onState)
+		return d.openQMPMonitor(dir, onState)
 	}
 
 	ctx, cancel := context.WithCancel(context.Background())
-	s := &socketSession{dir: dir, cancel: cancel, done: make(chan struct{})}
-	go s.pollUntilReady(ctx, onState)
-	return s
+	mon := &socketMonitor{dir: dir, cancel: cancel, done: make(chan struct{})}
+	go mon.pollUntilReady(ctx, onState)
+	return mon
 }
 
 const (
@@ -56,11 +56,11 @@ const (
 )
 
 // pollUntilReady reports the guest's first state, and returns.
-func (s *socketSession) pollUntilReady(ctx context.Context, onState func(driver.State)) {
-	defer close(s.done)
+func (mon *socketMonitor) pollUntilReady(ctx context.Context, onState func(driver.State)) {
+	defer close(mon.done)
 
 	// microvm.nix creates the shutdown script only if the hypervisor has a socket.
-	runner := s.bootedRunner()
+	runner := mon.bootedRunner()
 	_, err := os.Stat(filepath.Join(runner, "bin", "microvm-shutdown"))
 	expectsSocket := err == nil
 
@@ -74,14 +74,14 @@ func (s *socketSession) pollUntilReady(ctx context.Context, onState func(driver.
 		case <-tick.C:
 		}
 
-		state, foundSocket := s.queryState(ctx, runner)
+		state, foundSocket := mon.queryState(ctx, runner)
 		cannotBeQueried := !foundSocket && !expectsSocket
 		if cannotBeQueried && time.Since(begin) > assumeReadyAfter {
 			state = driver.Running
 		}
 
 		if state != driver.NotRunning {
-			s.recordPaused(state == driver.Paused)
+			mon.recordPaused(state == driver.Paused)
 			onState(state)
 			return
 		}
@@ -90,9 +90,9 @@ func (s *socketSession) pollUntilReady(ctx context.Context, onState func(driver.
 
 // queryState returns the guest's state, and whether the hypervisor has a socket. Without a response, the state is
 // driver.NotRunning.
-func (s *socketSession) queryState(ctx context.Context, runner string) (driver.State, bool) {
+func (mon *socketMonitor) queryState(ctx context.Context, runner string) (driver.State, bool) {
 	state := driver.NotRunning
-	foundSocket, _ := s.withControl(ctx, runner, func(ctx context.Context, control driver.Control) (err error) {
+	foundSocket, _ := mon.withControl(ctx, runner, func(ctx context.Context, control driver.Control) (err error) {
 		if control == nil { // for an unsupported hypervisor, an existing socket counts as running
 			state = driver.Running
 			return nil
@@ -104,8 +104,8 @@ func (s *socketSession) queryState(ctx context.Context, runner string) (driver.S
 }
 
 // bootedRunner returns the store path of the runner that the instance was started from, or "".
-func (s *socketSession) bootedRunner() string {
-	runner, _ := os.Readlink(filepath.Join(s.dir.State, "booted"))
+func (mon *socketMonitor) bootedRunner() string {
+	runner, _ := os.Readlink(filepath.Join(mon.dir.State, "booted"))
 	return runner
 }
 
@@ -121,8 +121,8 @@ type controlFunc func(context.Context, driver.Control) error
 
 // withControl calls do for each API socket in the working directory, until one call succeeds. found
 // reports whether any such socket exists.
-func (s *socketSession) withControl(ctx context.Context, runner string, do controlFunc) (found bool, err error) {
-	workDir, err := os.Open(s.dir.WorkDir())
+func (mon *socketMonitor) withControl(ctx context.Context, runner string, do controlFunc) (found bool, err error) {
+	workDir, err := os.Open(mon.dir.WorkDir())
 	if err != nil {
 		return false, fmt.Errorf("find the socket of the hypervisor: %w", err)
 	}
@@ -193,19 +193,23 @@ func callControl(ctx context.Context, kind blixardv1.Hypervisor, socket string, 
 	return do(ctx, control)
 }
 
-func (s *socketSession) recordPaused(paused bool) {
-	s.mu.Lock()
-	s.paused = paused
-	s.mu.Unlock()
+func (mon *socketMonitor) recordPaused(paused bool) {
+	mon.mu.Lock()
+	mon.paused = paused
+	mon.mu.Unlock()
 }
 
-func (s *socketSession) Pause(ctx context.Context) error { return s.changeState(ctx, driver.Paused) }
+func (mon *socketMonitor) Pause(ctx context.Context) error {
+	return mon.changeState(ctx, driver.Paused)
+}
 
-func (s *socketSession) Resume(ctx context.Context) error { return s.changeState(ctx, driver.Running) }
+func (mon *socketMonitor) Resume(ctx context.Context) error {
+	return mon.changeState(ctx, driver.Running)
+}
 
 // changeState makes the guest driver.Paused or driver.Running. The state is checked first, because hypervisors
 // reject a redundant request.
-func (s *socketSession) changeState(ctx context.Context, want driver.State) error {
+func (mon *socketMonitor) changeState(ctx context.Context, want driver.State) error {
 	wantPaused := want == driver.Paused
 	change := func(ctx context.Context, control driver.Control) error {
 		if control == nil {
@@ -227,30 +231,30 @@ func (s *socketSession) changeState(ctx context.Context, want driver.State) erro
 		}
 	}
 
-	if _, err := s.withControl(ctx, s.bootedRunner(), change); err != nil {
+	if _, err := mon.withControl(ctx, mon.bootedRunner(), change); err != nil {
 		return err
 	}
-	s.recordPaused(wantPaused)
+	mon.recordPaused(wantPaused)
 	return nil
 }
 
 // RequestStop resumes a paused guest, and makes the VM's init run the booted runner's
 // microvm-shutdown.
-func (s *socketSession) RequestStop(ctx context.Context, vmShim *shimclient.Shim) error {
-	s.mu.Lock()
-	wasPaused := s.paused
-	s.mu.Unlock()
+func (mon *socketMonitor) RequestStop(ctx context.Context, vmShim *shimclient.Shim) error {
+	mon.mu.Lock()
+	wasPaused := mon.paused
+	mon.mu.Unlock()
 
 	if wasPaused {
-		if err := s.Resume(ctx); err != nil {
+		if err := mon.Resume(ctx); err != nil {
 			return err
 		}
 	}
 	return vmShim.Kill(ctx, syscall.SIGTERM)
 }
 
-func (s *socketSession) ClassifyExit(e shim.Exit, ready bool) *vmm.Exit {
-	console := s.dir.ConsoleTail()
+func (mon *socketMonitor) ClassifyExit(e shim.Exit, ready bool) *vmm.Exit {
+	console := mon.dir.ConsoleTail()
 	if exit := driver.StepFailure(e, console); exit != nil {
 		return exit
 	}
@@ -261,7 +265,7 @@ func (s *socketSession) ClassifyExit(e shim.Exit, ready bool) *vmm.Exit {
 		return driver.PanicExit(console)
 	}
 
-	isFirecracker := hypervisorOf(s.bootedRunner()) == blixardv1.Hypervisor_HYPERVISOR_FIRECRACKER
+	isFirecracker := hypervisorOf(mon.bootedRunner()) == blixardv1.Hypervisor_HYPERVISOR_FIRECRACKER
 	if isFirecracker && firecracker.IsExitCode(e.Code) {
 		return firecracker.ExplainExit(e, ready, console, "")
 	}
@@ -295,9 +299,9 @@ func signalExit(e shim.Exit, console string) *vmm.Exit {
 	return &vmm.Exit{Code: code, Reason: vocab.Crashed, Message: message}
 }
 
-func (s *socketSession) Close() {
-	s.cancel()
-	<-s.done
+func (mon *socketMonitor) Close() {
+	mon.cancel()
+	<-mon.done
 }
 
 // dialControl connects to a hypervisor's socket. The result is nil for an unsupported hypervisor.

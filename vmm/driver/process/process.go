@@ -105,39 +105,39 @@ func environment(b driver.Boot) []string {
 	return env
 }
 
-// OpenSession reports once whether the plain process is paused or running, and returns a session that controls it.
-func (Driver) OpenSession(dir driver.Dir, onState func(driver.State)) driver.Session {
+// OpenMonitor reports once whether the plain process is paused or running, and returns a session that controls it.
+func (Driver) OpenMonitor(dir driver.Dir, onState func(driver.State)) driver.Monitor {
 	tree, err := driver.ReadProcessTree(dir.Run)
 	if err == nil && tree.IsStopped() {
 		onState(driver.Paused)
 	} else {
 		onState(driver.Running)
 	}
-	return session{dir}
+	return monitor{dir}
 }
 
-type session struct{ dir driver.Dir }
+type monitor struct{ dir driver.Dir }
 
-func (s session) RequestStop(ctx context.Context, vmShim *shimclient.Shim) error {
+func (mon monitor) RequestStop(ctx context.Context, vmShim *shimclient.Shim) error {
 	// A stopped process handles SIGTERM only after it has been resumed.
-	resumeErr := s.Resume(ctx)
+	resumeErr := mon.Resume(ctx)
 	killErr := vmShim.Kill(ctx, syscall.SIGTERM)
 	return errors.Join(resumeErr, killErr)
 }
 
-func (s session) Pause(context.Context) error { return s.signalAll(syscall.SIGSTOP) }
+func (mon monitor) Pause(context.Context) error { return mon.signalAll(syscall.SIGSTOP) }
 
-func (s session) Resume(context.Context) error { return s.signalAll(syscall.SIGCONT) }
+func (mon monitor) Resume(context.Context) error { return mon.signalAll(syscall.SIGCONT) }
 
-func (s session) signalAll(sig syscall.Signal) error {
-	tree, err := driver.ReadProcessTree(s.dir.Run)
+func (mon monitor) signalAll(sig syscall.Signal) error {
+	tree, err := driver.ReadProcessTree(mon.dir.Run)
 	if err != nil {
 		return err
 	}
 	return tree.Signal(sig)
 }
 
-func (session) ClassifyExit(e shim.Exit, _ bool) *vmm.Exit {
+func (monitor) ClassifyExit(e shim.Exit, _ bool) *vmm.Exit {
 	if e.Signal != 0 {
 		return &vmm.Exit{
 			Code:    driver.SignalCode(e.Signal),
@@ -152,4 +152,4 @@ func (session) ClassifyExit(e shim.Exit, _ bool) *vmm.Exit {
 	}
 }
 
-func (session) Close() {}
+func (monitor) Close() {}

@@ -18,17 +18,17 @@ func balloonDevice(b driver.Boot) string {
 }
 
 // SetGuestMemory asks QEMU's balloon to leave keep MiB to the guest.
-func (s *Session) SetGuestMemory(ctx context.Context, keep, _ uint64) error {
-	return s.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error {
+func (mon *Monitor) SetGuestMemory(ctx context.Context, keep, _ uint64) error {
+	return mon.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error {
 		return c.Execute(ctx, "balloon", map[string]any{"value": keep << 20}, nil)
 	})
 }
 
 // GuestMemory returns the MiB that QEMU's balloon leaves to the guest.
-func (s *Session) GuestMemory(ctx context.Context, _ uint64) (uint64, error) {
+func (mon *Monitor) GuestMemory(ctx context.Context, _ uint64) (uint64, error) {
 	var balloon struct {
 		GuestBytes uint64 `json:"actual"`
 	}
-	err := s.Execute(ctx, "query-balloon", &balloon)
+	err := mon.Execute(ctx, "query-balloon", &balloon)
 	return balloon.GuestBytes >> 20, err
 }

@@ -10,35 +10,37 @@ import (
 )
 
 // RequestStop presses the guest's power button through QMP. It first resumes a paused guest, which could not react.
-func (s *Session) RequestStop(ctx context.Context, _ *shimclient.Shim) error {
-	s.mu.Lock()
-	s.stopping = true
-	s.mu.Unlock()
+func (mon *Monitor) RequestStop(ctx context.Context, _ *shimclient.Shim) error {
+	mon.mu.Lock()
+	mon.stopping = true
+	mon.mu.Unlock()
 
-	return s.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error {
+	return mon.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error {
 		state, err := control{c}.QueryState(ctx)
 		if err == nil && isPaused(state) {
-			if err := s.resumeIfAllowed(ctx, c); err != nil {
+			if err := mon.resumeIfAllowed(ctx, c); err != nil {
 				return err
 			}
 		}
-		return s.pressButton(ctx, c)
+		return mon.pressButton(ctx, c)
 	})
 }
 
 // pressButton presses the power button, and schedules another press if the guest may be booting.
-func (s *Session) pressButton(ctx context.Context, c *qmp.Client) error {
-	if s.mayBeBooting() {
-		trySignal(s.pressed)
+func (mon *Monitor) pressButton(ctx context.Context, c *qmp.Client) error {
+	if mon.mayBeBooting() {
+		trySignal(mon.pressed)
 	}
 	return c.Powerdown(ctx)
 }
 
 // pressButtonAgain repeats a press that a booting guest may have missed.
-func (s *Session) pressButtonAgain(ctx context.Context, c *qmp.Client) {
+func (mon *Monitor) pressButtonAgain(ctx context.Context, c *qmp.Client) {
 	ctx, cancel := context.WithTimeout(ctx, qmpTimeout)
 	defer cancel()
-	_ = s.pressButton(ctx, c) // a failed press is also repeated
+	_ = mon.pressButton(ctx, c) // a failed press is also repeated
 }
 
-func (s *Session) mayBeBooting() bool { return time.Now().Before(s.dir.BootDeadline(driver.QMPSocket)) }
+func (mon *Monitor) mayBeBooting() bool {
+	return time.Now().Before(mon.dir.BootDeadline(driver.QMPSocket))
+}

@@ -32,29 +32,29 @@ type captureSlot struct {
 
 // capture is a view of a running QEMU's disks at one instant, which a backup reads.
 type capture struct {
-	session *Session
+	monitor *Monitor
 	abort   func(error)
 	disks   []qmp.CapturedDisk
 	tokens  map[string]string   // by the name of the disk
 	scratch map[string]*os.File // by the name of the disk
 }
 
-var _ driver.Capturer = (*Session)(nil)
+var _ driver.Capturer = (*Monitor)(nil)
 
 // PrepareCapture adds the block nodes to QEMU that a backup of some disks needs. It fails during another
 // backup or a migration, and if the guest is not running.
-func (s *Session) PrepareCapture(ctx context.Context, disks []driver.CaptureDisk, abort func(error)) (driver.Capture, error) {
-	prepared := &capture{session: s, abort: abort, tokens: map[string]string{}, scratch: map[string]*os.File{}}
-	err := s.withCaptures(ctx, func(ctx context.Context, c *qmp.Client) error {
-		if err := s.checkCanCapture(ctx, c); err != nil {
+func (mon *Monitor) PrepareCapture(ctx context.Context, disks []driver.CaptureDisk, abort func(error)) (driver.Capture, error) {
+	prepared := &capture{monitor: mon, abort: abort, tokens: map[string]string{}, scratch: map[string]*os.File{}}
+	err := mon.withCaptures(ctx, func(ctx context.Context, c *qmp.Client) error {
+		if err := mon.checkCanCapture(ctx, c); err != nil {
 			return err
 		}
-		if err := s.removeCapture(ctx, c); err != nil { // an earlier capture may have left nodes
+		if err := mon.removeCapture(ctx, c); err != nil { // an earlier capture may have left nodes
 			return err
 		}
 
-		s.captures.active = prepared
-		s.captures.clean = false
+		mon.captures.active = prepared
+		mon.captures.clean = false
 		return prepared.addNodes(ctx, c, disks)
 	})
 	if err != nil {
@@ -65,15 +65,15 @@ func (s *Session) PrepareCapture(ctx context.Context, disks []driver.CaptureDisk
 }
 
 // checkCanCapture returns an error unless a capture may begin. The caller holds the lock of s.captures.
-func (s *Session) checkCanCapture(ctx context.Context, c *qmp.Client) error {
-	sending := s.isSending()
+func (mon *Monitor) checkCanCapture(ctx context.Context, c *qmp.Client) error {
+	sending := mon.isSending()
 	status, err := c.Status(ctx)
 	if err != nil {
 		return err
 	}
 
 	switch {
-	case s.captures.active != nil:
+	case mon.captures.active != nil:
 		return errors.New("another backup of the VM is in progress")
 	case sending:
 		return errors.New("the VM is migrating to another host")
@@ -84,13 +84,13 @@ func (s *Session) checkCanCapture(ctx context.Context, c *qmp.Client) error {
 }
 
 // withCaptures calls do with the lock of s.captures, and with the QMP connection.
-func (s *Session) withCaptures(ctx context.Context, do func(context.Context, *qmp.Client) error) error {
-	s.captures.Lock()
-	defer s.captures.Unlock()
+func (mon *Monitor) withCaptures(ctx context.Context, do func(context.Context, *qmp.Client) error) error {
+	mon.captures.Lock()
+	defer mon.captures.Unlock()
 
 	connectCtx, cancelConnect := context.WithTimeout(ctx, qmpTimeout)
 	defer cancelConnect()
-	c, err := s.waitForClient(connectCtx)
+	c, err := mon.waitForClient(connectCtx)
 	if err != nil {
 		return err
 	}
@@ -108,7 +108,7 @@ func (p *capture) addNodes(ctx context.Context, c *qmp.Client, disks []driver.Ca
 	}
 
 	for _, wanted := range disks {
-		i := slices.IndexFunc(remaining, func(disk qmp.Disk) bool { return p.session.isDisk(disk, wanted) })
+		i := slices.IndexFunc(remaining, func(disk qmp.Disk) bool { return p.monitor.isDisk(disk, wanted) })
 		if i < 0 {
 			return fmt.Errorf("%w: %.40q", driver.ErrNoSuchDisk, wanted.Name)
 		}
@@ -127,8 +127,8 @@ func (p *capture) addNodes(ctx context.Context, c *qmp.Client, disks []driver.Ca
 }
 
 // isDisk reports whether a device shows the content of a volume.
-func (s *Session) isDisk(disk qmp.Disk, wanted driver.CaptureDisk) bool {
-	if !s.relativeSockets {
+func (mon *Monitor) isDisk(disk qmp.Disk, wanted driver.CaptureDisk) bool {
+	if !mon.relativeSockets {
 		return disk.Serial == wanted.Name
 	}
 
@@ -138,17 +138,17 @@ func (s *Session) isDisk(disk qmp.Disk, wanted driver.CaptureDisk) bool {
 }
 
 // scratchDir returns a directory in which QEMU can open a file.
-func (s *Session) scratchDir() string {
-	if s.relativeSockets {
-		return s.dir.WorkDir()
+func (mon *Monitor) scratchDir() string {
+	if mon.relativeSockets {
+		return mon.dir.WorkDir()
 	}
-	return s.dir.State
+	return mon.dir.State
 }
 
 // prepareWritable gives a disk a scratch file for the data that the guest overwrites. The file is unlinked at
 // once, so its space is released when QEMU and the daemon have closed it.
 func (p *capture) prepareWritable(ctx context.Context, c *qmp.Client, disk qmp.CapturedDisk) error {
-	path := filepath.Join(p.session.scratchDir(), scratchFile)
+	path := filepath.Join(p.monitor.scratchDir(), scratchFile)
 	scratch, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
 		return fmt.Errorf("create the scratch file of disk %s: %w", disk.Name, err)
@@ -167,15 +167,15 @@ func (p *capture) attachScratch(ctx context.Context, c *qmp.Client, disk qmp.Cap
 	if err := scratch.Truncate(disk.Inserted.Image.Bytes); err != nil {
 		return err
 	}
-	if err := p.session.dir.GrantFile(scratch.Name()); err != nil {
+	if err := p.monitor.dir.GrantFile(scratch.Name()); err != nil {
 		return err
 	}
-	return c.PrepareCapture(ctx, disk.Disk, p.session.socketArg(scratch.Name()))
+	return c.PrepareCapture(ctx, disk.Disk, p.monitor.socketArg(scratch.Name()))
 }
 
 func (p *capture) Take(ctx context.Context) error {
-	return p.session.withCaptures(ctx, func(ctx context.Context, c *qmp.Client) error {
-		if p.session.captures.active != p {
+	return p.monitor.withCaptures(ctx, func(ctx context.Context, c *qmp.Client) error {
+		if p.monitor.captures.active != p {
 			return errors.New("the backup was ended")
 		}
 
@@ -191,12 +191,12 @@ func (p *capture) Take(ctx context.Context) error {
 		if err := c.TakeCapture(ctx, p.disks); err != nil {
 			return err
 		}
-		return c.ExportCapture(ctx, p.session.diskSocketArg(), p.disks)
+		return c.ExportCapture(ctx, p.monitor.diskSocketArg(), p.disks)
 	})
 }
 
 func (p *capture) Dial(ctx context.Context) (net.Conn, error) {
-	return driver.DialHypervisor(ctx, filepath.Join(p.session.dir.Run, driver.DiskSocket))
+	return driver.DialHypervisor(ctx, filepath.Join(p.monitor.dir.Run, driver.DiskSocket))
 }
 
 func (p *capture) Changes(name string) (token, metaContext string) {
@@ -224,7 +224,7 @@ func (p *capture) UsedBytes() int64 {
 }
 
 func (p *capture) Close() {
-	s := p.session
+	s := p.monitor
 	s.captures.Lock()
 	if s.captures.active == p {
 		s.captures.active = nil
@@ -238,41 +238,41 @@ func (p *capture) Close() {
 }
 
 // removeCapture removes the nodes of a capture that has ended. The caller holds the lock of s.captures.
-func (s *Session) removeCapture(ctx context.Context, c *qmp.Client) error {
-	if s.captures.active != nil || s.captures.clean {
+func (mon *Monitor) removeCapture(ctx context.Context, c *qmp.Client) error {
+	if mon.captures.active != nil || mon.captures.clean {
 		return nil
 	}
 
 	err := c.RemoveCapture(ctx)
-	if s.dir.State != "" {
-		err = errors.Join(err, hostfs.RemoveStale(s.scratchDir(), scratchFile))
+	if mon.dir.State != "" {
+		err = errors.Join(err, hostfs.RemoveStale(mon.scratchDir(), scratchFile))
 	}
-	s.captures.clean = err == nil
+	mon.captures.clean = err == nil
 	return err
 }
 
 // removeOrphanedCapture removes what an earlier daemon or a failed Close has left.
-func (s *Session) removeOrphanedCapture(ctx context.Context, c *qmp.Client) {
-	if !s.captures.TryLock() {
+func (mon *Monitor) removeOrphanedCapture(ctx context.Context, c *qmp.Client) {
+	if !mon.captures.TryLock() {
 		return
 	}
-	defer s.captures.Unlock()
+	defer mon.captures.Unlock()
 
 	ctx, cancel := context.WithTimeout(ctx, qmpTimeout)
 	defer cancel()
-	err := s.removeCapture(ctx, c)
+	err := mon.removeCapture(ctx, c)
 	if _, refused := errors.AsType[*qmp.Error](err); refused {
-		s.log.Warn("failed to remove the block nodes of a backup; trying again", "dir", s.dir.Run, "err", err)
+		mon.log.Warn("failed to remove the block nodes of a backup; trying again", "dir", mon.dir.Run, "err", err)
 	}
 }
 
 // abortCapture ends a capture before a migration or a snapshot, which must find each device on its own node.
-func (s *Session) abortCapture(ctx context.Context, why string) error {
-	return s.withCaptures(ctx, func(ctx context.Context, c *qmp.Client) error {
-		if active := s.captures.active; active != nil {
+func (mon *Monitor) abortCapture(ctx context.Context, why string) error {
+	return mon.withCaptures(ctx, func(ctx context.Context, c *qmp.Client) error {
+		if active := mon.captures.active; active != nil {
 			active.abort(errors.New(why))
-			s.captures.active = nil
+			mon.captures.active = nil
 		}
-		return s.removeCapture(ctx, c)
+		return mon.removeCapture(ctx, c)
 	})
 }

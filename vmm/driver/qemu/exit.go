@@ -16,27 +16,27 @@ import (
 // ClassifyExit waits for the last QMP events, and interprets QEMU's exit. QEMU exits with 0 after a
 // power-off, reboot or panic, so the events must distinguish them. If no daemon received the events,
 // the end of the console log is used.
-func (s *Session) ClassifyExit(e shim.Exit, ready bool) *vmm.Exit {
-	s.waitForLastEvents()
-	s.mu.Lock()
-	defer s.mu.Unlock()
+func (mon *Monitor) ClassifyExit(e shim.Exit, ready bool) *vmm.Exit {
+	mon.waitForLastEvents()
+	mon.mu.Lock()
+	defer mon.mu.Unlock()
 
-	log := s.readLog()
+	log := mon.readLog()
 	if exit := driver.StepFailure(e, log); exit != nil {
 		return exit
 	}
-	if s.kvmFailed {
+	if mon.kvmFailed {
 		return kvmExit()
 	}
 	if exit := qemuFailure(e, ready, driver.Excerpt(log)); exit != nil {
 		return exit
 	}
-	return s.guestExit(e.Code)
+	return mon.guestExit(e.Code)
 }
 
 // waitForLastEvents waits until the connection to a QEMU that has exited is read to its end.
-func (s *Session) waitForLastEvents() {
-	c := s.currentClient()
+func (mon *Monitor) waitForLastEvents() {
+	c := mon.currentClient()
 	if c == nil {
 		return
 	}
@@ -70,15 +70,15 @@ func qemuFailure(e shim.Exit, ready bool, logTail string) *vmm.Exit {
 }
 
 // guestExit returns how the guest has ended, given QEMU's exit code. The caller holds s.mu.
-func (s *Session) guestExit(code int) *vmm.Exit {
-	console := s.dir.ConsoleTail()
-	hasReset := s.shutdown.Reason == qmp.ReasonGuestReset
-	missedEvent := s.shutdown.Reason == "" // no daemon was connected at the end
+func (mon *Monitor) guestExit(code int) *vmm.Exit {
+	console := mon.dir.ConsoleTail()
+	hasReset := mon.shutdown.Reason == qmp.ReasonGuestReset
+	missedEvent := mon.shutdown.Reason == "" // no daemon was connected at the end
 
 	// With panic=-1, a panic ends in a reset, and only the console distinguishes it from a reboot.
 	mayHaveReset := hasReset || missedEvent
 	panicShown := mayHaveReset && driver.ShowsPanic(console)
-	if s.panicked || panicShown {
+	if mon.panicked || panicShown {
 		return driver.PanicExit(console)
 	}
 
@@ -90,17 +90,17 @@ func (s *Session) guestExit(code int) *vmm.Exit {
 	if code != 0 {
 		return &vmm.Exit{Code: int32(code), Reason: vocab.Exited, Message: fmt.Sprintf("the guest ended with exit code %d", code)}
 	}
-	if exit := s.dir.ProgramExit(); exit != nil {
+	if exit := mon.dir.ProgramExit(); exit != nil {
 		return exit
 	}
 	return &vmm.Exit{Reason: vocab.Exited, Message: "the guest powered off"}
 }
 
 // KVMExit returns the exit of a guest that KVM could not continue, or nil if KVM has not failed.
-func (s *Session) KVMExit() *vmm.Exit {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if !s.kvmFailed {
+func (mon *Monitor) KVMExit() *vmm.Exit {
+	mon.mu.Lock()
+	defer mon.mu.Unlock()
+	if !mon.kvmFailed {
 		return nil
 	}
 	return kvmExit()
@@ -111,10 +111,10 @@ func kvmExit() *vmm.Exit {
 }
 
 // readLog returns the output of QEMU and its helper processes.
-func (s *Session) readLog() string {
+func (mon *Monitor) readLog() string {
 	const maxLogBytes = 8 << 20
-	log, _ := vmdir.ReadFile(filepath.Join(s.dir.Run, logFile), maxLogBytes) // a missing log has no output
+	log, _ := vmdir.ReadFile(filepath.Join(mon.dir.Run, logFile), maxLogBytes) // a missing log has no output
 	return string(log)
 }
 
-func (s *Session) logTail() string { return driver.Excerpt(s.readLog()) }
+func (mon *Monitor) logTail() string { return driver.Excerpt(mon.readLog()) }

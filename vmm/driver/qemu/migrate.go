@@ -24,10 +24,10 @@ var errMigrating = errors.New("the VM is migrating to another host, and must not
 const migrationBegan = "the VM has begun to migrate to another host"
 
 // resumeIfAllowed resumes a paused guest, unless the guest is migrating or may have left.
-func (s *Session) resumeIfAllowed(ctx context.Context, c *qmp.Client) error {
-	s.resumeMu.Lock()
-	defer s.resumeMu.Unlock()
-	if s.offered {
+func (mon *Monitor) resumeIfAllowed(ctx context.Context, c *qmp.Client) error {
+	mon.resumeMu.Lock()
+	defer mon.resumeMu.Unlock()
+	if mon.offered {
 		return errMigrating
 	}
 
@@ -47,8 +47,8 @@ func (s *Session) resumeIfAllowed(ctx context.Context, c *qmp.Client) error {
 // cancelOrphanedMigration cancels a migration that this session is not driving, such as one from an
 // earlier daemon. Such a migration has no relay, and may have left the guest paused in
 // pre-switchover.
-func (s *Session) cancelOrphanedMigration(ctx context.Context, c *qmp.Client) error {
-	if s.isSending() {
+func (mon *Monitor) cancelOrphanedMigration(ctx context.Context, c *qmp.Client) error {
+	if mon.isSending() {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, qmpTimeout)
@@ -71,61 +71,63 @@ func (s *Session) cancelOrphanedMigration(ctx context.Context, c *qmp.Client) er
 		return c.RemoveMirrors(ctx) // mirrors begin before the migration, and remain after it
 	}
 
-	s.log.Warn("a migration that no host continues is cancelled; the guest continues to run here",
-		"dir", s.dir.Run, "status", migration.Status)
+	mon.log.Warn("a migration that no host continues is cancelled; the guest continues to run here",
+		"dir", mon.dir.Run, "status", migration.Status)
 	cancelErr := c.CancelMigration(ctx)
 	removeErr := c.RemoveMirrors(ctx)
 	return errors.Join(cancelErr, removeErr)
 }
 
 // isSending reports whether this daemon is driving a migration.
-func (s *Session) isSending() bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.sending
+func (mon *Monitor) isSending() bool {
+	mon.mu.Lock()
+	defer mon.mu.Unlock()
+	return mon.sending
 }
 
 // socketArg returns the path by which QEMU reaches a socket.
-func (s *Session) socketArg(socket string) string {
-	if s.relativeSockets {
+func (mon *Monitor) socketArg(socket string) string {
+	if mon.relativeSockets {
 		return filepath.Base(socket)
 	}
 	return socket
 }
 
 // diskSocketArg returns the path at which QEMU must serve disks by NBD.
-func (s *Session) diskSocketArg() string { return s.socketArg(s.dir.LiveSocketPath(driver.DiskSocket)) }
+func (mon *Monitor) diskSocketArg() string {
+	return mon.socketArg(mon.dir.LiveSocketPath(driver.DiskSocket))
+}
 
 // BeginSend marks a migration as owned by this daemon, so that a reconnect to QEMU does not cancel it. The
 // channel signals that the progress may have changed.
-func (s *Session) BeginSend() <-chan struct{} {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.sending = true
-	return s.migrationChanged
+func (mon *Monitor) BeginSend() <-chan struct{} {
+	mon.mu.Lock()
+	defer mon.mu.Unlock()
+	mon.sending = true
+	return mon.migrationChanged
 }
 
 // prepareToSend ends a backup, and lets QEMU connect to a socket of the migration.
-func (s *Session) prepareToSend(ctx context.Context, socket string) error {
-	if err := s.abortCapture(ctx, migrationBegan); err != nil {
+func (mon *Monitor) prepareToSend(ctx context.Context, socket string) error {
+	if err := mon.abortCapture(ctx, migrationBegan); err != nil {
 		return err
 	}
-	return s.dir.GrantSocket(socket)
+	return mon.dir.GrantSocket(socket)
 }
 
 // SendTo aborts any backup, and makes QEMU start to send the guest's memory to a socket.
-func (s *Session) SendTo(ctx context.Context, socket string) error {
-	if err := s.prepareToSend(ctx, socket); err != nil {
+func (mon *Monitor) SendTo(ctx context.Context, socket string) error {
+	if err := mon.prepareToSend(ctx, socket); err != nil {
 		return err
 	}
-	return s.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error {
-		return c.SendTo(ctx, s.socketArg(socket), qmp.Limits{})
+	return mon.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error {
+		return c.SendTo(ctx, mon.socketArg(socket), qmp.Limits{})
 	})
 }
 
 // Progress asks QEMU for the phase and the byte counts of its newest migration.
-func (s *Session) Progress(ctx context.Context) (migrate.Progress, error) {
-	migration, err := s.queryMigration(ctx)
+func (mon *Monitor) Progress(ctx context.Context) (migrate.Progress, error) {
+	migration, err := mon.queryMigration(ctx)
 	progress := migrate.Progress{
 		Status:             migration.Status + " " + migration.Desc,
 		SentBytes:          migration.RAM.Transferred,
@@ -144,67 +146,67 @@ func (s *Session) Progress(ctx context.Context) (migrate.Progress, error) {
 	return progress, err
 }
 
-func (s *Session) queryMigration(ctx context.Context) (qmp.Migration, error) {
-	return askQMP(ctx, s, (*qmp.Client).Migration)
+func (mon *Monitor) queryMigration(ctx context.Context) (qmp.Migration, error) {
+	return askQMP(ctx, mon, (*qmp.Client).Migration)
 }
 
 // ForbidResume makes the session refuse to resume QEMU's guest, because the guest may have moved to another host.
-func (s *Session) ForbidResume() { s.setOffered(true) }
+func (mon *Monitor) ForbidResume() { mon.setOffered(true) }
 
-func (s *Session) setOffered(offered bool) {
-	s.resumeMu.Lock()
-	defer s.resumeMu.Unlock()
-	s.offered = offered
+func (mon *Monitor) setOffered(offered bool) {
+	mon.resumeMu.Lock()
+	defer mon.resumeMu.Unlock()
+	mon.offered = offered
 }
 
 // SwitchOver lets QEMU continue a migration that waits before the switchover, which hands the guest to the target.
-func (s *Session) SwitchOver(ctx context.Context) error {
-	return s.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error { return c.HandOver(ctx) })
+func (mon *Monitor) SwitchOver(ctx context.Context) error {
+	return mon.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error { return c.HandOver(ctx) })
 }
 
 // CancelMigration makes QEMU cancel its migration, unless that has completed.
-func (s *Session) CancelMigration(ctx context.Context) error {
-	return s.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error { return c.CancelMigration(ctx) })
+func (mon *Monitor) CancelMigration(ctx context.Context) error {
+	return mon.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error { return c.CancelMigration(ctx) })
 }
 
 // EndSend ends the ownership that BeginSend took. If stays is set, this QEMU may resume the guest again.
-func (s *Session) EndSend(stays bool) {
-	s.mu.Lock()
-	s.sending = false
-	s.mu.Unlock()
+func (mon *Monitor) EndSend(stays bool) {
+	mon.mu.Lock()
+	mon.sending = false
+	mon.mu.Unlock()
 	if stays {
-		s.setOffered(false)
+		mon.setOffered(false)
 	}
 }
 
 // QueryVersion returns the version of the running QEMU, which may differ from the installed one.
-func (s *Session) QueryVersion(ctx context.Context) (string, error) {
-	return askQMP(ctx, s, (*qmp.Client).Version)
+func (mon *Monitor) QueryVersion(ctx context.Context) (string, error) {
+	return askQMP(ctx, mon, (*qmp.Client).Version)
 }
 
 // RefreshState makes the session ask QEMU for the guest's state soon.
-func (s *Session) RefreshState() { trySignal(s.stateChanged) }
+func (mon *Monitor) RefreshState() { trySignal(mon.stateChanged) }
 
 // ExportDisk makes the target QEMU of a migration serve a drive, so that the source can write to it.
-func (s *Session) ExportDisk(ctx context.Context, drive string) error {
-	return s.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error {
-		return c.Export(ctx, s.diskSocketArg(), drive)
+func (mon *Monitor) ExportDisk(ctx context.Context, drive string) error {
+	return mon.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error {
+		return c.Export(ctx, mon.diskSocketArg(), drive)
 	})
 }
 
 // StartMirror aborts any backup, and makes QEMU start to copy a drive to the migration's socket.
-func (s *Session) StartMirror(ctx context.Context, socket, drive string) error {
-	if err := s.prepareToSend(ctx, socket); err != nil {
+func (mon *Monitor) StartMirror(ctx context.Context, socket, drive string) error {
+	if err := mon.prepareToSend(ctx, socket); err != nil {
 		return err
 	}
-	return s.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error {
-		return c.Mirror(ctx, s.socketArg(socket), drive)
+	return mon.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error {
+		return c.Mirror(ctx, mon.socketArg(socket), drive)
 	})
 }
 
 // Mirrors returns the progress of each drive that QEMU copies for a migration.
-func (s *Session) Mirrors(ctx context.Context) ([]migrate.Mirror, error) {
-	states, err := askQMP(ctx, s, (*qmp.Client).Mirrors)
+func (mon *Monitor) Mirrors(ctx context.Context) ([]migrate.Mirror, error) {
+	states, err := askQMP(ctx, mon, (*qmp.Client).Mirrors)
 	if err != nil {
 		return nil, err
 	}
@@ -218,8 +220,8 @@ func (s *Session) Mirrors(ctx context.Context) ([]migrate.Mirror, error) {
 
 // CompleteMirrors makes QEMU finish copying the drives of a paused guest. On success, the target has every
 // write to them.
-func (s *Session) CompleteMirrors(ctx context.Context, drives []string) error {
-	c, err := s.waitForClient(ctx)
+func (mon *Monitor) CompleteMirrors(ctx context.Context, drives []string) error {
+	c, err := mon.waitForClient(ctx)
 	if err != nil {
 		return err
 	}
@@ -227,18 +229,18 @@ func (s *Session) CompleteMirrors(ctx context.Context, drives []string) error {
 }
 
 // RemoveMirrors cancels QEMU's jobs that copy drives for a migration, and cleans up after them.
-func (s *Session) RemoveMirrors(ctx context.Context) error {
-	return s.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error { return c.RemoveMirrors(ctx) })
+func (mon *Monitor) RemoveMirrors(ctx context.Context) error {
+	return mon.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error { return c.RemoveMirrors(ctx) })
 }
 
 // ResumeIncoming closes the disk exports, resumes the loaded guest, and announces its new location
 // on its networks.
-func (s *Session) ResumeIncoming(ctx context.Context) error {
-	return s.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error {
+func (mon *Monitor) ResumeIncoming(ctx context.Context) error {
+	return mon.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error {
 		if err := c.Unexport(ctx); err != nil {
 			return err
 		}
-		if err := s.resumeIfAllowed(ctx, c); err != nil {
+		if err := mon.resumeIfAllowed(ctx, c); err != nil {
 			return err
 		}
 		return c.Announce(ctx)

@@ -92,9 +92,9 @@ func drivesToCopy(b driver.Boot) []string {
 	return drives
 }
 
-// OpenSession starts to watch and control a running QEMU through QMP. The result is a *Session.
-func (d *Driver) OpenSession(dir driver.Dir, onState func(driver.State)) driver.Session {
-	return openSession(&Session{dir: dir, log: d.log, kvm: d.machine.KVM, onState: onState})
+// OpenMonitor starts to watch and control a running QEMU through QMP. The result is a *Session.
+func (d *Driver) OpenMonitor(dir driver.Dir, onState func(driver.State)) driver.Monitor {
+	return openMonitor(&Monitor{dir: dir, log: d.log, kvm: d.machine.KVM, onState: onState})
 }
 
 // PrepareIncoming makes QEMU wait for a guest, and not run it automatically.

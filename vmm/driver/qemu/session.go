@@ -15,8 +15,8 @@ import (
 	"github.com/blixard/blixard/vmm/runner/migrate"
 )
 
-// Session keeps a QMP connection to one running QEMU.
-type Session struct {
+// Monitor keeps a QMP connection to one running QEMU.
+type Monitor struct {
 	log              *slog.Logger
 	kvm              bool // false also if that is unknown
 	dir              driver.Dir
@@ -49,37 +49,37 @@ type Session struct {
 }
 
 var (
-	_ driver.Session     = (*Session)(nil)
-	_ driver.Saver       = (*Session)(nil)
-	_ driver.Ballooner   = (*Session)(nil)
-	_ driver.DiskCounter = (*Session)(nil)
-	_ migrate.Migrator   = (*Session)(nil)
-	_ migrate.Target     = (*Session)(nil)
+	_ driver.Monitor     = (*Monitor)(nil)
+	_ driver.Saver       = (*Monitor)(nil)
+	_ driver.Ballooner   = (*Monitor)(nil)
+	_ driver.DiskCounter = (*Monitor)(nil)
+	_ migrate.Migrator   = (*Monitor)(nil)
+	_ migrate.Target     = (*Monitor)(nil)
 )
 
 // Attach monitors a QEMU that another driver has started, with sockets in its working directory.
-func Attach(dir driver.Dir, log *slog.Logger, onState func(driver.State)) *Session {
-	return openSession(&Session{dir: dir, log: log, relativeSockets: true, onState: onState})
+func Attach(dir driver.Dir, log *slog.Logger, onState func(driver.State)) *Monitor {
+	return openMonitor(&Monitor{dir: dir, log: log, relativeSockets: true, onState: onState})
 }
 
-// openSession completes s, and connects in the background.
-func openSession(s *Session) *Session {
+// openMonitor completes s, and connects in the background.
+func openMonitor(mon *Monitor) *Monitor {
 	ctx, cancel := context.WithCancel(context.Background())
-	s.cancel = cancel
-	s.done = make(chan struct{})
-	s.stateChanged = make(chan struct{}, 1)
-	s.migrationChanged = make(chan struct{}, 1)
-	s.pressed = make(chan struct{}, 1)
-	go s.connectLoop(ctx)
-	return s
+	mon.cancel = cancel
+	mon.done = make(chan struct{})
+	mon.stateChanged = make(chan struct{}, 1)
+	mon.migrationChanged = make(chan struct{}, 1)
+	mon.pressed = make(chan struct{}, 1)
+	go mon.connectLoop(ctx)
+	return mon
 }
 
 // qmpTimeout limits one QMP command.
 const qmpTimeout = 3 * time.Second
 
-// sessionTick is the interval of a session's periodic checks, such as whether a guest can resume
+// monitorTick is the interval of a session's periodic checks, such as whether a guest can resume
 // after a full disk.
-var sessionTick = 5 * time.Second
+var monitorTick = 5 * time.Second
 
 var errNoQMP = errors.New("QEMU does not respond on its QMP socket")
 
@@ -91,13 +91,13 @@ const (
 )
 
 // connectLoop serves a QMP connection, and reconnects with backoff until ctx ends.
-func (s *Session) connectLoop(ctx context.Context) {
-	defer close(s.done)
+func (mon *Monitor) connectLoop(ctx context.Context) {
+	defer close(mon.done)
 
 	delay := firstConnectDelay
 	for {
-		if c, err := s.dialQMP(ctx); err == nil {
-			s.serveConn(ctx, c)
+		if c, err := mon.dialQMP(ctx); err == nil {
+			mon.serveConn(ctx, c)
 			delay = reconnectDelay
 		}
 
@@ -110,28 +110,28 @@ func (s *Session) connectLoop(ctx context.Context) {
 	}
 }
 
-func (s *Session) dialQMP(ctx context.Context) (*qmp.Client, error) {
+func (mon *Monitor) dialQMP(ctx context.Context) (*qmp.Client, error) {
 	ctx, cancel := context.WithTimeout(ctx, qmpTimeout)
 	defer cancel()
-	conn, err := driver.DialHypervisor(ctx, filepath.Join(s.dir.Run, driver.QMPSocket))
+	conn, err := driver.DialHypervisor(ctx, filepath.Join(mon.dir.Run, driver.QMPSocket))
 	if err != nil {
 		return nil, err
 	}
-	return qmp.NewClient(ctx, conn, s.handleEvent)
+	return qmp.NewClient(ctx, conn, mon.handleEvent)
 }
 
 // serveConn handles one QMP connection until it ends. The method first cleans up after an earlier daemon.
-func (s *Session) serveConn(ctx context.Context, c *qmp.Client) {
+func (mon *Monitor) serveConn(ctx context.Context, c *qmp.Client) {
 	defer c.Close()
-	s.setClient(c)
-	defer s.setClient(nil)
+	mon.setClient(c)
+	defer mon.setClient(nil)
 
-	if err := s.cancelOrphanedMigration(ctx, c); err != nil {
+	if err := mon.cancelOrphanedMigration(ctx, c); err != nil {
 		return // the next connection tries again
 	}
-	s.removeOrphanedCapture(ctx, c)
+	mon.removeOrphanedCapture(ctx, c)
 
-	s.watchGuest(ctx, c)
+	mon.watchGuest(ctx, c)
 }
 
 // statePoll is the interval at which a session queries the state until QEMU has a guest.
@@ -139,21 +139,21 @@ const statePoll = 50 * time.Millisecond
 
 // watchGuest reports the guest's state, repeats the power button, and runs the periodic checks. The method returns
 // when ctx or the connection ends, or when a query of the state fails.
-func (s *Session) watchGuest(ctx context.Context, c *qmp.Client) {
+func (mon *Monitor) watchGuest(ctx context.Context, c *qmp.Client) {
 	poll := time.NewTicker(statePoll)
 	defer poll.Stop()
-	tick := time.NewTicker(sessionTick)
+	tick := time.NewTicker(monitorTick)
 	defer tick.Stop()
 	var nextPress <-chan time.Time
 
-	s.sparseBytes = s.measureSparseDisks()
-	boot := bootWatch{session: s}
+	mon.sparseBytes = mon.measureSparseDisks()
+	boot := bootWatch{monitor: mon}
 	hasGuest := false
 	mustQuery := true
 
 	for {
 		if mustQuery {
-			state, err := s.reportState(ctx, c)
+			state, err := mon.reportState(ctx, c)
 			if err != nil {
 				return
 			}
@@ -175,56 +175,56 @@ func (s *Session) watchGuest(ctx context.Context, c *qmp.Client) {
 			return
 		case <-poll.C:
 			mustQuery = true
-		case <-s.stateChanged:
+		case <-mon.stateChanged:
 			mustQuery = true
-		case <-s.pressed:
+		case <-mon.pressed:
 			nextPress = time.After(driver.ButtonRetry)
 		case <-nextPress:
-			s.pressButtonAgain(ctx, c)
+			mon.pressButtonAgain(ctx, c)
 		case <-tick.C:
-			s.removeOrphanedCapture(ctx, c)
-			s.guardSpace(ctx, c)
-			s.resumeIfSpace(ctx, c)
+			mon.removeOrphanedCapture(ctx, c)
+			mon.guardSpace(ctx, c)
+			mon.resumeIfSpace(ctx, c)
 			boot.resetIfStuck(ctx, c)
 			mustQuery = !hasGuest
 		}
 	}
 }
 
-func (s *Session) setClient(c *qmp.Client) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.client = c
+func (mon *Monitor) setClient(c *qmp.Client) {
+	mon.mu.Lock()
+	defer mon.mu.Unlock()
+	mon.client = c
 }
 
 // currentClient returns the QMP connection, or nil if there is none.
-func (s *Session) currentClient() *qmp.Client {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.client
+func (mon *Monitor) currentClient() *qmp.Client {
+	mon.mu.Lock()
+	defer mon.mu.Unlock()
+	return mon.client
 }
 
-func (s *Session) handleEvent(event qmp.Event) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
+func (mon *Monitor) handleEvent(event qmp.Event) {
+	mon.mu.Lock()
+	defer mon.mu.Unlock()
 
 	switch event.Name {
 	case qmp.EventShutdown:
-		_ = json.Unmarshal(event.Data, &s.shutdown) // an invalid event leaves the reason unknown
+		_ = json.Unmarshal(event.Data, &mon.shutdown) // an invalid event leaves the reason unknown
 	case qmp.EventStop:
-		trySignal(s.stateChanged)
+		trySignal(mon.stateChanged)
 	case qmp.EventResume:
-		s.shortage = nil
-		trySignal(s.stateChanged)
+		mon.shortage = nil
+		trySignal(mon.stateChanged)
 	case qmp.EventMigration:
-		trySignal(s.stateChanged)
-		trySignal(s.migrationChanged)
+		trySignal(mon.stateChanged)
+		trySignal(mon.migrationChanged)
 	case qmp.EventGuestPanicked:
-		s.panicked = true
+		mon.panicked = true
 	case qmp.EventBlockIOError:
-		s.handleIOError(event)
+		mon.handleIOError(event)
 	}
-	s.log.Debug("QEMU event", "event", event.Name, "data", string(event.Data), "dir", s.dir.Run)
+	mon.log.Debug("QEMU event", "event", event.Name, "data", string(event.Data), "dir", mon.dir.Run)
 }
 
 // trySignal sends on c, unless a signal is already pending.
@@ -236,10 +236,10 @@ func trySignal(c chan struct{}) {
 }
 
 // withQMP calls do with the QMP connection. The wait for a connection and the call share qmpTimeout.
-func (s *Session) withQMP(ctx context.Context, do func(context.Context, *qmp.Client) error) error {
+func (mon *Monitor) withQMP(ctx context.Context, do func(context.Context, *qmp.Client) error) error {
 	ctx, cancel := context.WithTimeout(ctx, qmpTimeout)
 	defer cancel()
-	c, err := s.waitForClient(ctx)
+	c, err := mon.waitForClient(ctx)
 	if err != nil {
 		return err
 	}
@@ -247,9 +247,9 @@ func (s *Session) withQMP(ctx context.Context, do func(context.Context, *qmp.Cli
 }
 
 // askQMP is like withQMP for a method of qmp.Client that has a result.
-func askQMP[T any](ctx context.Context, s *Session, query func(*qmp.Client, context.Context) (T, error)) (T, error) {
+func askQMP[T any](ctx context.Context, mon *Monitor, query func(*qmp.Client, context.Context) (T, error)) (T, error) {
 	var result T
-	err := s.withQMP(ctx, func(ctx context.Context, c *qmp.Client) (err error) {
+	err := mon.withQMP(ctx, func(ctx context.Context, c *qmp.Client) (err error) {
 		result, err = query(c, ctx)
 		return err
 	})
@@ -257,9 +257,9 @@ func askQMP[T any](ctx context.Context, s *Session, query func(*qmp.Client, cont
 }
 
 // waitForClient returns the QMP connection, or errNoQMP if ctx ends first.
-func (s *Session) waitForClient(ctx context.Context) (*qmp.Client, error) {
+func (mon *Monitor) waitForClient(ctx context.Context) (*qmp.Client, error) {
 	for {
-		if c := s.currentClient(); c != nil {
+		if c := mon.currentClient(); c != nil {
 			return c, nil
 		}
 
@@ -273,8 +273,8 @@ func (s *Session) waitForClient(ctx context.Context) (*qmp.Client, error) {
 
 // DiskCounters returns the bytes that the guest has read and written, without waiting for a
 // connection.
-func (s *Session) DiskCounters(ctx context.Context) (read, written uint64, err error) {
-	c := s.currentClient()
+func (mon *Monitor) DiskCounters(ctx context.Context) (read, written uint64, err error) {
+	c := mon.currentClient()
 	if c == nil {
 		return 0, 0, errNoQMP
 	}
@@ -297,32 +297,32 @@ func (s *Session) DiskCounters(ctx context.Context) (read, written uint64, err e
 }
 
 // Pause stops the guest's vCPUs through QMP, and records that the pause was ordered.
-func (s *Session) Pause(ctx context.Context) error {
-	s.setPauseOrdered(true)
-	return s.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error { return control{c}.Pause(ctx) })
+func (mon *Monitor) Pause(ctx context.Context) error {
+	mon.setPauseOrdered(true)
+	return mon.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error { return control{c}.Pause(ctx) })
 }
 
-func (s *Session) setPauseOrdered(ordered bool) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.pauseOrdered = ordered
+func (mon *Monitor) setPauseOrdered(ordered bool) {
+	mon.mu.Lock()
+	defer mon.mu.Unlock()
+	mon.pauseOrdered = ordered
 }
 
 // Resume continues a paused guest through QMP, unless a migration forbids that.
-func (s *Session) Resume(ctx context.Context) error {
-	s.setPauseOrdered(false)
-	return s.withQMP(ctx, s.resumeIfAllowed)
+func (mon *Monitor) Resume(ctx context.Context) error {
+	mon.setPauseOrdered(false)
+	return mon.withQMP(ctx, mon.resumeIfAllowed)
 }
 
 // Close stops watching QEMU. The guest continues to run.
-func (s *Session) Close() {
-	s.cancel()
-	<-s.done
+func (mon *Monitor) Close() {
+	mon.cancel()
+	<-mon.done
 }
 
 // ResumeIfPaused resumes the guest if it is paused. A QEMU that does not respond yet is not paused.
-func (s *Session) ResumeIfPaused(ctx context.Context) error {
-	err := s.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error {
+func (mon *Monitor) ResumeIfPaused(ctx context.Context) error {
+	err := mon.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error {
 		state, err := control{c}.QueryState(ctx)
 		if err != nil {
 			return err
@@ -330,7 +330,7 @@ func (s *Session) ResumeIfPaused(ctx context.Context) error {
 		if !isPaused(state) {
 			return nil
 		}
-		return s.resumeIfAllowed(ctx, c)
+		return mon.resumeIfAllowed(ctx, c)
 	})
 	if errors.Is(err, errNoQMP) {
 		return nil
@@ -338,30 +338,30 @@ func (s *Session) ResumeIfPaused(ctx context.Context) error {
 	return err
 }
 
-func isPaused(s driver.State) bool { return s == driver.Paused || s == driver.OutOfSpace }
+func isPaused(state driver.State) bool { return state == driver.Paused || state == driver.OutOfSpace }
 
 // Execute runs a QMP command without arguments, and decodes its response into result.
-func (s *Session) Execute(ctx context.Context, command string, result any) error {
-	return s.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error { return c.Execute(ctx, command, nil, result) })
+func (mon *Monitor) Execute(ctx context.Context, command string, result any) error {
+	return mon.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error { return c.Execute(ctx, command, nil, result) })
 }
 
 // reportState returns the guest's state, and passes it to onState unless it is driver.NotRunning.
-func (s *Session) reportState(ctx context.Context, c *qmp.Client) (driver.State, error) {
+func (mon *Monitor) reportState(ctx context.Context, c *qmp.Client) (driver.State, error) {
 	ctx, cancel := context.WithTimeout(ctx, qmpTimeout)
 	defer cancel()
 
-	state, err := s.queryState(ctx, c)
+	state, err := mon.queryState(ctx, c)
 	if err != nil {
 		return driver.NotRunning, err
 	}
 	if state != driver.NotRunning {
-		s.onState(state)
+		mon.onState(state)
 	}
 	return state, nil
 }
 
 // queryState returns the guest's state. After an internal error of KVM, it also makes QEMU quit.
-func (s *Session) queryState(ctx context.Context, c *qmp.Client) (driver.State, error) {
+func (mon *Monitor) queryState(ctx context.Context, c *qmp.Client) (driver.State, error) {
 	status, err := c.Status(ctx)
 	if err != nil {
 		return driver.NotRunning, err
@@ -372,17 +372,17 @@ func (s *Session) queryState(ctx context.Context, c *qmp.Client) (driver.State, 
 		return driver.Waiting, nil
 
 	case qmp.StatusInternalError: // KVM can't continue the guest, and QEMU would never exit
-		s.mu.Lock()
-		s.kvmFailed = true
-		s.mu.Unlock()
+		mon.mu.Lock()
+		mon.kvmFailed = true
+		mon.mu.Unlock()
 		return driver.NotRunning, c.Quit(ctx)
 
 	case qmp.StatusIOError:
-		return s.noteDiskFull(), nil
+		return mon.noteDiskFull(), nil
 
 	case qmp.StatusPaused:
-		if s.isPausedByGuard() {
-			return s.noteDiskFull(), nil
+		if mon.isPausedByGuard() {
+			return mon.noteDiskFull(), nil
 		}
 		return driver.Paused, nil
 

@@ -38,16 +38,16 @@ func TestHungQMPTimesOut(t *testing.T) {
 		}
 	}()
 	q := New(Machine{}, slog.New(slog.DiscardHandler))
-	s := q.OpenSession(driver.Dir{Run: dir}, func(driver.State) { t.Error("ready") })
-	if err := s.RequestStop(t.Context(), nil); !errors.Is(err, errNoQMP) {
+	mon := q.OpenMonitor(driver.Dir{Run: dir}, func(driver.State) { t.Error("ready") })
+	if err := mon.RequestStop(t.Context(), nil); !errors.Is(err, errNoQMP) {
 		t.Error(err)
 	}
-	s.Close()
+	mon.Close()
 }
 
 func TestGuestResumesAfterFullDisk(t *testing.T) {
-	defer func(d time.Duration) { sessionTick = d }(sessionTick)
-	sessionTick = 20 * time.Millisecond
+	defer func(d time.Duration) { monitorTick = d }(monitorTick)
+	monitorTick = 20 * time.Millisecond
 	dir := drivertest.SocketDir(t)
 	l, err := net.Listen("unix", filepath.Join(dir, driver.QMPSocket))
 	if err != nil {
@@ -88,13 +88,13 @@ func TestGuestResumesAfterFullDisk(t *testing.T) {
 	ready := make(chan struct{})
 	isPaused := make(chan struct{})
 	sent := map[driver.State]chan struct{}{driver.Running: ready, driver.OutOfSpace: isPaused}
-	s := q.OpenSession(driver.Dir{Run: dir}, func(s driver.State) {
-		if c := sent[s]; c != nil {
+	mon := q.OpenMonitor(driver.Dir{Run: dir}, func(state driver.State) {
+		if c := sent[state]; c != nil {
 			close(c)
-			delete(sent, s)
+			delete(sent, state)
 		}
 	})
-	defer s.Close()
+	defer mon.Close()
 	for _, c := range []chan struct{}{ready, warned, isPaused} {
 		select {
 		case <-c:
@@ -155,14 +155,14 @@ func TestKVMInternalErrorEndsQEMU(t *testing.T) {
 		}
 	}()
 	q := New(Machine{}, slog.New(slog.DiscardHandler))
-	s := q.OpenSession(driver.Dir{Run: dir}, func(driver.State) {})
-	defer s.Close()
+	mon := q.OpenMonitor(driver.Dir{Run: dir}, func(driver.State) {})
+	defer mon.Close()
 	select {
 	case <-quit:
 	case <-time.After(waitTimeout):
 		t.Fatal("QEMU was not ended")
 	}
-	if e := s.ClassifyExit(shim.Exit{}, true); e.Reason != vocab.Crashed || e.Code == 0 {
+	if e := mon.ClassifyExit(shim.Exit{}, true); e.Reason != vocab.Crashed || e.Code == 0 {
 		t.Errorf("it ended by %+v", e)
 	}
 }

@@ -54,26 +54,26 @@ func (d *Driver) PrepareRestore(ctx context.Context, b driver.Boot, _ string) (d
 }
 
 // SaveMemory aborts any backup, and stores QEMU's migration stream in dir as the memory of a snapshot.
-func (s *Session) SaveMemory(ctx context.Context, dir string) error {
-	if err := s.abortCapture(ctx, "a snapshot of the VM was taken during the backup"); err != nil {
+func (mon *Monitor) SaveMemory(ctx context.Context, dir string) error {
+	if err := mon.abortCapture(ctx, "a snapshot of the VM was taken during the backup"); err != nil {
 		return err
 	}
 
-	socket := filepath.Join(s.dir.Run, saveSocket)
-	if s.relativeSockets {
-		socket = s.dir.OutgoingPath()
+	socket := filepath.Join(mon.dir.Run, saveSocket)
+	if mon.relativeSockets {
+		socket = mon.dir.OutgoingPath()
 	}
 	listener, err := listenAfresh(socket)
 	if err != nil {
 		return fmt.Errorf("listen for the guest's memory: %w", err)
 	}
 	defer listener.Close() // which removes the socket
-	if err := s.dir.GrantSocket(socket); err != nil {
+	if err := mon.dir.GrantSocket(socket); err != nil {
 		return err
 	}
 
-	err = s.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error {
-		return c.SaveTo(ctx, s.socketArg(socket))
+	err = mon.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error {
+		return c.SaveTo(ctx, mon.socketArg(socket))
 	})
 	if err != nil {
 		return err
@@ -82,16 +82,16 @@ func (s *Session) SaveMemory(ctx context.Context, dir string) error {
 	// From here on QEMU is sending, so each failure must cancel the save.
 	conn, err := acceptStream(listener)
 	if err != nil {
-		return errors.Join(fmt.Errorf("QEMU can't save its guest: %w", err), s.cancelSave(ctx))
+		return errors.Join(fmt.Errorf("QEMU can't save its guest: %w", err), mon.cancelSave(ctx))
 	}
 	defer conn.Close()
 	stopWatching := context.AfterFunc(ctx, func() { conn.Close() }) // interrupts the copy
 	defer stopWatching()
 
 	if err := writeStream(filepath.Join(dir, storage.MemoryFile), timeoutConn{conn}); err != nil {
-		return errors.Join(err, s.cancelSave(ctx))
+		return errors.Join(err, mon.cancelSave(ctx))
 	}
-	return s.waitForTransfer(ctx, qmp.StatusPostMigrate)
+	return mon.waitForTransfer(ctx, qmp.StatusPostMigrate)
 }
 
 // listenAfresh listens on a unix socket, and replaces one that an earlier daemon has left.
@@ -125,15 +125,15 @@ func writeStream(path string, stream io.Reader) error {
 }
 
 // cancelSave cancels a save and waits until QEMU has stopped it. The guest cannot resume earlier.
-func (s *Session) cancelSave(ctx context.Context) error {
+func (mon *Monitor) cancelSave(ctx context.Context) error {
 	ctx = context.WithoutCancel(ctx)
-	if err := s.CancelMigration(ctx); err != nil {
+	if err := mon.CancelMigration(ctx); err != nil {
 		return err
 	}
 
 	deadline := time.Now().Add(driver.RequestTimeout)
 	for time.Now().Before(deadline) {
-		migration, err := s.queryMigration(ctx)
+		migration, err := mon.queryMigration(ctx)
 		if err != nil {
 			return err
 		}
@@ -154,18 +154,18 @@ func isStillSaving(migration qmp.Migration) bool {
 }
 
 // LoadMemory sends the memory of the snapshot in dir to a QEMU that waits for an incoming migration.
-func (s *Session) LoadMemory(ctx context.Context, dir string) error {
+func (mon *Monitor) LoadMemory(ctx context.Context, dir string) error {
 	f, err := os.Open(filepath.Join(dir, storage.MemoryFile))
 	if err != nil {
 		return fmt.Errorf("read the memory of the snapshot: %w", err)
 	}
 	defer f.Close()
-	return s.loadStream(ctx, f)
+	return mon.loadStream(ctx, f)
 }
 
 // loadStream sends a migration stream to QEMU, and returns when QEMU has loaded it.
-func (s *Session) loadStream(ctx context.Context, stream io.Reader) error {
-	conn, err := s.dialIncoming(ctx)
+func (mon *Monitor) loadStream(ctx context.Context, stream io.Reader) error {
+	conn, err := mon.dialIncoming(ctx)
 	if err != nil {
 		return err
 	}
@@ -174,17 +174,17 @@ func (s *Session) loadStream(ctx context.Context, stream io.Reader) error {
 	defer stopWatching()
 
 	if _, err := io.Copy(timeoutConn{conn}, stream); err != nil {
-		return fmt.Errorf("QEMU can't load its guest: %w: %s", err, s.logTail())
+		return fmt.Errorf("QEMU can't load its guest: %w: %s", err, mon.logTail())
 	}
 	conn.Close() // QEMU must see the end of a truncated stream
-	return s.waitForTransfer(ctx, qmp.StatusPaused)
+	return mon.waitForTransfer(ctx, qmp.StatusPaused)
 }
 
 // dialIncoming connects to QEMU's incoming migration socket, and retries while QEMU starts.
-func (s *Session) dialIncoming(ctx context.Context) (net.Conn, error) {
+func (mon *Monitor) dialIncoming(ctx context.Context) (net.Conn, error) {
 	deadline := time.Now().Add(driver.StallTimeout)
 	for {
-		conn, err := driver.DialHypervisor(ctx, filepath.Join(s.dir.Run, driver.IncomingSocket))
+		conn, err := driver.DialHypervisor(ctx, filepath.Join(mon.dir.Run, driver.IncomingSocket))
 		if err == nil {
 			return conn, nil
 		}
@@ -201,20 +201,20 @@ func (s *Session) dialIncoming(ctx context.Context) (net.Conn, error) {
 }
 
 // waitForTransfer polls until the migration has completed, and QEMU has the run state wantStatus.
-func (s *Session) waitForTransfer(ctx context.Context, wantStatus string) error {
+func (mon *Monitor) waitForTransfer(ctx context.Context, wantStatus string) error {
 	deadline := time.Now().Add(driver.StallTimeout)
 	for {
-		migration, err := s.queryMigration(ctx)
+		migration, err := mon.queryMigration(ctx)
 		if err != nil {
-			return fmt.Errorf("%w: %s", err, s.logTail())
+			return fmt.Errorf("%w: %s", err, mon.logTail())
 		}
 		if migration.Status == qmp.MigrationFailed || migration.Status == qmp.MigrationCancelled {
 			return fmt.Errorf("QEMU has cancelled the transfer: %s", migration.Desc)
 		}
 
-		status, err := askQMP(ctx, s, (*qmp.Client).Status)
+		status, err := askQMP(ctx, mon, (*qmp.Client).Status)
 		if err != nil {
-			return fmt.Errorf("%w: %s", err, s.logTail())
+			return fmt.Errorf("%w: %s", err, mon.logTail())
 		}
 		if status == wantStatus && migration.Status == qmp.MigrationCompleted {
 			return nil

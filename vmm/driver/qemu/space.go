@@ -50,8 +50,8 @@ func isOwnDisk(b driver.Boot, disk storage.Disk) bool {
 }
 
 // measureSparseDisks returns how many bytes the disks of sparseFile use on the host.
-func (s *Session) measureSparseDisks() int64 {
-	list, _ := os.ReadFile(filepath.Join(s.dir.Run, sparseFile)) // a VM without such disks has no list
+func (mon *Monitor) measureSparseDisks() int64 {
+	list, _ := os.ReadFile(filepath.Join(mon.dir.Run, sparseFile)) // a VM without such disks has no list
 
 	var used int64
 	for path := range strings.SplitSeq(string(list), "\x00") {
@@ -65,13 +65,13 @@ func (s *Session) measureSparseDisks() int64 {
 // guardSpace pauses a guest whose writable layer or volume grows while the disk of the host is nearly full. These
 // are overcommitted, so they must not use the space that other disks and the daemon need. See
 // resumeIfSpace for the reverse.
-func (s *Session) guardSpace(ctx context.Context, c *qmp.Client) {
-	before := s.sparseBytes
-	s.sparseBytes = s.measureSparseDisks()
-	if s.sparseBytes <= before {
+func (mon *Monitor) guardSpace(ctx context.Context, c *qmp.Client) {
+	before := mon.sparseBytes
+	mon.sparseBytes = mon.measureSparseDisks()
+	if mon.sparseBytes <= before {
 		return
 	}
-	shortage := storage.MeasureShortage(s.dir.State, nil)
+	shortage := storage.MeasureShortage(mon.dir.State, nil)
 	if shortage == nil {
 		return
 	}
@@ -83,28 +83,28 @@ func (s *Session) guardSpace(ctx context.Context, c *qmp.Client) {
 	}
 
 	// A guest that is migrating or shutting down is about to end here.
-	s.mu.Lock()
-	if s.sending || s.stopping {
-		s.mu.Unlock()
+	mon.mu.Lock()
+	if mon.sending || mon.stopping {
+		mon.mu.Unlock()
 		return
 	}
-	s.shortage = shortage
-	s.mu.Unlock()
+	mon.shortage = shortage
+	mon.mu.Unlock()
 
 	err := control{c}.Pause(ctx)
-	s.log.Warn("pausing a VM, because its writable layer or volume grows and the disk of the host is nearly full",
-		"dir", s.dir.State, "needed_mib", shortage.NeededMib, "err", err)
+	mon.log.Warn("pausing a VM, because its writable layer or volume grows and the disk of the host is nearly full",
+		"dir", mon.dir.State, "needed_mib", shortage.NeededMib, "err", err)
 }
 
 // isPausedByGuard reports whether guardSpace has paused the guest.
-func (s *Session) isPausedByGuard() bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.shortage != nil
+func (mon *Monitor) isPausedByGuard() bool {
+	mon.mu.Lock()
+	defer mon.mu.Unlock()
+	return mon.shortage != nil
 }
 
 // handleIOError records it if QEMU has paused the guest because the host's disk is full. The caller holds s.mu.
-func (s *Session) handleIOError(event qmp.Event) {
+func (mon *Monitor) handleIOError(event qmp.Event) {
 	var ioError struct {
 		NoSpace bool   `json:"nospace"`
 		Action  string `json:"action"`
@@ -116,23 +116,23 @@ func (s *Session) handleIOError(event qmp.Event) {
 	if !pausedForSpace {
 		return
 	}
-	if s.diskFull { // each pending write has an event
+	if mon.diskFull { // each pending write has an event
 		return
 	}
 
-	s.diskFull = true
-	trySignal(s.stateChanged)
-	s.log.Warn("a VM is paused, because the host's disk is full; it resumes when there is free space", "dir", s.dir.State)
+	mon.diskFull = true
+	trySignal(mon.stateChanged)
+	mon.log.Warn("a VM is paused, because the host's disk is full; it resumes when there is free space", "dir", mon.dir.State)
 }
 
 // noteDiskFull records that the guest is paused for lack of space, and returns the state to report. An ordered
 // pause takes precedence, because free space does not end it.
-func (s *Session) noteDiskFull() driver.State {
-	s.mu.Lock()
-	defer s.mu.Unlock()
+func (mon *Monitor) noteDiskFull() driver.State {
+	mon.mu.Lock()
+	defer mon.mu.Unlock()
 
-	s.diskFull = true
-	if s.pauseOrdered {
+	mon.diskFull = true
+	if mon.pauseOrdered {
 		return driver.Paused
 	}
 	return driver.OutOfSpace
@@ -140,19 +140,19 @@ func (s *Session) noteDiskFull() driver.State {
 
 // resumeIfSpace resumes a guest that was paused by a full disk, once there is space. QEMU retries
 // the failed write, so no data is lost.
-func (s *Session) resumeIfSpace(ctx context.Context, c *qmp.Client) {
-	s.mu.Lock()
-	waitsForSpace := s.diskFull && !s.pauseOrdered
-	if !waitsForSpace || !s.hasSpace() {
-		s.mu.Unlock()
+func (mon *Monitor) resumeIfSpace(ctx context.Context, c *qmp.Client) {
+	mon.mu.Lock()
+	waitsForSpace := mon.diskFull && !mon.pauseOrdered
+	if !waitsForSpace || !mon.hasSpace() {
+		mon.mu.Unlock()
 		return
 	}
-	s.diskFull = false
-	s.mu.Unlock()
+	mon.diskFull = false
+	mon.mu.Unlock()
 
 	ctx, cancel := context.WithTimeout(ctx, qmpTimeout)
 	defer cancel()
-	_ = s.resumeIfAllowed(ctx, c) // the next event shows the result
+	_ = mon.resumeIfAllowed(ctx, c) // the next event shows the result
 }
 
 // enoughSpace is the free disk space, in bytes, that a guest needs to continue. With less,
@@ -160,14 +160,14 @@ func (s *Session) resumeIfSpace(ctx context.Context, c *qmp.Client) {
 const enoughSpace = 16 << 20
 
 // hasSpace reports whether the host's disk has enough space for the guest to continue. The caller holds s.mu.
-func (s *Session) hasSpace() bool {
-	if s.shortage != nil {
-		return storage.MeasureShortage(s.dir.State, s.shortage) == nil
+func (mon *Monitor) hasSpace() bool {
+	if mon.shortage != nil {
+		return storage.MeasureShortage(mon.dir.State, mon.shortage) == nil
 	}
 
-	dir := s.dir.State
+	dir := mon.dir.State
 	if dir == "" {
-		dir = s.dir.Run
+		dir = mon.dir.Run
 	}
 	var stat unix.Statfs_t
 	if err := unix.Statfs(dir, &stat); err != nil {

@@ -157,10 +157,10 @@ func (d *Driver) PrepareFromTemplate(ctx context.Context, b driver.Boot, t *temp
 
 // LoadTemplate loads the state of the devices into an instance from PrepareFromTemplate, and runs the guest.
 // connect must connect to the agent's port, as the host of the template's own guest had.
-func (s *Session) LoadTemplate(ctx context.Context, t *templates.Template, connect func() error) error {
-	c, err := s.waitForClient(ctx)
+func (mon *Monitor) LoadTemplate(ctx context.Context, t *templates.Template, connect func() error) error {
+	c, err := mon.waitForClient(ctx)
 	if err != nil {
-		return fmt.Errorf("%w: %s", err, s.logTail())
+		return fmt.Errorf("%w: %s", err, mon.logTail())
 	}
 	if err := connect(); err != nil {
 		return err
@@ -170,7 +170,7 @@ func (s *Session) LoadTemplate(ctx context.Context, t *templates.Template, conne
 	if err := c.SkipFileMemory(ctx, true); err != nil {
 		return err
 	}
-	if err := s.loadStream(ctx, bytes.NewReader(t.State)); err != nil {
+	if err := mon.loadStream(ctx, bytes.NewReader(t.State)); err != nil {
 		return err
 	}
 	if err := c.Execute(ctx, "cont", nil, nil); err != nil {

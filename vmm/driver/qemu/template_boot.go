@@ -288,14 +288,14 @@ func (g *templateGuest) awaitAgent(ctx context.Context, c *qmp.Client) error {
 		responded <- agent.NewClient(g.agent).SetIdentity(ctx, nil, agent.Restored{})
 	}()
 
-	silent := &Session{log: slog.New(slog.DiscardHandler)}
-	watch := bootWatch{session: silent, until: time.Now().Add(testBootTimeout)}
+	silent := &Monitor{log: slog.New(slog.DiscardHandler)}
+	watch := bootWatch{monitor: silent, until: time.Now().Add(testBootTimeout)}
 	for {
 		select {
 		case err := <-responded:
 			time.Sleep(100 * time.Millisecond) // lets the agent become idle
 			return err
-		case <-time.After(sessionTick):
+		case <-time.After(monitorTick):
 			watch.resetIfStuck(ctx, c)
 		}
 	}

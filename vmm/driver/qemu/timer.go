@@ -19,7 +19,7 @@ import (
 // So a guest is reset if two consecutive checks in its first minute find that state. At most its
 // first programs have run, and for them the reset is like a power loss.
 type bootWatch struct {
-	session *Session
+	monitor *Monitor
 	until   time.Time // end of the checks; zero disables them
 	stuck   bool      // result of the previous check
 }
@@ -27,10 +27,10 @@ type bootWatch struct {
 // armIfBooting enables the checks if the first state of an emulated guest is running. A restored or
 // migrated guest does not boot.
 func (b *bootWatch) armIfBooting(first driver.State) {
-	if b.session.kvm || first != driver.Running {
+	if b.monitor.kvm || first != driver.Running {
 		return
 	}
-	b.until = b.session.dir.BootDeadline(driver.QMPSocket)
+	b.until = b.monitor.dir.BootDeadline(driver.QMPSocket)
 }
 
 // resetIfStuck resets the guest if this check and the previous one found it without a timer.
@@ -49,7 +49,7 @@ func (b *bootWatch) resetIfStuck(ctx context.Context, c *qmp.Client) {
 	}
 
 	b.stuck = false
-	log := b.session.log.With("dir", b.session.dir.State)
+	log := b.monitor.log.With("dir", b.monitor.dir.State)
 	if err := c.Reset(ctx); err != nil {
 		log.Warn("failed to reset a guest whose kernel has no timer", "err", err)
 		return

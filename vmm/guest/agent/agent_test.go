@@ -82,7 +82,7 @@ func TestExecResults(t *testing.T) {
 }
 
 // readLines returns a function that returns the next line of a program, and then its exit code.
-func readLines(s Session) func() string {
+func readLines(s ExecSession) func() string {
 	r, w := io.Pipe()
 	go func() {
 		exit, err := s.Wait(Output{Stdout: w})

@@ -230,48 +230,48 @@ func sendAll(st *stream, content io.Reader) error {
 	return st.send(kindEOF, nil)
 }
 
-// Session is a connection to a program in a guest. The caller must call Wait, or end the context.
-type Session struct{ stream *stream }
+// ExecSession is a connection to a program in a guest. The caller must call Wait, or end the context.
+type ExecSession struct{ stream *stream }
 
 // Exec starts a program. The program and its process group are killed when ctx ends.
-func (c *Client) Exec(ctx context.Context, command Command) (Session, error) {
+func (c *Client) Exec(ctx context.Context, command Command) (ExecSession, error) {
 	op := opExec
 	if command.OneOff {
 		op = opOneOff
 	}
 	s, err := c.openStream(ctx, request{Op: op, Command: command})
-	return Session{s}, err
+	return ExecSession{s}, err
 }
 
 // Attach connects to the guest's main program, which continues when ctx ends. If size is not nil,
 // the program's terminal gets it.
-func (c *Client) Attach(ctx context.Context, size *Size) (Session, error) {
+func (c *Client) Attach(ctx context.Context, size *Size) (ExecSession, error) {
 	s, err := c.openStream(ctx, request{Op: opAttach, Command: Command{Terminal: size}})
-	return Session{s}, err
+	return ExecSession{s}, err
 }
 
 // Write sends input, and blocks while the program does not read.
-func (s Session) Write(p []byte) (int, error) { return streamWriter{s.stream, kindData}.Write(p) }
+func (s ExecSession) Write(p []byte) (int, error) { return streamWriter{s.stream, kindData}.Write(p) }
 
 // CloseInput ends the input.
-func (s Session) CloseInput() error { return s.stream.send(kindEOF, nil) }
+func (s ExecSession) CloseInput() error { return s.stream.send(kindEOF, nil) }
 
 // Signal sends a signal such as SIGINT to the program, and not to its children. The agent ignores unknown names.
-func (s Session) Signal(name string) error {
+func (s ExecSession) Signal(name string) error {
 	return s.sendControl(control{Signal: fmt.Sprintf("%.20s", name)})
 }
 
 // Resize changes the size of the program's terminal.
-func (s Session) Resize(size Size) error { return s.sendControl(control{Size: &size}) }
+func (s ExecSession) Resize(size Size) error { return s.sendControl(control{Size: &size}) }
 
-func (s Session) sendControl(c control) error {
+func (s ExecSession) sendControl(c control) error {
 	st := s.stream
 	f := frame{stream: st.id, kind: kindControl, payload: encodeJSON(c)}
 	return st.conn.sendFrame(st.ctx, f) // bypasses the window, which unread input may have filled
 }
 
 // Wait passes on the program's output until its end.
-func (s Session) Wait(out Output) (Exit, error) {
+func (s ExecSession) Wait(out Output) (Exit, error) {
 	r, err := awaitResult(s.stream, out)
 	return r.Exit, err
 }

@@ -34,7 +34,7 @@ var (
 type machine struct {
 	*testing.T
 	dir     driver.Dir
-	session *qemu.Session
+	monitor *qemu.Monitor
 	guest   *qmp.Client
 	devices map[string]string
 	slot    Slot
@@ -65,7 +65,7 @@ func startMachine(t *testing.T) *machine {
 		m.devices[d.Serial] = d.Device
 	}
 	m.graph = m.describe()
-	m.openSession()
+	m.openMonitor()
 	return m
 }
 
@@ -99,10 +99,10 @@ func (m *machine) startQEMU(dir, name string, args ...string) (c *qmp.Client) {
 	return c
 }
 
-func (m *machine) openSession() {
+func (m *machine) openMonitor() {
 	running := make(chan driver.State, 100)
-	m.session = qemu.New(qemu.Machine{}, slog.Default()).OpenSession(m.dir, func(s driver.State) { running <- s }).(*qemu.Session)
-	m.Cleanup(m.session.Close)
+	m.monitor = qemu.New(qemu.Machine{}, slog.Default()).OpenMonitor(m.dir, func(s driver.State) { running <- s }).(*qemu.Monitor)
+	m.Cleanup(m.monitor.Close)
 	<-running
 }
 
@@ -146,7 +146,7 @@ func (m *machine) request(format string, args ...any) {
 func (m *machine) source(disks []string) Source {
 	noAgent := func(context.Context, func(*agent.Client) error) error { return syscall.ENOENT }
 	source := Source{
-		Guest:      &Guest{Slot: &m.slot, Capturer: m.session, WithAgent: noAgent},
+		Guest:      &Guest{Slot: &m.slot, Capturer: m.monitor, WithAgent: noAgent},
 		ScratchDir: m.dir.State,
 		CheckSize:  func(string) error { return nil },
 	}
@@ -295,9 +295,9 @@ func TestFailedBackupLeavesNothing(t *testing.T) {
 		}, err: "has read nothing"},
 		"nearly full disk": {before: func(m *machine) { smallDisk(m, 25) }, err: "nearly full"},
 		"full disk":        {before: func(m *machine) { smallDisk(m, 1) }, err: "full"},
-		"new daemon":       {during: func(m *machine, _ func()) { m.session.Close(); m.openSession() }, err: "closed the connection"},
+		"new daemon":       {during: func(m *machine, _ func()) { m.monitor.Close(); m.openMonitor() }, err: "closed the connection"},
 		"migration": {during: func(m *machine, _ func()) {
-			if m.session.StartMirror(m.Context(), "missing", "d0") == nil {
+			if m.monitor.StartMirror(m.Context(), "missing", "d0") == nil {
 				m.Error("a mirror has started without a target")
 			}
 		}, err: "migrate"},
@@ -335,7 +335,7 @@ func TestFailedBackupLeavesNothing(t *testing.T) {
 
 func TestCaptureOfUnknownDiskLeavesNothing(t *testing.T) {
 	m := startMachine(t)
-	_, err := m.session.PrepareCapture(t.Context(), []driver.CaptureDisk{{Name: "raw"}, {Name: "unknown"}}, nil)
+	_, err := m.monitor.PrepareCapture(t.Context(), []driver.CaptureDisk{{Name: "raw"}, {Name: "unknown"}}, nil)
 	if !errors.Is(err, driver.ErrNoSuchDisk) {
 		t.Error(err)
 	}
@@ -350,8 +350,8 @@ func TestQEMUTracksChangesSinceTheParent(t *testing.T) {
 	// This backup never becomes complete, so the next one has the same parent. It also has another daemon.
 	m.request("discard -q 2M 512k")
 	lost := m.receive(m.after(first), func() {})
-	m.session.Close()
-	m.openSession()
+	m.monitor.Close()
+	m.openMonitor()
 
 	m.request("write -q -P 3 9M 4k")
 	second := m.receive(m.after(first), func() {})

@@ -411,7 +411,7 @@ func TestRangeBeyondTheEndIsNotAHole(t *testing.T) {
 
 func TestStatusOfAMirrorProposesNothing(t *testing.T) {
 	change := &logv1.InSyncChange{Kind: logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_DROP, SessionKey: make([]byte, 32)}
-	progress := append([]*logv1.CopyProgress{nil, {Id: &logv1.CopyID{}, Percent: 101}}, slices.Repeat([]*logv1.CopyProgress{{Id: &logv1.CopyID{}}}, 99)...)
+	progress := append([]*logv1.CopyProgress{nil, {Ref: &logv1.CopyRef{}, Percent: 101}}, slices.Repeat([]*logv1.CopyProgress{{Ref: &logv1.CopyRef{}}}, 99)...)
 	mirror := status{Change: change, Progress: progress, Error: strings.Repeat("a\n\xff", 999)}
 	session := mirror
 	mirror.sanitize(true)
@@ -423,7 +423,7 @@ func TestStatusOfAMirrorProposesNothing(t *testing.T) {
 
 // FuzzLabel gives the slots a valid checksum, as a compromised block server would.
 func FuzzLabel(f *testing.F) {
-	valid, _ := proto.Marshal(&logv1.CopyLabel{Partial: true, InSyncCopies: []*logv1.CopyID{{NodeId: 1}}})
+	valid, _ := proto.Marshal(&logv1.CopyLabel{Partial: true, InSyncCopies: []*logv1.CopyRef{{NodeId: 1}}})
 	f.Add(append(be.AppendUint16(make([]byte, 8), uint16(len(valid))), valid...))
 	f.Add(append(make([]byte, 8), 0xff, 0xff))
 	f.Fuzz(func(t *testing.T, content []byte) {

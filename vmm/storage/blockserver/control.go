@@ -48,7 +48,7 @@ type status struct {
 	Ended    bool                  `json:"ended,omitempty"`
 	Change   *logv1.InSyncChange   `json:"change,omitempty"`
 	Progress []*logv1.CopyProgress `json:"progress,omitempty"`
-	Healed   []*logv1.CopyID       `json:"healed,omitempty"`
+	Healed   []*logv1.CopyRef      `json:"healed,omitempty"`
 	// Labels counts the stored labels that were news.
 	Labels uint64 `json:"labels,omitempty"`
 	// Error is why a session has ended, or why a receiver can't write its copy.
@@ -72,7 +72,7 @@ func (s *status) sanitize(isMirror bool) {
 	}
 
 	s.Progress = slices.DeleteFunc(atMost(s.Progress, replica.MaxCopies), isInvalidProgress)
-	s.Healed = slices.DeleteFunc(atMost(s.Healed, replica.MaxCopies), func(id *logv1.CopyID) bool { return id == nil })
+	s.Healed = slices.DeleteFunc(atMost(s.Healed, replica.MaxCopies), func(ref *logv1.CopyRef) bool { return ref == nil })
 
 	// The error becomes one short line of valid UTF-8.
 	message := s.Error[:min(len(s.Error), maxErrorBytes)]
@@ -83,7 +83,7 @@ func (s *status) sanitize(isMirror bool) {
 func atMost[T any](list []T, limit int) []T { return list[:min(len(list), limit)] }
 
 func isInvalidProgress(progress *logv1.CopyProgress) bool {
-	if progress.GetId() == nil {
+	if progress.GetRef() == nil {
 		return true
 	}
 	_, isCondition := logv1.CopyCondition_name[int32(progress.Condition)]

@@ -92,7 +92,7 @@ func (d *nbdDevice) sendPipe(request nbd.Request) error {
 }
 
 // serveGuest serves a hypervisor until it disconnects, and then closes the session.
-func (s *session) serveGuest(hypervisor device) {
+func (s *replicationSession) serveGuest(hypervisor device) {
 	err := s.serveRequests(hypervisor)
 	if errors.Is(err, nbd.ErrProtocol) {
 		s.process.fail(err)
@@ -117,7 +117,7 @@ func (w waitingRequests) run(answer func()) {
 
 // serveRequests performs the writes of a hypervisor in their order. Only flushes, and reads that must wait for the
 // disk, are answered in the background.
-func (s *session) serveRequests(hypervisor device) error {
+func (s *replicationSession) serveRequests(hypervisor device) error {
 	waiting := make(waitingRequests, maxWaiting)
 	scratch := make([]byte, nbd.MaxData)
 	for {
@@ -140,7 +140,7 @@ func (s *session) serveRequests(hypervisor device) error {
 }
 
 // serveRead answers a read in the cheapest way that is possible.
-func (s *session) serveRead(hypervisor device, request nbd.Request, scratch []byte, waiting waitingRequests) {
+func (s *replicationSession) serveRead(hypervisor device, request nbd.Request, scratch []byte, waiting waitingRequests) {
 	s.awaitOpen()
 
 	socket, isSocket := hypervisor.(*nbdDevice)
@@ -162,7 +162,7 @@ func (s *session) serveRead(hypervisor device, request nbd.Request, scratch []by
 
 // serveWriteOrFlush answers a flush, or a write with FUA, only when the data would survive a power cut of each host
 // with an in-sync copy.
-func (s *session) serveWriteOrFlush(hypervisor device, request nbd.Request, waiting waitingRequests) {
+func (s *replicationSession) serveWriteOrFlush(hypervisor device, request nbd.Request, waiting waitingRequests) {
 	err := s.writeFor(hypervisor, request)
 	result := s.resultOf(err)
 	needsFlush := request.Command == nbd.Flush || request.FUA
@@ -179,7 +179,7 @@ func (s *session) serveWriteOrFlush(hypervisor device, request nbd.Request, wait
 }
 
 // awaitOpen waits until the guest may read. After the end of the session, it never returns.
-func (s *session) awaitOpen() {
+func (s *replicationSession) awaitOpen() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for !s.isOpen {
@@ -188,7 +188,7 @@ func (s *session) awaitOpen() {
 }
 
 // read returns a range of the local file, or else of an in-sync copy. After the end of the session, it may never return.
-func (s *session) read(offset, length uint64) ([]byte, error) {
+func (s *replicationSession) read(offset, length uint64) ([]byte, error) {
 	data := make([]byte, length)
 	err := s.file.readAt(data, offset)
 	if err == nil {
@@ -210,7 +210,7 @@ func (s *session) read(offset, length uint64) ([]byte, error) {
 }
 
 // write performs the change of a request, if it has one. A trim writes zeros, so that the copies stay equal.
-func (s *session) write(request nbd.Request) error {
+func (s *replicationSession) write(request nbd.Request) error {
 	if request.Command == nbd.Flush || request.Length == 0 {
 		return nil
 	}
@@ -230,7 +230,7 @@ func (s *session) write(request nbd.Request) error {
 
 // flush returns a channel that is closed when all earlier writes are durable on all in-sync copies. After the end of
 // a session with writes, the channel is never closed.
-func (s *session) flush() <-chan struct{} {
+func (s *replicationSession) flush() <-chan struct{} {
 	done := make(chan struct{})
 	s.with(func() {
 		switch {
@@ -247,7 +247,7 @@ func (s *session) flush() <-chan struct{} {
 
 // failIfMovable ends the session after an error of the local disk, if the VM can continue on another copy.
 // A full disk has not failed, and the other copy may be as full.
-func (s *session) failIfMovable(err error) {
+func (s *replicationSession) failIfMovable(err error) {
 	hasDiskFailed := err != nil && !isFull(err)
 	if hasDiskFailed && s.writer.HasOtherCopy() {
 		s.writer.Fail(err)
@@ -255,7 +255,7 @@ func (s *session) failIfMovable(err error) {
 }
 
 // resultOf returns the guest's result for an error of the local disk. If the session has ended instead, it never returns.
-func (s *session) resultOf(err error) nbd.Errno {
+func (s *replicationSession) resultOf(err error) nbd.Errno {
 	if err == nil {
 		return nbd.OK
 	}

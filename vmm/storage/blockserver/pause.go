@@ -50,7 +50,7 @@ func (m *pauseMeter) take() time.Duration {
 
 // noticePause lets the writer's clock jump if the process has been paused. That precedes the other calls of the writer,
 // which would otherwise date their messages and answers before the pause. The caller holds mu.
-func (s *session) noticePause() {
+func (s *replicationSession) noticePause() {
 	if s.writer == nil {
 		return
 	}

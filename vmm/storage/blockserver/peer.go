@@ -18,9 +18,9 @@ const (
 	maxRetry = 2 * time.Second
 )
 
-type copyKey struct{ node, copy uint64 }
+type copyKey struct{ node, copyID uint64 }
 
-func keyOf(id *logv1.CopyID) copyKey { return copyKey{id.GetNodeId(), id.GetCopy()} }
+func keyOf(ref *logv1.CopyRef) copyKey { return copyKey{ref.GetNodeId(), ref.GetCopyId()} }
 
 // peer is a session's connection to one mirror. session.mu guards isBusy and stream.
 type peer struct {
@@ -37,9 +37,9 @@ type outStream struct {
 }
 
 // connectPeers starts a connection to each mirror that needs one.
-func (s *session) connectPeers() {
+func (s *replicationSession) connectPeers() {
 	for _, target := range s.writer.Unconnected() {
-		key := keyOf(target.Id)
+		key := keyOf(target.Ref)
 		if s.peers[key] == nil {
 			s.peers[key] = &peer{}
 		}
@@ -53,7 +53,7 @@ func (s *session) connectPeers() {
 }
 
 // runPeer serves one connection to a mirror, and allows the next one after a pause.
-func (s *session) runPeer(mirror *peer, target *logv1.CopyPeer, epoch *logv1.Incarnation) {
+func (s *replicationSession) runPeer(mirror *peer, target *logv1.CopyPeer, epoch *logv1.Incarnation) {
 	began := time.Now()
 	s.servePeer(mirror, target, epoch)
 
@@ -72,7 +72,7 @@ func (s *session) runPeer(mirror *peer, target *logv1.CopyPeer, epoch *logv1.Inc
 }
 
 // servePeer connects to a mirror, and passes its answers to the writer until the stream ends.
-func (s *session) servePeer(mirror *peer, target *logv1.CopyPeer, epoch *logv1.Incarnation) {
+func (s *replicationSession) servePeer(mirror *peer, target *logv1.CopyPeer, epoch *logv1.Incarnation) {
 	dialer := net.Dialer{Timeout: dialTimeout, Control: segment.Limit}
 	raw, err := dialer.Dial("tcp", target.Address)
 	if err != nil {
@@ -90,16 +90,16 @@ func (s *session) servePeer(mirror *peer, target *logv1.CopyPeer, epoch *logv1.I
 	go s.sendLoop(stream, conn)
 	s.with(func() {
 		mirror.stream = stream
-		if !s.writer.Connected(target.Id, label) {
-			s.HangUp(target.Id)
+		if !s.writer.Connected(target.Ref, label) {
+			s.HangUp(target.Ref)
 		}
 	})
 
-	s.receiveLoop(mirror, target.Id, stream, conn)
+	s.receiveLoop(mirror, target.Ref, stream, conn)
 }
 
 // greet performs the handshake with the mirror that has a key, and returns the mirror's label.
-func (s *session) greet(raw net.Conn, key []byte, epoch *logv1.Incarnation) (*tls.Conn, *logv1.CopyLabel, error) {
+func (s *replicationSession) greet(raw net.Conn, key []byte, epoch *logv1.Incarnation) (*tls.Conn, *logv1.CopyLabel, error) {
 	_ = raw.SetDeadline(time.Now().Add(handshakeTimeout)) // the write fails, too
 
 	preamble := append([]byte{Marker}, key...)
@@ -120,7 +120,7 @@ func (s *session) greet(raw net.Conn, key []byte, epoch *logv1.Incarnation) (*tl
 }
 
 // receiveLoop passes the answers of a mirror to the writer, until the stream fails or the writer hangs up.
-func (s *session) receiveLoop(mirror *peer, id *logv1.CopyID, stream *outStream, conn *tls.Conn) {
+func (s *replicationSession) receiveLoop(mirror *peer, ref *logv1.CopyRef, stream *outStream, conn *tls.Conn) {
 	in := bufio.NewReader(conn)
 	for {
 		ack, err := readAck(in)
@@ -131,9 +131,9 @@ func (s *session) receiveLoop(mirror *peer, id *logv1.CopyID, stream *outStream,
 			switch {
 			case hasHungUp: // the writer expects nothing more from this stream
 			case err != nil:
-				s.writer.Disconnected(id)
+				s.writer.Disconnected(ref)
 			default:
-				s.writer.Acked(id, ack)
+				s.writer.Acked(ref, ack)
 			}
 		})
 		if hasHungUp || err != nil {
@@ -143,7 +143,7 @@ func (s *session) receiveLoop(mirror *peer, id *logv1.CopyID, stream *outStream,
 }
 
 // sendLoop writes the queued messages without the lock, so that a slow mirror does not block the session.
-func (s *session) sendLoop(stream *outStream, conn *tls.Conn) {
+func (s *replicationSession) sendLoop(stream *outStream, conn *tls.Conn) {
 	out := bufio.NewWriterSize(conn, streamBuffer)
 	for range stream.queued {
 		s.mu.Lock()
@@ -162,16 +162,16 @@ func (s *session) sendLoop(stream *outStream, conn *tls.Conn) {
 }
 
 // Send queues a message for a mirror, if that is connected.
-func (s *session) Send(id *logv1.CopyID, m replica.Message) {
-	if stream := s.peers[keyOf(id)].stream; stream != nil {
+func (s *replicationSession) Send(ref *logv1.CopyRef, m replica.Message) {
+	if stream := s.peers[keyOf(ref)].stream; stream != nil {
 		stream.queue = append(stream.queue, m)
 		signal(stream.queued)
 	}
 }
 
 // HangUp ends the stream to a mirror, and drops its queue.
-func (s *session) HangUp(id *logv1.CopyID) {
-	mirror := s.peers[keyOf(id)]
+func (s *replicationSession) HangUp(ref *logv1.CopyRef) {
+	mirror := s.peers[keyOf(ref)]
 	stream := mirror.stream
 	if stream == nil {
 		return

@@ -115,7 +115,7 @@ func run(argument string) error {
 	case source != nil:
 		p.role = newProxy(p, source, opts.Size, hypervisor)
 	default:
-		p.role = newSession(p, opts.Size, hypervisor)
+		p.role = newReplicationSession(p, opts.Size, hypervisor)
 	}
 
 	go p.acceptDaemons(control)
@@ -144,7 +144,7 @@ func (p *process) awaitExit(terminated <-chan os.Signal) error {
 		select {
 		case <-terminated:
 			p.runCommand(command{Close: true}, nil)
-			if session, isSession := p.role.(*session); isSession {
+			if session, isSession := p.role.(*replicationSession); isSession {
 				session.releaseGuest()
 			}
 

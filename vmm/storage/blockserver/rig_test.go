@@ -177,8 +177,8 @@ func newRig(t testing.TB, user *shim.User) *rig {
 	r := &rig{t: t, mib: sizeMiB, writer: newHost(t, user, &logv1.CopyLabel{}), mirror: newHost(t, user, &logv1.CopyLabel{Partial: true})}
 	check(t, os.WriteFile(r.writer.disk(), append(bytes.Repeat([]byte("old!"), 1<<18), make([]byte, (sizeMiB-1)<<20)...), 0o600))
 	r.order = &logv1.ReplicationOrder{
-		Generation: 1, Version: 1, Id: &logv1.CopyID{NodeId: 1}, Writer: true, CatchUpBytesPerSecond: 1 << 30,
-		Peers: []*logv1.CopyPeer{{Id: &logv1.CopyID{NodeId: 2, Copy: 7}, Address: r.mirror.port.Addr().String(), Key: r.mirror.report().Key}},
+		Generation: 1, Version: 1, Ref: &logv1.CopyRef{NodeId: 1}, Writer: true, CatchUpBytesPerSecond: 1 << 30,
+		Peers: []*logv1.CopyPeer{{Ref: &logv1.CopyRef{NodeId: 2, CopyId: 7}, Address: r.mirror.port.Addr().String(), Key: r.mirror.report().Key}},
 	}
 	stop := make(chan struct{})
 	stopped := make(chan struct{})
@@ -229,7 +229,7 @@ func (r *rig) step() {
 	}
 	r.writer.daemon.Load().Set(wants)
 	mirrors := &logv1.ReplicationOrder{Generation: 1, Version: r.order.Version, Epoch: r.order.Epoch, SessionKey: r.order.SessionKey}
-	r.mirror.daemon.Load().Set([]Want{{Volume: volume, Dir: r.mirror.dir, Saved: r.mirror.saved(), Order: &logv1.VolumeOrder{SizeMib: r.mib, Copy: 7, Replication: mirrors}}})
+	r.mirror.daemon.Load().Set([]Want{{Volume: volume, Dir: r.mirror.dir, Saved: r.mirror.saved(), Order: &logv1.VolumeOrder{SizeMib: r.mib, CopyId: 7, Replication: mirrors}}})
 }
 
 func (r *rig) isInSync() (inSync bool) {

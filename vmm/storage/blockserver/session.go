@@ -29,8 +29,8 @@ var (
 	errVMEnded     = errors.New("the VM has ended")
 )
 
-// session is the role that runs a replica.Writer. The methods of replica.Effects run with mu held.
-type session struct {
+// replicationSession is the role that runs a replica.Writer. The methods of replica.Effects run with mu held.
+type replicationSession struct {
 	process     *process
 	certificate tls.Certificate
 	file        *copyFile
@@ -62,9 +62,9 @@ type session struct {
 	healed     int                      // copies in the last report
 }
 
-// newSession returns a session that waits for its copy. hypervisor is nil without a guest.
-func newSession(p *process, size uint64, hypervisor device) *session {
-	s := &session{
+// newReplicationSession returns a session that waits for its copy. hypervisor is nil without a guest.
+func newReplicationSession(p *process, size uint64, hypervisor device) *replicationSession {
+	s := &replicationSession{
 		process:    p,
 		size:       size,
 		hasGuest:   hypervisor != nil,
@@ -82,7 +82,7 @@ func newSession(p *process, size uint64, hypervisor device) *session {
 }
 
 // with calls f with mu held, and then starts what f has made possible.
-func (s *session) with(f func()) {
+func (s *replicationSession) with(f func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.noticePause()
@@ -91,9 +91,9 @@ func (s *session) with(f func()) {
 	s.changed.Broadcast()
 }
 
-func (s *session) withFile(use func(*watchedFile)) { s.with(func() { use(&s.watched) }) }
+func (s *replicationSession) withFile(use func(*watchedFile)) { s.with(func() { use(&s.watched) }) }
 
-func (s *session) reportHealed() {
+func (s *replicationSession) reportHealed() {
 	if s.writer == nil || len(s.writer.Healed()) == s.healed {
 		return
 	}
@@ -103,7 +103,7 @@ func (s *session) reportHealed() {
 	s.process.report(func(st *status) { st.Healed = healed })
 }
 
-func (s *session) begin(_ command, files []*os.File) error {
+func (s *replicationSession) begin(_ command, files []*os.File) error {
 	file, label, err := openCopy(files, s.process.reportLabel)
 	if err != nil {
 		return err
@@ -144,14 +144,14 @@ func (s *session) begin(_ command, files []*os.File) error {
 	return nil
 }
 
-func (s *session) update(cmd command) {
+func (s *replicationSession) update(cmd command) {
 	s.with(func() {
 		s.writer.Update(cmd.Order)
 		s.connectPeers()
 	})
 }
 
-func (s *session) close() {
+func (s *replicationSession) close() {
 	s.with(func() {
 		if s.writer == nil {
 			s.End(nil)
@@ -164,7 +164,7 @@ func (s *session) close() {
 }
 
 // releaseGuest lets the process exit when the session has ended.
-func (s *session) releaseGuest() {
+func (s *replicationSession) releaseGuest() {
 	s.with(func() {
 		s.hasGuest = false
 		if s.isEnded {
@@ -174,7 +174,7 @@ func (s *session) releaseGuest() {
 }
 
 // daemonLeft closes a session without a guest, because only a daemon can pass its proposals on.
-func (s *session) daemonLeft() {
+func (s *replicationSession) daemonLeft() {
 	s.mu.Lock()
 	hasGuest := s.hasGuest
 	s.mu.Unlock()
@@ -184,7 +184,7 @@ func (s *session) daemonLeft() {
 }
 
 // syncLoop syncs the local file for the writer, without the lock. One sync answers all requests from before its start.
-func (s *session) syncLoop() {
+func (s *replicationSession) syncLoop() {
 	for range s.syncWanted {
 		// The number is read first, because a later request may be for writes that this sync misses.
 		s.mu.Lock()
@@ -205,7 +205,7 @@ func (s *session) syncLoop() {
 
 // tickLoop advances the writer's clock. The clock omits the waits for the lock, so that a slow local disk does not
 // count against a mirror.
-func (s *session) tickLoop() {
+func (s *replicationSession) tickLoop() {
 	const maxStep = 2 * tickInterval
 
 	progress := progressReporter{notBefore: progressInterval} // most catch-ups end earlier, and need no entry in the log
@@ -245,28 +245,28 @@ func (r *progressReporter) report(p *process, now time.Duration, progress []*log
 
 // The methods below, and Send and HangUp, implement replica.Effects.
 
-func (s *session) Sync(number uint64) {
+func (s *replicationSession) Sync(number uint64) {
 	s.syncNumber = number
 	signal(s.syncWanted)
 }
 
-func (s *session) Propose(c *logv1.InSyncChange) {
+func (s *replicationSession) Propose(c *logv1.InSyncChange) {
 	s.process.report(func(st *status) { st.Change = c })
 }
 
-func (s *session) Open() { s.isOpen = true }
+func (s *replicationSession) Open() { s.isOpen = true }
 
-func (s *session) Complete(id uint64) {
+func (s *replicationSession) Complete(id uint64) {
 	close(s.flushes[id])
 	delete(s.flushes, id)
 }
 
-func (s *session) Fetched(id uint64, data []byte) {
+func (s *replicationSession) Fetched(id uint64, data []byte) {
 	s.fetches[id] <- data
 	delete(s.fetches, id)
 }
 
-func (s *session) End(err error) {
+func (s *replicationSession) End(err error) {
 	s.isOpen = false
 	s.isEnded = true
 	s.watched.release()

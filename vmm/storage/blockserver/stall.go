@@ -100,7 +100,7 @@ const spaceRetry = time.Second
 
 // writeFor performs the change of a request from a device. QEMU pauses its guest when NBD reports a full disk. The
 // users of a file would pass the error on to the guest, so their request waits for space instead.
-func (s *session) writeFor(hypervisor device, request nbd.Request) error {
+func (s *replicationSession) writeFor(hypervisor device, request nbd.Request) error {
 	err := s.write(request)
 	_, pausesGuest := hypervisor.(*nbdDevice)
 	if pausesGuest || !isFull(err) {

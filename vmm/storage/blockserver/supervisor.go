@@ -59,7 +59,7 @@ func (w Want) socketName() string {
 	if w.Guest != "" {
 		return w.Guest
 	}
-	return hostfs.ShortHash(socketNameLength, w.Volume, fmt.Sprint(w.Order.Copy), strconv.FormatBool(w.isMirror()))
+	return hostfs.ShortHash(socketNameLength, w.Volume, fmt.Sprint(w.Order.CopyId), strconv.FormatBool(w.isMirror()))
 }
 
 const (
@@ -190,7 +190,7 @@ func (s *Supervisor) Set(wants []Want) {
 	for name, w := range s.workers {
 		// An unwanted process gets the orders for its copy too, because a session that is closing may wait for a Drop.
 		order := orders[w.want.Volume]
-		if order != nil && (isWanted[name] || order.Copy == w.order.GetCopy()) {
+		if order != nil && (isWanted[name] || order.CopyId == w.order.GetCopyId()) {
 			w.order = order
 		}
 		w.isStopping = !isWanted[name]

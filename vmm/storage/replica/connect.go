@@ -25,8 +25,8 @@ func (w *Writer) needsStream(l *link) bool {
 
 // Connected begins a stream to a mirror, with the result of Receiver.Accept. The label is untrusted, but has passed
 // DecodeLabel. If the result is false, the caller closes the connection.
-func (w *Writer) Connected(id *logv1.CopyID, mirrorLabel *logv1.CopyLabel) bool {
-	l := w.linkTo(id)
+func (w *Writer) Connected(ref *logv1.CopyRef, mirrorLabel *logv1.CopyLabel) bool {
+	l := w.linkTo(ref)
 	if l == nil || !w.needsStream(l) {
 		return false
 	}

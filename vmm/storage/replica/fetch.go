@@ -171,7 +171,7 @@ func (w *Writer) rewriteUnreadable(f *fetch, data []byte) {
 		if err != nil {
 			return
 		}
-		w.noteHealed(w.order.Id)
+		w.noteHealed(w.order.Ref)
 	}
 }
 
@@ -194,12 +194,12 @@ func (w *Writer) noteChange(offset, length uint64) error {
 	return nil
 }
 
-func (w *Writer) noteHealed(id *logv1.CopyID) {
-	isListed := slices.ContainsFunc(w.healed, func(other *logv1.CopyID) bool { return SameCopy(id, other) })
+func (w *Writer) noteHealed(ref *logv1.CopyRef) {
+	isListed := slices.ContainsFunc(w.healed, func(other *logv1.CopyRef) bool { return SameCopy(ref, other) })
 	if !isListed && len(w.healed) < MaxCopies {
-		w.healed = append(w.healed, id)
+		w.healed = append(w.healed, ref)
 	}
 }
 
 // Healed returns the copies on which the session has replaced unreadable blocks. The caller must not modify the list.
-func (w *Writer) Healed() []*logv1.CopyID { return slices.Clip(w.healed) }
+func (w *Writer) Healed() []*logv1.CopyRef { return slices.Clip(w.healed) }

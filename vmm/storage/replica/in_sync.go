@@ -22,7 +22,7 @@ const (
 func (w *Writer) updateLinks() {
 	var listed []*link
 	for _, l := range w.links {
-		isPeer := func(p *logv1.CopyPeer) bool { return SameCopy(p.Id, l.peer.Id) }
+		isPeer := func(p *logv1.CopyPeer) bool { return SameCopy(p.Ref, l.peer.Ref) }
 		if slices.ContainsFunc(w.order.Peers, isPeer) {
 			listed = append(listed, l)
 		} else {
@@ -32,7 +32,7 @@ func (w *Writer) updateLinks() {
 	w.links = listed
 
 	for _, peer := range w.order.Peers {
-		l := w.linkTo(peer.Id)
+		l := w.linkTo(peer.Ref)
 		if l == nil {
 			w.addLink(peer)
 			continue
@@ -53,11 +53,11 @@ func (w *Writer) updateLinks() {
 }
 
 // inSyncCopies returns the copies that are counted, the writer's first.
-func (w *Writer) inSyncCopies() []*logv1.CopyID {
-	ids := []*logv1.CopyID{w.order.Id}
+func (w *Writer) inSyncCopies() []*logv1.CopyRef {
+	ids := []*logv1.CopyRef{w.order.Ref}
 	for _, l := range w.links {
 		if l.counted {
-			ids = append(ids, l.peer.Id)
+			ids = append(ids, l.peer.Ref)
 		}
 	}
 	return ids
@@ -97,7 +97,7 @@ func (w *Writer) propose(change *logv1.InSyncChange) {
 func (w *Writer) changeInSyncCopies() {
 	for _, l := range w.links {
 		// Flushes must still wait for a copy whose Add may commit.
-		mayStillJoin := w.proposal != nil && SameCopy(w.proposal.Id, l.peer.Id)
+		mayStillJoin := w.proposal != nil && SameCopy(w.proposal.Ref, l.peer.Ref)
 		isDropped := l.dropping && !l.peer.InSync
 		mark.ReachIf(isDropped && mayStillJoin, "copies: a mirror fails while its add may commit")
 		if isDropped && !mayStillJoin {
@@ -133,7 +133,7 @@ func (w *Writer) nextProposal() *logv1.InSyncChange {
 	// Flushes wait for a Drop.
 	for _, l := range w.links {
 		if l.dropping {
-			return &logv1.InSyncChange{Kind: logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_DROP, Id: l.peer.Id}
+			return &logv1.InSyncChange{Kind: logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_DROP, Ref: l.peer.Ref}
 		}
 	}
 
@@ -143,9 +143,9 @@ func (w *Writer) nextProposal() *logv1.InSyncChange {
 		case l.newer != nil:
 			return l.newerProposal()
 		case isJoining && l.whole >= l.joinAt:
-			return &logv1.InSyncChange{Kind: logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_ADD, Id: l.peer.Id}
+			return &logv1.InSyncChange{Kind: logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_ADD, Ref: l.peer.Ref}
 		case w.isScrubDone(l):
-			return l.scrub.result(l.peer.Id)
+			return l.scrub.result(l.peer.Ref)
 		}
 	}
 	return nil
@@ -153,7 +153,7 @@ func (w *Writer) nextProposal() *logv1.InSyncChange {
 
 // newerProposal returns the proposal which reports that a mirror has confirmed writes that the writer lacks.
 func (l *link) newerProposal() *logv1.InSyncChange {
-	return &logv1.InSyncChange{Kind: logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_NEWER, Id: l.peer.Id, Confirmed: l.newer}
+	return &logv1.InSyncChange{Kind: logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_NEWER, Ref: l.peer.Ref, Confirmed: l.newer}
 }
 
 // countIfCaughtUp lets flushes wait for a mirror that has all data. Its Add follows after one more flush.

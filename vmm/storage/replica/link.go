@@ -116,8 +116,8 @@ func (l *link) isBusy() bool {
 	return l.strikes > 0 || l.scrub != nil // time ends the probation, and renews the allowance of a scrub
 }
 
-func (w *Writer) linkTo(id *logv1.CopyID) *link {
-	if i := slices.IndexFunc(w.links, func(l *link) bool { return SameCopy(l.peer.Id, id) }); i >= 0 {
+func (w *Writer) linkTo(ref *logv1.CopyRef) *link {
+	if i := slices.IndexFunc(w.links, func(l *link) bool { return SameCopy(l.peer.Ref, ref) }); i >= 0 {
 		return w.links[i]
 	}
 	return nil
@@ -157,8 +157,8 @@ func (w *Writer) setPeer(l *link, peer *logv1.CopyPeer) {
 }
 
 // Disconnected ends the stream to a mirror. The caller must pass no more of its answers.
-func (w *Writer) Disconnected(id *logv1.CopyID) {
-	if l := w.linkTo(id); l != nil {
+func (w *Writer) Disconnected(ref *logv1.CopyRef) {
+	if l := w.linkTo(ref); l != nil {
 		w.hangUp(l)
 		w.step()
 	}
@@ -176,7 +176,7 @@ func (w *Writer) hangUp(l *link) {
 		l.silentSince = w.now
 	}
 	l.stream = stream{}
-	w.effects.HangUp(l.peer.Id)
+	w.effects.HangUp(l.peer.Ref)
 
 	l.failures++
 	if l.failures >= maxFailures {
@@ -224,12 +224,12 @@ func (w *Writer) send(l *link, m Message, s sent) {
 
 	l.unanswered = append(l.unanswered, s)
 	l.flow.noteSent(s, w.config.Chunk)
-	w.effects.Send(l.peer.Id, m)
+	w.effects.Send(l.peer.Ref, m)
 }
 
 // Acked handles the next answer of a mirror, which is untrusted.
-func (w *Writer) Acked(id *logv1.CopyID, ack Ack) {
-	l := w.linkTo(id)
+func (w *Writer) Acked(ref *logv1.CopyRef, ack Ack) {
+	l := w.linkTo(ref)
 	if l == nil || !l.up {
 		return
 	}
@@ -272,7 +272,7 @@ func (w *Writer) applyAnswer(l *link, s sent, ack Ack) {
 
 	// The chunks that a comparison has found unreadable are sent again, which replaces them on the mirror.
 	if ack.Unreadable != 0 && s.kind != Fetch {
-		w.noteHealed(l.peer.Id)
+		w.noteHealed(l.peer.Ref)
 	}
 }
 

@@ -13,8 +13,8 @@ func CompareEpochs(a, b *logv1.Incarnation) int {
 }
 
 // SameCopy reports whether two ids name the same file.
-func SameCopy(a, b *logv1.CopyID) bool {
-	return a.GetNodeId() == b.GetNodeId() && a.GetCopy() == b.GetCopy()
+func SameCopy(a, b *logv1.CopyRef) bool {
+	return a.GetNodeId() == b.GetNodeId() && a.GetCopyId() == b.GetCopyId()
 }
 
 // NeedsSession reports whether a host's order has a mirror that must catch up, be dropped, be verified, or show

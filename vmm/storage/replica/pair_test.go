@@ -114,9 +114,9 @@ func newPair(t *testing.T, config Config, content string) *pair {
 		config: config,
 		own:    &memoryCopy{data: []byte(content), label: &logv1.CopyLabel{}},
 		mirror: &memoryCopy{label: &logv1.CopyLabel{Partial: true}},
-		peer:   &logv1.CopyPeer{Id: &logv1.CopyID{NodeId: 2}},
+		peer:   &logv1.CopyPeer{Ref: &logv1.CopyRef{NodeId: 2}},
 	}
-	p.order = &logv1.ReplicationOrder{Writer: true, Id: &logv1.CopyID{NodeId: 1}, Peers: []*logv1.CopyPeer{p.peer}, CatchUpBytesPerSecond: 1 << 30}
+	p.order = &logv1.ReplicationOrder{Writer: true, Ref: &logv1.CopyRef{NodeId: 1}, Peers: []*logv1.CopyPeer{p.peer}, CatchUpBytesPerSecond: 1 << 30}
 
 	p.start()
 	p.awaitInSync()
@@ -133,14 +133,14 @@ func (p *pair) forgetCounts() {
 	}
 }
 
-func (p *pair) Send(_ *logv1.CopyID, m Message) {
+func (p *pair) Send(_ *logv1.CopyRef, m Message) {
 	if len(p.queue) == 0 {
 		p.busyUntil = max(p.busyUntil, p.now)
 	}
 	p.queue = append(p.queue, m)
 }
 
-func (p *pair) HangUp(*logv1.CopyID)          { p.queue = nil }
+func (p *pair) HangUp(*logv1.CopyRef)         { p.queue = nil }
 func (p *pair) Sync(number uint64)            { p.syncs = append(p.syncs, number) }
 func (p *pair) Propose(c *logv1.InSyncChange) { p.proposal = c }
 func (p *pair) Open()                         { p.isOpen = true }
@@ -221,7 +221,7 @@ func (p *pair) deliver() {
 			p.t.Fatal(err)
 		}
 		p.stream = stream
-		p.writer.Connected(p.peer.Id, label)
+		p.writer.Connected(p.peer.Ref, label)
 	}
 
 	for !p.isEnded {
@@ -256,10 +256,10 @@ func (p *pair) handleNext() {
 
 	ack, err := p.stream.Handle(m)
 	if err != nil {
-		p.writer.Disconnected(p.peer.Id)
+		p.writer.Disconnected(p.peer.Ref)
 		return
 	}
-	p.writer.Acked(p.peer.Id, ack)
+	p.writer.Acked(p.peer.Ref, ack)
 }
 
 func (p *pair) step() {

@@ -46,7 +46,7 @@ func (w *Writer) watchProgress(l *link) {
 // catch-ups and verifications are.
 func (w *Writer) Progress() (list []*logv1.CopyProgress) {
 	for _, l := range w.links {
-		progress := &logv1.CopyProgress{Id: l.peer.Id, Condition: w.condition(l)}
+		progress := &logv1.CopyProgress{Ref: l.peer.Ref, Condition: w.condition(l)}
 		if l.scrub != nil {
 			progress.Percent = l.scrub.percent()
 		} else if !l.peer.InSync {

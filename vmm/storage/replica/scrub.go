@@ -56,10 +56,10 @@ func (s *scrub) percent() uint32 {
 	return uint32(100 * verified / max(s.total, 1))
 }
 
-func (s *scrub) result(id *logv1.CopyID) *logv1.InSyncChange {
+func (s *scrub) result(ref *logv1.CopyRef) *logv1.InSyncChange {
 	return &logv1.InSyncChange{
 		Kind:         logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_VERIFIED,
-		Id:           id,
+		Ref:          ref,
 		Verification: s.order.Id,
 		Differences:  s.differing.extents(),
 	}

@@ -12,9 +12,9 @@ import (
 // Effects are the outputs of a Writer. No method may call the Writer.
 type Effects interface {
 	// Send appends a message to the stream to a mirror. Data may be those of the caller of Writer.Write.
-	Send(*logv1.CopyID, Message)
+	Send(*logv1.CopyRef, Message)
 	// HangUp closes that stream. The caller must pass no more of its answers.
-	HangUp(*logv1.CopyID)
+	HangUp(*logv1.CopyRef)
 	// Sync starts to make the local file durable. Writer.Synced follows with the number, or Writer.Fail.
 	Sync(number uint64)
 	// Propose replaces the proposal that the host reports to the cluster. Nil withdraws it.
@@ -83,7 +83,7 @@ type Writer struct {
 	own         ownFlow
 	checkpoints checkpoints
 	fetches     []*fetch
-	healed      []*logv1.CopyID
+	healed      []*logv1.CopyRef
 	allowance   int64 // bytes that catch-ups and scrubs may use now
 }
 

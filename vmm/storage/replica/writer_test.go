@@ -271,7 +271,7 @@ func TestMirrorThatGoesBackDuringItsCatchUpIsNoticed(t *testing.T) {
 	p.await("the last chunk", func() bool { return p.mirror.data[11] == 'n' })
 
 	putBack()
-	p.writer.Disconnected(p.peer.Id)
+	p.writer.Disconnected(p.peer.Ref)
 	p.awaitInSync()
 
 	p.wantContent("nnnnnnnnnnnn", "nnnnnnnnnnnn")
@@ -513,7 +513,7 @@ func TestMirrorThatReconnectsAllTheTimeIsDropped(t *testing.T) {
 	p.writer.Flush(1)
 	waited := p.await("the flush", func() bool {
 		if p.now%(15*tick) == 0 {
-			p.writer.Disconnected(p.peer.Id)
+			p.writer.Disconnected(p.peer.Ref)
 		}
 		return p.flushes == 1
 	})
@@ -533,7 +533,7 @@ func TestCatchUpOntoASlowDiskKeepsItsProgress(t *testing.T) {
 	p.isCut = false
 	p.speed = 8_000_000
 	p.await("half of the data", func() bool { return p.mirror.written > 32*mib })
-	p.writer.Disconnected(p.peer.Id)
+	p.writer.Disconnected(p.peer.Ref)
 	p.awaitInSync()
 
 	if p.mirror.written > 74*mib {
@@ -632,7 +632,7 @@ func TestMirrorThatClaimsToBeNewerUnderAGuestIsDropped(t *testing.T) {
 	p.run(3 * second)
 	earlierEpoch := &logv1.Incarnation{Index: p.order.Epoch.Index - 1}
 	p.mirror.label = &logv1.CopyLabel{Confirmed: &logv1.Checkpoint{Epoch: earlierEpoch, Count: 1 << 63}}
-	p.writer.Disconnected(p.peer.Id)
+	p.writer.Disconnected(p.peer.Ref)
 
 	p.write(0, "n")
 	p.flush()

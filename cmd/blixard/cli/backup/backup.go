@@ -45,9 +45,9 @@ type listCmd struct {
 	Name string `arg:"" optional:"" help:"Show only the backups of this project, VM or volume." predictor:"vm"`
 }
 
-func (c *listCmd) Run(s *session.Session) error {
-	s.ExtendTimeout(repositoryTimeout)
-	list, err := s.API.Backup.ListBackups(s.Context(), &blixardv1.ListBackupsRequest{Name: c.Name})
+func (c *listCmd) Run(cli *cmdclient.Client) error {
+	cli.ExtendTimeout(repositoryTimeout)
+	list, err := cli.API.Backup.ListBackups(cli.Context(), &blixardv1.ListBackupsRequest{Name: c.Name})
 	if err != nil {
 		return err
 	}
@@ -70,7 +70,7 @@ func (c *listCmd) Run(s *session.Session) error {
 		table.Notes = append(table.Notes, fmt.Sprintf("Missing: %.8s of %s, from %s.",
 			backup.Id, cmp.Or(output.OneLine(backup.Name), "the cluster"), output.Date(backup.Time)))
 	}
-	if err := s.Print(list, table); err != nil {
+	if err := cli.Print(list, table); err != nil {
 		return err
 	}
 
@@ -95,17 +95,17 @@ func (c *listCmd) Run(s *session.Session) error {
 
 type disableCmd struct{}
 
-func (*disableCmd) Run(s *session.Session) error {
-	if err := s.Confirm("Make no more backups?"); err != nil {
+func (*disableCmd) Run(cli *cmdclient.Client) error {
+	if err := cli.Confirm("Make no more backups?"); err != nil {
 		return err
 	}
 
-	return s.RunChange(func(id string) error {
-		status, err := s.API.Backup.DisableBackups(s.Context(), &blixardv1.DisableBackupsRequest{RequestId: id})
+	return cli.RunChange(func(id string) error {
+		status, err := cli.API.Backup.DisableBackups(cli.Context(), &blixardv1.DisableBackupsRequest{RequestId: id})
 		if err != nil {
 			return err
 		}
-		return s.PrintText(status, "", describeSettings(status))
+		return cli.PrintText(status, "", describeSettings(status))
 	})
 }
 

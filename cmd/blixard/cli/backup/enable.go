@@ -37,12 +37,12 @@ func (*enableCmd) Help() string {
   blixard backup enable --schedule 'every 6h'                 # the other settings stay`
 }
 
-func (c *enableCmd) Run(s *session.Session) error {
-	before, err := s.API.Backup.GetBackupStatus(s.Context(), &blixardv1.GetBackupStatusRequest{})
+func (c *enableCmd) Run(cli *cmdclient.Client) error {
+	before, err := cli.API.Backup.GetBackupStatus(cli.Context(), &blixardv1.GetBackupStatusRequest{})
 	if err != nil {
 		return err
 	}
-	request, err := c.newRequest(s, before.Settings)
+	request, err := c.newRequest(cli, before.Settings)
 	if err != nil {
 		return err
 	}
@@ -53,17 +53,17 @@ func (c *enableCmd) Run(s *session.Session) error {
 		}
 	}
 
-	status, err := enable(s, request)
+	status, err := enable(cli, request)
 	if err != nil {
 		return err
 	}
-	if s.Format.IsTable() {
-		fmt.Fprint(s.Out, describeSettings(status))
-		printGaps(s.Out, status)
+	if cli.Format.IsTable() {
+		fmt.Fprint(cli.Out, describeSettings(status))
+		printGaps(cli.Out, status)
 	}
 
 	if changesSheet {
-		if err := writeSheet(s, c.Sheet); err != nil {
+		if err := writeSheet(cli, c.Sheet); err != nil {
 			return &failure.Failure{
 				Code: failure.ExitError,
 				What: "backups are enabled, but the recovery sheet is not written",
@@ -72,30 +72,30 @@ func (c *enableCmd) Run(s *session.Session) error {
 			}
 		}
 	}
-	return awaitBackups(s, status)
+	return awaitBackups(cli, status)
 }
 
-func enable(s *session.Session, request *blixardv1.EnableBackupsRequest) (status *blixardv1.BackupStatus, err error) {
-	progress := s.NewProgress()
+func enable(cli *cmdclient.Client, request *blixardv1.EnableBackupsRequest) (status *blixardv1.BackupStatus, err error) {
+	progress := cli.NewProgress()
 	defer progress.Clear()
 	progress.Set("opening the repository")
 
-	s.ExtendTimeout(repositoryTimeout)
-	err = s.RunChange(func(id string) error {
+	cli.ExtendTimeout(repositoryTimeout)
+	err = cli.RunChange(func(id string) error {
 		request.RequestId = id
-		status, err = s.API.Backup.EnableBackups(s.Context(), request)
+		status, err = cli.API.Backup.EnableBackups(cli.Context(), request)
 		return err
 	})
 	return status, err
 }
 
 // newRequest returns the request for the flags. present is nil if backups were never enabled.
-func (c *enableCmd) newRequest(s *session.Session, present *blixardv1.BackupSettings) (*blixardv1.EnableBackupsRequest, error) {
+func (c *enableCmd) newRequest(cli *cmdclient.Client, present *blixardv1.BackupSettings) (*blixardv1.EnableBackupsRequest, error) {
 	if c.Target == "" && present == nil {
 		return nil, &failure.Failure{Code: failure.ExitUsage, What: "the target is missing", Next: "'blixard backup enable --help' has examples"}
 	}
 
-	credentials, err := c.readCredentials(s.Context(), c.Target, present.GetTarget())
+	credentials, err := c.readCredentials(cli.Context(), c.Target, present.GetTarget())
 	if err != nil {
 		return nil, err
 	}

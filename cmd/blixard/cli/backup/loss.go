@@ -11,15 +11,15 @@ import (
 
 type acceptLossCmd struct{}
 
-func (*acceptLossCmd) Run(s *session.Session) error {
-	seen, err := s.API.Backup.GetBackupStatus(s.Context(), &blixardv1.GetBackupStatusRequest{})
+func (*acceptLossCmd) Run(cli *cmdclient.Client) error {
+	seen, err := cli.API.Backup.GetBackupStatus(cli.Context(), &blixardv1.GetBackupStatusRequest{})
 	if err != nil {
 		return err
 	}
 	if alert := lossAlert(seen); alert != nil {
-		fmt.Fprintf(s.Err, "Alert: %s.\n", output.OneLine(alert.Message))
+		fmt.Fprintf(cli.Err, "Alert: %s.\n", output.OneLine(alert.Message))
 	}
-	if !s.CanConfirm() {
+	if !cli.CanConfirm() {
 		return &failure.Failure{
 			Code: failure.ExitUsage,
 			What: "accept-loss needs a confirmation",
@@ -27,16 +27,16 @@ func (*acceptLossCmd) Run(s *session.Session) error {
 			Next: "blixard backup accept-loss -y",
 		}
 	}
-	if err := s.Confirm("Let the pruning delete what is left of the missing backups?"); err != nil {
+	if err := cli.Confirm("Let the pruning delete what is left of the missing backups?"); err != nil {
 		return err
 	}
 
-	return s.RunChange(func(id string) error {
-		status, err := s.API.Backup.AcceptBackupLoss(s.Context(), &blixardv1.AcceptBackupLossRequest{RequestId: id, SeenRevision: seen.Revision})
+	return cli.RunChange(func(id string) error {
+		status, err := cli.API.Backup.AcceptBackupLoss(cli.Context(), &blixardv1.AcceptBackupLossRequest{RequestId: id, SeenRevision: seen.Revision})
 		if err != nil {
 			return err
 		}
-		return s.PrintText(status, "", "The missing backups are given up.\n")
+		return cli.PrintText(status, "", "The missing backups are given up.\n")
 	})
 }
 
@@ -51,8 +51,8 @@ func lossAlert(status *blixardv1.BackupStatus) *blixardv1.Alert {
 }
 
 // checkNoneMissing returns an error if the cluster has found that backups are missing.
-func checkNoneMissing(s *session.Session) error {
-	status, err := s.API.Backup.GetBackupStatus(s.Context(), &blixardv1.GetBackupStatusRequest{})
+func checkNoneMissing(cli *cmdclient.Client) error {
+	status, err := cli.API.Backup.GetBackupStatus(cli.Context(), &blixardv1.GetBackupStatusRequest{})
 	if err != nil {
 		return err
 	}

@@ -27,8 +27,8 @@ type choice struct {
 
 const restoreKindPrefix = "RESTORE_KIND_"
 
-func (c choice) request(s *session.Session) (*blixardv1.RestoreBackupRequest, error) {
-	if s.Flags.RequestID != "" {
+func (c choice) request(cli *cmdclient.Client) (*blixardv1.RestoreBackupRequest, error) {
+	if cli.Flags.RequestID != "" {
 		return nil, failure.Usagef("--request-id can't be used, because a restore has several requests")
 	}
 
@@ -69,69 +69,69 @@ Examples:
   blixard backup restore db/data --name old-data              # the same for the disk data of the VM db`
 }
 
-func (c *restoreCmd) Run(s *session.Session) error {
-	req, err := c.Choice.request(s)
+func (c *restoreCmd) Run(cli *cmdclient.Client) error {
+	req, err := c.Choice.request(cli)
 	if err != nil {
 		return err
 	}
-	if err := s.Require(access.Administer); err != nil {
+	if err := cli.Require(access.Administer); err != nil {
 		return err
 	}
 	req.NewName = c.Name
 
 	if c.DryRun {
 		req.ValidateOnly = true
-		plan, err := callRestore(s, req, printPlan)
+		plan, err := callRestore(cli, req, printPlan)
 		if err != nil {
 			return err
 		}
-		fmt.Fprintln(s.Err, "This is only the plan. Nothing was changed.")
-		return printData(s, plan)
+		fmt.Fprintln(cli.Err, "This is only the plan. Nothing was changed.")
+		return printData(cli, plan)
 	}
 
 	showPlan := printPlan
-	if s.IsInteractive() && !s.Yes {
-		if err := confirmPlan(s, req); err != nil {
+	if cli.IsInteractive() && !cli.Yes {
+		if err := confirmPlan(cli, req); err != nil {
 			return err
 		}
 		showPlan = hidePlan
 	}
-	return restore(s, req, func() (*blixardv1.RestorePlan, error) { return callRestore(s, req, showPlan) })
+	return restore(cli, req, func() (*blixardv1.RestorePlan, error) { return callRestore(cli, req, showPlan) })
 }
 
 // A planPrinter shows the plan of a restore, before its progress.
-type planPrinter func(*session.Session, *blixardv1.RestorePlan) error
+type planPrinter func(*cmdclient.Client, *blixardv1.RestorePlan) error
 
 // hidePlan is the planPrinter for a user who has seen the plan already.
-func hidePlan(*session.Session, *blixardv1.RestorePlan) error { return nil }
+func hidePlan(*cmdclient.Client, *blixardv1.RestorePlan) error { return nil }
 
 // restore gives a request the lock of its project, lets send execute it, and waits for the VMs that it has started.
-func restore(s *session.Session, req *blixardv1.RestoreBackupRequest, send func() (*blixardv1.RestorePlan, error)) error {
-	lock, err := lockFor(s, req)
+func restore(cli *cmdclient.Client, req *blixardv1.RestoreBackupRequest, send func() (*blixardv1.RestorePlan, error)) error {
+	lock, err := lockFor(cli, req)
 	if err != nil {
 		return err
 	}
 	var plan *blixardv1.RestorePlan
-	err = s.WithLock(lock, func(_ context.Context, id uint64) error {
+	err = cli.WithLock(lock, func(_ context.Context, id uint64) error {
 		req.Session = id
 		plan, err = send()
 		return err
 	})
 	if err != nil {
-		return explainInterruption(s, plan, err)
+		return explainInterruption(cli, plan, err)
 	}
-	return finishRestore(s, plan)
+	return finishRestore(cli, plan)
 }
 
 // lockFor returns the lock of the project that a restore changes, or "". A deploy at the same time would report success
 // for VMs that the restore has given another spec. Only the repository has the project of a deleted VM.
-func lockFor(s *session.Session, req *blixardv1.RestoreBackupRequest) (string, error) {
+func lockFor(cli *cmdclient.Client, req *blixardv1.RestoreBackupRequest) (string, error) {
 	if req.NewName != "" {
 		return "", nil
 	}
 
-	s.RenewTimeout(repositoryTimeout)
-	list, err := s.API.Backup.ListBackups(s.Context(), &blixardv1.ListBackupsRequest{Name: req.Name})
+	cli.RenewTimeout(repositoryTimeout)
+	list, err := cli.API.Backup.ListBackups(cli.Context(), &blixardv1.ListBackupsRequest{Name: req.Name})
 	if err != nil {
 		return "", err
 	}
@@ -146,9 +146,9 @@ func lockFor(s *session.Session, req *blixardv1.RestoreBackupRequest) (string, e
 
 // confirmPlan shows the plan of a request, and asks the user. The request then names the backups of that plan, because
 // newer ones may be written meanwhile.
-func confirmPlan(s *session.Session, req *blixardv1.RestoreBackupRequest) error {
+func confirmPlan(cli *cmdclient.Client, req *blixardv1.RestoreBackupRequest) error {
 	req.ValidateOnly = true
-	plan, err := callRestore(s, req, printPlan)
+	plan, err := callRestore(cli, req, printPlan)
 	if err != nil {
 		return err
 	}
@@ -160,18 +160,18 @@ func confirmPlan(s *session.Session, req *blixardv1.RestoreBackupRequest) error 
 	for _, item := range plan.Items {
 		req.BackupIds = append(req.BackupIds, item.BackupId)
 	}
-	return s.Confirm("Restore?")
+	return cli.Confirm("Restore?")
 }
 
 // callRestore sends a request, and shows its plan and its progress. The plan is also returned with a later error.
-func callRestore(s *session.Session, req *blixardv1.RestoreBackupRequest, showPlan planPrinter) (plan *blixardv1.RestorePlan, _ error) {
-	resume := s.SuspendTimeout()
+func callRestore(cli *cmdclient.Client, req *blixardv1.RestoreBackupRequest, showPlan planPrinter) (plan *blixardv1.RestorePlan, _ error) {
+	resume := cli.SuspendTimeout()
 	defer resume()
-	line := s.NewProgress()
+	line := cli.NewProgress()
 	defer line.Clear()
 
 	line.Set("reading the repository")
-	stream, err := s.API.Restore.RestoreBackup(s.Context(), req)
+	stream, err := cli.API.Restore.RestoreBackup(cli.Context(), req)
 	if err != nil {
 		return nil, err
 	}
@@ -182,7 +182,7 @@ func callRestore(s *session.Session, req *blixardv1.RestoreBackupRequest, showPl
 		if received := stream.Msg().GetPlan(); received != nil {
 			plan = received
 			line.Clear()
-			if err := showPlan(s, plan); err != nil {
+			if err := showPlan(cli, plan); err != nil {
 				return plan, err
 			}
 			continue
@@ -192,7 +192,7 @@ func callRestore(s *session.Session, req *blixardv1.RestoreBackupRequest, showPl
 		if line.IsVisible() {
 			line.Set("%s", describeProgress(progress))
 		} else if throttle.ShouldPrint(progress.GetStep(), time.Now()) {
-			fmt.Fprintln(s.Err, describeProgress(progress))
+			fmt.Fprintln(cli.Err, describeProgress(progress))
 		}
 	}
 	return plan, stream.Err()
@@ -207,20 +207,20 @@ func describeProgress(progress *blixardv1.RestoreProgress) string {
 }
 
 // printPlan shows a plan to people. With a format for programs, it uses standard error.
-func printPlan(s *session.Session, plan *blixardv1.RestorePlan) error {
+func printPlan(cli *cmdclient.Client, plan *blixardv1.RestorePlan) error {
 	const wide = false
-	if s.Format.IsTable() {
-		return planTable(plan).Print(s.Out, wide)
+	if cli.Format.IsTable() {
+		return planTable(plan).Print(cli.Out, wide)
 	}
-	return planTable(plan).Print(s.Err, wide)
+	return planTable(plan).Print(cli.Err, wide)
 }
 
 // printData prints a plan in a format for programs, if the user has chosen one.
-func printData(s *session.Session, plan *blixardv1.RestorePlan) error {
-	if s.Format.IsTable() {
+func printData(cli *cmdclient.Client, plan *blixardv1.RestorePlan) error {
+	if cli.Format.IsTable() {
 		return nil
 	}
-	return s.Print(plan, planTable(plan))
+	return cli.Print(plan, planTable(plan))
 }
 
 func planTable(plan *blixardv1.RestorePlan) output.Table {
@@ -257,7 +257,7 @@ func planTable(plan *blixardv1.RestorePlan) output.Table {
 }
 
 // explainInterruption returns the error for a restore that has ended without the server's verdict. plan is nil if it had not begun.
-func explainInterruption(s *session.Session, plan *blixardv1.RestorePlan, err error) error {
+func explainInterruption(cli *cmdclient.Client, plan *blixardv1.RestorePlan, err error) error {
 	hasVerdict := client.ErrorDetail(err) != nil && failure.AsFailure(err).Code == failure.ExitConflict
 	if plan == nil || hasVerdict {
 		return err
@@ -270,7 +270,7 @@ func explainInterruption(s *session.Session, plan *blixardv1.RestorePlan, err er
 		Why:  cause.What,
 		Next: "run the command again",
 	}
-	if s.CommandContext().Err() != nil {
+	if cli.CommandContext().Err() != nil {
 		interrupted.Code = failure.ExitInterrupted
 		interrupted.Why = ""
 	}
@@ -281,7 +281,7 @@ func explainInterruption(s *session.Session, plan *blixardv1.RestorePlan, err er
 }
 
 // finishRestore reports a complete restore, and waits for the VMs that it has started.
-func finishRestore(s *session.Session, plan *blixardv1.RestorePlan) error {
+func finishRestore(cli *cmdclient.Client, plan *blixardv1.RestorePlan) error {
 	started := slices.Clone(plan.GetRestartedVms())
 	var stopped []string
 	hasOrphans := false
@@ -296,26 +296,26 @@ func finishRestore(s *session.Session, plan *blixardv1.RestorePlan) error {
 		}
 	}
 
-	fmt.Fprintln(s.Err, "Restored.")
+	fmt.Fprintln(cli.Err, "Restored.")
 	if hasOrphans {
-		fmt.Fprintln(s.Err, "The replaced data stay until you delete them: blixard disk list --orphaned")
+		fmt.Fprintln(cli.Err, "The replaced data stay until you delete them: blixard disk list --orphaned")
 	}
 	if len(stopped) > 0 {
-		fmt.Fprintln(s.Err, "These VMs stay stopped until you start them: blixard start "+strings.Join(stopped, " "))
+		fmt.Fprintln(cli.Err, "These VMs stay stopped until you start them: blixard start "+strings.Join(stopped, " "))
 	}
-	if err := printData(s, plan); err != nil {
+	if err := printData(cli, plan); err != nil {
 		return err
 	}
 
-	if !s.Flags.Wait {
+	if !cli.Flags.Wait {
 		return nil
 	}
 	for _, name := range started {
-		vm, err := s.GetVM(name)
+		vm, err := cli.GetVM(name)
 		if err != nil {
 			return err
 		}
-		if _, err := s.AwaitVM("start", vm, session.VMStarted); err != nil {
+		if _, err := cli.AwaitVM("start", vm, cmdclient.VMStarted); err != nil {
 			return err
 		}
 	}

@@ -16,21 +16,21 @@ type runCmd struct {
 	ReadAll bool     `help:"Read all data, also those that are known to be unchanged."`
 }
 
-func (c *runCmd) Run(s *session.Session) error {
+func (c *runCmd) Run(cli *cmdclient.Client) error {
 	var status *blixardv1.BackupStatus
-	err := s.RunChange(func(id string) (err error) {
-		status, err = s.API.Backup.StartBackups(s.Context(), &blixardv1.StartBackupsRequest{RequestId: id, Names: c.Names, ReadAll: c.ReadAll})
+	err := cli.RunChange(func(id string) (err error) {
+		status, err = cli.API.Backup.StartBackups(cli.Context(), &blixardv1.StartBackupsRequest{RequestId: id, Names: c.Names, ReadAll: c.ReadAll})
 		return err
 	})
 	if err != nil {
 		return err
 	}
 
-	if err := awaitBackups(s, status); err != nil {
+	if err := awaitBackups(cli, status); err != nil {
 		return err
 	}
-	if s.Flags.Wait {
-		if err := checkNoneMissing(s); err != nil {
+	if cli.Flags.Wait {
+		if err := checkNoneMissing(cli); err != nil {
 			return err
 		}
 	}
@@ -56,25 +56,25 @@ func checkNoneSkipped(status *blixardv1.BackupStatus) error {
 }
 
 // awaitBackups waits for the backups that a change has requested, and prints their results. answer is that of the change.
-func awaitBackups(s *session.Session, answer *blixardv1.BackupStatus) error {
+func awaitBackups(cli *cmdclient.Client, answer *blixardv1.BackupStatus) error {
 	request := newRequest(answer)
-	if !s.Flags.Wait {
-		return s.Print(answer, subjectTable(request.subjectsIn(answer)))
+	if !cli.Flags.Wait {
+		return cli.Print(answer, subjectTable(request.subjectsIn(answer)))
 	}
 
 	// A first backup can take hours.
-	resume := s.SuspendTimeout()
+	resume := cli.SuspendTimeout()
 	defer resume()
 	get := func() (*blixardv1.BackupStatus, error) {
-		return s.API.Backup.GetBackupStatus(s.Context(), &blixardv1.GetBackupStatusRequest{})
+		return cli.API.Backup.GetBackupStatus(cli.Context(), &blixardv1.GetBackupStatusRequest{})
 	}
-	status, err := session.NewWait("back up", "'blixard backup status' shows the progress", get, request.progress).Await(s)
+	status, err := cmdclient.NewWait("back up", "'blixard backup status' shows the progress", get, request.progress).Await(cli)
 	if err != nil {
 		return err
 	}
 
 	subjects := request.subjectsIn(status)
-	if err := s.Print(status, subjectTable(subjects)); err != nil {
+	if err := cli.Print(status, subjectTable(subjects)); err != nil {
 		return err
 	}
 	return explainFailures(subjects)

@@ -18,7 +18,7 @@ type sheetCmd struct {
 	File string `arg:"" optional:"" default:"recovery-sheet.txt" help:"File to write, or - for standard output (default recovery-sheet.txt)."`
 }
 
-func (c *sheetCmd) Run(s *session.Session) error { return writeSheet(s, c.File) }
+func (c *sheetCmd) Run(cli *cmdclient.Client) error { return writeSheet(cli, c.File) }
 
 // checkSheetPath returns an error if writeSheet could not create a file.
 func checkSheetPath(path string) error {
@@ -32,13 +32,13 @@ func checkSheetPath(path string) error {
 	return file.Close()
 }
 
-func writeSheet(s *session.Session, path string) error {
-	content, err := s.API.Backup.GetRecoverySheet(s.Context(), &blixardv1.GetRecoverySheetRequest{})
+func writeSheet(cli *cmdclient.Client, path string) error {
+	content, err := cli.API.Backup.GetRecoverySheet(cli.Context(), &blixardv1.GetRecoverySheetRequest{})
 	if err != nil {
 		return err
 	}
 	if path == standardOutput {
-		return s.PrintText(content, "", string(sheet.Format(content)))
+		return cli.PrintText(content, "", string(sheet.Format(content)))
 	}
 
 	path = choosePath(path, content)
@@ -54,7 +54,7 @@ func writeSheet(s *session.Session, path string) error {
 		return err
 	}
 
-	fmt.Fprintf(s.Err, "Store %s away from these machines. Nobody can read the backups without it.\n", path)
+	fmt.Fprintf(cli.Err, "Store %s away from these machines. Nobody can read the backups without it.\n", path)
 	return nil
 }
 

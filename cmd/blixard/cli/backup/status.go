@@ -16,22 +16,22 @@ type statusCmd struct {
 	Stale bool `help:"Accept data that may be out of date. Works without a quorum."`
 }
 
-func (c *statusCmd) Run(s *session.Session) error {
-	status, err := s.API.Backup.GetBackupStatus(s.Context(), &blixardv1.GetBackupStatusRequest{Stale: c.Stale})
+func (c *statusCmd) Run(cli *cmdclient.Client) error {
+	status, err := cli.API.Backup.GetBackupStatus(cli.Context(), &blixardv1.GetBackupStatusRequest{Stale: c.Stale})
 	if err != nil {
 		return err
 	}
 
-	if s.Format.IsTable() {
-		fmt.Fprint(s.Out, describeSettings(status))
+	if cli.Format.IsTable() {
+		fmt.Fprint(cli.Out, describeSettings(status))
 		if status.Settings == nil {
 			return nil
 		}
-		printGaps(s.Out, status)
-		cluster.PrintAlerts(s.Out, status.Alerts)
-		fmt.Fprintln(s.Out)
+		printGaps(cli.Out, status)
+		cluster.PrintAlerts(cli.Out, status.Alerts)
+		fmt.Fprintln(cli.Out)
 	}
-	return s.Print(status, subjectTable(status.Subjects))
+	return cli.Print(status, subjectTable(status.Subjects))
 }
 
 // describeSettings returns some lines about when and where backups are made.

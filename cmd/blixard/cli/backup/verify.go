@@ -32,88 +32,88 @@ func (*verifyCmd) Help() string {
 	return `Blixard reads all data of the backup, starts its VMs in new internal networks, and waits for their health checks. These VMs get no ports, shares or devices, and are deleted afterwards, even if this command is killed. The originals keep running.`
 }
 
-func (c *verifyCmd) Run(s *session.Session) error {
-	req, err := c.Choice.request(s)
+func (c *verifyCmd) Run(cli *cmdclient.Client) error {
+	req, err := c.Choice.request(cli)
 	if err != nil {
 		return err
 	}
-	if !s.Flags.Wait {
+	if !cli.Flags.Wait {
 		return failure.Usagef("--no-wait can't be used, because the VMs of the check end with this command")
 	}
-	if err := s.Require(access.Administer); err != nil {
+	if err := cli.Require(access.Administer); err != nil {
 		return err
 	}
 	req.Isolated = true
 
-	return s.WithLock("", func(_ context.Context, id uint64) error {
+	return cli.WithLock("", func(_ context.Context, id uint64) error {
 		req.Session = id
-		plan, err := callRestore(s, req, printPlan)
+		plan, err := callRestore(cli, req, printPlan)
 		if err != nil {
 			return err
 		}
 
-		fmt.Fprintln(s.Err, "All data were read, and have the right checksums.")
+		fmt.Fprintln(cli.Err, "All data were read, and have the right checksums.")
 		for _, item := range plan.GetItems() {
 			if item.Kind != blixardv1.RestoreKind_RESTORE_KIND_VM {
 				continue
 			}
-			result, err := verifyVM(s, item)
+			result, err := verifyVM(cli, item)
 			if err != nil {
 				return err
 			}
-			fmt.Fprintln(s.Err, output.OneLine(item.OriginalName), result+".")
+			fmt.Fprintln(cli.Err, output.OneLine(item.OriginalName), result+".")
 		}
-		return printData(s, plan)
+		return printData(cli, plan)
 	})
 }
 
 // verifyVM starts an isolated VM, and returns what it has shown. The VM keeps running, because the next one may need it.
-func verifyVM(s *session.Session, item *blixardv1.RestoreItem) (result string, _ error) {
+func verifyVM(cli *cmdclient.Client, item *blixardv1.RestoreItem) (result string, _ error) {
 	if !item.Starts {
 		return "did not run at its backup, and was not started", nil
 	}
 
-	s.RenewTimeout(verifyTimeout)
-	vm, err := s.API.VM.StartVM(s.Context(), &blixardv1.StartVMRequest{Name: item.Name})
+	cli.RenewTimeout(verifyTimeout)
+	vm, err := cli.API.VM.StartVM(cli.Context(), &blixardv1.StartVMRequest{Name: item.Name})
 	if err != nil {
 		return "", err
 	}
 	if vmview.NeedsBuild(vm) {
-		s.ExtendTimeout(session.BuildTimeout)
+		cli.ExtendTimeout(cmdclient.BuildTimeout)
 	}
 
 	var watch bootWatch
-	get := func() (*blixardv1.VM, error) { return s.GetVM(item.Name) }
+	get := func() (*blixardv1.VM, error) { return cli.GetVM(item.Name) }
 	done := func(vm *blixardv1.VM) (string, bool, error) {
 		return vmview.Progress(vm), watch.observe(vm, time.Now()), nil
 	}
-	last, err := session.NewWait("verify "+item.OriginalName, "", get, done).Await(s)
+	last, err := cmdclient.NewWait("verify "+item.OriginalName, "", get, done).Await(cli)
 
 	switch {
-	case s.CommandContext().Err() != nil:
-		return "", s.CommandContext().Err()
-	case err != nil && !s.IsTimeUp(err):
+	case cli.CommandContext().Err() != nil:
+		return "", cli.CommandContext().Err()
+	case err != nil && !cli.IsTimeUp(err):
 		return "", err
 	case err != nil:
 		return "", &failure.Failure{
 			Code: failure.ExitTimeout,
-			What: fmt.Sprintf("%s from the backup %.8s was not healthy within %s", item.OriginalName, item.BackupId, s.TimeLimit()),
-			Why:  withLastLines(s, item.Name, "last seen: "+vmview.Progress(last)),
+			What: fmt.Sprintf("%s from the backup %.8s was not healthy within %s", item.OriginalName, item.BackupId, cli.TimeLimit()),
+			Why:  withLastLines(cli, item.Name, "last seen: "+vmview.Progress(last)),
 			Next: "allow more time with --timeout",
 		}
 	case watch.problem != "":
 		return "", &failure.Failure{
 			Code: failure.ExitError,
 			What: fmt.Sprintf("%s from the backup %.8s does not work in isolation", item.OriginalName, item.BackupId),
-			Why:  withLastLines(s, item.Name, watch.problem),
-			Next: adviceAfterFailure(s, item),
+			Why:  withLastLines(cli, item.Name, watch.problem),
+			Next: adviceAfterFailure(cli, item),
 		}
 	}
 	return watch.success, nil
 }
 
-func adviceAfterFailure(s *session.Session, item *blixardv1.RestoreItem) string {
-	original, _ := s.GetVM(item.OriginalName) // it may have been deleted
+func adviceAfterFailure(cli *cmdclient.Client, item *blixardv1.RestoreItem) string {
+	original, _ := cli.GetVM(item.OriginalName) // it may have been deleted
 	if shares := original.GetEffectiveSpec().GetShares(); len(shares) > 0 {
 		return fmt.Sprintf("no backup has the share %s; if %s needs those files, keep them in a volume or in a read-only upload",
 			output.OneLine(shares[0].Source), item.OriginalName)
@@ -211,16 +211,16 @@ func problemOf(vm *blixardv1.VM) string {
 }
 
 // withLastLines appends the end of a VM's log to a cause, because the log is deleted with the VM.
-func withLastLines(s *session.Session, vm, cause string) string {
+func withLastLines(cli *cmdclient.Client, vm, cause string) string {
 	const (
 		tailBytes = 2048
 		maxLines  = 12
 	)
-	ctx, cancel := context.WithTimeout(s.CommandContext(), 10*time.Second)
+	ctx, cancel := context.WithTimeout(cli.CommandContext(), 10*time.Second)
 	defer cancel()
 
 	// Without a log, the cause alone is shown.
-	stream, err := s.API.VM.StreamVMLogs(ctx, &blixardv1.StreamVMLogsRequest{Name: vm, TailBytes: tailBytes})
+	stream, err := cli.API.VM.StreamVMLogs(ctx, &blixardv1.StreamVMLogsRequest{Name: vm, TailBytes: tailBytes})
 	if err != nil {
 		return cause
 	}

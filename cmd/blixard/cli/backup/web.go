@@ -12,35 +12,35 @@ import (
 )
 
 // WebRestorer runs 'blixard backup restore' for the web console.
-type WebRestorer struct{ Session *session.Session }
+type WebRestorer struct{ Client *cmdclient.Client }
 
 // Plan returns the plan of --dry-run.
 func (r WebRestorer) Plan(ctx context.Context, chosen *webv1.RestoreChoice) (*blixardv1.RestorePlan, error) {
-	s, end := r.Session.ForWeb(ctx, io.Discard)
+	cli, end := r.Client.ForWeb(ctx, io.Discard)
 	defer end()
 
-	plan, err := planFor(s, chosen)
-	return plan, session.WebError(err)
+	plan, err := planFor(cli, chosen)
+	return plan, cmdclient.WebError(err)
 }
 
 // Restore executes the accepted plan, and waits until its VMs have started.
 func (r WebRestorer) Restore(order *webv1.RestoreRequest, output io.Writer) error {
-	s, end := r.Session.ForWeb(r.Session.CommandContext(), output)
+	cli, end := r.Client.ForWeb(r.Client.CommandContext(), output)
 	defer end()
 
 	req := requestFor(order.Choice)
-	err := restore(s, req, func() (*blixardv1.RestorePlan, error) {
+	err := restore(cli, req, func() (*blixardv1.RestorePlan, error) {
 		// A form may stay open for hours, and a deploy may have created a deleted volume again.
-		plan, err := planFor(s, order.Choice)
+		plan, err := planFor(cli, order.Choice)
 		if err != nil {
 			return nil, err
 		}
 		if !hasSameEffect(plan, order.Accepted) {
 			return nil, &failure.Failure{Code: failure.ExitConflict, What: "the plan has changed, so nothing was restored", Next: "open the form again"}
 		}
-		return callRestore(s, req, hidePlan)
+		return callRestore(cli, req, hidePlan)
 	})
-	return session.WebError(err)
+	return cmdclient.WebError(err)
 }
 
 // hasSameEffect reports whether two plans replace and restart the same. Each plan chooses its hosts again.
@@ -52,10 +52,10 @@ func hasSameEffect(a, b *blixardv1.RestorePlan) bool {
 	return slices.EqualFunc(a.GetItems(), b.GetItems(), isSameItem) && slices.Equal(a.GetRestartedVms(), b.GetRestartedVms())
 }
 
-func planFor(s *session.Session, chosen *webv1.RestoreChoice) (*blixardv1.RestorePlan, error) {
+func planFor(cli *cmdclient.Client, chosen *webv1.RestoreChoice) (*blixardv1.RestorePlan, error) {
 	req := requestFor(chosen)
 	req.ValidateOnly = true
-	return callRestore(s, req, hidePlan)
+	return callRestore(cli, req, hidePlan)
 }
 
 func requestFor(chosen *webv1.RestoreChoice) *blixardv1.RestoreBackupRequest {

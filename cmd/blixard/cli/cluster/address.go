@@ -23,13 +23,13 @@ type addressAddCmd struct {
 	Service   string   `placeholder:"[PROJECT/]NAME" help:"Keep the addresses on a host with a healthy replica of this service, which then sees its clients' addresses."`
 }
 
-func (c *addressAddCmd) Run(s *session.Session) error {
-	return s.ChangeAll(c.Addresses, nil, func(id, address string) (*session.Change, error) {
-		added, err := s.API.Address.AddAddress(s.Context(), &blixardv1.AddAddressRequest{RequestId: id, Address: address, Service: c.Service})
+func (c *addressAddCmd) Run(cli *cmdclient.Client) error {
+	return cli.ChangeAll(c.Addresses, nil, func(id, address string) (*cmdclient.Change, error) {
+		added, err := cli.API.Address.AddAddress(cli.Context(), &blixardv1.AddAddressRequest{RequestId: id, Address: address, Service: c.Service})
 		if err != nil {
 			return nil, err
 		}
-		return awaitHolder(s, "add", added), nil
+		return awaitHolder(cli, "add", added), nil
 	})
 }
 
@@ -38,33 +38,33 @@ type addressUpdateCmd struct {
 	Service   string   `required:"" placeholder:"[PROJECT/]NAME" help:"Service whose healthy replicas the addresses follow; with none, they follow the ingress."`
 }
 
-func (c *addressUpdateCmd) Run(s *session.Session) error {
+func (c *addressUpdateCmd) Run(cli *cmdclient.Client) error {
 	service := c.Service
 	if service == "none" {
 		service = ""
 	}
 
-	return s.ChangeAll(c.Addresses, nil, func(id, address string) (*session.Change, error) {
-		updated, err := s.API.Address.UpdateAddress(s.Context(), &blixardv1.UpdateAddressRequest{RequestId: id, Address: address, Service: service})
+	return cli.ChangeAll(c.Addresses, nil, func(id, address string) (*cmdclient.Change, error) {
+		updated, err := cli.API.Address.UpdateAddress(cli.Context(), &blixardv1.UpdateAddressRequest{RequestId: id, Address: address, Service: service})
 		if err != nil {
 			return nil, err
 		}
-		return awaitHolder(s, "update", updated), nil
+		return awaitHolder(cli, "update", updated), nil
 	})
 }
 
 // awaitHolder returns a change that waits until a host holds an address. verb names the command.
-func awaitHolder(s *session.Session, verb string, last *blixardv1.Address) *session.Change {
+func awaitHolder(cli *cmdclient.Client, verb string, last *blixardv1.Address) *cmdclient.Change {
 	address := last.GetAddress()
 	get := func() (*blixardv1.Address, error) {
-		return s.API.Address.GetAddress(s.Context(), &blixardv1.GetAddressRequest{Address: address})
+		return cli.API.Address.GetAddress(cli.Context(), &blixardv1.GetAddressRequest{Address: address})
 	}
 	check := func(current *blixardv1.Address) (state string, ended bool, err error) {
 		if current.GetUid() != last.GetUid() {
 			return "", true, &failure.Failure{
 				Code: failure.ExitError,
 				What: verb + " " + address,
-				Why:  session.GoneReason,
+				Why:  cmdclient.GoneReason,
 				Next: "blixard address list",
 			}
 		}
@@ -72,17 +72,17 @@ func awaitHolder(s *session.Session, verb string, last *blixardv1.Address) *sess
 
 		status := current.GetStatus()
 		if status.GetPhase() == blixardv1.AddressPhase_ADDRESS_PHASE_IN_USE {
-			return "", true, withdrawAddress(s, current)
+			return "", true, withdrawAddress(cli, current)
 		}
 		return status.GetMessage(), status.GetPhase() == blixardv1.AddressPhase_ADDRESS_PHASE_HELD, nil
 	}
 
-	wait := session.NewWait(verb+" "+address, "blixard address list", get, check)
+	wait := cmdclient.NewWait(verb+" "+address, "blixard address list", get, check)
 	return wait.Change(func(bool) output.Result { return output.Result{Message: last, Table: addressTable(last)} })
 }
 
 // withdrawAddress deletes an address at which another machine answers, and returns the refusal.
-func withdrawAddress(s *session.Session, address *blixardv1.Address) error {
+func withdrawAddress(cli *cmdclient.Client, address *blixardv1.Address) error {
 	refusal := &failure.Failure{
 		Code: failure.ExitConflict,
 		What: "the address " + address.GetAddress() + " is in use",
@@ -90,7 +90,7 @@ func withdrawAddress(s *session.Session, address *blixardv1.Address) error {
 		Next: "use an address that no machine has, outside the range of the DHCP server",
 	}
 
-	_, err := s.API.Address.DeleteAddress(s.Context(), &blixardv1.DeleteAddressRequest{
+	_, err := cli.API.Address.DeleteAddress(cli.Context(), &blixardv1.DeleteAddressRequest{
 		RequestId: client.NewRequestID(address.GetRevision()),
 		Address:   address.GetAddress(),
 		Uid:       address.GetUid(),
@@ -122,30 +122,30 @@ type addressListCmd struct {
 	Stale bool `help:"Accept an answer that may be out of date. Works without a quorum."`
 }
 
-func (c *addressListCmd) Run(s *session.Session) error {
-	all, err := s.API.Address.ListAddresses(s.Context(), &blixardv1.ListAddressesRequest{Stale: c.Stale})
+func (c *addressListCmd) Run(cli *cmdclient.Client) error {
+	all, err := cli.API.Address.ListAddresses(cli.Context(), &blixardv1.ListAddressesRequest{Stale: c.Stale})
 	if err != nil {
 		return err
 	}
-	return s.Print(all, addressTable(all.GetAddresses()...))
+	return cli.Print(all, addressTable(all.GetAddresses()...))
 }
 
 type addressDeleteCmd struct {
 	Addresses []string `arg:"" name:"address" help:"Floating addresses." predictor:"address"`
 }
 
-func (c *addressDeleteCmd) Run(s *session.Session) error {
-	return s.ChangeEach(c.Addresses, func(address string) error {
-		return s.RunChange(func(id string) error {
-			deleted, err := s.API.Address.DeleteAddress(s.Context(), &blixardv1.DeleteAddressRequest{RequestId: id, Address: address})
+func (c *addressDeleteCmd) Run(cli *cmdclient.Client) error {
+	return cli.ChangeEach(c.Addresses, func(address string) error {
+		return cli.RunChange(func(id string) error {
+			deleted, err := cli.API.Address.DeleteAddress(cli.Context(), &blixardv1.DeleteAddressRequest{RequestId: id, Address: address})
 			if err != nil {
 				return err
 			}
-			if s.Format.IsTable() {
-				fmt.Fprintf(s.Out, "Address %s is deleted\n", deleted.GetAddress())
+			if cli.Format.IsTable() {
+				fmt.Fprintf(cli.Out, "Address %s is deleted\n", deleted.GetAddress())
 				return nil
 			}
-			return s.Print(deleted, addressTable(deleted))
+			return cli.Print(deleted, addressTable(deleted))
 		})
 	})
 }

@@ -21,8 +21,8 @@ const NoWebhookNote = "To get a message when something fails: blixard alert webh
 
 type alertListCmd struct{}
 
-func (*alertListCmd) Run(s *session.Session) error {
-	list, err := s.API.Alert.ListAlerts(s.Context(), &blixardv1.ListAlertsRequest{})
+func (*alertListCmd) Run(cli *cmdclient.Client) error {
+	list, err := cli.API.Alert.ListAlerts(cli.Context(), &blixardv1.ListAlertsRequest{})
 	if err != nil {
 		return err
 	}
@@ -34,7 +34,7 @@ func (*alertListCmd) Run(s *session.Session) error {
 	if !list.HasWebhook {
 		table.Notes = append(table.Notes, NoWebhookNote)
 	}
-	return s.Print(list, table)
+	return cli.Print(list, table)
 }
 
 // PrintAlerts prints each alert with its next step.
@@ -49,7 +49,7 @@ type webhookCmd struct {
 	Remove bool   `help:"Send no more alerts."`
 }
 
-func (c *webhookCmd) Run(s *session.Session) error {
+func (c *webhookCmd) Run(cli *cmdclient.Client) error {
 	if hasURL := c.URL != ""; hasURL == c.Remove {
 		return failure.Usagef("give either a URL or --remove")
 	}
@@ -58,11 +58,11 @@ func (c *webhookCmd) Run(s *session.Session) error {
 	if c.Remove {
 		result = "The webhook is removed.\n"
 	}
-	return s.RunChange(func(id string) error {
-		response, err := s.API.Alert.SetWebhook(s.Context(), &blixardv1.SetWebhookRequest{RequestId: id, Url: c.URL})
+	return cli.RunChange(func(id string) error {
+		response, err := cli.API.Alert.SetWebhook(cli.Context(), &blixardv1.SetWebhookRequest{RequestId: id, Url: c.URL})
 		if err != nil {
 			return err
 		}
-		return s.PrintText(response, "", result)
+		return cli.PrintText(response, "", result)
 	})
 }

@@ -18,8 +18,8 @@ type authCanICmd struct {
 	Verb string `arg:"" help:"view, operate, edit, exec, deploy, reach-host or administer."`
 }
 
-func (c *authCanICmd) Run(s *session.Session) error {
-	access, err := s.API.Access.CheckAccess(s.Context(), &blixardv1.CheckAccessRequest{Verb: c.Verb})
+func (c *authCanICmd) Run(cli *cmdclient.Client) error {
+	access, err := cli.API.Access.CheckAccess(cli.Context(), &blixardv1.CheckAccessRequest{Verb: c.Verb})
 	if err != nil {
 		return err
 	}
@@ -27,7 +27,7 @@ func (c *authCanICmd) Run(s *session.Session) error {
 	answer := yesOrNo(access.Allowed)
 	text := fmt.Sprintf("%s: %s has the role %s, and '%s' requires at least %s\n",
 		answer, access.Principal, RoleText(access.Role), c.Verb, RoleText(access.RequiredRole))
-	if err := s.PrintText(access, answer, text); err != nil {
+	if err := cli.PrintText(access, answer, text); err != nil {
 		return err
 	}
 

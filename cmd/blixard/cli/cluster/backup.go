@@ -18,35 +18,35 @@ type backupCmd struct {
 	Stale bool   `help:"Accept data that may be out of date. Works without a quorum."`
 }
 
-func (c *backupCmd) Run(s *session.Session) error {
+func (c *backupCmd) Run(cli *cmdclient.Client) error {
 	if c.File == "-" {
-		return DownloadBackup(s, c.Stale, s.Out)
+		return DownloadBackup(cli, c.Stale, cli.Out)
 	}
-	if err := confirmOverwrite(s.Terminal, c.File); err != nil {
+	if err := confirmOverwrite(cli.Terminal, c.File); err != nil {
 		return err
 	}
 
-	header, err := c.writeFile(s)
+	header, err := c.writeFile(cli)
 	if err != nil {
 		return err
 	}
 
-	if s.Format.IsData() {
-		return s.PrintData(header)
+	if cli.Format.IsData() {
+		return cli.PrintData(header)
 	}
-	fmt.Fprintf(s.Out, "%s contains cluster %s, generation %d, at revision %d: %s.\nThe backup does not include disks or images.\n",
+	fmt.Fprintf(cli.Out, "%s contains cluster %s, generation %d, at revision %d: %s.\nThe backup does not include disks or images.\n",
 		c.File, header.GetClusterId(), header.GetGeneration(), header.GetRevision(), DescribeContents(header))
 	return nil
 }
 
 // writeFile downloads the backup, and gives the file its name only after reading all of it again.
-func (c *backupCmd) writeFile(s *session.Session) (*blixardv1.ClusterBackup, error) {
+func (c *backupCmd) writeFile(cli *cmdclient.Client) (*blixardv1.ClusterBackup, error) {
 	f, err := backupfile.Create(c.File)
 	if err != nil {
 		return nil, err
 	}
 	defer f.Close() // Commit syncs the file, and without it the file is discarded
-	if err := DownloadBackup(s, c.Stale, f); err != nil {
+	if err := DownloadBackup(cli, c.Stale, f); err != nil {
 		return nil, err
 	}
 
@@ -88,8 +88,8 @@ func confirmOverwrite(t *output.Terminal, path string) error {
 }
 
 // DownloadBackup streams a backup of the cluster from a server to a writer.
-func DownloadBackup(s *session.Session, stale bool, to io.Writer) error {
-	stream, err := s.API.Cluster.BackupCluster(s.Context(), &blixardv1.BackupClusterRequest{Stale: stale})
+func DownloadBackup(cli *cmdclient.Client, stale bool, to io.Writer) error {
+	stream, err := cli.API.Cluster.BackupCluster(cli.Context(), &blixardv1.BackupClusterRequest{Stale: stale})
 	if err != nil {
 		return err
 	}

@@ -23,34 +23,34 @@ type caCmd struct {
 
 type caShowCmd struct{}
 
-func (c *caShowCmd) Run(s *session.Session) error {
-	r, err := s.API.Access.GetAuthority(s.Context(), &blixardv1.GetAuthorityRequest{})
+func (c *caShowCmd) Run(cli *cmdclient.Client) error {
+	r, err := cli.API.Access.GetAuthority(cli.Context(), &blixardv1.GetAuthorityRequest{})
 	if err != nil {
 		return err
 	}
-	return s.PrintText(r, "ca", r.Certificate)
+	return cli.PrintText(r, "ca", r.Certificate)
 }
 
 type caFingerprintCmd struct{}
 
-func (c *caFingerprintCmd) Run(s *session.Session) error {
-	r, err := s.API.Access.GetAuthority(s.Context(), &blixardv1.GetAuthorityRequest{})
+func (c *caFingerprintCmd) Run(cli *cmdclient.Client) error {
+	r, err := cli.API.Access.GetAuthority(cli.Context(), &blixardv1.GetAuthorityRequest{})
 	if err != nil {
 		return err
 	}
-	return s.PrintText(r, "ca", r.Fingerprint+"\n")
+	return cli.PrintText(r, "ca", r.Fingerprint+"\n")
 }
 
 type caReplaceCmd struct {
 	CA string `name:"ca" placeholder:"FILE" help:"PEM file with the certificate and the key of your own CA (default: a new CA)." predictor:"file"`
 }
 
-func (c *caReplaceCmd) Run(s *session.Session) error {
+func (c *caReplaceCmd) Run(cli *cmdclient.Client) error {
 	ca, err := ReadCA(c.CA)
 	if err != nil {
 		return err
 	}
-	if !usesSocket(s) {
+	if !usesSocket(cli) {
 		return &failure.Failure{
 			Code: failure.ExitUsage,
 			What: "the CA can only be replaced on a node",
@@ -58,44 +58,44 @@ func (c *caReplaceCmd) Run(s *session.Session) error {
 			Next: "run 'blixard --context local cluster ca replace' on a server",
 		}
 	}
-	if err := s.Confirm("Replace the CA and secrets.key? All tokens are revoked, and each user must trust the new CA."); err != nil {
+	if err := cli.Confirm("Replace the CA and secrets.key? All tokens are revoked, and each user must trust the new CA."); err != nil {
 		return err
 	}
 
-	authority, err := s.API.Access.ReplaceAuthority(s.Context(), &blixardv1.ReplaceAuthorityRequest{Ca: ca})
+	authority, err := cli.API.Access.ReplaceAuthority(cli.Context(), &blixardv1.ReplaceAuthorityRequest{Ca: ca})
 	if err != nil {
 		return err
 	}
 
 	// The steps are urgent even if a node is missing.
-	unconfirmed := awaitNewCA(s)
-	steps, err := stepsAfterNewKeys(s, authority, "")
+	unconfirmed := awaitNewCA(cli)
+	steps, err := stepsAfterNewKeys(cli, authority, "")
 	if err != nil {
 		return cmp.Or(unconfirmed, err)
 	}
 	summary := "The cluster has a new CA, valid until " + output.Date(authority.ExpireTime) + ", and a new secrets.key.\n"
-	return cmp.Or(s.PrintText(authority, "ca", summary+steps), unconfirmed)
+	return cmp.Or(cli.PrintText(authority, "ca", summary+steps), unconfirmed)
 }
 
 // usesSocket reports whether a session is connected to the Unix socket of a node, which needs no CA.
-func usesSocket(s *session.Session) bool {
-	return strings.HasPrefix(s.Flags.Server[0], client.UnixScheme)
+func usesSocket(cli *cmdclient.Client) bool {
+	return strings.HasPrefix(cli.Flags.Server[0], client.UnixScheme)
 }
 
 // stepsAfterNewKeys returns the steps that an admin must take after the cluster's keys were replaced. formerServer
 // is the name of the evicted server, which still has the old keys, or "" without an eviction.
-func stepsAfterNewKeys(s *session.Session, authority *blixardv1.Authority, formerServer string) (string, error) {
-	users, err := s.API.Access.ListUsers(s.Context(), &blixardv1.ListUsersRequest{})
+func stepsAfterNewKeys(cli *cmdclient.Client, authority *blixardv1.Authority, formerServer string) (string, error) {
+	users, err := cli.API.Access.ListUsers(cli.Context(), &blixardv1.ListUsersRequest{})
 	if err != nil {
 		return "", err
 	}
 	nodes, err := client.AllPages(func(token string) (*blixardv1.ListNodesResponse, error) {
-		return s.API.Node.ListNodes(s.Context(), &blixardv1.ListNodesRequest{PageToken: token})
+		return cli.API.Node.ListNodes(cli.Context(), &blixardv1.ListNodesRequest{PageToken: token})
 	})
 	if err != nil {
 		return "", err
 	}
-	backups, err := s.API.Backup.GetBackupStatus(s.Context(), &blixardv1.GetBackupStatusRequest{})
+	backups, err := cli.API.Backup.GetBackupStatus(cli.Context(), &blixardv1.GetBackupStatusRequest{})
 	if err != nil {
 		return "", err
 	}

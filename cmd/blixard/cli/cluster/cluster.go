@@ -43,21 +43,21 @@ const (
 func isFromServer(cluster *blixardv1.Cluster) bool { return cluster.GetRevision() != 0 }
 
 // getCluster returns the brief status, which lists only the servers.
-func getCluster(s *session.Session) (*blixardv1.Cluster, error) {
-	return s.API.Cluster.GetCluster(s.Context(), &blixardv1.GetClusterRequest{Brief: true})
+func getCluster(cli *cmdclient.Client) (*blixardv1.Cluster, error) {
+	return cli.API.Cluster.GetCluster(cli.Context(), &blixardv1.GetClusterRequest{Brief: true})
 }
 
 type statusCmd struct {
 	Hash bool `help:"Show a hash of the state, which is the same on all servers at the same revision."`
 }
 
-func (c *statusCmd) Run(s *session.Session) error {
-	cluster, err := s.API.Cluster.GetCluster(s.Context(), &blixardv1.GetClusterRequest{Rehearse: true, Hash: c.Hash})
+func (c *statusCmd) Run(cli *cmdclient.Client) error {
+	cluster, err := cli.API.Cluster.GetCluster(cli.Context(), &blixardv1.GetClusterRequest{Rehearse: true, Hash: c.Hash})
 	if err != nil {
 		return err
 	}
 
-	if err := printCluster(s, cluster); err != nil {
+	if err := printCluster(cli, cluster); err != nil {
 		return err
 	}
 	return requireQuorum(cluster)
@@ -82,36 +82,36 @@ func requireQuorum(cluster *blixardv1.Cluster) error {
 	return nil
 }
 
-func printCluster(s *session.Session, cluster *blixardv1.Cluster) error {
+func printCluster(cli *cmdclient.Client, cluster *blixardv1.Cluster) error {
 	nodes := cluster.GetStatus().GetNodes()
-	if s.Format.IsTable() {
-		printSummary(s, cluster)
+	if cli.Format.IsTable() {
+		printSummary(cli, cluster)
 		if len(nodes) == 0 {
 			return nil
 		}
 	}
 
 	if !isFromServer(cluster) { // a host has only the list of servers
-		return s.Print(cluster, serverTable(nodes))
+		return cli.Print(cluster, serverTable(nodes))
 	}
-	return s.Print(cluster, nodeTable(nodes...))
+	return cli.Print(cluster, nodeTable(nodes...))
 }
 
 // printSummary prints the lines of a status above its table of nodes.
-func printSummary(s *session.Session, cluster *blixardv1.Cluster) {
+func printSummary(cli *cmdclient.Client, cluster *blixardv1.Cluster) {
 	status := cluster.GetStatus()
-	fmt.Fprintf(s.Out, "Cluster:  %s\n", cmp.Or(cluster.GetId(), "none"))
-	fmt.Fprintf(s.Out, "Asked:    %s (%s)\n", cmp.Or(status.GetNode(), "?"), status.GetVersion())
-	fmt.Fprintf(s.Out, "Leader:   %s", cmp.Or(status.GetLeader(), "none known"))
+	fmt.Fprintf(cli.Out, "Cluster:  %s\n", cmp.Or(cluster.GetId(), "none"))
+	fmt.Fprintf(cli.Out, "Asked:    %s (%s)\n", cmp.Or(status.GetNode(), "?"), status.GetVersion())
+	fmt.Fprintf(cli.Out, "Leader:   %s", cmp.Or(status.GetLeader(), "none known"))
 
 	if isFromServer(cluster) {
-		fmt.Fprintf(s.Out, "\nRevision: %d of %d", cluster.GetRevision(), status.GetCommittedRevision())
+		fmt.Fprintf(cli.Out, "\nRevision: %d of %d", cluster.GetRevision(), status.GetCommittedRevision())
 	}
 	if status.GetStateHash() != "" {
-		fmt.Fprintf(s.Out, ", state %s", status.StateHash)
+		fmt.Fprintf(cli.Out, ", state %s", status.StateHash)
 	}
 	if status.GetCaExpireTime() != nil {
-		fmt.Fprintf(s.Out, "\nExpires:  this node's certificate %s (renews itself), the CA %s",
+		fmt.Fprintf(cli.Out, "\nExpires:  this node's certificate %s (renews itself), the CA %s",
 			output.Date(status.CertificateExpireTime), output.Date(status.CaExpireTime))
 	}
 
@@ -119,15 +119,15 @@ func printSummary(s *session.Session, cluster *blixardv1.Cluster) {
 	if isFromServer(cluster) && !status.GetQuorum() { // the advice in an outage has many sentences
 		message = strings.ReplaceAll(message, ". ", ".\n")
 	}
-	fmt.Fprintf(s.Out, "\n%s\n", message)
+	fmt.Fprintf(cli.Out, "\n%s\n", message)
 	if status.GetRehearsal() != "" {
-		fmt.Fprintln(s.Out, output.OneLine(status.Rehearsal))
+		fmt.Fprintln(cli.Out, output.OneLine(status.Rehearsal))
 	}
 	if status.GetBackups() != "" {
-		fmt.Fprintln(s.Out, output.OneLine(status.Backups))
-		PrintAlerts(s.Out, status.BackupAlerts)
+		fmt.Fprintln(cli.Out, output.OneLine(status.Backups))
+		PrintAlerts(cli.Out, status.BackupAlerts)
 	}
-	fmt.Fprintln(s.Out, openEvictions(s, cluster))
+	fmt.Fprintln(cli.Out, openEvictions(cli, cluster))
 }
 
 // serverTable lists servers with the few fields that a host stores about them.

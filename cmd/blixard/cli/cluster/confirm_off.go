@@ -19,8 +19,8 @@ type nodeConfirmOffCmd struct {
 	Name string `arg:"" help:"Name of the node." predictor:"node"`
 }
 
-func (c *nodeConfirmOffCmd) Run(s *session.Session) error {
-	if !s.CanConfirm() {
+func (c *nodeConfirmOffCmd) Run(cli *cmdclient.Client) error {
+	if !cli.CanConfirm() {
 		return &failure.Failure{
 			Code: failure.ExitUsage,
 			What: "confirm-off needs a confirmation",
@@ -29,17 +29,17 @@ func (c *nodeConfirmOffCmd) Run(s *session.Session) error {
 		}
 	}
 
-	node, err := awaitUnreachable(s, c.Name, s.Flags.Wait)
+	node, err := awaitUnreachable(cli, c.Name, cli.Flags.Wait)
 	if err != nil {
 		return err
 	}
-	warnOff(s.Terminal, c.Name)
-	if err := s.Confirm(fmt.Sprintf("Is the machine of %s off?", c.Name)); err != nil {
+	warnOff(cli.Terminal, c.Name)
+	if err := cli.Confirm(fmt.Sprintf("Is the machine of %s off?", c.Name)); err != nil {
 		return err
 	}
 
-	return s.RunChange(func(id string) error {
-		confirmed, err := s.API.Node.ConfirmNodeOff(s.Context(), &blixardv1.ConfirmNodeOffRequest{
+	return cli.RunChange(func(id string) error {
+		confirmed, err := cli.API.Node.ConfirmNodeOff(cli.Context(), &blixardv1.ConfirmNodeOffRequest{
 			RequestId:        id,
 			Name:             c.Name,
 			Uid:              node.GetUid(),
@@ -48,39 +48,39 @@ func (c *nodeConfirmOffCmd) Run(s *session.Session) error {
 		if err != nil {
 			return err
 		}
-		return c.reportResult(s, confirmed)
+		return c.reportResult(cli, confirmed)
 	})
 }
 
 // reportResult prints a node that was confirmed as off, by default once that has taken effect.
-func (c *nodeConfirmOffCmd) reportResult(s *session.Session, confirmed *blixardv1.Node) error {
-	if !s.Flags.Wait {
-		return s.Print(confirmed, nodeTable(confirmed))
+func (c *nodeConfirmOffCmd) reportResult(cli *cmdclient.Client, confirmed *blixardv1.Node) error {
+	if !cli.Flags.Wait {
+		return cli.Print(confirmed, nodeTable(confirmed))
 	}
 
-	current, err := awaitOff(s, confirmed)
+	current, err := awaitOff(cli, confirmed)
 	if err != nil {
 		return err
 	}
-	if current == nil && s.Format.IsTable() {
-		fmt.Fprintf(s.Out, "Node %s is removed\n", c.Name)
+	if current == nil && cli.Format.IsTable() {
+		fmt.Fprintf(cli.Out, "Node %s is removed\n", c.Name)
 		return nil
 	}
 
 	node := cmp.Or(current, confirmed)
-	return s.Print(node, nodeTable(node))
+	return cli.Print(node, nodeTable(node))
 }
 
 // awaitOff waits until the leader has acted on the confirmation that a machine is off. Until then a message from the
 // machine cancels the confirmation, and awaitOff fails. The result is the node, or nil if it no longer exists.
-func awaitOff(s *session.Session, confirmed *blixardv1.Node) (*blixardv1.Node, error) {
+func awaitOff(cli *cmdclient.Client, confirmed *blixardv1.Node) (*blixardv1.Node, error) {
 	const why = "the leader waits until the machine has been silent for three renewals"
 
-	progress := s.NewProgress()
+	progress := cli.NewProgress()
 	defer progress.Clear()
 	start := time.Now()
 	for {
-		current, err := pollOff(s, confirmed)
+		current, err := pollOff(cli, confirmed)
 		switch {
 		case errors.Is(err, errOffCancelled):
 			return nil, offCancelled(confirmed.GetName())
@@ -95,8 +95,8 @@ func awaitOff(s *session.Session, confirmed *blixardv1.Node) (*blixardv1.Node, e
 		}
 
 		progress.Set("%s (%ds)", why, secondsSince(start))
-		if !pause(s, pollInterval) {
-			return nil, unfinishedChange(s, "confirm-off "+confirmed.GetName(), why)
+		if !pause(cli, pollInterval) {
+			return nil, unfinishedChange(cli, "confirm-off "+confirmed.GetName(), why)
 		}
 	}
 }
@@ -104,15 +104,15 @@ func awaitOff(s *session.Session, confirmed *blixardv1.Node) (*blixardv1.Node, e
 var errOffCancelled = errors.New("the confirmation was cancelled")
 
 // pollOff returns the present state of a node that was confirmed as off, or errOffCancelled.
-func pollOff(s *session.Session, confirmed *blixardv1.Node) (*blixardv1.Node, error) {
-	current, err := pollNode(s, confirmed.GetName())
+func pollOff(cli *cmdclient.Client, confirmed *blixardv1.Node) (*blixardv1.Node, error) {
+	current, err := pollNode(cli, confirmed.GetName())
 	if err != nil {
 		return nil, err
 	}
 
 	// The events are read second, so they include a cancellation that current shows only as a responding host.
 	request := &blixardv1.ListEventsRequest{Node: confirmed.GetName(), AfterRevision: confirmed.GetRevision()}
-	since, err := s.API.Event.ListEvents(s.Context(), request)
+	since, err := cli.API.Event.ListEvents(cli.Context(), request)
 	if err != nil {
 		return nil, err
 	}

@@ -25,9 +25,9 @@ type profileCmd struct {
 	File     string         `short:"f" placeholder:"FILE" help:"File to write or replace, or - for standard output (default NODE-KIND.pprof)." predictor:"file"`
 }
 
-func (c *profileCmd) Run(s *session.Session) error {
+func (c *profileCmd) Run(cli *cmdclient.Client) error {
 	if c.File == "-" {
-		return c.download(s, s.Out)
+		return c.download(cli, cli.Out)
 	}
 
 	path := cmp.Or(c.File, c.Node+"-"+c.Kind+".pprof")
@@ -36,30 +36,30 @@ func (c *profileCmd) Run(s *session.Session) error {
 		return err
 	}
 	defer f.Close() // Commit syncs the file, and without it the file is discarded
-	if err := c.download(s, f); err != nil {
+	if err := c.download(cli, f); err != nil {
 		return err
 	}
 	if err := f.Commit(); err != nil {
 		return err
 	}
 
-	fmt.Fprintf(s.Err, "Saved the %s profile of %s. Open it with 'go tool pprof %s'.\n", c.Kind, c.Node, path)
+	fmt.Fprintf(cli.Err, "Saved the %s profile of %s. Open it with 'go tool pprof %s'.\n", c.Kind, c.Node, path)
 	return nil
 }
 
-func (c *profileCmd) download(s *session.Session, to io.Writer) error {
+func (c *profileCmd) download(cli *cmdclient.Client, to io.Writer) error {
 	req := &blixardv1.ProfileNodeRequest{Name: c.Node, Kind: c.Kind}
 	if c.Duration != nil {
 		req.Duration = durationpb.New(*c.Duration)
-		s.ExtendTimeout(*c.Duration + time.Minute)
+		cli.ExtendTimeout(*c.Duration + time.Minute)
 	}
-	stream, err := s.API.Node.ProfileNode(s.Context(), req)
+	stream, err := cli.API.Node.ProfileNode(cli.Context(), req)
 	if err != nil {
 		return err
 	}
 	defer stream.Close()
 
-	progress := s.NewProgress()
+	progress := cli.NewProgress()
 	defer progress.Clear()
 	began := time.Now()
 	for stream.Receive() {

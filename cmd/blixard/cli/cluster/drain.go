@@ -26,21 +26,21 @@ type nodeDrainCmd struct {
 	DryRun    bool     `help:"Show where each VM and copy would move, as 'blixard rehearse --drain' does."`
 }
 
-func (c *nodeDrainCmd) Run(s *session.Session) error {
+func (c *nodeDrainCmd) Run(cli *cmdclient.Client) error {
 	if c.Parallel != nil && *c.Parallel == 0 {
 		return failure.Usagef("--parallel 0 is out of range: want 1 to 1000")
 	}
 	names := sortedSet(c.Names)
 	if c.DryRun {
-		return printDrainPlan(s, names, c.StopLocal)
+		return printDrainPlan(cli, names, c.StopLocal)
 	}
 
 	// Cordon all nodes first, so that no VM moves from one of them to another.
 	if len(names) > 1 {
 		cordon := func(id, name string) (*blixardv1.Node, error) {
-			return s.API.Node.CordonNode(s.Context(), &blixardv1.CordonNodeRequest{RequestId: id, Name: name})
+			return cli.API.Node.CordonNode(cli.Context(), &blixardv1.CordonNodeRequest{RequestId: id, Name: name})
 		}
-		if err := changeNodesQuietly(s, names, cordon); err != nil {
+		if err := changeNodesQuietly(cli, names, cordon); err != nil {
 			return err
 		}
 	}
@@ -50,17 +50,17 @@ func (c *nodeDrainCmd) Run(s *session.Session) error {
 		if c.Parallel != nil {
 			request.Parallel = *c.Parallel
 		}
-		return s.API.Node.DrainNode(s.Context(), request)
+		return cli.API.Node.DrainNode(cli.Context(), request)
 	}
-	if !s.Flags.Wait {
-		return changeNodes(s, names, drain)
+	if !cli.Flags.Wait {
+		return changeNodes(cli, names, drain)
 	}
-	if err := changeNodesQuietly(s, names, drain); err != nil {
+	if err := changeNodesQuietly(cli, names, drain); err != nil {
 		return err
 	}
 
-	s.ExtendTimeout(drainTimeout)
-	return printDrains(s, names, awaitDrains(s, names))
+	cli.ExtendTimeout(drainTimeout)
+	return printDrains(cli, names, awaitDrains(cli, names))
 }
 
 // sortedSet returns the names in order, each once.
@@ -70,9 +70,9 @@ func sortedSet(names []string) []string {
 }
 
 // printDrains prints the nodes after a wait, and returns an error unless each is drained.
-func printDrains(s *session.Session, names []string, drains map[string]*drainState) error {
+func printDrains(cli *cmdclient.Client, names []string, drains map[string]*drainState) error {
 	var results []output.Result
-	drainErr := s.ForEachName(names, func(name string) error {
+	drainErr := cli.ForEachName(names, func(name string) error {
 		drain := drains[name]
 		if drain.err != nil {
 			return drain.err
@@ -87,19 +87,19 @@ func printDrains(s *session.Session, names []string, drains map[string]*drainSta
 		return checkDrained(drain.node)
 	})
 
-	if err := s.PrintAll(results); err != nil {
+	if err := cli.PrintAll(results); err != nil {
 		return err
 	}
 	return drainErr
 }
 
 // printDrainPlan prints what would happen if all the nodes were drained together.
-func printDrainPlan(s *session.Session, names []string, stopLocal bool) error {
-	plan, err := s.API.Node.PlanNodeDrain(s.Context(), &blixardv1.PlanNodeDrainRequest{Names: names, StopLocal: stopLocal})
+func printDrainPlan(cli *cmdclient.Client, names []string, stopLocal bool) error {
+	plan, err := cli.API.Node.PlanNodeDrain(cli.Context(), &blixardv1.PlanNodeDrainRequest{Names: names, StopLocal: stopLocal})
 	if err != nil {
 		return err
 	}
-	return s.Print(plan, drainPlanTable(plan, names))
+	return cli.Print(plan, drainPlanTable(plan, names))
 }
 
 // drainState is the progress of one node's drain.
@@ -113,19 +113,19 @@ type drainState struct {
 func (d *drainState) isOver() bool { return d.done || d.err != nil }
 
 // awaitDrains waits until no VM or copy of these nodes moves, or can move.
-func awaitDrains(s *session.Session, names []string) map[string]*drainState {
+func awaitDrains(cli *cmdclient.Client, names []string) map[string]*drainState {
 	drains := map[string]*drainState{}
 	for _, name := range names {
 		drains[name] = &drainState{text: "nothing yet"}
 	}
 
-	progress := s.NewProgress()
+	progress := cli.NewProgress()
 	defer progress.Clear()
 	var throttle output.Throttle
 	start := time.Now()
 	interval := 50 * time.Millisecond
 	for {
-		pending := pollDrains(s, names, drains)
+		pending := pollDrains(cli, names, drains)
 		if len(pending) == 0 {
 			return drains
 		}
@@ -133,10 +133,10 @@ func awaitDrains(s *session.Session, names []string) map[string]*drainState {
 		text := strings.Join(pending, " | ")
 		progress.Set("draining %s (%ds)", text, secondsSince(start))
 		if !progress.IsVisible() && throttle.ShouldPrint(text, time.Now()) {
-			fmt.Fprintf(s.Err, "draining %s\n", text)
+			fmt.Fprintf(cli.Err, "draining %s\n", text)
 		}
 
-		if !pause(s, interval) {
+		if !pause(cli, interval) {
 			break
 		}
 		interval = min(interval*3/2, time.Second)
@@ -144,21 +144,21 @@ func awaitDrains(s *session.Session, names []string) map[string]*drainState {
 
 	for name, drain := range drains {
 		if !drain.isOver() {
-			drain.err = unfinishedDrain(s, name, drain.text)
+			drain.err = unfinishedDrain(cli, name, drain.text)
 		}
 	}
 	return drains
 }
 
 // unfinishedDrain returns the failure of a wait that has ended before the drain of a node.
-func unfinishedDrain(s *session.Session, name, lastSeen string) error {
+func unfinishedDrain(cli *cmdclient.Client, name, lastSeen string) error {
 	f := &failure.Failure{
 		Code: failure.ExitTimeout,
-		What: fmt.Sprintf("node %s: not drained within %s; the cluster continues", name, s.TimeLimit()),
+		What: fmt.Sprintf("node %s: not drained within %s; the cluster continues", name, cli.TimeLimit()),
 		Why:  "last seen: " + lastSeen,
 		Next: fmt.Sprintf("'blixard node get %s' shows the progress, 'blixard node uncordon %s' ends the drain", name, name),
 	}
-	if wasInterrupted(s) {
+	if wasInterrupted(cli) {
 		f.Code = failure.ExitInterrupted
 		f.What = fmt.Sprintf("node %s: interrupted; the cluster continues the drain", name)
 	}
@@ -166,14 +166,14 @@ func unfinishedDrain(s *session.Session, name, lastSeen string) error {
 }
 
 // pollDrains updates the drains that are not over, and returns the progress of those that still aren't.
-func pollDrains(s *session.Session, names []string, drains map[string]*drainState) (pending []string) {
+func pollDrains(cli *cmdclient.Client, names []string, drains map[string]*drainState) (pending []string) {
 	for _, name := range names {
 		drain := drains[name]
 		if drain.isOver() {
 			continue
 		}
 
-		pollDrain(s, name, drain)
+		pollDrain(cli, name, drain)
 		if !drain.isOver() {
 			pending = append(pending, name+": "+drain.text)
 		}
@@ -182,11 +182,11 @@ func pollDrains(s *session.Session, names []string, drains map[string]*drainStat
 }
 
 // pollDrain fetches the progress of a drain once, and updates its state.
-func pollDrain(s *session.Session, name string, drain *drainState) {
-	node, err := getNode(s, name)
+func pollDrain(cli *cmdclient.Client, name string, drain *drainState) {
+	node, err := getNode(cli, name)
 	if err != nil {
 		switch {
-		case s.IsTimeUp(err): // awaitDrains reports this, with the last progress
+		case cli.IsTimeUp(err): // awaitDrains reports this, with the last progress
 		case connect.CodeOf(err) == connect.CodeUnavailable: // the next poll may succeed
 			drain.text = failure.AsFailure(err).What
 		default:

@@ -26,18 +26,18 @@ type EventsCmd struct {
 	Since  string `placeholder:"TIME" help:"Only events after this revision, or of this last period, such as 1h (default: all that are kept)."`
 }
 
-func (c *EventsCmd) Run(s *session.Session) error {
+func (c *EventsCmd) Run(cli *cmdclient.Client) error {
 	revision, fromNanos, err := c.parseSince(time.Now())
 	if err != nil {
 		return err
 	}
-	watch, err := session.NewWatch(s)
+	watch, err := cmdclient.NewWatch(cli)
 	if err != nil {
 		return err
 	}
 	ctx := watch.Context()
 	if c.Follow {
-		ctx = s.CommandContext()
+		ctx = cli.CommandContext()
 	}
 
 	shown := 0
@@ -92,7 +92,7 @@ func (c *EventsCmd) parseSince(now time.Time) (revision uint64, from int64, err 
 
 // explainNoEvents prints that a VM has no matching events, or returns an error if the VM does not
 // exist.
-func explainNoEvents(w *session.Watch, name string) error {
+func explainNoEvents(w *cmdclient.Watch, name string) error {
 	if _, err := w.GetVM(name); err != nil {
 		return err
 	}

@@ -21,16 +21,16 @@ import (
 
 // evict removes a node that is not trusted. A server has the CA's key, and can pose as any other server. So the
 // command talks only to the node of this machine, or to a server whose key the context has recorded.
-func (c *removeCmd) evict(s *session.Session) error {
+func (c *removeCmd) evict(cli *cmdclient.Client) error {
 	ca, err := ReadCA(c.CA)
 	if err != nil {
 		return err
 	}
-	caller, err := c.connectSafely(s)
+	caller, err := c.connectSafely(cli)
 	if err != nil {
 		return err
 	}
-	target, err := c.findTarget(s)
+	target, err := c.findTarget(cli)
 	if err != nil {
 		return err
 	}
@@ -40,36 +40,36 @@ func (c *removeCmd) evict(s *session.Session) error {
 	case !target.hasKeys && c.CA != "":
 		return failure.Usagef("--ca: %s has never been a server, so the CA stays", c.Name)
 	case !target.hasKeys:
-		return c.remove(s)
+		return c.remove(cli)
 	case caller.whyUnsafe != "":
 		return c.refuseCaller(caller.whyUnsafe)
 	}
-	return c.evictServer(s, caller, ca, target)
+	return c.evictServer(cli, caller, ca, target)
 }
 
 // evictServer removes a node that has the keys of the cluster, and replaces those keys.
-func (c *removeCmd) evictServer(s *session.Session, caller evictor, ca string, target evictionTarget) error {
+func (c *removeCmd) evictServer(cli *cmdclient.Client, caller evictor, ca string, target evictionTarget) error {
 	if err := checkCA(ca); err != nil {
 		return err
 	}
 	if target.isRepeated {
-		return c.repeatEviction(s, caller, ca, target.present)
+		return c.repeatEviction(cli, caller, ca, target.present)
 	}
 
-	request, err := c.confirmRemoval(s)
+	request, err := c.confirmRemoval(cli)
 	if err != nil {
 		return err
 	}
 	if err := caller.begin(c.Name); err != nil {
 		return err
 	}
-	if err := c.sendRemoval(s, request); err != nil {
+	if err := c.sendRemoval(cli, request); err != nil {
 		return err
 	}
-	if err := c.completeEviction(s, caller, ca); err != nil {
+	if err := c.completeEviction(cli, caller, ca); err != nil {
 		return err
 	}
-	return awaitNewCA(s)
+	return awaitNewCA(cli)
 }
 
 // evictionTarget is what the cluster has under the name of the node to evict.
@@ -80,13 +80,13 @@ type evictionTarget struct {
 }
 
 // findTarget returns an error if there is neither a node to evict nor an eviction to repeat.
-func (c *removeCmd) findTarget(s *session.Session) (evictionTarget, error) {
-	present, getErr := getNode(s, c.Name)
+func (c *removeCmd) findTarget(cli *cmdclient.Client) (evictionTarget, error) {
+	present, getErr := getNode(cli, c.Name)
 	isMissing := connect.CodeOf(getErr) == connect.CodeNotFound
 	if getErr != nil && !isMissing {
 		return evictionTarget{}, getErr
 	}
-	authority, err := s.API.Access.GetAuthority(s.Context(), &blixardv1.GetAuthorityRequest{})
+	authority, err := cli.API.Access.GetAuthority(cli.Context(), &blixardv1.GetAuthorityRequest{})
 	if err != nil {
 		return evictionTarget{}, err
 	}
@@ -106,17 +106,17 @@ func (c *removeCmd) findTarget(s *session.Session) (evictionTarget, error) {
 }
 
 // repeatEviction completes an eviction whose server is removed already. present is the node that has its name now, or nil.
-func (c *removeCmd) repeatEviction(s *session.Session, caller evictor, ca string, present *blixardv1.Node) error {
+func (c *removeCmd) repeatEviction(cli *cmdclient.Client, caller evictor, ca string, present *blixardv1.Node) error {
 	if err := caller.begin(c.Name); err != nil {
 		return err
 	}
-	evictErr := c.completeEviction(s, caller, ca)
+	evictErr := c.completeEviction(cli, caller, ca)
 
 	// A script gets a node, as it does from the removal in a first attempt.
 	var printErr error
-	if !s.Format.IsTable() {
+	if !cli.Format.IsTable() {
 		evicted := &blixardv1.Node{Name: c.Name}
-		printErr = s.Print(evicted, nodeTable(evicted))
+		printErr = cli.Print(evicted, nodeTable(evicted))
 	}
 	if evictErr != nil {
 		return evictErr
@@ -131,12 +131,12 @@ func (c *removeCmd) repeatEviction(s *session.Session, caller evictor, ca string
 			Next: "to evict the present node too, run 'blixard node remove --evict " + c.Name + "'",
 		}
 	}
-	return cmp.Or(awaitNewCA(s), printErr)
+	return cmp.Or(awaitNewCA(cli), printErr)
 }
 
 // completeEviction is replaceKeys, with an error that explains how to continue.
-func (c *removeCmd) completeEviction(s *session.Session, caller evictor, ca string) error {
-	err := c.replaceKeys(s, caller, ca)
+func (c *removeCmd) completeEviction(cli *cmdclient.Client, caller evictor, ca string) error {
+	err := c.replaceKeys(cli, caller, ca)
 	if err == nil {
 		return nil
 	}
@@ -177,15 +177,15 @@ type evictor struct {
 }
 
 // connectSafely limits the session to servers other than the evicted one, if the caller can verify them without the CA.
-func (c *removeCmd) connectSafely(s *session.Session) (evictor, error) {
-	if usesSocket(s) {
-		return c.checkLocalNode(s)
+func (c *removeCmd) connectSafely(cli *cmdclient.Client) (evictor, error) {
+	if usesSocket(cli) {
+		return c.checkLocalNode(cli)
 	}
-	if s.Flags.Context == "" || s.Flags.Context == contexts.Local {
+	if cli.Flags.Context == "" || cli.Flags.Context == contexts.Local {
 		return evictor{whyUnsafe: "a token or --tls-ca identifies servers only by that CA"}, nil
 	}
 
-	caller := evictor{context: s.Flags.Context, key: s.Credentials()}
+	caller := evictor{context: cli.Flags.Context, key: cli.Credentials()}
 	login, err := contexts.Open().Read(caller.context)
 	if err != nil {
 		return evictor{}, err
@@ -198,15 +198,15 @@ func (c *removeCmd) connectSafely(s *session.Session) (evictor, error) {
 	oldName, _, _ := strings.Cut(c.Name, "-lost")
 	isEvicted := func(server mtls.Contact) bool { return server.Name == c.Name || server.Name == oldName }
 	others := slices.DeleteFunc(login.Keys, isEvicted)
-	if !pinServers(s, caller.key, others) {
+	if !pinServers(cli, caller.key, others) {
 		caller.whyUnsafe = "no other server responds whose key this context has recorded at its login"
 	}
 	return caller, nil
 }
 
 // checkLocalNode returns the caller at the socket of a node, which must be another server.
-func (c *removeCmd) checkLocalNode(s *session.Session) (evictor, error) {
-	cluster, err := getCluster(s)
+func (c *removeCmd) checkLocalNode(cli *cmdclient.Client) (evictor, error) {
+	cluster, err := getCluster(cli)
 	switch {
 	case err != nil:
 		return evictor{}, err
@@ -220,25 +220,25 @@ func (c *removeCmd) checkLocalNode(s *session.Session) (evictor, error) {
 
 // pinServers gives a session a client that accepts only the keys of some servers, if one of them responds.
 // It reports whether it did.
-func pinServers(s *session.Session, key *mtls.TLS, servers []mtls.Contact) bool {
+func pinServers(cli *cmdclient.Client, key *mtls.TLS, servers []mtls.Contact) bool {
 	if len(servers) == 0 {
 		return false
 	}
 
 	// The recorded addresses move to the front.
-	addresses := slices.Clone(s.Flags.Server)
+	addresses := slices.Clone(cli.Flags.Server)
 	for _, server := range servers {
 		addresses = slices.DeleteFunc(addresses, func(address string) bool { return address == server.Address })
 		addresses = slices.Insert(addresses, 0, server.Address)
 	}
 
 	pinned := client.Dial(addresses, key.WithKeys(servers))
-	if _, err := pinned.API.Access.GetAuthority(s.Context(), &blixardv1.GetAuthorityRequest{}); err != nil {
+	if _, err := pinned.API.Access.GetAuthority(cli.Context(), &blixardv1.GetAuthorityRequest{}); err != nil {
 		pinned.Close()
 		return false
 	}
-	s.Client.Close()
-	s.Client = pinned
+	cli.Client.Close()
+	cli.Client = pinned
 	return true
 }
 
@@ -251,39 +251,39 @@ func (e *evictor) begin(name string) error {
 }
 
 // replaceKeys completes an eviction, keeps its caller logged in, and prints what is left to do.
-func (c *removeCmd) replaceKeys(s *session.Session, caller evictor, ca string) error {
-	authority, err := s.API.Access.ReplaceAuthority(s.Context(), &blixardv1.ReplaceAuthorityRequest{Ca: ca, CompleteEvictions: true})
+func (c *removeCmd) replaceKeys(cli *cmdclient.Client, caller evictor, ca string) error {
+	authority, err := cli.API.Access.ReplaceAuthority(cli.Context(), &blixardv1.ReplaceAuthorityRequest{Ca: ca, CompleteEvictions: true})
 	if err != nil {
 		return err
 	}
 	if caller.context != "" {
-		if _, err := renewContext(s.Context(), s.Client, caller.context, caller.key, authority.Fingerprint); err != nil {
+		if _, err := renewContext(cli.Context(), cli.Client, caller.context, caller.key, authority.Fingerprint); err != nil {
 			return err
 		}
 	}
 
-	steps, err := stepsAfterNewKeys(s, authority, c.Name)
+	steps, err := stepsAfterNewKeys(cli, authority, c.Name)
 	if err != nil {
 		return err
 	}
-	out := s.Err
-	if s.Format.IsTable() {
-		out = s.Out
+	out := cli.Err
+	if cli.Format.IsTable() {
+		out = cli.Out
 	}
 	fmt.Fprintf(out, "%s is evicted. The cluster has a new CA and a new secrets.key, and all tokens are revoked.\n%s", c.Name, steps)
 	return nil
 }
 
 // openEvictions returns a line for each eviction that was interrupted.
-func openEvictions(s *session.Session, cluster *blixardv1.Cluster) (lines string) {
+func openEvictions(cli *cmdclient.Client, cluster *blixardv1.Cluster) (lines string) {
 	if !isFromServer(cluster) {
 		return ""
 	}
 
 	// The status is also for a cluster that does not work, so this call is short, and may fail.
-	ctx, cancel := context.WithTimeout(s.Context(), time.Second)
+	ctx, cancel := context.WithTimeout(cli.Context(), time.Second)
 	defer cancel()
-	authority, _ := s.API.Access.GetAuthority(ctx, &blixardv1.GetAuthorityRequest{})
+	authority, _ := cli.API.Access.GetAuthority(ctx, &blixardv1.GetAuthorityRequest{})
 
 	for _, eviction := range authority.GetEvictions() {
 		if !eviction.Complete {

@@ -35,7 +35,7 @@ func TestEvictionThatDoesNotBeginLeavesContextUnchanged(t *testing.T) {
 			}
 
 			cmd := &removeCmd{Name: "n2", Evict: true, Lost: true}
-			withoutTerminal := &session.Session{Terminal: &output.Terminal{}}
+			withoutTerminal := &cmdclient.Client{Terminal: &output.Terminal{}}
 			err := cmd.evictServer(withoutTerminal, evictor{context: "work"}, test.ca, evictionTarget{hasKeys: true})
 			if err == nil || !strings.Contains(err.Error(), test.wantError) {
 				t.Fatalf("got %v, want an error with %q", err, test.wantError)
@@ -66,15 +66,15 @@ func TestPinServersClosesConnectionToServerThatRefuses(t *testing.T) {
 	defer server.Close()
 
 	address := server.Listener.Addr().String()
-	flags := &session.Flags{Server: []string{address}, Context: contexts.Local}
-	s, err := session.Open(t.Context(), flags, &output.Terminal{Err: io.Discard}, session.Demand{}, nil)
+	flags := &cmdclient.Flags{Server: []string{address}, Context: contexts.Local}
+	cli, err := cmdclient.Open(t.Context(), flags, &output.Terminal{Err: io.Discard}, cmdclient.Demand{}, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer s.Close()
+	defer cli.Close()
 
 	recorded := []mtls.Contact{{Name: "n1", Address: address, Key: mtls.KeyOf(server.Certificate())}}
-	if pinServers(s, &mtls.TLS{}, recorded) {
+	if pinServers(cli, &mtls.TLS{}, recorded) {
 		t.Fatal("the session uses a server that refuses its calls")
 	}
 

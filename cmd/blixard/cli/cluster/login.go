@@ -22,7 +22,7 @@ type LoginCmd struct {
 	Name  string `placeholder:"NAME" help:"Name of the new context (default USER@CLUSTER)."`
 }
 
-func (c *LoginCmd) Run(ctx context.Context, g *session.Flags, t *output.Terminal) error {
+func (c *LoginCmd) Run(ctx context.Context, g *cmdclient.Flags, t *output.Terminal) error {
 	token, err := ReadToken(t, c.Token, loginCommand)
 	if err != nil {
 		return err
@@ -35,7 +35,7 @@ func (c *LoginCmd) Run(ctx context.Context, g *session.Flags, t *output.Terminal
 
 	login := contexts.Login{Servers: token.Addresses, Invitation: token.Hash()}
 	if len(g.Server) > 0 && !strings.HasPrefix(g.Server[0], client.UnixScheme) {
-		login.Given, err = session.ParseServers(g.Server)
+		login.Given, err = cmdclient.ParseServers(g.Server)
 		if err != nil {
 			return err
 		}

@@ -34,7 +34,7 @@ type networkCreateCmd struct {
 	Project  string   `placeholder:"NAME" help:"Project that the network belongs to. Only admins can then use it."`
 }
 
-func (c *networkCreateCmd) Run(s *session.Session) error {
+func (c *networkCreateCmd) Run(cli *cmdclient.Client) error {
 	if c.CIDR != "" && c.Subnet != "" {
 		return failure.Usagef("--subnet can't be combined with another range")
 	}
@@ -47,17 +47,17 @@ func (c *networkCreateCmd) Run(s *session.Session) error {
 		Bridge:   c.Bridge,
 		Dns:      c.DNS,
 	}
-	return s.RunChange(func(id string) error {
-		network, err := s.API.Network.CreateNetwork(s.Context(), &blixardv1.CreateNetworkRequest{RequestId: id, Name: c.Name, Project: c.Project, Spec: spec})
+	return cli.RunChange(func(id string) error {
+		network, err := cli.API.Network.CreateNetwork(cli.Context(), &blixardv1.CreateNetworkRequest{RequestId: id, Name: c.Name, Project: c.Project, Spec: spec})
 		if err != nil {
 			return err
 		}
-		return showNetwork(s, network)
+		return showNetwork(cli, network)
 	})
 }
 
-func showNetwork(s *session.Session, n *blixardv1.Network) error {
-	return s.Print(n, networkTable(n))
+func showNetwork(cli *cmdclient.Client, n *blixardv1.Network) error {
+	return cli.Print(n, networkTable(n))
 }
 
 func networkTable(list ...*blixardv1.Network) output.Table {
@@ -102,7 +102,7 @@ type networkAllowCmd struct {
 	Remove bool     `help:"Close the ports again."`
 }
 
-func (c *networkAllowCmd) Run(s *session.Session) error {
+func (c *networkAllowCmd) Run(cli *cmdclient.Client) error {
 	req := &blixardv1.AllowHostPortsRequest{Name: c.Name, Remove: c.Remove}
 	for _, text := range c.Ports {
 		ports, err := specfile.ParsePortRange(text)
@@ -112,16 +112,16 @@ func (c *networkAllowCmd) Run(s *session.Session) error {
 		req.Ports = append(req.Ports, ports)
 	}
 
-	return s.RunChange(func(id string) error {
+	return cli.RunChange(func(id string) error {
 		req.RequestId = id
-		network, err := s.API.Network.AllowHostPorts(s.Context(), req)
+		network, err := cli.API.Network.AllowHostPorts(cli.Context(), req)
 		if err != nil {
 			return err
 		}
 		if c.Remove {
-			awaitFilters(s)
+			awaitFilters(cli)
 		}
-		return showNetwork(s, network)
+		return showNetwork(cli, network)
 	})
 }
 
@@ -129,12 +129,12 @@ type networkListCmd struct {
 	Stale bool `help:"Accept an answer that may be out of date. Works without a quorum."`
 }
 
-func (c *networkListCmd) Run(s *session.Session) error {
-	all, err := s.ListNetworks(c.Stale)
+func (c *networkListCmd) Run(cli *cmdclient.Client) error {
+	all, err := cli.ListNetworks(c.Stale)
 	if err != nil {
 		return err
 	}
-	return s.Print(all, networkTable(all.GetNetworks()...))
+	return cli.Print(all, networkTable(all.GetNetworks()...))
 }
 
 type networkGetCmd struct {
@@ -142,15 +142,15 @@ type networkGetCmd struct {
 	Stale bool   `help:"Accept an answer that may be out of date. Works without a quorum."`
 }
 
-func (c *networkGetCmd) Run(s *session.Session) error {
-	network, err := s.API.Network.GetNetwork(s.Context(), &blixardv1.GetNetworkRequest{Name: c.Name, Stale: c.Stale})
+func (c *networkGetCmd) Run(cli *cmdclient.Client) error {
+	network, err := cli.API.Network.GetNetwork(cli.Context(), &blixardv1.GetNetworkRequest{Name: c.Name, Stale: c.Stale})
 	if err != nil {
 		return err
 	}
 
 	table := networkTable(network)
 	table.Notes = append(table.Notes, addressNotes(network)...)
-	return s.Print(network, table)
+	return cli.Print(network, table)
 }
 
 // addressNotes returns how many addresses of a network are in use, and the owners of those that its status lists.
@@ -185,18 +185,18 @@ type networkDeleteCmd struct {
 	Names []string `arg:"" name:"name" help:"Names of networks." predictor:"network"`
 }
 
-func (c *networkDeleteCmd) Run(s *session.Session) error {
-	return s.ChangeEach(c.Names, func(name string) error {
-		return s.RunChange(func(id string) error {
-			network, err := s.API.Network.DeleteNetwork(s.Context(), &blixardv1.DeleteNetworkRequest{RequestId: id, Name: name})
+func (c *networkDeleteCmd) Run(cli *cmdclient.Client) error {
+	return cli.ChangeEach(c.Names, func(name string) error {
+		return cli.RunChange(func(id string) error {
+			network, err := cli.API.Network.DeleteNetwork(cli.Context(), &blixardv1.DeleteNetworkRequest{RequestId: id, Name: name})
 			if err != nil {
 				return err
 			}
-			if s.Format.IsTable() {
-				fmt.Fprintf(s.Out, "Network %s is deleted\n", name)
+			if cli.Format.IsTable() {
+				fmt.Fprintf(cli.Out, "Network %s is deleted\n", name)
 				return nil
 			}
-			return showNetwork(s, network)
+			return showNetwork(cli, network)
 		})
 	})
 }

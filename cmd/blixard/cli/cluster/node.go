@@ -37,8 +37,8 @@ type nodeListCmd struct {
 	Stale bool `help:"Accept an answer that may be out of date. Works without a quorum."`
 }
 
-func (c *nodeListCmd) Run(s *session.Session) error {
-	all, err := s.ListNodes(c.Stale)
+func (c *nodeListCmd) Run(cli *cmdclient.Client) error {
+	all, err := cli.ListNodes(c.Stale)
 	if err != nil {
 		return err
 	}
@@ -46,7 +46,7 @@ func (c *nodeListCmd) Run(s *session.Session) error {
 	tab.Notes = append(tab.Notes, unreachablePairs(all.GetNodes()...)...)
 	tab.Notes = append(tab.Notes, narrowPairs(all.GetNodes()...)...)
 	tab.Notes = append(tab.Notes, unacceptedAddresses(all.GetNodes()...)...)
-	return s.Print(all, tab)
+	return cli.Print(all, tab)
 }
 
 // unreachablePairs returns lines that name each pair of hosts whose VMs can't reach each other, once.
@@ -94,16 +94,16 @@ func narrowPairs(nodes ...*blixardv1.Node) (notes []string) {
 	return notes
 }
 
-func getNode(s *session.Session, name string) (*blixardv1.Node, error) {
-	return s.API.Node.GetNode(s.Context(), &blixardv1.GetNodeRequest{Name: name})
+func getNode(cli *cmdclient.Client, name string) (*blixardv1.Node, error) {
+	return cli.API.Node.GetNode(cli.Context(), &blixardv1.GetNodeRequest{Name: name})
 }
 
 // vmsOn returns the names of the VMs on a node.
-func vmsOn(s *session.Session, node string, stale bool) ([]string, error) {
+func vmsOn(cli *cmdclient.Client, node string, stale bool) ([]string, error) {
 	all, err := client.AllPages(func(token string) (*blixardv1.ListVMsResponse, error) {
-		return s.API.VM.ListVMs(s.Context(), &blixardv1.ListVMsRequest{PageToken: token, Node: node, Stale: stale})
+		return cli.API.VM.ListVMs(cli.Context(), &blixardv1.ListVMsRequest{PageToken: token, Node: node, Stale: stale})
 	})
-	return session.Names(all.GetVms()), err
+	return cmdclient.Names(all.GetVms()), err
 }
 
 type nodeGetCmd struct {
@@ -111,24 +111,24 @@ type nodeGetCmd struct {
 	Stale bool   `help:"Accept an answer that may be out of date. Works without a quorum."`
 }
 
-func (c *nodeGetCmd) Run(s *session.Session) error {
-	node, err := s.API.Node.GetNode(s.Context(), &blixardv1.GetNodeRequest{Name: c.Name, Stale: c.Stale})
+func (c *nodeGetCmd) Run(cli *cmdclient.Client) error {
+	node, err := cli.API.Node.GetNode(cli.Context(), &blixardv1.GetNodeRequest{Name: c.Name, Stale: c.Stale})
 	if err != nil {
 		return err
 	}
-	if err := s.Print(node, nodeDetails(node)); err != nil {
+	if err := cli.Print(node, nodeDetails(node)); err != nil {
 		return err
 	}
-	if !s.Format.IsTable() || node.GetStatus().GetVmCount() == 0 {
+	if !cli.Format.IsTable() || node.GetStatus().GetVmCount() == 0 {
 		return nil
 	}
 
-	vms, err := vmsOn(s, node.GetName(), c.Stale)
+	vms, err := vmsOn(cli, node.GetName(), c.Stale)
 	if err != nil {
 		return err
 	}
 	if len(vms) > 0 {
-		fmt.Fprintf(s.Out, "\nVMs: %s\n", strings.Join(vms, " "))
+		fmt.Fprintf(cli.Out, "\nVMs: %s\n", strings.Join(vms, " "))
 	}
 	return nil
 }
@@ -167,9 +167,9 @@ type nodeAcceptCmd struct {
 	Addresses []string `arg:"" name:"address" help:"Addresses with their prefix lengths. Later addresses in these subnets are accepted too."`
 }
 
-func (c *nodeAcceptCmd) Run(s *session.Session) error {
-	return changeNodes(s, []string{c.Name}, func(id, name string) (*blixardv1.Node, error) {
-		return s.API.Node.AcceptNodeAddresses(s.Context(), &blixardv1.AcceptNodeAddressesRequest{RequestId: id, Name: name, Addresses: c.Addresses})
+func (c *nodeAcceptCmd) Run(cli *cmdclient.Client) error {
+	return changeNodes(cli, []string{c.Name}, func(id, name string) (*blixardv1.Node, error) {
+		return cli.API.Node.AcceptNodeAddresses(cli.Context(), &blixardv1.AcceptNodeAddressesRequest{RequestId: id, Name: name, Addresses: c.Addresses})
 	})
 }
 
@@ -177,9 +177,9 @@ type nodeCordonCmd struct {
 	Names []string `arg:"" name:"name" help:"Names of nodes." predictor:"node"`
 }
 
-func (c *nodeCordonCmd) Run(s *session.Session) error {
-	return changeNodes(s, c.Names, func(id, name string) (*blixardv1.Node, error) {
-		return s.API.Node.CordonNode(s.Context(), &blixardv1.CordonNodeRequest{RequestId: id, Name: name})
+func (c *nodeCordonCmd) Run(cli *cmdclient.Client) error {
+	return changeNodes(cli, c.Names, func(id, name string) (*blixardv1.Node, error) {
+		return cli.API.Node.CordonNode(cli.Context(), &blixardv1.CordonNodeRequest{RequestId: id, Name: name})
 	})
 }
 
@@ -187,9 +187,9 @@ type nodeUncordonCmd struct {
 	Names []string `arg:"" name:"name" help:"Names of nodes." predictor:"node"`
 }
 
-func (c *nodeUncordonCmd) Run(s *session.Session) error {
-	return changeNodes(s, c.Names, func(id, name string) (*blixardv1.Node, error) {
-		return s.API.Node.UncordonNode(s.Context(), &blixardv1.UncordonNodeRequest{RequestId: id, Name: name})
+func (c *nodeUncordonCmd) Run(cli *cmdclient.Client) error {
+	return changeNodes(cli, c.Names, func(id, name string) (*blixardv1.Node, error) {
+		return cli.API.Node.UncordonNode(cli.Context(), &blixardv1.UncordonNodeRequest{RequestId: id, Name: name})
 	})
 }
 
@@ -198,7 +198,7 @@ type nodeLabelCmd struct {
 	Labels []string `arg:"" name:"label" help:"KEY=VALUE sets a label, and KEY- removes it."`
 }
 
-func (c *nodeLabelCmd) Run(s *session.Session) error {
+func (c *nodeLabelCmd) Run(cli *cmdclient.Client) error {
 	// The update removes a label that is in the mask, but not in labels.
 	labels := map[string]string{}
 	var mask []string
@@ -216,26 +216,26 @@ func (c *nodeLabelCmd) Run(s *session.Session) error {
 		mask = append(mask, "labels."+key)
 	}
 
-	return changeNodes(s, []string{c.Name}, func(id, name string) (*blixardv1.Node, error) {
-		return s.API.Node.UpdateNode(s.Context(), &blixardv1.UpdateNodeRequest{RequestId: id, Name: name, Labels: labels, UpdateMask: mask})
+	return changeNodes(cli, []string{c.Name}, func(id, name string) (*blixardv1.Node, error) {
+		return cli.API.Node.UpdateNode(cli.Context(), &blixardv1.UpdateNodeRequest{RequestId: id, Name: name, Labels: labels, UpdateMask: mask})
 	})
 }
 
 // changeNodes requests a change of each node, and prints the nodes.
-func changeNodes(s *session.Session, names []string, request func(id, name string) (*blixardv1.Node, error)) error {
-	return s.ChangeAll(names, nil, func(id, name string) (*session.Change, error) {
+func changeNodes(cli *cmdclient.Client, names []string, request func(id, name string) (*blixardv1.Node, error)) error {
+	return cli.ChangeAll(names, nil, func(id, name string) (*cmdclient.Change, error) {
 		node, err := request(id, name)
 		if err != nil {
 			return nil, err
 		}
-		return session.Completed(output.Result{Message: node, Table: nodeTable(node)}), nil
+		return cmdclient.Completed(output.Result{Message: node, Table: nodeTable(node)}), nil
 	})
 }
 
 // changeNodesQuietly requests a change of each node, and prints only errors.
-func changeNodesQuietly(s *session.Session, names []string, request func(id, name string) (*blixardv1.Node, error)) error {
-	return s.ChangeEach(names, func(name string) error {
-		return s.RunChange(func(id string) error {
+func changeNodesQuietly(cli *cmdclient.Client, names []string, request func(id, name string) (*blixardv1.Node, error)) error {
+	return cli.ChangeEach(names, func(name string) error {
+		return cli.RunChange(func(id string) error {
 			_, err := request(id, name)
 			return err
 		})
@@ -248,7 +248,7 @@ type nodeInviteCmd struct {
 	AdvertiseFlag
 }
 
-func (c *nodeInviteCmd) Run(s *session.Session) error {
+func (c *nodeInviteCmd) Run(cli *cmdclient.Client) error {
 	role := blixardv1.NodeRole_value["NODE_ROLE_"+strings.ToUpper(c.Role)] // auto becomes the unspecified role
 	request := &blixardv1.CreateTokenRequest{
 		Kind:      blixardv1.TokenKind_TOKEN_KIND_NODE,
@@ -256,7 +256,7 @@ func (c *nodeInviteCmd) Run(s *session.Session) error {
 		Advertise: c.Advertise,
 		NodeRole:  blixardv1.NodeRole(role),
 	}
-	return printToken(s, request, "Run this on one other machine:", JoinCommand+" ")
+	return printToken(cli, request, "Run this on one other machine:", JoinCommand+" ")
 }
 
 func nodeTable(nodes ...*blixardv1.Node) output.Table {

@@ -28,15 +28,15 @@ type pinsShowCmd struct {
 	Stale bool `help:"Accept an answer that may be out of date. Works without a quorum."`
 }
 
-func (c *pinsShowCmd) Run(s *session.Session) error {
-	r, err := s.API.Cluster.GetPins(s.Context(), &blixardv1.GetPinsRequest{Stale: c.Stale})
+func (c *pinsShowCmd) Run(cli *cmdclient.Client) error {
+	r, err := cli.API.Cluster.GetPins(cli.Context(), &blixardv1.GetPinsRequest{Stale: c.Stale})
 	if err != nil {
 		return err
 	}
-	return showPins(s, r)
+	return showPins(cli, r)
 }
 
-func showPins(s *session.Session, pins *blixardv1.Pins) error {
+func showPins(cli *cmdclient.Client, pins *blixardv1.Pins) error {
 	table := output.Table{Head: []string{"INPUT", "FROM"}}
 	row := func(input, reference, defaultReference string) {
 		if reference == "" {
@@ -55,7 +55,7 @@ func showPins(s *session.Session, pins *blixardv1.Pins) error {
 		table.Notes = append(table.Notes, "Not locked: the first build of each VM locks the newest versions for that VM. "+
 			"'blixard cluster pins set --lock FILE' locks them for all VMs.")
 	}
-	return s.Print(pins, table)
+	return cli.Print(pins, table)
 }
 
 // pinsSetCmd changes the given pins. An empty reference restores the default.
@@ -68,7 +68,7 @@ type pinsSetCmd struct {
 	Lock           *string `placeholder:"FILE" help:"flake.lock file for these inputs. If empty, the first build of a VM locks them." predictor:"file"`
 }
 
-func (c *pinsSetCmd) Run(s *session.Session) error {
+func (c *pinsSetCmd) Run(cli *cmdclient.Client) error {
 	if *c == (pinsSetCmd{}) {
 		return &failure.Failure{
 			Code: failure.ExitUsage,
@@ -82,16 +82,16 @@ func (c *pinsSetCmd) Run(s *session.Session) error {
 	}
 
 	files := &draft.VM{} // only uploads the lock
-	pins, err := c.wantedPins(s, files)
+	pins, err := c.wantedPins(cli, files)
 	if err != nil {
 		return err
 	}
-	if err := files.ResolveImages(s); err != nil {
+	if err := files.ResolveImages(cli); err != nil {
 		return err
 	}
 
 	if pins.Lock != nil {
-		lock, err := downloadImage(s, pins.Lock)
+		lock, err := downloadImage(cli, pins.Lock)
 		if err != nil {
 			return fmt.Errorf("cannot compare the lock with the references: %w", err)
 		}
@@ -100,24 +100,24 @@ func (c *pinsSetCmd) Run(s *session.Session) error {
 		}
 	}
 
-	return s.RunChange(func(id string) error {
-		stored, err := s.API.Cluster.SetPins(s.Context(), &blixardv1.SetPinsRequest{RequestId: id, Pins: pins})
+	return cli.RunChange(func(id string) error {
+		stored, err := cli.API.Cluster.SetPins(cli.Context(), &blixardv1.SetPinsRequest{RequestId: id, Pins: pins})
 		if err != nil {
 			return err
 		}
-		return showPins(s, stored)
+		return showPins(cli, stored)
 	})
 }
 
 // wantedPins returns the pins in -f, or else those of the cluster with the changes of the flags. It adds
 // the reference to a new lock to files.
-func (c *pinsSetCmd) wantedPins(s *session.Session, files *draft.VM) (*blixardv1.Pins, error) {
+func (c *pinsSetCmd) wantedPins(cli *cmdclient.Client, files *draft.VM) (*blixardv1.Pins, error) {
 	if c.File != "" {
 		pins := &blixardv1.Pins{}
-		return pins, draft.ReadMessage(c.File, s.In, files, pins)
+		return pins, draft.ReadMessage(c.File, cli.In, files, pins)
 	}
 
-	pins, err := s.API.Cluster.GetPins(s.Context(), &blixardv1.GetPinsRequest{})
+	pins, err := cli.API.Cluster.GetPins(cli.Context(), &blixardv1.GetPinsRequest{})
 	if err != nil {
 		return nil, err
 	}
@@ -137,8 +137,8 @@ func (c *pinsSetCmd) wantedPins(s *session.Session, files *draft.VM) (*blixardv1
 }
 
 // downloadImage reads a small image into memory, and verifies its digest.
-func downloadImage(s *session.Session, image *blixardv1.ImageRef) ([]byte, error) {
-	stream, err := s.API.Image.DownloadImage(s.Context(), &blixardv1.DownloadImageRequest{Name: image.GetDigest()})
+func downloadImage(cli *cmdclient.Client, image *blixardv1.ImageRef) ([]byte, error) {
+	stream, err := cli.API.Image.DownloadImage(cli.Context(), &blixardv1.DownloadImageRequest{Name: image.GetDigest()})
 	if err != nil {
 		return nil, err
 	}

@@ -40,34 +40,34 @@ func (c *RehearseCmd) checkFlags() error {
 
 func isAny(what string) bool { return what == "any" || strings.HasSuffix(what, "=any") }
 
-func (c *RehearseCmd) Run(open session.Opener) error {
+func (c *RehearseCmd) Run(open cmdclient.Opener) error {
 	if err := c.checkFlags(); err != nil {
 		return err
 	}
-	s, err := open()
+	cli, err := open()
 	if err != nil {
 		return err
 	}
 	if len(c.Drain) > 0 {
-		return printDrainPlan(s, sortedSet(c.Drain), c.StopLocal)
+		return printDrainPlan(cli, sortedSet(c.Drain), c.StopLocal)
 	}
 
 	request := c.lossRequest()
-	all, err := rehearseLosses(s, request)
+	all, err := rehearseLosses(cli, request)
 	if err != nil {
 		return err
 	}
 
 	switch {
-	case s.Format != output.FormatTable:
-		if err := s.Print(all, lossTable(all.Losses)); err != nil {
+	case cli.Format != output.FormatTable:
+		if err := cli.Print(all, lossTable(all.Losses)); err != nil {
 			return err
 		}
 	case request.Each:
-		printEachLoss(s.Out, all.Losses)
+		printEachLoss(cli.Out, all.Losses)
 	case len(all.Losses) == 1: // without Each, the server returns one loss of all selected nodes
-		printLoss(s.Out, all.Losses[0])
-		printAbsent(s.Out, all.Losses[0])
+		printLoss(cli.Out, all.Losses[0])
+		printAbsent(cli.Out, all.Losses[0])
 	}
 
 	if request.Each {
@@ -97,11 +97,11 @@ func (c *RehearseCmd) lossRequest() *blixardv1.RehearseLossRequest {
 }
 
 // rehearseLosses returns all pages of a forecast, with the revision of the first.
-func rehearseLosses(s *session.Session, request *blixardv1.RehearseLossRequest) (*blixardv1.RehearseLossResponse, error) {
+func rehearseLosses(cli *cmdclient.Client, request *blixardv1.RehearseLossRequest) (*blixardv1.RehearseLossResponse, error) {
 	all := &blixardv1.RehearseLossResponse{}
 	for {
-		s.RenewTimeout(s.TimeLimit()) // a large cluster has many pages
-		page, err := s.API.Node.RehearseLoss(s.Context(), request)
+		cli.RenewTimeout(cli.TimeLimit()) // a large cluster has many pages
+		page, err := cli.API.Node.RehearseLoss(cli.Context(), request)
 		if err != nil {
 			return nil, err
 		}

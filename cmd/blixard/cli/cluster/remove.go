@@ -27,27 +27,27 @@ type removeCmd struct {
 	hasKeys bool // the evicted node is or was a server
 }
 
-func (c *removeCmd) Run(s *session.Session) error {
+func (c *removeCmd) Run(cli *cmdclient.Client) error {
 	if c.Evict {
 		c.Lost = true
-		return c.evict(s)
+		return c.evict(cli)
 	}
 	if c.CA != "" {
 		return failure.Usagef("--ca needs --evict")
 	}
-	return c.remove(s)
+	return c.remove(cli)
 }
 
-func (c *removeCmd) remove(s *session.Session) error {
-	request, err := c.confirmRemoval(s)
+func (c *removeCmd) remove(cli *cmdclient.Client) error {
+	request, err := c.confirmRemoval(cli)
 	if err != nil {
 		return err
 	}
-	return c.sendRemoval(s, request)
+	return c.sendRemoval(cli, request)
 }
 
 // confirmRemoval asks the user, and returns the request for the confirmed node.
-func (c *removeCmd) confirmRemoval(s *session.Session) (*blixardv1.RemoveNodeRequest, error) {
+func (c *removeCmd) confirmRemoval(cli *cmdclient.Client) (*blixardv1.RemoveNodeRequest, error) {
 	if c.Off && !c.Lost {
 		return nil, &failure.Failure{
 			Code: failure.ExitUsage,
@@ -59,28 +59,28 @@ func (c *removeCmd) confirmRemoval(s *session.Session) (*blixardv1.RemoveNodeReq
 
 	request := &blixardv1.RemoveNodeRequest{Name: c.Name, Lost: c.Lost, Off: c.Off, Evict: c.Evict}
 	if c.Lost {
-		confirmed, err := c.confirmLost(s)
+		confirmed, err := c.confirmLost(cli)
 		if err != nil {
 			return nil, err
 		}
 		request.Uid = confirmed.GetUid()
 		request.UnreachableSince = confirmed.GetStatus().GetUnreachableSince()
-	} else if err := c.confirmLeaving(s); err != nil {
+	} else if err := c.confirmLeaving(cli); err != nil {
 		return nil, err
 	}
 	return request, nil
 }
 
 // sendRemoval removes the node, and prints the result.
-func (c *removeCmd) sendRemoval(s *session.Session, request *blixardv1.RemoveNodeRequest) error {
-	return s.RunChange(func(id string) error {
+func (c *removeCmd) sendRemoval(cli *cmdclient.Client, request *blixardv1.RemoveNodeRequest) error {
+	return cli.RunChange(func(id string) error {
 		request.RequestId = id
-		node, err := s.API.Cluster.RemoveNode(s.Context(), request)
+		node, err := cli.API.Cluster.RemoveNode(cli.Context(), request)
 		if err != nil {
 			return err
 		}
-		if s.Flags.Wait {
-			if err := awaitRemoved(s, node); err != nil {
+		if cli.Flags.Wait {
+			if err := awaitRemoved(cli, node); err != nil {
 				return err
 			}
 		}
@@ -88,27 +88,27 @@ func (c *removeCmd) sendRemoval(s *session.Session, request *blixardv1.RemoveNod
 		switch {
 		case c.hasKeys: // the wait for the new CA follows
 		case c.Evict: // the other hosts must close their tunnels to the node
-			awaitFilters(s)
+			awaitFilters(cli)
 		case c.Lost: // the key and the tokens of the node are revoked
-			awaitRevocation(s)
+			awaitRevocation(cli)
 		}
-		if err := c.printResult(s, node); err != nil {
+		if err := c.printResult(cli, node); err != nil {
 			return err
 		}
 
 		// Nothing may delay or prevent the replacement of keys that an evicted server has.
-		if s.Flags.Wait && c.Off && !c.hasKeys {
-			return awaitReleased(s, node)
+		if cli.Flags.Wait && c.Off && !c.hasKeys {
+			return awaitReleased(cli, node)
 		}
 		return nil
 	})
 }
 
 // awaitReleased waits until the VMs of a node that was removed with --off are released.
-func awaitReleased(s *session.Session, removed *blixardv1.Node) error {
-	_, err := awaitOff(s, removed)
+func awaitReleased(cli *cmdclient.Client, removed *blixardv1.Node) error {
+	_, err := awaitOff(cli, removed)
 	if connect.CodeOf(err) == connect.CodeUnauthenticated {
-		fmt.Fprintf(s.Err, "The removal has revoked your access, so this command can't wait for the VMs of %[1]s.\n"+
+		fmt.Fprintf(cli.Err, "The removal has revoked your access, so this command can't wait for the VMs of %[1]s.\n"+
 			"They are released when 'blixard node list' no longer shows %[1]s.\n", removed.GetName())
 		return nil
 	}
@@ -116,29 +116,29 @@ func awaitReleased(s *session.Session, removed *blixardv1.Node) error {
 }
 
 // confirmLeaving asks before a node is removed without --lost.
-func (c *removeCmd) confirmLeaving(s *session.Session) error {
-	if err := printTokensOf(s, c.Name, "stay valid after the removal; 'blixard token revoke ID' revokes one"); err != nil {
+func (c *removeCmd) confirmLeaving(cli *cmdclient.Client) error {
+	if err := printTokensOf(cli, c.Name, "stay valid after the removal; 'blixard token revoke ID' revokes one"); err != nil {
 		return err
 	}
-	return s.Confirm(fmt.Sprintf("Remove node %s from the cluster?", c.Name))
+	return cli.Confirm(fmt.Sprintf("Remove node %s from the cluster?", c.Name))
 }
 
-func (c *removeCmd) printResult(s *session.Session, node *blixardv1.Node) error {
-	if !s.Flags.Wait || !s.Format.IsTable() {
-		return s.Print(node, nodeTable(node))
+func (c *removeCmd) printResult(cli *cmdclient.Client, node *blixardv1.Node) error {
+	if !cli.Flags.Wait || !cli.Format.IsTable() {
+		return cli.Print(node, nodeTable(node))
 	}
 
-	fmt.Fprintf(s.Out, "Node %s is removed\n", c.Name)
+	fmt.Fprintf(cli.Out, "Node %s is removed\n", c.Name)
 	if vms := node.GetStatus().GetVmCount(); vms > 0 && !c.Off {
-		fmt.Fprintf(s.Out, "%d of its VMs may still run on its machine, and are shown on %s until they have ended.\n"+
+		fmt.Fprintf(cli.Out, "%d of its VMs may still run on its machine, and are shown on %s until they have ended.\n"+
 			"If the machine is off: blixard node confirm-off %s\n", vms, node.GetName(), node.GetName())
 	}
 	return nil
 }
 
 // printTokensOf lists the tokens and invitations that were created on a node, and what its removal does to them.
-func printTokensOf(s *session.Session, node, outcome string) error {
-	all, err := s.API.Access.ListTokens(s.Context(), &blixardv1.ListTokensRequest{})
+func printTokensOf(cli *cmdclient.Client, node, outcome string) error {
+	all, err := cli.API.Access.ListTokens(cli.Context(), &blixardv1.ListTokensRequest{})
 	if err != nil {
 		return err
 	}
@@ -151,37 +151,37 @@ func printTokensOf(s *session.Session, node, outcome string) error {
 	}
 
 	if len(tokens) > 0 {
-		fmt.Fprintf(s.Err, "These tokens were created on %s. They %s:\n", node, outcome)
+		fmt.Fprintf(cli.Err, "These tokens were created on %s. They %s:\n", node, outcome)
 	}
 	for _, token := range tokens {
-		fmt.Fprintf(s.Err, "  %d  %s  %s\n", token.Id, output.KebabCase(token.Kind.String(), "TOKEN_KIND_"), cmp.Or(token.Name, "-"))
+		fmt.Fprintf(cli.Err, "  %d  %s  %s\n", token.Id, output.KebabCase(token.Kind.String(), "TOKEN_KIND_"), cmp.Or(token.Name, "-"))
 	}
 	return nil
 }
 
 // awaitRemoved waits until a leaving server no longer votes, so that its machine can be switched
 // off. The removal of a host is complete at once.
-func awaitRemoved(s *session.Session, removed *blixardv1.Node) error {
-	progress := s.NewProgress()
+func awaitRemoved(cli *cmdclient.Client, removed *blixardv1.Node) error {
+	progress := cli.NewProgress()
 	defer progress.Clear()
 
 	start := time.Now()
-	for !hasLeft(s, removed) {
+	for !hasLeft(cli, removed) {
 		progress.Set("remove %s: the node leaves the group of servers (%ds)", removed.GetName(), secondsSince(start))
-		if !pause(s, pollInterval) {
-			return unfinishedChange(s, "remove "+removed.GetName(), "a majority of the servers must agree to the removal")
+		if !pause(cli, pollInterval) {
+			return unfinishedChange(cli, "remove "+removed.GetName(), "a majority of the servers must agree to the removal")
 		}
 	}
 	return nil
 }
 
 // hasLeft reports whether a removed node is certainly not a server any more.
-func hasLeft(s *session.Session, removed *blixardv1.Node) bool {
+func hasLeft(cli *cmdclient.Client, removed *blixardv1.Node) bool {
 	isThatServer := func(node *blixardv1.Node) bool {
 		return node.GetUid() == removed.GetUid() && node.GetStatus().GetServer()
 	}
 
-	current, err := pollNode(s, removed.GetName())
+	current, err := pollNode(cli, removed.GetName())
 	switch {
 	case err == nil:
 		return !isThatServer(current)
@@ -192,7 +192,7 @@ func hasLeft(s *session.Session, removed *blixardv1.Node) bool {
 	}
 
 	// The call fails if it goes to the removed server, which no longer follows the cluster.
-	cluster, err := getCluster(s)
+	cluster, err := getCluster(cli)
 	if err != nil {
 		return false
 	}
@@ -202,15 +202,15 @@ func hasLeft(s *session.Session, removed *blixardv1.Node) bool {
 
 // confirmLost waits until the node has stopped responding, shows the consequences of --lost, and
 // asks for a confirmation.
-func (c *removeCmd) confirmLost(s *session.Session) (*blixardv1.Node, error) {
-	if !s.CanConfirm() {
+func (c *removeCmd) confirmLost(cli *cmdclient.Client) (*blixardv1.Node, error) {
+	if !cli.CanConfirm() {
 		return nil, c.refuseWithoutConfirmation()
 	}
 
 	// An eviction also removes a node that responds, but then its machine can't be confirmed as off.
 	mayRespond := c.Evict && !c.Off
-	shouldWait := s.Flags.Wait && !mayRespond
-	node, err := awaitUnreachable(s, c.Name, shouldWait)
+	shouldWait := cli.Flags.Wait && !mayRespond
+	node, err := awaitUnreachable(cli, c.Name, shouldWait)
 	if err != nil {
 		return nil, err
 	}
@@ -225,15 +225,15 @@ func (c *removeCmd) confirmLost(s *session.Session) (*blixardv1.Node, error) {
 		}
 	}
 
-	if err := c.printConsequences(s, node); err != nil {
+	if err := c.printConsequences(cli, node); err != nil {
 		return nil, err
 	}
 
 	if !c.Off {
-		return node, s.Confirm(fmt.Sprintf("Remove %s as lost?", c.Name))
+		return node, cli.Confirm(fmt.Sprintf("Remove %s as lost?", c.Name))
 	}
-	warnOff(s.Terminal, c.Name)
-	return node, s.Confirm(fmt.Sprintf("Confirm that the machine of %s is off, and remove the node?", c.Name))
+	warnOff(cli.Terminal, c.Name)
+	return node, cli.Confirm(fmt.Sprintf("Confirm that the machine of %s is off, and remove the node?", c.Name))
 }
 
 func (c *removeCmd) refuseWithoutConfirmation() error {
@@ -255,40 +255,40 @@ func (c *removeCmd) refuseWithoutConfirmation() error {
 }
 
 // printConsequences prints what a removal as lost does to a node, its data, its VMs, and the keys and tokens that it has.
-func (c *removeCmd) printConsequences(s *session.Session, node *blixardv1.Node) error {
-	vms, err := vmsOn(s, node.GetName(), freshRead)
+func (c *removeCmd) printConsequences(cli *cmdclient.Client, node *blixardv1.Node) error {
+	vms, err := vmsOn(cli, node.GetName(), freshRead)
 	if err != nil {
 		return err
 	}
-	volumes, err := s.ListVolumes(freshRead)
+	volumes, err := cli.ListVolumes(freshRead)
 	if err != nil {
 		return err
 	}
-	snapshots, err := s.ListSnapshots("", freshRead)
+	snapshots, err := cli.ListSnapshots("", freshRead)
 	if err != nil {
 		return err
 	}
 
-	fmt.Fprintf(s.Err, "Node %s (%s) loses its vote and its name, and can only return as a new node.\nData that only its disks have are lost.\n",
+	fmt.Fprintf(cli.Err, "Node %s (%s) loses its vote and its name, and can only return as a new node.\nData that only its disks have are lost.\n",
 		c.Name, output.OneLine(node.GetStatus().GetAddress()))
 	if names := volumesOnlyOn(node.GetName(), volumes.GetVolumes()); len(names) > 0 {
-		fmt.Fprintf(s.Err, "Volumes without an in-sync copy elsewhere: %s\n", strings.Join(names, " "))
+		fmt.Fprintf(cli.Err, "Volumes without an in-sync copy elsewhere: %s\n", strings.Join(names, " "))
 	}
 	if names := readySnapshotsOn(node.GetName(), snapshots.GetSnapshots()); len(names) > 0 {
-		fmt.Fprintf(s.Err, "Snapshots that are lost: %s\n", strings.Join(names, " "))
+		fmt.Fprintf(cli.Err, "Snapshots that are lost: %s\n", strings.Join(names, " "))
 	}
 	if len(vms) > 0 {
-		fmt.Fprintf(s.Err, "VMs placed there: %s\n", strings.Join(vms, " "))
+		fmt.Fprintf(cli.Err, "VMs placed there: %s\n", strings.Join(vms, " "))
 		if !c.Off {
-			fmt.Fprint(s.Err, "They start elsewhere when their leases have expired, or at once with --off, if the machine is off.\n")
+			fmt.Fprint(cli.Err, "They start elsewhere when their leases have expired, or at once with --off, if the machine is off.\n")
 		}
-		fmt.Fprint(s.Err, "VMs that stay on their host (on_host_loss: wait) remain stopped.\n")
+		fmt.Fprint(cli.Err, "VMs that stay on their host (on_host_loss: wait) remain stopped.\n")
 	}
 
 	if !c.hasKeys {
-		return printTokensOf(s, c.Name, "are revoked, with all tokens that were created with them")
+		return printTokensOf(cli, c.Name, "are revoked, with all tokens that were created with them")
 	}
-	fmt.Fprintf(s.Err, "%s is a server, or may have been one. The CA and secrets.key are replaced, all tokens are revoked,\n"+
+	fmt.Fprintf(cli.Err, "%s is a server, or may have been one. The CA and secrets.key are replaced, all tokens are revoked,\n"+
 		"and each other user must trust the new CA.\n", c.Name)
 	return nil
 }
@@ -330,8 +330,8 @@ func warnOff(t *output.Terminal, name string) {
 // awaitUnreachable returns a node once it no longer responds. A machine that was just switched off
 // counts as responding for a few seconds. A node that still responds after that is returned too, and
 // the server rejects the caller's request.
-func awaitUnreachable(s *session.Session, name string, wait bool) (*blixardv1.Node, error) {
-	settings, err := getSettings(s)
+func awaitUnreachable(cli *cmdclient.Client, name string, wait bool) (*blixardv1.Node, error) {
+	settings, err := getSettings(cli)
 	if err != nil {
 		return nil, err
 	}
@@ -339,11 +339,11 @@ func awaitUnreachable(s *session.Session, name string, wait bool) (*blixardv1.No
 	// A host is suspect after three renewals, or after 9 s if it has announced a restart. An election may come first.
 	maxWait := max(4*settings.GetRenew().AsDuration(), 12*time.Second)
 
-	progress := s.NewProgress()
+	progress := cli.NewProgress()
 	defer progress.Clear()
 	start := time.Now()
 	for {
-		node, err := getNode(s, name)
+		node, err := getNode(cli, name)
 		if err != nil {
 			return nil, err
 		}
@@ -357,8 +357,8 @@ func awaitUnreachable(s *session.Session, name string, wait bool) (*blixardv1.No
 		}
 
 		progress.Set("%s responded a few seconds ago: waiting until it stops responding (%ds)", name, secondsSince(start))
-		if !pause(s, 200*time.Millisecond) {
-			return nil, s.Context().Err()
+		if !pause(cli, 200*time.Millisecond) {
+			return nil, cli.Context().Err()
 		}
 	}
 }

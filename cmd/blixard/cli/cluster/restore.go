@@ -15,8 +15,8 @@ import (
 // is in a file with its command for scripts: restore_access.go, restore_machines.go and restore_disks.go.
 
 // GetRestore returns the progress of the cluster's newest restore.
-func GetRestore(s *session.Session) (*blixardv1.Restore, error) {
-	return s.API.Cluster.GetRestore(s.Context(), &blixardv1.GetRestoreRequest{})
+func GetRestore(cli *cmdclient.Client) (*blixardv1.Restore, error) {
+	return cli.API.Cluster.GetRestore(cli.Context(), &blixardv1.GetRestoreRequest{})
 }
 
 // IsComplete reports whether no step of a restore remains.
@@ -28,29 +28,29 @@ func needsUser(r *blixardv1.Restore) bool {
 
 // ContinueRestore leads the user through the remaining steps of a restore. Without a user, it only prints their
 // commands: each step states a fact that Blixard can't check, so -y takes none of them.
-func ContinueRestore(s *session.Session) error {
-	if s.Yes || !s.IsInteractive() {
-		return printProgress(s)
+func ContinueRestore(cli *cmdclient.Client) error {
+	if cli.Yes || !cli.IsInteractive() {
+		return printProgress(cli)
 	}
 
 	for {
-		restore, err := GetRestore(s)
+		restore, err := GetRestore(cli)
 		if err != nil {
 			return err
 		}
 
 		switch {
 		case !restore.Reviewed:
-			err = askAboutAccess(s)
+			err = askAboutAccess(cli)
 		case !restore.Confirmed:
-			err = askAboutMachines(s, restore)
+			err = askAboutMachines(cli, restore)
 		case len(restore.WaitingVolumes) > 0:
-			err = askAboutDisks(s)
+			err = askAboutDisks(cli)
 		default:
-			return printProgress(s)
+			return printProgress(cli)
 		}
 
-		if err == errPaused || s.CommandContext().Err() != nil {
+		if err == errPaused || cli.CommandContext().Err() != nil {
 			return errPaused
 		}
 		if err == nil {
@@ -58,8 +58,8 @@ func ContinueRestore(s *session.Session) error {
 		}
 
 		// The user may have mistyped a name, or may switch a machine off.
-		s.PrintError(err, "")
-		if _, err := ask(s, "Press Enter to repeat this step."); err != nil {
+		cli.PrintError(err, "")
+		if _, err := ask(cli, "Press Enter to repeat this step."); err != nil {
 			return err
 		}
 	}
@@ -73,8 +73,8 @@ var errPaused = &failure.Failure{
 }
 
 // ask returns the words of an answer, or errPaused if the user leaves the dialogue.
-func ask(s *session.Session, question string) ([]string, error) {
-	words, err := s.Ask(s.CommandContext(), question+"\n> ")
+func ask(cli *cmdclient.Client, question string) ([]string, error) {
+	words, err := cli.Ask(cli.CommandContext(), question+"\n> ")
 	if err != nil || isAnswer(words, "quit") {
 		return nil, errPaused
 	}
@@ -90,40 +90,40 @@ var errUnknownAnswer = &failure.Failure{
 }
 
 // printProgress prints the commands for the remaining steps of a restore.
-func printProgress(s *session.Session) error {
-	restore, err := GetRestore(s)
+func printProgress(cli *cmdclient.Client) error {
+	restore, err := GetRestore(cli)
 	if err != nil {
 		return err
 	}
-	if s.Format.IsData() {
-		return s.PrintData(restore)
+	if cli.Format.IsData() {
+		return cli.PrintData(restore)
 	}
 
 	if IsComplete(restore) {
-		fmt.Fprintln(s.Out, "The restore is complete. 'blixard vm list' shows the VMs. Take a new backup, unless 'blixard backup status' shows one.")
-		printRemovals(s.Out, restore)
+		fmt.Fprintln(cli.Out, "The restore is complete. 'blixard vm list' shows the VMs. Take a new backup, unless 'blixard backup status' shows one.")
+		printRemovals(cli.Out, restore)
 		return nil
 	}
 
 	if len(restore.UnfilledVolumes) > 0 {
-		printUnfilled(s.Out, restore.UnfilledVolumes)
+		printUnpopulated(cli.Out, restore.UnfilledVolumes)
 	}
 	if !needsUser(restore) {
 		return nil
 	}
 
-	fmt.Fprintln(s.Out, "These steps remain. In a terminal on the restored server, 'blixard cluster restore' leads through them.")
+	fmt.Fprintln(cli.Out, "These steps remain. In a terminal on the restored server, 'blixard cluster restore' leads through them.")
 	if !restore.Reviewed {
-		fmt.Fprint(s.Out, "Review the users, tokens and nodes, which have no access until then:\n  blixard --context local cluster review-access\n")
+		fmt.Fprint(cli.Out, "Review the users, tokens and nodes, which have no access until then:\n  blixard --context local cluster review-access\n")
 	}
 	if !restore.Confirmed {
-		if err := printRejoin(s, s.Out); err != nil {
+		if err := printRejoin(cli, cli.Out); err != nil {
 			return err
 		}
-		fmt.Fprint(s.Out, "Confirm that all other old machines are off. No VM of the backup starts earlier:\n  blixard cluster confirm-off\n")
+		fmt.Fprint(cli.Out, "Confirm that all other old machines are off. No VM of the backup starts earlier:\n  blixard cluster confirm-off\n")
 	}
 	if len(restore.WaitingVolumes) > 0 {
-		fmt.Fprint(s.Out, "Choose the data of the volumes that still wait:\n  blixard cluster accept-disks\n")
+		fmt.Fprint(cli.Out, "Choose the data of the volumes that still wait:\n  blixard cluster accept-disks\n")
 	}
 	return nil
 }

@@ -12,21 +12,21 @@ import (
 
 type reviewAccessCmd struct{}
 
-func (*reviewAccessCmd) Run(s *session.Session) error {
-	r, err := GetRestore(s)
+func (*reviewAccessCmd) Run(cli *cmdclient.Client) error {
+	r, err := GetRestore(cli)
 	if err != nil {
 		return err
 	}
 	if r.Reviewed {
-		fmt.Fprintln(s.Err, "The access was reviewed already.")
-		return printProgress(s)
+		fmt.Fprintln(cli.Err, "The access was reviewed already.")
+		return printProgress(cli)
 	}
 
-	if err := printAccess(s); err != nil {
+	if err := printAccess(cli); err != nil {
 		return err
 	}
-	fmt.Fprintln(s.Err, "First repeat each revocation, with 'blixard user remove', 'user set-role', 'token revoke' or 'node remove --evict'.")
-	if !s.CanConfirm() {
+	fmt.Fprintln(cli.Err, "First repeat each revocation, with 'blixard user remove', 'user set-role', 'token revoke' or 'node remove --evict'.")
+	if !cli.CanConfirm() {
 		return &failure.Failure{
 			Code: failure.ExitUsage,
 			What: "review-access needs a confirmation",
@@ -34,25 +34,25 @@ func (*reviewAccessCmd) Run(s *session.Session) error {
 			Next: "check the list, and repeat the command with -y",
 		}
 	}
-	if err := s.Confirm("May all of them work again?"); err != nil {
+	if err := cli.Confirm("May all of them work again?"); err != nil {
 		return err
 	}
 
-	if err := reviewAccess(s); err != nil {
+	if err := reviewAccess(cli); err != nil {
 		return err
 	}
-	fmt.Fprintln(s.Err, "All of them have access again.")
-	return printProgress(s)
+	fmt.Fprintln(cli.Err, "All of them have access again.")
+	return printProgress(cli)
 }
 
 // askAboutAccess shows the list, and takes one correction or the review.
-func askAboutAccess(s *session.Session) error {
-	fmt.Fprint(s.Err, "\nStep 2 of 4: access\n")
-	if err := printAccess(s); err != nil {
+func askAboutAccess(cli *cmdclient.Client) error {
+	fmt.Fprint(cli.Err, "\nStep 2 of 4: access\n")
+	if err := printAccess(cli); err != nil {
 		return err
 	}
 
-	words, err := ask(s, "Correct the list with 'remove USER', 'set-role USER ROLE', 'revoke TOKEN-ID' or 'evict NODE'.\n"+
+	words, err := ask(cli, "Correct the list with 'remove USER', 'set-role USER ROLE', 'revoke TOKEN-ID' or 'evict NODE'.\n"+
 		"Type 'reviewed' if all of them may work again, or 'quit' to continue later.")
 	switch {
 	case err != nil:
@@ -60,19 +60,19 @@ func askAboutAccess(s *session.Session) error {
 	case len(words) == 0:
 		return nil
 	case isAnswer(words, "reviewed"):
-		return reviewAccess(s)
+		return reviewAccess(cli)
 	}
 
 	correction, err := parseCorrection(words[0], words[1:])
 	if err != nil {
 		return err
 	}
-	return correction.Run(s)
+	return correction.Run(cli)
 }
 
 // A correction is a command that the user can run during the review of the access.
 type correction interface {
-	Run(s *session.Session) error
+	Run(cli *cmdclient.Client) error
 }
 
 func parseCorrection(verb string, args []string) (correction, error) {
@@ -94,16 +94,16 @@ func parseCorrection(verb string, args []string) (correction, error) {
 }
 
 // printAccess lists all who get access with the review.
-func printAccess(s *session.Session) error {
-	users, err := s.API.Access.ListUsers(s.Context(), &blixardv1.ListUsersRequest{})
+func printAccess(cli *cmdclient.Client) error {
+	users, err := cli.API.Access.ListUsers(cli.Context(), &blixardv1.ListUsersRequest{})
 	if err != nil {
 		return err
 	}
-	tokens, err := s.API.Access.ListTokens(s.Context(), &blixardv1.ListTokensRequest{})
+	tokens, err := cli.API.Access.ListTokens(cli.Context(), &blixardv1.ListTokensRequest{})
 	if err != nil {
 		return err
 	}
-	nodes, err := s.ListNodes(freshRead)
+	nodes, err := cli.ListNodes(freshRead)
 	if err != nil {
 		return err
 	}
@@ -124,13 +124,13 @@ func printAccess(s *session.Session) error {
 		table.AddRow(node.Name, "node", node.Name, "-", node.GetStatus().GetAddress())
 	}
 
-	fmt.Fprintln(s.Err, "These get access again, even if it was revoked or lowered after the backup:")
-	return table.Print(s.Err, narrowTable)
+	fmt.Fprintln(cli.Err, "These get access again, even if it was revoked or lowered after the backup:")
+	return table.Print(cli.Err, narrowTable)
 }
 
-func reviewAccess(s *session.Session) error {
-	return s.RunChange(func(id string) error {
-		_, err := s.API.Cluster.ReviewAccess(s.Context(), &blixardv1.ReviewAccessRequest{RequestId: id})
+func reviewAccess(cli *cmdclient.Client) error {
+	return cli.RunChange(func(id string) error {
+		_, err := cli.API.Cluster.ReviewAccess(cli.Context(), &blixardv1.ReviewAccessRequest{RequestId: id})
 		return err
 	})
 }

@@ -19,51 +19,51 @@ type acceptDisksCmd struct {
 	Empty []string `placeholder:"NAME" help:"Let this volume, or VM/DISK, begin again without its data."`
 }
 
-func (c *acceptDisksCmd) Run(s *session.Session) error {
+func (c *acceptDisksCmd) Run(cli *cmdclient.Client) error {
 	namesVolumes := len(c.Names) > 0 && !c.All
 	if c.From != "" && !namesVolumes {
 		return failure.Usagef("--from needs the names of volumes, and does not work with --all")
 	}
-	restore, err := awaitReports(s)
+	restore, err := awaitReports(cli)
 	if err != nil {
 		return err
 	}
 
 	hasChoices := c.All || len(c.Names) > 0 || len(c.Empty) > 0
 	if hasChoices {
-		if err := c.accept(s, restore.WaitingVolumes); err != nil {
+		if err := c.accept(cli, restore.WaitingVolumes); err != nil {
 			return err
 		}
-		restore, err = GetRestore(s)
+		restore, err = GetRestore(cli)
 		if err != nil {
 			return err
 		}
 	}
 	if len(restore.WaitingVolumes) == 0 {
-		return printProgress(s)
+		return printProgress(cli)
 	}
 
-	if err := s.Print(restore, waitingTable(restore.WaitingVolumes)); err != nil {
+	if err := cli.Print(restore, waitingTable(restore.WaitingVolumes)); err != nil {
 		return err
 	}
 
 	hasDisk := func(volume *blixardv1.WaitingVolume) bool { return newestDisk(volume, anyHost) != nil }
 	switch {
 	case !restore.Confirmed:
-		fmt.Fprintln(s.Err, "These volumes wait for 'blixard cluster confirm-off'.")
+		fmt.Fprintln(cli.Err, "These volumes wait for 'blixard cluster confirm-off'.")
 	case slices.ContainsFunc(restore.WaitingVolumes, hasDisk):
-		fmt.Fprintln(s.Err, "These volumes wait. 'blixard cluster accept-disks --all' accepts the newest disks; names accept only some. "+
+		fmt.Fprintln(cli.Err, "These volumes wait. 'blixard cluster accept-disks --all' accepts the newest disks; names accept only some. "+
 			"'blixard cluster accept-disks --empty NAME' lets one begin without its data.")
 	default:
-		fmt.Fprintln(s.Err, "No complete disk of these volumes was found: they were never used, or their hosts are missing. "+
+		fmt.Fprintln(cli.Err, "No complete disk of these volumes was found: they were never used, or their hosts are missing. "+
 			"'blixard cluster accept-disks --empty NAME' lets one begin without its data.")
 	}
 	return nil
 }
 
 // askAboutDisks shows the volumes that wait, and takes one choice.
-func askAboutDisks(s *session.Session) error {
-	restore, err := awaitReports(s)
+func askAboutDisks(cli *cmdclient.Client) error {
+	restore, err := awaitReports(cli)
 	if err != nil {
 		return err
 	}
@@ -71,12 +71,12 @@ func askAboutDisks(s *session.Session) error {
 		return nil
 	}
 
-	fmt.Fprint(s.Err, "\nStep 4 of 4: disks\n")
-	if err := waitingTable(restore.WaitingVolumes).Print(s.Err, narrowTable); err != nil {
+	fmt.Fprint(cli.Err, "\nStep 4 of 4: disks\n")
+	if err := waitingTable(restore.WaitingVolumes).Print(cli.Err, narrowTable); err != nil {
 		return err
 	}
 
-	words, err := ask(s, "Type 'all' or 'accept NAME...' to continue with the newest disks that were found, or 'empty NAME...' to give up the data.\n"+
+	words, err := ask(cli, "Type 'all' or 'accept NAME...' to continue with the newest disks that were found, or 'empty NAME...' to give up the data.\n"+
 		"Press Enter to update the list, or type 'quit' to continue later.")
 	if err != nil {
 		return err
@@ -95,17 +95,17 @@ func askAboutDisks(s *session.Session) error {
 	default:
 		return errUnknownAnswer
 	}
-	return c.accept(s, restore.WaitingVolumes)
+	return c.accept(cli, restore.WaitingVolumes)
 }
 
 // awaitReports returns the progress when each host that has rejoined has listed its disks, which may be the newest.
-func awaitReports(s *session.Session) (*blixardv1.Restore, error) {
-	get := func() (*blixardv1.Restore, error) { return GetRestore(s) }
+func awaitReports(cli *cmdclient.Client) (*blixardv1.Restore, error) {
+	get := func() (*blixardv1.Restore, error) { return GetRestore(cli) }
 	restore, err := get()
 	if err != nil {
 		return nil, err
 	}
-	if len(restore.ReportingHosts) == 0 || !s.Flags.Wait {
+	if len(restore.ReportingHosts) == 0 || !cli.Flags.Wait {
 		return restore, nil
 	}
 
@@ -114,11 +114,11 @@ func awaitReports(s *session.Session) (*blixardv1.Restore, error) {
 	}
 	const next = "check the daemons of these hosts, or switch them off and run 'blixard node remove --lost NAME'; " +
 		"'blixard cluster accept-disks --no-wait' continues without their disks"
-	return session.NewWait("search for disks", next, get, hasAllReports).Await(s)
+	return cmdclient.NewWait("search for disks", next, get, hasAllReports).Await(cli)
 }
 
 // accept sends the choices, which name the files that the user has seen.
-func (c *acceptDisksCmd) accept(s *session.Session, waiting []*blixardv1.WaitingVolume) error {
+func (c *acceptDisksCmd) accept(cli *cmdclient.Client, waiting []*blixardv1.WaitingVolume) error {
 	choices, lines, err := c.choose(waiting)
 	if err != nil {
 		return err
@@ -127,12 +127,12 @@ func (c *acceptDisksCmd) accept(s *session.Session, waiting []*blixardv1.Waiting
 		return nil
 	}
 
-	fmt.Fprintln(s.Err, strings.Join(lines, "\n"))
-	if err := s.Confirm("Continue with these? Other disks of these volumes become orphaned."); err != nil {
+	fmt.Fprintln(cli.Err, strings.Join(lines, "\n"))
+	if err := cli.Confirm("Continue with these? Other disks of these volumes become orphaned."); err != nil {
 		return err
 	}
-	return s.RunChange(func(id string) error {
-		_, err := s.API.Cluster.AcceptDisks(s.Context(), &blixardv1.AcceptDisksRequest{RequestId: id, Choices: choices})
+	return cli.RunChange(func(id string) error {
+		_, err := cli.API.Cluster.AcceptDisks(cli.Context(), &blixardv1.AcceptDisksRequest{RequestId: id, Choices: choices})
 		return err
 	})
 }
@@ -140,7 +140,7 @@ func (c *acceptDisksCmd) accept(s *session.Session, waiting []*blixardv1.Waiting
 // choose returns the choices for the arguments, and a line about each.
 func (c *acceptDisksCmd) choose(waiting []*blixardv1.WaitingVolume) (choices []*blixardv1.DiskChoice, lines []string, err error) {
 	const list = "'blixard cluster accept-disks' lists the volumes that wait"
-	names := session.Names(waiting)
+	names := cmdclient.Names(waiting)
 	for _, name := range slices.Concat(c.Names, c.Empty) {
 		if !slices.Contains(names, name) {
 			return nil, nil, &failure.Failure{Code: failure.ExitNotFound, What: name + " does not wait for a disk", Next: list}

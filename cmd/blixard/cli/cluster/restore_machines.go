@@ -15,21 +15,21 @@ type confirmOffCmd struct {
 	NoOtherMachines bool `help:"Also confirm that no machine joined after the backup, or that all of those have rejoined."`
 }
 
-func (c *confirmOffCmd) Run(s *session.Session) error {
-	restore, err := GetRestore(s)
+func (c *confirmOffCmd) Run(cli *cmdclient.Client) error {
+	restore, err := GetRestore(cli)
 	if err != nil {
 		return err
 	}
 	if restore.Confirmed {
-		fmt.Fprintln(s.Err, "The old machines were confirmed already, and nothing was changed.")
-		return printProgress(s)
+		fmt.Fprintln(cli.Err, "The old machines were confirmed already, and nothing was changed.")
+		return printProgress(cli)
 	}
-	if err := checkNoneResponds(s); err != nil {
+	if err := checkNoneResponds(cli); err != nil {
 		return err
 	}
 
-	printOldMachines(s.Err, restore)
-	if !s.CanConfirm() {
+	printOldMachines(cli.Err, restore)
+	if !cli.CanConfirm() {
 		return &failure.Failure{
 			Code: failure.ExitUsage,
 			What: "confirm-off needs a confirmation",
@@ -37,25 +37,25 @@ func (c *confirmOffCmd) Run(s *session.Session) error {
 			Next: "check them, and repeat the command with -y",
 		}
 	}
-	if err := s.Confirm("Are they off?"); err != nil {
+	if err := cli.Confirm("Are they off?"); err != nil {
 		return err
 	}
 
-	if err := confirmOldOff(s, restore, c.NoOtherMachines); err != nil {
+	if err := confirmOldOff(cli, restore, c.NoOtherMachines); err != nil {
 		return err
 	}
-	return printProgress(s)
+	return printProgress(cli)
 }
 
 // askAboutMachines shows the machines that have not rejoined, and takes the confirmation that they are off.
-func askAboutMachines(s *session.Session, restore *blixardv1.Restore) error {
-	fmt.Fprint(s.Err, "\nStep 3 of 4: machines\n")
-	if err := printRejoin(s, s.Err); err != nil {
+func askAboutMachines(cli *cmdclient.Client, restore *blixardv1.Restore) error {
+	fmt.Fprint(cli.Err, "\nStep 3 of 4: machines\n")
+	if err := printRejoin(cli, cli.Err); err != nil {
 		return err
 	}
-	printOldMachines(s.Err, restore)
+	printOldMachines(cli.Err, restore)
 
-	words, err := ask(s, "Press Enter to update the list. Type 'off' if each of them has rejoined or stays off, or 'quit' to continue later.")
+	words, err := ask(cli, "Press Enter to update the list. Type 'off' if each of them has rejoined or stays off, or 'quit' to continue later.")
 	if err != nil {
 		return err
 	}
@@ -65,11 +65,11 @@ func askAboutMachines(s *session.Session, restore *blixardv1.Restore) error {
 	if !isAnswer(words, "off") {
 		return errUnknownAnswer
 	}
-	if err := checkNoneResponds(s); err != nil {
+	if err := checkNoneResponds(cli); err != nil {
 		return err
 	}
 
-	words, err = ask(s, "A machine that joined after the backup, and has not rejoined, may have the newest data of any volume.\n"+
+	words, err = ask(cli, "A machine that joined after the backup, and has not rejoined, may have the newest data of any volume.\n"+
 		"Type 'none' if no such machine exists, and otherwise 'maybe'.")
 	if err != nil {
 		return err
@@ -78,12 +78,12 @@ func askAboutMachines(s *session.Session, restore *blixardv1.Restore) error {
 	if !noOtherMachines && !isAnswer(words, "maybe") {
 		return errUnknownAnswer
 	}
-	return confirmOldOff(s, restore, noOtherMachines)
+	return confirmOldOff(cli, restore, noOtherMachines)
 }
 
 // printRejoin prints how the machines of the old cluster return.
-func printRejoin(s *session.Session, w io.Writer) error {
-	cluster, err := getCluster(s)
+func printRejoin(cli *cmdclient.Client, w io.Writer) error {
+	cluster, err := getCluster(cli)
 	if err != nil {
 		return err
 	}
@@ -114,21 +114,21 @@ func printOldMachines(w io.Writer, r *blixardv1.Restore) {
 		"A stopped daemon is not enough, because its VMs continue. Such a VM would run twice.\n")
 }
 
-func checkNoneResponds(s *session.Session) error {
-	_, err := s.API.Cluster.ConfirmClusterOff(s.Context(), &blixardv1.ConfirmClusterOffRequest{ValidateOnly: true})
+func checkNoneResponds(cli *cmdclient.Client) error {
+	_, err := cli.API.Cluster.ConfirmClusterOff(cli.Context(), &blixardv1.ConfirmClusterOffRequest{ValidateOnly: true})
 	return err
 }
 
 // confirmOldOff confirms the machines that the user has seen.
-func confirmOldOff(s *session.Session, shown *blixardv1.Restore, noOtherMachines bool) error {
+func confirmOldOff(cli *cmdclient.Client, shown *blixardv1.Restore, noOtherMachines bool) error {
 	request := &blixardv1.ConfirmClusterOffRequest{NoOtherMachines: noOtherMachines}
 	for _, machine := range shown.OldMachines {
 		request.NodeUids = append(request.NodeUids, machine.Uid)
 	}
 
-	return s.RunChange(func(id string) error {
+	return cli.RunChange(func(id string) error {
 		request.RequestId = id
-		_, err := s.API.Cluster.ConfirmClusterOff(s.Context(), request)
+		_, err := cli.API.Cluster.ConfirmClusterOff(cli.Context(), request)
 		return err
 	})
 }

@@ -16,21 +16,21 @@ import (
 
 // RestoreFromSheet shows the backups that a recovery sheet leads to, and restores the cluster after one question. With
 // StateOnly, the dialogue of an ordinary restore follows.
-func RestoreFromSheet(s *session.Session, req *blixardv1.PlanRecoveryRequest) error {
-	plan, err := planRecovery(s, req)
+func RestoreFromSheet(cli *cmdclient.Client, req *blixardv1.PlanRecoveryRequest) error {
+	plan, err := planRecovery(cli, req)
 	if err != nil {
 		return err
 	}
-	if err := printRecoveryPlan(s.Err, plan); err != nil {
+	if err := printRecoveryPlan(cli.Err, plan); err != nil {
 		return err
 	}
 	question := "Shut down the guests of this machine, and restore this state?"
 	if !req.StateOnly {
-		printConfirmedFacts(s.Err, plan)
+		printConfirmedFacts(cli.Err, plan)
 		question = "Are the old machines off, and shall these data be used?"
 	}
 
-	if !s.CanConfirm() {
+	if !cli.CanConfirm() {
 		return &failure.Failure{
 			Code: failure.ExitUsage,
 			What: "a restore needs a confirmation",
@@ -38,44 +38,44 @@ func RestoreFromSheet(s *session.Session, req *blixardv1.PlanRecoveryRequest) er
 			Next: "repeat the command in a terminal, or with -y",
 		}
 	}
-	if err := s.Confirm(question); err != nil {
+	if err := cli.Confirm(question); err != nil {
 		return err
 	}
 
-	if err := recoverCluster(s, &blixardv1.RecoverClusterRequest{Sheet: req.Sheet, BackupIds: plan.BackupIds, StateOnly: req.StateOnly}); err != nil {
+	if err := recoverCluster(cli, &blixardv1.RecoverClusterRequest{Sheet: req.Sheet, BackupIds: plan.BackupIds, StateOnly: req.StateOnly}); err != nil {
 		return err
 	}
 	if req.StateOnly {
-		return ContinueRestore(s)
+		return ContinueRestore(cli)
 	}
 
-	restore, err := GetRestore(s)
+	restore, err := GetRestore(cli)
 	if err != nil {
 		return err
 	}
 	if !restore.Reviewed {
-		if err := reviewAccess(s); err != nil {
+		if err := reviewAccess(cli); err != nil {
 			return err
 		}
 	}
-	return printProgress(s)
+	return printProgress(cli)
 }
 
-func planRecovery(s *session.Session, req *blixardv1.PlanRecoveryRequest) (*blixardv1.RecoveryPlan, error) {
-	defer s.SuspendTimeout()()
-	progress := s.NewProgress()
+func planRecovery(cli *cmdclient.Client, req *blixardv1.PlanRecoveryRequest) (*blixardv1.RecoveryPlan, error) {
+	defer cli.SuspendTimeout()()
+	progress := cli.NewProgress()
 	defer progress.Clear()
 
 	progress.Set("looking for backups and surviving disks")
-	return s.API.Recovery.PlanRecovery(s.Context(), req)
+	return cli.API.Recovery.PlanRecovery(cli.Context(), req)
 }
 
-func recoverCluster(s *session.Session, req *blixardv1.RecoverClusterRequest) error {
-	defer s.SuspendTimeout()()
-	progress := s.NewProgress()
+func recoverCluster(cli *cmdclient.Client, req *blixardv1.RecoverClusterRequest) error {
+	defer cli.SuspendTimeout()()
+	progress := cli.NewProgress()
 	defer progress.Clear()
 
-	stream, err := s.API.Recovery.RecoverCluster(s.Context(), req)
+	stream, err := cli.API.Recovery.RecoverCluster(cli.Context(), req)
 	if err != nil {
 		return err
 	}
@@ -84,7 +84,7 @@ func recoverCluster(s *session.Session, req *blixardv1.RecoverClusterRequest) er
 	for stream.Receive() {
 		if warning := stream.Msg().GetWarning(); warning != "" {
 			progress.Clear()
-			fmt.Fprintf(s.Err, "Warning: %s.\n", output.OneLine(warning))
+			fmt.Fprintf(cli.Err, "Warning: %s.\n", output.OneLine(warning))
 		} else {
 			progress.Set("%s", stream.Msg().GetStep())
 		}
@@ -133,7 +133,7 @@ func printConfirmedFacts(w io.Writer, plan *blixardv1.RecoveryPlan) {
 			joinOrNone(plan.Users), joinOrNone(plan.Tokens))
 	}
 	fmt.Fprintf(w, "The old machines must be off, and must never start their old daemons again: %s, and any that joined later.\n",
-		joinOrNone(session.Names(plan.OldMachines)))
+		joinOrNone(cmdclient.Names(plan.OldMachines)))
 	if plan.Cluster != nil {
 		fmt.Fprintln(w, "This node will accept connections from other machines, as after 'blixard node invite'.")
 		fmt.Fprintln(w, "If a host has survived with its disks, or to remove users and tokens first, begin with --state-only.")
@@ -154,8 +154,8 @@ func joinOrNone(names []string) string {
 	return cmp.Or(output.OneLine(strings.Join(names, ", ")), "none")
 }
 
-// printUnfilled lists the volumes that are still to get their data from a backup. A table would cut off the advice after a failure.
-func printUnfilled(w io.Writer, volumes []*blixardv1.WaitingVolume) {
+// printUnpopulated lists the volumes that are still to get their data from a backup. A table would cut off the advice after a failure.
+func printUnpopulated(w io.Writer, volumes []*blixardv1.WaitingVolume) {
 	fmt.Fprintln(w, "The cluster is running. Each VM starts as soon as a suitable host has its data:")
 	for _, volume := range volumes {
 		fmt.Fprintln(w, " ", output.OneLine(volume.Name+": "+volume.Message))

@@ -22,31 +22,31 @@ const (
 
 type authVerifyCmd struct{}
 
-func (c *authVerifyCmd) Run(s *session.Session) error {
-	answer, err := awaitConfirmations(s, &blixardv1.VerifyRevocationsRequest{Filters: true})
+func (c *authVerifyCmd) Run(cli *cmdclient.Client) error {
+	answer, err := awaitConfirmations(cli, &blixardv1.VerifyRevocationsRequest{Filters: true})
 	if err != nil {
 		return err
 	}
 	if len(answer.Unconfirmed) == 0 {
-		return s.PrintText(answer, "verified", "All nodes have the present CA, and enforce all revocations.\n")
+		return cli.PrintText(answer, "verified", "All nodes have the present CA, and enforce all revocations.\n")
 	}
 
-	if err := s.PrintText(answer, "unconfirmed", ""); err != nil {
+	if err := cli.PrintText(answer, "unconfirmed", ""); err != nil {
 		return err
 	}
 	return unconfirmedFailure("some nodes may still accept what was revoked", answer)
 }
 
 // awaitConfirmations asks all nodes until only unreachable ones have not confirmed, or the time is up. It returns the last answer.
-func awaitConfirmations(s *session.Session, request *blixardv1.VerifyRevocationsRequest) (*blixardv1.VerifyRevocationsResponse, error) {
-	progress := s.NewProgress()
+func awaitConfirmations(cli *cmdclient.Client, request *blixardv1.VerifyRevocationsRequest) (*blixardv1.VerifyRevocationsResponse, error) {
+	progress := cli.NewProgress()
 	defer progress.Clear()
 
 	// The rest of the time limit is for the last round, whose answer names the nodes.
-	giveUp := time.Now().Add(min(confirmationWait, time.Until(s.Deadline())/2))
+	giveUp := time.Now().Add(min(confirmationWait, time.Until(cli.Deadline())/2))
 	mayConfirmSoon := func(node *blixardv1.UnconfirmedNode) bool { return !node.Unreachable }
 	for {
-		answer, err := s.API.Access.VerifyRevocations(s.Context(), request)
+		answer, err := cli.API.Access.VerifyRevocations(cli.Context(), request)
 		if err != nil {
 			return nil, err
 		}
@@ -60,14 +60,14 @@ func awaitConfirmations(s *session.Session, request *blixardv1.VerifyRevocations
 }
 
 // awaitNewCA returns an error unless each node has stored the CA that the command has just created.
-func awaitNewCA(s *session.Session) error {
-	if !s.Flags.Wait {
-		fmt.Fprintln(s.Err, "Nodes may still trust the old CA. 'blixard auth verify' waits for them.")
+func awaitNewCA(cli *cmdclient.Client) error {
+	if !cli.Flags.Wait {
+		fmt.Fprintln(cli.Err, "Nodes may still trust the old CA. 'blixard auth verify' waits for them.")
 		return nil
 	}
 
 	const what = "the CA is replaced, but some nodes may still trust the old one"
-	answer, err := awaitConfirmations(s, &blixardv1.VerifyRevocationsRequest{})
+	answer, err := awaitConfirmations(cli, &blixardv1.VerifyRevocationsRequest{})
 	if err != nil {
 		cause := failure.AsFailure(err)
 		return &failure.Failure{Code: cause.Code, What: what, Why: cause.Error(), Next: "blixard auth verify"}
@@ -80,30 +80,30 @@ func awaitNewCA(s *session.Session) error {
 
 // awaitRevocation waits until each server enforces the command's change of rights, and warns of those that don't confirm
 // it. That is not a failure, because such a server can't change the cluster for the revoked caller.
-func awaitRevocation(s *session.Session) {
-	if s.Flags.Wait {
+func awaitRevocation(cli *cmdclient.Client) {
+	if cli.Flags.Wait {
 		// One round is enough, because each server catches up before it answers.
-		answer, err := s.API.Access.VerifyRevocations(s.Context(), &blixardv1.VerifyRevocationsRequest{OnlyServers: true})
-		warnOfUnconfirmed(s, "servers may still allow reads and exec by the old rights", answer, err)
+		answer, err := cli.API.Access.VerifyRevocations(cli.Context(), &blixardv1.VerifyRevocationsRequest{OnlyServers: true})
+		warnOfUnconfirmed(cli, "servers may still allow reads and exec by the old rights", answer, err)
 	}
 }
 
 // awaitFilters is awaitRevocation for a change that the routers of all hosts must apply.
-func awaitFilters(s *session.Session) {
-	if s.Flags.Wait {
-		answer, err := awaitConfirmations(s, &blixardv1.VerifyRevocationsRequest{Filters: true})
-		warnOfUnconfirmed(s, "nodes may still follow the old rules", answer, err)
+func awaitFilters(cli *cmdclient.Client) {
+	if cli.Flags.Wait {
+		answer, err := awaitConfirmations(cli, &blixardv1.VerifyRevocationsRequest{Filters: true})
+		warnOfUnconfirmed(cli, "nodes may still follow the old rules", answer, err)
 	}
 }
 
-func warnOfUnconfirmed(s *session.Session, risk string, answer *blixardv1.VerifyRevocationsResponse, err error) {
+func warnOfUnconfirmed(cli *cmdclient.Client, risk string, answer *blixardv1.VerifyRevocationsResponse, err error) {
 	const format = "Warning: some %s.\n  why:     %s\n  next:    %s\n"
 	switch {
 	case err != nil: // for example, callers have revoked their own access
 		why := "this command can't ask them: " + output.OneLine(failure.AsFailure(err).What)
-		fmt.Fprintf(s.Err, format, risk, why, "let an admin run 'blixard auth verify'")
+		fmt.Fprintf(cli.Err, format, risk, why, "let an admin run 'blixard auth verify'")
 	case len(answer.Unconfirmed) > 0:
-		fmt.Fprintf(s.Err, format, risk, describeUnconfirmed(answer), unconfirmedAdvice)
+		fmt.Fprintf(cli.Err, format, risk, describeUnconfirmed(answer), unconfirmedAdvice)
 	}
 }
 

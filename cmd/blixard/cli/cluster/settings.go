@@ -149,19 +149,19 @@ func durationAsTyped(d time.Duration) string {
 
 type settingsShowCmd struct{}
 
-func (c *settingsShowCmd) Run(s *session.Session) error {
-	settings, err := getSettings(s)
+func (c *settingsShowCmd) Run(cli *cmdclient.Client) error {
+	settings, err := getSettings(cli)
 	if err != nil {
 		return err
 	}
-	return showSettings(s, settings)
+	return showSettings(cli, settings)
 }
 
 type settingsSetCmd struct {
 	SettingsFlags
 }
 
-func (c *settingsSetCmd) Run(s *session.Session) error {
+func (c *settingsSetCmd) Run(cli *cmdclient.Client) error {
 	if *c == (settingsSetCmd{}) {
 		return &failure.Failure{
 			Code: failure.ExitUsage,
@@ -170,7 +170,7 @@ func (c *settingsSetCmd) Run(s *session.Session) error {
 		}
 	}
 
-	old, err := getSettings(s)
+	old, err := getSettings(cli)
 	if err != nil {
 		return err
 	}
@@ -179,20 +179,20 @@ func (c *settingsSetCmd) Run(s *session.Session) error {
 		return err
 	}
 
-	return s.RunChange(func(id string) error {
-		updated, err := s.API.Cluster.UpdateSettings(s.Context(), &blixardv1.UpdateSettingsRequest{RequestId: id, Settings: given})
+	return cli.RunChange(func(id string) error {
+		updated, err := cli.API.Cluster.UpdateSettings(cli.Context(), &blixardv1.UpdateSettingsRequest{RequestId: id, Settings: given})
 		if err != nil {
 			return err
 		}
 		if given.GetBlockLan() {
-			awaitFilters(s)
+			awaitFilters(cli)
 		}
-		return showSettings(s, updated)
+		return showSettings(cli, updated)
 	})
 }
 
-func getSettings(s *session.Session) (*blixardv1.Settings, error) {
-	return s.API.Cluster.GetSettings(s.Context(), &blixardv1.GetSettingsRequest{})
+func getSettings(cli *cmdclient.Client) (*blixardv1.Settings, error) {
+	return cli.API.Cluster.GetSettings(cli.Context(), &blixardv1.GetSettingsRequest{})
 }
 
 // killedNote returns a clause about the longer lease of VMs that are not suspended, or "" if they have the same.
@@ -203,7 +203,7 @@ func killedNote(settings *blixardv1.Settings) string {
 	return "; VMs that can't be suspended have 15s"
 }
 
-func showSettings(s *session.Session, settings *blixardv1.Settings) error {
+func showSettings(cli *cmdclient.Client, settings *blixardv1.Settings) error {
 	table := output.Table{Head: []string{"SETTING", "VALUE", "MEANS"}}
 	row := func(name, value, means string) { table.Rows = append(table.Rows, []string{name, value, means}) }
 	text := func(d *durationpb.Duration) string { return d.AsDuration().Round(100 * time.Millisecond).String() }
@@ -228,5 +228,5 @@ func showSettings(s *session.Session, settings *blixardv1.Settings) error {
 
 	row("request-retention", text(settings.GetRequestRetention()), "how long a repeated request gets the first answer")
 	row("level", fmt.Sprint(settings.GetLevel()), "the features that all members support")
-	return s.Print(settings, table)
+	return cli.Print(settings, table)
 }

@@ -19,27 +19,27 @@ type nodeStatsCmd struct {
 	NoStream bool          `help:"Print once and exit."`
 }
 
-func (c *nodeStatsCmd) Run(s *session.Session) error {
+func (c *nodeStatsCmd) Run(cli *cmdclient.Client) error {
 	var hosts []*blixardv1.Node // of the last poll
 	poll := func() (*blixardv1.ListVMStatsResponse, error) {
-		current, err := c.listHosts(s)
+		current, err := c.listHosts(cli)
 		if err != nil {
 			return nil, err
 		}
 		hosts = current
-		return listStatsOn(s, hosts)
+		return listStatsOn(cli, hosts)
 	}
 
 	table := func(before, now *blixardv1.ListVMStatsResponse) output.Table {
 		return nodeStatsTable(hosts, before, now)
 	}
-	return session.ShowStats(s, c.Interval, c.NoStream, poll, table)
+	return cmdclient.ShowStats(cli, c.Interval, c.NoStream, poll, table)
 }
 
 // listHosts returns the named hosts, or all hosts without names.
-func (c *nodeStatsCmd) listHosts(s *session.Session) ([]*blixardv1.Node, error) {
+func (c *nodeStatsCmd) listHosts(cli *cmdclient.Client) ([]*blixardv1.Node, error) {
 	all, err := client.AllPages(func(token string) (*blixardv1.ListNodesResponse, error) {
-		return s.API.Node.ListNodes(s.Context(), &blixardv1.ListNodesRequest{PageToken: token, Stale: true})
+		return cli.API.Node.ListNodes(cli.Context(), &blixardv1.ListNodesRequest{PageToken: token, Stale: true})
 	})
 	if err != nil {
 		return nil, err
@@ -53,7 +53,7 @@ func (c *nodeStatsCmd) listHosts(s *session.Session) ([]*blixardv1.Node, error) 
 		}
 	}
 
-	found := session.Names(hosts)
+	found := cmdclient.Names(hosts)
 	for _, name := range c.Names {
 		if !slices.Contains(found, name) {
 			return nil, &failure.Failure{
@@ -67,13 +67,13 @@ func (c *nodeStatsCmd) listHosts(s *session.Session) ([]*blixardv1.Node, error) 
 }
 
 // listStatsOn returns the usage of the VMs on some hosts.
-func listStatsOn(s *session.Session, hosts []*blixardv1.Node) (*blixardv1.ListVMStatsResponse, error) {
-	stats, err := s.API.Guest.ListVMStats(s.Context(), &blixardv1.ListVMStatsRequest{})
+func listStatsOn(cli *cmdclient.Client, hosts []*blixardv1.Node) (*blixardv1.ListVMStatsResponse, error) {
+	stats, err := cli.API.Guest.ListVMStats(cli.Context(), &blixardv1.ListVMStatsRequest{})
 	if err != nil {
 		return nil, err
 	}
 
-	names := session.Names(hosts)
+	names := cmdclient.Names(hosts)
 	isOnOtherHost := func(vm *blixardv1.VMStats) bool { return !slices.Contains(names, vm.GetNode()) }
 	stats.Vms = slices.DeleteFunc(stats.GetVms(), isOnOtherHost)
 	return stats, nil

@@ -29,24 +29,24 @@ type TokenCmd struct {
 }
 
 // printToken creates a token, and prints it after a command. Standard output has only that line.
-func printToken(s *session.Session, request *blixardv1.CreateTokenRequest, intro, command string) error {
-	created, err := s.API.Access.CreateToken(s.Context(), request)
+func printToken(cli *cmdclient.Client, request *blixardv1.CreateTokenRequest, intro, command string) error {
+	created, err := cli.API.Access.CreateToken(cli.Context(), request)
 	if err != nil {
 		return err
 	}
 
 	if token, err := mtls.ParseToken(created.Secret); err == nil && client.IsLoopback(token.Addresses[0]) {
-		fmt.Fprintf(s.Err, "Only this machine reaches %s. For other machines, restart the node with --listen HOST:PORT.\n", token.Addresses[0])
+		fmt.Fprintf(cli.Err, "Only this machine reaches %s. For other machines, restart the node with --listen HOST:PORT.\n", token.Addresses[0])
 	}
 	if created.NodeRole == blixardv1.NodeRole_NODE_ROLE_STANDBY {
-		printStandbyNote(s, request.NodeRole)
+		printStandbyNote(cli, request.NodeRole)
 	}
 	if parent, isChild := strings.CutPrefix(created.Creator, "token/"); isChild {
-		fmt.Fprintf(s.Err, "The new token can't outlive your token %s, whatever --ttl is.\n", output.OneLine(parent))
+		fmt.Fprintf(cli.Err, "The new token can't outlive your token %s, whatever --ttl is.\n", output.OneLine(parent))
 	}
 
-	fmt.Fprintf(s.Err, "The token is valid until %s. %s\n", output.Date(created.ExpireTime), intro)
-	return s.PrintText(created, created.Secret, command+created.Secret+"\n")
+	fmt.Fprintf(cli.Err, "The token is valid until %s. %s\n", output.Date(created.ExpireTime), intro)
+	return cli.PrintText(created, created.Secret, command+created.Secret+"\n")
 }
 
 type tokenCreateCmd struct {
@@ -56,7 +56,7 @@ type tokenCreateCmd struct {
 	AdvertiseFlag
 }
 
-func (c *tokenCreateCmd) Run(s *session.Session) error {
+func (c *tokenCreateCmd) Run(cli *cmdclient.Client) error {
 	request := &blixardv1.CreateTokenRequest{
 		Kind:      blixardv1.TokenKind_TOKEN_KIND_API,
 		Name:      c.Name,
@@ -64,13 +64,13 @@ func (c *tokenCreateCmd) Run(s *session.Session) error {
 		Lifetime:  durationpb.New(c.TTL),
 		Advertise: c.Advertise,
 	}
-	return printToken(s, request, "Put it into BLIXARD_TOKEN; it can't be shown again.", "")
+	return printToken(cli, request, "Put it into BLIXARD_TOKEN; it can't be shown again.", "")
 }
 
 type tokenListCmd struct{}
 
-func (c *tokenListCmd) Run(s *session.Session) error {
-	all, err := s.API.Access.ListTokens(s.Context(), &blixardv1.ListTokensRequest{})
+func (c *tokenListCmd) Run(cli *cmdclient.Client) error {
+	all, err := cli.API.Access.ListTokens(cli.Context(), &blixardv1.ListTokensRequest{})
 	if err != nil {
 		return err
 	}
@@ -81,7 +81,7 @@ func (c *tokenListCmd) Run(s *session.Session) error {
 		kind := output.KebabCase(token.Kind.String(), "TOKEN_KIND_")
 		table.AddRow(id, id, kind, cmp.Or(token.Name, "-"), tokenRoleText(token), output.Date(token.ExpireTime), token.Creator)
 	}
-	return s.Print(all, table)
+	return cli.Print(all, table)
 }
 
 // tokenRoleText returns the role that a token gives to its user or node.
@@ -99,14 +99,14 @@ type tokenRevokeCmd struct {
 	ID uint64 `arg:"" help:"Id in 'blixard token list'."`
 }
 
-func (c *tokenRevokeCmd) Run(s *session.Session) error {
-	return s.RunChange(func(id string) error {
-		r, err := s.API.Access.DeleteToken(s.Context(), &blixardv1.DeleteTokenRequest{RequestId: id, Id: c.ID})
+func (c *tokenRevokeCmd) Run(cli *cmdclient.Client) error {
+	return cli.RunChange(func(id string) error {
+		r, err := cli.API.Access.DeleteToken(cli.Context(), &blixardv1.DeleteTokenRequest{RequestId: id, Id: c.ID})
 		if err != nil {
 			return err
 		}
-		awaitRevocation(s)
-		return s.PrintText(r, fmt.Sprint(c.ID), fmt.Sprintf("Token %d is revoked\n", c.ID))
+		awaitRevocation(cli)
+		return cli.PrintText(r, fmt.Sprint(c.ID), fmt.Sprintf("Token %d is revoked\n", c.ID))
 	})
 }
 

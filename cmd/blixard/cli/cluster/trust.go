@@ -24,7 +24,7 @@ type contextTrustCmd struct {
 
 var validFingerprint = regexp.MustCompile(`^[0-9a-f]{64}$`)
 
-func (c *contextTrustCmd) Run(ctx context.Context, g *session.Flags, t *output.Terminal) error {
+func (c *contextTrustCmd) Run(ctx context.Context, g *cmdclient.Flags, t *output.Terminal) error {
 	if !validFingerprint.MatchString(c.Fingerprint) {
 		return failure.Usagef("the fingerprint must be the 64 hexadecimal digits that 'blixard cluster ca fingerprint' prints")
 	}
@@ -44,7 +44,7 @@ func (c *contextTrustCmd) Run(ctx context.Context, g *session.Flags, t *output.T
 	}
 	servers := login.Servers
 	if len(g.Server) > 0 {
-		servers, err = session.ParseServers(g.Server)
+		servers, err = cmdclient.ParseServers(g.Server)
 		if err != nil {
 			return err
 		}

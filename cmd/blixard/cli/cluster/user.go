@@ -28,8 +28,8 @@ type userInviteCmd struct {
 	AdvertiseFlag
 }
 
-func (c *userInviteCmd) Run(s *session.Session) error {
-	all, err := s.API.Access.ListUsers(s.Context(), &blixardv1.ListUsersRequest{})
+func (c *userInviteCmd) Run(cli *cmdclient.Client) error {
+	all, err := cli.API.Access.ListUsers(cli.Context(), &blixardv1.ListUsersRequest{})
 	if err != nil {
 		return err
 	}
@@ -53,17 +53,17 @@ func (c *userInviteCmd) Run(s *session.Session) error {
 		Lifetime:  durationpb.New(c.TTL),
 		Advertise: c.Advertise,
 	}
-	return printToken(s, request, note+"Send this line to "+c.Name+", who can use it once:", loginCommand+" ")
+	return printToken(cli, request, note+"Send this line to "+c.Name+", who can use it once:", loginCommand+" ")
 }
 
 type userListCmd struct{}
 
-func (c *userListCmd) Run(s *session.Session) error {
-	r, err := s.API.Access.ListUsers(s.Context(), &blixardv1.ListUsersRequest{})
+func (c *userListCmd) Run(cli *cmdclient.Client) error {
+	r, err := cli.API.Access.ListUsers(cli.Context(), &blixardv1.ListUsersRequest{})
 	if err != nil {
 		return err
 	}
-	return s.Print(r, userTable(r.Users...))
+	return cli.Print(r, userTable(r.Users...))
 }
 
 type userSetRoleCmd struct {
@@ -71,16 +71,16 @@ type userSetRoleCmd struct {
 	Role string `arg:"" enum:"none,viewer,operator,editor,admin" help:"none, viewer, operator, editor or admin."`
 }
 
-func (c *userSetRoleCmd) Run(s *session.Session) error {
-	return s.RunChange(func(id string) error {
-		r, err := s.API.Access.SetUserRole(s.Context(), &blixardv1.SetUserRoleRequest{RequestId: id, Name: c.Name, Role: parseRole(c.Role)})
+func (c *userSetRoleCmd) Run(cli *cmdclient.Client) error {
+	return cli.RunChange(func(id string) error {
+		r, err := cli.API.Access.SetUserRole(cli.Context(), &blixardv1.SetUserRoleRequest{RequestId: id, Name: c.Name, Role: parseRole(c.Role)})
 		if err != nil {
 			return err
 		}
 		if r.Role != blixardv1.Role_ROLE_ADMIN { // the role may be lower than before
-			awaitRevocation(s)
+			awaitRevocation(cli)
 		}
-		return s.Print(r, userTable(r))
+		return cli.Print(r, userTable(r))
 	})
 }
 
@@ -88,17 +88,17 @@ type userRemoveCmd struct {
 	Name string `arg:"" help:"Name of the user."`
 }
 
-func (c *userRemoveCmd) Run(s *session.Session) error {
-	if err := s.Confirm(fmt.Sprintf("Remove %s, and revoke the tokens that this user has created?", c.Name)); err != nil {
+func (c *userRemoveCmd) Run(cli *cmdclient.Client) error {
+	if err := cli.Confirm(fmt.Sprintf("Remove %s, and revoke the tokens that this user has created?", c.Name)); err != nil {
 		return err
 	}
-	return s.RunChange(func(id string) error {
-		r, err := s.API.Access.DeleteUser(s.Context(), &blixardv1.DeleteUserRequest{RequestId: id, Name: c.Name})
+	return cli.RunChange(func(id string) error {
+		r, err := cli.API.Access.DeleteUser(cli.Context(), &blixardv1.DeleteUserRequest{RequestId: id, Name: c.Name})
 		if err != nil {
 			return err
 		}
-		awaitRevocation(s)
-		return s.PrintText(r, c.Name, "User "+c.Name+" is removed\n")
+		awaitRevocation(cli)
+		return cli.PrintText(r, c.Name, "User "+c.Name+" is removed\n")
 	})
 }
 

@@ -17,20 +17,20 @@ type nodePromoteCmd struct {
 	Name string `arg:"" help:"Name of the node." predictor:"node"`
 }
 
-func (c *nodePromoteCmd) Run(s *session.Session) error {
-	node, err := getNode(s, c.Name)
+func (c *nodePromoteCmd) Run(cli *cmdclient.Client) error {
+	node, err := getNode(cli, c.Name)
 	if err != nil {
 		return err
 	}
 	if !node.GetStatus().GetServer() {
 		question := fmt.Sprintf("Make %s a server? A server has the keys and secrets of the cluster, and stays a server until it is removed.", c.Name)
-		if err := s.Confirm(question); err != nil {
+		if err := cli.Confirm(question); err != nil {
 			return err
 		}
 	}
 
-	return changeVote(s, promotion, func(id string) (*blixardv1.Node, error) {
-		return s.API.Node.PromoteNode(s.Context(), &blixardv1.PromoteNodeRequest{RequestId: id, Name: c.Name, Uid: node.GetUid()})
+	return changeVote(cli, promotion, func(id string) (*blixardv1.Node, error) {
+		return cli.API.Node.PromoteNode(cli.Context(), &blixardv1.PromoteNodeRequest{RequestId: id, Name: c.Name, Uid: node.GetUid()})
 	})
 }
 
@@ -38,16 +38,16 @@ type nodeDemoteCmd struct {
 	Name string `arg:"" help:"Name of the server." predictor:"node"`
 }
 
-func (c *nodeDemoteCmd) Run(s *session.Session) error {
-	err := changeVote(s, demotion, func(id string) (*blixardv1.Node, error) {
-		return s.API.Node.DemoteNode(s.Context(), &blixardv1.DemoteNodeRequest{RequestId: id, Name: c.Name})
+func (c *nodeDemoteCmd) Run(cli *cmdclient.Client) error {
+	err := changeVote(cli, demotion, func(id string) (*blixardv1.Node, error) {
+		return cli.API.Node.DemoteNode(cli.Context(), &blixardv1.DemoteNodeRequest{RequestId: id, Name: c.Name})
 	})
 	if err != nil {
 		return err
 	}
 
-	if s.Format.IsTable() {
-		fmt.Fprintf(s.Err, "%s still has the keys of the cluster. If you don't trust it: blixard node remove --evict %[1]s\n", c.Name)
+	if cli.Format.IsTable() {
+		fmt.Fprintf(cli.Err, "%s still has the keys of the cluster. If you don't trust it: blixard node remove --evict %[1]s\n", c.Name)
 	}
 	return nil
 }
@@ -77,14 +77,14 @@ func (c voteChange) isReversed(node *blixardv1.Node) bool {
 }
 
 // changeVote requests a promotion or demotion, waits for it, and prints the node and what the cluster now survives.
-func changeVote(s *session.Session, change voteChange, request func(id string) (*blixardv1.Node, error)) error {
-	return s.RunChange(func(id string) error {
+func changeVote(cli *cmdclient.Client, change voteChange, request func(id string) (*blixardv1.Node, error)) error {
+	return cli.RunChange(func(id string) error {
 		node, err := request(id)
 		if err != nil {
 			return err
 		}
-		if s.Flags.Wait {
-			node, err = awaitVote(s, node, change)
+		if cli.Flags.Wait {
+			node, err = awaitVote(cli, node, change)
 			if err != nil {
 				return err
 			}
@@ -92,17 +92,17 @@ func changeVote(s *session.Session, change voteChange, request func(id string) (
 
 		// The note is optional, and would be wrong from a server that has not seen the change.
 		table := nodeTable(node)
-		cluster, err := getCluster(s)
+		cluster, err := getCluster(cli)
 		hasSeenChange := err == nil && cluster.GetRevision() >= node.GetRevision()
-		if s.Flags.Wait && hasSeenChange {
+		if cli.Flags.Wait && hasSeenChange {
 			table.Notes = append(table.Notes, output.OneLine(cluster.GetStatus().GetMessage()))
 		}
-		return s.Print(node, table)
+		return cli.Print(node, table)
 	})
 }
 
 // awaitVote returns a node once it votes, or once it no longer does.
-func awaitVote(s *session.Session, node *blixardv1.Node, change voteChange) (*blixardv1.Node, error) {
+func awaitVote(cli *cmdclient.Client, node *blixardv1.Node, change voteChange) (*blixardv1.Node, error) {
 	action := fmt.Sprintf("%s %s", change, node.GetName())
 	superseded := &failure.Failure{
 		Code: failure.ExitConflict,
@@ -111,11 +111,11 @@ func awaitVote(s *session.Session, node *blixardv1.Node, change voteChange) (*bl
 		Next: "blixard events",
 	}
 
-	progress := s.NewProgress()
+	progress := cli.NewProgress()
 	defer progress.Clear()
 	start := time.Now()
 	for {
-		current, err := pollNode(s, node.GetName())
+		current, err := pollNode(cli, node.GetName())
 		switch {
 		case connect.CodeOf(err) == connect.CodeNotFound:
 			return nil, superseded
@@ -131,24 +131,24 @@ func awaitVote(s *session.Session, node *blixardv1.Node, change voteChange) (*bl
 
 		why := cmp.Or(node.GetStatus().GetVoteMessage(), "a majority of the servers must agree")
 		progress.Set("%s (%ds)", why, secondsSince(start))
-		if !pause(s, pollInterval) {
-			return nil, unfinishedChange(s, action, why)
+		if !pause(cli, pollInterval) {
+			return nil, unfinishedChange(cli, action, why)
 		}
 	}
 }
 
 // printStandbyNote explains an invitation for a standby server. asked is the role that the user has chosen.
-func printStandbyNote(s *session.Session, asked blixardv1.NodeRole) {
+func printStandbyNote(cli *cmdclient.Client, asked blixardv1.NodeRole) {
 	subject := "The machine"
 	if asked != blixardv1.NodeRole_NODE_ROLE_STANDBY {
 		subject = "A voter is lost, so the machine"
 	}
 
 	absence := "too long"
-	if settings, err := getSettings(s); err == nil {
+	if settings, err := getSettings(cli); err == nil {
 		absence = settings.GetServerAbsence().AsDuration().String()
 	}
 
-	fmt.Fprintf(s.Err, "%s joins as a server without a vote. It votes when a voter is removed, or has been absent for %s.\n"+
+	fmt.Fprintf(cli.Err, "%s joins as a server without a vote. It votes when a voter is removed, or has been absent for %s.\n"+
 		"A server has the keys of the cluster. To add only a host: blixard node invite --role host\n", subject, absence)
 }

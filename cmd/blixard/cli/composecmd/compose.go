@@ -145,13 +145,13 @@ func (c *Cmd) outline() (compose.Outline, error) {
 }
 
 // findVMs returns the VMs and containers of some services (default: all of the project). A service of the file may have none.
-func (c *Cmd) findVMs(s *session.Session, services []string) (found []*blixardv1.VM, _ error) {
+func (c *Cmd) findVMs(cli *cmdclient.Client, services []string) (found []*blixardv1.VM, _ error) {
 	outline, err := c.outline()
 	if err != nil {
 		return nil, err
 	}
 	const stale = false
-	list, err := s.ListProject(outline.Project, stale)
+	list, err := cli.ListProject(outline.Project, stale)
 	if err != nil {
 		return nil, err
 	}
@@ -175,8 +175,8 @@ func (c *Cmd) findVMs(s *session.Session, services []string) (found []*blixardv1
 }
 
 // chooseVM replaces the name of a service by that of one of its VMs.
-func (c *Cmd) chooseVM(s *session.Session, name *string, index vm.IndexFlag) error {
-	replicas, err := c.findVMs(s, []string{*name})
+func (c *Cmd) chooseVM(cli *cmdclient.Client, name *string, index vm.IndexFlag) error {
+	replicas, err := c.findVMs(cli, []string{*name})
 	if err != nil {
 		return err
 	}
@@ -199,4 +199,6 @@ type ServiceArgs struct {
 // startsCluster is part of the commands that also work before this machine has a cluster.
 type startsCluster struct{}
 
-func (startsCluster) LocalNode() session.Demand { return session.Demand{Policy: session.StartAlways} }
+func (startsCluster) LocalNode() cmdclient.Demand {
+	return cmdclient.Demand{Policy: cmdclient.StartAlways}
+}

@@ -35,15 +35,15 @@ type CommandFlags struct {
 func (*CommandFlags) RunsProgram() {}
 
 // program returns the flags of the program, with Compose's default for the terminal.
-func (f *CommandFlags) program(s *session.Session) vm.ProgramFlags {
+func (f *CommandFlags) program(cli *cmdclient.Client) vm.ProgramFlags {
 	flags := f.ProgramFlags
-	hasTerminal := output.IsTerminal(s.In) && output.IsTerminal(s.Out)
+	hasTerminal := output.IsTerminal(cli.In) && output.IsTerminal(cli.Out)
 	flags.TTY = new(hasTerminal && !f.NoTTY && !f.Detach)
 	return flags
 }
 
-func (f *CommandFlags) execCommand(s *session.Session) *vm.ExecCmd {
-	return &vm.ExecCmd{Words: f.Words, Interactive: f.Interactive && !f.Detach, Detach: f.Detach, ProgramFlags: f.program(s), EnvFlags: vm.EnvFlags{Env: f.Env}}
+func (f *CommandFlags) execCommand(cli *cmdclient.Client) *vm.ExecCmd {
+	return &vm.ExecCmd{Words: f.Words, Interactive: f.Interactive && !f.Detach, Detach: f.Detach, ProgramFlags: f.program(cli), EnvFlags: vm.EnvFlags{Env: f.Env}}
 }
 
 type execCmd struct {
@@ -51,11 +51,11 @@ type execCmd struct {
 	vm.IndexFlag
 }
 
-func (c *execCmd) Run(parent *Cmd, s *session.Session) error {
-	if err := parent.chooseVM(s, &c.Words[0], c.IndexFlag); err != nil {
+func (c *execCmd) Run(parent *Cmd, cli *cmdclient.Client) error {
+	if err := parent.chooseVM(cli, &c.Words[0], c.IndexFlag); err != nil {
 		return err
 	}
-	return c.execCommand(s).Run(s)
+	return c.execCommand(cli).Run(cli)
 }
 
 type runCmd struct {
@@ -70,40 +70,40 @@ type runCmd struct {
 	ServicePorts bool     `short:"P" xor:"ports" help:"Publish the ports of the service."`
 }
 
-func (c *runCmd) Run(parent *Cmd, s *session.Session, open session.Opener) error {
+func (c *runCmd) Run(parent *Cmd, cli *cmdclient.Client, open cmdclient.Opener) error {
 	cmd, options, err := c.prepare(parent, c.Words[:1])
 	if err != nil {
 		return err
 	}
 	options.NeedsVM = c.needsVM()
-	prepared, err := cmd.PrepareOneOff(s, options)
+	prepared, err := cmd.PrepareOneOff(cli, options)
 	if err != nil {
 		return err
 	}
-	s.RestartTimeout(s.Flags.TimeLimit())
+	cli.RestartTimeout(cli.Flags.TimeLimit())
 
 	d, err := c.draftVM(prepared.Plan, prepared.Service)
 	if err != nil {
 		return err
 	}
 	if container := prepared.Plan.OneOffContainer; container != "" {
-		return c.runInPod(s, d.Spec.GetImage(), container)
+		return c.runInPod(cli, d.Spec.GetImage(), container)
 	}
-	holder, volume, err := findHolder(s, d.Spec)
+	holder, volume, err := findHolder(cli, d.Spec)
 	if err != nil {
 		return err
 	}
 	if holder != nil {
-		return c.runInHolder(s, d.Spec, holder, volume, prepared.Plan.Project.Name)
+		return c.runInHolder(cli, d.Spec, holder, volume, prepared.Plan.Project.Name)
 	}
 
 	run := vm.RunCmd{Base: d, Name: d.Name, Detach: c.Detach, Interactive: c.Interactive, SigProxy: true}
-	run.ProgramFlags = c.program(s)
+	run.ProgramFlags = c.program(cli)
 	run.OnHostLoss = "wait" // another host would run the command again
 	run.Env = c.Env
 	run.Volume = c.Volume
 	run.Publish = c.Publish
-	return run.Run(s.Terminal, open)
+	return run.Run(cli.Terminal, open)
 }
 
 // draftVM returns the one-off VM. It runs beside the service, so it has none of its names, addresses and ports.
@@ -144,9 +144,9 @@ func (c *runCmd) setCommand(image *blixardv1.ContainerImage, commandIsEntrypoint
 }
 
 // findHolder returns a VM that keeps a spec from using one of its volumes, and that volume. The VM may be nil.
-func findHolder(s *session.Session, spec *blixardv1.VMSpec) (*blixardv1.VM, string, error) {
+func findHolder(cli *cmdclient.Client, spec *blixardv1.VMSpec) (*blixardv1.VM, string, error) {
 	for _, mount := range spec.Volumes {
-		volume, err := s.API.Volume.GetVolume(s.Context(), &blixardv1.GetVolumeRequest{Name: mount.Volume})
+		volume, err := cli.API.Volume.GetVolume(cli.Context(), &blixardv1.GetVolumeRequest{Name: mount.Volume})
 		if err != nil {
 			return nil, "", err
 		}
@@ -154,7 +154,7 @@ func findHolder(s *session.Session, spec *blixardv1.VMSpec) (*blixardv1.VM, stri
 			if user.ReadOnly && mount.ReadOnly {
 				continue
 			}
-			holder, err := s.GetVM(user.Vm)
+			holder, err := cli.GetVM(user.Vm)
 			if err != nil {
 				return nil, "", err
 			}
@@ -168,9 +168,9 @@ func findHolder(s *session.Session, spec *blixardv1.VMSpec) (*blixardv1.VM, stri
 
 // runInHolder runs the command in the VM of the service, because a volume is a disk that only one VM can write.
 // A stop of the service would be an outage that no guide expects.
-func (c *runCmd) runInHolder(s *session.Session, spec *blixardv1.VMSpec, holder *blixardv1.VM, volume, projectName string) error {
+func (c *runCmd) runInHolder(cli *cmdclient.Client, spec *blixardv1.VMSpec, holder *blixardv1.VM, volume, projectName string) error {
 	wanted := spec.GetImage()
-	image, err := s.GetImage(wanted.Reference)
+	image, err := cli.GetImage(wanted.Reference)
 	if err != nil {
 		return err
 	}
@@ -183,21 +183,21 @@ func (c *runCmd) runInHolder(s *session.Session, spec *blixardv1.VMSpec, holder 
 		}
 	}
 
-	fmt.Fprintf(s.Err, "The command runs in the VM %s, which has the volume %s.\n", holder.Name, volume)
-	return c.runBeside(s, holder.Name, wanted, image)
+	fmt.Fprintf(cli.Err, "The command runs in the VM %s, which has the volume %s.\n", holder.Name, volume)
+	return c.runBeside(cli, holder.Name, wanted, image)
 }
 
 // runInPod runs the command with the image, the mounts and the network of a container.
-func (c *runCmd) runInPod(s *session.Session, wanted *blixardv1.ContainerImage, container string) error {
-	image, err := s.GetImage(wanted.Reference)
+func (c *runCmd) runInPod(cli *cmdclient.Client, wanted *blixardv1.ContainerImage, container string) error {
+	image, err := cli.GetImage(wanted.Reference)
 	if err != nil {
 		return err
 	}
-	return c.runBeside(s, container, wanted, image)
+	return c.runBeside(cli, container, wanted, image)
 }
 
 // runBeside runs the command in a temporary container beside a service.
-func (c *runCmd) runBeside(s *session.Session, name string, wanted *blixardv1.ContainerImage, image *blixardv1.Image) error {
+func (c *runCmd) runBeside(cli *cmdclient.Client, name string, wanted *blixardv1.ContainerImage, image *blixardv1.Image) error {
 	defaults := image.Spec.Container
 	argv := slices.Concat(wanted.Entrypoint, wanted.Args)
 	if len(argv) == 0 {
@@ -207,10 +207,10 @@ func (c *runCmd) runBeside(s *session.Session, name string, wanted *blixardv1.Co
 		argv = slices.Concat(defaults.Entrypoint, argv)
 	}
 
-	exec := c.execCommand(s)
+	exec := c.execCommand(cli)
 	exec.Words = slices.Concat([]string{name}, argv)
 	exec.OneOff = true
-	return exec.Run(s)
+	return exec.Run(cli)
 }
 
 // needsVM reports whether a flag adds something that a running VM can't get.

@@ -23,13 +23,13 @@ type logsCmd struct {
 	vm.LogFlags
 }
 
-func (c *logsCmd) Run(parent *Cmd, s *session.Session) error {
-	vms, err := parent.findVMs(s, c.Services)
+func (c *logsCmd) Run(parent *Cmd, cli *cmdclient.Client) error {
+	vms, err := parent.findVMs(cli, c.Services)
 	if err != nil || len(vms) == 0 {
 		return err
 	}
 	logs := vm.LogsCmd{Project: vm.ProjectOf(vms[0]), Services: c.Services, LogFlags: c.LogFlags}
-	return logs.Run(s)
+	return logs.Run(cli)
 }
 
 type psCmd struct {
@@ -40,21 +40,21 @@ type psCmd struct {
 	Format       string `placeholder:"TEMPLATE" help:"Go template, as in 'blixard ps', or json."`
 }
 
-func (c *psCmd) Run(parent *Cmd, s *session.Session) error {
-	vms, err := parent.findVMs(s, c.Services)
+func (c *psCmd) Run(parent *Cmd, cli *cmdclient.Client) error {
+	vms, err := parent.findVMs(cli, c.Services)
 	if err != nil {
 		return err
 	}
 	if !c.OnlyServices {
 		ps := vm.PsCmd{All: c.All, Quiet: c.Quiet, Format: c.Format}
-		return ps.Print(s, &blixardv1.ListVMsResponse{Vms: vms})
+		return ps.Print(cli, &blixardv1.ListVMsResponse{Vms: vms})
 	}
 
 	if !c.All {
 		vms = slices.DeleteFunc(vms, docker.HasEnded)
 	}
 	for _, replicas := range byService(vms) {
-		fmt.Fprintln(s.Out, serviceOf(replicas[0]))
+		fmt.Fprintln(cli.Out, serviceOf(replicas[0]))
 	}
 	return nil
 }
@@ -78,10 +78,10 @@ func byService(vms []*blixardv1.VM) (services [][]*blixardv1.VM) {
 }
 
 // inTurn runs a command for the VMs of one service after another, each with its own time limit.
-func inTurn(s *session.Session, services [][]*blixardv1.VM, run func(names []string) error) error {
+func inTurn(cli *cmdclient.Client, services [][]*blixardv1.VM, run func(names []string) error) error {
 	for _, replicas := range services {
-		s.RestartTimeout(s.Flags.TimeLimit())
-		if err := run(session.Names(replicas)); err != nil {
+		cli.RestartTimeout(cli.Flags.TimeLimit())
+		if err := run(cmdclient.Names(replicas)); err != nil {
 			return err
 		}
 	}
@@ -93,11 +93,11 @@ type copyCmd struct {
 	Copy vm.CopyCmd `embed:""`
 }
 
-func (c *copyCmd) Run(parent *Cmd, s *session.Session) error {
-	if err := c.Copy.ReplaceName(func(name *string) error { return parent.chooseVM(s, name, c.IndexFlag) }); err != nil {
+func (c *copyCmd) Run(parent *Cmd, cli *cmdclient.Client) error {
+	if err := c.Copy.ReplaceName(func(name *string) error { return parent.chooseVM(cli, name, c.IndexFlag) }); err != nil {
 		return err
 	}
-	return c.Copy.Run(s)
+	return c.Copy.Run(cli)
 }
 
 type portCmd struct {
@@ -105,20 +105,22 @@ type portCmd struct {
 	Port    string `arg:"" help:"Port of the guest, such as 80 or 53/udp."`
 }
 
-func (c *portCmd) Run(parent *Cmd, s *session.Session) error {
+func (c *portCmd) Run(parent *Cmd, cli *cmdclient.Client) error {
 	port := vm.PortCmd{Name: c.Service, Port: c.Port}
-	if err := parent.chooseVM(s, &port.Name, vm.IndexFlag{}); err != nil {
+	if err := parent.chooseVM(cli, &port.Name, vm.IndexFlag{}); err != nil {
 		return err
 	}
-	return port.Run(s)
+	return port.Run(cli)
 }
 
 type startCmd struct{ ServiceArgs }
 
-func (*startCmd) LocalNode() session.Demand { return session.Demand{Policy: session.StartIfExists} }
+func (*startCmd) LocalNode() cmdclient.Demand {
+	return cmdclient.Demand{Policy: cmdclient.StartIfExists}
+}
 
-func (c *startCmd) Run(parent *Cmd, s *session.Session) error {
-	vms, err := parent.findVMs(s, c.Services)
+func (c *startCmd) Run(parent *Cmd, cli *cmdclient.Client) error {
+	vms, err := parent.findVMs(cli, c.Services)
 	if err != nil {
 		return err
 	}
@@ -127,11 +129,11 @@ func (c *startCmd) Run(parent *Cmd, s *session.Session) error {
 	}
 
 	vms = slices.DeleteFunc(vms, isAlive)
-	vms, err = parent.refreshUploads(s, vms)
+	vms, err = parent.refreshUploads(cli, vms)
 	if err != nil {
 		return err
 	}
-	return inTurn(s, byService(vms), func(names []string) error { return (&vm.StartCmd{Names: names}).Run(s) })
+	return inTurn(cli, byService(vms), func(names []string) error { return (&vm.StartCmd{Names: names}).Run(cli) })
 }
 
 func isAlive(container *blixardv1.VM) bool { return !docker.HasEnded(container) }
@@ -141,21 +143,21 @@ type restartCmd struct {
 	vm.GraceFlag
 }
 
-func (c *restartCmd) Run(parent *Cmd, s *session.Session) error {
-	vms, err := parent.findVMs(s, c.Services)
+func (c *restartCmd) Run(parent *Cmd, cli *cmdclient.Client) error {
+	vms, err := parent.findVMs(cli, c.Services)
 	if err != nil {
 		return err
 	}
-	vms, err = parent.refreshUploads(s, vms)
+	vms, err = parent.refreshUploads(cli, vms)
 	if err != nil {
 		return err
 	}
-	return inTurn(s, byService(vms), func(names []string) error { return (&vm.RestartCmd{Names: names, GraceFlag: c.GraceFlag}).Run(s) })
+	return inTurn(cli, byService(vms), func(names []string) error { return (&vm.RestartCmd{Names: names, GraceFlag: c.GraceFlag}).Run(cli) })
 }
 
 // refreshUploads applies a project.Refresh to the VMs that have uploads. Another checkout may have other files, so
 // only that of the last deploy is used. The result is vms without the containers that have restarted with their pod.
-func (c *Cmd) refreshUploads(s *session.Session, vms []*blixardv1.VM) ([]*blixardv1.VM, error) {
+func (c *Cmd) refreshUploads(cli *cmdclient.Client, vms []*blixardv1.VM) ([]*blixardv1.VM, error) {
 	var refresh project.Refresh
 	for _, replicas := range byService(vms) {
 		if len(replicas[0].Spec.GetImage().GetFiles()) == 0 {
@@ -165,20 +167,20 @@ func (c *Cmd) refreshUploads(s *session.Session, vms []*blixardv1.VM) ([]*blixar
 		record := rollout.RecordOf(replicas[0].Annotations)
 		o, err := c.options()
 		if err != nil || project.RealPath(o.Files[0]) != record.Source {
-			fmt.Fprintf(s.Err, "Warning: %s keeps its old files, because it was deployed from %s.\n", record.Service, output.OneLine(record.Source))
+			fmt.Fprintf(cli.Err, "Warning: %s keeps its old files, because it was deployed from %s.\n", record.Service, output.OneLine(record.Source))
 			continue
 		}
-		files, err := c.load(s.Context(), []string{record.Service})
+		files, err := c.load(cli.Context(), []string{record.Service})
 		if err != nil {
-			fmt.Fprintf(s.Err, "Warning: %s keeps its old files: %s.\n", record.Service, failure.AsFailure(err).What)
+			fmt.Fprintf(cli.Err, "Warning: %s keeps its old files: %s.\n", record.Service, failure.AsFailure(err).What)
 			continue
 		}
-		if err := refresh.Add(s, files, files.Services[0], replicas); err != nil {
+		if err := refresh.Add(cli, files, files.Services[0], replicas); err != nil {
 			return nil, err
 		}
 	}
 
-	restarted, err := refresh.Apply(s)
+	restarted, err := refresh.Apply(cli)
 	return slices.DeleteFunc(vms, func(container *blixardv1.VM) bool { return slices.Contains(restarted, container.Name) }), err
 }
 
@@ -187,14 +189,14 @@ type stopCmd struct {
 	vm.GraceFlag
 }
 
-func (c *stopCmd) Run(parent *Cmd, s *session.Session) error {
-	vms, err := parent.findVMs(s, c.Services)
+func (c *stopCmd) Run(parent *Cmd, cli *cmdclient.Client) error {
+	vms, err := parent.findVMs(cli, c.Services)
 	if err != nil {
 		return err
 	}
 	services := byService(vms)
 	slices.Reverse(services)
-	return inTurn(s, services, func(names []string) error { return (&vm.StopCmd{Names: names, GraceFlag: c.GraceFlag}).Run(s) })
+	return inTurn(cli, services, func(names []string) error { return (&vm.StopCmd{Names: names, GraceFlag: c.GraceFlag}).Run(cli) })
 }
 
 type killCmd struct {
@@ -202,13 +204,13 @@ type killCmd struct {
 	Signal string `short:"s" default:"KILL" placeholder:"SIGNAL" help:"Signal for the main program, by name or number (default KILL)."`
 }
 
-func (c *killCmd) Run(parent *Cmd, s *session.Session) error {
-	vms, err := parent.findVMs(s, c.Services)
+func (c *killCmd) Run(parent *Cmd, cli *cmdclient.Client) error {
+	vms, err := parent.findVMs(cli, c.Services)
 	if err != nil {
 		return err
 	}
-	kill := vm.KillCmd{Names: session.Names(slices.DeleteFunc(vms, docker.HasEnded)), Signal: c.Signal}
-	return kill.Run(s)
+	kill := vm.KillCmd{Names: cmdclient.Names(slices.DeleteFunc(vms, docker.HasEnded)), Signal: c.Signal}
+	return kill.Run(cli)
 }
 
 type rmCmd struct {
@@ -217,17 +219,17 @@ type rmCmd struct {
 	Stop  bool `short:"s" help:"Stop the services first."`
 }
 
-func (c *rmCmd) Run(parent *Cmd, s *session.Session) error {
+func (c *rmCmd) Run(parent *Cmd, cli *cmdclient.Client) error {
 	if c.Stop {
-		if err := (&stopCmd{ServiceArgs: c.ServiceArgs}).Run(parent, s); err != nil {
+		if err := (&stopCmd{ServiceArgs: c.ServiceArgs}).Run(parent, cli); err != nil {
 			return err
 		}
 	}
-	vms, err := parent.findVMs(s, c.Services)
+	vms, err := parent.findVMs(cli, c.Services)
 	if err != nil {
 		return err
 	}
-	ended, err := vm.JoinPods(session.Names(slices.DeleteFunc(vms, isAlive)), s.GetVM)
+	ended, err := vm.JoinPods(cmdclient.Names(slices.DeleteFunc(vms, isAlive)), cli.GetVM)
 	if err != nil {
 		return err
 	}
@@ -235,7 +237,7 @@ func (c *rmCmd) Run(parent *Cmd, s *session.Session) error {
 	var rm vm.RmCmd
 	for _, name := range ended {
 		if bootspec.IsContainerName(name) {
-			fmt.Fprintf(s.Err, "%s stays in its pod. 'blixard compose up -d --force-recreate' replaces its files.\n", name)
+			fmt.Fprintf(cli.Err, "%s stays in its pod. 'blixard compose up -d --force-recreate' replaces its files.\n", name)
 			continue
 		}
 		rm.Names = append(rm.Names, name)
@@ -244,9 +246,9 @@ func (c *rmCmd) Run(parent *Cmd, s *session.Session) error {
 		return nil
 	}
 
-	s.Yes = s.Yes || c.Force
-	if err := s.RequireConsent("Delete these VMs and their files?", rm.Names); err != nil {
+	cli.Yes = cli.Yes || c.Force
+	if err := cli.RequireConsent("Delete these VMs and their files?", rm.Names); err != nil {
 		return err
 	}
-	return rm.Run(s)
+	return rm.Run(cli)
 }

@@ -58,7 +58,7 @@ type upCmd struct {
 	Skip             []string          `placeholder:"NAME" help:"Leave this service as it is. Repeatable."`
 }
 
-func (c *upCmd) Run(ctx context.Context, parsed *kong.Context, parent *Cmd, flags *session.Flags, open session.Opener) error {
+func (c *upCmd) Run(ctx context.Context, parsed *kong.Context, parent *Cmd, flags *cmdclient.Flags, open cmdclient.Opener) error {
 	cmd, o, err := c.prepare(parent, c.Services)
 	if err != nil {
 		return err
@@ -78,13 +78,13 @@ func (c *upCmd) Run(ctx context.Context, parsed *kong.Context, parent *Cmd, flag
 	if c.Detach || c.DryRun || o.Wait {
 		return nil
 	}
-	s, err := open()
+	cli, err := open()
 	if err != nil {
 		return err
 	}
-	fmt.Fprintln(s.Err, "Ctrl-C ends the output, and 'blixard compose stop' stops the services.")
+	fmt.Fprintln(cli.Err, "Ctrl-C ends the output, and 'blixard compose stop' stops the services.")
 	logs := logsCmd{ServiceArgs: c.ServiceArgs, LogFlags: vm.LogFlags{Follow: true, Tail: "all"}}
-	return logs.Run(parent, s)
+	return logs.Run(parent, cli)
 }
 
 type downCmd struct {
@@ -93,12 +93,12 @@ type downCmd struct {
 	RemoveOrphans bool `hidden:"" help:"The command always deletes all VMs of the project."`
 }
 
-func (c *downCmd) Run(parent *Cmd, s *session.Session) error {
+func (c *downCmd) Run(parent *Cmd, cli *cmdclient.Client) error {
 	outline, err := parent.outline()
 	if err != nil {
 		return err
 	}
-	return deploy.Down(s, outline.Project, outline.File, c.Volumes)
+	return deploy.Down(cli, outline.Project, outline.File, c.Volumes)
 }
 
 type pullCmd struct {
@@ -107,13 +107,13 @@ type pullCmd struct {
 	Quiet bool `short:"q" help:"Show no progress."`
 }
 
-func (c *pullCmd) Run(parent *Cmd, s *session.Session) error {
-	files, err := parent.load(s.Context(), c.Services)
+func (c *pullCmd) Run(parent *Cmd, cli *cmdclient.Client) error {
+	files, err := parent.load(cli.Context(), c.Services)
 	if err != nil {
 		return err
 	}
-	s.Quiet = c.Quiet
-	return project.Pull(s, files)
+	cli.Quiet = c.Quiet
+	return project.Pull(cli, files)
 }
 
 type buildCmd struct {
@@ -123,15 +123,15 @@ type buildCmd struct {
 	NoCache bool `help:"Do not use the cache of the builder."`
 }
 
-func (c *buildCmd) Run(parent *Cmd, s *session.Session) error {
-	files, err := parent.load(s.Context(), c.Services)
+func (c *buildCmd) Run(parent *Cmd, cli *cmdclient.Client) error {
+	files, err := parent.load(cli.Context(), c.Services)
 	if err != nil {
 		return err
 	}
 	if c.NoCache {
-		return project.Build(s, files, c.Pull, "--no-cache")
+		return project.Build(cli, files, c.Pull, "--no-cache")
 	}
-	return project.Build(s, files, c.Pull)
+	return project.Build(cli, files, c.Pull)
 }
 
 type configCmd struct {

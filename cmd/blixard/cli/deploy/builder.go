@@ -13,7 +13,7 @@ type Builder interface {
 	// EvaluateFlake evaluates the selected VMs of a flake. The files are not uploaded.
 	EvaluateFlake(ctx context.Context, reference string, selection *blixardv1.VMSelection) (draft.EvaluatedFlake, error)
 	// UploadClosure builds an evaluated VM, and makes the result the source of its spec.
-	UploadClosure(s *session.Session, name string, flake *blixardv1.Flake) error
+	UploadClosure(cli *cmdclient.Client, name string, flake *blixardv1.Flake) error
 	Close()
 }
 

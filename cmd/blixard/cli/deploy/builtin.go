@@ -22,20 +22,20 @@ type BuiltIn struct {
 }
 
 // RunBuiltIn deploys a project that has no files, and starts those of its VMs that are stopped.
-func (c *Cmd) RunBuiltIn(s *session.Session, b BuiltIn) error {
-	if err := c.checkFlags(s.Flags); err != nil {
+func (c *Cmd) RunBuiltIn(cli *cmdclient.Client, b BuiltIn) error {
+	if err := c.checkFlags(cli.Flags); err != nil {
 		return err
 	}
-	if err := s.Require(access.Deploy); err != nil {
+	if err := cli.Require(access.Deploy); err != nil {
 		return err
 	}
 
-	s.ExtendTimeout(session.BuildTimeout)
+	cli.ExtendTimeout(cmdclient.BuildTimeout)
 	src := &source{project: deploy.ProjectOf(b.Project), files: b.Project, origin: b.Origin, confirm: c.confirm, builtIn: &b}
 	if c.DryRun {
-		return c.deploy(s.CommandContext(), s, src, noLock)
+		return c.deploy(cli.CommandContext(), cli, src, noLock)
 	}
-	return c.deployWithLock(s, src)
+	return c.deployWithLock(cli, src)
 }
 
 func (src *source) restartsBuiltIn(plan *rollout.Plan) bool {

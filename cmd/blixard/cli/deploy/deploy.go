@@ -61,12 +61,12 @@ type Cmd struct {
 	up               UpOptions
 }
 
-func (*Cmd) LocalNode() session.Demand { return session.Demand{Policy: session.StartAlways} }
+func (*Cmd) LocalNode() cmdclient.Demand { return cmdclient.Demand{Policy: cmdclient.StartAlways} }
 
 // usesServices reports whether the command needs more of its source than the name.
 func (c *Cmd) usesServices() bool { return !c.Down && !c.Rollback }
 
-func (c *Cmd) checkFlags(flags *session.Flags) error {
+func (c *Cmd) checkFlags(flags *cmdclient.Flags) error {
 	hasEmptyOnly := (c.Only != nil && len(c.Only) == 0) || slices.Contains(c.Only, "")
 	skipsWanted := slices.ContainsFunc(c.Only, func(name string) bool { return slices.Contains(c.Skip, name) })
 	deletes := c.Down || c.Volumes || c.Prune
@@ -95,11 +95,11 @@ func (c *Cmd) checkFlags(flags *session.Flags) error {
 			"remove --only, --skip, --require, --copies, --default-memory, --pull, --build and --take-over")
 	}
 
-	var copies uint32 // only the range is checked here
-	return draft.CopiesFlag(&copies, "--copies", c.Copies)
+	var copyCount uint32 // only the range is checked here
+	return draft.CopiesFlag(&copyCount, "--copies", c.Copies)
 }
 
-func (c *Cmd) Run(ctx context.Context, flags *session.Flags, open session.Opener, openBuilder BuilderOpener) error {
+func (c *Cmd) Run(ctx context.Context, flags *cmdclient.Flags, open cmdclient.Opener, openBuilder BuilderOpener) error {
 	if err := c.checkFlags(flags); err != nil {
 		return err
 	}
@@ -109,16 +109,16 @@ func (c *Cmd) Run(ctx context.Context, flags *session.Flags, open session.Opener
 	}
 	defer src.close()
 
-	s, err := open()
+	cli, err := open()
 	if err != nil {
 		return err
 	}
-	if err := s.Require(access.Deploy); err != nil {
+	if err := cli.Require(access.Deploy); err != nil {
 		return err
 	}
-	s.ExtendTimeout(session.BuildTimeout)
+	cli.ExtendTimeout(cmdclient.BuildTimeout)
 	if src.flake != "" {
-		if err := c.readFlake(s, src); err != nil {
+		if err := c.readFlake(cli, src); err != nil {
 			return err
 		}
 	}
@@ -127,18 +127,18 @@ func (c *Cmd) Run(ctx context.Context, flags *session.Flags, open session.Opener
 	}
 
 	if c.DryRun {
-		return c.deploy(ctx, s, src, noLock)
+		return c.deploy(ctx, cli, src, noLock)
 	}
-	return c.deployWithLock(s, src)
+	return c.deployWithLock(cli, src)
 }
 
 // noLock replaces the id of a lock's session in a dry run.
 const noLock = 0
 
 // deployWithLock deploys while it holds the lock of the project.
-func (c *Cmd) deployWithLock(s *session.Session, src *source) error {
-	return s.WithLock(rollout.Lock(src.project.Name), func(held context.Context, lock uint64) error {
-		return c.deploy(held, s, src, lock)
+func (c *Cmd) deployWithLock(cli *cmdclient.Client, src *source) error {
+	return cli.WithLock(rollout.Lock(src.project.Name), func(held context.Context, lock uint64) error {
+		return c.deploy(held, cli, src, lock)
 	})
 }
 
@@ -151,33 +151,33 @@ func checkProjectName(name string) error {
 
 // deploy plans, asks, gives the cluster what the plan needs, and executes it. lock is the id of the
 // session that holds the lock of the project.
-func (c *Cmd) deploy(ctx context.Context, s *session.Session, src *source, lock uint64) error {
-	if err := c.resolve(s, src); err != nil {
+func (c *Cmd) deploy(ctx context.Context, cli *cmdclient.Client, src *source, lock uint64) error {
+	if err := c.resolve(cli, src); err != nil {
 		return err
 	}
-	plan, description, err := c.propose(s, src, nil)
+	plan, description, err := c.propose(cli, src, nil)
 	if err != nil {
 		return err
 	}
 
 	if c.mayChange(src, description) && c.usesServices() {
-		if err := c.provide(s, src, plan); err != nil {
+		if err := c.provide(cli, src, plan); err != nil {
 			return err
 		}
 		// The new images may declare volumes, and the cluster may have changed during the question and the builds.
-		plan, description, err = c.propose(s, src, description)
+		plan, description, err = c.propose(cli, src, description)
 		if err != nil {
 			return err
 		}
 	}
 
 	if plan.OnlyGathers() && !c.DryRun {
-		if err := execute(ctx, s, lock, plan); err != nil {
+		if err := execute(ctx, cli, lock, plan); err != nil {
 			return err
 		}
 
 		// The first plan has only moved VMs, so that their volumes share a host. The next one can form the pod.
-		plan, description, err = c.propose(s, src, description)
+		plan, description, err = c.propose(cli, src, description)
 		if err != nil {
 			return err
 		}
@@ -192,7 +192,7 @@ func (c *Cmd) deploy(ctx context.Context, s *session.Session, src *source, lock 
 		}
 	}
 	if !c.DryRun {
-		if err := execute(ctx, s, lock, plan); err != nil {
+		if err := execute(ctx, cli, lock, plan); err != nil {
 			return err
 		}
 	}
@@ -202,17 +202,17 @@ func (c *Cmd) deploy(ctx context.Context, s *session.Session, src *source, lock 
 		return nil
 	}
 
-	if err := c.printResult(s, plan, description); err != nil {
+	if err := c.printResult(cli, plan, description); err != nil {
 		return err
 	}
 	if c.ExitCode && description.Changes {
 		return failure.ProgramExit(failure.ExitWouldChange)
 	}
-	return c.awaitDomains(s, plan)
+	return c.awaitDomains(cli, plan)
 }
 
 // awaitDomains waits until the selected services that run have their certificates, and answer.
-func (c *Cmd) awaitDomains(s *session.Session, plan *rollout.Plan) error {
+func (c *Cmd) awaitDomains(cli *cmdclient.Client, plan *rollout.Plan) error {
 	if c.DryRun || !c.usesServices() {
 		return nil
 	}
@@ -226,7 +226,7 @@ func (c *Cmd) awaitDomains(s *session.Session, plan *rollout.Plan) error {
 			}
 		}
 	}
-	return s.AwaitDomains(textOutput(s), names)
+	return cli.AwaitDomains(textOutput(cli), names)
 }
 
 // mayChange reports whether the command may change the cluster. Even a plan without changes may get
@@ -240,9 +240,9 @@ func (c *Cmd) mayChange(src *source, description *blixardv1.DeployPlan) bool {
 
 // propose makes a plan, prints it, and asks. A plan after a confirmed one is printed only if it differs,
 // and needs another confirmation only if its warnings differ.
-func (c *Cmd) propose(s *session.Session, src *source, confirmed *blixardv1.DeployPlan) (*rollout.Plan, *blixardv1.DeployPlan, error) {
-	s.RenewTimeout(session.BuildTimeout)
-	plan, description, err := c.plan(s, src)
+func (c *Cmd) propose(cli *cmdclient.Client, src *source, confirmed *blixardv1.DeployPlan) (*rollout.Plan, *blixardv1.DeployPlan, error) {
+	cli.RenewTimeout(cmdclient.BuildTimeout)
+	plan, description, err := c.plan(cli, src)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -252,16 +252,16 @@ func (c *Cmd) propose(s *session.Session, src *source, confirmed *blixardv1.Depl
 	}
 
 	if confirmed != nil {
-		fmt.Fprintln(textOutput(s), "The plan, now that the cluster has all images:")
+		fmt.Fprintln(textOutput(cli), "The plan, now that the cluster has all images:")
 	}
-	c.printPlan(textOutput(s), src, description)
+	c.printPlan(textOutput(cli), src, description)
 	if err := src.firstObstacle(plan); err != nil {
 		return nil, nil, err
 	}
 
 	isConfirmed := confirmed != nil && slices.Equal(description.Warnings, confirmed.Warnings)
 	if c.mayChange(src, description) && !isConfirmed {
-		if err := src.confirm(s, description); err != nil {
+		if err := src.confirm(cli, description); err != nil {
 			return nil, nil, err
 		}
 	}
@@ -269,9 +269,9 @@ func (c *Cmd) propose(s *session.Session, src *source, confirmed *blixardv1.Depl
 }
 
 // printResult prints the VMs after a change, or the plan with its VMs as data. It also warns about blocked ports.
-func (c *Cmd) printResult(s *session.Session, plan *rollout.Plan, description *blixardv1.DeployPlan) error {
+func (c *Cmd) printResult(cli *cmdclient.Client, plan *rollout.Plan, description *blixardv1.DeployPlan) error {
 	isDeployed := !c.DryRun && !c.Down
-	if s.Format.IsTable() && !isDeployed {
+	if cli.Format.IsTable() && !isDeployed {
 		return nil
 	}
 
@@ -279,7 +279,7 @@ func (c *Cmd) printResult(s *session.Session, plan *rollout.Plan, description *b
 	if c.DryRun { // a VM may get the name of the project only with this deploy
 		project = ""
 	}
-	all, err := s.ListProject(project, freshRead)
+	all, err := cli.ListProject(project, freshRead)
 	if err != nil {
 		return err
 	}
@@ -291,11 +291,11 @@ func (c *Cmd) printResult(s *session.Session, plan *rollout.Plan, description *b
 	isOutsidePlan := func(vm *blixardv1.VM) bool { return !isPlanned[vm.Name] }
 	description.Vms = slices.DeleteFunc(all.Vms, isOutsidePlan)
 	if isDeployed {
-		defer s.WarnAboutFirewalls(description.Vms...) // below the table
+		defer cli.WarnAboutFirewalls(description.Vms...) // below the table
 	}
 
-	if s.Format.IsTable() && !description.Changes {
+	if cli.Format.IsTable() && !description.Changes {
 		return nil
 	}
-	return s.Print(description, vmview.Table(description.Vms...))
+	return cli.Print(description, vmview.Table(description.Vms...))
 }

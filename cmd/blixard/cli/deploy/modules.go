@@ -14,7 +14,7 @@ type ModulesCmd struct{}
 
 func (*ModulesCmd) WritesDirectory() {}
 
-func (c *ModulesCmd) Run(g *session.Flags, t *output.Terminal) error {
+func (c *ModulesCmd) Run(g *cmdclient.Flags, t *output.Terminal) error {
 	dir, err := g.OutputDir()
 	if err != nil {
 		return err

@@ -20,8 +20,8 @@ import (
 )
 
 // plan returns the plan for a source, and its description.
-func (c *Cmd) plan(s *session.Session, src *source) (*rollout.Plan, *blixardv1.DeployPlan, error) {
-	plan, err := deploy.Plan(s.Context(), s.API, src.project, c.rolloutOptions(src))
+func (c *Cmd) plan(cli *cmdclient.Client, src *source) (*rollout.Plan, *blixardv1.DeployPlan, error) {
+	plan, err := deploy.Plan(cli.Context(), cli.API, src.project, c.rolloutOptions(src))
 	if refusal, ok := errors.AsType[*rollout.Error](err); ok {
 		return nil, nil, &failure.Failure{
 			Code: failure.ExitConflict,
@@ -43,8 +43,8 @@ func (c *Cmd) plan(s *session.Session, src *source) (*rollout.Plan, *blixardv1.D
 	if src.restartsBuiltIn(plan) {
 		description.Warnings = append(description.Warnings, src.builtIn.RestartWarning)
 	}
-	if !s.NoLocalFiles {
-		warnOfDocker(s.Context(), plan, description)
+	if !cli.NoLocalFiles {
+		warnOfDocker(cli.Context(), plan, description)
 	}
 	for _, name := range c.refreshedLater(src) {
 		note := "The deploy pulls or builds the image of " + name + " again, and updates the service if the image differs."
@@ -71,7 +71,7 @@ func (c *Cmd) rolloutOptions(src *source) rollout.Options {
 		BootTimeoutMs:       c.BootTimeout.Milliseconds(),
 	}
 	if c.Copies != nil {
-		options.Copies = *c.Copies
+		options.CopyCount = *c.Copies
 	}
 	if c.DefaultMemory != nil {
 		options.DefaultMemory = rollout.MemoryRange(*c.DefaultMemory)
@@ -211,8 +211,8 @@ func (c *Cmd) printPlan(w io.Writer, src *source, plan *blixardv1.DeployPlan) {
 }
 
 // confirm asks on a terminal. Without one, a plan with warnings requires --yes.
-func (c *Cmd) confirm(s *session.Session, plan *blixardv1.DeployPlan) error {
-	if len(plan.Warnings) > 0 && !s.CanConfirm() {
+func (c *Cmd) confirm(cli *cmdclient.Client, plan *blixardv1.DeployPlan) error {
+	if len(plan.Warnings) > 0 && !cli.CanConfirm() {
 		next := "add --yes"
 		if slices.Contains(plan.Warnings, emptyStartWarning) {
 			next = "run the commands in the plan, or add --yes to start without the data"
@@ -227,9 +227,9 @@ func (c *Cmd) confirm(s *session.Session, plan *blixardv1.DeployPlan) error {
 
 	switch {
 	case c.Down:
-		return s.Confirm("Delete the project " + plan.Project + "?")
+		return cli.Confirm("Delete the project " + plan.Project + "?")
 	case c.Rollback:
-		return s.Confirm("Roll back?")
+		return cli.Confirm("Roll back?")
 	}
-	return s.Confirm("Deploy?")
+	return cli.Confirm("Deploy?")
 }

@@ -36,7 +36,7 @@ const (
 
 // progress is the deploy.Observer for a terminal.
 type progress struct {
-	s        *session.Session
+	cli      *cmdclient.Client
 	plan     *rollout.Plan
 	line     *output.Progress
 	throttle output.Throttle
@@ -48,8 +48,8 @@ type progress struct {
 }
 
 // execute carries out a plan while a session has the lock of its project. ctx ends with that session.
-func execute(ctx context.Context, s *session.Session, lock uint64, plan *rollout.Plan) error {
-	observer := &progress{s: s, plan: plan, line: s.NewProgress()}
+func execute(ctx context.Context, cli *cmdclient.Client, lock uint64, plan *rollout.Plan) error {
+	observer := &progress{cli: cli, plan: plan, line: cli.NewProgress()}
 	run := rollout.New(plan)
 	for _, change := range plan.Changes() {
 		for _, part := range append(change.Containers(), change) {
@@ -57,25 +57,25 @@ func execute(ctx context.Context, s *session.Session, lock uint64, plan *rollout
 		}
 	}
 
-	err := deploy.Execute(ctx, s.Client, lock, run, observer)
+	err := deploy.Execute(ctx, cli.Client, lock, run, observer)
 	observer.line.Clear()
 	if err == nil {
 		return nil
 	}
 
 	if unfinished, ok := errors.AsType[*deploy.UnfinishedError](err); ok {
-		return explainUnfinished(s, unfinished)
+		return explainUnfinished(cli, unfinished)
 	}
 	if name := run.FailedVM(); name != "" {
-		fmt.Fprintf(s.Err, "The deploy has stopped at %s.\n", name)
+		fmt.Fprintf(cli.Err, "The deploy has stopped at %s.\n", name)
 	}
 	return explainFailure(run)
 }
 
 // explainUnfinished returns the failure of a deploy that the same command can complete.
-func explainUnfinished(s *session.Session, unfinished *deploy.UnfinishedError) *failure.Failure {
+func explainUnfinished(cli *cmdclient.Client, unfinished *deploy.UnfinishedError) *failure.Failure {
 	cause := failure.AsFailure(unfinished.Cause)
-	if s.CommandContext().Err() != nil {
+	if cli.CommandContext().Err() != nil {
 		cause = &failure.Failure{Code: failure.ExitInterrupted, What: "interrupted"}
 	}
 	return &failure.Failure{
@@ -99,7 +99,7 @@ func explainFailure(run *rollout.Rollout) *failure.Failure {
 	}
 
 	cause := failure.AsFailure(run.Failure.Cause)
-	what, why := session.SplitWaitFailure(client.ErrorDetail(run.Failure.Cause))
+	what, why := cmdclient.SplitWaitFailure(client.ErrorDetail(run.Failure.Cause))
 	if why == "" {
 		what = cause.What
 		why = cause.Why
@@ -114,11 +114,11 @@ func explainFailure(run *rollout.Rollout) *failure.Failure {
 }
 
 // textOutput returns where text for people goes.
-func textOutput(s *session.Session) io.Writer {
-	if s.Format.IsTable() {
-		return s.Out
+func textOutput(cli *cmdclient.Client) io.Writer {
+	if cli.Format.IsTable() {
+		return cli.Out
 	}
-	return s.Err
+	return cli.Err
 }
 
 func (p *progress) BeginStep(req proto.Message, recovers bool) context.Context {
@@ -128,17 +128,17 @@ func (p *progress) BeginStep(req proto.Message, recovers bool) context.Context {
 
 	limit := p.stepTimeout(wait.GetName())
 	if recovers { // --timeout may be what has ended the deploy
-		p.s.RestartTimeout(limit)
+		p.cli.RestartTimeout(limit)
 	} else {
-		p.s.RenewTimeout(limit)
+		p.cli.RenewTimeout(limit)
 	}
-	return p.s.Context()
+	return p.cli.Context()
 }
 
 // stepTimeout returns the time limit of the current step. vm is the VM that it waits for, or "".
 func (p *progress) stepTimeout(vm string) time.Duration {
 	limit := startTimeout + time.Duration(p.plan.Options.BootTimeoutMs)*time.Millisecond
-	isSlowCondition := p.condition == session.VMBuilt || p.condition == session.VMCopied
+	isSlowCondition := p.condition == cmdclient.VMBuilt || p.condition == cmdclient.VMCopied
 
 	for _, group := range p.plan.Services() {
 		for _, change := range group.VMs {
@@ -148,7 +148,7 @@ func (p *progress) stepTimeout(vm string) time.Duration {
 
 			mayNeedBuild := change.Create && !rollout.RunsImages(change.Spec)
 			if group.Job || mayNeedBuild || isSlowCondition {
-				return limit + session.BuildTimeout
+				return limit + cmdclient.BuildTimeout
 			}
 			return limit + time.Duration(group.Update.MonitorMs)*time.Millisecond
 		}
@@ -159,15 +159,15 @@ func (p *progress) stepTimeout(vm string) time.Duration {
 func (p *progress) Event(e rollout.Event) {
 	p.line.Clear()
 	if e.Problem {
-		fmt.Fprintln(p.s.Err, e.VM, output.OneLine(e.Text))
+		fmt.Fprintln(p.cli.Err, e.VM, output.OneLine(e.Text))
 	} else {
-		fmt.Fprintf(textOutput(p.s), "  %-*s   %s\n", p.width, e.VM, output.OneLine(e.Text))
+		fmt.Fprintf(textOutput(p.cli), "  %-*s   %s\n", p.width, e.VM, output.OneLine(e.Text))
 	}
 }
 
 func (p *progress) Waiting(vm *blixardv1.VM) {
 	switch {
-	case p.condition == session.VMCopied:
+	case p.condition == cmdclient.VMCopied:
 		p.show(vm.Name + ": " + vmview.CopyProgress(vm))
 	case vm.Status.Health == blixardv1.HealthState_HEALTH_STATE_UNKNOWN:
 		p.show(vm.Name + ": " + vmview.Progress(vm) + ", not healthy yet")
@@ -190,21 +190,21 @@ func (p *progress) show(state string) {
 		return
 	}
 	if p.throttle.ShouldPrint(state, time.Now()) {
-		fmt.Fprintln(p.s.Err, state)
+		fmt.Fprintln(p.cli.Err, state)
 	}
 }
 
 func (p *progress) Output(vm string, log []byte, err error) {
 	p.line.Clear()
 	if lines := lastLines(string(log), outputLines); len(lines) > 0 {
-		fmt.Fprintf(p.s.Err, "The end of the output of %s:\n  | %s\n", vm, strings.Join(lines, "\n  | "))
+		fmt.Fprintf(p.cli.Err, "The end of the output of %s:\n  | %s\n", vm, strings.Join(lines, "\n  | "))
 		return
 	}
 
 	if err == nil {
 		err = errNoOutput
 	}
-	fmt.Fprintf(p.s.Err, "The output of %s is not available: %s\n", vm, output.OneLine(failure.AsFailure(err).Error()))
+	fmt.Fprintf(p.cli.Err, "The output of %s is not available: %s\n", vm, output.OneLine(failure.AsFailure(err).Error()))
 }
 
 var (

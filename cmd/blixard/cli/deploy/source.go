@@ -37,7 +37,7 @@ type source struct {
 	unreadable []string
 	builtIn    *BuiltIn // or nil
 	// confirm returns an error unless the user accepts a plan.
-	confirm func(*session.Session, *blixardv1.DeployPlan) error
+	confirm func(*cmdclient.Client, *blixardv1.DeployPlan) error
 }
 
 func (src *source) noun() string {
@@ -218,7 +218,7 @@ func (c *Cmd) selects(name string) bool {
 }
 
 // resolve completes the project with what depends on the cluster, and applies --only, --skip and --require.
-func (c *Cmd) resolve(s *session.Session, src *source) error {
+func (c *Cmd) resolve(cli *cmdclient.Client, src *source) error {
 	if !c.usesServices() {
 		return nil
 	}
@@ -226,7 +226,7 @@ func (c *Cmd) resolve(s *session.Session, src *source) error {
 		return err
 	}
 
-	existing, err := deployedServices(s, src.project.Name)
+	existing, err := deployedServices(cli, src.project.Name)
 	if err != nil {
 		return err
 	}
@@ -242,7 +242,7 @@ func (c *Cmd) resolve(s *session.Session, src *source) error {
 		proto.Merge(service.Spec, &blixardv1.VMSpec{Require: c.Require})
 	}
 	if src.files != nil {
-		if err := c.resolveFiles(s, src.files, existing); err != nil {
+		if err := c.resolveFiles(cli, src.files, existing); err != nil {
 			return err
 		}
 		src.project = deploy.ProjectOf(src.files)
@@ -294,8 +294,8 @@ func (c *Cmd) skippedServices(src *source, names []string, existing map[string]*
 }
 
 // deployedServices returns one VM or container of each service that a project has in the cluster.
-func deployedServices(s *session.Session, projectName string) (map[string]*blixardv1.VM, error) {
-	all, err := s.ListProject(projectName, freshRead)
+func deployedServices(cli *cmdclient.Client, projectName string) (map[string]*blixardv1.VM, error) {
+	all, err := cli.ListProject(projectName, freshRead)
 	if err != nil {
 		return nil, err
 	}
@@ -352,16 +352,16 @@ func (c *Cmd) checkSelection(src *source, services []string) error {
 }
 
 // resolveFiles keeps the selected services of compose files or spec files, and completes their specs.
-func (c *Cmd) resolveFiles(s *session.Session, files *specfile.Project, existing map[string]*blixardv1.VM) error {
+func (c *Cmd) resolveFiles(cli *cmdclient.Client, files *specfile.Project, existing map[string]*blixardv1.VM) error {
 	files.Select(c.selects)
-	if err := project.Resolve(s, files, existing, c.imageOptions()); err != nil {
+	if err := project.Resolve(cli, files, existing, c.imageOptions()); err != nil {
 		return err
 	}
 
 	// With --pull, the images come before the plan, because it must show a moved tag. A build runs the
 	// project's commands on this machine, so it waits for the question.
 	if c.Pull {
-		return project.PullAhead(s, files, c.imageOptions())
+		return project.PullAhead(cli, files, c.imageOptions())
 	}
 	return nil
 }
@@ -396,9 +396,9 @@ func (c *Cmd) refreshedLater(src *source) (names []string) {
 }
 
 // provide gives the cluster the images, files and builds of a plan.
-func (c *Cmd) provide(s *session.Session, src *source, plan *rollout.Plan) error {
+func (c *Cmd) provide(cli *cmdclient.Client, src *source, plan *rollout.Plan) error {
 	if src.files != nil {
-		return project.Provide(s, src.files, c.imageOptions())
+		return project.Provide(cli, src.files, c.imageOptions())
 	}
 	if src.nix == nil {
 		return nil
@@ -409,8 +409,8 @@ func (c *Cmd) provide(s *session.Session, src *source, plan *rollout.Plan) error
 		if !needsBuild {
 			continue
 		}
-		s.RenewTimeout(session.BuildTimeout)
-		if err := src.nix.UploadClosure(s, group.Name, group.Spec.GetFlake()); err != nil {
+		cli.RenewTimeout(cmdclient.BuildTimeout)
+		if err := src.nix.UploadClosure(cli, group.Name, group.Spec.GetFlake()); err != nil {
 			return err
 		}
 	}
@@ -418,8 +418,8 @@ func (c *Cmd) provide(s *session.Session, src *source, plan *rollout.Plan) error
 }
 
 // readFlake evaluates a flake, and sets the project of its source.
-func (c *Cmd) readFlake(s *session.Session, src *source) error {
-	flake, err := c.evaluateFlake(s, src)
+func (c *Cmd) readFlake(cli *cmdclient.Client, src *source) error {
+	flake, err := c.evaluateFlake(cli, src)
 	if err != nil {
 		return err
 	}
@@ -475,24 +475,24 @@ func (c *Cmd) checkFlake(src *source, flake draft.EvaluatedFlake) error {
 }
 
 // evaluateFlake evaluates a flake on this machine with --build-here, and otherwise uploads it to a host.
-func (c *Cmd) evaluateFlake(s *session.Session, src *source) (draft.EvaluatedFlake, error) {
+func (c *Cmd) evaluateFlake(cli *cmdclient.Client, src *source) (draft.EvaluatedFlake, error) {
 	if src.nix != nil {
 		// Private inputs need the user's files and keys, so this Nix can't be confined as that of a host is.
 		warning := "Warning: with --build-here, " + output.OneLine(src.flake) + " can read all your files, and send them elsewhere."
-		if err := s.RequireConsent("Evaluate this flake?", []string{warning}); err != nil {
+		if err := cli.RequireConsent("Evaluate this flake?", []string{warning}); err != nil {
 			return draft.EvaluatedFlake{}, err
 		}
-		return src.nix.EvaluateFlake(s.Context(), src.flake, c.selection())
+		return src.nix.EvaluateFlake(cli.Context(), src.flake, c.selection())
 	}
 
 	vm := draft.New("")
 	if err := vm.SetFlake("deploy", src.flake); err != nil {
 		return draft.EvaluatedFlake{}, err
 	}
-	if err := vm.ResolveImages(s); err != nil {
+	if err := vm.ResolveImages(cli); err != nil {
 		return draft.EvaluatedFlake{}, err
 	}
 
 	request := &blixardv1.EvaluateFlakeRequest{Flake: vm.Spec.GetFlake(), Require: c.Require, Selection: c.selection()}
-	return draft.EvaluateFlake(s, request)
+	return draft.EvaluateFlake(cli, request)
 }

@@ -24,7 +24,7 @@ func (b *recordingBuilder) EvaluateFlake(context.Context, string, *blixardv1.VMS
 func TestBuildHereEvaluatesOnlyWithConsent(t *testing.T) {
 	for _, yes := range []bool{false, true} {
 		nix := &recordingBuilder{}
-		s := &session.Session{Terminal: &output.Terminal{Err: io.Discard, Yes: yes}}
+		s := &cmdclient.Client{Terminal: &output.Terminal{Err: io.Discard, Yes: yes}}
 		_, err := (&Cmd{DryRun: true}).evaluateFlake(s, &source{flake: "github:stranger/shop", nix: nix})
 		if nix.hasEvaluated != yes || (err == nil) != yes {
 			t.Errorf("with --yes=%t: evaluated: %t, error: %v", yes, nix.hasEvaluated, err)

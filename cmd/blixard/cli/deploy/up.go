@@ -37,19 +37,19 @@ type UpOptions struct {
 }
 
 // Up deploys compose files, and also starts the services that were stopped or have ended.
-func (c *Cmd) Up(ctx context.Context, flags *session.Flags, open session.Opener, o UpOptions) error {
+func (c *Cmd) Up(ctx context.Context, flags *cmdclient.Flags, open cmdclient.Opener, o UpOptions) error {
 	c.up = o
 	c.up.isCompose = true
 	return c.Run(ctx, flags, open, nil)
 }
 
 // Down deletes a project as Compose does, without reading its files. file is the first of them, or empty.
-func Down(s *session.Session, name, file string, deletesVolumes bool) error {
+func Down(cli *cmdclient.Client, name, file string, deletesVolumes bool) error {
 	c := Default()
 	c.Down = true
 	c.Volumes = deletesVolumes
 	c.keepsDirectories = true
-	if err := cmp.Or(c.checkFlags(s.Flags), checkProjectName(name)); err != nil {
+	if err := cmp.Or(c.checkFlags(cli.Flags), checkProjectName(name)); err != nil {
 		return err
 	}
 
@@ -57,11 +57,11 @@ func Down(s *session.Session, name, file string, deletesVolumes bool) error {
 	if file != "" {
 		src.origin = project.RealPath(file)
 	}
-	if err := s.Require(access.Deploy); err != nil {
+	if err := cli.Require(access.Deploy); err != nil {
 		return err
 	}
-	s.ExtendTimeout(session.BuildTimeout)
-	return c.deployWithLock(s, src)
+	cli.ExtendTimeout(cmdclient.BuildTimeout)
+	return c.deployWithLock(cli, src)
 }
 
 // OneOff is a service whose needs are deployed. The plan has its spec.
@@ -72,13 +72,13 @@ type OneOff struct {
 
 // PrepareOneOff deploys all that one service needs, but not that service.
 // Standard output is left to the command that follows.
-func (c *Cmd) PrepareOneOff(s *session.Session, o UpOptions) (*OneOff, error) {
-	stdout := s.Out
-	s.Out = s.Err
-	defer func() { s.Out = stdout }()
+func (c *Cmd) PrepareOneOff(cli *cmdclient.Client, o UpOptions) (*OneOff, error) {
+	stdout := cli.Out
+	cli.Out = cli.Err
+	defer func() { cli.Out = stdout }()
 
 	o.oneOff = &OneOff{}
-	err := c.Up(s.CommandContext(), s.Flags, func() (*session.Session, error) { return s, nil }, o)
+	err := c.Up(cli.CommandContext(), cli.Flags, func() (*cmdclient.Client, error) { return cli, nil }, o)
 	return o.oneOff, err
 }
 

@@ -15,54 +15,54 @@ import (
 )
 
 // WebDeployer runs 'blixard deploy' for the web console.
-type WebDeployer struct{ Session *session.Session }
+type WebDeployer struct{ Client *cmdclient.Client }
 
 // Plan returns the plan of --dry-run.
 func (d WebDeployer) Plan(ctx context.Context, pasted *webv1.Source) (*webv1.PlanDeployResponse, error) {
-	s, end := d.Session.ForWeb(ctx, io.Discard)
+	cli, end := d.Client.ForWeb(ctx, io.Discard)
 	defer end()
 
 	cmd, src, err := commandFor(ctx, pasted)
 	if err != nil {
-		return nil, session.WebError(err)
+		return nil, cmdclient.WebError(err)
 	}
-	if err := cmd.resolve(s, src); err != nil {
-		return nil, session.WebError(err)
+	if err := cmd.resolve(cli, src); err != nil {
+		return nil, cmdclient.WebError(err)
 	}
 
-	plan, description, err := cmd.plan(s, src)
+	plan, description, err := cmd.plan(cli, src)
 	if err != nil {
-		return nil, session.WebError(err)
+		return nil, cmdclient.WebError(err)
 	}
-	return &webv1.PlanDeployResponse{Plan: description, Obstacle: session.WebDetail(src.firstObstacle(plan))}, nil
+	return &webv1.PlanDeployResponse{Plan: description, Obstacle: cmdclient.WebDetail(src.firstObstacle(plan))}, nil
 }
 
 // Deploy executes the accepted plan.
 func (d WebDeployer) Deploy(req *webv1.DeployRequest, output io.Writer) error {
-	s, end := d.Session.ForWeb(d.Session.CommandContext(), output)
+	cli, end := d.Client.ForWeb(d.Client.CommandContext(), output)
 	defer end()
 
-	cmd, src, err := commandFor(s.Context(), req.Source)
+	cmd, src, err := commandFor(cli.Context(), req.Source)
 	if err != nil {
-		return session.WebError(err)
+		return cmdclient.WebError(err)
 	}
-	src.confirm = func(_ *session.Session, plan *blixardv1.DeployPlan) error {
-		if err := checkLastDeploy(s, req.Source); err != nil {
+	src.confirm = func(_ *cmdclient.Client, plan *blixardv1.DeployPlan) error {
+		if err := checkLastDeploy(cli, req.Source); err != nil {
 			return err
 		}
 		return checkAccepted(plan, req.Accepted)
 	}
-	return session.WebError(cmd.deployWithLock(s, src))
+	return cmdclient.WebError(cmd.deployWithLock(cli, src))
 }
 
 // checkLastDeploy returns an error if a rollback would undo a later deploy than the user has seen. The plans of the two
 // may be equal, because they leave out the values of variables.
-func checkLastDeploy(s *session.Session, requested *webv1.Source) error {
+func checkLastDeploy(cli *cmdclient.Client, requested *webv1.Source) error {
 	if requested.GetRollbackOf() == 0 {
 		return nil
 	}
 
-	list, err := s.ListProject(requested.Project, freshRead)
+	list, err := cli.ListProject(requested.Project, freshRead)
 	if err != nil {
 		return err
 	}

@@ -16,7 +16,7 @@ func TestPastedTextReadsNothingLocal(t *testing.T) {
 	n := &rpctest.Node{}
 	dir := t.TempDir()
 	rpctest.StartCluster(t, rpctest.NoTLS, n)
-	d := WebDeployer{&session.Session{Client: rpctest.Dial(t, nil, n), Flags: &session.Flags{}}}
+	d := WebDeployer{&cmdclient.Client{Client: rpctest.Dial(t, nil, n), Flags: &cmdclient.Flags{}}}
 	t.Chdir(dir)
 	t.Setenv("PRIVATE", "hunter2")
 	for _, name := range []string{"private", ".env"} {

@@ -75,8 +75,8 @@ type binding struct{ HostIp, HostPort string }
 type endpoint struct{ IPAddress, GlobalIPv6Address, MacAddress string }
 
 // InspectVM returns the fields of the VM with a name.
-func InspectVM(s *session.Session, name string) (any, error) {
-	vm, err := s.GetVM(strings.TrimPrefix(name, "/"))
+func InspectVM(cli *cmdclient.Client, name string) (any, error) {
+	vm, err := cli.GetVM(strings.TrimPrefix(name, "/"))
 	if err != nil {
 		return nil, err
 	}
@@ -85,7 +85,7 @@ func InspectVM(s *session.Session, name string) (any, error) {
 	if id == "" {
 		return newContainer(vm, nil), nil
 	}
-	image, err := s.GetImage(id)
+	image, err := cli.GetImage(id)
 	if err != nil {
 		return nil, err
 	}
@@ -270,8 +270,8 @@ type image struct {
 func (i image) Id() string { return i.ID }
 
 // InspectImage returns the fields of the image with a name.
-func InspectImage(s *session.Session, name string) (any, error) {
-	stored, err := s.GetImage(name)
+func InspectImage(cli *cmdclient.Client, name string) (any, error) {
+	stored, err := cli.GetImage(name)
 	if err != nil {
 		return nil, err
 	}
@@ -295,8 +295,8 @@ type volume struct {
 }
 
 // InspectVolume returns the fields of the volume with a name.
-func InspectVolume(s *session.Session, name string) (any, error) {
-	stored, err := s.API.Volume.GetVolume(s.Context(), &blixardv1.GetVolumeRequest{Name: name})
+func InspectVolume(cli *cmdclient.Client, name string) (any, error) {
+	stored, err := cli.API.Volume.GetVolume(cli.Context(), &blixardv1.GetVolumeRequest{Name: name})
 	if err != nil {
 		return nil, err
 	}

@@ -93,14 +93,14 @@ func Print[T any](w io.Writer, t *Template, head T, rows []T) error {
 }
 
 // Inspect prints the objects with some names as one JSON list, or each with a template.
-func Inspect(s *session.Session, names []string, format string, find func(name string) (any, error)) error {
+func Inspect(cli *cmdclient.Client, names []string, format string, find func(name string) (any, error)) error {
 	t, err := ParseTemplate(format)
 	if err != nil {
 		return err
 	}
 
 	objects := []any{}
-	findErr := s.ForEachName(names, func(name string) error {
+	findErr := cli.ForEachName(names, func(name string) error {
 		object, err := find(name)
 		if err != nil {
 			return err
@@ -111,10 +111,10 @@ func Inspect(s *session.Session, names []string, format string, find func(name s
 
 	// The objects that were found are printed even if others are missing.
 	if format == "" || format == "json" {
-		err = printJSON(s.Out, objects)
+		err = printJSON(cli.Out, objects)
 	} else {
 		t.isTable = false
-		err = Print(s.Out, t, nil, objects)
+		err = Print(cli.Out, t, nil, objects)
 	}
 	if err != nil {
 		return err

@@ -22,18 +22,18 @@ type EvaluatedFlake struct {
 }
 
 // EvaluateFlake has a host evaluate a flake whose files are in the cluster.
-func EvaluateFlake(s *session.Session, req *blixardv1.EvaluateFlakeRequest) (result EvaluatedFlake, err error) {
+func EvaluateFlake(cli *cmdclient.Client, req *blixardv1.EvaluateFlakeRequest) (result EvaluatedFlake, err error) {
 	// A stream fails at once during an election. This read waits for a leader.
-	if _, err := s.API.VM.ListVMs(s.Context(), &blixardv1.ListVMsRequest{PageSize: 1}); err != nil {
+	if _, err := cli.API.VM.ListVMs(cli.Context(), &blixardv1.ListVMsRequest{PageSize: 1}); err != nil {
 		return result, err
 	}
 
-	s.ExtendTimeout(session.BuildTimeout)
-	progress := s.NewProgress()
+	cli.ExtendTimeout(cmdclient.BuildTimeout)
+	progress := cli.NewProgress()
 	defer progress.Clear()
 	progress.Set("evaluating the flake")
 
-	stream, err := s.API.Flake.EvaluateFlake(s.Context(), req)
+	stream, err := cli.API.Flake.EvaluateFlake(cli.Context(), req)
 	if err != nil {
 		return result, err
 	}
@@ -71,8 +71,8 @@ func NixFailure(err error) error {
 }
 
 // Prepare uploads the files of a draft, and adds the values of a flake that the user has named.
-func Prepare(s *session.Session, d *VM) error {
-	if err := d.ResolveImages(s); err != nil {
+func Prepare(cli *cmdclient.Client, d *VM) error {
+	if err := d.ResolveImages(cli); err != nil {
 		return err
 	}
 	if !d.needsEvaluation() {
@@ -86,7 +86,7 @@ func Prepare(s *session.Session, d *VM) error {
 		return err
 	}
 
-	result, err := EvaluateFlake(s, &blixardv1.EvaluateFlakeRequest{
+	result, err := EvaluateFlake(cli, &blixardv1.EvaluateFlakeRequest{
 		Flake:   &blixardv1.Flake{From: flake.From, Attribute: cmp.Or(flake.Attribute, d.Name)},
 		Require: d.Spec.Require,
 	})

@@ -15,9 +15,9 @@ import (
 )
 
 // WhyNotShared returns why a VM does not get a live share by default, or "". A share would tie the VM to one of several machines.
-func WhyNotShared(s *session.Session, d *VM, share *blixardv1.Share) (why string, err error) {
-	if usesSocket(s) {
-		cluster, err := s.API.Node.ListNodes(s.Context(), &blixardv1.ListNodesRequest{PageSize: 2, Stale: true})
+func WhyNotShared(cli *cmdclient.Client, d *VM, share *blixardv1.Share) (why string, err error) {
+	if usesSocket(cli) {
+		cluster, err := cli.API.Node.ListNodes(cli.Context(), &blixardv1.ListNodesRequest{PageSize: 2, Stale: true})
 		if err != nil {
 			return "", err
 		}
@@ -25,16 +25,16 @@ func WhyNotShared(s *session.Session, d *VM, share *blixardv1.Share) (why string
 			return "the cluster has several machines", nil
 		}
 	}
-	return WhyNotShareable(s, d, share)
+	return WhyNotShareable(cli, d, share)
 }
 
-func usesSocket(s *session.Session) bool {
-	return strings.HasPrefix(s.Flags.Server[0], client.UnixScheme)
+func usesSocket(cli *cmdclient.Client) bool {
+	return strings.HasPrefix(cli.Flags.Server[0], client.UnixScheme)
 }
 
 // WhyNotShareable returns why a VM can't have a live share even on request, or "".
-func WhyNotShareable(s *session.Session, d *VM, share *blixardv1.Share) (why string, err error) {
-	if !usesSocket(s) {
+func WhyNotShareable(cli *cmdclient.Client, d *VM, share *blixardv1.Share) (why string, err error) {
+	if !usesSocket(cli) {
 		return "the command does not use the socket of a node on this machine", nil
 	}
 	if d.Spec.Hypervisor == blixardv1.Hypervisor_HYPERVISOR_FIRECRACKER {
@@ -43,7 +43,7 @@ func WhyNotShareable(s *session.Session, d *VM, share *blixardv1.Share) (why str
 
 	// Only the node can tell whether it accepts the share, so it validates a VM that has nothing else.
 	trial := &blixardv1.VMSpec{Source: d.Spec.Source, Shares: []*blixardv1.Share{share}}
-	_, err = s.API.VM.CreateVM(s.Context(), &blixardv1.CreateVMRequest{NamePrefix: "trial-", Spec: trial, ValidateOnly: true})
+	_, err = cli.API.VM.CreateVM(cli.Context(), &blixardv1.CreateVMRequest{NamePrefix: "trial-", Spec: trial, ValidateOnly: true})
 	if client.ErrorDetail(err).GetMessageKey() == text.ContainerMissing.Name { // a deploy plans before it pulls
 		return "", nil
 	}
@@ -68,10 +68,10 @@ type Ports struct {
 }
 
 // PortsOf returns the Ports that avoid the ports of the cluster's VMs.
-func PortsOf(s *session.Session) *Ports {
+func PortsOf(cli *cmdclient.Client) *Ports {
 	return &Ports{IsPublished: func(first, count uint32) bool {
 		request := &blixardv1.ListVMsRequest{HostPort: first, HostPortCount: count, PageSize: 1}
-		list, _ := s.API.VM.ListVMs(s.Context(), request) // the creation of the VM reports an error, too
+		list, _ := cli.API.VM.ListVMs(cli.Context(), request) // the creation of the VM reports an error, too
 		return len(list.GetVms()) > 0
 	}}
 }

@@ -19,39 +19,39 @@ import (
 
 // PullImage has the cluster get an image from a registry, and shows the progress. The credentials of the
 // user are read only after a pull without them has failed.
-func PullImage(s *session.Session, name string, policy blixardv1.PullPolicy) (*blixardv1.Image, error) {
-	resumeTimeout := s.SuspendTimeout()
+func PullImage(cli *cmdclient.Client, name string, policy blixardv1.PullPolicy) (*blixardv1.Image, error) {
+	resumeTimeout := cli.SuspendTimeout()
 	defer resumeTimeout()
 
 	request := &blixardv1.PullImageRequest{Reference: name, Policy: policy}
-	image, err := sendPull(s, request)
+	image, err := sendPull(cli, request)
 
 	code := connect.CodeOf(err)
 	mayNeedLogin := code == connect.CodeNotFound || code == connect.CodeFailedPrecondition
-	mayUseLogin := policy != blixardv1.PullPolicy_PULL_POLICY_NEVER && !s.NoLocalFiles
+	mayUseLogin := policy != blixardv1.PullPolicy_PULL_POLICY_NEVER && !cli.NoLocalFiles
 	if mayNeedLogin && mayUseLogin {
-		return pullWithLogin(s, request, err)
+		return pullWithLogin(cli, request, err)
 	}
 	return image, err
 }
 
 // pullWithLogin repeats a pull with the user's login for the registry. refusal is the error of the first pull.
-func pullWithLogin(s *session.Session, request *blixardv1.PullImageRequest, refusal error) (*blixardv1.Image, error) {
+func pullWithLogin(cli *cmdclient.Client, request *blixardv1.PullImageRequest, refusal error) (*blixardv1.Image, error) {
 	name := request.Reference
-	ctx, cancel := context.WithTimeout(s.Context(), time.Minute)
+	ctx, cancel := context.WithTimeout(cli.Context(), time.Minute)
 	defer cancel()
 
 	token, loginErr := oci.FetchToken(ctx, name)
 	if token != "" {
 		request.Token = token
-		image, err := sendPull(s, request)
+		image, err := sendPull(cli, request)
 		if connect.CodeOf(err) == connect.CodeNotFound { // the token may have expired during the pull
-			return pullHere(s, name)
+			return pullHere(cli, name)
 		}
 		return image, err
 	}
 	if errors.Is(loginErr, oci.ErrNoTokens) {
-		return pullHere(s, name)
+		return pullHere(cli, name)
 	}
 
 	if loginErr != nil && connect.CodeOf(refusal) == connect.CodeNotFound {
@@ -86,8 +86,8 @@ func CheckPlatform(flag string) error {
 }
 
 // pullHere downloads an image on this machine and imports it, so that the cluster gets no password.
-func pullHere(s *session.Session, name string) (*blixardv1.Image, error) {
-	ctx, cancel := context.WithCancel(s.Context())
+func pullHere(cli *cmdclient.Client, name string) (*blixardv1.Image, error) {
+	ctx, cancel := context.WithCancel(cli.Context())
 	defer cancel()
 
 	r, w := io.Pipe()
@@ -100,7 +100,7 @@ func pullHere(s *session.Session, name string) (*blixardv1.Image, error) {
 		w.CloseWithError(err)
 	}()
 
-	imported, err := ImportImage(s, name, r, 0)
+	imported, err := ImportImage(cli, name, r, 0)
 	if err != nil {
 		return nil, err
 	}
@@ -119,13 +119,13 @@ func downloadFailure(name string, err error) error {
 }
 
 // ImportImage sends an archive to the cluster, and shows the progress. The name may be empty, and the size may be 0.
-func ImportImage(s *session.Session, name string, r io.Reader, size int64) (*blixardv1.ImportImageResponse, error) {
-	progress := s.NewProgress()
+func ImportImage(cli *cmdclient.Client, name string, r io.Reader, size int64) (*blixardv1.ImportImageResponse, error) {
+	progress := cli.NewProgress()
 	defer progress.Clear()
-	ctx, cancel := context.WithCancel(s.Context())
+	ctx, cancel := context.WithCancel(cli.Context())
 	defer cancel()
 
-	stream, err := s.API.Image.ImportImage(ctx)
+	stream, err := cli.API.Image.ImportImage(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -167,11 +167,11 @@ func progressText(done, total int64) string {
 }
 
 // sendPull requests one pull, and shows its progress.
-func sendPull(s *session.Session, request *blixardv1.PullImageRequest) (*blixardv1.Image, error) {
-	progress := s.NewProgress()
+func sendPull(cli *cmdclient.Client, request *blixardv1.PullImageRequest) (*blixardv1.Image, error) {
+	progress := cli.NewProgress()
 	defer progress.Clear()
 
-	stream, err := s.API.Image.PullImage(s.Context(), request)
+	stream, err := cli.API.Image.PullImage(cli.Context(), request)
 	if err != nil {
 		return nil, err
 	}

@@ -27,17 +27,17 @@ import (
 // once.
 
 // ResolveImages finds every artifact of a draft, uploading what the cluster lacks.
-func (d *VM) ResolveImages(s *session.Session) error { return d.resolveImages(s, ref.upload) }
+func (d *VM) ResolveImages(cli *cmdclient.Client) error { return d.resolveImages(cli, ref.upload) }
 
 // DigestImages is ResolveImages without the uploads.
-func (d *VM) DigestImages(s *session.Session) error { return d.resolveImages(s, ref.digestOnly) }
+func (d *VM) DigestImages(cli *cmdclient.Client) error { return d.resolveImages(cli, ref.digestOnly) }
 
 // localResolver returns the image for the local file of a reference. summary is the result of openLocal.
-type localResolver func(r ref, s *session.Session, f *os.File, summary string) (*blixardv1.Image, error)
+type localResolver func(r ref, cli *cmdclient.Client, f *os.File, summary string) (*blixardv1.Image, error)
 
-func (d *VM) resolveImages(s *session.Session, resolveLocal localResolver) error {
+func (d *VM) resolveImages(cli *cmdclient.Client, resolveLocal localResolver) error {
 	for _, r := range d.refs() {
-		image, err := r.resolve(s, resolveLocal)
+		image, err := r.resolve(cli, resolveLocal)
 		if err != nil {
 			return err
 		}
@@ -49,14 +49,14 @@ func (d *VM) resolveImages(s *session.Session, resolveLocal localResolver) error
 
 // resolve returns the image that r refers to. resolve tries sha256:DIGEST, then a local file, then
 // the name of an image in the cluster.
-func (r ref) resolve(s *session.Session, resolveLocal localResolver) (*blixardv1.Image, error) {
+func (r ref) resolve(cli *cmdclient.Client, resolveLocal localResolver) (*blixardv1.Image, error) {
 	if digest, ok := strings.CutPrefix(r.Text, "sha256:"); ok {
-		return r.findByDigest(s, digest)
+		return r.findByDigest(cli, digest)
 	}
 
 	f, summary, err := r.openLocal()
 	if errors.Is(err, os.ErrNotExist) && r.Field != packedFlake {
-		return r.findByName(s)
+		return r.findByName(cli)
 	}
 	if err != nil {
 		return nil, r.usageError("%v", err)
@@ -66,11 +66,11 @@ func (r ref) resolve(s *session.Session, resolveLocal localResolver) (*blixardv1
 	if err := r.checkFormat(f); err != nil {
 		return nil, r.usageError("%v", err)
 	}
-	return resolveLocal(r, s, f, summary)
+	return resolveLocal(r, cli, f, summary)
 }
 
-func (r ref) findByDigest(s *session.Session, digest string) (*blixardv1.Image, error) {
-	image, err := findImage(s, digest)
+func (r ref) findByDigest(cli *cmdclient.Client, digest string) (*blixardv1.Image, error) {
+	image, err := findImage(cli, digest)
 	if err != nil {
 		return nil, err
 	}
@@ -88,7 +88,7 @@ func (r ref) findByDigest(s *session.Session, digest string) (*blixardv1.Image, 
 const minDigestPrefix = 12
 
 // findByName returns the image of the cluster for a reference that is not a local file.
-func (r ref) findByName(s *session.Session) (*blixardv1.Image, error) {
+func (r ref) findByName(cli *cmdclient.Client) (*blixardv1.Image, error) {
 	path := r.localPath()
 	if vmspec.ValidateImageName(r.Text) != nil { // it can only be a path
 		return nil, &failure.Failure{
@@ -98,7 +98,7 @@ func (r ref) findByName(s *session.Session) (*blixardv1.Image, error) {
 		}
 	}
 
-	image, err := findImage(s, r.Text)
+	image, err := findImage(cli, r.Text)
 	if err != nil {
 		return nil, fmt.Errorf("%s: no such file: %s; and %w", r.Position, path, err)
 	}
@@ -117,7 +117,7 @@ func (r ref) findByName(s *session.Session) (*blixardv1.Image, error) {
 }
 
 // digestOnly is the localResolver that returns only the digest and the size.
-func (ref) digestOnly(_ *session.Session, f *os.File, _ string) (*blixardv1.Image, error) {
+func (ref) digestOnly(_ *cmdclient.Client, f *os.File, _ string) (*blixardv1.Image, error) {
 	digest, size, err := digestOf(wholeFile(f))
 	if err != nil {
 		return nil, err
@@ -126,12 +126,12 @@ func (ref) digestOnly(_ *session.Session, f *os.File, _ string) (*blixardv1.Imag
 }
 
 // upload is the localResolver that uploads the file, and prints the summary.
-func (r ref) upload(s *session.Session, f *os.File, summary string) (*blixardv1.Image, error) {
+func (r ref) upload(cli *cmdclient.Client, f *os.File, summary string) (*blixardv1.Image, error) {
 	if err := r.checkUnchanged(f); err != nil {
 		return nil, err
 	}
 
-	image, existed, err := UploadImage(s, f, "")
+	image, existed, err := UploadImage(cli, f, "")
 	if err != nil {
 		return nil, fmt.Errorf("cannot upload %s: %w", r.localPath(), err)
 	}
@@ -140,7 +140,7 @@ func (r ref) upload(s *session.Session, f *os.File, summary string) (*blixardv1.
 		if existed {
 			summary += "; the cluster has it already"
 		}
-		fmt.Fprintln(s.Err, summary)
+		fmt.Fprintln(cli.Err, summary)
 	}
 	return image, nil
 }
@@ -177,8 +177,8 @@ func digestOf(content io.Reader) (digest string, size int64, err error) {
 }
 
 // findImage returns the image with a name or digest, or nil.
-func findImage(s *session.Session, name string) (*blixardv1.Image, error) {
-	image, err := s.API.Image.GetImage(s.Context(), &blixardv1.GetImageRequest{Name: name})
+func findImage(cli *cmdclient.Client, name string) (*blixardv1.Image, error) {
+	image, err := cli.API.Image.GetImage(cli.Context(), &blixardv1.GetImageRequest{Name: name})
 	switch {
 	case connect.CodeOf(err) == connect.CodeNotFound:
 		return nil, nil
@@ -190,8 +190,8 @@ func findImage(s *session.Session, name string) (*blixardv1.Image, error) {
 
 // UploadImage uploads a file unless the cluster already has its content, and names the image unless
 // name is empty. The bool reports whether the content was there already.
-func UploadImage(s *session.Session, f *os.File, name string) (*blixardv1.Image, bool, error) {
-	progress := s.NewProgress()
+func UploadImage(cli *cmdclient.Client, f *os.File, name string) (*blixardv1.Image, bool, error) {
+	progress := cli.NewProgress()
 	defer progress.Clear()
 
 	info, err := f.Stat()
@@ -214,17 +214,17 @@ func UploadImage(s *session.Session, f *os.File, name string) (*blixardv1.Image,
 	}
 	header := &blixardv1.UploadImageHeader{Digest: digest, SizeBytes: uint64(size), Name: name}
 
-	image, existed, err := reuseImage(s, header)
+	image, existed, err := reuseImage(cli, header)
 	if existed || err != nil {
 		return image, existed, err
 	}
-	image, err = s.Upload(s.Context(), header, &meter{r: f, total: size, progress: progress, what: "uploading " + base})
+	image, err = cli.Upload(cli.Context(), header, &meter{r: f, total: size, progress: progress, what: "uploading " + base})
 	return image, false, err
 }
 
 // reuseImage completes an upload without its content if a node has that already, and reports whether one has.
-func reuseImage(s *session.Session, header *blixardv1.UploadImageHeader) (*blixardv1.Image, bool, error) {
-	image, err := findImage(s, header.Digest)
+func reuseImage(cli *cmdclient.Client, header *blixardv1.UploadImageHeader) (*blixardv1.Image, bool, error) {
+	image, err := findImage(cli, header.Digest)
 	if err != nil {
 		return nil, false, err
 	}
@@ -233,7 +233,7 @@ func reuseImage(s *session.Session, header *blixardv1.UploadImageHeader) (*blixa
 	}
 
 	if header.Name != "" {
-		named, err := s.API.Image.NameImage(s.Context(), &blixardv1.NameImageRequest{Uid: header.Digest, Name: header.Name})
+		named, err := cli.API.Image.NameImage(cli.Context(), &blixardv1.NameImageRequest{Uid: header.Digest, Name: header.Name})
 		return named, true, err
 	}
 	if image.GetStatus().GetUseCount() > 0 {
@@ -241,7 +241,7 @@ func reuseImage(s *session.Session, header *blixardv1.UploadImageHeader) (*blixa
 	}
 
 	// The header alone keeps an unused image for another hour.
-	image, err = s.Upload(s.Context(), header, strings.NewReader(""))
+	image, err = cli.Upload(cli.Context(), header, strings.NewReader(""))
 	if connect.CodeOf(err) == connect.CodeInvalidArgument { // the image was just collected
 		return nil, false, nil
 	}

@@ -28,7 +28,7 @@ type DevClusterCmd struct {
 	ServeFlag []string      `name:"serve-flag" sep:"none" hidden:"" help:"Flags to pass to each 'blixard serve'."`
 }
 
-func (c *DevClusterCmd) Run(ctx context.Context, g *session.Flags, t *output.Terminal) (err error) {
+func (c *DevClusterCmd) Run(ctx context.Context, g *cmdclient.Flags, t *output.Terminal) (err error) {
 	cfg, err := c.devConfig()
 	if err != nil {
 		return err
@@ -125,7 +125,7 @@ type DownCmd struct {
 	KeepVMs bool `name:"keep-vms" help:"Stop only the daemon. The VMs run until their leases end."`
 }
 
-func (c *DownCmd) Run(ctx context.Context, g *session.Flags, t *output.Terminal) error {
+func (c *DownCmd) Run(ctx context.Context, g *cmdclient.Flags, t *output.Terminal) error {
 	limited, cancel := context.WithTimeout(ctx, g.TimeLimit())
 	defer cancel()
 	if err := localMachine(t).Down(limited, c.KeepVMs); err != nil {
@@ -138,7 +138,7 @@ func (c *DownCmd) Run(ctx context.Context, g *session.Flags, t *output.Terminal)
 // NodeRestartCmd is 'blixard node restart'.
 type NodeRestartCmd struct{}
 
-func (c *NodeRestartCmd) Run(ctx context.Context, g *session.Flags, t *output.Terminal) error {
+func (c *NodeRestartCmd) Run(ctx context.Context, g *cmdclient.Flags, t *output.Terminal) error {
 	if len(g.Server) > 0 || g.Context != "" {
 		return failure.Usagef("only the node of this machine can be restarted: run the command on the node's machine, without --server and --context")
 	}

@@ -19,7 +19,7 @@ func (c *DoctorCmd) Help() string {
 	return "The command changes nothing. The exit code is 1 if a check has failed, and 0 if there are only warnings."
 }
 
-func (c *DoctorCmd) Run(ctx context.Context, g *session.Flags, t *output.Terminal) error {
+func (c *DoctorCmd) Run(ctx context.Context, g *cmdclient.Flags, t *output.Terminal) error {
 	ctx, cancel := context.WithTimeout(ctx, g.TimeLimit())
 	defer cancel()
 	report := doctor.Examine(ctx, localMachine(t))

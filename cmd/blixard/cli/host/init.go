@@ -16,8 +16,8 @@ type NodeFlags struct {
 }
 
 // demand returns the node to start for a command that creates or joins a cluster.
-func (f *NodeFlags) demand() session.Demand {
-	return session.Demand{Policy: session.StartAlways, NoInit: true, Allow: f.Allow, AllowInputs: f.AllowInput}
+func (f *NodeFlags) demand() cmdclient.Demand {
+	return cmdclient.Demand{Policy: cmdclient.StartAlways, NoInit: true, Allow: f.Allow, AllowInputs: f.AllowInput}
 }
 
 // InitCmd is 'blixard cluster init'.
@@ -29,9 +29,9 @@ type InitCmd struct {
 	cluster.SettingsFlags
 }
 
-func (c *InitCmd) LocalNode() session.Demand { return c.demand() }
+func (c *InitCmd) LocalNode() cmdclient.Demand { return c.demand() }
 
-func (c *InitCmd) Run(s *session.Session) error {
+func (c *InitCmd) Run(cli *cmdclient.Client) error {
 	settings, err := c.ToSettings("blixard cluster init", resource.DefaultSettings())
 	if err != nil {
 		return err
@@ -41,7 +41,7 @@ func (c *InitCmd) Run(s *session.Session) error {
 		return err
 	}
 
-	created, err := s.API.Cluster.CreateCluster(s.Context(), &blixardv1.CreateClusterRequest{
+	created, err := cli.API.Cluster.CreateCluster(cli.Context(), &blixardv1.CreateClusterRequest{
 		Settings:    settings,
 		Ca:          ca,
 		Advertise:   c.Advertise,
@@ -50,13 +50,13 @@ func (c *InitCmd) Run(s *session.Session) error {
 	if err != nil {
 		return err
 	}
-	if err := awaitMember(s, created, untilReady); err != nil {
+	if err := awaitMember(cli, created, untilReady); err != nil {
 		return err
 	}
 
-	if s.Format.IsData() {
-		return s.PrintData(created)
+	if cli.Format.IsData() {
+		return cli.PrintData(created)
 	}
-	fmt.Fprintf(s.Out, "Cluster %s has its first node. 'blixard node invite' adds a machine, and 'blixard user invite NAME' a user.\n", created.GetId())
+	fmt.Fprintf(cli.Out, "Cluster %s has its first node. 'blixard node invite' adds a machine, and 'blixard user invite NAME' a user.\n", created.GetId())
 	return nil
 }

@@ -21,11 +21,11 @@ type JoinCmd struct {
 }
 
 // LocalNode leaves the flags out. The node applies them when it is admitted.
-func (c *JoinCmd) LocalNode() session.Demand {
-	return session.Demand{Policy: session.StartAlways, NoInit: true}
+func (c *JoinCmd) LocalNode() cmdclient.Demand {
+	return cmdclient.Demand{Policy: cmdclient.StartAlways, NoInit: true}
 }
 
-func (c *JoinCmd) Run(g *session.Flags, t *output.Terminal, open session.Opener) error {
+func (c *JoinCmd) Run(g *cmdclient.Flags, t *output.Terminal, open cmdclient.Opener) error {
 	token, err := cluster.ReadToken(t, c.Token, cluster.JoinCommand)
 	if err != nil {
 		return err
@@ -41,29 +41,29 @@ func (c *JoinCmd) Run(g *session.Flags, t *output.Terminal, open session.Opener)
 		request.AllowInputs = orVariable(c.AllowInput, "BLIXARD_ALLOW_INPUTS")
 	}
 
-	s, err := open()
+	cli, err := open()
 	if err != nil {
 		return err
 	}
 	machine := localMachine(t)
 	flagsBefore := machine.StoredFlags()
 
-	end := allowShutdown(s) // the invitation may be from the restored cluster of this node
-	joined, err := s.API.Cluster.JoinCluster(s.Context(), request)
+	end := allowShutdown(cli) // the invitation may be from the restored cluster of this node
+	joined, err := cli.API.Cluster.JoinCluster(cli.Context(), request)
 	end()
 	if err != nil {
 		return cluster.AdviseInvitation(err, "blixard node invite")
 	}
 	noteDroppedFlags(t, machine, flagsBefore)
 
-	if err := awaitMember(s, joined, untilReady); err != nil {
+	if err := awaitMember(cli, joined, untilReady); err != nil {
 		return err
 	}
 
 	name := joined.GetStatus().GetNode()
 	switch {
 	case t.Format.IsData():
-		return s.PrintData(joined)
+		return cli.PrintData(joined)
 	case g.Wait:
 		fmt.Fprintf(t.Out, "Joined cluster %s as %s.\n", joined.GetId(), name)
 	default:

@@ -10,7 +10,7 @@ import (
 )
 
 // FindNode returns the address of this machine's node for a command, and starts the node if the demand requires it.
-func FindNode(ctx context.Context, t *output.Terminal, demand session.Demand) (string, error) {
+func FindNode(ctx context.Context, t *output.Terminal, demand cmdclient.Demand) (string, error) {
 	return localMachine(t).FindOrStart(ctx, demand)
 }
 

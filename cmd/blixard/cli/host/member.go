@@ -39,13 +39,13 @@ const (
 )
 
 // awaitMember waits until the node that has returned joined takes part in that cluster. It updates joined.Status.
-func awaitMember(s *session.Session, joined *blixardv1.Cluster, goal memberGoal) error {
-	if !s.Flags.Wait {
+func awaitMember(cli *cmdclient.Client, joined *blixardv1.Cluster, goal memberGoal) error {
+	if !cli.Flags.Wait {
 		return nil
 	}
 
-	w := &memberWait{s: s, joined: joined, name: joined.GetStatus().GetNode(), goal: goal}
-	_, err := session.NewWait("join as "+w.name, "blixard cluster status", w.poll, w.check).Await(s)
+	w := &memberWait{cli: cli, joined: joined, name: joined.GetStatus().GetNode(), goal: goal}
+	_, err := cmdclient.NewWait("join as "+w.name, "blixard cluster status", w.poll, w.check).Await(cli)
 	if connect.CodeOf(err) == connect.CodePermissionDenied { // a server has answered, and the caller has the role none
 		return nil
 	}
@@ -54,7 +54,7 @@ func awaitMember(s *session.Session, joined *blixardv1.Cluster, goal memberGoal)
 
 // memberWait is the state of awaitMember.
 type memberWait struct {
-	s       *session.Session
+	cli     *cmdclient.Client
 	joined  *blixardv1.Cluster
 	name    string // of the new node
 	goal    memberGoal
@@ -63,12 +63,12 @@ type memberWait struct {
 
 // poll returns all nodes, and updates the status of the cluster.
 func (w *memberWait) poll() ([]*blixardv1.Node, error) {
-	all, err := w.s.ListNodes(freshRead) // needs a quorum that this node reaches
+	all, err := w.cli.ListNodes(freshRead) // needs a quorum that this node reaches
 	if err != nil {
 		return nil, err
 	}
 
-	current, err := w.s.API.Cluster.GetCluster(w.s.Context(), &blixardv1.GetClusterRequest{})
+	current, err := w.cli.API.Cluster.GetCluster(w.cli.Context(), &blixardv1.GetClusterRequest{})
 	if err != nil {
 		return all.GetNodes(), err
 	}

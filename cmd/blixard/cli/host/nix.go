@@ -87,7 +87,7 @@ func (l *localNix) EvaluateFlake(ctx context.Context, reference string, selected
 
 // UploadClosure builds an evaluated VM on this machine, uploads its closure as an image, and points flake at
 // that image.
-func (l *localNix) UploadClosure(s *session.Session, name string, flake *blixardv1.Flake) error {
+func (l *localNix) UploadClosure(cli *cmdclient.Client, name string, flake *blixardv1.Flake) error {
 	f, err := os.CreateTemp(l.dir, "closure-")
 	if err != nil {
 		return fmt.Errorf("create a file for the build of %s: %w", name, err)
@@ -96,14 +96,14 @@ func (l *localNix) UploadClosure(s *session.Session, name string, flake *blixard
 	_ = os.Remove(f.Name()) // otherwise Close removes it with the directory
 
 	i := slices.IndexFunc(l.project.VMs, func(vm nix.ProjectVM) bool { return vm.Name == name })
-	if err := l.builder.BuildClosure(s.Context(), l.project.VMs[i], f, s.Err); err != nil {
+	if err := l.builder.BuildClosure(cli.Context(), l.project.VMs[i], f, cli.Err); err != nil {
 		return draft.NixFailure(err)
 	}
 
 	if _, err := f.Seek(0, io.SeekStart); err != nil {
 		return fmt.Errorf("read the build of %s: %w", name, err)
 	}
-	image, _, err := draft.UploadImage(s, f, "")
+	image, _, err := draft.UploadImage(cli, f, "")
 	if err != nil {
 		return fmt.Errorf("cannot upload the build of %s: %w", name, err)
 	}

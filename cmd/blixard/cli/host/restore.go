@@ -38,26 +38,26 @@ type RestoreCmd struct {
 	StateOnly  bool   `help:"With a sheet, restore only the state, so that surviving hosts can rejoin."`
 }
 
-func (c *RestoreCmd) LocalNode() session.Demand {
+func (c *RestoreCmd) LocalNode() cmdclient.Demand {
 	if c.File == "" {
-		return session.Demand{Policy: session.StartIfExists, NoInit: true}
+		return cmdclient.Demand{Policy: cmdclient.StartIfExists, NoInit: true}
 	}
-	return session.Demand{Policy: session.StartAlways, NoInit: true}
+	return cmdclient.Demand{Policy: cmdclient.StartAlways, NoInit: true}
 }
 
-func (c *RestoreCmd) Run(s *session.Session) error {
+func (c *RestoreCmd) Run(cli *cmdclient.Client) error {
 	if c.File != "" && c.OwnState {
 		return failure.Usagef("use either a file or --own-state")
 	}
 
 	if text := readSheet(c.File); text != "" {
-		return c.restoreSheet(s, text)
+		return c.restoreSheet(cli, text)
 	}
 	if c.At != "" || c.Generation != 0 || c.StateOnly {
 		return failure.Usagef("--at, --generation and --state-only need a readable recovery sheet")
 	}
 
-	present, err := getSettledCluster(s.Context(), s.API.Cluster)
+	present, err := getSettledCluster(cli.Context(), cli.API.Cluster)
 	mayReplace := c.File != "" && apierr.IsBehind(err)
 	if err != nil && !mayReplace {
 		return err
@@ -65,9 +65,9 @@ func (c *RestoreCmd) Run(s *session.Session) error {
 
 	switch {
 	case c.File != "":
-		err = c.restoreFile(s, present)
+		err = c.restoreFile(cli, present)
 	case c.OwnState:
-		err = restoreOwnState(s, present)
+		err = restoreOwnState(cli, present)
 	case !wasRestored(present):
 		err = &failure.Failure{
 			Code: failure.ExitUsage,
@@ -78,7 +78,7 @@ func (c *RestoreCmd) Run(s *session.Session) error {
 	if err != nil {
 		return err
 	}
-	return cluster.ContinueRestore(s)
+	return cluster.ContinueRestore(cli)
 }
 
 // getSettledCluster returns the cluster, with a quorum only if that has just confirmed a read. A server still reports
@@ -117,7 +117,7 @@ func readSheet(path string) string {
 	return strings.ToValidUTF8(string(text), "?") // a comment may have been added in another encoding
 }
 
-func (c *RestoreCmd) restoreSheet(s *session.Session, text string) error {
+func (c *RestoreCmd) restoreSheet(cli *cmdclient.Client, text string) error {
 	at, id, err := backup.ParseAt(c.At, time.Now())
 	if err != nil {
 		return err
@@ -130,19 +130,19 @@ func (c *RestoreCmd) restoreSheet(s *session.Session, text string) error {
 	if !at.IsZero() {
 		req.BeforeTime = timestamppb.New(at)
 	}
-	return cluster.RestoreFromSheet(s, req)
+	return cluster.RestoreFromSheet(cli, req)
 }
 
 // wasRestored reports whether a restore has given a cluster a new generation. present may be nil.
 func wasRestored(present *blixardv1.Cluster) bool { return present.GetGeneration() > 1 }
 
 // unfinishedRestore returns the restore that the cluster can continue, or nil. present may be nil.
-func unfinishedRestore(s *session.Session, present *blixardv1.Cluster) (*blixardv1.Restore, error) {
+func unfinishedRestore(cli *cmdclient.Client, present *blixardv1.Cluster) (*blixardv1.Restore, error) {
 	if !wasRestored(present) || !present.GetStatus().GetQuorum() {
 		return nil, nil
 	}
 
-	restore, err := cluster.GetRestore(s)
+	restore, err := cluster.GetRestore(cli)
 	if err != nil {
 		return nil, err
 	}
@@ -153,7 +153,7 @@ func unfinishedRestore(s *session.Session, present *blixardv1.Cluster) (*blixard
 }
 
 // restoreFile restores the file, unless an interrupted command has done that.
-func (c *RestoreCmd) restoreFile(s *session.Session, present *blixardv1.Cluster) error {
+func (c *RestoreCmd) restoreFile(cli *cmdclient.Client, present *blixardv1.Cluster) error {
 	f, err := os.Open(c.File)
 	if err != nil {
 		return &failure.Failure{
@@ -177,13 +177,13 @@ func (c *RestoreCmd) restoreFile(s *session.Session, present *blixardv1.Cluster)
 		return &failure.Failure{Code: failure.ExitUsage, What: "cannot restore " + c.File, Why: err.Error(), Next: next}
 	}
 
-	begun, err := unfinishedRestore(s, present)
+	begun, err := unfinishedRestore(cli, present)
 	if err != nil {
 		return err
 	}
 	isSameState := begun.GetBackupGeneration() == header.Generation && begun.GetBackupRevision() == header.Revision
 	if isSameState && present.GetId() == header.ClusterId {
-		fmt.Fprintf(s.Err, "%s is restored already, so this command continues.\n", c.File)
+		fmt.Fprintf(cli.Err, "%s is restored already, so this command continues.\n", c.File)
 		return nil
 	}
 
@@ -192,12 +192,12 @@ func (c *RestoreCmd) restoreFile(s *session.Session, present *blixardv1.Cluster)
 	}
 	written := header.GetCreateTime().AsTime().Local().Format(time.DateTime)
 	subject := fmt.Sprintf("%s, written %s,", c.File, written) // restoreState continues the sentence
-	return restoreState(s, subject, header, f)
+	return restoreState(cli, subject, header, f)
 }
 
 // restoreOwnState restores the state of this server, unless an interrupted command has done that.
-func restoreOwnState(s *session.Session, present *blixardv1.Cluster) error {
-	begun, err := unfinishedRestore(s, present)
+func restoreOwnState(cli *cmdclient.Client, present *blixardv1.Cluster) error {
+	begun, err := unfinishedRestore(cli, present)
 	switch {
 	case err != nil:
 		return err
@@ -218,19 +218,19 @@ func restoreOwnState(s *session.Session, present *blixardv1.Cluster) error {
 	}
 
 	var state bytes.Buffer
-	if err := cluster.DownloadBackup(s, staleRead, &state); err != nil {
+	if err := cluster.DownloadBackup(cli, staleRead, &state); err != nil {
 		return err
 	}
 	header, err := backupfile.VerifyCluster(bytes.NewReader(state.Bytes()))
 	if err != nil {
 		return err
 	}
-	return restoreState(s, "This server", header, &state)
+	return restoreState(cli, "This server", header, &state)
 }
 
 // restoreState is the first step of a restore. source is the subject of a sentence.
-func restoreState(s *session.Session, source string, header *blixardv1.ClusterBackup, backup io.Reader) error {
-	if !s.CanConfirm() {
+func restoreState(cli *cmdclient.Client, source string, header *blixardv1.ClusterBackup, backup io.Reader) error {
+	if !cli.CanConfirm() {
 		return &failure.Failure{
 			Code: failure.ExitUsage,
 			What: "a restore needs a confirmation",
@@ -239,29 +239,29 @@ func restoreState(s *session.Session, source string, header *blixardv1.ClusterBa
 		}
 	}
 
-	fmt.Fprintf(s.Err, "Step 1 of 4: state\n%s has cluster %s, generation %d, at revision %d: %s.\n"+
+	fmt.Fprintf(cli.Err, "Step 1 of 4: state\n%s has cluster %s, generation %d, at revision %d: %s.\n"+
 		"Later changes to these records are lost. The guests on this machine shut down now, and all others before any VM starts again.\n",
 		source, header.ClusterId, header.Generation, header.Revision, cluster.DescribeContents(header))
-	if err := s.Confirm("Restore it?"); err != nil {
+	if err := cli.Confirm("Restore it?"); err != nil {
 		return err
 	}
 
-	restored, err := uploadBackup(s, backup)
+	restored, err := uploadBackup(cli, backup)
 	if err != nil {
 		return err
 	}
-	if s.Format.IsTable() {
-		fmt.Fprintf(s.Out, "Cluster %s starts generation %d with this node and %s.\n",
+	if cli.Format.IsTable() {
+		fmt.Fprintf(cli.Out, "Cluster %s starts generation %d with this node and %s.\n",
 			restored.GetCluster().GetId(), restored.GetCluster().GetGeneration(), output.Count(int(restored.VmCount), "VM"))
 	}
-	warnOfUnreadable(s.Err, restored.UnreadableSecretCount, restored.UnreadableHostKeyCount)
+	warnOfUnreadable(cli.Err, restored.UnreadableSecretCount, restored.UnreadableHostKeyCount)
 	return nil
 }
 
-func uploadBackup(s *session.Session, backup io.Reader) (*blixardv1.RestoreClusterResponse, error) {
-	end := allowShutdown(s)
+func uploadBackup(cli *cmdclient.Client, backup io.Reader) (*blixardv1.RestoreClusterResponse, error) {
+	end := allowShutdown(cli)
 	defer end()
-	stream, err := s.API.Cluster.RestoreCluster(s.Context())
+	stream, err := cli.API.Cluster.RestoreCluster(cli.Context())
 	if err != nil {
 		return nil, err
 	}
@@ -284,10 +284,10 @@ func uploadBackup(s *session.Session, backup io.Reader) (*blixardv1.RestoreClust
 }
 
 // allowShutdown gives the next call the time for the longest grace period of a guest. The result restores the usual limit.
-func allowShutdown(s *session.Session) (end func()) {
-	usual := s.TimeLimit()
-	s.RenewTimeout(usual + vmspec.MaxGraceMs*time.Millisecond)
-	return func() { s.RenewTimeout(usual) }
+func allowShutdown(cli *cmdclient.Client) (end func()) {
+	usual := cli.TimeLimit()
+	cli.RenewTimeout(usual + vmspec.MaxGraceMs*time.Millisecond)
+	return func() { cli.RenewTimeout(usual) }
 }
 
 func warnOfUnreadable(w io.Writer, secrets, hostKeys uint32) {
@@ -311,34 +311,34 @@ type RejoinCmd struct {
 	CA string `name:"ca-fingerprint" placeholder:"FINGERPRINT" help:"Trust the CA with this fingerprint, from 'blixard cluster ca fingerprint' on a server."`
 }
 
-func (*RejoinCmd) LocalNode() session.Demand {
-	return session.Demand{Policy: session.StartIfExists, NoInit: true}
+func (*RejoinCmd) LocalNode() cmdclient.Demand {
+	return cmdclient.Demand{Policy: cmdclient.StartIfExists, NoInit: true}
 }
 
-func (c *RejoinCmd) Run(s *session.Session) error {
-	before, err := s.API.Cluster.GetCluster(s.Context(), &blixardv1.GetClusterRequest{Brief: true})
+func (c *RejoinCmd) Run(cli *cmdclient.Client) error {
+	before, err := cli.API.Cluster.GetCluster(cli.Context(), &blixardv1.GetClusterRequest{Brief: true})
 	if err != nil && !apierr.IsBehind(err) {
 		return err
 	}
 
-	end := allowShutdown(s)
-	rejoined, err := s.API.Cluster.RejoinCluster(s.Context(), &blixardv1.RejoinClusterRequest{Server: c.To, CaFingerprint: c.CA})
+	end := allowShutdown(cli)
+	rejoined, err := cli.API.Cluster.RejoinCluster(cli.Context(), &blixardv1.RejoinClusterRequest{Server: c.To, CaFingerprint: c.CA})
 	end()
 	if err != nil {
 		return err
 	}
-	if err := awaitMember(s, rejoined, untilListed); err != nil {
+	if err := awaitMember(cli, rejoined, untilListed); err != nil {
 		return err
 	}
 
-	if s.Format.IsData() {
-		return s.PrintData(rejoined)
+	if cli.Format.IsData() {
+		return cli.PrintData(rejoined)
 	}
 
 	name := rejoined.GetStatus().GetNode()
-	fmt.Fprintf(s.Out, "Rejoined cluster %s, generation %d, as %s.\n", rejoined.GetId(), rejoined.GetGeneration(), name)
+	fmt.Fprintf(cli.Out, "Rejoined cluster %s, generation %d, as %s.\n", rejoined.GetId(), rejoined.GetGeneration(), name)
 	if before != nil && name != before.GetStatus().GetNode() {
-		fmt.Fprintf(s.Out, "The node is now called %s. Start it with --name %s from now on.\n", name, name)
+		fmt.Fprintf(cli.Out, "The node is now called %s. Start it with --name %s from now on.\n", name, name)
 	}
 	return nil
 }

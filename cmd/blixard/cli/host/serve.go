@@ -81,7 +81,7 @@ func (c *ServeCmd) BeforeReset(k *kong.Context) error {
 	return local.LoadSettings()
 }
 
-func (c *ServeCmd) Run(ctx context.Context, g *session.Flags, t *output.Terminal) error {
+func (c *ServeCmd) Run(ctx context.Context, g *cmdclient.Flags, t *output.Terminal) error {
 	cfg, err := c.loadConfig(g)
 	if err != nil {
 		return err
@@ -91,7 +91,7 @@ func (c *ServeCmd) Run(ctx context.Context, g *session.Flags, t *output.Terminal
 
 // loadConfig reads the configuration file, applies the environment and the flags (which kong has
 // merged), and fills in defaults.
-func (c *ServeCmd) loadConfig(g *session.Flags) (*daemon.Config, error) {
+func (c *ServeCmd) loadConfig(g *cmdclient.Flags) (*daemon.Config, error) {
 	cfg := &daemon.Config{Version: version.String()}
 	if c.DataDir == "" {
 		c.Config = cmp.Or(c.Config, daemon.DefaultConfigFile())
@@ -193,7 +193,7 @@ func (a allowStore) machine() *local.Machine {
 func (a allowStore) IsUsed() bool { return a.machine().UsesSettings(context.Background()) }
 
 func (a allowStore) Replace(allow, inputs []string) error {
-	if err := a.machine().StoreFlags(session.Demand{Allow: allow, AllowInputs: inputs}); err != nil {
+	if err := a.machine().StoreFlags(cmdclient.Demand{Allow: allow, AllowInputs: inputs}); err != nil {
 		return err
 	}
 	a.cfg.Allow = slices.Concat(a.allow, allow)

@@ -26,7 +26,7 @@ func TestConfigValidatesDevices(t *testing.T) {
 		"GPU=0000:65:00.0": "GPU", "gpu=0000:65:00.0,x": "not the address of a PCI device", "gpu=../../x": "not the address",
 	} {
 		c := &ServeCmd{Name: "n1", DataDir: t.TempDir(), Device: []string{"gpu=0000:65:00.0", flag}}
-		_, err := c.loadConfig(&session.Flags{})
+		_, err := c.loadConfig(&cmdclient.Flags{})
 		if (want == "" && err != nil) || (want != "" && (err == nil || !strings.Contains(err.Error(), want))) {
 			t.Errorf("--device %s: %v", flag, err)
 		}
@@ -35,11 +35,11 @@ func TestConfigValidatesDevices(t *testing.T) {
 
 func TestAllowPathRequiresAbsolutePaths(t *testing.T) {
 	c := &ServeCmd{Name: "n1", DataDir: t.TempDir(), AllowPath: []string{"/srv", "/data", "/srv"}}
-	if cfg, err := c.loadConfig(&session.Flags{}); err != nil || !slices.Equal(cfg.AllowPaths, []string{"/srv", "/data"}) {
+	if cfg, err := c.loadConfig(&cmdclient.Flags{}); err != nil || !slices.Equal(cfg.AllowPaths, []string{"/srv", "/data"}) {
 		t.Error(cfg, err)
 	}
 	c.AllowPath = []string{"srv"}
-	if _, err := c.loadConfig(&session.Flags{}); err == nil || !strings.Contains(err.Error(), "--allow-path") {
+	if _, err := c.loadConfig(&cmdclient.Flags{}); err == nil || !strings.Contains(err.Error(), "--allow-path") {
 		t.Error(err)
 	}
 }

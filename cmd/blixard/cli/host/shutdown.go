@@ -17,7 +17,7 @@ type ShutdownCmd struct {
 	Node   ServeCmd `embed:"" group:"Flags of the node's 'blixard serve':"`
 }
 
-func (c *ShutdownCmd) Run(ctx context.Context, g *session.Flags, t *output.Terminal) error {
+func (c *ShutdownCmd) Run(ctx context.Context, g *cmdclient.Flags, t *output.Terminal) error {
 	cfg, err := c.loadConfig(g, t)
 	if err != nil {
 		return err
@@ -30,7 +30,7 @@ func (c *ShutdownCmd) Run(ctx context.Context, g *session.Flags, t *output.Termi
 
 // loadConfig returns the configuration of the node. If its file is invalid, only the directories are taken
 // from it, because an edit since the daemon's start must not cost the guests their data.
-func (c *ShutdownCmd) loadConfig(g *session.Flags, t *output.Terminal) (*daemon.Config, error) {
+func (c *ShutdownCmd) loadConfig(g *cmdclient.Flags, t *output.Terminal) (*daemon.Config, error) {
 	node := &c.Node
 	cfg, err := node.loadConfig(g)
 	if err == nil || node.Config == "" {

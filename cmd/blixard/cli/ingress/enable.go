@@ -36,10 +36,12 @@ type enableCmd struct {
 	DryRun bool           `help:"Show the plan, and change nothing."`
 }
 
-func (*enableCmd) LocalNode() session.Demand { return session.Demand{Policy: session.StartAlways} }
+func (*enableCmd) LocalNode() cmdclient.Demand {
+	return cmdclient.Demand{Policy: cmdclient.StartAlways}
+}
 
-func (c *enableCmd) Run(s *session.Session) error {
-	existing, err := findVM(s)
+func (c *enableCmd) Run(cli *cmdclient.Client) error {
+	existing, err := findVM(cli)
 	if err != nil {
 		return err
 	}
@@ -59,38 +61,38 @@ func (c *enableCmd) Run(s *session.Session) error {
 	deployment := deploy.Default()
 	deployment.Copies = c.Copies
 	deployment.DryRun = c.DryRun
-	err = deployment.RunBuiltIn(s, deploy.BuiltIn{
+	err = deployment.RunBuiltIn(cli, deploy.BuiltIn{
 		Origin:         "blixard ingress enable",
 		Project:        projectOf(settings),
 		RestartWarning: warning,
-		BeforeChange:   func() error { return try(s, settings) },
+		BeforeChange:   func() error { return try(cli, settings) },
 	})
 	if err != nil || c.DryRun {
 		return err
 	}
 
-	ingress, err := awaitListening(s)
-	if err != nil || !s.Format.IsTable() {
+	ingress, err := awaitListening(cli)
+	if err != nil || !cli.Format.IsTable() {
 		return err
 	}
-	fmt.Fprintln(s.Out)
-	return printStatus(s, ingress)
+	fmt.Fprintln(cli.Out)
+	return printStatus(cli, ingress)
 }
 
 // awaitListening returns the ingress once Caddy accepts connections for HTTPS. A deploy does not show that: it accepts a VM
 // that listens only at port 80, or at no port after a minute.
-func awaitListening(s *session.Session) (*blixardv1.Ingress, error) {
-	s.RenewTimeout(5 * time.Minute)
-	get := func() (*blixardv1.Ingress, error) { return getIngress(s) }
+func awaitListening(cli *cmdclient.Client) (*blixardv1.Ingress, error) {
+	cli.RenewTimeout(5 * time.Minute)
+	get := func() (*blixardv1.Ingress, error) { return getIngress(cli) }
 	listens := func(ingress *blixardv1.Ingress) (string, bool, error) {
 		if ingress.GetVm() == "" {
-			return "", false, &failure.Failure{Code: failure.ExitConflict, What: "the ingress is gone", Why: session.GoneReason}
+			return "", false, &failure.Failure{Code: failure.ExitConflict, What: "the ingress is gone", Why: cmdclient.GoneReason}
 		}
 		return output.OneLine(ingress.Message), ingress.Message == "", nil
 	}
 
 	next := fmt.Sprintf("see 'blixard logs %s' and 'blixard vm explain %[1]s'", bootspec.IngressName)
-	return session.NewWait("start Caddy", next, get, listens).Await(s)
+	return cmdclient.NewWait("start Caddy", next, get, listens).Await(cli)
 }
 
 // applyTo changes the settings for which the command has flags.
@@ -137,10 +139,10 @@ func projectOf(settings caddy.Settings) *specfile.Project {
 }
 
 // try starts Caddy in a temporary VM, so that a bad line, certificate or image never reaches the running ingress.
-func try(s *session.Session, settings caddy.Settings) error {
-	fmt.Fprintln(s.Err, "Trying the settings in a temporary VM.")
-	return vm.WithTemporary(s, "ingress-trial-", settings.TrialSpec(), func(trial *blixardv1.VM) error {
-		code, log, err := runProgram(s, trial)
+func try(cli *cmdclient.Client, settings caddy.Settings) error {
+	fmt.Fprintln(cli.Err, "Trying the settings in a temporary VM.")
+	return vm.WithTemporary(cli, "ingress-trial-", settings.TrialSpec(), func(trial *blixardv1.VM) error {
+		code, log, err := runProgram(cli, trial)
 		if err != nil || code == 0 {
 			return err
 		}
@@ -154,9 +156,9 @@ func try(s *session.Session, settings caddy.Settings) error {
 }
 
 // runProgram starts the program of a temporary VM, and returns its exit code and the beginning of its output.
-func runProgram(s *session.Session, temporary *blixardv1.VM) (code int32, log string, _ error) {
+func runProgram(cli *cmdclient.Client, temporary *blixardv1.VM) (code int32, log string, _ error) {
 	const maxLogBytes = 1 << 20
-	stream, err := s.API.Guest.ExecVM(s.Context())
+	stream, err := cli.API.Guest.ExecVM(cli.Context())
 	if err != nil {
 		return 0, "", err
 	}

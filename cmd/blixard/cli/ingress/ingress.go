@@ -30,8 +30,8 @@ type Cmd struct {
 }
 
 // findVM returns the VM of the ingress, or nil.
-func findVM(s *session.Session) (*blixardv1.VM, error) {
-	list, err := s.ListProject(bootspec.IngressProject, false)
+func findVM(cli *cmdclient.Client) (*blixardv1.VM, error) {
+	list, err := cli.ListProject(bootspec.IngressProject, false)
 	for _, vm := range list.GetVms() {
 		if vm.Spec.Service == bootspec.IngressService {
 			return vm, nil
@@ -42,15 +42,15 @@ func findVM(s *session.Session) (*blixardv1.VM, error) {
 
 type statusCmd struct{}
 
-func (*statusCmd) Run(s *session.Session) error {
-	ingress, err := getIngress(s)
+func (*statusCmd) Run(cli *cmdclient.Client) error {
+	ingress, err := getIngress(cli)
 	if err != nil {
 		return err
 	}
-	if err := printStatus(s, ingress); err != nil {
+	if err := printStatus(cli, ingress); err != nil {
 		return err
 	}
-	s.WarnAboutIngressPorts(ingress)
+	cli.WarnAboutIngressPorts(ingress)
 	return requireReadyDomains(ingress)
 }
 
@@ -74,11 +74,11 @@ func requireReadyDomains(ingress *blixardv1.Ingress) error {
 }
 
 // getIngress has the host of the ingress visit each domain.
-func getIngress(s *session.Session) (*blixardv1.Ingress, error) {
-	return s.API.Ingress.GetIngress(s.Context(), &blixardv1.GetIngressRequest{})
+func getIngress(cli *cmdclient.Client) (*blixardv1.Ingress, error) {
+	return cli.API.Ingress.GetIngress(cli.Context(), &blixardv1.GetIngressRequest{})
 }
 
-func printStatus(s *session.Session, ingress *blixardv1.Ingress) error {
+func printStatus(cli *cmdclient.Client, ingress *blixardv1.Ingress) error {
 	table := output.Table{
 		Head:  []string{"DOMAIN", "SERVICE", "PORT", "REPLICAS", "STATUS", "DAYS LEFT", "ISSUER"},
 		Notes: []string{summarize(ingress)},
@@ -97,14 +97,14 @@ func printStatus(s *session.Session, ingress *blixardv1.Ingress) error {
 			table.Notes = append(table.Notes, output.OneLine(status.Message), "  next: "+output.OneLine(status.Advice))
 		}
 	}
-	return s.Print(ingress, table)
+	return cli.Print(ingress, table)
 }
 
 // summarize returns where visitors reach the ingress, or why they can't.
 func summarize(ingress *blixardv1.Ingress) string {
 	switch {
 	case ingress.Vm == "":
-		return session.NoIngressNote
+		return cmdclient.NoIngressNote
 	case ingress.Message != "":
 		return fmt.Sprintf("No domain was visited: %s. See 'blixard vm explain %s'.", output.OneLine(ingress.Message), ingress.Vm)
 	case len(ingress.Addresses) > 0:
@@ -115,8 +115,8 @@ func summarize(ingress *blixardv1.Ingress) string {
 
 type caCmd struct{}
 
-func (*caCmd) Run(s *session.Session) error {
-	vm, err := findVM(s)
+func (*caCmd) Run(cli *cmdclient.Client) error {
+	vm, err := findVM(cli)
 	if err != nil {
 		return err
 	}
@@ -124,7 +124,7 @@ func (*caCmd) Run(s *session.Session) error {
 		return &failure.Failure{Code: failure.ExitNotFound, What: "the internal CA is not in use", Next: "blixard ingress enable --ca internal"}
 	}
 
-	content, err := readGuestFile(s, vm, caddy.RootPath)
+	content, err := readGuestFile(cli, vm, caddy.RootPath)
 	if err != nil {
 		return err
 	}
@@ -133,12 +133,12 @@ func (*caCmd) Run(s *session.Session) error {
 		return fmt.Errorf("%s of the ingress is not a certificate", caddy.RootPath)
 	}
 	root := string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: block.Bytes})) // without any other text of the guest
-	return s.PrintText(&blixardv1.Authority{Certificate: root}, "ca", root)
+	return cli.PrintText(&blixardv1.Authority{Certificate: root}, "ca", root)
 }
 
-func readGuestFile(s *session.Session, vm *blixardv1.VM, path string) ([]byte, error) {
+func readGuestFile(cli *cmdclient.Client, vm *blixardv1.VM, path string) ([]byte, error) {
 	const maxBytes = 1 << 20
-	stream, err := s.API.Guest.CopyFromVM(s.Context(), &blixardv1.CopyFromVMRequest{Name: vm.Name, Uid: vm.Uid, Path: path})
+	stream, err := cli.API.Guest.CopyFromVM(cli.Context(), &blixardv1.CopyFromVMRequest{Name: vm.Name, Uid: vm.Uid, Path: path})
 	if err != nil {
 		return nil, err
 	}
@@ -158,6 +158,6 @@ type disableCmd struct {
 	Volumes bool `help:"Also delete the certificates, and the internal CA."`
 }
 
-func (c *disableCmd) Run(s *session.Session) error {
-	return deploy.Down(s, bootspec.IngressProject, "", c.Volumes)
+func (c *disableCmd) Run(cli *cmdclient.Client) error {
+	return deploy.Down(cli, bootspec.IngressProject, "", c.Volumes)
 }

@@ -1,4 +1,4 @@
-package session
+package cmdclient
 
 import (
 	"context"
@@ -26,16 +26,16 @@ func Completed(result output.Result) *Change {
 
 // ChangeAll requests a change for each name, waits if --wait is set, and prints the results. If
 // prepare is not nil, it runs before each request, for example to upload files.
-func (s *Session) ChangeAll(names []string, prepare func(name string) error, request func(requestID, name string) (*Change, error)) error {
+func (cli *Client) ChangeAll(names []string, prepare func(name string) error, request func(requestID, name string) (*Change, error)) error {
 	var accepted []*Change
-	requestErr := s.ChangeEach(names, func(name string) error {
+	requestErr := cli.ChangeEach(names, func(name string) error {
 		if prepare != nil {
 			if err := prepare(name); err != nil {
 				return err
 			}
 		}
 
-		return s.RunChange(func(id string) error {
+		return cli.RunChange(func(id string) error {
 			change, err := request(id, name)
 			if err != nil {
 				return err
@@ -46,13 +46,13 @@ func (s *Session) ChangeAll(names []string, prepare func(name string) error, req
 			return nil
 		})
 	})
-	return s.finishChanges(names, accepted, requestErr)
+	return cli.finishChanges(names, accepted, requestErr)
 }
 
 // finishChanges waits for the accepted changes if --wait is set, and prints the results. requestErr is that of ChangeEach.
-func (s *Session) finishChanges(names []string, accepted []*Change, requestErr error) error {
-	if s.Flags.Wait {
-		s.awaitAll(waitsOf(accepted))
+func (cli *Client) finishChanges(names []string, accepted []*Change, requestErr error) error {
+	if cli.Flags.Wait {
+		cli.awaitAll(waitsOf(accepted))
 	}
 
 	var results []output.Result
@@ -64,19 +64,19 @@ func (s *Session) finishChanges(names []string, accepted []*Change, requestErr e
 		}
 		results = append(results, change.show())
 	}
-	if err := s.PrintAll(results); err != nil {
+	if err := cli.PrintAll(results); err != nil {
 		return err
 	}
-	if s.Flags.Wait {
-		s.WarnAboutFirewalls(runningVMs(results)...)
+	if cli.Flags.Wait {
+		cli.WarnAboutFirewalls(runningVMs(results)...)
 	}
 
-	requestsWereInterrupted := requestErr != nil && s.parent.Err() != nil
+	requestsWereInterrupted := requestErr != nil && cli.parent.Err() != nil
 	if len(accepted) == 0 || requestsWereInterrupted {
 		return requestErr
 	}
 	refused := len(names) - len(accepted)
-	return s.summarizeFailures(names, refused, failed)
+	return cli.summarizeFailures(names, refused, failed)
 }
 
 func waitsOf(changes []*Change) (waits []*poller) {
@@ -105,21 +105,21 @@ func (c *Change) finish() error {
 
 // summarizeFailures prints the failures of several names and returns one error, like ForEachName.
 // printed counts other failures, which were already printed.
-func (s *Session) summarizeFailures(names []string, printed int, failed map[string]error) error {
+func (cli *Client) summarizeFailures(names []string, printed int, failed map[string]error) error {
 	var first error
 	for _, name := range names {
 		err := failed[name]
 		if err == nil {
 			continue
 		}
-		if len(names) == 1 || s.parent.Err() != nil { // an interruption concerns all of them
+		if len(names) == 1 || cli.parent.Err() != nil { // an interruption concerns all of them
 			return err
 		}
 
 		if first == nil {
 			first = err
 		}
-		s.PrintError(err, "")
+		cli.PrintError(err, "")
 	}
 	return countFailures(printed+len(failed), len(names), first)
 }
@@ -138,7 +138,7 @@ func countFailures(failed, total int, first error) error {
 }
 
 // RunChange runs one mutation with the user's request id or a new one. Errors include the id.
-func (s *Session) RunChange(do func(requestID string) error) error {
+func (cli *Client) RunChange(do func(requestID string) error) error {
 	withID := func(id string) error {
 		if err := do(id); err != nil {
 			return &failure.RequestError{ID: id, Err: err}
@@ -146,21 +146,21 @@ func (s *Session) RunChange(do func(requestID string) error) error {
 		return nil
 	}
 
-	if s.Flags.RequestID != "" {
-		return withID(s.Flags.RequestID)
+	if cli.Flags.RequestID != "" {
+		return withID(cli.Flags.RequestID)
 	}
-	return s.Change(s.ctx, withID)
+	return cli.Change(cli.ctx, withID)
 }
 
 // ChangeEach is like ForEachName for mutations, but rejects --request-id with several names, and
 // fails the remaining names after the time limit.
-func (s *Session) ChangeEach(names []string, do func(name string) error) error {
-	if err := s.checkRequestID(names); err != nil {
+func (cli *Client) ChangeEach(names []string, do func(name string) error) error {
+	if err := cli.checkRequestID(names); err != nil {
 		return err
 	}
-	return s.ForEachName(names, func(name string) error {
+	return cli.ForEachName(names, func(name string) error {
 		if name != names[0] {
-			if err := s.checkTimeLeft(name); err != nil {
+			if err := cli.checkTimeLeft(name); err != nil {
 				return err
 			}
 		}
@@ -168,29 +168,29 @@ func (s *Session) ChangeEach(names []string, do func(name string) error) error {
 	})
 }
 
-func (s *Session) checkRequestID(names []string) error {
-	if len(names) > 1 && s.Flags.RequestID != "" {
+func (cli *Client) checkRequestID(names []string) error {
+	if len(names) > 1 && cli.Flags.RequestID != "" {
 		return failure.Usagef("--request-id identifies one change, but the command has %d names", len(names))
 	}
 	return nil
 }
 
 // checkTimeLeft returns the error for a name that has not been changed, if the time limit has been reached.
-func (s *Session) checkTimeLeft(name string) error {
-	if !errors.Is(s.ctx.Err(), context.DeadlineExceeded) {
+func (cli *Client) checkTimeLeft(name string) error {
+	if !errors.Is(cli.ctx.Err(), context.DeadlineExceeded) {
 		return nil
 	}
 	return &failure.Failure{
 		Code: failure.ExitTimeout,
 		What: name + " was not changed",
-		Why:  fmt.Sprintf("the time limit of %s for all names was reached", s.timeLimit),
+		Why:  fmt.Sprintf("the time limit of %s for all names was reached", cli.timeLimit),
 		Next: "increase --timeout, or use fewer names",
 	}
 }
 
 // ForEachName calls do for each name, prints the failures, and returns one error. The exit code is 7
 // if some names failed, and that of the first failure if all did.
-func (s *Session) ForEachName(names []string, do func(name string) error) error {
+func (cli *Client) ForEachName(names []string, do func(name string) error) error {
 	var first error
 	failed := 0
 	for _, name := range names {
@@ -198,7 +198,7 @@ func (s *Session) ForEachName(names []string, do func(name string) error) error 
 		if err == nil {
 			continue
 		}
-		wasInterrupted := errors.Is(s.ctx.Err(), context.Canceled)
+		wasInterrupted := errors.Is(cli.ctx.Err(), context.Canceled)
 		if len(names) == 1 || wasInterrupted {
 			return err
 		}
@@ -207,7 +207,7 @@ func (s *Session) ForEachName(names []string, do func(name string) error) error 
 		if first == nil {
 			first = err
 		}
-		s.PrintError(err, "")
+		cli.PrintError(err, "")
 	}
 	return countFailures(failed, len(names), first)
 }

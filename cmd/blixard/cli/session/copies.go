@@ -1,4 +1,4 @@
-package session
+package cmdclient
 
 import (
 	"fmt"
@@ -11,21 +11,21 @@ import (
 const copyStepTimeout = 10 * time.Minute
 
 // CopyProgress returns the new state of a wait for copies, and extends the time limit if it has changed.
-func (s *Session) CopyProgress(before, now string) string {
+func (cli *Client) CopyProgress(before, now string) string {
 	if now != before {
-		s.ExtendTimeout(time.Since(s.began).Round(time.Minute) + copyStepTimeout)
+		cli.ExtendTimeout(time.Since(cli.began).Round(time.Minute) + copyStepTimeout)
 	}
 	return now
 }
 
 // WarnWithoutFailover prints a warning, at most once, if the cluster can't lose a machine in spite of copies.
-func (s *Session) WarnWithoutFailover(copies uint32) {
-	if copies < 2 || s.failoverChecked {
+func (cli *Client) WarnWithoutFailover(copyCount uint32) {
+	if copyCount < 2 || cli.failoverChecked {
 		return
 	}
-	s.failoverChecked = true
+	cli.failoverChecked = true
 
-	cluster, err := s.API.Cluster.GetCluster(s.ctx, &blixardv1.GetClusterRequest{Brief: true})
+	cluster, err := cli.API.Cluster.GetCluster(cli.ctx, &blixardv1.GetClusterRequest{Brief: true})
 	if err != nil {
 		return // the command's next call reports the error
 	}
@@ -37,7 +37,7 @@ func (s *Session) WarnWithoutFailover(copies uint32) {
 		}
 	}
 	if servers < 3 {
-		fmt.Fprintln(s.Err, "Warning: automatic failover needs three machines that are servers. "+
+		fmt.Fprintln(cli.Err, "Warning: automatic failover needs three machines that are servers. "+
 			"A small one with 'blixard serve --role server' is enough as the third.")
 	}
 }

@@ -1,4 +1,4 @@
-// Package session connects a command to its cluster, and waits for the command's changes.
+// Package cmdclient connects a command to its cluster, and waits for the command's changes.
 //
 // Open finds the servers and the credentials in the flags, the environment or the current context.
 // Without any of these, it uses the node of this machine, which a NodeFinder may start.
@@ -9,4 +9,4 @@
 // A change has a request id, so the cluster executes it at most once (RunChange). A command with several
 // names requests all changes, waits for all of them, and prints one table (ChangeAll). So the changes
 // run in parallel, and a failure affects only its own name.
-package session
+package cmdclient

@@ -1,4 +1,4 @@
-package session
+package cmdclient
 
 import (
 	"fmt"
@@ -18,10 +18,10 @@ import (
 const NoIngressNote = "No domain is served until you run 'blixard ingress enable --email ADDRESS'."
 
 // NoteMissingIngress prints NoIngressNote if that is known to be true.
-func (s *Session) NoteMissingIngress() {
-	list, err := s.ListProject(bootspec.IngressProject, true)
+func (cli *Client) NoteMissingIngress() {
+	list, err := cli.ListProject(bootspec.IngressProject, true)
 	if err == nil && len(list.Vms) == 0 {
-		fmt.Fprintln(s.Err, NoIngressNote)
+		fmt.Fprintln(cli.Err, NoIngressNote)
 	}
 }
 
@@ -29,22 +29,22 @@ func (s *Session) NoteMissingIngress() {
 const domainPatience = 2 * time.Minute
 
 // AwaitDomains prints a line for each domain as soon as it is ready. It returns an error for those that have a problem.
-func (s *Session) AwaitDomains(out io.Writer, names []string) error {
-	s.RenewTimeout(2 * domainPatience)
-	wait := &domainWait{out: out, progress: s.Err, giveUpAt: time.Now().Add(domainPatience), shown: map[string]bool{}}
+func (cli *Client) AwaitDomains(out io.Writer, names []string) error {
+	cli.RenewTimeout(2 * domainPatience)
+	wait := &domainWait{out: out, progress: cli.Err, giveUpAt: time.Now().Add(domainPatience), shown: map[string]bool{}}
 	pending := slices.Compact(slices.Sorted(slices.Values(names)))
 
 	for isFirst := true; len(pending) > 0; isFirst = false {
-		ingress, err := s.API.Ingress.GetIngress(s.Context(), &blixardv1.GetIngressRequest{Domains: pending})
+		ingress, err := cli.API.Ingress.GetIngress(cli.Context(), &blixardv1.GetIngressRequest{Domains: pending})
 		if err != nil {
 			return err
 		}
 		if ingress.Vm == "" {
-			fmt.Fprintln(s.Err, NoIngressNote)
+			fmt.Fprintln(cli.Err, NoIngressNote)
 			return nil
 		}
 		if isFirst {
-			wait.isBlocked = s.WarnAboutIngressPorts(ingress)
+			wait.isBlocked = cli.WarnAboutIngressPorts(ingress)
 		}
 
 		pending = slices.DeleteFunc(pending, func(name string) bool { return wait.report(name, statusOfDomain(ingress, name)) })

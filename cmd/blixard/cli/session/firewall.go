@@ -1,4 +1,4 @@
-package session
+package cmdclient
 
 import (
 	"context"
@@ -20,7 +20,7 @@ const (
 
 // WarnAboutFirewalls prints the published ports of some VMs that the firewall of a host keeps clients from, and the
 // commands that open them. A VM may be nil.
-func (s *Session) WarnAboutFirewalls(vms ...*blixardv1.VM) {
+func (cli *Client) WarnAboutFirewalls(vms ...*blixardv1.VM) {
 	var names []string
 	hasPorts := func(i *blixardv1.Interface) bool { return len(i.Ports) > 0 }
 	for _, vm := range vms {
@@ -28,48 +28,48 @@ func (s *Session) WarnAboutFirewalls(vms ...*blixardv1.VM) {
 			names = append(names, vm.Name)
 		}
 	}
-	s.warnAboutPortsOf(names...)
+	cli.warnAboutPortsOf(names...)
 }
 
 // WarnAboutIngressPorts is WarnAboutFirewalls for the ingress, if there is one. It reports whether a host blocks a port.
-func (s *Session) WarnAboutIngressPorts(ingress *blixardv1.Ingress) (isBlocked bool) {
-	return ingress.Vm != "" && s.warnAboutPortsOf(ingress.Vm)
+func (cli *Client) WarnAboutIngressPorts(ingress *blixardv1.Ingress) (isBlocked bool) {
+	return ingress.Vm != "" && cli.warnAboutPortsOf(ingress.Vm)
 }
 
-func (s *Session) warnAboutPortsOf(names ...string) (isBlocked bool) {
+func (cli *Client) warnAboutPortsOf(names ...string) (isBlocked bool) {
 	for some := range slices.Chunk(names, maxFirewallVMs) {
-		resp, err := s.checkFirewalls(some)
+		resp, err := cli.checkFirewalls(some)
 		if err != nil {
-			fmt.Fprintf(s.Err, "Warning: the firewalls of the hosts were not checked: %v.\n", err)
+			fmt.Fprintf(cli.Err, "Warning: the firewalls of the hosts were not checked: %v.\n", err)
 			return isBlocked
 		}
 
 		for _, finding := range resp.Findings {
 			isBlocked = isBlocked || finding.Reason == string(vocab.FirewallBlocked)
 			if finding.Reason == string(vocab.FirewallLimited) { // the owner may have chosen the clients
-				fmt.Fprintf(s.Err, "Note: %s.\n", finding.Message)
+				fmt.Fprintf(cli.Err, "Note: %s.\n", finding.Message)
 			} else {
-				fmt.Fprintf(s.Err, "Warning: %s.\n", finding.Message)
+				fmt.Fprintf(cli.Err, "Warning: %s.\n", finding.Message)
 			}
 			if finding.Command != "" {
-				fmt.Fprintf(s.Err, "  To admit all clients (only ufw keeps that after a reboot), run there: %s\n", finding.Command)
+				fmt.Fprintf(cli.Err, "  To admit all clients (only ufw keeps that after a reboot), run there: %s\n", finding.Command)
 			}
 		}
 		if resp.Incomplete {
-			fmt.Fprintln(s.Err, "Warning: only the firewalls of the first hosts were checked. 'blixard doctor' checks that of its machine.")
+			fmt.Fprintln(cli.Err, "Warning: only the firewalls of the first hosts were checked. 'blixard doctor' checks that of its machine.")
 		}
 	}
 	return isBlocked
 }
 
 // checkFirewalls calls CheckFirewalls until no finding is pending, or firewallPatience has passed.
-func (s *Session) checkFirewalls(vms []string) (*blixardv1.CheckFirewallsResponse, error) {
-	ctx, cancel := context.WithTimeout(s.CommandContext(), 2*firewallPatience)
+func (cli *Client) checkFirewalls(vms []string) (*blixardv1.CheckFirewallsResponse, error) {
+	ctx, cancel := context.WithTimeout(cli.CommandContext(), 2*firewallPatience)
 	defer cancel()
 
 	isPending := func(f *blixardv1.FirewallFinding) bool { return f.Reason == string(vocab.FirewallPending) }
 	for began := time.Now(); ; time.Sleep(100 * time.Millisecond) {
-		resp, err := s.API.Network.CheckFirewalls(ctx, &blixardv1.CheckFirewallsRequest{Vms: vms})
+		resp, err := cli.API.Network.CheckFirewalls(ctx, &blixardv1.CheckFirewallsRequest{Vms: vms})
 		if err != nil {
 			return nil, err
 		}

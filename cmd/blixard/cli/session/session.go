@@ -1,4 +1,4 @@
-package session
+package cmdclient
 
 import (
 	"context"
@@ -18,8 +18,8 @@ import (
 	"github.com/blixard/blixard/rpc/mtls"
 )
 
-// Session is the connection of one command to the cluster.
-type Session struct {
+// Client is the connection of one command to the cluster.
+type Client struct {
 	*client.Client
 	*output.Terminal
 	Flags *Flags
@@ -38,11 +38,11 @@ type Session struct {
 
 // Opener opens the session of a command that checks its input first. The command must not
 // close the session.
-type Opener func() (*Session, error)
+type Opener func() (*Client, error)
 
 // Open connects to the servers in the flags, or to the local cluster. --timeout limits all
 // calls of the session except streams, which use the context of the command.
-func Open(ctx context.Context, flags *Flags, t *output.Terminal, node Demand, findNode NodeFinder) (*Session, error) {
+func Open(ctx context.Context, flags *Flags, t *output.Terminal, node Demand, findNode NodeFinder) (*Client, error) {
 	if flags.TimeLimit() <= 0 {
 		return nil, failure.Usagef("--timeout must be greater than 0, got %s", flags.TimeLimit())
 	}
@@ -76,15 +76,15 @@ func Open(ctx context.Context, flags *Flags, t *output.Terminal, node Demand, fi
 		return dial(ctx, flags, t, tls), nil
 	}
 	tls.ConfirmWith(knownServers)
-	s := dial(ctx, flags, t, tls)
-	s.keepServersCurrent(userChoseServers)
-	s.renewCertificate()
-	return s, nil
+	cli := dial(ctx, flags, t, tls)
+	cli.keepServersCurrent(userChoseServers)
+	cli.renewCertificate()
+	return cli, nil
 }
 
 // dial returns a session with the servers of the flags, and starts its time limit.
-func dial(ctx context.Context, flags *Flags, t *output.Terminal, tls *mtls.TLS) *Session {
-	s := &Session{
+func dial(ctx context.Context, flags *Flags, t *output.Terminal, tls *mtls.TLS) *Client {
+	cli := &Client{
 		Client:   client.Dial(flags.Server, tls),
 		Terminal: t,
 		Flags:    flags,
@@ -93,16 +93,16 @@ func dial(ctx context.Context, flags *Flags, t *output.Terminal, tls *mtls.TLS) 
 		began:    time.Now(),
 		cancel:   func() {},
 	}
-	s.Interrupted = func(err error) {
+	cli.Interrupted = func(err error) {
 		fmt.Fprintf(t.Err, "Waiting for an answer: %s\n", output.OneLine(failure.AsFailure(err).What))
 	}
 	if output.IsTerminal(t.Err) { // a script gets only the final error
-		s.Delayed = explainDelayOnce(t.Err)
+		cli.Delayed = explainDelayOnce(t.Err)
 	}
 
-	s.endAfter(flags.TimeLimit())
-	t.OnAnswer = s.restartTimeout // time spent at a prompt does not count
-	return s
+	cli.endAfter(flags.TimeLimit())
+	t.OnAnswer = cli.restartTimeout // time spent at a prompt does not count
+	return cli
 }
 
 // explainDelayOnce returns a function that prints the first refusal for which a command waits.
@@ -122,12 +122,12 @@ func explainDelayOnce(w io.Writer) func(error) {
 }
 
 // Credentials returns those of the session, or nil at the socket of a node.
-func (s *Session) Credentials() *mtls.TLS { return s.tls }
+func (cli *Client) Credentials() *mtls.TLS { return cli.tls }
 
 // Close closes the connections.
-func (s *Session) Close() {
-	s.cancel()
-	s.Client.Close()
+func (cli *Client) Close() {
+	cli.cancel()
+	cli.Client.Close()
 }
 
 // renewalTimeout limits how long a command waits for a new certificate.
@@ -135,19 +135,19 @@ const renewalTimeout = 2 * time.Second
 
 // renewCertificate replaces the certificate of a context if that is due. Servers accept the key at
 // any date, so a failure is left to the next command.
-func (s *Session) renewCertificate() {
-	if s.tls.CA() == nil {
+func (cli *Client) renewCertificate() {
+	if cli.tls.CA() == nil {
 		return
 	}
-	subject := mtls.SubjectOf(s.tls.Certificate())
-	if !s.tls.NeedsRenewal(subject, time.Now()) {
+	subject := mtls.SubjectOf(cli.tls.Certificate())
+	if !cli.tls.NeedsRenewal(subject, time.Now()) {
 		return
 	}
 
-	ctx, cancel := context.WithTimeout(s.ctx, renewalTimeout)
+	ctx, cancel := context.WithTimeout(cli.ctx, renewalTimeout)
 	defer cancel()
-	if login, err := s.API.Access.Login(ctx, &blixardv1.LoginRequest{}); err == nil {
-		_ = s.tls.Renew([]byte(login.Certificates))
+	if login, err := cli.API.Access.Login(ctx, &blixardv1.LoginRequest{}); err == nil {
+		_ = cli.tls.Renew([]byte(login.Certificates))
 	}
 }
 

@@ -1,4 +1,4 @@
-package session
+package cmdclient
 
 import (
 	"fmt"
@@ -16,7 +16,7 @@ const clearScreen = "\x1b[H\x1b[2J"
 // ShowStats shows the usage between two samples, once or until the user interrupts it. A format for
 // scripts gets a single sample, and the first argument of show is then the zero value.
 func ShowStats[T proto.Message](
-	s *Session, interval time.Duration, once bool, sample func() (T, error), show func(last, now T) output.Table,
+	cli *Client, interval time.Duration, once bool, sample func() (T, error), show func(last, now T) output.Table,
 ) error {
 	if interval < 100*time.Millisecond || interval > time.Hour {
 		return failure.Usagef("--interval %s is out of range: want 100ms to 1h", interval)
@@ -26,39 +26,39 @@ func ShowStats[T proto.Message](
 	if err != nil {
 		return err
 	}
-	if !s.Format.IsTable() {
+	if !cli.Format.IsTable() {
 		var none T
-		return s.Print(first, show(none, first))
+		return cli.Print(first, show(none, first))
 	}
-	if output.IsTerminal(s.Out) && !once {
-		return showLiveStats(s, interval, first, sample, show)
+	if output.IsTerminal(cli.Out) && !once {
+		return showLiveStats(cli, interval, first, sample, show)
 	}
 
-	if !s.sleep(interval) {
+	if !cli.sleep(interval) {
 		return nil
 	}
 	second, err := sample()
 	if err != nil {
 		return err
 	}
-	return show(first, second).Print(s.Out, s.Format == output.FormatWide)
+	return show(first, second).Print(cli.Out, cli.Format == output.FormatWide)
 }
 
 // showLiveStats redraws the screen after each interval. A failed sample is shown in place of the table.
-func showLiveStats[T any](s *Session, interval time.Duration, last T, sample func() (T, error), show func(last, now T) output.Table) error {
-	for s.sleep(interval) {
-		s.restartTimeout() // the time limit applies to each sample
+func showLiveStats[T any](cli *Client, interval time.Duration, last T, sample func() (T, error), show func(last, now T) output.Table) error {
+	for cli.sleep(interval) {
+		cli.restartTimeout() // the time limit applies to each sample
 		now, err := sample()
-		if err != nil && s.parent.Err() != nil {
+		if err != nil && cli.parent.Err() != nil {
 			return err
 		}
 
-		fmt.Fprint(s.Out, clearScreen)
+		fmt.Fprint(cli.Out, clearScreen)
 		if err != nil {
-			fmt.Fprintln(s.Out, output.OneLine(failure.AsFailure(err).What))
+			fmt.Fprintln(cli.Out, output.OneLine(failure.AsFailure(err).What))
 			continue
 		}
-		if err := show(last, now).Print(s.Out, s.Format == output.FormatWide); err != nil {
+		if err := show(last, now).Print(cli.Out, cli.Format == output.FormatWide); err != nil {
 			return err
 		}
 		last = now
@@ -67,11 +67,11 @@ func showLiveStats[T any](s *Session, interval time.Duration, last T, sample fun
 }
 
 // sleep waits for a duration, and reports whether that has passed without an interruption of the command.
-func (s *Session) sleep(d time.Duration) bool {
+func (cli *Client) sleep(d time.Duration) bool {
 	select {
 	case <-time.After(d):
 		return true
-	case <-s.parent.Done():
+	case <-cli.parent.Done():
 		return false
 	}
 }

@@ -1,4 +1,4 @@
-package session
+package cmdclient
 
 import (
 	"context"
@@ -17,54 +17,54 @@ const sessionRenewal = 5 * time.Second
 
 var errSessionEnded = errors.New("the command did not reach the cluster for 20 s, so the cluster ended its lock")
 
-func (s *Session) endClusterSession(id uint64) {
-	ctx, cancel := s.cleanupContext()
+func (cli *Client) endSession(id uint64) {
+	ctx, cancel := cli.cleanupContext()
 	defer cancel()
 	// If the cluster can't be reached now, it ends the session by itself.
-	_, _ = s.API.Session.DeleteSession(ctx, &blixardv1.DeleteSessionRequest{Id: id})
+	_, _ = cli.API.Session.DeleteSession(ctx, &blixardv1.DeleteSessionRequest{Id: id})
 }
 
 // WithLock waits for a lock of the cluster, and runs do with the id of the session that has it. held ends with that session.
-func (s *Session) WithLock(lock string, do func(held context.Context, id uint64) error) error {
-	id, err := s.acquireLock(lock)
+func (cli *Client) WithLock(lock string, do func(held context.Context, id uint64) error) error {
+	id, err := cli.acquireLock(lock)
 	if err != nil {
 		return err
 	}
-	defer s.endClusterSession(id)
+	defer cli.endSession(id)
 
-	held, cancel := context.WithCancelCause(s.parent)
+	held, cancel := context.WithCancelCause(cli.parent)
 	defer cancel(nil)
-	go s.renewSession(held, cancel, id)
+	go cli.renewSession(held, cancel, id)
 	return do(held, id)
 }
 
 // acquireLock waits until a lock is free, and returns the id of a new cluster session that has it.
-func (s *Session) acquireLock(lock string) (id uint64, _ error) {
-	created, err := s.API.Session.CreateSession(s.ctx, &blixardv1.CreateSessionRequest{Lock: lock})
+func (cli *Client) acquireLock(lock string) (id uint64, _ error) {
+	created, err := cli.API.Session.CreateSession(cli.ctx, &blixardv1.CreateSessionRequest{Lock: lock})
 	if connect.CodeOf(err) != connect.CodeAlreadyExists {
 		return created.GetId(), err
 	}
 
 	refusal := err
-	fmt.Fprintf(s.Err, "Waiting: %s. A killed command releases it after 20 s.\n", failure.AsFailure(refusal).What)
+	fmt.Fprintf(cli.Err, "Waiting: %s. A killed command releases it after 20 s.\n", failure.AsFailure(refusal).What)
 	for connect.CodeOf(err) == connect.CodeAlreadyExists {
 		time.Sleep(time.Second)
-		created, err = s.API.Session.CreateSession(s.ctx, &blixardv1.CreateSessionRequest{Lock: lock})
+		created, err = cli.API.Session.CreateSession(cli.ctx, &blixardv1.CreateSessionRequest{Lock: lock})
 	}
 	if err == nil {
 		return created.GetId(), nil
 	}
 
 	// The refusal explains more than a timeout would.
-	wasInterrupted := s.parent.Err() != nil
-	if s.IsTimeUp(err) && !wasInterrupted {
+	wasInterrupted := cli.parent.Err() != nil
+	if cli.IsTimeUp(err) && !wasInterrupted {
 		return 0, refusal
 	}
 	return 0, err
 }
 
 // renewSession renews a cluster session until ctx ends, and calls lost if the session has expired.
-func (s *Session) renewSession(ctx context.Context, lost context.CancelCauseFunc, id uint64) {
+func (cli *Client) renewSession(ctx context.Context, lost context.CancelCauseFunc, id uint64) {
 	for {
 		select {
 		case <-ctx.Done():
@@ -72,7 +72,7 @@ func (s *Session) renewSession(ctx context.Context, lost context.CancelCauseFunc
 		case <-time.After(sessionRenewal):
 		}
 
-		_, err := s.API.Session.RenewSession(ctx, &blixardv1.RenewSessionRequest{Id: id})
+		_, err := cli.API.Session.RenewSession(ctx, &blixardv1.RenewSessionRequest{Id: id})
 		if connect.CodeOf(err) == connect.CodeFailedPrecondition {
 			lost(errSessionEnded)
 			return
@@ -81,6 +81,6 @@ func (s *Session) renewSession(ctx context.Context, lost context.CancelCauseFunc
 }
 
 // cleanupContext returns a short context that stays valid after the command is canceled.
-func (s *Session) cleanupContext() (context.Context, context.CancelFunc) {
-	return context.WithTimeout(context.WithoutCancel(s.ctx), 10*time.Second)
+func (cli *Client) cleanupContext() (context.Context, context.CancelFunc) {
+	return context.WithTimeout(context.WithoutCancel(cli.ctx), 10*time.Second)
 }

@@ -1,4 +1,4 @@
-package session
+package cmdclient
 
 import (
 	"fmt"
@@ -55,8 +55,8 @@ func NewWait[T any](what, next string, get func() (T, error), done func(T) (stat
 }
 
 // Await waits alone, and returns the changed resource.
-func (w *Wait[T]) Await(s *Session) (T, error) {
-	s.awaitAll([]*poller{&w.poller})
+func (w *Wait[T]) Await(cli *Client) (T, error) {
+	cli.awaitAll([]*poller{&w.poller})
 	return w.last, w.err
 }
 
@@ -73,15 +73,15 @@ const (
 
 // awaitAll waits until each change is done or has failed, and shows the progress. The wait continues
 // while no server answers or the cluster has no leader.
-func (s *Session) awaitAll(all []*poller) {
-	progress := s.NewProgress()
+func (cli *Client) awaitAll(all []*poller) {
+	progress := cli.NewProgress()
 	defer progress.Clear()
 	defer closeAll(all)
 
 	start := time.Now()
 	for interval := firstPollInterval; ; interval = min(interval*3/2, maxPollInterval) {
 		roundStart := time.Now()
-		waiting := s.pollAll(all, roundStart)
+		waiting := cli.pollAll(all, roundStart)
 		if len(waiting) == 0 {
 			return
 		}
@@ -89,14 +89,14 @@ func (s *Session) awaitAll(all []*poller) {
 		if progress.IsVisible() {
 			progress.Set("%s", progressLine(waiting, len(all), time.Since(start)))
 		} else {
-			s.logStates(waiting)
+			cli.logStates(waiting)
 		}
 
 		select {
 		case <-time.After(interval - time.Since(roundStart)):
-		case <-s.ctx.Done():
+		case <-cli.ctx.Done():
 			for _, w := range waiting {
-				w.fail(s.unfinishedError(w))
+				w.fail(cli.unfinishedError(w))
 			}
 			return
 		}
@@ -119,13 +119,13 @@ func (w *poller) fail(err error) {
 
 // pollAll polls each change that has not ended, and returns those that still wait. Together, the polls
 // block for at most maxPollInterval.
-func (s *Session) pollAll(all []*poller, roundStart time.Time) (waiting []*poller) {
+func (cli *Client) pollAll(all []*poller, roundStart time.Time) (waiting []*poller) {
 	for _, w := range all {
 		if w.ended {
 			continue
 		}
 		timeLeft := max(0, maxPollInterval-time.Since(roundStart))
-		s.pollChange(w, timeLeft)
+		cli.pollChange(w, timeLeft)
 		if !w.ended {
 			waiting = append(waiting, w)
 		}
@@ -151,16 +151,16 @@ func progressLine(waiting []*poller, total int, elapsed time.Duration) string {
 }
 
 // logStates prints the states that have lasted for a while, in place of a progress line.
-func (s *Session) logStates(waiting []*poller) {
+func (cli *Client) logStates(waiting []*poller) {
 	for _, w := range waiting {
 		if w.throttle.ShouldPrint(w.state, time.Now()) {
-			fmt.Fprintf(s.Err, "%s: %s\n", w.what, w.state)
+			fmt.Fprintf(cli.Err, "%s: %s\n", w.what, w.state)
 		}
 	}
 }
 
 // pollChange fetches the state of a change once, and updates w.
-func (s *Session) pollChange(w *poller, maxWait time.Duration) {
+func (cli *Client) pollChange(w *poller, maxWait time.Duration) {
 	if w.state == "" {
 		w.state = "no answer yet"
 	}
@@ -172,7 +172,7 @@ func (s *Session) pollChange(w *poller, maxWait time.Duration) {
 		if w.err != nil {
 			w.ended = true
 		}
-	case s.IsTimeUp(err):
+	case cli.IsTimeUp(err):
 	// awaitAll reports this, with the last state.
 	case connect.CodeOf(err) == connect.CodeUnavailable:
 		w.state = failure.AsFailure(err).What
@@ -182,14 +182,14 @@ func (s *Session) pollChange(w *poller, maxWait time.Duration) {
 }
 
 // unfinishedError returns the error for a wait that timed out or was interrupted.
-func (s *Session) unfinishedError(w *poller) error {
+func (cli *Client) unfinishedError(w *poller) error {
 	f := &failure.Failure{
 		Code: failure.ExitTimeout,
-		What: fmt.Sprintf("%s: not done within %s; the cluster continues", w.what, s.timeLimit),
+		What: fmt.Sprintf("%s: not done within %s; the cluster continues", w.what, cli.timeLimit),
 		Why:  "last seen: " + w.state,
 		Next: w.next,
 	}
-	if s.parent.Err() != nil {
+	if cli.parent.Err() != nil {
 		f.Code = failure.ExitInterrupted
 		f.What = w.what + ": interrupted; the cluster continues"
 	}

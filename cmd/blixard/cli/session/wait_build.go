@@ -1,4 +1,4 @@
-package session
+package cmdclient
 
 import (
 	"context"
@@ -21,13 +21,13 @@ type buildLines struct {
 }
 
 // followBuild reads the build log of a VM in the background, until the result is closed.
-func (s *Session) followBuild(name string) *buildLines {
-	ctx, cancel := context.WithCancel(s.parent)
+func (cli *Client) followBuild(name string) *buildLines {
+	ctx, cancel := context.WithCancel(cli.parent)
 	b := &buildLines{cancel: cancel, done: make(chan struct{})}
 	go func() {
 		defer close(b.done)
 		for ctx.Err() == nil {
-			b.readLog(ctx, s, name)
+			b.readLog(ctx, cli, name)
 			select {
 			case <-ctx.Done():
 			case <-time.After(time.Second):
@@ -39,13 +39,13 @@ func (s *Session) followBuild(name string) *buildLines {
 
 // readLog records the last line of the log until the stream ends. readLog ignores errors, because
 // the log exists only once the build has begun.
-func (b *buildLines) readLog(ctx context.Context, s *Session, name string) {
+func (b *buildLines) readLog(ctx context.Context, cli *Client, name string) {
 	const (
 		tailBytes         = 4096
 		maxUnfinishedLine = 1000 // runes
 	)
 	request := &blixardv1.StreamVMLogsRequest{Name: name, Build: true, Follow: true, TailBytes: tailBytes}
-	stream, err := s.API.VM.StreamVMLogs(ctx, request)
+	stream, err := cli.API.VM.StreamVMLogs(ctx, request)
 	if err != nil {
 		return
 	}

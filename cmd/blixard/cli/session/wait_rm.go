@@ -1,4 +1,4 @@
-package session
+package cmdclient
 
 import (
 	"errors"
@@ -15,17 +15,17 @@ import (
 
 // startWithRm returns the change for the start of a VM with --rm. The VM may end and be deleted before the
 // wait has seen it run. As without --rm, the start has then succeeded unless the VM has failed.
-func (s *Session) startWithRm(w *Wait[*blixardv1.VM], vm *blixardv1.VM, several bool) *Change {
+func (cli *Client) startWithRm(w *Wait[*blixardv1.VM], vm *blixardv1.VM, several bool) *Change {
 	hasEnded := false
 
 	awaitStart := w.get
 	w.get = func(maxWait time.Duration) error {
 		err := awaitStart(maxWait)
-		if err == nil || !s.isDeleted(vm) {
+		if err == nil || !cli.isDeleted(vm) {
 			return err
 		}
 
-		err = s.awaitRemoval(vm)
+		err = cli.awaitRemoval(vm)
 		hasEnded = err == nil
 		return err
 	}
@@ -48,8 +48,8 @@ func (s *Session) startWithRm(w *Wait[*blixardv1.VM], vm *blixardv1.VM, several 
 }
 
 // isDeleted reports whether the deletion of a VM has begun or is complete.
-func (s *Session) isDeleted(vm *blixardv1.VM) bool {
-	now, err := s.API.VM.GetVM(s.ctx, &blixardv1.GetVMRequest{Name: vm.Name})
+func (cli *Client) isDeleted(vm *blixardv1.VM) bool {
+	now, err := cli.API.VM.GetVM(cli.ctx, &blixardv1.GetVMRequest{Name: vm.Name})
 	if err != nil {
 		return connect.CodeOf(err) == connect.CodeNotFound
 	}
@@ -57,7 +57,7 @@ func (s *Session) isDeleted(vm *blixardv1.VM) bool {
 }
 
 // awaitRemoval waits until a VM with --rm is gone, and returns an error unless the VM has ended successfully.
-func (s *Session) awaitRemoval(vm *blixardv1.VM) error {
+func (cli *Client) awaitRemoval(vm *blixardv1.VM) error {
 	var exitCode *int32
 	removed := errors.New("removed") // ends the watch
 	request := &blixardv1.WatchRequest{
@@ -65,7 +65,7 @@ func (s *Session) awaitRemoval(vm *blixardv1.VM) error {
 		Name:     vm.Name,
 		Revision: vm.Revision,
 	}
-	err := s.FollowResources(s.ctx, request, func(step *blixardv1.WatchResponse) error {
+	err := cli.FollowResources(cli.ctx, request, func(step *blixardv1.WatchResponse) error {
 		for _, removal := range step.Removed {
 			if removal.Uid == vm.Uid {
 				exitCode = removal.ExitCode
@@ -87,14 +87,14 @@ func (s *Session) awaitRemoval(vm *blixardv1.VM) error {
 	return &failure.Failure{
 		Code: failure.ExitError,
 		What: "VM " + vm.Name + " has failed, and was deleted because of --rm",
-		Why:  s.FindFailure(vm),
+		Why:  cli.FindFailure(vm),
 		Next: "create the VM without --rm to keep its logs",
 	}
 }
 
 // FindFailure returns why a VM has failed, or "". The events remain when --rm has deleted the VM.
-func (s *Session) FindFailure(vm *blixardv1.VM) string {
-	list, err := s.API.Event.ListEvents(s.Context(), &blixardv1.ListEventsRequest{VmUid: vm.Uid, AfterRevision: vm.Revision})
+func (cli *Client) FindFailure(vm *blixardv1.VM) string {
+	list, err := cli.API.Event.ListEvents(cli.Context(), &blixardv1.ListEventsRequest{VmUid: vm.Uid, AfterRevision: vm.Revision})
 	if err != nil {
 		return ""
 	}

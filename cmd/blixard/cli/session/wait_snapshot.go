@@ -1,4 +1,4 @@
-package session
+package cmdclient
 
 import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -6,10 +6,10 @@ import (
 
 // SnapshotWait returns a wait that ends when a snapshot has left a phase. The result is nil if the
 // snapshot was deleted.
-func (s *Session) SnapshotWait(snapshot *blixardv1.Snapshot, what string, phase blixardv1.SnapshotPhase) *Wait[*blixardv1.Snapshot] {
+func (cli *Client) SnapshotWait(snapshot *blixardv1.Snapshot, what string, phase blixardv1.SnapshotPhase) *Wait[*blixardv1.Snapshot] {
 	name := snapshot.GetName()
 	get := func() (*blixardv1.Snapshot, error) {
-		now, err := s.API.Snapshot.GetSnapshot(s.ctx, &blixardv1.GetSnapshotRequest{Name: name})
+		now, err := cli.API.Snapshot.GetSnapshot(cli.ctx, &blixardv1.GetSnapshotRequest{Name: name})
 		if err != nil {
 			return nil, err
 		}

@@ -1,4 +1,4 @@
-package session
+package cmdclient
 
 import (
 	"fmt"
@@ -38,13 +38,13 @@ func Until(conditions ...blixardv1.VMCondition) VMGoal {
 }
 
 // ChangeVMs requests a change of each VM, waits for all of them, and shows them in one table.
-func (s *Session) ChangeVMs(what string, names []string, prepare func(name string) error, request VMChange, goal VMGoal) error {
-	return s.ChangeAll(names, prepare, func(id, name string) (*Change, error) {
+func (cli *Client) ChangeVMs(what string, names []string, prepare func(name string) error, request VMChange, goal VMGoal) error {
+	return cli.ChangeAll(names, prepare, func(id, name string) (*Change, error) {
 		vm, err := request(id, name)
 		if err != nil {
 			return nil, err
 		}
-		return s.NewVMChange(what, vm, len(names) > 1, goal(vm)...), nil
+		return cli.NewVMChange(what, vm, len(names) > 1, goal(vm)...), nil
 	})
 }
 
@@ -53,36 +53,36 @@ const maxBatchDelay = 200 * time.Millisecond
 
 // CreateAll is ChangeVMs for several new VMs, which are sent in batches.
 // explain may add details to the error of a request.
-func (s *Session) CreateAll(
+func (cli *Client) CreateAll(
 	names []string,
 	prepare func(name string) (*blixardv1.CreateVMRequest, error),
 	explain func(name string, err error) error,
 	goal VMGoal,
 ) error {
-	if err := s.checkRequestID(names); err != nil {
+	if err := cli.checkRequestID(names); err != nil {
 		return err
 	}
-	results := s.createInBatches(names, prepare, explain)
+	results := cli.createInBatches(names, prepare, explain)
 
 	var accepted []*Change
-	requestErr := s.ForEachName(names, func(name string) error {
+	requestErr := cli.ForEachName(names, func(name string) error {
 		result := results[name]
 		if result.Err != nil {
 			return result.Err
 		}
 
 		const several = true
-		change := s.NewVMChange("create", result.VM, several, goal(result.VM)...)
+		change := cli.NewVMChange("create", result.VM, several, goal(result.VM)...)
 		change.name = name
 		change.requestID = result.RequestID
 		accepted = append(accepted, change)
 		return nil
 	})
-	return s.finishChanges(names, accepted, requestErr)
+	return cli.finishChanges(names, accepted, requestErr)
 }
 
 // createInBatches prepares and sends the requests of CreateAll, and returns the result for each name.
-func (s *Session) createInBatches(
+func (cli *Client) createInBatches(
 	names []string,
 	prepare func(name string) (*blixardv1.CreateVMRequest, error),
 	explain func(name string, err error) error,
@@ -92,7 +92,7 @@ func (s *Session) createInBatches(
 	sentAt := time.Now()
 
 	for i, name := range names {
-		request, err := s.prepareInTime(name, prepare)
+		request, err := cli.prepareInTime(name, prepare)
 		if err != nil {
 			results[name] = client.Created{Err: err}
 		} else {
@@ -104,8 +104,8 @@ func (s *Session) createInBatches(
 			continue
 		}
 
-		for j, result := range s.CreateVMs(s.ctx, batch) {
-			result.Err = s.creationError(batch[j].Name, result, explain)
+		for j, result := range cli.CreateVMs(cli.ctx, batch) {
+			result.Err = cli.creationError(batch[j].Name, result, explain)
 			results[batch[j].Name] = result
 		}
 		batch = nil
@@ -115,20 +115,20 @@ func (s *Session) createInBatches(
 }
 
 // prepareInTime calls prepare, unless the command was interrupted or its time is up.
-func (s *Session) prepareInTime(name string, prepare func(name string) (*blixardv1.CreateVMRequest, error)) (*blixardv1.CreateVMRequest, error) {
-	if err := s.parent.Err(); err != nil {
+func (cli *Client) prepareInTime(name string, prepare func(name string) (*blixardv1.CreateVMRequest, error)) (*blixardv1.CreateVMRequest, error) {
+	if err := cli.parent.Err(); err != nil {
 		return nil, err
 	}
-	if err := s.checkTimeLeft(name); err != nil {
+	if err := cli.checkTimeLeft(name); err != nil {
 		return nil, err
 	}
 	return prepare(name)
 }
 
 // creationError returns the error to show for one result of a batch, or nil.
-func (s *Session) creationError(name string, result client.Created, explain func(name string, err error) error) error {
+func (cli *Client) creationError(name string, result client.Created, explain func(name string, err error) error) error {
 	if result.RequestID == "" { // the request was not sent
-		if err := s.checkTimeLeft(name); err != nil {
+		if err := cli.checkTimeLeft(name); err != nil {
 			return err
 		}
 		return result.Err
@@ -141,17 +141,17 @@ func (s *Session) creationError(name string, result client.Created, explain func
 }
 
 // NewVMChange returns a change for ChangeAll that waits for some conditions. vm is the answer to the request.
-func (s *Session) NewVMChange(what string, vm *blixardv1.VM, several bool, conditions ...blixardv1.VMCondition) *Change {
-	w := s.VMWait(what, vm, conditions...)
+func (cli *Client) NewVMChange(what string, vm *blixardv1.VM, several bool, conditions ...blixardv1.VMCondition) *Change {
+	w := cli.VMWait(what, vm, conditions...)
 	awaitsStart := slices.Contains(conditions, VMStarted) || slices.Contains(conditions, blixardv1.VMCondition_VM_CONDITION_BOOTED)
 	if awaitsStart && vm.GetSpec().GetDeleteAfterEnd() {
-		return s.startWithRm(w, vm, several)
+		return cli.startWithRm(w, vm, several)
 	}
 	return w.Change(func(bool) output.Result { return vmview.Result(w.last, several) })
 }
 
 // VMWait returns a wait for some conditions, one after the other. vm is the answer to the change.
-func (s *Session) VMWait(what string, vm *blixardv1.VM, conditions ...blixardv1.VMCondition) *Wait[*blixardv1.VM] {
+func (cli *Client) VMWait(what string, vm *blixardv1.VM, conditions ...blixardv1.VMCondition) *Wait[*blixardv1.VM] {
 	name := vm.GetName()
 	w := &Wait[*blixardv1.VM]{last: vm}
 	w.what = what + " " + name
@@ -161,7 +161,7 @@ func (s *Session) VMWait(what string, vm *blixardv1.VM, conditions ...blixardv1.
 	pending := conditions
 	w.get = func(maxWait time.Duration) error {
 		for len(pending) > 0 {
-			now, reached, err := s.CheckCondition(vm, pending[0], maxWait)
+			now, reached, err := cli.CheckCondition(vm, pending[0], maxWait)
 			if now != nil {
 				w.last = now
 			}
@@ -174,9 +174,9 @@ func (s *Session) VMWait(what string, vm *blixardv1.VM, conditions ...blixardv1.
 	}
 
 	w.done = func() (string, bool, error) {
-		s.extendTimeoutFor(w.last)
+		cli.extendTimeoutFor(w.last)
 		if len(pending) > 0 && pending[0] == VMCopied {
-			return s.CopyProgress(w.state, vmview.CopyProgress(w.last)), false, nil
+			return cli.CopyProgress(w.state, vmview.CopyProgress(w.last)), false, nil
 		}
 		return vmview.Progress(w.last), len(pending) == 0, nil
 	}
@@ -184,7 +184,7 @@ func (s *Session) VMWait(what string, vm *blixardv1.VM, conditions ...blixardv1.
 	var build *buildLines // nil until the VM needs a build
 	w.detail = func() string {
 		if build == nil && vmview.NeedsBuild(w.last) {
-			build = s.followBuild(name)
+			build = cli.followBuild(name)
 		}
 		return build.progressSuffix()
 	}
@@ -193,19 +193,19 @@ func (s *Session) VMWait(what string, vm *blixardv1.VM, conditions ...blixardv1.
 }
 
 // extendTimeoutFor gives a VM the time for its build, and for all of its grace period.
-func (s *Session) extendTimeoutFor(vm *blixardv1.VM) {
-	s.ExtendTimeout(vm.GetSpec().GetStopGrace().AsDuration() + time.Minute)
+func (cli *Client) extendTimeoutFor(vm *blixardv1.VM) {
+	cli.ExtendTimeout(vm.GetSpec().GetStopGrace().AsDuration() + time.Minute)
 	if vmview.NeedsBuild(vm) {
-		s.ExtendTimeout(BuildTimeout)
+		cli.ExtendTimeout(BuildTimeout)
 	}
 }
 
 // CheckCondition waits for a condition for at most maxWait, and also returns the current state of the
 // VM, or nil.
-func (s *Session) CheckCondition(
+func (cli *Client) CheckCondition(
 	vm *blixardv1.VM, condition blixardv1.VMCondition, maxWait time.Duration,
 ) (now *blixardv1.VM, reached bool, err error) {
-	now, err = s.API.VM.WaitVM(s.ctx, &blixardv1.WaitVMRequest{
+	now, err = cli.API.VM.WaitVM(cli.ctx, &blixardv1.WaitVMRequest{
 		Name:      vm.GetName(),
 		Uid:       vm.GetUid(),
 		Revision:  vm.GetRevision(),
@@ -219,7 +219,7 @@ func (s *Session) CheckCondition(
 	detail := client.ErrorDetail(err)
 	switch vocab.ErrorReasonOf(detail) {
 	case vocab.ErrorTimedOut:
-		now, _ = s.GetVM(vm.GetName()) // only for the progress: the next WaitVM reports an error
+		now, _ = cli.GetVM(vm.GetName()) // only for the progress: the next WaitVM reports an error
 		return now, false, nil
 
 	case vocab.ErrorNotFound:
@@ -229,7 +229,7 @@ func (s *Session) CheckCondition(
 		return nil, false, &failure.Failure{Code: failure.ExitConflict, What: "VM " + vm.GetName() + " is gone", Why: GoneReason}
 
 	case vocab.ErrorFailedPrecondition:
-		now, _ = s.GetVM(vm.GetName()) // only for the exit code and the progress
+		now, _ = cli.GetVM(vm.GetName()) // only for the exit code and the progress
 		return now, false, unreachableConditionError(detail, now, vm.GetRevision())
 	}
 	return nil, false, err
@@ -268,6 +268,6 @@ func hasFailedSince(vm *blixardv1.VM, revision uint64) bool {
 }
 
 // AwaitVM waits for a change of one VM, and shows the progress. vm is the answer to the change.
-func (s *Session) AwaitVM(what string, vm *blixardv1.VM, conditions ...blixardv1.VMCondition) (*blixardv1.VM, error) {
-	return s.VMWait(what, vm, conditions...).Await(s)
+func (cli *Client) AwaitVM(what string, vm *blixardv1.VM, conditions ...blixardv1.VMCondition) (*blixardv1.VM, error) {
+	return cli.VMWait(what, vm, conditions...).Await(cli)
 }

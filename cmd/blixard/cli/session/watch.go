@@ -1,4 +1,4 @@
-package session
+package cmdclient
 
 import (
 	"context"
@@ -15,19 +15,19 @@ import (
 
 // Watch is a session that prints a line at a time.
 type Watch struct {
-	*Session
+	*Client
 	json *json.Encoder
 }
 
 // NewWatch returns a watch, or an error if the format of -o can't be printed line by line.
-func NewWatch(s *Session) (*Watch, error) {
-	w := &Watch{Session: s}
-	switch s.Format {
+func NewWatch(cli *Client) (*Watch, error) {
+	w := &Watch{Client: cli}
+	switch cli.Format {
 	case output.FormatJSON:
-		w.json = json.NewEncoder(s.Out)
+		w.json = json.NewEncoder(cli.Out)
 	case output.FormatTable, output.FormatWide:
 	default:
-		return nil, failure.Usagef("-o %s is not supported here: use table or json", s.Format)
+		return nil, failure.Usagef("-o %s is not supported here: use table or json", cli.Format)
 	}
 	return w, nil
 }

@@ -1,4 +1,4 @@
-package session
+package cmdclient
 
 import (
 	"context"
@@ -15,17 +15,17 @@ import (
 )
 
 // ForWeb returns a session for one request of the web console, with the connections of s. The caller must call end, and not Close.
-func (s *Session) ForWeb(ctx context.Context, out io.Writer) (web *Session, end func()) {
-	web = &Session{
-		Client:       s.Client,
+func (cli *Client) ForWeb(ctx context.Context, out io.Writer) (web *Client, end func()) {
+	web = &Client{
+		Client:       cli.Client,
 		Terminal:     &output.Terminal{In: strings.NewReader(""), Out: out, Err: out, Format: output.FormatTable},
-		Flags:        s.Flags,
+		Flags:        cli.Flags,
 		NoLocalFiles: true,
-		tls:          s.tls,
+		tls:          cli.tls,
 		parent:       ctx,
 		cancel:       func() {},
 	}
-	web.RestartTimeout(s.Flags.TimeLimit())
+	web.RestartTimeout(cli.Flags.TimeLimit())
 	web.ExtendTimeout(BuildTimeout)
 	return web, func() { web.cancel() }
 }

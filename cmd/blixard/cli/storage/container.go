@@ -22,9 +22,9 @@ type PullCmd struct {
 	Platform string `hidden:"" help:"Guests are always linux/amd64."`
 }
 
-func (*PullCmd) LocalNode() session.Demand { return session.Demand{Policy: session.StartAlways} }
+func (*PullCmd) LocalNode() cmdclient.Demand { return cmdclient.Demand{Policy: cmdclient.StartAlways} }
 
-func (c *PullCmd) Run(s *session.Session) error {
+func (c *PullCmd) Run(cli *cmdclient.Client) error {
 	if err := draft.CheckPlatform(c.Platform); err != nil {
 		return err
 	}
@@ -33,17 +33,17 @@ func (c *PullCmd) Run(s *session.Session) error {
 	if c.Missing {
 		policy = blixardv1.PullPolicy_PULL_POLICY_MISSING
 	}
-	s.Quiet = c.Quiet
-	image, err := draft.PullImage(s, c.Name, policy)
+	cli.Quiet = c.Quiet
+	image, err := draft.PullImage(cli, c.Name, policy)
 	if err != nil {
 		return err
 	}
 
 	if c.Quiet {
 		reference, _ := vmspec.ImageReference("", c.Name)
-		return s.PrintText(image, reference, reference+"\n")
+		return cli.PrintText(image, reference, reference+"\n")
 	}
-	return s.Print(image, imageTable(image))
+	return cli.Print(image, imageTable(image))
 }
 
 // LoadCmd is 'blixard load'.
@@ -51,11 +51,11 @@ type LoadCmd struct {
 	Input string `short:"i" default:"-" placeholder:"FILE" help:"Archive of 'docker save' (default: standard input)." predictor:"file"`
 }
 
-func (*LoadCmd) LocalNode() session.Demand { return session.Demand{Policy: session.StartAlways} }
+func (*LoadCmd) LocalNode() cmdclient.Demand { return cmdclient.Demand{Policy: cmdclient.StartAlways} }
 
-func (c *LoadCmd) Run(s *session.Session) error {
+func (c *LoadCmd) Run(cli *cmdclient.Client) error {
 	importCmd := &imageImportCmd{File: c.Input}
-	return importCmd.Run(s)
+	return importCmd.Run(cli)
 }
 
 type imageImportCmd struct {
@@ -63,9 +63,11 @@ type imageImportCmd struct {
 	Name string `arg:"" optional:"" help:"Name of the image (default: the names in the archive)."`
 }
 
-func (*imageImportCmd) LocalNode() session.Demand { return session.Demand{Policy: session.StartAlways} }
+func (*imageImportCmd) LocalNode() cmdclient.Demand {
+	return cmdclient.Demand{Policy: cmdclient.StartAlways}
+}
 
-func (c *imageImportCmd) Run(s *session.Session) error {
+func (c *imageImportCmd) Run(cli *cmdclient.Client) error {
 	archive, size, err := openArchive(c.File)
 	if err != nil {
 		return &failure.Failure{
@@ -77,13 +79,13 @@ func (c *imageImportCmd) Run(s *session.Session) error {
 	}
 	defer archive.Close()
 
-	resume := s.SuspendTimeout()
+	resume := cli.SuspendTimeout()
 	defer resume()
-	imported, err := draft.ImportImage(s, c.Name, archive, size)
+	imported, err := draft.ImportImage(cli, c.Name, archive, size)
 	if err != nil {
 		return err
 	}
-	return s.Print(imported, imageTable(imported.Images...))
+	return cli.Print(imported, imageTable(imported.Images...))
 }
 
 // openArchive opens an archive, or packs the directory of an image layout. The size is 0 if it is

@@ -24,27 +24,27 @@ type diskListCmd struct {
 	Orphaned bool `help:"List the disks that no VM uses and no user has deleted."`
 }
 
-func (c *diskListCmd) Run(s *session.Session) error {
+func (c *diskListCmd) Run(cli *cmdclient.Client) error {
 	if c.Orphaned {
-		return listOrphanedDisks(s)
+		return listOrphanedDisks(cli)
 	}
 
 	all, err := client.AllPages(func(token string) (*blixardv1.ListVMsResponse, error) {
-		return s.API.VM.ListVMs(s.Context(), &blixardv1.ListVMsRequest{PageToken: token})
+		return cli.API.VM.ListVMs(cli.Context(), &blixardv1.ListVMsRequest{PageToken: token})
 	})
 	if err != nil {
 		return err
 	}
-	return s.Print(all, diskTable(all.GetVms()))
+	return cli.Print(all, diskTable(all.GetVms()))
 }
 
 // listOrphanedDisks prints the orphaned disks of all hosts that answer, and fails if one does not.
-func listOrphanedDisks(s *session.Session) error {
-	list, err := s.API.Disk.ListOrphanedDisks(s.Context(), &blixardv1.ListOrphanedDisksRequest{})
+func listOrphanedDisks(cli *cmdclient.Client) error {
+	list, err := cli.API.Disk.ListOrphanedDisks(cli.Context(), &blixardv1.ListOrphanedDisksRequest{})
 	if err != nil {
 		return err
 	}
-	if err := s.Print(list, orphanTable(list.GetDisks()...)); err != nil {
+	if err := cli.Print(list, orphanTable(list.GetDisks()...)); err != nil {
 		return err
 	}
 
@@ -117,15 +117,15 @@ type diskAdoptCmd struct {
 	Project string `placeholder:"NAME" help:"Project of the new volume (default: that of the disk's VM or volume, if it still exists)."`
 }
 
-func (c *diskAdoptCmd) Run(s *session.Session) error {
+func (c *diskAdoptCmd) Run(cli *cmdclient.Client) error {
 	node, disk := splitOrphanedDisk(c.Name)
-	return s.RunChange(func(id string) error {
+	return cli.RunChange(func(id string) error {
 		request := &blixardv1.AdoptOrphanedDiskRequest{RequestId: id, Id: disk, Volume: c.Volume, Node: node, Project: c.Project}
-		volume, err := s.API.Disk.AdoptOrphanedDisk(s.Context(), request)
+		volume, err := cli.API.Disk.AdoptOrphanedDisk(cli.Context(), request)
 		if err != nil {
 			return err
 		}
-		return awaitAndShowVolume(s, "adopt", volume)
+		return awaitAndShowVolume(cli, "adopt", volume)
 	})
 }
 
@@ -133,16 +133,16 @@ type diskDeleteCmd struct {
 	Names []string `arg:"" name:"name" help:"The disks as HOST/ID, which 'disk list --orphaned' shows."`
 }
 
-func (c *diskDeleteCmd) Run(s *session.Session) error {
+func (c *diskDeleteCmd) Run(cli *cmdclient.Client) error {
 	question := fmt.Sprintf("Delete %s and all content? No other copy may exist.", output.Count(len(c.Names), "disk"))
-	if err := s.Confirm(question); err != nil {
+	if err := cli.Confirm(question); err != nil {
 		return err
 	}
 
 	var deleted []output.Result
-	deleteErr := s.ChangeEach(c.Names, func(name string) error {
+	deleteErr := cli.ChangeEach(c.Names, func(name string) error {
 		node, id := splitOrphanedDisk(name)
-		disk, err := s.API.Disk.DeleteOrphanedDisk(s.Context(), &blixardv1.DeleteOrphanedDiskRequest{Id: id, Node: node})
+		disk, err := cli.API.Disk.DeleteOrphanedDisk(cli.Context(), &blixardv1.DeleteOrphanedDiskRequest{Id: id, Node: node})
 		if err != nil {
 			return err
 		}
@@ -151,7 +151,7 @@ func (c *diskDeleteCmd) Run(s *session.Session) error {
 	})
 
 	// The deleted disks are printed even if others have failed.
-	printErr := s.PrintAll(deleted)
+	printErr := cli.PrintAll(deleted)
 	if deleteErr != nil {
 		return deleteErr
 	}

@@ -23,12 +23,12 @@ type ImagesCmd struct {
 	All     bool     `short:"a" hidden:"" help:"Blixard has no intermediate images."`
 }
 
-func (c *ImagesCmd) Run(s *session.Session) error {
-	template, err := docker.ParseTemplate(c.templateText(s.Format))
+func (c *ImagesCmd) Run(cli *cmdclient.Client) error {
+	template, err := docker.ParseTemplate(c.templateText(cli.Format))
 	if err != nil {
 		return err
 	}
-	all, err := s.ListImages(freshRead)
+	all, err := cli.ListImages(freshRead)
 	if err != nil {
 		return err
 	}
@@ -53,11 +53,11 @@ func (c *ImagesCmd) Run(s *session.Session) error {
 		}
 	}
 
-	if s.Format.IsData() {
+	if cli.Format.IsData() {
 		all.Images = images
-		return s.PrintData(all)
+		return cli.PrintData(all)
 	}
-	return docker.Print(s.Out, template, docker.ImageHead, rows)
+	return docker.Print(cli.Out, template, docker.ImageHead, rows)
 }
 
 // templateText returns the template that the flags select.
@@ -79,17 +79,17 @@ type TagCmd struct {
 	Target string `arg:"" help:"New name, such as app:2."`
 }
 
-func (c *TagCmd) Run(s *session.Session) error {
-	image, err := s.GetImage(c.Source)
+func (c *TagCmd) Run(cli *cmdclient.Client) error {
+	image, err := cli.GetImage(c.Source)
 	if err != nil {
 		return err
 	}
-	return s.RunChange(func(id string) error {
-		r, err := s.API.Image.NameImage(s.Context(), &blixardv1.NameImageRequest{RequestId: id, Uid: image.Uid, Reference: c.Target})
+	return cli.RunChange(func(id string) error {
+		r, err := cli.API.Image.NameImage(cli.Context(), &blixardv1.NameImageRequest{RequestId: id, Uid: image.Uid, Reference: c.Target})
 		if err != nil {
 			return err
 		}
-		return s.PrintText(r, c.Target, "")
+		return cli.PrintText(r, c.Target, "")
 	})
 }
 
@@ -99,13 +99,13 @@ type RmiCmd struct {
 	Force bool     `short:"f" help:"Ignore missing images. An image that a VM uses is still refused."`
 }
 
-func (c *RmiCmd) Run(s *session.Session) error {
-	return s.ChangeEach(c.Names, func(name string) error { return c.remove(s, name) })
+func (c *RmiCmd) Run(cli *cmdclient.Client) error {
+	return cli.ChangeEach(c.Names, func(name string) error { return c.remove(cli, name) })
 }
 
 // remove deletes an image, or only one of its names.
-func (c *RmiCmd) remove(s *session.Session, name string) error {
-	before, err := s.GetImage(name)
+func (c *RmiCmd) remove(cli *cmdclient.Client, name string) error {
+	before, err := cli.GetImage(name)
 	if c.Force && connect.CodeOf(err) == connect.CodeNotFound {
 		return nil
 	}
@@ -113,15 +113,15 @@ func (c *RmiCmd) remove(s *session.Session, name string) error {
 		return err
 	}
 
-	if session.IsImageID(name) && strings.HasPrefix(before.Uid, name) {
+	if cmdclient.IsImageID(name) && strings.HasPrefix(before.Uid, name) {
 		name = "sha256:" + before.Uid
 	}
-	return s.RunChange(func(id string) error {
-		after, err := s.API.Image.DeleteImage(s.Context(), &blixardv1.DeleteImageRequest{RequestId: id, Name: name})
+	return cli.RunChange(func(id string) error {
+		after, err := cli.API.Image.DeleteImage(cli.Context(), &blixardv1.DeleteImageRequest{RequestId: id, Name: name})
 		if err != nil {
 			return err
 		}
-		return s.PrintText(after, name, removalText(before, after))
+		return cli.PrintText(after, name, removalText(before, after))
 	})
 }
 
@@ -149,8 +149,8 @@ type volumeInspectCmd struct {
 	Format string   `short:"f" placeholder:"TEMPLATE" help:"Go template with Docker's fields (default: JSON)."`
 }
 
-func (c *volumeInspectCmd) Run(s *session.Session) error {
-	return docker.Inspect(s, c.Names, c.Format, func(name string) (any, error) { return docker.InspectVolume(s, name) })
+func (c *volumeInspectCmd) Run(cli *cmdclient.Client) error {
+	return docker.Inspect(cli, c.Names, c.Format, func(name string) (any, error) { return docker.InspectVolume(cli, name) })
 }
 
 type volumePruneCmd struct {
@@ -159,8 +159,8 @@ type volumePruneCmd struct {
 	Filter []string `sep:"none" placeholder:"KEY=VALUE" help:"Only volumes with this name or label. Repeatable."`
 }
 
-func (c *volumePruneCmd) Run(s *session.Session) error {
-	all, err := s.ListVolumes(freshRead)
+func (c *volumePruneCmd) Run(cli *cmdclient.Client) error {
+	all, err := cli.ListVolumes(freshRead)
 	if err != nil {
 		return err
 	}
@@ -172,7 +172,7 @@ func (c *volumePruneCmd) Run(s *session.Session) error {
 		return nil
 	}
 
-	if err := c.confirm(s, unused); err != nil {
+	if err := c.confirm(cli, unused); err != nil {
 		return err
 	}
 
@@ -182,7 +182,7 @@ func (c *volumePruneCmd) Run(s *session.Session) error {
 		uids[volume.Name] = volume.Uid
 	}
 	const mayBeMissing = true
-	return deleteVolumes(s, session.Names(unused), uids, mayBeMissing)
+	return deleteVolumes(cli, cmdclient.Names(unused), uids, mayBeMissing)
 }
 
 // keeps reports whether a volume is left alone, whatever the filters are.
@@ -194,14 +194,14 @@ func (c *volumePruneCmd) keeps(volume *blixardv1.Volume) bool {
 }
 
 // confirm asks before volumes are deleted, and lists those that have names.
-func (c *volumePruneCmd) confirm(s *session.Session, unused []*blixardv1.Volume) error {
+func (c *volumePruneCmd) confirm(cli *cmdclient.Client, unused []*blixardv1.Volume) error {
 	if c.Force {
-		s.Yes = true
+		cli.Yes = true
 	}
 
 	named := slices.DeleteFunc(slices.Clone(unused), (*blixardv1.Volume).GetUnnamed)
 	if len(named) > 0 {
-		return s.RequireConsent("Delete these named volumes, all unused unnamed ones, and their content?", session.Names(named))
+		return cli.RequireConsent("Delete these named volumes, all unused unnamed ones, and their content?", cmdclient.Names(named))
 	}
-	return s.Confirm("Delete " + output.Count(len(unused), "unnamed volume") + " that no VM uses?")
+	return cli.Confirm("Delete " + output.Count(len(unused), "unnamed volume") + " that no VM uses?")
 }

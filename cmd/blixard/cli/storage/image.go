@@ -40,7 +40,7 @@ type imageUploadCmd struct {
 	Name string `arg:"" optional:"" help:"Name of the image (default: the file name). An editor's must begin with 'editor-'."`
 }
 
-func (c *imageUploadCmd) Run(s *session.Session) error {
+func (c *imageUploadCmd) Run(cli *cmdclient.Client) error {
 	f, err := draft.OpenRegular(c.File)
 	if err != nil {
 		return &failure.Failure{
@@ -59,19 +59,19 @@ func (c *imageUploadCmd) Run(s *session.Session) error {
 		return refusal
 	}
 
-	before, err := s.ListImages(freshRead)
+	before, err := cli.ListImages(freshRead)
 	if err != nil {
 		return err
 	}
-	image, _, err := draft.UploadImage(s, f, name)
+	image, _, err := draft.UploadImage(cli, f, name)
 	if err != nil {
 		return fmt.Errorf("cannot upload %s: %w", c.File, err)
 	}
 
 	for _, earlier := range before.GetImages() {
-		noteRename(s.Terminal, earlier, image)
+		noteRename(cli.Terminal, earlier, image)
 	}
-	return s.Print(image, imageTable(image))
+	return cli.Print(image, imageTable(image))
 }
 
 // noteRename prints a note if an upload has renamed an existing image, or has moved its name to another image. before is
@@ -95,15 +95,15 @@ type imageListCmd struct {
 	Stale bool `help:"Accept an answer that may be out of date. Works without a quorum."`
 }
 
-func (c *imageListCmd) Run(s *session.Session) error {
-	all, err := s.ListImages(c.Stale)
+func (c *imageListCmd) Run(cli *cmdclient.Client) error {
+	all, err := cli.ListImages(c.Stale)
 	if err != nil {
 		return err
 	}
 
 	// The files of guest kernels are left to 'blixard kernel list'.
 	all.Images = slices.DeleteFunc(all.Images, func(image *blixardv1.Image) bool { return image.Status.GetInternal() })
-	return s.Print(all, imageTable(all.GetImages()...))
+	return cli.Print(all, imageTable(all.GetImages()...))
 }
 
 func imageTable(images ...*blixardv1.Image) output.Table {
@@ -139,16 +139,16 @@ type imageInspectCmd struct {
 	Format string `short:"f" placeholder:"TEMPLATE" help:"Go template with Docker's fields, or json."`
 }
 
-func (c *imageInspectCmd) Run(s *session.Session) error {
+func (c *imageInspectCmd) Run(cli *cmdclient.Client) error {
 	if c.Format != "" {
-		return docker.Inspect(s, []string{c.Name}, c.Format, func(name string) (any, error) { return docker.InspectImage(s, name) })
+		return docker.Inspect(cli, []string{c.Name}, c.Format, func(name string) (any, error) { return docker.InspectImage(cli, name) })
 	}
 
-	image, err := s.GetImage(c.Name)
+	image, err := cli.GetImage(c.Name)
 	if err != nil {
 		return err
 	}
-	return s.Print(image, imageDetails(image))
+	return cli.Print(image, imageDetails(image))
 }
 
 // imageDetails returns a table with a row for each field that an image has.
@@ -190,23 +190,23 @@ func (c *imagePruneCmd) keeps(image *blixardv1.Image) bool {
 	return image.GetSpec().GetContainer() == nil || image.GetStatus().GetUseCount() > 0
 }
 
-func (c *imagePruneCmd) Run(s *session.Session) error {
-	all, err := s.ListImages(freshRead)
+func (c *imagePruneCmd) Run(cli *cmdclient.Client) error {
+	all, err := cli.ListImages(freshRead)
 	if err != nil {
 		return err
 	}
 	unused := slices.DeleteFunc(all.Images, c.keeps)
 
 	if c.All && !c.Force && len(unused) > 0 {
-		if err := s.Confirm("Delete " + output.Count(len(unused), "container image") + " that no VM uses?"); err != nil {
+		if err := cli.Confirm("Delete " + output.Count(len(unused), "container image") + " that no VM uses?"); err != nil {
 			return err
 		}
 	}
 
 	var deleted []*blixardv1.Image
 	for _, image := range unused {
-		err := s.RunChange(func(id string) error {
-			_, err := s.API.Image.DeleteImage(s.Context(), &blixardv1.DeleteImageRequest{RequestId: id, Name: "sha256:" + image.GetUid()})
+		err := cli.RunChange(func(id string) error {
+			_, err := cli.API.Image.DeleteImage(cli.Context(), &blixardv1.DeleteImageRequest{RequestId: id, Name: "sha256:" + image.GetUid()})
 			return err
 		})
 		if code := connect.CodeOf(err); code == connect.CodeFailedPrecondition || code == connect.CodeNotFound {
@@ -217,7 +217,7 @@ func (c *imagePruneCmd) Run(s *session.Session) error {
 		}
 		deleted = append(deleted, image)
 	}
-	return s.Print(&blixardv1.ListImagesResponse{Images: deleted}, imageTable(deleted...))
+	return cli.Print(&blixardv1.ListImagesResponse{Images: deleted}, imageTable(deleted...))
 }
 
 // imageNames returns all names of an image.

@@ -14,28 +14,28 @@ type KernelCmd struct {
 
 type kernelListCmd struct{}
 
-func (c *kernelListCmd) Run(s *session.Session) error {
-	r, err := s.API.Image.ListKernels(s.Context(), &blixardv1.ListKernelsRequest{})
+func (c *kernelListCmd) Run(cli *cmdclient.Client) error {
+	r, err := cli.API.Image.ListKernels(cli.Context(), &blixardv1.ListKernelsRequest{})
 	if err != nil {
 		return err
 	}
-	return s.Print(r, kernelTable(r.GetKernels()...))
+	return cli.Print(r, kernelTable(r.GetKernels()...))
 }
 
 type kernelSetCmd struct {
 	Version string `arg:"" help:"Version of the kernel, as 'blixard kernel list' shows it, or newest."`
 }
 
-func (c *kernelSetCmd) Run(s *session.Session) error {
+func (c *kernelSetCmd) Run(cli *cmdclient.Client) error {
 	if c.Version == "newest" {
 		c.Version = ""
 	}
-	return s.RunChange(func(id string) error {
-		r, err := s.API.Image.SetKernel(s.Context(), &blixardv1.SetKernelRequest{RequestId: id, Version: c.Version})
+	return cli.RunChange(func(id string) error {
+		r, err := cli.API.Image.SetKernel(cli.Context(), &blixardv1.SetKernelRequest{RequestId: id, Version: c.Version})
 		if err != nil {
 			return err
 		}
-		return s.Print(r, kernelTable(r))
+		return cli.Print(r, kernelTable(r))
 	})
 }
 

@@ -32,8 +32,8 @@ type secretCreateCmd struct {
 	Project string   `placeholder:"NAME" help:"Project that the secret belongs to. Only admins can then use it."`
 }
 
-func (*secretCreateCmd) LocalNode() session.Demand {
-	return session.Demand{Policy: session.StartAlways}
+func (*secretCreateCmd) LocalNode() cmdclient.Demand {
+	return cmdclient.Demand{Policy: cmdclient.StartAlways}
 }
 
 func (*secretCreateCmd) Help() string {
@@ -44,7 +44,7 @@ func (*secretCreateCmd) Help() string {
   blixard run --secret tls-key --secret db-password,type=env,target=PGPASSWORD shop`
 }
 
-func (c *secretCreateCmd) Run(t *output.Terminal, open session.Opener) error {
+func (c *secretCreateCmd) Run(t *output.Terminal, open cmdclient.Opener) error {
 	if strings.Contains(c.Name, "=") { // the server's error and its log would repeat the name
 		return failure.Usagef("the value of a secret can't be an argument: use 'blixard secret create NAME FILE', or - for standard input")
 	}
@@ -53,16 +53,16 @@ func (c *secretCreateCmd) Run(t *output.Terminal, open session.Opener) error {
 	if err != nil {
 		return err
 	}
-	s, err := open()
+	cli, err := open()
 	if err != nil {
 		return err
 	}
 
 	request := &blixardv1.CreateSecretRequest{Name: c.Name, Project: c.Project, Spec: &blixardv1.SecretSpec{Value: value}, Replace: c.Replace}
 	request.Labels, request.Annotations = docker.ParseLabels(c.Label)
-	return s.RunChange(func(id string) error {
+	return cli.RunChange(func(id string) error {
 		request.RequestId = id
-		secret, err := s.API.Secret.CreateSecret(s.Context(), request)
+		secret, err := cli.API.Secret.CreateSecret(cli.Context(), request)
 		if err != nil {
 			return err
 		}
@@ -75,7 +75,7 @@ func (c *secretCreateCmd) Run(t *output.Terminal, open session.Opener) error {
 		if vms := secret.GetStatus().GetVms(); len(vms) > 0 {
 			table.Notes = append(table.Notes, "A running VM keeps the value of its start, until: blixard restart "+strings.Join(vms, " "))
 		}
-		return s.Print(secret, table)
+		return cli.Print(secret, table)
 	})
 }
 
@@ -130,30 +130,30 @@ type secretListCmd struct {
 	Stale bool              `help:"Accept an answer that may be out of date. Works without a quorum."`
 }
 
-func (c *secretListCmd) Run(s *session.Session) error {
-	all, err := s.API.Secret.ListSecrets(s.Context(), &blixardv1.ListSecretsRequest{Labels: c.Label, Stale: c.Stale})
+func (c *secretListCmd) Run(cli *cmdclient.Client) error {
+	all, err := cli.API.Secret.ListSecrets(cli.Context(), &blixardv1.ListSecretsRequest{Labels: c.Label, Stale: c.Stale})
 	if err != nil {
 		return err
 	}
-	return s.Print(all, secretTable(all.GetSecrets()...))
+	return cli.Print(all, secretTable(all.GetSecrets()...))
 }
 
 type secretDeleteCmd struct {
 	Names []string `arg:"" name:"name" help:"Names of secrets." predictor:"secret"`
 }
 
-func (c *secretDeleteCmd) Run(s *session.Session) error {
-	return s.ChangeEach(c.Names, func(name string) error {
-		return s.RunChange(func(id string) error {
-			secret, err := s.API.Secret.DeleteSecret(s.Context(), &blixardv1.DeleteSecretRequest{RequestId: id, Name: name})
+func (c *secretDeleteCmd) Run(cli *cmdclient.Client) error {
+	return cli.ChangeEach(c.Names, func(name string) error {
+		return cli.RunChange(func(id string) error {
+			secret, err := cli.API.Secret.DeleteSecret(cli.Context(), &blixardv1.DeleteSecretRequest{RequestId: id, Name: name})
 			if err != nil {
 				return err
 			}
-			if s.Format.IsTable() {
-				fmt.Fprintf(s.Out, "Secret %s is deleted\n", name)
+			if cli.Format.IsTable() {
+				fmt.Fprintf(cli.Out, "Secret %s is deleted\n", name)
 				return nil
 			}
-			return s.Print(secret, secretTable(secret))
+			return cli.Print(secret, secretTable(secret))
 		})
 	})
 }

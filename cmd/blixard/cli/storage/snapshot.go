@@ -26,29 +26,29 @@ type snapshotCreateCmd struct {
 	Name string `arg:"" optional:"" help:"Name of the snapshot (default: the VM's name and the time)."`
 }
 
-func (c *snapshotCreateCmd) Run(s *session.Session) error {
+func (c *snapshotCreateCmd) Run(cli *cmdclient.Client) error {
 	name := c.Name
 	if name == "" {
 		name = defaultSnapshotName(c.VM, time.Now())
 	}
 
-	return s.RunChange(func(id string) error {
-		snapshot, err := s.API.Snapshot.CreateSnapshot(s.Context(), &blixardv1.CreateSnapshotRequest{RequestId: id, Name: name, Vm: c.VM})
+	return cli.RunChange(func(id string) error {
+		snapshot, err := cli.API.Snapshot.CreateSnapshot(cli.Context(), &blixardv1.CreateSnapshotRequest{RequestId: id, Name: name, Vm: c.VM})
 		if err != nil {
 			return err
 		}
-		if !s.Flags.Wait {
-			return showSnapshot(s, snapshot)
+		if !cli.Flags.Wait {
+			return showSnapshot(cli, snapshot)
 		}
 
-		snapshot, err = s.SnapshotWait(snapshot, "snapshot create", blixardv1.SnapshotPhase_SNAPSHOT_PHASE_CREATING).Await(s)
+		snapshot, err = cli.SnapshotWait(snapshot, "snapshot create", blixardv1.SnapshotPhase_SNAPSHOT_PHASE_CREATING).Await(cli)
 		if err != nil {
 			return err
 		}
 		if err := c.checkTaken(name, snapshot); err != nil {
 			return err
 		}
-		return showSnapshot(s, snapshot)
+		return showSnapshot(cli, snapshot)
 	})
 }
 
@@ -65,7 +65,7 @@ func defaultSnapshotName(vm string, now time.Time) string {
 // checkTaken returns an error unless a snapshot is ready after the wait. snapshot is nil if it was deleted.
 func (c *snapshotCreateCmd) checkTaken(name string, snapshot *blixardv1.Snapshot) error {
 	if snapshot == nil {
-		return &failure.Failure{Code: failure.ExitConflict, What: "the snapshot " + name + " is gone", Why: session.GoneReason}
+		return &failure.Failure{Code: failure.ExitConflict, What: "the snapshot " + name + " is gone", Why: cmdclient.GoneReason}
 	}
 	if snapshot.GetStatus().GetPhase() != blixardv1.SnapshotPhase_SNAPSHOT_PHASE_READY {
 		return &failure.Failure{
@@ -78,8 +78,8 @@ func (c *snapshotCreateCmd) checkTaken(name string, snapshot *blixardv1.Snapshot
 	return nil
 }
 
-func showSnapshot(s *session.Session, snapshot *blixardv1.Snapshot) error {
-	return s.Print(snapshot, snapshotTable(snapshot))
+func showSnapshot(cli *cmdclient.Client, snapshot *blixardv1.Snapshot) error {
+	return cli.Print(snapshot, snapshotTable(snapshot))
 }
 
 func snapshotTable(list ...*blixardv1.Snapshot) output.Table {
@@ -122,12 +122,12 @@ type snapshotGetCmd struct {
 	Stale bool   `help:"Accept an answer that may be out of date. Works without a quorum."`
 }
 
-func (c *snapshotGetCmd) Run(s *session.Session) error {
-	r, err := s.API.Snapshot.GetSnapshot(s.Context(), &blixardv1.GetSnapshotRequest{Name: c.Name, Stale: c.Stale})
+func (c *snapshotGetCmd) Run(cli *cmdclient.Client) error {
+	r, err := cli.API.Snapshot.GetSnapshot(cli.Context(), &blixardv1.GetSnapshotRequest{Name: c.Name, Stale: c.Stale})
 	if err != nil {
 		return err
 	}
-	return showSnapshot(s, r)
+	return showSnapshot(cli, r)
 }
 
 type snapshotListCmd struct {
@@ -135,36 +135,36 @@ type snapshotListCmd struct {
 	Stale bool   `help:"Accept an answer that may be out of date. Works without a quorum."`
 }
 
-func (c *snapshotListCmd) Run(s *session.Session) error {
-	all, err := s.ListSnapshots(c.VM, c.Stale)
+func (c *snapshotListCmd) Run(cli *cmdclient.Client) error {
+	all, err := cli.ListSnapshots(c.VM, c.Stale)
 	if err != nil {
 		return err
 	}
-	return s.Print(all, snapshotTable(all.GetSnapshots()...))
+	return cli.Print(all, snapshotTable(all.GetSnapshots()...))
 }
 
 type snapshotDeleteCmd struct {
 	Names []string `arg:"" name:"name" help:"Names of snapshots." predictor:"snapshot"`
 }
 
-func (c *snapshotDeleteCmd) Run(s *session.Session) error {
+func (c *snapshotDeleteCmd) Run(cli *cmdclient.Client) error {
 	question := "Delete the snapshot " + c.Names[0] + "?"
 	if len(c.Names) > 1 {
 		question = fmt.Sprintf("Delete %d snapshots?", len(c.Names))
 	}
-	if err := s.Confirm(question); err != nil {
+	if err := cli.Confirm(question); err != nil {
 		return err
 	}
 
-	return s.ChangeAll(c.Names, nil, func(id, name string) (*session.Change, error) {
-		snapshot, err := s.API.Snapshot.DeleteSnapshot(s.Context(), &blixardv1.DeleteSnapshotRequest{RequestId: id, Name: name})
+	return cli.ChangeAll(c.Names, nil, func(id, name string) (*cmdclient.Change, error) {
+		snapshot, err := cli.API.Snapshot.DeleteSnapshot(cli.Context(), &blixardv1.DeleteSnapshotRequest{RequestId: id, Name: name})
 		if err != nil {
 			return nil, err
 		}
 
-		wait := s.SnapshotWait(snapshot, "snapshot delete", blixardv1.SnapshotPhase_SNAPSHOT_PHASE_DELETING)
+		wait := cli.SnapshotWait(snapshot, "snapshot delete", blixardv1.SnapshotPhase_SNAPSHOT_PHASE_DELETING)
 		return wait.Change(func(complete bool) output.Result {
-			if complete && s.Format.IsTable() {
+			if complete && cli.Format.IsTable() {
 				return output.Result{Text: fmt.Sprintf("Snapshot %s is deleted\n", name)}
 			}
 			return output.Result{Message: snapshot, Table: snapshotTable(snapshot)}
@@ -176,30 +176,30 @@ type snapshotRestoreCmd struct {
 	Name string `arg:"" help:"Name of the snapshot." predictor:"snapshot"`
 }
 
-func (c *snapshotRestoreCmd) Run(s *session.Session) error {
+func (c *snapshotRestoreCmd) Run(cli *cmdclient.Client) error {
 	question := "Revert the VM to the snapshot " + c.Name + "? Later changes are lost, also on its disks and of its image. " +
 		"The replaced data of its volumes are kept as orphaned disks."
-	if err := s.Confirm(question); err != nil {
+	if err := cli.Confirm(question); err != nil {
 		return err
 	}
 
-	return s.ChangeAll([]string{c.Name}, nil, func(id, name string) (*session.Change, error) {
-		vm, err := s.API.Snapshot.RestoreSnapshot(s.Context(), &blixardv1.RestoreSnapshotRequest{RequestId: id, Name: name})
+	return cli.ChangeAll([]string{c.Name}, nil, func(id, name string) (*cmdclient.Change, error) {
+		vm, err := cli.API.Snapshot.RestoreSnapshot(cli.Context(), &blixardv1.RestoreSnapshotRequest{RequestId: id, Name: name})
 		if err != nil {
 			return nil, err
 		}
 
 		const several = false
-		change := s.NewVMChange("snapshot restore", vm, several, session.VMStarted)
-		change.Finish = func() error { return checkRevertNotLost(s, vm) }
+		change := cli.NewVMChange("snapshot restore", vm, several, cmdclient.VMStarted)
+		change.Finish = func() error { return checkRevertNotLost(cli, vm) }
 		return change, nil
 	})
 }
 
 // checkRevertNotLost returns an error if a VM has started without its snapshot, because the files or their host were lost.
 // vm is the answer to the request.
-func checkRevertNotLost(s *session.Session, vm *blixardv1.VM) error {
-	list, err := s.API.Event.ListEvents(s.Context(), &blixardv1.ListEventsRequest{VmUid: vm.Uid, AfterRevision: vm.Revision})
+func checkRevertNotLost(cli *cmdclient.Client, vm *blixardv1.VM) error {
+	list, err := cli.API.Event.ListEvents(cli.Context(), &blixardv1.ListEventsRequest{VmUid: vm.Uid, AfterRevision: vm.Revision})
 	if err != nil {
 		return err
 	}

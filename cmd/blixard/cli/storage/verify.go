@@ -21,26 +21,26 @@ type volumeVerifyCmd struct {
 	Name string `arg:"" help:"Name of the volume, or VM.DISK.UID for a disk of a VM." predictor:"volume"`
 }
 
-func (c *volumeVerifyCmd) Run(s *session.Session) error {
-	return s.RunChange(func(id string) error {
-		begun, err := s.API.Volume.VerifyVolume(s.Context(), &blixardv1.VerifyVolumeRequest{RequestId: id, Name: c.Name})
+func (c *volumeVerifyCmd) Run(cli *cmdclient.Client) error {
+	return cli.RunChange(func(id string) error {
+		begun, err := cli.API.Volume.VerifyVolume(cli.Context(), &blixardv1.VerifyVolumeRequest{RequestId: id, Name: c.Name})
 		if err != nil {
 			return err
 		}
-		if !s.Flags.Wait {
-			return showVolume(s, begun)
+		if !cli.Flags.Wait {
+			return showVolume(cli, begun)
 		}
 
-		ended, err := awaitReplication(s, "verify", begun, isVerifying)
+		ended, err := awaitReplication(cli, "verify", begun, isVerifying)
 		if err != nil {
 			return err
 		}
-		return c.showResult(s, begun.Status.Replication, ended)
+		return c.showResult(cli, begun.Status.Replication, ended)
 	})
 }
 
 // showResult prints a verified volume. It returns an error unless each copy that was to be compared is equal to the writer's.
-func (c *volumeVerifyCmd) showResult(s *session.Session, begun *blixardv1.Replication, volume *blixardv1.Volume) error {
+func (c *volumeVerifyCmd) showResult(cli *cmdclient.Client, begun *blixardv1.Replication, volume *blixardv1.Volume) error {
 	replication := volume.Status.Replication
 	table := volumeDetails(volume)
 
@@ -78,7 +78,7 @@ func (c *volumeVerifyCmd) showResult(s *session.Session, begun *blixardv1.Replic
 			Next: "try again when 'blixard volume get " + c.Name + "' shows that the copies are in sync",
 		}
 	}
-	return s.Print(volume, table)
+	return cli.Print(volume, table)
 }
 
 type volumeRepairCmd struct {
@@ -86,14 +86,14 @@ type volumeRepairCmd struct {
 	From string `required:"" placeholder:"NODE" help:"Host whose version is kept." predictor:"node"`
 }
 
-func (c *volumeRepairCmd) Run(s *session.Session) error {
-	before, err := s.API.Volume.RepairVolume(s.Context(), &blixardv1.RepairVolumeRequest{Name: c.Name, Node: c.From, ValidateOnly: true})
+func (c *volumeRepairCmd) Run(cli *cmdclient.Client) error {
+	before, err := cli.API.Volume.RepairVolume(cli.Context(), &blixardv1.RepairVolumeRequest{Name: c.Name, Node: c.From, ValidateOnly: true})
 	if err != nil {
 		return err
 	}
 
 	consequence := c.describeConsequence(before)
-	if !s.Yes && !s.IsInteractive() {
+	if !cli.Yes && !cli.IsInteractive() {
 		return &failure.Failure{
 			Code: failure.ExitUsage,
 			What: "volume " + c.Name + " was not repaired",
@@ -101,26 +101,26 @@ func (c *volumeRepairCmd) Run(s *session.Session) error {
 			Next: fmt.Sprintf("to accept that, run 'blixard volume repair %s --from %s --yes'", c.Name, c.From),
 		}
 	}
-	if err := s.Confirm(fmt.Sprintf("Repair volume %s from %s? Then %s.", c.Name, c.From, consequence)); err != nil {
+	if err := cli.Confirm(fmt.Sprintf("Repair volume %s from %s? Then %s.", c.Name, c.From, consequence)); err != nil {
 		return err
 	}
 
-	return s.RunChange(func(id string) error {
+	return cli.RunChange(func(id string) error {
 		request := &blixardv1.RepairVolumeRequest{RequestId: id, Name: c.Name, Uid: before.Uid, Node: c.From}
-		begun, err := s.API.Volume.RepairVolume(s.Context(), request)
+		begun, err := cli.API.Volume.RepairVolume(cli.Context(), request)
 		if err != nil {
 			return err
 		}
-		if !s.Flags.Wait {
-			return showVolume(s, begun)
+		if !cli.Flags.Wait {
+			return showVolume(cli, begun)
 		}
 
 		isRepairing := func(r *blixardv1.Replication) bool { return r.GetRepairFrom() == c.From }
-		ended, err := awaitReplication(s, "repair", begun, isRepairing)
+		ended, err := awaitReplication(cli, "repair", begun, isRepairing)
 		if err != nil {
 			return err
 		}
-		return c.showResult(s, before.Status.Replication, ended)
+		return c.showResult(cli, before.Status.Replication, ended)
 	})
 }
 
@@ -157,7 +157,7 @@ func (c *volumeRepairCmd) overwrittenHosts(r *blixardv1.Replication) (hosts []st
 }
 
 // showResult prints a repaired volume, or returns an error if the repair was cancelled.
-func (c *volumeRepairCmd) showResult(s *session.Session, before *blixardv1.Replication, volume *blixardv1.Volume) error {
+func (c *volumeRepairCmd) showResult(cli *cmdclient.Client, before *blixardv1.Replication, volume *blixardv1.Volume) error {
 	after := volume.Status.Replication
 	stillDiffers := func(old *blixardv1.VolumeCopy) bool {
 		return old.InSync && len(copyOn(after, old.Node).GetDifferences()) > 0
@@ -178,11 +178,11 @@ func (c *volumeRepairCmd) showResult(s *session.Session, before *blixardv1.Repli
 	if hosts := c.overwrittenHosts(before); len(hosts) > 0 {
 		table.Notes = append(table.Notes, fmt.Sprintf("Each region that was overwritten is saved on %s: blixard disk list --orphaned", strings.Join(hosts, " and ")))
 	}
-	return s.Print(volume, table)
+	return cli.Print(volume, table)
 }
 
 // awaitReplication returns a volume once isBusy is false for its copies.
-func awaitReplication(s *session.Session, what string, volume *blixardv1.Volume, isBusy func(*blixardv1.Replication) bool) (*blixardv1.Volume, error) {
+func awaitReplication(cli *cmdclient.Client, what string, volume *blixardv1.Volume, isBusy func(*blixardv1.Replication) bool) (*blixardv1.Volume, error) {
 	done := func(current *blixardv1.Volume) (bool, error) {
 		switch current.GetStatus().GetPhase() {
 		case blixardv1.VolumePhase_VOLUME_PHASE_UNSPECIFIED, blixardv1.VolumePhase_VOLUME_PHASE_DELETING, blixardv1.VolumePhase_VOLUME_PHASE_LOST:
@@ -191,8 +191,8 @@ func awaitReplication(s *session.Session, what string, volume *blixardv1.Volume,
 		return !isBusy(current.Status.Replication), nil
 	}
 
-	s.ExtendTimeout(verifyTimeout)
-	return volumeWait(s, what, volume, done).Await(s)
+	cli.ExtendTimeout(verifyTimeout)
+	return volumeWait(cli, what, volume, done).Await(cli)
 }
 
 func isVerifying(r *blixardv1.Replication) bool {

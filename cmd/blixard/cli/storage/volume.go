@@ -51,27 +51,27 @@ type volumeCreateCmd struct {
 	Project string         `placeholder:"NAME" help:"Project that the volume belongs to. Only admins can then use it."`
 }
 
-func (c *volumeCreateCmd) Run(s *session.Session) error {
+func (c *volumeCreateCmd) Run(cli *cmdclient.Client) error {
 	request, err := c.newRequest()
 	if err != nil {
 		return err
 	}
 
-	return s.RunChange(func(id string) error {
+	return cli.RunChange(func(id string) error {
 		request.RequestId = id
-		volume, err := s.API.Volume.CreateVolume(s.Context(), request)
+		volume, err := cli.API.Volume.CreateVolume(cli.Context(), request)
 		if connect.CodeOf(err) == connect.CodeAlreadyExists && c.Name != "" {
 			// If the existing volume can't be read, or is being deleted, the refusal is the result.
-			old, _ := s.API.Volume.GetVolume(s.Context(), &blixardv1.GetVolumeRequest{Name: c.Name})
+			old, _ := cli.API.Volume.GetVolume(cli.Context(), &blixardv1.GetVolumeRequest{Name: c.Name})
 			if old != nil && old.GetStatus().GetPhase() != blixardv1.VolumePhase_VOLUME_PHASE_DELETING {
-				return c.showExisting(s, request, old)
+				return c.showExisting(cli, request, old)
 			}
 		}
 		if err != nil {
 			return err
 		}
-		warnOfFileSystem(s, volume, request.Spec.SizeBytes)
-		return awaitCopiesAndShow(s, "create", volume)
+		warnOfFileSystem(cli, volume, request.Spec.SizeBytes)
+		return awaitCopiesAndShow(cli, "create", volume)
 	})
 }
 
@@ -95,22 +95,22 @@ func (c *volumeCreateCmd) newRequest() (*blixardv1.CreateVolumeRequest, error) {
 }
 
 // showExisting prints a volume that has the requested name, or returns an error if it differs from a flag.
-func (c *volumeCreateCmd) showExisting(s *session.Session, want *blixardv1.CreateVolumeRequest, old *blixardv1.Volume) error {
+func (c *volumeCreateCmd) showExisting(cli *cmdclient.Client, want *blixardv1.CreateVolumeRequest, old *blixardv1.Volume) error {
 	refuse := func(why, next string) error {
 		return &failure.Failure{Code: failure.ExitConflict, What: "the volume " + c.Name + " already exists", Why: why, Next: next}
 	}
 	const rename = "choose another name, or remove the flag"
 
-	copies := cmp.Or(old.Spec.GetCopies(), 1)
+	copyCount := cmp.Or(old.Spec.GetCopies(), 1)
 	size := old.Spec.GetSizeBytes()
 	host := old.Status.GetNode()
 	switch {
 	case c.Size != nil && want.Spec.SizeBytes != size:
 		grow := "'blixard volume grow " + c.Name + " --size SIZE' enlarges it"
 		return refuse("--size differs from its size, "+output.Size(size), rename+"; "+grow)
-	case c.Copies != nil && *c.Copies != copies:
+	case c.Copies != nil && *c.Copies != copyCount:
 		update := fmt.Sprintf("blixard volume update %s --copies %d", c.Name, *c.Copies)
-		return refuse(fmt.Sprint("--copies differs from its copies, ", copies), update)
+		return refuse(fmt.Sprint("--copies differs from its copies, ", copyCount), update)
 	case c.Backup != nil && want.Spec.Backup != old.Spec.GetBackup():
 		update := fmt.Sprintf("blixard volume update %s --backup '%s'", c.Name, *c.Backup)
 		return refuse("--backup differs from its schedule, "+cmp.Or(old.Spec.GetBackup(), "default"), update)
@@ -120,9 +120,9 @@ func (c *volumeCreateCmd) showExisting(s *session.Session, want *blixardv1.Creat
 
 	hasSameLabels := maps.Equal(want.Labels, old.Labels) && maps.Equal(want.Annotations, old.Annotations)
 	if len(c.Label) > 0 && !hasSameLabels {
-		fmt.Fprintf(s.Err, "Warning: the volume %s already exists, and keeps its labels.\n", c.Name)
+		fmt.Fprintf(cli.Err, "Warning: the volume %s already exists, and keeps its labels.\n", c.Name)
 	}
-	return showVolume(s, old)
+	return showVolume(cli, old)
 }
 
 type volumeUpdateCmd struct {
@@ -131,7 +131,7 @@ type volumeUpdateCmd struct {
 	Backup *string `placeholder:"WHEN" help:"Schedule of backups: off, default, hourly, 03:00, 'sun 03:00' or 'every 6h'."`
 }
 
-func (c *volumeUpdateCmd) Run(s *session.Session) error {
+func (c *volumeUpdateCmd) Run(cli *cmdclient.Client) error {
 	if (c.Copies == nil) == (c.Backup == nil) {
 		return failure.Usagef("use either --copies or --backup")
 	}
@@ -147,16 +147,16 @@ func (c *volumeUpdateCmd) Run(s *session.Session) error {
 		request.UpdateMask = []string{"spec.backup"} // the value may be empty
 	}
 
-	return s.RunChange(func(id string) error {
+	return cli.RunChange(func(id string) error {
 		request.RequestId = id
-		volume, err := s.API.Volume.UpdateVolume(s.Context(), request)
+		volume, err := cli.API.Volume.UpdateVolume(cli.Context(), request)
 		if err != nil {
 			return err
 		}
 		if c.Copies == nil {
-			return showVolume(s, volume)
+			return showVolume(cli, volume)
 		}
-		return awaitCopiesAndShow(s, "update", volume)
+		return awaitCopiesAndShow(cli, "update", volume)
 	})
 }
 
@@ -168,13 +168,13 @@ type volumeRecoverCmd struct {
 // recoverTimeout is the default --timeout of a recovery: the longest long lease, plus a margin.
 const recoverTimeout = 30 * time.Hour
 
-func (c *volumeRecoverCmd) Run(s *session.Session) error {
-	before, err := s.API.Volume.RecoverVolume(s.Context(), &blixardv1.RecoverVolumeRequest{Name: c.Name, Node: c.From, ValidateOnly: true})
+func (c *volumeRecoverCmd) Run(cli *cmdclient.Client) error {
+	before, err := cli.API.Volume.RecoverVolume(cli.Context(), &blixardv1.RecoverVolumeRequest{Name: c.Name, Node: c.From, ValidateOnly: true})
 	if err != nil {
 		return err
 	}
 
-	if !s.Yes && !s.IsInteractive() {
+	if !cli.Yes && !cli.IsInteractive() {
 		return &failure.Failure{
 			Code: failure.ExitUsage,
 			What: "volume " + c.Name + " was not recovered",
@@ -183,26 +183,26 @@ func (c *volumeRecoverCmd) Run(s *session.Session) error {
 		}
 	}
 	question := fmt.Sprintf("Continue with the copy of volume %s on %s? The writes that it lacks are lost.", c.Name, c.From)
-	if err := s.Confirm(question); err != nil {
+	if err := cli.Confirm(question); err != nil {
 		return err
 	}
 
-	return s.RunChange(func(id string) error {
+	return cli.RunChange(func(id string) error {
 		request := &blixardv1.RecoverVolumeRequest{RequestId: id, Name: c.Name, Uid: before.Uid, Node: c.From}
-		begun, err := s.API.Volume.RecoverVolume(s.Context(), request)
+		begun, err := cli.API.Volume.RecoverVolume(cli.Context(), request)
 		if err != nil {
 			return err
 		}
-		if !s.Flags.Wait {
-			return showVolume(s, begun)
+		if !cli.Flags.Wait {
+			return showVolume(cli, begun)
 		}
 
-		s.ExtendTimeout(recoverTimeout)
-		ended, err := volumeWait(s, "recover", begun, c.isRecovered).Await(s)
+		cli.ExtendTimeout(recoverTimeout)
+		ended, err := volumeWait(cli, "recover", begun, c.isRecovered).Await(cli)
 		if err != nil {
 			return err
 		}
-		return showVolume(s, ended)
+		return showVolume(cli, ended)
 	})
 }
 
@@ -231,11 +231,11 @@ type volumeGrowCmd struct {
 	Size specfile.Size `required:"" placeholder:"SIZE" help:"New size, such as 20GiB."`
 }
 
-func (c *volumeGrowCmd) Run(s *session.Session) error {
-	return s.RunChange(func(id string) error {
+func (c *volumeGrowCmd) Run(cli *cmdclient.Client) error {
+	return cli.RunChange(func(id string) error {
 		// The old size serves only for a warning, and the update reports each problem.
-		old, _ := s.API.Volume.GetVolume(s.Context(), &blixardv1.GetVolumeRequest{Name: c.Name, Stale: true})
-		r, err := s.API.Volume.UpdateVolume(s.Context(), &blixardv1.UpdateVolumeRequest{
+		old, _ := cli.API.Volume.GetVolume(cli.Context(), &blixardv1.GetVolumeRequest{Name: c.Name, Stale: true})
+		r, err := cli.API.Volume.UpdateVolume(cli.Context(), &blixardv1.UpdateVolumeRequest{
 			RequestId: id,
 			Name:      c.Name,
 			Spec:      &blixardv1.VolumeSpec{SizeBytes: uint64(c.Size)},
@@ -244,23 +244,23 @@ func (c *volumeGrowCmd) Run(s *session.Session) error {
 			return err
 		}
 		if old.GetStatus().GetNode() != "" { // otherwise, the volume will be created with its new size
-			warnOfFileSystem(s, r, old.Spec.GetSizeBytes())
+			warnOfFileSystem(cli, r, old.Spec.GetSizeBytes())
 		}
-		return awaitAndShowVolume(s, "grow", r)
+		return awaitAndShowVolume(cli, "grow", r)
 	})
 }
 
 // warnOfFileSystem names the lasting limits of a volume that has begun with at most firstBytes.
-func warnOfFileSystem(s *session.Session, volume *blixardv1.Volume, firstBytes uint64) {
+func warnOfFileSystem(cli *cmdclient.Client, volume *blixardv1.Volume, firstBytes uint64) {
 	// A smaller volume gets a journal of 4 MiB. The next size of 16 MiB is nearly as fast as the largest.
 	const largeJournalFrom = 128 << 20
 
 	switch {
 	case firstBytes < abi.MinFormattedBytes:
-		fmt.Fprintf(s.Err, "Warning: a volume that begins with less than %s gets no file system, so no container can mount %s. "+
+		fmt.Fprintf(cli.Err, "Warning: a volume that begins with less than %s gets no file system, so no container can mount %s. "+
 			"For a container, create a larger volume.\n", output.Size(abi.MinFormattedBytes), volume.Name)
 	case firstBytes < largeJournalFrom && volume.Spec.GetSizeBytes() >= largeJournalFrom:
-		fmt.Fprintf(s.Err, "Warning: the volume %s keeps its small journal, which slows work with many files. For a larger one, "+
+		fmt.Fprintf(cli.Err, "Warning: the volume %s keeps its small journal, which slows work with many files. For a larger one, "+
 			"copy the files to a new volume with 'blixard volume export' and 'blixard volume import'.\n", volume.Name)
 	}
 }
@@ -270,33 +270,33 @@ type volumeDeleteCmd struct {
 	Force bool     `short:"f" help:"Ignore missing volumes."`
 }
 
-func (c *volumeDeleteCmd) Run(s *session.Session) error {
+func (c *volumeDeleteCmd) Run(cli *cmdclient.Client) error {
 	question := "Delete volume " + c.Names[0] + " and its content?"
 	if len(c.Names) > 1 {
 		question = fmt.Sprintf("Delete %d volumes and their content?", len(c.Names))
 	}
-	if err := s.Confirm(question); err != nil {
+	if err := cli.Confirm(question); err != nil {
 		return err
 	}
-	return deleteVolumes(s, c.Names, nil, c.Force)
+	return deleteVolumes(cli, c.Names, nil, c.Force)
 }
 
 // deleteVolumes deletes volumes. A name that is in uids must have that uid.
-func deleteVolumes(s *session.Session, names []string, uids map[string]string, mayBeMissing bool) error {
-	return s.ChangeAll(names, nil, func(id, name string) (*session.Change, error) {
-		volume, err := s.API.Volume.DeleteVolume(s.Context(), &blixardv1.DeleteVolumeRequest{RequestId: id, Name: name, Uid: uids[name]})
+func deleteVolumes(cli *cmdclient.Client, names []string, uids map[string]string, mayBeMissing bool) error {
+	return cli.ChangeAll(names, nil, func(id, name string) (*cmdclient.Change, error) {
+		volume, err := cli.API.Volume.DeleteVolume(cli.Context(), &blixardv1.DeleteVolumeRequest{RequestId: id, Name: name, Uid: uids[name]})
 		if mayBeMissing && connect.CodeOf(err) == connect.CodeNotFound {
 			missing := output.Result{Message: &blixardv1.Volume{Name: name}, Text: "Volume " + name + " does not exist\n"}
-			return session.Completed(missing), nil
+			return cmdclient.Completed(missing), nil
 		}
 		if err != nil {
 			return nil, err
 		}
 
 		isGone := func(current *blixardv1.Volume) (bool, error) { return current == nil, nil }
-		wait := volumeWait(s, "delete", volume, isGone)
+		wait := volumeWait(cli, "delete", volume, isGone)
 		return wait.Change(func(complete bool) output.Result {
-			if complete && s.Format.IsTable() {
+			if complete && cli.Format.IsTable() {
 				return output.Result{Text: fmt.Sprintf("Volume %s is deleted\n", name)}
 			}
 			return output.Result{Message: volume, Table: volumeDetails(volume)}
@@ -309,12 +309,12 @@ type volumeGetCmd struct {
 	Stale bool   `help:"Accept an answer that may be out of date. Works without a quorum."`
 }
 
-func (c *volumeGetCmd) Run(s *session.Session) error {
-	r, err := s.API.Volume.GetVolume(s.Context(), &blixardv1.GetVolumeRequest{Name: c.Name, Stale: c.Stale})
+func (c *volumeGetCmd) Run(cli *cmdclient.Client) error {
+	r, err := cli.API.Volume.GetVolume(cli.Context(), &blixardv1.GetVolumeRequest{Name: c.Name, Stale: c.Stale})
 	if err != nil {
 		return err
 	}
-	return showVolume(s, r)
+	return showVolume(cli, r)
 }
 
 type volumeListCmd struct {
@@ -323,8 +323,8 @@ type volumeListCmd struct {
 	Stale  bool     `help:"Accept an answer that may be out of date. Works without a quorum."`
 }
 
-func (c *volumeListCmd) Run(s *session.Session) error {
-	all, err := s.ListVolumes(c.Stale)
+func (c *volumeListCmd) Run(cli *cmdclient.Client) error {
+	all, err := cli.ListVolumes(c.Stale)
 	if err != nil {
 		return err
 	}
@@ -334,25 +334,25 @@ func (c *volumeListCmd) Run(s *session.Session) error {
 	}
 
 	if c.Quiet {
-		s.Format = output.FormatName
+		cli.Format = output.FormatName
 	}
-	stopped, err := c.stoppedVMs(s, all.Volumes)
+	stopped, err := c.stoppedVMs(cli, all.Volumes)
 	if err != nil {
 		return err
 	}
 	table := volumeTable(stopped, all.GetVolumes()...)
 	table.Notes = append(table.Notes, volumeListNotes(all)...)
-	return s.Print(all, table)
+	return cli.Print(all, table)
 }
 
 // stoppedVMs returns which VMs are stopped. It saves the call unless a table shows users of the volumes.
-func (c *volumeListCmd) stoppedVMs(s *session.Session, volumes []*blixardv1.Volume) (map[string]bool, error) {
+func (c *volumeListCmd) stoppedVMs(cli *cmdclient.Client, volumes []*blixardv1.Volume) (map[string]bool, error) {
 	hasUsers := slices.ContainsFunc(volumes, func(v *blixardv1.Volume) bool { return len(v.GetStatus().GetUsers()) > 0 })
-	if !s.Format.IsTable() || !hasUsers {
+	if !cli.Format.IsTable() || !hasUsers {
 		return nil, nil
 	}
 
-	vms, err := s.ListVMs(nil, c.Stale)
+	vms, err := cli.ListVMs(nil, c.Stale)
 	if err != nil {
 		return nil, err
 	}
@@ -368,7 +368,7 @@ func volumeListNotes(all *blixardv1.ListVolumesResponse) (notes []string) {
 	for _, volume := range all.GetVolumes() {
 		replication := volume.GetStatus().GetReplication()
 		notes = append(notes, vmview.FaultNotes(volume.GetName(), replication)...)
-		if copies := len(replication.GetCopies()); copies > 0 && copies < int(replication.WantedCopies) {
+		if copyCount := len(replication.GetCopies()); copyCount > 0 && copyCount < int(replication.WantedCopies) {
 			notes = append(notes, vmview.ShortageNote(volume.GetName(), replication))
 		}
 	}
@@ -383,38 +383,38 @@ func volumeListNotes(all *blixardv1.ListVolumesResponse) (notes []string) {
 }
 
 // awaitAndShowVolume waits until a changed volume is ready, if --wait is set, and prints it.
-func awaitAndShowVolume(s *session.Session, what string, volume *blixardv1.Volume) error {
-	if !s.Flags.Wait {
-		return showVolume(s, volume)
+func awaitAndShowVolume(cli *cmdclient.Client, what string, volume *blixardv1.Volume) error {
+	if !cli.Flags.Wait {
+		return showVolume(cli, volume)
 	}
 
-	ready, err := volumeWait(s, what, volume, volumeReady).Await(s)
+	ready, err := volumeWait(cli, what, volume, volumeReady).Await(cli)
 	if err != nil {
 		return err
 	}
-	return showVolume(s, ready)
+	return showVolume(cli, ready)
 }
 
 // awaitCopiesAndShow is awaitAndShowVolume, but also waits for the copies that are catching up.
-func awaitCopiesAndShow(s *session.Session, what string, volume *blixardv1.Volume) error {
-	s.WarnWithoutFailover(volume.GetSpec().GetCopies())
-	if !s.Flags.Wait {
-		return showVolume(s, volume)
+func awaitCopiesAndShow(cli *cmdclient.Client, what string, volume *blixardv1.Volume) error {
+	cli.WarnWithoutFailover(volume.GetSpec().GetCopies())
+	if !cli.Flags.Wait {
+		return showVolume(cli, volume)
 	}
 
 	progress := ""
 	done := func(current *blixardv1.Volume) (bool, error) {
 		if replication := current.GetStatus().GetReplication(); resource.IsCopying(replication) {
-			progress = s.CopyProgress(progress, vmview.CopiesText("", replication))
+			progress = cli.CopyProgress(progress, vmview.CopiesText("", replication))
 			return false, nil
 		}
 		return volumeReady(current)
 	}
-	ready, err := volumeWait(s, what, volume, done).Await(s)
+	ready, err := volumeWait(cli, what, volume, done).Await(cli)
 	if err != nil {
 		return err
 	}
-	return showVolume(s, ready)
+	return showVolume(cli, ready)
 }
 
 // volumeReady reports whether a volume is ready, or its host has nothing more to do. volume is nil if it is gone.
@@ -422,7 +422,7 @@ func volumeReady(volume *blixardv1.Volume) (bool, error) {
 	status := volume.GetStatus()
 	switch status.GetPhase() {
 	case blixardv1.VolumePhase_VOLUME_PHASE_UNSPECIFIED, blixardv1.VolumePhase_VOLUME_PHASE_DELETING:
-		return false, &failure.Failure{Code: failure.ExitConflict, What: "the volume is gone", Why: session.GoneReason}
+		return false, &failure.Failure{Code: failure.ExitConflict, What: "the volume is gone", Why: cmdclient.GoneReason}
 
 	case blixardv1.VolumePhase_VOLUME_PHASE_FAILED, blixardv1.VolumePhase_VOLUME_PHASE_LOST:
 		return false, &failure.Failure{
@@ -445,10 +445,10 @@ func volumeReady(volume *blixardv1.Volume) (bool, error) {
 
 // volumeWait returns a wait that ends when done reports true. The argument of done is nil once the volume
 // is gone, even if another one has its name.
-func volumeWait(s *session.Session, what string, volume *blixardv1.Volume, done func(*blixardv1.Volume) (bool, error)) *session.Wait[*blixardv1.Volume] {
+func volumeWait(cli *cmdclient.Client, what string, volume *blixardv1.Volume, done func(*blixardv1.Volume) (bool, error)) *cmdclient.Wait[*blixardv1.Volume] {
 	name := volume.GetName()
 	get := func() (*blixardv1.Volume, error) {
-		current, err := s.API.Volume.GetVolume(s.Context(), &blixardv1.GetVolumeRequest{Name: name})
+		current, err := cli.API.Volume.GetVolume(cli.Context(), &blixardv1.GetVolumeRequest{Name: name})
 		if err != nil {
 			return nil, err
 		}
@@ -462,7 +462,7 @@ func volumeWait(s *session.Session, what string, volume *blixardv1.Volume, done 
 		ended, err := done(current)
 		return volumeProgress(current), ended, err
 	}
-	return session.NewWait(what+" volume "+name, "blixard volume get "+name, get, check)
+	return cmdclient.NewWait(what+" volume "+name, "blixard volume get "+name, get, check)
 }
 
 // volumeProgress returns the state of a volume for the progress line of a wait.
@@ -481,8 +481,8 @@ func volumeProgress(volume *blixardv1.Volume) string {
 	return volumePhase(volume)
 }
 
-func showVolume(s *session.Session, v *blixardv1.Volume) error {
-	return s.Print(v, volumeDetails(v))
+func showVolume(cli *cmdclient.Client, v *blixardv1.Volume) error {
+	return cli.Print(v, volumeDetails(v))
 }
 
 // volumeDetails returns a table of one volume with notes.

@@ -26,11 +26,11 @@ type volumeImportCmd struct {
 	Project string         `placeholder:"NAME" help:"Project that the volume belongs to. Only admins can then use it."`
 }
 
-func (*volumeImportCmd) LocalNode() session.Demand {
-	return session.Demand{Policy: session.StartAlways}
+func (*volumeImportCmd) LocalNode() cmdclient.Demand {
+	return cmdclient.Demand{Policy: cmdclient.StartAlways}
 }
 
-func (c *volumeImportCmd) Run(ctx context.Context, t *output.Terminal, flags *session.Flags, open session.Opener) error {
+func (c *volumeImportCmd) Run(ctx context.Context, t *output.Terminal, flags *cmdclient.Flags, open cmdclient.Opener) error {
 	if err := checkTransferFlags(flags); err != nil {
 		return err
 	}
@@ -39,34 +39,34 @@ func (c *volumeImportCmd) Run(ctx context.Context, t *output.Terminal, flags *se
 		return err
 	}
 	defer from.Close()
-	s, err := open()
+	cli, err := open()
 	if err != nil {
 		return err
 	}
 
-	old, err := s.API.Volume.GetVolume(s.Context(), &blixardv1.GetVolumeRequest{Name: c.Name})
+	old, err := cli.API.Volume.GetVolume(cli.Context(), &blixardv1.GetVolumeRequest{Name: c.Name})
 	switch {
 	case connect.CodeOf(err) == connect.CodeNotFound:
-		err = c.importNew(s, from)
+		err = c.importNew(cli, from)
 	case err == nil && c.Project != "" && c.Project != old.Project:
 		err = failure.Usagef("the volume %s exists, and is not in the project %s: leave out --project, or use another name", c.Name, c.Project)
 	case err == nil:
-		err = c.importExisting(s, from, old)
+		err = c.importExisting(cli, from, old)
 	}
 	if err != nil {
 		return err
 	}
 
-	volume, err := c.recordImport(s)
+	volume, err := c.recordImport(cli)
 	if err != nil {
 		return err
 	}
-	return s.Print(volume, volumeTable(nil, volume))
+	return cli.Print(volume, volumeTable(nil, volume))
 }
 
 // recordImport stores the time of the import on the volume, except on one that a user has created, which no project may adopt.
-func (c *volumeImportCmd) recordImport(s *session.Session) (*blixardv1.Volume, error) {
-	volume, err := s.API.Volume.GetVolume(s.Context(), &blixardv1.GetVolumeRequest{Name: c.Name})
+func (c *volumeImportCmd) recordImport(cli *cmdclient.Client) (*blixardv1.Volume, error) {
+	volume, err := cli.API.Volume.GetVolume(cli.Context(), &blixardv1.GetVolumeRequest{Name: c.Name})
 	if err != nil {
 		return nil, err
 	}
@@ -74,26 +74,26 @@ func (c *volumeImportCmd) recordImport(s *session.Session) (*blixardv1.Volume, e
 		return volume, nil
 	}
 
-	return s.API.Volume.UpdateVolume(s.Context(), &blixardv1.UpdateVolumeRequest{
+	return cli.API.Volume.UpdateVolume(cli.Context(), &blixardv1.UpdateVolumeRequest{
 		Name:        c.Name,
 		Annotations: map[string]string{rollout.ImportAnnotation: time.Now().UTC().Format(time.RFC3339Nano)},
 		UpdateMask:  []string{"annotations." + rollout.ImportAnnotation},
 	})
 }
 
-func checkTransferFlags(flags *session.Flags) error {
+func checkTransferFlags(flags *cmdclient.Flags) error {
 	if flags.RequestID != "" || !flags.Wait {
 		return failure.Usagef("the command copies the files itself, so it supports neither --request-id nor --no-wait")
 	}
 	return nil
 }
 
-func (c *volumeImportCmd) importNew(s *session.Session, from *transfer.Source) error {
-	size, err := c.chooseSize(s, from)
+func (c *volumeImportCmd) importNew(cli *cmdclient.Client, from *transfer.Source) error {
+	size, err := c.chooseSize(cli, from)
 	if err != nil {
 		return err
 	}
-	host, err := c.chooseHost(s)
+	host, err := c.chooseHost(cli)
 	if err != nil {
 		return err
 	}
@@ -106,27 +106,27 @@ func (c *volumeImportCmd) importNew(s *session.Session, from *transfer.Source) e
 		Spec:        &blixardv1.VolumeSpec{SizeBytes: size},
 		Annotations: map[string]string{rollout.ImportAnnotation: rollout.ImportUnfinished},
 	}
-	return vm.WithNewVolume(s, request, func() error { return transfer.Import(s, c.Name, from, c.Replace) })
+	return vm.WithNewVolume(cli, request, func() error { return transfer.Import(cli, c.Name, from, c.Replace) })
 }
 
-func (c *volumeImportCmd) chooseSize(s *session.Session, from *transfer.Source) (uint64, error) {
+func (c *volumeImportCmd) chooseSize(cli *cmdclient.Client, from *transfer.Source) (uint64, error) {
 	if c.Size != nil {
 		return uint64(*c.Size), nil
 	}
 
-	resume := s.SuspendTimeout()
+	resume := cli.SuspendTimeout()
 	defer resume()
-	usage, err := from.Measure(s.Context(), s.Terminal)
+	usage, err := from.Measure(cli.Context(), cli.Terminal)
 	return usage.VolumeBytes(), err
 }
 
 // chooseHost returns the host of a new volume, or "" for any. The volumes of a VM must be on one host, so imports
 // stay together until a VM uses them.
-func (c *volumeImportCmd) chooseHost(s *session.Session) (string, error) {
+func (c *volumeImportCmd) chooseHost(cli *cmdclient.Client) (string, error) {
 	if c.Node != "" {
 		return c.Node, nil
 	}
-	all, err := s.ListVolumes(freshRead)
+	all, err := cli.ListVolumes(freshRead)
 	if err != nil {
 		return "", err
 	}
@@ -142,7 +142,7 @@ func (c *volumeImportCmd) chooseHost(s *session.Session) (string, error) {
 	return newest.GetStatus().GetNode(), nil
 }
 
-func (c *volumeImportCmd) importExisting(s *session.Session, from *transfer.Source, old *blixardv1.Volume) error {
+func (c *volumeImportCmd) importExisting(cli *cmdclient.Client, from *transfer.Source, old *blixardv1.Volume) error {
 	if c.Node != "" && c.Node != old.Status.GetNode() {
 		return &failure.Failure{
 			Code: failure.ExitConflict,
@@ -152,18 +152,18 @@ func (c *volumeImportCmd) importExisting(s *session.Session, from *transfer.Sour
 	}
 
 	if c.Replace {
-		if err := s.Confirm("Delete all files of the volume " + c.Name + ", including those that its VMs have written?"); err != nil {
+		if err := cli.Confirm("Delete all files of the volume " + c.Name + ", including those that its VMs have written?"); err != nil {
 			return err
 		}
 	}
 
 	if c.Size != nil {
 		grow := &blixardv1.UpdateVolumeRequest{Name: c.Name, Uid: old.Uid, Spec: &blixardv1.VolumeSpec{SizeBytes: uint64(*c.Size)}}
-		if _, err := s.API.Volume.UpdateVolume(s.Context(), grow); err != nil {
+		if _, err := cli.API.Volume.UpdateVolume(cli.Context(), grow); err != nil {
 			return err
 		}
 	}
-	return transfer.Import(s, c.Name, from, c.Replace)
+	return transfer.Import(cli, c.Name, from, c.Replace)
 }
 
 type volumeExportCmd struct {
@@ -171,24 +171,24 @@ type volumeExportCmd struct {
 	To   string `arg:"" help:"New directory, FILE.tar, .tar.gz or .tar.zst, docker:VOLUME, or - for standard output." predictor:"file"`
 }
 
-func (c *volumeExportCmd) Run(s *session.Session) error {
-	if err := checkTransferFlags(s.Flags); err != nil {
+func (c *volumeExportCmd) Run(cli *cmdclient.Client) error {
+	if err := checkTransferFlags(cli.Flags); err != nil {
 		return err
 	}
-	to, err := transfer.OpenTarget(s.Context(), s.Terminal, c.To)
+	to, err := transfer.OpenTarget(cli.Context(), cli.Terminal, c.To)
 	if err != nil {
 		return err
 	}
-	volume, err := s.API.Volume.GetVolume(s.Context(), &blixardv1.GetVolumeRequest{Name: c.Name})
+	volume, err := cli.API.Volume.GetVolume(cli.Context(), &blixardv1.GetVolumeRequest{Name: c.Name})
 	if err != nil {
 		return err
 	}
 
-	if err := transfer.Export(s, c.Name, to); err != nil {
+	if err := transfer.Export(cli, c.Name, to); err != nil {
 		return err
 	}
 	if c.To == "-" {
 		return nil
 	}
-	return s.PrintText(volume, c.Name, "Exported the volume "+c.Name+" to "+c.To+"\n")
+	return cli.PrintText(volume, c.Name, "Exported the volume "+c.Name+" to "+c.To+"\n")
 }

@@ -13,13 +13,13 @@ type buildCmd struct {
 	Now      bool     `help:"Restart the VMs with the new build."`
 }
 
-func (c *buildCmd) Run(s *session.Session) error {
+func (c *buildCmd) Run(cli *cmdclient.Client) error {
 	if c.Now && !c.Refresh {
 		return failure.Usagef("--now needs --refresh; 'blixard vm restart' restarts a VM with its newest build")
 	}
 
 	build := func(id, name string) (*blixardv1.VM, error) {
-		return s.API.VM.BuildVM(s.Context(), &blixardv1.BuildVMRequest{
+		return cli.API.VM.BuildVM(cli.Context(), &blixardv1.BuildVMRequest{
 			RequestId: id,
 			Name:      name,
 			Refresh:   c.Refresh,
@@ -33,5 +33,5 @@ func (c *buildCmd) Run(s *session.Session) error {
 		}
 		return upToDate(vm)
 	}
-	return s.ChangeVMs("build", c.Names, nil, build, goal)
+	return cli.ChangeVMs("build", c.Names, nil, build, goal)
 }

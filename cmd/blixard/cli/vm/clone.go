@@ -13,30 +13,30 @@ type cloneCmd struct {
 	WithMemory bool   `help:"Continue from the saved memory instead of booting."`
 }
 
-func (c *cloneCmd) Run(s *session.Session) error {
-	snapshot, err := s.API.Snapshot.GetSnapshot(s.Context(), &blixardv1.GetSnapshotRequest{Name: c.Snapshot})
+func (c *cloneCmd) Run(cli *cmdclient.Client) error {
+	snapshot, err := cli.API.Snapshot.GetSnapshot(cli.Context(), &blixardv1.GetSnapshotRequest{Name: c.Snapshot})
 	if err != nil {
 		return err
 	}
-	original, err := vmOfSnapshot(s, snapshot)
+	original, err := vmOfSnapshot(cli, snapshot)
 	if err != nil {
 		return err
 	}
 
-	return s.ChangeVMs("clone", []string{c.Name}, nil, func(id, name string) (*blixardv1.VM, error) {
-		return s.API.Snapshot.CloneSnapshot(s.Context(), &blixardv1.CloneSnapshotRequest{
+	return cli.ChangeVMs("clone", []string{c.Name}, nil, func(id, name string) (*blixardv1.VM, error) {
+		return cli.API.Snapshot.CloneSnapshot(cli.Context(), &blixardv1.CloneSnapshotRequest{
 			RequestId: id,
 			Name:      c.Snapshot,
 			Vm:        name,
 			Memory:    c.WithMemory,
 			Labels:    original.GetLabels(),
 		})
-	}, session.Until(session.VMStarted))
+	}, cmdclient.Until(cmdclient.VMStarted))
 }
 
 // vmOfSnapshot returns the VM of which a snapshot was taken, or nil if the VM was deleted.
-func vmOfSnapshot(s *session.Session, snapshot *blixardv1.Snapshot) (*blixardv1.VM, error) {
-	vm, err := s.GetVM(snapshot.GetSpec().GetVm())
+func vmOfSnapshot(cli *cmdclient.Client, snapshot *blixardv1.Snapshot) (*blixardv1.VM, error) {
+	vm, err := cli.GetVM(snapshot.GetSpec().GetVm())
 	if connect.CodeOf(err) == connect.CodeNotFound {
 		return nil, nil
 	}

@@ -32,17 +32,17 @@ type consoleCmd struct {
 	Tail     specfile.Bytes `default:"4KiB" placeholder:"SIZE" help:"Amount of earlier output to show first (default 4KiB)."`
 }
 
-func (c *consoleCmd) Run(s *session.Session) error {
-	ctx, cancel := context.WithCancel(s.CommandContext())
+func (c *consoleCmd) Run(cli *cmdclient.Client) error {
+	ctx, cancel := context.WithCancel(cli.CommandContext())
 	defer cancel()
 
-	input := consoleInput{session: s, vm: c.Name, ended: make(chan error, 1)}
+	input := consoleInput{client: cli, vm: c.Name, ended: make(chan error, 1)}
 	defer input.restoreTerminal()
 	needsInput := !c.ReadOnly
 
-	out := output.FilterEscapes(s.Out, output.ScreenEscapes)
+	out := output.FilterEscapes(cli.Out, output.ScreenEscapes)
 	request := &blixardv1.StreamVMLogsRequest{Name: c.Name, TailBytes: uint64(c.Tail)}
-	err := s.FollowLogs(ctx, request, func(chunk *blixardv1.StreamVMLogsResponse) error {
+	err := cli.FollowLogs(ctx, request, func(chunk *blixardv1.StreamVMLogsResponse) error {
 		if needsInput { // only now, because a server has answered
 			if err := input.start(ctx, cancel); err != nil {
 				return err
@@ -59,7 +59,7 @@ func (c *consoleCmd) Run(s *session.Session) error {
 		return err
 	default:
 	}
-	if interrupted := s.CommandContext().Err(); interrupted != nil {
+	if interrupted := cli.CommandContext().Err(); interrupted != nil {
 		return errors.Join(interrupted, err)
 	}
 	return err
@@ -67,9 +67,9 @@ func (c *consoleCmd) Run(s *session.Session) error {
 
 // consoleInput sends standard input to the console of a VM.
 type consoleInput struct {
-	session *session.Session
-	vm      string
-	ended   chan error // gets the result of forward
+	client *cmdclient.Client
+	vm     string
+	ended  chan error // gets the result of forward
 
 	// If the input is a terminal, start sets these.
 	keyboard *os.File
@@ -78,8 +78,8 @@ type consoleInput struct {
 
 // start forwards the input in the background, and calls cancel at its end.
 func (in *consoleInput) start(ctx context.Context, cancel context.CancelFunc) error {
-	if f, ok := in.session.In.(*os.File); ok && output.IsTerminal(f) {
-		fmt.Fprintf(in.session.Err, "The console of %s. %s leaves it.\n", in.vm, consoleEscapeName)
+	if f, ok := in.client.In.(*os.File); ok && output.IsTerminal(f) {
+		fmt.Fprintf(in.client.Err, "The console of %s. %s leaves it.\n", in.vm, consoleEscapeName)
 		oldState, err := term.MakeRaw(int(f.Fd()))
 		if err != nil {
 			return fmt.Errorf("put the terminal into raw mode: %w", err)
@@ -104,11 +104,11 @@ func (in *consoleInput) restoreTerminal() {
 // forward sends the input until EOF or consoleEscape.
 func (in *consoleInput) forward(ctx context.Context) error {
 	// The empty write records the visit. The first input reports any error, and a viewer may watch without one.
-	_, _ = in.session.API.Guest.WriteVMConsole(ctx, &blixardv1.WriteVMConsoleRequest{Name: in.vm})
+	_, _ = in.client.API.Guest.WriteVMConsole(ctx, &blixardv1.WriteVMConsoleRequest{Name: in.vm})
 
 	buf := make([]byte, 4096)
 	for {
-		n, readErr := in.session.In.Read(buf)
+		n, readErr := in.client.In.Read(buf)
 		data, _, escaped := bytes.Cut(buf[:n], []byte{consoleEscape})
 		if len(data) > 0 {
 			if err := in.send(ctx, data); err != nil {
@@ -128,14 +128,14 @@ func (in *consoleInput) forward(ctx context.Context) error {
 // send writes to the console. If the input is a keyboard, a failed write (as during a migration) is
 // only printed, and the user can type again.
 func (in *consoleInput) send(ctx context.Context, data []byte) error {
-	s := in.session
-	callCtx, cancel := context.WithTimeout(ctx, s.Flags.TimeLimit())
+	cli := in.client
+	callCtx, cancel := context.WithTimeout(ctx, cli.Flags.TimeLimit())
 	defer cancel()
 
-	_, err := s.API.Guest.WriteVMConsole(callCtx, &blixardv1.WriteVMConsoleRequest{Name: in.vm, Data: data})
+	_, err := cli.API.Guest.WriteVMConsole(callCtx, &blixardv1.WriteVMConsoleRequest{Name: in.vm, Data: data})
 	canTypeAgain := in.keyboard != nil && ctx.Err() == nil
 	if err != nil && canTypeAgain {
-		fmt.Fprintf(s.Err, "\r\nNot typed: %s\r\n", output.OneLine(failure.AsFailure(err).What))
+		fmt.Fprintf(cli.Err, "\r\nNot typed: %s\r\n", output.OneLine(failure.AsFailure(err).What))
 		return nil
 	}
 	return err

@@ -29,7 +29,7 @@ type CopyCmd struct {
 	Quiet      bool `short:"q" help:"Show no progress."`
 }
 
-func (c *CopyCmd) Run(s *session.Session) error {
+func (c *CopyCmd) Run(cli *cmdclient.Client) error {
 	fromVM, from := splitGuestPath(c.From)
 	toVM, to := splitGuestPath(c.To)
 	hasOneVM := (fromVM == "") != (toVM == "")
@@ -38,26 +38,26 @@ func (c *CopyCmd) Run(s *session.Session) error {
 		return failure.Usagef("want one local file and one file in a VM, such as ./site.conf web:/etc/site.conf")
 	}
 
-	s.Quiet = c.Quiet
-	ctx := s.CommandContext() // the size of the files is not limited, so the time is not either
-	if s.Flags.Timeout != nil {
-		ctx = s.Context()
+	cli.Quiet = c.Quiet
+	ctx := cli.CommandContext() // the size of the files is not limited, so the time is not either
+	if cli.Flags.Timeout != nil {
+		ctx = cli.Context()
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 
 	if fromVM != "" {
-		return adviseStart(s, fromVM, c.copyFromVM(ctx, s, fromVM, from, to))
+		return adviseStart(cli, fromVM, c.copyFromVM(ctx, cli, fromVM, from, to))
 	}
-	return adviseStart(s, toVM, c.copyToVM(ctx, s, from, toVM, to))
+	return adviseStart(cli, toVM, c.copyToVM(ctx, cli, from, toVM, to))
 }
 
 // adviseStart explains the refusal of a copy if the VM has ended.
-func adviseStart(s *session.Session, name string, err error) error {
+func adviseStart(cli *cmdclient.Client, name string, err error) error {
 	if connect.CodeOf(err) != connect.CodeFailedPrecondition {
 		return err
 	}
-	vm, _ := s.GetVM(name) // without the VM, the refusal stands
+	vm, _ := cli.GetVM(name) // without the VM, the refusal stands
 	if !docker.HasEnded(vm) {
 		return err
 	}
@@ -88,20 +88,20 @@ func splitGuestPath(word string) (vm, path string) {
 	return name, "/" + strings.TrimPrefix(path, "/")
 }
 
-func (c *CopyCmd) copyFromVM(ctx context.Context, s *session.Session, vm, from, to string) error {
-	stream, err := s.API.Guest.CopyFromVM(ctx, &blixardv1.CopyFromVMRequest{Name: vm, Path: from, FollowLink: c.FollowLink})
+func (c *CopyCmd) copyFromVM(ctx context.Context, cli *cmdclient.Client, vm, from, to string) error {
+	stream, err := cli.API.Guest.CopyFromVM(ctx, &blixardv1.CopyFromVMRequest{Name: vm, Path: from, FollowLink: c.FollowLink})
 	if err != nil {
 		return err
 	}
-	in := &guestArchive{stream: stream, progress: s.NewProgress()}
+	in := &guestArchive{stream: stream, progress: cli.NewProgress()}
 	defer in.progress.Clear()
 
 	if to == "-" {
-		_, err = io.Copy(output.FilterEscapes(s.Out, output.ColorEscapes), in)
+		_, err = io.Copy(output.FilterEscapes(cli.Out, output.ColorEscapes), in)
 	} else {
 		warn := func(what, name string) {
 			in.progress.Clear()
-			fmt.Fprintf(s.Err, "Warning: %s %.200q was not copied.\n", what, name)
+			fmt.Fprintf(cli.Err, "Warning: %s %.200q was not copied.\n", what, name)
 		}
 		err = archive.Unpack(in, to, archive.Options{Top: archive.TopName(from), KeepOwners: c.Archive, LeftOut: warn})
 	}
@@ -143,9 +143,9 @@ func (a *guestArchive) Read(b []byte) (int, error) {
 }
 
 // openSource returns the archive of a local path, or the one on standard input.
-func (c *CopyCmd) openSource(s *session.Session, from string) (io.ReadCloser, error) {
+func (c *CopyCmd) openSource(cli *cmdclient.Client, from string) (io.ReadCloser, error) {
 	if from == "-" {
-		return oci.Decompress(s.In)
+		return oci.Decompress(cli.In)
 	}
 	if _, err := os.Lstat(from); err != nil {
 		return nil, errors.Unwrap(err) // without the path
@@ -153,16 +153,16 @@ func (c *CopyCmd) openSource(s *session.Session, from string) (io.ReadCloser, er
 	return archive.Pipe(func(w io.Writer) error { return archive.Pack(w, from, c.FollowLink) }), nil
 }
 
-func (c *CopyCmd) copyToVM(ctx context.Context, s *session.Session, from, vm, to string) error {
-	in, err := c.openSource(s, from)
+func (c *CopyCmd) copyToVM(ctx context.Context, cli *cmdclient.Client, from, vm, to string) error {
+	in, err := c.openSource(cli, from)
 	if err != nil {
 		return &failure.Failure{Code: failure.ExitUsage, What: "cannot read " + from, Why: err.Error()}
 	}
 	defer in.Close()
 
-	progress := s.NewProgress()
+	progress := cli.NewProgress()
 	defer progress.Clear()
-	stream, err := s.API.Guest.CopyToVM(ctx)
+	stream, err := cli.API.Guest.CopyToVM(ctx)
 	if err != nil {
 		return err
 	}

@@ -28,43 +28,45 @@ func (*createCmd) Help() string {
 	return "The defaults are --restart always and --stop-timeout 20 (150 for NixOS)."
 }
 
-func (*createCmd) LocalNode() session.Demand { return session.Demand{Policy: session.StartAlways} }
+func (*createCmd) LocalNode() cmdclient.Demand {
+	return cmdclient.Demand{Policy: cmdclient.StartAlways}
+}
 
-func (c *createCmd) Run(s *session.Session) error {
-	drafts, err := c.readDrafts(s.Terminal)
+func (c *createCmd) Run(cli *cmdclient.Client) error {
+	drafts, err := c.readDrafts(cli.Terminal)
 	if err != nil {
 		return err
 	}
 	for _, d := range drafts {
-		if err := c.complete(s, d, c.DryRun); err != nil {
+		if err := c.complete(cli, d, c.DryRun); err != nil {
 			return err
 		}
 	}
 
 	if len(c.File) > 0 {
-		return c.createAll(s, drafts)
+		return c.createAll(cli, drafts)
 	}
-	return withVolumes(s, drafts[0], c.DryRun, func() error { return c.createAll(s, drafts) })
+	return withVolumes(cli, drafts[0], c.DryRun, func() error { return c.createAll(cli, drafts) })
 }
 
-func (c *createCmd) createAll(s *session.Session, drafts []*draft.VM) error {
+func (c *createCmd) createAll(cli *cmdclient.Client, drafts []*draft.VM) error {
 	byName, names, err := draftsByName(drafts)
 	if err != nil {
 		return err
 	}
 
-	prepare := func(name string) error { return draft.Prepare(s, byName[name]) }
-	create := func(id, name string) (*blixardv1.VM, error) { return create(s, id, byName[name], c.DryRun) }
+	prepare := func(name string) error { return draft.Prepare(cli, byName[name]) }
+	create := func(id, name string) (*blixardv1.VM, error) { return create(cli, id, byName[name], c.DryRun) }
 	if c.DryRun {
-		return validateVMs(s, "created", names, prepare, create)
+		return validateVMs(cli, "created", names, prepare, create)
 	}
 
 	goal := func(vm *blixardv1.VM) []blixardv1.VMCondition {
-		warnWithoutCPUWeights(s, vm)
-		return untilCopied(s, vm, session.VMStarted)
+		warnWithoutCPUWeights(cli, vm)
+		return untilCopied(cli, vm, cmdclient.VMStarted)
 	}
 	if len(names) == 1 {
-		return s.ChangeVMs("create", names, prepare, create, goal)
+		return cli.ChangeVMs("create", names, prepare, create, goal)
 	}
 
 	request := func(name string) (*blixardv1.CreateVMRequest, error) {
@@ -74,27 +76,27 @@ func (c *createCmd) createAll(s *session.Session, drafts []*draft.VM) error {
 		return createRequest("", byName[name]), byName[name].Validate()
 	}
 	explain := func(name string, err error) error { return byName[name].LocateRefusal(err) }
-	return s.CreateAll(names, request, explain, goal)
+	return cli.CreateAll(names, request, explain, goal)
 }
 
 // untilCopied appends the wait for new copies of a VM's data to some conditions.
 // A cluster that is too small for a failover causes a warning.
-func untilCopied(s *session.Session, vm *blixardv1.VM, conditions ...blixardv1.VMCondition) []blixardv1.VMCondition {
+func untilCopied(cli *cmdclient.Client, vm *blixardv1.VM, conditions ...blixardv1.VMCondition) []blixardv1.VMCondition {
 	if !vmview.HasCopies(vm) {
 		return conditions
 	}
-	s.WarnWithoutFailover(vm.GetEffectiveSpec().GetCopies())
-	return append(conditions, session.VMCopied)
+	cli.WarnWithoutFailover(vm.GetEffectiveSpec().GetCopies())
+	return append(conditions, cmdclient.VMCopied)
 }
 
 // create creates the VM of a draft whose files are in the cluster.
-func create(s *session.Session, requestID string, d *draft.VM, validateOnly bool) (*blixardv1.VM, error) {
+func create(cli *cmdclient.Client, requestID string, d *draft.VM, validateOnly bool) (*blixardv1.VM, error) {
 	if err := d.Validate(); err != nil {
 		return nil, err
 	}
 	request := createRequest(requestID, d)
 	request.ValidateOnly = validateOnly
-	vm, err := s.API.VM.CreateVM(s.Context(), request)
+	vm, err := cli.API.VM.CreateVM(cli.Context(), request)
 	return vm, d.LocateRefusal(err)
 }
 
@@ -150,28 +152,28 @@ func draftsByName(drafts []*draft.VM) (byName map[string]*draft.VM, names []stri
 }
 
 // validateVMs has the cluster check the changes of VMs, without making them.
-func validateVMs(s *session.Session, what string, names []string, prepare func(name string) error, request session.VMChange) error {
-	return s.ChangeEach(names, func(name string) error {
+func validateVMs(cli *cmdclient.Client, what string, names []string, prepare func(name string) error, request cmdclient.VMChange) error {
+	return cli.ChangeEach(names, func(name string) error {
 		if err := prepare(name); err != nil {
 			return err
 		}
-		return s.RunChange(func(id string) error {
+		return cli.RunChange(func(id string) error {
 			vm, err := request(id, name)
 			if err != nil {
 				return err
 			}
-			return showValid(s, vm, what)
+			return showValid(cli, vm, what)
 		})
 	})
 }
 
 // showValid prints the result of --dry-run, where the VM has no status to show.
-func showValid(s *session.Session, vm *blixardv1.VM, done string) error {
-	if s.Format.IsTable() {
-		_, err := fmt.Fprintf(s.Out, "VM %s is valid; nothing was %s\n", vm.GetName(), done)
+func showValid(cli *cmdclient.Client, vm *blixardv1.VM, done string) error {
+	if cli.Format.IsTable() {
+		_, err := fmt.Fprintf(cli.Out, "VM %s is valid; nothing was %s\n", vm.GetName(), done)
 		return err
 	}
-	return showVM(s, vm)
+	return showVM(cli, vm)
 }
 
 // draftFromFlags returns the VM that the flags describe. draftFromFlags checks only the flags

@@ -28,14 +28,14 @@ type deleteCmd struct {
 	Volumes bool `help:"Also delete the volumes that they could write, unless other VMs use them."`
 }
 
-func (c *deleteCmd) Run(s *session.Session) error {
+func (c *deleteCmd) Run(cli *cmdclient.Client) error {
 	if err := c.checkFlags(); err != nil {
 		return err
 	}
 
 	uids := map[string]string{} // a name may pass to another VM during the prompt
 	if len(c.Label) > 0 {
-		list, err := s.ListVMs(c.Label, freshRead)
+		list, err := cli.ListVMs(c.Label, freshRead)
 		if err != nil {
 			return err
 		}
@@ -44,16 +44,16 @@ func (c *deleteCmd) Run(s *session.Session) error {
 			uids[vm.GetName()] = vm.GetUid()
 		}
 		if len(c.Names) == 0 {
-			fmt.Fprintln(s.Err, "No VM has these labels.")
+			fmt.Fprintln(cli.Err, "No VM has these labels.")
 			return nil
 		}
 	}
 
-	if err := c.confirm(s); err != nil {
+	if err := c.confirm(cli); err != nil {
 		return err
 	}
-	return s.ChangeAll(c.Names, nil, func(id, name string) (*session.Change, error) {
-		return c.delete(s, id, name, cmp.Or(c.UID, uids[name]))
+	return cli.ChangeAll(c.Names, nil, func(id, name string) (*cmdclient.Change, error) {
+		return c.delete(cli, id, name, cmp.Or(c.UID, uids[name]))
 	})
 }
 
@@ -72,36 +72,36 @@ func (c *deleteCmd) checkFlags() error {
 }
 
 // confirm asks before the deletion. If labels have selected the VMs, their names are shown first.
-func (c *deleteCmd) confirm(s *session.Session) error {
-	asks := s.IsInteractive() && !s.Yes
+func (c *deleteCmd) confirm(cli *cmdclient.Client) error {
+	asks := cli.IsInteractive() && !cli.Yes
 	if asks && len(c.Label) > 0 {
-		fmt.Fprintln(s.Err, strings.Join(c.Names, " "))
+		fmt.Fprintln(cli.Err, strings.Join(c.Names, " "))
 	}
 
 	if len(c.Names) > 1 {
-		return s.Confirm(fmt.Sprintf("Delete %d VMs and their disks?", len(c.Names)))
+		return cli.Confirm(fmt.Sprintf("Delete %d VMs and their disks?", len(c.Names)))
 	}
-	return s.Confirm("Delete VM " + c.Names[0] + " and its disks?")
+	return cli.Confirm("Delete VM " + c.Names[0] + " and its disks?")
 }
 
 // delete requests the deletion of one VM. The uid may be empty.
-func (c *deleteCmd) delete(s *session.Session, requestID, name, uid string) (*session.Change, error) {
+func (c *deleteCmd) delete(cli *cmdclient.Client, requestID, name, uid string) (*cmdclient.Change, error) {
 	request := &blixardv1.DeleteVMRequest{RequestId: requestID, Name: name, Uid: uid, DeleteVolumes: c.Volumes}
-	vm, err := s.API.VM.DeleteVM(s.Context(), request)
+	vm, err := cli.API.VM.DeleteVM(cli.Context(), request)
 	if err != nil {
 		return nil, err
 	}
 
 	var remaining map[string]*blixardv1.Volume // set by Finish, which runs before the result is shown
-	change := s.VMWait("delete", vm, session.VMDeleted).Change(func(complete bool) output.Result {
-		if complete && s.Format.IsTable() {
+	change := cli.VMWait("delete", vm, cmdclient.VMDeleted).Change(func(complete bool) output.Result {
+		if complete && cli.Format.IsTable() {
 			return output.Result{Text: fmt.Sprintf("VM %s is deleted\n", name) + deletedVMVolumesText(vm, c.Volumes, remaining)}
 		}
 		return vmview.Result(vm, len(c.Names) > 1)
 	})
-	if c.Volumes && s.Flags.Wait {
+	if c.Volumes && cli.Flags.Wait {
 		change.Finish = func() (err error) {
-			remaining, err = awaitVolumeDeletions(s, vm)
+			remaining, err = awaitVolumeDeletions(cli, vm)
 			return err
 		}
 	}
@@ -110,11 +110,11 @@ func (c *deleteCmd) delete(s *session.Session, requestID, name, uid string) (*se
 
 // awaitVolumeDeletions waits until the names of the volumes that were deleted with a VM are free. A host that is down delays that.
 // It returns the volumes of the VM by name, with nil for those that are gone.
-func awaitVolumeDeletions(s *session.Session, vm *blixardv1.VM) (map[string]*blixardv1.Volume, error) {
+func awaitVolumeDeletions(cli *cmdclient.Client, vm *blixardv1.VM) (map[string]*blixardv1.Volume, error) {
 	deadline := time.Now().Add(rollout.VolumeDeletionMs * time.Millisecond)
 	remaining := map[string]*blixardv1.Volume{}
 	for _, held := range vm.GetStatus().GetVolumes() {
-		volume, err := awaitVolumeDeletion(s, held.Volume, deadline)
+		volume, err := awaitVolumeDeletion(cli, held.Volume, deadline)
 		if err != nil {
 			return nil, err
 		}
@@ -124,9 +124,9 @@ func awaitVolumeDeletions(s *session.Session, vm *blixardv1.VM) (map[string]*bli
 }
 
 // awaitVolumeDeletion waits while a volume is being deleted, and returns it, or nil if it is gone. At the deadline, it only tells the user.
-func awaitVolumeDeletion(s *session.Session, name string, deadline time.Time) (*blixardv1.Volume, error) {
+func awaitVolumeDeletion(cli *cmdclient.Client, name string, deadline time.Time) (*blixardv1.Volume, error) {
 	for {
-		volume, err := s.API.Volume.GetVolume(s.Context(), &blixardv1.GetVolumeRequest{Name: name})
+		volume, err := cli.API.Volume.GetVolume(cli.Context(), &blixardv1.GetVolumeRequest{Name: name})
 		if connect.CodeOf(err) == connect.CodeNotFound {
 			return nil, nil
 		}
@@ -138,7 +138,7 @@ func awaitVolumeDeletion(s *session.Session, name string, deadline time.Time) (*
 		}
 
 		if time.Now().After(deadline) {
-			fmt.Fprintf(s.Err, "The volume %s is still being deleted; 'blixard volume get %[1]s' shows why.\n", name)
+			fmt.Fprintf(cli.Err, "The volume %s is still being deleted; 'blixard volume get %[1]s' shows why.\n", name)
 			return volume, nil
 		}
 		time.Sleep(volumePollInterval)
@@ -188,31 +188,31 @@ type RmCmd struct {
 	confirmed []*blixardv1.VM // the VMs as a question has listed them
 }
 
-func (c *RmCmd) Run(s *session.Session) error {
-	if c.Volumes && !s.Flags.Wait {
+func (c *RmCmd) Run(cli *cmdclient.Client) error {
+	if c.Volumes && !cli.Flags.Wait {
 		return failure.Usagef("--volumes can't be combined with --no-wait")
 	}
 
-	return s.ChangeAll(c.Names, nil, func(id, name string) (*session.Change, error) {
-		vm, err := c.requestDeletion(s, id, name)
+	return cli.ChangeAll(c.Names, nil, func(id, name string) (*cmdclient.Change, error) {
+		vm, err := c.requestDeletion(cli, id, name)
 		if c.Force && connect.CodeOf(err) == connect.CodeNotFound {
-			return session.Completed(output.Result{Message: &blixardv1.VM{Name: name}}), nil
+			return cmdclient.Completed(output.Result{Message: &blixardv1.VM{Name: name}}), nil
 		}
 		if err != nil {
 			return nil, err
 		}
 
-		change := s.NewVMChange("delete", vm, len(c.Names) > 1, session.VMDeleted)
+		change := cli.NewVMChange("delete", vm, len(c.Names) > 1, cmdclient.VMDeleted)
 		if c.Volumes {
-			change.Finish = func() error { return deleteUnusedVolumes(s.Context(), s, unnamedVolumes(vm)) }
+			change.Finish = func() error { return deleteUnusedVolumes(cli.Context(), cli, unnamedVolumes(vm)) }
 		}
 		return change, nil
 	})
 }
 
 // requestDeletion deletes a VM without a grace period. Without --force, the VM must have ended.
-func (c *RmCmd) requestDeletion(s *session.Session, requestID, name string) (*blixardv1.VM, error) {
-	vm, err := c.findVM(s, name)
+func (c *RmCmd) requestDeletion(cli *cmdclient.Client, requestID, name string) (*blixardv1.VM, error) {
+	vm, err := c.findVM(cli, name)
 	if err != nil {
 		return nil, err
 	}
@@ -233,17 +233,17 @@ func (c *RmCmd) requestDeletion(s *session.Session, requestID, name string) (*bl
 	if !c.Force && vm.DesiredState != blixardv1.DesiredState_DESIRED_STATE_DELETED {
 		request.Revision = vm.Revision // another user may have started the VM since it was read
 	}
-	return s.API.VM.DeleteVM(s.Context(), request)
+	return cli.API.VM.DeleteVM(cli.Context(), request)
 }
 
 // findVM returns a VM as the user has confirmed it, or else as it is now. A name may pass to another VM during a question.
-func (c *RmCmd) findVM(s *session.Session, name string) (*blixardv1.VM, error) {
+func (c *RmCmd) findVM(cli *cmdclient.Client, name string) (*blixardv1.VM, error) {
 	for _, vm := range c.confirmed {
 		if vm.Name == name {
 			return vm, nil
 		}
 	}
-	return s.GetVM(name)
+	return cli.GetVM(name)
 }
 
 // PruneCmd is 'blixard container prune'.
@@ -252,8 +252,8 @@ type PruneCmd struct {
 	Filter []string `sep:"none" placeholder:"KEY=VALUE" help:"Only VMs that match as in 'blixard ps', or are older than until=1h. Repeatable."`
 }
 
-func (c *PruneCmd) Run(s *session.Session) error {
-	all, err := s.ListVMs(nil, freshRead)
+func (c *PruneCmd) Run(cli *cmdclient.Client) error {
+	all, err := cli.ListVMs(nil, freshRead)
 	if err != nil {
 		return err
 	}
@@ -267,11 +267,11 @@ func (c *PruneCmd) Run(s *session.Session) error {
 		return nil
 	}
 
-	names := session.Names(ended)
-	s.Yes = s.Yes || c.Force
-	if err := s.RequireConsent("Delete these VMs and their files?", names); err != nil {
+	names := cmdclient.Names(ended)
+	cli.Yes = cli.Yes || c.Force
+	if err := cli.RequireConsent("Delete these VMs and their files?", names); err != nil {
 		return err
 	}
 	rm := RmCmd{Names: names, confirmed: ended}
-	return rm.Run(s)
+	return rm.Run(cli)
 }

@@ -17,8 +17,8 @@ type diffCmd struct {
 	To   uint32 `arg:"" optional:"" help:"The second generation (default: the newest)."`
 }
 
-func (c *diffCmd) Run(s *session.Session) error {
-	all, err := s.ListGenerations(c.Name)
+func (c *diffCmd) Run(cli *cmdclient.Client) error {
+	all, err := cli.ListGenerations(c.Name)
 	if err != nil {
 		return err
 	}
@@ -44,7 +44,7 @@ func (c *diffCmd) Run(s *session.Session) error {
 		}
 		pair = append(pair, found)
 	}
-	return s.Print(&blixardv1.ListVMGenerationsResponse{Generations: pair}, diffTable(pair[0], pair[1]))
+	return cli.Print(&blixardv1.ListVMGenerationsResponse{Generations: pair}, diffTable(pair[0], pair[1]))
 }
 
 func diffTable(from, to *blixardv1.VMGeneration) output.Table {

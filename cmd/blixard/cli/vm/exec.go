@@ -34,7 +34,7 @@ func (*ExecCmd) Help() string {
 		"and 1 if the VM is missing or does not run. Other errors of Blixard have 125."
 }
 
-func (c *ExecCmd) Run(s *session.Session) error {
+func (c *ExecCmd) Run(cli *cmdclient.Client) error {
 	name, argv := splitCommand(c.Words)
 	if len(argv) == 0 || strings.HasPrefix(argv[0], "-") {
 		return docker.Misuse{Failure: &failure.Failure{
@@ -52,7 +52,7 @@ func (c *ExecCmd) Run(s *session.Session) error {
 		return err
 	}
 	if !c.Detach {
-		if err := c.checkInput(s.Terminal, c.Interactive); err != nil {
+		if err := c.checkInput(cli.Terminal, c.Interactive); err != nil {
 			return err
 		}
 	}
@@ -66,7 +66,7 @@ func (c *ExecCmd) Run(s *session.Session) error {
 		Detach:     c.Detach,
 		OneOff:     c.OneOff,
 	}
-	return runProgram(s, start, streams{input: c.Interactive, tty: valueOf(c.TTY)})
+	return runProgram(cli, start, streams{input: c.Interactive, tty: valueOf(c.TTY)})
 }
 
 // AttachCmd is 'blixard attach'.
@@ -78,18 +78,18 @@ type AttachCmd struct {
 
 func (*AttachCmd) RunsProgram() {}
 
-func (c *AttachCmd) Run(s *session.Session) error {
-	vm, err := s.GetVM(c.Name)
+func (c *AttachCmd) Run(cli *cmdclient.Client) error {
+	vm, err := cli.GetVM(c.Name)
 	if err != nil {
 		return err
 	}
-	return attachToVM(s, vm, streams{input: !c.NoStdin, keepSignals: !c.SigProxy})
+	return attachToVM(cli, vm, streams{input: !c.NoStdin, keepSignals: !c.SigProxy})
 }
 
 // attachToVM is runProgram for the main program of a VM.
-func attachToVM(s *session.Session, vm *blixardv1.VM, connected streams) error {
+func attachToVM(cli *cmdclient.Client, vm *blixardv1.VM, connected streams) error {
 	connected.tty = vm.GetEffectiveSpec().GetBoot().GetProgram().GetTerminal() && !connected.onlyStart
-	return runProgram(s, &blixardv1.ExecVMStart{Name: vm.GetName(), Uid: vm.GetUid(), Attach: true}, connected)
+	return runProgram(cli, &blixardv1.ExecVMStart{Name: vm.GetName(), Uid: vm.GetUid(), Attach: true}, connected)
 }
 
 // splitCommand splits "NAME [--] COMMAND...".

@@ -16,32 +16,32 @@ type explainCmd struct {
 	Stale bool   `help:"Accept an answer that may be out of date. Works without a quorum."`
 }
 
-func (c *explainCmd) Run(s *session.Session) error {
-	explanation, err := s.API.VM.ExplainVM(s.Context(), &blixardv1.ExplainVMRequest{Name: c.Name, Stale: c.Stale})
+func (c *explainCmd) Run(cli *cmdclient.Client) error {
+	explanation, err := cli.API.VM.ExplainVM(cli.Context(), &blixardv1.ExplainVMRequest{Name: c.Name, Stale: c.Stale})
 	if err != nil {
 		return err
 	}
 
-	if s.Format.IsTable() {
-		if err := c.printSummary(s, explanation.GetSummary()); err != nil {
+	if cli.Format.IsTable() {
+		if err := c.printSummary(cli, explanation.GetSummary()); err != nil {
 			return err
 		}
 	}
-	return s.Print(explanation, verdictTable(explanation.GetVerdicts()))
+	return cli.Print(explanation, verdictTable(explanation.GetVerdicts()))
 }
 
 // printSummary prints the text above the table: the summary of the cluster, and the notes on the VM's status.
-func (c *explainCmd) printSummary(s *session.Session, summary string) error {
-	vm, err := s.API.VM.GetVM(s.Context(), &blixardv1.GetVMRequest{Name: c.Name, Stale: c.Stale})
+func (c *explainCmd) printSummary(cli *cmdclient.Client, summary string) error {
+	vm, err := cli.API.VM.GetVM(cli.Context(), &blixardv1.GetVMRequest{Name: c.Name, Stale: c.Stale})
 	if err != nil {
 		return err
 	}
 
-	fmt.Fprintln(s.Out, strings.ReplaceAll(output.OneLine(summary), "; ", ";\n")) // a summary can have ten clauses
+	fmt.Fprintln(cli.Out, strings.ReplaceAll(output.OneLine(summary), "; ", ";\n")) // a summary can have ten clauses
 	for _, note := range explainNotes(vm) {
-		fmt.Fprintln(s.Out, output.OneLine(note))
+		fmt.Fprintln(cli.Out, output.OneLine(note))
 	}
-	fmt.Fprintln(s.Out)
+	fmt.Fprintln(cli.Out)
 	return nil
 }
 

@@ -86,17 +86,17 @@ func (f *SpecFlags) apply(d *draft.VM) error {
 const realChange = false
 
 // complete pulls the container image of a draft, and applies the parts of the flags that depend on the cluster.
-func (f *SpecFlags) complete(s *session.Session, d *draft.VM, validateOnly bool) error {
+func (f *SpecFlags) complete(cli *cmdclient.Client, d *draft.VM, validateOnly bool) error {
 	if len(f.Domain) > 0 && len(d.Spec.Domains) > 0 {
-		s.NoteMissingIngress()
+		cli.NoteMissingIngress()
 	}
 
-	freePorts := draft.PortsOf(s)
+	freePorts := draft.PortsOf(cli)
 	for _, port := range f.randomPorts {
 		port.HostPort = freePorts.Take(max(port.Count, 1))
 	}
 
-	if err := f.provideImagesOfPod(s, d, validateOnly); err != nil {
+	if err := f.provideImagesOfPod(cli, d, validateOnly); err != nil {
 		return err
 	}
 	if d.Spec.GetImage() == nil {
@@ -106,7 +106,7 @@ func (f *SpecFlags) complete(s *session.Session, d *draft.VM, validateOnly bool)
 	if err := validateEarly(d); err != nil {
 		return err
 	}
-	image, err := f.provideImage(s, d, validateOnly)
+	image, err := f.provideImage(cli, d, validateOnly)
 	if err != nil {
 		return err
 	}
@@ -127,10 +127,10 @@ func (f *SpecFlags) complete(s *session.Session, d *draft.VM, validateOnly bool)
 		}
 	}
 
-	if err := f.addVolumesOfVMs(s, d); err != nil {
+	if err := f.addVolumesOfVMs(cli, d); err != nil {
 		return err
 	}
-	return addLocalMounts(s, d, f.localMounts)
+	return addLocalMounts(cli, d, f.localMounts)
 }
 
 // validateEarly validates a draft before a slow step, unless the draft is complete only after the upload of its files.
@@ -232,14 +232,14 @@ func parseDevice(text string) (*blixardv1.DeviceRequest, error) {
 }
 
 // warnWithoutCPUWeights warns if the host of a VM can't apply its CPU shares.
-func warnWithoutCPUWeights(s *session.Session, vm *blixardv1.VM) {
+func warnWithoutCPUWeights(cli *cmdclient.Client, vm *blixardv1.VM) {
 	host := vm.GetStatus().GetNode()
 	if vm.GetSpec().GetCpuShares() == 0 || host == "" {
 		return
 	}
-	node, err := s.API.Node.GetNode(s.Context(), &blixardv1.GetNodeRequest{Name: host})
+	node, err := cli.API.Node.GetNode(cli.Context(), &blixardv1.GetNodeRequest{Name: host})
 	if err == nil && !slices.Contains(node.GetStatus().GetCgroupControllers(), "cpu") {
-		fmt.Fprintf(s.Err, "Warning: --cpu-shares has no effect on %s, which lacks the cgroup controller cpu: see 'blixard node get %[1]s'.\n", host)
+		fmt.Fprintf(cli.Err, "Warning: --cpu-shares has no effect on %s, which lacks the cgroup controller cpu: see 'blixard node get %[1]s'.\n", host)
 	}
 }
 

@@ -182,7 +182,7 @@ func (f *ContainerFlags) applySecurityOptions(guest *blixardv1.GuestOptions) err
 
 // provideImage returns the container image of a draft, after a pull if --pull requires one.
 // The result is nil for an update that neither pulls the image nor reads its configuration.
-func (f *SpecFlags) provideImage(s *session.Session, d *draft.VM, validateOnly bool) (*blixardv1.Image, error) {
+func (f *SpecFlags) provideImage(cli *cmdclient.Client, d *draft.VM, validateOnly bool) (*blixardv1.Image, error) {
 	policy := blixardv1.PullPolicy_PULL_POLICY_MISSING
 	if err := draft.EnumFlag(&policy, "--pull", valueOf(f.Pull)); err != nil {
 		return nil, err
@@ -190,32 +190,32 @@ func (f *SpecFlags) provideImage(s *session.Session, d *draft.VM, validateOnly b
 
 	written := d.Spec.GetImage()
 	if d.Existing == nil {
-		return findImage(s, written, policy)
+		return findImage(cli, written, policy)
 	}
 
 	changesImage := d.ResolveImage || written.Reference != d.Existing.Spec.GetImage().GetReference()
 	readsConfig := f.PublishAll || f.tunesCheckOfImage(d.Spec)
 	switch {
 	case changesImage && !validateOnly:
-		return findImage(s, written, policy)
+		return findImage(cli, written, policy)
 	case !readsConfig:
 		return nil, nil
 	case changesImage: // --dry-run does not pull
-		return findImage(s, written, blixardv1.PullPolicy_PULL_POLICY_NEVER)
+		return findImage(cli, written, blixardv1.PullPolicy_PULL_POLICY_NEVER)
 	default:
-		return s.GetImage(docker.ImageID(d.Existing)) // the tag may have moved to another image
+		return cli.GetImage(docker.ImageID(d.Existing)) // the tag may have moved to another image
 	}
 }
 
 // findImage pulls an image. If the reference is the id of an image, findImage completes it instead.
-func findImage(s *session.Session, written *blixardv1.ContainerImage, policy blixardv1.PullPolicy) (*blixardv1.Image, error) {
+func findImage(cli *cmdclient.Client, written *blixardv1.ContainerImage, policy blixardv1.PullPolicy) (*blixardv1.Image, error) {
 	id := strings.TrimPrefix(written.Reference, "sha256:")
-	if session.IsImageID(id) {
-		image, err := s.GetImage(written.Reference)
+	if cmdclient.IsImageID(id) {
+		image, err := cli.GetImage(written.Reference)
 		if err == nil && strings.HasPrefix(image.Uid, id) {
 			written.Reference = "sha256:" + image.Uid
 			return image, nil
 		}
 	}
-	return draft.PullImage(s, written.Reference, policy)
+	return draft.PullImage(cli, written.Reference, policy)
 }

@@ -80,11 +80,11 @@ func resolveOrCreate(source string) (string, fs.FileInfo, error) {
 
 // addLocalMounts adds local files to a draft. Read-only ones are uploaded. The others are shared if possible, and
 // otherwise become volumes.
-func addLocalMounts(s *session.Session, d *draft.VM, mounts []localMount) error {
+func addLocalMounts(cli *cmdclient.Client, d *draft.VM, mounts []localMount) error {
 	var files []*blixardv1.MountedFiles
 	for _, m := range mounts {
 		if !m.readOnly {
-			isShared, err := m.addShareOrVolume(s, d)
+			isShared, err := m.addShareOrVolume(cli, d)
 			if err != nil {
 				return err
 			}
@@ -105,19 +105,19 @@ func addLocalMounts(s *session.Session, d *draft.VM, mounts []localMount) error 
 }
 
 // addShareOrVolume gives a draft a live share for a writable mount, or a volume if that is not possible.
-func (m localMount) addShareOrVolume(s *session.Session, d *draft.VM) (isShared bool, _ error) {
+func (m localMount) addShareOrVolume(cli *cmdclient.Client, d *draft.VM) (isShared bool, _ error) {
 	share := &blixardv1.Share{
 		Tag:        unusedName(d, "local-"),
 		Source:     m.source,
 		MountPoint: m.target,
 		User:       strconv.Itoa(os.Geteuid()),
 	}
-	whyNot, err := draft.WhyNotShared(s, d, share)
+	whyNot, err := draft.WhyNotShared(cli, d, share)
 	if err != nil {
 		return false, err
 	}
 	if whyNot != "" {
-		return false, m.addVolume(s, d, share.Tag, whyNot)
+		return false, m.addVolume(cli, d, share.Tag, whyNot)
 	}
 
 	d.Spec.Shares = append(d.Spec.Shares, share)
@@ -160,18 +160,18 @@ func (f *SpecFlags) isFreePath(d *draft.VM, path string) bool {
 }
 
 // isClosedShare reports whether a share has the rights of a user, and the caller is not that user or root at a node's socket.
-func isClosedShare(s *session.Session, share *blixardv1.Share) bool {
+func isClosedShare(cli *cmdclient.Client, share *blixardv1.Share) bool {
 	if share.User == "" {
 		return false
 	}
 
 	isOwnerOrRoot := os.Geteuid() == 0 || strconv.Itoa(os.Geteuid()) == share.User
-	usesSocket := strings.HasPrefix(s.Flags.Server[0], client.UnixScheme)
+	usesSocket := strings.HasPrefix(cli.Flags.Server[0], client.UnixScheme)
 	return !isOwnerOrRoot || !usesSocket
 }
 
 // addVolume gives a draft the volume for a directory that can't be shared, and tells the user.
-func (m localMount) addVolume(s *session.Session, d *draft.VM, disk, why string) error {
+func (m localMount) addVolume(cli *cmdclient.Client, d *draft.VM, disk, why string) error {
 	if !m.isDir {
 		return &failure.Failure{
 			Code: failure.ExitConflict,
@@ -183,15 +183,15 @@ func (m localMount) addVolume(s *session.Session, d *draft.VM, disk, why string)
 
 	name := m.volumeName()
 	var outcome string
-	_, err := s.API.Volume.GetVolume(s.Context(), &blixardv1.GetVolumeRequest{Name: name})
+	_, err := cli.API.Volume.GetVolume(cli.Context(), &blixardv1.GetVolumeRequest{Name: name})
 	switch {
 	case err == nil:
 		outcome = fmt.Sprintf("The volume %s has the files from an earlier run, without your later edits; 'blixard volume delete %[1]s' discards them.", name)
 	case connect.CodeOf(err) == connect.CodeNotFound:
-		if err := m.warnOfOtherVolumes(s); err != nil {
+		if err := m.warnOfOtherVolumes(cli); err != nil {
 			return err
 		}
-		usage, err := draft.MeasureDirectory(s.Terminal, m.source)
+		usage, err := draft.MeasureDirectory(cli.Terminal, m.source)
 		if err != nil {
 			return fmt.Errorf("measure %s: %w", m.source, err)
 		}
@@ -203,7 +203,7 @@ func (m localMount) addVolume(s *session.Session, d *draft.VM, disk, why string)
 	default:
 		return err
 	}
-	fmt.Fprintf(s.Err, "%s can't be shared: %s.\n%s\n", m.source, why, outcome)
+	fmt.Fprintf(cli.Err, "%s can't be shared: %s.\n%s\n", m.source, why, outcome)
 
 	if old := findMount(d.Spec.Volumes, name); old.GetMountPoint() == m.target { // an update has repeated the flag
 		return nil
@@ -214,16 +214,16 @@ func (m localMount) addVolume(s *session.Session, d *draft.VM, disk, why string)
 
 // warnOfOtherVolumes names the volumes that clients with other host names have got for the same path. Only the user can
 // tell a renamed machine, whose data are in such a volume, from another machine with unrelated files.
-func (m localMount) warnOfOtherVolumes(s *session.Session) error {
+func (m localMount) warnOfOtherVolumes(cli *cmdclient.Client) error {
 	const stale = false
-	all, err := s.ListVolumes(stale)
+	all, err := cli.ListVolumes(stale)
 	if err != nil {
 		return err
 	}
 
 	for _, volume := range all.Volumes {
 		if strings.HasPrefix(volume.Name, m.volumePrefix()) {
-			fmt.Fprintf(s.Err, "Warning: the volume %s is from the same path on a client with another host name, and may have newer data. "+
+			fmt.Fprintf(cli.Err, "Warning: the volume %s is from the same path on a client with another host name, and may have newer data. "+
 				"To continue with those, use '-v %[1]s:%[2]s' instead.\n", volume.Name, m.target)
 		}
 	}

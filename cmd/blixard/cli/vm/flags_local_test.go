@@ -36,7 +36,7 @@ func TestNewVolumeOfLocalDirectoryNamesThatOfAnotherClient(t *testing.T) {
 	ofOtherPath := localMount{source: "/other" + mount.source}.volumeName()
 	cluster := otherVolumes{volumes: []*blixardv1.Volume{{Name: ofOtherClient}, {Name: ofOtherPath}}}
 	var printed strings.Builder
-	s := &session.Session{Client: &client.Client{API: client.API{Volume: cluster}}, Terminal: &output.Terminal{Err: &printed}}
+	s := &cmdclient.Client{Client: &client.Client{API: client.API{Volume: cluster}}, Terminal: &output.Terminal{Err: &printed}}
 
 	if err := mount.addVolume(s, draft.New("db"), "local-0", "it is remote"); err != nil {
 		t.Fatal(err)

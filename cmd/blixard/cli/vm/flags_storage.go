@@ -288,7 +288,7 @@ func parseShare(text string) (*blixardv1.Share, error) {
 }
 
 // addVolumesOfVMs applies --volumes-from. The draft keeps its own mounts.
-func (f *SpecFlags) addVolumesOfVMs(s *session.Session, d *draft.VM) error {
+func (f *SpecFlags) addVolumesOfVMs(cli *cmdclient.Client, d *draft.VM) error {
 	for _, text := range f.VolumesFrom {
 		name, options, _ := strings.Cut(text, ":")
 		const notVolume = false
@@ -296,7 +296,7 @@ func (f *SpecFlags) addVolumesOfVMs(s *session.Session, d *draft.VM) error {
 		if err != nil {
 			return err
 		}
-		other, err := s.GetVM(name)
+		other, err := cli.GetVM(name)
 		if err != nil {
 			return err
 		}
@@ -327,30 +327,30 @@ func mountedVolumes(d *draft.VM) (names []string) {
 
 // withVolumes calls change, which creates or updates the VM of a draft, after it has created the missing
 // volumes. If the change fails, the new volumes are deleted unless a VM uses them.
-func withVolumes(s *session.Session, d *draft.VM, validateOnly bool, change func() error) error {
+func withVolumes(cli *cmdclient.Client, d *draft.VM, validateOnly bool, change func() error) error {
 	if validateOnly {
-		if err := omitMissingVolumes(s, d); err != nil {
+		if err := omitMissingVolumes(cli, d); err != nil {
 			return err
 		}
 		return change()
 	}
 
 	var created creation
-	if err := created.createVolumes(s, d); err != nil {
-		created.undo(s)
+	if err := created.createVolumes(cli, d); err != nil {
+		created.undo(cli)
 		return err
 	}
 	if err := change(); err != nil {
-		created.undo(s)
+		created.undo(cli)
 		return err
 	}
 	return nil
 }
 
 // omitMissingVolumes removes the volumes that the command would create from a draft, so that the cluster can validate the rest.
-func omitMissingVolumes(s *session.Session, d *draft.VM) error {
+func omitMissingVolumes(cli *cmdclient.Client, d *draft.VM) error {
 	for _, name := range mountedVolumes(d) {
-		_, err := s.API.Volume.GetVolume(s.Context(), &blixardv1.GetVolumeRequest{Name: name})
+		_, err := cli.API.Volume.GetVolume(cli.Context(), &blixardv1.GetVolumeRequest{Name: name})
 		if err == nil {
 			continue
 		}
@@ -358,7 +358,7 @@ func omitMissingVolumes(s *session.Session, d *draft.VM) error {
 			return err
 		}
 
-		fmt.Fprintf(s.Err, "The volume %s would be created. The VM is validated without it.\n", name)
+		fmt.Fprintf(cli.Err, "The volume %s would be created. The VM is validated without it.\n", name)
 		d.Spec.Volumes = slices.DeleteFunc(d.Spec.Volumes, func(mount *blixardv1.VolumeMount) bool { return mount.Volume == name })
 	}
 	return nil

@@ -8,8 +8,8 @@ import (
 )
 
 // showVM prints one VM with its standard notes and those in more.
-func showVM(s *session.Session, vm *blixardv1.VM, more ...string) error {
-	return s.Print(vm, vmview.Details(vm, more...))
+func showVM(cli *cmdclient.Client, vm *blixardv1.VM, more ...string) error {
+	return cli.Print(vm, vmview.Details(vm, more...))
 }
 
 type getCmd struct {
@@ -18,27 +18,27 @@ type getCmd struct {
 	Stale bool   `help:"Accept an answer that may be out of date. Works without a quorum."`
 }
 
-func (c *getCmd) Run(s *session.Session) error {
-	vm, err := s.API.VM.GetVM(s.Context(), &blixardv1.GetVMRequest{Name: c.Name, Stale: c.Stale})
+func (c *getCmd) Run(cli *cmdclient.Client) error {
+	vm, err := cli.API.VM.GetVM(cli.Context(), &blixardv1.GetVMRequest{Name: c.Name, Stale: c.Stale})
 	if err != nil {
 		return err
 	}
 
 	if c.Spec {
-		return printSpecFile(s, vm)
+		return printSpecFile(cli, vm)
 	}
 	if vm.GetStatus().GetFromTemplate() {
-		return showVM(s, vm, "Started from a template")
+		return showVM(cli, vm, "Started from a template")
 	}
-	return showVM(s, vm)
+	return showVM(cli, vm)
 }
 
 // printSpecFile prints a VM as a file for 'vm create -f' and 'vm update -f'.
-func printSpecFile(s *session.Session, vm *blixardv1.VM) error {
+func printSpecFile(cli *cmdclient.Client, vm *blixardv1.VM) error {
 	file, err := draft.Of(vm).Marshal()
 	if err != nil {
 		return err
 	}
-	_, err = s.Out.Write(file)
+	_, err = cli.Out.Write(file)
 	return err
 }

@@ -18,13 +18,13 @@ type rollbackCmd struct {
 	Now  bool   `help:"Restart the VM with that spec."`
 }
 
-func (c *rollbackCmd) Run(s *session.Session) error {
-	return s.ChangeVMs("rollback", []string{c.Name}, nil, func(id, name string) (*blixardv1.VM, error) {
-		old, _ := s.GetVM(name) // the rollback reports an error
+func (c *rollbackCmd) Run(cli *cmdclient.Client) error {
+	return cli.ChangeVMs("rollback", []string{c.Name}, nil, func(id, name string) (*blixardv1.VM, error) {
+		old, _ := cli.GetVM(name) // the rollback reports an error
 		request := &blixardv1.RollbackVMRequest{RequestId: id, Name: name, Generation: c.To, Restart: c.Now}
-		vm, err := s.API.VM.RollbackVM(s.Context(), request)
-		warnAboutNewRm(s, old, vm)
-		reportWritableLayer(s, old, vm, realChange)
+		vm, err := cli.API.VM.RollbackVM(cli.Context(), request)
+		warnAboutNewRm(cli, old, vm)
+		reportWritableLayer(cli, old, vm, realChange)
 		return vm, err
 	}, upToDate)
 }
@@ -33,16 +33,16 @@ type historyCmd struct {
 	Name string `arg:"" help:"Name of the VM." predictor:"vm"`
 }
 
-func (c *historyCmd) Run(s *session.Session) error {
-	vm, err := s.GetVM(c.Name)
+func (c *historyCmd) Run(cli *cmdclient.Client) error {
+	vm, err := cli.GetVM(c.Name)
 	if err != nil {
 		return err
 	}
-	history, err := s.API.VM.ListVMGenerations(s.Context(), &blixardv1.ListVMGenerationsRequest{Name: c.Name})
+	history, err := cli.API.VM.ListVMGenerations(cli.Context(), &blixardv1.ListVMGenerationsRequest{Name: c.Name})
 	if err != nil {
 		return err
 	}
-	return s.Print(history, historyTable(vm, history.GetGenerations()))
+	return cli.Print(history, historyTable(vm, history.GetGenerations()))
 }
 
 // historyTable lists the generations of a VM, newest first.

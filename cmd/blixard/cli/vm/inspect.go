@@ -20,25 +20,25 @@ type InspectCmd struct {
 	Type   string   `enum:",container,image,volume" default:"" placeholder:"TYPE" help:"Look only for a container, an image or a volume."`
 }
 
-func (c *InspectCmd) Run(s *session.Session) error {
-	return docker.Inspect(s, c.Names, c.Format, func(name string) (any, error) { return c.find(s, name) })
+func (c *InspectCmd) Run(cli *cmdclient.Client) error {
+	return docker.Inspect(cli, c.Names, c.Format, func(name string) (any, error) { return c.find(cli, name) })
 }
 
 // inspectors has the function for each value of --type.
-var inspectors = map[string]func(s *session.Session, name string) (any, error){
+var inspectors = map[string]func(cli *cmdclient.Client, name string) (any, error){
 	"container": docker.InspectVM,
 	"image":     docker.InspectImage,
 	"volume":    docker.InspectVolume,
 }
 
 // find returns the fields of the first VM, image or volume with a name.
-func (c *InspectCmd) find(s *session.Session, name string) (any, error) {
+func (c *InspectCmd) find(cli *cmdclient.Client, name string) (any, error) {
 	if c.Type != "" {
-		return inspectors[c.Type](s, name)
+		return inspectors[c.Type](cli, name)
 	}
 
 	for _, kind := range []string{"container", "image", "volume"} {
-		object, err := inspectors[kind](s, name)
+		object, err := inspectors[kind](cli, name)
 		if !isUnknownName(err) {
 			return object, err
 		}
@@ -62,8 +62,8 @@ type PortCmd struct {
 	Port string `arg:"" optional:"" help:"Port of the guest, such as 80 or 53/udp (default: all)."`
 }
 
-func (c *PortCmd) Run(s *session.Session) error {
-	vm, err := s.GetVM(c.Name)
+func (c *PortCmd) Run(cli *cmdclient.Client) error {
+	vm, err := cli.GetVM(c.Name)
 	if err != nil {
 		return err
 	}
@@ -85,5 +85,5 @@ func (c *PortCmd) Run(s *session.Session) error {
 			Next: "blixard port " + c.Name,
 		}
 	}
-	return s.PrintText(vm, vm.Name, lines.String())
+	return cli.PrintText(vm, vm.Name, lines.String())
 }

@@ -11,26 +11,26 @@ type keyCmd struct {
 	Replace bool   `help:"Create a new key, which takes effect at the next start."`
 }
 
-func (*keyCmd) LocalNode() session.Demand { return session.Demand{Policy: session.StartAlways} }
+func (*keyCmd) LocalNode() cmdclient.Demand { return cmdclient.Demand{Policy: cmdclient.StartAlways} }
 
-func (c *keyCmd) Run(s *session.Session) error {
-	key, err := s.API.Flake.EnsureHostKey(s.Context(), &blixardv1.EnsureHostKeyRequest{Name: c.Name})
+func (c *keyCmd) Run(cli *cmdclient.Client) error {
+	key, err := cli.API.Flake.EnsureHostKey(cli.Context(), &blixardv1.EnsureHostKeyRequest{Name: c.Name})
 	if err != nil {
 		return err
 	}
 
 	if c.Replace {
 		question := "Replace the key of " + c.Name + "? The VM can't decrypt its present secrets with the new key."
-		if err := s.Confirm(question); err != nil {
+		if err := cli.Confirm(question); err != nil {
 			return err
 		}
-		key, err = s.API.Flake.EnsureHostKey(s.Context(), &blixardv1.EnsureHostKeyRequest{Name: c.Name, ReplacePublicKey: key.PublicKey})
+		key, err = cli.API.Flake.EnsureHostKey(cli.Context(), &blixardv1.EnsureHostKeyRequest{Name: c.Name, ReplacePublicKey: key.PublicKey})
 		if err != nil {
 			return err
 		}
 	}
 
-	return s.Print(key, output.Table{
+	return cli.Print(key, output.Table{
 		Head:  []string{"KIND", "PUBLIC KEY"},
 		Rows:  [][]string{{"ssh", key.PublicKey}, {"age", key.AgeRecipient}},
 		Names: []string{c.Name},

@@ -27,11 +27,11 @@ type listCmd struct {
 	Watch bool              `short:"w" help:"Show each change as it occurs."`
 }
 
-func (c *listCmd) Run(s *session.Session) error {
+func (c *listCmd) Run(cli *cmdclient.Client) error {
 	if c.Watch {
-		return c.watchVMs(s)
+		return c.watchVMs(cli)
 	}
-	all, err := s.ListVMs(c.Label, c.Stale)
+	all, err := cli.ListVMs(c.Label, c.Stale)
 	if err != nil {
 		return err
 	}
@@ -41,27 +41,27 @@ func (c *listCmd) Run(s *session.Session) error {
 	if c.Stale {
 		table.Notes = append(table.Notes, staleNote)
 	}
-	return s.Print(all, table)
+	return cli.Print(all, table)
 }
 
 // watchVMs prints VMs as they change, until the user interrupts it.
-func (c *listCmd) watchVMs(s *session.Session) error {
+func (c *listCmd) watchVMs(cli *cmdclient.Client) error {
 	if c.Stale {
 		return failure.Usagef("--watch cannot be combined with --stale")
 	}
-	w, err := session.NewWatch(s)
+	w, err := cmdclient.NewWatch(cli)
 	if err != nil {
 		return err
 	}
 
 	printer := &vmPrinter{watch: w, hasLabelFilter: len(c.Label) > 0, shown: map[string]string{}}
 	request := &blixardv1.WatchRequest{Kinds: []blixardv1.Kind{blixardv1.Kind_KIND_VM}, Labels: c.Label}
-	return w.FollowChanges(s.CommandContext(), request, printer.printStep)
+	return w.FollowChanges(cli.CommandContext(), request, printer.printStep)
 }
 
 // vmPrinter prints a line for each change of a VM.
 type vmPrinter struct {
-	watch          *session.Watch
+	watch          *cmdclient.Watch
 	hasLabelFilter bool
 	shown          map[string]string // the names of the VMs that exist, by uid
 }

@@ -49,17 +49,17 @@ type LogFlags struct {
 	NoColor     bool   `hidden:"" help:"The names have no colors."`
 }
 
-func (c *LogsCmd) Run(s *session.Session) error {
+func (c *LogsCmd) Run(cli *cmdclient.Client) error {
 	if err := c.parseFlags(); err != nil {
 		return err
 	}
 
 	if c.Project != "" {
-		return c.showProject(s)
+		return c.showProject(cli)
 	}
-	stdout := output.FilterEscapes(s.Out, output.ColorEscapes)
-	stderr := output.FilterEscapes(s.Err, output.ColorEscapes)
-	return c.show(s, c.Name, stdout, stderr)
+	stdout := output.FilterEscapes(cli.Out, output.ColorEscapes)
+	stderr := output.FilterEscapes(cli.Err, output.ColorEscapes)
+	return c.show(cli, c.Name, stdout, stderr)
 }
 
 func (c *LogsCmd) parseFlags() error {
@@ -108,7 +108,7 @@ func (c *LogsCmd) parseTail() error {
 func (c *LogsCmd) readsStoredBytes() bool { return c.Build || c.Starts || c.tailBytes > 0 }
 
 // show prints the log of one VM.
-func (c *LogsCmd) show(s *session.Session, name string, stdout, stderr io.Writer) error {
+func (c *LogsCmd) show(cli *cmdclient.Client, name string, stdout, stderr io.Writer) error {
 	req := &blixardv1.StreamVMLogsRequest{
 		Name:       name,
 		Build:      c.Build,
@@ -127,28 +127,28 @@ func (c *LogsCmd) show(s *session.Session, name string, stdout, stderr io.Writer
 	}
 
 	var log existingLog
-	err := readLog(s.Context(), s, req, log.add)
+	err := readLog(cli.Context(), cli, req, log.add)
 	if err := log.print(out, c.tailLines); err != nil {
 		return err
 	}
 
 	hasNoLog := connect.CodeOf(err) == connect.CodeFailedPrecondition
-	if hasNoLog && !c.Build && wasNeverStarted(s, name) {
+	if hasNoLog && !c.Build && wasNeverStarted(cli, name) {
 		return nil
 	}
 
 	// The host waits for the first output, and a log that has begun continues when a host responds.
 	canContinue := err == nil || hasNoLog || req.Position != ""
 	if c.Follow && canContinue {
-		return c.follow(s, out, req)
+		return c.follow(cli, out, req)
 	}
 	return err
 }
 
 // follow prints new output from the position of a request. The cluster ends the stream when the build has
 // ended or the VM is deleted; the command ends it earlier at --until, or when the VM has ended.
-func (c *LogsCmd) follow(s *session.Session, out *docker.LogWriter, req *blixardv1.StreamVMLogsRequest) error {
-	following, stop := context.WithCancel(s.CommandContext())
+func (c *LogsCmd) follow(cli *cmdclient.Client, out *docker.LogWriter, req *blixardv1.StreamVMLogsRequest) error {
+	following, stop := context.WithCancel(cli.CommandContext())
 	defer stop()
 	if !c.until.IsZero() {
 		timer := time.AfterFunc(time.Until(c.until), stop)
@@ -157,7 +157,7 @@ func (c *LogsCmd) follow(s *session.Session, out *docker.LogWriter, req *blixard
 	endsWithVM := c.Project == "" && !c.Build && !c.Starts
 	if endsWithVM {
 		go func() {
-			awaitEnd(following, s, c.Name)
+			awaitEnd(following, cli, c.Name)
 			stop()
 		}()
 	}
@@ -165,11 +165,11 @@ func (c *LogsCmd) follow(s *session.Session, out *docker.LogWriter, req *blixard
 	write := func(chunk *blixardv1.StreamVMLogsResponse) error {
 		return printLogPart(out, chunk.Data, chunk.SavedTail)
 	}
-	err := s.FollowLogs(following, req, func(chunk *blixardv1.StreamVMLogsResponse) error {
+	err := cli.FollowLogs(following, req, func(chunk *blixardv1.StreamVMLogsResponse) error {
 		req.Position = cmp.Or(chunk.Position, req.Position)
 		return write(chunk)
 	})
-	if interrupted := s.CommandContext().Err(); interrupted != nil {
+	if interrupted := cli.CommandContext().Err(); interrupted != nil {
 		return interrupted
 	}
 	if following.Err() == nil {
@@ -177,7 +177,7 @@ func (c *LogsCmd) follow(s *session.Session, out *docker.LogWriter, req *blixard
 	}
 
 	// The command has ended the stream, so the last output may not have arrived.
-	err = readLog(s.CommandContext(), s, req, write)
+	err = readLog(cli.CommandContext(), cli, req, write)
 	if connect.CodeOf(err) == connect.CodeNotFound {
 		return nil
 	}
@@ -185,22 +185,22 @@ func (c *LogsCmd) follow(s *session.Session, out *docker.LogWriter, req *blixard
 }
 
 // awaitEnd returns when a VM has ended, or ctx has.
-func awaitEnd(ctx context.Context, s *session.Session, name string) {
+func awaitEnd(ctx context.Context, cli *cmdclient.Client, name string) {
 	for ; ctx.Err() == nil; time.Sleep(time.Second) {
-		if _, err := s.WaitVM(ctx, &blixardv1.WaitVMRequest{Name: name, Condition: session.VMStopped}); err != nil {
+		if _, err := cli.WaitVM(ctx, &blixardv1.WaitVMRequest{Name: name, Condition: cmdclient.VMStopped}); err != nil {
 			continue // WaitVM fails at once for a VM that always restarts
 		}
 
 		// A move also stops a VM, and its log then continues on the next host.
-		vm, err := s.API.VM.GetVM(ctx, &blixardv1.GetVMRequest{Name: name})
+		vm, err := cli.API.VM.GetVM(ctx, &blixardv1.GetVMRequest{Name: name})
 		if docker.HasEnded(vm) || connect.CodeOf(err) == connect.CodeNotFound {
 			return
 		}
 	}
 }
 
-func wasNeverStarted(s *session.Session, name string) bool {
-	vm, err := s.GetVM(name)
+func wasNeverStarted(cli *cmdclient.Client, name string) bool {
+	vm, err := cli.GetVM(name)
 	if err != nil {
 		return false
 	}
@@ -208,8 +208,8 @@ func wasNeverStarted(s *session.Session, name string) bool {
 }
 
 // readLog passes the existing part of a log to take, and moves the position of the request to its end.
-func readLog(ctx context.Context, s *session.Session, req *blixardv1.StreamVMLogsRequest, take func(*blixardv1.StreamVMLogsResponse) error) error {
-	stream, err := s.API.VM.StreamVMLogs(ctx, req)
+func readLog(ctx context.Context, cli *cmdclient.Client, req *blixardv1.StreamVMLogsRequest, take func(*blixardv1.StreamVMLogsResponse) error) error {
+	stream, err := cli.API.VM.StreamVMLogs(ctx, req)
 	if err != nil {
 		return err
 	}

@@ -34,8 +34,8 @@ func (c *LogsCmd) selectVMs(vms []*blixardv1.VM) (selected []*blixardv1.VM) {
 }
 
 // showProject shows the logs of all VMs of a project. With --follow, it also finds those that a later deploy creates.
-func (c *LogsCmd) showProject(s *session.Session) error {
-	all, err := s.ListProject(c.Project, freshRead)
+func (c *LogsCmd) showProject(cli *cmdclient.Client) error {
+	all, err := cli.ListProject(c.Project, freshRead)
 	if err != nil {
 		return err
 	}
@@ -58,22 +58,22 @@ func (c *LogsCmd) showProject(s *session.Session) error {
 		if c.NoLogPrefix {
 			prefix = ""
 		}
-		stdout := &linePrefixer{mu: &mu, w: output.FilterEscapes(s.Out, output.ColorEscapes), prefix: prefix}
-		stderr := &linePrefixer{mu: &mu, w: output.FilterEscapes(s.Err, output.ColorEscapes), prefix: prefix}
+		stdout := &linePrefixer{mu: &mu, w: output.FilterEscapes(cli.Out, output.ColorEscapes), prefix: prefix}
+		stderr := &linePrefixer{mu: &mu, w: output.FilterEscapes(cli.Err, output.ColorEscapes), prefix: prefix}
 		defer stdout.flush()
 		defer stderr.flush()
-		return c.show(s, name, stdout, stderr)
+		return c.show(cli, name, stdout, stderr)
 	}
 
 	if c.Follow {
-		return c.followProject(s, vms, show)
+		return c.followProject(cli, vms, show)
 	}
-	return s.ForEachName(session.Names(vms), show)
+	return cli.ForEachName(cmdclient.Names(vms), show)
 }
 
 // followProject calls show in the background for each VM that has a log, and looks for more VMs until the command ends.
-func (c *LogsCmd) followProject(s *session.Session, vms []*blixardv1.VM, show func(name string) error) error {
-	s.RestartTimeout(math.MaxInt64) // --timeout does not limit streams
+func (c *LogsCmd) followProject(cli *cmdclient.Client, vms []*blixardv1.VM, show func(name string) error) error {
+	cli.RestartTimeout(math.MaxInt64) // --timeout does not limit streams
 
 	type logID struct{ uid, name string } // the containers of a pod have one uid
 	var followed sync.Map
@@ -94,13 +94,13 @@ func (c *LogsCmd) followProject(s *session.Session, vms []*blixardv1.VM, show fu
 		}
 
 		select {
-		case <-s.Context().Done():
-			return context.Cause(s.Context())
+		case <-cli.Context().Done():
+			return context.Cause(cli.Context())
 		case <-time.After(2 * time.Second):
 		}
 
 		// The logs continue during an outage, so the list may be stale or missing.
-		all, _ := s.ListProject(c.Project, staleRead)
+		all, _ := cli.ListProject(c.Project, staleRead)
 		vms = c.selectVMs(all.GetVms())
 	}
 }

@@ -18,27 +18,27 @@ type migrateCmd struct {
 	Within  time.Duration `placeholder:"TIME" help:"Maximum duration of the move (default 10m)."`
 }
 
-func (c *migrateCmd) Run(s *session.Session) error {
+func (c *migrateCmd) Run(cli *cmdclient.Client) error {
 	if c.Cancel {
-		return c.cancelMoves(s)
+		return c.cancelMoves(cli)
 	}
-	return s.ChangeVMs("move", c.Names, nil, func(id, name string) (*blixardv1.VM, error) {
-		return s.API.VM.MigrateVM(s.Context(), &blixardv1.MigrateVMRequest{
+	return cli.ChangeVMs("move", c.Names, nil, func(id, name string) (*blixardv1.VM, error) {
+		return cli.API.VM.MigrateVM(cli.Context(), &blixardv1.MigrateVMRequest{
 			RequestId: id,
 			Name:      name,
 			Node:      c.To,
 			Offline:   c.Offline,
 			Timeout:   durationpb.New(c.Within),
 		})
-	}, session.Until(blixardv1.VMCondition_VM_CONDITION_MIGRATED))
+	}, cmdclient.Until(blixardv1.VMCondition_VM_CONDITION_MIGRATED))
 }
 
-func (c *migrateCmd) cancelMoves(s *session.Session) error {
+func (c *migrateCmd) cancelMoves(cli *cmdclient.Client) error {
 	describesMove := c.To != "" || c.Offline || c.Within != 0
 	if describesMove {
 		return failure.Usagef("--cancel cannot be combined with --to, --offline or --within")
 	}
-	return s.ChangeVMs("cancel the move of", c.Names, nil, func(id, name string) (*blixardv1.VM, error) {
-		return s.API.VM.CancelVMMigration(s.Context(), &blixardv1.CancelVMMigrationRequest{RequestId: id, Name: name})
-	}, session.Until(blixardv1.VMCondition_VM_CONDITION_NOT_MIGRATING))
+	return cli.ChangeVMs("cancel the move of", c.Names, nil, func(id, name string) (*blixardv1.VM, error) {
+		return cli.API.VM.CancelVMMigration(cli.Context(), &blixardv1.CancelVMMigrationRequest{RequestId: id, Name: name})
+	}, cmdclient.Until(blixardv1.VMCondition_VM_CONDITION_NOT_MIGRATING))
 }

@@ -72,7 +72,7 @@ func (f IndexFlag) Choose(replicas []*blixardv1.VM) (string, error) {
 	return "", &failure.Failure{
 		Code: failure.ExitNotFound,
 		What: fmt.Sprintf("found no replica %d", f.Index),
-		Why:  "the name stands for " + strings.Join(session.Names(replicas), ", "),
+		Why:  "the name stands for " + strings.Join(cmdclient.Names(replicas), ", "),
 		Next: "correct --index",
 	}
 }
@@ -94,8 +94,8 @@ type Resolver struct {
 }
 
 // NewResolver reads the compose file of the working directory, if there is one.
-func NewResolver(s *session.Session) *Resolver {
-	r := &Resolver{notes: s.Err}
+func NewResolver(cli *cmdclient.Client) *Resolver {
+	r := &Resolver{notes: cli.Err}
 	files, err := project.NearestComposeFiles()
 	if len(files) > 0 && !project.IsPublicDirectory(".") {
 		r.source = project.RealPath(files[0])
@@ -105,7 +105,7 @@ func NewResolver(s *session.Session) *Resolver {
 
 	list := func(projectName string) func() ([]*blixardv1.VM, error) {
 		return sync.OnceValues(func() ([]*blixardv1.VM, error) {
-			list, err := s.ListProject(projectName, freshRead)
+			list, err := cli.ListProject(projectName, freshRead)
 			return list.GetVms(), err
 		})
 	}
@@ -114,7 +114,7 @@ func NewResolver(s *session.Session) *Resolver {
 
 	// The usual name is that of a VM, and its command may work without a quorum.
 	r.get = func(name string) (*blixardv1.VM, error) {
-		vm, err := s.API.VM.GetVM(s.Context(), &blixardv1.GetVMRequest{Name: name, Stale: true})
+		vm, err := cli.API.VM.GetVM(cli.Context(), &blixardv1.GetVMRequest{Name: name, Stale: true})
 		if isUnknownName(err) {
 			return nil, nil
 		}
@@ -145,7 +145,7 @@ func (r *Resolver) find(name string) ([]*blixardv1.VM, error) {
 				}
 			}
 			if exact != nil {
-				fmt.Fprintf(r.notes, "In this directory, %s stands for %s.\n", name, strings.Join(session.Names(replicas), ", "))
+				fmt.Fprintf(r.notes, "In this directory, %s stands for %s.\n", name, strings.Join(cmdclient.Names(replicas), ", "))
 			}
 			return replicas, nil
 		}
@@ -180,7 +180,7 @@ func (r *Resolver) search(name string) ([]*blixardv1.VM, error) {
 			return nil, &failure.Failure{
 				Code: failure.ExitConflict,
 				What: fmt.Sprintf("the projects %s and %s both have a service named %s", ProjectOf(found[0]), ProjectOf(vm), name),
-				Next: "run the command in the directory of one of them, or name one of " + strings.Join(session.Names(found), ", "),
+				Next: "run the command in the directory of one of them, or name one of " + strings.Join(cmdclient.Names(found), ", "),
 			}
 		}
 	}

@@ -49,7 +49,7 @@ func resolverIn(project string) *Resolver {
 	r.all = func() ([]*blixardv1.VM, error) { return vms, nil }
 	r.own = func() ([]*blixardv1.VM, error) { return keepProject(slices.Clone(vms), project), nil }
 	r.get = func(name string) (*blixardv1.VM, error) {
-		if i := slices.Index(session.Names(vms), name); i >= 0 {
+		if i := slices.Index(cmdclient.Names(vms), name); i >= 0 {
 			return vms[i], nil
 		}
 		return nil, nil

@@ -80,7 +80,7 @@ func findSelfOrContainer(vm *blixardv1.VM, name string) *blixardv1.VM {
 }
 
 // provideImagesOfPod is provideImage for each container of a draft.
-func (f *SpecFlags) provideImagesOfPod(s *session.Session, d *draft.VM, validateOnly bool) error {
+func (f *SpecFlags) provideImagesOfPod(cli *cmdclient.Client, d *draft.VM, validateOnly bool) error {
 	for _, container := range d.Spec.GetPod().GetContainers() {
 		if container.GetImage() == nil { // the validation reports that
 			continue
@@ -89,7 +89,7 @@ func (f *SpecFlags) provideImagesOfPod(s *session.Session, d *draft.VM, validate
 		alone := *d
 		alone.Spec = bootspec.SpecOf(d.Spec, container)
 		alone.Existing = findSelfOrContainer(d.Existing, bootspec.JoinName(d.Name, container.Name))
-		if _, err := f.provideImage(s, &alone, validateOnly); err != nil {
+		if _, err := f.provideImage(cli, &alone, validateOnly); err != nil {
 			return err
 		}
 	}
@@ -100,7 +100,7 @@ func (f *SpecFlags) provideImagesOfPod(s *session.Session, d *draft.VM, validate
 func podNotes(vms []*blixardv1.VM) (notes []string) {
 	for _, vm := range vms {
 		if containers := bootspec.PodContainers(vm.EffectiveSpec); len(containers) > 0 {
-			notes = append(notes, vm.Name+" has the containers "+strings.Join(session.Names(containers), ", "))
+			notes = append(notes, vm.Name+" has the containers "+strings.Join(cmdclient.Names(containers), ", "))
 		}
 	}
 	return notes

@@ -29,51 +29,53 @@ type StartCmd struct {
 	NewDisks    []string `placeholder:"DISK" help:"Give up these missing disks, and start with new ones. Asks first."`
 }
 
-func (*StartCmd) LocalNode() session.Demand { return session.Demand{Policy: session.StartIfExists} }
+func (*StartCmd) LocalNode() cmdclient.Demand {
+	return cmdclient.Demand{Policy: cmdclient.StartIfExists}
+}
 
-func (c *StartCmd) Run(s *session.Session) error {
+func (c *StartCmd) Run(cli *cmdclient.Client) error {
 	if len(c.NewDisks) > 0 {
 		question := fmt.Sprintf("Give up %s of %s, and start with new disks?",
 			strings.Join(c.NewDisks, ", "), strings.Join(c.Names, ", "))
-		if err := s.Confirm(question); err != nil {
+		if err := cli.Confirm(question); err != nil {
 			return err
 		}
 	}
 
 	if c.Attach || c.Interactive {
-		return c.startAttached(s)
+		return c.startAttached(cli)
 	}
 
 	several := len(c.Names) > 1
-	order := session.NewStartOrder(s.Context(), s.API, c.Names)
-	return s.ChangeAll(order.Names, nil, func(id, name string) (*session.Change, error) {
-		old, err := s.GetVM(name)
+	order := cmdclient.NewStartOrder(cli.Context(), cli.API, c.Names)
+	return cli.ChangeAll(order.Names, nil, func(id, name string) (*cmdclient.Change, error) {
+		old, err := cli.GetVM(name)
 		if err != nil {
 			return nil, err
 		}
 
-		awaitClient := docker.HasEnded(old) && !order.MayBeAwaited(name) && canAwaitProgram(s, old)
-		vm, err := c.start(s, id, old, awaitClient)
+		awaitClient := docker.HasEnded(old) && !order.MayBeAwaited(name) && canAwaitProgram(cli, old)
+		vm, err := c.start(cli, id, old, awaitClient)
 		if err != nil {
 			return nil, err
 		}
-		return startChange(s, "start", vm, several, awaitClient), nil
+		return startChange(cli, "start", vm, several, awaitClient), nil
 	})
 }
 
 // start requests the start of a VM. A VM of 'blixard create' stays stopped if no host can run it.
-func (c *StartCmd) start(s *session.Session, requestID string, old *blixardv1.VM, awaitClient bool) (*blixardv1.VM, error) {
+func (c *StartCmd) start(cli *cmdclient.Client, requestID string, old *blixardv1.VM, awaitClient bool) (*blixardv1.VM, error) {
 	request := &blixardv1.StartVMRequest{RequestId: requestID, Name: old.Name, NewDisks: c.NewDisks, AwaitClient: awaitClient}
-	vm, err := s.API.VM.StartVM(s.Context(), request)
+	vm, err := cli.API.VM.StartVM(cli.Context(), request)
 	if client.ErrorDetail(err).GetMessageKey() == text.DiskMayReturn.Name {
-		vm, err = startAfterStop(s, old, request)
+		vm, err = startAfterStop(cli, old, request)
 	}
 	if err != nil {
 		return nil, explainRefusedStart("start", old.Name, err)
 	}
 
 	if awaitClient {
-		if err := stopUnlessPlaced(s, old, vm); err != nil {
+		if err := stopUnlessPlaced(cli, old, vm); err != nil {
 			return nil, explainRefusedStart("start", old.Name, err)
 		}
 	}
@@ -81,19 +83,19 @@ func (c *StartCmd) start(s *session.Session, requestID string, old *blixardv1.VM
 }
 
 // startAfterStop stops a VM whose host still tries to start it, and then repeats the request for new disks.
-func startAfterStop(s *session.Session, old *blixardv1.VM, request *blixardv1.StartVMRequest) (*blixardv1.VM, error) {
-	vm, err := s.API.VM.StopVM(s.Context(), &blixardv1.StopVMRequest{Name: old.Name, Uid: old.Uid})
+func startAfterStop(cli *cmdclient.Client, old *blixardv1.VM, request *blixardv1.StartVMRequest) (*blixardv1.VM, error) {
+	vm, err := cli.API.VM.StopVM(cli.Context(), &blixardv1.StopVMRequest{Name: old.Name, Uid: old.Uid})
 	if err != nil {
 		return nil, err
 	}
-	if _, err := s.AwaitVM("stop", vm, session.VMStopped); err != nil {
+	if _, err := cli.AwaitVM("stop", vm, cmdclient.VMStopped); err != nil {
 		return nil, err
 	}
 
 	// The cluster remembers the refusal under the id of the first request.
-	err = s.Change(s.Context(), func(id string) (err error) {
+	err = cli.Change(cli.Context(), func(id string) (err error) {
 		request.RequestId = id
-		vm, err = s.API.VM.StartVM(s.Context(), request)
+		vm, err = cli.API.VM.StartVM(cli.Context(), request)
 		return err
 	})
 	return vm, err
@@ -129,29 +131,29 @@ func isPortRefusal(err error) bool {
 
 // stopUnlessPlaced stops a started VM again if it gets no host, so that it doesn't start later unattended.
 // old is the VM before the command.
-func stopUnlessPlaced(s *session.Session, old, vm *blixardv1.VM) error {
+func stopUnlessPlaced(cli *cmdclient.Client, old, vm *blixardv1.VM) error {
 	// A VM that ran may have just lost its host, and must start as soon as another one is available.
 	if !docker.HasEnded(old) {
 		return nil
 	}
 
-	refusal := awaitHost(s, vm, func(obstacleKeys []string) string { return adviseUpdate(vm.Name, obstacleKeys) })
+	refusal := awaitHost(cli, vm, func(obstacleKeys []string) string { return adviseUpdate(vm.Name, obstacleKeys) })
 	if refusal == nil {
 		return nil
 	}
 	refusal.What += " " + vm.Name
 
-	if _, err := s.API.VM.StopVM(s.Context(), &blixardv1.StopVMRequest{Name: vm.Name, Uid: vm.Uid}); err != nil {
+	if _, err := cli.API.VM.StopVM(cli.Context(), &blixardv1.StopVMRequest{Name: vm.Name, Uid: vm.Uid}); err != nil {
 		return err
 	}
 	return refusal
 }
 
-func (c *StartCmd) startAttached(s *session.Session) error {
+func (c *StartCmd) startAttached(cli *cmdclient.Client) error {
 	if len(c.Names) > 1 {
 		return failure.Usagef("--attach and --interactive require exactly one name")
 	}
-	vm, err := s.GetVM(c.Names[0])
+	vm, err := cli.GetVM(c.Names[0])
 	if err != nil {
 		return err
 	}
@@ -166,35 +168,35 @@ func (c *StartCmd) startAttached(s *session.Session) error {
 	if docker.HasEnded(vm) {
 		awaitClient := !bootspec.IsContainerName(vm.Name)
 		ended := vm
-		err := s.RunChange(func(id string) (err error) {
-			vm, err = c.start(s, id, ended, awaitClient)
+		err := cli.RunChange(func(id string) (err error) {
+			vm, err = c.start(cli, id, ended, awaitClient)
 			return err
 		})
 		if err != nil {
 			return err
 		}
 	}
-	vm, err = s.AwaitVM("start", vm, session.VMStarted)
+	vm, err = cli.AwaitVM("start", vm, cmdclient.VMStarted)
 	if err != nil {
 		return err
 	}
 
-	warnAboutNetwork(s, vm, noPrefix)
-	return runInForeground(s, vm, streams{input: c.Interactive})
+	warnAboutNetwork(cli, vm, noPrefix)
+	return runInForeground(cli, vm, streams{input: c.Interactive})
 }
 
 // canAwaitProgram reports whether the command waits for the program of a VM, and not only for its boot.
 // The wait requires the right to attach.
-func canAwaitProgram(s *session.Session, vm *blixardv1.VM) bool {
+func canAwaitProgram(cli *cmdclient.Client, vm *blixardv1.VM) bool {
 	spec := vm.EffectiveSpec
-	if !s.Flags.Wait || spec.GetBoot().GetProgram() == nil {
+	if !cli.Flags.Wait || spec.GetBoot().GetProgram() == nil {
 		return false
 	}
 	if bootspec.IsContainerName(vm.Name) { // the host reports the start of its program
 		return false
 	}
 	for _, share := range spec.Shares {
-		if isClosedShare(s, share) {
+		if isClosedShare(cli, share) {
 			return false
 		}
 	}
@@ -206,25 +208,25 @@ func canAwaitProgram(s *session.Session, vm *blixardv1.VM) bool {
 	if len(spec.Shares) > 0 || len(spec.Devices) > 0 {
 		right = "reach-host"
 	}
-	access, err := s.API.Access.CheckAccess(s.Context(), &blixardv1.CheckAccessRequest{Verb: right})
+	access, err := cli.API.Access.CheckAccess(cli.Context(), &blixardv1.CheckAccessRequest{Verb: right})
 	return err == nil && access.Allowed
 }
 
 // startChange returns the change that waits for the start of a VM, and with awaitsClient for that of its program.
-func startChange(s *session.Session, what string, vm *blixardv1.VM, several, awaitsClient bool) *session.Change {
-	change := s.NewVMChange(what, vm, several, session.VMStarted)
+func startChange(cli *cmdclient.Client, what string, vm *blixardv1.VM, several, awaitsClient bool) *cmdclient.Change {
+	change := cli.NewVMChange(what, vm, several, cmdclient.VMStarted)
 	change.Finish = func() error {
 		if awaitsClient {
-			if err := awaitProgram(s, vm); err != nil {
+			if err := awaitProgram(cli, vm); err != nil {
 				return err
 			}
 		}
 
-		now, _ := s.GetVM(vm.Name) // the hosts report their ports only after the request
+		now, _ := cli.GetVM(vm.Name) // the hosts report their ports only after the request
 		if several {
-			warnAboutNetwork(s, now, vm.Name+": ")
-		} else if !s.Format.IsTable() { // the table of one VM has these notes
-			warnAboutNetwork(s, now, noPrefix)
+			warnAboutNetwork(cli, now, vm.Name+": ")
+		} else if !cli.Format.IsTable() { // the table of one VM has these notes
+			warnAboutNetwork(cli, now, noPrefix)
 		}
 		return nil
 	}
@@ -235,9 +237,9 @@ func startChange(s *session.Session, what string, vm *blixardv1.VM, several, awa
 const noPrefix = ""
 
 // warnAboutNetwork prints the network warnings of a VM, which may be nil.
-func warnAboutNetwork(s *session.Session, vm *blixardv1.VM, prefix string) {
+func warnAboutNetwork(cli *cmdclient.Client, vm *blixardv1.VM, prefix string) {
 	for _, note := range vmview.NetworkWarnings(vm) {
-		fmt.Fprintf(s.Err, "Warning: %s%s.\n", prefix, note)
+		fmt.Fprintf(cli.Err, "Warning: %s%s.\n", prefix, note)
 	}
 }
 
@@ -247,14 +249,14 @@ type GraceFlag struct {
 }
 
 // grace returns the value of the flag, or nil, and gives the session that much more time.
-func (f GraceFlag) grace(s *session.Session) *durationpb.Duration {
+func (f GraceFlag) grace(cli *cmdclient.Client) *durationpb.Duration {
 	if f.Time == nil {
 		return nil
 	}
 
 	const maxSeconds = 1e6 // prevents an overflow
 	grace := time.Duration(min(*f.Time, maxSeconds)) * time.Second
-	s.ExtendTimeout(grace + time.Minute)
+	cli.ExtendTimeout(grace + time.Minute)
 	return durationpb.New(grace)
 }
 
@@ -264,20 +266,20 @@ type StopCmd struct {
 	GraceFlag
 }
 
-func (c *StopCmd) Run(s *session.Session) error {
-	return s.ChangeVMs("stop", c.Names, nil, func(id, name string) (*blixardv1.VM, error) {
-		return stopVM(s, &blixardv1.StopVMRequest{RequestId: id, Name: name, StopGrace: c.grace(s)})
-	}, session.Until(session.VMStopped))
+func (c *StopCmd) Run(cli *cmdclient.Client) error {
+	return cli.ChangeVMs("stop", c.Names, nil, func(id, name string) (*blixardv1.VM, error) {
+		return stopVM(cli, &blixardv1.StopVMRequest{RequestId: id, Name: name, StopGrace: c.grace(cli)})
+	}, cmdclient.Until(cmdclient.VMStopped))
 }
 
 // stopVM requests a stop. A VM with --rm whose program has just ended needs none.
-func stopVM(s *session.Session, request *blixardv1.StopVMRequest) (*blixardv1.VM, error) {
-	vm, err := s.API.VM.StopVM(s.Context(), request)
+func stopVM(cli *cmdclient.Client, request *blixardv1.StopVMRequest) (*blixardv1.VM, error) {
+	vm, err := cli.API.VM.StopVM(cli.Context(), request)
 	if connect.CodeOf(err) != connect.CodeFailedPrecondition {
 		return vm, err
 	}
 
-	now, _ := s.GetVM(request.Name) // without the VM, the refusal stands
+	now, _ := cli.GetVM(request.Name) // without the VM, the refusal stands
 	if now.GetSpec().GetDeleteAfterEnd() && now.DesiredState == blixardv1.DesiredState_DESIRED_STATE_DELETED {
 		return now, nil
 	}
@@ -290,32 +292,32 @@ type RestartCmd struct {
 	GraceFlag
 }
 
-func (c *RestartCmd) Run(s *session.Session) error {
-	order := session.NewStartOrder(s.Context(), s.API, c.Names)
-	return s.ChangeAll(order.Names, nil, func(id, name string) (*session.Change, error) { return c.restart(s, order, id, name) })
+func (c *RestartCmd) Run(cli *cmdclient.Client) error {
+	order := cmdclient.NewStartOrder(cli.Context(), cli.API, c.Names)
+	return cli.ChangeAll(order.Names, nil, func(id, name string) (*cmdclient.Change, error) { return c.restart(cli, order, id, name) })
 }
 
-func (c *RestartCmd) restart(s *session.Session, order session.StartOrder, requestID, name string) (*session.Change, error) {
-	old, err := s.GetVM(name)
+func (c *RestartCmd) restart(cli *cmdclient.Client, order cmdclient.StartOrder, requestID, name string) (*cmdclient.Change, error) {
+	old, err := cli.GetVM(name)
 	if err != nil {
 		return nil, err
 	}
 	waitsForHost := old.Status.Node == "" && !docker.HasEnded(old)
-	awaitClient := !waitsForHost && !order.MayBeAwaited(name) && canAwaitProgram(s, old)
+	awaitClient := !waitsForHost && !order.MayBeAwaited(name) && canAwaitProgram(cli, old)
 
-	request := &blixardv1.RestartVMRequest{RequestId: requestID, Name: name, StopGrace: c.grace(s), AwaitClient: awaitClient}
-	vm, err := s.API.VM.RestartVM(s.Context(), request)
+	request := &blixardv1.RestartVMRequest{RequestId: requestID, Name: name, StopGrace: c.grace(cli), AwaitClient: awaitClient}
+	vm, err := cli.API.VM.RestartVM(cli.Context(), request)
 	if err != nil {
 		return nil, explainRefusedStart("restart", name, err)
 	}
 	if awaitClient {
-		if err := stopUnlessPlaced(s, old, vm); err != nil {
+		if err := stopUnlessPlaced(cli, old, vm); err != nil {
 			return nil, explainRefusedStart("restart", name, err)
 		}
 	}
 
 	several := len(c.Names) > 1
-	return startChange(s, "restart", vm, several, awaitClient), nil
+	return startChange(cli, "restart", vm, several, awaitClient), nil
 }
 
 // KillCmd is 'blixard kill'.
@@ -324,15 +326,15 @@ type KillCmd struct {
 	Signal string   `short:"s" default:"KILL" placeholder:"SIGNAL" help:"Signal for the main program, by name or number (default KILL)."`
 }
 
-func (c *KillCmd) Run(s *session.Session) error {
+func (c *KillCmd) Run(cli *cmdclient.Client) error {
 	signal := abi.ParseSignal(c.Signal)
 	if signal == 0 {
 		return failure.Usagef("--signal %s: want a signal such as HUP, SIGUSR1 or 15", c.Signal)
 	}
 
 	several := len(c.Names) > 1
-	return s.ChangeAll(c.Names, nil, func(id, name string) (*session.Change, error) {
-		vm, err := s.GetVM(name)
+	return cli.ChangeAll(c.Names, nil, func(id, name string) (*cmdclient.Change, error) {
+		vm, err := cli.GetVM(name)
 		if err != nil {
 			return nil, err
 		}
@@ -341,16 +343,16 @@ func (c *KillCmd) Run(s *session.Session) error {
 		}
 
 		if signal != syscall.SIGKILL {
-			_, err := s.API.Guest.SignalVM(s.Context(), &blixardv1.SignalVMRequest{Name: name, Uid: vm.Uid, Signal: c.Signal})
-			return session.Completed(vmview.Result(vm, several)), err
+			_, err := cli.API.Guest.SignalVM(cli.Context(), &blixardv1.SignalVMRequest{Name: name, Uid: vm.Uid, Signal: c.Signal})
+			return cmdclient.Completed(vmview.Result(vm, several)), err
 		}
 
 		// SIGKILL is a stop without a grace period.
-		vm, err = stopVM(s, &blixardv1.StopVMRequest{RequestId: id, Name: name, Uid: vm.Uid, StopGrace: durationpb.New(0)})
+		vm, err = stopVM(cli, &blixardv1.StopVMRequest{RequestId: id, Name: name, Uid: vm.Uid, StopGrace: durationpb.New(0)})
 		if err != nil {
 			return nil, err
 		}
-		return s.NewVMChange("kill", vm, several, session.VMStopped), nil
+		return cli.NewVMChange("kill", vm, several, cmdclient.VMStopped), nil
 	})
 }
 
@@ -359,10 +361,10 @@ type PauseCmd struct {
 	Names []string `arg:"" name:"name" help:"Names of VMs." predictor:"vm"`
 }
 
-func (c *PauseCmd) Run(s *session.Session) error {
-	return s.ChangeVMs("pause", c.Names, nil, func(id, name string) (*blixardv1.VM, error) {
-		return s.API.VM.PauseVM(s.Context(), &blixardv1.PauseVMRequest{RequestId: id, Name: name})
-	}, session.Until(session.VMPaused))
+func (c *PauseCmd) Run(cli *cmdclient.Client) error {
+	return cli.ChangeVMs("pause", c.Names, nil, func(id, name string) (*blixardv1.VM, error) {
+		return cli.API.VM.PauseVM(cli.Context(), &blixardv1.PauseVMRequest{RequestId: id, Name: name})
+	}, cmdclient.Until(cmdclient.VMPaused))
 }
 
 // ResumeCmd is 'blixard unpause'.
@@ -370,8 +372,8 @@ type ResumeCmd struct {
 	Names []string `arg:"" name:"name" help:"Names of VMs." predictor:"vm"`
 }
 
-func (c *ResumeCmd) Run(s *session.Session) error {
-	return s.ChangeVMs("resume", c.Names, nil, func(id, name string) (*blixardv1.VM, error) {
-		return s.API.VM.ResumeVM(s.Context(), &blixardv1.ResumeVMRequest{RequestId: id, Name: name})
-	}, session.Until(session.VMStarted))
+func (c *ResumeCmd) Run(cli *cmdclient.Client) error {
+	return cli.ChangeVMs("resume", c.Names, nil, func(id, name string) (*blixardv1.VM, error) {
+		return cli.API.VM.ResumeVM(cli.Context(), &blixardv1.ResumeVMRequest{RequestId: id, Name: name})
+	}, cmdclient.Until(cmdclient.VMStarted))
 }

@@ -64,14 +64,14 @@ func TestRestartWithoutHostStopsOnlyVMThatHadEnded(t *testing.T) {
 		{"ended", &blixardv1.VMStatus{Phase: blixardv1.VMPhase_VM_PHASE_STOPPED, Finished: true}, true},
 	} {
 		cluster := &hostlessCluster{status: c.before}
-		s := &session.Session{
+		cli := &cmdclient.Client{
 			Client:   &client.Client{API: client.API{VM: cluster, Access: cluster}},
 			Terminal: &output.Terminal{},
-			Flags:    &session.Flags{Wait: true},
+			Flags:    &cmdclient.Flags{Wait: true},
 		}
 		command := &RestartCmd{Names: []string{"web"}}
 
-		_, err := command.restart(s, session.StartOrder{Names: command.Names}, "request", "web")
+		_, err := command.restart(cli, cmdclient.StartOrder{Names: command.Names}, "request", "web")
 		if cluster.hasStopped != c.wantStop {
 			t.Errorf("%s: the VM was stopped: %t, want %t (%v)", c.name, cluster.hasStopped, c.wantStop, err)
 		}

@@ -22,7 +22,7 @@ func (*ProcessesCmd) Help() string {
 	return "'blixard stats' shows what VMs use of their hosts."
 }
 
-func (c *ProcessesCmd) Run(s *session.Session) error {
+func (c *ProcessesCmd) Run(cli *cmdclient.Client) error {
 	name, options := splitCommand(c.Words)
 	isDefaultFormat := len(options) == 0 || slices.Equal(options, []string{"-ef"})
 	if !isDefaultFormat {
@@ -35,7 +35,7 @@ func (c *ProcessesCmd) Run(s *session.Session) error {
 		}
 	}
 
-	list, err := s.API.Guest.ListVMProcesses(s.Context(), &blixardv1.ListVMProcessesRequest{Name: name})
+	list, err := cli.API.Guest.ListVMProcesses(cli.Context(), &blixardv1.ListVMProcessesRequest{Name: name})
 	if err != nil {
 		return err
 	}
@@ -57,7 +57,7 @@ func (c *ProcessesCmd) Run(s *session.Session) error {
 			process.Command,
 		)
 	}
-	return s.Print(list, t)
+	return cli.Print(list, t)
 }
 
 // startTimeText returns when a process has started: the time, or after a day the date.

@@ -61,14 +61,14 @@ type remoteProgram struct {
 
 // runProgram runs a program to its end, which it returns as nil or a failure.ProgramExit. Only an
 // explicit --timeout limits the time, and only without a terminal.
-func runProgram(s *session.Session, start *blixardv1.ExecVMStart, connected streams) error {
-	p := &remoteProgram{Terminal: s.Terminal}
-	p.ctx, p.cancel = context.WithCancelCause(context.WithoutCancel(s.CommandContext()))
+func runProgram(cli *cmdclient.Client, start *blixardv1.ExecVMStart, connected streams) error {
+	p := &remoteProgram{Terminal: cli.Terminal}
+	p.ctx, p.cancel = context.WithCancelCause(context.WithoutCancel(cli.CommandContext()))
 	defer p.cancel(nil)
-	if s.Flags.Timeout != nil && !connected.tty {
+	if cli.Flags.Timeout != nil && !connected.tty {
 		var cancel context.CancelFunc
-		p.ctx, cancel = context.WithDeadlineCause(p.ctx, s.Deadline(), &failure.Failure{
-			What: fmt.Sprintf("the program did not end within %s", s.TimeLimit()),
+		p.ctx, cancel = context.WithDeadlineCause(p.ctx, cli.Deadline(), &failure.Failure{
+			What: fmt.Sprintf("the program did not end within %s", cli.TimeLimit()),
 			Next: "allow more with --timeout",
 		})
 		defer cancel()
@@ -77,12 +77,12 @@ func runProgram(s *session.Session, start *blixardv1.ExecVMStart, connected stre
 	if connected.tty {
 		start.Terminal = windowSize(p.Terminal)
 	}
-	if err := p.open(s, start); err != nil {
+	if err := p.open(cli, start); err != nil {
 		return err
 	}
 
 	// Until the program has started, a signal ends the command.
-	stopAbandoning := context.AfterFunc(s.CommandContext(), func() { p.cancel(errAbandoned) })
+	stopAbandoning := context.AfterFunc(cli.CommandContext(), func() { p.cancel(errAbandoned) })
 	defer stopAbandoning()
 	first, err := p.receiveFirst(start)
 	if !first.GetStarted() {
@@ -94,7 +94,7 @@ func runProgram(s *session.Session, start *blixardv1.ExecVMStart, connected stre
 
 	// From now on, signals are for the program.
 	signals := make(chan os.Signal, 32)
-	signal.Notify(signals, append(session.EndSignals(nil), syscall.SIGWINCH)...)
+	signal.Notify(signals, append(cmdclient.EndSignals(nil), syscall.SIGWINCH)...)
 	if !connected.keepSignals {
 		signal.Notify(signals, programSignals...)
 	}
@@ -107,10 +107,10 @@ func runProgram(s *session.Session, start *blixardv1.ExecVMStart, connected stre
 }
 
 // open opens the stream, which ends with p.ctx, and requests the start.
-func (p *remoteProgram) open(s *session.Session, start *blixardv1.ExecVMStart) error {
+func (p *remoteProgram) open(cli *cmdclient.Client, start *blixardv1.ExecVMStart) error {
 	// The server gets no deadline, so that the client always reports the timeout itself.
 	call, endCall := context.WithCancel(context.WithoutCancel(p.ctx))
-	stream, err := s.API.Guest.ExecVM(call)
+	stream, err := cli.API.Guest.ExecVM(call)
 	if err != nil {
 		endCall()
 		return err

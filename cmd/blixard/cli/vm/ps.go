@@ -24,19 +24,19 @@ type PsCmd struct {
 	Stale   bool     `help:"Accept an answer that may be out of date. Works without a quorum."`
 }
 
-func (c *PsCmd) Run(s *session.Session) error {
+func (c *PsCmd) Run(cli *cmdclient.Client) error {
 	if _, err := docker.ParseTemplate(c.Format); err != nil {
 		return err
 	}
-	list, err := s.ListProject(c.Project, c.Stale)
+	list, err := cli.ListProject(c.Project, c.Stale)
 	if err != nil {
 		return err
 	}
-	return c.Print(s, list)
+	return c.Print(cli, list)
 }
 
 // Print shows those VMs of a list that the flags select, and the containers of a pod in its place.
-func (c *PsCmd) Print(s *session.Session, list *blixardv1.ListVMsResponse) error {
+func (c *PsCmd) Print(cli *cmdclient.Client, list *blixardv1.ListVMsResponse) error {
 	template, err := docker.ParseTemplate(c.Format)
 	if err != nil {
 		return err
@@ -46,7 +46,7 @@ func (c *PsCmd) Print(s *session.Session, list *blixardv1.ListVMsResponse) error
 		return err
 	}
 
-	whole := c.NoTrunc || s.Format == output.FormatWide
+	whole := c.NoTrunc || cli.Format == output.FormatWide
 	var rows []docker.VMRow
 	for _, vm := range list.Vms {
 		rows = append(rows, docker.NewVMRow(vm, whole))
@@ -54,16 +54,16 @@ func (c *PsCmd) Print(s *session.Session, list *blixardv1.ListVMsResponse) error
 
 	hasTemplate := c.Format != "" && c.Format != "table"
 	if c.Quiet {
-		s.Format = output.FormatName
+		cli.Format = output.FormatName
 	} else if hasTemplate {
-		return docker.Print(s.Out, template, docker.VMHead, rows)
+		return docker.Print(cli.Out, template, docker.VMHead, rows)
 	}
 
 	table := psTable(list.Vms, rows)
 	if c.Stale {
 		table.Notes = append(table.Notes, staleNote)
 	}
-	return s.Print(list, table)
+	return cli.Print(list, table)
 }
 
 // psTable returns the default table. rows has a row for each of the VMs.

@@ -32,7 +32,7 @@ type renderCmd struct {
 
 func (*renderCmd) WritesDirectory() {}
 
-func (c *renderCmd) Run(ctx context.Context, flags *session.Flags, t *output.Terminal) error {
+func (c *renderCmd) Run(ctx context.Context, flags *cmdclient.Flags, t *output.Terminal) error {
 	dir, err := flags.OutputDir()
 	if err != nil {
 		return err

@@ -21,11 +21,11 @@ func (*resizeCmd) Help() string {
 
 // Run updates the memory and vCPUs of a VM, and waits for the part of the change that needs no
 // restart.
-func (c *resizeCmd) Run(s *session.Session) error {
+func (c *resizeCmd) Run(cli *cmdclient.Client) error {
 	if c.Memory == nil && c.MemoryReservation == nil && c.Cpus == nil {
 		return nothingToChange(c.Name, c.Now, "set --memory or --cpus")
 	}
-	vm, err := s.GetVM(c.Name)
+	vm, err := cli.GetVM(c.Name)
 	if err != nil {
 		return err
 	}
@@ -34,11 +34,11 @@ func (c *resizeCmd) Run(s *session.Session) error {
 		return err
 	}
 
-	resize := func(id, _ string) (*blixardv1.VM, error) { return update(s, id, d, c.DryRun, c.Now) }
+	resize := func(id, _ string) (*blixardv1.VM, error) { return update(cli, id, d, c.DryRun, c.Now) }
 	if c.DryRun {
-		return validateVMs(s, "changed", []string{c.Name}, func(string) error { return nil }, resize)
+		return validateVMs(cli, "changed", []string{c.Name}, func(string) error { return nil }, resize)
 	}
-	return s.ChangeVMs("resize", []string{c.Name}, nil, resize, func(vm *blixardv1.VM) []blixardv1.VMCondition {
+	return cli.ChangeVMs("resize", []string{c.Name}, nil, resize, func(vm *blixardv1.VM) []blixardv1.VMCondition {
 		return append(upToDate(vm), blixardv1.VMCondition_VM_CONDITION_RESIZED)
 	})
 }

@@ -44,7 +44,7 @@ type RunCmd struct {
 	Base *draft.VM `kong:"-"`
 }
 
-func (*RunCmd) LocalNode() session.Demand { return session.Demand{Policy: session.StartAlways} }
+func (*RunCmd) LocalNode() cmdclient.Demand { return cmdclient.Demand{Policy: cmdclient.StartAlways} }
 
 const dockerDefaults = "As in Docker, the defaults are --restart no and --stop-timeout 10."
 
@@ -61,7 +61,7 @@ func (*RunCmd) Help() string {
 
 func (*RunCmd) RunsProgram() {}
 
-func (c *RunCmd) Run(t *output.Terminal, open session.Opener) error {
+func (c *RunCmd) Run(t *output.Terminal, open cmdclient.Opener) error {
 	if c.Detach && len(c.Attach) > 0 {
 		return docker.Misuse{Failure: failure.Usagef("--attach can't be combined with --detach")}
 	}
@@ -71,37 +71,37 @@ func (c *RunCmd) Run(t *output.Terminal, open session.Opener) error {
 		}
 	}
 
-	s, vm, err := c.prepareAndCreate(open, startsAtOnce)
+	cli, vm, err := c.prepareAndCreate(open, startsAtOnce)
 	if err != nil {
 		return err
 	}
-	warnAboutNetwork(s, vm, noPrefix)
-	warnWithoutCPUWeights(s, vm)
-	s.WarnWithoutFailover(vm.GetEffectiveSpec().GetCopies())
+	warnAboutNetwork(cli, vm, noPrefix)
+	warnWithoutCPUWeights(cli, vm)
+	cli.WarnWithoutFailover(vm.GetEffectiveSpec().GetCopies())
 
 	if !c.Detach {
-		s.WarnAboutFirewalls(vm)
-		return runInForeground(s, vm, c.streams())
+		cli.WarnAboutFirewalls(vm)
+		return runInForeground(cli, vm, c.streams())
 	}
-	if !s.Flags.Wait {
-		return showDetached(s, vm)
+	if !cli.Flags.Wait {
+		return showDetached(cli, vm)
 	}
 
-	if err := awaitProgram(s, vm); err != nil {
+	if err := awaitProgram(cli, vm); err != nil {
 		return err
 	}
-	s.WarnAboutFirewalls(vm)
+	cli.WarnAboutFirewalls(vm)
 	if vmview.HasCopies(vm) {
-		vm, err = s.AwaitVM("copy", vm, session.VMCopied)
+		vm, err = cli.AwaitVM("copy", vm, cmdclient.VMCopied)
 		if err != nil {
 			return err
 		}
 	}
-	return showDetached(s, vm)
+	return showDetached(cli, vm)
 }
 
 // awaitsStart reports whether the command waits until its VM runs.
-func (c *RunCmd) awaitsStart(s *session.Session) bool { return s.Flags.Wait || !c.Detach }
+func (c *RunCmd) awaitsStart(cli *cmdclient.Client) bool { return cli.Flags.Wait || !c.Detach }
 
 func (c *RunCmd) streams() streams {
 	return streams{
@@ -125,18 +125,18 @@ type CreateCmd struct{ RunCmd }
 
 func (*CreateCmd) Help() string { return "'blixard start' starts the VM. " + dockerDefaults }
 
-func (c *CreateCmd) Run(open session.Opener) error {
+func (c *CreateCmd) Run(open cmdclient.Opener) error {
 	hasFlagsOfRun := c.Detach || len(c.Attach) > 0 || !c.SigProxy
 	if hasFlagsOfRun {
 		return failure.Usagef("--detach, --attach and --sig-proxy require 'blixard run'")
 	}
 
-	s, vm, err := c.prepareAndCreate(open, staysStopped)
+	cli, vm, err := c.prepareAndCreate(open, staysStopped)
 	if err != nil {
 		return err
 	}
-	warnWithoutCPUWeights(s, vm)
-	return showVM(s, vm)
+	warnWithoutCPUWeights(cli, vm)
+	return showVM(cli, vm)
 }
 
 // The values of the parameter stopped.
@@ -147,54 +147,54 @@ const (
 
 // prepareAndCreate pulls the image and creates the VM. Unless the VM stays stopped, its boot is awaited.
 // A failure leaves neither the VM nor a new volume.
-func (c *RunCmd) prepareAndCreate(open session.Opener, stopped bool) (*session.Session, *blixardv1.VM, error) {
+func (c *RunCmd) prepareAndCreate(open cmdclient.Opener, stopped bool) (*cmdclient.Client, *blixardv1.VM, error) {
 	d, err := c.draftVM() // before open, which may start a local cluster
 	if err != nil {
 		return nil, nil, err
 	}
-	s, err := open()
+	cli, err := open()
 	if err != nil {
 		return nil, nil, err
 	}
-	s.Quiet = c.Quiet
+	cli.Quiet = c.Quiet
 
-	if err := c.complete(s, d, realChange); err != nil {
+	if err := c.complete(cli, d, realChange); err != nil {
 		return nil, nil, err
 	}
-	if err := d.ResolveImages(s); err != nil {
+	if err := d.ResolveImages(cli); err != nil {
 		return nil, nil, err
 	}
 
-	vm, err := c.createOrUndo(s, d, stopped)
-	return s, vm, err
+	vm, err := c.createOrUndo(cli, d, stopped)
+	return cli, vm, err
 }
 
 // createOrUndo is the part of prepareAndCreate that creates the VM, its volumes and the file of --cidfile.
-func (c *RunCmd) createOrUndo(s *session.Session, d *draft.VM, stopped bool) (*blixardv1.VM, error) {
+func (c *RunCmd) createOrUndo(cli *cmdclient.Client, d *draft.VM, stopped bool) (*blixardv1.VM, error) {
 	var created creation
-	if err := c.createVM(s, d, stopped, &created); err != nil {
-		created.undo(s)
+	if err := c.createVM(cli, d, stopped, &created); err != nil {
+		created.undo(cli)
 		return nil, err
 	}
 	if c.Cidfile != "" {
 		if err := writeNewFile(c.Cidfile, created.vm.Name); err != nil {
-			created.undo(s)
+			created.undo(cli)
 			return nil, fmt.Errorf("write --cidfile: %w", err)
 		}
 	}
-	if stopped || !c.awaitsStart(s) {
+	if stopped || !c.awaitsStart(cli) {
 		return created.vm, nil
 	}
 
-	vm, err := awaitBoot(s, created.vm)
+	vm, err := awaitBoot(cli, created.vm)
 	if err == nil {
 		return vm, nil
 	}
 
 	// The user of --detach does not attend the VM anyway, so the cluster continues after the time limit.
-	keepsVM := c.Detach && s.IsTimeUp(err)
+	keepsVM := c.Detach && cli.IsTimeUp(err)
 	if !keepsVM {
-		created.undo(s)
+		created.undo(cli)
 	}
 	return nil, err
 }
@@ -227,9 +227,9 @@ func (c *RunCmd) draftVM() (*draft.VM, error) {
 }
 
 // showDetached prints the name of a VM, and what happens when its host is lost.
-func showDetached(s *session.Session, vm *blixardv1.VM) error {
-	if s.Format != output.FormatTable {
-		return showVM(s, vm)
+func showDetached(cli *cmdclient.Client, vm *blixardv1.VM) error {
+	if cli.Format != output.FormatTable {
+		return showVM(cli, vm)
 	}
 
 	name := vm.GetName()
@@ -237,38 +237,38 @@ func showDetached(s *session.Session, vm *blixardv1.VM) error {
 	host := strings.TrimSpace("the host " + vm.GetStatus().GetNode())
 	switch {
 	case spec.GetOnHostLoss() == blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE:
-		fmt.Fprintf(s.Err, "If %s is lost, %s starts on another host, without the files that it has written.\n", host, name)
+		fmt.Fprintf(cli.Err, "If %s is lost, %s starts on another host, without the files that it has written.\n", host, name)
 	case vmview.HasCopies(vm):
-		fmt.Fprintf(s.Err, "%s.\n", vmview.HostLossNote(vm))
+		fmt.Fprintf(cli.Err, "%s.\n", vmview.HostLossNote(vm))
 	case len(spec.GetVolumes()) > 0:
-		fmt.Fprintf(s.Err, "If %s is lost, %s waits for that host, which has its volumes.\n", host, name)
+		fmt.Fprintf(cli.Err, "If %s is lost, %s waits for that host, which has its volumes.\n", host, name)
 	default:
-		fmt.Fprintf(s.Err, "If %s is lost, %s waits for that host, which has its files (see --on-host-loss).\n", host, name)
+		fmt.Fprintf(cli.Err, "If %s is lost, %s waits for that host, which has its files (see --on-host-loss).\n", host, name)
 	}
 
-	_, err := fmt.Fprintln(s.Out, name)
+	_, err := fmt.Fprintln(cli.Out, name)
 	return err
 }
 
 // runInForeground attaches to the program of a VM. Unless the user detaches, it returns when the
 // VM has ended, so that the next command finds its name, ports and volumes free.
-func runInForeground(s *session.Session, vm *blixardv1.VM, connected streams) error {
+func runInForeground(cli *cmdclient.Client, vm *blixardv1.VM, connected streams) error {
 	brokenPipe := make(chan os.Signal, 1)
 	signal.Notify(brokenPipe, syscall.SIGPIPE) // 'blixard run ... | head' must stop the VM, too
 	defer signal.Stop(brokenPipe)
 
-	err := attachToVM(s, vm, connected)
+	err := attachToVM(cli, vm, connected)
 	policy := vm.GetEffectiveSpec().GetRestartPolicy()
 	switch {
 	case errors.Is(err, errDetached):
-		fmt.Fprintf(s.Err, "\n%s continues to run. 'blixard attach %[1]s' returns to it.\n", vm.GetName())
+		fmt.Fprintf(cli.Err, "\n%s continues to run. 'blixard attach %[1]s' returns to it.\n", vm.GetName())
 		return nil
 
-	case errors.Is(err, errAbandoned) || hasTimedOut(s, vm):
-		endVM(s, vm, stopFirst)
+	case errors.Is(err, errAbandoned) || hasTimedOut(cli, vm):
+		endVM(cli, vm, stopFirst)
 
 	case isStartFailure(err):
-		endAfterFailedStart(s, vm)
+		endAfterFailedStart(cli, vm)
 
 	case err != nil && !isProgramExit(err):
 		return &failure.Failure{
@@ -278,18 +278,18 @@ func runInForeground(s *session.Session, vm *blixardv1.VM, connected streams) er
 		}
 
 	case !restartsAfter(policy, err):
-		endVM(s, vm, onlyWait)
+		endVM(cli, vm, onlyWait)
 	}
 	return err
 }
 
 // hasTimedOut reports whether an explicit --timeout has passed. A program with a terminal has no time limit.
-func hasTimedOut(s *session.Session, vm *blixardv1.VM) bool {
+func hasTimedOut(cli *cmdclient.Client, vm *blixardv1.VM) bool {
 	hasTerminal := vm.GetEffectiveSpec().GetBoot().GetProgram().GetTerminal()
-	if s.Flags.Timeout == nil || hasTerminal {
+	if cli.Flags.Timeout == nil || hasTerminal {
 		return false
 	}
-	return !time.Now().Before(s.Deadline())
+	return !time.Now().Before(cli.Deadline())
 }
 
 // restartsAfter reports whether a policy may restart a program that has ended. exit is nil for a success.
@@ -304,10 +304,10 @@ func restartsAfter(policy blixardv1.RestartPolicy, exit error) bool {
 }
 
 // awaitProgram returns when the program of a VM has started. The start must have await_client.
-func awaitProgram(s *session.Session, vm *blixardv1.VM) error {
-	err := attachToVM(s, vm, streams{onlyStart: true})
+func awaitProgram(cli *cmdclient.Client, vm *blixardv1.VM) error {
+	err := attachToVM(cli, vm, streams{onlyStart: true})
 	if isStartFailure(err) {
-		endAfterFailedStart(s, vm)
+		endAfterFailedStart(cli, vm)
 		return err
 	}
 	if err != nil && !isProgramExit(err) {
@@ -322,12 +322,12 @@ func awaitProgram(s *session.Session, vm *blixardv1.VM) error {
 }
 
 // endAfterFailedStart ends a VM whose program did not start. As in Docker, the restart policy does not apply.
-func endAfterFailedStart(s *session.Session, vm *blixardv1.VM) {
+func endAfterFailedStart(cli *cmdclient.Client, vm *blixardv1.VM) {
 	if vm.GetEffectiveSpec().GetRestartPolicy() == blixardv1.RestartPolicy_RESTART_POLICY_NEVER {
-		endVM(s, vm, onlyWait)
+		endVM(cli, vm, onlyWait)
 		return
 	}
-	endVM(s, vm, stopFirst)
+	endVM(cli, vm, stopFirst)
 }
 
 // ending is how a command ends a VM.
@@ -339,41 +339,41 @@ const (
 )
 
 // endVM is finishVM with a time limit of its own. A failure is only a warning.
-func endVM(s *session.Session, vm *blixardv1.VM, how ending) {
+func endVM(cli *cmdclient.Client, vm *blixardv1.VM, how ending) {
 	// The command may have been interrupted already, so only another signal ends this wait.
-	ctx, restore := signal.NotifyContext(context.WithoutCancel(s.CommandContext()), session.EndSignals(nil)...)
+	ctx, restore := signal.NotifyContext(context.WithoutCancel(cli.CommandContext()), cmdclient.EndSignals(nil)...)
 	defer restore()
 	ctx, cancel := context.WithTimeout(ctx, vm.GetEffectiveSpec().GetStopGrace().AsDuration()+time.Minute)
 	defer cancel()
 
-	err := finishVM(ctx, s, vm, how)
+	err := finishVM(ctx, cli, vm, how)
 	hasEnded := err == nil || connect.CodeOf(err) == connect.CodeNotFound
 	if !hasEnded && ctx.Err() != context.Canceled {
-		fmt.Fprintf(s.Err, "blixard: %s may still run: %s\n", vm.GetName(), failure.AsFailure(err).What)
+		fmt.Fprintf(cli.Err, "blixard: %s may still run: %s\n", vm.GetName(), failure.AsFailure(err).What)
 	}
 }
 
 // finishVM waits for the end of a VM. With --rm, it waits for the deletion, and deletes the unnamed volumes.
-func finishVM(ctx context.Context, s *session.Session, vm *blixardv1.VM, how ending) error {
+func finishVM(ctx context.Context, cli *cmdclient.Client, vm *blixardv1.VM, how ending) error {
 	if how == stopFirst {
-		progress := s.NewProgress()
+		progress := cli.NewProgress()
 		defer progress.Clear()
 		progress.Set("stopping %s", vm.GetName())
-		if _, err := s.API.VM.StopVM(ctx, &blixardv1.StopVMRequest{Name: vm.GetName(), Uid: vm.GetUid()}); err != nil {
+		if _, err := cli.API.VM.StopVM(ctx, &blixardv1.StopVMRequest{Name: vm.GetName(), Uid: vm.GetUid()}); err != nil {
 			return err
 		}
 	}
 
 	if !vm.GetSpec().GetDeleteAfterEnd() {
-		_, err := s.WaitVM(ctx, &blixardv1.WaitVMRequest{Name: vm.GetName(), Uid: vm.GetUid(), Condition: session.VMStopped})
+		_, err := cli.WaitVM(ctx, &blixardv1.WaitVMRequest{Name: vm.GetName(), Uid: vm.GetUid(), Condition: cmdclient.VMStopped})
 		return err
 	}
 
-	_, err := s.WaitVM(ctx, &blixardv1.WaitVMRequest{Name: vm.GetName(), Uid: vm.GetUid(), Condition: session.VMDeleted})
+	_, err := cli.WaitVM(ctx, &blixardv1.WaitVMRequest{Name: vm.GetName(), Uid: vm.GetUid(), Condition: cmdclient.VMDeleted})
 	if err != nil && connect.CodeOf(err) != connect.CodeNotFound {
 		return err
 	}
-	return deleteUnusedVolumes(ctx, s, unnamedVolumes(vm))
+	return deleteUnusedVolumes(ctx, cli, unnamedVolumes(vm))
 }
 
 // randomName returns a name such as brisk-otter.

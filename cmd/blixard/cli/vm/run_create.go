@@ -25,11 +25,11 @@ type creation struct {
 }
 
 // createVolumes creates the missing volumes that a draft mounts.
-func (c *creation) createVolumes(s *session.Session, d *draft.VM) error {
+func (c *creation) createVolumes(cli *cmdclient.Client, d *draft.VM) error {
 	for _, name := range mountedVolumes(d) {
 		size := cmp.Or(d.VolumeBytes[name], draft.NewVolumeBytes)
 		request := &blixardv1.CreateVolumeRequest{Name: name, Spec: &blixardv1.VolumeSpec{SizeBytes: size}}
-		volume, err := s.API.Volume.CreateVolume(s.Context(), request)
+		volume, err := cli.API.Volume.CreateVolume(cli.Context(), request)
 		if connect.CodeOf(err) == connect.CodeAlreadyExists {
 			continue
 		}
@@ -42,18 +42,18 @@ func (c *creation) createVolumes(s *session.Session, d *draft.VM) error {
 }
 
 // createVM creates a VM and its missing volumes. If a random name is taken, createVM tries others.
-func (c *RunCmd) createVM(s *session.Session, d *draft.VM, stopped bool, created *creation) error {
-	if err := created.createVolumes(s, d); err != nil {
+func (c *RunCmd) createVM(cli *cmdclient.Client, d *draft.VM, stopped bool, created *creation) error {
+	if err := created.createVolumes(cli, d); err != nil {
 		return err
 	}
 
 	const maxTries = 100
 	for try := 1; ; try++ {
-		err := s.RunChange(func(id string) error {
+		err := cli.RunChange(func(id string) error {
 			request := createRequest(id, d)
 			request.Stopped = stopped
-			request.AwaitClient = !stopped && c.awaitsStart(s)
-			vm, err := s.API.VM.CreateVM(s.Context(), request)
+			request.AwaitClient = !stopped && c.awaitsStart(cli)
+			vm, err := cli.API.VM.CreateVM(cli.Context(), request)
 			if err != nil {
 				return d.LocateRefusal(err)
 			}
@@ -78,32 +78,32 @@ func (c *RunCmd) createVM(s *session.Session, d *draft.VM, stopped bool, created
 
 // undo deletes what was created. The VM could otherwise start later unattended, and would block its
 // name for the corrected command. The cluster keeps a volume that another VM has begun to use.
-func (c creation) undo(s *session.Session) {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(s.CommandContext()), time.Minute)
+func (c creation) undo(cli *cmdclient.Client) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(cli.CommandContext()), time.Minute)
 	defer cancel()
 
-	if err := c.delete(ctx, s); err != nil {
-		fmt.Fprintf(s.Err, "Warning: the new VM or its volumes may still exist: %s.\n", failure.AsFailure(err).What)
+	if err := c.delete(ctx, cli); err != nil {
+		fmt.Fprintf(cli.Err, "Warning: the new VM or its volumes may still exist: %s.\n", failure.AsFailure(err).What)
 	}
 }
 
-func (c creation) delete(ctx context.Context, s *session.Session) error {
+func (c creation) delete(ctx context.Context, cli *cmdclient.Client) error {
 	if c.vm != nil {
-		err := killAndDelete(ctx, s, c.vm)
+		err := killAndDelete(ctx, cli, c.vm)
 		if err != nil && connect.CodeOf(err) != connect.CodeNotFound {
 			return err
 		}
 	}
-	return deleteUnusedVolumes(ctx, s, append(unnamedVolumes(c.vm), c.volumes...))
+	return deleteUnusedVolumes(ctx, cli, append(unnamedVolumes(c.vm), c.volumes...))
 }
 
 // killAndDelete deletes a VM without a grace period, and waits until it is gone.
-func killAndDelete(ctx context.Context, s *session.Session, vm *blixardv1.VM) error {
-	_, err := s.API.VM.DeleteVM(ctx, &blixardv1.DeleteVMRequest{Name: vm.Name, Uid: vm.Uid, StopGrace: durationpb.New(0)})
+func killAndDelete(ctx context.Context, cli *cmdclient.Client, vm *blixardv1.VM) error {
+	_, err := cli.API.VM.DeleteVM(ctx, &blixardv1.DeleteVMRequest{Name: vm.Name, Uid: vm.Uid, StopGrace: durationpb.New(0)})
 	if err != nil {
 		return err
 	}
-	_, err = s.WaitVM(ctx, &blixardv1.WaitVMRequest{Name: vm.Name, Uid: vm.Uid, Condition: session.VMDeleted})
+	_, err = cli.WaitVM(ctx, &blixardv1.WaitVMRequest{Name: vm.Name, Uid: vm.Uid, Condition: cmdclient.VMDeleted})
 	return err
 }
 
@@ -117,9 +117,9 @@ func unnamedVolumes(vm *blixardv1.VM) (volumes []*blixardv1.Volume) {
 }
 
 // deleteUnusedVolumes deletes those of some volumes that exist and that no VM uses, and waits until they are gone.
-func deleteUnusedVolumes(ctx context.Context, s *session.Session, volumes []*blixardv1.Volume) error {
+func deleteUnusedVolumes(ctx context.Context, cli *cmdclient.Client, volumes []*blixardv1.Volume) error {
 	for _, volume := range volumes {
-		err := deleteVolume(ctx, s, volume)
+		err := deleteVolume(ctx, cli, volume)
 		if err == nil {
 			continue
 		}
@@ -138,14 +138,14 @@ const volumePollInterval = 20 * time.Millisecond
 
 // deleteVolume deletes a volume, and reads it until that fails or another volume has its name. So the
 // usual result is NotFound.
-func deleteVolume(ctx context.Context, s *session.Session, volume *blixardv1.Volume) error {
-	now, err := s.API.Volume.DeleteVolume(ctx, &blixardv1.DeleteVolumeRequest{Name: volume.Name, Uid: volume.Uid})
+func deleteVolume(ctx context.Context, cli *cmdclient.Client, volume *blixardv1.Volume) error {
+	now, err := cli.API.Volume.DeleteVolume(ctx, &blixardv1.DeleteVolumeRequest{Name: volume.Name, Uid: volume.Uid})
 	if err != nil {
 		return err
 	}
 
 	for now.Uid == volume.Uid {
-		now, err = s.API.Volume.GetVolume(ctx, &blixardv1.GetVolumeRequest{Name: volume.Name})
+		now, err = cli.API.Volume.GetVolume(ctx, &blixardv1.GetVolumeRequest{Name: volume.Name})
 		time.Sleep(volumePollInterval)
 		if err != nil {
 			return err
@@ -159,12 +159,12 @@ const placementTimeout = 10 * time.Second
 
 // awaitHost returns a refusal if a VM that should run does not get a host soon, and otherwise nil.
 // Other errors are left to the next wait. advise returns the advice for what the hosts lack.
-func awaitHost(s *session.Session, vm *blixardv1.VM, advise func(obstacleKeys []string) string) *failure.Failure {
+func awaitHost(cli *cmdclient.Client, vm *blixardv1.VM, advise func(obstacleKeys []string) string) *failure.Failure {
 	now := vm
 	deadline := time.Now().Add(placementTimeout)
 	for now.GetStatus().GetNode() == "" && time.Now().Before(deadline) {
 		var err error
-		now, _, err = s.CheckCondition(vm, session.VMStarted, time.Second)
+		now, _, err = cli.CheckCondition(vm, cmdclient.VMStarted, time.Second)
 		if err != nil {
 			break
 		}
@@ -174,29 +174,29 @@ func awaitHost(s *session.Session, vm *blixardv1.VM, advise func(obstacleKeys []
 	if !lacksHost {
 		return nil
 	}
-	why, obstacleKeys := explainRejections(s, now)
+	why, obstacleKeys := explainRejections(cli, now)
 	return &failure.Failure{Code: failure.ExitConflict, What: "no host can run the VM", Why: why, Next: advise(obstacleKeys)}
 }
 
 // awaitBoot waits until the guest of a new VM runs.
-func awaitBoot(s *session.Session, vm *blixardv1.VM) (*blixardv1.VM, error) {
-	if refusal := awaitHost(s, vm, adviseRun); refusal != nil {
+func awaitBoot(cli *cmdclient.Client, vm *blixardv1.VM) (*blixardv1.VM, error) {
+	if refusal := awaitHost(cli, vm, adviseRun); refusal != nil {
 		return nil, refusal
 	}
 
-	now, err := s.AwaitVM("start", vm, session.VMStarted)
-	if err == nil || s.IsTimeUp(err) {
+	now, err := cli.AwaitVM("start", vm, cmdclient.VMStarted)
+	if err == nil || cli.IsTimeUp(err) {
 		return now, err
 	}
-	if why := s.FindFailure(vm); why != "" {
+	if why := cli.FindFailure(vm); why != "" {
 		return now, &failure.Failure{Code: failure.ExitError, What: "the VM did not start", Why: why}
 	}
 	return now, err
 }
 
 // explainRejections returns why the first hosts can't run a VM, as a sentence and as the keys of their obstacles.
-func explainRejections(s *session.Session, vm *blixardv1.VM) (why string, obstacleKeys []string) {
-	explanation, err := s.API.VM.ExplainVM(s.Context(), &blixardv1.ExplainVMRequest{Name: vm.Name, MaxHosts: 3})
+func explainRejections(cli *cmdclient.Client, vm *blixardv1.VM) (why string, obstacleKeys []string) {
+	explanation, err := cli.API.VM.ExplainVM(cli.Context(), &blixardv1.ExplainVMRequest{Name: vm.Name, MaxHosts: 3})
 	if err != nil {
 		return vm.Status.Message, nil
 	}

@@ -25,12 +25,12 @@ type StatsCmd struct {
 	NoStream bool          `help:"Print once and exit."`
 }
 
-func (c *StatsCmd) Run(s *session.Session) error {
+func (c *StatsCmd) Run(cli *cmdclient.Client) error {
 	sample := func() (*blixardv1.ListVMStatsResponse, error) {
-		return s.API.Guest.ListVMStats(s.Context(), &blixardv1.ListVMStatsRequest{Names: c.Names})
+		return cli.API.Guest.ListVMStats(cli.Context(), &blixardv1.ListVMStatsRequest{Names: c.Names})
 	}
 	show := func(last, now *blixardv1.ListVMStatsResponse) output.Table { return statsTable(last, now, c.Sort) }
-	return session.ShowStats(s, c.Interval, c.NoStream, sample, show)
+	return cmdclient.ShowStats(cli, c.Interval, c.NoStream, sample, show)
 }
 
 // statsTable lists the usage of each VM between two samples. before may be nil.

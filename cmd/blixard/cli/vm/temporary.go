@@ -16,15 +16,15 @@ import (
 const temporaryProject = "blixard-temporary"
 
 // WithTemporary boots a VM for the work of another command, calls use, and deletes the VM. Its program starts when use attaches.
-func WithTemporary(s *session.Session, namePrefix string, spec *blixardv1.VMSpec, use func(*blixardv1.VM) error) error {
+func WithTemporary(cli *cmdclient.Client, namePrefix string, spec *blixardv1.VMSpec, use func(*blixardv1.VM) error) error {
 	request := &blixardv1.CreateVMRequest{NamePrefix: namePrefix, Spec: spec, AwaitClient: true}
-	if err := s.Require(access.Deploy); err == nil {
+	if err := cli.Require(access.Deploy); err == nil {
 		request.Project = temporaryProject
 	} else if connect.CodeOf(err) != connect.CodePermissionDenied {
 		return err
 	}
 
-	vm, err := s.API.VM.CreateVM(s.Context(), request)
+	vm, err := cli.API.VM.CreateVM(cli.Context(), request)
 	if err != nil {
 		// The user has written no spec, so the name of its field would only confuse.
 		refusal := failure.AsFailure(err)
@@ -32,27 +32,27 @@ func WithTemporary(s *session.Session, namePrefix string, spec *blixardv1.VMSpec
 		return refusal
 	}
 
-	defer creation{vm: vm}.undo(s)
+	defer creation{vm: vm}.undo(cli)
 
 	advise := func([]string) string { return "'blixard node list' shows the state of the hosts" }
-	if refusal := awaitHost(s, vm, advise); refusal != nil {
+	if refusal := awaitHost(cli, vm, advise); refusal != nil {
 		refusal.What = "no host can run the command's temporary VM"
 		return refusal
 	}
-	if _, err := awaitBoot(s, vm); err != nil {
+	if _, err := awaitBoot(cli, vm); err != nil {
 		return err
 	}
 	return use(vm)
 }
 
 // WithNewVolume creates a volume and calls fill. If that fails, the volume is deleted again.
-func WithNewVolume(s *session.Session, request *blixardv1.CreateVolumeRequest, fill func() error) error {
-	volume, err := s.API.Volume.CreateVolume(s.Context(), request)
+func WithNewVolume(cli *cmdclient.Client, request *blixardv1.CreateVolumeRequest, fill func() error) error {
+	volume, err := cli.API.Volume.CreateVolume(cli.Context(), request)
 	if err != nil {
 		return err
 	}
 	if err := fill(); err != nil {
-		creation{volumes: []*blixardv1.Volume{volume}}.undo(s)
+		creation{volumes: []*blixardv1.Volume{volume}}.undo(cli)
 		return err
 	}
 	return nil

@@ -58,51 +58,51 @@ func writtenDirectory(vm *blixardv1.VM, share *blixardv1.Share) string {
 	return cmp.Or(parents...)
 }
 
-func (c *unshareCmd) Run(s *session.Session) error {
+func (c *unshareCmd) Run(cli *cmdclient.Client) error {
 	if bootspec.IsContainerName(c.Name) {
 		return failure.Usagef("%s is a container: 'blixard vm unshare %s' copies the shares of its whole pod", c.Name, vmNameOf(c.Name))
 	}
-	vm, err := s.GetVM(c.Name)
+	vm, err := cli.GetVM(c.Name)
 	if err != nil {
 		return err
 	}
-	if err := checkUnshare(s, vm); err != nil {
+	if err := checkUnshare(cli, vm); err != nil {
 		return err
 	}
-	if err := s.Confirm("Stop " + c.Name + ", and copy its shared directories into volumes?"); err != nil {
+	if err := cli.Confirm("Stop " + c.Name + ", and copy its shared directories into volumes?"); err != nil {
 		return err
 	}
 
 	shouldRun := vm.DesiredState != blixardv1.DesiredState_DESIRED_STATE_STOPPED
-	stopped, err := s.API.VM.StopVM(s.Context(), &blixardv1.StopVMRequest{Name: vm.Name, Uid: vm.Uid, Revision: vm.Revision})
+	stopped, err := cli.API.VM.StopVM(cli.Context(), &blixardv1.StopVMRequest{Name: vm.Name, Uid: vm.Uid, Revision: vm.Revision})
 	if err != nil {
 		return err
 	}
-	if _, err := s.AwaitVM("stop", stopped, session.VMStopped); err != nil {
+	if _, err := cli.AwaitVM("stop", stopped, cmdclient.VMStopped); err != nil {
 		return err
 	}
 
-	vm, err = replaceShares(s, stopped)
+	vm, err = replaceShares(cli, stopped)
 	if err != nil {
-		fmt.Fprintf(s.Err, "%s is stopped, and its directories are unchanged; 'blixard start %[1]s' starts it.\n", c.Name)
+		fmt.Fprintf(cli.Err, "%s is stopped, and its directories are unchanged; 'blixard start %[1]s' starts it.\n", c.Name)
 		return err
 	}
 
 	if shouldRun {
-		vm, err = startAndAwait(s, vm)
+		vm, err = startAndAwait(cli, vm)
 		if err != nil {
 			return err
 		}
 	}
-	return s.Print(vm, vmview.Table(vm))
+	return cli.Print(vm, vmview.Table(vm))
 }
 
-func startAndAwait(s *session.Session, vm *blixardv1.VM) (*blixardv1.VM, error) {
-	started, err := s.API.VM.StartVM(s.Context(), &blixardv1.StartVMRequest{Name: vm.Name, Uid: vm.Uid})
+func startAndAwait(cli *cmdclient.Client, vm *blixardv1.VM) (*blixardv1.VM, error) {
+	started, err := cli.API.VM.StartVM(cli.Context(), &blixardv1.StartVMRequest{Name: vm.Name, Uid: vm.Uid})
 	if err != nil {
 		return nil, err
 	}
-	return s.AwaitVM("start", started, session.VMStarted)
+	return cli.AwaitVM("start", started, cmdclient.VMStarted)
 }
 
 // volumeFor returns the name of the volume for a directory. In a project, a deploy finds it also after the VM's deletion.
@@ -116,28 +116,28 @@ func relativeToProject(vm *blixardv1.VM, dir string) string {
 	return composeFile.Relative(dir)
 }
 
-func checkUnshare(s *session.Session, vm *blixardv1.VM) error {
+func checkUnshare(cli *cmdclient.Client, vm *blixardv1.VM) error {
 	if len(liveShares(vm)) == 0 {
 		return &failure.Failure{Code: failure.ExitConflict, What: "the VM " + vm.Name + " has no live share of a local directory"}
 	}
-	if !strings.HasPrefix(s.Flags.Server[0], client.UnixScheme) {
+	if !strings.HasPrefix(cli.Flags.Server[0], client.UnixScheme) {
 		return &failure.Failure{
 			Code: failure.ExitConflict,
 			What: "the directories of " + vm.Name + " are on " + vm.Status.Node,
 			Next: "run the command on that machine, without --server and --context",
 		}
 	}
-	if err := checkNoOtherUser(s, vm); err != nil {
+	if err := checkNoOtherUser(cli, vm); err != nil {
 		return err
 	}
 	for _, share := range liveShares(vm) {
-		if err := checkVolumeIsUnused(s, volumeFor(vm, share.Source), share); err != nil {
+		if err := checkVolumeIsUnused(cli, volumeFor(vm, share.Source), share); err != nil {
 			return err
 		}
 	}
 
 	// Only the socket of the VM's host accepts its shares. Another machine may have other files at the same paths.
-	_, err := s.API.VM.UpdateVM(s.Context(), &blixardv1.UpdateVMRequest{
+	_, err := cli.API.VM.UpdateVM(cli.Context(), &blixardv1.UpdateVMRequest{
 		Name:         vm.Name,
 		Revision:     vm.Revision,
 		Spec:         vm.Spec,
@@ -148,9 +148,9 @@ func checkUnshare(s *session.Session, vm *blixardv1.VM) error {
 }
 
 // checkNoOtherUser returns an error if a VM exchanges files with another one of its host, because a copy would end that.
-func checkNoOtherUser(s *session.Session, vm *blixardv1.VM) error {
+func checkNoOtherUser(cli *cmdclient.Client, vm *blixardv1.VM) error {
 	neighbors, err := client.AllPages(func(token string) (*blixardv1.ListVMsResponse, error) {
-		return s.API.VM.ListVMs(s.Context(), &blixardv1.ListVMsRequest{Node: vm.Status.Node, PageToken: token})
+		return cli.API.VM.ListVMs(cli.Context(), &blixardv1.ListVMsRequest{Node: vm.Status.Node, PageToken: token})
 	})
 	if err != nil {
 		return err
@@ -176,8 +176,8 @@ func checkNoOtherUser(s *session.Session, vm *blixardv1.VM) error {
 }
 
 // checkVolumeIsUnused returns an error if a VM has used the volume for a share, because the guest would not fill it again.
-func checkVolumeIsUnused(s *session.Session, name string, share *blixardv1.Share) error {
-	volume, err := s.API.Volume.GetVolume(s.Context(), &blixardv1.GetVolumeRequest{Name: name})
+func checkVolumeIsUnused(cli *cmdclient.Client, name string, share *blixardv1.Share) error {
+	volume, err := cli.API.Volume.GetVolume(cli.Context(), &blixardv1.GetVolumeRequest{Name: name})
 	if connect.CodeOf(err) == connect.CodeNotFound {
 		return nil
 	}
@@ -196,7 +196,7 @@ func checkVolumeIsUnused(s *session.Session, name string, share *blixardv1.Share
 }
 
 // replaceShares gives a stopped VM volumes and uploads in place of its live shares. The update fails if a user has started the VM meanwhile.
-func replaceShares(s *session.Session, vm *blixardv1.VM) (*blixardv1.VM, error) {
+func replaceShares(cli *cmdclient.Client, vm *blixardv1.VM) (*blixardv1.VM, error) {
 	d := draft.Of(vm)
 	uploads := map[string]*blixardv1.ImageRef{} // by path
 	var directories []string
@@ -208,7 +208,7 @@ func replaceShares(s *session.Session, vm *blixardv1.VM) (*blixardv1.VM, error) 
 		}
 
 		if directory == "" {
-			fmt.Fprintf(s.Err, "%s becomes a read-only upload.\n", path)
+			fmt.Fprintf(cli.Err, "%s becomes a read-only upload.\n", path)
 		} else if !slices.Contains(directories, directory) {
 			directories = append(directories, directory)
 		}
@@ -220,19 +220,19 @@ func replaceShares(s *session.Session, vm *blixardv1.VM) (*blixardv1.VM, error) 
 			d.Spec.GetPod().Containers[i] = bootspec.WithSpec(container.PodEntry, container.Spec)
 		}
 	}
-	if err := d.ResolveImages(s); err != nil {
+	if err := d.ResolveImages(cli); err != nil {
 		return nil, err
 	}
 
 	for _, directory := range directories {
 		name := volumeFor(vm, directory)
-		if err := ensureVolume(s, vm, name, directory); err != nil {
+		if err := ensureVolume(cli, vm, name, directory); err != nil {
 			return nil, err
 		}
-		fmt.Fprintf(s.Err, "%s is copied into the volume %s. The directory stays as it is now.\n", directory, name)
+		fmt.Fprintf(cli.Err, "%s is copied into the volume %s. The directory stays as it is now.\n", directory, name)
 	}
 
-	return s.API.VM.UpdateVM(s.Context(), &blixardv1.UpdateVMRequest{
+	return cli.API.VM.UpdateVM(cli.Context(), &blixardv1.UpdateVMRequest{
 		Name:       vm.Name,
 		Uid:        vm.Uid,
 		Revision:   vm.Revision,
@@ -266,7 +266,7 @@ func mountCopies(vm *blixardv1.VM, spec *blixardv1.VMSpec, uploads map[string]*b
 }
 
 // ensureVolume creates a volume in the project of a VM, with space for the files of a directory, unless the volume exists.
-func ensureVolume(s *session.Session, vm *blixardv1.VM, name, dir string) error {
+func ensureVolume(cli *cmdclient.Client, vm *blixardv1.VM, name, dir string) error {
 	annotations := map[string]string{}
 	for _, share := range liveShares(vm) {
 		if writtenDirectory(vm, share) == dir {
@@ -277,11 +277,11 @@ func ensureVolume(s *session.Session, vm *blixardv1.VM, name, dir string) error 
 		annotations[vmspec.RecordAnnotation] = record
 	}
 
-	usage, err := draft.MeasureDirectory(s.Terminal, dir)
+	usage, err := draft.MeasureDirectory(cli.Terminal, dir)
 	if err != nil {
 		return fmt.Errorf("measure %s: %w", dir, err)
 	}
-	_, err = s.API.Volume.CreateVolume(s.Context(), &blixardv1.CreateVolumeRequest{
+	_, err = cli.API.Volume.CreateVolume(cli.Context(), &blixardv1.CreateVolumeRequest{
 		Name:        name,
 		Project:     vm.Project,
 		Annotations: annotations,

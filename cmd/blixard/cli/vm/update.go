@@ -45,21 +45,21 @@ func (*updateCmd) Help() string {
 		"--pull always follows a tag that has moved."
 }
 
-func (c *updateCmd) Run(s *session.Session) error {
-	drafts, err := c.readDrafts(s.Terminal)
+func (c *updateCmd) Run(cli *cmdclient.Client) error {
+	drafts, err := c.readDrafts(cli.Terminal)
 	if err != nil {
 		return err
 	}
 	if drafts != nil {
-		return c.updateAll(s, drafts)
+		return c.updateAll(cli, drafts)
 	}
 
-	vm, err := s.GetVM(c.Name)
+	vm, err := cli.GetVM(c.Name)
 	if err != nil {
 		return err
 	}
 	if vm.Project != "" { // an editor's copy of the spec has hidden variables, and would be refused for those
-		if err := s.Require(access.Deploy); err != nil {
+		if err := cli.Require(access.Deploy); err != nil {
 			return err
 		}
 	}
@@ -67,10 +67,10 @@ func (c *updateCmd) Run(s *session.Session) error {
 	if err != nil {
 		return err
 	}
-	if err := c.completeUpdate(s, d); err != nil {
+	if err := c.completeUpdate(cli, d); err != nil {
 		return err
 	}
-	return withVolumes(s, d, c.DryRun, func() error { return c.updateAll(s, []*draft.VM{d}) })
+	return withVolumes(cli, d, c.DryRun, func() error { return c.updateAll(cli, []*draft.VM{d}) })
 }
 
 // readDrafts returns the specs in the files of -f, or nil if flags describe the change.
@@ -143,43 +143,43 @@ func (c *updateCmd) draftFromFlags(vm *blixardv1.VM) (*draft.VM, error) {
 	return d, c.apply(d)
 }
 
-func (c *updateCmd) updateAll(s *session.Session, drafts []*draft.VM) error {
+func (c *updateCmd) updateAll(cli *cmdclient.Client, drafts []*draft.VM) error {
 	byName, names, err := draftsByName(drafts)
 	if err != nil {
 		return err
 	}
 
-	prepare := func(name string) error { return c.prepare(s, byName[name]) }
+	prepare := func(name string) error { return c.prepare(cli, byName[name]) }
 	update := func(id, name string) (*blixardv1.VM, error) {
-		return update(s, id, byName[name], c.DryRun, c.Now)
+		return update(cli, id, byName[name], c.DryRun, c.Now)
 	}
 	if c.DryRun {
-		return validateVMs(s, "changed", names, prepare, update)
+		return validateVMs(cli, "changed", names, prepare, update)
 	}
 
-	return s.ChangeVMs("update", names, prepare, update, func(vm *blixardv1.VM) []blixardv1.VMCondition {
+	return cli.ChangeVMs("update", names, prepare, update, func(vm *blixardv1.VM) []blixardv1.VMCondition {
 		if c.CPUShares != nil {
-			warnWithoutCPUWeights(s, vm)
+			warnWithoutCPUWeights(cli, vm)
 		}
 
-		oldCopies := byName[vm.Name].Existing.GetEffectiveSpec().GetCopies()
-		changesCopies := c.Copies != nil || vm.GetEffectiveSpec().GetCopies() != oldCopies
-		if !changesCopies {
+		oldCopyCount := byName[vm.Name].Existing.GetEffectiveSpec().GetCopies()
+		changesCopyCount := c.Copies != nil || vm.GetEffectiveSpec().GetCopies() != oldCopyCount
+		if !changesCopyCount {
 			return upToDate(vm)
 		}
-		return untilCopied(s, vm, upToDate(vm)...)
+		return untilCopied(cli, vm, upToDate(vm)...)
 	})
 }
 
 // completeUpdate completes the draft of an existing VM. With --image or --pull, the VM follows its tag in the cluster.
-func (c *updateCmd) completeUpdate(s *session.Session, d *draft.VM) error {
+func (c *updateCmd) completeUpdate(cli *cmdclient.Client, d *draft.VM) error {
 	d.ResolveImage = c.Pull != nil || c.Image != ""
-	return c.complete(s, d, c.DryRun)
+	return c.complete(cli, d, c.DryRun)
 }
 
 // prepare uploads the files of a draft. The draft of a file also gets its VM and its image.
-func (c *updateCmd) prepare(s *session.Session, d *draft.VM) error {
-	if err := draft.Prepare(s, d); err != nil {
+func (c *updateCmd) prepare(cli *cmdclient.Client, d *draft.VM) error {
+	if err := draft.Prepare(cli, d); err != nil {
 		return err
 	}
 	if err := d.Validate(); err != nil {
@@ -189,20 +189,20 @@ func (c *updateCmd) prepare(s *session.Session, d *draft.VM) error {
 		return nil
 	}
 
-	vm, err := s.GetVM(d.Name)
+	vm, err := cli.GetVM(d.Name)
 	if err != nil {
 		return err
 	}
 	d.Existing = vm
 	d.Annotations = vm.Annotations // a file has none
-	return c.completeUpdate(s, d)
+	return c.completeUpdate(cli, d)
 }
 
 // reportWritableLayer tells the user if a change of a VM has replaced its writable layer, or with
 // validateOnly that the change would do so.
-func reportWritableLayer(s *session.Session, old, vm *blixardv1.VM, validateOnly bool) {
+func reportWritableLayer(cli *cmdclient.Client, old, vm *blixardv1.VM, validateOnly bool) {
 	for _, container := range vm.GetContainers() {
-		reportWritableLayer(s, findSelfOrContainer(old, container.Name), container, validateOnly)
+		reportWritableLayer(cli, findSelfOrContainer(old, container.Name), container, validateOnly)
 	}
 
 	before := old.GetEffectiveSpec().GetBoot().GetProgram()
@@ -217,44 +217,44 @@ func reportWritableLayer(s *session.Session, old, vm *blixardv1.VM, validateOnly
 	returnsToKept := slices.Contains(before.KeptWritableLayers, after.WritableLayer)
 	switch {
 	case returnsToKept && validateOnly:
-		fmt.Fprintf(s.Err, "%s would return to %s, with the writable layer of that image.\n", vm.Name, after.Image)
+		fmt.Fprintf(cli.Err, "%s would return to %s, with the writable layer of that image.\n", vm.Name, after.Image)
 	case returnsToKept:
-		fmt.Fprintf(s.Err, "%s returns to %s, with the writable layer of that image. Volumes keep their present files.\n", vm.Name, after.Image)
+		fmt.Fprintf(cli.Err, "%s returns to %s, with the writable layer of that image. Volumes keep their present files.\n", vm.Name, after.Image)
 	case validateOnly:
-		fmt.Fprintf(s.Err, "The writable layer of %s would be replaced: %s would start with an empty one.\n", vm.Name, after.Image)
+		fmt.Fprintf(cli.Err, "The writable layer of %s would be replaced: %s would start with an empty one.\n", vm.Name, after.Image)
 	default:
-		fmt.Fprintf(s.Err, "The writable layer of %[1]s is replaced: %[2]s starts with an empty one. Volumes are kept.\n"+
+		fmt.Fprintf(cli.Err, "The writable layer of %[1]s is replaced: %[2]s starts with an empty one. Volumes are kept.\n"+
 			"'blixard vm rollback %[3]s' returns to the old image and its writable layer.\n", vm.Name, after.Image, vmNameOf(vm.Name))
 	}
 }
 
 // warnAboutNewRm warns if a change has set delete_after_end, which does not wait for the next start.
-func warnAboutNewRm(s *session.Session, old, vm *blixardv1.VM) {
+func warnAboutNewRm(cli *cmdclient.Client, old, vm *blixardv1.VM) {
 	if vm.GetSpec().GetDeleteAfterEnd() && !old.GetSpec().GetDeleteAfterEnd() {
-		fmt.Fprintf(s.Err, "Warning: --rm takes effect at once, so %[1]s is deleted at its next end or stop. "+
+		fmt.Fprintf(cli.Err, "Warning: --rm takes effect at once, so %[1]s is deleted at its next end or stop. "+
 			"'blixard vm update %[1]s --rm=false' keeps the VM.\n", vm.Name)
 	}
 }
 
 // warnAboutNewKill warns if a change has set on_lease_end to kill, because a host's failover waits for its longest lease.
-func warnAboutNewKill(s *session.Session, old, vm *blixardv1.VM) {
+func warnAboutNewKill(cli *cmdclient.Client, old, vm *blixardv1.VM) {
 	const kill = blixardv1.OnLeaseEnd_ON_LEASE_END_KILL
 	isNew := vm.GetSpec().GetOnLeaseEnd() == kill && old.GetSpec().GetOnLeaseEnd() != kill
 	hasOwnLease := vm.GetSpec().GetLease() != nil
 	if isNew && !hasOwnLease {
-		fmt.Fprintf(s.Err, "Warning: %s now has a lease of at least 15 s, which can delay the failover of all VMs on its host to 19 s.\n", vm.Name)
+		fmt.Fprintf(cli.Err, "Warning: %s now has a lease of at least 15 s, which can delay the failover of all VMs on its host to 19 s.\n", vm.Name)
 	}
 }
 
 // reportFewerCopies tells the user if a change has lowered the number of copies, which does not wait for the next start.
-func reportFewerCopies(s *session.Session, old, vm *blixardv1.VM) {
-	if vmview.LowersCopies(old, vm) {
-		fmt.Fprintf(s.Err, "The lower number of copies takes effect at once: the extra copies of %s are deleted without a restart.\n", vm.Name)
+func reportFewerCopies(cli *cmdclient.Client, old, vm *blixardv1.VM) {
+	if vmview.LowersCopyCount(old, vm) {
+		fmt.Fprintf(cli.Err, "The lower number of copies takes effect at once: the extra copies of %s are deleted without a restart.\n", vm.Name)
 	}
 }
 
 // update replaces the spec, the labels and the annotations of a VM with those of a draft.
-func update(s *session.Session, requestID string, d *draft.VM, validateOnly, restart bool) (*blixardv1.VM, error) {
+func update(cli *cmdclient.Client, requestID string, d *draft.VM, validateOnly, restart bool) (*blixardv1.VM, error) {
 	if err := d.Validate(); err != nil {
 		return nil, err
 	}
@@ -270,7 +270,7 @@ func update(s *session.Session, requestID string, d *draft.VM, validateOnly, res
 		}
 	}
 
-	vm, err := s.API.VM.UpdateVM(s.Context(), &blixardv1.UpdateVMRequest{
+	vm, err := cli.API.VM.UpdateVM(cli.Context(), &blixardv1.UpdateVMRequest{
 		RequestId:    requestID,
 		Name:         d.Name,
 		Uid:          d.Existing.GetUid(),
@@ -288,21 +288,21 @@ func update(s *session.Session, requestID string, d *draft.VM, validateOnly, res
 		return nil, d.LocateRefusal(err)
 	}
 
-	reportUpdate(s, d, vm, validateOnly)
+	reportUpdate(cli, d, vm, validateOnly)
 	return vm, nil
 }
 
 // reportUpdate tells the user about the effects of an update that the flags don't show. vm is the answer to the request.
-func reportUpdate(s *session.Session, d *draft.VM, vm *blixardv1.VM, validateOnly bool) {
+func reportUpdate(cli *cmdclient.Client, d *draft.VM, vm *blixardv1.VM, validateOnly bool) {
 	if !validateOnly {
-		warnAboutNewRm(s, d.Existing, vm)
-		warnAboutNewKill(s, d.Existing, vm)
-		reportFewerCopies(s, d.Existing, vm)
+		warnAboutNewRm(cli, d.Existing, vm)
+		warnAboutNewKill(cli, d.Existing, vm)
+		reportFewerCopies(cli, d.Existing, vm)
 	}
-	reportWritableLayer(s, d.Existing, vm, validateOnly)
+	reportWritableLayer(cli, d.Existing, vm, validateOnly)
 
 	if d.ResolveImage && docker.ImageID(vm) == docker.ImageID(d.Existing) {
-		fmt.Fprintf(s.Err, "The image of %s is unchanged: the cluster's %s is the one that it has.\n",
+		fmt.Fprintf(cli.Err, "The image of %s is unchanged: the cluster's %s is the one that it has.\n",
 			d.Name, d.Spec.GetImage().GetReference())
 	}
 
@@ -311,16 +311,16 @@ func reportUpdate(s *session.Session, d *draft.VM, vm *blixardv1.VM, validateOnl
 		delete(removed, key)
 	}
 	if len(removed) > 0 {
-		fmt.Fprintf(s.Err, "The update removes these labels of %s: %s\n", d.Name, output.Labels(removed))
+		fmt.Fprintf(cli.Err, "The update removes these labels of %s: %s\n", d.Name, output.Labels(removed))
 	}
 
 	if !validateOnly {
-		reportNewInterfaces(s, d.Existing, vm)
+		reportNewInterfaces(cli, d.Existing, vm)
 	}
 }
 
 // reportNewInterfaces tells the user if a guest continues to run with the interfaces of its old spec.
-func reportNewInterfaces(s *session.Session, old, vm *blixardv1.VM) {
+func reportNewInterfaces(cli *cmdclient.Client, old, vm *blixardv1.VM) {
 	if !isRunning(old) || vm.GetStatus().GetRestartPending() {
 		return
 	}
@@ -329,7 +329,7 @@ func reportNewInterfaces(s *session.Session, old, vm *blixardv1.VM) {
 		return
 	}
 
-	fmt.Fprintf(s.Err, "The names and published ports of %[1]s lead to its new interfaces now. "+
+	fmt.Fprintf(cli.Err, "The names and published ports of %[1]s lead to its new interfaces now. "+
 		"Its guest gets those with 'blixard vm restart %[1]s'.\n", vm.Name)
 }
 
@@ -342,9 +342,9 @@ func upToDate(vm *blixardv1.VM) []blixardv1.VMCondition {
 	case vm.GetStatus().GetRestartPending():
 		return []blixardv1.VMCondition{blixardv1.VMCondition_VM_CONDITION_BOOTED}
 	case isAboutToStart(vm):
-		return []blixardv1.VMCondition{session.VMBuilt, session.VMStarted}
+		return []blixardv1.VMCondition{cmdclient.VMBuilt, cmdclient.VMStarted}
 	}
-	return []blixardv1.VMCondition{session.VMBuilt}
+	return []blixardv1.VMCondition{cmdclient.VMBuilt}
 }
 
 // isAboutToStart reports whether a VM that should run does not run now, and starts without a command.

@@ -184,8 +184,8 @@ func TestDryRunDoesNotReportWritableLayerAsReplaced(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			var printed strings.Builder
-			s := &session.Session{Terminal: &output.Terminal{Err: &printed}}
-			reportUpdate(s, draft.Of(old), c.answer, c.validateOnly)
+			cli := &cmdclient.Client{Terminal: &output.Terminal{Err: &printed}}
+			reportUpdate(cli, draft.Of(old), c.answer, c.validateOnly)
 
 			if !strings.HasPrefix(printed.String(), c.want) {
 				t.Errorf("got %q, want %q", &printed, c.want)

@@ -20,27 +20,27 @@ type WaitCmd struct {
 	Names []string `arg:"" name:"name" help:"Names of VMs." predictor:"vm"`
 }
 
-func (c *WaitCmd) Run(s *session.Session) error {
+func (c *WaitCmd) Run(cli *cmdclient.Client) error {
 	// A program may run for any time, so only an explicit --timeout limits the wait.
-	waitCtx := s.CommandContext()
-	if s.Flags.Timeout != nil {
-		waitCtx = s.Context()
+	waitCtx := cli.CommandContext()
+	if cli.Flags.Timeout != nil {
+		waitCtx = cli.Context()
 	}
 
 	// All VMs are read first, because a VM with --rm may disappear during the wait for another.
-	before, err := s.API.Cluster.GetRevision(s.Context(), &blixardv1.GetRevisionRequest{})
+	before, err := cli.API.Cluster.GetRevision(cli.Context(), &blixardv1.GetRevisionRequest{})
 	if err != nil {
 		return err
 	}
 	vms := map[string]*blixardv1.VM{}
 	for _, name := range c.Names {
-		vms[name], err = s.GetVM(name)
+		vms[name], err = cli.GetVM(name)
 		if err != nil && !isUnknownName(err) {
 			return err
 		}
 	}
 
-	return s.ForEachName(c.Names, func(name string) error {
+	return cli.ForEachName(c.Names, func(name string) error {
 		vm := vms[name]
 		if vm == nil {
 			return &failure.Failure{
@@ -52,28 +52,28 @@ func (c *WaitCmd) Run(s *session.Session) error {
 
 		// The VM may have changed between the two reads.
 		readRevision := max(before.Revision, vm.Revision)
-		code, err := awaitExit(waitCtx, s, vm, readRevision)
+		code, err := awaitExit(waitCtx, cli, vm, readRevision)
 		if err != nil {
 			return err
 		}
-		awaitRelease(waitCtx, s, name)
-		_, err = fmt.Fprintln(s.Out, code)
+		awaitRelease(waitCtx, cli, name)
+		_, err = fmt.Fprintln(cli.Out, code)
 		return err
 	})
 }
 
 // awaitRelease briefly waits until a finished VM is stopped, because the next command may need its ports
 // and volumes. Errors don't matter: the exit code is right even if the VM is started or deleted meanwhile.
-func awaitRelease(ctx context.Context, s *session.Session, name string) {
-	vm, _ := s.API.VM.GetVM(ctx, &blixardv1.GetVMRequest{Name: name})
+func awaitRelease(ctx context.Context, cli *cmdclient.Client, name string) {
+	vm, _ := cli.API.VM.GetVM(ctx, &blixardv1.GetVMRequest{Name: name})
 	if !vm.GetStatus().GetFinished() {
 		return
 	}
 
-	_, _ = s.API.VM.WaitVM(ctx, &blixardv1.WaitVMRequest{
+	_, _ = cli.API.VM.WaitVM(ctx, &blixardv1.WaitVMRequest{
 		Name:      name,
 		Uid:       vm.Uid,
-		Condition: session.VMStopped,
+		Condition: cmdclient.VMStopped,
 		Timeout:   durationpb.New(5 * time.Second),
 	})
 }
@@ -82,7 +82,7 @@ func awaitRelease(ctx context.Context, s *session.Session, name string) {
 const exitCodeKilled = 128 + int32(syscall.SIGKILL)
 
 // awaitExit returns the exit code of the run that a VM has at a revision.
-func awaitExit(ctx context.Context, s *session.Session, vm *blixardv1.VM, revision uint64) (int32, error) {
+func awaitExit(ctx context.Context, cli *cmdclient.Client, vm *blixardv1.VM, revision uint64) (int32, error) {
 	var run observedRun
 	if run.observe(vm) {
 		return run.exitCode, nil
@@ -90,7 +90,7 @@ func awaitExit(ctx context.Context, s *session.Session, vm *blixardv1.VM, revisi
 
 	exited := errors.New("exited") // ends the watch
 	request := &blixardv1.WatchRequest{Kinds: []blixardv1.Kind{blixardv1.Kind_KIND_VM}, Name: vmNameOf(vm.Name), Revision: revision}
-	err := s.FollowResources(ctx, request, func(step *blixardv1.WatchResponse) error {
+	err := cli.FollowResources(ctx, request, func(step *blixardv1.WatchResponse) error {
 		for _, removal := range step.Removed {
 			if removal.Uid == vm.Uid {
 				run.exitCode = exitCodeKilled

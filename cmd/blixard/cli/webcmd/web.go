@@ -26,7 +26,7 @@ type Cmd struct {
 	Open bool   `negatable:"" default:"true" help:"Open the login file with the program in BROWSER, or with the default browser."`
 }
 
-func (c *Cmd) Run(ctx context.Context, flags *session.Flags, open session.Opener) error {
+func (c *Cmd) Run(ctx context.Context, flags *cmdclient.Flags, open cmdclient.Opener) error {
 	page, ok := web.EmbeddedPage()
 	if !ok {
 		return &failure.Failure{
@@ -42,18 +42,18 @@ func (c *Cmd) Run(ctx context.Context, flags *session.Flags, open session.Opener
 
 	// The flags are read first, because open adds the default servers to them.
 	config := web.Config{Page: page, Flags: clusterFlags(flags)}
-	s, err := open()
+	cli, err := open()
 	if err != nil {
 		return err
 	}
-	if _, err := s.API.Cluster.GetCluster(s.Context(), &blixardv1.GetClusterRequest{Brief: true}); err != nil {
+	if _, err := cli.API.Cluster.GetCluster(cli.Context(), &blixardv1.GetClusterRequest{Brief: true}); err != nil {
 		return err
 	}
-	return c.serve(ctx, s, config)
+	return c.serve(ctx, cli, config)
 }
 
 // serve completes config, lets one browser log in, and serves the console until ctx ends.
-func (c *Cmd) serve(ctx context.Context, s *session.Session, config web.Config) error {
+func (c *Cmd) serve(ctx context.Context, cli *cmdclient.Client, config web.Config) error {
 	listener, err := net.Listen("tcp4", fmt.Sprint("127.0.0.1:", c.Port))
 	if err != nil {
 		return &failure.Failure{
@@ -66,19 +66,19 @@ func (c *Cmd) serve(ctx context.Context, s *session.Session, config web.Config) 
 	defer listener.Close()
 
 	var login loginFile // is written below, because it needs the URL
-	config.Client = s.Client
-	config.Deployer = deploy.WebDeployer{Session: s}
-	config.Restorer = backup.WebRestorer{Session: s}
+	config.Client = cli.Client
+	config.Deployer = deploy.WebDeployer{Client: cli}
+	config.Restorer = backup.WebRestorer{Client: cli}
 	config.Address = strings.TrimSuffix(listener.Addr().String(), ":80") // as browsers write it
 	config.OnLogin = func() {
 		login.remove()
-		fmt.Fprintln(s.Err, "A browser has logged in. Ctrl-C ends the console.")
+		fmt.Fprintln(cli.Err, "A browser has logged in. Ctrl-C ends the console.")
 	}
 	config.OnUnseenFailure = func(err error) {
 		f := failure.AsFailure(err)
-		fmt.Fprintf(s.Err, "A deploy or a restore has failed: %s\n", output.OneLine(f.What))
+		fmt.Fprintf(cli.Err, "A deploy or a restore has failed: %s\n", output.OneLine(f.What))
 		if f.Next != "" {
-			fmt.Fprintf(s.Err, "  next: %s\n", output.OneLine(f.Next))
+			fmt.Fprintf(cli.Err, "  next: %s\n", output.OneLine(f.Next))
 		}
 	}
 	handler, url := web.New(config)
@@ -94,9 +94,9 @@ func (c *Cmd) serve(ctx context.Context, s *session.Session, config web.Config) 
 	}
 	defer login.remove()
 
-	fmt.Fprintf(s.Out, "The console is at http://%s. This file logs one browser in:\n  %s\n", config.Address, login.url())
+	fmt.Fprintf(cli.Out, "The console is at http://%s. This file logs one browser in:\n  %s\n", config.Address, login.url())
 	if c.Open {
-		go login.open(s.Err)
+		go login.open(cli.Err)
 	}
 	return serveConsole(ctx, listener, handler)
 }
@@ -125,7 +125,7 @@ func serveConsole(ctx context.Context, listener net.Listener, handler http.Handl
 }
 
 // clusterFlags returns the flags that have chosen the cluster, for the command lines that the page shows.
-func clusterFlags(f *session.Flags) (flags []string) {
+func clusterFlags(f *cmdclient.Flags) (flags []string) {
 	if f.Context != "" {
 		flags = append(flags, "--context="+f.Context)
 	}

@@ -279,7 +279,7 @@ type Replication struct {
 	// The host whose version a user has chosen for the regions that differ; 0: no repair is under way.
 	RepairFrom uint64 `protobuf:"varint,10,opt,name=repair_from,json=repairFrom,proto3" json:"repair_from,omitempty"`
 	// As ReplicationReport.healed, of the newest session.
-	Healed        []*CopyID `protobuf:"bytes,11,rep,name=healed,proto3" json:"healed,omitempty"`
+	Healed        []*CopyRef `protobuf:"bytes,11,rep,name=healed,proto3" json:"healed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -370,7 +370,7 @@ func (x *Replication) GetRepairFrom() uint64 {
 	return 0
 }
 
-func (x *Replication) GetHealed() []*CopyID {
+func (x *Replication) GetHealed() []*CopyRef {
 	if x != nil {
 		return x.Healed
 	}
@@ -904,30 +904,30 @@ func (x *DiskTest) GetNeedsSpace() bool {
 	return false
 }
 
-// CopyID identifies one file of a volume. A new file on the same host has another id.
-type CopyID struct {
+// CopyRef identifies one file of a volume. A new file on the same host has another id.
+type CopyRef struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	NodeId uint64                 `protobuf:"varint,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
 	// See VolumeCopy.
-	Copy          uint64 `protobuf:"varint,2,opt,name=copy,proto3" json:"copy,omitempty"`
+	CopyId        uint64 `protobuf:"varint,2,opt,name=copy_id,json=copyId,proto3" json:"copy_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *CopyID) Reset() {
-	*x = CopyID{}
+func (x *CopyRef) Reset() {
+	*x = CopyRef{}
 	mi := &file_blixard_log_v1_copies_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *CopyID) String() string {
+func (x *CopyRef) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*CopyID) ProtoMessage() {}
+func (*CopyRef) ProtoMessage() {}
 
-func (x *CopyID) ProtoReflect() protoreflect.Message {
+func (x *CopyRef) ProtoReflect() protoreflect.Message {
 	mi := &file_blixard_log_v1_copies_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -939,21 +939,21 @@ func (x *CopyID) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use CopyID.ProtoReflect.Descriptor instead.
-func (*CopyID) Descriptor() ([]byte, []int) {
+// Deprecated: Use CopyRef.ProtoReflect.Descriptor instead.
+func (*CopyRef) Descriptor() ([]byte, []int) {
 	return file_blixard_log_v1_copies_proto_rawDescGZIP(), []int{7}
 }
 
-func (x *CopyID) GetNodeId() uint64 {
+func (x *CopyRef) GetNodeId() uint64 {
 	if x != nil {
 		return x.NodeId
 	}
 	return 0
 }
 
-func (x *CopyID) GetCopy() uint64 {
+func (x *CopyRef) GetCopyId() uint64 {
 	if x != nil {
-		return x.Copy
+		return x.CopyId
 	}
 	return 0
 }
@@ -968,7 +968,7 @@ type CopyLabel struct {
 	// The last epoch in which the copy was the writer; unset: never.
 	Wrote *Incarnation `protobuf:"bytes,4,opt,name=wrote,proto3" json:"wrote,omitempty"`
 	// All copies that may have been in sync at the end of that epoch, at most 8.
-	InSyncCopies []*CopyID `protobuf:"bytes,5,rep,name=in_sync_copies,json=inSyncCopies,proto3" json:"in_sync_copies,omitempty"`
+	InSyncCopies []*CopyRef `protobuf:"bytes,5,rep,name=in_sync_copies,json=inSyncCopies,proto3" json:"in_sync_copies,omitempty"`
 	// The copy is catching up, so its content may be of no single moment.
 	Partial bool `protobuf:"varint,6,opt,name=partial,proto3" json:"partial,omitempty"`
 	// The file has durably had this size; 0: not known.
@@ -1036,7 +1036,7 @@ func (x *CopyLabel) GetWrote() *Incarnation {
 	return nil
 }
 
-func (x *CopyLabel) GetInSyncCopies() []*CopyID {
+func (x *CopyLabel) GetInSyncCopies() []*CopyRef {
 	if x != nil {
 		return x.InSyncCopies
 	}
@@ -1093,7 +1093,7 @@ type InSyncChange struct {
 	Version    uint64 `protobuf:"varint,2,opt,name=version,proto3" json:"version,omitempty"`
 	SessionKey []byte `protobuf:"bytes,3,opt,name=session_key,json=sessionKey,proto3" json:"session_key,omitempty"`
 	// The mirror that the proposal is about.
-	Id *CopyID `protobuf:"bytes,4,opt,name=id,proto3" json:"id,omitempty"`
+	Ref *CopyRef `protobuf:"bytes,4,opt,name=ref,proto3" json:"ref,omitempty"`
 	// From the writer's label. With NEWER, confirmed is from the mirror's.
 	Checkpoint *Checkpoint `protobuf:"bytes,5,opt,name=checkpoint,proto3" json:"checkpoint,omitempty"`
 	Confirmed  *Checkpoint `protobuf:"bytes,6,opt,name=confirmed,proto3" json:"confirmed,omitempty"`
@@ -1155,9 +1155,9 @@ func (x *InSyncChange) GetSessionKey() []byte {
 	return nil
 }
 
-func (x *InSyncChange) GetId() *CopyID {
+func (x *InSyncChange) GetRef() *CopyRef {
 	if x != nil {
-		return x.Id
+		return x.Ref
 	}
 	return nil
 }
@@ -1193,7 +1193,7 @@ func (x *InSyncChange) GetDifferences() []*Extent {
 // CopyProgress is what a session reports about a mirror.
 type CopyProgress struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	Id    *CopyID                `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	Ref   *CopyRef               `protobuf:"bytes,1,opt,name=ref,proto3" json:"ref,omitempty"`
 	// 0 to 100: how much of the volume the copy is known to have. For an in-sync copy, how much of its verification is done.
 	Percent       uint32        `protobuf:"varint,2,opt,name=percent,proto3" json:"percent,omitempty"`
 	Condition     CopyCondition `protobuf:"varint,3,opt,name=condition,proto3,enum=blixard.log.v1.CopyCondition" json:"condition,omitempty"`
@@ -1231,9 +1231,9 @@ func (*CopyProgress) Descriptor() ([]byte, []int) {
 	return file_blixard_log_v1_copies_proto_rawDescGZIP(), []int{10}
 }
 
-func (x *CopyProgress) GetId() *CopyID {
+func (x *CopyProgress) GetRef() *CopyRef {
 	if x != nil {
-		return x.Id
+		return x.Ref
 	}
 	return nil
 }
@@ -1262,7 +1262,7 @@ type ReplicationReport struct {
 	// From that session: the mirrors that have a condition, or are being verified.
 	Progress []*CopyProgress `protobuf:"bytes,4,rep,name=progress,proto3" json:"progress,omitempty"`
 	// From that session: the copies on which it has replaced unreadable blocks.
-	Healed []*CopyID `protobuf:"bytes,5,rep,name=healed,proto3" json:"healed,omitempty"`
+	Healed []*CopyRef `protobuf:"bytes,5,rep,name=healed,proto3" json:"healed,omitempty"`
 	// A session runs on this host, so the label's checkpoints keep growing.
 	InSession     bool `protobuf:"varint,6,opt,name=in_session,json=inSession,proto3" json:"in_session,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -1320,7 +1320,7 @@ func (x *ReplicationReport) GetProgress() []*CopyProgress {
 	return nil
 }
 
-func (x *ReplicationReport) GetHealed() []*CopyID {
+func (x *ReplicationReport) GetHealed() []*CopyRef {
 	if x != nil {
 		return x.Healed
 	}
@@ -1346,7 +1346,7 @@ type ReplicationOrder struct {
 	Epoch      *Incarnation `protobuf:"bytes,3,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	SessionKey []byte       `protobuf:"bytes,4,opt,name=session_key,json=sessionKey,proto3" json:"session_key,omitempty"`
 	// The copy that the order is for.
-	Id *CopyID `protobuf:"bytes,5,opt,name=id,proto3" json:"id,omitempty"`
+	Ref *CopyRef `protobuf:"bytes,5,opt,name=ref,proto3" json:"ref,omitempty"`
 	// That copy is the writer.
 	Writer bool `protobuf:"varint,6,opt,name=writer,proto3" json:"writer,omitempty"`
 	// For the writer: the mirrors that are made.
@@ -1421,9 +1421,9 @@ func (x *ReplicationOrder) GetSessionKey() []byte {
 	return nil
 }
 
-func (x *ReplicationOrder) GetId() *CopyID {
+func (x *ReplicationOrder) GetRef() *CopyRef {
 	if x != nil {
-		return x.Id
+		return x.Ref
 	}
 	return nil
 }
@@ -1473,7 +1473,7 @@ func (x *ReplicationOrder) GetDiskTest() *DiskTest {
 // CopyPeer is a mirror, as its writer needs it.
 type CopyPeer struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	Id    *CopyID                `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	Ref   *CopyRef               `protobuf:"bytes,1,opt,name=ref,proto3" json:"ref,omitempty"`
 	// host:port of its node.
 	Address string `protobuf:"bytes,2,opt,name=address,proto3" json:"address,omitempty"`
 	// See Mirror.
@@ -1526,9 +1526,9 @@ func (*CopyPeer) Descriptor() ([]byte, []int) {
 	return file_blixard_log_v1_copies_proto_rawDescGZIP(), []int{13}
 }
 
-func (x *CopyPeer) GetId() *CopyID {
+func (x *CopyPeer) GetRef() *CopyRef {
 	if x != nil {
-		return x.Id
+		return x.Ref
 	}
 	return nil
 }
@@ -1674,7 +1674,7 @@ var File_blixard_log_v1_copies_proto protoreflect.FileDescriptor
 
 const file_blixard_log_v1_copies_proto_rawDesc = "" +
 	"\n" +
-	"\x1bblixard/log/v1/copies.proto\x12\x0eblixard.log.v1\x1a\x17blixard/log/v1/vm.proto\x1a\x15blixard/v1/spec.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xe2\x02\n" +
+	"\x1bblixard/log/v1/copies.proto\x12\x0eblixard.log.v1\x1a\x17blixard/log/v1/vm.proto\x1a\x15blixard/v1/spec.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xe3\x02\n" +
 	"\vReplication\x121\n" +
 	"\x05epoch\x18\x01 \x01(\v2\x1b.blixard.log.v1.IncarnationR\x05epoch\x12\x1f\n" +
 	"\vsession_key\x18\x02 \x01(\fR\n" +
@@ -1686,8 +1686,8 @@ const file_blixard_log_v1_copies_proto_rawDesc = "" +
 	"\fconfirmed_at\x18\t \x01(\x04R\vconfirmedAt\x12\x1f\n" +
 	"\vrepair_from\x18\n" +
 	" \x01(\x04R\n" +
-	"repairFrom\x12.\n" +
-	"\x06healed\x18\v \x03(\v2\x16.blixard.log.v1.CopyIDR\x06healed\"U\n" +
+	"repairFrom\x12/\n" +
+	"\x06healed\x18\v \x03(\v2\x17.blixard.log.v1.CopyRefR\x06healed\"U\n" +
 	"\n" +
 	"Checkpoint\x121\n" +
 	"\x05epoch\x18\x01 \x01(\v2\x1b.blixard.log.v1.IncarnationR\x05epoch\x12\x14\n" +
@@ -1736,15 +1736,15 @@ const file_blixard_log_v1_copies_proto_rawDesc = "" +
 	"\bDiskTest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x1f\n" +
 	"\vneeds_space\x18\x02 \x01(\bR\n" +
-	"needsSpace\"5\n" +
-	"\x06CopyID\x12\x17\n" +
-	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x12\n" +
-	"\x04copy\x18\x02 \x01(\x04R\x04copy\"\xd8\x03\n" +
+	"needsSpace\";\n" +
+	"\aCopyRef\x12\x17\n" +
+	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x17\n" +
+	"\acopy_id\x18\x02 \x01(\x04R\x06copyId\"\xd9\x03\n" +
 	"\tCopyLabel\x121\n" +
 	"\x05epoch\x18\x01 \x01(\v2\x1b.blixard.log.v1.IncarnationR\x05epoch\x125\n" +
 	"\asession\x18\x02 \x01(\v2\x1b.blixard.log.v1.IncarnationR\asession\x121\n" +
-	"\x05wrote\x18\x04 \x01(\v2\x1b.blixard.log.v1.IncarnationR\x05wrote\x12<\n" +
-	"\x0ein_sync_copies\x18\x05 \x03(\v2\x16.blixard.log.v1.CopyIDR\finSyncCopies\x12\x18\n" +
+	"\x05wrote\x18\x04 \x01(\v2\x1b.blixard.log.v1.IncarnationR\x05wrote\x12=\n" +
+	"\x0ein_sync_copies\x18\x05 \x03(\v2\x17.blixard.log.v1.CopyRefR\finSyncCopies\x12\x18\n" +
 	"\apartial\x18\x06 \x01(\bR\apartial\x12\x1d\n" +
 	"\n" +
 	"size_bytes\x18\a \x01(\x04R\tsizeBytes\x12:\n" +
@@ -1754,30 +1754,30 @@ const file_blixard_log_v1_copies_proto_rawDesc = "" +
 	"\tconfirmed\x18\t \x01(\v2\x1a.blixard.log.v1.CheckpointR\tconfirmed\x12-\n" +
 	"\x03log\x18\n" +
 	" \x01(\v2\x1b.blixard.log.v1.ActivityLogR\x03log\x12\x12\n" +
-	"\x04mark\x18\v \x01(\x04R\x04mark\"\xfb\x02\n" +
+	"\x04mark\x18\v \x01(\x04R\x04mark\"\xfe\x02\n" +
 	"\fInSyncChange\x124\n" +
 	"\x04kind\x18\x01 \x01(\x0e2 .blixard.log.v1.InSyncChangeKindR\x04kind\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\x04R\aversion\x12\x1f\n" +
 	"\vsession_key\x18\x03 \x01(\fR\n" +
-	"sessionKey\x12&\n" +
-	"\x02id\x18\x04 \x01(\v2\x16.blixard.log.v1.CopyIDR\x02id\x12:\n" +
+	"sessionKey\x12)\n" +
+	"\x03ref\x18\x04 \x01(\v2\x17.blixard.log.v1.CopyRefR\x03ref\x12:\n" +
 	"\n" +
 	"checkpoint\x18\x05 \x01(\v2\x1a.blixard.log.v1.CheckpointR\n" +
 	"checkpoint\x128\n" +
 	"\tconfirmed\x18\x06 \x01(\v2\x1a.blixard.log.v1.CheckpointR\tconfirmed\x12\"\n" +
 	"\fverification\x18\a \x01(\x04R\fverification\x128\n" +
-	"\vdifferences\x18\b \x03(\v2\x16.blixard.log.v1.ExtentR\vdifferences\"\x8d\x01\n" +
-	"\fCopyProgress\x12&\n" +
-	"\x02id\x18\x01 \x01(\v2\x16.blixard.log.v1.CopyIDR\x02id\x12\x18\n" +
+	"\vdifferences\x18\b \x03(\v2\x16.blixard.log.v1.ExtentR\vdifferences\"\x90\x01\n" +
+	"\fCopyProgress\x12)\n" +
+	"\x03ref\x18\x01 \x01(\v2\x17.blixard.log.v1.CopyRefR\x03ref\x12\x18\n" +
 	"\apercent\x18\x02 \x01(\rR\apercent\x12;\n" +
-	"\tcondition\x18\x03 \x01(\x0e2\x1d.blixard.log.v1.CopyConditionR\tcondition\"\xe4\x01\n" +
+	"\tcondition\x18\x03 \x01(\x0e2\x1d.blixard.log.v1.CopyConditionR\tcondition\"\xe5\x01\n" +
 	"\x11ReplicationReport\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x124\n" +
 	"\x06change\x18\x03 \x01(\v2\x1c.blixard.log.v1.InSyncChangeR\x06change\x128\n" +
-	"\bprogress\x18\x04 \x03(\v2\x1c.blixard.log.v1.CopyProgressR\bprogress\x12.\n" +
-	"\x06healed\x18\x05 \x03(\v2\x16.blixard.log.v1.CopyIDR\x06healed\x12\x1d\n" +
+	"\bprogress\x18\x04 \x03(\v2\x1c.blixard.log.v1.CopyProgressR\bprogress\x12/\n" +
+	"\x06healed\x18\x05 \x03(\v2\x17.blixard.log.v1.CopyRefR\x06healed\x12\x1d\n" +
 	"\n" +
-	"in_session\x18\x06 \x01(\bR\tinSession\"\xf7\x03\n" +
+	"in_session\x18\x06 \x01(\bR\tinSession\"\xfa\x03\n" +
 	"\x10ReplicationOrder\x12\x1e\n" +
 	"\n" +
 	"generation\x18\x01 \x01(\x04R\n" +
@@ -1785,17 +1785,17 @@ const file_blixard_log_v1_copies_proto_rawDesc = "" +
 	"\aversion\x18\x02 \x01(\x04R\aversion\x121\n" +
 	"\x05epoch\x18\x03 \x01(\v2\x1b.blixard.log.v1.IncarnationR\x05epoch\x12\x1f\n" +
 	"\vsession_key\x18\x04 \x01(\fR\n" +
-	"sessionKey\x12&\n" +
-	"\x02id\x18\x05 \x01(\v2\x16.blixard.log.v1.CopyIDR\x02id\x12\x16\n" +
+	"sessionKey\x12)\n" +
+	"\x03ref\x18\x05 \x01(\v2\x17.blixard.log.v1.CopyRefR\x03ref\x12\x16\n" +
 	"\x06writer\x18\x06 \x01(\bR\x06writer\x12.\n" +
 	"\x05peers\x18\a \x03(\v2\x18.blixard.log.v1.CopyPeerR\x05peers\x128\n" +
 	"\x19catch_up_bytes_per_second\x18\b \x01(\x04R\x15catchUpBytesPerSecond\x12:\n" +
 	"\bprefetch\x18\t \x03(\v2\x1e.blixard.log.v1.ArtifactSourceR\bprefetch\x128\n" +
 	"\tconfirmed\x18\n" +
 	" \x01(\v2\x1a.blixard.log.v1.CheckpointR\tconfirmed\x125\n" +
-	"\tdisk_test\x18\v \x01(\v2\x18.blixard.log.v1.DiskTestR\bdiskTest\"\xd9\x03\n" +
-	"\bCopyPeer\x12&\n" +
-	"\x02id\x18\x01 \x01(\v2\x16.blixard.log.v1.CopyIDR\x02id\x12\x18\n" +
+	"\tdisk_test\x18\v \x01(\v2\x18.blixard.log.v1.DiskTestR\bdiskTest\"\xdc\x03\n" +
+	"\bCopyPeer\x12)\n" +
+	"\x03ref\x18\x01 \x01(\v2\x17.blixard.log.v1.CopyRefR\x03ref\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x10\n" +
 	"\x03key\x18\x03 \x01(\fR\x03key\x12\x17\n" +
 	"\ain_sync\x18\x04 \x01(\bR\x06inSync\x12\x1a\n" +
@@ -1865,7 +1865,7 @@ var file_blixard_log_v1_copies_proto_goTypes = []any{
 	(*Verification)(nil),          // 8: blixard.log.v1.Verification
 	(*Mirror)(nil),                // 9: blixard.log.v1.Mirror
 	(*DiskTest)(nil),              // 10: blixard.log.v1.DiskTest
-	(*CopyID)(nil),                // 11: blixard.log.v1.CopyID
+	(*CopyRef)(nil),               // 11: blixard.log.v1.CopyRef
 	(*CopyLabel)(nil),             // 12: blixard.log.v1.CopyLabel
 	(*InSyncChange)(nil),          // 13: blixard.log.v1.InSyncChange
 	(*CopyProgress)(nil),          // 14: blixard.log.v1.CopyProgress
@@ -1880,7 +1880,7 @@ var file_blixard_log_v1_copies_proto_goTypes = []any{
 var file_blixard_log_v1_copies_proto_depIdxs = []int32{
 	19, // 0: blixard.log.v1.Replication.epoch:type_name -> blixard.log.v1.Incarnation
 	5,  // 1: blixard.log.v1.Replication.confirmed:type_name -> blixard.log.v1.Checkpoint
-	11, // 2: blixard.log.v1.Replication.healed:type_name -> blixard.log.v1.CopyID
+	11, // 2: blixard.log.v1.Replication.healed:type_name -> blixard.log.v1.CopyRef
 	19, // 3: blixard.log.v1.Checkpoint.epoch:type_name -> blixard.log.v1.Incarnation
 	5,  // 4: blixard.log.v1.ActivityLog.since:type_name -> blixard.log.v1.Checkpoint
 	7,  // 5: blixard.log.v1.Verification.extents:type_name -> blixard.log.v1.Extent
@@ -1895,27 +1895,27 @@ var file_blixard_log_v1_copies_proto_depIdxs = []int32{
 	19, // 14: blixard.log.v1.CopyLabel.epoch:type_name -> blixard.log.v1.Incarnation
 	19, // 15: blixard.log.v1.CopyLabel.session:type_name -> blixard.log.v1.Incarnation
 	19, // 16: blixard.log.v1.CopyLabel.wrote:type_name -> blixard.log.v1.Incarnation
-	11, // 17: blixard.log.v1.CopyLabel.in_sync_copies:type_name -> blixard.log.v1.CopyID
+	11, // 17: blixard.log.v1.CopyLabel.in_sync_copies:type_name -> blixard.log.v1.CopyRef
 	5,  // 18: blixard.log.v1.CopyLabel.checkpoint:type_name -> blixard.log.v1.Checkpoint
 	5,  // 19: blixard.log.v1.CopyLabel.confirmed:type_name -> blixard.log.v1.Checkpoint
 	6,  // 20: blixard.log.v1.CopyLabel.log:type_name -> blixard.log.v1.ActivityLog
 	3,  // 21: blixard.log.v1.InSyncChange.kind:type_name -> blixard.log.v1.InSyncChangeKind
-	11, // 22: blixard.log.v1.InSyncChange.id:type_name -> blixard.log.v1.CopyID
+	11, // 22: blixard.log.v1.InSyncChange.ref:type_name -> blixard.log.v1.CopyRef
 	5,  // 23: blixard.log.v1.InSyncChange.checkpoint:type_name -> blixard.log.v1.Checkpoint
 	5,  // 24: blixard.log.v1.InSyncChange.confirmed:type_name -> blixard.log.v1.Checkpoint
 	7,  // 25: blixard.log.v1.InSyncChange.differences:type_name -> blixard.log.v1.Extent
-	11, // 26: blixard.log.v1.CopyProgress.id:type_name -> blixard.log.v1.CopyID
+	11, // 26: blixard.log.v1.CopyProgress.ref:type_name -> blixard.log.v1.CopyRef
 	1,  // 27: blixard.log.v1.CopyProgress.condition:type_name -> blixard.log.v1.CopyCondition
 	13, // 28: blixard.log.v1.ReplicationReport.change:type_name -> blixard.log.v1.InSyncChange
 	14, // 29: blixard.log.v1.ReplicationReport.progress:type_name -> blixard.log.v1.CopyProgress
-	11, // 30: blixard.log.v1.ReplicationReport.healed:type_name -> blixard.log.v1.CopyID
+	11, // 30: blixard.log.v1.ReplicationReport.healed:type_name -> blixard.log.v1.CopyRef
 	19, // 31: blixard.log.v1.ReplicationOrder.epoch:type_name -> blixard.log.v1.Incarnation
-	11, // 32: blixard.log.v1.ReplicationOrder.id:type_name -> blixard.log.v1.CopyID
+	11, // 32: blixard.log.v1.ReplicationOrder.ref:type_name -> blixard.log.v1.CopyRef
 	17, // 33: blixard.log.v1.ReplicationOrder.peers:type_name -> blixard.log.v1.CopyPeer
 	18, // 34: blixard.log.v1.ReplicationOrder.prefetch:type_name -> blixard.log.v1.ArtifactSource
 	5,  // 35: blixard.log.v1.ReplicationOrder.confirmed:type_name -> blixard.log.v1.Checkpoint
 	10, // 36: blixard.log.v1.ReplicationOrder.disk_test:type_name -> blixard.log.v1.DiskTest
-	11, // 37: blixard.log.v1.CopyPeer.id:type_name -> blixard.log.v1.CopyID
+	11, // 37: blixard.log.v1.CopyPeer.ref:type_name -> blixard.log.v1.CopyRef
 	5,  // 38: blixard.log.v1.CopyPeer.left_at:type_name -> blixard.log.v1.Checkpoint
 	8,  // 39: blixard.log.v1.CopyPeer.verification:type_name -> blixard.log.v1.Verification
 	7,  // 40: blixard.log.v1.CopyPeer.differences:type_name -> blixard.log.v1.Extent

@@ -323,7 +323,7 @@ type Command struct {
 	//	*Command_CreateVolume
 	//	*Command_GrowVolume
 	//	*Command_DeleteVolume
-	//	*Command_SetCopies
+	//	*Command_SetCopyCount
 	//	*Command_RecoverVolume
 	//	*Command_RepairCopies
 	//	*Command_VerifyVolume
@@ -341,7 +341,7 @@ type Command struct {
 	//	*Command_SetVote
 	//	*Command_Absence
 	//	*Command_AcceptVolumes
-	//	*Command_FillVolume
+	//	*Command_PopulateVolume
 	//	*Command_SetHostKey
 	//	*Command_PutSecret
 	//	*Command_ResealSecret
@@ -908,10 +908,10 @@ func (x *Command) GetDeleteVolume() *DeleteVolumeOp {
 	return nil
 }
 
-func (x *Command) GetSetCopies() *SetCopiesOp {
+func (x *Command) GetSetCopyCount() *SetCopyCountOp {
 	if x != nil {
-		if x, ok := x.Op.(*Command_SetCopies); ok {
-			return x.SetCopies
+		if x, ok := x.Op.(*Command_SetCopyCount); ok {
+			return x.SetCopyCount
 		}
 	}
 	return nil
@@ -1070,10 +1070,10 @@ func (x *Command) GetAcceptVolumes() *AcceptVolumesOp {
 	return nil
 }
 
-func (x *Command) GetFillVolume() *FillVolumeOp {
+func (x *Command) GetPopulateVolume() *PopulateVolumeOp {
 	if x != nil {
-		if x, ok := x.Op.(*Command_FillVolume); ok {
-			return x.FillVolume
+		if x, ok := x.Op.(*Command_PopulateVolume); ok {
+			return x.PopulateVolume
 		}
 	}
 	return nil
@@ -1424,8 +1424,8 @@ type Command_DeleteVolume struct {
 	DeleteVolume *DeleteVolumeOp `protobuf:"bytes,122,opt,name=delete_volume,json=deleteVolume,proto3,oneof"`
 }
 
-type Command_SetCopies struct {
-	SetCopies *SetCopiesOp `protobuf:"bytes,380,opt,name=set_copies,json=setCopies,proto3,oneof"`
+type Command_SetCopyCount struct {
+	SetCopyCount *SetCopyCountOp `protobuf:"bytes,380,opt,name=set_copy_count,json=setCopyCount,proto3,oneof"`
 }
 
 type Command_RecoverVolume struct {
@@ -1496,8 +1496,8 @@ type Command_AcceptVolumes struct {
 	AcceptVolumes *AcceptVolumesOp `protobuf:"bytes,200,opt,name=accept_volumes,json=acceptVolumes,proto3,oneof"`
 }
 
-type Command_FillVolume struct {
-	FillVolume *FillVolumeOp `protobuf:"bytes,780,opt,name=fill_volume,json=fillVolume,proto3,oneof"`
+type Command_PopulateVolume struct {
+	PopulateVolume *PopulateVolumeOp `protobuf:"bytes,780,opt,name=populate_volume,json=populateVolume,proto3,oneof"`
 }
 
 type Command_SetHostKey struct {
@@ -1662,7 +1662,7 @@ func (*Command_GrowVolume) isCommand_Op() {}
 
 func (*Command_DeleteVolume) isCommand_Op() {}
 
-func (*Command_SetCopies) isCommand_Op() {}
+func (*Command_SetCopyCount) isCommand_Op() {}
 
 func (*Command_RecoverVolume) isCommand_Op() {}
 
@@ -1698,7 +1698,7 @@ func (*Command_Absence) isCommand_Op() {}
 
 func (*Command_AcceptVolumes) isCommand_Op() {}
 
-func (*Command_FillVolume) isCommand_Op() {}
+func (*Command_PopulateVolume) isCommand_Op() {}
 
 func (*Command_SetHostKey) isCommand_Op() {}
 
@@ -2647,11 +2647,11 @@ type VolumeChoice struct {
 	// The host, VolumeReport.uid and VolumeReport.copy of a FoundCopy.
 	NodeId uint64 `protobuf:"varint,2,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
 	Uid    string `protobuf:"bytes,3,opt,name=uid,proto3" json:"uid,omitempty"`
-	Copy   uint64 `protobuf:"varint,4,opt,name=copy,proto3" json:"copy,omitempty"`
+	CopyId uint64 `protobuf:"varint,4,opt,name=copy_id,json=copyId,proto3" json:"copy_id,omitempty"`
 	// In place of a file: the volume begins again, without its data.
 	Empty bool `protobuf:"varint,5,opt,name=empty,proto3" json:"empty,omitempty"`
 	// In place of a file: the volume gets the data of a backup.
-	Fill          *VolumeFill `protobuf:"bytes,780,opt,name=fill,proto3" json:"fill,omitempty"`
+	PopulateFrom  *PopulateSource `protobuf:"bytes,780,opt,name=populate_from,json=populateFrom,proto3" json:"populate_from,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2707,9 +2707,9 @@ func (x *VolumeChoice) GetUid() string {
 	return ""
 }
 
-func (x *VolumeChoice) GetCopy() uint64 {
+func (x *VolumeChoice) GetCopyId() uint64 {
 	if x != nil {
-		return x.Copy
+		return x.CopyId
 	}
 	return 0
 }
@@ -2721,15 +2721,15 @@ func (x *VolumeChoice) GetEmpty() bool {
 	return false
 }
 
-func (x *VolumeChoice) GetFill() *VolumeFill {
+func (x *VolumeChoice) GetPopulateFrom() *PopulateSource {
 	if x != nil {
-		return x.Fill
+		return x.PopulateFrom
 	}
 	return nil
 }
 
-// FillVolumeOp records the progress of a volume with ClusterVolume.fill. A volume without a host first gets one.
-type FillVolumeOp struct {
+// PopulateVolumeOp records the progress of a volume with ClusterVolume.populate_from. A volume without a host first gets one.
+type PopulateVolumeOp struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Uid   string                 `protobuf:"bytes,1,opt,name=uid,proto3" json:"uid,omitempty"`
 	// 0 to 100.
@@ -2740,20 +2740,20 @@ type FillVolumeOp struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *FillVolumeOp) Reset() {
-	*x = FillVolumeOp{}
+func (x *PopulateVolumeOp) Reset() {
+	*x = PopulateVolumeOp{}
 	mi := &file_blixard_log_v1_log_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *FillVolumeOp) String() string {
+func (x *PopulateVolumeOp) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*FillVolumeOp) ProtoMessage() {}
+func (*PopulateVolumeOp) ProtoMessage() {}
 
-func (x *FillVolumeOp) ProtoReflect() protoreflect.Message {
+func (x *PopulateVolumeOp) ProtoReflect() protoreflect.Message {
 	mi := &file_blixard_log_v1_log_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -2765,26 +2765,26 @@ func (x *FillVolumeOp) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use FillVolumeOp.ProtoReflect.Descriptor instead.
-func (*FillVolumeOp) Descriptor() ([]byte, []int) {
+// Deprecated: Use PopulateVolumeOp.ProtoReflect.Descriptor instead.
+func (*PopulateVolumeOp) Descriptor() ([]byte, []int) {
 	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{15}
 }
 
-func (x *FillVolumeOp) GetUid() string {
+func (x *PopulateVolumeOp) GetUid() string {
 	if x != nil {
 		return x.Uid
 	}
 	return ""
 }
 
-func (x *FillVolumeOp) GetPercent() uint32 {
+func (x *PopulateVolumeOp) GetPercent() uint32 {
 	if x != nil {
 		return x.Percent
 	}
 	return 0
 }
 
-func (x *FillVolumeOp) GetError() string {
+func (x *PopulateVolumeOp) GetError() string {
 	if x != nil {
 		return x.Error
 	}
@@ -3779,29 +3779,29 @@ func (x *GrowVolumeOp) GetSizeMib() uint64 {
 	return 0
 }
 
-// SetCopiesOp changes VolumeSpec.copies.
-type SetCopiesOp struct {
+// SetCopyCountOp changes VolumeSpec.copy_count.
+type SetCopyCountOp struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Copies        uint32                 `protobuf:"varint,2,opt,name=copies,proto3" json:"copies,omitempty"`
+	CopyCount     uint32                 `protobuf:"varint,2,opt,name=copy_count,json=copyCount,proto3" json:"copy_count,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *SetCopiesOp) Reset() {
-	*x = SetCopiesOp{}
+func (x *SetCopyCountOp) Reset() {
+	*x = SetCopyCountOp{}
 	mi := &file_blixard_log_v1_log_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *SetCopiesOp) String() string {
+func (x *SetCopyCountOp) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*SetCopiesOp) ProtoMessage() {}
+func (*SetCopyCountOp) ProtoMessage() {}
 
-func (x *SetCopiesOp) ProtoReflect() protoreflect.Message {
+func (x *SetCopyCountOp) ProtoReflect() protoreflect.Message {
 	mi := &file_blixard_log_v1_log_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -3813,21 +3813,21 @@ func (x *SetCopiesOp) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use SetCopiesOp.ProtoReflect.Descriptor instead.
-func (*SetCopiesOp) Descriptor() ([]byte, []int) {
+// Deprecated: Use SetCopyCountOp.ProtoReflect.Descriptor instead.
+func (*SetCopyCountOp) Descriptor() ([]byte, []int) {
 	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{32}
 }
 
-func (x *SetCopiesOp) GetName() string {
+func (x *SetCopyCountOp) GetName() string {
 	if x != nil {
 		return x.Name
 	}
 	return ""
 }
 
-func (x *SetCopiesOp) GetCopies() uint32 {
+func (x *SetCopyCountOp) GetCopyCount() uint32 {
 	if x != nil {
-		return x.Copies
+		return x.CopyCount
 	}
 	return 0
 }
@@ -7515,7 +7515,7 @@ var File_blixard_log_v1_log_proto protoreflect.FileDescriptor
 
 const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\n" +
-	"\x18blixard/log/v1/log.proto\x12\x0eblixard.log.v1\x1a\x1bblixard/log/v1/access.proto\x1a\x1dblixard/log/v1/artifact.proto\x1a\x1bblixard/log/v1/backup.proto\x1a#blixard/log/v1/backup_restore.proto\x1a\x1cblixard/log/v1/cluster.proto\x1a\x1cblixard/log/v1/network.proto\x1a\x19blixard/log/v1/node.proto\x1a\x1bblixard/log/v1/secret.proto\x1a\x1cblixard/log/v1/session.proto\x1a\x1dblixard/log/v1/snapshot.proto\x1a\x17blixard/log/v1/vm.proto\x1a\x1bblixard/log/v1/volume.proto\x1a\x15blixard/v1/spec.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xde.\n" +
+	"\x18blixard/log/v1/log.proto\x12\x0eblixard.log.v1\x1a\x1bblixard/log/v1/access.proto\x1a\x1dblixard/log/v1/artifact.proto\x1a\x1bblixard/log/v1/backup.proto\x1a#blixard/log/v1/backup_restore.proto\x1a\x1cblixard/log/v1/cluster.proto\x1a\x1cblixard/log/v1/network.proto\x1a\x19blixard/log/v1/node.proto\x1a\x1bblixard/log/v1/secret.proto\x1a\x1cblixard/log/v1/session.proto\x1a\x1dblixard/log/v1/snapshot.proto\x1a\x17blixard/log/v1/vm.proto\x1a\x1bblixard/log/v1/volume.proto\x1a\x15blixard/v1/spec.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xf4.\n" +
 	"\aCommand\x12\x1f\n" +
 	"\vlogged_time\x18\x01 \x01(\x04R\n" +
 	"loggedTime\x12\x1b\n" +
@@ -7589,9 +7589,8 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\rcreate_volume\x18x \x01(\v2\x1e.blixard.log.v1.CreateVolumeOpH\x00R\fcreateVolume\x12?\n" +
 	"\vgrow_volume\x18y \x01(\v2\x1c.blixard.log.v1.GrowVolumeOpH\x00R\n" +
 	"growVolume\x12E\n" +
-	"\rdelete_volume\x18z \x01(\v2\x1e.blixard.log.v1.DeleteVolumeOpH\x00R\fdeleteVolume\x12=\n" +
-	"\n" +
-	"set_copies\x18\xfc\x02 \x01(\v2\x1b.blixard.log.v1.SetCopiesOpH\x00R\tsetCopies\x12I\n" +
+	"\rdelete_volume\x18z \x01(\v2\x1e.blixard.log.v1.DeleteVolumeOpH\x00R\fdeleteVolume\x12G\n" +
+	"\x0eset_copy_count\x18\xfc\x02 \x01(\v2\x1e.blixard.log.v1.SetCopyCountOpH\x00R\fsetCopyCount\x12I\n" +
 	"\x0erecover_volume\x18\xfd\x02 \x01(\v2\x1f.blixard.log.v1.RecoverVolumeOpH\x00R\rrecoverVolume\x12F\n" +
 	"\rrepair_copies\x18\xfe\x02 \x01(\v2\x1e.blixard.log.v1.RepairCopiesOpH\x00R\frepairCopies\x12F\n" +
 	"\rverify_volume\x18\xff\x02 \x01(\v2\x1e.blixard.log.v1.VerifyVolumeOpH\x00R\fverifyVolume\x12F\n" +
@@ -7610,9 +7609,8 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\frecord_visit\x18\x98\x03 \x01(\v2\x1d.blixard.log.v1.RecordVisitOpH\x00R\vrecordVisit\x127\n" +
 	"\bset_vote\x18\xb8\x03 \x01(\v2\x19.blixard.log.v1.SetVoteOpH\x00R\asetVote\x126\n" +
 	"\aabsence\x18\xb9\x03 \x01(\v2\x19.blixard.log.v1.AbsenceOpH\x00R\aabsence\x12I\n" +
-	"\x0eaccept_volumes\x18\xc8\x01 \x01(\v2\x1f.blixard.log.v1.AcceptVolumesOpH\x00R\racceptVolumes\x12@\n" +
-	"\vfill_volume\x18\x8c\x06 \x01(\v2\x1c.blixard.log.v1.FillVolumeOpH\x00R\n" +
-	"fillVolume\x12A\n" +
+	"\x0eaccept_volumes\x18\xc8\x01 \x01(\v2\x1f.blixard.log.v1.AcceptVolumesOpH\x00R\racceptVolumes\x12L\n" +
+	"\x0fpopulate_volume\x18\x8c\x06 \x01(\v2 .blixard.log.v1.PopulateVolumeOpH\x00R\x0epopulateVolume\x12A\n" +
 	"\fset_host_key\x18\xac\x02 \x01(\v2\x1c.blixard.log.v1.SetHostKeyOpH\x00R\n" +
 	"setHostKey\x12=\n" +
 	"\n" +
@@ -7712,15 +7710,15 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\x05proof\x18\x05 \x01(\fR\x05proof\"\x10\n" +
 	"\x0eReviewAccessOp\"I\n" +
 	"\x0fAcceptVolumesOp\x126\n" +
-	"\achoices\x18\x01 \x03(\v2\x1c.blixard.log.v1.VolumeChoiceR\achoices\"\xa8\x01\n" +
+	"\achoices\x18\x01 \x03(\v2\x1c.blixard.log.v1.VolumeChoiceR\achoices\"\xc2\x01\n" +
 	"\fVolumeChoice\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x17\n" +
 	"\anode_id\x18\x02 \x01(\x04R\x06nodeId\x12\x10\n" +
-	"\x03uid\x18\x03 \x01(\tR\x03uid\x12\x12\n" +
-	"\x04copy\x18\x04 \x01(\x04R\x04copy\x12\x14\n" +
-	"\x05empty\x18\x05 \x01(\bR\x05empty\x12/\n" +
-	"\x04fill\x18\x8c\x06 \x01(\v2\x1a.blixard.log.v1.VolumeFillR\x04fill\"P\n" +
-	"\fFillVolumeOp\x12\x10\n" +
+	"\x03uid\x18\x03 \x01(\tR\x03uid\x12\x17\n" +
+	"\acopy_id\x18\x04 \x01(\x04R\x06copyId\x12\x14\n" +
+	"\x05empty\x18\x05 \x01(\bR\x05empty\x12D\n" +
+	"\rpopulate_from\x18\x8c\x06 \x01(\v2\x1e.blixard.log.v1.PopulateSourceR\fpopulateFrom\"T\n" +
+	"\x10PopulateVolumeOp\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12\x18\n" +
 	"\apercent\x18\x02 \x01(\rR\apercent\x12\x14\n" +
 	"\x05error\x18\x03 \x01(\tR\x05error\"s\n" +
@@ -7795,10 +7793,11 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\x06beside\x18\x05 \x01(\v2\x12.blixard.v1.VMSpecR\x06beside\"=\n" +
 	"\fGrowVolumeOp\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x19\n" +
-	"\bsize_mib\x18\x02 \x01(\x04R\asizeMib\"9\n" +
-	"\vSetCopiesOp\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
-	"\x06copies\x18\x02 \x01(\rR\x06copies\"9\n" +
+	"\bsize_mib\x18\x02 \x01(\x04R\asizeMib\"C\n" +
+	"\x0eSetCopyCountOp\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1d\n" +
+	"\n" +
+	"copy_count\x18\x02 \x01(\rR\tcopyCount\"9\n" +
 	"\x0fRecoverVolumeOp\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04from\x18\x02 \x01(\tR\x04from\"$\n" +
@@ -8159,7 +8158,7 @@ var file_blixard_log_v1_log_proto_goTypes = []any{
 	(*ReviewAccessOp)(nil),          // 15: blixard.log.v1.ReviewAccessOp
 	(*AcceptVolumesOp)(nil),         // 16: blixard.log.v1.AcceptVolumesOp
 	(*VolumeChoice)(nil),            // 17: blixard.log.v1.VolumeChoice
-	(*FillVolumeOp)(nil),            // 18: blixard.log.v1.FillVolumeOp
+	(*PopulateVolumeOp)(nil),        // 18: blixard.log.v1.PopulateVolumeOp
 	(*ReadmitOp)(nil),               // 19: blixard.log.v1.ReadmitOp
 	(*SetSettingsOp)(nil),           // 20: blixard.log.v1.SetSettingsOp
 	(*DeleteVMOp)(nil),              // 21: blixard.log.v1.DeleteVMOp
@@ -8176,7 +8175,7 @@ var file_blixard_log_v1_log_proto_goTypes = []any{
 	(*DeleteFloatingAddressOp)(nil), // 32: blixard.log.v1.DeleteFloatingAddressOp
 	(*CreateVolumeOp)(nil),          // 33: blixard.log.v1.CreateVolumeOp
 	(*GrowVolumeOp)(nil),            // 34: blixard.log.v1.GrowVolumeOp
-	(*SetCopiesOp)(nil),             // 35: blixard.log.v1.SetCopiesOp
+	(*SetCopyCountOp)(nil),          // 35: blixard.log.v1.SetCopyCountOp
 	(*RecoverVolumeOp)(nil),         // 36: blixard.log.v1.RecoverVolumeOp
 	(*VerifyVolumeOp)(nil),          // 37: blixard.log.v1.VerifyVolumeOp
 	(*RepairVolumeOp)(nil),          // 38: blixard.log.v1.RepairVolumeOp
@@ -8254,7 +8253,7 @@ var file_blixard_log_v1_log_proto_goTypes = []any{
 	(*Authority)(nil),               // 110: blixard.log.v1.Authority
 	(*v1.VMSpec)(nil),               // 111: blixard.v1.VMSpec
 	(*Pins)(nil),                    // 112: blixard.log.v1.Pins
-	(*VolumeFill)(nil),              // 113: blixard.log.v1.VolumeFill
+	(*PopulateSource)(nil),          // 113: blixard.log.v1.PopulateSource
 	(*NetworkSpec)(nil),             // 114: blixard.log.v1.NetworkSpec
 	(*PortRange)(nil),               // 115: blixard.log.v1.PortRange
 	(*VolumeSpec)(nil),              // 116: blixard.log.v1.VolumeSpec
@@ -8340,7 +8339,7 @@ var file_blixard_log_v1_log_proto_depIdxs = []int32{
 	33,  // 46: blixard.log.v1.Command.create_volume:type_name -> blixard.log.v1.CreateVolumeOp
 	34,  // 47: blixard.log.v1.Command.grow_volume:type_name -> blixard.log.v1.GrowVolumeOp
 	40,  // 48: blixard.log.v1.Command.delete_volume:type_name -> blixard.log.v1.DeleteVolumeOp
-	35,  // 49: blixard.log.v1.Command.set_copies:type_name -> blixard.log.v1.SetCopiesOp
+	35,  // 49: blixard.log.v1.Command.set_copy_count:type_name -> blixard.log.v1.SetCopyCountOp
 	36,  // 50: blixard.log.v1.Command.recover_volume:type_name -> blixard.log.v1.RecoverVolumeOp
 	39,  // 51: blixard.log.v1.Command.repair_copies:type_name -> blixard.log.v1.RepairCopiesOp
 	37,  // 52: blixard.log.v1.Command.verify_volume:type_name -> blixard.log.v1.VerifyVolumeOp
@@ -8358,7 +8357,7 @@ var file_blixard_log_v1_log_proto_depIdxs = []int32{
 	50,  // 64: blixard.log.v1.Command.set_vote:type_name -> blixard.log.v1.SetVoteOp
 	51,  // 65: blixard.log.v1.Command.absence:type_name -> blixard.log.v1.AbsenceOp
 	16,  // 66: blixard.log.v1.Command.accept_volumes:type_name -> blixard.log.v1.AcceptVolumesOp
-	18,  // 67: blixard.log.v1.Command.fill_volume:type_name -> blixard.log.v1.FillVolumeOp
+	18,  // 67: blixard.log.v1.Command.populate_volume:type_name -> blixard.log.v1.PopulateVolumeOp
 	82,  // 68: blixard.log.v1.Command.set_host_key:type_name -> blixard.log.v1.SetHostKeyOp
 	97,  // 69: blixard.log.v1.Command.put_secret:type_name -> blixard.log.v1.PutSecretOp
 	98,  // 70: blixard.log.v1.Command.reseal_secret:type_name -> blixard.log.v1.ResealSecretOp
@@ -8388,7 +8387,7 @@ var file_blixard_log_v1_log_proto_depIdxs = []int32{
 	112, // 94: blixard.log.v1.SetPinsOp.pins:type_name -> blixard.log.v1.Pins
 	48,  // 95: blixard.log.v1.RestoreOp.node:type_name -> blixard.log.v1.AddNodeOp
 	17,  // 96: blixard.log.v1.AcceptVolumesOp.choices:type_name -> blixard.log.v1.VolumeChoice
-	113, // 97: blixard.log.v1.VolumeChoice.fill:type_name -> blixard.log.v1.VolumeFill
+	113, // 97: blixard.log.v1.VolumeChoice.populate_from:type_name -> blixard.log.v1.PopulateSource
 	48,  // 98: blixard.log.v1.ReadmitOp.node:type_name -> blixard.log.v1.AddNodeOp
 	109, // 99: blixard.log.v1.SetSettingsOp.settings:type_name -> blixard.log.v1.Settings
 	114, // 100: blixard.log.v1.CreateNetworkOp.spec:type_name -> blixard.log.v1.NetworkSpec
@@ -8517,7 +8516,7 @@ func file_blixard_log_v1_log_proto_init() {
 		(*Command_CreateVolume)(nil),
 		(*Command_GrowVolume)(nil),
 		(*Command_DeleteVolume)(nil),
-		(*Command_SetCopies)(nil),
+		(*Command_SetCopyCount)(nil),
 		(*Command_RecoverVolume)(nil),
 		(*Command_RepairCopies)(nil),
 		(*Command_VerifyVolume)(nil),
@@ -8535,7 +8534,7 @@ func file_blixard_log_v1_log_proto_init() {
 		(*Command_SetVote)(nil),
 		(*Command_Absence)(nil),
 		(*Command_AcceptVolumes)(nil),
-		(*Command_FillVolume)(nil),
+		(*Command_PopulateVolume)(nil),
 		(*Command_SetHostKey)(nil),
 		(*Command_PutSecret)(nil),
 		(*Command_ResealSecret)(nil),

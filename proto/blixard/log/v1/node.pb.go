@@ -928,7 +928,7 @@ type HostState struct {
 	// the epoch next. New contact clears the flag.
 	Off bool `protobuf:"varint,141,opt,name=off,proto3" json:"off,omitempty"`
 	// After a restore of the cluster: the host has not reported yet which volumes it has.
-	Unsearched bool `protobuf:"varint,200,opt,name=unsearched,proto3" json:"unsearched,omitempty"`
+	InventoryPending bool `protobuf:"varint,200,opt,name=inventory_pending,json=inventoryPending,proto3" json:"inventory_pending,omitempty"`
 	// Log index of the last entry that took a volume away without an order to remove its file.
 	WithdrawnRevision uint64 `protobuf:"varint,201,opt,name=withdrawn_revision,json=withdrawnRevision,proto3" json:"withdrawn_revision,omitempty"`
 	// Set from the begin of an orderly shutdown until its cancellation or the next epoch.
@@ -1139,9 +1139,9 @@ func (x *HostState) GetOff() bool {
 	return false
 }
 
-func (x *HostState) GetUnsearched() bool {
+func (x *HostState) GetInventoryPending() bool {
 	if x != nil {
-		return x.Unsearched
+		return x.InventoryPending
 	}
 	return false
 }
@@ -1785,7 +1785,7 @@ const file_blixard_log_v1_node_proto_rawDesc = "" +
 	"hypervisor\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\tR\aversion\x12\x10\n" +
 	"\x03kvm\x18\x03 \x01(\bR\x03kvm\x12>\n" +
-	"\fcapabilities\x18\x04 \x03(\x0e2\x1a.blixard.log.v1.CapabilityR\fcapabilities\"\xb8\t\n" +
+	"\fcapabilities\x18\x04 \x03(\x0e2\x1a.blixard.log.v1.CapabilityR\fcapabilities\"\xc5\t\n" +
 	"\tHostState\x12\x17\n" +
 	"\aboot_id\x18\x01 \x01(\tR\x06bootId\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12;\n" +
@@ -1812,10 +1812,8 @@ const file_blixard_log_v1_node_proto_rawDesc = "" +
 	"\x11snapshot_revision\x18\x8c\x01 \x01(\x04R\x10snapshotRevision\x12\"\n" +
 	"\frefused_boot\x18\x8e\x01 \x01(\tR\vrefusedBoot\x12/\n" +
 	"\x13refused_machine_ids\x18\x8f\x01 \x03(\tR\x11refusedMachineIds\x12\x11\n" +
-	"\x03off\x18\x8d\x01 \x01(\bR\x03off\x12\x1f\n" +
-	"\n" +
-	"unsearched\x18\xc8\x01 \x01(\bR\n" +
-	"unsearched\x12.\n" +
+	"\x03off\x18\x8d\x01 \x01(\bR\x03off\x12,\n" +
+	"\x11inventory_pending\x18\xc8\x01 \x01(\bR\x10inventoryPending\x12.\n" +
 	"\x12withdrawn_revision\x18\xc9\x01 \x01(\x04R\x11withdrawnRevision\x125\n" +
 	"\bshutdown\x18\xae\x03 \x01(\v2\x18.blixard.log.v1.ShutdownR\bshutdown\x125\n" +
 	"\anetwork\x18P \x01(\v2\x1b.blixard.log.v1.HostNetworkR\anetwork\x12%\n" +

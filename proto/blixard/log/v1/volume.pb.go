@@ -152,7 +152,7 @@ type VolumeSpec struct {
 	SizeMib uint64       `protobuf:"varint,1,opt,name=size_mib,json=sizeMib,proto3" json:"size_mib,omitempty"`
 	Format  VolumeFormat `protobuf:"varint,2,opt,name=format,proto3,enum=blixard.log.v1.VolumeFormat" json:"format,omitempty"`
 	// The number of hosts that keep the volume, 1 to 3; 0 means 1. More than one requires at most 4 TiB.
-	Copies uint32 `protobuf:"varint,3,opt,name=copies,proto3" json:"copies,omitempty"`
+	CopyCount uint32 `protobuf:"varint,3,opt,name=copy_count,json=copyCount,proto3" json:"copy_count,omitempty"`
 	// See blixard.v1.VolumeSpec.
 	Backup        string `protobuf:"bytes,760,opt,name=backup,proto3" json:"backup,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -203,9 +203,9 @@ func (x *VolumeSpec) GetFormat() VolumeFormat {
 	return VolumeFormat_VOLUME_FORMAT_UNSPECIFIED
 }
 
-func (x *VolumeSpec) GetCopies() uint32 {
+func (x *VolumeSpec) GetCopyCount() uint32 {
 	if x != nil {
-		return x.Copies
+		return x.CopyCount
 	}
 	return 0
 }
@@ -239,7 +239,7 @@ type ClusterVolume struct {
 	// Log index of the last change to its VolumeOrder.
 	OrderRevision uint64 `protobuf:"varint,11,opt,name=order_revision,json=orderRevision,proto3" json:"order_revision,omitempty"`
 	// The log index of the migration or the mirror that brought the volume to its host; 0: it was created there.
-	Copy uint64 `protobuf:"varint,12,opt,name=copy,proto3" json:"copy,omitempty"`
+	CopyId uint64 `protobuf:"varint,12,opt,name=copy_id,json=copyId,proto3" json:"copy_id,omitempty"`
 	// The copies on other hosts, at most one each.
 	Copies []*VolumeCopy `protobuf:"bytes,13,rep,name=copies,proto3" json:"copies,omitempty"`
 	// Set while the volume has mirrors, or should have some.
@@ -263,9 +263,9 @@ type ClusterVolume struct {
 	// Without replication: the last entry that changed the writer, or the copy that may succeed it.
 	Epoch *Incarnation `protobuf:"bytes,20,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	// Set from a restore of the cluster until one of the files is chosen. The volume has no host and no copies meanwhile.
-	Search *VolumeSearch `protobuf:"bytes,21,opt,name=search,proto3" json:"search,omitempty"`
+	Locating *LocateState `protobuf:"bytes,21,opt,name=locating,proto3" json:"locating,omitempty"`
 	// Set after the search, until the host has reported the data of this backup. No VM is placed with the volume meanwhile.
-	Fill *VolumeFill `protobuf:"bytes,780,opt,name=fill,proto3" json:"fill,omitempty"`
+	PopulateFrom *PopulateSource `protobuf:"bytes,780,opt,name=populate_from,json=populateFrom,proto3" json:"populate_from,omitempty"`
 	// The volume is the writable layer of a container that is deallocated or has no host. Without replication, it then reserves no space.
 	Idle bool `protobuf:"varint,30,opt,name=idle,proto3" json:"idle,omitempty"`
 	// As VM.project. Empty with owner, because an own disk is a part of its VM.
@@ -381,9 +381,9 @@ func (x *ClusterVolume) GetOrderRevision() uint64 {
 	return 0
 }
 
-func (x *ClusterVolume) GetCopy() uint64 {
+func (x *ClusterVolume) GetCopyId() uint64 {
 	if x != nil {
-		return x.Copy
+		return x.CopyId
 	}
 	return 0
 }
@@ -465,16 +465,16 @@ func (x *ClusterVolume) GetEpoch() *Incarnation {
 	return nil
 }
 
-func (x *ClusterVolume) GetSearch() *VolumeSearch {
+func (x *ClusterVolume) GetLocating() *LocateState {
 	if x != nil {
-		return x.Search
+		return x.Locating
 	}
 	return nil
 }
 
-func (x *ClusterVolume) GetFill() *VolumeFill {
+func (x *ClusterVolume) GetPopulateFrom() *PopulateSource {
 	if x != nil {
-		return x.Fill
+		return x.PopulateFrom
 	}
 	return nil
 }
@@ -493,8 +493,8 @@ func (x *ClusterVolume) GetProject() string {
 	return ""
 }
 
-// VolumeSearch has the files that hosts have reported for a volume of a restored cluster.
-type VolumeSearch struct {
+// LocateState has the files that hosts have reported for a volume of a restored cluster.
+type LocateState struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// By ascending node.
 	Found         []*FoundCopy `protobuf:"bytes,1,rep,name=found,proto3" json:"found,omitempty"`
@@ -502,20 +502,20 @@ type VolumeSearch struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *VolumeSearch) Reset() {
-	*x = VolumeSearch{}
+func (x *LocateState) Reset() {
+	*x = LocateState{}
 	mi := &file_blixard_log_v1_volume_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *VolumeSearch) String() string {
+func (x *LocateState) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*VolumeSearch) ProtoMessage() {}
+func (*LocateState) ProtoMessage() {}
 
-func (x *VolumeSearch) ProtoReflect() protoreflect.Message {
+func (x *LocateState) ProtoReflect() protoreflect.Message {
 	mi := &file_blixard_log_v1_volume_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -527,20 +527,20 @@ func (x *VolumeSearch) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use VolumeSearch.ProtoReflect.Descriptor instead.
-func (*VolumeSearch) Descriptor() ([]byte, []int) {
+// Deprecated: Use LocateState.ProtoReflect.Descriptor instead.
+func (*LocateState) Descriptor() ([]byte, []int) {
 	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{2}
 }
 
-func (x *VolumeSearch) GetFound() []*FoundCopy {
+func (x *LocateState) GetFound() []*FoundCopy {
 	if x != nil {
 		return x.Found
 	}
 	return nil
 }
 
-// VolumeFill names the data of one volume in a backup.
-type VolumeFill struct {
+// PopulateSource names the data of one volume in a backup.
+type PopulateSource struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	BackupId string                 `protobuf:"bytes,1,opt,name=backup_id,json=backupId,proto3" json:"backup_id,omitempty"`
 	// The uid and the size that the volume has in the backup.
@@ -550,20 +550,20 @@ type VolumeFill struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *VolumeFill) Reset() {
-	*x = VolumeFill{}
+func (x *PopulateSource) Reset() {
+	*x = PopulateSource{}
 	mi := &file_blixard_log_v1_volume_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *VolumeFill) String() string {
+func (x *PopulateSource) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*VolumeFill) ProtoMessage() {}
+func (*PopulateSource) ProtoMessage() {}
 
-func (x *VolumeFill) ProtoReflect() protoreflect.Message {
+func (x *PopulateSource) ProtoReflect() protoreflect.Message {
 	mi := &file_blixard_log_v1_volume_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -575,26 +575,26 @@ func (x *VolumeFill) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use VolumeFill.ProtoReflect.Descriptor instead.
-func (*VolumeFill) Descriptor() ([]byte, []int) {
+// Deprecated: Use PopulateSource.ProtoReflect.Descriptor instead.
+func (*PopulateSource) Descriptor() ([]byte, []int) {
 	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{3}
 }
 
-func (x *VolumeFill) GetBackupId() string {
+func (x *PopulateSource) GetBackupId() string {
 	if x != nil {
 		return x.BackupId
 	}
 	return ""
 }
 
-func (x *VolumeFill) GetSavedUid() string {
+func (x *PopulateSource) GetSavedUid() string {
 	if x != nil {
 		return x.SavedUid
 	}
 	return ""
 }
 
-func (x *VolumeFill) GetSizeMib() uint64 {
+func (x *PopulateSource) GetSizeMib() uint64 {
 	if x != nil {
 		return x.SizeMib
 	}
@@ -660,7 +660,7 @@ type VolumeCopy struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	NodeId uint64                 `protobuf:"varint,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
 	// See ClusterVolume.
-	Copy uint64 `protobuf:"varint,2,opt,name=copy,proto3" json:"copy,omitempty"`
+	CopyId uint64 `protobuf:"varint,2,opt,name=copy_id,json=copyId,proto3" json:"copy_id,omitempty"`
 	// The copy is being received, and has never been the volume.
 	Arriving bool `protobuf:"varint,3,opt,name=arriving,proto3" json:"arriving,omitempty"`
 	// The copy is to be removed. The migration has failed, or the volume's host has confirmed that it
@@ -712,9 +712,9 @@ func (x *VolumeCopy) GetNodeId() uint64 {
 	return 0
 }
 
-func (x *VolumeCopy) GetCopy() uint64 {
+func (x *VolumeCopy) GetCopyId() uint64 {
 	if x != nil {
-		return x.Copy
+		return x.CopyId
 	}
 	return 0
 }
@@ -847,7 +847,7 @@ type VolumeReport struct {
 	// The volume does not exist on the host.
 	Absent bool `protobuf:"varint,6,opt,name=absent,proto3" json:"absent,omitempty"`
 	// See VolumeCopy.
-	Copy     uint64 `protobuf:"varint,7,opt,name=copy,proto3" json:"copy,omitempty"`
+	CopyId   uint64 `protobuf:"varint,7,opt,name=copy_id,json=copyId,proto3" json:"copy_id,omitempty"`
 	Arriving bool   `protobuf:"varint,8,opt,name=arriving,proto3" json:"arriving,omitempty"`
 	// Set if the file is one of several copies.
 	Replication *ReplicationReport `protobuf:"bytes,9,opt,name=replication,proto3" json:"replication,omitempty"`
@@ -935,9 +935,9 @@ func (x *VolumeReport) GetAbsent() bool {
 	return false
 }
 
-func (x *VolumeReport) GetCopy() uint64 {
+func (x *VolumeReport) GetCopyId() uint64 {
 	if x != nil {
-		return x.Copy
+		return x.CopyId
 	}
 	return 0
 }
@@ -1142,7 +1142,7 @@ type VolumeOrder struct {
 	Written bool `protobuf:"varint,7,opt,name=written,proto3" json:"written,omitempty"`
 	// See VolumeCopy. The host does not remove a copy from another migration, or an arriving copy
 	// that has become the volume.
-	Copy     uint64 `protobuf:"varint,8,opt,name=copy,proto3" json:"copy,omitempty"`
+	CopyId   uint64 `protobuf:"varint,8,opt,name=copy_id,json=copyId,proto3" json:"copy_id,omitempty"`
 	Arriving bool   `protobuf:"varint,9,opt,name=arriving,proto3" json:"arriving,omitempty"`
 	// Set for each copy of a replicated volume, unless remove is set.
 	Replication *ReplicationOrder `protobuf:"bytes,10,opt,name=replication,proto3" json:"replication,omitempty"`
@@ -1151,7 +1151,7 @@ type VolumeOrder struct {
 	// For the writer of a volume without replication: ClusterVolume.epoch, and the writer followed by the arriving copy, if
 	// any. The host stores both in the label, as wrote and in_sync_copies, before a guest writes the file or hands it over.
 	Epoch        *Incarnation `protobuf:"bytes,12,opt,name=epoch,proto3" json:"epoch,omitempty"`
-	InSyncCopies []*CopyID    `protobuf:"bytes,13,rep,name=in_sync_copies,json=inSyncCopies,proto3" json:"in_sync_copies,omitempty"`
+	InSyncCopies []*CopyRef   `protobuf:"bytes,13,rep,name=in_sync_copies,json=inSyncCopies,proto3" json:"in_sync_copies,omitempty"`
 	// See ClusterVolume.
 	Owner         string `protobuf:"bytes,14,opt,name=owner,proto3" json:"owner,omitempty"`
 	Disk          string `protobuf:"bytes,15,opt,name=disk,proto3" json:"disk,omitempty"`
@@ -1239,9 +1239,9 @@ func (x *VolumeOrder) GetWritten() bool {
 	return false
 }
 
-func (x *VolumeOrder) GetCopy() uint64 {
+func (x *VolumeOrder) GetCopyId() uint64 {
 	if x != nil {
-		return x.Copy
+		return x.CopyId
 	}
 	return 0
 }
@@ -1274,7 +1274,7 @@ func (x *VolumeOrder) GetEpoch() *Incarnation {
 	return nil
 }
 
-func (x *VolumeOrder) GetInSyncCopies() []*CopyID {
+func (x *VolumeOrder) GetInSyncCopies() []*CopyRef {
 	if x != nil {
 		return x.InSyncCopies
 	}
@@ -1734,13 +1734,14 @@ var File_blixard_log_v1_volume_proto protoreflect.FileDescriptor
 
 const file_blixard_log_v1_volume_proto_rawDesc = "" +
 	"\n" +
-	"\x1bblixard/log/v1/volume.proto\x12\x0eblixard.log.v1\x1a\x1bblixard/log/v1/copies.proto\x1a\x17blixard/log/v1/vm.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x8e\x01\n" +
+	"\x1bblixard/log/v1/volume.proto\x12\x0eblixard.log.v1\x1a\x1bblixard/log/v1/copies.proto\x1a\x17blixard/log/v1/vm.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x95\x01\n" +
 	"\n" +
 	"VolumeSpec\x12\x19\n" +
 	"\bsize_mib\x18\x01 \x01(\x04R\asizeMib\x124\n" +
-	"\x06format\x18\x02 \x01(\x0e2\x1c.blixard.log.v1.VolumeFormatR\x06format\x12\x16\n" +
-	"\x06copies\x18\x03 \x01(\rR\x06copies\x12\x17\n" +
-	"\x06backup\x18\xf8\x05 \x01(\tR\x06backup\"\xca\a\n" +
+	"\x06format\x18\x02 \x01(\x0e2\x1c.blixard.log.v1.VolumeFormatR\x06format\x12\x1d\n" +
+	"\n" +
+	"copy_count\x18\x03 \x01(\rR\tcopyCount\x12\x17\n" +
+	"\x06backup\x18\xf8\x05 \x01(\tR\x06backup\"\xe7\a\n" +
 	"\rClusterVolume\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x12.\n" +
@@ -1754,8 +1755,8 @@ const file_blixard_log_v1_volume_proto_rawDesc = "" +
 	"createTime\x12\x1a\n" +
 	"\brevision\x18\n" +
 	" \x01(\x04R\brevision\x12%\n" +
-	"\x0eorder_revision\x18\v \x01(\x04R\rorderRevision\x12\x12\n" +
-	"\x04copy\x18\f \x01(\x04R\x04copy\x122\n" +
+	"\x0eorder_revision\x18\v \x01(\x04R\rorderRevision\x12\x17\n" +
+	"\acopy_id\x18\f \x01(\x04R\x06copyId\x122\n" +
 	"\x06copies\x18\r \x03(\v2\x1a.blixard.log.v1.VolumeCopyR\x06copies\x12=\n" +
 	"\vreplication\x18\x0e \x01(\v2\x1b.blixard.log.v1.ReplicationR\vreplication\x12\x14\n" +
 	"\x05owner\x18\x0f \x01(\tR\x05owner\x12)\n" +
@@ -1766,25 +1767,24 @@ const file_blixard_log_v1_volume_proto_rawDesc = "" +
 	"\breplaced\x18\x12 \x01(\bR\breplaced\x12\x17\n" +
 	"\x06staged\x18\x82\x06 \x01(\bR\x06staged\x12\x1b\n" +
 	"\ttake_over\x18\x13 \x01(\tR\btakeOver\x121\n" +
-	"\x05epoch\x18\x14 \x01(\v2\x1b.blixard.log.v1.IncarnationR\x05epoch\x124\n" +
-	"\x06search\x18\x15 \x01(\v2\x1c.blixard.log.v1.VolumeSearchR\x06search\x12/\n" +
-	"\x04fill\x18\x8c\x06 \x01(\v2\x1a.blixard.log.v1.VolumeFillR\x04fill\x12\x12\n" +
+	"\x05epoch\x18\x14 \x01(\v2\x1b.blixard.log.v1.IncarnationR\x05epoch\x127\n" +
+	"\blocating\x18\x15 \x01(\v2\x1b.blixard.log.v1.LocateStateR\blocating\x12D\n" +
+	"\rpopulate_from\x18\x8c\x06 \x01(\v2\x1e.blixard.log.v1.PopulateSourceR\fpopulateFrom\x12\x12\n" +
 	"\x04idle\x18\x1e \x01(\bR\x04idle\x12\x19\n" +
-	"\aproject\x18\xa7\x06 \x01(\tR\aproject\"?\n" +
-	"\fVolumeSearch\x12/\n" +
-	"\x05found\x18\x01 \x03(\v2\x19.blixard.log.v1.FoundCopyR\x05found\"a\n" +
-	"\n" +
-	"VolumeFill\x12\x1b\n" +
+	"\aproject\x18\xa7\x06 \x01(\tR\aproject\">\n" +
+	"\vLocateState\x12/\n" +
+	"\x05found\x18\x01 \x03(\v2\x19.blixard.log.v1.FoundCopyR\x05found\"e\n" +
+	"\x0ePopulateSource\x12\x1b\n" +
 	"\tbackup_id\x18\x01 \x01(\tR\bbackupId\x12\x1b\n" +
 	"\tsaved_uid\x18\x02 \x01(\tR\bsavedUid\x12\x19\n" +
 	"\bsize_mib\x18\x03 \x01(\x04R\asizeMib\"Z\n" +
 	"\tFoundCopy\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x124\n" +
-	"\x06report\x18\x02 \x01(\v2\x1c.blixard.log.v1.VolumeReportR\x06report\"\xe3\x01\n" +
+	"\x06report\x18\x02 \x01(\v2\x1c.blixard.log.v1.VolumeReportR\x06report\"\xe8\x01\n" +
 	"\n" +
 	"VolumeCopy\x12\x17\n" +
-	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x12\n" +
-	"\x04copy\x18\x02 \x01(\x04R\x04copy\x12\x1a\n" +
+	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x17\n" +
+	"\acopy_id\x18\x02 \x01(\x04R\x06copyId\x12\x1a\n" +
 	"\barriving\x18\x03 \x01(\bR\barriving\x12\x1a\n" +
 	"\bremoving\x18\x04 \x01(\bR\bremoving\x12\x19\n" +
 	"\bsize_mib\x18\x05 \x01(\x04R\asizeMib\x12%\n" +
@@ -1795,15 +1795,15 @@ const file_blixard_log_v1_volume_proto_rawDesc = "" +
 	"\amessage\x18\x02 \x01(\tR\amessage\x12\x18\n" +
 	"\acreated\x18\x03 \x01(\bR\acreated\x12\x19\n" +
 	"\bsize_mib\x18\x04 \x01(\x04R\asizeMib\x12/\n" +
-	"\x05fault\x18\x05 \x01(\x0e2\x19.blixard.log.v1.FileFaultR\x05fault\"\xef\x03\n" +
+	"\x05fault\x18\x05 \x01(\x0e2\x19.blixard.log.v1.FileFaultR\x05fault\"\xf4\x03\n" +
 	"\fVolumeReport\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x124\n" +
 	"\x06format\x18\x03 \x01(\x0e2\x1c.blixard.log.v1.VolumeFormatR\x06format\x12\x19\n" +
 	"\bsize_mib\x18\x04 \x01(\x04R\asizeMib\x12\x14\n" +
 	"\x05error\x18\x05 \x01(\tR\x05error\x12\x16\n" +
-	"\x06absent\x18\x06 \x01(\bR\x06absent\x12\x12\n" +
-	"\x04copy\x18\a \x01(\x04R\x04copy\x12\x1a\n" +
+	"\x06absent\x18\x06 \x01(\bR\x06absent\x12\x17\n" +
+	"\acopy_id\x18\a \x01(\x04R\x06copyId\x12\x1a\n" +
 	"\barriving\x18\b \x01(\bR\barriving\x12C\n" +
 	"\vreplication\x18\t \x01(\v2!.blixard.log.v1.ReplicationReportR\vreplication\x12/\n" +
 	"\x05fault\x18\n" +
@@ -1822,7 +1822,7 @@ const file_blixard_log_v1_volume_proto_rawDesc = "" +
 	"\bsequence\x18\x02 \x01(\x04R\bsequence\x126\n" +
 	"\achanged\x18\x03 \x03(\v2\x1c.blixard.log.v1.VolumeReportR\achanged\x12\x12\n" +
 	"\x04gone\x18\x04 \x03(\tR\x04gone\x126\n" +
-	"\aorphans\x18\x05 \x03(\v2\x1c.blixard.log.v1.VolumeReportR\aorphans\"\xa7\x04\n" +
+	"\aorphans\x18\x05 \x03(\v2\x1c.blixard.log.v1.VolumeReportR\aorphans\"\xad\x04\n" +
 	"\vVolumeOrder\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x124\n" +
@@ -1830,14 +1830,14 @@ const file_blixard_log_v1_volume_proto_rawDesc = "" +
 	"\bsize_mib\x18\x04 \x01(\x04R\asizeMib\x12\x16\n" +
 	"\x06remove\x18\x05 \x01(\bR\x06remove\x12\x18\n" +
 	"\acreated\x18\x06 \x01(\bR\acreated\x12\x18\n" +
-	"\awritten\x18\a \x01(\bR\awritten\x12\x12\n" +
-	"\x04copy\x18\b \x01(\x04R\x04copy\x12\x1a\n" +
+	"\awritten\x18\a \x01(\bR\awritten\x12\x17\n" +
+	"\acopy_id\x18\b \x01(\x04R\x06copyId\x12\x1a\n" +
 	"\barriving\x18\t \x01(\bR\barriving\x12B\n" +
 	"\vreplication\x18\n" +
 	" \x01(\v2 .blixard.log.v1.ReplicationOrderR\vreplication\x12)\n" +
 	"\x10overcommit_milli\x18\v \x01(\rR\x0fovercommitMilli\x121\n" +
-	"\x05epoch\x18\f \x01(\v2\x1b.blixard.log.v1.IncarnationR\x05epoch\x12<\n" +
-	"\x0ein_sync_copies\x18\r \x03(\v2\x16.blixard.log.v1.CopyIDR\finSyncCopies\x12\x14\n" +
+	"\x05epoch\x18\f \x01(\v2\x1b.blixard.log.v1.IncarnationR\x05epoch\x12=\n" +
+	"\x0ein_sync_copies\x18\r \x03(\v2\x17.blixard.log.v1.CopyRefR\finSyncCopies\x12\x14\n" +
 	"\x05owner\x18\x0e \x01(\tR\x05owner\x12\x12\n" +
 	"\x04disk\x18\x0f \x01(\tR\x04disk\x12\x1b\n" +
 	"\ttake_over\x18\x10 \x01(\tR\btakeOver\"\xb0\x01\n" +
@@ -1906,8 +1906,8 @@ var file_blixard_log_v1_volume_proto_goTypes = []any{
 	(VolumePhase)(0),              // 1: blixard.log.v1.VolumePhase
 	(*VolumeSpec)(nil),            // 2: blixard.log.v1.VolumeSpec
 	(*ClusterVolume)(nil),         // 3: blixard.log.v1.ClusterVolume
-	(*VolumeSearch)(nil),          // 4: blixard.log.v1.VolumeSearch
-	(*VolumeFill)(nil),            // 5: blixard.log.v1.VolumeFill
+	(*LocateState)(nil),           // 4: blixard.log.v1.LocateState
+	(*PopulateSource)(nil),        // 5: blixard.log.v1.PopulateSource
 	(*FoundCopy)(nil),             // 6: blixard.log.v1.FoundCopy
 	(*VolumeCopy)(nil),            // 7: blixard.log.v1.VolumeCopy
 	(*VolumeStatus)(nil),          // 8: blixard.log.v1.VolumeStatus
@@ -1930,7 +1930,7 @@ var file_blixard_log_v1_volume_proto_goTypes = []any{
 	(*ReplicationReport)(nil),     // 25: blixard.log.v1.ReplicationReport
 	(*CopyLabel)(nil),             // 26: blixard.log.v1.CopyLabel
 	(*ReplicationOrder)(nil),      // 27: blixard.log.v1.ReplicationOrder
-	(*CopyID)(nil),                // 28: blixard.log.v1.CopyID
+	(*CopyRef)(nil),               // 28: blixard.log.v1.CopyRef
 }
 var file_blixard_log_v1_volume_proto_depIdxs = []int32{
 	0,  // 0: blixard.log.v1.VolumeSpec.format:type_name -> blixard.log.v1.VolumeFormat
@@ -1941,9 +1941,9 @@ var file_blixard_log_v1_volume_proto_depIdxs = []int32{
 	20, // 5: blixard.log.v1.ClusterVolume.replication:type_name -> blixard.log.v1.Replication
 	21, // 6: blixard.log.v1.ClusterVolume.tags:type_name -> blixard.log.v1.Tags
 	22, // 7: blixard.log.v1.ClusterVolume.epoch:type_name -> blixard.log.v1.Incarnation
-	4,  // 8: blixard.log.v1.ClusterVolume.search:type_name -> blixard.log.v1.VolumeSearch
-	5,  // 9: blixard.log.v1.ClusterVolume.fill:type_name -> blixard.log.v1.VolumeFill
-	6,  // 10: blixard.log.v1.VolumeSearch.found:type_name -> blixard.log.v1.FoundCopy
+	4,  // 8: blixard.log.v1.ClusterVolume.locating:type_name -> blixard.log.v1.LocateState
+	5,  // 9: blixard.log.v1.ClusterVolume.populate_from:type_name -> blixard.log.v1.PopulateSource
+	6,  // 10: blixard.log.v1.LocateState.found:type_name -> blixard.log.v1.FoundCopy
 	9,  // 11: blixard.log.v1.FoundCopy.report:type_name -> blixard.log.v1.VolumeReport
 	23, // 12: blixard.log.v1.VolumeCopy.mirror:type_name -> blixard.log.v1.Mirror
 	1,  // 13: blixard.log.v1.VolumeStatus.phase:type_name -> blixard.log.v1.VolumePhase
@@ -1959,7 +1959,7 @@ var file_blixard_log_v1_volume_proto_depIdxs = []int32{
 	0,  // 23: blixard.log.v1.VolumeOrder.format:type_name -> blixard.log.v1.VolumeFormat
 	27, // 24: blixard.log.v1.VolumeOrder.replication:type_name -> blixard.log.v1.ReplicationOrder
 	22, // 25: blixard.log.v1.VolumeOrder.epoch:type_name -> blixard.log.v1.Incarnation
-	28, // 26: blixard.log.v1.VolumeOrder.in_sync_copies:type_name -> blixard.log.v1.CopyID
+	28, // 26: blixard.log.v1.VolumeOrder.in_sync_copies:type_name -> blixard.log.v1.CopyRef
 	14, // 27: blixard.log.v1.VolumeData.header:type_name -> blixard.log.v1.VolumeHeader
 	15, // 28: blixard.log.v1.VolumeData.chunk:type_name -> blixard.log.v1.VolumeChunk
 	16, // 29: blixard.log.v1.VolumeData.end:type_name -> blixard.log.v1.VolumeEnd

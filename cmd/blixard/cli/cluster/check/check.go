@@ -36,7 +36,7 @@ You can publish the report: it has the names of your nodes, but no addresses, se
 --timeout limits each step. The exit code is 1 if a step has failed, and 0 if steps were only skipped or have warnings.`
 }
 
-func (c *Cmd) Run(ctx context.Context, flags *session.Flags, t *output.Terminal, open session.Opener) error {
+func (c *Cmd) Run(ctx context.Context, flags *cmdclient.Flags, t *output.Terminal, open cmdclient.Opener) error {
 	if !flags.Wait || flags.RequestID != "" {
 		return failure.Usagef("--no-wait and --request-id can't be used, because the check makes many changes and waits for each")
 	}
@@ -78,14 +78,14 @@ func (c *Cmd) Run(ctx context.Context, flags *session.Flags, t *output.Terminal,
 // checker is one run of the check.
 type checker struct {
 	terminal  *output.Terminal
-	session   *session.Session // nil until the first step has opened it
+	client    *cmdclient.Client // nil until the first step has opened it
 	stepLimit time.Duration
 	image     string
 	report    report
 }
 
 // run fills the report, whatever the state of the cluster is.
-func (k *checker) run(ctx context.Context, open session.Opener) {
+func (k *checker) run(ctx context.Context, open cmdclient.Opener) {
 	nodes, hasQuorum := k.survey(ctx, open)
 	if hasQuorum {
 		k.exercise(ctx, nodes)

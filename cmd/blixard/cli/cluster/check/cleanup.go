@@ -47,14 +47,14 @@ func (k *checker) deleteProbes(ctx context.Context, prefix string) outcome {
 
 func (k *checker) listProbes(ctx context.Context, prefix string) ([]*blixardv1.VM, []*blixardv1.Volume, error) {
 	vms, err := client.AllPages(func(token string) (*blixardv1.ListVMsResponse, error) {
-		return k.session.API.VM.ListVMs(ctx, &blixardv1.ListVMsRequest{Labels: labels, PageToken: token})
+		return k.client.API.VM.ListVMs(ctx, &blixardv1.ListVMsRequest{Labels: labels, PageToken: token})
 	})
 	if err != nil {
 		return nil, nil, err
 	}
 
 	volumes, err := client.AllPages(func(token string) (*blixardv1.ListVolumesResponse, error) {
-		return k.session.API.Volume.ListVolumes(ctx, &blixardv1.ListVolumesRequest{Labels: labels, PageToken: token})
+		return k.client.API.Volume.ListVolumes(ctx, &blixardv1.ListVolumesRequest{Labels: labels, PageToken: token})
 	})
 	if err != nil {
 		return nil, nil, err
@@ -79,7 +79,7 @@ func (k *checker) requestDeletion(ctx context.Context, vms []*blixardv1.VM, volu
 		// An image may add unnamed volumes, which have no label. But a user may also have attached a volume.
 		ownsAllVolumes := !slices.ContainsFunc(vm.Status.GetVolumes(), isForeign)
 		request := &blixardv1.DeleteVMRequest{Name: vm.Name, Uid: vm.Uid, StopGrace: durationpb.New(0), DeleteVolumes: ownsAllVolumes}
-		if _, err := k.session.API.VM.DeleteVM(ctx, request); err != nil {
+		if _, err := k.client.API.VM.DeleteVM(ctx, request); err != nil {
 			return err
 		}
 	}
@@ -88,7 +88,7 @@ func (k *checker) requestDeletion(ctx context.Context, vms []*blixardv1.VM, volu
 		if len(volume.Status.GetUsers()) > 0 || volume.Status.GetPhase() == blixardv1.VolumePhase_VOLUME_PHASE_DELETING {
 			continue
 		}
-		if _, err := k.session.API.Volume.DeleteVolume(ctx, &blixardv1.DeleteVolumeRequest{Name: volume.Name, Uid: volume.Uid}); err != nil {
+		if _, err := k.client.API.Volume.DeleteVolume(ctx, &blixardv1.DeleteVolumeRequest{Name: volume.Name, Uid: volume.Uid}); err != nil {
 			return err
 		}
 	}

@@ -22,8 +22,8 @@ func (k *checker) exercise(ctx context.Context, nodes []*blixardv1.Node) {
 	probes := k.planProbes(nodes, runPrefix)
 
 	hadLock := false
-	k.session.RestartTimeout(k.stepLimit)
-	err := k.session.WithLock(lock, func(held context.Context, id uint64) error {
+	k.client.RestartTimeout(k.stepLimit)
+	err := k.client.WithLock(lock, func(held context.Context, id uint64) error {
 		hadLock = true
 		// A request that Ctrl-C has cut off must not create a VM after the clean-up.
 		held = client.IfSession(held, id)
@@ -68,7 +68,7 @@ func (k *checker) planProbes(nodes []*blixardv1.Node, runPrefix string) (probes 
 				continue
 			}
 			name := fmt.Sprint(runPrefix, len(probes)+1)
-			probes = append(probes, &probe{client: k.session.Client, title: title, name: name, host: node.Name, offer: offer})
+			probes = append(probes, &probe{client: k.client.Client, title: title, name: name, host: node.Name, offer: offer})
 		}
 	}
 	return probes
@@ -97,8 +97,8 @@ func findOffer(host *blixardv1.Node, kind blixardv1.Hypervisor) (_ *blixardv1.No
 
 // pullImage pulls only a missing image, so that a tag which the user's VMs use does not move.
 func (k *checker) pullImage(context.Context) outcome {
-	k.session.RestartTimeout(k.stepLimit)
-	if _, err := draft.PullImage(k.session, k.image, blixardv1.PullPolicy_PULL_POLICY_MISSING); err != nil {
+	k.client.RestartTimeout(k.stepLimit)
+	if _, err := draft.PullImage(k.client, k.image, blixardv1.PullPolicy_PULL_POLICY_MISSING); err != nil {
 		return fail("the image can't be pulled, or the cluster has no kernel for it").causedBy(err)
 	}
 	return pass("the cluster has the image")
@@ -134,11 +134,11 @@ func (k *checker) runProbes(ctx context.Context, planned []*probe) {
 
 // prepareProbe runs the steps that need no other probe, and reports whether the probe runs and has its data.
 func (k *checker) prepareProbe(ctx context.Context, p *probe, hasSecondHost bool) bool {
-	copies := uint32(1)
+	copyCount := uint32(1)
 	if hasSecondHost {
-		copies = 2
+		copyCount = 2
 	}
-	if k.step(ctx, p.title+" start", func(ctx context.Context) outcome { return p.start(ctx, k.image, copies) }) != passed {
+	if k.step(ctx, p.title+" start", func(ctx context.Context) outcome { return p.start(ctx, k.image, copyCount) }) != passed {
 		return false
 	}
 	if k.step(ctx, p.title+" exec", p.greet) != passed {

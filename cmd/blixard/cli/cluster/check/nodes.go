@@ -24,14 +24,14 @@ const (
 )
 
 // survey runs the steps that only read, and returns the nodes.
-func (k *checker) survey(ctx context.Context, open session.Opener) (nodes []*blixardv1.Node, hasQuorum bool) {
+func (k *checker) survey(ctx context.Context, open cmdclient.Opener) (nodes []*blixardv1.Node, hasQuorum bool) {
 	connection := k.read(ctx, "connection", func(ctx context.Context) outcome {
 		var err error
-		k.session, err = open()
+		k.client, err = open()
 		if err != nil {
 			return fail("the command can't connect to a node").causedBy(err)
 		}
-		cluster, err := k.session.API.Cluster.GetCluster(ctx, &blixardv1.GetClusterRequest{Brief: true})
+		cluster, err := k.client.API.Cluster.GetCluster(ctx, &blixardv1.GetClusterRequest{Brief: true})
 		if err != nil {
 			return fail("no node has returned its status").causedBy(err)
 		}
@@ -46,7 +46,7 @@ func (k *checker) survey(ctx context.Context, open session.Opener) (nodes []*bli
 
 	quorum := k.read(ctx, "quorum", func(ctx context.Context) outcome {
 		list, err := client.AllPages(func(token string) (*blixardv1.ListNodesResponse, error) {
-			return k.session.API.Node.ListNodes(ctx, &blixardv1.ListNodesRequest{PageToken: token})
+			return k.client.API.Node.ListNodes(ctx, &blixardv1.ListNodesRequest{PageToken: token})
 		})
 		if err != nil {
 			return fail("the servers have not confirmed a read").causedBy(err)
@@ -56,7 +56,7 @@ func (k *checker) survey(ctx context.Context, open session.Opener) (nodes []*bli
 	})
 	if quorum != passed {
 		k.read(ctx, "nodes", func(ctx context.Context) outcome {
-			cluster, err := k.session.API.Cluster.GetCluster(ctx, &blixardv1.GetClusterRequest{})
+			cluster, err := k.client.API.Cluster.GetCluster(ctx, &blixardv1.GetClusterRequest{})
 			if err != nil {
 				return fail("the nodes can't be listed").causedBy(err)
 			}
@@ -87,7 +87,7 @@ func (k *checker) read(ctx context.Context, name string, do func(context.Context
 
 // countAlerts reports only the types of alerts, because subjects and messages are about the user's VMs.
 func (k *checker) countAlerts(ctx context.Context) outcome {
-	list, err := k.session.API.Alert.ListAlerts(ctx, &blixardv1.ListAlertsRequest{})
+	list, err := k.client.API.Alert.ListAlerts(ctx, &blixardv1.ListAlertsRequest{})
 	if err != nil {
 		return fail("the alerts can't be read").causedBy(err)
 	}
@@ -150,7 +150,7 @@ func (k *checker) measureMachine(ctx context.Context, node *blixardv1.Node) outc
 	if !isReady(node.Status) {
 		return skip("the node is not ready")
 	}
-	history, err := k.session.API.Node.ReadStatsHistory(ctx, &blixardv1.ReadStatsHistoryRequest{Node: node.Name})
+	history, err := k.client.API.Node.ReadStatsHistory(ctx, &blixardv1.ReadStatsHistoryRequest{Node: node.Name})
 	if err != nil {
 		return fail("the node has not returned its statistics").causedBy(err)
 	}

@@ -45,7 +45,7 @@ func (p *probe) otherHosts(probes []*probe) (hosts []string) {
 	return hosts
 }
 
-func (p *probe) spec(image string, copies uint32) *blixardv1.VMSpec {
+func (p *probe) spec(image string, copyCount uint32) *blixardv1.VMSpec {
 	return &blixardv1.VMSpec{
 		Source: &blixardv1.VMSpec_Image{Image: &blixardv1.ContainerImage{
 			Reference:  image,
@@ -57,26 +57,26 @@ func (p *probe) spec(image string, copies uint32) *blixardv1.VMSpec {
 		Hypervisor:  p.offer.Hypervisor,
 		MemoryBytes: memoryBytes,
 		Volumes:     []*blixardv1.VolumeMount{{Volume: p.name, Disk: "data", MountPoint: "/data"}},
-		Copies:      copies,
+		Copies:      copyCount,
 		Priority:    lowestPriority,
 		Backup:      "off",
 	}
 }
 
 // start creates the VM. Its volume leads it to the right host, so no node needs a label or a cordon.
-func (p *probe) start(ctx context.Context, image string, copies uint32) outcome {
+func (p *probe) start(ctx context.Context, image string, copyCount uint32) outcome {
 	volume := &blixardv1.VolumeSpec{SizeBytes: diskBytes, Backup: "off"}
 	_, err := p.client.API.Volume.CreateVolume(ctx, &blixardv1.CreateVolumeRequest{Name: p.name, Labels: labels, Node: p.host, Spec: volume})
 	if err != nil {
 		return fail("the volume was not created").causedBy(err)
 	}
-	p.vm, err = p.client.API.VM.CreateVM(ctx, &blixardv1.CreateVMRequest{Name: p.name, Labels: labels, Spec: p.spec(image, copies)})
+	p.vm, err = p.client.API.VM.CreateVM(ctx, &blixardv1.CreateVMRequest{Name: p.name, Labels: labels, Spec: p.spec(image, copyCount)})
 	if err != nil {
 		return fail("the VM was not created").causedBy(err)
 	}
 
 	version := publicVersion(p.offer.Version)
-	if err := p.await(ctx, session.VMStarted); err != nil {
+	if err := p.await(ctx, cmdclient.VMStarted); err != nil {
 		return p.failWithStatus(ctx, "version "+version+" did not start the VM", err)
 	}
 	if node := p.vm.Status.GetNode(); node != p.host {
@@ -112,7 +112,7 @@ func (p *probe) awaitCopies(ctx context.Context) outcome {
 		return skip(noSecondHost)
 	}
 
-	err := p.await(ctx, session.VMCopied)
+	err := p.await(ctx, cmdclient.VMCopied)
 	if err != nil || len(p.vm.Status.GetCopyNodes()) == 0 {
 		return p.failWithStatus(ctx, "no other host has an in-sync copy", err)
 	}

@@ -317,9 +317,9 @@ func findBuilder(ctx context.Context) (string, error) {
 }
 
 // provideBuild builds and imports the image of a service, unless the cluster has it.
-func provideBuild(s *session.Session, service *specfile.Service, o ImageOptions) error {
+func provideBuild(cli *cmdclient.Client, service *specfile.Service, o ImageOptions) error {
 	name := service.Spec.GetImage().Reference
-	_, err := s.API.Image.GetImage(s.Context(), &blixardv1.GetImageRequest{Name: name})
+	_, err := cli.API.Image.GetImage(cli.Context(), &blixardv1.GetImageRequest{Name: name})
 	isMissing := connect.CodeOf(err) == connect.CodeNotFound
 	if err != nil && !isMissing {
 		return err
@@ -332,10 +332,10 @@ func provideBuild(s *session.Session, service *specfile.Service, o ImageOptions)
 		return &failure.Failure{Code: failure.ExitNotFound, What: "the image of " + service.Name + " is not built yet", Next: "remove --no-build"}
 	}
 
-	if err := confirmBases(s, service); err != nil {
+	if err := confirmBases(cli, service); err != nil {
 		return err
 	}
-	program, err := findBuilder(s.Context())
+	program, err := findBuilder(cli.Context())
 	if err != nil {
 		return err
 	}
@@ -345,9 +345,9 @@ func provideBuild(s *session.Session, service *specfile.Service, o ImageOptions)
 	}
 	defer func() { _ = os.RemoveAll(dir) }()
 
-	fmt.Fprintf(s.Err, "Building %s with %s.\n", name, program)
-	tool := builder{program: program, dir: dir, log: output.FilterEscapes(s.Err, output.ColorEscapes)}
-	archive, err := tool.buildArchive(s.Context(), service.Build, o.PullBases)
+	fmt.Fprintf(cli.Err, "Building %s with %s.\n", name, program)
+	tool := builder{program: program, dir: dir, log: output.FilterEscapes(cli.Err, output.ColorEscapes)}
+	archive, err := tool.buildArchive(cli.Context(), service.Build, o.PullBases)
 	if err != nil {
 		return &failure.Failure{
 			Code: failure.ExitError,
@@ -362,13 +362,13 @@ func provideBuild(s *session.Session, service *specfile.Service, o ImageOptions)
 	if err != nil {
 		return fmt.Errorf("read the built image of %s: %w", service.Name, err)
 	}
-	_, err = draft.ImportImage(s, name, archive, info.Size())
+	_, err = draft.ImportImage(cli, name, archive, info.Size())
 	return err
 }
 
 // confirmBases asks before a build replaces images in the user's builder, where a later 'docker run' would use them.
 // Only its bases do that, because its Dockerfile finds them by the names that the project has chosen.
-func confirmBases(s *session.Session, service *specfile.Service) error {
+func confirmBases(cli *cmdclient.Client, service *specfile.Service) error {
 	var warnings []string
 	for _, build := range appendWithBases(nil, service.Build) {
 		if build != service.Build {
@@ -379,8 +379,8 @@ func confirmBases(s *session.Session, service *specfile.Service) error {
 		return nil
 	}
 
-	err := s.RequireConsent("Build it?", warnings)
-	s.SuspendTimeout() // again, because an answer resumes the timeout
+	err := cli.RequireConsent("Build it?", warnings)
+	cli.SuspendTimeout() // again, because an answer resumes the timeout
 	return err
 }
 

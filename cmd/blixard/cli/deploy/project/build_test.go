@@ -51,7 +51,7 @@ func tagsOfBuild(t *testing.T, services string, yes bool) string {
 
 	node := &rpctest.Node{}
 	rpctest.StartCluster(t, rpctest.NoTLS, node)
-	s, end := (&session.Session{Client: rpctest.Dial(t, nil, node), Flags: &session.Flags{}}).ForWeb(t.Context(), io.Discard)
+	s, end := (&cmdclient.Client{Client: rpctest.Dial(t, nil, node), Flags: &cmdclient.Flags{}}).ForWeb(t.Context(), io.Discard)
 	defer end()
 	s.Yes = yes
 	t.Log(provideBuild(s, project.Service("web"), ImageOptions{})) // fails, because the builder creates no image

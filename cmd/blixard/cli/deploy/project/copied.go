@@ -62,7 +62,7 @@ const largeUploadBytes = 1 << 30
 
 // measure returns the size of the new volume for a directory.
 func (m mounter) measure(mount specfile.LocalMount, volume string) (uint64, error) {
-	usage, err := draft.MeasureDirectory(m.s.Terminal, mount.Root())
+	usage, err := draft.MeasureDirectory(m.cli.Terminal, mount.Root())
 	if errors.Is(err, fs.ErrPermission) {
 		return 0, explain(specfile.Errors{{
 			Position: mount.Position,
@@ -78,7 +78,7 @@ func (m mounter) measure(mount specfile.LocalMount, volume string) (uint64, erro
 	if usage.Bytes > largeUploadBytes {
 		notice := fmt.Sprintf("Packing %s of %s in a temporary file. 'blixard volume import %s %[2]s' is faster, and %[4]s copies nothing.",
 			output.Bytes(usage.Bytes), quote(mount.Root()), volume, liveKey(mount))
-		fmt.Fprintln(m.s.Err, output.OneLine(notice))
+		fmt.Fprintln(m.cli.Err, output.OneLine(notice))
 	}
 	return usage.VolumeBytes(), nil
 }

@@ -39,19 +39,19 @@ type storage struct {
 	strangers []*blixardv1.VM
 }
 
-func readStorage(s *session.Session, project *specfile.Project) (storage, error) {
+func readStorage(cli *cmdclient.Client, project *specfile.Project) (storage, error) {
 	if !slices.ContainsFunc(project.Services, func(service *specfile.Service) bool { return len(service.Mounts) > 0 }) {
 		return storage{}, nil
 	}
 
 	volumes, err := client.AllPages(func(token string) (*blixardv1.ListVolumesResponse, error) {
-		return s.API.Volume.ListVolumes(s.Context(), &blixardv1.ListVolumesRequest{PageToken: token})
+		return cli.API.Volume.ListVolumes(cli.Context(), &blixardv1.ListVolumesRequest{PageToken: token})
 	})
 	if err != nil {
 		return storage{}, err
 	}
 	vms, err := client.AllPages(func(token string) (*blixardv1.ListVMsResponse, error) {
-		return s.API.VM.ListVMs(s.Context(), &blixardv1.ListVMsRequest{PageToken: token})
+		return cli.API.VM.ListVMs(cli.Context(), &blixardv1.ListVMsRequest{PageToken: token})
 	})
 	if err != nil {
 		return storage{}, err

@@ -68,7 +68,7 @@ func currentTag(project *specfile.Project, build *specfile.Build) string {
 }
 
 // chooseImage gives a service the name of a build, unless its image is to be pulled. deployed is its present image, or "".
-func chooseImage(s *session.Session, project *specfile.Project, service *specfile.Service, deployed string, o ImageOptions) error {
+func chooseImage(cli *cmdclient.Client, project *specfile.Project, service *specfile.Service, deployed string, o ImageOptions) error {
 	if service.BuildError != nil && o.Build == BuildAlways {
 		return explain(service.BuildError)
 	}
@@ -81,7 +81,7 @@ func chooseImage(s *session.Session, project *specfile.Project, service *specfil
 		return nameBuild(project, service)
 	}
 
-	last, err := lastBuild(s, project, service.Build, deployed)
+	last, err := lastBuild(cli, project, service.Build, deployed)
 	switch {
 	case err != nil:
 		return err
@@ -96,8 +96,8 @@ func chooseImage(s *session.Session, project *specfile.Project, service *specfil
 }
 
 // lastBuild returns the name of the image with the current tag, or "" if there is none or it was pulled.
-func lastBuild(s *session.Session, project *specfile.Project, build *specfile.Build, deployed string) (name string, _ error) {
-	image, err := s.GetImage(currentTag(project, build))
+func lastBuild(cli *cmdclient.Client, project *specfile.Project, build *specfile.Build, deployed string) (name string, _ error) {
+	image, err := cli.GetImage(currentTag(project, build))
 	if err != nil && connect.CodeOf(err) != connect.CodeNotFound {
 		return "", err
 	}
@@ -116,31 +116,31 @@ func lastBuild(s *session.Session, project *specfile.Project, build *specfile.Bu
 }
 
 // provideImages pulls or builds the images of a project whose images are chosen.
-func provideImages(s *session.Session, project *specfile.Project, o ImageOptions) error {
+func provideImages(cli *cmdclient.Client, project *specfile.Project, o ImageOptions) error {
 	results := map[*specfile.Build]string{}
 	for _, service := range project.Services {
 		image := service.Spec.GetImage()
 		switch {
 		case service.Build == nil:
-			if err := pullImages(s, service, o); err != nil {
+			if err := pullImages(cli, service, o); err != nil {
 				return err
 			}
 		case results[service.Build] != "":
 			image.Reference = results[service.Build]
 		default:
-			if err := pullOrBuild(s, project, service, o); err != nil {
+			if err := pullOrBuild(cli, project, service, o); err != nil {
 				return err
 			}
 			results[service.Build] = image.Reference
 		}
-		s.SuspendTimeout() // again, because a pull resumes the timeout
+		cli.SuspendTimeout() // again, because a pull resumes the timeout
 	}
 	return nil
 }
 
-func pullImages(s *session.Session, service *specfile.Service, o ImageOptions) error {
+func pullImages(cli *cmdclient.Client, service *specfile.Service, o ImageOptions) error {
 	for _, image := range rollout.ImagesOf(service.Spec) {
-		if _, err := draft.PullImage(s, image.Reference, o.pullPolicy(service)); err != nil {
+		if _, err := draft.PullImage(cli, image.Reference, o.pullPolicy(service)); err != nil {
 			return fmt.Errorf("cannot get the image of %s: %w", service.Name, err)
 		}
 	}
@@ -148,12 +148,12 @@ func pullImages(s *session.Session, service *specfile.Service, o ImageOptions) e
 }
 
 // PullAhead pulls the images of the services that have no build. Provide does not pull these again.
-func PullAhead(s *session.Session, project *specfile.Project, o ImageOptions) error {
+func PullAhead(cli *cmdclient.Client, project *specfile.Project, o ImageOptions) error {
 	for _, service := range project.Services {
 		if service.Build != nil {
 			continue
 		}
-		if err := pullImages(s, service, o); err != nil {
+		if err := pullImages(cli, service, o); err != nil {
 			return err
 		}
 		service.Pull = blixardv1.PullPolicy_PULL_POLICY_NEVER
@@ -162,53 +162,53 @@ func PullAhead(s *session.Session, project *specfile.Project, o ImageOptions) er
 }
 
 // pullOrBuild provides the image of a service with a build, and sets its name in the spec.
-func pullOrBuild(s *session.Session, project *specfile.Project, service *specfile.Service, o ImageOptions) error {
+func pullOrBuild(cli *cmdclient.Client, project *specfile.Project, service *specfile.Service, o ImageOptions) error {
 	image := service.Spec.GetImage()
 	hasNoBuild := image.Reference == service.Build.Image
 	pullsFirst := hasNoBuild || (o.ForcesPull(service) && !o.ForcesBuild(service))
-	if pullsFirst && tryPull(s, service, o.pullPolicy(service)) {
+	if pullsFirst && tryPull(cli, service, o.pullPolicy(service)) {
 		image.Reference = service.Build.Image
-		return markCurrent(s, project, service)
+		return markCurrent(cli, project, service)
 	}
 
 	if hasNoBuild {
 		// A registry that is down must not replace the pulled image by a build.
-		if _, err := s.GetImage(image.Reference); err == nil {
+		if _, err := cli.GetImage(image.Reference); err == nil {
 			return nil
 		}
 		if err := nameBuild(project, service); err != nil {
 			return err
 		}
 	}
-	if err := provideBuild(s, service, o); err != nil {
+	if err := provideBuild(cli, service, o); err != nil {
 		return err
 	}
-	return markCurrent(s, project, service)
+	return markCurrent(cli, project, service)
 }
 
 // tryPull pulls the image of a service that can also be built, and reports whether that has worked.
-func tryPull(s *session.Session, service *specfile.Service, policy blixardv1.PullPolicy) bool {
-	_, err := draft.PullImage(s, service.Build.Image, policy)
-	s.SuspendTimeout()
+func tryPull(cli *cmdclient.Client, service *specfile.Service, policy blixardv1.PullPolicy) bool {
+	_, err := draft.PullImage(cli, service.Build.Image, policy)
+	cli.SuspendTimeout()
 	if err != nil {
-		fmt.Fprintf(s.Err, "The image of %s was not pulled: %s.\n", service.Name, output.OneLine(failure.AsFailure(err).What))
+		fmt.Fprintf(cli.Err, "The image of %s was not pulled: %s.\n", service.Name, output.OneLine(failure.AsFailure(err).What))
 	}
 	return err == nil
 }
 
 // markCurrent moves the current tag to the image in the spec of a service.
-func markCurrent(s *session.Session, project *specfile.Project, service *specfile.Service) error {
-	image, err := s.GetImage(service.Spec.GetImage().Reference)
+func markCurrent(cli *cmdclient.Client, project *specfile.Project, service *specfile.Service) error {
+	image, err := cli.GetImage(service.Spec.GetImage().Reference)
 	if err != nil {
 		return err
 	}
-	_, err = s.API.Image.NameImage(s.Context(), &blixardv1.NameImageRequest{Uid: image.Uid, Reference: currentTag(project, service.Build)})
+	_, err = cli.API.Image.NameImage(cli.Context(), &blixardv1.NameImageRequest{Uid: image.Uid, Reference: currentTag(project, service.Build)})
 	return err
 }
 
 // Pull follows the tags of all services of a loaded project, and changes no VM. As in Compose, a failure does not
 // count for a service that can be built.
-func Pull(s *session.Session, project *specfile.Project) error {
+func Pull(cli *cmdclient.Client, project *specfile.Project) error {
 	o := ImageOptions{Pull: blixardv1.PullPolicy_PULL_POLICY_ALWAYS}
 	for _, service := range project.Services {
 		if !o.ForcesPull(service) {
@@ -217,9 +217,9 @@ func Pull(s *session.Session, project *specfile.Project) error {
 
 		var err error
 		if service.Build == nil {
-			_, err = draft.PullImage(s, service.Spec.GetImage().GetReference(), o.Pull)
-		} else if tryPull(s, service, o.Pull) {
-			err = markCurrent(s, project, service)
+			_, err = draft.PullImage(cli, service.Spec.GetImage().GetReference(), o.Pull)
+		} else if tryPull(cli, service, o.Pull) {
+			err = markCurrent(cli, project, service)
 		}
 		if err != nil {
 			return fmt.Errorf("cannot pull the image of %s: %w", service.Name, err)
@@ -230,13 +230,13 @@ func Pull(s *session.Session, project *specfile.Project) error {
 
 // Build builds the images of a loaded project, and changes no VM. flags are added to each run of the builder, but
 // not to the inputs of the tag.
-func Build(s *session.Session, project *specfile.Project, pullBases bool, flags ...string) error {
-	resume := s.SuspendTimeout()
+func Build(cli *cmdclient.Client, project *specfile.Project, pullBases bool, flags ...string) error {
+	resume := cli.SuspendTimeout()
 	defer resume()
 
 	o := ImageOptions{Build: BuildAlways, PullBases: pullBases}
 	for _, service := range project.Services {
-		if err := chooseImage(s, project, service, "", o); err != nil {
+		if err := chooseImage(cli, project, service, "", o); err != nil {
 			return err
 		}
 	}
@@ -245,5 +245,5 @@ func Build(s *session.Session, project *specfile.Project, pullBases bool, flags 
 	for _, service := range project.Services {
 		service.Build.Flags = append(service.Build.Flags, flags...)
 	}
-	return provideImages(s, project, o)
+	return provideImages(cli, project, o)
 }

@@ -33,7 +33,7 @@ func LocalVolumeName(project, path string) string {
 
 // A mounter adds the local mounts of one service to its spec.
 type mounter struct {
-	s        *session.Session
+	cli      *cmdclient.Client
 	project  *specfile.Project
 	service  *specfile.Service
 	existing map[string]*blixardv1.VM
@@ -41,12 +41,12 @@ type mounter struct {
 }
 
 // newMounter finds the mounts that the services of a project share. The caller sets the service.
-func newMounter(s *session.Session, project *specfile.Project, existing map[string]*blixardv1.VM) (mounter, error) {
-	stored, err := readStorage(s, project)
+func newMounter(cli *cmdclient.Client, project *specfile.Project, existing map[string]*blixardv1.VM) (mounter, error) {
+	stored, err := readStorage(cli, project)
 	if err != nil {
 		return mounter{}, err
 	}
-	m := mounter{s: s, project: project, existing: existing, storage: stored}
+	m := mounter{cli: cli, project: project, existing: existing, storage: stored}
 	m.findSharing()
 	return m, nil
 }
@@ -222,9 +222,9 @@ func (m mounter) whyNotShared(share *blixardv1.Share, mount specfile.LocalMount)
 	}
 	trialShare := &blixardv1.Share{Tag: share.Tag, Source: source, MountPoint: share.MountPoint, User: share.User}
 	if mount.Live {
-		return draft.WhyNotShareable(m.s, trial, trialShare)
+		return draft.WhyNotShareable(m.cli, trial, trialShare)
 	}
-	return draft.WhyNotShared(m.s, trial, trialShare)
+	return draft.WhyNotShared(m.cli, trial, trialShare)
 }
 
 // addCopy adds a read-only upload of a mount's files, or an empty directory if they don't exist.

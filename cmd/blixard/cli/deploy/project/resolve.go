@@ -18,21 +18,21 @@ import (
 
 // Resolve completes the specs of a project with local mounts, digests, free ports and the names of built images.
 // existing has one VM of each deployed service. Only flakes are uploaded, because a host evaluates them.
-func Resolve(s *session.Session, project *specfile.Project, existing map[string]*blixardv1.VM, o ImageOptions) error {
-	resume := s.SuspendTimeout()
+func Resolve(cli *cmdclient.Client, project *specfile.Project, existing map[string]*blixardv1.VM, o ImageOptions) error {
+	resume := cli.SuspendTimeout()
 	defer resume()
-	choosePorts(s, project, existing)
-	mounts, err := newMounter(s, project, existing)
+	choosePorts(cli, project, existing)
+	mounts, err := newMounter(cli, project, existing)
 	if err != nil {
 		return err
 	}
 
-	progress := s.NewProgress()
+	progress := cli.NewProgress()
 	defer progress.Clear()
 	for _, service := range project.Services {
 		progress.Set("reading the files of %s", service.Name)
 		deployed := existing[service.Name].GetSpec().GetImage().GetReference()
-		if err := chooseImage(s, project, service, deployed, o); err != nil {
+		if err := chooseImage(cli, project, service, deployed, o); err != nil {
 			return err
 		}
 		mounts.service = service
@@ -45,13 +45,13 @@ func Resolve(s *session.Session, project *specfile.Project, existing map[string]
 		}
 
 		vm := &draft.VM{VM: service.VM}
-		if err := vm.DigestImages(s); err != nil {
+		if err := vm.DigestImages(cli); err != nil {
 			return err
 		}
 		progress.Clear()
 
 		if service.Spec.GetFlake() != nil {
-			if err := draft.Prepare(s, vm); err != nil {
+			if err := draft.Prepare(cli, vm); err != nil {
 				return err
 			}
 		}
@@ -70,7 +70,7 @@ func find[T any](list []*T, matches func(*T) bool) *T {
 }
 
 // choosePorts gives each port without a host port the one of an earlier deploy, or else a free one.
-func choosePorts(s *session.Session, project *specfile.Project, existing map[string]*blixardv1.VM) {
+func choosePorts(cli *cmdclient.Client, project *specfile.Project, existing map[string]*blixardv1.VM) {
 	var taken []uint32
 	for _, service := range project.Services {
 		for _, port := range rollout.PortsOf(service.Spec) {
@@ -90,7 +90,7 @@ func choosePorts(s *session.Session, project *specfile.Project, existing map[str
 		}
 	}
 
-	free := draft.PortsOf(s)
+	free := draft.PortsOf(cli)
 	free.Taken = taken
 	for _, port := range missing {
 		port.HostPort = free.Take(1)
@@ -109,11 +109,11 @@ func earlierHostPort(vm *blixardv1.VM, port *blixardv1.PortForward, taken []uint
 }
 
 // Provide gives the cluster the files and images of a resolved project.
-func Provide(s *session.Session, project *specfile.Project, o ImageOptions) error {
-	resume := s.SuspendTimeout()
+func Provide(cli *cmdclient.Client, project *specfile.Project, o ImageOptions) error {
+	resume := cli.SuspendTimeout()
 	defer resume()
 
-	if err := provideImages(s, project, o); err != nil {
+	if err := provideImages(cli, project, o); err != nil {
 		return err
 	}
 	for _, service := range project.Services {
@@ -122,7 +122,7 @@ func Provide(s *session.Session, project *specfile.Project, o ImageOptions) erro
 		}
 
 		vm := &draft.VM{VM: service.VM}
-		if err := vm.ResolveImages(s); err != nil {
+		if err := vm.ResolveImages(cli); err != nil {
 			return err
 		}
 	}
@@ -155,8 +155,8 @@ type Refresh struct {
 }
 
 // Add uploads the files of a service for its replicas. The call completes the spec of the service.
-func (r *Refresh) Add(s *session.Session, project *specfile.Project, service *specfile.Service, replicas []*blixardv1.VM) error {
-	mounts, err := newMounter(s, project, map[string]*blixardv1.VM{service.Name: replicas[0]})
+func (r *Refresh) Add(cli *cmdclient.Client, project *specfile.Project, service *specfile.Service, replicas []*blixardv1.VM) error {
+	mounts, err := newMounter(cli, project, map[string]*blixardv1.VM{service.Name: replicas[0]})
 	if err != nil {
 		return err
 	}
@@ -166,7 +166,7 @@ func (r *Refresh) Add(s *session.Session, project *specfile.Project, service *sp
 		return err
 	}
 	draft.BundleUploads(&service.VM)
-	if err := (&draft.VM{VM: service.VM}).ResolveImages(s); err != nil {
+	if err := (&draft.VM{VM: service.VM}).ResolveImages(cli); err != nil {
 		return err
 	}
 
@@ -174,7 +174,7 @@ func (r *Refresh) Add(s *session.Session, project *specfile.Project, service *sp
 		image := proto.CloneOf(replica.Spec.GetImage())
 		hasSameSources := replica.Annotations[mountsAnnotation] == service.Annotations[mountsAnnotation]
 		if !hasSameSources || !replaceUploads(image, service) {
-			fmt.Fprintf(s.Err, "Warning: %s keeps its old files until 'blixard compose up -d'.\n", replica.Name)
+			fmt.Fprintf(cli.Err, "Warning: %s keeps its old files until 'blixard compose up -d'.\n", replica.Name)
 			continue
 		}
 		if proto.Equal(image, replica.Spec.GetImage()) {
@@ -194,9 +194,9 @@ func (r *Refresh) Add(s *session.Session, project *specfile.Project, service *sp
 
 // Apply gives the VMs their uploads from their next start on. An upload is a disk, so a running pod restarts as a
 // whole. Apply waits for that, and returns the names of the containers that have restarted.
-func (r *Refresh) Apply(s *session.Session) (restarted []string, _ error) {
+func (r *Refresh) Apply(cli *cmdclient.Client) (restarted []string, _ error) {
 	for _, listed := range r.vms {
-		vm, err := r.update(s, listed)
+		vm, err := r.update(cli, listed)
 		if err != nil {
 			return nil, err
 		}
@@ -204,8 +204,8 @@ func (r *Refresh) Apply(s *session.Session) (restarted []string, _ error) {
 			continue
 		}
 
-		fmt.Fprintf(s.Err, "The whole pod %s restarts, because its files have changed.\n", vm.Name)
-		if _, err := s.AwaitVM("restart", vm, session.VMStarted); err != nil {
+		fmt.Fprintf(cli.Err, "The whole pod %s restarts, because its files have changed.\n", vm.Name)
+		if _, err := cli.AwaitVM("restart", vm, cmdclient.VMStarted); err != nil {
 			return nil, err
 		}
 		for _, container := range vm.Containers {
@@ -217,8 +217,8 @@ func (r *Refresh) Apply(s *session.Session) (restarted []string, _ error) {
 	return restarted, nil
 }
 
-func (r *Refresh) update(s *session.Session, listed *blixardv1.VM) (*blixardv1.VM, error) {
-	vm, err := s.GetVM(vmNameOf(listed))
+func (r *Refresh) update(cli *cmdclient.Client, listed *blixardv1.VM) (*blixardv1.VM, error) {
+	vm, err := cli.GetVM(vmNameOf(listed))
 	if err != nil {
 		return nil, err
 	}
@@ -229,7 +229,7 @@ func (r *Refresh) update(s *session.Session, listed *blixardv1.VM) (*blixardv1.V
 		}
 	}
 
-	return s.API.VM.UpdateVM(s.Context(), &blixardv1.UpdateVMRequest{
+	return cli.API.VM.UpdateVM(cli.Context(), &blixardv1.UpdateVMRequest{
 		Name:       vm.Name,
 		Uid:        listed.Uid,
 		Revision:   listed.Revision,

@@ -185,8 +185,8 @@ func HasCopies(vm *blixardv1.VM) bool {
 	return slices.ContainsFunc(replicatedData(vm), func(r replicated) bool { return r.WantedCopies > 1 })
 }
 
-// LowersCopies reports whether a disk or a volume of a VM should have fewer copies than before a change.
-func LowersCopies(old, vm *blixardv1.VM) bool {
+// LowersCopyCount reports whether a disk or a volume of a VM should have fewer copies than before a change.
+func LowersCopyCount(old, vm *blixardv1.VM) bool {
 	before := map[string]uint32{}
 	for _, data := range replicatedData(old) {
 		before[data.volume] = data.WantedCopies

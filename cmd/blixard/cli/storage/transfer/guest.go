@@ -36,14 +36,14 @@ import (
 
 // Import gives a volume the files of a source. The volume must be empty, unless replace is set. After an error, it has
 // its old files, or all new ones if only the confirmation was lost.
-func Import(s *session.Session, volume string, from *Source, replace bool) error {
+func Import(cli *cmdclient.Client, volume string, from *Source, replace bool) error {
 	action := abi.FillVolume
 	if replace {
 		action = abi.ReplaceVolume
 	}
 
-	return withAgent(s, volume, action, func(ctx context.Context, a *agent) error {
-		meter := &meter{progress: s.NewProgress()}
+	return withAgent(cli, volume, action, func(ctx context.Context, a *agent) error {
+		meter := &meter{progress: cli.NewProgress()}
 		defer meter.clear()
 
 		// The guest may fail at any time, also while the source delivers nothing.
@@ -66,9 +66,9 @@ func Import(s *session.Session, volume string, from *Source, replace bool) error
 }
 
 // Export copies the files of a volume to a target, and does not change the volume.
-func Export(s *session.Session, volume string, to Target) error {
-	return withAgent(s, volume, abi.HoldVolume, func(ctx context.Context, a *agent) error {
-		stream, err := s.API.Guest.CopyFromVM(ctx, &blixardv1.CopyFromVMRequest{Name: a.vm.Name, Uid: a.vm.Uid, Path: abi.VolumeDir + "/."})
+func Export(cli *cmdclient.Client, volume string, to Target) error {
+	return withAgent(cli, volume, abi.HoldVolume, func(ctx context.Context, a *agent) error {
+		stream, err := cli.API.Guest.CopyFromVM(ctx, &blixardv1.CopyFromVMRequest{Name: a.vm.Name, Uid: a.vm.Uid, Path: abi.VolumeDir + "/."})
 		if err != nil {
 			return err
 		}
@@ -77,7 +77,7 @@ func Export(s *session.Session, volume string, to Target) error {
 			return message.GetData(), err
 		})
 
-		meter := &meter{progress: s.NewProgress()}
+		meter := &meter{progress: cli.NewProgress()}
 		defer meter.clear()
 		return explain("cannot export the volume "+volume, to(ctx, io.TeeReader(files, meter)))
 	})
@@ -102,25 +102,25 @@ type agent struct {
 }
 
 // withAgent calls use while the agent of a temporary VM carries out an action. Only an explicit --timeout limits use.
-func withAgent(s *session.Session, volume, action string, use func(context.Context, *agent) error) error {
-	resume := s.SuspendTimeout()
-	imported, err := draft.ImportImage(s, "", bytes.NewReader(oci.EmptyArchive(draft.GuestArchitecture)), 0)
+func withAgent(cli *cmdclient.Client, volume, action string, use func(context.Context, *agent) error) error {
+	resume := cli.SuspendTimeout()
+	imported, err := draft.ImportImage(cli, "", bytes.NewReader(oci.EmptyArchive(draft.GuestArchitecture)), 0)
 	resume()
 	if err != nil {
 		return err
 	}
 
-	return vm.WithTemporary(s, "transfer-", specFor(imported.Images[0], volume, action), func(temporary *blixardv1.VM) error {
-		resume := s.SuspendTimeout()
+	return vm.WithTemporary(cli, "transfer-", specFor(imported.Images[0], volume, action), func(temporary *blixardv1.VM) error {
+		resume := cli.SuspendTimeout()
 		defer resume()
-		ctx, cancel := context.WithCancel(s.Context())
+		ctx, cancel := context.WithCancel(cli.Context())
 		defer cancel()
 
-		stream, err := s.API.Guest.ExecVM(ctx)
+		stream, err := cli.API.Guest.ExecVM(ctx)
 		if err != nil {
 			return err
 		}
-		a := &agent{vm: temporary, volume: volume, stream: stream, warnings: output.FilterEscapes(s.Err, output.ColorEscapes)}
+		a := &agent{vm: temporary, volume: volume, stream: stream, warnings: output.FilterEscapes(cli.Err, output.ColorEscapes)}
 		if err := a.attach(ctx); err != nil {
 			return err
 		}

@@ -460,7 +460,7 @@ func (l *leader) callHost(node *logv1.Node) {
 		return
 	}
 
-	contactAt := max(view.anySyncAt, view.calledAt)
+	contactAt := max(view.anyHeartbeatAt, view.calledAt)
 	isFirstContact := contactAt <= l.electedAt
 	if isFirstContact || l.hasMissedRenewal(contactAt) {
 		view.calledAt = l.now.Boot
@@ -489,9 +489,9 @@ func (s *server) callAbsentHosts() {
 
 // followHost records the new address of a host. Only the boot that has the epoch can move the
 // host, so a clone of its disk can't.
-func (l *leader) followHost(view *hostView, node *logv1.Node, sync *logv1.Sync) {
-	isValid := sync.Address != "" && len(sync.Address) <= cluster.MaxAddress
-	if !isValid || sync.Address == node.Address {
+func (l *leader) followHost(view *hostView, node *logv1.Node, heartbeat *logv1.Heartbeat) {
+	isValid := heartbeat.Address != "" && len(heartbeat.Address) <= cluster.MaxAddress
+	if !isValid || heartbeat.Address == node.Address {
 		return
 	}
 
@@ -500,7 +500,7 @@ func (l *leader) followHost(view *hostView, node *logv1.Node, sync *logv1.Sync) 
 		return
 	}
 
-	if node.Lost || sync.BootId != node.Host.BootId {
+	if node.Lost || heartbeat.BootId != node.Host.BootId {
 		mark.Reach("leases: another boot or a lost host syncs from another address")
 		return
 	}
@@ -511,10 +511,10 @@ func (l *leader) followHost(view *hostView, node *logv1.Node, sync *logv1.Sync) 
 	view.addressProposedAt = l.now.Boot
 
 	isFirstAddress := node.Address == ""
-	if isFirstAddress && l.state.NodeAt(sync.Address) != nil { // another node has this address
+	if isFirstAddress && l.state.NodeAt(heartbeat.Address) != nil { // another node has this address
 		return
 	}
-	op := &logv1.SetAddressOp{NodeId: node.Id, Address: sync.Address}
+	op := &logv1.SetAddressOp{NodeId: node.Id, Address: heartbeat.Address}
 	l.propose(&logv1.Command{Op: &logv1.Command_SetAddress{SetAddress: op}})
 }
 

@@ -57,7 +57,7 @@ func TestServerSendsHellosWhenItsLeaderIsGone(t *testing.T) {
 func TestDirectoryAndRouteReflectRecentContacts(t *testing.T) {
 	r := newRig(t)
 	r.third.Start = 60
-	r.follow().hear(thirdID, raftpb.MsgHeartbeatResp, &raftpb.Message{}).hello(thirdID, &logv1.Hello{Address: "new", Starts: []uint64{60}})
+	r.follow().receiveFrom(thirdID, raftpb.MsgHeartbeatResp, &raftpb.Message{}).hello(thirdID, &logv1.Hello{Address: "new", Starts: []uint64{60}})
 	longest := strings.Repeat("a", cluster.MaxAddress)
 	ask := func() any {
 		m := r.hello(thirdID, &logv1.Hello{Address: longest}).out.Messages[0]
@@ -126,7 +126,7 @@ func TestNewLeaderCallsEachHostAtOnce(t *testing.T) {
 func TestLeaderCallsHostAfterEachMissedRenewal(t *testing.T) {
 	r := newRig(t)
 	r.peer.Host = &logv1.HostState{} // a server is not called
-	r.lead().wait(second).sync(hostSync(ofOtherBoot))
+	r.lead().wait(second).sendHeartbeat(hostHeartbeat(ofOtherBoot))
 	for range 2 {
 		r.expectAfter(renewMs*milli*3/2+1, func() any { return r.tick().routes(isDirectory) }, "key17 at address17")
 	}
@@ -142,9 +142,9 @@ func TestHostWithoutAnswersTriesConfiguredAddresses(t *testing.T) {
 
 	r.peer.Address = "new"
 	moved := []*logv1.Node{r.peer}
-	r.wait(minSyncInterval).expect(r.directory(&logv1.Directory{Servers: moved, Revision: 210}).out, Output{})
+	r.wait(minHeartbeatInterval).expect(r.directory(&logv1.Directory{Servers: moved, Revision: 210}).out, Output{})
 	r.expect(r.directory(&logv1.Directory{LeaderId: peerID}).out, Output{})
-	r.expect(r.directory(&logv1.Directory{LeaderId: peerID, Servers: moved, Revision: 210}).lastSync.Address, "new")
+	r.expect(r.directory(&logv1.Directory{LeaderId: peerID, Servers: moved, Revision: 210}).lastHeartbeat.Address, "new")
 	r.expect(r.stored().serversRevision, 210)
 	r.expectNone(r.answer(&logv1.Grant{Removed: true}).wait(helloInterval).tickHellos())
 }

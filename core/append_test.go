@@ -9,7 +9,7 @@ import (
 func TestRepeatedAppendHasNoEntriesUntilItIsAccepted(t *testing.T) {
 	r := newRig(t).lead() // the third server has not answered the first append of the term
 
-	repeated := r.hear(thirdID, raftpb.MsgHeartbeatResp, &raftpb.Message{}).sent(raftpb.MsgApp)[0].Raft
+	repeated := r.receiveFrom(thirdID, raftpb.MsgHeartbeatResp, &raftpb.Message{}).sent(raftpb.MsgApp)[0].Raft
 	r.expect(len(repeated.Entries), 0)
 
 	next := r.acknowledge(thirdID, repeated.GetIndex()).sent(raftpb.MsgApp)[0].Raft

@@ -6,12 +6,12 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// syncFromBoot sends the leader a Sync from the given boot of a host.
-func (v *testCluster) syncFromBoot(id uint64, boot string) {
+// heartbeatFromBoot sends the leader a Sync from the given boot of a host.
+func (v *testCluster) heartbeatFromBoot(id uint64, boot string) {
 	leader := v.nodes[1].node.Status().Leader
 	v.stepNode(leader, Receive{Envelope: &logv1.Envelope{
 		ClusterId: "c", Generation: 1, From: id, To: leader,
-		Body: &logv1.Envelope_Sync{Sync: &logv1.Sync{NodeId: id, BootId: boot, Nonce: 1, Facts: &logv1.HostFacts{Version: "test"}}},
+		Body: &logv1.Envelope_Heartbeat{Heartbeat: &logv1.Heartbeat{NodeId: id, BootId: boot, Nonce: 1, Facts: &logv1.HostFacts{Version: "test"}}},
 	}})
 }
 
@@ -31,7 +31,7 @@ func TestClonedHostIsRefusedWithEvent(t *testing.T) {
 	v := newThreeNodes(t)
 	host := v.nodeIDs()[2]
 	for range 20 {
-		v.syncFromBoot(host, "a clone")
+		v.heartbeatFromBoot(host, "a clone")
 		v.runFor(second)
 	}
 	if list := v.eventsOfType("HostCloned"); len(list) != 1 || list[0].Node != "n3" {
@@ -40,9 +40,9 @@ func TestClonedHostIsRefusedWithEvent(t *testing.T) {
 	if h := v.nodes[1].node.View().Node(host).Host; h.BootId != "boot" || h.Epoch != 1 || h.Suspect {
 		t.Fatalf("the clone disturbed its original: %v", h)
 	}
-	v.syncFromBoot(host, "another clone")
+	v.heartbeatFromBoot(host, "another clone")
 	v.runFor(5 * second)
-	v.syncFromBoot(host, "another clone")
+	v.heartbeatFromBoot(host, "another clone")
 	v.runFor(second)
 	if list := v.eventsOfType("HostCloned"); len(list) != 2 {
 		t.Fatalf("events of two clones: %v", list)
@@ -51,7 +51,7 @@ func TestClonedHostIsRefusedWithEvent(t *testing.T) {
 	other := v.nodeIDs()[1]
 	v.cut[other] = true // a reboot: the first boot stops syncing
 	for range 10 {
-		v.syncFromBoot(other, "the next boot")
+		v.heartbeatFromBoot(other, "the next boot")
 		v.runFor(second)
 	}
 	if list := v.eventsOfType("HostCloned"); len(list) != 2 {

@@ -32,7 +32,7 @@ func (s *server) countProposals(n int, err error) bool {
 // countRenewal counts a Grant for the host's current epoch.
 func (h *host) countRenewal() {
 	h.counts.Renewals++
-	if h.now.Boot-h.grantedSyncAt > int64(h.settings.GetLeaseMs())*milli/2 {
+	if h.now.Boot-h.grantedHeartbeatAt > int64(h.settings.GetLeaseMs())*milli/2 {
 		h.counts.Late++
 	}
 }

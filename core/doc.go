@@ -44,7 +44,7 @@
 // lease, by the kill time and the drift of both clocks. So a VM has ended before a fence lets it
 // start elsewhere. An expired lease is never extended: the host needs a new epoch.
 //
-// To read the protocol, begin with host_sync.go, and follow the Sync to granter.go. The Grant returns in
+// To read the protocol, begin with host_heartbeat.go, and follow the Sync to granter.go. The Grant returns in
 // host_grant.go, and host_lease.go extends the leases. Without Syncs, fence.go ends the epoch.
 //
 // # Files

@@ -42,14 +42,14 @@ func (l *leader) checkHost(node *logv1.Node) {
 	if view.grantEpoch != host.Epoch {
 		l.noteNewEpoch(view, host.Epoch)
 	}
-	l.listenIfSilent(view, node)
+	l.probeIfSilent(view, node)
 	if !l.mayProposeAgain(view.livenessProposedAt) {
 		return
 	}
 
 	// An operator's confirmation that the machine is off replaces the window. The operator may have
 	// confirmed the wrong machine, so the Syncs must have stopped too.
-	isOwnerSilent := l.now.Boot-max(view.ownerSyncAt, view.grantedAt) >= l.maxSilence(view)
+	isOwnerSilent := l.now.Boot-max(view.ownerHeartbeatAt, view.grantedAt) >= l.maxSilence(view)
 	mark.ReachIf(host.Off && !isOwnerSilent, "leases: a host that was declared off still syncs")
 	if host.Off && isOwnerSilent {
 		l.proposeFence(view, node, &logv1.FenceOp{Off: true})
@@ -89,7 +89,7 @@ func (l *leader) maxSilence(view *hostView) int64 {
 
 // needsFenceAnyway reports whether a host's epoch must end, whatever becomes of its VMs.
 func (v *hostView) needsFenceAnyway(node *logv1.Node) bool {
-	hasNewBoot := v.anySyncAt > v.ownerSyncAt
+	hasNewBoot := v.anyHeartbeatAt > v.ownerHeartbeatAt
 
 	// After its first proposal this leader grants nothing in the epoch, so only the fence gives the host a lease again.
 	isBeingFenced := v.fencingEpoch == node.Host.Epoch
@@ -110,7 +110,7 @@ func (l *leader) isNewlySilent(view *hostView, node *logv1.Node) bool {
 	if announcesRestart {
 		limit = max(limit, restartSilence)
 	}
-	if l.now.Boot-view.lastSyncAt < limit {
+	if l.now.Boot-view.lastHeartbeatAt < limit {
 		return false
 	}
 
@@ -119,12 +119,12 @@ func (l *leader) isNewlySilent(view *hostView, node *logv1.Node) bool {
 
 // awaitsSparing reports whether a host must still get its time to return after an outage. That includes a host which was suspect before.
 func (l *leader) awaitsSparing(view *hostView, node *logv1.Node) bool {
-	return l.isMissingSinceOutage(view, node) && node.Host.HeardRevision <= l.electedIndex
+	return l.isMissingSinceOutage(view, node) && node.Host.LivenessRevision <= l.electedIndex
 }
 
 // isMissingSinceOutage reports whether this leader's election was the return of the quorum, and a host with leases has not synced since.
 func (l *leader) isMissingSinceOutage(view *hostView, node *logv1.Node) bool {
-	return l.outage.lackedQuorum && holdsLeases(node) && view.lastSyncAt == l.electedAt
+	return l.outage.lackedQuorum && holdsLeases(node) && view.lastHeartbeatAt == l.electedAt
 }
 
 // mayBeFenced reports whether the time has come to ask if something waits for the fence of a host.
@@ -137,14 +137,14 @@ func (l *leader) mayBeFenced(view *hostView, node *logv1.Node) bool {
 	}
 
 	// A Sync that has just arrived gets its Grant.
-	isSilent := l.now.Boot-view.lastSyncAt >= l.maxSilence(view)
+	isSilent := l.now.Boot-view.lastHeartbeatAt >= l.maxSilence(view)
 	if !isSilent || l.awaitsSparing(view, node) {
 		return false
 	}
 
 	// A failover is a power cut, and a daemon that has crashed is usually back soon.
-	isMachineHeard := view.heardAt != 0 && l.now.Boot-view.heardAt < l.maxSilence(view)
-	if isMachineHeard && l.now.Boot-view.grantedAt < record.Patience {
+	isMachineReachable := view.reachableAt != 0 && l.now.Boot-view.reachableAt < l.maxSilence(view)
+	if isMachineReachable && l.now.Boot-view.grantedAt < record.FenceGracePeriod {
 		mark.Reach("leases: a machine that answers knocks postpones its fence")
 		return false
 	}
@@ -154,9 +154,9 @@ func (l *leader) mayBeFenced(view *hostView, node *logv1.Node) bool {
 // isStarved reports whether the Syncs of a host have long shown that no Grant reaches it. Each Grant restarts the
 // window, so the leader has to withhold them before it can fence this host.
 func (l *leader) isStarved(view *hostView, node *logv1.Node) bool {
-	isSyncing := l.now.Boot-view.ownerSyncAt < l.maxSilence(view)
-	hasLongLapsed := view.lapsedAt != 0 && l.now.Boot-view.lapsedAt >= record.Patience
-	return node.Host.Lapsed && isSyncing && hasLongLapsed
+	sendsHeartbeats := l.now.Boot-view.ownerHeartbeatAt < l.maxSilence(view)
+	hasLongLapsed := view.lapsedAt != 0 && l.now.Boot-view.lapsedAt >= record.FenceGracePeriod
+	return node.Host.Lapsed && sendsHeartbeats && hasLongLapsed
 }
 
 // fenceAwaitedHost fences a candidate of this tick for which something waits. Those that were tried longest ago come first.
@@ -173,7 +173,7 @@ func (l *leader) fenceAwaitedHost() {
 	for _, view := range candidates[:min(len(candidates), fenceTrialsPerTick)] {
 		node := l.state.Node(view.id)
 		view.fenceTriedAt = l.now.Boot
-		view.isFenceAwaited = l.state.IsFenceAwaited(node, l.loggedTime(), l.now.Boot-view.lastSyncAt)
+		view.isFenceAwaited = l.state.IsFenceAwaited(node, l.loggedTime(), l.now.Boot-view.lastHeartbeatAt)
 		if view.isFenceAwaited && l.hasWindowPassed(view, node, shortWindow) {
 			l.awaitedFenceIndex = l.log.lastIndex() + 1
 			l.proposeFence(view, node, &logv1.FenceOp{})
@@ -187,8 +187,8 @@ func (l *leader) noteNewEpoch(view *hostView, epoch uint64) {
 	view.grantEpoch = epoch
 	view.grantedAt = l.now.Boot
 	view.lapsedAt = 0
-	view.ownerSyncAt = view.anySyncAt                      // otherwise the boot that has got the epoch would still count as a new one
-	view.lastSyncAt = max(view.lastSyncAt, view.anySyncAt) // the Syncs of a new boot did not count before its epoch
+	view.ownerHeartbeatAt = view.anyHeartbeatAt                           // otherwise the boot that has got the epoch would still count as a new one
+	view.lastHeartbeatAt = max(view.lastHeartbeatAt, view.anyHeartbeatAt) // the Syncs of a new boot did not count before its epoch
 }
 
 // hasWindowPassed reports whether the host got no grant for its whole fencing window. LeastWindow is
@@ -222,7 +222,7 @@ func (l *leader) proposeSuspect(view *hostView, node *logv1.Node) {
 	op := &logv1.SuspectOp{NodeId: node.Id, Epoch: node.Host.Epoch, Suspect: true}
 
 	// If the host's last contact was with an earlier leader, its silence began before the election.
-	if view.lastSyncAt == l.electedAt {
+	if view.lastHeartbeatAt == l.electedAt {
 		op.OutageNs = l.outage.length
 		op.UnknownOutage = l.outage.isUnknown
 	}

@@ -21,71 +21,71 @@ import (
 //   - The host's current epoch belongs to the boot that sent the Sync.
 //   - The epoch is not fenced, and no fence has been proposed for it.
 
-// handleSync processes a host's reports, and queues the Sync for the next round if it needs an
+// handleHeartbeat processes a host's reports, and queues the Sync for the next round if it needs an
 // answer.
-func (s *server) handleSync(sync *logv1.Sync) {
+func (s *server) handleHeartbeat(heartbeat *logv1.Heartbeat) {
 	l := s.leading
 	if l == nil {
-		s.answerSync(sync, &logv1.Grant{Refusal: "this server is not the leader"})
+		s.answerHeartbeat(heartbeat, &logv1.Grant{Refusal: "this server is not the leader"})
 		return
 	}
 
-	if node := s.state.Node(sync.NodeId); node.GetHost() != nil {
-		l.observeSync(node, sync)
+	if node := s.state.Node(heartbeat.NodeId); node.GetHost() != nil {
+		l.observeHeartbeat(node, heartbeat)
 	}
 
-	if sync.News {
+	if heartbeat.StatusOnly {
 		return
 	}
 
 	// The answer waits for a round. Otherwise a deposed leader could extend leases that its successor fences.
-	s.rounds.waiting.grants = append(s.rounds.waiting.grants, sync)
+	s.rounds.waiting.grants = append(s.rounds.waiting.grants, heartbeat)
 }
 
-// observeSync notes which boot of a host is running, and proposes what the Sync changes in the state.
-func (l *leader) observeSync(node *logv1.Node, sync *logv1.Sync) {
+// observeHeartbeat notes which boot of a host is running, and proposes what the Sync changes in the state.
+func (l *leader) observeHeartbeat(node *logv1.Node, heartbeat *logv1.Heartbeat) {
 	view := l.viewOfHost(node.Id)
-	view.anySyncAt = l.now.Boot
-	l.followHost(view, node, sync)
-	l.noteHeard(sync)
+	view.anyHeartbeatAt = l.now.Boot
+	l.followHost(view, node, heartbeat)
+	l.noteReachable(heartbeat)
 
-	isOwner := node.Host.BootId == sync.BootId
+	isOwner := node.Host.BootId == heartbeat.BootId
 	if isOwner {
-		l.noteLapse(view, node.Host, sync)
-		view.ownerSyncAt = l.now.Boot
-		view.routedRevision = sync.RoutedRevision
-		l.noteLeaseLengths(view, node.Host, sync)
+		l.noteLapse(view, node.Host, heartbeat)
+		view.ownerHeartbeatAt = l.now.Boot
+		view.routedRevision = heartbeat.RoutedRevision
+		l.noteLeaseLengths(view, node.Host, heartbeat)
 	}
 
 	// Another boot must not hide that the owner of an active epoch has stopped responding.
 	if isOwner || !hasActiveEpoch(node) {
-		view.lastSyncAt = l.now.Boot
+		view.lastHeartbeatAt = l.now.Boot
 	} else {
-		l.detectClone(view, node, sync.BootId)
+		l.detectClone(view, node, heartbeat.BootId)
 		l.suspectIfRebooted(view, node)
 	}
 
 	// An overtaken Sync has outdated reports.
-	isDuplicate := sync.Nonce == view.newestNonce
-	if view.isOvertaken(sync.Nonce) {
+	isDuplicate := heartbeat.Nonce == view.newestNonce
+	if view.isOvertaken(heartbeat.Nonce) {
 		mark.Reach("leases: a Sync arrives after a later one")
 		return
 	}
-	view.newestNonce = sync.Nonce
-	l.noteReport(view, sync)
+	view.newestNonce = heartbeat.Nonce
+	l.noteReport(view, heartbeat)
 
 	// The network may repeat an old Sync, which does not show that the machine is on again.
 	if isDuplicate && node.Host.Off {
 		mark.Reach("leases: a Sync is repeated after its host was declared off")
 		return
 	}
-	l.recordSync(view, node, sync)
+	l.recordHeartbeat(view, node, heartbeat)
 }
 
 // noteLapse updates view.lapsedAt with a Sync of the epoch's owner.
-func (l *leader) noteLapse(view *hostView, host *logv1.HostState, sync *logv1.Sync) {
-	lacksLease := sync.Lapsed || sync.Epoch != host.Epoch
-	followsSilence := l.now.Boot-view.ownerSyncAt >= l.maxSilence(view)
+func (l *leader) noteLapse(view *hostView, host *logv1.HostState, heartbeat *logv1.Heartbeat) {
+	lacksLease := heartbeat.Lapsed || heartbeat.Epoch != host.Epoch
+	followsSilence := l.now.Boot-view.ownerHeartbeatAt >= l.maxSilence(view)
 
 	switch {
 	case !lacksLease:
@@ -115,7 +115,7 @@ func (v *hostView) isOvertaken(nonce uint64) bool {
 // while after a reboot. If the two boots alternate, they are two machines, and the newcomer is
 // recorded as a clone.
 func (l *leader) detectClone(view *hostView, node *logv1.Node, boot string) {
-	firstSyncAt, isKnown := view.otherBoots[boot]
+	firstHeartbeatAt, isKnown := view.otherBoots[boot]
 	if !isKnown {
 		if view.otherBoots == nil || len(view.otherBoots) >= record.CurrentLimits().OtherBoots {
 			view.otherBoots = map[string]int64{}
@@ -124,8 +124,8 @@ func (l *leader) detectClone(view *hostView, node *logv1.Node, boot string) {
 		return
 	}
 
-	ownerSyncedSince := view.lastSyncAt > firstSyncAt
-	if !ownerSyncedSince {
+	ownerSeenSince := view.lastHeartbeatAt > firstHeartbeatAt
+	if !ownerSeenSince {
 		return
 	}
 	if !l.mayProposeAgain(view.cloneProposedAt) || member.HasEvent(node, vocab.EventHostCloned, boot) {
@@ -142,12 +142,12 @@ func (l *leader) detectClone(view *hostView, node *logv1.Node, boot string) {
 // another boot asks for leases. The host has probably rebooted. A VM placed there now would wait for
 // the next epoch, and count as possibly started by the previous boot.
 func (l *leader) suspectIfRebooted(view *hostView, node *logv1.Node) {
-	// lastSyncAt lacks the Syncs from before a new epoch until checkHost has seen that epoch.
+	// lastHeartbeatAt lacks the Syncs from before a new epoch until checkHost has seen that epoch.
 	if view.grantEpoch != node.Host.Epoch {
 		return
 	}
 
-	if !l.hasMissedRenewal(view.lastSyncAt) {
+	if !l.hasMissedRenewal(view.lastHeartbeatAt) {
 		return
 	}
 	if countsAsResponding(node.Host) && l.mayProposeAgain(view.livenessProposedAt) {
@@ -161,11 +161,11 @@ func (l *leader) hasMissedRenewal(contactAt int64) bool {
 	return l.now.Boot-contactAt > interval+interval/2
 }
 
-// recordSync proposes the entries that a Sync calls for: a new epoch, the end of a
+// recordHeartbeat proposes the entries that a Sync calls for: a new epoch, the end of a
 // suspicion, or a report.
-func (l *leader) recordSync(view *hostView, node *logv1.Node, sync *logv1.Sync) {
+func (l *leader) recordHeartbeat(view *hostView, node *logv1.Node, heartbeat *logv1.Heartbeat) {
 	host := node.Host
-	isOwner := host.BootId == sync.BootId
+	isOwner := host.BootId == heartbeat.BootId
 
 	// The answer makes a lost host stop its VMs. Until then, record only that its machine is on.
 	if node.Lost {
@@ -176,8 +176,8 @@ func (l *leader) recordSync(view *hostView, node *logv1.Node, sync *logv1.Sync) 
 		return
 	}
 
-	if l.mayBeginEpoch(node, sync) {
-		l.proposeBoot(view, node, sync)
+	if l.mayBeginEpoch(node, heartbeat) {
+		l.proposeBoot(view, node, heartbeat)
 		return
 	}
 
@@ -186,32 +186,32 @@ func (l *leader) recordSync(view *hostView, node *logv1.Node, sync *logv1.Sync) 
 		return
 	}
 	l.recordLiveness(view, node)
-	if host.Epoch == sync.Epoch {
-		l.proposeReport(view, host, sync)
+	if host.Epoch == heartbeat.Epoch {
+		l.proposeReport(view, host, heartbeat)
 	}
 }
 
 // mayBeginEpoch reports whether the sender of a Sync can get an epoch without waiting for a fence.
 // An active epoch usually rules that out, because VMs may still run on its leases.
-func (l *leader) mayBeginEpoch(node *logv1.Node, sync *logv1.Sync) bool {
+func (l *leader) mayBeginEpoch(node *logv1.Node, heartbeat *logv1.Heartbeat) bool {
 	if !hasActiveEpoch(node) {
 		return true
 	}
-	hasNoEpoch := sync.Epoch == 0
-	return hasNoEpoch && !l.state.NeedsFence(node, sync.BootId, sync.Facts.GetMachineIds())
+	hasNoEpoch := heartbeat.Epoch == 0
+	return hasNoEpoch && !l.state.NeedsFence(node, heartbeat.BootId, heartbeat.Facts.GetMachineIds())
 }
 
 // proposeBoot proposes an epoch for the boot that sent a Sync.
-func (l *leader) proposeBoot(view *hostView, node *logv1.Node, sync *logv1.Sync) {
+func (l *leader) proposeBoot(view *hostView, node *logv1.Node, heartbeat *logv1.Heartbeat) {
 	// A boot that is already recorded as refused must not use up the rate limit, or it would starve a
 	// valid boot.
-	wasRefused := member.HasEvent(node, vocab.EventHostRefused, sync.BootId)
-	if wasRefused && l.state.MayNotBoot(node, sync.BootId, sync.Facts.GetMachineIds()) != "" {
+	wasRefused := member.HasEvent(node, vocab.EventHostRefused, heartbeat.BootId)
+	if wasRefused && l.state.MayNotBoot(node, heartbeat.BootId, heartbeat.Facts.GetMachineIds()) != "" {
 		return
 	}
 
 	// Only the facts show whether a new boot is on the same machine.
-	if sync.Facts == nil && node.Host.BootId != sync.BootId {
+	if heartbeat.Facts == nil && node.Host.BootId != heartbeat.BootId {
 		return
 	}
 
@@ -220,7 +220,7 @@ func (l *leader) proposeBoot(view *hostView, node *logv1.Node, sync *logv1.Sync)
 	}
 
 	view.bootProposedAt = l.now.Boot
-	op := &logv1.HostBootOp{NodeId: node.Id, BootId: sync.BootId, Epoch: node.Host.Epoch, Facts: sync.Facts}
+	op := &logv1.HostBootOp{NodeId: node.Id, BootId: heartbeat.BootId, Epoch: node.Host.Epoch, Facts: heartbeat.Facts}
 	l.propose(&logv1.Command{Op: &logv1.Command_HostBoot{HostBoot: op}})
 }
 
@@ -247,14 +247,14 @@ func (l *leader) recordLiveness(view *hostView, node *logv1.Node) {
 }
 
 // proposeReport proposes the parts of a Sync that the state lacks.
-func (l *leader) proposeReport(view *hostView, host *logv1.HostState, sync *logv1.Sync) {
+func (l *leader) proposeReport(view *hostView, host *logv1.HostState, heartbeat *logv1.Heartbeat) {
 	// A proposal that was not applied in time may be lost, so its observations count as new again.
-	if view.reportEpoch != sync.Epoch || l.mayProposeAgain(view.reportProposedAt) {
-		view.reportEpoch = sync.Epoch
+	if view.reportEpoch != heartbeat.Epoch || l.mayProposeAgain(view.reportProposedAt) {
+		view.reportEpoch = heartbeat.Epoch
 		view.proposedSequence = host.Sequence
 	}
 
-	report := l.newReport(host, sync, max(view.proposedSequence, host.Sequence))
+	report := l.newReport(host, heartbeat, max(view.proposedSequence, host.Sequence))
 	if !changesState(report, host) {
 		return
 	}
@@ -272,67 +272,67 @@ func (l *leader) proposeReport(view *hostView, host *logv1.HostState, sync *logv
 
 // newReport returns the reports of a Sync, without those that the state has, and without the observations
 // up to knownSequence.
-func (l *leader) newReport(host *logv1.HostState, sync *logv1.Sync, knownSequence uint64) *logv1.HostReportOp {
+func (l *leader) newReport(host *logv1.HostState, heartbeat *logv1.Heartbeat, knownSequence uint64) *logv1.HostReportOp {
 	isKnown := func(o *logv1.Observation) bool { return o.Sequence <= knownSequence }
 	report := &logv1.HostReportOp{
-		NodeId:       sync.NodeId,
-		BootId:       sync.BootId,
-		Epoch:        sync.Epoch,
-		Observations: slices.DeleteFunc(slices.Clone(sync.Observations), isKnown),
-		Prepared:     l.state.Unrecorded(sync.NodeId, sync.Prepared),
-		Volumes:      l.state.UnrecordedVolumesAt(sync.NodeId, sync.Volumes, l.loggedTime()),
-		Network:      l.unrecordedNetwork(sync),
-		Shutdown:     sync.Shutdown,
+		NodeId:       heartbeat.NodeId,
+		BootId:       heartbeat.BootId,
+		Epoch:        heartbeat.Epoch,
+		Observations: slices.DeleteFunc(slices.Clone(heartbeat.Observations), isKnown),
+		Prepared:     l.state.Unrecorded(heartbeat.NodeId, heartbeat.Prepared),
+		Volumes:      l.state.UnrecordedVolumesAt(heartbeat.NodeId, heartbeat.Volumes, l.loggedTime()),
+		Network:      l.unrecordedNetwork(heartbeat),
+		Shutdown:     heartbeat.Shutdown,
 	}
 
-	if sync.Facts != nil && !logv1.Equal(sync.Facts, host.Facts) {
-		report.Facts = sync.Facts
+	if heartbeat.Facts != nil && !logv1.Equal(heartbeat.Facts, host.Facts) {
+		report.Facts = heartbeat.Facts
 	}
-	if l.state.AwaitsKept(sync.NodeId, sync.SnapshotsKept, sync.SnapshotsMissing) {
-		report.SnapshotsKept = sync.SnapshotsKept
-		report.SnapshotsMissing = sync.SnapshotsMissing
+	if l.state.AwaitsKept(heartbeat.NodeId, heartbeat.SnapshotsKept, heartbeat.SnapshotsMissing) {
+		report.SnapshotsKept = heartbeat.SnapshotsKept
+		report.SnapshotsMissing = heartbeat.SnapshotsMissing
 	}
 	return report
 }
 
 // changesState reports whether a result of newReport is worth a log entry.
 func changesState(report *logv1.HostReportOp, host *logv1.HostState) bool {
-	hasVMNews := len(report.Observations) > 0 || len(report.Prepared) > 0
-	hasStorageNews := report.SnapshotsKept != 0 || report.Volumes != nil
-	hasHostNews := report.Facts != nil || report.Network != nil
-	hasShutdownNews := member.NextShutdown(host.Shutdown, report.Shutdown, 0) != host.Shutdown
-	return hasVMNews || hasStorageNews || hasHostNews || hasShutdownNews
+	hasVMChanges := len(report.Observations) > 0 || len(report.Prepared) > 0
+	hasStorageChanges := report.SnapshotsKept != 0 || report.Volumes != nil
+	hasHostChanges := report.Facts != nil || report.Network != nil
+	hasShutdownChanges := member.NextShutdown(host.Shutdown, report.Shutdown, 0) != host.Shutdown
+	return hasVMChanges || hasStorageChanges || hasHostChanges || hasShutdownChanges
 }
 
 // grantOrRefuse answers a Sync whose round is confirmed. By then the state contains every node that
 // was admitted before the Sync was sent, so a missing node has been removed.
-func (l *leader) grantOrRefuse(sync *logv1.Sync) {
-	node := l.state.Node(sync.NodeId)
+func (l *leader) grantOrRefuse(heartbeat *logv1.Heartbeat) {
+	node := l.state.Node(heartbeat.NodeId)
 	host := node.GetHost()
 	if host == nil || node.Lost {
 		mark.ReachIf(node.GetLost(), "leases: a host that was removed as lost asks for a lease")
-		l.answerSync(sync, &logv1.Grant{Removed: true, Refusal: "this host was removed from the cluster"})
+		l.answerHeartbeat(heartbeat, &logv1.Grant{Removed: true, Refusal: "this host was removed from the cluster"})
 		return
 	}
 
-	view := l.viewOfHost(sync.NodeId)
-	if refusal := l.whyNoLeases(view, node, sync); refusal != "" {
-		l.answerSync(sync, &logv1.Grant{Refusal: refusal})
+	view := l.viewOfHost(heartbeat.NodeId)
+	if refusal := l.whyNoLeases(view, node, heartbeat); refusal != "" {
+		l.answerHeartbeat(heartbeat, &logv1.Grant{Refusal: refusal})
 		return
 	}
-	l.grantLeases(view, node, sync)
+	l.grantLeases(view, node, heartbeat)
 }
 
 // whyNoLeases returns why the sender of a Sync must not get leases, or "" if it may.
-func (l *leader) whyNoLeases(view *hostView, node *logv1.Node, sync *logv1.Sync) string {
+func (l *leader) whyNoLeases(view *hostView, node *logv1.Node, heartbeat *logv1.Heartbeat) string {
 	// Leases belong to an epoch, so that a fence can end all of them.
 	if !hasActiveEpoch(node) {
-		return l.whyNoEpoch(node, sync)
+		return l.whyNoEpoch(node, heartbeat)
 	}
 
 	// Two machines with the same leases would both run the host's VMs.
 	host := node.Host
-	if host.BootId != sync.BootId {
+	if host.BootId != heartbeat.BootId {
 		mark.Reach("leases: another boot asks for the leases of an active epoch")
 		return "an earlier boot of this host has the leases; this one gets them when they have certainly expired. " +
 			"If both machines are running, one is a clone"
@@ -353,9 +353,9 @@ func (l *leader) whyNoLeases(view *hostView, node *logv1.Node, sync *logv1.Sync)
 }
 
 // whyNoEpoch returns the refusal for a host without an active epoch. The result is never empty.
-func (l *leader) whyNoEpoch(node *logv1.Node, sync *logv1.Sync) string {
-	if sync.Facts != nil {
-		obstacle := l.state.MayNotBoot(node, sync.BootId, sync.Facts.GetMachineIds())
+func (l *leader) whyNoEpoch(node *logv1.Node, heartbeat *logv1.Heartbeat) string {
+	if heartbeat.Facts != nil {
+		obstacle := l.state.MayNotBoot(node, heartbeat.BootId, heartbeat.Facts.GetMachineIds())
 		if refusal := text.Sentence(obstacle); refusal != "" {
 			return refusal
 		}
@@ -374,7 +374,7 @@ func (l *leader) hashOfCA() []byte {
 }
 
 // grantLeases restarts the host's fencing window, and answers a Sync with all orders that the host lacks.
-func (l *leader) grantLeases(view *hostView, node *logv1.Node, sync *logv1.Sync) {
+func (l *leader) grantLeases(view *hostView, node *logv1.Node, heartbeat *logv1.Heartbeat) {
 	host := node.Host
 
 	// The window starts before the Grant leaves, but after the host has sent the Sync from which it measures its leases.
@@ -382,8 +382,8 @@ func (l *leader) grantLeases(view *hostView, node *logv1.Node, sync *logv1.Sync)
 	view.renewMs = l.state.Settings().GetRenewMs()
 
 	// A host that enters an epoch discards its revisions of assignments and snapshots, so it needs the full lists.
-	entersEpoch := sync.Epoch != host.Epoch
-	from := sync.Revision
+	entersEpoch := heartbeat.Epoch != host.Epoch
+	from := heartbeat.Revision
 	if entersEpoch {
 		from = 0
 	}
@@ -401,58 +401,58 @@ func (l *leader) grantLeases(view *hostView, node *logv1.Node, sync *logv1.Sync)
 		SnapshotRevision: max(host.SnapshotRevision, 1),
 		Shutdown:         host.Shutdown,
 		QuorumStops:      l.quorumStops(),
-		FactsRecorded:    sync.Facts != nil && logv1.Equal(sync.Facts, host.Facts),
+		FactsRecorded:    heartbeat.Facts != nil && logv1.Equal(heartbeat.Facts, host.Facts),
 	}
-	grant.To, grant.Assignments = l.state.Assignments(sync.NodeId, from)
+	grant.To, grant.Assignments = l.state.Assignments(heartbeat.NodeId, from)
 	view.assignmentRevision = grant.To
 
 	// The other lists are sent only if the host has another revision of them.
-	if grant.PrepareRevision != sync.PrepareRevision {
-		grant.Preparations = l.state.Preparations(sync.NodeId)
+	if grant.PrepareRevision != heartbeat.PrepareRevision {
+		grant.Preparations = l.state.Preparations(heartbeat.NodeId)
 	}
-	l.addVolumeOrders(view, grant, sync.VolumeRevision)
-	if grant.SnapshotRevision != sync.SnapshotRevision || entersEpoch {
-		grant.Snapshots = l.state.KeptSnapshots(sync.NodeId)
+	l.addDesiredVolumes(view, grant, heartbeat.VolumeRevision)
+	if grant.SnapshotRevision != heartbeat.SnapshotRevision || entersEpoch {
+		grant.Snapshots = l.state.KeptSnapshots(heartbeat.NodeId)
 		grant.Known = l.state.Meta().Known
 	}
-	grant.Network = l.nextNetworkPage(view, sync.NetworkCursor)
-	grant.Withdrawn = l.confirmWithdrawals(sync, host)
-	grant.Turns = l.turnsFor(sync)
-	grant.Knock = l.knocksFor(node)
+	grant.Network = l.nextNetworkPage(view, heartbeat.NetworkCursor)
+	grant.Withdrawn = l.confirmWithdrawals(heartbeat, host)
+	grant.Dependencies = l.dependencyStatusesFor(heartbeat)
+	grant.Probes = l.machineProbesFor(node)
 
-	l.answerSync(sync, grant)
+	l.answerHeartbeat(heartbeat, grant)
 }
 
-// addVolumeOrders adds the host's volume orders to a Grant if they are newer than knownRevision, which the host has.
-func (l *leader) addVolumeOrders(view *hostView, grant *logv1.Grant, knownRevision uint64) {
+// addDesiredVolumes adds the host's volume orders to a Grant if they are newer than knownRevision, which the host has.
+func (l *leader) addDesiredVolumes(view *hostView, grant *logv1.Grant, knownRevision uint64) {
 	if l.state.VolumeRevision(view.id) > knownRevision {
-		grant.VolumeRevision, grant.Volumes = l.state.VolumeOrders(view.id)
+		grant.VolumeRevision, grant.Volumes = l.state.DesiredVolumes(view.id)
 	}
 	view.volumeRevision = max(knownRevision, grant.VolumeRevision)
 }
 
-// answerSync adds the fields that every answer has, and sends the Grant to the sender of the Sync.
-func (s *server) answerSync(sync *logv1.Sync, grant *logv1.Grant) {
-	grant.NodeId = sync.NodeId
-	grant.BootId = sync.BootId
-	grant.Nonce = sync.Nonce
+// answerHeartbeat adds the fields that every answer has, and sends the Grant to the sender of the Sync.
+func (s *server) answerHeartbeat(heartbeat *logv1.Heartbeat, grant *logv1.Grant) {
+	grant.NodeId = heartbeat.NodeId
+	grant.BootId = heartbeat.BootId
+	grant.Nonce = heartbeat.Nonce
 	grant.Settings = s.state.Settings()
 	grant.LeaderId = s.leaderID()
-	grant.Promoted = member.AwaitsStart(s.state.Node(sync.NodeId))
+	grant.Promoted = member.AwaitsStart(s.state.Node(heartbeat.NodeId))
 	grant.Servers = s.serverList()
 	grant.ServersRevision = s.state.Revision()
 
-	s.sendGrant(sync.NodeId, s.answerAddress(sync), grant)
+	s.sendGrant(heartbeat.NodeId, s.answerAddress(heartbeat), grant)
 }
 
 // answerAddress returns where the answer to a Sync goes. The leader prefers the recorded address. A follower
 // prefers the address in the Sync, because a host that has moved must find the leader to have its move recorded.
-func (s *server) answerAddress(sync *logv1.Sync) string {
-	recorded := s.addressOf(sync.NodeId)
-	if s.leading == nil && !runsAsServer(s.state.Node(sync.NodeId)) {
-		return cmp.Or(sync.Address, recorded)
+func (s *server) answerAddress(heartbeat *logv1.Heartbeat) string {
+	recorded := s.addressOf(heartbeat.NodeId)
+	if s.leading == nil && !runsAsServer(s.state.Node(heartbeat.NodeId)) {
+		return cmp.Or(heartbeat.Address, recorded)
 	}
-	return cmp.Or(recorded, sync.Address)
+	return cmp.Or(recorded, heartbeat.Address)
 }
 
 func (s *server) sendGrant(to uint64, address string, grant *logv1.Grant) {
@@ -488,8 +488,8 @@ func (l *leader) pushToHost(id uint64) {
 
 	host := node.Host
 	volumeRevision := l.state.VolumeRevision(id)
-	hasNews := host.Revision > view.assignmentRevision || volumeRevision > view.volumeRevision
-	if !hasNews {
+	hasChanges := host.Revision > view.assignmentRevision || volumeRevision > view.volumeRevision
+	if !hasChanges {
 		return
 	}
 

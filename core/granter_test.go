@@ -12,25 +12,25 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// hostSync returns a renewal of the rig's host, which has all assignments.
-func hostSync(changes ...func(*logv1.Sync)) *logv1.Sync {
-	m := &logv1.Sync{NodeId: hostID, BootId: "boot", Epoch: rigEpoch, Nonce: 55, Revision: 160}
+// hostHeartbeat returns a renewal of the rig's host, which has all assignments.
+func hostHeartbeat(changes ...func(*logv1.Heartbeat)) *logv1.Heartbeat {
+	m := &logv1.Heartbeat{NodeId: hostID, BootId: "boot", Epoch: rigEpoch, Nonce: 55, Revision: 160}
 	for _, change := range changes {
 		change(m)
 	}
 	return m
 }
 
-func withoutEpoch(m *logv1.Sync) { m.Epoch = 0 }
-func ofOtherBoot(m *logv1.Sync)  { m.BootId = "other" }
-func withLapse(m *logv1.Sync)    { m.Lapsed = true }
+func withoutEpoch(m *logv1.Heartbeat) { m.Epoch = 0 }
+func ofOtherBoot(m *logv1.Heartbeat)  { m.BootId = "other" }
+func withLapse(m *logv1.Heartbeat)    { m.Lapsed = true }
 
-func onMachine(id string) func(*logv1.Sync) {
-	return func(m *logv1.Sync) { m.Facts = &logv1.HostFacts{MachineIds: []string{id}} }
+func onMachine(id string) func(*logv1.Heartbeat) {
+	return func(m *logv1.Heartbeat) { m.Facts = &logv1.HostFacts{MachineIds: []string{id}} }
 }
 
-func (r *rig) sync(m *logv1.Sync) *rig {
-	return r.step(r.envelopeFrom(m.NodeId, &logv1.Envelope{Body: &logv1.Envelope_Sync{Sync: m}}))
+func (r *rig) sendHeartbeat(m *logv1.Heartbeat) *rig {
+	return r.step(r.envelopeFrom(m.NodeId, &logv1.Envelope{Body: &logv1.Envelope_Heartbeat{Heartbeat: m}}))
 }
 
 func (r *rig) grantMessages() []Message {
@@ -38,9 +38,9 @@ func (r *rig) grantMessages() []Message {
 }
 
 // answerTo sends a Sync, checks the fields that all answers have, and returns the others.
-func (r *rig) answerTo(m *logv1.Sync) *logv1.Grant {
+func (r *rig) answerTo(m *logv1.Heartbeat) *logv1.Grant {
 	r.Helper()
-	list := r.sync(m).grantMessages()
+	list := r.sendHeartbeat(m).grantMessages()
 	st := r.node.Status()
 	r.expect(len(list), 1)
 	g := list[0].Envelope.GetGrant()
@@ -56,8 +56,8 @@ func (r *rig) answerTo(m *logv1.Sync) *logv1.Grant {
 	return g
 }
 
-// hasOrders gives the host two VMs, a runner to prepare, a snapshot and a volume.
-func hasOrders(r *rig) {
+// hasDesiredState gives the host two VMs, a runner to prepare, a snapshot and a volume.
+func hasDesiredState(r *rig) {
 	r.addVM("db", 150)
 	vm := r.addVM("web", 160)
 	vm.Runner = &logv1.Runner{StorePath: "/nix/store/web"}
@@ -66,35 +66,35 @@ func hasOrders(r *rig) {
 	r.host.Host.SnapshotRevision = 120
 	r.meta.Known = []*logv1.KnownHistory{{Generation: 3, Revision: 90}}
 	r.records["s/snap"] = &logv1.VMSnapshot{Name: "snap", Uid: "snap-uid", NodeId: hostID, Revision: 120, State: logv1.SnapshotState_SNAPSHOT_STATE_READY}
-	r.records["b/data"] = &logv1.ClusterVolume{Name: "data", Uid: "data-uid", NodeId: hostID, OrderRevision: 110, Spec: &logv1.VolumeSpec{}, Status: &logv1.VolumeStatus{}}
+	r.records["b/data"] = &logv1.ClusterVolume{Name: "data", Uid: "data-uid", NodeId: hostID, DesiredRevision: 110, Spec: &logv1.VolumeSpec{}, Status: &logv1.VolumeStatus{}}
 }
 
 func TestGrantHasWhatTheHostLacks(t *testing.T) {
-	state := newRig(t).with(hasOrders).loadState()
+	state := newRig(t).with(hasDesiredState).loadState()
 	_, assignments := state.Assignments(hostID, 0)
-	_, volumes := state.VolumeOrders(hostID)
-	runCases(t, map[string]func(*logv1.Sync, *logv1.Grant){
-		"nothing": func(*logv1.Sync, *logv1.Grant) {},
-		"an assignment": func(m *logv1.Sync, g *logv1.Grant) {
+	_, volumes := state.DesiredVolumes(hostID)
+	runCases(t, map[string]func(*logv1.Heartbeat, *logv1.Grant){
+		"nothing": func(*logv1.Heartbeat, *logv1.Grant) {},
+		"an assignment": func(m *logv1.Heartbeat, g *logv1.Grant) {
 			m.Revision = 150
 			g.From = 150
 			g.Assignments = assignments[1:]
 		},
-		"runners": func(m *logv1.Sync, g *logv1.Grant) {
+		"runners": func(m *logv1.Heartbeat, g *logv1.Grant) {
 			m.PrepareRevision = 131
 			g.Preparations = state.Preparations(hostID)
 		},
-		"volumes": func(m *logv1.Sync, g *logv1.Grant) {
+		"volumes": func(m *logv1.Heartbeat, g *logv1.Grant) {
 			m.VolumeRevision = 109
 			g.VolumeRevision = 110
 			g.Volumes = volumes
 		},
-		"snapshots": func(m *logv1.Sync, g *logv1.Grant) {
+		"snapshots": func(m *logv1.Heartbeat, g *logv1.Grant) {
 			m.SnapshotRevision = 119
 			g.Snapshots = []string{"snap-uid"}
 			g.Known = state.Meta().Known
 		},
-		"the epoch": func(m *logv1.Sync, g *logv1.Grant) {
+		"the epoch": func(m *logv1.Heartbeat, g *logv1.Grant) {
 			m.Epoch = rigEpoch - 1
 			m.Lapsed = true
 			g.From = 0
@@ -102,8 +102,8 @@ func TestGrantHasWhatTheHostLacks(t *testing.T) {
 			g.Snapshots = []string{"snap-uid"}
 			g.Known = state.Meta().Known
 		},
-	}, func(r *rig, lacks func(*logv1.Sync, *logv1.Grant)) {
-		m := hostSync(func(m *logv1.Sync) {
+	}, func(r *rig, lacks func(*logv1.Heartbeat, *logv1.Grant)) {
+		m := hostHeartbeat(func(m *logv1.Heartbeat) {
 			m.PrepareRevision = 130
 			m.SnapshotRevision = 120
 			m.VolumeRevision = 110
@@ -114,34 +114,34 @@ func TestGrantHasWhatTheHostLacks(t *testing.T) {
 			CaHash: caHash[:],
 		}
 		lacks(m, want)
-		r.expect(r.with(hasOrders).lead().wait(second).answerTo(m), want)
+		r.expect(r.with(hasDesiredState).lead().wait(second).answerTo(m), want)
 	})
 }
 
 // Revision 0 means no list. Any later revision than 1 could cover a snapshot.
 func TestHostWithoutSnapshotsGetsTheFirstList(t *testing.T) {
 	r := newRig(t).lead()
-	r.expect(r.answerTo(hostSync()).SnapshotRevision, 1)
+	r.expect(r.answerTo(hostHeartbeat()).SnapshotRevision, 1)
 }
 
 func TestLeaderRefusesLeases(t *testing.T) {
 	unleased := hasLease(logv1.LeaseClass_LEASE_CLASS_NONE, 0)
 	type refusal struct {
-		host edits
-		sync *logv1.Sync
-		want string
+		host      edits
+		heartbeat *logv1.Heartbeat
+		want      string
 	}
 	runCases(t, map[string]refusal{
-		"unknown":         {nil, &logv1.Sync{NodeId: strangerID}, "was removed"},
-		"not a host":      {nil, &logv1.Sync{NodeId: peerID}, "was removed"},
-		"lost":            {edits{isLost}, hostSync(), "was removed"},
-		"same machine":    {edits{isFenced, unleased}, hostSync(ofOtherBoot, onMachine("uuid:original")), "has not joined"},
-		"unknown machine": {edits{isFenced, unleased}, hostSync(ofOtherBoot), "has not joined"},
-		"same boot":       {edits{isFenced, unleased}, hostSync(onMachine("uuid:clone")), "has not joined"},
-		"other machine":   {edits{isFenced, unleased}, hostSync(ofOtherBoot, onMachine("uuid:clone")), "leased"},
-		"other boot":      {nil, hostSync(ofOtherBoot), "an earlier boot"},
+		"unknown":         {nil, &logv1.Heartbeat{NodeId: strangerID}, "was removed"},
+		"not a host":      {nil, &logv1.Heartbeat{NodeId: peerID}, "was removed"},
+		"lost":            {edits{isLost}, hostHeartbeat(), "was removed"},
+		"same machine":    {edits{isFenced, unleased}, hostHeartbeat(ofOtherBoot, onMachine("uuid:original")), "has not joined"},
+		"unknown machine": {edits{isFenced, unleased}, hostHeartbeat(ofOtherBoot), "has not joined"},
+		"same boot":       {edits{isFenced, unleased}, hostHeartbeat(onMachine("uuid:clone")), "has not joined"},
+		"other machine":   {edits{isFenced, unleased}, hostHeartbeat(ofOtherBoot, onMachine("uuid:clone")), "leased"},
+		"other boot":      {nil, hostHeartbeat(ofOtherBoot), "an earlier boot"},
 	}, func(r *rig, c refusal) {
-		g := r.with(c.host...).lead().answerTo(c.sync)
+		g := r.with(c.host...).lead().answerTo(c.heartbeat)
 		r.expectText(g.Refusal, c.want)
 		r.expect(g, &logv1.Grant{Refusal: g.Refusal, Removed: c.want == "was removed"})
 	})
@@ -149,15 +149,15 @@ func TestLeaderRefusesLeases(t *testing.T) {
 
 func TestProposedFenceBlocksGrantsUntilTheNextEpoch(t *testing.T) {
 	r := newRig(t).with(isSuspect, awaitsFence).lead().tick().wait(2 * shortMs * milli).tick()
-	r.expect(r.answerTo(hostSync()), &logv1.Grant{Refusal: "the host is being fenced"})
-	r.commit().sync(hostSync()).commit()
+	r.expect(r.answerTo(hostHeartbeat()), &logv1.Grant{Refusal: "the host is being fenced"})
+	r.commit().sendHeartbeat(hostHeartbeat()).commit()
 	r.expectNone(r.wait(hostProposalRetry).tickProposals()) // the new epoch has its own window
-	r.expect(r.answerTo(hostSync()).Epoch, rigEpoch+1)
+	r.expect(r.answerTo(hostHeartbeat()).Epoch, rigEpoch+1)
 }
 
 func TestFollowerRedirectsHost(t *testing.T) {
 	r := newRig(t).follow()
-	r.expect(r.answerTo(hostSync()), &logv1.Grant{Refusal: "this server is not the leader"})
+	r.expect(r.answerTo(hostHeartbeat()), &logv1.Grant{Refusal: "this server is not the leader"})
 }
 
 func TestOnlyRedirectsAndRemovalsGoToAnUnrecordedAddress(t *testing.T) {
@@ -172,7 +172,7 @@ func TestOnlyRedirectsAndRemovalsGoToAnUnrecordedAddress(t *testing.T) {
 		{(*rig).follow, hostID, "", "address17"},
 		{(*rig).follow, thirdID, "new", "address13"},
 	} {
-		r := c.start(newRig(t)).sync(&logv1.Sync{NodeId: c.from, Address: c.claimed})
+		r := c.start(newRig(t)).sendHeartbeat(&logv1.Heartbeat{NodeId: c.from, Address: c.claimed})
 		r.expect(r.grantMessages()[0].Address, c.want)
 	}
 }
@@ -187,50 +187,50 @@ func TestServerListHasVotersAndLearnersAndIsCached(t *testing.T) {
 	r.expect(&r.node.Status().Servers[0] == &list[0], true)
 }
 
-func TestSyncCausesProposalOncePerRetry(t *testing.T) {
-	at := func(address string) func(*logv1.Sync) { return func(m *logv1.Sync) { m.Address = address } }
+func TestHeartbeatCausesProposalOncePerRetry(t *testing.T) {
+	at := func(address string) func(*logv1.Heartbeat) { return func(m *logv1.Heartbeat) { m.Address = address } }
 	longest := strings.Repeat("a", cluster.MaxAddress)
 	refused := func(r *rig) { r.host.Host.RefusedBoots = []string{"HostRefused other"} }
 	unleased := hasLease(logv1.LeaseClass_LEASE_CLASS_NONE, 0)
-	copied := hostSync(withoutEpoch, ofOtherBoot, onMachine("uuid:clone"))
+	copied := hostHeartbeat(withoutEpoch, ofOtherBoot, onMachine("uuid:clone"))
 	boot := &logv1.HostBootOp{NodeId: hostID, BootId: "other", Epoch: rigEpoch, Facts: copied.Facts}
 	responds := &logv1.SuspectOp{NodeId: hostID, Epoch: rigEpoch}
 	type cause struct {
-		host edits
-		sync *logv1.Sync
-		want any
+		host      edits
+		heartbeat *logv1.Heartbeat
+		want      any
 	}
 	runCases(t, map[string]cause{
-		"nothing new":               {nil, hostSync(onMachine("uuid:original"), at("address17")), nil},
-		"suspect":                   {edits{isSuspect}, hostSync(), responds},
-		"suspect, other boot":       {edits{isSuspect}, hostSync(ofOtherBoot), nil},
-		"suspect, no epoch":         {edits{isSuspect}, hostSync(withoutEpoch), responds},
-		"suspect, lease has ended":  {edits{isSuspect}, hostSync(withLapse), responds},
-		"lost":                      {edits{isLost, isFenced}, hostSync(at("new")), nil},
-		"lost and suspect":          {edits{isLost, isFenced, isSuspect}, hostSync(), responds},
+		"nothing new":               {nil, hostHeartbeat(onMachine("uuid:original"), at("address17")), nil},
+		"suspect":                   {edits{isSuspect}, hostHeartbeat(), responds},
+		"suspect, other boot":       {edits{isSuspect}, hostHeartbeat(ofOtherBoot), nil},
+		"suspect, no epoch":         {edits{isSuspect}, hostHeartbeat(withoutEpoch), responds},
+		"suspect, lease has ended":  {edits{isSuspect}, hostHeartbeat(withLapse), responds},
+		"lost":                      {edits{isLost, isFenced}, hostHeartbeat(at("new")), nil},
+		"lost and suspect":          {edits{isLost, isFenced, isSuspect}, hostHeartbeat(), responds},
 		"lost, other boot":          {edits{isLost, isFenced, isSuspect}, copied, nil},
-		"fenced":                    {edits{isFenced, isSuspect}, hostSync(), &logv1.HostBootOp{NodeId: hostID, BootId: "boot", Epoch: rigEpoch}},
+		"fenced":                    {edits{isFenced, isSuspect}, hostHeartbeat(), &logv1.HostBootOp{NodeId: hostID, BootId: "boot", Epoch: rigEpoch}},
 		"new boot":                  {edits{isFenced, unleased}, copied, boot},
-		"new boot without facts":    {edits{isFenced}, hostSync(ofOtherBoot), nil},
+		"new boot without facts":    {edits{isFenced}, hostHeartbeat(ofOtherBoot), nil},
 		"boot is still refused":     {edits{isFenced, refused, unleased}, copied, nil},
 		"boot is allowed now":       {edits{isFenced, refused}, copied, boot},
 		"refused boot became owner": {edits{isFenced, refused, unleased, func(r *rig) { r.host.Host.BootId = "other" }}, copied, boot},
-		"new address":               {nil, hostSync(at(longest)), &logv1.SetAddressOp{NodeId: hostID, Address: longest}},
-		"address is too long":       {nil, hostSync(at(longest + "a")), nil},
-		"address of other boot":     {nil, hostSync(at("new"), ofOtherBoot), nil},
-		"address of a server":       {edits{func(r *rig) { r.host.Server = learner }}, hostSync(at("new")), nil},
-		"first address is in use":   {edits{func(r *rig) { r.host.Address = "" }}, hostSync(at("address12")), nil},
+		"new address":               {nil, hostHeartbeat(at(longest)), &logv1.SetAddressOp{NodeId: hostID, Address: longest}},
+		"address is too long":       {nil, hostHeartbeat(at(longest + "a")), nil},
+		"address of other boot":     {nil, hostHeartbeat(at("new"), ofOtherBoot), nil},
+		"address of a server":       {edits{func(r *rig) { r.host.Server = learner }}, hostHeartbeat(at("new")), nil},
+		"first address is in use":   {edits{func(r *rig) { r.host.Address = "" }}, hostHeartbeat(at("address12")), nil},
 	}, func(r *rig, c cause) {
 		r.with(c.host...).lead().wait(milli)
-		poll := func() any { return r.sync(c.sync).proposals() }
+		poll := func() any { return r.sendHeartbeat(c.heartbeat).proposals() }
 		r.expect(poll(), c.want)
 		r.expectAfter(hostProposalRetry, poll, c.want)
 	})
 }
 
 func TestRebootedHostIsSuspectAfterOneMissedRenewal(t *testing.T) {
-	r := newRig(t).lead().wait(second).tick().sync(hostSync())
-	poll := func() any { return r.sync(hostSync(ofOtherBoot)).proposals() }
+	r := newRig(t).lead().wait(second).tick().sendHeartbeat(hostHeartbeat())
+	poll := func() any { return r.sendHeartbeat(hostHeartbeat(ofOtherBoot)).proposals() }
 	want := &logv1.SuspectOp{NodeId: hostID, Epoch: rigEpoch, Suspect: true}
 	r.expectNone(poll())
 	r.expectAfter(renewMs*milli*3/2+1, poll, want)
@@ -238,17 +238,17 @@ func TestRebootedHostIsSuspectAfterOneMissedRenewal(t *testing.T) {
 	r.commit().expectAfter(hostProposalRetry, poll, nil)
 }
 
-func TestDelayedSyncOfOldBootDoesNotMakeNewOneSuspect(t *testing.T) {
-	r := newRig(t).with(isFenced).lead().wait(30 * second).sync(hostSync(ofOtherBoot, onMachine("uuid:original"))).commit()
+func TestDelayedHeartbeatOfOldBootDoesNotMakeNewOneSuspect(t *testing.T) {
+	r := newRig(t).with(isFenced).lead().wait(30 * second).sendHeartbeat(hostHeartbeat(ofOtherBoot, onMachine("uuid:original"))).commit()
 	r.expect(r.node.State().Node(hostID).Host.BootId, "other")
-	r.expectNone(r.sync(hostSync()).proposals())
+	r.expectNone(r.sendHeartbeat(hostHeartbeat()).proposals())
 }
 
-func TestDelayedSyncAfterShutdownDoesNotMakeNewBootSuspect(t *testing.T) {
+func TestDelayedHeartbeatAfterShutdownDoesNotMakeNewBootSuspect(t *testing.T) {
 	r := newRig(t).with(func(r *rig) { r.host.Host.Shutdown = &logv1.Shutdown{Index: 1, Complete: true} }).lead().tick().wait(5 * second)
-	r.sync(hostSync(ofOtherBoot, onMachine("uuid:original"), func(m *logv1.Sync) { m.Epoch = 0 })).commit()
+	r.sendHeartbeat(hostHeartbeat(ofOtherBoot, onMachine("uuid:original"), func(m *logv1.Heartbeat) { m.Epoch = 0 })).commit()
 	r.expect(r.node.State().Node(hostID).Host.BootId, "other")
-	r.expectNone(r.wait(second).sync(hostSync()).proposals())
+	r.expectNone(r.wait(second).sendHeartbeat(hostHeartbeat()).proposals())
 }
 
 func TestAlternatingBootsAreClones(t *testing.T) {
@@ -256,57 +256,57 @@ func TestAlternatingBootsAreClones(t *testing.T) {
 	limit := record.CurrentLimits().OtherBoots
 	for boots, want := range map[int]*logv1.CloneOp{1: clone, limit: clone, limit + 1: nil} {
 		r := newRig(t).lead()
-		poll := func() any { return r.sync(hostSync(ofOtherBoot)).proposals() }
+		poll := func() any { return r.sendHeartbeat(hostHeartbeat(ofOtherBoot)).proposals() }
 		r.expectNone(poll())
 		for i := range boots - 1 {
-			r.sync(&logv1.Sync{NodeId: hostID, BootId: fmt.Sprint(i)})
+			r.sendHeartbeat(&logv1.Heartbeat{NodeId: hostID, BootId: fmt.Sprint(i)})
 		}
-		r.wait(1).sync(hostSync()).expect(poll(), want)
+		r.wait(1).sendHeartbeat(hostHeartbeat()).expect(poll(), want)
 		r.expectAfter(hostProposalRetry, poll, want)
 		r.commit().expectAfter(hostProposalRetry, poll, nil)
 	}
 }
 
 func TestReportHasWhatTheStateLacks(t *testing.T) {
-	runCases(t, map[string]func(*logv1.Sync, *logv1.HostReportOp){
-		"an observation": func(m *logv1.Sync, op *logv1.HostReportOp) {
+	runCases(t, map[string]func(*logv1.Heartbeat, *logv1.HostReportOp){
+		"an observation": func(m *logv1.Heartbeat, op *logv1.HostReportOp) {
 			m.Observations = []*logv1.Observation{{Sequence: 40}, {Sequence: 41}}
 			op.Observations = m.Observations[1:]
 		},
-		"facts": func(m *logv1.Sync, op *logv1.HostReportOp) {
+		"facts": func(m *logv1.Heartbeat, op *logv1.HostReportOp) {
 			m.Facts.Version = "new"
 			op.Facts = m.Facts
 		},
-		"a runner": func(m *logv1.Sync, op *logv1.HostReportOp) {
+		"a runner": func(m *logv1.Heartbeat, op *logv1.HostReportOp) {
 			m.Prepared = []*logv1.Prepared{{Uid: "deleted"}, {Uid: "web-uid", StorePath: "/nix/store/web"}}
 			op.Prepared = m.Prepared[1:]
 		},
-		"a volume": func(m *logv1.Sync, op *logv1.HostReportOp) {
+		"a volume": func(m *logv1.Heartbeat, op *logv1.HostReportOp) {
 			m.Volumes = &logv1.VolumeInventory{Sequence: 42, Volumes: []*logv1.VolumeReport{{Uid: "orphan"}}}
-			op.Volumes = &logv1.VolumeNews{Sequence: 42, Orphans: m.Volumes.Volumes}
+			op.Volumes = &logv1.InventoryDelta{Sequence: 42, Orphans: m.Volumes.Volumes}
 		},
-		"a missing snapshot": func(m *logv1.Sync, op *logv1.HostReportOp) {
+		"a missing snapshot": func(m *logv1.Heartbeat, op *logv1.HostReportOp) {
 			m.SnapshotsMissing = []string{"snap-uid"}
 			op.SnapshotsMissing = []string{"snap-uid"}
 			op.SnapshotsKept = 125
 		},
-	}, func(r *rig, lacks func(*logv1.Sync, *logv1.HostReportOp)) {
-		m := hostSync(onMachine("uuid:original"))
+	}, func(r *rig, lacks func(*logv1.Heartbeat, *logv1.HostReportOp)) {
+		m := hostHeartbeat(onMachine("uuid:original"))
 		want := &logv1.HostReportOp{NodeId: hostID, BootId: "boot", Epoch: rigEpoch}
-		m.News = true
+		m.StatusOnly = true
 		m.SnapshotsKept = 125
 		m.SnapshotsMissing = []string{"deleted"}
-		r.expectNone(r.with(hasOrders).lead().sync(m).proposals())
+		r.expectNone(r.with(hasDesiredState).lead().sendHeartbeat(m).proposals())
 		lacks(m, want)
-		r.expect(r.sync(m).proposals(), want)
+		r.expect(r.sendHeartbeat(m).proposals(), want)
 		r.expectNone(r.grantMessages())
 	})
 }
 
 func TestObservationIsProposedAgainOnlyIfItMayBeLost(t *testing.T) {
 	r := newRig(t).lead().wait(milli)
-	m := hostSync()
-	poll := func() any { return r.sync(m).proposals() }
+	m := hostHeartbeat()
+	poll := func() any { return r.sendHeartbeat(m).proposals() }
 	report := func(list ...*logv1.Observation) any {
 		return &logv1.HostReportOp{NodeId: hostID, BootId: "boot", Epoch: m.Epoch, Observations: list}
 	}
@@ -329,7 +329,7 @@ func TestObservationIsProposedAgainOnlyIfItMayBeLost(t *testing.T) {
 }
 
 func TestLeaderPushesEachChangeOnce(t *testing.T) {
-	r := newRig(t).with(hasOrders)
+	r := newRig(t).with(hasDesiredState)
 	r.peer.Host = &logv1.HostState{Allocated: &logv1.Resources{}}
 	r.records["b/moved"] = &logv1.ClusterVolume{Name: "moved", Uid: "moved-uid", NodeId: peerID, Spec: &logv1.VolumeSpec{}, Status: &logv1.VolumeStatus{},
 		Copies: []*logv1.VolumeCopy{{NodeId: hostID}}}
@@ -353,8 +353,8 @@ func TestLeaderPushesEachChangeOnce(t *testing.T) {
 	}
 	r.lead().expectNone(pushes(toggleCordon()))
 	r.tick().expectNone(pushes(toggleCordon())) // the host's revision is unknown
-	r.sync(hostSync()).expectNone(pushes(toggleCordon()))
-	r.sync(hostSync(func(m *logv1.Sync) { m.VolumeRevision = 110 })).expectNone(pushes(toggleCordon()))
+	r.sendHeartbeat(hostHeartbeat()).expectNone(pushes(toggleCordon()))
+	r.sendHeartbeat(hostHeartbeat(func(m *logv1.Heartbeat) { m.VolumeRevision = 110 })).expectNone(pushes(toggleCordon()))
 
 	got := pushes(deleteVM("db"))
 	want := &logv1.Grant{NodeId: hostID, BootId: "boot", Epoch: rigEpoch, Sequence: 40, LeaderId: selfID, From: 160, To: r.lastIndex(), SnapshotRevision: 120, VolumeRevision: 110}
@@ -372,38 +372,38 @@ func TestLeaderPushesEachChangeOnce(t *testing.T) {
 }
 
 // Seed 1230366 of the profile copies: the VM without a lease then stayed on the lost host.
-func TestLateSyncDoesNotCancelAConfirmation(t *testing.T) {
+func TestLateHeartbeatDoesNotCancelAConfirmation(t *testing.T) {
 	r := newRig(t).with(isLost, isSuspect, isOff).lead()
 	r.node.server.leading.viewOfHost(hostID).newestNonce = 56
 	proposalsAfter := func(nonce uint64) int {
-		return len(r.wait(hostProposalRetry).sync(hostSync(func(m *logv1.Sync) { m.Nonce = nonce })).proposals())
+		return len(r.wait(hostProposalRetry).sendHeartbeat(hostHeartbeat(func(m *logv1.Heartbeat) { m.Nonce = nonce })).proposals())
 	}
 	r.expect([]int{proposalsAfter(55), proposalsAfter(56), proposalsAfter(57)}, 0, 0, 1)
 }
 
 // Seed 1244394: a running host was recorded as shutting down, half a minute after its shutdown was cancelled.
-func TestOvertakenSyncIsNotRecorded(t *testing.T) {
-	r := newRig(t).lead().sync(hostSync())
-	shuttingDown := func(nonce uint64) *logv1.Sync {
-		return hostSync(func(m *logv1.Sync) {
+func TestOvertakenHeartbeatIsNotRecorded(t *testing.T) {
+	r := newRig(t).lead().sendHeartbeat(hostHeartbeat())
+	shuttingDown := func(nonce uint64) *logv1.Heartbeat {
+		return hostHeartbeat(func(m *logv1.Heartbeat) {
 			m.Nonce = nonce
 			m.Shutdown = &logv1.Shutdown{}
 		})
 	}
-	r.expectNone(r.sync(shuttingDown(54)).proposals())
-	r.expect(len(r.sync(shuttingDown(56)).proposals()), 1)
+	r.expectNone(r.sendHeartbeat(shuttingDown(54)).proposals())
+	r.expect(len(r.sendHeartbeat(shuttingDown(56)).proposals()), 1)
 }
 
 func TestGrantConfirmsOnlyFactsThatTheStateHas(t *testing.T) {
 	type testCase struct {
-		sync *logv1.Sync
-		want bool
+		heartbeat *logv1.Heartbeat
+		want      bool
 	}
 	runCases(t, map[string]testCase{
-		"the host still tests its tools": {hostSync(), false},
-		"the facts are only proposed":    {hostSync(onMachine("uuid:other")), false},
-		"the state has the facts":        {hostSync(onMachine("uuid:original")), true},
+		"the host still tests its tools": {hostHeartbeat(), false},
+		"the facts are only proposed":    {hostHeartbeat(onMachine("uuid:other")), false},
+		"the state has the facts":        {hostHeartbeat(onMachine("uuid:original")), true},
 	}, func(r *rig, c testCase) {
-		r.expect(r.lead().answerTo(c.sync).FactsRecorded, c.want)
+		r.expect(r.lead().answerTo(c.heartbeat).FactsRecorded, c.want)
 	})
 }

@@ -52,18 +52,18 @@ type host struct {
 	starting     []string             // the sorted uids of the VMs that wait for their turn
 
 	// The exchange with the servers.
-	lastNonce     uint64
-	pendingSyncs  map[uint64]int64  // send time of each unanswered Sync, by nonce
-	oldestNonce   uint64            // oldest nonce that pendingSyncs may contain
-	lastSyncAt    int64             // send time of the last Sync
-	lastRenewalAt int64             // send time of the last Sync that asked for a Grant
-	grantedSyncAt int64             // send time of the newest Sync that was granted
-	lastGrantAt   int64             // when the last Grant arrived
-	grantedTime   access.LeaderTime // in the answer to that Sync
-	grantedCAHash []byte            // in the same answer
-	leaderHint    uint64            // id of the presumed leader, or 0
-	lastRenewalTo uint64            // id of the server that got the last renewal
-	serverCursor  int               // round-robin position in the search for a leader
+	lastNonce          uint64
+	pendingHeartbeats  map[uint64]int64  // send time of each unanswered Sync, by nonce
+	oldestNonce        uint64            // oldest nonce that pendingHeartbeats may contain
+	lastHeartbeatAt    int64             // send time of the last Sync
+	lastRenewalAt      int64             // send time of the last Sync that asked for a Grant
+	grantedHeartbeatAt int64             // send time of the newest Sync that was granted
+	lastGrantAt        int64             // when the last Grant arrived
+	grantedTime        access.LeaderTime // in the answer to that Sync
+	grantedCAHash      []byte            // in the same answer
+	leaderHint         uint64            // id of the presumed leader, or 0
+	lastRenewalTo      uint64            // id of the server that got the last renewal
+	serverCursor       int               // round-robin position in the search for a leader
 
 	// sequence is the number of the last observation or volume inventory. Numbering starts at the
 	// BOOTTIME of the daemon's start, so it keeps increasing across restarts without being stored.
@@ -78,7 +78,7 @@ type host struct {
 	snapshotRevision        uint64                        // of the last list of snapshots to keep
 	appliedSnapshotRevision uint64                        // of the last such list that the runner has applied
 	missingSnapshots        []string                      // snapshots of that list that are not on this host
-	heard                   []uint64                      // the machines that have answered a Knock since the last Sync
+	reachable               []uint64                      // the machines that have answered a Knock since the last Sync
 	hasUnsent               bool                          // an observation has not been sent yet
 	needsGrant              bool                          // ask for a Grant before the next renewal is due
 	lastAnswer
@@ -103,12 +103,12 @@ const (
 	defaultRenew = 800 * milli
 	// retriesPerRenewal is how much more often a host asks while its renewal is overdue.
 	retriesPerRenewal = 4
-	// minSyncInterval limits the rate of Syncs between renewals.
-	minSyncInterval = 50 * milli
+	// minHeartbeatInterval limits the rate of Syncs between renewals.
+	minHeartbeatInterval = 50 * milli
 	// refusedRetryInterval is the time between Syncs after a refusal.
 	refusedRetryInterval = 500 * milli
-	// syncTimeout is how long a host accepts the answer to a Sync.
-	syncTimeout = 60 * second
+	// heartbeatTimeout is how long a host accepts the answer to a Sync.
+	heartbeatTimeout = 60 * second
 	// renewalsPerLease is the least number of renewals during one lease.
 	renewalsPerLease = 3
 	// maxActionsPerPlan limits the actions for one VM at a time. An action that needs no result may be followed by another.
@@ -117,18 +117,18 @@ const (
 
 func newHost(n *Node) *host {
 	h := &host{
-		Node:           n,
-		leaseDeadlines: map[uint32]int64{},
-		units:          map[string]*vmm.Unit{},
-		pendingSyncs:   map[uint64]int64{},
-		observations:   map[string]*logv1.Observation{},
-		lastNonce:      n.cfg.Seed,
-		oldestNonce:    n.cfg.Seed,
-		sequence:       uint64(n.now.Boot),
+		Node:              n,
+		leaseDeadlines:    map[uint32]int64{},
+		units:             map[string]*vmm.Unit{},
+		pendingHeartbeats: map[uint64]int64{},
+		observations:      map[string]*logv1.Observation{},
+		lastNonce:         n.cfg.Seed,
+		oldestNonce:       n.cfg.Seed,
+		sequence:          uint64(n.now.Boot),
 
 		// The first Sync is due at once.
-		lastSyncAt:    n.now.Boot - defaultRenew,
-		lastRenewalAt: n.now.Boot - defaultRenew,
+		lastHeartbeatAt: n.now.Boot - defaultRenew,
+		lastRenewalAt:   n.now.Boot - defaultRenew,
 	}
 	h.planContext = vmm.Context{
 		Host:     h.shimIdentity(),
@@ -164,8 +164,8 @@ func (h *host) storeHostReports(observed Observed) {
 	}
 	h.takeRouted(observed.Routed)
 
-	if len(observed.Heard) > 0 {
-		h.heard = slices.Compact(slices.Sorted(slices.Values(append(h.heard, observed.Heard...))))
+	if len(observed.Reachable) > 0 {
+		h.reachable = slices.Compact(slices.Sorted(slices.Values(append(h.reachable, observed.Reachable...))))
 		h.hasUnsent = true
 	}
 
@@ -288,7 +288,7 @@ func (h *host) planVM(uid string) {
 
 	h.nextPlanAt = min(h.nextPlanAt, unit.Due())
 	h.trackWithdrawals(unit)
-	h.trackTurn(uid, unit.AwaitsTurn())
+	h.trackDependencyWait(uid, unit.AwaitsDependencyStatus())
 
 	if unit.Idle() {
 		delete(h.units, uid)
@@ -333,5 +333,5 @@ func (h *host) tick() {
 	h.testDisk()
 	h.reportLongerLease()
 	h.searchServers()
-	h.maybeSync()
+	h.maybeSendHeartbeat()
 }

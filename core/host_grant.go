@@ -58,11 +58,11 @@ func (h *host) handlePush(push *logv1.Grant) {
 // handleAnswer processes the answer to a Sync, which may be a refusal.
 func (h *host) handleAnswer(from uint64, grant *logv1.Grant) {
 	// A lease is measured from when the Sync was sent, so an answer is useless without that time.
-	sentAt, isPending := h.pendingSyncs[grant.Nonce]
+	sentAt, isPending := h.pendingHeartbeats[grant.Nonce]
 	if !isPending {
 		return
 	}
-	delete(h.pendingSyncs, grant.Nonce)
+	delete(h.pendingHeartbeats, grant.Nonce)
 
 	if grant.Removed {
 		h.removed = true
@@ -92,7 +92,7 @@ func (h *host) handleAnswer(from uint64, grant *logv1.Grant) {
 // acceptGrant takes the epoch, the orders and the leases of a Grant. sentAt is the send time of its Sync.
 func (h *host) acceptGrant(grant *logv1.Grant, sentAt int64) {
 	isRenewal := h.hasAssignments && grant.Epoch == h.epoch
-	isOvertaken := isRenewal && sentAt < h.grantedSyncAt
+	isOvertaken := isRenewal && sentAt < h.grantedHeartbeatAt
 	mark.ReachIf(isOvertaken, "leases: a Grant arrives after a later one")
 	if isRenewal {
 		h.countRenewal()
@@ -103,8 +103,8 @@ func (h *host) acceptGrant(grant *logv1.Grant, sentAt int64) {
 	if grant.Epoch > h.epoch {
 		h.enterEpoch(grant.Epoch)
 	}
-	if sentAt >= h.grantedSyncAt {
-		h.grantedSyncAt = sentAt
+	if sentAt >= h.grantedHeartbeatAt {
+		h.grantedHeartbeatAt = sentAt
 		h.grantedTime = access.LeaderTime{Term: grant.Term, Logged: grant.LoggedTime}
 		h.grantedCAHash = grant.CaHash
 		h.takeQuorumStops(grant)
@@ -112,12 +112,12 @@ func (h *host) acceptGrant(grant *logv1.Grant, sentAt int64) {
 
 	h.takeShutdown(grant)
 	h.takeNetworkPage(grant)
-	h.takeVolumeOrders(grant)
+	h.takeDesiredVolumes(grant)
 	h.takeAssignments(grant)
 	h.takeWithdrawn(grant, sentAt)
 	h.takePreparations(grant)
 	h.takeSnapshotList(grant)
-	h.takeKnocks(grant)
+	h.takeMachineProbes(grant)
 
 	// An overtaken Grant extends nothing, and its settings could bring back a lease length that is about to expire.
 	if !isOvertaken {
@@ -131,7 +131,7 @@ func (h *host) acceptGrant(grant *logv1.Grant, sentAt int64) {
 		}
 	}
 
-	h.takeTurns(grant, sentAt)
+	h.takeDependencyStatuses(grant, sentAt)
 
 	// A renewal matters only to the VMs that have waited for a lease.
 	if isRenewal {
@@ -264,19 +264,19 @@ func (h *host) takePreparations(grant *logv1.Grant) {
 	})
 }
 
-// takeVolumeOrders passes newer volume orders to the runner. The Grant must be an answer and not a push: see
+// takeDesiredVolumes passes newer volume orders to the runner. The Grant must be an answer and not a push: see
 // handlePush.
-func (h *host) takeVolumeOrders(grant *logv1.Grant) {
+func (h *host) takeDesiredVolumes(grant *logv1.Grant) {
 	if grant.VolumeRevision <= h.volumeRevision {
 		mark.ReachIf(grant.VolumeRevision != 0 && grant.VolumeRevision < h.volumeRevision, "volumes: outdated orders arrive at a host")
 		return
 	}
 
 	h.volumeRevision = grant.VolumeRevision
-	h.diskTester.SetOrders(h.now.Boot, grant.Volumes)
+	h.diskTester.SetDesired(h.now.Boot, grant.Volumes)
 	h.out.Actions = append(h.out.Actions, vmm.Action{
 		ID:       h.nextActionID(),
-		Verb:     vmm.Keep,
+		Verb:     vmm.ReconcileVolumes,
 		Host:     h.shimIdentity(),
 		Volumes:  grant.Volumes,
 		Revision: grant.VolumeRevision,
@@ -309,9 +309,9 @@ func (h *host) takeSnapshotList(grant *logv1.Grant) {
 	})
 }
 
-// takeKnocks lets the runner find out whether the machines of silent hosts still answer.
-func (h *host) takeKnocks(grant *logv1.Grant) {
-	if len(grant.Knock) > 0 {
-		h.out.Actions = append(h.out.Actions, vmm.Action{ID: h.nextActionID(), Verb: vmm.Knock, Host: h.shimIdentity(), Knocks: grant.Knock})
+// takeMachineProbes lets the runner find out whether the machines of silent hosts still answer.
+func (h *host) takeMachineProbes(grant *logv1.Grant) {
+	if len(grant.Probes) > 0 {
+		h.out.Actions = append(h.out.Actions, vmm.Action{ID: h.nextActionID(), Verb: vmm.ProbeMachines, Host: h.shimIdentity(), MachineProbes: grant.Probes})
 	}
 }

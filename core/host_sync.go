@@ -9,9 +9,9 @@ import (
 
 // This file decides when a host sends a Sync, to which server, and with which content.
 
-// maybeSync sends a Sync if a renewal is due, or if there is something to ask or report. A Sync that
+// maybeSendHeartbeat sends a Sync if a renewal is due, or if there is something to ask or report. A Sync that
 // only carries observations is marked as News, and the leader does not answer it.
-func (h *host) maybeSync() {
+func (h *host) maybeSendHeartbeat() {
 	if h.removed || !h.hasInventory {
 		return
 	}
@@ -27,22 +27,22 @@ func (h *host) maybeSync() {
 
 	isRenewalDue := h.now.Boot-h.lastRenewalAt >= h.shortenWhileWaiting(interval) || h.hasNewLeader()
 	hasReasonToSend := h.needsGrant || h.hasUnsent
-	maySendEarly := h.now.Boot-h.lastSyncAt >= minSyncInterval
+	maySendEarly := h.now.Boot-h.lastHeartbeatAt >= minHeartbeatInterval
 	sendsEarly := hasReasonToSend && maySendEarly
 	if !isRenewalDue && !sendsEarly {
 		return
 	}
 
 	isLeaderSilent := isRenewalDue && isOverdue
-	to := h.syncTarget(isLeaderSilent)
+	to := h.heartbeatTarget(isLeaderSilent)
 	if to == 0 {
 		return
 	}
 
 	hasUsableEpoch := h.epoch != 0 && !h.isLapsed() && !h.refused
 	needsAnswer := isRenewalDue || h.needsGrant
-	isOnlyNews := hasUsableEpoch && !needsAnswer
-	h.sendSync(to, isOnlyNews)
+	isStatusOnly := hasUsableEpoch && !needsAnswer
+	h.sendHeartbeat(to, isStatusOnly)
 }
 
 // renewalInterval returns the regular time between renewals.
@@ -67,10 +67,10 @@ func (h *host) shortenWhileWaiting(interval int64) int64 {
 		interval = min(interval, refusedRetryInterval)
 	}
 	if len(h.network.withdrawing) > 0 {
-		interval = min(interval, withdrawalSyncInterval)
+		interval = min(interval, withdrawalHeartbeatInterval)
 	}
-	if h.hasShutdownNews() {
-		interval = min(interval, shutdownSyncInterval)
+	if h.hasShutdownChanges() {
+		interval = min(interval, shutdownHeartbeatInterval)
 	}
 	return interval
 }
@@ -85,9 +85,9 @@ func (h *host) hasNewLeader() bool {
 	return leader != 0 && leader != h.lastRenewalTo
 }
 
-// syncTarget returns the server to send a Sync to, or 0 if no server is known. Without a leader
+// heartbeatTarget returns the server to send a Sync to, or 0 if no server is known. Without a leader
 // hint, or if the leader has not granted the last renewals, the host tries the servers in turn.
-func (h *host) syncTarget(isLeaderSilent bool) uint64 {
+func (h *host) heartbeatTarget(isLeaderSilent bool) uint64 {
 	if h.server != nil {
 		if leader := h.server.leaderID(); leader != 0 {
 			return leader
@@ -116,39 +116,39 @@ func (h *host) syncTarget(isLeaderSilent bool) uint64 {
 	return h.leaderHint
 }
 
-// sendSync sends a Sync to a server, and notes the time from which its Grant will extend the leases.
-func (h *host) sendSync(to uint64, isOnlyNews bool) {
+// sendHeartbeat sends a Sync to a server, and notes the time from which its Grant will extend the leases.
+func (h *host) sendHeartbeat(to uint64, isStatusOnly bool) {
 	h.needsGrant = false
 	h.hasUnsent = false
-	h.lastSyncAt = h.now.Boot
-	if !isOnlyNews {
+	h.lastHeartbeatAt = h.now.Boot
+	if !isStatusOnly {
 		h.lastRenewalAt = h.now.Boot
 		h.lastRenewalTo = to
 	}
 
 	// The Grant repeats the nonce, by which the host finds this time again.
 	h.lastNonce++
-	h.pendingSyncs[h.lastNonce] = h.now.Boot
-	h.expireSyncs()
+	h.pendingHeartbeats[h.lastNonce] = h.now.Boot
+	h.expireHeartbeats()
 
 	h.updateStalls()
 	h.awaitedLease = h.awaitsLongerLease()
-	envelope := &logv1.Envelope{Body: &logv1.Envelope_Sync{Sync: h.newSync(isOnlyNews)}}
+	envelope := &logv1.Envelope{Body: &logv1.Envelope_Heartbeat{Heartbeat: h.newHeartbeat(isStatusOnly)}}
 	h.sendMessage(Message{To: to, Address: h.addressOf(to), Envelope: envelope})
-	h.heard = nil
+	h.reachable = nil
 }
 
-// newSync returns the Sync with the last nonce.
-func (h *host) newSync(isOnlyNews bool) *logv1.Sync {
-	sync := &logv1.Sync{
-		NodeId:  h.id.ID,
-		BootId:  h.cfg.BootID,
-		Address: h.ownAddress(),
-		Epoch:   h.epoch,
-		Lapsed:  h.isLapsed(),
-		Heard:   h.heard,
-		Nonce:   h.lastNonce,
-		News:    isOnlyNews,
+// newHeartbeat returns the Sync with the last nonce.
+func (h *host) newHeartbeat(isStatusOnly bool) *logv1.Heartbeat {
+	heartbeat := &logv1.Heartbeat{
+		NodeId:     h.id.ID,
+		BootId:     h.cfg.BootID,
+		Address:    h.ownAddress(),
+		Epoch:      h.epoch,
+		Lapsed:     h.isLapsed(),
+		Reachable:  h.reachable,
+		Nonce:      h.lastNonce,
+		StatusOnly: isStatusOnly,
 
 		// The orders that the host has.
 		Revision:         h.assignmentRevision,
@@ -170,16 +170,16 @@ func (h *host) newSync(isOnlyNews bool) *logv1.Sync {
 
 	// Nearly each VM has a volume, so the inventory would be most of a renewal.
 	if h.volumes.GetSequence() > h.ackedVolumeSequence {
-		sync.Volumes = h.volumes
+		heartbeat.Volumes = h.volumes
 	}
 
 	// Facts are repeated, because the leader compares them with the state, and a new epoch needs them.
-	if !isOnlyNews {
-		sync.Facts = h.reportedFacts()
-		sync.Network = h.network.report
-		sync.NetworkCursor = h.network.table.Cursor()
+	if !isStatusOnly {
+		heartbeat.Facts = h.reportedFacts()
+		heartbeat.Network = h.network.report
+		heartbeat.NetworkCursor = h.network.table.Cursor()
 	}
-	return sync
+	return heartbeat
 }
 
 // unackedObservations returns the observations that the state may lack, oldest first.
@@ -195,13 +195,13 @@ func (h *host) unackedObservations() []*logv1.Observation {
 	return list
 }
 
-// expireSyncs drops the pending Syncs that are older than syncTimeout.
-func (h *host) expireSyncs() {
+// expireHeartbeats drops the pending Syncs that are older than heartbeatTimeout.
+func (h *host) expireHeartbeats() {
 	for ; h.oldestNonce != h.lastNonce; h.oldestNonce++ {
-		sentAt, isPending := h.pendingSyncs[h.oldestNonce]
-		if isPending && h.now.Boot-sentAt <= syncTimeout {
+		sentAt, isPending := h.pendingHeartbeats[h.oldestNonce]
+		if isPending && h.now.Boot-sentAt <= heartbeatTimeout {
 			return
 		}
-		delete(h.pendingSyncs, h.oldestNonce)
+		delete(h.pendingHeartbeats, h.oldestNonce)
 	}
 }

@@ -34,7 +34,7 @@ func (r *rig) push(g *logv1.Grant) *rig {
 
 // answer sends g as the answer to a Sync, by default the last one.
 func (r *rig) answer(g *logv1.Grant) *rig {
-	g.Nonce = cmp.Or(g.Nonce, r.synced().Nonce)
+	g.Nonce = cmp.Or(g.Nonce, r.sentHeartbeat().Nonce)
 	g.Settings = cmp.Or(g.Settings, r.meta.Settings)
 	return r.push(g)
 }
@@ -46,15 +46,15 @@ func (r *rig) grant(g *logv1.Grant) *rig {
 	return r.answer(g)
 }
 
-func (r *rig) synced() *logv1.Sync { return r.lastSync.Envelope.GetSync() }
-func (r *rig) renew() *rig         { return r.wait(renewMs * milli).tick() }
+func (r *rig) sentHeartbeat() *logv1.Heartbeat { return r.lastHeartbeat.Envelope.GetHeartbeat() }
+func (r *rig) renew() *rig                     { return r.wait(renewMs * milli).tick() }
 
-// tickSyncs returns "renewal" or "news" for each Sync of a tick.
-func (r *rig) tickSyncs() any {
+// tickHeartbeats returns "renewal" or "status" for each Sync of a tick.
+func (r *rig) tickHeartbeats() any {
 	var kinds []string
 	for _, m := range r.tick().out.Messages {
-		if s := m.Envelope.GetSync(); s != nil {
-			kinds = append(kinds, map[bool]string{false: "renewal", true: "news"}[s.News])
+		if s := m.Envelope.GetHeartbeat(); s != nil {
+			kinds = append(kinds, map[bool]string{false: "renewal", true: "status"}[s.StatusOnly])
 		}
 	}
 	return kinds
@@ -96,7 +96,7 @@ func (r *rig) finish() *rig {
 }
 
 func (r *rig) observedUIDs() (uids []string) {
-	for _, o := range r.synced().Observations {
+	for _, o := range r.sentHeartbeat().Observations {
 		uids = append(uids, o.Uid)
 	}
 	return uids
@@ -133,12 +133,12 @@ func reportOf(uid string, liveness vmm.Liveness) vmm.Report {
 	return r
 }
 
-func TestFirstSyncFollowsTheInventory(t *testing.T) {
+func TestFirstHeartbeatFollowsTheInventory(t *testing.T) {
 	r := newRig(t)
 	facts := &logv1.HostFacts{Version: "v"}
-	r.join(r.host, threeVoters()...).step(Observed{Facts: facts}).tick().expectNone(r.synced())
+	r.join(r.host, threeVoters()...).step(Observed{Facts: facts}).tick().expectNone(r.sentHeartbeat())
 	inventory := Observed{Inventory: true}
-	want := &logv1.Sync{NodeId: hostID, BootId: "boot", Nonce: rigSeed + 1, Address: r.host.Address, Facts: facts, Lapsed: true, NeedsLongerLease: true}
+	want := &logv1.Heartbeat{NodeId: hostID, BootId: "boot", Nonce: rigSeed + 1, Address: r.host.Address, Facts: facts, Lapsed: true, NeedsLongerLease: true}
 	for i, a := range assign("a", "b", "c", "d", "e") {
 		liveness := vmm.Down
 		if i > 0 {
@@ -146,9 +146,9 @@ func TestFirstSyncFollowsTheInventory(t *testing.T) {
 		}
 		inventory.Reports = slices.Insert(inventory.Reports, 0, reportOf(a.Uid, liveness))
 	}
-	r.expect(r.step(inventory).synced(), want)
+	r.expect(r.step(inventory).sentHeartbeat(), want)
 	r.expectNone(r.out.Actions)
-	r.expectAfter(defaultRenew, r.tickSyncs, "renewal")
+	r.expectAfter(defaultRenew, r.tickHeartbeats, "renewal")
 	r.expectNone(r.out.Actions)
 
 	r.expect(r.grant(&logv1.Grant{To: 160, Assignments: assign("e")}).vmActions(), "Remove a", "Kill b", "Kill c", "Kill d")
@@ -157,12 +157,12 @@ func TestFirstSyncFollowsTheInventory(t *testing.T) {
 func TestRenewalRepeatsTheStateOfTheHost(t *testing.T) {
 	r := newRig(t).startHost().grant(&logv1.Grant{To: 160, PrepareRevision: 130, SnapshotRevision: 120, VolumeRevision: 110})
 	o := Observed{Facts: &logv1.HostFacts{Version: "v"}, Prepared: []*logv1.Prepared{{Uid: "a"}}, Volumes: &logv1.VolumeInventory{Revision: 105}, Kept: 115, Missing: []string{"snap"}}
-	want := &logv1.Sync{
+	want := &logv1.Heartbeat{
 		NodeId: hostID, BootId: "boot", Epoch: rigEpoch, Nonce: rigSeed + 2, Address: r.host.Address,
 		Revision: 160, PrepareRevision: 130, SnapshotRevision: 120, VolumeRevision: 110,
 		Facts: o.Facts, Prepared: o.Prepared, Volumes: &logv1.VolumeInventory{Revision: 105, Sequence: openedAt + 1}, SnapshotsKept: 115, SnapshotsMissing: o.Missing,
 	}
-	r.expect(r.step(o).step(Observed{Kept: 115}).renew().synced(), want)
+	r.expect(r.step(o).step(Observed{Kept: 115}).renew().sentHeartbeat(), want)
 
 	// A new epoch discards the assignments' revision and the list of snapshots.
 	want.Nonce = rigSeed + 3
@@ -171,23 +171,23 @@ func TestRenewalRepeatsTheStateOfTheHost(t *testing.T) {
 	want.SnapshotRevision = 0
 	want.SnapshotsKept = 0
 	want.SnapshotsMissing = nil
-	r.expect(r.grant(&logv1.Grant{Epoch: rigEpoch + 1, PrepareRevision: 130}).renew().synced(), want)
+	r.expect(r.grant(&logv1.Grant{Epoch: rigEpoch + 1, PrepareRevision: 130}).renew().sentHeartbeat(), want)
 }
 
 func TestRecordedInventoryIsSentAgainOnlyInANewEpoch(t *testing.T) {
 	r := newRig(t).startHost().grant(&logv1.Grant{})
-	inventory := r.step(Observed{Volumes: &logv1.VolumeInventory{Revision: 105}}).renew().synced().Volumes
+	inventory := r.step(Observed{Volumes: &logv1.VolumeInventory{Revision: 105}}).renew().sentHeartbeat().Volumes
 
 	r.grant(&logv1.Grant{VolumeSequence: inventory.Sequence})
-	r.expect(r.renew().synced().Volumes == nil, true)
+	r.expect(r.renew().sentHeartbeat().Volumes == nil, true)
 
 	r.grant(&logv1.Grant{Epoch: rigEpoch + 1})
-	r.expect(r.renew().synced().Volumes, inventory)
+	r.expect(r.renew().sentHeartbeat().Volumes, inventory)
 }
 
 func TestHostRenewsEarlyOnlyWithReason(t *testing.T) {
 	const (
-		early = minSyncInterval
+		early = minHeartbeatInterval
 		usual = renewMs * milli
 	)
 	observes := func(o Observed) func(*rig) { return func(r *rig) { r.step(o) } }
@@ -225,28 +225,28 @@ func TestHostRenewsEarlyOnlyWithReason(t *testing.T) {
 		r.startHost().grant(&logv1.Grant{To: 160, SnapshotRevision: 120, VolumeRevision: 110}).renew()
 		r.node.host.lastGrantAt = r.now // the renewal is not overdue
 		r.with(c.events...)
-		r.expectAfter(c.after, r.tickSyncs, "renewal")
-		r.expectNone(r.wait(early).tickSyncs())
+		r.expectAfter(c.after, r.tickHeartbeats, "renewal")
+		r.expectNone(r.wait(early).tickHeartbeats())
 	})
 }
 
 func TestObservationsAreRepeatedUntilAcknowledged(t *testing.T) {
 	r := newRig(t).startHost(reportOf("a", vmm.Alive), reportOf("b", vmm.Alive), reportOf("c", vmm.Alive))
-	r.step(Observed{Facts: &logv1.HostFacts{}}).wait(minSyncInterval).tick().grant(&logv1.Grant{To: 160, Assignments: assign("a", "b", "c")})
-	r.expectAfter(minSyncInterval, r.tickSyncs, "news")
-	r.expect([]any{r.observedUIDs(), r.synced().Facts}, "a", "b", "c", nil)
+	r.step(Observed{Facts: &logv1.HostFacts{}}).wait(minHeartbeatInterval).tick().grant(&logv1.Grant{To: 160, Assignments: assign("a", "b", "c")})
+	r.expectAfter(minHeartbeatInterval, r.tickHeartbeats, "status")
+	r.expect([]any{r.observedUIDs(), r.sentHeartbeat().Facts}, "a", "b", "c", nil)
 	paused := reportOf("b", vmm.Alive)
 	paused.Paused = true
 	r.step(Observed{Reports: []vmm.Report{reportOf("a", vmm.Alive), paused}})
-	r.expectAfter(minSyncInterval, r.tickSyncs, "news")
-	r.expectAfter(renewMs*milli-2*minSyncInterval, r.tickSyncs, "renewal")
+	r.expectAfter(minHeartbeatInterval, r.tickHeartbeats, "status")
+	r.expectAfter(renewMs*milli-2*minHeartbeatInterval, r.tickHeartbeats, "renewal")
 	r.expect(r.observedUIDs(), "a", "c", "b")
 
-	r.grant(&logv1.Grant{Sequence: r.synced().Observations[0].Sequence}).push(&logv1.Grant{Epoch: rigEpoch, Sequence: 1})
+	r.grant(&logv1.Grant{Sequence: r.sentHeartbeat().Observations[0].Sequence}).push(&logv1.Grant{Epoch: rigEpoch, Sequence: 1})
 	r.expect(r.renew().observedUIDs(), "c", "b")
 	r.grant(&logv1.Grant{Epoch: rigEpoch + 1, To: 170, Assignments: assign("a")})
 	r.expect(r.renew().observedUIDs(), "a")
-	r.expect(r.synced().Observations[0].Sequence > openedAt+4, true)
+	r.expect(r.sentHeartbeat().Observations[0].Sequence > openedAt+4, true)
 }
 
 func TestHostSearchesForTheLeader(t *testing.T) {
@@ -256,35 +256,35 @@ func TestHostSearchesForTheLeader(t *testing.T) {
 		var addresses []string
 		for range 3 {
 			next()
-			addresses = append(addresses, r.lastSync.Address)
+			addresses = append(addresses, r.lastHeartbeat.Address)
 		}
 		r.expect(slices.Sorted(slices.Values(addresses)), "address11", "address12", "address13")
 	}
-	r.expect(r.wait(renewMs*milli*3/2).tick().lastSync.To, peerID)
-	r.expect(r.wait(minSyncInterval).step(Observed{Facts: &logv1.HostFacts{}}).lastSync.To, peerID)
+	r.expect(r.wait(renewMs*milli*3/2).tick().lastHeartbeat.To, peerID)
+	r.expect(r.wait(minHeartbeatInterval).step(Observed{Facts: &logv1.HostFacts{}}).lastHeartbeat.To, peerID)
 	visit(func() { r.renew() })
 	visit(func() { r.grant(&logv1.Grant{LeaderId: peerID}).wait(2*renewMs*milli + 1).tick() })
-	r.expect(r.grant(&logv1.Grant{LeaderId: selfID}).renew().lastSync.To, selfID)
+	r.expect(r.grant(&logv1.Grant{LeaderId: selfID}).renew().lastHeartbeat.To, selfID)
 	visit(func() { r.answer(&logv1.Grant{}).wait(refusedRetryInterval).tick() })
 }
 
 func TestOverdueHostAsksMoreOften(t *testing.T) {
 	r := newRig(t).runHost().renew()
-	r.expectAfter(renewMs*milli/2+1, r.tickSyncs, "renewal")
-	r.expectAfter(renewMs*milli/retriesPerRenewal, r.tickSyncs, "renewal")
-	r.grant(&logv1.Grant{}).expectAfter(renewMs*milli, r.tickSyncs, "renewal")
+	r.expectAfter(renewMs*milli/2+1, r.tickHeartbeats, "renewal")
+	r.expectAfter(renewMs*milli/retriesPerRenewal, r.tickHeartbeats, "renewal")
+	r.grant(&logv1.Grant{}).expectAfter(renewMs*milli, r.tickHeartbeats, "renewal")
 }
 
 func TestHostOfServerAsksTheLeaderOfRaft(t *testing.T) {
 	r := newRig(t)
 	r.id.Host = true
 	r.self.Host = r.host.Host
-	r.expect(r.open().step(Observed{Inventory: true}).lastSync.To, peerID) // the next server of its state
-	r.hear(thirdID, raftpb.MsgHeartbeat, &raftpb.Message{}).answer(&logv1.Grant{LeaderId: peerID, Servers: threeVoters()})
+	r.expect(r.open().step(Observed{Inventory: true}).lastHeartbeat.To, peerID) // the next server of its state
+	r.receiveFrom(thirdID, raftpb.MsgHeartbeat, &raftpb.Message{}).answer(&logv1.Grant{LeaderId: peerID, Servers: threeVoters()})
 	r.expectNone(r.out.Write)
-	r.expect([]any{r.renew().lastSync.To, r.node.Status().Leader}, thirdID, thirdID)
+	r.expect([]any{r.renew().lastHeartbeat.To, r.node.Status().Leader}, thirdID, thirdID)
 	r.campaign().commit().renew()
-	r.expect([]any{r.node.Status().Granted, r.lastSync.To, r.grantMessages()}, true, thirdID, nil) // without the network
+	r.expect([]any{r.node.Status().Granted, r.lastHeartbeat.To, r.grantMessages()}, true, thirdID, nil) // without the network
 }
 
 func TestHostIgnoresGrantsThatAreNotForIt(t *testing.T) {
@@ -300,7 +300,7 @@ func TestHostIgnoresGrantsThatAreNotForIt(t *testing.T) {
 			g.Epoch = rigEpoch + 1
 		},
 	}, func(r *rig, spoil func(*logv1.Grant)) {
-		g := &logv1.Grant{Nonce: r.runHost().renew().synced().Nonce, Granted: true, Epoch: rigEpoch, Settings: r.meta.Settings, To: 170, Assignments: assign("a")}
+		g := &logv1.Grant{Nonce: r.runHost().renew().sentHeartbeat().Nonce, Granted: true, Epoch: rigEpoch, Settings: r.meta.Settings, To: 170, Assignments: assign("a")}
 		spoil(g)
 		r.expectNone(r.push(g).out.Actions)
 	})
@@ -330,19 +330,19 @@ func TestHostTakesOnlyCurrentAssignments(t *testing.T) {
 	}, func(r *rig, c list) {
 		r.startHost(reportOf("a", vmm.Alive)).grant(&logv1.Grant{To: 160, Assignments: assign("a")})
 		r.expect(r.push(&logv1.Grant{Epoch: rigEpoch, From: c.from, To: c.to, Assignments: assign("b")}).vmActions(), c.want)
-		r.expect(r.renew().synced().Revision, c.revision)
+		r.expect(r.renew().sentHeartbeat().Revision, c.revision)
 	})
 }
 
 func TestHostPassesEachListToTheExecutorOnce(t *testing.T) {
 	r := newRig(t).runHost()
 	g := &logv1.Grant{
-		From: 160, To: 160, PrepareRevision: 130, Preparations: []*logv1.Preparation{{Uid: "a"}}, VolumeRevision: 110, Volumes: []*logv1.VolumeOrder{{Uid: "data"}},
+		From: 160, To: 160, PrepareRevision: 130, Preparations: []*logv1.Preparation{{Uid: "a"}}, VolumeRevision: 110, Volumes: []*logv1.DesiredVolume{{Uid: "data"}},
 		SnapshotRevision: 120, Snapshots: []string{"snap"}, Known: []*logv1.KnownHistory{{Generation: 3}},
 	}
 	lists := func() any {
 		r.renew().grant(proto.CloneOf(g))
-		return []any{r.actions(vmm.Prepare), r.actions(vmm.Keep), r.actions(vmm.KeepSnapshots)}
+		return []any{r.actions(vmm.Prepare), r.actions(vmm.ReconcileVolumes), r.actions(vmm.KeepSnapshots)}
 	}
 	r.expect(lists(), vmm.Action{Preparations: g.Preparations}, vmm.Action{Volumes: g.Volumes, Revision: 110},
 		vmm.Action{Keep: &vmm.KeepList{Generation: rigGeneration, Revision: 120, UIDs: g.Snapshots, Known: g.Known}})
@@ -357,10 +357,10 @@ func TestHostPassesEachListToTheExecutorOnce(t *testing.T) {
 	r.expectNone(lists())
 }
 
-func TestLeaseCountsFromItsSync(t *testing.T) {
+func TestLeaseCountsFromItsHeartbeat(t *testing.T) {
 	r := newRig(t).startHost()
 	r.expect(r.wait(second).grant(&logv1.Grant{}).actions(vmm.Extend), extension(openedAt, shortMs, longMs))
-	overtaken := r.renew().synced().Nonce
+	overtaken := r.renew().sentHeartbeat().Nonce
 	sent := r.renew().now
 	r.expect(r.wait(second).grant(&logv1.Grant{}).actions(vmm.Extend), extension(sent, shortMs, longMs))
 	r.expectNone(r.grant(&logv1.Grant{Nonce: overtaken, Settings: &logv1.Settings{RenewMs: renewMs, LeaseMs: shortMs + 1, LongLeaseMs: longMs}}).out.Actions)
@@ -374,13 +374,13 @@ func TestLeaseCountsFromItsSync(t *testing.T) {
 
 func TestLateAnswerGivesOnlyUnexpiredLeases(t *testing.T) {
 	for delay, want := range map[int64]any{
-		shortMs*milli - 1: extension(openedAt, shortMs, longMs),
-		shortMs * milli:   extension(openedAt, longMs),
-		syncTimeout:       extension(openedAt, longMs),
-		syncTimeout + 1:   nil,
+		shortMs*milli - 1:    extension(openedAt, shortMs, longMs),
+		shortMs * milli:      extension(openedAt, longMs),
+		heartbeatTimeout:     extension(openedAt, longMs),
+		heartbeatTimeout + 1: nil,
 	} {
 		r := newRig(t).startHost()
-		g := &logv1.Grant{Nonce: r.synced().Nonce}
+		g := &logv1.Grant{Nonce: r.sentHeartbeat().Nonce}
 		r.expect(r.wait(delay).tick().grant(g).actions(vmm.Extend), want)
 	}
 }
@@ -392,8 +392,8 @@ func TestLeaseLengthIsRenewedWhileItMayBeUsed(t *testing.T) {
 	r.expectNone(r.push(&logv1.Grant{Epoch: rigEpoch, From: 160, To: 161, Assignments: list}).out.Actions)
 	r.expect(r.renew().grant(&logv1.Grant{From: 161, To: 161}).vmActions(), "Build a")
 	r.expect(r.finish().vmActions(), "Start a")
-	r.push(&logv1.Grant{Epoch: rigEpoch, To: 162}).wait(minSyncInterval).tick()
-	r.expectAfter(4500*milli/3-minSyncInterval, r.tickSyncs, "renewal")
+	r.push(&logv1.Grant{Epoch: rigEpoch, To: 162}).wait(minHeartbeatInterval).tick()
+	r.expectAfter(4500*milli/3-minHeartbeatInterval, r.tickHeartbeats, "renewal")
 	r.expect(r.grant(&logv1.Grant{}).actions(vmm.Extend), extension(r.now, 4500, shortMs, longMs))
 	r.renew().grant(&logv1.Grant{Epoch: rigEpoch + 1})
 	r.expect(r.actions(vmm.Extend), extension(r.now, shortMs, longMs))
@@ -402,11 +402,11 @@ func TestLeaseLengthIsRenewedWhileItMayBeUsed(t *testing.T) {
 func TestGrantExtendsLeaseThatHasEnded(t *testing.T) {
 	r := newRig(t).runHost().wait(shortMs * milli).tick()
 	r.expect(r.node.Status().Granted, false)
-	r.expect(r.synced().Lapsed, true)
+	r.expect(r.sentHeartbeat().Lapsed, true)
 
 	r.expect(r.grant(&logv1.Grant{}).actions(vmm.Extend), extension(r.now, shortMs, longMs))
 	r.expect(r.node.Status().Granted, true)
-	r.expect(r.wait(minSyncInterval).tick().synced().Lapsed, false)
+	r.expect(r.wait(minHeartbeatInterval).tick().sentHeartbeat().Lapsed, false)
 }
 
 func TestDelayedGrantDoesNotExtendLeaseThatHasEnded(t *testing.T) {
@@ -454,7 +454,7 @@ func TestHostForgetsVMsThatAreGone(t *testing.T) {
 	list[1].Run = false
 	r.expect(r.runHost(list...).vmActions(), "Remove removed")
 	h := r.node.host
-	removal := r.finish().renew().synced().Observations[1]
+	removal := r.finish().renew().sentHeartbeat().Observations[1]
 	for _, c := range []struct {
 		push *logv1.Grant
 		left int
@@ -475,11 +475,11 @@ func TestRemovedHostKillsItsVMsAndKeepsTheirFiles(t *testing.T) {
 		if hasEpoch {
 			r.grant(&logv1.Grant{To: 160, Assignments: assign("a")}).renew()
 		}
-		late := &logv1.Grant{Nonce: r.synced().Nonce, To: 170, Assignments: assign("b")}
+		late := &logv1.Grant{Nonce: r.sentHeartbeat().Nonce, To: 170, Assignments: assign("b")}
 		r.expect(r.wait(defaultRenew).tick().answer(&logv1.Grant{Removed: true}).vmActions(), "Kill a")
 		r.expectNone(r.step(Observed{Reports: []vmm.Report{reportOf("a", vmm.Down)}}).out.Actions)
 		r.expectNone(r.grant(late).out.Actions)
-		r.expectNone(r.wait(defaultRenew).tickSyncs())
+		r.expectNone(r.wait(defaultRenew).tickHeartbeats())
 		r.expect([]bool{r.node.Status().Removed, r.node.Status().Granted}, true, false)
 	}
 }
@@ -488,21 +488,21 @@ func TestRemovedHostKillsItsVMsAndKeepsTheirFiles(t *testing.T) {
 func TestEarlyRenewalHasNewFacts(t *testing.T) {
 	r := newRig(t).runHost()
 	facts := &logv1.HostFacts{Version: "new"}
-	r.expect(r.wait(second).step(Observed{Facts: facts}).synced().Facts, facts)
+	r.expect(r.wait(second).step(Observed{Facts: facts}).sentHeartbeat().Facts, facts)
 }
 
 func TestHostOfLaggingServerFollowsRedirectToNewServer(t *testing.T) {
 	r := newRig(t)
 	leader := contactFor(strangerID, voting)
 	r.id.Host = true
-	r.open().step(Observed{Inventory: true}).wait(minSyncInterval).answer(&logv1.Grant{LeaderId: leader.Id, Servers: []*logv1.Node{leader}})
-	r.expect([]any{r.lastSync.To, r.lastSync.Address, r.lastSync.Key}, leader.Id, leader.Address, leader.Key)
+	r.open().step(Observed{Inventory: true}).wait(minHeartbeatInterval).answer(&logv1.Grant{LeaderId: leader.Id, Servers: []*logv1.Node{leader}})
+	r.expect([]any{r.lastHeartbeat.To, r.lastHeartbeat.Address, r.lastHeartbeat.Key}, leader.Id, leader.Address, leader.Key)
 }
 
-func TestHostTakesPushesAndSendsNewsInItsFirstEpoch(t *testing.T) {
+func TestHostTakesPushesAndSendsStatusInItsFirstEpoch(t *testing.T) {
 	r := newRig(t).startHost().grant(&logv1.Grant{Epoch: 1, To: 1})
 	r.expect(r.push(&logv1.Grant{Epoch: 1, From: 1, To: 5, Assignments: assign("a")}).vmActions(), "Build a")
-	r.expectAfter(minSyncInterval, r.tickSyncs, "news")
+	r.expectAfter(minHeartbeatInterval, r.tickHeartbeats, "status")
 }
 
 func TestTimersOfVMStartAtItsReportOrResult(t *testing.T) {
@@ -530,9 +530,9 @@ func TestHostOfServerAsksNewLeaderAtOnce(t *testing.T) {
 	r.id.Host = true
 	r.self.Host = r.host.Host
 	r.open().step(Observed{Inventory: true}).grant(&logv1.Grant{})
-	r.hear(peerID, raftpb.MsgHeartbeat, &raftpb.Message{}).tick()
-	r.expect(r.lastSync.To, peerID)
-	r.expect(r.hear(thirdID, raftpb.MsgHeartbeat, &raftpb.Message{Term: new(uint64(99))}).tick().lastSync.To, thirdID)
+	r.receiveFrom(peerID, raftpb.MsgHeartbeat, &raftpb.Message{}).tick()
+	r.expect(r.lastHeartbeat.To, peerID)
+	r.expect(r.receiveFrom(thirdID, raftpb.MsgHeartbeat, &raftpb.Message{Term: new(uint64(99))}).tick().lastHeartbeat.To, thirdID)
 }
 
 func TestHostReportsWhenTheClusterHasItsFacts(t *testing.T) {

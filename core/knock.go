@@ -15,33 +15,33 @@ import (
 const (
 	// witnessesPerRenewal is how many hosts are asked to knock in one renewal interval.
 	witnessesPerRenewal = 3
-	// maxKnocks limits the machines in one Grant.
-	maxKnocks = 16
+	// maxMachineProbes limits the machines in one Grant.
+	maxMachineProbes = 16
 )
 
-// listening is the leader's state of the search for machines that still answer.
-type listening struct {
+// machineProbing is the leader's state of the search for machines that still answer.
+type machineProbing struct {
 	silentHosts   []*logv1.Node // as of the last tick
 	witnesses     int           // the hosts that were asked since witnessesFrom
 	witnessesFrom int64
 }
 
-// listenIfSilent adds a host to silentHosts while an answer of its machine would postpone its fence.
-func (l *leader) listenIfSilent(view *hostView, node *logv1.Node) {
+// probeIfSilent adds a host to silentHosts while an answer of its machine would postpone its fence.
+func (l *leader) probeIfSilent(view *hostView, node *logv1.Node) {
 	hasGuests := holdsLeases(node) && !node.Host.Shutdown.GetComplete()
-	if !hasGuests || len(l.silentHosts) >= maxKnocks {
+	if !hasGuests || len(l.silentHosts) >= maxMachineProbes {
 		return
 	}
 
-	isSilent := l.now.Boot-view.lastSyncAt >= l.maxSilence(view)
-	hasPatienceLeft := l.now.Boot-view.grantedAt < record.Patience && l.state.LeastWindow(shortWindow) < record.Patience
-	if isSilent && hasPatienceLeft {
+	isSilent := l.now.Boot-view.lastHeartbeatAt >= l.maxSilence(view)
+	isInGracePeriod := l.now.Boot-view.grantedAt < record.FenceGracePeriod && l.state.LeastWindow(shortWindow) < record.FenceGracePeriod
+	if isSilent && isInGracePeriod {
 		l.silentHosts = append(l.silentHosts, node)
 	}
 }
 
-// knocksFor returns Grant.Knock for a host.
-func (l *leader) knocksFor(witness *logv1.Node) []*logv1.Knock {
+// machineProbesFor returns Grant.Knock for a host.
+func (l *leader) machineProbesFor(witness *logv1.Node) []*logv1.MachineProbe {
 	interval := int64(l.state.Settings().GetRenewMs()) * milli
 	if l.now.Boot-l.witnessesFrom >= interval {
 		l.witnessesFrom = l.now.Boot
@@ -51,26 +51,26 @@ func (l *leader) knocksFor(witness *logv1.Node) []*logv1.Knock {
 		return nil
 	}
 
-	var knocks []*logv1.Knock
+	var probes []*logv1.MachineProbe
 	for _, node := range l.silentHosts {
 		// A witness on the same machine would only hear its own kernel.
 		portSpace := node.Host.Facts.GetPortSpace()
 		isSameMachine := portSpace != "" && portSpace == witness.Host.Facts.GetPortSpace()
 		if !isSameMachine && node.Id != witness.Id {
-			knocks = append(knocks, &logv1.Knock{NodeId: node.Id, Address: node.Address})
+			probes = append(probes, &logv1.MachineProbe{NodeId: node.Id, Address: node.Address})
 		}
 	}
-	if len(knocks) > 0 {
+	if len(probes) > 0 {
 		l.witnesses++
 	}
-	return knocks
+	return probes
 }
 
-// noteHeard notes that the machines in a Sync have answered.
-func (l *leader) noteHeard(sync *logv1.Sync) {
-	for _, id := range sync.Heard[:min(len(sync.Heard), maxKnocks)] {
+// noteReachable notes that the machines in a Sync have answered.
+func (l *leader) noteReachable(heartbeat *logv1.Heartbeat) {
+	for _, id := range heartbeat.Reachable[:min(len(heartbeat.Reachable), maxMachineProbes)] {
 		if view := l.hosts[id]; view != nil {
-			view.heardAt = l.now.Boot
+			view.reachableAt = l.now.Boot
 		}
 	}
 }

@@ -25,7 +25,7 @@ type leader struct {
 	changedHosts      map[uint64]struct{} // hosts whose record changed in this step
 	fenceCandidates   []*hostView         // see checkHost; empty between ticks
 	awaitedFenceIndex uint64              // the first entry that can be the last fence of fenceAwaitedHost
-	listening
+	machineProbing
 
 	rollCall rollCall // replaces the rounds during a slow write
 
@@ -66,14 +66,14 @@ type hostView struct {
 	id uint64
 
 	// Signs that the host is running.
-	lastSyncAt  int64 // last Sync, ignoring other boots while the epoch is active
-	ownerSyncAt int64 // last Sync of the boot that owns the epoch
-	anySyncAt   int64 // last Sync of any boot
-	heardAt     int64 // last report that the machine has answered a knock, or 0
-	lapsedAt    int64 // the first of the latest Syncs, if the host had no lease at any of them; otherwise 0
-	newestNonce uint64
-	lastReport  lastReport
-	calledAt    int64 // when callHost last sent it a Directory
+	lastHeartbeatAt  int64 // last Sync, ignoring other boots while the epoch is active
+	ownerHeartbeatAt int64 // last Sync of the boot that owns the epoch
+	anyHeartbeatAt   int64 // last Sync of any boot
+	reachableAt      int64 // last report that the machine has answered a knock, or 0
+	lapsedAt         int64 // the first of the latest Syncs, if the host had no lease at any of them; otherwise 0
+	newestNonce      uint64
+	lastReport       lastReport
+	calledAt         int64 // when callHost last sent it a Directory
 
 	// The leases.
 	grantedAt      int64  // the start of the fencing window
@@ -139,11 +139,11 @@ func (l *leader) viewOfHost(id uint64) *hostView {
 	view := l.hosts[id]
 	if view == nil {
 		view = &hostView{
-			id:          id,
-			lastSyncAt:  l.electedAt,
-			ownerSyncAt: l.electedAt,
-			anySyncAt:   l.electedAt,
-			grantedAt:   l.electedAt,
+			id:               id,
+			lastHeartbeatAt:  l.electedAt,
+			ownerHeartbeatAt: l.electedAt,
+			anyHeartbeatAt:   l.electedAt,
+			grantedAt:        l.electedAt,
 		}
 		l.hosts[id] = view
 	}

@@ -16,20 +16,20 @@ import (
 func TestLeaderSuspectsAndFencesSilentHost(t *testing.T) {
 	// Times are since the election. The fencing window starts when the leader first checks the epoch.
 	const (
-		checked = 300 * milli
-		synced  = 1700 * milli
-		missed  = 3 * renewMs * milli
+		checked       = 300 * milli
+		lastHeartbeat = 1700 * milli
+		missed        = 3 * renewMs * milli
 	)
 	window := func(ms uint32) int64 { return record.FenceWindow(record.DefaultSettings(), ms) }
 	short := window(shortMs)
 	long := window(longMs)
-	renewal := hostSync()
-	news := hostSync()
-	otherBoot := hostSync()
-	news.News = true
+	renewal := hostHeartbeat()
+	statusReport := hostHeartbeat()
+	otherBoot := hostHeartbeat()
+	statusReport.StatusOnly = true
 	otherBoot.BootId = "other"
 	suspect := &logv1.SuspectOp{NodeId: hostID, Epoch: rigEpoch, Suspect: true}
-	neverHeard := &logv1.SuspectOp{NodeId: hostID, Epoch: rigEpoch, Suspect: true, UnknownOutage: true}
+	neverSeen := &logv1.SuspectOp{NodeId: hostID, Epoch: rigEpoch, Suspect: true, UnknownOutage: true}
 	isLapsed := func(r *rig) {
 		r.host.Host.Suspect = true
 		r.host.Host.Lapsed = true
@@ -38,21 +38,21 @@ func TestLeaderSuspectsAndFencesSilentHost(t *testing.T) {
 	shortVM := hasLease(logv1.LeaseClass_LEASE_CLASS_SHORT, 20_000)
 	longVM := hasLease(logv1.LeaseClass_LEASE_CLASS_LONG, 100_000)
 	type silence struct {
-		host edits
-		sync *logv1.Sync
-		at   int64
-		want any
+		host      edits
+		heartbeat *logv1.Heartbeat
+		at        int64
+		want      any
 	}
 	runCases(t, map[string]silence{
-		"suspect":                    {nil, nil, missed, neverHeard},
-		"lapsed host goes off":       {edits{isLapsed}, nil, missed, neverHeard},
-		"suspect after news":         {nil, news, synced + missed, suspect},
-		"suspect despite other boot": {nil, otherBoot, missed, neverHeard},
-		"lost machine goes off":      {edits{isFenced, isLost}, news, synced + missed, suspect},
-		"refused boot goes off":      {edits{isFenced, refusesBoot}, otherBoot, synced + missed, suspect},
+		"suspect":                    {nil, nil, missed, neverSeen},
+		"lapsed host goes off":       {edits{isLapsed}, nil, missed, neverSeen},
+		"suspect after news":         {nil, statusReport, lastHeartbeat + missed, suspect},
+		"suspect despite other boot": {nil, otherBoot, missed, neverSeen},
+		"lost machine goes off":      {edits{isFenced, isLost}, statusReport, lastHeartbeat + missed, suspect},
+		"refused boot goes off":      {edits{isFenced, refusesBoot}, otherBoot, lastHeartbeat + missed, suspect},
 		"fence":                      {edits{isSuspect, awaitsFence, longVM}, nil, checked + short, &logv1.FenceOp{WaitedNs: short}},
-		"fence after a grant":        {edits{isSuspect, awaitsFence}, renewal, synced + short, &logv1.FenceOp{WaitedNs: short}},
-		"fence despite news":         {edits{isSuspect, awaitsFence}, news, checked + short, &logv1.FenceOp{WaitedNs: short}},
+		"fence after a grant":        {edits{isSuspect, awaitsFence}, renewal, lastHeartbeat + short, &logv1.FenceOp{WaitedNs: short}},
+		"fence despite news":         {edits{isSuspect, awaitsFence}, statusReport, checked + short, &logv1.FenceOp{WaitedNs: short}},
 		"fence with a VM's lease":    {edits{isSuspect, awaitsFence, shortVM}, nil, checked + window(20_000), &logv1.FenceOp{WaitedNs: window(20_000)}},
 		"fence for a new boot":       {edits{isSuspect}, otherBoot, checked + short, &logv1.FenceOp{WaitedNs: short}},
 		"fence for a removal":        {edits{isSuspect, isLost}, nil, checked + short, &logv1.FenceOp{WaitedNs: short}},
@@ -60,13 +60,13 @@ func TestLeaderSuspectsAndFencesSilentHost(t *testing.T) {
 		"long fence":                 {edits{isFenced}, renewal, checked + long, &logv1.FenceOp{Long: true, WaitedNs: long}},
 		"long fence with a VM":       {edits{isFenced, longVM}, nil, checked + window(100_000), &logv1.FenceOp{Long: true, WaitedNs: window(100_000)}},
 		"off despite other boot":     {edits{isFenced, isOff}, otherBoot, checked + missed, &logv1.FenceOp{Off: true, WaitedNs: missed}},
-		"off after news":             {edits{isFenced, isOff}, news, synced + missed, &logv1.FenceOp{Off: true, WaitedNs: synced + missed - checked}},
+		"off after news":             {edits{isFenced, isOff}, statusReport, lastHeartbeat + missed, &logv1.FenceOp{Off: true, WaitedNs: lastHeartbeat + missed - checked}},
 		"no epoch":                   {edits{isNew, isOff}, nil, 2 * long, nil},
 		"both windows have passed":   {edits{func(r *rig) { r.host.Host.EpochState = logv1.EpochState_EPOCH_STATE_FENCED_LONG }}, nil, 2 * long, nil},
 	}, func(r *rig, c silence) {
-		r.with(c.host...).lead().wait(checked).tick().wait(synced - checked)
-		if c.sync != nil {
-			r.sync(c.sync)
+		r.with(c.host...).lead().wait(checked).tick().wait(lastHeartbeat - checked)
+		if c.heartbeat != nil {
+			r.sendHeartbeat(c.heartbeat)
 		}
 		fence, fences := c.want.(*logv1.FenceOp)
 		if fences {
@@ -74,7 +74,7 @@ func TestLeaderSuspectsAndFencesSilentHost(t *testing.T) {
 			fence.Epoch = rigEpoch
 			fence.Term = leaderTerm
 		}
-		r.expectAfter(c.at-synced, r.tickProposals, c.want)
+		r.expectAfter(c.at-lastHeartbeat, r.tickProposals, c.want)
 		if fences {
 			fence.WaitedNs += hostProposalRetry
 		}
@@ -102,7 +102,7 @@ func TestLeaderDoesOneChoreEachSecond(t *testing.T) {
 
 func TestLoggedTimeContinuesFromTheNewestEntry(t *testing.T) {
 	for inherited, want := range map[uint64]uint64{diskTime + second: diskTime + 5*second, 500 * second: 503 * second} {
-		r := newRig(t).follow().hear(peerID, raftpb.MsgApp, appendAfter(diskRevision, diskTerm, &logv1.Command{LoggedTime: inherited}))
+		r := newRig(t).follow().receiveFrom(peerID, raftpb.MsgApp, appendAfter(diskRevision, diskTerm, &logv1.Command{LoggedTime: inherited}))
 		r.wait(60 * second).campaign().wait(2 * second).commit().wait(3 * second).step(Request{Command: cordonCommand(1)})
 		cmd := r.commandOf(r.entries[0])
 		r.expect([]any{cmd.LoggedTime, cmd.WallTime}, want, r.time().Wall)
@@ -207,7 +207,7 @@ func TestLeaderRecordsAbsenceAndReturn(t *testing.T) {
 	r.silent = thirdID
 	r.host.Host = &logv1.HostState{}
 	r.lead().expectAfter(2*renewMs*milli, r.tickProposals, &logv1.AbsenceOp{NodeId: thirdID, Absent: true})
-	r.commit().wait(hostProposalRetry).hear(thirdID, raftpb.MsgPreVote, &raftpb.Message{})
+	r.commit().wait(hostProposalRetry).receiveFrom(thirdID, raftpb.MsgPreVote, &raftpb.Message{})
 	r.expectNone(r.tickProposals())
 	r.expect(r.acknowledge(thirdID, r.lastIndex()).tickProposals(), &logv1.AbsenceOp{NodeId: thirdID})
 }
@@ -241,7 +241,7 @@ func TestHandoverChoosesTheVoterWithTheLongestLog(t *testing.T) {
 		r := newRig(t)
 		r.meta.Voters = append(r.meta.Voters, r.addNode(cluster.FirstID, voting).Id)
 		r.meta.Learners = []uint64{r.addNode(14, learner).Id}
-		r.open().campaign().hear(thirdID, raftpb.MsgPreVoteResp, &raftpb.Message{Term: proto.Uint64(leaderTerm)}).hear(thirdID, raftpb.MsgVoteResp, &raftpb.Message{})
+		r.open().campaign().receiveFrom(thirdID, raftpb.MsgPreVoteResp, &raftpb.Message{Term: proto.Uint64(leaderTerm)}).receiveFrom(thirdID, raftpb.MsgVoteResp, &raftpb.Message{})
 		r.commit().acknowledge(thirdID, r.lastIndex()).step(Request{Command: cordonCommand(1)}).acknowledge(ahead, r.lastIndex())
 		r.step(Shutdown{})
 		r.expect(r.node.server.raft.BasicStatus().LeadTransferee, want)
@@ -268,7 +268,7 @@ func TestNewLeaderDatesSilenceBeforeTheOutage(t *testing.T) {
 
 func TestHostThatGetsNoGrantsIsNotReady(t *testing.T) {
 	r := newRig(t).lead()
-	poll := func() any { return r.sync(hostSync(withLapse)).proposals() }
+	poll := func() any { return r.sendHeartbeat(hostHeartbeat(withLapse)).proposals() }
 	for range silentAfterRenewals {
 		r.wait(renewMs * milli).expectNone(poll())
 	}
@@ -277,7 +277,7 @@ func TestHostThatGetsNoGrantsIsNotReady(t *testing.T) {
 	state := r.commit().node.State()
 	r.expectText(text.Sentence(state.Unready(state.Node(hostID))), "do not reach it")
 	r.wait(second).expectNone(poll())
-	r.expect(r.sync(hostSync()).proposals(), &logv1.SuspectOp{NodeId: hostID, Epoch: rigEpoch})
+	r.expect(r.sendHeartbeat(hostHeartbeat()).proposals(), &logv1.SuspectOp{NodeId: hostID, Epoch: rigEpoch})
 }
 
 func TestIdleLeaderContinuesToPlaceAtEachTick(t *testing.T) {
@@ -309,7 +309,7 @@ func TestNewLeaderFindsWorkThatNothingHasWoken(t *testing.T) {
 
 func TestShorterRenewalCountsOnceTheHostHasIt(t *testing.T) {
 	r := newRig(t).lead()
-	r.answerTo(hostSync())
+	r.answerTo(hostHeartbeat())
 	r.node.State().Settings().RenewMs = renewMs / 10
 	r.expectNone(r.wait(renewMs * milli).tick().proposals())
 }

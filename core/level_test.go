@@ -17,7 +17,7 @@ func TestLeaderRecordsTheClusterVersionsOfNodes(t *testing.T) {
 	r.self.MaxClusterVersion--
 	r.lead().now = 5 // a machine that has just booted
 	announce := func(from uint64, version uint32) any {
-		return r.step(r.envelopeFrom(from, &logv1.Envelope{MaxClusterVersion: version, Body: &logv1.Envelope_Sync{Sync: &logv1.Sync{}}})).proposals()
+		return r.step(r.envelopeFrom(from, &logv1.Envelope{MaxClusterVersion: version, Body: &logv1.Envelope_Heartbeat{Heartbeat: &logv1.Heartbeat{}}})).proposals()
 	}
 	r.expectNone([]any{announce(peerID, 0), announce(peerID, rigVersion), announce(strangerID, 8)})
 	r.expect(announce(peerID, 8), &logv1.MaxClusterVersionOp{NodeId: peerID, MaxClusterVersion: 8})
@@ -45,7 +45,7 @@ func TestServerStopsAtClusterVersionThatItDoesNotSupport(t *testing.T) {
 			return r.tryStep(r.raftFrom(peerID, raftpb.MsgApp, m))
 		},
 		"in a stored entry": func(r *rig) error {
-			r.hear(peerID, raftpb.MsgApp, appendAfter(diskRevision, diskTerm, raise))
+			r.receiveFrom(peerID, raftpb.MsgApp, appendAfter(diskRevision, diskTerm, raise))
 			return r.tryStep(r.raftFrom(peerID, raftpb.MsgHeartbeat, &raftpb.Message{Commit: new(r.lastIndex())}))
 		},
 	}, func(r *rig, meetVersion func(*rig) error) {

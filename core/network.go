@@ -43,13 +43,13 @@ func (h *host) takeNetworkPage(g *logv1.Grant) {
 }
 
 // unrecordedNetwork returns the report in a Sync if it would change the state, or nil.
-func (l *leader) unrecordedNetwork(sync *logv1.Sync) *logv1.HostNetwork {
-	if sync.Network == nil {
+func (l *leader) unrecordedNetwork(heartbeat *logv1.Heartbeat) *logv1.HostNetwork {
+	if heartbeat.Network == nil {
 		return nil
 	}
 
-	node := l.state.Node(sync.NodeId)
-	report := network.CleanReport(node, sync.Network, l.state.NetworkView())
+	node := l.state.Node(heartbeat.NodeId)
+	report := network.CleanReport(node, heartbeat.Network, l.state.NetworkView())
 	if logv1.Equal(report, node.Host.Network) {
 		return nil
 	}

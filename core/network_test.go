@@ -20,7 +20,7 @@ func TestLeaderPushesTheTableInTheStepThatChangesIt(t *testing.T) {
 	}
 	r.lead()
 	r.expect(pushedPages("a")[0].Table.Networks[0].Name, "a") // before the host's first Sync
-	r.sync(hostSync())
+	r.sendHeartbeat(hostHeartbeat())
 	for _, name := range []string{"b", "c"} {
 		has := &logv1.NetworkCursor{Rows: r.lastIndex(), Removals: r.lastIndex()}
 		got := pushedPages(name)
@@ -54,11 +54,11 @@ func TestWithdrawalWaitsForAHostThatHasJustReturned(t *testing.T) {
 	vm.Run = false
 	vm.Spec.Service = "web"
 	vm.EndpointRevision = 150
-	sync := hostSync(func(m *logv1.Sync) {
+	heartbeat := hostHeartbeat(func(m *logv1.Heartbeat) {
 		m.RoutedRevision = 150
 		m.Withdrawing = []string{vm.Uid}
 	})
-	r.expect(r.lead().sync(sync).tick().answerTo(sync).Withdrawn, vm.Uid)
+	r.expect(r.lead().sendHeartbeat(heartbeat).tick().answerTo(heartbeat).Withdrawn, vm.Uid)
 	r.propose(&logv1.Command{Op: &logv1.Command_Suspect{Suspect: &logv1.SuspectOp{NodeId: thirdID, Epoch: rigEpoch}}}).commit()
-	r.expectNone(r.answerTo(sync).Withdrawn)
+	r.expectNone(r.answerTo(heartbeat).Withdrawn)
 }

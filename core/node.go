@@ -184,7 +184,7 @@ func (n *Node) advance() error {
 	}
 
 	if n.host != nil {
-		n.host.maybeSync()
+		n.host.maybeSendHeartbeat()
 	}
 	return nil
 }
@@ -267,9 +267,9 @@ func (n *Node) handleMessage(in Receive) {
 	}
 
 	switch body := envelope.Body.(type) {
-	case *logv1.Envelope_Sync:
-		if n.server != nil && body.Sync.GetNodeId() == envelope.From {
-			n.server.handleSync(body.Sync)
+	case *logv1.Envelope_Heartbeat:
+		if n.server != nil && body.Heartbeat.GetNodeId() == envelope.From {
+			n.server.handleHeartbeat(body.Heartbeat)
 		}
 	case *logv1.Envelope_Forward:
 		if n.server != nil {
@@ -526,7 +526,7 @@ func (h *host) fillStatus(status *Status) {
 		status.Promoted = h.promoted
 		status.CAHash = h.grantedCAHash
 		status.LeaderTime = h.grantedTime
-		status.LeaderTime.Age = uint64(h.now.Boot - h.grantedSyncAt)
-		status.LeaderAskedAt = h.grantedSyncAt
+		status.LeaderTime.Age = uint64(h.now.Boot - h.grantedHeartbeatAt)
+		status.LeaderAskedAt = h.grantedHeartbeatAt
 	}
 }

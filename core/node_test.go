@@ -198,10 +198,10 @@ func (v *testCluster) executeAction(id uint64, a vmm.Action) {
 		r.Exit = &vmm.Exit{Reason: "Exited"}
 	case vmm.Remove:
 		r = vmm.Report{Instance: a.Instance}
-	case vmm.Knock:
-		for _, knock := range a.Knocks {
-			if !v.cut[id] && !v.cut[knock.NodeId] { // a machine answers without its daemon
-				v.stepNode(id, Observed{Heard: []uint64{knock.NodeId}})
+	case vmm.ProbeMachines:
+		for _, probe := range a.MachineProbes {
+			if !v.cut[id] && !v.cut[probe.NodeId] { // a machine answers without its daemon
+				v.stepNode(id, Observed{Reachable: []uint64{probe.NodeId}})
 			}
 		}
 		return
@@ -459,12 +459,12 @@ func TestServerIgnoresMessagesThatAreNotForIt(t *testing.T) {
 		},
 		"sync of another": func(in *Receive) {
 			in.Raft = nil
-			in.Envelope.Body = &logv1.Envelope_Sync{Sync: hostSync()}
+			in.Envelope.Body = &logv1.Envelope_Heartbeat{Heartbeat: hostHeartbeat()}
 		},
 		"Raft beside a sync": func(in *Receive) {
 			in.Envelope.From = strangerID
 			in.Raft.From = proto.Uint64(strangerID)
-			in.Envelope.Body = &logv1.Envelope_Sync{Sync: hostSync()}
+			in.Envelope.Body = &logv1.Envelope_Heartbeat{Heartbeat: hostHeartbeat()}
 		},
 	}, func(r *rig, spoil func(*Receive)) {
 		in := r.open().raftFrom(peerID, raftpb.MsgHeartbeat, &raftpb.Message{})
@@ -481,7 +481,7 @@ func TestNodeIgnoresInputsOfRoleThatItLacks(t *testing.T) {
 	r.expect(r.startHost().step(Shutdown{Cancel: true}).out, Output{})
 	for _, in := range []Input{
 		PeerLost{peerID}, SnapshotSent{To: peerID}, r.raftFrom(peerID, raftpb.MsgHeartbeat, &raftpb.Message{}),
-		r.envelopeFrom(peerID, &logv1.Envelope{Body: &logv1.Envelope_Sync{Sync: &logv1.Sync{NodeId: peerID}}}),
+		r.envelopeFrom(peerID, &logv1.Envelope{Body: &logv1.Envelope_Heartbeat{Heartbeat: &logv1.Heartbeat{NodeId: peerID}}}),
 		r.envelopeFrom(peerID, &logv1.Envelope{Body: &logv1.Envelope_Forward{Forward: &logv1.Forward{Commands: []*logv1.Command{cordonCommand(1)}}}}),
 	} {
 		r.expect(r.step(in).out, Output{})
@@ -517,8 +517,8 @@ func TestHostUsesConfiguredServersUntilItHasStoredOnes(t *testing.T) {
 	r.expectNone(r.join(r.host).step(Observed{Inventory: true}).out.Messages)
 	r.cfg.Servers = threeVoters()[2:]
 	r.cfg.Address = "moved"
-	m := r.restart().step(Observed{Inventory: true}).lastSync
-	r.expect([]any{m.To, m.Address, m.Key, r.synced().Address}, thirdID, r.third.Address, r.third.Key, "moved")
+	m := r.restart().step(Observed{Inventory: true}).lastHeartbeat
+	r.expect([]any{m.To, m.Address, m.Key, r.sentHeartbeat().Address}, thirdID, r.third.Address, r.third.Key, "moved")
 	r.expect(r.join(r.host, r.peer).node.Status().Servers, r.peer)
 }
 
@@ -546,7 +546,7 @@ func TestStatusOfHost(t *testing.T) {
 	r := newRig(t).runHost().renew().wait(milli).answer(&logv1.Grant{LeaderId: thirdID, Refusal: "why"})
 	want := Status{Identity: r.id, Leader: thirdID, Quorum: true, Servers: threeVoters(), Epoch: rigEpoch, Granted: true, Refusal: "why"}
 	want.LeaderTime.Age = 3501*milli - 1
-	want.LeaderAskedAt = r.node.host.grantedSyncAt
+	want.LeaderAskedAt = r.node.host.grantedHeartbeatAt
 	r.expect(r.wait(3*refusedRetryInterval-1).tick().node.Status(), want)
 	r.expect(r.wait(1).tick().node.Status().Refusal, "")
 	r.expect(r.wait(shortMs*milli).tick().node.Status().Quorum, false)

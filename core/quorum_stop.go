@@ -124,8 +124,8 @@ func (l *leader) mayVotersStop() bool {
 
 		// A host that has just returned may still be suspect.
 		view := l.viewOfHost(node.Id)
-		hasSynced := view.ownerSyncAt > l.electedAt
-		responds := l.now.Boot-view.ownerSyncAt < l.maxSilence(view) && (hasSynced || !node.Host.Suspect)
+		hasSentHeartbeat := view.ownerHeartbeatAt > l.electedAt
+		responds := l.now.Boot-view.ownerHeartbeatAt < l.maxSilence(view) && (hasSentHeartbeat || !node.Host.Suspect)
 		if responds && !view.outlastsRestart {
 			mark.Reach("shutdowns: voters that the quorum needs wait for the longer lease of a host")
 			return false
@@ -148,16 +148,16 @@ func (l *leader) releaseStoppingVoters() {
 }
 
 // noteLeaseLengths updates view.outlastsRestart with a Sync of the epoch's owner.
-func (l *leader) noteLeaseLengths(view *hostView, host *logv1.HostState, sync *logv1.Sync) {
+func (l *leader) noteLeaseLengths(view *hostView, host *logv1.HostState, heartbeat *logv1.Heartbeat) {
 	// A restart may follow another one. Until the log has had time to shorten the leases, the host reports the longer ones.
-	withdrawsFact := sync.Facts != nil && !sync.Facts.Restarting
+	withdrawsFact := heartbeat.Facts != nil && !heartbeat.Facts.Restarting
 	if host.Facts.GetRestarting() && (withdrawsFact || !l.quorumStops()) {
 		view.returnsLeaseAt = l.now.Boot
 	}
 
 	// Without a recent Grant, little may be left of the longer lease.
-	isRenewed := sync.Epoch == host.Epoch && !sync.Lapsed
-	view.outlastsRestart = isRenewed && !sync.NeedsLongerLease && l.mayProposeAgain(view.returnsLeaseAt)
+	isRenewed := heartbeat.Epoch == host.Epoch && !heartbeat.Lapsed
+	view.outlastsRestart = isRenewed && !heartbeat.NeedsLongerLease && l.mayProposeAgain(view.returnsLeaseAt)
 }
 
 // takeQuorumStops reports the changed facts without delay.

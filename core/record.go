@@ -76,7 +76,7 @@ func Encode(at Time, in Input) ([]byte, error) {
 		r.Kind = kindObserved
 		r.Flag = in.Inventory
 		r.Disk = in.Disk
-		r.Heard = in.Heard
+		r.Heard = in.Reachable
 		r.Reports = in.Reports
 		r.Done = in.Done
 		r.Prepared = in.Prepared
@@ -168,7 +168,7 @@ func (r *inputRecord) toObserved() (Input, error) {
 	in := Observed{
 		Inventory: r.Flag,
 		Disk:      r.Disk,
-		Heard:     r.Heard,
+		Reachable: r.Heard,
 		Reports:   r.Reports,
 		Done:      r.Done,
 		Prepared:  r.Prepared,

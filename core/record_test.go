@@ -18,13 +18,13 @@ func TestDecodeReturnsTheEncodedInput(t *testing.T) {
 		Tick{}, PeerLost{5}, SnapshotSent{6, true}, Wrote{7},
 		Observed{}, Observed{Facts: &logv1.HostFacts{}, Volumes: &logv1.VolumeInventory{}, Prepared: []*logv1.Prepared{}},
 		Observed{
-			Inventory: true, Reports: []vmm.Report{reportOf("a", vmm.Alive)}, Done: []vmm.Done{{Action: 3}}, Facts: r.host.Host.Facts, Heard: []uint64{8},
+			Inventory: true, Reports: []vmm.Report{reportOf("a", vmm.Alive)}, Done: []vmm.Done{{Action: 3}}, Facts: r.host.Host.Facts, Reachable: []uint64{8},
 			Disk:     vmm.DiskHasSpace,
 			Prepared: []*logv1.Prepared{{Uid: "b"}}, Kept: 9, Missing: []string{"c"}, Pages: []shim.Page{{Lease: 10}}, Volumes: &logv1.VolumeInventory{Revision: 11},
 		},
 		Observed{Routed: 12, Network: &logv1.HostNetwork{}}, Shutdown{Cancel: true},
 		Request{ID: 3, Timeout: 4, Stale: true, VM: "web", After: 5}, Request{Command: &logv1.Command{}}, Request{Command: cordonCommand(1)},
-		r.envelopeFrom(hostID, &logv1.Envelope{Body: &logv1.Envelope_Sync{Sync: hostSync()}}),
+		r.envelopeFrom(hostID, &logv1.Envelope{Body: &logv1.Envelope_Heartbeat{Heartbeat: hostHeartbeat()}}),
 		Receive{Envelope: &logv1.Envelope{From: peerID}, Raft: appendAfter(3, 4), Sender: Sender{"key", []Endorsement{{5, 6, "signer"}}}},
 	} {
 		line, err := Encode(r.time(), in)

@@ -32,7 +32,7 @@ func TestDroppedReportIsProposedAgain(t *testing.T) {
 	v.cut[to] = true
 	h := s.state.Node(1).Host
 	s.leading.raft.TransferLeader(to)
-	s.leading.proposeReport(s.leading.viewOfHost(1), h, &logv1.Sync{NodeId: 1, BootId: h.BootId, Epoch: h.Epoch, Observations: []*logv1.Observation{
+	s.leading.proposeReport(s.leading.viewOfHost(1), h, &logv1.Heartbeat{NodeId: 1, BootId: h.BootId, Epoch: h.Epoch, Observations: []*logv1.Observation{
 		{Uid: "u", Sequence: h.Sequence + 1, Removed: true},
 	}})
 	if r := s.leading.viewOfHost(1).proposedSequence; r > h.Sequence {

@@ -27,7 +27,7 @@ func TestClientOpClassifiesEveryOperation(t *testing.T) {
 		"review_access", "accept_volumes", "accept_addresses", "update_floating_address",
 		"migrate_vm", "cancel_migration", "create_volume", "grow_volume", "delete_volume", "create_snapshot", "delete_snapshot", "restore_snapshot", "clone_snapshot",
 		"session_op", "tag_only", "add_container", "delete_image", "set_kernel", "set_copy_count", "recover_volume",
-		"verify_volume", "repair_volume", "record_visit",
+		"verify_volume", "repair_volume", "record_audit_event",
 	}
 	ops := (&logv1.Command{}).ProtoReflect().Descriptor().Oneofs().ByName("op").Fields()
 	for i := range ops.Len() {
@@ -219,13 +219,13 @@ func TestForwardsBackOffUntilNewLeader(t *testing.T) {
 	r.step(Request{Command: cmd})
 
 	pollFirstLeader := func() any {
-		return r.hear(peerID, raftpb.MsgHeartbeat, &raftpb.Message{}).tick().forwardedTo(r.peer)
+		return r.receiveFrom(peerID, raftpb.MsgHeartbeat, &raftpb.Message{}).tick().forwardedTo(r.peer)
 	}
 	for _, seconds := range []int64{1, 2, 4, 8, 8} {
 		r.expectAfter(seconds*second, pollFirstLeader, cmd)
 	}
 
-	r.hear(thirdID, raftpb.MsgHeartbeat, &raftpb.Message{Term: proto.Uint64(diskTerm + 1)})
+	r.receiveFrom(thirdID, raftpb.MsgHeartbeat, &raftpb.Message{Term: proto.Uint64(diskTerm + 1)})
 	r.expect(r.forwardedTo(r.third), cmd)
 	r.expectAfter(second, func() any { return r.tick().forwardedTo(r.third) }, cmd)
 }
@@ -246,7 +246,7 @@ func TestNewLeaderGetsPendingMutationsInOrder(t *testing.T) {
 		r.expectNone(r.step(Request{Command: cmd}).out.Messages)
 	}
 	r.expect(r.replicate().forwardedTo(r.peer), a, b, c)
-	r.replicate(b).hear(thirdID, raftpb.MsgHeartbeat, &raftpb.Message{Term: proto.Uint64(diskTerm + 1)})
+	r.replicate(b).receiveFrom(thirdID, raftpb.MsgHeartbeat, &raftpb.Message{Term: proto.Uint64(diskTerm + 1)})
 	r.expect(r.forwardedTo(r.third), a, c)
 }
 
@@ -256,7 +256,7 @@ func TestFirstServerGetsPendingMutationsAsNewLeader(t *testing.T) {
 	first := r.addNode(cluster.FirstID, voting)
 	r.meta.Voters = []uint64{first.Id, selfID, peerID, thirdID}
 	r.open().step(Request{Command: cmd})
-	r.expect(r.hear(first.Id, raftpb.MsgHeartbeat, &raftpb.Message{}).forwardedTo(first), cmd)
+	r.expect(r.receiveFrom(first.Id, raftpb.MsgHeartbeat, &raftpb.Message{}).forwardedTo(first), cmd)
 }
 
 func TestOnlyLeaderProposesForwardedClientOperations(t *testing.T) {
@@ -332,7 +332,7 @@ func TestWaitingRequestsShareOneAppendAndKeepTheirEntries(t *testing.T) {
 
 func TestFollowerDoesNotAnswerTheFirstNoticeOfACommit(t *testing.T) {
 	r := newRig(t).follow()
-	r.hear(peerID, raftpb.MsgApp, appendAfter(r.lastIndex(), diskTerm, cordonCommand(1)))
+	r.receiveFrom(peerID, raftpb.MsgApp, appendAfter(r.lastIndex(), diskTerm, cordonCommand(1)))
 	r.expect(r.recipients(raftpb.MsgAppResp), peerID)
 	r.expectNone(r.replicate().recipients(raftpb.MsgAppResp))
 	r.expect(r.node.State().Revision(), r.lastIndex())

@@ -61,14 +61,14 @@ type rig struct {
 	self, peer, third, host *logv1.Node
 	records                 map[string]proto.Message // by their keys in the state
 
-	node     *Node
-	now      int64
-	disk     testNode
-	slowDisk bool // batches wait for finishWrite
-	inFlight *Batch
-	cutOff   bool   // peer does not answer heartbeats and candidates
-	silent   uint64 // the only server that does not count as answering during a wait
-	lastSync Message
+	node          *Node
+	now           int64
+	disk          testNode
+	slowDisk      bool // batches wait for finishWrite
+	inFlight      *Batch
+	cutOff        bool   // peer does not answer heartbeats and candidates
+	silent        uint64 // the only server that does not count as answering during a wait
+	lastHeartbeat Message
 
 	// The effects of the last step, with those of the automatic answers.
 	out     Output
@@ -210,7 +210,9 @@ func (r *rig) restart() *rig {
 }
 
 // follow starts a follower of peer.
-func (r *rig) follow() *rig { return r.open().hear(peerID, raftpb.MsgHeartbeat, &raftpb.Message{}) }
+func (r *rig) follow() *rig {
+	return r.open().receiveFrom(peerID, raftpb.MsgHeartbeat, &raftpb.Message{})
+}
 
 // lead starts a leader that has won an ordinary election, and has committed its first entry.
 func (r *rig) lead() *rig {
@@ -245,14 +247,14 @@ func (r *rig) propose(cmd *logv1.Command) *rig {
 func (r *rig) commit() *rig { return r.acknowledge(peerID, r.lastIndex()) }
 
 func (r *rig) acknowledge(from, index uint64) *rig {
-	return r.hear(from, raftpb.MsgAppResp, &raftpb.Message{Index: &index})
+	return r.receiveFrom(from, raftpb.MsgAppResp, &raftpb.Message{Index: &index})
 }
 
 // replicate sends a follower committed entries from peer.
 func (r *rig) replicate(commands ...*logv1.Command) *rig {
 	m := appendAfter(r.lastIndex(), diskTerm, commands...)
 	m.Commit = new(r.lastIndex() + uint64(len(commands)))
-	return r.hear(peerID, raftpb.MsgApp, m)
+	return r.receiveFrom(peerID, raftpb.MsgApp, m)
 }
 
 // appendAfter returns a message with entries of a term, which follow an entry of diskTerm.
@@ -316,8 +318,8 @@ func (r *rig) tryStep(in Input) error {
 			}
 		}
 		for _, m := range out.Messages {
-			if m.Envelope.GetSync() != nil {
-				r.lastSync = m
+			if m.Envelope.GetHeartbeat() != nil {
+				r.lastHeartbeat = m
 			}
 			if kind, ok := peerAnswers[m.Raft.GetType()]; ok && m.To == peerID && !r.cutOff {
 				queue = append(queue, r.raftFrom(peerID, kind, &raftpb.Message{Term: m.Raft.Term, Context: m.Raft.Context}))
@@ -373,7 +375,7 @@ func (r *rig) raftFrom(from uint64, kind raftpb.MessageType, m *raftpb.Message) 
 	return in
 }
 
-func (r *rig) hear(from uint64, kind raftpb.MessageType, m *raftpb.Message) *rig {
+func (r *rig) receiveFrom(from uint64, kind raftpb.MessageType, m *raftpb.Message) *rig {
 	return r.step(r.raftFrom(from, kind, m))
 }
 

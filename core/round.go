@@ -26,7 +26,7 @@ type rounds struct {
 // ask holds the requests of one round.
 type ask struct {
 	reads  []read
-	grants []*logv1.Sync
+	grants []*logv1.Heartbeat
 }
 
 func (a ask) isEmpty() bool { return len(a.reads) == 0 && len(a.grants) == 0 }
@@ -150,26 +150,26 @@ func (r *rounds) stages() []*ask {
 	return append(stages, &r.inFlight, &r.waiting)
 }
 
-// queuedSyncs returns the set of the Syncs that wait for an answer.
-func (r *rounds) queuedSyncs() map[*logv1.Sync]bool {
-	syncs := map[*logv1.Sync]bool{}
+// queuedHeartbeats returns the set of the Syncs that wait for an answer.
+func (r *rounds) queuedHeartbeats() map[*logv1.Heartbeat]bool {
+	heartbeats := map[*logv1.Heartbeat]bool{}
 	for _, stage := range r.stages() {
-		for _, sync := range stage.grants {
-			syncs[sync] = true
+		for _, heartbeat := range stage.grants {
+			heartbeats[heartbeat] = true
 		}
 	}
-	return syncs
+	return heartbeats
 }
 
-// takeSyncs removes and returns the queued Syncs that isWanted selects, oldest first.
-func (r *rounds) takeSyncs(isWanted func(*logv1.Sync) bool) (taken []*logv1.Sync) {
+// takeHeartbeats removes and returns the queued Syncs that isWanted selects, oldest first.
+func (r *rounds) takeHeartbeats(isWanted func(*logv1.Heartbeat) bool) (taken []*logv1.Heartbeat) {
 	for _, stage := range r.stages() {
-		var kept []*logv1.Sync
-		for _, sync := range stage.grants {
-			if isWanted(sync) {
-				taken = append(taken, sync)
+		var kept []*logv1.Heartbeat
+		for _, heartbeat := range stage.grants {
+			if isWanted(heartbeat) {
+				taken = append(taken, heartbeat)
 			} else {
-				kept = append(kept, sync)
+				kept = append(kept, heartbeat)
 			}
 		}
 		stage.grants = kept
@@ -187,8 +187,8 @@ func (r *rounds) serveConfirmed(s *server) {
 			s.answerRead(q.id, q.vm)
 		}
 		if s.leading != nil {
-			for _, sync := range round.grants {
-				s.leading.grantOrRefuse(sync)
+			for _, heartbeat := range round.grants {
+				s.leading.grantOrRefuse(heartbeat)
 			}
 		}
 	}

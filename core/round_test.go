@@ -17,7 +17,7 @@ func (r *rig) askedRound() []*raftpb.Entry {
 }
 
 func (r *rig) confirmRound(id []*raftpb.Entry, index uint64) *rig {
-	return r.hear(peerID, raftpb.MsgReadIndexResp, &raftpb.Message{Entries: id, Index: &index})
+	return r.receiveFrom(peerID, raftpb.MsgReadIndexResp, &raftpb.Message{Entries: id, Index: &index})
 }
 
 func TestReadWaitsForLaterRoundAndItsIndex(t *testing.T) {
@@ -87,22 +87,22 @@ func TestOnlyVoterReadsItsWritesAfterRestart(t *testing.T) {
 	r.expect(r.step(Request{ID: 32}).out.Replies[0].View.Node(hostID).Cordoned, true)
 }
 
-func TestGrantNeedsQuorumInTheTermOfItsSync(t *testing.T) {
+func TestGrantNeedsQuorumInTheTermOfItsHeartbeat(t *testing.T) {
 	r := newRig(t).lead()
 	r.cutOff = true
 	for range 2 { // one in flight, one waiting
-		r.expectNone(r.sync(hostSync()).grantMessages())
+		r.expectNone(r.sendHeartbeat(hostHeartbeat()).grantMessages())
 	}
 	r.cutOff = false
-	r.hear(peerID, raftpb.MsgHeartbeat, &raftpb.Message{Term: proto.Uint64(leaderTerm + 1)})
+	r.receiveFrom(peerID, raftpb.MsgHeartbeat, &raftpb.Message{Term: proto.Uint64(leaderTerm + 1)})
 	r.expectNone(r.sent(raftpb.MsgReadIndex))
 	r.expectNone(r.campaign().commit().grantMessages())
 	r.expectNone(r.wait(roundRetry).tick().grantMessages())
-	r.expect(r.answerTo(hostSync()).Granted, true)
+	r.expect(r.answerTo(hostHeartbeat()).Granted, true)
 }
 
 func TestLostLeadershipDropsGrantsAndKeepsReads(t *testing.T) {
-	both := ask{reads: []read{{id: 31}}, grants: []*logv1.Sync{hostSync()}}
+	both := ask{reads: []read{{id: 31}}, grants: []*logv1.Heartbeat{hostHeartbeat()}}
 	r := rounds{waiting: both, inFlight: both, done: []confirmed{{ask: both}}}
 	r.dropGrants()
 	for stage, a := range []ask{r.waiting, r.inFlight, r.done[0].ask} {

@@ -291,8 +291,8 @@ func (c *largeCluster) measureLeader() {
 	const always = 1 << 62
 	c.measure("sync-and-grant", always, func(c *largeCluster, i int) {
 		h := c.state.Node(c.hosts[i%len(c.hosts)])
-		sync := &logv1.Sync{NodeId: h.Id, BootId: "boot", Epoch: 1, Revision: h.Host.Revision, SnapshotRevision: 1, NetworkCursor: behind(1)}
-		e := &logv1.Envelope{ClusterId: "c", Generation: 1, From: h.Id, To: cluster.FirstID, Body: &logv1.Envelope_Sync{Sync: sync}}
+		heartbeat := &logv1.Heartbeat{NodeId: h.Id, BootId: "boot", Epoch: 1, Revision: h.Host.Revision, SnapshotRevision: 1, NetworkCursor: behind(1)}
+		e := &logv1.Envelope{ClusterId: "c", Generation: 1, From: h.Id, To: cluster.FirstID, Body: &logv1.Envelope_Heartbeat{Heartbeat: heartbeat}}
 		sent := c.step(n, Receive{Envelope: e, Sender: Sender{Key: h.Key}})
 		if len(sent) != 1 || !sent[0].Envelope.GetGrant().GetGranted() || len(sent[0].Envelope.GetGrant().Network.GetTable().GetEndpoints()) != 1 {
 			c.Fatalf("the leader has sent %v", sent)

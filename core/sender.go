@@ -45,7 +45,7 @@ func (n *Node) accepts(in Receive) bool {
 	// Hosts send only Syncs and Hellos. A Raft message beside one of them would take precedence.
 	if in.Raft == nil {
 		// A host that the state does not have learns only that it was removed.
-		if envelope.GetSync() != nil {
+		if envelope.GetHeartbeat() != nil {
 			return true
 		}
 		if envelope.GetHello() != nil {

@@ -123,9 +123,9 @@ func TestMessageNamesSenderAndRecipient(t *testing.T) {
 func TestNewServerKeepsItsFirstListOfServers(t *testing.T) {
 	r := newRig(t)
 	r.self.Host = &logv1.HostState{}
-	r.join(r.self, r.peer, r.third).hear(peerID, raftpb.MsgHeartbeat, &raftpb.Message{Term: proto.Uint64(diskTerm)})
+	r.join(r.self, r.peer, r.third).receiveFrom(peerID, raftpb.MsgHeartbeat, &raftpb.Message{Term: proto.Uint64(diskTerm)})
 	r.step(Observed{Inventory: true}).answer(&logv1.Grant{Servers: []*logv1.Node{r.peer}})
-	r.expect(r.hear(thirdID, raftpb.MsgHeartbeat, &raftpb.Message{}).recipients(raftpb.MsgHeartbeatResp), thirdID)
+	r.expect(r.receiveFrom(thirdID, raftpb.MsgHeartbeat, &raftpb.Message{}).recipients(raftpb.MsgHeartbeatResp), thirdID)
 }
 
 func TestEvictedNodeSendsNoAddresses(t *testing.T) {

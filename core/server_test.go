@@ -25,13 +25,13 @@ func TestFollowerAnswersOnlyWhatIsDurable(t *testing.T) {
 		{raftpb.MsgApp, raftpb.MsgAppResp, appendAfter(diskRevision, term, cordonCommand(1)), term, thirdID},
 		{raftpb.MsgApp, raftpb.MsgAppResp, appendAfter(diskRevision, term+1, cordonCommand(2)), term + 1, 0},
 	} {
-		r.expectNone(r.hear(thirdID, c.kind, c.m).out.Messages)
+		r.expectNone(r.receiveFrom(thirdID, c.kind, c.m).out.Messages)
 		r.expectNone(r.step(Wrote{r.inFlight.Seq - 1}).out.Messages)
 		r.expect(r.step(r.finishWrite()).recipients(c.answer), thirdID)
 		d := r.stored()
 		r.expect([]any{d.hard.GetTerm(), d.hard.GetVote(), d.entries}, c.term, c.vote, c.m.Entries)
 	}
-	r.hear(thirdID, raftpb.MsgHeartbeat, &raftpb.Message{Commit: new(r.lastIndex())})
+	r.receiveFrom(thirdID, raftpb.MsgHeartbeat, &raftpb.Message{Commit: new(r.lastIndex())})
 	r.expect([]any{r.out.Write, r.out.Applied[0].Index}, nil, diskRevision+1) // a commit needs no write
 }
 
@@ -46,14 +46,16 @@ func TestLeaderSendsAppendsDuringItsWrite(t *testing.T) {
 
 	// All work during a write shares the next batch.
 	r.step(Request{ID: 32, Command: cordonCommand(2)}).step(Request{ID: 33, Command: cordonCommand(3)}).wait(flushEvery).tick()
-	r.hear(thirdID, raftpb.MsgPreVote, &raftpb.Message{}).expectNone(r.acknowledge(peerID, r.lastIndex()+1).answered())
+	r.receiveFrom(thirdID, raftpb.MsgPreVote, &raftpb.Message{}).expectNone(r.acknowledge(peerID, r.lastIndex()+1).answered())
 	r.step(r.finishWrite()).expect([]any{len(r.entries), r.recipients(raftpb.MsgHeartbeat), r.sent(raftpb.MsgPreVoteResp)}, 2, peerID, thirdID, nil)
 	r.step(r.finishWrite()).expect([]any{r.answered(), r.recipients(raftpb.MsgPreVoteResp)}, 31, thirdID)
 }
 
 func TestLeaderThatStepsDownDuringWriteDoesNotLead(t *testing.T) {
 	runCases(t, map[string]func(*rig){
-		"new term":  func(r *rig) { r.hear(peerID, raftpb.MsgHeartbeat, &raftpb.Message{Term: proto.Uint64(leaderTerm + 1)}) },
+		"new term": func(r *rig) {
+			r.receiveFrom(peerID, raftpb.MsgHeartbeat, &raftpb.Message{Term: proto.Uint64(leaderTerm + 1)})
+		},
 		"no quorum": func(r *rig) { r.tick().tick().tick().tick().tick().tick() },
 	}, func(r *rig, depose func(*rig)) {
 		r.cfg.ElectionTicks = 3
@@ -77,7 +79,7 @@ func TestEntriesThatCommitConfigurationChangeAreStored(t *testing.T) {
 	m.Commit = m.Entries[0].Index
 	m.Entries[0].Type = raftpb.EntryConfChangeV2.Enum()
 	m.Entries[0].Data = logv1.Encode(&raftpb.ConfChangeV2{Changes: []*raftpb.ConfChangeSingle{newConfChange(raftpb.ConfChangeRemoveNode, thirdID)}})
-	r := newRig(t).follow().hear(peerID, raftpb.MsgApp, m).restart()
+	r := newRig(t).follow().receiveFrom(peerID, raftpb.MsgApp, m).restart()
 	r.expect(r.node.State().Meta().Voters, selfID, peerID)
 }
 
@@ -108,10 +110,10 @@ func TestFollowersCampaignInTurnWhenTheLeaderExits(t *testing.T) {
 func TestEarlyCampaignEndsWithLeader(t *testing.T) {
 	r := newRig(t).follow()
 	r.cutOff = true
-	r.step(PeerLost{peerID}).hear(peerID, raftpb.MsgHeartbeat, &raftpb.Message{Term: proto.Uint64(diskTerm + 1)})
+	r.step(PeerLost{peerID}).receiveFrom(peerID, raftpb.MsgHeartbeat, &raftpb.Message{Term: proto.Uint64(diskTerm + 1)})
 	r.expectNone(r.tick().sent(raftpb.MsgPreVote))
 	r.expect(r.node.Status().Counts.LeaderChanges, 1) // the same leader has returned
-	r.hear(thirdID, raftpb.MsgAppResp, &raftpb.Message{Term: proto.Uint64(diskTerm + 2)})
+	r.receiveFrom(thirdID, raftpb.MsgAppResp, &raftpb.Message{Term: proto.Uint64(diskTerm + 2)})
 	r.expectNone(r.tick().sent(raftpb.MsgPreVote))
 }
 
@@ -195,7 +197,7 @@ func TestDamagedEntryIsNotSkipped(t *testing.T) {
 		m.Entries[0].Type = &kind
 		m.Entries[0].Data = []byte{0xff}
 		defer func() { r.expectText(recover(), "decode entry 201") }()
-		r.follow().hear(peerID, raftpb.MsgApp, m)
+		r.follow().receiveFrom(peerID, raftpb.MsgApp, m)
 	})
 }
 
@@ -213,7 +215,7 @@ func TestFatalErrorOfRaftPanics(t *testing.T) {
 
 // rejectAppend answers a new leader's first append as a server with an empty log.
 func (r *rig) rejectAppend(from uint64) *rig {
-	return r.hear(from, raftpb.MsgAppResp, &raftpb.Message{Reject: new(true), Index: proto.Uint64(diskRevision)})
+	return r.receiveFrom(from, raftpb.MsgAppResp, &raftpb.Message{Reject: new(true), Index: proto.Uint64(diskRevision)})
 }
 
 func TestLeaderRepeatsSnapshotOnlyAfterFailure(t *testing.T) {
@@ -225,7 +227,7 @@ func TestLeaderRepeatsSnapshotOnlyAfterFailure(t *testing.T) {
 		r.expect([]any{m.To, m.State.Revision(), m.Raft.Snapshot.Metadata}, thirdID, diskRevision+1, &raftpb.SnapshotMetadata{
 			Index: proto.Uint64(diskRevision + 1), Term: proto.Uint64(leaderTerm), ConfState: &raftpb.ConfState{Voters: r.meta.Voters, Learners: r.meta.Learners},
 		})
-		r.step(SnapshotSent{thirdID, ok}).hear(thirdID, raftpb.MsgHeartbeatResp, &raftpb.Message{})
+		r.step(SnapshotSent{thirdID, ok}).receiveFrom(thirdID, raftpb.MsgHeartbeatResp, &raftpb.Message{})
 		r.expect(r.recipients(next), thirdID)
 	}
 }
@@ -237,5 +239,5 @@ func TestSnapshotIsNotSentWithLaterState(t *testing.T) {
 	r.propose(cordonCommand(1)).propose(cordonCommand(2)).acknowledge(peerID, r.lastIndex()+1).step(r.finishWrite())
 	r.rejectAppend(thirdID).propose(cordonCommand(3)).step(r.finishWrite()) // applies the first command
 	r.expect(r.rejectAppend(14).step(r.finishWrite()).recipients(raftpb.MsgSnap), 14)
-	r.expect(r.hear(thirdID, raftpb.MsgHeartbeatResp, &raftpb.Message{}).recipients(raftpb.MsgSnap), thirdID)
+	r.expect(r.receiveFrom(thirdID, raftpb.MsgHeartbeatResp, &raftpb.Message{}).recipients(raftpb.MsgSnap), thirdID)
 }

@@ -20,8 +20,8 @@ import (
 // a host starts no VM while the newest state that it has received records a shutdown.
 
 const (
-	// shutdownSyncInterval is the time between Syncs while the cluster lacks news of a shutdown.
-	shutdownSyncInterval = 250 * milli
+	// shutdownHeartbeatInterval is the time between Syncs while the cluster lacks news of a shutdown.
+	shutdownHeartbeatInterval = 250 * milli
 	// answerTimeout is how long a shutdown allows for a Grant, or for the handover of the leadership.
 	answerTimeout = 2 * second
 	// lastReportsTimeout limits the exchange with a responding cluster after the last guest has ended.
@@ -120,14 +120,14 @@ func (h *host) runningVMs() (names []string) {
 
 // awaitsCluster reports whether a host without guests still has news for a cluster that responds.
 func (h *host) awaitsCluster() bool {
-	responds := h.now.Boot-max(h.grantedSyncAt, h.shutdown.begunAt) < answerTimeout
+	responds := h.now.Boot-max(h.grantedHeartbeatAt, h.shutdown.begunAt) < answerTimeout
 	inTime := h.shutdown.endedAt == 0 || h.now.Boot-h.shutdown.endedAt < lastReportsTimeout
-	return h.hasShutdownNews() && (responds && inTime)
+	return h.hasShutdownChanges() && (responds && inTime)
 }
 
-// hasShutdownNews reports whether the cluster has yet to record the end or the cancellation of a
+// hasShutdownChanges reports whether the cluster has yet to record the end or the cancellation of a
 // shutdown, or the removal of a VM during one.
-func (h *host) hasShutdownNews() bool {
+func (h *host) hasShutdownChanges() bool {
 	if h.shutdown.begunAt == 0 {
 		return h.shutdown.recorded != nil
 	}

@@ -40,8 +40,8 @@ const (
 
 // rollCall is a leader's request for a response from each voter. At most one is open at a time.
 type rollCall struct {
-	count      uint64               // of the roll calls in this term
-	syncs      map[*logv1.Sync]bool // that arrived before the open roll call began; empty if none is open
+	count      uint64                    // of the roll calls in this term
+	heartbeats map[*logv1.Heartbeat]bool // that arrived before the open roll call began; empty if none is open
 	responders map[uint64]bool
 }
 
@@ -56,7 +56,7 @@ func (s *server) isWriteSlow(limit int64) bool {
 
 // answerDuringSlowWrite responds to a heartbeat that Raft has processed. Raft's own response follows after the
 // write, as a harmless duplicate.
-func (s *server) answerDuringSlowWrite(heartbeat *raftpb.Message) {
+func (s *server) answerDuringSlowWrite(raftHeartbeat *raftpb.Message) {
 	if !s.isWriteSlow(hungWrite) {
 		return
 	}
@@ -64,17 +64,17 @@ func (s *server) answerDuringSlowWrite(heartbeat *raftpb.Message) {
 	// The log in memory gets a hard state only once that is durable.
 	durable, _, _ := s.log.InitialState() // it returns no error
 	term := s.raft.BasicStatus().GetTerm()
-	if heartbeat.GetTerm() != term || durable.GetTerm() != term {
-		mark.ReachIf(heartbeat.GetTerm() == term, "raft: a heartbeat arrives during the slow write of its term")
+	if raftHeartbeat.GetTerm() != term || durable.GetTerm() != term {
+		mark.ReachIf(raftHeartbeat.GetTerm() == term, "raft: a heartbeat arrives during the slow write of its term")
 		return
 	}
 
 	s.sendRaft(&raftpb.Message{
 		Type:    raftpb.MsgHeartbeatResp.Enum(),
 		From:    new(s.id.ID),
-		To:      heartbeat.From,
+		To:      raftHeartbeat.From,
 		Term:    &term,
-		Context: heartbeat.Context,
+		Context: raftHeartbeat.Context,
 	})
 }
 
@@ -84,8 +84,8 @@ func (l *leader) leadDuringSlowWrite() {
 		return
 	}
 
-	if len(l.rollCall.syncs) == 0 {
-		l.rollCall = rollCall{count: l.rollCall.count + 1, syncs: l.rounds.queuedSyncs(), responders: map[uint64]bool{}}
+	if len(l.rollCall.heartbeats) == 0 {
+		l.rollCall = rollCall{count: l.rollCall.count + 1, heartbeats: l.rounds.queuedHeartbeats(), responders: map[uint64]bool{}}
 	}
 
 	// The heartbeats have no commit index, because that depends on the progress of each follower.
@@ -143,7 +143,7 @@ func (s *server) takeRollCallResponse(m *raftpb.Message) {
 // countResponder notes that a server follows this leader. With a quorum, it closes the roll call and answers the renewals.
 func (l *leader) countResponder(id uint64) {
 	call := &l.rollCall
-	if len(call.syncs) == 0 {
+	if len(call.heartbeats) == 0 {
 		return
 	}
 	call.responders[id] = true
@@ -159,8 +159,8 @@ func (l *leader) countResponder(id uint64) {
 		return
 	}
 
-	confirmed := call.syncs
-	call.syncs = nil
+	confirmed := call.heartbeats
+	call.heartbeats = nil
 
 	// Before that, the state may lack a fence or a change of the voters from an earlier term.
 	if l.state.Meta().GetAppliedTerm() != l.term {
@@ -168,13 +168,13 @@ func (l *leader) countResponder(id uint64) {
 		return
 	}
 
-	isConfirmedRenewal := func(sync *logv1.Sync) bool {
-		node := l.state.Node(sync.NodeId)
-		return confirmed[sync] && holdsLeases(node) && node.Host.BootId == sync.BootId
+	isConfirmedRenewal := func(heartbeat *logv1.Heartbeat) bool {
+		node := l.state.Node(heartbeat.NodeId)
+		return confirmed[heartbeat] && holdsLeases(node) && node.Host.BootId == heartbeat.BootId
 	}
-	for _, sync := range l.rounds.takeSyncs(isConfirmedRenewal) {
+	for _, heartbeat := range l.rounds.takeHeartbeats(isConfirmedRenewal) {
 		mark.Reach("leases: a roll call confirms a renewal during a slow write")
-		sync.Withdrawing = nil // an entry that is not applied yet may have put the replica back in service
-		l.grantOrRefuse(sync)
+		heartbeat.Withdrawing = nil // an entry that is not applied yet may have put the replica back in service
+		l.grantOrRefuse(heartbeat)
 	}
 }

@@ -18,7 +18,7 @@ func (r *rig) stallLeader() *rig {
 // stallFollower is stallLeader for a follower. The entry of the write comes from a leader of term.
 func (r *rig) stallFollower(term uint64) *rig {
 	r.slowDisk = true
-	return r.hear(peerID, raftpb.MsgApp, appendAfter(diskRevision, term, cordonCommand(1))).wait(slowWrite)
+	return r.receiveFrom(peerID, raftpb.MsgApp, appendAfter(diskRevision, term, cordonCommand(1))).wait(slowWrite)
 }
 
 // grantedNonces returns the nonces of the Syncs that the last step has granted.
@@ -31,11 +31,13 @@ func (r *rig) grantedNonces() (nonces []uint64) {
 	return nonces
 }
 
-func withNonce(nonce uint64) func(*logv1.Sync) { return func(m *logv1.Sync) { m.Nonce = nonce } }
+func withNonce(nonce uint64) func(*logv1.Heartbeat) {
+	return func(m *logv1.Heartbeat) { m.Nonce = nonce }
+}
 
 func TestLeaderRenewsDuringSlowWrite(t *testing.T) {
 	r := newRig(t).lead().stallLeader()
-	r.expect(r.sync(hostSync()).tick().grantedNonces(), 55)
+	r.expect(r.sendHeartbeat(hostHeartbeat()).tick().grantedNonces(), 55)
 	r.expect(r.recipients(raftpb.MsgHeartbeat), peerID, thirdID)
 
 	// The Sync gets no second answer after the write.
@@ -43,16 +45,16 @@ func TestLeaderRenewsDuringSlowWrite(t *testing.T) {
 	r.expectNone(r.step(r.finishWrite()).grantedNonces())
 }
 
-func TestRenewalDuringSlowWriteNeedsQuorumAfterItsSync(t *testing.T) {
+func TestRenewalDuringSlowWriteNeedsQuorumAfterItsHeartbeat(t *testing.T) {
 	r := newRig(t).lead().stallLeader()
 	r.cutOff = true
 	respond := func(from uint64, heartbeat Message) []uint64 {
-		return r.hear(from, raftpb.MsgHeartbeatResp, &raftpb.Message{Context: heartbeat.Raft.Context}).grantedNonces()
+		return r.receiveFrom(from, raftpb.MsgHeartbeatResp, &raftpb.Message{Context: heartbeat.Raft.Context}).grantedNonces()
 	}
 
-	first := r.sync(hostSync(withNonce(55))).tick().sent(raftpb.MsgHeartbeat)[0]
+	first := r.sendHeartbeat(hostHeartbeat(withNonce(55))).tick().sent(raftpb.MsgHeartbeat)[0]
 	r.expectNone(r.grantedNonces())
-	r.sync(hostSync(withNonce(56))).tick()
+	r.sendHeartbeat(hostHeartbeat(withNonce(56))).tick()
 	r.expect(respond(peerID, first), 55)
 
 	second := r.tick().sent(raftpb.MsgHeartbeat)[0]
@@ -69,28 +71,28 @@ func TestRenewalDuringSlowWriteCountsOnlyVotersOfItsTerm(t *testing.T) {
 	}, func(r *rig, c response) {
 		r.meta.Learners = []uint64{r.addNode(14, learner).Id}
 		r.lead().stallLeader().cutOff = true
-		heartbeat := r.sync(hostSync()).tick().sent(raftpb.MsgHeartbeat)[0]
-		r.hear(c.from, raftpb.MsgHeartbeatResp, &raftpb.Message{Term: &c.term, Context: heartbeat.Raft.Context})
+		heartbeat := r.sendHeartbeat(hostHeartbeat()).tick().sent(raftpb.MsgHeartbeat)[0]
+		r.receiveFrom(c.from, raftpb.MsgHeartbeatResp, &raftpb.Message{Term: &c.term, Context: heartbeat.Raft.Context})
 		r.expectNone(r.grantMessages())
 	})
 }
 
 func TestNewLeaderRenewsNothingBeforeItHasAppliedItsEntry(t *testing.T) {
 	r := newRig(t).open().campaign().stallLeader()
-	r.expectNone(r.sync(hostSync()).tick().grantMessages())
+	r.expectNone(r.sendHeartbeat(hostHeartbeat()).tick().grantMessages())
 }
 
 // An entry that admits the host may be committed, and wait for the disk.
 func TestUnknownHostGetsNoAnswerDuringSlowWrite(t *testing.T) {
 	r := newRig(t).lead().stallLeader()
-	r.expectNone(r.sync(hostSync(func(m *logv1.Sync) { m.NodeId = strangerID })).tick().grantMessages())
+	r.expectNone(r.sendHeartbeat(hostHeartbeat(func(m *logv1.Heartbeat) { m.NodeId = strangerID })).tick().grantMessages())
 }
 
 func TestOnlyVoterRenewsWhileItsDiskHangs(t *testing.T) {
 	r := newRig(t)
 	r.meta.Voters = []uint64{selfID}
 	r.open().stallLeader().wait(hungWrite)
-	r.expect(r.sync(hostSync()).tick().grantedNonces(), 55)
+	r.expect(r.sendHeartbeat(hostHeartbeat()).tick().grantedNonces(), 55)
 }
 
 func TestLeaderWithHungDiskStopsItsHeartbeats(t *testing.T) {
@@ -115,7 +117,7 @@ func TestFollowerAnswersHeartbeatsDuringSlowWrite(t *testing.T) {
 	r := newRig(t).follow().stallFollower(diskTerm)
 	heartbeat := func(term uint64) []Message {
 		m := &raftpb.Message{Term: proto.Uint64(term), Context: []byte("12345678")}
-		return r.hear(peerID, raftpb.MsgHeartbeat, m).out.Messages
+		return r.receiveFrom(peerID, raftpb.MsgHeartbeat, m).out.Messages
 	}
 
 	responses := heartbeat(diskTerm)
@@ -131,6 +133,6 @@ func TestFollowerAnswersHeartbeatsDuringSlowWrite(t *testing.T) {
 func TestFollowerAnswersNoHeartbeatBeforeItsTermIsDurable(t *testing.T) {
 	r := newRig(t).follow().stallFollower(diskTerm + 1)
 	for _, term := range []uint64{diskTerm, diskTerm + 1} {
-		r.expectNone(r.hear(peerID, raftpb.MsgHeartbeat, &raftpb.Message{Term: &term}).out.Messages)
+		r.expectNone(r.receiveFrom(peerID, raftpb.MsgHeartbeat, &raftpb.Message{Term: &term}).out.Messages)
 	}
 }

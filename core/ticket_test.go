@@ -54,7 +54,7 @@ func TestLateGrantDoesNotTurnTheLeadersTimeBack(t *testing.T) {
 	h := n.host
 	before := n.Status().LeaderTime
 	for i, want := range []access.LeaderTime{before, {Term: 9, Logged: 7, Age: before.Age}} {
-		h.pendingSyncs[1] = h.grantedSyncAt - 1 + int64(i)
+		h.pendingHeartbeats[1] = h.grantedHeartbeatAt - 1 + int64(i)
 		h.handleGrant(1, &logv1.Grant{NodeId: n.id.ID, BootId: n.cfg.BootID, Nonce: 1, Granted: true, Epoch: h.epoch, Settings: h.settings, Term: 9, LoggedTime: 7})
 		if got := n.Status().LeaderTime; got != want {
 			t.Errorf("%+v, want %+v", got, want)

@@ -8,9 +8,9 @@ import (
 
 // This file tells hosts when the dependencies of a VM let it start: see vmm/turn.go. Nothing of it is stored.
 
-// trackTurn keeps the list for Sync.starting. A new entry is sent at once, so that a VM whose dependencies run
+// trackDependencyWait keeps the list for Sync.starting. A new entry is sent at once, so that a VM whose dependencies run
 // waits only for one round trip.
-func (h *host) trackTurn(uid string, waits bool) {
+func (h *host) trackDependencyWait(uid string, waits bool) {
 	before := len(h.starting)
 	h.starting = withUID(h.starting, uid, waits)
 	if len(h.starting) > before {
@@ -18,12 +18,12 @@ func (h *host) trackTurn(uid string, waits bool) {
 	}
 }
 
-// takeTurns passes on the turns in the answer to a Sync that was sent at askedAt.
-func (h *host) takeTurns(grant *logv1.Grant, askedAt int64) {
-	for _, turn := range grant.Turns {
-		if unit := h.units[turn.Uid]; unit != nil {
-			unit.TakeTurn(h.now.Boot, askedAt, turn)
-			h.planVM(turn.Uid)
+// takeDependencyStatuses passes on the turns in the answer to a Sync that was sent at askedAt.
+func (h *host) takeDependencyStatuses(grant *logv1.Grant, askedAt int64) {
+	for _, status := range grant.Dependencies {
+		if unit := h.units[status.Uid]; unit != nil {
+			unit.SetDependencyStatus(h.now.Boot, askedAt, status)
+			h.planVM(status.Uid)
 		}
 	}
 }
@@ -35,10 +35,10 @@ type lastReport struct {
 	observations []*logv1.Observation
 }
 
-func (l *leader) noteReport(view *hostView, sync *logv1.Sync) {
-	view.lastReport = lastReport{at: l.now.Boot, observations: sync.Observations}
-	if !sync.Lapsed {
-		view.lastReport.epoch = sync.Epoch
+func (l *leader) noteReport(view *hostView, heartbeat *logv1.Heartbeat) {
+	view.lastReport = lastReport{at: l.now.Boot, observations: heartbeat.Observations}
+	if !heartbeat.Lapsed {
+		view.lastReport.epoch = heartbeat.Epoch
 	}
 }
 
@@ -55,15 +55,15 @@ func (l *leader) hasCurrentStatus(vm *logv1.VM) bool {
 	return !slices.ContainsFunc(view.lastReport.observations, isUnrecorded)
 }
 
-// turnsFor returns Grant.turns. A host is not trusted, so it gets one answer for each VM, and only for its own.
-func (l *leader) turnsFor(sync *logv1.Sync) (turns []*logv1.Turn) {
+// dependencyStatusesFor returns Grant.turns. A host is not trusted, so it gets one answer for each VM, and only for its own.
+func (l *leader) dependencyStatusesFor(heartbeat *logv1.Heartbeat) (statuses []*logv1.DependencyStatus) {
 	previous := ""
-	for _, uid := range sync.Starting {
+	for _, uid := range heartbeat.Starting {
 		vm := l.state.VMByUID(uid)
-		if uid > previous && vm.GetPlacement().GetNodeId() == sync.NodeId {
-			turns = append(turns, l.state.TurnOf(vm, l.hasCurrentStatus))
+		if uid > previous && vm.GetPlacement().GetNodeId() == heartbeat.NodeId {
+			statuses = append(statuses, l.state.DependencyStatusOf(vm, l.hasCurrentStatus))
 			previous = uid
 		}
 	}
-	return turns
+	return statuses
 }

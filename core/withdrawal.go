@@ -14,8 +14,8 @@ import (
 // This file confirms the withdrawal of replicas: see vmm/service.go. Nothing of it is stored, and a new leader
 // gets all facts with the hosts' next Syncs.
 
-// withdrawalSyncInterval is the time between the Syncs of a host that waits for a confirmation.
-const withdrawalSyncInterval = 200 * milli
+// withdrawalHeartbeatInterval is the time between the Syncs of a host that waits for a confirmation.
+const withdrawalHeartbeatInterval = 200 * milli
 
 // noteWithdrawals makes the host report at once when its router has carried out a change for which a stop may wait.
 func (h *host) noteWithdrawals(change *logv1.NetworkTable) {
@@ -86,15 +86,15 @@ func (l *leader) noteRouted(n *logv1.Node) {
 
 // confirmWithdrawals returns Grant.withdrawn. The state must have the host's reports, because an earlier one
 // could put a replica back in service.
-func (l *leader) confirmWithdrawals(sync *logv1.Sync, host *logv1.HostState) []string {
+func (l *leader) confirmWithdrawals(heartbeat *logv1.Heartbeat, host *logv1.HostState) []string {
 	isUnrecorded := func(o *logv1.Observation) bool { return o.Sequence > host.Sequence }
-	if len(sync.Withdrawing) == 0 || slices.ContainsFunc(sync.Observations, isUnrecorded) {
-		mark.ReachIf(len(sync.Withdrawing) > 0, "services: a withdrawal waits for the unrecorded reports of its host")
+	if len(heartbeat.Withdrawing) == 0 || slices.ContainsFunc(heartbeat.Observations, isUnrecorded) {
+		mark.ReachIf(len(heartbeat.Withdrawing) > 0, "services: a withdrawal waits for the unrecorded reports of its host")
 		return nil
 	}
 
 	var confirmed []string
-	for _, entry := range sync.Withdrawing {
+	for _, entry := range heartbeat.Withdrawing {
 		uid, container := bootspec.SplitName(entry)
 		vm := l.state.VMByUID(uid)
 		if network.IsWithdrawn(record.Container(vm, container)) && vm.GetEndpointRevision() <= l.routedEverywhere {

@@ -85,7 +85,7 @@ func stepNode(t *testing.T, n *core.Node, at *core.Time, in core.Input) {
 // extends a lease. Raft messages are excluded, because Raft assumes correct peers.
 func FuzzReceive(f *testing.F) {
 	for _, e := range []*logv1.Envelope{
-		{Body: &logv1.Envelope_Sync{Sync: &logv1.Sync{NodeId: 1, BootId: "b", Epoch: 1, Nonce: 7}}},
+		{Body: &logv1.Envelope_Heartbeat{Heartbeat: &logv1.Heartbeat{NodeId: 1, BootId: "b", Epoch: 1, Nonce: 7}}},
 		{Body: &logv1.Envelope_Grant{Grant: &logv1.Grant{NodeId: 2, BootId: "b", Epoch: 1, Granted: true, Nonce: 2, Settings: record.DefaultSettings(), To: 9, Assignments: []*logv1.Assignment{{Uid: "x"}}}}},
 		{Body: &logv1.Envelope_Grant{Grant: &logv1.Grant{NodeId: 2, BootId: "b", Epoch: 1, From: 3, To: 9}}},
 		{Body: &logv1.Envelope_Forward{Forward: &logv1.Forward{Commands: []*logv1.Command{{RequestId: "0-00000000000000000000000000000001", Op: &logv1.Command_Cordon{}}}}}},

@@ -11,14 +11,14 @@ import (
 
 // auditExports is an interceptor that records each export before its first byte is sent, so that no handler can omit that.
 // A call that fails without an answer has exported nothing.
-type auditExports struct{ visits *gate.Visits }
+type auditExports struct{ auditor *gate.Auditor }
 
 func (a auditExports) record(ctx context.Context, procedure string, request any) error {
 	export := gate.ExportOf(procedure, request)
 	if export == nil {
 		return nil
 	}
-	return a.visits.Export(ctx, export)
+	return a.auditor.Export(ctx, export)
 }
 
 func (a auditExports) WrapUnary(next connect.UnaryFunc) connect.UnaryFunc {

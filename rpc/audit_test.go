@@ -74,7 +74,7 @@ func TestRepeatedExportHasFewEventsAndAllLogLines(t *testing.T) {
 	}
 
 	s.wantEvents(3, "the key of the CA")
-	s.wantLines(5, "user=ann kind=VISIT_KIND_EXPORT_STATE")
+	s.wantLines(5, "user=ann kind=AUDIT_KIND_EXPORT_STATE")
 }
 
 func TestSecretOfADeletedVMCanBeTraced(t *testing.T) {
@@ -114,7 +114,7 @@ func TestGuessesOfASecretAreLoggedAndLimited(t *testing.T) {
 	}
 }
 
-func TestListOfProcessesIsAVisit(t *testing.T) {
+func TestListOfProcessesIsAudited(t *testing.T) {
 	s := newAuditScene(t, blixardv1.Role_ROLE_ADMIN)
 	s.must(s.ann.VM.CreateVM(t.Context(), &blixardv1.CreateVMRequest{Name: "web", Spec: rpctest.PublicSpec()}))
 	s.node.ReportVMs(s.node.ID)

@@ -56,14 +56,14 @@ func TestRequestsAreInTheLog(t *testing.T) {
 		t.Fatal(err)
 	}
 	placed := 0
-	news, _ := view.Since(0, true)
-	for _, e := range news.Events {
+	delta, _ := view.Since(0, true)
+	for _, e := range delta.Events {
 		if e.Vm == "web" && l[0]["revision"] == float64(e.Index) {
 			placed++
 		}
 	}
 	if placed == 0 {
-		t.Errorf("no event of %v has the revision of %v: %v", created, l[0], news.Events)
+		t.Errorf("no event of %v has the revision of %v: %v", created, l[0], delta.Events)
 	}
 
 	// A rejected request without an id from the caller.

@@ -47,7 +47,7 @@ func (s *Server) routes(stopping context.Context, cfg Config, store backend.Stor
 			wireErrors{stopping},
 			rejectUnknown{},
 			hideVariables{},
-			auditExports{s.visits},
+			auditExports{s.auditor},
 		),
 	)
 	opts := connect.WithHandlerOptions(base, api.WithCodecs())
@@ -108,7 +108,7 @@ func (s *Server) addPublicServices(mux *http.ServeMux, cfg Config, store backend
 	add(blixardv1connect.NewDiskServiceHandler(api.NewDiskService(store, changes, s.Hosts), opts))
 	add(blixardv1connect.NewEventServiceHandler(api.NewEventService(store), opts))
 	add(blixardv1connect.NewFlakeServiceHandler(api.NewFlakeService(store, s.Hosts, s.Keys, s.Images), opts))
-	add(blixardv1connect.NewGuestServiceHandler(api.NewGuestService(store, s.Hosts, cfg.Guests, s.visits), opts))
+	add(blixardv1connect.NewGuestServiceHandler(api.NewGuestService(store, s.Hosts, cfg.Guests, s.auditor), opts))
 	add(blixardv1connect.NewImageServiceHandler(api.NewImageService(s.Images), opts))
 	add(blixardv1connect.NewAddressServiceHandler(api.NewAddressService(store, changes), opts))
 	add(blixardv1connect.NewNetworkServiceHandler(api.NewNetworkService(store, changes), opts))

@@ -81,7 +81,7 @@ type Server struct {
 	// Ingress watches the certificates of the domains. The daemon runs it on a server.
 	Ingress *ingress.Monitor
 
-	visits *gate.Visits
+	auditor *gate.Auditor
 	// stop ends the streams.
 	stop context.CancelFunc
 }
@@ -106,7 +106,7 @@ func NewServer(cfg Config) *Server {
 	if cfg.TLS != nil {
 		cfg.TLS.VerifyNode = s.Gate.VerifyNode
 	}
-	s.visits = gate.NewVisits(changes, cfg.Log, stopping.Done())
+	s.auditor = gate.NewAuditor(changes, cfg.Log, stopping.Done())
 	s.Hosts = hostapi.NewClient(store, s.Gate, cfg.TLS, cfg.Host)
 	s.Keys = hostapi.NewKeys(store, changes, s.Hosts, cfg.Keyring, cfg.Log)
 	s.Repositories = backup.Repositories{Keys: s.Keys, Dir: cfg.BackupDir}

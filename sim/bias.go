@@ -55,7 +55,7 @@ var biases = []bias{
 	{5, Exploring},
 	{3, Relocating},
 	{3, Voting},
-	{2, orderCrashes},
+	{2, actionCrashes},
 	{2, clones},
 	{6, Suspending},
 	{3, Overcommitted},
@@ -734,9 +734,9 @@ func shimCrashes(c *Config) {
 	c.enablePoints(chance.Stream(c.Seed, "shims"), 1, crashOnce, names...)
 }
 
-// orderCrashes crashes a daemon once at each point around the orders for a VM.
-func orderCrashes(c *Config) {
-	names := crashpoint.Order.Names()
+// actionCrashes crashes a daemon once at each point around the orders for a VM.
+func actionCrashes(c *Config) {
+	names := crashpoint.Dispatch.Names()
 	for _, verb := range []vmm.Verb{vmm.Build, vmm.Start, vmm.Remove, vmm.Rebind} {
 		names = append(names, crashpoint.Action[verb].Names()...)
 	}

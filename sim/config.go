@@ -35,7 +35,7 @@ type Config struct {
 	UntilEvent uint64
 	// Patience, if set, overrides how long a healed world may take to converge. The shrinker shortens
 	// it.
-	Patience time.Duration
+	ConvergenceTimeout time.Duration
 	// Profile names the profile that produced this Config: see profiles.go.
 	Profile string
 	// Mutant plants a bug by its name, in a build that carries them: see package

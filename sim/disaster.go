@@ -68,10 +68,10 @@ func (s *Simulation) runDisaster(seed uint64) {
 	}
 
 	s.Clients.FinishRestore(client.RestoreHabits{
-		Hesitation:  chance.Pick(random, 0, 0, 10*time.Second, 30*time.Second),
-		IsImpatient: random.IntN(3) == 0,
-		IsErratic:   random.IntN(3) == 0,
-		HasBackups:  chance.Stream(seed, "backups of volumes").IntN(2) == 0,
+		Hesitation:   chance.Pick(random, 0, 0, 10*time.Second, 30*time.Second),
+		AcceptsEarly: random.IntN(3) == 0,
+		IsErratic:    random.IntN(3) == 0,
+		HasBackups:   chance.Stream(seed, "backups of volumes").IntN(2) == 0,
 	})
 	if random.IntN(3) == 0 { // a second disaster then restores a cluster in the middle of this restore
 		s.RunLater(chance.Uniform(random, 0, 10*time.Second), s.TakeBackup)

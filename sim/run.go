@@ -44,7 +44,7 @@ func New(cfg Config) *Simulation {
 		World:    w,
 		Clients:  clients,
 		Faults:   fault.NewInjector(w, clients, &cfg.Mix.Schedule, cfg.Script),
-		Checkers: check.New(w, clients, check.Options{Patience: cfg.Patience, SkipsCostly: cfg.skipsCostlyCheckers()}),
+		Checkers: check.New(w, clients, check.Options{ConvergenceTimeout: cfg.ConvergenceTimeout, SkipsCostly: cfg.skipsCostlyCheckers()}),
 		config:   cfg,
 		marks:    map[string]time.Duration{},
 	}

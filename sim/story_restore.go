@@ -175,7 +175,7 @@ func DisksFromBackups(s *Story) {
 
 	s.Restore()
 	s.MustDo(client.Uncordon, "n1", nil)
-	s.Clients.FinishRestore(client.RestoreHabits{IsImpatient: true, HasBackups: true})
+	s.Clients.FinishRestore(client.RestoreHabits{AcceptsEarly: true, HasBackups: true})
 	s.wantRunningOn("a", s.Machines[0])
 }
 

@@ -48,7 +48,7 @@ func (t Transcript) String() string {
 	}
 	c := t.Config
 	c.setDefaults()
-	leftOut := []string{"Until", "UntilEvent", "Record", "Patience", "Profile"}
+	leftOut := []string{"Until", "UntilEvent", "Record", "ConvergenceTimeout", "Profile"}
 	writeLine("world", fieldtext.FromStruct(c, Config{Tick: standardTick}, leftOut...))
 	writeLine("settings", fieldtext.FromMessage(c.Settings, StandardSettings()))
 	writeLine("mix", fieldtext.FromStruct(*c.Mix, CalmMix()))

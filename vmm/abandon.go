@@ -29,7 +29,7 @@ func (u *Unit) planAbandon(now int64, c Context) *Action {
 	if state.actionID != 0 {
 		return nil
 	}
-	if !u.hasOrderedAbandon() {
+	if !u.hasIssuedAbandon() {
 		*state = abandonment{}
 	}
 
@@ -67,17 +67,17 @@ func (u *Unit) finishAbandon(now int64, d Done) {
 	u.abandonment.killedAt = now
 }
 
-// hasOrderedAbandon reports whether the newest Abandon was for the present assignment.
-func (u *Unit) hasOrderedAbandon() bool {
+// hasIssuedAbandon reports whether the newest Abandon was for the present assignment.
+func (u *Unit) hasIssuedAbandon() bool {
 	return u.Want.GetAbandon() && logv1.Equal(u.abandonment.incarnation, u.Want.Incarnation)
 }
 
 // isAbandoned reports whether the VM was to be abandoned, and no guest of it can execute here any more.
-func (u *Unit) isAbandoned() bool { return u.hasOrderedAbandon() && u.abandonment.isSettled }
+func (u *Unit) isAbandoned() bool { return u.hasIssuedAbandon() && u.abandonment.isSettled }
 
 // awaitsAbandon reports whether all other actions must wait. A late Abandon would kill a later instance, and a Kill adds nothing to it.
 func (u *Unit) awaitsAbandon() bool {
-	return u.abandonment.actionID != 0 || (u.hasOrderedAbandon() && u.Seen.Liveness == Alive)
+	return u.abandonment.actionID != 0 || (u.hasIssuedAbandon() && u.Seen.Liveness == Alive)
 }
 
 // FullVolumes returns the uids of the replicated volumes for which the guest is paused, because the disk is full.

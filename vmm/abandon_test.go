@@ -23,20 +23,20 @@ func (r *rig) wantAcknowledged(want bool) {
 func TestAbandonedVMIsReleasedAfterTheKillTime(t *testing.T) {
 	r := runningRig(t)
 	r.abandonVM()
-	r.wantOrders(Abandon)
-	r.wantNoMoreOrders()
+	r.wantActions(Abandon)
+	r.wantNoMoreActions()
 	r.wantAcknowledged(false)
 
-	r.finishOrder(Abandon, "")
-	r.wantNoOrdersFor(killTime - 1)
+	r.finishAction(Abandon, "")
+	r.wantNoActionsFor(killTime - 1)
 	r.wantAcknowledged(false)
-	r.wantNoOrdersFor(1)
+	r.wantNoActionsFor(1)
 	r.wantAcknowledged(true)
 
 	// The files go when the disk has let the processes end.
-	r.wantNoMoreOrders()
+	r.wantNoMoreActions()
 	r.endGuest(nil)
-	r.wantOrders(Remove)
+	r.wantActions(Remove)
 	if failure := r.Observation().LastFailure; failure != nil {
 		t.Errorf("the kill counts as the failure %v", failure)
 	}
@@ -45,50 +45,50 @@ func TestAbandonedVMIsReleasedAfterTheKillTime(t *testing.T) {
 func TestFailedAbandonReleasesNothing(t *testing.T) {
 	r := runningRig(t)
 	r.abandonVM()
-	r.wantOrders(Abandon)
-	r.finishOrder(Abandon, "the process is stuck")
-	r.wantNoOrdersFor(killRetry - 1)
+	r.wantActions(Abandon)
+	r.finishAction(Abandon, "the process is stuck")
+	r.wantNoActionsFor(killRetry - 1)
 
 	r.now += killTime
-	r.wantOrders(Abandon)
+	r.wantActions(Abandon)
 	r.wantAcknowledged(false)
 }
 
 func TestAbandonOvertakesHungStart(t *testing.T) {
 	r := builtRig(t)
 	r.abandonVM()
-	r.wantOrders(Abandon)
-	r.finishOrder(Abandon, "")
-	r.wantNoOrdersFor(killTime)
+	r.wantActions(Abandon)
+	r.finishAction(Abandon, "")
+	r.wantNoActionsFor(killTime)
 	r.wantAcknowledged(true)
 }
 
 func TestAbandonCoversOnlyItsIncarnation(t *testing.T) {
 	r := runningRig(t)
 	r.abandonVM()
-	r.wantOrders(Abandon)
-	r.finishOrder(Abandon, "")
-	r.wantNoOrdersFor(killTime)
+	r.wantActions(Abandon)
+	r.finishAction(Abandon, "")
+	r.wantNoActionsFor(killTime)
 
 	r.replaceVM()
-	r.wantOrders(Abandon)
+	r.wantActions(Abandon)
 	r.wantAcknowledged(false)
 }
 
 func TestAbandonedVMKeepsItsFullVolumes(t *testing.T) {
 	r := runningRig(t)
 	r.Want.Volumes = []*logv1.VolumeConfig{
-		{Volume: &logv1.VolumeOrder{Uid: "plain"}},
-		{Volume: &logv1.VolumeOrder{Uid: "copied", Replication: &logv1.ReplicationOrder{Writer: true}}},
+		{Volume: &logv1.DesiredVolume{Uid: "plain"}},
+		{Volume: &logv1.DesiredVolume{Uid: "copied", Replication: &logv1.DesiredReplication{Writer: true}}},
 	}
 	r.report.Paused = true
 	r.report.DiskFull = true
-	r.wantOrders()
+	r.wantActions()
 
 	r.abandonVM()
-	r.wantOrders(Abandon)
+	r.wantActions(Abandon)
 	r.endGuest(nil)
-	r.wantOrders()
+	r.wantActions()
 	if got := r.FullVolumes(); !slices.Equal(got, []string{"copied"}) {
 		t.Errorf("the full volumes are %q", got)
 	}

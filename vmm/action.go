@@ -18,7 +18,7 @@ const (
 	// beginning of its first Build on.
 	//
 	// Build delays no other action of the VM, which may be running with an older spec. A newer Build ends it, and so
-	// do Kill and Remove. A Build also fills volumes, for VolumeOrder.take_over or an offline move (migrate_disks.go).
+	// do Kill and Remove. A Build also fills volumes, for DesiredVolume.take_over or an offline move (migrate_disks.go).
 	Build Verb = iota + 1
 	// Start creates the instance's directory and new own volumes, and starts its shim and hypervisor. Done is sent
 	// as soon as the shim has been spawned or has refused, and reports follow. Starting a running
@@ -62,19 +62,19 @@ const (
 	// Paused guest and resumes it. A repeated TakeOver succeeds. TakeOver fails if the guest is not
 	// Loaded. If the instance is Down, only its volumes are taken over.
 	TakeOver
-	// Send migrates a running guest to the peer in the assignment's MigrationOrder. Done is sent once
+	// Send migrates a running guest to the peer in the assignment's MigrationTask. Done is sent once
 	// the transfer is in progress, and Report.Outgoing then shows progress and failure. Other actions
 	// run during the transfer, and Stop and Kill cancel it first. A Send after a failure or a daemon
 	// restart begins a new transfer. After the handover, Send succeeds without effect.
 	Send
-	// Unsend cancels a Send. Success guarantees that the guest continues here, and that this Send never
+	// CancelMigration cancels a Send. Success guarantees that the guest continues here, and that this Send never
 	// hands it over. After an error the handover may have happened, or may still happen: see the report.
-	// Unsend succeeds if no Send is in progress.
-	Unsend
-	// Keep lists all volumes of this host. The runner creates missing volumes, grows those that are too
+	// CancelMigration succeeds if no Send is in progress.
+	CancelMigration
+	// ReconcileVolumes lists all volumes of this host. The runner creates missing volumes, grows those that are too
 	// small and not in use, and deletes those marked for removal. Other volumes are unchanged.
 	// Observed.Volumes reports the result and every later change.
-	Keep
+	ReconcileVolumes
 	// Snapshot atomically saves the memory and disks of a live guest as Action.Snapshot. The guest is
 	// paused for this, and then returns to its previous state. Snapshot succeeds if the snapshot already
 	// exists. Stop, Kill and Remove make a Snapshot in progress fail.
@@ -90,9 +90,9 @@ const (
 	// actions, and no Start or Receive that was ordered earlier starts a guest after its success. Processes that are
 	// stuck in the kernel may remain, and the instance is reported as alive until they have ended.
 	Abandon
-	// Knock opens a TCP connection to each of Action.Knocks, and closes it. Observed.Heard reports the machines that
+	// ProbeMachines opens a TCP connection to each of Action.Knocks, and closes it. Observed.Heard reports the machines that
 	// accept or refuse it within a second. The others get no answer.
-	Knock
+	ProbeMachines
 	// StartContainer asks the agent of a pod to begin Action.ContainerStart. The agent ignores the order while the container
 	// is alive, and if that attempt has already begun. Done is sent at once, and the order may be lost or late, so only
 	// Report.Pod shows the effect.
@@ -107,8 +107,8 @@ const (
 
 var verbNames = [...]string{
 	"?", "Build", "Start", "Stop", "Kill", "Rebind", "Remove", "Extend", "Prepare", "Pause", "Resume",
-	"Probe", "Receive", "TakeOver", "Send", "Unsend", "Keep", "Snapshot", "KeepSnapshots", "Balloon", "Abandon", "Knock",
-	"StartContainer", "StopContainer", "TestDisk",
+	"Probe", "Receive", "TakeOver", "Send", "CancelMigration", "ReconcileVolumes", "Snapshot", "KeepSnapshots", "Balloon", "Abandon",
+	"ProbeMachines", "StartContainer", "StopContainer", "TestDisk",
 }
 
 func (v Verb) String() string {
@@ -137,8 +137,8 @@ type Action struct {
 	Unused []uint32
 	// Preparations are the runners that Prepare keeps ready.
 	Preparations []*logv1.Preparation
-	// Knocks are the machines for Knock.
-	Knocks []*logv1.Knock
+	// MachineProbes are the machines for Knock.
+	MachineProbes []*logv1.MachineProbe
 	// Container is the name of the container that a Probe, a StartContainer or a StopContainer is for.
 	Container string
 	// ContainerStart is the attempt to start or to stop, and GraceMs is the grace period of a StopContainer.
@@ -151,7 +151,7 @@ type Action struct {
 	// MayBoot is set for a Probe of a guest that has started recently, and has passed no check.
 	MayBoot bool
 	// Volumes is the list for Keep, and Revision is the revision of that list.
-	Volumes  []*logv1.VolumeOrder
+	Volumes  []*logv1.DesiredVolume
 	Revision uint64
 	// Snapshot is the uid of the snapshot to take.
 	Snapshot string
@@ -165,8 +165,8 @@ type Action struct {
 	Restarts uint32
 	// AwaitClient makes the program of a Start wait for a client.
 	AwaitClient bool
-	// StopOrder has the grace period of a Stop, if it differs from that of the start.
-	StopOrder *logv1.PowerOrder
+	// StopRequest has the grace period of a Stop, if it differs from that of the start.
+	StopRequest *logv1.PowerRequest
 	// Shutdown is set while the host shuts down. Stop and Kill then first record durably that the
 	// shutdown ends a live instance: see Report.Shutdown.
 	Shutdown bool
@@ -266,7 +266,7 @@ type Report struct {
 	//   - A durable record in the VM's directory forbids this attempt to run again.
 	//
 	// The value survives the instance's exit and daemon restarts, until the instance is removed or
-	// another attempt starts. Resume, Pause, Send and Unsend fail or have no effect, and Stop kills.
+	// another attempt starts. Resume, Pause, Send and CancelMigration fail or have no effect, and Stop kills.
 	HandedOver uint64
 }
 
@@ -284,10 +284,10 @@ const (
 
 func (i Incoming) String() string { return [...]string{"", "Opening", "Listening", "Loaded"}[i] }
 
-// Outgoing is the progress of a Send. The value is zero if no Send was ordered, after Unsend, and
+// Outgoing is the progress of a Send. The value is zero if no Send was ordered, after CancelMigration, and
 // after the handover.
 type Outgoing struct {
-	// Migration is the id of the MigrationOrder.
+	// Migration is the id of the MigrationTask.
 	Migration uint64
 	// Failed is set if the migration failed and the guest continues here. Message is the cause.
 	Failed  bool

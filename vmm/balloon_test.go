@@ -16,28 +16,28 @@ func oversizedRig(t *testing.T) *rig {
 
 func TestBalloonFollowsSpecUpToBootSize(t *testing.T) {
 	r := oversizedRig(t)
-	r.wantOrders(Balloon)
-	r.finishOrder(Balloon, "the guest is busy")
-	r.wantOrdersAfter(balloonRetry, Balloon)
-	r.finishOrder(Balloon, "the guest is busy")
+	r.wantActions(Balloon)
+	r.finishAction(Balloon, "the guest is busy")
+	r.wantActionsAfter(balloonRetry, Balloon)
+	r.finishAction(Balloon, "the guest is busy")
 	r.Want.Spec.MemoryBytes = 2048 << 20
-	r.wantOrders(Balloon)
-	r.finishOrder(Balloon, "the guest is slow")
+	r.wantActions(Balloon)
+	r.finishAction(Balloon, "the guest is slow")
 	wantEqual(t, r.Observation().MemoryMessage, "the guest is slow")
 	r.report.MemoryMiB = 1024
-	r.wantNoMoreOrders()
+	r.wantNoMoreActions()
 	wantEqual(t, r.Observation().MemoryMessage, "")
 }
 
 func TestBalloonOfNewAttemptDoesNotWait(t *testing.T) {
 	r := oversizedRig(t)
-	r.wantOrders(Balloon)
-	r.finishOrder(Balloon, "the guest is busy")
+	r.wantActions(Balloon)
+	r.finishAction(Balloon, "the guest is busy")
 	r.endGuest(crash)
 	r.wantBackoff(1, Start)
 	r.bootGuest()
 	r.report.BootMiB = 1024
-	r.wantOrders(Balloon)
+	r.wantActions(Balloon)
 }
 
 func TestBalloonNeedsSettledGuest(t *testing.T) {
@@ -53,16 +53,16 @@ func TestBalloonNeedsSettledGuest(t *testing.T) {
 	}, func(t *testing.T, change func(*rig)) {
 		r := oversizedRig(t)
 		change(r)
-		r.wantOrders()
+		r.wantActions()
 	})
 }
 
 // Seed 1156266: the cluster moved the VM, and started it again.
-func TestVMFinishesWhileAnOrderHangs(t *testing.T) {
+func TestVMFinishesWhileAnActionHangs(t *testing.T) {
 	r := oversizedRig(t)
 	r.Want.Spec.RestartPolicy = restartNever
-	r.wantOrders(Balloon)
+	r.wantActions(Balloon)
 	r.endGuest(crash)
-	r.wantOrders()
+	r.wantActions()
 	wantEqual(t, r.Observation().Finished, true)
 }

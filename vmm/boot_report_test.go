@@ -9,10 +9,10 @@ import (
 func TestContainerIsBootingUntilItsAgentResponds(t *testing.T) {
 	r := adoptedRig(t)
 	r.report.AwaitsAgent = true
-	r.wantOrders()
+	r.wantActions()
 	r.wantStatus(running, vocab.Booting, "booting")
 
 	r.report.AwaitsAgent = false
-	r.wantOrders()
+	r.wantActions()
 	r.wantStatus(running, vocab.Running, "")
 }

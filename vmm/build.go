@@ -40,14 +40,14 @@ func (u *Unit) assignedSpec() spec {
 // isBuilt reports whether the newest successful Build was for the assigned spec.
 func (u *Unit) isBuilt() bool { return u.build.builtSpec == u.assignedSpec() }
 
-// hasOrderedBuild reports whether the newest Build was for the assigned spec, whatever its result.
-func (u *Unit) hasOrderedBuild() bool { return u.build.spec == u.assignedSpec() }
+// hasIssuedBuild reports whether the newest Build was for the assigned spec, whatever its result.
+func (u *Unit) hasIssuedBuild() bool { return u.build.spec == u.assignedSpec() }
 
 // isBuilding reports whether a Build of the assigned spec is in progress.
-func (u *Unit) isBuilding() bool { return u.build.id != 0 && u.hasOrderedBuild() }
+func (u *Unit) isBuilding() bool { return u.build.id != 0 && u.hasIssuedBuild() }
 
 // hasBuildFailed reports whether the Build of the assigned spec has failed or was cancelled.
-func (u *Unit) hasBuildFailed() bool { return u.hasOrderedBuild() && u.build.id == 0 && !u.isBuilt() }
+func (u *Unit) hasBuildFailed() bool { return u.hasIssuedBuild() && u.build.id == 0 && !u.isBuilt() }
 
 // planBuild builds the spec for the next start while the instance runs.
 func (u *Unit) planBuild(now int64, c Context) *Action {
@@ -55,9 +55,9 @@ func (u *Unit) planBuild(now int64, c Context) *Action {
 		u.build.failed.message = ""
 		return nil
 	}
-	if !u.hasOrderedBuild() {
+	if !u.hasIssuedBuild() {
 		u.build.failed = failedBuilds{} // the backoff belongs to an older spec
-		return u.orderBuild(c)
+		return u.issueBuild(c)
 	}
 
 	if u.isBuilding() {
@@ -66,7 +66,7 @@ func (u *Unit) planBuild(now int64, c Context) *Action {
 	if u.waitsUntil(now, u.build.failed.retryAt) {
 		return nil
 	}
-	return u.orderBuild(c)
+	return u.issueBuild(c)
 }
 
 // needsBuildWhileRunning reports whether the assigned spec of a live instance must be built. The running spec is
@@ -82,7 +82,7 @@ func (u *Unit) needsBuildWhileRunning() bool {
 	return hasNewSpec || u.needsRestart() || lacksRunner
 }
 
-func (u *Unit) orderBuild(c Context) *Action {
+func (u *Unit) issueBuild(c Context) *Action {
 	a := u.newAction(c, Build)
 	u.build.spec = u.assignedSpec()
 	u.build.id = a.ID
@@ -113,7 +113,7 @@ func (u *Unit) finishBuild(now int64, d Done) {
 			u.setStatus(logv1.Phase_PHASE_PENDING, vocab.Cancelled, "the build or download was cancelled")
 		}
 	case d.Err == "":
-		mark.ReachIf(u.Want != nil && !u.hasOrderedBuild(), "nix: a build succeeds after its spec was replaced")
+		mark.ReachIf(u.Want != nil && !u.hasIssuedBuild(), "nix: a build succeeds after its spec was replaced")
 		u.build.builtSpec = u.build.spec
 		u.build.runner = d.Runner
 		u.build.failed = failedBuilds{}

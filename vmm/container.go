@@ -22,23 +22,23 @@ type container struct {
 	assigned, assignedIn *blixardv1.VMSpec
 
 	seen ContainerReport
-	sent sentOrder
+	sent sentAction
 	// ownExit is how the newest attempt has ended, or nil if it is alive or was stopped by an order.
 	ownExit     *Exit
 	lastFailure *logv1.Failure
 	backoff
-	turn containerTurn
+	dependencyWait containerDependencyWait
 }
 
-// sentOrder is a StartContainer or a StopContainer whose effect no report has shown yet.
-type sentOrder struct {
+// sentAction is a StartContainer or a StopContainer whose effect no report has shown yet.
+type sentAction struct {
 	verb      Verb // 0 if there is no such order
 	graceMs   uint32
 	expiresAt int64
 }
 
-// orderLifetime is the time after which an order for the agent counts as lost.
-const orderLifetime = 5 * second
+// actionLifetime is the time after which an order for the agent counts as lost.
+const actionLifetime = 5 * second
 
 // containerState follows from a container's order and its report. It is never stored.
 //
@@ -73,7 +73,7 @@ func (k *container) state() containerState {
 		return containerRunning
 	case k.seen.IsAlive(), k.sent.verb == StartContainer:
 		return containerStarting
-	case k.order().Stopped:
+	case k.desired().Stopped:
 		return containerStopped
 	case k.finalExit() != nil:
 		return containerFinished
@@ -101,9 +101,9 @@ func (k *container) plan(now int64, c Context) *Action {
 		return k.planStop(now, c)
 	case containerStopped:
 		k.resetBackoff()
-		k.turn = containerTurn{}
+		k.dependencyWait = containerDependencyWait{}
 	case containerFinished:
-		k.turn = containerTurn{}
+		k.dependencyWait = containerDependencyWait{}
 	}
 	return nil
 }
@@ -113,10 +113,10 @@ func (k *container) expireTimers(now int64) {
 	if !k.unit.waitsUntil(now, k.retryAt) {
 		k.retryAt = 0
 	}
-	k.turn.isOverdue = k.turn.patientUntil != 0 && !k.unit.waitsUntil(now, k.turn.patientUntil)
+	k.dependencyWait.isOverdue = k.dependencyWait.deadline != 0 && !k.unit.waitsUntil(now, k.dependencyWait.deadline)
 	if k.sent.verb == StartContainer && !k.unit.waitsUntil(now, k.sent.expiresAt) {
 		mark.Reach("pods: the agent does not carry out a start in time")
-		k.sent = sentOrder{}
+		k.sent = sentAction{}
 	}
 }
 
@@ -134,7 +134,7 @@ func (k *container) planStart(now int64, c Context) *Action {
 		start.Restarts++
 	}
 
-	k.sent = sentOrder{verb: StartContainer, expiresAt: now + orderLifetime}
+	k.sent = sentAction{verb: StartContainer, expiresAt: now + actionLifetime}
 	action := k.newAction(c, StartContainer)
 	action.ContainerStart = start
 	return action
@@ -155,7 +155,7 @@ func (k *container) planStop(now int64, c Context) *Action {
 		return nil
 	}
 
-	k.sent = sentOrder{verb: StopContainer, graceMs: graceMs, expiresAt: now + orderLifetime}
+	k.sent = sentAction{verb: StopContainer, graceMs: graceMs, expiresAt: now + actionLifetime}
 	action := k.newAction(c, StopContainer)
 	action.ContainerStart = k.seen.ContainerStart
 	action.GraceMs = graceMs
@@ -168,11 +168,11 @@ func (k *container) mustStop() bool {
 }
 
 // isEndedByUser reports whether a user has stopped or restarted the container since its newest start.
-func (k *container) isEndedByUser() bool { return k.order().Stopped || !k.isInWantedRun() }
+func (k *container) isEndedByUser() bool { return k.desired().Stopped || !k.isInWantedRun() }
 
 func (k *container) stopGraceMs() uint32 {
-	if k.isEndedByUser() && k.order().StopGraceMs != nil {
-		return k.order().GetStopGraceMs()
+	if k.isEndedByUser() && k.desired().StopGraceMs != nil {
+		return k.desired().GetStopGraceMs()
 	}
 	return k.spec().StopGraceMs()
 }
@@ -185,10 +185,10 @@ func (k *container) observe(now int64, report ContainerReport, isPoweringOff boo
 		k.resetAttempt()
 	}
 	if isNewAttempt || isNewExit {
-		k.sent = sentOrder{}
+		k.sent = sentAction{}
 		k.ownExit = nil
 		k.retryAt = 0
-		k.turn = containerTurn{isPassed: true}
+		k.dependencyWait = containerDependencyWait{isPassed: true}
 	}
 
 	k.seen = report
@@ -232,37 +232,37 @@ func (k *container) finalExit() *Exit {
 		return k.ownExit
 	}
 
-	if run := k.order().FinishedRun; run != 0 && run == k.wantedRun() {
-		return ProgramExit(k.order().ExitCode)
+	if run := k.desired().FinishedRun; run != 0 && run == k.wantedRun() {
+		return ProgramExit(k.desired().ExitCode)
 	}
 	return nil
 }
 
 // wantedRun returns the run generation that the container should have in this instance.
 func (k *container) wantedRun() uint32 {
-	order := k.order()
+	desired := k.desired()
 	if !k.unit.needsRestart() {
-		return order.RunGeneration
+		return desired.RunGeneration
 	}
 
 	// The newest run belongs to the next instance. Otherwise a job could finish it with the old image, while the new one
 	// is still being downloaded.
 	if k.seen.Attempt == 0 {
-		return order.FinishedRun
+		return desired.FinishedRun
 	}
 	return k.seen.RunGeneration
 }
 
 func (k *container) isInWantedRun() bool { return k.seen.RunGeneration == k.wantedRun() }
 
-// order returns the container's desired state. One that an update has removed must stop.
-func (k *container) order() *logv1.ContainerOrder {
-	for _, order := range k.unit.Want.GetContainerOrders() {
-		if order.Name == k.name {
-			return order
+// desired returns the container's desired state. One that an update has removed must stop.
+func (k *container) desired() *logv1.DesiredContainer {
+	for _, desired := range k.unit.Want.GetDesiredContainers() {
+		if desired.Name == k.name {
+			return desired
 		}
 	}
-	return &logv1.ContainerOrder{Stopped: true}
+	return &logv1.DesiredContainer{Stopped: true}
 }
 
 func (k *container) isKnown() bool { return k.unit.Seen.Pod.Containers != nil }

@@ -10,18 +10,18 @@ import (
 // A container waits for its start_after before its first start in a guest, and after it was stopped or has finished. As
 // for a VM, a restart does not wait. The host has all facts, so the wait needs no quorum.
 
-// containerTurn is the state of the wait for the dependencies.
-type containerTurn struct {
-	isPassed     bool  // the next start is a restart
-	patientUntil int64 // turnLimit after the beginning of the wait, or 0
-	isOverdue    bool  // that time has passed
+// containerDependencyWait is the state of the wait for the dependencies.
+type containerDependencyWait struct {
+	isPassed  bool  // the next start is a restart
+	deadline  int64 // dependencyTimeout after the beginning of the wait, or 0
+	isOverdue bool  // that time has passed
 }
 
 // noteWait begins the time limit of a container that waits.
 func (k *container) noteWait(now int64) {
-	if k.turn.patientUntil == 0 {
-		k.turn.patientUntil = now + turnLimit
-		k.unit.waitsUntil(now, k.turn.patientUntil)
+	if k.dependencyWait.deadline == 0 {
+		k.dependencyWait.deadline = now + dependencyTimeout
+		k.unit.waitsUntil(now, k.dependencyWait.deadline)
 	}
 }
 
@@ -36,7 +36,7 @@ func (k *container) awaited() *blixardv1.Dependency {
 		return &blixardv1.Dependency{Name: owner.name}
 	}
 
-	if k.turn.isPassed {
+	if k.dependencyWait.isPassed {
 		return nil
 	}
 
@@ -67,7 +67,7 @@ func (k *container) waitsFor(other *container, dependency *blixardv1.Dependency)
 	needsSuccess := dependency.Condition == blixardv1.DependencyCondition_DEPENDENCY_CONDITION_COMPLETED && !dependency.Optional
 
 	switch {
-	case other.order().Stopped: // the user wants the pod to run without it
+	case other.desired().Stopped: // the user wants the pod to run without it
 		mark.ReachIf(needsSuccess && other.seen.Attempt != 0, "pods: a required job is stopped before its success")
 		return needsSuccess && other.seen.Attempt != 0
 	case needsSuccess, !other.isFailing():
@@ -75,7 +75,7 @@ func (k *container) waitsFor(other *container, dependency *blixardv1.Dependency)
 	}
 
 	// A server may have worked for weeks beside a dependency whose check fails, and must return after a power cut.
-	return !dependency.Optional && !k.turn.isOverdue
+	return !dependency.Optional && !k.dependencyWait.isOverdue
 }
 
 // meets reports whether the wanted run of the container has reached a condition.

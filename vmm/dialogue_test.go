@@ -140,13 +140,13 @@ func (k *dialogueState) setAssignment(d *datadriven.TestData) {
 		case "incarnation":
 			fmt.Sscan(arg.Vals[0], &a.Incarnation.Index)
 		case "source": // the value is the migration id; attempt 1 moves
-			a.Migration = &logv1.MigrationOrder{Role: logv1.MigrationRole_MIGRATION_ROLE_SOURCE, Attempt: 1}
+			a.Migration = &logv1.MigrationTask{Role: logv1.MigrationRole_MIGRATION_ROLE_SOURCE, Attempt: 1}
 			fmt.Sscan(arg.Vals[0], &a.Migration.Id)
 		case "send":
 			a.Migration.Send = true
 		case "target":
 			a.Run = false
-			a.Migration = &logv1.MigrationOrder{Role: logv1.MigrationRole_MIGRATION_ROLE_TARGET}
+			a.Migration = &logv1.MigrationTask{Role: logv1.MigrationRole_MIGRATION_ROLE_TARGET}
 			fmt.Sscan(arg.Vals[0], &a.Migration.Id)
 			a.Incarnation.Index = a.Migration.Id
 		case "unbound":

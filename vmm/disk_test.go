@@ -18,11 +18,11 @@ func TestForeignInstanceIsKilledAndRemoved(t *testing.T) {
 	}, func(t *testing.T, change func(*rig)) {
 		r := runningRig(t)
 		change(r)
-		r.wantOrders(Kill)
+		r.wantActions(Kill)
 		r.wantStatus(stopping, "NotAssigned", "not assigned")
 
 		r.endGuest(nil)
-		r.wantOrders(Remove)
+		r.wantActions(Remove)
 		r.wantFailures(0)
 	})
 }
@@ -38,25 +38,25 @@ func TestBackoffEndsWhenAllMissingVolumesAreBack(t *testing.T) {
 
 	for _, second := range []*logv1.VolumeReport{{Uid: "another"}, {Uid: "b", Absent: true}, {Uid: "b", Error: "shrunk"}} {
 		wantEqual(t, r.ObserveVolumes(inventoryOf(first, second)), false)
-		r.wantOrders()
+		r.wantActions()
 	}
 
 	wantEqual(t, r.ObserveVolumes(inventoryOf(first, &logv1.VolumeReport{Uid: "b"})), true)
-	r.wantOrders(Start)
+	r.wantActions(Start)
 	r.wantFailures(0)
 }
 
 func TestStartOpensOnlyTheOwnVolumesOfItsSpec(t *testing.T) {
 	r := newRig(t)
 	r.Want.Spec.Source = &blixardv1.VMSpec_Boot{Boot: &blixardv1.BootImage{Disks: []*blixardv1.Disk{{Name: "data", SizeBytes: 1 << 20}}}}
-	named := &logv1.VolumeConfig{Disk: "named", Volume: &logv1.VolumeOrder{}}
-	dropped := &logv1.VolumeConfig{Disk: "dropped", Volume: &logv1.VolumeOrder{Owner: r.UID}}
-	own := &logv1.VolumeConfig{Disk: "data", Volume: &logv1.VolumeOrder{Owner: r.UID}}
+	named := &logv1.VolumeConfig{Disk: "named", Volume: &logv1.DesiredVolume{}}
+	dropped := &logv1.VolumeConfig{Disk: "dropped", Volume: &logv1.DesiredVolume{Owner: r.UID}}
+	own := &logv1.VolumeConfig{Disk: "data", Volume: &logv1.DesiredVolume{Owner: r.UID}}
 	r.Want.Volumes = []*logv1.VolumeConfig{named, dropped, own}
 
-	r.wantOrders(Build)
-	r.finishOrder(Build, "")
+	r.wantActions(Build)
+	r.finishAction(Build, "")
 
-	wantEqual(t, r.wantOrders(Start).Assignment.Volumes, []*logv1.VolumeConfig{named, own})
+	wantEqual(t, r.wantActions(Start).Assignment.Volumes, []*logv1.VolumeConfig{named, own})
 	wantEqual(t, r.Want.Volumes, []*logv1.VolumeConfig{named, dropped, own})
 }

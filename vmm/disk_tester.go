@@ -33,25 +33,25 @@ type DiskTester struct {
 }
 
 type diskTest struct {
-	order *logv1.DiskTest
+	request *logv1.DiskTest
 	// goodSince is the time of the order, or of the last result that was bad or has ended a hang.
 	goodSince int64
 	hasPassed bool
 }
 
-// SetOrders takes the complete list of a host's volume orders.
-func (t *DiskTester) SetOrders(now int64, orders []*logv1.VolumeOrder) {
+// SetDesired takes the complete list of a host's volume orders.
+func (t *DiskTester) SetDesired(now int64, desiredVolumes []*logv1.DesiredVolume) {
 	earlier := t.tests
 	t.tests = map[string]*diskTest{}
-	for _, volume := range orders {
-		order := volume.Replication.GetDiskTest()
-		if order == nil {
+	for _, volume := range desiredVolumes {
+		request := volume.Replication.GetDiskTest()
+		if request == nil {
 			continue
 		}
 
 		test := earlier[volume.Uid]
-		if test == nil || test.order.Id != order.Id {
-			test = &diskTest{order: order, goodSince: now}
+		if test == nil || test.request.Id != request.Id {
+			test = &diskTest{request: request, goodSince: now}
 		}
 		t.tests[volume.Uid] = test
 	}
@@ -76,7 +76,7 @@ func (t *DiskTester) Finish(now int64, condition DiskCondition) {
 
 	// any order: each alike
 	for _, test := range t.tests {
-		lacksSpace := condition == DiskLacksSpace && test.order.NeedsSpace
+		lacksSpace := condition == DiskLacksSpace && test.request.NeedsSpace
 		if hasHung || lacksSpace || condition == DiskFails {
 			test.goodSince = now
 		}
@@ -94,7 +94,7 @@ func (t *DiskTester) Passed(now int64) map[string]uint64 {
 	// any order: fills a map
 	for uid, test := range t.tests {
 		if test.hasPassed {
-			passed[uid] = test.order.Id
+			passed[uid] = test.request.Id
 		}
 	}
 	return passed

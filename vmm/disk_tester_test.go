@@ -12,8 +12,8 @@ type testedDisk struct {
 	now int64
 }
 
-func (d *testedDisk) order(test *logv1.DiskTest) {
-	d.SetOrders(d.now, []*logv1.VolumeOrder{{Uid: "data", Replication: &logv1.ReplicationOrder{DiskTest: test}}})
+func (d *testedDisk) request(test *logv1.DiskTest) {
+	d.SetDesired(d.now, []*logv1.DesiredVolume{{Uid: "data", Replication: &logv1.DesiredReplication{DiskTest: test}}})
 }
 
 // hangs is the condition of a disk that gives no result.
@@ -35,8 +35,8 @@ func TestDiskPassesOnlyWithFreshAndSteadyResults(t *testing.T) {
 		then func(*testedDisk)
 		want uint64
 	}{
-		{"the order is repeated", func(d *testedDisk) { d.order(&logv1.DiskTest{Id: 7, NeedsSpace: true}) }, 7},
-		{"another test is ordered", func(d *testedDisk) { d.order(&logv1.DiskTest{Id: 8}) }, 0},
+		{"the order is repeated", func(d *testedDisk) { d.request(&logv1.DiskTest{Id: 7, NeedsSpace: true}) }, 7},
+		{"another test is ordered", func(d *testedDisk) { d.request(&logv1.DiskTest{Id: 8}) }, 0},
 		{"the disk fills up", func(d *testedDisk) { d.stay(DiskLacksSpace, second) }, 0},
 		{"the disk fails", func(d *testedDisk) { d.stay(DiskFails, second) }, 0},
 		{"the disk begins to hang", func(d *testedDisk) { d.stay(hangs, diskResultLifetime+second) }, 0},
@@ -45,13 +45,13 @@ func TestDiskPassesOnlyWithFreshAndSteadyResults(t *testing.T) {
 			d.stay(DiskHasSpace, 5*second)
 		}, 0},
 		{"a test needs no space", func(d *testedDisk) {
-			d.order(&logv1.DiskTest{Id: 8})
+			d.request(&logv1.DiskTest{Id: 8})
 			d.stay(DiskLacksSpace, diskSteadyTime)
 		}, 8},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			disk := &testedDisk{}
-			disk.order(&logv1.DiskTest{Id: 7, NeedsSpace: true})
+			disk.request(&logv1.DiskTest{Id: 7, NeedsSpace: true})
 			disk.stay(DiskHasSpace, diskSteadyTime)
 
 			c.then(disk)

@@ -40,17 +40,17 @@ func (u *Unit) recordExit(now int64) {
 	u.status.exitCode = exit.Code
 	u.exitedAttempt = u.Seen.Instance.Attempt
 	isToRunAgain := end.bootTimedOut || end.unhealthy || end.wasFenced
-	u.exitOrdered = end.stopping && !isToRunAgain
-	u.exitForced = u.exitOrdered && end.killed
+	u.exitRequested = end.stopping && !isToRunAgain
+	u.exitForced = u.exitRequested && end.killed
 	if end.stable {
 		u.failures = 0
 	}
 	if exit.endsOtherGuests() {
-		u.turn = turn{}
+		u.dependencyWait = dependencyWait{}
 	}
 
 	switch {
-	case u.exitOrdered:
+	case u.exitRequested:
 		u.resetBackoff()
 		u.setStatus(logv1.Phase_PHASE_STOPPED, vocab.Stopped, "the VM was stopped")
 	case exit.isBlameless():
@@ -88,7 +88,7 @@ func (u *Unit) resetInstanceState() {
 
 	u.stopDeadline = 0
 	u.killedAt = 0
-	u.shutdownOrdered = false
+	u.shutdownRequested = false
 
 	for m := range u.workloads {
 		m.resetAttempt()
@@ -171,7 +171,7 @@ func (u *Unit) isRestartUpToPolicy() bool {
 	}
 
 	// A displaced VM restarts under any policy, but with the backoff of a failure, because it may grow again.
-	wasEndedByHost := u.exitOrdered || u.Seen.HandedOver != 0 || u.lastExit.Reason == vocab.Displaced
+	wasEndedByHost := u.exitRequested || u.Seen.HandedOver != 0 || u.lastExit.Reason == vocab.Displaced
 	return !wasEndedByHost && !u.lastExit.isBlameless()
 }
 

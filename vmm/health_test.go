@@ -47,7 +47,7 @@ func (r *rig) addHealthCheck() *blixardv1.Health {
 func probedRig(t *testing.T) *rig {
 	r := runningRig(t)
 	r.addHealthCheck()
-	r.wantOrders(Probe)
+	r.wantActions(Probe)
 	return r
 }
 
@@ -84,7 +84,7 @@ func TestHealthChangesAfterConsecutiveResults(t *testing.T) {
 			default:
 				r.wantHealth(unhealthy, state)
 			}
-			r.wantOrdersAfter(probeInterval, Probe)
+			r.wantActionsAfter(probeInterval, Probe)
 		}
 	}
 }
@@ -93,13 +93,13 @@ func TestStartPeriodBeginsWhenGuestIsReady(t *testing.T) {
 	r := adoptedRig(t)
 	r.addHealthCheck().StartPeriod = blixardv1.Milliseconds(1000)
 	r.report.Ready = false
-	r.wantNoOrdersFor(5 * second)
+	r.wantNoActionsFor(5 * second)
 	r.report.Ready = true
-	r.wantOrders(Probe)
+	r.wantActions(Probe)
 	r.now += second - 1
-	r.finishOrder(Probe, "refused")
+	r.finishAction(Probe, "refused")
 	r.wantHealth(undecided, "")
-	r.wantOrdersAfter(probeInterval-second+1, Probe)
+	r.wantActionsAfter(probeInterval-second+1, Probe)
 }
 
 func TestBootDoesNotUseStartPeriodOfCommand(t *testing.T) {
@@ -107,11 +107,11 @@ func TestBootDoesNotUseStartPeriodOfCommand(t *testing.T) {
 	h := r.addHealthCheck()
 	h.StartPeriod = blixardv1.Milliseconds(h.IntervalMs() + 1)
 	h.Probe = &blixardv1.Health_Command{Command: &blixardv1.CommandProbe{}}
-	r.wantOrders()
-	r.wantOrdersAfter(probeInterval, Probe)
+	r.wantActions()
+	r.wantActionsAfter(probeInterval, Probe)
 	r.finishWith(Probe, Done{Err: "no agent", Unknown: true})
-	r.wantOrdersAfter(probeInterval, Probe)
-	r.finishOrder(Probe, "refused")
+	r.wantActionsAfter(probeInterval, Probe)
+	r.finishAction(Probe, "refused")
 	r.wantHealth(undecided, "")
 }
 
@@ -120,31 +120,31 @@ func TestUnhealthyVMIsRestartedAsFailure(t *testing.T) {
 		r := probedRig(t)
 		r.Want.Spec.RestartPolicy = restartOnFailure
 		r.Want.Spec.Health.UnhealthyThreshold = 2
-		r.finishOrder(Probe, "timeout")
-		r.wantOrdersAfter(probeInterval, Probe)
+		r.finishAction(Probe, "timeout")
+		r.wantActionsAfter(probeInterval, Probe)
 		r.now += probeTimeout + probeSlack
-		r.finishOrder(Probe, "refused")
-		r.wantOrders(Stop)
+		r.finishAction(Probe, "refused")
+		r.wantActions(Stop)
 		r.wantStatus(stopping, "Unhealthy", "asked to power off")
 		r.endGuest(exit)
-		r.wantOrders()
+		r.wantActions()
 		r.wantStatus(failed, "Unhealthy", "2 times in a row, so the VM was ended: refused")
 		r.wantHealth(0, "")
 		wantEqual(t, r.Observation().ExitCode, code)
 		r.Want.Spec.RestartPolicy = restartNever
-		r.wantNoMoreOrders()
+		r.wantNoMoreActions()
 		r.Want.Spec.RestartPolicy = restartOnFailure
-		r.wantOrders(Start)
+		r.wantActions(Start)
 	}
 }
 
 func TestCrashThatFailsProbeIsReportedAsCrash(t *testing.T) {
 	r := probedRig(t)
-	r.finishOrder(Probe, "connection reset")
-	r.wantOrders(Stop)
+	r.finishAction(Probe, "connection reset")
+	r.wantActions(Stop)
 	r.endGuest(crash)
 	r.Want.Spec.RestartPolicy = restartOnFailure
-	r.wantOrders()
+	r.wantActions()
 	r.wantStatus(failed, "Crashed", "the hypervisor crashed")
 }
 
@@ -152,18 +152,18 @@ func TestUnhealthyVMThatEndsForOtherReasonHasNotFailed(t *testing.T) {
 	runCases(t, changes{
 		"stop": func(r *rig) {
 			r.stopVM()
-			r.wantOrdersAfter(grace, Kill)
+			r.wantActionsAfter(grace, Kill)
 			r.wantStatus(stopping, "Stopping", "killed")
 			r.endGuest(nil)
-			r.wantOrders()
+			r.wantActions()
 		},
-		"delete":   func(r *rig) { r.deleteVM(); r.endGuest(nil); r.wantOrders(Remove) },
-		"unassign": func(r *rig) { r.unassignVM(); r.endGuest(nil); r.wantOrders(Remove) },
-		"lapse":    func(r *rig) { r.endGuest(&Exit{Reason: "Lapsed"}); r.wantOrders(Start) },
+		"delete":   func(r *rig) { r.deleteVM(); r.endGuest(nil); r.wantActions(Remove) },
+		"unassign": func(r *rig) { r.unassignVM(); r.endGuest(nil); r.wantActions(Remove) },
+		"lapse":    func(r *rig) { r.endGuest(&Exit{Reason: "Lapsed"}); r.wantActions(Start) },
 	}, func(t *testing.T, end func(*rig)) {
 		r := probedRig(t)
-		r.finishOrder(Probe, "refused")
-		r.wantOrders(Stop)
+		r.finishAction(Probe, "refused")
+		r.wantActions(Stop)
 		end(r)
 		wantEqual(t, r.Observation().LastFailure, nil)
 	})
@@ -174,7 +174,7 @@ func TestRunIsStableOnlyAfterPassedProbe(t *testing.T) {
 		for _, ran := range []int64{stableRun - second, stableRun} {
 			r := crashingRig(t)
 			r.addHealthCheck().Interval = blixardv1.Milliseconds(uint32(ran / milli))
-			r.wantOrders(Probe)
+			r.wantActions(Probe)
 			first := Done{Err: "no agent", Unknown: true}
 			failures := uint32(3)
 			if passes {
@@ -182,10 +182,10 @@ func TestRunIsStableOnlyAfterPassedProbe(t *testing.T) {
 				failures = 1
 			}
 			r.finishWith(Probe, first)
-			r.wantOrdersAfter(ran, Probe)
+			r.wantActionsAfter(ran, Probe)
 			wantEqual(t, r.Observation().Failures == 0, passes && ran == stableRun)
-			r.finishOrder(Probe, "refused")
-			r.wantOrders(Stop)
+			r.finishAction(Probe, "refused")
+			r.wantActions(Stop)
 			r.now += second
 			r.endGuest(powerOff)
 			r.wantBackoff(failures, Start)
@@ -204,40 +204,40 @@ func TestDisturbedProbeIsIgnored(t *testing.T) {
 		"paused": func(r *rig) {
 			r.report.Paused = true
 			r.report.DiskFull = true
-			r.wantOrders()
+			r.wantActions()
 		},
-		"snapshot": func(r *rig) { r.requestSnapshots("3-60"); r.wantOrders(Snapshot) },
+		"snapshot": func(r *rig) { r.requestSnapshots("3-60"); r.wantActions(Snapshot) },
 	}, func(t *testing.T, disturb func(*rig)) {
 		r := adoptedRig(t)
 		r.addHealthCheck()
-		r.wantOrders(Probe)
+		r.wantActions(Probe)
 		disturb(r)
-		r.finishOrder(Probe, "timeout")
+		r.finishAction(Probe, "timeout")
 		r.wantHealth(undecided, "")
 	})
 }
 
 func TestPausedOrMigratingGuestIsNotProbed(t *testing.T) {
 	runCases(t, changes{
-		"pausing":  func(r *rig) { r.Want.Paused = true; r.wantOrders(Pause); r.finishOrder(Pause, "") },
-		"resuming": func(r *rig) { r.report.Paused = true; r.wantOrders(Resume); r.finishOrder(Resume, "") },
+		"pausing":  func(r *rig) { r.Want.Paused = true; r.wantActions(Pause); r.finishAction(Pause, "") },
+		"resuming": func(r *rig) { r.report.Paused = true; r.wantActions(Resume); r.finishAction(Resume, "") },
 		"sending":  func(r *rig) { r.report.Outgoing.Migration = r.assignSource().Id },
 	}, func(t *testing.T, change func(*rig)) {
 		r := runningRig(t)
 		r.addHealthCheck()
 		change(r)
-		r.wantOrders()
+		r.wantActions()
 		r.Want.Paused = false
 		r.report.Paused = false
 		r.report.Outgoing.Failed = true
-		r.wantOrders(Probe)
+		r.wantActions(Probe)
 	})
 }
 
 func TestUnansweredProbeIsAbandoned(t *testing.T) {
 	r := probedRig(t)
 	old := r.last[Probe]
-	r.wantOrdersAfter(probeTimeout+probeLost, Probe)
+	r.wantActionsAfter(probeTimeout+probeLost, Probe)
 	r.Finish(r.now, Done{Action: old.ID})
 	r.wantHealth(undecided, "")
 }
@@ -252,9 +252,9 @@ func TestInstanceIsProbedWithItsOwnSpec(t *testing.T) {
 		r.Want.Spec.Health = h
 		r.updateWithFallback()
 		r.addHealthCheck()
-		wantEqual(t, r.wantOrders(Build, Probe).Health, h)
+		wantEqual(t, r.wantActions(Build, Probe).Health, h)
 		r.Want.Fallback.SpecGeneration--
-		r.wantNoMoreOrders()
+		r.wantNoMoreActions()
 		r.wantHealth(0, "")
 	}
 }
@@ -265,14 +265,14 @@ func TestCommandCheckWaitsOneIntervalAndNeverRestarts(t *testing.T) {
 	h.Probe = &blixardv1.Health_Command{Command: &blixardv1.CommandProbe{Argv: []string{"check"}}}
 	h.StartPeriod = blixardv1.Milliseconds(3000)
 	h.StartInterval = blixardv1.Milliseconds(2000)
-	r.wantOrders()
-	wantEqual(t, r.wantOrdersAfter(2*second, Probe).MayBoot, true)
-	r.finishOrder(Probe, "starting")
+	r.wantActions()
+	wantEqual(t, r.wantActionsAfter(2*second, Probe).MayBoot, true)
+	r.finishAction(Probe, "starting")
 	r.wantHealth(undecided, "")
-	r.wantOrdersAfter(2*second, Probe)
-	r.finishOrder(Probe, "")
-	wantEqual(t, r.wantOrdersAfter(probeInterval, Probe).MayBoot, false)
-	r.finishOrder(Probe, "broken")
+	r.wantActionsAfter(2*second, Probe)
+	r.finishAction(Probe, "")
+	wantEqual(t, r.wantActionsAfter(probeInterval, Probe).MayBoot, false)
+	r.finishAction(Probe, "broken")
 	r.wantHealth(unhealthy, "broken")
-	r.wantOrdersAfter(probeInterval, Probe)
+	r.wantActionsAfter(probeInterval, Probe)
 }

@@ -6,10 +6,10 @@ import (
 
 // leaseState tracks the leases that were ordered for the instance.
 type leaseState struct {
-	// ordered is the loosest lease of the newest Start and the Rebinds after it. The instance may
+	// requested is the loosest lease of the newest Start and the Rebinds after it. The instance may
 	// have or still get that lease, regardless of the last report. A successful Rebind replaces the
 	// value, and a report that the instance is gone clears it.
-	ordered      leaseBound
+	requested    leaseBound
 	newest       leaseBound // lease of the newest Start or Rebind of this daemon
 	rebindFailed bool       // the newest Rebind failed, but may still take effect
 
@@ -41,8 +41,8 @@ func (u *Unit) effectiveLease() leaseBound {
 	if u.Seen.Liveness == Alive {
 		lease = leaseBound{class: u.Seen.Lease, ms: max(u.Seen.LeaseMs, u.Seen.PendingLeaseMs)}
 	}
-	if u.lease.ordered.class != 0 {
-		lease = loosestBound(lease, u.lease.ordered)
+	if u.lease.requested.class != 0 {
+		lease = loosestBound(lease, u.lease.requested)
 	}
 
 	lease.class = max(lease.class, logv1.LeaseClass_LEASE_CLASS_NONE) // an unspecified class counts as no lease
@@ -108,10 +108,10 @@ func (u *Unit) planRebind(now int64, c Context) *Action {
 
 	// Until the Rebind has succeeded, the instance may have the old lease or the new one.
 	u.lease.newest = u.assignedLease()
-	if u.lease.ordered.class == 0 {
-		u.lease.ordered = u.lease.newest
+	if u.lease.requested.class == 0 {
+		u.lease.requested = u.lease.newest
 	} else {
-		u.lease.ordered = loosestBound(u.lease.ordered, u.lease.newest)
+		u.lease.requested = loosestBound(u.lease.requested, u.lease.newest)
 	}
 
 	u.retryAt = now + second
@@ -140,6 +140,6 @@ func (u *Unit) needsRebind(c Context) bool {
 func (u *Unit) finishRebind(d Done) {
 	u.lease.rebindFailed = d.Err != ""
 	if !u.lease.rebindFailed {
-		u.lease.ordered = u.lease.newest
+		u.lease.requested = u.lease.newest
 	}
 }

@@ -14,14 +14,14 @@ func revertedLeaseRig(t *testing.T) *rig {
 
 	r.Want.LeaseMs -= 1000
 	r.leases[r.Want.LeaseMs] = r.now + 10*second
-	r.wantOrders(Rebind)
+	r.wantActions(Rebind)
 	r.Want.LeaseMs += 1000
 	return r
 }
 
 func TestShorterLeaseIsInUseBeforeItsReport(t *testing.T) {
 	r := revertedLeaseRig(t)
-	r.finishOrder(Rebind, "")
+	r.finishAction(Rebind, "")
 	wantEqual(t, r.MayUseOtherLease(), true)
 }
 

@@ -27,7 +27,7 @@ type migration struct {
 	sentID      uint64 // the migration for which Send was last ordered
 	copied      uint64 // the one for which the transfer of the disks was ordered
 	sendRetryAt int64  // when Send may be ordered again
-	retryAt     int64  // when Unsend or TakeOver may be ordered again
+	retryAt     int64  // when CancelMigration or TakeOver may be ordered again
 	takeOverAt  int64  // when TakeOver was first ordered
 }
 
@@ -68,7 +68,7 @@ func (u *Unit) failMigration(why string) {
 	u.migration.failure = sanitizeMessage(cmp.Or(why, "the reason is not known"))
 }
 
-// planSend orders Send when the cluster allows it, or Unsend for a migration that is no longer in
+// planSend orders Send when the cluster allows it, or CancelMigration for a migration that is no longer in
 // the assignment.
 func (u *Unit) planSend(now int64, c Context) *Action {
 	move := u.Want.Migration
@@ -80,7 +80,7 @@ func (u *Unit) planSend(now int64, c Context) *Action {
 			return nil
 		}
 		u.migration.retryAt = now + second
-		return u.blockingAction(c, Unsend)
+		return u.blockingAction(c, CancelMigration)
 	}
 
 	isLive := move != nil && !move.Offline
@@ -102,11 +102,11 @@ func (u *Unit) planSend(now int64, c Context) *Action {
 	if !needsSend || !isRunning {
 		return nil
 	}
-	return u.orderSend(now, c)
+	return u.issueSend(now, c)
 }
 
-// orderSend orders the Send of the assignment's migration, at most once a second.
-func (u *Unit) orderSend(now int64, c Context) *Action {
+// issueSend orders the Send of the assignment's migration, at most once a second.
+func (u *Unit) issueSend(now int64, c Context) *Action {
 	if u.waitsUntil(now, u.migration.sendRetryAt) {
 		return nil
 	}
@@ -194,7 +194,7 @@ func (u *Unit) planReceive(now int64, c Context) *Action {
 		return nil
 	default:
 		u.setStatus(logv1.Phase_PHASE_BUILDING, vocab.Building, buildingMessage)
-		return u.orderBuild(c)
+		return u.issueBuild(c)
 	}
 }
 
@@ -250,7 +250,7 @@ func (u *Unit) planTakeOver(now int64, c Context) *Action {
 	return u.blockingAction(c, TakeOver)
 }
 
-// finishMigration handles the result of Send, Unsend or TakeOver. A failed Send fails the migration,
+// finishMigration handles the result of Send, CancelMigration or TakeOver. A failed Send fails the migration,
 // while the others are retried.
 func (u *Unit) finishMigration(verb Verb, d Done) {
 	hasSendFailed := verb == Send && d.Err != ""

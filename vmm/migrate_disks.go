@@ -30,7 +30,7 @@ func (u *Unit) planHandOverDisks(now int64, c Context) *Action {
 	if u.waitsUntil(now, u.reportDeadline) {
 		return nil
 	}
-	return u.orderSend(now, c)
+	return u.issueSend(now, c)
 }
 
 // planCopyDisks orders one Build for the runner, and another for the volumes once the cluster allows the transfer.
@@ -55,7 +55,7 @@ func (u *Unit) planCopyDisks(c Context) *Action {
 		return nil
 	}
 	u.setStatus(logv1.Phase_PHASE_BUILDING, vocab.Building, buildingMessage)
-	return u.orderBuild(c)
+	return u.issueBuild(c)
 }
 
 // planTakeOverDisks confirms the copied volumes, so that the source may delete its own.

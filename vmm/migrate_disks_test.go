@@ -9,67 +9,67 @@ func TestOfflineSourceHandsOverAfterStop(t *testing.T) {
 	m.Send = false
 	r.stopVM()
 	r.endGuest(powerOff)
-	r.wantNoMoreOrders()
+	r.wantNoMoreActions()
 	r.wantStep(0)
 	m.Send = true
-	r.wantOrders(Send)
+	r.wantActions(Send)
 	r.wantStatus(pending, "Moving", "being copied")
-	r.finishOrder(Send, "")
-	r.wantOrdersAfter(second, Send)
-	r.finishOrder(Send, "")
+	r.finishAction(Send, "")
+	r.wantActionsAfter(second, Send)
+	r.finishAction(Send, "")
 	r.report.HandedOver = migrationID
-	r.wantNoMoreOrders()
+	r.wantNoMoreActions()
 	r.wantStep(stepHandedOver)
 
 	m.Id++
-	r.wantOrders(Send)
-	r.finishOrder(Send, "read-only file system")
-	r.wantNoMoreOrders()
+	r.wantActions(Send)
+	r.finishAction(Send, "read-only file system")
+	r.wantNoMoreActions()
 	r.wantFailedMigration("read-only file system")
 }
 
 func TestOfflineSourceWithoutDirectoryHandsOverVolumes(t *testing.T) {
 	r := builtRig(t)
-	r.finishOrder(Start, "")
+	r.finishAction(Start, "")
 	r.assignSource().Offline = true
-	r.wantNoOrdersFor(firstReportTimeout - 1)
+	r.wantNoActionsFor(firstReportTimeout - 1)
 	r.wantStep(0)
-	r.wantOrdersAfter(1, Send)
+	r.wantActionsAfter(1, Send)
 }
 
 // copyingRig returns the target of an offline move, whose Build for the disks is pending.
 func copyingRig(t *testing.T) *rig {
 	r := newRig(t)
 	r.assignTarget().Offline = true
-	r.wantOrders(Build)
+	r.wantActions(Build)
 	r.wantStatus(building, "Building", "fetching")
 	r.wantStep(0)
-	r.finishOrder(Build, "")
-	r.wantNoMoreOrders()
+	r.finishAction(Build, "")
+	r.wantNoMoreActions()
 	r.wantStep(stepListening)
 	r.Want.Migration.Send = true
-	r.wantOrders(Build)
+	r.wantActions(Build)
 	return r
 }
 
 func TestOfflineTargetTakesOverDisksBeforeStart(t *testing.T) {
 	r := copyingRig(t)
 	r.report = Report{Instance: instanceOf(0), Liveness: Down, Arriving: true}
-	r.finishOrder(Build, "")
-	r.wantNoMoreOrders()
+	r.finishAction(Build, "")
+	r.wantNoMoreActions()
 	r.wantStep(stepLoaded)
 	r.Want.Migration.Offline = false
 	r.wantStep(0)
 	r.assignSource().Offline = true
 	r.wantStep(0)
 	r.endMigration()
-	r.wantOrders(TakeOver)
+	r.wantActions(TakeOver)
 	r.wantStatus(pending, "TakingOver", "disks have arrived")
-	r.finishOrder(TakeOver, "timeout")
-	r.wantOrdersAfter(second, TakeOver)
-	r.finishOrder(TakeOver, "")
+	r.finishAction(TakeOver, "timeout")
+	r.wantActionsAfter(second, TakeOver)
+	r.finishAction(TakeOver, "")
 	r.report.Arriving = false
-	r.wantOrders(Start)
+	r.wantActions(Start)
 }
 
 // Otherwise the source would keep its disks until the next start.
@@ -77,10 +77,10 @@ func TestStoppedTargetTakesOverDisksOfLiveMove(t *testing.T) {
 	r := newRig(t)
 	r.Want.Run = false
 	r.report = Report{Instance: instanceOf(1), Liveness: Down, Arriving: true}
-	r.wantOrders(TakeOver)
-	r.finishOrder(TakeOver, "")
+	r.wantActions(TakeOver)
+	r.finishAction(TakeOver, "")
 	r.report.Arriving = false
-	r.wantNoMoreOrders()
+	r.wantNoMoreActions()
 }
 
 func TestOtherArrivingFilesAreNotCopiedDisks(t *testing.T) {
@@ -98,12 +98,12 @@ func TestOtherArrivingFilesAreNotCopiedDisks(t *testing.T) {
 func TestOfflineTargetTriesEachBuildOnce(t *testing.T) {
 	fetching := newRig(t)
 	fetching.assignTarget().Offline = true
-	fetching.wantOrders(Build)
+	fetching.wantActions(Build)
 	for _, r := range []*rig{fetching, copyingRig(t)} {
-		r.finishOrder(Build, "disk full")
-		r.wantNoMoreOrders()
+		r.finishAction(Build, "disk full")
+		r.wantNoMoreActions()
 		r.wantFailedMigration("disk full")
 		r.updateSpec()
-		r.wantNoMoreOrders()
+		r.wantNoMoreActions()
 	}
 }

@@ -17,16 +17,16 @@ const (
 )
 
 // assignSource orders the reported attempt to be sent.
-func (r *rig) assignSource() *logv1.MigrationOrder {
-	r.Want.Migration = &logv1.MigrationOrder{
+func (r *rig) assignSource() *logv1.MigrationTask {
+	r.Want.Migration = &logv1.MigrationTask{
 		Id: migrationID, Role: logv1.MigrationRole_MIGRATION_ROLE_SOURCE, PeerNodeId: 14, Attempt: r.report.Instance.Attempt, Send: true,
 	}
 	return r.Want.Migration
 }
 
-func (r *rig) assignTarget() *logv1.MigrationOrder {
+func (r *rig) assignTarget() *logv1.MigrationTask {
 	r.Want.Run = false
-	r.Want.Migration = &logv1.MigrationOrder{Id: r.Want.Incarnation.Index, Role: logv1.MigrationRole_MIGRATION_ROLE_TARGET, PeerNodeId: 14}
+	r.Want.Migration = &logv1.MigrationTask{Id: r.Want.Incarnation.Index, Role: logv1.MigrationRole_MIGRATION_ROLE_TARGET, PeerNodeId: 14}
 	return r.Want.Migration
 }
 
@@ -58,7 +58,7 @@ func (r *rig) wantFailedMigration(cause string) {
 func sendingRig(t *testing.T) *rig {
 	r := runningRig(t)
 	r.assignSource()
-	r.wantOrders(Send)
+	r.wantActions(Send)
 	return r
 }
 
@@ -68,18 +68,18 @@ func incomingRig(t *testing.T, progress Incoming) *rig {
 	r.assignTarget()
 	r.report.Ready = false
 	r.report.Incoming = progress
-	r.wantOrders()
+	r.wantActions()
 	return r
 }
 
 func TestSourceSendsAndReportsProgress(t *testing.T) {
 	r := sendingRig(t)
-	r.finishOrder(Send, "")
+	r.finishAction(Send, "")
 	r.wantStep(0)
-	r.wantOrdersAfter(second, Send)
-	r.finishOrder(Send, "")
+	r.wantActionsAfter(second, Send)
+	r.finishAction(Send, "")
 	r.report.Outgoing = Outgoing{Migration: migrationID, SentBytes: 700, LeftBytes: 300, ExpectedDowntimeMs: 25}
-	r.wantNoMoreOrders()
+	r.wantNoMoreActions()
 	wantEqual(t, r.Observation().Migration, &logv1.MigrationReport{
 		Id: migrationID, Step: stepSending, Progress: &logv1.MigrationProgress{SentBytes: 700, LeftBytes: 300, ExpectedDowntimeMs: 25},
 	})
@@ -100,7 +100,7 @@ func TestSendNeedsListeningTargetAndRunningGuest(t *testing.T) {
 		r := runningRig(t)
 		r.assignSource()
 		change(r)
-		r.wantOrders()
+		r.wantActions()
 		r.wantStep(0)
 	})
 }
@@ -108,7 +108,7 @@ func TestSendNeedsListeningTargetAndRunningGuest(t *testing.T) {
 // An exited source is not restarted either, because the cluster may have recorded a handover.
 func TestSourceReportsFirstFailureAndWaits(t *testing.T) {
 	for cause, fail := range (changes{
-		"refused": func(r *rig) { r.finishOrder(Send, "refused") },
+		"refused": func(r *rig) { r.finishAction(Send, "refused") },
 		"stream broke": func(r *rig) {
 			r.report.Outgoing = Outgoing{Migration: migrationID, Failed: true, Message: "stream broke"}
 		},
@@ -118,14 +118,14 @@ func TestSourceReportsFirstFailureAndWaits(t *testing.T) {
 	}) {
 		r := sendingRig(t)
 		fail(r)
-		r.finishOrder(Send, "")
-		r.wantNoMoreOrders()
+		r.finishAction(Send, "")
+		r.wantNoMoreActions()
 		r.endGuest(crash)
-		r.wantNoMoreOrders()
+		r.wantNoMoreActions()
 		r.wantFailedMigration(cause)
 		r.wantStatus(pending, "NotMigrated", "ended during its move")
 		r.endMigration()
-		r.wantOrders(Start)
+		r.wantActions(Start)
 	}
 }
 
@@ -141,43 +141,43 @@ func TestEarlierMigrationIsCancelledBeforeNextOne(t *testing.T) {
 	r := sendingRig(t)
 	r.report.Outgoing.Migration = migrationID
 	r.assignSource().Id++
-	r.finishOrder(Send, "refused")
-	r.wantOrders(Unsend)
-	r.finishOrder(Unsend, "timeout")
-	r.wantOrdersAfter(second, Unsend)
-	r.finishOrder(Unsend, "")
+	r.finishAction(Send, "refused")
+	r.wantActions(CancelMigration)
+	r.finishAction(CancelMigration, "timeout")
+	r.wantActionsAfter(second, CancelMigration)
+	r.finishAction(CancelMigration, "")
 	r.wantStep(0)
 	r.report.Outgoing = Outgoing{}
-	r.wantOrders(Send)
+	r.wantActions(Send)
 }
 
 func TestHandedOverSourceWaitsForEndOfMigration(t *testing.T) {
 	runCases(t, changes{
-		"completed": func(r *rig) { r.deleteVM(); r.wantOrders(Kill) },
-		"next move": func(r *rig) { r.assignSource().Id++; r.wantOrders(Kill); r.wantStep(0) },
-		"new epoch": func(r *rig) { r.host.Epoch++; r.wantOrders(Rebind) },
+		"completed": func(r *rig) { r.deleteVM(); r.wantActions(Kill) },
+		"next move": func(r *rig) { r.assignSource().Id++; r.wantActions(Kill); r.wantStep(0) },
+		"new epoch": func(r *rig) { r.host.Epoch++; r.wantActions(Rebind) },
 		"failed": func(r *rig) {
 			r.endMigration()
-			r.wantOrders(Kill)
+			r.wantActions(Kill)
 			r.wantStatus(stopping, "NotMigrated", "so the VM is restarted")
 			r.endGuest(nil)
-			r.wantOrders(Start)
+			r.wantActions(Start)
 		},
 		"exited": func(r *rig) {
 			r.endGuest(crash)
-			r.wantNoMoreOrders()
+			r.wantNoMoreActions()
 			r.wantStatus(paused, "HandedOver", "has ended here")
 			r.wantStep(stepHandedOver)
 			r.endMigration()
-			r.wantOrders(Start)
+			r.wantActions(Start)
 		},
 	}, func(t *testing.T, check func(*rig)) {
 		r := sendingRig(t)
 		r.Want.Spec.RestartPolicy = restartNever
-		r.finishOrder(Send, "")
+		r.finishAction(Send, "")
 		r.report.Ready = false
 		r.report.HandedOver = migrationID
-		r.wantNoMoreOrders()
+		r.wantNoMoreActions()
 		r.wantStatus(paused, "HandedOver", "has stopped here")
 		r.wantStep(stepHandedOver)
 		check(r)
@@ -188,59 +188,63 @@ func TestTargetReceivesAndTakesOver(t *testing.T) {
 	r := newRig(t)
 	r.assignTarget()
 	clear(r.leases)
-	r.wantOrders()
+	r.wantActions()
 	r.wantStatus(pending, "NoLease", "no lease")
 	r.leases[shortLease.ms] = never
-	r.wantOrders(Build)
+	r.wantActions(Build)
 	r.wantStatus(building, "Building", "fetching")
 	r.report = Report{Instance: instanceOf(0), Liveness: Down, RunGeneration: r.Want.RunGeneration}
 	r.updateSpec()
-	r.wantOrders(Build)
-	r.finishOrder(Build, "")
+	r.wantActions(Build)
+	r.finishAction(Build, "")
 	r.wantStep(0)
-	wantEqual(t, r.wantOrders(Receive).Instance, instanceOf(1))
+	wantEqual(t, r.wantActions(Receive).Instance, instanceOf(1))
 	r.wantStatus(starting, "Incoming", "being copied")
-	r.finishOrder(Receive, "")
-	r.wantNoOrdersFor(firstReportTimeout - 1)
+	r.finishAction(Receive, "")
+	r.wantNoActionsFor(firstReportTimeout - 1)
 	r.report = reportOf(r.last[Receive])
 	for _, step := range []logv1.MigrationStep{0, stepListening, stepLoaded} {
 		r.report.Incoming++
-		r.wantNoOrdersFor(bootTimeout - 1)
+		r.wantNoActionsFor(bootTimeout - 1)
 		r.wantStatus(starting, "Incoming", r.report.Incoming.String())
 		r.wantStep(step)
 	}
 	r.endMigration()
-	r.wantOrders(TakeOver)
+	r.wantActions(TakeOver)
 	r.wantStatus(starting, "TakingOver", "has arrived")
-	r.finishOrder(TakeOver, "")
+	r.finishAction(TakeOver, "")
 	r.report.Incoming = 0
-	r.wantNoOrdersFor(bootTimeout - 1) // the transfer is not a part of the boot
+	r.wantNoActionsFor(bootTimeout - 1) // the transfer is not a part of the boot
 	r.report.Ready = true
-	r.wantNoMoreOrders()
+	r.wantNoMoreActions()
 	r.restartVM()
-	r.wantOrders(Stop)
+	r.wantActions(Stop)
 }
 
 func TestTargetHasOneAttemptPerMigration(t *testing.T) {
-	receive := func(r *rig, err string) { r.finishOrder(Build, ""); r.wantOrders(Receive); r.finishOrder(Receive, err) }
+	receive := func(r *rig, err string) {
+		r.finishAction(Build, "")
+		r.wantActions(Receive)
+		r.finishAction(Receive, err)
+	}
 	for cause, fail := range (changes{
-		"files: no network": func(r *rig) { r.finishOrder(Build, "no network") },
+		"files: no network": func(r *rig) { r.finishAction(Build, "no network") },
 		"no memory":         func(r *rig) { receive(r, "no memory") },
 		"has ended":         func(r *rig) { receive(r, "") },
 		crash.Message:       func(r *rig) { receive(r, ""); r.report = reportOf(r.last[Receive]); r.endGuest(crash) },
 	}) {
 		r := newRig(t)
 		r.assignTarget()
-		r.wantOrders(Build)
+		r.wantActions(Build)
 		fail(r)
-		r.wantNoMoreOrders()
+		r.wantNoMoreActions()
 		r.wantFailedMigration(cause)
 		r.updateSpec()
-		r.wantNoMoreOrders()
+		r.wantNoMoreActions()
 		r.report = Report{}
 		r.replaceVM()
 		r.assignTarget()
-		r.wantOrders(Build)
+		r.wantActions(Build)
 	}
 }
 
@@ -255,7 +259,7 @@ func TestTargetThatCannotRunIsKilled(t *testing.T) {
 	} {
 		r := incomingRig(t, c.progress)
 		c.change(r)
-		r.wantOrders(Kill)
+		r.wantActions(Kill)
 		r.wantStatus(stopping, "NotMigrated", "move failed")
 	}
 }
@@ -266,12 +270,12 @@ func TestGuestThatMayHaveResumedGetsItsGracePeriod(t *testing.T) {
 	runCases(t, requests, func(t *testing.T, request func(*rig)) {
 		r := incomingRig(t, Loaded)
 		r.endMigration()
-		r.wantOrders(TakeOver)
+		r.wantActions(TakeOver)
 
 		request(r)
-		r.finishOrder(TakeOver, "")
-		r.wantOrders(Stop)
-		r.wantOrdersAfter(r.gracePeriod(), Kill)
+		r.finishAction(TakeOver, "")
+		r.wantActions(Stop)
+		r.wantActionsAfter(r.gracePeriod(), Kill)
 	})
 }
 
@@ -282,60 +286,60 @@ func TestOpeningTargetIsKeptUntilBootTimeout(t *testing.T) {
 		r := incomingRig(t, Opening)
 		if switched {
 			r.endMigration()
-			r.wantOrders()
+			r.wantActions()
 			r.wantStatus(starting, "TakingOver", "checking")
 		}
 		r.now += second
 		r.host.Epoch++
-		r.wantOrders(Rebind)
+		r.wantActions(Rebind)
 		r.report.Epoch++
-		r.finishOrder(Rebind, "")
-		r.wantOrdersAfter(bootTimeout-second+catchUpTime, Kill)
+		r.finishAction(Rebind, "")
+		r.wantActionsAfter(bootTimeout-second+catchUpTime, Kill)
 	}
 }
 
 func TestPausedDaemonAwaitsReportOfOpeningTarget(t *testing.T) {
 	r := incomingRig(t, Opening)
 	r.endMigration()
-	r.wantOrders()
+	r.wantActions()
 
 	r.now += 2 * bootTimeout
-	r.wantNoOrdersFor(second)
+	r.wantNoActionsFor(second)
 	r.report.Incoming = Loaded
-	r.wantOrders(TakeOver)
+	r.wantActions(TakeOver)
 }
 
 func TestPausedDaemonAwaitsReportOfTakeOver(t *testing.T) {
 	r := incomingRig(t, Loaded)
 	r.endMigration()
-	r.wantOrders(TakeOver)
+	r.wantActions(TakeOver)
 
 	r.now += 2 * takeOverTime
-	r.finishOrder(TakeOver, "")
-	r.wantOrders(TakeOver) // the report is still the old one
-	r.finishOrder(TakeOver, "")
+	r.finishAction(TakeOver, "")
+	r.wantActions(TakeOver) // the report is still the old one
+	r.finishAction(TakeOver, "")
 
 	r.report.Incoming = 0
 	r.report.Ready = true
-	r.wantNoMoreOrders()
+	r.wantNoMoreActions()
 }
 
 func TestTakeOverIsRetriedForLimitedTime(t *testing.T) {
 	r := incomingRig(t, Loaded)
 	r.endMigration()
 	for range 2 { // each instance has the full time
-		r.wantOrders(TakeOver)
+		r.wantActions(TakeOver)
 		for range (takeOverTime+catchUpTime)/second - 1 {
-			r.finishOrder(TakeOver, "timeout")
-			r.wantOrdersAfter(second, TakeOver)
+			r.finishAction(TakeOver, "timeout")
+			r.wantActionsAfter(second, TakeOver)
 		}
-		r.finishOrder(TakeOver, "timeout")
-		r.wantOrdersAfter(second, Kill)
+		r.finishAction(TakeOver, "timeout")
+		r.wantActionsAfter(second, Kill)
 		r.wantStatus(stopping, "NotMigrated", "can't resume")
 		loaded := r.report
 		r.endGuest(nil)
 		r.stopVM()
-		r.wantOrders()
+		r.wantActions()
 		r.report = loaded
 		r.Want.Run = true
 		r.report.Instance.Attempt++

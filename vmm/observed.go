@@ -20,8 +20,8 @@ type Observed struct {
 	Network *logv1.HostNetwork
 	// Routed, when not 0, is the revision of the network table that the router has carried out.
 	Routed uint64
-	// Heard has the node ids of the machines that have answered a Knock.
-	Heard []uint64
+	// Reachable has the node ids of the machines that have answered a Knock.
+	Reachable []uint64
 	// Disk, when not 0, is the result of a TestDisk.
 	Disk DiskCondition
 	// Prepared, when not nil, lists all Nix runners requested by Prepare that are ready.

@@ -6,10 +6,10 @@ import (
 
 // pauseState tracks the newest Pause or Resume.
 type pauseState struct {
-	ordered bool           // Pause was ordered more recently than Resume
-	retryAt int64          // when that action may be repeated
-	reason  vocab.VMReason // PauseFailed or ResumeFailed, if that action failed
-	message string         // why it failed
+	requested bool           // Pause was ordered more recently than Resume
+	retryAt   int64          // when that action may be repeated
+	reason    vocab.VMReason // PauseFailed or ResumeFailed, if that action failed
+	message   string         // why it failed
 
 	// snapshotResumes is set from the order of a Snapshot that ends with a running guest, until that of a Pause.
 	snapshotResumes bool
@@ -28,18 +28,18 @@ func (u *Unit) isGuestRunning() bool { return u.Seen.Ready && !u.Seen.Paused }
 // planPause orders Pause or Resume if the guest's state differs from the assignment.
 func (u *Unit) planPause(now int64, c Context) *Action {
 	// The runner itself ends a pause for a full disk, so that pause does not count.
-	isPausedByOrder := u.Seen.Paused && !u.Seen.DiskFull
-	if !u.Seen.Ready || isPausedByOrder == u.Want.Paused {
+	isPausedByRequest := u.Seen.Paused && !u.Seen.DiskFull
+	if !u.Seen.Ready || isPausedByRequest == u.Want.Paused {
 		u.pause.forgetAction()
 		return nil
 	}
 
-	isRepetition := u.Want.Paused == u.pause.ordered
+	isRepetition := u.Want.Paused == u.pause.requested
 	if isRepetition && u.waitsUntil(now, u.pause.retryAt) {
 		return nil
 	}
 
-	u.pause.ordered = u.Want.Paused
+	u.pause.requested = u.Want.Paused
 	u.pause.retryAt = now + pauseRetry
 	if u.Want.Paused {
 		u.pause.snapshotResumes = false

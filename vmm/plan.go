@@ -32,7 +32,7 @@ func (u *Unit) Plan(now int64, c Context) *Action {
 	u.due = never
 	u.starved = false
 	u.finished = false
-	u.turn.isAsking = false
+	u.dependencyWait.isAsking = false
 	u.recordExit(now)
 	u.updateFullVolumes()
 

@@ -11,64 +11,64 @@ import (
 
 func TestAssignedVMIsBuiltAndStartedOnce(t *testing.T) {
 	r := newRig(t)
-	wantEqual(t, r.wantOrders(Build).Instance, instanceOf(0))
+	wantEqual(t, r.wantActions(Build).Instance, instanceOf(0))
 	r.wantStatus(building, "Building", "fetching")
 	r.report = Report{Instance: instanceOf(0), Liveness: Down}
-	r.wantNoMoreOrders()
-	r.finishOrder(Build, "")
-	wantEqual(t, r.wantOrders(Start), &Action{ID: 2, Verb: Start, Instance: instanceOf(1), Assignment: r.Want, Host: r.host})
+	r.wantNoMoreActions()
+	r.finishAction(Build, "")
+	wantEqual(t, r.wantActions(Start), &Action{ID: 2, Verb: Start, Instance: instanceOf(1), Assignment: r.Want, Host: r.host})
 	r.wantStatus(starting, "Starting", "attempt 1")
-	r.wantNoMoreOrders()
+	r.wantNoMoreActions()
 	r.bootGuest()
 	r.report.Ready = false
-	r.wantOrders()
+	r.wantActions()
 	r.wantStatus(starting, "Starting", "not reported yet")
 	r.report.Ready = true
-	r.wantOrders()
+	r.wantActions()
 	r.wantStatus(running, "Running", "")
 	wantEqual(t, r.Due(), never)
 }
 
 func TestAdoptedVMContinuesItsAttempts(t *testing.T) {
 	r := adoptedRig(t)
-	r.wantNoMoreOrders()
+	r.wantNoMoreActions()
 	r.endGuest(crash)
 	r.wantBackoff(1, Build)
-	r.finishOrder(Build, "")
-	wantEqual(t, r.wantOrders(Start).Instance, instanceOf(5))
+	r.finishAction(Build, "")
+	wantEqual(t, r.wantActions(Start).Instance, instanceOf(5))
 }
 
 func TestStartWaitsForLeaseMargin(t *testing.T) {
 	r := newRig(t)
 	r.leases[shortLease.ms] = r.now + startMargin
-	r.wantOrders(Build)
+	r.wantActions(Build)
 	wantEqual(t, r.Starved(), false)
-	r.wantOrdersAfter(1)
+	r.wantActionsAfter(1)
 	r.wantStatus(pending, "NoLease", "no lease")
 	wantEqual(t, r.Starved(), true)
 	r.leases[shortLease.ms]++
-	r.wantOrders()
+	r.wantActions()
 	r.wantStatus(building, "Building", "fetching")
 	r.now++
-	r.finishOrder(Build, "")
-	r.wantNoMoreOrders()
+	r.finishAction(Build, "")
+	r.wantNoMoreActions()
 	r.assignLease(noLease)
-	r.wantOrders(Start)
+	r.wantActions(Start)
 	wantEqual(t, r.Starved(), false)
 }
 
 func TestUnreportedStartIsRepeatedAsNewAttempt(t *testing.T) {
 	r := builtRig(t)
 	r.Want.Spec.RestartPolicy = restartNever
-	r.finishOrder(Start, "")
-	wantEqual(t, r.wantOrdersAfter(firstReportTimeout, Start).Instance, instanceOf(2))
+	r.finishAction(Start, "")
+	wantEqual(t, r.wantActionsAfter(firstReportTimeout, Start).Instance, instanceOf(2))
 	r.bootGuest()
 	r.endGuest(crash)
 	r.restartVM()
-	r.wantOrders(Start)
-	r.finishOrder(Start, "")
+	r.wantActions(Start)
+	r.finishAction(Start, "")
 	r.Observe(r.now, r.report) // still attempt 2
-	wantEqual(t, r.wantOrdersAfter(firstReportTimeout, Start).Instance, instanceOf(4))
+	wantEqual(t, r.wantActionsAfter(firstReportTimeout, Start).Instance, instanceOf(4))
 }
 
 func TestRestartPolicyDecidesAfterExit(t *testing.T) {
@@ -91,14 +91,14 @@ func TestRestartPolicyDecidesAfterExit(t *testing.T) {
 		r := runningRig(t)
 		r.Want.Spec.RestartPolicy = c.policy
 		r.endGuest(c.exit)
-		r.wantOrders()
+		r.wantActions()
 		r.wantStatus(c.phase, c.exit.Reason, c.exit.Message)
 		wantEqual(t, r.Observation().ExitCode, c.exit.Code)
 		wantEqual(t, r.Observation().Finished, !c.restarts)
 		if c.restarts {
 			r.wantBackoff(1, Start)
 		} else {
-			r.wantNoMoreOrders()
+			r.wantNoMoreActions()
 		}
 	})
 }
@@ -108,24 +108,24 @@ func TestFinishedVMStartsOnlyOnRequest(t *testing.T) {
 		"restart": (*rig).restartVM,
 		"new incarnation": func(r *rig) {
 			r.replaceVM()
-			r.wantOrders(Remove)
+			r.wantActions(Remove)
 			r.report = Report{}
-			r.finishOrder(Remove, "")
+			r.finishAction(Remove, "")
 		},
 	}, func(t *testing.T, request func(*rig)) {
 		r := adoptedRig(t)
 		r.Want.Spec.RestartPolicy = restartNever
 		r.endGuest(crash)
 		r.updateSpec()
-		r.wantNoMoreOrders()
+		r.wantNoMoreActions()
 		request(r)
-		r.wantOrders(Build)
+		r.wantActions(Build)
 		r.Observe(r.now, r.report)
-		r.finishOrder(Build, "")
-		wantEqual(t, r.wantOrders(Start).Instance.Index, r.Want.Incarnation.Index)
-		r.finishOrder(Start, "no memory")
+		r.finishAction(Build, "")
+		wantEqual(t, r.wantActions(Start).Instance.Index, r.Want.Incarnation.Index)
+		r.finishAction(Start, "no memory")
 		r.Observe(r.now, r.report)
-		r.wantNoMoreOrders()
+		r.wantNoMoreActions()
 	})
 }
 
@@ -136,11 +136,11 @@ func TestBlamelessExitRestartsAtOnceUnderAnyPolicy(t *testing.T) {
 		r.now += 3 * second
 		r.endGuest(&Exit{137, reason, "the cause"})
 		if reason == vocab.Rebooted {
-			r.wantNoOrdersFor(rebootPause - 3*second - 1)
+			r.wantNoActionsFor(rebootPause - 3*second - 1)
 			r.wantStatus(pending, reason, "the cause")
 			r.now++
 		}
-		r.wantOrders(Start)
+		r.wantActions(Start)
 		r.wantFailures(0)
 		wantEqual(t, r.Observation().LastFailure, nil)
 	}
@@ -150,18 +150,18 @@ func TestNothingWaitsJustAfterBootOfHost(t *testing.T) {
 	r := adoptedRig(t)
 	r.now = second
 	r.endGuest(&Exit{Reason: vocab.Rebooted})
-	r.wantOrders(Build)
-	r.finishOrder(Build, "")
-	r.wantOrders(Start)
+	r.wantActions(Build)
+	r.finishAction(Build, "")
+	r.wantActions(Start)
 	r.bootGuest()
 	r.unassignVM()
-	r.wantOrders(Kill)
+	r.wantActions(Kill)
 }
 
 func TestExitWithoutRecordCountsAsKill(t *testing.T) {
 	r := runningRig(t)
 	r.endGuest(nil)
-	r.wantOrders()
+	r.wantActions()
 	r.wantStatus(failed, "Killed", "shim was killed")
 	wantEqual(t, r.Observation().ExitCode, 128+9)
 }
@@ -170,7 +170,7 @@ func TestExitWithoutRecordCountsAsKill(t *testing.T) {
 func crashingRig(t *testing.T) *rig {
 	r := runningRig(t)
 	for n := range uint32(2) {
-		r.wantOrders()
+		r.wantActions()
 		r.endGuest(crash)
 		r.wantBackoff(n+1, Start)
 		r.wantFailures(n + 1)
@@ -185,12 +185,12 @@ func TestStableRunResetsFailures(t *testing.T) {
 	r.wantBackoff(1, Start)
 	r.bootGuest()
 	r.report.Ready = false // the time of the boot does not count
-	r.wantNoOrdersFor(stableRun + second)
+	r.wantNoActionsFor(stableRun + second)
 	r.report.Ready = true
-	r.wantNoOrdersFor(stableRun - 1)
+	r.wantNoActionsFor(stableRun - 1)
 	r.Observe(r.now, r.report)
 	r.wantFailures(1)
-	r.wantOrdersAfter(1)
+	r.wantActionsAfter(1)
 	r.wantFailures(0)
 }
 
@@ -202,9 +202,9 @@ func TestExitAfterStableRunIsFirstFailure(t *testing.T) {
 	}{{true, stableRun - 1, 3}, {true, stableRun, 1}, {false, stableRun, 3}} {
 		r := crashingRig(t)
 		r.report.Ready = false
-		r.wantNoOrdersFor(second)
+		r.wantNoActionsFor(second)
 		r.report.Ready = c.ready
-		r.wantOrders()
+		r.wantActions()
 		r.now += c.ran
 		r.endGuest(crash)
 		r.wantBackoff(c.failures, Start)
@@ -213,13 +213,13 @@ func TestExitAfterStableRunIsFirstFailure(t *testing.T) {
 
 func TestUserRequestEndsBackoff(t *testing.T) {
 	runCases(t, changes{
-		"restart": func(r *rig) { r.restartVM(); r.wantOrders(Start) },
-		"update":  func(r *rig) { r.updateSpec(); r.wantOrders(Build) },
-		"stop":    func(r *rig) { r.stopVM(); r.wantOrders(); r.Want.Run = true; r.wantOrders(Start) },
+		"restart": func(r *rig) { r.restartVM(); r.wantActions(Start) },
+		"update":  func(r *rig) { r.updateSpec(); r.wantActions(Build) },
+		"stop":    func(r *rig) { r.stopVM(); r.wantActions(); r.Want.Run = true; r.wantActions(Start) },
 	}, func(t *testing.T, request func(*rig)) {
 		r := crashingRig(t)
 		r.endGuest(crash)
-		r.wantOrders()
+		r.wantActions()
 		request(r)
 		r.wantFailures(0)
 	})
@@ -233,11 +233,11 @@ func hungRig(t *testing.T) *rig {
 	r.now += 3 * second
 	r.bootGuest()
 	r.report.Ready = false
-	r.wantNoOrdersFor(second)
+	r.wantNoActionsFor(second)
 	r.Observe(r.now, r.report)
-	r.wantOrdersAfter(bootTimeout-second+catchUpTime, Kill)
+	r.wantActionsAfter(bootTimeout-second+catchUpTime, Kill)
 	r.report.Ready = true // too late
-	r.wantOrdersAfter(killRetry, Kill)
+	r.wantActionsAfter(killRetry, Kill)
 	r.endGuest(&Exit{137, "Killed", "by a signal"})
 	return r
 }
@@ -246,28 +246,28 @@ func hungRig(t *testing.T) *rig {
 func TestPausedDaemonAwaitsReportOfBoot(t *testing.T) {
 	r := adoptedRig(t)
 	r.report.Ready = false
-	r.wantOrders()
+	r.wantActions()
 
 	r.now += 2 * bootTimeout
-	r.wantNoOrdersFor(second)
+	r.wantNoActionsFor(second)
 	r.report.Ready = true
-	r.wantNoMoreOrders()
+	r.wantNoMoreActions()
 }
 
 func TestBootTimeoutIsFailure(t *testing.T) {
 	r := hungRig(t)
-	r.wantOrders()
+	r.wantActions()
 	r.wantStatus(failed, "BootTimedOut", "did not become ready")
 	wantEqual(t, r.Observation().ExitCode, 137)
 	r.wantBackoff(2, Start)
 	r.bootGuest()
-	r.wantNoMoreOrders()
+	r.wantNoMoreActions()
 }
 
 func TestPolicyNeverAppliesAfterBootTimeout(t *testing.T) {
 	r := hungRig(t)
 	r.Want.Spec.RestartPolicy = restartNever
-	r.wantNoMoreOrders()
+	r.wantNoMoreActions()
 	r.wantStatus(failed, "BootTimedOut", "did not become ready")
 }
 
@@ -275,15 +275,15 @@ func TestPolicyNeverAppliesToFailedStartAfterStop(t *testing.T) {
 	r := runningRig(t)
 	r.Want.Spec.RestartPolicy = restartNever
 	r.restartVM()
-	r.wantOrders(Stop)
-	r.wantOrdersAfter(grace, Kill)
+	r.wantActions(Stop)
+	r.wantActionsAfter(grace, Kill)
 	r.endGuest(nil)
-	r.wantOrders(Start)
-	r.finishOrder(Start, "no memory")
-	r.wantNoMoreOrders()
+	r.wantActions(Start)
+	r.finishAction(Start, "no memory")
+	r.wantNoMoreActions()
 	r.wantStatus(failed, "StartFailed", "no memory")
 	r.stopVM()
-	r.wantOrders()
+	r.wantActions()
 	wantEqual(t, strings.Contains(r.Observation().Message, "was killed"), false)
 }
 
@@ -292,20 +292,20 @@ func TestStopKillsOnlyAfterGrace(t *testing.T) {
 	r.Want.Spec.RestartPolicy = restartNever
 	for _, ignored := range []bool{false, true, false} {
 		r.stopVM()
-		r.wantOrders(Stop)
+		r.wantActions(Stop)
 		r.wantStatus(stopping, "Stopping", "asked to power off")
 		if ignored {
-			r.wantOrdersAfter(grace, Kill)
+			r.wantActionsAfter(grace, Kill)
 			r.wantStatus(stopping, "Stopping", "was killed")
-			r.wantOrdersAfter(killRetry, Kill)
+			r.wantActionsAfter(killRetry, Kill)
 		}
 		r.endGuest(crash)
-		r.wantNoMoreOrders()
+		r.wantNoMoreActions()
 		r.wantStatus(stopped, "Stopped", "by its user")
 		wantEqual(t, strings.Contains(r.Observation().Message, "was killed"), ignored)
 		wantEqual(t, r.Observation().LastFailure, nil)
 		r.Want.Run = true
-		r.wantOrders(Start)
+		r.wantActions(Start)
 		r.bootGuest()
 	}
 }
@@ -314,50 +314,50 @@ func TestStopWithoutGraceStillPressesPowerButton(t *testing.T) {
 	r := runningRig(t)
 	r.Want.Spec.StopGrace = nil
 	r.stopVM()
-	r.wantOrders(Stop)
-	r.wantOrdersAfter(1, Kill)
+	r.wantActions(Stop)
+	r.wantActionsAfter(1, Kill)
 }
 
 func TestStopWaitsForPendingStart(t *testing.T) {
 	r := builtRig(t)
 	r.report = reportOf(r.last[Start])
 	r.stopVM()
-	r.wantNoMoreOrders()
-	r.finishOrder(Start, "")
-	r.wantOrders(Stop)
+	r.wantNoMoreActions()
+	r.finishAction(Start, "")
+	r.wantActions(Stop)
 }
 
 func TestRestartStopsOldInstanceAfterBuild(t *testing.T) {
 	runCases(t, changes{
 		"restart":    (*rig).restartVM,
-		"when built": func(r *rig) { r.Want.RestartWhenBuilt = true; r.wantOrders(); r.updateSpec() },
+		"when built": func(r *rig) { r.Want.RestartWhenBuilt = true; r.wantActions(); r.updateSpec() },
 	}, func(t *testing.T, request func(*rig)) {
 		r := adoptedRig(t)
 		request(r)
-		r.wantOrders(Build)
-		r.wantNoMoreOrders()
-		r.finishOrder(Build, "")
-		r.wantOrders(Stop)
+		r.wantActions(Build)
+		r.wantNoMoreActions()
+		r.finishAction(Build, "")
+		r.wantActions(Stop)
 		r.updateSpec() // a stop that has begun is completed
-		r.wantOrdersAfter(grace, Kill)
+		r.wantActionsAfter(grace, Kill)
 		r.endGuest(nil)
-		r.wantOrders(Build)
-		r.finishOrder(Build, "")
-		r.wantOrders(Start)
+		r.wantActions(Build)
+		r.finishAction(Build, "")
+		r.wantActions(Start)
 		r.bootGuest()
-		r.wantNoMoreOrders()
+		r.wantNoMoreActions()
 	})
 }
 
-func TestOrderedExitResetsFailures(t *testing.T) {
+func TestRequestedExitResetsFailures(t *testing.T) {
 	r := crashingRig(t)
 	r.Want.RestartWhenBuilt = true
 	r.updateSpec()
-	r.wantOrders(Build)
-	r.finishOrder(Build, "")
-	r.wantOrders(Stop)
+	r.wantActions(Build)
+	r.finishAction(Build, "")
+	r.wantActions(Stop)
 	r.endGuest(crash)
-	r.wantOrders(Start)
+	r.wantActions(Start)
 	r.wantFailures(0)
 }
 
@@ -365,21 +365,21 @@ func TestNewSpecIsBuiltWhileVMRuns(t *testing.T) {
 	r := runningRig(t)
 	for range 2 { // each spec has its own backoff
 		r.updateSpec()
-		r.wantOrders(Build)
+		r.wantActions(Build)
 		wantEqual(t, r.Observation().BuildMessage, "")
 		for n := range uint32(2) {
-			r.finishOrder(Build, "syntax error")
+			r.finishAction(Build, "syntax error")
 			r.wantBackoff(n+1, Build)
 		}
-		r.finishOrder(Build, "syntax error")
+		r.finishAction(Build, "syntax error")
 		r.wantStatus(running, "Running", "")
 		r.wantFailures(0)
 		wantEqual(t, r.Observation().BuildMessage, "syntax error")
 	}
 	r.wantBackoff(3, Build)
-	r.finishOrder(Build, "")
+	r.finishAction(Build, "")
 	wantEqual(t, r.Observation().BuildMessage, "")
-	r.wantNoMoreOrders()
+	r.wantNoMoreActions()
 }
 
 func TestRunningSpecIsRebuiltOnlyForUnknownRunner(t *testing.T) {
@@ -388,39 +388,39 @@ func TestRunningSpecIsRebuiltOnlyForUnknownRunner(t *testing.T) {
 	} {
 		r := adoptedRig(t)
 		r.Want.Spec = spec
-		r.wantOrders(Build)
-		r.finishOrder(Build, "no network")
+		r.wantActions(Build)
+		r.finishAction(Build, "no network")
 		r.Want.Runner = &logv1.Runner{}
-		r.wantNoMoreOrders()
+		r.wantNoMoreActions()
 		wantEqual(t, r.Observation().BuildMessage, "")
 	}
 }
 
 func TestFailedFirstBuildFailsVM(t *testing.T) {
 	r := newRig(t)
-	r.wantOrders(Build)
+	r.wantActions(Build)
 	for n := range uint32(3) {
-		r.finishOrder(Build, "syntax error")
-		r.wantOrders()
+		r.finishAction(Build, "syntax error")
+		r.wantActions()
 		r.wantStatus(failed, "BuildFailed", "syntax error")
 		r.wantBackoff(n+1, Build)
 	}
-	r.finishOrder(Build, "syntax error")
+	r.finishAction(Build, "syntax error")
 	r.updateSpec()
-	r.wantOrders(Build)
+	r.wantActions(Build)
 	r.wantFailures(0)
 }
 
 func TestBuildThatReplacesCancelledOneCounts(t *testing.T) {
 	r := newRig(t)
-	r.wantOrders(Build)
+	r.wantActions(Build)
 	r.stopVM()
-	r.wantOrders(Kill)
+	r.wantActions(Kill)
 	r.restartVM()
 	r.updateSpec()
-	r.wantOrders(Build)
-	r.finishOrder(Build, "")
-	r.wantOrders(Start)
+	r.wantActions(Build)
+	r.finishAction(Build, "")
+	r.wantActions(Start)
 }
 
 // The next daemon begins with attempt 1, so it may start the instance that this order would have declared dead.
@@ -428,39 +428,39 @@ func TestCancelledBuildNamesNoAttemptOfEarlierIncarnation(t *testing.T) {
 	r := newRig(t)
 	r.attempt = 1
 	r.incarnation = r.Want.Incarnation.Index - 1
-	r.wantOrders(Build)
+	r.wantActions(Build)
 	r.stopVM()
-	wantEqual(t, r.wantOrders(Kill).Instance, instanceOf(0))
+	wantEqual(t, r.wantActions(Kill).Instance, instanceOf(0))
 }
 
 func TestNewerSpecReplacesPendingBuild(t *testing.T) {
 	r := newRig(t)
-	old := r.wantOrders(Build)
+	old := r.wantActions(Build)
 	r.updateSpec()
-	r.wantOrders(Build)
+	r.wantActions(Build)
 	r.Finish(r.now, Done{Action: old.ID})
-	r.wantNoMoreOrders()
+	r.wantNoMoreActions()
 	r.updateSpec()
-	r.finishOrder(Build, "")
-	r.wantOrders(Build)
+	r.finishAction(Build, "")
+	r.wantActions(Build)
 }
 
 func TestUnneededBuildIsCancelledOnce(t *testing.T) {
 	runCases(t, changes{"stop": (*rig).stopVM, "delete": (*rig).deleteVM, "unassign": (*rig).unassignVM}, func(t *testing.T, change func(*rig)) {
 		for _, files := range []Report{{}, {Instance: instanceOf(0), Liveness: Down}} {
 			r := newRig(t)
-			r.wantOrders(Build)
+			r.wantActions(Build)
 			r.report = files
 			change(r)
-			r.wantOrders(Kill)
-			r.wantNoMoreOrders()
+			r.wantActions(Kill)
+			r.wantNoMoreActions()
 			wantEqual(t, r.Idle(), false)
-			r.finishOrder(Build, "")
+			r.finishAction(Build, "")
 			r.wantStatus(pending, "Cancelled", "was cancelled")
 			r.Want = newRig(t).Want
-			r.wantOrders(Build)
-			r.finishOrder(Build, "")
-			r.wantOrders(Start)
+			r.wantActions(Build)
+			r.finishAction(Build, "")
+			r.wantActions(Start)
 		}
 	})
 }
@@ -468,10 +468,10 @@ func TestUnneededBuildIsCancelledOnce(t *testing.T) {
 func TestStopKeepsBuildOfVMThatRan(t *testing.T) {
 	r := runningRig(t)
 	r.updateSpec()
-	r.wantOrders(Build)
+	r.wantActions(Build)
 	r.stopVM()
 	r.endGuest(powerOff)
-	r.wantNoMoreOrders()
+	r.wantNoMoreActions()
 }
 
 func TestVMThatIsAssignedStoppedIsNotBuilt(t *testing.T) {
@@ -479,7 +479,7 @@ func TestVMThatIsAssignedStoppedIsNotBuilt(t *testing.T) {
 		r := newRig(t)
 		r.report = files
 		r.stopVM()
-		r.wantNoMoreOrders()
+		r.wantNoMoreActions()
 		r.wantStatus(stopped, "Stopped", "by its user")
 	}
 }
@@ -503,16 +503,16 @@ func TestFallbackRunsUntilNewSpecIsBuilt(t *testing.T) {
 	want := newRig(t).Want
 	want.Pins = r.Want.Fallback.Pins
 	want.Runner = r.Want.Fallback.Runner
-	wantEqual(t, r.wantOrders(Build, Start).Assignment, want)
+	wantEqual(t, r.wantActions(Build, Start).Assignment, want)
 	r.bootGuest()
 	r.endGuest(crash)
 	r.wantBackoff(1, Start)
 	r.bootGuest()
-	r.wantNoMoreOrders()
-	r.finishOrder(Build, "")
-	r.wantOrders(Stop)
+	r.wantNoMoreActions()
+	r.finishAction(Build, "")
+	r.wantActions(Stop)
 	r.endGuest(powerOff)
-	wantEqual(t, r.wantOrders(Start).Assignment, r.Want)
+	wantEqual(t, r.wantActions(Start).Assignment, r.Want)
 }
 
 // The volume of an image would take the file out of the directory, where the fallback's runner looks for it.
@@ -522,11 +522,11 @@ func TestFallbackOpensOnlyTheDisksOfItsSpec(t *testing.T) {
 	r.updateWithFallback()
 	r.Want.Fallback.Spec = &blixardv1.VMSpec{Source: &blixardv1.VMSpec_Flake{Flake: &blixardv1.Flake{}}}
 	for _, disk := range []string{"var.img", "directory"} {
-		r.Want.Volumes = append(r.Want.Volumes, &logv1.VolumeConfig{Disk: disk, Volume: &logv1.VolumeOrder{Owner: "1-1"}})
+		r.Want.Volumes = append(r.Want.Volumes, &logv1.VolumeConfig{Disk: disk, Volume: &logv1.DesiredVolume{Owner: "1-1"}})
 	}
 	r.restartVM()
 
-	opened := r.wantOrders(Build, Start).Assignment.Volumes
+	opened := r.wantActions(Build, Start).Assignment.Volumes
 	wantEqual(t, len(opened), 1)
 	wantEqual(t, opened[0].Disk, "directory")
 }
@@ -537,13 +537,13 @@ func TestStartOfFallbackIsCancelled(t *testing.T) {
 		r := newRig(t)
 		r.report = Report{Instance: instanceOf(0), Liveness: Down}
 		r.updateWithFallback()
-		r.wantOrders(Build, Start)
-		r.wantNoMoreOrders()
+		r.wantActions(Build, Start)
+		r.wantNoMoreActions()
 		end(r)
-		r.wantOrders(Kill)
-		r.wantOrdersAfter(killRetry, Kill)
-		r.finishOrder(Build, "cancelled")
-		r.finishOrder(Start, "cancelled")
+		r.wantActions(Kill)
+		r.wantActionsAfter(killRetry, Kill)
+		r.finishAction(Build, "cancelled")
+		r.finishAction(Start, "cancelled")
 		r.wantFailures(0)
 	})
 }
@@ -558,33 +558,33 @@ func TestFallbackStartsOncePerRequest(t *testing.T) {
 			r.updateWithFallback()
 		}
 		r.updateSpec()
-		r.wantOrders(Build, Start)
+		r.wantActions(Build, Start)
 		wantEqual(t, r.Observation().BuildMessage, "")
 		r.bootGuest()
 		r.endGuest(crash)
-		r.wantNoMoreOrders()
-		r.finishOrder(Build, "syntax error")
+		r.wantNoMoreActions()
+		r.finishAction(Build, "syntax error")
 		r.wantBackoff(1, Build)
-		r.finishOrder(Build, "syntax error")
+		r.finishAction(Build, "syntax error")
 		r.wantStatus(failed, crash.Reason, crash.Message)
 	}
 }
 
 func TestFallbackIsNotOlderThanLastStart(t *testing.T) {
 	r := builtRig(t)
-	r.finishOrder(Start, "no memory")
+	r.finishAction(Start, "no memory")
 	r.updateWithFallback()
 	r.Want.Fallback.SpecGeneration--
 	r.restartVM()
-	r.wantOrders(Build)
-	r.wantNoMoreOrders()
+	r.wantActions(Build)
+	r.wantNoMoreActions()
 	r.Want.Fallback.SpecGeneration++
-	r.wantOrders(Start)
-	r.finishOrder(Start, "no memory")
+	r.wantActions(Start)
+	r.finishAction(Start, "no memory")
 	r.Want.Fallback.SpecGeneration--
 	r.restartVM()
 	r.replaceVM() // nothing of this incarnation was started
-	w := r.wantOrders(Build, Start).Assignment
+	w := r.wantActions(Build, Start).Assignment
 	wantEqual(t, []uint32{w.SpecGeneration, w.RunGeneration}, []uint32{19, 12})
 }
 
@@ -592,35 +592,35 @@ func TestFallbackAsFirstStartFulfilsRequest(t *testing.T) {
 	r := newRig(t)
 	r.report = Report{Instance: instanceOf(0), Liveness: Down}
 	r.updateWithFallback()
-	r.wantOrders(Build, Start)
+	r.wantActions(Build, Start)
 	r.bootGuest()
-	r.finishOrder(Build, "")
-	r.wantNoMoreOrders()
+	r.finishAction(Build, "")
+	r.wantNoMoreActions()
 }
 
 func TestPauseAndResumeAreRepeatedUntilReported(t *testing.T) {
 	r := runningRig(t)
 	r.Want.Paused = true
-	r.wantOrders(Pause)
-	r.finishOrder(Pause, "no monitor")
-	r.wantOrdersAfter(pauseRetry, Pause)
+	r.wantActions(Pause)
+	r.finishAction(Pause, "no monitor")
+	r.wantActionsAfter(pauseRetry, Pause)
 	r.wantStatus(running, "PauseFailed", "no monitor")
-	r.finishOrder(Pause, "")
-	r.wantOrders()
+	r.finishAction(Pause, "")
+	r.wantActions()
 	r.wantStatus(running, "Running", "")
 	r.report.Paused = true
 	r.Want.Paused = false
-	r.wantOrders(Resume)
+	r.wantActions(Resume)
 	r.wantStatus(paused, "Resuming", "")
-	r.finishOrder(Resume, "no socket")
-	r.wantOrdersAfter(pauseRetry, Resume)
+	r.finishAction(Resume, "no socket")
+	r.wantActionsAfter(pauseRetry, Resume)
 	r.wantStatus(paused, "ResumeFailed", "no socket")
-	r.finishOrder(Resume, "no socket")
+	r.finishAction(Resume, "no socket")
 	r.Want.Paused = true
-	r.wantOrders()
+	r.wantActions()
 	r.wantStatus(paused, "Paused", "")
 	r.Want.Paused = false
-	r.wantOrders(Resume)
+	r.wantActions(Resume)
 	r.wantStatus(paused, "Resuming", "")
 }
 
@@ -628,24 +628,24 @@ func TestPausedVMIsPausedAgainAfterEachStart(t *testing.T) {
 	r := runningRig(t)
 	r.Want.Paused = true
 	for n, boots := range []bool{false, true} {
-		r.wantOrders(Pause)
+		r.wantActions(Pause)
 		r.wantStatus(running, "Running", "")
-		r.finishOrder(Pause, "no monitor")
+		r.finishAction(Pause, "no monitor")
 		r.endGuest(crash)
 		r.wantBackoff(uint32(n+1), Start)
 		r.bootGuest()
 		r.report.Ready = !boots
 	}
-	r.wantOrders()
+	r.wantActions()
 }
 
 func TestResumeErrorEndsWhenGuestRuns(t *testing.T) {
 	r := runningRig(t)
 	r.report.Paused = true
-	r.wantOrders(Resume)
-	r.finishOrder(Resume, "timeout")
+	r.wantActions(Resume)
+	r.finishAction(Resume, "timeout")
 	r.report.Paused = false
-	r.wantOrders()
+	r.wantActions()
 	r.wantStatus(running, "Running", "")
 }
 
@@ -653,10 +653,10 @@ func TestFullDiskIsNotPauseByUser(t *testing.T) {
 	r := runningRig(t)
 	r.report.Paused = true
 	r.report.DiskFull = true
-	r.wantNoMoreOrders()
+	r.wantNoMoreActions()
 	r.wantStatus(paused, vocab.DiskFull, "is full")
 	r.Want.Paused = true
-	r.wantOrders(Pause)
+	r.wantActions(Pause)
 }
 
 func TestRebindReportsLooserLeaseUntilConfirmed(t *testing.T) {
@@ -674,15 +674,15 @@ func TestRebindReportsLooserLeaseUntilConfirmed(t *testing.T) {
 		r.report.Lease = c.from.class
 		r.report.LeaseMs = c.from.ms
 		r.assignLease(c.to)
-		r.wantOrders(Rebind)
+		r.wantActions(Rebind)
 		r.wantLease(c.meanwhile)
-		r.finishOrder(Rebind, "")
+		r.finishAction(Rebind, "")
 		r.wantLease(c.meanwhile)
-		r.wantOrdersAfter(second, Rebind)
-		r.finishOrder(Rebind, "")
+		r.wantActionsAfter(second, Rebind)
+		r.finishAction(Rebind, "")
 		r.report.Lease = c.to.class
 		r.report.LeaseMs = c.to.ms
-		r.wantNoMoreOrders()
+		r.wantNoMoreActions()
 		r.wantLease(c.to)
 	}
 }
@@ -693,17 +693,17 @@ func TestWithdrawnRebindIsUndone(t *testing.T) {
 		for _, looser := range []leaseBound{longLease, {shortLease.class, longLease.ms}, {noLease.class, shortLease.ms}} {
 			r := runningRig(t)
 			r.assignLease(looser)
-			r.wantOrders(Rebind)
-			r.finishOrder(Rebind, err)
+			r.wantActions(Rebind)
+			r.finishAction(Rebind, err)
 			r.Observe(r.now, r.report)
 			r.assignLease(shortLease)
-			r.wantOrdersAfter(second, Rebind)
-			r.finishOrder(Rebind, "timeout")
+			r.wantActionsAfter(second, Rebind)
+			r.finishAction(Rebind, "timeout")
 			r.wantLease(looser)
-			r.wantOrdersAfter(second, Rebind)
-			r.finishOrder(Rebind, "")
+			r.wantActionsAfter(second, Rebind)
+			r.finishAction(Rebind, "")
 			r.wantLease(shortLease)
-			r.wantNoMoreOrders()
+			r.wantNoMoreActions()
 		}
 	}
 }
@@ -711,11 +711,11 @@ func TestWithdrawnRebindIsUndone(t *testing.T) {
 func TestPendingRebindOfEarlierDaemonIsReportedAndUndone(t *testing.T) {
 	r := adoptedRig(t)
 	r.report.PendingLeaseMs = longLease.ms
-	r.wantOrders(Rebind)
+	r.wantActions(Rebind)
 	r.wantLease(leaseBound{shortLease.class, longLease.ms})
-	r.finishOrder(Rebind, "")
+	r.finishAction(Rebind, "")
 	r.report.PendingLeaseMs = 0
-	r.wantNoMoreOrders()
+	r.wantNoMoreActions()
 	r.wantLease(shortLease)
 }
 
@@ -723,18 +723,18 @@ func TestNewEpochRebindsOnceHostHasLease(t *testing.T) {
 	r := runningRig(t)
 	r.host.Epoch++
 	clear(r.leases)
-	r.wantNoMoreOrders()
+	r.wantNoMoreActions()
 	wantEqual(t, r.Starved(), true)
 	r.leases[shortLease.ms] = never
-	r.wantOrders(Rebind)
-	r.finishOrder(Rebind, "timeout")
+	r.wantActions(Rebind)
+	r.finishAction(Rebind, "timeout")
 	r.report.Epoch++
-	r.wantOrdersAfter(second, Rebind)
-	r.finishOrder(Rebind, "timeout")
+	r.wantActionsAfter(second, Rebind)
+	r.finishAction(Rebind, "timeout")
 	r.endGuest(&Exit{Reason: "Lapsed"})
-	r.wantOrders(Start)
+	r.wantActions(Start)
 	r.bootGuest()
-	r.wantNoMoreOrders()
+	r.wantNoMoreActions()
 }
 
 func TestVMWithoutLeaseIgnoresEpoch(t *testing.T) {
@@ -743,70 +743,70 @@ func TestVMWithoutLeaseIgnoresEpoch(t *testing.T) {
 	r.report.Lease = noLease.class
 	r.report.LeaseMs = 0
 	r.report.Epoch = 0
-	r.wantNoMoreOrders()
+	r.wantNoMoreActions()
 }
 
 func TestDeletedVMIsStoppedAndRemoved(t *testing.T) {
 	r := runningRig(t)
 	r.deleteVM()
-	r.wantOrders(Stop)
+	r.wantActions(Stop)
 	r.wantStatus(deleting, "Deleting", "asked to power off")
 	r.endGuest(powerOff)
-	r.wantOrders(Remove)
+	r.wantActions(Remove)
 	r.wantStatus(stopped, "Stopped", "was stopped")
 	for _, files := range []Report{r.report, {}} {
 		r.report = files
-		r.finishOrder(Remove, "device busy")
+		r.finishAction(Remove, "device busy")
 		r.wantStatus(deleting, "RemoveFailed", "device busy")
 		wantEqual(t, r.Removed(), false)
-		r.wantOrdersAfter(second, Remove)
+		r.wantActionsAfter(second, Remove)
 	}
-	r.finishOrder(Remove, "")
-	r.wantNoMoreOrders()
+	r.finishAction(Remove, "")
+	r.wantNoMoreActions()
 	r.wantStatus(deleting, "Removed", "nothing")
 	wantEqual(t, []bool{r.Observation().Removed, r.Idle()}, []bool{true, false})
 	r.unassignVM()
-	r.wantNoMoreOrders()
+	r.wantNoMoreActions()
 	wantEqual(t, []bool{r.Observation().Removed, r.Idle()}, []bool{false, true})
 }
 
 func TestRemovalDoesNotWaitForBackoff(t *testing.T) {
 	r := runningRig(t)
 	r.endGuest(crash)
-	r.wantOrders()
+	r.wantActions()
 	r.deleteVM()
-	r.wantOrders(Remove)
-	r.finishOrder(Remove, "")
+	r.wantActions(Remove)
+	r.finishAction(Remove, "")
 	wantEqual(t, r.Removed(), false)
 	r.report = Report{}
-	r.wantOrders()
+	r.wantActions()
 	wantEqual(t, r.Removed(), true)
 }
 
 func TestFilesAfterRemovalAreRemovedAgain(t *testing.T) {
 	runCases(t, changes{
-		"Build":   func(r *rig) { r.updateSpec(); r.wantOrders(Build); r.finishOrder(Build, "failed") },
-		"Start":   func(r *rig) { r.wantOrders(Start); r.finishOrder(Start, "failed") },
-		"Receive": func(r *rig) { r.assignTarget(); r.wantOrders(Receive); r.finishOrder(Receive, "failed") },
+		"Build":   func(r *rig) { r.updateSpec(); r.wantActions(Build); r.finishAction(Build, "failed") },
+		"Start":   func(r *rig) { r.wantActions(Start); r.finishAction(Start, "failed") },
+		"Receive": func(r *rig) { r.assignTarget(); r.wantActions(Receive); r.finishAction(Receive, "failed") },
 		"report":  func(r *rig) { r.Observe(r.now, Report{Instance: instanceOf(0), Liveness: Down}) },
 	}, func(t *testing.T, leaveFiles func(*rig)) {
 		r := newRig(t)
-		r.wantOrders(Build)
-		r.finishOrder(Build, "")
+		r.wantActions(Build)
+		r.finishAction(Build, "")
 		r.deleteVM()
-		r.wantOrders(Remove)
-		r.finishOrder(Remove, "")
+		r.wantActions(Remove)
+		r.finishAction(Remove, "")
 		r.Want.Remove = false
 		leaveFiles(r)
 		r.deleteVM()
-		r.wantOrders(Remove)
+		r.wantActions(Remove)
 	})
 }
 
 func TestRemoveUnlessRunKeepsVMThatMayHaveRun(t *testing.T) {
 	for _, c := range []struct {
 		report Report
-		orders []Verb
+		verbs  []Verb
 	}{
 		{Report{}, []Verb{Remove}},
 		{Report{Liveness: Down, NeverRun: true}, []Verb{Remove}},
@@ -819,33 +819,33 @@ func TestRemoveUnlessRunKeepsVMThatMayHaveRun(t *testing.T) {
 		r.report.Liveness = c.report.Liveness
 		r.report.NeverRun = c.report.NeverRun
 		r.report.Ready = false
-		r.wantOrders(c.orders...)
-		wantEqual(t, r.Observation().NeverRun, c.orders != nil)
+		r.wantActions(c.verbs...)
+		wantEqual(t, r.Observation().NeverRun, c.verbs != nil)
 	}
 }
 
 func TestEndKillsVMAndKeepsFiles(t *testing.T) {
 	r := runningRig(t)
 	r.updateSpec()
-	r.wantOrders(Build)
+	r.wantActions(Build)
 	r.plan = r.End
-	r.wantOrders(Kill)
+	r.wantActions(Kill)
 	r.endGuest(nil)
-	r.wantOrders(Kill) // for the Build
+	r.wantActions(Kill) // for the Build
 	r.wantStatus(stopped, "Stopped", "was stopped")
-	r.finishOrder(Build, "cancelled")
-	r.wantNoMoreOrders()
+	r.finishAction(Build, "cancelled")
+	r.wantNoMoreActions()
 }
 
 // A runner may report a VM as alive and not ready while its processes exit.
 func TestExitAfterLongRunIsNotABootTimeout(t *testing.T) {
 	r := runningRig(t)
 	r.Want.Spec.RestartPolicy = restartOnFailure
-	r.wantNoOrdersFor(2 * bootTimeout)
+	r.wantNoActionsFor(2 * bootTimeout)
 	r.report.Ready = false
-	r.wantOrders()
+	r.wantActions()
 	r.endGuest(powerOff)
-	r.wantNoMoreOrders()
+	r.wantNoMoreActions()
 	r.wantStatus(stopped, powerOff.Reason, powerOff.Message)
 }
 
@@ -854,10 +854,10 @@ func TestPendingLeaseIsResolvedByRebind(t *testing.T) {
 	r := runningRig(t)
 	wantEqual(t, r.MayUseOtherLease(), false)
 	r.report.PendingLeaseMs = r.Want.LeaseMs
-	r.wantOrders(Rebind)
-	r.finishOrder(Rebind, "")
+	r.wantActions(Rebind)
+	r.finishAction(Rebind, "")
 	wantEqual(t, r.MayUseOtherLease(), true)
 	r.report.PendingLeaseMs = 0
-	r.wantNoMoreOrders()
+	r.wantNoMoreActions()
 	wantEqual(t, r.MayUseOtherLease(), false)
 }

@@ -10,7 +10,7 @@ import (
 
 // The host supervises the containers of a pod as it does VMs, and the guest's agent executes its orders:
 //
-//	ContainerOrder (from the cluster) ──►┐
+//	DesiredContainer (from the cluster) ──►┐
 //	                                     ├─► container ──► StartContainer, StopContainer ──► the agent
 //	ContainerReport (from the agent)  ──►┘       └───────► ContainerStatus (to the cluster)
 //
@@ -31,7 +31,7 @@ type Pod struct {
 type ContainerStart struct {
 	// Attempt counts the starts since the guest has booted, from 1.
 	Attempt uint32
-	// RunGeneration comes from the ContainerOrder.
+	// RunGeneration comes from the DesiredContainer.
 	RunGeneration uint32
 	// Restarts counts the starts of that run generation that followed a failure.
 	Restarts uint32

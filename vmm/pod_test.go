@@ -71,7 +71,7 @@ func newPodRig(t *testing.T, containers ...*blixardv1.Container) *podRig {
 	p.Want.Spec = podSpec(containers...)
 	p.report.Pod = &Pod{Spec: p.Want.Spec}
 	for _, container := range containers {
-		p.Want.ContainerOrders = append(p.Want.ContainerOrders, &logv1.ContainerOrder{Name: container.Name, RunGeneration: 5})
+		p.Want.DesiredContainers = append(p.Want.DesiredContainers, &logv1.DesiredContainer{Name: container.Name, RunGeneration: 5})
 		for range container.Interfaces {
 			p.report.Pod.Interfaces = append(p.report.Pod.Interfaces, &logv1.InterfaceConfig{})
 		}
@@ -83,8 +83,8 @@ func (p *podRig) indexOf(name string) int {
 	return slices.IndexFunc(p.report.Pod.Spec.GetBoot().Containers, func(c *blixardv1.Container) bool { return c.Name == name })
 }
 
-func (p *podRig) orderOf(name string) *logv1.ContainerOrder {
-	return p.Want.ContainerOrders[p.indexOf(name)]
+func (p *podRig) desiredOf(name string) *logv1.DesiredContainer {
+	return p.Want.DesiredContainers[p.indexOf(name)]
 }
 
 func (p *podRig) statusOf(name string) *logv1.ContainerStatus {
@@ -103,7 +103,7 @@ func (p *podRig) restartDaemon() {
 }
 
 // runFor lets d pass, and returns all orders except probes and builds. No build ends.
-func (p *podRig) runFor(d int64) (orders []string) {
+func (p *podRig) runFor(d int64) (actions []string) {
 	nextID := func() uint64 {
 		p.lastID++
 		return p.lastID
@@ -123,10 +123,10 @@ func (p *podRig) runFor(d int64) (orders []string) {
 		}
 		p.execute(action)
 		if action.Verb != Probe && action.Verb != Build {
-			orders = append(orders, strings.TrimSpace(strings.TrimSuffix(action.Verb.String(), "Container")+" "+action.Container))
+			actions = append(actions, strings.TrimSpace(strings.TrimSuffix(action.Verb.String(), "Container")+" "+action.Container))
 		}
 	}
-	return orders
+	return actions
 }
 
 func (p *podRig) execute(action *Action) {
@@ -134,7 +134,7 @@ func (p *podRig) execute(action *Action) {
 	name := action.Container
 	switch {
 	case action.Verb == Probe && p.sick[name]:
-		p.finishOrder(Probe, "no answer")
+		p.finishAction(Probe, "no answer")
 	case action.Verb == Probe:
 		p.finishWith(Probe, Done{Sockets: Sockets{Listening: []uint16{80}, Connections: p.clients}})
 	case action.Verb == StartContainer && !p.isDeaf:
@@ -145,9 +145,9 @@ func (p *podRig) execute(action *Action) {
 	}
 }
 
-func (p *podRig) wantWithin(d int64, orders ...string) {
+func (p *podRig) wantWithin(d int64, actions ...string) {
 	p.t.Helper()
-	wantEqual(p.t, p.runFor(d), orders)
+	wantEqual(p.t, p.runFor(d), actions)
 }
 
 func (p *podRig) wantContainer(name string, phase logv1.Phase, reason vocab.VMReason) {
@@ -178,7 +178,7 @@ func TestContainersStartInOrder(t *testing.T) {
 
 func TestFinishedJobIsSkippedAndItsDependenciesAreAwaited(t *testing.T) {
 	p := shop(t)
-	p.orderOf("migrate").FinishedRun = 5
+	p.desiredOf("migrate").FinishedRun = 5
 	p.wantWithin(second, "Start db")
 	p.wantWithin(hour, "Start web")
 }
@@ -190,7 +190,7 @@ func TestFailedJobHoldsItsDependentsUntilItSucceeds(t *testing.T) {
 	p.wantWithin(hour)
 	p.wantContainer("web", pending, vocab.Waiting)
 
-	p.orderOf("migrate").RunGeneration++
+	p.desiredOf("migrate").RunGeneration++
 	p.wantWithin(0, "Start migrate")
 	p.exit("migrate", 0)
 	p.wantWithin(0, "Start web")
@@ -210,8 +210,8 @@ func TestEndOfWaitForUnhealthyDependency(t *testing.T) {
 		dependency.Optional = c.isOptional
 		p := newPodRig(t, server("web", dependency), checked(server("db")))
 		p.sick["db"] = true
-		p.orderOf("db").Stopped = c.isStopped
-		p.wantWithin(turnLimit-second, c.want...)
+		p.desiredOf("db").Stopped = c.isStopped
+		p.wantWithin(dependencyTimeout-second, c.want...)
 
 		p.runFor(second)
 		p.wantContainer("web", running, vocab.Running)
@@ -229,7 +229,7 @@ func TestSlowDependencyIsAwaitedWithoutLimit(t *testing.T) {
 func TestInterruptedJobHoldsItsDependents(t *testing.T) {
 	p := shop(t)
 	p.wantWithin(hour, "Start db", "Start migrate")
-	p.orderOf("migrate").Stopped = true
+	p.desiredOf("migrate").Stopped = true
 	p.wantWithin(hour, "Stop migrate")
 }
 
@@ -242,8 +242,8 @@ func TestFinishedJobsRunAgainInOrder(t *testing.T) {
 		p.exit("second", 0)
 		p.wantWithin(0)
 
-		p.orderOf("first").RunGeneration++
-		p.orderOf("second").RunGeneration++
+		p.desiredOf("first").RunGeneration++
+		p.desiredOf("second").RunGeneration++
 	}
 }
 
@@ -251,7 +251,7 @@ func TestInstanceThatAwaitsTwoUpdatesRepeatsNoJob(t *testing.T) {
 	p := newPodRig(t, job("migrate"))
 	p.updateSpec()
 	p.Want.RestartWhenBuilt = true
-	p.orderOf("migrate").FinishedRun = 3
+	p.desiredOf("migrate").FinishedRun = 3
 	p.wantWithin(hour)
 }
 
@@ -261,7 +261,7 @@ func TestEachStartNeedsOwnerOfPIDNamespace(t *testing.T) {
 	p := newPodRig(t, sidecar, server("web"))
 	p.wantWithin(0, "Start web", "Start sidecar")
 
-	p.orderOf("web").Stopped = true
+	p.desiredOf("web").Stopped = true
 	p.exit("sidecar", 137)
 	p.wantWithin(hour, "Stop web")
 }
@@ -284,31 +284,31 @@ func TestRestartLimitOfContainerSurvivesDaemon(t *testing.T) {
 	p.wantContainer("web", running, vocab.Running)
 }
 
-func TestNothingIsOrderedOrClaimedBeforeAgentReports(t *testing.T) {
+func TestNothingIsRequestedOrClaimedBeforeAgentReports(t *testing.T) {
 	p := newPodRig(t, server("web"))
 	p.agent = nil
 	p.wantWithin(hour)
 	p.wantContainer("web", logv1.Phase_PHASE_UNSPECIFIED, "")
 }
 
-func TestLostOrdersAreRepeatedForSameAttempt(t *testing.T) {
+func TestLostActionsAreRepeatedForSameAttempt(t *testing.T) {
 	p := newPodRig(t, server("web"))
 	p.isDeaf = true
 	p.wantWithin(0, "Start web")
 	p.isDeaf = false
-	p.wantWithin(orderLifetime, "Start web")
+	p.wantWithin(actionLifetime, "Start web")
 	wantEqual(t, p.last[StartContainer].ContainerStart, ContainerStart{Attempt: 1, RunGeneration: 5})
 
 	p.isDeaf = true
-	p.orderOf("web").Stopped = true
-	p.wantWithin(orderLifetime, "Stop web", "Stop web")
+	p.desiredOf("web").Stopped = true
+	p.wantWithin(actionLifetime, "Stop web", "Stop web")
 
-	p.orderOf("web").StopGraceMs = new(uint32(0))
+	p.desiredOf("web").StopGraceMs = new(uint32(0))
 	p.wantWithin(0, "Stop web")
 	wantEqual(t, p.last[StopContainer].GraceMs, 0)
 }
 
-func TestPausedPodGetsNoOrders(t *testing.T) {
+func TestPausedPodGetsNoActions(t *testing.T) {
 	p := newPodRig(t, server("web"))
 	p.Want.Paused = true
 	p.report.Paused = true
@@ -323,7 +323,7 @@ func TestOlderSpecIsSupervisedAndLeavesNewRunToNextInstance(t *testing.T) {
 	p.Want.Spec = podSpec(server("web"), job("migrate"))
 	p.updateSpec()
 	p.Want.RestartWhenBuilt = true
-	p.Want.ContainerOrders = []*logv1.ContainerOrder{{Name: "web", RunGeneration: 6}, {Name: "migrate", RunGeneration: 6, FinishedRun: 5}}
+	p.Want.DesiredContainers = []*logv1.DesiredContainer{{Name: "web", RunGeneration: 6}, {Name: "migrate", RunGeneration: 6, FinishedRun: 5}}
 	p.restartDaemon()
 
 	p.exit("web", 1)
@@ -374,7 +374,7 @@ func TestContainersAreWithdrawnBeforeTheyStop(t *testing.T) {
 	p := newPodRig(t, replicas...)
 	p.runFor(second)
 
-	p.orderOf("web-1").Stopped = true
+	p.desiredOf("web-1").Stopped = true
 	p.wantWithin(second)
 	wantEqual(t, p.AwaitedWithdrawals(), []string{"web-1"})
 	wantEqual(t, p.statusOf("web-2").Replica, logv1.ReplicaState_REPLICA_STATE_SERVING)
@@ -392,7 +392,7 @@ func TestContainersAreWithdrawnBeforeTheyStop(t *testing.T) {
 	p.wantWithin(second, "Stop")
 }
 
-func TestLyingGuestCausesAtMostOneOrderForEachContainerAndReport(t *testing.T) {
+func TestLyingGuestCausesAtMostOneActionForEachContainerAndReport(t *testing.T) {
 	p := shop(t)
 	p.isDeaf = true
 	random := rand.New(rand.NewPCG(1, 2))
@@ -406,8 +406,8 @@ func TestLyingGuestCausesAtMostOneOrderForEachContainerAndReport(t *testing.T) {
 			Exit:           []*Exit{nil, crash, powerOff}[random.IntN(3)],
 		}
 		p.now += second
-		if orders := p.runFor(0); len(orders) > len(p.agent) {
-			t.Fatalf("orders %v after %+v", orders, p.agent)
+		if actions := p.runFor(0); len(actions) > len(p.agent) {
+			t.Fatalf("orders %v after %+v", actions, p.agent)
 		}
 		p.wantStatus(running, vocab.Running, "")
 	}

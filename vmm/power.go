@@ -6,32 +6,32 @@ import (
 	"github.com/blixard/blixard/proto/vocab"
 )
 
-// FlushTime is how long a guest may write its files after the grace period of a PowerOrder, in nanoseconds.
+// FlushTime is how long a guest may write its files after the grace period of a PowerRequest, in nanoseconds.
 const FlushTime = 10 * second
 
-// stopOrder returns the request that has given the live instance its own grace period, or nil.
-func (u *Unit) stopOrder() *logv1.PowerOrder {
-	order := u.Want.GetPowerOrder()
-	if order == nil || order.StopGraceMs == nil {
+// stopRequest returns the request that has given the live instance its own grace period, or nil.
+func (u *Unit) stopRequest() *logv1.PowerRequest {
+	request := u.Want.GetPowerRequest()
+	if request == nil || request.StopGraceMs == nil {
 		return nil
 	}
 
 	// An order does not apply to an incarnation or a run that began after it.
-	if u.incarnation > order.Revision || u.runGeneration > order.RunGeneration {
+	if u.incarnation > request.Revision || u.runGeneration > request.RunGeneration {
 		return nil
 	}
-	return order
+	return request
 }
 
 // awaitsClient reports whether a client waits for the run of an assignment.
 func awaitsClient(assignment *logv1.Assignment) bool {
-	order := assignment.PowerOrder
-	if !order.GetAwaitClient() {
+	request := assignment.PowerRequest
+	if !request.GetAwaitClient() {
 		return false
 	}
 
-	isLaterIncarnation := assignment.Incarnation.GetIndex() > order.Revision
-	isRequestedRun := assignment.RunGeneration == order.RunGeneration+1
+	isLaterIncarnation := assignment.Incarnation.GetIndex() > request.Revision
+	isRequestedRun := assignment.RunGeneration == request.RunGeneration+1
 	return isRequestedRun && !isLaterIncarnation
 }
 
@@ -42,7 +42,7 @@ func (u *Unit) countStart(assignment *logv1.Assignment) (isFirst bool) {
 		return true
 	}
 
-	followsFailure := u.lastExit != nil && !u.exitOrdered && !u.lastExit.isBlameless()
+	followsFailure := u.lastExit != nil && !u.exitRequested && !u.lastExit.isBlameless()
 	if followsFailure && u.lastExit.Reason != vocab.Displaced {
 		u.restarts++
 	}

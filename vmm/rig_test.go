@@ -76,9 +76,9 @@ func newRig(t *testing.T) *rig {
 func builtRig(t *testing.T) *rig {
 	t.Helper()
 	r := newRig(t)
-	r.wantOrders(Build)
-	r.finishOrder(Build, "")
-	r.wantOrders(Start)
+	r.wantActions(Build)
+	r.finishAction(Build, "")
+	r.wantActions(Start)
 	return r
 }
 
@@ -87,7 +87,7 @@ func runningRig(t *testing.T) *rig {
 	t.Helper()
 	r := builtRig(t)
 	r.bootGuest()
-	r.wantOrders()
+	r.wantActions()
 	return r
 }
 
@@ -114,7 +114,7 @@ func reportOf(a *Action) Report {
 
 // bootGuest completes the pending Start.
 func (r *rig) bootGuest() {
-	r.finishOrder(Start, "")
+	r.finishAction(Start, "")
 	r.report = reportOf(r.last[Start])
 	r.report.Ready = true
 }
@@ -148,7 +148,7 @@ func (r *rig) deliverReport() {
 	}
 }
 
-func (r *rig) finishOrder(v Verb, err string) { r.finishWith(v, Done{Err: err}) }
+func (r *rig) finishAction(v Verb, err string) { r.finishWith(v, Done{Err: err}) }
 
 func (r *rig) finishWith(v Verb, d Done) {
 	r.deliverReport()
@@ -157,8 +157,8 @@ func (r *rig) finishWith(v Verb, d Done) {
 	r.Finish(r.now, d)
 }
 
-// wantOrders plans until nothing is left to do, and returns the last action.
-func (r *rig) wantOrders(want ...Verb) (last *Action) {
+// wantActions plans until nothing is left to do, and returns the last action.
+func (r *rig) wantActions(want ...Verb) (last *Action) {
 	r.t.Helper()
 	r.deliverReport()
 	c := Context{
@@ -194,37 +194,37 @@ func (r *rig) wantOrders(want ...Verb) (last *Action) {
 	return last
 }
 
-// wantNoOrdersFor lets d pass, and plans whenever the unit is due.
-func (r *rig) wantNoOrdersFor(d int64) {
+// wantNoActionsFor lets d pass, and plans whenever the unit is due.
+func (r *rig) wantNoActionsFor(d int64) {
 	r.t.Helper()
-	r.wantOrders()
+	r.wantActions()
 	for end := r.now + d; r.now < end; {
 		r.now = min(r.Due(), end)
-		r.wantOrders()
+		r.wantActions()
 	}
 }
 
-// wantNoMoreOrders waits for longer than any timer.
-func (r *rig) wantNoMoreOrders() {
+// wantNoMoreActions waits for longer than any timer.
+func (r *rig) wantNoMoreActions() {
 	r.t.Helper()
-	r.wantNoOrdersFor(3600 * second)
+	r.wantNoActionsFor(3600 * second)
 }
 
-// wantOrdersAfter requires that the unit is due after exactly d, and orders nothing earlier.
-func (r *rig) wantOrdersAfter(d int64, want ...Verb) *Action {
+// wantActionsAfter requires that the unit is due after exactly d, and orders nothing earlier.
+func (r *rig) wantActionsAfter(d int64, want ...Verb) *Action {
 	r.t.Helper()
-	r.wantNoOrdersFor(d - 1)
+	r.wantNoActionsFor(d - 1)
 	r.now++
 	if r.Due() != r.now {
 		r.t.Fatalf("the unit is due %d ns too late", r.Due()-r.now)
 	}
-	return r.wantOrders(want...)
+	return r.wantActions(want...)
 }
 
 // wantBackoff requires the orders after the delay for a number of consecutive failures.
 func (r *rig) wantBackoff(failures uint32, want ...Verb) *Action {
 	r.t.Helper()
-	return r.wantOrdersAfter(backoffDelay(r.UID, failures), want...)
+	return r.wantActionsAfter(backoffDelay(r.UID, failures), want...)
 }
 
 // wantStatus requires a message that contains part. An empty part requires an empty message.

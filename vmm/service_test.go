@@ -14,7 +14,7 @@ func replicaRig(t *testing.T, ports ...*blixardv1.PortForward) *rig {
 	r.Want.Spec.Service = "web"
 	r.Want.Spec.Interfaces = []*blixardv1.Interface{{Ports: ports}}
 	r.Want.Interfaces = []*logv1.InterfaceConfig{{}}
-	r.wantOrders(Probe)
+	r.wantActions(Probe)
 	return r
 }
 
@@ -31,10 +31,10 @@ func TestReplicaServesWhenItListensAtItsPort(t *testing.T) {
 	r := replicaRig(t, &blixardv1.PortForward{GuestPort: 80})
 	r.wantReplica("STARTING")
 	r.reportSockets(0, 22)
-	r.wantOrdersAfter(inspectInterval, Probe)
+	r.wantActionsAfter(inspectInterval, Probe)
 	r.wantReplica("UNCHECKED")
 	r.reportSockets(0, 22, 80)
-	r.wantNoMoreOrders()
+	r.wantNoMoreActions()
 	r.wantReplica("SERVING")
 }
 
@@ -63,17 +63,17 @@ func TestReplicaThatIsNotHealthyIsAFallback(t *testing.T) {
 	r := replicaRig(t)
 	r.addSlowCommand()
 	r.reportSockets(0, 80)
-	r.wantOrders()
+	r.wantActions()
 	r.wantReplica("FALLBACK")
 
-	r.wantOrdersAfter(60*second, Probe)
-	r.finishOrder(Probe, "exit code 1")
-	r.wantOrders()
+	r.wantActionsAfter(60*second, Probe)
+	r.finishAction(Probe, "exit code 1")
+	r.wantActions()
 	wantEqual(t, r.Observation().Health, unhealthy)
 	r.wantReplica("FALLBACK")
 
 	r.stopVM()
-	r.wantOrders()
+	r.wantActions()
 	r.wantReplica("WITHDRAWN")
 }
 
@@ -82,25 +82,25 @@ func TestClientsWaitForTheCheckOfARestartedReplica(t *testing.T) {
 	r.addSlowCommand()
 	r.reportSockets(0, 80)
 	r.endGuest(&Exit{Reason: vocab.Interrupted})
-	r.wantOrders(Start)
+	r.wantActions(Start)
 	r.bootGuest()
-	r.wantOrders(Probe)
+	r.wantActions(Probe)
 
 	r.reportSockets(0, 80)
-	r.wantOrders()
+	r.wantActions()
 	r.wantReplica("UNCHECKED")
-	r.wantOrdersAfter(checkWait)
+	r.wantActionsAfter(checkWait)
 	r.wantReplica("FALLBACK")
 }
 
 func TestBootIsOverdueAfterFiveMinutesOfOneBoot(t *testing.T) {
 	r := runningRig(t)
-	r.wantNoOrdersFor(bootOverdueAfter)
+	r.wantNoActionsFor(bootOverdueAfter)
 	r.report.Boot = &logv1.BootReport{State: logv1.BootState_BOOT_STATE_BOOTING}
 	r.deliverReport()
-	r.wantNoOrdersFor(bootOverdueAfter - second)
+	r.wantNoActionsFor(bootOverdueAfter - second)
 	r.wantStatus(logv1.Phase_PHASE_RUNNING, "Booting", "yet")
-	r.wantNoOrdersFor(2 * second)
+	r.wantNoActionsFor(2 * second)
 	r.wantStatus(logv1.Phase_PHASE_RUNNING, vocab.BootOverdue, "5 minutes")
 }
 
@@ -110,15 +110,15 @@ func TestReplicaWithoutPortsWaitsLongerIfItHadOne(t *testing.T) {
 		if hadListened {
 			r.reportSockets(0, 80)
 			r.endGuest(&Exit{Reason: "Interrupted"})
-			r.wantOrders(Start)
+			r.wantActions(Start)
 			r.bootGuest()
-			r.wantOrders(Probe)
+			r.wantActions(Probe)
 		}
 		r.reportSockets(0)
 		r.now += wait - 1
-		r.wantOrders(Probe)
+		r.wantActions(Probe)
 		r.wantReplica("STARTING")
-		r.wantOrdersAfter(1)
+		r.wantActionsAfter(1)
 		r.wantReplica("PORTLESS")
 	}
 }
@@ -126,28 +126,28 @@ func TestReplicaWithoutPortsWaitsLongerIfItHadOne(t *testing.T) {
 func TestReplicaIsWithdrawnBeforeEachStop(t *testing.T) {
 	runCases(t, map[string]func(*rig){
 		"stop": (*rig).stopVM, "restart": (*rig).restartVM, "deletion": (*rig).deleteVM, "shutdown": func(r *rig) { r.shutdownAt = r.now },
-	}, func(t *testing.T, order func(*rig)) {
+	}, func(t *testing.T, request func(*rig)) {
 		r := replicaRig(t)
 		r.reportSockets(0, 80)
-		order(r)
-		r.wantOrders()
+		request(r)
+		r.wantActions()
 		r.wantReplica("WITHDRAWN")
 		r.ConfirmWithdrawal(r.now, r.now-1, "") // of an earlier withdrawal
-		r.wantNoOrdersFor(second)
+		r.wantNoActionsFor(second)
 		r.ConfirmWithdrawal(r.now, r.now, "")
 		for _, connections := range []int{1, 0} {
-			r.wantOrdersAfter(inspectInterval, Probe)
+			r.wantActionsAfter(inspectInterval, Probe)
 			r.reportSockets(connections, 80)
 		}
-		r.wantOrders(Stop)
+		r.wantActions(Stop)
 	})
 }
 
 func TestGracePeriodEndsWithdrawal(t *testing.T) {
 	r := replicaRig(t)
 	r.stopVM()
-	r.wantOrdersAfter(grace, Stop)
-	r.wantOrdersAfter(grace, Kill)
+	r.wantActionsAfter(grace, Stop)
+	r.wantActionsAfter(grace, Kill)
 }
 
 // Seed 1102711: the result of the snapshot arrived before the report that the guest had resumed.
@@ -165,13 +165,13 @@ func TestReplicaIsWithdrawnAlthoughSnapshotHasPausedIt(t *testing.T) {
 		r := replicaRig(t)
 		r.reportSockets(0, 80)
 		r.requestSnapshots("3-60")
-		r.wantOrders(Snapshot)
+		r.wantActions(Snapshot)
 		r.report.Paused = true
 		r.stopVM()
 		finish(r)
-		r.wantOrders()
+		r.wantActions()
 		r.wantReplica("WITHDRAWN")
-		r.wantOrdersAfter(grace, Stop)
+		r.wantActionsAfter(grace, Stop)
 	})
 }
 
@@ -182,12 +182,12 @@ func TestStopIsCompletedAfterItsRestartIsSuperseded(t *testing.T) {
 		r.Want.Spec.RestartPolicy = policy
 		r.Want.RestartWhenBuilt = true
 		r.updateSpec()
-		r.wantOrders(Build)
-		r.finishOrder(Build, "")
-		r.wantOrders(Stop)
+		r.wantActions(Build)
+		r.finishAction(Build, "")
+		r.wantActions(Stop)
 		r.Want.RestartWhenBuilt = false
-		r.wantOrdersAfter(grace, Kill)
+		r.wantActionsAfter(grace, Kill)
 		r.endGuest(nil)
-		r.wantOrders(Start)
+		r.wantActions(Start)
 	}
 }

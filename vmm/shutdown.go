@@ -35,16 +35,16 @@ func (u *Unit) isHeldByMigration() bool { return u.Seen.HandedOver != 0 || u.See
 // stopsForShutdown reports whether a shutdown ends the live instance. The stop continues after a
 // cancelled shutdown, because the guest may have stopped half of its programs.
 func (u *Unit) stopsForShutdown(c Context) bool {
-	return c.ShutdownAt != 0 || u.shutdownOrdered || u.Seen.Shutdown
+	return c.ShutdownAt != 0 || u.shutdownRequested || u.Seen.Shutdown
 }
 
 // planShutdown stops the guest for a shutdown. A stop for another reason begins again, so that the
 // runner records the shutdown.
 func (u *Unit) planShutdown(now int64, c Context) *Action {
-	if !u.shutdownOrdered && u.killedAt == 0 {
+	if !u.shutdownRequested && u.killedAt == 0 {
 		u.stopDeadline = 0
 	}
-	u.shutdownOrdered = true
+	u.shutdownRequested = true
 	return u.planStop(now, c)
 }
 

@@ -73,8 +73,8 @@ func (u *Unit) planSnapshot(c Context) *Action {
 		return nil
 	}
 
-	for _, order := range u.Want.GetSnapshots() {
-		if u.snapshots[order.Uid] != nil {
+	for _, request := range u.Want.GetSnapshots() {
+		if u.snapshots[request.Uid] != nil {
 			continue
 		}
 
@@ -83,10 +83,10 @@ func (u *Unit) planSnapshot(c Context) *Action {
 		}
 		staysPaused := u.Seen.Paused && u.Want.Paused
 		u.pause.snapshotResumes = !staysPaused
-		u.pendingSnapshot = order.Uid
+		u.pendingSnapshot = request.Uid
 
 		action := u.blockingAction(c, Snapshot)
-		action.Snapshot = order.Uid
+		action.Snapshot = request.Uid
 		return action
 	}
 	return nil
@@ -110,30 +110,30 @@ func (u *Unit) recordSnapshot(result *logv1.SnapshotResult) {
 
 	// any order: each alike
 	for uid := range u.snapshots {
-		if !u.isSnapshotOrdered(uid) {
+		if !u.isSnapshotRequested(uid) {
 			delete(u.snapshots, uid)
 		}
 	}
 	u.snapshots[result.Uid] = result
 }
 
-func (u *Unit) isSnapshotOrdered(uid string) bool {
-	return slices.ContainsFunc(u.Want.GetSnapshots(), func(order *logv1.SnapshotOrder) bool { return order.Uid == uid })
+func (u *Unit) isSnapshotRequested(uid string) bool {
+	return slices.ContainsFunc(u.Want.GetSnapshots(), func(request *logv1.SnapshotRequest) bool { return request.Uid == uid })
 }
 
 // failPendingSnapshots fails the requested snapshots of an instance that has exited.
 func (u *Unit) failPendingSnapshots() {
-	for _, order := range u.Want.GetSnapshots() {
-		if u.snapshots[order.Uid] == nil {
-			u.recordSnapshot(&logv1.SnapshotResult{Uid: order.Uid, Message: "the VM ended before the snapshot was taken"})
+	for _, request := range u.Want.GetSnapshots() {
+		if u.snapshots[request.Uid] == nil {
+			u.recordSnapshot(&logv1.SnapshotResult{Uid: request.Uid, Message: "the VM ended before the snapshot was taken"})
 		}
 	}
 }
 
 // snapshotResults returns the results of the snapshots that are still in the assignment.
 func (u *Unit) snapshotResults() (list []*logv1.SnapshotResult) {
-	for _, order := range u.Want.GetSnapshots() {
-		if result := u.snapshots[order.Uid]; result != nil {
+	for _, request := range u.Want.GetSnapshots() {
+		if result := u.snapshots[request.Uid]; result != nil {
 			list = append(list, result)
 		}
 	}

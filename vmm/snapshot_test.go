@@ -42,7 +42,7 @@ func TestKeepListWants(t *testing.T) {
 func (r *rig) requestSnapshots(uids ...string) {
 	r.Want.Snapshots = nil
 	for _, uid := range uids {
-		r.Want.Snapshots = append(r.Want.Snapshots, &logv1.SnapshotOrder{Uid: uid})
+		r.Want.Snapshots = append(r.Want.Snapshots, &logv1.SnapshotRequest{Uid: uid})
 	}
 }
 
@@ -51,34 +51,34 @@ func TestEachSnapshotGetsOneResultInOrder(t *testing.T) {
 	image := &logv1.SnapshotImage{SizeBytes: 99}
 	r.requestSnapshots("3-60", "3-61", "3-62")
 	r.report.Ready = false
-	r.wantOrders()
+	r.wantActions()
 	r.report.Ready = true
-	wantEqual(t, r.wantOrders(Snapshot).Snapshot, "3-60")
+	wantEqual(t, r.wantActions(Snapshot).Snapshot, "3-60")
 	wantEqual(t, r.Observation().Snapshots, nil)
 	r.finishWith(Snapshot, Done{Image: image})
-	wantEqual(t, r.wantOrders(Snapshot).Snapshot, "3-61")
+	wantEqual(t, r.wantActions(Snapshot).Snapshot, "3-61")
 	r.finishWith(Snapshot, Done{Image: image, Err: "disk full"})
 	r.endGuest(crash)
-	r.wantOrders()
+	r.wantActions()
 	wantEqual(t, r.Observation().Snapshots, []*logv1.SnapshotResult{
 		{Uid: "3-60", Image: image}, {Uid: "3-61", Message: "disk full"}, {Uid: "3-62", Message: "the VM ended before the snapshot was taken"},
 	})
 	r.requestSnapshots("3-63")
-	r.wantOrders()
+	r.wantActions()
 	wantEqual(t, len(r.snapshots), 1) // old results use no memory
 }
 
 func TestOnlyEndOfVMInterruptsSnapshot(t *testing.T) {
 	runCases(t, changes{
-		"stop":     func(r *rig) { r.stopVM(); r.wantOrders(Stop) },
-		"delete":   func(r *rig) { r.deleteVM(); r.wantOrders(Stop) },
-		"unassign": func(r *rig) { r.unassignVM(); r.wantOrders(Kill) },
-		"replace":  func(r *rig) { r.replaceVM(); r.wantOrders(Kill) },
-		"restart":  func(r *rig) { r.restartVM(); r.wantNoMoreOrders() },
+		"stop":     func(r *rig) { r.stopVM(); r.wantActions(Stop) },
+		"delete":   func(r *rig) { r.deleteVM(); r.wantActions(Stop) },
+		"unassign": func(r *rig) { r.unassignVM(); r.wantActions(Kill) },
+		"replace":  func(r *rig) { r.replaceVM(); r.wantActions(Kill) },
+		"restart":  func(r *rig) { r.restartVM(); r.wantNoMoreActions() },
 	}, func(t *testing.T, check func(*rig)) {
 		r := runningRig(t)
 		r.requestSnapshots("3-60")
-		r.wantOrders(Snapshot)
+		r.wantActions(Snapshot)
 		check(r)
 	})
 }
@@ -88,16 +88,16 @@ func TestRestoreKillsGuestAndHappensOnce(t *testing.T) {
 	r.Want.Restore = &logv1.RestoreFrom{Uid: "3-60", Name: "nightly", Index: 70}
 	r.requestSnapshots("3-71")
 	r.restartVM()
-	r.wantOrders(Build)
-	r.finishOrder(Build, "")
-	r.wantOrders(Kill)
+	r.wantActions(Build)
+	r.finishAction(Build, "")
+	r.wantActions(Kill)
 	r.wantStatus(stopping, "Restoring", "nightly")
 	r.endGuest(nil)
-	wantEqual(t, r.wantOrders(Start).Restore, r.Want.Restore)
+	wantEqual(t, r.wantActions(Start).Restore, r.Want.Restore)
 	r.wantStatus(starting, "Restoring", "attempt 5, from the snapshot nightly")
 	r.bootGuest()
 	r.report.Restored = 70
-	r.wantOrders()
+	r.wantActions()
 	r.endGuest(crash)
 	wantEqual(t, r.wantBackoff(1, Start).Restore, nil)
 }

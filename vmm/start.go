@@ -18,7 +18,7 @@ import (
 //   - The backoff has passed. A new request or a new spec resets it.
 //   - The host has a lease, and is not shutting down.
 //   - The spec is built. Until then, an older spec is started if fallbackSpec returns one.
-//   - The dependencies are ready, or have had their time: see turn.go.
+//   - The dependencies are ready, or have had their time: see dependencies.go.
 func (u *Unit) planStart(now int64, c Context) *Action {
 	if u.hasCopiedDisks() {
 		return u.planTakeOverDisks(now, c)
@@ -44,12 +44,12 @@ func (u *Unit) planStart(now int64, c Context) *Action {
 
 	if c.forbidsStarts() {
 		mark.ReachIf(c.ShutdownAt == 0, "shutdowns: a start waits for the record of a cancelled shutdown")
-		u.turn.restartClock()
+		u.dependencyWait.restartClock()
 		u.setStatus(logv1.Phase_PHASE_PENDING, vocab.HostShutdown, u.shutdownMessage())
 		return nil
 	}
 	if !u.hasLease(now, c) {
-		u.turn.restartClock()
+		u.dependencyWait.restartClock()
 		u.setStatus(logv1.Phase_PHASE_PENDING, vocab.NoLease, "the host has no lease, because it can't reach the cluster's leader")
 		return nil
 	}
@@ -57,16 +57,16 @@ func (u *Unit) planStart(now int64, c Context) *Action {
 	if !u.isBuilt() {
 		return u.planBuildOrFallback(now, c)
 	}
-	if u.waitsForTurn(now) {
+	if u.waitsForDependencies(now) {
 		return nil
 	}
-	return u.orderStart(c, u.Want)
+	return u.issueStart(c, u.Want)
 }
 
 // stayStopped sets the status of a VM that its user has stopped, and clears its failures.
 func (u *Unit) stayStopped() {
 	u.resetBackoff()
-	u.turn = turn{}
+	u.dependencyWait = dependencyWait{}
 
 	message := "the VM was stopped by its user"
 	if u.exitForced {
@@ -91,7 +91,7 @@ func (u *Unit) isStartDue(now int64) bool {
 	}
 
 	// The failures of an older spec don't count, because the new spec may fix them.
-	if u.build.spec != (spec{}) && !u.hasOrderedBuild() {
+	if u.build.spec != (spec{}) && !u.hasIssuedBuild() {
 		u.resetBackoff()
 		u.build.failed = failedBuilds{}
 	}
@@ -107,7 +107,7 @@ func (u *Unit) planBuildOrFallback(now int64, c Context) *Action {
 		if !hasFallback {
 			u.setStatus(logv1.Phase_PHASE_BUILDING, vocab.Building, buildingMessage)
 		}
-		return u.orderBuild(c)
+		return u.issueBuild(c)
 	}
 
 	if !hasFallback {
@@ -121,15 +121,15 @@ func (u *Unit) planBuildOrFallback(now int64, c Context) *Action {
 	if u.fallbackRun == u.Want.RunGeneration && !u.mayRestart() {
 		return nil
 	}
-	if u.waitsForTurn(now) {
+	if u.waitsForDependencies(now) {
 		return nil
 	}
 	u.fallbackRun = u.Want.RunGeneration
-	return u.orderStart(c, u.fallbackAssignment())
+	return u.issueStart(c, u.fallbackAssignment())
 }
 
-// orderStart begins the next attempt with an assignment, which is u.Want or its fallback.
-func (u *Unit) orderStart(c Context, assignment *logv1.Assignment) *Action {
+// issueStart begins the next attempt with an assignment, which is u.Want or its fallback.
+func (u *Unit) issueStart(c Context, assignment *logv1.Assignment) *Action {
 	isFirst := u.countStart(assignment)
 	action := u.beginAttempt(c, Start, assignment)
 	action.AwaitClient = isFirst && awaitsClient(assignment)
@@ -152,7 +152,7 @@ func (u *Unit) beginAttempt(c Context, verb Verb, assignment *logv1.Assignment) 
 	u.runGeneration = assignment.RunGeneration
 	u.specGeneration = assignment.SpecGeneration
 	u.lease.newest = leaseBound{class: assignment.Lease, ms: assignment.LeaseMs}
-	u.lease.ordered = u.lease.newest
+	u.lease.requested = u.lease.newest
 
 	action := u.blockingAction(c, verb)
 	action.Assignment = withVolumesOfSpec(assignment)
@@ -172,7 +172,7 @@ func (u *Unit) finishStart(now int64, d Done, cancelled bool) {
 	}
 
 	u.exitedAttempt = u.attempt
-	u.exitOrdered = cancelled
+	u.exitRequested = cancelled
 	u.exitForced = false
 	u.lastExit = &Exit{Code: 1, Reason: vocab.StartFailed, Message: d.Err}
 	if cancelled {

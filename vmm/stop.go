@@ -8,11 +8,11 @@ import (
 
 // stopState tracks the stop of the live instance.
 type stopState struct {
-	stopDeadline    int64  // end of the grace period; 0 unless stopping
-	stopGrace       int64  // length of that period, which a later spec does not change
-	stopRevision    uint64 // revision of the PowerOrder that has set stopDeadline, or 0
-	killedAt        int64  // when Kill was last ordered
-	shutdownOrdered bool   // Stop was ordered for a shutdown of the host
+	stopDeadline      int64  // end of the grace period; 0 unless stopping
+	stopGrace         int64  // length of that period, which a later spec does not change
+	stopRevision      uint64 // revision of the PowerRequest that has set stopDeadline, or 0
+	killedAt          int64  // when Kill was last ordered
+	shutdownRequested bool   // Stop was ordered for a shutdown of the host
 }
 
 // planStop withdraws a replica, presses the power button, and kills the instance after the grace period.
@@ -27,17 +27,17 @@ func (u *Unit) planStop(now int64, c Context) *Action {
 	}
 
 	// A later request with its own grace period begins the stop again, unless the instance was already killed.
-	order := u.stopOrder()
-	isNewOrder := order != nil && order.Revision != u.stopRevision
-	beginsAgain := isNewOrder && u.killedAt == 0
+	request := u.stopRequest()
+	isNewRequest := request != nil && request.Revision != u.stopRevision
+	beginsAgain := isNewRequest && u.killedAt == 0
 	if u.stopDeadline == 0 || beginsAgain {
 		u.stopGrace = u.gracePeriod()
 		u.stopDeadline = now + u.stopGrace
-		u.stopRevision = order.GetRevision()
+		u.stopRevision = request.GetRevision()
 		u.setStatus(phase, reason, "asked to power off")
 
 		action := u.newAction(c, Stop)
-		action.StopOrder = order
+		action.StopRequest = request
 		return action
 	}
 
@@ -63,7 +63,7 @@ func (u *Unit) stopStatus() (logv1.Phase, vocab.VMReason) {
 	switch {
 	case u.shouldRemove():
 		return logv1.Phase_PHASE_DELETING, vocab.Deleting
-	case u.shutdownOrdered:
+	case u.shutdownRequested:
 		return logv1.Phase_PHASE_STOPPING, vocab.HostShutdown
 	case u.whole.health.mustRestart && u.Want.GetRun():
 		return logv1.Phase_PHASE_STOPPING, vocab.Unhealthy
@@ -73,8 +73,8 @@ func (u *Unit) stopStatus() (logv1.Phase, vocab.VMReason) {
 
 // gracePeriod returns how long the guest may take to power off, in nanoseconds. The result is positive.
 func (u *Unit) gracePeriod() int64 {
-	if order := u.stopOrder(); order != nil {
-		grace := int64(order.GetStopGraceMs()) * milli
+	if request := u.stopRequest(); request != nil {
+		grace := int64(request.GetStopGraceMs()) * milli
 		if bootspec.HasPrograms(u.Want.Spec.GetBoot()) {
 			grace += FlushTime
 		}

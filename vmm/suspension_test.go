@@ -19,13 +19,13 @@ func (r *rig) continueGuest() {
 func TestSuspendedGuestIsNotProbedAndItsLastProbeIsIgnored(t *testing.T) {
 	r := probedRig(t)
 	r.suspendGuest()
-	r.wantOrders()
-	r.finishOrder(Probe, "no answer")
-	r.wantNoOrdersFor(3 * probeLost)
+	r.wantActions()
+	r.finishAction(Probe, "no answer")
+	r.wantNoActionsFor(3 * probeLost)
 	r.wantHealth(undecided, "")
 
 	r.continueGuest()
-	r.wantOrders(Probe)
+	r.wantActions(Probe)
 	wantEqual(t, r.Observation().Suspensions.LastMs, 3*probeLost/milli)
 }
 
@@ -33,36 +33,36 @@ func TestSuspendedGuestIsNotProbedAndItsLastProbeIsIgnored(t *testing.T) {
 func TestProbeIsIgnoredOnceTheLeaseHasEnded(t *testing.T) {
 	r := probedRig(t)
 	r.leases[shortLease.ms] = r.now + int64(shim.FreezeMargin(uint64(shortLease.ms)*milli)) + milli
-	r.wantNoOrdersFor(milli)
-	r.finishOrder(Probe, "no answer")
-	r.wantNoOrdersFor(3 * probeLost)
+	r.wantNoActionsFor(milli)
+	r.finishAction(Probe, "no answer")
+	r.wantNoActionsFor(3 * probeLost)
 	r.wantHealth(undecided, "")
 
 	r.leases[shortLease.ms] = never
-	r.wantOrders(Probe)
+	r.wantActions(Probe)
 }
 
 // Seed 188: the shim stalled after the freeze, and the lease was renewed before the report of the suspension.
 func TestRenewalAfterTheFreezeAllowsNoProbeBeforeTheOldDeadline(t *testing.T) {
 	r := probedRig(t)
-	r.wantNoOrdersFor(probeLost / 2) // the next probe is due when this one has ended
+	r.wantNoActionsFor(probeLost / 2) // the next probe is due when this one has ended
 	margin := int64(shim.FreezeMargin(uint64(shortLease.ms) * milli))
 	r.leases[shortLease.ms] = r.now + margin
-	r.wantOrders()
+	r.wantActions()
 
 	r.leases[shortLease.ms] = never
-	r.wantOrdersAfter(margin, Probe)
+	r.wantActionsAfter(margin, Probe)
 }
 
 func TestInspectionIsIgnoredOnceTheLeaseHasEnded(t *testing.T) {
 	r := replicaRig(t)
 	r.leases[shortLease.ms] = r.now
-	r.wantOrders()
+	r.wantActions()
 	r.reportSockets(0)
-	r.wantNoOrdersFor(second)
+	r.wantNoActionsFor(second)
 
 	r.leases[shortLease.ms] = never
-	r.wantOrders(Probe)
+	r.wantActions(Probe)
 }
 
 // Seed 1710043: the silence of the frozen guest counted as the end of its connections.
@@ -70,75 +70,75 @@ func TestSuspendedReplicaIsNotInspectedAndItsLastInspectionIsIgnored(t *testing.
 	r := replicaRig(t)
 	r.reportSockets(0, 80)
 	r.stopVM()
-	r.wantOrders()
+	r.wantActions()
 	r.ConfirmWithdrawal(r.now, r.now, "")
-	r.wantOrdersAfter(inspectInterval, Probe)
+	r.wantActionsAfter(inspectInterval, Probe)
 
 	r.suspendGuest()
-	r.wantOrders()
+	r.wantActions()
 	r.reportSockets(0)
-	r.wantNoOrdersFor(second)
+	r.wantNoActionsFor(second)
 
 	r.continueGuest()
-	r.wantOrders(Probe)
+	r.wantActions(Probe)
 	r.reportSockets(0, 80)
-	r.wantOrders(Stop)
+	r.wantActions(Stop)
 }
 func TestSuspensionDoesNotCountAsTimeToBoot(t *testing.T) {
 	r := adoptedRig(t)
 	r.report.Ready = false
-	r.wantNoOrdersFor(bootTimeout - second)
+	r.wantNoActionsFor(bootTimeout - second)
 	r.suspendGuest()
-	r.wantNoOrdersFor(2 * bootTimeout)
+	r.wantNoActionsFor(2 * bootTimeout)
 
 	r.continueGuest()
-	r.wantOrdersAfter(second+catchUpTime, Kill)
+	r.wantActionsAfter(second+catchUpTime, Kill)
 }
 
 func TestInstanceSuspendedInEarlierEpochIsKilledAndStartedAgain(t *testing.T) {
 	r := runningRig(t)
 	r.Want.Spec.RestartPolicy = restartNever
 	r.suspendGuest()
-	r.wantOrders()
+	r.wantActions()
 
 	r.host.Epoch++
-	r.wantOrders(Kill)
+	r.wantActions(Kill)
 	r.wantStatus(logv1.Phase_PHASE_PENDING, vocab.Lapsed, "could not continue")
 
 	r.endGuest(&Exit{Code: codeSIGKILL, Reason: vocab.Killed})
-	r.wantOrders(Start)
+	r.wantActions(Start)
 	r.wantFailures(0)
 }
 
 func TestStoppingInstanceGetsLongerLease(t *testing.T) {
 	r := runningRig(t)
 	r.stopVM()
-	r.wantOrders(Stop)
+	r.wantActions(Stop)
 
 	r.assignLease(longLease)
-	r.wantOrders(Rebind)
+	r.wantActions(Rebind)
 }
 
 func TestWithdrawnReplicaGetsLongerLease(t *testing.T) {
 	r := replicaRig(t)
 	r.stopVM()
-	r.wantOrders()
+	r.wantActions()
 	r.wantReplica("WITHDRAWN")
 
 	r.assignLease(longLease)
-	r.wantOrders(Rebind)
+	r.wantActions(Rebind)
 }
 
 func TestSuspensionDoesNotUseUpTheGracePeriod(t *testing.T) {
 	r := runningRig(t)
 	r.stopVM()
-	r.wantOrders(Stop)
-	r.wantNoOrdersFor(r.gracePeriod() - second)
+	r.wantActions(Stop)
+	r.wantNoActionsFor(r.gracePeriod() - second)
 	r.suspendGuest()
-	r.wantNoOrdersFor(10 * r.gracePeriod())
+	r.wantNoActionsFor(10 * r.gracePeriod())
 
 	r.continueGuest()
-	r.wantOrdersAfter(second, Kill)
+	r.wantActionsAfter(second, Kill)
 }
 
 // Seed 2010184.
@@ -146,11 +146,11 @@ func TestSuspendedStopKeepsTheGracePeriodOfItsBeginning(t *testing.T) {
 	r := runningRig(t)
 	grace := r.gracePeriod()
 	r.stopVM()
-	r.wantOrders(Stop)
+	r.wantActions(Stop)
 	r.suspendGuest()
-	r.wantNoOrdersFor(second)
+	r.wantNoActionsFor(second)
 
 	r.Want.Spec.StopGrace = blixardv1.Milliseconds(1)
 	r.continueGuest()
-	r.wantOrdersAfter(grace, Kill)
+	r.wantActionsAfter(grace, Kill)
 }

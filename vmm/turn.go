@@ -16,14 +16,14 @@ import (
 // does not, so that it needs no quorum and adds no time to an update.
 
 const (
-	// turnLimit is how long a VM waits for a dependency that could start.
-	turnLimit = 300 * second
-	// extendedTurnLimit also covers the time in which a dependency can't start yet, as during the restore of its disks.
-	extendedTurnLimit = 24 * 3600 * second
+	// dependencyTimeout is how long a VM waits for a dependency that could start.
+	dependencyTimeout = 300 * second
+	// extendedDependencyTimeout also covers the time in which a dependency can't start yet, as during the restore of its disks.
+	extendedDependencyTimeout = 24 * 3600 * second
 )
 
-// turn is the state of the wait for the dependencies.
-type turn struct {
+// dependencyWait is the state of the wait for the dependencies.
+type dependencyWait struct {
 	passedIn uint64 // the index of the incarnation whose run needs no further wait, or 0
 	isAsking bool   // the newest Plan has postponed a start
 
@@ -32,9 +32,9 @@ type turn struct {
 	awaited             *blixardv1.Dependency // as in the newest answer
 }
 
-// waitsForTurn reports whether a start that is due must wait for the dependencies, and sets the status if so.
-func (u *Unit) waitsForTurn(now int64) bool {
-	t := &u.turn
+// waitsForDependencies reports whether a start that is due must wait for the dependencies, and sets the status if so.
+func (u *Unit) waitsForDependencies(now int64) bool {
+	t := &u.dependencyWait
 	if len(u.Want.Spec.GetStartAfter()) == 0 || t.passedIn == u.Want.Incarnation.GetIndex() {
 		return false
 	}
@@ -45,7 +45,7 @@ func (u *Unit) waitsForTurn(now int64) bool {
 		t.begunAt = now
 		t.extendedAt = now
 	}
-	if !u.waitsUntil(now, min(t.extendedAt+turnLimit, t.begunAt+extendedTurnLimit)) {
+	if !u.waitsUntil(now, min(t.extendedAt+dependencyTimeout, t.begunAt+extendedDependencyTimeout)) {
 		return false
 	}
 
@@ -66,28 +66,28 @@ func describeWait(awaited *blixardv1.Dependency) string {
 	return "waiting for " + awaited.Name + " to start"
 }
 
-// AwaitsTurn reports whether the VM's start waits for TakeTurn.
-func (u *Unit) AwaitsTurn() bool { return u.turn.isAsking }
+// AwaitsDependencyStatus reports whether the VM's start waits for SetDependencyStatus.
+func (u *Unit) AwaitsDependencyStatus() bool { return u.dependencyWait.isAsking }
 
-// TakeTurn records the leader's answer to a Sync that was sent at askedAt. The caller must then call Plan.
-func (u *Unit) TakeTurn(now, askedAt int64, answer *logv1.Turn) {
+// SetDependencyStatus records the leader's answer to a Sync that was sent at askedAt. The caller must then call Plan.
+func (u *Unit) SetDependencyStatus(now, askedAt int64, answer *logv1.DependencyStatus) {
 	// An answer to an earlier question is about an earlier start.
-	if !u.AwaitsTurn() || askedAt < u.turn.begunAt {
+	if !u.AwaitsDependencyStatus() || askedAt < u.dependencyWait.begunAt {
 		return
 	}
 
 	if answer.Awaited == nil {
-		u.turn = turn{passedIn: u.Want.GetIncarnation().GetIndex()}
+		u.dependencyWait = dependencyWait{passedIn: u.Want.GetIncarnation().GetIndex()}
 		return
 	}
-	u.turn.awaited = answer.Awaited
+	u.dependencyWait.awaited = answer.Awaited
 	if answer.Extended {
-		u.turn.extendedAt = now
+		u.dependencyWait.extendedAt = now
 	}
 }
 
 // restartClock lets the wait begin again. While a host may start no VM, the dependencies probably can't start either.
-func (t *turn) restartClock() { *t = turn{passedIn: t.passedIn} }
+func (t *dependencyWait) restartClock() { *t = dependencyWait{passedIn: t.passedIn} }
 
 // endsOtherGuests reports whether the cause of an exit has probably also ended the VM's dependencies.
 func (e *Exit) endsOtherGuests() bool {

@@ -14,34 +14,34 @@ var healthyDatabase = &blixardv1.Dependency{Name: "shop/db", Condition: blixardv
 func waitingRig(t *testing.T) *rig {
 	r := newRig(t)
 	r.Want.Spec.StartAfter = []*blixardv1.Dependency{healthyDatabase}
-	r.wantOrders(Build)
-	r.finishOrder(Build, "")
-	r.wantOrders()
+	r.wantActions(Build)
+	r.finishAction(Build, "")
+	r.wantActions()
 	return r
 }
 
-func TestVMStartsAtItsTurn(t *testing.T) {
+func TestVMStartsAfterItsDependencies(t *testing.T) {
 	r := waitingRig(t)
-	r.TakeTurn(r.now, r.now, &logv1.Turn{Awaited: healthyDatabase})
-	r.TakeTurn(r.now, r.now-1, &logv1.Turn{}) // for an earlier start
-	r.wantOrders()
+	r.SetDependencyStatus(r.now, r.now, &logv1.DependencyStatus{Awaited: healthyDatabase})
+	r.SetDependencyStatus(r.now, r.now-1, &logv1.DependencyStatus{}) // for an earlier start
+	r.wantActions()
 	r.wantStatus(pending, vocab.Waiting, "shop/db to be healthy")
 
-	r.TakeTurn(r.now, r.now, &logv1.Turn{})
-	r.wantOrders(Start)
-	wantEqual(t, r.AwaitsTurn(), false)
+	r.SetDependencyStatus(r.now, r.now, &logv1.DependencyStatus{})
+	r.wantActions(Start)
+	wantEqual(t, r.AwaitsDependencyStatus(), false)
 }
 
 func TestWaitForDependenciesHasALimit(t *testing.T) {
-	waitingRig(t).wantOrdersAfter(turnLimit, Start)
+	waitingRig(t).wantActionsAfter(dependencyTimeout, Start)
 
 	r := waitingRig(t)
-	for range extendedTurnLimit / turnLimit {
-		r.wantOrders()
-		r.now += turnLimit
-		r.TakeTurn(r.now, r.now, &logv1.Turn{Awaited: healthyDatabase, Extended: true})
+	for range extendedDependencyTimeout / dependencyTimeout {
+		r.wantActions()
+		r.now += dependencyTimeout
+		r.SetDependencyStatus(r.now, r.now, &logv1.DependencyStatus{Awaited: healthyDatabase, Extended: true})
 	}
-	r.wantOrders(Start)
+	r.wantActions(Start)
 }
 
 func TestOnlyFirstStartOfARunWaits(t *testing.T) {
@@ -54,11 +54,11 @@ func TestOnlyFirstStartOfARunWaits(t *testing.T) {
 			r := runningRig(t)
 			r.Want.Spec.StartAfter = []*blixardv1.Dependency{healthyDatabase}
 			r.endGuest(&Exit{Code: 1, Reason: reason})
-			r.wantOrders()
-			wantEqual(t, r.AwaitsTurn(), waits)
+			r.wantActions()
+			wantEqual(t, r.AwaitsDependencyStatus(), waits)
 			if !waits {
 				r.now += rebootPause
-				r.wantOrders(Start)
+				r.wantActions(Start)
 			}
 		})
 	}
@@ -66,7 +66,7 @@ func TestOnlyFirstStartOfARunWaits(t *testing.T) {
 
 func TestVMThatReturnsToItsHostWaitsAgain(t *testing.T) {
 	r := waitingRig(t)
-	r.now += turnLimit
+	r.now += dependencyTimeout
 	r.Want.Incarnation = &logv1.Incarnation{Generation: r.Want.Incarnation.Generation, Index: r.Want.Incarnation.Index + 1}
-	wantEqual(t, r.waitsForTurn(r.now), true)
+	wantEqual(t, r.waitsForDependencies(r.now), true)
 }

@@ -26,14 +26,14 @@ type Unit struct {
 	// startCancelledAt is when a Kill was last ordered to cancel the pending Start, or 0.
 	startCancelledAt int64
 
-	lease     leaseState
-	build     buildState
-	pause     pauseState
-	disks     diskState
-	status    status
-	migration migration
-	balloon   balloon
-	turn      turn
+	lease          leaseState
+	build          buildState
+	pause          pauseState
+	disks          diskState
+	status         status
+	migration      migration
+	balloon        balloon
+	dependencyWait dependencyWait
 
 	abandonment abandonment
 
@@ -55,7 +55,7 @@ type Unit struct {
 	exitedAttempt   uint32 // newest attempt whose exit was recorded
 	removed         bool   // a Remove succeeded, and no files appeared since
 	lastExit        *Exit  // how exitedAttempt ended
-	exitOrdered     bool   // Plan ordered that exit, and not for bad health or a boot timeout
+	exitRequested   bool   // Plan ordered that exit, and not for bad health or a boot timeout
 	exitForced      bool   // that exit needed a Kill
 	bootingSince    int64  // since when the guest reports that it boots, or 0
 	aliveAt         int64  // start of the boot timeout of the live attempt, or 0
@@ -132,7 +132,7 @@ func (u *Unit) Observe(now int64, r Report) {
 		u.observeAlive(now, r)
 		u.observePod(now, r)
 	} else if !expectsInstance {
-		u.lease.ordered = leaseBound{}
+		u.lease.requested = leaseBound{}
 	}
 
 	u.Seen = r
@@ -141,7 +141,7 @@ func (u *Unit) Observe(now int64, r Report) {
 // observeAlive updates the times of a live instance. u.Seen is still the previous report.
 func (u *Unit) observeAlive(now int64, r Report) {
 	u.discountSuspension(now, r.Suspension)
-	u.turn = turn{passedIn: r.Instance.Index}
+	u.dependencyWait = dependencyWait{passedIn: r.Instance.Index}
 
 	// The boot timeout begins with the first report, and again after a takeover. It also begins again while the
 	// instance is ready, because an instance that exits may not be ready for a moment.
@@ -193,7 +193,7 @@ func (u *Unit) finishBlockingAction(now int64, d Done) {
 		u.finishSnapshot(d)
 	case Balloon:
 		u.balloon.message = sanitizeMessage(d.Err)
-	case Send, Unsend, TakeOver:
+	case Send, CancelMigration, TakeOver:
 		u.finishMigration(verb, d)
 	}
 }

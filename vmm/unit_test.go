@@ -23,8 +23,8 @@ func TestObservationSanitizesBuildError(t *testing.T) {
 		update := runningRig(t)
 		for _, r := range []*rig{first, update} {
 			r.updateSpec()
-			r.wantOrders(Build)
-			r.finishOrder(Build, err)
+			r.wantActions(Build)
+			r.finishAction(Build, err)
 		}
 		wantEqual(t, first.Observation().Message, want)
 		wantEqual(t, update.Observation().BuildMessage, want)
@@ -37,7 +37,7 @@ func TestObservationDescribesInstance(t *testing.T) {
 	r.report.MemoryMiB = 512
 	r.report.FromTemplate = true
 	r.report.Restored = 33
-	r.wantOrders()
+	r.wantActions()
 	want := &logv1.Observation{
 		Uid: "2-17", Incarnation: r.Want.Incarnation, Attempt: 4, Phase: running, Reason: "Running",
 		Lease: shortLease.class, LeaseMs: shortLease.ms, AssignmentRevision: 53, SpecGeneration: 20, BuiltGeneration: 20,
@@ -46,7 +46,7 @@ func TestObservationDescribesInstance(t *testing.T) {
 	wantEqual(t, r.Observation(), want)
 
 	r.updateSpec()
-	r.wantOrders(Build)
+	r.wantActions(Build)
 	want.BuiltGeneration = 0
 	wantEqual(t, r.Observation(), want)
 
@@ -81,16 +81,16 @@ func TestObservationDescribesInstance(t *testing.T) {
 func TestAbsentReportHasNoInstance(t *testing.T) {
 	r := adoptedRig(t)
 	r.report.Liveness = Absent
-	wantEqual(t, r.wantOrders(Build).Instance, instanceOf(0))
+	wantEqual(t, r.wantActions(Build).Instance, instanceOf(0))
 	wantEqual(t, r.Observation().SpecGeneration, 0)
 }
 
 func TestLastFailureSurvivesRestartAndStop(t *testing.T) {
 	r := crashingRig(t)
 	r.stopVM()
-	r.wantOrders(Stop)
+	r.wantActions(Stop)
 	r.endGuest(powerOff)
-	r.wantOrders()
+	r.wantActions()
 	wantEqual(t, r.Observation().LastFailure, &logv1.Failure{Attempt: 2, Reason: string(crash.Reason), Message: crash.Message, ExitCode: 139})
 }
 
@@ -113,7 +113,7 @@ func TestDiskIsNotMissingAfterLaterAttempt(t *testing.T) {
 	r.finishWith(Start, Done{Err: "the cause", Missing: []string{"d1"}})
 	r.wantBackoff(1, Start)
 	r.bootGuest()
-	r.wantOrders()
+	r.wantActions()
 	wantEqual(t, r.ObserveVolumes(inventoryOf(&logv1.VolumeReport{Uid: "d1"})), false)
 }
 
@@ -122,7 +122,7 @@ func TestReportOfAttemptOverridesResultOfStart(t *testing.T) {
 		r := builtRig(t)
 		r.report = reportOf(r.last[Start])
 		r.endGuest(crash)
-		r.finishOrder(Start, err)
+		r.finishAction(Start, err)
 		r.wantBackoff(1, Start)
 		wantEqual(t, vocab.ReasonOf(r.Observation().LastFailure), crash.Reason)
 	}
@@ -131,7 +131,7 @@ func TestReportOfAttemptOverridesResultOfStart(t *testing.T) {
 func TestAbsentReportDoesNotHideFailedStart(t *testing.T) {
 	r := builtRig(t)
 	r.report = Report{Instance: r.last[Start].Instance, Liveness: Absent}
-	r.finishOrder(Start, "no memory")
+	r.finishAction(Start, "no memory")
 	r.wantStatus(failed, "StartFailed", "no memory")
 	r.wantBackoff(1, Start)
 }
@@ -139,7 +139,7 @@ func TestAbsentReportDoesNotHideFailedStart(t *testing.T) {
 func TestUnexpectedResultIsIgnored(t *testing.T) {
 	for _, r := range []*rig{builtRig(t), runningRig(t), probedRig(t)} {
 		if r.last[Probe] != nil {
-			r.finishOrder(Probe, "")
+			r.finishAction(Probe, "")
 		}
 		before := *r.Unit
 		for _, id := range []uint64{0, r.last[Build].ID, r.lastID + 1} {
@@ -149,22 +149,22 @@ func TestUnexpectedResultIsIgnored(t *testing.T) {
 	}
 }
 
-func TestOrderedStartCountsUntilInstanceIsGone(t *testing.T) {
+func TestRequestedStartCountsUntilInstanceIsGone(t *testing.T) {
 	for _, verb := range []Verb{Start, Receive} {
 		r := newRig(t)
 		r.assignLease(longLease)
 		if verb == Receive {
 			r.assignTarget()
 		}
-		r.wantOrders(Build)
-		r.finishOrder(Build, "")
-		r.wantOrders(verb)
+		r.wantActions(Build)
+		r.finishAction(Build, "")
+		r.wantActions(verb)
 		r.assignLease(shortLease)
 		for range 2 { // before and after the result
 			r.Observe(r.now, Report{})
 			r.wantLease(longLease)
 			wantEqual(t, r.Observation().NeverRun, false)
-			r.finishOrder(verb, "")
+			r.finishAction(verb, "")
 		}
 		r.Observe(r.now, Report{Instance: instanceOf(1), Liveness: Down, NeverRun: true})
 		r.wantLease(shortLease)

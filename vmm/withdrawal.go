@@ -54,7 +54,7 @@ func (m *workload) planWithdrawal(now int64, c Context, limit int64) (_ *Action,
 		return nil, false
 	}
 
-	// For a migration that the cluster has ended, planSend orders Unsend.
+	// For a migration that the cluster has ended, planSend orders CancelMigration.
 	hasStaleSend := u.isMigratingOut() && u.Want.Migration == nil
 	if hasStaleSend && !u.isBusy() {
 		return u.planSend(now, c), true
@@ -84,7 +84,7 @@ func (m *workload) needsWithdrawal() bool {
 
 // mayResume reports whether a guest that is reported as paused may continue without another action.
 func (u *Unit) mayResume() bool {
-	wasResumed := u.pause.retryAt != 0 && !u.pause.ordered // a Resume is answered before its report
+	wasResumed := u.pause.retryAt != 0 && !u.pause.requested // a Resume is answered before its report
 	if wasResumed || u.isMigratingOut() {
 		return true
 	}
@@ -96,8 +96,8 @@ func (u *Unit) mayResume() bool {
 // withdrawalLimit returns how long the withdrawal of a member may delay the stop of the VM.
 func (u *Unit) withdrawalLimit(m *workload, c Context) int64 {
 	limit := int64(m.spec().StopGraceMs()) * milli
-	if order := u.stopOrder(); order != nil {
-		limit = int64(order.GetStopGraceMs()) * milli
+	if request := u.stopRequest(); request != nil {
+		limit = int64(request.GetStopGraceMs()) * milli
 	}
 	if c.ShutdownAt != 0 {
 		limit = min(limit, shortWithdrawal)

@@ -57,9 +57,9 @@ func (e *execution) run() agent.Exit {
 	defer context.AfterFunc(s.stop.requested, e.stopAfterDependents)()
 
 	exit := e.runProgram()
-	isOrdered := e.stop.isRequested() || s.stop.isRequested()
+	isRequested := e.stop.isRequested() || s.stop.isRequested()
 	if e.sandbox != nil {
-		exit.OutOfMemory = !isOrdered && e.sandbox.KilledForMemory()
+		exit.OutOfMemory = !isRequested && e.sandbox.KilledForMemory()
 
 		// The cluster never repeats a job that has succeeded.
 		if err := e.sandbox.Close(); err != nil {
@@ -74,7 +74,7 @@ func (e *execution) run() agent.Exit {
 	e.setState(func(state *agent.ContainerState) {
 		state.Phase = agent.Exited
 		state.Exit = exit
-		state.StopOrdered = isOrdered
+		state.StopRequested = isRequested
 	})
 	close(e.exited)
 	return exit
@@ -114,18 +114,18 @@ func (e *execution) runProgram() agent.Exit {
 func (e *execution) prepare() error {
 	s := e.supervisor
 	m := e.container
-	order, err := s.orderFor(e.stop.requested, m)
+	options, err := s.startOptionsFor(e.stop.requested, m)
 	if err != nil {
 		return err
 	}
 	if m.PIDOf != m.Name {
-		order.PIDOwner, err = s.findSandbox(e.stop.requested, m.PIDOf)
+		options.PIDOwner, err = s.findSandbox(e.stop.requested, m.PIDOf)
 		if err != nil {
 			return fmt.Errorf("share the processes of %s: %w", m.PIDOf, err)
 		}
 	}
 
-	e.sandbox, err = s.guest.NewSandbox(m.Container, order)
+	e.sandbox, err = s.guest.NewSandbox(m.Container, options)
 	return err
 }
 

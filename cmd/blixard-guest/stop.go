@@ -80,7 +80,7 @@ func (s *supervisor) followButton(pressed <-chan pid1.Press) {
 
 // stopWithin is agent.Server.Stop.
 func (s *supervisor) stopWithin(grace time.Duration) {
-	s.hasOrderedGrace.Store(true)
+	s.hasRequestedGrace.Store(true)
 	s.stop.setGraceIf(grace, func(time.Duration) bool { return true })
 }
 
@@ -137,14 +137,14 @@ func (e *execution) stopAfterDependents() {
 	}
 
 	// A program that ignores its signal must leave a part of the host's time to each container that waits for it.
-	if s.hasOrderedGrace.Load() && e.container.Depth > 0 {
+	if s.hasRequestedGrace.Load() && e.container.Depth > 0 {
 		e.stop.shortenGrace(s.stop.timeLeft() / time.Duration(e.container.Depth+1))
 		return
 	}
 
 	e.stop.request()
 	time.AfterFunc(e.container.StopGrace, func() {
-		if !s.hasOrderedGrace.Load() {
+		if !s.hasRequestedGrace.Load() {
 			e.stop.expire()
 		}
 	})

@@ -25,8 +25,8 @@ type supervisor struct {
 	log        *sharedLog
 	containers []*supervisedContainer
 	stop       *stopper // of the whole VM
-	// hasOrderedGrace is set if the host has sent a grace period, which replaces those of the containers.
-	hasOrderedGrace atomic.Bool
+	// hasRequestedGrace is set if the host has sent a grace period, which replaces those of the containers.
+	hasRequestedGrace atomic.Bool
 
 	oneOffs atomic.Int32 // that run
 
@@ -95,24 +95,24 @@ func (s *supervisor) receiveSecrets(list []agent.Secret) error {
 	return nil
 }
 
-// orderFor waits for the boot and for a container's secrets, and returns the order for a sandbox.
-func (s *supervisor) orderFor(ctx context.Context, m *supervisedContainer) (order container.Order, err error) {
+// startOptionsFor waits for the boot and for a container's secrets, and returns the order for a sandbox.
+func (s *supervisor) startOptionsFor(ctx context.Context, m *supervisedContainer) (options container.StartOptions, err error) {
 	<-s.booted
 	if s.bootErr != nil {
-		return order, s.bootErr
+		return options, s.bootErr
 	}
 	if m.Secrets.Count > 0 {
 		if err := await(ctx, s.secretsArrived); err != nil {
-			return order, err
+			return options, err
 		}
-		order.Secrets = container.PartOf(s.secrets, m.Secrets)
+		options.Secrets = container.PartOf(s.secrets, m.Secrets)
 	}
 
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	order.Hostname = m.hostname
-	order.Nets = s.nets
-	return order, nil
+	options.Hostname = m.hostname
+	options.Nets = s.nets
+	return options, nil
 }
 
 func await(ctx context.Context, done <-chan struct{}) error {
@@ -231,7 +231,7 @@ func (s *supervisor) Stop(name string, attempt uint32, grace time.Duration) erro
 	defer s.mu.Unlock()
 	if m.isActive() && m.state.Attempt == attempt {
 		m.newest.stop.shortenGrace(grace)
-		m.state.StopOrdered = true
+		m.state.StopRequested = true
 		s.announceChange()
 	}
 	return nil
@@ -271,11 +271,11 @@ func (s *supervisor) CreateOneOff(ctx context.Context, name string) (agent.Place
 	if err != nil {
 		return nil, nil, err
 	}
-	order, err := s.orderFor(ctx, m)
+	options, err := s.startOptionsFor(ctx, m)
 	if err != nil {
 		return nil, nil, err
 	}
-	order.OneOff = true
+	options.OneOff = true
 
 	// Either awaitStop finds this one-off counted, or the one-off finds the stop.
 	s.oneOffs.Add(1)
@@ -283,7 +283,7 @@ func (s *supervisor) CreateOneOff(ctx context.Context, name string) (agent.Place
 		s.oneOffs.Add(-1)
 		return nil, nil, errors.New("the VM is stopping")
 	}
-	sandbox, err := s.guest.NewSandbox(m.Container, order)
+	sandbox, err := s.guest.NewSandbox(m.Container, options)
 	if err != nil {
 		s.oneOffs.Add(-1)
 		return nil, nil, err

@@ -131,7 +131,7 @@ func runCommand(args []string) int {
 		follow, err = regexp.Compile(pattern)
 		return err
 	})
-	patience := flags.Duration("patience", 0, "maximum time until the healed world is at rest (0: the guaranteed time)")
+	convergenceTimeout := flags.Duration("patience", 0, "maximum time until the healed world is at rest (0: the guaranteed time)")
 	asJSON := flags.Bool("json", false, "print the result as JSON")
 	files, err := parseFlags(flags, args)
 	if err != nil {
@@ -145,7 +145,7 @@ func runCommand(args []string) int {
 	if *events {
 		cfg.Log = os.Stdout
 	}
-	cfg.Patience = *patience
+	cfg.ConvergenceTimeout = *convergenceTimeout
 
 	start := time.Now()
 	simulation := sim.New(cfg)
@@ -168,20 +168,20 @@ func runCommand(args []string) int {
 	fmt.Printf("faults: %v\nchecks: %v\nexemptions: %v\ntrace hash: %016x\n", result.Faults, result.Checks, result.Excused, result.Hash)
 	if result.Failure != nil {
 		report.WriteFailure(result, os.Stdout, gitCommit())
-		printHistory(which, files, *patience)
+		printHistory(which, files, *convergenceTimeout)
 		return exitFailed
 	}
 	return exitOK
 }
 
 // printHistory repeats a failed run for the history of its records.
-func printHistory(which *worldSelector, files []string, patience time.Duration) {
+func printHistory(which *worldSelector, files []string, convergenceTimeout time.Duration) {
 	cfg, err := which.loadConfig(files)
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "blixard-sim:", err)
 		return
 	}
-	cfg.Patience = patience
+	cfg.ConvergenceTimeout = convergenceTimeout
 	report.WriteHistory(cfg, os.Stdout)
 }
 

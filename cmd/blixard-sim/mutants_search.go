@@ -7,8 +7,8 @@ import (
 )
 
 const (
-	// seedsPerTurn is the number of seeds after which a bug waits for all others.
-	seedsPerTurn = 10
+	// seedsPerTask is the number of seeds after which a bug waits for all others.
+	seedsPerTask = 10
 	// processEnded is Find.By if a bug has crashed the search.
 	processEnded = "its process ended"
 )
@@ -27,46 +27,46 @@ type search struct {
 	run  func(name string, b batch) mutants.Find
 }
 
-// A turn is a part of the search for one bug.
-type turn struct {
+// A task is a part of the search for one bug.
+type task struct {
 	name string
 	batch
 	result mutants.Find
 }
 
-// turns returns all parts of the search, in their order.
-func (s search) turns(list []mutants.Mutant) (turns []turn) {
+// tasks returns all parts of the search, in their order.
+func (s search) tasks(list []mutants.Mutant) (tasks []task) {
 	addRound := func(done int) {
-		part := batch{first: s.first + uint64(done), seeds: min(seedsPerTurn, s.seeds-done), plain: s.plain}
+		part := batch{first: s.first + uint64(done), seeds: min(seedsPerTask, s.seeds-done), plain: s.plain}
 		for _, m := range list {
 			// A story runs only once.
 			usesSeeds := m.Story == nil || s.plain
 			if done == 0 || usesSeeds {
-				turns = append(turns, turn{name: m.Name, batch: part})
+				tasks = append(tasks, task{name: m.Name, batch: part})
 			}
 		}
 	}
 
 	addRound(0)
-	for done := seedsPerTurn; done < s.seeds; done += seedsPerTurn {
+	for done := seedsPerTask; done < s.seeds; done += seedsPerTask {
 		addRound(done)
 	}
-	return turns
+	return tasks
 }
 
 // results yields the result for each bug as soon as it is known. The last bugs use all processes.
 func (s search) results(list []mutants.Mutant) iter.Seq[mutants.Find] {
 	return func(yield func(mutants.Find) bool) {
-		queue := s.turns(list)
+		queue := s.tasks(list)
 		bugs := map[string]*progress{}
 		for _, m := range list {
 			bugs[m.Name] = &progress{sum: mutants.Find{Name: m.Name}}
 		}
 		for _, queued := range queue {
-			bugs[queued.name].turnsLeft++
+			bugs[queued.name].tasksLeft++
 		}
 
-		ended := make(chan turn, s.jobs)
+		ended := make(chan task, s.jobs)
 		running := 0
 		for running > 0 || len(queue) > 0 {
 			if running < s.jobs && len(queue) > 0 {
@@ -74,7 +74,7 @@ func (s search) results(list []mutants.Mutant) iter.Seq[mutants.Find] {
 				queue = queue[1:]
 				if !bugs[next.name].isDecided() {
 					running++
-					go s.runTurn(next, ended)
+					go s.runTask(next, ended)
 				}
 				continue
 			}
@@ -85,7 +85,7 @@ func (s search) results(list []mutants.Mutant) iter.Seq[mutants.Find] {
 			if bug.isDecided() { // by a turn that ran at the same time
 				continue
 			}
-			bug.addTurn(finished.result)
+			bug.addTask(finished.result)
 			if bug.isDecided() && !yield(bug.sum) {
 				return
 			}
@@ -93,24 +93,24 @@ func (s search) results(list []mutants.Mutant) iter.Seq[mutants.Find] {
 	}
 }
 
-func (s search) runTurn(t turn, ended chan<- turn) {
+func (s search) runTask(t task, ended chan<- task) {
 	t.result = s.run(t.name, t.batch)
 	ended <- t
 }
 
 // progress is the state of the search for one bug.
 type progress struct {
-	turnsLeft int
+	tasksLeft int
 	sum       mutants.Find // of the turns so far
 }
 
 // isDecided reports whether the bug was caught, has crashed the search, or has had all its turns.
 func (p *progress) isDecided() bool {
-	return p.sum.OK || p.sum.By == processEnded || p.turnsLeft == 0
+	return p.sum.OK || p.sum.By == processEnded || p.tasksLeft == 0
 }
 
-func (p *progress) addTurn(result mutants.Find) {
-	p.turnsLeft--
+func (p *progress) addTask(result mutants.Find) {
+	p.tasksLeft--
 	p.sum.Seeds += result.Seeds
 	p.sum.Simulated += result.Simulated
 	p.sum.Wall += result.Wall

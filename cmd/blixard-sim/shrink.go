@@ -111,14 +111,14 @@ func (s *shrinking) shrinkFailure(t sim.Transcript, failed sim.Result, within ti
 	return s.runPass(t, failed, within, fullSettleTime)
 }
 
-func (s *shrinking) runPass(t sim.Transcript, failed sim.Result, within, patience time.Duration) (sim.Transcript, sim.Result) {
+func (s *shrinking) runPass(t sim.Transcript, failed sim.Result, within, convergenceTimeout time.Duration) (sim.Transcript, sim.Result) {
 	ctx, cancel := context.WithTimeout(context.Background(), within)
 	defer cancel()
 
 	try := func(candidates []sim.Transcript) (int, sim.Result) {
 		return s.findFailing(ctx, candidates, failed.Failure)
 	}
-	small, result := shrink.Reduce(ctx, t, failed, s.jobs, patience, try)
+	small, result := shrink.Reduce(ctx, t, failed, s.jobs, convergenceTimeout, try)
 	s.timedOut = ctx.Err() != nil
 	return small, result
 }
@@ -183,7 +183,7 @@ func runTranscript(ctx context.Context, t sim.Transcript) (result sim.Result, cp
 		return sim.Result{}, 0, err
 	}
 
-	args := []string{"run", "-json", "-patience=" + t.Config.Patience.String()}
+	args := []string{"run", "-json", "-patience=" + t.Config.ConvergenceTimeout.String()}
 	if t.Config.Until > 0 {
 		args = append(args, "-until="+t.Config.Until.String())
 	}

@@ -80,7 +80,7 @@ func RightForAdmin(s Records, cmd *logv1.Command) Right {
 		return Join
 	case *logv1.Command_Login:
 		return Login
-	case *logv1.Command_SetAddress, *logv1.Command_Announce, *logv1.Command_PopulateVolume, *logv1.Command_RecordVisit:
+	case *logv1.Command_SetAddress, *logv1.Command_Announce, *logv1.Command_PopulateVolume, *logv1.Command_RecordAuditEvent:
 		return AsServer
 
 	// Backups and alerts.

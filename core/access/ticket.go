@@ -62,15 +62,15 @@ func CheckTicket(ticket *logv1.Ticket, use Use, now LeaderTime) *logv1.Error {
 	}
 }
 
-// Orders are the orders of one host.
-type Orders struct {
+// DesiredState are the orders of one host.
+type DesiredState struct {
 	Assignments  []*logv1.Assignment
 	Preparations []*logv1.Preparation
-	Volumes      []*logv1.VolumeOrder
+	Volumes      []*logv1.DesiredVolume
 }
 
 // Require reports whether the orders require a request to the node with the id target.
-func (o Orders) Require(target uint64, use Use) bool {
+func (o DesiredState) Require(target uint64, use Use) bool {
 	for _, assignment := range o.Assignments {
 		if assignmentRequires(assignment, target, use) {
 			return true

@@ -22,8 +22,8 @@ const (
 type part struct {
 	status  *logv1.BackupStatus // may be nil
 	created *timestamppb.Timestamp
-	// orders has the requests that no backup of the part has fulfilled.
-	orders []*logv1.BackupOrder
+	// requests has the requests that no backup of the part has fulfilled.
+	requests []*logv1.BackupRequest
 }
 
 func partsOf(s State, subject Subject) (parts []part) {
@@ -42,15 +42,15 @@ func partsOf(s State, subject Subject) (parts []part) {
 
 func newPart(s State, uid string, created *timestamppb.Timestamp) part {
 	p := part{status: s.BackupStatus(uid), created: created}
-	for _, order := range []*logv1.BackupOrder{s.BackupConfig().GetOrder(), p.status.GetOrder()} {
-		if order.GetRevision() <= p.status.GetSaved().GetRevision() {
+	for _, request := range []*logv1.BackupRequest{s.BackupConfig().GetRequest(), p.status.GetRequest()} {
+		if request.GetRevision() <= p.status.GetSaved().GetRevision() {
 			continue
 		}
 
 		// A later VM or volume waits for the schedule. Otherwise each short-lived one would leave a backup.
-		hasExisted := record.OriginOf(uid).GetIndex() <= order.Revision
+		hasExisted := record.OriginOf(uid).GetIndex() <= request.Revision
 		if hasExisted {
-			p.orders = append(p.orders, order)
+			p.requests = append(p.requests, request)
 		}
 	}
 	return p
@@ -63,8 +63,8 @@ func (p part) dueAt(schedule calendar.Schedule, clock Clock) int64 {
 	}
 
 	due := schedule.Next(clock.past(last), clock.Zone)
-	for _, order := range p.orders {
-		due = min(due, order.Time.GetSeconds(), clock.Now)
+	for _, request := range p.requests {
+		due = min(due, request.Time.GetSeconds(), clock.Now)
 	}
 	return due
 }
@@ -94,8 +94,8 @@ func delayOf(s State, subject Subject, clock Clock) int64 {
 func isUnanswered(s State, subject Subject) bool {
 	failed := s.BackupStatus(subject.UID).GetFailed()
 	for _, p := range partsOf(s, subject) {
-		for _, order := range p.orders {
-			if order.Revision > failed.GetRevision() {
+		for _, request := range p.requests {
+			if request.Revision > failed.GetRevision() {
 				return true
 			}
 		}
@@ -126,8 +126,8 @@ func mustReadAll(s State, subject Subject, clock Clock) bool {
 			return true
 		}
 
-		for _, order := range p.orders {
-			if order.ReadAll {
+		for _, request := range p.requests {
+			if request.ReadAll {
 				return true
 			}
 		}

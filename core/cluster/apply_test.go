@@ -268,7 +268,7 @@ func (s *scene) checkReload(t *rapid.T) {
 		"changes": {s.idx.Assignments.Keys(), fresh.idx.Assignments.Keys()}, "hosts": {{s.hosts.String()}, {fresh.hosts.String()}}, "leaving": {s.idx.LeavingVMs.Keys(), fresh.idx.LeavingVMs.Keys()},
 		"migrating": {s.idx.MigratingVMs.Keys(), fresh.idx.MigratingVMs.Keys()},
 		"pending":   {s.idx.PendingVMs.Keys(), fresh.idx.PendingVMs.Keys()}, "revised": {s.idx.ByRevision.Keys(), fresh.idx.ByRevision.Keys()}, "old": {s.idx.AnswersByAge.Keys(), fresh.idx.AnswersByAge.Keys()}, "names": {s.idx.NodeByName.Keys(), fresh.idx.NodeByName.Keys()},
-		"volumes": {s.idx.VolumeByUID.Keys(), fresh.idx.VolumeByUID.Keys()}, "kept": {s.idx.VolumeOrders.Keys(), fresh.idx.VolumeOrders.Keys()}, "copies": {s.idx.VolumeCopies.Keys(), fresh.idx.VolumeCopies.Keys()}, "users": {s.idx.VolumeUsers.Keys(), fresh.idx.VolumeUsers.Keys()},
+		"volumes": {s.idx.VolumeByUID.Keys(), fresh.idx.VolumeByUID.Keys()}, "kept": {s.idx.DesiredVolumes.Keys(), fresh.idx.DesiredVolumes.Keys()}, "copies": {s.idx.VolumeCopies.Keys(), fresh.idx.VolumeCopies.Keys()}, "users": {s.idx.VolumeUsers.Keys(), fresh.idx.VolumeUsers.Keys()},
 	} {
 		if !slices.Equal(pair[0], pair[1]) {
 			t.Fatalf("index %s: %q, rebuilt %q", name, pair[0], pair[1])

@@ -42,9 +42,9 @@ func (s *State) assignmentFor(vm *logv1.VM, node uint64) *logv1.Assignment {
 		Lease:         placed.TargetLease,
 		LeaseMs:       placed.TargetLeaseMs,
 		Hypervisor:    placed.Hypervisor,
-		PowerOrder:    vm.PowerOrder,
+		PowerRequest:  vm.PowerRequest,
 
-		ContainerOrders: s.assignedOrders(vm),
+		DesiredContainers: s.assignedContainers(vm),
 	}
 
 	// A standby placement is the other end of a migration. Running the VM there would create a second
@@ -65,20 +65,20 @@ func (s *State) assignmentFor(vm *logv1.VM, node uint64) *logv1.Assignment {
 		}
 	}
 
-	s.assignInstanceOrders(assignment, vm, node)
+	s.assignInstanceState(assignment, vm, node)
 	s.assignSpecAndInputs(assignment, vm, node)
 	return assignment
 }
 
-// assignInstanceOrders adds to an assignment what the host must do with the instance, and attach to it.
-func (s *State) assignInstanceOrders(assignment *logv1.Assignment, vm *logv1.VM, node uint64) {
+// assignInstanceState adds to an assignment what the host must do with the instance, and attach to it.
+func (s *State) assignInstanceState(assignment *logv1.Assignment, vm *logv1.VM, node uint64) {
 	if record.IsMigrating(vm) {
-		assignment.Migration = s.migrationOrder(vm, node)
+		assignment.Migration = s.migrationTask(vm, node)
 	}
 	assignment.Paused = vm.Paused
 	assignment.ArrivingBoot = vm.Placement.GetArrivingBoot()
 	assignment.Restore = vm.Restore
-	assignment.Snapshots = s.snapshotOrders(vm)
+	assignment.Snapshots = s.snapshotRequests(vm)
 	assignment.Interfaces = network.InterfaceConfigs(vm, s.Network)
 	assignment.Devices = record.DevicesForSpec(vm)
 
@@ -153,22 +153,22 @@ func (s *State) respondingFirst(ids []uint64) []uint64 {
 	return append(responding, silent...)
 }
 
-// migrationOrder returns the order for a host as source or target of the VM's migration.
-func (s *State) migrationOrder(vm *logv1.VM, node uint64) *logv1.MigrationOrder {
+// migrationTask returns the order for a host as source or target of the VM's migration.
+func (s *State) migrationTask(vm *logv1.VM, node uint64) *logv1.MigrationTask {
 	migration := vm.Migration
-	order := &logv1.MigrationOrder{Id: migration.Id, Offline: migration.Offline}
+	task := &logv1.MigrationTask{Id: migration.Id, Offline: migration.Offline}
 
 	if record.IsStandbyOn(vm, node) {
-		order.Role = logv1.MigrationRole_MIGRATION_ROLE_TARGET
-		order.PeerNodeId = vm.Placement.NodeId
-		order.Send = migration.Offline && migration.State == logv1.MigrationState_MIGRATION_STATE_HANDED_OVER
+		task.Role = logv1.MigrationRole_MIGRATION_ROLE_TARGET
+		task.PeerNodeId = vm.Placement.NodeId
+		task.Send = migration.Offline && migration.State == logv1.MigrationState_MIGRATION_STATE_HANDED_OVER
 	} else {
-		order.Role = logv1.MigrationRole_MIGRATION_ROLE_SOURCE
-		order.PeerNodeId = migration.Other.NodeId
-		order.Attempt = migration.Attempt
-		order.Send = migration.State >= logv1.MigrationState_MIGRATION_STATE_SENDING
+		task.Role = logv1.MigrationRole_MIGRATION_ROLE_SOURCE
+		task.PeerNodeId = migration.Other.NodeId
+		task.Attempt = migration.Attempt
+		task.Send = migration.State >= logv1.MigrationState_MIGRATION_STATE_SENDING
 	}
 
-	order.PeerAddress = s.Node(order.PeerNodeId).GetAddress()
-	return order
+	task.PeerAddress = s.Node(task.PeerNodeId).GetAddress()
+	return task
 }

@@ -93,13 +93,13 @@ func (tx *tx) assumeRunning(vm *logv1.VM) {
 	}
 
 	var containers []*logv1.ContainerStatus
-	for _, order := range vm.ContainerOrders {
-		if isToRun(order) {
+	for _, desired := range vm.DesiredContainers {
+		if isToRun(desired) {
 			containers = append(containers, &logv1.ContainerStatus{
-				Name:          order.Name,
+				Name:          desired.Name,
 				Phase:         logv1.Phase_PHASE_RUNNING,
 				Attempt:       1,
-				RunGeneration: order.RunGeneration,
+				RunGeneration: desired.RunGeneration,
 				Replica:       logv1.ReplicaState_REPLICA_STATE_SERVING,
 			})
 		}

@@ -56,8 +56,8 @@ func (tx *tx) replaceMissingBackup(uid, backupID string) {
 		status.SavedIsMissing = true
 
 		// Any later backup fulfills this order, including the one that has noticed the loss.
-		if status.Order.GetRevision() <= saved.Revision {
-			status.Order = &logv1.BackupOrder{Revision: saved.Revision + 1, Time: tx.wallTime()}
+		if status.Request.GetRevision() <= saved.Revision {
+			status.Request = &logv1.BackupRequest{Revision: saved.Revision + 1, Time: tx.wallTime()}
 		}
 	})
 }
@@ -74,7 +74,7 @@ func (tx *tx) acceptBackupLoss(op *logv1.AcceptBackupLossOp) *logv1.Response {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.NoBackupMissing)
 	}
 
-	tx.orderBackup(backup.PruningUID)
+	tx.requestBackup(backup.PruningUID)
 	tx.addEvent(vocab.EventBackupsGivenUp, "", "", text.BackupsGivenUp.With(accepted))
 	return nil
 }

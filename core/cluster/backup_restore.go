@@ -309,7 +309,7 @@ func (tx *tx) putInPlace(volume *logv1.ClusterVolume) {
 
 	// The new uid has no backup yet.
 	if !tx.isTemporaryRestore() {
-		tx.orderBackup(volume.Uid)
+		tx.requestBackup(volume.Uid)
 	}
 }
 

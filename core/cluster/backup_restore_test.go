@@ -20,7 +20,7 @@ type staging struct {
 func stagingScene(t *testing.T) staging {
 	s := equippedScene(t)
 	s.addVolume("files", 30, "ant")
-	s.executeOrders("ant")
+	s.reconcileVolumes("ant")
 	spec := statefulSpec()
 	spec.Volumes = []*blixardv1.VolumeMount{{Volume: "files"}}
 	s.runVM("db", spec)
@@ -55,7 +55,7 @@ func (s staging) populateAll(host string, saved *logv1.VM) *logv1.RestoreBackupO
 	for _, mount := range saved.Spec.Volumes {
 		op.Volumes = append(op.Volumes, s.stage(host, mount.Volume, 30))
 	}
-	s.executeOrders(host)
+	s.reconcileVolumes(host)
 	return op
 }
 
@@ -110,11 +110,11 @@ func TestRefusedRestoreChangesNothing(t *testing.T) {
 		}, text.RestoreLacksData},
 		{"the data belong to another session", func(s staging, op operation) {
 			op.Volumes[0] = staging{s.scene, s.openSession()}.stage("ant", "files", 30)
-			s.executeOrders("ant")
+			s.reconcileVolumes("ant")
 		}, text.RestoreLacksData},
 		{"a disk is on another host", func(s staging, op operation) {
 			op.Vms[0].Disks[1] = s.stage("bee", "logs", 10)
-			s.executeOrders("bee")
+			s.reconcileVolumes("bee")
 		}, text.RestoreOnOtherHost},
 		{"another restore has replaced the volume", func(s staging, _ operation) {
 			s.accept(s.inSession(s.populateAll("ant", s.VM("db"))))
@@ -222,7 +222,7 @@ func TestTemporaryRestoreEndsWithItsSession(t *testing.T) {
 	s.wantVM("check", fields{"Deleting": true, "DeletedBy": "alice"})
 	s.observe("check", asRemoved)
 	s.expireSessions()
-	s.executeOrders("bee")
+	s.reconcileVolumes("bee")
 
 	wantEqual(t, s.Session(s.session), nil)
 	wantEqual(t, s.Network("inner"), nil)

@@ -33,7 +33,7 @@ func (tx *tx) restoreSavedVM(restored *logv1.RestoredVM) *logv1.Response {
 
 	vm := copyVM(tx.VM(restored.Name))
 	vm.ChangeRevision = tx.index
-	vm.ContainerOrders = restoredOrders(vm, restored.ContainerOrders)
+	vm.DesiredContainers = restoredContainers(vm, restored.DesiredContainers)
 	vm.Tags, refusal = tx.restoredTags(vm.Tags, restored.Tags)
 	if refusal != nil {
 		return refusal

@@ -60,7 +60,7 @@ func (tx *tx) enableBackups(op *logv1.EnableBackupsOp) *logv1.Response {
 
 	begins := isNewRepository || old.Disabled
 	if begins {
-		config.Order = tx.newBackupOrder()
+		config.Request = tx.newBackupRequest()
 	}
 	if begins || old.Settings.Schedule != op.Settings.Schedule || old.Settings.TimeZone != op.Settings.TimeZone {
 		config.ChangeTime = tx.wallTime()
@@ -123,8 +123,8 @@ func (tx *tx) exposeBackups(server string) {
 	tx.putRecord(backupConfigKey, config)
 }
 
-func (tx *tx) newBackupOrder() *logv1.BackupOrder {
-	return &logv1.BackupOrder{Revision: tx.index, Time: tx.wallTime()}
+func (tx *tx) newBackupRequest() *logv1.BackupRequest {
+	return &logv1.BackupRequest{Revision: tx.index, Time: tx.wallTime()}
 }
 
 func (tx *tx) requestBackups(op *logv1.RequestBackupsOp) *logv1.Response {
@@ -133,15 +133,15 @@ func (tx *tx) requestBackups(op *logv1.RequestBackupsOp) *logv1.Response {
 		return refusal
 	}
 
-	order := tx.newBackupOrder()
-	order.ReadAll = op.ReadAll
+	request := tx.newBackupRequest()
+	request.ReadAll = op.ReadAll
 	if len(uids) == 0 {
 		config := clone(tx.BackupConfig())
-		config.Order = order
+		config.Request = request
 		tx.putRecord(backupConfigKey, config)
 	}
 	for _, uid := range uids {
-		tx.editBackupStatus(uid, func(status *logv1.BackupStatus) { status.Order = order })
+		tx.editBackupStatus(uid, func(status *logv1.BackupStatus) { status.Request = request })
 	}
 	return nil
 }
@@ -184,9 +184,9 @@ func (s *State) requestedUIDs(op *logv1.RequestBackupsOp) (uids []string, _ *log
 	return uids, nil
 }
 
-// orderBackup makes the backup of a stored VM or volume, or of the cluster, due at once.
-func (tx *tx) orderBackup(uid string) {
-	tx.editBackupStatus(uid, func(status *logv1.BackupStatus) { status.Order = tx.newBackupOrder() })
+// requestBackup makes the backup of a stored VM or volume, or of the cluster, due at once.
+func (tx *tx) requestBackup(uid string) {
+	tx.editBackupStatus(uid, func(status *logv1.BackupStatus) { status.Request = tx.newBackupRequest() })
 }
 
 func (tx *tx) recordBackup(op *logv1.RecordBackupOp) *logv1.Response {
@@ -219,7 +219,7 @@ func (tx *tx) recordBackup(op *logv1.RecordBackupOp) *logv1.Response {
 
 	// A restore of the cluster brings back only the VMs and volumes that its saved state has.
 	if op.Uid != backup.ClusterUID && op.Uid != backup.PruningUID {
-		tx.orderBackup(backup.ClusterUID)
+		tx.requestBackup(backup.ClusterUID)
 	}
 	return nil
 }

@@ -26,7 +26,7 @@ func scheduleScene(t *testing.T) *scene {
 	s := newScene(t, "ant")
 	s.addVolume("data", 10, "ant")
 	s.addVolume("spare", 10, "ant")
-	s.executeOrders("ant")
+	s.reconcileVolumes("ant")
 	s.runVM("db", specWithVolumes("data"))
 
 	s.accept(enableOp("first"))

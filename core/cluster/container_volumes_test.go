@@ -60,7 +60,7 @@ func TestImageVolumeBehavesLikeAnyOther(t *testing.T) {
 	why, _ := s.whyVolumesStay(vm)
 	wantEqual(t, why, text.ItsVolumeNotReady.With(name, text.VolumeNotMade.With("ant")))
 	wantEqual(t, s.volumesSize(vm), 40)
-	s.executeOrders("ant")
+	s.reconcileVolumes("ant")
 	wantFields(t, s.wantAssigned("app"), fields{"Volumes.0.Volume.Name": name})
 	s.accept(&logv1.MigrateVMOp{Name: "app"})
 	wantEqual(t, s.whyCopyConflicts(vm, s.node("bee")), text.HasOldCopy.With(name))

@@ -454,8 +454,8 @@ func (tx *tx) leaveForCopy(vm *logv1.VM, host *logv1.Node) {
 		return
 	}
 
-	canBeOrdered := !isBeingRemoved(vm) && !isUnresponsive(host)
-	if mustLeave && canBeOrdered {
+	canBeRequested := !isBeingRemoved(vm) && !isUnresponsive(host)
+	if mustLeave && canBeRequested {
 		vm.Placement.Leaving = true
 		vm.Placement.Evacuated = true
 		vm.Placement.Held = false
@@ -516,7 +516,7 @@ func observeCopy(view copies.View, node uint64, report *logv1.VolumeReport, revi
 
 	// Outside of Apply, the site has the index of the last entry, which may have given the current order.
 	// A new order needs a higher revision, or it would not count as a change.
-	view.Index = max(view.Index, volume.OrderRevision+1)
+	view.Index = max(view.Index, volume.DesiredRevision+1)
 
 	edit := view.Edit(volume)
 	edit.Observe(node, report, revision)
@@ -526,8 +526,8 @@ func observeCopy(view copies.View, node uint64, report *logv1.VolumeReport, revi
 	return edit
 }
 
-// replicationOrder returns the order for the copy of a volume on a host, or nil.
-func (s *State) replicationOrder(volume *logv1.ClusterVolume, node uint64) *logv1.ReplicationOrder {
+// desiredReplication returns the order for the copy of a volume on a host, or nil.
+func (s *State) desiredReplication(volume *logv1.ClusterVolume, node uint64) *logv1.DesiredReplication {
 	filesToPrefetch := func() []*logv1.ArtifactSource {
 		writer, _ := s.usersOf(volume)
 		return s.artifactSources(record.InputArtifacts(writer.GetSpec(), writer.GetPins()))

@@ -11,9 +11,9 @@ import (
 
 // dataInventory returns the inventory of a host that has carried out its orders. change modifies the report of the volume data.
 func (s *scene) dataInventory(host string, change func(*logv1.VolumeReport)) *logv1.VolumeInventory {
-	revision, orders := s.VolumeOrders(s.id(host))
+	revision, desiredVolumes := s.DesiredVolumes(s.id(host))
 	inv := &logv1.VolumeInventory{Revision: revision, Sequence: s.node(host).Host.VolumeSequence + 1}
-	for _, o := range orders {
+	for _, o := range desiredVolumes {
 		r := &logv1.VolumeReport{
 			Uid: o.Uid, Name: o.Name, Format: o.Format, SizeMib: o.SizeMib, CopyId: o.CopyId,
 			Label: &logv1.CopyLabel{}, Replication: &logv1.ReplicationReport{Key: keyFor(s.id(host))},
@@ -35,7 +35,7 @@ func (s *scene) dataMirror() *logv1.Mirror { return copies.On(s.Volume("data"), 
 // proposeForData lets the session of the volume data make a proposal about its mirror on bee.
 func (s *scene) proposeForData(change *logv1.InSyncChange) {
 	v := s.Volume("data")
-	change.Version = v.OrderRevision
+	change.Version = v.DesiredRevision
 	change.SessionKey = v.Replication.SessionKey
 	change.Ref = &logv1.CopyRef{NodeId: s.id("bee"), CopyId: copies.On(v, s.id("bee")).CopyId}
 	s.reportData("ant", func(r *logv1.VolumeReport) { r.Replication.Change = change })

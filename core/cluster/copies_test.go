@@ -38,10 +38,10 @@ func copiesScene(t *testing.T, changes ...func(*blixardv1.VMSpec)) *scene {
 func keyFor(name any) []byte { return fmt.Appendf(nil, "%32v", name) }
 
 // reportCopies reports that a host has carried out its orders. change returns the proposal of a writer, or nil.
-func (s *scene) reportCopies(host string, change func(*logv1.ReplicationOrder) *logv1.InSyncChange) (isNews bool) {
-	revision, orders := s.VolumeOrders(s.id(host))
+func (s *scene) reportCopies(host string, change func(*logv1.DesiredReplication) *logv1.InSyncChange) (isChange bool) {
+	revision, desiredVolumes := s.DesiredVolumes(s.id(host))
 	inv := &logv1.VolumeInventory{Revision: revision, Sequence: s.node(host).Host.VolumeSequence + 1}
-	for _, o := range orders {
+	for _, o := range desiredVolumes {
 		r := &logv1.VolumeReport{Uid: o.Uid, Name: o.Name, Format: o.Format, SizeMib: o.SizeMib, CopyId: o.CopyId}
 		if o.Replication != nil {
 			r.Label = &logv1.CopyLabel{}
@@ -54,15 +54,15 @@ func (s *scene) reportCopies(host string, change func(*logv1.ReplicationOrder) *
 			inv.Volumes = append(inv.Volumes, r)
 		}
 	}
-	news := s.UnrecordedVolumes(s.id(host), inv)
-	if news != nil {
-		s.reportFrom(host, &logv1.HostReportOp{Volumes: news})
+	delta := s.UnrecordedVolumes(s.id(host), inv)
+	if delta != nil {
+		s.reportFrom(host, &logv1.HostReportOp{Volumes: delta})
 	}
-	return news != nil
+	return delta != nil
 }
 
 // nextChange returns what a session proposes, whose responding mirrors catch up at once.
-func (s *scene) nextChange(o *logv1.ReplicationOrder) *logv1.InSyncChange {
+func (s *scene) nextChange(o *logv1.DesiredReplication) *logv1.InSyncChange {
 	c := &logv1.InSyncChange{Kind: logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_OPEN, Version: o.Version, SessionKey: keyFor("session")}
 	if len(o.SessionKey) == 0 {
 		return c
@@ -158,7 +158,7 @@ func TestOnlyTheReplicationSessionChangesInSyncCopiesWithTheirVersion(t *testing
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := copiesScene(t)
-			s.reportCopies("ant", func(o *logv1.ReplicationOrder) *logv1.InSyncChange {
+			s.reportCopies("ant", func(o *logv1.DesiredReplication) *logv1.InSyncChange {
 				c := &logv1.InSyncChange{Kind: logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_DROP, Version: o.Version, SessionKey: o.SessionKey, Ref: o.Peers[0].Ref}
 				spoil(c)
 				return c
@@ -173,7 +173,7 @@ func TestVMWaitsWithoutInSyncCopyUntilRecovered(t *testing.T) {
 	const unmet = logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION
 	op := &logv1.RecoverVolumeOp{Name: "data", From: "bee"}
 	s.refuse(op, unmet, text.RecoverNeedless, "data", "bee", "ant")
-	s.reportCopies("ant", func(o *logv1.ReplicationOrder) *logv1.InSyncChange {
+	s.reportCopies("ant", func(o *logv1.DesiredReplication) *logv1.InSyncChange {
 		return &logv1.InSyncChange{Kind: logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_DROP, Version: o.Version, SessionKey: o.SessionKey, Ref: o.Peers[0].Ref}
 	})
 	s.fence("ant", epochFenced)
@@ -185,8 +185,8 @@ func TestVMWaitsWithoutInSyncCopyUntilRecovered(t *testing.T) {
 	s.fence("ant", epochFencedLong)
 	s.apply(&logv1.PlaceOp{})
 	wantFields(t, s.VM("db"), fields{"Placement.NodeId": s.id("bee")})
-	_, orders := s.VolumeOrders(s.id("ant"))
-	wantEqual(t, len(orders), 0) // the host keeps its files as orphaned disks
+	_, desiredVolumes := s.DesiredVolumes(s.id("ant"))
+	wantEqual(t, len(desiredVolumes), 0) // the host keeps its files as orphaned disks
 	s.runHosts()
 	s.wantInSync("bee", "cat")
 }
@@ -306,11 +306,11 @@ func TestVolumeOfRunningGuestIsNotGivenUp(t *testing.T) {
 
 func TestMirrorIsNotPlannedOverAnotherFile(t *testing.T) {
 	s := copiesScene(t)
-	revision, _ := s.VolumeOrders(s.id("bee"))
+	revision, _ := s.DesiredVolumes(s.id("bee"))
 	other := &logv1.VolumeReport{Uid: s.Volume("data").Uid, CopyId: 1}
 	for range 2 {
-		s.reportFrom("bee", &logv1.HostReportOp{Volumes: s.newsOf("bee", revision, other)})
-		revision, _ = s.VolumeOrders(s.id("bee"))
+		s.reportFrom("bee", &logv1.HostReportOp{Volumes: s.deltaOf("bee", revision, other)})
+		revision, _ = s.DesiredVolumes(s.id("bee"))
 	}
 	wantEqual(t, copies.On(s.Volume("data"), s.id("bee")), nil)
 }
@@ -358,7 +358,7 @@ func TestCloneHasItsOwnCopies(t *testing.T) {
 // loseWriter reports that the writer's file of a volume has disappeared.
 func (s *scene) loseWriter(name string) {
 	v := s.Volume(name)
-	s.reportFrom(s.nameOf(v.NodeId), &logv1.HostReportOp{Volumes: &logv1.VolumeNews{
+	s.reportFrom(s.nameOf(v.NodeId), &logv1.HostReportOp{Volumes: &logv1.InventoryDelta{
 		Revision: s.index, Sequence: s.Node(v.NodeId).Host.VolumeSequence + 1, Gone: []string{v.Uid},
 	}})
 }
@@ -451,7 +451,7 @@ func TestOneCopyEndsTheReplicationAndItsRefusals(t *testing.T) {
 
 	s.accept(&logv1.PowerOp{Name: "db"})
 	s.observe("db", fields{"Phase": logv1.Phase_PHASE_STOPPED})
-	wantFields(t, s.Volume(root), fields{"Replication": nil, "Epoch.Index": s.Volume(root).OrderRevision})
+	wantFields(t, s.Volume(root), fields{"Replication": nil, "Epoch.Index": s.Volume(root).DesiredRevision})
 }
 
 // loweredScene returns the VM db of copiesScene without its named volume. One update has given it a single copy
@@ -600,21 +600,21 @@ func TestRemovalOfHostWithRetiringMirrorAdvisesToStartIt(t *testing.T) {
 }
 
 // Seed 4007983: no other copy replaced the mirror, so the writer kept its order, and its session never ended.
-func TestRemovalOfLostMirrorGivesTheWriterANewOrder(t *testing.T) {
+func TestRemovalOfLostMirrorGivesTheWriterANewDesiredState(t *testing.T) {
 	s := equippedScene(t)
 	s.accept(&logv1.CreateVolumeOp{Name: "spare", Host: "ant", Spec: &logv1.VolumeSpec{SizeMib: 1, CopyCount: 2}})
 	s.runHosts()
 	s.fence("bee", epochFenced, epochFencedLong)
 	s.runHosts()
-	oldRevision, oldOrders := s.VolumeOrders(s.id("ant"))
-	wantEqual(t, len(oldOrders[0].Replication.Peers), 1)
+	oldRevision, oldDesired := s.DesiredVolumes(s.id("ant"))
+	wantEqual(t, len(oldDesired[0].Replication.Peers), 1)
 
 	s.accept(&logv1.RemoveNodeOp{Name: "bee", Lost: true})
 
-	revision, orders := s.VolumeOrders(s.id("ant"))
-	wantEqual(t, len(orders[0].Replication.Peers), 0)
+	revision, desiredVolumes := s.DesiredVolumes(s.id("ant"))
+	wantEqual(t, len(desiredVolumes[0].Replication.Peers), 0)
 	wantEqual(t, revision > oldRevision, true)
-	wantEqual(t, orders[0].Replication.Version > oldOrders[0].Replication.Version, true)
+	wantEqual(t, desiredVolumes[0].Replication.Version > oldDesired[0].Replication.Version, true)
 }
 
 // Seed 1288343: the space was offered only when the mirror was deleted too.
@@ -677,8 +677,8 @@ func TestDeletionEndsIfHostHasAnotherCopy(t *testing.T) {
 	s := equippedScene(t)
 	v := s.accept(&logv1.CreateVolumeOp{Name: "data", Host: "ant", Spec: &logv1.VolumeSpec{SizeMib: 1, CopyCount: 2}}).GetVolume()
 	s.accept(&logv1.DeleteVolumeOp{Name: "data"})
-	news := s.UnrecordedVolumes(s.id("ant"), &logv1.VolumeInventory{Revision: s.index, Sequence: 99, Volumes: []*logv1.VolumeReport{{Uid: v.Uid, CopyId: v.CopyId + 1}}})
-	wantEqual(t, slices.Contains(news.GetGone(), v.Uid), true)
+	delta := s.UnrecordedVolumes(s.id("ant"), &logv1.VolumeInventory{Revision: s.index, Sequence: 99, Volumes: []*logv1.VolumeReport{{Uid: v.Uid, CopyId: v.CopyId + 1}}})
+	wantEqual(t, slices.Contains(delta.GetGone(), v.Uid), true)
 }
 
 func TestStoppedVMDoesNotPreventFailoverOfSharedVolume(t *testing.T) {
@@ -725,9 +725,9 @@ func TestExplainAnnouncesTheRepairAfterAFailover(t *testing.T) {
 // changeInSyncCopies reports one change of the in-sync copies of one volume by the writer on ant. host is the mirror that it concerns.
 func (s *scene) changeInSyncCopies(volume string, kind logv1.InSyncChangeKind, host string) {
 	v := s.Volume(volume)
-	o := s.replicationOrder(v, s.id("ant"))
+	o := s.desiredReplication(v, s.id("ant"))
 	change := &logv1.InSyncChange{Kind: kind, Version: o.Version, SessionKey: o.SessionKey, Ref: &logv1.CopyRef{NodeId: s.id(host), CopyId: copies.On(v, s.id(host)).CopyId}}
-	s.reportFrom("ant", &logv1.HostReportOp{Volumes: &logv1.VolumeNews{
+	s.reportFrom("ant", &logv1.HostReportOp{Volumes: &logv1.InventoryDelta{
 		Revision: s.index, Sequence: s.node("ant").Host.VolumeSequence + 1,
 		Changed: []*logv1.VolumeReport{{
 			Uid: v.Uid, Name: v.Name, Format: v.Spec.Format, SizeMib: v.Spec.SizeMib, CopyId: v.CopyId,

@@ -100,8 +100,8 @@ func (tx *tx) dispatchVMOp() (_ *logv1.Response, ok bool) {
 		return tx.deleteSecret(op.DeleteSecret.GetName()), true
 	case *logv1.Command_SessionOp:
 		return tx.applySessionOp(op.SessionOp), true
-	case *logv1.Command_RecordVisit:
-		return tx.recordVisit(op.RecordVisit), true
+	case *logv1.Command_RecordAuditEvent:
+		return tx.recordAuditEvent(op.RecordAuditEvent), true
 	case *logv1.Command_TagOnly:
 		return tx.tagOnly(op.TagOnly), true
 	}

@@ -358,7 +358,7 @@ const (
 
 // tryDeparture moves a VM off a drained node: live if possible, and otherwise by a restart on another host.
 func (tx *tx) tryDeparture(node *logv1.Node, vm *logv1.VM, capacity *room) departure {
-	isBeingSnapshotted := len(tx.snapshotOrders(vm)) > 0
+	isBeingSnapshotted := len(tx.snapshotRequests(vm)) > 0
 	if isUnresponsive(node) || isBeingSnapshotted {
 		mark.ReachIf(isBeingSnapshotted, "drains: a VM is to leave while its snapshot is taken")
 		return departureDeferred

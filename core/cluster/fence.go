@@ -80,7 +80,7 @@ func fenceTransition(op *logv1.FenceOp, current logv1.EpochState) (from, to logv
 func (tx *tx) markFenced(node *logv1.Node, state logv1.EpochState) {
 	host := node.Host
 	host.EpochState = state
-	host.HeardRevision = tx.index
+	host.LivenessRevision = tx.index
 	host.Lapsed = false
 	host.SparedUntil = 0
 	if host.SilentSince == nil { // the host was never marked as suspect

@@ -78,7 +78,7 @@ func (tx *tx) hideHostsReturnedAfter(silent *logv1.Node) {
 	var returned []*logv1.Node
 	tx.idx.ReturnedHosts.Ascend(sortKey(graceStart+1), func(_ string, id uint64) bool {
 		node := tx.Node(id)
-		if node.Host.HeardRevision > silent.Host.HeardRevision {
+		if node.Host.LivenessRevision > silent.Host.LivenessRevision {
 			returned = append(returned, node)
 		}
 		return true

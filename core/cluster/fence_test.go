@@ -25,7 +25,7 @@ func TestFenceNeedsTermEpochAndWindow(t *testing.T) {
 		}
 		n := s.apply(op).GetNode()
 		since = cmp.Or(since, timestamppb.New(time.Unix(0, s.wall-op.WaitedNs)))
-		wantFields(t, n.Host, fields{"EpochState": to, "HeardRevision": s.index, "SilentSince": since, "Off": false})
+		wantFields(t, n.Host, fields{"EpochState": to, "LivenessRevision": s.index, "SilentSince": since, "Off": false})
 		s.wantEvent("HostFenced", "", "ant", text.HostFenced.With(2))
 		s.ignore(op)
 	}

@@ -388,49 +388,49 @@ func (s *scene) observeWithout(name string, unreported []string, changes ...fiel
 	}
 
 	host := s.nameOf(vm.Placement.NodeId)
-	news := s.nextVolumeNews(host)
+	delta := s.nextInventoryDelta(host)
 	for _, v := range s.disksOf(vm) {
 		r := &logv1.VolumeReport{Uid: v.Uid, Name: v.Name, SizeMib: v.Spec.SizeMib, CopyId: v.CopyId}
-		isNews := !proto.Equal(reportedStatus(v, r), v.Status)
-		if isPlainDisk(v) && isNews && !slices.Contains(unreported, v.Disk) {
-			news.Changed = append(news.Changed, r)
+		isChange := !proto.Equal(reportedStatus(v, r), v.Status)
+		if isPlainDisk(v) && isChange && !slices.Contains(unreported, v.Disk) {
+			delta.Changed = append(delta.Changed, r)
 		}
 	}
 
 	op := s.reportOf(host, edited(o, changes...))
-	if len(news.Changed) > 0 {
-		op.Volumes = news
+	if len(delta.Changed) > 0 {
+		op.Volumes = delta
 	}
 	s.apply(op)
 }
 
-// nextVolumeNews returns the report of a host that has its newest orders, without any change.
-func (s *scene) nextVolumeNews(host string) *logv1.VolumeNews {
+// nextInventoryDelta returns the report of a host that has its newest orders, without any change.
+func (s *scene) nextInventoryDelta(host string) *logv1.InventoryDelta {
 	state := s.node(host).Host
-	return &logv1.VolumeNews{Revision: s.VolumeRevision(s.id(host)), Sequence: state.VolumeSequence + 1, Orphans: state.OrphanVolumes}
+	return &logv1.InventoryDelta{Revision: s.VolumeRevision(s.id(host)), Sequence: state.VolumeSequence + 1, Orphans: state.OrphanVolumes}
 }
 
 // loseFiles reports that the files of some disks of a VM have vanished from their host.
 func (s *scene) loseFiles(vm string, disks ...string) {
 	host := s.diskOf(vm, disks[0]).Node
-	news := s.nextVolumeNews(host)
+	delta := s.nextInventoryDelta(host)
 	for _, disk := range disks {
-		news.Gone = append(news.Gone, s.diskOf(vm, disk).Uid)
+		delta.Gone = append(delta.Gone, s.diskOf(vm, disk).Uid)
 	}
-	s.reportFrom(host, &logv1.HostReportOp{Volumes: news})
+	s.reportFrom(host, &logv1.HostReportOp{Volumes: delta})
 }
 
 // removeFiles reports that a host has removed the plain disks and their copies as ordered. Without such orders, it applies no entry.
 func (s *scene) removeFiles(host string) {
-	news := s.nextVolumeNews(host)
-	_, orders := s.VolumeOrders(s.id(host))
-	for _, order := range orders {
-		if order.Remove && isPlainDisk(s.VolumeByUID(order.Uid)) {
-			news.Gone = append(news.Gone, order.Uid)
+	delta := s.nextInventoryDelta(host)
+	_, desiredVolumes := s.DesiredVolumes(s.id(host))
+	for _, desired := range desiredVolumes {
+		if desired.Remove && isPlainDisk(s.VolumeByUID(desired.Uid)) {
+			delta.Gone = append(delta.Gone, desired.Uid)
 		}
 	}
-	if len(news.Gone) > 0 {
-		s.reportFrom(host, &logv1.HostReportOp{Volumes: news})
+	if len(delta.Gone) > 0 {
+		s.reportFrom(host, &logv1.HostReportOp{Volumes: delta})
 	}
 }
 
@@ -636,8 +636,8 @@ func clauses(list ...string) string { return strings.Join(list, "; ") }
 // wantRemoved checks that the last entry has deleted a resource, and that watchers are notified.
 func (s *scene) wantRemoved(kind logv1.Kind, name, uid string) {
 	s.t.Helper()
-	news, _ := s.Since(s.index-1, false)
-	wantList(s.t, news.Removed, &logv1.Removed{Kind: kind, Name: name, Uid: uid, Revision: s.index})
+	delta, _ := s.Since(s.index-1, false)
+	wantList(s.t, delta.Removed, &logv1.Removed{Kind: kind, Name: name, Uid: uid, Revision: s.index})
 	wantEqual(s.t, s.Resource(kind, cmp.Or(name, uid)), nil)
 }
 

@@ -77,7 +77,7 @@ func (tx *tx) startHostEpoch(host *logv1.HostState, boot string) {
 	host.BootId = boot
 	host.Epoch++
 	host.EpochState = logv1.EpochState_EPOCH_STATE_ACTIVE
-	host.HeardRevision = tx.index
+	host.LivenessRevision = tx.index
 	host.Sequence = 0
 	host.VolumeSequence = 0
 
@@ -211,7 +211,7 @@ func (tx *tx) recordRefusedBoot(old *logv1.Node, kind vocab.EventType, op *logv1
 		host.Suspect = false
 		host.RefusedBoot = op.BootId
 		host.RefusedMachineIds = op.Facts.GetMachineIds()
-		host.HeardRevision = tx.index
+		host.LivenessRevision = tx.index
 	}
 
 	tx.putRecord(nodeKey(node.Id), node)
@@ -277,7 +277,7 @@ func (tx *tx) setSuspect(op *logv1.SuspectOp) *logv1.Response {
 	node := clone(old)
 	host := node.Host
 	host.Suspect = op.Suspect
-	host.HeardRevision = tx.index
+	host.LivenessRevision = tx.index
 	if isActive {
 		tx.recordSilence(host, op)
 	}
@@ -313,7 +313,7 @@ func (tx *tx) setSuspect(op *logv1.SuspectOp) *logv1.Response {
 // spareAgain gives a host that was suspect before an outage of the quorum its time to return.
 func (tx *tx) spareAgain(old *logv1.Node) {
 	node := clone(old)
-	node.Host.HeardRevision = tx.index
+	node.Host.LivenessRevision = tx.index
 	node.Host.SparedUntil = tx.meta.LoggedTime + ReturnGrace
 	tx.putRecord(nodeKey(node.Id), node)
 }
@@ -336,8 +336,8 @@ func (tx *tx) recordSilence(host *logv1.HostState, op *logv1.SuspectOp) {
 
 	isSilent := op.Suspect && !op.Lapsed
 	if isSilent {
-		const missedSyncs = 3 // after so many, the leader marks a host as suspect
-		missedNs := missedSyncs * int64(tx.meta.Settings.GetRenewMs()) * record.Millisecond
+		const missedHeartbeats = 3 // after so many, the leader marks a host as suspect
+		missedNs := missedHeartbeats * int64(tx.meta.Settings.GetRenewMs()) * record.Millisecond
 		host.SilentSince = tx.timeBefore(missedNs + op.OutageNs)
 		host.WindowStart = tx.timeBefore(missedNs)
 	}

@@ -34,7 +34,7 @@ func TestBootStartsNextEpochAfterFence(t *testing.T) {
 		before(s)
 		s.accept(&logv1.ConfirmOffOp{Name: "ant"})
 		wantFields(t, s.apply(boot).GetNode().Host, fields{
-			"BootId": "again", "Epoch": 3, "EpochState": epochActive, "Facts": boot.Facts, "HeardRevision": s.index, "Revision": s.index,
+			"BootId": "again", "Epoch": 3, "EpochState": epochActive, "Facts": boot.Facts, "LivenessRevision": s.index, "Revision": s.index,
 			"Suspect": false, "Off": false, "SilentSince": nil, "Sequence": 0, "VolumeSequence": 0, "RefusedBoot": "", "RefusedMachineIds": nil,
 		})
 		wantEqual(t, member.HasEvent(s.NodeByName("ant"), vocab.EventHostRefused, "clone"), false) // a later refusal must be recorded again
@@ -80,7 +80,7 @@ func TestRefusalIsShownUntilHostIsSuspect(t *testing.T) {
 	for range 2 {
 		s.apply(boot)
 		s.wantEvents(event{"HostRefused", "", "ant", text.HostRefused.With("twin", why)})
-		s.wantNode("ant", fields{"Host.Epoch": 2, "Host.Suspect": false, "Host.Off": true, "Host.RefusedBoot": "twin", "Host.HeardRevision": s.index})
+		s.wantNode("ant", fields{"Host.Epoch": 2, "Host.Suspect": false, "Host.Off": true, "Host.RefusedBoot": "twin", "Host.LivenessRevision": s.index})
 		wantEqual(t, s.Unready(s.NodeByName("ant")), "the node responds, but gets no lease: "+why)
 		s.wantSummary("web", "the host ant responds, but gets no lease: "+why)
 		s.ignore(boot)
@@ -145,7 +145,7 @@ func TestSuspectHostGetsNoVMUntilItResponds(t *testing.T) {
 	}
 	s.apply(op)
 	s.wantEvents(event{"HostSuspect", "", "ant", text.HostSuspect.With()})
-	s.wantNode("ant", fields{"Host.HeardRevision": s.index, "Host.SilentSince": timestamppb.New(time.Unix(0, s.wall-3*3e9))})
+	s.wantNode("ant", fields{"Host.LivenessRevision": s.index, "Host.SilentSince": timestamppb.New(time.Unix(0, s.wall-3*3e9))})
 	s.ignore(op)
 	s.addVM("web", statelessSpec())
 	s.wantStatus("web", vmPending, "NoHostFits", text.NoSuitableHost.With("web"))

@@ -44,15 +44,15 @@ type indexes struct {
 	PortSpaces   sortedIndex[string, uint64] // port space, node -> node
 	DeviceOwners sortedIndex[string, string] // node, PCI address -> VM uid
 
-	VolumeByUID     sortedIndex[string, string]   // uidKey of a volume -> name
-	OwnVolumes      sortedIndex[string, struct{}] // uidKey of a VM, name of a volume that it owns
-	VolumeOrders    sortedIndex[string, string]   // node, order revision, volume uid -> name
-	VolumeCopies    sortedIndex[string, string]   // node, volume uid -> name
-	Replicated      sortedIndex[string, struct{}] // name of a replicated volume
-	VolumeUsers     sortedIndex[string, bool]     // uidKey of a volume, VM uid -> read-only
-	SnapshotsByNode sortedIndex[string, string]   // node, snapshot uid -> name
-	SnapshotOrders  sortedIndex[string, string]   // VM uid, time, snapshot uid -> name of a snapshot to take
-	Restores        sortedIndex[string, string]   // snapshot uid, VM uid -> name of a VM that starts from it
+	VolumeByUID      sortedIndex[string, string]   // uidKey of a volume -> name
+	OwnVolumes       sortedIndex[string, struct{}] // uidKey of a VM, name of a volume that it owns
+	DesiredVolumes   sortedIndex[string, string]   // node, order revision, volume uid -> name
+	VolumeCopies     sortedIndex[string, string]   // node, volume uid -> name
+	Replicated       sortedIndex[string, struct{}] // name of a replicated volume
+	VolumeUsers      sortedIndex[string, bool]     // uidKey of a volume, VM uid -> read-only
+	SnapshotsByNode  sortedIndex[string, string]   // node, snapshot uid -> name
+	SnapshotRequests sortedIndex[string, string]   // VM uid, time, snapshot uid -> name of a snapshot to take
+	Restores         sortedIndex[string, string]   // snapshot uid, VM uid -> name of a VM that starts from it
 }
 
 // copyTo makes dst an independent copy. The cost does not depend on the number of entries.

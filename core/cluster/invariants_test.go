@@ -30,9 +30,9 @@ type invariants struct {
 	entries  int
 	// skipsSteps disables the checks that each entry has all its effects at once. Random commands don't
 	// pass them, because their hosts skip steps of a migration.
-	skipsSteps bool
-	orders     map[string]*logv1.Assignment // before the entry
-	stored     map[string]Change            // by key, the last change with its encoding at that time
+	skipsSteps  bool
+	assignments map[string]*logv1.Assignment // before the entry
+	stored      map[string]Change            // by key, the last change with its encoding at that time
 }
 
 // checkInvariants fails the test if the newest entry has broken a rule.
@@ -67,7 +67,7 @@ func (s *scene) checkInvariants(cmd *logv1.Command, resp *logv1.Response, change
 	says(s.checkDeliveries())
 	says(s.checkTargetLeases())
 	if !s.known.skipsSteps {
-		says(s.checkOrders(cmd))
+		says(s.checkAssignments(cmd))
 		says(s.checkNothingOverlooked())
 	}
 	if s.index%4 == 0 || s.index < 12 { // the slow checks run less often
@@ -83,7 +83,7 @@ func (s *scene) shouldCheck() bool { return !s.known.tampered && s.known.entries
 func (s *scene) rememberVMs() {
 	s.known.entries++
 	if !s.known.skipsSteps && s.shouldCheck() {
-		s.known.orders = s.urgentOrders()
+		s.known.assignments = s.urgentAssignments()
 	}
 	s.known.vms = map[string]*logv1.VM{}
 	if !s.shouldCheck() {
@@ -319,14 +319,14 @@ func (s *scene) checkOwnVolumes() string {
 
 // checkDeliveries compares the news for watchers and the hosts' assignments with the state.
 func (s *scene) checkDeliveries() string {
-	news, ok := s.Since(s.index-1, false)
+	delta, ok := s.Since(s.index-1, false)
 	if !ok {
 		return ""
 	}
 	why := ""
 	s.VMs("", func(vm *logv1.VM) bool {
-		heard := slices.ContainsFunc(news.VMs, func(o *logv1.VM) bool { return o.Uid == vm.Uid })
-		if vm.Revision == s.index && !heard {
+		isInDelta := slices.ContainsFunc(delta.VMs, func(o *logv1.VM) bool { return o.Uid == vm.Uid })
+		if vm.Revision == s.index && !isInDelta {
 			why = fmt.Sprintf("the entry has changed the VM %s, and no watcher hears of it", vm.Name)
 		}
 		return why == ""
@@ -357,9 +357,9 @@ func (s *scene) checkDeliveries() string {
 	return why
 }
 
-// urgentOrders returns the parts of each assignment that a host must receive at once, by host and uid.
-func (s *scene) urgentOrders() map[string]*logv1.Assignment {
-	orders := map[string]*logv1.Assignment{}
+// urgentAssignments returns the parts of each assignment that a host must receive at once, by host and uid.
+func (s *scene) urgentAssignments() map[string]*logv1.Assignment {
+	assignments := map[string]*logv1.Assignment{}
 	for _, id := range s.hostsByID() {
 		_, list := s.Assignments(id, 0)
 		for _, a := range list {
@@ -368,19 +368,19 @@ func (s *scene) urgentOrders() map[string]*logv1.Assignment {
 				o.Run = a.Run
 				o.RunGeneration = a.RunGeneration
 				o.Paused = a.Paused
-				o.Migration = &logv1.MigrationOrder{Id: a.Migration.GetId(), Send: a.Migration.GetSend()}
+				o.Migration = &logv1.MigrationTask{Id: a.Migration.GetId(), Send: a.Migration.GetSend()}
 			}
-			orders[fmt.Sprint(id, " ", a.Uid)] = o
+			assignments[fmt.Sprint(id, " ", a.Uid)] = o
 		}
 	}
-	return orders
+	return assignments
 }
 
-// checkOrders checks that each changed assignment has the revision of the entry. After a restore,
+// checkAssignments checks that each changed assignment has the revision of the entry. After a restore,
 // hosts get all assignments with their next epoch.
-func (s *scene) checkOrders(cmd *logv1.Command) string {
-	for key, is := range s.urgentOrders() {
-		if was := s.known.orders[key]; is.Revision != s.index && cmd.GetRestore() == nil && !proto.Equal(was, is) {
+func (s *scene) checkAssignments(cmd *logv1.Command) string {
+	for key, is := range s.urgentAssignments() {
+		if was := s.known.assignments[key]; is.Revision != s.index && cmd.GetRestore() == nil && !proto.Equal(was, is) {
 			return fmt.Sprintf("the assignment %s was %v, and is %v without a new revision", key, was, is)
 		}
 	}

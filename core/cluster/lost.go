@@ -44,9 +44,9 @@ func isResponding(n *logv1.Node) bool {
 		return false
 	}
 
-	missesSyncs := host.Suspect && !host.Lapsed
+	missesHeartbeats := host.Suspect && !host.Lapsed
 	mayOwnEpoch := n.Lost || host.EpochState == logv1.EpochState_EPOCH_STATE_ACTIVE // a lost host is fenced even if it responds
-	return mayOwnEpoch && !missesSyncs
+	return mayOwnEpoch && !missesHeartbeats
 }
 
 // refuseResponding returns the refusal of an operation that requires an unresponsive host.
@@ -268,7 +268,7 @@ func (s *State) explainHostWait(vm *logv1.VM, node *logv1.Node, fitsElsewhere bo
 	delay := s.explainFenceDelay(node)
 	if start := windowStart(node); start != nil && delay == answeringMachineDelay && fitsElsewhere && !staysStopped {
 		return fmt.Sprintf("%s; the VM starts on another host not before %s, and as late as %s if the machine still answers other hosts%s",
-			why, describeTimeAfter(start, s.WindowOf(node, isLong)), describeTimeAfter(start, record.Patience), confirmAdvice)
+			why, describeTimeAfter(start, s.WindowOf(node, isLong)), describeTimeAfter(start, record.FenceGracePeriod), confirmAdvice)
 	}
 
 	why += "; the VM may still run there until its lease has certainly expired" + s.windowEndClause(node, isLong)
@@ -320,7 +320,7 @@ func (s *State) explainFenceDelay(node *logv1.Node) string {
 		return "; the leader first waits 24 s for its answers to arrive"
 	case !s.isFenceAwaitedIn(node, 0):
 		return "; the quorum or other hosts have only just returned, so the leader first waits up to 30 s for this host"
-	case s.WindowOf(node, false) < record.Patience:
+	case s.WindowOf(node, false) < record.FenceGracePeriod:
 		return answeringMachineDelay
 	}
 	return ""

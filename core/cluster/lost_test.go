@@ -85,7 +85,7 @@ func TestFreeNameIsValidAndUnused(t *testing.T) {
 
 func TestExplainNamesWhatEndsWaitForHost(t *testing.T) {
 	base := webScene(t, statelessSpec())
-	base.editNode("ant", fields{"Host.Suspect": true, "Host.SilentSince.Seconds": 3600, "Host.HeardRevision": base.index})
+	base.editNode("ant", fields{"Host.Suspect": true, "Host.SilentSince.Seconds": 3600, "Host.LivenessRevision": base.index})
 	silent := text.HostSilent.With("ant", base.since("ant"))
 	confirm := "; if its machine is off, 'blixard node confirm-off ant' ends the wait"
 	lost := silent + ", and was removed as lost"

@@ -144,8 +144,8 @@ func TestOnlyEmptyHostIsRemoved(t *testing.T) {
 	s.wantEvents(event{"NodeRemoved", "", "bee", text.NodeRemoved.With()})
 	wantFields(t, s.Artifact(aKernel.Digest), fields{"Nodes": []uint64{FirstID}})
 	wantFields(t, s.Artifact(lock1), fields{"Nodes": nil})
-	news, _ := s.Since(s.index-1, false)
-	wantFields(t, news.Removed[0], fields{"Kind": logv1.Kind_KIND_NODE, "NodeId": op.NodeId, "Name": "bee"})
+	delta, _ := s.Since(s.index-1, false)
+	wantFields(t, delta.Removed[0], fields{"Kind": logv1.Kind_KIND_NODE, "NodeId": op.NodeId, "Name": "bee"})
 }
 
 // invitation returns the credential of a machine with a new key and an invitation.

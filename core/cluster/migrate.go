@@ -160,7 +160,7 @@ func (s *State) whyNotMigratable(vm *logv1.VM, isOffline bool, to string) (why, 
 		return text.IsBeingDeleted.With(), ""
 	case vm.Restore != nil:
 		return text.IsStartingFromSnapshot.With(vm.Restore.Name), text.WaitUntilRunning.With()
-	case len(s.snapshotOrders(vm)) > 0:
+	case len(s.snapshotRequests(vm)) > 0:
 		return text.IsBeingSnapshotted.With(), text.WaitForSnapshot.With(vm.Name)
 	case record.IsMigrating(vm), hasStandby, record.IsMigratingOffline(vm):
 		return text.IsBeingMigrated.With(record.DescribeMigration(vm)), text.WatchOrCancelMove.With(vm.Name)

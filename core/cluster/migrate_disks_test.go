@@ -208,7 +208,7 @@ func TestStoppedVMWithoutHostFollowsAVolumeThatMoves(t *testing.T) {
 	s := newScene(t, "ant", "bee")
 	s.addVolume("data", 10, "ant")
 	s.runVM("web", specWithVolumes("data"))
-	s.executeOrders("ant")
+	s.reconcileVolumes("ant")
 	s.accept(&logv1.CreateVMOp{Name: "tool", Spec: specWithVolumes("data"), Stopped: true})
 
 	s.accept(&logv1.MigrateVMOp{Name: "web", Offline: true})
@@ -296,8 +296,8 @@ func TestMoveEndsIfBothHostsLackADisk(t *testing.T) {
 			s.wantVM("web", fields{"Migration.State": done})
 
 			// The source's file may return, so nothing orders its removal.
-			_, orders := s.VolumeOrders(s.id("ant"))
-			wantEqual(t, len(orders), 0)
+			_, desiredVolumes := s.DesiredVolumes(s.id("ant"))
+			wantEqual(t, len(desiredVolumes), 0)
 		})
 	}
 }

@@ -622,29 +622,29 @@ func TestLiveMigrationRecordsEachStep(t *testing.T) {
 		wantProto(t, s.VM("web").Migration, m)
 		s.wantEvents(events...)
 	}
-	wantOrders := func(send bool) {
+	wantTasks := func(send bool) {
 		t.Helper()
-		wantFields(t, s.assigned("ant", "web"), fields{"Run": true, "Migration": &logv1.MigrationOrder{
+		wantFields(t, s.assigned("ant", "web"), fields{"Run": true, "Migration": &logv1.MigrationTask{
 			Id: id, Role: logv1.MigrationRole_MIGRATION_ROLE_SOURCE, PeerNodeId: s.id("bee"), PeerAddress: "bee:1", Attempt: 4, Send: send,
 		}})
-		wantFields(t, s.assigned("bee", "web"), fields{"Run": false, "Revision": id, "Migration": &logv1.MigrationOrder{
+		wantFields(t, s.assigned("bee", "web"), fields{"Run": false, "Revision": id, "Migration": &logv1.MigrationTask{
 			Id: id, Role: logv1.MigrationRole_MIGRATION_ROLE_TARGET, PeerNodeId: s.id("ant"), PeerAddress: "ant:1",
 		}})
 	}
 	wantStep(fields{"State": preparing, "Other": target, "AssignmentRevision": id, "Message": text.TargetPrepares.With("bee")}, event{"VMMigrating", "web", "ant", text.VMMigratingLive.With("bee")})
-	wantOrders(false)
+	wantTasks(false)
 	s.wantSummary("web", placedOnEmptiest("ant"), fmt.Sprintf("the VM is being moved %s: %s", text.LiveFromTo.With("ant", "bee"), m.Message))
 	wantEqual(t, len(slices.Collect(s.Migrating)), 1)
 
 	s.advanceTo(sending)
 	wantStep(fields{"State": sending, "Message": text.TargetWaits.With("bee")})
-	wantOrders(true)
+	wantTasks(true)
 	s.observe("web", s.atStep(logv1.MigrationStep_MIGRATION_STEP_SENDING), fields{"Migration.Progress.SentBytes": 77})
 	wantStep(fields{"Progress.SentBytes": 77, "Message": text.CopyingMemory.With()})
 
 	s.advanceTo(handedOver)
 	wantStep(fields{"State": handedOver, "HandedOverAt": s.now, "Message": text.SwitchingTo.With("ant", "bee")}, event{"VMHandedOver", "web", "ant", text.VMHandedOver.With()})
-	wantOrders(true)
+	wantTasks(true)
 
 	s.editVM("web", fields{"Status.LastFailure": &logv1.Failure{Attempt: 2, Reason: "Crashed"}}) // would hide that of the target's attempt 2
 	s.advanceTo(switched)

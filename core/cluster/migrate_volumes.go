@@ -49,21 +49,21 @@ func (s *State) copiesOf(node uint64) (list []*logv1.ClusterVolume) {
 	return list
 }
 
-// copyOrder returns the order for the host of the copy c of a volume.
-func (s *State) copyOrder(v *logv1.ClusterVolume, c *logv1.VolumeCopy) *logv1.VolumeOrder {
-	return &logv1.VolumeOrder{
+// desiredCopy returns the order for the host of the copy c of a volume.
+func (s *State) desiredCopy(v *logv1.ClusterVolume, c *logv1.VolumeCopy) *logv1.DesiredVolume {
+	return &logv1.DesiredVolume{
 		Uid:             v.Uid,
 		Name:            v.Name,
 		Owner:           v.Owner,
 		Disk:            v.Disk,
 		Format:          v.Spec.Format,
-		SizeMib:         copies.OrderedMiB(v, c),
+		SizeMib:         copies.DesiredMiB(v, c),
 		OvercommitMilli: v.OvercommitMilli,
 		CopyId:          c.CopyId,
 		Arriving:        c.Arriving,
 		Remove:          c.Removing,
 		Created:         c.Mirror.GetCreated(),
-		Replication:     s.replicationOrder(v, c.NodeId),
+		Replication:     s.desiredReplication(v, c.NodeId),
 	}
 }
 
@@ -72,7 +72,7 @@ func (s *State) copyOrder(v *logv1.ClusterVolume, c *logv1.VolumeCopy) *logv1.Vo
 func (tx *tx) changeCopies(v *logv1.ClusterVolume, f func(c *logv1.VolumeCopy) bool) (anyChanged bool) {
 	for _, c := range v.Copies {
 		if f(c) {
-			c.OrderRevision = tx.index
+			c.DesiredRevision = tx.index
 			anyChanged = true
 		}
 	}
@@ -347,11 +347,11 @@ func (tx *tx) sendVolumes(vm *logv1.VM, target *logv1.Node) {
 
 		volume = clone(volume)
 		volume.Copies = append(volume.Copies, &logv1.VolumeCopy{
-			NodeId:        target.Id,
-			CopyId:        tx.index, // the id of the migration
-			Arriving:      true,
-			SizeMib:       volume.Spec.SizeMib,
-			OrderRevision: tx.index,
+			NodeId:          target.Id,
+			CopyId:          tx.index, // the id of the migration
+			Arriving:        true,
+			SizeMib:         volume.Spec.SizeMib,
+			DesiredRevision: tx.index,
 		})
 		tx.raiseEpoch(volume)
 		record.ReserveDisk(target, int64(record.FullMiB(volume)))
@@ -381,7 +381,7 @@ func (tx *tx) updateMigratingVolumes(vm *logv1.VM, f func(*logv1.ClusterVolume, 
 func (tx *tx) abandonVolumes(vm *logv1.VM) {
 	tx.updateMigratingVolumes(vm, func(_ *logv1.ClusterVolume, c *logv1.VolumeCopy) {
 		c.Removing = true
-		c.OrderRevision = tx.index
+		c.DesiredRevision = tx.index
 	})
 }
 
@@ -397,7 +397,7 @@ func (tx *tx) switchVolumes(vm *logv1.VM, to *logv1.Node) {
 		volume.Status.Message = text.VolumeArriving.With(from, to.Name)
 
 		other.Arriving = false
-		other.OrderRevision = tx.index
+		other.DesiredRevision = tx.index
 		other.Removing = false
 
 		// Only the target has reserved space for an idle writable layer, and settleReservations releases that.

@@ -51,10 +51,10 @@ func TestVolumeMovesWithVM(t *testing.T) {
 		t.Fatalf("its room is %d MiB here and %d there", s.reservedMiB(from.Name), s.reservedMiB(to.Node))
 	}
 	s.refuseWith(&logv1.GrowVolumeOp{Name: "data", SizeMib: 200}, "is moving to another host")
-	if _, list := s.VolumeOrders(to.NodeId); len(list) != 1 || !list[0].Arriving || list[0].CopyId != s.VM("web").Migration.Id || list[0].Remove {
+	if _, list := s.DesiredVolumes(to.NodeId); len(list) != 1 || !list[0].Arriving || list[0].CopyId != s.VM("web").Migration.Id || list[0].Remove {
 		t.Fatalf("the target is told %v", list)
 	}
-	if _, list := s.VolumeOrders(from.Id); len(list) != 1 || list[0].Arriving || list[0].Remove {
+	if _, list := s.DesiredVolumes(from.Id); len(list) != 1 || list[0].Arriving || list[0].Remove {
 		t.Fatalf("the source is told %v", list)
 	}
 	s.reportInventory(to.Node, 2)
@@ -65,14 +65,14 @@ func TestVolumeMovesWithVM(t *testing.T) {
 	// The migration is cancelled.
 	s.accept(&logv1.CancelMigrationOp{Name: "web"})
 	s.observeOther("web", asRemoved)
-	_, list := s.VolumeOrders(to.NodeId)
+	_, list := s.DesiredVolumes(to.NodeId)
 	if len(list) != 1 || !list[0].Arriving || !list[0].Remove || s.reservedMiB(to.Node) != 100 {
 		t.Fatalf("the target is told %v, and its room is %d MiB", list, s.reservedMiB(to.Node))
 	}
 	if r := s.request(&logv1.MigrateVMOp{Name: "web", To: to.Node}); !strings.Contains(r.GetError().GetMessage(), "has not yet deleted its old copy") {
 		t.Fatalf("it goes again where something of it is: %v", r.Error)
 	}
-	early := s.Volume("data").Copies[0].OrderRevision - 1
+	early := s.Volume("data").Copies[0].DesiredRevision - 1
 	s.sendInventory(to.Node, &logv1.VolumeInventory{Revision: early, Sequence: 3}) // an inventory from before the removal order
 	if s.reservedMiB(to.Node) != 100 {
 		t.Fatal("what was said before it was ordered counts")
@@ -93,9 +93,9 @@ func TestVolumeMovesWithVM(t *testing.T) {
 		t.Fatalf("the target is told %v", a)
 	}
 	// A stale inventory changes nothing, and the source's copy is not an orphan.
-	s.sendInventory(to.Node, &logv1.VolumeInventory{Revision: v.OrderRevision - 1, Sequence: 5})
-	s.sendInventory(from.Name, &logv1.VolumeInventory{Revision: v.OrderRevision, Sequence: 5, Volumes: []*logv1.VolumeReport{{Uid: uid, Name: "data", Format: v.Spec.Format, SizeMib: 100}}})
-	_, list = s.VolumeOrders(from.Id)
+	s.sendInventory(to.Node, &logv1.VolumeInventory{Revision: v.DesiredRevision - 1, Sequence: 5})
+	s.sendInventory(from.Name, &logv1.VolumeInventory{Revision: v.DesiredRevision, Sequence: 5, Volumes: []*logv1.VolumeReport{{Uid: uid, Name: "data", Format: v.Spec.Format, SizeMib: 100}}})
+	_, list = s.DesiredVolumes(from.Id)
 	if v := s.Volume("data"); v.Status.Phase != logv1.VolumePhase_VOLUME_PHASE_READY || len(v.Copies) != 1 || v.Copies[0].Removing || len(list) > 0 || len(s.Node(from.Id).Host.OrphanVolumes) > 0 {
 		t.Fatalf("%v; the source is told %v", v, list)
 	}
@@ -104,7 +104,7 @@ func TestVolumeMovesWithVM(t *testing.T) {
 	s.observeOther("web", asRemoved)
 	s.refuseWith(&logv1.RemoveNodeOp{Name: from.Name}, "has not yet deleted its old copies")
 	s.reportInventory(to.Node, 6)
-	if _, list = s.VolumeOrders(from.Id); len(list) != 1 || !list[0].Remove || list[0].Arriving || list[0].CopyId != 0 {
+	if _, list = s.DesiredVolumes(from.Id); len(list) != 1 || !list[0].Remove || list[0].Arriving || list[0].CopyId != 0 {
 		t.Fatalf("the source is told %v", list)
 	}
 	s.reportInventory(from.Name, 6)
@@ -190,17 +190,17 @@ func movingVolumeScene(t *testing.T, volumes ...string) *scene {
 	for _, name := range volumes {
 		s.addVolume(name, 30, "ant")
 	}
-	s.executeOrders("ant")
+	s.reconcileVolumes("ant")
 	s.runVM("web", specWithVolumes(volumes...))
 	s.accept(&logv1.MigrateVMOp{Name: "web", To: "bee"})
 	return s
 }
 
-func TestEachStepOfAVolumeMoveHasItsOrders(t *testing.T) {
+func TestEachStepOfAVolumeMoveHasItsDesiredState(t *testing.T) {
 	s := movingVolumeScene(t, "data")
 	uid := s.Volume("data").Uid
 	previous := uint64(0)
-	order := func(o *logv1.VolumeOrder) *logv1.VolumeOrder {
+	desired := func(o *logv1.DesiredVolume) *logv1.DesiredVolume {
 		o.Uid = uid
 		o.Name = "data"
 		o.Format = formatRaw
@@ -212,22 +212,22 @@ func TestEachStepOfAVolumeMoveHasItsOrders(t *testing.T) {
 		from := s.Node(hosts[0])
 		to := s.Node(hosts[1])
 		id := s.index
-		arriving := order(&logv1.VolumeOrder{CopyId: id, Arriving: true})
-		s.wantOrders(to.Name, id, arriving)
+		arriving := desired(&logv1.DesiredVolume{CopyId: id, Arriving: true})
+		s.wantDesired(to.Name, id, arriving)
 		wantProto(t, s.assigned(to.Name, "web").Volumes[0].Volume, arriving)
-		wantProto(t, edited(s.assigned(from.Name, "web").Volumes[0].Volume, withoutLabel), order(&logv1.VolumeOrder{CopyId: previous, Created: true}))
+		wantProto(t, edited(s.assigned(from.Name, "web").Volumes[0].Volume, withoutLabel), desired(&logv1.DesiredVolume{CopyId: previous, Created: true}))
 		s.refuse(&logv1.GrowVolumeOp{Name: "data", SizeMib: 40}, codePrecondition, text.VolumeMoving, "data")
 
 		s.advanceToSwitch()
 		s.wantEvent("VolumeMoved", "", to.Name, text.VolumeMoved.With("data", from.Name, "web"))
 		wantFields(t, s.Volume("data"), fields{"Node": to.Name, "Status.Message": text.VolumeArriving.With(from.Name, to.Name)})
-		s.wantOrders(to.Name, s.index, order(&logv1.VolumeOrder{CopyId: id, Created: true}))
-		s.wantOrders(from.Name, s.index)
+		s.wantDesired(to.Name, s.index, desired(&logv1.DesiredVolume{CopyId: id, Created: true}))
+		s.wantDesired(from.Name, s.index)
 
 		s.reportVolumes(to.Name, &logv1.VolumeReport{Uid: uid, SizeMib: 30, CopyId: id})
-		s.wantOrders(from.Name, s.index, order(&logv1.VolumeOrder{CopyId: previous, Remove: true}))
+		s.wantDesired(from.Name, s.index, desired(&logv1.DesiredVolume{CopyId: previous, Remove: true}))
 		s.reportVolumes(from.Name)
-		s.wantOrders(from.Name, 0)
+		s.wantDesired(from.Name, 0)
 
 		s.observe("web")
 		s.observeOther("web", asRemoved)
@@ -241,10 +241,10 @@ func TestSourceKeepsItsCopyUntilTheTargetHasTheVolume(t *testing.T) {
 	s.advanceToSwitch()
 	v := s.Volume("data")
 	complete := &logv1.VolumeReport{Uid: v.Uid, SizeMib: 30, CopyId: v.CopyId}
-	wantEqual(t, s.newsOf("bee", v.OrderRevision-1, complete), nil)
-	wantEqual(t, s.newsOf("ant", v.OrderRevision), nil)
-	s.ignoreNews("bee", &logv1.VolumeNews{Revision: v.OrderRevision - 1, Changed: []*logv1.VolumeReport{complete}, Gone: []string{v.Uid}})
-	s.ignoreNews("ant", &logv1.VolumeNews{Revision: v.OrderRevision, Gone: []string{v.Uid}})
+	wantEqual(t, s.deltaOf("bee", v.DesiredRevision-1, complete), nil)
+	wantEqual(t, s.deltaOf("ant", v.DesiredRevision), nil)
+	s.ignoreDelta("bee", &logv1.InventoryDelta{Revision: v.DesiredRevision - 1, Changed: []*logv1.VolumeReport{complete}, Gone: []string{v.Uid}})
+	s.ignoreDelta("ant", &logv1.InventoryDelta{Revision: v.DesiredRevision, Gone: []string{v.Uid}})
 	for _, r := range []*logv1.VolumeReport{{Absent: true}, {Absent: true, CopyId: v.CopyId}, {Arriving: true}, {Arriving: true, CopyId: v.CopyId}} {
 		r.Uid = v.Uid
 		r.SizeMib = 30
@@ -255,19 +255,19 @@ func TestSourceKeepsItsCopyUntilTheTargetHasTheVolume(t *testing.T) {
 	wantFields(t, s.Volume("data"), fields{"Copies.0.Removing": true})
 }
 
-func TestCopyIsGoneOnlyAfterItsRemovalWasOrdered(t *testing.T) {
+func TestCopyIsGoneOnlyAfterItsRemovalWasRequested(t *testing.T) {
 	for _, arriving := range []bool{true, false} {
 		s := movingVolumeScene(t, "data")
 		uid := s.Volume("data").Uid
-		wantEqual(t, s.newsOf("bee", s.index, &logv1.VolumeReport{Uid: uid, Absent: true}), nil)
+		wantEqual(t, s.deltaOf("bee", s.index, &logv1.VolumeReport{Uid: uid, Absent: true}), nil)
 		if arriving {
 			s.accept(&logv1.CancelMigrationOp{Name: "web"})
 		} else {
 			s.advanceToSwitch()
-			s.executeOrders("bee")
+			s.reconcileVolumes("bee")
 		}
 		c := s.Volume("data").Copies[0]
-		ordered := s.index
+		requested := s.index
 		for r, gone := range map[*logv1.VolumeReport]bool{
 			{Uid: uid, CopyId: c.CopyId, Arriving: arriving}:               false,
 			{Uid: uid, CopyId: c.CopyId, Arriving: arriving, Absent: true}: true,
@@ -275,12 +275,12 @@ func TestCopyIsGoneOnlyAfterItsRemovalWasOrdered(t *testing.T) {
 			{Uid: uid, CopyId: c.CopyId, Arriving: !arriving}:              arriving,
 			{Uid: "3-4", Absent: true}:                                     true,
 		} {
-			wantEqual(t, s.newsOf(s.nameOf(c.NodeId), ordered-1, r), nil)
-			if news := s.newsOf(s.nameOf(c.NodeId), ordered, r); slices.Equal(news.GetGone(), []string{uid}) != gone {
-				t.Errorf("the copy %v with the report %v: %v", c, r, news)
+			wantEqual(t, s.deltaOf(s.nameOf(c.NodeId), requested-1, r), nil)
+			if delta := s.deltaOf(s.nameOf(c.NodeId), requested, r); slices.Equal(delta.GetGone(), []string{uid}) != gone {
+				t.Errorf("the copy %v with the report %v: %v", c, r, delta)
 			}
 		}
-		s.ignoreNews(s.nameOf(c.NodeId), &logv1.VolumeNews{Revision: ordered - 1, Gone: []string{uid}})
+		s.ignoreDelta(s.nameOf(c.NodeId), &logv1.InventoryDelta{Revision: requested - 1, Gone: []string{uid}})
 		s.accept(&logv1.GrowVolumeOp{Name: "data", SizeMib: 40}) // the copy keeps its size
 		wantPlaced := s.awaitDisk(s.nameOf(c.NodeId))
 		s.reportVolumes(s.nameOf(c.NodeId))
@@ -291,7 +291,7 @@ func TestCopyIsGoneOnlyAfterItsRemovalWasOrdered(t *testing.T) {
 func TestFileOfAnotherMoveIsNotTheVolume(t *testing.T) {
 	s := equippedScene(t)
 	v := s.addVolume("data", 30, "ant")
-	s.executeOrders("ant")
+	s.reconcileVolumes("ant")
 	s.reportVolumes("ant", &logv1.VolumeReport{Uid: v.Uid, SizeMib: 30, CopyId: 55})
 	wantFields(t, s.Volume("data"), fields{"CopyId": 0, "Status.Phase": logv1.VolumePhase_VOLUME_PHASE_LOST})
 }
@@ -330,11 +330,11 @@ func TestAllVolumesOfAVMMoveTogether(t *testing.T) {
 	data := s.Volume("data")
 	logs := s.Volume("logs")
 	s.reportVolumes("bee", &logv1.VolumeReport{Uid: data.Uid, CopyId: data.CopyId}, &logv1.VolumeReport{Uid: logs.Uid, Arriving: true})
-	s.executeOrders("bee")
-	revision, orders := s.VolumeOrders(s.id("ant"))
-	wantEqual(t, len(orders), 2)
+	s.reconcileVolumes("bee")
+	revision, desiredVolumes := s.DesiredVolumes(s.id("ant"))
+	wantEqual(t, len(desiredVolumes), 2)
 	wantValues(t, []uint64{revision, s.VolumeRevision(s.id("ant"))}, s.index, s.index)
-	wantValues(t, s.newsOf("ant", s.index).Gone, data.Uid, logs.Uid)
+	wantValues(t, s.deltaOf("ant", s.index).Gone, data.Uid, logs.Uid)
 	s.fence("ant", epochFenced, epochFencedLong)
 	s.loseHost("ant")
 	for v := range s.Volumes {
@@ -354,7 +354,7 @@ func TestVolumeThatStaysHasReasonAndAdvice(t *testing.T) {
 	s.addVolume("data", 30, "ant")
 	s.accept(&logv1.DeleteVolumeOp{Name: "data"})
 	wantStays(other, text.ItsVolumeDeleting.With("data"), "")
-	s.executeOrders("ant")
+	s.reconcileVolumes("ant")
 	uid := s.addVolume("data", 30, "ant").Uid
 	s.runVM("web", specWithVolumes("data:ro"))
 	s.refuseMoves(false, immobile{nil, text.ReadOnlyVolumeStays.With("data"), text.SeeVolume.With("data")})
@@ -364,7 +364,7 @@ func TestVolumeThatStaysHasReasonAndAdvice(t *testing.T) {
 	wantStays(vm, text.ItsVolumeNotReady.With("data", text.VolumeNotMade.With("ant")), text.SeeVolume.With("data"))
 	s.reportVolumes("ant", &logv1.VolumeReport{Uid: uid, SizeMib: 29})
 	wantStays(vm, text.ItsVolumeGrowing.With("data"), text.RestartFirst.With("web"))
-	s.executeOrders("ant")
+	s.reconcileVolumes("ant")
 	wantStays(vm, "", "")
 
 	s.reportVolumes("bee", &logv1.VolumeReport{Uid: uid})
@@ -381,6 +381,6 @@ func TestDrainMovesVMOnceItsVolumeIsReady(t *testing.T) {
 	s.addVolume("data", 30, "ant")
 	s.runVM("web", specWithVolumes("data"))
 	s.accept(&logv1.DrainOp{Name: "ant"})
-	s.executeOrders("ant")
+	s.reconcileVolumes("ant")
 	wantFields(t, s.VM("web"), fields{"Migration.Id": s.index})
 }

@@ -149,9 +149,9 @@ func TestVMShowsHostsThatLeaveOutItsPort(t *testing.T) {
 	s.changeNetwork("bee", func(r *logv1.HostNetwork) {
 		r.PortConflicts = []*logv1.PortConflict{{VmUid: web.Uid, Port: 80, Program: "nginx (pid 7)"}, {VmUid: web.Uid, Port: 81}}
 	})
-	news, _ := s.Since(s.index-1, false)
-	wantFields(t, news.VMs[0], fields{"PortConflicts.0.Node": "bee", "PortConflicts.0.Port": 80})
-	wantEqual(t, len(news.VMs[0].PortConflicts), 1)
+	delta, _ := s.Since(s.index-1, false)
+	wantFields(t, delta.VMs[0], fields{"PortConflicts.0.Node": "bee", "PortConflicts.0.Port": 80})
+	wantEqual(t, len(delta.VMs[0].PortConflicts), 1)
 	if x, _ := s.Explain("web", 0); !strings.HasSuffix(x.Summary, "; the host bee does not offer port 80/tcp, because nginx (pid 7) uses it there") {
 		t.Error(x.Summary)
 	}

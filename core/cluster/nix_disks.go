@@ -28,7 +28,7 @@ func (s *State) checkNoImageIsHidden(vm *logv1.VM, spec *blixardv1.VMSpec) *logv
 }
 
 // directoryBefore returns VolumeConfig.Directory for a volume of a VM.
-func (s *State) directoryBefore(vm *logv1.VM, v *logv1.ClusterVolume) *logv1.VolumeOrder {
+func (s *State) directoryBefore(vm *logv1.VM, v *logv1.ClusterVolume) *logv1.DesiredVolume {
 	if vm.Spec.GetFlake() == nil || v.Disk == vmspec.Directory {
 		return nil
 	}
@@ -39,7 +39,7 @@ func (s *State) directoryBefore(vm *logv1.VM, v *logv1.ClusterVolume) *logv1.Vol
 	}
 
 	mayHaveData := directory.GetStatus().GetCreated() || directory.Locating != nil || directory.PopulateFrom != nil
-	return &logv1.VolumeOrder{Uid: directory.Uid, Name: directory.Name, Created: mayHaveData}
+	return &logv1.DesiredVolume{Uid: directory.Uid, Name: directory.Name, Created: mayHaveData}
 }
 
 // buildOf returns the pins and the runner of one of a VM's spec generations.

@@ -27,7 +27,7 @@ func TestImageLeavesTheDirectoryOfAFlakeAndDoesNotReturn(t *testing.T) {
 
 	vm := s.VM("db")
 	directory := s.ownVolume(vm, vmspec.Directory)
-	wantProto(t, s.volumeConfigs(vm, vm.Placement.NodeId, nil)[0].Directory, &logv1.VolumeOrder{Uid: directory.Uid, Name: directory.Name, Created: true})
+	wantProto(t, s.volumeConfigs(vm, vm.Placement.NodeId, nil)[0].Directory, &logv1.DesiredVolume{Uid: directory.Uid, Name: directory.Name, Created: true})
 	wantEqual(t, s.fallbackGeneration(vm).GetSpecGeneration(), 1)
 
 	s.observe("db")

@@ -9,7 +9,7 @@ import (
 	"github.com/blixard/blixard/vmm/hypervisor"
 )
 
-func TestPauseIsOrderedOnce(t *testing.T) {
+func TestPauseIsRequestedOnce(t *testing.T) {
 	s := webScene(t, statelessSpec())
 	s.addVM("db", statelessSpec(onlyOn("cat")))
 	s.refuse(pauseCmd("none", true), codeNotFound, text.VMNotFound, "none")

@@ -16,26 +16,26 @@ import (
 // A pod has an order for each container of its newest spec. The orders outlast instances, so a failover starts no
 // stopped container, and repeats no finished run. An order is shared with the stored record, and is replaced as a whole.
 
-// ordersFor returns an order for each container of a spec: its earlier one, or else a first run. The new containers
+// desiredContainersFor returns an order for each container of a spec: its earlier one, or else a first run. The new containers
 // among stopped wait for a start.
-func ordersFor(spec *blixardv1.VMSpec, earlier []*logv1.ContainerOrder, stopped []string) (orders []*logv1.ContainerOrder) {
+func desiredContainersFor(spec *blixardv1.VMSpec, earlier []*logv1.DesiredContainer, stopped []string) (desiredContainers []*logv1.DesiredContainer) {
 	for _, container := range bootspec.PodContainers(spec) {
-		order := record.Named(earlier, container.Name)
-		if order == nil {
-			order = &logv1.ContainerOrder{Name: container.Name, RunGeneration: 1, Stopped: slices.Contains(stopped, container.Name)}
+		desired := record.Named(earlier, container.Name)
+		if desired == nil {
+			desired = &logv1.DesiredContainer{Name: container.Name, RunGeneration: 1, Stopped: slices.Contains(stopped, container.Name)}
 		}
-		orders = append(orders, order)
+		desiredContainers = append(desiredContainers, desired)
 	}
-	return orders
+	return desiredContainers
 }
 
-// assignedOrders returns Assignment.container_orders. The guest of a snapshot has followed the orders of that time. The VM
+// assignedContainers returns Assignment.desired_containers. The guest of a snapshot has followed the orders of that time. The VM
 // gets those only when the revert is done, because it may be cancelled.
-func (s *State) assignedOrders(vm *logv1.VM) []*logv1.ContainerOrder {
+func (s *State) assignedContainers(vm *logv1.VM) []*logv1.DesiredContainer {
 	if !isReverting(vm) {
-		return vm.ContainerOrders
+		return vm.DesiredContainers
 	}
-	return ordersFor(vm.Spec, s.Snapshot(vm.Restore.Name).GetContainerOrders(), nil)
+	return desiredContainersFor(vm.Spec, s.Snapshot(vm.Restore.Name).GetDesiredContainers(), nil)
 }
 
 func isReverting(vm *logv1.VM) bool { return vm.Restore != nil && !vm.Restore.Clone }
@@ -45,20 +45,20 @@ func awaitsNewestSpec(vm *logv1.VM, running uint32) bool {
 	return vm.RestartWhenBuilt && running != vm.SpecGeneration
 }
 
-// restoredOrders returns the orders for the containers of a backup. A repository is not trusted, and its numbers may be
+// restoredContainers returns the orders for the containers of a backup. A repository is not trusted, and its numbers may be
 // those of another cluster, so only their meaning is taken over.
-func restoredOrders(vm *logv1.VM, saved []*logv1.ContainerOrder) (orders []*logv1.ContainerOrder) {
-	for _, present := range vm.ContainerOrders {
+func restoredContainers(vm *logv1.VM, saved []*logv1.DesiredContainer) (desiredContainers []*logv1.DesiredContainer) {
+	for _, present := range vm.DesiredContainers {
 		was := record.Named(saved, present.Name)
-		order := &logv1.ContainerOrder{Name: present.Name, RunGeneration: present.RunGeneration + 1, Stopped: was.GetStopped()}
+		desired := &logv1.DesiredContainer{Name: present.Name, RunGeneration: present.RunGeneration + 1, Stopped: was.GetStopped()}
 		if record.IsRunFinished(was) {
 			mark.Reach("pods: a backup with a finished job is restored")
-			order.FinishedRun = order.RunGeneration
-			order.ExitCode = was.ExitCode
+			desired.FinishedRun = desired.RunGeneration
+			desired.ExitCode = was.ExitCode
 		}
-		orders = append(orders, order)
+		desiredContainers = append(desiredContainers, desired)
 	}
-	return orders
+	return desiredContainers
 }
 
 // checkStoppedContainers refuses a request that wants to keep a container stopped which its spec lacks.
@@ -79,91 +79,93 @@ func checkAwaitClient(spec *blixardv1.VMSpec, awaitClient bool) *logv1.Response 
 	return nil
 }
 
-func isToRun(order *logv1.ContainerOrder) bool { return !order.Stopped && !record.IsRunFinished(order) }
+func isToRun(desired *logv1.DesiredContainer) bool {
+	return !desired.Stopped && !record.IsRunFinished(desired)
+}
 
 // nextRun returns the order with which a container starts or restarts. It keeps the finished run, which an instance that
 // awaits its restart must not repeat.
-func (tx *tx) nextRun(order *logv1.ContainerOrder, stopGraceMs *uint32) *logv1.ContainerOrder {
-	order = clone(order)
-	order.Stopped = false
-	order.RunGeneration++
-	order.StartRevision = tx.index
-	order.StopGraceMs = record.LimitGrace(stopGraceMs)
-	return order
+func (tx *tx) nextRun(desired *logv1.DesiredContainer, stopGraceMs *uint32) *logv1.DesiredContainer {
+	desired = clone(desired)
+	desired.Stopped = false
+	desired.RunGeneration++
+	desired.StartRevision = tx.index
+	desired.StopGraceMs = record.LimitGrace(stopGraceMs)
+	return desired
 }
 
-func stopOrder(order *logv1.ContainerOrder, stopGraceMs *uint32) *logv1.ContainerOrder {
-	order = clone(order)
-	order.Stopped = true
-	order.StopGraceMs = record.LimitGrace(stopGraceMs)
-	return order
+func stoppedContainer(desired *logv1.DesiredContainer, stopGraceMs *uint32) *logv1.DesiredContainer {
+	desired = clone(desired)
+	desired.Stopped = true
+	desired.StopGraceMs = record.LimitGrace(stopGraceMs)
+	return desired
 }
 
 // rerunFinished lets the finished containers of an updated pod run again when it restarts. A job such as the migration
 // of a database belongs to the new spec.
 func (tx *tx) rerunFinished(vm *logv1.VM) {
-	for i, order := range vm.ContainerOrders {
+	for i, desired := range vm.DesiredContainers {
 		// A job that still runs gets a new run too, because it may finish with the old spec before the restart.
-		if !order.Stopped {
-			vm.ContainerOrders[i] = tx.nextRun(order, nil)
+		if !desired.Stopped {
+			vm.DesiredContainers[i] = tx.nextRun(desired, nil)
 		}
 	}
 }
 
 // splitPower returns the orders that the containers of a VM have after a request, and what the request means for the
 // VM itself, which may be nothing.
-func (tx *tx) splitPower(vm *logv1.VM, op *logv1.PowerOp) (orders []*logv1.ContainerOrder, ofVM *logv1.PowerOp) {
-	orders = slices.Clone(vm.ContainerOrders)
+func (tx *tx) splitPower(vm *logv1.VM, op *logv1.PowerOp) (desiredContainers []*logv1.DesiredContainer, ofVM *logv1.PowerOp) {
+	desiredContainers = slices.Clone(vm.DesiredContainers)
 	if op.Container == "" {
 		// A stop and a start of the whole pod leave each container as it was, unless nothing would run then.
-		startsAll := op.Restart || (op.Run && !slices.ContainsFunc(orders, isToRun))
+		startsAll := op.Restart || (op.Run && !slices.ContainsFunc(desiredContainers, isToRun))
 		if startsAll {
-			for i, order := range orders {
-				orders[i] = tx.nextRun(order, op.StopGraceMs)
+			for i, desired := range desiredContainers {
+				desiredContainers[i] = tx.nextRun(desired, op.StopGraceMs)
 			}
 		}
-		return orders, op
+		return desiredContainers, op
 	}
 
 	pidOwner := vmspec.ContainerNamed(vm.Spec, op.Container).PidOf
-	for i, order := range orders {
+	for i, desired := range desiredContainers {
 		switch {
-		case order.Name == op.Container:
-			orders[i] = tx.orderAfterPower(record.Container(vm, order.Name), order, op)
-		case order.Name == pidOwner && op.Run: // its processes are visible only while it runs
-			orders[i] = tx.orderAfterPower(record.Container(vm, order.Name), order, &logv1.PowerOp{Run: true})
-		case op.Run && !vm.Run && isToRun(order): // the VM starts for the named container alone
+		case desired.Name == op.Container:
+			desiredContainers[i] = tx.desiredAfterPower(record.Container(vm, desired.Name), desired, op)
+		case desired.Name == pidOwner && op.Run: // its processes are visible only while it runs
+			desiredContainers[i] = tx.desiredAfterPower(record.Container(vm, desired.Name), desired, &logv1.PowerOp{Run: true})
+		case op.Run && !vm.Run && isToRun(desired): // the VM starts for the named container alone
 			mark.Reach("pods: a stopped pod starts for one container")
-			orders[i] = stopOrder(order, nil)
+			desiredContainers[i] = stoppedContainer(desired, nil)
 		}
 	}
 
-	if !op.Run && slices.ContainsFunc(orders, isToRun) {
-		return orders, nil
+	if !op.Run && slices.ContainsFunc(desiredContainers, isToRun) {
+		return desiredContainers, nil
 	}
 	ofVM = clone(op)
 	ofVM.Restart = false
-	return orders, ofVM
+	return desiredContainers, ofVM
 }
 
-// orderAfterPower returns the order of a container after a request that names it. An order that stays is not copied.
-func (tx *tx) orderAfterPower(container *logv1.VM, order *logv1.ContainerOrder, op *logv1.PowerOp) *logv1.ContainerOrder {
+// desiredAfterPower returns the order of a container after a request that names it. An order that stays is not copied.
+func (tx *tx) desiredAfterPower(container *logv1.VM, desired *logv1.DesiredContainer, op *logv1.PowerOp) *logv1.DesiredContainer {
 	if !op.Run {
-		if order.Stopped && op.StopGraceMs == nil {
-			return order
+		if desired.Stopped && op.StopGraceMs == nil {
+			return desired
 		}
-		return stopOrder(order, op.StopGraceMs)
+		return stoppedContainer(desired, op.StopGraceMs)
 	}
 
 	if op.Restart || !container.Run || record.HasEnded(container) {
-		return tx.nextRun(order, op.StopGraceMs)
+		return tx.nextRun(desired, op.StopGraceMs)
 	}
-	return order
+	return desired
 }
 
-// orderContainers stores the orders of a request that neither starts nor stops the VM.
-func (tx *tx) orderContainers(vm *logv1.VM, orders []*logv1.ContainerOrder, op *logv1.PowerOp) *logv1.Response {
-	if slices.Equal(orders, vm.ContainerOrders) {
+// setDesiredContainers stores the orders of a request that neither starts nor stops the VM.
+func (tx *tx) setDesiredContainers(vm *logv1.VM, desiredContainers []*logv1.DesiredContainer, op *logv1.PowerOp) *logv1.Response {
+	if slices.Equal(desiredContainers, vm.DesiredContainers) {
 		return vmResponse(vm)
 	}
 	if vm.Paused {
@@ -171,7 +173,7 @@ func (tx *tx) orderContainers(vm *logv1.VM, orders []*logv1.ContainerOrder, op *
 	}
 
 	vm = copyVM(vm)
-	vm.ContainerOrders = orders
+	vm.DesiredContainers = desiredContainers
 	tx.addPowerEvent(vm, op)
 	if vm.Placement == nil {
 		tx.putRecord(vmKey(vm.Name), vm)

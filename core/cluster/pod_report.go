@@ -128,20 +128,20 @@ func (tx *tx) recordFinishedContainers(node *logv1.Node, vm *logv1.VM, observed 
 		return
 	}
 
-	for i, order := range vm.ContainerOrders {
-		reported := record.Named(observed.Containers, order.Name)
-		if !reported.GetFinished() || !isToRun(order) {
+	for i, desired := range vm.DesiredContainers {
+		reported := record.Named(observed.Containers, desired.Name)
+		if !reported.GetFinished() || !isToRun(desired) {
 			continue
 		}
-		if reported.RunGeneration != order.RunGeneration {
+		if reported.RunGeneration != desired.RunGeneration {
 			mark.Reach("pods: an earlier run of a container is reported as finished")
 			continue
 		}
 
-		order = clone(order)
-		order.FinishedRun = order.RunGeneration
-		order.ExitCode = reported.ExitCode
-		vm.ContainerOrders[i] = order
+		desired = clone(desired)
+		desired.FinishedRun = desired.RunGeneration
+		desired.ExitCode = reported.ExitCode
+		vm.DesiredContainers[i] = desired
 		vm.AssignmentRevision = tx.index
 		node.Host.Revision = tx.index
 	}

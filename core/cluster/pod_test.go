@@ -37,9 +37,9 @@ var asFinished = fields{"Phase": vmStopped, "Reason": "Exited", "Finished": true
 // observePod reports that each container of the VM pod serves with its newest run, apart from some changes by name.
 func (s *scene) observePod(changes map[string]fields) {
 	var list []*logv1.ContainerStatus
-	for _, order := range s.VM("pod").ContainerOrders {
-		status := &logv1.ContainerStatus{Name: order.Name, Phase: vmRunning, Attempt: 1, RunGeneration: order.RunGeneration}
-		list = append(list, edited(status, asServing, changes[order.Name]))
+	for _, desired := range s.VM("pod").DesiredContainers {
+		status := &logv1.ContainerStatus{Name: desired.Name, Phase: vmRunning, Attempt: 1, RunGeneration: desired.RunGeneration}
+		list = append(list, edited(status, asServing, changes[desired.Name]))
 	}
 	s.observe("pod", fields{"Containers": list})
 }
@@ -51,9 +51,9 @@ func (s *scene) wantToRun(want ...string) {
 	s.t.Helper()
 	assigned := s.assigned(s.VM("pod").Placement.Node, "pod")
 	var names []string
-	for _, order := range assigned.ContainerOrders {
-		if assigned.Run && isToRun(order) {
-			names = append(names, order.Name)
+	for _, desired := range assigned.DesiredContainers {
+		if assigned.Run && isToRun(desired) {
+			names = append(names, desired.Name)
 		}
 	}
 	wantValues(s.t, names, want...)
@@ -101,7 +101,7 @@ func TestRestartOfContainerLeavesItsVMAlone(t *testing.T) {
 	wantEqual(t, network.InService(s.container("web")), true)
 }
 
-func TestImpossibleOrdersForContainersAreRefused(t *testing.T) {
+func TestImpossibleRequestsForContainersAreRefused(t *testing.T) {
 	s := podScene(t)
 	s.refuse(&logv1.PowerOp{Name: "pod", Container: "db"}, logv1.ErrorCode_ERROR_CODE_NOT_FOUND, text.ContainerNotFound, "pod", "db")
 	s.refuseInvalid(&logv1.PowerOp{Name: "pod", Run: true, AwaitClient: true}, "await_client")
@@ -159,7 +159,7 @@ func TestVolumesFromSharesUnnamedVolumeUntilItIsRemoved(t *testing.T) {
 	wantEqual(t, len(s.VM("pod").Spec.Volumes), 2)
 }
 
-func TestRevertRestoresLayersAndOrdersOfContainers(t *testing.T) {
+func TestRevertRestoresLayersAndDesiredStateOfContainers(t *testing.T) {
 	s := podScene(t)
 	s.addImage("2", &logv1.ContainerConfig{References: []string{"next:latest"}, Command: []string{"/next"}})
 	s.takeSnapshot("before", "pod")
@@ -333,7 +333,7 @@ func TestReturningContainerIsNotFinishedByItsPredecessor(t *testing.T) {
 	s.wantToRun("job")
 }
 
-func TestCancelledRevertKeepsOrdersOfContainers(t *testing.T) {
+func TestCancelledRevertKeepsDesiredStateOfContainers(t *testing.T) {
 	s := podScene(t)
 	s.takeSnapshot("snap", "pod")
 	s.accept(&logv1.PowerOp{Name: "pod", Container: "cron"})

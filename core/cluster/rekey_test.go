@@ -43,7 +43,7 @@ func TestKeysAreReplacedOnlyAfterTheEvictedServerHasLeft(t *testing.T) {
 func TestEachPathToAVMThatReachesItsHostIsForAdmins(t *testing.T) {
 	s := containerScene(t)
 	s.addVolume("data", 30, "bee")
-	s.executeOrders("bee")
+	s.reconcileVolumes("bee")
 	spec := containerSpec(&blixardv1.ContainerImage{Reference: "web"})
 	spec.Volumes = []*blixardv1.VolumeMount{{Volume: "data", MountPoint: "/data"}}
 	spec.DeleteAfterEnd = true

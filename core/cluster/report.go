@@ -35,7 +35,7 @@ func (tx *tx) hostReport(op *logv1.HostReportOp) *logv1.Response {
 		tx.recordHostNetwork(node, op.Network)
 	}
 	tx.recordPrepared(op.NodeId, op.Prepared)
-	tx.applyVolumeNews(node, op.Volumes)
+	tx.applyInventoryDelta(node, op.Volumes)
 	tx.applyKeepReport(node, op.SnapshotsKept, op.SnapshotsMissing)
 	tx.recordShutdownStep(node, op)
 
@@ -69,9 +69,9 @@ func (tx *tx) recordShutdownStep(node *logv1.Node, op *logv1.HostReportOp) {
 	tx.addEvent(kind, "", node.Name, message)
 
 	// Clients see the VMs of an unresponsive host as unreachable, unless its shutdown is complete (see State.Shown).
-	// The records of these VMs don't change here, so watchers learn of the difference from HeardRevision.
+	// The records of these VMs don't change here, so watchers learn of the difference from LivenessRevision.
 	if isUnresponsive(node) {
-		node.Host.HeardRevision = tx.index
+		node.Host.LivenessRevision = tx.index
 	}
 }
 

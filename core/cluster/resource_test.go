@@ -137,7 +137,7 @@ func resourcesScene(t *testing.T) *scene {
 	s := containerScene(t)
 	s.runVM("web", imageSpec())
 	s.addVolume("data", 30, "bee")
-	s.executeOrders("bee")
+	s.reconcileVolumes("bee")
 	s.addNetwork("lan", "10.1.2.0/24")
 	s.takeSnapshot("snap", "web")
 	return s

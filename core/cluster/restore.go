@@ -275,7 +275,7 @@ func (tx *tx) resetHost(host *logv1.HostState) {
 	host.SilentSince = tx.wallTime()
 	host.SilentEarlier = false
 	host.WindowStart = nil
-	host.HeardRevision = tx.index
+	host.LivenessRevision = tx.index
 	member.ForgetRefusal(host)
 }
 

@@ -181,8 +181,8 @@ func TestRestoreEndsDeletionOfVMWithoutDeletingFiles(t *testing.T) {
 	wantEqual(t, s.VM("web"), nil)
 	wantEqual(t, s.Volume("store"), nil)
 
-	_, orders := s.VolumeOrders(s.id("ant"))
-	wantList(t, orders)
+	_, desiredVolumes := s.DesiredVolumes(s.id("ant"))
+	wantList(t, desiredVolumes)
 }
 
 func TestRestoreRepeatsNoStartFromSnapshot(t *testing.T) {

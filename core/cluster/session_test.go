@@ -162,7 +162,7 @@ func TestEndOfSessionSparesNamesakesAndUsedVolumes(t *testing.T) {
 	s.acceptIn(id, &logv1.CreateSnapshotOp{Name: "snap", Vm: "web"})
 	s.accept(&logv1.DeleteSnapshotOp{Name: "snap"})
 	s.confirmKeepList("ant")
-	namesake := s.orderSnapshot("snap", "web")
+	namesake := s.requestSnapshot("snap", "web")
 	for _, v := range [][2]string{{"again", ""}, {"deleting", "ant"}, {"attached", ""}, {"once", ""}} {
 		s.acceptIn(id, volumeOp(v[0], 30, v[1]))
 	}

@@ -13,7 +13,7 @@ func (tx *tx) recordDiskHang(node *logv1.Node, facts *logv1.HostFacts) {
 		return
 	}
 
-	node.Host.HeardRevision = tx.index // Shown depends on the fact
+	node.Host.LivenessRevision = tx.index // Shown depends on the fact
 	if facts.GetDiskHangs() {
 		tx.addEvent(vocab.EventHostDiskHung, "", node.Name, text.NodeDiskHangs.With())
 	} else {
@@ -43,8 +43,8 @@ func (s *State) mustAbandon(vm *logv1.VM) bool {
 		return false
 	}
 
-	hasRemovalOrder := placed.Abandoned || placed.UnlessRun || vm.Deleting
-	if hasRemovalOrder {
+	hasRemovalRequest := placed.Abandoned || placed.UnlessRun || vm.Deleting
+	if hasRemovalRequest {
 		return false
 	}
 

@@ -15,9 +15,9 @@ const (
 
 // stallWriter reports a fault of all volumes on ant, in an inventory that lags behind by some revisions.
 func (s *scene) stallWriter(fault logv1.FileFault, lag uint64) {
-	revision, orders := s.VolumeOrders(s.id("ant"))
+	revision, desiredVolumes := s.DesiredVolumes(s.id("ant"))
 	inv := &logv1.VolumeInventory{Revision: revision - lag, Sequence: s.node("ant").Host.VolumeSequence + 1}
-	for _, o := range orders {
+	for _, o := range desiredVolumes {
 		inv.Volumes = append(inv.Volumes, &logv1.VolumeReport{Uid: o.Uid, SizeMib: o.SizeMib, CopyId: o.CopyId, Error: "why", Fault: fault})
 	}
 	s.reportFrom("ant", &logv1.HostReportOp{Volumes: s.UnrecordedVolumes(s.id("ant"), inv)})
@@ -25,9 +25,9 @@ func (s *scene) stallWriter(fault logv1.FileFault, lag uint64) {
 
 // passedDiskTests returns an inventory in which bee passes the tests that it has been ordered.
 func (s *scene) passedDiskTests() *logv1.VolumeInventory {
-	revision, orders := s.VolumeOrders(s.id("bee"))
+	revision, desiredVolumes := s.DesiredVolumes(s.id("bee"))
 	inv := &logv1.VolumeInventory{Revision: revision, Sequence: s.node("bee").Host.VolumeSequence + 1}
-	for _, o := range orders {
+	for _, o := range desiredVolumes {
 		report := &logv1.VolumeReport{Uid: o.Uid, SizeMib: o.SizeMib, CopyId: o.CopyId, Label: &logv1.CopyLabel{}}
 		report.PassedDiskTest = o.Replication.GetDiskTest().GetId()
 		inv.Volumes = append(inv.Volumes, report)
@@ -92,7 +92,7 @@ func TestStalledVMLeavesOnlyForABetterHost(t *testing.T) {
 	}
 }
 
-func TestHungHostNeedNotCarryOutItsOrders(t *testing.T) {
+func TestHungHostNeedNotReachItsDesiredState(t *testing.T) {
 	s := copiesScene(t)
 	s.stallWriter(faultHung, 1)
 	s.reportFromMirror(s.passedDiskTests())

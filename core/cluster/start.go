@@ -41,8 +41,8 @@ func (tx *tx) handleStartFailure(node *logv1.Node, vm *logv1.VM, observed *logv1
 
 	// The guest has run before the host took the order, so its disks may have data now.
 	placed := vm.Placement
-	isOrderedToLeave := placed.Leaving && placed.UnlessRun
-	if isOrderedToLeave && !observed.NeverRun {
+	shouldLeave := placed.Leaving && placed.UnlessRun
+	if shouldLeave && !observed.NeverRun {
 		placed.Leaving = false
 		placed.UnlessRun = false
 		vm.AssignmentRevision = tx.index

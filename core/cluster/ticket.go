@@ -62,8 +62,8 @@ func (s *State) IssueTicket(use access.Use, now access.LeaderTime) (*logv1.Ticke
 
 // hostNeeds reports whether the orders of a host require a request to the target.
 func (s *State) hostNeeds(host, target uint64, use access.Use) bool {
-	orders := access.Orders{Preparations: s.Preparations(host)}
-	_, orders.Assignments = s.Assignments(host, 0)
-	_, orders.Volumes = s.VolumeOrders(host)
-	return orders.Require(target, use)
+	desired := access.DesiredState{Preparations: s.Preparations(host)}
+	_, desired.Assignments = s.Assignments(host, 0)
+	_, desired.Volumes = s.DesiredVolumes(host)
+	return desired.Require(target, use)
 }

@@ -17,9 +17,9 @@ import (
 // maxDependencyVMs limits the VMs that one search of the dependencies reads.
 const maxDependencyVMs = 4096
 
-// TurnOf returns the first dependency for which a VM must wait, if any. isCurrent reports whether the status of a
+// DependencyStatusOf returns the first dependency for which a VM must wait, if any. isCurrent reports whether the status of a
 // placed VM is known to be true now.
-func (s *State) TurnOf(vm *logv1.VM, isCurrent func(*logv1.VM) bool) *logv1.Turn {
+func (s *State) DependencyStatusOf(vm *logv1.VM, isCurrent func(*logv1.VM) bool) *logv1.DependencyStatus {
 	dependencies := slices.Clone(vm.Spec.StartAfter)
 	seen := map[string]bool{vm.Name: true}
 
@@ -28,7 +28,7 @@ func (s *State) TurnOf(vm *logv1.VM, isCurrent func(*logv1.VM) bool) *logv1.Turn
 		targets := s.vmsNamed(dependency.Name)
 		awaited := s.awaitedAmong(targets, dependency, isCurrent)
 		if awaited != nil && !s.mayDependOn(awaited, vm) {
-			return &logv1.Turn{Uid: vm.Uid, Awaited: dependency, Extended: isQueued(s.VMByUID(awaited.Uid), isCurrent)}
+			return &logv1.DependencyStatus{Uid: vm.Uid, Awaited: dependency, Extended: isQueued(s.VMByUID(awaited.Uid), isCurrent)}
 		}
 
 		// A finished job does not run again. A VM that depends only on the migration of a database still needs that database.
@@ -39,7 +39,7 @@ func (s *State) TurnOf(vm *logv1.VM, isCurrent func(*logv1.VM) bool) *logv1.Turn
 			}
 		}
 	}
-	return &logv1.Turn{Uid: vm.Uid}
+	return &logv1.DependencyStatus{Uid: vm.Uid}
 }
 
 // dependenciesOf returns what a member starts after: the dependencies of its VM, and other containers of its pod.

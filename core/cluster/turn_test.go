@@ -19,13 +19,13 @@ func startsAfter(name string, condition blixardv1.DependencyCondition) fields {
 }
 
 // wantAwaited checks which dependency the VM web waits for. "" stands for none.
-func (s *scene) wantAwaited(want string) *logv1.Turn {
+func (s *scene) wantAwaited(want string) *logv1.DependencyStatus {
 	s.t.Helper()
-	turn := s.TurnOf(s.VM("web"), func(*logv1.VM) bool { return true })
-	if got := turn.Awaited.GetName(); got != want {
+	status := s.DependencyStatusOf(s.VM("web"), func(*logv1.VM) bool { return true })
+	if got := status.Awaited.GetName(); got != want {
 		s.t.Errorf("web waits for %q, want %q", got, want)
 	}
-	return turn
+	return status
 }
 
 func TestVMWaitsForTheConditionOfItsDependency(t *testing.T) {

@@ -281,9 +281,9 @@ func (tx *tx) replaceSpec(old *logv1.VM, next *logv1.Generation, options change)
 	if options.restart || vmspec.ChangedContainer(old.Spec, spec) != "" {
 		tx.rerunFinished(vm)
 	}
-	vm.ContainerOrders = ordersFor(spec, vm.ContainerOrders, options.stopped)
+	vm.DesiredContainers = desiredContainersFor(spec, vm.DesiredContainers, options.stopped)
 	if options.restore != nil {
-		tx.orderRestore(vm, options.restore)
+		tx.requestRestore(vm, options.restore)
 	}
 
 	// These steps change only vm, and store nothing. So a refusal leaves the state as it is.
@@ -355,8 +355,8 @@ func (tx *tx) keepSpec(old *logv1.VM, next *logv1.Generation, options change) *l
 		return vmResponse(vm)
 	}
 
-	ordersRestart := options.restart && old.Status.GetSpecGeneration() != old.SpecGeneration
-	if ordersRestart && !old.RestartWhenBuilt {
+	requestsRestart := options.restart && old.Status.GetSpecGeneration() != old.SpecGeneration
+	if requestsRestart && !old.RestartWhenBuilt {
 		vm.RestartWhenBuilt = true
 		tx.rerunFinished(vm)
 	}
@@ -365,7 +365,7 @@ func (tx *tx) keepSpec(old *logv1.VM, next *logv1.Generation, options change) *l
 		tx.storeUpdated(vm)
 		return vmResponse(vm)
 	}
-	if ordersRestart {
+	if requestsRestart {
 		host := clone(tx.Node(vm.Placement.GetNodeId()))
 		tx.putAssignment(vm, host)
 		return vmResponse(vm)

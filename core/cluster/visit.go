@@ -8,23 +8,23 @@ import (
 	"github.com/blixard/blixard/vmm/bootspec"
 )
 
-var visitTexts = map[logv1.VisitKind]*text.Template{
-	logv1.VisitKind_VISIT_KIND_EXEC:      text.VisitExec,
-	logv1.VisitKind_VISIT_KIND_ATTACH:    text.VisitAttach,
-	logv1.VisitKind_VISIT_KIND_COPY_TO:   text.VisitCopyTo,
-	logv1.VisitKind_VISIT_KIND_COPY_FROM: text.VisitCopyFrom,
-	logv1.VisitKind_VISIT_KIND_CONSOLE:   text.VisitConsole,
-	logv1.VisitKind_VISIT_KIND_SIGNAL:    text.VisitSignal,
-	logv1.VisitKind_VISIT_KIND_PROCESSES: text.VisitProcesses,
+var auditTexts = map[logv1.AuditKind]*text.Template{
+	logv1.AuditKind_AUDIT_KIND_EXEC:      text.VisitExec,
+	logv1.AuditKind_AUDIT_KIND_ATTACH:    text.VisitAttach,
+	logv1.AuditKind_AUDIT_KIND_COPY_TO:   text.VisitCopyTo,
+	logv1.AuditKind_AUDIT_KIND_COPY_FROM: text.VisitCopyFrom,
+	logv1.AuditKind_AUDIT_KIND_CONSOLE:   text.VisitConsole,
+	logv1.AuditKind_AUDIT_KIND_SIGNAL:    text.VisitSignal,
+	logv1.AuditKind_AUDIT_KIND_PROCESSES: text.VisitProcesses,
 }
 
-// lateVisit is the delay from which the event of a visit tells when the visit began, in nanoseconds.
-const lateVisit = 5 * record.Second
+// lateAuditEvent is the delay from which the event of a visit tells when the visit began, in nanoseconds.
+const lateAuditEvent = 5 * record.Second
 
-// recordVisit adds the event that a user has entered a VM, or has got an export. Viewers read it, so it has no arguments or paths.
-func (tx *tx) recordVisit(op *logv1.RecordVisitOp) *logv1.Response {
+// recordAuditEvent adds the event that a user has entered a VM, or has got an export. Viewers read it, so it has no arguments or paths.
+func (tx *tx) recordAuditEvent(op *logv1.RecordAuditEventOp) *logv1.Response {
 	var lateness string
-	if delay := tx.cmd.WallTime - op.GetWallTime(); delay >= lateVisit {
+	if delay := tx.cmd.WallTime - op.GetWallTime(); delay >= lateAuditEvent {
 		lateness = "; " + text.VisitWasEarlier.With(delay/record.Second)
 	}
 
@@ -33,7 +33,7 @@ func (tx *tx) recordVisit(op *logv1.RecordVisitOp) *logv1.Response {
 		return nil
 	}
 
-	template := visitTexts[op.GetKind()]
+	template := auditTexts[op.GetKind()]
 	if template == nil {
 		return refuse(logv1.ErrorCode_ERROR_CODE_INVALID, text.OperationUnknown)
 	}
@@ -43,17 +43,17 @@ func (tx *tx) recordVisit(op *logv1.RecordVisitOp) *logv1.Response {
 }
 
 // describeExport returns the message for the event of an export, or "" for any other kind.
-func describeExport(op *logv1.RecordVisitOp) string {
+func describeExport(op *logv1.RecordAuditEventOp) string {
 	switch op.GetKind() {
-	case logv1.VisitKind_VISIT_KIND_EXPORT_STATE:
+	case logv1.AuditKind_AUDIT_KIND_EXPORT_STATE:
 		return text.ExportState.With(op.Principal)
-	case logv1.VisitKind_VISIT_KIND_EXPORT_SHEET:
+	case logv1.AuditKind_AUDIT_KIND_EXPORT_SHEET:
 		return text.ExportSheet.With(op.Principal)
-	case logv1.VisitKind_VISIT_KIND_EXPORT_DISK:
+	case logv1.AuditKind_AUDIT_KIND_EXPORT_DISK:
 		return text.ExportDisk.With(op.Principal, op.Name)
-	case logv1.VisitKind_VISIT_KIND_EXPORT_IMAGE:
+	case logv1.AuditKind_AUDIT_KIND_EXPORT_IMAGE:
 		return text.ExportImage.With(op.Principal, op.Name)
-	case logv1.VisitKind_VISIT_KIND_EXPORT_OTHER:
+	case logv1.AuditKind_AUDIT_KIND_EXPORT_OTHER:
 		return text.ExportOther.With(op.Principal, op.Name)
 	}
 	return ""

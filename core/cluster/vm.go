@@ -66,7 +66,7 @@ func (tx *tx) createFrom(op *logv1.CreateVMOp, from *logv1.RestoreFrom) *logv1.R
 	vm.Pins = tx.pinsFor(vm.Spec)
 	if from != nil {
 		inheritBuild(vm, tx.Snapshot(from.Name))
-		vm.ContainerOrders = ordersFor(vm.Spec, tx.Snapshot(from.Name).ContainerOrders, nil)
+		vm.DesiredContainers = desiredContainersFor(vm.Spec, tx.Snapshot(from.Name).DesiredContainers, nil)
 	}
 	tx.storeNewVM(vm)
 	return vmResponse(vm)
@@ -112,9 +112,9 @@ func (tx *tx) newVMRecord(op *logv1.CreateVMOp, spec *blixardv1.VMSpec, from *lo
 		Revision:       tx.index,
 		Restore:        from,
 		ShareNodeId:    op.ShareNodeId,
-		PowerOrder:     record.NewPowerOrder(nil, tx.index, nil, op.AwaitClient),
+		PowerRequest:   record.NewPowerRequest(nil, tx.index, nil, op.AwaitClient),
 
-		ContainerOrders: ordersFor(spec, nil, op.StoppedContainers),
+		DesiredContainers: desiredContainersFor(spec, nil, op.StoppedContainers),
 	}
 
 	// Without this revision, recordUserChange would store the VM a second time only to set it.
@@ -309,7 +309,7 @@ func (tx *tx) markVMDeleting(vm *logv1.VM, op *logv1.DeleteVMOp) {
 	vm.Run = false
 	vm.DeleteVolumes = op.Volumes
 	vm.KeepDisks = op.KeepDisks
-	vm.PowerOrder = record.NewPowerOrder(vm, tx.index, op.StopGraceMs, awaitClient)
+	vm.PowerRequest = record.NewPowerRequest(vm, tx.index, op.StopGraceMs, awaitClient)
 	tx.setPhase(vm, logv1.Phase_PHASE_DELETING, vocab.Deleting, text.DeletedByUser.With())
 }
 
@@ -374,13 +374,13 @@ func (tx *tx) powerVM(op *logv1.PowerOp) *logv1.Response {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.VMRestoring, vm.Name, vm.Restore.Name)
 	}
 
-	orders, ofVM := tx.splitPower(vm, op)
+	desiredContainers, ofVM := tx.splitPower(vm, op)
 	if ofVM == nil || !tx.isPowerChange(vm, ofVM) {
-		return tx.orderContainers(vm, orders, op)
+		return tx.setDesiredContainers(vm, desiredContainers, op)
 	}
 
 	vm = copyVM(vm)
-	vm.ContainerOrders = orders
+	vm.DesiredContainers = desiredContainers
 	return tx.changePower(vm, ofVM)
 }
 
@@ -395,7 +395,7 @@ func (tx *tx) changePower(vm *logv1.VM, op *logv1.PowerOp) *logv1.Response {
 		}
 		tx.giveUpLostShare(vm)
 	}
-	tx.recordPowerOrder(vm, op)
+	tx.recordPowerRequest(vm, op)
 
 	// A stop or restart ends the guest on both hosts of a migration.
 	if record.IsMigrating(vm) {
@@ -434,9 +434,9 @@ func (s *State) isPowerChange(vm *logv1.VM, op *logv1.PowerOp) bool {
 	return record.HasEnded(vm) || concernsDisks
 }
 
-// recordPowerOrder records a start, a stop or a restart in vm, and adds its event. The caller must store the modified vm.
-func (tx *tx) recordPowerOrder(vm *logv1.VM, op *logv1.PowerOp) {
-	vm.PowerOrder = record.NewPowerOrder(vm, tx.index, op.StopGraceMs, op.AwaitClient)
+// recordPowerRequest records a start, a stop or a restart in vm, and adds its event. The caller must store the modified vm.
+func (tx *tx) recordPowerRequest(vm *logv1.VM, op *logv1.PowerOp) {
+	vm.PowerRequest = record.NewPowerRequest(vm, tx.index, op.StopGraceMs, op.AwaitClient)
 	vm.Run = op.Run
 	tx.addPowerEvent(vm, op)
 

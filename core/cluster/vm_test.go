@@ -68,9 +68,9 @@ func TestDeleteWaitsForHost(t *testing.T) {
 
 	s.observe("web", asRemoved)
 	s.wantEvents(event{"VMReleased", "web", "ant", text.HostRemovedVM.With()}, event{"VMDeleted", "web", "", text.VMDeleted.With()})
-	news, _ := s.Since(s.index-1, true)
-	wantFields(t, news.Events[1], fields{"Principal": "alice", "VmUid": op.Uid})
-	wantFields(t, news.Removed[0], fields{"Kind": logv1.Kind_KIND_VM, "Uid": op.Uid, "Name": "web"})
+	delta, _ := s.Since(s.index-1, true)
+	wantFields(t, delta.Events[1], fields{"Principal": "alice", "VmUid": op.Uid})
+	wantFields(t, delta.Removed[0], fields{"Kind": logv1.Kind_KIND_VM, "Uid": op.Uid, "Name": "web"})
 	wantEqual(t, len(s.History("web")), 0)
 }
 
@@ -89,7 +89,7 @@ func TestDeleteIsImmediateIfNothingCanRun(t *testing.T) {
 	wantEqual(t, cmp.Or(s.VM("web"), s.VM("db")), nil)
 }
 
-func TestPowerOrdersStopStartAndRestart(t *testing.T) {
+func TestPowerRequestsStopStartAndRestart(t *testing.T) {
 	s := webScene(t, statelessSpec())
 	stop := &logv1.PowerOp{Name: "web"}
 	start := &logv1.PowerOp{Name: "web", Run: true}

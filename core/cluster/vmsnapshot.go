@@ -110,22 +110,22 @@ func awaitsCleanup(snapshot *logv1.VMSnapshot) bool {
 	return snapshot.State == logv1.SnapshotState_SNAPSHOT_STATE_DELETING
 }
 
-// snapshotOrders returns the snapshots still to be taken of a VM, oldest first.
-func (s *State) snapshotOrders(vm *logv1.VM) (list []*logv1.SnapshotOrder) {
+// snapshotRequests returns the snapshots still to be taken of a VM, oldest first.
+func (s *State) snapshotRequests(vm *logv1.VM) (list []*logv1.SnapshotRequest) {
 	prefix := vm.Uid + "/"
-	s.idx.SnapshotOrders.Ascend(prefix, func(key string, _ string) bool {
-		timeAndUID, isOfVM := strings.CutPrefix(key, prefix) // see orderKey
+	s.idx.SnapshotRequests.Ascend(prefix, func(key string, _ string) bool {
+		timeAndUID, isOfVM := strings.CutPrefix(key, prefix) // see snapshotRequestKey
 		if !isOfVM {
 			return false
 		}
-		list = append(list, &logv1.SnapshotOrder{Uid: timeAndUID[sortKeyBytes:]})
+		list = append(list, &logv1.SnapshotRequest{Uid: timeAndUID[sortKeyBytes:]})
 		return true
 	})
 	return list
 }
 
-// orderKey returns the key of a snapshot in idx.SnapshotOrders, which sorts the orders of each VM by age.
-func orderKey(snapshot *logv1.VMSnapshot) string {
+// snapshotRequestKey returns the key of a snapshot in idx.SnapshotRequests, which sorts the orders of each VM by age.
+func snapshotRequestKey(snapshot *logv1.VMSnapshot) string {
 	created := uint64(snapshot.CreateTime.GetSeconds())
 	return snapshot.VmUid + "/" + sortKey(created) + snapshot.Uid
 }
@@ -133,12 +133,12 @@ func orderKey(snapshot *logv1.VMSnapshot) string {
 func (s *State) reindexSnapshot(old, next *logv1.VMSnapshot) {
 	if old != nil {
 		s.idx.SnapshotsByNode.Delete(sortKey(old.NodeId) + old.Uid)
-		s.idx.SnapshotOrders.Delete(orderKey(old))
+		s.idx.SnapshotRequests.Delete(snapshotRequestKey(old))
 	}
 	if next != nil {
 		s.idx.SnapshotsByNode.Set(sortKey(next.NodeId)+next.Uid, next.Name)
 		if next.State == logv1.SnapshotState_SNAPSHOT_STATE_CREATING {
-			s.idx.SnapshotOrders.Set(orderKey(next), next.Name)
+			s.idx.SnapshotRequests.Set(snapshotRequestKey(next), next.Name)
 		}
 	}
 }
@@ -191,7 +191,7 @@ func (tx *tx) createSnapshot(op *logv1.CreateSnapshotOp) *logv1.Response {
 		Incarnation:    vm.Placement.Incarnation,
 		Volumes:        tx.volumesToSave(vm, spec),
 
-		ContainerOrders: ordersFor(spec, vm.ContainerOrders, nil),
+		DesiredContainers: desiredContainersFor(spec, vm.DesiredContainers, nil),
 	}
 	snapshot.Pins, snapshot.Runner = tx.buildOf(vm, snapshot.SpecGeneration)
 
@@ -214,11 +214,11 @@ func (s *State) checkReadyForSnapshot(vm *logv1.VM) *logv1.Response {
 
 	phase := vm.GetStatus().GetPhase()
 	hasGuest := phase == logv1.Phase_PHASE_RUNNING || phase == logv1.Phase_PHASE_PAUSED
-	isOrderedToRun := vm.Placement != nil && vm.Run
+	shouldRun := vm.Placement != nil && vm.Run
 	switch {
 	case vm.Deleting:
 		return refuseSnapshotOf(vm, text.IsBeingDeleted.With(), "")
-	case !isOrderedToRun || !hasGuest:
+	case !shouldRun || !hasGuest:
 		return refuseSnapshotOf(vm, text.DoesNotRun.With(), text.StartAndWait.With(vm.Name))
 	case vm.Restore != nil:
 		return refuseSnapshotOf(vm, text.IsStartingFromSnapshot.With(vm.Restore.Name), text.WaitUntilRunning.With())
@@ -348,8 +348,8 @@ func (tx *tx) deleteSnapshot(op *logv1.DeleteSnapshotOp) *logv1.Response {
 
 	// The order to take the snapshot is a part of the VM's assignment, so only a new assignment withdraws it.
 	vm := tx.VMByUID(snapshot.VmUid)
-	isOrdered := old.State == logv1.SnapshotState_SNAPSHOT_STATE_CREATING && vm.GetPlacement().GetNodeId() == node.Id
-	if isOrdered {
+	isRequested := old.State == logv1.SnapshotState_SNAPSHOT_STATE_CREATING && vm.GetPlacement().GetNodeId() == node.Id
+	if isRequested {
 		mark.Reach("snapshots: a snapshot is deleted while it is taken")
 		tx.putAssignment(copyVM(vm), node)
 	} else {
@@ -444,7 +444,7 @@ func (tx *tx) releaseSnapshotSpace(node *logv1.Node, snapshot *logv1.VMSnapshot)
 
 // observeSnapshots records the results of a VM's snapshot orders, and reports whether there were new
 // ones. The caller must store the modified node.
-func (tx *tx) observeSnapshots(node *logv1.Node, vm *logv1.VM, observed *logv1.Observation) (hasNews bool) {
+func (tx *tx) observeSnapshots(node *logv1.Node, vm *logv1.VM, observed *logv1.Observation) (hasChanges bool) {
 	for _, result := range observed.Snapshots {
 		name, isOnNode := tx.idx.SnapshotsByNode.Get(sortKey(node.Id) + result.Uid)
 		if !isOnNode {
@@ -453,12 +453,12 @@ func (tx *tx) observeSnapshots(node *logv1.Node, vm *logv1.VM, observed *logv1.O
 
 		// The result may be recorded already, or a user may have deleted the snapshot in the meantime.
 		old := tx.Snapshot(name)
-		isOrdered := old.State == logv1.SnapshotState_SNAPSHOT_STATE_CREATING && old.VmUid == vm.Uid
-		if !isOrdered {
+		isRequested := old.State == logv1.SnapshotState_SNAPSHOT_STATE_CREATING && old.VmUid == vm.Uid
+		if !isRequested {
 			continue
 		}
 
-		hasNews = true
+		hasChanges = true
 		if result.Image == nil {
 			tx.failSnapshot(node, old, result.Message)
 			continue
@@ -466,7 +466,7 @@ func (tx *tx) observeSnapshots(node *logv1.Node, vm *logv1.VM, observed *logv1.O
 		ready := tx.markSnapshotReady(node, old, result.Image)
 		tx.addEvent(vocab.EventSnapshotTaken, vm.Name, node.Name, text.SnapshotTaken.With(ready.Name, ready.DiskMib))
 	}
-	return hasNews
+	return hasChanges
 }
 
 // failSnapshot marks a snapshot as FAILED, so its host removes the files. The caller must store the
@@ -485,8 +485,8 @@ func (tx *tx) failSnapshot(node *logv1.Node, snapshot *logv1.VMSnapshot, why str
 // failPendingSnapshots fails the snapshots still to be taken of a VM on node. The caller must store
 // the modified node.
 func (tx *tx) failPendingSnapshots(node *logv1.Node, vm *logv1.VM) {
-	for _, order := range tx.snapshotOrders(vm) {
-		if name, isOnNode := tx.idx.SnapshotsByNode.Get(sortKey(node.Id) + order.Uid); isOnNode {
+	for _, request := range tx.snapshotRequests(vm) {
+		if name, isOnNode := tx.idx.SnapshotsByNode.Get(sortKey(node.Id) + request.Uid); isOnNode {
 			tx.failSnapshot(node, tx.Snapshot(name), text.LeftBeforeSnapshot.With())
 		}
 	}
@@ -647,7 +647,7 @@ func (tx *tx) observeRestore(node *logv1.Node, vm *logv1.VM, reportedIndex uint6
 		return
 	}
 
-	vm.ContainerOrders = tx.assignedOrders(vm)
+	vm.DesiredContainers = tx.assignedContainers(vm)
 	vm.Restore = nil
 	tx.addEvent(vocab.EventVMRestored, vm.Name, node.Name, text.FromSnapshot.With(restore.Name))
 }

@@ -73,13 +73,13 @@ func (tx *tx) startFrom(vm *logv1.VM, from *logv1.RestoreFrom, next *logv1.Gener
 		return resp
 	}
 
-	tx.orderRestore(vm, from)
+	tx.requestRestore(vm, from)
 	tx.putAssignment(vm, tx.reaccount(vm))
 	return vmResponse(vm)
 }
 
-// orderRestore begins a new run of a VM, from a snapshot. The caller must store the modified vm.
-func (tx *tx) orderRestore(vm *logv1.VM, from *logv1.RestoreFrom) {
+// requestRestore begins a new run of a VM, from a snapshot. The caller must store the modified vm.
+func (tx *tx) requestRestore(vm *logv1.VM, from *logv1.RestoreFrom) {
 	vm.Run = true
 	vm.Paused = false
 	vm.RunGeneration++

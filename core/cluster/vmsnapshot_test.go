@@ -333,7 +333,7 @@ func snapshotSpec() *blixardv1.VMSpec {
 	return specWithDisks(&blixardv1.Disk{Name: "base", Source: aKernel, SizeBytes: 3 << 20, ReadOnly: true}, &blixardv1.Disk{Name: "data", SizeBytes: 50 << 20})
 }
 
-func (s *scene) orderSnapshot(name, vm string) *logv1.VMSnapshot {
+func (s *scene) requestSnapshot(name, vm string) *logv1.VMSnapshot {
 	s.t.Helper()
 	return s.accept(&logv1.CreateSnapshotOp{Name: name, Vm: vm}).GetSnapshot()
 }
@@ -350,7 +350,7 @@ func takenResult(p *logv1.VMSnapshot) *logv1.SnapshotResult {
 
 func (s *scene) takeSnapshot(name, vm string) *logv1.VMSnapshot {
 	s.t.Helper()
-	s.reportResults(vm, takenResult(s.orderSnapshot(name, vm)))
+	s.reportResults(vm, takenResult(s.requestSnapshot(name, vm)))
 	return s.Snapshot(name)
 }
 
@@ -380,10 +380,10 @@ func TestSnapshotRecordsTheRunningSpec(t *testing.T) {
 	vm := s.VM("web")
 	hash := sha256.Sum256(logv1.Encode(vm.Spec))
 	disk := s.ownVolume(vm, "data")
-	var orders []*logv1.SnapshotOrder
+	var requests []*logv1.SnapshotRequest
 	for i := range uint32(record.CurrentLimits().Generations + 1) {
 		name := fmt.Sprint("snap", 9-i)
-		p := s.orderSnapshot(name, "web")
+		p := s.requestSnapshot(name, "web")
 		wantProto(t, p, &logv1.VMSnapshot{
 			Name: name, Uid: s.newUID(), Vm: "web", VmUid: vm.Uid, Spec: vm.Spec, SpecGeneration: 2, SpecHash: hash[:], NodeId: s.id("ant"), Node: "ant",
 			State: snapCreating, Hypervisor: blixardv1.Hypervisor_HYPERVISOR_QEMU, DiskMib: 130, Incarnation: vm.Placement.Incarnation,
@@ -391,8 +391,8 @@ func TestSnapshotRecordsTheRunningSpec(t *testing.T) {
 			CreateTime: s.wallTime(), Revision: s.index, ChangeRevision: s.index,
 		})
 		s.wantEvents(event{"SnapshotOrdered", "web", "ant", text.SnapshotOrdered.With(name)})
-		orders = append(orders, &logv1.SnapshotOrder{Uid: p.Uid})
-		wantList(t, s.wantAssigned("web").Snapshots, orders...)
+		requests = append(requests, &logv1.SnapshotRequest{Uid: p.Uid})
+		wantList(t, s.wantAssigned("web").Snapshots, requests...)
 		resize(3 + i)
 	}
 	s.editVM("web", fields{"Status.SpecGeneration": 1}) // a late report
@@ -458,16 +458,16 @@ func TestSnapshotResultCountsOnceAndForItsOwnVM(t *testing.T) {
 	s.runVM("web", onHost("ant", snapshotSpec()))
 	s.runVM("db", onHost("ant", imageSpec()))
 	s.runVM("far", onHost("bee", imageSpec()))
-	good := s.orderSnapshot("good", "web")
-	bad := s.orderSnapshot("bad", "web")
-	other := s.orderSnapshot("other", "db")
-	far := s.orderSnapshot("distant", "far")
+	good := s.requestSnapshot("good", "web")
+	bad := s.requestSnapshot("bad", "web")
+	other := s.requestSnapshot("other", "db")
+	far := s.requestSnapshot("distant", "far")
 
 	wantPlaced := s.awaitDisk("ant")
 	s.reportResults("web", takenResult(other), takenResult(far), takenResult(good))
 	s.wantEvent("SnapshotTaken", "web", "ant", text.SnapshotTaken.With("good", 70))
 	wantFields(t, s.Snapshot("good"), fields{"State": snapReady, "Image": takenResult(good).Image, "DiskMib": 70})
-	wantList(t, s.wantAssigned("web").Snapshots, &logv1.SnapshotOrder{Uid: bad.Uid})
+	wantList(t, s.wantAssigned("web").Snapshots, &logv1.SnapshotRequest{Uid: bad.Uid})
 	wantPlaced()
 
 	s.reportResults("web", &logv1.SnapshotResult{Uid: good.Uid}, &logv1.SnapshotResult{Uid: bad.Uid, Message: "full"})
@@ -485,7 +485,7 @@ func TestDeletedSnapshotIsWithdrawnFromItsHost(t *testing.T) {
 	s := equippedScene(t)
 	s.runVM("web", snapshotSpec())
 	ready := s.takeSnapshot("ready", "web")
-	pending := s.orderSnapshot("pending", "web")
+	pending := s.requestSnapshot("pending", "web")
 	s.refuse(&logv1.DeleteSnapshotOp{Name: "none"}, codeNotFound, text.SnapshotNotFound, "none")
 	p := s.accept(&logv1.DeleteSnapshotOp{Name: "ready"}).GetSnapshot()
 	s.wantKeepList("ant", pending.Uid)
@@ -507,7 +507,7 @@ func TestRestoreStartsTheVMFromItsSnapshot(t *testing.T) {
 	s.runVM("web", snapshotSpec())
 	unrelated := s.takeSnapshot("unrelated", "web")
 	p := s.takeSnapshot("snap", "web")
-	s.orderSnapshot("pending", "web")
+	s.requestSnapshot("pending", "web")
 	s.accept(pauseCmd("web", true))
 	restore := &logv1.RestoreSnapshotOp{Name: "snap"}
 	vm := s.accept(restore).GetVm()
@@ -575,7 +575,7 @@ func TestOnlyAReadableSnapshotIsRestoredOrCloned(t *testing.T) {
 	}
 	refuseBoth(codeNotFound, text.SnapshotNotFound, "snap")
 	s.runVM("web", imageSpec())
-	p := s.orderSnapshot("snap", "web")
+	p := s.requestSnapshot("snap", "web")
 	refuseBoth(codePrecondition, text.SnapshotNotReady, "snap", text.SnapshotStateCreating.With())
 	s.reportResults("web", takenResult(p))
 	s.changeFacts("ant", fields{"Hypervisors.1.Version": "9.0"})
@@ -614,7 +614,7 @@ func TestHostWithSnapshotFilesIsRemovedOnlyAsLost(t *testing.T) {
 	s := equippedScene(t)
 	s.runVM("web", imageSpec())
 	s.takeSnapshot("good", "web")
-	s.orderSnapshot("bad", "web")
+	s.requestSnapshot("bad", "web")
 	s.deleteAndAck("web")
 	s.refuse(&logv1.RemoveNodeOp{Name: "ant"}, codePrecondition, text.NodeHasSnapshots, "ant", "good, bad")
 	s.confirmKeepList("ant")
@@ -630,7 +630,7 @@ func TestHostWithSnapshotFilesIsRemovedOnlyAsLost(t *testing.T) {
 func TestDrainContinuesAfterAFailedSnapshot(t *testing.T) {
 	s := equippedScene(t)
 	s.runVM("web", imageSpec())
-	p := s.orderSnapshot("snap", "web")
+	p := s.requestSnapshot("snap", "web")
 	s.accept(&logv1.DrainOp{Name: "ant"})
 	s.reportResults("web", &logv1.SnapshotResult{Uid: p.Uid, Message: "full"})
 	wantFields(t, s.VM("web"), fields{"Migration.Id": s.index})
@@ -641,7 +641,7 @@ func TestSmallestSnapshotsKeepTheirHost(t *testing.T) {
 	s.runVM("web", imageSpec())
 	var uids []string
 	for size, name := range []string{"empty", "small"} {
-		result := takenResult(s.orderSnapshot(name, "web"))
+		result := takenResult(s.requestSnapshot(name, "web"))
 		result.Image.SizeBytes = uint64(size)
 		s.reportResults("web", result)
 		uids = append(uids, result.Uid)
@@ -656,7 +656,7 @@ func TestSmallestSnapshotsKeepTheirHost(t *testing.T) {
 func TestSnapshotWithoutHostCanOnlyBeDeleted(t *testing.T) {
 	s := equippedScene(t)
 	s.runVM("web", imageSpec())
-	snapshot := s.orderSnapshot("snap", "web")
+	snapshot := s.requestSnapshot("snap", "web")
 	s.reportResults("web", takenResult(snapshot))
 	s.deleteAndAck("web")
 	s.lastTx().deleteRecord(nodeKey(s.id("ant")))
@@ -692,8 +692,8 @@ func TestSnapshotEventIsNotAboutLaterVMOfTheSameName(t *testing.T) {
 	s.runVM("web", snapshotSpec())
 	s.accept(&logv1.DeleteSnapshotOp{Name: "old"})
 	s.confirmKeepList("ant")
-	news, _ := s.Since(s.index-1, true)
-	wantFields(t, news.Events[0], fields{"Type": "SnapshotDeleted", "Vm": "web", "VmUid": uid})
+	delta, _ := s.Since(s.index-1, true)
+	wantFields(t, delta.Events[0], fields{"Type": "SnapshotDeleted", "Vm": "web", "VmUid": uid})
 }
 
 // The bench compares the indexes with rebuilt ones after each entry.
@@ -716,10 +716,10 @@ func TestMissingSnapshotAndShutdownInOneReport(t *testing.T) {
 func TestAbsurdSizeOfASnapshotKeepsItsReservation(t *testing.T) {
 	s := equippedScene(t)
 	s.runVM("web", onHost("ant", snapshotSpec()))
-	ordered := s.orderSnapshot("first", "web")
+	requested := s.requestSnapshot("first", "web")
 
-	result := takenResult(ordered)
+	result := takenResult(requested)
 	result.Image.SizeBytes = math.MaxUint64
 	s.reportResults("web", result)
-	wantFields(t, s.Snapshot("first"), fields{"State": snapReady, "DiskMib": ordered.DiskMib})
+	wantFields(t, s.Snapshot("first"), fields{"State": snapReady, "DiskMib": requested.DiskMib})
 }

@@ -97,20 +97,20 @@ func TestCloneThatNeverStartedLeavesNoMirror(t *testing.T) {
 	mirrorHost := volume.Copies[0].NodeId
 
 	s.deleteAndAck("twin")
-	orderOn := func(node uint64) *logv1.VolumeOrder {
-		_, orders := s.VolumeOrders(node)
-		for _, order := range orders {
-			if order.Uid == volume.Uid {
-				return order
+	desiredVolumeOn := func(node uint64) *logv1.DesiredVolume {
+		_, desiredVolumes := s.DesiredVolumes(node)
+		for _, desired := range desiredVolumes {
+			if desired.Uid == volume.Uid {
+				return desired
 			}
 		}
 		return nil
 	}
-	if order := orderOn(mirrorHost); !order.GetRemove() {
-		t.Errorf("the host of the blank mirror has the order %v", order)
+	if desired := desiredVolumeOn(mirrorHost); !desired.GetRemove() {
+		t.Errorf("the host of the blank mirror has the order %v", desired)
 	}
-	if order := orderOn(volume.NodeId); order != nil {
-		t.Errorf("the writer's host may have an unreported file, and has the order %v", order)
+	if desired := desiredVolumeOn(volume.NodeId); desired != nil {
+		t.Errorf("the writer's host may have an unreported file, and has the order %v", desired)
 	}
 
 	s.runHosts()

@@ -57,7 +57,7 @@ func (s *State) Volumes(f func(*logv1.ClusterVolume) bool) { ascendRecords(s, vo
 // change them.
 func (s *State) VolumesOn(node uint64, f func(*logv1.ClusterVolume) bool) {
 	prefix := sortKey(node)
-	s.idx.VolumeOrders.Ascend(prefix, func(key, name string) bool {
+	s.idx.DesiredVolumes.Ascend(prefix, func(key, name string) bool {
 		return strings.HasPrefix(key, prefix) && f(s.Volume(name))
 	})
 }
@@ -239,7 +239,7 @@ func (tx *tx) bindVolume(volume *logv1.ClusterVolume, node *logv1.Node) {
 // raiseEpoch orders the writer of v to store a newer label, so that a restored cluster can tell its file from all earlier ones.
 func (tx *tx) raiseEpoch(v *logv1.ClusterVolume) {
 	v.Epoch = &logv1.Incarnation{Generation: tx.meta.Generation, Index: tx.index}
-	v.OrderRevision = tx.index
+	v.DesiredRevision = tx.index
 }
 
 func (tx *tx) growVolume(op *logv1.GrowVolumeOp) *logv1.Response {
@@ -325,7 +325,7 @@ func (tx *tx) startVolumeDeletion(old *logv1.ClusterVolume) *logv1.ClusterVolume
 	volume := clone(old)
 	volume.Deleting = true
 	volume.PopulateFrom = nil
-	volume.OrderRevision = tx.index
+	volume.DesiredRevision = tx.index
 	volume.Status.Phase = logv1.VolumePhase_VOLUME_PHASE_DELETING
 	volume.Status.Message = text.HostIsDeletingIt.With(volume.Node)
 	tx.removeCopies(volume)
@@ -671,7 +671,7 @@ func (s *State) volumeConfigs(vm *logv1.VM, node uint64, fallback *blixardv1.VMS
 			continue
 		}
 		list = append(list, &logv1.VolumeConfig{
-			Volume:   s.orderOn(volume, node),
+			Volume:   s.desiredVolumeOn(volume, node),
 			Disk:     mount.Disk,
 			ReadOnly: mount.ReadOnly,
 			Limit:    mount.Limit,
@@ -688,7 +688,7 @@ func (s *State) volumeConfigs(vm *logv1.VM, node uint64, fallback *blixardv1.VMS
 
 		volume := s.Volume(hold.Volume)
 		list = append(list, &logv1.VolumeConfig{
-			Volume:    s.orderOn(volume, node),
+			Volume:    s.desiredVolumeOn(volume, node),
 			Disk:      hold.OwnDisk,
 			Directory: s.directoryBefore(vm, volume),
 			BackedUp:  backup.Covers(s, vm, volume),
@@ -697,17 +697,17 @@ func (s *State) volumeConfigs(vm *logv1.VM, node uint64, fallback *blixardv1.VMS
 	return list
 }
 
-// orderOn returns the order for the copy of a volume on node, such as the target of a move, and otherwise that of its writer.
-func (s *State) orderOn(v *logv1.ClusterVolume, node uint64) *logv1.VolumeOrder {
+// desiredVolumeOn returns the order for the copy of a volume on node, such as the target of a move, and otherwise that of its writer.
+func (s *State) desiredVolumeOn(v *logv1.ClusterVolume, node uint64) *logv1.DesiredVolume {
 	if c := copies.On(v, node); c != nil {
-		return s.copyOrder(v, c)
+		return s.desiredCopy(v, c)
 	}
-	return s.volumeOrder(v)
+	return s.desiredVolume(v)
 }
 
-// volumeOrder returns the order for the writer of a volume.
-func (s *State) volumeOrder(volume *logv1.ClusterVolume) *logv1.VolumeOrder {
-	order := &logv1.VolumeOrder{
+// desiredVolume returns the order for the writer of a volume.
+func (s *State) desiredVolume(volume *logv1.ClusterVolume) *logv1.DesiredVolume {
+	desired := &logv1.DesiredVolume{
 		Uid:             volume.Uid,
 		Name:            volume.Name,
 		Owner:           volume.Owner,
@@ -722,30 +722,30 @@ func (s *State) volumeOrder(volume *logv1.ClusterVolume) *logv1.VolumeOrder {
 		TakeOver:        volume.TakeOver,
 	}
 	if volume.Replication != nil {
-		order.Replication = s.replicationOrder(volume, volume.NodeId)
-		return order
+		desired.Replication = s.desiredReplication(volume, volume.NodeId)
+		return desired
 	}
 
 	// The label of the file names the target of a move too, so that a restored cluster knows where a newer file may be.
-	order.Epoch = volume.Epoch
-	order.InSyncCopies = []*logv1.CopyRef{{NodeId: volume.NodeId, CopyId: volume.CopyId}}
+	desired.Epoch = volume.Epoch
+	desired.InSyncCopies = []*logv1.CopyRef{{NodeId: volume.NodeId, CopyId: volume.CopyId}}
 	for _, other := range volume.Copies {
 		if other.Arriving && !other.Removing {
-			order.InSyncCopies = append(order.InSyncCopies, &logv1.CopyRef{NodeId: other.NodeId, CopyId: other.CopyId})
+			desired.InSyncCopies = append(desired.InSyncCopies, &logv1.CopyRef{NodeId: other.NodeId, CopyId: other.CopyId})
 		}
 	}
-	return order
+	return desired
 }
 
-// VolumeOrders returns the orders for all volumes of a host, and the revision of the newest one.
-func (s *State) VolumeOrders(node uint64) (revision uint64, list []*logv1.VolumeOrder) {
+// DesiredVolumes returns the orders for all volumes of a host, and the revision of the newest one.
+func (s *State) DesiredVolumes(node uint64) (revision uint64, list []*logv1.DesiredVolume) {
 	s.VolumesOn(node, func(volume *logv1.ClusterVolume) bool {
-		list = append(list, s.volumeOrder(volume))
+		list = append(list, s.desiredVolume(volume))
 		return true
 	})
 	s.CopiesOn(node, func(volume *logv1.ClusterVolume, hostCopy *logv1.VolumeCopy) bool {
 		if !isOldCopy(hostCopy) { // the old copy of a migration needs no order until it is removed
-			list = append(list, s.copyOrder(volume, hostCopy))
+			list = append(list, s.desiredCopy(volume, hostCopy))
 		}
 		return true
 	})
@@ -755,15 +755,15 @@ func (s *State) VolumeOrders(node uint64) (revision uint64, list []*logv1.Volume
 // VolumeRevision returns the revision of the newest order for a host's volumes.
 func (s *State) VolumeRevision(node uint64) (revision uint64) {
 	// The index is sorted by host and then by revision, so the newest order is the last key before the next host.
-	s.idx.VolumeOrders.Descend(sortKey(node+1), func(key, name string) bool {
+	s.idx.DesiredVolumes.Descend(sortKey(node+1), func(key, name string) bool {
 		if strings.HasPrefix(key, sortKey(node)) {
-			revision = s.Volume(name).OrderRevision
+			revision = s.Volume(name).DesiredRevision
 		}
 		return false
 	})
 
 	s.CopiesOn(node, func(_ *logv1.ClusterVolume, hostCopy *logv1.VolumeCopy) bool {
-		revision = max(revision, hostCopy.OrderRevision)
+		revision = max(revision, hostCopy.DesiredRevision)
 		return true
 	})
 
@@ -772,13 +772,13 @@ func (s *State) VolumeRevision(node uint64) (revision uint64) {
 }
 
 // UnrecordedVolumes returns the differences between a host's inventory and the state, or nil if they
-// agree. The leader proposes them for applyVolumeNews.
-func (s *State) UnrecordedVolumes(node uint64, inv *logv1.VolumeInventory) *logv1.VolumeNews {
+// agree. The leader proposes them for applyInventoryDelta.
+func (s *State) UnrecordedVolumes(node uint64, inv *logv1.VolumeInventory) *logv1.InventoryDelta {
 	return s.UnrecordedVolumesAt(node, inv, s.meta.LoggedTime)
 }
 
 // UnrecordedVolumesAt is UnrecordedVolumes at a later logged time, at which the checkpoint of a session may be due.
-func (s *State) UnrecordedVolumesAt(node uint64, inv *logv1.VolumeInventory, now uint64) *logv1.VolumeNews {
+func (s *State) UnrecordedVolumesAt(node uint64, inv *logv1.VolumeInventory, now uint64) *logv1.InventoryDelta {
 	host := s.Node(node).GetHost()
 	if inv == nil || host == nil {
 		return nil
@@ -789,7 +789,7 @@ func (s *State) UnrecordedVolumesAt(node uint64, inv *logv1.VolumeInventory, now
 
 	view := s.copyView()
 	view.Now = now
-	news := &logv1.VolumeNews{Revision: inv.Revision, Sequence: inv.Sequence}
+	delta := &logv1.InventoryDelta{Revision: inv.Revision, Sequence: inv.Sequence}
 	isListed := make(map[string]bool, len(inv.Volumes)) // by uid: the inventory has a report about the recorded file
 	namesakes := map[string]int{}
 	for _, report := range inv.Volumes {
@@ -803,30 +803,30 @@ func (s *State) UnrecordedVolumesAt(node uint64, inv *logv1.VolumeInventory, now
 			namesakes[report.Name]++
 			isKnown = namesakes[report.Name] <= maxNamesakes
 		}
-		hasRoom := isKnown || len(news.Orphans) < s.retention.Orphans
+		hasRoom := isKnown || len(delta.Orphans) < s.retention.Orphans
 
 		verdict := judgeVolumeReport(view, node, volume, report, inv.Revision)
 		if verdict.isOrphan && !report.Absent && hasRoom {
-			news.Orphans = append(news.Orphans, report)
+			delta.Orphans = append(delta.Orphans, report)
 		}
 		if verdict.isChanged {
-			news.Changed = append(news.Changed, report)
+			delta.Changed = append(delta.Changed, report)
 		}
 		if verdict.isGone {
-			news.Gone = append(news.Gone, report.Uid)
+			delta.Gone = append(delta.Gone, report.Uid)
 		}
 		isListed[report.Uid] = !isOtherThanDeletedFile(volume, node, report)
 	}
-	news.Gone = append(news.Gone, s.goneByOmission(node, isListed, inv.Revision)...)
+	delta.Gone = append(delta.Gone, s.goneByOmission(node, isListed, inv.Revision)...)
 
 	// The searches of a restored cluster wait for the host's inventory, even if that changes nothing.
 	isSameReport := func(a, b *logv1.VolumeReport) bool { return logv1.Equal(a, b) }
-	hasSameOrphans := slices.EqualFunc(news.Orphans, host.OrphanVolumes, isSameReport)
-	hasNews := !hasSameOrphans || len(news.Changed) > 0 || len(news.Gone) > 0
-	if !hasNews && !host.InventoryPending {
+	hasSameOrphans := slices.EqualFunc(delta.Orphans, host.OrphanVolumes, isSameReport)
+	hasChanges := !hasSameOrphans || len(delta.Changed) > 0 || len(delta.Gone) > 0
+	if !hasChanges && !host.InventoryPending {
 		return nil
 	}
-	return news
+	return delta
 }
 
 // volumeReportVerdict is what the report of one file means for the state.
@@ -851,8 +851,8 @@ func judgeVolumeReport(view copies.View, node uint64, volume *logv1.ClusterVolum
 	case changesReplication:
 		verdict.isChanged = true
 	case hostCopy != nil:
-		hasGotOrder := revision >= hostCopy.OrderRevision
-		verdict.isGone = hasGotOrder && copyGone(hostCopy, report)
+		hasDesiredState := revision >= hostCopy.DesiredRevision
+		verdict.isGone = hasDesiredState && copyGone(hostCopy, report)
 	case volume == nil || volume.NodeId != node:
 		verdict.isOrphan = true
 	case !copies.IsStaleReport(volume, report, revision):
@@ -873,7 +873,7 @@ func isOtherThanDeletedFile(volume *logv1.ClusterVolume, node uint64, report *lo
 // does not list them.
 func (s *State) goneByOmission(node uint64, isListed map[string]bool, revision uint64) (uids []string) {
 	s.CopiesOn(node, func(volume *logv1.ClusterVolume, hostCopy *logv1.VolumeCopy) bool {
-		if !isListed[volume.Uid] && hasGotRemovalOrder(hostCopy, revision) {
+		if !isListed[volume.Uid] && hasGotRemovalRequest(hostCopy, revision) {
 			uids = append(uids, volume.Uid)
 		}
 		return true
@@ -888,10 +888,10 @@ func (s *State) goneByOmission(node uint64, isListed map[string]bool, revision u
 	return uids
 }
 
-// hasGotRemovalOrder reports whether the orders at a revision tell a host to remove its copy. With older orders, the
+// hasGotRemovalRequest reports whether the orders at a revision tell a host to remove its copy. With older orders, the
 // host may still create the file.
-func hasGotRemovalOrder(hostCopy *logv1.VolumeCopy, revision uint64) bool {
-	return hostCopy.Removing && revision >= hostCopy.OrderRevision
+func hasGotRemovalRequest(hostCopy *logv1.VolumeCopy, revision uint64) bool {
+	return hostCopy.Removing && revision >= hostCopy.DesiredRevision
 }
 
 // absenceMatters reports whether the state must change because a volume is absent from an inventory
@@ -899,8 +899,8 @@ func hasGotRemovalOrder(hostCopy *logv1.VolumeCopy, revision uint64) bool {
 func absenceMatters(volume *logv1.ClusterVolume, revision uint64) bool {
 	// Until the host has got the order to delete the volume, it may still create the file.
 	if volume.Deleting {
-		mark.ReachIf(revision < volume.OrderRevision, "volumes: a deleted volume is absent before its host has the order")
-		return revision >= volume.OrderRevision
+		mark.ReachIf(revision < volume.DesiredRevision, "volumes: a deleted volume is absent before its host has the order")
+		return revision >= volume.DesiredRevision
 	}
 
 	// The volume may have come to the host after the inventory.
@@ -967,20 +967,20 @@ func reportedStatus(volume *logv1.ClusterVolume, report *logv1.VolumeReport) *lo
 	return status
 }
 
-// applyVolumeNews updates the state from a host's volume inventory. Each item is checked again, because the state may
+// applyInventoryDelta updates the state from a host's volume inventory. Each item is checked again, because the state may
 // have changed since UnrecordedVolumes. The caller must store the modified node.
-func (tx *tx) applyVolumeNews(node *logv1.Node, news *logv1.VolumeNews) {
+func (tx *tx) applyInventoryDelta(node *logv1.Node, delta *logv1.InventoryDelta) {
 	// A late inventory must not undo a newer one.
-	if news == nil || news.Sequence <= node.Host.VolumeSequence {
+	if delta == nil || delta.Sequence <= node.Host.VolumeSequence {
 		return
 	}
-	node.Host.VolumeSequence = news.Sequence
+	node.Host.VolumeSequence = delta.Sequence
 
-	created := tx.applyChangedVolumes(node, news)
-	for _, uid := range news.Gone {
-		tx.applyGoneVolume(node, uid, news.Revision)
+	created := tx.applyChangedVolumes(node, delta)
+	for _, uid := range delta.Gone {
+		tx.applyGoneVolume(node, uid, delta.Revision)
 	}
-	node.Host.OrphanVolumes = tx.withoutRecorded(node.Id, news.Orphans)
+	node.Host.OrphanVolumes = tx.withoutRecorded(node.Id, delta.Orphans)
 	node.Host.InventoryPending = false
 
 	if len(created) == 0 {
@@ -998,16 +998,16 @@ func (tx *tx) applyVolumeNews(node *logv1.Node, news *logv1.VolumeNews) {
 
 // applyChangedVolumes applies the reports of news.Changed, and returns the newly created volumes whose VMs need a new
 // assignment. The caller must store the modified node.
-func (tx *tx) applyChangedVolumes(node *logv1.Node, news *logv1.VolumeNews) (created []*logv1.ClusterVolume) {
+func (tx *tx) applyChangedVolumes(node *logv1.Node, delta *logv1.InventoryDelta) (created []*logv1.ClusterVolume) {
 	view := tx.copyView()
 	view.WallTime = tx.wallTime()
 
-	for _, report := range news.Changed {
+	for _, report := range delta.Changed {
 		// Decide this first: the edit below may give a new order, and the report would then look stale.
 		old := tx.VolumeByUID(report.Uid)
-		isStale := old == nil || copies.IsStaleReport(old, report, news.Revision)
+		isStale := old == nil || copies.IsStaleReport(old, report, delta.Revision)
 
-		if edit := observeCopy(view, node.Id, report, news.Revision); edit != nil {
+		if edit := observeCopy(view, node.Id, report, delta.Revision); edit != nil {
 			tx.storeEdit(edit)
 			old = edit.Volume
 		}
@@ -1032,7 +1032,7 @@ func (tx *tx) applyChangedVolumes(node *logv1.Node, news *logv1.VolumeNews) (cre
 func (tx *tx) applyGoneVolume(node *logv1.Node, uid string, revision uint64) {
 	volume := tx.VolumeByUID(uid)
 	if hostCopy := copies.On(volume, node.Id); hostCopy != nil {
-		if hasGotRemovalOrder(hostCopy, revision) {
+		if hasGotRemovalRequest(hostCopy, revision) {
 			tx.dropCopy(volume, node, node.Id)
 		}
 		return
@@ -1064,8 +1064,8 @@ func (tx *tx) observeVolume(node *logv1.Node, old *logv1.ClusterVolume, report *
 	}
 	if status.Created && volume.PopulateFrom != nil {
 		volume.PopulateFrom = nil
-		tx.orderBackup(volume.Uid) // no backup has the new uid
-		tx.retryPending()          // the VM must reserve its memory before the next volume gets a host
+		tx.requestBackup(volume.Uid) // no backup has the new uid
+		tx.retryPending()            // the VM must reserve its memory before the next volume gets a host
 	}
 	tx.recordArrival(volume, report)
 
@@ -1073,7 +1073,7 @@ func (tx *tx) observeVolume(node *logv1.Node, old *logv1.ClusterVolume, report *
 	followsFileSize := !volume.Deleting && volume.Replication == nil
 	if followsFileSize && status.SizeMib > volume.Spec.SizeMib {
 		volume.Spec.SizeMib = status.SizeMib
-		volume.OrderRevision = tx.index
+		volume.DesiredRevision = tx.index
 		addedMiB := record.VolumeMiB(volume) - record.VolumeMiB(old)
 		record.ReserveDisk(node, int64(addedMiB))
 
@@ -1255,21 +1255,21 @@ func (s *State) reindexVolume(old, next *logv1.ClusterVolume) {
 		s.idx.VolumeByUID.Set(uidKey(next.Uid), next.Name)
 	}
 
-	hasSameOrder := old.GetNodeId() == next.GetNodeId() && old.GetOrderRevision() == next.GetOrderRevision()
-	if hasSameUID && hasSameOrder {
+	hasSameDesiredState := old.GetNodeId() == next.GetNodeId() && old.GetDesiredRevision() == next.GetDesiredRevision()
+	if hasSameUID && hasSameDesiredState {
 		return
 	}
 	if old.GetNodeId() != 0 {
-		s.idx.VolumeOrders.Delete(volumeOrderKey(old))
+		s.idx.DesiredVolumes.Delete(desiredVolumeKey(old))
 	}
 	if next.GetNodeId() != 0 {
-		s.idx.VolumeOrders.Set(volumeOrderKey(next), next.Name)
+		s.idx.DesiredVolumes.Set(desiredVolumeKey(next), next.Name)
 	}
 }
 
-// volumeOrderKey returns the key of a bound volume in idx.VolumeOrders, which sorts the orders of each host by revision.
-func volumeOrderKey(volume *logv1.ClusterVolume) string {
-	return sortKey(volume.NodeId) + sortKey(volume.OrderRevision) + volume.Uid
+// desiredVolumeKey returns the key of a bound volume in idx.DesiredVolumes, which sorts the orders of each host by revision.
+func desiredVolumeKey(volume *logv1.ClusterVolume) string {
+	return sortKey(volume.NodeId) + sortKey(volume.DesiredRevision) + volume.Uid
 }
 
 // reindexHolds updates idx.VolumeUsers when a VM changes from old to next. Either may be nil.

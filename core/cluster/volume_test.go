@@ -50,9 +50,9 @@ func specWithVolumes(volumes ...string) *blixardv1.VMSpec {
 // reportInventory reports that a host has executed its volume orders, except for the volumes in
 // fails.
 func (s *scene) reportInventory(host string, sequence uint64, fails ...string) {
-	revision, orders := s.VolumeOrders(s.id(host))
+	revision, desiredVolumes := s.DesiredVolumes(s.id(host))
 	inv := &logv1.VolumeInventory{Revision: revision, Sequence: sequence}
-	for _, o := range orders {
+	for _, o := range desiredVolumes {
 		r := &logv1.VolumeReport{Uid: o.Uid, Name: o.Name, Format: o.Format, SizeMib: o.SizeMib, CopyId: o.CopyId, Arriving: o.Arriving}
 		if slices.Contains(fails, o.Name) {
 			r = &logv1.VolumeReport{Uid: o.Uid, Name: o.Name, Absent: true, Error: "no room"}
@@ -66,8 +66,8 @@ func (s *scene) reportInventory(host string, sequence uint64, fails ...string) {
 }
 
 func (s *scene) sendInventory(host string, inv *logv1.VolumeInventory) {
-	if news := s.UnrecordedVolumes(s.id(host), inv); news != nil {
-		s.reportFrom(host, &logv1.HostReportOp{Volumes: news})
+	if delta := s.UnrecordedVolumes(s.id(host), inv); delta != nil {
+		s.reportFrom(host, &logv1.HostReportOp{Volumes: delta})
 	}
 }
 
@@ -177,7 +177,7 @@ func TestVolumeDeletionWaitsForHost(t *testing.T) {
 	s.accept(&logv1.DeleteVolumeOp{Name: "data"})
 	s.refuseWith(volumeOp("data", 1, ""), "still being deleted")
 	// An inventory from before the order is ignored.
-	s.sendInventory(s.nameOf(n), &logv1.VolumeInventory{Revision: s.Volume("data").OrderRevision - 1, Sequence: 2})
+	s.sendInventory(s.nameOf(n), &logv1.VolumeInventory{Revision: s.Volume("data").DesiredRevision - 1, Sequence: 2})
 	if s.Volume("data") == nil {
 		t.Fatal("dropped unordered")
 	}
@@ -369,13 +369,13 @@ func TestLargerVolumeIsAccountedAsReported(t *testing.T) {
 	before := s.Node(1).Host.Allocated.DiskMib
 	report := &logv1.VolumeReport{Uid: v.Uid, Name: v.Name, Format: v.Spec.Format, SizeMib: 300}
 	for sequence := range uint64(2) { // a repeated report changes nothing
-		s.sendInventory("n1", &logv1.VolumeInventory{Revision: v.OrderRevision, Sequence: 2 + sequence, Volumes: []*logv1.VolumeReport{report}})
+		s.sendInventory("n1", &logv1.VolumeInventory{Revision: v.DesiredRevision, Sequence: 2 + sequence, Volumes: []*logv1.VolumeReport{report}})
 		if v = s.Volume("data"); v.Spec.SizeMib != 300 || s.Node(1).Host.Allocated.DiskMib != before+200 {
 			t.Fatalf("%d MiB, and %d more are accounted", v.Spec.SizeMib, s.Node(1).Host.Allocated.DiskMib-before)
 		}
 	}
-	if news := s.UnrecordedVolumes(1, &logv1.VolumeInventory{Revision: v.OrderRevision, Sequence: 9, Volumes: []*logv1.VolumeReport{report}}); news != nil {
-		t.Error("there is always more to tell: ", news)
+	if delta := s.UnrecordedVolumes(1, &logv1.VolumeInventory{Revision: v.DesiredRevision, Sequence: 9, Volumes: []*logv1.VolumeReport{report}}); delta != nil {
+		t.Error("there is always more to tell: ", delta)
 	}
 }
 
@@ -399,35 +399,35 @@ func (s *scene) addVolume(name string, mib uint64, host string) *logv1.ClusterVo
 	return s.accept(volumeOp(name, mib, host)).GetVolume()
 }
 
-// executeOrders reports that a host has executed all its volume orders.
-func (s *scene) executeOrders(host string) {
+// reconcileVolumes reports that a host has executed all its volume orders.
+func (s *scene) reconcileVolumes(host string) {
 	s.reportInventory(host, s.node(host).Host.VolumeSequence+1)
 }
 
-// newsOf returns the news in a host's next inventory.
-func (s *scene) newsOf(host string, revision uint64, list ...*logv1.VolumeReport) *logv1.VolumeNews {
+// deltaOf returns the news in a host's next inventory.
+func (s *scene) deltaOf(host string, revision uint64, list ...*logv1.VolumeReport) *logv1.InventoryDelta {
 	return s.UnrecordedVolumes(s.id(host), &logv1.VolumeInventory{Revision: revision, Sequence: s.node(host).Host.VolumeSequence + 1, Volumes: list})
 }
 
 // reportVolumes records a current inventory, and checks that repeating it would need no entry.
 func (s *scene) reportVolumes(host string, list ...*logv1.VolumeReport) {
 	s.t.Helper()
-	s.reportFrom(host, &logv1.HostReportOp{Volumes: s.newsOf(host, s.VolumeRevision(s.id(host)), list...)})
-	wantEqual(s.t, s.newsOf(host, s.index, list...), nil)
+	s.reportFrom(host, &logv1.HostReportOp{Volumes: s.deltaOf(host, s.VolumeRevision(s.id(host)), list...)})
+	wantEqual(s.t, s.deltaOf(host, s.index, list...), nil)
 }
 
-// ignoreNews applies news that must change no volume.
-func (s *scene) ignoreNews(host string, news *logv1.VolumeNews) {
+// ignoreDelta applies news that must change no volume.
+func (s *scene) ignoreDelta(host string, delta *logv1.InventoryDelta) {
 	s.t.Helper()
 	before := listOf(s.Volumes)
-	news.Sequence = cmp.Or(news.Sequence, s.node(host).Host.VolumeSequence+1)
-	s.reportFrom(host, &logv1.HostReportOp{Volumes: news})
+	delta.Sequence = cmp.Or(delta.Sequence, s.node(host).Host.VolumeSequence+1)
+	s.reportFrom(host, &logv1.HostReportOp{Volumes: delta})
 	wantList(s.t, listOf(s.Volumes), before...)
 }
 
-func (s *scene) wantOrders(host string, revision uint64, want ...*logv1.VolumeOrder) {
+func (s *scene) wantDesired(host string, revision uint64, want ...*logv1.DesiredVolume) {
 	s.t.Helper()
-	newest, list := s.VolumeOrders(s.id(host))
+	newest, list := s.DesiredVolumes(s.id(host))
 	wantValues(s.t, []uint64{newest, s.VolumeRevision(s.id(host))}, revision, revision)
 	for i := range list {
 		list[i] = edited(list[i], withoutLabel)
@@ -438,7 +438,7 @@ func (s *scene) wantOrders(host string, revision uint64, want ...*logv1.VolumeOr
 // withoutLabel removes the parts of an order that TestEachStepOfAMoveRaisesTheEpoch checks.
 var withoutLabel = fields{"Epoch": nil, "InSyncCopies": nil}
 
-func TestNewVolumeIsOrderedFromItsHost(t *testing.T) {
+func TestNewVolumeIsRequestedFromItsHost(t *testing.T) {
 	s := equippedScene(t)
 	v := s.addVolume("later", 20, "")
 	wantProto(t, v, &logv1.ClusterVolume{
@@ -451,17 +451,17 @@ func TestNewVolumeIsOrderedFromItsHost(t *testing.T) {
 	data := s.addVolume("data", 30, "ant")
 	wantFields(t, data, fields{"NodeId": s.id("ant"), "Node": "ant", "Status": &logv1.VolumeStatus{Phase: volumeCreating, Message: text.VolumeNotMade.With("ant")}})
 	s.wantEvents(event{"VolumeCreated", "", "ant", text.VolumeCreated.With("data", 30)})
-	s.wantOrders("bee", 0)
+	s.wantDesired("bee", 0)
 
 	upload := s.accept(&logv1.CreateVolumeOp{Name: "upload", Spec: &logv1.VolumeSpec{SizeMib: 40, Format: formatRaw}, Host: "bee", Written: true}).GetVolume()
 	wantEqual(t, upload.Status.Message, text.VolumeNotArrived.With("bee"))
 	s.accept(createCmd("web", specWithVolumes("later", "data")))
-	s.wantOrders("bee", upload.Revision, &logv1.VolumeOrder{Uid: upload.Uid, Name: "upload", Format: formatRaw, SizeMib: 40, OvercommitMilli: 1000, Written: true})
-	s.wantOrders("ant", s.index, &logv1.VolumeOrder{Uid: data.Uid, Name: "data", Format: formatRaw, SizeMib: 30, OvercommitMilli: 1000}, &logv1.VolumeOrder{Uid: v.Uid, Name: "later", Format: formatRaw, SizeMib: 20, OvercommitMilli: 1000})
-	revision, orders := s.VolumeOrders(s.id("ant") - 1) // not a node
+	s.wantDesired("bee", upload.Revision, &logv1.DesiredVolume{Uid: upload.Uid, Name: "upload", Format: formatRaw, SizeMib: 40, OvercommitMilli: 1000, Written: true})
+	s.wantDesired("ant", s.index, &logv1.DesiredVolume{Uid: data.Uid, Name: "data", Format: formatRaw, SizeMib: 30, OvercommitMilli: 1000}, &logv1.DesiredVolume{Uid: v.Uid, Name: "later", Format: formatRaw, SizeMib: 20, OvercommitMilli: 1000})
+	revision, desiredVolumes := s.DesiredVolumes(s.id("ant") - 1) // not a node
 	wantEqual(t, revision, 0)
 	wantEqual(t, s.VolumeRevision(s.id("ant")-1), 0)
-	wantList(t, orders)
+	wantList(t, desiredVolumes)
 	wantList(t, listOf(func(f func(*logv1.ClusterVolume) bool) { s.VolumesOn(s.id("ant"), f) }), data, s.Volume("later"))
 }
 
@@ -516,7 +516,7 @@ func TestGrownVolumeIsSentToItsHostAndItsVMs(t *testing.T) {
 	wantProto(t, s.ignore(grow(20)).GetVolume(), v)
 	s.refuseField(grow(19), codeInvalid, "size_bytes", text.VolumeShrinks, "data", 20, 19)
 	s.refuseInvalid(grow(1<<40), "spec.size_bytes")
-	wantFields(t, s.accept(grow(30)).GetVolume(), fields{"Spec.SizeMib": 30, "Status": v.Status, "OrderRevision": 0})
+	wantFields(t, s.accept(grow(30)).GetVolume(), fields{"Spec.SizeMib": 30, "Status": v.Status, "DesiredRevision": 0})
 
 	spec := specWithVolumes("data:ro")
 	spec.Volumes[0].Disk = "vdb"
@@ -524,16 +524,16 @@ func TestGrownVolumeIsSentToItsHostAndItsVMs(t *testing.T) {
 	s.accept(createCmd("unplaced", onHost("cat", clone(spec))))
 	s.runVM("web", spec)
 	s.runVM("db", spec)
-	s.executeOrders("ant")
+	s.reconcileVolumes("ant")
 	wantEqual(t, s.wantAssigned("db").Volumes[0].Volume.Created, true)
 	s.setFreeDisk("ant", 15)
 	s.refuse(grow(46), codePrecondition, text.NotEnoughDisk, "ant", 15, 16)
 	wantFields(t, s.accept(grow(45)).GetVolume(), fields{"Status.Message": text.VolumeGrowing.With("ant"), "Status.SizeMib": 30})
 	s.wantEvents(event{"VolumeGrown", "", "ant", text.VolumeGrown.With("data", 30, 45)})
-	order := &logv1.VolumeOrder{Uid: v.Uid, Name: "data", Format: formatRaw, SizeMib: 45, OvercommitMilli: 1000, Created: true}
-	s.wantOrders("ant", s.index, order)
+	desired := &logv1.DesiredVolume{Uid: v.Uid, Name: "data", Format: formatRaw, SizeMib: 45, OvercommitMilli: 1000, Created: true}
+	s.wantDesired("ant", s.index, desired)
 	for _, vm := range []string{"web", "db"} {
-		wantList(t, s.wantAssigned(vm).Volumes, &logv1.VolumeConfig{Volume: s.volumeOrder(s.Volume("data")), Disk: "vdb", ReadOnly: true, Limit: spec.Volumes[0].Limit})
+		wantList(t, s.wantAssigned(vm).Volumes, &logv1.VolumeConfig{Volume: s.desiredVolume(s.Volume("data")), Disk: "vdb", ReadOnly: true, Limit: spec.Volumes[0].Limit})
 	}
 	s.reportVolumes("ant")
 	s.refuse(grow(50), codePrecondition, text.VolumeLost, "data", text.HostLacksIt.With("ant"))
@@ -547,7 +547,7 @@ func TestDeletedVolumeFreesItsSpace(t *testing.T) {
 	s.refuse(&logv1.DeleteVolumeOp{Name: "data", Uid: "7-5"}, codeNotFound, text.VolumeNotFound, "data")
 	v := s.accept(&logv1.DeleteVolumeOp{Name: "data", Uid: uid}).GetVolume()
 	wantProto(t, v.Status, &logv1.VolumeStatus{Phase: volumeDeleting, Message: text.HostIsDeletingIt.With("bee")})
-	s.wantOrders("bee", s.index, &logv1.VolumeOrder{Uid: uid, Name: "data", Format: formatRaw, SizeMib: 30, OvercommitMilli: 1000, Remove: true})
+	s.wantDesired("bee", s.index, &logv1.DesiredVolume{Uid: uid, Name: "data", Format: formatRaw, SizeMib: 30, OvercommitMilli: 1000, Remove: true})
 	wantProto(t, s.ignore(&logv1.DeleteVolumeOp{Name: "data"}).GetVolume(), v)
 	s.refuse(&logv1.GrowVolumeOp{Name: "data", SizeMib: 40}, codePrecondition, text.VolumeDeleting, "data")
 	s.reportVolumes("bee", &logv1.VolumeReport{Uid: uid, SizeMib: 30, Error: "busy"})
@@ -562,7 +562,7 @@ func TestDeletedVolumeFreesItsSpace(t *testing.T) {
 func TestMountRefusalNamesTheVolumeAndItsUser(t *testing.T) {
 	s := equippedScene(t)
 	s.addVolume("lost", 10, "bee")
-	s.executeOrders("bee")
+	s.reconcileVolumes("bee")
 	s.reportVolumes("bee")
 	for _, v := range [][2]string{{"here", "ant"}, {"there", "bee"}, {"free", ""}, {"old", "ant"}, {"kept", "ant"}, {"used", "ant"}} {
 		s.addVolume(v[0], 10, v[1])
@@ -639,7 +639,7 @@ func TestVolumesAddToTheNeedsOfAVM(t *testing.T) {
 func TestVolumeStatusFollowsReports(t *testing.T) {
 	s := equippedScene(t)
 	v := s.addVolume("data", 30, "bee")
-	wantEqual(t, s.newsOf("bee", s.index), nil) // a volume that never existed is not lost
+	wantEqual(t, s.deltaOf("bee", s.index), nil) // a volume that never existed is not lost
 	type report = logv1.VolumeReport
 	type status = logv1.VolumeStatus
 	step := func(r *report, want *status, events ...event) {
@@ -705,7 +705,7 @@ func TestInventoryIsComparedWithTheState(t *testing.T) {
 	inventory.Sequence++
 	wantEqual(t, s.UnrecordedVolumes(s.id("bee"), nil), nil)
 	wantEqual(t, s.UnrecordedVolumes(FirstID, inventory), nil)
-	wantProto(t, s.UnrecordedVolumes(s.id("bee"), inventory), &logv1.VolumeNews{
+	wantProto(t, s.UnrecordedVolumes(s.id("bee"), inventory), &logv1.InventoryDelta{
 		Revision: 77, Sequence: 41, Changed: reports[1:2], Gone: []string{reports[2].Uid, reports[3].Uid}, Orphans: []*logv1.VolumeReport{foreign, unknown},
 	})
 }
@@ -726,17 +726,17 @@ func TestOrphansAreReplacedAndLimited(t *testing.T) {
 }
 
 // The state may change between the proposal of news and its entry.
-func TestOutdatedVolumeNewsIsIgnored(t *testing.T) {
+func TestOutdatedInventoryDeltaIsIgnored(t *testing.T) {
 	s := equippedScene(t)
 	data := s.addVolume("data", 30, "bee")
 	s.reportInventory("bee", 40)
 	uncreated := s.addVolume("unmade", 20, "bee")
 	broken := []*logv1.VolumeReport{{Uid: "3-4"}, {Uid: data.Uid, Error: "I/O"}}
-	s.ignoreNews("bee", &logv1.VolumeNews{Revision: s.index, Sequence: 40, Changed: broken})
-	s.ignoreNews("ant", &logv1.VolumeNews{Revision: s.index, Changed: broken, Gone: []string{data.Uid}})
-	s.ignoreNews("bee", &logv1.VolumeNews{Revision: s.index, Changed: []*logv1.VolumeReport{{Uid: data.Uid, SizeMib: 30}}, Gone: []string{"3-4", uncreated.Uid}})
+	s.ignoreDelta("bee", &logv1.InventoryDelta{Revision: s.index, Sequence: 40, Changed: broken})
+	s.ignoreDelta("ant", &logv1.InventoryDelta{Revision: s.index, Changed: broken, Gone: []string{data.Uid}})
+	s.ignoreDelta("bee", &logv1.InventoryDelta{Revision: s.index, Changed: []*logv1.VolumeReport{{Uid: data.Uid, SizeMib: 30}}, Gone: []string{"3-4", uncreated.Uid}})
 	s.accept(&logv1.DeleteVolumeOp{Name: "data"})
-	s.ignoreNews("bee", &logv1.VolumeNews{Revision: s.index - 1, Gone: []string{data.Uid}})
+	s.ignoreDelta("bee", &logv1.InventoryDelta{Revision: s.index - 1, Gone: []string{data.Uid}})
 }
 
 func TestLostHostLosesItsVolumes(t *testing.T) {

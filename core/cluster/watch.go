@@ -4,9 +4,9 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// News is the difference between an earlier revision and the current state. News contains the
+// Delta is the difference between an earlier revision and the current state. News contains the
 // removals and the current version of each changed resource, without intermediate versions.
-type News struct {
+type Delta struct {
 	Removed   []*logv1.Removed // oldest first; a name may have been reused since
 	VMs       []*logv1.VM      // as returned by Shown, in no particular order
 	Nodes     []*logv1.Node
@@ -20,46 +20,46 @@ type News struct {
 // Since returns the changes after a revision, in O(log n) plus the size of the result. If after is
 // 0, it returns everything. ok is false if some of the changes are no longer retained. Events are
 // optional, because they are retained for the shortest time.
-func (s *State) Since(after uint64, events bool) (news News, ok bool) {
+func (s *State) Since(after uint64, events bool) (delta Delta, ok bool) {
 	// A watcher that starts from nothing has seen no resource, so it can't miss a removal.
 	isResuming := after != 0
 	lacksRemovals := after < s.meta.GetRemovedFloor()
 	lacksEvents := events && after < s.meta.GetEventFloor()
 	if isResuming && (lacksRemovals || lacksEvents) {
-		return News{}, false
+		return Delta{}, false
 	}
 
 	from := sortKey(after + 1)
 	s.idx.ByRevision.Ascend(from, func(_ string, key string) bool {
 		resource := getRecord[Resource](s, key)
-		news.Add(s, resource)
+		delta.Add(s, resource)
 
 		// The state of a host changes how its VMs are shown, although their records are the same.
 		node, isNode := resource.(*logv1.Node)
-		if isNode && node.GetHost().GetHeardRevision() > after {
-			news.VMs = s.appendVMsOfHost(news.VMs, node, after)
+		if isNode && node.GetHost().GetLivenessRevision() > after {
+			delta.VMs = s.appendVMsOfHost(delta.VMs, node, after)
 		}
 		return true
 	})
 
 	if isResuming {
 		ascendRecords(s, removedPrefix, from, func(removed *logv1.Removed) bool {
-			news.Removed = append(news.Removed, removed)
+			delta.Removed = append(delta.Removed, removed)
 			return true
 		})
 	}
 
 	if events {
 		ascendRecords(s, eventPrefix, from, func(event *logv1.Event) bool {
-			news.Events = append(news.Events, event)
+			delta.Events = append(delta.Events, event)
 			return true
 		})
 	}
-	return news, true
+	return delta, true
 }
 
 // Add adds a resource of a state, unless it is nil.
-func (n *News) Add(s *State, r Resource) {
+func (n *Delta) Add(s *State, r Resource) {
 	switch m := r.(type) {
 	case *logv1.VM:
 		n.VMs = append(n.VMs, s.Shown(m))

@@ -154,8 +154,8 @@ func TestEventsAreKeptForAWeek(t *testing.T) {
 		s.sendReport("n1", o)
 	}
 	uids := map[string]bool{}
-	news, ok := s.Since(after, true)
-	for _, e := range news.Events {
+	delta, ok := s.Since(after, true)
+	for _, e := range delta.Events {
 		uids[e.VmUid] = true
 	}
 	if !ok || len(uids) != vms {
@@ -197,8 +197,8 @@ func BenchmarkWithManyVMs(b *testing.B) {
 		})
 		b.Run(fmt.Sprintf("since/vms=%d", n), func(b *testing.B) {
 			for range b.N {
-				if news, ok := s.Since(s.Revision()-1, true); !ok || len(news.VMs) == 0 {
-					b.Fatal(news)
+				if delta, ok := s.Since(s.Revision()-1, true); !ok || len(delta.VMs) == 0 {
+					b.Fatal(delta)
 				}
 			}
 		})
@@ -283,8 +283,8 @@ func TestWatchResumesAfterTheDocumentedNumberOfDeletions(t *testing.T) {
 	for i := range uint64(kept + 1) {
 		s.txAt(seen + i).addTombstone(&logv1.Removed{})
 	}
-	news, _ := s.Since(seen, false)
-	wantEqual(t, len(news.Removed), kept)
+	delta, _ := s.Since(seen, false)
+	wantEqual(t, len(delta.Removed), kept)
 	_, ok := s.Since(seen-1, false)
 	wantEqual(t, ok, false)
 }

@@ -84,9 +84,9 @@ func (s View) IsAtRest(v *logv1.ClusterVolume, users iter.Seq2[*logv1.VM, bool])
 		return true
 	}
 
-	hasOpenOrder := r.Restoring || r.RecoverFrom != 0 || r.RepairFrom != 0
+	hasPendingRequest := r.Restoring || r.RecoverFrom != 0 || r.RepairFrom != 0
 	endsReplication := Wanted(v) == 1
-	if hasOpenOrder || endsReplication {
+	if hasPendingRequest || endsReplication {
 		return false
 	}
 
@@ -194,7 +194,7 @@ func (s View) planBound(g Group, edits []*Edit) {
 		e.moveCopies(s.fillWithPresentHosts(e.Volume, s.hostsFor(e.Volume, hosts)), g.Target, needed)
 		e.queueCatchUps()
 		e.startDueVerifications()
-		e.orderDiskTests()
+		e.requestDiskTests()
 	}
 }
 

@@ -269,7 +269,7 @@ func TestUnreachableCopyIsReplacedOnlyAfterTheFence(t *testing.T) {
 	s.want("replaced after the fence", s.mirror(cat) != nil, true)
 }
 
-func TestOrderNamesTheMirrorsOfFencedHosts(t *testing.T) {
+func TestDesiredStateNamesTheMirrorsOfFencedHosts(t *testing.T) {
 	s := newScene(t)
 	host := s.nodes[bee].Host
 

@@ -22,7 +22,7 @@ const (
 // Each change of a mirror's key or error is a new version, so a mirror could otherwise void its own Drop again and again.
 func (e *Edit) decideLate(change *logv1.InSyncChange) {
 	r := e.Volume.Replication
-	if change == nil || change.Version > e.Volume.OrderRevision {
+	if change == nil || change.Version > e.Volume.DesiredRevision {
 		return
 	}
 

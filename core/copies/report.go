@@ -44,11 +44,11 @@ func (e *Edit) Observe(node uint64, r *logv1.VolumeReport, revision uint64) {
 
 	isFromWriter := v.NodeId == node && !r.Absent && r.CopyId == v.CopyId
 	switch {
-	case isFromWriter && revision >= v.OrderRevision:
+	case isFromWriter && revision >= v.DesiredRevision:
 		e.observeWriter(r.Replication, r.Label)
 	case isFromWriter:
 		e.decideLate(r.Replication.GetChange())
-	case c.GetMirror() != nil && revision >= c.OrderRevision:
+	case c.GetMirror() != nil && revision >= c.DesiredRevision:
 		e.observeMirror(c, r)
 	}
 }
@@ -63,7 +63,7 @@ func (e *Edit) observeWriter(r *logv1.ReplicationReport, label *logv1.CopyLabel)
 	e.followProgress(r.GetProgress())
 	e.noteHealed(r.GetHealed())
 
-	if r.GetChange().GetVersion() == v.OrderRevision {
+	if r.GetChange().GetVersion() == v.DesiredRevision {
 		e.decide(r.GetChange())
 	} else {
 		e.decideLate(r.GetChange())
@@ -218,6 +218,6 @@ func (e *Edit) noteFault(c *logv1.VolumeCopy, r *logv1.VolumeReport) {
 // IsStaleInventory reports whether v has migrated or is replicated, and an inventory at revision predates its newest
 // order.
 func IsStaleInventory(v *logv1.ClusterVolume, revision uint64) bool {
-	hasOrdersForCopies := v.CopyId != 0 || v.Replication != nil
-	return hasOrdersForCopies && revision < v.OrderRevision
+	hasDesiredStateForCopies := v.CopyId != 0 || v.Replication != nil
+	return hasDesiredStateForCopies && revision < v.DesiredRevision
 }

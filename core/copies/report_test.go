@@ -27,23 +27,23 @@ func TestConfirmedCheckpoint(t *testing.T) {
 			s.view.Now += c.passed
 
 			s.report(ant, &logv1.VolumeReport{Label: &logv1.CopyLabel{Confirmed: c.reported}, Replication: &logv1.ReplicationReport{InSession: c.inSession}})
-			s.want("the writer's order", s.order(ant).Confirmed, c.want)
-			s.want("a mirror's order", s.order(bee).Confirmed, c.want)
-			s.want("has a new version", s.volume.OrderRevision != 100, c.want != stored)
+			s.want("the writer's order", s.desiredReplication(ant).Confirmed, c.want)
+			s.want("a mirror's order", s.desiredReplication(bee).Confirmed, c.want)
+			s.want("has a new version", s.volume.DesiredRevision != 100, c.want != stored)
 		})
 	}
 
 	runScenes(t, map[string]func(*scene){
 		"is not taken from a mirror": func(s *scene) {
 			s.report(bee, &logv1.VolumeReport{Label: &logv1.CopyLabel{Confirmed: checkpoint(50, 9)}, Replication: &logv1.ReplicationReport{}})
-			s.want("confirmed", s.order(ant).Confirmed, stored)
+			s.want("confirmed", s.desiredReplication(ant).Confirmed, stored)
 		},
 		"comes with a proposal, and is only for the in-sync copies": func(s *scene) {
 			drop := s.proposal(proposesDrop, bee)
 			drop.Confirmed = checkpoint(50, 9)
 			s.propose(drop)
-			s.want("in sync", s.order(cat).Confirmed, checkpoint(50, 9))
-			s.want("out of sync", s.order(bee).Confirmed, nil)
+			s.want("in sync", s.desiredReplication(cat).Confirmed, checkpoint(50, 9))
+			s.want("out of sync", s.desiredReplication(bee).Confirmed, nil)
 		},
 	})
 }
@@ -174,7 +174,7 @@ func TestNewerMirror(t *testing.T) {
 	runScenes(t, map[string]func(*scene){
 		"in sync, it makes the writer outdated": func(s *scene) {
 			proposeNewer(s, checkpoint(50, 9))
-			s.want("confirmed", s.order(ant).Confirmed, checkpoint(50, 9))
+			s.want("confirmed", s.desiredReplication(ant).Confirmed, checkpoint(50, 9))
 			s.want("in sync", s.mirror(bee).InSync, true)
 		},
 		"it can't delay the start by changing its key": func(s *scene) {
@@ -183,18 +183,18 @@ func TestNewerMirror(t *testing.T) {
 			change.Confirmed = checkpoint(50, 9)
 			s.report(bee, &logv1.VolumeReport{Replication: &logv1.ReplicationReport{Key: key('x')}})
 			s.propose(change)
-			s.want("confirmed", s.order(ant).Confirmed, checkpoint(50, 9))
+			s.want("confirmed", s.desiredReplication(ant).Confirmed, checkpoint(50, 9))
 		},
 		"with a checkpoint of the present session, it is dropped": func(s *scene) {
 			proposeNewer(s, checkpoint(70, 9))
-			s.want("confirmed", s.order(ant).Confirmed, checkpoint(50, 5))
+			s.want("confirmed", s.desiredReplication(ant).Confirmed, checkpoint(50, 5))
 			s.want("in sync", s.mirror(bee).InSync, false)
 		},
 		"out of sync, it is orphaned": func(s *scene) {
 			s.mirror(bee).InSync = false
 			proposeNewer(s, checkpoint(50, 9))
 			s.want("record", On(s.volume, bee), nil)
-			s.want("confirmed", s.order(ant).Confirmed, checkpoint(50, 5))
+			s.want("confirmed", s.desiredReplication(ant).Confirmed, checkpoint(50, 5))
 			s.wantEvents("CopyOutdated bee")
 		},
 	})
@@ -291,7 +291,7 @@ func TestRecoveryFromOutdatedWriter(t *testing.T) {
 			s.group.IsInUse = false
 			s.enter(func(e *Edit) { e.Volume.Replication.RecoverFrom = ant })
 			s.want("in-sync copies", InSyncHosts(s.volume), []uint64{ant})
-			s.want("confirmed", s.order(ant).Confirmed, nil)
+			s.want("confirmed", s.desiredReplication(ant).Confirmed, nil)
 			s.want("record of the complete copy", On(s.volume, bee), nil)
 			s.want("the partial copy is superseded", s.peer(cat).Superseded, true)
 		},

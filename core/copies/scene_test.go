@@ -48,7 +48,7 @@ func newScene(t *testing.T) *scene {
 	s.group = Group{Host: ant, IsInUse: true, Candidates: func(uint64, []string) iter.Seq[*logv1.Node] { return slices.Values([]*logv1.Node{}) }}
 
 	s.volume = &logv1.ClusterVolume{
-		Name: "data", Uid: "data", NodeId: ant, Node: "ant", OrderRevision: 100, Spec: &logv1.VolumeSpec{SizeMib: 1, CopyCount: 3},
+		Name: "data", Uid: "data", NodeId: ant, Node: "ant", DesiredRevision: 100, Spec: &logv1.VolumeSpec{SizeMib: 1, CopyCount: 3},
 		Status:      &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_READY, Created: true},
 		Replication: &logv1.Replication{Epoch: epoch(50), SessionKey: key('s'), Confirmed: checkpoint(50, 5)},
 	}
@@ -72,13 +72,13 @@ func block(n uint64) *logv1.Extent { return &logv1.Extent{Offset: n * 4096, Leng
 
 func (s *scene) mirror(node uint64) *logv1.Mirror { return On(s.volume, node).GetMirror() }
 
-func (s *scene) order(node uint64) *logv1.ReplicationOrder {
+func (s *scene) desiredReplication(node uint64) *logv1.DesiredReplication {
 	return s.view.Order(s.volume, node, func() []*logv1.ArtifactSource { return nil })
 }
 
 // peer returns a mirror as the writer's order shows it.
 func (s *scene) peer(node uint64) *logv1.CopyPeer {
-	peers := s.order(s.volume.NodeId).Peers
+	peers := s.desiredReplication(s.volume.NodeId).Peers
 	return peers[slices.IndexFunc(peers, func(p *logv1.CopyPeer) bool { return p.Ref.NodeId == node })]
 }
 
@@ -109,7 +109,7 @@ func (s *scene) plan() { s.enter(func(*Edit) {}) }
 
 // report applies the report of a host that has carried out its newest order.
 func (s *scene) report(node uint64, r *logv1.VolumeReport) {
-	s.enter(func(e *Edit) { e.Observe(node, r, s.volume.OrderRevision) })
+	s.enter(func(e *Edit) { e.Observe(node, r, s.volume.DesiredRevision) })
 }
 
 func (s *scene) reportSession(r *logv1.ReplicationReport) {
@@ -118,7 +118,7 @@ func (s *scene) reportSession(r *logv1.ReplicationReport) {
 
 // proposal returns a proposal of the present session, with the present version.
 func (s *scene) proposal(kind logv1.InSyncChangeKind, node uint64) *logv1.InSyncChange {
-	return &logv1.InSyncChange{Kind: kind, Version: s.volume.OrderRevision, SessionKey: key('s'), Ref: &logv1.CopyRef{NodeId: node}}
+	return &logv1.InSyncChange{Kind: kind, Version: s.volume.DesiredRevision, SessionKey: key('s'), Ref: &logv1.CopyRef{NodeId: node}}
 }
 
 // propose applies a proposal, from an inventory that is as old as its version.

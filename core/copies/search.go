@@ -27,7 +27,7 @@ func (e *Edit) StartLocating(generation uint64) {
 		case len(r.SessionKey) > 0: // the present writer has begun that epoch
 			v.Epoch = r.Epoch
 		case r.Epoch != nil: // the writer has changed since that epoch
-			v.Epoch = &logv1.Incarnation{Generation: generation, Index: v.OrderRevision}
+			v.Epoch = &logv1.Incarnation{Generation: generation, Index: v.DesiredRevision}
 		}
 	}
 

@@ -68,9 +68,9 @@ func hasDiskTestFor(v *logv1.ClusterVolume, mirror *logv1.Mirror) bool {
 	return mirror.DiskTest != nil && mirror.DiskTest.NeedsSpace == needsSpace(v)
 }
 
-// orderDiskTests orders a test of each mirror that might relieve a stalled writer, and withdraws all other tests.
+// requestDiskTests orders a test of each mirror that might relieve a stalled writer, and withdraws all other tests.
 // So a result outlives neither its stall nor a silence of its host.
-func (e *Edit) orderDiskTests() {
+func (e *Edit) requestDiskTests() {
 	v := e.Volume
 	for _, c := range v.Copies {
 		mirror := c.Mirror

@@ -75,10 +75,10 @@ func (e *Edit) IsChanged() bool { return !logv1.Equal(e.old, e.Volume) }
 
 // Reorder sends new orders to all hosts of the volume. The new version voids each proposal which is under way.
 func (e *Edit) Reorder() {
-	e.Volume.OrderRevision = e.view.Index
+	e.Volume.DesiredRevision = e.view.Index
 	for _, c := range e.Volume.Copies {
 		if c.Mirror != nil {
-			c.OrderRevision = e.view.Index
+			c.DesiredRevision = e.view.Index
 		}
 	}
 }
@@ -121,9 +121,9 @@ func (e *Edit) Grow(mib uint64) (nodes []uint64) {
 	return nodes
 }
 
-// OrderedMiB returns the size in the order for a copy. A mirror grows only after the writer, because the target of a live
+// DesiredMiB returns the size in the order for a copy. A mirror grows only after the writer, because the target of a live
 // migration must give the guest a disk of the same size.
-func OrderedMiB(v *logv1.ClusterVolume, c *logv1.VolumeCopy) uint64 {
+func DesiredMiB(v *logv1.ClusterVolume, c *logv1.VolumeCopy) uint64 {
 	writerMiB := v.Status.GetSizeMib()
 	if c.Mirror == nil || writerMiB == 0 {
 		return c.SizeMib
@@ -201,7 +201,7 @@ func readyStatus(sizeMiB uint64) *logv1.VolumeStatus {
 func (e *Edit) remove(c *logv1.VolumeCopy) {
 	c.Mirror = nil
 	c.Removing = true
-	c.OrderRevision = e.view.Index
+	c.DesiredRevision = e.view.Index
 	e.Reorder()
 }
 
@@ -213,7 +213,7 @@ func (e *Edit) forget(node uint64) {
 
 // Order returns the order for the copy of a replicated volume on a host, or nil if that copy is to be removed.
 // prefetch returns the files that the volume's VM needs.
-func (s View) Order(v *logv1.ClusterVolume, node uint64, prefetch func() []*logv1.ArtifactSource) *logv1.ReplicationOrder {
+func (s View) Order(v *logv1.ClusterVolume, node uint64, prefetch func() []*logv1.ArtifactSource) *logv1.DesiredReplication {
 	r := v.Replication
 	c := On(v, node)
 	isRemoved := v.Deleting || (c != nil && c.Mirror == nil)
@@ -221,9 +221,9 @@ func (s View) Order(v *logv1.ClusterVolume, node uint64, prefetch func() []*logv
 		return nil
 	}
 
-	order := &logv1.ReplicationOrder{
+	desired := &logv1.DesiredReplication{
 		Generation: s.Generation,
-		Version:    v.OrderRevision,
+		Version:    v.DesiredRevision,
 		Epoch:      r.Epoch,
 		SessionKey: r.SessionKey,
 		Ref:        &logv1.CopyRef{NodeId: node, CopyId: v.CopyId},
@@ -232,24 +232,24 @@ func (s View) Order(v *logv1.ClusterVolume, node uint64, prefetch func() []*logv
 	// Only the in-sync copies must have had the confirmed checkpoint.
 	isWriter := c == nil
 	if isWriter || c.Mirror.InSync {
-		order.Confirmed = r.Confirmed
+		desired.Confirmed = r.Confirmed
 	}
 
 	if !isWriter {
-		order.Ref.CopyId = c.CopyId
-		order.DiskTest = c.Mirror.DiskTest
-		order.Prefetch = prefetch()
-		return order
+		desired.Ref.CopyId = c.CopyId
+		desired.DiskTest = c.Mirror.DiskTest
+		desired.Prefetch = prefetch()
+		return desired
 	}
 
-	order.Writer = true
-	order.CatchUpBytesPerSecond = uint64(s.Settings.GetCatchUpMib()) << 20
+	desired.Writer = true
+	desired.CatchUpBytesPerSecond = uint64(s.Settings.GetCatchUpMib()) << 20
 	for _, other := range v.Copies {
 		if other.Mirror.GetCreated() {
-			order.Peers = append(order.Peers, s.peer(other, r.Restoring))
+			desired.Peers = append(desired.Peers, s.peer(other, r.Restoring))
 		}
 	}
-	return order
+	return desired
 }
 
 // peer returns a mirror as the writer's order shows it.

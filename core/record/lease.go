@@ -15,9 +15,9 @@ const (
 	RestartLeaseMs = 30_000
 )
 
-// Patience is how long the leader waits for a host whose machine is evidently running, in nanoseconds. It is about the
+// FenceGracePeriod is how long the leader waits for a host whose machine is evidently running, in nanoseconds. It is about the
 // window of the cautious lease.
-const Patience = 23_800 * Millisecond
+const FenceGracePeriod = 23_800 * Millisecond
 
 // MaxHostsOfDefaultLease is the number of hosts that send about as many Syncs with the default lease as 10,000 with the cautious one.
 const MaxHostsOfDefaultLease = 2_500

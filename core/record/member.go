@@ -73,19 +73,19 @@ func Named[T interface{ GetName() string }](list []T, name string) (none T) {
 
 func viewOf(pod *logv1.VM, container *blixardv1.Container) *logv1.VM {
 	name := container.Name
-	order := Named(pod.ContainerOrders, name)
+	desired := Named(pod.DesiredContainers, name)
 	reported := Named(pod.Status.GetContainers(), name)
 
 	view := logv1.Shallow(pod)
 	view.Name = bootspec.JoinName(pod.Name, name)
 	view.Spec = bootspec.SpecOf(pod.Spec, container)
 	view.WrittenSpec = vmspec.ContainerSpec(pod.WrittenSpec, name)
-	view.ContainerOrders = nil
-	view.Run = pod.Run && !order.GetStopped()
-	view.RunGeneration = order.GetRunGeneration()
-	view.FinishedRun = order.GetFinishedRun()
-	view.Status = containerStatus(pod, order, reported)
-	view.RestartMark = pendingRestart(pod, order, reported, view.Status.Attempt)
+	view.DesiredContainers = nil
+	view.Run = pod.Run && !desired.GetStopped()
+	view.RunGeneration = desired.GetRunGeneration()
+	view.FinishedRun = desired.GetFinishedRun()
+	view.Status = containerStatus(pod, desired, reported)
+	view.RestartMark = pendingRestart(pod, desired, reported, view.Status.Attempt)
 
 	view.Attachments = slices.DeleteFunc(view.Attachments, func(a *logv1.Attachment) bool { return a.Container != name })
 	view.Volumes = slices.DeleteFunc(view.Volumes, func(hold *logv1.VolumeHold) bool {
@@ -96,7 +96,7 @@ func viewOf(pod *logv1.VM, container *blixardv1.Container) *logv1.VM {
 
 // containerStatus returns the status of a container's view. The host's report about the container, which may be nil,
 // decides only while the VM runs.
-func containerStatus(pod *logv1.VM, order *logv1.ContainerOrder, reported *logv1.ContainerStatus) *logv1.VMStatus {
+func containerStatus(pod *logv1.VM, desired *logv1.DesiredContainer, reported *logv1.ContainerStatus) *logv1.VMStatus {
 	status := inheritedStatus(pod, reported)
 	isPodRunning := status.Phase == logv1.Phase_PHASE_RUNNING
 	hasEnded := isEnd(reported.GetPhase())
@@ -105,20 +105,20 @@ func containerStatus(pod *logv1.VM, order *logv1.ContainerOrder, reported *logv1
 	switch {
 	case pod.Deleting:
 		// The container ends with its VM.
-	case IsRunFinished(order):
-		showFinished(status, order, reported)
-		if order.Stopped || !pod.Run { // a stop also ends the phase FAILED, as for a VM
+	case IsRunFinished(desired):
+		showFinished(status, desired, reported)
+		if desired.Stopped || !pod.Run { // a stop also ends the phase FAILED, as for a VM
 			status.Phase = logv1.Phase_PHASE_STOPPED
 		}
-	case order.GetStopped() && !isPodRunning && !mayRun:
+	case desired.GetStopped() && !isPodRunning && !mayRun:
 		setPhase(status, logv1.Phase_PHASE_STOPPED, vocab.Stopped, "the container is stopped")
 	case !isPodRunning:
 		// The container is in the phase of its VM.
-	case reported == nil && order.GetStopped():
+	case reported == nil && desired.GetStopped():
 		setPhase(status, logv1.Phase_PHASE_STOPPED, vocab.Created, "the container has not been started")
 	case reported == nil:
 		setPhase(status, logv1.Phase_PHASE_PENDING, vocab.Created, "the container starts with the next start of its VM")
-	case hasEnded && !order.GetStopped() && pod.Status.AssignmentRevision < order.GetStartRevision():
+	case hasEnded && !desired.GetStopped() && pod.Status.AssignmentRevision < desired.GetStartRevision():
 		// A client that waits for this start must not see the old exit.
 		setPhase(status, logv1.Phase_PHASE_PENDING, vocab.StartAsked, text.StartRequested.With())
 	default:
@@ -159,19 +159,19 @@ func showReported(status *logv1.VMStatus, reported *logv1.ContainerStatus) {
 }
 
 // showFinished describes the end of a run. Only the instance in which it has ended has the details.
-func showFinished(status *logv1.VMStatus, order *logv1.ContainerOrder, reported *logv1.ContainerStatus) {
+func showFinished(status *logv1.VMStatus, desired *logv1.DesiredContainer, reported *logv1.ContainerStatus) {
 	status.Attempt = max(status.Attempt, 1)
-	if reported.GetFinished() && reported.RunGeneration == order.FinishedRun {
+	if reported.GetFinished() && reported.RunGeneration == desired.FinishedRun {
 		showReported(status, reported)
 		return
 	}
 
 	phase := logv1.Phase_PHASE_STOPPED
-	if order.ExitCode != 0 {
+	if desired.ExitCode != 0 {
 		phase = logv1.Phase_PHASE_FAILED
 	}
-	setPhase(status, phase, vocab.Exited, fmt.Sprint("the container has ended with exit code ", order.ExitCode))
-	status.ExitCode = order.ExitCode
+	setPhase(status, phase, vocab.Exited, fmt.Sprint("the container has ended with exit code ", desired.ExitCode))
+	status.ExitCode = desired.ExitCode
 	status.Failures = 0
 }
 
@@ -182,22 +182,22 @@ func setPhase(status *logv1.VMStatus, phase logv1.Phase, reason vocab.VMReason, 
 }
 
 // pendingRestart returns the RestartMark for a container whose reported start precedes an order to restart it, or nil.
-func pendingRestart(pod *logv1.VM, order *logv1.ContainerOrder, reported *logv1.ContainerStatus, attempt uint32) *logv1.RestartMark {
-	isOutdated := reported.GetAttempt() > 0 && reported.RunGeneration != order.GetRunGeneration()
-	if !isOutdated || order.GetStartRevision() == 0 || IsRunFinished(order) {
+func pendingRestart(pod *logv1.VM, desired *logv1.DesiredContainer, reported *logv1.ContainerStatus, attempt uint32) *logv1.RestartMark {
+	isOutdated := reported.GetAttempt() > 0 && reported.RunGeneration != desired.GetRunGeneration()
+	if !isOutdated || desired.GetStartRevision() == 0 || IsRunFinished(desired) {
 		return nil
 	}
-	return &logv1.RestartMark{Incarnation: pod.Placement.GetIncarnation().GetIndex(), Attempt: attempt, Revision: order.StartRevision}
+	return &logv1.RestartMark{Incarnation: pod.Placement.GetIncarnation().GetIndex(), Attempt: attempt, Revision: desired.StartRevision}
 }
 
 // IsRunFinished is HasFinished for the order of a container, which may be nil.
-func IsRunFinished(order *logv1.ContainerOrder) bool {
-	return order.GetFinishedRun() != 0 && order.FinishedRun == order.RunGeneration
+func IsRunFinished(desired *logv1.DesiredContainer) bool {
+	return desired.GetFinishedRun() != 0 && desired.FinishedRun == desired.RunGeneration
 }
 
 // HasOwnExit reports whether the end of a container was reported. Otherwise its view has the exit code of the VM.
 func HasOwnExit(pod *logv1.VM, container string) bool {
-	return isEnd(Named(pod.Status.GetContainers(), container).GetPhase()) || IsRunFinished(Named(pod.ContainerOrders, container))
+	return isEnd(Named(pod.Status.GetContainers(), container).GetPhase()) || IsRunFinished(Named(pod.DesiredContainers, container))
 }
 
 // IsAtRest reports whether a member is stopped, or has finished with exit code 0. Its pod is healthy without it.

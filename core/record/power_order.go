@@ -5,14 +5,14 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// NewPowerOrder returns the options of the request with a revision, or nil if it has none. vm is the record
+// NewPowerRequest returns the options of the request with a revision, or nil if it has none. vm is the record
 // before the request, or nil for a new VM.
-func NewPowerOrder(vm *logv1.VM, revision uint64, stopGraceMs *uint32, awaitClient bool) *logv1.PowerOrder {
+func NewPowerRequest(vm *logv1.VM, revision uint64, stopGraceMs *uint32, awaitClient bool) *logv1.PowerRequest {
 	if stopGraceMs == nil && !awaitClient {
 		return nil
 	}
 
-	return &logv1.PowerOrder{
+	return &logv1.PowerRequest{
 		Revision:      revision,
 		RunGeneration: vm.GetRunGeneration() + vm.GetPlacement().GetStarts(),
 		AwaitClient:   awaitClient,

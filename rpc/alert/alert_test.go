@@ -28,15 +28,15 @@ func (r *receiver) during(length time.Duration, keys ...string) (got string) {
 	}
 
 	for end := r.now.Add(length); r.now.Before(end); r.now = r.now.Add(checkInterval) {
-		news, after := r.tracker.update(r.now, present, r.delivered)
-		if news == nil || r.isDown {
+		notification, after := r.tracker.update(r.now, present, r.delivered)
+		if notification == nil || r.isDown {
 			continue
 		}
 		r.delivered = after
-		for _, alert := range news.Firing {
+		for _, alert := range notification.Firing {
 			got += "+" + keyOf(alert)
 		}
-		for _, alert := range news.Resolved {
+		for _, alert := range notification.Resolved {
 			got += "-" + keyOf(alert)
 		}
 	}

@@ -65,9 +65,9 @@ func (n *Notifier) check(ctx context.Context) error {
 		return nil
 	}
 
-	news, delivered := n.own.update(time.Now(), OfServer(status), n.ownDelivered)
-	if news != nil {
-		if err := n.send(ctx, view, news); err != nil {
+	notification, delivered := n.own.update(time.Now(), OfServer(status), n.ownDelivered)
+	if notification != nil {
+		if err := n.send(ctx, view, notification); err != nil {
 			return err
 		}
 		n.ownDelivered = delivered
@@ -97,11 +97,11 @@ func OfServer(status core.Status) []*blixardv1.Alert {
 func (n *Notifier) checkState(ctx context.Context, view *cluster.State) error {
 	now := time.Now()
 	webhook := view.AlertWebhook()
-	news, delivered := n.shared.update(now, Collect(view, n.Ingress.Certificates(), now), webhook.Delivered)
-	if news == nil {
+	notification, delivered := n.shared.update(now, Collect(view, n.Ingress.Certificates(), now), webhook.Delivered)
+	if notification == nil {
 		return nil
 	}
-	if err := n.send(ctx, view, news); err != nil {
+	if err := n.send(ctx, view, notification); err != nil {
 		return err
 	}
 
@@ -113,13 +113,13 @@ func (n *Notifier) checkState(ctx context.Context, view *cluster.State) error {
 	return nil
 }
 
-func (n *Notifier) send(ctx context.Context, view *cluster.State, news *blixardv1.WebhookMessage) error {
+func (n *Notifier) send(ctx context.Context, view *cluster.State, notification *blixardv1.WebhookMessage) error {
 	address, err := n.Keys.OpenWebhook(ctx, view.AlertWebhook())
 	if err != nil {
 		return err
 	}
 
-	news.ClusterId = view.Meta().GetClusterId()
-	news.Text = describe(news)
-	return Post(ctx, address, news)
+	notification.ClusterId = view.Meta().GetClusterId()
+	notification.Text = describe(notification)
+	return Post(ctx, address, notification)
 }

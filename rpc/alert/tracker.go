@@ -33,15 +33,15 @@ func parseKey(key string) *blixardv1.Alert {
 
 // update returns the news for a receiver that has got the alerts with the keys in delivered, or nil if there are none.
 // It also returns the keys that count as delivered once the receiver has accepted the news.
-func (t *tracker) update(now time.Time, present []*blixardv1.Alert, delivered []string) (news *blixardv1.WebhookMessage, after []string) {
+func (t *tracker) update(now time.Time, present []*blixardv1.Alert, delivered []string) (notification *blixardv1.WebhookMessage, after []string) {
 	t.observe(now, present, delivered)
 
-	news = &blixardv1.WebhookMessage{}
+	notification = &blixardv1.WebhookMessage{}
 	countByType := map[string]int{}
 	for _, key := range delivered {
 		alert := parseKey(key)
 		if _, lasts := t.seen[key]; !lasts {
-			news.Resolved = append(news.Resolved, alert)
+			notification.Resolved = append(notification.Resolved, alert)
 			continue
 		}
 		after = append(after, key)
@@ -50,19 +50,19 @@ func (t *tracker) update(now time.Time, present []*blixardv1.Alert, delivered []
 
 	for _, alert := range present {
 		key := keyOf(alert)
-		hasLasted := now.Sub(t.seen[key].first) >= Types[alert.Type].Patience
+		hasLasted := now.Sub(t.seen[key].first) >= Types[alert.Type].GracePeriod
 		if !hasLasted || countByType[alert.Type] >= maxOfType || slices.Contains(after, key) {
 			continue
 		}
-		news.Firing = append(news.Firing, alert)
+		notification.Firing = append(notification.Firing, alert)
 		after = append(after, key)
 		countByType[alert.Type]++
 	}
 
-	if len(news.Firing)+len(news.Resolved) == 0 {
+	if len(notification.Firing)+len(notification.Resolved) == 0 {
 		return nil, after
 	}
-	return news, after
+	return notification, after
 }
 
 // observe extends the periods of the present problems, and forgets those that have ended.

@@ -17,8 +17,8 @@ const (
 
 // Type is a type of alert.
 type Type struct {
-	// Patience is how long a problem must last before it is sent, because restarts and failovers cause it for a while.
-	Patience time.Duration
+	// GracePeriod is how long a problem must last before it is sent, because restarts and failovers cause it for a while.
+	GracePeriod time.Duration
 	// Meaning is the description in the manual.
 	Meaning string
 }

@@ -67,16 +67,16 @@ func withoutURL(err error) error {
 const maxTextBytes = 1900
 
 // describe returns the text of a message, with a line for each alert that fits.
-func describe(news *blixardv1.WebhookMessage) string {
+func describe(notification *blixardv1.WebhookMessage) string {
 	var lines []string
-	for _, alert := range news.Firing {
+	for _, alert := range notification.Firing {
 		lines = append(lines, fmt.Sprintf("%s: %.200s. Next: %.200s.", alert.Type, alert.Message, alert.Advice))
 	}
-	for _, alert := range news.Resolved {
+	for _, alert := range notification.Resolved {
 		lines = append(lines, fmt.Sprintf("Resolved: %s of %s.", alert.Type, alert.Subject))
 	}
 
-	text := "Blixard cluster " + news.ClusterId
+	text := "Blixard cluster " + notification.ClusterId
 	for i, line := range lines {
 		if len(text)+len(line) > maxTextBytes {
 			return fmt.Sprintf("%s\nAnd %d more: see 'blixard alert list'.", text, len(lines)-i)

@@ -23,8 +23,8 @@ import (
 type backupService struct {
 	editor
 	repositories backup.Repositories
-	// turn admits one call at a time to restic, because any viewer can list the backups, and each process needs much memory.
-	turn chan struct{}
+	// semaphore admits one call at a time to restic, because any viewer can list the backups, and each process needs much memory.
+	semaphore chan struct{}
 }
 
 // NewBackupService returns BackupService of the public API.
@@ -32,11 +32,11 @@ func NewBackupService(store backend.Store, changes *gate.Submitter, repositories
 	return backupService{editor{store, changes}, repositories, make(chan struct{}, 1)}
 }
 
-// takeTurn waits until no other call uses restic. The caller must call release.
-func (s backupService) takeTurn(ctx context.Context) (release func(), _ error) {
+// acquire waits until no other call uses restic. The caller must call release.
+func (s backupService) acquire(ctx context.Context) (release func(), _ error) {
 	select {
-	case s.turn <- struct{}{}:
-		return func() { <-s.turn }, nil
+	case s.semaphore <- struct{}{}:
+		return func() { <-s.semaphore }, nil
 	case <-ctx.Done():
 		return nil, context.Cause(ctx)
 	}
@@ -117,7 +117,7 @@ func findSubjects(subjects []corebackup.Subject, name string) (vms, volumes []st
 }
 
 func (s backupService) ListBackups(ctx context.Context, req *blixardv1.ListBackupsRequest) (*blixardv1.ListBackupsResponse, error) {
-	release, err := s.takeTurn(ctx)
+	release, err := s.acquire(ctx)
 	if err != nil {
 		return nil, err
 	}

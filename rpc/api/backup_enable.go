@@ -25,7 +25,7 @@ import (
 const enableTimeout = 5 * time.Minute
 
 func (s backupService) EnableBackups(ctx context.Context, req *blixardv1.EnableBackupsRequest) (*blixardv1.BackupStatus, error) {
-	release, err := s.takeTurn(ctx)
+	release, err := s.acquire(ctx)
 	if err != nil {
 		return nil, err
 	}

@@ -35,15 +35,15 @@ import (
 // guestService finds a VM's host in the local state, so that guests can be reached without a quorum.
 // The server then calls the same procedure on that host, with the VM's uid.
 type guestService struct {
-	store  backend.Store
-	hosts  *hostapi.Client
-	guests Guests
-	visits *gate.Visits
+	store   backend.Store
+	hosts   *hostapi.Client
+	guests  Guests
+	auditor *gate.Auditor
 }
 
 // NewGuestService returns GuestService of the public API.
-func NewGuestService(store backend.Store, hosts *hostapi.Client, guests Guests, visits *gate.Visits) blixardv1connect.GuestServiceHandler {
-	return guestService{store, hosts, guests, visits}
+func NewGuestService(store backend.Store, hosts *hostapi.Client, guests Guests, auditor *gate.Auditor) blixardv1connect.GuestServiceHandler {
+	return guestService{store, hosts, guests, auditor}
 }
 
 // Guests reaches the VMs on this host. Users see the texts of the errors, also on a node that is not a host.
@@ -74,10 +74,10 @@ func (s guestService) WriteVMConsole(
 	}
 
 	return &blixardv1.WriteVMConsoleResponse{}, s.callGuest(ctx, guestCall{
-		name:     req.Name,
-		visit:    logv1.VisitKind_VISIT_KIND_CONSOLE,
-		isTyping: len(req.Data) > 0,
-		local:    func(ctx context.Context, uid string) error { return s.guests.WriteConsole(ctx, uid, req.Data) },
+		name:      req.Name,
+		auditKind: logv1.AuditKind_AUDIT_KIND_CONSOLE,
+		isTyping:  len(req.Data) > 0,
+		local:     func(ctx context.Context, uid string) error { return s.guests.WriteConsole(ctx, uid, req.Data) },
 		remote: func(ctx context.Context, host blixardv1connect.GuestServiceClient) error {
 			_, err := host.WriteVMConsole(ctx, req)
 			return err
@@ -93,7 +93,7 @@ func (s guestService) SignalVM(ctx context.Context, req *blixardv1.SignalVMReque
 	return &blixardv1.SignalVMResponse{}, s.callGuest(ctx, guestCall{
 		name:      req.Name,
 		uid:       req.Uid,
-		visit:     logv1.VisitKind_VISIT_KIND_SIGNAL,
+		auditKind: logv1.AuditKind_AUDIT_KIND_SIGNAL,
 		withAgent: func(ctx context.Context, c *agent.Client) error { return c.SignalMain(ctx, req.Signal) },
 		remote: func(ctx context.Context, host blixardv1connect.GuestServiceClient) error {
 			_, err := host.SignalVM(ctx, req)
@@ -107,9 +107,9 @@ func (s guestService) ListVMProcesses(
 ) (*blixardv1.ListVMProcessesResponse, error) {
 	out := &blixardv1.ListVMProcessesResponse{}
 	err := s.callGuest(ctx, guestCall{
-		name:  req.Name,
-		uid:   req.Uid,
-		visit: logv1.VisitKind_VISIT_KIND_PROCESSES,
+		name:      req.Name,
+		uid:       req.Uid,
+		auditKind: logv1.AuditKind_AUDIT_KIND_PROCESSES,
 		withAgent: func(ctx context.Context, c *agent.Client) error {
 			list, err := c.ListProcesses(ctx)
 			for _, p := range list {
@@ -154,9 +154,9 @@ func isPaused(vm *logv1.VM) bool {
 // guestCall is a call that the host of a VM carries out.
 type guestCall struct {
 	name, uid string // an empty uid matches each VM
-	// visit is unset for a call that leaves no event. With isTyping, the call may continue an earlier visit.
-	visit    logv1.VisitKind
-	isTyping bool
+	// auditKind is unset for a call that leaves no event. With isTyping, the call may continue an earlier visit.
+	auditKind logv1.AuditKind
+	isTyping  bool
 	// One of local and withAgent is set, and is called on the host.
 	local     func(ctx context.Context, uid string) error
 	withAgent func(context.Context, *agent.Client) error
@@ -209,7 +209,7 @@ func (s guestService) callGuest(ctx context.Context, call guestCall) error {
 		}
 	}
 
-	if err := s.recordVisit(ctx, vm, host, call); err != nil {
+	if err := s.recordAuditEvent(ctx, vm, host, call); err != nil {
 		return err
 	}
 
@@ -219,12 +219,12 @@ func (s guestService) callGuest(ctx context.Context, call guestCall) error {
 	return s.callRemotely(ctx, vm, host, call)
 }
 
-func (s guestService) recordVisit(ctx context.Context, vm *logv1.VM, host *logv1.Node, call guestCall) error {
-	isRecorded := call.isTyping && s.visits.IsAtConsole(ctx, vm.Uid)
-	if call.visit == logv1.VisitKind_VISIT_KIND_UNSPECIFIED || isRecorded {
+func (s guestService) recordAuditEvent(ctx context.Context, vm *logv1.VM, host *logv1.Node, call guestCall) error {
+	isRecorded := call.isTyping && s.auditor.IsAtConsole(ctx, vm.Uid)
+	if call.auditKind == logv1.AuditKind_AUDIT_KIND_UNSPECIFIED || isRecorded {
 		return nil
 	}
-	return s.visits.Begin(ctx, &logv1.RecordVisitOp{Kind: call.visit, Name: call.name, VmUid: vm.Uid, Node: host.Name})
+	return s.auditor.Begin(ctx, &logv1.RecordAuditEventOp{Kind: call.auditKind, Name: call.name, VmUid: vm.Uid, Node: host.Name})
 }
 
 func (s guestService) callRemotely(ctx context.Context, vm *logv1.VM, host *logv1.Node, call guestCall) error {

@@ -33,14 +33,14 @@ func (s guestService) ExecVM(ctx context.Context, stream *execStream) error {
 		return err
 	}
 
-	visit := logv1.VisitKind_VISIT_KIND_EXEC
+	auditKind := logv1.AuditKind_AUDIT_KIND_EXEC
 	if start.Attach {
-		visit = logv1.VisitKind_VISIT_KIND_ATTACH
+		auditKind = logv1.AuditKind_AUDIT_KIND_ATTACH
 	}
 	return s.callGuest(ctx, guestCall{
 		name:      start.Name,
 		uid:       start.Uid,
-		visit:     visit,
+		auditKind: auditKind,
 		withAgent: func(ctx context.Context, c *agent.Client) error { return execLocally(ctx, c, start, stream) },
 		remote: func(ctx context.Context, host blixardv1connect.GuestServiceClient) error {
 			to, err := host.ExecVM(ctx)
@@ -262,9 +262,9 @@ func (s guestService) CopyToVM(
 	}
 
 	err := s.callGuest(ctx, guestCall{
-		name:  h.Name,
-		uid:   h.Uid,
-		visit: logv1.VisitKind_VISIT_KIND_COPY_TO,
+		name:      h.Name,
+		uid:       h.Uid,
+		auditKind: logv1.AuditKind_AUDIT_KIND_COPY_TO,
 		withAgent: func(ctx context.Context, c *agent.Client) error {
 			archive := chunk.NewReader(func() ([]byte, error) {
 				m, err := chunk.Receive(stream)
@@ -309,9 +309,9 @@ func (s guestService) CopyFromVM(
 	}
 
 	return s.callGuest(ctx, guestCall{
-		name:  req.Name,
-		uid:   req.Uid,
-		visit: logv1.VisitKind_VISIT_KIND_COPY_FROM,
+		name:      req.Name,
+		uid:       req.Uid,
+		auditKind: logv1.AuditKind_AUDIT_KIND_COPY_FROM,
 		withAgent: func(ctx context.Context, c *agent.Client) error {
 			archive := chunk.Writer(func(b []byte) error { return stream.Send(&blixardv1.CopyFromVMResponse{Data: b}) })
 			return c.CopyFrom(ctx, agent.Copy{Path: req.Path, FollowLink: req.FollowLink}, archive)

@@ -27,11 +27,11 @@ type savedLog struct {
 	isAll bool
 }
 
-// hostPatience is how long a host may take to open a log, before its saved tail is shown instead. A host that is
+// hostTimeout is how long a host may take to open a log, before its saved tail is shown instead. A host that is
 // silent in the cluster may still respond to this server, so it gets a short chance too.
 const (
-	hostPatience       = 10 * time.Second
-	silentHostPatience = time.Second
+	hostTimeout       = 10 * time.Second
+	silentHostTimeout = time.Second
 )
 
 // sendSavedLog sends the tails that servers keep of a console, and returns savedLog.isAll.
@@ -103,11 +103,11 @@ func (s vmService) probeLog(ctx context.Context, one *cluster.One, name string) 
 		return err
 	}
 
-	patience := hostPatience
+	timeout := hostTimeout
 	if s.hosts.IsSilent(one.Node) {
-		patience = silentHostPatience
+		timeout = silentHostTimeout
 	}
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 
 	_, log, err := s.openLog(ctx, &blixardv1.StreamVMLogsRequest{Name: name, TailBytes: 1})

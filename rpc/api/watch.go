@@ -122,7 +122,7 @@ type watchStep struct {
 
 // newWatchStep returns the changes that a state has after a revision. Only the last message has the new revision.
 func newWatchStep(req *blixardv1.WatchRequest, view *cluster.State, after uint64) (*watchStep, error) {
-	changes, ok := newsFor(req, view, after)
+	changes, ok := deltaFor(req, view, after)
 	if !ok {
 		return nil, apierr.Refuse(logv1.ErrorCode_ERROR_CODE_COMPACTED, "revision",
 			fmt.Sprintf("some changes since revision %d are no longer kept", after), "begin again with a List, or from 0")
@@ -135,7 +135,7 @@ func newWatchStep(req *blixardv1.WatchRequest, view *cluster.State, after uint64
 	return step, nil
 }
 
-func (w *watchStep) addChanges(changes cluster.News, view *cluster.State) {
+func (w *watchStep) addChanges(changes cluster.Delta, view *cluster.State) {
 	// All removals come first, because a name can be used again.
 	for _, removed := range changes.Removed {
 		if slices.Contains(w.request.Kinds, blixardv1.Kind(removed.Kind)) && matchesFilter(removed.Name, w.request.Name) {
@@ -387,8 +387,8 @@ const (
 	maxWatchItems = 500
 )
 
-// newsFor is like State.Since. From revision 0, a watch visits only the resources of its kinds, and uses the indexes for its filters.
-func newsFor(req *blixardv1.WatchRequest, view *cluster.State, after uint64) (news cluster.News, ok bool) {
+// deltaFor is like State.Since. From revision 0, a watch visits only the resources of its kinds, and uses the indexes for its filters.
+func deltaFor(req *blixardv1.WatchRequest, view *cluster.State, after uint64) (delta cluster.Delta, ok bool) {
 	wantsEvents := slices.Contains(req.Kinds, blixardv1.Kind_KIND_EVENT)
 	if after != 0 {
 		return view.Since(after, wantsEvents)
@@ -399,31 +399,31 @@ func newsFor(req *blixardv1.WatchRequest, view *cluster.State, after uint64) (ne
 	for _, kind := range slices.Compact(kinds) {
 		switch {
 		case req.Name != "":
-			news.Add(view, view.Resource(logv1.Kind(kind), req.Name))
+			delta.Add(view, view.Resource(logv1.Kind(kind), req.Name))
 		case kind == blixardv1.Kind_KIND_VM:
 			for vm := range candidateVMs(view, "", &blixardv1.ListVMsRequest{Node: req.Node, Labels: req.Labels}) {
-				news.Add(view, vm)
+				delta.Add(view, vm)
 			}
 		case kind == blixardv1.Kind_KIND_NODE:
-			news.Nodes = slices.Collect(cluster.Find[*logv1.Node](view, "", terms...))
+			delta.Nodes = slices.Collect(cluster.Find[*logv1.Node](view, "", terms...))
 		case kind == blixardv1.Kind_KIND_VOLUME:
-			news.Volumes = slices.Collect(cluster.Find[*logv1.ClusterVolume](view, "", terms...))
+			delta.Volumes = slices.Collect(cluster.Find[*logv1.ClusterVolume](view, "", terms...))
 		case kind == blixardv1.Kind_KIND_NETWORK:
-			news.Networks = slices.Collect(cluster.Find[*logv1.ClusterNetwork](view, "", terms...))
+			delta.Networks = slices.Collect(cluster.Find[*logv1.ClusterNetwork](view, "", terms...))
 		case kind == blixardv1.Kind_KIND_SNAPSHOT:
-			news.Snapshots = slices.Collect(cluster.Find[*logv1.VMSnapshot](view, "", terms...))
+			delta.Snapshots = slices.Collect(cluster.Find[*logv1.VMSnapshot](view, "", terms...))
 		case kind == blixardv1.Kind_KIND_IMAGE:
-			news.Images = slices.Collect(cluster.Find[*logv1.ArtifactRecord](view, "", terms...))
+			delta.Images = slices.Collect(cluster.Find[*logv1.ArtifactRecord](view, "", terms...))
 		}
 	}
 
 	if wantsEvents {
 		view.Events(0, func(event *logv1.Event) bool {
-			news.Events = append(news.Events, event)
+			delta.Events = append(delta.Events, event)
 			return true
 		})
 	}
-	return news, true
+	return delta, true
 }
 
 // nextView returns the local state once its revision exceeds after. If nothing changes until beat,

@@ -11,8 +11,8 @@ import (
 )
 
 const (
-	// surveyPatience is the longest time that a caller waits for a new survey.
-	surveyPatience = 500 * time.Millisecond
+	// surveyTimeout is the longest time that a caller waits for a new survey.
+	surveyTimeout = 500 * time.Millisecond
 	// surveyRest is the pause after a survey, in multiples of its duration. So surveys use at most 5% of one core.
 	surveyRest = 19
 )
@@ -43,7 +43,7 @@ func (s *Survey) Latest(ctx context.Context, view *cluster.State) *SurveyResult 
 		select {
 		case <-done:
 		case <-ctx.Done():
-		case <-time.After(surveyPatience):
+		case <-time.After(surveyTimeout):
 		}
 	}
 
@@ -66,14 +66,14 @@ func (s *Survey) start(view *cluster.State) <-chan struct{} {
 
 	rest := time.Until(s.restUntil)
 	isOutdated := s.last == nil || s.last.meta != view.Meta()
-	mayStart := s.done == nil && rest < surveyPatience
+	mayStart := s.done == nil && rest < surveyTimeout
 	if isOutdated && mayStart {
 		s.done = make(chan struct{})
 		go s.run(view, rest)
 	}
 
 	// If the last survey took longer than a caller waits, this one probably will too.
-	if s.took > surveyPatience {
+	if s.took > surveyTimeout {
 		return nil
 	}
 	return s.done

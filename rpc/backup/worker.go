@@ -142,14 +142,14 @@ func (w *Worker) runAndRecord(ctx context.Context, lockSession uint64, view *clu
 
 // runWatched runs a task and records its progress. A task that hangs fails, so that the other subjects get their turn.
 func (w *Worker) runWatched(ctx context.Context, lockSession uint64, view *cluster.State, task corebackup.Task) (*logv1.BackupResult, error) {
-	patience := maxSaveStall
+	stallTimeout := maxSaveStall
 	if task.Kind == corebackup.KindPruning {
-		patience = maxPruneTime
+		stallTimeout = maxPruneTime
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	watchdog := time.AfterFunc(patience, func() {
-		message := fmt.Sprintf("the work has made almost no progress for %.0f hours", patience.Hours())
+	watchdog := time.AfterFunc(stallTimeout, func() {
+		message := fmt.Sprintf("the work has made almost no progress for %.0f hours", stallTimeout.Hours())
 		cancel(apierr.Unavailable(message, "check the target, and the disks of the host and the server"))
 	})
 	defer watchdog.Stop()
@@ -163,7 +163,7 @@ func (w *Worker) runWatched(ctx context.Context, lockSession uint64, view *clust
 	progress := func(total uint64) {
 		before := readBytes.Swap(total)
 		if total/minProgressBytes > before/minProgressBytes {
-			watchdog.Reset(patience)
+			watchdog.Reset(stallTimeout)
 		}
 	}
 	inventory := func(change *logv1.InventoryChange) error {

@@ -27,8 +27,8 @@ func Pump(ctx context.Context, r io.ReadCloser, send func(data []byte, position 
 	for {
 		select {
 		case next := <-reads:
-			hasNews := len(next.data) > 0 || next.position != sentPosition
-			if hasNews {
+			hasChanges := len(next.data) > 0 || next.position != sentPosition
+			if hasChanges {
 				if err := send(next.data, next.position); err != nil {
 					return err
 				}

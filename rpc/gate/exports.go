@@ -27,7 +27,7 @@ var notExports = []string{
 }
 
 // ExportOf returns the audit event for the answer to a request, or nil if that answer is not an export.
-func ExportOf(path string, request any) *logv1.RecordVisitOp {
+func ExportOf(path string, request any) *logv1.RecordAuditEventOp {
 	// A change returns the resource that it has changed, and the request log has its user.
 	if _, isChange := request.(interface{ GetRequestId() string }); isChange {
 		return nil
@@ -39,19 +39,19 @@ func ExportOf(path string, request any) *logv1.RecordVisitOp {
 
 	switch req := request.(type) {
 	case *blixardv1.BackupClusterRequest:
-		return &logv1.RecordVisitOp{Kind: logv1.VisitKind_VISIT_KIND_EXPORT_STATE}
+		return &logv1.RecordAuditEventOp{Kind: logv1.AuditKind_AUDIT_KIND_EXPORT_STATE}
 	case *blixardv1.GetRecoverySheetRequest:
-		return &logv1.RecordVisitOp{Kind: logv1.VisitKind_VISIT_KIND_EXPORT_SHEET}
+		return &logv1.RecordAuditEventOp{Kind: logv1.AuditKind_AUDIT_KIND_EXPORT_SHEET}
 	case *blixardv1.DownloadImageRequest:
-		return &logv1.RecordVisitOp{Kind: logv1.VisitKind_VISIT_KIND_EXPORT_IMAGE, Name: Truncate(req.Name)}
+		return &logv1.RecordAuditEventOp{Kind: logv1.AuditKind_AUDIT_KIND_EXPORT_IMAGE, Name: Truncate(req.Name)}
 	case *blixardv1.ReadDiskRequest:
 		name := req.Volume
 		if req.Vm != "" { // the handler ignores the volume then
 			name = req.Vm + "/" + req.Disk
 		}
-		return &logv1.RecordVisitOp{Kind: logv1.VisitKind_VISIT_KIND_EXPORT_DISK, Name: Truncate(name)}
+		return &logv1.RecordAuditEventOp{Kind: logv1.AuditKind_AUDIT_KIND_EXPORT_DISK, Name: Truncate(name)}
 	}
-	return &logv1.RecordVisitOp{Kind: logv1.VisitKind_VISIT_KIND_EXPORT_OTHER, Name: Method(path)}
+	return &logv1.RecordAuditEventOp{Kind: logv1.AuditKind_AUDIT_KIND_EXPORT_OTHER, Name: Method(path)}
 }
 
 // A program that repeats one export must not push all other events out. Beyond this rate, only the log has the repetitions.
@@ -62,7 +62,7 @@ const (
 
 type exportKey struct {
 	principal, name string
-	kind            logv1.VisitKind
+	kind            logv1.AuditKind
 }
 
 type exportWindow struct {
@@ -71,7 +71,7 @@ type exportWindow struct {
 }
 
 // Export records that the caller in ctx gets a result of ExportOf. After an error, nothing may be sent to the caller.
-func (v *Visits) Export(ctx context.Context, export *logv1.RecordVisitOp) error {
+func (v *Auditor) Export(ctx context.Context, export *logv1.RecordAuditEventOp) error {
 	key := exportKey{principal: CallerOf(ctx).Name, name: export.Name, kind: export.Kind}
 	writeLog := func() {
 		v.log.Info("a user exports secrets or data", "user", key.principal, "kind", key.kind.String(), "name", key.name)
@@ -87,14 +87,14 @@ func (v *Visits) Export(ctx context.Context, export *logv1.RecordVisitOp) error 
 	})
 }
 
-func (v *Visits) isWindowFull(key exportKey) bool {
+func (v *Auditor) isWindowFull(key exportKey) bool {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	maps.DeleteFunc(v.exports, func(_ exportKey, window exportWindow) bool { return time.Since(window.start) >= exportWindowLength })
 	return v.exports[key].events >= maxEventsPerWindow
 }
 
-func (v *Visits) countEvent(key exportKey) {
+func (v *Auditor) countEvent(key exportKey) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	window, isOpen := v.exports[key]

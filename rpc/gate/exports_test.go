@@ -28,7 +28,7 @@ func TestEachExportHasItsOwnKind(t *testing.T) {
 			t.Fatal(err)
 		}
 
-		if gate.ExportOf(path, request.New().Interface()).GetKind() == logv1.VisitKind_VISIT_KIND_EXPORT_OTHER {
+		if gate.ExportOf(path, request.New().Interface()).GetKind() == logv1.AuditKind_AUDIT_KIND_EXPORT_OTHER {
 			t.Errorf("give %s a kind in ExportOf, or add it to notExports if its answer has no secrets and no data", gate.Method(path))
 		}
 	}

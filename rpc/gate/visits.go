@@ -13,19 +13,19 @@ import (
 )
 
 const (
-	// visitPatience is how long a visit waits for its event. Guests must stay reachable without a quorum.
-	visitPatience = 2 * time.Second
-	// visitRetry is the pause between two attempts to store an event.
-	visitRetry = time.Second
-	// maxUnrecordedVisits limits the visits whose events wait for a quorum.
-	maxUnrecordedVisits = 1000
-	// consoleVisit is how long the input of a console counts as one visit. Each key is a request of its own.
-	consoleVisit = 10 * time.Minute
+	// auditTimeout is how long a visit waits for its event. Guests must stay reachable without a quorum.
+	auditTimeout = 2 * time.Second
+	// auditRetry is the pause between two attempts to store an event.
+	auditRetry = time.Second
+	// maxUnrecordedEvents limits the visits whose events wait for a quorum.
+	maxUnrecordedEvents = 1000
+	// consoleAuditWindow is how long the input of a console counts as one visit. Each key is a request of its own.
+	consoleAuditWindow = 10 * time.Minute
 )
 
-// Visits records who enters which VM, and who gets an export: at once in the log of this server,
+// Auditor records who enters which VM, and who gets an export: at once in the log of this server,
 // and as an event when the cluster has a quorum.
-type Visits struct {
+type Auditor struct {
 	changes *Submitter
 	log     *slog.Logger
 	// stopping is closed when the server stops.
@@ -42,34 +42,34 @@ type Visits struct {
 
 type consoleUser struct{ principal, vmUID string }
 
-// NewVisits returns the Visits of a node, which retries events until stopping is closed.
-func NewVisits(changes *Submitter, log *slog.Logger, stopping <-chan struct{}) *Visits {
-	return &Visits{
+// NewAuditor returns the Visits of a node, which retries events until stopping is closed.
+func NewAuditor(changes *Submitter, log *slog.Logger, stopping <-chan struct{}) *Auditor {
+	return &Auditor{
 		changes:    changes,
 		log:        log,
 		stopping:   stopping,
-		unrecorded: make(chan struct{}, maxUnrecordedVisits),
+		unrecorded: make(chan struct{}, maxUnrecordedEvents),
 		consoles:   map[consoleUser]time.Time{},
 		exports:    map[exportKey]exportWindow{},
 	}
 }
 
 // Begin completes a visit with the caller in ctx and the time, and records it. After an error, the caller must not enter.
-func (v *Visits) Begin(ctx context.Context, visit *logv1.RecordVisitOp) error {
-	return v.record(ctx, visit, func() {
-		v.log.Info("a user enters a VM", "user", visit.Principal, "vm", visit.Name, "kind", visit.Kind.String())
-		if visit.Kind == logv1.VisitKind_VISIT_KIND_CONSOLE {
-			v.rememberConsole(consoleUser{visit.Principal, visit.VmUid}, time.Now())
+func (v *Auditor) Begin(ctx context.Context, event *logv1.RecordAuditEventOp) error {
+	return v.record(ctx, event, func() {
+		v.log.Info("a user enters a VM", "user", event.Principal, "vm", event.Name, "kind", event.Kind.String())
+		if event.Kind == logv1.AuditKind_AUDIT_KIND_CONSOLE {
+			v.rememberConsole(consoleUser{event.Principal, event.VmUid}, time.Now())
 		}
 	})
 }
 
 // record refuses a visit, or calls onAdmitted and then stores its event.
-func (v *Visits) record(ctx context.Context, visit *logv1.RecordVisitOp, onAdmitted func()) error {
+func (v *Auditor) record(ctx context.Context, event *logv1.RecordAuditEventOp, onAdmitted func()) error {
 	caller := CallerOf(ctx)
 	now := time.Now()
-	visit.Principal = caller.Name
-	visit.WallTime = now.UnixNano()
+	event.Principal = caller.Name
+	event.WallTime = now.UnixNano()
 
 	if err := v.changes.budgets.spend(caller.Principal, 0, now); err != nil {
 		return err
@@ -89,21 +89,21 @@ func (v *Visits) record(ctx context.Context, visit *logv1.RecordVisitOp, onAdmit
 
 	stored := make(chan struct{})
 	go func() {
-		v.storeEvent(context.WithoutCancel(ctx), visit)
+		v.storeEvent(context.WithoutCancel(ctx), event)
 		<-v.unrecorded
 		close(stored)
 	}()
 	if v.changes.store.Status().Quorum {
 		select {
 		case <-stored:
-		case <-time.After(visitPatience):
+		case <-time.After(auditTimeout):
 		}
 	}
 	return nil
 }
 
 // enqueue takes a place for an event, and reports whether one was free.
-func (v *Visits) enqueue() bool {
+func (v *Auditor) enqueue() bool {
 	select {
 	case v.unrecorded <- struct{}{}:
 		return true
@@ -113,13 +113,13 @@ func (v *Visits) enqueue() bool {
 }
 
 // storeEvent repeats one request until it has an answer. The server sends it, because the user may be removed by then.
-func (v *Visits) storeEvent(ctx context.Context, visit *logv1.RecordVisitOp) {
+func (v *Auditor) storeEvent(ctx context.Context, event *logv1.RecordAuditEventOp) {
 	store := v.changes.store
 	server := CallerOf(AsServer(ctx, store.Identity()))
 	change := &backend.Change{}
 	for {
 		change.Err = nil
-		change.Command = &logv1.Command{Principal: server.Name, Credential: server.Credential, Op: &logv1.Command_RecordVisit{RecordVisit: visit}}
+		change.Command = &logv1.Command{Principal: server.Name, Credential: server.Credential, Op: &logv1.Command_RecordAuditEvent{RecordAuditEvent: event}}
 		store.Execute(ctx, change)
 		if !isOutcomeUnknown(change.Err) {
 			break
@@ -128,25 +128,25 @@ func (v *Visits) storeEvent(ctx context.Context, visit *logv1.RecordVisitOp) {
 		select {
 		case <-v.stopping:
 			return
-		case <-time.After(visitRetry):
+		case <-time.After(auditRetry):
 		}
 	}
 
 	if change.Err != nil {
-		v.log.Warn("an access has no event", "user", visit.Principal, "kind", visit.Kind.String(), "name", visit.Name, "error", change.Err)
+		v.log.Warn("an access has no event", "user", event.Principal, "kind", event.Kind.String(), "name", event.Name, "error", change.Err)
 	}
 }
 
 // IsAtConsole reports whether the caller in ctx has lately begun a visit at the console of a VM.
-func (v *Visits) IsAtConsole(ctx context.Context, vmUID string) bool {
+func (v *Auditor) IsAtConsole(ctx context.Context, vmUID string) bool {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	return time.Since(v.consoles[consoleUser{CallerOf(ctx).Name, vmUID}]) < consoleVisit
+	return time.Since(v.consoles[consoleUser{CallerOf(ctx).Name, vmUID}]) < consoleAuditWindow
 }
 
-func (v *Visits) rememberConsole(user consoleUser, now time.Time) {
+func (v *Auditor) rememberConsole(user consoleUser, now time.Time) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	maps.DeleteFunc(v.consoles, func(_ consoleUser, began time.Time) bool { return now.Sub(began) >= consoleVisit })
+	maps.DeleteFunc(v.consoles, func(_ consoleUser, began time.Time) bool { return now.Sub(began) >= consoleAuditWindow })
 	v.consoles[user] = now
 }

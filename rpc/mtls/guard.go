@@ -29,9 +29,9 @@ type Guard struct {
 	surveying sync.Mutex
 	surveyed  time.Time
 
-	mu    sync.Mutex
-	heard map[string]time.Time // by key: when the server was last accepted
-	last  time.Time            // when any server was last accepted
+	mu           sync.Mutex
+	lastAccepted map[string]time.Time // by key: when the server was last accepted
+	last         time.Time            // when any server was last accepted
 	// verdict is written with both locks held, so either is enough to read it.
 	verdict verdict
 	// absent is true from a time without contact until half of the servers, and at least two, have agreed on a CA.
@@ -55,7 +55,7 @@ func isMajority(count, total int) bool { return 2*count > total }
 
 // NewGuard returns the guard of a node.
 func NewGuard(t *TLS, log *slog.Logger) *Guard {
-	return &Guard{tls: t, log: log, now: time.Now, heard: map[string]time.Time{}}
+	return &Guard{tls: t, log: log, now: time.Now, lastAccepted: map[string]time.Time{}}
 }
 
 // Accepts reports whether the node may act on the word of a stored server. Accepts may block for a second.
@@ -67,7 +67,7 @@ func (g *Guard) Accepts(key string, stored func() []Contact) bool {
 		g.absent = true
 	}
 	wasRefused := g.verdict.refuses(key)
-	wasSilent := now.Sub(g.heard[key]) > silence
+	wasSilent := now.Sub(g.lastAccepted[key]) > silence
 	if !wasRefused && !wasSilent {
 		g.recordContact(key, now)
 		g.mu.Unlock()
@@ -89,7 +89,7 @@ func (g *Guard) Accepts(key string, stored func() []Contact) bool {
 
 // recordContact notes that a server was accepted. The caller holds mu.
 func (g *Guard) recordContact(key string, now time.Time) {
-	g.heard[key] = now
+	g.lastAccepted[key] = now
 	g.last = now
 }
 

@@ -13,8 +13,8 @@ import (
 type lane string
 
 const (
-	// heartbeatLane has Raft's heartbeats, votes and rounds, all of which are small.
-	heartbeatLane lane = "heartbeats"
+	// raftHeartbeatLane has Raft's heartbeats, votes and rounds, all of which are small.
+	raftHeartbeatLane lane = "heartbeats"
 	// leaseLane has Syncs and Grants. They stay in order, because a Grant may continue its predecessor.
 	leaseLane lane = "leases"
 	// logLane has Raft's appends, forwarded requests and all else.
@@ -26,7 +26,7 @@ const (
 // laneOf returns the lane of a message.
 func laneOf(m core.Message) lane {
 	if m.Raft == nil {
-		if m.Envelope.GetSync() != nil || m.Envelope.GetGrant() != nil {
+		if m.Envelope.GetHeartbeat() != nil || m.Envelope.GetGrant() != nil {
 			return leaseLane
 		}
 		return logLane
@@ -36,12 +36,12 @@ func laneOf(m core.Message) lane {
 	case raftpb.MsgApp, raftpb.MsgAppResp:
 		return logLane
 	default:
-		return heartbeatLane
+		return raftHeartbeatLane
 	}
 }
 
 // isUrgent reports whether the packets of a lane should pass others on a full link.
-func (l lane) isUrgent() bool { return l == heartbeatLane || l == leaseLane }
+func (l lane) isUrgent() bool { return l == raftHeartbeatLane || l == leaseLane }
 
 // ackTimeout returns how long the data of a lane may stay unacknowledged. The receiver's kernel acknowledges, so a
 // busy process causes no timeout until its buffer is full.

@@ -16,11 +16,11 @@ import (
 	"github.com/blixard/blixard/vmm/network/netnstest"
 )
 
-// sendToVariable makes the test binary run sendSyncs, with the address that the variable has.
+// sendToVariable makes the test binary run sendHeartbeats, with the address that the variable has.
 const sendToVariable = "BLIXARD_TEST_SEND_TO"
 
-// sendSyncs sends node 2 a Sync every 100 ms, whose nonce is the time. It prints each PeerLost, and never returns.
-func sendSyncs(address string) {
+// sendHeartbeats sends node 2 a Sync every 100 ms, whose nonce is the time. It prints each PeerLost, and never returns.
+func sendHeartbeats(address string) {
 	sender := &end{id: 1, Peers: New(Config{Deliver: func(in core.Input) { fmt.Printf("%T\n", in) }})}
 	sender.Identify(core.Identity{ClusterID: "test", ID: 1})
 	for now := range time.Tick(100 * time.Millisecond) {
@@ -88,7 +88,7 @@ func TestLargeMessagesDelayNoRenewal(t *testing.T) {
 	raftMessage := func(kind raftpb.MessageType) func(*core.Message) {
 		return func(m *core.Message) { m.Raft = &raftpb.Message{Type: &kind} }
 	}
-	sync := func(*core.Message) {}
+	heartbeat := func(*core.Message) {}
 	grant := func(m *core.Message) { m.Envelope.Body = &logv1.Envelope_Grant{Grant: &logv1.Grant{}} }
 	forward := func(m *core.Message) { m.Envelope.Body = &logv1.Envelope_Forward{Forward: &logv1.Forward{}} }
 
@@ -96,9 +96,9 @@ func TestLargeMessagesDelayNoRenewal(t *testing.T) {
 		"a heartbeat passes an append":         {raftMessage(raftpb.MsgApp), raftMessage(raftpb.MsgHeartbeat)},
 		"a vote passes an append":              {raftMessage(raftpb.MsgApp), raftMessage(raftpb.MsgVote)},
 		"a Grant passes an append":             {raftMessage(raftpb.MsgApp), grant},
-		"a Sync passes a forwarded request":    {forward, sync},
+		"a Sync passes a forwarded request":    {forward, heartbeat},
 		"a heartbeat passes a Grant":           {grant, raftMessage(raftpb.MsgHeartbeat)},
-		"a heartbeat's response passes a Sync": {sync, raftMessage(raftpb.MsgHeartbeatResp)},
+		"a heartbeat's response passes a Sync": {heartbeat, raftMessage(raftpb.MsgHeartbeatResp)},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

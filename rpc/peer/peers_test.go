@@ -82,7 +82,7 @@ func (e *end) shutDown() {
 
 func (e *end) messageTo(x *end, nonce uint64) core.Message {
 	return core.Message{To: x.id, Address: x.address, Envelope: &logv1.Envelope{
-		ClusterId: "test", From: e.id, To: x.id, Body: &logv1.Envelope_Sync{Sync: &logv1.Sync{Nonce: nonce}}}}
+		ClusterId: "test", From: e.id, To: x.id, Body: &logv1.Envelope_Heartbeat{Heartbeat: &logv1.Heartbeat{Nonce: nonce}}}}
 }
 
 func (e *end) nextInput(t *testing.T) core.Input {
@@ -96,7 +96,7 @@ func (e *end) nextInput(t *testing.T) core.Input {
 	}
 }
 
-func nonceOf(in core.Input) uint64 { return in.(core.Receive).Envelope.GetSync().GetNonce() }
+func nonceOf(in core.Input) uint64 { return in.(core.Receive).Envelope.GetHeartbeat().GetNonce() }
 
 func TestPeersDeliverInOrder(t *testing.T) {
 	for _, tls := range []*mtls.TLS{nil, newKey(t, "n")} {
@@ -152,8 +152,8 @@ func TestFullPeerQueueDropsOldest(t *testing.T) {
 	for i := range uint64(maxQueue + 10) {
 		q.push(a.messageTo(dead, i))
 	}
-	if l := q.take(); len(l) != maxQueue || l[0].Envelope.GetSync().Nonce != 10 {
-		t.Errorf("the queue kept %d, from %d", len(l), l[0].Envelope.GetSync().Nonce)
+	if l := q.take(); len(l) != maxQueue || l[0].Envelope.GetHeartbeat().Nonce != 10 {
+		t.Errorf("the queue kept %d, from %d", len(l), l[0].Envelope.GetHeartbeat().Nonce)
 	}
 }
 
@@ -260,7 +260,7 @@ func TestSnapshotLetsHeartbeatsPass(t *testing.T) {
 // TestMain also serves as the peer process that a test kills, and as a sender in another network namespace.
 func TestMain(m *testing.M) {
 	if address := os.Getenv(sendToVariable); address != "" {
-		sendSyncs(address)
+		sendHeartbeats(address)
 	}
 	if os.Getenv("BLIXARD_TEST_PEER") == "" {
 		os.Exit(m.Run())

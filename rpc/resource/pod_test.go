@@ -18,7 +18,7 @@ func podWithJob(phase logv1.Phase) *logv1.VM {
 			{Name: "job", RestartPolicy: blixardv1.RestartPolicy_RESTART_POLICY_NEVER},
 			{Name: "web", StartAfter: []*blixardv1.Dependency{afterJob}},
 		}}}},
-		ContainerOrders: []*logv1.ContainerOrder{{Name: "job", RunGeneration: 1}, {Name: "web", RunGeneration: 1}},
+		DesiredContainers: []*logv1.DesiredContainer{{Name: "job", RunGeneration: 1}, {Name: "web", RunGeneration: 1}},
 		Status: &logv1.VMStatus{Phase: phase, Attempt: 1, Containers: []*logv1.ContainerStatus{
 			{Name: "job", Phase: logv1.Phase_PHASE_RUNNING, Attempt: 1, RunGeneration: 1},
 			{Name: "web", Phase: logv1.Phase_PHASE_PENDING, Reason: string(vocab.Waiting)},
@@ -40,8 +40,8 @@ func TestInterruptedJobHasNotEnded(t *testing.T) {
 
 func TestWaitForContainerEndsWithFailureOfItsJob(t *testing.T) {
 	pod := podWithJob(logv1.Phase_PHASE_RUNNING)
-	pod.ContainerOrders[0].FinishedRun = 1
-	pod.ContainerOrders[0].ExitCode = 3
+	pod.DesiredContainers[0].FinishedRun = 1
+	pod.DesiredContainers[0].ExitCode = 3
 	if _, err := ContainerFulfils(pod, "web", blixardv1.VMCondition_VM_CONDITION_STARTED, 0); err.GetAdvice() != "blixard logs pod/job" {
 		t.Errorf("the wait returns %v", err)
 	}

@@ -16,46 +16,46 @@ func (w *World) ReportVolumes(id uint64, percent uint32) {
 	defer w.Unlock()
 
 	host := w.State.Node(id).Host
-	revision, orders := w.State.VolumeOrders(id)
+	revision, desiredVolumes := w.State.DesiredVolumes(id)
 	inventory := &logv1.VolumeInventory{Revision: revision, Sequence: host.VolumeSequence + 1}
-	for _, order := range orders {
-		report, exists := w.reportVolume(id, order, percent)
+	for _, desired := range desiredVolumes {
+		report, exists := w.reportVolume(id, desired, percent)
 		if exists {
 			inventory.Volumes = append(inventory.Volumes, report)
 		}
 	}
 
-	if news := w.State.UnrecordedVolumes(id, inventory); news != nil {
-		op := &logv1.HostReportOp{NodeId: id, BootId: host.BootId, Epoch: host.Epoch, Volumes: news}
+	if delta := w.State.UnrecordedVolumes(id, inventory); delta != nil {
+		op := &logv1.HostReportOp{NodeId: id, BootId: host.BootId, Epoch: host.Epoch, Volumes: delta}
 		w.Apply(&logv1.Command{Op: &logv1.Command_HostReport{HostReport: op}})
 	}
 }
 
 // reportVolume returns the report of a host that has carried out one order, and whether the host has the volume then.
-func (w *World) reportVolume(hostID uint64, order *logv1.VolumeOrder, percent uint32) (report *logv1.VolumeReport, exists bool) {
+func (w *World) reportVolume(hostID uint64, desired *logv1.DesiredVolume, percent uint32) (report *logv1.VolumeReport, exists bool) {
 	report = &logv1.VolumeReport{
-		Uid:     order.Uid,
-		Name:    order.Name,
-		Format:  order.Format,
-		SizeMib: order.SizeMib,
-		CopyId:  order.CopyId,
-		Label:   &logv1.CopyLabel{Wrote: order.Epoch, InSyncCopies: order.InSyncCopies},
+		Uid:     desired.Uid,
+		Name:    desired.Name,
+		Format:  desired.Format,
+		SizeMib: desired.SizeMib,
+		CopyId:  desired.CopyId,
+		Label:   &logv1.CopyLabel{Wrote: desired.Epoch, InSyncCopies: desired.InSyncCopies},
 	}
-	if order.Replication != nil {
+	if desired.Replication != nil {
 		report.Replication = &logv1.ReplicationReport{Key: fmt.Appendf(nil, "%32d", hostID)} // any 32 bytes of this host
 	}
 
 	// A guest that was started before its disk got copies writes the file without a session.
-	owner := w.State.VMByUID(order.Owner)
+	owner := w.State.VMByUID(desired.Owner)
 	awaitsSpec := owner != nil && owner.Status.GetSpecGeneration() != owner.SpecGeneration
-	writesDirectly := awaitsSpec && order.Replication.GetSessionKey() == nil
-	if order.Replication.GetWriter() && !writesDirectly {
-		w.reportReplicationSession(report.Replication, order.Replication, percent)
+	writesDirectly := awaitsSpec && desired.Replication.GetSessionKey() == nil
+	if desired.Replication.GetWriter() && !writesDirectly {
+		w.reportReplicationSession(report.Replication, desired.Replication, percent)
 	}
 
-	isWriter := order.Replication == nil || order.Replication.Writer
-	awaitsStart := awaitsSpec && isWriter && !order.Created
-	return report, !order.Remove && !awaitsStart
+	isWriter := desired.Replication == nil || desired.Replication.Writer
+	awaitsStart := awaitsSpec && isWriter && !desired.Created
+	return report, !desired.Remove && !awaitsStart
 }
 
 // heldPercent is the progress of a verification while World.HoldsVerifications is set.
@@ -63,17 +63,17 @@ const heldPercent = 42
 
 // reportReplicationSession adds the work of a writer's session to its report. A report has only one change, so that of a later
 // mirror replaces that of an earlier one.
-func (w *World) reportReplicationSession(report *logv1.ReplicationReport, order *logv1.ReplicationOrder, percent uint32) {
+func (w *World) reportReplicationSession(report *logv1.ReplicationReport, desired *logv1.DesiredReplication, percent uint32) {
 	propose := func(kind logv1.InSyncChangeKind) *logv1.InSyncChange {
-		report.Change = &logv1.InSyncChange{Kind: kind, Version: order.Version, SessionKey: report.Key}
+		report.Change = &logv1.InSyncChange{Kind: kind, Version: desired.Version, SessionKey: report.Key}
 		return report.Change
 	}
-	if !slices.Equal(order.SessionKey, report.Key) {
+	if !slices.Equal(desired.SessionKey, report.Key) {
 		propose(logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_OPEN)
 		return
 	}
 
-	for _, mirror := range order.Peers {
+	for _, mirror := range desired.Peers {
 		isVerifying := mirror.Verification != nil
 		switch {
 		case isVerifying && w.IsDropping.Load():
@@ -113,8 +113,8 @@ func (w *World) ReportVMs(id uint64) {
 	op := &logv1.HostReportOp{NodeId: id, BootId: host.BootId, Epoch: host.Epoch}
 	w.State.Placed(id, func(vm *logv1.VM) bool {
 		observed := w.ObserveRunning(vm)
-		isNews := observed.Attempt != vm.Status.GetAttempt() || observed.AssignmentRevision != vm.Status.GetAssignmentRevision()
-		if isNews {
+		isChange := observed.Attempt != vm.Status.GetAttempt() || observed.AssignmentRevision != vm.Status.GetAssignmentRevision()
+		if isChange {
 			op.Observations = append(op.Observations, observed)
 		}
 		return true
@@ -147,9 +147,9 @@ func (w *World) ObserveRunning(vm *logv1.VM) *logv1.Observation {
 		observed.SpecGeneration = vm.SpecGeneration
 	}
 
-	for _, order := range vm.ContainerOrders {
-		status := &logv1.ContainerStatus{Name: order.Name, Phase: logv1.Phase_PHASE_RUNNING, Attempt: order.RunGeneration, RunGeneration: order.RunGeneration}
-		if order.Stopped {
+	for _, desired := range vm.DesiredContainers {
+		status := &logv1.ContainerStatus{Name: desired.Name, Phase: logv1.Phase_PHASE_RUNNING, Attempt: desired.RunGeneration, RunGeneration: desired.RunGeneration}
+		if desired.Stopped {
 			status.Phase = logv1.Phase_PHASE_STOPPED
 		}
 		observed.Containers = append(observed.Containers, status)

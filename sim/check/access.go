@@ -54,8 +54,8 @@ func (ck *accessChecker) onStep(w *env, m *world.Machine, out *core.Output) {
 }
 
 func (ck *accessChecker) onEntry(w *env, entry []cluster.Change) {
-	if visit := ck.acceptedCommand(entry).GetRecordVisit(); visit != nil && !hasEventOf(entry, visit) {
-		w.FailRun("a visit has an event", "%v has none", visit)
+	if auditEvent := ck.acceptedCommand(entry).GetRecordAuditEvent(); auditEvent != nil && !hasEventOf(entry, auditEvent) {
+		w.FailRun("a visit has an event", "%v has none", auditEvent)
 	}
 
 	for i := range entry {
@@ -80,12 +80,12 @@ func (ck *accessChecker) onEntry(w *env, entry []cluster.Change) {
 	}
 }
 
-func hasEventOf(entry []cluster.Change, visit *logv1.RecordVisitOp) bool {
+func hasEventOf(entry []cluster.Change, auditEvent *logv1.RecordAuditEventOp) bool {
 	return slices.ContainsFunc(entry, func(change cluster.Change) bool {
 		event, _ := change.Record.(*logv1.Event)
-		if strings.Contains(visit.Kind.String(), "EXPORT") {
-			return vocab.TypeOf(event) == vocab.EventDataExported && event.Principal == visit.Principal
+		if strings.Contains(auditEvent.Kind.String(), "EXPORT") {
+			return vocab.TypeOf(event) == vocab.EventDataExported && event.Principal == auditEvent.Principal
 		}
-		return vocab.TypeOf(event) == vocab.EventVMEntered && event.Principal == visit.Principal && event.VmUid == visit.VmUid
+		return vocab.TypeOf(event) == vocab.EventVMEntered && event.Principal == auditEvent.Principal && event.VmUid == auditEvent.VmUid
 	})
 }

@@ -192,7 +192,7 @@ func (ck *apiChecker) checkPage(call *frontend.Call, rest []proto.Message) {
 // wrongWatch checks the first message of a watch of VMs: it has each matching VM that has changed, and no VM that does not match.
 func wrongWatch(call *frontend.Call, request *blixardv1.WatchRequest) string {
 	state := call.Handler.State
-	news, isKept := state.Since(request.Revision, withoutEvents)
+	delta, isKept := state.Since(request.Revision, withoutEvents)
 	if isKept != (call.Err == nil) {
 		return fmt.Sprint("the state has the changes: ", isKept)
 	}
@@ -204,7 +204,7 @@ func wrongWatch(call *frontend.Call, request *blixardv1.WatchRequest) string {
 	matches := func(vm *logv1.VM) bool {
 		return passesFilter(vm.Name, request.Name) && passesFilter(vm.Placement.GetNode(), request.Node)
 	}
-	changed := selectRecords(slices.Values(news.VMs), request.Labels, matches)
+	changed := selectRecords(slices.Values(delta.VMs), request.Labels, matches)
 	if len(answer.Vms) != len(changed) || answer.Revision != state.Revision() {
 		return fmt.Sprintf("the watch has %d VMs at %d, want %d at %d", len(answer.Vms), answer.Revision, len(changed), state.Revision())
 	}
@@ -214,7 +214,7 @@ func wrongWatch(call *frontend.Call, request *blixardv1.WatchRequest) string {
 		}
 	}
 
-	for _, removed := range news.Removed {
+	for _, removed := range delta.Removed {
 		isWatched := request.Revision != 0 && removed.Kind == logv1.Kind_KIND_VM && passesFilter(removed.Name, request.Name)
 		if isWatched && !slices.ContainsFunc(answer.Removed, func(r *blixardv1.Removal) bool { return r.Uid == removed.Uid }) {
 			return "the watch lacks the removal of " + removed.Name

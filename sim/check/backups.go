@@ -76,7 +76,7 @@ func (ck *backupsChecker) subscribe(w *env) {
 func (ck *backupsChecker) onEntry(w *env, entry []cluster.Change) {
 	cmd := w.access.acceptedCommand(entry)
 	checkBackupSettings(w, cmd, entry)
-	checkBackupOrders(w, cmd, entry)
+	checkBackupRequests(w, cmd, entry)
 	if cmd.GetEnableBackups() != nil {
 		ck.configuredAt = w.Now
 	}

@@ -36,7 +36,7 @@ func wrongInTask(e backups.Begun) string {
 		}
 
 		status := e.State.BackupStatus(volume.Uid)
-		isRequested := status.GetOrder().GetReadAll() && status.Order.Revision > status.Saved.GetRevision()
+		isRequested := status.GetRequest().GetReadAll() && status.Request.Revision > status.Saved.GetRevision()
 		if !task.ReadAll && (isRequested || status.GetSaved() == nil || status.Saved.MissedChange) {
 			return "and must read all of " + volume.Name
 		}
@@ -57,9 +57,9 @@ func wrongInTask(e backups.Begun) string {
 	return ""
 }
 
-// checkBackupOrders checks that "restored data are due at once", and the cluster's state after each other backup.
+// checkBackupRequests checks that "restored data are due at once", and the cluster's state after each other backup.
 // cmd is the accepted request of the entry, or nil.
-func checkBackupOrders(w *env, cmd *logv1.Command, entry []cluster.Change) {
+func checkBackupRequests(w *env, cmd *logv1.Command, entry []cluster.Change) {
 	if config := newest.Named[*logv1.BackupConfig](w.before, ""); config == nil || config.Disabled {
 		return
 	}
@@ -75,11 +75,11 @@ func checkBackupOrders(w *env, cmd *logv1.Command, entry []cluster.Change) {
 	}
 
 	for _, uid := range due {
-		isOrdered := slices.ContainsFunc(entry, func(change cluster.Change) bool {
+		isRequested := slices.ContainsFunc(entry, func(change cluster.Change) bool {
 			status, _ := change.Record.(*logv1.BackupStatus)
-			return status.GetUid() == uid && status.Order.GetRevision() == change.Index
+			return status.GetUid() == uid && status.Request.GetRevision() == change.Index
 		})
-		if !isOrdered {
+		if !isRequested {
 			w.FailRun(FollowsSchedule, "index %d: %s is not due after %v", w.Newest.Index, uid, cmd)
 		}
 	}

@@ -61,17 +61,17 @@ func (ck *blameChecker) onStep(e world.NodeStepped) {
 	}
 	ck.noteInjection(e.Daemon, in)
 
-	sync := in.Envelope.GetSync()
-	if sync == nil {
+	heartbeat := in.Envelope.GetHeartbeat()
+	if heartbeat == nil {
 		return
 	}
-	isFromMember := in.Envelope.Generation == ck.w.Generation && ck.w.Newest.Nodes[sync.NodeId].GetKey() == in.Sender.Key
+	isFromMember := in.Envelope.Generation == ck.w.Generation && ck.w.Newest.Nodes[heartbeat.NodeId].GetKey() == in.Sender.Key
 	if !isFromMember {
 		return
 	}
 
 	now := e.Daemon.Node.Status().LeaderTime
-	from := blameLink{term: now.Term, node: sync.NodeId, boot: sync.BootId}
+	from := blameLink{term: now.Term, node: heartbeat.NodeId, boot: heartbeat.BootId}
 	ck.received[from] = append(ck.received[from], now.Logged)
 }
 

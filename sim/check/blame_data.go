@@ -35,9 +35,9 @@ func (l *dataLosses) checkEntry(before newest.Records, changes []cluster.Change)
 		// A copy that is promoted or found may be lost before it was ever ready.
 		oldPhase := before.Volume(volume.Name).GetStatus().GetPhase()
 		isNewWithoutCopies := volume.Replication == nil && oldPhase != volume.Status.Phase
-		isNews := oldPhase == logv1.VolumePhase_VOLUME_PHASE_READY || isNewWithoutCopies
+		isChange := oldPhase == logv1.VolumePhase_VOLUME_PHASE_READY || isNewWithoutCopies
 		machine := l.hostOf(volume.NodeId, volume.Uid)
-		if !isNews || machine == nil {
+		if !isChange || machine == nil {
 			continue
 		}
 

@@ -24,7 +24,7 @@ type env struct {
 	// before has the records before the newest entry, while checkers observe it.
 	before newest.Records
 	// patience, if set, replaces convergenceLimit.
-	patience time.Duration
+	convergenceTimeout time.Duration
 	// skipsCostly is Options.SkipsCostly.
 	skipsCostly bool
 	// observing is the number of checkers that are handling an event.
@@ -62,7 +62,7 @@ var Names = []string{
 // Options adjust the checkers of one world.
 type Options struct {
 	// Patience, if set, overrides how long a healed world may take to converge.
-	Patience time.Duration
+	ConvergenceTimeout time.Duration
 	// SkipsCostly omits deltas, forecasts, plans, trials and the trials of api. They work on copies, so the run stays the same.
 	SkipsCostly bool
 }
@@ -70,12 +70,12 @@ type Options struct {
 // New subscribes the checkers to a new world.
 func New(w *world.World, clients *client.Pool, options Options) *Checkers {
 	e := &env{
-		World:       w,
-		clients:     clients,
-		checks:      map[string]int{},
-		used:        client.UsedFields{},
-		patience:    options.Patience,
-		skipsCostly: options.SkipsCostly,
+		World:              w,
+		clients:            clients,
+		checks:             map[string]int{},
+		used:               client.UsedFields{},
+		convergenceTimeout: options.ConvergenceTimeout,
+		skipsCostly:        options.SkipsCostly,
 	}
 	for _, c := range e.checkersInOrder() {
 		c.subscribe(e)
@@ -108,8 +108,8 @@ func (w *env) checkersInOrder() []checker {
 		&addressesChecker{}, &routesChecker{}, &artifactsChecker{}, &devicesChecker{}, &sharesChecker{}, &stallsChecker{},
 		&migrationsChecker{}, &memoryChecker{}, &rootsChecker{}, &bootsChecker{}, &templateChecker{},
 		&undisturbedChecker{}, &delaysChecker{}, &graceChecker{}, &shutdownsChecker{},
-		&floatingChecker{}, &secretsChecker{}, &rolloutsChecker{}, &refusalsChecker{}, &ordersChecker{}, &blameChecker{},
-		&promptChecker{}, &servicesChecker{}, &domainsChecker{}, &turnsChecker{}, &podsChecker{}, &fencesChecker{}, &w.backups,
+		&floatingChecker{}, &secretsChecker{}, &rolloutsChecker{}, &refusalsChecker{}, &desiredStateChecker{}, &blameChecker{},
+		&promptChecker{}, &servicesChecker{}, &domainsChecker{}, &dependenciesChecker{}, &podsChecker{}, &fencesChecker{}, &w.backups,
 	}
 	if w.skipsCostly {
 		return checkers

@@ -59,7 +59,7 @@ func (w *env) checkConvergence() {
 // awaitConvergence runs the world until no mismatch is left. Leases and placements have shorter time
 // limits than the rest.
 func (w *env) awaitConvergence(promise, healing string) {
-	limit := cmp.Or(w.patience, w.convergenceLimit())
+	limit := cmp.Or(w.convergenceTimeout, w.convergenceLimit())
 	deadline := w.Now + int64(limit)
 	missing := missingSince{}
 

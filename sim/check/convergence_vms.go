@@ -33,9 +33,9 @@ func (w *env) vmMismatch(state *cluster.State, vm *logv1.VM) string {
 	}
 
 	// Both comparisons always run, because the second one counts a check.
-	ofOrders := w.ordersMismatch(state, vm)
+	ofDesiredState := w.desiredStateMismatch(state, vm)
 	ofStatus := w.statusMismatch(state, vm)
-	return cmp.Or(ofOrders, ofStatus)
+	return cmp.Or(ofDesiredState, ofStatus)
 }
 
 // withStatus adds the status of a VM and the machines of its live instances to the description of a mismatch.
@@ -45,8 +45,8 @@ func (w *env) withStatus(vm *logv1.VM, what string) string {
 	return fmt.Sprintf("%s; phase %s (%s: %s), live %v", what, status.GetPhase(), status.GetReason(), status.GetMessage(), machines)
 }
 
-// ordersMismatch describes how a VM differs from what its user has ordered, or returns "".
-func (w *env) ordersMismatch(state *cluster.State, vm *logv1.VM) string {
+// desiredStateMismatch describes how a VM differs from what its user has ordered, or returns "".
+func (w *env) desiredStateMismatch(state *cluster.State, vm *logv1.VM) string {
 	instanceCount, _ := w.Live(vm.Uid)
 	isDown := instanceCount == 0
 	if what := w.unfinishedWork(state, vm, isDown); what != "" {

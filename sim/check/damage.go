@@ -459,7 +459,7 @@ func (ck *damageChecker) checkOldValueSaved(w *env, e mirrors.Overwriting) {
 // permitFillOfUnreadable handles a sector that the writer can't read, and gets from a mirror. If a user has accepted
 // the mirror's version, guests may find that value from now on, even if it is outdated.
 func (ck *damageChecker) permitFillOfUnreadable(w *env, e mirrors.Overwriting) {
-	userAccepts := slices.ContainsFunc(e.Target.Order.GetPeers(), (*logv1.CopyPeer).GetFillsUnreadable)
+	userAccepts := slices.ContainsFunc(e.Target.Desired.GetPeers(), (*logv1.CopyPeer).GetFillsUnreadable)
 	if !userAccepts || !e.Target.IsUnreadable(e.Sector) {
 		return
 	}

@@ -41,7 +41,7 @@ func (ck *delaysChecker) subscribe(w *env) {
 	w.eachGeneration(func() {
 		*ck = delaysChecker{newest: map[string]attempt{}, built: map[string]uint32{}, builds: map[string]attempt{}}
 	})
-	on(w, func(e world.ActionOrdered) { ck.onAction(w, e.Daemon, e.Action) })
+	on(w, func(e world.ActionIssued) { ck.onAction(w, e.Daemon, e.Action) })
 	on(w, func(e world.BuildFailed) { ck.onBuildFailure(e.Daemon, e.Action) })
 }
 

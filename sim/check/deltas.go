@@ -12,8 +12,8 @@ import (
 
 // The promises about what follows the records step by step.
 const (
-	IndexesFollow = "an index equals one that is built from the records"
-	HostsGetNews  = "a host is sent each change of its orders"
+	IndexesFollow   = "an index equals one that is built from the records"
+	HostsGetChanges = "a host is sent each change of its orders"
 )
 
 // deltasChecker compares what is kept up to date by changes with a fresh computation:
@@ -59,7 +59,7 @@ func (ck *deltasChecker) checkAssignments(w *env, state *cluster.State, node *lo
 	ck.sent[node.Id] = now
 
 	if placed := int(node.Host.GetInstances()); len(now.Assignments) != placed {
-		w.FailRun(HostsGetNews, "index %d: %s has %d placements, and gets %d assignments", state.Revision(), node.Name, placed, len(now.Assignments))
+		w.FailRun(HostsGetChanges, "index %d: %s has %d placements, and gets %d assignments", state.Revision(), node.Name, placed, len(now.Assignments))
 	}
 
 	for _, assignment := range now.Assignments {
@@ -73,38 +73,38 @@ func (ck *deltasChecker) checkAssignments(w *env, state *cluster.State, node *lo
 				known = candidate
 			}
 		}
-		if !logv1.Equal(known, assignment) && !w.Excuses(exemption.UnsentDetails, haveSameOrders(known, assignment)) {
-			w.FailRun(HostsGetNews, "index %d: %s keeps\n%v\nand is not sent\n%v", state.Revision(), node.Name, known, assignment)
+		if !logv1.Equal(known, assignment) && !w.Excuses(exemption.UnsentDetails, haveSameDesiredState(known, assignment)) {
+			w.FailRun(HostsGetChanges, "index %d: %s keeps\n%v\nand is not sent\n%v", state.Revision(), node.Name, known, assignment)
 		}
 	}
 }
 
-// haveSameOrders reports whether a host's assignment, which may be nil, orders the same as the present one.
-func haveSameOrders(known, present *logv1.Assignment) bool {
+// haveSameDesiredState reports whether a host's assignment, which may be nil, orders the same as the present one.
+func haveSameDesiredState(known, present *logv1.Assignment) bool {
 	if known == nil {
 		return false
 	}
 
 	known = proto.CloneOf(known)
 	present = proto.CloneOf(present)
-	keepOnlyOrders(known)
-	keepOnlyOrders(present)
+	keepOnlyDesiredState(known)
+	keepOnlyDesiredState(present)
 	if present.Restore == nil { // the host itself reports the end of a revert
 		known.Restore = nil
 	}
 	return logv1.Equal(known, present)
 }
 
-// keepOnlyOrders clears the parts of an assignment that only inform a host, or that reach it in another list.
-func keepOnlyOrders(assignment *logv1.Assignment) {
+// keepOnlyDesiredState clears the parts of an assignment that only inform a host, or that reach it in another list.
+func keepOnlyDesiredState(assignment *logv1.Assignment) {
 	if assignment.Remove {
 		*assignment = logv1.Assignment{Uid: assignment.Uid, Revision: assignment.Revision, Remove: true, UnlessRun: assignment.UnlessRun}
 		return
 	}
 
 	// The target of a move gets the orders for the guest when it takes over.
-	if order := assignment.Migration; order.GetRole() == logv1.MigrationRole_MIGRATION_ROLE_TARGET {
-		*assignment = logv1.Assignment{Uid: assignment.Uid, Revision: assignment.Revision, Migration: &logv1.MigrationOrder{Id: order.Id, Send: order.Send}}
+	if task := assignment.Migration; task.GetRole() == logv1.MigrationRole_MIGRATION_ROLE_TARGET {
+		*assignment = logv1.Assignment{Uid: assignment.Uid, Revision: assignment.Revision, Migration: &logv1.MigrationTask{Id: task.Id, Send: task.Send}}
 		return
 	}
 

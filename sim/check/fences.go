@@ -65,10 +65,10 @@ func (ck *fencesChecker) subscribe(w *env) {
 }
 
 func (ck *fencesChecker) onStep(w *env, step *world.NodeStepped) {
-	if in, ok := step.Input.(core.Receive); ok && in.Envelope.GetSync() != nil {
-		sync := in.Envelope.GetSync()
-		if host := w.Newest.Nodes[sync.NodeId].GetHost(); host != nil && host.BootId != sync.BootId {
-			ck.hasOtherBoot[hostEpoch{sync.NodeId, host.Epoch}] = true
+	if in, ok := step.Input.(core.Receive); ok && in.Envelope.GetHeartbeat() != nil {
+		heartbeat := in.Envelope.GetHeartbeat()
+		if host := w.Newest.Nodes[heartbeat.NodeId].GetHost(); host != nil && host.BootId != heartbeat.BootId {
+			ck.hasOtherBoot[hostEpoch{heartbeat.NodeId, host.Epoch}] = true
 		}
 	}
 
@@ -119,7 +119,7 @@ func (ck *fencesChecker) followHost(w *env, old, node *logv1.Node) {
 		ck.checkFence(w, old)
 	case was.Suspect && !host.Suspect:
 		ck.returns[node.Id] = hostReturn{latest.Index, latest.Meta.LoggedTime}
-	case host.Suspect && host.HeardRevision == latest.Index:
+	case host.Suspect && host.LivenessRevision == latest.Index:
 		if ck.silent[node.Id] == nil {
 			ck.silent[node.Id] = &silentHost{earliest: never}
 		}
@@ -165,7 +165,7 @@ func (ck *fencesChecker) awaitedFrom(latest *newest.State, node *logv1.Node, sil
 		if !isHere {
 			continue
 		}
-		if hasOpenOrder(latest, node, vm) {
+		if hasPendingRequest(latest, node, vm) {
 			return node.Host.SparedUntil
 		}
 
@@ -214,8 +214,8 @@ func failsOverFrom(latest *newest.State, vm *logv1.VM, silentSince uint64) uint6
 	return never
 }
 
-// hasOpenOrder reports whether a VM on a silent host may be in a deletion, a move, a stop or a recovery.
-func hasOpenOrder(latest *newest.State, node *logv1.Node, vm *logv1.VM) bool {
+// hasPendingRequest reports whether a VM on a silent host may be in a deletion, a move, a stop or a recovery.
+func hasPendingRequest(latest *newest.State, node *logv1.Node, vm *logv1.VM) bool {
 	if vm.Deleting || vm.Migration.GetOther() != nil || vm.Placement.Leaving {
 		return true
 	}

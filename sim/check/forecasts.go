@@ -56,8 +56,8 @@ func (f forecast) remains(id uint64) bool {
 		return false
 	}
 
-	isHeardWithoutLease := node.Host.GetLapsed() || node.Host.GetRefusedBoot() != ""
-	return node.Host.GetEpoch() == 0 || fit.Responds(node) || isHeardWithoutLease
+	isReachableWithoutLease := node.Host.GetLapsed() || node.Host.GetRefusedBoot() != ""
+	return node.Host.GetEpoch() == 0 || fit.Responds(node) || isReachableWithoutLease
 }
 
 // wrongBaseline checks that the rehearsal has fenced only other suspect hosts of the real state before the loss.

@@ -25,7 +25,7 @@ type shutdown struct {
 
 func (ck *graceChecker) subscribe(w *env) {
 	ck.shutdowns = map[*world.Dir]*shutdown{}
-	on(w, func(e world.ActionOrdered) { ck.onAction(w, e.Daemon, e.Action) })
+	on(w, func(e world.ActionIssued) { ck.onAction(w, e.Daemon, e.Action) })
 }
 
 func (ck *graceChecker) onAction(w *env, daemon *world.Daemon, action vmm.Action) {
@@ -70,7 +70,7 @@ func (ck *graceChecker) onAction(w *env, daemon *world.Daemon, action vmm.Action
 
 // gracePeriod returns the nanoseconds that a guest gets after a Stop.
 func gracePeriod(stop vmm.Action, dir *world.Dir) int64 {
-	if grace, isOrdered := newest.OrderedGrace(stop.Assignment, stop.Instance.Index, dir.RunGeneration); isOrdered {
+	if grace, isRequested := newest.RequestedGrace(stop.Assignment, stop.Instance.Index, dir.RunGeneration); isRequested {
 		return grace
 	}
 	graceMs := cmp.Or(stop.Assignment.GetSpec().StopGraceMs(), dir.StopGraceMs)

@@ -142,9 +142,9 @@ func (s modelVM) stepRead(vm *logv1.VM) (bool, modelVM) {
 		return false, s
 	}
 
-	hasSameOrders := s.run == vm.Run && s.paused == vm.GetPaused()
+	hasSameDesiredState := s.run == vm.Run && s.paused == vm.GetPaused()
 	hasSameGenerations := s.gen == vm.RunGeneration && s.spec == vm.SpecGeneration
-	matches := hasSameOrders && hasSameGenerations
+	matches := hasSameDesiredState && hasSameGenerations
 	if !s.deleting && !matches {
 		return false, s
 	}

@@ -33,7 +33,7 @@ func (ck *instancesChecker) onGuestStart(w *env, guest *world.Guest) {
 	ck.forks[guest.Instance] = true
 
 	// A shim without a lease page needs no timer.
-	if s := guest.Dir.Shim; s != nil && s.Timer == 0 && s.Logic.Path != "" && !guest.IsFreezeOrdered {
+	if s := guest.Dir.Shim; s != nil && s.Timer == 0 && s.Logic.Path != "" && !guest.IsFreezeRequested {
 		w.FailRun("no fork before the timer stands", "%s: %s", guest.Machine.Name, guest.Instance)
 	}
 }

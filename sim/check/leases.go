@@ -14,13 +14,13 @@ import (
 // the one that a shim enforces, because a fence waits for the recorded one. A page is deleted only
 // while no shim uses it. A lease begins when the host sends its Sync.
 type leasesChecker struct {
-	// syncTimes has the boot time at which the daemon of a machine has sent each Sync, by nonce.
-	syncTimes map[*world.Machine]map[uint64]int64
+	// heartbeatTimes has the boot time at which the daemon of a machine has sent each Sync, by nonce.
+	heartbeatTimes map[*world.Machine]map[uint64]int64
 }
 
 func (ck *leasesChecker) subscribe(w *env) {
-	ck.syncTimes = map[*world.Machine]map[uint64]int64{}
-	on(w, func(e world.DaemonStarted) { ck.syncTimes[e.Daemon.Machine] = map[uint64]int64{} })
+	ck.heartbeatTimes = map[*world.Machine]map[uint64]int64{}
+	on(w, func(e world.DaemonStarted) { ck.heartbeatTimes[e.Daemon.Machine] = map[uint64]int64{} })
 	on(w, func(e world.NodeStepped) { ck.onStep(w, e.Daemon, e.Input, &e.Output) })
 	on(w, func(e world.TimerSet) { ck.onTimer(w, e.Shim) })
 	on(w, func(e world.PageWritten) { ck.onPageWrite(w, e.Machine, e.Page, e.Old) })
@@ -31,8 +31,8 @@ func (ck *leasesChecker) subscribe(w *env) {
 // The Syncs of a leader are not messages, so its leases are not checked here.
 func (ck *leasesChecker) onStep(w *env, daemon *world.Daemon, in core.Input, out *core.Output) {
 	for _, msg := range out.Messages {
-		if sync := msg.Envelope.GetSync(); sync != nil {
-			ck.syncTimes[daemon.Machine][sync.Nonce] = daemon.Machine.BootTime()
+		if heartbeat := msg.Envelope.GetHeartbeat(); heartbeat != nil {
+			ck.heartbeatTimes[daemon.Machine][heartbeat.Nonce] = daemon.Machine.BootTime()
 		}
 	}
 
@@ -42,7 +42,7 @@ func (ck *leasesChecker) onStep(w *env, daemon *world.Daemon, in core.Input, out
 		return
 	}
 
-	sentAt, known := ck.syncTimes[daemon.Machine][grant.Nonce]
+	sentAt, known := ck.heartbeatTimes[daemon.Machine][grant.Nonce]
 	for _, action := range out.Actions {
 		for _, lease := range action.Leases {
 			begin := lease.Deadline - int64(lease.Length)*nanosPerMs

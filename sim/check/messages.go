@@ -75,7 +75,7 @@ func (m *daemonModel) step(e *world.NodeStepped, rounds map[string]bool) string 
 			m.forwardedAt[key] = now
 		}
 
-		if isTick && m.hidesLapse(msg.Envelope.GetSync(), now) {
+		if isTick && m.hidesLapse(msg.Envelope.GetHeartbeat(), now) {
 			return "does not report that a lease has expired"
 		}
 	}
@@ -91,8 +91,8 @@ func (m *daemonModel) step(e *world.NodeStepped, rounds map[string]bool) string 
 }
 
 // hidesLapse reports whether a Sync, which may be nil, fails to report that the cluster's short lease has ended in its epoch.
-func (m *daemonModel) hidesLapse(sync *logv1.Sync, now int64) bool {
-	if sync == nil || sync.Epoch != m.epoch || sync.Lapsed {
+func (m *daemonModel) hidesLapse(heartbeat *logv1.Heartbeat, now int64) bool {
+	if heartbeat == nil || heartbeat.Epoch != m.epoch || heartbeat.Lapsed {
 		return false
 	}
 

@@ -20,35 +20,35 @@ import (
 
 // The promises about the orders of users.
 const (
-	ChangesOnRequest = "an order changes only on request"
-	RestoresOrders   = "a restore keeps the orders of its backup"
+	ChangesOnRequest     = "an order changes only on request"
+	RestoresDesiredState = "a restore keeps the orders of its backup"
 )
 
-// ordersChecker compares the records with the requests. Other checkers read from the records what users have ordered,
+// desiredStateChecker compares the records with the requests. Other checkers read from the records what users have ordered,
 // such as whether a VM should run, or whether its disks may be deleted. So they rely on these rules:
 //   - A field changes only in an entry whose request is about it, and then has the requested value.
 //   - A client gets the answer that the log has.
 //   - A restored cluster has the fields of its backup.
-type ordersChecker struct {
+type desiredStateChecker struct {
 	answers map[string]*logv1.Response // the first one, by principal and request id
 	saved   newest.Records             // from a restore until its first state
 }
 
-func (ck *ordersChecker) subscribe(w *env) {
+func (ck *desiredStateChecker) subscribe(w *env) {
 	w.eachGeneration(func() { ck.answers = map[string]*logv1.Response{} })
 	on(w, func(e world.EntryApplied) { ck.onEntry(w, e.Changes) })
 	on(w, func(e client.OperationEnded) { ck.checkAnswer(w, e.Operation) })
 
 	on(w, func(world.RestoreBegun) { ck.saved = w.Saved })
 	w.onGap(func(state *cluster.State) {
-		checkRestoredOrders(w.World, ck.saved, newest.RecordsOf(state))
+		checkRestoredDesiredState(w.World, ck.saved, newest.RecordsOf(state))
 		ck.saved = nil
 	})
 }
 
-func (ck *ordersChecker) onEntry(w *env, changes []cluster.Change) {
+func (ck *desiredStateChecker) onEntry(w *env, changes []cluster.Change) {
 	w.checks["orders"]++
-	checkOrders(w.World, w.before, changes, w.access.acceptedCommand(changes))
+	checkDesiredState(w.World, w.before, changes, w.access.acceptedCommand(changes))
 	checkSaved(w, w.access.acceptedCommand(changes))
 
 	if cmd, resp := w.requestOf(changes); cmd != nil && ck.answers[requestKey(cmd)] == nil {
@@ -57,7 +57,7 @@ func (ck *ordersChecker) onEntry(w *env, changes []cluster.Change) {
 }
 
 // checkAnswer checks that an operation has ended with the first answer in the log.
-func (ck *ordersChecker) checkAnswer(w *env, op *client.Operation) {
+func (ck *desiredStateChecker) checkAnswer(w *env, op *client.Operation) {
 	want := ck.answers[op.Key]
 	if want == nil || op.Unknown {
 		return
@@ -74,8 +74,8 @@ func (ck *ordersChecker) checkAnswer(w *env, op *client.Operation) {
 // sessionLife is how long a session lasts without a renewal.
 const sessionLife = uint64(20 * time.Second)
 
-// ordersEntry is a log entry with the records before it. cmd and op are nil unless it has accepted a request.
-type ordersEntry struct {
+// desiredStateEntry is a log entry with the records before it. cmd and op are nil unless it has accepted a request.
+type desiredStateEntry struct {
 	w      *world.World
 	before newest.Records
 	after  *newest.State
@@ -83,9 +83,9 @@ type ordersEntry struct {
 	op     proto.Message
 }
 
-// checkOrders checks the changes of the newest entry. cmd is the request that the entry has accepted, or nil.
-func checkOrders(w *world.World, before newest.Records, changes []cluster.Change, cmd *logv1.Command) {
-	e := ordersEntry{w: w, before: before, after: &w.Newest, cmd: cmd, op: newest.OpOf(cmd)}
+// checkDesiredState checks the changes of the newest entry. cmd is the request that the entry has accepted, or nil.
+func checkDesiredState(w *world.World, before newest.Records, changes []cluster.Change, cmd *logv1.Command) {
+	e := desiredStateEntry{w: w, before: before, after: &w.Newest, cmd: cmd, op: newest.OpOf(cmd)}
 	for i, change := range changes {
 		old := before.Get(change.Key)
 		if old == nil || isChangedAgain(changes, i) {
@@ -104,7 +104,7 @@ func checkOrders(w *world.World, before newest.Records, changes []cluster.Change
 }
 
 // wrongField names a field of a record that does not follow from the request, or returns "". after is nil for a deletion.
-func (e ordersEntry) wrongField(before, after proto.Message) string {
+func (e desiredStateEntry) wrongField(before, after proto.Message) string {
 	switch old := before.(type) {
 	case *logv1.VM:
 		now, _ := after.(*logv1.VM)
@@ -143,15 +143,15 @@ func (e ordersEntry) wrongField(before, after proto.Message) string {
 }
 
 // hasAcceptedRequest reports whether the entry has accepted any request.
-func (e ordersEntry) hasAcceptedRequest() bool { return e.cmd != nil }
+func (e desiredStateEntry) hasAcceptedRequest() bool { return e.cmd != nil }
 
 // isAbout reports whether the entry has accepted a request about a resource.
-func (e ordersEntry) isAbout(kind logv1.Kind, name string) bool {
+func (e desiredStateEntry) isAbout(kind logv1.Kind, name string) bool {
 	subjectKind, subjectName := record.SubjectOf(e.cmd)
 	return subjectKind == kind && subjectName == name
 }
 
-func (e ordersEntry) wrongInSettings(old, now *logv1.Settings) string {
+func (e desiredStateEntry) wrongInSettings(old, now *logv1.Settings) string {
 	if old == now {
 		return ""
 	}
@@ -167,7 +167,7 @@ func (e ordersEntry) wrongInSettings(old, now *logv1.Settings) string {
 	return ""
 }
 
-func (e ordersEntry) wrongInSession(old, now *logv1.Session) string {
+func (e desiredStateEntry) wrongInSession(old, now *logv1.Session) string {
 	loggedTime := e.after.Meta.LoggedTime
 	if op := e.cmd.GetSessionOp(); op.GetId() == old.Id {
 		if !op.End && now.GetDeadline() != loggedTime+sessionLife {
@@ -190,18 +190,18 @@ func (e ordersEntry) wrongInSession(old, now *logv1.Session) string {
 	return ""
 }
 
-func (e ordersEntry) wrongInSnapshot(old, now *logv1.VMSnapshot) string {
+func (e desiredStateEntry) wrongInSnapshot(old, now *logv1.VMSnapshot) string {
 	const deleting = logv1.SnapshotState_SNAPSHOT_STATE_DELETING
 	if now != nil && now.State != deleting {
 		return ""
 	}
 
 	isRequested := e.cmd.GetDeleteSnapshot().GetName() == old.Name
-	isOrdered := old.State == deleting || isRequested || isSessionItem(e.before, old.Uid)
+	isJustified := old.State == deleting || isRequested || isSessionItem(e.before, old.Uid)
 
 	// A removed server keeps its record, without the host, until Raft has dropped it.
 	hasHostLeft := e.isLost(old.NodeId) || e.after.Nodes[old.NodeId].GetHost() == nil
-	if !isOrdered && !e.w.Excuses(exemption.SnapshotOfRemovedHost, hasHostLeft) {
+	if !isJustified && !e.w.Excuses(exemption.SnapshotOfRemovedHost, hasHostLeft) {
 		return "the deletion"
 	}
 	return ""
@@ -215,13 +215,13 @@ func isSessionItem(records newest.Records, uid string) bool {
 }
 
 // endsTemporaryVM reports whether a VM is from a temporary restore whose session is over.
-func (e ordersEntry) endsTemporaryVM(vm *logv1.VM) bool {
+func (e desiredStateEntry) endsTemporaryVM(vm *logv1.VM) bool {
 	isVM := func(item *logv1.SessionItem) bool { return item.Vm != "" && item.Uid == vm.Uid }
 	return newest.Any(e.before, func(s *logv1.Session) bool { return slices.ContainsFunc(s.Items, isVM) && mayEnd(s, e.after, e.cmd) })
 }
 
 // opAboutVM returns the operation that the entry has accepted for a VM, or nil.
-func (e ordersEntry) opAboutVM(vm *logv1.VM) proto.Message {
+func (e desiredStateEntry) opAboutVM(vm *logv1.VM) proto.Message {
 	restored := e.before.Snapshot(e.cmd.GetRestoreSnapshot().GetName())
 	if e.isAbout(logv1.Kind_KIND_VM, vm.Name) || restored.GetVmUid() == vm.Uid || restoreOf(e.cmd, vm.Name) != nil {
 		return e.op
@@ -229,7 +229,7 @@ func (e ordersEntry) opAboutVM(vm *logv1.VM) proto.Message {
 	return nil
 }
 
-func (e ordersEntry) wrongInVM(old, now *logv1.VM) string {
+func (e desiredStateEntry) wrongInVM(old, now *logv1.VM) string {
 	op := e.opAboutVM(old)
 	deletion, _ := op.(*logv1.DeleteVMOp)
 	isGone := now.GetUid() != old.Uid
@@ -260,7 +260,7 @@ func (e ordersEntry) wrongInVM(old, now *logv1.VM) string {
 }
 
 // wrongInRunOrSpec compares the run, the pause and the spec of a VM with the operation about it, which may be nil.
-func (e ordersEntry) wrongInRunOrSpec(op proto.Message, old, now *logv1.VM) string {
+func (e desiredStateEntry) wrongInRunOrSpec(op proto.Message, old, now *logv1.VM) string {
 	switch op := op.(type) {
 	case *logv1.PowerOp:
 		// A request for a container leaves a VM alone that keeps running.
@@ -296,12 +296,12 @@ func (e ordersEntry) wrongInRunOrSpec(op proto.Message, old, now *logv1.VM) stri
 	return ""
 }
 
-func (e ordersEntry) isLost(node uint64) bool {
+func (e desiredStateEntry) isLost(node uint64) bool {
 	return node != 0 && (e.after.Nodes[node] == nil || e.after.Nodes[node].Lost)
 }
 
 // hasLostData reports whether a host with a VM, or with one of its volumes, was removed as lost. The VM is then stopped.
-func (e ordersEntry) hasLostData(vm *logv1.VM) bool {
+func (e desiredStateEntry) hasLostData(vm *logv1.VM) bool {
 	for _, hold := range vm.Volumes {
 		if e.isLost(e.before.Volume(hold.Volume).GetNodeId()) {
 			return true
@@ -310,7 +310,7 @@ func (e ordersEntry) hasLostData(vm *logv1.VM) bool {
 	return e.isLost(vm.Placement.GetNodeId())
 }
 
-func (e ordersEntry) wrongInNode(old, now *logv1.Node) string {
+func (e desiredStateEntry) wrongInNode(old, now *logv1.Node) string {
 	var op proto.Message
 	if e.isAbout(logv1.Kind_KIND_NODE, old.Name) {
 		op = e.op
@@ -359,7 +359,7 @@ func (e ordersEntry) wrongInNode(old, now *logv1.Node) string {
 }
 
 // wrongTags names the labels or annotations if one has changed that the request does not name, or returns "".
-func (e ordersEntry) wrongTags(before, after proto.Message) string {
+func (e desiredStateEntry) wrongTags(before, after proto.Message) string {
 	old, _ := before.(cluster.Resource)
 	now, _ := after.(cluster.Resource)
 	if now == nil || cluster.UIDOf(now) != cluster.UIDOf(old) {

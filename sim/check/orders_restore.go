@@ -11,19 +11,19 @@ import (
 	"github.com/blixard/blixard/sim/world/newest"
 )
 
-// checkRestoredOrders compares the first records of a restored cluster with those from which its backup was written.
-func checkRestoredOrders(w *world.World, saved, restored newest.Records) {
+// checkRestoredDesiredState compares the first records of a restored cluster with those from which its backup was written.
+func checkRestoredDesiredState(w *world.World, saved, restored newest.Records) {
 	for _, key := range saved.Keys() {
-		want := ordersOf(saved.Get(key))
-		got := ordersOf(restored.Get(key))
+		want := desiredStateOf(saved.Get(key))
+		got := desiredStateOf(restored.Get(key))
 		if want != nil && !proto.Equal(want, got) && !w.Excuses(exemption.RestoreEndsWork, endsWithRestore(saved, key)) {
-			w.FailRun(RestoresOrders, "the backup has %q with %v, and the restored cluster %v", key, want, got)
+			w.FailRun(RestoresDesiredState, "the backup has %q with %v, and the restored cluster %v", key, want, got)
 		}
 	}
 }
 
-// ordersOf returns the part of a record that a restore must keep, or nil (docs/spec/backup.md).
-func ordersOf(record proto.Message) proto.Message {
+// desiredStateOf returns the part of a record that a restore must keep, or nil (docs/spec/backup.md).
+func desiredStateOf(record proto.Message) proto.Message {
 	switch r := record.(type) {
 	case *logv1.VM:
 		if r.Deleting { // the VM may be gone at once

@@ -24,7 +24,7 @@ func checkSaved(w *env, cmd *logv1.Command) {
 
 	for _, saved := range cmd.GetRestoreBackup().GetVms() {
 		vm := w.Newest.VMs[saved.Name]
-		require(haveSameRuns(saved.ContainerOrders, vm.GetContainerOrders()), saved, vm)
+		require(haveSameRuns(saved.DesiredContainers, vm.GetDesiredContainers()), saved, vm)
 		require(isOneOf(saved.Project, "", vm.GetProject()), saved, vm)
 		require(maps.Equal(saved.Tags.GetLabels(), vm.GetTags().GetLabels()), saved, vm)
 		require(isOneOf(saved.Uid, "", vm.GetUid()), saved, vm)
@@ -38,20 +38,20 @@ func checkSaved(w *env, cmd *logv1.Command) {
 
 	for _, change := range w.Newest.ChangedSnapshots {
 		if vm := w.before.VM(change.New.GetVm()); change.Old == nil && vm != nil {
-			require(haveSameRuns(vm.ContainerOrders, change.New.ContainerOrders), vm, change.New)
+			require(haveSameRuns(vm.DesiredContainers, change.New.DesiredContainers), vm, change.New)
 		}
 	}
 	for _, change := range w.Newest.ChangedVMs {
 		if snapshot := w.before.Snapshot(cmd.GetCloneSnapshot().GetName()); change.Old == nil && snapshot != nil {
 			clone := w.Newest.VMs[change.Name]
-			require(haveSameRuns(snapshot.ContainerOrders, clone.GetContainerOrders()), snapshot, clone)
+			require(haveSameRuns(snapshot.DesiredContainers, clone.GetDesiredContainers()), snapshot, clone)
 		}
 	}
 }
 
 // haveSameRuns reports whether "each container is stopped or finished as it was".
-func haveSameRuns(saved, now []*logv1.ContainerOrder) bool {
-	return slices.EqualFunc(saved, now, func(a, b *logv1.ContainerOrder) bool {
+func haveSameRuns(saved, now []*logv1.DesiredContainer) bool {
+	return slices.EqualFunc(saved, now, func(a, b *logv1.DesiredContainer) bool {
 		if a.Stopped != b.Stopped || newest.IsFinished(a) != newest.IsFinished(b) {
 			return false
 		}

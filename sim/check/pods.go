@@ -115,7 +115,7 @@ func (ck *podsChecker) onRestored(e world.SnapshotRestored) {
 	}
 }
 
-func (ck *podsChecker) onAction(e world.ActionOrdered) {
+func (ck *podsChecker) onAction(e world.ActionIssued) {
 	action := e.Action
 	if !isOneOf(action.Verb, vmm.StartContainer, vmm.StopContainer) {
 		return
@@ -138,20 +138,20 @@ func (ck *podsChecker) onAction(e world.ActionOrdered) {
 
 func (ck *podsChecker) checkStart(guest *world.Guest, c *world.Container, action vmm.Action) {
 	assignment := action.Assignment
-	order := newest.OrderOf(assignment, c.Name)
+	desired := newest.DesiredContainerOf(assignment, c.Name)
 	run := action.ContainerStart.RunGeneration
 
 	// The instance that an update replaces must not repeat a job either, whatever number it gives that run.
-	isFinished := run != 0 && run == order.GetFinishedRun()
-	updatedAt := ck.finishedBeforeUpdate[containerRun{assignment.Uid, c.Name, order.GetRunGeneration()}]
-	if updatedAt != 0 && updatedAt == order.StartRevision && run != order.RunGeneration {
+	isFinished := run != 0 && run == desired.GetFinishedRun()
+	updatedAt := ck.finishedBeforeUpdate[containerRun{assignment.Uid, c.Name, desired.GetRunGeneration()}]
+	if updatedAt != 0 && updatedAt == desired.StartRevision && run != desired.RunGeneration {
 		isFinished = true
 	}
 	breaksPolicy := run == c.RunGeneration && ck.hasFinalExit(guest, c, assignment.Spec)
-	isUnwanted := order == nil || order.Stopped
+	isUnwanted := desired == nil || desired.Stopped
 	if isUnwanted || isFinished || breaksPolicy {
 		ck.FailRun(ContainerFollowsPolicy, "%s starts %s/%s as %+v, after %+v and with the order {%v}",
-			guest.Machine.Name, assignment.Name, c.Name, action.ContainerStart, c.ContainerReport, order)
+			guest.Machine.Name, assignment.Name, c.Name, action.ContainerStart, c.ContainerReport, desired)
 	}
 
 	if c.Attempt != 0 {
@@ -184,10 +184,10 @@ func containerIn(spec *blixardv1.VMSpec, name string) *blixardv1.Container {
 func (ck *podsChecker) unmetDependency(guest *world.Guest, name string, assignment *logv1.Assignment) *blixardv1.Dependency {
 	for _, dependency := range containerIn(guest.Dir.Pod.Spec, name).StartAfter {
 		other := guest.Container(dependency.Name)
-		order := newest.OrderOf(assignment, other.Name)
-		if order == nil || order.Stopped {
+		desired := newest.DesiredContainerOf(assignment, other.Name)
+		if desired == nil || desired.Stopped {
 			wasInterrupted := other.AskedToStop && other.Exit != nil && !other.HasSucceeded
-			if wasInterrupted && needsSuccess(dependency) && !newest.IsFinished(order) {
+			if wasInterrupted && needsSuccess(dependency) && !newest.IsFinished(desired) {
 				return dependency
 			}
 			continue
@@ -195,13 +195,13 @@ func (ck *podsChecker) unmetDependency(guest *world.Guest, name string, assignme
 
 		// An instance that is about to be replaced still has the run before the newest.
 		isOutdated := assignment.RunGeneration != guest.Dir.RunGeneration || assignment.SpecGeneration != guest.Dir.SpecGeneration
-		isFinished := newest.IsFinished(order) || (isOutdated && order.GetFinishedRun() != 0)
-		wasMetEarlier := isFinished && isMetByExit(dependency, order.ExitCode)
+		isFinished := newest.IsFinished(desired) || (isOutdated && desired.GetFinishedRun() != 0)
+		wasMetEarlier := isFinished && isMetByExit(dependency, desired.ExitCode)
 		if !wasMetEarlier && !ck.hasMet(guest, dependency) {
 			return dependency
 		}
 
-		if newest.IsFinished(order) && other.Attempt == 0 {
+		if newest.IsFinished(desired) && other.Attempt == 0 {
 			if inherited := ck.unmetDependency(guest, other.Name, assignment); inherited != nil {
 				return inherited
 			}
@@ -258,18 +258,18 @@ func (ck *podsChecker) checkStop(guest *world.Guest, c *world.Container, action 
 		return
 	}
 
-	order := newest.OrderOf(action.Assignment, c.Name)
-	isAskedByUser := order == nil || order.Stopped || order.RunGeneration != c.RunGeneration
+	desired := newest.DesiredContainerOf(action.Assignment, c.Name)
+	isAskedByUser := desired == nil || desired.Stopped || desired.RunGeneration != c.RunGeneration
 	if !isAskedByUser {
 		ck.FailRun(ContainerKeepsRunning, "%s stops %s/%s, which has %+v and the order {%v}",
-			guest.Machine.Name, action.Assignment.Name, c.Name, *c, order)
+			guest.Machine.Name, action.Assignment.Name, c.Name, *c, desired)
 	}
 }
 
 func (ck *podsChecker) onEntry(e world.EntryApplied) {
 	for _, change := range ck.Newest.ChangedVMs {
 		vm := change.New
-		if len(vm.GetContainerOrders()) == 0 || change.Old.GetUid() != vm.Uid {
+		if len(vm.GetDesiredContainers()) == 0 || change.Old.GetUid() != vm.Uid {
 			continue
 		}
 
@@ -278,12 +278,12 @@ func (ck *podsChecker) onEntry(e world.EntryApplied) {
 			ck.noteRequest(cmd, change.Old, vm)
 			continue
 		}
-		if change.Old.Restore != nil { // ordersChecker compares the orders with those of the snapshot
+		if change.Old.Restore != nil { // desiredStateChecker compares the orders with those of the snapshot
 			continue
 		}
-		for _, order := range vm.ContainerOrders {
-			if newest.IsFinished(order) && !newest.IsFinished(newest.OrderOf(change.Old, order.Name)) {
-				ck.checkFinished(vm, order)
+		for _, desired := range vm.DesiredContainers {
+			if newest.IsFinished(desired) && !newest.IsFinished(newest.DesiredContainerOf(change.Old, desired.Name)) {
+				ck.checkFinished(vm, desired)
 			}
 		}
 	}
@@ -297,27 +297,27 @@ func (ck *podsChecker) noteRequest(cmd *logv1.Command, old, vm *logv1.VM) {
 
 	ck.updated[vm.Uid] = vm.SpecGeneration
 	for _, container := range bootspec.PodContainers(vm.Spec) {
-		order := newest.OrderOf(vm, container.Name)
-		if newest.IsFinished(newest.OrderOf(old, order.Name)) {
-			ck.finishedBeforeUpdate[containerRun{vm.Uid, order.Name, order.RunGeneration}] = ck.Newest.Index
+		desired := newest.DesiredContainerOf(vm, container.Name)
+		if newest.IsFinished(newest.DesiredContainerOf(old, desired.Name)) {
+			ck.finishedBeforeUpdate[containerRun{vm.Uid, desired.Name, desired.RunGeneration}] = ck.Newest.Index
 		}
-		if newest.IsFinished(order) && !order.Stopped {
-			ck.FailRun(UpdateRepeatsJobs, "index %d: %s/%s stays finished", ck.Newest.Index, vm.Name, order.Name)
+		if newest.IsFinished(desired) && !desired.Stopped {
+			ck.FailRun(UpdateRepeatsJobs, "index %d: %s/%s stays finished", ck.Newest.Index, vm.Name, desired.Name)
 		}
 	}
 }
 
 // checkFinished checks a run that the newest entry has recorded as finished.
-func (ck *podsChecker) checkFinished(vm *logv1.VM, order *logv1.ContainerOrder) {
-	exits := ck.ownExits[containerRun{vm.Uid, order.Name, order.FinishedRun}]
-	if !slices.ContainsFunc(exits, func(exit ownExit) bool { return exit.code == order.ExitCode }) {
-		ck.FailRun(FinishesTruly, "index %d: %s has {%v}, and that run has had the exits %+v", ck.Newest.Index, vm.Name, order, exits)
+func (ck *podsChecker) checkFinished(vm *logv1.VM, desired *logv1.DesiredContainer) {
+	exits := ck.ownExits[containerRun{vm.Uid, desired.Name, desired.FinishedRun}]
+	if !slices.ContainsFunc(exits, func(exit ownExit) bool { return exit.code == desired.ExitCode }) {
+		ck.FailRun(FinishesTruly, "index %d: %s has {%v}, and that run has had the exits %+v", ck.Newest.Index, vm.Name, desired, exits)
 	}
 
-	needsNewSpec := ck.updated[vm.Uid] == vm.SpecGeneration && containerIn(vm.Spec, order.Name) != nil
+	needsNewSpec := ck.updated[vm.Uid] == vm.SpecGeneration && containerIn(vm.Spec, desired.Name) != nil
 	hasNewSpec := slices.ContainsFunc(exits, func(exit ownExit) bool { return exit.specGeneration == vm.SpecGeneration })
 	if needsNewSpec && !hasNewSpec {
 		ck.FailRun(UpdateRepeatsJobs, "index %d: %s has the spec %d and {%v}, and that run has had the exits %+v",
-			ck.Newest.Index, vm.Name, vm.SpecGeneration, order, exits)
+			ck.Newest.Index, vm.Name, vm.SpecGeneration, desired, exits)
 	}
 }

@@ -11,40 +11,42 @@ import (
 
 // This file has the rules of the checkers "orders" and "effects" for the containers of a pod.
 
-func shouldRun(order *logv1.ContainerOrder) bool { return !order.Stopped && !newest.IsFinished(order) }
+func shouldRun(desired *logv1.DesiredContainer) bool {
+	return !desired.Stopped && !newest.IsFinished(desired)
+}
 
 func restartsWholeVM(op *logv1.PowerOp) bool { return op.GetRestart() && op.Container == "" }
 
 // hasContainerPower reports whether a pod is as an accepted request for one of its containers leaves it.
 func hasContainerPower(vm *logv1.VM, op *logv1.PowerOp) bool {
-	order := newest.OrderOf(vm, op.Container)
+	desired := newest.DesiredContainerOf(vm, op.Container)
 	if op.Run {
-		return vm.Run && shouldRun(order)
+		return vm.Run && shouldRun(desired)
 	}
 
 	// The stop of the last container stops the VM.
-	return order.Stopped && (!vm.Run || slices.ContainsFunc(vm.ContainerOrders, shouldRun))
+	return desired.Stopped && (!vm.Run || slices.ContainsFunc(vm.DesiredContainers, shouldRun))
 }
 
 // wrongInContainers names a container whose order does not follow from the operation about its VM, or returns "". op may be nil.
-func (e ordersEntry) wrongInContainers(op proto.Message, old, now *logv1.VM) string {
+func (e desiredStateEntry) wrongInContainers(op proto.Message, old, now *logv1.VM) string {
 	// The orders of a snapshot return with its disks.
 	if op == nil && old.Restore != nil && now.Restore == nil {
-		saved := &logv1.VM{ContainerOrders: e.before.Snapshot(old.Restore.Name).GetContainerOrders()}
-		if len(saved.ContainerOrders) > 0 && e.wrongInContainers(nil, saved, now) == "" {
+		saved := &logv1.VM{DesiredContainers: e.before.Snapshot(old.Restore.Name).GetDesiredContainers()}
+		if len(saved.DesiredContainers) > 0 && e.wrongInContainers(nil, saved, now) == "" {
 			return ""
 		}
 	}
 
-	for _, order := range now.ContainerOrders {
-		if before := newest.OrderOf(old, order.Name); before != nil && !isOrderJustified(op, old, before, order) {
-			return "the order of the container " + order.Name
+	for _, desired := range now.DesiredContainers {
+		if before := newest.DesiredContainerOf(old, desired.Name); before != nil && !isChangeJustified(op, old, before, desired) {
+			return "the order of the container " + desired.Name
 		}
 	}
 	return ""
 }
 
-func isOrderJustified(op proto.Message, pod *logv1.VM, old, now *logv1.ContainerOrder) bool {
+func isChangeJustified(op proto.Message, pod *logv1.VM, old, now *logv1.DesiredContainer) bool {
 	staysFinished := !newest.IsFinished(old) || newest.IsFinished(now)
 	isKept := now.Stopped == old.Stopped && now.RunGeneration == old.RunGeneration && staysFinished
 	isNewRun := shouldRun(now) && now.RunGeneration > old.RunGeneration
@@ -56,7 +58,7 @@ func isOrderJustified(op proto.Message, pod *logv1.VM, old, now *logv1.Container
 		return isKept || (isNewRun && !old.Stopped)
 	case *logv1.PowerOp:
 		isForPod := op.Container == ""
-		startsAll := isForPod && op.Run && !slices.ContainsFunc(pod.ContainerOrders, shouldRun)
+		startsAll := isForPod && op.Run && !slices.ContainsFunc(pod.DesiredContainers, shouldRun)
 		switch {
 		case startsAll, op.Restart && isForPod:
 			return isNewRun

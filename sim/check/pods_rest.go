@@ -27,14 +27,14 @@ func podMismatch(vm *logv1.VM, guest *world.Guest) string {
 		c := &guest.Containers[i]
 		if why := containerMismatch(vm, guest, c); why != "" {
 			return fmt.Sprintf("has the container %s, which %s: it has %+v, the order {%v} and the status {%v}",
-				c.Name, why, c.ContainerReport, newest.OrderOf(vm, c.Name), newest.StatusOf(vm, c.Name))
+				c.Name, why, c.ContainerReport, newest.DesiredContainerOf(vm, c.Name), newest.StatusOf(vm, c.Name))
 		}
 	}
 	return ""
 }
 
 func containerMismatch(vm *logv1.VM, guest *world.Guest, c *world.Container) string {
-	order := newest.OrderOf(vm, c.Name)
+	desired := newest.DesiredContainerOf(vm, c.Name)
 	status := newest.StatusOf(vm, c.Name)
 
 	switch {
@@ -42,12 +42,12 @@ func containerMismatch(vm *logv1.VM, guest *world.Guest, c *world.Container) str
 		return "is shown with another attempt"
 	case c.IsAlive():
 		return liveContainerMismatch(vm, guest, c)
-	case order.GetStopped():
+	case desired.GetStopped():
 		if status.Phase != logv1.Phase_PHASE_STOPPED {
 			return "is not shown as stopped"
 		}
-	case newest.IsFinished(order):
-		if !status.Finished || status.ExitCode != order.ExitCode {
+	case newest.IsFinished(desired):
+		if !status.Finished || status.ExitCode != desired.ExitCode {
 			return "is not shown as finished"
 		}
 	case !waitsForUser(vm, guest, c):
@@ -59,10 +59,10 @@ func containerMismatch(vm *logv1.VM, guest *world.Guest, c *world.Container) str
 }
 
 func liveContainerMismatch(vm *logv1.VM, guest *world.Guest, c *world.Container) string {
-	order := newest.OrderOf(vm, c.Name)
+	desired := newest.DesiredContainerOf(vm, c.Name)
 	status := newest.StatusOf(vm, c.Name)
 	switch {
-	case order.GetStopped() || order.GetRunGeneration() != c.RunGeneration || newest.IsFinished(order):
+	case desired.GetStopped() || desired.GetRunGeneration() != c.RunGeneration || newest.IsFinished(desired):
 		return "should not have this run"
 	case c.WillEnd():
 		return "has not ended yet"
@@ -82,7 +82,7 @@ func waitsForUser(vm *logv1.VM, guest *world.Guest, c *world.Container) bool {
 		return true
 	}
 
-	isRestartByPolicy := c.Attempt != 0 && !c.AskedToStop && c.RunGeneration == newest.OrderOf(vm, c.Name).GetRunGeneration()
+	isRestartByPolicy := c.Attempt != 0 && !c.AskedToStop && c.RunGeneration == newest.DesiredContainerOf(vm, c.Name).GetRunGeneration()
 	return !isRestartByPolicy && hasStuckDependency(vm, guest, c.Name)
 }
 
@@ -98,23 +98,23 @@ func hasStuckDependency(vm *logv1.VM, guest *world.Guest, name string) bool {
 // isStuck reports whether a dependency that is at rest holds up its dependents (docs/spec/pods.md).
 func isStuck(vm *logv1.VM, guest *world.Guest, dependency *blixardv1.Dependency) bool {
 	other := guest.Container(dependency.Name)
-	order := newest.OrderOf(vm, other.Name)
+	desired := newest.DesiredContainerOf(vm, other.Name)
 
 	switch {
 	case other.IsAlive():
 		return dependency.Condition == completed
-	case newest.IsFinished(order) && other.Attempt == 0 && hasStuckDependency(vm, guest, other.Name):
+	case newest.IsFinished(desired) && other.Attempt == 0 && hasStuckDependency(vm, guest, other.Name):
 		return true
-	case order.GetStopped():
-		return needsSuccess(dependency) && other.Attempt != 0 && !hasCompleted(other, order)
-	case newest.IsFinished(order):
-		return !isMetByExit(dependency, order.ExitCode)
+	case desired.GetStopped():
+		return needsSuccess(dependency) && other.Attempt != 0 && !hasCompleted(other, desired)
+	case newest.IsFinished(desired):
+		return !isMetByExit(dependency, desired.ExitCode)
 	}
 	return true // it waits itself
 }
 
 // hasCompleted reports whether the newest attempt of a container has the run of its order, and has ended by itself with 0.
-func hasCompleted(c *world.Container, order *logv1.ContainerOrder) bool {
+func hasCompleted(c *world.Container, desired *logv1.DesiredContainer) bool {
 	hasEndedByItself := c.Exit != nil && !c.AskedToStop
-	return hasEndedByItself && c.Exit.Code == 0 && c.RunGeneration == order.RunGeneration
+	return hasEndedByItself && c.Exit.Code == 0 && c.RunGeneration == desired.RunGeneration
 }

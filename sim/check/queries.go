@@ -105,7 +105,7 @@ func (w *env) runQueries(state *cluster.State) (answers []proto.Message) {
 func fullGrant(state *cluster.State, node uint64) *logv1.Grant {
 	grant := &logv1.Grant{NodeId: node, Preparations: state.Preparations(node), Snapshots: state.KeptSnapshots(node)}
 	grant.To, grant.Assignments = state.Assignments(node, 0)
-	grant.VolumeRevision, grant.Volumes = state.VolumeOrders(node)
+	grant.VolumeRevision, grant.Volumes = state.DesiredVolumes(node)
 	return grant
 }
 

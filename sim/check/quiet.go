@@ -21,7 +21,7 @@ type quietChecker struct {
 	who    *world.Machine
 	what   string
 
-	syncedAt map[*world.Machine]int64
+	heartbeatAt map[*world.Machine]int64
 }
 
 const (
@@ -38,7 +38,7 @@ func (ck *quietChecker) subscribe(w *env) {
 // awaitQuiet runs the world until each host has renewed its lease, and nothing else has happened.
 func (ck *quietChecker) awaitQuiet(w *env) {
 	w.checks["quiet"]++
-	*ck = quietChecker{watching: true, busyAt: w.Now, syncedAt: map[*world.Machine]int64{}}
+	*ck = quietChecker{watching: true, busyAt: w.Now, heartbeatAt: map[*world.Machine]int64{}}
 
 	period := time.Duration(w.Newest.Meta.GetSettings().GetRenewMs())*time.Millisecond + 2*time.Second
 	isQuiet := func() bool { return w.Now-ck.busyAt > int64(period) }
@@ -82,14 +82,14 @@ func (ck *quietChecker) describeWork(w *env, machine *world.Machine, out *core.O
 			return "sends lists: " + grant.String()
 		}
 
-		sync := msg.Envelope.GetSync()
-		if sync == nil || !machine.Daemon.Node.Status().Granted {
+		heartbeat := msg.Envelope.GetHeartbeat()
+		if heartbeat == nil || !machine.Daemon.Node.Status().Granted {
 			continue
 		}
-		previous := ck.syncedAt[machine]
-		ck.syncedAt[machine] = w.Now
-		if len(sync.Observations) > 0 || w.Now-previous < shortestRenewal(w) {
-			return "sends more than renewals: " + sync.String()
+		previous := ck.heartbeatAt[machine]
+		ck.heartbeatAt[machine] = w.Now
+		if len(heartbeat.Observations) > 0 || w.Now-previous < shortestRenewal(w) {
+			return "sends more than renewals: " + heartbeat.String()
 		}
 	}
 	return ""

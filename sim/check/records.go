@@ -308,7 +308,7 @@ func (e *recordsEntry) checkVolume(old, now *logv1.ClusterVolume) {
 	if isNew || now.Replication != nil {
 		return
 	}
-	e.stamp("order_revision", old.OrderRevision, now.OrderRevision)
+	e.stamp("desired_revision", old.DesiredRevision, now.DesiredRevision)
 	e.created(isNew, old.CreateTime, now.CreateTime)
 }
 

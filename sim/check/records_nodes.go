@@ -34,9 +34,9 @@ func (e *recordsEntry) checkHostRevisions(old, host *logv1.HostState) {
 	e.stamp("prepare_revision", old.PrepareRevision, host.PrepareRevision)
 	e.stamp("snapshot_revision", old.SnapshotRevision, host.SnapshotRevision)
 	e.stamp("withdrawn_revision", old.WithdrawnRevision, host.WithdrawnRevision)
-	e.stamp("heard_revision", old.HeardRevision, host.HeardRevision)
+	e.stamp("liveness_revision", old.LivenessRevision, host.LivenessRevision)
 	if host.Suspect != old.Suspect || host.EpochState != old.EpochState {
-		e.require("heard_revision", host.HeardRevision == e.meta.Applied)
+		e.require("liveness_revision", host.LivenessRevision == e.meta.Applied)
 	}
 }
 
@@ -69,7 +69,7 @@ func (e *recordsEntry) checkSameEpoch(id uint64, old, host *logv1.HostState) {
 		e.require("epoch_state", host.EpochState > old.EpochState && host.SilentSince != nil)
 	}
 
-	if op := e.cmd.GetSuspect(); op.GetNodeId() == id && host.HeardRevision == e.meta.Applied {
+	if op := e.cmd.GetSuspect(); op.GetNodeId() == id && host.LivenessRevision == e.meta.Applied {
 		e.checkSuspicion(op, old, host)
 	} else {
 		e.require("returned_at", host.ReturnedAt == old.ReturnedAt)

@@ -123,9 +123,9 @@ func (e *recordsEntry) checkObservedStatus(old, vm *logv1.VM, observed *logv1.Ob
 	e.require("last_failure", status.LastFailure.GetAttempt() == failure.GetAttempt() && status.LastFailure.GetReason() == failure.GetReason())
 
 	// If the cluster has stopped the VM, it may show its own reason.
-	isOrderedAway := vm.Deleting || vm.Placement.Leaving || vm.Migration.GetOffline()
+	isRequestedAway := vm.Deleting || vm.Placement.Leaving || vm.Migration.GetOffline()
 	isStoppedWhileWanted := vm.Run && observed.Phase == logv1.Phase_PHASE_STOPPED
-	if !isOrderedAway && !isStoppedWhileWanted {
+	if !isRequestedAway && !isStoppedWhileWanted {
 		isAsObserved := status.Phase == observed.Phase && status.Reason == observed.Reason && status.Message == observed.Message
 		e.require("the phase, reason or message", isAsObserved)
 	}

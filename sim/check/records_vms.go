@@ -36,7 +36,7 @@ func (e *recordsEntry) checkVM(old, vm *logv1.VM) {
 	}
 
 	e.checkRestartMark(old, vm)
-	e.checkPowerOrder(old, vm)
+	e.checkPowerRequest(old, vm)
 	e.checkStatus(old.Status, vm)
 	e.checkPlacement(old, vm)
 	e.checkDisks(old, vm)
@@ -57,17 +57,17 @@ func (e *recordsEntry) checkRestartMark(old, vm *logv1.VM) {
 	e.require("restart_mark", isCleared || logv1.Equal(vm.RestartMark, old.RestartMark))
 }
 
-// checkPowerOrder checks the fields that describe the last start, stop or deletion.
-func (e *recordsEntry) checkPowerOrder(old, vm *logv1.VM) {
-	order := vm.PowerOrder
-	if order != nil {
-		e.stamp("power_order.revision", old.PowerOrder.GetRevision(), order.Revision)
+// checkPowerRequest checks the fields that describe the last start, stop or deletion.
+func (e *recordsEntry) checkPowerRequest(old, vm *logv1.VM) {
+	request := vm.PowerRequest
+	if request != nil {
+		e.stamp("power_request.revision", old.PowerRequest.GetRevision(), request.Revision)
 	}
-	hasGrace := order != nil && order.StopGraceMs != nil
+	hasGrace := request != nil && request.StopGraceMs != nil
 
 	if deletion := e.accepted.GetDeleteVm(); deletion.GetName() == vm.Name && !old.Deleting {
 		e.require("the deletion", vm.DeletedBy == e.cmd.Principal)
-		e.require("the deletion", hasGrace == (deletion.StopGraceMs != nil) && !order.GetAwaitClient())
+		e.require("the deletion", hasGrace == (deletion.StopGraceMs != nil) && !request.GetAwaitClient())
 		return
 	}
 
@@ -76,7 +76,7 @@ func (e *recordsEntry) checkPowerOrder(old, vm *logv1.VM) {
 	if power.GetName() != vm.Name || vm.Deleting || !changesRun {
 		return
 	}
-	e.require("power_order", order.GetAwaitClient() == power.AwaitClient && hasGrace == (power.StopGraceMs != nil))
+	e.require("power_request", request.GetAwaitClient() == power.AwaitClient && hasGrace == (power.StopGraceMs != nil))
 	if power.Run && isSamePlacement(old, vm) {
 		e.require("a mark of the previous run", vm.HostLoss == nil && len(vm.StartFailures) == 0)
 	}
@@ -158,7 +158,7 @@ func changesAssignment(old, vm *logv1.VM) bool {
 		vm.SpecGeneration != old.SpecGeneration ||
 		len(vm.Spec.StartAfter) != len(old.Spec.StartAfter) ||
 		vm.Paused != old.Paused ||
-		(old.Restore == nil && !slices.EqualFunc(vm.ContainerOrders, old.ContainerOrders, logv1.Equal)) ||
+		(old.Restore == nil && !slices.EqualFunc(vm.DesiredContainers, old.DesiredContainers, logv1.Equal)) ||
 		vm.Deleting != old.Deleting ||
 		vm.Placement.Leaving != old.Placement.Leaving ||
 		vm.Placement.Held != old.Placement.Held ||

@@ -183,8 +183,8 @@ func (ck *servicesChecker) mustEnd(attempt attemptInGuest) bool {
 	}
 
 	c := guest.Container(attempt.container)
-	order := newest.OrderOf(ck.Newest.VMByUID(guest.Instance.UID), attempt.container)
-	return c != nil && (order.GetStopped() || order.GetRunGeneration() != c.RunGeneration)
+	desired := newest.DesiredContainerOf(ck.Newest.VMByUID(guest.Instance.UID), attempt.container)
+	return c != nil && (desired.GetStopped() || desired.GetRunGeneration() != c.RunGeneration)
 }
 
 // checkAddresses compares a VM's addresses with those of all VMs, and with its own before the entry.
@@ -304,7 +304,7 @@ func (ck *servicesChecker) onObserved(e world.HostObserved) {
 	}
 }
 
-func (ck *servicesChecker) onAction(e world.ActionOrdered) {
+func (ck *servicesChecker) onAction(e world.ActionIssued) {
 	action := e.Action
 	if action.Inspect {
 		ck.inspected[inspection{e.Daemon, action.ID}] = action.Container
@@ -334,9 +334,9 @@ func (ck *servicesChecker) checkSignal(attempt attemptInGuest, action vmm.Action
 	}
 
 	// Only the first signal counts.
-	orderedAt := stop.index
+	requestedAt := stop.index
 	stop.index = 0
-	if orderedAt == 0 || !ck.mayHaveHadClients(attempt, spec) {
+	if requestedAt == 0 || !ck.mayHaveHadClients(attempt, spec) {
 		return
 	}
 
@@ -347,7 +347,7 @@ func (ck *servicesChecker) checkSignal(attempt attemptInGuest, action vmm.Action
 		ck.FailRun(WithdrawnBeforeStop, "%s stops %s, which has open connections", host, name)
 	}
 	for _, other := range ck.Machines {
-		if ck.mustHaveApplied(other, orderedAt) && leadsTo(other, attempt) && !ck.mayStopEarly(attempt, spec, action) {
+		if ck.mustHaveApplied(other, requestedAt) && leadsTo(other, attempt) && !ck.mayStopEarly(attempt, spec, action) {
 			ck.FailRun(WithdrawnBeforeStop, "%s stops %s, and %s still leads connections to it", host, name, other.Name)
 		}
 	}
@@ -372,10 +372,10 @@ func (ck *servicesChecker) mayHaveHadClients(attempt attemptInGuest, spec *blixa
 func (ck *servicesChecker) mayStopEarly(attempt attemptInGuest, spec *blixardv1.VMSpec, action vmm.Action) bool {
 	guest := attempt.guest
 	graceMs := spec.StopGraceMs()
-	if order := newest.OrderOf(action.Assignment, action.Container); order != nil && order.StopGraceMs != nil {
-		graceMs = order.GetStopGraceMs()
-	} else if _, isOrdered := newest.OrderedGrace(action.Assignment, action.Instance.Index, guest.Dir.RunGeneration); isOrdered {
-		graceMs = action.Assignment.PowerOrder.GetStopGraceMs()
+	if desired := newest.DesiredContainerOf(action.Assignment, action.Container); desired != nil && desired.StopGraceMs != nil {
+		graceMs = desired.GetStopGraceMs()
+	} else if _, isRequested := newest.RequestedGrace(action.Assignment, action.Instance.Index, guest.Dir.RunGeneration); isRequested {
+		graceMs = action.Assignment.PowerRequest.GetStopGraceMs()
 	}
 
 	machine := guest.Machine
@@ -405,7 +405,7 @@ func (ck *servicesChecker) mustHaveApplied(machine *world.Machine, index uint64)
 	}
 
 	// Nobody has waited for a host that was silent or shut down since the entry.
-	return node.Host.HeardRevision < index && ck.shutDownAt[node.Id] < index
+	return node.Host.LivenessRevision < index && ck.shutDownAt[node.Id] < index
 }
 
 // leadsTo reports whether the table of a machine gives new connections to a member of a guest.

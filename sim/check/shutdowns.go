@@ -20,9 +20,9 @@ import (
 //   - The exit of a guest that a shutdown has stopped is not a failure, and does not end the VM's run.
 //   - A VM leaves only if it has no data that is only on the host, and another host has room.
 type shutdownsChecker struct {
-	nodes   map[*world.Machine]*nodeShutdown
-	ordered map[stopID]bool          // during a shutdown
-	stopped map[string]shim.Instance // by uid: the last instance that got a Stop during a shutdown
+	nodes     map[*world.Machine]*nodeShutdown
+	requested map[stopID]bool          // during a shutdown
+	stopped   map[string]shim.Instance // by uid: the last instance that got a Stop during a shutdown
 }
 
 type stopID struct {
@@ -47,12 +47,12 @@ const (
 
 func (ck *shutdownsChecker) subscribe(w *env) {
 	ck.nodes = map[*world.Machine]*nodeShutdown{}
-	ck.ordered = map[stopID]bool{}
+	ck.requested = map[stopID]bool{}
 	w.eachGeneration(func() { ck.stopped = map[string]shim.Instance{} })
 	on(w, func(e world.NodeStepped) { ck.onStep(w, e.Daemon, e.Input, e.Output.Actions) })
 	on(w, func(e world.GuestStarted) { w.checkShutDownHost(w.Newest.Nodes[e.Guest.Machine.ID]) })
 	on(w, func(e world.StopBegun) {
-		if ck.ordered[stopID{e.Action.Instance, e.Daemon.PID, e.Action.ID}] {
+		if ck.requested[stopID{e.Action.Instance, e.Daemon.PID, e.Action.ID}] {
 			ck.stopped[e.Action.Instance.UID] = e.Action.Instance
 		}
 	})
@@ -79,7 +79,7 @@ func (ck *shutdownsChecker) onStep(w *env, daemon *world.Daemon, in core.Input, 
 		case vmm.Start, vmm.Receive:
 			w.FailRun(endsGuests, "%s shuts down, and orders %s for %s", machine.Name, action.Verb, action.Instance)
 		case vmm.Stop:
-			ck.ordered[stopID{action.Instance, daemon.PID, action.ID}] = true
+			ck.requested[stopID{action.Instance, daemon.PID, action.ID}] = true
 		}
 	}
 

@@ -89,7 +89,7 @@ func (ck *suspensionsChecker) checkTimer(w *env, s *world.Shim) {
 
 	if s.Timer == 0 {
 		guest := s.Dir.Guest
-		if path != "" && guest != nil && !guest.IsFreezeOrdered {
+		if path != "" && guest != nil && !guest.IsFreezeRequested {
 			w.FailRun(UnderTimer, "%s: the timer of %s is off, and the guest is not frozen", s.Machine.Name, guest.Instance)
 		}
 		return
@@ -194,7 +194,7 @@ func (w *env) mayNotContinue(dir *world.Dir, action vmm.Action) bool {
 	hasLongLease := dir.LooserLease().Class != logv1.LeaseClass_LEASE_CLASS_SHORT
 	seenAt := max(w.Now-observationDelay, w.suspensions.fencedAt[guest.Machine.ID])
 	wasSuspended := hasLongLease && guest.WasSuspendedSince(seenAt)
-	return w.Excuses(exemption.KillAfterFence, guest.IsFreezeOrdered || wasSuspended)
+	return w.Excuses(exemption.KillAfterFence, guest.IsFreezeRequested || wasSuspended)
 }
 
 // observationDelay is the time in which a daemon learns of a change of a shim, in nanoseconds.
@@ -203,7 +203,7 @@ const observationDelay = 100 * nanosPerMs
 // suspendedMismatches describes the guests that are still suspended on a machine.
 func suspendedMismatches(machine *world.Machine) (why []string) {
 	for _, guest := range machine.Guests {
-		if guest.IsFreezeOrdered {
+		if guest.IsFreezeRequested {
 			why = append(why, machine.Name+" has the suspended instance "+guest.Instance.String())
 		}
 	}

@@ -41,7 +41,7 @@ func (ck *ticketsChecker) subscribe(w *env) {
 	})
 	on(w, func(e world.UseDecided) {
 		w.checks["access"]++
-		if e.Refusal != nil && ordersUse(e.State, e.Use) {
+		if e.Refusal != nil && requiresUse(e.State, e.Use) {
 			w.FailRun(ticketGiven, "the state at %d orders a request, and refuses it: %s", e.State.Revision(), e.Refusal.Message)
 		}
 	})
@@ -171,8 +171,8 @@ func (w *env) showTicketLate(ticket *logv1.Ticket, use access.Use, host *world.M
 	})
 }
 
-// ordersUse reports whether the orders of a state make a node send a request.
-func ordersUse(state *cluster.State, use access.Use) bool {
+// requiresUse reports whether the orders of a state make a node send a request.
+func requiresUse(state *cluster.State, use access.Use) bool {
 	holder := state.Member(use.Holder)
 	target := state.Member(use.Target)
 	if holder == nil || target == nil {

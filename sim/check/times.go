@@ -26,19 +26,19 @@ const (
 // the checker looks at the decisions themselves.
 type timesChecker struct {
 	*env
-	peers map[*world.Daemon]*peerNews
+	peers map[*world.Daemon]*peerSignals
 }
 
-// peerNews is what a daemon has been told, by node id and in real time.
-type peerNews struct {
-	heardAt, stopAnnouncedAt map[uint64]int64
+// peerSignals is what a daemon has been told, by node id and in real time.
+type peerSignals struct {
+	lastSeenAt, stopAnnouncedAt map[uint64]int64
 	// followedAt is the last time at which the daemon was not the leader.
 	followedAt   int64
 	isRestarting bool
 }
 
 func (w *env) subscribeTimes() {
-	ck := &timesChecker{env: w, peers: map[*world.Daemon]*peerNews{}}
+	ck := &timesChecker{env: w, peers: map[*world.Daemon]*peerSignals{}}
 	on(w, ck.checkFreeze)
 	on(w, ck.onStep)
 	on(w, func(e world.DaemonStopping) { delete(ck.peers, e.Machine.Daemon) })
@@ -134,43 +134,43 @@ func (ck *timesChecker) onStep(e world.NodeStepped) {
 	if !e.Daemon.Machine.Server {
 		return
 	}
-	news := ck.peers[e.Daemon]
-	if news == nil {
-		news = &peerNews{heardAt: map[uint64]int64{}, stopAnnouncedAt: map[uint64]int64{}, followedAt: ck.Now}
-		ck.peers[e.Daemon] = news
+	signals := ck.peers[e.Daemon]
+	if signals == nil {
+		signals = &peerSignals{lastSeenAt: map[uint64]int64{}, stopAnnouncedAt: map[uint64]int64{}, followedAt: ck.Now}
+		ck.peers[e.Daemon] = signals
 	}
 
 	switch in := e.Input.(type) {
 	case core.Restart:
-		news.isRestarting = true
+		signals.isRestarting = true
 	case core.Receive:
 		from := in.Envelope.GetFrom()
-		news.heardAt[from] = ck.Now
+		signals.lastSeenAt[from] = ck.Now
 		if hello := in.Envelope.GetHello(); hello != nil {
-			delete(news.stopAnnouncedAt, from)
+			delete(signals.stopAnnouncedAt, from)
 			isAnswered := slices.ContainsFunc(e.Output.Messages, func(m core.Message) bool { return m.To == from && m.Envelope.GetDirectory() != nil })
 			if hello.Stopping && isAnswered {
-				news.stopAnnouncedAt[from] = ck.Now
+				signals.stopAnnouncedAt[from] = ck.Now
 			}
 		}
 	}
 
 	if e.Daemon.Node.Leads() == 0 {
-		news.followedAt = ck.Now
+		signals.followedAt = ck.Now
 		return
 	}
 	for _, message := range e.Output.Messages {
 		grant := message.Envelope.GetGrant()
 		isAnswer := grant.GetNonce() != 0 && grant.SnapshotRevision != 0 // neither a push nor a refusal
-		if isAnswer && !grant.QuorumStops && ck.mustKnowOfStop(e.Daemon, news) {
-			ck.FailRun(StopIsAnnounced, "%s has %+v, and sends {%v}", e.Daemon.Machine.Name, *news, grant)
+		if isAnswer && !grant.QuorumStops && ck.mustKnowOfStop(e.Daemon, signals) {
+			ck.FailRun(StopIsAnnounced, "%s has %+v, and sends {%v}", e.Daemon.Machine.Name, *signals, grant)
 		}
 	}
 }
 
 // mustKnowOfStop reports whether a voter has just announced its stop to a leader, and "the other voters that respond and
 // stay are not a majority".
-func (ck *timesChecker) mustKnowOfStop(leader *world.Daemon, news *peerNews) bool {
+func (ck *timesChecker) mustKnowOfStop(leader *world.Daemon, signals *peerSignals) bool {
 	const (
 		recently = int64(time.Second)
 		longAgo  = int64(5 * time.Second)
@@ -178,15 +178,15 @@ func (ck *timesChecker) mustKnowOfStop(leader *world.Daemon, news *peerNews) boo
 	voters := leader.Node.State().Meta().Voters
 	var stopping, silent int
 	for _, id := range voters {
-		announcedAt, hasAnnounced := news.stopAnnouncedAt[id]
+		announcedAt, hasAnnounced := signals.stopAnnouncedAt[id]
 		switch {
 		case id == leader.Machine.ID:
-			if news.isRestarting {
+			if signals.isRestarting {
 				stopping++
 			}
 		case hasAnnounced && ck.Now-announcedAt < recently:
 			stopping++
-		case ck.Now-max(news.heardAt[id], news.followedAt) > longAgo:
+		case ck.Now-max(signals.lastSeenAt[id], signals.followedAt) > longAgo:
 			silent++
 		}
 	}

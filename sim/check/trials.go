@@ -296,13 +296,13 @@ func (w *env) wrongRecords(fork *cluster.State, before newest.Records, since uin
 }
 
 func recordsChangedSince(state *cluster.State, index uint64) (changed []proto.Message) {
-	news, _ := state.Since(index, false)
-	for _, vm := range news.VMs { // a watch has the VMs as they are shown, which may change without their records
+	delta, _ := state.Since(index, false)
+	for _, vm := range delta.VMs { // a watch has the VMs as they are shown, which may change without their records
 		if stored := state.VM(vm.Name); stored.Revision > index {
 			changed = append(changed, stored)
 		}
 	}
-	return slices.Concat(changed, asMessages(news.Nodes), asMessages(news.Volumes), asMessages(news.Snapshots), asMessages(news.Images))
+	return slices.Concat(changed, asMessages(delta.Nodes), asMessages(delta.Volumes), asMessages(delta.Snapshots), asMessages(delta.Images))
 }
 
 func asMessages[M proto.Message](list []M) (all []proto.Message) {

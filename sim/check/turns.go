@@ -20,14 +20,14 @@ const StartsInOrder = "a VM starts after its dependencies"
 // longestWait is how long a VM waits for a dependency (docs/spec/deploy.md).
 const longestWait = 5 * time.Minute
 
-// turnsChecker checks that a daemon's first start of the deployed web server follows its database.
+// dependenciesChecker checks that a daemon's first start of the deployed web server follows its database.
 //
 // A host can't know the present, so the start needs only a reason at some time since its build: the database was
 // healthy on a host whose Syncs arrived, or could not start without a user. The drill "blackout" looks at the guests instead.
-type turnsChecker struct {
+type dependenciesChecker struct {
 	*env
 	waits      map[waitKey]*wait
-	heardAt    map[uint64]int64 // by node id: when a server last got a Sync of a host with its assignments
+	lastSeenAt map[uint64]int64 // by node id: when a server last got a Sync of a host with its assignments
 	mayStartAt int64            // the last time at which there was such a reason
 	mayStart   bool
 }
@@ -45,28 +45,28 @@ type wait struct {
 	isOver      bool  // the daemon has had a guest, so later starts may be restarts
 }
 
-func (ck *turnsChecker) subscribe(w *env) {
-	w.onSample("turns", 3, w.tryTurn)
+func (ck *dependenciesChecker) subscribe(w *env) {
+	w.onSample("turns", 3, w.tryDependencies)
 	if w.clients.Workload.Deployers == 0 {
 		return
 	}
 
-	*ck = turnsChecker{env: w, waits: map[waitKey]*wait{}, heardAt: map[uint64]int64{}}
+	*ck = dependenciesChecker{env: w, waits: map[waitKey]*wait{}, lastSeenAt: map[uint64]int64{}}
 	on(w, func(world.EntryApplied) { ck.lookAtDatabase() })
 	on(w, ck.onStep)
 	on(w, ck.onAction)
 }
 
-func (ck *turnsChecker) onStep(e world.NodeStepped) {
+func (ck *dependenciesChecker) onStep(e world.NodeStepped) {
 	switch in := e.Input.(type) {
 	case core.Receive:
-		if sync := in.Envelope.GetSync(); sync.GetEpoch() != 0 {
-			ck.heardAt[sync.NodeId] = ck.Now
+		if heartbeat := in.Envelope.GetHeartbeat(); heartbeat.GetEpoch() != 0 {
+			ck.lastSeenAt[heartbeat.NodeId] = ck.Now
 			ck.lookAtDatabase()
 		}
 	case core.Tick:
 		if e.Daemon.Node.Leads() != 0 { // its own Syncs don't cross the network
-			ck.heardAt[e.Daemon.Machine.ID] = ck.Now
+			ck.lastSeenAt[e.Daemon.Machine.ID] = ck.Now
 		}
 		ck.lookAtDatabase()
 	case core.Observed:
@@ -78,7 +78,7 @@ func (ck *turnsChecker) onStep(e world.NodeStepped) {
 	}
 }
 
-func (ck *turnsChecker) lookAtDatabase() {
+func (ck *dependenciesChecker) lookAtDatabase() {
 	hadReason := ck.mayStart
 	db := ck.Newest.VMs[deployer.DB]
 	ck.mayStart = needsUser(db) || ck.isKnownAsHealthy(db)
@@ -96,13 +96,13 @@ func needsUser(vm *logv1.VM) bool {
 	return vm.Status.GetFailures() >= record.CrashLoops || slices.Contains(hopeless, vocab.ReasonOf(vm.Status))
 }
 
-func (ck *turnsChecker) isKnownAsHealthy(vm *logv1.VM) bool {
+func (ck *dependenciesChecker) isKnownAsHealthy(vm *logv1.VM) bool {
 	twoRenewals := 2 * int64(ck.Newest.Meta.Settings.RenewMs) * nanosPerMs
-	isHeard := ck.Now-ck.heardAt[vm.Placement.GetNodeId()] <= twoRenewals
-	return isHeard && vm.Status.GetPhase() == logv1.Phase_PHASE_RUNNING && vm.Status.Replica >= logv1.ReplicaState_REPLICA_STATE_PORTLESS
+	isReachable := ck.Now-ck.lastSeenAt[vm.Placement.GetNodeId()] <= twoRenewals
+	return isReachable && vm.Status.GetPhase() == logv1.Phase_PHASE_RUNNING && vm.Status.Replica >= logv1.ReplicaState_REPLICA_STATE_PORTLESS
 }
 
-func (ck *turnsChecker) onAction(e world.ActionOrdered) {
+func (ck *dependenciesChecker) onAction(e world.ActionIssued) {
 	assignment := e.Action.Assignment
 	machine := e.Daemon.Machine
 	if deployer.ServiceOf(ck.Newest.VMByUID(assignment.GetUid())) != deployer.Web || machine.Generation != ck.Generation {

@@ -13,8 +13,8 @@ import (
 	"github.com/blixard/blixard/sim/seed/chance"
 )
 
-// tryTurn asks whether a new VM would wait for a random VM, container or service (docs/spec/dependencies.md).
-func (w *env) tryTurn(r *rand.Rand, state *cluster.State) {
+// tryDependencies asks whether a new VM would wait for a random VM, container or service (docs/spec/dependencies.md).
+func (w *env) tryDependencies(r *rand.Rand, state *cluster.State) {
 	vm := pickVM(r, state, func(*logv1.VM) bool { return true })
 	if vm == nil {
 		return
@@ -48,7 +48,7 @@ func (w *env) tryTurn(r *rand.Rand, state *cluster.State) {
 
 	w.checks["turns"]++
 	dependent := &logv1.VM{Name: "trial", Spec: &blixardv1.VMSpec{StartAfter: []*blixardv1.Dependency{dependency}}}
-	awaited := state.TurnOf(dependent, func(*logv1.VM) bool { return isCurrent }).Awaited
+	awaited := state.DependencyStatusOf(dependent, func(*logv1.VM) bool { return isCurrent }).Awaited
 
 	isRight := !isAnyOnItsWay || mayAnyBeReady
 	if awaited == dependency {

@@ -14,7 +14,7 @@ import (
 type undisturbedChecker struct{}
 
 func (ck *undisturbedChecker) subscribe(w *env) {
-	on(w, func(e world.ActionOrdered) { ck.onAction(w, e.Daemon.Machine, e.Action) })
+	on(w, func(e world.ActionIssued) { ck.onAction(w, e.Daemon.Machine, e.Action) })
 	on(w, func(e world.TimerExpired) { ck.onTimer(w, e.Shim) })
 }
 

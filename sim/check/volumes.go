@@ -105,7 +105,7 @@ func (ck *volumesChecker) subscribe(w *env) {
 	on(w, func(e world.EntryApplied) { ck.onEntry(w, &w.Newest, w.access.acceptedCommand(e.Changes)) })
 	on(w, func(e world.MachineCloned) { ck.originals[e.Clone] = e.Clone.CloneOf })
 	on(w, func(e world.GuestStarted) { ck.onGuestStart(w, e.Guest) })
-	on(w, func(e world.VolumeCreated) { ck.onCreation(w, e.Machine, e.Order) })
+	on(w, func(e world.VolumeCreated) { ck.onCreation(w, e.Machine, e.Desired) })
 	on(w, func(e world.VolumeWritten) { ck.recordWrite(e.Machine, e.Volume, dataOf(e.Volume)) })
 	on(w, func(e world.VolumeHandedOver) { ck.onHandover(w, e) })
 	on(w, func(e world.VolumeReceived) { ck.onArrival(w, e.Machine, e.Volume) })
@@ -343,15 +343,15 @@ func (ck *volumesChecker) onLastCopy(w *env, m *world.Machine, file *world.Volum
 }
 
 // onCreation checks that a host may create an empty volume.
-func (ck *volumesChecker) onCreation(w *env, machine *world.Machine, order *logv1.VolumeOrder) {
-	record := w.Newest.Volumes[order.Name]
-	if record.GetUid() != order.Uid {
+func (ck *volumesChecker) onCreation(w *env, machine *world.Machine, desired *logv1.DesiredVolume) {
+	record := w.Newest.Volumes[desired.Name]
+	if record.GetUid() != desired.Uid {
 		return
 	}
 
-	isUploaded := (record.Written && record.Owner == "") || world.IsVolumeFromBackup(order.Uid)
-	if isUploaded || w.VanishedVolumes[order.Uid] != nil {
-		w.FailRun(notEmpty, "%s creates volume %s (%s), which has vanished or is to be uploaded", machine.Name, order.Name, order.Uid)
+	isUploaded := (record.Written && record.Owner == "") || world.IsVolumeFromBackup(desired.Uid)
+	if isUploaded || w.VanishedVolumes[desired.Uid] != nil {
+		w.FailRun(notEmpty, "%s creates volume %s (%s), which has vanished or is to be uploaded", machine.Name, desired.Name, desired.Uid)
 	}
 }
 

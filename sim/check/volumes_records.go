@@ -325,8 +325,8 @@ func (ck *volumesChecker) checkKeepsHost(w *env, old, vm *logv1.VM) {
 func (ck *volumesChecker) mayLeaveHost(w *env, old, vm *logv1.VM) bool {
 	hasSwitched := vm.Migration != nil && placedAt(vm) == vm.Migration.Id
 
-	isOrderedOff := old.Migration.GetOffline() && old.Migration.State == logv1.MigrationState_MIGRATION_STATE_LEAVING
-	movesWithoutData := isOrderedOff && len(old.Volumes) == 0
+	isRequestedOff := old.Migration.GetOffline() && old.Migration.State == logv1.MigrationState_MIGRATION_STATE_LEAVING
+	movesWithoutData := isRequestedOff && len(old.Volumes) == 0
 
 	ended := old.Placement.Incarnation
 	hasNeverRun := old.Placement.UnlessRun && !ck.ran[shim.Instance{UID: old.Uid, Generation: ended.Generation, Index: ended.Index}]

@@ -86,7 +86,7 @@ func (x *watcher) checkEvents(state *cluster.State) {
 		return
 	}
 
-	news, ok := state.Since(x.watchedRevision, withEvents)
+	delta, ok := state.Since(x.watchedRevision, withEvents)
 	if !ok {
 		x.w.CountEvent("EventsCompacted")
 		return
@@ -94,9 +94,9 @@ func (x *watcher) checkEvents(state *cluster.State) {
 
 	first, _ := slices.BinarySearch(x.events, x.watchedRevision+1)
 	end, _ := slices.BinarySearch(x.events, state.Revision()+1)
-	if len(news.Events) != end-first {
+	if len(delta.Events) != end-first {
 		x.w.FailRun(watchIsComplete, "from revision %d to %d: the watch has %d of %d events",
-			x.watchedRevision, state.Revision(), len(news.Events), end-first)
+			x.watchedRevision, state.Revision(), len(delta.Events), end-first)
 	}
 }
 
@@ -131,10 +131,10 @@ func (x *watcher) checkPages(state *cluster.State) {
 
 // checkEventList lists the events after the watcher's revision. The list must agree with a watch.
 func (x *watcher) checkEventList(state *cluster.State) {
-	news, ok := state.Since(x.watchedRevision, withEvents)
+	delta, ok := state.Since(x.watchedRevision, withEvents)
 	events := slices.Collect(func(yield func(*logv1.Event) bool) { state.Events(x.watchedRevision, yield) })
-	if ok && !slices.Equal(events, news.Events) {
-		x.w.FailRun(ReadsOptions, "%d events follow revision %d, and a watch has %d", len(events), x.watchedRevision, len(news.Events))
+	if ok && !slices.Equal(events, delta.Events) {
+		x.w.FailRun(ReadsOptions, "%d events follow revision %d, and a watch has %d", len(events), x.watchedRevision, len(delta.Events))
 	}
 }
 
@@ -241,13 +241,13 @@ func (x *watcher) applyChanges(state *cluster.State) {
 		x.checkEventList(state)
 	}
 
-	news, ok := state.Since(x.watchedRevision, withoutEvents)
+	delta, ok := state.Since(x.watchedRevision, withoutEvents)
 	if !ok {
 		x.w.CountEvent("Compacted")
 		x.resetCopy()
 		return
 	}
-	duplicate := x.updateCopy(news)
+	duplicate := x.updateCopy(delta)
 	from := x.watchedRevision
 	x.watchedRevision = state.Revision()
 
@@ -261,8 +261,8 @@ func (x *watcher) applyChanges(state *cluster.State) {
 func otherKey(kind logv1.Kind, uid string) string { return kind.String() + uid }
 
 // updateCopy applies one step of a watch, and returns the uid of a VM that occurs twice in it, or "".
-func (x *watcher) updateCopy(news cluster.News) (duplicate string) {
-	for _, removed := range news.Removed {
+func (x *watcher) updateCopy(delta cluster.Delta) (duplicate string) {
+	for _, removed := range delta.Removed {
 		switch removed.Kind {
 		case logv1.Kind_KIND_VM:
 			delete(x.vms, removed.Uid)
@@ -274,7 +274,7 @@ func (x *watcher) updateCopy(news cluster.News) (duplicate string) {
 	}
 
 	reported := map[string]bool{}
-	for _, vm := range news.VMs {
+	for _, vm := range delta.VMs {
 		if reported[vm.Uid] {
 			duplicate = vm.Uid
 		}
@@ -282,19 +282,19 @@ func (x *watcher) updateCopy(news cluster.News) (duplicate string) {
 		reported[vm.Uid] = true
 	}
 
-	for _, node := range news.Nodes {
+	for _, node := range delta.Nodes {
 		x.nodes[node.Id] = node.Revision
 	}
-	for _, volume := range news.Volumes {
+	for _, volume := range delta.Volumes {
 		x.others[otherKey(logv1.Kind_KIND_VOLUME, volume.Uid)] = volume.Revision
 	}
-	for _, network := range news.Networks {
+	for _, network := range delta.Networks {
 		x.others[otherKey(logv1.Kind_KIND_NETWORK, network.Uid)] = network.Revision
 	}
-	for _, snapshot := range news.Snapshots {
+	for _, snapshot := range delta.Snapshots {
 		x.others[otherKey(logv1.Kind_KIND_SNAPSHOT, snapshot.Uid)] = snapshot.Revision
 	}
-	for _, image := range news.Images {
+	for _, image := range delta.Images {
 		x.others[otherKey(logv1.Kind_KIND_IMAGE, image.Digest)] = image.Revision
 	}
 	return duplicate

@@ -77,7 +77,7 @@ func (c *client) manageUsers() {
 	authority := c.w.Newest.Authority // a server may be evicted before the new keys are submitted
 	c.afterThinking(func() {
 		cmd, token := c.drawAdminCommand(authority)
-		if cmd.GetSetAuthority() == nil && cmd.GetRecordVisit() == nil {
+		if cmd.GetSetAuthority() == nil && cmd.GetRecordAuditEvent() == nil {
 			c.delegate(cmd)
 		}
 
@@ -106,20 +106,20 @@ func (c *client) drawAdminCommand(read *logv1.Authority) (*logv1.Command, *logv1
 	}
 
 	if vm := recent(r, world.SortedValues(c.w.Newest.VMs)); vm != nil && r.IntN(10) == 0 {
-		visit := &logv1.RecordVisitOp{
+		auditEvent := &logv1.RecordAuditEventOp{
 			Principal: name,
 			Name:      vm.Name,
 			VmUid:     vm.Uid,
 			Node:      vm.Placement.GetNode(),
-			Kind:      logv1.VisitKind(1 + r.IntN(len(logv1.VisitKind_name)-1)),
+			Kind:      logv1.AuditKind(1 + r.IntN(len(logv1.AuditKind_name)-1)),
 			WallTime:  c.w.Now,
 		}
-		if visit.Kind != logv1.VisitKind_VISIT_KIND_EXPORT_DISK {
-			return commandOf(visit), nil
+		if auditEvent.Kind != logv1.AuditKind_AUDIT_KIND_EXPORT_DISK {
+			return commandOf(auditEvent), nil
 		}
 		if volume := recent(r, world.SortedValues(c.w.Newest.Volumes)); volume != nil {
-			visit.Name = volume.Name
-			return commandOf(visit), nil
+			auditEvent.Name = volume.Name
+			return commandOf(auditEvent), nil
 		}
 	}
 

@@ -63,7 +63,7 @@ func (c *client) addCredential(cmd *logv1.Command) {
 	}
 	isFromNode := cmd.GetAnnounce() != nil || cmd.GetAddNode() != nil || cmd.GetReadmit() != nil
 	isFromServer := cmd.GetSetDeliveredAlerts() != nil || cmd.GetResealSetting() != nil || cmd.GetPopulateVolume() != nil
-	if isFromNode || isFromServer || cmd.GetRecordVisit() != nil {
+	if isFromNode || isFromServer || cmd.GetRecordAuditEvent() != nil {
 		return
 	}
 

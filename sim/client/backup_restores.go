@@ -72,7 +72,7 @@ func (r *backupRestore) takeBackup() {
 	}
 
 	// A pod has more to lose than its disks once a job has finished.
-	hasFinishedJob := func(vm *logv1.VM) bool { return slices.ContainsFunc(vm.ContainerOrders, record.IsRunFinished) }
+	hasFinishedJob := func(vm *logv1.VM) bool { return slices.ContainsFunc(vm.DesiredContainers, record.IsRunFinished) }
 	if i := slices.IndexFunc(vms, hasFinishedJob); i >= 0 {
 		vms = append(vms, vms[i], vms[i])
 	}
@@ -122,7 +122,7 @@ func (r *backupRestore) plan(saved savedVM) {
 // restoredVM returns a saved VM without its disks.
 func (r *backupRestore) restoredVM(saved *logv1.VM) *logv1.RestoredVM {
 	generation := proto.CloneOf(&logv1.Generation{Spec: saved.Spec, WrittenSpec: saved.WrittenSpec, Pins: saved.Pins})
-	vm := &logv1.RestoredVM{Name: saved.Name, Generation: generation, Project: saved.Project, Tags: saved.Tags, ContainerOrders: saved.ContainerOrders}
+	vm := &logv1.RestoredVM{Name: saved.Name, Generation: generation, Project: saved.Project, Tags: saved.Tags, DesiredContainers: saved.DesiredContainers}
 	if r.op.Temporary {
 		vm.Name = fmt.Sprint(generatedPrefix, "check-", r.session)
 	}

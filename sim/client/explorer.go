@@ -46,7 +46,7 @@ var excludedOps = map[protoreflect.Name]string{
 	"set_role":        "intruders and their admin do",
 	"delete_user":     "intruders and their admin do",
 	"set_authority":   "intruders and their admin do",
-	"record_visit":    "the admin of the intruders does, in place of a server",
+	"record_audit_event":    "the admin of the intruders does, in place of a server",
 	"set_address":     "a leader does, for the fault Readdress",
 	"enable_backups":  "the admin of package backups does",
 	"disable_backups": "the admin of package backups does",

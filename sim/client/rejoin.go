@@ -88,8 +88,8 @@ func (o *Operator) replaceNode(name string) {
 type RestoreHabits struct {
 	// Hesitation is the time before each step.
 	Hesitation time.Duration
-	// IsImpatient accepts disks before all hosts have reported.
-	IsImpatient bool
+	// AcceptsEarly accepts disks before all hosts have reported.
+	AcceptsEarly bool
 	// IsErratic accepts only some volumes at a time, and sometimes an older file or an empty disk.
 	IsErratic bool
 	// HasBackups accepts a backup of a volume in place of an empty one.
@@ -140,7 +140,7 @@ func (p *Pool) nextRestoreStep(state *cluster.State, habits RestoreHabits) *Oper
 		p.w.CountEvent("ConfirmedOld")
 		return p.Confirmation()
 	}
-	if len(state.UnreportedHosts()) > 0 && !habits.IsImpatient {
+	if len(state.UnreportedHosts()) > 0 && !habits.AcceptsEarly {
 		return nil
 	}
 

@@ -72,10 +72,10 @@ func (w *env) expectDatabaseFirst() {
 	})
 
 	// A host without a machine id may need a whole long lease, and a VM does not wait that long.
-	const patience = 4 * time.Minute
+	const timeout = 4 * time.Minute
 	for {
 		db := w.Newest.VMs[deployer.DB]
-		isOverdue := time.Duration(w.Now-cutAt) > patience
+		isOverdue := time.Duration(w.Now-cutAt) > timeout
 		if w.IsOver() || w.Excuses(exemption.DependencyTimesOut, isOverdue) || w.Excuses(exemption.DependencyWithoutHost, hasLostHost) {
 			return
 		}

@@ -26,7 +26,7 @@ var drills = map[string]func(*env, *rand.Rand){
 	"failover": drillFailover,
 	"health":   drillHealth,
 	"moves":    drillMigrations,
-	"orders":   drillOrders,
+	"orders":   drillRequests,
 	"outage":   drillOutage,
 	"restart":  drillRestart,
 	"settings": drillSettings,
@@ -56,7 +56,7 @@ const (
 	keepsVMs        = "a short disturbance ends no VM"
 	suspendsNothing = "an election or a planned restart suspends nothing"
 	survivesOutage  = "an outage restarts no VM"
-	ordersArrive    = "an order reaches its host at once"
+	requestsArrive  = "an order reaches its host at once"
 	failuresHandled = "a failure of a guest is handled in time"
 	drainAsPlanned  = "a drain does what its dry run shows"
 	lossAsForecast  = "a loss does what its rehearsal shows"

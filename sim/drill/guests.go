@@ -175,7 +175,7 @@ func (w *env) restartInBackoff(vm *logv1.VM) {
 		return // another VM has taken its resources (docs/spec/vms.md); the checker "refusals" judges that
 	}
 
-	w.expect(ordersArrive, roundTrips, "the restart of "+vm.Name+" has not ended its backoff", func() bool {
+	w.expect(requestsArrive, roundTrips, "the restart of "+vm.Name+" has not ended its backoff", func() bool {
 		return w.hasBegunAgain(vm.Name, crashed)
 	})
 }

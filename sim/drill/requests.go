@@ -12,15 +12,15 @@ import (
 	"github.com/blixard/blixard/sim/world/exemption"
 )
 
-// drillOrders stops, starts and restarts VMs. The host must confirm each order without waiting for
+// drillRequests stops, starts and restarts VMs. The host must confirm each order without waiting for
 // its next renewal.
-func drillOrders(w *env, r *rand.Rand) {
+func drillRequests(w *env, r *rand.Rand) {
 	for range min(len(w.Newest.VMs), 8) {
 		verb := chance.Pick(r, client.Stop, client.Start, client.Restart)
 		name := chance.Pick(r, world.SortedValues(w.Newest.VMs)...).Name
 		op := w.clients.Do(&client.Operation{Verb: verb, Name: name})
 
-		w.expect(ordersArrive, roundTrips, fmt.Sprint("the host has not confirmed ", op), func() bool {
+		w.expect(requestsArrive, roundTrips, fmt.Sprint("the host has not confirmed ", op), func() bool {
 			vm := w.Newest.VMs[op.Name]
 			return vm.GetPlacement() == nil || vm.Status.AssignmentRevision >= op.VM.GetAssignmentRevision()
 		})

@@ -119,11 +119,11 @@ func countStaleMessage(w *world.World, e world.NodeStepped) {
 		return epoch != 0 && epoch < w.Newest.Nodes[node].GetHost().GetEpoch()
 	}
 
-	if sync := received.Envelope.GetSync(); sync != nil && m.Daemon.Node.Leads() != 0 {
-		if from := w.ByID(sync.NodeId); from != nil && from.BootID != sync.BootId {
+	if heartbeat := received.Envelope.GetHeartbeat(); heartbeat != nil && m.Daemon.Node.Leads() != 0 {
+		if from := w.ByID(heartbeat.NodeId); from != nil && from.BootID != heartbeat.BootId {
 			w.CountEvent("SyncOfOldBoot")
 		}
-		if isOldEpoch(sync.NodeId, sync.Epoch) {
+		if isOldEpoch(heartbeat.NodeId, heartbeat.Epoch) {
 			w.CountEvent("SyncOfOldEpoch")
 		}
 	}

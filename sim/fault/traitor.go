@@ -114,7 +114,7 @@ func (f forger) sendAll() {
 
 	// A host may report about itself, so only the report of an impostor is forged.
 	if f.isImpostor {
-		f.sendSync()
+		f.sendHeartbeat()
 	}
 	f.sendGrant()
 }
@@ -148,31 +148,31 @@ func (f forger) sendCommand() {
 	f.send(&logv1.Envelope{Body: &logv1.Envelope_Forward{Forward: forward}}, nil)
 }
 
-// sendSync reports that the claimed host has removed all its VMs.
-func (f forger) sendSync() {
+// sendHeartbeat reports that the claimed host has removed all its VMs.
+func (f forger) sendHeartbeat() {
 	host := f.state.Node(f.from).GetHost()
 	if host == nil {
 		return
 	}
 
-	sync := &logv1.Sync{
-		NodeId: f.from,
-		BootId: host.BootId,
-		Epoch:  host.Epoch,
-		News:   true,
-		Facts:  &logv1.HostFacts{Version: world.Forged},
+	heartbeat := &logv1.Heartbeat{
+		NodeId:     f.from,
+		BootId:     host.BootId,
+		Epoch:      host.Epoch,
+		StatusOnly: true,
+		Facts:      &logv1.HostFacts{Version: world.Forged},
 	}
 	f.state.Placed(f.from, func(vm *logv1.VM) bool {
-		sync.Observations = append(sync.Observations, &logv1.Observation{
+		heartbeat.Observations = append(heartbeat.Observations, &logv1.Observation{
 			Uid:                vm.Uid,
 			Incarnation:        vm.Placement.GetIncarnation(),
 			Removed:            true,
 			AssignmentRevision: vm.AssignmentRevision,
-			Sequence:           host.Sequence + 1 + uint64(len(sync.Observations)),
+			Sequence:           host.Sequence + 1 + uint64(len(heartbeat.Observations)),
 		})
 		return true
 	})
-	f.send(&logv1.Envelope{Body: &logv1.Envelope_Sync{Sync: sync}}, nil)
+	f.send(&logv1.Envelope{Body: &logv1.Envelope_Heartbeat{Heartbeat: heartbeat}}, nil)
 }
 
 // sendGrant orders a host to run the VMs of the claimed node, in addition to its own.

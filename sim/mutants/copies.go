@@ -88,9 +88,9 @@ func (c copiedVM) awaitOutOfSync() {
 }
 
 // forgeReport proposes news about volumes in the name of a host, in its present epoch.
-func (c copiedVM) forgeReport(m *world.Machine, news *logv1.VolumeNews) {
+func (c copiedVM) forgeReport(m *world.Machine, delta *logv1.InventoryDelta) {
 	host := c.Newest.Nodes[m.ID].Host
-	report := &logv1.HostReportOp{NodeId: m.ID, BootId: host.BootId, Epoch: host.Epoch, Volumes: news}
+	report := &logv1.HostReportOp{NodeId: m.ID, BootId: host.BootId, Epoch: host.Epoch, Volumes: delta}
 	c.Clients.Forge(&logv1.Command{Op: &logv1.Command_HostReport{HostReport: report}})
 }
 
@@ -107,8 +107,8 @@ func delayAdd(s *sim.Story) {
 	c := startCopiedVM(s)
 	volume := c.volume()
 	withAdd := proto.CloneOf(c.fileOn(c.writer).Report())
-	news := &logv1.VolumeNews{
-		Revision: volume.OrderRevision,
+	delta := &logv1.InventoryDelta{
+		Revision: volume.DesiredRevision,
 		Changed:  []*logv1.VolumeReport{{Uid: volume.Uid, SizeMib: volume.Spec.SizeMib, Replication: withAdd}},
 	}
 
@@ -119,8 +119,8 @@ func delayAdd(s *sim.Story) {
 	c.writer.Daemon.Resume()
 	s.Wait(20 * time.Second)
 
-	news.Sequence = s.Newest.Nodes[c.writer.ID].Host.VolumeSequence + 1
-	c.forgeReport(c.writer, news)
+	delta.Sequence = s.Newest.Nodes[c.writer.ID].Host.VolumeSequence + 1
+	c.forgeReport(c.writer, delta)
 	s.Wait(time.Second)
 	c.finish()
 }

@@ -83,7 +83,7 @@ func resistDrop(s *sim.Story) {
 		report = proto.CloneOf(report)
 		report.Key = fmt.Appendf(nil, "%032d", lie)
 		changed := &logv1.VolumeReport{Uid: volume.Uid, CopyId: volume.Copies[0].CopyId, SizeMib: volume.Spec.SizeMib, Replication: report}
-		c.forgeReport(c.mirror, &logv1.VolumeNews{
+		c.forgeReport(c.mirror, &logv1.InventoryDelta{
 			Revision: math.MaxUint32,
 			Sequence: s.Newest.Nodes[c.mirror.ID].Host.VolumeSequence + uint64(lie) + 1,
 			Changed:  []*logv1.VolumeReport{changed},

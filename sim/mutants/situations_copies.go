@@ -23,7 +23,7 @@ var copySituations = []Situation{
 	reaches(repairLosesSource, twoHosts, "copies: a repair loses its source or its writer"),
 	reaches(moveOvertakesRepair, twoHosts, "copies: a move, a reader or a pause interrupts a repair"),
 	reaches(writerReturnsDuringRecovery, twoHosts, "copies: an ordered recovery becomes needless or impossible"),
-	reaches(oldWriterFindsOldOrder, twoHosts, "copies: an ended session connects to a mirror"),
+	reaches(oldWriterFindsOldDesiredState, twoHosts, "copies: an ended session connects to a mirror"),
 	reaches(fenceAfterFailedStarts, twoHosts, "volumes: a VM that did not start leaves its host by a fence"),
 	reaches(addCopyDuringMove, twoHosts, "copies: a volume is to get copies while it moves"),
 	reaches(startFailsBesideCopy, twoHosts, "volumes: a VM that did not start leaves disks with earlier data"),
@@ -68,8 +68,8 @@ func repeatOldOpen(s *sim.Story) {
 	s.Wait(20 * time.Second)
 
 	volume := c.volume()
-	c.forgeReport(c.writer, &logv1.VolumeNews{
-		Revision: volume.OrderRevision,
+	c.forgeReport(c.writer, &logv1.InventoryDelta{
+		Revision: volume.DesiredRevision,
 		Sequence: s.Newest.Nodes[c.writer.ID].Host.VolumeSequence + 1,
 		Changed:  []*logv1.VolumeReport{{Uid: volume.Uid, CopyId: volume.CopyId, SizeMib: volume.Spec.SizeMib, Replication: report}},
 	})
@@ -89,15 +89,15 @@ func repeatOldDrop(s *sim.Story) {
 	c.awaitInSync()
 
 	volume := c.volume()
-	for _, version := range []uint64{report.Change.Version, volume.OrderRevision} {
+	for _, version := range []uint64{report.Change.Version, volume.DesiredRevision} {
 		report.Change.Version = version
-		c.forgeReport(c.writer, &logv1.VolumeNews{
-			Revision: volume.OrderRevision,
+		c.forgeReport(c.writer, &logv1.InventoryDelta{
+			Revision: volume.DesiredRevision,
 			Sequence: s.Newest.Nodes[c.writer.ID].Host.VolumeSequence + 1,
 			Changed:  []*logv1.VolumeReport{{Uid: volume.Uid, SizeMib: volume.Spec.SizeMib, Replication: report}},
 		})
 		s.Wait(time.Second)
-		require(s, "the Drop has no effect", c.volume().OrderRevision == volume.OrderRevision)
+		require(s, "the Drop has no effect", c.volume().DesiredRevision == volume.DesiredRevision)
 	}
 }
 
@@ -225,7 +225,7 @@ func writerReturnsDuringRecovery(s *sim.Story) {
 }
 
 // After a failover, a faulty daemon returns to its order as a mirror. Only the label then keeps the old writer out.
-func oldWriterFindsOldOrder(s *sim.Story) {
+func oldWriterFindsOldDesiredState(s *sim.Story) {
 	c := runCopiedVM(s)
 	stopVM(s)
 	s.Wait(5 * time.Second)
@@ -235,7 +235,7 @@ func oldWriterFindsOldOrder(s *sim.Story) {
 	c.cutStreams()
 	mustSend(s, &logv1.VerifyVolumeOp{Name: c.volume().Name})
 	s.Wait(500 * time.Millisecond)
-	oldOrder := file.Order
+	oldDesiredState := file.Desired
 
 	cutLink(s, c.writer, s.Machines[0], time.Hour)
 	s.MustDo(client.Start, "a", nil)
@@ -247,7 +247,7 @@ func oldWriterFindsOldOrder(s *sim.Story) {
 	kept := file.Content()
 	cutLink(s, c.mirror, s.Machines[0], time.Hour)
 	file.KillBlockServers()
-	file.Order = oldOrder
+	file.Desired = oldDesiredState
 	delete(s.Net.Cut, world.Link{From: c.writer.Index, To: c.mirror.Index})
 	s.Wait(20 * time.Second)
 	require(s, "the file keeps its data", file.Content() == kept)

@@ -15,7 +15,7 @@ import (
 
 var leaseSituations = []Situation{
 	reaches(hostReturnsWhileDeclaredOff, twoHosts, "leases: a host responds after it was declared off"),
-	reaches(syncOutlivesItsMachine, twoHosts, "leases: a Sync is repeated after its host was declared off"),
+	reaches(heartbeatOutlivesItsMachine, twoHosts, "leases: a Sync is repeated after its host was declared off"),
 	reaches(grantsNeverArrive, twoHosts, "leases: the leader withholds Grants that don't reach their host"),
 	reaches(rebindOvertakesSuspension, twoHosts, "leases: a rebind reaches a suspended instance"),
 	reaches(cloneOutlivesOriginal, sim.Config{Servers: 3, Hosts: 1, Spares: 4}, "leases: a clone on another machine asks for the next epoch"),
@@ -37,7 +37,7 @@ func hostReturnsWhileDeclaredOff(s *sim.Story) {
 }
 
 // The network repeats the last Syncs of a machine that is off, while the fence for its declaration is being committed.
-func syncOutlivesItsMachine(s *sim.Story) {
+func heartbeatOutlivesItsMachine(s *sim.Story) {
 	host := s.Machines[1]
 	runOnHost(s, host, "a", sim.WaitVM())
 	s.Inject(fault.Echo{Node: host.Number(), For: 3 * time.Second, After: 12 * time.Second})

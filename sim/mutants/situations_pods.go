@@ -82,7 +82,7 @@ func failAtPowerButton(s *sim.Story) {
 	awaitContainer(s, guest, "web")
 	s.Wait(5 * time.Second)
 
-	world.Observe(s.World, func(e world.ActionOrdered) {
+	world.Observe(s.World, func(e world.ActionIssued) {
 		if e.Action.Verb == vmm.Stop && e.Action.Instance == guest.Instance {
 			guest.Container("web").Exit = vmm.ProgramExit(1)
 		}

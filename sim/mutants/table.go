@@ -69,8 +69,8 @@ func drilled(name string) func(*sim.Config) {
 	return func(c *sim.Config) { c.Mix.Drill = name }
 }
 
-// storyPatience is ample for a story to converge. The default allows for two long leases of an hour.
-const storyPatience = 10 * time.Minute
+// storyTimeout is ample for a story to converge. The default allows for two long leases of an hour.
+const storyTimeout = 10 * time.Minute
 
 // inProfile returns a change that replaces a world by that of a profile.
 func inProfile(name string) func(*sim.Config) {

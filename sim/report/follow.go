@@ -76,7 +76,7 @@ func changedFields(prefix string, before, after protoreflect.Message) (list []st
 	for i := range fields.Len() {
 		field := fields.Get(i)
 		name := string(field.Name())
-		isCounter := name == "revision" || name == "order_revision" || name == "sequence" || strings.HasSuffix(name, "_time")
+		isCounter := name == "revision" || name == "desired_revision" || name == "sequence" || strings.HasSuffix(name, "_time")
 		isUnchanged := before.Has(field) == after.Has(field) && before.Get(field).Equal(after.Get(field))
 		if isCounter || isUnchanged {
 			continue

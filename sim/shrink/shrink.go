@@ -34,14 +34,14 @@ type Trial func([]sim.Transcript) (int, sim.Result)
 // Reduce reduces a transcript while it keeps the failure in failed. width is the number of
 // candidates per trial. patience is their Config.Patience: if it is shorter than the real limit, the
 // caller must verify the result with that limit. When ctx ends, Reduce returns the smallest transcript so far.
-func Reduce(ctx context.Context, t sim.Transcript, failed sim.Result, width int, patience time.Duration, try Trial) (sim.Transcript, sim.Result) {
+func Reduce(ctx context.Context, t sim.Transcript, failed sim.Result, width int, convergenceTimeout time.Duration, try Trial) (sim.Transcript, sim.Result) {
 	s := &shrinker{
-		current:  t,
-		failed:   failed,
-		width:    max(width, 1),
-		patience: patience,
-		try:      try,
-		isOver:   func() bool { return ctx.Err() != nil },
+		current:            t,
+		failed:             failed,
+		width:              max(width, 1),
+		convergenceTimeout: convergenceTimeout,
+		try:                try,
+		isOver:             func() bool { return ctx.Err() != nil },
 	}
 	s.runPasses()
 	return s.current, s.failed
@@ -101,10 +101,10 @@ type shrinker struct {
 	current sim.Transcript // the smallest so far
 	failed  sim.Result     // the result of current
 
-	width    int
-	patience time.Duration
-	try      Trial
-	isOver   func() bool
+	width              int
+	convergenceTimeout time.Duration
+	try                Trial
+	isOver             func() bool
 }
 
 // tryCandidates adopts a candidate that still fails, and returns its index, or -1.
@@ -124,7 +124,7 @@ func (s *shrinker) tryCandidates(candidates []sim.Transcript) int {
 // limitRun makes a candidate stop some time after the expected failure.
 func (s *shrinker) limitRun(t *sim.Transcript) {
 	t.Config.Until = 0
-	t.Config.Patience = s.patience
+	t.Config.ConvergenceTimeout = s.convergenceTimeout
 	if f := s.failed.Failure; f.Phase != world.Healed.String() {
 		t.Config.Until = f.At + f.At/4 + 20*time.Second
 	}
@@ -134,7 +134,7 @@ func (s *shrinker) limitRun(t *sim.Transcript) {
 func (s *shrinker) trimAfterFailure() {
 	failure := s.failed.Failure
 	s.current.Config.Until = 0
-	s.current.Config.Patience = 0
+	s.current.Config.ConvergenceTimeout = 0
 	s.current = withoutSteps(s.current, func(i int) bool { return s.current.Config.Script[i].At > failure.At })
 
 	if failure.Phase != world.Healed.String() {

@@ -9,9 +9,9 @@ import (
 
 // This file has what the start and the end of a guest do to its volumes. Only a start creates the own disks of a VM.
 
-// listedOrder returns the order for a volume in the daemon's newest list, or nil.
-func (d *Daemon) listedOrder(uid string) *logv1.VolumeOrder {
-	for _, o := range d.volumeOrders.Volumes {
+// listedVolume returns the order for a volume in the daemon's newest list, or nil.
+func (d *Daemon) listedVolume(uid string) *logv1.DesiredVolume {
+	for _, o := range d.desiredVolumes.Volumes {
 		if o.Uid == uid {
 			return o
 		}
@@ -19,13 +19,13 @@ func (d *Daemon) listedOrder(uid string) *logv1.VolumeOrder {
 	return nil
 }
 
-// newestOrder returns the order of an assignment, unless the daemon's list has a newer one.
-func (d *Daemon) newestOrder(o *logv1.VolumeOrder) *logv1.VolumeOrder {
-	return replica.NewerOrder(o, d.listedOrder(o.Uid))
+// newestDesired returns the order of an assignment, unless the daemon's list has a newer one.
+func (d *Daemon) newestDesired(o *logv1.DesiredVolume) *logv1.DesiredVolume {
+	return replica.NewerDesired(o, d.listedVolume(o.Uid))
 }
 
 // hasExisted reports whether the host must not create the file of an order, because it has had one.
-func (d *Daemon) hasExisted(o *logv1.VolumeOrder) bool {
+func (d *Daemon) hasExisted(o *logv1.DesiredVolume) bool {
 	return o.Created || d.seenVolumes[o.Uid]
 }
 
@@ -40,7 +40,7 @@ func (m *Machine) hasOwnDisk(a *logv1.Assignment) bool {
 func (d *Daemon) findMissingDisks(a *logv1.Assignment) (missing []string) {
 	m := d.Machine
 	for _, c := range a.GetVolumes() {
-		o := d.newestOrder(c.Volume)
+		o := d.newestDesired(c.Volume)
 		if o.Owner == "" || o.Arriving || o.Replication != nil {
 			continue
 		}
@@ -55,7 +55,7 @@ func (d *Daemon) findMissingDisks(a *logv1.Assignment) (missing []string) {
 }
 
 // disturbOwnDisk lets the file of a disk vanish before a start. An earlier file may return, even after its user has given it up.
-func (m *Machine) disturbOwnDisk(o *logv1.VolumeOrder) {
+func (m *Machine) disturbOwnDisk(o *logv1.DesiredVolume) {
 	w := m.w
 	for _, away := range SortedValues(w.VanishedVolumes) {
 		if away.Name == o.Name {
@@ -66,9 +66,9 @@ func (m *Machine) disturbOwnDisk(o *logv1.VolumeOrder) {
 }
 
 // createOwnDisk creates the file of an own disk, if it is new.
-func (d *Daemon) createOwnDisk(o *logv1.VolumeOrder) {
+func (d *Daemon) createOwnDisk(o *logv1.DesiredVolume) {
 	isMirror := o.Replication != nil && !o.Replication.Writer
-	if o.Owner == "" || isMirror || d.listedOrder(o.Uid).GetRemove() {
+	if o.Owner == "" || isMirror || d.listedVolume(o.Uid).GetRemove() {
 		return
 	}
 	if d.Machine.Volumes[o.Uid] == nil && !d.hasExisted(o) {
@@ -92,7 +92,7 @@ func (d *Daemon) mountVolumes(dir *Dir) string {
 
 func (d *Daemon) mountVolume(dir *Dir, c *logv1.VolumeConfig) string {
 	m := d.Machine
-	o := d.newestOrder(c.Volume)
+	o := d.newestDesired(c.Volume)
 	if by := m.OpenedBy(o.Uid, dir.UID, c.ReadOnly); by != "" {
 		return "volume " + o.Name + " is open: VM " + by + " has it"
 	}

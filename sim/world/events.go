@@ -150,13 +150,13 @@ type (
 
 // Hosts and their guests.
 type (
-	// ActionOrdered has an action of a node, before its host executes the action.
-	ActionOrdered struct {
+	// ActionIssued has an action of a node, before its host executes the action.
+	ActionIssued struct {
 		Daemon *Daemon
 		Action vmm.Action
 	}
 	// StopBegun has a Stop that has left the queue of its host, and has found a process. A crash of the daemon empties that queue.
-	StopBegun ActionOrdered
+	StopBegun ActionIssued
 	// HostObserved has an observation of a host, before its node receives the observation.
 	HostObserved struct {
 		Machine  *Machine
@@ -235,7 +235,7 @@ type (
 	// VolumeCreated has the order for which a host has created an empty volume.
 	VolumeCreated struct {
 		Machine *Machine
-		Order   *logv1.VolumeOrder
+		Desired *logv1.DesiredVolume
 	}
 	// VolumeWritten has a file that has got the newest data of its volume.
 	VolumeWritten struct {
@@ -305,7 +305,7 @@ func (TicketsRequested) isEvent() {}
 func (ClusterLost) isEvent()      {}
 func (RestoreBegun) isEvent()     {}
 func (ClusterRestored) isEvent()  {}
-func (ActionOrdered) isEvent()    {}
+func (ActionIssued) isEvent()     {}
 func (StopBegun) isEvent()        {}
 func (HostObserved) isEvent()     {}
 func (BuildFailed) isEvent()      {}

@@ -59,11 +59,11 @@ func (d *Daemon) dispatchAction(a vmm.Action) {
 	w := m.w
 	w.trace.AddUint(uint64(a.Verb)<<32 ^ a.ID)
 	w.trace.AddString(a.Instance.UID)
-	isRoutine := a.Verb == vmm.Extend || a.Verb == vmm.Prepare || a.Verb == vmm.Keep
+	isRoutine := a.Verb == vmm.Extend || a.Verb == vmm.Prepare || a.Verb == vmm.ReconcileVolumes
 	if !isRoutine {
 		w.LogEvent(m, a)
 	}
-	Emit(w, ActionOrdered{d, a})
+	Emit(w, ActionIssued{d, a})
 
 	switch a.Verb {
 	case vmm.Extend:
@@ -72,12 +72,12 @@ func (d *Daemon) dispatchAction(a vmm.Action) {
 		d.scheduleAt(d.extendedAt, queued{kind: evExtend, ref: a})
 	case vmm.TestDisk:
 		d.testDisk()
-	case vmm.Knock:
-		d.startKnock(a)
+	case vmm.ProbeMachines:
+		d.startMachineProbe(a)
 	case vmm.Prepare:
 		d.setPrebuilds(a)
-	case vmm.Keep:
-		d.setVolumeOrders(a)
+	case vmm.ReconcileVolumes:
+		d.setDesiredVolumes(a)
 	case vmm.KeepSnapshots:
 		d.keepSnapshots(a)
 	case vmm.Probe:
@@ -249,7 +249,7 @@ func (d *Daemon) executeAction(actions *actionQueue, a vmm.Action) {
 
 	// These actions would cancel a migration. On a real host, they are queued behind a handover that has begun.
 	switch a.Verb {
-	case vmm.Unsend, vmm.Stop, vmm.Pause, vmm.Resume:
+	case vmm.CancelMigration, vmm.Stop, vmm.Pause, vmm.Resume:
 		dir.completeHandover()
 	}
 
@@ -262,15 +262,15 @@ func (d *Daemon) executeAction(actions *actionQueue, a vmm.Action) {
 		d.takeOverVM(a, dir)
 	case vmm.Send:
 		d.sendVM(a, dir)
-	case vmm.Unsend:
-		d.unsendVM(a, dir)
+	case vmm.CancelMigration:
+		d.cancelMigration(a, dir)
 	case vmm.Stop:
 		dir.recordShutdown(a)
 		d.stopVM(a, dir)
 	case vmm.Pause, vmm.Resume:
 		d.pauseVM(a, dir)
 	case vmm.StartContainer, vmm.StopContainer:
-		d.orderContainer(a, dir)
+		d.sendContainerAction(a, dir)
 	case vmm.Balloon:
 		d.balloonVM(a, dir)
 	case vmm.Snapshot:

@@ -8,26 +8,26 @@ import (
 	"github.com/blixard/blixard/vmm"
 )
 
-// startKnock executes a Knock. The kernel of a machine answers whether or not its daemon runs.
-func (d *Daemon) startKnock(a vmm.Action) {
+// startMachineProbe executes a Knock. The kernel of a machine answers whether or not its daemon runs.
+func (d *Daemon) startMachineProbe(a vmm.Action) {
 	m := d.Machine
 	d.RunLater(chance.Uniform(m.Rand, m.w.Rates.Latency, 2*m.w.Rates.Latency+time.Millisecond), func() {
-		var heard []uint64
-		for _, knock := range a.Knocks {
-			if m.Hears(m.w.ByAddress(knock.Address)) {
-				heard = append(heard, knock.NodeId)
+		var reachable []uint64
+		for _, probe := range a.MachineProbes {
+			if m.ProbeSucceeds(m.w.ByAddress(probe.Address)) {
+				reachable = append(reachable, probe.NodeId)
 			}
 		}
 
-		if len(heard) > 0 {
+		if len(reachable) > 0 {
 			m.w.CountEvent("MachineHeard")
-			d.sendObservation(core.Observed{Heard: heard})
+			d.sendObservation(core.Observed{Reachable: reachable})
 		}
 	})
 }
 
-// Hears reports whether the kernel of another machine, which may be nil, would accept or refuse a connection now.
-func (m *Machine) Hears(other *Machine) bool {
+// ProbeSucceeds reports whether the kernel of another machine, which may be nil, would accept or refuse a connection now.
+func (m *Machine) ProbeSucceeds(other *Machine) bool {
 	if other == nil || !other.On || other.IsAsleep() {
 		return false
 	}

@@ -134,8 +134,8 @@ func (g *Guest) mirrorDisks(data uint64) {
 func (d *Daemon) sendVM(a vmm.Action, dir *Dir) {
 	m := d.Machine
 	uid := a.Instance.UID
-	order := a.Assignment.GetMigration()
-	if order.GetOffline() {
+	task := a.Assignment.GetMigration()
+	if task.GetOffline() {
 		d.finishAction(uid, a.ID, d.handOverVolumes(a))
 		return
 	}
@@ -151,13 +151,13 @@ func (d *Daemon) sendVM(a vmm.Action, dir *Dir) {
 		d.finishAction(uid, a.ID, "")
 		return
 	}
-	isUnderWay := guest.Outgoing != nil && guest.Outgoing.id == order.Id && guest.Outgoing.failed == ""
+	isUnderWay := guest.Outgoing != nil && guest.Outgoing.id == task.Id && guest.Outgoing.failed == ""
 	if isUnderWay {
 		d.finishAction(uid, a.ID, m.maybeLoseReply())
 		return
 	}
 
-	if order.PeerAddress == "" {
+	if task.PeerAddress == "" {
 		d.finishAction(uid, a.ID, "the target has no address")
 		return
 	}
@@ -169,7 +169,7 @@ func (d *Daemon) sendVM(a vmm.Action, dir *Dir) {
 		return
 	}
 
-	d.openStream(guest, order.Id, order.PeerNodeId)
+	d.openStream(guest, task.Id, task.PeerNodeId)
 	m.NotifyChange(dir)
 	d.finishAction(uid, a.ID, m.maybeLoseReply())
 }
@@ -450,7 +450,7 @@ func (d *Dir) endSend() {
 	g.resumeHalted()
 }
 
-func (d *Daemon) unsendVM(a vmm.Action, dir *Dir) {
+func (d *Daemon) cancelMigration(a vmm.Action, dir *Dir) {
 	switch {
 	case dir != nil && dir.HandedOver != 0:
 		d.finishAction(a.Instance.UID, a.ID, "the VM was handed over")

@@ -26,14 +26,14 @@ func (d *Daemon) populateVolumes(a vmm.Action) string {
 	}
 
 	for _, config := range a.Assignment.GetVolumes() {
-		order := config.Volume
-		if order.TakeOver == "" || order.Arriving || d.Machine.Volumes[order.Uid] != nil {
+		desired := config.Volume
+		if desired.TakeOver == "" || desired.Arriving || d.Machine.Volumes[desired.Uid] != nil {
 			continue
 		}
 		if d.Machine.transferFails() {
 			return errTransfer
 		}
-		d.createOwnDisk(order)
+		d.createOwnDisk(desired)
 		d.ReportVolumes()
 	}
 	return ""
@@ -70,7 +70,7 @@ func (d *Daemon) pullVolumes(a vmm.Action) string {
 	return ""
 }
 
-func (d *Daemon) pullVolume(assignment *logv1.Assignment, order *logv1.VolumeOrder) string {
+func (d *Daemon) pullVolume(assignment *logv1.Assignment, desired *logv1.DesiredVolume) string {
 	m := d.Machine
 	w := m.w
 	peer := w.ByID(assignment.Migration.PeerNodeId)
@@ -85,25 +85,25 @@ func (d *Daemon) pullVolume(assignment *logv1.Assignment, order *logv1.VolumeOrd
 		return "the VM is not stopped for the move"
 	}
 
-	source := peer.Volumes[order.Uid]
+	source := peer.Volumes[desired.Uid]
 	switch {
-	case source == nil && peer.Daemon.hasExisted(order):
+	case source == nil && peer.Daemon.hasExisted(desired):
 		return errVanished
 	case source == nil: // no start has created the disk
 		return ""
 	case m.transferFails():
 		return errTransfer
 	}
-	if err := m.createArriving(order); err != "" {
+	if err := m.createArriving(desired); err != "" {
 		return err
 	}
 
-	file := m.Volumes[order.Uid]
+	file := m.Volumes[desired.Uid]
 	file.Data = source.Data
 	file.SyncData()
 	d.ReportVolumes()
 
-	if order.Owner == "" {
+	if desired.Owner == "" {
 		w.CountEvent("VolumeCopied")
 	} else {
 		w.CountEvent("DisksCopied")
@@ -121,14 +121,14 @@ func (d *Daemon) handOverVolumes(a vmm.Action) string {
 	}
 
 	for _, config := range a.Assignment.Volumes {
-		order := d.newestOrder(config.Volume)
-		isAbsent := m.Volumes[order.Uid] == nil
+		desired := d.newestDesired(config.Volume)
+		isAbsent := m.Volumes[desired.Uid] == nil
 		switch {
-		case isAbsent && d.hasExisted(order):
+		case isAbsent && d.hasExisted(desired):
 			return errVanished
-		case isAbsent && order.TakeOver != "", d.Importing[order.Uid]:
+		case isAbsent && desired.TakeOver != "", d.Importing[desired.Uid]:
 			return errNotArrived
-		case m.OpenedBy(order.Uid, "", true) != "":
+		case m.OpenedBy(desired.Uid, "", true) != "":
 			return "another VM writes the volume"
 		}
 	}
@@ -158,7 +158,7 @@ func (d *Daemon) labelVolumes(a *logv1.Assignment) string {
 	}
 
 	for _, config := range a.GetVolumes() {
-		if err := d.Machine.confirmCopy(d.newestOrder(config.Volume)); err != "" {
+		if err := d.Machine.confirmCopy(d.newestDesired(config.Volume)); err != "" {
 			return err
 		}
 	}
@@ -176,22 +176,22 @@ func (g *Guest) hasArrivingVolume() bool {
 }
 
 // createArriving creates the file for a volume of an incoming VM, or returns an error text.
-func (m *Machine) createArriving(order *logv1.VolumeOrder) string {
-	listed := m.Daemon.listedOrder(order.Uid)
-	isExpected := listed.GetArriving() && listed.CopyId == order.CopyId && !listed.Remove
-	if m.Daemon.volumeOrders.Revision >= order.CopyId && !isExpected {
+func (m *Machine) createArriving(desired *logv1.DesiredVolume) string {
+	listed := m.Daemon.listedVolume(desired.Uid)
+	isExpected := listed.GetArriving() && listed.CopyId == desired.CopyId && !listed.Remove
+	if m.Daemon.desiredVolumes.Revision >= desired.CopyId && !isExpected {
 		return "the volume is not expected here any more"
 	}
-	if file := m.Volumes[order.Uid]; file != nil && !file.Arriving {
+	if file := m.Volumes[desired.Uid]; file != nil && !file.Arriving {
 		return "this host has one of that uid already"
 	}
 	if _, full := m.w.DrawFailpoint("VolumeFull", m.Place(), m.w.Rates.VolumeFull, 0, 0); full {
 		return "no space for a disk of the VM"
 	}
 
-	file := NewVolume(order)
+	file := NewVolume(desired)
 	file.Arriving = true
-	m.Volumes[order.Uid] = file
-	m.w.TraceText(m, fmt.Sprintf("volume %s (%s) comes by migration %d", order.Name, order.Uid, order.CopyId))
+	m.Volumes[desired.Uid] = file
+	m.w.TraceText(m, fmt.Sprintf("volume %s (%s) comes by migration %d", desired.Name, desired.Uid, desired.CopyId))
 	return ""
 }

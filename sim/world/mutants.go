@@ -53,7 +53,7 @@ func (d *Daemon) mutateRequest(in *core.Request) {
 // The network.
 
 func (w *World) mutateMessage(from, to *Machine, msg *core.Message) {
-	if s := msg.Envelope.GetSync(); s != nil {
+	if s := msg.Envelope.GetHeartbeat(); s != nil {
 		w.nonces[s.NodeId] = s.Nonce
 	}
 	if msg.Raft != nil && mutant.On("EntriesCorrupted") && to.Index == 3 {

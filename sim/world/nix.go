@@ -287,8 +287,8 @@ func (d *Daemon) prepareLater(after int64) {
 }
 
 // fetchPrebuilds copies and reports the available runners of the newest Prepare, and tries the others again later.
-func (d *Daemon) fetchPrebuilds(order uint64) {
-	if order != d.preparing.ID {
+func (d *Daemon) fetchPrebuilds(actionID uint64) {
+	if actionID != d.preparing.ID {
 		return
 	}
 

@@ -52,8 +52,8 @@ func (d *Daemon) updateRouter(out *core.Output) {
 		Emit(m.w, TableApplied{m})
 	}
 
-	hasNews := out.Network != nil || out.LeaseDeadline != 0
-	if m.Table != nil && hasNews {
+	hasChanges := out.Network != nil || out.LeaseDeadline != 0
+	if m.Table != nil && hasChanges {
 		m.Floating.Update(m.ID, m.Table.FloatingAddresses(), out.LeaseDeadline)
 	} else if m.Floating.IsBusy() && d.Node.Status().Removed {
 		m.Floating.Leave()

@@ -156,7 +156,7 @@ func describeEncoded(encoded []byte) (kind, label string) {
 	}
 
 	switch envelope.GetBody().(type) {
-	case *logv1.Envelope_Sync:
+	case *logv1.Envelope_Heartbeat:
 		kind = "sync"
 	case *logv1.Envelope_Grant:
 		kind = "grant"

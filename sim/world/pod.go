@@ -41,7 +41,7 @@ func (c *Container) WillEnd() bool { return c.endsAt != 0 }
 type guestAgent struct {
 	// Containers is in the order of the spec.
 	Containers    []Container
-	orders        []vmm.Action
+	actions       []vmm.Action
 	isPoweringOff bool
 
 	// watched is what the daemon with the PID watcher has received last.
@@ -101,12 +101,12 @@ func (g *Guest) loadContainers(saved []Container) {
 	g.Containers = slices.Clone(saved)
 }
 
-// orderContainer executes a StartContainer or a StopContainer.
-func (d *Daemon) orderContainer(a vmm.Action, dir *Dir) {
+// sendContainerAction executes a StartContainer or a StopContainer.
+func (d *Daemon) sendContainerAction(a vmm.Action, dir *Dir) {
 	m := d.Machine
 	if dir != nil && dir.Guest != nil && dir.Guest.Instance == a.Instance {
 		if _, isLost := m.w.DrawFailpoint("AgentLosesOrder", m.Place(), m.w.Rates.ContainerFails, 0, 0); !isLost {
-			dir.Guest.orders = append(dir.Guest.orders, a)
+			dir.Guest.actions = append(dir.Guest.actions, a)
 		}
 	}
 	d.finishAction(a.Instance.UID, a.ID, "")
@@ -128,19 +128,19 @@ func (g *Guest) stepAgent() {
 	for i := range g.Containers {
 		g.advance(&g.Containers[i])
 	}
-	for _, order := range g.orders {
-		g.executeOrder(order)
+	for _, action := range g.actions {
+		g.executeAction(action)
 	}
-	g.orders = nil
+	g.actions = nil
 	g.notifyWatcher()
 }
 
-func (g *Guest) executeOrder(order vmm.Action) {
-	container := g.Container(order.Container)
-	start := order.ContainerStart
-	if order.Verb == vmm.StopContainer {
+func (g *Guest) executeAction(action vmm.Action) {
+	container := g.Container(action.Container)
+	start := action.ContainerStart
+	if action.Verb == vmm.StopContainer {
 		if start.Attempt == container.Attempt {
-			g.stopContainer(container, time.Duration(order.GraceMs)*time.Millisecond)
+			g.stopContainer(container, time.Duration(action.GraceMs)*time.Millisecond)
 		}
 		return
 	}

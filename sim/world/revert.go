@@ -95,31 +95,31 @@ func (d *Daemon) revertVolumes(dir *Dir, snapshot *Snapshot) (err string) {
 	m := d.Machine
 	var existing []*logv1.VolumeConfig
 	for _, mount := range dir.mounts {
-		order := d.newestOrder(mount.Volume)
-		isMirror := order.Replication != nil && !order.Replication.Writer
+		desired := d.newestDesired(mount.Volume)
+		isMirror := desired.Replication != nil && !desired.Replication.Writer
 		switch {
-		case m.Volumes[order.Uid] != nil || d.hasExisted(order) || isMirror:
+		case m.Volumes[desired.Uid] != nil || d.hasExisted(desired) || isMirror:
 			existing = append(existing, mount)
-		case d.listedOrder(order.Uid).GetRemove():
+		case d.listedVolume(desired.Uid).GetRemove():
 			return "the volume was deleted"
 		default:
-			m.installFromSnapshot(order, snapshot.DataOf(mount.Disk))
+			m.installFromSnapshot(desired, snapshot.DataOf(mount.Disk))
 		}
 	}
 
 	for _, mount := range existing {
-		if err := m.ensureReplaceable(d.newestOrder(mount.Volume)); err != "" {
+		if err := m.ensureReplaceable(d.newestDesired(mount.Volume)); err != "" {
 			return err
 		}
 	}
 
 	for _, mount := range existing {
-		m.replaceFile(dir, d.newestOrder(mount.Volume), snapshot.DataOf(mount.Disk))
+		m.replaceFile(dir, d.newestDesired(mount.Volume), snapshot.DataOf(mount.Disk))
 	}
 	return ""
 }
 
-func (m *Machine) installFromSnapshot(o *logv1.VolumeOrder, data uint64) {
+func (m *Machine) installFromSnapshot(o *logv1.DesiredVolume, data uint64) {
 	m.w.TraceText(m, "volume "+o.Name+" ("+o.Uid+") is made from a snapshot")
 	m.Volumes[o.Uid] = NewVolume(o)
 	m.confirmCopy(o)
@@ -128,7 +128,7 @@ func (m *Machine) installFromSnapshot(o *logv1.VolumeOrder, data uint64) {
 
 // ensureReplaceable applies the order of a volume, or returns why its file can't be replaced now. A real host waits
 // for the mirrors, and this one leaves that to the next attempt.
-func (m *Machine) ensureReplaceable(o *logv1.VolumeOrder) (err string) {
+func (m *Machine) ensureReplaceable(o *logv1.DesiredVolume) (err string) {
 	if by := m.OpenedBy(o.Uid, "", false); by != "" {
 		return "volume " + o.Name + " is open: VM " + by + " has it"
 	}
@@ -142,13 +142,13 @@ func (m *Machine) ensureReplaceable(o *logv1.VolumeOrder) (err string) {
 	switch file := m.Volumes[o.Uid]; {
 	case file == nil && o.Replication != nil:
 		return errVanished
-	case file != nil && file.Blocks != nil && !replica.MayReplace(file.Blocks.Order):
+	case file != nil && file.Blocks != nil && !replica.MayReplace(file.Blocks.Desired):
 		return "the other copies are still in sync"
 	}
 	return ""
 }
 
-func (m *Machine) replaceFile(dir *Dir, o *logv1.VolumeOrder, data uint64) {
+func (m *Machine) replaceFile(dir *Dir, o *logv1.DesiredVolume, data uint64) {
 	w := m.w
 	file := m.Volumes[o.Uid]
 	if file == nil {

@@ -152,9 +152,9 @@ func (e nodeEnv) Send(message core.Message) {
 }
 
 func (e nodeEnv) Do(action vmm.Action) {
-	if e.survives(crashpoint.Order.Before) {
+	if e.survives(crashpoint.Dispatch.Before) {
 		e.dispatchAction(action)
-		e.Machine.crashesAt(crashpoint.Order.After)
+		e.Machine.crashesAt(crashpoint.Dispatch.After)
 	}
 }
 

@@ -20,7 +20,7 @@ import (
 
 // guestFreezer is the freezer of a guest's cgroup.
 type guestFreezer struct {
-	IsFreezeOrdered       bool      // from the write that freezes the guest until the write that thaws it
+	IsFreezeRequested     bool      // from the write that freezes the guest until the write that thaws it
 	FrozenIn              shim.Host // the epoch of the shim's lease at the last write that froze the guest
 	Suspended             bool      // the freeze has taken effect
 	Suspensions           int       // how often that has happened
@@ -90,10 +90,10 @@ func (s *Shim) freezeGuest() {
 	s.queueInput(shim.Input{Kind: shim.Frozen})
 
 	guest := s.Dir.Guest
-	if guest == nil || guest.IsFreezeOrdered {
+	if guest == nil || guest.IsFreezeRequested {
 		return
 	}
-	guest.IsFreezeOrdered = true
+	guest.IsFreezeRequested = true
 	guest.FrozenIn = s.Logic.Host
 	guest.freezes++
 
@@ -138,7 +138,7 @@ func (s *Shim) thawGuest() {
 	if guest == nil {
 		return
 	}
-	guest.IsFreezeOrdered = false
+	guest.IsFreezeRequested = false
 	guest.freezes++
 
 	// A process with a pending SIGKILL does not return to its code.
@@ -193,7 +193,7 @@ func (d *Daemon) waitForThaw(actions *actionQueue) bool {
 // callsHypervisor reports whether an action needs an answer of the hypervisor. A Stop takes effect after the thaw.
 func callsHypervisor(verb vmm.Verb) bool {
 	switch verb {
-	case vmm.Pause, vmm.Resume, vmm.Balloon, vmm.Snapshot, vmm.Send, vmm.Unsend, vmm.TakeOver:
+	case vmm.Pause, vmm.Resume, vmm.Balloon, vmm.Snapshot, vmm.Send, vmm.CancelMigration, vmm.TakeOver:
 		return true
 	}
 	return false

@@ -56,7 +56,7 @@ const (
 )
 
 // NewVolume returns an empty file for an order.
-func NewVolume(o *logv1.VolumeOrder) *Volume {
+func NewVolume(o *logv1.DesiredVolume) *Volume {
 	return &Volume{
 		UID:    o.Uid,
 		Name:   o.Name,
@@ -87,12 +87,12 @@ func (m *Machine) WriteVolume(v *Volume, data uint64) {
 // Replicator is the part of the adapter that keeps the copies of replicated volumes: see package mirrors.
 // The methods that return a string return an error text.
 type Replicator interface {
-	CreateMirror(*Machine, *logv1.VolumeOrder) string
+	CreateMirror(*Machine, *logv1.DesiredVolume) string
 	// Update passes an order to an existing copy. Applied follows a whole list of orders.
-	Update(*Machine, *logv1.VolumeOrder) string
-	Applied(*Machine, []*logv1.VolumeOrder)
+	Update(*Machine, *logv1.DesiredVolume) string
+	Applied(*Machine, []*logv1.DesiredVolume)
 	// End replaces the last copy of a volume by a file without Blocks.
-	End(*Machine, *logv1.VolumeOrder) string
+	End(*Machine, *logv1.DesiredVolume) string
 	Mount(*Machine, *Dir, *logv1.VolumeConfig) string
 	Restore(m *Machine, v *Volume, data uint64) // replaces the content of a copy
 	Describe(*Machine, *logv1.VolumeReport)
@@ -126,16 +126,16 @@ func (g *Guest) WritableVolumes() (list []*Volume) {
 	return list
 }
 
-// setVolumeOrders stores the newest orders, and schedules reconcileVolumes.
-func (d *Daemon) setVolumeOrders(a vmm.Action) {
-	if a.Revision < d.volumeOrders.Revision {
+// setDesiredVolumes stores the newest orders, and schedules reconcileVolumes.
+func (d *Daemon) setDesiredVolumes(a vmm.Action) {
+	if a.Revision < d.desiredVolumes.Revision {
 		return
 	}
-	d.volumeOrders = a
+	d.desiredVolumes = a
 	after := chance.Uniform(d.Machine.Rand, time.Millisecond, 2*time.Second)
 
 	// A guest may wait for the orders of a copy, so only a faulty host is sometimes slow with them.
-	hasCopies := slices.ContainsFunc(a.Volumes, func(o *logv1.VolumeOrder) bool { return o.Replication != nil })
+	hasCopies := slices.ContainsFunc(a.Volumes, func(o *logv1.DesiredVolume) bool { return o.Replication != nil })
 	isSlow := after%8 == 0 && d.Machine.w.Phase != Healed
 	if hasCopies && !isSlow {
 		after /= 40
@@ -145,26 +145,26 @@ func (d *Daemon) setVolumeOrders(a vmm.Action) {
 
 // ScheduleReconcile makes the daemon execute its newest orders for volumes after a delay.
 func (d *Daemon) ScheduleReconcile(after int64) {
-	if d.volumeOrders.ID != 0 {
+	if d.desiredVolumes.ID != 0 {
 		d.Machine.w.push(queued{
 			at:    d.Machine.w.Now + after,
 			kind:  evReconcile,
 			m:     d.Machine,
 			owner: d.PID,
-			n:     d.volumeOrders.ID,
+			n:     d.desiredVolumes.ID,
 		})
 	}
 }
 
-func (d *Daemon) reconcileVolumes(order uint64) {
-	if order != d.volumeOrders.ID {
+func (d *Daemon) reconcileVolumes(actionID uint64) {
+	if actionID != d.desiredVolumes.ID {
 		return
 	}
 
 	m := d.Machine
 	failed := map[string]string{}
 	mustGrow := false
-	for _, o := range d.volumeOrders.Volumes {
+	for _, o := range d.desiredVolumes.Volumes {
 		// With a crash point at each disk, a host with many VMs would hardly ever reach the end of its list.
 		mayCrash := !m.isIdleDisk(o)
 		if mayCrash && m.crashesAt(crashpoint.Volume.Before) {
@@ -185,8 +185,8 @@ func (d *Daemon) reconcileVolumes(order uint64) {
 		}
 	}
 
-	m.w.Replicator.Applied(m, d.volumeOrders.Volumes)
-	d.appliedVolumes = d.volumeOrders
+	m.w.Replicator.Applied(m, d.desiredVolumes.Volumes)
+	d.appliedVolumes = d.desiredVolumes
 	d.volumeErrors = failed
 	d.ReportVolumes()
 	if len(failed) > 0 || mustGrow {
@@ -195,7 +195,7 @@ func (d *Daemon) reconcileVolumes(order uint64) {
 }
 
 // isIdleDisk reports whether an order is for an own disk with one copy, and neither labels nor removes a file.
-func (m *Machine) isIdleDisk(o *logv1.VolumeOrder) bool {
+func (m *Machine) isIdleDisk(o *logv1.DesiredVolume) bool {
 	if o.Owner == "" || o.Replication != nil {
 		return false
 	}
@@ -205,13 +205,13 @@ func (m *Machine) isIdleDisk(o *logv1.VolumeOrder) bool {
 }
 
 // awaitsUpload reports whether a client provides the file of an order.
-func (m *Machine) awaitsUpload(o *logv1.VolumeOrder) bool {
+func (m *Machine) awaitsUpload(o *logv1.DesiredVolume) bool {
 	isPopulatedByStart := o.Owner != "" || IsVolumeOfClone(o.Uid)
 	return m.awaitsContent(o) && !isPopulatedByStart && !IsVolumeFromBackup(o.Uid)
 }
 
 // awaitsContent reports whether a machine accepts a stream with the file of an order.
-func (m *Machine) awaitsContent(o *logv1.VolumeOrder) bool {
+func (m *Machine) awaitsContent(o *logv1.DesiredVolume) bool {
 	isWriter := !o.Arriving && (o.Replication == nil || o.Replication.Writer)
 	isNew := !o.Created && !o.Remove && m.Volumes[o.Uid] == nil
 	return o.Written && isWriter && isNew
@@ -236,7 +236,7 @@ func (d *Daemon) PopulateVolume(uid string) {
 }
 
 // receiveVolume creates the file of an order from a complete stream.
-func (m *Machine) receiveVolume(o *logv1.VolumeOrder) {
+func (m *Machine) receiveVolume(o *logv1.DesiredVolume) {
 	m.Volumes[o.Uid] = NewVolume(o)
 	m.confirmCopy(o)
 	m.WriteVolume(m.Volumes[o.Uid], chance.Scramble(uint64(m.w.Now)))
@@ -244,7 +244,7 @@ func (m *Machine) receiveVolume(o *logv1.VolumeOrder) {
 }
 
 // importVolume begins the upload of a volume that is created with content. A client uploads only once.
-func (d *Daemon) importVolume(o *logv1.VolumeOrder) {
+func (d *Daemon) importVolume(o *logv1.DesiredVolume) {
 	m := d.Machine
 	w := d.Machine.w
 	if w.importedVolumes[o.Uid] || m.Busy { // of two clones, the one with the data might be wiped
@@ -267,7 +267,7 @@ func (d *Daemon) importVolume(o *logv1.VolumeOrder) {
 }
 
 // disturbVolume lets the file of a volume vanish or return.
-func (m *Machine) disturbVolume(o *logv1.VolumeOrder) {
+func (m *Machine) disturbVolume(o *logv1.DesiredVolume) {
 	w := m.w
 	if away := w.VanishedVolumes[o.Uid]; away != nil {
 		m.drawReturn(away, "VolumeBack")
@@ -283,7 +283,7 @@ func (m *Machine) disturbVolume(o *logv1.VolumeOrder) {
 
 // drawVanishing lets a failpoint take the only copy of a closed volume. A loss before the cluster has recorded
 // the file can't be detected after a restart of the daemon, and is not simulated.
-func (m *Machine) drawVanishing(o *logv1.VolumeOrder, failpoint string, rate float64) {
+func (m *Machine) drawVanishing(o *logv1.DesiredVolume, failpoint string, rate float64) {
 	w := m.w
 	file := m.Volumes[o.Uid]
 	isOnlyCopy := file != nil && file.Blocks == nil && !file.Arriving
@@ -331,7 +331,7 @@ func (m *Machine) drawReturn(away *Volume, failpoint string) {
 }
 
 // describeShrunk returns the report of the truncated file that a machine has for an order, or nil.
-func (m *Machine) describeShrunk(o *logv1.VolumeOrder) *logv1.VolumeReport {
+func (m *Machine) describeShrunk(o *logv1.DesiredVolume) *logv1.VolumeReport {
 	lost := m.w.VanishedVolumes[o.Uid]
 	if lost == nil || lost.shrunkOn != m {
 		return nil
@@ -376,16 +376,16 @@ func (d *Daemon) volumeInventory() *logv1.VolumeInventory {
 	}
 
 	// Orders without a usable file are reported too, if something is wrong with them.
-	for _, order := range applied.Volumes {
-		if shrunk := m.describeShrunk(order); shrunk != nil {
+	for _, desired := range applied.Volumes {
+		if shrunk := m.describeShrunk(desired); shrunk != nil {
 			inventory.Volumes = append(inventory.Volumes, shrunk)
-		} else if m.Volumes[order.Uid] == nil && failed[order.Uid] != "" {
+		} else if m.Volumes[desired.Uid] == nil && failed[desired.Uid] != "" {
 			inventory.Volumes = append(inventory.Volumes, &logv1.VolumeReport{
-				Uid:    order.Uid,
-				Name:   order.Name,
-				Format: order.Format,
+				Uid:    desired.Uid,
+				Name:   desired.Name,
+				Format: desired.Format,
 				Absent: true,
-				Error:  failed[order.Uid],
+				Error:  failed[desired.Uid],
 			})
 		}
 	}
@@ -393,7 +393,7 @@ func (d *Daemon) volumeInventory() *logv1.VolumeInventory {
 }
 
 // reconcileVolume creates, labels, grows or removes a volume as ordered, or returns an error text.
-func (m *Machine) reconcileVolume(o *logv1.VolumeOrder) string {
+func (m *Machine) reconcileVolume(o *logv1.DesiredVolume) string {
 	switch {
 	case m.Daemon.Importing[o.Uid]:
 		return "the volume is being written"
@@ -422,7 +422,7 @@ func (m *Machine) reconcileVolume(o *logv1.VolumeOrder) string {
 }
 
 // reconcileAbsent creates the file of an order if the host may, or returns an error text.
-func (m *Machine) reconcileAbsent(o *logv1.VolumeOrder) string {
+func (m *Machine) reconcileAbsent(o *logv1.DesiredVolume) string {
 	switch {
 	case o.Replication != nil && !o.Replication.Writer:
 		return m.w.Replicator.CreateMirror(m, o)
@@ -440,7 +440,7 @@ func (m *Machine) reconcileAbsent(o *logv1.VolumeOrder) string {
 }
 
 // createVolume creates the empty file of a writer.
-func (m *Machine) createVolume(o *logv1.VolumeOrder) {
+func (m *Machine) createVolume(o *logv1.DesiredVolume) {
 	m.Volumes[o.Uid] = NewVolume(o)
 	m.confirmCopy(o)
 	m.w.TraceText(m, "volume "+o.Name+" ("+o.Uid+") is made")
@@ -448,7 +448,7 @@ func (m *Machine) createVolume(o *logv1.VolumeOrder) {
 }
 
 // confirmCopy makes the file of an order, if it exists, the volume: it stores the label, and then clears the mark of a move.
-func (m *Machine) confirmCopy(o *logv1.VolumeOrder) string {
+func (m *Machine) confirmCopy(o *logv1.DesiredVolume) string {
 	file := m.Volumes[o.Uid]
 	if file == nil || o.Arriving {
 		return ""
@@ -474,7 +474,7 @@ func (m *Machine) confirmCopy(o *logv1.VolumeOrder) string {
 }
 
 // storeSoleLabel stores the epoch of an order for a volume with one copy. That ends an earlier replication.
-func (m *Machine) storeSoleLabel(file *Volume, o *logv1.VolumeOrder) string {
+func (m *Machine) storeSoleLabel(file *Volume, o *logv1.DesiredVolume) string {
 	if o.Replication != nil || o.Epoch == nil {
 		return ""
 	}
@@ -484,7 +484,7 @@ func (m *Machine) storeSoleLabel(file *Volume, o *logv1.VolumeOrder) string {
 		return err.Error()
 	}
 	if file.Blocks != nil && label == file.Label() { // the replication has begun after this epoch
-		return replica.ErrStaleOrder.Error()
+		return replica.ErrStaleDesiredState.Error()
 	}
 	if file.Blocks != nil {
 		if err := m.w.Replicator.End(m, o); err != "" {
@@ -497,7 +497,7 @@ func (m *Machine) storeSoleLabel(file *Volume, o *logv1.VolumeOrder) string {
 }
 
 // removeVolume deletes the file of an order, or returns an error text.
-func (m *Machine) removeVolume(o *logv1.VolumeOrder) string {
+func (m *Machine) removeVolume(o *logv1.DesiredVolume) string {
 	if away := m.w.VanishedVolumes[o.Uid]; away != nil && away.vanishedFrom == m.ID {
 		delete(m.w.VanishedVolumes, o.Uid)
 	}

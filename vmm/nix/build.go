@@ -20,10 +20,10 @@ func (b *Builder) copyOrBuild(ctx context.Context, f *flight, j *job) (*runner, 
 		r, err := b.copyRunner(ctx, f, j)
 		switch {
 		case err == nil:
-			return r, j.order.Want.GetLocked(), nil
+			return r, j.request.Want.GetLocked(), nil
 		case isFinalFailure(ctx, err):
 			return nil, "", err
-		case len(j.order.Files) == 0:
+		case len(j.request.Files) == 0:
 			return nil, "", fmt.Errorf("can't find or copy %s: %w", wanted, err)
 		}
 
@@ -78,7 +78,7 @@ func (b *Builder) buildFlake(ctx context.Context, f *flight, j *job) (_ *runner,
 		return nil, "", wrapDiskFull(err)
 	}
 
-	attribute := "packages." + b.system + "." + j.order.Name
+	attribute := "packages." + b.system + "." + j.request.Name
 	f.log.logStatus("building %s with Nix %s", attribute, b.version)
 	derivation, err := b.evaluateFlake(ctx, f, j, flake)
 	if err != nil {
@@ -135,7 +135,7 @@ func (b *Builder) evaluateFlake(ctx context.Context, f *flight, j *job, flake st
 	ref := pathRef(flake)
 	c := command{program: b.tools.nix, dir: flake, memoryMiB: b.cfg.MemoryMiB, log: f.log}
 	common := slices.Clone(flakeOptions)
-	if j.order.Fresh {
+	if j.request.Fresh {
 		common = append(common, "--refresh")
 	}
 
@@ -147,8 +147,8 @@ func (b *Builder) evaluateFlake(ctx context.Context, f *flight, j *job, flake st
 		}
 	}
 
-	c.what = "the evaluation of packages." + b.system + "." + j.order.Name
-	installable := ref + "#packages." + b.system + `."` + j.order.Name + `"`
+	c.what = "the evaluation of packages." + b.system + "." + j.request.Name
+	installable := ref + "#packages." + b.system + `."` + j.request.Name + `"`
 	c.args = append([]string{"path-info", "--derivation", installable}, common...)
 	out, err := b.evaluationOutput(ctx, c)
 	if err != nil {

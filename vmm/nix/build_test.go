@@ -21,7 +21,7 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
-func logOf(o *Order) *bytes.Buffer {
+func logOf(o *Request) *bytes.Buffer {
 	log := &bytes.Buffer{}
 	o.Log = log
 	return log
@@ -36,25 +36,25 @@ func TestBuildReusesUnchangedDerivations(t *testing.T) {
 }; tool = derivation { name = "tool"; system = "x86_64-linux"; builder = "/bin/sh"; args = [ "-c" "echo the tool is built; echo > $out" ]; };
 in { web = vm 512; "7" = vm 256; }; }; }`
 	script := "echo the runner is built\n" + runnerScript
-	first := orderOf(t, "1-7", "web", flake, script)
+	first := requestOf(t, "1-7", "web", flake, script)
 	log := logOf(&first)
 	r := mustBuild(t, b, first)
 	if !strings.Contains(log.String(), "the tool is built") || !strings.Contains(log.String(), "the runner is built") {
 		t.Fatal(log)
 	}
 	for name, c := range map[string]struct {
-		order Order
-		other bool // the runner differs from the first
+		request Request
+		other   bool // the runner differs from the first
 	}{
-		"memory":        {orderOf(t, "1-7", "web", strings.Replace(flake, "512", "1024", 1), script), true},
-		"attribute":     {orderOf(t, "1-7", "7", flake, script), true},
-		"a comment":     {orderOf(t, "1-7", "web", flake+" # the same", script), false},
-		"another VM":    {orderOf(t, "1-8", "web", flake, script), false},
+		"memory":        {requestOf(t, "1-7", "web", strings.Replace(flake, "512", "1024", 1), script), true},
+		"attribute":     {requestOf(t, "1-7", "7", flake, script), true},
+		"a comment":     {requestOf(t, "1-7", "web", flake+" # the same", script), false},
+		"another VM":    {requestOf(t, "1-8", "web", flake, script), false},
 		"the same once": {first, false},
 	} {
 		h.takeCalls()
-		log := logOf(&c.order)
-		got := mustBuild(t, b, c.order)
+		log := logOf(&c.request)
+		got := mustBuild(t, b, c.request)
 		if other := got.StorePath != r.StorePath; other != c.other {
 			t.Errorf("%s: %v and %v", name, got, r)
 		}
@@ -75,40 +75,40 @@ in { web = vm 512; "7" = vm 256; }; }; }`
 }
 
 func TestKeyCoversExactlyNixInput(t *testing.T) {
-	base := func() Order {
-		return Order{UID: "1-7", Name: "web", Files: []nixflake.File{{Path: "flake.nix", Text: "{ }"}, {Path: "a", Digest: "d"}}}
+	base := func() Request {
+		return Request{UID: "1-7", Name: "web", Files: []nixflake.File{{Path: "flake.nix", Text: "{ }"}, {Path: "a", Digest: "d"}}}
 	}
 	b := &Builder{system: "x86_64-linux"}
-	key := func(change func(o *Order)) string {
+	key := func(change func(o *Request)) string {
 		o := base()
 		change(&o)
 		return b.newJob(o).key
 	}
-	same := key(func(*Order) {})
-	for name, change := range map[string]func(o *Order){
-		"order":  func(o *Order) { slices.Reverse(o.Files) },
-		"uid":    func(o *Order) { o.UID = "1-8" },
-		"fresh":  func(o *Order) { o.Fresh = true },
-		"record": func(o *Order) { o.Want = &logv1.Runner{StorePath: "/nix/store/x"} },
+	same := key(func(*Request) {})
+	for name, change := range map[string]func(o *Request){
+		"order":  func(o *Request) { slices.Reverse(o.Files) },
+		"uid":    func(o *Request) { o.UID = "1-8" },
+		"fresh":  func(o *Request) { o.Fresh = true },
+		"record": func(o *Request) { o.Want = &logv1.Runner{StorePath: "/nix/store/x"} },
 	} {
 		if key(change) != same {
 			t.Errorf("%s changes the key", name)
 		}
 	}
 	seen := map[string]string{same: "nothing"}
-	for name, change := range map[string]func(o *Order){
-		"name":   func(o *Order) { o.Name = "db" },
-		"text":   func(o *Order) { o.Files[0].Text = "{  }" },
-		"path":   func(o *Order) { o.Files[1].Path = "b" },
-		"digest": func(o *Order) { o.Files[1].Digest = "e" },
-		"unpack": func(o *Order) { o.Files[1].Unpack = true },
-		"text for digest": func(o *Order) {
+	for name, change := range map[string]func(o *Request){
+		"name":   func(o *Request) { o.Name = "db" },
+		"text":   func(o *Request) { o.Files[0].Text = "{  }" },
+		"path":   func(o *Request) { o.Files[1].Path = "b" },
+		"digest": func(o *Request) { o.Files[1].Digest = "e" },
+		"unpack": func(o *Request) { o.Files[1].Unpack = true },
+		"text for digest": func(o *Request) {
 			o.Files[1].Text = "d"
 			o.Files[1].Digest = ""
 		},
-		"lock":           func(o *Order) { o.Files = append(o.Files, nixflake.File{Path: "flake.lock", Text: "{}"}) },
-		"locked":         func(o *Order) { o.Want = &logv1.Runner{Locked: "{ }"} },
-		"moved boundary": func(o *Order) { o.Files[0] = nixflake.File{Path: "flake.ni", Text: "x{ }"} },
+		"lock":           func(o *Request) { o.Files = append(o.Files, nixflake.File{Path: "flake.lock", Text: "{}"}) },
+		"locked":         func(o *Request) { o.Want = &logv1.Runner{Locked: "{ }"} },
+		"moved boundary": func(o *Request) { o.Files[0] = nixflake.File{Path: "flake.ni", Text: "x{ }"} },
 	} {
 		k := key(change)
 		if other, found := seen[k]; found {
@@ -120,34 +120,34 @@ func TestKeyCoversExactlyNixInput(t *testing.T) {
 		t.Error("the system does not change the key")
 	}
 	// A lock from an earlier build gives the same key as that lock in the files.
-	given := key(func(o *Order) { o.Files = append(o.Files, nixflake.File{Path: "flake.lock", Text: "{ }"}) })
+	given := key(func(o *Request) { o.Files = append(o.Files, nixflake.File{Path: "flake.lock", Text: "{ }"}) })
 	if seen[given] != "locked" {
 		t.Errorf("a lock given and one recorded differ: %q", seen[given])
 	}
 }
 
-func TestBuildRejectsInvalidOrders(t *testing.T) {
+func TestBuildRejectsInvalidRequests(t *testing.T) {
 	h := newHost(t)
 	b := h.openBuilder()
-	o := func(change func(o *Order)) Order {
-		x := Order{UID: "1-7", Name: "web", Files: []nixflake.File{{Path: "flake.nix", Text: "{ outputs = _: { }; }"}}}
+	o := func(change func(o *Request)) Request {
+		x := Request{UID: "1-7", Name: "web", Files: []nixflake.File{{Path: "flake.nix", Text: "{ outputs = _: { }; }"}}}
 		change(&x)
 		return x
 	}
 	content := "the content"
-	for name, x := range map[string]Order{
-		"uid":      o(func(o *Order) { o.UID = "../x" }),
-		"no uid":   o(func(o *Order) { o.UID = "" }),
-		"name":     o(func(o *Order) { o.Name = `web" --option x "` }),
-		"flag":     o(func(o *Order) { o.Name = `--help` }),
-		"files":    o(func(o *Order) { o.Files = nil }),
-		"path":     o(func(o *Order) { o.Files[0].Path = "../flake.nix" }),
-		"absolute": o(func(o *Order) { o.Files[0].Path = "/etc/passwd" }),
-		"twice":    o(func(o *Order) { o.Files = append(o.Files, o.Files[0]) }),
-		"want":     o(func(o *Order) { o.Want = &logv1.Runner{StorePath: "--help"} }),
-		"want 2":   o(func(o *Order) { o.Want = &logv1.Runner{StorePath: "/nix/store/../../etc/passwd"} }),
-		"nobody":   o(func(o *Order) { o.Files = append(o.Files, nixflake.File{Path: "a", Digest: strings.Repeat("a", 64)}) }),
-		"wrong": o(func(o *Order) {
+	for name, x := range map[string]Request{
+		"uid":      o(func(o *Request) { o.UID = "../x" }),
+		"no uid":   o(func(o *Request) { o.UID = "" }),
+		"name":     o(func(o *Request) { o.Name = `web" --option x "` }),
+		"flag":     o(func(o *Request) { o.Name = `--help` }),
+		"files":    o(func(o *Request) { o.Files = nil }),
+		"path":     o(func(o *Request) { o.Files[0].Path = "../flake.nix" }),
+		"absolute": o(func(o *Request) { o.Files[0].Path = "/etc/passwd" }),
+		"twice":    o(func(o *Request) { o.Files = append(o.Files, o.Files[0]) }),
+		"want":     o(func(o *Request) { o.Want = &logv1.Runner{StorePath: "--help"} }),
+		"want 2":   o(func(o *Request) { o.Want = &logv1.Runner{StorePath: "/nix/store/../../etc/passwd"} }),
+		"nobody":   o(func(o *Request) { o.Files = append(o.Files, nixflake.File{Path: "a", Digest: strings.Repeat("a", 64)}) }),
+		"wrong": o(func(o *Request) {
 			o.Files = append(o.Files, nixflake.File{Path: "a", Digest: strings.Repeat("a", 64)})
 			o.Open = func(string) (io.ReadCloser, error) { return io.NopCloser(strings.NewReader(content)), nil }
 		}),
@@ -168,7 +168,7 @@ func TestBuildRejectsInvalidOrders(t *testing.T) {
 func TestDamagedCacheEntryIsRepaired(t *testing.T) {
 	t.Parallel()
 	h := newHost(t)
-	o := scriptOrder(t, "1-7", "web", runnerScript)
+	o := scriptRequest(t, "1-7", "web", runnerScript)
 	b := h.openBuilder()
 	r := mustBuild(t, b, o)
 	dir := b.runners[r.StorePath].dir
@@ -245,8 +245,8 @@ func TestHoldProtectsPathsFromGC(t *testing.T) {
 	t.Parallel()
 	h := newHost(t)
 	b := h.openBuilder()
-	version := func(n int) Order {
-		return scriptOrder(t, "1-7", "web", fmt.Sprintf("# %d\n%secho %d >$out/n\n", n, runnerScript, n))
+	version := func(n int) Request {
+		return scriptRequest(t, "1-7", "web", fmt.Sprintf("# %d\n%secho %d >$out/n\n", n, runnerScript, n))
 	}
 	var p []string
 	for n := range 3 {
@@ -330,7 +330,7 @@ func TestHoldProtectsPathsFromGC(t *testing.T) {
 	}
 }
 
-func TestEqualOrdersShareBuild(t *testing.T) {
+func TestEqualRequestsShareBuild(t *testing.T) {
 	t.Parallel()
 	h := newHost(t)
 	b := h.openBuilder()
@@ -344,7 +344,7 @@ func TestEqualOrdersShareBuild(t *testing.T) {
 	results := make(chan result, 3)
 	var logs [3]bytes.Buffer
 	start := func(ctx context.Context, i int) {
-		o := scriptOrder(t, fmt.Sprintf("1-%d", i), "web", script)
+		o := scriptRequest(t, fmt.Sprintf("1-%d", i), "web", script)
 		o.Log = &logs[i]
 		go func() {
 			r, err := b.Build(ctx, o)
@@ -395,7 +395,7 @@ func TestSharedBuildFailsAllCallers(t *testing.T) {
 	var wg sync.WaitGroup
 	for i := range 3 {
 		wg.Go(func() {
-			if _, err := b.Build(context.Background(), scriptOrder(t, fmt.Sprintf("1-%d", i), "web", script)); err == nil || !strings.Contains(err.Error(), "exit code 7") {
+			if _, err := b.Build(context.Background(), scriptRequest(t, fmt.Sprintf("1-%d", i), "web", script)); err == nil || !strings.Contains(err.Error(), "exit code 7") {
 				t.Error(err)
 			}
 		})
@@ -413,7 +413,7 @@ func TestJobsLimitsConcurrentBuilds(t *testing.T) {
 	h.cfg.Jobs = 2
 	b := h.openBuilder()
 	// Initialize the store first: two Nix processes would race to create its links.
-	if _, err := b.Build(context.Background(), scriptOrder(t, "1-9", "first", runnerScript)); err != nil {
+	if _, err := b.Build(context.Background(), scriptRequest(t, "1-9", "first", runnerScript)); err != nil {
 		t.Fatal(err)
 	}
 	gate := filepath.Join(h.dir, "gate")
@@ -421,7 +421,7 @@ func TestJobsLimitsConcurrentBuilds(t *testing.T) {
 	var wg sync.WaitGroup
 	var logs [5]*bytes.Buffer
 	for i := range 5 {
-		o := scriptOrder(t, fmt.Sprintf("1-%d", i), fmt.Sprintf("vm%d", i), fmt.Sprintf("# %d\n", i)+script+runnerScript)
+		o := scriptRequest(t, fmt.Sprintf("1-%d", i), fmt.Sprintf("vm%d", i), fmt.Sprintf("# %d\n", i)+script+runnerScript)
 		logs[i] = logOf(&o)
 		wg.Go(func() {
 			if _, err := b.Build(context.Background(), o); err != nil {
@@ -461,12 +461,12 @@ func TestQueueIsFair(t *testing.T) {
 	var turns []int
 	var wg sync.WaitGroup
 	var mu sync.Mutex
-	impatient, cancel := context.WithCancel(ctx)
+	cancellable, cancel := context.WithCancel(ctx)
 	for i := range 5 {
 		output := make(chan int)
 		c := ctx
 		if i == 2 {
-			c = impatient
+			c = cancellable
 		}
 		wg.Go(func() {
 			if err := q.acquireSlot(c, func(n int) { output <- n }); err != nil {
@@ -526,7 +526,7 @@ func TestLockPinsInputsUntilFresh(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	o := Order{UID: "1-7", Name: "web", Files: files}
+	o := Request{UID: "1-7", Name: "web", Files: files}
 	b := h.openBuilder()
 	one := mustBuild(t, b, o)
 	if !json.Valid([]byte(one.Locked)) || !strings.Contains(one.Locked, `"rev"`) {
@@ -584,7 +584,7 @@ func TestLockPinsInputsUntilFresh(t *testing.T) {
 func TestCachedBuildRunsNoProcess(t *testing.T) {
 	h := newHost(t)
 	b := h.openBuilder()
-	took := func(what string, o Order) {
+	took := func(what string, o Request) {
 		begin := time.Now()
 		mustBuild(t, b, o)
 		processes := len(h.takeCalls())
@@ -593,7 +593,7 @@ func TestCachedBuildRunsNoProcess(t *testing.T) {
 			t.Errorf("%s: %d processes", what, processes)
 		}
 	}
-	o := scriptOrder(t, "1-7", "web", runnerScript)
+	o := scriptRequest(t, "1-7", "web", runnerScript)
 	took("cold: nothing in the store", o)
 	took("cached", o)
 	o.Fresh = true
@@ -607,7 +607,7 @@ func TestCachedBuildRunsNoProcess(t *testing.T) {
 func BenchmarkCached(b *testing.B) {
 	h := newHost(b)
 	builder := h.openBuilder()
-	o := scriptOrder(b, "1-7", "web", runnerScript)
+	o := scriptRequest(b, "1-7", "web", runnerScript)
 	mustBuild(b, builder, o)
 	for b.Loop() {
 		mustBuild(b, builder, o)

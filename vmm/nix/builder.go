@@ -63,8 +63,8 @@ type Config struct {
 	Log *slog.Logger
 }
 
-// Order asks for the runner of one VM.
-type Order struct {
+// Request asks for the runner of one VM.
+type Request struct {
 	// UID is the holder of the runner. Name selects the attribute packages.SYSTEM.Name.
 	UID, Name string
 	// Files are the flake. Open provides the content of files with a digest. Without files, Want can
@@ -299,7 +299,7 @@ var errClosed = errors.New("nix: the builder was closed")
 
 // Build returns the runner of an order, and holds it for o.UID until SetRoots releases it. If ctx ends
 // and no other caller shares the build, Build cancels it and waits for its cleanup.
-func (b *Builder) Build(ctx context.Context, o Order) (*logv1.Runner, error) {
+func (b *Builder) Build(ctx context.Context, o Request) (*logv1.Runner, error) {
 	if err := o.validate(); err != nil {
 		return nil, err
 	}
@@ -331,12 +331,12 @@ func (b *Builder) Build(ctx context.Context, o Order) (*logv1.Runner, error) {
 func (b *Builder) findExisting(j *job) (*runner, string) {
 	if wanted := j.wantedPath(); wanted != "" {
 		if r := b.ifValid(b.runners[wanted]); r != nil {
-			return r, j.order.Want.GetLocked()
+			return r, j.request.Want.GetLocked()
 		}
 		return nil, ""
 	}
 
-	if j.order.Fresh {
+	if j.request.Fresh {
 		return nil, ""
 	}
 	return b.findByKey(j)
@@ -350,7 +350,7 @@ func (b *Builder) findByKey(j *job) (*runner, string) {
 	return r, r.Keys[j.key]
 }
 
-func (o *Order) validate() error {
+func (o *Request) validate() error {
 	wanted := o.Want.GetStorePath()
 	mustBuild := wanted == "" || o.Fresh
 

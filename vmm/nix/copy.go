@@ -40,14 +40,14 @@ func (b *Builder) copyFromAnySource(ctx context.Context, f *flight, j *job) (_ *
 		return r, "the store or a substituter", nil
 	}
 
-	if j.order.Closure != "" && ctx.Err() == nil {
+	if j.request.Closure != "" && ctx.Err() == nil {
 		r, err = b.copyFromUpload(ctx, f, j)
 		if err == nil {
 			return r, "the uploaded closure", nil
 		}
 	}
 
-	for _, address := range j.order.Addresses {
+	for _, address := range j.request.Addresses {
 		if b.cfg.Peer == nil || isFinalFailure(ctx, err) {
 			break
 		}
@@ -85,7 +85,7 @@ func (b *Builder) realiseWanted(ctx context.Context, f *flight, j *job) (*runner
 	if err != nil {
 		return nil, err
 	}
-	return b.inspectRoot(ctx, f.log, dir, path, j.order.Want)
+	return b.inspectRoot(ctx, f.log, dir, path, j.request.Want)
 }
 
 // maxUploadWindow limits the memory that the decompression of an upload uses, in bytes.
@@ -93,7 +93,7 @@ const maxUploadWindow = 128 << 20
 
 // importUpload imports Order.Closure.
 func (b *Builder) importUpload(ctx context.Context, j *job, l *log) error {
-	upload, err := j.order.Open(j.order.Closure)
+	upload, err := j.request.Open(j.request.Closure)
 	if err != nil {
 		return fmt.Errorf("open the uploaded closure: %w", err)
 	}

@@ -50,8 +50,8 @@ func (h *host) runWithMount(name, mount string, stdin io.Reader, extra ...*os.Fi
 	return out.Bytes(), nil
 }
 
-// fetchOrder is the input of the "fetch" helper, and fetched is its result.
-type fetchOrder struct {
+// fetchRequest is the input of the "fetch" helper, and fetched is its result.
+type fetchRequest struct {
 	Want      *logv1.Runner
 	Addresses []string
 	// Closures maps each address to the file that it serves, or to "fd 3", "nothing" or "breaks".
@@ -72,7 +72,7 @@ type fetched struct {
 
 func init() {
 	helpers["fetch"] = func() error {
-		var o fetchOrder
+		var o fetchRequest
 		if err := json.NewDecoder(os.Stdin).Decode(&o); err != nil {
 			return err
 		}
@@ -110,13 +110,13 @@ func init() {
 			b.idleTimeout = 500 * time.Millisecond
 		}
 		var log bytes.Buffer
-		order := Order{UID: "1-7", Name: "web", Files: []nixflake.File{{Path: "flake.nix", Text: o.Flake}},
+		request := Request{UID: "1-7", Name: "web", Files: []nixflake.File{{Path: "flake.nix", Text: o.Flake}},
 			Want: o.Want, Addresses: o.Addresses, Log: &log}
 		if o.Flake == "" {
-			order.Files = nil
+			request.Files = nil
 		}
 		var res fetched
-		res.Runner, err = b.Build(context.Background(), order)
+		res.Runner, err = b.Build(context.Background(), request)
 		if err != nil {
 			res.Err = err.Error()
 		}
@@ -124,9 +124,9 @@ func init() {
 		res.Calls = h.takeCalls()
 		res.Holding = b.Roots()
 		if err == nil {
-			order.Want = res.Runner
+			request.Want = res.Runner
 			for range 2 {
-				if _, err := b.Build(context.Background(), order); err != nil {
+				if _, err := b.Build(context.Background(), request); err != nil {
 					return err
 				}
 				b.Close()
@@ -154,7 +154,7 @@ func init() {
 		if err != nil {
 			return err
 		}
-		o := Order{UID: "1-7", Name: "web", Files: []nixflake.File{{Path: "flake.nix", Text: inlineFlake("web", string(script))}}}
+		o := Request{UID: "1-7", Name: "web", Files: []nixflake.File{{Path: "flake.nix", Text: inlineFlake("web", string(script))}}}
 		_, builder := b.Build(context.Background(), o)
 		// In this order, even the flake does not fit.
 		o.Files = append(o.Files, nixflake.File{Path: "large", Text: strings.Repeat("x", 64<<20)})
@@ -195,9 +195,9 @@ func TestBuildCopiesFromPeer(t *testing.T) {
   tool = derivation { name = "tool"; system = "x86_64-linux"; builder = "/bin/sh"; args = [ "-c" "echo a tool >$out" ]; };
 }; }; }`
 	b := h.openBuilder()
-	o := Order{UID: "1-7", Name: "web", Files: []nixflake.File{{Path: "flake.nix", Text: flake}}}
+	o := Request{UID: "1-7", Name: "web", Files: []nixflake.File{{Path: "flake.nix", Text: flake}}}
 	r := mustBuild(t, b, o)
-	wrong := mustBuild(t, b, scriptOrder(t, "1-8", "other", "# other\n"+runnerScript))
+	wrong := mustBuild(t, b, scriptRequest(t, "1-8", "other", "# other\n"+runnerScript))
 	save := func(name, path string) string {
 		t.Helper()
 		f, err := os.Create(filepath.Join(t.TempDir(), name))
@@ -218,7 +218,7 @@ func TestBuildCopiesFromPeer(t *testing.T) {
 	os.WriteFile(closures["truncated"], bytes[:len(bytes)-20], 0o600)
 	os.WriteFile(closures["garbage"], []byte("Bad Gateway"), 0o600)
 
-	get := func(name string, o fetchOrder, extra ...*os.File) fetched {
+	get := func(name string, o fetchRequest, extra ...*os.File) fetched {
 		t.Helper()
 		o.Want = r
 		o.Closures = closures
@@ -266,7 +266,7 @@ func TestBuildCopiesFromPeer(t *testing.T) {
 	}
 	sent := make(chan error, 1)
 	go func() { sent <- errors.Join(b.Export(context.Background(), r.StorePath, pw), pw.Close()) }()
-	f := get("a peer", fetchOrder{Addresses: []string{"nobody", "a"}}, pr)
+	f := get("a peer", fetchRequest{Addresses: []string{"nobody", "a"}}, pr)
 	pr.Close()
 	if err := <-sent; err != nil {
 		t.Error(err)
@@ -278,7 +278,7 @@ func TestBuildCopiesFromPeer(t *testing.T) {
 	t.Logf("%q\n%s", f.Calls, f.Log)
 
 	// Peers with bad data are skipped.
-	f = get("bad peers", fetchOrder{Addresses: []string{"garbage", "truncated", "breaks", "wrong", "silent", "whole", "a"}})
+	f = get("bad peers", fetchRequest{Addresses: []string{"garbage", "truncated", "breaks", "wrong", "silent", "whole", "a"}})
 	if evaluated(f) {
 		t.Errorf("evaluated: %q", f.Calls)
 	}
@@ -286,7 +286,7 @@ func TestBuildCopiesFromPeer(t *testing.T) {
 		"the connection was reset", "failed to copy from wrong: received ", "failed to copy from silent: ", "received no data for 500ms", " from whole in ")
 
 	// No peer has the runner, so it is built.
-	f = get("nobody", fetchOrder{Addresses: []string{"nobody", "wrong"}})
+	f = get("nobody", fetchRequest{Addresses: []string{"nobody", "wrong"}})
 	if !evaluated(f) {
 		t.Errorf("not built, and there: %q", f.Calls)
 	}
@@ -301,7 +301,7 @@ func TestBuildCopiesFromPeer(t *testing.T) {
 	// A configured substituter is tried before the peers.
 	cache := "file://" + filepath.Join(t.TempDir(), "cache")
 	h.runNix("nix", "copy", "--to", cache, r.StorePath)
-	f = get("a cache", fetchOrder{Addresses: []string{"a"}, NixConf: "\nsubstituters = " + cache + "\nrequire-sigs = false\n"})
+	f = get("a cache", fetchRequest{Addresses: []string{"a"}, NixConf: "\nsubstituters = " + cache + "\nrequire-sigs = false\n"})
 	if evaluated(f) || slices.ContainsFunc(f.Calls, func(c string) bool { return strings.Contains(c, "--import") }) {
 		t.Errorf("%q", f.Calls)
 	}
@@ -312,7 +312,7 @@ func TestExportRequiresHeldRunner(t *testing.T) {
 	t.Parallel()
 	h := newHost(t)
 	b := h.openBuilder()
-	r := mustBuild(t, b, scriptOrder(t, "1-7", "web", runnerScript))
+	r := mustBuild(t, b, scriptRequest(t, "1-7", "web", runnerScript))
 	refused := func(path string) {
 		t.Helper()
 		var out bytes.Buffer
@@ -352,7 +352,7 @@ func TestExportRequiresHeldRunner(t *testing.T) {
 	}
 	refused(r.StorePath)
 	// The export fails if the reader closes the stream.
-	r = mustBuild(t, b, scriptOrder(t, "1-7", "web", "PATH=/usr/bin:/bin\nmkdir -p $out; head -c 3000000 /dev/urandom >$out/x\n"+runnerScript))
+	r = mustBuild(t, b, scriptRequest(t, "1-7", "web", "PATH=/usr/bin:/bin\nmkdir -p $out; head -c 3000000 /dev/urandom >$out/x\n"+runnerScript))
 	pr, pw = io.Pipe()
 	pr.Close()
 	if err := b.Export(context.Background(), r.StorePath, pw); err == nil {

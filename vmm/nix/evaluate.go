@@ -76,7 +76,7 @@ func (b *Builder) Evaluate(
 	defer func() { err = errors.Join(err, removeAll(work)) }()
 
 	e := evaluation{Builder: b, dir: filepath.Join(work, "flake")}
-	j := b.newJob(Order{Files: files, Open: open})
+	j := b.newJob(Request{Files: files, Open: open})
 	if err := j.writeFlake(ctx, e.dir); err != nil {
 		return nil, wrapDiskFull(err)
 	}

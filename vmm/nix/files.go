@@ -43,7 +43,7 @@ func (j *job) writeFlake(ctx context.Context, flake string) error {
 		return fmt.Errorf("create the directory of the flake: %w", err)
 	}
 
-	for _, file := range j.order.Files {
+	for _, file := range j.request.Files {
 		if ctx.Err() != nil {
 			return context.Cause(ctx)
 		}
@@ -92,10 +92,10 @@ func (j *job) writeArtifact(file nixflake.File, path string) error {
 
 // readArtifact returns the content of an artifact, and verifies its digest.
 func (j *job) readArtifact(digest string) ([]byte, error) {
-	if j.order.Open == nil {
+	if j.request.Open == nil {
 		return nil, errors.New("this host can't fetch artifacts")
 	}
-	artifact, err := j.order.Open(digest)
+	artifact, err := j.request.Open(digest)
 	if err != nil {
 		return nil, err
 	}

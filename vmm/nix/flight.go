@@ -37,7 +37,7 @@ func (b *Builder) joinFlight(j *job) *flight {
 		go b.runFlight(ctx, id, f, j)
 	}
 
-	f.uids = append(f.uids, j.order.UID)
+	f.uids = append(f.uids, j.request.UID)
 	f.log.addSink(j.log)
 	return f
 }
@@ -79,7 +79,7 @@ func (f *flight) awaitResult(ctx context.Context, b *Builder, j *job) (*logv1.Ru
 	select {
 	case <-f.done:
 	case <-ctx.Done():
-		cancelled := fmt.Errorf("build of %s: %w", j.order.Name, context.Cause(ctx))
+		cancelled := fmt.Errorf("build of %s: %w", j.request.Name, context.Cause(ctx))
 		if isLast := b.leaveFlight(f, j); !isLast {
 			return nil, cancelled
 		}
@@ -116,7 +116,7 @@ func (b *Builder) leaveFlight(f *flight, j *job) (last bool) {
 		return true
 	}
 
-	i := slices.Index(f.uids, j.order.UID)
+	i := slices.Index(f.uids, j.request.UID)
 	f.uids = slices.Delete(f.uids, i, i+1)
 	f.log.removeSink(j.log)
 	return false

@@ -50,13 +50,13 @@ func TestFlakesGetOnlyAllowedInputs(t *testing.T) {
 
 	h.cfg.Inputs = []string{public, redirect.Listener.Addr().String()}
 	b := h.openBuilder()
-	order := func(urls ...string) Order {
+	request := func(urls ...string) Request {
 		var inputs, used string
 		for i, url := range urls {
 			inputs += fmt.Sprintf("inputs.i%d = { url = %q; flake = %t; };", i, url, strings.HasPrefix(url, "path:"+public))
 			used += fmt.Sprintf("${inputs.i%[1]d.x or inputs.i%[1]d}", i)
 		}
-		return orderOf(t, "1-7", "web", `{ `+inputs+` outputs = inputs: { packages.x86_64-linux.web = derivation {
+		return requestOf(t, "1-7", "web", `{ `+inputs+` outputs = inputs: { packages.x86_64-linux.web = derivation {
 			name = "runner"; system = "x86_64-linux"; builder = "/bin/sh"; args = [ ./build.sh ]; used = "`+used+`"; }; }; }`, runnerScript)
 	}
 	urls := []string{
@@ -66,7 +66,7 @@ func TestFlakesGetOnlyAllowedInputs(t *testing.T) {
 		"http://" + named + "/key", redirect.URL + "/moved", "git+" + internal.URL + "/.git?ref=main",
 	}
 	for _, url := range urls {
-		if _, err := b.Build(t.Context(), order(url)); err == nil || !strings.Contains(err.Error(), "--allow-input") {
+		if _, err := b.Build(t.Context(), request(url)); err == nil || !strings.Contains(err.Error(), "--allow-input") {
 			t.Errorf("%s: %v", url, err)
 		}
 	}
@@ -79,10 +79,10 @@ func TestFlakesGetOnlyAllowedInputs(t *testing.T) {
 	}
 
 	b.cfg.Inputs = append(b.cfg.Inputs, secret, address, named)
-	if _, err := b.Build(t.Context(), order(urls[0])); connections.Load() == 0 {
+	if _, err := b.Build(t.Context(), request(urls[0])); connections.Load() == 0 {
 		t.Errorf("SSH has not reached the server: %v", err)
 	}
-	mustBuild(t, b, order(urls[1:]...))
+	mustBuild(t, b, request(urls[1:]...))
 }
 
 func TestOnlyRefusedInputsGetTheAdviceToAllowThem(t *testing.T) {
@@ -131,6 +131,6 @@ func TestFirstEvaluationCreatesTheStore(t *testing.T) {
 	h.cfg.Env = slices.DeleteFunc(h.cfg.Env, func(entry string) bool {
 		return strings.HasPrefix(entry, "NIX_STORE_DIR=") || strings.HasPrefix(entry, "NIX_STATE_DIR=")
 	})
-	mustBuild(t, h.openBuilder(), orderOf(t, "1-7", "web", `{ outputs = _: { packages.x86_64-linux.web = derivation {
+	mustBuild(t, h.openBuilder(), requestOf(t, "1-7", "web", `{ outputs = _: { packages.x86_64-linux.web = derivation {
 		name = "runner"; system = "x86_64-linux"; builder = "/bin/sh"; args = [ ./build.sh ]; }; }; }`, runnerScript))
 }

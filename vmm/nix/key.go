@@ -15,7 +15,7 @@ const lockFile = "flake.lock"
 
 // job is an Order with its lock file, cache key and log.
 type job struct {
-	order Order
+	request Request
 	// given is the flake.lock in the order's files. lock is the one to build with: that of an earlier
 	// build, or else given.
 	lock, given string
@@ -23,8 +23,8 @@ type job struct {
 	log         *sink
 }
 
-func (b *Builder) newJob(o Order) *job {
-	j := &job{order: o, log: newSink(o.Log)}
+func (b *Builder) newJob(o Request) *job {
+	j := &job{request: o, log: newSink(o.Log)}
 	if i := slices.IndexFunc(o.Files, isLock); i >= 0 {
 		j.given = o.Files[i].Text
 	}
@@ -39,23 +39,23 @@ func (b *Builder) newJob(o Order) *job {
 
 // wantedPath returns the store path that the job may copy instead of building, or "".
 func (j *job) wantedPath() string {
-	if j.order.Fresh {
+	if j.request.Fresh {
 		return ""
 	}
-	return j.order.Want.GetStorePath()
+	return j.request.Want.GetStorePath()
 }
 
 func isLock(f nixflake.File) bool { return f.Path == lockFile }
 
 // flightID returns a string that is equal for jobs that can share a flight.
 func (j *job) flightID() string {
-	return j.key + " " + strconv.FormatBool(j.order.Fresh) + " " + j.wantedPath()
+	return j.key + " " + strconv.FormatBool(j.request.Fresh) + " " + j.wantedPath()
 }
 
 // keyWith returns the job's cache key for a system and lock file. The key is a hash of all input to
 // Nix.
 func (j *job) keyWith(system, lock string) string {
-	files := slices.DeleteFunc(slices.Clone(j.order.Files), isLock)
+	files := slices.DeleteFunc(slices.Clone(j.request.Files), isLock)
 	if lock != "" {
 		files = append(files, nixflake.File{Path: lockFile, Text: lock})
 	}
@@ -66,7 +66,7 @@ func (j *job) keyWith(system, lock string) string {
 	add := func(s string) { fmt.Fprintf(hash, "%d:%s", len(s), s) }
 	add("blixard runner 1")
 	add(system)
-	add(j.order.Name)
+	add(j.request.Name)
 	for _, file := range files {
 		add(file.Path)
 		add(file.Text)

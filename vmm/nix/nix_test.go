@@ -118,9 +118,9 @@ printf '#!/bin/sh\necho a microVM\n' >"$out/bin/microvm-run"
 chmod +x "$out/bin/microvm-run"
 `
 
-// scriptOrder returns an order for a packed flake whose package is built by a script.
-func scriptOrder(t testing.TB, uid, name, script string) Order {
-	return orderOf(t, uid, name, fmt.Sprintf(`{
+// scriptRequest returns an order for a packed flake whose package is built by a script.
+func scriptRequest(t testing.TB, uid, name, script string) Request {
+	return requestOf(t, uid, name, fmt.Sprintf(`{
   outputs = _: {
     packages.x86_64-linux.%q = derivation {
       name = "runner";
@@ -132,7 +132,7 @@ func scriptOrder(t testing.TB, uid, name, script string) Order {
 }`, name), script)
 }
 
-func orderOf(t testing.TB, uid, name, flake, script string) Order {
+func requestOf(t testing.TB, uid, name, flake, script string) Request {
 	t.Helper()
 	packed, err := nixflake.Pack(fstest.MapFS{"flake.nix": {Data: []byte(flake)}, "build.sh": {Data: []byte(script)}})
 	if err != nil {
@@ -148,7 +148,7 @@ func orderOf(t testing.TB, uid, name, flake, script string) Order {
 	if err != nil {
 		t.Fatal(err)
 	}
-	return Order{UID: uid, Name: name, Files: files, Open: func(d string) (io.ReadCloser, error) {
+	return Request{UID: uid, Name: name, Files: files, Open: func(d string) (io.ReadCloser, error) {
 		if d != digest {
 			return nil, fs.ErrNotExist
 		}
@@ -156,7 +156,7 @@ func orderOf(t testing.TB, uid, name, flake, script string) Order {
 	}}
 }
 
-func mustBuild(t testing.TB, b *Builder, o Order) *logv1.Runner {
+func mustBuild(t testing.TB, b *Builder, o Request) *logv1.Runner {
 	t.Helper()
 	r, err := b.Build(context.Background(), o)
 	if err != nil {
@@ -169,7 +169,7 @@ func TestBuildCachesRunner(t *testing.T) {
 	h := newHost(t)
 	b := h.openBuilder()
 	var log bytes.Buffer
-	o := scriptOrder(t, "1-7", "web", "echo building it now\n"+runnerScript)
+	o := scriptRequest(t, "1-7", "web", "echo building it now\n"+runnerScript)
 	o.Log = &log
 	r := mustBuild(t, b, o)
 	t.Logf("%v\n%s", r, &log)

@@ -103,7 +103,7 @@ func TestCancelKillsAllBuildProcesses(t *testing.T) {
 	defer cancel()
 	result := make(chan error, 1)
 	go func() {
-		_, err := b.Build(ctx, scriptOrder(t, "1-7", "web", script))
+		_, err := b.Build(ctx, scriptRequest(t, "1-7", "web", script))
 		result <- err
 	}()
 	waitFor(t, "the build", func() bool { return fileExists(started) })
@@ -126,7 +126,7 @@ func TestCloseCancelsBuilds(t *testing.T) {
 	script, word, started := hangingScript(h.dir)
 	result := make(chan error, 1)
 	go func() {
-		_, err := b.Build(context.Background(), scriptOrder(t, "1-7", "web", script))
+		_, err := b.Build(context.Background(), scriptRequest(t, "1-7", "web", script))
 		result <- err
 	}()
 	waitFor(t, "the build", func() bool { return fileExists(started) })
@@ -137,7 +137,7 @@ func TestCloseCancelsBuilds(t *testing.T) {
 	if err := <-result; !errors.Is(err, errClosed) {
 		t.Error(err)
 	}
-	if _, err := b.Build(context.Background(), scriptOrder(t, "1-7", "web", runnerScript)); !errors.Is(err, errClosed) {
+	if _, err := b.Build(context.Background(), scriptRequest(t, "1-7", "web", runnerScript)); !errors.Is(err, errClosed) {
 		t.Error(err)
 	}
 	h.openBuilder() // the lock is free
@@ -150,7 +150,7 @@ func TestTimeoutEndsBuild(t *testing.T) {
 	b := h.openBuilder()
 	script, word, started := hangingScript(h.dir)
 	begin := time.Now()
-	_, err := b.Build(context.Background(), scriptOrder(t, "1-7", "web", script))
+	_, err := b.Build(context.Background(), scriptRequest(t, "1-7", "web", script))
 	t.Logf("after %v: %v", time.Since(begin), err)
 	if !fileExists(started) {
 		t.Fatal("it did not get as far as that")
@@ -172,14 +172,14 @@ func init() {
 		if err != nil {
 			return err
 		}
-		_, err = b.Build(context.Background(), Order{UID: "1-7", Name: "web", Files: []nixflake.File{{Path: "flake.nix", Text: string(flake)}}})
+		_, err = b.Build(context.Background(), Request{UID: "1-7", Name: "web", Files: []nixflake.File{{Path: "flake.nix", Text: string(flake)}}})
 		return err
 	}
 }
 
-// variantOrder returns an order that builds quickly, and differs for each n.
-func variantOrder(n int) Order {
-	return Order{UID: "1-7", Name: "web", Files: []nixflake.File{{Path: "flake.nix", Text: inlineFlake("web", fmt.Sprintf("# %d\n%s", n, runnerScript))}}}
+// variantRequest returns an order that builds quickly, and differs for each n.
+func variantRequest(n int) Request {
+	return Request{UID: "1-7", Name: "web", Files: []nixflake.File{{Path: "flake.nix", Text: inlineFlake("web", fmt.Sprintf("# %d\n%s", n, runnerScript))}}}
 }
 
 func init() {
@@ -191,7 +191,7 @@ func init() {
 		}
 		fmt.Println("open")
 		for n := 0; ; n++ {
-			o := variantOrder(n % 3)
+			o := variantRequest(n % 3)
 			o.Fresh = n%2 == 0
 			r, err := b.Build(context.Background(), o)
 			if err == nil {
@@ -254,7 +254,7 @@ func TestRootsStayConsistentAfterCrash(t *testing.T) {
 				t.Errorf("round %d: %v", n, err)
 			}
 		}
-		r := mustBuild(t, b, variantOrder(n%3))
+		r := mustBuild(t, b, variantRequest(n%3))
 		if err := b.SetRoots("1-7", r.StorePath); err != nil {
 			t.Error(err)
 		}
@@ -361,14 +361,14 @@ func TestMemoryLimitAppliesToEvaluationOnly(t *testing.T) {
   };
 }; }`
 	begin := time.Now()
-	_, err := b.Build(context.Background(), orderOf(t, "1-7", "web", bomb, ""))
+	_, err := b.Build(context.Background(), requestOf(t, "1-7", "web", bomb, ""))
 	t.Logf("after %v: %v", time.Since(begin), err)
 	if !errors.Is(err, ErrMemory) || !strings.Contains(err.Error(), "the evaluation of packages.x86_64-linux.web used more than 512 MiB") {
 		t.Error(err)
 	}
 	h.assertClean(b, "")
 	// The limit does not apply to builders.
-	mustBuild(t, b, scriptOrder(t, "1-7", "web", "ulimit -v; [ \"$(ulimit -v)\" = unlimited ] || exit 9\n"+runnerScript))
+	mustBuild(t, b, scriptRequest(t, "1-7", "web", "ulimit -v; [ \"$(ulimit -v)\" = unlimited ] || exit 9\n"+runnerScript))
 }
 
 func TestBuildErrorsExplainCause(t *testing.T) {
@@ -376,13 +376,13 @@ func TestBuildErrorsExplainCause(t *testing.T) {
 	h := newHost(t)
 	b := h.openBuilder()
 	for name, c := range map[string]struct {
-		order Order
-		want  error
-		says  []string
-		not   string
+		request Request
+		want    error
+		says    []string
+		not     string
 	}{
 		"a builder": {
-			order: scriptOrder(t, "1-7", "web", `PATH=/usr/bin:/bin
+			request: scriptRequest(t, "1-7", "web", `PATH=/usr/bin:/bin
 seq -f 'line %g' 1000
 printf 'no \377compiler \033[31mhere\033[0m\007\n'
 exit 3`),
@@ -390,42 +390,42 @@ exit 3`),
 			not:  "line 900",
 		},
 		"one long line": {
-			order: scriptOrder(t, "1-7", "web", "PATH=/usr/bin:/bin\nhead -c 3000000 /dev/zero | tr '\\0' é >&2\nexit 3"),
-			says:  []string{"exit code 3", "\ufffd\ufffd\ufffd ..."},
+			request: scriptRequest(t, "1-7", "web", "PATH=/usr/bin:/bin\nhead -c 3000000 /dev/zero | tr '\\0' é >&2\nexit 3"),
+			says:    []string{"exit code 3", "\ufffd\ufffd\ufffd ..."},
 		},
 		"an evaluation": {
-			order: orderOf(t, "1-7", "web", `{ outputs = _: { packages.x86_64-linux.web = throw "the moon is full"; }; }`, ""),
-			says:  []string{"the evaluation of packages.x86_64-linux.web failed: error: the moon is full\n"},
+			request: requestOf(t, "1-7", "web", `{ outputs = _: { packages.x86_64-linux.web = throw "the moon is full"; }; }`, ""),
+			says:    []string{"the evaluation of packages.x86_64-linux.web failed: error: the moon is full\n"},
 		},
 		"no such VM": {
-			order: orderOf(t, "1-7", "web", `{ outputs = _: { packages.x86_64-linux.other = 1; }; }`, ""),
-			says:  []string{"the flake has no microVM web for x86_64-linux"},
+			request: requestOf(t, "1-7", "web", `{ outputs = _: { packages.x86_64-linux.other = 1; }; }`, ""),
+			says:    []string{"the flake has no microVM web for x86_64-linux"},
 		},
 		"no Nix": {
-			order: orderOf(t, "1-7", "web", `{ outputs = `, ""),
-			says:  []string{"syntax error", "flake.nix"},
+			request: requestOf(t, "1-7", "web", `{ outputs = `, ""),
+			says:    []string{"syntax error", "flake.nix"},
 		},
 		"no runner": {
-			order: scriptOrder(t, "1-7", "web", "PATH=/usr/bin:/bin\nmkdir $out"),
-			want:  ErrShape, says: []string{" has no program bin/microvm-run"},
+			request: scriptRequest(t, "1-7", "web", "PATH=/usr/bin:/bin\nmkdir $out"),
+			want:    ErrShape, says: []string{" has no program bin/microvm-run"},
 		},
 		"silent": {
-			order: scriptOrder(t, "1-7", "web", runnerScript+`rm "$out/share/microvm/hypervisor"`),
-			want:  ErrShape, says: []string{"can't find its hypervisor"},
+			request: scriptRequest(t, "1-7", "web", runnerScript+`rm "$out/share/microvm/hypervisor"`),
+			want:    ErrShape, says: []string{"can't find its hypervisor"},
 		},
 		"another hypervisor": {
-			order: scriptOrder(t, "1-7", "web", runnerScript+`echo crosvm >"$out/share/microvm/hypervisor"`),
-			want:  ErrShape, says: []string{`"crosvm"`, "qemu"},
+			request: scriptRequest(t, "1-7", "web", runnerScript+`echo crosvm >"$out/share/microvm/hypervisor"`),
+			want:    ErrShape, says: []string{`"crosvm"`, "qemu"},
 		},
 		"no disk": {
-			order: scriptOrder(t, "1-7", "web", "echo 'cp: error writing x: No space left on device' >&2; exit 1"),
-			want:  ErrFull, says: []string{"no space left on this host", "nix-collect-garbage"},
+			request: scriptRequest(t, "1-7", "web", "echo 'cp: error writing x: No space left on device' >&2; exit 1"),
+			want:    ErrFull, says: []string{"no space left on this host", "nix-collect-garbage"},
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			var log bytes.Buffer
-			c.order.Log = &log
-			_, err := b.Build(context.Background(), c.order)
+			c.request.Log = &log
+			_, err := b.Build(context.Background(), c.request)
 			if err == nil || (c.want != nil && !errors.Is(err, c.want)) {
 				t.Fatal(err)
 			}

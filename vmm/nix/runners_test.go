@@ -10,7 +10,7 @@ import (
 // loseRootWhileBusy begins to use a runner as a flight does, deletes its root, and lets the holder 1-7 repair it.
 func loseRootWhileBusy(t *testing.T, b *Builder) *runner {
 	t.Helper()
-	path := mustBuild(t, b, scriptOrder(t, "1-7", "web", runnerScript)).StorePath
+	path := mustBuild(t, b, scriptRequest(t, "1-7", "web", runnerScript)).StorePath
 	busy, err := b.rootExisting(path)
 	if err != nil {
 		t.Fatal(err)

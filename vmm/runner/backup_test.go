@@ -88,49 +88,49 @@ func (b *bench) contentOf(path string) []byte {
 }
 
 // restoreVolume creates the only volume of a host from the content of a backup.
-func (b *bench) restoreVolume(order *logv1.VolumeOrder, content []byte) {
+func (b *bench) restoreVolume(desired *logv1.DesiredVolume, content []byte) {
 	path := filepath.Join(b.t.TempDir(), "content")
 	b.check(os.WriteFile(path, content, 0o600))
 	var parts []*logv1.VolumeData
 	collect := func(part *logv1.VolumeData) error { parts = append(parts, part); return nil }
 	b.check(storage.SendDisk(b.t.Context(), path, func() error { return nil }, collect))
 
-	order.Written = true
-	b.keepOnly(order)
-	b.check(b.h.WriteVolume(b.t.Context(), order.Uid, streamOf(parts)))
+	desired.Written = true
+	b.reconcileOnly(desired)
+	b.check(b.h.WriteVolume(b.t.Context(), desired.Uid, streamOf(parts)))
 }
 
 func (b *bench) hasProxies() bool { return b.h.canMountDisks() && !b.h.volumes.HasReflinks() }
 
-func testBackup(t *testing.T, r rig) { r.checkBackups(t, volumeOrder("9-1", 16, rawFormat)) }
+func testBackup(t *testing.T, r rig) { r.checkBackups(t, desiredVolume("9-1", 16, rawFormat)) }
 
 func testBackupWithCopies(t *testing.T, r rig) {
 	if needsDiskFiles(r.kind.Hypervisor) && !r.h.canMountDisks() {
 		t.Skip("this host can't mount FUSE file systems")
 	}
-	order := volumeOrder("9-1", 16, rawFormat)
-	order.Replication = &logv1.ReplicationOrder{Generation: 1, Version: 1, Ref: &logv1.CopyRef{NodeId: 1}, Writer: true}
-	r.checkBackups(t, order)
+	desired := desiredVolume("9-1", 16, rawFormat)
+	desired.Replication = &logv1.DesiredReplication{Generation: 1, Version: 1, Ref: &logv1.CopyRef{NodeId: 1}, Writer: true}
+	r.checkBackups(t, desired)
 }
 
 // checkBackups saves a volume while its guest runs, is paused and is stopped. Each backup is the parent of the next.
-func (r rig) checkBackups(t *testing.T, order *logv1.VolumeOrder) {
+func (r rig) checkBackups(t *testing.T, desired *logv1.DesiredVolume) {
 	i := newInstance("c-backup", 1)
 	a := r.vm(i.UID, "")
 	a.Spec.GetBoot().Cmdline += " blixard.note=data"
-	a.Volumes = volumeMount(order, false)
+	a.Volumes = volumeMount(desired, false)
 	a.Volumes[0].BackedUp = true
 	r.must(vmm.Start, i, a)
-	if order.Replication != nil {
-		r.grant(order, openChange)
+	if desired.Replication != nil {
+		r.grant(desired, openChange)
 	}
 	r.awaitConsole(i.UID, "tick 1 ")
 
 	var saved savedVolume
 	backUp := func(state string, afterMoment func()) {
 		t.Helper()
-		saved = r.backUp(order.Uid, saved, afterMoment)
-		if !bytes.Contains(saved.content, []byte("1-")) || !bytes.Equal(saved.content, r.contentOf(r.h.volumes.DiskPath(order.Uid))) {
+		saved = r.backUp(desired.Uid, saved, afterMoment)
+		if !bytes.Contains(saved.content, []byte("1-")) || !bytes.Equal(saved.content, r.contentOf(r.h.volumes.DiskPath(desired.Uid))) {
 			t.Fatalf("%s: the backup lacks the guest's mark, or differs from the disk", state)
 		}
 		if saved.readBytes > 3*hostv1.PieceBytes { // the marks, and both ends of the new file system
@@ -141,7 +141,7 @@ func (r rig) checkBackups(t *testing.T, order *logv1.VolumeOrder) {
 
 	r.reopenHost()
 	backUp("under the next daemon", nil)
-	wantTracked := order.Replication != nil || r.hasProxies() || r.kind.Hypervisor == blixardv1.Hypervisor_HYPERVISOR_QEMU
+	wantTracked := desired.Replication != nil || r.hasProxies() || r.kind.Hypervisor == blixardv1.Hypervisor_HYPERVISOR_QEMU
 	if saved.Tracked != wantTracked || (wantTracked && saved.readBytes > 0) {
 		t.Errorf("read %d bytes of the unchanged volume %v", saved.readBytes, saved.CapturedVolume)
 	}
@@ -162,7 +162,7 @@ func (b *diskBench) backUpBusyFile() *hostv1.CaptureMoment {
 	data := bytes.Repeat([]byte("old!"), 8<<20)
 	b.overwrite(b.diskFile("data"), 0, data)
 
-	saved := b.backUp(b.order().Uid, savedVolume{}, func() {
+	saved := b.backUp(b.desiredVolume().Uid, savedVolume{}, func() {
 		const write = `echo new | dd bs=1M seek=5 conv=notrunc of="$0" && fallocate --punch-hole -o 9M -l 2M "$0"`
 		b.check(exec.Command("sh", "-c", write, b.diskFile("data")).Run())
 	})
@@ -191,7 +191,7 @@ func TestBackupReportsItsPauseForACopy(t *testing.T) {
 
 	// Without space for the copy, only the backup fails.
 	b.check(os.WriteFile(filepath.Join(b.h.volumes.Dir(), "filler.new"), make([]byte, 50<<20), 0o600))
-	_, err := b.tryBackUp(b.order().Uid, savedVolume{}, nil)
+	_, err := b.tryBackUp(b.desiredVolume().Uid, savedVolume{}, nil)
 	wantErrorWith(t, err, "a temporary copy needs 30 MiB")
 	b.awaitTicks(b.i.UID, b.lastTick(b.i.UID)+3)
 }
@@ -206,7 +206,7 @@ func TestBackupAsksForRestartInsteadOfLongPause(t *testing.T) {
 	b.startVM()
 	b.check(exec.Command("fallocate", "-l", "300M", b.diskFile("data")).Run())
 
-	_, err := b.tryBackUp(b.order().Uid, savedVolume{}, nil)
+	_, err := b.tryBackUp(b.desiredVolume().Uid, savedVolume{}, nil)
 	wantErrorWith(t, err, "restart the VM once")
 }
 
@@ -243,7 +243,7 @@ func TestInterruptedBackupResumesVM(t *testing.T) {
 	t.Parallel()
 	b := startWithMarkedDisk(t)
 	interruptPause := func(ctx context.Context, interrupt func()) {
-		source, err := b.h.backupSource(ctx, captureOf(b.order().Uid))
+		source, err := b.h.backupSource(ctx, captureOf(b.desiredVolume().Uid))
 		b.check(err)
 		err = source.Guest.WhilePaused(ctx, func(ctx context.Context) error {
 			b.assertSilent(t, b.i.UID)
@@ -270,7 +270,7 @@ func TestBackupOfUnusedVolume(t *testing.T) {
 	b := newBench(t, onlyHypervisor(blixardv1.Hypervisor_HYPERVISOR_PROCESS))
 	want := make([]byte, 8<<20)
 	copy(want[3<<20-2:], "two pieces")
-	b.restoreVolume(volumeOrder("9-1", 8, rawFormat), want[:4<<20]) // the volume has grown since its backup
+	b.restoreVolume(desiredVolume("9-1", 8, rawFormat), want[:4<<20]) // the volume has grown since its backup
 
 	first := b.backUp("9-1", savedVolume{}, nil)
 	if !bytes.Equal(first.content, want) || first.readBytes != 2*hostv1.PieceBytes {
@@ -303,7 +303,7 @@ func TestBackupHasDirectoryAtOneMoment(t *testing.T) {
 	b.must(vmm.Kill, i, a)
 
 	other := newBench(t, onlyProcesses)
-	other.restoreVolume(volumeOrder("9-1", 0, logv1.VolumeFormat_VOLUME_FORMAT_DIRECTORY), saved.content)
+	other.restoreVolume(desiredVolume("9-1", 0, logv1.VolumeFormat_VOLUME_FORMAT_DIRECTORY), saved.content)
 	size := func(name string) int {
 		return len(other.contentOf(filepath.Join(other.h.volumes.DiskPath("9-1"), name)))
 	}
@@ -437,7 +437,7 @@ func TestSnapshotDoesNotDependOnAProxy(t *testing.T) {
 		b.a.Volumes[0].BackedUp = hasProxy
 		b.check(b.restoreSnapshot(fmt.Sprint("2-", uid)))
 
-		saved := b.backUp(b.order().Uid, savedVolume{}, nil)
+		saved := b.backUp(b.desiredVolume().Uid, savedVolume{}, nil)
 		if isTracked := saved.Token != ""; isTracked != hasProxy || !hasMark(t, b.diskFile("data")) {
 			t.Errorf("with a proxy %t: the mark is lost, or the backup is %v", hasProxy, saved.CapturedVolume)
 		}

@@ -561,7 +561,7 @@ func testOwnDisks(t *testing.T, r rig) {
 	r.must(vmm.Kill, i, nil)
 	r.awaitExit(i, vocab.Killed)
 	r.must(vmm.Remove, i, nil)
-	r.keepOnly(removeOrder(&logv1.VolumeOrder{Uid: i.UID + ".blank"}, 0))
+	r.reconcileOnly(removedVolume(&logv1.DesiredVolume{Uid: i.UID + ".blank"}, 0))
 	if _, err := os.Stat(path("blank")); err == nil {
 		t.Error("its disk is left")
 	}
@@ -582,8 +582,8 @@ func lockAsReader(t *testing.T, path string) {
 // One VM at a time can write a volume. The next VM sees the data and the new size.
 func testVolumes(t *testing.T, r rig) {
 	list := []*logv1.VolumeConfig{
-		{Volume: volumeOrder("9-1", 16, rawFormat), Disk: "raw"},
-		{Volume: volumeOrder("9-2", 16, rawFormat), Disk: "fixed", ReadOnly: true},
+		{Volume: desiredVolume("9-1", 16, rawFormat), Disk: "raw"},
+		{Volume: desiredVolume("9-2", 16, rawFormat), Disk: "fixed", ReadOnly: true},
 	}
 	start := func(uid string) (shim.Instance, *logv1.Assignment) {
 		i := newInstance(uid, 1)

@@ -131,14 +131,14 @@ type prefetcher struct {
 	isRunning bool
 }
 
-// setOrders replaces the list, and fetches in the background.
-func (p *prefetcher) setOrders(h *Host, orders []*logv1.VolumeOrder) {
+// setDesired replaces the list, and fetches in the background.
+func (p *prefetcher) setDesired(h *Host, desiredVolumes []*logv1.DesiredVolume) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 
 	p.wanted = nil
-	for _, order := range orders {
-		p.wanted = append(p.wanted, order.GetReplication().GetPrefetch()...)
+	for _, desired := range desiredVolumes {
+		p.wanted = append(p.wanted, desired.GetReplication().GetPrefetch()...)
 	}
 	if len(p.wanted) > 0 && !p.isRunning {
 		p.isRunning = true
@@ -165,7 +165,7 @@ func (p *prefetcher) run(ctx context.Context, h *Host) {
 }
 
 // nextRound returns the newest list, and reports whether it differs from fetched. If not, the goroutine must end,
-// because the next setOrders starts another one.
+// because the next setDesired starts another one.
 func (p *prefetcher) nextRound(fetched []*logv1.ArtifactSource) ([]*logv1.ArtifactSource, bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -26,7 +26,7 @@ import (
 )
 
 // awaitProposal waits until a session proposes to change the in-sync copies of an order.
-func (b *bench) awaitProposal(o *logv1.VolumeOrder, kind logv1.InSyncChangeKind) (c *logv1.InSyncChange) {
+func (b *bench) awaitProposal(o *logv1.DesiredVolume, kind logv1.InSyncChangeKind) (c *logv1.InSyncChange) {
 	b.t.Helper()
 	b.awaitObserved(kind.String(), func(seen vmm.Observed) bool {
 		return slices.ContainsFunc(seen.Volumes.GetVolumes(), func(r *logv1.VolumeReport) bool {
@@ -38,7 +38,7 @@ func (b *bench) awaitProposal(o *logv1.VolumeOrder, kind logv1.InSyncChangeKind)
 }
 
 // grant waits for a proposal about the session or its only mirror, and sends and returns the order that accepts it.
-func (b *bench) grant(o *logv1.VolumeOrder, kind logv1.InSyncChangeKind) *logv1.VolumeOrder {
+func (b *bench) grant(o *logv1.DesiredVolume, kind logv1.InSyncChangeKind) *logv1.DesiredVolume {
 	b.t.Helper()
 	c := b.awaitProposal(o, kind)
 	o = proto.CloneOf(o)
@@ -50,7 +50,7 @@ func (b *bench) grant(o *logv1.VolumeOrder, kind logv1.InSyncChangeKind) *logv1.
 	} else {
 		r.Peers[0].InSync = kind == addChange
 	}
-	b.sendAction(vmm.Action{Verb: vmm.Keep, Volumes: orderList(o), Revision: r.Version})
+	b.sendAction(vmm.Action{Verb: vmm.ReconcileVolumes, Volumes: desiredList(o), Revision: r.Version})
 	return o
 }
 
@@ -65,8 +65,8 @@ func testCopies(t *testing.T, r rig) {
 	if needsDiskFiles(r.kind.Hypervisor) && !r.h.canMountDisks() {
 		t.Skip("this host can't mount FUSE file systems")
 	}
-	o := volumeOrder("9-1", 16, rawFormat)
-	o.Replication = &logv1.ReplicationOrder{Generation: 1, Version: 1, Ref: &logv1.CopyRef{NodeId: 1}, Writer: true}
+	o := desiredVolume("9-1", 16, rawFormat)
+	o.Replication = &logv1.DesiredReplication{Generation: 1, Version: 1, Ref: &logv1.CopyRef{NodeId: 1}, Writer: true}
 	i := newInstance("c-copies", 1)
 	a := r.vm("c-copies", "")
 	a.Spec.GetBoot().Cmdline += " blixard.note=data"
@@ -126,8 +126,8 @@ func testSyncReachesMirror(t *testing.T, r rig) {
 	dir := t.TempDir()
 	sockets := r.h.paths.serversDir() + "2"
 	mirror, peer := startMirror(t, dir, sockets)
-	o := volumeOrder("9-1", 16, rawFormat)
-	o.Replication = &logv1.ReplicationOrder{
+	o := desiredVolume("9-1", 16, rawFormat)
+	o.Replication = &logv1.DesiredReplication{
 		Generation: 1, Version: 1, Ref: &logv1.CopyRef{NodeId: 1}, Writer: true, Peers: []*logv1.CopyPeer{peer}, CatchUpBytesPerSecond: 1 << 30,
 	}
 	i := newInstance("c-sync", 1)
@@ -138,7 +138,7 @@ func testSyncReachesMirror(t *testing.T, r rig) {
 	o = r.grant(o, openChange)
 	mirrored := proto.CloneOf(o)
 	mirrored.Replication.Writer = false
-	mirror.Set([]blockserver.Want{{Volume: o.Uid, Dir: dir, Order: mirrored}})
+	mirror.Set([]blockserver.Want{{Volume: o.Uid, Dir: dir, Desired: mirrored}})
 	o = r.grant(o, addChange)
 	r.awaitTicks(i.UID, r.lastTick(i.UID)+20)
 
@@ -167,9 +167,9 @@ func TestMirrorPrefetchesArtifacts(t *testing.T) {
 	content := []byte("a kernel")
 	source := &logv1.ArtifactSource{Artifact: newBench(t).putArtifact(content), Addresses: []string{"n1:7946"}}
 	b := newBench(t, func(c *Config) { c.Fetcher = fixedFetcher(content) })
-	o := volumeOrder("9-1", 1, rawFormat)
-	o.Replication = &logv1.ReplicationOrder{Prefetch: []*logv1.ArtifactSource{source}}
-	b.sendAction(vmm.Action{Verb: vmm.Keep, Volumes: orderList(o), Revision: 1})
+	o := desiredVolume("9-1", 1, rawFormat)
+	o.Replication = &logv1.DesiredReplication{Prefetch: []*logv1.ArtifactSource{source}}
+	b.sendAction(vmm.Action{Verb: vmm.ReconcileVolumes, Volumes: desiredList(o), Revision: 1})
 	for end := time.Now().Add(time.Minute); ; time.Sleep(10 * time.Millisecond) {
 		if _, has := b.h.cfg.Store.Has(source.Artifact.Digest); has {
 			return

@@ -17,7 +17,7 @@ import (
 func TestInstanceLocksItsDisksAndVolumes(t *testing.T) {
 	t.Parallel()
 	b := newDiskBench(t, &blixardv1.Disk{Name: "data", SizeBytes: 1 << 20})
-	b.a.Volumes = []*logv1.VolumeConfig{{Volume: volumeOrder("9-1", 1, rawFormat), Disk: "volume"}}
+	b.a.Volumes = []*logv1.VolumeConfig{{Volume: desiredVolume("9-1", 1, rawFormat), Disk: "volume"}}
 	dirs := []string{b.h.paths.stateOf(b.i.UID), b.h.volumes.Dir() + "/9-1", filepath.Dir(b.diskFile("data"))}
 
 	b.startVM()
@@ -56,7 +56,7 @@ func TestLockedOwnDiskIsNeitherOpenedNorRemoved(t *testing.T) {
 
 			b.i.Attempt++
 			wantErrorWith(t, b.doVerb(vmm.Start, b.i, b.a), storage.ErrInUse.Error())
-			b.keepOnly(removeOrder(b.order(), 0))
+			b.reconcileOnly(removedVolume(b.desiredVolume(), 0))
 			if !hostfs.Exists(b.diskFile("data")) || !hasMark(t, b.diskFile("data")) {
 				t.Error("the disk is gone")
 			}

@@ -43,7 +43,7 @@ func (b *diskBench) wantStartWithoutData() {
 	b.i.Attempt++
 	done, err := b.doAction(vmm.Action{Verb: vmm.Start, Instance: b.i, Assignment: b.a})
 	wantShrunkError(b.t, "a start", err)
-	if !slices.Equal(done.Missing, []string{b.order().Uid}) {
+	if !slices.Equal(done.Missing, []string{b.desiredVolume().Uid}) {
 		b.t.Fatalf("a start with a short disk: %+v", done)
 	}
 }
@@ -69,15 +69,15 @@ func TestShrunkDiskFailsStartUntilItIsBack(t *testing.T) {
 	b.h.Close()
 	resizeFile(t, b.diskFile("data"), shortSize)
 	b.openHost()
-	b.keepOnly(b.order())
+	b.reconcileOnly(b.desiredVolume())
 
 	b.wantStartWithoutData()
 	if info, err := os.Stat(b.diskFile("data")); err != nil || info.Size() != shortSize {
 		t.Errorf("the file was changed: %v, %v", info, err)
 	}
-	wantShrunkError(t, "an export", b.h.ReadDisk(t.Context(), b.order().Uid, discardData))
+	wantShrunkError(t, "an export", b.h.ReadDisk(t.Context(), b.desiredVolume().Uid, discardData))
 	moving := withOwnVolumes(b.a)
-	moving.Migration = &logv1.MigrationOrder{Id: 7, Offline: true}
+	moving.Migration = &logv1.MigrationTask{Id: 7, Offline: true}
 	wantShrunkError(t, "an offline move", b.doVerb(vmm.Send, b.i, moving))
 
 	b.awaitRepair(func() error { return os.Truncate(b.diskFile("data"), 1<<20) })
@@ -116,7 +116,7 @@ func TestDiskThatShrinksUnderItsGuestIsNotCopied(t *testing.T) {
 	resizeFile(t, b.diskFile("data"), shortSize)
 
 	wantShrunkError(t, "a snapshot", b.saveSnapshot("1-8"))
-	wantShrunkError(t, "a backup", b.h.CaptureDisks(t.Context(), captureOf(b.order().Uid), nil))
+	wantShrunkError(t, "a backup", b.h.CaptureDisks(t.Context(), captureOf(b.desiredVolume().Uid), nil))
 	_, err := b.doAction(vmm.Action{Verb: vmm.Send, Instance: b.i, Assignment: b.a})
 	wantShrunkError(t, "a live migration", err)
 }

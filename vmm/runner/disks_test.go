@@ -41,19 +41,21 @@ func newDiskBench(t *testing.T, disks ...*blixardv1.Disk) *diskBench {
 func (b *diskBench) giveUpDisk() {
 	b.a = withOwnVolumes(b.a)
 	b.a.Volumes[0].Volume.Uid += "-next"
-	b.keepOnly(b.a.Volumes[0].Volume)
+	b.reconcileOnly(b.a.Volumes[0].Volume)
 }
 
-// keepOnly sends a list of orders, and waits until it is applied.
-func (b *bench) keepOnly(orders ...*logv1.VolumeOrder) {
+// reconcileOnly sends a list of orders, and waits until it is applied.
+func (b *bench) reconcileOnly(desiredVolumes ...*logv1.DesiredVolume) {
 	b.t.Helper()
 	b.lastID++
-	b.keepVolumes(b.lastID, orders...)
+	b.reconcileVolumes(b.lastID, desiredVolumes...)
 	b.awaitObserved("the list of volumes", func(o vmm.Observed) bool { return o.Volumes.GetRevision() == b.lastID })
 }
 
-// order returns the order of the VM's first volume.
-func (b *diskBench) order() *logv1.VolumeOrder { return withOwnVolumes(b.a).Volumes[0].Volume }
+// desiredVolume returns the order of the VM's first volume.
+func (b *diskBench) desiredVolume() *logv1.DesiredVolume {
+	return withOwnVolumes(b.a).Volumes[0].Volume
+}
 
 // awaitRepair calls repair, and waits until the host reports its only volume without an error.
 func (b *diskBench) awaitRepair(repair func() error) {
@@ -163,12 +165,12 @@ func TestMissingDiskFailsStart(t *testing.T) {
 			away := filepath.Join(b.cfg.StateDir, "away")
 			b.check(os.Rename(lost, away))
 			c.forget(b)
-			b.keepOnly(b.order())
+			b.reconcileOnly(b.desiredVolume())
 
 			b.i.Attempt++
 			done, err := b.doAction(vmm.Action{Verb: vmm.Start, Instance: b.i, Assignment: b.a})
 			wantErrorWith(t, err, lost+" is missing")
-			if !slices.Equal(done.Missing, []string{b.order().Uid}) || hostfs.Exists(lost) {
+			if !slices.Equal(done.Missing, []string{b.desiredVolume().Uid}) || hostfs.Exists(lost) {
 				t.Fatalf("a start without its disk: %+v", done)
 			}
 			b.awaitObserved("the loss", func(o vmm.Observed) bool {
@@ -234,7 +236,7 @@ func TestRemoveKeepsStrayFilesUnlessTheVMWasDeleted(t *testing.T) {
 func TestRemoveKeepsDisks(t *testing.T) {
 	t.Parallel()
 	b := newDiskBench(t, &blixardv1.Disk{Name: "unwanted", SizeBytes: 1 << 20}, &blixardv1.Disk{Name: "only", SizeBytes: 1 << 20})
-	b.keepOnly()
+	b.reconcileOnly()
 	b.startVM()
 	if left := b.orphanedDisks(); len(left) != 0 {
 		t.Errorf("disks of a running VM are orphaned before their orders arrive: %v", left)
@@ -252,9 +254,9 @@ func TestRemoveKeepsDisks(t *testing.T) {
 
 	// One disk becomes a volume. After a crash in between, it is neither lost nor listed twice.
 	only := left["only"]
-	o := volumeOrder("2-7", only.SizeMib, only.Format)
+	o := desiredVolume("2-7", only.SizeMib, only.Format)
 	o.Written = true
-	b.keepOnly(o)
+	b.reconcileOnly(o)
 	if err := b.h.AdoptOrphan(t.Context(), only.Id, "2-7"); err != nil {
 		t.Fatal(err)
 	}
@@ -293,7 +295,7 @@ func TestRemoveKeepsProgramDirectory(t *testing.T) {
 		t.Errorf("others may enter the program's folder: %v %v", st.Mode(), err)
 	}
 	b.must(vmm.Remove, i, nil)
-	b.keepOnly()
+	b.reconcileOnly()
 	list, err := b.h.ListOrphans()
 	if err != nil || len(list) != 1 || list[0].Format != 0 || list[0].SizeBytes == 0 {
 		t.Fatal(list, err)
@@ -335,7 +337,7 @@ func TestRestoreKeepsDisksOfOtherSpecs(t *testing.T) {
 	}
 	b.killVM()
 	b.must(vmm.Remove, b.i, nil)
-	b.keepOnly()
+	b.reconcileOnly()
 	if left := b.orphanedDisks(); left["added"] == nil || !hasMark(t, left["added"].Path) {
 		t.Errorf("orphaned: %v", left)
 	}
@@ -349,7 +351,7 @@ func TestLaterVMCannotReadOldDisks(t *testing.T) {
 		t.Skip("only root can run VMs as other users")
 	}
 	b := newDiskBench(t, &blixardv1.Disk{Name: "data", SizeBytes: 1 << 20})
-	o := volumeOrder("1-1", 1, rawFormat)
+	o := desiredVolume("1-1", 1, rawFormat)
 	b.a.Volumes = volumeMount(o, false)
 	b.a.Volumes[0].Disk = "volume"
 	b.startVM()
@@ -360,7 +362,7 @@ func TestLaterVMCannotReadOldDisks(t *testing.T) {
 	b.writeMark("data")
 	b.killVM()
 	b.must(vmm.Remove, b.i, nil)
-	b.keepOnly()
+	b.reconcileOnly()
 	for _, file := range []string{b.h.volumes.DiskPath("1-1"), b.orphanedDisks()["data"].Path} {
 		if b.ownerOf(file) != 0 || accessAs(int(uid), testGroup, file, unix.R_OK) == nil {
 			t.Errorf("%s belongs to %d, and the next VM may read it", file, b.ownerOf(file))

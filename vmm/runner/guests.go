@@ -36,14 +36,14 @@ func (h *Host) checkRunning(uid string) error {
 // errSuspended is the ErrNotRunning of a VM that is frozen.
 var errSuspended = fmt.Errorf("%w: it is suspended until its host has a lease again", ErrNotRunning)
 
-// suspensionPatience is how long a request waits for a suspended VM. Most suspensions are shorter.
-const suspensionPatience = 3 * time.Second
+// suspensionTimeout is how long a request waits for a suspended VM. Most suspensions are shorter.
+const suspensionTimeout = 3 * time.Second
 
 // awaitThaw returns nil if a VM is not suspended, or continues soon.
 func (h *Host) awaitThaw(ctx context.Context, uid string) error {
 	const poll = 50 * time.Millisecond
 
-	deadline := time.Now().Add(suspensionPatience)
+	deadline := time.Now().Add(suspensionTimeout)
 	for h.wasSuspendedSince(uid, time.Now()) {
 		if time.Now().After(deadline) {
 			return errSuspended

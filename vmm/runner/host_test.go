@@ -179,7 +179,7 @@ func (b *bench) openHost() {
 func (b *bench) sendAction(a vmm.Action) {
 	a.Assignment = withOwnVolumes(a.Assignment)
 	b.mu.Lock()
-	b.contract.Ordered(a)
+	b.contract.Issued(a)
 	b.mu.Unlock()
 	b.h.Do(a)
 }
@@ -191,7 +191,7 @@ func withOwnVolumes(a *logv1.Assignment) *logv1.Assignment {
 		if slices.ContainsFunc(a.Volumes, func(m *logv1.VolumeConfig) bool { return m.Disk == d.Name }) {
 			continue
 		}
-		a.Volumes = append(a.Volumes, &logv1.VolumeConfig{Disk: d.Name, Volume: &logv1.VolumeOrder{
+		a.Volumes = append(a.Volumes, &logv1.VolumeConfig{Disk: d.Name, Volume: &logv1.DesiredVolume{
 			Uid: a.Uid + "." + d.Name, Name: a.Name + "." + d.Name + "." + a.Uid, Owner: a.Uid, Disk: d.Name,
 			Format: d.Format, SizeMib: d.SizeMiB, Written: true,
 		}})

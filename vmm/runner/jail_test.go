@@ -82,7 +82,7 @@ func TestJailIsolatesFirecracker(t *testing.T) {
 	a := b.fakeVM(firecrackerKind, "1-5", "blixard.tick=50ms")
 	i := newInstance("1-5", 1)
 	a.Spec.GetBoot().Disks = []*blixardv1.Disk{{Name: "data", SizeBytes: 1 << 20}}
-	a.Volumes = []*logv1.VolumeConfig{{Volume: volumeOrder("9-1", 16, rawFormat), Disk: "vol"}}
+	a.Volumes = []*logv1.VolumeConfig{{Volume: desiredVolume("9-1", 16, rawFormat), Disk: "vol"}}
 	mounts := b.ownMounts()
 	b.must(vmm.Start, i, a)
 	b.awaitConsole("1-5", "tick 2 ")

@@ -10,21 +10,21 @@ import (
 	"github.com/blixard/blixard/vmm"
 )
 
-// knockTimeout is how long the kernel of another machine may take to answer.
-const knockTimeout = time.Second
+// machineProbeTimeout is how long the kernel of another machine may take to answer.
+const machineProbeTimeout = time.Second
 
-// startKnocks executes a Knock in the background, unless the host is closed. Each answer is reported at once.
-func (h *Host) startKnocks(knocks []*logv1.Knock) {
+// startMachineProbes executes a Knock in the background, unless the host is closed. Each answer is reported at once.
+func (h *Host) startMachineProbes(probes []*logv1.MachineProbe) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.closed {
 		return
 	}
 
-	for _, knock := range knocks {
+	for _, probe := range probes {
 		h.workers.Go(func() {
-			if h.isAnswered(knock.Address) {
-				h.sendObservation(vmm.Observed{Heard: []uint64{knock.NodeId}})
+			if h.isAnswered(probe.Address) {
+				h.sendObservation(vmm.Observed{Reachable: []uint64{probe.NodeId}})
 			}
 		})
 	}
@@ -32,7 +32,7 @@ func (h *Host) startKnocks(knocks []*logv1.Knock) {
 
 // isAnswered reports whether a machine accepts or refuses a TCP connection to an address.
 func (h *Host) isAnswered(address string) bool {
-	dialer := net.Dialer{Timeout: knockTimeout}
+	dialer := net.Dialer{Timeout: machineProbeTimeout}
 	conn, err := dialer.DialContext(h.ctx, "tcp", address)
 	if err != nil {
 		return errors.Is(err, syscall.ECONNREFUSED)

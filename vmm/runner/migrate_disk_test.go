@@ -89,8 +89,8 @@ func TestOfflineMoveCopiesOnlyWhatWasHandedOver(t *testing.T) {
 	to.a = switchedAssignment(from.a, move)
 	arriving := proto.CloneOf(to.a)
 	arriving.Volumes[0].Volume.Arriving = true
-	arriving.Migration = &logv1.MigrationOrder{Id: move, Role: logv1.MigrationRole_MIGRATION_ROLE_TARGET, Offline: true, Send: true}
-	from.a.Migration = &logv1.MigrationOrder{Id: move, Role: logv1.MigrationRole_MIGRATION_ROLE_SOURCE, Offline: true, Send: true}
+	arriving.Migration = &logv1.MigrationTask{Id: move, Role: logv1.MigrationRole_MIGRATION_ROLE_TARGET, Offline: true, Send: true}
+	from.a.Migration = &logv1.MigrationTask{Id: move, Role: logv1.MigrationRole_MIGRATION_ROLE_SOURCE, Offline: true, Send: true}
 
 	wantErrorWith(t, from.doVerb(vmm.Send, from.i, from.a), "the VM is running")
 	from.killVM()
@@ -232,7 +232,7 @@ func (r *migrationFixture) checkAdmission() {
 	a.Spec.GetBoot().Disks[0].SizeBytes = (1 << 30) * blixardv1.MiB
 	a = switchedAssignment(a, r.index)
 	a.Volumes[0].Volume.Arriving = true
-	a.Migration = &logv1.MigrationOrder{Id: r.index, Role: logv1.MigrationRole_MIGRATION_ROLE_TARGET, PeerNodeId: sourceNode}
+	a.Migration = &logv1.MigrationTask{Id: r.index, Role: logv1.MigrationRole_MIGRATION_ROLE_TARGET, PeerNodeId: sourceNode}
 	if err := r.to.doVerb(vmm.Receive, i, a); err == nil || !strings.Contains(err.Error(), "not enough disk space") {
 		r.t.Errorf("it has room for all of that: %v", err)
 	}

@@ -101,11 +101,11 @@ func (v *vm) pullVolumes(ctx context.Context, assignment *logv1.Assignment) erro
 	return nil
 }
 
-func (v *vm) pullVolume(ctx context.Context, assignment *logv1.Assignment, order *logv1.VolumeOrder) error {
+func (v *vm) pullVolume(ctx context.Context, assignment *logv1.Assignment, desired *logv1.DesiredVolume) error {
 	if v.h.cfg.OpenVolume == nil {
 		return errNoMigration
 	}
-	stream, err := v.h.cfg.OpenVolume(ctx, assignment.Migration.PeerAddress, v.uid, assignment.Migration.Id, order.Uid)
+	stream, err := v.h.cfg.OpenVolume(ctx, assignment.Migration.PeerAddress, v.uid, assignment.Migration.Id, desired.Uid)
 	if err != nil {
 		return err
 	}
@@ -115,7 +115,7 @@ func (v *vm) pullVolume(ctx context.Context, assignment *logv1.Assignment, order
 	if isNixSpec(assignment.Spec) {
 		runner = &storage.NixDirectory{Hypervisor: v.h.nix.User}
 	}
-	return v.h.volumes.Import(order, stream, runner)
+	return v.h.volumes.Import(desired, stream, runner)
 }
 
 // recordArrival records that all volumes of a move are complete.

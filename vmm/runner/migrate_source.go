@@ -67,13 +67,13 @@ func (v *vm) startSend(action vmm.Action) error {
 	}
 
 	// A repeated Send succeeds without another transfer.
-	order := action.Assignment.GetMigration()
-	isInProgress := v.sending != nil && v.sending.migration == order.GetId()
+	task := action.Assignment.GetMigration()
+	isInProgress := v.sending != nil && v.sending.migration == task.GetId()
 	if isInProgress || v.rec.HandedOver != 0 {
 		return nil
 	}
 
-	migrator, err := v.checkSendable(order)
+	migrator, err := v.checkSendable(task)
 	if err != nil {
 		return err
 	}
@@ -83,12 +83,12 @@ func (v *vm) startSend(action vmm.Action) error {
 		return fmt.Errorf("the VM can't be sent: %w", err)
 	}
 
-	send := &outgoingMigration{migration: order.Id, instance: action.Instance, done: make(chan struct{})}
+	send := &outgoingMigration{migration: task.Id, instance: action.Instance, done: make(chan struct{})}
 	send.ctx, send.cancel = context.WithCancel(v.h.ctx)
 	v.sending = send
-	v.outgoing = vmm.Outgoing{Migration: order.Id}
+	v.outgoing = vmm.Outgoing{Migration: task.Id}
 
-	target := MigrationStream{Node: order.PeerNodeId, Address: order.PeerAddress, UID: v.uid, Migration: order.Id}
+	target := MigrationStream{Node: task.PeerNodeId, Address: task.PeerAddress, UID: v.uid, Migration: task.Id}
 	source := v.newSource(migrator, send, target)
 	v.h.workers.Go(func() {
 		defer send.cancel()
@@ -100,14 +100,14 @@ func (v *vm) startSend(action vmm.Action) error {
 }
 
 // checkSendable returns the session that can send the live guest, or why the guest can't be sent.
-func (v *vm) checkSendable(order *logv1.MigrationOrder) (migrate.Migrator, error) {
+func (v *vm) checkSendable(task *logv1.MigrationTask) (migrate.Migrator, error) {
 	if err := v.checkOpenSizes(); err != nil {
 		return nil, fmt.Errorf("the VM can't be sent: %w", err)
 	}
 
 	migrator, canMigrate := v.monitor.(migrate.Migrator)
 	switch {
-	case order.GetId() == 0 || order.GetPeerAddress() == "":
+	case task.GetId() == 0 || task.GetPeerAddress() == "":
 		return nil, errors.New("the VM can't be sent, because the target host is not known")
 	case v.sending != nil:
 		return nil, fmt.Errorf("the VM is already being sent by another migration (%d)", v.sending.migration)

@@ -171,7 +171,7 @@ func (r *migrationFixture) startTarget() shim.Instance {
 	i := shim.Instance{UID: migratingUID, Generation: 1, Index: r.index, Attempt: 1}
 	a := withOwnVolumes(r.a)
 	a.Incarnation.Index = r.index
-	a.Migration = &logv1.MigrationOrder{Id: r.index, Role: logv1.MigrationRole_MIGRATION_ROLE_TARGET, PeerNodeId: sourceNode}
+	a.Migration = &logv1.MigrationTask{Id: r.index, Role: logv1.MigrationRole_MIGRATION_ROLE_TARGET, PeerNodeId: sourceNode}
 	for _, m := range a.Volumes {
 		m.Volume.CopyId = r.index
 		m.Volume.Arriving = true
@@ -197,7 +197,7 @@ func switchedAssignment(source *logv1.Assignment, migration uint64) *logv1.Assig
 func (r *migrationFixture) startSend() {
 	r.t.Helper()
 	a := proto.CloneOf(r.a)
-	a.Migration = &logv1.MigrationOrder{Id: r.index, Role: logv1.MigrationRole_MIGRATION_ROLE_SOURCE, PeerNodeId: 2, PeerAddress: "there", Attempt: 1, Send: true}
+	a.Migration = &logv1.MigrationTask{Id: r.index, Role: logv1.MigrationRole_MIGRATION_ROLE_SOURCE, PeerNodeId: 2, PeerAddress: "there", Attempt: 1, Send: true}
 	r.from.must(vmm.Send, r.source, a)
 }
 
@@ -291,7 +291,7 @@ func TestMigrationNeverRunsGuestTwice(t *testing.T) {
 	if err := r.from.doVerb(vmm.Resume, r.source, nil); err == nil {
 		t.Error("a guest that has left was let run")
 	}
-	if err := r.from.doVerb(vmm.Unsend, r.source, nil); err == nil {
+	if err := r.from.doVerb(vmm.CancelMigration, r.source, nil); err == nil {
 		t.Error("a guest that has left was called back")
 	}
 	r.from.must(vmm.Send, r.source, r.a)
@@ -360,7 +360,7 @@ func TestFailedMigrationKeepsGuestOnSource(t *testing.T) {
 			target := r.startTarget()
 			spoil(target)
 			a := proto.CloneOf(r.a)
-			a.Migration = &logv1.MigrationOrder{Id: r.index, PeerNodeId: 2, PeerAddress: "there", Send: true}
+			a.Migration = &logv1.MigrationTask{Id: r.index, PeerNodeId: 2, PeerAddress: "there", Send: true}
 			if err := r.from.doVerb(vmm.Send, r.source, a); err == nil {
 				p := r.awaitOutcome()
 				if p.HandedOver != 0 || !p.Outgoing.Failed || p.Outgoing.Message == "" || !p.Ready || p.Paused {
@@ -371,7 +371,7 @@ func TestFailedMigrationKeepsGuestOnSource(t *testing.T) {
 				t.Log(err)
 			}
 			awaitProgress(r.from)
-			if err := r.from.doVerb(vmm.Unsend, r.source, nil); err != nil {
+			if err := r.from.doVerb(vmm.CancelMigration, r.source, nil); err != nil {
 				t.Errorf("nothing is under way: %v", err)
 			}
 			r.mu.Lock()
@@ -409,9 +409,9 @@ func (r *migrationFixture) mustMigrate() shim.Instance {
 	return target
 }
 
-// At every step, Unsend either keeps the guest running on the source, or fails because of the
+// At every step, CancelMigration either keeps the guest running on the source, or fails because of the
 // handover.
-func TestUnsendKeepsGuestOrReportsHandover(t *testing.T) {
+func TestCancelMigrationKeepsGuestOrReportsHandover(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	r := newMigrationFixture(t, "blixard.tick=50ms")
@@ -427,7 +427,7 @@ func TestUnsendKeepsGuestOrReportsHandover(t *testing.T) {
 			r.startSend()
 			<-reached
 			time.AfterFunc(50*time.Millisecond, func() { close(proceed) })
-			err := r.from.doVerb(vmm.Unsend, r.source, nil)
+			err := r.from.doVerb(vmm.CancelMigration, r.source, nil)
 			if err == nil {
 				awaitProgress(r.from)
 				r.removeTarget(target)

@@ -11,17 +11,17 @@ import (
 	"github.com/blixard/blixard/vmm/testtier"
 )
 
-// arrivingOrder returns the order for a copy of o that arrives by a migration.
-func arrivingOrder(o *logv1.VolumeOrder, migration uint64, remove bool) *logv1.VolumeOrder {
-	return &logv1.VolumeOrder{Uid: o.Uid, Name: o.Name, Format: o.Format, SizeMib: o.SizeMib, CopyId: migration, Arriving: true, Remove: remove}
+// arrivingVolume returns the order for a copy of o that arrives by a migration.
+func arrivingVolume(o *logv1.DesiredVolume, migration uint64, remove bool) *logv1.DesiredVolume {
+	return &logv1.DesiredVolume{Uid: o.Uid, Name: o.Name, Format: o.Format, SizeMib: o.SizeMib, CopyId: migration, Arriving: true, Remove: remove}
 }
 
-func confirmedOrder(o *logv1.VolumeOrder, migration uint64) *logv1.VolumeOrder {
-	return &logv1.VolumeOrder{Uid: o.Uid, Name: o.Name, Format: o.Format, SizeMib: o.SizeMib, CopyId: migration, Created: true}
+func confirmedVolume(o *logv1.DesiredVolume, migration uint64) *logv1.DesiredVolume {
+	return &logv1.DesiredVolume{Uid: o.Uid, Name: o.Name, Format: o.Format, SizeMib: o.SizeMib, CopyId: migration, Created: true}
 }
 
-func removeOrder(o *logv1.VolumeOrder, migration uint64) *logv1.VolumeOrder {
-	o = confirmedOrder(o, migration)
+func removedVolume(o *logv1.DesiredVolume, migration uint64) *logv1.DesiredVolume {
+	o = confirmedVolume(o, migration)
 	o.Remove = true
 	return o
 }
@@ -29,7 +29,7 @@ func removeOrder(o *logv1.VolumeOrder, migration uint64) *logv1.VolumeOrder {
 // This test is TestMigrationKeepsDiskWrites for a volume.
 func TestMigrationKeepsVolumeWrites(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
-	o := volumeOrder("1-9", 64, rawFormat)
+	o := desiredVolume("1-9", 64, rawFormat)
 	r := newMigrationFixture(t, countsOnDisk, func(a *logv1.Assignment) { a.Volumes = volumeMount(o, false) })
 	killed := func(i shim.Instance) func() {
 		return func() { killProcess(r.t.(*testing.T), r.to.queryShim(i).VM.PID) }
@@ -64,7 +64,7 @@ func TestMigrationKeepsVolumeWrites(t *testing.T) {
 			r.mu.Lock()
 			r.onStep = nil
 			r.mu.Unlock()
-			r.to.keepVolumes(r.index+1, arrivingOrder(o, r.index, true))
+			r.to.reconcileVolumes(r.index+1, arrivingVolume(o, r.index, true))
 			r.to.awaitVolume(o, "gone with its move", func(v *logv1.VolumeReport) bool { return v == nil })
 			r.index++ // the orders' revision
 		})
@@ -111,10 +111,10 @@ func TestMigrationKeepsVolumeWrites(t *testing.T) {
 	r.to.awaitVolume(o, "the volume", func(v *logv1.VolumeReport) bool { return v != nil && !v.Arriving && v.CopyId == r.index })
 	awaitProgress(r.to)
 	// A stale order, or one for the source's copy, removes nothing on the target.
-	r.to.keepVolumes(r.index+1, arrivingOrder(o, r.index, true))
-	r.to.keepVolumes(r.index+2, removeOrder(o, 0))
+	r.to.reconcileVolumes(r.index+1, arrivingVolume(o, r.index, true))
+	r.to.reconcileVolumes(r.index+2, removedVolume(o, 0))
 	// The source removes its copy once its instance has exited.
-	r.from.keepVolumes(r.index+1, removeOrder(o, 0))
+	r.from.reconcileVolumes(r.index+1, removedVolume(o, 0))
 	r.from.awaitVolume(o, "open at the source", func(v *logv1.VolumeReport) bool { return v != nil && strings.Contains(v.Error, "has it open") })
 	left := lastOf(parseTicks(t, r.from.readConsole(migratingUID)))
 	assertDiskCounts(t, r.from.h.volumes.DiskPath(o.Uid), left)
@@ -131,14 +131,14 @@ func TestMigrationKeepsVolumeWrites(t *testing.T) {
 	assertDiskCounts(t, disk, output)
 }
 
-// keepVolumes sends a Keep action.
-func (b *bench) keepVolumes(revision uint64, list ...*logv1.VolumeOrder) {
-	b.sendAction(vmm.Action{ID: 1<<40 + revision, Verb: vmm.Keep, Volumes: list, Revision: revision})
+// reconcileVolumes sends a Keep action.
+func (b *bench) reconcileVolumes(revision uint64, list ...*logv1.DesiredVolume) {
+	b.sendAction(vmm.Action{ID: 1<<40 + revision, Verb: vmm.ReconcileVolumes, Volumes: list, Revision: revision})
 }
 
 // awaitVolume waits until the host's report of a volume satisfies is. The report is nil for an
 // absent volume.
-func (b *bench) awaitVolume(o *logv1.VolumeOrder, what string, is func(*logv1.VolumeReport) bool) {
+func (b *bench) awaitVolume(o *logv1.DesiredVolume, what string, is func(*logv1.VolumeReport) bool) {
 	b.t.Helper()
 	var inv *logv1.VolumeInventory
 	for end := time.Now().Add(waitTimeout); time.Now().Before(end); time.Sleep(20 * time.Millisecond) {

@@ -92,9 +92,9 @@ func replaceSymlink(dir, name, target string) error {
 	return durable.Rename(temp, path)
 }
 
-// syncNixRoots keeps the GC roots of the adopted VMs, and releases those of other VMs. Prepared
+// reconcileNixRoots keeps the GC roots of the adopted VMs, and releases those of other VMs. Prepared
 // runners are kept until the next Prepare, and those of snapshots until the next KeepSnapshots.
-func (h *Host) syncNixRoots(adopted []*vm) {
+func (h *Host) reconcileNixRoots(adopted []*vm) {
 	if h.cfg.Nix == nil {
 		return
 	}

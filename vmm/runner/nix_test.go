@@ -34,20 +34,20 @@ type fakeNix struct {
 	t   *testing.T
 	dir string
 
-	mu     sync.Mutex
-	held   map[string]map[string]bool // paths by uid
-	orders []nix.Order
-	before func(ctx context.Context, o nix.Order) error // called before each build, if set
-	script map[string]string                            // files of the next runner, by name in bin; "share/..." for facts
+	mu       sync.Mutex
+	held     map[string]map[string]bool // paths by uid
+	requests []nix.Request
+	before   func(ctx context.Context, o nix.Request) error // called before each build, if set
+	script   map[string]string                              // files of the next runner, by name in bin; "share/..." for facts
 }
 
 func newFakeNix(t *testing.T) *fakeNix {
 	return &fakeNix{t: t, dir: t.TempDir(), held: map[string]map[string]bool{}, script: map[string]string{}}
 }
 
-func (s *fakeNix) Build(ctx context.Context, o nix.Order) (*logv1.Runner, error) {
+func (s *fakeNix) Build(ctx context.Context, o nix.Request) (*logv1.Runner, error) {
 	s.mu.Lock()
-	s.orders = append(s.orders, o)
+	s.requests = append(s.requests, o)
 	before := s.before
 	s.mu.Unlock()
 	if before != nil {
@@ -59,7 +59,7 @@ func (s *fakeNix) Build(ctx context.Context, o nix.Order) (*logv1.Runner, error)
 	defer s.mu.Unlock()
 	path := o.Want.GetStorePath()
 	if path == "" {
-		path = filepath.Join(s.dir, fmt.Sprintf("runner-%d", len(s.orders)))
+		path = filepath.Join(s.dir, fmt.Sprintf("runner-%d", len(s.requests)))
 		fmt.Fprintf(o.Log, "building %s\n", path)
 		s.writeRunner(path)
 	} else if _, err := os.Stat(path); err != nil {
@@ -139,7 +139,7 @@ func (s *fakeNix) Roots() map[string][]string {
 func (s *fakeNix) buildCount() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return len(s.orders)
+	return len(s.requests)
 }
 
 // apiScript returns a script that serves Firecracker's API until it gets SIGUSR1.
@@ -352,7 +352,7 @@ func TestSlowBuildBlocksNoAction(t *testing.T) {
 	began := make(chan string, 10)
 	ended := make(chan string, 10)
 	s.mu.Lock()
-	s.before = func(ctx context.Context, o nix.Order) error {
+	s.before = func(ctx context.Context, o nix.Request) error {
 		began <- o.Files[0].Text
 		fmt.Fprintln(o.Log, "hard at work")
 		<-ctx.Done()
@@ -361,7 +361,7 @@ func TestSlowBuildBlocksNoAction(t *testing.T) {
 		return ctx.Err()
 	}
 	s.mu.Unlock()
-	order := func(generation uint32) uint64 {
+	issue := func(generation uint32) uint64 {
 		b.lastID++
 		b.sendAction(vmm.Action{ID: b.lastID, Verb: vmm.Build, Instance: i, Assignment: flakeVM("1-1", generation), Host: b.hostEpoch()})
 		return b.lastID
@@ -377,9 +377,9 @@ func TestSlowBuildBlocksNoAction(t *testing.T) {
 		})
 		return found
 	}
-	second := order(2)
+	second := issue(2)
 	<-began
-	third := order(3) // cancels the previous Build, and waits for it
+	third := issue(3) // cancels the previous Build, and waits for it
 	if d := answer(second); d.Err == "" || d.Runner != nil {
 		t.Errorf("%+v", d)
 	}
@@ -417,7 +417,7 @@ func TestSlowBuildBlocksNoAction(t *testing.T) {
 	}
 	b.awaitExit(i, vocab.Killed)
 	<-ended
-	fourth := order(4)
+	fourth := issue(4)
 	<-began
 	b.must(vmm.Remove, i, nil)
 	select {
@@ -435,7 +435,7 @@ func TestSlowBuildBlocksNoAction(t *testing.T) {
 		t.Error(err)
 	}
 	// The first build of all, ended by a Remove, leaves nothing either.
-	fifth := order(5)
+	fifth := issue(5)
 	<-began
 	b.awaitReport("never run", newInstance("1-1", 0), func(r vmm.Report) bool { return r.Liveness == vmm.Down })
 	b.must(vmm.Remove, newInstance("1-1", 0), nil)
@@ -457,7 +457,7 @@ func TestKillCancelsBuildAndStart(t *testing.T) {
 	b.buildRunner(i, flakeVM("1-1", 1))
 	began := make(chan string, 10)
 	s.mu.Lock()
-	s.before = func(ctx context.Context, o nix.Order) error {
+	s.before = func(ctx context.Context, o nix.Request) error {
 		if !strings.Contains(o.Files[0].Text, `"v9"`) {
 			began <- o.Files[0].Text
 			<-ctx.Done()
@@ -465,7 +465,7 @@ func TestKillCancelsBuildAndStart(t *testing.T) {
 		return ctx.Err()
 	}
 	s.mu.Unlock()
-	order := func(verb vmm.Verb, generation uint32) uint64 {
+	issue := func(verb vmm.Verb, generation uint32) uint64 {
 		b.lastID++
 		b.sendAction(vmm.Action{ID: b.lastID, Verb: verb, Instance: i, Assignment: flakeVM("1-1", generation), Host: b.hostEpoch()})
 		return b.lastID
@@ -481,16 +481,16 @@ func TestKillCancelsBuildAndStart(t *testing.T) {
 			return false
 		})
 	}
-	build := order(vmm.Build, 2)
+	build := issue(vmm.Build, 2)
 	<-began
-	start := order(vmm.Start, 3)
+	start := issue(vmm.Start, 3)
 	<-began
 	b.must(vmm.Kill, i, nil)
 	fails(build)
 	fails(start)
 
 	i.Attempt++
-	build = order(vmm.Build, 4)
+	build = issue(vmm.Build, 4)
 	<-began
 	b.must(vmm.Start, i, flakeVM("1-1", 9)) // a new spec that builds at once
 	b.awaitReady(i)
@@ -506,7 +506,7 @@ func TestFreshBuildIsNotRepeated(t *testing.T) {
 	i := newInstance("1-1", 1)
 	a := flakeVM("1-1", 2)
 	a.Fresh = true
-	s.before = func(_ context.Context, o nix.Order) error {
+	s.before = func(_ context.Context, o nix.Request) error {
 		if o.Fresh {
 			fmt.Fprintln(o.Log, "a long story")
 		}
@@ -524,8 +524,8 @@ func TestFreshBuildIsNotRepeated(t *testing.T) {
 		t.Errorf("%q", text)
 	}
 	logs.Close()
-	if !s.orders[0].Fresh || s.orders[1].Fresh {
-		t.Errorf("fresh: %v, then %v", s.orders[0].Fresh, s.orders[1].Fresh)
+	if !s.requests[0].Fresh || s.requests[1].Fresh {
+		t.Errorf("fresh: %v, then %v", s.requests[0].Fresh, s.requests[1].Fresh)
 	}
 }
 
@@ -666,7 +666,7 @@ func TestPrepareHoldsListedRunners(t *testing.T) {
 	says("1-1 r1")
 	s.writeRunner(filepath.Join(s.dir, "r2")) // the host with this runner is reachable again
 	says("1-1 r1", "1-2 r2")
-	if o := s.orders[0]; len(o.Files) != 0 || o.Want == nil || len(o.Addresses) != 1 {
+	if o := s.requests[0]; len(o.Files) != 0 || o.Want == nil || len(o.Addresses) != 1 {
 		t.Errorf("%+v", o)
 	}
 	// A VM that is placed here holds its runner itself, so it survives the end of the preparation.

@@ -91,15 +91,15 @@ func (v *vm) unfollowContainers() {
 	}
 }
 
-// orderContainer executes a StartContainer or a StopContainer in the background, so that a guest can't block the VM's queue.
-func (v *vm) orderContainer(action vmm.Action) {
+// sendContainerAction executes a StartContainer or a StopContainer in the background, so that a guest can't block the VM's queue.
+func (v *vm) sendContainerAction(action vmm.Action) {
 	if !v.isAliveAs(action.Instance) || v.belongsElsewhere() {
 		return
 	}
 
 	ctx := v.exited // the order must not reach the next instance
 	v.h.workers.Go(func() {
-		if err := v.h.agents.OrderContainer(ctx, action, v.paths.Run); err != nil {
+		if err := v.h.agents.SendContainerAction(ctx, action, v.paths.Run); err != nil {
 			v.h.cfg.Log.Debug("the agent has not confirmed an order", "order", action.Verb, "vm", action.Instance, "container", action.Container, "err", err)
 		}
 	})

@@ -37,7 +37,7 @@ func testPowerCut(t *testing.T, r rig) {
 	a := r.vm("c-cut", "")
 	disks := []string{"own", "raw"}
 	a.Spec.GetBoot().Disks = []*blixardv1.Disk{{Name: "own", SizeBytes: 16 << 20}}
-	a.Volumes = []*logv1.VolumeConfig{{Volume: volumeOrder("9-1", 16, rawFormat), Disk: "raw"}}
+	a.Volumes = []*logv1.VolumeConfig{{Volume: desiredVolume("9-1", 16, rawFormat), Disk: "raw"}}
 	a.Spec.GetBoot().Cmdline += " blixard.note=" + strings.Join(disks, ",")
 	r.must(vmm.Start, i, a)
 	r.awaitConsole(i.UID, "up name=")

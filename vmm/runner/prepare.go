@@ -103,8 +103,8 @@ func (h *Host) buildMissingRunners(ctx context.Context, wanted map[string]*logv1
 		}
 
 		root := preparedPrefix + uid
-		order := nix.Order{UID: root, Name: uid, Want: preparation.Runner, Addresses: preparation.Addresses}
-		runner, err := h.cfg.Nix.Build(ctx, order)
+		request := nix.Request{UID: root, Name: uid, Want: preparation.Runner, Addresses: preparation.Addresses}
+		runner, err := h.cfg.Nix.Build(ctx, request)
 		if ctx.Err() != nil {
 			return
 		}

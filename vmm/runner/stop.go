@@ -99,13 +99,13 @@ const stopProgramTimeout = 5 * time.Second
 
 // stopProgram passes the grace period of a Stop to the agent, which otherwise uses that of its start.
 func (v *vm) stopProgram(ctx context.Context, action vmm.Action) {
-	if action.StopOrder == nil || !bootspec.HasPrograms(action.Assignment.GetSpec().GetBoot()) {
+	if action.StopRequest == nil || !bootspec.HasPrograms(action.Assignment.GetSpec().GetBoot()) {
 		return
 	}
 
 	ctx, cancel := context.WithTimeout(ctx, stopProgramTimeout)
 	defer cancel()
-	grace := time.Duration(action.StopOrder.GetStopGraceMs()) * time.Millisecond
+	grace := time.Duration(action.StopRequest.GetStopGraceMs()) * time.Millisecond
 	stopMain := func(client *agent.Client) error { return client.StopMain(ctx, grace) }
 	if err := v.h.agents.WithConn(ctx, v.paths.Run, stopMain); err != nil {
 		v.h.cfg.Log.Debug("the agent has not confirmed a stop", "vm", action.Instance, "err", err) // the power button follows

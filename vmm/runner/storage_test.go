@@ -23,15 +23,15 @@ const (
 	rawFormat = logv1.VolumeFormat_VOLUME_FORMAT_RAW
 )
 
-func volumeOrder(uid string, mib uint64, format logv1.VolumeFormat) *logv1.VolumeOrder {
-	return &logv1.VolumeOrder{Uid: uid, Name: "v" + uid, SizeMib: mib, Format: format}
+func desiredVolume(uid string, mib uint64, format logv1.VolumeFormat) *logv1.DesiredVolume {
+	return &logv1.DesiredVolume{Uid: uid, Name: "v" + uid, SizeMib: mib, Format: format}
 }
 
-func volumeMount(o *logv1.VolumeOrder, readOnly bool) []*logv1.VolumeConfig {
+func volumeMount(o *logv1.DesiredVolume, readOnly bool) []*logv1.VolumeConfig {
 	return []*logv1.VolumeConfig{{Volume: o, Disk: "data", ReadOnly: readOnly}}
 }
 
-func orderList(list ...*logv1.VolumeOrder) []*logv1.VolumeOrder { return list }
+func desiredList(list ...*logv1.DesiredVolume) []*logv1.DesiredVolume { return list }
 
 // streamOf returns a function that yields the parts in order, and then io.EOF.
 func streamOf(parts []*logv1.VolumeData) func() (*logv1.VolumeData, error) {
@@ -50,10 +50,10 @@ func streamOf(parts []*logv1.VolumeData) func() (*logv1.VolumeData, error) {
 func TestVolumeTransferIsAtomic(t *testing.T) {
 	t.Parallel()
 	b := newBench(t)
-	source := volumeOrder("1-1", 4, rawFormat)
-	target := volumeOrder("1-2", 4, rawFormat)
+	source := desiredVolume("1-1", 4, rawFormat)
+	target := desiredVolume("1-2", 4, rawFormat)
 	target.Written = true
-	b.sendAction(vmm.Action{ID: 1 << 40, Verb: vmm.Keep, Volumes: orderList(source, target), Revision: 3})
+	b.sendAction(vmm.Action{ID: 1 << 40, Verb: vmm.ReconcileVolumes, Volumes: desiredList(source, target), Revision: 3})
 	b.awaitObserved("the volume", func(o vmm.Observed) bool { return len(o.Volumes.GetVolumes()) == 1 })
 	f, err := os.OpenFile(b.h.volumes.DiskPath("1-1"), os.O_RDWR, 0)
 	if err != nil {
@@ -124,9 +124,9 @@ func TestReadDiskRejectsRunningWriter(t *testing.T) {
 	b := newDiskBench(t)
 	i := newInstance("1-1", 1)
 	a := b.vm("1-1", "")
-	o := volumeOrder("1-9", 1, rawFormat)
+	o := desiredVolume("1-9", 1, rawFormat)
 	a.Volumes = volumeMount(o, false)
-	b.sendAction(vmm.Action{ID: 1 << 40, Verb: vmm.Keep, Volumes: orderList(o), Revision: 3})
+	b.sendAction(vmm.Action{ID: 1 << 40, Verb: vmm.ReconcileVolumes, Volumes: desiredList(o), Revision: 3})
 	b.awaitObserved("the volume", func(o vmm.Observed) bool { return len(o.Volumes.GetVolumes()) == 1 })
 	b.must(vmm.Start, i, a)
 	b.awaitReady(i)
@@ -155,9 +155,9 @@ func TestOpenVolumesSurviveDaemonRestart(t *testing.T) {
 	b := newDiskBench(t)
 	i := newInstance("1-1", 1)
 	a := b.vm("1-1", "")
-	o := volumeOrder("1-9", 8, rawFormat)
+	o := desiredVolume("1-9", 8, rawFormat)
 	a.Volumes = volumeMount(o, false)
-	b.sendAction(vmm.Action{ID: 1 << 40, Verb: vmm.Keep, Volumes: orderList(o), Revision: 3})
+	b.sendAction(vmm.Action{ID: 1 << 40, Verb: vmm.ReconcileVolumes, Volumes: desiredList(o), Revision: 3})
 	b.awaitObserved("the volume", func(o vmm.Observed) bool { return len(o.Volumes.GetVolumes()) == 1 })
 	b.must(vmm.Start, i, a)
 	b.reopenHost()

@@ -164,7 +164,7 @@ func (v *vm) hasLapsed(state shim.State) bool {
 	}
 
 	// A page may have been extended since. A lapse that the shim has survived explains nothing.
-	aliveAt := max(state.Started, v.suspension.lastHeard())
+	aliveAt := max(state.Started, v.suspension.lastAnnouncement())
 	isLapsed := func(path string) bool {
 		page, err := readPage(path)
 		return err == nil && (lease.Now() >= page.Deadline || page.LapsedAt > aliveAt)
@@ -177,11 +177,11 @@ func (v *vm) hasLapsed(state shim.State) bool {
 // suspensionTracker has the last announcement of a shim. It is outside the VM's queue, because an action in the
 // queue may be waiting for the frozen guest.
 type suspensionTracker struct {
-	mu        sync.Mutex
-	state     shim.Suspension
-	heardAt   uint64     // CLOCK_BOOTTIME of that announcement, or of the start
-	changedAt time.Time  // of state
-	reported  vmm.Report // the last one that was sent
+	mu          sync.Mutex
+	state       shim.Suspension
+	announcedAt uint64     // CLOCK_BOOTTIME of that announcement, or of the start
+	changedAt   time.Time  // of state
+	reported    vmm.Report // the last one that was sent
 }
 
 // reset prepares the tracker for another instance.
@@ -189,7 +189,7 @@ func (t *suspensionTracker) reset(state shim.Suspension) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.state = state
-	t.heardAt = lease.Now()
+	t.announcedAt = lease.Now()
 }
 
 // announce stores the state of a shim, and reports whether its suspension has changed. If so, it sends the last report
@@ -197,7 +197,7 @@ func (t *suspensionTracker) reset(state shim.Suspension) {
 func (t *suspensionTracker) announce(state shim.State, send func(vmm.Observed)) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.heardAt = lease.Now()
+	t.announcedAt = lease.Now()
 	if state.Suspension == t.state {
 		return false
 	}
@@ -240,8 +240,8 @@ func (t *suspensionTracker) current() shim.Suspension {
 
 func (t *suspensionTracker) isSuspended() bool { return t.current().Since != 0 }
 
-func (t *suspensionTracker) lastHeard() uint64 {
+func (t *suspensionTracker) lastAnnouncement() uint64 {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.heardAt
+	return t.announcedAt
 }

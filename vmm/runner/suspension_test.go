@@ -220,7 +220,7 @@ func TestSurvivedLapseExplainsNoLaterKill(t *testing.T) {
 	}
 }
 
-func TestKnockHearsOpenAndClosedPorts(t *testing.T) {
+func TestMachineProbeReachesOpenAndClosedPorts(t *testing.T) {
 	t.Parallel()
 	b := newBench(t)
 	open, err := net.Listen("tcp", "127.0.0.1:0")
@@ -230,12 +230,12 @@ func TestKnockHearsOpenAndClosedPorts(t *testing.T) {
 	b.check(err)
 	closed.Close()
 
-	b.sendAction(vmm.Action{Verb: vmm.Knock, Knocks: []*logv1.Knock{
+	b.sendAction(vmm.Action{Verb: vmm.ProbeMachines, MachineProbes: []*logv1.MachineProbe{
 		{NodeId: 2, Address: open.Addr().String()},
 		{NodeId: 3, Address: closed.Addr().String()},
 	}})
 	for _, id := range []uint64{2, 3} {
-		b.awaitObserved("answer", func(o vmm.Observed) bool { return slices.Contains(o.Heard, id) })
+		b.awaitObserved("answer", func(o vmm.Observed) bool { return slices.Contains(o.Reachable, id) })
 	}
 	if b.h.isAnswered("not an address") {
 		t.Error("an invalid address has answered")

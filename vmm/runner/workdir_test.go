@@ -113,7 +113,7 @@ func TestImageLeavesTheDirectoryAndIsNeverReplacedByAnEmptyOne(t *testing.T) {
 	listed := flakeWith(listedImage())
 	r.wantMarks(asPackage, inDirectory, "1")
 
-	listed.Volumes[0].Directory = &logv1.VolumeOrder{Uid: "elsewhere", Created: true}
+	listed.Volumes[0].Directory = &logv1.DesiredVolume{Uid: "elsewhere", Created: true}
 	r.wantRefusal(listed, "is not on this host")
 
 	listed.Volumes[0].Directory = asPackage.Volumes[0].Volume
@@ -122,7 +122,7 @@ func TestImageLeavesTheDirectoryAndIsNeverReplacedByAnEmptyOne(t *testing.T) {
 		t.Error("the directory still has the image")
 	}
 
-	r.keepVolumes(100, listed.Volumes[0].Volume)
+	r.reconcileVolumes(100, listed.Volumes[0].Volume)
 	applied := make(chan struct{})
 	r.h.volumeQueue.push(func() { close(applied) })
 	<-applied
@@ -148,7 +148,7 @@ func TestShrunkImageInTheDirectoryIsNotUsedOrMoved(t *testing.T) {
 	resizeFile(t, r.workFile("var.img"), 100)
 	r.wantRefusal(a, "smaller than it was")
 
-	a.Migration = &logv1.MigrationOrder{Id: 7, Offline: true}
+	a.Migration = &logv1.MigrationTask{Id: 7, Offline: true}
 	wantShrunkError(t, "an offline move", r.doVerb(vmm.Send, newInstance("1-1", 1), a))
 }
 

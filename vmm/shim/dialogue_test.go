@@ -27,9 +27,9 @@ func TestDialogues(t *testing.T) {
 		var m Machine
 		var got strings.Builder
 		for _, line := range strings.Split(strings.TrimSuffix(string(want), "\n"), "\n") {
-			output, heard := strings.CutPrefix(line, "> ")
+			output, isInput := strings.CutPrefix(line, "> ")
 			switch {
-			case heard:
+			case isInput:
 				fmt.Fprintln(&got, line)
 				now, in := parseInput(t, strings.Fields(output))
 				for _, out := range m.Step(now, in) {

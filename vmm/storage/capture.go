@@ -25,7 +25,7 @@ func (v *Volumes) CheckCapturable(uid string) (format logv1.VolumeFormat, writer
 
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	if len(writers) == 0 && isMirror(v.orders[uid]) {
+	if len(writers) == 0 && isMirror(v.desired[uid]) {
 		return 0, nil, fmt.Errorf("%w: the copy on this host is not the writer, and may lack data", ErrTransfer)
 	}
 	return format, writers, nil

@@ -33,43 +33,43 @@ var errOtherCopy = errors.New("this host has another copy of the volume, which '
 // UseServers sets the supervisor that replicated volumes need. The call must precede all orders and starts.
 func (v *Volumes) UseServers(s *blockserver.Supervisor) { v.servers = s }
 
-func isMirror(order *logv1.VolumeOrder) bool {
-	return order.GetReplication() != nil && !order.Replication.Writer
+func isMirror(desired *logv1.DesiredVolume) bool {
+	return desired.GetReplication() != nil && !desired.Replication.Writer
 }
 
 // hasExisted reports whether the file of an order was seen since the daemon started.
-func (v *Volumes) hasExisted(order *logv1.VolumeOrder) bool {
-	if isMirror(order) && v.lastCopyID[order.Uid] != order.CopyId {
+func (v *Volumes) hasExisted(desired *logv1.DesiredVolume) bool {
+	if isMirror(desired) && v.lastCopyID[desired.Uid] != desired.CopyId {
 		return false // that file was another copy
 	}
-	return v.existed[order.Uid]
+	return v.existed[desired.Uid]
 }
 
 // ensureCopy prepares an existing directory for an order with replication. An open volume only gets its key.
-func (v *Volumes) ensureCopy(order *logv1.VolumeOrder) error {
-	record, err := v.readRecord(order.Uid)
+func (v *Volumes) ensureCopy(desired *logv1.DesiredVolume) error {
+	record, err := v.readRecord(desired.Uid)
 	if err != nil {
 		return err
 	}
-	if record.CopyID != order.CopyId {
+	if record.CopyID != desired.CopyId {
 		return errOtherCopy
 	}
 
-	if err := v.checkRecordedSize(order.Uid); err != nil {
+	if err := v.checkRecordedSize(desired.Uid); err != nil {
 		return err
 	}
-	if err := v.beginReplication(order); err != nil {
+	if err := v.beginReplication(desired); err != nil {
 		return err
 	}
-	if v.isInUse(order.Uid) {
+	if v.isInUse(desired.Uid) {
 		return nil
 	}
-	return v.growCopy(order)
+	return v.growCopy(desired)
 }
 
 // growCopy gives the file of a copy its ordered size, unless the file has shrunk.
-func (v *Volumes) growCopy(order *logv1.VolumeOrder) error {
-	err := v.checkCopy(order)
+func (v *Volumes) growCopy(desired *logv1.DesiredVolume) error {
+	err := v.checkCopy(desired)
 	if errors.Is(err, replica.ErrShrunk) {
 		// Growing would fill the lost end with zeros, and so hide the loss. This is not a failure of the order: the
 		// host reports the fault, and the receiver of a mirror starts again with an empty label.
@@ -80,16 +80,16 @@ func (v *Volumes) growCopy(order *logv1.VolumeOrder) error {
 	if !mayGrow {
 		return err
 	}
-	return v.grow(order)
+	return v.grow(desired)
 }
 
 // checkCopy returns why the labelled file of an order can't be believed, or can't be examined.
-func (v *Volumes) checkCopy(order *logv1.VolumeOrder) error {
-	label, err := blockserver.ReadLabel(v.dirOf(order.Uid))
+func (v *Volumes) checkCopy(desired *logv1.DesiredVolume) error {
+	label, err := blockserver.ReadLabel(v.dirOf(desired.Uid))
 	if err != nil {
 		return err
 	}
-	_, err = v.faultOf(order.Uid, label, order.Replication)
+	_, err = v.faultOf(desired.Uid, label, desired.Replication)
 	return err
 }
 
@@ -100,7 +100,7 @@ func (v *Volumes) checkNotOutdated(uid string, copyID uint64) error {
 		return nil // a damaged label must not prevent a backup
 	}
 
-	_, err = v.faultOf(uid, label, v.orderOfCopy(uid, copyID))
+	_, err = v.faultOf(uid, label, v.desiredForCopy(uid, copyID))
 	if errors.Is(err, replica.ErrOutdated) {
 		return err
 	}
@@ -108,13 +108,13 @@ func (v *Volumes) checkNotOutdated(uid string, copyID uint64) error {
 }
 
 // faultOf returns the result of replica.Fault for the label that was just read from a copy. The order may be nil.
-func (v *Volumes) faultOf(uid string, label *logv1.CopyLabel, order *logv1.ReplicationOrder) (logv1.FileFault, error) {
+func (v *Volumes) faultOf(uid string, label *logv1.CopyLabel, desired *logv1.DesiredReplication) (logv1.FileFault, error) {
 	info, err := os.Lstat(v.DiskPath(uid))
 	if err != nil {
 		return logv1.FileFault_FILE_FAULT_UNSPECIFIED, err
 	}
 
-	fault, err := replica.Fault(label, order, uint64(info.Size()))
+	fault, err := replica.Fault(label, desired, uint64(info.Size()))
 	switch fault {
 	case logv1.FileFault_FILE_FAULT_SHRUNK:
 		err = fmt.Errorf("%w: %s has %d of %d bytes", err, v.DiskPath(uid), info.Size(), label.SizeBytes)
@@ -125,47 +125,47 @@ func (v *Volumes) faultOf(uid string, label *logv1.CopyLabel, order *logv1.Repli
 	return fault, err
 }
 
-// syncServersOf calls syncServers if one of some volumes is replicated, or has just been.
-func (v *Volumes) syncServersOf(uids ...string) {
+// reconcileServersOf calls reconcileServers if one of some volumes is replicated, or has just been.
+func (v *Volumes) reconcileServersOf(uids ...string) {
 	if slices.ContainsFunc(uids, v.mayHaveServer) {
-		v.syncServers()
+		v.reconcileServers()
 	}
 }
 
 // mayHaveServer reports whether a volume is replicated according to its order, its guest or its directory.
 func (v *Volumes) mayHaveServer(uid string) bool {
-	return v.orders[uid].GetReplication() != nil || v.guests[uid] != nil || v.listed[uid].isReplicated
+	return v.desired[uid].GetReplication() != nil || v.guests[uid] != nil || v.listed[uid].isReplicated
 }
 
-// syncServers tells the supervisor which block servers should run.
-func (v *Volumes) syncServers() {
+// reconcileServers tells the supervisor which block servers should run.
+func (v *Volumes) reconcileServers() {
 	if v.servers == nil {
 		return
 	}
 
 	var wants []blockserver.Want
-	orders := v.replicatedOrders()
-	for uid, order := range orders {
+	desiredVolumes := v.desiredReplicated()
+	for uid, desired := range desiredVolumes {
 		record, err := v.readRecord(uid)
 		if err != nil {
 			continue
 		}
-		if record.CopyID != order.CopyId {
-			delete(orders, uid) // the block server of a guest must not get this order either
+		if record.CopyID != desired.CopyId {
+			delete(desiredVolumes, uid) // the block server of a guest must not get this order either
 			continue
 		}
 		if !v.isServable(record) {
 			continue
 		}
 
-		want := v.newWant(uid, order)
-		want.IsIdle = !v.needsServer(order)
+		want := v.newWant(uid, desired)
+		want.IsIdle = !v.needsServer(desired)
 		wants = append(wants, want)
 	}
 
 	for uid, guest := range v.guests {
 		if guest.isActive {
-			want := v.newWant(uid, orders[uid])
+			want := v.newWant(uid, desiredVolumes[uid])
 			want.Guest = guest.name
 			wants = append(wants, want)
 		}
@@ -174,15 +174,15 @@ func (v *Volumes) syncServers() {
 	v.servers.Set(wants)
 }
 
-// replicatedOrders returns a new map with the newest order of each replicated volume, from the list or an assignment.
-func (v *Volumes) replicatedOrders() map[string]*logv1.VolumeOrder {
-	orders := maps.Clone(v.assigned)
-	for _, listed := range v.orders {
+// desiredReplicated returns a new map with the newest order of each replicated volume, from the list or an assignment.
+func (v *Volumes) desiredReplicated() map[string]*logv1.DesiredVolume {
+	desiredVolumes := maps.Clone(v.assigned)
+	for _, listed := range v.desired {
 		if listed.Replication != nil && CheckUID(listed.Uid) == nil {
-			orders[listed.Uid] = replica.NewerOrder(listed, orders[listed.Uid])
+			desiredVolumes[listed.Uid] = replica.NewerDesired(listed, desiredVolumes[listed.Uid])
 		}
 	}
-	return orders
+	return desiredVolumes
 }
 
 // isServable reports whether a block server without a guest may open the file of a volume now.
@@ -199,40 +199,40 @@ func (v *Volumes) isServable(record volumeRecord) bool {
 	return v.checkRecordedSize(uid) == nil
 }
 
-func (v *Volumes) newWant(uid string, order *logv1.VolumeOrder) blockserver.Want {
-	return blockserver.Want{Volume: uid, Dir: v.dirOf(uid), Saved: v.savedPath(uid), Order: order}
+func (v *Volumes) newWant(uid string, desired *logv1.DesiredVolume) blockserver.Want {
+	return blockserver.Want{Volume: uid, Dir: v.dirOf(uid), Saved: v.savedPath(uid), Desired: desired}
 }
 
 // needsServer reports whether a copy needs a receiver, or a session without a guest.
-func (v *Volumes) needsServer(order *logv1.VolumeOrder) bool {
-	isWritten := len(v.writersOf(order.Uid)) > 0
-	if isMirror(order) {
-		guest := v.guests[order.Uid]
+func (v *Volumes) needsServer(desired *logv1.DesiredVolume) bool {
+	isWritten := len(v.writersOf(desired.Uid)) > 0
+	if isMirror(desired) {
+		guest := v.guests[desired.Uid]
 		isMoving := guest != nil && !guest.isActive
 		return !isWritten || isMoving
 	}
 
-	if isWritten || !replica.NeedsSession(order.Replication) {
+	if isWritten || !replica.NeedsSession(desired.Replication) {
 		return false
 	}
 
 	// A session on a file that can't be believed would end at once.
-	return v.checkCopy(order) == nil
+	return v.checkCopy(desired) == nil
 }
 
 // openCopy completes the disk of a VM for a replicated volume, and gives a writing guest a block server.
-func (v *Volumes) openCopy(vm string, order *logv1.VolumeOrder, isIncoming bool, disk *Disk) error {
-	current, err := v.inspect(order.Uid)
+func (v *Volumes) openCopy(vm string, desired *logv1.DesiredVolume, isIncoming bool, disk *Disk) error {
+	current, err := v.inspect(desired.Uid)
 	if err != nil {
 		return err
 	}
-	if current.CopyId != order.CopyId {
+	if current.CopyId != desired.CopyId {
 		return errOtherCopy
 	}
-	if isMirror(order) && !isIncoming {
+	if isMirror(desired) && !isIncoming {
 		return errors.New("the copy on this host is not the writer")
 	}
-	if err := v.checkCopy(order); err != nil {
+	if err := v.checkCopy(desired); err != nil {
 		return err
 	}
 
@@ -242,17 +242,17 @@ func (v *Volumes) openCopy(vm string, order *logv1.VolumeOrder, isIncoming bool,
 	}
 
 	// After a failure of this disk, a session would drop the copies that the VM can move to.
-	hasInSyncPeer := slices.ContainsFunc(order.GetReplication().GetPeers(), (*logv1.CopyPeer).GetInSync)
+	hasInSyncPeer := slices.ContainsFunc(desired.GetReplication().GetPeers(), (*logv1.CopyPeer).GetInSync)
 	if hasInSyncPeer {
-		if failure := v.servers.Failure(order.Uid); failure != "" {
+		if failure := v.servers.Failure(desired.Uid); failure != "" {
 			return errors.New(failure)
 		}
 	}
 
 	disk.Server = blockserver.NewGuestName()
 	disk.Bytes = int64(current.SizeMib) << 20
-	v.guests[order.Uid] = &guestServer{vm: vm, name: disk.Server, isActive: !isIncoming}
-	v.assigned[order.Uid] = order
+	v.guests[desired.Uid] = &guestServer{vm: vm, name: disk.Server, isActive: !isIncoming}
+	v.assigned[desired.Uid] = desired
 	return nil
 }
 
@@ -262,9 +262,9 @@ func (v *Volumes) BeginReplicationSessions(vm string, mounts []*logv1.VolumeConf
 	defer v.mu.Unlock()
 
 	for _, mount := range mounts {
-		order := mount.GetVolume()
-		if v.guests[order.GetUid()] != nil && order.Replication != nil {
-			v.assigned[order.Uid] = replica.NewerOrder(order, v.assigned[order.Uid])
+		desired := mount.GetVolume()
+		if v.guests[desired.GetUid()] != nil && desired.Replication != nil {
+			v.assigned[desired.Uid] = replica.NewerDesired(desired, v.assigned[desired.Uid])
 		}
 	}
 
@@ -273,7 +273,7 @@ func (v *Volumes) BeginReplicationSessions(vm string, mounts []*logv1.VolumeConf
 		guest.isActive = true
 	}
 	if len(guests) > 0 {
-		v.syncServers()
+		v.reconcileServers()
 	}
 }
 
@@ -285,7 +285,7 @@ func (v *Volumes) CloseReplicationSessions(vm string) {
 		guest.isActive = false
 	}
 	if len(guests) > 0 {
-		v.syncServers()
+		v.reconcileServers()
 	}
 	v.mu.Unlock()
 
@@ -320,7 +320,7 @@ func (v *Volumes) reportCopy(report *logv1.VolumeReport) {
 	if report.Replication == nil || report.Fault == logv1.FileFault_FILE_FAULT_SHRUNK {
 		return
 	}
-	fault, err := v.faultOf(report.Uid, report.Label, v.orderOfCopy(report.Uid, report.CopyId))
+	fault, err := v.faultOf(report.Uid, report.Label, v.desiredForCopy(report.Uid, report.CopyId))
 	if fault != logv1.FileFault_FILE_FAULT_UNSPECIFIED {
 		report.Fault = fault
 		report.Error = err.Error()
@@ -340,10 +340,10 @@ func (v *Volumes) reportServer(report *logv1.VolumeReport) {
 	}
 }
 
-// orderOfCopy returns the listed order for one file of a volume, or nil.
-func (v *Volumes) orderOfCopy(uid string, copyID uint64) *logv1.ReplicationOrder {
-	if order := v.orders[uid]; order != nil && order.CopyId == copyID {
-		return order.Replication
+// desiredForCopy returns the listed order for one file of a volume, or nil.
+func (v *Volumes) desiredForCopy(uid string, copyID uint64) *logv1.DesiredReplication {
+	if desired := v.desired[uid]; desired != nil && desired.CopyId == copyID {
+		return desired.Replication
 	}
 	return nil
 }

@@ -40,37 +40,37 @@ func (h copyHost) check(err error) {
 	}
 }
 
-// keep applies orders, and returns the first report.
-func (h copyHost) keep(orders ...*logv1.VolumeOrder) *logv1.VolumeReport {
+// reconcile applies orders, and returns the first report.
+func (h copyHost) reconcile(desiredVolumes ...*logv1.DesiredVolume) *logv1.VolumeReport {
 	h.t.Helper()
-	h.SetOrders(orders, h.revision+1)
+	h.SetDesired(desiredVolumes, h.revision+1)
 	h.Rescan()
 	inventory, err := h.Inventory()
 	h.check(err)
 	return append(inventory.Volumes, nil)[0]
 }
 
-func copyOrder(id uint64, isWriter bool) *logv1.VolumeOrder {
-	return &logv1.VolumeOrder{
+func desiredCopy(id uint64, isWriter bool) *logv1.DesiredVolume {
+	return &logv1.DesiredVolume{
 		Uid: "1-1", Name: "data", Format: logv1.VolumeFormat_VOLUME_FORMAT_RAW, SizeMib: 2, Written: true, CopyId: id,
-		Replication: &logv1.ReplicationOrder{Version: 1, Writer: isWriter, Epoch: &logv1.Incarnation{Index: 5}},
+		Replication: &logv1.DesiredReplication{Version: 1, Writer: isWriter, Epoch: &logv1.Incarnation{Index: 5}},
 	}
 }
 
 func TestLostMirrorIsCreatedOnlyWithANewID(t *testing.T) {
 	h := newCopyHost(t, t.TempDir())
-	first := h.keep(copyOrder(7, false))
+	first := h.reconcile(desiredCopy(7, false))
 	if label := first.GetLabel(); !label.GetPartial() || label.Epoch.GetIndex() != 5 || len(first.Replication.Key) != 32 {
 		t.Fatalf("the new mirror is %v", first)
 	}
-	if _, err := h.Acquire("vm", volumeMount(copyOrder(7, false), false)); err == nil {
+	if _, err := h.Acquire("vm", volumeMount(desiredCopy(7, false), false)); err == nil {
 		t.Error("a guest has started from a mirror")
 	}
 	h.check(os.RemoveAll(h.dirOf("1-1")))
-	if r := h.keep(copyOrder(7, false)); !r.Absent || r.Error == "" || r.CopyId != 7 {
+	if r := h.reconcile(desiredCopy(7, false)); !r.Absent || r.Error == "" || r.CopyId != 7 {
 		t.Fatalf("the lost mirror is %v", r)
 	}
-	if r := h.keep(copyOrder(9, false)); r.Absent || r.CopyId != 9 || bytes.Equal(r.Replication.Key, first.Replication.Key) {
+	if r := h.reconcile(desiredCopy(9, false)); r.Absent || r.CopyId != 9 || bytes.Equal(r.Replication.Key, first.Replication.Key) {
 		t.Fatalf("its replacement is %v", r)
 	}
 }
@@ -80,18 +80,18 @@ func TestEmptyArchiveEndsWithItsCopy(t *testing.T) {
 		"deleted as an orphaned disk": func(h copyHost) {
 			orphans := NewOrphans(h.state, h.state, h.log, h.Volumes, NewSnapshots(h.state, h.state, h.log, nil))
 			h.check(orphans.Recover())
-			h.keep()
+			h.reconcile()
 			h.check(orphans.Delete("1-1"))
 		},
 		"vanished": func(h copyHost) {
 			h.check(os.RemoveAll(h.dirOf("1-1")))
-			h.keep()
+			h.reconcile()
 		},
 	}
 	for name, end := range endings {
 		t.Run(name, func(t *testing.T) {
 			h := newCopyHost(t, t.TempDir())
-			h.keep(copyOrder(7, false))
+			h.reconcile(desiredCopy(7, false))
 			h.check(os.MkdirAll(h.savedDir(), 0o700))
 			h.check(os.WriteFile(h.savedPath("1-1"), nil, 0o600))
 
@@ -105,18 +105,18 @@ func TestEmptyArchiveEndsWithItsCopy(t *testing.T) {
 
 func TestOrphanCopyIsKeptAndAttachedWithoutItsLabel(t *testing.T) {
 	state := t.TempDir()
-	before := newCopyHost(t, state).keep(copyOrder(7, false))
+	before := newCopyHost(t, state).reconcile(desiredCopy(7, false))
 	h := newCopyHost(t, state)
-	other := copyOrder(9, true)
+	other := desiredCopy(9, true)
 	other.SizeMib = 4
-	if r := h.keep(other); !proto.Equal(r, before) {
+	if r := h.reconcile(other); !proto.Equal(r, before) {
 		t.Fatalf("an order for another copy has changed %v into %v", before, r)
 	}
-	plain := &logv1.VolumeOrder{Uid: "1-1", Format: other.Format, SizeMib: 2}
-	for _, o := range []*logv1.VolumeOrder{other, plain} {
-		h.keep(o)
+	plain := &logv1.DesiredVolume{Uid: "1-1", Format: other.Format, SizeMib: 2}
+	for _, o := range []*logv1.DesiredVolume{other, plain} {
+		h.reconcile(o)
 		if o == plain {
-			h.keep()
+			h.reconcile()
 		}
 		if _, err := h.Acquire("vm", volumeMount(o, false)); err == nil {
 			t.Errorf("a guest writes the copy with the order %v", o)
@@ -124,11 +124,11 @@ func TestOrphanCopyIsKeptAndAttachedWithoutItsLabel(t *testing.T) {
 	}
 	plain.Uid = "2-2"
 	plain.Written = true
-	h.keep(other, plain)
+	h.reconcile(other, plain)
 	left := NewOrphans(state, state, h.log, h.Volumes, NewSnapshots(state, state, h.log, nil))
 	h.check(left.Recover())
 	h.check(left.Adopt(t.Context(), "1-1", "2-2"))
-	if r := h.keep(plain); r.Uid != "2-2" || r.Replication != nil {
+	if r := h.reconcile(plain); r.Uid != "2-2" || r.Replication != nil {
 		t.Errorf("the attached volume is %v", r)
 	}
 }
@@ -136,15 +136,15 @@ func TestOrphanCopyIsKeptAndAttachedWithoutItsLabel(t *testing.T) {
 // A backup must not take an older file for the volume.
 func TestOutdatedCopyIsNotRead(t *testing.T) {
 	h := newCopyHost(t, t.TempDir())
-	o := copyOrder(0, true)
+	o := desiredCopy(0, true)
 	o.Written = false
-	h.keep(o)
+	h.reconcile(o)
 	if _, _, err := h.CheckReadable(o.Uid); err != nil {
 		t.Fatal(err)
 	}
 
 	o.Replication.Confirmed = &logv1.Checkpoint{Count: 1}
-	h.keep(o)
+	h.reconcile(o)
 
 	if _, _, err := h.CheckReadable(o.Uid); !errors.Is(err, replica.ErrOutdated) {
 		t.Errorf("the result is %v", err)
@@ -152,33 +152,33 @@ func TestOutdatedCopyIsNotRead(t *testing.T) {
 }
 
 // After a fence, the orders of a host can arrive before it has killed the suspended instance.
-func TestOrdersWaitForTheEndOfASuspendedWriter(t *testing.T) {
+func TestReconcileWaitsForTheEndOfASuspendedWriter(t *testing.T) {
 	state := t.TempDir()
 	h := newCopyHost(t, state)
 	orphans := NewOrphans(state, state, h.log, h.Volumes, NewSnapshots(state, state, h.log, nil))
 	h.check(orphans.Recover())
-	writer := copyOrder(7, true)
+	writer := desiredCopy(7, true)
 	writer.Written = false
-	h.keep(writer)
+	h.reconcile(writer)
 	_, err := h.Acquire("vm", volumeMount(writer, false))
 	h.check(err)
 
-	mirror := copyOrder(7, false)
+	mirror := desiredCopy(7, false)
 	mirror.Replication.Version++
 	mirror.SizeMib *= 2
-	if r := h.keep(mirror); r.SizeMib != writer.SizeMib || h.needsServer(mirror) {
+	if r := h.reconcile(mirror); r.SizeMib != writer.SizeMib || h.needsServer(mirror) {
 		t.Errorf("the copy has grown, or gets a receiver: %v", r)
 	}
 	if _, err := h.Acquire("other", volumeMount(writer, false)); err == nil {
 		t.Error("another VM has opened the copy")
 	}
 
-	h.keep()
+	h.reconcile()
 	if err := orphans.Delete(writer.Uid); err == nil {
 		t.Error("the copy was deleted as an orphaned disk")
 	}
 
-	h.keep(&logv1.VolumeOrder{Uid: writer.Uid, CopyId: writer.CopyId, Remove: true})
+	h.reconcile(&logv1.DesiredVolume{Uid: writer.Uid, CopyId: writer.CopyId, Remove: true})
 	if !h.Has(writer.Uid) {
 		t.Fatal("the copy was removed")
 	}

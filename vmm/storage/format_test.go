@@ -25,22 +25,22 @@ func hasExt4(t *testing.T, path string) bool {
 
 func TestWhichNewVolumesAreFormatted(t *testing.T) {
 	for _, c := range []struct {
-		name  string
-		order *logv1.VolumeOrder
-		want  bool
+		name    string
+		desired *logv1.DesiredVolume
+		want    bool
 	}{
-		{"a named volume", &logv1.VolumeOrder{SizeMib: 16}, true},
-		{"a writable layer", &logv1.VolumeOrder{SizeMib: 16, Owner: "1-3", Disk: bootspec.WritableLayerDisk}, true},
-		{"a writer", &logv1.VolumeOrder{SizeMib: 16, Replication: &logv1.ReplicationOrder{Writer: true}}, true},
-		{"a mirror", &logv1.VolumeOrder{SizeMib: 16, Replication: &logv1.ReplicationOrder{}}, false},
-		{"another disk of a VM", &logv1.VolumeOrder{SizeMib: 16, Owner: "1-3", Disk: "data"}, false},
-		{"a tiny volume", &logv1.VolumeOrder{SizeMib: 15}, false},
+		{"a named volume", &logv1.DesiredVolume{SizeMib: 16}, true},
+		{"a writable layer", &logv1.DesiredVolume{SizeMib: 16, Owner: "1-3", Disk: bootspec.WritableLayerDisk}, true},
+		{"a writer", &logv1.DesiredVolume{SizeMib: 16, Replication: &logv1.DesiredReplication{Writer: true}}, true},
+		{"a mirror", &logv1.DesiredVolume{SizeMib: 16, Replication: &logv1.DesiredReplication{}}, false},
+		{"another disk of a VM", &logv1.DesiredVolume{SizeMib: 16, Owner: "1-3", Disk: "data"}, false},
+		{"a tiny volume", &logv1.DesiredVolume{SizeMib: 15}, false},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			volumes := newVolumeFixture(t, t.TempDir())
-			c.order.Uid = "1-1"
+			c.desired.Uid = "1-1"
 
-			volumes.SetOrders(orderList(c.order), 1)
+			volumes.SetDesired(desiredList(c.desired), 1)
 
 			if got := hasExt4(t, volumes.DiskPath("1-1")); got != c.want {
 				t.Errorf("has a file system: %t, want %t", got, c.want)
@@ -56,13 +56,13 @@ func TestInterruptedFormatLeavesNoVolume(t *testing.T) {
 	t.Setenv("PATH", programs+":"+os.Getenv("PATH"))
 	volumes := newVolumeFixture(t, t.TempDir())
 
-	volumes.SetOrders(orderList(volumeOrder("1-1", 16, rawFormat)), 1)
+	volumes.SetDesired(desiredList(desiredVolume("1-1", 16, rawFormat)), 1)
 	if report := volumes.reportOf("1-1"); !report.Absent || !strings.Contains(report.Error, "mke2fs") {
 		t.Fatalf("the host reports %v", report)
 	}
 
 	mustSucceed(t, os.Remove(killed))
-	volumes.RetryOrders()
+	volumes.RetryReconcile()
 	if !hasExt4(t, volumes.DiskPath("1-1")) {
 		t.Error("the second attempt has created no file system")
 	}
@@ -72,7 +72,7 @@ func TestFileSystemSurvivesPowerCut(t *testing.T) {
 	disk := testtier.NewDisk(t)
 	volumes := newVolumeFixture(t, disk.Dir)
 
-	volumes.SetOrders(orderList(volumeOrder("1-1", 16, rawFormat)), 1)
+	volumes.SetDesired(desiredList(desiredVolume("1-1", 16, rawFormat)), 1)
 	powerCycle(disk)
 
 	if !hasExt4(t, volumes.DiskPath("1-1")) {

@@ -119,7 +119,7 @@ func putArtifact(t *testing.T, store *artifact.Store, data []byte) *blixardv1.Im
 
 // openDisk does what a start and an exit do with a writable disk. The uid of its volume is its name.
 func (s *volumeFixture) openDisk(store *artifact.Store, d *blixardv1.Disk) error {
-	o := volumeOrder(d.Name, d.SizeMiB(), rawFormat)
+	o := desiredVolume(d.Name, d.SizeMiB(), rawFormat)
 	if err := s.Create(o, FillDisk(s.t.Context(), store, d)); err != nil {
 		return err
 	}
@@ -141,12 +141,12 @@ func TestUploadedQcow2BecomesSparseRawVolume(t *testing.T) {
 	mustSucceed(t, send(sum.endMessage()))
 
 	volumes := newVolumeFixture(t, t.TempDir())
-	order := volumeOrder("1-1", 8, rawFormat)
-	order.Written = true
-	volumes.SetOrders(orderList(order), 1)
-	mustSucceed(t, volumes.Receive(t.Context(), order.Uid, nil, partReader(bufio.NewReader(&stream))))
+	desired := desiredVolume("1-1", 8, rawFormat)
+	desired.Written = true
+	volumes.SetDesired(desiredList(desired), 1)
+	mustSucceed(t, volumes.Receive(t.Context(), desired.Uid, nil, partReader(bufio.NewReader(&stream))))
 
-	path := volumes.DiskPath(order.Uid)
+	path := volumes.DiskPath(desired.Uid)
 	content, err := os.ReadFile(path)
 	mustSucceed(t, err)
 	if !bytes.Equal(content, imageContent()) || hostfs.Usage(path) >= 8<<20 {

@@ -17,7 +17,7 @@ import (
 )
 
 // A host has a volume for nearly each VM, so the inventory is kept in memory. An operation reads only the volumes that
-// it has touched. Rescan and RetryOrders find the changes that others have made.
+// it has touched. Rescan and RetryReconcile find the changes that others have made.
 
 // listedVolume is the result of reading one volume.
 type listedVolume struct {
@@ -81,7 +81,7 @@ func (v *Volumes) fileBytes(uid string) int64 {
 
 // allUIDs returns the volumes that have a directory or an order, or are in the inventory.
 func (v *Volumes) allUIDs() []string {
-	uids := slices.Collect(maps.Keys(v.orders))
+	uids := slices.Collect(maps.Keys(v.desired))
 	uids = slices.AppendSeq(uids, maps.Keys(v.listed))
 
 	entries, err := os.ReadDir(v.root)
@@ -106,12 +106,12 @@ func (v *Volumes) reread(uids ...string) {
 			v.existed[uid] = !listed.report.Arriving
 			v.lastCopyID[uid] = listed.report.CopyId
 		case v.failed[uid] != "":
-			v.listed[uid] = listedVolume{report: v.reportAbsent(v.orders[uid]), fileBytes: missingFile}
+			v.listed[uid] = listedVolume{report: v.reportAbsent(v.desired[uid]), fileBytes: missingFile}
 		default:
 			delete(v.listed, uid)
 
 			// The copy may have vanished or been an orphaned disk. With an order, a block server may have the archive open.
-			if v.orders[uid] == nil && CheckUID(uid) == nil {
+			if v.desired[uid] == nil && CheckUID(uid) == nil {
 				v.removeEmptySaved(uid)
 			}
 		}
@@ -147,7 +147,7 @@ func (v *Volumes) readVolume(uid string) listedVolume {
 	if isReplicated {
 		v.reportCopy(report)
 	}
-	if v.orders[uid] == nil && !v.isOpen(uid) {
+	if v.desired[uid] == nil && !v.isOpen(uid) {
 		report.WriteTime = modTime(v.DiskPath(uid))
 	}
 
@@ -163,14 +163,14 @@ func keepFirstError(report *logv1.VolumeReport, err error) {
 }
 
 // reportAbsent returns the report about a failed order whose volume has no directory.
-func (v *Volumes) reportAbsent(order *logv1.VolumeOrder) *logv1.VolumeReport {
+func (v *Volumes) reportAbsent(desired *logv1.DesiredVolume) *logv1.VolumeReport {
 	return &logv1.VolumeReport{
-		Uid:    order.Uid,
-		Name:   order.Name,
-		Format: order.Format,
-		CopyId: order.CopyId,
+		Uid:    desired.Uid,
+		Name:   desired.Name,
+		Format: desired.Format,
+		CopyId: desired.CopyId,
 		Absent: true,
-		Error:  strings.ToValidUTF8(v.failed[order.Uid], "?"),
+		Error:  strings.ToValidUTF8(v.failed[desired.Uid], "?"),
 	}
 }
 

@@ -15,18 +15,18 @@ import (
 // replicated volumes. This file writes those of all others, and passes a volume from one kind to the other.
 
 // firstLabel returns the label of a new file, without its size.
-func firstLabel(order *logv1.VolumeOrder) *logv1.CopyLabel {
-	if isMirror(order) {
-		return replica.NewLabel(order.Replication)
+func firstLabel(desired *logv1.DesiredVolume) *logv1.CopyLabel {
+	if isMirror(desired) {
+		return replica.NewLabel(desired.Replication)
 	}
-	if order.Replication != nil || order.Arriving {
+	if desired.Replication != nil || desired.Arriving {
 		return &logv1.CopyLabel{}
 	}
-	return &logv1.CopyLabel{Wrote: order.Epoch, InSyncCopies: order.InSyncCopies}
+	return &logv1.CopyLabel{Wrote: desired.Epoch, InSyncCopies: desired.InSyncCopies}
 }
 
 // ensureLabel returns the label of an existing volume. A label that a user has deleted is created again.
-func (v *Volumes) ensureLabel(o *logv1.VolumeOrder) (*logv1.CopyLabel, error) {
+func (v *Volumes) ensureLabel(o *logv1.DesiredVolume) (*logv1.CopyLabel, error) {
 	if err := blockserver.CreateLabel(vfs.OS, v.dirOf(o.Uid), firstLabel(o)); err != nil {
 		return nil, err
 	}
@@ -34,21 +34,21 @@ func (v *Volumes) ensureLabel(o *logv1.VolumeOrder) (*logv1.CopyLabel, error) {
 }
 
 // storeEpoch stores the epoch of an order without replication in the label of its file. That ends an earlier replication.
-func (v *Volumes) storeEpoch(order *logv1.VolumeOrder) error {
-	label, err := v.ensureLabel(order)
+func (v *Volumes) storeEpoch(desired *logv1.DesiredVolume) error {
+	label, err := v.ensureLabel(desired)
 	if err != nil {
 		return err
 	}
-	next, err := replica.SoleLabel(label, order)
+	next, err := replica.SoleLabel(label, desired)
 	if err != nil {
 		return err
 	}
 
-	dir := v.dirOf(order.Uid)
+	dir := v.dirOf(desired.Uid)
 	isUnchanged := next == label
 	if isUnchanged {
 		if blockserver.IsReplicated(dir) { // the replication has begun after this epoch
-			return replica.ErrStaleOrder
+			return replica.ErrStaleDesiredState
 		}
 		return nil
 	}
@@ -57,7 +57,7 @@ func (v *Volumes) storeEpoch(order *logv1.VolumeOrder) error {
 	// The key goes before the new label is stored, because after a crash only the old label shows that this order is
 	// the newer one.
 	return blockserver.UpdateLabel(vfs.OS, dir, func(label *logv1.CopyLabel) (*logv1.CopyLabel, error) {
-		next, err := replica.SoleLabel(label, order)
+		next, err := replica.SoleLabel(label, desired)
 		if err != nil {
 			return nil, err
 		}
@@ -66,17 +66,17 @@ func (v *Volumes) storeEpoch(order *logv1.VolumeOrder) error {
 }
 
 // beginReplication gives a volume its key, unless the order is from a replication that has ended.
-func (v *Volumes) beginReplication(order *logv1.VolumeOrder) error {
-	label, err := v.ensureLabel(order)
+func (v *Volumes) beginReplication(desired *logv1.DesiredVolume) error {
+	label, err := v.ensureLabel(desired)
 	if err != nil {
 		return err
 	}
 
 	isSole := label.Epoch == nil
-	if isSole && replica.CompareEpochs(label.Wrote, replica.VersionOf(order)) > 0 {
-		return replica.ErrStaleOrder
+	if isSole && replica.CompareEpochs(label.Wrote, replica.VersionOf(desired)) > 0 {
+		return replica.ErrStaleDesiredState
 	}
-	return blockserver.CreateKey(vfs.OS, v.dirOf(order.Uid))
+	return blockserver.CreateKey(vfs.OS, v.dirOf(desired.Uid))
 }
 
 // serverEndTimeout is how long a start waits for the last block server of a volume that has one copy again.
@@ -92,7 +92,7 @@ func (v *Volumes) AwaitBlockServers(ctx context.Context, mounts []*logv1.VolumeC
 }
 
 // awaitEndOfReplication waits while a block server keeps a guest from opening a volume directly.
-func (v *Volumes) awaitEndOfReplication(ctx context.Context, assigned *logv1.VolumeOrder) {
+func (v *Volumes) awaitEndOfReplication(ctx context.Context, assigned *logv1.DesiredVolume) {
 	if !v.Has(assigned.GetUid()) || !blockserver.IsReplicated(v.dirOf(assigned.Uid)) {
 		return
 	}
@@ -101,11 +101,11 @@ func (v *Volumes) awaitEndOfReplication(ctx context.Context, assigned *logv1.Vol
 		v.mu.Lock()
 		defer v.mu.Unlock()
 
-		order := v.newestOrder(assigned)
-		if order.Arriving {
+		desired := v.newestDesired(assigned)
+		if desired.Arriving {
 			return false
 		}
-		err := v.claim(order)
+		err := v.claim(desired)
 		return errors.Is(err, blockserver.ErrServed)
 	}
 

@@ -14,9 +14,9 @@ import (
 	"github.com/blixard/blixard/vmm/storage/replica"
 )
 
-// ownOrder returns the order for the disk "data" of the VM "db". Each epoch has other members.
-func ownOrder(format logv1.VolumeFormat, epoch uint64) *logv1.VolumeOrder {
-	return &logv1.VolumeOrder{
+// ownVolume returns the order for the disk "data" of the VM "db". Each epoch has other members.
+func ownVolume(format logv1.VolumeFormat, epoch uint64) *logv1.DesiredVolume {
+	return &logv1.DesiredVolume{
 		Uid: "1-1", Name: "db.data.1-3", Owner: "1-3", Disk: "data", Format: format, SizeMib: 2, Written: true,
 		Epoch: &logv1.Incarnation{Generation: 1, Index: epoch}, InSyncCopies: []*logv1.CopyRef{{NodeId: 1}, {NodeId: 2, CopyId: epoch}},
 	}
@@ -27,7 +27,7 @@ func fillWith(content string) Fill {
 }
 
 // wantLabelOf fails unless a raw volume was reported as the only copy, with the epoch of an order.
-func (s *volumeFixture) wantLabelOf(o *logv1.VolumeOrder) {
+func (s *volumeFixture) wantLabelOf(o *logv1.DesiredVolume) {
 	s.t.Helper()
 	want := &logv1.CopyLabel{Wrote: o.Epoch, InSyncCopies: o.InSyncCopies, SizeBytes: o.SizeMib << 20}
 	if r := s.reportOf(o.Uid); !proto.Equal(r.Label, want) || r.Replication != nil || r.Error != "" {
@@ -35,52 +35,52 @@ func (s *volumeFixture) wantLabelOf(o *logv1.VolumeOrder) {
 	}
 }
 
-func (s *volumeFixture) mustAcquire(o *logv1.VolumeOrder) {
+func (s *volumeFixture) mustAcquire(o *logv1.DesiredVolume) {
 	s.t.Helper()
 	_, err := s.Acquire("vm", volumeMount(o, false))
 	mustSucceed(s.t, err)
 }
 
 func TestLabelKeepsTheHighestEpoch(t *testing.T) {
-	for name, apply := range map[string]func(*volumeFixture, *logv1.VolumeOrder){
-		"a list":     func(s *volumeFixture, o *logv1.VolumeOrder) { s.SetOrders(orderList(o), 1) },
+	for name, apply := range map[string]func(*volumeFixture, *logv1.DesiredVolume){
+		"a list":     func(s *volumeFixture, o *logv1.DesiredVolume) { s.SetDesired(desiredList(o), 1) },
 		"a start":    (*volumeFixture).mustAcquire,
-		"a handover": func(s *volumeFixture, o *logv1.VolumeOrder) { s.export(o) },
-		"a list while a guest runs": func(s *volumeFixture, o *logv1.VolumeOrder) {
+		"a handover": func(s *volumeFixture, o *logv1.DesiredVolume) { s.export(o) },
+		"a list while a guest runs": func(s *volumeFixture, o *logv1.DesiredVolume) {
 			s.Adopt("vm", []OpenVolume{{Volume: o.Uid, Writes: true}})
-			s.SetOrders(orderList(o), 1)
+			s.SetDesired(desiredList(o), 1)
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newVolumeFixture(t, t.TempDir())
-			mustSucceed(t, s.Create(ownOrder(rawFormat, 5), fillWith("data")))
+			mustSucceed(t, s.Create(ownVolume(rawFormat, 5), fillWith("data")))
 
-			apply(s, ownOrder(rawFormat, 9))
-			apply(s, ownOrder(rawFormat, 7))
+			apply(s, ownVolume(rawFormat, 9))
+			apply(s, ownVolume(rawFormat, 7))
 
-			s.wantLabelOf(ownOrder(rawFormat, 9))
+			s.wantLabelOf(ownVolume(rawFormat, 9))
 		})
 	}
 }
 
 func TestReplicationEndsAfterItsBlockServer(t *testing.T) {
 	s := newVolumeFixture(t, t.TempDir())
-	before := ownOrder(rawFormat, 5)
-	replicated := ownOrder(rawFormat, 0)
-	replicated.Replication = &logv1.ReplicationOrder{Generation: 1, Version: 7, Writer: true}
-	after := ownOrder(rawFormat, 9)
+	before := ownVolume(rawFormat, 5)
+	replicated := ownVolume(rawFormat, 0)
+	replicated.Replication = &logv1.DesiredReplication{Generation: 1, Version: 7, Writer: true}
+	after := ownVolume(rawFormat, 9)
 	mustSucceed(t, s.Create(before, fillWith("data")))
-	s.SetOrders(orderList(replicated), 7)
+	s.SetDesired(desiredList(replicated), 7)
 
 	// A new daemon gets an old assignment before its first list.
 	s = newVolumeFixture(t, filepath.Dir(s.root))
-	if _, err := s.Acquire("vm", volumeMount(before, false)); !errors.Is(err, replica.ErrStaleOrder) {
+	if _, err := s.Acquire("vm", volumeMount(before, false)); !errors.Is(err, replica.ErrStaleDesiredState) {
 		t.Fatalf("a start without the mirrors gives %v", err)
 	}
 
 	server := openUntilCleanup(t, filepath.Join(s.dirOf(after.Uid), blockserver.LabelFile))
 	mustSucceed(t, unix.Flock(int(server.Fd()), unix.LOCK_EX))
-	s.SetOrders(orderList(after), 9)
+	s.SetDesired(desiredList(after), 9)
 	if _, err := s.Acquire("vm", volumeMount(after, false)); !errors.Is(err, blockserver.ErrServed) {
 		t.Fatalf("a start beside the block server gives %v", err)
 	}
@@ -90,19 +90,19 @@ func TestReplicationEndsAfterItsBlockServer(t *testing.T) {
 	s.wantLabelOf(after)
 
 	s = newVolumeFixture(t, filepath.Dir(s.root))
-	s.SetOrders(orderList(replicated), 7)
+	s.SetDesired(desiredList(replicated), 7)
 	s.wantLabelOf(after)
 }
 
 func TestOtherCopyIsNeitherOpenedNorLabelled(t *testing.T) {
 	s := newVolumeFixture(t, t.TempDir())
-	mustSucceed(t, s.Create(ownOrder(rawFormat, 5), fillWith("data")))
-	other := ownOrder(rawFormat, 9)
+	mustSucceed(t, s.Create(ownVolume(rawFormat, 5), fillWith("data")))
+	other := ownVolume(rawFormat, 9)
 	other.CopyId = 8
 
-	s.SetOrders(orderList(other), 9)
+	s.SetDesired(desiredList(other), 9)
 	if _, err := s.Acquire("vm", volumeMount(other, false)); !errors.Is(err, errOtherCopy) {
 		t.Errorf("a start gives %v", err)
 	}
-	s.wantLabelOf(ownOrder(rawFormat, 5))
+	s.wantLabelOf(ownVolume(rawFormat, 5))
 }

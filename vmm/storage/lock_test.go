@@ -45,16 +45,16 @@ func TestEachChangeOfADiskRespectsEachWriter(t *testing.T) {
 		size = 8 << 20
 	)
 
-	// applyOrder returns the error that the host reports for the volume.
-	applyOrder := func(s *volumeFixture, o *logv1.VolumeOrder) error {
-		s.SetOrders(orderList(o), 2)
+	// reconcileVolume returns the error that the host reports for the volume.
+	reconcileVolume := func(s *volumeFixture, o *logv1.DesiredVolume) error {
+		s.SetDesired(desiredList(o), 2)
 		return errors.New(s.reportOf(uid).GetError())
 	}
 	// makeOrphan makes the volume one that the cluster does not know, and orders an upload of the volume 2-1.
 	makeOrphan := func(s *volumeFixture) *Orphans {
-		upload := volumeOrder("2-1", 8, rawFormat)
+		upload := desiredVolume("2-1", 8, rawFormat)
 		upload.Written = true
-		s.SetOrders(orderList(upload), 2)
+		s.SetDesired(desiredList(upload), 2)
 
 		state := filepath.Dir(s.Dir())
 		log := slog.New(slog.DiscardHandler)
@@ -66,12 +66,12 @@ func TestEachChangeOfADiskRespectsEachWriter(t *testing.T) {
 		return left
 	}
 	changes := map[string]func(s *volumeFixture) error{
-		"grow": func(s *volumeFixture) error { return applyOrder(s, volumeOrder(uid, 16, rawFormat)) },
+		"grow": func(s *volumeFixture) error { return reconcileVolume(s, desiredVolume(uid, 16, rawFormat)) },
 		"remove": func(s *volumeFixture) error {
-			return applyOrder(s, removeOrder(volumeOrder(uid, 8, rawFormat), 0))
+			return reconcileVolume(s, removedVolume(desiredVolume(uid, 8, rawFormat), 0))
 		},
 		"open for another VM": func(s *volumeFixture) error {
-			_, err := s.Acquire("other", volumeMount(volumeOrder(uid, 8, rawFormat), false))
+			_, err := s.Acquire("other", volumeMount(desiredVolume(uid, 8, rawFormat), false))
 			return err
 		},
 		"delete as orphaned": func(s *volumeFixture) error { return makeOrphan(s).Delete(uid) },
@@ -82,7 +82,7 @@ func TestEachChangeOfADiskRespectsEachWriter(t *testing.T) {
 		for name, change := range changes {
 			t.Run(writer+"/"+name, func(t *testing.T) {
 				s := newVolumeFixture(t, t.TempDir())
-				s.SetOrders(orderList(volumeOrder(uid, 8, rawFormat)), 1)
+				s.SetDesired(desiredList(desiredVolume(uid, 8, rawFormat)), 1)
 				if err := lock(t, s.DiskPath(uid)); err != nil {
 					t.Fatal(err)
 				}
@@ -103,7 +103,7 @@ func TestRecoverKeepsAVolumeThatIsBeingWritten(t *testing.T) {
 	state := t.TempDir()
 	s := newVolumeFixture(t, state)
 
-	err := s.Create(volumeOrder("1-1", 8, rawFormat), fillFile(func(f *os.File) error {
+	err := s.Create(desiredVolume("1-1", 8, rawFormat), fillFile(func(f *os.File) error {
 		newVolumeFixture(t, state)
 		return f.Truncate(8 << 20)
 	}))

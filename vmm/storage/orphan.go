@@ -232,7 +232,7 @@ func (v *Volumes) listUnknown() (list []*logv1.OrphanedDisk) {
 
 	// The files of a volume with an order matter only if they are another copy, which the inventory shows.
 	for _, uid := range v.allUIDs() {
-		if v.orders[uid] == nil || v.isOrphaned(v.listed[uid].report) {
+		if v.desired[uid] == nil || v.isOrphaned(v.listed[uid].report) {
 			v.reread(uid)
 		}
 		if report := v.listed[uid].report; v.isOrphaned(report) {
@@ -255,8 +255,8 @@ func (v *Volumes) isOrphaned(report *logv1.VolumeReport) bool {
 
 	// Without a fault, an error can mean that the id of the copy is unreadable.
 	mayBeAnyCopy := report.Error != "" && report.Fault == logv1.FileFault_FILE_FAULT_UNSPECIFIED
-	order := v.orders[report.Uid]
-	if order != nil && (order.CopyId == report.CopyId || mayBeAnyCopy) {
+	desired := v.desired[report.Uid]
+	if desired != nil && (desired.CopyId == report.CopyId || mayBeAnyCopy) {
 		return false
 	}
 	return !isHardLinked(v.DiskPath(report.Uid))
@@ -309,7 +309,7 @@ func (v *Volumes) orphanOf(uid, reason string) Orphan {
 func (v *Volumes) noteRemoval(id string) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	v.applyOrders(id)
+	v.reconcileAll(id)
 	v.publishIfChanged()
 }
 
@@ -429,24 +429,24 @@ func (l *Orphans) Adopt(ctx context.Context, id, volume string) error {
 		return fmt.Errorf("%w: %w", ErrOrphan, err)
 	}
 
-	order, unreserve, err := l.volumes.reserve(ctx, volume)
+	desired, unreserve, err := l.volumes.reserve(ctx, volume)
 	if err != nil {
 		return err
 	}
 	defer unreserve()
 
-	if order.Format != disk.Format || order.SizeMib != disk.SizeMib {
+	if desired.Format != disk.Format || desired.SizeMib != disk.SizeMib {
 		return fmt.Errorf("%w: the disk is %v of %d MiB, and the volume should be %v of %d MiB",
-			ErrOrphan, disk.Format, disk.SizeMib, order.Format, order.SizeMib)
+			ErrOrphan, disk.Format, disk.SizeMib, desired.Format, desired.SizeMib)
 	}
 
 	// The file keeps its old name until the volume is durable, so a crash cannot lose the data. If a crash leaves both
 	// names, List skips the file.
-	err = l.volumes.install(order, func(path string) error {
+	err = l.volumes.install(desired, func(path string) error {
 		if err := os.Link(disk.Path, path); err != nil {
 			return err
 		}
-		return fitToOrder(path, order)
+		return fitToDesired(path, desired)
 	})
 	if err != nil {
 		return err

@@ -43,53 +43,53 @@ func wantFilePrefix(t *testing.T, path, prefix string) {
 
 func TestVolumeSurvivesPowerCut(t *testing.T) {
 	disk := testtier.NewDisk(t)
-	order := volumeOrder("1-1", 8, rawFormat)
+	desired := desiredVolume("1-1", 8, rawFormat)
 	applyAndCutPower := func() *volumeFixture {
 		volumes := newVolumeFixture(t, disk.Dir)
-		volumes.SetOrders(orderList(order), 1)
+		volumes.SetDesired(desiredList(desired), 1)
 		powerCycle(disk)
 		return volumes
 	}
 
 	volumes := applyAndCutPower()
-	wantFileMiB(t, volumes.DiskPath(order.Uid), 8)
+	wantFileMiB(t, volumes.DiskPath(desired.Uid), 8)
 
-	order.Created = true
-	order.SizeMib = 16
+	desired.Created = true
+	desired.SizeMib = 16
 	applyAndCutPower()
-	wantFileMiB(t, volumes.DiskPath(order.Uid), 16)
+	wantFileMiB(t, volumes.DiskPath(desired.Uid), 16)
 }
 
 // The record of a new size also syncs the file, but a volume that has had copies gets no such record.
 func TestGrownFileSurvivesPowerCut(t *testing.T) {
 	disk := testtier.NewDisk(t)
-	order := volumeOrder("1-1", 8, rawFormat)
+	desired := desiredVolume("1-1", 8, rawFormat)
 	volumes := newVolumeFixture(t, disk.Dir)
-	volumes.SetOrders(orderList(order), 1)
+	volumes.SetDesired(desiredList(desired), 1)
 
-	mustSucceed(t, volumes.growFile(order.Uid, 16<<20))
+	mustSucceed(t, volumes.growFile(desired.Uid, 16<<20))
 	powerCycle(disk)
 
-	wantFileMiB(t, volumes.DiskPath(order.Uid), 16)
+	wantFileMiB(t, volumes.DiskPath(desired.Uid), 16)
 }
 
 func TestOwnDiskSurvivesPowerCut(t *testing.T) {
 	disk := testtier.NewDisk(t)
-	order := ownOrder(rawFormat, 5)
+	desired := ownVolume(rawFormat, 5)
 
-	mustSucceed(t, newVolumeFixture(t, disk.Dir).Create(order, fillWith("formatted")))
+	mustSucceed(t, newVolumeFixture(t, disk.Dir).Create(desired, fillWith("formatted")))
 	powerCycle(disk)
 
 	volumes := newVolumeFixture(t, disk.Dir)
-	wantFilePrefix(t, volumes.DiskPath(order.Uid), "formatted")
-	volumes.wantLabelOf(order)
+	wantFilePrefix(t, volumes.DiskPath(desired.Uid), "formatted")
+	volumes.wantLabelOf(desired)
 }
 
 func TestEpochSurvivesPowerCut(t *testing.T) {
 	disk := testtier.NewDisk(t)
 	volumes := newVolumeFixture(t, disk.Dir)
-	mustSucceed(t, volumes.Create(ownOrder(rawFormat, 5), fillWith("data")))
-	moving := ownOrder(rawFormat, 9)
+	mustSucceed(t, volumes.Create(ownVolume(rawFormat, 5), fillWith("data")))
+	moving := ownVolume(rawFormat, 9)
 
 	mustSucceed(t, volumes.Claim(volumeMount(moving, false)))
 	powerCycle(disk)
@@ -114,16 +114,16 @@ func TestSnapshotSurvivesPowerCut(t *testing.T) {
 
 func TestReceivedDirectorySurvivesPowerCut(t *testing.T) {
 	disk := testtier.NewDisk(t)
-	order := ownOrder(directoryFormat, 5)
+	desired := ownVolume(directoryFormat, 5)
 	source := newVolumeFixture(t, t.TempDir())
-	mustSucceed(t, source.Create(order, FillDirectory))
-	from := source.DiskPath(order.Uid)
+	mustSucceed(t, source.Create(desired, FillDirectory))
+	from := source.DiskPath(desired.Uid)
 	mustSucceed(t, os.WriteFile(filepath.Join(from, "data.img"), []byte("received"), 0o600))
 	mustSucceed(t, os.Symlink("data.img", filepath.Join(from, "link")))
 	target := newVolumeFixture(t, disk.Dir)
 
-	mustSucceed(t, target.Import(arrivingOrder(order, 9, false), source.export(order), nil))
+	mustSucceed(t, target.Import(arrivingVolume(desired, 9, false), source.export(desired), nil))
 	powerCycle(disk)
 
-	wantFilePrefix(t, filepath.Join(target.DiskPath(order.Uid), "link"), "received")
+	wantFilePrefix(t, filepath.Join(target.DiskPath(desired.Uid), "link"), "received")
 }

@@ -112,7 +112,7 @@ func (v *Volumes) prepareRevert(
 	if err := v.AwaitBlockServers(ctx, mounts); err != nil {
 		return plan, err
 	}
-	orders, err := v.awaitAlone(ctx, mounts)
+	desiredVolumes, err := v.awaitAlone(ctx, mounts)
 	if err != nil {
 		return plan, err
 	}
@@ -132,14 +132,14 @@ func (v *Volumes) prepareRevert(
 
 	plan.ID = revertID(assignment.Uid, from.Index)
 	plan.Volumes = VolumesOf(assignment)
-	for i, order := range orders {
-		next := filepath.Join(dir, order.Uid+nextSuffix)
-		differs, err := v.prepareNextFile(ctx, snapshot, mounts[i].Disk, order, next)
+	for i, desired := range desiredVolumes {
+		next := filepath.Join(dir, desired.Uid+nextSuffix)
+		differs, err := v.prepareNextFile(ctx, snapshot, mounts[i].Disk, desired, next)
 		if err != nil {
 			return plan, err
 		}
 		if differs {
-			plan.Files = append(plan.Files, v.planReplacement(order, assignment, from))
+			plan.Files = append(plan.Files, v.planReplacement(desired, assignment, from))
 		}
 	}
 
@@ -152,15 +152,15 @@ func (v *Volumes) prepareRevert(
 
 // prepareNextFile durably writes a disk of a snapshot to the path next, and reports whether it differs from the volume.
 func (v *Volumes) prepareNextFile(
-	ctx context.Context, snapshot, disk string, order *logv1.VolumeOrder, next string,
+	ctx context.Context, snapshot, disk string, desired *logv1.DesiredVolume, next string,
 ) (differs bool, _ error) {
-	if err := v.loadDisk(ctx, snapshot, disk, order, next); err != nil {
+	if err := v.loadDisk(ctx, snapshot, disk, desired, next); err != nil {
 		return false, err
 	}
 
 	// A smaller file would count as shrunk.
-	present := v.DiskPath(order.Uid)
-	minSize := max(fileSize(present), v.recordedSize(order.Uid))
+	present := v.DiskPath(desired.Uid)
+	minSize := max(fileSize(present), v.recordedSize(desired.Uid))
 	if err := padFile(next, minSize); err != nil {
 		return false, err
 	}
@@ -171,8 +171,8 @@ func (v *Volumes) prepareNextFile(
 	}
 
 	// The label changes before the file, so that no crash leaves a new file whose mirrors count as equal.
-	if order.Replication != nil {
-		if err := v.markChanged(ctx, order.Uid, fileSize(next)); err != nil {
+	if desired.Replication != nil {
+		if err := v.markChanged(ctx, desired.Uid, fileSize(next)); err != nil {
 			return false, err
 		}
 	}
@@ -186,15 +186,15 @@ func (v *Volumes) markChanged(ctx context.Context, uid string, size int64) error
 	return blockserver.MarkChanged(ctx, v.dirOf(uid), uint64(size))
 }
 
-func (v *Volumes) planReplacement(order *logv1.VolumeOrder, assignment *logv1.Assignment, from *logv1.RestoreFrom) replacement {
-	before := v.orphanOf(order.Uid, "the snapshot "+from.Name+" has replaced these data")
+func (v *Volumes) planReplacement(desired *logv1.DesiredVolume, assignment *logv1.Assignment, from *logv1.RestoreFrom) replacement {
+	before := v.orphanOf(desired.Uid, "the snapshot "+from.Name+" has replaced these data")
 	before.VM = assignment.Name
 	before.VMUID = assignment.Uid
 	return replacement{
-		Volume:        order.Uid,
-		IsOwn:         order.Owner != "",
-		WasMissing:    !hostfs.Exists(v.DiskPath(order.Uid)),
-		WasReplicated: order.Replication != nil,
+		Volume:        desired.Uid,
+		IsOwn:         desired.Owner != "",
+		WasMissing:    !hostfs.Exists(v.DiskPath(desired.Uid)),
+		WasReplicated: desired.Replication != nil,
 		Before:        before,
 	}
 }
@@ -215,7 +215,7 @@ func (v *Volumes) applyRevert(vm string, plan revertPlan, mounts []*logv1.Volume
 		v.blockVolumes(plan)
 	}
 
-	v.applyOrders(uids...)
+	v.reconcileAll(uids...)
 	v.publishIfChanged()
 	return err
 }
@@ -270,14 +270,14 @@ func (v *Volumes) unreserveAll(mounts []*logv1.VolumeConfig) {
 var errMirrorsInSync = errors.New("its other copies are still in sync, and dropping them requires a quorum of the servers")
 
 // awaitAlone reserves all volumes as soon as their files may be replaced, and returns their newest orders.
-func (v *Volumes) awaitAlone(ctx context.Context, mounts []*logv1.VolumeConfig) ([]*logv1.VolumeOrder, error) {
+func (v *Volumes) awaitAlone(ctx context.Context, mounts []*logv1.VolumeConfig) ([]*logv1.DesiredVolume, error) {
 	ctx, cancel := context.WithTimeout(ctx, aloneTimeout)
 	defer cancel()
 
 	for {
-		orders, err := v.reserveAlone(mounts)
+		desiredVolumes, err := v.reserveAlone(mounts)
 		if !errors.Is(err, errMirrorsInSync) {
-			return orders, err
+			return desiredVolumes, err
 		}
 
 		select {
@@ -289,56 +289,56 @@ func (v *Volumes) awaitAlone(ctx context.Context, mounts []*logv1.VolumeConfig) 
 }
 
 // reserveAlone reserves all volumes and ends their sessions, or returns why the file of one can't be replaced now.
-func (v *Volumes) reserveAlone(mounts []*logv1.VolumeConfig) (orders []*logv1.VolumeOrder, _ error) {
+func (v *Volumes) reserveAlone(mounts []*logv1.VolumeConfig) (desiredVolumes []*logv1.DesiredVolume, _ error) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 
 	for _, mount := range mounts {
-		order := v.newestOrder(mount.Volume)
-		if err := v.ensureReplaceable(order); err != nil {
+		desired := v.newestDesired(mount.Volume)
+		if err := v.ensureReplaceable(desired); err != nil {
 			return nil, fmt.Errorf("can't replace the disk %s: %w", mount.Disk, err)
 		}
-		orders = append(orders, order)
+		desiredVolumes = append(desiredVolumes, desired)
 	}
 
-	for _, order := range orders {
-		v.busy[order.Uid] = busyReverting
-		v.syncServersOf(order.Uid)
+	for _, desired := range desiredVolumes {
+		v.busy[desired.Uid] = busyReverting
+		v.reconcileServersOf(desired.Uid)
 	}
-	return orders, nil
+	return desiredVolumes, nil
 }
 
 // ensureReplaceable applies the order of a volume, or returns why its file can't be replaced now. The only copy of a
 // volume may be missing or damaged, since that is a reason for a revert.
-func (v *Volumes) ensureReplaceable(order *logv1.VolumeOrder) error {
-	if v.isOpen(order.Uid) {
+func (v *Volumes) ensureReplaceable(desired *logv1.DesiredVolume) error {
+	if v.isOpen(desired.Uid) {
 		return errors.New("another VM still uses it")
 	}
-	if order.Replication != nil && !replica.MayReplace(order.Replication) {
+	if desired.Replication != nil && !replica.MayReplace(desired.Replication) {
 		return errMirrorsInSync
 	}
-	if err := v.checkUnused(order.Uid); err != nil {
+	if err := v.checkUnused(desired.Uid); err != nil {
 		return err
 	}
 
-	if order.Replication != nil {
-		if err := v.ensure(order); err != nil {
+	if desired.Replication != nil {
+		if err := v.ensure(desired); err != nil {
 			return err
 		}
 	}
 
 	switch {
-	case v.busy[order.Uid] != "":
-		return errors.New(v.busy[order.Uid])
-	case !v.exists(order.Uid):
-		return v.installWithoutData(order)
+	case v.busy[desired.Uid] != "":
+		return errors.New(v.busy[desired.Uid])
+	case !v.exists(desired.Uid):
+		return v.installWithoutData(desired)
 	}
-	return v.claim(order)
+	return v.claim(desired)
 }
 
 // installWithoutData creates the directory of a lost volume again. The volume stays missing until it gets a file.
-func (v *Volumes) installWithoutData(order *logv1.VolumeOrder) error {
-	tmp := v.dirOf(order.Uid) + tempSuffix
+func (v *Volumes) installWithoutData(desired *logv1.DesiredVolume) error {
+	tmp := v.dirOf(desired.Uid) + tempSuffix
 	defer removeTemporary(tmp)
 	if err := os.Mkdir(tmp, 0o700); err != nil {
 		return err
@@ -346,11 +346,11 @@ func (v *Volumes) installWithoutData(order *logv1.VolumeOrder) error {
 
 	// The label takes its size from a file, so a blank one exists for a moment.
 	blank := filepath.Join(tmp, volumeDisk)
-	fill := fillZeros(order)
+	fill := fillZeros(desired)
 	if err := fill(blank); err != nil {
 		return err
 	}
-	if err := writeMetadata(tmp, order); err != nil {
+	if err := writeMetadata(tmp, desired); err != nil {
 		return err
 	}
 	if err := os.Remove(blank); err != nil {
@@ -361,5 +361,5 @@ func (v *Volumes) installWithoutData(order *logv1.VolumeOrder) error {
 	if err := durable.SyncTree(tmp); err != nil {
 		return err
 	}
-	return durable.Rename(tmp, v.dirOf(order.Uid))
+	return durable.Rename(tmp, v.dirOf(desired.Uid))
 }

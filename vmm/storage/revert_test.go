@@ -20,7 +20,7 @@ import (
 type revertScene struct {
 	copyHost
 	vm         *logv1.Assignment
-	own, named *logv1.VolumeOrder
+	own, named *logv1.DesiredVolume
 	snapshot   string
 }
 
@@ -31,13 +31,13 @@ const wordOffset = 4096
 func newRevertScene(t *testing.T, state string) *revertScene {
 	s := &revertScene{
 		copyHost: copyHost{t: t, state: state},
-		own:      &logv1.VolumeOrder{Uid: "1-1", Name: "db.root.1-9", Owner: "1-9", Disk: "root", SizeMib: 2, Format: rawFormat},
-		named:    &logv1.VolumeOrder{Uid: "1-2", Name: "data", SizeMib: 2, Format: rawFormat},
+		own:      &logv1.DesiredVolume{Uid: "1-1", Name: "db.root.1-9", Owner: "1-9", Disk: "root", SizeMib: 2, Format: rawFormat},
+		named:    &logv1.DesiredVolume{Uid: "1-2", Name: "data", SizeMib: 2, Format: rawFormat},
 		snapshot: t.TempDir(),
 	}
 	s.vm = &logv1.Assignment{Uid: "1-9", Name: "db", Volumes: []*logv1.VolumeConfig{{Volume: s.own, Disk: "root"}, {Volume: s.named, Disk: "data"}}}
 	s.restartDaemon()
-	s.keep(s.own, s.named)
+	s.reconcile(s.own, s.named)
 	s.own.Created = true
 	s.named.Created = true
 
@@ -116,15 +116,15 @@ func (s *revertScene) revertCompletely() {
 func (s *revertScene) replicate(mirror *logv1.CopyPeer) {
 	for _, m := range s.vm.Volumes {
 		m.Volume.Format = rawFormat
-		m.Volume.Replication = &logv1.ReplicationOrder{Version: s.revision, Writer: true, Peers: []*logv1.CopyPeer{mirror}}
+		m.Volume.Replication = &logv1.DesiredReplication{Version: s.revision, Writer: true, Peers: []*logv1.CopyPeer{mirror}}
 	}
-	s.keep(s.own, s.named)
+	s.reconcile(s.own, s.named)
 }
 
 func TestRevertOrphansOnlyNamedVolumesAndKeepsTheirSize(t *testing.T) {
 	s := newRevertScene(t, t.TempDir())
 	s.named.SizeMib = 5
-	s.keep(s.own, s.named)
+	s.reconcile(s.own, s.named)
 	s.revertCompletely()
 
 	s.wantAll("saved")
@@ -172,7 +172,7 @@ func TestInterruptedRevertCoversAllVolumesOrNone(t *testing.T) {
 		}, "later", nil},
 		{"after the start has grown a volume", func(s *revertScene) {
 			s.named.SizeMib = 5
-			s.keep(s.own, s.named)
+			s.reconcile(s.own, s.named)
 		}, "later", nil},
 		{"while it is undone", func(s *revertScene) {
 			s.check(os.Rename(in(s, stageApplied, ""), in(s, stageUndone, "")))

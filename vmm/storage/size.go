@@ -98,18 +98,18 @@ func (v *Volumes) hasHadServer(uid string) bool {
 }
 
 // recordSize stores the size of an unused volume in its label, if its file has grown.
-func (v *Volumes) recordSize(order *logv1.VolumeOrder) error {
-	if isMirror(order) || v.hasHadServer(order.Uid) {
+func (v *Volumes) recordSize(desired *logv1.DesiredVolume) error {
+	if isMirror(desired) || v.hasHadServer(desired.Uid) {
 		return nil
 	}
 
-	recorded := v.recordedSize(order.Uid)
-	size, err := SizeToRecord(v.DiskPath(order.Uid), recorded)
+	recorded := v.recordedSize(desired.Uid)
+	size, err := SizeToRecord(v.DiskPath(desired.Uid), recorded)
 	if err != nil || size == recorded {
 		return err
 	}
 
-	err = v.storeSize(order.Uid, size)
+	err = v.storeSize(desired.Uid, size)
 	if errors.Is(err, blockserver.ErrServed) {
 		return nil // the first session is beginning
 	}
@@ -125,17 +125,17 @@ func (v *Volumes) storeSize(uid string, size int64) error {
 
 // keepIfShrunk moves the file of a named volume that is being removed to the orphaned files, if it has shrunk. The user
 // must delete such a volume to get a new one, and may still need its rest.
-func (v *Volumes) keepIfShrunk(order *logv1.VolumeOrder) error {
-	isNamed := order.Owner == ""
-	if !isNamed || v.checkRecordedSize(order.Uid) == nil {
+func (v *Volumes) keepIfShrunk(desired *logv1.DesiredVolume) error {
+	isNamed := desired.Owner == ""
+	if !isNamed || v.checkRecordedSize(desired.Uid) == nil {
 		return nil
 	}
 
-	path := v.DiskPath(order.Uid)
+	path := v.DiskPath(desired.Uid)
 	if hostfs.Usage(path) == 0 {
 		return nil
 	}
-	return v.orphans.Add(path, v.orphanOf(order.Uid, "the volume was deleted"))
+	return v.orphans.Add(path, v.orphanOf(desired.Uid, "the volume was deleted"))
 }
 
 // checkSize returns ErrShrunk if the orphaned disk in a directory is smaller than it was.

@@ -30,11 +30,11 @@ func sizeOf(t *testing.T, path string) int64 {
 }
 
 // wantShrunk fails unless the volume of an order is reported as shrunk, can't be used, and keeps its size.
-func (s *volumeFixture) wantShrunk(o *logv1.VolumeOrder, size int64) {
+func (s *volumeFixture) wantShrunk(o *logv1.DesiredVolume, size int64) {
 	s.t.Helper()
 	path := s.DiskPath(o.Uid)
-	s.SetOrders(orderList(o), s.revision+1)
-	s.RetryOrders()
+	s.SetDesired(desiredList(o), s.revision+1)
+	s.RetryReconcile()
 	if r := s.reportOf(o.Uid); r.Fault != logv1.FileFault_FILE_FAULT_SHRUNK || !strings.Contains(r.Error, path) {
 		s.t.Errorf("reported %v", r)
 	}
@@ -72,8 +72,8 @@ func TestShrunkVolumeIsLostUntilItsFileIsBack(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			state := t.TempDir()
 			s := newVolumeFixture(t, state)
-			o := volumeOrder("1-1", 8, c.format)
-			s.SetOrders(orderList(o), 1)
+			o := desiredVolume("1-1", 8, c.format)
+			s.SetDesired(desiredList(o), 1)
 			path := s.DiskPath(o.Uid)
 			whole, err := os.ReadFile(path)
 			if err != nil {
@@ -97,9 +97,9 @@ func TestShrunkVolumeIsLostUntilItsFileIsBack(t *testing.T) {
 
 func TestGrownVolumeMustKeepItsNewSize(t *testing.T) {
 	s := newVolumeFixture(t, t.TempDir())
-	s.SetOrders(orderList(volumeOrder("1-1", 8, rawFormat)), 1)
-	grown := volumeOrder("1-1", 16, rawFormat)
-	s.SetOrders(orderList(grown), 2)
+	s.SetDesired(desiredList(desiredVolume("1-1", 8, rawFormat)), 1)
+	grown := desiredVolume("1-1", 16, rawFormat)
+	s.SetDesired(desiredList(grown), 2)
 
 	resize(t, s.DiskPath("1-1"), 8<<20)
 	s.wantShrunk(grown, 8<<20)
@@ -107,7 +107,7 @@ func TestGrownVolumeMustKeepItsNewSize(t *testing.T) {
 
 func TestShrunkVolumeGetsNoFurtherReader(t *testing.T) {
 	s := newVolumeFixture(t, t.TempDir())
-	o := volumeOrder("1-1", 8, rawFormat)
+	o := desiredVolume("1-1", 8, rawFormat)
 	if _, err := s.Acquire("first", volumeMount(o, true)); err != nil {
 		t.Fatal(err)
 	}
@@ -118,11 +118,11 @@ func TestShrunkVolumeGetsNoFurtherReader(t *testing.T) {
 
 func TestShrunkVolumeGetsNoCopies(t *testing.T) {
 	s := newVolumeFixture(t, t.TempDir())
-	o := volumeOrder("1-1", 8, rawFormat)
-	s.SetOrders(orderList(o), 1)
+	o := desiredVolume("1-1", 8, rawFormat)
+	s.SetDesired(desiredList(o), 1)
 
 	resize(t, s.DiskPath(o.Uid), 1<<20)
-	o.Replication = &logv1.ReplicationOrder{Writer: true}
+	o.Replication = &logv1.DesiredReplication{Writer: true}
 	s.wantShrunk(o, 1<<20)
 	if blockserver.IsReplicated(s.dirOf(o.Uid)) {
 		t.Error("the volume has got a key")
@@ -131,7 +131,7 @@ func TestShrunkVolumeGetsNoCopies(t *testing.T) {
 
 func TestCopyThatIsSmallerThanItsLabelIsNotRead(t *testing.T) {
 	s := newVolumeFixture(t, t.TempDir())
-	s.SetOrders(orderList(volumeOrder("1-1", 8, rawFormat)), 1)
+	s.SetDesired(desiredList(desiredVolume("1-1", 8, rawFormat)), 1)
 	label := &logv1.CopyLabel{Session: &logv1.Incarnation{Index: 1}, SizeBytes: 8 << 20}
 	mustSucceed(t, os.Remove(filepath.Join(s.dirOf("1-1"), blockserver.LabelFile)))
 	if err := blockserver.CreateLabel(vfs.OS, s.dirOf("1-1"), label); err != nil {
@@ -147,14 +147,14 @@ func TestCopyThatIsSmallerThanItsLabelIsNotRead(t *testing.T) {
 func TestDeletionKeepsTheRestOfShrunkVolume(t *testing.T) {
 	s := newVolumeFixture(t, t.TempDir())
 	left := s.orphans()
-	o := volumeOrder("1-1", 8, rawFormat)
-	s.SetOrders(orderList(o), 1)
+	o := desiredVolume("1-1", 8, rawFormat)
+	s.SetDesired(desiredList(o), 1)
 	if err := os.WriteFile(s.DiskPath(o.Uid), []byte("the rest"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 
 	o.Remove = true
-	s.SetOrders(orderList(o), 2)
+	s.SetDesired(desiredList(o), 2)
 	list, err := left.List()
 	if err != nil || len(list) != 1 || s.exists(o.Uid) {
 		t.Fatalf("orphaned: %v, %v", list, err)
@@ -167,7 +167,7 @@ func TestDeletionKeepsTheRestOfShrunkVolume(t *testing.T) {
 func TestShrunkOrphanIsAttachedOnlyAfterItsUserHasExtendedIt(t *testing.T) {
 	for name, leave := range map[string]func(*volumeFixture, *Orphans) error{
 		"a volume that the cluster does not know": func(s *volumeFixture, _ *Orphans) error {
-			s.SetOrders(orderList(volumeOrder("1-1", 2, rawFormat)), 1)
+			s.SetDesired(desiredList(desiredVolume("1-1", 2, rawFormat)), 1)
 			return nil
 		},
 		"a disk of a VM": func(s *volumeFixture, left *Orphans) error {
@@ -184,15 +184,15 @@ func TestShrunkOrphanIsAttachedOnlyAfterItsUserHasExtendedIt(t *testing.T) {
 			if err := leave(s, left); err != nil {
 				t.Fatal(err)
 			}
-			s.SetOrders(nil, 2)
+			s.SetDesired(nil, 2)
 			list, err := left.List()
 			if err != nil || len(list) != 1 {
 				t.Fatalf("orphaned: %v, %v", list, err)
 			}
 			attach := func(mib uint64) error {
-				o := volumeOrder("1-2", mib, rawFormat)
+				o := desiredVolume("1-2", mib, rawFormat)
 				o.Written = true
-				s.SetOrders(orderList(o), s.revision+1)
+				s.SetDesired(desiredList(o), s.revision+1)
 				return left.Adopt(t.Context(), list[0].Id, o.Uid)
 			}
 

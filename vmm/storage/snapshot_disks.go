@@ -28,18 +28,18 @@ func (v *Volumes) SaveDisks(ctx context.Context, snapshot string, volumes []Open
 
 // loadDisk writes a disk of a snapshot to a new, durable file, with the size of an order. The volume
 // may have grown since the snapshot.
-func (v *Volumes) loadDisk(ctx context.Context, snapshot, disk string, order *logv1.VolumeOrder, path string) error {
+func (v *Volumes) loadDisk(ctx context.Context, snapshot, disk string, desired *logv1.DesiredVolume, path string) error {
 	saved := DiskPath(snapshot, disk)
 	if !hostfs.Exists(saved) {
 		return fmt.Errorf("the snapshot does not contain the disk %s of the VM", disk)
 	}
-	size := orderedBytes(order)
+	size := desiredBytes(desired)
 	if err := copyRaw(ctx, saved, path, size); err != nil {
 		return fmt.Errorf("copy the disk %s: %w", disk, err)
 	}
 
-	if order.Replication != nil && fileSize(path) > size { // the other copies would lack the rest
-		return fmt.Errorf("the disk %s has %d bytes in the snapshot, and only %d MiB in the VM", disk, fileSize(path), order.SizeMib)
+	if desired.Replication != nil && fileSize(path) > size { // the other copies would lack the rest
+		return fmt.Errorf("the disk %s has %d bytes in the snapshot, and only %d MiB in the VM", disk, fileSize(path), desired.SizeMib)
 	}
 
 	// The file gets the name of the volume by a rename, which must not survive a power cut without the data.

@@ -75,9 +75,9 @@ func MeasureShortage(dir string, before *logv1.DiskShortage) *logv1.DiskShortage
 }
 
 // reservedBytes returns how much of some bytes of a volume the cluster has reserved.
-func reservedBytes(order *logv1.VolumeOrder, bytes int64) int64 {
+func reservedBytes(desired *logv1.DesiredVolume, bytes int64) int64 {
 	const noOvercommit = 1000 // in thousandths
-	return bytes * noOvercommit / int64(max(order.OvercommitMilli, noOvercommit))
+	return bytes * noOvercommit / int64(max(desired.OvercommitMilli, noOvercommit))
 }
 
 // checkSpace returns an error unless bytes are free. Files are sparse, so the space is not reserved.

@@ -49,21 +49,21 @@ type Volumes struct {
 	revertsMu sync.Mutex // keeps the end of one revert from removing RevertsDir while another one begins
 
 	mu           sync.Mutex
-	revision     uint64                        // revision of orders
-	confirmed    bool                          // see ConfirmOrders
-	orders       map[string]*logv1.VolumeOrder // by volume
-	pending      map[string]bool               // volumes whose orders ApplyPending applies again
-	listed       map[string]listedVolume       // see inventory.go
-	open         map[string]map[string]bool    // by volume and VM; true if the VM writes
-	existed      map[string]bool               // volumes that have existed since the daemon started
-	busy         map[string]string             // by volume: why it is reserved
-	failed       map[string]string             // by volume: the last error
+	revision     uint64                          // revision of orders
+	confirmed    bool                            // see ConfirmDesired
+	desired      map[string]*logv1.DesiredVolume // by volume
+	pending      map[string]bool                 // volumes whose orders ApplyPending applies again
+	listed       map[string]listedVolume         // see inventory.go
+	open         map[string]map[string]bool      // by volume and VM; true if the VM writes
+	existed      map[string]bool                 // volumes that have existed since the daemon started
+	busy         map[string]string               // by volume: why it is reserved
+	failed       map[string]string               // by volume: the last error
 	lastReported *logv1.VolumeInventory
 
 	// These maps are by volume, and concern replicated volumes.
-	lastCopyID map[string]uint64             // the copy that existed refers to
-	guests     map[string]*guestServer       // of the VM that writes the volume
-	assigned   map[string]*logv1.VolumeOrder // from the assignment of that VM
+	lastCopyID map[string]uint64               // the copy that existed refers to
+	guests     map[string]*guestServer         // of the VM that writes the volume
+	assigned   map[string]*logv1.DesiredVolume // from the assignment of that VM
 }
 
 const (
@@ -84,10 +84,10 @@ const (
 // formatOrRaw returns a format, of which an unspecified one means raw.
 func formatOrRaw(format logv1.VolumeFormat) logv1.VolumeFormat { return max(format, rawFormat) }
 
-// orderedBytes returns the size that an order gives its volume.
-func orderedBytes(order *logv1.VolumeOrder) int64 { return int64(order.SizeMib) << 20 }
+// desiredBytes returns the size that an order gives its volume.
+func desiredBytes(desired *logv1.DesiredVolume) int64 { return int64(desired.SizeMib) << 20 }
 
-// RetryInterval is how often [Volumes.RetryOrders] should be called.
+// RetryInterval is how often [Volumes.RetryReconcile] should be called.
 const RetryInterval = 30 * time.Second
 
 // volumeRecord is volume.json, which describes a volume even without a cluster.
@@ -133,7 +133,7 @@ func NewVolumes(state, trash string, log *slog.Logger, observe func(*logv1.Volum
 
 		lastCopyID: map[string]uint64{},
 		guests:     map[string]*guestServer{},
-		assigned:   map[string]*logv1.VolumeOrder{},
+		assigned:   map[string]*logv1.DesiredVolume{},
 	}
 }
 
@@ -179,7 +179,7 @@ func missingError(path string) error {
 }
 
 // describe returns what users call the volume of an order.
-func describe(o *logv1.VolumeOrder) string {
+func describe(o *logv1.DesiredVolume) string {
 	if o.Owner != "" {
 		return "disk " + o.Disk
 	}

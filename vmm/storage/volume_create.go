@@ -38,96 +38,96 @@ func fillFile(write func(*os.File) error) Fill {
 
 // FillBlank returns the Fill of a volume that begins without content. No other code formats a volume that a container
 // mounts, and install is atomic, so such a volume has a complete file system from the moment that it exists.
-func FillBlank(ctx context.Context, order *logv1.VolumeOrder) Fill {
-	if !needsFileSystem(order) {
-		return fillZeros(order)
+func FillBlank(ctx context.Context, desired *logv1.DesiredVolume) Fill {
+	if !needsFileSystem(desired) {
+		return fillZeros(desired)
 	}
-	return fillFile(func(f *os.File) error { return ext4.Format(ctx, f, orderedBytes(order)) })
+	return fillFile(func(f *os.File) error { return ext4.Format(ctx, f, desiredBytes(desired)) })
 }
 
 // needsFileSystem reports whether a blank volume is formatted. A mirror gets the file system of its writer.
-func needsFileSystem(order *logv1.VolumeOrder) bool {
-	if isMirror(order) || order.Format == directoryFormat {
+func needsFileSystem(desired *logv1.DesiredVolume) bool {
+	if isMirror(desired) || desired.Format == directoryFormat {
 		return false
 	}
-	isMountable := order.Owner == "" || order.Disk == bootspec.WritableLayerDisk
-	return isMountable && orderedBytes(order) >= abi.MinFormattedBytes
+	isMountable := desired.Owner == "" || desired.Disk == bootspec.WritableLayerDisk
+	return isMountable && desiredBytes(desired) >= abi.MinFormattedBytes
 }
 
 // fillZeros returns the Fill of a disk that has only zeros, or of an empty directory.
-func fillZeros(order *logv1.VolumeOrder) Fill {
-	if order.Format == directoryFormat {
+func fillZeros(desired *logv1.DesiredVolume) Fill {
+	if desired.Format == directoryFormat {
 		return FillDirectory
 	}
-	return fillFile(func(f *os.File) error { return f.Truncate(orderedBytes(order)) })
+	return fillFile(func(f *os.File) error { return f.Truncate(desiredBytes(desired)) })
 }
 
 // IsNew reports whether a volume has never existed, and this host is to create it.
-func (v *Volumes) IsNew(o *logv1.VolumeOrder) bool {
+func (v *Volumes) IsNew(o *logv1.DesiredVolume) bool {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	return CheckUID(o.GetUid()) == nil && v.isNew(v.newestOrder(o))
+	return CheckUID(o.GetUid()) == nil && v.isNew(v.newestDesired(o))
 }
 
-func (v *Volumes) isNew(order *logv1.VolumeOrder) bool {
-	if order.Arriving || isMirror(order) {
+func (v *Volumes) isNew(desired *logv1.DesiredVolume) bool {
+	if desired.Arriving || isMirror(desired) {
 		return false
 	}
 
-	isCreated := order.Created || v.orders[order.Uid].GetCreated()
-	hasEverExisted := isCreated || v.hasExisted(order) || v.exists(order.Uid)
+	isCreated := desired.Created || v.desired[desired.Uid].GetCreated()
+	hasEverExisted := isCreated || v.hasExisted(desired) || v.exists(desired.Uid)
 	return !hasEverExisted
 }
 
 // Create creates the volume of an assignment's order, if it is new. Other volumes can be used while fill runs.
-func (v *Volumes) Create(assigned *logv1.VolumeOrder, fill Fill) error {
-	order, err := v.reserveNew(assigned)
+func (v *Volumes) Create(assigned *logv1.DesiredVolume, fill Fill) error {
+	desired, err := v.reserveNew(assigned)
 	if err != nil {
 		return err
 	}
-	if order == nil {
+	if desired == nil {
 		return nil // the volume is not new
 	}
-	defer v.unreserve(order.Uid)
+	defer v.unreserve(desired.Uid)
 
-	err = v.install(order, func(path string) error {
+	err = v.install(desired, func(path string) error {
 		if err := fill(path); err != nil {
 			return err
 		}
-		return fitToOrder(path, order)
+		return fitToDesired(path, desired)
 	})
 	if err != nil {
-		return WrapDiskFull(fmt.Errorf("create the %s: %w", describe(order), err), ErrDiskFull)
+		return WrapDiskFull(fmt.Errorf("create the %s: %w", describe(desired), err), ErrDiskFull)
 	}
 	return nil
 }
 
 // reserveNew reserves a new volume, and returns its newest order. The order is nil if the volume is not new.
-func (v *Volumes) reserveNew(assigned *logv1.VolumeOrder) (*logv1.VolumeOrder, error) {
+func (v *Volumes) reserveNew(assigned *logv1.DesiredVolume) (*logv1.DesiredVolume, error) {
 	if err := CheckUID(assigned.GetUid()); err != nil {
 		return nil, err
 	}
 	v.mu.Lock()
 	defer v.mu.Unlock()
 
-	order := v.newestOrder(assigned)
-	listed := v.orders[order.Uid]
+	desired := v.newestDesired(assigned)
+	listed := v.desired[desired.Uid]
 	switch {
-	case !v.isNew(order):
+	case !v.isNew(desired):
 		return nil, nil
-	case listed.GetRemove() && listed.CopyId == order.CopyId: // no later order would remove it
-		return nil, fmt.Errorf("the %s was deleted", describe(order))
-	case v.busy[order.Uid] != "":
-		return nil, fmt.Errorf("can't create the %s: %s", describe(order), v.busy[order.Uid])
+	case listed.GetRemove() && listed.CopyId == desired.CopyId: // no later order would remove it
+		return nil, fmt.Errorf("the %s was deleted", describe(desired))
+	case v.busy[desired.Uid] != "":
+		return nil, fmt.Errorf("can't create the %s: %s", describe(desired), v.busy[desired.Uid])
 	}
 
-	v.busy[order.Uid] = "the volume is being created"
-	return order, nil
+	v.busy[desired.Uid] = "the volume is being created"
+	return desired, nil
 }
 
-// fitToOrder gives the file of a new volume its owner and its size.
-func fitToOrder(path string, order *logv1.VolumeOrder) error {
-	if order.Format == directoryFormat {
+// fitToDesired gives the file of a new volume its owner and its size.
+func fitToDesired(path string, desired *logv1.DesiredVolume) error {
+	if desired.Format == directoryFormat {
 		return nil
 	}
 
@@ -142,22 +142,22 @@ func fitToOrder(path string, order *logv1.VolumeOrder) error {
 		return err
 	}
 
-	size := orderedBytes(order)
+	size := desiredBytes(desired)
 	if info.Size() < size {
 		return os.Truncate(path, size)
 	}
-	if info.Size() > size && order.Replication != nil { // the other copies would lack the rest
+	if info.Size() > size && desired.Replication != nil { // the other copies would lack the rest
 		return fmt.Errorf("the file has %d MiB, and the flake or the spec has %d: correct the volume's size",
-			ceilMiB(info.Size()), order.SizeMib)
+			ceilMiB(info.Size()), desired.SizeMib)
 	}
 	return nil
 }
 
 // install atomically creates the directory of a volume. A crash before the rename leaves only a temporary directory,
 // which Recover removes.
-func (v *Volumes) install(order *logv1.VolumeOrder, fill Fill) error {
+func (v *Volumes) install(desired *logv1.DesiredVolume, fill Fill) error {
 	// A locked directory belongs to a creation that is still running. Any other is the rest of an earlier attempt.
-	tmp := v.dirOf(order.Uid) + tempSuffix
+	tmp := v.dirOf(desired.Uid) + tempSuffix
 	if err := CheckDirUnlocked(tmp); errors.Is(err, ErrInUse) {
 		return err
 	}
@@ -178,7 +178,7 @@ func (v *Volumes) install(order *logv1.VolumeOrder, fill Fill) error {
 	if err := fill(filepath.Join(tmp, volumeDisk)); err != nil {
 		return err
 	}
-	if err := writeMetadata(tmp, order); err != nil {
+	if err := writeMetadata(tmp, desired); err != nil {
 		return err
 	}
 
@@ -192,18 +192,18 @@ func (v *Volumes) install(order *logv1.VolumeOrder, fill Fill) error {
 	if err := durable.SyncDir(tmp); err != nil {
 		return err
 	}
-	return durable.Rename(tmp, v.dirOf(order.Uid))
+	return durable.Rename(tmp, v.dirOf(desired.Uid))
 }
 
 // writeMetadata adds all other files to the data of a new volume. The caller syncs the label and the record.
-func writeMetadata(dir string, order *logv1.VolumeOrder) error {
+func writeMetadata(dir string, desired *logv1.DesiredVolume) error {
 	info, err := os.Lstat(filepath.Join(dir, volumeDisk))
 	if err != nil {
 		return err
 	}
 
-	label := firstLabel(order)
-	if !info.IsDir() && !isMirror(order) {
+	label := firstLabel(desired)
+	if !info.IsDir() && !isMirror(desired) {
 		label.SizeBytes = uint64(info.Size())
 	}
 
@@ -217,13 +217,13 @@ func writeMetadata(dir string, order *logv1.VolumeOrder) error {
 
 	record, err := json.Marshal(volumeRecord{
 		Version:  recordVersion,
-		UID:      order.Uid,
-		Name:     order.Name,
-		Format:   order.Format,
-		CopyID:   order.CopyId,
-		Arriving: order.Arriving,
-		Owner:    order.Owner,
-		Disk:     order.Disk,
+		UID:      desired.Uid,
+		Name:     desired.Name,
+		Format:   desired.Format,
+		CopyID:   desired.CopyId,
+		Arriving: desired.Arriving,
+		Owner:    desired.Owner,
+		Disk:     desired.Disk,
 	})
 	if err != nil {
 		return err
@@ -232,7 +232,7 @@ func writeMetadata(dir string, order *logv1.VolumeOrder) error {
 		return err
 	}
 
-	if order.Replication == nil {
+	if desired.Replication == nil {
 		return nil
 	}
 	return blockserver.CreateKey(vfs.OS, dir)

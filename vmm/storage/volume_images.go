@@ -13,7 +13,7 @@ import (
 // A Nix runner creates its images itself. This file turns such files into volumes, without copying them.
 
 // CheckImageFits returns an error if a file is larger than its volume, because a move or a mirror would lack the rest.
-func CheckImageFits(o *logv1.VolumeOrder, file string) error {
+func CheckImageFits(o *logv1.DesiredVolume, file string) error {
 	size, isRegular := regularSize(file)
 	if !isRegular {
 		return nil
@@ -30,7 +30,7 @@ func checkSizeFits(name string, bytes int64, sizeMib uint64) error {
 
 // CreateFromImage moves a file into a new volume. The file keeps its name until the volume is durable, so a crash
 // leaves the data under one name or both.
-func (v *Volumes) CreateFromImage(o *logv1.VolumeOrder, file string) error {
+func (v *Volumes) CreateFromImage(o *logv1.DesiredVolume, file string) error {
 	if err := CheckImageFits(o, file); err != nil {
 		return err
 	}
@@ -88,7 +88,7 @@ func (v *Volumes) ReplaceImage(uid, file string) error {
 	if err != nil {
 		return err
 	}
-	sizeMib := max(v.orders[uid].GetSizeMib(), uint64(previous.Size())>>20)
+	sizeMib := max(v.desired[uid].GetSizeMib(), uint64(previous.Size())>>20)
 	if err := checkSizeFits(filepath.Base(file), info.Size(), sizeMib); err != nil {
 		return err
 	}
@@ -105,10 +105,10 @@ func (v *Volumes) HasDiskOf(vm, disk string) bool {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 
-	for _, order := range v.orders {
-		isThatDisk := order.Owner == vm && order.Disk == disk
-		isWanted := isThatDisk && !order.Remove
-		if isWanted && v.exists(order.Uid) {
+	for _, desired := range v.desired {
+		isThatDisk := desired.Owner == vm && desired.Disk == disk
+		isWanted := isThatDisk && !desired.Remove
+		if isWanted && v.exists(desired.Uid) {
 			return true
 		}
 	}

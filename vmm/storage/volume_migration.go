@@ -9,7 +9,7 @@ import (
 )
 
 // createIncoming creates an empty volume, marked as arriving, for a live migration to fill.
-func (v *Volumes) createIncoming(o *logv1.VolumeOrder) error {
+func (v *Volumes) createIncoming(o *logv1.DesiredVolume) error {
 	if err := v.prepareArrival(o); err != nil {
 		return err
 	}
@@ -17,32 +17,32 @@ func (v *Volumes) createIncoming(o *logv1.VolumeOrder) error {
 }
 
 // prepareArrival checks that an arriving volume is still expected, and removes the rest of an earlier move.
-func (v *Volumes) prepareArrival(order *logv1.VolumeOrder) error {
+func (v *Volumes) prepareArrival(desired *logv1.DesiredVolume) error {
 	// The migration may have ended before this action runs. Only a volume list from after its start can
 	// show that. With an older list, the removal is still to come.
-	listed := v.orders[order.Uid]
-	isListNewer := v.revision >= order.CopyId // Copy is the log index of the migration
-	isExpected := listed.GetArriving() && listed.CopyId == order.CopyId && !listed.Remove
+	listed := v.desired[desired.Uid]
+	isListNewer := v.revision >= desired.CopyId // Copy is the log index of the migration
+	isExpected := listed.GetArriving() && listed.CopyId == desired.CopyId && !listed.Remove
 	if isListNewer && !isExpected {
 		return errors.New("this host does not expect the volume any more, because the migration has ended")
 	}
-	if !v.exists(order.Uid) {
+	if !v.exists(desired.Uid) {
 		return nil
 	}
 
-	record, err := v.readRecord(order.Uid)
+	record, err := v.readRecord(desired.Uid)
 	switch {
 	case err != nil:
 		return err
 	case !record.Arriving:
 		return fmt.Errorf("this host already has a volume with this uid in %s, which is not in the cluster's state: "+
-			"attach or delete it ('blixard disk list --orphaned'), and try again", v.dirOf(order.Uid))
-	case v.isOpen(order.Uid):
+			"attach or delete it ('blixard disk list --orphaned'), and try again", v.dirOf(desired.Uid))
+	case v.isOpen(desired.Uid):
 		return fmt.Errorf("the copy of migration %d is still open", record.CopyID)
 	}
 
 	// This copy has never become the volume.
-	return v.discard(order.Uid)
+	return v.discard(desired.Uid)
 }
 
 // checkIncomingSpace returns an error unless the space that the arriving volumes reserve is free.
@@ -50,7 +50,7 @@ func (v *Volumes) checkIncomingSpace(mounts []*logv1.VolumeConfig) error {
 	var bytes int64
 	for _, mount := range mounts {
 		if mount.GetVolume().GetArriving() {
-			bytes += reservedBytes(mount.Volume, orderedBytes(mount.Volume))
+			bytes += reservedBytes(mount.Volume, desiredBytes(mount.Volume))
 		}
 	}
 	if bytes == 0 {
@@ -60,21 +60,21 @@ func (v *Volumes) checkIncomingSpace(mounts []*logv1.VolumeConfig) error {
 }
 
 // claim makes an existing file the volume of an order: it stores the epoch, and clears the arriving mark.
-func (v *Volumes) claim(order *logv1.VolumeOrder) error {
-	record, err := v.readRecord(order.Uid)
+func (v *Volumes) claim(desired *logv1.DesiredVolume) error {
+	record, err := v.readRecord(desired.Uid)
 	switch {
 	case err != nil:
 		return err
-	case record.CopyID != order.CopyId && record.Arriving:
-		return fmt.Errorf("%s has an incomplete copy of migration %d, which is not used as the volume", v.dirOf(order.Uid), record.CopyID)
-	case record.CopyID != order.CopyId:
+	case record.CopyID != desired.CopyId && record.Arriving:
+		return fmt.Errorf("%s has an incomplete copy of migration %d, which is not used as the volume", v.dirOf(desired.Uid), record.CopyID)
+	case record.CopyID != desired.CopyId:
 		return errOtherCopy
 	}
 
 	// The epoch is durable before the mark is cleared, because the source then deletes its file and its label. After a
 	// crash between the two steps, the source still has both.
-	if order.Replication == nil {
-		if err := v.storeEpoch(order); err != nil {
+	if desired.Replication == nil {
+		if err := v.storeEpoch(desired); err != nil {
 			return err
 		}
 	}
@@ -84,15 +84,15 @@ func (v *Volumes) claim(order *logv1.VolumeOrder) error {
 
 	// A volume from a backup gets its name and its owner after its data. Users and a restored cluster find the file by them.
 	if record.Owner == "" {
-		claimed.Name = order.Name
-		claimed.Owner = order.Owner
-		claimed.Disk = order.Disk
+		claimed.Name = desired.Name
+		claimed.Owner = desired.Owner
+		claimed.Disk = desired.Disk
 	}
 
 	if claimed == record {
 		return nil
 	}
-	return vmdir.WriteJSON(v.dirOf(order.Uid), volumeFile, claimed)
+	return vmdir.WriteJSON(v.dirOf(desired.Uid), volumeFile, claimed)
 }
 
 // Claim labels the volumes of a moving VM with the epochs of their orders, and clears their arriving marks. The source
@@ -103,12 +103,12 @@ func (v *Volumes) Claim(mounts []*logv1.VolumeConfig) error {
 	defer v.report(uidsOf(mounts)...)
 
 	for _, mount := range mounts {
-		order := v.newestOrder(mount.GetVolume())
-		if !v.Has(order.GetUid()) {
+		desired := v.newestDesired(mount.GetVolume())
+		if !v.Has(desired.GetUid()) {
 			continue
 		}
-		if err := v.claim(order); err != nil {
-			return fmt.Errorf("%s: %w", describe(order), err)
+		if err := v.claim(desired); err != nil {
+			return fmt.Errorf("%s: %w", describe(desired), err)
 		}
 	}
 	return nil

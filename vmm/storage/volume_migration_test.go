@@ -7,17 +7,17 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// arrivingOrder returns the order for a copy of o that arrives by a migration.
-func arrivingOrder(o *logv1.VolumeOrder, migration uint64, remove bool) *logv1.VolumeOrder {
-	return &logv1.VolumeOrder{Uid: o.Uid, Name: o.Name, Format: o.Format, SizeMib: o.SizeMib, CopyId: migration, Arriving: true, Remove: remove}
+// arrivingVolume returns the order for a copy of o that arrives by a migration.
+func arrivingVolume(o *logv1.DesiredVolume, migration uint64, remove bool) *logv1.DesiredVolume {
+	return &logv1.DesiredVolume{Uid: o.Uid, Name: o.Name, Format: o.Format, SizeMib: o.SizeMib, CopyId: migration, Arriving: true, Remove: remove}
 }
 
-func confirmedOrder(o *logv1.VolumeOrder, migration uint64) *logv1.VolumeOrder {
-	return &logv1.VolumeOrder{Uid: o.Uid, Name: o.Name, Format: o.Format, SizeMib: o.SizeMib, CopyId: migration, Created: true}
+func confirmedVolume(o *logv1.DesiredVolume, migration uint64) *logv1.DesiredVolume {
+	return &logv1.DesiredVolume{Uid: o.Uid, Name: o.Name, Format: o.Format, SizeMib: o.SizeMib, CopyId: migration, Created: true}
 }
 
-func removeOrder(o *logv1.VolumeOrder, migration uint64) *logv1.VolumeOrder {
-	o = confirmedOrder(o, migration)
+func removedVolume(o *logv1.DesiredVolume, migration uint64) *logv1.DesiredVolume {
+	o = confirmedVolume(o, migration)
 	o.Remove = true
 	return o
 }
@@ -27,9 +27,9 @@ func removeOrder(o *logv1.VolumeOrder, migration uint64) *logv1.VolumeOrder {
 func TestArrivingVolumeIsUnusableUntilConfirmed(t *testing.T) {
 	state := t.TempDir()
 	s := newVolumeFixture(t, state)
-	o := volumeOrder("1-1", 16, rawFormat)
+	o := desiredVolume("1-1", 16, rawFormat)
 	incoming := func(migration uint64) error {
-		_, err := s.Acquire("a", volumeMount(arrivingOrder(o, migration, false), false))
+		_, err := s.Acquire("a", volumeMount(arrivingVolume(o, migration, false), false))
 		return err
 	}
 	refused := func(what, why string, err error) {
@@ -46,20 +46,20 @@ func TestArrivingVolumeIsUnusableUntilConfirmed(t *testing.T) {
 		t.Fatal(r)
 	}
 	// After the migration has ended, a late Receive is rejected.
-	s.SetOrders(orderList(arrivingOrder(o, 10, true)), 12)
+	s.SetDesired(desiredList(arrivingVolume(o, 10, true)), 12)
 	if r := s.reportOf("1-1"); !r.Absent {
 		t.Fatal(r)
 	}
 	refused("it comes after its end", "has ended", incoming(10))
 
-	s.SetOrders(orderList(arrivingOrder(o, 20, false)), 20)
+	s.SetDesired(desiredList(arrivingVolume(o, 20, false)), 20)
 	if r := s.reportOf("1-1"); !r.Absent {
 		t.Fatal("it is made before its VM comes: ", r)
 	}
 	if err := incoming(20); err != nil {
 		t.Fatal(err)
 	}
-	s.SetOrders(orderList(arrivingOrder(o, 20, true)), 22)
+	s.SetDesired(desiredList(arrivingVolume(o, 20, true)), 22)
 	if r := s.reportOf("1-1"); !r.Arriving || !strings.Contains(r.Error, "has it open") {
 		t.Fatal(r)
 	}
@@ -68,33 +68,33 @@ func TestArrivingVolumeIsUnusableUntilConfirmed(t *testing.T) {
 	if r := s.reportOf("1-1"); !r.Arriving || r.CopyId != 20 {
 		t.Fatal(r)
 	}
-	_, err := s.Acquire("b", volumeMount(confirmedOrder(o, 0), false))
+	_, err := s.Acquire("b", volumeMount(confirmedVolume(o, 0), false))
 	refused("a VM starts with it", "incomplete copy", err)
-	s.SetOrders(orderList(confirmedOrder(o, 7)), 23)
-	refused("it is the volume of another time", "incomplete copy", s.Claim(volumeMount(confirmedOrder(o, 7), false)))
+	s.SetDesired(desiredList(confirmedVolume(o, 7)), 23)
+	refused("it is the volume of another time", "incomplete copy", s.Claim(volumeMount(confirmedVolume(o, 7), false)))
 	if r := s.reportOf("1-1"); !r.Arriving || r.Error == "" {
 		t.Fatal(r)
 	}
 	// The cluster confirms the arrival.
-	s.SetOrders(orderList(confirmedOrder(o, 20)), 24)
+	s.SetDesired(desiredList(confirmedVolume(o, 20)), 24)
 	if r := s.reportOf("1-1"); r.Arriving || r.CopyId != 20 || r.Error != "" {
 		t.Fatal(r)
 	}
 	// Orders for another copy, or for an arriving copy, do not remove the volume.
-	s.SetOrders(orderList(removeOrder(o, 0)), 25)
-	s.SetOrders(orderList(arrivingOrder(o, 20, true)), 26)
-	s.SetOrders(orderList(removeOrder(o, 21)), 27)
+	s.SetDesired(desiredList(removedVolume(o, 0)), 25)
+	s.SetDesired(desiredList(arrivingVolume(o, 20, true)), 26)
+	s.SetDesired(desiredList(removedVolume(o, 21)), 27)
 	if r := s.reportOf("1-1"); r.Absent {
 		t.Fatal("the volume is gone")
 	}
-	s.SetOrders(orderList(arrivingOrder(o, 30, false)), 30)
+	s.SetDesired(desiredList(arrivingVolume(o, 30, false)), 30)
 	refused("it comes where one is that nobody knows", "attach or delete it", incoming(30))
-	s.SetOrders(orderList(removeOrder(o, 20)), 31)
+	s.SetDesired(desiredList(removedVolume(o, 20)), 31)
 	if r := s.reportOf("1-1"); !r.Absent {
 		t.Fatal(r)
 	}
-	big := arrivingOrder(volumeOrder("1-2", 1<<32, rawFormat), 40, false)
-	s.SetOrders(orderList(big), 40)
+	big := arrivingVolume(desiredVolume("1-2", 1<<32, rawFormat), 40, false)
+	s.SetDesired(desiredList(big), 40)
 	_, err = s.Acquire("a", volumeMount(big, false))
 	refused("it has room for 4 PiB", "not enough disk space", err)
 	if r := s.reportOf("1-2"); !r.Absent {
@@ -103,10 +103,10 @@ func TestArrivingVolumeIsUnusableUntilConfirmed(t *testing.T) {
 }
 
 // Seed 2000547: an update removed the volume between the switch and the takeover, and the guest wrote an unlabelled file.
-func TestOpenVolumeOutsideTheAssignmentIsClaimedByItsOrder(t *testing.T) {
+func TestOpenVolumeOutsideTheAssignmentIsClaimedByItsDesiredState(t *testing.T) {
 	s := newVolumeFixture(t, t.TempDir())
-	order := volumeOrder("1-1", 16, rawFormat)
-	mounts := volumeMount(arrivingOrder(order, 10, false), false)
+	desired := desiredVolume("1-1", 16, rawFormat)
+	mounts := volumeMount(arrivingVolume(desired, 10, false), false)
 	_, err := s.AcquireIncoming("a", mounts)
 	mustSucceed(t, err)
 	open := VolumesOf(&logv1.Assignment{Volumes: mounts})
@@ -116,6 +116,6 @@ func TestOpenVolumeOutsideTheAssignmentIsClaimedByItsOrder(t *testing.T) {
 		t.Error("the guest may run with an unconfirmed volume")
 	}
 
-	s.SetOrders(orderList(confirmedOrder(order, 10)), 12)
+	s.SetDesired(desiredList(confirmedVolume(desired, 10)), 12)
 	mustSucceed(t, s.CheckClaimed(open))
 }

@@ -31,29 +31,29 @@ func (v *Volumes) HandOver(assignment *logv1.Assignment) ([]OpenVolume, error) {
 
 // checkMovable applies the order of a volume, and returns why it can't be sent now. isCreated is false for an own disk that
 // no start has created yet.
-func (v *Volumes) checkMovable(assigned *logv1.VolumeOrder) (isCreated bool, err error) {
+func (v *Volumes) checkMovable(assigned *logv1.DesiredVolume) (isCreated bool, err error) {
 	if err := CheckUID(assigned.GetUid()); err != nil {
 		return false, err
 	}
 	v.mu.Lock()
 	defer v.mu.Unlock()
 
-	order := v.newestOrder(assigned)
+	desired := v.newestDesired(assigned)
 	switch {
-	case v.busy[order.Uid] != "":
-		return false, errors.New(v.busy[order.Uid])
-	case v.isOpen(order.Uid):
+	case v.busy[desired.Uid] != "":
+		return false, errors.New(v.busy[desired.Uid])
+	case v.isOpen(desired.Uid):
 		return false, errors.New("a VM still has the volume open")
-	case v.isNew(order) && order.TakeOver != "":
-		return false, fmt.Errorf("%s was not taken over yet", order.TakeOver)
-	case v.isNew(order) && order.Owner != "":
+	case v.isNew(desired) && desired.TakeOver != "":
+		return false, fmt.Errorf("%s was not taken over yet", desired.TakeOver)
+	case v.isNew(desired) && desired.Owner != "":
 		return false, nil
 	}
 
-	if err := v.ensure(order); err != nil {
+	if err := v.ensure(desired); err != nil {
 		return false, err
 	}
-	return true, v.checkUnused(order.Uid)
+	return true, v.checkUnused(desired.Uid)
 }
 
 // Export writes a volume that HandOver has returned. verify is called before the end is written, and returns an error if
@@ -97,31 +97,31 @@ func (v *Volumes) checkExportable(uid string, verify func() error) (logv1.Volume
 }
 
 // Import atomically creates an arriving volume from the stream of Export.
-func (v *Volumes) Import(order *logv1.VolumeOrder, r io.Reader, runner *NixDirectory) error {
+func (v *Volumes) Import(desired *logv1.DesiredVolume, r io.Reader, runner *NixDirectory) error {
 	buffered := bufio.NewReader(r)
 	next := partReader(buffered)
 	first, err := next()
 	if err != nil {
 		return err
 	}
-	hasNeverExisted := first.GetEnd() != nil && !order.Created
+	hasNeverExisted := first.GetEnd() != nil && !desired.Created
 	if hasNeverExisted {
 		return nil
 	}
 
 	header := first.GetHeader()
-	if err := v.checkHeader(header, order); err != nil {
+	if err := v.checkHeader(header, desired); err != nil {
 		return err
 	}
-	if err := v.reserveArrival(order); err != nil {
+	if err := v.reserveArrival(desired); err != nil {
 		return err
 	}
-	defer v.finishArrival(order)
+	defer v.finishArrival(desired)
 
-	if order.Format != directoryFormat {
-		return v.install(order, fillFromStream(header, next))
+	if desired.Format != directoryFormat {
+		return v.install(desired, fillFromStream(header, next))
 	}
-	return v.install(order, func(path string) error {
+	return v.install(desired, func(path string) error {
 		if err := FillDirectory(path); err != nil {
 			return err
 		}
@@ -129,33 +129,33 @@ func (v *Volumes) Import(order *logv1.VolumeOrder, r io.Reader, runner *NixDirec
 	})
 }
 
-func (v *Volumes) reserveArrival(order *logv1.VolumeOrder) error {
-	if err := CheckUID(order.Uid); err != nil {
+func (v *Volumes) reserveArrival(desired *logv1.DesiredVolume) error {
+	if err := CheckUID(desired.Uid); err != nil {
 		return err
 	}
 	v.mu.Lock()
 	defer v.mu.Unlock()
 
-	if why := v.busy[order.Uid]; why != "" {
+	if why := v.busy[desired.Uid]; why != "" {
 		return errors.New(why)
 	}
-	if err := v.prepareArrival(order); err != nil {
+	if err := v.prepareArrival(desired); err != nil {
 		return err
 	}
-	v.busy[order.Uid] = "the volume is being copied to this host"
+	v.busy[desired.Uid] = "the volume is being copied to this host"
 	return nil
 }
 
 // finishArrival ends the reservation. If the move has ended meanwhile, the cluster may already have seen the copy as
 // removed, so no order would remove it.
-func (v *Volumes) finishArrival(order *logv1.VolumeOrder) {
+func (v *Volumes) finishArrival(desired *logv1.DesiredVolume) {
 	v.mu.Lock()
-	isListNewer := v.revision >= order.CopyId
-	hasMoveEnded := isListNewer && v.orders[order.Uid].GetCopyId() != order.CopyId
-	if hasMoveEnded && v.exists(order.Uid) {
-		warnIfError(v.log, "failed to remove the copy of a move that has ended", v.discard(order.Uid))
+	isListNewer := v.revision >= desired.CopyId
+	hasMoveEnded := isListNewer && v.desired[desired.Uid].GetCopyId() != desired.CopyId
+	if hasMoveEnded && v.exists(desired.Uid) {
+		warnIfError(v.log, "failed to remove the copy of a move that has ended", v.discard(desired.Uid))
 	}
 	v.mu.Unlock()
 
-	v.unreserve(order.Uid)
+	v.unreserve(desired.Uid)
 }

@@ -11,7 +11,7 @@ import (
 )
 
 // export hands a volume over, and returns its stream.
-func (s *volumeFixture) export(o *logv1.VolumeOrder) *bytes.Buffer {
+func (s *volumeFixture) export(o *logv1.DesiredVolume) *bytes.Buffer {
 	s.t.Helper()
 	leaving, err := s.HandOver(&logv1.Assignment{Volumes: volumeMount(o, false)})
 	mustSucceed(s.t, err)
@@ -36,8 +36,8 @@ func TestMovedVolumeIsCompleteOrAbsent(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			source := newVolumeFixture(t, t.TempDir())
 			target := newVolumeFixture(t, t.TempDir())
-			o := ownOrder(c.format, 5)
-			arriving := arrivingOrder(o, 9, false)
+			o := ownVolume(c.format, 5)
+			arriving := arrivingVolume(o, 9, false)
 			mustSucceed(t, source.Create(o, c.fill))
 			stream := source.export(o).Bytes()
 
@@ -59,8 +59,8 @@ func TestMovedVolumeIsCompleteOrAbsent(t *testing.T) {
 func TestOnlyAVolumeThatHasNeverExistedMovesWithoutAFile(t *testing.T) {
 	source := newVolumeFixture(t, t.TempDir())
 	target := newVolumeFixture(t, t.TempDir())
-	o := ownOrder(rawFormat, 5)
-	arriving := arrivingOrder(o, 9, false)
+	o := ownVolume(rawFormat, 5)
+	arriving := arrivingVolume(o, 9, false)
 	if err := target.Import(arriving, source.export(o), nil); err != nil || target.Has(o.Uid) {
 		t.Errorf("the move has failed, or has created a blank disk: %v", err)
 	}
@@ -79,17 +79,17 @@ func TestOnlyAVolumeThatHasNeverExistedMovesWithoutAFile(t *testing.T) {
 func TestMoveThatEndsDuringTheTransferLeavesNothing(t *testing.T) {
 	source := newVolumeFixture(t, t.TempDir())
 	target := newVolumeFixture(t, t.TempDir())
-	o := ownOrder(rawFormat, 5)
+	o := ownVolume(rawFormat, 5)
 	mustSucceed(t, source.Create(o, fillWith("data")))
 	stream := source.export(o)
 
 	r, w := io.Pipe()
 	go func() {
 		w.Write(stream.Next(stream.Len() - 1))
-		target.SetOrders(nil, 12)
+		target.SetDesired(nil, 12)
 		w.Write(stream.Bytes())
 	}()
-	mustSucceed(t, target.Import(arrivingOrder(o, 9, false), r, nil))
+	mustSucceed(t, target.Import(arrivingVolume(o, 9, false), r, nil))
 
 	if target.Has(o.Uid) {
 		t.Error("the arriving copy remains")

@@ -21,8 +21,8 @@ import (
 // newest list, and makes the volumes match it. An order that can't be applied now is pending or has failed, and is
 // applied again later.
 
-// SetOrders takes a list of orders unless it is outdated, applies those that are new or have failed, and reports the inventory.
-func (v *Volumes) SetOrders(orders []*logv1.VolumeOrder, revision uint64) {
+// SetDesired takes a list of orders unless it is outdated, applies those that are new or have failed, and reports the inventory.
+func (v *Volumes) SetDesired(desiredVolumes []*logv1.DesiredVolume, revision uint64) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	if revision < v.revision {
@@ -30,53 +30,53 @@ func (v *Volumes) SetOrders(orders []*logv1.VolumeOrder, revision uint64) {
 	}
 
 	isFirst := v.revision == 0
-	changed := v.replaceOrders(orders)
+	changed := v.replaceDesired(desiredVolumes)
 	v.revision = revision
 	if isFirst {
 		changed = v.allUIDs()
 	}
 
-	v.syncServersOf(changed...) // a guest may be waiting for a Drop, and a removal may be slow
-	v.applyOrders(changed...)
+	v.reconcileServersOf(changed...) // a guest may be waiting for a Drop, and a removal may be slow
+	v.reconcileAll(changed...)
 	if isFirst && v.servers != nil {
 		v.servers.Sweep()
 	}
 	v.publish(v.inventory()) // also without a change, because the inventory confirms the revision
 }
 
-// replaceOrders stores a list, and returns the volumes whose orders have changed, ended or not been carried out.
-func (v *Volumes) replaceOrders(orders []*logv1.VolumeOrder) (changed []string) {
-	earlier := v.orders
-	v.orders = make(map[string]*logv1.VolumeOrder, len(orders))
-	for _, order := range orders {
-		v.orders[order.Uid] = proto.CloneOf(order)
-		isUnfinished := v.failed[order.Uid] != "" || v.pending[order.Uid]
-		if isUnfinished || !proto.Equal(order, earlier[order.Uid]) {
-			changed = append(changed, order.Uid)
+// replaceDesired stores a list, and returns the volumes whose orders have changed, ended or not been carried out.
+func (v *Volumes) replaceDesired(desiredVolumes []*logv1.DesiredVolume) (changed []string) {
+	earlier := v.desired
+	v.desired = make(map[string]*logv1.DesiredVolume, len(desiredVolumes))
+	for _, desired := range desiredVolumes {
+		v.desired[desired.Uid] = proto.CloneOf(desired)
+		isUnfinished := v.failed[desired.Uid] != "" || v.pending[desired.Uid]
+		if isUnfinished || !proto.Equal(desired, earlier[desired.Uid]) {
+			changed = append(changed, desired.Uid)
 		}
-		delete(earlier, order.Uid)
+		delete(earlier, desired.Uid)
 	}
 	return slices.AppendSeq(changed, maps.Keys(earlier))
 }
 
-// ConfirmOrders records that the cluster has sent all its orders. A host that has never had a volume gets
+// ConfirmDesired records that the cluster has sent all its orders. A host that has never had a volume gets
 // none, although it can have the volumes of the node that it was before.
-func (v *Volumes) ConfirmOrders() {
+func (v *Volumes) ConfirmDesired() {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	v.confirmed = true
 }
 
-// newestOrder returns an assignment's order for a volume, unless the host's list has a newer one.
-func (v *Volumes) newestOrder(assigned *logv1.VolumeOrder) *logv1.VolumeOrder {
-	return replica.NewerOrder(assigned, v.orders[assigned.GetUid()])
+// newestDesired returns an assignment's order for a volume, unless the host's list has a newer one.
+func (v *Volumes) newestDesired(assigned *logv1.DesiredVolume) *logv1.DesiredVolume {
+	return replica.NewerDesired(assigned, v.desired[assigned.GetUid()])
 }
 
-// RetryOrders reads all volumes, applies their orders again, and reports any change.
-func (v *Volumes) RetryOrders() {
+// RetryReconcile reads all volumes, applies their orders again, and reports any change.
+func (v *Volumes) RetryReconcile() {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	v.applyOrders(v.allUIDs()...)
+	v.reconcileAll(v.allUIDs()...)
 	v.publishIfChanged()
 }
 
@@ -87,25 +87,25 @@ func (v *Volumes) ApplyPending() {
 	if len(v.pending) == 0 {
 		return
 	}
-	v.applyOrders(slices.Sorted(maps.Keys(v.pending))...)
+	v.reconcileAll(slices.Sorted(maps.Keys(v.pending))...)
 	v.publishIfChanged()
 }
 
-// applyOrders applies the orders of some volumes, and reads these volumes again.
-func (v *Volumes) applyOrders(uids ...string) {
+// reconcileAll applies the orders of some volumes, and reads these volumes again.
+func (v *Volumes) reconcileAll(uids ...string) {
 	for _, uid := range uids {
 		delete(v.failed, uid)
 		delete(v.pending, uid)
-		order := v.orders[uid]
-		if order == nil {
+		desired := v.desired[uid]
+		if desired == nil {
 			continue
 		}
 
-		err := v.applyOrder(order)
+		err := v.reconcileVolume(desired)
 		switch {
 		case err == nil:
 		case errors.Is(err, errOtherCopy): // the report shows the id of that copy
-		case errors.Is(err, replica.ErrStaleOrder): // an assignment was faster than the list
+		case errors.Is(err, replica.ErrStaleDesiredState): // an assignment was faster than the list
 		case errors.Is(err, blockserver.ErrServed): // the block server is about to end
 			v.pending[uid] = true
 		default:
@@ -114,103 +114,103 @@ func (v *Volumes) applyOrders(uids ...string) {
 		}
 	}
 
-	v.syncServersOf(uids...)
+	v.reconcileServersOf(uids...)
 	v.reread(uids...)
 }
 
-func (v *Volumes) applyOrder(order *logv1.VolumeOrder) error {
-	if err := CheckUID(order.Uid); err != nil {
+func (v *Volumes) reconcileVolume(desired *logv1.DesiredVolume) error {
+	if err := CheckUID(desired.Uid); err != nil {
 		return err
 	}
 
-	exists := v.exists(order.Uid)
-	isInUse := v.isInUse(order.Uid)
+	exists := v.exists(desired.Uid)
+	isInUse := v.isInUse(desired.Uid)
 	switch {
-	case order.Remove:
-		return v.remove(order)
-	case order.Arriving: // the move creates the volume
+	case desired.Remove:
+		return v.remove(desired)
+	case desired.Arriving: // the move creates the volume
 		return nil
-	case exists && order.Replication != nil:
-		return v.ensure(order)
+	case exists && desired.Replication != nil:
+		return v.ensure(desired)
 	case exists && isInUse: // the volume grows later
-		return v.claim(order)
+		return v.claim(desired)
 	case isInUse:
 		return nil
-	case order.Written && v.isNew(order): // an upload or a start creates the volume
+	case desired.Written && v.isNew(desired): // an upload or a start creates the volume
 		return nil
 	}
-	return v.ensure(order)
+	return v.ensure(desired)
 }
 
 // ensure creates or grows a volume. A volume that existed before and is missing is an error.
-func (v *Volumes) ensure(order *logv1.VolumeOrder) error {
+func (v *Volumes) ensure(desired *logv1.DesiredVolume) error {
 	var err error
-	if v.exists(order.Uid) {
-		err = v.update(order)
+	if v.exists(desired.Uid) {
+		err = v.update(desired)
 	} else {
-		err = v.createBlank(order)
+		err = v.createBlank(desired)
 	}
 
 	if isOutOfSpace(err) {
-		return fmt.Errorf("%w: %s: %w", ErrDiskFull, describe(order), err)
+		return fmt.Errorf("%w: %s: %w", ErrDiskFull, describe(desired), err)
 	}
 	if err != nil {
-		return fmt.Errorf("%s: %w", describe(order), err)
+		return fmt.Errorf("%s: %w", describe(desired), err)
 	}
 	return nil
 }
 
 // update applies an order to the existing directory of its volume.
-func (v *Volumes) update(order *logv1.VolumeOrder) error {
-	if err := v.claim(order); err != nil {
+func (v *Volumes) update(desired *logv1.DesiredVolume) error {
+	if err := v.claim(desired); err != nil {
 		return err
 	}
-	if order.Replication != nil {
-		return v.ensureCopy(order)
+	if desired.Replication != nil {
+		return v.ensureCopy(desired)
 	}
-	return v.grow(order)
+	return v.grow(desired)
 }
 
 // createBlank creates an empty volume, unless that would take the place of data.
-func (v *Volumes) createBlank(order *logv1.VolumeOrder) error {
-	if order.Created || v.hasExisted(order) {
-		return missingError(v.dirOf(order.Uid))
+func (v *Volumes) createBlank(desired *logv1.DesiredVolume) error {
+	if desired.Created || v.hasExisted(desired) {
+		return missingError(v.dirOf(desired.Uid))
 	}
-	if order.Written && !isMirror(order) { // a mirror gets its data from the writer
+	if desired.Written && !isMirror(desired) { // a mirror gets its data from the writer
 		return errors.New("the data have not arrived yet")
 	}
 
-	if err := v.checkSpace(reservedBytes(order, orderedBytes(order))); err != nil {
+	if err := v.checkSpace(reservedBytes(desired, desiredBytes(desired))); err != nil {
 		return err
 	}
-	return v.install(order, FillBlank(context.Background(), order))
+	return v.install(desired, FillBlank(context.Background(), desired))
 }
 
 // grow grows an unused volume to the ordered size, and records the size of its file. A shrunk file is an error.
-func (v *Volumes) grow(order *logv1.VolumeOrder) error {
-	current, err := v.inspect(order.Uid)
+func (v *Volumes) grow(desired *logv1.DesiredVolume) error {
+	current, err := v.inspect(desired.Uid)
 	if err != nil {
 		return err
 	}
-	if current.Format != formatOrRaw(order.Format) {
-		return fmt.Errorf("the volume should have the format %v, and %s has %v", order.Format, v.dirOf(order.Uid), current.Format)
+	if current.Format != formatOrRaw(desired.Format) {
+		return fmt.Errorf("the volume should have the format %v, and %s has %v", desired.Format, v.dirOf(desired.Uid), current.Format)
 	}
 	if current.Format == directoryFormat {
 		return nil
 	}
-	if current.SizeMib >= order.SizeMib {
-		return v.recordSize(order)
+	if current.SizeMib >= desired.SizeMib {
+		return v.recordSize(desired)
 	}
 
-	size := orderedBytes(order)
+	size := desiredBytes(desired)
 	growth := size - int64(current.SizeMib)<<20
-	if err := v.checkSpace(reservedBytes(order, growth)); err != nil {
+	if err := v.checkSpace(reservedBytes(desired, growth)); err != nil {
 		return err
 	}
-	if err := v.growFile(order.Uid, size); err != nil {
+	if err := v.growFile(desired.Uid, size); err != nil {
 		return err
 	}
-	return v.recordSize(order)
+	return v.recordSize(desired)
 }
 
 // growFile durably gives the file of a volume size bytes.
@@ -233,34 +233,34 @@ func (v *Volumes) growFile(uid string, size int64) error {
 }
 
 // remove deletes a volume, unless it is in use.
-func (v *Volumes) remove(order *logv1.VolumeOrder) error {
-	isGone := !v.exists(order.Uid) && v.busy[order.Uid] == ""
-	if isGone || v.isStaleRemoval(order) {
+func (v *Volumes) remove(desired *logv1.DesiredVolume) error {
+	isGone := !v.exists(desired.Uid) && v.busy[desired.Uid] == ""
+	if isGone || v.isStaleRemoval(desired) {
 		return nil
 	}
 
-	if why := v.whyNotRemovable(order.Uid); why != "" {
-		return fmt.Errorf("can't remove the volume %s: %s", order.Name, why)
+	if why := v.whyNotRemovable(desired.Uid); why != "" {
+		return fmt.Errorf("can't remove the volume %s: %s", desired.Name, why)
 	}
-	if err := v.keepIfShrunk(order); err != nil {
-		return fmt.Errorf("can't remove the volume %s: %w", order.Name, err)
+	if err := v.keepIfShrunk(desired); err != nil {
+		return fmt.Errorf("can't remove the volume %s: %w", desired.Name, err)
 	}
 
-	delete(v.existed, order.Uid)
-	delete(v.lastCopyID, order.Uid)
-	return v.discard(order.Uid)
+	delete(v.existed, desired.Uid)
+	delete(v.lastCopyID, desired.Uid)
+	return v.discard(desired.Uid)
 }
 
 // isStaleRemoval reports whether an order to remove a volume may be meant for another file than the present one.
-func (v *Volumes) isStaleRemoval(order *logv1.VolumeOrder) bool {
-	record, err := v.readRecord(order.Uid)
+func (v *Volumes) isStaleRemoval(desired *logv1.DesiredVolume) bool {
+	record, err := v.readRecord(desired.Uid)
 	if err != nil {
 		// The uid alone decides, except for an arriving copy, which may have become the volume.
-		return order.Arriving
+		return desired.Arriving
 	}
 
-	hasArrivedSince := order.Arriving && !record.Arriving
-	return record.CopyID != order.CopyId || hasArrivedSince
+	hasArrivedSince := desired.Arriving && !record.Arriving
+	return record.CopyID != desired.CopyId || hasArrivedSince
 }
 
 // whyNotRemovable returns what still uses a volume, or "".
@@ -298,6 +298,6 @@ func (v *Volumes) unreserve(uid string) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	delete(v.busy, uid)
-	v.applyOrders(uid)
+	v.reconcileAll(uid)
 	v.publishIfChanged()
 }

@@ -11,30 +11,30 @@ import (
 	"github.com/blixard/blixard/vmm/shim"
 )
 
-// orderTimeout is how long an upload waits for the cluster's order for its volume.
-const orderTimeout = 10 * time.Second
+// desiredStateTimeout is how long an upload waits for the cluster's order for its volume.
+const desiredStateTimeout = 10 * time.Second
 
-// uploadOrder returns the order for a volume whose content is to be uploaded, or nil.
-func (v *Volumes) uploadOrder(uid string) *logv1.VolumeOrder {
+// uploadTarget returns the order for a volume whose content is to be uploaded, or nil.
+func (v *Volumes) uploadTarget(uid string) *logv1.DesiredVolume {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 
-	order := v.orders[uid]
-	if !order.GetWritten() {
+	desired := v.desired[uid]
+	if !desired.GetWritten() {
 		return nil
 	}
-	if order.Remove || isMirror(order) {
+	if desired.Remove || isMirror(desired) {
 		return nil
 	}
-	return order
+	return desired
 }
 
-// awaitUploadOrder is like uploadOrder, and waits for up to orderTimeout.
-func (v *Volumes) awaitUploadOrder(ctx context.Context, uid string) *logv1.VolumeOrder {
-	deadline := time.Now().Add(orderTimeout)
+// awaitUploadTarget is like uploadTarget, and waits for up to desiredStateTimeout.
+func (v *Volumes) awaitUploadTarget(ctx context.Context, uid string) *logv1.DesiredVolume {
+	deadline := time.Now().Add(desiredStateTimeout)
 	for {
-		if order := v.uploadOrder(uid); order != nil {
-			return order
+		if desired := v.uploadTarget(uid); desired != nil {
+			return desired
 		}
 		if ctx.Err() != nil || time.Now().After(deadline) {
 			return nil
@@ -45,12 +45,12 @@ func (v *Volumes) awaitUploadOrder(ctx context.Context, uid string) *logv1.Volum
 
 // reserve waits for the order for an uploaded volume. Until unreserve is called, only the caller
 // can create or open the volume.
-func (v *Volumes) reserve(ctx context.Context, uid string) (order *logv1.VolumeOrder, unreserve func(), err error) {
+func (v *Volumes) reserve(ctx context.Context, uid string) (desired *logv1.DesiredVolume, unreserve func(), err error) {
 	if err := CheckUID(uid); err != nil {
 		return nil, nil, err
 	}
-	order = v.awaitUploadOrder(ctx, uid)
-	if order == nil {
+	desired = v.awaitUploadTarget(ctx, uid)
+	if desired == nil {
 		return nil, nil, fmt.Errorf("%w: this host does not expect the volume yet", ErrTransfer)
 	}
 
@@ -60,16 +60,16 @@ func (v *Volumes) reserve(ctx context.Context, uid string) (order *logv1.VolumeO
 		return nil, nil, fmt.Errorf("%w: the volume exists already, or is being written", ErrTransfer)
 	}
 	v.busy[uid] = "the volume is being written"
-	return order, func() { v.unreserve(uid) }, nil
+	return desired, func() { v.unreserve(uid) }, nil
 }
 
 // Receive atomically creates a volume from the messages that next returns. The cluster's order
-// for the volume must arrive within orderTimeout.
+// for the volume must arrive within desiredStateTimeout.
 //
 // The data may be smaller than the volume. A qcow2 image is converted, and the raw data for a directory are its
 // archive. hypervisor is as in Archiver.
 func (v *Volumes) Receive(ctx context.Context, uid string, hypervisor *shim.User, next func() (*logv1.VolumeData, error)) error {
-	order, unreserve, err := v.reserve(ctx, uid)
+	desired, unreserve, err := v.reserve(ctx, uid)
 	if err != nil {
 		return err
 	}
@@ -86,23 +86,23 @@ func (v *Volumes) Receive(ctx context.Context, uid string, hypervisor *shim.User
 	}
 
 	format := formatOrRaw(header.Format)
-	if format == rawFormat && order.Format == directoryFormat {
-		return v.install(order, v.fillFromArchive(ctx, header, hypervisor, next))
+	if format == rawFormat && desired.Format == directoryFormat {
+		return v.install(desired, v.fillFromArchive(ctx, header, hypervisor, next))
 	}
 
 	isDisk := format == rawFormat || format == qcow2Format
-	if !isDisk || order.Format == directoryFormat || header.SizeMib > order.SizeMib {
-		return mismatchError(header, order)
+	if !isDisk || desired.Format == directoryFormat || header.SizeMib > desired.SizeMib {
+		return mismatchError(header, desired)
 	}
 	if err := checkContentSize(header); err != nil {
 		return err
 	}
-	size := orderedBytes(order)
-	if err := v.checkSpace(reservedBytes(order, size)); err != nil {
-		return fmt.Errorf("%w: %s: %w", ErrDiskFull, describe(order), err)
+	size := desiredBytes(desired)
+	if err := v.checkSpace(reservedBytes(desired, size)); err != nil {
+		return fmt.Errorf("%w: %s: %w", ErrDiskFull, describe(desired), err)
 	}
 
-	return v.install(order, fillFile(func(file *os.File) error {
+	return v.install(desired, fillFile(func(file *os.File) error {
 		// The header decides, because the guest of a raw disk may have written something that looks like an image.
 		if format == qcow2Format {
 			return v.receiveQcow2(ctx, file, size, header, next)
@@ -167,22 +167,22 @@ func (v *Volumes) fillFromArchive(ctx context.Context, header *logv1.VolumeHeade
 const maxFileBytes = 1 << 47
 
 // checkHeader returns an error unless the data that follow an untrusted header have the format of an order, and fit this host.
-func (v *Volumes) checkHeader(header *logv1.VolumeHeader, order *logv1.VolumeOrder) error {
+func (v *Volumes) checkHeader(header *logv1.VolumeHeader, desired *logv1.DesiredVolume) error {
 	if header == nil {
 		return fmt.Errorf("%w: the data have no header", ErrTransfer)
 	}
 
 	format := formatOrRaw(header.Format)
-	if format != formatOrRaw(order.Format) || header.SizeMib > maxFileBytes>>20 {
-		return mismatchError(header, order)
+	if format != formatOrRaw(desired.Format) || header.SizeMib > maxFileBytes>>20 {
+		return mismatchError(header, desired)
 	}
 	if err := checkContentSize(header); err != nil {
 		return err
 	}
 
-	needed := reservedBytes(order, int64(header.SizeMib)<<20)
+	needed := reservedBytes(desired, int64(header.SizeMib)<<20)
 	if err := v.checkSpace(needed); err != nil {
-		return fmt.Errorf("%w: %s: %w", ErrDiskFull, describe(order), err)
+		return fmt.Errorf("%w: %s: %w", ErrDiskFull, describe(desired), err)
 	}
 	return nil
 }
@@ -196,9 +196,9 @@ func checkContentSize(header *logv1.VolumeHeader) error {
 	return nil
 }
 
-func mismatchError(header *logv1.VolumeHeader, order *logv1.VolumeOrder) error {
+func mismatchError(header *logv1.VolumeHeader, desired *logv1.DesiredVolume) error {
 	return fmt.Errorf("%w: the data are %v of %d MiB, and the volume should be %v of %d MiB",
-		ErrTransfer, formatOrRaw(header.Format), header.SizeMib, order.Format, order.SizeMib)
+		ErrTransfer, formatOrRaw(header.Format), header.SizeMib, desired.Format, desired.SizeMib)
 }
 
 // fillFromStream returns the Fill of a disk image whose chunks follow a header.

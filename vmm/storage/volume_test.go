@@ -44,20 +44,20 @@ func (s *volumeFixture) reportOf(uid string) *logv1.VolumeReport {
 	return &logv1.VolumeReport{Absent: true}
 }
 
-func volumeOrder(uid string, mib uint64, format logv1.VolumeFormat) *logv1.VolumeOrder {
-	return &logv1.VolumeOrder{Uid: uid, Name: "v" + uid, SizeMib: mib, Format: format}
+func desiredVolume(uid string, mib uint64, format logv1.VolumeFormat) *logv1.DesiredVolume {
+	return &logv1.DesiredVolume{Uid: uid, Name: "v" + uid, SizeMib: mib, Format: format}
 }
 
-func volumeMount(o *logv1.VolumeOrder, readOnly bool) []*logv1.VolumeConfig {
+func volumeMount(o *logv1.DesiredVolume, readOnly bool) []*logv1.VolumeConfig {
 	return []*logv1.VolumeConfig{{Volume: o, Disk: "data", ReadOnly: readOnly}}
 }
 
-func orderList(list ...*logv1.VolumeOrder) []*logv1.VolumeOrder { return list }
+func desiredList(list ...*logv1.DesiredVolume) []*logv1.DesiredVolume { return list }
 
 func TestVolumeIsCreatedGrownAndRemoved(t *testing.T) {
 	s := newVolumeFixture(t, t.TempDir())
-	o := volumeOrder("1-1", 16, rawFormat)
-	s.SetOrders(orderList(o), 5)
+	o := desiredVolume("1-1", 16, rawFormat)
+	s.SetDesired(desiredList(o), 5)
 	if r := s.reportOf("1-1"); s.last.Revision != 5 || r.SizeMib != 16 || r.Error != "" || r.Format != rawFormat || r.Name != "v1-1" {
 		t.Fatal(s.last)
 	}
@@ -66,17 +66,17 @@ func TestVolumeIsCreatedGrownAndRemoved(t *testing.T) {
 	if room := s.checkSpace(3 << 40); room == nil {
 		t.Skip("a disk with 3 TiB free")
 	}
-	s.SetOrders(orderList(o), 6)
+	s.SetDesired(desiredList(o), 6)
 	if r := s.reportOf("1-1"); r.SizeMib != 16 || !strings.Contains(r.Error, "not enough disk space for a disk of the VM") {
 		t.Fatal("it says that it has room for 3 TiB: ", r)
 	}
 	o.SizeMib = 64
-	s.SetOrders(orderList(o), 7)
+	s.SetDesired(desiredList(o), 7)
 	if r := s.reportOf("1-1"); r.SizeMib != 64 || r.Error != "" {
 		t.Fatal(r)
 	}
 	o.Remove = true
-	s.SetOrders(orderList(o), 8)
+	s.SetDesired(desiredList(o), 8)
 	if !s.reportOf("1-1").Absent || s.last.Revision != 8 || s.exists("1-1") {
 		t.Fatal(s.last)
 	}
@@ -88,8 +88,8 @@ func TestVolumeIsCreatedGrownAndRemoved(t *testing.T) {
 // An open volume is neither grown nor removed, and is shared only among readers.
 func TestOpenVolumeIsNotChanged(t *testing.T) {
 	s := newVolumeFixture(t, t.TempDir())
-	o := volumeOrder("1-1", 8, rawFormat)
-	s.SetOrders(orderList(o), 1)
+	o := desiredVolume("1-1", 8, rawFormat)
+	s.SetDesired(desiredList(o), 1)
 	list, err := s.Acquire("a", volumeMount(o, false))
 	if err != nil || len(list) != 1 || list[0] != (Disk{Name: "data", Path: s.DiskPath("1-1")}) {
 		t.Fatal(list, err)
@@ -101,17 +101,17 @@ func TestOpenVolumeIsNotChanged(t *testing.T) {
 	}
 	o.SizeMib = 16
 	o.Created = true
-	s.SetOrders(orderList(o), 2)
+	s.SetDesired(desiredList(o), 2)
 	if r := s.reportOf("1-1"); r.SizeMib != 8 || r.Error != "" {
 		t.Fatal("it grew under a VM, or could not: ", r)
 	}
-	gone := volumeOrder("1-1", 16, rawFormat)
+	gone := desiredVolume("1-1", 16, rawFormat)
 	gone.Remove = true
-	s.SetOrders(orderList(gone), 3)
+	s.SetDesired(desiredList(gone), 3)
 	if r := s.reportOf("1-1"); r.Absent || !strings.Contains(r.Error, "VM a has it open") {
 		t.Fatal(r)
 	}
-	s.SetOrders(orderList(o), 4)
+	s.SetDesired(desiredList(o), 4)
 	s.Release("a")
 	s.ApplyPending()
 	if r := s.reportOf("1-1"); r.SizeMib != 16 {
@@ -136,8 +136,8 @@ func TestOpenVolumeIsNotChanged(t *testing.T) {
 
 func TestLockedVolumeIsNotRemoved(t *testing.T) {
 	s := newVolumeFixture(t, t.TempDir())
-	o := volumeOrder("1-1", 8, rawFormat)
-	s.SetOrders(orderList(o), 1)
+	o := desiredVolume("1-1", 8, rawFormat)
+	s.SetDesired(desiredList(o), 1)
 	f, err := os.OpenFile(s.DiskPath("1-1"), os.O_RDWR, 0)
 	if err != nil {
 		t.Fatal(err)
@@ -148,7 +148,7 @@ func TestLockedVolumeIsNotRemoved(t *testing.T) {
 		t.Fatal(err)
 	}
 	o.Remove = true
-	s.SetOrders(orderList(o), 2)
+	s.SetDesired(desiredList(o), 2)
 	if r := s.reportOf("1-1"); r.Absent || !strings.Contains(r.Error, ErrInUse.Error()) {
 		t.Fatal(r)
 	}
@@ -159,9 +159,9 @@ func TestLockedVolumeIsNotRemoved(t *testing.T) {
 func TestVolumesAreNeverRecreatedOrDropped(t *testing.T) {
 	state := t.TempDir()
 	s := newVolumeFixture(t, state)
-	a := volumeOrder("1-1", 8, rawFormat)
-	b := volumeOrder("1-2", 8, rawFormat)
-	s.SetOrders(orderList(a, b), 1)
+	a := desiredVolume("1-1", 8, rawFormat)
+	b := desiredVolume("1-2", 8, rawFormat)
+	s.SetDesired(desiredList(a, b), 1)
 	if err := os.WriteFile(s.DiskPath("1-2"), make([]byte, 2<<20), 0o600); err != nil {
 		t.Fatal(err)
 	}
@@ -179,7 +179,7 @@ func TestVolumesAreNeverRecreatedOrDropped(t *testing.T) {
 		t.Error("a broken image: ", r)
 	}
 	a.Created = true
-	s.SetOrders(orderList(a), 2)
+	s.SetDesired(desiredList(a), 2)
 	if r := s.reportOf("1-1"); !r.Absent || !strings.Contains(r.Error, "does not create it again") {
 		t.Error("a lost volume: ", r)
 	}
@@ -189,22 +189,22 @@ func TestVolumesAreNeverRecreatedOrDropped(t *testing.T) {
 	if s.reportOf("1-2").Absent {
 		t.Error("what is not ordered has gone")
 	}
-	c := volumeOrder("1-4", 8, rawFormat)
+	c := desiredVolume("1-4", 8, rawFormat)
 	c.Written = true
-	s.SetOrders(orderList(a, c), 3)
+	s.SetDesired(desiredList(a, c), 3)
 	if _, err := s.Acquire("vm", volumeMount(c, false)); err == nil || s.exists("1-4") {
 		t.Error("a blank volume instead of one that is being sent: ", err)
 	}
-	s.SetOrders(orderList(a, volumeOrder("../../x", 8, rawFormat)), 4)
+	s.SetDesired(desiredList(a, desiredVolume("../../x", 8, rawFormat)), 4)
 	if _, err := os.Stat(filepath.Join(state, "x")); err == nil {
 		t.Error("it left its directory")
 	}
 }
 
-func TestOutdatedVolumeOrdersAreIgnored(t *testing.T) {
+func TestOutdatedDesiredVolumesAreIgnored(t *testing.T) {
 	s := newVolumeFixture(t, t.TempDir())
-	s.SetOrders(orderList(volumeOrder("1-1", 8, rawFormat)), 5)
-	s.SetOrders(orderList(volumeOrder("1-2", 8, rawFormat)), 4)
+	s.SetDesired(desiredList(desiredVolume("1-1", 8, rawFormat)), 5)
+	s.SetDesired(desiredList(desiredVolume("1-2", 8, rawFormat)), 4)
 	if !s.reportOf("1-2").Absent || s.last.Revision != 5 {
 		t.Fatal(s.last)
 	}
@@ -214,31 +214,31 @@ func TestOutdatedVolumeOrdersAreIgnored(t *testing.T) {
 // not reported as removed during its upload.
 func TestVanishedVolumeIsNotRecreated(t *testing.T) {
 	s := newVolumeFixture(t, t.TempDir())
-	s.SetOrders(orderList(volumeOrder("1-1", 16, rawFormat)), 5)
+	s.SetDesired(desiredList(desiredVolume("1-1", 16, rawFormat)), 5)
 	if err := os.RemoveAll(s.dirOf("1-1")); err != nil {
 		t.Fatal(err)
 	}
-	s.RetryOrders()
+	s.RetryReconcile()
 	if r := s.reportOf("1-1"); s.exists("1-1") || !r.Absent || !strings.Contains(r.Error, "is missing on this host") {
 		t.Fatal("an empty one is there in its place: ", r)
 	}
 
-	o := volumeOrder("1-2", 16, rawFormat)
+	o := desiredVolume("1-2", 16, rawFormat)
 	o.Written = true
 	s.mu.Lock()
 	s.busy["1-2"] = "the volume is being written"
 	s.mu.Unlock()
 	o.Remove = true
-	s.SetOrders(orderList(o), 6)
+	s.SetDesired(desiredList(o), 6)
 	if r := s.reportOf("1-2"); r == nil || r.Error == "" {
 		t.Fatal("one that is being written is said to be gone: ", s.last)
 	}
 }
 
 // The orders lack Made until the cluster has recorded the volume.
-func TestVolumeThatVanishesBeforeItsFirstOrderIsNotCreatedAgain(t *testing.T) {
+func TestVolumeThatVanishesBeforeItsFirstDesiredStateIsNotCreatedAgain(t *testing.T) {
 	state := t.TempDir()
-	o := volumeOrder("1-1", 8, rawFormat)
+	o := desiredVolume("1-1", 8, rawFormat)
 	creator := newVolumeFixture(t, state)
 	if _, err := creator.Acquire("a", volumeMount(o, false)); err != nil {
 		t.Fatal(err)
@@ -248,7 +248,7 @@ func TestVolumeThatVanishesBeforeItsFirstOrderIsNotCreatedAgain(t *testing.T) {
 		if err := os.RemoveAll(s.dirOf(o.Uid)); err != nil {
 			t.Fatal(err)
 		}
-		s.SetOrders(orderList(o), 1)
+		s.SetDesired(desiredList(o), 1)
 		if r := s.reportOf(o.Uid); !r.Absent || !strings.Contains(r.Error, "is missing") {
 			t.Errorf("%s reports %v", name, r)
 		}
@@ -257,7 +257,7 @@ func TestVolumeThatVanishesBeforeItsFirstOrderIsNotCreatedAgain(t *testing.T) {
 
 func TestCheckReadableExplainsReservation(t *testing.T) {
 	s := newVolumeFixture(t, t.TempDir())
-	s.SetOrders(orderList(volumeOrder("1-1", 16, rawFormat)), 5)
+	s.SetDesired(desiredList(desiredVolume("1-1", 16, rawFormat)), 5)
 	s.busy["1-1"] = "the volume is being written"
 
 	_, _, err := s.CheckReadable("1-1")
@@ -268,10 +268,10 @@ func TestCheckReadableExplainsReservation(t *testing.T) {
 	}
 }
 
-func TestStagedVolumeTakesItsNameAndOwnerFromItsOrder(t *testing.T) {
+func TestStagedVolumeTakesItsNameAndOwnerFromItsDesiredState(t *testing.T) {
 	h := newCopyHost(t, t.TempDir())
-	h.keep(&logv1.VolumeOrder{Uid: "1-1", Name: "restore.0.1-1", Format: rawFormat, SizeMib: 2})
-	h.keep(&logv1.VolumeOrder{Uid: "1-1", Name: "db.data.1-2", Owner: "1-2", Disk: "data", Format: rawFormat, SizeMib: 2})
+	h.reconcile(&logv1.DesiredVolume{Uid: "1-1", Name: "restore.0.1-1", Format: rawFormat, SizeMib: 2})
+	h.reconcile(&logv1.DesiredVolume{Uid: "1-1", Name: "db.data.1-2", Owner: "1-2", Disk: "data", Format: rawFormat, SizeMib: 2})
 
 	if orphan := h.orphanOf("1-1", ""); orphan.VM != "db" || orphan.Disk != "data" {
 		t.Errorf("as an orphaned disk, the file would be %+v", orphan)

@@ -52,29 +52,29 @@ func (v *Volumes) Remember(list []OpenVolume) {
 }
 
 // CheckNotLost returns ErrMissing or ErrShrunk if the only copy of a volume has lost data. The inventory then shows the loss.
-func (v *Volumes) CheckNotLost(assigned *logv1.VolumeOrder) error {
+func (v *Volumes) CheckNotLost(assigned *logv1.DesiredVolume) error {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 
-	order := v.newestOrder(assigned)
-	isOnlyCopy := order.Replication == nil && !order.Arriving
-	if !isOnlyCopy || v.isNew(order) {
+	desired := v.newestDesired(assigned)
+	isOnlyCopy := desired.Replication == nil && !desired.Arriving
+	if !isOnlyCopy || v.isNew(desired) {
 		return nil
 	}
 
 	// Without a directory, the whole volume is missing.
-	err := missingError(v.dirOf(order.Uid))
-	if v.Has(order.Uid) {
-		_, err = v.inspect(order.Uid)
+	err := missingError(v.dirOf(desired.Uid))
+	if v.Has(desired.Uid) {
+		_, err = v.inspect(desired.Uid)
 	}
 	isLost := errors.Is(err, ErrMissing) || errors.Is(err, ErrShrunk)
 	if !isLost {
 		return nil // Acquire returns the other errors
 	}
 
-	v.applyOrders(order.Uid)
+	v.reconcileAll(desired.Uid)
 	v.publishIfChanged()
-	return fmt.Errorf("%s: %w", describe(order), err)
+	return fmt.Errorf("%s: %w", describe(desired), err)
 }
 
 // Acquire creates or grows the volumes of a starting VM, marks them as open, and returns
@@ -102,7 +102,7 @@ func (v *Volumes) acquire(vm string, mounts []*logv1.VolumeConfig, isIncoming bo
 	}
 
 	uids := uidsOf(mounts)
-	v.syncServersOf(uids...)
+	v.reconcileServersOf(uids...)
 	v.report(uids...)
 	return disks, err
 }
@@ -124,83 +124,83 @@ func (v *Volumes) openVolumes(vm string, mounts []*logv1.VolumeConfig, isIncomin
 }
 
 func (v *Volumes) openVolume(vm string, mount *logv1.VolumeConfig, isIncoming bool) (Disk, error) {
-	order := v.newestOrder(mount.GetVolume())
-	if err := v.checkMount(vm, mount, order); err != nil {
+	desired := v.newestDesired(mount.GetVolume())
+	if err := v.checkMount(vm, mount, desired); err != nil {
 		return Disk{}, err
 	}
-	if err := v.prepareToOpen(order); err != nil {
+	if err := v.prepareToOpen(desired); err != nil {
 		return Disk{}, err
 	}
-	v.markOpen(vm, OpenVolume{Volume: order.Uid, Writes: !mount.ReadOnly})
+	v.markOpen(vm, OpenVolume{Volume: desired.Uid, Writes: !mount.ReadOnly})
 
 	disk := Disk{
 		Name:           mount.Disk,
-		Path:           v.DiskPath(order.Uid),
+		Path:           v.DiskPath(desired.Uid),
 		ReadOnly:       mount.ReadOnly,
 		BytesPerSecond: mount.Limit.GetBytesPerSecond(),
 		OpsPerSecond:   mount.Limit.GetOpsPerSecond(),
 	}
-	if order.Replication == nil {
+	if desired.Replication == nil {
 		return disk, nil
 	}
 
-	if err := v.openCopy(vm, order, isIncoming, &disk); err != nil {
-		return Disk{}, fmt.Errorf("can't open the %s: %w", describe(order), err)
+	if err := v.openCopy(vm, desired, isIncoming, &disk); err != nil {
+		return Disk{}, fmt.Errorf("can't open the %s: %w", describe(desired), err)
 	}
 	return disk, nil
 }
 
 // checkMount returns why a VM can't open the volume of an order now.
-func (v *Volumes) checkMount(vm string, mount *logv1.VolumeConfig, order *logv1.VolumeOrder) error {
-	if err := CheckUID(order.GetUid()); err != nil {
+func (v *Volumes) checkMount(vm string, mount *logv1.VolumeConfig, desired *logv1.DesiredVolume) error {
+	if err := CheckUID(desired.GetUid()); err != nil {
 		return err
 	}
-	if order.Owner == "" { // the name of an own disk is checked with its spec
-		disk := &blixardv1.Disk{Name: mount.Disk, SizeBytes: order.SizeMib * blixardv1.MiB}
+	if desired.Owner == "" { // the name of an own disk is checked with its spec
+		disk := &blixardv1.Disk{Name: mount.Disk, SizeBytes: desired.SizeMib * blixardv1.MiB}
 		if err := CheckDisk(disk); err != nil {
 			return err
 		}
 	}
 
-	if why := v.busy[order.Uid]; why != "" {
-		return fmt.Errorf("can't open the %s: %s", describe(order), why)
+	if why := v.busy[desired.Uid]; why != "" {
+		return fmt.Errorf("can't open the %s: %s", describe(desired), why)
 	}
-	for other, writes := range v.open[order.Uid] {
+	for other, writes := range v.open[desired.Uid] {
 		areBothReaders := !writes && mount.ReadOnly
 		if other != vm && !areBothReaders {
-			return fmt.Errorf("the VM %s still uses the %s", other, describe(order))
+			return fmt.Errorf("the VM %s still uses the %s", other, describe(desired))
 		}
 	}
 
-	if err := v.checkMayOpen(order.Uid, mount.ReadOnly); err != nil {
-		return fmt.Errorf("can't open the %s: %w", describe(order), err)
+	if err := v.checkMayOpen(desired.Uid, mount.ReadOnly); err != nil {
+		return fmt.Errorf("can't open the %s: %w", describe(desired), err)
 	}
 	return nil
 }
 
 // prepareToOpen creates, labels and grows the volume of an order, as far as its other users allow.
-func (v *Volumes) prepareToOpen(order *logv1.VolumeOrder) error {
-	if order.Arriving {
-		if err := v.createIncoming(order); err != nil {
-			return fmt.Errorf("%s: %w", describe(order), WrapDiskFull(err, ErrDiskFull))
+func (v *Volumes) prepareToOpen(desired *logv1.DesiredVolume) error {
+	if desired.Arriving {
+		if err := v.createIncoming(desired); err != nil {
+			return fmt.Errorf("%s: %w", describe(desired), WrapDiskFull(err, ErrDiskFull))
 		}
 		return nil
 	}
 
 	// An open volume can't grow.
-	if v.isOpen(order.Uid) {
-		sizeErr := v.checkRecordedSize(order.Uid)
-		claimErr := v.claim(order)
+	if v.isOpen(desired.Uid) {
+		sizeErr := v.checkRecordedSize(desired.Uid)
+		claimErr := v.claim(desired)
 		if err := errors.Join(sizeErr, claimErr); err != nil {
-			return fmt.Errorf("%s: %w", describe(order), err)
+			return fmt.Errorf("%s: %w", describe(desired), err)
 		}
 		return nil
 	}
 
-	if err := v.ensure(order); err != nil {
+	if err := v.ensure(desired); err != nil {
 		return err
 	}
-	delete(v.failed, order.Uid) // the file may just have returned
+	delete(v.failed, desired.Uid) // the file may just have returned
 	return nil
 }
 
@@ -251,7 +251,7 @@ func (v *Volumes) Release(vm string) bool {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	released := v.releaseLocked(vm)
-	v.syncServersOf(released...)
+	v.reconcileServersOf(released...)
 	return len(released) > 0
 }
 

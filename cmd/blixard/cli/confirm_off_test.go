@@ -27,8 +27,8 @@ func (c *copyCluster) afterConfirmation(id uint64, decide func(id uint64)) {
 	}()
 }
 
-// hearHost records that a silent host responds again.
-func (c *copyCluster) hearHost(id uint64) {
+// markHostReachable records that a silent host responds again.
+func (c *copyCluster) markHostReachable(id uint64) {
 	c.Lock()
 	defer c.Unlock()
 	op := &logv1.SuspectOp{NodeId: id, Epoch: c.State.Node(id).Host.Epoch, Suspect: false}
@@ -80,7 +80,7 @@ func TestConfirmOffReportsWhatTheLeaderDecides(t *testing.T) {
 	})
 	t.Run("the host responds", func(t *testing.T) {
 		c, id := newSilentHost(t)
-		c.afterConfirmation(id, c.hearHost)
+		c.afterConfirmation(id, c.markHostReachable)
 		printed := c.run(failure.ExitConflict, &trigger{}, "node confirm-off -y n2")
 		c.match(printed, "n2 is off was cancelled", "if it is off: blixard node confirm-off n2$")
 	})
@@ -111,7 +111,7 @@ func TestConfirmOffReportsWhatTheLeaderDecides(t *testing.T) {
 	})
 	t.Run("a removed host responds", func(t *testing.T) {
 		c, id := newSilentHost(t)
-		c.afterConfirmation(id, c.hearHost)
+		c.afterConfirmation(id, c.markHostReachable)
 		printed := c.run(failure.ExitConflict, &trigger{}, "node remove --lost --off -y n2")
 		c.match(printed, "^Node n2 is removed", "n2-lost is off was cancelled", "if it is off: blixard node confirm-off n2-lost$")
 	})

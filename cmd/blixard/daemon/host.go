@@ -57,7 +57,7 @@ func (d *daemon) openHost(id core.Identity, in *loop.Inbox, builder *nix.Builder
 		// Where the runner reports.
 		Observe:  observe,
 		Log:      d.log,
-		Answered: d.metrics.observeOrder,
+		Answered: d.metrics.observeAction,
 		Booted:   d.metrics.observeBoot,
 
 		// What the runner gets from other nodes.

@@ -23,7 +23,7 @@ type eventMetrics struct {
 	endedStreams *prometheus.CounterVec
 	events       *prometheus.CounterVec
 	snapshots    prometheus.Counter
-	orders       *prometheus.HistogramVec
+	actions      *prometheus.HistogramVec
 	boots        *prometheus.HistogramVec
 	writes       prometheus.Histogram
 }
@@ -71,7 +71,7 @@ func newEventMetrics() *eventMetrics {
 			Help: "Snapshots of the state that this server has started to send to servers that were far behind.",
 		}),
 
-		orders: prometheus.NewHistogramVec(prometheus.HistogramOpts{
+		actions: prometheus.NewHistogramVec(prometheus.HistogramOpts{
 			Name:    "blixard_vm_order_duration_seconds",
 			Help:    "Duration of VM operations on this host, by result: ok, failed, or overtaken by a later operation.",
 			Buckets: vmBuckets,
@@ -99,7 +99,7 @@ func newEventMetrics() *eventMetrics {
 }
 
 func (c *eventMetrics) collectors() []prometheus.Collector {
-	return []prometheus.Collector{c.requests, c.openStreams, c.endedStreams, c.events, c.snapshots, c.orders, c.boots, c.writes}
+	return []prometheus.Collector{c.requests, c.openStreams, c.endedStreams, c.events, c.snapshots, c.actions, c.boots, c.writes}
 }
 
 func (c *eventMetrics) observeRequest(procedure string, err error, took time.Duration) {
@@ -138,8 +138,8 @@ func (c *eventMetrics) observeStep(out core.Output) {
 	}
 }
 
-func (c *eventMetrics) observeOrder(order vmm.Verb, result string, took time.Duration) {
-	c.orders.WithLabelValues(order.String(), result).Observe(took.Seconds())
+func (c *eventMetrics) observeAction(verb vmm.Verb, result string, took time.Duration) {
+	c.actions.WithLabelValues(verb.String(), result).Observe(took.Seconds())
 }
 
 func (c *eventMetrics) observeBoot(hypervisor blixardv1.Hypervisor, took time.Duration) {

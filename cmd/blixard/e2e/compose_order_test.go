@@ -15,8 +15,8 @@ import (
 	"github.com/blixard/blixard/vmm/testtier"
 )
 
-// impatientProject has a database that is slow to start, and a web server that ends permanently if it comes too early.
-const impatientProject = `x-common: &common
+// failFastProject has a database that is slow to start, and a web server that ends permanently if it comes too early.
+const failFastProject = `x-common: &common
   image: debian:12
   init: true
   mem_limit: 64m
@@ -42,7 +42,7 @@ configs:
       while (accept C, S) { print C (-e "/dev/shm/ready" ? "ready" : "busy"); close C }
 `
 
-// firstWeek is impatientProject on machines that can lose their power.
+// firstWeek is failFastProject on machines that can lose their power.
 type firstWeek struct {
 	*database
 	dir string
@@ -102,11 +102,11 @@ func startOnOneMachine(t *testing.T) firstWeek {
 		n.Flags = append(n.Flags, "--disk", "102400")
 	}
 
-	orPanic(0, w.Node(1).Start().Await().Init(testContext(t), resource.Settings(patientLease())))
+	orPanic(0, w.Node(1).Start().Await().Init(testContext(t), resource.Settings(tolerantLease())))
 	t.Cleanup(w.explainFailure)
 	w.third = w.Node(1)
 	w.importImage("debian:12")
-	putFile(t, w.dir+"/compose.yaml", impatientProject)
+	putFile(t, w.dir+"/compose.yaml", failFastProject)
 	return w
 }
 

@@ -15,7 +15,7 @@ import (
 // so that a busy machine slows both. Each figure is the median of the rounds, in microseconds for one operation.
 func BenchmarkCopies(b *testing.B) {
 	o := newOverlay(b, "auto", "auto")
-	o.startForImages(patientLease(), "postgres:17")
+	o.startForImages(tolerantLease(), "postgres:17")
 	vms := []string{"one", "two"}
 	for i, vm := range vms {
 		o.Must("run", "-d", "--name", vm, "--copies", fmt.Sprint(i+1), "-v", vm+":"+postgresData, "-e", "POSTGRES_PASSWORD=example", "postgres:17")

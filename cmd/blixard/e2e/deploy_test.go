@@ -92,15 +92,15 @@ func TestDeployChangesOnlyWhatTheFlakeChanges(t *testing.T) {
 
 	c.Must("deploy", "-y", c.projectFlake(shop+strings.Replace(db, "96", "128", 1)+mail, sleepingLines...))
 	state := orPanic(stateOf(testContext(t), c.Client()))
-	var ordered time.Time
+	var requested time.Time
 	state.Events(0, func(e *logv1.Event) bool {
 		if e.Type == "VMRestartOrdered" && e.Vm == "mail" {
-			ordered = time.Unix(0, e.WallTime)
+			requested = time.Unix(0, e.WallTime)
 		}
 		return true
 	})
-	if running := state.VM("db").Status.ChangeTime.AsTime(); ordered.Before(running) {
-		t.Errorf("mail was restarted at %v, and db has run only since %v", ordered, running)
+	if running := state.VM("db").Status.ChangeTime.AsTime(); requested.Before(running) {
+		t.Errorf("mail was restarted at %v, and db has run only since %v", requested, running)
 	}
 }
 

@@ -475,12 +475,12 @@ var marksLine = regexp.MustCompile(`disk (\S+) has the marks ([^\r\n]*)`)
 // marksOn returns the marks that the latest start of a VM has printed for a disk.
 func (m *matrix) marksOn(vm, disk string) ([]string, error) {
 	m.t.Helper()
-	patience := 30 * time.Second
+	timeout := 30 * time.Second
 	if m.real {
-		patience = 120 * time.Second
+		timeout = 120 * time.Second
 	}
 	last := ""
-	for start := time.Now(); time.Since(start) < patience; time.Sleep(pollInterval(time.Since(start))) {
+	for start := time.Now(); time.Since(start) < timeout; time.Sleep(pollInterval(time.Since(start))) {
 		v, node := m.VM(vm)
 		last = fmt.Sprintf("%s on %q: %s %s", recordPhase(v), node, v.GetStatus().GetMessage(), v.GetStatus().GetLastFailure().GetMessage())
 		if v.GetStatus().GetPhase() != logv1.Phase_PHASE_RUNNING {

@@ -151,7 +151,7 @@ func TestIngressAtHome(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	o := newOverlay(t, "rootless", "rootless")
 	program := string(orPanic(os.ReadFile(cachedFile(o.t, "caddy-2.11.2/bin/caddy"))))
-	o.startForImages(patientLease())
+	o.startForImages(tolerantLease())
 	s := newSites(o, netnstest.Address(1), testImage{base: "debian", programs: map[string]string{"usr/bin/caddy": program}})
 	enable := func(flags ...string) []string { return append([]string{"ingress", "enable", "--yes"}, flags...) }
 
@@ -211,7 +211,7 @@ func TestIngressAtHome(t *testing.T) {
 func TestIngressServesFlakeAndPod(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	o := newOverlay(t, "root")
-	o.startForImages(patientLease())
+	o.startForImages(tolerantLease())
 	s := newSites(o, netnstest.Address(1), testImage{base: "caddy"})
 	c := restartWithNix(t, o)
 	s.Must("ingress", "enable", "--yes", "--ca", "internal", "--image", "my-caddy")
@@ -250,7 +250,7 @@ func TestIngressEnableSucceedsOnlyIfCaddyListens(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	o := newOverlay(t, "rootless")
 	program := string(orPanic(os.ReadFile(cachedFile(t, "caddy-2.11.2/bin/caddy"))))
-	o.startForImages(patientLease())
+	o.startForImages(tolerantLease())
 	image := testImage{base: "debian", programs: map[string]string{"usr/bin/real-caddy": program, "usr/bin/caddy": lateCaddy}}
 	o.Must("image", "import", image.writeLayout(t), "my-caddy")
 	enable := []string{"ingress", "enable", "--yes", "--ca", "internal", "--image", "my-caddy"}

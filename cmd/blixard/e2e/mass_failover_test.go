@@ -19,7 +19,7 @@ func TestTenVMs(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	real := os.Getenv("BLIXARD_TEN") == "guests"
-	patience := 60 * time.Second
+	timeout := 60 * time.Second
 	c := startCluster(t, 3, func(o *options) {
 		if real {
 			o.settings = nil
@@ -28,7 +28,7 @@ func TestTenVMs(t *testing.T) {
 	vm := func(name string) []string { return c.createWitness(name) } // checked for two instances at the end
 	if real {
 		guest := pushGuest(c)
-		patience = 5 * time.Minute
+		timeout = 5 * time.Minute
 		vm = func(name string) []string { return guest(name, "--hypervisor", "qemu") }
 	}
 	lost := c.Node(c.otherIndex(c.Leader()))
@@ -39,7 +39,7 @@ func TestTenVMs(t *testing.T) {
 		}
 	}
 	node := func(verb string, names ...string) {
-		c.Must(append([]string{"--timeout", patience.String(), "node", verb}, names...)...)
+		c.Must(append([]string{"--timeout", timeout.String(), "node", verb}, names...)...)
 	}
 	var names []string
 	node("cordon", others...)
@@ -51,7 +51,7 @@ func TestTenVMs(t *testing.T) {
 	begin := time.Now()
 	step := func(what string, right func(node string) bool) {
 		t.Helper()
-		c.Eventually(patience, what, func() error {
+		c.Eventually(timeout, what, func() error {
 			for _, name := range names {
 				v, on := c.VM(name)
 				if s := v.GetStatus(); !right(on) || s.GetPhase() != logv1.Phase_PHASE_RUNNING || (real && s.GetFailures() > 0) {

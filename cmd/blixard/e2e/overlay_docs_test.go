@@ -27,7 +27,7 @@ func TestOverlayCommandsOfDocs(t *testing.T) {
 		t.Fatalf("the block has %d commands, want 5", len(commands))
 	}
 	o := newOverlay(t, threeHosts...)
-	o.startForImages(patientLease(), "postgres:17", "nginx")
+	o.startForImages(tolerantLease(), "postgres:17", "nginx")
 	run := func(args []string) {
 		t.Helper()
 		r := o.Run(args...)

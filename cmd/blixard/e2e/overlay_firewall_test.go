@@ -95,7 +95,7 @@ func (o *overlay) withoutSudo(n *Node, command string) {
 
 func TestFirewallOfEachHostDecidesAboutItsClients(t *testing.T) {
 	t.Parallel()
-	o := startOverlay(t, patientLease(), "auto", "auto")
+	o := startOverlay(t, tolerantLease(), "auto", "auto")
 	open := o.Node(1)
 	closed := o.Node(2)
 	o.machines[closed].Run(closedFirewall)
@@ -133,7 +133,7 @@ func TestFirewallsOfDebian(t *testing.T) {
 		{name: "firewalld", start: firewalld, onlyInput: true},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			o := startOverlay(t, patientLease(), "auto", "auto")
+			o := startOverlay(t, tolerantLease(), "auto", "auto")
 			guarded := o.Node(1)
 			system := o.machines[guarded].NewSystem()
 			system.Run(c.start)
@@ -177,7 +177,7 @@ func TestFirewallWithFinalReject(t *testing.T) {
 		"ufw":      "ufw default reject routed;" + netnstest.StartUfw,
 	} {
 		t.Run(name, func(t *testing.T) {
-			o := startOverlay(t, patientLease(), "auto")
+			o := startOverlay(t, tolerantLease(), "auto")
 			host := o.Node(1)
 			system := o.machines[host].NewSystem()
 			system.Run(start)
@@ -200,7 +200,7 @@ func TestFirewallWarningsOfRunAndDeploy(t *testing.T) {
 	o := newOverlay(t, "auto")
 	system := o.machines[o.Node(1)].NewSystem()
 	system.Run(netnstest.StartUfw)
-	o.startForImages(patientLease(), "nginx")
+	o.startForImages(tolerantLease(), "nginx")
 	connect := func(port string) error {
 		conn, err := o.client.Dial("tcp", nil, netnstest.Address(1)+":"+port, time.Second)
 		if err == nil {
@@ -235,7 +235,7 @@ func TestFirewallWarningsOfRunAndDeploy(t *testing.T) {
 func TestFirewallMovesFloatingAddress(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
-	o := startOverlay(t, patientLease(), threeHosts...)
+	o := startOverlay(t, tolerantLease(), threeHosts...)
 	address := floatingAddresses[0]
 	o.Must("address", "add", address)
 	first := o.awaitHolder(address)
@@ -293,7 +293,7 @@ func (n *Node) routerPID() int {
 func TestFirewallReloadLeavesGuestNoConnection(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
-	o := startOverlay(t, patientLease(), "auto")
+	o := startOverlay(t, tolerantLease(), "auto")
 	host := o.Node(1)
 	closedPort := netnstest.Address(1) + ":22"
 	serveEchoAt(o.machines[host], closedPort)
@@ -316,7 +316,7 @@ func TestFirewallEndsConnectionToPortThatIsClosedAgain(t *testing.T) {
 	t.Parallel()
 	for _, mode := range []string{"root", "rootless"} {
 		t.Run(mode, func(t *testing.T) {
-			o := startOverlay(t, patientLease(), mode)
+			o := startOverlay(t, tolerantLease(), mode)
 			port := netnstest.Address(1) + ":9100"
 			serveEchoAt(o.machines[o.Node(1)], port)
 			o.Must("network", "allow", "default", "9100")
@@ -334,7 +334,7 @@ func TestFirewallClosesNewAddressOnlyAfterItIsAccepted(t *testing.T) {
 	t.Parallel()
 	const foreign = "198.51.100.10"
 	inSubnet := netnstest.Address(77)
-	o := startOverlay(t, patientLease(), "auto", "auto")
+	o := startOverlay(t, tolerantLease(), "auto", "auto")
 	o.client.Run("ip addr add %s/32 dev lo; ip addr add %s/32 dev lo", foreign, inSubnet)
 	serveEchoAt(o.client, ":7")
 	o.machines[o.Node(1)].Run("for a in %s %s; do ip route add $a via %s; done", foreign, inSubnet, netnstest.Address(overlayClient))

@@ -105,7 +105,7 @@ func TestOverlayFloatingAddressIsHandedOver(t *testing.T) {
 // BenchmarkOverlayFloatingDrain measures how long no host answers at a floating address during a drain. The client
 // connects to a closed port every 2 ms, and each host refuses that at once.
 func BenchmarkOverlayFloatingDrain(b *testing.B) {
-	o := startOverlay(b, patientLease(), threeHosts...)
+	o := startOverlay(b, tolerantLease(), threeHosts...)
 	address := floatingAddresses[0]
 	o.Must("address", "add", address)
 	k := &talker{}

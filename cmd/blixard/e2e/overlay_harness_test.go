@@ -32,8 +32,8 @@ func startOverlay(t testing.TB, settings *logv1.Settings, modes ...string) *over
 // threeHosts are the modes of most tests. With auto, each node finds out that it is root.
 var threeHosts = []string{"auto", "auto", "auto"}
 
-// patientLease survives a restart of a daemon while guests boot on a busy machine.
-func patientLease() *logv1.Settings { return &logv1.Settings{LeaseMs: 30_000, RenewMs: 1000} }
+// tolerantLease survives a restart of a daemon while guests boot on a busy machine.
+func tolerantLease() *logv1.Settings { return &logv1.Settings{LeaseMs: 30_000, RenewMs: 1000} }
 
 // run creates a test guest on a node, without waiting for its boot. The guest may move later.
 func (o *overlay) run(n *Node, name string, flags ...string) {

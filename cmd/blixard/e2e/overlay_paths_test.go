@@ -78,7 +78,7 @@ func TestOverlayServiceSeesItsClients(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	o := newOverlay(t, "root", "root")
-	o.startForImages(patientLease(), "python")
+	o.startForImages(tolerantLease(), "python")
 	plan := o.deployWhoAmI("    container_name: web\n    ports: [8080:7, 8080:7/udp, {published: 8081, target: 7, mode: host}]\n")
 	first := o.HostOf("web")
 	second := o.Node(o.otherIndex(first))
@@ -124,7 +124,7 @@ func TestOverlayServiceSeesItsClients(t *testing.T) {
 func TestOverlayMovesFailNoClientOfOwnHost(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
-	o := startOverlay(t, patientLease(), "root", "root")
+	o := startOverlay(t, tolerantLease(), "root", "root")
 	o.run(o.Node(1), "web", "--set", "service=web", "-p", "8080:7")
 	o.Await("web", bootTimeout, "is in service", isInService)
 	const floating = "192.0.2.50"
@@ -151,7 +151,7 @@ func TestOverlayProgramWithoutIPv6(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
 			o := newOverlay(t, "root", "rootless")
-			o.startForImages(patientLease(), "python")
+			o.startForImages(tolerantLease(), "python")
 			o.Must("node", "cordon", o.Node(o.otherIndex(o.Named(c.host))).Name)
 			o.deployWhoAmI("    ports: [8080:7, 8080:7/udp]\n    networks: {default: {aliases: [www]}}\n" + c.more)
 
@@ -197,7 +197,7 @@ func TestOverlayPathThatDropsLargePackets(t *testing.T) {
 	for _, mode := range []string{"root", "rootless"} {
 		t.Run(mode, func(t *testing.T) {
 			t.Parallel()
-			o := startOverlay(t, patientLease(), mode, mode)
+			o := startOverlay(t, tolerantLease(), mode, mode)
 			for _, machine := range o.machines {
 				machine.SendSinglePackets()
 			}
@@ -241,7 +241,7 @@ func TestOverlayHostJoinsThroughNarrowPath(t *testing.T) {
 	}
 	o.lan.Narrow(2, 1400)
 
-	o.start(patientLease())
+	o.start(tolerantLease())
 	o.create = pushGuest(o.Cluster)
 	o.run(o.Node(2), "db", withPorts("8080:7")...)
 	o.awaitEcho(o.client, "tcp", netnstest.Address(1)+":8080")

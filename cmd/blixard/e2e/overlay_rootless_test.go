@@ -81,7 +81,7 @@ func TestOverlayWithoutRoot(t *testing.T) {
 func TestOverlayJoinsHostsWithAndWithoutRoot(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
-	o := startOverlay(t, patientLease(), "rootless", "auto")
+	o := startOverlay(t, tolerantLease(), "rootless", "auto")
 	o.run(o.Node(1), "db", "-p", "8001:7")
 	o.run(o.Node(2), "web", "-p", "8002:7")
 	serveEcho(o.client.Listen(":7"))

@@ -30,7 +30,7 @@ func withPorts(ports ...string) (flags []string) {
 func TestOverlayNamesAndPublishedPorts(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
-	o := startOverlay(t, patientLease(), threeHosts...)
+	o := startOverlay(t, tolerantLease(), threeHosts...)
 	o.Must("network", "create", "shop", "--ipv6")
 	o.run(o.Node(1), "db", append(withPorts("80:7", "80:7/udp"), "--network", "shop")...)
 	o.run(o.Node(2), "web", "--network", "shop")
@@ -82,7 +82,7 @@ func (o *overlay) upgrade(n *Node) {
 func TestOverlayConnectionsSurviveMoveAndRestarts(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
-	o := startOverlay(t, patientLease(), threeHosts...)
+	o := startOverlay(t, tolerantLease(), threeHosts...)
 	o.run(o.Node(1), "db", withPorts("80:7")...)
 	o.run(o.Node(1), "web", "--cmdline", "blixard.tick=200ms blixard.hold=db:7")
 	talkers := []*talker{o.talk(netnstest.Address(2) + ":80"), o.talk("[" + netnstest.Address6(3) + "]:80")}
@@ -131,7 +131,7 @@ func TestOverlayConnectionsSurviveMoveAndRestarts(t *testing.T) {
 func TestOverlayIsClosedByDefault(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
-	o := startOverlay(t, patientLease(), threeHosts...)
+	o := startOverlay(t, tolerantLease(), threeHosts...)
 	o.Must("network", "create", "shop")
 	o.run(o.Node(1), "db")
 	o.run(o.Node(2), "web")
@@ -232,7 +232,7 @@ func TestOverlayCutsOffFencedInstance(t *testing.T) {
 func TestOverlayReportsProblemsAndCleansUp(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
-	o := startOverlay(t, patientLease(), threeHosts...)
+	o := startOverlay(t, tolerantLease(), threeHosts...)
 	n2 := o.Node(2)
 	n3 := o.Node(3)
 	if _, err := o.machines[n3].Try("nft --version"); err != nil {
@@ -275,7 +275,7 @@ func TestOverlayReportsProblemsAndCleansUp(t *testing.T) {
 // BenchmarkOverlayMove measures how long a guest does not answer during a live move. The client sends a datagram to a
 // published port of the third host every 2 ms.
 func BenchmarkOverlayMove(b *testing.B) {
-	o := startOverlay(b, patientLease(), threeHosts...)
+	o := startOverlay(b, tolerantLease(), threeHosts...)
 	o.run(o.Node(1), "db", withPorts("80:7/udp")...)
 	address := netnstest.Address(3) + ":80"
 	o.awaitEcho(o.client, "udp", address)

@@ -22,7 +22,7 @@ type ledger struct {
 
 func TestPodSharesSQLiteAndSocketThroughCommandsMovesAndBackup(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
-	l := &ledger{database: startMachines(t, patientLease(), "php")}
+	l := &ledger{database: startMachines(t, tolerantLease(), "php")}
 	l.env = append(l.env, "BLIXARD_TIMEOUT=10m", "COMPOSE_FILE="+LedgerProject+"/compose.yaml")
 	t.Log(l.Must("compose", "up", "-d", "--yes"), l.Must("ps", "-a"), l.Must("vm", "get", LedgerPod))
 	l.commitInBoth()

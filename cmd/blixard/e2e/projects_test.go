@@ -143,7 +143,7 @@ func TestOrphanedDiskOfAProjectIsForAdmins(t *testing.T) {
 	c.Must("disk", "delete", "-y", disk)
 }
 
-func TestEachVisitOfAVMLeavesAnEvent(t *testing.T) {
+func TestEachAccessToAVMLeavesAnAuditEvent(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	guestFiles(t)

@@ -42,7 +42,7 @@ func TestDatabaseSurvivesTheLossOfAllMachines(t *testing.T) {
 
 	old := newSite(t, target, configureNix)
 	nix.Cluster = old.Cluster
-	old.startWithAdmins(patientLease(), "postgres:17")
+	old.startWithAdmins(tolerantLease(), "postgres:17")
 	stopClients := old.deployDatabase()
 
 	old.say("the writer's host loses its power while it sends its disks")

@@ -128,7 +128,7 @@ func TestDaemonNotifiesSystemd(t *testing.T) {
 	defer l.Close()
 	n.Env = append(n.Env, "NOTIFY_SOCKET="+path)
 	n.Start().Await()
-	heard := func() string {
+	received := func() string {
 		b := make([]byte, 100)
 		l.SetReadDeadline(time.Now().Add(10 * time.Second))
 		k, err := l.Read(b)
@@ -137,11 +137,11 @@ func TestDaemonNotifiesSystemd(t *testing.T) {
 		}
 		return string(b[:k])
 	}
-	if s := heard(); s != "READY=1" {
+	if s := received(); s != "READY=1" {
 		t.Errorf("heard %q", s)
 	}
 	n.Stop()
-	if s := heard(); s != "STOPPING=1" {
+	if s := received(); s != "STOPPING=1" {
 		t.Errorf("heard %q", s)
 	}
 }

@@ -61,7 +61,7 @@ func isInService(vm *logv1.VM, _ string) bool { return network.InService(vm) }
 func TestServiceAnswersThroughStopsWithAndWithoutRoot(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
-	o := startOverlay(t, patientLease(), "root", "rootless")
+	o := startOverlay(t, tolerantLease(), "root", "rootless")
 	for _, name := range []string{"web-1", "web-2"} {
 		o.Must(o.create(name, "--hypervisor", "qemu", "--set", "service=shop/web", "-p", "8080:7")...)
 		o.Await(name, bootTimeout, "is in service", isInService)

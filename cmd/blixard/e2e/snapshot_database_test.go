@@ -18,7 +18,7 @@ func TestDatabaseIsRevertedAndMovedOffline(t *testing.T) {
 		started = "select pg_postmaster_start_time()"
 	)
 
-	d := startMachines(t, patientLease(), "postgres:17")
+	d := startMachines(t, tolerantLease(), "postgres:17")
 	expect := func(when, sql, want string) {
 		t.Helper()
 		if got := d.query(sql)[0]; got != want {

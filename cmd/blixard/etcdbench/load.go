@@ -140,7 +140,7 @@ func runLoads(ctx context.Context, clusters []*cluster, results []result) error 
 	for _, op := range operations {
 		for i, load := range loads {
 			fmt.Fprintf(os.Stderr, "  %s, %d at a time\n", op.name, load.clients)
-			samples, err := takeTurns(ctx, clusters, load.clients, op.calls[i], load.turns, op.do)
+			samples, err := takeDependencyStatuses(ctx, clusters, load.clients, op.calls[i], load.turns, op.do)
 			if err != nil {
 				return err
 			}
@@ -171,7 +171,7 @@ func (c *cluster) runBatches(ctx context.Context, r *result) error {
 		}
 
 		const turns = 1 // there is no other cluster
-		samples, err := takeTurns(ctx, []*cluster{c}, batchClients, batchedVMs/size, turns, createBatch)
+		samples, err := takeDependencyStatuses(ctx, []*cluster{c}, batchClients, batchedVMs/size, turns, createBatch)
 		if err != nil {
 			return err
 		}
@@ -180,9 +180,9 @@ func (c *cluster) runBatches(ctx context.Context, r *result) error {
 	return nil
 }
 
-// takeTurns makes a number of calls to each cluster from concurrent clients, and returns a sample for each cluster.
+// takeDependencyStatuses makes a number of calls to each cluster from concurrent clients, and returns a sample for each cluster.
 // Before that, each client opens its connection.
-func takeTurns(ctx context.Context, clusters []*cluster, clients, calls, turns int, do call) ([]sample, error) {
+func takeDependencyStatuses(ctx context.Context, clusters []*cluster, clients, calls, turns int, do call) ([]sample, error) {
 	conns := make([][]conn, len(clusters))
 	for j, c := range clusters {
 		for i := range clients {
@@ -207,7 +207,7 @@ func takeTurns(ctx context.Context, clusters []*cluster, clients, calls, turns i
 	for turn := range turns {
 		for position := range clusters {
 			j := (turn + position) % len(clusters) // no system is always the first
-			if err := clusters[j].runTurn(ctx, &samples[j], conns[j], calls/turns, do); err != nil {
+			if err := clusters[j].runTask(ctx, &samples[j], conns[j], calls/turns, do); err != nil {
 				return nil, err
 			}
 		}
@@ -215,9 +215,9 @@ func takeTurns(ctx context.Context, clusters []*cluster, clients, calls, turns i
 	return samples, nil
 }
 
-// runTurn adds calls to s. Then it waits until the servers are idle, so that their remaining work does not slow the
+// runTask adds calls to s. Then it waits until the servers are idle, so that their remaining work does not slow the
 // next system down. The CPU time of s includes that work.
-func (c *cluster) runTurn(ctx context.Context, s *sample, conns []conn, calls int, do call) error {
+func (c *cluster) runTask(ctx context.Context, s *sample, conns []conn, calls int, do call) error {
 	cpuBefore, _, err := c.usage()
 	if err != nil {
 		return err

@@ -306,7 +306,7 @@ func (r *tortureRun) runCommand(cmd *exec.Cmd) result {
 		return result{code: -1, err: err.Error()}
 	}
 
-	killer := time.AfterFunc(*torturePatience+e2e.BootTimeout, func() {
+	killer := time.AfterFunc(*tortureTimeout+e2e.BootTimeout, func() {
 		r.addProblem("%q has not ended", cmd.Args)
 		_ = cmd.Process.Kill()
 	})
@@ -323,7 +323,7 @@ func (r *tortureRun) insistAt(machines []*tortureMachine, args ...string) bool {
 	isDeletion := slices.Contains(args, "delete") || slices.Contains(args, "remove")
 
 	return r.await("blixard "+strings.Join(args, " "), func() error {
-		result := r.runCommand(r.command(machines, *torturePatience/2, args...))
+		result := r.runCommand(r.command(machines, *tortureTimeout/2, args...))
 		if isDeletion && result.code == failure.ExitNotFound {
 			return nil
 		}

@@ -31,9 +31,9 @@ func (r *tortureRun) hasProblems() (has bool) {
 // await repeats a function until it succeeds, and reports whether it has. A failure for longer than --patience is a problem.
 // That is the only time that a run checks, so a busy machine causes no alarm.
 func (r *tortureRun) await(what string, try func() error) bool {
-	err := r.retry(what, *torturePatience, try)
+	err := r.retry(what, *tortureTimeout, try)
 	if err != nil && r.ctx.Err() == nil {
-		r.addProblem("%s: not within %v: %v", what, *torturePatience, err)
+		r.addProblem("%s: not within %v: %v", what, *tortureTimeout, err)
 	}
 	return err == nil
 }

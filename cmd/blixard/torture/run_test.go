@@ -37,14 +37,14 @@ import (
 
 // The flags of scripts/torture.
 var (
-	tortureMinutes  = flag.Float64("minutes", 2, "how long faults begin")
-	tortureSeed     = flag.Uint64("seed", 0, "fixes the schedule (default: a new one)")
-	tortureNodes    = flag.Int("nodes", 0, "the number of machines (default: 3 to 5, by the seed)")
-	tortureKinds    = flag.String("faults", "", "only these kinds, separated by commas")
-	tortureOnly     = flag.String("subjects", "", "only these subjects, separated by commas")
-	torturePlants   = flag.String("plant", "", "build the programs with these bugs, separated by commas")
-	torturePatience = flag.Duration("patience", 15*time.Minute, "how long the cluster may need to heal")
-	tortureOut      = flag.String("out", "", "the directory for the page and the logs")
+	tortureMinutes = flag.Float64("minutes", 2, "how long faults begin")
+	tortureSeed    = flag.Uint64("seed", 0, "fixes the schedule (default: a new one)")
+	tortureNodes   = flag.Int("nodes", 0, "the number of machines (default: 3 to 5, by the seed)")
+	tortureKinds   = flag.String("faults", "", "only these kinds, separated by commas")
+	tortureOnly    = flag.String("subjects", "", "only these subjects, separated by commas")
+	torturePlants  = flag.String("plant", "", "build the programs with these bugs, separated by commas")
+	tortureTimeout = flag.Duration("patience", 15*time.Minute, "how long the cluster may need to heal")
+	tortureOut     = flag.String("out", "", "the directory for the page and the logs")
 )
 
 // tortureRun is a cluster with the default settings, its clients, and all that they have observed.

@@ -61,7 +61,7 @@ func (s apiSubject) clients() []subjectClient {
 // dialWithToken returns a client that reaches all nodes through the switch. Request ids belong to a user, and only a
 // token is the same user at each node.
 func (s apiSubject) dialWithToken() *client.Client {
-	created := s.blixard(*torturePatience, "token", "create", "roaming", "--role", "admin")
+	created := s.blixard(*tortureTimeout, "token", "create", "roaming", "--role", "admin")
 	token, err := mtls.ParseToken(created.out)
 	if err != nil {
 		s.t.Fatalf("%v: %v", err, created)

@@ -44,7 +44,7 @@ func (s *backupsSubject) create() {
 	args := []string{"backup", "enable", target, "--schedule", schedule, "--sheet", filepath.Join(s.t.TempDir(), "sheet")}
 
 	s.await("the first backups", func() error {
-		enable := s.command(s.machines, *torturePatience/2, args...)
+		enable := s.command(s.machines, *tortureTimeout/2, args...)
 		enable.Env = append(enable.Env, keys...)
 		return s.runCommand(enable).asError()
 	})

@@ -25,7 +25,7 @@ func (s *podSubject) vms() []string { return []string{e2e.LedgerPod} }
 func (s *podSubject) create() {
 	s.say("deploying the pod")
 	s.insist("image", "import", s.image, "php")
-	s.await("the deploy of the pod", func() error { return s.blixard(*torturePatience, "deploy", "--yes", e2e.LedgerProject).asError() })
+	s.await("the deploy of the pod", func() error { return s.blixard(*tortureTimeout, "deploy", "--yes", e2e.LedgerProject).asError() })
 }
 
 func (s *podSubject) remove() {

@@ -42,7 +42,7 @@ func (s *shopSubject) create() {
 	for name, dir := range s.images {
 		s.insist("image", "import", dir, name)
 	}
-	s.await("the first deploy", func() error { return s.runCommand(s.deployCommand(*torturePatience)).asError() })
+	s.await("the first deploy", func() error { return s.runCommand(s.deployCommand(*tortureTimeout)).asError() })
 
 	s.await("the first start of PostgreSQL", func() error {
 		_, err := s.query("create table if not exists records (id bigint primary key, body text unique)")

@@ -75,8 +75,8 @@ func (g *generator) BuiltInAlerts() (string, error) {
 	rows := newTable("Type", "Meaning", "Sent")
 	for _, name := range slices.Sorted(maps.Keys(alert.Types)) {
 		sent := "at once"
-		if patience := alert.Types[name].Patience; patience > 0 {
-			sent = fmt.Sprintf("after %g min", patience.Minutes())
+		if gracePeriod := alert.Types[name].GracePeriod; gracePeriod > 0 {
+			sent = fmt.Sprintf("after %g min", gracePeriod.Minutes())
 		}
 		rows.add(code(name), g.describe("the alert "+name, alert.Types[name].Meaning), sent)
 	}

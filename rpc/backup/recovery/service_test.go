@@ -108,8 +108,8 @@ func (s *restoredServer) mustPlan() *plan {
 func (s *restoredServer) wantDiskKept(planned *plan) {
 	s.t.Helper()
 	var warnings []string
-	send := func(news *blixardv1.RecoverClusterResponse) error {
-		warnings = append(warnings, news.GetWarning())
+	send := func(response *blixardv1.RecoverClusterResponse) error {
+		warnings = append(warnings, response.GetWarning())
 		return nil
 	}
 

@@ -22,8 +22,8 @@ type Client struct {
 	options    []string
 	env        []string
 	redact     *strings.Replacer
-	// patience is how long restic may transfer nothing.
-	patience time.Duration
+	// stallTimeout is how long restic may transfer nothing.
+	stallTimeout time.Duration
 }
 
 // inherited lists the variables that restic gets from the daemon. Others, such as RESTIC_PASSWORD_COMMAND, would make
@@ -49,8 +49,8 @@ func NewClient(target Target, credentials *logv1.RepositoryCredentials, privateD
 			"HOME=" + privateDir,
 			"TMPDIR=" + privateDir,
 		},
-		redact:   redactor(credentials),
-		patience: 15 * time.Minute,
+		redact:       redactor(credentials),
+		stallTimeout: 15 * time.Minute,
 	}
 	for _, name := range inherited {
 		if value, ok := os.LookupEnv(name); ok {

@@ -138,7 +138,7 @@ func (c *Client) watch(ctx context.Context, pid int, stop func(error)) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-time.After(c.patience):
+		case <-time.After(c.stallTimeout):
 		}
 
 		transferred, err := transferredBytes(pid)
@@ -146,7 +146,7 @@ func (c *Client) watch(ctx context.Context, pid int, stop func(error)) {
 			return // the process has ended, or the kernel does not count
 		}
 		if transferred-before < idleBytes {
-			stop(&Error{Cause: ErrUnreachable, Detail: fmt.Sprintf("restic has transferred nothing for %v", c.patience)})
+			stop(&Error{Cause: ErrUnreachable, Detail: fmt.Sprintf("restic has transferred nothing for %v", c.stallTimeout)})
 			return
 		}
 		before = transferred

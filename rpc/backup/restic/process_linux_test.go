@@ -85,7 +85,7 @@ func TestTargetThatNeverRespondsIsUnreachable(t *testing.T) {
 	defer listener.Close()
 
 	client := newTestClient(t, fmt.Sprintf("rest:http://%s/", listener.Addr()))
-	client.patience = 200 * time.Millisecond
+	client.stallTimeout = 200 * time.Millisecond
 	if _, err := client.ID(t.Context()); !errors.Is(err, ErrUnreachable) {
 		t.Errorf("got %v", err)
 	}

@@ -445,7 +445,7 @@ func TestPodIsRestoredInPlaceAndAsDuplicate(t *testing.T) {
 	volume := s.state.VM("shop-pod").Spec.Volumes[0].Volume
 
 	inPlace := s.wantPlan(`name: "shop-pod"`, "shop-pod@1", volume+"@1").vms[0].op
-	if !logv1.Equal(inPlace.Generation.Spec, s.state.VM("shop-pod").Spec) || !inPlace.ContainerOrders[1].Stopped {
+	if !logv1.Equal(inPlace.Generation.Spec, s.state.VM("shop-pod").Spec) || !inPlace.DesiredContainers[1].Stopped {
 		t.Errorf("in place, the pod becomes %v", inPlace)
 	}
 

@@ -107,11 +107,11 @@ func (p *plan) readVM(backup *logv1.BackupSummary) (*plannedVM, error) {
 	}
 
 	op := &logv1.RestoredVM{
-		Name:            p.nameFor(saved.Name),
-		Generation:      proto.CloneOf(generation),
-		Project:         saved.Project,
-		Tags:            p.tagsFor(saved.Tags),
-		ContainerOrders: saved.ContainerOrders,
+		Name:              p.nameFor(saved.Name),
+		Generation:        proto.CloneOf(generation),
+		Project:           saved.Project,
+		Tags:              p.tagsFor(saved.Tags),
+		DesiredContainers: saved.DesiredContainers,
 	}
 	return &plannedVM{backup: backup, saved: manifest, op: op}, nil
 }

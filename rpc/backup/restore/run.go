@@ -21,8 +21,8 @@ import (
 )
 
 const (
-	// patience is how long the restore waits for a leader, and for a host's report after a guest's time to shut down.
-	patience     = time.Minute
+	// waitTimeout is how long the restore waits for a leader, and for a host's report after a guest's time to shut down.
+	waitTimeout  = time.Minute
 	pollInterval = 100 * time.Millisecond
 
 	nothingReplaced = "nothing was restored"
@@ -75,7 +75,7 @@ func (r *run) fail(ctx context.Context, cause error, outcome string) error {
 
 // submit executes a command once, and repeats its request while the cluster has no leader.
 func (r *run) submit(ctx context.Context, cmd *logv1.Command) (*logv1.Response, error) {
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := context.WithTimeout(ctx, waitTimeout)
 	defer cancel()
 
 	requestID := client.NewRequestID(r.Store.Status().Applied)
@@ -213,7 +213,7 @@ func (r *run) stopVMs(ctx context.Context) error {
 
 func (r *run) awaitStop(ctx context.Context, vm *logv1.VM) error {
 	r.setStep("stopping " + vm.Name)
-	ctx, cancel := context.WithTimeout(ctx, vm.Spec.StopGrace.AsDuration()+patience)
+	ctx, cancel := context.WithTimeout(ctx, vm.Spec.StopGrace.AsDuration()+waitTimeout)
 	defer cancel()
 
 	for {

@@ -271,7 +271,7 @@ func (s *schedule) addPod(pod *Change) {
 	} else {
 		s.addOne(pod, submit)
 	}
-	s.add(filter(pod.Containers(), (*Change).needsOwnOrder), restart)
+	s.add(filter(pod.Containers(), (*Change).needsOwnRequest), restart)
 	s.starting = append(s.starting, pod)
 }
 

@@ -301,8 +301,8 @@ func (p *Plan) restartContainers(pod *Change) {
 	p.Notes = append(p.Notes, note+".")
 }
 
-// needsOwnOrder reports whether a container starts or restarts by a request of its own, and not with its pod.
-func (c *Change) needsOwnOrder() bool {
+// needsOwnRequest reports whether a container starts or restarts by a request of its own, and not with its pod.
+func (c *Change) needsOwnRequest() bool {
 	pod := c.VM()
 	if c.Create {
 		isRollback := c.target != 0

@@ -76,10 +76,10 @@ type progress struct {
 	reverted  bool // the recovery has rolled the VM back
 	isDone    bool // the VM has passed its checks, or is gone
 
-	orderedMs int64  // the time of the last order
-	runsMs    *int64 // the first sight of the hypervisor since then, or nil
-	upMs      *int64 // since when the start with the number upStart is up, or nil
-	upStart   uint32
+	requestedMs int64  // the time of the last order
+	runsMs      *int64 // the first sight of the hypervisor since then, or nil
+	upMs        *int64 // since when the start with the number upStart is up, or nil
+	upStart     uint32
 }
 
 // New returns a rollout before its first step. The rollout does not change the plan.
@@ -285,8 +285,8 @@ func (r *Rollout) judge(t task, res Result) (bool, *Error) {
 
 	switch t.verb {
 	case submit, restart, revert, move:
-		vm.recordOrder(t, res)
-		r.recordOrderInPod(t, res)
+		vm.recordRequest(t, res)
+		r.recordRequestInPod(t, res)
 	case awaitMoved:
 		if !res.TimedOut {
 			r.report(t.Change, "moved to %s", vm.seen.Status.Node)
@@ -307,13 +307,13 @@ func (r *Rollout) judge(t task, res Result) (bool, *Error) {
 	return !res.TimedOut, nil
 }
 
-// recordOrder records the answer to a request that has changed the VM.
-func (vm *progress) recordOrder(t task, res Result) {
+// recordRequest records the answer to a request that has changed the VM.
+func (vm *progress) recordRequest(t task, res Result) {
 	vm.changed = res.VM
 	vm.submitted = true
 	vm.restarted = vm.restarted || t.verb == restart || res.VM.GetStatus().GetRestartPending()
 
-	vm.orderedMs = res.NowMs
+	vm.requestedMs = res.NowMs
 	vm.runsMs = nil
 	vm.upMs = nil
 
@@ -324,8 +324,8 @@ func (vm *progress) recordOrder(t task, res Result) {
 	}
 }
 
-// recordOrderInPod passes the answer to a request on from a pod to its containers, or from a container to its pod.
-func (r *Rollout) recordOrderInPod(t task, res Result) {
+// recordRequestInPod passes the answer to a request on from a pod to its containers, or from a container to its pod.
+func (r *Rollout) recordRequestInPod(t task, res Result) {
 	if t.IsContainer() {
 		pod := r.vms[t.VM()]
 		pod.changed = proto.CloneOf(pod.changed)
@@ -336,7 +336,7 @@ func (r *Rollout) recordOrderInPod(t task, res Result) {
 	for _, c := range t.Containers() {
 		view := named(res.VM.Containers, c.Name) // nil if the pod no longer has the container
 		r.vms[c].seen = view
-		r.vms[c].recordOrder(t, Result{VM: view, NowMs: res.NowMs})
+		r.vms[c].recordRequest(t, Result{VM: view, NowMs: res.NowMs})
 	}
 }
 
@@ -405,8 +405,8 @@ func (r *Rollout) judgeStart(t task, vm *progress, res Result) (bool, *Error) {
 // checkBootTime returns an error if a VM has run for too long without booting.
 func (r *Rollout) checkBootTime(t task, vm *progress, res Result) *Error {
 	status := vm.seen.Status
-	runsOrderedStart := isRunning(res.VM) && status.ObservedRevision >= vm.changed.Revision
-	if !runsOrderedStart {
+	runsRequestedStart := isRunning(res.VM) && status.ObservedRevision >= vm.changed.Revision
+	if !runsRequestedStart {
 		return nil
 	}
 
@@ -515,7 +515,7 @@ func (r *Rollout) insertRestart(c *Change) {
 func (r *Rollout) describeStart(vm *progress, copula string) string {
 	status := vm.seen.Status
 	onHost := " on " + status.Node
-	seconds := (*vm.upMs - vm.orderedMs + 500) / 1000 // rounded
+	seconds := (*vm.upMs - vm.requestedMs + 500) / 1000 // rounded
 
 	switch {
 	case status.Phase == blixardv1.VMPhase_VM_PHASE_STOPPED:

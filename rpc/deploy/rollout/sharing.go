@@ -124,13 +124,13 @@ func (u storageUse) String() string { return cmp.Or(u.path, "the volume "+u.volu
 // join puts some services into one pod. The reason is kept only if that changes anything.
 func join(services []*sharer, format string, args ...any) {
 	set := services[0].set
-	isNews := len(set.reasons) == 0
+	isFirstReason := len(set.reasons) == 0
 	for _, service := range services {
 		other := service.set
 		if other == set {
 			continue
 		}
-		isNews = true
+		isFirstReason = true
 		set.services = append(set.services, other.services...)
 		set.reasons = append(set.reasons, other.reasons...)
 		for _, service := range other.services {
@@ -139,7 +139,7 @@ func join(services []*sharer, format string, args ...any) {
 	}
 
 	slices.SortFunc(set.services, compareSharers)
-	if isNews {
+	if isFirstReason {
 		addOnce(&set.reasons, format, args...)
 	}
 }

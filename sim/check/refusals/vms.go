@@ -47,10 +47,10 @@ func (p *prediction) vmOp(op proto.Message) {
 
 // containerPower has the refusals for a start or a stop that may concern single containers. The VM may be nil.
 func (p *prediction) containerPower(vm *logv1.VM, op *logv1.PowerOp) {
-	order := newest.OrderOf(vm, op.Container)
-	p.must(text.ContainerNotFound, op.Container != "" && order == nil)
+	desired := newest.DesiredContainerOf(vm, op.Container)
+	p.must(text.ContainerNotFound, op.Container != "" && desired == nil)
 	p.must(text.VMRestoring, op.Container != "" && vm.GetRestore() != nil && !vm.Restore.Clone)
-	p.must(text.PodPaused, vm.GetPaused() && order != nil && op.Restart && !record.HasEnded(vm))
+	p.must(text.PodPaused, vm.GetPaused() && desired != nil && op.Restart && !record.HasEnded(vm))
 }
 
 func (p *prediction) createVM(op *logv1.CreateVMOp) {

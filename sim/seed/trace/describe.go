@@ -43,9 +43,9 @@ func Describe(what any) string {
 // DescribeEnvelope formats a message between nodes.
 func DescribeEnvelope(env *logv1.Envelope) string {
 	switch body := env.GetBody().(type) {
-	case *logv1.Envelope_Sync:
-		return fmt.Sprintf("Sync of %d: epoch %d, nonce %x, revision %d, %d observations",
-			body.Sync.NodeId, body.Sync.Epoch, body.Sync.Nonce, body.Sync.Revision, len(body.Sync.Observations))
+	case *logv1.Envelope_Heartbeat:
+		return fmt.Sprintf("Heartbeat of %d: epoch %d, nonce %x, revision %d, %d observations",
+			body.Heartbeat.NodeId, body.Heartbeat.Epoch, body.Heartbeat.Nonce, body.Heartbeat.Revision, len(body.Heartbeat.Observations))
 	case *logv1.Envelope_Grant:
 		return describeGrant(body.Grant)
 	case *logv1.Envelope_Forward:
@@ -90,8 +90,8 @@ func describeObserved(o core.Observed) string {
 	for _, r := range o.Reports {
 		parts = append(parts, describeReport(r))
 	}
-	if len(o.Heard) > 0 {
-		parts = append(parts, fmt.Sprintf("the machines %v have answered", o.Heard))
+	if len(o.Reachable) > 0 {
+		parts = append(parts, fmt.Sprintf("the machines %v have answered", o.Reachable))
 	}
 	for _, d := range o.Done {
 		parts = append(parts, fmt.Sprintf("done %d %s %s", d.Action, d.UID, d.Err))

@@ -19,8 +19,8 @@ type Copy struct {
 	Key    []byte
 	// Sectors is the ordered size. The file grows at the start of a session or a stream.
 	Sectors int
-	// Order is the newest order that the daemon has, or nil.
-	Order *logv1.ReplicationOrder
+	// Desired is the newest order that the daemon has, or nil.
+	Desired *logv1.DesiredReplication
 	// Session is the running writer, or nil.
 	Session *ReplicationSession
 	// Error is the last failure of a mirror's file, until a stream succeeds.
@@ -90,16 +90,16 @@ func (c *Copy) config() replica.Config {
 
 // Fault returns the result of replica.Fault for the copy and its order.
 func (c *Copy) Fault() (logv1.FileFault, error) {
-	return replica.Fault(c.Label, c.Order, uint64(c.file.sectors*SectorBytes))
+	return replica.Fault(c.Label, c.Desired, uint64(c.file.sectors*SectorBytes))
 }
 
 // Update passes an order. An older one than Order is ignored.
-func (c *Copy) Update(o *logv1.ReplicationOrder) {
-	if c.Order != nil && compareOrders(o, c.Order) <= 0 {
+func (c *Copy) Update(o *logv1.DesiredReplication) {
+	if c.Desired != nil && compareDesired(o, c.Desired) <= 0 {
 		return
 	}
 
-	c.Order = o
+	c.Desired = o
 	if o.Writer {
 		c.receiver = nil
 		c.Error = nil
@@ -109,8 +109,8 @@ func (c *Copy) Update(o *logv1.ReplicationOrder) {
 	}
 }
 
-// compareOrders sorts the older order first.
-func compareOrders(a, b *logv1.ReplicationOrder) int {
+// compareDesired sorts the older order first.
+func compareDesired(a, b *logv1.DesiredReplication) int {
 	return cmp.Or(cmp.Compare(a.Generation, b.Generation), cmp.Compare(a.Version, b.Version))
 }
 
@@ -129,7 +129,7 @@ func (c *Copy) Report() *logv1.ReplicationReport {
 // StopDaemon ends the receiver, and a session without a guest. The order is lost.
 func (c *Copy) StopDaemon() {
 	c.receiver = nil
-	c.Order = nil
+	c.Desired = nil
 	c.Error = nil
 	if c.Session != nil && c.Session.Guest == nil {
 		c.Session.Kill()
@@ -179,13 +179,13 @@ func (c *Copy) accept(s *stream) bool {
 
 // expects reports whether the copy is a mirror whose order names the session and the epoch of a stream.
 func (c *Copy) expects(s *stream) bool {
-	isMirror := c.Order != nil && !c.Order.Writer && c.Session == nil
+	isMirror := c.Desired != nil && !c.Desired.Writer && c.Session == nil
 	if !isMirror {
 		return false
 	}
 
-	keysMatch := bytes.Equal(s.peer.Key, c.Key) && bytes.Equal(c.Order.SessionKey, s.session.key)
-	return keysMatch && replica.CompareEpochs(c.Order.Epoch, s.epoch) == 0
+	keysMatch := bytes.Equal(s.peer.Key, c.Key) && bytes.Equal(c.Desired.SessionKey, s.session.key)
+	return keysMatch && replica.CompareEpochs(c.Desired.Epoch, s.epoch) == 0
 }
 
 // recordResult updates Error after a call of the receiver.

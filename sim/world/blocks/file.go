@@ -175,10 +175,10 @@ func (f *file) StoreLabel(label *logv1.CopyLabel) (err error) {
 		}
 	}
 
-	isNews := replica.IsNews(f.owner.Label, label)
+	needsReport := replica.NeedsReport(f.owner.Label, label)
 	f.owner.Label = label
 	f.owner.Ledger.OnChange()
-	if isNews {
+	if needsReport {
 		f.owner.Host.Changed()
 	}
 	return err

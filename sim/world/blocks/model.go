@@ -141,12 +141,12 @@ func (m *model) commit() {
 	m.version++
 	m.check()
 	for _, h := range m.hosts {
-		h.sendOrder()
+		h.sendDesired()
 	}
 }
 
-func (h *host) order() *logv1.ReplicationOrder {
-	o := &logv1.ReplicationOrder{
+func (h *host) desired() *logv1.DesiredReplication {
+	o := &logv1.DesiredReplication{
 		Generation: 1, Version: h.version, Epoch: &logv1.Incarnation{Generation: 1, Index: h.epoch}, SessionKey: h.sessionKey,
 		Ref: h.ref, Writer: h == h.writer, CatchUpBytesPerSecond: 400,
 	}
@@ -163,8 +163,8 @@ func (h *host) order() *logv1.ReplicationOrder {
 	return o
 }
 
-func (h *host) sendOrder() {
-	o := h.order()
+func (h *host) sendDesired() {
+	o := h.desired()
 	c := h.copy
 	sectors := h.sectors
 	h.send(func() {
@@ -173,7 +173,7 @@ func (h *host) sendOrder() {
 		}
 		c.Sectors = max(c.Sectors, sectors)
 		c.Update(o)
-		if c.Order.Writer && c.Session == nil {
+		if c.Desired.Writer && c.Session == nil {
 			c.StartSession(h, func(error) {})
 		}
 	})
@@ -184,7 +184,7 @@ func (h *host) replaceCopy() {
 	h.ref = &logv1.CopyRef{NodeId: h.node, CopyId: h.version}
 	h.inSync = false
 	h.retiring = false
-	h.copy = NewCopy(h, &h.ledger, replica.NewLabel(h.order()), h.sectors, Content{})
+	h.copy = NewCopy(h, &h.ledger, replica.NewLabel(h.desired()), h.sectors, Content{})
 	h.leftAt = nil
 	h.verification = nil
 	h.image = nil
@@ -273,7 +273,7 @@ func (h *host) goBack() {
 // repeat sends the orders and the proposals again.
 func (m *model) repeat() {
 	for _, h := range m.hosts {
-		h.sendOrder()
+		h.sendDesired()
 		h.Changed()
 	}
 	m.RunLater(int64(500*time.Millisecond), m.repeat)

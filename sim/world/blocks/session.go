@@ -101,7 +101,7 @@ func (c *Copy) StartSession(guest Guest, onEnd func(error)) *ReplicationSession 
 	sized := c.config()
 	sized.HasGuest = guest != nil
 	s.writer = replica.NewWriter(sized, &c.file, c.Label, s.key, s, c.Host.BootTime())
-	s.call(func() { s.writer.Update(c.Order) })
+	s.call(func() { s.writer.Update(c.Desired) })
 	return s
 }
 

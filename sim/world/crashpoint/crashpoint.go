@@ -35,7 +35,7 @@ var (
 	Write         = daemonPoint("Write")   // a batch goes to the disk
 	Durable       = daemonPoint("Durable") // the disk has finished one
 	Send          = daemonPoint("Send")
-	Order         = daemonPoint("Order") // an action is passed to the adapter
+	Dispatch      = daemonPoint("Order") // an action is passed to the adapter
 	Reply         = daemonPoint("Reply")
 	Extend        = daemonPoint("Extend") // the lease pages are written
 	Volume        = daemonPoint("Keep")   // a volume is made, grown or removed
@@ -63,9 +63,9 @@ func init() {
 
 // listPoints fills Names, Action and Shim. New points go last, so that existing seeds keep their worlds.
 func listPoints() {
-	add(Write, Durable, Send, Order, Extend, Reply, HandOver)
+	add(Write, Durable, Send, Dispatch, Extend, Reply, HandOver)
 	Names = append(Names, InTakeOver)
-	addActions(vmm.Build, vmm.Start, vmm.Stop, vmm.Kill, vmm.Rebind, vmm.Remove, vmm.Receive, vmm.TakeOver, vmm.Unsend)
+	addActions(vmm.Build, vmm.Start, vmm.Stop, vmm.Kill, vmm.Rebind, vmm.Remove, vmm.Receive, vmm.TakeOver, vmm.CancelMigration)
 
 	Action[vmm.Send] = daemonPoint("SendGuest") // "Send" is the point of messages
 	add(Action[vmm.Send])
@@ -80,7 +80,7 @@ func listPoints() {
 
 // classifyPoints sorts the listed points by when, and how often, a run passes them.
 func classifyPoints() {
-	include(Busy, Write, Durable, Send, Order, Extend)
+	include(Busy, Write, Durable, Send, Dispatch, Extend)
 	include(startPoints, Action[vmm.Start], Shim[shim.Lock], Shim[shim.Arm], Shim[shim.Fork], Shim[shim.Publish])
 
 	include(Rare, Volume, SnapshotSaved, TemplateSaved)
@@ -91,7 +91,7 @@ func classifyPoints() {
 
 	// All points of a live migration are rare.
 	BeforeHandover = slices.Concat(Action[vmm.Receive].Names(), Action[vmm.Send].Names())
-	FromHandover = slices.Concat(HandOver.Names(), []string{InTakeOver}, Action[vmm.TakeOver].Names(), Action[vmm.Unsend].Names())
+	FromHandover = slices.Concat(HandOver.Names(), []string{InTakeOver}, Action[vmm.TakeOver].Names(), Action[vmm.CancelMigration].Names())
 	for _, name := range slices.Concat(BeforeHandover, FromHandover) {
 		Rare[name] = true
 	}

@@ -33,14 +33,14 @@ type file struct {
 	daemon  *world.Daemon // as follow has last seen it
 	boots   uint64        // also; 0: the machine is off
 
-	user       *world.Dir              // the last VM that has mounted the volume for a session
-	startOrder *logv1.ReplicationOrder // from the start or the takeover of that VM
-	served     *world.Guest            // of the last session
-	isEnding   bool                    // a session has begun, and onEnd has not followed
-	retryAt    int64
-	failure    error // of the writer's disk
-	reporting  bool
-	held       []func() // the calls that were due while the block server was frozen
+	user           *world.Dir                // the last VM that has mounted the volume for a session
+	desiredAtStart *logv1.DesiredReplication // from the start or the takeover of that VM
+	served         *world.Guest              // of the last session
+	isEnding       bool                      // a session has begun, and onEnd has not followed
+	retryAt        int64
+	failure        error // of the writer's disk
+	reporting      bool
+	held           []func() // the calls that were due while the block server was frozen
 
 	isHostile, isLying bool // see Disk.SetHostile
 	isWatched          bool // see watchForOrphan
@@ -140,7 +140,7 @@ func (f *file) followDaemon() {
 
 // daemonNeedsSession reports whether the daemon should run a session without a guest.
 func (f *file) daemonNeedsSession() bool {
-	return f.machine.Daemon != nil && replica.NeedsSession(f.volume.Blocks.Order) && !f.isOpen()
+	return f.machine.Daemon != nil && replica.NeedsSession(f.volume.Blocks.Desired) && !f.isOpen()
 }
 
 // endUnwantedSession closes or kills the running session, if its guest or its daemon has no more use for it.
@@ -177,7 +177,7 @@ func (f *file) startWantedSession() {
 		}
 	case guest.Suspended: // its block server is frozen before it has opened the file
 	case guest != f.served:
-		f.volume.Blocks.Update(f.startOrder)
+		f.volume.Blocks.Update(f.desiredAtStart)
 		f.startSession(guest)
 	}
 }
@@ -299,7 +299,7 @@ func (f *file) Find(p *logv1.CopyPeer) *blocks.Copy {
 func (f *file) Reaches(other blocks.Host) bool {
 	to := other.(*file).machine
 	isPaused := to.Daemon != nil && to.Daemon.Paused
-	return !isPaused && !to.IsDiskHung() && f.machine.Hears(to)
+	return !isPaused && !to.IsDiskHung() && f.machine.ProbeSucceeds(to)
 }
 
 func (f *file) Changed() {

@@ -82,10 +82,10 @@ func Attach(w *world.World) {
 	}
 	w.Replicator = k
 
-	world.Observe(w, func(e world.ActionOrdered) {
+	world.Observe(w, func(e world.ActionIssued) {
 		for _, c := range e.Action.Assignment.GetVolumes() {
 			if f := k.find(e.Daemon.Machine, c.Volume.Uid); f != nil && e.Action.Verb == vmm.TakeOver {
-				f.startOrder = c.Volume.Replication
+				f.desiredAtStart = c.Volume.Replication
 			}
 		}
 	})
@@ -155,7 +155,7 @@ func (k *keeper) addFile(m *world.Machine, v *world.Volume) *file {
 }
 
 // CreateMirror creates an empty copy of a volume on a simulated machine. It returns the reason for a failure, or "".
-func (k *keeper) CreateMirror(m *world.Machine, o *logv1.VolumeOrder) string {
+func (k *keeper) CreateMirror(m *world.Machine, o *logv1.DesiredVolume) string {
 	id := fileID{o.Uid, m.ID, o.CopyId}
 	if o.Created || k.created[id] == m.Daemon {
 		return "this host had the copy, and it is gone"
@@ -176,14 +176,14 @@ func (k *keeper) CreateMirror(m *world.Machine, o *logv1.VolumeOrder) string {
 }
 
 // Update passes an order to an existing copy on a simulated machine. It returns the reason for a failure, or "".
-func (k *keeper) Update(m *world.Machine, o *logv1.VolumeOrder) string {
+func (k *keeper) Update(m *world.Machine, o *logv1.DesiredVolume) string {
 	volume := m.Volumes[o.Uid]
 	f := k.find(m, o.Uid)
 	switch {
 	case volume == nil || o.Replication == nil:
 		return ""
 	case f == nil && replica.CompareEpochs(replica.VersionOf(o), volume.Label().GetWrote()) < 0:
-		return replica.ErrStaleOrder.Error()
+		return replica.ErrStaleDesiredState.Error()
 	case f == nil && !o.Replication.Writer:
 		return "the file is not a mirror"
 	case f == nil:
@@ -200,7 +200,7 @@ func (k *keeper) Update(m *world.Machine, o *logv1.VolumeOrder) string {
 	}
 
 	volume.Blocks.Update(o.Replication)
-	if !volume.Blocks.Order.Writer {
+	if !volume.Blocks.Desired.Writer {
 		f.failure = nil
 	}
 	return ""
@@ -208,12 +208,12 @@ func (k *keeper) Update(m *world.Machine, o *logv1.VolumeOrder) string {
 
 // Applied stops serving a simulated machine's copies that its complete list of orders omits. The fault
 // CopyGone may remove one of the others.
-func (k *keeper) Applied(m *world.Machine, orders []*logv1.VolumeOrder) {
+func (k *keeper) Applied(m *world.Machine, desiredVolumes []*logv1.DesiredVolume) {
 	for _, f := range k.files[m] {
-		isOrdered := slices.ContainsFunc(orders, func(o *logv1.VolumeOrder) bool {
+		isRequested := slices.ContainsFunc(desiredVolumes, func(o *logv1.DesiredVolume) bool {
 			return o.Uid == f.volume.UID && o.CopyId == f.volume.CopyID && o.Replication != nil
 		})
-		if !isOrdered {
+		if !isRequested {
 			f.volume.Blocks.StopDaemon()
 		} else if f.mayVanish() {
 			f.drawVanishing()
@@ -248,7 +248,7 @@ func (k *keeper) Follow(m *world.Machine) {
 }
 
 // End replaces the last copy of a volume by a file that guests open directly. It returns the reason for a failure, or "".
-func (k *keeper) End(m *world.Machine, o *logv1.VolumeOrder) string {
+func (k *keeper) End(m *world.Machine, o *logv1.DesiredVolume) string {
 	f := k.find(m, o.Uid)
 	if f.guest() != nil {
 		return "a guest still writes the volume through a session"
@@ -288,12 +288,12 @@ func (k *keeper) Mount(m *world.Machine, dir *world.Dir, c *logv1.VolumeConfig) 
 	if c.ReadOnly { // a reader needs no session
 		return ""
 	}
-	if f.volume.Blocks.Order == nil {
+	if f.volume.Blocks.Desired == nil {
 		return "the volume has copies, and can be written only through a session"
 	}
 
 	f.user = dir
-	f.startOrder = f.volume.Blocks.Order
+	f.desiredAtStart = f.volume.Blocks.Desired
 	return ""
 }
 

@@ -7,18 +7,18 @@ import (
 	"github.com/blixard/blixard/vmm/bootspec"
 )
 
-// OrderedGrace returns the grace period in nanoseconds that a request has given to the guest of an incarnation and a run.
-func OrderedGrace(a *logv1.Assignment, incarnation uint64, run uint32) (grace int64, ok bool) {
-	order := a.GetPowerOrder()
-	if order == nil || order.StopGraceMs == nil {
+// RequestedGrace returns the grace period in nanoseconds that a request has given to the guest of an incarnation and a run.
+func RequestedGrace(a *logv1.Assignment, incarnation uint64, run uint32) (grace int64, ok bool) {
+	request := a.GetPowerRequest()
+	if request == nil || request.StopGraceMs == nil {
 		return 0, false
 	}
-	isLaterGuest := incarnation > order.Revision || run > order.RunGeneration
+	isLaterGuest := incarnation > request.Revision || run > request.RunGeneration
 	if isLaterGuest {
 		return 0, false
 	}
 
-	period := time.Duration(*order.StopGraceMs) * time.Millisecond
+	period := time.Duration(*request.StopGraceMs) * time.Millisecond
 	if bootspec.HasPrograms(a.Spec.GetBoot()) {
 		period += 10 * time.Second // to write its files
 	}

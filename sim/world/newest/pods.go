@@ -5,11 +5,11 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// OrderOf returns the order for a container in a VM, an assignment or a snapshot, or nil.
-func OrderOf(in interface {
-	GetContainerOrders() []*logv1.ContainerOrder
-}, name string) *logv1.ContainerOrder {
-	return record.Named(in.GetContainerOrders(), name)
+// DesiredContainerOf returns the order for a container in a VM, an assignment or a snapshot, or nil.
+func DesiredContainerOf(in interface {
+	GetDesiredContainers() []*logv1.DesiredContainer
+}, name string) *logv1.DesiredContainer {
+	return record.Named(in.GetDesiredContainers(), name)
 }
 
 // StatusOf returns the stored status of a container, or nil.
@@ -18,6 +18,6 @@ func StatusOf(vm *logv1.VM, name string) *logv1.ContainerStatus {
 }
 
 // IsFinished reports whether the newest run of a container is recorded as finished. The order may be nil.
-func IsFinished(order *logv1.ContainerOrder) bool {
-	return order != nil && order.FinishedRun == order.RunGeneration
+func IsFinished(desired *logv1.DesiredContainer) bool {
+	return desired != nil && desired.FinishedRun == desired.RunGeneration
 }

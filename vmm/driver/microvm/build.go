@@ -15,7 +15,7 @@ import (
 
 // Builder is nix.Builder, or a fake of it.
 type Builder interface {
-	Build(context.Context, nix.Order) (*logv1.Runner, error)
+	Build(context.Context, nix.Request) (*logv1.Runner, error)
 	SetRoots(uid string, paths ...string) error
 	Roots() map[string][]string
 }
@@ -47,7 +47,7 @@ func pinnedLock(a *logv1.Assignment) *blixardv1.ImageRef {
 
 // BuildVM builds a VM's microvm.nix runner with the pinned inputs, or takes the runner from an uploaded closure.
 func (d *Driver) BuildVM(ctx context.Context, a *logv1.Assignment, log io.Writer) (*logv1.Runner, error) {
-	order := nix.Order{
+	request := nix.Request{
 		UID:  a.Uid,
 		Name: a.Name,
 		Open: func(digest string) (io.ReadCloser, error) { return d.Store.Open(ctx, digest) },
@@ -55,9 +55,9 @@ func (d *Driver) BuildVM(ctx context.Context, a *logv1.Assignment, log io.Writer
 	}
 
 	if flake := a.Spec.GetFlake(); flake.GetClosure() != nil {
-		order.Closure = flake.GetClosure().Digest
-		order.Want = &logv1.Runner{StorePath: flake.StorePath}
-		return d.buildRunner(ctx, order)
+		request.Closure = flake.GetClosure().Digest
+		request.Want = &logv1.Runner{StorePath: flake.StorePath}
+		return d.buildRunner(ctx, request)
 	}
 
 	pins, err := d.readPins(ctx, a)
@@ -68,11 +68,11 @@ func (d *Driver) BuildVM(ctx context.Context, a *logv1.Assignment, log io.Writer
 	if err != nil {
 		return nil, err
 	}
-	order.Files = files
-	order.Fresh = a.Fresh
-	order.Want = a.Runner
-	order.Addresses = a.RunnerAddresses
-	return d.buildRunner(ctx, order)
+	request.Files = files
+	request.Fresh = a.Fresh
+	request.Want = a.Runner
+	request.Addresses = a.RunnerAddresses
+	return d.buildRunner(ctx, request)
 }
 
 // readPins returns the pinned inputs of a VM, with the text of its flake.lock if it has one.
@@ -104,8 +104,8 @@ func (d *Driver) readPins(ctx context.Context, a *logv1.Assignment) (nixflake.Pi
 
 // buildRunner carries out an order, and checks that this host may start the runner. The runner is returned even
 // if the check fails.
-func (d *Driver) buildRunner(ctx context.Context, order nix.Order) (*logv1.Runner, error) {
-	runner, err := d.Builder.Build(ctx, order)
+func (d *Driver) buildRunner(ctx context.Context, request nix.Request) (*logv1.Runner, error) {
+	runner, err := d.Builder.Build(ctx, request)
 	if err != nil {
 		return nil, err
 	}

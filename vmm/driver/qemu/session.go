@@ -35,15 +35,15 @@ type Monitor struct {
 	resumeMu sync.Mutex // held while resuming; guards offered
 	offered  bool       // the guest may have left for another host
 
-	mu           sync.Mutex
-	sending      bool // this daemon is driving a migration
-	client       *qmp.Client
-	shutdown     qmp.Shutdown // the last SHUTDOWN event
-	panicked     bool
-	kvmFailed    bool // KVM could not continue the guest
-	diskFull     bool // QEMU paused the guest: the host's disk had no space for a write
-	pauseOrdered bool // Pause was ordered, so free space doesn't resume the guest
-	stopping     bool // the guest was asked to shut down
+	mu             sync.Mutex
+	sending        bool // this daemon is driving a migration
+	client         *qmp.Client
+	shutdown       qmp.Shutdown // the last SHUTDOWN event
+	panicked       bool
+	kvmFailed      bool // KVM could not continue the guest
+	diskFull       bool // QEMU paused the guest: the host's disk had no space for a write
+	pauseRequested bool // Pause was ordered, so free space doesn't resume the guest
+	stopping       bool // the guest was asked to shut down
 	// shortage is why guardSpace has paused the guest; nil once the guest runs again.
 	shortage *logv1.DiskShortage
 }
@@ -298,19 +298,19 @@ func (mon *Monitor) DiskCounters(ctx context.Context) (read, written uint64, err
 
 // Pause stops the guest's vCPUs through QMP, and records that the pause was ordered.
 func (mon *Monitor) Pause(ctx context.Context) error {
-	mon.setPauseOrdered(true)
+	mon.setPauseRequested(true)
 	return mon.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error { return control{c}.Pause(ctx) })
 }
 
-func (mon *Monitor) setPauseOrdered(ordered bool) {
+func (mon *Monitor) setPauseRequested(requested bool) {
 	mon.mu.Lock()
 	defer mon.mu.Unlock()
-	mon.pauseOrdered = ordered
+	mon.pauseRequested = requested
 }
 
 // Resume continues a paused guest through QMP, unless a migration forbids that.
 func (mon *Monitor) Resume(ctx context.Context) error {
-	mon.setPauseOrdered(false)
+	mon.setPauseRequested(false)
 	return mon.withQMP(ctx, mon.resumeIfAllowed)
 }
 

@@ -132,7 +132,7 @@ func (mon *Monitor) noteDiskFull() driver.State {
 	defer mon.mu.Unlock()
 
 	mon.diskFull = true
-	if mon.pauseOrdered {
+	if mon.pauseRequested {
 		return driver.Paused
 	}
 	return driver.OutOfSpace
@@ -142,7 +142,7 @@ func (mon *Monitor) noteDiskFull() driver.State {
 // the failed write, so no data is lost.
 func (mon *Monitor) resumeIfSpace(ctx context.Context, c *qmp.Client) {
 	mon.mu.Lock()
-	waitsForSpace := mon.diskFull && !mon.pauseOrdered
+	waitsForSpace := mon.diskFull && !mon.pauseRequested
 	if !waitsForSpace || !mon.hasSpace() {
 		mon.mu.Unlock()
 		return

@@ -16,7 +16,7 @@ func TestVolumesWithAndWithoutCopiesAreGuarded(t *testing.T) {
 		{Name: "plain", Path: "/volumes/plain"}, {Name: "copied", Path: "/volumes/copied", Server: "copied"},
 		{Name: "own", Path: "/volumes/own", Server: "own"},
 	}}
-	b.Assignment = &logv1.Assignment{Volumes: []*logv1.VolumeConfig{{Disk: "own", Volume: &logv1.VolumeOrder{Owner: "1-1"}}}}
+	b.Assignment = &logv1.Assignment{Volumes: []*logv1.VolumeConfig{{Disk: "own", Volume: &logv1.DesiredVolume{Owner: "1-1"}}}}
 	if err := listSparseDisks(b); err != nil {
 		t.Fatal(err)
 	}

@@ -59,7 +59,7 @@ func answers(words map[string]string) func(net.Conn, *bufio.Reader) {
 
 const ok = `{"return":{},"id":%s}` + "\n"
 
-func patient(t *testing.T) context.Context {
+func testContext(t *testing.T) context.Context {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	t.Cleanup(cancel)
 	return ctx
@@ -73,22 +73,22 @@ func TestCommandsAndEvents(t *testing.T) {
 		"quit":             `{"event":"SHUTDOWN","data":{"guest":false,"reason":"host-qmp-quit"}}` + "\n" + ok,
 	}))
 	events := make(chan Event, 8)
-	c, err := Dial(patient(t), path, func(e Event) { events <- e })
+	c, err := Dial(testContext(t), path, func(e Event) { events <- e })
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer c.Close()
-	if s, err := c.Status(patient(t)); err != nil || s != "running" {
+	if s, err := c.Status(testContext(t)); err != nil || s != "running" {
 		t.Fatal(s, err)
 	}
 	if e := <-events; e.Name != "RESUME" {
 		t.Fatal(e)
 	}
 	var refused *Error
-	if err := c.Powerdown(patient(t)); !errors.As(err, &refused) || refused.Desc != "no button" {
+	if err := c.Powerdown(testContext(t)); !errors.As(err, &refused) || refused.Desc != "no button" {
 		t.Fatal(err)
 	}
-	if err := c.Quit(patient(t)); err != nil {
+	if err := c.Quit(testContext(t)); err != nil {
 		t.Fatal(err)
 	}
 	if e := <-events; e.Name != "SHUTDOWN" || !strings.Contains(string(e.Data), "host-qmp-quit") {
@@ -107,7 +107,7 @@ func TestASocketThatHangsHoldsUpNobodyForever(t *testing.T) {
 	if _, err := Dial(soon(), silent, nil); !errors.Is(err, context.DeadlineExceeded) {
 		t.Fatal(err)
 	}
-	c, err := Dial(patient(t), deaf, nil)
+	c, err := Dial(testContext(t), deaf, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -130,15 +130,15 @@ func TestAConnectionThatEndsEndsItsCalls(t *testing.T) {
 		in.ReadString('\n')
 		conn.Close()
 	})
-	c, err := Dial(patient(t), path, nil)
+	c, err := Dial(testContext(t), path, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := c.Status(patient(t)); !errors.Is(err, ErrClosed) {
+	if _, err := c.Status(testContext(t)); !errors.Is(err, ErrClosed) {
 		t.Fatal(err)
 	}
 	<-c.Done()
-	if err := c.Quit(patient(t)); !errors.Is(err, ErrClosed) {
+	if err := c.Quit(testContext(t)); !errors.Is(err, ErrClosed) {
 		t.Fatal(err)
 	}
 }
@@ -151,7 +151,7 @@ func TestWhatIsNoQMPIsRefused(t *testing.T) {
 			fmt.Fprint(conn, text)
 			conn.Close()
 		})
-		if c, err := Dial(patient(t), path, nil); err == nil {
+		if c, err := Dial(testContext(t), path, nil); err == nil {
 			c.Close()
 			t.Errorf("%s: taken for QMP", name)
 		}
@@ -159,7 +159,7 @@ func TestWhatIsNoQMPIsRefused(t *testing.T) {
 }
 
 func TestCommandAfterItsDeadlineKeepsTheConnection(t *testing.T) {
-	c, err := Dial(patient(t), fake(t, answers(map[string]string{"qmp_capabilities": ok, "system_powerdown": ok})), nil)
+	c, err := Dial(testContext(t), fake(t, answers(map[string]string{"qmp_capabilities": ok, "system_powerdown": ok})), nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -170,7 +170,7 @@ func TestCommandAfterItsDeadlineKeepsTheConnection(t *testing.T) {
 	if err := c.Powerdown(late); !errors.Is(err, context.DeadlineExceeded) {
 		t.Errorf("the late command: %v", err)
 	}
-	if err := c.Powerdown(patient(t)); err != nil {
+	if err := c.Powerdown(testContext(t)); err != nil {
 		t.Errorf("the next command: %v", err)
 	}
 }

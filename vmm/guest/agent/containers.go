@@ -33,8 +33,8 @@ type ContainerState struct {
 	Name string `json:"name"`
 	Start
 	Phase Phase `json:"phase,omitempty"`
-	// StopOrdered is set if the stop of the container or of its VM was requested before the exit.
-	StopOrdered bool `json:"stop_ordered,omitempty"`
+	// StopRequested is set if the stop of the container or of its VM was requested before the exit.
+	StopRequested bool `json:"stop_ordered,omitempty"`
 	// Exit is valid in the phase Exited.
 	Exit Exit `json:"exit,omitzero"`
 }

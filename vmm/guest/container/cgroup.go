@@ -69,7 +69,7 @@ func (s *Sandbox) createCgroups() error {
 		s.cgroup = cgroup(podCgroup.file(s.Name + "." + s.guest.nextID()))
 	case s.Limits.Pids == 0:
 		return nil
-	case s.order.OneOff:
+	case s.options.OneOff:
 		s.cgroup = cgroup(rootCgroup.file("one-off." + s.guest.nextID()))
 	default:
 		s.cgroup = cgroup(rootCgroup.file("program"))

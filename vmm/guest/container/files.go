@@ -250,7 +250,7 @@ func (s *Sandbox) writeStandardFiles() {
 		linkModulesInImage()
 	}
 
-	if err := s.writeNames(s.order.Hostname, s.AddressedNets(s.order.Nets)); err != nil {
+	if err := s.writeNames(s.options.Hostname, s.AddressedNets(s.options.Nets)); err != nil {
 		s.guest.warn(s.Name, err)
 	}
 	if err := s.drawMachineID(s.root.hasRun); err != nil {
@@ -261,12 +261,12 @@ func (s *Sandbox) writeStandardFiles() {
 
 func (s *Sandbox) writeSecrets() error {
 	// systemd would mount its own /run over the secrets.
-	if len(s.order.Secrets) > 0 && s.RunsSystemd() {
+	if len(s.options.Secrets) > 0 && s.RunsSystemd() {
 		if err := agent.EnsureInMemory("/run"); err != nil {
 			return err
 		}
 	}
-	return agent.WriteSecrets(s.order.Secrets)
+	return agent.WriteSecrets(s.options.Secrets)
 }
 
 // createView sets the namespace for copies and for the lookup of users. A confined container can create a file for any

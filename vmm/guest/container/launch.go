@@ -34,7 +34,7 @@ func (s *Sandbox) StartMain(cmd *exec.Cmd) error {
 	defer l.close()
 
 	start := l.startFirst
-	if s.order.PIDOwner != nil {
+	if s.options.PIDOwner != nil {
 		start = l.startBesideOwner
 	}
 	if err := start(); err != nil {
@@ -112,7 +112,7 @@ func (l *launch) startFirst() error {
 
 // startBesideOwner starts the main program in the PID namespace of another container, whose process 1 reaps orphans.
 func (l *launch) startBesideOwner() error {
-	owner := l.sandbox.order.PIDOwner
+	owner := l.sandbox.options.PIDOwner
 	var proc, namespace *os.File
 	err := owner.WithProc(func(dir string) error {
 		proc = l.add(cloneTree(dir, 0)) // only a process of the namespace could mount a new one

@@ -18,8 +18,8 @@ import (
 // ErrNotRunning means that a container has no main program.
 var ErrNotRunning = errors.New("the container is not running")
 
-// Order has what differs between the starts of a container.
-type Order struct {
+// StartOptions has what differs between the starts of a container.
+type StartOptions struct {
 	Hostname string
 	Nets     []boot.Net // of the VM
 	Secrets  []agent.Secret
@@ -34,7 +34,7 @@ type Order struct {
 type Sandbox struct {
 	*Container
 	guest   *Guest
-	order   Order
+	options StartOptions
 	created time.Time
 
 	secretEnv          []string
@@ -63,13 +63,13 @@ type Sandbox struct {
 }
 
 // NewSandbox prepares a start of a container. The caller closes the result, and before the next start unless that is a one-off.
-func (g *Guest) NewSandbox(c *Container, order Order) (*Sandbox, error) {
+func (g *Guest) NewSandbox(c *Container, options StartOptions) (*Sandbox, error) {
 	defer g.restoreReserve()
 	if err := g.containers[c.Name].err; err != nil {
 		return nil, err
 	}
 
-	s := &Sandbox{Container: c, guest: g, order: order, created: time.Now(), root: g.containers[c.Name].root, started: make(chan struct{})}
+	s := &Sandbox{Container: c, guest: g, options: options, created: time.Now(), root: g.containers[c.Name].root, started: make(chan struct{})}
 	s.markStarted = sync.OnceFunc(func() { close(s.started) })
 	if err := s.prepare(); err != nil {
 		s.release()
@@ -79,7 +79,7 @@ func (g *Guest) NewSandbox(c *Container, order Order) (*Sandbox, error) {
 }
 
 func (s *Sandbox) prepare() (err error) {
-	s.secretEnv, err = agent.SecretVariables(s.order.Secrets)
+	s.secretEnv, err = agent.SecretVariables(s.options.Secrets)
 	if err != nil {
 		return err
 	}
@@ -92,7 +92,7 @@ func (s *Sandbox) prepare() (err error) {
 	if err := s.syncAtClose(); err != nil {
 		return err
 	}
-	if s.order.OneOff {
+	if s.options.OneOff {
 		if err := s.mountTemporaryRoot(); err != nil {
 			return err
 		}
@@ -134,7 +134,7 @@ func (s *Sandbox) enterOwnNamespaces() error {
 
 // configureKernel sets the names and parameters of this thread's namespaces, through the agent's /proc.
 func (s *Sandbox) configureKernel() error {
-	if err := unix.Sethostname([]byte(s.order.Hostname)); err != nil {
+	if err := unix.Sethostname([]byte(s.options.Hostname)); err != nil {
 		return fmt.Errorf("set the host name: %w", err)
 	}
 	if s.DomainName != "" {
@@ -222,7 +222,7 @@ func (s *Sandbox) Defaults() agent.Command {
 	if s.RunsSystemd() {
 		env = append(env, "container=blixard") // systemd before version 248 ignores /.dockerenv
 	}
-	env = append(env, "HOSTNAME="+s.order.Hostname)
+	env = append(env, "HOSTNAME="+s.options.Hostname)
 	return agent.Command{Argv: s.Argv, Env: slices.Concat(env, s.Env, s.secretEnv), Dir: s.Dir, User: s.User, Groups: s.Groups}
 }
 

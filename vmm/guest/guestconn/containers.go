@@ -10,8 +10,8 @@ import (
 	"github.com/blixard/blixard/vmm/guest/agent"
 )
 
-// OrderContainer passes a StartContainer or a StopContainer to the agent of the VM in a run directory.
-func (a *Agents) OrderContainer(ctx context.Context, action vmm.Action, run string) error {
+// SendContainerAction passes a StartContainer or a StopContainer to the agent of the VM in a run directory.
+func (a *Agents) SendContainerAction(ctx context.Context, action vmm.Action, run string) error {
 	ctx, cancel := context.WithTimeout(ctx, agentCallTimeout)
 	defer cancel()
 
@@ -84,7 +84,7 @@ func reportsOf(names []string, states []agent.ContainerState) []vmm.ContainerRep
 		reports[i] = vmm.ContainerReport{
 			ContainerStart: vmm.ContainerStart(state.Start),
 			Ready:          state.Phase == agent.Running,
-			AskedToStop:    state.StopOrdered,
+			AskedToStop:    state.StopRequested,
 		}
 		if state.Phase == agent.Exited {
 			reports[i].Exit = driver.ExitOf(state.Exit)

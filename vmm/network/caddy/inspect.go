@@ -19,8 +19,8 @@ import (
 )
 
 const (
-	visitTimeout = 10 * time.Second
-	maxVisits    = 64 // at once
+	probeTimeout = 10 * time.Second
+	maxProbes    = 64 // at once
 	// maxAge is how long a result is kept. Let's Encrypt allows five failed validations of a name in an hour.
 	maxAge         = time.Hour
 	maxHeaderBytes = 1 << 20
@@ -46,8 +46,8 @@ type result struct {
 	expires time.Time
 }
 
-// visit is what a client has got for one name.
-type visit struct {
+// probe is what a client has got for one name.
+type probe struct {
 	dialErr     error
 	certificate *x509.Certificate // nil if the handshake has failed
 	requestErr  error
@@ -69,7 +69,7 @@ func (in *Inspector) Inspect(ctx context.Context, guest Guest, names []string, c
 	// The log is read after the visits, because they may cause orders.
 	readOrders := guest.orderReader()
 	var dialErr error
-	for i, v := range guest.visitAll(ctx, due, !cached) {
+	for i, v := range guest.probeAll(ctx, due, !cached) {
 		if v.dialErr != nil {
 			dialErr = v.dialErr
 			continue
@@ -92,7 +92,7 @@ func (in *Inspector) Inspect(ctx context.Context, guest Guest, names []string, c
 
 // checkListens returns an error unless the guest accepts a connection.
 func (g Guest) checkListens(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, visitTimeout)
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 
 	conn, err := g.connect(ctx)
@@ -139,11 +139,11 @@ func (in *Inspector) recall(names []string, readOrders func() map[string]string)
 }
 
 func (in *Inspector) remember(name string, status *blixardv1.DomainStatus) {
-	const visitsInLifetime = 20
+	const probesInLifetime = 20
 	age := maxAge
 	switch {
 	case status.ExpireTime != nil:
-		age = min(age, status.ExpireTime.AsTime().Sub(status.StartTime.AsTime())/visitsInLifetime)
+		age = min(age, status.ExpireTime.AsTime().Sub(status.StartTime.AsTime())/probesInLifetime)
 	case status.Reason == string(vocab.DomainOrdering):
 		age = time.Minute
 	}
@@ -156,28 +156,28 @@ func (in *Inspector) remember(name string, status *blixardv1.DomainStatus) {
 	in.results[name] = result{status: status, expires: time.Now().Add(age)}
 }
 
-func (g Guest) visitAll(ctx context.Context, names []string, withRequest bool) []visit {
-	ctx, cancel := context.WithTimeout(ctx, visitTimeout)
+func (g Guest) probeAll(ctx context.Context, names []string, withRequest bool) []probe {
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 
-	visits := make([]visit, len(names))
-	slots := make(chan struct{}, maxVisits)
+	probes := make([]probe, len(names))
+	slots := make(chan struct{}, maxProbes)
 	var all sync.WaitGroup
 	for i, name := range names {
 		slots <- struct{}{}
 		all.Go(func() {
-			visits[i] = g.visit(ctx, strings.Replace(name, "*", "blixard-probe", 1), withRequest)
+			probes[i] = g.probe(ctx, strings.Replace(name, "*", "blixard-probe", 1), withRequest)
 			<-slots
 		})
 	}
 	all.Wait()
-	return visits
+	return probes
 }
 
-func (g Guest) visit(ctx context.Context, host string, withRequest bool) (v visit) {
+func (g Guest) probe(ctx context.Context, host string, withRequest bool) (v probe) {
 	plain, err := g.connect(ctx)
 	if err != nil {
-		return visit{dialErr: err}
+		return probe{dialErr: err}
 	}
 	defer plain.Close()
 	deadline, _ := ctx.Deadline()
@@ -203,7 +203,7 @@ func requestRoot(conn net.Conn, host string) error {
 	_, _ = fmt.Fprintf(conn, "GET / HTTP/1.1\r\nHost: %s\r\nUser-Agent: blixard\r\nConnection: close\r\n\r\n", host) // the read fails too
 	response, err := http.ReadResponse(bufio.NewReader(io.LimitReader(conn, maxHeaderBytes)), &http.Request{Method: http.MethodHead})
 	if err != nil {
-		return fmt.Errorf("no response within %s", visitTimeout)
+		return fmt.Errorf("no response within %s", probeTimeout)
 	}
 	defer response.Body.Close()
 

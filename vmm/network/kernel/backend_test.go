@@ -183,7 +183,7 @@ func TestGuestCannotFillTablesOfItsHost(t *testing.T) {
 	for i := 100; i < 105; i++ {
 		greedy.Run("ip neigh flush all; ip addr add 10.210.0.%d/16 dev eth0; ip addr add fe80::%d/64 dev eth0 nodad", i, i)
 		for from, to := range map[string]string{fmt.Sprint("10.210.0.", i): modest.Address, fmt.Sprintf("fe80::%d", i): "fe80::1"} {
-			conn, err := greedy.Dial("udp", &net.UDPAddr{IP: net.ParseIP(from), Zone: "2"}, at(strings.Replace(to, "::1", "::1%2", 1), 7), patience)
+			conn, err := greedy.Dial("udp", &net.UDPAddr{IP: net.ParseIP(from), Zone: "2"}, at(strings.Replace(to, "::1", "::1%2", 1), 7), testTimeout)
 			w.must(err)
 			conn.Write([]byte("?"))
 			conn.Close()
@@ -438,7 +438,7 @@ func TestUDPClientFollowsPublishedPort(t *testing.T) {
 	first := h1.addGuest("first", "default")
 	second := h1.addGuest("second", "default")
 	w.push()
-	conn, err := w.outside.Dial("udp", nil, at(h1.address(), 53), patience)
+	conn, err := w.outside.Dial("udp", nil, at(h1.address(), 53), testTimeout)
 	w.must(err)
 	defer conn.Close()
 	answers := func(want string) {
@@ -494,7 +494,7 @@ func TestProgramKeepsItsPort(t *testing.T) {
 	stop()
 	w.reaches(w.outside, at(h2.address(), 22), "web")
 	w.serveEcho(h2.Namespace, "nginx", ":80")
-	if got, err := ask(w.outside, "tcp", at(h2.address(), 80), patience); !strings.HasPrefix(got, "nginx") {
+	if got, err := ask(w.outside, "tcp", at(h2.address(), 80), testTimeout); !strings.HasPrefix(got, "nginx") {
 		t.Errorf("the first client of a new program got %q: %v", got, err)
 	}
 	w.reaches(h2.Namespace, "127.0.0.1:80", "nginx")
@@ -521,7 +521,7 @@ func TestConnectionsSurviveMove(t *testing.T) {
 		w.echoes(conns...)
 		if target == h2 { // without SendFlows, the connection has no detour
 			direct.Write([]byte("?"))
-			if _, err := readLine(direct, patience); !errors.Is(err, syscall.ECONNRESET) {
+			if _, err := readLine(direct, testTimeout); !errors.Is(err, syscall.ECONNRESET) {
 				t.Errorf("the connection that has entered at the VM's host ended with %v, want a reset", err)
 			}
 		}

@@ -167,7 +167,7 @@ func TestBesideDocker(t *testing.T) {
 	w.resolves(b, a)
 	w.reaches(a.Namespace, at(internet, 7), "outside")
 	w.reaches(w.outside, at(h2.address6(), 80), "a")
-	if got, err := ask(w.outside, "tcp", at(h1.address(), 81), patience); !strings.HasPrefix(got, "behind") {
+	if got, err := ask(w.outside, "tcp", at(h1.address(), 81), testTimeout); !strings.HasPrefix(got, "behind") {
 		t.Errorf("the container's port has answered %q: %v", got, err)
 	}
 	w.reachesNone(a.Namespace, "", at(h1.address(), 82))
@@ -271,7 +271,7 @@ func TestPathThatSilentlyDropsLargePackets(t *testing.T) {
 
 func sendLarge(from *guest, to string) (err error) {
 	var conn net.Conn
-	if conn, err = from.Dial("udp", nil, at(to, 7), patience); err == nil {
+	if conn, err = from.Dial("udp", nil, at(to, 7), testTimeout); err == nil {
 		defer conn.Close()
 		conn.Write(make([]byte, 1900))
 		_, err = readLine(conn, silence)

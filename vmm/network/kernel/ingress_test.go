@@ -19,7 +19,7 @@ func TestIngressReachesOnlyThePortsOfDomains(t *testing.T) {
 		w.serveEcho(site.Namespace, name, ":8001")
 		w.push()
 		w.eventually("the ingress reaches "+name, func() error {
-			_, err := ask(ingress.Namespace, "tcp", at(site.Address, 7), patience)
+			_, err := ask(ingress.Namespace, "tcp", at(site.Address, 7), testTimeout)
 			return err
 		})
 

@@ -54,7 +54,7 @@ func TestIPv6ClientsReachProgramWithOnlyIPv4(t *testing.T) {
 	stop()
 	w.must(h1.client.SetListeners(web.row.Uid, "", nil))
 	w.echoes(open...)
-	if _, err := ask(w.outside, "tcp", at(h1.address6(), 80), patience); !errors.Is(err, syscall.ECONNRESET) {
+	if _, err := ask(w.outside, "tcp", at(h1.address6(), 80), testTimeout); !errors.Is(err, syscall.ECONNRESET) {
 		t.Errorf("without a listener, the connection ended with %v", err)
 	}
 

@@ -38,7 +38,7 @@ func (w *world) leadsTo(from *netnstest.Namespace, to string, want ...string) {
 	for _, network := range []string{"tcp", "udp"} {
 		seen := map[string]bool{}
 		for i := 0; i < 10 || (len(seen) < len(want) && i < 500); i++ {
-			greeting, err := ask(from, network, to, patience)
+			greeting, err := ask(from, network, to, testTimeout)
 			w.must(err)
 			seen[strings.Fields(greeting)[0]] = true
 		}
@@ -88,7 +88,7 @@ func TestServiceLeadsToHealthyReplicas(t *testing.T) {
 	w.table.Peers[1].Suspect = true
 	leadsTo("a")
 	open := []net.Conn{w.connect(client.Namespace, at(serviceAddress, 7)), w.connect(w.outside, at(h2.address(), 80))}
-	datagrams, err := client.Dial("udp", nil, at(serviceAddress, 7), patience)
+	datagrams, err := client.Dial("udp", nil, at(serviceAddress, 7), testTimeout)
 	w.must(err)
 	defer datagrams.Close()
 	answers := func(want string) {
@@ -112,7 +112,7 @@ func TestServiceLeadsToHealthyReplicas(t *testing.T) {
 		b.row.Replica = state
 		w.push()
 		for from, to := range map[*netnstest.Namespace]string{client.Namespace: at(serviceAddress, 7), w.outside: at(h1.address(), 80), h1.Namespace: "127.0.0.1:80"} {
-			_, err := ask(from, "tcp", to, map[bool]time.Duration{true: patience, false: silence}[isRefused])
+			_, err := ask(from, "tcp", to, map[bool]time.Duration{true: testTimeout, false: silence}[isRefused])
 			if err == nil || errors.Is(err, syscall.ECONNREFUSED) != isRefused {
 				t.Errorf("with %v, the connection to %s ended with %v", state, to, err)
 			}

@@ -123,11 +123,11 @@ func TestRepairEndsOnlyForbiddenConnections(t *testing.T) {
 	h.withoutTable("nft flush ruleset;"+trackConnections, func() {
 		forbidden = append(forbidden, w.connect(w.outside, at(a.Address, 7)))
 		for _, to := range []string{at(h.address(), 22), at(h.address6(), 22), at(b.Address, 7)} {
-			udp, err := a.Dial("udp", nil, to, patience)
+			udp, err := a.Dial("udp", nil, to, testTimeout)
 			w.must(err)
 			t.Cleanup(func() { udp.Close() })
 			udp.Write([]byte("?"))
-			_, err = readLine(udp, patience)
+			_, err = readLine(udp, testTimeout)
 			w.must(err)
 			forbidden = append(forbidden, udp, w.connect(a.Namespace, to))
 		}
@@ -154,14 +154,14 @@ func TestRepairEndsConnectionInWhichHostSpeaksFirst(t *testing.T) {
 			var client, server net.Conn
 			h.withoutTable("nft flush ruleset", func() {
 				var err error
-				client, err = a.Dial("tcp", nil, at(h.tunnelAddress(), 22), patience)
+				client, err = a.Dial("tcp", nil, at(h.tunnelAddress(), 22), testTimeout)
 				w.must(err)
 				server, err = listener.Accept()
 				w.must(err)
 				if strings.HasPrefix(when, "before") {
 					h.Run(trackConnections)
 					server.Write([]byte("banner"))
-					_, err = readLine(client, patience)
+					_, err = readLine(client, testTimeout)
 					w.must(err)
 				}
 			})

@@ -278,7 +278,7 @@ func (w *world) serveEcho(n *netnstest.Namespace, name, address string) (stop fu
 }
 
 const (
-	patience = 60 * time.Second
+	testTimeout = 60 * time.Second
 	// silence is how long a packet that must not arrive gets to do so.
 	silence = 250 * time.Millisecond
 )
@@ -308,7 +308,7 @@ func ask(from *netnstest.Namespace, network, to string, timeout time.Duration) (
 
 func (w *world) eventually(what string, check func() error) {
 	w.t.Helper()
-	for end := time.Now().Add(patience); ; time.Sleep(20 * time.Millisecond) {
+	for end := time.Now().Add(testTimeout); ; time.Sleep(20 * time.Millisecond) {
 		if err := check(); err == nil {
 			return
 		} else if time.Now().After(end) {
@@ -344,7 +344,7 @@ func (w *world) reachesNone(from *netnstest.Namespace, source string, destinatio
 	for i, to := range destinations {
 		all.Go(func() {
 			mark := rand.Text()
-			udp, err := from.Dial("udp", udpSource, to, patience)
+			udp, err := from.Dial("udp", udpSource, to, testTimeout)
 			failures[i] = err
 			if err != nil {
 				return
@@ -370,10 +370,10 @@ func (w *world) reachesNone(from *netnstest.Namespace, source string, destinatio
 // connect returns a connection to an echo server, after its greeting.
 func (w *world) connect(from *netnstest.Namespace, to string) net.Conn {
 	w.t.Helper()
-	conn, err := from.Dial("tcp", nil, to, patience)
+	conn, err := from.Dial("tcp", nil, to, testTimeout)
 	w.must(err)
 	w.t.Cleanup(func() { conn.Close() })
-	_, err = readLine(conn, patience)
+	_, err = readLine(conn, testTimeout)
 	w.must(err)
 	return conn
 }
@@ -382,7 +382,7 @@ func (w *world) connect(from *netnstest.Namespace, to string) net.Conn {
 func (w *world) echoes(conns ...net.Conn) {
 	w.t.Helper()
 	for _, conn := range conns {
-		conn.SetDeadline(time.Now().Add(patience))
+		conn.SetDeadline(time.Now().Add(testTimeout))
 		data := make([]byte, 20_000)
 		_, err := conn.Write(data)
 		if err == nil {

@@ -129,7 +129,7 @@ func (h *Holder) Tick(now int64, configured []netip.Addr) (actions []HolderActio
 		case !c.verified: // only probed, because the address may belong to another machine
 		case c.held: // also without a lease, so that the address survives a failure of the servers
 			actions = append(actions, c.keep(hasLease)...)
-		case hasLease || c.unanswered >= h.patience():
+		case hasLease || c.unanswered >= h.probeThreshold():
 			mark.ReachIf(!hasLease, "networks: a host without a lease takes a floating address")
 			actions = append(actions, c.take()...)
 		}
@@ -199,9 +199,9 @@ func (h *Holder) Reports() (list []*logv1.FloatingReport) {
 
 func (h *Holder) hasLease(now int64) bool { return now < h.leaseDeadline }
 
-// patience returns the number of unanswered probes after which a host without a lease takes an address. The
+// probeThreshold returns the number of unanswered probes after which a host without a lease takes an address. The
 // number differs between most hosts, so that two of them don't take it at the same time.
-func (h *Holder) patience() int { return probes + int(h.node%5) }
+func (h *Holder) probeThreshold() int { return probes + int(h.node%5) }
 
 func (h *Holder) find(a netip.Addr) *claim {
 	if i := slices.IndexFunc(h.claims, func(c *claim) bool { return c.address == a }); i >= 0 {

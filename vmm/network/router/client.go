@@ -126,10 +126,10 @@ func (c *Client) Attach(uid string, list []Attachment) error {
 		return err
 	}
 
-	if err := c.sync(sendAlways); err == nil {
+	if err := c.reconcile(sendAlways); err == nil {
 		return nil
 	}
-	return c.sync(sendAlways) // the router may have ended since the last call, and this starts another one
+	return c.reconcile(sendAlways) // the router may have ended since the last call, and this starts another one
 }
 
 // Detach removes the attachments of the VMs that gone selects. A router that is down gets the change later.
@@ -144,7 +144,7 @@ func (c *Client) Detach(gone func(uid string) bool) error {
 	}
 
 	c.state.Attachments = kept
-	c.logProblem(c.sync(sendAlways))
+	c.logProblem(c.reconcile(sendAlways))
 	return c.state.saveAttachments(c.cfg.Dir)
 }
 
@@ -228,7 +228,7 @@ func (c *Client) run() {
 			c.check()
 		case <-c.wake:
 			c.mu.Lock()
-			c.logProblem(c.sync(sendIfChanged))
+			c.logProblem(c.reconcile(sendIfChanged))
 			c.mu.Unlock()
 		}
 	}
@@ -256,7 +256,7 @@ func (c *Client) check() {
 	}
 
 	report := &logv1.HostNetwork{}
-	err := c.sync(rule)
+	err := c.reconcile(rule)
 	c.reached.Store(nil)
 	if err == nil && c.router != nil {
 		err = c.readStatus(report)
@@ -308,11 +308,11 @@ const (
 	sendAlways
 )
 
-// sync applies the inbox to the table, and sends the router what it lacks. A router that is needed is started.
-func (c *Client) sync(rule sendRule) error {
+// reconcile applies the inbox to the table, and sends the router what it lacks. A router that is needed is started.
+func (c *Client) reconcile(rule sendRule) error {
 	changes, leaseExtended := c.applyInbox()
 	needsLease := leaseExtended && c.state.Table.Plan.Floating.Len() > 0 // only floating addresses depend on the lease
-	hasNews := len(changes) > 0 || rule == sendAlways || needsLease
+	hasChanges := len(changes) > 0 || rule == sendAlways || needsLease
 
 	var err error
 	switch {
@@ -320,7 +320,7 @@ func (c *Client) sync(rule sendRule) error {
 	// The client starts no other router.
 	case c.router == nil:
 		err = c.connectAndUpdate()
-	case hasNews:
+	case hasChanges:
 		err = c.sendUpdate(changes)
 	}
 	if err != nil {

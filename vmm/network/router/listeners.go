@@ -74,7 +74,7 @@ func (c *Client) SetListeners(uid, container string, present Listeners) error {
 		return nil
 	}
 
-	c.logProblem(c.sync(sendAlways))
+	c.logProblem(c.reconcile(sendAlways))
 	return c.state.saveAttachments(c.cfg.Dir)
 }
 

@@ -16,7 +16,7 @@ import (
 type Contract struct {
 	daemonRun    int
 	hasInventory bool                   // since the daemon started
-	orders       map[uint64]vmm.Action  // unanswered, by action id
+	actions      map[uint64]vmm.Action  // unanswered, by action id
 	lanes        map[string][]uint64    // ids of the actions that must be answered in order, by VM
 	keepLists    []*vmm.KeepList        // ordered since the daemon started
 	volumeLists  map[uint64]bool        // revisions of the Keep actions since the daemon started
@@ -47,7 +47,7 @@ type history struct {
 func (c *Contract) Begins() {
 	c.daemonRun++
 	c.hasInventory = false
-	c.orders = map[uint64]vmm.Action{}
+	c.actions = map[uint64]vmm.Action{}
 	c.lanes = map[string][]uint64{}
 	c.keepLists = nil
 	c.volumeLists = map[uint64]bool{0: true} // the revision before the first Keep
@@ -67,17 +67,17 @@ func (c *Contract) historyOf(uid string) *history {
 	return h
 }
 
-// Ordered records an action. Call it before the runner gets the action.
-func (c *Contract) Ordered(a vmm.Action) {
+// Issued records an action. Call it before the runner gets the action.
+func (c *Contract) Issued(a vmm.Action) {
 	// These actions concern the whole host, and have no Done.
 	switch a.Verb {
 	case vmm.KeepSnapshots:
 		c.keepLists = append(c.keepLists, a.Keep)
 		return
-	case vmm.Keep:
+	case vmm.ReconcileVolumes:
 		c.volumeLists[a.Revision] = true
 		return
-	case vmm.Extend, vmm.Prepare, vmm.Knock, vmm.TestDisk:
+	case vmm.Extend, vmm.Prepare, vmm.ProbeMachines, vmm.TestDisk:
 		return
 	}
 
@@ -92,7 +92,7 @@ func (c *Contract) Ordered(a vmm.Action) {
 		h.takenOver = a.Instance
 	}
 
-	c.orders[a.ID] = a
+	c.actions[a.ID] = a
 	if isQueued(a.Verb) {
 		c.lanes[a.Instance.UID] = append(c.lanes[a.Instance.UID], a.ID)
 	}
@@ -199,12 +199,12 @@ func (c *Contract) checkMounts(action vmm.Action) {
 
 // checkDone checks the answer to an action, and removes that action from the unanswered ones.
 func (c *Contract) checkDone(done vmm.Done) {
-	action, ok := c.orders[done.Action]
+	action, ok := c.actions[done.Action]
 	if !ok {
 		c.addViolation("order %d of %s is answered, which was not given in this life or was answered already", done.Action, done.UID)
 		return
 	}
-	delete(c.orders, done.Action)
+	delete(c.actions, done.Action)
 
 	uid := action.Instance.UID
 	if done.UID != uid {
@@ -213,7 +213,7 @@ func (c *Contract) checkDone(done vmm.Done) {
 	if isQueued(action.Verb) {
 		lane := c.lanes[uid]
 		if first := lane[0]; first != done.Action {
-			c.addViolation("%v of %s (%d) is answered before %v (%d)", action.Verb, uid, done.Action, c.orders[first].Verb, first)
+			c.addViolation("%v of %s (%d) is answered before %v (%d)", action.Verb, uid, done.Action, c.actions[first].Verb, first)
 		}
 		c.lanes[uid] = slices.DeleteFunc(lane, func(id uint64) bool { return id == done.Action })
 	}
@@ -281,14 +281,14 @@ func (c *Contract) checkSuccess(action vmm.Action) {
 // isStarting reports whether a VM has an unanswered Start or Receive.
 func (c *Contract) isStarting(uid string) bool {
 	return slices.ContainsFunc(c.lanes[uid], func(id uint64) bool {
-		verb := c.orders[id].Verb
+		verb := c.actions[id].Verb
 		return verb == vmm.Start || verb == vmm.Receive
 	})
 }
 
 // isBuilding reports whether a VM has an unanswered Build.
 func (c *Contract) isBuilding(uid string) bool {
-	for _, a := range c.orders {
+	for _, a := range c.actions {
 		if a.Verb == vmm.Build && a.Instance.UID == uid {
 			return true
 		}
@@ -390,7 +390,7 @@ func sameExit(a, b *vmm.Exit) bool { return b != nil && a.Reason == b.Reason && 
 
 // checkAlive checks that an instance may be alive, and that its report is consistent.
 func (c *Contract) checkAlive(past *history, report vmm.Report) {
-	wasReceived, wasOrdered := past.started[report.Instance]
+	wasReceived, wasIssued := past.started[report.Instance]
 	hasEnded := past.lastEnded.UID != "" && compareInstances(report.Instance, past.lastEnded) <= 0
 	isIncoming := report.Incoming != 0
 	belongsElsewhere := isIncoming || report.HandedOver != 0
@@ -399,7 +399,7 @@ func (c *Contract) checkAlive(past *history, report vmm.Report) {
 	switch {
 	case hasEnded:
 		c.addViolation("%s is alive, and %s was dead already", report.Instance, past.lastEnded)
-	case !wasOrdered:
+	case !wasIssued:
 		c.addViolation("%s is alive without an order to run", report.Instance)
 	case report.Exit != nil:
 		c.addViolation("%s is alive, and has ended: %+v", report.Instance, report.Exit)

@@ -30,7 +30,7 @@ func TestContractReportsEachViolation(t *testing.T) {
 		return vmm.Observed{Volumes: &logv1.VolumeInventory{Revision: revision, Volumes: list}}
 	}
 	mount := start
-	mount.Assignment = &logv1.Assignment{Volumes: []*logv1.VolumeConfig{{Volume: &logv1.VolumeOrder{Uid: "v"}}}}
+	mount.Assignment = &logv1.Assignment{Volumes: []*logv1.VolumeConfig{{Volume: &logv1.DesiredVolume{Uid: "v"}}}}
 	inventory := vmm.Observed{Inventory: true}
 	type life struct{} // a restart of the daemon
 	for want, story := range map[string][]any{
@@ -59,7 +59,7 @@ func TestContractReportsEachViolation(t *testing.T) {
 		"was started with generation 0, spec 0, and now 0,": {inventory, start, done(1), lives, says(vmm.Report{Instance: one, Liveness: vmm.Alive, Ready: true, SpecGeneration: 2})},
 		"had run of the restore at 5, and now of 0":         {inventory, start, done(1), says(vmm.Report{Instance: one, Liveness: vmm.Alive, Restored: 5}), lives},
 		"or was not ordered":                                {inventory, volumes(4)},
-		"revision 0, which is outdated":                     {inventory, vmm.Action{Verb: vmm.Keep, Revision: 4}, volumes(4), volumes(0)},
+		"revision 0, which is outdated":                     {inventory, vmm.Action{Verb: vmm.ReconcileVolumes, Revision: 4}, volumes(4), volumes(0)},
 		"is absent without an error":                        {inventory, volumes(0, &logv1.VolumeReport{Uid: "v", Absent: true})},
 		"without its volume v":                              {inventory, mount, volumes(0, &logv1.VolumeReport{Uid: "v", Arriving: true}), done(1)},
 		"revision 4 are kept":                               {inventory, vmm.Observed{Kept: 4}},
@@ -87,7 +87,7 @@ func TestContractReportsEachViolation(t *testing.T) {
 			case life:
 				c.Begins()
 			case vmm.Action:
-				c.Ordered(s)
+				c.Issued(s)
 			case vmm.Observed:
 				sent = c.Observed(s)
 			}

@@ -108,7 +108,7 @@ func TestStreamSurvivesDaemonsAndStrangers(t *testing.T) {
 		c, err := net.Dial("tcp", r.mirror.port.Addr().String())
 		check(t, err)
 		t.Cleanup(func() { c.Close() })
-		c.SetDeadline(time.Now().Add(patience))
+		c.SetDeadline(time.Now().Add(testTimeout))
 		c.Write(append([]byte{Marker}, key...))
 		return c
 	}
@@ -206,7 +206,7 @@ func TestBlockServersOfRootAreNotRoot(t *testing.T) {
 func TestDaemonLimitsHandshakes(t *testing.T) {
 	h := newHost(t, nil, &logv1.CopyLabel{})
 	s := h.daemon.Load()
-	s.handshakeTimeout = 2 * patience
+	s.handshakeTimeout = 2 * testTimeout
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	check(t, err)
 	defer l.Close()
@@ -229,7 +229,7 @@ func TestDaemonLimitsHandshakes(t *testing.T) {
 			if !strings.HasPrefix(from, "127.0.0.3:") {
 				t.Fatalf("the only connection from %s was closed", from)
 			}
-		case <-time.After(patience):
+		case <-time.After(testTimeout):
 			t.Fatalf("the daemon keeps more than %d connections", maxHandshakes)
 		}
 	}
@@ -315,7 +315,7 @@ func TestFailedDisks(t *testing.T) {
 		return report.Change == nil
 	})
 	g.send(nbd.Write, 3<<20, 5, []byte("third"))
-	if result, err := g.receive(patience, nil); err == nil || g.server.Wait() == nil {
+	if result, err := g.receive(testTimeout, nil); err == nil || g.server.Wait() == nil {
 		t.Fatalf("the guest got the result %d, or the server has ended without an error", result)
 	}
 	await(t, "the writer reports its disk", func() bool { return strings.Contains(r.writer.daemon.Load().Report(volume, nil), errDisk.Error()) })

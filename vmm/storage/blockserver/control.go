@@ -28,9 +28,9 @@ type command struct {
 	Begin bool `json:"begin,omitempty"`
 	// Key is the private key of a mirror, with Begin.
 	Key []byte `json:"key,omitempty"`
-	// Order replaces the previous order. MaxSize is the size of the volume in it, in bytes.
-	Order   *logv1.ReplicationOrder `json:"order,omitempty"`
-	MaxSize uint64                  `json:"maxSize,omitempty"`
+	// Desired replaces the previous order. MaxSize is the size of the volume in it, in bytes.
+	Desired *logv1.DesiredReplication `json:"order,omitempty"`
+	MaxSize uint64                    `json:"maxSize,omitempty"`
 	// Stream passes a connection to a receiver.
 	Stream bool `json:"stream,omitempty"`
 	// Capture passes a socket and a scratch file to a session or a proxy: see capture.go.

@@ -288,10 +288,10 @@ func (f *copyFile) StoreLabel(label *logv1.CopyLabel) error {
 		return err
 	}
 
-	isNews := replica.IsNews(f.stored, label)
+	needsReport := replica.NeedsReport(f.stored, label)
 	f.labelNumber = next
 	f.stored = label
-	if isNews {
+	if needsReport {
 		f.onLabel()
 	}
 	return nil

@@ -50,8 +50,8 @@ func (r *rig) insertRelay() *relay {
 	}()
 
 	r.with(func() {
-		r.order = proto.CloneOf(r.order)
-		r.order.Peers[0].Address = listener.Addr().String()
+		r.desired = proto.CloneOf(r.desired)
+		r.desired.Peers[0].Address = listener.Addr().String()
 	})
 	return network
 }
@@ -180,7 +180,7 @@ func newCgroup(t *testing.T, processes ...*os.Process) string {
 			continue
 		}
 
-		t.Cleanup(func() { check(t, vmdir.KillCgroup(dir, patience)) })
+		t.Cleanup(func() { check(t, vmdir.KillCgroup(dir, testTimeout)) })
 		for _, process := range processes {
 			check(t, os.WriteFile(filepath.Join(dir, "cgroup.procs"), []byte(strconv.Itoa(process.Pid)), 0))
 		}
@@ -231,7 +231,7 @@ func TestFrozenFileServerHoldsItsCopyAndCanBeKilled(t *testing.T) {
 		t.Fatalf("locking the copy of a frozen server gives %v", err)
 	}
 
-	check(t, vmdir.KillCgroup(cgroup, patience))
+	check(t, vmdir.KillCgroup(cgroup, testTimeout))
 	if hypervisor.Wait() == nil {
 		t.Error("the sync has succeeded without the mirror")
 	}

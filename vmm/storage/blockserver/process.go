@@ -306,7 +306,7 @@ func (p *process) runCommand(cmd command, files []*os.File) {
 		closeAll(files)
 	}
 
-	if cmd.Order != nil && hasBegun {
+	if cmd.Desired != nil && hasBegun {
 		p.role.update(cmd)
 	}
 	if cmd.Close {

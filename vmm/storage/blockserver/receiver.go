@@ -25,7 +25,7 @@ type receiver struct {
 	replica  *replica.Receiver
 
 	mu      sync.Mutex
-	order   *logv1.ReplicationOrder
+	desired *logv1.DesiredReplication
 	current net.Conn // the authenticated stream, or nil
 }
 
@@ -47,13 +47,13 @@ func (r *receiver) update(cmd command) {
 
 	r.file.maxSize.Store(cmd.MaxSize)
 	// The stream of a replaced writer must get no further answer.
-	if r.current != nil && !isSameSession(r.order, cmd.Order) {
+	if r.current != nil && !isSameSession(r.desired, cmd.Desired) {
 		r.current.Close()
 	}
-	r.order = cmd.Order
+	r.desired = cmd.Desired
 }
 
-func isSameSession(a, b *logv1.ReplicationOrder) bool {
+func isSameSession(a, b *logv1.DesiredReplication) bool {
 	isSameEpoch := replica.CompareEpochs(a.GetEpoch(), b.GetEpoch()) == 0
 	hasSameKey := bytes.Equal(a.GetSessionKey(), b.GetSessionKey())
 	return isSameEpoch && hasSameKey && a.GetWriter() == b.GetWriter()
@@ -80,12 +80,12 @@ func (r *receiver) accept(socket *os.File) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.handshakes.add(conn)
-	go r.runStream(conn, r.order)
+	go r.runStream(conn, r.desired)
 }
 
 // runStream serves a connection, reports a failure of the disk, and forgets the connection.
-func (r *receiver) runStream(conn net.Conn, order *logv1.ReplicationOrder) {
-	err := r.serve(conn, order)
+func (r *receiver) runStream(conn net.Conn, desired *logv1.DesiredReplication) {
+	err := r.serve(conn, desired)
 	if errors.Is(err, errDeleted) {
 		r.process.fail(err)
 	} else if errors.Is(err, errDisk) {
@@ -104,19 +104,19 @@ func (r *receiver) runStream(conn net.Conn, order *logv1.ReplicationOrder) {
 }
 
 // serve authenticates a connection with the order from the time of its arrival, and then applies its messages.
-func (r *receiver) serve(raw net.Conn, order *logv1.ReplicationOrder) error {
+func (r *receiver) serve(raw net.Conn, desired *logv1.DesiredReplication) error {
 	_ = raw.SetDeadline(time.Now().Add(handshakeTimeout)) // the read fails, too
-	conn := tls.Server(raw, pinnedTLS(r.certificate, order.GetSessionKey()))
+	conn := tls.Server(raw, pinnedTLS(r.certificate, desired.GetSessionKey()))
 	epoch, size, err := readHello(conn)
 	if err != nil {
 		return err
 	}
 
 	// Only the writer of the ordered epoch may change this copy, and only while the copy is a mirror.
-	if order.GetWriter() || replica.CompareEpochs(epoch, order.GetEpoch()) != 0 {
+	if desired.GetWriter() || replica.CompareEpochs(epoch, desired.GetEpoch()) != 0 {
 		return replica.ErrFenced
 	}
-	stream, label, err := r.replaceStream(raw, order, size)
+	stream, label, err := r.replaceStream(raw, desired, size)
 	if err != nil {
 		return err
 	}
@@ -181,21 +181,21 @@ func (r *receiver) apply(stream *replica.Stream, message replica.Message) (repli
 }
 
 // replaceStream makes an authenticated connection the current one, unless its order is outdated.
-func (r *receiver) replaceStream(conn net.Conn, order *logv1.ReplicationOrder, size uint64) (*replica.Stream, *logv1.CopyLabel, error) {
+func (r *receiver) replaceStream(conn net.Conn, desired *logv1.DesiredReplication, size uint64) (*replica.Stream, *logv1.CopyLabel, error) {
 	r.applying.Lock()
 	defer r.applying.Unlock()
 
-	if !r.makeCurrent(conn, order) {
+	if !r.makeCurrent(conn, desired) {
 		return nil, nil, replica.ErrFenced
 	}
-	return r.replica.Accept(order.Epoch, size)
+	return r.replica.Accept(desired.Epoch, size)
 }
 
 // makeCurrent closes the current stream in favour of conn. It reports false if the order has changed during the handshake.
-func (r *receiver) makeCurrent(conn net.Conn, order *logv1.ReplicationOrder) bool {
+func (r *receiver) makeCurrent(conn net.Conn, desired *logv1.DesiredReplication) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if !isSameSession(order, r.order) {
+	if !isSameSession(desired, r.desired) {
 		return false
 	}
 

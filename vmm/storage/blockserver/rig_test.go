@@ -38,9 +38,9 @@ func TestMain(m *testing.M) {
 }
 
 const (
-	volume   = "1-1"
-	sizeMiB  = 8
-	patience = time.Minute
+	volume      = "1-1"
+	sizeMiB     = 8
+	testTimeout = time.Minute
 )
 
 // rig has two hosts with real processes, and a stub of the cluster that accepts each proposal.
@@ -50,7 +50,7 @@ type rig struct {
 	proxied        string // the source of startServer
 
 	mu       sync.Mutex
-	order    *logv1.ReplicationOrder // the writer's
+	desired  *logv1.DesiredReplication // the writer's
 	mib      uint64
 	guest    string
 	noQuorum bool
@@ -74,7 +74,7 @@ func check(t testing.TB, err error) {
 
 func await(t testing.TB, what string, isDone func() bool) {
 	t.Helper()
-	for end := time.Now().Add(patience); !isDone(); time.Sleep(10 * time.Millisecond) {
+	for end := time.Now().Add(testTimeout); !isDone(); time.Sleep(10 * time.Millisecond) {
 		if time.Now().After(end) {
 			t.Fatalf("timeout: %s", what)
 		}
@@ -176,7 +176,7 @@ func (h *host) crash() {
 func newRig(t testing.TB, user *shim.User) *rig {
 	r := &rig{t: t, mib: sizeMiB, writer: newHost(t, user, &logv1.CopyLabel{}), mirror: newHost(t, user, &logv1.CopyLabel{Partial: true})}
 	check(t, os.WriteFile(r.writer.disk(), append(bytes.Repeat([]byte("old!"), 1<<18), make([]byte, (sizeMiB-1)<<20)...), 0o600))
-	r.order = &logv1.ReplicationOrder{
+	r.desired = &logv1.DesiredReplication{
 		Generation: 1, Version: 1, Ref: &logv1.CopyRef{NodeId: 1}, Writer: true, CatchUpBytesPerSecond: 1 << 30,
 		Peers: []*logv1.CopyPeer{{Ref: &logv1.CopyRef{NodeId: 2, CopyId: 7}, Address: r.mirror.port.Addr().String(), Key: r.mirror.report().Key}},
 	}
@@ -209,31 +209,31 @@ func (r *rig) with(f func()) {
 func (r *rig) step() {
 	report := &logv1.ReplicationReport{}
 	r.writer.daemon.Load().Report(volume, report)
-	if c := report.Change; c.GetVersion() == r.order.Version && !r.noQuorum {
-		r.order = proto.CloneOf(r.order)
+	if c := report.Change; c.GetVersion() == r.desired.Version && !r.noQuorum {
+		r.desired = proto.CloneOf(r.desired)
 		r.changes = append(r.changes, c.Kind)
-		r.order.Version++
+		r.desired.Version++
 		if c.Kind == logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_OPEN {
-			r.order.Epoch = &logv1.Incarnation{Generation: 1, Index: r.order.Version}
-			r.order.SessionKey = c.SessionKey
+			r.desired.Epoch = &logv1.Incarnation{Generation: 1, Index: r.desired.Version}
+			r.desired.SessionKey = c.SessionKey
 		} else if c.Kind == logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_VERIFIED {
-			r.order.Peers[0].Verification = nil
-			r.order.Peers[0].Differences = c.Differences
+			r.desired.Peers[0].Verification = nil
+			r.desired.Peers[0].Differences = c.Differences
 		} else {
-			r.order.Peers[0].InSync = c.Kind == logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_ADD
+			r.desired.Peers[0].InSync = c.Kind == logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_ADD
 		}
 	}
 	var wants []Want
-	if r.guest != "" || replica.NeedsSession(r.order) {
-		wants = []Want{{Volume: volume, Dir: r.writer.dir, Saved: r.writer.saved(), Order: &logv1.VolumeOrder{SizeMib: r.mib, Replication: r.order}, Guest: r.guest}}
+	if r.guest != "" || replica.NeedsSession(r.desired) {
+		wants = []Want{{Volume: volume, Dir: r.writer.dir, Saved: r.writer.saved(), Desired: &logv1.DesiredVolume{SizeMib: r.mib, Replication: r.desired}, Guest: r.guest}}
 	}
 	r.writer.daemon.Load().Set(wants)
-	mirrors := &logv1.ReplicationOrder{Generation: 1, Version: r.order.Version, Epoch: r.order.Epoch, SessionKey: r.order.SessionKey}
-	r.mirror.daemon.Load().Set([]Want{{Volume: volume, Dir: r.mirror.dir, Saved: r.mirror.saved(), Order: &logv1.VolumeOrder{SizeMib: r.mib, CopyId: 7, Replication: mirrors}}})
+	mirrors := &logv1.DesiredReplication{Generation: 1, Version: r.desired.Version, Epoch: r.desired.Epoch, SessionKey: r.desired.SessionKey}
+	r.mirror.daemon.Load().Set([]Want{{Volume: volume, Dir: r.mirror.dir, Saved: r.mirror.saved(), Desired: &logv1.DesiredVolume{SizeMib: r.mib, CopyId: 7, Replication: mirrors}}})
 }
 
 func (r *rig) isInSync() (inSync bool) {
-	r.with(func() { inSync = r.order.Peers[0].InSync })
+	r.with(func() { inSync = r.desired.Peers[0].InSync })
 	return inSync
 }
 
@@ -317,7 +317,7 @@ func (g *guest) receive(timeout time.Duration, data []byte) (nbd.Errno, error) {
 
 func (g *guest) expect(want nbd.Errno, data []byte) {
 	g.t.Helper()
-	if got, err := g.receive(patience, data); err != nil || got != want {
+	if got, err := g.receive(testTimeout, data); err != nil || got != want {
 		g.t.Fatalf("the result is %d (%v), want %d", got, err, want)
 	}
 }

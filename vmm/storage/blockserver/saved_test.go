@@ -104,14 +104,14 @@ func TestTornEntryThatLooksLikeAnArchiveHidesNoLaterEntry(t *testing.T) {
 // verify lets a session verify the mirror, and returns the differences.
 func (r *rig) verify(resolution logv1.Resolution) (differences []*logv1.Extent) {
 	r.with(func() {
-		r.order = proto.CloneOf(r.order)
-		r.order.Version++
-		r.order.Peers[0].Verification = &logv1.Verification{Id: r.order.Version, Resolution: resolution}
+		r.desired = proto.CloneOf(r.desired)
+		r.desired.Version++
+		r.desired.Peers[0].Verification = &logv1.Verification{Id: r.desired.Version, Resolution: resolution}
 	})
 	await(r.t, "the result of the verification", func() (isDone bool) {
 		r.with(func() {
-			isDone = r.order.Peers[0].Verification == nil
-			differences = r.order.Peers[0].Differences
+			isDone = r.desired.Peers[0].Verification == nil
+			differences = r.desired.Peers[0].Differences
 		})
 		return isDone
 	})
@@ -189,9 +189,9 @@ func TestReceiverFollowsANewKey(t *testing.T) {
 	check(t, os.Remove(filepath.Join(r.mirror.dir, keyFile)))
 	check(t, CreateKey(vfs.OS, r.mirror.dir))
 	r.with(func() {
-		r.order = proto.CloneOf(r.order)
-		r.order.Version++
-		r.order.Peers[0].Key = r.mirror.report().Key
+		r.desired = proto.CloneOf(r.desired)
+		r.desired.Version++
+		r.desired.Peers[0].Key = r.mirror.report().Key
 	})
 
 	r.activate(r.startGuest()).write(0, "new")

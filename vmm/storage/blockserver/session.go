@@ -146,7 +146,7 @@ func (s *replicationSession) begin(_ command, files []*os.File) error {
 
 func (s *replicationSession) update(cmd command) {
 	s.with(func() {
-		s.writer.Update(cmd.Order)
+		s.writer.Update(cmd.Desired)
 		s.connectPeers()
 	})
 }

@@ -44,22 +44,22 @@ type Want struct {
 	Dir    string // of the copy
 	// Saved is the path of the tar archive for the versions that the copy loses. Without it, they can't be overwritten.
 	Saved string
-	// Order is the newest order for the copy, or nil for a guest that an earlier daemon has started.
-	Order *logv1.VolumeOrder
+	// Desired is the newest order for the copy, or nil for a guest that an earlier daemon has started.
+	Desired *logv1.DesiredVolume
 	// Guest is the name from NewGuestName, for a process under a shim. Otherwise the order decides the role.
 	Guest string
 	// IsIdle is set if the copy needs no block server. The order is then only for one that is closing.
 	IsIdle bool
 }
 
-func (w Want) isMirror() bool { return w.Guest == "" && !w.Order.GetReplication().GetWriter() }
+func (w Want) isMirror() bool { return w.Guest == "" && !w.Desired.GetReplication().GetWriter() }
 
 // socketName identifies the process. A copy that changes its role gets another process.
 func (w Want) socketName() string {
 	if w.Guest != "" {
 		return w.Guest
 	}
-	return hostfs.ShortHash(socketNameLength, w.Volume, fmt.Sprint(w.Order.CopyId), strconv.FormatBool(w.isMirror()))
+	return hostfs.ShortHash(socketNameLength, w.Volume, fmt.Sprint(w.Desired.CopyId), strconv.FormatBool(w.isMirror()))
 }
 
 const (
@@ -170,9 +170,9 @@ func (s *Supervisor) Set(wants []Want) {
 	defer s.mu.Unlock()
 
 	isWanted := map[string]bool{} // by socket name
-	orders := map[string]*logv1.VolumeOrder{}
+	desiredVolumes := map[string]*logv1.DesiredVolume{}
 	for _, want := range wants {
-		orders[want.Volume] = want.Order
+		desiredVolumes[want.Volume] = want.Desired
 		if want.IsIdle {
 			continue
 		}
@@ -189,9 +189,9 @@ func (s *Supervisor) Set(wants []Want) {
 
 	for name, w := range s.workers {
 		// An unwanted process gets the orders for its copy too, because a session that is closing may wait for a Drop.
-		order := orders[w.want.Volume]
-		if order != nil && (isWanted[name] || order.CopyId == w.order.GetCopyId()) {
-			w.order = order
+		desired := desiredVolumes[w.want.Volume]
+		if desired != nil && (isWanted[name] || desired.CopyId == w.desired.GetCopyId()) {
+			w.desired = desired
 		}
 		w.isStopping = !isWanted[name]
 		signal(w.wake)

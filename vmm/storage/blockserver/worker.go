@@ -43,7 +43,7 @@ type worker struct {
 	overdue chan struct{}
 
 	// Supervisor.mu guards these fields.
-	order      *logv1.VolumeOrder
+	desired    *logv1.DesiredVolume
 	isStopping bool
 	control    *net.UnixConn // nil unless connected
 	key        []byte        // the public key of a mirror
@@ -59,7 +59,7 @@ func (s *Supervisor) newWorker(name string, want Want) *worker {
 		wake:    make(chan struct{}, 1),
 		done:    make(chan struct{}),
 		overdue: make(chan struct{}),
-		order:   want.Order,
+		desired: want.Desired,
 	}
 }
 
@@ -94,10 +94,10 @@ func (w *worker) change(f func()) {
 	w.s.cfg.Changed()
 }
 
-func (w *worker) current() (order *logv1.VolumeOrder, isStopping bool) {
+func (w *worker) current() (desired *logv1.DesiredVolume, isStopping bool) {
 	w.s.mu.Lock()
 	defer w.s.mu.Unlock()
-	return w.order, w.isStopping
+	return w.desired, w.isStopping
 }
 
 // run connects to the process again and again, until the worker has stopped it or the Supervisor is closed.
@@ -262,7 +262,7 @@ type exchange struct {
 	conn    *net.UnixConn
 	last    *status // nil before the first
 	isBegun bool    // the process has its copy, or the reason why it gets none
-	sent    *logv1.VolumeOrder
+	sent    *logv1.DesiredVolume
 	retry   <-chan time.Time // when to repeat a command that has failed
 }
 
@@ -277,7 +277,7 @@ func (w *worker) serve(conn *net.UnixConn) (hasStopped bool) {
 	var stopDeadline <-chan time.Time // nil until the close command
 
 	for {
-		order, isStopping := w.current()
+		desired, isStopping := w.current()
 
 		// If the files were replaced, a receiver would keep writing to the old ones, and showing the old key. The next
 		// receiver opens the present ones.
@@ -286,7 +286,7 @@ func (w *worker) serve(conn *net.UnixConn) (hasStopped bool) {
 			_ = sendPacket(conn, command{Close: true}) // it fails only if the process has ended
 		}
 
-		w.sendCopyAndOrder(&state, order, isStopping)
+		w.sendCopyAndDesired(&state, desired, isStopping)
 
 		if isStopping && stopDeadline == nil {
 			stopDeadline = time.After(w.s.stopTimeout)
@@ -324,10 +324,10 @@ func (w *worker) serve(conn *net.UnixConn) (hasStopped bool) {
 	}
 }
 
-// sendCopyAndOrder gives a running process what it still lacks: first the files of its copy, and then the newest order.
-func (w *worker) sendCopyAndOrder(state *exchange, order *logv1.VolumeOrder, isStopping bool) {
+// sendCopyAndDesired gives a running process what it still lacks: first the files of its copy, and then the newest order.
+func (w *worker) sendCopyAndDesired(state *exchange, desired *logv1.DesiredVolume, isStopping bool) {
 	isRunning := state.last != nil && !state.last.Ended
-	if !isRunning || order == nil {
+	if !isRunning || desired == nil {
 		return
 	}
 
@@ -345,14 +345,14 @@ func (w *worker) sendCopyAndOrder(state *exchange, order *logv1.VolumeOrder, isS
 		state.isBegun = true
 	}
 
-	if proto.Equal(order, state.sent) {
+	if proto.Equal(desired, state.sent) {
 		return
 	}
-	if err := w.sendOrder(state.conn, order); err != nil {
+	if err := w.sendDesired(state.conn, desired); err != nil {
 		state.retry = time.After(restartDelay)
 		return
 	}
-	state.sent = order
+	state.sent = desired
 }
 
 // disconnect closes a control connection, and forgets what was true only while the process was connected.
@@ -392,10 +392,10 @@ func (w *worker) identifyFiles() fileSet {
 	return fileSet{diskInode: inodeOf(DiskFile), labelInode: inodeOf(LabelFile), key: string(key)}
 }
 
-// sendOrder passes an order on. A receiver gets streams only afterwards.
-func (w *worker) sendOrder(conn *net.UnixConn, order *logv1.VolumeOrder) error {
-	cmd := command{Order: proto.CloneOf(order.Replication), MaxSize: order.SizeMib << 20}
-	cmd.Order.Prefetch = nil
+// sendDesired passes an order on. A receiver gets streams only afterwards.
+func (w *worker) sendDesired(conn *net.UnixConn, desired *logv1.DesiredVolume) error {
+	cmd := command{Desired: proto.CloneOf(desired.Replication), MaxSize: desired.SizeMib << 20}
+	cmd.Desired.Prefetch = nil
 	if err := sendPacket(conn, cmd); err != nil {
 		return err
 	}

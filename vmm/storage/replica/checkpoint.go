@@ -81,7 +81,7 @@ func (w *Writer) startCheckpoint() *logv1.Checkpoint {
 	c := &w.checkpoints
 	c.count++
 	c.isNeeded = false
-	c.pending = &logv1.Checkpoint{Epoch: w.order.Epoch, Count: c.count}
+	c.pending = &logv1.Checkpoint{Epoch: w.desired.Epoch, Count: c.count}
 	c.syncedBy = w.syncFile()
 	return c.pending
 }

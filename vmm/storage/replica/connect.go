@@ -54,7 +54,7 @@ func (w *Writer) isAsLeft(l *link, mirrorLabel *logv1.CopyLabel) bool {
 }
 
 func (w *Writer) isOfSession(mirrorLabel *logv1.CopyLabel) bool {
-	return CompareEpochs(mirrorLabel.Session, w.order.Epoch) == 0
+	return CompareEpochs(mirrorLabel.Session, w.desired.Epoch) == 0
 }
 
 // adopt finds the chunks in which a mirror may differ, from its label. The result is false if the mirror must not be
@@ -112,7 +112,7 @@ func (w *Writer) adopt(l *link, mirrorLabel *logv1.CopyLabel) bool {
 // So the measure is the last checkpoint that the writer had while the mirror could get them.
 func (w *Writer) isInHistory(l *link, checkpoint *logv1.Checkpoint) bool {
 	switch {
-	case CompareEpochs(checkpoint.GetEpoch(), w.order.Epoch) == 0:
+	case CompareEpochs(checkpoint.GetEpoch(), w.desired.Epoch) == 0:
 		return !isBefore(w.label.Checkpoint, checkpoint)
 	case !l.peer.InSync && l.peer.LeftAt != nil:
 		return !isBefore(l.peer.LeftAt, checkpoint)
@@ -128,7 +128,7 @@ func (w *Writer) isNewer(l *link, mirrorLabel *logv1.CopyLabel) bool {
 		return false
 	}
 	// No honest mirror has this, and the cluster would not accept it.
-	if CompareEpochs(mirrorLabel.Confirmed.GetEpoch(), w.order.Epoch) >= 0 {
+	if CompareEpochs(mirrorLabel.Confirmed.GetEpoch(), w.desired.Epoch) >= 0 {
 		return false
 	}
 	return !w.isInHistory(l, mirrorLabel.Confirmed)

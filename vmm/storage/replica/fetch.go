@@ -171,7 +171,7 @@ func (w *Writer) rewriteUnreadable(f *fetch, data []byte) {
 		if err != nil {
 			return
 		}
-		w.noteHealed(w.order.Ref)
+		w.noteHealed(w.desired.Ref)
 	}
 }
 

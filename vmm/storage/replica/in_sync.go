@@ -23,7 +23,7 @@ func (w *Writer) updateLinks() {
 	var listed []*link
 	for _, l := range w.links {
 		isPeer := func(p *logv1.CopyPeer) bool { return SameCopy(p.Ref, l.peer.Ref) }
-		if slices.ContainsFunc(w.order.Peers, isPeer) {
+		if slices.ContainsFunc(w.desired.Peers, isPeer) {
 			listed = append(listed, l)
 		} else {
 			w.hangUp(l)
@@ -31,7 +31,7 @@ func (w *Writer) updateLinks() {
 	}
 	w.links = listed
 
-	for _, peer := range w.order.Peers {
+	for _, peer := range w.desired.Peers {
 		l := w.linkTo(peer.Ref)
 		if l == nil {
 			w.addLink(peer)
@@ -54,7 +54,7 @@ func (w *Writer) updateLinks() {
 
 // inSyncCopies returns the copies that are counted, the writer's first.
 func (w *Writer) inSyncCopies() []*logv1.CopyRef {
-	ids := []*logv1.CopyRef{w.order.Ref}
+	ids := []*logv1.CopyRef{w.desired.Ref}
 	for _, l := range w.links {
 		if l.counted {
 			ids = append(ids, l.peer.Ref)
@@ -81,7 +81,7 @@ func (w *Writer) propose(change *logv1.InSyncChange) {
 	}
 
 	if change != nil {
-		change.Version = w.order.Version
+		change.Version = w.desired.Version
 		change.SessionKey = w.key
 		change.Checkpoint = w.label.Checkpoint
 		if change.Confirmed == nil {

@@ -42,18 +42,18 @@ func later(a, b *logv1.Checkpoint) *logv1.Checkpoint {
 
 // Fault returns why a copy can't be believed: FILE_FAULT_SHRUNK with ErrShrunk, or FILE_FAULT_OUTDATED with ErrOutdated.
 // The label must have been read after the order was received, and the size of the file after the label. The order may be nil.
-func Fault(label *logv1.CopyLabel, order *logv1.ReplicationOrder, sizeBytes uint64) (logv1.FileFault, error) {
+func Fault(label *logv1.CopyLabel, desired *logv1.DesiredReplication, sizeBytes uint64) (logv1.FileFault, error) {
 	switch {
 	case sizeBytes < label.GetSizeBytes():
 		return logv1.FileFault_FILE_FAULT_SHRUNK, ErrShrunk
-	case isBefore(label.GetCheckpoint(), order.GetConfirmed()):
+	case isBefore(label.GetCheckpoint(), desired.GetConfirmed()):
 		return logv1.FileFault_FILE_FAULT_OUTDATED, ErrOutdated
 	}
 	return logv1.FileFault_FILE_FAULT_UNSPECIFIED, nil
 }
 
 // NewLabel returns the label of a new, empty mirror.
-func NewLabel(o *logv1.ReplicationOrder) *logv1.CopyLabel {
+func NewLabel(o *logv1.DesiredReplication) *logv1.CopyLabel {
 	return &logv1.CopyLabel{Epoch: o.Epoch, Partial: true}
 }
 
@@ -73,9 +73,9 @@ func ForReport(label *logv1.CopyLabel) *logv1.CopyLabel {
 	return next
 }
 
-// IsNews reports whether the cluster should soon get a label that has replaced another. That is not so for the steps of
+// NeedsReport reports whether the cluster should soon get a label that has replaced another. That is not so for the steps of
 // a session's checkpoints, which come each second.
-func IsNews(old, next *logv1.CopyLabel) bool {
+func NeedsReport(old, next *logv1.CopyLabel) bool {
 	withoutCounts := func(label *logv1.CopyLabel) *logv1.CopyLabel {
 		label = ForReport(label)
 		label.Checkpoint = &logv1.Checkpoint{Epoch: label.Checkpoint.GetEpoch()}

@@ -150,7 +150,7 @@ func (w *Writer) setPeer(l *link, peer *logv1.CopyPeer) {
 		l.scrub = nil
 		return
 	}
-	isRunning := l.scrub != nil && l.scrub.order.Id == verification.Id
+	isRunning := l.scrub != nil && l.scrub.request.Id == verification.Id
 	if !isRunning {
 		l.scrub = newScrub(w.config, verification)
 	}

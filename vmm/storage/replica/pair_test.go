@@ -80,7 +80,7 @@ type pair struct {
 	t           *testing.T
 	config      Config
 	own, mirror *memoryCopy
-	order       *logv1.ReplicationOrder
+	desired     *logv1.DesiredReplication
 	peer        *logv1.CopyPeer
 	changes     []string // the kinds of the accepted proposals
 	now         int64
@@ -116,7 +116,7 @@ func newPair(t *testing.T, config Config, content string) *pair {
 		mirror: &memoryCopy{label: &logv1.CopyLabel{Partial: true}},
 		peer:   &logv1.CopyPeer{Ref: &logv1.CopyRef{NodeId: 2}},
 	}
-	p.order = &logv1.ReplicationOrder{Writer: true, Ref: &logv1.CopyRef{NodeId: 1}, Peers: []*logv1.CopyPeer{p.peer}, CatchUpBytesPerSecond: 1 << 30}
+	p.desired = &logv1.DesiredReplication{Writer: true, Ref: &logv1.CopyRef{NodeId: 1}, Peers: []*logv1.CopyPeer{p.peer}, CatchUpBytesPerSecond: 1 << 30}
 
 	p.start()
 	p.awaitInSync()
@@ -164,7 +164,7 @@ func (p *pair) begin() {
 	p.isOpen = false
 	p.isEnded = false
 	p.syncs = nil
-	p.writer = NewWriter(p.config, p.own, p.own.label, fmt.Append(nil, "key ", p.order.Version), p, p.now)
+	p.writer = NewWriter(p.config, p.own, p.own.label, fmt.Append(nil, "key ", p.desired.Version), p, p.now)
 	p.reorder()
 }
 
@@ -183,8 +183,8 @@ func (p *pair) crash() { p.writer.Fail(errCrash) }
 func (p *pair) promote() { p.own, p.mirror = p.mirror, p.own }
 
 func (p *pair) reorder() {
-	p.order.Version++
-	p.writer.Update(proto.CloneOf(p.order))
+	p.desired.Version++
+	p.writer.Update(proto.CloneOf(p.desired))
 }
 
 // decide is what the cluster does with a proposal. It never learns a confirmed checkpoint from the writer, so that
@@ -193,8 +193,8 @@ func (p *pair) decide(c *logv1.InSyncChange) {
 	p.changes = append(p.changes, strings.TrimPrefix(c.Kind.String(), "IN_SYNC_CHANGE_KIND_"))
 	switch c.Kind {
 	case logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_OPEN:
-		p.order.Epoch = &logv1.Incarnation{Index: p.order.Version}
-		p.order.SessionKey = c.SessionKey
+		p.desired.Epoch = &logv1.Incarnation{Index: p.desired.Version}
+		p.desired.SessionKey = c.SessionKey
 	case logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_ADD:
 		p.peer.InSync = true
 	case logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_DROP:
@@ -205,9 +205,9 @@ func (p *pair) decide(c *logv1.InSyncChange) {
 		p.peer.Differences = c.Differences
 	case logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_NEWER:
 		if p.peer.InSync {
-			p.order.Confirmed = c.Confirmed
+			p.desired.Confirmed = c.Confirmed
 		} else {
-			p.order.Peers = nil
+			p.desired.Peers = nil
 		}
 	}
 	p.reorder()
@@ -310,7 +310,7 @@ func (p *pair) flush() int64 {
 }
 
 func (p *pair) verify(resolution logv1.Resolution) {
-	p.peer.Verification = &logv1.Verification{Id: p.order.Version, Extents: p.peer.Differences, Resolution: resolution}
+	p.peer.Verification = &logv1.Verification{Id: p.desired.Version, Extents: p.peer.Differences, Resolution: resolution}
 	p.reorder()
 }
 

@@ -8,7 +8,7 @@ import (
 // same point of their history while the guest continues. One message is under way at a time, because the guest's
 // flushes wait behind it.
 type scrub struct {
-	order      *logv1.Verification
+	request    *logv1.Verification
 	total      uint64   // chunks
 	unverified chunkSet // to compare
 	toSend     chunkSet // to overwrite on the mirror
@@ -21,19 +21,19 @@ type scrub struct {
 	lastRepair, lastLocalRepair uint64
 }
 
-func newScrub(config Config, order *logv1.Verification) *scrub {
+func newScrub(config Config, request *logv1.Verification) *scrub {
 	s := &scrub{
-		order:      order,
+		request:    request,
 		unverified: newChunkSet(config),
 		toSend:     newChunkSet(config),
 		toFetch:    newChunkSet(config),
 		differing:  newChunkSet(config),
 	}
 
-	for _, e := range order.Extents {
+	for _, e := range request.Extents {
 		s.unverified.add(e.GetOffset(), e.GetLength())
 	}
-	if len(order.Extents) == 0 {
+	if len(request.Extents) == 0 {
 		s.unverified.add(0, config.Size)
 	}
 	s.total = s.unverified.count
@@ -41,7 +41,7 @@ func newScrub(config Config, order *logv1.Verification) *scrub {
 }
 
 func (s *scrub) changesWriter() bool {
-	return s.order.Resolution == logv1.Resolution_RESOLUTION_KEEP_MIRROR
+	return s.request.Resolution == logv1.Resolution_RESOLUTION_KEEP_MIRROR
 }
 
 func (s *scrub) isUnderWay() bool { return s.isWaiting || s.fetching > 0 }
@@ -60,7 +60,7 @@ func (s *scrub) result(ref *logv1.CopyRef) *logv1.InSyncChange {
 	return &logv1.InSyncChange{
 		Kind:         logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_VERIFIED,
 		Ref:          ref,
-		Verification: s.order.Id,
+		Verification: s.request.Id,
 		Differences:  s.differing.extents(),
 	}
 }
@@ -169,7 +169,7 @@ func (s *scrub) noteAnswer(offset uint64, ack Ack) {
 	s.toSend.addMask(offset, ack.Unreadable)
 
 	differing := ack.Differing &^ ack.Unreadable
-	switch s.order.Resolution {
+	switch s.request.Resolution {
 	case logv1.Resolution_RESOLUTION_KEEP_WRITER:
 		s.toSend.addMask(offset, differing)
 	case logv1.Resolution_RESOLUTION_KEEP_MIRROR:

@@ -59,7 +59,7 @@ type Writer struct {
 	config  Config
 	effects Effects
 	key     []byte
-	order   *logv1.ReplicationOrder
+	desired *logv1.DesiredReplication
 	now     int64
 	// resumedAt is the end of the last pause of this process, or 0.
 	resumedAt int64
@@ -107,7 +107,7 @@ func (w *Writer) Epoch() *logv1.Incarnation {
 	if w.phase == awaitingEpoch {
 		return nil
 	}
-	return w.order.Epoch
+	return w.desired.Epoch
 }
 
 func (w *Writer) enter(p phase) {
@@ -116,7 +116,7 @@ func (w *Writer) enter(p phase) {
 }
 
 // Update passes the host's order for the volume. Orders may repeat, and an older one is ignored.
-func (w *Writer) Update(o *logv1.ReplicationOrder) {
+func (w *Writer) Update(o *logv1.DesiredReplication) {
 	if w.phase == ended || w.hasSeen(o) {
 		return
 	}
@@ -125,7 +125,7 @@ func (w *Writer) Update(o *logv1.ReplicationOrder) {
 		return
 	}
 
-	w.order = o
+	w.desired = o
 	w.propose(nil) // the cluster has decided it, or the next step repeats it
 	switch {
 	case !w.owns(o): // the session has no epoch yet
@@ -140,18 +140,18 @@ func (w *Writer) Update(o *logv1.ReplicationOrder) {
 }
 
 // hasSeen reports whether the session has had an order, or a later one of the same generation.
-func (w *Writer) hasSeen(o *logv1.ReplicationOrder) bool {
-	if w.order == nil {
+func (w *Writer) hasSeen(o *logv1.DesiredReplication) bool {
+	if w.desired == nil {
 		return false
 	}
-	return o.GetGeneration() == w.order.Generation && o.GetVersion() <= w.order.Version
+	return o.GetGeneration() == w.desired.Generation && o.GetVersion() <= w.desired.Version
 }
 
 // owns reports whether the epoch of an order is this session's.
-func (w *Writer) owns(o *logv1.ReplicationOrder) bool { return bytes.Equal(o.GetSessionKey(), w.key) }
+func (w *Writer) owns(o *logv1.DesiredReplication) bool { return bytes.Equal(o.GetSessionKey(), w.key) }
 
 // checkRight returns why the session can't continue with a new order, or nil.
-func (w *Writer) checkRight(o *logv1.ReplicationOrder) error {
+func (w *Writer) checkRight(o *logv1.DesiredReplication) error {
 	if w.isDeposedBy(o) {
 		mark.ReachIf(w.phase == open, "copies: an open session is deposed")
 		return ErrDeposed
@@ -171,8 +171,8 @@ func (w *Writer) checkRight(o *logv1.ReplicationOrder) error {
 }
 
 // isDeposedBy reports whether an order shows that the session has lost the right to write.
-func (w *Writer) isDeposedBy(o *logv1.ReplicationOrder) bool {
-	isRestored := w.order != nil && o.GetGeneration() != w.order.Generation
+func (w *Writer) isDeposedBy(o *logv1.DesiredReplication) bool {
+	isRestored := w.desired != nil && o.GetGeneration() != w.desired.Generation
 	if !o.GetWriter() || isRestored {
 		return true
 	}
@@ -189,7 +189,7 @@ func (w *Writer) isDeposedBy(o *logv1.ReplicationOrder) bool {
 // begin stores the label of the session, after the local file is durable.
 func (w *Writer) begin() {
 	w.enter(reconciling)
-	for _, peer := range w.order.Peers {
+	for _, peer := range w.desired.Peers {
 		w.addLink(peer)
 	}
 
@@ -201,9 +201,9 @@ func (w *Writer) begin() {
 	}
 
 	err := w.relabel(func(label *logv1.CopyLabel) {
-		label.Epoch = w.order.Epoch
-		label.Session = w.order.Epoch
-		label.Wrote = w.order.Epoch
+		label.Epoch = w.desired.Epoch
+		label.Session = w.desired.Epoch
+		label.Wrote = w.desired.Epoch
 		label.InSyncCopies = w.inSyncCopies()
 		label.SizeBytes = max(label.SizeBytes, w.config.Size)
 		label.Mark = 0
@@ -354,7 +354,7 @@ func (w *Writer) Tick(now int64) {
 // refillAllowance adds the bytes that catch-ups and scrubs have earned in elapsed nanoseconds. At most those of
 // a quarter of a second accumulate.
 func (w *Writer) refillAllowance(elapsed int64) {
-	rate := int64(w.order.GetCatchUpBytesPerSecond())
+	rate := int64(w.desired.GetCatchUpBytesPerSecond())
 	seconds := float64(min(elapsed, second)) / float64(second)
 	earned := int64(float64(rate) * seconds)
 	most := max(rate/4, 1)
@@ -372,7 +372,7 @@ func (w *Writer) IsBusy() bool {
 
 // HasOtherCopy reports whether a mirror is in sync, so that the VM could continue there.
 func (w *Writer) HasOtherCopy() bool {
-	return slices.ContainsFunc(w.order.GetPeers(), func(p *logv1.CopyPeer) bool { return p.InSync })
+	return slices.ContainsFunc(w.desired.GetPeers(), func(p *logv1.CopyPeer) bool { return p.InSync })
 }
 
 // step does all that is due.

@@ -234,7 +234,7 @@ func TestNewerMirrorThatReturnsLateIsNotOverwritten(t *testing.T) {
 	p.run(10 * second)
 
 	p.wantContent("satabbbbcccc", "friabbbbcccc")
-	if len(p.order.Peers) > 0 {
+	if len(p.desired.Peers) > 0 {
 		t.Errorf("the cluster has not learnt of the newer mirror: %v", p.changes)
 	}
 }
@@ -580,7 +580,7 @@ func TestCatchUpKeepsItsRateAndItsTurn(t *testing.T) {
 	for i := range 32 {
 		p.write(i*mib, data)
 	}
-	p.order.CatchUpBytesPerSecond = mib
+	p.desired.CatchUpBytesPerSecond = mib
 	p.peer.Queued = true
 	p.reorder()
 	p.isCut = false
@@ -602,7 +602,7 @@ func TestCatchUpKeepsItsRateAndItsTurn(t *testing.T) {
 func TestLabelForgetsRemovedCopy(t *testing.T) {
 	p := startPair(t)
 
-	p.order.Peers = nil
+	p.desired.Peers = nil
 	p.reorder()
 
 	if inSyncCopies := p.own.label.InSyncCopies; len(inSyncCopies) != 1 {
@@ -630,7 +630,7 @@ func TestActivityLogKeepsEachRangeWhateverTheSize(t *testing.T) {
 func TestMirrorThatClaimsToBeNewerUnderAGuestIsDropped(t *testing.T) {
 	p := startPair(t)
 	p.run(3 * second)
-	earlierEpoch := &logv1.Incarnation{Index: p.order.Epoch.Index - 1}
+	earlierEpoch := &logv1.Incarnation{Index: p.desired.Epoch.Index - 1}
 	p.mirror.label = &logv1.CopyLabel{Confirmed: &logv1.Checkpoint{Epoch: earlierEpoch, Count: 1 << 63}}
 	p.writer.Disconnected(p.peer.Ref)
 

@@ -99,12 +99,12 @@ func (s *Store) Open(ctx context.Context, recipe Recipe) *Template {
 	if errors.Is(err, errDamaged) || errors.Is(err, unix.EIO) {
 		s.remove(recipe.Name)
 	}
-	s.order(recipe)
+	s.enqueue(recipe)
 	return nil
 }
 
-// order asks Run to create a template, unless that is already queued or has failed recently.
-func (s *Store) order(recipe Recipe) {
+// enqueue asks Run to create a template, unless that is already queued or has failed recently.
+func (s *Store) enqueue(recipe Recipe) {
 	if s.isBlocked(recipe.Name) {
 		return
 	}
@@ -219,13 +219,13 @@ func (s *Store) Run(ctx context.Context, inUse func() map[string]bool) {
 		case <-time.After(sweepInterval):
 			s.unloadAll(inUse())
 		case recipe := <-s.wanted:
-			s.createOrdered(ctx, recipe)
+			s.createQueued(ctx, recipe)
 		}
 	}
 }
 
-// createOrdered creates a template from the queue. The next order for it is accepted at once, or retryDelay after a failure.
-func (s *Store) createOrdered(ctx context.Context, recipe Recipe) {
+// createQueued creates a template from the queue. The next order for it is accepted at once, or retryDelay after a failure.
+func (s *Store) createQueued(ctx context.Context, recipe Recipe) {
 	err := s.create(ctx, recipe)
 
 	s.mu.Lock()

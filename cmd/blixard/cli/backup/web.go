@@ -24,18 +24,18 @@ func (r WebRestorer) Plan(ctx context.Context, chosen *webv1.RestoreChoice) (*bl
 }
 
 // Restore executes the accepted plan, and waits until its VMs have started.
-func (r WebRestorer) Restore(order *webv1.RestoreRequest, output io.Writer) error {
+func (r WebRestorer) Restore(request *webv1.RestoreRequest, output io.Writer) error {
 	cli, end := r.Client.ForWeb(r.Client.CommandContext(), output)
 	defer end()
 
-	req := requestFor(order.Choice)
+	req := requestFor(request.Choice)
 	err := restore(cli, req, func() (*blixardv1.RestorePlan, error) {
 		// A form may stay open for hours, and a deploy may have created a deleted volume again.
-		plan, err := planFor(cli, order.Choice)
+		plan, err := planFor(cli, request.Choice)
 		if err != nil {
 			return nil, err
 		}
-		if !hasSameEffect(plan, order.Accepted) {
+		if !hasSameEffect(plan, request.Accepted) {
 			return nil, &failure.Failure{Code: failure.ExitConflict, What: "the plan has changed, so nothing was restored", Next: "open the form again"}
 		}
 		return callRestore(cli, req, hidePlan)

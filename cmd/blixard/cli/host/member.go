@@ -18,10 +18,10 @@ import (
 
 // The times for which a new host may fail to reach another through WireGuard.
 const (
-	// reportedPatience applies if the host reports the failure. It is longer than the pause between two probes.
-	reportedPatience = 12 * time.Second
-	// tunnelPatience applies without such a report.
-	tunnelPatience = time.Minute
+	// reportedGracePeriod applies if the host reports the failure. It is longer than the pause between two probes.
+	reportedGracePeriod = 12 * time.Second
+	// tunnelGracePeriod applies without such a report.
+	tunnelGracePeriod = time.Minute
 )
 
 // Values for the argument stale of a read.
@@ -109,14 +109,14 @@ func (w *memberWait) check(all []*blixardv1.Node) (state string, ended bool, err
 // those that it has reached.
 func checkTunnels(self *blixardv1.Node, all []*blixardv1.Node, reached []string, waited time.Duration) (state string, ended bool, err error) {
 	var missed []string
-	patience := tunnelPatience
+	gracePeriod := tunnelGracePeriod
 	for _, other := range all {
 		if !expectsTunnel(self, other) || slices.Contains(reached, other.GetUid()) {
 			continue
 		}
 		missed = append(missed, fmt.Sprintf("%s (%s)", other.GetName(), output.OneLine(other.GetStatus().GetAddress())))
 		if slices.Contains(self.GetStatus().GetUnreachablePeers(), other.GetName()) {
-			patience = reportedPatience
+			gracePeriod = reportedGracePeriod
 		}
 	}
 
@@ -127,7 +127,7 @@ func checkTunnels(self *blixardv1.Node, all []*blixardv1.Node, reached []string,
 	list := strings.Join(missed, ", ")
 
 	hasReachedAll := len(missed) == 0
-	if hasReachedAll || waited < patience {
+	if hasReachedAll || waited < gracePeriod {
 		return "testing UDP to " + list, hasReachedAll, nil
 	}
 

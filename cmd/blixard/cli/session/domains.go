@@ -25,13 +25,13 @@ func (cli *Client) NoteMissingIngress() {
 	}
 }
 
-// domainPatience is the time for an order, and for the first answer of a program.
-const domainPatience = 2 * time.Minute
+// domainTimeout is the time for an order, and for the first answer of a program.
+const domainTimeout = 2 * time.Minute
 
 // AwaitDomains prints a line for each domain as soon as it is ready. It returns an error for those that have a problem.
 func (cli *Client) AwaitDomains(out io.Writer, names []string) error {
-	cli.RenewTimeout(2 * domainPatience)
-	wait := &domainWait{out: out, progress: cli.Err, giveUpAt: time.Now().Add(domainPatience), shown: map[string]bool{}}
+	cli.RenewTimeout(2 * domainTimeout)
+	wait := &domainWait{out: out, progress: cli.Err, giveUpAt: time.Now().Add(domainTimeout), shown: map[string]bool{}}
 	pending := slices.Compact(slices.Sorted(slices.Values(names)))
 
 	for isFirst := true; len(pending) > 0; isFirst = false {

@@ -12,8 +12,8 @@ import (
 )
 
 const (
-	// firewallPatience limits the wait for hosts that have not checked a new port yet.
-	firewallPatience = 10 * time.Second
+	// firewallTimeout limits the wait for hosts that have not checked a new port yet.
+	firewallTimeout = 10 * time.Second
 	// maxFirewallVMs is the limit of CheckFirewallsRequest.vms.
 	maxFirewallVMs = 1000
 )
@@ -62,9 +62,9 @@ func (cli *Client) warnAboutPortsOf(names ...string) (isBlocked bool) {
 	return isBlocked
 }
 
-// checkFirewalls calls CheckFirewalls until no finding is pending, or firewallPatience has passed.
+// checkFirewalls calls CheckFirewalls until no finding is pending, or firewallTimeout has passed.
 func (cli *Client) checkFirewalls(vms []string) (*blixardv1.CheckFirewallsResponse, error) {
-	ctx, cancel := context.WithTimeout(cli.CommandContext(), 2*firewallPatience)
+	ctx, cancel := context.WithTimeout(cli.CommandContext(), 2*firewallTimeout)
 	defer cancel()
 
 	isPending := func(f *blixardv1.FirewallFinding) bool { return f.Reason == string(vocab.FirewallPending) }
@@ -73,7 +73,7 @@ func (cli *Client) checkFirewalls(vms []string) (*blixardv1.CheckFirewallsRespon
 		if err != nil {
 			return nil, err
 		}
-		if !slices.ContainsFunc(resp.Findings, isPending) || time.Since(began) > firewallPatience {
+		if !slices.ContainsFunc(resp.Findings, isPending) || time.Since(began) > firewallTimeout {
 			return resp, nil
 		}
 	}

@@ -190,84 +190,84 @@ func (NodeRole) EnumDescriptor() ([]byte, []int) {
 	return file_blixard_log_v1_access_proto_rawDescGZIP(), []int{2}
 }
 
-// VisitKind is a way into a VM, or a way in which secrets or data leave the cluster.
-type VisitKind int32
+// AuditKind is a way into a VM, or a way in which secrets or data leave the cluster.
+type AuditKind int32
 
 const (
-	VisitKind_VISIT_KIND_UNSPECIFIED  VisitKind = 0
-	VisitKind_VISIT_KIND_EXEC         VisitKind = 1
-	VisitKind_VISIT_KIND_ATTACH       VisitKind = 2
-	VisitKind_VISIT_KIND_COPY_TO      VisitKind = 3
-	VisitKind_VISIT_KIND_COPY_FROM    VisitKind = 4
-	VisitKind_VISIT_KIND_CONSOLE      VisitKind = 5
-	VisitKind_VISIT_KIND_SIGNAL       VisitKind = 6
-	VisitKind_VISIT_KIND_EXPORT_STATE VisitKind = 7
-	VisitKind_VISIT_KIND_EXPORT_SHEET VisitKind = 8
-	VisitKind_VISIT_KIND_EXPORT_DISK  VisitKind = 9
-	VisitKind_VISIT_KIND_EXPORT_IMAGE VisitKind = 10
+	AuditKind_AUDIT_KIND_UNSPECIFIED  AuditKind = 0
+	AuditKind_AUDIT_KIND_EXEC         AuditKind = 1
+	AuditKind_AUDIT_KIND_ATTACH       AuditKind = 2
+	AuditKind_AUDIT_KIND_COPY_TO      AuditKind = 3
+	AuditKind_AUDIT_KIND_COPY_FROM    AuditKind = 4
+	AuditKind_AUDIT_KIND_CONSOLE      AuditKind = 5
+	AuditKind_AUDIT_KIND_SIGNAL       AuditKind = 6
+	AuditKind_AUDIT_KIND_EXPORT_STATE AuditKind = 7
+	AuditKind_AUDIT_KIND_EXPORT_SHEET AuditKind = 8
+	AuditKind_AUDIT_KIND_EXPORT_DISK  AuditKind = 9
+	AuditKind_AUDIT_KIND_EXPORT_IMAGE AuditKind = 10
 	// A call without a kind of its own. The name is that of its method.
-	VisitKind_VISIT_KIND_EXPORT_OTHER VisitKind = 11
-	VisitKind_VISIT_KIND_PROCESSES    VisitKind = 12
+	AuditKind_AUDIT_KIND_EXPORT_OTHER AuditKind = 11
+	AuditKind_AUDIT_KIND_PROCESSES    AuditKind = 12
 )
 
-// Enum value maps for VisitKind.
+// Enum value maps for AuditKind.
 var (
-	VisitKind_name = map[int32]string{
-		0:  "VISIT_KIND_UNSPECIFIED",
-		1:  "VISIT_KIND_EXEC",
-		2:  "VISIT_KIND_ATTACH",
-		3:  "VISIT_KIND_COPY_TO",
-		4:  "VISIT_KIND_COPY_FROM",
-		5:  "VISIT_KIND_CONSOLE",
-		6:  "VISIT_KIND_SIGNAL",
-		7:  "VISIT_KIND_EXPORT_STATE",
-		8:  "VISIT_KIND_EXPORT_SHEET",
-		9:  "VISIT_KIND_EXPORT_DISK",
-		10: "VISIT_KIND_EXPORT_IMAGE",
-		11: "VISIT_KIND_EXPORT_OTHER",
-		12: "VISIT_KIND_PROCESSES",
+	AuditKind_name = map[int32]string{
+		0:  "AUDIT_KIND_UNSPECIFIED",
+		1:  "AUDIT_KIND_EXEC",
+		2:  "AUDIT_KIND_ATTACH",
+		3:  "AUDIT_KIND_COPY_TO",
+		4:  "AUDIT_KIND_COPY_FROM",
+		5:  "AUDIT_KIND_CONSOLE",
+		6:  "AUDIT_KIND_SIGNAL",
+		7:  "AUDIT_KIND_EXPORT_STATE",
+		8:  "AUDIT_KIND_EXPORT_SHEET",
+		9:  "AUDIT_KIND_EXPORT_DISK",
+		10: "AUDIT_KIND_EXPORT_IMAGE",
+		11: "AUDIT_KIND_EXPORT_OTHER",
+		12: "AUDIT_KIND_PROCESSES",
 	}
-	VisitKind_value = map[string]int32{
-		"VISIT_KIND_UNSPECIFIED":  0,
-		"VISIT_KIND_EXEC":         1,
-		"VISIT_KIND_ATTACH":       2,
-		"VISIT_KIND_COPY_TO":      3,
-		"VISIT_KIND_COPY_FROM":    4,
-		"VISIT_KIND_CONSOLE":      5,
-		"VISIT_KIND_SIGNAL":       6,
-		"VISIT_KIND_EXPORT_STATE": 7,
-		"VISIT_KIND_EXPORT_SHEET": 8,
-		"VISIT_KIND_EXPORT_DISK":  9,
-		"VISIT_KIND_EXPORT_IMAGE": 10,
-		"VISIT_KIND_EXPORT_OTHER": 11,
-		"VISIT_KIND_PROCESSES":    12,
+	AuditKind_value = map[string]int32{
+		"AUDIT_KIND_UNSPECIFIED":  0,
+		"AUDIT_KIND_EXEC":         1,
+		"AUDIT_KIND_ATTACH":       2,
+		"AUDIT_KIND_COPY_TO":      3,
+		"AUDIT_KIND_COPY_FROM":    4,
+		"AUDIT_KIND_CONSOLE":      5,
+		"AUDIT_KIND_SIGNAL":       6,
+		"AUDIT_KIND_EXPORT_STATE": 7,
+		"AUDIT_KIND_EXPORT_SHEET": 8,
+		"AUDIT_KIND_EXPORT_DISK":  9,
+		"AUDIT_KIND_EXPORT_IMAGE": 10,
+		"AUDIT_KIND_EXPORT_OTHER": 11,
+		"AUDIT_KIND_PROCESSES":    12,
 	}
 )
 
-func (x VisitKind) Enum() *VisitKind {
-	p := new(VisitKind)
+func (x AuditKind) Enum() *AuditKind {
+	p := new(AuditKind)
 	*p = x
 	return p
 }
 
-func (x VisitKind) String() string {
+func (x AuditKind) String() string {
 	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
 }
 
-func (VisitKind) Descriptor() protoreflect.EnumDescriptor {
+func (AuditKind) Descriptor() protoreflect.EnumDescriptor {
 	return file_blixard_log_v1_access_proto_enumTypes[3].Descriptor()
 }
 
-func (VisitKind) Type() protoreflect.EnumType {
+func (AuditKind) Type() protoreflect.EnumType {
 	return &file_blixard_log_v1_access_proto_enumTypes[3]
 }
 
-func (x VisitKind) Number() protoreflect.EnumNumber {
+func (x AuditKind) Number() protoreflect.EnumNumber {
 	return protoreflect.EnumNumber(x)
 }
 
-// Deprecated: Use VisitKind.Descriptor instead.
-func (VisitKind) EnumDescriptor() ([]byte, []int) {
+// Deprecated: Use AuditKind.Descriptor instead.
+func (AuditKind) EnumDescriptor() ([]byte, []int) {
 	return file_blixard_log_v1_access_proto_rawDescGZIP(), []int{3}
 }
 
@@ -1088,9 +1088,9 @@ func (x *SetAddressOp) GetMachineAddresses() []string {
 	return nil
 }
 
-// RecordVisitOp adds the event that a server has let a user into a VM, or has exported something. The user and the
+// RecordAuditEventOp adds the event that a server has let a user into a VM, or has exported something. The user and the
 // object need not exist any more.
-type RecordVisitOp struct {
+type RecordAuditEventOp struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	Principal string                 `protobuf:"bytes,1,opt,name=principal,proto3" json:"principal,omitempty"`
 	// VM, or VM/CONTAINER. For an export, the name of its object, if it has one.
@@ -1098,27 +1098,27 @@ type RecordVisitOp struct {
 	VmUid string `protobuf:"bytes,3,opt,name=vm_uid,json=vmUid,proto3" json:"vm_uid,omitempty"`
 	// The name of the VM's host.
 	Node string    `protobuf:"bytes,4,opt,name=node,proto3" json:"node,omitempty"`
-	Kind VisitKind `protobuf:"varint,5,opt,name=kind,proto3,enum=blixard.log.v1.VisitKind" json:"kind,omitempty"`
+	Kind AuditKind `protobuf:"varint,5,opt,name=kind,proto3,enum=blixard.log.v1.AuditKind" json:"kind,omitempty"`
 	// Unix nanoseconds, for display only. Without a quorum, the entry is later than the visit.
 	WallTime      int64 `protobuf:"varint,6,opt,name=wall_time,json=wallTime,proto3" json:"wall_time,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *RecordVisitOp) Reset() {
-	*x = RecordVisitOp{}
+func (x *RecordAuditEventOp) Reset() {
+	*x = RecordAuditEventOp{}
 	mi := &file_blixard_log_v1_access_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *RecordVisitOp) String() string {
+func (x *RecordAuditEventOp) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*RecordVisitOp) ProtoMessage() {}
+func (*RecordAuditEventOp) ProtoMessage() {}
 
-func (x *RecordVisitOp) ProtoReflect() protoreflect.Message {
+func (x *RecordAuditEventOp) ProtoReflect() protoreflect.Message {
 	mi := &file_blixard_log_v1_access_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -1130,47 +1130,47 @@ func (x *RecordVisitOp) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use RecordVisitOp.ProtoReflect.Descriptor instead.
-func (*RecordVisitOp) Descriptor() ([]byte, []int) {
+// Deprecated: Use RecordAuditEventOp.ProtoReflect.Descriptor instead.
+func (*RecordAuditEventOp) Descriptor() ([]byte, []int) {
 	return file_blixard_log_v1_access_proto_rawDescGZIP(), []int{12}
 }
 
-func (x *RecordVisitOp) GetPrincipal() string {
+func (x *RecordAuditEventOp) GetPrincipal() string {
 	if x != nil {
 		return x.Principal
 	}
 	return ""
 }
 
-func (x *RecordVisitOp) GetName() string {
+func (x *RecordAuditEventOp) GetName() string {
 	if x != nil {
 		return x.Name
 	}
 	return ""
 }
 
-func (x *RecordVisitOp) GetVmUid() string {
+func (x *RecordAuditEventOp) GetVmUid() string {
 	if x != nil {
 		return x.VmUid
 	}
 	return ""
 }
 
-func (x *RecordVisitOp) GetNode() string {
+func (x *RecordAuditEventOp) GetNode() string {
 	if x != nil {
 		return x.Node
 	}
 	return ""
 }
 
-func (x *RecordVisitOp) GetKind() VisitKind {
+func (x *RecordAuditEventOp) GetKind() AuditKind {
 	if x != nil {
 		return x.Kind
 	}
-	return VisitKind_VISIT_KIND_UNSPECIFIED
+	return AuditKind_AUDIT_KIND_UNSPECIFIED
 }
 
-func (x *RecordVisitOp) GetWallTime() int64 {
+func (x *RecordAuditEventOp) GetWallTime() int64 {
 	if x != nil {
 		return x.WallTime
 	}
@@ -1244,13 +1244,13 @@ const file_blixard_log_v1_access_proto_rawDesc = "" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x14\n" +
 	"\x05start\x18\x03 \x01(\x04R\x05start\x12%\n" +
 	"\x0eprevious_start\x18\x04 \x01(\x04R\rpreviousStart\x12+\n" +
-	"\x11machine_addresses\x18P \x03(\tR\x10machineAddresses\"\xb8\x01\n" +
-	"\rRecordVisitOp\x12\x1c\n" +
+	"\x11machine_addresses\x18P \x03(\tR\x10machineAddresses\"\xbd\x01\n" +
+	"\x12RecordAuditEventOp\x12\x1c\n" +
 	"\tprincipal\x18\x01 \x01(\tR\tprincipal\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x15\n" +
 	"\x06vm_uid\x18\x03 \x01(\tR\x05vmUid\x12\x12\n" +
 	"\x04node\x18\x04 \x01(\tR\x04node\x12-\n" +
-	"\x04kind\x18\x05 \x01(\x0e2\x19.blixard.log.v1.VisitKindR\x04kind\x12\x1b\n" +
+	"\x04kind\x18\x05 \x01(\x0e2\x19.blixard.log.v1.AuditKindR\x04kind\x12\x1b\n" +
 	"\twall_time\x18\x06 \x01(\x03R\bwallTime*p\n" +
 	"\x04Role\x12\x14\n" +
 	"\x10ROLE_UNSPECIFIED\x10\x00\x12\r\n" +
@@ -1270,21 +1270,21 @@ const file_blixard_log_v1_access_proto_rawDesc = "" +
 	"\x10NODE_ROLE_SERVER\x10\x01\x12\x12\n" +
 	"\x0eNODE_ROLE_HOST\x10\x02\x12\x15\n" +
 	"\x11NODE_ROLE_STANDBY\x10\x03*\xde\x02\n" +
-	"\tVisitKind\x12\x1a\n" +
-	"\x16VISIT_KIND_UNSPECIFIED\x10\x00\x12\x13\n" +
-	"\x0fVISIT_KIND_EXEC\x10\x01\x12\x15\n" +
-	"\x11VISIT_KIND_ATTACH\x10\x02\x12\x16\n" +
-	"\x12VISIT_KIND_COPY_TO\x10\x03\x12\x18\n" +
-	"\x14VISIT_KIND_COPY_FROM\x10\x04\x12\x16\n" +
-	"\x12VISIT_KIND_CONSOLE\x10\x05\x12\x15\n" +
-	"\x11VISIT_KIND_SIGNAL\x10\x06\x12\x1b\n" +
-	"\x17VISIT_KIND_EXPORT_STATE\x10\a\x12\x1b\n" +
-	"\x17VISIT_KIND_EXPORT_SHEET\x10\b\x12\x1a\n" +
-	"\x16VISIT_KIND_EXPORT_DISK\x10\t\x12\x1b\n" +
-	"\x17VISIT_KIND_EXPORT_IMAGE\x10\n" +
+	"\tAuditKind\x12\x1a\n" +
+	"\x16AUDIT_KIND_UNSPECIFIED\x10\x00\x12\x13\n" +
+	"\x0fAUDIT_KIND_EXEC\x10\x01\x12\x15\n" +
+	"\x11AUDIT_KIND_ATTACH\x10\x02\x12\x16\n" +
+	"\x12AUDIT_KIND_COPY_TO\x10\x03\x12\x18\n" +
+	"\x14AUDIT_KIND_COPY_FROM\x10\x04\x12\x16\n" +
+	"\x12AUDIT_KIND_CONSOLE\x10\x05\x12\x15\n" +
+	"\x11AUDIT_KIND_SIGNAL\x10\x06\x12\x1b\n" +
+	"\x17AUDIT_KIND_EXPORT_STATE\x10\a\x12\x1b\n" +
+	"\x17AUDIT_KIND_EXPORT_SHEET\x10\b\x12\x1a\n" +
+	"\x16AUDIT_KIND_EXPORT_DISK\x10\t\x12\x1b\n" +
+	"\x17AUDIT_KIND_EXPORT_IMAGE\x10\n" +
 	"\x12\x1b\n" +
-	"\x17VISIT_KIND_EXPORT_OTHER\x10\v\x12\x18\n" +
-	"\x14VISIT_KIND_PROCESSES\x10\fB7Z5github.com/blixard/blixard/proto/blixard/log/v1;logv1b\x06proto3"
+	"\x17AUDIT_KIND_EXPORT_OTHER\x10\v\x12\x18\n" +
+	"\x14AUDIT_KIND_PROCESSES\x10\fB7Z5github.com/blixard/blixard/proto/blixard/log/v1;logv1b\x06proto3"
 
 var (
 	file_blixard_log_v1_access_proto_rawDescOnce sync.Once
@@ -1304,7 +1304,7 @@ var file_blixard_log_v1_access_proto_goTypes = []any{
 	(Role)(0),                     // 0: blixard.log.v1.Role
 	(TokenKind)(0),                // 1: blixard.log.v1.TokenKind
 	(NodeRole)(0),                 // 2: blixard.log.v1.NodeRole
-	(VisitKind)(0),                // 3: blixard.log.v1.VisitKind
+	(AuditKind)(0),                // 3: blixard.log.v1.AuditKind
 	(*Credential)(nil),            // 4: blixard.log.v1.Credential
 	(*Authority)(nil),             // 5: blixard.log.v1.Authority
 	(*Eviction)(nil),              // 6: blixard.log.v1.Eviction
@@ -1317,7 +1317,7 @@ var file_blixard_log_v1_access_proto_goTypes = []any{
 	(*DeleteUserOp)(nil),          // 13: blixard.log.v1.DeleteUserOp
 	(*SetAuthorityOp)(nil),        // 14: blixard.log.v1.SetAuthorityOp
 	(*SetAddressOp)(nil),          // 15: blixard.log.v1.SetAddressOp
-	(*RecordVisitOp)(nil),         // 16: blixard.log.v1.RecordVisitOp
+	(*RecordAuditEventOp)(nil),    // 16: blixard.log.v1.RecordAuditEventOp
 	(*timestamppb.Timestamp)(nil), // 17: google.protobuf.Timestamp
 }
 var file_blixard_log_v1_access_proto_depIdxs = []int32{
@@ -1333,7 +1333,7 @@ var file_blixard_log_v1_access_proto_depIdxs = []int32{
 	2,  // 9: blixard.log.v1.CreateTokenOp.node_role:type_name -> blixard.log.v1.NodeRole
 	0,  // 10: blixard.log.v1.SetRoleOp.role:type_name -> blixard.log.v1.Role
 	5,  // 11: blixard.log.v1.SetAuthorityOp.authority:type_name -> blixard.log.v1.Authority
-	3,  // 12: blixard.log.v1.RecordVisitOp.kind:type_name -> blixard.log.v1.VisitKind
+	3,  // 12: blixard.log.v1.RecordAuditEventOp.kind:type_name -> blixard.log.v1.AuditKind
 	13, // [13:13] is the sub-list for method output_type
 	13, // [13:13] is the sub-list for method input_type
 	13, // [13:13] is the sub-list for extension type_name

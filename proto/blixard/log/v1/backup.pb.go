@@ -198,7 +198,7 @@ type BackupConfig struct {
 	// When backups were last enabled, or got another repository or schedule.
 	ChangeTime *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=change_time,json=changeTime,proto3" json:"change_time,omitempty"`
 	// The newest request for all subjects that existed then.
-	Order         *BackupOrder `protobuf:"bytes,7,opt,name=order,proto3" json:"order,omitempty"`
+	Request       *BackupRequest `protobuf:"bytes,7,opt,name=request,proto3" json:"request,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -275,15 +275,15 @@ func (x *BackupConfig) GetChangeTime() *timestamppb.Timestamp {
 	return nil
 }
 
-func (x *BackupConfig) GetOrder() *BackupOrder {
+func (x *BackupConfig) GetRequest() *BackupRequest {
 	if x != nil {
-		return x.Order
+		return x.Request
 	}
 	return nil
 }
 
-// BackupOrder asks for a backup outside of the schedule.
-type BackupOrder struct {
+// BackupRequest asks for a backup outside of the schedule.
+type BackupRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// A backup fulfills the order if it begins with a state of at least this revision.
 	Revision uint64                 `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
@@ -294,20 +294,20 @@ type BackupOrder struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *BackupOrder) Reset() {
-	*x = BackupOrder{}
+func (x *BackupRequest) Reset() {
+	*x = BackupRequest{}
 	mi := &file_blixard_log_v1_backup_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *BackupOrder) String() string {
+func (x *BackupRequest) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*BackupOrder) ProtoMessage() {}
+func (*BackupRequest) ProtoMessage() {}
 
-func (x *BackupOrder) ProtoReflect() protoreflect.Message {
+func (x *BackupRequest) ProtoReflect() protoreflect.Message {
 	mi := &file_blixard_log_v1_backup_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -319,26 +319,26 @@ func (x *BackupOrder) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use BackupOrder.ProtoReflect.Descriptor instead.
-func (*BackupOrder) Descriptor() ([]byte, []int) {
+// Deprecated: Use BackupRequest.ProtoReflect.Descriptor instead.
+func (*BackupRequest) Descriptor() ([]byte, []int) {
 	return file_blixard_log_v1_backup_proto_rawDescGZIP(), []int{3}
 }
 
-func (x *BackupOrder) GetRevision() uint64 {
+func (x *BackupRequest) GetRevision() uint64 {
 	if x != nil {
 		return x.Revision
 	}
 	return 0
 }
 
-func (x *BackupOrder) GetTime() *timestamppb.Timestamp {
+func (x *BackupRequest) GetTime() *timestamppb.Timestamp {
 	if x != nil {
 		return x.Time
 	}
 	return nil
 }
 
-func (x *BackupOrder) GetReadAll() bool {
+func (x *BackupRequest) GetReadAll() bool {
 	if x != nil {
 		return x.ReadAll
 	}
@@ -361,7 +361,7 @@ type BackupStatus struct {
 	// The start of the newest success that has read each piece.
 	ReadAllTime *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=read_all_time,json=readAllTime,proto3" json:"read_all_time,omitempty"`
 	// The newest request for this subject alone.
-	Order *BackupOrder `protobuf:"bytes,7,opt,name=order,proto3" json:"order,omitempty"`
+	Request *BackupRequest `protobuf:"bytes,7,opt,name=request,proto3" json:"request,omitempty"`
 	// When the VM or the volume last got another schedule, or its first data.
 	ChangeTime *timestamppb.Timestamp `protobuf:"bytes,8,opt,name=change_time,json=changeTime,proto3" json:"change_time,omitempty"`
 	// The attempt that is under way, if its session still exists.
@@ -444,9 +444,9 @@ func (x *BackupStatus) GetReadAllTime() *timestamppb.Timestamp {
 	return nil
 }
 
-func (x *BackupStatus) GetOrder() *BackupOrder {
+func (x *BackupStatus) GetRequest() *BackupRequest {
 	if x != nil {
-		return x.Order
+		return x.Request
 	}
 	return nil
 }
@@ -989,7 +989,7 @@ type RequestBackupsOp struct {
 	// At most 1000 names in both lists. A volume that is saved with its VM stands for that VM.
 	Vms     []string `protobuf:"bytes,1,rep,name=vms,proto3" json:"vms,omitempty"`
 	Volumes []string `protobuf:"bytes,2,rep,name=volumes,proto3" json:"volumes,omitempty"`
-	// See BackupOrder.
+	// See BackupRequest.
 	ReadAll       bool `protobuf:"varint,3,opt,name=read_all,json=readAll,proto3" json:"read_all,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1461,7 +1461,7 @@ const file_blixard_log_v1_backup_proto_rawDesc = "" +
 	"\x05hours\x18\x01 \x01(\rR\x05hours\x12\x14\n" +
 	"\x05daily\x18\x02 \x01(\rR\x05daily\x12\x16\n" +
 	"\x06weekly\x18\x03 \x01(\rR\x06weekly\x12\x18\n" +
-	"\amonthly\x18\x04 \x01(\rR\amonthly\"\xdb\x02\n" +
+	"\amonthly\x18\x04 \x01(\rR\amonthly\"\xe1\x02\n" +
 	"\fBackupConfig\x12:\n" +
 	"\bsettings\x18\x01 \x01(\v2\x1e.blixard.log.v1.BackupSettingsR\bsettings\x123\n" +
 	"\x15encrypted_credentials\x18\x02 \x01(\fR\x14encryptedCredentials\x12\x1a\n" +
@@ -1470,20 +1470,20 @@ const file_blixard_log_v1_backup_proto_rawDesc = "" +
 	"exposed_to\x18\x04 \x01(\tR\texposedTo\x12/\n" +
 	"\x13repository_revision\x18\x05 \x01(\x04R\x12repositoryRevision\x12;\n" +
 	"\vchange_time\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
-	"changeTime\x121\n" +
-	"\x05order\x18\a \x01(\v2\x1b.blixard.log.v1.BackupOrderR\x05order\"t\n" +
-	"\vBackupOrder\x12\x1a\n" +
+	"changeTime\x127\n" +
+	"\arequest\x18\a \x01(\v2\x1d.blixard.log.v1.BackupRequestR\arequest\"v\n" +
+	"\rBackupRequest\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12.\n" +
 	"\x04time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x12\x19\n" +
-	"\bread_all\x18\x03 \x01(\bR\areadAll\"\xed\x03\n" +
+	"\bread_all\x18\x03 \x01(\bR\areadAll\"\xf3\x03\n" +
 	"\fBackupStatus\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12/\n" +
 	"\x13repository_revision\x18\x02 \x01(\x04R\x12repositoryRevision\x122\n" +
 	"\x05saved\x18\x03 \x01(\v2\x1c.blixard.log.v1.BackupResultR\x05saved\x124\n" +
 	"\x06failed\x18\x04 \x01(\v2\x1c.blixard.log.v1.BackupResultR\x06failed\x12\x1a\n" +
 	"\bfailures\x18\x05 \x01(\rR\bfailures\x12>\n" +
-	"\rread_all_time\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\vreadAllTime\x121\n" +
-	"\x05order\x18\a \x01(\v2\x1b.blixard.log.v1.BackupOrderR\x05order\x12;\n" +
+	"\rread_all_time\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\vreadAllTime\x127\n" +
+	"\arequest\x18\a \x01(\v2\x1d.blixard.log.v1.BackupRequestR\arequest\x12;\n" +
 	"\vchange_time\x18\b \x01(\v2\x1a.google.protobuf.TimestampR\n" +
 	"changeTime\x12:\n" +
 	"\bactivity\x18\t \x01(\v2\x1e.blixard.log.v1.BackupActivityR\bactivity\x12(\n" +
@@ -1578,7 +1578,7 @@ var file_blixard_log_v1_backup_proto_goTypes = []any{
 	(*BackupSettings)(nil),        // 0: blixard.log.v1.BackupSettings
 	(*BackupRetention)(nil),       // 1: blixard.log.v1.BackupRetention
 	(*BackupConfig)(nil),          // 2: blixard.log.v1.BackupConfig
-	(*BackupOrder)(nil),           // 3: blixard.log.v1.BackupOrder
+	(*BackupRequest)(nil),         // 3: blixard.log.v1.BackupRequest
 	(*BackupStatus)(nil),          // 4: blixard.log.v1.BackupStatus
 	(*ExpectedBackup)(nil),        // 5: blixard.log.v1.ExpectedBackup
 	(*InventoryChange)(nil),       // 6: blixard.log.v1.InventoryChange
@@ -1602,12 +1602,12 @@ var file_blixard_log_v1_backup_proto_depIdxs = []int32{
 	1,  // 0: blixard.log.v1.BackupSettings.retention:type_name -> blixard.log.v1.BackupRetention
 	0,  // 1: blixard.log.v1.BackupConfig.settings:type_name -> blixard.log.v1.BackupSettings
 	20, // 2: blixard.log.v1.BackupConfig.change_time:type_name -> google.protobuf.Timestamp
-	3,  // 3: blixard.log.v1.BackupConfig.order:type_name -> blixard.log.v1.BackupOrder
-	20, // 4: blixard.log.v1.BackupOrder.time:type_name -> google.protobuf.Timestamp
+	3,  // 3: blixard.log.v1.BackupConfig.request:type_name -> blixard.log.v1.BackupRequest
+	20, // 4: blixard.log.v1.BackupRequest.time:type_name -> google.protobuf.Timestamp
 	7,  // 5: blixard.log.v1.BackupStatus.saved:type_name -> blixard.log.v1.BackupResult
 	7,  // 6: blixard.log.v1.BackupStatus.failed:type_name -> blixard.log.v1.BackupResult
 	20, // 7: blixard.log.v1.BackupStatus.read_all_time:type_name -> google.protobuf.Timestamp
-	3,  // 8: blixard.log.v1.BackupStatus.order:type_name -> blixard.log.v1.BackupOrder
+	3,  // 8: blixard.log.v1.BackupStatus.request:type_name -> blixard.log.v1.BackupRequest
 	20, // 9: blixard.log.v1.BackupStatus.change_time:type_name -> google.protobuf.Timestamp
 	9,  // 10: blixard.log.v1.BackupStatus.activity:type_name -> blixard.log.v1.BackupActivity
 	21, // 11: blixard.log.v1.ExpectedBackup.summary:type_name -> blixard.log.v1.BackupSummary

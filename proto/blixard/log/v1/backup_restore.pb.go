@@ -315,7 +315,7 @@ type RestoredVM struct {
 	// An own disk of the spec that is not listed keeps its data, or begins empty if the VM does not have it.
 	Disks []*RestoredVolume `protobuf:"bytes,5,rep,name=disks,proto3" json:"disks,omitempty"`
 	// For a pod: the stopped and the finished containers stay so.
-	ContainerOrders []*ContainerOrder `protobuf:"bytes,780,rep,name=container_orders,json=containerOrders,proto3" json:"container_orders,omitempty"`
+	DesiredContainers []*DesiredContainer `protobuf:"bytes,780,rep,name=desired_containers,json=desiredContainers,proto3" json:"desired_containers,omitempty"`
 	// As VM.project.
 	Project       string `protobuf:"bytes,807,opt,name=project,proto3" json:"project,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -387,9 +387,9 @@ func (x *RestoredVM) GetDisks() []*RestoredVolume {
 	return nil
 }
 
-func (x *RestoredVM) GetContainerOrders() []*ContainerOrder {
+func (x *RestoredVM) GetDesiredContainers() []*DesiredContainer {
 	if x != nil {
-		return x.ContainerOrders
+		return x.DesiredContainers
 	}
 	return nil
 }
@@ -425,7 +425,7 @@ const file_blixard_log_v1_backup_restore_proto_rawDesc = "" +
 	"\freplaces_uid\x18\x03 \x01(\tR\vreplacesUid\x12.\n" +
 	"\x04spec\x18\x04 \x01(\v2\x1a.blixard.log.v1.VolumeSpecR\x04spec\x12(\n" +
 	"\x04tags\x18\x05 \x01(\v2\x14.blixard.log.v1.TagsR\x04tags\x12\x19\n" +
-	"\aproject\x18\xa7\x06 \x01(\tR\aproject\"\xb5\x02\n" +
+	"\aproject\x18\xa7\x06 \x01(\tR\aproject\"\xbb\x02\n" +
 	"\n" +
 	"RestoredVM\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
@@ -434,8 +434,8 @@ const file_blixard_log_v1_backup_restore_proto_rawDesc = "" +
 	"generation\x18\x03 \x01(\v2\x1a.blixard.log.v1.GenerationR\n" +
 	"generation\x12(\n" +
 	"\x04tags\x18\x04 \x01(\v2\x14.blixard.log.v1.TagsR\x04tags\x124\n" +
-	"\x05disks\x18\x05 \x03(\v2\x1e.blixard.log.v1.RestoredVolumeR\x05disks\x12J\n" +
-	"\x10container_orders\x18\x8c\x06 \x03(\v2\x1e.blixard.log.v1.ContainerOrderR\x0fcontainerOrders\x12\x19\n" +
+	"\x05disks\x18\x05 \x03(\v2\x1e.blixard.log.v1.RestoredVolumeR\x05disks\x12P\n" +
+	"\x12desired_containers\x18\x8c\x06 \x03(\v2 .blixard.log.v1.DesiredContainerR\x11desiredContainers\x12\x19\n" +
 	"\aproject\x18\xa7\x06 \x01(\tR\aprojectB7Z5github.com/blixard/blixard/proto/blixard/log/v1;logv1b\x06proto3"
 
 var (
@@ -452,17 +452,17 @@ func file_blixard_log_v1_backup_restore_proto_rawDescGZIP() []byte {
 
 var file_blixard_log_v1_backup_restore_proto_msgTypes = make([]protoimpl.MessageInfo, 5)
 var file_blixard_log_v1_backup_restore_proto_goTypes = []any{
-	(*StageVolumesOp)(nil),  // 0: blixard.log.v1.StageVolumesOp
-	(*StagedVolume)(nil),    // 1: blixard.log.v1.StagedVolume
-	(*RestoreBackupOp)(nil), // 2: blixard.log.v1.RestoreBackupOp
-	(*RestoredVolume)(nil),  // 3: blixard.log.v1.RestoredVolume
-	(*RestoredVM)(nil),      // 4: blixard.log.v1.RestoredVM
-	(*v1.VMSpec)(nil),       // 5: blixard.v1.VMSpec
-	(VolumeFormat)(0),       // 6: blixard.log.v1.VolumeFormat
-	(*VolumeSpec)(nil),      // 7: blixard.log.v1.VolumeSpec
-	(*Tags)(nil),            // 8: blixard.log.v1.Tags
-	(*Generation)(nil),      // 9: blixard.log.v1.Generation
-	(*ContainerOrder)(nil),  // 10: blixard.log.v1.ContainerOrder
+	(*StageVolumesOp)(nil),   // 0: blixard.log.v1.StageVolumesOp
+	(*StagedVolume)(nil),     // 1: blixard.log.v1.StagedVolume
+	(*RestoreBackupOp)(nil),  // 2: blixard.log.v1.RestoreBackupOp
+	(*RestoredVolume)(nil),   // 3: blixard.log.v1.RestoredVolume
+	(*RestoredVM)(nil),       // 4: blixard.log.v1.RestoredVM
+	(*v1.VMSpec)(nil),        // 5: blixard.v1.VMSpec
+	(VolumeFormat)(0),        // 6: blixard.log.v1.VolumeFormat
+	(*VolumeSpec)(nil),       // 7: blixard.log.v1.VolumeSpec
+	(*Tags)(nil),             // 8: blixard.log.v1.Tags
+	(*Generation)(nil),       // 9: blixard.log.v1.Generation
+	(*DesiredContainer)(nil), // 10: blixard.log.v1.DesiredContainer
 }
 var file_blixard_log_v1_backup_restore_proto_depIdxs = []int32{
 	1,  // 0: blixard.log.v1.StageVolumesOp.volumes:type_name -> blixard.log.v1.StagedVolume
@@ -475,7 +475,7 @@ var file_blixard_log_v1_backup_restore_proto_depIdxs = []int32{
 	9,  // 7: blixard.log.v1.RestoredVM.generation:type_name -> blixard.log.v1.Generation
 	8,  // 8: blixard.log.v1.RestoredVM.tags:type_name -> blixard.log.v1.Tags
 	3,  // 9: blixard.log.v1.RestoredVM.disks:type_name -> blixard.log.v1.RestoredVolume
-	10, // 10: blixard.log.v1.RestoredVM.container_orders:type_name -> blixard.log.v1.ContainerOrder
+	10, // 10: blixard.log.v1.RestoredVM.desired_containers:type_name -> blixard.log.v1.DesiredContainer
 	11, // [11:11] is the sub-list for method output_type
 	11, // [11:11] is the sub-list for method input_type
 	11, // [11:11] is the sub-list for extension type_name

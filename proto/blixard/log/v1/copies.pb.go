@@ -143,7 +143,7 @@ const (
 	FileFault_FILE_FAULT_UNSPECIFIED FileFault = 0
 	// The file is smaller than it was.
 	FileFault_FILE_FAULT_SHRUNK FileFault = 1
-	// The copy is complete, but has gone back in time: see ReplicationOrder.confirmed.
+	// The copy is complete, but has gone back in time: see DesiredReplication.confirmed.
 	FileFault_FILE_FAULT_OUTDATED FileFault = 2
 	// The disk does not answer.
 	FileFault_FILE_FAULT_HUNG FileFault = 3
@@ -259,7 +259,7 @@ func (InSyncChangeKind) EnumDescriptor() ([]byte, []int) {
 
 // Replication is the state of a volume that has more than one copy. The copy on
 // ClusterVolume.node_id is the writer. The in-sync copies are the writer and the mirrors with in_sync.
-// ClusterVolume.order_revision is the version of the list of in-sync copies.
+// ClusterVolume.desired_revision is the version of the list of in-sync copies.
 type Replication struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The epoch of the newest session.
@@ -1089,7 +1089,7 @@ func (x *CopyLabel) GetMark() uint64 {
 type InSyncChange struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Kind  InSyncChangeKind       `protobuf:"varint,1,opt,name=kind,proto3,enum=blixard.log.v1.InSyncChangeKind" json:"kind,omitempty"`
-	// ReplicationOrder.version.
+	// DesiredReplication.version.
 	Version    uint64 `protobuf:"varint,2,opt,name=version,proto3" json:"version,omitempty"`
 	SessionKey []byte `protobuf:"bytes,3,opt,name=session_key,json=sessionKey,proto3" json:"session_key,omitempty"`
 	// The mirror that the proposal is about.
@@ -1334,9 +1334,9 @@ func (x *ReplicationReport) GetInSession() bool {
 	return false
 }
 
-// ReplicationOrder is the part of a VolumeOrder for a replicated volume. A guest may write such a
+// DesiredReplication is the part of a DesiredVolume for a replicated volume. A guest may write such a
 // volume only through a session.
-type ReplicationOrder struct {
+type DesiredReplication struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Of the cluster. A session ends when it changes.
 	Generation uint64 `protobuf:"varint,1,opt,name=generation,proto3" json:"generation,omitempty"`
@@ -1363,20 +1363,20 @@ type ReplicationOrder struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *ReplicationOrder) Reset() {
-	*x = ReplicationOrder{}
+func (x *DesiredReplication) Reset() {
+	*x = DesiredReplication{}
 	mi := &file_blixard_log_v1_copies_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *ReplicationOrder) String() string {
+func (x *DesiredReplication) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*ReplicationOrder) ProtoMessage() {}
+func (*DesiredReplication) ProtoMessage() {}
 
-func (x *ReplicationOrder) ProtoReflect() protoreflect.Message {
+func (x *DesiredReplication) ProtoReflect() protoreflect.Message {
 	mi := &file_blixard_log_v1_copies_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -1388,82 +1388,82 @@ func (x *ReplicationOrder) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use ReplicationOrder.ProtoReflect.Descriptor instead.
-func (*ReplicationOrder) Descriptor() ([]byte, []int) {
+// Deprecated: Use DesiredReplication.ProtoReflect.Descriptor instead.
+func (*DesiredReplication) Descriptor() ([]byte, []int) {
 	return file_blixard_log_v1_copies_proto_rawDescGZIP(), []int{12}
 }
 
-func (x *ReplicationOrder) GetGeneration() uint64 {
+func (x *DesiredReplication) GetGeneration() uint64 {
 	if x != nil {
 		return x.Generation
 	}
 	return 0
 }
 
-func (x *ReplicationOrder) GetVersion() uint64 {
+func (x *DesiredReplication) GetVersion() uint64 {
 	if x != nil {
 		return x.Version
 	}
 	return 0
 }
 
-func (x *ReplicationOrder) GetEpoch() *Incarnation {
+func (x *DesiredReplication) GetEpoch() *Incarnation {
 	if x != nil {
 		return x.Epoch
 	}
 	return nil
 }
 
-func (x *ReplicationOrder) GetSessionKey() []byte {
+func (x *DesiredReplication) GetSessionKey() []byte {
 	if x != nil {
 		return x.SessionKey
 	}
 	return nil
 }
 
-func (x *ReplicationOrder) GetRef() *CopyRef {
+func (x *DesiredReplication) GetRef() *CopyRef {
 	if x != nil {
 		return x.Ref
 	}
 	return nil
 }
 
-func (x *ReplicationOrder) GetWriter() bool {
+func (x *DesiredReplication) GetWriter() bool {
 	if x != nil {
 		return x.Writer
 	}
 	return false
 }
 
-func (x *ReplicationOrder) GetPeers() []*CopyPeer {
+func (x *DesiredReplication) GetPeers() []*CopyPeer {
 	if x != nil {
 		return x.Peers
 	}
 	return nil
 }
 
-func (x *ReplicationOrder) GetCatchUpBytesPerSecond() uint64 {
+func (x *DesiredReplication) GetCatchUpBytesPerSecond() uint64 {
 	if x != nil {
 		return x.CatchUpBytesPerSecond
 	}
 	return 0
 }
 
-func (x *ReplicationOrder) GetPrefetch() []*ArtifactSource {
+func (x *DesiredReplication) GetPrefetch() []*ArtifactSource {
 	if x != nil {
 		return x.Prefetch
 	}
 	return nil
 }
 
-func (x *ReplicationOrder) GetConfirmed() *Checkpoint {
+func (x *DesiredReplication) GetConfirmed() *Checkpoint {
 	if x != nil {
 		return x.Confirmed
 	}
 	return nil
 }
 
-func (x *ReplicationOrder) GetDiskTest() *DiskTest {
+func (x *DesiredReplication) GetDiskTest() *DiskTest {
 	if x != nil {
 		return x.DiskTest
 	}
@@ -1777,8 +1777,8 @@ const file_blixard_log_v1_copies_proto_rawDesc = "" +
 	"\bprogress\x18\x04 \x03(\v2\x1c.blixard.log.v1.CopyProgressR\bprogress\x12/\n" +
 	"\x06healed\x18\x05 \x03(\v2\x17.blixard.log.v1.CopyRefR\x06healed\x12\x1d\n" +
 	"\n" +
-	"in_session\x18\x06 \x01(\bR\tinSession\"\xfa\x03\n" +
-	"\x10ReplicationOrder\x12\x1e\n" +
+	"in_session\x18\x06 \x01(\bR\tinSession\"\xfc\x03\n" +
+	"\x12DesiredReplication\x12\x1e\n" +
 	"\n" +
 	"generation\x18\x01 \x01(\x04R\n" +
 	"generation\x12\x18\n" +
@@ -1870,7 +1870,7 @@ var file_blixard_log_v1_copies_proto_goTypes = []any{
 	(*InSyncChange)(nil),          // 13: blixard.log.v1.InSyncChange
 	(*CopyProgress)(nil),          // 14: blixard.log.v1.CopyProgress
 	(*ReplicationReport)(nil),     // 15: blixard.log.v1.ReplicationReport
-	(*ReplicationOrder)(nil),      // 16: blixard.log.v1.ReplicationOrder
+	(*DesiredReplication)(nil),    // 16: blixard.log.v1.DesiredReplication
 	(*CopyPeer)(nil),              // 17: blixard.log.v1.CopyPeer
 	(*ArtifactSource)(nil),        // 18: blixard.log.v1.ArtifactSource
 	(*Incarnation)(nil),           // 19: blixard.log.v1.Incarnation
@@ -1909,12 +1909,12 @@ var file_blixard_log_v1_copies_proto_depIdxs = []int32{
 	13, // 28: blixard.log.v1.ReplicationReport.change:type_name -> blixard.log.v1.InSyncChange
 	14, // 29: blixard.log.v1.ReplicationReport.progress:type_name -> blixard.log.v1.CopyProgress
 	11, // 30: blixard.log.v1.ReplicationReport.healed:type_name -> blixard.log.v1.CopyRef
-	19, // 31: blixard.log.v1.ReplicationOrder.epoch:type_name -> blixard.log.v1.Incarnation
-	11, // 32: blixard.log.v1.ReplicationOrder.ref:type_name -> blixard.log.v1.CopyRef
-	17, // 33: blixard.log.v1.ReplicationOrder.peers:type_name -> blixard.log.v1.CopyPeer
-	18, // 34: blixard.log.v1.ReplicationOrder.prefetch:type_name -> blixard.log.v1.ArtifactSource
-	5,  // 35: blixard.log.v1.ReplicationOrder.confirmed:type_name -> blixard.log.v1.Checkpoint
-	10, // 36: blixard.log.v1.ReplicationOrder.disk_test:type_name -> blixard.log.v1.DiskTest
+	19, // 31: blixard.log.v1.DesiredReplication.epoch:type_name -> blixard.log.v1.Incarnation
+	11, // 32: blixard.log.v1.DesiredReplication.ref:type_name -> blixard.log.v1.CopyRef
+	17, // 33: blixard.log.v1.DesiredReplication.peers:type_name -> blixard.log.v1.CopyPeer
+	18, // 34: blixard.log.v1.DesiredReplication.prefetch:type_name -> blixard.log.v1.ArtifactSource
+	5,  // 35: blixard.log.v1.DesiredReplication.confirmed:type_name -> blixard.log.v1.Checkpoint
+	10, // 36: blixard.log.v1.DesiredReplication.disk_test:type_name -> blixard.log.v1.DiskTest
 	11, // 37: blixard.log.v1.CopyPeer.ref:type_name -> blixard.log.v1.CopyRef
 	5,  // 38: blixard.log.v1.CopyPeer.left_at:type_name -> blixard.log.v1.Checkpoint
 	8,  // 39: blixard.log.v1.CopyPeer.verification:type_name -> blixard.log.v1.Verification

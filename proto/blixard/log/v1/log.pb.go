@@ -337,7 +337,7 @@ type Command struct {
 	//	*Command_DeleteUser
 	//	*Command_SetAuthority
 	//	*Command_SetAddress
-	//	*Command_RecordVisit
+	//	*Command_RecordAuditEvent
 	//	*Command_SetVote
 	//	*Command_Absence
 	//	*Command_AcceptVolumes
@@ -1034,10 +1034,10 @@ func (x *Command) GetSetAddress() *SetAddressOp {
 	return nil
 }
 
-func (x *Command) GetRecordVisit() *RecordVisitOp {
+func (x *Command) GetRecordAuditEvent() *RecordAuditEventOp {
 	if x != nil {
-		if x, ok := x.Op.(*Command_RecordVisit); ok {
-			return x.RecordVisit
+		if x, ok := x.Op.(*Command_RecordAuditEvent); ok {
+			return x.RecordAuditEvent
 		}
 	}
 	return nil
@@ -1480,8 +1480,8 @@ type Command_SetAddress struct {
 	SetAddress *SetAddressOp `protobuf:"bytes,407,opt,name=set_address,json=setAddress,proto3,oneof"`
 }
 
-type Command_RecordVisit struct {
-	RecordVisit *RecordVisitOp `protobuf:"bytes,408,opt,name=record_visit,json=recordVisit,proto3,oneof"`
+type Command_RecordAuditEvent struct {
+	RecordAuditEvent *RecordAuditEventOp `protobuf:"bytes,408,opt,name=record_audit_event,json=recordAuditEvent,proto3,oneof"`
 }
 
 type Command_SetVote struct {
@@ -1690,7 +1690,7 @@ func (*Command_SetAuthority) isCommand_Op() {}
 
 func (*Command_SetAddress) isCommand_Op() {}
 
-func (*Command_RecordVisit) isCommand_Op() {}
+func (*Command_RecordAuditEvent) isCommand_Op() {}
 
 func (*Command_SetVote) isCommand_Op() {}
 
@@ -2073,7 +2073,7 @@ type CreateVMOp struct {
 	TakeOver   *TakeOver `protobuf:"bytes,300,opt,name=take_over,json=takeOver,proto3" json:"take_over,omitempty"`
 	// The VM gets a host and starts only after a PowerOp.
 	Stopped bool `protobuf:"varint,410,opt,name=stopped,proto3" json:"stopped,omitempty"`
-	// See PowerOrder.
+	// See PowerRequest.
 	AwaitClient bool `protobuf:"varint,411,opt,name=await_client,json=awaitClient,proto3" json:"await_client,omitempty"`
 	// With validate_only: accept artifacts that the cluster does not have yet.
 	BeforeUpload bool `protobuf:"varint,700,opt,name=before_upload,json=beforeUpload,proto3" json:"before_upload,omitempty"`
@@ -2903,7 +2903,7 @@ type DeleteVMOp struct {
 	Name    string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	Uid     string                 `protobuf:"bytes,2,opt,name=uid,proto3" json:"uid,omitempty"`
 	Volumes bool                   `protobuf:"varint,120,opt,name=volumes,proto3" json:"volumes,omitempty"`
-	// See PowerOrder.
+	// See PowerRequest.
 	StopGraceMs *uint32 `protobuf:"varint,410,opt,name=stop_grace_ms,json=stopGraceMs,proto3,oneof" json:"stop_grace_ms,omitempty"`
 	// The own disks of the VM become orphaned disks.
 	KeepDisks     bool `protobuf:"varint,720,opt,name=keep_disks,json=keepDisks,proto3" json:"keep_disks,omitempty"`
@@ -2983,7 +2983,7 @@ type PowerOp struct {
 	Restart bool                   `protobuf:"varint,3,opt,name=restart,proto3" json:"restart,omitempty"`
 	// With run: ClusterVolume.disk of the disks that the user gives up. The VM gets new, empty ones.
 	NewDisks []string `protobuf:"bytes,200,rep,name=new_disks,json=newDisks,proto3" json:"new_disks,omitempty"`
-	// See PowerOrder.
+	// See PowerRequest.
 	StopGraceMs *uint32 `protobuf:"varint,410,opt,name=stop_grace_ms,json=stopGraceMs,proto3,oneof" json:"stop_grace_ms,omitempty"`
 	AwaitClient bool    `protobuf:"varint,411,opt,name=await_client,json=awaitClient,proto3" json:"await_client,omitempty"`
 	// The order is only for this container of a pod.
@@ -4932,9 +4932,9 @@ type HostReportOp struct {
 	// When set, replaces the host's facts.
 	Facts *HostFacts `protobuf:"bytes,5,opt,name=facts,proto3" json:"facts,omitempty"`
 	// Runners that the host has made ready for VMs that it does not run.
-	Prepared []*Prepared `protobuf:"bytes,6,rep,name=prepared,proto3" json:"prepared,omitempty"`
-	Volumes  *VolumeNews `protobuf:"bytes,120,opt,name=volumes,proto3" json:"volumes,omitempty"`
-	// See Sync.
+	Prepared []*Prepared     `protobuf:"bytes,6,rep,name=prepared,proto3" json:"prepared,omitempty"`
+	Volumes  *InventoryDelta `protobuf:"bytes,120,opt,name=volumes,proto3" json:"volumes,omitempty"`
+	// See Heartbeat.
 	SnapshotsKept    uint64   `protobuf:"varint,140,opt,name=snapshots_kept,json=snapshotsKept,proto3" json:"snapshots_kept,omitempty"`
 	SnapshotsMissing []string `protobuf:"bytes,141,rep,name=snapshots_missing,json=snapshotsMissing,proto3" json:"snapshots_missing,omitempty"`
 	// Unset: the host does not shut down.
@@ -5017,7 +5017,7 @@ func (x *HostReportOp) GetPrepared() []*Prepared {
 	return nil
 }
 
-func (x *HostReportOp) GetVolumes() *VolumeNews {
+func (x *HostReportOp) GetVolumes() *InventoryDelta {
 	if x != nil {
 		return x.Volumes
 	}
@@ -5508,7 +5508,7 @@ type SuspectOp struct {
 	Suspect bool                   `protobuf:"varint,3,opt,name=suspect,proto3" json:"suspect,omitempty"`
 	// With suspect: the host responds, and has reported for some time that it has no lease.
 	Lapsed bool `protobuf:"varint,4,opt,name=lapsed,proto3" json:"lapsed,omitempty"`
-	// With suspect: the proposer has had no Sync of the host in its term, and before that no steady
+	// With suspect: the proposer has had no Heartbeat of the host in its term, and before that no steady
 	// leader for so many nanoseconds.
 	OutageNs int64 `protobuf:"varint,5,opt,name=outage_ns,json=outageNs,proto3" json:"outage_ns,omitempty"`
 	// As outage_ns, but the proposer has started during the outage, and lacks its length.
@@ -7515,7 +7515,7 @@ var File_blixard_log_v1_log_proto protoreflect.FileDescriptor
 
 const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\n" +
-	"\x18blixard/log/v1/log.proto\x12\x0eblixard.log.v1\x1a\x1bblixard/log/v1/access.proto\x1a\x1dblixard/log/v1/artifact.proto\x1a\x1bblixard/log/v1/backup.proto\x1a#blixard/log/v1/backup_restore.proto\x1a\x1cblixard/log/v1/cluster.proto\x1a\x1cblixard/log/v1/network.proto\x1a\x19blixard/log/v1/node.proto\x1a\x1bblixard/log/v1/secret.proto\x1a\x1cblixard/log/v1/session.proto\x1a\x1dblixard/log/v1/snapshot.proto\x1a\x17blixard/log/v1/vm.proto\x1a\x1bblixard/log/v1/volume.proto\x1a\x15blixard/v1/spec.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xf4.\n" +
+	"\x18blixard/log/v1/log.proto\x12\x0eblixard.log.v1\x1a\x1bblixard/log/v1/access.proto\x1a\x1dblixard/log/v1/artifact.proto\x1a\x1bblixard/log/v1/backup.proto\x1a#blixard/log/v1/backup_restore.proto\x1a\x1cblixard/log/v1/cluster.proto\x1a\x1cblixard/log/v1/network.proto\x1a\x19blixard/log/v1/node.proto\x1a\x1bblixard/log/v1/secret.proto\x1a\x1cblixard/log/v1/session.proto\x1a\x1dblixard/log/v1/snapshot.proto\x1a\x17blixard/log/v1/vm.proto\x1a\x1bblixard/log/v1/volume.proto\x1a\x15blixard/v1/spec.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x84/\n" +
 	"\aCommand\x12\x1f\n" +
 	"\vlogged_time\x18\x01 \x01(\x04R\n" +
 	"loggedTime\x12\x1b\n" +
@@ -7605,8 +7605,8 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"deleteUser\x12F\n" +
 	"\rset_authority\x18\x96\x03 \x01(\v2\x1e.blixard.log.v1.SetAuthorityOpH\x00R\fsetAuthority\x12@\n" +
 	"\vset_address\x18\x97\x03 \x01(\v2\x1c.blixard.log.v1.SetAddressOpH\x00R\n" +
-	"setAddress\x12C\n" +
-	"\frecord_visit\x18\x98\x03 \x01(\v2\x1d.blixard.log.v1.RecordVisitOpH\x00R\vrecordVisit\x127\n" +
+	"setAddress\x12S\n" +
+	"\x12record_audit_event\x18\x98\x03 \x01(\v2\".blixard.log.v1.RecordAuditEventOpH\x00R\x10recordAuditEvent\x127\n" +
 	"\bset_vote\x18\xb8\x03 \x01(\v2\x19.blixard.log.v1.SetVoteOpH\x00R\asetVote\x126\n" +
 	"\aabsence\x18\xb9\x03 \x01(\v2\x19.blixard.log.v1.AbsenceOpH\x00R\aabsence\x12I\n" +
 	"\x0eaccept_volumes\x18\xc8\x01 \x01(\v2\x1f.blixard.log.v1.AcceptVolumesOpH\x00R\racceptVolumes\x12L\n" +
@@ -7865,15 +7865,15 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x17\n" +
 	"\aboot_id\x18\x02 \x01(\tR\x06bootId\x12\x14\n" +
 	"\x05epoch\x18\x03 \x01(\x04R\x05epoch\x12/\n" +
-	"\x05facts\x18\x04 \x01(\v2\x19.blixard.log.v1.HostFactsR\x05facts\"\xf8\x03\n" +
+	"\x05facts\x18\x04 \x01(\v2\x19.blixard.log.v1.HostFactsR\x05facts\"\xfc\x03\n" +
 	"\fHostReportOp\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x17\n" +
 	"\aboot_id\x18\x02 \x01(\tR\x06bootId\x12\x14\n" +
 	"\x05epoch\x18\x03 \x01(\x04R\x05epoch\x12?\n" +
 	"\fobservations\x18\x04 \x03(\v2\x1b.blixard.log.v1.ObservationR\fobservations\x12/\n" +
 	"\x05facts\x18\x05 \x01(\v2\x19.blixard.log.v1.HostFactsR\x05facts\x124\n" +
-	"\bprepared\x18\x06 \x03(\v2\x18.blixard.log.v1.PreparedR\bprepared\x124\n" +
-	"\avolumes\x18x \x01(\v2\x1a.blixard.log.v1.VolumeNewsR\avolumes\x12&\n" +
+	"\bprepared\x18\x06 \x03(\v2\x18.blixard.log.v1.PreparedR\bprepared\x128\n" +
+	"\avolumes\x18x \x01(\v2\x1e.blixard.log.v1.InventoryDeltaR\avolumes\x12&\n" +
 	"\x0esnapshots_kept\x18\x8c\x01 \x01(\x04R\rsnapshotsKept\x12,\n" +
 	"\x11snapshots_missing\x18\x8d\x01 \x03(\tR\x10snapshotsMissing\x125\n" +
 	"\bshutdown\x18\xae\x03 \x01(\v2\x18.blixard.log.v1.ShutdownR\bshutdown\x125\n" +
@@ -8236,7 +8236,7 @@ var file_blixard_log_v1_log_proto_goTypes = []any{
 	(*DeleteUserOp)(nil),            // 93: blixard.log.v1.DeleteUserOp
 	(*SetAuthorityOp)(nil),          // 94: blixard.log.v1.SetAuthorityOp
 	(*SetAddressOp)(nil),            // 95: blixard.log.v1.SetAddressOp
-	(*RecordVisitOp)(nil),           // 96: blixard.log.v1.RecordVisitOp
+	(*RecordAuditEventOp)(nil),      // 96: blixard.log.v1.RecordAuditEventOp
 	(*PutSecretOp)(nil),             // 97: blixard.log.v1.PutSecretOp
 	(*ResealSecretOp)(nil),          // 98: blixard.log.v1.ResealSecretOp
 	(*DeleteSecretOp)(nil),          // 99: blixard.log.v1.DeleteSecretOp
@@ -8258,7 +8258,7 @@ var file_blixard_log_v1_log_proto_goTypes = []any{
 	(*PortRange)(nil),               // 115: blixard.log.v1.PortRange
 	(*VolumeSpec)(nil),              // 116: blixard.log.v1.VolumeSpec
 	(*HostFacts)(nil),               // 117: blixard.log.v1.HostFacts
-	(*VolumeNews)(nil),              // 118: blixard.log.v1.VolumeNews
+	(*InventoryDelta)(nil),          // 118: blixard.log.v1.InventoryDelta
 	(*Shutdown)(nil),                // 119: blixard.log.v1.Shutdown
 	(*HostNetwork)(nil),             // 120: blixard.log.v1.HostNetwork
 	(*Incarnation)(nil),             // 121: blixard.log.v1.Incarnation
@@ -8353,7 +8353,7 @@ var file_blixard_log_v1_log_proto_depIdxs = []int32{
 	93,  // 60: blixard.log.v1.Command.delete_user:type_name -> blixard.log.v1.DeleteUserOp
 	94,  // 61: blixard.log.v1.Command.set_authority:type_name -> blixard.log.v1.SetAuthorityOp
 	95,  // 62: blixard.log.v1.Command.set_address:type_name -> blixard.log.v1.SetAddressOp
-	96,  // 63: blixard.log.v1.Command.record_visit:type_name -> blixard.log.v1.RecordVisitOp
+	96,  // 63: blixard.log.v1.Command.record_audit_event:type_name -> blixard.log.v1.RecordAuditEventOp
 	50,  // 64: blixard.log.v1.Command.set_vote:type_name -> blixard.log.v1.SetVoteOp
 	51,  // 65: blixard.log.v1.Command.absence:type_name -> blixard.log.v1.AbsenceOp
 	16,  // 66: blixard.log.v1.Command.accept_volumes:type_name -> blixard.log.v1.AcceptVolumesOp
@@ -8398,7 +8398,7 @@ var file_blixard_log_v1_log_proto_depIdxs = []int32{
 	57,  // 105: blixard.log.v1.HostReportOp.observations:type_name -> blixard.log.v1.Observation
 	117, // 106: blixard.log.v1.HostReportOp.facts:type_name -> blixard.log.v1.HostFacts
 	56,  // 107: blixard.log.v1.HostReportOp.prepared:type_name -> blixard.log.v1.Prepared
-	118, // 108: blixard.log.v1.HostReportOp.volumes:type_name -> blixard.log.v1.VolumeNews
+	118, // 108: blixard.log.v1.HostReportOp.volumes:type_name -> blixard.log.v1.InventoryDelta
 	119, // 109: blixard.log.v1.HostReportOp.shutdown:type_name -> blixard.log.v1.Shutdown
 	120, // 110: blixard.log.v1.HostReportOp.network:type_name -> blixard.log.v1.HostNetwork
 	121, // 111: blixard.log.v1.Observation.incarnation:type_name -> blixard.log.v1.Incarnation
@@ -8530,7 +8530,7 @@ func file_blixard_log_v1_log_proto_init() {
 		(*Command_DeleteUser)(nil),
 		(*Command_SetAuthority)(nil),
 		(*Command_SetAddress)(nil),
-		(*Command_RecordVisit)(nil),
+		(*Command_RecordAuditEvent)(nil),
 		(*Command_SetVote)(nil),
 		(*Command_Absence)(nil),
 		(*Command_AcceptVolumes)(nil),

@@ -884,7 +884,7 @@ type HostState struct {
 	BootId     string                 `protobuf:"bytes,1,opt,name=boot_id,json=bootId,proto3" json:"boot_id,omitempty"`
 	Epoch      uint64                 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	EpochState EpochState             `protobuf:"varint,3,opt,name=epoch_state,json=epochState,proto3,enum=blixard.log.v1.EpochState" json:"epoch_state,omitempty"`
-	// Missed three Syncs; gets no new VM.
+	// Missed three Heartbeats; gets no new VM.
 	Suspect bool       `protobuf:"varint,4,opt,name=suspect,proto3" json:"suspect,omitempty"`
 	Facts   *HostFacts `protobuf:"bytes,5,opt,name=facts,proto3" json:"facts,omitempty"`
 	// The part of the capacity that placed VMs use.
@@ -902,8 +902,8 @@ type HostState struct {
 	SilentSince *timestamppb.Timestamp `protobuf:"bytes,13,opt,name=silent_since,json=silentSince,proto3" json:"silent_since,omitempty"`
 	// Log index of the last change to suspect or epoch_state. Such a change affects how the host's
 	// VMs are shown.
-	HeardRevision uint64 `protobuf:"varint,14,opt,name=heard_revision,json=heardRevision,proto3" json:"heard_revision,omitempty"`
-	// With suspect: the host's Syncs arrive, but it has no lease, because the Grants don't reach it.
+	LivenessRevision uint64 `protobuf:"varint,14,opt,name=liveness_revision,json=livenessRevision,proto3" json:"liveness_revision,omitempty"`
+	// With suspect: the host's Heartbeats arrive, but it has no lease, because the Grants don't reach it.
 	Lapsed bool `protobuf:"varint,440,opt,name=lapsed,proto3" json:"lapsed,omitempty"`
 	// The logged time at which the host has last returned from a silence, or begun a later epoch; 0: never.
 	ReturnedAt uint64 `protobuf:"varint,443,opt,name=returned_at,json=returnedAt,proto3" json:"returned_at,omitempty"`
@@ -1055,9 +1055,9 @@ func (x *HostState) GetSilentSince() *timestamppb.Timestamp {
 	return nil
 }
 
-func (x *HostState) GetHeardRevision() uint64 {
+func (x *HostState) GetLivenessRevision() uint64 {
 	if x != nil {
-		return x.HeardRevision
+		return x.LivenessRevision
 	}
 	return 0
 }
@@ -1785,7 +1785,7 @@ const file_blixard_log_v1_node_proto_rawDesc = "" +
 	"hypervisor\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\tR\aversion\x12\x10\n" +
 	"\x03kvm\x18\x03 \x01(\bR\x03kvm\x12>\n" +
-	"\fcapabilities\x18\x04 \x03(\x0e2\x1a.blixard.log.v1.CapabilityR\fcapabilities\"\xc5\t\n" +
+	"\fcapabilities\x18\x04 \x03(\x0e2\x1a.blixard.log.v1.CapabilityR\fcapabilities\"\xcb\t\n" +
 	"\tHostState\x12\x17\n" +
 	"\aboot_id\x18\x01 \x01(\tR\x06bootId\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12;\n" +
@@ -1799,8 +1799,8 @@ const file_blixard_log_v1_node_proto_rawDesc = "" +
 	"\bsequence\x18\t \x01(\x04R\bsequence\x12)\n" +
 	"\x10prepare_revision\x18\v \x01(\x04R\x0fprepareRevision\x12#\n" +
 	"\rrefused_boots\x18\f \x03(\tR\frefusedBoots\x12=\n" +
-	"\fsilent_since\x18\r \x01(\v2\x1a.google.protobuf.TimestampR\vsilentSince\x12%\n" +
-	"\x0eheard_revision\x18\x0e \x01(\x04R\rheardRevision\x12\x17\n" +
+	"\fsilent_since\x18\r \x01(\v2\x1a.google.protobuf.TimestampR\vsilentSince\x12+\n" +
+	"\x11liveness_revision\x18\x0e \x01(\x04R\x10livenessRevision\x12\x17\n" +
 	"\x06lapsed\x18\xb8\x03 \x01(\bR\x06lapsed\x12 \n" +
 	"\vreturned_at\x18\xbb\x03 \x01(\x04R\n" +
 	"returnedAt\x12\"\n" +

@@ -84,7 +84,7 @@ type Envelope struct {
 	// Types that are valid to be assigned to Body:
 	//
 	//	*Envelope_Raft
-	//	*Envelope_Sync
+	//	*Envelope_Heartbeat
 	//	*Envelope_Grant
 	//	*Envelope_Forward
 	//	*Envelope_Hello
@@ -177,10 +177,10 @@ func (x *Envelope) GetRaft() []byte {
 	return nil
 }
 
-func (x *Envelope) GetSync() *Sync {
+func (x *Envelope) GetHeartbeat() *Heartbeat {
 	if x != nil {
-		if x, ok := x.Body.(*Envelope_Sync); ok {
-			return x.Sync
+		if x, ok := x.Body.(*Envelope_Heartbeat); ok {
+			return x.Heartbeat
 		}
 	}
 	return nil
@@ -259,8 +259,8 @@ type Envelope_Raft struct {
 	Raft []byte `protobuf:"bytes,5,opt,name=raft,proto3,oneof"`
 }
 
-type Envelope_Sync struct {
-	Sync *Sync `protobuf:"bytes,6,opt,name=sync,proto3,oneof"`
+type Envelope_Heartbeat struct {
+	Heartbeat *Heartbeat `protobuf:"bytes,6,opt,name=heartbeat,proto3,oneof"`
 }
 
 type Envelope_Grant struct {
@@ -281,7 +281,7 @@ type Envelope_Directory struct {
 
 func (*Envelope_Raft) isEnvelope_Body() {}
 
-func (*Envelope_Sync) isEnvelope_Body() {}
+func (*Envelope_Heartbeat) isEnvelope_Body() {}
 
 func (*Envelope_Grant) isEnvelope_Body() {}
 
@@ -382,7 +382,7 @@ func (x *Hello) GetMachineAddresses() []string {
 	return nil
 }
 
-// Directory lists the servers. It answers a Hello, and the leader sends it to hosts that send no Sync.
+// Directory lists the servers. It answers a Hello, and the leader sends it to hosts that send no Heartbeat.
 type Directory struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Servers []*Node                `protobuf:"bytes,1,rep,name=servers,proto3" json:"servers,omitempty"`
@@ -472,8 +472,8 @@ func (x *Directory) GetMayStop() bool {
 	return false
 }
 
-// Sync asks the leader for a lease, and reports the host's observations.
-type Sync struct {
+// Heartbeat asks the leader for a lease, and reports the host's observations.
+type Heartbeat struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	NodeId uint64                 `protobuf:"varint,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
 	BootId string                 `protobuf:"bytes,2,opt,name=boot_id,json=bootId,proto3" json:"boot_id,omitempty"`
@@ -485,12 +485,12 @@ type Sync struct {
 	Revision uint64 `protobuf:"varint,5,opt,name=revision,proto3" json:"revision,omitempty"`
 	// The observations that are not acknowledged yet.
 	Observations []*Observation `protobuf:"bytes,6,rep,name=observations,proto3" json:"observations,omitempty"`
-	// On the first Sync of a process and whenever they change.
+	// On the first Heartbeat of a process and whenever they change.
 	Facts *HostFacts `protobuf:"bytes,7,opt,name=facts,proto3" json:"facts,omitempty"`
 	// The cluster's short lease has ended on the host, because no Grant has arrived in time.
 	Lapsed bool `protobuf:"varint,8,opt,name=lapsed,proto3" json:"lapsed,omitempty"`
-	// The ids of the machines in Grant.knock that have answered since the last Sync.
-	Heard []uint64 `protobuf:"varint,13,rep,packed,name=heard,proto3" json:"heard,omitempty"`
+	// The ids of the machines in Grant.probes that have answered since the last Heartbeat.
+	Reachable []uint64 `protobuf:"varint,13,rep,packed,name=reachable,proto3" json:"reachable,omitempty"`
 	// An instance has a shorter lease than that of a restart.
 	NeedsLongerLease bool `protobuf:"varint,14,opt,name=needs_longer_lease,json=needsLongerLease,proto3" json:"needs_longer_lease,omitempty"`
 	// Revision of the list of runners to hold ready that the host has.
@@ -499,9 +499,9 @@ type Sync struct {
 	Prepared []*Prepared `protobuf:"bytes,10,rep,name=prepared,proto3" json:"prepared,omitempty"`
 	// host:port of the host, which the recipient's state may not contain yet.
 	Address string `protobuf:"bytes,11,opt,name=address,proto3" json:"address,omitempty"`
-	// The Sync only carries observations, so the leader neither confirms its leadership nor answers.
+	// The Heartbeat only carries observations, so the leader neither confirms its leadership nor answers.
 	// The next renewal repeats lost observations.
-	News bool `protobuf:"varint,12,opt,name=news,proto3" json:"news,omitempty"`
+	StatusOnly bool `protobuf:"varint,12,opt,name=status_only,json=statusOnly,proto3" json:"status_only,omitempty"`
 	// Revision of the orders for its volumes that the host has.
 	VolumeRevision uint64 `protobuf:"varint,120,opt,name=volume_revision,json=volumeRevision,proto3" json:"volume_revision,omitempty"`
 	// All its volumes, from when they are known until Grant.volume_sequence confirms them.
@@ -528,20 +528,20 @@ type Sync struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *Sync) Reset() {
-	*x = Sync{}
+func (x *Heartbeat) Reset() {
+	*x = Heartbeat{}
 	mi := &file_blixard_log_v1_peer_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *Sync) String() string {
+func (x *Heartbeat) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*Sync) ProtoMessage() {}
+func (*Heartbeat) ProtoMessage() {}
 
-func (x *Sync) ProtoReflect() protoreflect.Message {
+func (x *Heartbeat) ProtoReflect() protoreflect.Message {
 	mi := &file_blixard_log_v1_peer_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -553,187 +553,187 @@ func (x *Sync) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use Sync.ProtoReflect.Descriptor instead.
-func (*Sync) Descriptor() ([]byte, []int) {
+// Deprecated: Use Heartbeat.ProtoReflect.Descriptor instead.
+func (*Heartbeat) Descriptor() ([]byte, []int) {
 	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{3}
 }
 
-func (x *Sync) GetNodeId() uint64 {
+func (x *Heartbeat) GetNodeId() uint64 {
 	if x != nil {
 		return x.NodeId
 	}
 	return 0
 }
 
-func (x *Sync) GetBootId() string {
+func (x *Heartbeat) GetBootId() string {
 	if x != nil {
 		return x.BootId
 	}
 	return ""
 }
 
-func (x *Sync) GetEpoch() uint64 {
+func (x *Heartbeat) GetEpoch() uint64 {
 	if x != nil {
 		return x.Epoch
 	}
 	return 0
 }
 
-func (x *Sync) GetNonce() uint64 {
+func (x *Heartbeat) GetNonce() uint64 {
 	if x != nil {
 		return x.Nonce
 	}
 	return 0
 }
 
-func (x *Sync) GetRevision() uint64 {
+func (x *Heartbeat) GetRevision() uint64 {
 	if x != nil {
 		return x.Revision
 	}
 	return 0
 }
 
-func (x *Sync) GetObservations() []*Observation {
+func (x *Heartbeat) GetObservations() []*Observation {
 	if x != nil {
 		return x.Observations
 	}
 	return nil
 }
 
-func (x *Sync) GetFacts() *HostFacts {
+func (x *Heartbeat) GetFacts() *HostFacts {
 	if x != nil {
 		return x.Facts
 	}
 	return nil
 }
 
-func (x *Sync) GetLapsed() bool {
+func (x *Heartbeat) GetLapsed() bool {
 	if x != nil {
 		return x.Lapsed
 	}
 	return false
 }
 
-func (x *Sync) GetHeard() []uint64 {
+func (x *Heartbeat) GetReachable() []uint64 {
 	if x != nil {
-		return x.Heard
+		return x.Reachable
 	}
 	return nil
 }
 
-func (x *Sync) GetNeedsLongerLease() bool {
+func (x *Heartbeat) GetNeedsLongerLease() bool {
 	if x != nil {
 		return x.NeedsLongerLease
 	}
 	return false
 }
 
-func (x *Sync) GetPrepareRevision() uint64 {
+func (x *Heartbeat) GetPrepareRevision() uint64 {
 	if x != nil {
 		return x.PrepareRevision
 	}
 	return 0
 }
 
-func (x *Sync) GetPrepared() []*Prepared {
+func (x *Heartbeat) GetPrepared() []*Prepared {
 	if x != nil {
 		return x.Prepared
 	}
 	return nil
 }
 
-func (x *Sync) GetAddress() string {
+func (x *Heartbeat) GetAddress() string {
 	if x != nil {
 		return x.Address
 	}
 	return ""
 }
 
-func (x *Sync) GetNews() bool {
+func (x *Heartbeat) GetStatusOnly() bool {
 	if x != nil {
-		return x.News
+		return x.StatusOnly
 	}
 	return false
 }
 
-func (x *Sync) GetVolumeRevision() uint64 {
+func (x *Heartbeat) GetVolumeRevision() uint64 {
 	if x != nil {
 		return x.VolumeRevision
 	}
 	return 0
 }
 
-func (x *Sync) GetVolumes() *VolumeInventory {
+func (x *Heartbeat) GetVolumes() *VolumeInventory {
 	if x != nil {
 		return x.Volumes
 	}
 	return nil
 }
 
-func (x *Sync) GetSnapshotRevision() uint64 {
+func (x *Heartbeat) GetSnapshotRevision() uint64 {
 	if x != nil {
 		return x.SnapshotRevision
 	}
 	return 0
 }
 
-func (x *Sync) GetSnapshotsKept() uint64 {
+func (x *Heartbeat) GetSnapshotsKept() uint64 {
 	if x != nil {
 		return x.SnapshotsKept
 	}
 	return 0
 }
 
-func (x *Sync) GetSnapshotsMissing() []string {
+func (x *Heartbeat) GetSnapshotsMissing() []string {
 	if x != nil {
 		return x.SnapshotsMissing
 	}
 	return nil
 }
 
-func (x *Sync) GetShutdown() *Shutdown {
+func (x *Heartbeat) GetShutdown() *Shutdown {
 	if x != nil {
 		return x.Shutdown
 	}
 	return nil
 }
 
-func (x *Sync) GetNetwork() *HostNetwork {
+func (x *Heartbeat) GetNetwork() *HostNetwork {
 	if x != nil {
 		return x.Network
 	}
 	return nil
 }
 
-func (x *Sync) GetNetworkCursor() *NetworkCursor {
+func (x *Heartbeat) GetNetworkCursor() *NetworkCursor {
 	if x != nil {
 		return x.NetworkCursor
 	}
 	return nil
 }
 
-func (x *Sync) GetRoutedRevision() uint64 {
+func (x *Heartbeat) GetRoutedRevision() uint64 {
 	if x != nil {
 		return x.RoutedRevision
 	}
 	return 0
 }
 
-func (x *Sync) GetWithdrawing() []string {
+func (x *Heartbeat) GetWithdrawing() []string {
 	if x != nil {
 		return x.Withdrawing
 	}
 	return nil
 }
 
-func (x *Sync) GetStarting() []string {
+func (x *Heartbeat) GetStarting() []string {
 	if x != nil {
 		return x.Starting
 	}
 	return nil
 }
 
-// Grant answers a Sync. The host accepts the lease and the assignments only for its own epoch and a
+// Grant answers a Heartbeat. The host accepts the lease and the assignments only for its own epoch and a
 // nonce that it sent.
 type Grant struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
@@ -770,8 +770,8 @@ type Grant struct {
 	Removed bool `protobuf:"varint,16,opt,name=removed,proto3" json:"removed,omitempty"`
 	// If this is later than the host's revision, volumes has the orders for all its volumes. A push
 	// has only the revision, and the host then asks.
-	VolumeRevision uint64         `protobuf:"varint,120,opt,name=volume_revision,json=volumeRevision,proto3" json:"volume_revision,omitempty"`
-	Volumes        []*VolumeOrder `protobuf:"bytes,121,rep,name=volumes,proto3" json:"volumes,omitempty"`
+	VolumeRevision uint64           `protobuf:"varint,120,opt,name=volume_revision,json=volumeRevision,proto3" json:"volume_revision,omitempty"`
+	Volumes        []*DesiredVolume `protobuf:"bytes,121,rep,name=volumes,proto3" json:"volumes,omitempty"`
 	// With granted: VolumeInventory.sequence of the last inventory that the state holds.
 	VolumeSequence uint64 `protobuf:"varint,122,opt,name=volume_sequence,json=volumeSequence,proto3" json:"volume_sequence,omitempty"`
 	// If this differs from the host's revision, snapshots lists all that it must keep. The host
@@ -787,16 +787,16 @@ type Grant struct {
 	Network *NetworkPage `protobuf:"bytes,80,opt,name=network,proto3" json:"network,omitempty"`
 	// The state has this host as a server, and its daemon has not started as one yet.
 	Promoted bool `protobuf:"varint,440,opt,name=promoted,proto3" json:"promoted,omitempty"`
-	// The entries of Sync.withdrawing to which no responding host leads new connections.
+	// The entries of Heartbeat.withdrawing to which no responding host leads new connections.
 	Withdrawn []string `protobuf:"bytes,81,rep,name=withdrawn,proto3" json:"withdrawn,omitempty"`
-	// With granted: silent hosts. The recipient finds out whether their machines still answer: see Sync.heard.
-	Knock []*Knock `protobuf:"bytes,17,rep,name=knock,proto3" json:"knock,omitempty"`
+	// With granted: silent hosts. The recipient finds out whether their machines still answer: see Heartbeat.reachable.
+	Probes []*MachineProbe `protobuf:"bytes,17,rep,name=probes,proto3" json:"probes,omitempty"`
 	// With granted: servers that the quorum needs are about to stop. The recipient reports HostFacts.restarting.
 	QuorumStops bool `protobuf:"varint,18,opt,name=quorum_stops,json=quorumStops,proto3" json:"quorum_stops,omitempty"`
-	// The state has the facts of the Sync.
+	// The state has the facts of the Heartbeat.
 	FactsRecorded bool `protobuf:"varint,19,opt,name=facts_recorded,json=factsRecorded,proto3" json:"facts_recorded,omitempty"`
-	// With granted: the answers for Sync.starting.
-	Turns         []*Turn `protobuf:"bytes,84,rep,name=turns,proto3" json:"turns,omitempty"`
+	// With granted: the answers for Heartbeat.starting.
+	Dependencies  []*DependencyStatus `protobuf:"bytes,84,rep,name=dependencies,proto3" json:"dependencies,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -978,7 +978,7 @@ func (x *Grant) GetVolumeRevision() uint64 {
 	return 0
 }
 
-func (x *Grant) GetVolumes() []*VolumeOrder {
+func (x *Grant) GetVolumes() []*DesiredVolume {
 	if x != nil {
 		return x.Volumes
 	}
@@ -1041,9 +1041,9 @@ func (x *Grant) GetWithdrawn() []string {
 	return nil
 }
 
-func (x *Grant) GetKnock() []*Knock {
+func (x *Grant) GetProbes() []*MachineProbe {
 	if x != nil {
-		return x.Knock
+		return x.Probes
 	}
 	return nil
 }
@@ -1062,15 +1062,15 @@ func (x *Grant) GetFactsRecorded() bool {
 	return false
 }
 
-func (x *Grant) GetTurns() []*Turn {
+func (x *Grant) GetDependencies() []*DependencyStatus {
 	if x != nil {
-		return x.Turns
+		return x.Dependencies
 	}
 	return nil
 }
 
-// Turn tells a host whether the dependencies in VMSpec.start_after let a VM start.
-type Turn struct {
+// DependencyStatus tells a host whether the dependencies in VMSpec.start_after let a VM start.
+type DependencyStatus struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Uid   string                 `protobuf:"bytes,1,opt,name=uid,proto3" json:"uid,omitempty"`
 	// The first dependency that the VM must wait for; unset: the VM may start.
@@ -1081,20 +1081,20 @@ type Turn struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *Turn) Reset() {
-	*x = Turn{}
+func (x *DependencyStatus) Reset() {
+	*x = DependencyStatus{}
 	mi := &file_blixard_log_v1_peer_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *Turn) String() string {
+func (x *DependencyStatus) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*Turn) ProtoMessage() {}
+func (*DependencyStatus) ProtoMessage() {}
 
-func (x *Turn) ProtoReflect() protoreflect.Message {
+func (x *DependencyStatus) ProtoReflect() protoreflect.Message {
 	mi := &file_blixard_log_v1_peer_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -1106,34 +1106,34 @@ func (x *Turn) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use Turn.ProtoReflect.Descriptor instead.
-func (*Turn) Descriptor() ([]byte, []int) {
+// Deprecated: Use DependencyStatus.ProtoReflect.Descriptor instead.
+func (*DependencyStatus) Descriptor() ([]byte, []int) {
 	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{5}
 }
 
-func (x *Turn) GetUid() string {
+func (x *DependencyStatus) GetUid() string {
 	if x != nil {
 		return x.Uid
 	}
 	return ""
 }
 
-func (x *Turn) GetAwaited() *v1.Dependency {
+func (x *DependencyStatus) GetAwaited() *v1.Dependency {
 	if x != nil {
 		return x.Awaited
 	}
 	return nil
 }
 
-func (x *Turn) GetExtended() bool {
+func (x *DependencyStatus) GetExtended() bool {
 	if x != nil {
 		return x.Extended
 	}
 	return false
 }
 
-// Knock asks whether the kernel of a machine answers, by accepting or refusing a TCP connection.
-type Knock struct {
+// MachineProbe asks whether the kernel of a machine answers, by accepting or refusing a TCP connection.
+type MachineProbe struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	NodeId uint64                 `protobuf:"varint,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
 	// host:port of its daemon.
@@ -1142,20 +1142,20 @@ type Knock struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *Knock) Reset() {
-	*x = Knock{}
+func (x *MachineProbe) Reset() {
+	*x = MachineProbe{}
 	mi := &file_blixard_log_v1_peer_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *Knock) String() string {
+func (x *MachineProbe) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*Knock) ProtoMessage() {}
+func (*MachineProbe) ProtoMessage() {}
 
-func (x *Knock) ProtoReflect() protoreflect.Message {
+func (x *MachineProbe) ProtoReflect() protoreflect.Message {
 	mi := &file_blixard_log_v1_peer_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -1167,19 +1167,19 @@ func (x *Knock) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use Knock.ProtoReflect.Descriptor instead.
-func (*Knock) Descriptor() ([]byte, []int) {
+// Deprecated: Use MachineProbe.ProtoReflect.Descriptor instead.
+func (*MachineProbe) Descriptor() ([]byte, []int) {
 	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{6}
 }
 
-func (x *Knock) GetNodeId() uint64 {
+func (x *MachineProbe) GetNodeId() uint64 {
 	if x != nil {
 		return x.NodeId
 	}
 	return 0
 }
 
-func (x *Knock) GetAddress() string {
+func (x *MachineProbe) GetAddress() string {
 	if x != nil {
 		return x.Address
 	}
@@ -1291,15 +1291,15 @@ type Assignment struct {
 	// One for each entry of spec.volumes, and then one for each own disk of spec or fallback.
 	Volumes []*VolumeConfig `protobuf:"bytes,120,rep,name=volumes,proto3" json:"volumes,omitempty"`
 	// The snapshots to take, in order.
-	Snapshots []*SnapshotOrder `protobuf:"bytes,140,rep,name=snapshots,proto3" json:"snapshots,omitempty"`
+	Snapshots []*SnapshotRequest `protobuf:"bytes,140,rep,name=snapshots,proto3" json:"snapshots,omitempty"`
 	// The snapshot for the next start, until the restore is done.
 	Restore *RestoreFrom `protobuf:"bytes,141,opt,name=restore,proto3" json:"restore,omitempty"`
 	// The host's part in a live migration. For a TARGET, run is false: the guest runs there only
 	// after an assignment without this field.
-	Migration *MigrationOrder `protobuf:"bytes,100,opt,name=migration,proto3" json:"migration,omitempty"`
+	Migration *MigrationTask `protobuf:"bytes,100,opt,name=migration,proto3" json:"migration,omitempty"`
 	// With remove: only if the VM has never run on the host; otherwise it continues.
-	UnlessRun  bool        `protobuf:"varint,240,opt,name=unless_run,json=unlessRun,proto3" json:"unless_run,omitempty"`
-	PowerOrder *PowerOrder `protobuf:"bytes,410,opt,name=power_order,json=powerOrder,proto3" json:"power_order,omitempty"`
+	UnlessRun    bool          `protobuf:"varint,240,opt,name=unless_run,json=unlessRun,proto3" json:"unless_run,omitempty"`
+	PowerRequest *PowerRequest `protobuf:"bytes,410,opt,name=power_request,json=powerRequest,proto3" json:"power_request,omitempty"`
 	// With remove: the guest is killed at once. The removal is acknowledged as soon as the guest can't execute any more,
 	// because a hung disk can keep its processes and files indefinitely.
 	Abandon bool `protobuf:"varint,431,opt,name=abandon,proto3" json:"abandon,omitempty"`
@@ -1309,9 +1309,9 @@ type Assignment struct {
 	// See VM.
 	TakeOver string `protobuf:"bytes,124,opt,name=take_over,json=takeOver,proto3" json:"take_over,omitempty"`
 	// See VM.
-	ContainerOrders []*ContainerOrder `protobuf:"bytes,780,rep,name=container_orders,json=containerOrders,proto3" json:"container_orders,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	DesiredContainers []*DesiredContainer `protobuf:"bytes,780,rep,name=desired_containers,json=desiredContainers,proto3" json:"desired_containers,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *Assignment) Reset() {
@@ -1512,7 +1512,7 @@ func (x *Assignment) GetVolumes() []*VolumeConfig {
 	return nil
 }
 
-func (x *Assignment) GetSnapshots() []*SnapshotOrder {
+func (x *Assignment) GetSnapshots() []*SnapshotRequest {
 	if x != nil {
 		return x.Snapshots
 	}
@@ -1526,7 +1526,7 @@ func (x *Assignment) GetRestore() *RestoreFrom {
 	return nil
 }
 
-func (x *Assignment) GetMigration() *MigrationOrder {
+func (x *Assignment) GetMigration() *MigrationTask {
 	if x != nil {
 		return x.Migration
 	}
@@ -1540,9 +1540,9 @@ func (x *Assignment) GetUnlessRun() bool {
 	return false
 }
 
-func (x *Assignment) GetPowerOrder() *PowerOrder {
+func (x *Assignment) GetPowerRequest() *PowerRequest {
 	if x != nil {
-		return x.PowerOrder
+		return x.PowerRequest
 	}
 	return nil
 }
@@ -1568,15 +1568,15 @@ func (x *Assignment) GetTakeOver() string {
 	return ""
 }
 
-func (x *Assignment) GetContainerOrders() []*ContainerOrder {
+func (x *Assignment) GetDesiredContainers() []*DesiredContainer {
 	if x != nil {
-		return x.ContainerOrders
+		return x.DesiredContainers
 	}
 	return nil
 }
 
-// MigrationOrder is what a host has to do for a live migration.
-type MigrationOrder struct {
+// MigrationTask is what a host has to do for a live migration.
+type MigrationTask struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Migration.id. For a TARGET, this is also the assignment's incarnation.index.
 	Id         uint64        `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
@@ -1595,20 +1595,20 @@ type MigrationOrder struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *MigrationOrder) Reset() {
-	*x = MigrationOrder{}
+func (x *MigrationTask) Reset() {
+	*x = MigrationTask{}
 	mi := &file_blixard_log_v1_peer_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *MigrationOrder) String() string {
+func (x *MigrationTask) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*MigrationOrder) ProtoMessage() {}
+func (*MigrationTask) ProtoMessage() {}
 
-func (x *MigrationOrder) ProtoReflect() protoreflect.Message {
+func (x *MigrationTask) ProtoReflect() protoreflect.Message {
 	mi := &file_blixard_log_v1_peer_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -1620,54 +1620,54 @@ func (x *MigrationOrder) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use MigrationOrder.ProtoReflect.Descriptor instead.
-func (*MigrationOrder) Descriptor() ([]byte, []int) {
+// Deprecated: Use MigrationTask.ProtoReflect.Descriptor instead.
+func (*MigrationTask) Descriptor() ([]byte, []int) {
 	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{9}
 }
 
-func (x *MigrationOrder) GetId() uint64 {
+func (x *MigrationTask) GetId() uint64 {
 	if x != nil {
 		return x.Id
 	}
 	return 0
 }
 
-func (x *MigrationOrder) GetRole() MigrationRole {
+func (x *MigrationTask) GetRole() MigrationRole {
 	if x != nil {
 		return x.Role
 	}
 	return MigrationRole_MIGRATION_ROLE_UNSPECIFIED
 }
 
-func (x *MigrationOrder) GetPeerNodeId() uint64 {
+func (x *MigrationTask) GetPeerNodeId() uint64 {
 	if x != nil {
 		return x.PeerNodeId
 	}
 	return 0
 }
 
-func (x *MigrationOrder) GetPeerAddress() string {
+func (x *MigrationTask) GetPeerAddress() string {
 	if x != nil {
 		return x.PeerAddress
 	}
 	return ""
 }
 
-func (x *MigrationOrder) GetAttempt() uint32 {
+func (x *MigrationTask) GetAttempt() uint32 {
 	if x != nil {
 		return x.Attempt
 	}
 	return 0
 }
 
-func (x *MigrationOrder) GetSend() bool {
+func (x *MigrationTask) GetSend() bool {
 	if x != nil {
 		return x.Send
 	}
 	return false
 }
 
-func (x *MigrationOrder) GetOffline() bool {
+func (x *MigrationTask) GetOffline() bool {
 	if x != nil {
 		return x.Offline
 	}
@@ -1677,13 +1677,13 @@ func (x *MigrationOrder) GetOffline() bool {
 // VolumeConfig describes one volume of a VM to its host.
 type VolumeConfig struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
-	Volume *VolumeOrder           `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
+	Volume *DesiredVolume         `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
 	// As the guest sees it: see VolumeMount.
 	Disk     string        `protobuf:"bytes,2,opt,name=disk,proto3" json:"disk,omitempty"`
 	ReadOnly bool          `protobuf:"varint,3,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"`
 	Limit    *v1.DiskLimit `protobuf:"bytes,150,opt,name=limit,proto3" json:"limit,omitempty"`
 	// For an image of a flake: the VM's directory volume, if it has or had one. A new image may be a file there.
-	Directory *VolumeOrder `protobuf:"bytes,30,opt,name=directory,proto3" json:"directory,omitempty"`
+	Directory *DesiredVolume `protobuf:"bytes,30,opt,name=directory,proto3" json:"directory,omitempty"`
 	// Backups are made of the volume. Only a start uses this, so a change does not raise the revision of the assignment.
 	BackedUp      bool `protobuf:"varint,785,opt,name=backed_up,json=backedUp,proto3" json:"backed_up,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -1720,7 +1720,7 @@ func (*VolumeConfig) Descriptor() ([]byte, []int) {
 	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{10}
 }
 
-func (x *VolumeConfig) GetVolume() *VolumeOrder {
+func (x *VolumeConfig) GetVolume() *DesiredVolume {
 	if x != nil {
 		return x.Volume
 	}
@@ -1748,7 +1748,7 @@ func (x *VolumeConfig) GetLimit() *v1.DiskLimit {
 	return nil
 }
 
-func (x *VolumeConfig) GetDirectory() *VolumeOrder {
+func (x *VolumeConfig) GetDirectory() *DesiredVolume {
 	if x != nil {
 		return x.Directory
 	}
@@ -1927,7 +1927,7 @@ var File_blixard_log_v1_peer_proto protoreflect.FileDescriptor
 
 const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\n" +
-	"\x19blixard/log/v1/peer.proto\x12\x0eblixard.log.v1\x1a\x1cblixard/log/v1/cluster.proto\x1a\x1bblixard/log/v1/copies.proto\x1a\x18blixard/log/v1/log.proto\x1a\x1cblixard/log/v1/network.proto\x1a\x19blixard/log/v1/node.proto\x1a\x1dblixard/log/v1/snapshot.proto\x1a\x17blixard/log/v1/vm.proto\x1a\x1bblixard/log/v1/volume.proto\x1a\x15blixard/v1/spec.proto\"\x86\x04\n" +
+	"\x19blixard/log/v1/peer.proto\x12\x0eblixard.log.v1\x1a\x1cblixard/log/v1/cluster.proto\x1a\x1bblixard/log/v1/copies.proto\x1a\x18blixard/log/v1/log.proto\x1a\x1cblixard/log/v1/network.proto\x1a\x19blixard/log/v1/node.proto\x1a\x1dblixard/log/v1/snapshot.proto\x1a\x17blixard/log/v1/vm.proto\x1a\x1bblixard/log/v1/volume.proto\x1a\x15blixard/v1/spec.proto\"\x95\x04\n" +
 	"\bEnvelope\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x1e\n" +
@@ -1936,8 +1936,8 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"generation\x12\x12\n" +
 	"\x04from\x18\x03 \x01(\x04R\x04from\x12\x0e\n" +
 	"\x02to\x18\x04 \x01(\x04R\x02to\x12\x14\n" +
-	"\x04raft\x18\x05 \x01(\fH\x00R\x04raft\x12*\n" +
-	"\x04sync\x18\x06 \x01(\v2\x14.blixard.log.v1.SyncH\x00R\x04sync\x12-\n" +
+	"\x04raft\x18\x05 \x01(\fH\x00R\x04raft\x129\n" +
+	"\theartbeat\x18\x06 \x01(\v2\x19.blixard.log.v1.HeartbeatH\x00R\theartbeat\x12-\n" +
 	"\x05grant\x18\a \x01(\v2\x15.blixard.log.v1.GrantH\x00R\x05grant\x123\n" +
 	"\aforward\x18\b \x01(\v2\x17.blixard.log.v1.ForwardH\x00R\aforward\x12-\n" +
 	"\x05hello\x18\x14 \x01(\v2\x15.blixard.log.v1.HelloH\x00R\x05hello\x129\n" +
@@ -1961,8 +1961,8 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\tleader_id\x18\x03 \x01(\x04R\bleaderId\x12\x14\n" +
 	"\x05start\x18\x04 \x01(\x04R\x05start\x12\x16\n" +
 	"\x06active\x18\x05 \x01(\bR\x06active\x12\x19\n" +
-	"\bmay_stop\x18\x06 \x01(\bR\amayStop\"\xe0\a\n" +
-	"\x04Sync\x12\x17\n" +
+	"\bmay_stop\x18\x06 \x01(\bR\amayStop\"\xfa\a\n" +
+	"\tHeartbeat\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x17\n" +
 	"\aboot_id\x18\x02 \x01(\tR\x06bootId\x12\x14\n" +
 	"\x05epoch\x18\x03 \x01(\x04R\x05epoch\x12\x14\n" +
@@ -1970,14 +1970,15 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\brevision\x18\x05 \x01(\x04R\brevision\x12?\n" +
 	"\fobservations\x18\x06 \x03(\v2\x1b.blixard.log.v1.ObservationR\fobservations\x12/\n" +
 	"\x05facts\x18\a \x01(\v2\x19.blixard.log.v1.HostFactsR\x05facts\x12\x16\n" +
-	"\x06lapsed\x18\b \x01(\bR\x06lapsed\x12\x14\n" +
-	"\x05heard\x18\r \x03(\x04R\x05heard\x12,\n" +
+	"\x06lapsed\x18\b \x01(\bR\x06lapsed\x12\x1c\n" +
+	"\treachable\x18\r \x03(\x04R\treachable\x12,\n" +
 	"\x12needs_longer_lease\x18\x0e \x01(\bR\x10needsLongerLease\x12)\n" +
 	"\x10prepare_revision\x18\t \x01(\x04R\x0fprepareRevision\x124\n" +
 	"\bprepared\x18\n" +
 	" \x03(\v2\x18.blixard.log.v1.PreparedR\bprepared\x12\x18\n" +
-	"\aaddress\x18\v \x01(\tR\aaddress\x12\x12\n" +
-	"\x04news\x18\f \x01(\bR\x04news\x12'\n" +
+	"\aaddress\x18\v \x01(\tR\aaddress\x12\x1f\n" +
+	"\vstatus_only\x18\f \x01(\bR\n" +
+	"statusOnly\x12'\n" +
 	"\x0fvolume_revision\x18x \x01(\x04R\x0evolumeRevision\x129\n" +
 	"\avolumes\x18y \x01(\v2\x1f.blixard.log.v1.VolumeInventoryR\avolumes\x12,\n" +
 	"\x11snapshot_revision\x18\x8c\x01 \x01(\x04R\x10snapshotRevision\x12&\n" +
@@ -1988,7 +1989,8 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\x0enetwork_cursor\x18Q \x01(\v2\x1d.blixard.log.v1.NetworkCursorR\rnetworkCursor\x12'\n" +
 	"\x0frouted_revision\x18R \x01(\x04R\x0eroutedRevision\x12 \n" +
 	"\vwithdrawing\x18S \x03(\tR\vwithdrawing\x12\x1a\n" +
-	"\bstarting\x18T \x03(\tR\bstarting\"\xf4\t\n" +
+	"\bstarting\x18T \x03(\tR\bstarting\"\x99\n" +
+	"\n" +
 	"\x05Grant\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x17\n" +
 	"\aboot_id\x18\x02 \x01(\tR\x06bootId\x12\x14\n" +
@@ -2012,8 +2014,8 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\x10prepare_revision\x18\x0e \x01(\x04R\x0fprepareRevision\x12?\n" +
 	"\fpreparations\x18\x0f \x03(\v2\x1b.blixard.log.v1.PreparationR\fpreparations\x12\x18\n" +
 	"\aremoved\x18\x10 \x01(\bR\aremoved\x12'\n" +
-	"\x0fvolume_revision\x18x \x01(\x04R\x0evolumeRevision\x125\n" +
-	"\avolumes\x18y \x03(\v2\x1b.blixard.log.v1.VolumeOrderR\avolumes\x12'\n" +
+	"\x0fvolume_revision\x18x \x01(\x04R\x0evolumeRevision\x127\n" +
+	"\avolumes\x18y \x03(\v2\x1d.blixard.log.v1.DesiredVolumeR\avolumes\x12'\n" +
 	"\x0fvolume_sequence\x18z \x01(\x04R\x0evolumeSequence\x12,\n" +
 	"\x11snapshot_revision\x18\x8c\x01 \x01(\x04R\x10snapshotRevision\x12\x1d\n" +
 	"\tsnapshots\x18\x8d\x01 \x03(\tR\tsnapshots\x123\n" +
@@ -2021,22 +2023,22 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\bshutdown\x18\xae\x03 \x01(\v2\x18.blixard.log.v1.ShutdownR\bshutdown\x125\n" +
 	"\anetwork\x18P \x01(\v2\x1b.blixard.log.v1.NetworkPageR\anetwork\x12\x1b\n" +
 	"\bpromoted\x18\xb8\x03 \x01(\bR\bpromoted\x12\x1c\n" +
-	"\twithdrawn\x18Q \x03(\tR\twithdrawn\x12+\n" +
-	"\x05knock\x18\x11 \x03(\v2\x15.blixard.log.v1.KnockR\x05knock\x12!\n" +
+	"\twithdrawn\x18Q \x03(\tR\twithdrawn\x124\n" +
+	"\x06probes\x18\x11 \x03(\v2\x1c.blixard.log.v1.MachineProbeR\x06probes\x12!\n" +
 	"\fquorum_stops\x18\x12 \x01(\bR\vquorumStops\x12%\n" +
-	"\x0efacts_recorded\x18\x13 \x01(\bR\rfactsRecorded\x12*\n" +
-	"\x05turns\x18T \x03(\v2\x14.blixard.log.v1.TurnR\x05turns\"f\n" +
-	"\x04Turn\x12\x10\n" +
+	"\x0efacts_recorded\x18\x13 \x01(\bR\rfactsRecorded\x12D\n" +
+	"\fdependencies\x18T \x03(\v2 .blixard.log.v1.DependencyStatusR\fdependencies\"r\n" +
+	"\x10DependencyStatus\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x120\n" +
 	"\aawaited\x18\x02 \x01(\v2\x16.blixard.v1.DependencyR\aawaited\x12\x1a\n" +
-	"\bextended\x18\x03 \x01(\bR\bextended\":\n" +
-	"\x05Knock\x12\x17\n" +
+	"\bextended\x18\x03 \x01(\bR\bextended\"A\n" +
+	"\fMachineProbe\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\"m\n" +
 	"\vPreparation\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12.\n" +
 	"\x06runner\x18\x02 \x01(\v2\x16.blixard.log.v1.RunnerR\x06runner\x12\x1c\n" +
-	"\taddresses\x18\x03 \x03(\tR\taddresses\"\xa4\v\n" +
+	"\taddresses\x18\x03 \x03(\tR\taddresses\"\xb1\v\n" +
 	"\n" +
 	"Assignment\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12\x12\n" +
@@ -2067,19 +2069,18 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"interfaces\x18P \x03(\v2\x1f.blixard.log.v1.InterfaceConfigR\n" +
 	"interfaces\x120\n" +
 	"\adevices\x18Z \x03(\v2\x16.blixard.log.v1.DeviceR\adevices\x126\n" +
-	"\avolumes\x18x \x03(\v2\x1c.blixard.log.v1.VolumeConfigR\avolumes\x12<\n" +
-	"\tsnapshots\x18\x8c\x01 \x03(\v2\x1d.blixard.log.v1.SnapshotOrderR\tsnapshots\x126\n" +
-	"\arestore\x18\x8d\x01 \x01(\v2\x1b.blixard.log.v1.RestoreFromR\arestore\x12<\n" +
-	"\tmigration\x18d \x01(\v2\x1e.blixard.log.v1.MigrationOrderR\tmigration\x12\x1e\n" +
+	"\avolumes\x18x \x03(\v2\x1c.blixard.log.v1.VolumeConfigR\avolumes\x12>\n" +
+	"\tsnapshots\x18\x8c\x01 \x03(\v2\x1f.blixard.log.v1.SnapshotRequestR\tsnapshots\x126\n" +
+	"\arestore\x18\x8d\x01 \x01(\v2\x1b.blixard.log.v1.RestoreFromR\arestore\x12;\n" +
+	"\tmigration\x18d \x01(\v2\x1d.blixard.log.v1.MigrationTaskR\tmigration\x12\x1e\n" +
 	"\n" +
-	"unless_run\x18\xf0\x01 \x01(\bR\tunlessRun\x12<\n" +
-	"\vpower_order\x18\x9a\x03 \x01(\v2\x1a.blixard.log.v1.PowerOrderR\n" +
-	"powerOrder\x12\x19\n" +
+	"unless_run\x18\xf0\x01 \x01(\bR\tunlessRun\x12B\n" +
+	"\rpower_request\x18\x9a\x03 \x01(\v2\x1c.blixard.log.v1.PowerRequestR\fpowerRequest\x12\x19\n" +
 	"\aabandon\x18\xaf\x03 \x01(\bR\aabandon\x12\x19\n" +
 	"\adeleted\x18\xc9\x01 \x01(\bR\adeleted\x12\x1b\n" +
-	"\ttake_over\x18| \x01(\tR\btakeOver\x12J\n" +
-	"\x10container_orders\x18\x8c\x06 \x03(\v2\x1e.blixard.log.v1.ContainerOrderR\x0fcontainerOrders\"\xe1\x01\n" +
-	"\x0eMigrationOrder\x12\x0e\n" +
+	"\ttake_over\x18| \x01(\tR\btakeOver\x12P\n" +
+	"\x12desired_containers\x18\x8c\x06 \x03(\v2 .blixard.log.v1.DesiredContainerR\x11desiredContainers\"\xe0\x01\n" +
+	"\rMigrationTask\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x121\n" +
 	"\x04role\x18\x02 \x01(\x0e2\x1d.blixard.log.v1.MigrationRoleR\x04role\x12 \n" +
 	"\fpeer_node_id\x18\x03 \x01(\x04R\n" +
@@ -2087,13 +2088,13 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\fpeer_address\x18\x04 \x01(\tR\vpeerAddress\x12\x18\n" +
 	"\aattempt\x18\x05 \x01(\rR\aattempt\x12\x12\n" +
 	"\x04send\x18\x06 \x01(\bR\x04send\x12\x19\n" +
-	"\aoffline\x18\xac\x02 \x01(\bR\aoffline\"\xfb\x01\n" +
-	"\fVolumeConfig\x123\n" +
-	"\x06volume\x18\x01 \x01(\v2\x1b.blixard.log.v1.VolumeOrderR\x06volume\x12\x12\n" +
+	"\aoffline\x18\xac\x02 \x01(\bR\aoffline\"\xff\x01\n" +
+	"\fVolumeConfig\x125\n" +
+	"\x06volume\x18\x01 \x01(\v2\x1d.blixard.log.v1.DesiredVolumeR\x06volume\x12\x12\n" +
 	"\x04disk\x18\x02 \x01(\tR\x04disk\x12\x1b\n" +
 	"\tread_only\x18\x03 \x01(\bR\breadOnly\x12,\n" +
-	"\x05limit\x18\x96\x01 \x01(\v2\x15.blixard.v1.DiskLimitR\x05limit\x129\n" +
-	"\tdirectory\x18\x1e \x01(\v2\x1b.blixard.log.v1.VolumeOrderR\tdirectory\x12\x1c\n" +
+	"\x05limit\x18\x96\x01 \x01(\v2\x15.blixard.v1.DiskLimitR\x05limit\x12;\n" +
+	"\tdirectory\x18\x1e \x01(\v2\x1d.blixard.log.v1.DesiredVolumeR\tdirectory\x12\x1c\n" +
 	"\tbacked_up\x18\x91\x06 \x01(\bR\bbackedUp\"\xfa\x01\n" +
 	"\x0fInterfaceConfig\x12\x10\n" +
 	"\x03mac\x18\x01 \x01(\tR\x03mac\x12\x18\n" +
@@ -2127,75 +2128,75 @@ func file_blixard_log_v1_peer_proto_rawDescGZIP() []byte {
 var file_blixard_log_v1_peer_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
 var file_blixard_log_v1_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 13)
 var file_blixard_log_v1_peer_proto_goTypes = []any{
-	(MigrationRole)(0),      // 0: blixard.log.v1.MigrationRole
-	(*Envelope)(nil),        // 1: blixard.log.v1.Envelope
-	(*Hello)(nil),           // 2: blixard.log.v1.Hello
-	(*Directory)(nil),       // 3: blixard.log.v1.Directory
-	(*Sync)(nil),            // 4: blixard.log.v1.Sync
-	(*Grant)(nil),           // 5: blixard.log.v1.Grant
-	(*Turn)(nil),            // 6: blixard.log.v1.Turn
-	(*Knock)(nil),           // 7: blixard.log.v1.Knock
-	(*Preparation)(nil),     // 8: blixard.log.v1.Preparation
-	(*Assignment)(nil),      // 9: blixard.log.v1.Assignment
-	(*MigrationOrder)(nil),  // 10: blixard.log.v1.MigrationOrder
-	(*VolumeConfig)(nil),    // 11: blixard.log.v1.VolumeConfig
-	(*InterfaceConfig)(nil), // 12: blixard.log.v1.InterfaceConfig
-	(*Forward)(nil),         // 13: blixard.log.v1.Forward
-	(*Node)(nil),            // 14: blixard.log.v1.Node
-	(*Observation)(nil),     // 15: blixard.log.v1.Observation
-	(*HostFacts)(nil),       // 16: blixard.log.v1.HostFacts
-	(*Prepared)(nil),        // 17: blixard.log.v1.Prepared
-	(*VolumeInventory)(nil), // 18: blixard.log.v1.VolumeInventory
-	(*Shutdown)(nil),        // 19: blixard.log.v1.Shutdown
-	(*HostNetwork)(nil),     // 20: blixard.log.v1.HostNetwork
-	(*NetworkCursor)(nil),   // 21: blixard.log.v1.NetworkCursor
-	(*Settings)(nil),        // 22: blixard.log.v1.Settings
-	(*VolumeOrder)(nil),     // 23: blixard.log.v1.VolumeOrder
-	(*KnownHistory)(nil),    // 24: blixard.log.v1.KnownHistory
-	(*NetworkPage)(nil),     // 25: blixard.log.v1.NetworkPage
-	(*v1.Dependency)(nil),   // 26: blixard.v1.Dependency
-	(*Runner)(nil),          // 27: blixard.log.v1.Runner
-	(*Incarnation)(nil),     // 28: blixard.log.v1.Incarnation
-	(*v1.VMSpec)(nil),       // 29: blixard.v1.VMSpec
-	(LeaseClass)(0),         // 30: blixard.log.v1.LeaseClass
-	(v1.Hypervisor)(0),      // 31: blixard.v1.Hypervisor
-	(*ArtifactSource)(nil),  // 32: blixard.log.v1.ArtifactSource
-	(*Pins)(nil),            // 33: blixard.log.v1.Pins
-	(*Generation)(nil),      // 34: blixard.log.v1.Generation
-	(*BootReport)(nil),      // 35: blixard.log.v1.BootReport
-	(*Device)(nil),          // 36: blixard.log.v1.Device
-	(*SnapshotOrder)(nil),   // 37: blixard.log.v1.SnapshotOrder
-	(*RestoreFrom)(nil),     // 38: blixard.log.v1.RestoreFrom
-	(*PowerOrder)(nil),      // 39: blixard.log.v1.PowerOrder
-	(*ContainerOrder)(nil),  // 40: blixard.log.v1.ContainerOrder
-	(*v1.DiskLimit)(nil),    // 41: blixard.v1.DiskLimit
-	(*Command)(nil),         // 42: blixard.log.v1.Command
+	(MigrationRole)(0),       // 0: blixard.log.v1.MigrationRole
+	(*Envelope)(nil),         // 1: blixard.log.v1.Envelope
+	(*Hello)(nil),            // 2: blixard.log.v1.Hello
+	(*Directory)(nil),        // 3: blixard.log.v1.Directory
+	(*Heartbeat)(nil),        // 4: blixard.log.v1.Heartbeat
+	(*Grant)(nil),            // 5: blixard.log.v1.Grant
+	(*DependencyStatus)(nil), // 6: blixard.log.v1.DependencyStatus
+	(*MachineProbe)(nil),     // 7: blixard.log.v1.MachineProbe
+	(*Preparation)(nil),      // 8: blixard.log.v1.Preparation
+	(*Assignment)(nil),       // 9: blixard.log.v1.Assignment
+	(*MigrationTask)(nil),    // 10: blixard.log.v1.MigrationTask
+	(*VolumeConfig)(nil),     // 11: blixard.log.v1.VolumeConfig
+	(*InterfaceConfig)(nil),  // 12: blixard.log.v1.InterfaceConfig
+	(*Forward)(nil),          // 13: blixard.log.v1.Forward
+	(*Node)(nil),             // 14: blixard.log.v1.Node
+	(*Observation)(nil),      // 15: blixard.log.v1.Observation
+	(*HostFacts)(nil),        // 16: blixard.log.v1.HostFacts
+	(*Prepared)(nil),         // 17: blixard.log.v1.Prepared
+	(*VolumeInventory)(nil),  // 18: blixard.log.v1.VolumeInventory
+	(*Shutdown)(nil),         // 19: blixard.log.v1.Shutdown
+	(*HostNetwork)(nil),      // 20: blixard.log.v1.HostNetwork
+	(*NetworkCursor)(nil),    // 21: blixard.log.v1.NetworkCursor
+	(*Settings)(nil),         // 22: blixard.log.v1.Settings
+	(*DesiredVolume)(nil),    // 23: blixard.log.v1.DesiredVolume
+	(*KnownHistory)(nil),     // 24: blixard.log.v1.KnownHistory
+	(*NetworkPage)(nil),      // 25: blixard.log.v1.NetworkPage
+	(*v1.Dependency)(nil),    // 26: blixard.v1.Dependency
+	(*Runner)(nil),           // 27: blixard.log.v1.Runner
+	(*Incarnation)(nil),      // 28: blixard.log.v1.Incarnation
+	(*v1.VMSpec)(nil),        // 29: blixard.v1.VMSpec
+	(LeaseClass)(0),          // 30: blixard.log.v1.LeaseClass
+	(v1.Hypervisor)(0),       // 31: blixard.v1.Hypervisor
+	(*ArtifactSource)(nil),   // 32: blixard.log.v1.ArtifactSource
+	(*Pins)(nil),             // 33: blixard.log.v1.Pins
+	(*Generation)(nil),       // 34: blixard.log.v1.Generation
+	(*BootReport)(nil),       // 35: blixard.log.v1.BootReport
+	(*Device)(nil),           // 36: blixard.log.v1.Device
+	(*SnapshotRequest)(nil),  // 37: blixard.log.v1.SnapshotRequest
+	(*RestoreFrom)(nil),      // 38: blixard.log.v1.RestoreFrom
+	(*PowerRequest)(nil),     // 39: blixard.log.v1.PowerRequest
+	(*DesiredContainer)(nil), // 40: blixard.log.v1.DesiredContainer
+	(*v1.DiskLimit)(nil),     // 41: blixard.v1.DiskLimit
+	(*Command)(nil),          // 42: blixard.log.v1.Command
 }
 var file_blixard_log_v1_peer_proto_depIdxs = []int32{
-	4,  // 0: blixard.log.v1.Envelope.sync:type_name -> blixard.log.v1.Sync
+	4,  // 0: blixard.log.v1.Envelope.heartbeat:type_name -> blixard.log.v1.Heartbeat
 	5,  // 1: blixard.log.v1.Envelope.grant:type_name -> blixard.log.v1.Grant
 	13, // 2: blixard.log.v1.Envelope.forward:type_name -> blixard.log.v1.Forward
 	2,  // 3: blixard.log.v1.Envelope.hello:type_name -> blixard.log.v1.Hello
 	3,  // 4: blixard.log.v1.Envelope.directory:type_name -> blixard.log.v1.Directory
 	14, // 5: blixard.log.v1.Directory.servers:type_name -> blixard.log.v1.Node
-	15, // 6: blixard.log.v1.Sync.observations:type_name -> blixard.log.v1.Observation
-	16, // 7: blixard.log.v1.Sync.facts:type_name -> blixard.log.v1.HostFacts
-	17, // 8: blixard.log.v1.Sync.prepared:type_name -> blixard.log.v1.Prepared
-	18, // 9: blixard.log.v1.Sync.volumes:type_name -> blixard.log.v1.VolumeInventory
-	19, // 10: blixard.log.v1.Sync.shutdown:type_name -> blixard.log.v1.Shutdown
-	20, // 11: blixard.log.v1.Sync.network:type_name -> blixard.log.v1.HostNetwork
-	21, // 12: blixard.log.v1.Sync.network_cursor:type_name -> blixard.log.v1.NetworkCursor
+	15, // 6: blixard.log.v1.Heartbeat.observations:type_name -> blixard.log.v1.Observation
+	16, // 7: blixard.log.v1.Heartbeat.facts:type_name -> blixard.log.v1.HostFacts
+	17, // 8: blixard.log.v1.Heartbeat.prepared:type_name -> blixard.log.v1.Prepared
+	18, // 9: blixard.log.v1.Heartbeat.volumes:type_name -> blixard.log.v1.VolumeInventory
+	19, // 10: blixard.log.v1.Heartbeat.shutdown:type_name -> blixard.log.v1.Shutdown
+	20, // 11: blixard.log.v1.Heartbeat.network:type_name -> blixard.log.v1.HostNetwork
+	21, // 12: blixard.log.v1.Heartbeat.network_cursor:type_name -> blixard.log.v1.NetworkCursor
 	22, // 13: blixard.log.v1.Grant.settings:type_name -> blixard.log.v1.Settings
 	9,  // 14: blixard.log.v1.Grant.assignments:type_name -> blixard.log.v1.Assignment
 	14, // 15: blixard.log.v1.Grant.servers:type_name -> blixard.log.v1.Node
 	8,  // 16: blixard.log.v1.Grant.preparations:type_name -> blixard.log.v1.Preparation
-	23, // 17: blixard.log.v1.Grant.volumes:type_name -> blixard.log.v1.VolumeOrder
+	23, // 17: blixard.log.v1.Grant.volumes:type_name -> blixard.log.v1.DesiredVolume
 	24, // 18: blixard.log.v1.Grant.known:type_name -> blixard.log.v1.KnownHistory
 	19, // 19: blixard.log.v1.Grant.shutdown:type_name -> blixard.log.v1.Shutdown
 	25, // 20: blixard.log.v1.Grant.network:type_name -> blixard.log.v1.NetworkPage
-	7,  // 21: blixard.log.v1.Grant.knock:type_name -> blixard.log.v1.Knock
-	6,  // 22: blixard.log.v1.Grant.turns:type_name -> blixard.log.v1.Turn
-	26, // 23: blixard.log.v1.Turn.awaited:type_name -> blixard.v1.Dependency
+	7,  // 21: blixard.log.v1.Grant.probes:type_name -> blixard.log.v1.MachineProbe
+	6,  // 22: blixard.log.v1.Grant.dependencies:type_name -> blixard.log.v1.DependencyStatus
+	26, // 23: blixard.log.v1.DependencyStatus.awaited:type_name -> blixard.v1.Dependency
 	27, // 24: blixard.log.v1.Preparation.runner:type_name -> blixard.log.v1.Runner
 	28, // 25: blixard.log.v1.Assignment.incarnation:type_name -> blixard.log.v1.Incarnation
 	29, // 26: blixard.log.v1.Assignment.spec:type_name -> blixard.v1.VMSpec
@@ -2209,15 +2210,15 @@ var file_blixard_log_v1_peer_proto_depIdxs = []int32{
 	12, // 34: blixard.log.v1.Assignment.interfaces:type_name -> blixard.log.v1.InterfaceConfig
 	36, // 35: blixard.log.v1.Assignment.devices:type_name -> blixard.log.v1.Device
 	11, // 36: blixard.log.v1.Assignment.volumes:type_name -> blixard.log.v1.VolumeConfig
-	37, // 37: blixard.log.v1.Assignment.snapshots:type_name -> blixard.log.v1.SnapshotOrder
+	37, // 37: blixard.log.v1.Assignment.snapshots:type_name -> blixard.log.v1.SnapshotRequest
 	38, // 38: blixard.log.v1.Assignment.restore:type_name -> blixard.log.v1.RestoreFrom
-	10, // 39: blixard.log.v1.Assignment.migration:type_name -> blixard.log.v1.MigrationOrder
-	39, // 40: blixard.log.v1.Assignment.power_order:type_name -> blixard.log.v1.PowerOrder
-	40, // 41: blixard.log.v1.Assignment.container_orders:type_name -> blixard.log.v1.ContainerOrder
-	0,  // 42: blixard.log.v1.MigrationOrder.role:type_name -> blixard.log.v1.MigrationRole
-	23, // 43: blixard.log.v1.VolumeConfig.volume:type_name -> blixard.log.v1.VolumeOrder
+	10, // 39: blixard.log.v1.Assignment.migration:type_name -> blixard.log.v1.MigrationTask
+	39, // 40: blixard.log.v1.Assignment.power_request:type_name -> blixard.log.v1.PowerRequest
+	40, // 41: blixard.log.v1.Assignment.desired_containers:type_name -> blixard.log.v1.DesiredContainer
+	0,  // 42: blixard.log.v1.MigrationTask.role:type_name -> blixard.log.v1.MigrationRole
+	23, // 43: blixard.log.v1.VolumeConfig.volume:type_name -> blixard.log.v1.DesiredVolume
 	41, // 44: blixard.log.v1.VolumeConfig.limit:type_name -> blixard.v1.DiskLimit
-	23, // 45: blixard.log.v1.VolumeConfig.directory:type_name -> blixard.log.v1.VolumeOrder
+	23, // 45: blixard.log.v1.VolumeConfig.directory:type_name -> blixard.log.v1.DesiredVolume
 	42, // 46: blixard.log.v1.Forward.commands:type_name -> blixard.log.v1.Command
 	47, // [47:47] is the sub-list for method output_type
 	47, // [47:47] is the sub-list for method input_type
@@ -2241,7 +2242,7 @@ func file_blixard_log_v1_peer_proto_init() {
 	file_blixard_log_v1_volume_proto_init()
 	file_blixard_log_v1_peer_proto_msgTypes[0].OneofWrappers = []any{
 		(*Envelope_Raft)(nil),
-		(*Envelope_Sync)(nil),
+		(*Envelope_Heartbeat)(nil),
 		(*Envelope_Grant)(nil),
 		(*Envelope_Forward)(nil),
 		(*Envelope_Hello)(nil),

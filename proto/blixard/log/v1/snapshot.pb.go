@@ -120,8 +120,8 @@ type VMSnapshot struct {
 	// If Nix builds the VM: those of the spec. A clone starts with the same system.
 	Pins   *Pins   `protobuf:"bytes,18,opt,name=pins,proto3" json:"pins,omitempty"`
 	Runner *Runner `protobuf:"bytes,19,opt,name=runner,proto3" json:"runner,omitempty"`
-	// For a pod: VM.container_orders, which the saved guest has followed.
-	ContainerOrders []*ContainerOrder `protobuf:"bytes,780,rep,name=container_orders,json=containerOrders,proto3" json:"container_orders,omitempty"`
+	// For a pod: VM.desired_containers, which the saved guest has followed.
+	DesiredContainers []*DesiredContainer `protobuf:"bytes,780,rep,name=desired_containers,json=desiredContainers,proto3" json:"desired_containers,omitempty"`
 	// As VM.project.
 	Project       string `protobuf:"bytes,807,opt,name=project,proto3" json:"project,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -312,9 +312,9 @@ func (x *VMSnapshot) GetRunner() *Runner {
 	return nil
 }
 
-func (x *VMSnapshot) GetContainerOrders() []*ContainerOrder {
+func (x *VMSnapshot) GetDesiredContainers() []*DesiredContainer {
 	if x != nil {
-		return x.ContainerOrders
+		return x.DesiredContainers
 	}
 	return nil
 }
@@ -487,28 +487,28 @@ func (x *SnapshotImage) GetWhyNoMemory() string {
 	return ""
 }
 
-// SnapshotOrder is a snapshot that a host is to take of a VM.
-type SnapshotOrder struct {
+// SnapshotRequest is a snapshot that a host is to take of a VM.
+type SnapshotRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Uid           string                 `protobuf:"bytes,1,opt,name=uid,proto3" json:"uid,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *SnapshotOrder) Reset() {
-	*x = SnapshotOrder{}
+func (x *SnapshotRequest) Reset() {
+	*x = SnapshotRequest{}
 	mi := &file_blixard_log_v1_snapshot_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *SnapshotOrder) String() string {
+func (x *SnapshotRequest) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*SnapshotOrder) ProtoMessage() {}
+func (*SnapshotRequest) ProtoMessage() {}
 
-func (x *SnapshotOrder) ProtoReflect() protoreflect.Message {
+func (x *SnapshotRequest) ProtoReflect() protoreflect.Message {
 	mi := &file_blixard_log_v1_snapshot_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -520,19 +520,19 @@ func (x *SnapshotOrder) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use SnapshotOrder.ProtoReflect.Descriptor instead.
-func (*SnapshotOrder) Descriptor() ([]byte, []int) {
+// Deprecated: Use SnapshotRequest.ProtoReflect.Descriptor instead.
+func (*SnapshotRequest) Descriptor() ([]byte, []int) {
 	return file_blixard_log_v1_snapshot_proto_rawDescGZIP(), []int{3}
 }
 
-func (x *SnapshotOrder) GetUid() string {
+func (x *SnapshotRequest) GetUid() string {
 	if x != nil {
 		return x.Uid
 	}
 	return ""
 }
 
-// SnapshotResult is the outcome of a SnapshotOrder. A failed one has no image.
+// SnapshotResult is the outcome of a SnapshotRequest. A failed one has no image.
 type SnapshotResult struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Uid           string                 `protobuf:"bytes,1,opt,name=uid,proto3" json:"uid,omitempty"`
@@ -597,7 +597,7 @@ var File_blixard_log_v1_snapshot_proto protoreflect.FileDescriptor
 
 const file_blixard_log_v1_snapshot_proto_rawDesc = "" +
 	"\n" +
-	"\x1dblixard/log/v1/snapshot.proto\x12\x0eblixard.log.v1\x1a\x17blixard/log/v1/vm.proto\x1a\x1bblixard/log/v1/volume.proto\x1a\x15blixard/v1/spec.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xb3\a\n" +
+	"\x1dblixard/log/v1/snapshot.proto\x12\x0eblixard.log.v1\x1a\x17blixard/log/v1/vm.proto\x1a\x1bblixard/log/v1/volume.proto\x1a\x15blixard/v1/spec.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xb9\a\n" +
 	"\n" +
 	"VMSnapshot\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
@@ -625,8 +625,8 @@ const file_blixard_log_v1_snapshot_proto_rawDesc = "" +
 	"\x04tags\x18\xe6\x01 \x01(\v2\x14.blixard.log.v1.TagsR\x04tags\x12(\n" +
 	"\x0fchange_revision\x18\xe7\x01 \x01(\x04R\x0echangeRevision\x12(\n" +
 	"\x04pins\x18\x12 \x01(\v2\x14.blixard.log.v1.PinsR\x04pins\x12.\n" +
-	"\x06runner\x18\x13 \x01(\v2\x16.blixard.log.v1.RunnerR\x06runner\x12J\n" +
-	"\x10container_orders\x18\x8c\x06 \x03(\v2\x1e.blixard.log.v1.ContainerOrderR\x0fcontainerOrders\x12\x19\n" +
+	"\x06runner\x18\x13 \x01(\v2\x16.blixard.log.v1.RunnerR\x06runner\x12P\n" +
+	"\x12desired_containers\x18\x8c\x06 \x03(\v2 .blixard.log.v1.DesiredContainerR\x11desiredContainers\x12\x19\n" +
 	"\aproject\x18\xa7\x06 \x01(\tR\aproject\"z\n" +
 	"\x0eSnapshotVolume\x12\x12\n" +
 	"\x04disk\x18\x01 \x01(\tR\x04disk\x12\x12\n" +
@@ -640,8 +640,8 @@ const file_blixard_log_v1_snapshot_proto_rawDesc = "" +
 	"\aversion\x18\x03 \x01(\tR\aversion\x12\x18\n" +
 	"\amachine\x18\x04 \x01(\tR\amachine\x12\x1b\n" +
 	"\tpaused_ms\x18\x05 \x01(\rR\bpausedMs\x12\"\n" +
-	"\rwhy_no_memory\x18\x1e \x01(\tR\vwhyNoMemory\"!\n" +
-	"\rSnapshotOrder\x12\x10\n" +
+	"\rwhy_no_memory\x18\x1e \x01(\tR\vwhyNoMemory\"#\n" +
+	"\x0fSnapshotRequest\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\"q\n" +
 	"\x0eSnapshotResult\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x123\n" +
@@ -673,7 +673,7 @@ var file_blixard_log_v1_snapshot_proto_goTypes = []any{
 	(*VMSnapshot)(nil),            // 1: blixard.log.v1.VMSnapshot
 	(*SnapshotVolume)(nil),        // 2: blixard.log.v1.SnapshotVolume
 	(*SnapshotImage)(nil),         // 3: blixard.log.v1.SnapshotImage
-	(*SnapshotOrder)(nil),         // 4: blixard.log.v1.SnapshotOrder
+	(*SnapshotRequest)(nil),       // 4: blixard.log.v1.SnapshotRequest
 	(*SnapshotResult)(nil),        // 5: blixard.log.v1.SnapshotResult
 	(*v1.VMSpec)(nil),             // 6: blixard.v1.VMSpec
 	(v1.Hypervisor)(0),            // 7: blixard.v1.Hypervisor
@@ -682,7 +682,7 @@ var file_blixard_log_v1_snapshot_proto_goTypes = []any{
 	(*Tags)(nil),                  // 10: blixard.log.v1.Tags
 	(*Pins)(nil),                  // 11: blixard.log.v1.Pins
 	(*Runner)(nil),                // 12: blixard.log.v1.Runner
-	(*ContainerOrder)(nil),        // 13: blixard.log.v1.ContainerOrder
+	(*DesiredContainer)(nil),      // 13: blixard.log.v1.DesiredContainer
 	(*VolumeSpec)(nil),            // 14: blixard.log.v1.VolumeSpec
 }
 var file_blixard_log_v1_snapshot_proto_depIdxs = []int32{
@@ -696,7 +696,7 @@ var file_blixard_log_v1_snapshot_proto_depIdxs = []int32{
 	10, // 7: blixard.log.v1.VMSnapshot.tags:type_name -> blixard.log.v1.Tags
 	11, // 8: blixard.log.v1.VMSnapshot.pins:type_name -> blixard.log.v1.Pins
 	12, // 9: blixard.log.v1.VMSnapshot.runner:type_name -> blixard.log.v1.Runner
-	13, // 10: blixard.log.v1.VMSnapshot.container_orders:type_name -> blixard.log.v1.ContainerOrder
+	13, // 10: blixard.log.v1.VMSnapshot.desired_containers:type_name -> blixard.log.v1.DesiredContainer
 	14, // 11: blixard.log.v1.SnapshotVolume.spec:type_name -> blixard.log.v1.VolumeSpec
 	3,  // 12: blixard.log.v1.SnapshotResult.image:type_name -> blixard.log.v1.SnapshotImage
 	13, // [13:13] is the sub-list for method output_type

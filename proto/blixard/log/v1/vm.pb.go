@@ -1924,8 +1924,8 @@ func (x *VMStatus) GetContainers() []*ContainerStatus {
 	return nil
 }
 
-// ContainerOrder is the desired state of one container of a pod.
-type ContainerOrder struct {
+// DesiredContainer is the desired state of one container of a pod.
+type DesiredContainer struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// A user has stopped the container.
@@ -1944,20 +1944,20 @@ type ContainerOrder struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *ContainerOrder) Reset() {
-	*x = ContainerOrder{}
+func (x *DesiredContainer) Reset() {
+	*x = DesiredContainer{}
 	mi := &file_blixard_log_v1_vm_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *ContainerOrder) String() string {
+func (x *DesiredContainer) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*ContainerOrder) ProtoMessage() {}
+func (*DesiredContainer) ProtoMessage() {}
 
-func (x *ContainerOrder) ProtoReflect() protoreflect.Message {
+func (x *DesiredContainer) ProtoReflect() protoreflect.Message {
 	mi := &file_blixard_log_v1_vm_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -1969,54 +1969,54 @@ func (x *ContainerOrder) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use ContainerOrder.ProtoReflect.Descriptor instead.
-func (*ContainerOrder) Descriptor() ([]byte, []int) {
+// Deprecated: Use DesiredContainer.ProtoReflect.Descriptor instead.
+func (*DesiredContainer) Descriptor() ([]byte, []int) {
 	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{13}
 }
 
-func (x *ContainerOrder) GetName() string {
+func (x *DesiredContainer) GetName() string {
 	if x != nil {
 		return x.Name
 	}
 	return ""
 }
 
-func (x *ContainerOrder) GetStopped() bool {
+func (x *DesiredContainer) GetStopped() bool {
 	if x != nil {
 		return x.Stopped
 	}
 	return false
 }
 
-func (x *ContainerOrder) GetRunGeneration() uint32 {
+func (x *DesiredContainer) GetRunGeneration() uint32 {
 	if x != nil {
 		return x.RunGeneration
 	}
 	return 0
 }
 
-func (x *ContainerOrder) GetFinishedRun() uint32 {
+func (x *DesiredContainer) GetFinishedRun() uint32 {
 	if x != nil {
 		return x.FinishedRun
 	}
 	return 0
 }
 
-func (x *ContainerOrder) GetExitCode() int32 {
+func (x *DesiredContainer) GetExitCode() int32 {
 	if x != nil {
 		return x.ExitCode
 	}
 	return 0
 }
 
-func (x *ContainerOrder) GetStopGraceMs() uint32 {
+func (x *DesiredContainer) GetStopGraceMs() uint32 {
 	if x != nil && x.StopGraceMs != nil {
 		return *x.StopGraceMs
 	}
 	return 0
 }
 
-func (x *ContainerOrder) GetStartRevision() uint64 {
+func (x *DesiredContainer) GetStartRevision() uint64 {
 	if x != nil {
 		return x.StartRevision
 	}
@@ -2038,7 +2038,7 @@ type ContainerStatus struct {
 	Health        HealthState  `protobuf:"varint,8,opt,name=health,proto3,enum=blixard.log.v1.HealthState" json:"health,omitempty"`
 	HealthMessage string       `protobuf:"bytes,9,opt,name=health_message,json=healthMessage,proto3" json:"health_message,omitempty"`
 	Replica       ReplicaState `protobuf:"varint,10,opt,name=replica,proto3,enum=blixard.log.v1.ReplicaState" json:"replica,omitempty"`
-	// ContainerOrder.run_generation of the newest start.
+	// DesiredContainer.run_generation of the newest start.
 	RunGeneration uint32 `protobuf:"varint,11,opt,name=run_generation,json=runGeneration,proto3" json:"run_generation,omitempty"`
 	// The container has ended by itself, and its restart policy does not restart it.
 	Finished    bool     `protobuf:"varint,12,opt,name=finished,proto3" json:"finished,omitempty"`
@@ -2393,7 +2393,7 @@ type VM struct {
 	// The VM is stopped or has finished, and no instance can run. See package record.
 	Deallocated bool `protobuf:"varint,246,opt,name=deallocated,proto3" json:"deallocated,omitempty"`
 	// Unset if the newest start, stop or deletion had no options.
-	PowerOrder *PowerOrder `protobuf:"bytes,410,opt,name=power_order,json=powerOrder,proto3" json:"power_order,omitempty"`
+	PowerRequest *PowerRequest `protobuf:"bytes,410,opt,name=power_request,json=powerRequest,proto3" json:"power_request,omitempty"`
 	// The volumes of the spec: one for each entry of spec.volumes, and then one for each of vmspec.OwnDisks, in
 	// those orders. Holds of earlier specs follow.
 	Volumes []*VolumeHold `protobuf:"bytes,120,rep,name=volumes,proto3" json:"volumes,omitempty"`
@@ -2404,7 +2404,7 @@ type VM struct {
 	// Until the VM has first run: the directory of microvm.nix that it takes over, on the host share_node_id.
 	TakeOver string `protobuf:"bytes,124,opt,name=take_over,json=takeOver,proto3" json:"take_over,omitempty"`
 	// One for each container of a pod.
-	ContainerOrders []*ContainerOrder `protobuf:"bytes,780,rep,name=container_orders,json=containerOrders,proto3" json:"container_orders,omitempty"`
+	DesiredContainers []*DesiredContainer `protobuf:"bytes,780,rep,name=desired_containers,json=desiredContainers,proto3" json:"desired_containers,omitempty"`
 	// Empty: none. Once set, it never changes. See package access.
 	Project       string `protobuf:"bytes,807,opt,name=project,proto3" json:"project,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -2693,9 +2693,9 @@ func (x *VM) GetDeallocated() bool {
 	return false
 }
 
-func (x *VM) GetPowerOrder() *PowerOrder {
+func (x *VM) GetPowerRequest() *PowerRequest {
 	if x != nil {
-		return x.PowerOrder
+		return x.PowerRequest
 	}
 	return nil
 }
@@ -2728,9 +2728,9 @@ func (x *VM) GetTakeOver() string {
 	return ""
 }
 
-func (x *VM) GetContainerOrders() []*ContainerOrder {
+func (x *VM) GetDesiredContainers() []*DesiredContainer {
 	if x != nil {
-		return x.ContainerOrders
+		return x.DesiredContainers
 	}
 	return nil
 }
@@ -2742,9 +2742,9 @@ func (x *VM) GetProject() string {
 	return ""
 }
 
-// PowerOrder has the options of one request to start, stop, restart or delete a VM. They affect only
+// PowerRequest has the options of one request to start, stop, restart or delete a VM. They affect only
 // the instance that the request ends, and the one that it starts.
-type PowerOrder struct {
+type PowerRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Log index of the request.
 	Revision uint64 `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
@@ -2758,20 +2758,20 @@ type PowerOrder struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *PowerOrder) Reset() {
-	*x = PowerOrder{}
+func (x *PowerRequest) Reset() {
+	*x = PowerRequest{}
 	mi := &file_blixard_log_v1_vm_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *PowerOrder) String() string {
+func (x *PowerRequest) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*PowerOrder) ProtoMessage() {}
+func (*PowerRequest) ProtoMessage() {}
 
-func (x *PowerOrder) ProtoReflect() protoreflect.Message {
+func (x *PowerRequest) ProtoReflect() protoreflect.Message {
 	mi := &file_blixard_log_v1_vm_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -2783,33 +2783,33 @@ func (x *PowerOrder) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use PowerOrder.ProtoReflect.Descriptor instead.
-func (*PowerOrder) Descriptor() ([]byte, []int) {
+// Deprecated: Use PowerRequest.ProtoReflect.Descriptor instead.
+func (*PowerRequest) Descriptor() ([]byte, []int) {
 	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{18}
 }
 
-func (x *PowerOrder) GetRevision() uint64 {
+func (x *PowerRequest) GetRevision() uint64 {
 	if x != nil {
 		return x.Revision
 	}
 	return 0
 }
 
-func (x *PowerOrder) GetRunGeneration() uint32 {
+func (x *PowerRequest) GetRunGeneration() uint32 {
 	if x != nil {
 		return x.RunGeneration
 	}
 	return 0
 }
 
-func (x *PowerOrder) GetStopGraceMs() uint32 {
+func (x *PowerRequest) GetStopGraceMs() uint32 {
 	if x != nil && x.StopGraceMs != nil {
 		return *x.StopGraceMs
 	}
 	return 0
 }
 
-func (x *PowerOrder) GetAwaitClient() bool {
+func (x *PowerRequest) GetAwaitClient() bool {
 	if x != nil {
 		return x.AwaitClient
 	}
@@ -3632,8 +3632,8 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\vsuspensions\x18\f \x01(\v2\x1b.blixard.log.v1.SuspensionsR\vsuspensions\x12@\n" +
 	"\n" +
 	"containers\x18\x8c\x06 \x03(\v2\x1f.blixard.log.v1.ContainerStatusR\n" +
-	"containers\"\x87\x02\n" +
-	"\x0eContainerOrder\x12\x12\n" +
+	"containers\"\x89\x02\n" +
+	"\x10DesiredContainer\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\astopped\x18\x02 \x01(\bR\astopped\x12%\n" +
 	"\x0erun_generation\x18\x03 \x01(\rR\rrunGeneration\x12!\n" +
@@ -3669,7 +3669,7 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x18\n" +
 	"\amessage\x18\x03 \x01(\tR\amessage\x12\x1b\n" +
 	"\texit_code\x18\x04 \x01(\x05R\bexitCode\x12.\n" +
-	"\x04time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\xcb\x0e\n" +
+	"\x04time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\xd7\x0e\n" +
 	"\x02VM\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x12&\n" +
@@ -3711,17 +3711,15 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\x0eport_conflicts\x18R \x03(\v2\x1c.blixard.log.v1.PortConflictR\rportConflicts\x12\x1e\n" +
 	"\n" +
 	"copy_nodes\x18\xfc\x02 \x03(\x04R\tcopyNodes\x12!\n" +
-	"\vdeallocated\x18\xf6\x01 \x01(\bR\vdeallocated\x12<\n" +
-	"\vpower_order\x18\x9a\x03 \x01(\v2\x1a.blixard.log.v1.PowerOrderR\n" +
-	"powerOrder\x124\n" +
+	"\vdeallocated\x18\xf6\x01 \x01(\bR\vdeallocated\x12B\n" +
+	"\rpower_request\x18\x9a\x03 \x01(\v2\x1c.blixard.log.v1.PowerRequestR\fpowerRequest\x124\n" +
 	"\avolumes\x18x \x03(\v2\x1a.blixard.log.v1.VolumeHoldR\avolumes\x12\"\n" +
 	"\rshare_node_id\x18z \x01(\x04R\vshareNodeId\x12*\n" +
 	"\x11uses_shared_paths\x18{ \x01(\bR\x0fusesSharedPaths\x12\x1b\n" +
-	"\ttake_over\x18| \x01(\tR\btakeOver\x12J\n" +
-	"\x10container_orders\x18\x8c\x06 \x03(\v2\x1e.blixard.log.v1.ContainerOrderR\x0fcontainerOrders\x12\x19\n" +
-	"\aproject\x18\xa7\x06 \x01(\tR\aproject\"\xad\x01\n" +
-	"\n" +
-	"PowerOrder\x12\x1a\n" +
+	"\ttake_over\x18| \x01(\tR\btakeOver\x12P\n" +
+	"\x12desired_containers\x18\x8c\x06 \x03(\v2 .blixard.log.v1.DesiredContainerR\x11desiredContainers\x12\x19\n" +
+	"\aproject\x18\xa7\x06 \x01(\tR\aproject\"\xaf\x01\n" +
+	"\fPowerRequest\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12%\n" +
 	"\x0erun_generation\x18\x02 \x01(\rR\rrunGeneration\x12'\n" +
 	"\rstop_grace_ms\x18\x03 \x01(\rH\x00R\vstopGraceMs\x88\x01\x01\x12!\n" +
@@ -3899,12 +3897,12 @@ var file_blixard_log_v1_vm_proto_goTypes = []any{
 	(*Incarnation)(nil),           // 17: blixard.log.v1.Incarnation
 	(*Placement)(nil),             // 18: blixard.log.v1.Placement
 	(*VMStatus)(nil),              // 19: blixard.log.v1.VMStatus
-	(*ContainerOrder)(nil),        // 20: blixard.log.v1.ContainerOrder
+	(*DesiredContainer)(nil),      // 20: blixard.log.v1.DesiredContainer
 	(*ContainerStatus)(nil),       // 21: blixard.log.v1.ContainerStatus
 	(*Suspensions)(nil),           // 22: blixard.log.v1.Suspensions
 	(*Failure)(nil),               // 23: blixard.log.v1.Failure
 	(*VM)(nil),                    // 24: blixard.log.v1.VM
-	(*PowerOrder)(nil),            // 25: blixard.log.v1.PowerOrder
+	(*PowerRequest)(nil),          // 25: blixard.log.v1.PowerRequest
 	(*HostLoss)(nil),              // 26: blixard.log.v1.HostLoss
 	(*StartFailure)(nil),          // 27: blixard.log.v1.StartFailure
 	(*Tags)(nil),                  // 28: blixard.log.v1.Tags
@@ -3968,9 +3966,9 @@ var file_blixard_log_v1_vm_proto_depIdxs = []int32{
 	26, // 43: blixard.log.v1.VM.host_loss:type_name -> blixard.log.v1.HostLoss
 	27, // 44: blixard.log.v1.VM.start_failures:type_name -> blixard.log.v1.StartFailure
 	10, // 45: blixard.log.v1.VM.port_conflicts:type_name -> blixard.log.v1.PortConflict
-	25, // 46: blixard.log.v1.VM.power_order:type_name -> blixard.log.v1.PowerOrder
+	25, // 46: blixard.log.v1.VM.power_request:type_name -> blixard.log.v1.PowerRequest
 	8,  // 47: blixard.log.v1.VM.volumes:type_name -> blixard.log.v1.VolumeHold
-	20, // 48: blixard.log.v1.VM.container_orders:type_name -> blixard.log.v1.ContainerOrder
+	20, // 48: blixard.log.v1.VM.desired_containers:type_name -> blixard.log.v1.DesiredContainer
 	40, // 49: blixard.log.v1.HostLoss.time:type_name -> google.protobuf.Timestamp
 	34, // 50: blixard.log.v1.Tags.labels:type_name -> blixard.log.v1.Tags.LabelsEntry
 	35, // 51: blixard.log.v1.Tags.annotations:type_name -> blixard.log.v1.Tags.AnnotationsEntry

@@ -236,8 +236,8 @@ type ClusterVolume struct {
 	CreateTime *timestamppb.Timestamp `protobuf:"bytes,9,opt,name=create_time,json=createTime,proto3" json:"create_time,omitempty"`
 	// Log index of the last change.
 	Revision uint64 `protobuf:"varint,10,opt,name=revision,proto3" json:"revision,omitempty"`
-	// Log index of the last change to its VolumeOrder.
-	OrderRevision uint64 `protobuf:"varint,11,opt,name=order_revision,json=orderRevision,proto3" json:"order_revision,omitempty"`
+	// Log index of the last change to its DesiredVolume.
+	DesiredRevision uint64 `protobuf:"varint,11,opt,name=desired_revision,json=desiredRevision,proto3" json:"desired_revision,omitempty"`
 	// The log index of the migration or the mirror that brought the volume to its host; 0: it was created there.
 	CopyId uint64 `protobuf:"varint,12,opt,name=copy_id,json=copyId,proto3" json:"copy_id,omitempty"`
 	// The copies on other hosts, at most one each.
@@ -374,9 +374,9 @@ func (x *ClusterVolume) GetRevision() uint64 {
 	return 0
 }
 
-func (x *ClusterVolume) GetOrderRevision() uint64 {
+func (x *ClusterVolume) GetDesiredRevision() uint64 {
 	if x != nil {
-		return x.OrderRevision
+		return x.DesiredRevision
 	}
 	return 0
 }
@@ -667,8 +667,8 @@ type VolumeCopy struct {
 	// has all data.
 	Removing bool   `protobuf:"varint,4,opt,name=removing,proto3" json:"removing,omitempty"`
 	SizeMib  uint64 `protobuf:"varint,5,opt,name=size_mib,json=sizeMib,proto3" json:"size_mib,omitempty"`
-	// Log index of the last change to that host's VolumeOrder.
-	OrderRevision uint64 `protobuf:"varint,6,opt,name=order_revision,json=orderRevision,proto3" json:"order_revision,omitempty"`
+	// Log index of the last change to that host's DesiredVolume.
+	DesiredRevision uint64 `protobuf:"varint,6,opt,name=desired_revision,json=desiredRevision,proto3" json:"desired_revision,omitempty"`
 	// Set for a copy of a replicated volume, until it is to be removed.
 	Mirror        *Mirror `protobuf:"bytes,7,opt,name=mirror,proto3" json:"mirror,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -740,9 +740,9 @@ func (x *VolumeCopy) GetSizeMib() uint64 {
 	return 0
 }
 
-func (x *VolumeCopy) GetOrderRevision() uint64 {
+func (x *VolumeCopy) GetDesiredRevision() uint64 {
 	if x != nil {
-		return x.OrderRevision
+		return x.DesiredRevision
 	}
 	return 0
 }
@@ -1048,8 +1048,8 @@ func (x *VolumeInventory) GetVolumes() []*VolumeReport {
 	return nil
 }
 
-// VolumeNews is the difference between a host's inventory and the state.
-type VolumeNews struct {
+// InventoryDelta is the difference between a host's inventory and the state.
+type InventoryDelta struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Revision uint64                 `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
 	Sequence uint64                 `protobuf:"varint,2,opt,name=sequence,proto3" json:"sequence,omitempty"`
@@ -1062,20 +1062,20 @@ type VolumeNews struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *VolumeNews) Reset() {
-	*x = VolumeNews{}
+func (x *InventoryDelta) Reset() {
+	*x = InventoryDelta{}
 	mi := &file_blixard_log_v1_volume_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *VolumeNews) String() string {
+func (x *InventoryDelta) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*VolumeNews) ProtoMessage() {}
+func (*InventoryDelta) ProtoMessage() {}
 
-func (x *VolumeNews) ProtoReflect() protoreflect.Message {
+func (x *InventoryDelta) ProtoReflect() protoreflect.Message {
 	mi := &file_blixard_log_v1_volume_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -1087,48 +1087,48 @@ func (x *VolumeNews) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use VolumeNews.ProtoReflect.Descriptor instead.
-func (*VolumeNews) Descriptor() ([]byte, []int) {
+// Deprecated: Use InventoryDelta.ProtoReflect.Descriptor instead.
+func (*InventoryDelta) Descriptor() ([]byte, []int) {
 	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{9}
 }
 
-func (x *VolumeNews) GetRevision() uint64 {
+func (x *InventoryDelta) GetRevision() uint64 {
 	if x != nil {
 		return x.Revision
 	}
 	return 0
 }
 
-func (x *VolumeNews) GetSequence() uint64 {
+func (x *InventoryDelta) GetSequence() uint64 {
 	if x != nil {
 		return x.Sequence
 	}
 	return 0
 }
 
-func (x *VolumeNews) GetChanged() []*VolumeReport {
+func (x *InventoryDelta) GetChanged() []*VolumeReport {
 	if x != nil {
 		return x.Changed
 	}
 	return nil
 }
 
-func (x *VolumeNews) GetGone() []string {
+func (x *InventoryDelta) GetGone() []string {
 	if x != nil {
 		return x.Gone
 	}
 	return nil
 }
 
-func (x *VolumeNews) GetOrphans() []*VolumeReport {
+func (x *InventoryDelta) GetOrphans() []*VolumeReport {
 	if x != nil {
 		return x.Orphans
 	}
 	return nil
 }
 
-// VolumeOrder is the desired state of one volume on a host.
-type VolumeOrder struct {
+// DesiredVolume is the desired state of one volume on a host.
+type DesiredVolume struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Uid     string                 `protobuf:"bytes,1,opt,name=uid,proto3" json:"uid,omitempty"`
 	Name    string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
@@ -1145,7 +1145,7 @@ type VolumeOrder struct {
 	CopyId   uint64 `protobuf:"varint,8,opt,name=copy_id,json=copyId,proto3" json:"copy_id,omitempty"`
 	Arriving bool   `protobuf:"varint,9,opt,name=arriving,proto3" json:"arriving,omitempty"`
 	// Set for each copy of a replicated volume, unless remove is set.
-	Replication *ReplicationOrder `protobuf:"bytes,10,opt,name=replication,proto3" json:"replication,omitempty"`
+	Replication *DesiredReplication `protobuf:"bytes,10,opt,name=replication,proto3" json:"replication,omitempty"`
 	// See ClusterVolume.
 	OvercommitMilli uint32 `protobuf:"varint,11,opt,name=overcommit_milli,json=overcommitMilli,proto3" json:"overcommit_milli,omitempty"`
 	// For the writer of a volume without replication: ClusterVolume.epoch, and the writer followed by the arriving copy, if
@@ -1160,20 +1160,20 @@ type VolumeOrder struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *VolumeOrder) Reset() {
-	*x = VolumeOrder{}
+func (x *DesiredVolume) Reset() {
+	*x = DesiredVolume{}
 	mi := &file_blixard_log_v1_volume_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *VolumeOrder) String() string {
+func (x *DesiredVolume) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*VolumeOrder) ProtoMessage() {}
+func (*DesiredVolume) ProtoMessage() {}
 
-func (x *VolumeOrder) ProtoReflect() protoreflect.Message {
+func (x *DesiredVolume) ProtoReflect() protoreflect.Message {
 	mi := &file_blixard_log_v1_volume_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -1185,117 +1185,117 @@ func (x *VolumeOrder) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use VolumeOrder.ProtoReflect.Descriptor instead.
-func (*VolumeOrder) Descriptor() ([]byte, []int) {
+// Deprecated: Use DesiredVolume.ProtoReflect.Descriptor instead.
+func (*DesiredVolume) Descriptor() ([]byte, []int) {
 	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{10}
 }
 
-func (x *VolumeOrder) GetUid() string {
+func (x *DesiredVolume) GetUid() string {
 	if x != nil {
 		return x.Uid
 	}
 	return ""
 }
 
-func (x *VolumeOrder) GetName() string {
+func (x *DesiredVolume) GetName() string {
 	if x != nil {
 		return x.Name
 	}
 	return ""
 }
 
-func (x *VolumeOrder) GetFormat() VolumeFormat {
+func (x *DesiredVolume) GetFormat() VolumeFormat {
 	if x != nil {
 		return x.Format
 	}
 	return VolumeFormat_VOLUME_FORMAT_UNSPECIFIED
 }
 
-func (x *VolumeOrder) GetSizeMib() uint64 {
+func (x *DesiredVolume) GetSizeMib() uint64 {
 	if x != nil {
 		return x.SizeMib
 	}
 	return 0
 }
 
-func (x *VolumeOrder) GetRemove() bool {
+func (x *DesiredVolume) GetRemove() bool {
 	if x != nil {
 		return x.Remove
 	}
 	return false
 }
 
-func (x *VolumeOrder) GetCreated() bool {
+func (x *DesiredVolume) GetCreated() bool {
 	if x != nil {
 		return x.Created
 	}
 	return false
 }
 
-func (x *VolumeOrder) GetWritten() bool {
+func (x *DesiredVolume) GetWritten() bool {
 	if x != nil {
 		return x.Written
 	}
 	return false
 }
 
-func (x *VolumeOrder) GetCopyId() uint64 {
+func (x *DesiredVolume) GetCopyId() uint64 {
 	if x != nil {
 		return x.CopyId
 	}
 	return 0
 }
 
-func (x *VolumeOrder) GetArriving() bool {
+func (x *DesiredVolume) GetArriving() bool {
 	if x != nil {
 		return x.Arriving
 	}
 	return false
 }
 
-func (x *VolumeOrder) GetReplication() *ReplicationOrder {
+func (x *DesiredVolume) GetReplication() *DesiredReplication {
 	if x != nil {
 		return x.Replication
 	}
 	return nil
 }
 
-func (x *VolumeOrder) GetOvercommitMilli() uint32 {
+func (x *DesiredVolume) GetOvercommitMilli() uint32 {
 	if x != nil {
 		return x.OvercommitMilli
 	}
 	return 0
 }
 
-func (x *VolumeOrder) GetEpoch() *Incarnation {
+func (x *DesiredVolume) GetEpoch() *Incarnation {
 	if x != nil {
 		return x.Epoch
 	}
 	return nil
 }
 
-func (x *VolumeOrder) GetInSyncCopies() []*CopyRef {
+func (x *DesiredVolume) GetInSyncCopies() []*CopyRef {
 	if x != nil {
 		return x.InSyncCopies
 	}
 	return nil
 }
 
-func (x *VolumeOrder) GetOwner() string {
+func (x *DesiredVolume) GetOwner() string {
 	if x != nil {
 		return x.Owner
 	}
 	return ""
 }
 
-func (x *VolumeOrder) GetDisk() string {
+func (x *DesiredVolume) GetDisk() string {
 	if x != nil {
 		return x.Disk
 	}
 	return ""
 }
 
-func (x *VolumeOrder) GetTakeOver() string {
+func (x *DesiredVolume) GetTakeOver() string {
 	if x != nil {
 		return x.TakeOver
 	}
@@ -1741,7 +1741,7 @@ const file_blixard_log_v1_volume_proto_rawDesc = "" +
 	"\x06format\x18\x02 \x01(\x0e2\x1c.blixard.log.v1.VolumeFormatR\x06format\x12\x1d\n" +
 	"\n" +
 	"copy_count\x18\x03 \x01(\rR\tcopyCount\x12\x17\n" +
-	"\x06backup\x18\xf8\x05 \x01(\tR\x06backup\"\xe7\a\n" +
+	"\x06backup\x18\xf8\x05 \x01(\tR\x06backup\"\xeb\a\n" +
 	"\rClusterVolume\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x12.\n" +
@@ -1754,8 +1754,8 @@ const file_blixard_log_v1_volume_proto_rawDesc = "" +
 	"\vcreate_time\x18\t \x01(\v2\x1a.google.protobuf.TimestampR\n" +
 	"createTime\x12\x1a\n" +
 	"\brevision\x18\n" +
-	" \x01(\x04R\brevision\x12%\n" +
-	"\x0eorder_revision\x18\v \x01(\x04R\rorderRevision\x12\x17\n" +
+	" \x01(\x04R\brevision\x12)\n" +
+	"\x10desired_revision\x18\v \x01(\x04R\x0fdesiredRevision\x12\x17\n" +
 	"\acopy_id\x18\f \x01(\x04R\x06copyId\x122\n" +
 	"\x06copies\x18\r \x03(\v2\x1a.blixard.log.v1.VolumeCopyR\x06copies\x12=\n" +
 	"\vreplication\x18\x0e \x01(\v2\x1b.blixard.log.v1.ReplicationR\vreplication\x12\x14\n" +
@@ -1780,15 +1780,15 @@ const file_blixard_log_v1_volume_proto_rawDesc = "" +
 	"\bsize_mib\x18\x03 \x01(\x04R\asizeMib\"Z\n" +
 	"\tFoundCopy\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x124\n" +
-	"\x06report\x18\x02 \x01(\v2\x1c.blixard.log.v1.VolumeReportR\x06report\"\xe8\x01\n" +
+	"\x06report\x18\x02 \x01(\v2\x1c.blixard.log.v1.VolumeReportR\x06report\"\xec\x01\n" +
 	"\n" +
 	"VolumeCopy\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x17\n" +
 	"\acopy_id\x18\x02 \x01(\x04R\x06copyId\x12\x1a\n" +
 	"\barriving\x18\x03 \x01(\bR\barriving\x12\x1a\n" +
 	"\bremoving\x18\x04 \x01(\bR\bremoving\x12\x19\n" +
-	"\bsize_mib\x18\x05 \x01(\x04R\asizeMib\x12%\n" +
-	"\x0eorder_revision\x18\x06 \x01(\x04R\rorderRevision\x12.\n" +
+	"\bsize_mib\x18\x05 \x01(\x04R\asizeMib\x12)\n" +
+	"\x10desired_revision\x18\x06 \x01(\x04R\x0fdesiredRevision\x12.\n" +
 	"\x06mirror\x18\a \x01(\v2\x16.blixard.log.v1.MirrorR\x06mirror\"\xc1\x01\n" +
 	"\fVolumeStatus\x121\n" +
 	"\x05phase\x18\x01 \x01(\x0e2\x1b.blixard.log.v1.VolumePhaseR\x05phase\x12\x18\n" +
@@ -1815,15 +1815,14 @@ const file_blixard_log_v1_volume_proto_rawDesc = "" +
 	"\x0fVolumeInventory\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12\x1a\n" +
 	"\bsequence\x18\x02 \x01(\x04R\bsequence\x126\n" +
-	"\avolumes\x18\x03 \x03(\v2\x1c.blixard.log.v1.VolumeReportR\avolumes\"\xc8\x01\n" +
-	"\n" +
-	"VolumeNews\x12\x1a\n" +
+	"\avolumes\x18\x03 \x03(\v2\x1c.blixard.log.v1.VolumeReportR\avolumes\"\xcc\x01\n" +
+	"\x0eInventoryDelta\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12\x1a\n" +
 	"\bsequence\x18\x02 \x01(\x04R\bsequence\x126\n" +
 	"\achanged\x18\x03 \x03(\v2\x1c.blixard.log.v1.VolumeReportR\achanged\x12\x12\n" +
 	"\x04gone\x18\x04 \x03(\tR\x04gone\x126\n" +
-	"\aorphans\x18\x05 \x03(\v2\x1c.blixard.log.v1.VolumeReportR\aorphans\"\xad\x04\n" +
-	"\vVolumeOrder\x12\x10\n" +
+	"\aorphans\x18\x05 \x03(\v2\x1c.blixard.log.v1.VolumeReportR\aorphans\"\xb1\x04\n" +
+	"\rDesiredVolume\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x124\n" +
 	"\x06format\x18\x03 \x01(\x0e2\x1c.blixard.log.v1.VolumeFormatR\x06format\x12\x19\n" +
@@ -1832,9 +1831,9 @@ const file_blixard_log_v1_volume_proto_rawDesc = "" +
 	"\acreated\x18\x06 \x01(\bR\acreated\x12\x18\n" +
 	"\awritten\x18\a \x01(\bR\awritten\x12\x17\n" +
 	"\acopy_id\x18\b \x01(\x04R\x06copyId\x12\x1a\n" +
-	"\barriving\x18\t \x01(\bR\barriving\x12B\n" +
+	"\barriving\x18\t \x01(\bR\barriving\x12D\n" +
 	"\vreplication\x18\n" +
-	" \x01(\v2 .blixard.log.v1.ReplicationOrderR\vreplication\x12)\n" +
+	" \x01(\v2\".blixard.log.v1.DesiredReplicationR\vreplication\x12)\n" +
 	"\x10overcommit_milli\x18\v \x01(\rR\x0fovercommitMilli\x121\n" +
 	"\x05epoch\x18\f \x01(\v2\x1b.blixard.log.v1.IncarnationR\x05epoch\x12=\n" +
 	"\x0ein_sync_copies\x18\r \x03(\v2\x17.blixard.log.v1.CopyRefR\finSyncCopies\x12\x14\n" +
@@ -1913,8 +1912,8 @@ var file_blixard_log_v1_volume_proto_goTypes = []any{
 	(*VolumeStatus)(nil),          // 8: blixard.log.v1.VolumeStatus
 	(*VolumeReport)(nil),          // 9: blixard.log.v1.VolumeReport
 	(*VolumeInventory)(nil),       // 10: blixard.log.v1.VolumeInventory
-	(*VolumeNews)(nil),            // 11: blixard.log.v1.VolumeNews
-	(*VolumeOrder)(nil),           // 12: blixard.log.v1.VolumeOrder
+	(*InventoryDelta)(nil),        // 11: blixard.log.v1.InventoryDelta
+	(*DesiredVolume)(nil),         // 12: blixard.log.v1.DesiredVolume
 	(*VolumeData)(nil),            // 13: blixard.log.v1.VolumeData
 	(*VolumeHeader)(nil),          // 14: blixard.log.v1.VolumeHeader
 	(*VolumeChunk)(nil),           // 15: blixard.log.v1.VolumeChunk
@@ -1929,7 +1928,7 @@ var file_blixard_log_v1_volume_proto_goTypes = []any{
 	(FileFault)(0),                // 24: blixard.log.v1.FileFault
 	(*ReplicationReport)(nil),     // 25: blixard.log.v1.ReplicationReport
 	(*CopyLabel)(nil),             // 26: blixard.log.v1.CopyLabel
-	(*ReplicationOrder)(nil),      // 27: blixard.log.v1.ReplicationOrder
+	(*DesiredReplication)(nil),    // 27: blixard.log.v1.DesiredReplication
 	(*CopyRef)(nil),               // 28: blixard.log.v1.CopyRef
 }
 var file_blixard_log_v1_volume_proto_depIdxs = []int32{
@@ -1954,12 +1953,12 @@ var file_blixard_log_v1_volume_proto_depIdxs = []int32{
 	26, // 18: blixard.log.v1.VolumeReport.label:type_name -> blixard.log.v1.CopyLabel
 	19, // 19: blixard.log.v1.VolumeReport.write_time:type_name -> google.protobuf.Timestamp
 	9,  // 20: blixard.log.v1.VolumeInventory.volumes:type_name -> blixard.log.v1.VolumeReport
-	9,  // 21: blixard.log.v1.VolumeNews.changed:type_name -> blixard.log.v1.VolumeReport
-	9,  // 22: blixard.log.v1.VolumeNews.orphans:type_name -> blixard.log.v1.VolumeReport
-	0,  // 23: blixard.log.v1.VolumeOrder.format:type_name -> blixard.log.v1.VolumeFormat
-	27, // 24: blixard.log.v1.VolumeOrder.replication:type_name -> blixard.log.v1.ReplicationOrder
-	22, // 25: blixard.log.v1.VolumeOrder.epoch:type_name -> blixard.log.v1.Incarnation
-	28, // 26: blixard.log.v1.VolumeOrder.in_sync_copies:type_name -> blixard.log.v1.CopyRef
+	9,  // 21: blixard.log.v1.InventoryDelta.changed:type_name -> blixard.log.v1.VolumeReport
+	9,  // 22: blixard.log.v1.InventoryDelta.orphans:type_name -> blixard.log.v1.VolumeReport
+	0,  // 23: blixard.log.v1.DesiredVolume.format:type_name -> blixard.log.v1.VolumeFormat
+	27, // 24: blixard.log.v1.DesiredVolume.replication:type_name -> blixard.log.v1.DesiredReplication
+	22, // 25: blixard.log.v1.DesiredVolume.epoch:type_name -> blixard.log.v1.Incarnation
+	28, // 26: blixard.log.v1.DesiredVolume.in_sync_copies:type_name -> blixard.log.v1.CopyRef
 	14, // 27: blixard.log.v1.VolumeData.header:type_name -> blixard.log.v1.VolumeHeader
 	15, // 28: blixard.log.v1.VolumeData.chunk:type_name -> blixard.log.v1.VolumeChunk
 	16, // 29: blixard.log.v1.VolumeData.end:type_name -> blixard.log.v1.VolumeEnd

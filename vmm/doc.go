@@ -9,7 +9,7 @@
 //	     └──────────────────────────────────────────────────────────────────┘
 //
 // A [Unit] is one VM on this host. [Unit.Plan] compares its assignment with its newest report, and
-// returns the next action. The runner (package vmm/runner, or the simulator) executes the action and
+// returns the next action. The runner (package vmm/executor, or the simulator) executes the action and
 // reports the result. Plan can be called at any time, and any number of times.
 //
 // An incarnation is one placement of a VM on a host. An attempt is one start of an incarnation, and

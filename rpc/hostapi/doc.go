@@ -1,6 +1,6 @@
 // Package hostapi is the calls between nodes: both their handlers and their client.
 //
-//	api, vmm/runner ──► Client ── HostService, with a ticket ──► gate ──► service ──► Host
+//	api, vmm/executor ──► Client ── HostService, with a ticket ──► gate ──► service ──► Host
 //	                       └───────────── this node itself ───────────────────────────┘
 //
 // Each file has one subject with both of its sides: logs, disks, artifacts, Nix builds, SSH host keys,

@@ -4,10 +4,10 @@ import (
 	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/sim/world"
 	"github.com/blixard/blixard/vmm"
-	"github.com/blixard/blixard/vmm/runner/hosttest"
+	"github.com/blixard/blixard/vmm/executor/hosttest"
 )
 
-// contractChecker holds simulated hosts to the contract of the real runner (package vmm/runner/hosttest).
+// contractChecker holds simulated hosts to the contract of the real runner (package vmm/executor/hosttest).
 // Reports must be consistent with the actions and with earlier reports.
 type contractChecker struct {
 	hosts map[*world.Machine]*hosttest.Contract

@@ -14,7 +14,7 @@
 //	             └──► events ──► checkers, reports
 //
 // A [Daemon] runs the real loop and inbox (stepper.go), and the real gate and handlers (api.go, tickets.go).
-// It executes the outputs of its node as vmm/runner would. The files call that part the adapter.
+// It executes the outputs of its node as vmm/executor would. The files call that part the adapter.
 //
 // # Who may do what
 //

@@ -12,7 +12,7 @@ import (
 	"github.com/blixard/blixard/vmm/shim"
 )
 
-// This file is the adapter that stands in for vmm/runner, and executes each vmm.Action as
+// This file is the adapter that stands in for vmm/executor, and executes each vmm.Action as
 // vmm/action.go specifies. The adapter ends with its daemon. Shims and guests keep running, and the
 // next daemon finds them in its inventory.
 //

@@ -396,7 +396,7 @@ func (g *Guest) finishSend(stream *Transfer) {
 		return
 	}
 
-	// As in vmm/runner, the sessions end first. That empties the activity logs, so the target has nothing to compare.
+	// As in vmm/executor, the sessions end first. That empties the activity logs, so the target has nothing to compare.
 	if m.w.Replicator.HasReplicationSession(g) {
 		stream.isClosing = true
 		m.followCopies()

@@ -79,7 +79,7 @@ var guardedSyncs = []guardedSync{
 	// QEMU itself syncs a disk without copies.
 	{
 		dir: "vmm/driver/qemu", function: "diskArgs", code: "cache=writeback", without: "cache=unsafe",
-		testDir: "vmm/runner", test: "TestConformance/qemu/power_cut",
+		testDir: "vmm/executor", test: "TestConformance/qemu/power_cut",
 	},
 	{
 		dir: "vmm/driver/qemu", function: "diskArgs", code: "cache=writeback", without: "cache=unsafe",

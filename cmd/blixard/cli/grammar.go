@@ -5,10 +5,10 @@ import (
 
 	"github.com/blixard/blixard/cmd/blixard/cli/backup"
 	"github.com/blixard/blixard/cmd/blixard/cli/cluster"
+	"github.com/blixard/blixard/cmd/blixard/cli/cmdclient"
 	"github.com/blixard/blixard/cmd/blixard/cli/composecmd"
 	"github.com/blixard/blixard/cmd/blixard/cli/deploy"
 	"github.com/blixard/blixard/cmd/blixard/cli/ingress"
-	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	"github.com/blixard/blixard/cmd/blixard/cli/storage"
 	"github.com/blixard/blixard/cmd/blixard/cli/vm"
 	"github.com/blixard/blixard/cmd/blixard/cli/webcmd"

@@ -22,7 +22,7 @@ func TestOnlyHostCommandsImportDaemonAndExecutor(t *testing.T) {
 	var importers []string
 	for line := range strings.Lines(string(out)) {
 		packages := strings.Fields(strings.ReplaceAll(line, module, ""))
-		if slices.Contains(packages, "cmd/blixard/daemon") || slices.Contains(packages, "vmm/runner") {
+		if slices.Contains(packages, "cmd/blixard/daemon") || slices.Contains(packages, "vmm/executor") {
 			importers = append(importers, packages[0])
 		}
 	}

@@ -19,8 +19,8 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/rpc/deploy/specfile"
 	"github.com/blixard/blixard/vmm/driver/kvm"
-	"github.com/blixard/blixard/vmm/runner"
-	"github.com/blixard/blixard/vmm/runner/isolate"
+	"github.com/blixard/blixard/vmm/executor"
+	"github.com/blixard/blixard/vmm/executor/isolate"
 )
 
 // Config is the local configuration of a daemon. Settings that all nodes must agree on are in the

@@ -18,7 +18,7 @@ import (
 	"github.com/blixard/blixard/rpc/backend"
 	"github.com/blixard/blixard/rpc/client"
 	"github.com/blixard/blixard/vmm/driver/kvm"
-	"github.com/blixard/blixard/vmm/runner"
+	"github.com/blixard/blixard/vmm/executor"
 )
 
 var nodeName = regexp.MustCompile(`^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$`)

@@ -7,7 +7,7 @@
 //	     clock and VMs                       rpc.Server      clients and VMs
 //
 // The node itself (package core) decides, and does no I/O. This package connects it with the
-// real clock, disk (core/bolt), network (rpc, rpc/peer) and hypervisors (vmm/runner).
+// real clock, disk (core/bolt), network (rpc, rpc/peer) and hypervisors (vmm/executor).
 //
 // One process can run several nodes, one after the other, because an init, a join, a promotion or a restore
 // replaces the node without a restart (lifecycle.go). At any time, the daemon is in one of three states:

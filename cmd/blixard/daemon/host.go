@@ -22,10 +22,10 @@ import (
 	"github.com/blixard/blixard/rpc/hostapi"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/bootspec"
+	"github.com/blixard/blixard/vmm/executor"
+	"github.com/blixard/blixard/vmm/executor/migrate"
 	"github.com/blixard/blixard/vmm/guest/agent"
 	"github.com/blixard/blixard/vmm/nix"
-	"github.com/blixard/blixard/vmm/runner"
-	"github.com/blixard/blixard/vmm/runner/migrate"
 	"github.com/blixard/blixard/vmm/shim/shimclient"
 )
 

@@ -16,9 +16,9 @@ import (
 
 	"github.com/blixard/blixard/rpc/api"
 	"github.com/blixard/blixard/vmm/distro"
+	"github.com/blixard/blixard/vmm/executor"
 	"github.com/blixard/blixard/vmm/guest/hostkernel"
 	"github.com/blixard/blixard/vmm/oci"
-	"github.com/blixard/blixard/vmm/runner"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 

@@ -9,7 +9,7 @@ import (
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/rpc/socket"
-	"github.com/blixard/blixard/vmm/runner/isolate"
+	"github.com/blixard/blixard/vmm/executor/isolate"
 )
 
 // openListeners opens the Unix socket, and the port if the node has one. After an error, neither is open.

@@ -15,8 +15,8 @@ import (
 	"github.com/blixard/blixard/rpc/backend"
 	"github.com/blixard/blixard/rpc/hostapi"
 	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/vmm/executor"
 	"github.com/blixard/blixard/vmm/nix"
-	"github.com/blixard/blixard/vmm/runner"
 	"github.com/blixard/blixard/vmm/shim/lease"
 )
 

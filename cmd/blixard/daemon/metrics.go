@@ -18,7 +18,7 @@ import (
 	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/rpc/backend"
 	"github.com/blixard/blixard/vmm/bootspec"
-	"github.com/blixard/blixard/vmm/runner"
+	"github.com/blixard/blixard/vmm/executor"
 )
 
 // metrics serves /metrics in Prometheus's text format. Except for those in eventMetrics, values are read

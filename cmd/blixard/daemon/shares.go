@@ -9,7 +9,7 @@ import (
 	"github.com/blixard/blixard/rpc/backend"
 	"github.com/blixard/blixard/rpc/gate"
 	"github.com/blixard/blixard/rpc/socket"
-	"github.com/blixard/blixard/vmm/runner/isolate"
+	"github.com/blixard/blixard/vmm/executor/isolate"
 	"github.com/blixard/blixard/vmm/shim"
 )
 

@@ -10,7 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
-	"github.com/blixard/blixard/vmm/runner"
+	"github.com/blixard/blixard/vmm/executor"
 )
 
 const kib = 1 << 10

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/blixard/blixard/rpc/hostapi"
-	"github.com/blixard/blixard/vmm/runner"
+	"github.com/blixard/blixard/vmm/executor"
 )
 
 func TestHistoryKeepsAnHourAndForgetsEndedVMs(t *testing.T) {

@@ -19,7 +19,7 @@ import (
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
-	"github.com/blixard/blixard/vmm/runner/isolate/cgroup"
+	"github.com/blixard/blixard/vmm/executor/isolate/cgroup"
 	"github.com/blixard/blixard/vmm/testtier"
 )
 

@@ -12,7 +12,7 @@ import (
 	"testing"
 
 	"github.com/blixard/blixard/vmm/driver/fakevmm"
-	"github.com/blixard/blixard/vmm/runner/isolate/cgroup"
+	"github.com/blixard/blixard/vmm/executor/isolate/cgroup"
 	"github.com/blixard/blixard/vmm/testtier"
 )
 

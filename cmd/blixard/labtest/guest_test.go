@@ -162,7 +162,7 @@ func testReboot(m machine) {
 	m.t.Run("user", func(t *testing.T) { check(user.within(t), "qemu") })
 }
 
-// The conformance suite of vmm/runner passes with real guests under KVM.
+// The conformance suite of vmm/executor passes with real guests under KVM.
 func testConformance(m machine) {
 	m.ensurePackage()
 	m.run(apt + "install e2fsprogs >/tmp/apt.log; cp -u /lab/executor.test /lab/cache/* /var/tmp/")

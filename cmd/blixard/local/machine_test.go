@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/blixard/blixard/cmd/blixard/cli/session"
+	"github.com/blixard/blixard/cmd/blixard/cli/cmdclient"
 )
 
 func TestStartPolicies(t *testing.T) {

@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/blixard/blixard/cmd/blixard/cli/session"
+	"github.com/blixard/blixard/cmd/blixard/cli/cmdclient"
 )
 
 func TestSettingsPassOnNoSecretOfTheCommand(t *testing.T) {

@@ -33,7 +33,7 @@ var Plants = []Plant{
 	},
 	{
 		Name: "executor-keeps-cgroups", Judge: RecoveryJudge, Faults: "kill-shim",
-		file: "vmm/runner/remove.go",
+		file: "vmm/executor/remove.go",
 		code: "v.removeCgroup()",
 		bug:  "error(nil)",
 	},

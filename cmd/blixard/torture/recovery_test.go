@@ -13,7 +13,7 @@ import (
 
 	"github.com/blixard/blixard/cmd/blixard/torture"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
-	"github.com/blixard/blixard/vmm/runner/isolate/cgroup"
+	"github.com/blixard/blixard/vmm/executor/isolate/cgroup"
 )
 
 // addProblem gives the judge of the recovery a violation.

@@ -1,5 +1,5 @@
 # The VM's permanent SSH host key. Before each start, the host writes it to a read-only
-# disk (vmm/runner/hostkey.go). A guest that configures other keys keeps them.
+# disk (vmm/executor/hostkey.go). A guest that configures other keys keeps them.
 # A guest that can't mount the disk boots without the key.
 { config, lib, options, ... }:
 let

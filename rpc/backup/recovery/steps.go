@@ -16,7 +16,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/backend"
-	"github.com/blixard/blixard/rpc/backup/fill"
+	"github.com/blixard/blixard/rpc/backup/populate"
 	"github.com/blixard/blixard/rpc/backup/restic"
 	"github.com/blixard/blixard/rpc/gate"
 )

@@ -14,7 +14,7 @@ import (
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/backend"
 	"github.com/blixard/blixard/rpc/backup"
-	"github.com/blixard/blixard/rpc/backup/fill"
+	"github.com/blixard/blixard/rpc/backup/populate"
 	"github.com/blixard/blixard/rpc/backup/restic"
 	"github.com/blixard/blixard/rpc/gate"
 	"github.com/blixard/blixard/rpc/hostapi"

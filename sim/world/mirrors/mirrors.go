@@ -1,5 +1,5 @@
 // Package mirrors is the part of a simulated host that keeps the copies of replicated volumes. The package follows the orders
-// as vmm/runner does, and runs the block servers of package blocks.
+// as vmm/executor does, and runs the block servers of package blocks.
 //
 // The receiver of a mirror, and a session without a guest, end with the daemon. The session of a guest survives it,
 // and is frozen with its guest.

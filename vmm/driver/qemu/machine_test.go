@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"github.com/blixard/blixard/vmm/driver/drivertest"
-	"github.com/blixard/blixard/vmm/runner/migrate"
+	"github.com/blixard/blixard/vmm/executor/migrate"
 )
 
 func TestMigrationRequiresMatchingShape(t *testing.T) {

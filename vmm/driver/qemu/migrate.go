@@ -8,7 +8,7 @@ import (
 
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/driver/qmp"
-	"github.com/blixard/blixard/vmm/runner/migrate"
+	"github.com/blixard/blixard/vmm/executor/migrate"
 )
 
 // This file implements live migration for QEMU. The QMP command cont could create a second instance of the guest

@@ -17,8 +17,8 @@ import (
 
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/driver/qmp"
+	"github.com/blixard/blixard/vmm/executor/isolate"
 	"github.com/blixard/blixard/vmm/guest/agent"
-	"github.com/blixard/blixard/vmm/runner/isolate"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/storage/templates"
 )

@@ -10,9 +10,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/blixard/blixard/cmd/blixard/cli/cmdclient"
+	"github.com/blixard/blixard/cmd/blixard/cli/cmdclient/contexts"
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
-	"github.com/blixard/blixard/cmd/blixard/cli/session"
-	"github.com/blixard/blixard/cmd/blixard/cli/session/contexts"
 	"github.com/blixard/blixard/rpc/mtls"
 )
 

@@ -3,7 +3,7 @@ package deploy
 import (
 	"slices"
 
-	"github.com/blixard/blixard/cmd/blixard/cli/session"
+	"github.com/blixard/blixard/cmd/blixard/cli/cmdclient"
 	"github.com/blixard/blixard/core/access"
 	"github.com/blixard/blixard/rpc/deploy"
 	"github.com/blixard/blixard/rpc/deploy/rollout"

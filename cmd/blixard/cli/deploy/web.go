@@ -5,8 +5,8 @@ import (
 	"io"
 	"slices"
 
+	"github.com/blixard/blixard/cmd/blixard/cli/cmdclient"
 	"github.com/blixard/blixard/cmd/blixard/cli/deploy/project"
-	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	webv1 "github.com/blixard/blixard/proto/blixard/web/v1"

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/blixard/blixard/cmd/blixard/cli/session"
+	"github.com/blixard/blixard/cmd/blixard/cli/cmdclient"
 	webv1 "github.com/blixard/blixard/proto/blixard/web/v1"
 	"github.com/blixard/blixard/rpc/rpctest"
 )

@@ -4,8 +4,8 @@ import (
 	"context"
 	"strings"
 
+	"github.com/blixard/blixard/cmd/blixard/cli/cmdclient"
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
-	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/cmd/blixard/local/doctor"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"

@@ -4,7 +4,7 @@ import (
 	"fmt"
 
 	"github.com/blixard/blixard/cmd/blixard/cli/cluster"
-	"github.com/blixard/blixard/cmd/blixard/cli/session"
+	"github.com/blixard/blixard/cmd/blixard/cli/cmdclient"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/resource"
 )

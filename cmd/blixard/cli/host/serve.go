@@ -10,15 +10,15 @@ import (
 
 	"github.com/alecthomas/kong"
 
+	"github.com/blixard/blixard/cmd/blixard/cli/cmdclient"
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
-	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	"github.com/blixard/blixard/cmd/blixard/daemon"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/cmd/blixard/local"
 	"github.com/blixard/blixard/cmd/blixard/version"
 	"github.com/blixard/blixard/rpc/deploy/specfile"
 	"github.com/blixard/blixard/vmm/driver/kvm"
-	"github.com/blixard/blixard/vmm/runner"
+	"github.com/blixard/blixard/vmm/executor"
 )
 
 // ServeCmd is 'blixard serve'. A flag overrides the environment, which overrides the configuration file.

@@ -1,8 +1,8 @@
 package storage
 
 import (
+	"github.com/blixard/blixard/cmd/blixard/cli/cmdclient"
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
-	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 

@@ -3,7 +3,7 @@ package vm
 import (
 	"connectrpc.com/connect"
 
-	"github.com/blixard/blixard/cmd/blixard/cli/session"
+	"github.com/blixard/blixard/cmd/blixard/cli/cmdclient"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 

@@ -12,9 +12,9 @@ import (
 
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/vocab"
+	"github.com/blixard/blixard/vmm/executor"
 	"github.com/blixard/blixard/vmm/network/kernel"
 	"github.com/blixard/blixard/vmm/network/ruleset"
-	"github.com/blixard/blixard/vmm/runner"
 )
 
 const onlyUfwSaves = " (only ufw keeps that after a reboot)"

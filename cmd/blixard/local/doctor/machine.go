@@ -19,8 +19,8 @@ import (
 	"github.com/blixard/blixard/vmm/distro"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/driver/kvm"
+	"github.com/blixard/blixard/vmm/executor/isolate/cgroup"
 	"github.com/blixard/blixard/vmm/guest/hostkernel"
-	"github.com/blixard/blixard/vmm/runner/isolate/cgroup"
 	"github.com/blixard/blixard/vmm/storage/ext4"
 )
 

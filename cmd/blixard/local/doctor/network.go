@@ -6,8 +6,8 @@ import (
 	"os/exec"
 	"strings"
 
+	"github.com/blixard/blixard/vmm/executor"
 	"github.com/blixard/blixard/vmm/network/kernel"
-	"github.com/blixard/blixard/vmm/runner"
 )
 
 func (d doctor) networkMode() executor.NetworkMode {

@@ -27,8 +27,8 @@ var groups = []struct{ name, dirs string }{
 	{"the node and its state", "core"},
 	{"the rules of the state", "core/access core/backup core/copies core/index core/member core/network core/placement core/record " +
 		"core/schedule core/sorted core/text core/vmspec"},
-	{"the executor", "vmm/runner"},
-	{"the parts of a host", "vmm vmm/runner/isolate vmm/runner/migrate"},
+	{"the executor", "vmm/executor"},
+	{"the parts of a host", "vmm vmm/executor/isolate vmm/executor/migrate"},
 	{"foundations", "nixflake proto vmm/distro vmm/durable vmm/mark vmm/testtier"},
 }
 
@@ -62,7 +62,7 @@ var forbiddenImports = []struct{ from, to, except, reason string }{
 		reason: "the agent in users' VMs has no test behaviour",
 	},
 	{
-		from:   "cmd/* rpc rpc/* sim sim/* core core/* vmm/runner/*",
+		from:   "cmd/* rpc rpc/* sim sim/* core core/* vmm/executor/*",
 		to:     "vmm/driver/cloudhv vmm/driver/firecracker vmm/driver/microvm vmm/driver/process vmm/driver/qemu",
 		reason: "only the executor chooses a driver",
 	},
@@ -111,7 +111,7 @@ func groupOf(t *testing.T, path string) int {
 			}
 		}
 	}
-	t.Fatalf("%s is in no group: add it to core/laws_test.go", path)
+	t.Fatalf("%s is in no group: add it to core/import_rules_test.go", path)
 	return 0
 }
 

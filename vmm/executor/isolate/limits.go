@@ -5,7 +5,7 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/bootspec"
-	"github.com/blixard/blixard/vmm/runner/isolate/cgroup"
+	"github.com/blixard/blixard/vmm/executor/isolate/cgroup"
 )
 
 // These allowances for the hypervisor are added to the resources in a VM's spec. The limits contain

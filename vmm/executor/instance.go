@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/blixard/blixard/vmm/driver"
-	"github.com/blixard/blixard/vmm/runner/migrate"
+	"github.com/blixard/blixard/vmm/executor/migrate"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/shimclient"
 )

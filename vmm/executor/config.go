@@ -18,8 +18,8 @@ import (
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver/kvm"
 	"github.com/blixard/blixard/vmm/driver/microvm"
+	"github.com/blixard/blixard/vmm/executor/migrate"
 	"github.com/blixard/blixard/vmm/guest/guestconn"
-	"github.com/blixard/blixard/vmm/runner/migrate"
 	"github.com/blixard/blixard/vmm/shim/shimclient"
 	"github.com/blixard/blixard/vmm/storage/artifact"
 )

@@ -3,7 +3,7 @@ package cmdclient
 import (
 	"slices"
 
-	"github.com/blixard/blixard/cmd/blixard/cli/session/contexts"
+	"github.com/blixard/blixard/cmd/blixard/cli/cmdclient/contexts"
 	"github.com/blixard/blixard/rpc/mtls"
 )
 

@@ -12,7 +12,7 @@ import (
 )
 
 // A VM waits for those entries of start_after that are on their way to their condition. It does not wait for one that
-// will not get there without a user. The host limits the time: see vmm/turn.go.
+// will not get there without a user. The host limits the time: see vmm/dependencies.go.
 
 // maxDependencyVMs limits the VMs that one search of the dependencies reads.
 const maxDependencyVMs = 4096

@@ -6,7 +6,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// This file tells hosts when the dependencies of a VM let it start: see vmm/turn.go. Nothing of it is stored.
+// This file tells hosts when the dependencies of a VM let it start: see vmm/dependencies.go. Nothing of it is stored.
 
 // trackDependencyWait keeps the list for Sync.starting. A new entry is sent at once, so that a VM whose dependencies run
 // waits only for one round trip.

@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/blixard/blixard/vmm/runner/isolate/cgroup"
+	"github.com/blixard/blixard/vmm/executor/isolate/cgroup"
 	"github.com/blixard/blixard/vmm/shim/shimproc"
 )
 

@@ -12,7 +12,7 @@ import (
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/durable"
-	"github.com/blixard/blixard/vmm/runner/migrate"
+	"github.com/blixard/blixard/vmm/executor/migrate"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/storage"
 )

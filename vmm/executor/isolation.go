@@ -5,8 +5,8 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
-	"github.com/blixard/blixard/vmm/runner/isolate"
-	"github.com/blixard/blixard/vmm/runner/isolate/cgroup"
+	"github.com/blixard/blixard/vmm/executor/isolate"
+	"github.com/blixard/blixard/vmm/executor/isolate/cgroup"
 )
 
 // setUpIsolation sets up cgroups and users for VMs, and returns which of them are available.

@@ -6,7 +6,7 @@ import (
 	"github.com/blixard/blixard/vmm/mark"
 )
 
-// While Raft searches for the end of a follower's log, it repeats its append for each answer to a heartbeat. A follower
+// While Raft searches for the end of a follower's log, it repeats its append for each answer to a Raft heartbeat. A follower
 // that has fallen behind answers many heartbeats at once, and would get up to Limits.BatchBytes for each. That work
 // keeps it behind. So only the first such append has entries. An empty one finds the end of the log just as well.
 

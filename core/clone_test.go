@@ -6,7 +6,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// heartbeatFromBoot sends the leader a Sync from the given boot of a host.
+// heartbeatFromBoot sends the leader a heartbeat from the given boot of a host.
 func (v *testCluster) heartbeatFromBoot(id uint64, boot string) {
 	leader := v.nodes[1].node.Status().Leader
 	v.stepNode(leader, Receive{Envelope: &logv1.Envelope{
@@ -25,7 +25,7 @@ func (v *testCluster) eventsOfType(kind string) (list []*logv1.Event) {
 	return list
 }
 
-// Two boots of one host that sync alternately are two machines. The second is refused, with one
+// Two boots of one host that send heartbeats alternately are two machines. The second is refused, with one
 // event. A reboot is not mistaken for a clone.
 func TestClonedHostIsRefusedWithEvent(t *testing.T) {
 	v := newThreeNodes(t)
@@ -49,7 +49,7 @@ func TestClonedHostIsRefusedWithEvent(t *testing.T) {
 	}
 
 	other := v.nodeIDs()[1]
-	v.cut[other] = true // a reboot: the first boot stops syncing
+	v.cut[other] = true // a reboot: the first boot stops sending heartbeats
 	for range 10 {
 		v.heartbeatFromBoot(other, "the next boot")
 		v.runFor(second)

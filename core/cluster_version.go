@@ -7,15 +7,15 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// A cluster is upgraded node by node. Every message carries the highest level that its sender
-// supports, and the leader records changes in the state. Apply raises the cluster's level once all
+// A cluster is upgraded node by node. Every message carries the highest cluster version that its sender
+// supports, and the leader records changes in the state. Apply raises the cluster version once all
 // members support it. Until then, newer binaries behave like older ones.
 
-// ErrBehind means that the server's binary does not support the cluster's level. The server stops
+// ErrBehind means that the server's binary does not support the cluster version. The server stops
 // applying entries, because its state could diverge.
 var ErrBehind = cluster.ErrBehind
 
-// checkClusterVersion returns an error that wraps ErrBehind if this binary does not support the level of a state.
+// checkClusterVersion returns an error that wraps ErrBehind if this binary does not support the cluster version of a state.
 func (s *server) checkClusterVersion(state *cluster.State) error {
 	if version := state.Settings().GetClusterVersion(); version > s.cfg.MaxClusterVersion {
 		why := fmt.Sprintf("the cluster is at level %d, and this version of Blixard supports only %d", version, s.cfg.MaxClusterVersion)
@@ -24,7 +24,7 @@ func (s *server) checkClusterVersion(state *cluster.State) error {
 	return nil
 }
 
-// recordMaxClusterVersion proposes the level that a node supports, if the state has another one.
+// recordMaxClusterVersion proposes the maximum cluster version that a node supports, if the state has another one.
 func (l *leader) recordMaxClusterVersion(id uint64, version uint32) {
 	node := l.state.Node(id)
 	if node == nil || version == 0 || node.MaxClusterVersion == version {

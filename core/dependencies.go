@@ -8,7 +8,7 @@ import (
 
 // This file tells hosts when the dependencies of a VM let it start: see vmm/dependencies.go. Nothing of it is stored.
 
-// trackDependencyWait keeps the list for Sync.starting. A new entry is sent at once, so that a VM whose dependencies run
+// trackDependencyWait keeps the list for Heartbeat.starting. A new entry is sent at once, so that a VM whose dependencies run
 // waits only for one round trip.
 func (h *host) trackDependencyWait(uid string, waits bool) {
 	before := len(h.starting)
@@ -18,7 +18,7 @@ func (h *host) trackDependencyWait(uid string, waits bool) {
 	}
 }
 
-// takeDependencyStatuses passes on the turns in the answer to a Sync that was sent at askedAt.
+// takeDependencyStatuses passes on the dependency statuses in the answer to a heartbeat that was sent at askedAt.
 func (h *host) takeDependencyStatuses(grant *logv1.Grant, askedAt int64) {
 	for _, status := range grant.Dependencies {
 		if unit := h.units[status.Uid]; unit != nil {
@@ -28,7 +28,7 @@ func (h *host) takeDependencyStatuses(grant *logv1.Grant, askedAt int64) {
 	}
 }
 
-// lastReport is what the newest Sync of a host shows about its guests.
+// lastReport is what the newest heartbeat of a host shows about its guests.
 type lastReport struct {
 	at           int64
 	epoch        uint64 // 0 if the host had no lease, so that its guests may be suspended or unreported
@@ -55,7 +55,7 @@ func (l *leader) hasCurrentStatus(vm *logv1.VM) bool {
 	return !slices.ContainsFunc(view.lastReport.observations, isUnrecorded)
 }
 
-// dependencyStatusesFor returns Grant.turns. A host is not trusted, so it gets one answer for each VM, and only for its own.
+// dependencyStatusesFor returns Grant.dependencies. A host is not trusted, so it gets one answer for each VM, and only for its own.
 func (l *leader) dependencyStatusesFor(heartbeat *logv1.Heartbeat) (statuses []*logv1.DependencyStatus) {
 	previous := ""
 	for _, uid := range heartbeat.Starting {

@@ -125,14 +125,14 @@ func Found(id Identity, f Founding, now Time) (Batch, error) {
 	return firstBatch(id, state), nil
 }
 
-// asServer returns the operation that adds this node as a server that supports a level.
+// asServer returns the operation that adds this node as a server that supports a cluster version.
 func (id Identity) asServer(version uint32) *logv1.AddNodeOp {
 	return &logv1.AddNodeOp{Name: id.Name, Address: id.Address, Server: true, Host: id.Host, MaxClusterVersion: version, Key: id.Key}
 }
 
 // Restoring has the options of Restore.
 type Restoring struct {
-	// MaxClusterVersion is the highest level that the node supports.
+	// MaxClusterVersion is the highest cluster version that the node supports.
 	MaxClusterVersion uint32
 	// LocalUser and Proof are those of RestoreOp.
 	LocalUser string

@@ -7,7 +7,7 @@
 //	Tick       │   server (a Raft voter)           host (runs VMs)    │   Write
 //	Receive    │  ┌────────────────────────┐      ┌─────────────────┐ │   Messages
 //	Request  ──►  │ raft ► Apply ► replies │      │ Units ► Plan    │ ├─► Actions
-//	Wrote      │  │ leader: fences, grants │ Sync │ leases, reports │ │   Replies
+//	Wrote      │  │ leader: fences, grants │      │ leases, reports │ │   Replies
 //	Observed   │  └────────────────────────┘◄────►└─────────────────┘ │
 //	           └──────────────────────────────────────────────────────┘
 //
@@ -16,7 +16,7 @@
 // daemon feeds it from an inbox, and the simulator from a queue of events.
 //
 // A node is a server, a host, or both. Even within one node, the two parts communicate by the
-// messages that they would exchange over the network. The host sends a Sync, and the leader answers
+// messages that they would exchange over the network. The host sends a heartbeat, and the leader answers
 // with a Grant. A host never reads assignments or leases from the state of its local server.
 //
 // # Disk writes
@@ -24,7 +24,7 @@
 // At most one batch is in flight. During the write, Raft still gets messages and ticks, but its next
 // Ready waits. All work that accumulates goes into the next batch, which makes commits cheap under
 // load. A leader also holds back the commands of clients until the previous ones are committed.
-// Only heartbeats and renewals of leases pass a write that is slow.
+// Only Raft heartbeats and renewals of leases pass a write that is slow.
 //
 // A batch contains log entries, the hard state, and a bounded part of the applied state with its
 // index. A restart therefore loads the state and replays only the tail of the log. Votes,
@@ -36,7 +36,7 @@
 // A host holds its leases in an epoch, which belongs to one boot of its machine:
 //
 //	host                                    leader
-//	sends a Sync, and notes the time   ──►  confirms its leadership with a quorum
+//	sends a heartbeat, notes the time  ──►  confirms its leadership with a quorum
 //	extends its leases from that time  ◄──  sends a Grant, and notes the time
 //	gets no more Grants: its VMs end        waits for the window, then proposes a fence
 //
@@ -44,8 +44,8 @@
 // lease, by the kill time and the drift of both clocks. So a VM has ended before a fence lets it
 // start elsewhere. An expired lease is never extended: the host needs a new epoch.
 //
-// To read the protocol, begin with host_heartbeat.go, and follow the Sync to granter.go. The Grant returns in
-// host_grant.go, and host_lease.go extends the leases. Without Syncs, fence.go ends the epoch.
+// To read the protocol, begin with host_heartbeat.go, and follow the heartbeat to granter.go. The Grant returns in
+// host_grant.go, and host_lease.go extends the leases. Without heartbeats, fence.go ends the epoch.
 //
 // # Files
 //
@@ -60,7 +60,8 @@
 //	leader.go, migration.go       the duties of a leader
 //	granter.go, fence.go          the leader's side of leases: Grants, and the end of an epoch
 //	host.go, host_disk.go         the VMs of a host, and the faults of its disk
-//	host_sync.go, host_grant.go   a host's Syncs, and the orders in the answers
+//	host_heartbeat.go             a host's heartbeats
+//	host_grant.go                 the desired state in the answers
 //	host_lease.go                 the host's side of leases
 //	network.go, withdrawal.go     the network table on its way to the hosts
 //	shutdown.go                   the orderly shutdown of the machine

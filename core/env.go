@@ -40,7 +40,7 @@ type Network interface {
 	Send(Message)
 }
 
-// Hypervisor carries out the VM manager's orders on this host, at least once
+// Hypervisor carries out the VM manager's actions on this host, at least once
 // each, in order for each VM.
 type Hypervisor interface {
 	Do(vmm.Action)

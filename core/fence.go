@@ -18,7 +18,7 @@ import (
 //
 // The window alone makes a fence safe. All other conditions only postpone it, because a fence ends the host's suspended VMs.
 
-// silentAfterRenewals is the number of renewal intervals without a Sync after which a host is silent.
+// silentAfterRenewals is the number of renewal intervals without a heartbeat after which a host is silent.
 const silentAfterRenewals = 3
 
 const (
@@ -34,7 +34,7 @@ const (
 	longWindow  = true
 )
 
-// checkHost marks a host that has stopped syncing as suspect, and fences it when that is safe and certainly needed.
+// checkHost marks a host that has stopped sending heartbeats as suspect, and fences it when that is safe and certainly needed.
 // Other hosts that may be fenced are left to fenceAwaitedHost.
 func (l *leader) checkHost(node *logv1.Node) {
 	view := l.viewOfHost(node.Id)
@@ -48,7 +48,7 @@ func (l *leader) checkHost(node *logv1.Node) {
 	}
 
 	// An operator's confirmation that the machine is off replaces the window. The operator may have
-	// confirmed the wrong machine, so the Syncs must have stopped too.
+	// confirmed the wrong machine, so the heartbeats must have stopped too.
 	isOwnerSilent := l.now.Boot-max(view.ownerHeartbeatAt, view.grantedAt) >= l.maxSilence(view)
 	mark.ReachIf(host.Off && !isOwnerSilent, "leases: a host that was declared off still syncs")
 	if host.Off && isOwnerSilent {
@@ -81,7 +81,7 @@ func (l *leader) checkHost(node *logv1.Node) {
 	}
 }
 
-// maxSilence returns the time without a Sync after which a host is silent. The host may still renew at the interval of its last Grant.
+// maxSilence returns the time without a heartbeat after which a host is silent. The host may still renew at the interval of its last Grant.
 func (l *leader) maxSilence(view *hostView) int64 {
 	interval := int64(max(l.state.Settings().GetRenewMs(), view.renewMs)) * milli
 	return silentAfterRenewals * interval
@@ -97,7 +97,7 @@ func (v *hostView) needsFenceAnyway(node *logv1.Node) bool {
 	return node.Lost || hasNewBoot || isBeingFenced
 }
 
-// isNewlySilent reports whether a host has stopped syncing, and the state lacks a record of that.
+// isNewlySilent reports whether a host has stopped sending heartbeats, and the state lacks a record of that.
 func (l *leader) isNewlySilent(view *hostView, node *logv1.Node) bool {
 	host := node.Host
 	isWatched := hasActiveEpoch(node) || node.Lost || host.RefusedBoot != ""
@@ -122,7 +122,7 @@ func (l *leader) awaitsSparing(view *hostView, node *logv1.Node) bool {
 	return l.isMissingSinceOutage(view, node) && node.Host.LivenessRevision <= l.electedIndex
 }
 
-// isMissingSinceOutage reports whether this leader's election was the return of the quorum, and a host with leases has not synced since.
+// isMissingSinceOutage reports whether this leader's election was the return of the quorum, and a host with leases is silent since.
 func (l *leader) isMissingSinceOutage(view *hostView, node *logv1.Node) bool {
 	return l.outage.lackedQuorum && holdsLeases(node) && view.lastHeartbeatAt == l.electedAt
 }
@@ -136,7 +136,7 @@ func (l *leader) mayBeFenced(view *hostView, node *logv1.Node) bool {
 		return true
 	}
 
-	// A Sync that has just arrived gets its Grant.
+	// A heartbeat that has just arrived gets its Grant.
 	isSilent := l.now.Boot-view.lastHeartbeatAt >= l.maxSilence(view)
 	if !isSilent || l.awaitsSparing(view, node) {
 		return false
@@ -151,7 +151,7 @@ func (l *leader) mayBeFenced(view *hostView, node *logv1.Node) bool {
 	return l.hasWindowPassed(view, node, shortWindow)
 }
 
-// isStarved reports whether the Syncs of a host have long shown that no Grant reaches it. Each Grant restarts the
+// isStarved reports whether the heartbeats of a host have long shown that no Grant reaches it. Each Grant restarts the
 // window, so the leader has to withhold them before it can fence this host.
 func (l *leader) isStarved(view *hostView, node *logv1.Node) bool {
 	sendsHeartbeats := l.now.Boot-view.ownerHeartbeatAt < l.maxSilence(view)
@@ -188,7 +188,7 @@ func (l *leader) noteNewEpoch(view *hostView, epoch uint64) {
 	view.grantedAt = l.now.Boot
 	view.lapsedAt = 0
 	view.ownerHeartbeatAt = view.anyHeartbeatAt                           // otherwise the boot that has got the epoch would still count as a new one
-	view.lastHeartbeatAt = max(view.lastHeartbeatAt, view.anyHeartbeatAt) // the Syncs of a new boot did not count before its epoch
+	view.lastHeartbeatAt = max(view.lastHeartbeatAt, view.anyHeartbeatAt) // the heartbeats of a new boot did not count before its epoch
 }
 
 // hasWindowPassed reports whether the host got no grant for its whole fencing window. LeastWindow is
@@ -212,11 +212,11 @@ func (l *leader) proposeFence(view *hostView, node *logv1.Node, op *logv1.FenceO
 	l.propose(&logv1.Command{Op: &logv1.Command_Fence{Fence: op}})
 }
 
-// countsAsResponding reports whether the state lacks a record that a host has stopped syncing. A host that
+// countsAsResponding reports whether the state lacks a record that a host has stopped sending heartbeats. A host that
 // gets no Grants is suspect although it responds.
 func countsAsResponding(host *logv1.HostState) bool { return !host.Suspect || host.Lapsed }
 
-// proposeSuspect proposes that a host has stopped syncing.
+// proposeSuspect proposes that a host has stopped sending heartbeats.
 func (l *leader) proposeSuspect(view *hostView, node *logv1.Node) {
 	view.livenessProposedAt = l.now.Boot
 	op := &logv1.SuspectOp{NodeId: node.Id, Epoch: node.Host.Epoch, Suspect: true}

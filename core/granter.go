@@ -16,12 +16,12 @@ import (
 
 // This file is the leader's side of the lease protocol. The leader grants a lease only if all of
 // these hold:
-//   - A round that started after the Sync arrived has confirmed the leadership.
+//   - A round that started after the heartbeat arrived has confirmed the leadership.
 //   - The state is applied up to the index of that round. A renewal needs less: see slow_write.go.
-//   - The host's current epoch belongs to the boot that sent the Sync.
+//   - The host's current epoch belongs to the boot that sent the heartbeat.
 //   - The epoch is not fenced, and no fence has been proposed for it.
 
-// handleHeartbeat processes a host's reports, and queues the Sync for the next round if it needs an
+// handleHeartbeat processes a host's reports, and queues the heartbeat for the next round if it needs an
 // answer.
 func (s *server) handleHeartbeat(heartbeat *logv1.Heartbeat) {
 	l := s.leading
@@ -42,7 +42,7 @@ func (s *server) handleHeartbeat(heartbeat *logv1.Heartbeat) {
 	s.rounds.waiting.grants = append(s.rounds.waiting.grants, heartbeat)
 }
 
-// observeHeartbeat notes which boot of a host is running, and proposes what the Sync changes in the state.
+// observeHeartbeat notes which boot of a host is running, and proposes what the heartbeat changes in the state.
 func (l *leader) observeHeartbeat(node *logv1.Node, heartbeat *logv1.Heartbeat) {
 	view := l.viewOfHost(node.Id)
 	view.anyHeartbeatAt = l.now.Boot
@@ -65,7 +65,7 @@ func (l *leader) observeHeartbeat(node *logv1.Node, heartbeat *logv1.Heartbeat) 
 		l.suspectIfRebooted(view, node)
 	}
 
-	// An overtaken Sync has outdated reports.
+	// An overtaken heartbeat has outdated reports.
 	isDuplicate := heartbeat.Nonce == view.newestNonce
 	if view.isOvertaken(heartbeat.Nonce) {
 		mark.Reach("leases: a Sync arrives after a later one")
@@ -74,7 +74,7 @@ func (l *leader) observeHeartbeat(node *logv1.Node, heartbeat *logv1.Heartbeat) 
 	view.newestNonce = heartbeat.Nonce
 	l.noteReport(view, heartbeat)
 
-	// The network may repeat an old Sync, which does not show that the machine is on again.
+	// The network may repeat an old heartbeat, which does not show that the machine is on again.
 	if isDuplicate && node.Host.Off {
 		mark.Reach("leases: a Sync is repeated after its host was declared off")
 		return
@@ -82,7 +82,7 @@ func (l *leader) observeHeartbeat(node *logv1.Node, heartbeat *logv1.Heartbeat) 
 	l.recordHeartbeat(view, node, heartbeat)
 }
 
-// noteLapse updates view.lapsedAt with a Sync of the epoch's owner.
+// noteLapse updates view.lapsedAt with a heartbeat of the epoch's owner.
 func (l *leader) noteLapse(view *hostView, host *logv1.HostState, heartbeat *logv1.Heartbeat) {
 	lacksLease := heartbeat.Lapsed || heartbeat.Epoch != host.Epoch
 	followsSilence := l.now.Boot-view.ownerHeartbeatAt >= l.maxSilence(view)
@@ -103,7 +103,7 @@ func hasActiveEpoch(node *logv1.Node) bool {
 // holdsLeases reports whether a node has an active epoch, and was not removed as lost. node may be nil.
 func holdsLeases(node *logv1.Node) bool { return hasActiveEpoch(node) && !node.Lost }
 
-// isOvertaken reports whether a later Sync of the same daemon has arrived already. A daemon counts its
+// isOvertaken reports whether a later heartbeat of the same daemon has arrived already. A daemon counts its
 // nonces up from a random number, so a nonce far behind the newest one is from another daemon.
 func (v *hostView) isOvertaken(nonce uint64) bool {
 	const maxOvertaken = 1 << 16
@@ -111,7 +111,7 @@ func (v *hostView) isOvertaken(nonce uint64) bool {
 	return behind > 0 && behind < maxOvertaken
 }
 
-// detectClone handles a Sync from a boot that does not own the host's epoch, which is normal for a
+// detectClone handles a heartbeat from a boot that does not own the host's epoch, which is normal for a
 // while after a reboot. If the two boots alternate, they are two machines, and the newcomer is
 // recorded as a clone.
 func (l *leader) detectClone(view *hostView, node *logv1.Node, boot string) {
@@ -138,11 +138,11 @@ func (l *leader) detectClone(view *hostView, node *logv1.Node, boot string) {
 	l.propose(&logv1.Command{Op: &logv1.Command_Clone{Clone: op}})
 }
 
-// suspectIfRebooted marks a host as suspect if the boot that owns its epoch stopped syncing while
+// suspectIfRebooted marks a host as suspect if the boot that owns its epoch stopped sending heartbeats while
 // another boot asks for leases. The host has probably rebooted. A VM placed there now would wait for
 // the next epoch, and count as possibly started by the previous boot.
 func (l *leader) suspectIfRebooted(view *hostView, node *logv1.Node) {
-	// lastHeartbeatAt lacks the Syncs from before a new epoch until checkHost has seen that epoch.
+	// lastHeartbeatAt lacks the heartbeats from before a new epoch until checkHost has seen that epoch.
 	if view.grantEpoch != node.Host.Epoch {
 		return
 	}
@@ -161,7 +161,7 @@ func (l *leader) hasMissedRenewal(contactAt int64) bool {
 	return l.now.Boot-contactAt > interval+interval/2
 }
 
-// recordHeartbeat proposes the entries that a Sync calls for: a new epoch, the end of a
+// recordHeartbeat proposes the entries that a heartbeat calls for: a new epoch, the end of a
 // suspicion, or a report.
 func (l *leader) recordHeartbeat(view *hostView, node *logv1.Node, heartbeat *logv1.Heartbeat) {
 	host := node.Host
@@ -191,7 +191,7 @@ func (l *leader) recordHeartbeat(view *hostView, node *logv1.Node, heartbeat *lo
 	}
 }
 
-// mayBeginEpoch reports whether the sender of a Sync can get an epoch without waiting for a fence.
+// mayBeginEpoch reports whether the sender of a heartbeat can get an epoch without waiting for a fence.
 // An active epoch usually rules that out, because VMs may still run on its leases.
 func (l *leader) mayBeginEpoch(node *logv1.Node, heartbeat *logv1.Heartbeat) bool {
 	if !hasActiveEpoch(node) {
@@ -201,7 +201,7 @@ func (l *leader) mayBeginEpoch(node *logv1.Node, heartbeat *logv1.Heartbeat) boo
 	return hasNoEpoch && !l.state.NeedsFence(node, heartbeat.BootId, heartbeat.Facts.GetMachineIds())
 }
 
-// proposeBoot proposes an epoch for the boot that sent a Sync.
+// proposeBoot proposes an epoch for the boot that sent a heartbeat.
 func (l *leader) proposeBoot(view *hostView, node *logv1.Node, heartbeat *logv1.Heartbeat) {
 	// A boot that is already recorded as refused must not use up the rate limit, or it would starve a
 	// valid boot.
@@ -246,7 +246,7 @@ func (l *leader) recordLiveness(view *hostView, node *logv1.Node) {
 	}
 }
 
-// proposeReport proposes the parts of a Sync that the state lacks.
+// proposeReport proposes the parts of a heartbeat that the state lacks.
 func (l *leader) proposeReport(view *hostView, host *logv1.HostState, heartbeat *logv1.Heartbeat) {
 	// A proposal that was not applied in time may be lost, so its observations count as new again.
 	if view.reportEpoch != heartbeat.Epoch || l.mayProposeAgain(view.reportProposedAt) {
@@ -270,7 +270,7 @@ func (l *leader) proposeReport(view *hostView, host *logv1.HostState, heartbeat 
 	}
 }
 
-// newReport returns the reports of a Sync, without those that the state has, and without the observations
+// newReport returns the reports of a heartbeat, without those that the state has, and without the observations
 // up to knownSequence.
 func (l *leader) newReport(host *logv1.HostState, heartbeat *logv1.Heartbeat, knownSequence uint64) *logv1.HostReportOp {
 	isKnown := func(o *logv1.Observation) bool { return o.Sequence <= knownSequence }
@@ -304,8 +304,8 @@ func changesState(report *logv1.HostReportOp, host *logv1.HostState) bool {
 	return hasVMChanges || hasStorageChanges || hasHostChanges || hasShutdownChanges
 }
 
-// grantOrRefuse answers a Sync whose round is confirmed. By then the state contains every node that
-// was admitted before the Sync was sent, so a missing node has been removed.
+// grantOrRefuse answers a heartbeat whose round is confirmed. By then the state contains every node that
+// was admitted before the heartbeat was sent, so a missing node has been removed.
 func (l *leader) grantOrRefuse(heartbeat *logv1.Heartbeat) {
 	node := l.state.Node(heartbeat.NodeId)
 	host := node.GetHost()
@@ -323,7 +323,7 @@ func (l *leader) grantOrRefuse(heartbeat *logv1.Heartbeat) {
 	l.grantLeases(view, node, heartbeat)
 }
 
-// whyNoLeases returns why the sender of a Sync must not get leases, or "" if it may.
+// whyNoLeases returns why the sender of a heartbeat must not get leases, or "" if it may.
 func (l *leader) whyNoLeases(view *hostView, node *logv1.Node, heartbeat *logv1.Heartbeat) string {
 	// Leases belong to an epoch, so that a fence can end all of them.
 	if !hasActiveEpoch(node) {
@@ -373,11 +373,11 @@ func (l *leader) hashOfCA() []byte {
 	return l.caHash
 }
 
-// grantLeases restarts the host's fencing window, and answers a Sync with all orders that the host lacks.
+// grantLeases restarts the host's fencing window, and answers a heartbeat with all desired state that the host lacks.
 func (l *leader) grantLeases(view *hostView, node *logv1.Node, heartbeat *logv1.Heartbeat) {
 	host := node.Host
 
-	// The window starts before the Grant leaves, but after the host has sent the Sync from which it measures its leases.
+	// The window starts before the Grant leaves, but after the host has sent the heartbeat from which it measures its leases.
 	view.grantedAt = l.now.Boot
 	view.renewMs = l.state.Settings().GetRenewMs()
 
@@ -423,7 +423,7 @@ func (l *leader) grantLeases(view *hostView, node *logv1.Node, heartbeat *logv1.
 	l.answerHeartbeat(heartbeat, grant)
 }
 
-// addDesiredVolumes adds the host's volume orders to a Grant if they are newer than knownRevision, which the host has.
+// addDesiredVolumes adds the host's desired volumes to a Grant if they are newer than knownRevision, which the host has.
 func (l *leader) addDesiredVolumes(view *hostView, grant *logv1.Grant, knownRevision uint64) {
 	if l.state.VolumeRevision(view.id) > knownRevision {
 		grant.VolumeRevision, grant.Volumes = l.state.DesiredVolumes(view.id)
@@ -431,7 +431,7 @@ func (l *leader) addDesiredVolumes(view *hostView, grant *logv1.Grant, knownRevi
 	view.volumeRevision = max(knownRevision, grant.VolumeRevision)
 }
 
-// answerHeartbeat adds the fields that every answer has, and sends the Grant to the sender of the Sync.
+// answerHeartbeat adds the fields that every answer has, and sends the Grant to the sender of the heartbeat.
 func (s *server) answerHeartbeat(heartbeat *logv1.Heartbeat, grant *logv1.Grant) {
 	grant.NodeId = heartbeat.NodeId
 	grant.BootId = heartbeat.BootId
@@ -445,8 +445,8 @@ func (s *server) answerHeartbeat(heartbeat *logv1.Heartbeat, grant *logv1.Grant)
 	s.sendGrant(heartbeat.NodeId, s.answerAddress(heartbeat), grant)
 }
 
-// answerAddress returns where the answer to a Sync goes. The leader prefers the recorded address. A follower
-// prefers the address in the Sync, because a host that has moved must find the leader to have its move recorded.
+// answerAddress returns where the answer to a heartbeat goes. The leader prefers the recorded address. A follower
+// prefers the address in the heartbeat, because a host that has moved must find the leader to have its move recorded.
 func (s *server) answerAddress(heartbeat *logv1.Heartbeat) string {
 	recorded := s.addressOf(heartbeat.NodeId)
 	if s.leading == nil && !runsAsServer(s.state.Node(heartbeat.NodeId)) {
@@ -460,7 +460,7 @@ func (s *server) sendGrant(to uint64, address string, grant *logv1.Grant) {
 	s.sendMessage(Message{To: to, Address: address, Envelope: envelope})
 }
 
-// pushAssignments sends hosts the changes of this step without waiting for their next Sync. A push
+// pushAssignments sends hosts the changes of this step without waiting for their next heartbeat. A push
 // does not extend leases.
 func (l *leader) pushAssignments() {
 	if len(l.changedHosts) == 0 {
@@ -473,7 +473,7 @@ func (l *leader) pushAssignments() {
 	clear(l.changedHosts)
 }
 
-// pushToHost sends a host the assignments that have changed since its last Grant, and the revisions of its other orders.
+// pushToHost sends a host the assignments that have changed since its last Grant, and the revisions of its other desired state.
 func (l *leader) pushToHost(id uint64) {
 	node := l.state.Node(id)
 	if !holdsLeases(node) {

@@ -37,7 +37,7 @@ func (r *rig) grantMessages() []Message {
 	return slices.DeleteFunc(slices.Clone(r.out.Messages), func(m Message) bool { return m.Envelope.GetGrant() == nil })
 }
 
-// answerTo sends a Sync, checks the fields that all answers have, and returns the others.
+// answerTo sends a heartbeat, checks the fields that all answers have, and returns the others.
 func (r *rig) answerTo(m *logv1.Heartbeat) *logv1.Grant {
 	r.Helper()
 	list := r.sendHeartbeat(m).grantMessages()

@@ -11,12 +11,12 @@ import (
 	"github.com/blixard/blixard/vmm/shim"
 )
 
-// host is the part of a node that runs VMs. A host sends Syncs to the leader, takes assignments and
+// host is the part of a node that runs VMs. A host sends heartbeats to the leader, takes assignments and
 // leases from the Grants, and plans each VM with a vmm.Unit. All times are BOOTTIME nanoseconds.
 //
 // Three rules keep it safe:
-//   - Only a Grant extends a lease, and the lease is measured from when the Sync was sent.
-//   - No VM starts before the runner has reported which VMs already run here (hasInventory).
+//   - Only a Grant extends a lease, and the lease is measured from when the heartbeat was sent.
+//   - No VM starts before the executor has reported which VMs already run here (hasInventory).
 //   - No VM is stopped before all assignments have arrived (hasAssignments), unless the host was
 //     removed or shuts down.
 type host struct {
@@ -41,7 +41,7 @@ type host struct {
 
 	// The longer lease for a restart.
 	quorumStops  bool // as in the newest Grant
-	awaitedLease bool // Sync.needs_longer_lease of the last Sync
+	awaitedLease bool // Heartbeat.needs_longer_lease of the last heartbeat
 
 	// The VMs, by uid.
 	units        map[string]*vmm.Unit
@@ -49,17 +49,17 @@ type host struct {
 	lastActionID uint64
 	planContext  vmm.Context
 	suspensions  []InstanceSuspension // for Status
-	starting     []string             // the sorted uids of the VMs that wait for their turn
+	starting     []string             // the sorted uids of the VMs that wait for their dependencies
 
 	// The exchange with the servers.
 	lastNonce          uint64
-	pendingHeartbeats  map[uint64]int64  // send time of each unanswered Sync, by nonce
+	pendingHeartbeats  map[uint64]int64  // send time of each unanswered heartbeat, by nonce
 	oldestNonce        uint64            // oldest nonce that pendingHeartbeats may contain
-	lastHeartbeatAt    int64             // send time of the last Sync
-	lastRenewalAt      int64             // send time of the last Sync that asked for a Grant
-	grantedHeartbeatAt int64             // send time of the newest Sync that was granted
+	lastHeartbeatAt    int64             // send time of the last heartbeat
+	lastRenewalAt      int64             // send time of the last heartbeat that asked for a Grant
+	grantedHeartbeatAt int64             // send time of the newest heartbeat that was granted
 	lastGrantAt        int64             // when the last Grant arrived
-	grantedTime        access.LeaderTime // in the answer to that Sync
+	grantedTime        access.LeaderTime // in the answer to that heartbeat
 	grantedCAHash      []byte            // in the same answer
 	leaderHint         uint64            // id of the presumed leader, or 0
 	lastRenewalTo      uint64            // id of the server that got the last renewal
@@ -74,23 +74,23 @@ type host struct {
 	prepareRevision         uint64                        // of the list of Nix runners to prepare
 	prepared                []*logv1.Prepared             // the runners of that list that are ready
 	volumes                 *logv1.VolumeInventory        // volumes on this host; nil until first reported
-	volumeRevision          uint64                        // of the last volume orders received
+	volumeRevision          uint64                        // of the last desired volumes received
 	snapshotRevision        uint64                        // of the last list of snapshots to keep
-	appliedSnapshotRevision uint64                        // of the last such list that the runner has applied
+	appliedSnapshotRevision uint64                        // of the last such list that the executor has applied
 	missingSnapshots        []string                      // snapshots of that list that are not on this host
-	reachable               []uint64                      // the machines that have answered a Knock since the last Sync
+	reachable               []uint64                      // the machines that have answered a machine probe since the last heartbeat
 	hasUnsent               bool                          // an observation has not been sent yet
 	needsGrant              bool                          // ask for a Grant before the next renewal is due
 	lastAnswer
 }
 
-// inventory is what the runner has found at its start, besides VMs and volumes.
+// inventory is what the executor has found at its start, besides VMs and volumes.
 type inventory struct {
 	hasInventory   bool
 	inheritedPages []shim.Page // lease pages left by the previous daemon
 }
 
-// lastAnswer describes the newest answer to a Sync.
+// lastAnswer describes the newest answer to a heartbeat.
 type lastAnswer struct {
 	refused      bool
 	refusal      string // the reason
@@ -103,11 +103,11 @@ const (
 	defaultRenew = 800 * milli
 	// retriesPerRenewal is how much more often a host asks while its renewal is overdue.
 	retriesPerRenewal = 4
-	// minHeartbeatInterval limits the rate of Syncs between renewals.
+	// minHeartbeatInterval limits the rate of heartbeats between renewals.
 	minHeartbeatInterval = 50 * milli
-	// refusedRetryInterval is the time between Syncs after a refusal.
+	// refusedRetryInterval is the time between heartbeats after a refusal.
 	refusedRetryInterval = 500 * milli
-	// heartbeatTimeout is how long a host accepts the answer to a Sync.
+	// heartbeatTimeout is how long a host accepts the answer to a heartbeat.
 	heartbeatTimeout = 60 * second
 	// renewalsPerLease is the least number of renewals during one lease.
 	renewalsPerLease = 3
@@ -126,7 +126,7 @@ func newHost(n *Node) *host {
 		oldestNonce:       n.cfg.Seed,
 		sequence:          uint64(n.now.Boot),
 
-		// The first Sync is due at once.
+		// The first heartbeat is due at once.
 		lastHeartbeatAt: n.now.Boot - defaultRenew,
 		lastRenewalAt:   n.now.Boot - defaultRenew,
 	}
@@ -139,7 +139,7 @@ func newHost(n *Node) *host {
 	return h
 }
 
-// handleObserved stores the runner's observations, and plans the VMs that they concern.
+// handleObserved stores the executor's observations, and plans the VMs that they concern.
 func (h *host) handleObserved(observed Observed) {
 	h.storeHostReports(observed)
 
@@ -151,7 +151,7 @@ func (h *host) handleObserved(observed Observed) {
 	h.updateUnits(observed)
 }
 
-// storeHostReports keeps the observations that are not about a single VM for the next Sync.
+// storeHostReports keeps the observations that are not about a single VM for the next heartbeat.
 func (h *host) storeHostReports(observed Observed) {
 	if observed.Facts != nil {
 		h.facts = observed.Facts
@@ -309,7 +309,7 @@ func (h *host) shimIdentity() shim.Host {
 	return shim.Host{ID: strconv.FormatUint(h.id.ID, 10), Generation: h.id.Generation, Boot: h.cfg.BootID, Epoch: h.epoch}
 }
 
-// queueObservation gives o a sequence number and queues it for the next Sync, unless it equals the
+// queueObservation gives o a sequence number and queues it for the next heartbeat, unless it equals the
 // VM's previous observation.
 func (h *host) queueObservation(o *logv1.Observation) {
 	if old := h.observations[o.Uid]; old != nil {

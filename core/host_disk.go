@@ -9,12 +9,12 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// The runner can't list its volumes while their disk hangs, and it does not know that a paused guest waits for one
-// of them. So the host adds these two faults to the runner's newest inventory, and also the results of its disk tests.
+// The executor can't list its volumes while their disk hangs, and it does not know that a paused guest waits for one
+// of them. So the host adds these two faults to the executor's newest inventory, and also the results of its disk tests.
 
 // stalls records whether the disk of the host hangs or is full.
 type stalls struct {
-	listed *logv1.VolumeInventory // by the runner
+	listed *logv1.VolumeInventory // by the executor
 
 	// What host.volumes has in addition.
 	isHung      bool
@@ -22,7 +22,7 @@ type stalls struct {
 	passedTests map[string]uint64 // see vmm.DiskTester.Passed
 }
 
-// testDisk orders the next test of the disk, if one is due.
+// testDisk requests the next test of the disk, if one is due.
 func (h *host) testDisk() {
 	if action := h.diskTester.Plan(h.now.Boot, h.planContext); action != nil {
 		h.out.Actions = append(h.out.Actions, *action)
@@ -55,7 +55,7 @@ func (h *host) updateStalls() {
 	h.renewInventory()
 }
 
-// renewInventory makes the runner's list, with the present faults, the next report about the volumes.
+// renewInventory makes the executor's list, with the present faults, the next report about the volumes.
 func (h *host) renewInventory() {
 	h.sequence++
 	h.volumes = proto.CloneOf(h.stalls.listed)

@@ -8,9 +8,9 @@ import (
 )
 
 // This file processes the Grants that a host receives. Grants may be lost, repeated or reordered, so each
-// kind of order has a revision, and the host takes only newer ones.
+// kind of desired state has a revision, and the host takes only newer ones.
 
-// handleGrant processes the answer to a Sync, or a push of assignments (nonce 0).
+// handleGrant processes the answer to a heartbeat, or a push of assignments (nonce 0).
 func (h *host) handleGrant(from uint64, grant *logv1.Grant) {
 	// The Grant of an earlier boot would give this boot an epoch that it does not own.
 	if grant.NodeId != h.id.ID || grant.BootId != h.cfg.BootID {
@@ -30,7 +30,7 @@ func (h *host) handleGrant(from uint64, grant *logv1.Grant) {
 	}
 }
 
-// handlePush takes the changes that the leader has sent without a Sync. A push neither begins an epoch nor
+// handlePush takes the changes that the leader has sent without a heartbeat. A push neither begins an epoch nor
 // extends a lease, because no round has confirmed its sender.
 func (h *host) handlePush(push *logv1.Grant) {
 	if h.epoch == 0 || push.Epoch != h.epoch {
@@ -48,16 +48,16 @@ func (h *host) handlePush(push *logv1.Grant) {
 		}
 	}
 
-	// Ask for the snapshot list and volume orders instead of trusting a push. A push meant for the
-	// previous daemon can arrive after its orders were executed, reverted and forgotten.
+	// Ask for the snapshot list and desired volumes instead of trusting a push. A push meant for the
+	// previous daemon can arrive after its desired state was reconciled, reverted and forgotten.
 	if push.SnapshotRevision > h.snapshotRevision || push.VolumeRevision > h.volumeRevision {
 		h.needsGrant = true
 	}
 }
 
-// handleAnswer processes the answer to a Sync, which may be a refusal.
+// handleAnswer processes the answer to a heartbeat, which may be a refusal.
 func (h *host) handleAnswer(from uint64, grant *logv1.Grant) {
-	// A lease is measured from when the Sync was sent, so an answer is useless without that time.
+	// A lease is measured from when the heartbeat was sent, so an answer is useless without that time.
 	sentAt, isPending := h.pendingHeartbeats[grant.Nonce]
 	if !isPending {
 		return
@@ -89,7 +89,7 @@ func (h *host) handleAnswer(from uint64, grant *logv1.Grant) {
 	h.acceptGrant(grant, sentAt)
 }
 
-// acceptGrant takes the epoch, the orders and the leases of a Grant. sentAt is the send time of its Sync.
+// acceptGrant takes the epoch, the desired state and the leases of a Grant. sentAt is the send time of its heartbeat.
 func (h *host) acceptGrant(grant *logv1.Grant, sentAt int64) {
 	isRenewal := h.hasAssignments && grant.Epoch == h.epoch
 	isOvertaken := isRenewal && sentAt < h.grantedHeartbeatAt
@@ -178,7 +178,7 @@ func (h *host) enterEpoch(epoch uint64) {
 	clear(h.leaseDeadlines)
 	h.adoptLeasePages()
 
-	// Only a Sync of the epoch records the report about the network, and VMs wait for that.
+	// Only a heartbeat of the epoch records the report about the network, and VMs wait for that.
 	if h.network.report != nil {
 		h.needsGrant = true
 	}
@@ -264,7 +264,7 @@ func (h *host) takePreparations(grant *logv1.Grant) {
 	})
 }
 
-// takeDesiredVolumes passes newer volume orders to the runner. The Grant must be an answer and not a push: see
+// takeDesiredVolumes passes newer desired volumes to the executor. The Grant must be an answer and not a push: see
 // handlePush.
 func (h *host) takeDesiredVolumes(grant *logv1.Grant) {
 	if grant.VolumeRevision <= h.volumeRevision {
@@ -283,13 +283,13 @@ func (h *host) takeDesiredVolumes(grant *logv1.Grant) {
 	})
 }
 
-// takeSnapshotList passes a newer list of snapshots to keep to the runner.
+// takeSnapshotList passes a newer list of snapshots to keep to the executor.
 func (h *host) takeSnapshotList(grant *logv1.Grant) {
 	if grant.SnapshotRevision <= h.snapshotRevision {
 		return
 	}
 
-	// The assignments must be as new as the list, because older ones could still order a snapshot that the list has dropped.
+	// The assignments must be as new as the list, because older ones could still request a snapshot that the list has dropped.
 	if !h.hasAssignments || h.assignmentRevision < grant.To {
 		mark.Reach("snapshots: a list to keep is newer than the host's assignments")
 		return
@@ -309,7 +309,7 @@ func (h *host) takeSnapshotList(grant *logv1.Grant) {
 	})
 }
 
-// takeMachineProbes lets the runner find out whether the machines of silent hosts still answer.
+// takeMachineProbes lets the executor find out whether the machines of silent hosts still answer.
 func (h *host) takeMachineProbes(grant *logv1.Grant) {
 	if len(grant.Probes) > 0 {
 		h.out.Actions = append(h.out.Actions, vmm.Action{ID: h.nextActionID(), Verb: vmm.ProbeMachines, Host: h.shimIdentity(), MachineProbes: grant.Probes})

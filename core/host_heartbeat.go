@@ -7,10 +7,10 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// This file decides when a host sends a Sync, to which server, and with which content.
+// This file decides when a host sends a heartbeat, to which server, and with which content.
 
-// maybeSendHeartbeat sends a Sync if a renewal is due, or if there is something to ask or report. A Sync that
-// only carries observations is marked as News, and the leader does not answer it.
+// maybeSendHeartbeat sends a heartbeat if a renewal is due, or if there is something to ask or report. A heartbeat that
+// only carries observations is marked as status_only, and the leader does not answer it.
 func (h *host) maybeSendHeartbeat() {
 	if h.removed || !h.hasInventory {
 		return
@@ -85,7 +85,7 @@ func (h *host) hasNewLeader() bool {
 	return leader != 0 && leader != h.lastRenewalTo
 }
 
-// heartbeatTarget returns the server to send a Sync to, or 0 if no server is known. Without a leader
+// heartbeatTarget returns the server to send a heartbeat to, or 0 if no server is known. Without a leader
 // hint, or if the leader has not granted the last renewals, the host tries the servers in turn.
 func (h *host) heartbeatTarget(isLeaderSilent bool) uint64 {
 	if h.server != nil {
@@ -116,7 +116,7 @@ func (h *host) heartbeatTarget(isLeaderSilent bool) uint64 {
 	return h.leaderHint
 }
 
-// sendHeartbeat sends a Sync to a server, and notes the time from which its Grant will extend the leases.
+// sendHeartbeat sends a heartbeat to a server, and notes the time from which its Grant will extend the leases.
 func (h *host) sendHeartbeat(to uint64, isStatusOnly bool) {
 	h.needsGrant = false
 	h.hasUnsent = false
@@ -138,7 +138,7 @@ func (h *host) sendHeartbeat(to uint64, isStatusOnly bool) {
 	h.reachable = nil
 }
 
-// newHeartbeat returns the Sync with the last nonce.
+// newHeartbeat returns the heartbeat with the last nonce.
 func (h *host) newHeartbeat(isStatusOnly bool) *logv1.Heartbeat {
 	heartbeat := &logv1.Heartbeat{
 		NodeId:     h.id.ID,
@@ -150,13 +150,13 @@ func (h *host) newHeartbeat(isStatusOnly bool) *logv1.Heartbeat {
 		Nonce:      h.lastNonce,
 		StatusOnly: isStatusOnly,
 
-		// The orders that the host has.
+		// The desired state that the host has.
 		Revision:         h.assignmentRevision,
 		PrepareRevision:  h.prepareRevision,
 		VolumeRevision:   h.volumeRevision,
 		SnapshotRevision: h.snapshotRevision,
 
-		// What the host has made of them.
+		// What the host has made of it.
 		Observations:     h.unackedObservations(),
 		Prepared:         h.prepared,
 		SnapshotsKept:    h.appliedSnapshotRevision,
@@ -195,7 +195,7 @@ func (h *host) unackedObservations() []*logv1.Observation {
 	return list
 }
 
-// expireHeartbeats drops the pending Syncs that are older than heartbeatTimeout.
+// expireHeartbeats drops the pending heartbeats that are older than heartbeatTimeout.
 func (h *host) expireHeartbeats() {
 	for ; h.oldestNonce != h.lastNonce; h.oldestNonce++ {
 		sentAt, isPending := h.pendingHeartbeats[h.oldestNonce]

@@ -10,7 +10,7 @@ import (
 )
 
 // This file keeps the deadlines of a host's leases. All VMs with the same lease length share one lease, whose
-// deadline the runner writes to a lease page. A deadline only moves forward. A lease that has ended is extended
+// deadline the executor writes to a lease page. A deadline only moves forward. A lease that has ended is extended
 // like any other, because the leader grants nothing in an epoch that has a fence.
 
 // leaseDeadline returns the deadline of the lease with the given length, or 0.
@@ -19,8 +19,8 @@ func (h *host) leaseDeadline(lengthMs uint32) int64 { return h.leaseDeadlines[le
 // isLapsed reports whether the cluster's short lease has ended on this host, or has not begun in this epoch.
 func (h *host) isLapsed() bool { return h.leaseDeadline(h.settings.GetLeaseMs()) <= h.now.Boot }
 
-// extendLeases extends each lease to its length after sentAt, the send time of the granted Sync, and orders the
-// runner to write the deadlines to the lease pages.
+// extendLeases extends each lease to its length after sentAt, the send time of the granted heartbeat, and tells the
+// executor to write the deadlines to the lease pages.
 func (h *host) extendLeases(sentAt int64) {
 	lengths := h.neededLeaseLengths()
 	unused := h.dropUnusedLeases(lengths)

@@ -32,7 +32,7 @@ func (r *rig) push(g *logv1.Grant) *rig {
 	return r.step(r.envelopeFrom(peerID, &logv1.Envelope{Body: &logv1.Envelope_Grant{Grant: g}}))
 }
 
-// answer sends g as the answer to a Sync, by default the last one.
+// answer sends g as the answer to a heartbeat, by default the last one.
 func (r *rig) answer(g *logv1.Grant) *rig {
 	g.Nonce = cmp.Or(g.Nonce, r.sentHeartbeat().Nonce)
 	g.Settings = cmp.Or(g.Settings, r.meta.Settings)
@@ -49,7 +49,7 @@ func (r *rig) grant(g *logv1.Grant) *rig {
 func (r *rig) sentHeartbeat() *logv1.Heartbeat { return r.lastHeartbeat.Envelope.GetHeartbeat() }
 func (r *rig) renew() *rig                     { return r.wait(renewMs * milli).tick() }
 
-// tickHeartbeats returns "renewal" or "status" for each Sync of a tick.
+// tickHeartbeats returns "renewal" or "status" for each heartbeat of a tick.
 func (r *rig) tickHeartbeats() any {
 	var kinds []string
 	for _, m := range r.tick().out.Messages {
@@ -201,26 +201,26 @@ func TestHostRenewsEarlyOnlyWithReason(t *testing.T) {
 		after  int64
 	}
 	runCases(t, map[string]reason{
-		"none":                 {edits{observes(Observed{})}, usual},
-		"facts":                {edits{facts}, early},
-		"facts, then others":   {edits{facts, observes(Observed{Kept: 120}), vm, handsOver}, early},
-		"runners":              {edits{observes(Observed{Prepared: []*logv1.Prepared{}})}, early},
-		"volumes":              {edits{observes(Observed{Volumes: &logv1.VolumeInventory{}})}, early},
-		"first list is kept":   {edits{observes(Observed{Kept: 120})}, usual},
-		"next list is kept":    {edits{observes(Observed{Kept: 1}), observes(Observed{Kept: 120})}, early},
-		"snapshot is missing":  {edits{observes(Observed{Kept: 120, Missing: []string{"snap"}})}, early},
-		"push without news":    {edits{pushed(&logv1.Grant{From: 160, To: 160, SnapshotRevision: 120, VolumeRevision: 110})}, usual},
-		"push of snapshots":    {edits{pushed(&logv1.Grant{SnapshotRevision: 121})}, early},
-		"push of volumes":      {edits{pushed(&logv1.Grant{VolumeRevision: 111})}, early},
-		"old push":             {edits{pushed(&logv1.Grant{From: 159, To: 170})}, usual},
-		"lost push":            {edits{pushed(&logv1.Grant{From: 161, To: 170})}, early},
-		"refusal":              {edits{answered(&logv1.Grant{LeaderId: peerID})}, refusedRetryInterval},
-		"no leader":            {edits{answered(&logv1.Grant{})}, refusedRetryInterval},
-		"redirect":             {edits{answered(&logv1.Grant{LeaderId: thirdID})}, early},
-		"repeated redirect":    {edits{handsOver, func(r *rig) { r.renew() }, answered(&logv1.Grant{LeaderId: thirdID})}, refusedRetryInterval},
-		"new leader refuses":   {edits{handsOver, func(r *rig) { r.renew() }, answered(&logv1.Grant{LeaderId: peerID})}, refusedRetryInterval},
-		"grant of old leader":  {edits{handsOver}, usual},
-		"news after a refusal": {edits{answered(&logv1.Grant{LeaderId: peerID}), vm}, early},
+		"none":                            {edits{observes(Observed{})}, usual},
+		"facts":                           {edits{facts}, early},
+		"facts, then others":              {edits{facts, observes(Observed{Kept: 120}), vm, handsOver}, early},
+		"runners":                         {edits{observes(Observed{Prepared: []*logv1.Prepared{}})}, early},
+		"volumes":                         {edits{observes(Observed{Volumes: &logv1.VolumeInventory{}})}, early},
+		"first list is kept":              {edits{observes(Observed{Kept: 120})}, usual},
+		"next list is kept":               {edits{observes(Observed{Kept: 1}), observes(Observed{Kept: 120})}, early},
+		"snapshot is missing":             {edits{observes(Observed{Kept: 120, Missing: []string{"snap"}})}, early},
+		"push without changes":            {edits{pushed(&logv1.Grant{From: 160, To: 160, SnapshotRevision: 120, VolumeRevision: 110})}, usual},
+		"push of snapshots":               {edits{pushed(&logv1.Grant{SnapshotRevision: 121})}, early},
+		"push of volumes":                 {edits{pushed(&logv1.Grant{VolumeRevision: 111})}, early},
+		"old push":                        {edits{pushed(&logv1.Grant{From: 159, To: 170})}, usual},
+		"lost push":                       {edits{pushed(&logv1.Grant{From: 161, To: 170})}, early},
+		"refusal":                         {edits{answered(&logv1.Grant{LeaderId: peerID})}, refusedRetryInterval},
+		"no leader":                       {edits{answered(&logv1.Grant{})}, refusedRetryInterval},
+		"redirect":                        {edits{answered(&logv1.Grant{LeaderId: thirdID})}, early},
+		"repeated redirect":               {edits{handsOver, func(r *rig) { r.renew() }, answered(&logv1.Grant{LeaderId: thirdID})}, refusedRetryInterval},
+		"new leader refuses":              {edits{handsOver, func(r *rig) { r.renew() }, answered(&logv1.Grant{LeaderId: peerID})}, refusedRetryInterval},
+		"grant of old leader":             {edits{handsOver}, usual},
+		"a status report after a refusal": {edits{answered(&logv1.Grant{LeaderId: peerID}), vm}, early},
 	}, func(r *rig, c reason) {
 		r.startHost().grant(&logv1.Grant{To: 160, SnapshotRevision: 120, VolumeRevision: 110}).renew()
 		r.node.host.lastGrantAt = r.now // the renewal is not overdue

@@ -39,7 +39,7 @@ type SnapshotSent struct {
 // Wrote reports that the batches up to Seq are durable.
 type Wrote struct{ Seq uint64 }
 
-// Observed delivers observations from the runner, which executes the VM manager's actions.
+// Observed delivers observations from the executor, which executes the VM manager's actions.
 type Observed vmm.Observed
 
 // Shutdown begins the orderly shutdown of the node's machine, or cancels it. A node that is opened

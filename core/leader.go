@@ -60,17 +60,17 @@ type leader struct {
 // requestIdentity is the same for all repetitions of a request.
 type requestIdentity struct{ principal, id string }
 
-// hostView is the leader's volatile state for one host. The times of Syncs and grants start at the
+// hostView is the leader's volatile state for one host. The times of heartbeats and grants start at the
 // election.
 type hostView struct {
 	id uint64
 
 	// Signs that the host is running.
-	lastHeartbeatAt  int64 // last Sync, ignoring other boots while the epoch is active
-	ownerHeartbeatAt int64 // last Sync of the boot that owns the epoch
-	anyHeartbeatAt   int64 // last Sync of any boot
-	reachableAt      int64 // last report that the machine has answered a knock, or 0
-	lapsedAt         int64 // the first of the latest Syncs, if the host had no lease at any of them; otherwise 0
+	lastHeartbeatAt  int64 // last heartbeat, ignoring other boots while the epoch is active
+	ownerHeartbeatAt int64 // last heartbeat of the boot that owns the epoch
+	anyHeartbeatAt   int64 // last heartbeat of any boot
+	reachableAt      int64 // last report that the machine has answered a probe, or 0
+	lapsedAt         int64 // the first of the latest heartbeats, if the host had no lease at any of them; otherwise 0
 	newestNonce      uint64
 	lastReport       lastReport
 	calledAt         int64 // when callHost last sent it a Directory
@@ -85,7 +85,7 @@ type hostView struct {
 
 	// The longer lease for a restart.
 	outlastsRestart bool  // all instances have it, and keep it
-	returnsLeaseAt  int64 // the last Sync after which the host may have returned it
+	returnsLeaseAt  int64 // the last heartbeat after which the host may have returned it
 
 	// Proposals that may not be applied yet.
 	livenessProposedAt int64 // last proposal of a FenceOp or SuspectOp
@@ -99,9 +99,9 @@ type hostView struct {
 	assignmentRevision uint64               // last sent to the host
 	volumeRevision     uint64               // last sent or announced to the host
 	networkCursor      *logv1.NetworkCursor // the end of the last page that was sent, if it was complete
-	routedRevision     uint64               // as in the last Sync
+	routedRevision     uint64               // as in the last heartbeat
 
-	otherBoots      map[string]int64 // first Sync of each boot that does not own the epoch
+	otherBoots      map[string]int64 // first heartbeat of each boot that does not own the epoch
 	cloneProposedAt int64
 }
 

@@ -6,14 +6,14 @@ import (
 )
 
 // The silence of a host doesn't show whether its machine is off, or only its daemon has crashed. The kernel of a
-// running machine accepts or refuses a TCP connection, so the leader asks a few other hosts to knock:
+// running machine accepts or refuses a TCP connection, so the leader asks a few other hosts to probe it:
 //
-//	Grant.knock ──► vmm.Knock ──► Observed.Heard ──► Sync.heard ──► the fence waits, at most for record.Patience
+//	Grant.probes ──► vmm.ProbeMachines ──► Observed.Reachable ──► Heartbeat.reachable ──► the fence waits up to record.FenceGracePeriod
 //
 // An answer can only postpone a fence, so it needs no proof.
 
 const (
-	// witnessesPerRenewal is how many hosts are asked to knock in one renewal interval.
+	// witnessesPerRenewal is how many hosts are asked to probe in one renewal interval.
 	witnessesPerRenewal = 3
 	// maxMachineProbes limits the machines in one Grant.
 	maxMachineProbes = 16
@@ -40,7 +40,7 @@ func (l *leader) probeIfSilent(view *hostView, node *logv1.Node) {
 	}
 }
 
-// machineProbesFor returns Grant.Knock for a host.
+// machineProbesFor returns Grant.Probes for a host.
 func (l *leader) machineProbesFor(witness *logv1.Node) []*logv1.MachineProbe {
 	interval := int64(l.state.Settings().GetRenewMs()) * milli
 	if l.now.Boot-l.witnessesFrom >= interval {
@@ -53,7 +53,7 @@ func (l *leader) machineProbesFor(witness *logv1.Node) []*logv1.MachineProbe {
 
 	var probes []*logv1.MachineProbe
 	for _, node := range l.silentHosts {
-		// A witness on the same machine would only hear its own kernel.
+		// A witness on the same machine would only reach its own kernel.
 		portSpace := node.Host.Facts.GetPortSpace()
 		isSameMachine := portSpace != "" && portSpace == witness.Host.Facts.GetPortSpace()
 		if !isSameMachine && node.Id != witness.Id {
@@ -66,7 +66,7 @@ func (l *leader) machineProbesFor(witness *logv1.Node) []*logv1.MachineProbe {
 	return probes
 }
 
-// noteReachable notes that the machines in a Sync have answered.
+// noteReachable notes that the machines in a heartbeat have answered.
 func (l *leader) noteReachable(heartbeat *logv1.Heartbeat) {
 	for _, id := range heartbeat.Reachable[:min(len(heartbeat.Reachable), maxMachineProbes)] {
 		if view := l.hosts[id]; view != nil {

@@ -42,7 +42,7 @@ func (h *host) takeNetworkPage(g *logv1.Grant) {
 	}
 }
 
-// unrecordedNetwork returns the report in a Sync if it would change the state, or nil.
+// unrecordedNetwork returns the report in a heartbeat if it would change the state, or nil.
 func (l *leader) unrecordedNetwork(heartbeat *logv1.Heartbeat) *logv1.HostNetwork {
 	if heartbeat.Network == nil {
 		return nil
@@ -75,7 +75,7 @@ func (v *hostView) continueAt(cursor *logv1.NetworkCursor) {
 	}
 }
 
-// assumeCurrentTables lets a new leader push changes before the hosts' first Syncs. A leader that shuts down
+// assumeCurrentTables lets a new leader push changes before the hosts' first heartbeats. A leader that shuts down
 // passes on its leadership and its floating addresses at the same time. A host that lacks an earlier change asks for it.
 func (l *leader) assumeCurrentTables() {
 	revision := l.state.Meta().GetNetworkRevision()
@@ -94,7 +94,7 @@ const tablePushCost = milli / 20
 // and no step of a large one pushes to more than 200 hosts.
 const tablePushBurst = 10 * milli
 
-// pushNetworkTable sends the hosts the changes of the table without waiting for their next Sync. A VM
+// pushNetworkTable sends the hosts the changes of the table without waiting for their next heartbeat. A VM
 // that has moved is unreachable until they arrive.
 func (l *leader) pushNetworkTable() {
 	revision := l.state.Meta().NetworkRevision

@@ -19,7 +19,7 @@ func TestLeaderPushesTheTableInTheStepThatChangesIt(t *testing.T) {
 		return list
 	}
 	r.lead()
-	r.expect(pushedPages("a")[0].Table.Networks[0].Name, "a") // before the host's first Sync
+	r.expect(pushedPages("a")[0].Table.Networks[0].Name, "a") // before the host's first heartbeat
 	r.sendHeartbeat(hostHeartbeat())
 	for _, name := range []string{"b", "c"} {
 		has := &logv1.NetworkCursor{Rows: r.lastIndex(), Removals: r.lastIndex()}

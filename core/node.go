@@ -49,7 +49,7 @@ type Config struct {
 	// Tick is how often Tick inputs come, in nanoseconds; 0 means 100 ms.
 	Tick int64
 	// ElectionTicks is the election timeout (3 to 100, default 10). HeartbeatTicks is the interval of
-	// the leader's heartbeats (default 1).
+	// the leader's Raft heartbeats (default 1).
 	ElectionTicks, HeartbeatTicks int
 	// KeepEntries is how many applied entries are kept in memory and on disk (default 10,000). Followers
 	// that lag further get a snapshot.
@@ -251,7 +251,7 @@ func (n *Node) handleMessage(in Receive) {
 		return
 	}
 
-	// A clone may run another binary than the node, so its level does not count.
+	// A clone may run another binary than the node, so its maximum cluster version does not count.
 	mayBeFromClone := envelope.GetHello() != nil || envelope.GetDirectory() != nil
 	isLeader := n.server != nil && n.server.leading != nil
 	if isLeader && !mayBeFromClone {
@@ -443,7 +443,7 @@ type Status struct {
 	// The next six fields are set only on hosts.
 	Epoch   uint64
 	Granted bool   // the short lease is valid
-	Refusal string // why the last Sync was refused, if that was recent
+	Refusal string // why the last heartbeat was refused, if that was recent
 	// FactsRecorded is true once the cluster has the configuration of this daemon.
 	FactsRecorded bool
 	// RoutedRevision is the revision of the network table that the router has applied.

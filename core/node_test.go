@@ -457,11 +457,11 @@ func TestServerIgnoresMessagesThatAreNotForIt(t *testing.T) {
 			in.Raft = nil
 			in.Envelope.Body = &logv1.Envelope_Grant{Grant: &logv1.Grant{}}
 		},
-		"sync of another": func(in *Receive) {
+		"heartbeat of another": func(in *Receive) {
 			in.Raft = nil
 			in.Envelope.Body = &logv1.Envelope_Heartbeat{Heartbeat: hostHeartbeat()}
 		},
-		"Raft beside a sync": func(in *Receive) {
+		"Raft beside a heartbeat": func(in *Receive) {
 			in.Envelope.From = strangerID
 			in.Raft.From = proto.Uint64(strangerID)
 			in.Envelope.Body = &logv1.Envelope_Heartbeat{Heartbeat: hostHeartbeat()}

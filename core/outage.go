@@ -11,7 +11,7 @@ const (
 )
 
 // leadership tracks when the cluster has had a leader, as one server has seen it. A new leader lacks the
-// times of earlier Syncs, and estimates them from this. The times are BOOTTIME, and never shorten a wait.
+// times of earlier heartbeats, and estimates them from this. The times are BOOTTIME, and never shorten a wait.
 type leadership struct {
 	since, seenAt int64 // the begin and the end of the last period with a leader
 	steadyAt      int64 // the end of the last such period of steadyAfter; 0: none since the server's start

@@ -12,7 +12,7 @@ import (
 //	voter                   leader                                     each host
 //	Hello.stopping     ──►  too few voters remain: Grant.quorum_stops  ──►  reports HostFacts.restarting
 //	                                                                        rebinds its instances
-//	ends               ◄──  Directory.may_stop                         ◄──  clears Sync.needs_longer_lease
+//	ends               ◄──  Directory.may_stop                         ◄──  clears Heartbeat.needs_longer_lease
 //	starts again            grants without quorum_stops                ──►  reports the facts without it
 //
 // The state has no record of this exchange, and no fence depends on it. If it fails, VMs are only suspended.
@@ -147,7 +147,7 @@ func (l *leader) releaseStoppingVoters() {
 	}
 }
 
-// noteLeaseLengths updates view.outlastsRestart with a Sync of the epoch's owner.
+// noteLeaseLengths updates view.outlastsRestart with a heartbeat of the epoch's owner.
 func (l *leader) noteLeaseLengths(view *hostView, host *logv1.HostState, heartbeat *logv1.Heartbeat) {
 	// A restart may follow another one. Until the log has had time to shorten the leases, the host reports the longer ones.
 	withdrawsFact := heartbeat.Facts != nil && !heartbeat.Facts.Restarting
@@ -168,7 +168,7 @@ func (h *host) takeQuorumStops(grant *logv1.Grant) {
 	}
 }
 
-// reportLongerLease sends a Sync as soon as the last instance has the longer lease, because a voter is waiting for that.
+// reportLongerLease sends a heartbeat as soon as the last instance has the longer lease, because a voter is waiting for that.
 func (h *host) reportLongerLease() {
 	if h.quorumStops && h.awaitedLease && !h.awaitsLongerLease() {
 		h.hasUnsent = true

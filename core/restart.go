@@ -43,7 +43,7 @@ func (n *Node) isAboutToStop() bool { return n.restartBegunAt != 0 || n.shutdown
 // isRestarting returns HostFacts.Restarting.
 func (h *host) isRestarting() bool { return h.isAboutToStop() || h.quorumStops }
 
-// reportedFacts returns the runner's facts, and whether the host restarts.
+// reportedFacts returns the executor's facts, and whether the host restarts.
 func (h *host) reportedFacts() *logv1.HostFacts {
 	if h.facts == nil || !h.isRestarting() {
 		return h.facts

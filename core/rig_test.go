@@ -66,7 +66,7 @@ type rig struct {
 	disk          testNode
 	slowDisk      bool // batches wait for finishWrite
 	inFlight      *Batch
-	cutOff        bool   // peer does not answer heartbeats and candidates
+	cutOff        bool   // peer does not answer Raft heartbeats and candidates
 	silent        uint64 // the only server that does not count as answering during a wait
 	lastHeartbeat Message
 

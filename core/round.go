@@ -133,7 +133,7 @@ func (r *rounds) handleReadState(st raft.ReadState) {
 	r.inFlight = ask{}
 }
 
-// dropGrants discards the queued Syncs when this server loses the leadership. The hosts will retry.
+// dropGrants discards the queued heartbeats when this server loses the leadership. The hosts will retry.
 func (r *rounds) dropGrants() {
 	for _, stage := range r.stages() {
 		mark.ReachIf(len(stage.grants) > 0, "leases: a leader is deposed while Syncs wait for their round")
@@ -150,7 +150,7 @@ func (r *rounds) stages() []*ask {
 	return append(stages, &r.inFlight, &r.waiting)
 }
 
-// queuedHeartbeats returns the set of the Syncs that wait for an answer.
+// queuedHeartbeats returns the set of the heartbeats that wait for an answer.
 func (r *rounds) queuedHeartbeats() map[*logv1.Heartbeat]bool {
 	heartbeats := map[*logv1.Heartbeat]bool{}
 	for _, stage := range r.stages() {
@@ -161,7 +161,7 @@ func (r *rounds) queuedHeartbeats() map[*logv1.Heartbeat]bool {
 	return heartbeats
 }
 
-// takeHeartbeats removes and returns the queued Syncs that isWanted selects, oldest first.
+// takeHeartbeats removes and returns the queued heartbeats that isWanted selects, oldest first.
 func (r *rounds) takeHeartbeats(isWanted func(*logv1.Heartbeat) bool) (taken []*logv1.Heartbeat) {
 	for _, stage := range r.stages() {
 		var kept []*logv1.Heartbeat

@@ -42,7 +42,7 @@ func (n *Node) accepts(in Receive) bool {
 		return false
 	}
 
-	// Hosts send only Syncs and Hellos. A Raft message beside one of them would take precedence.
+	// Hosts send only heartbeats and Hellos. A Raft message beside one of them would take precedence.
 	if in.Raft == nil {
 		// A host that the state does not have learns only that it was removed.
 		if envelope.GetHeartbeat() != nil {

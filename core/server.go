@@ -40,7 +40,7 @@ type server struct {
 	// senderKeys holds the keys of those senders.
 	senderKeys map[uint64]string
 	// needlessAck is the index of an append that has only announced a commit, or 0. One answer with that index is not sent.
-	// A leader that lacks the first answer asks again after a heartbeat, and then announces nothing new.
+	// A leader that lacks the first answer asks again after a Raft heartbeat, and then announces nothing new.
 	needlessAck uint64
 
 	starts        starts
@@ -400,7 +400,7 @@ func hasConfChange(entries []*raftpb.Entry) bool {
 	return slices.ContainsFunc(entries, func(e *raftpb.Entry) bool { return e.GetType() == raftpb.EntryConfChangeV2 })
 }
 
-// sendAppends sends a leader's appends and heartbeats, which claim nothing about
+// sendAppends sends a leader's appends and Raft heartbeats, which claim nothing about
 // its own disk, and returns the rest.
 func (s *server) sendAppends(messages []*raftpb.Message) (rest []*raftpb.Message) {
 	for _, m := range messages {
@@ -478,7 +478,7 @@ func (s *server) finishReady(rd *raft.Ready) error {
 		s.rounds.handleReadState(readState)
 	}
 
-	// An entry can raise the cluster's level, and this binary must not apply anything beyond its own.
+	// An entry can raise the cluster version, and this binary must not apply anything beyond its own.
 	for _, entry := range rd.CommittedEntries {
 		s.applyEntry(entry)
 		if err := s.checkClusterVersion(s.state); err != nil {

@@ -20,7 +20,7 @@ import (
 // a host starts no VM while the newest state that it has received records a shutdown.
 
 const (
-	// shutdownHeartbeatInterval is the time between Syncs while the cluster lacks news of a shutdown.
+	// shutdownHeartbeatInterval is the time between heartbeats while the cluster lacks the report of a shutdown.
 	shutdownHeartbeatInterval = 250 * milli
 	// answerTimeout is how long a shutdown allows for a Grant, or for the handover of the leadership.
 	answerTimeout = 2 * second
@@ -118,7 +118,7 @@ func (h *host) runningVMs() (names []string) {
 	return names
 }
 
-// awaitsCluster reports whether a host without guests still has news for a cluster that responds.
+// awaitsCluster reports whether a host without guests still has changes for a cluster that responds.
 func (h *host) awaitsCluster() bool {
 	responds := h.now.Boot-max(h.grantedHeartbeatAt, h.shutdown.begunAt) < answerTimeout
 	inTime := h.shutdown.endedAt == 0 || h.now.Boot-h.shutdown.endedAt < lastReportsTimeout
@@ -141,7 +141,7 @@ func (h *host) hasShutdownChanges() bool {
 	return !h.shutdown.recorded.GetComplete()
 }
 
-// shutdownReport returns Sync.Shutdown, and notes when the last guest has ended.
+// shutdownReport returns Heartbeat.Shutdown, and notes when the last guest has ended.
 func (h *host) shutdownReport() *logv1.Shutdown {
 	if h.shutdown.begunAt == 0 {
 		return nil

@@ -13,23 +13,23 @@ import (
 )
 
 // Raft's output waits while a batch is in flight, and so do its heartbeats and rounds. A saturated disk would then
-// cause elections, and suspend VMs. So during a slow write, a server sends and answers heartbeats itself, and a leader
+// cause elections, and suspend VMs. So during a slow write, a server sends and answers Raft heartbeats itself, and a leader
 // confirms its leadership with a roll call in place of a round.
 //
-// A heartbeat and its response state only the current term of their sender, so they may leave once that term is durable.
-// If a quorum responds to a roll call that began after a Sync arrived, each later leader is elected after that
-// Sync was sent, and its window covers the lease. That is the argument of a round.
+// A Raft heartbeat and its response state only the current term of their sender, so they may leave once that term is durable.
+// If a quorum responds to a roll call that began after a host's heartbeat arrived, each later leader is elected after that
+// heartbeat was sent, and its window covers the lease. That is the argument of a round.
 //
 // A round also waits until the commit index is applied, which needs the disk. A renewal doesn't need that wait:
 //   - The leader has applied an entry of its own term, so its state has all fences of earlier terms.
 //   - hostView.fencingEpoch blocks it from the proposal of a fence in its own term, applied or not.
-//   - Hosts get orders only from the applied state of a leader, so no host has newer ones than this state.
+//   - Hosts get their desired state only from the applied state of a leader, so no host has a newer one than this state.
 //
 // All answers that rely on the absence of something still wait for their round: an unknown host may have been admitted
 // by an entry that is not applied yet.
 
 const (
-	// slowWrite is the time after which heartbeats no longer wait for the batch in flight.
+	// slowWrite is the time after which Raft heartbeats no longer wait for the batch in flight.
 	slowWrite = 100 * milli
 	// hungWrite is the time after which they wait again. The others then elect another leader, or record the absence
 	// of a follower. The time is long, because an election needs several writes, and the other disks may be as slow.
@@ -45,7 +45,7 @@ type rollCall struct {
 	responders map[uint64]bool
 }
 
-// rollCallIDSize is the length of the context in the heartbeats of a roll call. Raft's own contexts have 8 bytes.
+// rollCallIDSize is the length of the context in the Raft heartbeats of a roll call. Raft's own contexts have 8 bytes.
 const rollCallIDSize = 16
 
 // isWriteSlow reports whether the batch in flight has taken at least slowWrite, and less than limit.
@@ -78,7 +78,7 @@ func (s *server) answerDuringSlowWrite(raftHeartbeat *raftpb.Message) {
 	})
 }
 
-// leadDuringSlowWrite sends the heartbeats of one tick, with a roll call for the Syncs that wait.
+// leadDuringSlowWrite sends the Raft heartbeats of one tick, with a roll call for the hosts' heartbeats that wait.
 func (l *leader) leadDuringSlowWrite() {
 	if !l.isWriteSlow(l.slowWriteLimit()) || l.Leads() == 0 {
 		return
@@ -88,7 +88,7 @@ func (l *leader) leadDuringSlowWrite() {
 		l.rollCall = rollCall{count: l.rollCall.count + 1, heartbeats: l.rounds.queuedHeartbeats(), responders: map[uint64]bool{}}
 	}
 
-	// The heartbeats have no commit index, because that depends on the progress of each follower.
+	// The Raft heartbeats have no commit index, because that depends on the progress of each follower.
 	meta := l.state.Meta()
 	for _, id := range slices.Concat(meta.Voters, meta.Learners) {
 		if id == l.id.ID {

@@ -21,7 +21,7 @@ func (r *rig) stallFollower(term uint64) *rig {
 	return r.receiveFrom(peerID, raftpb.MsgApp, appendAfter(diskRevision, term, cordonCommand(1))).wait(slowWrite)
 }
 
-// grantedNonces returns the nonces of the Syncs that the last step has granted.
+// grantedNonces returns the nonces of the heartbeats that the last step has granted.
 func (r *rig) grantedNonces() (nonces []uint64) {
 	for _, m := range r.grantMessages() {
 		if grant := m.Envelope.GetGrant(); grant.Granted {
@@ -40,7 +40,7 @@ func TestLeaderRenewsDuringSlowWrite(t *testing.T) {
 	r.expect(r.sendHeartbeat(hostHeartbeat()).tick().grantedNonces(), 55)
 	r.expect(r.recipients(raftpb.MsgHeartbeat), peerID, thirdID)
 
-	// The Sync gets no second answer after the write.
+	// The heartbeat gets no second answer after the write.
 	r.slowDisk = false
 	r.expectNone(r.step(r.finishWrite()).grantedNonces())
 }

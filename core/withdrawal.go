@@ -12,9 +12,9 @@ import (
 )
 
 // This file confirms the withdrawal of replicas: see vmm/service.go. Nothing of it is stored, and a new leader
-// gets all facts with the hosts' next Syncs.
+// gets all facts with the hosts' next heartbeats.
 
-// withdrawalHeartbeatInterval is the time between the Syncs of a host that waits for a confirmation.
+// withdrawalHeartbeatInterval is the time between the heartbeats of a host that waits for a confirmation.
 const withdrawalHeartbeatInterval = 200 * milli
 
 // noteWithdrawals makes the host report at once when its router has carried out a change for which a stop may wait.
@@ -40,7 +40,7 @@ func (h *host) takeRouted(revision uint64) {
 	h.network.routedRevision = revision
 }
 
-// trackWithdrawals keeps the entries of a VM in the list for Sync.withdrawing.
+// trackWithdrawals keeps the entries of a VM in the list for Heartbeat.withdrawing.
 func (h *host) trackWithdrawals(unit *vmm.Unit) {
 	awaited := unit.AwaitedWithdrawals()
 	for _, entry := range h.network.withdrawing {
@@ -65,7 +65,7 @@ func withUID(list []string, uid string, isListed bool) []string {
 	return list
 }
 
-// takeWithdrawn passes on the confirmations in the answer to a Sync that was sent at askedAt.
+// takeWithdrawn passes on the confirmations in the answer to a heartbeat that was sent at askedAt.
 func (h *host) takeWithdrawn(g *logv1.Grant, askedAt int64) {
 	for _, entry := range g.Withdrawn {
 		uid, name := bootspec.SplitName(entry)

@@ -81,7 +81,7 @@ func stepNode(t *testing.T, n *core.Node, at *core.Time, in core.Input) {
 	}
 }
 
-// FuzzReceive checks that no message makes a node panic, and that only a Grant for its own Sync
+// FuzzReceive checks that no message makes a node panic, and that only a Grant for its own heartbeat
 // extends a lease. Raft messages are excluded, because Raft assumes correct peers.
 func FuzzReceive(f *testing.F) {
 	for _, e := range []*logv1.Envelope{

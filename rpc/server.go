@@ -74,7 +74,7 @@ type Server struct {
 	Images *api.Images
 	// Repositories opens the repository of the backups.
 	Repositories backup.Repositories
-	// Recovery fills the volumes of a restored cluster.
+	// Recovery populates the volumes of a restored cluster.
 	Recovery *recovery.Worker
 	// Notifier sends alerts to the webhook. The daemon runs it on a server.
 	Notifier alert.Notifier

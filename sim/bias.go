@@ -672,7 +672,7 @@ func Disks(c *Config) {
 
 	mix.HasColdSectors = true
 	mix.Maintenance = chance.Pick(r, 0, 0.1, 0.3)
-	mix.Think = time.Duration(1+r.IntN(8)) * time.Second // a copy ages only in a session that lasts
+	mix.Think = time.Duration(1+r.IntN(8)) * time.Second // a copy ages only in a replication session that lasts
 	mix.Every = time.Duration(2+r.IntN(5)) * time.Second
 	mix.Drill = chance.Pick(r, drill.Rot, drill.BadBlock, drill.Laggard, "failover")
 
@@ -734,7 +734,7 @@ func shimCrashes(c *Config) {
 	c.enablePoints(chance.Stream(c.Seed, "shims"), 1, crashOnce, names...)
 }
 
-// actionCrashes crashes a daemon once at each point around the orders for a VM.
+// actionCrashes crashes a daemon once at each point around the actions for a VM.
 func actionCrashes(c *Config) {
 	names := crashpoint.Dispatch.Names()
 	for _, verb := range []vmm.Verb{vmm.Build, vmm.Start, vmm.Remove, vmm.Rebind} {

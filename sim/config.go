@@ -33,7 +33,7 @@ type Config struct {
 	// Until and UntilEvent, if set, stop the run at a time or event count, without the final checks.
 	Until      time.Duration
 	UntilEvent uint64
-	// Patience, if set, overrides how long a healed world may take to converge. The shrinker shortens
+	// ConvergenceTimeout, if set, overrides how long a healed world may take to converge. The shrinker shortens
 	// it.
 	ConvergenceTimeout time.Duration
 	// Profile names the profile that produced this Config: see profiles.go.

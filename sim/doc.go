@@ -20,7 +20,7 @@
 //
 //   - A seed: [Profile] draws a [Config] from it. Most seeds get a small world about one subject (profiles.go).
 //     A variation repeats a seed until a rare mark, and then makes other choices (package marks).
-//   - A [Story]: a function that gives the orders and injects the faults itself.
+//   - A [Story]: a function that sends the requests and injects the faults itself.
 //   - A [Transcript]: a recorded run as text, from which package shrink removes lines.
 //   - The bytes of a fuzzer ([FromBytes]), or an enumeration of crashes ([CrashPoints]).
 //

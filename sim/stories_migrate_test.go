@@ -211,7 +211,7 @@ func TestInterruptedDrainLeavesOneInstance(t *testing.T) {
 	}
 }
 
-// Seed 4004076: the source was killed while it closed its session, so the target had too much to compare, and dropped that copy.
+// Seed 4004076: the source was killed while it closed its replication session, so the target had too much to compare, and dropped that copy.
 func TestReplicationSessionEndsBeforeHandover(t *testing.T) {
 	s := newStory(t, Config{})
 	s.UploadImage()

@@ -31,7 +31,7 @@ func TestVMIsTriedWhereItHasNotFailed(t *testing.T) {
 	s.CheckEnd()
 }
 
-// The order to try a VM elsewhere reaches its host too late: the VM has started, and stays.
+// The request to try a VM elsewhere reaches its host too late: the VM has started, and stays.
 func TestVMThatHasStartedIsNotRemoved(t *testing.T) {
 	s := newStory(t, withCautiousLease(Config{Servers: 3}))
 	host := s.Another(s.Leader())
@@ -45,7 +45,7 @@ func TestVMThatHasStartedIsNotRemoved(t *testing.T) {
 	s.ArmFailpoint(host, "ForkFails")
 	s.Submit(client.Create, "web", vm)
 	s.Until("it is placed", 10*time.Second, func() bool { return s.View() != nil && s.View().VM("web").GetPlacement() != nil })
-	s.Until("its host has heard of it", 10*time.Second, func() bool { return host.Dirs.Len() == 1 })
+	s.Until("its host has received it", 10*time.Second, func() bool { return host.Dirs.Len() == 1 })
 	for _, m := range s.Machines {
 		if m != host {
 			s.MustDo(client.Uncordon, m.Name, nil)

@@ -169,7 +169,7 @@ func fences(c *Config) {
 	}
 }
 
-// rollingUpgrades raises the level of the cluster early, so that some machines return with a binary that is too old.
+// rollingUpgrades raises the version of the cluster early, so that some machines return with a binary that is too old.
 func rollingUpgrades(c *Config) {
 	c.useTenants("lease", "volume")
 	c.Servers = chance.Pick(chance.Stream(c.Seed, "upgrades"), 1, 1, 3)

@@ -16,7 +16,7 @@ import (
 
 // abandonment tracks the Abandon of one incarnation.
 type abandonment struct {
-	incarnation *logv1.Incarnation // nil unless an Abandon was ordered
+	incarnation *logv1.Incarnation // nil unless an Abandon was issued
 	actionID    uint64             // of the Abandon in progress, or 0
 	retryAt     int64
 	killedAt    int64 // when the Abandon has succeeded, or 0

@@ -9,7 +9,7 @@ import (
 	"github.com/blixard/blixard/vmm/shim"
 )
 
-// Verb is an operation that the VM manager requests from the runner.
+// Verb is an operation that the VM manager requests from the executor.
 type Verb uint8
 
 const (
@@ -25,7 +25,7 @@ const (
 	// instance succeeds. The Start of a fallback spec may have to build it, which Kill and Remove cancel.
 	Start
 	// Stop presses the guest's power button. A paused guest is resumed first. The guest may ignore the
-	// button, so the manager orders Kill after the grace period.
+	// button, so the manager issues Kill after the grace period.
 	Stop
 	// Kill sends SIGKILL to all processes of the instance.
 	Kill
@@ -71,7 +71,7 @@ const (
 	// hands it over. After an error the handover may have happened, or may still happen: see the report.
 	// CancelMigration succeeds if no Send is in progress.
 	CancelMigration
-	// ReconcileVolumes lists all volumes of this host. The runner creates missing volumes, grows those that are too
+	// ReconcileVolumes lists all volumes of this host. The executor creates missing volumes, grows those that are too
 	// small and not in use, and deletes those marked for removal. Other volumes are unchanged.
 	// Observed.Volumes reports the result and every later change.
 	ReconcileVolumes
@@ -79,7 +79,7 @@ const (
 	// paused for this, and then returns to its previous state. Snapshot succeeds if the snapshot already
 	// exists. Stop, Kill and Remove make a Snapshot in progress fail.
 	Snapshot
-	// KeepSnapshots lists the snapshots to keep. The runner removes the others, and then sends
+	// KeepSnapshots lists the snapshots to keep. The executor removes the others, and then sends
 	// Observed.Kept.
 	KeepSnapshots
 	// Balloon sets a live guest's memory to the size in the assignment's spec, but at most
@@ -87,14 +87,14 @@ const (
 	// The report shows the actual size. The guest can reclaim the memory at any time.
 	Balloon
 	// Abandon kills the instance's shim, and with it the guest, also if the disk hangs. Abandon overtakes all other
-	// actions, and no Start or Receive that was ordered earlier starts a guest after its success. Processes that are
+	// actions, and no Start or Receive that was issued earlier starts a guest after its success. Processes that are
 	// stuck in the kernel may remain, and the instance is reported as alive until they have ended.
 	Abandon
-	// ProbeMachines opens a TCP connection to each of Action.Knocks, and closes it. Observed.Heard reports the machines that
+	// ProbeMachines opens and closes a TCP connection to each of Action.MachineProbes. Observed.Reachable reports the machines that
 	// accept or refuse it within a second. The others get no answer.
 	ProbeMachines
-	// StartContainer asks the agent of a pod to begin Action.ContainerStart. The agent ignores the order while the container
-	// is alive, and if that attempt has already begun. Done is sent at once, and the order may be lost or late, so only
+	// StartContainer asks the agent of a pod to begin Action.ContainerStart. The agent ignores the action while the container
+	// is alive, and if that attempt has already begun. Done is sent at once, and the action may be lost or late, so only
 	// Report.Pod shows the effect.
 	StartContainer
 	// StopContainer asks the agent to end that attempt, and to kill it after Action.GraceMs. A repetition can only shorten
@@ -118,7 +118,7 @@ func (v Verb) String() string {
 	return fmt.Sprintf("Verb(%d)", uint8(v))
 }
 
-// Action is one order of the VM manager. Actions run at least once, so every verb is idempotent. The
+// Action is one command of the VM manager. Actions run at least once, so every verb is idempotent. The
 // actions of one VM run in order, except Build, Probe and Abandon. Actions of different VMs run in any order.
 type Action struct {
 	// ID is returned in Done. IDs ascend until the daemon restarts.
@@ -129,7 +129,7 @@ type Action struct {
 	// an unassigned VM. For Receive and Send, Assignment.Migration names the peer. For Start and Receive,
 	// Assignment.Volumes has only the volumes that the instance opens.
 	Assignment *logv1.Assignment
-	// Host is the epoch in which the action was ordered, which selects the lease page.
+	// Host is the epoch in which the action was issued, which selects the lease page.
 	Host shim.Host
 	// Leases are the deadlines that Extend writes, one per page.
 	Leases []Lease
@@ -137,7 +137,7 @@ type Action struct {
 	Unused []uint32
 	// Preparations are the runners that Prepare keeps ready.
 	Preparations []*logv1.Preparation
-	// MachineProbes are the machines for Knock.
+	// MachineProbes are the machines for ProbeMachines.
 	MachineProbes []*logv1.MachineProbe
 	// Container is the name of the container that a Probe, a StartContainer or a StopContainer is for.
 	Container string
@@ -150,7 +150,7 @@ type Action struct {
 	Inspect bool
 	// MayBoot is set for a Probe of a guest that has started recently, and has passed no check.
 	MayBoot bool
-	// Volumes is the list for Keep, and Revision is the revision of that list.
+	// Volumes is the list for ReconcileVolumes, and Revision is the revision of that list.
 	Volumes  []*logv1.DesiredVolume
 	Revision uint64
 	// Snapshot is the uid of the snapshot to take.
@@ -194,7 +194,7 @@ const (
 
 func (l Liveness) String() string { return [...]string{"Absent", "Down", "Alive"}[l] }
 
-// Report is the state of one VM on this host, as the runner observed it. Each report is complete,
+// Report is the state of one VM on this host, as the executor observed it. Each report is complete,
 // and replaces the previous one.
 type Report struct {
 	Instance shim.Instance
@@ -233,8 +233,8 @@ type Report struct {
 	Pod *Pod
 	// Paused is set if the guest was ready and is now paused.
 	Paused bool
-	// DiskFull is set if the guest is Paused because the host's disk is full. The runner resumes the
-	// guest when there is space, unless Pause was ordered.
+	// DiskFull is set if the guest is Paused because the host's disk is full. The executor resumes the
+	// guest when there is space, unless Pause was issued.
 	DiskFull bool
 	// BootMiB is the memory that a live instance with a balloon was started with. MemoryMiB is the
 	// guest's size when the balloon was last set or queried, or 0 if unknown.
@@ -284,7 +284,7 @@ const (
 
 func (i Incoming) String() string { return [...]string{"", "Opening", "Listening", "Loaded"}[i] }
 
-// Outgoing is the progress of a Send. The value is zero if no Send was ordered, after CancelMigration, and
+// Outgoing is the progress of a Send. The value is zero if no Send was issued, after CancelMigration, and
 // after the handover.
 type Outgoing struct {
 	// Migration is the id of the MigrationTask.

@@ -32,7 +32,7 @@ func (u *Unit) failWithBackoff(now int64, reason vocab.VMReason, message string)
 	u.setStatus(logv1.Phase_PHASE_FAILED, reason, message)
 }
 
-// hasBecomeStable reports whether the member has been ready for stableRun. A member with a health check in its spec must
+// hasBecomeStable reports whether the workload has been ready for stableRun. A workload with a health check in its spec must
 // also have passed it once.
 func (m *workload) hasBecomeStable(now int64) bool {
 	if m.readyAt == 0 {

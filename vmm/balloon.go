@@ -4,7 +4,7 @@ package vmm
 // effect at once, through the balloon. The cluster still reserves the boot size, because a guest
 // under memory pressure deflates its balloon.
 
-// balloon is the newest Balloon order for a live instance.
+// balloon is the newest Balloon action for a live instance.
 type balloon struct {
 	mib     uint64
 	retryAt int64 // when the same size may be requested again

@@ -13,7 +13,7 @@ const buildingMessage = "the host is building or fetching the files of the VM"
 type buildState struct {
 	id        uint64        // ID of the Build in progress, or 0
 	spec      spec          // spec of the newest Build
-	cancelled bool          // a Kill was ordered to cancel it
+	cancelled bool          // a Kill was issued to cancel it
 	builtSpec spec          // spec of the newest successful Build
 	runner    *logv1.Runner // the result of that Build
 	failed    failedBuilds

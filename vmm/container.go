@@ -23,7 +23,7 @@ type container struct {
 
 	seen ContainerReport
 	sent sentAction
-	// ownExit is how the newest attempt has ended, or nil if it is alive or was stopped by an order.
+	// ownExit is how the newest attempt has ended, or nil if it is alive or was stopped on request.
 	ownExit     *Exit
 	lastFailure *logv1.Failure
 	backoff
@@ -32,15 +32,15 @@ type container struct {
 
 // sentAction is a StartContainer or a StopContainer whose effect no report has shown yet.
 type sentAction struct {
-	verb      Verb // 0 if there is no such order
+	verb      Verb // 0 if there is no such action
 	graceMs   uint32
 	expiresAt int64
 }
 
-// actionLifetime is the time after which an order for the agent counts as lost.
+// actionLifetime is the time after which an action for the agent counts as lost.
 const actionLifetime = 5 * second
 
-// containerState follows from a container's order and its report. It is never stored.
+// containerState follows from a container's desired state and its report. It is never stored.
 //
 //	            ┌────────────── backing off ◄─────────────┐
 //	            ▼                                         │
@@ -55,7 +55,7 @@ const (
 	containerUnknown    containerState = iota // the agent has not reported yet
 	containerWaiting                          // a dependency is not ready
 	containerDue                              // the container can be started
-	containerStarting                         // the start was ordered, and the program does not run yet
+	containerStarting                         // the start was requested, and the program does not run yet
 	containerRunning                          // the program is to keep running
 	containerStopping                         // the live attempt must end
 	containerStopped                          // a user has stopped the container
@@ -108,7 +108,7 @@ func (k *container) plan(now int64, c Context) *Action {
 	return nil
 }
 
-// expireTimers ends a backoff or a patience that has passed, and forgets a start that the agent has not carried out.
+// expireTimers ends a backoff or a timeout that has passed, and forgets a start that the agent has not carried out.
 func (k *container) expireTimers(now int64) {
 	if !k.unit.waitsUntil(now, k.retryAt) {
 		k.retryAt = 0
@@ -120,7 +120,7 @@ func (k *container) expireTimers(now int64) {
 	}
 }
 
-// planStart orders the next attempt. A repeated order has the same number, so the agent executes only one of them.
+// planStart requests the next attempt. A repeated action has the same number, so the agent executes only one of them.
 func (k *container) planStart(now int64, c Context) *Action {
 	if !k.unit.isGuestRunning() {
 		return nil
@@ -140,7 +140,7 @@ func (k *container) planStart(now int64, c Context) *Action {
 	return action
 }
 
-// planStop withdraws a replica, and then orders its stop until the attempt has ended.
+// planStop withdraws a replica, and then requests its stop until the attempt has ended.
 func (k *container) planStop(now int64, c Context) *Action {
 	graceMs := k.stopGraceMs()
 	if action, waits := k.planWithdrawal(now, c, int64(graceMs)*milli); waits {
@@ -267,7 +267,7 @@ func (k *container) desired() *logv1.DesiredContainer {
 
 func (k *container) isKnown() bool { return k.unit.Seen.Pod.Containers != nil }
 
-// The remaining methods make a container the subject of its member.
+// The remaining methods make a container the subject of its workload.
 
 func (k *container) healthCheck() *blixardv1.Health       { return k.check }
 func (k *container) interfaces() []*logv1.InterfaceConfig { return k.ownInterfaces }

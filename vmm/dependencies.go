@@ -6,11 +6,11 @@ import (
 	"github.com/blixard/blixard/proto/vocab"
 )
 
-// A VM with start_after waits for its turn when it is built and about to start:
+// A VM with start_after waits for its dependencies when it is built and about to start:
 //
 //	this host                           leader
-//	lists the VM in each Sync      ──►  looks at the dependencies
-//	waits, or orders Start         ◄──  answers with a Turn
+//	lists the VM in each heartbeat ──►  looks at the dependencies
+//	waits, or issues Start         ◄──  answers with a DependencyStatus
 //
 // Only the first start of a run waits: on a new host, after a stop, and after the host has ended its guests. A restart
 // does not, so that it needs no quorum and adds no time to an update.
@@ -69,7 +69,7 @@ func describeWait(awaited *blixardv1.Dependency) string {
 // AwaitsDependencyStatus reports whether the VM's start waits for SetDependencyStatus.
 func (u *Unit) AwaitsDependencyStatus() bool { return u.dependencyWait.isAsking }
 
-// SetDependencyStatus records the leader's answer to a Sync that was sent at askedAt. The caller must then call Plan.
+// SetDependencyStatus records the leader's answer to a heartbeat that was sent at askedAt. The caller must then call Plan.
 func (u *Unit) SetDependencyStatus(now, askedAt int64, answer *logv1.DependencyStatus) {
 	// An answer to an earlier question is about an earlier start.
 	if !u.AwaitsDependencyStatus() || askedAt < u.dependencyWait.begunAt {

@@ -10,7 +10,7 @@ import (
 
 var healthyDatabase = &blixardv1.Dependency{Name: "shop/db", Condition: blixardv1.DependencyCondition_DEPENDENCY_CONDITION_HEALTHY}
 
-// waitingRig returns a built VM that has just asked for its turn.
+// waitingRig returns a built VM that has just asked for the status of its dependencies.
 func waitingRig(t *testing.T) *rig {
 	r := newRig(t)
 	r.Want.Spec.StartAfter = []*blixardv1.Dependency{healthyDatabase}

@@ -57,7 +57,7 @@ func (k *dialogueState) runCommand(t *testing.T, d *datadriven.TestData) string 
 	case "wait":
 		var seconds int
 		d.ScanArgs(t, "s", &seconds)
-		// Second by second, as ticks come; only the last orders are shown.
+		// Second by second, as ticks come; only the last actions are shown.
 		var out string
 		for range seconds {
 			early := k.now+second < k.unit.Due()

@@ -7,7 +7,7 @@ import (
 	"github.com/blixard/blixard/vmm/bootspec"
 )
 
-// All data of a VM are in volumes, which only the orders of Keep delete. So a host removes the directory of an
+// All data of a VM are in volumes, which only ReconcileVolumes deletes. So a host removes the directory of an
 // incarnation that is not assigned to it, without asking the cluster.
 
 // diskState tracks the problems of the VM's volumes on this host.

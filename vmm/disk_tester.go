@@ -24,7 +24,7 @@ const (
 	diskSteadyTime = 15 * second
 )
 
-// DiskTester carries out the DiskTests in the volume orders of a host. The zero value has no orders.
+// DiskTester carries out the DiskTests in the desired volumes of a host. The zero value has none.
 type DiskTester struct {
 	tests      map[string]*diskTest // by the uid of the volume
 	isTesting  bool                 // a TestDisk has no result yet
@@ -34,12 +34,12 @@ type DiskTester struct {
 
 type diskTest struct {
 	request *logv1.DiskTest
-	// goodSince is the time of the order, or of the last result that was bad or has ended a hang.
+	// goodSince is the time of the request, or of the last result that was bad or has ended a hang.
 	goodSince int64
 	hasPassed bool
 }
 
-// SetDesired takes the complete list of a host's volume orders.
+// SetDesired takes the complete list of a host's desired volumes.
 func (t *DiskTester) SetDesired(now int64, desiredVolumes []*logv1.DesiredVolume) {
 	earlier := t.tests
 	t.tests = map[string]*diskTest{}

@@ -6,7 +6,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// testedDisk is a DiskTester with a clock, and with orders for the volume "data".
+// testedDisk is a DiskTester with a clock, and with a desired state for the volume "data".
 type testedDisk struct {
 	DiskTester
 	now int64
@@ -35,8 +35,8 @@ func TestDiskPassesOnlyWithFreshAndSteadyResults(t *testing.T) {
 		then func(*testedDisk)
 		want uint64
 	}{
-		{"the order is repeated", func(d *testedDisk) { d.request(&logv1.DiskTest{Id: 7, NeedsSpace: true}) }, 7},
-		{"another test is ordered", func(d *testedDisk) { d.request(&logv1.DiskTest{Id: 8}) }, 0},
+		{"the request is repeated", func(d *testedDisk) { d.request(&logv1.DiskTest{Id: 7, NeedsSpace: true}) }, 7},
+		{"another test is requested", func(d *testedDisk) { d.request(&logv1.DiskTest{Id: 8}) }, 0},
 		{"the disk fills up", func(d *testedDisk) { d.stay(DiskLacksSpace, second) }, 0},
 		{"the disk fails", func(d *testedDisk) { d.stay(DiskFails, second) }, 0},
 		{"the disk begins to hang", func(d *testedDisk) { d.stay(hangs, diskResultLifetime+second) }, 0},

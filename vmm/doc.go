@@ -3,13 +3,13 @@
 // # The model
 //
 //	assignments (from the cluster) ──►┐
-//	                                  ├─► Unit ──► Plan ──► Actions ──► the runner
-//	reports (from the runner)  ──────►┘    │                                │
+//	                                  ├─► Unit ──► Plan ──► Actions ──► the executor
+//	reports (from the executor)  ────►┘    │                                │
 //	     ▲                                 └──► Observation (to the cluster)│
 //	     └──────────────────────────────────────────────────────────────────┘
 //
 // A [Unit] is one VM on this host. [Unit.Plan] compares its assignment with its newest report, and
-// returns the next action. The runner (package vmm/executor, or the simulator) executes the action and
+// returns the next action. The executor (package vmm/executor, or the simulator) executes the action and
 // reports the result. Plan can be called at any time, and any number of times.
 //
 // An incarnation is one placement of a VM on a host. An attempt is one start of an incarnation, and
@@ -26,7 +26,7 @@
 //	                          └► Stopping ◄┘─► Stopped, Deleting
 //
 // The containers of a pod are supervised in the same way, inside a running instance: see pod.go. Health checks and
-// services apply to a member, which is a whole VM or one such container.
+// services apply to a workload, which is a whole VM or one such container.
 //
 // # Guarantees
 //

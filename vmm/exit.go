@@ -10,8 +10,8 @@ import (
 
 // ending is what the manager knew about an instance when the instance ended.
 type ending struct {
-	stopping     bool  // Stop or Kill was ordered
-	killed       bool  // Kill was ordered
+	stopping     bool  // Stop or Kill was issued
+	killed       bool  // Kill was issued
 	bootTimedOut bool  // the instance was killed because it never became ready
 	wasFenced    bool  // the instance was killed because it could never continue
 	unhealthy    bool  // the instance was stopped for its health, and the VM is still to run

@@ -11,23 +11,23 @@ import (
 	"github.com/blixard/blixard/proto/vocab"
 )
 
-// health is the health check state of a live member. The state is reset when the member exits or
+// health is the health check state of a live workload. The state is reset when the workload exits or
 // the daemon restarts.
 type health struct {
 	state       logv1.HealthState
 	message     string // why the state is UNHEALTHY
-	mustRestart bool   // the member is being stopped because it is unhealthy
+	mustRestart bool   // the workload is being stopped because it is unhealthy
 	everPassed  bool   // at least one probe has succeeded
 
 	probeID             uint64 // ID of the pending Probe, or 0
-	probedAt            int64  // when that Probe was ordered
+	probedAt            int64  // when that Probe was issued
 	nextProbeAt         int64  // earliest time of the next Probe
 	bootingAt           int64  // when the guest last could not run the command of the check yet
 	successes, failures uint32 // consecutive results
 }
 
 const (
-	// probeSlack is how long after its timeout a failed probe still counts. The runner answers at the
+	// probeSlack is how long after its timeout a failed probe still counts. The executor answers at the
 	// timeout, so a later answer means that this host stalled.
 	probeSlack = second
 	// probeLost is how long after its timeout an unanswered probe is abandoned.
@@ -37,7 +37,7 @@ const (
 func (h *health) isHealthy() bool   { return h.state == logv1.HealthState_HEALTH_STATE_HEALTHY }
 func (h *health) isUnhealthy() bool { return h.state == logv1.HealthState_HEALTH_STATE_UNHEALTHY }
 
-// explain returns the exit of a member that was stopped for its health. noun is "VM" or "container".
+// explain returns the exit of a workload that was stopped for its health. noun is "VM" or "container".
 func (h *health) explain(exit *Exit, noun string) *Exit {
 	return &Exit{
 		Code:    max(exit.Code, 1),
@@ -83,7 +83,7 @@ func resolveProbe(check *blixardv1.Health, interfaces []*logv1.InterfaceConfig) 
 	return check
 }
 
-// planHealth orders a Probe when one is due. A guest that is starting, paused or migrating is not
+// planHealth issues a Probe when one is due. A guest that is starting, paused or migrating is not
 // probed.
 func (m *workload) planHealth(now int64, c Context) *Action {
 	check := m.healthCheck()
@@ -142,7 +142,7 @@ func (m *workload) probeDeadline(check *blixardv1.Health) int64 {
 	return m.health.probedAt + int64(check.TimeoutMs())*milli
 }
 
-// mayStillBoot reports whether the member became ready so recently that it may be booting.
+// mayStillBoot reports whether the workload became ready so recently that it may be booting.
 func (m *workload) mayStillBoot(now int64) bool { return now-m.readyAt < bootTimeout }
 
 // isInStartPeriod reports whether failed probes are still ignored. The first success ends that period.

@@ -4,7 +4,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// leaseState tracks the leases that were ordered for the instance.
+// leaseState tracks the leases that were requested for the instance.
 type leaseState struct {
 	// requested is the loosest lease of the newest Start and the Rebinds after it. The instance may
 	// have or still get that lease, regardless of the last report. A successful Rebind replaces the

@@ -24,11 +24,11 @@ import (
 type migration struct {
 	failedID    uint64 // the migration that failed here
 	failure     string
-	sentID      uint64 // the migration for which Send was last ordered
-	copied      uint64 // the one for which the transfer of the disks was ordered
-	sendRetryAt int64  // when Send may be ordered again
-	retryAt     int64  // when CancelMigration or TakeOver may be ordered again
-	takeOverAt  int64  // when TakeOver was first ordered
+	sentID      uint64 // the migration for which Send was last issued
+	copied      uint64 // the one for which the transfer of the disks was requested
+	sendRetryAt int64  // when Send may be issued again
+	retryAt     int64  // when CancelMigration or TakeOver may be issued again
+	takeOverAt  int64  // when TakeOver was first issued
 }
 
 // takeOverTime is how long TakeOver is retried before the instance is killed.
@@ -68,7 +68,7 @@ func (u *Unit) failMigration(why string) {
 	u.migration.failure = sanitizeMessage(cmp.Or(why, "the reason is not known"))
 }
 
-// planSend orders Send when the cluster allows it, or CancelMigration for a migration that is no longer in
+// planSend issues Send when the cluster allows it, or CancelMigration for a migration that is no longer in
 // the assignment.
 func (u *Unit) planSend(now int64, c Context) *Action {
 	move := u.Want.Migration
@@ -105,7 +105,7 @@ func (u *Unit) planSend(now int64, c Context) *Action {
 	return u.issueSend(now, c)
 }
 
-// issueSend orders the Send of the assignment's migration, at most once a second.
+// issueSend issues the Send of the assignment's migration, at most once a second.
 func (u *Unit) issueSend(now int64, c Context) *Action {
 	if u.waitsUntil(now, u.migration.sendRetryAt) {
 		return nil

@@ -5,7 +5,7 @@ import (
 	"github.com/blixard/blixard/proto/vocab"
 )
 
-// An offline move uses three orders while nothing of the VM is alive:
+// An offline move uses three actions while nothing of the VM is alive:
 //
 //	Send      the source records that it has handed its volumes over (Report.HandedOver)
 //	Build     the target copies the volumes, and records that they are complete (Report.Arriving)
@@ -33,7 +33,7 @@ func (u *Unit) planHandOverDisks(now int64, c Context) *Action {
 	return u.issueSend(now, c)
 }
 
-// planCopyDisks orders one Build for the runner, and another for the volumes once the cluster allows the transfer.
+// planCopyDisks issues one Build for the runner, and another for the volumes once the cluster allows the transfer.
 // Each is tried once.
 func (u *Unit) planCopyDisks(c Context) *Action {
 	move := u.Want.Migration
@@ -42,7 +42,7 @@ func (u *Unit) planCopyDisks(c Context) *Action {
 		return nil
 	}
 
-	// No Build is in progress and the disks are not here, so a transfer that was ordered has failed.
+	// No Build is in progress and the disks are not here, so a transfer that was requested has failed.
 	hasCopyFailed := u.migration.copied == move.Id
 	if hasCopyFailed || u.hasBuildFailed() {
 		u.failMigration(u.status.message)

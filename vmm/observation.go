@@ -70,8 +70,8 @@ func (u *Unit) Observation() *logv1.Observation {
 
 // addGenerations adds the generations of the spec that was started, and of the spec that is built.
 func (u *Unit) addGenerations(o *logv1.Observation) {
-	// Report the observed spec, not the ordered one. The cluster releases the previous spec's resources
-	// in response, and an order is lost if the daemon crashes.
+	// Report the observed spec, not the desired one. The cluster releases the previous spec's resources
+	// in response, and an action is lost if the daemon crashes.
 	if u.Seen.Liveness != Absent && u.Seen.Instance.Index == u.Want.GetIncarnation().GetIndex() {
 		o.SpecGeneration = u.Seen.SpecGeneration
 	}

@@ -7,7 +7,7 @@ import (
 	"github.com/blixard/blixard/vmm/shim"
 )
 
-// Observed holds observations of the runner, which executes each Action.
+// Observed holds observations of the executor, which executes each Action.
 type Observed struct {
 	// Inventory marks the first Observed after the daemon starts. Reports then lists every VM found on
 	// this host. The host emits no action before that.
@@ -20,7 +20,7 @@ type Observed struct {
 	Network *logv1.HostNetwork
 	// Routed, when not 0, is the revision of the network table that the router has carried out.
 	Routed uint64
-	// Reachable has the node ids of the machines that have answered a Knock.
+	// Reachable has the node ids of the machines that have answered a machine probe.
 	Reachable []uint64
 	// Disk, when not 0, is the result of a TestDisk.
 	Disk DiskCondition

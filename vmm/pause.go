@@ -6,12 +6,12 @@ import (
 
 // pauseState tracks the newest Pause or Resume.
 type pauseState struct {
-	requested bool           // Pause was ordered more recently than Resume
+	requested bool           // Pause was issued more recently than Resume
 	retryAt   int64          // when that action may be repeated
 	reason    vocab.VMReason // PauseFailed or ResumeFailed, if that action failed
 	message   string         // why it failed
 
-	// snapshotResumes is set from the order of a Snapshot that ends with a running guest, until that of a Pause.
+	// snapshotResumes is set from a Snapshot action that ends with a running guest, until a Pause.
 	snapshotResumes bool
 }
 
@@ -25,9 +25,9 @@ func (p *pauseState) forgetAction() {
 // isGuestRunning reports whether the guest is ready, and not paused.
 func (u *Unit) isGuestRunning() bool { return u.Seen.Ready && !u.Seen.Paused }
 
-// planPause orders Pause or Resume if the guest's state differs from the assignment.
+// planPause issues Pause or Resume if the guest's state differs from the assignment.
 func (u *Unit) planPause(now int64, c Context) *Action {
-	// The runner itself ends a pause for a full disk, so that pause does not count.
+	// The executor itself ends a pause for a full disk, so that pause does not count.
 	isPausedByRequest := u.Seen.Paused && !u.Seen.DiskFull
 	if !u.Seen.Ready || isPausedByRequest == u.Want.Paused {
 		u.pause.forgetAction()

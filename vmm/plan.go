@@ -167,7 +167,7 @@ func (u *Unit) planRunning(now int64, c Context) *Action {
 		return action
 	}
 
-	// A frozen guest answers no order and no probe. The status stays, so that a short suspension changes no route.
+	// A frozen guest answers no action and no probe. The status stays, so that a short suspension changes no route.
 	if u.isSuspended() && !u.bootTimedOut {
 		isAdopted := u.status.phase == logv1.Phase_PHASE_UNSPECIFIED
 		if isAdopted {
@@ -242,7 +242,7 @@ func (u *Unit) setRunningStatus(now int64) {
 // planDown plans for a VM that has files, but no process.
 func (u *Unit) planDown(now int64, c Context) *Action {
 	if u.isBusy() {
-		// An order for the ended guest may hang. The cluster must not move the VM meanwhile, and so start it again.
+		// An action for the ended guest may hang. The cluster must not move the VM meanwhile, and so start it again.
 		u.finished = u.hasFinished()
 		return u.planCancelStart(now, c)
 	}

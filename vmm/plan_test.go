@@ -423,7 +423,7 @@ func TestBuildThatReplacesCancelledOneCounts(t *testing.T) {
 	r.wantActions(Start)
 }
 
-// The next daemon begins with attempt 1, so it may start the instance that this order would have declared dead.
+// The next daemon begins with attempt 1, so it may start the instance that this action would have declared dead.
 func TestCancelledBuildNamesNoAttemptOfEarlierIncarnation(t *testing.T) {
 	r := newRig(t)
 	r.attempt = 1
@@ -837,7 +837,7 @@ func TestEndKillsVMAndKeepsFiles(t *testing.T) {
 	r.wantNoMoreActions()
 }
 
-// A runner may report a VM as alive and not ready while its processes exit.
+// An executor may report a VM as alive and not ready while its processes exit.
 func TestExitAfterLongRunIsNotABootTimeout(t *testing.T) {
 	r := runningRig(t)
 	r.Want.Spec.RestartPolicy = restartOnFailure

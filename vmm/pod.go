@@ -8,7 +8,7 @@ import (
 	"github.com/blixard/blixard/vmm/bootspec"
 )
 
-// The host supervises the containers of a pod as it does VMs, and the guest's agent executes its orders:
+// The host supervises the containers of a pod as it does VMs, and the guest's agent executes its actions:
 //
 //	DesiredContainer (from the cluster) ──►┐
 //	                                     ├─► container ──► StartContainer, StopContainer ──► the agent

@@ -18,12 +18,12 @@ const (
 	whenCompleted = blixardv1.DependencyCondition_DEPENDENCY_CONDITION_COMPLETED
 )
 
-// podRig is a running pod with an agent that executes each order at once.
+// podRig is a running pod with an agent that executes each action at once.
 type podRig struct {
 	*rig
 	agent   []ContainerReport
-	isDeaf  bool            // the agent loses its orders
-	sick    map[string]bool // the members whose probes fail
+	isDeaf  bool            // the agent loses its actions
+	sick    map[string]bool // the containers whose probes fail
 	clients int             // the open connections of each container
 }
 
@@ -102,7 +102,7 @@ func (p *podRig) restartDaemon() {
 	p.Want = want
 }
 
-// runFor lets d pass, and returns all orders except probes and builds. No build ends.
+// runFor lets d pass, and returns all actions except probes and builds. No build ends.
 func (p *podRig) runFor(d int64) (actions []string) {
 	nextID := func() uint64 {
 		p.lastID++
@@ -407,7 +407,7 @@ func TestLyingGuestCausesAtMostOneActionForEachContainerAndReport(t *testing.T) 
 		}
 		p.now += second
 		if actions := p.runFor(0); len(actions) > len(p.agent) {
-			t.Fatalf("orders %v after %+v", actions, p.agent)
+			t.Fatalf("actions %v after %+v", actions, p.agent)
 		}
 		p.wantStatus(running, vocab.Running, "")
 	}

@@ -16,7 +16,7 @@ func (u *Unit) stopRequest() *logv1.PowerRequest {
 		return nil
 	}
 
-	// An order does not apply to an incarnation or a run that began after it.
+	// A request does not apply to an incarnation or a run that began after it.
 	if u.incarnation > request.Revision || u.runGeneration > request.RunGeneration {
 		return nil
 	}

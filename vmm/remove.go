@@ -6,7 +6,7 @@ import (
 	"github.com/blixard/blixard/vmm/mark"
 )
 
-// planRemove orders the Remove of a VM that has no process. A failed Remove is repeated after a delay.
+// planRemove issues the Remove of a VM that has no process. A failed Remove is repeated after a delay.
 func (u *Unit) planRemove(now int64, c Context) *Action {
 	if u.status.reason == vocab.RemoveFailed && u.waitsUntil(now, u.retryAt) {
 		return nil
@@ -23,7 +23,7 @@ func (u *Unit) finishRemove(now int64, d Done) {
 	u.removed = true
 }
 
-// shouldRemove reports whether the VM must be removed. With UnlessRun, the order applies only to a
+// shouldRemove reports whether the VM must be removed. With UnlessRun, the request applies only to a
 // VM that has never run here.
 func (u *Unit) shouldRemove() bool {
 	if !u.Want.GetRemove() {

@@ -41,15 +41,15 @@ var (
 	powerOff = &Exit{Reason: "Exited", Message: "the guest powered off"}
 )
 
-// rig is a Unit with a clock and a runner. A test changes Want or report, and then states which
-// orders must follow.
+// rig is a Unit with a clock and an executor. A test changes Want or report, and then states which
+// actions must follow.
 type rig struct {
 	*Unit
 	t      *testing.T
 	now    int64
 	host   shim.Host
 	leases map[uint32]int64 // deadlines by length
-	report Report           // is delivered before the next order or result, if it has changed
+	report Report           // is delivered before the next action or result, if it has changed
 	plan   func(int64, Context) *Action
 	last   map[Verb]*Action
 	lastID uint64
@@ -72,7 +72,7 @@ func newRig(t *testing.T) *rig {
 	}
 }
 
-// builtRig returns a VM whose first Start was just ordered.
+// builtRig returns a VM whose first Start was just issued.
 func builtRig(t *testing.T) *rig {
 	t.Helper()
 	r := newRig(t)
@@ -189,7 +189,7 @@ func (r *rig) wantActions(want ...Verb) (last *Action) {
 		r.last[a.Verb] = a
 	}
 	if !slices.Equal(got, want) || r.Due() <= r.now {
-		r.t.Fatalf("orders %v, want %v; due in %d ns; status %v", got, want, r.Due()-r.now, r.Observation())
+		r.t.Fatalf("actions %v, want %v; due in %d ns; status %v", got, want, r.Due()-r.now, r.Observation())
 	}
 	return last
 }
@@ -210,7 +210,7 @@ func (r *rig) wantNoMoreActions() {
 	r.wantNoActionsFor(3600 * second)
 }
 
-// wantActionsAfter requires that the unit is due after exactly d, and orders nothing earlier.
+// wantActionsAfter requires that the unit is due after exactly d, and issues nothing earlier.
 func (r *rig) wantActionsAfter(d int64, want ...Verb) *Action {
 	r.t.Helper()
 	r.wantNoActionsFor(d - 1)
@@ -221,7 +221,7 @@ func (r *rig) wantActionsAfter(d int64, want ...Verb) *Action {
 	return r.wantActions(want...)
 }
 
-// wantBackoff requires the orders after the delay for a number of consecutive failures.
+// wantBackoff requires the actions after the delay for a number of consecutive failures.
 func (r *rig) wantBackoff(failures uint32, want ...Verb) *Action {
 	r.t.Helper()
 	return r.wantActionsAfter(backoffDelay(r.UID, failures), want...)

@@ -13,7 +13,7 @@ import (
 //	this host                         leader                          all hosts
 //	reports WITHDRAWN            ──►  changes the VM's row       ──►  lead no new connection to the VM
 //	waits for open connections   ◄──  confirms, in a Grant       ◄──  report the revision of their routers
-//	orders Stop
+//	issues Stop
 //
 // The grace period limits the whole withdrawal, so a stop needs no quorum.
 
@@ -25,7 +25,7 @@ type Sockets struct {
 	Connections int
 }
 
-// replica is the state of a live member as a replica.
+// replica is the state of a live workload as a replica.
 type replica struct {
 	check       *blixardv1.Health // of the spec that the instance was started with
 	hadListened bool              // an earlier instance has listened

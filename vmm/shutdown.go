@@ -39,7 +39,7 @@ func (u *Unit) stopsForShutdown(c Context) bool {
 }
 
 // planShutdown stops the guest for a shutdown. A stop for another reason begins again, so that the
-// runner records the shutdown.
+// executor records the shutdown.
 func (u *Unit) planShutdown(now int64, c Context) *Action {
 	if !u.shutdownRequested && u.killedAt == 0 {
 		u.stopDeadline = 0

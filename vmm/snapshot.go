@@ -10,10 +10,10 @@ import (
 )
 
 // A Snapshot action pauses the guest, saves its memory and disks, and resumes it. The snapshot's uid
-// is "GENERATION-INDEX" of the log entry that ordered it.
+// is "GENERATION-INDEX" of the log entry that requested it.
 //
 // From time to time, a host gets the list of all snapshots to keep (KeepList). A list may arrive
-// late, so it does not apply to snapshots that were ordered after it.
+// late, so it does not apply to snapshots that were requested after it.
 
 // KeepList is a list of all the snapshots that a host is to keep.
 type KeepList struct {
@@ -24,7 +24,7 @@ type KeepList struct {
 	Known []*logv1.KnownHistory
 }
 
-// Wants reports whether a local snapshot must be kept: it is on the list, was ordered after it, or
+// Wants reports whether a local snapshot must be kept: it is on the list, was requested after it, or
 // is unknown to the cluster.
 func (k *KeepList) Wants(uid string) bool {
 	if slices.Contains(k.UIDs, uid) || k.Unknown(uid) {
@@ -42,7 +42,7 @@ func (k *KeepList) Wants(uid string) bool {
 	return index > k.Revision
 }
 
-// Unknown reports whether a snapshot was ordered after the backup from which the cluster was
+// Unknown reports whether a snapshot was requested after the backup from which the cluster was
 // restored. No user has deleted such a snapshot, but the cluster cannot use it.
 func (k *KeepList) Unknown(uid string) bool {
 	generation, index, ok := parseUID(uid)
@@ -67,7 +67,7 @@ func parseUID(uid string) (generation, index uint64, ok bool) {
 	return generation, index, generationErr == nil && indexErr == nil
 }
 
-// planSnapshot orders the oldest requested snapshot that has no result yet.
+// planSnapshot starts the oldest requested snapshot that has no result yet.
 func (u *Unit) planSnapshot(c Context) *Action {
 	if !u.Seen.Ready || u.needsRestore() {
 		return nil
@@ -102,7 +102,7 @@ func (u *Unit) finishSnapshot(d Done) {
 	u.recordSnapshot(result)
 }
 
-// recordSnapshot stores a result, and drops those whose orders have left the assignment.
+// recordSnapshot stores a result, and drops those whose requests have left the assignment.
 func (u *Unit) recordSnapshot(result *logv1.SnapshotResult) {
 	if u.snapshots == nil {
 		u.snapshots = map[string]*logv1.SnapshotResult{}

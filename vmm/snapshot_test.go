@@ -29,7 +29,7 @@ func TestKeepListWants(t *testing.T) {
 		"10-x":  {false, false},
 		"2-800": {true, true},
 		"7-800": {false, false},
-		"9-701": {true, false}, // ordered after the list
+		"9-701": {true, false}, // requested after the list
 	} {
 		wants := list.Wants(uid)
 		unknown := list.Unknown(uid)

@@ -10,7 +10,7 @@ import (
 	"github.com/blixard/blixard/vmm/mark"
 )
 
-// planStart orders the Build or Start of a VM that has no process. A start requires, in this order:
+// planStart issues the Build or Start of a VM that has no process. A start requires, in this order:
 //   - No migration may have moved the guest to another host.
 //   - No earlier Start is waiting for its first report.
 //   - The assignment has Run set.
@@ -160,7 +160,7 @@ func (u *Unit) beginAttempt(c Context, verb Verb, assignment *logv1.Assignment) 
 	return action
 }
 
-// finishStart records the result of a Start or a Receive. cancelled is set if planCancelStart has ordered a Kill.
+// finishStart records the result of a Start or a Receive. cancelled is set if planCancelStart has issued a Kill.
 func (u *Unit) finishStart(now int64, d Done, cancelled bool) {
 	isReported := u.Seen.Liveness != Absent && u.Seen.Instance.Attempt >= u.attempt
 	if isReported {

@@ -11,8 +11,8 @@ type stopState struct {
 	stopDeadline      int64  // end of the grace period; 0 unless stopping
 	stopGrace         int64  // length of that period, which a later spec does not change
 	stopRevision      uint64 // revision of the PowerRequest that has set stopDeadline, or 0
-	killedAt          int64  // when Kill was last ordered
-	shutdownRequested bool   // Stop was ordered for a shutdown of the host
+	killedAt          int64  // when Kill was last issued
+	shutdownRequested bool   // Stop was issued for a shutdown of the host
 }
 
 // planStop withdraws a replica, presses the power button, and kills the instance after the grace period.
@@ -88,7 +88,7 @@ func (u *Unit) gracePeriod() int64 {
 	return max(int64(graceMs)*milli, 1)
 }
 
-// planKill orders Kill, and repeats it after killRetry.
+// planKill issues Kill, and repeats it after killRetry.
 func (u *Unit) planKill(now int64, c Context) *Action {
 	if u.killedAt != 0 && u.waitsUntil(now, u.killedAt+killRetry) {
 		return nil
@@ -96,7 +96,7 @@ func (u *Unit) planKill(now int64, c Context) *Action {
 
 	u.killedAt = now
 	if u.stopDeadline == 0 {
-		u.stopDeadline = now // the stop state shows recordExit that the exit was ordered
+		u.stopDeadline = now // the stop state shows recordExit that the exit was requested
 	}
 	return u.newAction(c, Kill)
 }

@@ -10,7 +10,7 @@ type Stopper struct {
 	running []*Unit
 }
 
-// NewStopper returns a Stopper for a runner that has not sent its inventory yet.
+// NewStopper returns a Stopper for an executor that has not sent its inventory yet.
 func NewStopper(now int64) *Stopper {
 	var lastID uint64
 	nextID := func() uint64 {
@@ -20,7 +20,7 @@ func NewStopper(now int64) *Stopper {
 	return &Stopper{context: Context{ShutdownAt: now, NextID: nextID}}
 }
 
-// Step takes an observation of the runner, which may be empty, and returns the actions that are due.
+// Step takes an observation of the executor, which may be empty, and returns the actions that are due.
 func (s *Stopper) Step(now int64, o Observed) (actions []Action) {
 	if o.Inventory {
 		s.hasInventory = true

@@ -9,7 +9,7 @@ import (
 
 // Unit is the manager's state of one VM on this host.
 //
-// The inputs are the assignment (Want), the runner's reports (Observe) and the results of actions
+// The inputs are the assignment (Want), the executor's reports (Observe) and the results of actions
 // (Finish). The outputs are the next action (Plan) and the status for the cluster (Observation). A
 // Unit is not stored: a restarted daemon rebuilds it from reports. All times are BOOTTIME
 // nanoseconds, which are positive, so 0 stands for no time.
@@ -20,10 +20,10 @@ type Unit struct {
 	// Seen is the newest report.
 	Seen Report
 
-	// The blocking action in progress. Plan waits for its result before it orders another.
+	// The blocking action in progress. Plan waits for its result before it issues another.
 	pendingVerb Verb // 0 if no action is pending
 	pendingID   uint64
-	// startCancelledAt is when a Kill was last ordered to cancel the pending Start, or 0.
+	// startCancelledAt is when a Kill was last issued to cancel the pending Start, or 0.
 	startCancelledAt int64
 
 	lease          leaseState
@@ -55,7 +55,7 @@ type Unit struct {
 	exitedAttempt   uint32 // newest attempt whose exit was recorded
 	removed         bool   // a Remove succeeded, and no files appeared since
 	lastExit        *Exit  // how exitedAttempt ended
-	exitRequested   bool   // Plan ordered that exit, and not for bad health or a boot timeout
+	exitRequested   bool   // Plan requested that exit, and not for bad health or a boot timeout
 	exitForced      bool   // that exit needed a Kill
 	bootingSince    int64  // since when the guest reports that it boots, or 0
 	aliveAt         int64  // start of the boot timeout of the live attempt, or 0
@@ -79,9 +79,9 @@ const (
 	firstReportTimeout = 30 * second
 	// bootTimeout is how long a live attempt may take to become ready.
 	bootTimeout = 120 * second
-	// catchUpTime is how long the runner may take after a pause of the daemon to report what has happened meanwhile.
+	// catchUpTime is how long the executor may take after a pause of the daemon to report what has happened meanwhile.
 	catchUpTime = 3 * second
-	// killRetry is how long a Kill may take before it is ordered again.
+	// killRetry is how long a Kill may take before it is issued again.
 	killRetry = 5 * second
 	// pauseRetry is the delay before a Pause or Resume without effect is repeated.
 	pauseRetry = 5 * second
@@ -105,7 +105,7 @@ func NewUnit(uid string) *Unit {
 	return u
 }
 
-// Observe records a new report from the runner.
+// Observe records a new report from the executor.
 func (u *Unit) Observe(now int64, r Report) {
 	u.restoredIndex = max(u.restoredIndex, r.Restored)
 
@@ -126,7 +126,7 @@ func (u *Unit) Observe(now int64, r Report) {
 		}
 	}
 
-	// An ordered lease counts as long as an action may still give it to an instance.
+	// A requested lease counts as long as an action may still give it to an instance.
 	expectsInstance := u.isBusy() || u.reportDeadline != 0
 	if r.Liveness == Alive {
 		u.observeAlive(now, r)
@@ -230,7 +230,7 @@ func (u *Unit) isStarting() bool {
 	return u.pendingVerb == Start || u.pendingVerb == Receive || u.reportDeadline != 0
 }
 
-// MayHaveProcess reports whether the VM has a process, or may get one from an action that was ordered.
+// MayHaveProcess reports whether the VM has a process, or may get one from an action that was issued.
 func (u *Unit) MayHaveProcess() bool { return u.Seen.Liveness == Alive || u.isStarting() }
 
 // Idle reports whether the unit can be dropped: it has no assignment, files or pending action.

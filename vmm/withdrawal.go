@@ -15,7 +15,7 @@ type withdrawal struct {
 
 const withdrawingMessage = "the replica gets no new connections, and finishes its open ones"
 
-// planWithdrawals reports whether the stop of the VM must wait for one of its members, and returns an action for that
+// planWithdrawals reports whether the stop of the VM must wait for one of its workloads, and returns an action for that
 // time, or nil. All members are withdrawn at once.
 func (u *Unit) planWithdrawals(now int64, c Context) (_ *Action, waits bool) {
 	for m := range u.workloads {
@@ -28,7 +28,7 @@ func (u *Unit) planWithdrawals(now int64, c Context) (_ *Action, waits bool) {
 	return nil, waits
 }
 
-// cancelWithdrawals returns the members of a VM that is to keep running to their services, unless they must stop themselves.
+// cancelWithdrawals returns the workloads of a VM that is to keep running to their services, unless they must stop themselves.
 func (u *Unit) cancelWithdrawals() {
 	u.whole.replica.withdrawal = withdrawal{}
 	for _, container := range u.containers {
@@ -54,7 +54,7 @@ func (m *workload) planWithdrawal(now int64, c Context, limit int64) (_ *Action,
 		return nil, false
 	}
 
-	// For a migration that the cluster has ended, planSend orders CancelMigration.
+	// For a migration that the cluster has ended, planSend issues CancelMigration.
 	hasStaleSend := u.isMigratingOut() && u.Want.Migration == nil
 	if hasStaleSend && !u.isBusy() {
 		return u.planSend(now, c), true
@@ -68,7 +68,7 @@ func (m *workload) planWithdrawal(now int64, c Context, limit int64) (_ *Action,
 	return m.planInspect(now, c), true
 }
 
-// needsWithdrawal reports whether the member is a replica that may finish connections before its stop.
+// needsWithdrawal reports whether the workload is a replica that may finish connections before its stop.
 func (m *workload) needsWithdrawal() bool {
 	if !m.isReplica() || len(m.spec().NetworkInterfaces()) == 0 {
 		return false
@@ -93,7 +93,7 @@ func (u *Unit) mayResume() bool {
 	return u.pause.snapshotResumes && !isStuckOnDisk
 }
 
-// withdrawalLimit returns how long the withdrawal of a member may delay the stop of the VM.
+// withdrawalLimit returns how long the withdrawal of a workload may delay the stop of the VM.
 func (u *Unit) withdrawalLimit(m *workload, c Context) int64 {
 	limit := int64(m.spec().StopGraceMs()) * milli
 	if request := u.stopRequest(); request != nil {
@@ -109,7 +109,7 @@ func (m *workload) isWithdrawing() bool { return m.replica.begunAt != 0 && !m.wa
 
 func (m *workload) awaitsConfirmation() bool { return m.isWithdrawing() && m.replica.confirmedAt == 0 }
 
-// AwaitedWithdrawals returns the names of the members whose stops wait for ConfirmWithdrawal. A whole VM has the empty name.
+// AwaitedWithdrawals returns the names of the workloads whose stops wait for ConfirmWithdrawal. A whole VM has the empty name.
 func (u *Unit) AwaitedWithdrawals() (names []string) {
 	for m := range u.workloads {
 		if m.awaitsConfirmation() {
@@ -119,7 +119,7 @@ func (u *Unit) AwaitedWithdrawals() (names []string) {
 	return names
 }
 
-// ConfirmWithdrawal records that no host leads new connections to a member. The leader was asked at askedAt.
+// ConfirmWithdrawal records that no host leads new connections to a workload. The leader was asked at askedAt.
 func (u *Unit) ConfirmWithdrawal(now, askedAt int64, name string) {
 	for m := range u.workloads {
 		// An answer to an earlier question confirms an earlier withdrawal.

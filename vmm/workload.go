@@ -24,9 +24,9 @@ type subject interface {
 	// healthCheck returns the check that the live attempt was started with, or nil.
 	healthCheck() *blixardv1.Health
 	interfaces() []*logv1.InterfaceConfig
-	// mayBeAlive reports whether the member may have a process, provided that its VM has one.
+	// mayBeAlive reports whether the workload may have a process, provided that its VM has one.
 	mayBeAlive() bool
-	// wasAskedToStop reports whether the stop of the live attempt was ordered.
+	// wasAskedToStop reports whether the stop of the live attempt was requested.
 	wasAskedToStop() bool
 }
 
@@ -37,7 +37,7 @@ func (m *workload) resetAttempt() {
 	m.replica = m.replica.forNextInstance()
 }
 
-// planProbes returns the next Probe of a member that is to keep running, or nil.
+// planProbes returns the next Probe of a workload that is to keep running, or nil.
 func (m *workload) planProbes(now int64, c Context) *Action {
 	if action := m.planReplica(now, c); action != nil {
 		return action
@@ -45,7 +45,7 @@ func (m *workload) planProbes(now int64, c Context) *Action {
 	return m.planHealth(now, c)
 }
 
-// finishProbes records the result of an action, if that is one of the member's pending Probes.
+// finishProbes records the result of an action, if that is one of the workload's pending Probes.
 func (m *workload) finishProbes(now int64, d Done) {
 	switch {
 	case d.answers(m.replica.inspectID):
@@ -55,7 +55,7 @@ func (m *workload) finishProbes(now int64, d Done) {
 	}
 }
 
-// newAction returns an action for the member that does not block later actions.
+// newAction returns an action for the workload that does not block later actions.
 func (m *workload) newAction(c Context, verb Verb) *Action {
 	action := m.unit.newAction(c, verb)
 	action.Container = m.name
@@ -74,7 +74,7 @@ func (u *Unit) workloads(yield func(*workload) bool) {
 	}
 }
 
-// wholeVM is a VM as the subject of a member.
+// wholeVM is a VM as the subject of a workload.
 type wholeVM struct{ *Unit }
 
 func (u wholeVM) mayBeAlive() bool                     { return true }

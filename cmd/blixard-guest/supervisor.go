@@ -95,7 +95,7 @@ func (s *supervisor) receiveSecrets(list []agent.Secret) error {
 	return nil
 }
 
-// startOptionsFor waits for the boot and for a container's secrets, and returns the order for a sandbox.
+// startOptionsFor waits for the boot and for a container's secrets, and returns the options for a sandbox.
 func (s *supervisor) startOptionsFor(ctx context.Context, m *supervisedContainer) (options container.StartOptions, err error) {
 	<-s.booted
 	if s.bootErr != nil {

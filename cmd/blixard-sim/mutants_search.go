@@ -82,7 +82,7 @@ func (s search) results(list []mutants.Mutant) iter.Seq[mutants.Find] {
 			finished := <-ended
 			running--
 			bug := bugs[finished.name]
-			if bug.isDecided() { // by a turn that ran at the same time
+			if bug.isDecided() { // by a task that ran at the same time
 				continue
 			}
 			bug.addTask(finished.result)
@@ -104,7 +104,7 @@ type progress struct {
 	sum       mutants.Find // of the turns so far
 }
 
-// isDecided reports whether the bug was caught, has crashed the search, or has had all its turns.
+// isDecided reports whether the bug was caught, has crashed the search, or has had all its tasks.
 func (p *progress) isDecided() bool {
 	return p.sum.OK || p.sum.By == processEnded || p.tasksLeft == 0
 }

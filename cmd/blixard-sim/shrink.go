@@ -107,7 +107,7 @@ func (s *shrinking) shrinkFailure(t sim.Transcript, failed sim.Result, within ti
 		return small, result
 	}
 
-	const fullSettleTime = 0 // the default of sim.Config.Patience
+	const fullSettleTime = 0 // the default of sim.Config.ConvergenceTimeout
 	return s.runPass(t, failed, within, fullSettleTime)
 }
 

@@ -222,7 +222,7 @@ func oversteps(s Records, spec, old *blixardv1.VMSpec) bool {
 	return false
 }
 
-// containerOversteps reports whether a member writes to the volume of a guarded VM, or makes its host call another machine. old may be nil.
+// containerOversteps reports whether a container writes to the volume of a guarded VM, or makes its host call another machine. old may be nil.
 func containerOversteps(s Records, spec, old *blixardv1.VMSpec) bool {
 	for _, mount := range spec.GetVolumes() {
 		if !mount.GetReadOnly() && isGuarded(s, logv1.Kind_KIND_VOLUME, mount.GetVolume()) {

@@ -62,14 +62,14 @@ func CheckTicket(ticket *logv1.Ticket, use Use, now LeaderTime) *logv1.Error {
 	}
 }
 
-// DesiredState are the orders of one host.
+// DesiredState is what the cluster has assigned to one host.
 type DesiredState struct {
 	Assignments  []*logv1.Assignment
 	Preparations []*logv1.Preparation
 	Volumes      []*logv1.DesiredVolume
 }
 
-// Require reports whether the orders require a request to the node with the id target.
+// Require reports whether the desired state requires a request to the node with the id target.
 func (o DesiredState) Require(target uint64, use Use) bool {
 	for _, assignment := range o.Assignments {
 		if assignmentRequires(assignment, target, use) {

@@ -17,7 +17,7 @@
 // The state also has an inventory of the backups that the retention keeps. Each task compares it with the repository, because
 // a repository that has lost a backup looks like one that never had it. See [Compare].
 //
-// A server works only while it has a session with the lock [Lock]. The lock avoids double work. The safety of the
+// A server works only while it holds the lock [Lock]. The lock avoids double work. The safety of the
 // repository does not depend on it, because restic has locks of its own.
 package backup
 

@@ -16,7 +16,7 @@ const (
 	maxRetry = calendar.Hour
 )
 
-// Round is the work of a server in one session. It tries each subject at most once, so a subject that fails, or that is
+// Round is the work of a server while it holds the lock. It tries each subject at most once, so a subject that fails, or that is
 // always due, can't keep the others waiting.
 type Round struct {
 	server Server
@@ -29,7 +29,7 @@ type Server struct {
 	IsLeader bool
 }
 
-// NewRound returns the work for a server, or nil if nothing is due or another session has the lock.
+// NewRound returns the work for a server, or nil if nothing is due or the lock is taken.
 // The state may be stale. The cost grows with the number of VMs and volumes.
 func NewRound(s State, server Server, clock Clock) *Round {
 	r := &Round{server: server}

@@ -21,7 +21,7 @@ func (s *scene) stopVM(name string) {
 	s.observe(name, asStopped)
 }
 
-// finishVM reports that a VM has exited with code 3, and then that its host has the order to stop.
+// finishVM reports that a VM has exited with code 3, and then that its host has the request to stop.
 func (s *scene) finishVM(name string) {
 	s.observe(name, fields{"Phase": vmFailed, "Reason": "Exited", "ExitCode": 3, "Finished": true})
 	s.observe(name, asStopped)
@@ -71,7 +71,7 @@ func TestFinishedVMIsDeallocatedAndKeepsItsStatus(t *testing.T) {
 	s := webScene(t, statelessSpec(neverRestart))
 	s.observe("web", fields{"Phase": vmFailed, "Reason": "Exited", "ExitCode": 3, "Finished": true})
 	wantEqual(t, s.assigned("ant", "web").Run, false)
-	s.observe("web") // a restarted daemon has forgotten the exit, and lacks the order yet
+	s.observe("web") // a restarted daemon has forgotten the exit, and lacks the request yet
 	s.wantReserved("ant", 3, 300)
 	s.observe("web", asStopped)
 	s.wantReserved("ant", 0, 0)

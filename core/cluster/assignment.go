@@ -153,7 +153,7 @@ func (s *State) respondingFirst(ids []uint64) []uint64 {
 	return append(responding, silent...)
 }
 
-// migrationTask returns the order for a host as source or target of the VM's migration.
+// migrationTask returns the task for a host as source or target of the VM's migration.
 func (s *State) migrationTask(vm *logv1.VM, node uint64) *logv1.MigrationTask {
 	migration := vm.Migration
 	task := &logv1.MigrationTask{Id: migration.Id, Offline: migration.Offline}

@@ -8,7 +8,7 @@ import (
 	"github.com/blixard/blixard/proto/vocab"
 )
 
-// AssumeDone changes the state as if the hosts had carried out all orders for a VM: its removal, its move, the copies
+// AssumeDone changes the state as if the hosts had reached the desired state of a VM: its removal, its move, the copies
 // of its volumes and its start. A host that does not respond does nothing.
 //
 // The changes have no log entry, so the state must be the result of [State.Fork].
@@ -34,7 +34,7 @@ func (tx *tx) assumeRemoved(vm *logv1.VM) {
 }
 
 func (tx *tx) assumeVolumes(vm *logv1.VM) {
-	// A change without a start begins no session, and its caller does not wait for copies that lag.
+	// A change without a start begins no replication session, and its caller does not wait for copies that lag.
 	keepsRunning := vm.Status.GetSpecGeneration() == vm.SpecGeneration && vm.Status.Phase == logv1.Phase_PHASE_RUNNING
 	if keepsRunning {
 		return

@@ -18,7 +18,7 @@ var auditTexts = map[logv1.AuditKind]*text.Template{
 	logv1.AuditKind_AUDIT_KIND_PROCESSES: text.VisitProcesses,
 }
 
-// lateAuditEvent is the delay from which the event of a visit tells when the visit began, in nanoseconds.
+// lateAuditEvent is the delay from which an audit event tells when the access began, in nanoseconds.
 const lateAuditEvent = 5 * record.Second
 
 // recordAuditEvent adds the event that a user has entered a VM, or has got an export. Viewers read it, so it has no arguments or paths.

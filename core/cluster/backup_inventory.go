@@ -55,7 +55,7 @@ func (tx *tx) replaceMissingBackup(uid, backupID string) {
 	tx.editBackupStatus(uid, func(status *logv1.BackupStatus) {
 		status.SavedIsMissing = true
 
-		// Any later backup fulfills this order, including the one that has noticed the loss.
+		// Any later backup fulfills this request, including the one that has noticed the loss.
 		if status.Request.GetRevision() <= saved.Revision {
 			status.Request = &logv1.BackupRequest{Revision: saved.Revision + 1, Time: tx.wallTime()}
 		}

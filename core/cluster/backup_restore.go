@@ -14,8 +14,8 @@ import (
 
 // VMs and volumes return from a backup in two steps, so that a restore which fails changes nothing:
 //
-//	StageVolumesOp ──► a server fills the staged volumes ──► RestoreBackupOp
-//	                      │                                     gives them their names, and orphans the old volumes
+//	StageVolumesOp ──► a server populates the staged volumes ──► RestoreBackupOp
+//	                      │                                         gives them their names, and orphans the old volumes
 //	                      └──► the session ends, and they are deleted
 //
 // No file is overwritten, because a staged volume keeps its uid. restore.go has the restore of a whole cluster.
@@ -260,7 +260,7 @@ func (tx *tx) restoreNamedVolume(restored *logv1.RestoredVolume) *logv1.Response
 	return nil
 }
 
-// takeStaged deletes the record of a filled volume of the entry's session, and returns a copy with another name. The
+// takeStaged deletes the record of a populated volume of the entry's session, and returns a copy with another name. The
 // caller completes the copy, and passes it to putInPlace.
 func (tx *tx) takeStaged(uid, name string) (*logv1.ClusterVolume, *logv1.Response) {
 	session := clone(tx.Session(tx.cmd.Session))

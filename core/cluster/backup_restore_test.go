@@ -43,7 +43,7 @@ func (s staging) stage(host, name string, mib uint64) *logv1.RestoredVolume {
 	return &logv1.RestoredVolume{StagedUid: items[len(items)-1].Uid, Name: name, ReplacesUid: s.Volume(name).GetUid()}
 }
 
-// populateAll stages and fills all volumes of a saved VM, and returns the operation that restores them under their old names.
+// populateAll stages and populates all volumes of a saved VM, and returns the operation that restores them under their old names.
 func (s staging) populateAll(host string, saved *logv1.VM) *logv1.RestoreBackupOp {
 	s.t.Helper()
 	op := &logv1.RestoreBackupOp{Vms: []*logv1.RestoredVM{{

@@ -44,7 +44,7 @@ func (tx *tx) restoreSavedVM(restored *logv1.RestoredVM) *logv1.Response {
 	}
 	tx.storeWithRestoredData(vm)
 
-	// Each staged volume had one copy. The others are ordered now, because the VM may stay stopped for long.
+	// Each staged volume had one copy. The others are requested now, because the VM may stay stopped for long.
 	edits, refusal := tx.planStartCopyCounts(vm)
 	if refusal != nil {
 		return refusal

@@ -23,7 +23,7 @@ type BehindError struct{ Why string }
 func (e *BehindError) Error() string { return ErrBehind.Error() + ": " + e.Why }
 func (e *BehindError) Unwrap() error { return ErrBehind }
 
-// setMaxClusterVersion records the level that a node supports.
+// setMaxClusterVersion records the maximum cluster version that a node supports.
 func (tx *tx) setMaxClusterVersion(op *logv1.MaxClusterVersionOp) *logv1.Response {
 	old := tx.Node(op.NodeId)
 	if old == nil || old.MaxClusterVersion == op.MaxClusterVersion {
@@ -38,10 +38,10 @@ func (tx *tx) setMaxClusterVersion(op *logv1.MaxClusterVersionOp) *logv1.Respons
 	return nodeResponse(n)
 }
 
-// raiseClusterVersion raises the cluster's level to the highest that all members support. The level never
+// raiseClusterVersion raises the cluster version to the highest that all members support. The version never
 // falls: a node that is downgraded later stops applying entries.
 func (tx *tx) raiseClusterVersion() {
-	// Usually a member is at the cluster's level, and the index finds it without a scan of all nodes.
+	// Usually a member is at the cluster version, and the index finds it without a scan of all nodes.
 	current := tx.meta.Settings.GetClusterVersion()
 	for n := range Find[*logv1.Node](tx.State, "", index.WithMaxClusterVersion(current)) {
 		if limitsClusterVersion(n) {
@@ -55,7 +55,7 @@ func (tx *tx) raiseClusterVersion() {
 		if n.MaxClusterVersion < least && limitsClusterVersion(n) {
 			least = n.MaxClusterVersion
 		}
-		return least > current // otherwise the level can't rise, and the scan ends
+		return least > current // otherwise the version can't rise, and the scan ends
 	})
 	if least == noMember || least <= current {
 		return
@@ -66,7 +66,7 @@ func (tx *tx) raiseClusterVersion() {
 	tx.addEvent(vocab.EventLevelRaised, "", "", text.LevelRaised.With(least))
 }
 
-// limitsClusterVersion reports whether the cluster must stay at a level that a node supports.
+// limitsClusterVersion reports whether the cluster must stay at a cluster version that a node supports.
 func limitsClusterVersion(n *logv1.Node) bool {
 	return !isRemnant(n)
 }

@@ -71,7 +71,7 @@ func (s *State) imageChange(old *logv1.VM) record.ImageChange {
 	return record.ImageChange{Old: old, History: s.History(old.Name), Meta: s.meta}
 }
 
-// resolveContainer is resolveImages for one member of the VM old.
+// resolveContainer is resolveImages for one container of the VM old.
 func (s *State) resolveContainer(container bootspec.Container, old *logv1.VM, op *logv1.UpdateVMOp, unnamed *unnamedVolumes) (*blixardv1.VMSpec, *logv1.Error) {
 	wanted := container.Spec.GetImage()
 	image := s.imageForContainer(wanted.Reference, record.Container(old, container.Name), op)
@@ -116,7 +116,7 @@ func (s *State) resolveContainer(container bootspec.Container, old *logv1.VM, op
 	return resolved, unnamed.addMissing(resolved, paths)
 }
 
-// imageForContainer returns the image that a member gets for the reference in its spec, or nil. old is nil for a new member.
+// imageForContainer returns the image that a container gets for the reference in its spec, or nil. old is nil for a new container.
 func (s *State) imageForContainer(reference string, old *logv1.VM, op *logv1.UpdateVMOp) *logv1.ArtifactRecord {
 	if keepsImage(reference, old, op) {
 		return s.Artifact(record.ImageOf(old.Spec))
@@ -127,7 +127,7 @@ func (s *State) imageForContainer(reference string, old *logv1.VM, op *logv1.Upd
 	return cmp.Or(s.Image(fullReference), s.Image(reference))
 }
 
-// keepsImage reports whether a member keeps its present image, although its reference may name another one by now. An update
+// keepsImage reports whether a container keeps its present image, although its reference may name another one by now. An update
 // of something else, such as the memory, must not switch the VM to that image, so the reference is looked up again only on request.
 func keepsImage(reference string, old *logv1.VM, op *logv1.UpdateVMOp) bool {
 	previous := record.WrittenSpec(old).GetImage()

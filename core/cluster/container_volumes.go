@@ -17,11 +17,11 @@ import (
 type unnamedVolumes struct {
 	tx            *tx
 	vmName, vmUID string // vmUID is empty for a new VM
-	paths         int    // of all members so far
+	paths         int    // of all containers so far
 	created       []*logv1.ClusterVolume
 }
 
-// addMissing mounts a new volume at each of the paths at which the spec of a member has no mount.
+// addMissing mounts a new volume at each of the paths at which the spec of a container has no mount.
 func (u *unnamedVolumes) addMissing(spec *blixardv1.VMSpec, paths []string) *logv1.Error {
 	// Names and uids contain this entry, which makes them unique. For a new VM, the VM's uid is the entry already.
 	entry := u.tx.uidOfEntry()

@@ -316,7 +316,7 @@ func (tx *tx) updateCopyReservations(old, next *logv1.ClusterVolume) {
 		node = copyNode(node)
 		record.ReserveDisk(node, nextMiB[id]-oldMiB[id])
 
-		// The volume no longer has an order for this host, so only new revisions make the host get its orders again.
+		// The volume has left this host's desired state, so only new revisions make the host get that state again.
 		if nextMiB[id] == 0 {
 			node.Host.Revision = tx.index
 			node.Host.WithdrawnRevision = tx.index
@@ -426,7 +426,7 @@ func (tx *tx) followTarget(vm *logv1.VM, source *logv1.Node) {
 	}
 }
 
-// leaveForCopy releases a VM from a host that it can't stay on, or orders it to leave. vm and host must be copies.
+// leaveForCopy releases a VM from a host that it can't stay on, or tells it to leave. vm and host must be copies.
 func (tx *tx) leaveForCopy(vm *logv1.VM, host *logv1.Node) {
 	isAbandonDue := tx.mustAbandon(vm)
 	mustLeave := tx.copyView().MustLeave(vm) || isAbandonDue
@@ -448,7 +448,7 @@ func (tx *tx) leaveForCopy(vm *logv1.VM, host *logv1.Node) {
 		return
 	}
 
-	// Without a fence, the VM stays placed until its host acknowledges one of the following orders.
+	// Without a fence, the VM stays placed until its host acknowledges one of the following requests.
 	if isAbandonDue {
 		tx.abandon(vm, host)
 		return
@@ -471,7 +471,7 @@ func (s *State) hasCopyUnderWay(node uint64) bool {
 			continue
 		}
 
-		// A volume that is in use can be copied only through its writer's session.
+		// A volume that is in use can be copied only through its writer's replication session.
 		writer, isInUse := s.usersOf(volume)
 		hasReplicationSession := writer != nil && volume.Replication.GetEpoch() != nil
 		if isInUse && !hasReplicationSession {
@@ -507,15 +507,15 @@ func (tx *tx) editReplicated(names []string, change func(*copies.Edit)) {
 }
 
 // observeCopy returns the edit of a replicated volume that follows from a host's report, or nil if the report changes nothing.
-// revision is that of the orders which the host had carried out.
+// revision is that of the desired state which the host had reconciled.
 func observeCopy(view copies.View, node uint64, report *logv1.VolumeReport, revision uint64) *copies.Edit {
 	volume := view.Volume(report.Uid)
 	if volume.GetReplication() == nil {
 		return nil
 	}
 
-	// Outside of Apply, the site has the index of the last entry, which may have given the current order.
-	// A new order needs a higher revision, or it would not count as a change.
+	// Outside of Apply, the view has the index of the last entry, which may have set the current desired state.
+	// A new desired state needs a higher revision, or it would not count as a change.
 	view.Index = max(view.Index, volume.DesiredRevision+1)
 
 	edit := view.Edit(volume)
@@ -526,7 +526,7 @@ func observeCopy(view copies.View, node uint64, report *logv1.VolumeReport, revi
 	return edit
 }
 
-// desiredReplication returns the order for the copy of a volume on a host, or nil.
+// desiredReplication returns the desired state of a volume's copy on a host, or nil.
 func (s *State) desiredReplication(volume *logv1.ClusterVolume, node uint64) *logv1.DesiredReplication {
 	filesToPrefetch := func() []*logv1.ArtifactSource {
 		writer, _ := s.usersOf(volume)

@@ -9,7 +9,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// dataInventory returns the inventory of a host that has carried out its orders. change modifies the report of the volume data.
+// dataInventory returns the inventory of a host that has reconciled its volumes. change modifies the report of the volume data.
 func (s *scene) dataInventory(host string, change func(*logv1.VolumeReport)) *logv1.VolumeInventory {
 	revision, desiredVolumes := s.DesiredVolumes(s.id(host))
 	inv := &logv1.VolumeInventory{Revision: revision, Sequence: s.node(host).Host.VolumeSequence + 1}
@@ -32,7 +32,7 @@ func (s *scene) reportData(host string, change func(*logv1.VolumeReport)) {
 
 func (s *scene) dataMirror() *logv1.Mirror { return copies.On(s.Volume("data"), s.id("bee")).Mirror }
 
-// proposeForData lets the session of the volume data make a proposal about its mirror on bee.
+// proposeForData lets the replication session of the volume data make a proposal about its mirror on bee.
 func (s *scene) proposeForData(change *logv1.InSyncChange) {
 	v := s.Volume("data")
 	change.Version = v.DesiredRevision

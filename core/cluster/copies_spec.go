@@ -127,7 +127,7 @@ func (s *State) planCopyCount(vm *logv1.VM, volumes []*logv1.ClusterVolume, coun
 }
 
 // checkLeavingWriters refuses a single copy for a named volume while a VM that writes it is leaving its host.
-// The order to leave can't be withdrawn, so the VM would lose its placement on the only host that has its data.
+// The request to leave can't be withdrawn, so the VM would lose its placement on the only host that has its data.
 // An own disk needs no check here, because it follows a named volume or the spec of its VM.
 func (s *State) checkLeavingWriters(volume *logv1.ClusterVolume, count uint32) *logv1.Response {
 	if count > 1 || volume.Owner != "" {
@@ -407,7 +407,7 @@ func (s *State) volumesSharingCount(volume *logv1.ClusterVolume, writer *logv1.V
 	return slices.DeleteFunc(written, hasMore), nil
 }
 
-// recoverVolume orders the recovery of a volume, and of the others of its VM that have no in-sync copy on that host.
+// recoverVolume requests the recovery of a volume, and of the others of its VM that have no in-sync copy on that host.
 func (tx *tx) recoverVolume(op *logv1.RecoverVolumeOp) *logv1.Response {
 	volume := tx.Volume(op.Name)
 	if volume == nil {
@@ -435,7 +435,7 @@ func (tx *tx) recoverVolume(op *logv1.RecoverVolumeOp) *logv1.Response {
 	return volumeResponse(tx.Volume(volume.Name))
 }
 
-// verifyVolume orders the comparison of the in-sync copies of a volume.
+// verifyVolume requests the comparison of the in-sync copies of a volume.
 func (tx *tx) verifyVolume(op *logv1.VerifyVolumeOp) *logv1.Response {
 	volume := tx.Volume(op.Name)
 	if volume == nil {
@@ -450,7 +450,7 @@ func (tx *tx) verifyVolume(op *logv1.VerifyVolumeOp) *logv1.Response {
 	return volumeResponse(tx.Volume(volume.Name))
 }
 
-// repairVolume orders that the copies of a volume get the version of one host where they differ.
+// repairVolume requests that the copies of a volume get the version of one host where they differ.
 func (tx *tx) repairVolume(op *logv1.RepairVolumeOp) *logv1.Response {
 	volume := tx.Volume(op.Name)
 	if volume == nil {

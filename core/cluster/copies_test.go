@@ -37,7 +37,7 @@ func copiesScene(t *testing.T, changes ...func(*blixardv1.VMSpec)) *scene {
 
 func keyFor(name any) []byte { return fmt.Appendf(nil, "%32v", name) }
 
-// reportCopies reports that a host has carried out its orders. change returns the proposal of a writer, or nil.
+// reportCopies reports that a host has reconciled its volumes. change returns the proposal of a writer, or nil.
 func (s *scene) reportCopies(host string, change func(*logv1.DesiredReplication) *logv1.InSyncChange) (isChange bool) {
 	revision, desiredVolumes := s.DesiredVolumes(s.id(host))
 	inv := &logv1.VolumeInventory{Revision: revision, Sequence: s.node(host).Host.VolumeSequence + 1}
@@ -61,7 +61,7 @@ func (s *scene) reportCopies(host string, change func(*logv1.DesiredReplication)
 	return delta != nil
 }
 
-// nextChange returns what a session proposes, whose responding mirrors catch up at once.
+// nextChange returns what a replication session proposes, whose responding mirrors catch up at once.
 func (s *scene) nextChange(o *logv1.DesiredReplication) *logv1.InSyncChange {
 	c := &logv1.InSyncChange{Kind: logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_OPEN, Version: o.Version, SessionKey: keyFor("session")}
 	if len(o.SessionKey) == 0 {
@@ -315,7 +315,7 @@ func TestMirrorIsNotPlannedOverAnotherFile(t *testing.T) {
 	wantEqual(t, copies.On(s.Volume("data"), s.id("bee")), nil)
 }
 
-// restoringScene returns a scene whose VM has only its own disk, and was ordered back to a snapshot.
+// restoringScene returns a scene whose VM has only its own disk, and was told to revert to a snapshot.
 func restoringScene(t *testing.T) *scene {
 	s := copiesScene(t, func(spec *blixardv1.VMSpec) { spec.Volumes = nil })
 	s.takeSnapshot("snap", "db")
@@ -599,7 +599,7 @@ func TestRemovalOfHostWithRetiringMirrorAdvisesToStartIt(t *testing.T) {
 	s.refuse(remove, codePrecondition, text.NodeHasRetiringCopy, mirror, "spare", "ant")
 }
 
-// Seed 4007983: no other copy replaced the mirror, so the writer kept its order, and its session never ended.
+// Seed 4007983: no other copy replaced the mirror, so the writer kept its desired state, and its replication session never ended.
 func TestRemovalOfLostMirrorGivesTheWriterANewDesiredState(t *testing.T) {
 	s := equippedScene(t)
 	s.accept(&logv1.CreateVolumeOp{Name: "spare", Host: "ant", Spec: &logv1.VolumeSpec{SizeMib: 1, CopyCount: 2}})

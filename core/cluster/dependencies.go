@@ -42,7 +42,7 @@ func (s *State) DependencyStatusOf(vm *logv1.VM, isCurrent func(*logv1.VM) bool)
 	return &logv1.DependencyStatus{Uid: vm.Uid}
 }
 
-// dependenciesOf returns what a member starts after: the dependencies of its VM, and other containers of its pod.
+// dependenciesOf returns what a container starts after: the dependencies of its VM, and other containers of its pod.
 func (s *State) dependenciesOf(container *logv1.VM) []*blixardv1.Dependency {
 	list := slices.Clone(container.Spec.StartAfter)
 	pod, name := bootspec.SplitName(container.Name)

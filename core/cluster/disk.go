@@ -27,7 +27,7 @@ import (
 //	case                                          the old volume
 //	its user gives up a lost disk by name         is orphaned
 //	it has never run, and tries another host      is deleted
-//	with replace, it is ordered off its host      is orphaned
+//	with replace, it is told to leave its host    is orphaned
 //	with replace, it has lost its host            is deleted once the guest has run with the new one
 
 // ownVolume returns the volume of a VM's disk, or nil. The spec may have dropped the disk.
@@ -296,7 +296,7 @@ func (tx *tx) replaceDisks(vm *logv1.VM, host *logv1.Node) {
 		return
 	}
 
-	// The snapshot may have been restored to the old disks already. A new index orders the restore again.
+	// The snapshot may have been restored to the old disks already. A new index requests the restore again.
 	if vm.Restore != nil {
 		vm.Restore = clone(vm.Restore)
 		vm.Restore.Index = tx.index
@@ -386,7 +386,7 @@ func (s *State) specOfGeneration(vm *logv1.VM, generation uint32) *blixardv1.VMS
 	return vm.Spec
 }
 
-// leaveDisks gives a VM that was ordered off node new disks for its next host, if it may have some. The caller
+// leaveDisks gives a VM that was told to leave node new disks for its next host, if it may have some. The caller
 // must store the modified vm.
 func (tx *tx) leaveDisks(vm *logv1.VM, node *logv1.Node) {
 	placed := vm.Placement
@@ -568,7 +568,7 @@ func checkNamedDisksAreMissing(vm *logv1.VM, names []string, missing []*logv1.Cl
 
 // checkCannotStartWith refuses to give up a disk until the host has confirmed the stop of its VM. A host starts the
 // VM as soon as the file is back, and before the state shows that. The guest would then write to an orphaned disk.
-// So would a guest whose replicated volume was lost during its session.
+// So would a guest whose replicated volume was lost during its replication session.
 func (s *State) checkCannotStartWith(vm *logv1.VM, missing []*logv1.ClusterVolume) *logv1.Response {
 	mayRun := vm.Placement != nil && !vm.Deallocated
 	if !mayRun || s.Node(vm.Placement.NodeId).GetLost() {

@@ -115,7 +115,7 @@ func TestVMWithDisksStaysOnLostHost(t *testing.T) {
 			continue
 		}
 
-		// The lost host gets the order to delete the old disk once the guest has run with the new one.
+		// The lost host is told to delete the old disk once the guest has run with the new one.
 		s.observe("web", fields{"Phase": vmFailed})
 		wantFields(t, s.VolumeByUID(uid), fields{"Replaced": true, "Deleting": false, "NodeId": from})
 		s.observe("web")
@@ -345,7 +345,7 @@ func (s *scene) wantNewDisk(name, host string) {
 	wantFields(s.t, v, fields{"Node": host, "Written": true, "Status.Created": false, "Epoch.Index": s.index})
 }
 
-// wantOrphaned checks that the last entry has dropped the record of a volume, and sends its host the orders without it.
+// wantOrphaned checks that the last entry has dropped the record of a volume, and sends its host the desired state without it.
 func (s *scene) wantOrphaned(v *logv1.ClusterVolume) {
 	s.t.Helper()
 	wantEqual(s.t, s.VolumeByUID(v.Uid), nil)

@@ -26,7 +26,7 @@ import (
 //	  └──► staying: bound to its host and unable to migrate live;
 //	       held (stopped) if the drain has stop_local
 //
-// A VM is ordered to leave only if another host has capacity for it, after counting the VMs that are
+// A VM is told to leave only if another host has capacity for it, after counting the VMs that are
 // already leaving. Otherwise it keeps running, and is reconsidered whenever resources are freed.
 // Capacity is not reserved while the VM stops. If another VM takes it, the drained VM waits for a
 // host in the usual order of priority.
@@ -230,7 +230,7 @@ func (tx *tx) defersDrains() bool {
 	return !isUrgent
 }
 
-// evacuateHost orders the VMs that a shutdown has stopped to leave, if they lose no data and another host fits.
+// evacuateHost tells the VMs that a shutdown has stopped to leave, if they lose no data and another host fits.
 func (tx *tx) evacuateHost(node *logv1.Node, capacity *room) {
 	if node.Host.Shutdown == nil || isUnresponsive(node) {
 		return
@@ -351,7 +351,7 @@ func (tx *tx) cancelArrival(node *logv1.Node, vm *logv1.VM) *logv1.VM {
 type departure int
 
 const (
-	departureStarted    departure = iota // the VM migrates, or is ordered to leave
+	departureStarted    departure = iota // the VM migrates, or is told to leave
 	departureDeferred                    // the drain tries again later
 	departureImpossible                  // the VM stays on its host
 )

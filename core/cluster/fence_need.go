@@ -18,7 +18,7 @@ const ReturnGrace = 30 * record.Second
 
 // IsFenceAwaited reports whether something waits for the short fence of a suspect host with an active epoch: a VM that
 // can start elsewhere, a move, a stop, a deletion, a recovery, or the replacement of a copy. now is the logged time.
-// silence is a lower bound on the time since the host's last Sync, in nanoseconds. The state stays as it is.
+// silence is a lower bound on the time since the host's last heartbeat, in nanoseconds. The state stays as it is.
 //
 // For ReturnGrace, a host that has returned during this silence doesn't count as a place to go. Nothing waits for a host
 // before its HostState.spared_until. A new boot and the removal of the node need the fence anyway, and are not covered.
@@ -106,7 +106,7 @@ func (s *State) isOtherEndSilent(vm *logv1.VM, node *logv1.Node) bool {
 	return other != nil && isUnresponsive(s.Node(other.NodeId))
 }
 
-// awaitsRelease reports whether an order for a VM can only be completed by the release of its placement on a silent host.
+// awaitsRelease reports whether a request for a VM can only be completed by the release of its placement on a silent host.
 func (s *State) awaitsRelease(vm *logv1.VM, node *logv1.Node) bool {
 	if vm.Deleting {
 		return true

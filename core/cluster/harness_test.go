@@ -404,7 +404,7 @@ func (s *scene) observeWithout(name string, unreported []string, changes ...fiel
 	s.apply(op)
 }
 
-// nextInventoryDelta returns the report of a host that has its newest orders, without any change.
+// nextInventoryDelta returns the report of a host that has its newest desired state, without any change.
 func (s *scene) nextInventoryDelta(host string) *logv1.InventoryDelta {
 	state := s.node(host).Host
 	return &logv1.InventoryDelta{Revision: s.VolumeRevision(s.id(host)), Sequence: state.VolumeSequence + 1, Orphans: state.OrphanVolumes}
@@ -420,7 +420,7 @@ func (s *scene) loseFiles(vm string, disks ...string) {
 	s.reportFrom(host, &logv1.HostReportOp{Volumes: delta})
 }
 
-// removeFiles reports that a host has removed the plain disks and their copies as ordered. Without such orders, it applies no entry.
+// removeFiles reports that a host has removed the plain disks and their copies as requested. Without such requests, it applies no entry.
 func (s *scene) removeFiles(host string) {
 	delta := s.nextInventoryDelta(host)
 	_, desiredVolumes := s.DesiredVolumes(s.id(host))

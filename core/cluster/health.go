@@ -41,7 +41,7 @@ func (tx *tx) recordDiskFull(n *logv1.Node, vm *logv1.VM, o *logv1.Observation) 
 	}
 }
 
-// recordFailure returns the last failure of a member, and adds events for a new one and for the start of a
+// recordFailure returns the last failure of a container, and adds events for a new one and for the start of a
 // crash loop.
 func (tx *tx) recordFailure(node *logv1.Node, vm *logv1.VM, observed *logv1.Observation) *logv1.Failure {
 	// Each observation repeats the last failure.
@@ -66,14 +66,14 @@ func (tx *tx) recordFailure(node *logv1.Node, vm *logv1.VM, observed *logv1.Obse
 	return known
 }
 
-// addEndEvents adds the events for an attempt that has ended without an order.
+// addEndEvents adds the events for an attempt that has ended without a request.
 func (tx *tx) addEndEvents(node *logv1.Node, vm *logv1.VM, failure *logv1.Failure) {
 	if record.IsCleanExit(vocab.ReasonOf(failure), failure.ExitCode) {
 		tx.addContainerEvent(vocab.EventVMExited, vm, node, text.VMExited.With(failure.Attempt))
 		return
 	}
 
-	// A host sends only its newest observation, and it may end an unhealthy VM between two Syncs.
+	// A host sends only its newest observation, and it may end an unhealthy VM between two heartbeats.
 	message := record.FirstLine(failure.Message)
 	if vocab.ReasonOf(failure) == vocab.Unhealthy && !isShownUnhealthy(vm, failure.Attempt) {
 		tx.addContainerEvent(vocab.EventVMUnhealthy, vm, node, message)

@@ -262,7 +262,7 @@ func TestEachChangeOfConditionAddsOneEvent(t *testing.T) {
 	s.wantEvents()
 }
 
-// A host sends only its newest observation, and it may end an unhealthy VM between two Syncs.
+// A host sends only its newest observation, and it may end an unhealthy VM between two heartbeats.
 func TestUnhealthyAttemptAddsOneEventWhateverWasReported(t *testing.T) {
 	const why = "the health check failed 2 times in a row, so the VM was ended: refused"
 	failure := &logv1.Failure{Attempt: 1, Reason: "Unhealthy", Message: why, ExitCode: 1}

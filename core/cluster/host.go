@@ -253,7 +253,7 @@ func (tx *tx) carryOverVMs(node *logv1.Node, isReboot bool) {
 	tx.putRecord(nodeKey(node.Id), node)
 }
 
-// setSuspect marks a host that has missed its Syncs or lost its lease, or clears the mark. A suspect host gets no new
+// setSuspect marks a host that has missed its heartbeats or lost its lease, or clears the mark. A suspect host gets no new
 // VMs, but keeps those that it has. A recorded refusal is cleared, so that the host is shown as
 // unresponsive instead.
 func (tx *tx) setSuspect(op *logv1.SuspectOp) *logv1.Response {

@@ -46,7 +46,7 @@ type indexes struct {
 
 	VolumeByUID      sortedIndex[string, string]   // uidKey of a volume -> name
 	OwnVolumes       sortedIndex[string, struct{}] // uidKey of a VM, name of a volume that it owns
-	DesiredVolumes   sortedIndex[string, string]   // node, order revision, volume uid -> name
+	DesiredVolumes   sortedIndex[string, string]   // node, desired revision, volume uid -> name
 	VolumeCopies     sortedIndex[string, string]   // node, volume uid -> name
 	Replicated       sortedIndex[string, struct{}] // name of a replicated volume
 	VolumeUsers      sortedIndex[string, bool]     // uidKey of a volume, VM uid -> read-only

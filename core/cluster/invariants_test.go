@@ -317,7 +317,7 @@ func (s *scene) checkOwnVolumes() string {
 	return ""
 }
 
-// checkDeliveries compares the news for watchers and the hosts' assignments with the state.
+// checkDeliveries compares the deltas for watchers and the hosts' assignments with the state.
 func (s *scene) checkDeliveries() string {
 	delta, ok := s.Since(s.index-1, false)
 	if !ok {
@@ -327,7 +327,7 @@ func (s *scene) checkDeliveries() string {
 	s.VMs("", func(vm *logv1.VM) bool {
 		isInDelta := slices.ContainsFunc(delta.VMs, func(o *logv1.VM) bool { return o.Uid == vm.Uid })
 		if vm.Revision == s.index && !isInDelta {
-			why = fmt.Sprintf("the entry has changed the VM %s, and no watcher hears of it", vm.Name)
+			why = fmt.Sprintf("the entry has changed the VM %s, and no watcher is notified", vm.Name)
 		}
 		return why == ""
 	})

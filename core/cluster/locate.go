@@ -15,17 +15,17 @@ import (
 	"github.com/blixard/blixard/proto/vocab"
 )
 
-// In a restored cluster, each volume of the backup is searched. Such a volume has no host, and no VM is placed with it.
+// In a restored cluster, each volume of the backup is unlocated. Such a volume has no host, and no VM is placed with it.
 //
 //	            ┌─ all machines have reported, and the labels agree ─► ready, with its newest file
-//	searched ───┼─ an operator accepts a file ───────────────────────► ready, with that file
+//	unlocated ──┼─ an operator accepts a file ───────────────────────► ready, with that file
 //	            ├─ an operator accepts a backup (populate.go) ───────► waiting, with a new uid
 //	            └─ an operator accepts an empty volume ──────────────► waiting, with a new uid
 //
-// The hosts have no orders for their files, so their ordinary inventories list them as orphans. The search
+// The files are not in the hosts' desired state, so their ordinary inventories list them as orphans. Locating
 // collects those in the volume's record. A file that is not chosen simply remains an orphan.
 
-// maxNamesakes is how many files with the name of a searched volume, and another uid, are certainly recorded for one host.
+// maxNamesakes is how many files with the name of an unlocated volume, and another uid, are certainly recorded for one host.
 const maxNamesakes = 16
 
 // UnlocatedVolume is a volume that waits for reports or for an operator.
@@ -39,7 +39,7 @@ type UnlocatedVolume struct {
 	Why string
 }
 
-// UnlocatedVolumes returns the searched volumes, by name.
+// UnlocatedVolumes returns the unlocated volumes, by name.
 func (s *State) UnlocatedVolumes() (list []UnlocatedVolume) {
 	for volume := range s.unlocated() {
 		newest := copies.Newest(volume)
@@ -65,7 +65,7 @@ func (s *State) UnreportedHosts() []*logv1.Node {
 	return slices.Collect(Find[*logv1.Node](s, "", index.Locating))
 }
 
-// UnlocatedVolumeFor returns the searched volume to which a reported file belongs, or nil.
+// UnlocatedVolumeFor returns the unlocated volume to which a reported file belongs, or nil.
 func (s *State) UnlocatedVolumeFor(r *logv1.VolumeReport) *logv1.ClusterVolume {
 	volume := s.VolumeByUID(r.Uid)
 	if volume == nil {
@@ -85,7 +85,7 @@ func (s *State) unlocated() iter.Seq[*logv1.ClusterVolume] {
 // HasUnlocatedVolumes reports whether a volume waits for reports or for an operator.
 func (s *State) HasUnlocatedVolumes() bool { return firstOf(s.unlocated()) != nil }
 
-// unlocatedVolumeOf returns the first searched volume that a VM holds, or nil.
+// unlocatedVolumeOf returns the first unlocated volume that a VM holds, or nil.
 func (s *State) unlocatedVolumeOf(vm *logv1.VM) *logv1.ClusterVolume {
 	for _, hold := range vm.Volumes {
 		if v := s.Volume(hold.Volume); v.GetLocating() != nil {
@@ -124,7 +124,7 @@ func (s *State) whyInDoubt(v *logv1.ClusterVolume) string {
 	return ""
 }
 
-// locateOnHost passes the orphans of a stored host on to the searched volumes. before is the host's previous record.
+// locateOnHost passes the orphans of a stored host on to the unlocated volumes. before is the host's previous record.
 func (tx *tx) locateOnHost(before, host *logv1.Node) {
 	if !tx.HasUnlocatedVolumes() {
 		return
@@ -132,14 +132,14 @@ func (tx *tx) locateOnHost(before, host *logv1.Node) {
 
 	hasChanged := tx.recordFound(host.Id, before.Host.OrphanVolumes, host.Host.OrphanVolumes)
 
-	// The searches may have waited only for this host, even if it has none of their files.
+	// Locating may have waited only for this host, even if it has none of their files.
 	wasAwaited := before.Host.InventoryPending
 	if hasChanged || wasAwaited {
 		tx.acceptLocatedVolumes()
 	}
 }
 
-// recordFound replaces the files that the searches have from a host, and reports whether that has changed one.
+// recordFound replaces the files that the unlocated volumes have from a host, and reports whether that has changed one.
 func (tx *tx) recordFound(node uint64, before, now []*logv1.VolumeReport) (hasChanged bool) {
 	// A volume whose files the host no longer reports gets an empty list, which removes them below.
 	filesByVolume := map[string][]*logv1.FoundCopy{}
@@ -203,7 +203,7 @@ func (s *State) haveCommonUser(uid, otherUID string) bool {
 	return false
 }
 
-// mayHoldUnlocatedVolume reports whether a search depends on a node.
+// mayHoldUnlocatedVolume reports whether locating a volume depends on a node.
 func (s *State) mayHoldUnlocatedVolume(node *logv1.Node) bool {
 	if node.Host.GetInventoryPending() {
 		return s.HasUnlocatedVolumes()
@@ -213,14 +213,14 @@ func (s *State) mayHoldUnlocatedVolume(node *logv1.Node) bool {
 	return slices.ContainsFunc(node.Host.GetOrphanVolumes(), isUnlocated)
 }
 
-// awaitInventory lets the searches wait for the report of a new host, which may be an old machine with a new id.
+// awaitInventory lets the unlocated volumes wait for the report of a new host, which may be an old machine with a new id.
 func (tx *tx) awaitInventory(host *logv1.HostState) {
 	if !tx.HasUnlocatedVolumes() {
 		return
 	}
 
 	host.InventoryPending = true
-	host.WithdrawnRevision = tx.index // a host answers each list of orders with its inventory
+	host.WithdrawnRevision = tx.index // a host answers each new desired state with its inventory
 }
 
 // discardInventory gives up the files of a host that is being removed. The caller must store the modified node.
@@ -229,7 +229,7 @@ func (tx *tx) discardInventory(node *logv1.Node) {
 		return
 	}
 
-	// The host may have the newest file of a volume, so from now on only an operator can end a search.
+	// The host may have the newest file of a volume, so from now on only an operator can choose a file.
 	tx.editRecovery().LacksReports = true
 	tx.recordFound(node.Id, node.Host.OrphanVolumes, nil)
 	node.Host.InventoryPending = false
@@ -252,7 +252,7 @@ func (tx *tx) acceptLocatedVolumes() {
 	}
 }
 
-// acceptVolumes ends searches as an operator has chosen.
+// acceptVolumes ends the locating of volumes as an operator has chosen.
 func (tx *tx) acceptVolumes(op *logv1.AcceptVolumesOp) *logv1.Response {
 	if resp := tx.checkChoices(op.Choices); resp != nil {
 		return resp
@@ -278,7 +278,7 @@ func (tx *tx) acceptVolumes(op *logv1.AcceptVolumesOp) *logv1.Response {
 	return &logv1.Response{}
 }
 
-// checkChoices returns a refusal unless each choice names another searched volume, and a complete file of it or none.
+// checkChoices returns a refusal unless each choice names another unlocated volume, and a complete file of it or none.
 func (s *State) checkChoices(choices []*logv1.VolumeChoice) *logv1.Response {
 	const code = logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION
 	if s.AwaitsConfirmation() {
@@ -288,7 +288,7 @@ func (s *State) checkChoices(choices []*logv1.VolumeChoice) *logv1.Response {
 	seenNames := map[string]bool{}
 	seenUIDs := map[string]bool{}
 	for _, choice := range choices {
-		// The first choice for a volume ends its search, so a second one is refused too.
+		// The first choice for a volume locates it, so a second one is refused too.
 		volume := s.Volume(choice.Name)
 		if volume.GetLocating() == nil || seenNames[volume.Name] {
 			return refuse(code, text.AcceptNotSearched, choice.Name)
@@ -368,7 +368,7 @@ func (s *State) withoutRecorded(node uint64, orphans []*logv1.VolumeReport) []*l
 	return slices.DeleteFunc(slices.Clone(orphans), isRecorded)
 }
 
-// withoutFiles returns a searched volume that has given up its files. With its new uid, no file that appears later can pass for it.
+// withoutFiles returns an unlocated volume that has given up its files. With its new uid, no file that appears later can pass for it.
 func withoutFiles(old *logv1.ClusterVolume, uid string) *logv1.ClusterVolume {
 	volume := clone(old)
 	volume.Uid = uid
@@ -377,7 +377,7 @@ func withoutFiles(old *logv1.ClusterVolume, uid string) *logv1.ClusterVolume {
 	return volume
 }
 
-// beginEmpty makes a searched volume a new one.
+// beginEmpty makes an unlocated volume a new one.
 func (tx *tx) beginEmpty(old *logv1.ClusterVolume, uid string) {
 	volume := withoutFiles(old, uid)
 	volume.Status.Message = text.VolumeUnplaced.With()
@@ -396,7 +396,7 @@ func (tx *tx) beginEmpty(old *logv1.ClusterVolume, uid string) {
 	tx.retryPending() // the VMs of the backup come before new ones
 }
 
-// passHoldsOn lets the VMs of a searched volume hold its next version, which may have another uid.
+// passHoldsOn lets the VMs of an unlocated volume hold its next version, which may have another uid.
 func (tx *tx) passHoldsOn(old, next *logv1.ClusterVolume) {
 	if old.Uid == next.Uid {
 		return

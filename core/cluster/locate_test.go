@@ -43,7 +43,7 @@ func (s *scene) wantUnlocated(volume, why string) {
 			return
 		}
 	}
-	s.t.Fatalf("the volume %s is not searched", volume)
+	s.t.Fatalf("the volume %s is not being located", volume)
 }
 
 func acceptOp(choices ...*logv1.VolumeChoice) *logv1.AcceptVolumesOp {
@@ -241,7 +241,7 @@ func TestAcceptedDiskIsNotReplacedWhileItsHostIsAway(t *testing.T) {
 	s.wantHost("db", "")
 	wantEqual(t, s.diskOf("db", "root").Uid, disk.Uid)
 
-	// Seed 4002242: the VM gave up its disk after an update that only ordered a restart.
+	// Seed 4002242: the VM gave up its disk after an update that only requested a restart.
 	s.accept(restartWith("db", spec))
 	s.accept(&logv1.PowerOp{Name: "db"})
 	s.accept(&logv1.PowerOp{Name: "db", Run: true})

@@ -18,7 +18,7 @@ import (
 //
 //	silent   its VMs are suspended or end with their leases, and restart elsewhere if they may
 //	lost     an operator has removed it, and it never returns as this node
-//	off      an operator has confirmed that its machine was off since its last Sync
+//	off      an operator has confirmed that its machine was off since its last heartbeat
 //
 // A lost node gives up its vote and its name immediately, because neither protects its VMs. Each VM
 // that may still run stays placed on the node until the usual fences release it. So no VM runs
@@ -27,7 +27,7 @@ import (
 // still responds is evicted in the same way.
 //
 // Confirming that a machine was off replaces the wait, also for VMs without a lease. The state only
-// records the confirmation. The leader turns it into a fence if it receives no Syncs from the host.
+// records the confirmation. The leader turns it into a fence if it receives no heartbeats from the host.
 // A host that responds clears the confirmation. As with any fence, the leader grants nothing after
 // proposing it.
 
@@ -37,7 +37,7 @@ func isRemnant(n *logv1.Node) bool {
 	return n.Lost && n.Server == logv1.ServerState_SERVER_STATE_UNSPECIFIED
 }
 
-// isResponding reports whether the boot that owns the host's epoch sends Syncs.
+// isResponding reports whether the boot that owns the host's epoch sends heartbeats.
 func isResponding(n *logv1.Node) bool {
 	host := n.GetHost()
 	if host.GetEpoch() == 0 {
@@ -56,7 +56,7 @@ func (s *State) refuseResponding(n *logv1.Node) *logv1.Response {
 	return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.StillResponds, n.Name, suspectAfterSeconds)
 }
 
-// confirmOff records that a host's machine was off since its last Sync.
+// confirmOff records that a host's machine was off since its last heartbeat.
 func (tx *tx) confirmOff(op *logv1.ConfirmOffOp) *logv1.Response {
 	const code = logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION
 	old := tx.NodeByName(op.Name)
@@ -307,7 +307,7 @@ func (s *State) explainStay(vm *logv1.VM, node *logv1.Node) string {
 	return "no other host can run the VM now, so it stays there; it ends with its lease, and starts again when its host has a new one"
 }
 
-// answeringMachineDelay is the result of explainFenceDelay if only record.Patience may postpone the fence.
+// answeringMachineDelay is the result of explainFenceDelay if only record.FenceGracePeriod may postpone the fence.
 const answeringMachineDelay = "; while its machine answers other hosts, the leader waits up to 24 s"
 
 // explainFenceDelay returns a clause about what postpones the coming fence of a host beyond its window, or "".

@@ -97,7 +97,7 @@ func (tx *tx) checkJoiningNode(op *logv1.AddNodeOp) (name string, refusal *logv1
 		return "", refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.NodeExists, op.Name)
 	}
 
-	// The cluster's level never falls, so an older program could not apply its entries.
+	// The cluster version never falls, so an older program could not apply its entries.
 	if version := tx.meta.Settings.GetClusterVersion(); op.MaxClusterVersion < version {
 		return "", refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.LevelTooLow, version, op.MaxClusterVersion)
 	}
@@ -215,7 +215,7 @@ func (tx *tx) setAddress(op *logv1.SetAddressOp) *logv1.Response {
 	return nodeResponse(tx.Node(node.Id))
 }
 
-// resendAddress resends the orders for which a host may have to call a node: those of replicated volumes, of
+// resendAddress resends the desired state for which a host may have to call a node: that of replicated volumes, of
 // runners to prebuild, and of VMs that move or whose newest spec is not built yet.
 func (tx *tx) resendAddress(node *logv1.Node) {
 	var volumes []string

@@ -422,7 +422,7 @@ func (tx *tx) newStandbyPlacement(source *logv1.Placement, target *logv1.Node) *
 	}
 }
 
-// migrateOffline orders a VM to stop and leave its host, if another host fits.
+// migrateOffline tells a VM to stop and leave its host, if another host fits.
 func (tx *tx) migrateOffline(vm *logv1.VM, to *logv1.Node, validateOnly bool) *logv1.Response {
 	room := tx.newRoom(vm.Placement.NodeId)
 	need := tx.vmNeed(vm)
@@ -630,7 +630,7 @@ func (tx *tx) recordHandOver(source *logv1.Node, vm *logv1.VM) {
 	migration.Message = text.SwitchingTo.With(migration.From, migration.To)
 	eventMessage := text.VMHandedOver.With()
 
-	// The files no longer change, so the target of an offline move gets the order to copy them.
+	// The files no longer change, so the target of an offline move is told to copy them.
 	if migration.Offline {
 		migration.Message = text.CopyingDisks.With(migration.From, migration.To)
 		eventMessage = migration.Message
@@ -689,20 +689,20 @@ func (tx *tx) observeListeningTarget(target *logv1.Node, vm *logv1.VM) {
 		return
 	}
 
-	// The source already has its order, and the target has only repeated its report.
+	// The source already has its task, and the target has only repeated its report.
 	if migration.State != logv1.MigrationState_MIGRATION_STATE_PREPARING {
 		return
 	}
 
 	// The guest must not leave before the target has all its writes. Listening lets followTarget give the
-	// order below, once the copies are in sync.
+	// task below, once the copies are in sync.
 	if !tx.copyView().HasCopiesOn(vm, target.Id) {
 		migration.Listening = true
 		migration.Message = text.CopiesCatchUp.With(migration.To)
 		return
 	}
 
-	// The source gets a new assignment, which orders it to send the guest.
+	// The source gets a new assignment, which tells it to send the guest.
 	migration.State = logv1.MigrationState_MIGRATION_STATE_SENDING
 	migration.Message = text.TargetWaits.With(migration.To)
 	vm.AssignmentRevision = tx.index
@@ -718,7 +718,7 @@ func (tx *tx) switchOver(op *logv1.SwitchOp) *logv1.Response {
 	from := tx.Node(old.Placement.NodeId)
 	to := tx.Node(old.Migration.Other.NodeId)
 
-	// The placements are exchanged, so the source becomes the standby and gets the order to remove the VM.
+	// The placements are exchanged, so the source becomes the standby and is told to remove the VM.
 	vm := copyVM(old)
 	migration := clone(old.Migration)
 	source := vm.Placement

@@ -295,7 +295,7 @@ func TestMoveEndsIfBothHostsLackADisk(t *testing.T) {
 			s.observeOther("web", asRemoved)
 			s.wantVM("web", fields{"Migration.State": done})
 
-			// The source's file may return, so nothing orders its removal.
+			// The source's file may return, so nothing requests its removal.
 			_, desiredVolumes := s.DesiredVolumes(s.id("ant"))
 			wantEqual(t, len(desiredVolumes), 0)
 		})

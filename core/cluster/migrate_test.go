@@ -79,7 +79,7 @@ func (s *scene) moveStep(t *rapid.T, kind string, vm *logv1.VM) (released string
 	case vm == nil:
 	case kind == "migrate":
 		if p := vm.Placement; p != nil && rapid.Bool().Draw(t, "runs") {
-			// A report of disks would set Made in the assignment without a new revision.
+			// A report of disks would set Created in the assignment without a new revision.
 			s.observeWithout(vm.Name, []string{vmspec.Directory})
 		}
 		op := &logv1.MigrateVMOp{Name: vm.Name, Offline: rapid.IntRange(0, 3).Draw(t, "offline") == 0, ValidateOnly: rapid.IntRange(0, 5).Draw(t, "validate") == 0}

@@ -24,7 +24,7 @@ import (
 //	or aborted          the volume         copy to remove
 //
 // Both hosts reserve the space until the copy is reported as gone. The host in the record always has
-// the complete data. A copy is removed only by an order with the id of the migration that brought
+// the complete data. A copy is removed only by a removal request with the id of the migration that brought
 // it. Unlike instances, copies survive a fence, and are dropped when their host is permanently lost.
 
 // CopiesOn calls f for every volume copy on a host, until f returns false. f must not modify its
@@ -49,7 +49,7 @@ func (s *State) copiesOf(node uint64) (list []*logv1.ClusterVolume) {
 	return list
 }
 
-// desiredCopy returns the order for the host of the copy c of a volume.
+// desiredCopy returns the desired state of the copy c of a volume.
 func (s *State) desiredCopy(v *logv1.ClusterVolume, c *logv1.VolumeCopy) *logv1.DesiredVolume {
 	return &logv1.DesiredVolume{
 		Uid:             v.Uid,
@@ -68,7 +68,7 @@ func (s *State) desiredCopy(v *logv1.ClusterVolume, c *logv1.VolumeCopy) *logv1.
 }
 
 // changeCopies calls f for each copy of v. f reports whether it changed the copy, which then gets a
-// new order revision. The result is true if any copy changed.
+// new desired revision. The result is true if any copy changed.
 func (tx *tx) changeCopies(v *logv1.ClusterVolume, f func(c *logv1.VolumeCopy) bool) (anyChanged bool) {
 	for _, c := range v.Copies {
 		if f(c) {
@@ -377,7 +377,7 @@ func (tx *tx) updateMigratingVolumes(vm *logv1.VM, f func(*logv1.ClusterVolume, 
 	}
 }
 
-// abandonVolumes orders the removal of the arriving copies of an aborted migration.
+// abandonVolumes requests the removal of the arriving copies of an aborted migration.
 func (tx *tx) abandonVolumes(vm *logv1.VM) {
 	tx.updateMigratingVolumes(vm, func(_ *logv1.ClusterVolume, c *logv1.VolumeCopy) {
 		c.Removing = true

@@ -73,9 +73,9 @@ func TestVolumeMovesWithVM(t *testing.T) {
 		t.Fatalf("it goes again where something of it is: %v", r.Error)
 	}
 	early := s.Volume("data").Copies[0].DesiredRevision - 1
-	s.sendInventory(to.Node, &logv1.VolumeInventory{Revision: early, Sequence: 3}) // an inventory from before the removal order
+	s.sendInventory(to.Node, &logv1.VolumeInventory{Revision: early, Sequence: 3}) // an inventory from before the removal request
 	if s.reservedMiB(to.Node) != 100 {
-		t.Fatal("what was said before it was ordered counts")
+		t.Fatal("what was said before it was requested counts")
 	}
 	s.reportInventory(to.Node, 4)
 	if v := s.Volume("data"); len(v.Copies) > 0 || s.reservedMiB(to.Node) != 0 || s.reservedMiB(from.Name) != 100 {

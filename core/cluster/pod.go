@@ -13,10 +13,10 @@ import (
 	"github.com/blixard/blixard/vmm/mark"
 )
 
-// A pod has an order for each container of its newest spec. The orders outlast instances, so a failover starts no
-// stopped container, and repeats no finished run. An order is shared with the stored record, and is replaced as a whole.
+// A pod has a desired state for each container of its newest spec. These states outlast instances, so a failover starts no
+// stopped container, and repeats no finished run. A desired state is shared with the stored record, and is replaced as a whole.
 
-// desiredContainersFor returns an order for each container of a spec: its earlier one, or else a first run. The new containers
+// desiredContainersFor returns a desired state for each container of a spec: its earlier one, or else a first run. The new containers
 // among stopped wait for a start.
 func desiredContainersFor(spec *blixardv1.VMSpec, earlier []*logv1.DesiredContainer, stopped []string) (desiredContainers []*logv1.DesiredContainer) {
 	for _, container := range bootspec.PodContainers(spec) {
@@ -29,7 +29,7 @@ func desiredContainersFor(spec *blixardv1.VMSpec, earlier []*logv1.DesiredContai
 	return desiredContainers
 }
 
-// assignedContainers returns Assignment.desired_containers. The guest of a snapshot has followed the orders of that time. The VM
+// assignedContainers returns Assignment.desired_containers. The guest of a snapshot has followed the desired states of that time. The VM
 // gets those only when the revert is done, because it may be cancelled.
 func (s *State) assignedContainers(vm *logv1.VM) []*logv1.DesiredContainer {
 	if !isReverting(vm) {
@@ -45,7 +45,7 @@ func awaitsNewestSpec(vm *logv1.VM, running uint32) bool {
 	return vm.RestartWhenBuilt && running != vm.SpecGeneration
 }
 
-// restoredContainers returns the orders for the containers of a backup. A repository is not trusted, and its numbers may be
+// restoredContainers returns the desired states for the containers of a backup. A repository is not trusted, and its numbers may be
 // those of another cluster, so only their meaning is taken over.
 func restoredContainers(vm *logv1.VM, saved []*logv1.DesiredContainer) (desiredContainers []*logv1.DesiredContainer) {
 	for _, present := range vm.DesiredContainers {
@@ -83,7 +83,7 @@ func isToRun(desired *logv1.DesiredContainer) bool {
 	return !desired.Stopped && !record.IsRunFinished(desired)
 }
 
-// nextRun returns the order with which a container starts or restarts. It keeps the finished run, which an instance that
+// nextRun returns the desired state with which a container starts or restarts. It keeps the finished run, which an instance that
 // awaits its restart must not repeat.
 func (tx *tx) nextRun(desired *logv1.DesiredContainer, stopGraceMs *uint32) *logv1.DesiredContainer {
 	desired = clone(desired)
@@ -112,7 +112,7 @@ func (tx *tx) rerunFinished(vm *logv1.VM) {
 	}
 }
 
-// splitPower returns the orders that the containers of a VM have after a request, and what the request means for the
+// splitPower returns the desired states that the containers of a VM have after a request, and what the request means for the
 // VM itself, which may be nothing.
 func (tx *tx) splitPower(vm *logv1.VM, op *logv1.PowerOp) (desiredContainers []*logv1.DesiredContainer, ofVM *logv1.PowerOp) {
 	desiredContainers = slices.Clone(vm.DesiredContainers)
@@ -148,7 +148,7 @@ func (tx *tx) splitPower(vm *logv1.VM, op *logv1.PowerOp) (desiredContainers []*
 	return desiredContainers, ofVM
 }
 
-// desiredAfterPower returns the order of a container after a request that names it. An order that stays is not copied.
+// desiredAfterPower returns the desired state of a container after a request that names it. A state that stays is not copied.
 func (tx *tx) desiredAfterPower(container *logv1.VM, desired *logv1.DesiredContainer, op *logv1.PowerOp) *logv1.DesiredContainer {
 	if !op.Run {
 		if desired.Stopped && op.StopGraceMs == nil {
@@ -163,7 +163,7 @@ func (tx *tx) desiredAfterPower(container *logv1.VM, desired *logv1.DesiredConta
 	return desired
 }
 
-// setDesiredContainers stores the orders of a request that neither starts nor stops the VM.
+// setDesiredContainers stores the desired states of a request that neither starts nor stops the VM.
 func (tx *tx) setDesiredContainers(vm *logv1.VM, desiredContainers []*logv1.DesiredContainer, op *logv1.PowerOp) *logv1.Response {
 	if slices.Equal(desiredContainers, vm.DesiredContainers) {
 		return vmResponse(vm)
@@ -183,7 +183,7 @@ func (tx *tx) setDesiredContainers(vm *logv1.VM, desiredContainers []*logv1.Desi
 	return vmResponse(vm)
 }
 
-// addContainerEvent adds an event about a member to those of its VM.
+// addContainerEvent adds an event about a container to those of its VM.
 func (tx *tx) addContainerEvent(kind vocab.EventType, container *logv1.VM, node *logv1.Node, message string) {
 	name, containerName := bootspec.SplitName(container.Name)
 	if containerName != "" {

@@ -122,7 +122,7 @@ func (tx *tx) recordFinishedContainers(node *logv1.Node, vm *logv1.VM, observed 
 		return
 	}
 
-	// The orders are those for the next instance, in which a name may belong to another container.
+	// The desired states are those for the next instance, in which a name may belong to another container.
 	if awaitsNewestSpec(vm, observed.SpecGeneration) {
 		mark.ReachIf(len(observed.Containers) > 0, "pods: containers are reported while an update awaits its restart")
 		return

@@ -15,14 +15,14 @@ import (
 	"github.com/blixard/blixard/proto/vocab"
 )
 
-// An operator can end the search for a volume (locate.go) with a backup. The volume is then unfilled:
+// An operator can settle an unlocated volume (locate.go) with a backup. The volume is then unpopulated:
 //
-//	searched ──► waiting, with a new uid ──► making, on a host that fits its VM ──► ready
-//	         accept                  PopulateVolumeOp                        the host reports the file
+//	unlocated ──► waiting, with a new uid ──► creating, on a host that fits its VM ──► ready
+//	          accept                  PopulateVolumeOp                          the host reports the file
 //
-// A server copies the data to the host, as for an upload. No VM is placed with an unfilled volume, so no start can
+// A server copies the data to the host, as for an upload. No VM is placed with an unpopulated volume, so no start can
 // create an empty file in its place. An unplaced VM reserves no memory, though. If all volumes got their hosts at
-// once, they would all go to the first host that joins. So a volume gets its host only when its turn has come,
+// once, they would all go to the first host that joins. So a volume gets its host only when it is next,
 // and the VMs before it are placed.
 
 // UnpopulatedVolumes yields the volumes that wait for the data of a backup, by name.
@@ -33,7 +33,7 @@ func (s *State) UnpopulatedVolumes() iter.Seq[*logv1.ClusterVolume] {
 // HasUnpopulatedVolumes reports whether a volume waits for the data of a backup.
 func (s *State) HasUnpopulatedVolumes() bool { return firstOf(s.UnpopulatedVolumes()) != nil }
 
-// VolumesToPopulate yields the unfilled volumes that have a responding host, or would get one. Those that have
+// VolumesToPopulate yields the unpopulated volumes that have a responding host, or would get one. Those that have
 // their host come first, and then those of the VMs that should run, in the order of their placement.
 func (s *State) VolumesToPopulate(yield func(*logv1.ClusterVolume) bool) {
 	queue := slices.SortedStableFunc(s.UnpopulatedVolumes(), func(a, b *logv1.ClusterVolume) int {
@@ -74,7 +74,7 @@ func (s *State) firstHolderOf(volume *logv1.ClusterVolume) *logv1.VM {
 	return firstOf(slices.Values(holders))
 }
 
-// hostToPopulate returns the host that an unfilled volume has, or would get now, or nil.
+// hostToPopulate returns the host that an unpopulated volume has, or would get now, or nil.
 func (s *State) hostToPopulate(volume *logv1.ClusterVolume) *logv1.Node {
 	if volume.NodeId != 0 {
 		return s.Node(volume.NodeId)
@@ -125,7 +125,7 @@ func (s *State) hostForVolumesOf(vm *logv1.VM) *logv1.Node {
 	return s.chooseHostToPopulate(need)
 }
 
-// chooseHostToPopulate returns the best host for a need, or nil. It spares the hosts that may have the file of a searched
+// chooseHostToPopulate returns the best host for a need, or nil. It spares the hosts that may have the file of an unlocated
 // volume, because the VM of that file can run nowhere else, and has not reserved its memory yet.
 func (s *State) chooseHostToPopulate(need schedule.Need) *logv1.Node {
 	candidates := func(yield func(*schedule.Host) bool) {
@@ -143,7 +143,7 @@ func (s *State) chooseHostToPopulate(need schedule.Need) *logv1.Node {
 	return s.Node(id)
 }
 
-// unpopulatedVolumeOf returns the unfilled volume of a VM that has the latest news, or nil.
+// unpopulatedVolumeOf returns the unpopulated volume of a VM that has the latest change, or nil.
 func (s *State) unpopulatedVolumeOf(vm *logv1.VM) (latest *logv1.ClusterVolume) {
 	for _, hold := range vm.Volumes {
 		volume := s.Volume(hold.Volume)
@@ -154,7 +154,7 @@ func (s *State) unpopulatedVolumeOf(vm *logv1.VM) (latest *logv1.ClusterVolume) 
 	return latest
 }
 
-// whyPopulatingBlocks returns the status of a VM that holds an unfilled volume, or "".
+// whyPopulatingBlocks returns the status of a VM that holds an unpopulated volume, or "".
 func (s *State) whyPopulatingBlocks(vm *logv1.VM) (reason vocab.VMReason, message string) {
 	volume := s.unpopulatedVolumeOf(vm)
 	if volume == nil {
@@ -176,7 +176,7 @@ func validatePopulateSource(volume *logv1.ClusterVolume, source *logv1.PopulateS
 	return vmspec.ValidateVolume(anyValidName, &logv1.VolumeSpec{SizeMib: source.SizeMib, CopyCount: volume.Spec.CopyCount})
 }
 
-// beginPopulating lets a searched volume wait for the data of a backup.
+// beginPopulating lets an unlocated volume wait for the data of a backup.
 func (tx *tx) beginPopulating(old *logv1.ClusterVolume, uid string, source *logv1.PopulateSource) {
 	volume := withoutFiles(old, uid)
 	volume.PopulateFrom = clone(source)
@@ -216,7 +216,7 @@ func (tx *tx) populateVolume(op *logv1.PopulateVolumeOp) *logv1.Response {
 	return volumeResponse(volume)
 }
 
-// bindUnpopulated binds a volume to a host, together with the other unfilled volumes of its VM. host must be a copy, and is stored.
+// bindUnpopulated binds a volume to a host, together with the other unpopulated volumes of its VM. host must be a copy, and is stored.
 func (tx *tx) bindUnpopulated(first *logv1.ClusterVolume, host *logv1.Node) {
 	volumes := []*logv1.ClusterVolume{first}
 	if vm := tx.firstHolderOf(first); vm != nil {

@@ -80,7 +80,7 @@ func (tx *tx) readmitNode(op *logv1.ReadmitOp) *logv1.Response {
 	return nodeResponse(tx.Node(node.Id))
 }
 
-// checkReturningNode refuses a node of the backup if it may not return with the level, role and addresses in request.
+// checkReturningNode refuses a node of the backup if it may not return with the maximum cluster version, role and addresses in request.
 func (tx *tx) checkReturningNode(old *logv1.Node, request *logv1.AddNodeOp) *logv1.Response {
 	if version := tx.meta.Settings.GetClusterVersion(); request.GetMaxClusterVersion() < version {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.LevelTooLow, version, request.GetMaxClusterVersion())

@@ -125,7 +125,7 @@ func (tx *tx) observeVM(node *logv1.Node, observed *logv1.Observation) {
 	tx.deleteReplaced(vm, observed)
 	tightenLease(vm.Placement, vm.AssignmentRevision, observed)
 	tx.observeRestore(node, vm, observed.Restored)
-	if hasSnapshotResults { // drop the finished snapshot orders from the assignment
+	if hasSnapshotResults { // drop the finished snapshot requests from the assignment
 		vm.AssignmentRevision = tx.index
 		node.Host.Revision = tx.index
 	}
@@ -183,7 +183,7 @@ func (tx *tx) followStartedSpec(node *logv1.Node, vm *logv1.VM) {
 	node.Host.Revision = tx.index
 }
 
-// releaseRemovedVM releases a VM whose removal its host has acknowledged. A VM whose removal was not ordered
+// releaseRemovedVM releases a VM whose removal its host has acknowledged. A VM whose removal was not requested
 // stays placed. The caller must store the modified node.
 func (tx *tx) releaseRemovedVM(node *logv1.Node, vm *logv1.VM) {
 	switch {
@@ -205,7 +205,7 @@ func deallocateIfStaysDown(vm *logv1.VM, node *logv1.Node) {
 }
 
 // statusToStore returns the next status of a VM, which the caller may modify. That is the reported one, unless
-// the VM has finished: its host then reports the order to stop, and no longer how the VM has ended.
+// the VM has finished: its host then reports the request to stop, and no longer how the VM has ended.
 func statusToStore(vm *logv1.VM, reported *logv1.VMStatus) *logv1.VMStatus {
 	if !record.HasFinished(vm) {
 		return reported
@@ -252,8 +252,8 @@ func (tx *tx) observedStatus(vm *logv1.VM, observed *logv1.Observation) *logv1.V
 	return status
 }
 
-// recordFinished records that the current run of vm is over, and orders its host not to start it again. A host
-// may forget an exit, so the VM is deallocated only after that order. The caller must store the modified n and vm.
+// recordFinished records that the current run of vm is over, and tells its host not to start it again. A host
+// may forget an exit, so the VM is deallocated only after that request. The caller must store the modified n and vm.
 func (tx *tx) recordFinished(n *logv1.Node, vm *logv1.VM) {
 	if record.IsMigrating(vm) {
 		mark.Reach("migrations: the run of a VM ends while it moves")

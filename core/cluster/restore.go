@@ -13,10 +13,10 @@ import (
 )
 
 // A restore starts the cluster's next generation from a backup. Anything may have moved since the backup, so the
-// cluster keeps what its users have ordered, and forgets where things are:
+// cluster keeps what its users have requested, and forgets where things are:
 //
 //	VMs       lose their hosts, and wait for an operator's confirmation (recovery.go)
-//	volumes   lose their files, and are searched (locate.go)
+//	volumes   lose their files, and are unlocated (locate.go)
 //	nodes     lose their votes and epochs, and return without instances (readmit.go)
 
 // RestoreGap is added to the revision of a backup, to exceed every revision that the old generation
@@ -58,7 +58,7 @@ func (tx *tx) restoreCluster(op *logv1.RestoreOp) *logv1.Response {
 		tx.putRecord(artifactKey(artifact.Digest), artifact)
 	}
 
-	// The volumes come first, so that the end of a VM's deletion orders no host to delete a file.
+	// The volumes come first, so that the end of a VM's deletion tells no host to delete a file.
 	for _, volume := range slices.Collect(tx.Volumes) {
 		tx.resetVolume(volume)
 	}
@@ -132,7 +132,7 @@ func (s *State) newRecovery() *logv1.Recovery {
 	return recovery
 }
 
-// resetVolume starts the search for a volume. A deletion continues instead, because nothing can have undone it.
+// resetVolume starts locating a volume. A deletion continues instead, because nothing can have undone it.
 func (tx *tx) resetVolume(v *logv1.ClusterVolume) {
 	if v.Deleting {
 		mark.Reach("restores: the state was saved during the deletion of a volume")
@@ -148,7 +148,7 @@ func (tx *tx) resetVolume(v *logv1.ClusterVolume) {
 	}
 }
 
-// orphanTemporaryVolumes drops the searched volumes of sessions. A VM may have made such a volume permanent since
+// orphanTemporaryVolumes drops the unlocated volumes of sessions. A VM may have made such a volume permanent since
 // the backup, so the end of its session must not delete the file. The session also forgets the volume, because
 // an operator may accept that file, with its uid, as the disk of another record.
 func (tx *tx) orphanTemporaryVolumes() {
@@ -199,7 +199,7 @@ func (tx *tx) resetVM(vm *logv1.VM) {
 	vm.Deallocated = !record.NeedsHost(vm)
 	dropOldHolds(vm)
 
-	// The VM may have run and moved since, so the search for its disks decides about its host.
+	// The VM may have run and moved since, so locating its disks decides about its host.
 	if vm.TakeOver != "" && len(tx.OwnVolumes(vm)) > 0 {
 		vm.TakeOver = ""
 		tx.recordShares(vm)
@@ -250,7 +250,7 @@ func (tx *tx) resetNode(node *logv1.Node, op *logv1.RestoreOp) {
 	tx.putRecord(nodeKey(node.Id), node)
 }
 
-// resetHost marks a host as unsearched and unresponsive, and ends its epoch.
+// resetHost marks a host as unresponsive and its inventory as pending, and ends its epoch.
 func (tx *tx) resetHost(host *logv1.HostState) {
 	host.InventoryPending = true
 	host.OrphanVolumes = nil

@@ -106,7 +106,7 @@ func (s *State) isNewRunnerHolder(node uint64, prepared *logv1.Prepared) bool {
 }
 
 // choosePrebuildHosts sets vm.PreparedNodes, the other hosts that keep a copy of the VM's runner.
-// Those of copies.Site.PrebuildHosts come first, and then the emptiest suitable hosts are added. The choice is made only
+// Those of copies.View.PrebuildHosts come first, and then the emptiest suitable hosts are added. The choice is made only
 // when the VM changes, not when a host joins.
 func (tx *tx) choosePrebuildHosts(vm *logv1.VM) {
 	nodes := tx.copyView().PrebuildHosts(vm)

@@ -68,7 +68,7 @@ func TestMigratableNixRunnerMigratesLive(t *testing.T) {
 	}
 	a := s.assigned(holder.Name, "web")
 	if a.GetRunner().GetStorePath() != "/nix/store/4" || len(a.RunnerAddresses) != 1 || a.RunnerAddresses[0] != s.Node(s.VM("web").Placement.NodeId).Address {
-		t.Errorf("the target hears %v, to be had of %v", a.GetRunner(), a.RunnerAddresses)
+		t.Errorf("the target gets %v, with the sources %v", a.GetRunner(), a.RunnerAddresses)
 	}
 	s.request(&logv1.CancelMigrationOp{Name: "web"})
 	s.observeOther("web", asRemoved)

@@ -14,7 +14,7 @@ import (
 	"github.com/blixard/blixard/vmm/bootspec"
 )
 
-// replicasOf returns the members that have a service as Shown does, except those of one VM.
+// replicasOf returns the VMs and containers that have a service as Shown does, except those of one VM.
 func (s *State) replicasOf(service, except string) (list []*logv1.VM) {
 	for _, replica := range s.addresses.Replicas(service) {
 		if name, container := bootspec.SplitName(replica); name != except {

@@ -186,7 +186,7 @@ func (tx *tx) endSession(old *logv1.Session) {
 	tx.putRecord(sessionKey(session.Id), session)
 }
 
-// deleteTemporaryVMs orders the deletion of the temporary VMs of a session, and reports whether all are gone.
+// deleteTemporaryVMs requests the deletion of the temporary VMs of a session, and reports whether all are gone.
 func (tx *tx) deleteTemporaryVMs(session *logv1.Session) (areGone bool) {
 	areGone = true
 	for _, item := range session.Items {

@@ -34,7 +34,7 @@ func (tx *tx) setSettings(op *logv1.SetSettingsOp) *logv1.Response {
 		tx.meta.NetworkRevision = tx.index
 	}
 	tx.applyOvercommitChange(old, next)
-	if next.CatchUpMib != old.CatchUpMib { // the orders of replicated volumes contain this setting
+	if next.CatchUpMib != old.CatchUpMib { // the desired state of replicated volumes contains this setting
 		tx.editReplicated(tx.idx.Replicated.Keys(), (*copies.Edit).Reorder)
 	}
 

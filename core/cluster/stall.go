@@ -36,7 +36,7 @@ func showDiskHang(vm *logv1.VM, host *logv1.Node) *logv1.VM {
 	return vm
 }
 
-// mustAbandon reports whether the order to abandon a VM is due. The VM may be nil.
+// mustAbandon reports whether the request to abandon a VM is due. The VM may be nil.
 func (s *State) mustAbandon(vm *logv1.VM) bool {
 	placed := vm.GetPlacement()
 	if placed == nil {
@@ -55,7 +55,7 @@ func (s *State) mustAbandon(vm *logv1.VM) bool {
 	return s.copyView().MustAbandon(vm)
 }
 
-// abandon orders the host of a VM to kill it, so that the VM starts beside a copy. vm and host must be copies.
+// abandon tells the host of a VM to kill it, so that the VM starts beside a copy. vm and host must be copies.
 func (tx *tx) abandon(vm *logv1.VM, host *logv1.Node) {
 	placed := vm.Placement
 	placed.Leaving = true

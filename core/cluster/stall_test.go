@@ -23,7 +23,7 @@ func (s *scene) stallWriter(fault logv1.FileFault, lag uint64) {
 	s.reportFrom("ant", &logv1.HostReportOp{Volumes: s.UnrecordedVolumes(s.id("ant"), inv)})
 }
 
-// passedDiskTests returns an inventory in which bee passes the tests that it has been ordered.
+// passedDiskTests returns an inventory in which bee passes the tests that were requested.
 func (s *scene) passedDiskTests() *logv1.VolumeInventory {
 	revision, desiredVolumes := s.DesiredVolumes(s.id("bee"))
 	inv := &logv1.VolumeInventory{Revision: revision, Sequence: s.node("bee").Host.VolumeSequence + 1}

@@ -19,7 +19,7 @@ import (
 //	              └── it runs after all ──────────┘
 //
 // The VM's disks are deleted, because no guest has written to them. Whether that is still true is
-// decided on the host, when it takes the order (Assignment.unless_run): an attempt may have
+// decided on the host, when it takes the request (Assignment.unless_run): an attempt may have
 // succeeded in the meantime. A VM that fails on all hosts stays on the last one, and so does one that
 // its restart policy leaves down.
 
@@ -30,16 +30,16 @@ const (
 	retryHostAfter = 600e9
 )
 
-// handleStartFailure orders a VM that repeatedly failed to start to leave its host, if an untried
-// host fits. The order is withdrawn if the VM has started after all. The caller must store the
+// handleStartFailure tells a VM that repeatedly failed to start to leave its host, if an untried
+// host fits. The request is withdrawn if the VM has started after all. The caller must store the
 // modified node, vm and status.
 func (tx *tx) handleStartFailure(node *logv1.Node, vm *logv1.VM, observed *logv1.Observation, status *logv1.VMStatus) {
-	// A report about an older assignment does not show what the host did with the newest order.
+	// A report about an older assignment does not show what the host did with the newest request.
 	if observed.AssignmentRevision < vm.AssignmentRevision {
 		return
 	}
 
-	// The guest has run before the host took the order, so its disks may have data now.
+	// The guest has run before the host took the request, so its disks may have data now.
 	placed := vm.Placement
 	shouldLeave := placed.Leaving && placed.UnlessRun
 	if shouldLeave && !observed.NeverRun {

@@ -91,7 +91,7 @@ func TestVMThatNeverStartedIsTriedOnOtherHosts(t *testing.T) {
 	}
 }
 
-// A VM that starts before its host receives the order to leave stays there.
+// A VM that starts before its host receives the request to leave stays there.
 func TestVMThatStartsAfterAllStays(t *testing.T) {
 	s := smallHostsScene(t, "n1", "n2")
 	s.request(createOp("a", 300, blixardv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED))

@@ -10,7 +10,7 @@ import (
 )
 
 // AllowedUse returns nil if a node may make a request to another one, and otherwise the reason.
-// A server may request everything, and a host only what its orders require.
+// A server may request everything, and a host only what its desired state requires.
 func (s *State) AllowedUse(use access.Use) *logv1.Error {
 	holder := s.Member(use.Holder)
 	target := s.Member(use.Target)
@@ -60,7 +60,7 @@ func (s *State) IssueTicket(use access.Use, now access.LeaderTime) (*logv1.Ticke
 	}, nil
 }
 
-// hostNeeds reports whether the orders of a host require a request to the target.
+// hostNeeds reports whether the desired state of a host requires a request to the target.
 func (s *State) hostNeeds(host, target uint64, use access.Use) bool {
 	desired := access.DesiredState{Preparations: s.Preparations(host)}
 	_, desired.Assignments = s.Assignments(host, 0)

@@ -333,7 +333,7 @@ func (tx *tx) moveSpecToHistory(old, vm *logv1.VM, restored uint32) {
 	tx.addReferences(record.InputArtifacts(old.Spec, old.Pins), -1)
 }
 
-// keepSpec answers an update that needs no generation: see vmspec.SameGeneration. The update may still order a
+// keepSpec answers an update that needs no generation: see vmspec.SameGeneration. The update may still request a
 // pending restart.
 func (tx *tx) keepSpec(old *logv1.VM, next *logv1.Generation, options change) *logv1.Response {
 	vm := clone(old)
@@ -464,7 +464,7 @@ func (s *State) checkPlacedUpdate(vm *logv1.VM, spec *blixardv1.VMSpec) *logv1.R
 		return refuse(code, text.VolumesWhileMoving, vm.Name)
 	}
 
-	// The order to leave is given already, so the VM would lose the host that the new spec must keep.
+	// The request to leave is given already, so the VM would lose the host that the new spec must keep.
 	hasLocalPath := unsharedPath(vmspec.DataPaths(spec, nil), node) != ""
 	mustKeepHost := vmspec.WaitsForHost(spec) || hasLocalPath
 	if vm.Placement.Leaving && mustKeepHost {
@@ -503,7 +503,7 @@ func (s *State) requireRestart(vm, old *logv1.VM) *logv1.Response {
 		return nil
 	}
 
-	// An earlier update may have ordered a restart that has not happened yet. This update must not cancel it.
+	// An earlier update may have requested a restart that has not happened yet. This update must not cancel it.
 	taken := vmspec.TakenAway(s.runningSpec(old), vm.Spec)
 	awaitsRestart := awaitsNewestSpec(old, old.Status.GetSpecGeneration())
 	hasNewRuns := bootspec.IsPod(old.Spec) // see rerunFinished
@@ -513,7 +513,7 @@ func (s *State) requireRestart(vm, old *logv1.VM) *logv1.Response {
 		return nil
 	}
 
-	// The orders of a pod are for its newest containers, so the old ones can't run for long.
+	// The desired states of a pod are for its newest containers, so the old ones can't run for long.
 	if changed := vmspec.ChangedContainer(old.Spec, vm.Spec); changed != "" {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.ContainerNeedsRestart, vm.Name, changed)
 	}

@@ -211,7 +211,7 @@ func TestPrebuildPreparesOtherHosts(t *testing.T) {
 		}
 		held := []*logv1.Prepared{{Uid: vm.Uid, StorePath: "/nix/store/a"}}
 		if len(s.Unrecorded(id, held)) != 1 {
-			t.Fatal("it is news")
+			t.Fatal("it is a change")
 		}
 		s.reportFrom(s.nameOf(id), &logv1.HostReportOp{Prepared: held})
 		if len(s.Unrecorded(id, held)) != 0 {

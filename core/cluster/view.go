@@ -59,7 +59,7 @@ func (s *State) Shown(vm *logv1.VM) *logv1.VM {
 	return s.showUnreachable(vm, host, whyRefused)
 }
 
-// showHostShutdown is Shown for a VM whose host has shut down. The last report is still true, unless a start was ordered after it.
+// showHostShutdown is Shown for a VM whose host has shut down. The last report is still true, unless a start was requested after it.
 func showHostShutdown(vm *logv1.VM) *logv1.VM {
 	status := vm.GetStatus()
 	if status.GetPhase() != logv1.Phase_PHASE_PENDING || vocab.ReasonOf(status) == vocab.HostShutdown {

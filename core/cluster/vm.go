@@ -216,7 +216,7 @@ func (s *State) withDefaults(spec *blixardv1.VMSpec) *blixardv1.VMSpec {
 	return spec
 }
 
-// completeContainer fills in the defaults that each member of a VM has for itself.
+// completeContainer fills in the defaults that each container of a VM has for itself.
 func (s *State) completeContainer(container bootspec.Container) {
 	spec := container.Spec
 	spec.RestartPolicy = cmp.Or(spec.RestartPolicy, blixardv1.RestartPolicy_RESTART_POLICY_ALWAYS)
@@ -242,7 +242,7 @@ func noVM(name string) *logv1.Response {
 	return refuse(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, text.VMNotFound, name)
 }
 
-// deleteVM orders the removal of a VM. The record stays as long as an instance may run.
+// deleteVM requests the removal of a VM. The record stays as long as an instance may run.
 func (tx *tx) deleteVM(op *logv1.DeleteVMOp) *logv1.Response {
 	return tx.deleteVMAs(tx.cmd.GetPrincipal(), op)
 }
@@ -384,7 +384,7 @@ func (tx *tx) powerVM(op *logv1.PowerOp) *logv1.Response {
 	return tx.changePower(vm, ofVM)
 }
 
-// changePower stores a copy of a VM with the order to start, stop or restart, or returns a refusal.
+// changePower stores a copy of a VM with the request to start, stop or restart, or returns a refusal.
 func (tx *tx) changePower(vm *logv1.VM, op *logv1.PowerOp) *logv1.Response {
 	if op.Run {
 		if resp := tx.admitStart(vm, tx.cmd.Credential); resp != nil {
@@ -418,7 +418,7 @@ func (tx *tx) changePower(vm *logv1.VM, op *logv1.PowerOp) *logv1.Response {
 	return vmResponse(vm)
 }
 
-// isPowerChange reports whether a request orders anything that is not ordered already.
+// isPowerChange reports whether a request asks for anything that is not requested already.
 func (s *State) isPowerChange(vm *logv1.VM, op *logv1.PowerOp) bool {
 	if vm.Run != op.Run || op.Restart {
 		return true

@@ -19,13 +19,13 @@ import (
 
 // A VM snapshot is a record in the state, and files on one host:
 //
-//	CREATING   ordered in the VM's assignment
+//	CREATING   requested in the VM's assignment
 //	READY      the host has reported that the files are complete
 //	FAILED     the host failed, or the VM left it first; the files are removed
 //	DELETING   until the host has removed the files, or is removed itself
 //
 // Each host gets the full list of snapshots to keep (KeptSnapshots), with a revision. The host
-// removes all other snapshots ordered up to that revision, and reports that (applyKeepReport). Only
+// removes all other snapshots requested up to that revision, and reports that (applyKeepReport). Only
 // then is a record deleted and its disk space released, so no files remain without a record. A READY
 // snapshot fails as soon as its host reports the files missing.
 //
@@ -124,7 +124,7 @@ func (s *State) snapshotRequests(vm *logv1.VM) (list []*logv1.SnapshotRequest) {
 	return list
 }
 
-// snapshotRequestKey returns the key of a snapshot in idx.SnapshotRequests, which sorts the orders of each VM by age.
+// snapshotRequestKey returns the key of a snapshot in idx.SnapshotRequests, which sorts the requests of each VM by age.
 func snapshotRequestKey(snapshot *logv1.VMSnapshot) string {
 	created := uint64(snapshot.CreateTime.GetSeconds())
 	return snapshot.VmUid + "/" + sortKey(created) + snapshot.Uid
@@ -143,7 +143,7 @@ func (s *State) reindexSnapshot(old, next *logv1.VMSnapshot) {
 	}
 }
 
-// createSnapshot reserves space for a snapshot of a VM, and orders the VM's host to take it.
+// createSnapshot reserves space for a snapshot of a VM, and tells the VM's host to take it.
 func (tx *tx) createSnapshot(op *logv1.CreateSnapshotOp) *logv1.Response {
 	if err := vmspec.ValidateName(op.Name); err != nil {
 		return &logv1.Response{Error: err}
@@ -199,7 +199,7 @@ func (tx *tx) createSnapshot(op *logv1.CreateSnapshotOp) *logv1.Response {
 	tx.accountSnapshot(node, snapshot, +1)
 	tx.markKeepListChanged(node)
 	tx.putRecord(snapshotKey(snapshot.Name), snapshot)
-	tx.putAssignment(copyVM(vm), node) // the assignment carries the order
+	tx.putAssignment(copyVM(vm), node) // the assignment carries the request
 
 	tx.addSessionItem(&logv1.SessionItem{Snapshot: snapshot.Name, Uid: snapshot.Uid})
 	tx.addEvent(vocab.EventSnapshotOrdered, vm.Name, node.Name, text.SnapshotOrdered.With(snapshot.Name))
@@ -226,7 +226,7 @@ func (s *State) checkReadyForSnapshot(vm *logv1.VM) *logv1.Response {
 		return refuseSnapshotOf(vm, text.IsMoving.With(), text.WaitForMove.With())
 	case vm.Placement.Leaving:
 		return refuseSnapshotOf(vm, text.IsLeaving.With(), text.WaitUntilElsewhere.With())
-	case bootspec.IsPod(vm.Spec) && awaitsNewestSpec(vm, vm.Status.SpecGeneration): // its orders are those for the next guest
+	case bootspec.IsPod(vm.Spec) && awaitsNewestSpec(vm, vm.Status.SpecGeneration): // its desired states are those for the next guest
 		return refuseSnapshotOf(vm, text.IsAboutToRestart.With(), text.WaitUntilRunning.With())
 	}
 	return nil
@@ -318,7 +318,7 @@ func (tx *tx) cancelRestore(vm *logv1.VM, node *logv1.Node, why *text.Template) 
 	return vm, true
 }
 
-// deleteSnapshot orders the host of a snapshot to remove the files.
+// deleteSnapshot tells the host of a snapshot to remove the files.
 func (tx *tx) deleteSnapshot(op *logv1.DeleteSnapshotOp) *logv1.Response {
 	old := tx.Snapshot(op.Name)
 	if old == nil {
@@ -346,7 +346,7 @@ func (tx *tx) deleteSnapshot(op *logv1.DeleteSnapshotOp) *logv1.Response {
 	node = copyNode(node)
 	tx.markKeepListChanged(node)
 
-	// The order to take the snapshot is a part of the VM's assignment, so only a new assignment withdraws it.
+	// The request to take the snapshot is a part of the VM's assignment, so only a new assignment withdraws it.
 	vm := tx.VMByUID(snapshot.VmUid)
 	isRequested := old.State == logv1.SnapshotState_SNAPSHOT_STATE_CREATING && vm.GetPlacement().GetNodeId() == node.Id
 	if isRequested {
@@ -442,7 +442,7 @@ func (tx *tx) releaseSnapshotSpace(node *logv1.Node, snapshot *logv1.VMSnapshot)
 	tx.putRecord(snapshotKey(snapshot.Name), snapshot)
 }
 
-// observeSnapshots records the results of a VM's snapshot orders, and reports whether there were new
+// observeSnapshots records the results of a VM's snapshot requests, and reports whether there were new
 // ones. The caller must store the modified node.
 func (tx *tx) observeSnapshots(node *logv1.Node, vm *logv1.VM, observed *logv1.Observation) (hasChanges bool) {
 	for _, result := range observed.Snapshots {

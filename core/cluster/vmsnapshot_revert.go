@@ -62,7 +62,7 @@ func hasGuestOfSnapshot(generation *logv1.Generation, snapshot *logv1.VMSnapshot
 	return hasSameSystem && vmspec.FitsSnapshot(generation.Spec, snapshot.Spec)
 }
 
-// startFrom stores a placed VM with the order to start from a snapshot, or returns a refusal. next is the result of generationOf.
+// startFrom stores a placed VM with the request to start from a snapshot, or returns a refusal. next is the result of generationOf.
 func (tx *tx) startFrom(vm *logv1.VM, from *logv1.RestoreFrom, next *logv1.Generation) *logv1.Response {
 	if next != nil {
 		return tx.replaceSpec(vm, next, change{event: vocab.EventVMRolledBack, restart: true, restore: from})

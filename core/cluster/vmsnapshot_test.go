@@ -50,7 +50,7 @@ func (s *scene) reportKept(revision uint64, missing ...string) {
 	s.reportFrom("n1", &logv1.HostReportOp{SnapshotsKept: revision, SnapshotsMissing: missing})
 }
 
-// readySnapshot orders a snapshot, reports it as taken, and returns it.
+// readySnapshot requests a snapshot, reports it as taken, and returns it.
 func (s *scene) readySnapshot(name string) *logv1.VMSnapshot {
 	s.t.Helper()
 	s.accept(&logv1.CreateSnapshotOp{Name: name, Vm: "web"})
@@ -114,7 +114,7 @@ func TestSnapshotWithMissingFilesFails(t *testing.T) {
 		t.Fatal("what was said before it was there counts", p)
 	}
 	if !s.AwaitsKept(1, s.Revision(), []string{uid}) {
-		t.Error("nobody would hear of it")
+		t.Error("nobody would be notified")
 	}
 	s.accept(&logv1.RestoreSnapshotOp{Name: "s"})
 	s.reportKept(s.Revision(), uid)

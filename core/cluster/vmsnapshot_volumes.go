@@ -55,7 +55,7 @@ func (s *State) snapshotReservation(spec *blixardv1.VMSpec) uint64 {
 }
 
 // updateSavedVolumes records the present size of the volumes of a finished snapshot. The VM may have
-// restarted with a larger file before its host got the order.
+// restarted with a larger file before its host got the request.
 func (s *State) updateSavedVolumes(snapshot *logv1.VMSnapshot) {
 	for _, saved := range snapshot.Volumes {
 		if volume := s.VolumeByUID(saved.Uid); volume != nil {
@@ -106,7 +106,7 @@ func (s *State) isBeingReverted(volume *logv1.ClusterVolume) bool {
 }
 
 // planCloneVolumes returns the named volumes of a new clone, and adapts its own ones to the snapshot. None is
-// stored yet, and the first start fills them.
+// stored yet, and the first start populates them.
 func (tx *tx) planCloneVolumes(vm *logv1.VM, own []*logv1.ClusterVolume) ([]*logv1.ClusterVolume, *logv1.Response) {
 	if vm.Restore == nil {
 		return nil, nil
@@ -167,8 +167,8 @@ func isUnpopulated(volume *logv1.ClusterVolume, vm *logv1.VM) bool {
 	return volume.GetWritten() && !volume.Status.GetCreated()
 }
 
-// dropUnpopulated removes an unfilled volume whose clone is gone. A file on the writer's host becomes an orphaned disk.
-// The mirrors are deleted if they are certainly blank, because only a session writes to them.
+// dropUnpopulated removes an unpopulated volume whose clone is gone. A file on the writer's host becomes an orphaned disk.
+// The mirrors are deleted if they are certainly blank, because only a replication session writes to them.
 func (tx *tx) dropUnpopulated(volume *logv1.ClusterVolume) {
 	hadReplicationSession := volume.Replication.GetEpoch() != nil
 	if len(volume.Copies) == 0 || hadReplicationSession {

@@ -84,7 +84,7 @@ func TestCloneGetsNewNamedVolumes(t *testing.T) {
 
 	s.deleteAndAck("twin")
 	if v := s.Volume("twin-pg"); v != nil {
-		t.Errorf("a volume that nothing will fill has outlived its clone: %v", v)
+		t.Errorf("a volume that nothing will populate has outlived its clone: %v", v)
 	}
 }
 
@@ -107,10 +107,10 @@ func TestCloneThatNeverStartedLeavesNoMirror(t *testing.T) {
 		return nil
 	}
 	if desired := desiredVolumeOn(mirrorHost); !desired.GetRemove() {
-		t.Errorf("the host of the blank mirror has the order %v", desired)
+		t.Errorf("the host of the blank mirror has the desired state %v", desired)
 	}
 	if desired := desiredVolumeOn(volume.NodeId); desired != nil {
-		t.Errorf("the writer's host may have an unreported file, and has the order %v", desired)
+		t.Errorf("the writer's host may have an unreported file, and has the desired state %v", desired)
 	}
 
 	s.runHosts()

@@ -24,12 +24,12 @@ import (
 // Each disk that a guest may write is a volume. A user creates it by name, or it belongs to a VM (disk.go). A volume
 // is bound to a host at creation, or when its first VM is placed, and moves with that VM (migrate_volumes.go).
 //
-//	waiting ──► making ──► ready ──► deleting ──► (gone)
-//	             │  ▲        │
-//	             ▼  │        ▼
-//	            failed      lost
+//	waiting ──► creating ──► ready ──► deleting ──► (gone)
+//	             │  ▲          │
+//	             ▼  │          ▼
+//	            failed        lost
 //
-// A host creates volumes from orders, and reports its inventory. A volume without an order is an
+// A host creates volumes from its desired state, and reports its inventory. A volume outside that state is an
 // orphan, and is left alone. Only a volume that no VM holds can be deleted. The record stays until
 // the host reports that it is gone.
 //
@@ -236,7 +236,7 @@ func (tx *tx) bindVolume(volume *logv1.ClusterVolume, node *logv1.Node) {
 	record.ReserveDisk(node, int64(record.VolumeMiB(volume)))
 }
 
-// raiseEpoch orders the writer of v to store a newer label, so that a restored cluster can tell its file from all earlier ones.
+// raiseEpoch tells the writer of v to store a newer label, so that a restored cluster can tell its file from all earlier ones.
 func (tx *tx) raiseEpoch(v *logv1.ClusterVolume) {
 	v.Epoch = &logv1.Incarnation{Generation: tx.meta.Generation, Index: tx.index}
 	v.DesiredRevision = tx.index
@@ -308,7 +308,7 @@ func (tx *tx) deleteVolume(op *logv1.DeleteVolumeOp) *logv1.Response {
 	return volumeResponse(deleting)
 }
 
-// deleteVolumeIfUnused orders the deletion of the volume with a uid, if it still exists and no VM holds it.
+// deleteVolumeIfUnused requests the deletion of the volume with a uid, if it still exists and no VM holds it.
 func (tx *tx) deleteVolumeIfUnused(uid string) {
 	volume := tx.VolumeByUID(uid)
 	if volume == nil || volume.Deleting {
@@ -319,7 +319,7 @@ func (tx *tx) deleteVolumeIfUnused(uid string) {
 	}
 }
 
-// startVolumeDeletion orders the deletion of an unused volume and its copies, and returns the
+// startVolumeDeletion requests the deletion of an unused volume and its copies, and returns the
 // updated record.
 func (tx *tx) startVolumeDeletion(old *logv1.ClusterVolume) *logv1.ClusterVolume {
 	volume := clone(old)
@@ -391,7 +391,7 @@ func (tx *tx) orphanFile(node, reservedMiB uint64) {
 	tx.orphanedMiB[node] += int64(reservedMiB)
 }
 
-// releaseOrphanedSpace ends the reservations of orphaned files, and sends their hosts the orders without them.
+// releaseOrphanedSpace ends the reservations of orphaned files, and sends their hosts the desired state without them.
 // The caller must not hold a copy of a node.
 func (tx *tx) releaseOrphanedSpace() {
 	if len(tx.orphanedMiB) == 0 {
@@ -527,7 +527,7 @@ func dropOldHolds(vm *logv1.VM) {
 // bindVolumes binds the VM's unbound volumes to its host. The caller must store the modified node.
 func (tx *tx) bindVolumes(vm *logv1.VM, node *logv1.Node) {
 	for _, volume := range tx.HeldVolumes(vm) {
-		// A searched volume has no host either, but binding it would create an empty file in place of its data.
+		// An unlocated volume has no host either, but binding it would create an empty file in place of its data.
 		if volume.NodeId != 0 || volume.Locating != nil {
 			continue
 		}
@@ -697,7 +697,7 @@ func (s *State) volumeConfigs(vm *logv1.VM, node uint64, fallback *blixardv1.VMS
 	return list
 }
 
-// desiredVolumeOn returns the order for the copy of a volume on node, such as the target of a move, and otherwise that of its writer.
+// desiredVolumeOn returns the desired state of a volume's copy on node, such as the target of a move, and otherwise that of its writer.
 func (s *State) desiredVolumeOn(v *logv1.ClusterVolume, node uint64) *logv1.DesiredVolume {
 	if c := copies.On(v, node); c != nil {
 		return s.desiredCopy(v, c)
@@ -705,7 +705,7 @@ func (s *State) desiredVolumeOn(v *logv1.ClusterVolume, node uint64) *logv1.Desi
 	return s.desiredVolume(v)
 }
 
-// desiredVolume returns the order for the writer of a volume.
+// desiredVolume returns the desired state of the writer of a volume.
 func (s *State) desiredVolume(volume *logv1.ClusterVolume) *logv1.DesiredVolume {
 	desired := &logv1.DesiredVolume{
 		Uid:             volume.Uid,
@@ -737,14 +737,14 @@ func (s *State) desiredVolume(volume *logv1.ClusterVolume) *logv1.DesiredVolume 
 	return desired
 }
 
-// DesiredVolumes returns the orders for all volumes of a host, and the revision of the newest one.
+// DesiredVolumes returns the desired states of all volumes of a host, and the revision of the newest one.
 func (s *State) DesiredVolumes(node uint64) (revision uint64, list []*logv1.DesiredVolume) {
 	s.VolumesOn(node, func(volume *logv1.ClusterVolume) bool {
 		list = append(list, s.desiredVolume(volume))
 		return true
 	})
 	s.CopiesOn(node, func(volume *logv1.ClusterVolume, hostCopy *logv1.VolumeCopy) bool {
-		if !isOldCopy(hostCopy) { // the old copy of a migration needs no order until it is removed
+		if !isOldCopy(hostCopy) { // the old copy of a migration needs no desired state until it is removed
 			list = append(list, s.desiredCopy(volume, hostCopy))
 		}
 		return true
@@ -752,9 +752,9 @@ func (s *State) DesiredVolumes(node uint64) (revision uint64, list []*logv1.Desi
 	return s.VolumeRevision(node), list
 }
 
-// VolumeRevision returns the revision of the newest order for a host's volumes.
+// VolumeRevision returns the revision of the newest desired state of a host's volumes.
 func (s *State) VolumeRevision(node uint64) (revision uint64) {
-	// The index is sorted by host and then by revision, so the newest order is the last key before the next host.
+	// The index is sorted by host and then by revision, so the newest desired state is the last key before the next host.
 	s.idx.DesiredVolumes.Descend(sortKey(node+1), func(key, name string) bool {
 		if strings.HasPrefix(key, sortKey(node)) {
 			revision = s.Volume(name).DesiredRevision
@@ -767,7 +767,7 @@ func (s *State) VolumeRevision(node uint64) (revision uint64) {
 		return true
 	})
 
-	// Withdrawing an order changes the list too, but leaves no record of a volume.
+	// Withdrawing an entry changes the list too, but leaves no record of a volume.
 	return max(revision, s.Node(node).GetHost().GetWithdrawnRevision())
 }
 
@@ -777,7 +777,7 @@ func (s *State) UnrecordedVolumes(node uint64, inv *logv1.VolumeInventory) *logv
 	return s.UnrecordedVolumesAt(node, inv, s.meta.LoggedTime)
 }
 
-// UnrecordedVolumesAt is UnrecordedVolumes at a later logged time, at which the checkpoint of a session may be due.
+// UnrecordedVolumesAt is UnrecordedVolumes at a later logged time, at which the checkpoint of a replication session may be due.
 func (s *State) UnrecordedVolumesAt(node uint64, inv *logv1.VolumeInventory, now uint64) *logv1.InventoryDelta {
 	host := s.Node(node).GetHost()
 	if inv == nil || host == nil {
@@ -795,7 +795,7 @@ func (s *State) UnrecordedVolumesAt(node uint64, inv *logv1.VolumeInventory, now
 	for _, report := range inv.Volumes {
 		volume := s.VolumeByUID(report.Uid)
 
-		// The number of recorded orphans is limited. But decisions depend on the files of known and searched
+		// The number of recorded orphans is limited. But decisions depend on the files of known and unlocated
 		// volumes, so unknown files must not displace them.
 		_, isRepeated := isListed[report.Uid]
 		isKnown := volume != nil && !isRepeated
@@ -819,7 +819,7 @@ func (s *State) UnrecordedVolumesAt(node uint64, inv *logv1.VolumeInventory, now
 	}
 	delta.Gone = append(delta.Gone, s.goneByOmission(node, isListed, inv.Revision)...)
 
-	// The searches of a restored cluster wait for the host's inventory, even if that changes nothing.
+	// The unlocated volumes of a restored cluster wait for the host's inventory, even if that changes nothing.
 	isSameReport := func(a, b *logv1.VolumeReport) bool { return logv1.Equal(a, b) }
 	hasSameOrphans := slices.EqualFunc(delta.Orphans, host.OrphanVolumes, isSameReport)
 	hasChanges := !hasSameOrphans || len(delta.Changed) > 0 || len(delta.Gone) > 0
@@ -832,12 +832,12 @@ func (s *State) UnrecordedVolumesAt(node uint64, inv *logv1.VolumeInventory, now
 // volumeReportVerdict is what the report of one file means for the state.
 type volumeReportVerdict struct {
 	isChanged bool // the record of the volume must change
-	isGone    bool // the host has removed its copy, as ordered
+	isGone    bool // the host has removed its copy, as requested
 	isOrphan  bool // the file, if it exists, is not the one that the state expects on the host
 }
 
 // judgeVolumeReport compares the report of a file on a node with the volume that has its uid, which may be nil. revision is
-// that of the orders which the host had.
+// that of the desired state which the host had.
 func judgeVolumeReport(view copies.View, node uint64, volume *logv1.ClusterVolume, report *logv1.VolumeReport, revision uint64) volumeReportVerdict {
 	var verdict volumeReportVerdict
 
@@ -888,16 +888,16 @@ func (s *State) goneByOmission(node uint64, isListed map[string]bool, revision u
 	return uids
 }
 
-// hasGotRemovalRequest reports whether the orders at a revision tell a host to remove its copy. With older orders, the
+// hasGotRemovalRequest reports whether the desired state at a revision tells a host to remove its copy. With an older one, the
 // host may still create the file.
 func hasGotRemovalRequest(hostCopy *logv1.VolumeCopy, revision uint64) bool {
 	return hostCopy.Removing && revision >= hostCopy.DesiredRevision
 }
 
 // absenceMatters reports whether the state must change because a volume is absent from an inventory
-// at the given order revision. Either its deletion is complete, or it existed and is now lost.
+// at the given desired revision. Either its deletion is complete, or it existed and is now lost.
 func absenceMatters(volume *logv1.ClusterVolume, revision uint64) bool {
-	// Until the host has got the order to delete the volume, it may still create the file.
+	// Until the host has got the request to delete the volume, it may still create the file.
 	if volume.Deleting {
 		mark.ReachIf(revision < volume.DesiredRevision, "volumes: a deleted volume is absent before its host has the order")
 		return revision >= volume.DesiredRevision
@@ -987,7 +987,7 @@ func (tx *tx) applyInventoryDelta(node *logv1.Node, delta *logv1.InventoryDelta)
 		return
 	}
 
-	// The users of a new file get an assignment that marks it as made. notifyVolumeUsers changes the stored node, so
+	// The users of a new file get an assignment that marks it as created. notifyVolumeUsers changes the stored node, so
 	// store the modified node first, and then read its new revision.
 	tx.putRecord(nodeKey(node.Id), copyNode(node))
 	for _, volume := range created {
@@ -996,14 +996,14 @@ func (tx *tx) applyInventoryDelta(node *logv1.Node, delta *logv1.InventoryDelta)
 	node.Host.Revision = tx.Node(node.Id).Host.Revision
 }
 
-// applyChangedVolumes applies the reports of news.Changed, and returns the newly created volumes whose VMs need a new
+// applyChangedVolumes applies the reports of delta.Changed, and returns the newly created volumes whose VMs need a new
 // assignment. The caller must store the modified node.
 func (tx *tx) applyChangedVolumes(node *logv1.Node, delta *logv1.InventoryDelta) (created []*logv1.ClusterVolume) {
 	view := tx.copyView()
 	view.WallTime = tx.wallTime()
 
 	for _, report := range delta.Changed {
-		// Decide this first: the edit below may give a new order, and the report would then look stale.
+		// Decide this first: the edit below may change the desired state, and the report would then look stale.
 		old := tx.VolumeByUID(report.Uid)
 		isStale := old == nil || copies.IsStaleReport(old, report, delta.Revision)
 
@@ -1028,7 +1028,7 @@ func (tx *tx) applyChangedVolumes(node *logv1.Node, delta *logv1.InventoryDelta)
 }
 
 // applyGoneVolume handles a file that a host no longer has, according to its inventory at a revision. If the removal was
-// not ordered, the volume is lost. The caller must store the modified node.
+// not requested, the volume is lost. The caller must store the modified node.
 func (tx *tx) applyGoneVolume(node *logv1.Node, uid string, revision uint64) {
 	volume := tx.VolumeByUID(uid)
 	if hostCopy := copies.On(volume, node.Id); hostCopy != nil {
@@ -1152,7 +1152,7 @@ func (tx *tx) loseVolumes(node *logv1.Node) {
 	for _, volume := range tx.copiesOf(node.Id) {
 		tx.dropCopy(volume, nil, node.Id)
 
-		// The writer waits for a mirror until it gets a newer order without it.
+		// The writer waits for a mirror until it gets a newer desired state without it.
 		if copies.On(volume, node.Id).Mirror != nil {
 			tx.editReplicated([]string{volume.Name}, (*copies.Edit).Reorder)
 		}
@@ -1191,7 +1191,7 @@ func (tx *tx) freeVolumes(vm *logv1.VM) {
 	}
 
 	for _, hold := range vm.Volumes {
-		// No other VM can fill the volume of a clone. But the host may have a file that it has not reported yet,
+		// No other VM can populate the volume of a clone. But the host may have a file that it has not reported yet,
 		// so that file is deleted only on request.
 		volume := tx.VolumeByUID(hold.Uid)
 		isDeletionRequested := vm.DeleteVolumes && !hold.ReadOnly
@@ -1246,7 +1246,7 @@ func (s *State) reindexVolume(old, next *logv1.ClusterVolume) {
 		s.idx.Replicated.Delete(old.Name)
 	}
 
-	// The end of a search can give a volume another uid.
+	// Locating can give a volume another uid.
 	hasSameUID := old.GetUid() == next.GetUid()
 	if old != nil && !hasSameUID {
 		s.idx.VolumeByUID.Delete(uidKey(old.Uid))
@@ -1267,7 +1267,7 @@ func (s *State) reindexVolume(old, next *logv1.ClusterVolume) {
 	}
 }
 
-// desiredVolumeKey returns the key of a bound volume in idx.DesiredVolumes, which sorts the orders of each host by revision.
+// desiredVolumeKey returns the key of a bound volume in idx.DesiredVolumes, which sorts the desired volumes of each host by revision.
 func desiredVolumeKey(volume *logv1.ClusterVolume) string {
 	return sortKey(volume.NodeId) + sortKey(volume.DesiredRevision) + volume.Uid
 }

@@ -47,7 +47,7 @@ func specWithVolumes(volumes ...string) *blixardv1.VMSpec {
 	return s
 }
 
-// reportInventory reports that a host has executed its volume orders, except for the volumes in
+// reportInventory reports that a host has reconciled its volumes, except for the volumes in
 // fails.
 func (s *scene) reportInventory(host string, sequence uint64, fails ...string) {
 	revision, desiredVolumes := s.DesiredVolumes(s.id(host))
@@ -176,7 +176,7 @@ func TestVolumeDeletionWaitsForHost(t *testing.T) {
 	uid := s.Volume("data").Uid
 	s.accept(&logv1.DeleteVolumeOp{Name: "data"})
 	s.refuseWith(volumeOp("data", 1, ""), "still being deleted")
-	// An inventory from before the order is ignored.
+	// An inventory from before the new desired state is ignored.
 	s.sendInventory(s.nameOf(n), &logv1.VolumeInventory{Revision: s.Volume("data").DesiredRevision - 1, Sequence: 2})
 	if s.Volume("data") == nil {
 		t.Fatal("dropped unordered")
@@ -191,7 +191,7 @@ func TestVolumeDeletionWaitsForHost(t *testing.T) {
 	}
 }
 
-// A created volume that disappears is lost. A volume without an order is an orphan.
+// A created volume that disappears is lost. A volume outside the desired state is an orphan.
 func TestInventoryRevealsLostAndOrphanVolumes(t *testing.T) {
 	s := storageScene(t)
 	n := s.NodeByName("n3").Id
@@ -399,12 +399,12 @@ func (s *scene) addVolume(name string, mib uint64, host string) *logv1.ClusterVo
 	return s.accept(volumeOp(name, mib, host)).GetVolume()
 }
 
-// reconcileVolumes reports that a host has executed all its volume orders.
+// reconcileVolumes reports that a host has reconciled all its volumes.
 func (s *scene) reconcileVolumes(host string) {
 	s.reportInventory(host, s.node(host).Host.VolumeSequence+1)
 }
 
-// deltaOf returns the news in a host's next inventory.
+// deltaOf returns the delta in a host's next inventory.
 func (s *scene) deltaOf(host string, revision uint64, list ...*logv1.VolumeReport) *logv1.InventoryDelta {
 	return s.UnrecordedVolumes(s.id(host), &logv1.VolumeInventory{Revision: revision, Sequence: s.node(host).Host.VolumeSequence + 1, Volumes: list})
 }
@@ -416,7 +416,7 @@ func (s *scene) reportVolumes(host string, list ...*logv1.VolumeReport) {
 	wantEqual(s.t, s.deltaOf(host, s.index, list...), nil)
 }
 
-// ignoreDelta applies news that must change no volume.
+// ignoreDelta applies a delta that must change no volume.
 func (s *scene) ignoreDelta(host string, delta *logv1.InventoryDelta) {
 	s.t.Helper()
 	before := listOf(s.Volumes)
@@ -435,7 +435,7 @@ func (s *scene) wantDesired(host string, revision uint64, want ...*logv1.Desired
 	wantList(s.t, list, want...)
 }
 
-// withoutLabel removes the parts of an order that TestEachStepOfAMoveRaisesTheEpoch checks.
+// withoutLabel removes the parts of a desired state that TestEachStepOfAMoveRaisesTheEpoch checks.
 var withoutLabel = fields{"Epoch": nil, "InSyncCopies": nil}
 
 func TestNewVolumeIsRequestedFromItsHost(t *testing.T) {
@@ -725,7 +725,7 @@ func TestOrphansAreReplacedAndLimited(t *testing.T) {
 	wantList(t, s.node("ant").Host.OrphanVolumes[record.CurrentLimits().Orphans:], known)
 }
 
-// The state may change between the proposal of news and its entry.
+// The state may change between the proposal of a delta and its entry.
 func TestOutdatedInventoryDeltaIsIgnored(t *testing.T) {
 	s := equippedScene(t)
 	data := s.addVolume("data", 30, "bee")

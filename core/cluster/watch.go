@@ -4,7 +4,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// Delta is the difference between an earlier revision and the current state. News contains the
+// Delta is the difference between an earlier revision and the current state. A Delta contains the
 // removals and the current version of each changed resource, without intermediate versions.
 type Delta struct {
 	Removed   []*logv1.Removed // oldest first; a name may have been reused since

@@ -25,7 +25,7 @@ func newWatcher() *watcher {
 	return &watcher{vms: map[string]*logv1.VM{}, nodes: map[uint64]*logv1.Node{}}
 }
 
-// catchUp applies the news, and returns an error if the result differs from the state.
+// catchUp applies the delta, and returns an error if the result differs from the state.
 func (w *watcher) catchUp(s *State) error {
 	n, ok := s.Since(w.revision, true)
 	if !ok {
@@ -168,7 +168,7 @@ func TestEventsAreKeptForAWeek(t *testing.T) {
 	}
 }
 
-// A migrating VM appears only once in the news, even if both of its hosts changed.
+// A migrating VM appears only once in the delta, even if both of its hosts changed.
 func TestSinceListsMigratingVMOnce(t *testing.T) {
 	s, vm := migratingScene(t)
 	after := s.Revision()
@@ -177,7 +177,7 @@ func TestSinceListsMigratingVMOnce(t *testing.T) {
 	}
 	n, ok := s.Since(after, false)
 	if !ok || len(n.VMs) != 1 || n.VMs[0].Status.Phase != logv1.Phase_PHASE_UNREACHABLE {
-		t.Fatalf("news of %d VMs: %v", len(n.VMs), n.VMs)
+		t.Fatalf("a delta of %d VMs: %v", len(n.VMs), n.VMs)
 	}
 }
 

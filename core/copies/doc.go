@@ -1,9 +1,9 @@
 // Package copies decides which hosts keep the copies of a replicated volume, and which copy is the writer.
 // Package replica has the hosts' side.
 //
-//	planned ──► made ──► catching up ──Add──► in sync ─────promotion──► writer
-//	                          ▲                   │  ▲                     │
-//	                          └───────Drop────────┘  └─────────────────────┘
+//	planned ──► created ──► catching up ──Add──► in sync ─────promotion──► writer
+//	                             ▲                   │  ▲                     │
+//	                             └───────Drop────────┘  └─────────────────────┘
 //
 // These rules keep each write that a guest was told is durable:
 //   - Only the writer's session adds to the in-sync copies, and only with the current version of their list.

@@ -52,7 +52,7 @@ func IsComplete(file *logv1.FoundCopy) bool {
 	return !r.Arriving && !r.Label.GetPartial() && r.Fault != shrunk
 }
 
-// Newest returns the complete file of a searched volume that has the latest data, or nil.
+// Newest returns the complete file of an unlocated volume that has the latest data, or nil.
 func Newest(v *logv1.ClusterVolume) (newest *logv1.FoundCopy) {
 	for _, file := range v.Locating.Found {
 		if !IsComplete(file) {
@@ -143,7 +143,7 @@ func WhyInDoubt(v *logv1.ClusterVolume) string {
 		return text.SearchFoundOlder.With()
 	}
 
-	// Each member could have succeeded that writer, so a missing one may have later data.
+	// Each in-sync copy could have succeeded that writer, so a missing one may have later data.
 	for _, inSync := range label.InSyncCopies {
 		isSameCopy := func(file *logv1.FoundCopy) bool { return replica.SameCopy(refOf(file), inSync) }
 		if !slices.ContainsFunc(found, isSameCopy) {
@@ -171,7 +171,7 @@ func isMirror(file *logv1.FoundCopy) bool {
 	return label.GetWrote() == nil || record.IsNewer(label.Session, label.Wrote)
 }
 
-// listsAsInSync reports whether the label of writer has another file as a member.
+// listsAsInSync reports whether the label of writer has another file as an in-sync copy.
 func listsAsInSync(writer, file *logv1.FoundCopy) bool {
 	isFile := func(id *logv1.CopyRef) bool { return replica.SameCopy(id, refOf(file)) }
 	return slices.ContainsFunc(writer.Report.Label.GetInSyncCopies(), isFile)
@@ -181,7 +181,7 @@ func refOf(file *logv1.FoundCopy) *logv1.CopyRef {
 	return &logv1.CopyRef{NodeId: file.NodeId, CopyId: file.Report.CopyId}
 }
 
-// Accept ends the search with a complete file that an operator has chosen. The others stay orphaned,
+// Accept locates the volume at a complete file that an operator has chosen. The others stay orphaned,
 // because each may have data that the chosen one lacks.
 func (e *Edit) Accept(file *logv1.FoundCopy) {
 	e.bindTo(file)

@@ -51,7 +51,7 @@ func (s View) hasUsableWriter(v *logv1.ClusterVolume) bool {
 	return slices.Contains(InSyncHosts(v), v.NodeId) && s.hostResponds(v.NodeId)
 }
 
-// Recover orders the recovery of the volumes of a group that have neither a usable writer nor an in-sync copy on a host.
+// Recover requests the recovery of the volumes of a group that have neither a usable writer nor an in-sync copy on a host.
 // The error is that of the first one which can't be recovered.
 func (s View) Recover(g Group, from *logv1.Node) (edits []*Edit, _ *logv1.Error) {
 	for _, v := range g.Volumes {

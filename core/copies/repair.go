@@ -24,7 +24,7 @@ func isRepairStep(v *logv1.Verification) bool { return len(v.GetExtents()) > 0 }
 // canBeRepaired reports whether a mirror, which may be nil, has differences that a session can resolve.
 func canBeRepaired(m *logv1.Mirror) bool { return staysInSync(m) && len(m.Differences) > 0 }
 
-// Repair orders a repair from the copy on a host, or returns a refusal. g is the group of the volume.
+// Repair requests a repair from the copy on a host, or returns a refusal. g is the group of the volume.
 func (e *Edit) Repair(g Group, from *logv1.Node) *logv1.Error {
 	v := e.Volume
 	if err := e.view.whyNotComparable(v); err != nil {
@@ -134,7 +134,7 @@ func (e *Edit) continueRepair(g Group) {
 	}
 }
 
-// repairWriter orders the next session to take the version of a mirror.
+// repairWriter tells the next session to take the version of a mirror.
 func (e *Edit) repairWriter(source *logv1.Mirror) {
 	// The other mirrors differ as soon as the writer changes, also if the repair is cancelled after that.
 	for _, c := range e.Volume.Copies {

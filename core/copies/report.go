@@ -27,8 +27,8 @@ const (
 	outdated = logv1.FileFault_FILE_FAULT_OUTDATED
 )
 
-// Observe applies a host's report about its copy, which is untrusted. revision is that of the orders which
-// the host had carried out. The status of the writer's copy is left to the caller.
+// Observe applies a host's report about its copy, which is untrusted. revision is that of the desired state which
+// the host had reconciled. The status of the writer's copy is left to the caller.
 func (e *Edit) Observe(node uint64, r *logv1.VolumeReport, revision uint64) {
 	v := e.Volume
 	if v.Replication == nil || v.Deleting {
@@ -37,7 +37,7 @@ func (e *Edit) Observe(node uint64, r *logv1.VolumeReport, revision uint64) {
 
 	c := On(v, node)
 
-	// A test has its own id. Its result counts at any revision, because a host with a hung disk carries out no orders.
+	// A test has its own id. Its result counts at any revision, because a host with a hung disk reconciles nothing.
 	if test := c.GetMirror().GetDiskTest(); test != nil {
 		c.Mirror.PassedDiskTest = r.PassedDiskTest == test.Id
 	}
@@ -53,7 +53,7 @@ func (e *Edit) Observe(node uint64, r *logv1.VolumeReport, revision uint64) {
 	}
 }
 
-// observeWriter applies the report of a writer that has carried out its newest order.
+// observeWriter applies the report of a writer that has reconciled its newest desired state.
 func (e *Edit) observeWriter(r *logv1.ReplicationReport, label *logv1.CopyLabel) {
 	v := e.Volume
 	if len(r.GetKey()) == keyBytes {
@@ -136,7 +136,7 @@ func IsOtherFile(c *logv1.VolumeCopy, r *logv1.VolumeReport) bool {
 	return !isUnidentified
 }
 
-// observeMirror applies the report of a mirror that has carried out its newest order.
+// observeMirror applies the report of a mirror that has reconciled its newest desired state.
 func (e *Edit) observeMirror(c *logv1.VolumeCopy, r *logv1.VolumeReport) {
 	m := c.Mirror
 
@@ -188,7 +188,7 @@ func (e *Edit) noteError(c *logv1.VolumeCopy, reported string) {
 	if hasError && !hadError {
 		e.addEvent(vocab.EventCopyFailed, c.NodeId, text.CopyFailed, why)
 	}
-	if m.InSync && hasError != hadError { // the writer's order shows that in CopyPeer.failing
+	if m.InSync && hasError != hadError { // the writer's desired state shows that in CopyPeer.failing
 		e.Reorder()
 	}
 	m.Error = why
@@ -200,7 +200,7 @@ func (e *Edit) noteFault(c *logv1.VolumeCopy, r *logv1.VolumeReport) {
 	m.Fault = r.Fault
 	m.Partial = r.Label == nil || r.Label.Partial || r.Fault == shrunk
 	if r.Fault == shrunk {
-		m.Differences = nil // the writer fills the whole file again
+		m.Differences = nil // the writer populates the whole file again
 	}
 
 	// Such a file must not become the writer, and no session may be running that could drop it.
@@ -216,7 +216,7 @@ func (e *Edit) noteFault(c *logv1.VolumeCopy, r *logv1.VolumeReport) {
 }
 
 // IsStaleInventory reports whether v has migrated or is replicated, and an inventory at revision predates its newest
-// order.
+// desired state.
 func IsStaleInventory(v *logv1.ClusterVolume, revision uint64) bool {
 	hasDesiredStateForCopies := v.CopyId != 0 || v.Replication != nil
 	return hasDesiredStateForCopies && revision < v.DesiredRevision

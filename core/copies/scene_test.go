@@ -76,7 +76,7 @@ func (s *scene) desiredReplication(node uint64) *logv1.DesiredReplication {
 	return s.view.Order(s.volume, node, func() []*logv1.ArtifactSource { return nil })
 }
 
-// peer returns a mirror as the writer's order shows it.
+// peer returns a mirror as the writer's desired state shows it.
 func (s *scene) peer(node uint64) *logv1.CopyPeer {
 	peers := s.desiredReplication(s.volume.NodeId).Peers
 	return peers[slices.IndexFunc(peers, func(p *logv1.CopyPeer) bool { return p.Ref.NodeId == node })]
@@ -107,7 +107,7 @@ func (s *scene) enter(change func(*Edit)) {
 
 func (s *scene) plan() { s.enter(func(*Edit) {}) }
 
-// report applies the report of a host that has carried out its newest order.
+// report applies the report of a host that has reconciled its newest desired state.
 func (s *scene) report(node uint64, r *logv1.VolumeReport) {
 	s.enter(func(e *Edit) { e.Observe(node, r, s.volume.DesiredRevision) })
 }
@@ -131,7 +131,7 @@ func (s *scene) reportCondition(node uint64, condition logv1.CopyCondition) {
 	s.reportSession(&logv1.ReplicationReport{Progress: []*logv1.CopyProgress{{Ref: &logv1.CopyRef{NodeId: node}, Condition: condition}}})
 }
 
-// finishVerification reports the result of the verification that the writer's order has for a mirror.
+// finishVerification reports the result of the verification that the writer's desired state has for a mirror.
 func (s *scene) finishVerification(node uint64, differences ...*logv1.Extent) {
 	change := s.proposal(proposesVerified, node)
 	change.Verification = s.peer(node).Verification.GetId()
@@ -139,13 +139,13 @@ func (s *scene) finishVerification(node uint64, differences ...*logv1.Extent) {
 	s.propose(change)
 }
 
-// verify orders a verification, and returns the reason of the refusal or "".
+// verify requests a verification, and returns the reason of the refusal or "".
 func (s *scene) verify() (reason string) {
 	s.enter(func(e *Edit) { reason = e.Verify().GetReason() })
 	return reason
 }
 
-// repair orders a repair, and returns the reason of the refusal or "".
+// repair requests a repair, and returns the reason of the refusal or "".
 func (s *scene) repair(from uint64) (reason string) {
 	s.enter(func(e *Edit) { reason = e.Repair(s.group, s.nodes[from]).GetReason() })
 	return reason

@@ -14,7 +14,7 @@ import (
 // Invariant: a guest is killed only for a mirror whose host has tested its disk after the stall was recorded.
 // The facts of that host don't suffice, because they are seconds old, and a stall seldom comes alone. Suppose that
 // both disks have 45 MiB free, and the guest writes 100 MiB. The writer reports the pause at once, while the facts of the
-// mirror still show free space. So the stall orders a DiskTest, which that mirror fails.
+// mirror still show free space. So the stall requests a DiskTest, which that mirror fails.
 
 // hasStalledWriter reports whether the disk of a volume's writer hangs or is full.
 func hasStalledWriter(v *logv1.ClusterVolume) bool {
@@ -68,7 +68,7 @@ func hasDiskTestFor(v *logv1.ClusterVolume, mirror *logv1.Mirror) bool {
 	return mirror.DiskTest != nil && mirror.DiskTest.NeedsSpace == needsSpace(v)
 }
 
-// requestDiskTests orders a test of each mirror that might relieve a stalled writer, and withdraws all other tests.
+// requestDiskTests requests a test of each mirror that might relieve a stalled writer, and withdraws all other tests.
 // So a result outlives neither its stall nor a silence of its host.
 func (e *Edit) requestDiskTests() {
 	v := e.Volume
@@ -125,7 +125,7 @@ func (s View) describeStalledWriter(vm *logv1.VM, volumes []*logv1.ClusterVolume
 	return fmt.Sprintf("%s waits for free space on %s, because the VM moves only to a host with an in-sync copy and free space", v.Name, v.Node)
 }
 
-// IsStaleReport is like IsStaleInventory, for the report of a volume's writer. A host can't carry out orders while its
+// IsStaleReport is like IsStaleInventory, for the report of a volume's writer. A host can't reconcile volumes while its
 // disk hangs, so that fault counts at any revision.
 func IsStaleReport(v *logv1.ClusterVolume, r *logv1.VolumeReport, revision uint64) bool {
 	hasWriterFile := !r.Absent && !r.Arriving && r.CopyId == v.CopyId

@@ -44,7 +44,7 @@ func (s View) whyNotComparable(v *logv1.ClusterVolume) *logv1.Error {
 	return nil
 }
 
-// Verify orders the comparison of each in-sync mirror with the writer, or returns a refusal.
+// Verify requests the comparison of each in-sync mirror with the writer, or returns a refusal.
 func (e *Edit) Verify() *logv1.Error {
 	v := e.Volume
 	if err := e.view.whyNotComparable(v); err != nil {

@@ -20,7 +20,7 @@ func TestRequestedVerification(t *testing.T) {
 
 			s.finishVerification(cat, block(3))
 			s.wantEvents("CopyDiffers cat")
-			s.want("differences in the order", s.peer(cat).Differences, []*logv1.Extent{block(3)})
+			s.want("differences in the desired state", s.peer(cat).Differences, []*logv1.Extent{block(3)})
 			s.want("in-sync copies", InSyncHosts(s.volume), []uint64{ant, bee, cat})
 		},
 		"replaces the earlier differences": func(s *scene) {
@@ -124,7 +124,7 @@ func TestRetiringMirrorIsNotDeletedUnverified(t *testing.T) {
 	runScenes(t, map[string]func(*scene){
 		"it catches up, and is verified": func(s *scene) {
 			retireAndDrop(s)
-			s.want("retiring in the order", s.peer(cat).Retiring, false)
+			s.want("retiring in the desired state", s.peer(cat).Retiring, false)
 
 			s.propose(s.proposal(proposesAdd, cat))
 			s.finishVerification(cat)
@@ -162,11 +162,11 @@ func TestNewMirrorInheritsNoDifferencesFromPromotion(t *testing.T) {
 			promoteBesideNewMirror(s, true, 2)
 			s.want("removing", On(s.volume, cat).GetRemoving(), true)
 		},
-		"so it does not differ when the new writer has filled it": func(s *scene) {
+		"so it does not differ when the new writer has populated it": func(s *scene) {
 			promoteBesideNewMirror(s, true, 3)
 			s.wantDifferences(cat)
 		},
-		"unless the old writer has filled it": func(s *scene) {
+		"unless the old writer has populated it": func(s *scene) {
 			promoteBesideNewMirror(s, false, 3)
 			s.wantDifferences(cat, block(1))
 		},

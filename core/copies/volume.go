@@ -65,7 +65,7 @@ type Edit struct {
 	old  *logv1.ClusterVolume
 }
 
-// Edit begins to change a volume in the entry of the site.
+// Edit begins to change a volume in the entry of the view.
 func (s View) Edit(v *logv1.ClusterVolume) *Edit {
 	return &Edit{Volume: proto.CloneOf(v), view: s, old: v}
 }
@@ -73,7 +73,7 @@ func (s View) Edit(v *logv1.ClusterVolume) *Edit {
 // IsChanged reports whether the volume differs from the one that the edit began with.
 func (e *Edit) IsChanged() bool { return !logv1.Equal(e.old, e.Volume) }
 
-// Reorder sends new orders to all hosts of the volume. The new version voids each proposal which is under way.
+// Reorder sends a new desired state to all hosts of the volume. The new version voids each proposal which is under way.
 func (e *Edit) Reorder() {
 	e.Volume.DesiredRevision = e.view.Index
 	for _, c := range e.Volume.Copies {
@@ -121,7 +121,7 @@ func (e *Edit) Grow(mib uint64) (nodes []uint64) {
 	return nodes
 }
 
-// DesiredMiB returns the size in the order for a copy. A mirror grows only after the writer, because the target of a live
+// DesiredMiB returns the size in the desired state of a copy. A mirror grows only after the writer, because the target of a live
 // migration must give the guest a disk of the same size.
 func DesiredMiB(v *logv1.ClusterVolume, c *logv1.VolumeCopy) uint64 {
 	writerMiB := v.Status.GetSizeMib()
@@ -158,7 +158,7 @@ func (e *Edit) Promote(node uint64) {
 		}
 		clearProgress(m)
 
-		// The new writer fills a mirror that has never been complete, so that file has no version to keep.
+		// The new writer populates a mirror that has never been complete, so that file has no version to keep.
 		isUnfilled := m.Partial && m.JoinedRevision == 0
 		if m != promoted && !isUnfilled {
 			inheritDifferences(m, promoted)
@@ -197,7 +197,7 @@ func readyStatus(sizeMiB uint64) *logv1.VolumeStatus {
 	return &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_READY, Created: true, SizeMib: sizeMiB}
 }
 
-// remove orders a host to delete its mirror, which no longer counts as in sync.
+// remove tells a host to delete its mirror, which no longer counts as in sync.
 func (e *Edit) remove(c *logv1.VolumeCopy) {
 	c.Mirror = nil
 	c.Removing = true
@@ -211,7 +211,7 @@ func (e *Edit) forget(node uint64) {
 	e.Reorder()
 }
 
-// Order returns the order for the copy of a replicated volume on a host, or nil if that copy is to be removed.
+// Order returns the desired state of the copy of a replicated volume on a host, or nil if that copy is to be removed.
 // prefetch returns the files that the volume's VM needs.
 func (s View) Order(v *logv1.ClusterVolume, node uint64, prefetch func() []*logv1.ArtifactSource) *logv1.DesiredReplication {
 	r := v.Replication
@@ -252,7 +252,7 @@ func (s View) Order(v *logv1.ClusterVolume, node uint64, prefetch func() []*logv
 	return desired
 }
 
-// peer returns a mirror as the writer's order shows it.
+// peer returns a mirror as the writer's desired state shows it.
 func (s View) peer(c *logv1.VolumeCopy, isRestoring bool) *logv1.CopyPeer {
 	m := c.Mirror
 	host := s.Node(c.NodeId).GetHost()

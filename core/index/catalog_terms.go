@@ -20,7 +20,7 @@ type Term string
 const (
 	// Listed is a term of each node, network, snapshot, image and secret, and of each volume that is not the disk of a VM.
 	Listed Term = "*"
-	// Locating is a term of the volumes whose files are searched, and of the hosts that have not reported theirs.
+	// Locating is a term of the volumes whose files are being located, and of the hosts that have not reported theirs.
 	Locating Term = "s"
 	// Unpopulated is a term of the volumes that wait for the data of a backup.
 	Unpopulated Term = "u"
@@ -64,7 +64,7 @@ func NearPorts(first, last uint32) (terms []Term) {
 	return terms
 }
 
-// WithMaxClusterVersion returns the term of the nodes that support a level, and no higher one.
+// WithMaxClusterVersion returns the term of the nodes that support a cluster version, and no higher one.
 func WithMaxClusterVersion(version uint32) Term { return Term("e" + strconv.Itoa(int(version))) }
 
 // prefix includes the length, because a label may contain any byte.

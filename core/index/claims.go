@@ -77,7 +77,7 @@ func ClaimsOf(vm string, spec *blixardv1.VMSpec) (claims []Claim) {
 	return claims
 }
 
-// networkClaims returns the networks of a member of a VM, with its names and its published ports in each.
+// networkClaims returns the networks of a container of a VM, with its names and its published ports in each.
 func networkClaims(vm string, container bootspec.Container) (claims []Claim) {
 	for network, nic := range interfacesOf(container) {
 		claims = append(claims, Claim{Kind: ClaimNetwork, Name: network})
@@ -100,7 +100,7 @@ func networkClaims(vm string, container bootspec.Container) (claims []Claim) {
 	return claims
 }
 
-// interfacesOf returns the interfaces that a member has or gets by default, each after the name of its network.
+// interfacesOf returns the interfaces that a container has or gets by default, each after the name of its network.
 func interfacesOf(container bootspec.Container) iter.Seq2[string, *blixardv1.Interface] {
 	interfaces := container.Spec.NetworkInterfaces()
 	if vmspec.JoinsDefaultNetwork(container.Spec) && container.PodEntry.GetNetworkOf() == "" {
@@ -133,7 +133,7 @@ func ChosenNames(vm string, spec *blixardv1.VMSpec) (names []NetworkName) {
 	return names
 }
 
-// dnsNames returns the names that a member of a VM has in each of its networks.
+// dnsNames returns the names that a container of a VM has in each of its networks.
 func dnsNames(vm string, container bootspec.Container) []string {
 	names := []string{vm}
 	if container.Name != "" {

@@ -9,7 +9,7 @@ import (
 // Inbox is the queue of inputs for the loop.
 //
 // Messages and requests block while the queue is full, which applies back pressure to peers and
-// clients. Ticks and the results of the node's own orders (writes, observations of VMs) are always
+// clients. Ticks and the results of the node's own actions (writes, observations of VMs) are always
 // accepted. No deadlock is possible, because the loop blocks on nothing except this inbox.
 type Inbox struct {
 	mu         sync.Mutex

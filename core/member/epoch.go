@@ -97,7 +97,7 @@ func (p PreviousBoot) Refusal(boot string, machine []string) string {
 func (p PreviousBoot) NeedsFence(boot string, machine []string) bool {
 	host := p.Node.Host
 
-	// The previous boot has not ended if it is this one, or has synced beside this one.
+	// The previous boot has not ended if it is this one, or has sent heartbeats beside this one.
 	if host.BootId == boot || HasEvent(p.Node, vocab.EventHostCloned, boot) {
 		return true
 	}

@@ -98,7 +98,7 @@ func TestReportCompletesOnlyTheShutdownThatItNames(t *testing.T) {
 	}
 }
 
-// Seed 1240418: a late Sync of an earlier boot was refused last, and the refusal of the present boot was never shown again.
+// Seed 1240418: a late heartbeat of an earlier boot was refused last, and the refusal of the present boot was never shown again.
 func TestForgetRefusalForgetsEachRefusedBoot(t *testing.T) {
 	marks := []string{string(vocab.EventHostRefused) + " present", string(vocab.EventHostCloned) + " clone", string(vocab.EventHostRefused) + " late"}
 	node := &logv1.Node{Host: &logv1.HostState{RefusedBoot: "late", RefusedBoots: marks}}

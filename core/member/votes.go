@@ -201,7 +201,7 @@ func (g Group) SetVote(n *logv1.Node, vote bool, index uint64) (VoteEvent, *logv
 	return g.demote(n)
 }
 
-// promote orders a vote for a node. A host becomes a server.
+// promote requests a vote for a node. A host becomes a server.
 func (g Group) promote(n *logv1.Node, index uint64) (VoteEvent, *logv1.Error) {
 	isHost := n.Server == logv1.ServerState_SERVER_STATE_UNSPECIFIED
 	if !isHost && shallVote(n) {
@@ -247,7 +247,7 @@ func (g Group) checkNewServer(n *logv1.Node) *logv1.Error {
 	return nil
 }
 
-// demote orders that a server does not vote. The vote is not opened for another server.
+// demote requests that a server does not vote. The vote is not opened for another server.
 func (g Group) demote(n *logv1.Node) (VoteEvent, *logv1.Error) {
 	if n.Server == logv1.ServerState_SERVER_STATE_UNSPECIFIED {
 		return VoteEvent{}, text.FailedPrecondition("", text.DemoteHost, n.Name)

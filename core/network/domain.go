@@ -23,7 +23,7 @@ type Claim struct {
 	Claimant, Service string
 }
 
-// Owner returns the service, or else the member.
+// Owner returns the service, or else the VM or container.
 func (c Claim) Owner() string { return cmp.Or(c.Service, c.Claimant) }
 
 // key returns the key in Index.claims.
@@ -50,7 +50,7 @@ func (x *Index) Claims(domains ...string) (list []Claim) {
 	return list
 }
 
-// claimants returns the members of a VM, which may be nil, if any of them has a domain.
+// claimants returns the containers of a VM, which may be nil, if any of them has a domain.
 func claimants(vm *logv1.VM) []*logv1.VM {
 	if vm.GetDeleting() || len(vmspec.DomainNames(vm.GetSpec())) == 0 {
 		return nil

@@ -18,7 +18,7 @@ type FloatingView struct {
 	Index  *FloatingIndex
 	// Node returns a node, or nil.
 	Node func(id uint64) *logv1.Node
-	// Replicas returns the members of a service.
+	// Replicas returns the VMs and containers of a service.
 	Replicas func(service string) []*logv1.VM
 	// IsHeldBack reports whether a host may still run the VMs from before a restore.
 	IsHeldBack func(*logv1.Node) bool

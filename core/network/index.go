@@ -26,8 +26,8 @@ type Index struct {
 	portCount int                                       // of all published ranges
 
 	services sorted.Map[string, serviceAddress] // service, network
-	replicas sorted.Map[string, struct{}]       // service, name of a member
-	claims   sorted.Map[string, Claim]          // domain, name of a member
+	replicas sorted.Map[string, struct{}]       // service, name of a VM or container
+	claims   sorted.Map[string, Claim]          // domain, name of a VM or container
 
 	networks        sorted.Map[uint32, *logv1.ClusterNetwork] // by the first address of their range
 	ranges, subnets runs                                      // the IPv4 addresses, and the numbers of the IPv6 subnets, of all networks

@@ -46,7 +46,7 @@ func allWanted(vm *logv1.VM) (list []*blixardv1.PortForward) {
 	return list
 }
 
-// publication is a range of ports that the member with a name has published.
+// publication is a range of ports that the VM or container with a name has published.
 type publication struct {
 	vm, service string
 	ports       *blixardv1.PortForward
@@ -86,7 +86,7 @@ func boundKeys(p *blixardv1.PortForward, vm string) (keys []string) {
 	return keys
 }
 
-// publicationsOf returns the published ports of all members of a VM, which may be nil.
+// publicationsOf returns the published ports of all containers of a VM, which may be nil.
 func publicationsOf(vm *logv1.VM) (list []publication) {
 	if len(allPublished(vm)) == 0 {
 		return nil
@@ -130,7 +130,7 @@ func (p publication) key() string {
 	return portKey(p.ports.Protocol, p.ports.Address, p.ports.HostPort) + p.vm
 }
 
-// isForeignTo reports whether a publication belongs neither to the VM of a member nor to its service. The member may be nil.
+// isForeignTo reports whether a publication belongs neither to the VM of a container nor to its service. The container may be nil.
 func (p publication) isForeignTo(vm *logv1.VM) bool {
 	sameService := p.service != "" && p.service == vm.GetSpec().GetService()
 	publisher, _ := bootspec.SplitName(p.vm)
@@ -415,7 +415,7 @@ func (x *Index) Conflicts(vm *logv1.VM) (list []*logv1.PortConflict) {
 	return head(list, maxShownConflicts)
 }
 
-// ConflictsOf returns those conflicts of a VM that concern one of its members.
+// ConflictsOf returns those conflicts of a VM that concern one of its containers.
 func ConflictsOf(container *logv1.VM, conflicts []*logv1.PortConflict) []*logv1.PortConflict {
 	published := allPublished(container)
 	return slices.DeleteFunc(slices.Clone(conflicts), func(c *logv1.PortConflict) bool { return !concernsAny(c, published) })

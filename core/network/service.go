@@ -59,7 +59,7 @@ func replicaStateOf(vm *logv1.VM) logv1.ReplicaState {
 // IsWithdrawn reports whether a host with the VM's current row leads no new connection to the VM.
 func IsWithdrawn(vm *logv1.VM) bool { return replicaStateOf(vm) <= withdrawn }
 
-// InService reports whether a VM is a healthy replica for which no stop or restart is ordered. The result considers
+// InService reports whether a VM is a healthy replica for which no stop or restart is requested. The result considers
 // the VM's host only for a VM from State.Shown.
 func InService(vm *logv1.VM) bool {
 	if replicaStateOf(vm) < portless {
@@ -75,7 +75,7 @@ func InService(vm *logv1.VM) bool {
 	return !hasRestartPending(vm)
 }
 
-// hasRestartPending reports whether a placed VM with a status has not yet reported a restart that is ordered.
+// hasRestartPending reports whether a placed VM with a status has not yet reported a restart that is requested.
 func hasRestartPending(vm *logv1.VM) bool {
 	status := vm.Status
 	if vm.RestartWhenBuilt && status.SpecGeneration != vm.SpecGeneration {

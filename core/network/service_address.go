@@ -26,7 +26,7 @@ func serviceKey(service, network string) string { return service + " " + network
 // replicaKey returns the key in Index.replicas.
 func replicaKey(service, vm string) string { return service + " " + vm }
 
-// Replicas returns the sorted names of the members of a service, as VM or VM/CONTAINER.
+// Replicas returns the sorted names of the VMs and containers of a service, as VM or VM/CONTAINER.
 func (x *Index) Replicas(service string) (names []string) {
 	prefix := replicaKey(service, "")
 	x.replicas.Ascend(prefix, func(key string, _ struct{}) bool {
@@ -39,7 +39,7 @@ func (x *Index) Replicas(service string) (names []string) {
 	return names
 }
 
-// countReplicas adds the members of a VM, which may be nil, to their services, or removes them.
+// countReplicas adds the containers of a VM, which may be nil, to their services, or removes them.
 func (x *Index) countReplicas(vm *logv1.VM, delta int) {
 	if len(vmspec.Services(vm.GetSpec())) == 0 {
 		return
@@ -49,7 +49,7 @@ func (x *Index) countReplicas(vm *logv1.VM, delta int) {
 	}
 }
 
-// countReplica adds a member to its service, or removes it.
+// countReplica adds a VM or container to its service, or removes it.
 func (x *Index) countReplica(vm *logv1.VM, delta int) {
 	service := vm.GetSpec().GetService()
 	if service == "" {
@@ -82,7 +82,7 @@ func (x *Index) countReplica(vm *logv1.VM, delta int) {
 	}
 }
 
-// attachService replaces the VM's new attachments with copies that have the addresses of their members' services.
+// attachService replaces the VM's new attachments with copies that have the addresses of their containers' services.
 func (x *Index) attachService(vm *logv1.VM, list []*logv1.Attachment, networks Networks) *logv1.Error {
 	var own []uint32
 	for _, a := range list {

@@ -12,7 +12,7 @@ import (
 )
 
 // A drain stops a healthy replica only while all other replicas that should run are in service. A replica is out of
-// service from its order to leave until it is healthy on its next host. So replicas restart one at a time, however
+// service from its request to leave until it is healthy on its next host. So replicas restart one at a time, however
 // many hosts are drained, and no record has to store whose turn it is.
 
 // AwaitedReplica returns a replica that must be in service before a drain stops vm, or nil. A broken one is
@@ -37,7 +37,7 @@ func AwaitedReplica(vm *logv1.VM, others []*logv1.VM) *logv1.VM {
 	return awaited
 }
 
-// servedBy returns the services for which a member of a VM may serve, each once.
+// servedBy returns the services for which a container of a VM may serve, each once.
 func servedBy(vm *logv1.VM) (services []string) {
 	for _, container := range record.Containers(vm) {
 		if MayServe(container) && !slices.Contains(services, container.Spec.Service) {
@@ -90,7 +90,7 @@ func IsBroken(vm *logv1.VM) bool {
 // StoppedReplicas has the VMs that the earlier steps of a dry run stop. The value reports whether the replica then starts on another host.
 type StoppedReplicas map[string]bool
 
-// Apply replaces the stopped ones among replicas with records that have those orders, and returns the list.
+// Apply replaces the stopped ones among replicas with records that have those requests, and returns the list.
 func (s StoppedReplicas) Apply(replicas []*logv1.VM) []*logv1.VM {
 	for i, r := range replicas {
 		if leaves, ok := s[record.VMName(r)]; ok {

@@ -123,7 +123,7 @@ func TestInService(t *testing.T) {
 		{"an unchecked replica is out of service", reportedAs(unchecked), false},
 		{"a paused replica is out of service", pausedByUser, false},
 		{"an unreachable replica is out of service", inPhase(logv1.Phase_PHASE_UNREACHABLE), false},
-		{"an order to leave ends the service", leavingHost, false},
+		{"a request to leave ends the service", leavingHost, false},
 		{"an offline move ends the service", movingOffline, false},
 		{"a live move keeps the service", movingLive, true},
 		{"a new spec without a restart keeps the service", withNewSpec, true},

@@ -12,11 +12,11 @@ import (
 	"github.com/blixard/blixard/vmm/bootspec"
 )
 
-// A member of a VM is seen as the record that it would have as a VM, so that each rule about VMs also serves the
+// A container is seen as the record that it would have as a VM, so that each rule about VMs also serves the
 // containers of a pod. Such a view has the name POD/CONTAINER, and the uid, the placement and the tags of its pod. It
 // shares messages with the pod's record, and is never stored.
 
-// Containers returns a view for each container in the newest spec of a pod. Any other VM, even nil, is its own only member.
+// Containers returns a view for each container in the newest spec of a pod. Any other VM, even nil, counts as one unnamed container.
 func Containers(vm *logv1.VM) []*logv1.VM {
 	containers := bootspec.PodContainers(vm.GetSpec())
 	if len(containers) == 0 {
@@ -41,13 +41,13 @@ func Container(vm *logv1.VM, name string) *logv1.VM {
 	return nil
 }
 
-// ContainerName returns the name that a member has in its pod, or "" for a whole VM.
+// ContainerName returns the name that a container has in its pod, or "" for a whole VM.
 func ContainerName(container *logv1.VM) string {
 	_, name := bootspec.SplitName(container.GetName())
 	return name
 }
 
-// VMName returns the name of the VM that has a member.
+// VMName returns the name of the VM that has a container.
 func VMName(container *logv1.VM) string {
 	name, _ := bootspec.SplitName(container.GetName())
 	return name
@@ -61,7 +61,7 @@ func CheckContainer(vm *logv1.VM, name string) *logv1.Error {
 	return nil
 }
 
-// Named returns the order or the status of the container with a name, or nil.
+// Named returns the desired state or the status of the container with a name, or nil.
 func Named[T interface{ GetName() string }](list []T, name string) (none T) {
 	for _, entry := range list {
 		if entry.GetName() == name {
@@ -181,7 +181,7 @@ func setPhase(status *logv1.VMStatus, phase logv1.Phase, reason vocab.VMReason, 
 	status.Message = message
 }
 
-// pendingRestart returns the RestartMark for a container whose reported start precedes an order to restart it, or nil.
+// pendingRestart returns the RestartMark for a container whose reported start precedes a request to restart it, or nil.
 func pendingRestart(pod *logv1.VM, desired *logv1.DesiredContainer, reported *logv1.ContainerStatus, attempt uint32) *logv1.RestartMark {
 	isOutdated := reported.GetAttempt() > 0 && reported.RunGeneration != desired.GetRunGeneration()
 	if !isOutdated || desired.GetStartRevision() == 0 || IsRunFinished(desired) {
@@ -190,7 +190,7 @@ func pendingRestart(pod *logv1.VM, desired *logv1.DesiredContainer, reported *lo
 	return &logv1.RestartMark{Incarnation: pod.Placement.GetIncarnation().GetIndex(), Attempt: attempt, Revision: desired.StartRevision}
 }
 
-// IsRunFinished is HasFinished for the order of a container, which may be nil.
+// IsRunFinished is HasFinished for the desired state of a container, which may be nil.
 func IsRunFinished(desired *logv1.DesiredContainer) bool {
 	return desired.GetFinishedRun() != 0 && desired.FinishedRun == desired.RunGeneration
 }
@@ -200,7 +200,7 @@ func HasOwnExit(pod *logv1.VM, container string) bool {
 	return isEnd(Named(pod.Status.GetContainers(), container).GetPhase()) || IsRunFinished(Named(pod.DesiredContainers, container))
 }
 
-// IsAtRest reports whether a member is stopped, or has finished with exit code 0. Its pod is healthy without it.
+// IsAtRest reports whether a container is stopped, or has finished with exit code 0. Its pod is healthy without it.
 func IsAtRest(container *logv1.VM) bool {
 	return !container.Run || (HasFinished(container) && container.Status.GetPhase() == logv1.Phase_PHASE_STOPPED)
 }

@@ -41,7 +41,7 @@ func DescribeRestart(vm *logv1.VM) string {
 	return fmt.Sprintf("the VM was restarted at %s, because attempt %d had ended: %s", DescribeTime(failure.Time), failure.Attempt, why)
 }
 
-// DescribeStop adds the reason to the reported status of a placed VM that the cluster stops. The host gets the order without its reason.
+// DescribeStop adds the reason to the reported status of a placed VM that the cluster stops. The host gets the request without its reason.
 func DescribeStop(status *logv1.VMStatus, vm *logv1.VM, movesOffline, isStoppedForMove, awaitsDisks bool) {
 	placement := vm.Placement
 	isKeptStopped := vm.Run && status.Phase == logv1.Phase_PHASE_STOPPED

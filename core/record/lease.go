@@ -19,7 +19,7 @@ const (
 // window of the cautious lease.
 const FenceGracePeriod = 23_800 * Millisecond
 
-// MaxHostsOfDefaultLease is the number of hosts that send about as many Syncs with the default lease as 10,000 with the cautious one.
+// MaxHostsOfDefaultLease is the number of hosts that send about as many heartbeats with the default lease as 10,000 with the cautious one.
 const MaxHostsOfDefaultLease = 2_500
 
 // Suspends reports whether the end of its lease suspends a VM on a host. Otherwise the VM is killed.

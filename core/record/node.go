@@ -27,7 +27,7 @@ func Responds(n *logv1.Node) bool {
 		return true
 	}
 
-	// Such a host has no leases, although its Syncs arrive.
+	// Such a host has no leases, although its heartbeats arrive.
 	if host.Lapsed || host.RefusedBoot != "" {
 		return true
 	}

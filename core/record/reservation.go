@@ -15,7 +15,7 @@ import (
 //
 // A VM reserves vCPUs, memory and ports while one of its instances may run:
 //
-//	allocated ──► stopped or finished ──► its host confirms the order to stop ──► deallocated
+//	allocated ──► stopped or finished ──► its host confirms the stop request ───► deallocated
 //	    ▲                                                                              │
 //	    └───────────────── the servers admit the next start ◄──────────────────────────┘
 //

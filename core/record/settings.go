@@ -14,8 +14,8 @@ import (
 // This file has the defaults and the ranges of a cluster's settings, and the waiting time that follows from them.
 
 // MaxClusterVersion is the highest Settings.cluster_version that this code supports. Raise it with every change to Apply's
-// behaviour, and keep the old behaviour for lower levels. In a rolling upgrade, binaries of two
-// levels apply the same entries.
+// behaviour, and keep the old behaviour for lower cluster versions. In a rolling upgrade, binaries of two
+// cluster versions apply the same entries.
 const MaxClusterVersion = 1
 
 // The largest kill time and clock drift that the settings accept.
@@ -167,7 +167,7 @@ func MergeSettings(old, given *logv1.Settings) (*logv1.Settings, error) {
 		}
 	}
 	proto.Merge(next, given)
-	next.ClusterVersion = min(next.ClusterVersion, MaxClusterVersion) // the level of a newer release would fail the range check
+	next.ClusterVersion = min(next.ClusterVersion, MaxClusterVersion) // the cluster version of a newer release would fail the range check
 
 	next, err := CompleteSettings(next)
 	if err != nil {

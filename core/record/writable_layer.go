@@ -27,7 +27,7 @@ type ImageChange struct {
 	Meta    *logv1.Meta
 }
 
-// Of returns the change as one member sees it. If the change adds a container, Old has no spec.
+// Of returns the change as one container sees it. If the change adds a container, Old has no spec.
 func (c ImageChange) Of(container string) ImageChange {
 	if container == "" {
 		return c
@@ -52,7 +52,7 @@ func (c ImageChange) Of(container string) ImageChange {
 	return of
 }
 
-// WritableLayers returns the writable layer of each member of a spec.
+// WritableLayers returns the writable layer of each container of a spec.
 func WritableLayers(spec *blixardv1.VMSpec) (layers []uint64) {
 	for _, container := range bootspec.Containers(spec) {
 		layers = append(layers, programOf(container.Spec).GetWritableLayer())
@@ -115,7 +115,7 @@ func (c ImageChange) keptExcept(layer uint64) []uint64 {
 	return slices.DeleteFunc(c.kept(), func(other uint64) bool { return other == layer })
 }
 
-// Update sets the writable layers in the next spec of a member, which was resolved from written. Another name of the same image changes nothing.
+// Update sets the writable layers in the next spec of a container, which was resolved from written. Another name of the same image changes nothing.
 func (c ImageChange) Update(next *blixardv1.VMSpec, written *blixardv1.ContainerImage) {
 	old := programOf(c.Old.Spec)
 	program := programOf(next)
@@ -156,7 +156,7 @@ func (c ImageChange) Rollback(g *logv1.Generation) *logv1.Generation {
 	return g
 }
 
-// rollBack sets the writable layers in the earlier program of a member.
+// rollBack sets the writable layers in the earlier program of a container.
 func (c ImageChange) rollBack(program *blixardv1.Program) {
 	old := programOf(c.Old.Spec)
 	if old == nil {
@@ -190,7 +190,7 @@ func (c ImageChange) Revert(next, saved *blixardv1.VMSpec) {
 	}
 }
 
-// DetachedPaths returns the paths of UpdateVMOp.detach_paths for one member. The paths of a container are written as
+// DetachedPaths returns the paths of UpdateVMOp.detach_paths for one container. In a pod, the paths are written as
 // CONTAINER:PATH, because its replicas have other data at the same paths.
 func DetachedPaths(entries []string, container string) (paths []string) {
 	if container == "" {

@@ -83,7 +83,7 @@ type Host struct {
 	Empty bool
 	// Cordoned hosts keep their VMs and get no new ones.
 	Cordoned bool
-	// Suspect hosts have missed their Syncs.
+	// Suspect hosts have missed their heartbeats.
 	Suspect bool
 	// ShuttingDown hosts stop their VMs, or have stopped them.
 	ShuttingDown bool

@@ -11,7 +11,7 @@ var (
 	DiskSearched = define("DiskSearched", "the VM waits for its disk %[1]s: %[2]s", "")
 )
 
-// Why the search for a volume does not end by itself.
+// Why locating a volume does not end by itself.
 var (
 	SearchUnconfirmed  = define("SearchUnconfirmed", "a machine of the old cluster may still write it", "")
 	SearchAwaitsHost   = define("SearchAwaitsHost", "the host %[1]s has not reported its disks", "")
@@ -25,7 +25,7 @@ var (
 	SearchMayReplace   = define("SearchMayReplace", "its VM has on_host_loss replace, and may have got a new disk since", "")
 )
 
-// The refusals and events of the search.
+// The refusals and events of locating.
 var (
 	AcceptUnconfirmed = define("AcceptUnconfirmed", "no disk can be accepted while a machine of the old cluster may still write it",
 		"confirm the old machines first, with 'blixard cluster confirm-off'")

@@ -247,7 +247,7 @@ func CheckInterfaces(s *blixardv1.VMSpec) *logv1.Error {
 	return checkEachAttached(s)
 }
 
-// checkEachAttached checks the interfaces of all members that are on networks, and that they share no port and no address.
+// checkEachAttached checks the interfaces of all containers that are on networks, and that they share no port and no address.
 func checkEachAttached(s *blixardv1.VMSpec) *logv1.Error {
 	var used usedByInterfaces
 	for _, container := range bootspec.Containers(s) {

@@ -22,7 +22,7 @@ import (
 // NamesImages reports whether a spec has container images by their names, which Resolve replaces.
 func NamesImages(spec *blixardv1.VMSpec) bool { return spec.GetImage() != nil || spec.GetPod() != nil }
 
-// Resolver returns the result of WithImage for one member. It must not change the member's spec.
+// Resolver returns the result of WithImage for one container. It must not change the container's spec.
 type Resolver func(bootspec.Container) (*blixardv1.VMSpec, *logv1.Error)
 
 // Resolve returns the effective form, still without defaults, of a spec that names images. The spec is not changed.
@@ -146,7 +146,7 @@ func podStopGraceMs(ordered []*blixardv1.Container) uint32 {
 	return uint32(min(longestMs+unmountMs, MaxGraceMs))
 }
 
-// EditContainers lets edit change the spec of each member of a written or effective spec, and keeps the devices of a pod
+// EditContainers lets edit change the spec of each container of a written or effective spec, and keeps the devices of a pod
 // in step. The spec must share no message with another one. Fields that a container lacks can't be changed this way.
 func EditContainers(spec *blixardv1.VMSpec, edit func(bootspec.Container)) {
 	if !bootspec.IsPod(spec) {
@@ -164,7 +164,7 @@ func EditContainers(spec *blixardv1.VMSpec, edit func(bootspec.Container)) {
 	}
 }
 
-// ContainerSpec returns the spec of the member with a name, or nil. The spec may be nil.
+// ContainerSpec returns the spec of the container with a name, or nil. The spec may be nil.
 func ContainerSpec(spec *blixardv1.VMSpec, name string) *blixardv1.VMSpec {
 	if name == "" {
 		return spec
@@ -185,7 +185,7 @@ func ContainerNamed(spec *blixardv1.VMSpec, name string) *blixardv1.Container {
 	return nil
 }
 
-// ContainerField turns the path of a field in a member's spec into its path in the spec of the VM.
+// ContainerField turns the path of a field in a container's spec into its path in the spec of the VM.
 func ContainerField(spec *blixardv1.VMSpec, name, field string) string {
 	i := slices.IndexFunc(bootspec.PodContainers(spec), func(c *blixardv1.Container) bool { return c.GetName() == name })
 	if i < 0 {
@@ -207,7 +207,7 @@ func containersField(spec *blixardv1.VMSpec) string {
 	return "spec.boot.containers"
 }
 
-// Services returns the services of a VM's members, each once.
+// Services returns the services of a VM's containers, each once.
 func Services(spec *blixardv1.VMSpec) (services []string) {
 	if spec.GetService() != "" {
 		return []string{spec.Service}

@@ -17,7 +17,7 @@ import (
 // MaxContainers is the size of the largest pod.
 const MaxContainers = 64
 
-// maxPodKiB limits the specs of a pod's members together. An answer of the API has them four times.
+// maxPodKiB limits the specs of a pod's containers together. An answer of the API has them four times.
 const maxPodKiB = 512
 
 // relation is the reference of one container to another.
@@ -78,7 +78,7 @@ func inDependencyOrder(pod *blixardv1.VMSpec) (ordered []*blixardv1.Container, _
 	return ordered, nil
 }
 
-// CheckPodSize checks the number and the size of a spec's containers. Each member copies the lists of its VM, so this
+// CheckPodSize checks the number and the size of a spec's containers. Each container copies the lists of its VM, so this
 // must precede any other use of a spec that is not validated. The spec may be nil.
 func CheckPodSize(pod *blixardv1.VMSpec) *logv1.Error {
 	field := containersField(pod)
@@ -90,7 +90,7 @@ func CheckPodSize(pod *blixardv1.VMSpec) *logv1.Error {
 		return text.Invalid(field, text.TooMany, len(containers), MaxContainers)
 	}
 
-	// Each member is shown with these fields of the pod.
+	// Each container is shown with these fields of the pod.
 	repeatedBytes := proto.Size(&blixardv1.VMSpec{Require: pod.Require, StartAfter: pod.StartAfter})
 	if kib := (proto.Size(pod) + len(containers)*repeatedBytes) >> 10; kib > maxPodKiB {
 		return text.Invalid(field, text.PodTooLarge, kib, maxPodKiB)

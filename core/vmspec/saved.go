@@ -34,7 +34,7 @@ func ValidateSaved(name string, saved *logv1.Generation) *logv1.Error {
 	return ValidatePins(saved.Pins)
 }
 
-// HaveSameContainers reports whether the members of two specs have the same names, in the same order.
+// HaveSameContainers reports whether the containers of two specs have the same names, in the same order.
 func HaveSameContainers(a, b *blixardv1.VMSpec) bool {
 	hasSameName := func(one, other *blixardv1.Container) bool { return one.GetName() == other.GetName() }
 	return slices.EqualFunc(bootspec.PodContainers(a), bootspec.PodContainers(b), hasSameName)
@@ -74,7 +74,7 @@ func hasSameKind(a, b *blixardv1.VMSpec) bool {
 	return fmt.Sprintf("%T", a.Source) == fmt.Sprintf("%T", b.Source) && bootspec.IsPod(a) == bootspec.IsPod(b)
 }
 
-// confusesLayers reports whether a member has the same writable layer in two specs, but different images.
+// confusesLayers reports whether a container has the same writable layer in two specs, but different images.
 func confusesLayers(a, b *blixardv1.VMSpec) bool {
 	return slices.ContainsFunc(bootspec.Containers(a), func(container bootspec.Container) bool {
 		one := container.Spec.GetBoot()

@@ -20,7 +20,7 @@ const (
 	maxMemoryMiB = 16 << 20
 	maxDisks     = 16 // virtio-mmio has few slots
 	maxBlobBytes = MaxDiskMiB << 20
-	maxCmdline   = 1500 // x86 takes 2048 in all, and the runner adds its own
+	maxCmdline   = 1500 // x86 takes 2048 in all, and the executor adds its own
 	maxDiskName  = 20
 	maxLabels    = 256
 	MaxName      = 63 // RFC 1123

@@ -97,7 +97,7 @@ func TestAlertsFire(t *testing.T) {
 		{"a backup fails", func(w scraped) {
 			w.setOnAllNodes(`blixard_backup_problem{subject="vm/db",type="BackupFailed"}`, "1x120")
 		}, []string{"BlixardBackupProblem"}},
-		{"an order fails", func(w scraped) {
+		{"an action fails", func(w scraped) {
 			w.setOnAllNodes(`blixard_domain_certificate_problem{domain="shop.org",reason="PortClosed"}`, "1x120")
 		}, []string{"BlixardDomainCertificateMissing"}},
 		{"a renewal fails", func(w scraped) {

@@ -1,7 +1,7 @@
 // A model of the promotion of a copy (vmm/storage/replica, core/copies), for the model checker Spin.
 // leases.pml shows how to read and to run it.
 //
-// A disk has one block, and a copy on each of two hosts. A session is one instance of the VM with its block server.
+// A disk has one block, and a copy on each of two hosts. A replication session is one instance of the VM with its block server.
 // Session 1 writes to one copy. A fence promotes the other for session 2, and a second fence the first copy again
 // for session 3. Spin checks two properties:
 //

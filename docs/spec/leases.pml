@@ -18,8 +18,8 @@
 
 // The rules. -DWITHOUT=NAME removes one, and models_test.go requires a counterexample for each.
 mtype:rules = {
-    LeaseFromSync,       // A lease counts from the sending of the Sync, not from the arrival of the Grant.
-    RoundAfterSync,      // A majority confirms the leader after the Sync has arrived.
+    LeaseFromSync,       // A lease counts from the sending of the heartbeat, not from the arrival of the Grant.
+    RoundAfterSync,      // A majority confirms the leader after the heartbeat has arrived.
     CatchUpFirst,        // A new leader commits and applies an entry of its own term before it grants.
     NoGrantWhileFencing, // A leader grants nothing in an epoch whose fence it has proposed.
     NoGrantWhenFenced,   // A leader grants nothing in an epoch whose fence it has applied.
@@ -88,7 +88,7 @@ byte window[TERMS];                 // when it may propose a fence
 bool hasProposedFence[TERMS];
 
 // The host.
-byte offered[SYNCS];                // the end of the lease that each Sync under way would give
+byte offered[SYNCS];                // the end of the lease that each heartbeat under way would give
 byte pageEpoch = 1;                 // the lease page, which the daemon writes and the shim reads
 byte pageDeadline = LEASE;
 byte shimDeadline;                  // the deadline that the shim has read, and is about to use
@@ -217,15 +217,15 @@ inline mayGetLost() {
     fi
 }
 
-// Renewal follows one Sync and its Grant, and then the next. Several renewals run at once, so their messages overtake
+// Renewal follows one heartbeat and its Grant, and then the next. Several renewals run at once, so their messages overtake
 // each other.
 proctype Renewal(byte me) provided (!isGone) {
     byte leader, epoch
     do
-    :: // The host sends a Sync.
+    :: // The host sends a heartbeat.
         offered[me] = LEASE
 
-        // The Sync reaches the leader of any term, which asks a majority for a confirmation: the round.
+        // The heartbeat reaches the leader of any term, which asks a majority for a confirmation: the round.
         // Only the leader of the newest term gets it.
         atomic {
             select (leader : 0 .. term)

@@ -33,7 +33,7 @@ const (
 // The reasons why a node refuses a request of another node. Package core/access has the rules.
 const (
 	ErrorUseOutsideCluster ErrorReason = "UseOutsideCluster" // one of the two nodes is not a member
-	ErrorUseNotNeeded      ErrorReason = "UseNotNeeded"      // the orders of the host don't require the request
+	ErrorUseNotNeeded      ErrorReason = "UseNotNeeded"      // the desired state of the host doesn't require the request
 	ErrorTicketForOtherUse ErrorReason = "TicketForOtherUse" // the ticket permits another request
 	ErrorTicketExpired     ErrorReason = "TicketExpired"     // the ticket has expired, or the node can't tell whether it has
 )

@@ -6,7 +6,7 @@ type EventType string
 // TypeOf returns the type of an event. The result is empty for a nil event.
 func TypeOf(event interface{ GetType() string }) EventType { return EventType(event.GetType()) }
 
-// The events of orders for a VM.
+// The events of requests for a VM.
 const (
 	EventVMStartOrdered   EventType = "VMStartOrdered"
 	EventVMStopOrdered    EventType = "VMStopOrdered"
@@ -190,7 +190,7 @@ const (
 	EventKernelSet         EventType = "KernelSet"
 	EventImageDeleted      EventType = "ImageDeleted"
 	EventArtifactCollected EventType = "ArtifactCollected" // an unused file was deleted
-	EventLevelRaised       EventType = "LevelRaised"       // all members support a newer level of features
+	EventLevelRaised       EventType = "LevelRaised"       // all members support a newer cluster version
 	EventClusterRestored   EventType = "ClusterRestored"
 	EventOldClusterOff     EventType = "OldClusterOff" // each machine from before the restore has rejoined or stays off
 )

@@ -12,11 +12,11 @@ func ReasonOf(status interface {
 	return VMReason(status.GetReason())
 }
 
-// The cluster sets these reasons when it accepts an order, or looks for a host.
+// The cluster sets these reasons when it accepts a request, or looks for a host.
 const (
 	Created            VMReason = "Created"            // the VM was never started
-	StartAsked         VMReason = "StartAsked"         // a user has ordered a start
-	RestoreAsked       VMReason = "RestoreAsked"       // a user has ordered the restore of a snapshot
+	StartAsked         VMReason = "StartAsked"         // a user has requested a start
+	RestoreAsked       VMReason = "RestoreAsked"       // a user has requested the restore of a snapshot
 	Uncordoned         VMReason = "Uncordoned"         // the drain that had stopped the VM has ended
 	Placed             VMReason = "Placed"             // the VM has a host, which has not reported on it yet
 	Released           VMReason = "Released"           // the VM has left its host, and the cluster has not looked for the next one yet
@@ -26,7 +26,7 @@ const (
 	DiskMissing        VMReason = "DiskMissing"        // the VM does not start without one of its disks
 	ShareMissing       VMReason = "ShareMissing"       // the only host with a shared directory of the VM was removed
 	RestoreUnconfirmed VMReason = "RestoreUnconfirmed" // the cluster was restored, and machines of the old one may still run the VM
-	DisksSearched      VMReason = "DisksSearched"      // the cluster was restored, and the hosts are searched for the VM's disks
+	DisksSearched      VMReason = "DisksSearched"      // the cluster was restored, and the VM's disks are being located
 	DisksRestoring     VMReason = "DisksRestoring"     // the cluster was restored, and the VM's disks wait for the data of their backup
 )
 
@@ -65,7 +65,7 @@ const (
 // A host reports these reasons while it stops or removes a VM.
 const (
 	Stopping     VMReason = "Stopping"     // the guest is shutting down
-	Stopped      VMReason = "Stopped"      // the VM was stopped by an order
+	Stopped      VMReason = "Stopped"      // the VM was stopped by a request
 	NotAssigned  VMReason = "NotAssigned"  // the VM is killed, because it is not assigned to this host any more
 	Deleting     VMReason = "Deleting"     // a user has deleted the VM
 	Abandoned    VMReason = "Abandoned"    // the VM is killed for its deletion, because the disk of its host hangs or is full

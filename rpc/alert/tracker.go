@@ -31,8 +31,8 @@ func parseKey(key string) *blixardv1.Alert {
 	return &blixardv1.Alert{Type: kind, Subject: subject}
 }
 
-// update returns the news for a receiver that has got the alerts with the keys in delivered, or nil if there are none.
-// It also returns the keys that count as delivered once the receiver has accepted the news.
+// update returns the notification for a receiver that has got the alerts with the keys in delivered, or nil if there is none.
+// It also returns the keys that count as delivered once the receiver has accepted the notification.
 func (t *tracker) update(now time.Time, present []*blixardv1.Alert, delivered []string) (notification *blixardv1.WebhookMessage, after []string) {
 	t.observe(now, present, delivered)
 

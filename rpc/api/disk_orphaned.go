@@ -140,7 +140,7 @@ func hostsToAsk(view *cluster.State, nodes iter.Seq[*logv1.Node]) (hosts []*logv
 	return hosts
 }
 
-// withoutUnlocated removes the files that a volume may still get after a restore. Their host has no order for them, so
+// withoutUnlocated removes the files that a volume may still get after a restore. Their host has no desired state for them, so
 // it regards them as orphaned.
 func withoutUnlocated(view *cluster.State, host *logv1.Node, disks []*logv1.OrphanedDisk) []*logv1.OrphanedDisk {
 	if host.Host.InventoryPending {
@@ -152,7 +152,7 @@ func withoutUnlocated(view *cluster.State, host *logv1.Node, disks []*logv1.Orph
 		isUnlocated[report.Uid] = view.UnlocatedVolumeFor(report) != nil
 	}
 	return slices.DeleteFunc(disks, func(d *logv1.OrphanedDisk) bool {
-		// A file that was just chosen is still reported as orphaned until its host has received the order.
+		// A file that was just chosen is still reported as orphaned until its host has received the desired state.
 		volume := view.VolumeByUID(d.Id)
 		return isUnlocated[d.Id] || volume.GetLocating() != nil || volume.GetNodeId() == host.Id
 	})

@@ -154,7 +154,7 @@ func isPaused(vm *logv1.VM) bool {
 // guestCall is a call that the host of a VM carries out.
 type guestCall struct {
 	name, uid string // an empty uid matches each VM
-	// auditKind is unset for a call that leaves no event. With isTyping, the call may continue an earlier visit.
+	// auditKind is unset for a call that leaves no event. With isTyping, the call may continue an earlier access.
 	auditKind logv1.AuditKind
 	isTyping  bool
 	// One of local and withAgent is set, and is called on the host.

@@ -135,7 +135,7 @@ func execLocally(ctx context.Context, c *agent.Client, start *blixardv1.ExecVMSt
 
 	exit, err := session.Wait(outputTo(stream))
 	if err != nil {
-		// An error of the client's input has ended the session, and explains more than the session's own error.
+		// An error of the client's input has ended the exec session, and explains more than the session's own error.
 		if cause := context.Cause(ctx); cause != nil {
 			return cause
 		}

@@ -134,7 +134,7 @@ func (s volumeService) ListVolumes(ctx context.Context, req *blixardv1.ListVolum
 	}, nil
 }
 
-// orphanedVolumes returns the named volumes that hosts have, and that the cluster neither has nor searches for.
+// orphanedVolumes returns the named volumes that hosts have, and that the cluster neither has nor is locating.
 func orphanedVolumes(view *cluster.State) (list []*blixardv1.OrphanedVolume) {
 	for node := range cluster.Find[*logv1.Node](view, "", index.HasOrphans) {
 		for _, report := range node.Host.OrphanVolumes {

@@ -51,7 +51,7 @@ func usedImages(view *cluster.State) (digests []string) {
 	return digests
 }
 
-// addIdentity names a VM or a volume, its project, and the members of that project.
+// addIdentity names a VM or a volume, its project, and the resources of that project.
 func (d *draft) addIdentity(subject backup.Subject, owned vmspec.ProjectResource) {
 	project := vmspec.DeployedProject(owned)
 	d.summary.Name = subject.Name
@@ -64,7 +64,7 @@ func (d *draft) addIdentity(subject backup.Subject, owned vmspec.ProjectResource
 	d.manifest.ProjectVms = map[string]string{}
 	d.manifest.ProjectVolumes = map[string]string{}
 
-	// A member that has opted out keeps its last backup, which a restore of the project must not put over its data.
+	// A resource that has opted out keeps its last backup, which a restore of the project must not put over its data.
 	subjects, _ := backup.Coverage(d.view)
 	for _, covered := range subjects {
 		if covered.Kind == backup.KindVM && vmspec.DeployedProject(covered.VM) == project {

@@ -26,11 +26,11 @@ const (
 	pollRest = 99
 	// maxPollInterval bounds that pause, because a look also takes long if the process was stopped meanwhile.
 	maxPollInterval = 30 * time.Second
-	// renewInterval is a quarter of the time for which a session lasts.
+	// renewInterval is a quarter of the time for which the lock's session lasts.
 	renewInterval = 5 * time.Second
 	// progressInterval is the pause between two log entries about a task that is under way.
 	progressInterval = 5 * time.Second
-	// unlockTimeout bounds the end of a session, for which the shutdown of the daemon waits.
+	// unlockTimeout bounds the release of the lock, for which the shutdown of the daemon waits.
 	unlockTimeout = 2 * time.Second
 	// maxSaveStall is how long a backup may take for minProgressBytes. The subjects that wait for it are not overdue by then.
 	maxSaveStall = 3 * time.Hour
@@ -52,7 +52,7 @@ type Reporter struct {
 	Inventory func(*logv1.InventoryChange) error
 }
 
-// Worker takes the backups that are due. Each server has one, and the lock of a session lets one of them work at a time.
+// Worker takes the backups that are due. Each server has one, and a lock lets one of them work at a time.
 // A Worker stores nothing: whatever it does not record stays due.
 type Worker struct {
 	Store   backend.Store
@@ -90,7 +90,7 @@ func (w *Worker) Run(ctx context.Context) {
 	}
 }
 
-// runRound runs the tasks of a round while its session lasts, and then ends the session.
+// runRound runs the tasks of a round while it holds the lock, and then releases the lock.
 func (w *Worker) runRound(ctx context.Context, lockSession uint64, round *corebackup.Round) error {
 	defer w.releaseLock(ctx, lockSession)
 
@@ -156,7 +156,7 @@ func (w *Worker) runWatched(ctx context.Context, lockSession uint64, view *clust
 
 	var readBytes atomic.Uint64
 	stopReporting := repeat(ctx, progressInterval, func(ctx context.Context) {
-		_ = w.record(ctx, lockSession, task.Progress(readBytes.Load())) // the renewal notices a lost session
+		_ = w.record(ctx, lockSession, task.Progress(readBytes.Load())) // the renewal notices a lost lock
 	})
 	defer stopReporting()
 
@@ -190,7 +190,7 @@ func failedResult(err error) *logv1.BackupResult {
 	return &logv1.BackupResult{Error: strings.TrimSuffix(err.Error(), "; "+advice), Advice: advice}
 }
 
-// record submits an operation until it is applied, the session is lost, or ctx ends.
+// record submits an operation until it is applied, the lock is lost, or ctx ends.
 func (w *Worker) record(ctx context.Context, lockSession uint64, op *logv1.RecordBackupOp) error {
 	for {
 		_, err := w.submit(ctx, &logv1.Command{IfSession: lockSession, Op: &logv1.Command_RecordBackup{RecordBackup: op}})
@@ -207,7 +207,7 @@ func (w *Worker) record(ctx context.Context, lockSession uint64, op *logv1.Recor
 func (w *Worker) releaseLock(ctx context.Context, lockSession uint64) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), unlockTimeout)
 	defer cancel()
-	_, _ = w.submit(ctx, sessionCommand(&logv1.SessionOp{Id: lockSession, End: true})) // otherwise the session expires
+	_, _ = w.submit(ctx, sessionCommand(&logv1.SessionOp{Id: lockSession, End: true})) // otherwise the lock expires
 }
 
 // submit executes a command with the rights of this server, so a removed server changes nothing.

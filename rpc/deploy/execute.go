@@ -28,7 +28,7 @@ type Observer interface {
 
 // UnfinishedError is the error of a rollout that has ended without a recovery. Repeating the deploy completes it.
 type UnfinishedError struct {
-	// Cause is the end of the session, or the error of a change whose outcome is unknown.
+	// Cause is the loss of the lock, or the error of a change whose outcome is unknown.
 	Cause error
 }
 

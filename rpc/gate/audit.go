@@ -13,13 +13,13 @@ import (
 )
 
 const (
-	// auditTimeout is how long a visit waits for its event. Guests must stay reachable without a quorum.
+	// auditTimeout is how long an audited access waits for its event. Guests must stay reachable without a quorum.
 	auditTimeout = 2 * time.Second
 	// auditRetry is the pause between two attempts to store an event.
 	auditRetry = time.Second
-	// maxUnrecordedEvents limits the visits whose events wait for a quorum.
+	// maxUnrecordedEvents limits the accesses whose events wait for a quorum.
 	maxUnrecordedEvents = 1000
-	// consoleAuditWindow is how long the input of a console counts as one visit. Each key is a request of its own.
+	// consoleAuditWindow is how long the input of a console counts as one access. Each key is a request of its own.
 	consoleAuditWindow = 10 * time.Minute
 )
 
@@ -34,7 +34,7 @@ type Auditor struct {
 	unrecorded chan struct{}
 
 	mu sync.Mutex
-	// consoles has the beginnings of the present visits.
+	// consoles has the beginnings of the present accesses.
 	consoles map[consoleUser]time.Time
 	// exports has the present windows.
 	exports map[exportKey]exportWindow
@@ -42,7 +42,7 @@ type Auditor struct {
 
 type consoleUser struct{ principal, vmUID string }
 
-// NewAuditor returns the Visits of a node, which retries events until stopping is closed.
+// NewAuditor returns the Auditor of a node, which retries events until stopping is closed.
 func NewAuditor(changes *Submitter, log *slog.Logger, stopping <-chan struct{}) *Auditor {
 	return &Auditor{
 		changes:    changes,
@@ -54,7 +54,7 @@ func NewAuditor(changes *Submitter, log *slog.Logger, stopping <-chan struct{}) 
 	}
 }
 
-// Begin completes a visit with the caller in ctx and the time, and records it. After an error, the caller must not enter.
+// Begin completes an audit event with the caller in ctx and the time, and records it. After an error, the caller must not enter.
 func (v *Auditor) Begin(ctx context.Context, event *logv1.RecordAuditEventOp) error {
 	return v.record(ctx, event, func() {
 		v.log.Info("a user enters a VM", "user", event.Principal, "vm", event.Name, "kind", event.Kind.String())
@@ -64,7 +64,7 @@ func (v *Auditor) Begin(ctx context.Context, event *logv1.RecordAuditEventOp) er
 	})
 }
 
-// record refuses a visit, or calls onAdmitted and then stores its event.
+// record refuses an audited access, or calls onAdmitted and then stores its event.
 func (v *Auditor) record(ctx context.Context, event *logv1.RecordAuditEventOp, onAdmitted func()) error {
 	caller := CallerOf(ctx)
 	now := time.Now()
@@ -75,7 +75,7 @@ func (v *Auditor) record(ctx context.Context, event *logv1.RecordAuditEventOp, o
 		return err
 	}
 
-	// Other users must not be able to lock an admin out during an emergency. The log still has that visit.
+	// Other users must not be able to lock an admin out during an emergency. The log still has that access.
 	isQueued := v.enqueue()
 	if !isQueued && caller.Role != logv1.Role_ROLE_ADMIN {
 		return apierr.Unavailable("this server can't record this access, because too many events wait for a quorum",
@@ -137,7 +137,7 @@ func (v *Auditor) storeEvent(ctx context.Context, event *logv1.RecordAuditEventO
 	}
 }
 
-// IsAtConsole reports whether the caller in ctx has lately begun a visit at the console of a VM.
+// IsAtConsole reports whether the caller in ctx has lately begun an audited access to the console of a VM.
 func (v *Auditor) IsAtConsole(ctx context.Context, vmUID string) bool {
 	v.mu.Lock()
 	defer v.mu.Unlock()

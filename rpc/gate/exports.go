@@ -20,7 +20,7 @@ var notExports = []string{
 	"CreateToken", "ReplaceAuthority",
 	// These return only progress, or a resource that viewers can read too.
 	"UploadImage", "PullImage", "ImportImage", "PrefetchImage", "WriteVolume", "DeleteOrphanedDisk",
-	// Their handlers record a visit, with the VM.
+	// Their handlers record an audit event, with the VM.
 	"ExecVM", "SignalVM", "ListVMProcesses", "CopyToVM", "CopyFromVM", "WriteVMConsole",
 	// These return names, plans and statistics.
 	"PlanVMs", "PlanRecovery", "EvaluateFlake", "GetRestore", "ListTokens", "ListUsers", "ProfileNode", "VerifyRevocations",

@@ -8,7 +8,7 @@ import (
 	"github.com/blixard/blixard/rpc/gate"
 )
 
-// Ingress visits the ingress, if it runs on this host.
+// Ingress probes the ingress, if it runs on this host.
 type Ingress interface {
 	InspectDomains(context.Context, *hostv1.InspectDomainsRequest) (*hostv1.InspectDomainsResponse, error)
 }
@@ -21,7 +21,7 @@ func (s service) InspectDomains(ctx context.Context, req *hostv1.InspectDomainsR
 	return response, refusal(err)
 }
 
-// InspectDomains has a host visit its ingress.
+// InspectDomains has a host probe its ingress.
 func (c *Client) InspectDomains(ctx context.Context, host *logv1.Node, req *hostv1.InspectDomainsRequest) (*hostv1.InspectDomainsResponse, error) {
 	if c.isSelf(host) {
 		return c.local.Ingress.InspectDomains(ctx, req)

@@ -1,6 +1,6 @@
 // Package ingress reports on the domains of a cluster, for the API, the metrics and the alerts.
 //
-//	the state: domains and replicas ──► Monitor ◄── the host of the ingress, which visits each domain
+//	the state: domains and replicas ──► Monitor ◄── the host of the ingress, which probes each domain
 //
 // The results are not replicated. Each server asks for itself, and the host keeps its answers for a while.
 package ingress

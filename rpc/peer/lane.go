@@ -15,7 +15,7 @@ type lane string
 const (
 	// raftHeartbeatLane has Raft's heartbeats, votes and rounds, all of which are small.
 	raftHeartbeatLane lane = "heartbeats"
-	// leaseLane has Syncs and Grants. They stay in order, because a Grant may continue its predecessor.
+	// leaseLane has heartbeats and Grants. They stay in order, because a Grant may continue its predecessor.
 	leaseLane lane = "leases"
 	// logLane has Raft's appends, forwarded requests and all else.
 	logLane lane = "log"

@@ -19,7 +19,7 @@ import (
 // sendToVariable makes the test binary run sendHeartbeats, with the address that the variable has.
 const sendToVariable = "BLIXARD_TEST_SEND_TO"
 
-// sendHeartbeats sends node 2 a Sync every 100 ms, whose nonce is the time. It prints each PeerLost, and never returns.
+// sendHeartbeats sends node 2 a heartbeat every 100 ms, whose nonce is the time. It prints each PeerLost, and never returns.
 func sendHeartbeats(address string) {
 	sender := &end{id: 1, Peers: New(Config{Deliver: func(in core.Input) { fmt.Printf("%T\n", in) }})}
 	sender.Identify(core.Identity{ClusterID: "test", ID: 1})
@@ -93,12 +93,12 @@ func TestLargeMessagesDelayNoRenewal(t *testing.T) {
 	forward := func(m *core.Message) { m.Envelope.Body = &logv1.Envelope_Forward{Forward: &logv1.Forward{}} }
 
 	for name, c := range map[string]struct{ slow, urgent func(*core.Message) }{
-		"a heartbeat passes an append":         {raftMessage(raftpb.MsgApp), raftMessage(raftpb.MsgHeartbeat)},
-		"a vote passes an append":              {raftMessage(raftpb.MsgApp), raftMessage(raftpb.MsgVote)},
-		"a Grant passes an append":             {raftMessage(raftpb.MsgApp), grant},
-		"a Sync passes a forwarded request":    {forward, heartbeat},
-		"a heartbeat passes a Grant":           {grant, raftMessage(raftpb.MsgHeartbeat)},
-		"a heartbeat's response passes a Sync": {heartbeat, raftMessage(raftpb.MsgHeartbeatResp)},
+		"a Raft heartbeat passes an append":              {raftMessage(raftpb.MsgApp), raftMessage(raftpb.MsgHeartbeat)},
+		"a vote passes an append":                        {raftMessage(raftpb.MsgApp), raftMessage(raftpb.MsgVote)},
+		"a Grant passes an append":                       {raftMessage(raftpb.MsgApp), grant},
+		"a heartbeat passes a forwarded request":         {forward, heartbeat},
+		"a Raft heartbeat passes a Grant":                {grant, raftMessage(raftpb.MsgHeartbeat)},
+		"a Raft heartbeat's response passes a heartbeat": {heartbeat, raftMessage(raftpb.MsgHeartbeatResp)},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

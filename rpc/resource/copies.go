@@ -51,7 +51,7 @@ func Replication(view *cluster.State, volume *logv1.ClusterVolume) *blixardv1.Re
 	return out
 }
 
-// writesDirectly reports whether a VM was started before its volume got copies, and so has no session.
+// writesDirectly reports whether a VM was started before its volume got copies, and so has no replication session.
 func writesDirectly(vm *logv1.VM, v *logv1.ClusterVolume) bool {
 	st := vm.GetStatus()
 	runs := st.GetPhase() == logv1.Phase_PHASE_RUNNING || st.GetPhase() == logv1.Phase_PHASE_PAUSED

@@ -8,8 +8,8 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
-// ReportVolumes reports that a host has carried out its orders, except for the volumes that only a start creates.
-// The host's sessions open, drop retiring copies, and bring the others to percent. At 100, they are in sync.
+// ReportVolumes reports that a host has reconciled its volumes, except for the volumes that only a start creates.
+// The host's replication sessions open, drop retiring copies, and bring the others to percent. At 100, they are in sync.
 // A verification also ends at 100. It finds the extents in World.Rot, unless it repairs them.
 func (w *World) ReportVolumes(id uint64, percent uint32) {
 	w.Lock()
@@ -31,7 +31,7 @@ func (w *World) ReportVolumes(id uint64, percent uint32) {
 	}
 }
 
-// reportVolume returns the report of a host that has carried out one order, and whether the host has the volume then.
+// reportVolume returns the report of a host that has reconciled one volume, and whether the host has the volume then.
 func (w *World) reportVolume(hostID uint64, desired *logv1.DesiredVolume, percent uint32) (report *logv1.VolumeReport, exists bool) {
 	report = &logv1.VolumeReport{
 		Uid:     desired.Uid,
@@ -45,7 +45,7 @@ func (w *World) reportVolume(hostID uint64, desired *logv1.DesiredVolume, percen
 		report.Replication = &logv1.ReplicationReport{Key: fmt.Appendf(nil, "%32d", hostID)} // any 32 bytes of this host
 	}
 
-	// A guest that was started before its disk got copies writes the file without a session.
+	// A guest that was started before its disk got copies writes the file without a replication session.
 	owner := w.State.VMByUID(desired.Owner)
 	awaitsSpec := owner != nil && owner.Status.GetSpecGeneration() != owner.SpecGeneration
 	writesDirectly := awaitsSpec && desired.Replication.GetSessionKey() == nil
@@ -61,7 +61,7 @@ func (w *World) reportVolume(hostID uint64, desired *logv1.DesiredVolume, percen
 // heldPercent is the progress of a verification while World.HoldsVerifications is set.
 const heldPercent = 42
 
-// reportReplicationSession adds the work of a writer's session to its report. A report has only one change, so that of a later
+// reportReplicationSession adds the work of a writer's replication session to its report. A report has only one change, so that of a later
 // mirror replaces that of an earlier one.
 func (w *World) reportReplicationSession(report *logv1.ReplicationReport, desired *logv1.DesiredReplication, percent uint32) {
 	propose := func(kind logv1.InSyncChangeKind) *logv1.InSyncChange {

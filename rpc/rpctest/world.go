@@ -31,7 +31,7 @@ const (
 type World struct {
 	// Rot has the extents in which each mirror differs from its writer. The lock guards it.
 	Rot []*logv1.Extent
-	// IsDropping makes the sessions drop each mirror that they are verifying.
+	// IsDropping makes the replication sessions drop each mirror that they are verifying.
 	IsDropping atomic.Bool
 	// HoldsVerifications keeps each verification at 42 percent.
 	HoldsVerifications atomic.Bool

@@ -144,7 +144,7 @@ func (t *trespass) addVM(vm *logv1.VM) {
 
 func isAnySpec(string, bootspec.Container) bool { return true }
 
-// anySpec reports whether a member of a project's VM matches.
+// anySpec reports whether a container of a project's VM matches.
 func (t *trespass) anySpec(matches func(vm string, container bootspec.Container) bool) bool {
 	return newest.Any(t.Records, func(vm *logv1.VM) bool {
 		return vm.Project != "" && slices.ContainsFunc(bootspec.Containers(vm.Spec), func(m bootspec.Container) bool { return matches(vm.Name, m) })
@@ -217,7 +217,7 @@ func (t *trespass) isTaken(name string, spec *blixardv1.VMSpec) bool {
 	return isTaken
 }
 
-// rivals reports whether a member of a request has a service, a port or a DNS name of a stored member.
+// rivals reports whether a container of a request has a service, a port or a DNS name of a stored container.
 func rivals(name string, container bootspec.Container, otherName string, other bootspec.Container) bool {
 	if service := container.Spec.GetService(); service != "" && isOneOf(service, other.Spec.Service, otherName) {
 		return true
@@ -240,7 +240,7 @@ func rivals(name string, container bootspec.Container, otherName string, other b
 	return false
 }
 
-// labelsAt returns the DNS names that a member of a VM has at an interface.
+// labelsAt returns the DNS names that a container of a VM has at an interface.
 func labelsAt(vm string, container bootspec.Container, nic *blixardv1.Interface) []string {
 	labels := append([]string{strings.TrimPrefix(container.Name+"."+vm, ".")}, nic.Aliases...)
 	if service := container.Spec.GetService(); service != "" {

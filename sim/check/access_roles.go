@@ -169,7 +169,7 @@ func filesOf(s *blixardv1.VMSpec) (digests []string) {
 	return digests
 }
 
-// hasHad reports whether a VM that has reached its host has a matching member in any of its specs.
+// hasHad reports whether a VM that has reached its host has a matching container in any of its specs.
 func (r *hostReach) hasHad(matches func(bootspec.Container) bool) bool {
 	has := func(spec *blixardv1.VMSpec) bool { return slices.ContainsFunc(bootspec.Containers(spec), matches) }
 	had := func(old *logv1.Generation) bool { return has(old.Spec) }

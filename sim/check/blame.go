@@ -23,7 +23,7 @@ type blameLink struct {
 	boot       string
 }
 
-// blameChecker checks that a leader reports only those hosts as silent whose Syncs have not reached it.
+// blameChecker checks that a leader reports only those hosts as silent whose heartbeats have not reached it.
 type blameChecker struct {
 	w        *world.World
 	received map[blameLink][]uint64 // the leader's logged times, ascending
@@ -53,7 +53,7 @@ func (ck *blameChecker) subscribe(w *env) {
 	})
 }
 
-// onStep records when a Sync of a member reaches the leader.
+// onStep records when a heartbeat of a member reaches the leader.
 func (ck *blameChecker) onStep(e world.NodeStepped) {
 	in, ok := e.Input.(core.Receive)
 	if !ok || e.Daemon.Node.Leads() == 0 {
@@ -114,7 +114,7 @@ func (ck *blameChecker) checkEntry(before newest.Records) (checks int) {
 	return checks
 }
 
-// checkSilence checks that the leader has had no Sync of a suspect host for three renewals.
+// checkSilence checks that the leader has had no heartbeat of a suspect host for three renewals.
 func (ck *blameChecker) checkSilence(node *logv1.Node) {
 	latest := &ck.w.Newest
 	term := latest.Meta.AppliedTerm
@@ -139,7 +139,7 @@ func (ck *blameChecker) checkSilence(node *logv1.Node) {
 	}
 }
 
-// hasOtherBootSince reports whether a Sync of another boot of the same node has reached the leader since a logged time.
+// hasOtherBootSince reports whether a heartbeat of another boot of the same node has reached the leader since a logged time.
 func (ck *blameChecker) hasOtherBootSince(owner blameLink, since uint64) bool {
 	for link, times := range ck.received { // any order: one is enough
 		isOtherBoot := link.term == owner.term && link.node == owner.node && link.boot != owner.boot

@@ -405,7 +405,7 @@ func holdsDisksOf(vm *logv1.VM, spec *blixardv1.VMSpec) bool {
 	return true
 }
 
-// foundMiB returns the space of the volumes whose search the last entry has ended with a file on a host.
+// foundMiB returns the space of the volumes that the last entry has located on a host.
 func foundMiB(latest *newest.State, node uint64) (mib uint64) {
 	for _, c := range latest.ChangedVolumes {
 		if c.Old.GetLocating() != nil && c.New.GetNodeId() == node {

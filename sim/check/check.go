@@ -23,7 +23,7 @@ type env struct {
 	used    client.UsedFields
 	// before has the records before the newest entry, while checkers observe it.
 	before newest.Records
-	// patience, if set, replaces convergenceLimit.
+	// convergenceTimeout, if set, replaces convergenceLimit.
 	convergenceTimeout time.Duration
 	// skipsCostly is Options.SkipsCostly.
 	skipsCostly bool
@@ -61,7 +61,7 @@ var Names = []string{
 
 // Options adjust the checkers of one world.
 type Options struct {
-	// Patience, if set, overrides how long a healed world may take to converge.
+	// ConvergenceTimeout, if set, overrides how long a healed world may take to converge.
 	ConvergenceTimeout time.Duration
 	// SkipsCostly omits deltas, forecasts, plans, trials and the trials of api. They work on copies, so the run stays the same.
 	SkipsCostly bool

@@ -7,7 +7,7 @@ import (
 	"github.com/blixard/blixard/vmm/executor/hosttest"
 )
 
-// contractChecker holds simulated hosts to the contract of the real runner (package vmm/executor/hosttest).
+// contractChecker holds simulated hosts to the contract of the real executor (package vmm/executor/hosttest).
 // Reports must be consistent with the actions and with earlier reports.
 type contractChecker struct {
 	hosts map[*world.Machine]*hosttest.Contract

@@ -47,7 +47,7 @@ const placementLimit = time.Minute
 //     status.
 //   - No other guest runs, and deleted VMs leave no directory.
 //   - Every server has applied every entry, and every node has the list of servers.
-//   - The cluster has the highest level that all members support.
+//   - The cluster has the highest version that all members support.
 func (w *env) checkConvergence() {
 	w.checks["convergence"]++
 	if w.checkWrite("healed") {
@@ -71,7 +71,7 @@ func (w *env) awaitConvergence(promise, healing string) {
 			return
 		}
 
-		w.UpgradeLagging() // the level may have risen since the healing
+		w.UpgradeLagging() // the cluster version may have risen since the healing
 		w.RejoinStranded()
 		if overdue := missing.findOverdue(w); overdue != "" {
 			w.FailRun(promise, "%s\n  %s\n%s", overdue, strings.Join(why, "\n  "), w.DescribeNodes())
@@ -164,7 +164,7 @@ func (w *env) checkWrite(name string) bool {
 	return !w.IsOver()
 }
 
-// brokenLeadersSilentAt returns when the last heartbeat in transit from a machine that stays broken arrives, or 0.
+// brokenLeadersSilentAt returns when the last Raft heartbeat in transit from a machine that stays broken arrives, or 0.
 //
 // checkQuorum requires that such a machine does not respond at all. Until then it still seems to, and a follower that
 // receives heartbeats must not start an election (section 5.2 of the Raft paper).

@@ -16,9 +16,9 @@ import (
 	"github.com/blixard/blixard/sim/world/newest"
 )
 
-// This file is the part of the checker "convergence" that compares one VM with what its user has ordered.
+// This file is the part of the checker "convergence" that compares one VM with what its user has requested.
 
-// vmMismatch describes how a VM of a healed world differs from its orders or its status, or returns "".
+// vmMismatch describes how a VM of a healed world differs from its desired state or its status, or returns "".
 func (w *env) vmMismatch(state *cluster.State, vm *logv1.VM) string {
 	host := w.ByID(vm.GetPlacement().GetNodeId())
 	if w.isStillBroken(host) {
@@ -45,7 +45,7 @@ func (w *env) withStatus(vm *logv1.VM, what string) string {
 	return fmt.Sprintf("%s; phase %s (%s: %s), live %v", what, status.GetPhase(), status.GetReason(), status.GetMessage(), machines)
 }
 
-// desiredStateMismatch describes how a VM differs from what its user has ordered, or returns "".
+// desiredStateMismatch describes how a VM differs from what its user has requested, or returns "".
 func (w *env) desiredStateMismatch(state *cluster.State, vm *logv1.VM) string {
 	instanceCount, _ := w.Live(vm.Uid)
 	isDown := instanceCount == 0
@@ -168,7 +168,7 @@ func (w *env) runningMismatch(vm *logv1.VM) string {
 		return w.withStatus(vm, fmt.Sprintf("should be %v on %s", phase, world.NameOf(host)))
 	}
 
-	// The guest must be the one that was ordered.
+	// The guest must be the one that was requested.
 	dir, _ := host.Dirs.Get(vm.Uid)
 	guest := dir.Guest
 	if guest.Paused != vm.Paused {

@@ -17,7 +17,7 @@ import (
 //   - A cold sector, which no guest writes, is overwritten with another value only after its value was saved.
 //   - A copy that has gone back in time does not open beside a clearly newer in-sync copy. The newer copy is neither
 //     overwritten nor deleted, until a user recovers the volume or the cluster is restored.
-//   - An unreadable sector ends no session.
+//   - An unreadable sector ends no replication session.
 //
 // The checker reads no checkpoint and no activity log. It measures the age of a copy in rounds: acknowledged flushes that are
 // at least roundGap apart. It also tells replicasChecker which copies a fault has taken writes from.
@@ -32,7 +32,7 @@ type volumeHistory struct {
 	// coldRoundsLeft is the number of rounds with all copies in sync for which a write to the cold region stays recent.
 	// Only the restore of a snapshot and the fill of an unreadable sector write there.
 	coldRoundsLeft int
-	// hasLostWrites is set once a session has begun on a copy that had gone back in time.
+	// hasLostWrites is set once a replication session has begun on a copy that had gone back in time.
 	hasLostWrites bool
 }
 
@@ -298,7 +298,7 @@ func (ck *damageChecker) hasDamagedDisk(g *world.Guest) bool {
 	})
 }
 
-// inSyncHistories returns the histories of the in-sync copies, or nil if the cluster has replaced the session of a writer.
+// inSyncHistories returns the histories of the in-sync copies, or nil if the cluster has replaced the replication session of a writer.
 func (ck *damageChecker) inSyncHistories(w *env, name, uid string, writer *blocks.Copy) (histories []*copyHistory) {
 	volume := w.Newest.Volumes[name]
 	if volume.GetUid() != uid || replica.CompareEpochs(writer.Label.Session, volume.Replication.GetEpoch()) != 0 {
@@ -403,7 +403,7 @@ func (ck *damageChecker) findNewerCopies(w *env, e mirrors.Opening) {
 	}
 }
 
-// sourceOf returns the history of the data that a session has sent. The session may be nil. The last messages of one that
+// sourceOf returns the history of the data that a replication session has sent. The session may be nil. The last messages of one that
 // a rollback has ended are not outdated.
 func (ck *damageChecker) sourceOf(s *blocks.ReplicationSession) *copyHistory {
 	if s == nil || s.StartedAt < ck.historyOf(s.Copy()).wentBackAt {

@@ -20,7 +20,7 @@ type delaysChecker struct {
 	builds map[string]attempt // by machine and uid: the newest failed build
 }
 
-// attempt is a start of a VM that a daemon has ordered.
+// attempt is a start of a VM that a daemon has issued.
 type attempt struct {
 	daemon    uint64 // the PID: a new daemon starts with no failures
 	instance  shim.Instance

@@ -79,7 +79,7 @@ func (ck *deltasChecker) checkAssignments(w *env, state *cluster.State, node *lo
 	}
 }
 
-// haveSameDesiredState reports whether a host's assignment, which may be nil, orders the same as the present one.
+// haveSameDesiredState reports whether a host's assignment, which may be nil, has the same desired state as the present one.
 func haveSameDesiredState(known, present *logv1.Assignment) bool {
 	if known == nil {
 		return false
@@ -102,7 +102,7 @@ func keepOnlyDesiredState(assignment *logv1.Assignment) {
 		return
 	}
 
-	// The target of a move gets the orders for the guest when it takes over.
+	// The target of a move gets the desired state for the guest when it takes over.
 	if task := assignment.Migration; task.GetRole() == logv1.MigrationRole_MIGRATION_ROLE_TARGET {
 		*assignment = logv1.Assignment{Uid: assignment.Uid, Revision: assignment.Revision, Migration: &logv1.MigrationTask{Id: task.Id, Send: task.Send}}
 		return
@@ -127,6 +127,6 @@ func keepOnlyDesiredState(assignment *logv1.Assignment) {
 	assignment.Fresh = false
 	assignment.ArrivingBoot = nil
 
-	// The orders for volumes have their own revision.
+	// The desired volumes have their own revision.
 	assignment.Volumes = nil
 }

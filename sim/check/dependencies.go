@@ -23,11 +23,11 @@ const longestWait = 5 * time.Minute
 // dependenciesChecker checks that a daemon's first start of the deployed web server follows its database.
 //
 // A host can't know the present, so the start needs only a reason at some time since its build: the database was
-// healthy on a host whose Syncs arrived, or could not start without a user. The drill "blackout" looks at the guests instead.
+// healthy on a host whose heartbeats arrived, or could not start without a user. The drill "blackout" looks at the guests instead.
 type dependenciesChecker struct {
 	*env
 	waits      map[waitKey]*wait
-	lastSeenAt map[uint64]int64 // by node id: when a server last got a Sync of a host with its assignments
+	lastSeenAt map[uint64]int64 // by node id: when a server last got a heartbeat of a host with its assignments
 	mayStartAt int64            // the last time at which there was such a reason
 	mayStart   bool
 }
@@ -40,7 +40,7 @@ type waitKey struct {
 }
 
 type wait struct {
-	builtAt     int64 // the order of the first build, by the clock of the world
+	builtAt     int64 // when the first build was issued, by the clock of the world
 	builtAtHost int64 // by the clock of the machine
 	isOver      bool  // the daemon has had a guest, so later starts may be restarts
 }
@@ -65,7 +65,7 @@ func (ck *dependenciesChecker) onStep(e world.NodeStepped) {
 			ck.lookAtDatabase()
 		}
 	case core.Tick:
-		if e.Daemon.Node.Leads() != 0 { // its own Syncs don't cross the network
+		if e.Daemon.Node.Leads() != 0 { // its own heartbeats don't cross the network
 			ck.lastSeenAt[e.Daemon.Machine.ID] = ck.Now
 		}
 		ck.lookAtDatabase()

@@ -18,13 +18,13 @@ import (
 	"github.com/blixard/blixard/sim/world/newest"
 )
 
-// The promises about the orders of users.
+// The promises about the requests of users.
 const (
 	ChangesOnRequest     = "an order changes only on request"
 	RestoresDesiredState = "a restore keeps the orders of its backup"
 )
 
-// desiredStateChecker compares the records with the requests. Other checkers read from the records what users have ordered,
+// desiredStateChecker compares the records with the requests. Other checkers read from the records what users have requested,
 // such as whether a VM should run, or whether its disks may be deleted. So they rely on these rules:
 //   - A field changes only in an entry whose request is about it, and then has the requested value.
 //   - A client gets the answer that the log has.

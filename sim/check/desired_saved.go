@@ -11,7 +11,7 @@ import (
 	"github.com/blixard/blixard/sim/world/newest"
 )
 
-// ReturnsAsSaved is the promise of docs/spec/pods.md#orders-and-updates and docs/spec/projects.md about saved VMs and volumes.
+// ReturnsAsSaved is the promise of docs/spec/pods.md#requests-and-updates and docs/spec/projects.md about saved VMs and volumes.
 const ReturnsAsSaved = "what is restored is as it was saved"
 
 // checkSaved compares the results of a restore, a snapshot or a clone with their sources. cmd is the accepted request, or nil.

@@ -136,7 +136,7 @@ func (ck *domainsChecker) siteMismatch(name string, site netplan.Site) string {
 	return ""
 }
 
-// firstRouted returns the address at which the ingress reaches a member, or the zero value.
+// firstRouted returns the address at which the ingress reaches a container, or the zero value.
 func firstRouted(container *logv1.VM) netip.Addr {
 	if i := slices.IndexFunc(container.Attachments, fit.IsRouted); i >= 0 {
 		return netip.MustParseAddr(container.Attachments[i].Address)

@@ -70,7 +70,7 @@ func hasLeavingVM(latest *newest.State, node uint64) bool {
 	return false
 }
 
-// checkDeparture checks a VM that the newest entry has ordered to leave its host.
+// checkDeparture checks a VM that the newest entry has asked to leave its host.
 func (ck *drainsChecker) checkDeparture(w *env, latest *newest.State, vm *logv1.VM) {
 	w.checks["drains"]++
 	placement := vm.Placement

@@ -20,16 +20,16 @@ const FencedForReason = "a fence has a reason"
 const ReturnGrace = 30 * time.Second
 
 // fencesChecker checks that the leader ends an epoch only if something may wait for that: a new boot, the removal of the
-// host, an order for one of its VMs, or another host that has the data and the free resources for a VM, or the space for a
+// host, a request for one of its VMs, or another host that has the data and the free resources for a VM, or the space for a
 // copy that is overdue. The convergence checks that whatever waits gets its fence.
 //
 // The leader decides some time before its entry is applied, so any reason since the last Grant counts.
 type fencesChecker struct {
 	silent  map[uint64]*silentHost // by node id: the active hosts that are suspect, or were since their last Grant
 	returns map[uint64]hostReturn  // by node id: the last one
-	// hasOtherBoot has the epochs during which a server has got a Sync of another boot.
+	// hasOtherBoot has the epochs during which a server has got a heartbeat of another boot.
 	hasOtherBoot map[hostEpoch]bool
-	// renewedAt has the real time at which each host has sent its last Sync that was granted, by node id.
+	// renewedAt has the real time at which each host has sent its last heartbeat that was granted, by node id.
 	renewedAt map[uint64]int64
 }
 
@@ -38,7 +38,7 @@ type hostEpoch struct{ node, epoch uint64 }
 // silentHost has the logged times from which a fence has a reason, or never.
 type silentHost struct {
 	suspectAt uint64 // the index of the entry
-	since     uint64 // no later than the host's last Sync
+	since     uint64 // no later than the host's last heartbeat
 	current   uint64 // in the newest state
 	earliest  uint64 // in any state since the last Grant
 }
@@ -128,7 +128,7 @@ func (ck *fencesChecker) followHost(w *env, old, node *logv1.Node) {
 	}
 }
 
-// silentSince returns a logged time that is no later than the last Sync of a host.
+// silentSince returns a logged time that is no later than the last heartbeat of a host.
 func (ck *fencesChecker) silentSince(w *env, node *logv1.Node) uint64 {
 	silence := w.Now - ck.renewedAt[node.Id]
 	onFastestClock := uint64(silence + silence/1e6*int64(w.Settings.DriftPpm))
@@ -138,7 +138,7 @@ func (ck *fencesChecker) silentSince(w *env, node *logv1.Node) uint64 {
 
 // checkFence checks the fence in the newest entry. node is the record before it.
 func (ck *fencesChecker) checkFence(w *env, node *logv1.Node) {
-	// The Syncs of a leader's own host are not messages.
+	// The heartbeats of a leader's own host are not messages.
 	machine := w.ByID(node.Id)
 	hasRebooted := machine != nil && machine.BootID != node.Host.BootId
 	if node.Lost || hasRebooted || ck.hasOtherBoot[hostEpoch{node.Id, node.Host.Epoch}] {

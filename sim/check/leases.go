@@ -12,9 +12,9 @@ import (
 // leasesChecker checks that the deadline of a lease page only grows.
 // A deadline is at most one lease length ahead. The state never records a shorter lease than
 // the one that a shim enforces, because a fence waits for the recorded one. A page is deleted only
-// while no shim uses it. A lease begins when the host sends its Sync.
+// while no shim uses it. A lease begins when the host sends its heartbeat.
 type leasesChecker struct {
-	// heartbeatTimes has the boot time at which the daemon of a machine has sent each Sync, by nonce.
+	// heartbeatTimes has the boot time at which the daemon of a machine has sent each heartbeat, by nonce.
 	heartbeatTimes map[*world.Machine]map[uint64]int64
 }
 
@@ -27,8 +27,8 @@ func (ck *leasesChecker) subscribe(w *env) {
 	on(w, func(e world.PageDeleting) { ck.onPageDeletion(w, e.Machine, e.Path) })
 }
 
-// onStep records when a host sends each Sync, and compares the leases from its Grant with that time.
-// The Syncs of a leader are not messages, so its leases are not checked here.
+// onStep records when a host sends each heartbeat, and compares the leases from its Grant with that time.
+// The heartbeats of a leader are not messages, so its leases are not checked here.
 func (ck *leasesChecker) onStep(w *env, daemon *world.Daemon, in core.Input, out *core.Output) {
 	for _, msg := range out.Messages {
 		if heartbeat := msg.Envelope.GetHeartbeat(); heartbeat != nil {

@@ -90,7 +90,7 @@ func (m *daemonModel) step(e *world.NodeStepped, rounds map[string]bool) string 
 	return ""
 }
 
-// hidesLapse reports whether a Sync, which may be nil, fails to report that the cluster's short lease has ended in its epoch.
+// hidesLapse reports whether a heartbeat, which may be nil, fails to report that the cluster's short lease has ended in its epoch.
 func (m *daemonModel) hidesLapse(heartbeat *logv1.Heartbeat, now int64) bool {
 	if heartbeat == nil || heartbeat.Epoch != m.epoch || heartbeat.Lapsed {
 		return false

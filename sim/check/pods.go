@@ -23,7 +23,7 @@ const (
 	UpdateRepeatsJobs      = "an update with a restart runs each job with the new spec"
 )
 
-// podsChecker compares each order for an agent with the containers in its guest, and with the assignment that the host had.
+// podsChecker compares each request for an agent with the containers in its guest, and with the assignment that the host had.
 // It also compares the finished runs in the log with the exits in the guests. pods_rest.go has the rules for a healed world.
 type podsChecker struct {
 	*env
@@ -125,7 +125,7 @@ func (ck *podsChecker) onAction(e world.ActionIssued) {
 		return
 	}
 
-	// The agent ignores an order that its last report has overtaken.
+	// The agent ignores a request that its last report has overtaken.
 	ck.checks["pods"]++
 	c := dir.Guest.Container(action.Container)
 	switch {
@@ -249,7 +249,7 @@ func hasProbes(health *blixardv1.Health) bool {
 	return health.GetProbe() != nil && health.GetProcess() == nil
 }
 
-// checkStop checks that the first order to stop an attempt has a reason.
+// checkStop checks that the first request to stop an attempt has a reason.
 func (ck *podsChecker) checkStop(guest *world.Guest, c *world.Container, action vmm.Action) {
 	attempt := attemptInGuest{guest, c.Name, c.Attempt}
 	isRepetition := ck.stopping[attempt] || c.AskedToStop
@@ -278,7 +278,7 @@ func (ck *podsChecker) onEntry(e world.EntryApplied) {
 			ck.noteRequest(cmd, change.Old, vm)
 			continue
 		}
-		if change.Old.Restore != nil { // desiredStateChecker compares the orders with those of the snapshot
+		if change.Old.Restore != nil { // desiredStateChecker compares the desired state with that of the snapshot
 			continue
 		}
 		for _, desired := range vm.DesiredContainers {

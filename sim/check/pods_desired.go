@@ -28,9 +28,9 @@ func hasContainerPower(vm *logv1.VM, op *logv1.PowerOp) bool {
 	return desired.Stopped && (!vm.Run || slices.ContainsFunc(vm.DesiredContainers, shouldRun))
 }
 
-// wrongInContainers names a container whose order does not follow from the operation about its VM, or returns "". op may be nil.
+// wrongInContainers names a container whose desired state does not follow from the operation about its VM, or returns "". op may be nil.
 func (e desiredStateEntry) wrongInContainers(op proto.Message, old, now *logv1.VM) string {
-	// The orders of a snapshot return with its disks.
+	// The desired state of a snapshot returns with its disks.
 	if op == nil && old.Restore != nil && now.Restore == nil {
 		saved := &logv1.VM{DesiredContainers: e.before.Snapshot(old.Restore.Name).GetDesiredContainers()}
 		if len(saved.DesiredContainers) > 0 && e.wrongInContainers(nil, saved, now) == "" {

@@ -14,7 +14,7 @@ import (
 // In a healed world, each container of a running pod runs, was stopped by its user, has finished, or waits for one
 // that needs a user. Its status shows which.
 
-// podMismatch describes how a container of a guest differs from its order or its status, or returns "".
+// podMismatch describes how a container of a guest differs from its desired state or its status, or returns "".
 func podMismatch(vm *logv1.VM, guest *world.Guest) string {
 	if guest.Dir.Pod == nil || vm.Paused {
 		return ""
@@ -113,7 +113,7 @@ func isStuck(vm *logv1.VM, guest *world.Guest, dependency *blixardv1.Dependency)
 	return true // it waits itself
 }
 
-// hasCompleted reports whether the newest attempt of a container has the run of its order, and has ended by itself with 0.
+// hasCompleted reports whether the newest attempt of a container has the run of its desired state, and has ended by itself with 0.
 func hasCompleted(c *world.Container, desired *logv1.DesiredContainer) bool {
 	hasEndedByItself := c.Exit != nil && !c.AskedToStop
 	return hasEndedByItself && c.Exit.Code == 0 && c.RunGeneration == desired.RunGeneration

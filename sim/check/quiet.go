@@ -11,7 +11,7 @@ import (
 )
 
 // quietChecker checks that a converged cluster only renews leases and probes guests. The log doesn't
-// grow, hosts order nothing else, and no message repeats a list that its receiver has.
+// grow, hosts issue no other action, and no message repeats a list that its receiver has.
 //
 // A VM that can't start is tried again from time to time, so one quiet period is enough.
 type quietChecker struct {
@@ -27,7 +27,7 @@ type quietChecker struct {
 const (
 	// quietLimit is how long a converged cluster may stay busy.
 	quietLimit = 3 * time.Minute
-	// minRenewal is the least time between two Syncs of a quiet host, unless the settings ask for more frequent renewals.
+	// minRenewal is the least time between two heartbeats of a quiet host, unless the settings ask for more frequent renewals.
 	minRenewal = 500 * time.Millisecond
 )
 

@@ -179,7 +179,7 @@ func (e *recordsEntry) checkDisks(old, vm *logv1.VM) {
 	for _, hold := range vm.Volumes {
 		volume := e.before.Volume(hold.Volume)
 		isReplaced := volume != nil && volume.Uid != hold.Uid
-		if !isReplaced || volume.Locating != nil { // restoresChecker checks the end of a search
+		if !isReplaced || volume.Locating != nil { // restoresChecker checks how a volume is located
 			continue
 		}
 		if restoresVolume(e.accepted, hold.Uid) {
@@ -237,7 +237,7 @@ func (e *recordsEntry) checkNewMigration(old, vm *logv1.VM) {
 	e.require(target, move.Deadline == e.meta.LoggedTime+timeoutMs*nanosPerMs)
 }
 
-// checkMigrationProgress checks that a migration keeps its order, and that each of its times is set once.
+// checkMigrationProgress checks that a migration keeps its parameters, and that each of its times is set once.
 func (e *recordsEntry) checkMigrationProgress(old, vm *logv1.VM) {
 	before := old.Migration
 	move := vm.Migration

@@ -19,9 +19,9 @@ import (
 // replicasChecker checks replicated volumes:
 //   - Each sector of each in-sync copy has its last acknowledged value or a later one, whatever its cache loses.
 //     That includes what a guest could read at its start.
-//   - A session finds all that earlier ones have acknowledged, also after it has opened.
+//   - A replication session finds all that earlier ones have acknowledged, also after it has opened.
 //   - Whichever hosts would report to a restored cluster, it would choose no other copy.
-//   - Only an in-sync copy becomes the writer, unless a user has ordered a recovery. The old writer's file is then kept.
+//   - Only an in-sync copy becomes the writer, unless a user has requested a recovery. The old writer's file is then kept.
 //   - A guest uses only the writer's copy, and a volume has one guest that writes.
 //   - A snapshot replaces a file only while no other copy is in sync.
 //   - A copy is retired only if enough others are in sync, and no in-sync copy is deleted. A VM keeps a host that can take over.
@@ -183,13 +183,13 @@ func checkInSyncFile(w *env, volume *logv1.ClusterVolume, ref *logv1.CopyRef) {
 	}
 }
 
-// isMirrorSince reports whether a file has accepted a session that is newer than its own last one as a writer, and than an epoch.
+// isMirrorSince reports whether a file has accepted a replication session that is newer than its own last one as a writer, and than an epoch.
 func isMirrorSince(file *blocks.Copy, epoch *logv1.Incarnation) bool {
 	session := file.Label.Session
 	return replica.CompareEpochs(session, file.Label.Wrote) > 0 && replica.CompareEpochs(session, epoch) > 0
 }
 
-// checkRestores runs the search of a restored cluster with each subset of the files, as if the others had been deleted.
+// checkRestores locates a volume as a restored cluster would, with each subset of the files, as if the others had been deleted.
 func (ck *replicasChecker) checkRestores(w *env, volume *logv1.ClusterVolume, holders []*world.Machine) {
 	for bits := 1; bits < 1<<len(holders); bits++ {
 		var subset []*world.Machine
@@ -266,7 +266,7 @@ func (ck *replicasChecker) onRecord(w *env, old, volume *logv1.ClusterVolume, ac
 
 	if old.Uid != volume.Uid {
 		isSameOwnDisk := old.Owner != "" && old.Owner == volume.Owner
-		if isSameOwnDisk && old.Locating == nil { // restoresChecker checks the end of a search
+		if isSameOwnDisk && old.Locating == nil { // restoresChecker checks how a volume is located
 			ck.onRenewal(w, old, accepted)
 		}
 		return
@@ -465,7 +465,7 @@ func (w *env) checkUsesWriters(guest *world.Guest) {
 	}
 }
 
-// checkSingleWriter checks that no other guest may write the volume of a new session.
+// checkSingleWriter checks that no other guest may write the volume of a new replication session.
 func (w *env) checkSingleWriter(e mirrors.SessionStarting) {
 	if e.Guest == nil {
 		return
@@ -478,7 +478,7 @@ func (w *env) checkSingleWriter(e mirrors.SessionStarting) {
 	}
 }
 
-// hasWritingGuest reports whether a file has a session whose guest may write.
+// hasWritingGuest reports whether a file has a replication session whose guest may write.
 func hasWritingGuest(file *world.Volume) bool {
 	if file.Blocks == nil || file.Blocks.Session == nil {
 		return false

@@ -184,7 +184,7 @@ func isTiedByOtherVM(state *cluster.State, vm *logv1.VM, volume *logv1.ClusterVo
 
 // mayLeaveWithCopies reports whether a VM that waits for its host may lose its placement there, because of copies:
 //   - The host is confirmed off or removed, and another one has all its data.
-//   - The writer's file of a volume is lost, has failed or is on another host, or a user has ordered a recovery.
+//   - The writer's file of a volume is lost, has failed or is on another host, or a user has requested a recovery.
 //   - The VM has begun to leave while another host had all its data.
 func (w *env) mayLeaveWithCopies(vm *logv1.VM) bool {
 	placement := vm.Placement

@@ -15,8 +15,8 @@ import (
 
 // restoresChecker checks the steps after the restore of a cluster (docs/spec/restore.md):
 //   - The restore leaves no VM and no volume on a host. Only a request confirms the old machines.
-//   - No VM is placed before the confirmation if it is old or has a bridge, and none with a searched or unfilled volume.
-//   - A search ends as an operator has chosen. It ends by itself only after the confirmation, if no machine's report is missing.
+//   - No VM is placed before the confirmation if it is old or has a bridge, and none with an unlocated or unpopulated volume.
+//   - Locating ends as an operator has chosen. It ends by itself only after the confirmation, if no machine's report is missing.
 //   - If a host that has reported has the newest bytes, the operator is offered those as the newest.
 //
 // The checkers of volumes and replicas have no rule for restores. They require the newest bytes, until this
@@ -159,7 +159,7 @@ func (ck *restoresChecker) followMachines(w *env, accepted *logv1.Command) {
 	}
 }
 
-// onLocated checks a volume whose search the newest entry has ended, by the operator's choices or by itself.
+// onLocated checks a volume that the newest entry has located, by the operator's choices or by itself.
 func (ck *restoresChecker) onLocated(w *env, old, volume *logv1.ClusterVolume, choices []*logv1.VolumeChoice) {
 	latest := &w.Newest
 	if isUnconfirmed(latest.Meta) {
@@ -167,7 +167,7 @@ func (ck *restoresChecker) onLocated(w *env, old, volume *logv1.ClusterVolume, c
 	}
 	checkOffersNewest(w, old)
 
-	// The orders of the lost cluster permit no deletion any more.
+	// The desired state of the lost cluster permits no deletion any more.
 	delete(w.volumes.deleted, volume.Uid)
 	delete(w.volumes.superseded, volume.Uid)
 	delete(w.volumes.completeCopyID, volume.Uid)
@@ -216,7 +216,7 @@ func (ck *restoresChecker) onFound(w *env, volume *logv1.ClusterVolume) {
 	w.damage.onFound(w, volume)
 }
 
-// checkOffersNewest checks the file that 'cluster accept-disks' shows first. replicasChecker judges the copies of sessions.
+// checkOffersNewest checks the file that 'cluster accept-disks' shows first. replicasChecker judges the copies of replication sessions.
 func checkOffersNewest(w *env, volume *logv1.ClusterVolume) {
 	last := w.volumes.newest[diskKey(volume.Uid, volume.Owner, volume.Disk)]
 	if last.uid != volume.Uid || last.data == writtenInSession || w.volumes.destroyed[volume.Uid] {

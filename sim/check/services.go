@@ -54,7 +54,7 @@ func (ck *servicesChecker) subscribe(w *env) {
 	*ck = servicesChecker{env: w, stops: map[attemptInGuest]*replicaStop{}, shutDownAt: map[uint64]uint64{}, inspected: map[inspection]string{}}
 	on(w, ck.onEntry)
 	on(w, func(e world.GuestStarted) {
-		if !e.Guest.MigratedIn { // the order to stop may be older than the guest
+		if !e.Guest.MigratedIn { // the request to stop may be older than the guest
 			ck.noteStops(e.Guest.Instance.UID)
 		}
 	})
@@ -63,7 +63,7 @@ func (ck *servicesChecker) subscribe(w *env) {
 	on(w, ck.onObserved)
 }
 
-// allContainers returns the members of all VMs, each as a VM of its own.
+// allContainers returns the containers of all VMs, each as a VM of its own.
 func allContainers(latest *newest.State) (list []*logv1.VM) {
 	for _, vm := range world.SortedValues(latest.VMs) {
 		list = append(list, record.Containers(vm)...)
@@ -71,7 +71,7 @@ func allContainers(latest *newest.State) (list []*logv1.VM) {
 	return list
 }
 
-// attemptsIn returns the newest attempt of each member of a guest.
+// attemptsIn returns the newest attempt of each container of a guest.
 func attemptsIn(guest *world.Guest) (list []attemptInGuest) {
 	if len(guest.Containers) == 0 {
 		return []attemptInGuest{{guest: guest}}
@@ -82,7 +82,7 @@ func attemptsIn(guest *world.Guest) (list []attemptInGuest) {
 	return list
 }
 
-// otherReplicas returns the other replicas of a member's service.
+// otherReplicas returns the other replicas of a container's service.
 func otherReplicas(latest *newest.State, vm *logv1.VM) (list []*logv1.VM) {
 	if vm.Spec.Service == "" {
 		return nil
@@ -241,7 +241,7 @@ func isMissing(latest *newest.State, vm *logv1.VM) bool {
 	return !isHealthy(latest, vm) || vm.Placement.Leaving
 }
 
-// isStoppedByDrain reports whether a change of a VM is a drain's order to leave, or to stop on its host.
+// isStoppedByDrain reports whether a change of a VM is a drain's request to leave, or to stop on its host.
 func isStoppedByDrain(old, vm *logv1.VM) bool {
 	placement := vm.Placement
 	wasStopped := old.GetPlacement().GetLeaving() || old.GetPlacement().GetHeld()
@@ -353,7 +353,7 @@ func (ck *servicesChecker) checkSignal(attempt attemptInGuest, action vmm.Action
 	}
 }
 
-// mayHaveHadClients reports whether a member that gets its stop signal was a working replica.
+// mayHaveHadClients reports whether a container that gets its stop signal was a working replica.
 func (ck *servicesChecker) mayHaveHadClients(attempt attemptInGuest, spec *blixardv1.VMSpec) bool {
 	if spec.GetService() == "" || len(spec.NetworkInterfaces()) == 0 {
 		return false
@@ -384,7 +384,7 @@ func (ck *servicesChecker) mayStopEarly(attempt attemptInGuest, spec *blixardv1.
 		const shutdownLimitMs = 5000
 		graceMs = min(graceMs, shutdownLimitMs)
 
-		// A shutdown begins the withdrawal without an order of the cluster.
+		// A shutdown begins the withdrawal without a request of the cluster.
 		begunAt = min(begunAt, machine.Clock.BootTime(max(guest.ShutdownAt, guest.ForkedAt)))
 	}
 
@@ -408,7 +408,7 @@ func (ck *servicesChecker) mustHaveApplied(machine *world.Machine, index uint64)
 	return node.Host.LivenessRevision < index && ck.shutDownAt[node.Id] < index
 }
 
-// leadsTo reports whether the table of a machine gives new connections to a member of a guest.
+// leadsTo reports whether the table of a machine gives new connections to a container of a guest.
 func leadsTo(machine *world.Machine, attempt attemptInGuest) bool {
 	nets := attempt.guest.Nets
 	if pod := attempt.guest.Dir.Pod; pod != nil {

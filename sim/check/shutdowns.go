@@ -161,7 +161,7 @@ func (w *env) checkShutDownHost(node *logv1.Node) {
 	}
 }
 
-// checkEvacuation checks a VM that the last entry has ordered to leave a host that shuts down.
+// checkEvacuation checks a VM that the last entry has asked to leave a host that shuts down.
 func (w *env) checkEvacuation(latest *newest.State, vm *logv1.VM) {
 	w.CountEvent("Evacuated")
 	placement := vm.Placement

@@ -55,7 +55,7 @@ func (ck *snapshotsChecker) onRestore(backup *logv1.Meta) {
 	ck.restoredUpTo = contained
 }
 
-// isAfterBackup reports whether a snapshot was ordered after the backup from which the cluster was
+// isAfterBackup reports whether a snapshot was requested after the backup from which the cluster was
 // restored. No user of the restored cluster can have deleted it.
 func (ck *snapshotsChecker) isAfterBackup(w *env, uid string) bool {
 	var generation, index uint64
@@ -86,7 +86,7 @@ func (ck *snapshotsChecker) checkContent(w *env, m *world.Machine, s *world.Snap
 func (ck *snapshotsChecker) onRemoval(w *env, machine *world.Machine, snapshot *world.Snapshot) {
 	w.checks["snapshots"]++
 	state := &w.Newest
-	if machine.Generation < w.Generation { // a host follows the orders of the old cluster until it rejoins
+	if machine.Generation < w.Generation { // a host follows the desired state of the old cluster until it rejoins
 		state = &w.BeforeDisaster
 	} else if ck.isAfterBackup(w, snapshot.UID) {
 		w.FailRun(setAside, "index %d: %s removes %s, which no user has deleted", w.Newest.Index, machine.Name, snapshot.UID)
@@ -133,7 +133,7 @@ func (ck *snapshotsChecker) onResume(w *env, e world.SnapshotRestored) {
 			w.CountEvent("NamedVolumeRestored")
 		}
 
-		// The ledger of a volume with sessions checks its content.
+		// The ledger of a volume with replication sessions checks its content.
 		file := machine.Volumes[mount.Volume.Uid]
 		if file != nil && !file.HasReplicationSessions && file.Data != e.Snapshot.DataOf(mount.Disk) {
 			w.FailRun("a snapshot is of one moment", "%s: VM %s starts from %s, with another disk %s",

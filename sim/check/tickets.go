@@ -18,7 +18,7 @@ import (
 )
 
 // ticketsChecker is the part of the checker access for requests between nodes. A node gets the tickets that its
-// orders require, and no others.
+// desired state requires, and no others.
 //
 // A traitor requests tickets for the objects of all VMs, with the keys of hosts and removed nodes.
 // The checker decides from the records of VMs, whereas the leader decides from assignments.
@@ -171,7 +171,7 @@ func (w *env) showTicketLate(ticket *logv1.Ticket, use access.Use, host *world.M
 	})
 }
 
-// requiresUse reports whether the orders of a state make a node send a request.
+// requiresUse reports whether the desired state makes a node send a request.
 func requiresUse(state *cluster.State, use access.Use) bool {
 	holder := state.Member(use.Holder)
 	target := state.Member(use.Target)
@@ -182,7 +182,7 @@ func requiresUse(state *cluster.State, use access.Use) bool {
 		return true
 	}
 
-	// An order names an object, and the addresses at which the holder finds it.
+	// The desired state names an object, and the addresses at which the holder finds it.
 	isUse := func(object string, addresses ...string) bool {
 		if object != use.Object || !slices.Contains(addresses, target.Address) {
 			return false

@@ -37,7 +37,7 @@ type imageChange struct {
 	Require func(ok bool, promise, what string)
 }
 
-// eachContainer calls check with the change of each member of the new spec. Old has no spec for an added container.
+// eachContainer calls check with the change of each container of the new spec. Old has no spec for an added container.
 func (c imageChange) eachContainer(check func(name string, change imageChange)) {
 	for _, container := range record.Containers(c.New) {
 		name := record.ContainerName(container)
@@ -99,7 +99,7 @@ func (c imageChange) CheckRollback(earlier *blixardv1.VMSpec) *blixardv1.VMSpec 
 	return earlier
 }
 
-// checkRolledBackImage gives the earlier spec of a member the layers of its new one.
+// checkRolledBackImage gives the earlier spec of a container the layers of its new one.
 func (c imageChange) checkRolledBackImage(earlier *blixardv1.VMSpec) {
 	wereContainers := c.Old.Spec.GetBoot().GetProgram() != nil && earlier.GetBoot().GetProgram() != nil
 	if !wereContainers || c.New.WrittenSpec.GetImage() == nil {

@@ -7,11 +7,11 @@ import (
 	"github.com/blixard/blixard/sim/world/newest"
 )
 
-// versionsChecker checks that the cluster's level never falls, and rises only to a level that every
-// member has supported. No server applies entries above the level of its binary.
+// versionsChecker checks that the cluster's version never falls, and rises only to a version that every
+// member has supported. No server applies entries above the maximum version of its binary.
 type versionsChecker struct {
 	version   uint32            // of the newest state
-	supported map[uint64]uint32 // by node: the highest level of any of its binaries
+	supported map[uint64]uint32 // by node: the highest cluster version of any of its binaries
 }
 
 func (ck *versionsChecker) subscribe(w *env) {

@@ -262,7 +262,7 @@ func (ck *volumesChecker) isOldClone(m *world.Machine, write lastWrite) bool {
 }
 
 // recordTwins notes that the clone of a machine, or its original, still has a file that the machine has deleted.
-// The cluster takes both for one host, so it ends its order.
+// The cluster takes both for one host, so it ends its request.
 func (ck *volumesChecker) recordTwins(w *env, machine *world.Machine, deleted *world.Volume) {
 	for _, other := range w.Machines {
 		isTwin := other.CloneOf == machine || machine.CloneOf == other
@@ -366,7 +366,7 @@ func (ck *volumesChecker) onRemoval(w *env, machine *world.Machine, file *world.
 	case file.Arriving: // the copy of a move that is not complete
 	case ck.deleted[file.UID]: // a user has asked for it
 	case isLabelled && hasRecord: // see replicasChecker
-	case isLabelled && slices.Contains(ck.unwanted, fileID{file.UID, machine.ID, file.CopyID}): // an order from before the end of the record
+	case isLabelled && slices.Contains(ck.unwanted, fileID{file.UID, machine.ID, file.CopyID}): // a request from before the end of the record
 	case ck.completeCopyID[file.UID] > file.CopyID:
 		w.CountEvent("OldCopyRemoved")
 	case ck.superseded[file.UID]:

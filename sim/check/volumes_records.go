@@ -164,7 +164,7 @@ func (ck *volumesChecker) onDiskEnd(w *env, volume *logv1.ClusterVolume, accepte
 	if vm == nil || ck.deleted[volume.Uid] { // recordDeletions has followed these
 		return
 	}
-	if volume.Replaced || volume.Locating != nil { // the disk was given up earlier, or restoresChecker checks the end of its search
+	if volume.Replaced || volume.Locating != nil { // the disk was given up earlier, or restoresChecker checks how it is located
 		return
 	}
 
@@ -355,7 +355,7 @@ func staysOnHost(vm *logv1.VM) bool {
 	return hasLocalData(vm.GetSpec()) && len(vm.GetCopyNodes()) == 0
 }
 
-// recordUnwanted notes the earlier orders to delete copies of a volume, which a host may carry out after the record is gone.
+// recordUnwanted notes the earlier requests to delete copies of a volume, which a host may carry out after the record is gone.
 func (ck *volumesChecker) recordUnwanted(v *logv1.ClusterVolume) {
 	for _, c := range v.Copies {
 		if c.Removing {

@@ -138,7 +138,7 @@ func (r *backupRestore) restoredVM(saved *logv1.VM) *logv1.RestoredVM {
 	return vm
 }
 
-// separate gives the member of a duplicate its own volumes, and takes it out of the service of its original (docs/spec/backup.md).
+// separate gives the container of a duplicate its own volumes, and takes it out of the service of its original (docs/spec/backup.md).
 func (r *backupRestore) separate(container bootspec.Container) {
 	container.Spec.Service = ""
 	container.Spec.Domains = nil
@@ -245,7 +245,7 @@ func (r *backupRestore) power(vms []*logv1.VM, run bool, then func()) {
 	r.send(&logv1.PowerOp{Name: vms[0].Name, Run: run}, func(*Operation) { r.power(vms[1:], run, then) })
 }
 
-// await renews the session until a condition holds, or until the client loses its patience.
+// await renews the session until a condition holds, or until the client times out.
 func (r *backupRestore) await(holds func() bool, then func()) {
 	if holds() || r.choice.IntN(25) == 0 {
 		then()

@@ -152,7 +152,7 @@ func (o *Operator) RemoveAsLost(name string, then func()) {
 }
 
 // ConfirmOff confirms that the machine of a node was off, until the node is fenced, in another epoch or gone.
-// 'node confirm-off' waits for that too, and asks the operator to repeat a confirmation that a late Sync has cancelled.
+// 'node confirm-off' waits for that too, and asks the operator to repeat a confirmation that a late heartbeat has cancelled.
 func (o *Operator) ConfirmOff(node uint64, then func()) {
 	o.confirmEpoch(node, o.w.Newest.Nodes[node].GetHost().GetEpoch(), 0, then)
 }
@@ -331,6 +331,6 @@ func (o *Operator) awaitsRebootConfirmation() bool {
 		return false
 	}
 
-	// The last refusal may be that of a late Sync from an earlier boot, so the events decide.
+	// The last refusal may be that of a late heartbeat from an earlier boot, so the events decide.
 	return member.HasEvent(node, vocab.EventHostRefused, o.m.BootID) && o.hasOwningBootEnded()
 }

@@ -7,7 +7,7 @@ import (
 	"github.com/blixard/blixard/sim/world"
 )
 
-// populateVolumes does the work of the server that fills volumes from their backups, until the generation ends or no volume can
+// populateVolumes does the work of the server that populates volumes from their backups, until the generation ends or no volume can
 // need that any more. The state chooses the volume and its host. While faults last, the repository fails at times.
 func (p *Pool) populateVolumes() {
 	const pause = int64(500 * time.Millisecond)

@@ -96,7 +96,7 @@ type RestoreHabits struct {
 	HasBackups bool
 }
 
-// FinishRestore confirms the old machines as soon as that is true, and then accepts disks until no volume is searched.
+// FinishRestore confirms the old machines as soon as that is true, and then accepts disks until no volume is unlocated.
 func (p *Pool) FinishRestore(habits RestoreHabits) {
 	generation := p.w.Generation
 	pause := int64(2*time.Second + habits.Hesitation)

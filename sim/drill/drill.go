@@ -67,7 +67,7 @@ const (
 	roundTrips = time.Second
 	// inventoryTime is how long a new daemon may take to find its VMs.
 	inventoryTime = 2 * time.Second
-	// restartLimit is the time for orders, the drop of the lost copy, and the boot.
+	// restartLimit is the time for the assignment, the drop of the lost copy, and the boot.
 	restartLimit = 15 * time.Second
 	// electionLimit allows for several split votes.
 	electionLimit = 15 * time.Second

@@ -172,7 +172,7 @@ func (w *env) restartAsPlanned(machines []*world.Machine, downtime time.Duration
 	// The other hosts learn of a restart with their next renewal.
 	limit := 2*roundTrips + 2*w.realDuration(w.Newest.Meta.Settings.RenewMs)
 	for i, m := range machines {
-		// A new leader waits three renewals for the Sync of a host that has ended before the election.
+		// A new leader waits three renewals for the heartbeat of a host that has ended before the election.
 		if i > 0 {
 			limit += w.realDuration(3 * w.Newest.Meta.Settings.RenewMs)
 		}

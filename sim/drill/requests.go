@@ -12,7 +12,7 @@ import (
 	"github.com/blixard/blixard/sim/world/exemption"
 )
 
-// drillRequests stops, starts and restarts VMs. The host must confirm each order without waiting for
+// drillRequests stops, starts and restarts VMs. The host must confirm each request without waiting for
 // its next renewal.
 func drillRequests(w *env, r *rand.Rand) {
 	for range min(len(w.Newest.VMs), 8) {

@@ -52,7 +52,7 @@ func (in *Injector) ambush(d drawer, transition newest.Transition) {
 	}
 }
 
-// drawDelay draws a fault that holds back the orders for a machine, its reports, or the leader's entries.
+// drawDelay draws a fault that holds back the desired state for a machine, its reports, or the leader's entries.
 func (w *target) drawDelay(d drawer, node world.Number) Fault {
 	leader := node
 	if m := w.Leader(); m != nil {

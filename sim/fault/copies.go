@@ -18,7 +18,7 @@ import (
 
 // The situations of a volume.
 const (
-	// Stopped is a volume without a session.
+	// Stopped is a volume without a replication session.
 	Stopped = "stopped"
 	// Running is a volume whose guest has a session.
 	Running = "running"
@@ -225,7 +225,7 @@ func (w *target) isIn(situation string, d mirrors.Disk) bool {
 	return w.isMoving(record)
 }
 
-// replicationSessionOf returns the session on the host of a volume's writer, or nil.
+// replicationSessionOf returns the replication session on the host of a volume's writer, or nil.
 func (w *target) replicationSessionOf(record *logv1.ClusterVolume) *blocks.ReplicationSession {
 	writer := w.ByID(record.NodeId)
 	if writer == nil {

@@ -51,7 +51,7 @@ func (w *target) turnOf(m *world.Machine, first world.Number, spread time.Durati
 	return spread * time.Duration(position) / time.Duration(count)
 }
 
-// Unanswered drops all messages to a machine. Its Syncs still reach the leader, and the Grants are lost.
+// Unanswered drops all messages to a machine. Its heartbeats still reach the leader, and the Grants are lost.
 type Unanswered struct {
 	Node world.Number
 	For  time.Duration

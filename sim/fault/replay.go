@@ -16,7 +16,7 @@ import (
 // The faults in this file replay old messages and proposals.
 
 // Echo repeats a machine's incoming and outgoing messages after a delay, except those of Raft. So
-// nodes receive Syncs and Grants of an earlier epoch, boot or leader.
+// nodes receive heartbeats and Grants of an earlier epoch, boot or leader.
 type Echo struct {
 	Node       world.Number
 	For, After time.Duration
@@ -111,7 +111,7 @@ func (f ReusedID) inject(w *target) bool {
 // Clog and Pause cause such messages, and a soak must see each kind.
 var staleMessageNames = []string{"SyncOfOldBoot", "SyncOfOldEpoch", "GrantOfOldBoot", "GrantOfOldEpoch", "OldLeadersProposal"}
 
-// countStaleMessage counts a Sync or Grant of an earlier boot or epoch.
+// countStaleMessage counts a heartbeat or Grant of an earlier boot or epoch.
 func countStaleMessage(w *world.World, e world.NodeStepped) {
 	received, _ := e.Input.(core.Receive)
 	m := e.Daemon.Machine

@@ -175,7 +175,7 @@ func (f forger) sendHeartbeat() {
 	f.send(&logv1.Envelope{Body: &logv1.Envelope_Heartbeat{Heartbeat: heartbeat}}, nil)
 }
 
-// sendGrant orders a host to run the VMs of the claimed node, in addition to its own.
+// sendGrant tells a host to run the VMs of the claimed node, in addition to its own.
 func (f forger) sendGrant() {
 	host := f.state.Node(f.to.ID).GetHost()
 	if host == nil {

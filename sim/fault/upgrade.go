@@ -8,11 +8,11 @@ import (
 	"github.com/blixard/blixard/sim/world"
 )
 
-// A machine runs this release, or a simulated next release that supports one more level. Both behave
+// A machine runs this release, or a simulated next release that supports one more cluster version. Both behave
 // the same.
 
 // Upgrade restarts a daemon with the next release or, if Newer is 0, with this one. A binary below
-// the cluster's level doesn't start until it is upgraded again.
+// the cluster's version doesn't start until it is upgraded again.
 type Upgrade struct {
 	Node  world.Number
 	Newer int
@@ -30,7 +30,7 @@ func (f Upgrade) inject(w *target) bool {
 }
 
 // Rolling upgrades all machines except Skip, one after another. With n0, it skips none. The
-// cluster's level doesn't rise while a member lags.
+// cluster's version doesn't rise while a member lags.
 type Rolling struct {
 	Skip world.Number
 	For  time.Duration

@@ -87,7 +87,7 @@ func (c copiedVM) awaitOutOfSync() {
 	c.Until("the in-sync copies change", 10*time.Minute, func() bool { return !c.hasInSyncMirror() })
 }
 
-// forgeReport proposes news about volumes in the name of a host, in its present epoch.
+// forgeReport proposes an inventory delta in the name of a host, in its present epoch.
 func (c copiedVM) forgeReport(m *world.Machine, delta *logv1.InventoryDelta) {
 	host := c.Newest.Nodes[m.ID].Host
 	report := &logv1.HostReportOp{NodeId: m.ID, BootId: host.BootId, Epoch: host.Epoch, Volumes: delta}

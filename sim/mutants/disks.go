@@ -43,7 +43,7 @@ func onlyDamage(faults ...string) func(*sim.Config) {
 
 func (c copiedVM) fileOn(m *world.Machine) *blocks.Copy { return m.Volumes[c.volume().Uid].Blocks }
 
-// The writer's host is cut off after the first write of a session, and returns as a mirror. The new writer has an
+// The writer's host is cut off after the first write of a replication session, and returns as a mirror. The new writer has an
 // empty activity log, so only the mirror's log has the region in which they differ.
 func failOverAtFirstWrite(s *sim.Story) {
 	c := startCopiedVM(s)
@@ -92,7 +92,7 @@ func resistDrop(s *sim.Story) {
 	}
 }
 
-// A mirror with an empty activity log is cut off during a whole session, so only the writer's log has what it lacks.
+// A mirror with an empty activity log is cut off during a whole replication session, so only the writer's log has what it lacks.
 func missWholeSession(s *sim.Story) {
 	c := startCopiedVM(s)
 	c.awaitInSync()

@@ -124,7 +124,7 @@ func cancelWhileIsolated(s *sim.Story) {
 	s.AwaitRunning("a")
 }
 
-// The Syncs of a shutdown arrive after it was cancelled and the VM has started again.
+// The heartbeats of a shutdown arrive after it was cancelled and the VM has started again.
 func cancelBeforeReportArrives(s *sim.Story) {
 	host := s.Another(s.Leader())
 	createOn(s, host, "a", sim.WaitVM())
@@ -264,7 +264,7 @@ func failAtClose(s *sim.Story) {
 	c.finish()
 }
 
-// The writer's file shrinks while its session waits for a slow mirror (seed 1712134).
+// The writer's file shrinks while its replication session waits for a slow mirror (seed 1712134).
 func shrinkBeforeOpening(s *sim.Story) {
 	shrinkDuringStart(s, func(c copiedVM) { c.fileOn(c.mirror).Delay = 1500 * time.Millisecond })
 }

@@ -58,7 +58,7 @@ func (c copiedVM) awaitDifference() {
 	c.Until("a difference is found", 8*time.Second, func() bool { return len(c.volume().Copies[0].Mirror.Differences) > 0 })
 }
 
-// A host repeats the Open of an ended session, while the next one runs.
+// A host repeats the Open of an ended replication session, while the next one runs.
 func repeatOldOpen(s *sim.Story) {
 	c := runCopiedVM(s)
 	s.MustDo(client.Restart, "a", nil)
@@ -77,7 +77,7 @@ func repeatOldOpen(s *sim.Story) {
 	c.finish()
 }
 
-// A faulty host repeats the Drop of an ended session: with its old version, and then with the present one.
+// A faulty host repeats the Drop of an ended replication session: with its old version, and then with the present one.
 func repeatOldDrop(s *sim.Story) {
 	c := runCopiedVM(s)
 	c.cutStreams()
@@ -224,13 +224,13 @@ func writerReturnsDuringRecovery(s *sim.Story) {
 	c.finish()
 }
 
-// After a failover, a faulty daemon returns to its order as a mirror. Only the label then keeps the old writer out.
+// After a failover, a faulty daemon returns to its desired state as a mirror. Only the label then keeps the old writer out.
 func oldWriterFindsOldDesiredState(s *sim.Story) {
 	c := runCopiedVM(s)
 	stopVM(s)
 	s.Wait(5 * time.Second)
 
-	// The session of a verification has no guest, so the end of the lease does not freeze it.
+	// The replication session of a verification has no guest, so the end of the lease does not freeze it.
 	file := c.fileOn(c.mirror)
 	c.cutStreams()
 	mustSend(s, &logv1.VerifyVolumeOp{Name: c.volume().Name})
@@ -253,7 +253,7 @@ func oldWriterFindsOldDesiredState(s *sim.Story) {
 	require(s, "the file keeps its data", file.Content() == kept)
 }
 
-// A VM fails to start and is ordered to another host, but its host is lost before it confirms that. The guest may have run.
+// A VM fails to start and is reassigned to another host, but its host is lost before it confirms that. The guest may have run.
 func fenceAfterFailedStarts(s *sim.Story) {
 	c := runCopiedVM(s)
 	uid := c.volume().Uid

@@ -36,7 +36,7 @@ func hostReturnsWhileDeclaredOff(s *sim.Story) {
 	require(s, "the guest still runs", guest.Dir.Guest == guest)
 }
 
-// The network repeats the last Syncs of a machine that is off, while the fence for its declaration is being committed.
+// The network repeats the last heartbeats of a machine that is off, while the fence for its declaration is being committed.
 func heartbeatOutlivesItsMachine(s *sim.Story) {
 	host := s.Machines[1]
 	runOnHost(s, host, "a", sim.WaitVM())
@@ -53,7 +53,7 @@ func heartbeatOutlivesItsMachine(s *sim.Story) {
 	require(s, "the host counts as off", state.Suspect && state.EpochState == logv1.EpochState_EPOCH_STATE_OFF)
 }
 
-// A host sends its Syncs and receives nothing. Its VM must still fail over.
+// A host sends its heartbeats and receives nothing. Its VM must still fail over.
 func grantsNeverArrive(s *sim.Story) {
 	host := s.Machines[1]
 	runOnHost(s, host, "a", sim.ReplaceVM())

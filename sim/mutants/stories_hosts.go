@@ -45,7 +45,7 @@ var oneServerSlowDeaths = sim.Config{
 	Settings: &logv1.Settings{RenewMs: 1000, LeaseMs: 6000, KillMs: 5000},
 }
 
-// The last Sync of a host arrives while the leader's daemon is stopped.
+// The last heartbeat of a host arrives while the leader's daemon is stopped.
 func grantAfterPause(s *sim.Story) {
 	s.MustDo(client.Create, "a", sim.ReplaceVM())
 	_, host := s.AwaitRunning("a")
@@ -236,7 +236,7 @@ func clonedWhileCutOff(s *sim.Story) {
 	s.Wait(2 * time.Minute)
 }
 
-// A VM fails twice on its host, and starts before the host receives the order to let another one try.
+// A VM fails twice on its host, and starts before the host receives the request to let another one try.
 func startsBeforeItLeaves(s *sim.Story) {
 	host := s.Another(s.Leader())
 	cordonOthers(s, host)

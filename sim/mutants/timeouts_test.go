@@ -33,7 +33,7 @@ func TestOperatorGivesUpAfterCancelledConfirmations(t *testing.T) {
 	}
 }
 
-// The heartbeats of a frozen leader keep arriving for longer than a write may take, so the others start no election.
+// The Raft heartbeats of a frozen leader keep arriving for longer than a write may take, so the others start no election.
 func TestQuorumWaitsForHeartbeatsOfFrozenLeader(t *testing.T) {
 	result := sim.RunStory(sim.Config{}, func(s *sim.Story) {
 		leader := s.Leader()

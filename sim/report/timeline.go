@@ -363,7 +363,7 @@ func newFaultSpan(step fault.Step) faultSpan {
 	return shown
 }
 
-// dropOldest applies the limits of a page, to heartbeats first.
+// dropOldest applies the limits of a page, to Raft heartbeats first.
 func (f *Timeline) dropOldest() {
 	heartbeats := 0
 	for _, m := range f.Messages {

@@ -32,7 +32,7 @@ import (
 type Trial func([]sim.Transcript) (int, sim.Result)
 
 // Reduce reduces a transcript while it keeps the failure in failed. width is the number of
-// candidates per trial. patience is their Config.Patience: if it is shorter than the real limit, the
+// candidates per trial. convergenceTimeout is their Config.ConvergenceTimeout: if it is shorter than the real limit, the
 // caller must verify the result with that limit. When ctx ends, Reduce returns the smallest transcript so far.
 func Reduce(ctx context.Context, t sim.Transcript, failed sim.Result, width int, convergenceTimeout time.Duration, try Trial) (sim.Transcript, sim.Result) {
 	s := &shrinker{

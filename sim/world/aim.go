@@ -28,7 +28,7 @@ func (w *World) AimAtTransitions(r *rand.Rand, rate float64, strike func(newest.
 	})
 }
 
-// DrawReactionTime returns the delay of a strike, in nanoseconds: before an order reaches its host, before the report, or later.
+// DrawReactionTime returns the delay of a strike, in nanoseconds: before a request reaches its host, before the report, or later.
 // It is never 0, because a transcript could not order two events of the same instant.
 func DrawReactionTime(r *rand.Rand) int64 {
 	mean := chance.Pick(r, 0, 20*time.Millisecond, 300*time.Millisecond)

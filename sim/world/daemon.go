@@ -33,7 +33,7 @@ type Daemon struct {
 
 	actions        map[string]*actionQueue // the adapter's pending actions, by uid
 	builds         map[string]vmm.Action
-	desiredVolumes vmm.Action               // the newest orders for volumes
+	desiredVolumes vmm.Action               // the newest desired volumes
 	seenVolumes    map[string]bool          // by uid: volumes that have existed since the daemon started
 	appliedVolumes vmm.Action               // the newest that were executed
 	volumeErrors   map[string]string        // by uid: why those failed

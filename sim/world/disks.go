@@ -9,7 +9,7 @@ import (
 
 // This file has what the start and the end of a guest do to its volumes. Only a start creates the own disks of a VM.
 
-// listedVolume returns the order for a volume in the daemon's newest list, or nil.
+// listedVolume returns the desired state for a volume in the daemon's newest list, or nil.
 func (d *Daemon) listedVolume(uid string) *logv1.DesiredVolume {
 	for _, o := range d.desiredVolumes.Volumes {
 		if o.Uid == uid {
@@ -19,12 +19,12 @@ func (d *Daemon) listedVolume(uid string) *logv1.DesiredVolume {
 	return nil
 }
 
-// newestDesired returns the order of an assignment, unless the daemon's list has a newer one.
+// newestDesired returns the desired state of an assignment, unless the daemon's list has a newer one.
 func (d *Daemon) newestDesired(o *logv1.DesiredVolume) *logv1.DesiredVolume {
 	return replica.NewerDesired(o, d.listedVolume(o.Uid))
 }
 
-// hasExisted reports whether the host must not create the file of an order, because it has had one.
+// hasExisted reports whether the host must not create the file of a desired volume, because it has had one.
 func (d *Daemon) hasExisted(o *logv1.DesiredVolume) bool {
 	return o.Created || d.seenVolumes[o.Uid]
 }

@@ -73,7 +73,7 @@ type (
 	}
 	// DaemonStopping precedes the end of a daemon.
 	DaemonStopping struct{ Machine *Machine }
-	// VersionDeclared has the highest level that the binary of a node supports.
+	// VersionDeclared has the highest cluster version that the binary of a node supports.
 	VersionDeclared struct {
 		Node              uint64
 		MaxClusterVersion uint32
@@ -232,7 +232,7 @@ type (
 
 // Volumes and snapshots.
 type (
-	// VolumeCreated has the order for which a host has created an empty volume.
+	// VolumeCreated has the desired state for which a host has created an empty volume.
 	VolumeCreated struct {
 		Machine *Machine
 		Desired *logv1.DesiredVolume

@@ -10,7 +10,7 @@ import (
 	"github.com/blixard/blixard/vmm"
 )
 
-// probe is a Probe under way, and when it was ordered.
+// probe is a Probe under way, and when it was issued.
 type probe struct {
 	action   vmm.Action
 	at       int64
@@ -52,7 +52,7 @@ func (m *Machine) guestOf(uid string) *Guest {
 	return nil
 }
 
-// failsProbe reports whether a probe that begins now fails. member is a container, or "" for the whole guest.
+// failsProbe reports whether a probe that begins now fails. container is a name, or "" for the whole guest.
 func (g *Guest) failsProbe(container string) bool {
 	now := g.Machine.w.Now
 	if c := g.Container(container); c != nil {
@@ -132,7 +132,7 @@ func (d *Daemon) finishProbe(p probe) {
 	d.sendObservation(core.Observed{Done: []vmm.Done{done}})
 }
 
-// countProbe records the result of a probe for its member.
+// countProbe records the result of a probe for its workload.
 func (g *Guest) countProbe(a vmm.Action, done vmm.Done) {
 	container := g.Container(a.Container)
 	if container == nil {
@@ -145,7 +145,7 @@ func (g *Guest) countProbe(a vmm.Action, done vmm.Done) {
 	container.WasHealthy = container.WasHealthy || container.answered
 }
 
-// countResult records the result of a probe of a member that has been ready for age. Failures during the start period count only after a
+// countResult records the result of a probe of a workload that has been ready for age. Failures during the start period count only after a
 // first success. Failures that the host may have caused never count.
 func (g *guestHealth) countResult(health *blixardv1.Health, done vmm.Done, age int64) {
 	const late = int64(time.Second) // the daemon may get the result this much later

@@ -56,7 +56,7 @@ const hangLimit = 15 * time.Second
 // IsDiskHung reports whether the disk that VMs are on does not respond.
 func (m *Machine) IsDiskHung() bool { return m.DiskHungSince != 0 }
 
-// HangDisk makes the queues of VMs, the orders for volumes and the block servers wait until ReleaseDisk.
+// HangDisk makes the queues of VMs, the reconciliation of volumes and the block servers wait until ReleaseDisk.
 func (m *Machine) HangDisk() {
 	m.DiskHungSince = m.w.Now
 	m.RunLater(int64(hangLimit), m.ReportFacts)

@@ -440,7 +440,7 @@ func (d *Dir) forgetAttempt() {
 	d.HandedOver = 0
 }
 
-// recordAttempt writes the record of a new attempt for later daemons, and the order for its shim.
+// recordAttempt writes the record of a new attempt for later daemons, and the request for its shim.
 func (m *Machine) recordAttempt(dir *Dir, a vmm.Action) {
 	spec := a.Assignment.GetSpec()
 	dir.bootID = m.BootID

@@ -17,7 +17,7 @@ func (m *Machine) LoseDatabase() {
 	m.w.TraceText(m, "the database is lost")
 }
 
-// EndEarlierInstances kills all shims and guests, as runner.EndEarlierHosts does before a join, and calls then when
+// EndEarlierInstances kills all shims and guests, as executor.EndEarlierHosts does before a join, and calls then when
 // they have ended.
 func (m *Machine) EndEarlierInstances(then func()) {
 	if mutant.On("EarlierInstancesRun") {
@@ -25,7 +25,7 @@ func (m *Machine) EndEarlierInstances(then func()) {
 		return
 	}
 
-	// A suspended guest may have outlived the data directory. The runner finds it in the directory RUN.
+	// A suspended guest may have outlived the data directory. The executor finds it in the directory RUN.
 	dirs := m.Dirs.Values()
 	for _, guest := range m.Guests {
 		if !slices.Contains(dirs, guest.Dir) {
@@ -65,7 +65,7 @@ func (m *Machine) ForgetIdentity() {
 		v.IsOfEarlierNode = true
 	}
 
-	// As runner.Host.recordHost, which moves the snapshots to the orphaned files.
+	// As executor.Host.recordHost, which moves the snapshots to the orphaned files.
 	clear(m.Snapshots)
 	for _, name := range slices.Sorted(maps.Keys(m.Nix.Roots)) {
 		if strings.HasPrefix(name, PrebuildPrefix) {

@@ -41,7 +41,7 @@ type Machine struct {
 	Disk              *disk.Disk
 	IsMember          bool // its disk holds an identity
 	ID                uint64
-	MaxClusterVersion uint32   // the highest level that its binary supports
+	MaxClusterVersion uint32   // the highest cluster version that its binary supports
 	Generation        uint64   // of the cluster that it is a member of
 	leftGeneration    uint64   // in which its daemon never starts again
 	NodeName          string   // its name in the cluster, new for each join
@@ -93,7 +93,7 @@ type vmFiles struct {
 	Dirs      *sorted.Map[string, *Dir] // by uid
 	Nix       NixStore
 	Snapshots map[string]*Snapshot // snapshots, by uid
-	Volumes   map[string]*Volume   // by uid; a file without an order is orphaned
+	Volumes   map[string]*Volume   // by uid; a file without a desired state is orphaned
 }
 
 func newVMFiles() vmFiles {

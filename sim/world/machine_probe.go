@@ -8,7 +8,7 @@ import (
 	"github.com/blixard/blixard/vmm"
 )
 
-// startMachineProbe executes a Knock. The kernel of a machine answers whether or not its daemon runs.
+// startMachineProbe executes a ProbeMachines action. The kernel of a machine answers whether or not its daemon runs.
 func (d *Daemon) startMachineProbe(a vmm.Action) {
 	m := d.Machine
 	d.RunLater(chance.Uniform(m.Rand, m.w.Rates.Latency, 2*m.w.Rates.Latency+time.Millisecond), func() {

@@ -37,7 +37,7 @@ type Transfer struct {
 	peer      *Machine
 	failed    string
 	complete  bool // the target has everything; the guest is halted
-	isClosing bool // the handover waits for the end of the guest's sessions
+	isClosing bool // the handover waits for the end of the guest's replication sessions
 	left      int  // remaining pieces of memory
 	disks     int  // remaining pieces of the disks, which go first, or noDisks
 }
@@ -58,7 +58,7 @@ func (g *Guest) MayRunCode() bool { return g.Incoming == 0 && !g.Halted && !g.aw
 // belongsElsewhere reports whether a guest has been handed over, or has not been taken over yet.
 func (g *Guest) belongsElsewhere() bool { return g.Dir.HandedOver != 0 || g.Incoming != 0 }
 
-// IsLeaving reports whether the source of a complete transfer closes the guest's sessions, and will then hand it over.
+// IsLeaving reports whether the source of a complete transfer closes the guest's replication sessions, and will then hand it over.
 func (g *Guest) IsLeaving() bool { return g.Outgoing != nil && g.Outgoing.isClosing }
 
 // haltForMigration stops a guest until resumeHalted.

@@ -225,7 +225,7 @@ func (d *Daemon) cancelStart(actions *actionQueue) {
 		actions.building = 0
 	}
 
-	// The runner also cancels the load of a template, and kills the guest. Only a frozen one would not end its load anyway.
+	// The executor also cancels the load of a template, and kills the guest. Only a frozen one would not end its load anyway.
 	guest := d.Machine.guestOf(actions.uid)
 	if guest != nil && guest.awaitsTemplate && guest.Suspended {
 		guest.Dir.KillProcesses()

@@ -14,8 +14,8 @@ import (
 
 // This file simulates the agent of a pod, and its containers.
 //
-// The agent may lose an order, and a program may fail at any time or be unhealthy. While the guest is unhealthy or ill,
-// its agent hangs, and executes its orders later. The containers are part of the guest's memory, so they survive a live
+// The agent may lose a request, and a program may fail at any time or be unhealthy. While the guest is unhealthy or ill,
+// its agent hangs, and executes its requests later. The containers are part of the guest's memory, so they survive a live
 // move and return with a snapshot. The agent never lies: the tests of package vmm have one that does.
 
 // JobPrefix begins the names of the containers whose programs end by themselves.

@@ -51,10 +51,10 @@ type Dir struct {
 	Lease          Lease
 	nextLease      *Lease
 	pendingMs      uint32 // see vmm.Report.PendingLeaseMs
-	RunGeneration  uint32 // run generation of the order to start
-	SpecGeneration uint32 // spec generation of that order
+	RunGeneration  uint32 // run generation of the Start action
+	SpecGeneration uint32 // spec generation of that action
 	Restarts       uint32 // as vmm.Report.Restarts
-	StopGraceMs    uint32 // grace period of that order
+	StopGraceMs    uint32 // grace period of that action
 	shutdown       bool   // see vmm.Report.Shutdown
 
 	Nix vmm.Runners
@@ -88,7 +88,7 @@ type Dir struct {
 	zombie        *Guest                  // dead, and not yet gone from the process table
 	forks         bool                    // a process VM, which may fork
 	AskedToStop   shim.Instance           // the instance that was asked to shut down
-	Policy        blixardv1.RestartPolicy // of the spec that it was ordered to start with
+	Policy        blixardv1.RestartPolicy // of the spec in its Start action
 	Unhealthy     bool                    // the newest guest was made unhealthy
 	Ran           bool                    // a guest has run here
 	bootID        string                  // of the machine, when it was started last; empty once its end was noticed

@@ -126,7 +126,7 @@ func (m *Machine) installFromSnapshot(o *logv1.DesiredVolume, data uint64) {
 	m.WriteVolume(m.Volumes[o.Uid], data)
 }
 
-// ensureReplaceable applies the order of a volume, or returns why its file can't be replaced now. A real host waits
+// ensureReplaceable applies the desired state of a volume, or returns why its file can't be replaced now. A real host waits
 // for the mirrors, and this one leaves that to the next attempt.
 func (m *Machine) ensureReplaceable(o *logv1.DesiredVolume) (err string) {
 	if by := m.OpenedBy(o.Uid, "", false); by != "" {

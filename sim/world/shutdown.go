@@ -19,7 +19,7 @@ func (m *Machine) ShutdownSince(since int64) bool {
 		return true
 	}
 
-	// The node may not have heard of the cancellation yet.
+	// The node may not have received the cancellation yet.
 	return m.Daemon != nil && m.Daemon.Node.Status().Shutdown.Begun
 }
 
@@ -56,7 +56,7 @@ func (m *Machine) HasShutDown() bool {
 	return m.ShuttingDown && daemonResponds && m.Daemon.Node.Status().Shutdown.Done
 }
 
-// recordShutdown records that a shutdown ends the live instance, as the runner does for Stop and Kill.
+// recordShutdown records that a shutdown ends the live instance, as the executor does for Stop and Kill.
 func (d *Dir) recordShutdown(a vmm.Action) {
 	if d != nil && a.Shutdown && d.HasProcess() {
 		d.shutdown = true

@@ -51,7 +51,7 @@ func (m *Machine) freezesWhy() string {
 	return "the daemon has no cgroup of its own"
 }
 
-// setFreezer completes an order to start with the VM's cgroup, and with the action at the end of its lease.
+// setFreezer completes a start request with the VM's cgroup, and with the action at the end of its lease.
 func (m *Machine) setFreezer(start *shim.Start, spec *blixardv1.VMSpec) {
 	if m.CanFreeze() {
 		start.Cgroup = "/sys/fs/cgroup/blixard/" + start.Instance.UID
@@ -199,5 +199,5 @@ func callsHypervisor(verb vmm.Verb) bool {
 	return false
 }
 
-// Suspends reports whether the newest order to start has asked for a suspension at the end of the lease.
+// Suspends reports whether the newest start request has asked for a suspension at the end of the lease.
 func (d *Dir) Suspends() bool { return d.start.Suspends }

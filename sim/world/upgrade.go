@@ -9,7 +9,7 @@ import (
 	"github.com/blixard/blixard/sim/seed/chance"
 )
 
-// NextClusterVersion is the level of the simulated next release.
+// NextClusterVersion is the cluster version of the simulated next release.
 const NextClusterVersion = cluster.MaxClusterVersion + 1
 
 // InstallBinary installs a binary, and restarts the daemon if there is one.
@@ -22,18 +22,18 @@ func (m *Machine) InstallBinary(version uint32) {
 	}
 }
 
-// retryOutdatedBinary schedules another start of a daemon whose binary is below the cluster's level,
+// retryOutdatedBinary schedules another start of a daemon whose binary is below the cluster's version,
 // as systemd would.
 func (m *Machine) retryOutdatedBinary() {
 	m.w.CountEvent("Behind")
 	m.w.TraceText(m, "binary is older than the cluster: no daemon")
-	if m.w.Phase == Healed { // healing misses a level that only an unapplied entry has raised
+	if m.w.Phase == Healed { // healing misses a cluster version that only an unapplied entry has raised
 		m.MaxClusterVersion = NextClusterVersion
 	}
 	m.RestartDaemon(chance.Uniform(m.Rand, 5*time.Second, 10*time.Second))
 }
 
-// UpgradeLagging upgrades the healed hosts whose program is below the cluster's level.
+// UpgradeLagging upgrades the healed hosts whose program is below the cluster's version.
 func (w *World) UpgradeLagging() {
 	for _, m := range w.Machines {
 		version := w.Newest.ClusterVersion()

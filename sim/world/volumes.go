@@ -55,7 +55,7 @@ const (
 	errOtherCopy  = "this host has another copy of the volume"
 )
 
-// NewVolume returns an empty file for an order.
+// NewVolume returns an empty file for a desired volume.
 func NewVolume(o *logv1.DesiredVolume) *Volume {
 	return &Volume{
 		UID:    o.Uid,
@@ -88,7 +88,7 @@ func (m *Machine) WriteVolume(v *Volume, data uint64) {
 // The methods that return a string return an error text.
 type Replicator interface {
 	CreateMirror(*Machine, *logv1.DesiredVolume) string
-	// Update passes an order to an existing copy. Applied follows a whole list of orders.
+	// Update passes a desired state to an existing copy. Applied follows a whole list of desired volumes.
 	Update(*Machine, *logv1.DesiredVolume) string
 	Applied(*Machine, []*logv1.DesiredVolume)
 	// End replaces the last copy of a volume by a file without Blocks.
@@ -116,7 +116,7 @@ func (m *Machine) followCopies() {
 // SyncData makes the volume's content durable.
 func (v *Volume) SyncData() { v.durable = v.Data }
 
-// WritableVolumes returns the volumes that the guest has open for writing, without a session.
+// WritableVolumes returns the volumes that the guest has open for writing, without a replication session.
 func (g *Guest) WritableVolumes() (list []*Volume) {
 	for _, c := range g.Mounts {
 		if v := g.Machine.Volumes[c.Volume.Uid]; v != nil && !c.ReadOnly && !v.HasReplicationSessions {
@@ -126,7 +126,7 @@ func (g *Guest) WritableVolumes() (list []*Volume) {
 	return list
 }
 
-// setDesiredVolumes stores the newest orders, and schedules reconcileVolumes.
+// setDesiredVolumes stores the newest desired volumes, and schedules reconcileVolumes.
 func (d *Daemon) setDesiredVolumes(a vmm.Action) {
 	if a.Revision < d.desiredVolumes.Revision {
 		return
@@ -134,7 +134,7 @@ func (d *Daemon) setDesiredVolumes(a vmm.Action) {
 	d.desiredVolumes = a
 	after := chance.Uniform(d.Machine.Rand, time.Millisecond, 2*time.Second)
 
-	// A guest may wait for the orders of a copy, so only a faulty host is sometimes slow with them.
+	// A guest may wait for the desired state of a copy, so only a faulty host is sometimes slow with it.
 	hasCopies := slices.ContainsFunc(a.Volumes, func(o *logv1.DesiredVolume) bool { return o.Replication != nil })
 	isSlow := after%8 == 0 && d.Machine.w.Phase != Healed
 	if hasCopies && !isSlow {
@@ -143,7 +143,7 @@ func (d *Daemon) setDesiredVolumes(a vmm.Action) {
 	d.ScheduleReconcile(after)
 }
 
-// ScheduleReconcile makes the daemon execute its newest orders for volumes after a delay.
+// ScheduleReconcile makes the daemon reconcile its volumes after a delay.
 func (d *Daemon) ScheduleReconcile(after int64) {
 	if d.desiredVolumes.ID != 0 {
 		d.Machine.w.push(queued{
@@ -194,7 +194,7 @@ func (d *Daemon) reconcileVolumes(actionID uint64) {
 	}
 }
 
-// isIdleDisk reports whether an order is for an own disk with one copy, and neither labels nor removes a file.
+// isIdleDisk reports whether a desired volume is an own disk with one copy, and neither labels nor removes a file.
 func (m *Machine) isIdleDisk(o *logv1.DesiredVolume) bool {
 	if o.Owner == "" || o.Replication != nil {
 		return false
@@ -204,13 +204,13 @@ func (m *Machine) isIdleDisk(o *logv1.DesiredVolume) bool {
 	return file == nil || (!o.Remove && replica.CompareEpochs(o.Epoch, file.Label().GetWrote()) <= 0)
 }
 
-// awaitsUpload reports whether a client provides the file of an order.
+// awaitsUpload reports whether a client provides the file of a desired volume.
 func (m *Machine) awaitsUpload(o *logv1.DesiredVolume) bool {
 	isPopulatedByStart := o.Owner != "" || IsVolumeOfClone(o.Uid)
 	return m.awaitsContent(o) && !isPopulatedByStart && !IsVolumeFromBackup(o.Uid)
 }
 
-// awaitsContent reports whether a machine accepts a stream with the file of an order.
+// awaitsContent reports whether a machine accepts a stream with the file of a desired volume.
 func (m *Machine) awaitsContent(o *logv1.DesiredVolume) bool {
 	isWriter := !o.Arriving && (o.Replication == nil || o.Replication.Writer)
 	isNew := !o.Created && !o.Remove && m.Volumes[o.Uid] == nil
@@ -220,7 +220,7 @@ func (m *Machine) awaitsContent(o *logv1.DesiredVolume) bool {
 // IsVolumeFromBackup reports whether a uid is that of a volume for which the operator of a restore has accepted a backup.
 func IsVolumeFromBackup(uid string) bool { return strings.Contains(uid, ".backup-") }
 
-// PopulateVolume gives a volume the data of its backup, if the daemon has its order.
+// PopulateVolume gives a volume the data of its backup, if the daemon has its desired state.
 func (d *Daemon) PopulateVolume(uid string) {
 	m := d.Machine
 	for _, o := range d.appliedVolumes.Volumes {
@@ -235,7 +235,7 @@ func (d *Daemon) PopulateVolume(uid string) {
 	}
 }
 
-// receiveVolume creates the file of an order from a complete stream.
+// receiveVolume creates the file of a desired volume from a complete stream.
 func (m *Machine) receiveVolume(o *logv1.DesiredVolume) {
 	m.Volumes[o.Uid] = NewVolume(o)
 	m.confirmCopy(o)
@@ -330,7 +330,7 @@ func (m *Machine) drawReturn(away *Volume, failpoint string) {
 	m.Daemon.ScheduleReconcile(int64(30 * time.Second))
 }
 
-// describeShrunk returns the report of the truncated file that a machine has for an order, or nil.
+// describeShrunk returns the report of the truncated file that a machine has for a desired volume, or nil.
 func (m *Machine) describeShrunk(o *logv1.DesiredVolume) *logv1.VolumeReport {
 	lost := m.w.VanishedVolumes[o.Uid]
 	if lost == nil || lost.shrunkOn != m {
@@ -375,7 +375,7 @@ func (d *Daemon) volumeInventory() *logv1.VolumeInventory {
 		inventory.Volumes = append(inventory.Volumes, report)
 	}
 
-	// Orders without a usable file are reported too, if something is wrong with them.
+	// Desired volumes without a usable file are reported too, if something is wrong with them.
 	for _, desired := range applied.Volumes {
 		if shrunk := m.describeShrunk(desired); shrunk != nil {
 			inventory.Volumes = append(inventory.Volumes, shrunk)
@@ -392,7 +392,7 @@ func (d *Daemon) volumeInventory() *logv1.VolumeInventory {
 	return inventory
 }
 
-// reconcileVolume creates, labels, grows or removes a volume as ordered, or returns an error text.
+// reconcileVolume creates, labels, grows or removes a volume as requested, or returns an error text.
 func (m *Machine) reconcileVolume(o *logv1.DesiredVolume) string {
 	switch {
 	case m.Daemon.Importing[o.Uid]:
@@ -421,7 +421,7 @@ func (m *Machine) reconcileVolume(o *logv1.DesiredVolume) string {
 	return m.w.Replicator.Update(m, o)
 }
 
-// reconcileAbsent creates the file of an order if the host may, or returns an error text.
+// reconcileAbsent creates the file of a desired volume if the host may, or returns an error text.
 func (m *Machine) reconcileAbsent(o *logv1.DesiredVolume) string {
 	switch {
 	case o.Replication != nil && !o.Replication.Writer:
@@ -447,7 +447,7 @@ func (m *Machine) createVolume(o *logv1.DesiredVolume) {
 	Emit(m.w, VolumeCreated{m, o})
 }
 
-// confirmCopy makes the file of an order, if it exists, the volume: it stores the label, and then clears the mark of a move.
+// confirmCopy makes the file of a desired volume, if it exists, the volume: it stores the label, and then clears the mark of a move.
 func (m *Machine) confirmCopy(o *logv1.DesiredVolume) string {
 	file := m.Volumes[o.Uid]
 	if file == nil || o.Arriving {
@@ -473,7 +473,7 @@ func (m *Machine) confirmCopy(o *logv1.DesiredVolume) string {
 	return ""
 }
 
-// storeSoleLabel stores the epoch of an order for a volume with one copy. That ends an earlier replication.
+// storeSoleLabel stores the epoch of a desired volume with one copy. That ends an earlier replication.
 func (m *Machine) storeSoleLabel(file *Volume, o *logv1.DesiredVolume) string {
 	if o.Replication != nil || o.Epoch == nil {
 		return ""
@@ -496,7 +496,7 @@ func (m *Machine) storeSoleLabel(file *Volume, o *logv1.DesiredVolume) string {
 	return ""
 }
 
-// removeVolume deletes the file of an order, or returns an error text.
+// removeVolume deletes the file of a desired volume, or returns an error text.
 func (m *Machine) removeVolume(o *logv1.DesiredVolume) string {
 	if away := m.w.VanishedVolumes[o.Uid]; away != nil && away.vanishedFrom == m.ID {
 		delete(m.w.VanishedVolumes, o.Uid)

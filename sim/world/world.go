@@ -64,7 +64,7 @@ type World struct {
 	byAddress     map[string]*Machine
 	machinesByID  map[uint64][]*Machine // all machines that ever had a node id, in index order
 	Net           *Network
-	nonces        map[uint64]uint64    // of the last Sync of each host, for a planted bug
+	nonces        map[uint64]uint64    // of the last heartbeat of each host, for a planted bug
 	ServersMoved  bool                 // a server was moved or copied
 	Members       []Member             // all that there ever were
 	admissions    map[string]admission // by key

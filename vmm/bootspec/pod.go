@@ -8,22 +8,22 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
-// A VM consists of members. Each has its own interfaces, secrets, health check and service. The members of a pod are
-// its containers, and any other VM is its own only member. A member is described by the spec that it would have as a
+// A VM consists of containers. Each has its own interfaces, secrets, health check and service. A pod lists
+// its containers, and any other VM counts as one unnamed container. Each is described by the spec that it would have as a
 // VM, so that one rule serves both.
 
 // Container is a container of a pod, or a whole VM that is not a pod.
 type Container struct {
-	// Name is empty, and Container is nil, for a whole VM.
+	// Name is empty, and PodEntry is nil, for a whole VM.
 	Name     string
 	PodEntry *blixardv1.Container
 	// Spec shares its messages with the spec of the VM.
 	Spec *blixardv1.VMSpec
-	// The positions at which the member's entries begin in NetworkInterfaces and Secrets of the VM's effective spec.
+	// The positions at which the container's entries begin in NetworkInterfaces and Secrets of the VM's effective spec.
 	FirstInterface, FirstSecret int
 }
 
-// Containers returns the members of a VM in the order of its spec, which may be a written or an effective one.
+// Containers returns the containers of a VM in the order of its spec, which may be a written or an effective one.
 func Containers(spec *blixardv1.VMSpec) []Container {
 	if !IsPod(spec) {
 		return []Container{{Spec: spec}}
@@ -45,7 +45,7 @@ func Containers(spec *blixardv1.VMSpec) []Container {
 	return containers
 }
 
-// FindContainer returns the member with a name, and reports whether the VM has it.
+// FindContainer returns the container with a name, and reports whether the VM has it.
 func FindContainer(spec *blixardv1.VMSpec, name string) (Container, bool) {
 	for _, container := range Containers(spec) {
 		if container.Name == name {
@@ -55,7 +55,7 @@ func FindContainer(spec *blixardv1.VMSpec, name string) (Container, bool) {
 	return Container{}, false
 }
 
-// OwnerOfInterface returns the member that has the n-th interface of an effective spec, and the position among its own.
+// OwnerOfInterface returns the container that has the n-th interface of an effective spec, and the position among its own.
 func OwnerOfInterface(spec *blixardv1.VMSpec, n int) (name string, position int) {
 	for _, container := range PodContainers(spec) {
 		if n < len(container.GetInterfaces()) {
@@ -82,7 +82,7 @@ func HasPrograms(boot *blixardv1.BootImage) bool {
 	return boot.GetProgram() != nil || len(boot.GetContainers()) > 0
 }
 
-// JoinName returns the name by which requests refer to a member: VM/CONTAINER, or only VM.
+// JoinName returns the name by which requests refer to a container: VM/CONTAINER, or only VM.
 func JoinName(vm, container string) string {
 	if container == "" {
 		return vm
@@ -175,7 +175,7 @@ func ServesAllContainers(disk *blixardv1.Disk) bool {
 // rootPrefix begins the names of a pod's disks with container images.
 const rootPrefix = RootDisk + "-"
 
-// DiskName returns the name that the VM has for the member's disk root or files-N. In a pod, the name follows from
+// DiskName returns the name that the VM has for the container's disk root or files-N. In a pod, the name follows from
 // the content, so containers with the same image share a device.
 func (m Container) DiskName(disk *blixardv1.Disk) string {
 	if m.PodEntry == nil {

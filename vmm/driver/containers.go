@@ -107,7 +107,7 @@ func containerOf(a *logv1.Assignment, ctr bootspec.Container) *container.Contain
 	return c
 }
 
-// diskNameOf returns the name that the VM has for a disk of a member.
+// diskNameOf returns the name that the VM has for a disk of a container.
 func diskNameOf(ctr bootspec.Container, name string) string {
 	for _, disk := range ctr.Spec.GetBoot().GetDisks() {
 		if disk.Name == name {

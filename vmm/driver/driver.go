@@ -19,7 +19,7 @@ import (
 type Driver interface {
 	// PrepareCommand returns the command for one start, and writes the files that it reads.
 	PrepareCommand(context.Context, Boot) (Command, error)
-	// OpenMonitor monitors a live instance until the session is closed. The session calls onState with
+	// OpenMonitor watches a live instance until the monitor connection is closed. The monitor calls onState with
 	// the guest's first state, and with later changes.
 	OpenMonitor(dir Dir, onState func(State)) Monitor
 }
@@ -52,7 +52,7 @@ const (
 	MigratedOut // the guest was migrated, or saved to a file
 )
 
-// Builder is a driver that does not boot a kernel and disks from the spec. The runner prepares no
+// Builder is a driver that does not boot a kernel and disks from the spec. The executor prepares no
 // files for it, so its Boot has only the assignment, the instance, the directories and the interfaces.
 type Builder interface {
 	// RequiredArtifacts validates the spec and returns the artifacts to fetch.
@@ -62,7 +62,7 @@ type Builder interface {
 	BuildVM(ctx context.Context, a *logv1.Assignment, log io.Writer) (*logv1.Runner, error)
 }
 
-// Restorer is a driver whose sessions implement Saver.
+// Restorer is a driver whose monitors implement Saver.
 type Restorer interface {
 	// PrepareRestore is like PrepareCommand, but the hypervisor waits for LoadMemory of the snapshot in
 	// dir.
@@ -84,7 +84,7 @@ type TSCReporter interface {
 	TSCFrequency() string
 }
 
-// Saver is a session that can save and load its guest's memory.
+// Saver is a monitor that can save and load its guest's memory.
 type Saver interface {
 	// SaveMemory writes a paused guest's memory to a directory. The guest stays paused, and its disks
 	// contain all its writes.
@@ -98,9 +98,9 @@ type Saver interface {
 // and another one can load the memory with Boot.KeepClock.
 var ErrNoClock = errors.New("the snapshot does not have the time of its host")
 
-// Capturer is a session that can read the disks of a running guest. Any goroutine may call it.
+// Capturer is a monitor that can read the disks of a running guest. Any goroutine may call it.
 type Capturer interface {
-	// PrepareCapture prepares disks for a capture, which the caller closes. The session calls abort if it has to end the
+	// PrepareCapture prepares disks for a capture, which the caller closes. The monitor calls abort if it has to end the
 	// capture earlier.
 	PrepareCapture(ctx context.Context, disks []CaptureDisk, abort func(error)) (Capture, error)
 }
@@ -132,7 +132,7 @@ type Capture interface {
 	Close()
 }
 
-// Ballooner is a session whose guest has a balloon. Sizes are in MiB.
+// Ballooner is a monitor whose guest has a balloon. Sizes are in MiB.
 //
 // The balloon driver in a guest allocates unused pages and returns them to the host. A guest that is
 // short of memory takes the pages back. See Virtio 1.2, section 5.5.
@@ -143,13 +143,13 @@ type Ballooner interface {
 	GuestMemory(ctx context.Context, boot uint64) (uint64, error)
 }
 
-// DiskCounter is a session whose hypervisor counts the guest's disk I/O.
+// DiskCounter is a monitor whose hypervisor counts the guest's disk I/O.
 type DiskCounter interface {
 	// DiskCounters returns the bytes that the guest has read and written. Any goroutine may call it.
 	DiskCounters(context.Context) (read, written uint64, err error)
 }
 
-// Control is the set of requests that every hypervisor supports on its socket. Sessions are built on
+// Control is the set of requests that every hypervisor supports on its socket. Monitors are built on
 // it. A hypervisor may hang, so callers need a deadline.
 type Control interface {
 	QueryState(context.Context) (State, error)

@@ -141,7 +141,7 @@ func (v *vm) checkCapturable() error {
 	return v.checkOpenSizes()
 }
 
-// pauseForBackup calls do while the guest of a session is paused. A stop of the VM cancels the call. If the daemon ends
+// pauseForBackup calls do while the guest of a monitor is paused. A stop of the VM cancels the call. If the daemon ends
 // meanwhile, the next one finds a paused guest that should run, and resumes it.
 func (v *vm) pauseForBackup(ctx context.Context, monitorID uint64, do func(context.Context) error) error {
 	v.checkExit()

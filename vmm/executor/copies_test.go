@@ -25,7 +25,7 @@ import (
 	"github.com/blixard/blixard/vmm/testtier"
 )
 
-// awaitProposal waits until a session proposes to change the in-sync copies of an order.
+// awaitProposal waits until a replication session proposes to change the in-sync copies of a volume.
 func (b *bench) awaitProposal(o *logv1.DesiredVolume, kind logv1.InSyncChangeKind) (c *logv1.InSyncChange) {
 	b.t.Helper()
 	b.awaitObserved(kind.String(), func(seen vmm.Observed) bool {
@@ -37,7 +37,7 @@ func (b *bench) awaitProposal(o *logv1.DesiredVolume, kind logv1.InSyncChangeKin
 	return c
 }
 
-// grant waits for a proposal about the session or its only mirror, and sends and returns the order that accepts it.
+// grant waits for a proposal about the session or its only mirror, and sends and returns the desired state that accepts it.
 func (b *bench) grant(o *logv1.DesiredVolume, kind logv1.InSyncChangeKind) *logv1.DesiredVolume {
 	b.t.Helper()
 	c := b.awaitProposal(o, kind)
@@ -84,7 +84,7 @@ func testCopies(t *testing.T, r rig) {
 	}
 
 	i.Attempt = 2
-	r.must(vmm.Start, i, a) // with the older order
+	r.must(vmm.Start, i, a) // with the older desired state
 	r.grant(o, openChange)
 	r.awaitConsole(i.UID, "attempt=2")
 	if err := blockserver.Kill(r.h.paths.serversDir()); err != nil {
@@ -95,7 +95,7 @@ func testCopies(t *testing.T, r rig) {
 	}
 }
 
-// startMirror creates a mirror on a host of its own. The mirror accepts streams once that host has its order.
+// startMirror creates a mirror on a host of its own. The mirror accepts streams once that host has its desired state.
 func startMirror(t *testing.T, dir, sockets string) (*blockserver.Supervisor, *logv1.CopyPeer) {
 	port, listenErr := net.ListenTCP("tcp", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)})
 	s, err := blockserver.NewSupervisor(blockserver.Config{Dir: sockets, Log: slog.New(slog.DiscardHandler), Changed: func() {}})

@@ -37,14 +37,14 @@ func newDiskBench(t *testing.T, disks ...*blixardv1.Disk) *diskBench {
 	return b
 }
 
-// giveUpDisk gives the VM's only disk a new volume, and drops the order of the old one.
+// giveUpDisk gives the VM's only disk a new volume, and drops the desired state of the old one.
 func (b *diskBench) giveUpDisk() {
 	b.a = withOwnVolumes(b.a)
 	b.a.Volumes[0].Volume.Uid += "-next"
 	b.reconcileOnly(b.a.Volumes[0].Volume)
 }
 
-// reconcileOnly sends a list of orders, and waits until it is applied.
+// reconcileOnly sends a list of desired volumes, and waits until it is applied.
 func (b *bench) reconcileOnly(desiredVolumes ...*logv1.DesiredVolume) {
 	b.t.Helper()
 	b.lastID++
@@ -52,7 +52,7 @@ func (b *bench) reconcileOnly(desiredVolumes ...*logv1.DesiredVolume) {
 	b.awaitObserved("the list of volumes", func(o vmm.Observed) bool { return o.Volumes.GetRevision() == b.lastID })
 }
 
-// desiredVolume returns the order of the VM's first volume.
+// desiredVolume returns the desired state of the VM's first volume.
 func (b *diskBench) desiredVolume() *logv1.DesiredVolume {
 	return withOwnVolumes(b.a).Volumes[0].Volume
 }
@@ -232,14 +232,14 @@ func TestRemoveKeepsStrayFilesUnlessTheVMWasDeleted(t *testing.T) {
 	}
 }
 
-// Only their orders delete the disks of a VM. Disks without an order are listed until they are deleted, or attached.
+// Only the desired state deletes the disks of a VM. Disks without a desired state are listed until they are deleted, or attached.
 func TestRemoveKeepsDisks(t *testing.T) {
 	t.Parallel()
 	b := newDiskBench(t, &blixardv1.Disk{Name: "unwanted", SizeBytes: 1 << 20}, &blixardv1.Disk{Name: "only", SizeBytes: 1 << 20})
 	b.reconcileOnly()
 	b.startVM()
 	if left := b.orphanedDisks(); len(left) != 0 {
-		t.Errorf("disks of a running VM are orphaned before their orders arrive: %v", left)
+		t.Errorf("disks of a running VM are orphaned before their desired state arrives: %v", left)
 	}
 	b.writeMark("only")
 	b.killVM()

@@ -1,4 +1,4 @@
-// Package runner executes the actions of package vmm on this host, and reports the state of its VMs.
+// Package executor executes the actions of package vmm on this host, and reports the state of its VMs.
 //
 // # The model
 //
@@ -54,10 +54,10 @@
 // instance.json adds facts that those cannot show, such as the lease class of a page, or an exit
 // that no shim recorded. The end of a lease proves nothing: a suspended instance is alive, and keeps its locks.
 //
-// # What the runner uses
+// # What the executor uses
 //
-// The runner decides the order of the steps, which vm.startInstance shows. Each step is in a package
-// below the runner:
+// The executor decides the order of the steps, which vm.startInstance shows. Each step is in a package
+// below the executor:
 //   - storage has the disks, and network the taps and ports.
 //   - isolate has the users and limits, and driver the hypervisor.
 //   - migrate transfers a guest, and guestconn connects to agents and consoles.

@@ -65,7 +65,7 @@ func (v *vm) readExit() *vmm.Exit {
 		return v.interpretExit(state)
 	}
 
-	// The shim has recorded no exit, as when the runner or the end of the lease kills it.
+	// The shim has recorded no exit, as when the executor or the end of the lease kills it.
 	if v.killed {
 		return &vmm.Exit{
 			Code:    killedExitCode,
@@ -84,7 +84,7 @@ func (v *vm) readExit() *vmm.Exit {
 	return nil
 }
 
-// interpretExit returns the exit that a shim has recorded, with the cause that only the runner can determine.
+// interpretExit returns the exit that a shim has recorded, with the cause that only the executor can determine.
 func (v *vm) interpretExit(state shimclient.State) *vmm.Exit {
 	monitor := v.monitor
 	wasReady := v.ready
@@ -109,7 +109,7 @@ func (v *vm) interpretExit(state shimclient.State) *vmm.Exit {
 	return exit
 }
 
-// translateExit converts the exit that a shim recorded. The session interprets exits of the
+// translateExit converts the exit that a shim recorded. The monitor interprets exits of the
 // hypervisor itself.
 func translateExit(exit shim.Exit, monitor driver.Monitor, wasReady bool) *vmm.Exit {
 	switch exit.Reason {

@@ -74,7 +74,7 @@ func (v *vm) runAbandon(action vmm.Action) {
 // errAbandoned refuses a start that was stuck in the VM's queue while the VM has left the host.
 var errAbandoned = errors.New("the VM has left this host during its start")
 
-// abandon kills the VM, and voids the starts that were ordered earlier. Any goroutine may call it.
+// abandon kills the VM, and voids the starts that were requested earlier. Any goroutine may call it.
 func (v *vm) abandon(a vmm.Action) error {
 	v.spawning.Lock()
 	defer v.spawning.Unlock()

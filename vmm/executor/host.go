@@ -64,7 +64,7 @@ type Host struct {
 	observations *queue // calls Config.Observe, in order
 	leaseQueue   *queue // runs Extend, which must wait for no disk
 	hostQueue    *queue // runs Prepare and KeepSnapshots
-	volumeQueue  *queue // applies volume orders, one list at a time
+	volumeQueue  *queue // reconciles volumes, one list at a time
 	leases       leases
 
 	preparations preparations
@@ -297,7 +297,7 @@ func (h *Host) Do(action vmm.Action) {
 			h.snapshots.Keep(action.Keep)
 			h.releaseSnapshotRunners()
 		})
-		h.volumeQueue.push(h.volumes.ConfirmDesired) // each host gets this list, after the volume orders of the same grant
+		h.volumeQueue.push(h.volumes.ConfirmDesired) // each host gets this list, after the desired volumes of the same grant
 
 	case vmm.TestDisk:
 		go h.testDisk()

@@ -398,7 +398,7 @@ func TestProcessVMStartsStopsAndIsRemoved(t *testing.T) {
 		t.Errorf("removed while alive: %v", err)
 	}
 	if err := b.doVerb(vmm.Kill, newInstance("1-5", 9), nil); err == nil {
-		t.Error("an order for another instance was carried out")
+		t.Error("an action for another instance was carried out")
 	}
 	b.must(vmm.Stop, i, a)
 	if e := b.awaitExit(i, vocab.Exited); e.Code != 3 {

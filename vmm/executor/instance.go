@@ -25,7 +25,7 @@ func (v *vm) ensureWatched() {
 	}
 }
 
-// watchInstance opens a session, and feeds guest state changes and the instance's exit into the VM's
+// watchInstance opens a monitor connection, and feeds guest state changes and the instance's exit into the VM's
 // queue.
 func (v *vm) watchInstance() {
 	v.openMonitor()
@@ -42,7 +42,7 @@ func (v *vm) watchInstance() {
 
 // openMonitor connects to the hypervisor, whose states then arrive at onGuestState.
 func (v *vm) openMonitor() {
-	// A failed start from a template reuses its attempt number, so the instance alone can't identify the session.
+	// A failed start from a template reuses its attempt number, so the instance alone can't identify the monitor connection.
 	v.monitorID++
 	monitorID := v.monitorID
 	instance := v.rec.Instance

@@ -11,7 +11,7 @@ import (
 	"github.com/blixard/blixard/vmm/shim/lease"
 )
 
-// leases are this host's lease pages, one per epoch and length. A page is deleted only on an order,
+// leases are this host's lease pages, one per epoch and length. A page is deleted only by an action,
 // which names no page that a shim uses. A shim that has a page mapped would never see its successor.
 type leases struct {
 	dir   string

@@ -13,7 +13,7 @@ import (
 // machineProbeTimeout is how long the kernel of another machine may take to answer.
 const machineProbeTimeout = time.Second
 
-// startMachineProbes executes a Knock in the background, unless the host is closed. Each answer is reported at once.
+// startMachineProbes executes ProbeMachines in the background, unless the host is closed. Each answer is reported at once.
 func (h *Host) startMachineProbes(probes []*logv1.MachineProbe) {
 	h.mu.Lock()
 	defer h.mu.Unlock()

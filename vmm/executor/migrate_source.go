@@ -99,7 +99,7 @@ func (v *vm) startSend(action vmm.Action) error {
 	return nil
 }
 
-// checkSendable returns the session that can send the live guest, or why the guest can't be sent.
+// checkSendable returns the monitor that can send the live guest, or why the guest can't be sent.
 func (v *vm) checkSendable(task *logv1.MigrationTask) (migrate.Migrator, error) {
 	if err := v.checkOpenSizes(); err != nil {
 		return nil, fmt.Errorf("the VM can't be sent: %w", err)
@@ -227,7 +227,7 @@ func (v *vm) finishSend(send *outgoingMigration) {
 // recordHandover durably records that the guest has left, and only then reports it. A failed write
 // is retried every second, while the guest runs on neither host.
 func (v *vm) recordHandover(migration uint64) {
-	v.h.volumes.CloseReplicationSessions(v.uid) // so that the target's sessions compare nothing
+	v.h.volumes.CloseReplicationSessions(v.uid) // so that the target's replication sessions compare nothing
 	v.checkExit()
 	if !v.alive || v.rec.HandedOver != 0 {
 		// An instance that has exited was reported as Down, and may be restarted here soon. So it must not

@@ -112,7 +112,7 @@ func (v *vm) takeOver(ctx context.Context, instance shim.Instance, assignment *l
 
 	migrationStepHook(v.paths.Run, "resuming")
 	if err := withRequestTimeout(ctx, target.ResumeIncoming); err != nil {
-		return fmt.Errorf("resume the guest: %w", err) // Plan sees a paused guest and orders Resume
+		return fmt.Errorf("resume the guest: %w", err) // Plan sees a paused guest and issues Resume
 	}
 	v.paused = false
 	v.h.cfg.Log.Info("a guest has arrived, and is running", "vm", v.rec.Instance)
@@ -230,7 +230,7 @@ func (v *vm) admitStream(stream MigrationStream) (migrate.Target, error) {
 		return target, nil
 	}
 
-	// The session of a Nix VM checks its drives itself.
+	// The monitor of a Nix VM checks its drives itself.
 	if v.rec.Nix == nil && !slices.Contains(v.rec.WritableDrives, stream.Disk) {
 		return nil, fmt.Errorf("the VM %s has no writable disk %.20q on this host", stream.UID, stream.Disk)
 	}

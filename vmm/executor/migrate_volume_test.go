@@ -11,7 +11,7 @@ import (
 	"github.com/blixard/blixard/vmm/testtier"
 )
 
-// arrivingVolume returns the order for a copy of o that arrives by a migration.
+// arrivingVolume returns the desired state for a copy of o that arrives by a migration.
 func arrivingVolume(o *logv1.DesiredVolume, migration uint64, remove bool) *logv1.DesiredVolume {
 	return &logv1.DesiredVolume{Uid: o.Uid, Name: o.Name, Format: o.Format, SizeMib: o.SizeMib, CopyId: migration, Arriving: true, Remove: remove}
 }
@@ -66,7 +66,7 @@ func TestMigrationKeepsVolumeWrites(t *testing.T) {
 			r.mu.Unlock()
 			r.to.reconcileVolumes(r.index+1, arrivingVolume(o, r.index, true))
 			r.to.awaitVolume(o, "gone with its move", func(v *logv1.VolumeReport) bool { return v == nil })
-			r.index++ // the orders' revision
+			r.index++ // the revision of the desired state
 		})
 	}
 	r.from.t = t
@@ -88,7 +88,7 @@ func TestMigrationKeepsVolumeWrites(t *testing.T) {
 		t.Errorf("a backup reads it: %v", err)
 	}
 
-	// An update has removed the volume from the spec, and the host's orders have not confirmed it yet.
+	// An update has removed the volume from the spec, and the host's desired state has not confirmed it yet.
 	updated := switchedAssignment(r.a, r.index)
 	updated.Volumes = nil
 	done, err := r.to.doAction(vmm.Action{Verb: vmm.TakeOver, Instance: target, Assignment: updated, Host: r.to.hostEpoch()})
@@ -110,7 +110,7 @@ func TestMigrationKeepsVolumeWrites(t *testing.T) {
 	r.to.awaitReport("ready", target, func(p vmm.Report) bool { return p.Ready && !p.Paused && p.Incoming == 0 })
 	r.to.awaitVolume(o, "the volume", func(v *logv1.VolumeReport) bool { return v != nil && !v.Arriving && v.CopyId == r.index })
 	awaitProgress(r.to)
-	// A stale order, or one for the source's copy, removes nothing on the target.
+	// A stale desired state, or one for the source's copy, removes nothing on the target.
 	r.to.reconcileVolumes(r.index+1, arrivingVolume(o, r.index, true))
 	r.to.reconcileVolumes(r.index+2, removedVolume(o, 0))
 	// The source removes its copy once its instance has exited.
@@ -131,7 +131,7 @@ func TestMigrationKeepsVolumeWrites(t *testing.T) {
 	assertDiskCounts(t, disk, output)
 }
 
-// reconcileVolumes sends a Keep action.
+// reconcileVolumes sends a ReconcileVolumes action.
 func (b *bench) reconcileVolumes(revision uint64, list ...*logv1.DesiredVolume) {
 	b.sendAction(vmm.Action{ID: 1<<40 + revision, Verb: vmm.ReconcileVolumes, Volumes: list, Revision: revision})
 }

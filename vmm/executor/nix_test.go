@@ -237,7 +237,7 @@ func TestNixVMUpdatesRollsBackAndReleasesRoots(t *testing.T) {
 	}
 	b.awaitConsole("1-7", "--- attempt 1 ---\ntap up\nrun in disk notify=\nguest of web attempt 1\n")
 	if n := s.buildCount(); n != 1 || !fileExists(tap) {
-		t.Errorf("%d orders to build; the tap is up: %v", n, fileExists(tap))
+		t.Errorf("%d requests to build; the tap is up: %v", n, fileExists(tap))
 	}
 	// An update is built while the VM runs. The booted runner keeps its root.
 	v2 := b.buildRunner(one, flakeVM("1-7", 2))

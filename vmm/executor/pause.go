@@ -22,7 +22,7 @@ func (v *vm) pauseGuest(ctx context.Context, instance shim.Instance) error {
 			return fmt.Errorf("pause the VM: %w", err)
 		}
 	}
-	if !v.alive { // cancelSend has found that the instance has ended, and has closed its session
+	if !v.alive { // cancelSend has found that the instance has ended, and has closed its monitor connection
 		return nil
 	}
 	if v.belongsElsewhere() {

@@ -16,7 +16,7 @@ import (
 	"github.com/blixard/blixard/vmm/shim/vmdir"
 )
 
-// For a pod, the runner only carries orders to the agent and reports back: see vmm/pod.go.
+// For a pod, the executor only carries actions to the agent and reports back: see vmm/pod.go.
 
 // podFile is in the run directory of a pod, and has the spec and the interfaces of its start, as an Assignment. A restarted
 // daemon needs them to supervise the containers, and the cluster may have a newer spec by then.
@@ -97,7 +97,7 @@ func (v *vm) sendContainerAction(action vmm.Action) {
 		return
 	}
 
-	ctx := v.exited // the order must not reach the next instance
+	ctx := v.exited // the action must not reach the next instance
 	v.h.workers.Go(func() {
 		if err := v.h.agents.SendContainerAction(ctx, action, v.paths.Run); err != nil {
 			v.h.cfg.Log.Debug("the agent has not confirmed an order", "order", action.Verb, "vm", action.Instance, "container", action.Container, "err", err)

@@ -129,7 +129,7 @@ func (v *vm) whilePaused(ctx context.Context, save func() error) error {
 	return save()
 }
 
-// resumeAfterSave resumes the guest. If that fails, the guest is reported as paused, and Plan orders Resume.
+// resumeAfterSave resumes the guest. If that fails, the guest is reported as paused, and Plan issues Resume.
 func (v *vm) resumeAfterSave(ctx context.Context) {
 	err := withRequestTimeout(ctx, v.monitor.Resume)
 	if err == nil {

@@ -23,7 +23,7 @@ const (
 
 var errGuestIsBusy = errors.New("the guest can't answer now")
 
-// watchSockets passes the sockets of the members with published ports to the router, until ctx ends. It runs outside the queue.
+// watchSockets passes the sockets of the containers with published ports to the router, until ctx ends. It runs outside the queue.
 func (v *vm) watchSockets(ctx context.Context) {
 	begin := time.Now()
 	for interval := minSocketsInterval; ; {
@@ -65,7 +65,7 @@ func (h *Host) inspect(action vmm.Action) vmm.Done {
 	return done
 }
 
-// listSockets returns the servers of a member, after the router has got them.
+// listSockets returns the servers of a container, after the router has got them.
 func (h *Host) listSockets(ctx context.Context, uid, container string) (agent.Sockets, error) {
 	sockets, err := h.agents.ListSockets(ctx, h.paths.runOf(uid), container)
 	if err != nil {

@@ -50,7 +50,7 @@ func (v *vm) stopGuest(ctx context.Context, action vmm.Action) error {
 		return err
 	}
 
-	// A Stop is ordered only once, so one that a suspension has swallowed is repeated after the thaw.
+	// A Stop is issued only once, so one that a suspension has swallowed is repeated after the thaw.
 	if v.suspension.isSuspended() {
 		v.postponedStop = &action
 		return nil

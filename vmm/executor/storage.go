@@ -20,7 +20,7 @@ func (h *Host) ListOrphans() ([]*logv1.OrphanedDisk, error) { return h.orphans.L
 // DeleteOrphan deletes an orphaned disk.
 func (h *Host) DeleteOrphan(id string) error { return h.orphans.Delete(id) }
 
-// AdoptOrphan turns an orphaned disk into a volume that the cluster has ordered.
+// AdoptOrphan turns an orphaned disk into a volume that the cluster has requested.
 func (h *Host) AdoptOrphan(ctx context.Context, id, volume string) error {
 	return h.orphans.Adopt(ctx, id, volume)
 }

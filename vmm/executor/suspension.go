@@ -18,10 +18,10 @@ import (
 	"github.com/blixard/blixard/vmm/shim/vmdir"
 )
 
-// The shim suspends and continues an instance by itself. The runner only follows its announcements.
+// The shim suspends and continues an instance by itself. The executor only follows its announcements.
 //
-// A frozen hypervisor is like one that hangs: each request to it has a time limit, and a session reconnects by itself.
-// Work that has a limit but no later order to repeat it, such as the delivery of secrets, begins again after the thaw.
+// A frozen hypervisor is like one that hangs: each request to it has a time limit, and a monitor reconnects by itself.
+// Work that has a limit but no later action to repeat it, such as the delivery of secrets, begins again after the thaw.
 
 // probeFreezer finds out whether VMs can be suspended, and sets the facts. It follows setUpIsolation.
 func (h *Host) probeFreezer() {
@@ -121,7 +121,7 @@ func (v *vm) storeGuestState(report vmm.Report) {
 	}
 }
 
-// adoptSuspension takes the suspension of an adopted instance from its shim. The session corrects the state of the guest
+// adoptSuspension takes the suspension of an adopted instance from its shim. The monitor corrects the state of the guest
 // after the thaw.
 func (v *vm) adoptSuspension(adopted shimclient.State) {
 	state := *adopted.Shim

@@ -75,7 +75,7 @@ func testSuspension(t *testing.T, r rig) {
 		t.Errorf("the inventory has %+v", adopted)
 	}
 
-	// With a hypervisor, the new session gives up several connections meanwhile. A process has no socket.
+	// With a hypervisor, the new monitor gives up several connections meanwhile. A process has no socket.
 	frozenFor := 10 * time.Second
 	if r.socket == "" {
 		frozenFor = time.Second
@@ -191,7 +191,7 @@ func TestKillByTimerIsRecognizedAfterExtension(t *testing.T) {
 	b.shortenLease(i, a)
 	testtier.StopProcess(t, b.queryShim(i).Shim.PID)
 
-	// The runner handles the exit only after the extension.
+	// The executor handles the exit only after the extension.
 	v := b.h.findVM(i.UID)
 	v.q.push(func() {
 		<-v.exited.Done()

@@ -32,13 +32,13 @@ type vm struct {
 	ready      bool    // the hypervisor has reported a guest that runs or is paused
 	paused     bool
 	diskFull   bool      // paused because the host's disk is full
-	killed     bool      // the runner killed the instance, possibly bypassing its shim
+	killed     bool      // the executor killed the instance, possibly bypassing its shim
 	startedAt  time.Time // start time for Config.Booted; zero once reported, or if adopted
 
 	// The connections to the instance: see instance.go.
 	shim        *shimclient.Shim   // nil if not connected
 	monitor     driver.Monitor     // nil unless the instance is alive
-	monitorID   uint64             // identifies the current session
+	monitorID   uint64             // identifies the current monitor connection
 	unwatch     context.CancelFunc // nil unless the instance is watched
 	exited      context.Context    // ends with the processes of the watched instance
 	bootWatcher *bootWatcher       // nil if the guest does not report its boot
@@ -81,7 +81,7 @@ type vm struct {
 	abandonedBy uint64     // the id of the newest Abandon, or 0
 
 	mu         sync.Mutex         // guards the fields below
-	diskStats  diskStatsFunc      // nil without a session that has disk counters
+	diskStats  diskStatsFunc      // nil without a monitor that has disk counters
 	buildEnded <-chan struct{}    // closed when the newest Build has ended; nil before the first
 	stopBuild  context.CancelFunc // cancels the newest Build
 	stopStart  context.CancelFunc // cancels the build, download or restore of a Start

@@ -23,7 +23,7 @@ type NIC struct {
 }
 
 // NICsOf returns the interfaces of an assignment, and validates them, because another version of
-// Blixard may have accepted the spec. Only the first interface of each member gets a default route.
+// Blixard may have accepted the spec. Only the first interface of each container gets a default route.
 func NICsOf(a *logv1.Assignment) (list []NIC, err error) {
 	if n := len(a.GetInterfaces()); n > links.MaxPlugs {
 		return nil, fmt.Errorf("the VM has %d interfaces, and this host supports %d", n, links.MaxPlugs)

@@ -107,7 +107,7 @@ func (b *Builder) buildFlake(ctx context.Context, f *flight, j *job) (_ *runner,
 	return built, locked, nil
 }
 
-// cacheRunner stores a runner under the job's key, and under the key of the same order with the
+// cacheRunner stores a runner under the job's key, and under the key of the same request with the
 // resulting lock file.
 func (b *Builder) cacheRunner(r *runner, j *job, locked string) error {
 	if err := b.setKey(r, j.key, locked); err != nil {
@@ -164,7 +164,7 @@ func (b *Builder) evaluateFlake(ctx context.Context, f *flight, j *job, flake st
 // maxLocked limits the size of a lock file, because it is replicated with its VM.
 const maxLocked = 1 << 20
 
-// readNewLock returns the lock file that the build used, or "" if it equals the order's own.
+// readNewLock returns the lock file that the build used, or "" if it equals the request's own.
 func (j *job) readNewLock(flake string) (string, error) {
 	lock, err := os.ReadFile(filepath.Join(flake, lockFile))
 	if errors.Is(err, fs.ErrNotExist) {

@@ -64,7 +64,7 @@ in { web = vm 512; "7" = vm 256; }; }; }`
 		if strings.Contains(log.String(), "the tool is built") {
 			t.Errorf("%s: built what was there", name)
 		}
-		// These two orders have the same key as the first, so Nix does not run.
+		// These two requests have the same key as the first, so Nix does not run.
 		if calls := h.takeCalls(); (name == "another VM" || name == "the same once") != (len(calls) == 0) {
 			t.Errorf("%s: %q", name, calls)
 		}
@@ -497,7 +497,7 @@ func TestQueueIsFair(t *testing.T) {
 	}
 }
 
-// New commits in a remote flake are ignored until an order sets Fresh.
+// New commits in a remote flake are ignored until a request sets Fresh.
 func TestLockPinsInputsUntilFresh(t *testing.T) {
 	t.Parallel()
 	if _, err := exec.LookPath("git"); err != nil {

@@ -297,7 +297,7 @@ func (b *Builder) Close() error {
 
 var errClosed = errors.New("nix: the builder was closed")
 
-// Build returns the runner of an order, and holds it for o.UID until SetRoots releases it. If ctx ends
+// Build returns the runner of a request, and holds it for o.UID until SetRoots releases it. If ctx ends
 // and no other caller shares the build, Build cancels it and waits for its cleanup.
 func (b *Builder) Build(ctx context.Context, o Request) (*logv1.Runner, error) {
 	if err := o.validate(); err != nil {

@@ -91,7 +91,7 @@ func (b *Builder) realiseWanted(ctx context.Context, f *flight, j *job) (*runner
 // maxUploadWindow limits the memory that the decompression of an upload uses, in bytes.
 const maxUploadWindow = 128 << 20
 
-// importUpload imports Order.Closure.
+// importUpload imports Request.Closure.
 func (b *Builder) importUpload(ctx context.Context, j *job, l *log) error {
 	upload, err := j.request.Open(j.request.Closure)
 	if err != nil {

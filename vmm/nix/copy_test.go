@@ -66,7 +66,7 @@ type fetched struct {
 	Log     string
 	Calls   []string
 	Holding map[string][]string
-	// Again lists the Nix calls of repeating the order, before and after a restart.
+	// Again lists the Nix calls of repeating the request, before and after a restart.
 	Again []string
 }
 
@@ -292,7 +292,7 @@ func TestBuildCopiesFromPeer(t *testing.T) {
 	}
 	says(f, ": building it on this host", "blixard: built "+r.StorePath)
 
-	// No peer has the runner, and the order has no files.
+	// No peer has the runner, and the request has no files.
 	out, err = h.runAsOtherHost("fetch", second("no files"), strings.NewReader(fmt.Sprintf(`{"Want":{"store_path":%q},"Addresses":["nobody"]}`, r.StorePath)))
 	if err != nil || !strings.Contains(string(out), "can't find or copy "+r.StorePath+": no route to host") {
 		t.Errorf("%s %v", out, err)

@@ -4,7 +4,7 @@
 //
 // # The model
 //
-//	Order (files, uid) ──► key ──► cached here? ─── yes ──► hold, without running Nix
+//	Request (files, uid) ─► key ─► cached here? ─── yes ──► hold, without running Nix
 //	                                   │ no
 //	       built elsewhere (Want)? ────┤
 //	         substitute, or copy from a peer ──► root ──► hold
@@ -14,7 +14,7 @@
 //	                                             memory limit: MemoryMiB     root ──► hold
 //
 // The key is a hash of Nix's input: every file's content, the lock, the attribute and the system.
-// Host paths are not part of it. Concurrent orders with the same key share one build, which is
+// Host paths are not part of it. Concurrent requests with the same key share one build, which is
 // cancelled when its last caller leaves.
 //
 // # Files

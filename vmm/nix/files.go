@@ -37,7 +37,7 @@ const (
 	executableMode = 0o700
 )
 
-// writeFlake writes the order's files and the lock to a directory.
+// writeFlake writes the request's files and the lock to a directory.
 func (j *job) writeFlake(ctx context.Context, flake string) error {
 	if err := os.MkdirAll(flake, 0o700); err != nil {
 		return fmt.Errorf("create the directory of the flake: %w", err)

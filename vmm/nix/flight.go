@@ -110,7 +110,7 @@ func (b *Builder) leaveFlight(f *flight, j *job) (last bool) {
 	}
 
 	if len(f.uids) == 1 {
-		// A later order must start a new flight.
+		// A later request must start a new flight.
 		delete(b.flights, j.flightID())
 		f.cancel(errAbandoned)
 		return true

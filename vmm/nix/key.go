@@ -13,7 +13,7 @@ import (
 
 const lockFile = "flake.lock"
 
-// job is an Order with its lock file, cache key and log.
+// job is a Request with its lock file, cache key and log.
 type job struct {
 	request Request
 	// given is the flake.lock in the order's files. lock is the one to build with: that of an earlier

@@ -27,7 +27,7 @@ type log struct {
 	sinks []*sink
 }
 
-// sink is the log of one order. Each has its own limit, because orders join a build at different
+// sink is the log of one request. Each has its own limit, because requests join a build at different
 // times.
 type sink struct {
 	w    io.Writer // nil after an error, or at the limit

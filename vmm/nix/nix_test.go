@@ -118,7 +118,7 @@ printf '#!/bin/sh\necho a microVM\n' >"$out/bin/microvm-run"
 chmod +x "$out/bin/microvm-run"
 `
 
-// scriptRequest returns an order for a packed flake whose package is built by a script.
+// scriptRequest returns a request for a packed flake whose package is built by a script.
 func scriptRequest(t testing.TB, uid, name, script string) Request {
 	return requestOf(t, uid, name, fmt.Sprintf(`{
   outputs = _: {
@@ -190,7 +190,7 @@ func TestBuildCachesRunner(t *testing.T) {
 	}
 	log.Reset()
 
-	// The same order is cached, also after a restart.
+	// The same request is cached, also after a restart.
 	again := mustBuild(t, b, o)
 	b.Close()
 	b = h.openBuilder()

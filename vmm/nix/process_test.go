@@ -177,7 +177,7 @@ func init() {
 	}
 }
 
-// variantRequest returns an order that builds quickly, and differs for each n.
+// variantRequest returns a request that builds quickly, and differs for each n.
 func variantRequest(n int) Request {
 	return Request{UID: "1-7", Name: "web", Files: []nixflake.File{{Path: "flake.nix", Text: inlineFlake("web", fmt.Sprintf("# %d\n%s", n, runnerScript))}}}
 }

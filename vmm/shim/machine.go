@@ -100,7 +100,7 @@ type Output struct {
 type Machine struct {
 	Phase      Phase      `json:"phase"`
 	Instance   Instance   `json:"instance"`
-	Host       Host       `json:"host"` // of the page in effect, or of the order to start
+	Host       Host       `json:"host"` // of the page in effect, or of the start request
 	Path       string     `json:"path,omitempty"`
 	Lease      uint64     `json:"leaseNs,omitempty"`  // the length of that page's lease
 	Suspends   bool       `json:"suspends,omitempty"` // as in Start

@@ -11,7 +11,7 @@ import (
 	"strings"
 )
 
-// Start is the order to start a VM: start.json in the VM's directory.
+// Start is the request to start a VM: start.json in the VM's directory.
 type Start struct {
 	Version  int      `json:"version"`
 	Instance Instance `json:"instance"`

@@ -14,8 +14,8 @@ import (
 
 // A copy of a replicated volume is a volume with a key. Only a block server writes to it:
 //
-//	a VM has it open for writing   the order   block server
-//	and its guest may run here     any         the session of that guest
+//	a VM has it open for writing   its role    block server
+//	and its guest may run here     any         the replication session of that guest
 //	and its guest may not          mirror      a receiver, on the target or the old source of a live migration
 //	without a session              any         none: the VM was started before the volume had copies
 //	no                             mirror      a receiver
@@ -27,17 +27,17 @@ type guestServer struct {
 	isActive bool // the guest may run here
 }
 
-// errOtherCopy means that the directory of a volume has another copy than the order names.
+// errOtherCopy means that the directory of a volume has another copy than the desired state names.
 var errOtherCopy = errors.New("this host has another copy of the volume, which 'blixard disk list --orphaned' shows")
 
-// UseServers sets the supervisor that replicated volumes need. The call must precede all orders and starts.
+// UseServers sets the supervisor that replicated volumes need. The call must precede all reconciliation and starts.
 func (v *Volumes) UseServers(s *blockserver.Supervisor) { v.servers = s }
 
 func isMirror(desired *logv1.DesiredVolume) bool {
 	return desired.GetReplication() != nil && !desired.Replication.Writer
 }
 
-// hasExisted reports whether the file of an order was seen since the daemon started.
+// hasExisted reports whether the file of a desired volume was seen since the daemon started.
 func (v *Volumes) hasExisted(desired *logv1.DesiredVolume) bool {
 	if isMirror(desired) && v.lastCopyID[desired.Uid] != desired.CopyId {
 		return false // that file was another copy
@@ -45,7 +45,7 @@ func (v *Volumes) hasExisted(desired *logv1.DesiredVolume) bool {
 	return v.existed[desired.Uid]
 }
 
-// ensureCopy prepares an existing directory for an order with replication. An open volume only gets its key.
+// ensureCopy prepares an existing directory for a desired volume with replication. An open volume only gets its key.
 func (v *Volumes) ensureCopy(desired *logv1.DesiredVolume) error {
 	record, err := v.readRecord(desired.Uid)
 	if err != nil {
@@ -67,11 +67,11 @@ func (v *Volumes) ensureCopy(desired *logv1.DesiredVolume) error {
 	return v.growCopy(desired)
 }
 
-// growCopy gives the file of a copy its ordered size, unless the file has shrunk.
+// growCopy gives the file of a copy its desired size, unless the file has shrunk.
 func (v *Volumes) growCopy(desired *logv1.DesiredVolume) error {
 	err := v.checkCopy(desired)
 	if errors.Is(err, replica.ErrShrunk) {
-		// Growing would fill the lost end with zeros, and so hide the loss. This is not a failure of the order: the
+		// Growing would fill the lost end with zeros, and so hide the loss. This is not a failure to reconcile: the
 		// host reports the fault, and the receiver of a mirror starts again with an empty label.
 		return nil
 	}
@@ -83,7 +83,7 @@ func (v *Volumes) growCopy(desired *logv1.DesiredVolume) error {
 	return v.grow(desired)
 }
 
-// checkCopy returns why the labelled file of an order can't be believed, or can't be examined.
+// checkCopy returns why the labelled file of a desired volume can't be believed, or can't be examined.
 func (v *Volumes) checkCopy(desired *logv1.DesiredVolume) error {
 	label, err := blockserver.ReadLabel(v.dirOf(desired.Uid))
 	if err != nil {
@@ -107,7 +107,7 @@ func (v *Volumes) checkNotOutdated(uid string, copyID uint64) error {
 	return nil
 }
 
-// faultOf returns the result of replica.Fault for the label that was just read from a copy. The order may be nil.
+// faultOf returns the result of replica.Fault for the label that was just read from a copy. The desired state may be nil.
 func (v *Volumes) faultOf(uid string, label *logv1.CopyLabel, desired *logv1.DesiredReplication) (logv1.FileFault, error) {
 	info, err := os.Lstat(v.DiskPath(uid))
 	if err != nil {
@@ -132,7 +132,7 @@ func (v *Volumes) reconcileServersOf(uids ...string) {
 	}
 }
 
-// mayHaveServer reports whether a volume is replicated according to its order, its guest or its directory.
+// mayHaveServer reports whether a volume is replicated according to its desired state, its guest or its directory.
 func (v *Volumes) mayHaveServer(uid string) bool {
 	return v.desired[uid].GetReplication() != nil || v.guests[uid] != nil || v.listed[uid].isReplicated
 }
@@ -151,7 +151,7 @@ func (v *Volumes) reconcileServers() {
 			continue
 		}
 		if record.CopyID != desired.CopyId {
-			delete(desiredVolumes, uid) // the block server of a guest must not get this order either
+			delete(desiredVolumes, uid) // the block server of a guest must not get this desired state either
 			continue
 		}
 		if !v.isServable(record) {
@@ -174,7 +174,7 @@ func (v *Volumes) reconcileServers() {
 	v.servers.Set(wants)
 }
 
-// desiredReplicated returns a new map with the newest order of each replicated volume, from the list or an assignment.
+// desiredReplicated returns a new map with the newest desired state of each replicated volume, from the list or an assignment.
 func (v *Volumes) desiredReplicated() map[string]*logv1.DesiredVolume {
 	desiredVolumes := maps.Clone(v.assigned)
 	for _, listed := range v.desired {
@@ -195,7 +195,7 @@ func (v *Volumes) isServable(record volumeRecord) bool {
 		return false
 	}
 
-	// The first session would copy a shrunk file to the mirrors.
+	// The first replication session would copy a shrunk file to the mirrors.
 	return v.checkRecordedSize(uid) == nil
 }
 
@@ -203,7 +203,7 @@ func (v *Volumes) newWant(uid string, desired *logv1.DesiredVolume) blockserver.
 	return blockserver.Want{Volume: uid, Dir: v.dirOf(uid), Saved: v.savedPath(uid), Desired: desired}
 }
 
-// needsServer reports whether a copy needs a receiver, or a session without a guest.
+// needsServer reports whether a copy needs a receiver, or a replication session without a guest.
 func (v *Volumes) needsServer(desired *logv1.DesiredVolume) bool {
 	isWritten := len(v.writersOf(desired.Uid)) > 0
 	if isMirror(desired) {
@@ -277,7 +277,7 @@ func (v *Volumes) BeginReplicationSessions(vm string, mounts []*logv1.VolumeConf
 	}
 }
 
-// CloseReplicationSessions ends the sessions of a VM whose guest was handed over. The wait for them is bounded.
+// CloseReplicationSessions ends the replication sessions of a VM whose guest was handed over. The wait for them is bounded.
 func (v *Volumes) CloseReplicationSessions(vm string) {
 	v.mu.Lock()
 	guests := v.guestsOf(vm)
@@ -340,7 +340,7 @@ func (v *Volumes) reportServer(report *logv1.VolumeReport) {
 	}
 }
 
-// desiredForCopy returns the listed order for one file of a volume, or nil.
+// desiredForCopy returns the listed desired state for one file of a volume, or nil.
 func (v *Volumes) desiredForCopy(uid string, copyID uint64) *logv1.DesiredReplication {
 	if desired := v.desired[uid]; desired != nil && desired.CopyId == copyID {
 		return desired.Replication

@@ -40,7 +40,7 @@ func (h copyHost) check(err error) {
 	}
 }
 
-// reconcile applies orders, and returns the first report.
+// reconcile applies a desired state, and returns the first report.
 func (h copyHost) reconcile(desiredVolumes ...*logv1.DesiredVolume) *logv1.VolumeReport {
 	h.t.Helper()
 	h.SetDesired(desiredVolumes, h.revision+1)
@@ -110,7 +110,7 @@ func TestOrphanCopyIsKeptAndAttachedWithoutItsLabel(t *testing.T) {
 	other := desiredCopy(9, true)
 	other.SizeMib = 4
 	if r := h.reconcile(other); !proto.Equal(r, before) {
-		t.Fatalf("an order for another copy has changed %v into %v", before, r)
+		t.Fatalf("a desired state for another copy has changed %v into %v", before, r)
 	}
 	plain := &logv1.DesiredVolume{Uid: "1-1", Format: other.Format, SizeMib: 2}
 	for _, o := range []*logv1.DesiredVolume{other, plain} {
@@ -119,7 +119,7 @@ func TestOrphanCopyIsKeptAndAttachedWithoutItsLabel(t *testing.T) {
 			h.reconcile()
 		}
 		if _, err := h.Acquire("vm", volumeMount(o, false)); err == nil {
-			t.Errorf("a guest writes the copy with the order %v", o)
+			t.Errorf("a guest writes the copy with the desired state %v", o)
 		}
 	}
 	plain.Uid = "2-2"
@@ -151,7 +151,7 @@ func TestOutdatedCopyIsNotRead(t *testing.T) {
 	}
 }
 
-// After a fence, the orders of a host can arrive before it has killed the suspended instance.
+// After a fence, the desired state of a host can arrive before it has killed the suspended instance.
 func TestReconcileWaitsForTheEndOfASuspendedWriter(t *testing.T) {
 	state := t.TempDir()
 	h := newCopyHost(t, state)

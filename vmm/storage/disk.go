@@ -25,7 +25,7 @@ type Disk struct {
 	Bytes      int64 // as the guest sees it
 	// Limits in bytes and operations per second; 0 is unlimited.
 	BytesPerSecond, OpsPerSecond uint64
-	// Server names the block server of a replicated disk. The runner then sets its NBD Socket, or replaces Path.
+	// Server names the block server of a replicated disk. The executor then sets its NBD Socket, or replaces Path.
 	Server, Socket string
 }
 

@@ -13,7 +13,7 @@
 // Data moves between hosts as a stream of logv1.VolumeData: a header, the chunks that are not zero, and
 // a checksum. Each Send function has a Receive function, which creates nothing from a damaged stream.
 //
-// The cluster decides which volumes a host has, by a list of orders: see volume_reconcile.go. A snapshot replaces all
+// The cluster decides which volumes a host has, by a list of desired volumes: see volume_reconcile.go. A snapshot replaces all
 // volumes of a VM, or none: see revert.go.
 //
 // Each volume has a label, which tells a restored cluster whether the file is the newest: see label.go.
@@ -22,6 +22,6 @@
 //
 // Each process that writes a disk holds a lock, which all other changes respect: see lock.go.
 //
-// The package has no notion of a running VM. The runner acquires volumes before a start, and releases
+// The package has no notion of a running VM. The executor acquires volumes before a start, and releases
 // them after the exit.
 package storage

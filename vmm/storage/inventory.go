@@ -79,7 +79,7 @@ func (v *Volumes) fileBytes(uid string) int64 {
 	return info.Size()
 }
 
-// allUIDs returns the volumes that have a directory or an order, or are in the inventory.
+// allUIDs returns the volumes that have a directory or a desired state, or are in the inventory.
 func (v *Volumes) allUIDs() []string {
 	uids := slices.Collect(maps.Keys(v.desired))
 	uids = slices.AppendSeq(uids, maps.Keys(v.listed))
@@ -110,7 +110,7 @@ func (v *Volumes) reread(uids ...string) {
 		default:
 			delete(v.listed, uid)
 
-			// The copy may have vanished or been an orphaned disk. With an order, a block server may have the archive open.
+			// The copy may have vanished or been an orphaned disk. With a desired state, a block server may have the archive open.
 			if v.desired[uid] == nil && CheckUID(uid) == nil {
 				v.removeEmptySaved(uid)
 			}
@@ -129,7 +129,7 @@ func (v *Volumes) readVolume(uid string) listedVolume {
 	}
 	report.Absent = errors.Is(err, ErrMissing) && !isReplicated
 
-	// The report has one error. A loss of data comes first, and then the failure of the order.
+	// The report has one error. A loss of data comes first, and then the failure to reconcile.
 	report.Error = v.failed[uid]
 	if errors.Is(err, ErrShrunk) {
 		report.Error = err.Error()
@@ -162,7 +162,7 @@ func keepFirstError(report *logv1.VolumeReport, err error) {
 	}
 }
 
-// reportAbsent returns the report about a failed order whose volume has no directory.
+// reportAbsent returns the report about a volume that has failed to reconcile and has no directory.
 func (v *Volumes) reportAbsent(desired *logv1.DesiredVolume) *logv1.VolumeReport {
 	return &logv1.VolumeReport{
 		Uid:    desired.Uid,

@@ -33,7 +33,7 @@ func (v *Volumes) ensureLabel(o *logv1.DesiredVolume) (*logv1.CopyLabel, error) 
 	return blockserver.ReadLabel(v.dirOf(o.Uid))
 }
 
-// storeEpoch stores the epoch of an order without replication in the label of its file. That ends an earlier replication.
+// storeEpoch stores the epoch of a desired state without replication in the label of its file. That ends an earlier replication.
 func (v *Volumes) storeEpoch(desired *logv1.DesiredVolume) error {
 	label, err := v.ensureLabel(desired)
 	if err != nil {
@@ -54,7 +54,7 @@ func (v *Volumes) storeEpoch(desired *logv1.DesiredVolume) error {
 	}
 
 	// The label is computed again, because a block server may have changed it before UpdateLabel has the lock.
-	// The key goes before the new label is stored, because after a crash only the old label shows that this order is
+	// The key goes before the new label is stored, because after a crash only the old label shows that this desired state is
 	// the newer one.
 	return blockserver.UpdateLabel(vfs.OS, dir, func(label *logv1.CopyLabel) (*logv1.CopyLabel, error) {
 		next, err := replica.SoleLabel(label, desired)
@@ -65,7 +65,7 @@ func (v *Volumes) storeEpoch(desired *logv1.DesiredVolume) error {
 	})
 }
 
-// beginReplication gives a volume its key, unless the order is from a replication that has ended.
+// beginReplication gives a volume its key, unless the desired state is from a replication that has ended.
 func (v *Volumes) beginReplication(desired *logv1.DesiredVolume) error {
 	label, err := v.ensureLabel(desired)
 	if err != nil {

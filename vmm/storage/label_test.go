@@ -14,7 +14,7 @@ import (
 	"github.com/blixard/blixard/vmm/storage/replica"
 )
 
-// ownVolume returns the order for the disk "data" of the VM "db". Each epoch has other members.
+// ownVolume returns the desired state for the disk "data" of the VM "db". Each epoch has other in-sync copies.
 func ownVolume(format logv1.VolumeFormat, epoch uint64) *logv1.DesiredVolume {
 	return &logv1.DesiredVolume{
 		Uid: "1-1", Name: "db.data.1-3", Owner: "1-3", Disk: "data", Format: format, SizeMib: 2, Written: true,
@@ -26,7 +26,7 @@ func fillWith(content string) Fill {
 	return func(path string) error { return os.WriteFile(path, []byte(content), 0o600) }
 }
 
-// wantLabelOf fails unless a raw volume was reported as the only copy, with the epoch of an order.
+// wantLabelOf fails unless a raw volume was reported as the only copy, with the epoch of a desired state.
 func (s *volumeFixture) wantLabelOf(o *logv1.DesiredVolume) {
 	s.t.Helper()
 	want := &logv1.CopyLabel{Wrote: o.Epoch, InSyncCopies: o.InSyncCopies, SizeBytes: o.SizeMib << 20}

@@ -116,7 +116,7 @@ func (v *Volumes) checkNoHypervisor(uid string) error {
 }
 
 // checkUnused returns ErrInUse if a process has locked a volume. The block servers of this daemon don't count, because
-// they follow the same orders as the caller.
+// they follow the same desired state as the caller.
 func (v *Volumes) checkUnused(uid string) error {
 	if err := v.checkNoHypervisor(uid); err != nil {
 		return err

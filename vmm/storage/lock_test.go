@@ -50,7 +50,7 @@ func TestEachChangeOfADiskRespectsEachWriter(t *testing.T) {
 		s.SetDesired(desiredList(o), 2)
 		return errors.New(s.reportOf(uid).GetError())
 	}
-	// makeOrphan makes the volume one that the cluster does not know, and orders an upload of the volume 2-1.
+	// makeOrphan makes the volume one that the cluster does not know, and requests an upload of the volume 2-1.
 	makeOrphan := func(s *volumeFixture) *Orphans {
 		upload := desiredVolume("2-1", 8, rawFormat)
 		upload.Written = true

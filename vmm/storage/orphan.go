@@ -221,7 +221,7 @@ func (l *Orphans) describe(id string) *logv1.OrphanedDisk {
 	return disk
 }
 
-// listUnknown returns the volumes that no order names.
+// listUnknown returns the volumes that no desired state names.
 func (v *Volumes) listUnknown() (list []*logv1.OrphanedDisk) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -230,7 +230,7 @@ func (v *Volumes) listUnknown() (list []*logv1.OrphanedDisk) {
 		return nil // the cluster has not sent its list yet
 	}
 
-	// The files of a volume with an order matter only if they are another copy, which the inventory shows.
+	// The files of a volume with a desired state matter only if they are another copy, which the inventory shows.
 	for _, uid := range v.allUIDs() {
 		if v.desired[uid] == nil || v.isOrphaned(v.listed[uid].report) {
 			v.reread(uid)
@@ -242,13 +242,13 @@ func (v *Volumes) listUnknown() (list []*logv1.OrphanedDisk) {
 	return list
 }
 
-// isOrphaned reports whether a file is complete, and has neither an order nor a user. The report may be nil.
+// isOrphaned reports whether a file is complete, and has neither a desired state nor a user. The report may be nil.
 func (v *Volumes) isOrphaned(report *logv1.VolumeReport) bool {
 	if report == nil || report.Absent || report.Arriving {
 		return false
 	}
 
-	// A start can create a volume before the list has its order.
+	// A start can create a volume before the list has its desired state.
 	if v.isInUse(report.Uid) {
 		return false
 	}
@@ -412,8 +412,8 @@ func (l *Orphans) Delete(id string) error {
 	return os.RemoveAll(trash)
 }
 
-// Adopt turns an orphaned disk into a volume that the cluster has ordered, without copying data. The error wraps
-// ErrOrphan if the disk is unknown, has shrunk or does not match the order.
+// Adopt turns an orphaned disk into a volume that the cluster has requested, without copying data. The error wraps
+// ErrOrphan if the disk is unknown, has shrunk or does not match the desired state.
 func (l *Orphans) Adopt(ctx context.Context, id, volume string) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()

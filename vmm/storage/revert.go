@@ -41,7 +41,7 @@ const (
 	beforeSuffix = ".before"
 )
 
-// aloneTimeout is how long a revert waits for the mirrors to be dropped, and for the sessions to end.
+// aloneTimeout is how long a revert waits for the mirrors to be dropped, and for the replication sessions to end.
 const aloneTimeout = time.Minute
 
 const busyReverting = "a snapshot is replacing the volume; after an error, start its VM or restart the daemon"
@@ -179,7 +179,7 @@ func (v *Volumes) prepareNextFile(
 	return true, nil
 }
 
-// markChanged makes the next session of a volume compare its whole file with each mirror.
+// markChanged makes the next replication session of a volume compare its whole file with each mirror.
 func (v *Volumes) markChanged(ctx context.Context, uid string, size int64) error {
 	ctx, cancel := context.WithTimeout(ctx, aloneTimeout)
 	defer cancel()
@@ -269,7 +269,7 @@ func (v *Volumes) unreserveAll(mounts []*logv1.VolumeConfig) {
 // errMirrorsInSync means that a revert must wait for the cluster.
 var errMirrorsInSync = errors.New("its other copies are still in sync, and dropping them requires a quorum of the servers")
 
-// awaitAlone reserves all volumes as soon as their files may be replaced, and returns their newest orders.
+// awaitAlone reserves all volumes as soon as their files may be replaced, and returns their newest desired states.
 func (v *Volumes) awaitAlone(ctx context.Context, mounts []*logv1.VolumeConfig) ([]*logv1.DesiredVolume, error) {
 	ctx, cancel := context.WithTimeout(ctx, aloneTimeout)
 	defer cancel()
@@ -288,7 +288,7 @@ func (v *Volumes) awaitAlone(ctx context.Context, mounts []*logv1.VolumeConfig) 
 	}
 }
 
-// reserveAlone reserves all volumes and ends their sessions, or returns why the file of one can't be replaced now.
+// reserveAlone reserves all volumes and ends their replication sessions, or returns why the file of one can't be replaced now.
 func (v *Volumes) reserveAlone(mounts []*logv1.VolumeConfig) (desiredVolumes []*logv1.DesiredVolume, _ error) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -308,7 +308,7 @@ func (v *Volumes) reserveAlone(mounts []*logv1.VolumeConfig) (desiredVolumes []*
 	return desiredVolumes, nil
 }
 
-// ensureReplaceable applies the order of a volume, or returns why its file can't be replaced now. The only copy of a
+// ensureReplaceable reconciles a volume, or returns why its file can't be replaced now. The only copy of a
 // volume may be missing or damaged, since that is a reason for a revert.
 func (v *Volumes) ensureReplaceable(desired *logv1.DesiredVolume) error {
 	if v.isOpen(desired.Uid) {

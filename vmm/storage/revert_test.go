@@ -269,7 +269,7 @@ func TestFailingRevertOfCopiesOrphansEachFileOnce(t *testing.T) {
 	s.wantAll("saved")
 	s.wantOrphans("data=later", "root=later")
 	if label, err := blockserver.ReadLabel(s.dirOf(s.own.Uid)); len(label.GetLog().GetBitmap()) == 0 {
-		t.Errorf("the label %v (%v) does not make the next session compare the file", label, err)
+		t.Errorf("the label %v (%v) does not make the next replication session compare the file", label, err)
 	}
 }
 

@@ -111,7 +111,7 @@ func (v *Volumes) recordSize(desired *logv1.DesiredVolume) error {
 
 	err = v.storeSize(desired.Uid, size)
 	if errors.Is(err, blockserver.ErrServed) {
-		return nil // the first session is beginning
+		return nil // the first replication session is beginning
 	}
 	return err
 }

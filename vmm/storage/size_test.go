@@ -29,7 +29,7 @@ func sizeOf(t *testing.T, path string) int64 {
 	return info.Size()
 }
 
-// wantShrunk fails unless the volume of an order is reported as shrunk, can't be used, and keeps its size.
+// wantShrunk fails unless a desired volume is reported as shrunk, can't be used, and keeps its size.
 func (s *volumeFixture) wantShrunk(o *logv1.DesiredVolume, size int64) {
 	s.t.Helper()
 	path := s.DiskPath(o.Uid)

@@ -26,7 +26,7 @@ func (v *Volumes) SaveDisks(ctx context.Context, snapshot string, volumes []Open
 	return nil
 }
 
-// loadDisk writes a disk of a snapshot to a new, durable file, with the size of an order. The volume
+// loadDisk writes a disk of a snapshot to a new, durable file, with the desired size. The volume
 // may have grown since the snapshot.
 func (v *Volumes) loadDisk(ctx context.Context, snapshot, disk string, desired *logv1.DesiredVolume, path string) error {
 	saved := DiskPath(snapshot, disk)

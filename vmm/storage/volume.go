@@ -29,8 +29,8 @@ import (
 //	STATE/volumes/<uid>/key           of a replicated volume: see copies.go
 //	STATE/volumes/<uid>.new/          an incomplete volume
 //
-// A volume is created and removed atomically, by a rename. Only an explicit order removes it. A
-// volume without any order is reported and kept.
+// A volume is created and removed atomically, by a rename. Only an explicit request removes it. A
+// volume without any desired state is reported and kept.
 //
 // A volume from a migration is marked as arriving before its first byte is written. A marked
 // volume cannot be read or used for a start. The mark is durably cleared before the guest runs here,
@@ -38,7 +38,7 @@ import (
 // the mark is gone.
 //
 // A VM has its volumes open from before its start until its last process ends. A writer has
-// exclusive access, regardless of orders.
+// exclusive access, regardless of the desired state.
 type Volumes struct {
 	root, trash string
 	observe     func(*logv1.VolumeInventory)
@@ -49,10 +49,10 @@ type Volumes struct {
 	revertsMu sync.Mutex // keeps the end of one revert from removing RevertsDir while another one begins
 
 	mu           sync.Mutex
-	revision     uint64                          // revision of orders
+	revision     uint64                          // revision of desired
 	confirmed    bool                            // see ConfirmDesired
 	desired      map[string]*logv1.DesiredVolume // by volume
-	pending      map[string]bool                 // volumes whose orders ApplyPending applies again
+	pending      map[string]bool                 // volumes that ApplyPending reconciles again
 	listed       map[string]listedVolume         // see inventory.go
 	open         map[string]map[string]bool      // by volume and VM; true if the VM writes
 	existed      map[string]bool                 // volumes that have existed since the daemon started
@@ -77,14 +77,14 @@ const (
 	// recordVersion is volumeRecord.Version for a new volume.
 	recordVersion = 2
 
-	// pollInterval is the pause between two checks while an operation waits for an order or a block server.
+	// pollInterval is the pause between two checks while an operation waits for a desired state or a block server.
 	pollInterval = 20 * time.Millisecond
 )
 
 // formatOrRaw returns a format, of which an unspecified one means raw.
 func formatOrRaw(format logv1.VolumeFormat) logv1.VolumeFormat { return max(format, rawFormat) }
 
-// desiredBytes returns the size that an order gives its volume.
+// desiredBytes returns the desired size of a volume.
 func desiredBytes(desired *logv1.DesiredVolume) int64 { return int64(desired.SizeMib) << 20 }
 
 // RetryInterval is how often [Volumes.RetryReconcile] should be called.
@@ -100,7 +100,7 @@ type volumeRecord struct {
 	// Volumes.
 	CopyID   uint64 `json:"copy,omitempty"`
 	Arriving bool   `json:"arriving,omitempty"`
-	// Owner and Disk are set for an own disk of a VM, as in its order.
+	// Owner and Disk are set for an own disk of a VM, as in its desired state.
 	Owner string `json:"owner,omitempty"`
 	Disk  string `json:"disk,omitempty"`
 	// Reverted identifies the newest committed revert: see revert.go.
@@ -178,7 +178,7 @@ func missingError(path string) error {
 	return fmt.Errorf("%s is %w; Blixard does not create it again, because an empty disk would hide the loss", path, ErrMissing)
 }
 
-// describe returns what users call the volume of an order.
+// describe returns what users call a desired volume.
 func describe(o *logv1.DesiredVolume) string {
 	if o.Owner != "" {
 		return "disk " + o.Disk

@@ -79,7 +79,7 @@ func (v *Volumes) isNew(desired *logv1.DesiredVolume) bool {
 	return !hasEverExisted
 }
 
-// Create creates the volume of an assignment's order, if it is new. Other volumes can be used while fill runs.
+// Create creates a desired volume of an assignment, if it is new. Other volumes can be used while fill runs.
 func (v *Volumes) Create(assigned *logv1.DesiredVolume, fill Fill) error {
 	desired, err := v.reserveNew(assigned)
 	if err != nil {
@@ -102,7 +102,7 @@ func (v *Volumes) Create(assigned *logv1.DesiredVolume, fill Fill) error {
 	return nil
 }
 
-// reserveNew reserves a new volume, and returns its newest order. The order is nil if the volume is not new.
+// reserveNew reserves a new volume, and returns its newest desired state. The result is nil if the volume is not new.
 func (v *Volumes) reserveNew(assigned *logv1.DesiredVolume) (*logv1.DesiredVolume, error) {
 	if err := CheckUID(assigned.GetUid()); err != nil {
 		return nil, err
@@ -115,7 +115,7 @@ func (v *Volumes) reserveNew(assigned *logv1.DesiredVolume) (*logv1.DesiredVolum
 	switch {
 	case !v.isNew(desired):
 		return nil, nil
-	case listed.GetRemove() && listed.CopyId == desired.CopyId: // no later order would remove it
+	case listed.GetRemove() && listed.CopyId == desired.CopyId: // no later desired state would remove it
 		return nil, fmt.Errorf("the %s was deleted", describe(desired))
 	case v.busy[desired.Uid] != "":
 		return nil, fmt.Errorf("can't create the %s: %s", describe(desired), v.busy[desired.Uid])

@@ -83,7 +83,7 @@ func (v *Volumes) ReplaceImage(uid, file string) error {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 
-	// The list of orders may be missing or older than the start, which has grown the previous file to its size.
+	// The list of desired volumes may be missing or older than the start, which has grown the previous file to its size.
 	previous, err := os.Lstat(v.DiskPath(uid))
 	if err != nil {
 		return err

@@ -59,7 +59,7 @@ func (v *Volumes) checkIncomingSpace(mounts []*logv1.VolumeConfig) error {
 	return WrapDiskFull(v.checkSpace(bytes), ErrDiskFull)
 }
 
-// claim makes an existing file the volume of an order: it stores the epoch, and clears the arriving mark.
+// claim makes an existing file the desired volume: it stores the epoch, and clears the arriving mark.
 func (v *Volumes) claim(desired *logv1.DesiredVolume) error {
 	record, err := v.readRecord(desired.Uid)
 	switch {
@@ -95,7 +95,7 @@ func (v *Volumes) claim(desired *logv1.DesiredVolume) error {
 	return vmdir.WriteJSON(v.dirOf(desired.Uid), volumeFile, claimed)
 }
 
-// Claim labels the volumes of a moving VM with the epochs of their orders, and clears their arriving marks. The source
+// Claim labels the volumes of a moving VM with their desired epochs, and clears their arriving marks. The source
 // calls Claim before the handover, and the target before the guest runs.
 func (v *Volumes) Claim(mounts []*logv1.VolumeConfig) error {
 	v.mu.Lock()
@@ -115,7 +115,7 @@ func (v *Volumes) Claim(mounts []*logv1.VolumeConfig) error {
 }
 
 // CheckClaimed returns an error if one of the volumes of an incoming guest still has its arriving mark. Claim misses a
-// volume that an update has removed from the spec since the switch, so that one waits for the host's list of orders.
+// volume that an update has removed from the spec since the switch, so that one waits for the host's list of desired volumes.
 func (v *Volumes) CheckClaimed(list []OpenVolume) error {
 	v.mu.Lock()
 	defer v.mu.Unlock()

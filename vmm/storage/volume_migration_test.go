@@ -7,7 +7,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// arrivingVolume returns the order for a copy of o that arrives by a migration.
+// arrivingVolume returns the desired state for a copy of o that arrives by a migration.
 func arrivingVolume(o *logv1.DesiredVolume, migration uint64, remove bool) *logv1.DesiredVolume {
 	return &logv1.DesiredVolume{Uid: o.Uid, Name: o.Name, Format: o.Format, SizeMib: o.SizeMib, CopyId: migration, Arriving: true, Remove: remove}
 }
@@ -22,7 +22,7 @@ func removedVolume(o *logv1.DesiredVolume, migration uint64) *logv1.DesiredVolum
 	return o
 }
 
-// An arriving copy is unusable until the cluster confirms it or its VM takes over. An order to
+// An arriving copy is unusable until the cluster confirms it or its VM takes over. A request to
 // remove the arriving copy applies only until then.
 func TestArrivingVolumeIsUnusableUntilConfirmed(t *testing.T) {
 	state := t.TempDir()
@@ -39,7 +39,7 @@ func TestArrivingVolumeIsUnusableUntilConfirmed(t *testing.T) {
 		}
 	}
 	if err := incoming(10); err != nil {
-		t.Fatal("it comes before the orders of its time have: ", err)
+		t.Fatal("it comes before the desired state of its time has: ", err)
 	}
 	s.Release("a")
 	if r := s.reportOf("1-1"); !r.Arriving || r.CopyId != 10 || r.SizeMib != 16 {
@@ -80,7 +80,7 @@ func TestArrivingVolumeIsUnusableUntilConfirmed(t *testing.T) {
 	if r := s.reportOf("1-1"); r.Arriving || r.CopyId != 20 || r.Error != "" {
 		t.Fatal(r)
 	}
-	// Orders for another copy, or for an arriving copy, do not remove the volume.
+	// Removals for another copy, or for an arriving copy, do not remove the volume.
 	s.SetDesired(desiredList(removedVolume(o, 0)), 25)
 	s.SetDesired(desiredList(arrivingVolume(o, 20, true)), 26)
 	s.SetDesired(desiredList(removedVolume(o, 21)), 27)

@@ -29,7 +29,7 @@ func (v *Volumes) HandOver(assignment *logv1.Assignment) ([]OpenVolume, error) {
 	return list, v.Claim(assignment.Volumes)
 }
 
-// checkMovable applies the order of a volume, and returns why it can't be sent now. isCreated is false for an own disk that
+// checkMovable reconciles a volume, and returns why it can't be sent now. isCreated is false for an own disk that
 // no start has created yet.
 func (v *Volumes) checkMovable(assigned *logv1.DesiredVolume) (isCreated bool, err error) {
 	if err := CheckUID(assigned.GetUid()); err != nil {
@@ -147,7 +147,7 @@ func (v *Volumes) reserveArrival(desired *logv1.DesiredVolume) error {
 }
 
 // finishArrival ends the reservation. If the move has ended meanwhile, the cluster may already have seen the copy as
-// removed, so no order would remove it.
+// removed, so no desired state would remove it.
 func (v *Volumes) finishArrival(desired *logv1.DesiredVolume) {
 	v.mu.Lock()
 	isListNewer := v.revision >= desired.CopyId

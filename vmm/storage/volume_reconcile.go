@@ -17,11 +17,11 @@ import (
 	"github.com/blixard/blixard/vmm/storage/replica"
 )
 
-// The cluster sends each host a list of orders, one for each volume that it should have or remove. This file keeps the
-// newest list, and makes the volumes match it. An order that can't be applied now is pending or has failed, and is
+// The cluster sends each host a list with the desired state of each volume that it should have or remove. This file keeps the
+// newest list, and makes the volumes match it. A desired state that can't be applied now is pending or has failed, and is
 // applied again later.
 
-// SetDesired takes a list of orders unless it is outdated, applies those that are new or have failed, and reports the inventory.
+// SetDesired takes a list unless it is outdated, reconciles the volumes that are new or have failed, and reports the inventory.
 func (v *Volumes) SetDesired(desiredVolumes []*logv1.DesiredVolume, revision uint64) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -44,7 +44,7 @@ func (v *Volumes) SetDesired(desiredVolumes []*logv1.DesiredVolume, revision uin
 	v.publish(v.inventory()) // also without a change, because the inventory confirms the revision
 }
 
-// replaceDesired stores a list, and returns the volumes whose orders have changed, ended or not been carried out.
+// replaceDesired stores a list, and returns the volumes whose desired state has changed, ended or not been reached.
 func (v *Volumes) replaceDesired(desiredVolumes []*logv1.DesiredVolume) (changed []string) {
 	earlier := v.desired
 	v.desired = make(map[string]*logv1.DesiredVolume, len(desiredVolumes))
@@ -59,7 +59,7 @@ func (v *Volumes) replaceDesired(desiredVolumes []*logv1.DesiredVolume) (changed
 	return slices.AppendSeq(changed, maps.Keys(earlier))
 }
 
-// ConfirmDesired records that the cluster has sent all its orders. A host that has never had a volume gets
+// ConfirmDesired records that the cluster has sent all desired volumes. A host that has never had a volume gets
 // none, although it can have the volumes of the node that it was before.
 func (v *Volumes) ConfirmDesired() {
 	v.mu.Lock()
@@ -67,12 +67,12 @@ func (v *Volumes) ConfirmDesired() {
 	v.confirmed = true
 }
 
-// newestDesired returns an assignment's order for a volume, unless the host's list has a newer one.
+// newestDesired returns an assignment's desired state for a volume, unless the host's list has a newer one.
 func (v *Volumes) newestDesired(assigned *logv1.DesiredVolume) *logv1.DesiredVolume {
 	return replica.NewerDesired(assigned, v.desired[assigned.GetUid()])
 }
 
-// RetryReconcile reads all volumes, applies their orders again, and reports any change.
+// RetryReconcile reads all volumes, reconciles them again, and reports any change.
 func (v *Volumes) RetryReconcile() {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -80,7 +80,7 @@ func (v *Volumes) RetryReconcile() {
 	v.publishIfChanged()
 }
 
-// ApplyPending applies the orders that have waited for a VM or a block server, and reports any change.
+// ApplyPending reconciles the volumes that have waited for a VM or a block server, and reports any change.
 func (v *Volumes) ApplyPending() {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -91,7 +91,7 @@ func (v *Volumes) ApplyPending() {
 	v.publishIfChanged()
 }
 
-// reconcileAll applies the orders of some volumes, and reads these volumes again.
+// reconcileAll reconciles some volumes, and reads these volumes again.
 func (v *Volumes) reconcileAll(uids ...string) {
 	for _, uid := range uids {
 		delete(v.failed, uid)
@@ -160,7 +160,7 @@ func (v *Volumes) ensure(desired *logv1.DesiredVolume) error {
 	return nil
 }
 
-// update applies an order to the existing directory of its volume.
+// update applies a desired state to the existing directory of its volume.
 func (v *Volumes) update(desired *logv1.DesiredVolume) error {
 	if err := v.claim(desired); err != nil {
 		return err
@@ -186,7 +186,7 @@ func (v *Volumes) createBlank(desired *logv1.DesiredVolume) error {
 	return v.install(desired, FillBlank(context.Background(), desired))
 }
 
-// grow grows an unused volume to the ordered size, and records the size of its file. A shrunk file is an error.
+// grow grows an unused volume to the desired size, and records the size of its file. A shrunk file is an error.
 func (v *Volumes) grow(desired *logv1.DesiredVolume) error {
 	current, err := v.inspect(desired.Uid)
 	if err != nil {
@@ -251,7 +251,7 @@ func (v *Volumes) remove(desired *logv1.DesiredVolume) error {
 	return v.discard(desired.Uid)
 }
 
-// isStaleRemoval reports whether an order to remove a volume may be meant for another file than the present one.
+// isStaleRemoval reports whether a request to remove a volume may be meant for another file than the present one.
 func (v *Volumes) isStaleRemoval(desired *logv1.DesiredVolume) bool {
 	record, err := v.readRecord(desired.Uid)
 	if err != nil {
@@ -293,7 +293,7 @@ func (v *Volumes) discard(uid string) error {
 	return nil
 }
 
-// unreserve ends a reservation, applies the order that may have waited for it, and reports the volume.
+// unreserve ends a reservation, applies the desired state that may have waited for it, and reports the volume.
 func (v *Volumes) unreserve(uid string) {
 	v.mu.Lock()
 	defer v.mu.Unlock()

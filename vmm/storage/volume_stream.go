@@ -11,10 +11,10 @@ import (
 	"github.com/blixard/blixard/vmm/shim"
 )
 
-// desiredStateTimeout is how long an upload waits for the cluster's order for its volume.
+// desiredStateTimeout is how long an upload waits for the desired state of its volume.
 const desiredStateTimeout = 10 * time.Second
 
-// uploadTarget returns the order for a volume whose content is to be uploaded, or nil.
+// uploadTarget returns the desired state for a volume whose content is to be uploaded, or nil.
 func (v *Volumes) uploadTarget(uid string) *logv1.DesiredVolume {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -43,7 +43,7 @@ func (v *Volumes) awaitUploadTarget(ctx context.Context, uid string) *logv1.Desi
 	}
 }
 
-// reserve waits for the order for an uploaded volume. Until unreserve is called, only the caller
+// reserve waits for the desired state for an uploaded volume. Until unreserve is called, only the caller
 // can create or open the volume.
 func (v *Volumes) reserve(ctx context.Context, uid string) (desired *logv1.DesiredVolume, unreserve func(), err error) {
 	if err := CheckUID(uid); err != nil {
@@ -63,7 +63,7 @@ func (v *Volumes) reserve(ctx context.Context, uid string) (desired *logv1.Desir
 	return desired, func() { v.unreserve(uid) }, nil
 }
 
-// Receive atomically creates a volume from the messages that next returns. The cluster's order
+// Receive atomically creates a volume from the messages that next returns. The cluster's desired state
 // for the volume must arrive within desiredStateTimeout.
 //
 // The data may be smaller than the volume. A qcow2 image is converted, and the raw data for a directory are its
@@ -166,7 +166,7 @@ func (v *Volumes) fillFromArchive(ctx context.Context, header *logv1.VolumeHeade
 // maxFileBytes limits the sizes in a header.
 const maxFileBytes = 1 << 47
 
-// checkHeader returns an error unless the data that follow an untrusted header have the format of an order, and fit this host.
+// checkHeader returns an error unless the data that follow an untrusted header have the desired format, and fit this host.
 func (v *Volumes) checkHeader(header *logv1.VolumeHeader, desired *logv1.DesiredVolume) error {
 	if header == nil {
 		return fmt.Errorf("%w: the data have no header", ErrTransfer)

@@ -155,7 +155,7 @@ func TestLockedVolumeIsNotRemoved(t *testing.T) {
 }
 
 // A lost volume is not recreated, because a blank disk would hide the loss. A volume without an
-// order is kept and reported. An incomplete volume is removed.
+// entry in the desired state is kept and reported. An incomplete volume is removed.
 func TestVolumesAreNeverRecreatedOrDropped(t *testing.T) {
 	state := t.TempDir()
 	s := newVolumeFixture(t, state)
@@ -187,7 +187,7 @@ func TestVolumesAreNeverRecreatedOrDropped(t *testing.T) {
 		t.Error("a start made a lost volume: ", err)
 	}
 	if s.reportOf("1-2").Absent {
-		t.Error("what is not ordered has gone")
+		t.Error("what is not desired has gone")
 	}
 	c := desiredVolume("1-4", 8, rawFormat)
 	c.Written = true
@@ -210,7 +210,7 @@ func TestOutdatedDesiredVolumesAreIgnored(t *testing.T) {
 	}
 }
 
-// A volume that was deleted externally is not recreated, even if its order lacks Made. A volume is
+// A volume that was deleted externally is not recreated, even if its desired state lacks Created. A volume is
 // not reported as removed during its upload.
 func TestVanishedVolumeIsNotRecreated(t *testing.T) {
 	s := newVolumeFixture(t, t.TempDir())
@@ -235,7 +235,7 @@ func TestVanishedVolumeIsNotRecreated(t *testing.T) {
 	}
 }
 
-// The orders lack Made until the cluster has recorded the volume.
+// The desired state lacks Created until the cluster has recorded the volume.
 func TestVolumeThatVanishesBeforeItsFirstDesiredStateIsNotCreatedAgain(t *testing.T) {
 	state := t.TempDir()
 	o := desiredVolume("1-1", 8, rawFormat)

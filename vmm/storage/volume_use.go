@@ -150,7 +150,7 @@ func (v *Volumes) openVolume(vm string, mount *logv1.VolumeConfig, isIncoming bo
 	return disk, nil
 }
 
-// checkMount returns why a VM can't open the volume of an order now.
+// checkMount returns why a VM can't open a desired volume now.
 func (v *Volumes) checkMount(vm string, mount *logv1.VolumeConfig, desired *logv1.DesiredVolume) error {
 	if err := CheckUID(desired.GetUid()); err != nil {
 		return err
@@ -178,7 +178,7 @@ func (v *Volumes) checkMount(vm string, mount *logv1.VolumeConfig, desired *logv
 	return nil
 }
 
-// prepareToOpen creates, labels and grows the volume of an order, as far as its other users allow.
+// prepareToOpen creates, labels and grows a desired volume, as far as its other users allow.
 func (v *Volumes) prepareToOpen(desired *logv1.DesiredVolume) error {
 	if desired.Arriving {
 		if err := v.createIncoming(desired); err != nil {
@@ -245,7 +245,7 @@ func (v *Volumes) Adopt(vm string, list []OpenVolume) {
 	}
 }
 
-// Release releases the volumes of a VM that has exited, and reports whether it had any. Orders
+// Release releases the volumes of a VM that has exited, and reports whether it had any. Reconciliation
 // may be waiting for them, so ApplyPending should follow.
 func (v *Volumes) Release(vm string) bool {
 	v.mu.Lock()

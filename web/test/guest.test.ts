@@ -108,7 +108,7 @@ test("a VM that prints HTML and escape sequences does no harm", async ({ page, c
   const typed: string[] = [];
   page.on("request", (request) => {
     if (!request.url().endsWith("WriteVMConsole")) return;
-    // An empty write only records the visit.
+    // An empty write only records the audit event.
     const { data } = fromBinary(WriteVMConsoleRequestSchema, request.postDataBuffer()!);
     if (data.length) typed.push(new TextDecoder().decode(data));
   });

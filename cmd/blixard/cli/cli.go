@@ -105,7 +105,7 @@ func newParser(root *rootCmd, options ...kong.Option) *kong.Kong {
 }
 
 // runCommand runs the selected command. kong passes its Run method the arguments that it declares. A
-// session is opened only on demand, and is closed afterwards.
+// client is opened only on demand, and is closed afterwards.
 func runCommand(ctx context.Context, parsed *kong.Context, flags *cmdclient.Flags, t *output.Terminal) error {
 	var demand cmdclient.Demand
 	if starter, ok := structOf(parsed.Selected()).(localStarter); ok {

@@ -35,7 +35,7 @@ func (c *copyCluster) markHostReachable(id uint64) {
 	c.Apply(&logv1.Command{Op: &logv1.Command_Suspect{Suspect: op}})
 }
 
-// resumeBoot gives the boot of a fenced host its next epoch, as a Sync of that boot does.
+// resumeBoot gives the boot of a fenced host its next epoch, as a heartbeat of that boot does.
 func (c *copyCluster) resumeBoot(id uint64) {
 	c.Lock()
 	defer c.Unlock()

@@ -25,7 +25,7 @@ type copyCluster struct {
 	*rpctest.World
 	t     *testing.T
 	nodes []*rpctest.Node
-	// percent is how far the sessions bring their copies.
+	// percent is how far the replication sessions bring their copies.
 	percent atomic.Uint32
 	silent  sync.Map // the ids of hosts that send no reports
 }

@@ -33,7 +33,7 @@ func (d *daemon) stayBehind(id core.Identity, err error) bool {
 	return true
 }
 
-// handleLoopError ends the daemon, unless the node has only found a newer level in its log.
+// handleLoopError ends the daemon, unless the node has only found a newer cluster version in its log.
 func (d *daemon) handleLoopError(live *liveNode) {
 	if !errors.Is(live.loop.err, core.ErrBehind) {
 		d.reportFatal(d.explainOutdated(live.loop.err))

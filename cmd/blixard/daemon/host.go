@@ -29,7 +29,7 @@ import (
 	"github.com/blixard/blixard/vmm/shim/shimclient"
 )
 
-// openHost opens the node's runner, which sends its observations to the inbox. builder is nil without Nix.
+// openHost opens the node's executor, which sends its observations to the inbox. builder is nil without Nix.
 func (d *daemon) openHost(id core.Identity, in *loop.Inbox, builder *nix.Builder) (*executor.Host, error) {
 	devices, err := d.cfg.PCIDevices()
 	if err != nil {
@@ -54,13 +54,13 @@ func (d *daemon) openHost(id core.Identity, in *loop.Inbox, builder *nix.Builder
 		Store:       d.store,
 		Agent:       AgentPath(),
 
-		// Where the runner reports.
+		// Where the executor reports.
 		Observe:  observe,
 		Log:      d.log,
 		Answered: d.metrics.observeAction,
 		Booted:   d.metrics.observeBoot,
 
-		// What the runner gets from other nodes.
+		// What the executor gets from other nodes.
 		Fetcher:       d.server.Hosts,
 		OpenVolume:    d.server.Hosts.OpenVolume,
 		OpenMigration: openMigration,
@@ -87,7 +87,7 @@ func (d *daemon) openHost(id core.Identity, in *loop.Inbox, builder *nix.Builder
 	return executor.New(cfg)
 }
 
-// localHost implements the parts of hostapi.Host, and api.Guests. The node's runner exists only while
+// localHost implements the parts of hostapi.Host, and api.Guests. The node's executor exists only while
 // the node is a host in a cluster.
 type localHost struct{ daemon *daemon }
 
@@ -100,7 +100,7 @@ func (l localHost) executor() (*executor.Host, error) {
 	return nil, errNoHost
 }
 
-// ReachedHosts returns the ids of the hosts that answer this node through WireGuard, or nil if the node has no runner.
+// ReachedHosts returns the ids of the hosts that answer this node through WireGuard, or nil if the node has no executor.
 func (d *daemon) ReachedHosts() []uint64 {
 	host, err := localHost{d}.executor()
 	if err != nil {
@@ -109,7 +109,7 @@ func (d *daemon) ReachedHosts() []uint64 {
 	return host.ReachedPeers()
 }
 
-// acceptCopyStream passes a stream for the mirror of a volume to the runner, if the node has one.
+// acceptCopyStream passes a stream for the mirror of a volume to the executor, if the node has one.
 func (l localHost) acceptCopyStream(conn *net.TCPConn) {
 	if host, err := l.executor(); err == nil {
 		host.AcceptCopyStream(conn)

@@ -22,11 +22,11 @@ import (
 
 // liveNode is a running core.Node with its goroutines and I/O:
 //
-//	  peer.Peers ──Receive──┐              ┌──► bolt.Disk      Write
-//	    clients ──Request──┤   ┌──────┐   ├──► peer.Peers      Send
-//	  bolt.Disk ───Wrote───┼──►│ loop │───┼──► runner.Host    Do
-//	runner.Host ──Observed─┤   └──────┘   └──► clients        Reply
-//	      clock ───Tick────┘
+//	   peer.Peers ──Receive──┐              ┌──► bolt.Disk      Write
+//	      clients ──Request──┤   ┌──────┐   ├──► peer.Peers     Send
+//	    bolt.Disk ───Wrote───┼──►│ loop │───┼──► executor.Host  Do
+//	executor.Host ──Observed─┤   └──────┘   └──► clients        Reply
+//	        clock ───Tick────┘
 type liveNode struct {
 	clients
 	loop  *nodeLoop
@@ -61,7 +61,7 @@ func newLiveNode(d *daemon, id core.Identity, image core.Image, in *loop.Inbox) 
 		d.log.Warn("--moved is not needed: remove it, or a clone of this machine would confirm itself")
 	}
 
-	// The node must get the shutdown before the runner's inventory, so that it starts no VM in between.
+	// The node must get the shutdown before the executor's inventory, so that it starts no VM in between.
 	shuttingDown := d.shutdown.isRequested()
 	if shuttingDown {
 		d.log.Warn("this machine is shutting down: no VM starts until the next boot, or 'blixard shutdown --cancel'")
@@ -230,7 +230,7 @@ func (live *liveNode) closeBuilder() error {
 	return live.builder.Close()
 }
 
-// noHost is the hypervisor of a server-only node, which must never get an order.
+// noHost is the hypervisor of a server-only node, which must never get an action.
 type noHost struct{}
 
 func (noHost) Do(a vmm.Action) {

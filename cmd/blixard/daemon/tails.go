@@ -6,7 +6,7 @@ import (
 	"github.com/blixard/blixard/vmm/executor"
 )
 
-// tailSource is the tails.Source of a runner.
+// tailSource is the tails.Source of an executor.
 type tailSource struct{ *executor.Host }
 
 func (s tailSource) ReadTails(uid string, after map[string]string) (updates []tails.Update) {

@@ -87,7 +87,7 @@ func TestDamagedCopyOutdatedWriter(t *testing.T) {
 	g.awaitEqualCopies()
 }
 
-// Both states of the directory are from one session, so the epochs in their labels are the same.
+// Both states of the directory are from one replication session, so the epochs in their labels are the same.
 func TestDamagedCopyOutdatedWithinSession(t *testing.T) {
 	t.Run("as the writer", func(t *testing.T) { testOutdatedWithinSession(startCopiedGuest(t, waitsForHost)) })
 	t.Run("as a mirror after the failover", func(t *testing.T) { testOutdatedWithinSession(startCopiedGuest(t)) })

@@ -243,7 +243,7 @@ func TestOrphanedDiskThatIsWrittenCannotBeDeletedOrAttached(t *testing.T) {
 	host := c.HostOf("roamer")
 	c.AwaitOutput("has counted to", "logs", "--no-saved", "roamer")
 
-	// The open files move to directories that no order names.
+	// The open files move to directories that no desired state names.
 	var left []string
 	for i, dir := range copyDirs(host) {
 		uid := fmt.Sprintf("9-%d", i+1)

@@ -259,7 +259,7 @@ func (s *site) AskLedger(request, want string) {
 	}
 }
 
-// restoreFrom restores the cluster on the first machine, which loses its power while it fills a volume. The others
+// restoreFrom restores the cluster on the first machine, which loses its power while it populates a volume. The others
 // then join under the names of the old ones.
 func (s *site) restoreFrom(sheetFile string) {
 	s.t.Helper()
@@ -281,5 +281,5 @@ func (s *site) restoreFrom(sheetFile string) {
 	}
 	s.AwaitReady()
 	s.awaitRestored()
-	s.say("all volumes are filled")
+	s.say("all volumes are populated")
 }

@@ -85,12 +85,12 @@ func TestLogOfReleaseGivesSameState(t *testing.T) {
 		replayed := maps.Collect(state.AllRecords())
 		for key, record := range want.AllRecords() {
 			if !proto.Equal(replayed[key], record) {
-				t.Errorf("Apply has changed without a new level: the record %q is\n%v\nwant\n%v", key, replayed[key], record)
+				t.Errorf("Apply has changed without a new cluster version: the record %q is\n%v\nwant\n%v", key, replayed[key], record)
 			}
 			delete(replayed, key)
 		}
 		for key, record := range replayed {
-			t.Errorf("Apply has changed without a new level: the record %q is new: %v", key, record)
+			t.Errorf("Apply has changed without a new cluster version: the record %q is new: %v", key, record)
 		}
 	})
 }

@@ -18,7 +18,7 @@ import (
 
 const nextVersion = "next-level"
 
-// nextBuild returns a directory with the programs of this source, changed only to support the next level.
+// nextBuild returns a directory with the programs of this source, changed only to support the next cluster version.
 var nextBuild = sync.OnceValue(func() string {
 	dir := filepath.Join(bin, "next")
 	source := orPanic(filepath.Abs("../../../core/record/settings.go"))
@@ -26,7 +26,7 @@ var nextBuild = sync.OnceValue(func() string {
 	declare := func(version int) string { return fmt.Sprintf("\nconst MaxClusterVersion = %d\n", version) }
 	before, after, found := strings.Cut(string(orPanic(os.ReadFile(source))), declare(record.MaxClusterVersion))
 	if !found {
-		panic(source + " does not declare the level")
+		panic(source + " does not declare the cluster version")
 	}
 	orPanic(0, os.WriteFile(dir+"/policy.go", []byte(before+declare(record.MaxClusterVersion+1)+after), 0o600))
 	overlay := map[string]any{"Replace": map[string]string{source: dir + "/policy.go"}}
@@ -36,7 +36,7 @@ var nextBuild = sync.OnceValue(func() string {
 	if out, err := build.CombinedOutput(); err != nil {
 		panic(fmt.Sprintf("%v\n%s", err, out))
 	}
-	return dir // the shim and the agent don't depend on the level
+	return dir // the shim and the agent don't depend on the cluster version
 })
 
 // upgrade installs the next build on some machines, one after another.
@@ -109,7 +109,7 @@ func TestOldVersionRestoresEarlierBackup(t *testing.T) {
 	bed.upgrade("n1", "n2", "n3")
 	n1.AwaitOutput("LevelRaised", "events")
 	n1.Must(createTicker("later")...)
-	bed.On("n2").PowerOff() // the new level may be only in its log
+	bed.On("n2").PowerOff() // the new cluster version may be only in its log
 
 	for _, name := range []string{"n1", "n2", "n3"} {
 		m := bed.On(name)

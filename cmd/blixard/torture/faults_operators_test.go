@@ -15,7 +15,7 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
-// An operator's command may fail or time out among other faults. The operator then takes back only the own order, such
+// An operator's command may fail or time out among other faults. The operator then takes back only its own request, such
 // as a drain, and repairs nothing else.
 
 // operatorTimeout is how long the operator waits for a command that starts guests.

@@ -121,7 +121,8 @@ func (m *tortureMachine) oldProcesses() (old []hostProcess) {
 	return old
 }
 
-// checkUpgraded requires new daemons and routers, and the newest level. Shims and block servers may last as long as their VMs.
+// checkUpgraded requires new daemons and routers, and the newest cluster version.
+// Shims and block servers may last as long as their VMs.
 func (r *tortureRun) checkUpgraded() error {
 	for _, m := range r.machines {
 		if err := m.checkNewDaemon(r.ctx); err != nil {
@@ -141,7 +142,7 @@ func (r *tortureRun) checkUpgraded() error {
 		return err
 	}
 	if settings.Level != record.MaxClusterVersion {
-		return fmt.Errorf("the cluster is at level %d, and not at %d", settings.Level, record.MaxClusterVersion)
+		return fmt.Errorf("the cluster is at version %d, and not at %d", settings.Level, record.MaxClusterVersion)
 	}
 	return nil
 }

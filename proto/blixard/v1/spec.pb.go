@@ -1006,7 +1006,7 @@ func (x *Pod) GetContainers() []*Container {
 	return nil
 }
 
-// Container is a member of a pod. The fields mean what they mean in the VMSpec of a container image.
+// Container is one program of a pod, with its own image. The fields mean what they mean in the VMSpec of a container image.
 // Requests name a container as VM/CONTAINER.
 type Container struct {
 	state protoimpl.MessageState `protogen:"open.v1"`

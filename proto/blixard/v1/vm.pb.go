@@ -719,7 +719,7 @@ type VMStatus struct {
 	SurvivesHostLoss bool `protobuf:"varint,30,opt,name=survives_host_loss,json=survivesHostLoss,proto3" json:"survives_host_loss,omitempty"`
 	// The VM has ended by itself, and its restart policy does not start it again.
 	Finished bool `protobuf:"varint,41,opt,name=finished,proto3" json:"finished,omitempty"`
-	// The VM is a healthy replica of its service, and no stop or restart is ordered.
+	// The VM is a healthy replica of its service, and no stop or restart is requested.
 	InService bool `protobuf:"varint,70,opt,name=in_service,json=inService,proto3" json:"in_service,omitempty"`
 	// The suspensions after which the running instance has continued; unset: none. A present one has the reason Suspended.
 	Suspensions *VMSuspensions `protobuf:"bytes,31,opt,name=suspensions,proto3" json:"suspensions,omitempty"`

@@ -578,7 +578,7 @@ type Replication struct {
 	WantedCopies uint32 `protobuf:"varint,1,opt,name=wanted_copies,json=wantedCopies,proto3" json:"wanted_copies,omitempty"`
 	// The writer comes first. Empty: the volume has no host yet.
 	Copies []*VolumeCopy `protobuf:"bytes,2,rep,name=copies,proto3" json:"copies,omitempty"`
-	// The name of the VM that must restart once before the copies are filled; empty: none.
+	// The name of the VM that must restart once before the copies are populated; empty: none.
 	RestartVm string `protobuf:"bytes,3,opt,name=restart_vm,json=restartVm,proto3" json:"restart_vm,omitempty"`
 	// The name of the host whose copy RecoverVolume will make the writer; empty: none.
 	RecoverFrom string `protobuf:"bytes,4,opt,name=recover_from,json=recoverFrom,proto3" json:"recover_from,omitempty"`
@@ -675,7 +675,7 @@ type VolumeCopy struct {
 	Verifying bool `protobuf:"varint,9,opt,name=verifying,proto3" json:"verifying,omitempty"`
 	// With verifying: how much of that is done, 0 to 100.
 	VerifyPercent uint32 `protobuf:"varint,10,opt,name=verify_percent,json=verifyPercent,proto3" json:"verify_percent,omitempty"`
-	// When the whole copy was last compared with the writer's, or first filled; unset: never.
+	// When the whole copy was last compared with the writer's, or first populated; unset: never.
 	VerifyTime *timestamppb.Timestamp `protobuf:"bytes,11,opt,name=verify_time,json=verifyTime,proto3" json:"verify_time,omitempty"`
 	// The regions in which the copy differs from the writer's although it lacks no write, in ascending
 	// order. There are at most 64, so a region may include equal bytes. See RepairVolume.

@@ -24,7 +24,7 @@ type Populator struct {
 	Repository *repository.Repository
 }
 
-// Volume fills the volume with a uid, and returns when the state shows its file. The volume must wait for an upload on
+// Volume populates the volume with a uid, and returns when the state shows its file. The volume must wait for an upload on
 // its host, and must be at least as large as the saved one. progress is called for each chunk, with bytes of data.
 func (f Populator) Volume(ctx context.Context, saved *logv1.SavedVolume, uid string, progress func(done, total uint64)) error {
 	view, err := f.Store.State(ctx, backend.Linearizable)

@@ -38,7 +38,7 @@ type volumePlan struct {
 	volume *logv1.ClusterVolume
 	// choice is nil if the volume is left to 'cluster accept-disks'.
 	choice *logv1.VolumeChoice
-	// backup is set with choice.Fill.
+	// backup is set with choice.PopulateFrom.
 	backup *logv1.BackupSummary
 }
 

@@ -34,12 +34,12 @@ func TestChoiceOfBackup(t *testing.T) {
 			versions:   []savedVersion{version("rejected", "1-9", 1, 300), version("chosen", "1-9", 1, 200)},
 			wantBackup: "chosen",
 		},
-		"a deleted namesake does not count":          {volume: used, versions: []savedVersion{version("other", "1-3", 1, 50)}},
-		"data that a user has replaced do not count": {volume: used, versions: []savedVersion{version("replaced", "2-3", 2, 200)}},
-		"a used volume without a backup waits":       {volume: used},
-		"a searched volume without a backup waits":   {volume: &logv1.ClusterVolume{Locating: &logv1.LocateState{}}},
-		"an unfilled volume without a backup waits":  {volume: &logv1.ClusterVolume{PopulateFrom: &logv1.PopulateSource{}}},
-		"a volume that was never used begins empty":  {volume: &logv1.ClusterVolume{}, wantEmpty: true},
+		"a deleted namesake does not count":            {volume: used, versions: []savedVersion{version("other", "1-3", 1, 50)}},
+		"data that a user has replaced do not count":   {volume: used, versions: []savedVersion{version("replaced", "2-3", 2, 200)}},
+		"a used volume without a backup waits":         {volume: used},
+		"an unlocated volume without a backup waits":   {volume: &logv1.ClusterVolume{Locating: &logv1.LocateState{}}},
+		"an unpopulated volume without a backup waits": {volume: &logv1.ClusterVolume{PopulateFrom: &logv1.PopulateSource{}}},
+		"a volume that was never used begins empty":    {volume: &logv1.ClusterVolume{}, wantEmpty: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			choice := planVolume(test.volume, generation, test.versions).choice

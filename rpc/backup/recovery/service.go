@@ -3,7 +3,7 @@
 //	PlanRecovery     reads the newest state, and chooses a backup for each volume          plan.go
 //	RecoverCluster   copies the images and secrets.key to this node, and then takes the    steps.go
 //	                 steps of an ordinary restore, with the backups as the chosen disks
-//	Worker           fills one volume after the other, as hosts with enough space join     worker.go
+//	Worker           populates one volume after the other, as hosts with enough space join     worker.go
 //
 // The package stores nothing of its own. The cluster's state shows which steps are done, and which volumes still wait.
 // So a repeated call continues an interrupted one, and any server can continue the work of another.
@@ -212,7 +212,7 @@ func (s *Service) unfinishedRestore(ctx context.Context, clusterID string) (*clu
 // reportTimeout is how long the hosts of the restored cluster may take to list their disks.
 const reportTimeout = time.Minute
 
-// awaitReports returns view or a later state, in which the searches have the files of all hosts that have joined or rejoined.
+// awaitReports returns view or a later state, in which the unlocated volumes have the files of all hosts that have joined or rejoined.
 func (s *Service) awaitReports(ctx context.Context, view *cluster.State, announce func(step string)) (*cluster.State, error) {
 	ctx, cancel := context.WithTimeout(ctx, reportTimeout)
 	defer cancel()

@@ -193,7 +193,7 @@ func (r *run) removeOldNodes(ctx context.Context, view *cluster.State) error {
 // choicesPerEntry keeps the entries of a large cluster small.
 const choicesPerEntry = 256
 
-// acceptBackups ends the searches as planned, except for the volumes that have survived on a host.
+// acceptBackups ends the locating as planned, except for the volumes that have survived on a host.
 func (r *run) acceptBackups(ctx context.Context, view *cluster.State) error {
 	// A host may have joined since the plan, such as this node with its restore.
 	view, err := r.awaitReports(ctx, view, r.announce)

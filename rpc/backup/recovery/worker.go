@@ -29,7 +29,7 @@ const (
 	maxRetryDelay   = 5 * time.Minute
 )
 
-// Worker fills the volumes that wait for the data of a backup. Each server of a restored cluster runs one.
+// Worker populates the volumes that wait for the data of a backup. Each server of a restored cluster runs one.
 //
 // Only the leader begins a copy, or the server that has the repository in a directory. That needs no lock, because
 // a host accepts one stream for a volume at a time, and none once the file exists.

@@ -77,7 +77,7 @@ func (c candidates) withIDs(prefixes []string) (candidates, error) {
 	return c.where(func(backup *logv1.BackupSummary) bool { return slices.Contains(found, backup) }), nil
 }
 
-// find returns the preferred backup of a VM, of a volume, or of any member of a project. The result is nil if there is none.
+// find returns the preferred backup of a VM, of a volume, or of any resource of a project. The result is nil if there is none.
 func (c candidates) find(kind blixardv1.RestoreKind, name string) *logv1.BackupSummary {
 	for _, backup := range c {
 		switch {

@@ -3,7 +3,7 @@
 //	choose.go     finds the backups for a name and a time
 //	plan.go       decides what each VM and volume becomes; duplicate.go adapts those that get another name
 //	rehearse.go   tries the plan on a fork of the state, which also chooses the hosts
-//	run.go        fills staged volumes, stops the VMs, puts the volumes in place, and starts the VMs
+//	run.go        populates staged volumes, stops the VMs, puts the volumes in place, and starts the VMs
 //
 // Only the last step changes the cluster, so most refusals come before any data are read. The staged volumes belong to
 // the caller's session. A restore that ends early therefore leaves the VMs and the volumes as they were.

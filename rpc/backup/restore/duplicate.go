@@ -133,7 +133,7 @@ func (p *plan) adaptDuplicate(vm *plannedVM) error {
 	return nil
 }
 
-// adaptContainer is adaptDuplicate for one member of the VM with a name.
+// adaptContainer is adaptDuplicate for one container of the VM with a name.
 func (p *plan) adaptContainer(name string, container bootspec.Container, original *logv1.VM) {
 	spec := container.Spec
 	if container.PodEntry.GetNetworkOf() == "" {

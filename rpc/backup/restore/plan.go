@@ -173,13 +173,13 @@ func (p *plan) backupOfResource(kind blixardv1.RestoreKind, name string) *logv1.
 	}
 
 	// A backup with another uid is that of an earlier or a later namesake.
-	isOfMember := func(backup *logv1.BackupSummary) bool {
+	isInProject := func(backup *logv1.BackupSummary) bool {
 		if kind == kindVolume {
 			return volumeNamed(backup, name).GetUid() == p.project.ProjectVolumes[name]
 		}
 		return backup.Uid == p.project.ProjectVms[name]
 	}
-	return p.backups.where(isOfMember).find(kind, name)
+	return p.backups.where(isInProject).find(kind, name)
 }
 
 // lacksBackup handles a VM or a volume that should have a backup. A restore continues without it, but a check must not pass.

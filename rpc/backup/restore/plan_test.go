@@ -65,7 +65,7 @@ func (s *scene) do(format string, args ...any) {
 	}
 }
 
-// addVM creates a stopped VM. A name such as shop-db makes it a member of the project shop.
+// addVM creates a stopped VM. A name such as shop-db makes it a resource of the project shop.
 func (s *scene) addVM(name, spec string) {
 	s.t.Helper()
 	tags := ""

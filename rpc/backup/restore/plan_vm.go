@@ -40,7 +40,7 @@ func (vm *plannedVM) specs() []*blixardv1.VMSpec {
 	return []*blixardv1.VMSpec{vm.op.Generation.Spec, vm.op.Generation.WrittenSpec}
 }
 
-// editContainers calls edit for each member in both specs of the restored VM, with the view of that member in the backup.
+// editContainers calls edit for each container in both specs of the restored VM, with the view of that container in the backup.
 func (vm *plannedVM) editContainers(edit func(container bootspec.Container, original *logv1.VM)) {
 	for _, spec := range vm.specs() {
 		vmspec.EditContainers(spec, func(container bootspec.Container) { edit(container, record.Container(vm.saved.Vm, container.Name)) })
@@ -175,7 +175,7 @@ func (p *plan) adaptInPlace(vm *plannedVM) error {
 	return nil
 }
 
-// dropShares removes some shares from the members of a VM, with a note for each.
+// dropShares removes some shares from the containers of a VM, with a note for each.
 func (p *plan) dropShares(vm *plannedVM, isDropped func(container string, share *blixardv1.Share) bool) {
 	vm.editContainers(func(container bootspec.Container, _ *logv1.VM) {
 		var kept []*blixardv1.Share

@@ -35,7 +35,7 @@ type run struct {
 	populator populate.Populator
 
 	progress atomic.Pointer[blixardv1.RestoreProgress]
-	// stopped are the VMs that the restore has ordered to stop, in the order of their starts.
+	// stopped are the VMs that the restore has told to stop, in the order of their starts.
 	stopped []*logv1.VM
 }
 
@@ -195,7 +195,7 @@ func (r *run) stopVMs(ctx context.Context) error {
 	}
 
 	for _, vm := range slices.Backward(running) {
-		// Each order gets its answer, because one that arrived after the next start would leave the VM down.
+		// Each request gets its answer, because one that arrived after the next start would leave the VM down.
 		r.stopped = slices.Insert(r.stopped, 0, vm)
 		stop := &logv1.Command{IfUid: vm.Uid, IfSession: r.plan.req.Session, Op: &logv1.Command_Power{Power: &logv1.PowerOp{Name: vm.Name}}}
 		if _, err := r.submit(context.WithoutCancel(ctx), stop); err != nil {
@@ -258,7 +258,7 @@ func (r *run) putInPlace(ctx context.Context) (outcome string, _ error) {
 	return "", nil
 }
 
-// startVMs orders the start of each VM. It returns the names of those that were refused, and the first error.
+// startVMs requests the start of each VM. It returns the names of those that were refused, and the first error.
 func (r *run) startVMs(ctx context.Context, names []string) (down string, first error) {
 	r.setStep("starting the VMs")
 

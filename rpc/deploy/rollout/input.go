@@ -213,7 +213,7 @@ func refuseFor(obstacle Obstacle, next, format string, args ...any) error {
 	return &Error{Obstacle: obstacle, What: fmt.Sprintf(format, args...), Next: next + "; nothing was changed"}
 }
 
-// Lock returns the lock of the session in which a deploy must read the cluster and send all changes.
+// Lock returns the lock under which a deploy must read the cluster and send all changes.
 func Lock(project string) string {
 	return fmt.Sprintf("%s%.*s", vmspec.ProjectLockPrefix, maxLockedName, project)
 }

@@ -16,7 +16,7 @@ type verb int
 const (
 	send    verb = iota // the request of the task
 	submit              // Plan.Request
-	restart             // unless the last request has ordered that
+	restart             // unless the last request has asked for that
 	accept              // ends the pending state
 	remove
 	move   // Change.Move

@@ -467,7 +467,7 @@ func (p *Plan) planReplica(g *Group, replica int) (c *Change, err error) {
 // planSpec gives a replica the spec of its service, with the names that the cluster has for its parts.
 func (p *Plan) planSpec(c *Change) error {
 	c.Spec = proto.CloneOf(c.group.Spec)
-	c.Spec.OnUpdate = 0 // the rollout orders each restart
+	c.Spec.OnUpdate = 0 // the rollout requests each restart
 	p.setServiceName(c)
 	p.setSize(c)
 	p.useSecretVersions(c.Spec)

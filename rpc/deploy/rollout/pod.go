@@ -21,7 +21,7 @@ func (g *Group) IsPod() bool { return len(g.PodServices) > 0 }
 // unit returns the entry of Plan.Groups that has a service.
 func (g *Group) unit() *Group { return cmp.Or(g.Pod, g) }
 
-// Services returns the members of a pod, or else the group itself.
+// Services returns the services of a pod, or else the group itself.
 func (g *Group) Services() []*Group {
 	if g.IsPod() {
 		return g.PodServices
@@ -158,7 +158,7 @@ func (p *Plan) planPod(pod *Change) error {
 	return nil
 }
 
-// assembleContainers returns the containers of a pod's new spec, and sorts its members in the same way.
+// assembleContainers returns the containers of a pod's new spec, and sorts its services in the same way.
 func (p *Plan) assembleContainers(pod *Change) (containers []*blixardv1.Container, _ error) {
 	kept := reject(pod.Containers(), (*Change).deletes)
 	for _, c := range kept {

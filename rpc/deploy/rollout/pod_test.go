@@ -123,12 +123,12 @@ func TestWhichServicesFormAPod(t *testing.T) {
 			a.Links.Network = "c"
 			b.Links.Pod = "a"
 		}},
-		{"a service between two members", "a-pod/a a-pod/b a-pod/c", func(a, b, c *Service) {
+		{"a service between two services of a pod", "a-pod/a a-pod/b a-pod/c", func(a, b, c *Service) {
 			a.Links.Pod = "c"
 			a.DependsOn = []Dependency{{Service: "b", Condition: Started}}
 			b.DependsOn = []Dependency{{Service: "c", Condition: Started}}
 		}},
-		{"a service before all members", "a-pod/a a-pod/c b", func(a, _, c *Service) {
+		{"a service before all services of a pod", "a-pod/a a-pod/c b", func(a, _, c *Service) {
 			a.Links.Pod = "c"
 			c.DependsOn = []Dependency{{Service: "b", Condition: Started}}
 		}},

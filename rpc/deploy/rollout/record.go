@@ -212,7 +212,7 @@ func ImagesOf(spec *blixardv1.VMSpec) (images []*blixardv1.ContainerImage) {
 // RunsImages reports whether a written spec has a container image or a pod.
 func RunsImages(spec *blixardv1.VMSpec) bool { return len(ImagesOf(spec)) > 0 }
 
-// flatten returns the mounts and interfaces of all members of a spec, which may be nil. The entries are not copies.
+// flatten returns the mounts and interfaces of all containers of a spec, which may be nil. The entries are not copies.
 func flatten(spec *blixardv1.VMSpec) *blixardv1.VMSpec {
 	all := &blixardv1.VMSpec{}
 	for _, container := range bootspec.Containers(spec) {

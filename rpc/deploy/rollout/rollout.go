@@ -72,11 +72,11 @@ type progress struct {
 	seen    *blixardv1.VM // the newest answer of any kind
 
 	submitted bool // the rollout has changed the VM
-	restarted bool // the rollout has ordered a restart
+	restarted bool // the rollout has requested a restart
 	reverted  bool // the recovery has rolled the VM back
 	isDone    bool // the VM has passed its checks, or is gone
 
-	requestedMs int64  // the time of the last order
+	requestedMs int64  // the time of the last request
 	runsMs      *int64 // the first sight of the hypervisor since then, or nil
 	upMs        *int64 // since when the start with the number upStart is up, or nil
 	upStart     uint32
@@ -340,7 +340,7 @@ func (r *Rollout) recordRequestInPod(t task, res Result) {
 	}
 }
 
-// runningForMs returns for how long the hypervisor is known to run. The first call after an order starts that time.
+// runningForMs returns for how long the hypervisor is known to run. The first call after a request starts that time.
 func (vm *progress) runningForMs(nowMs int64) int64 {
 	if vm.runsMs == nil {
 		vm.runsMs = &nowMs

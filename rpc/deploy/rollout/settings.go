@@ -24,8 +24,8 @@ func WithSettings(spec, settings *blixardv1.VMSpec) *blixardv1.VMSpec {
 	return bootspec.SpecOf(settings, bootspec.WithSpec(&blixardv1.Container{}, spec))
 }
 
-// mergeSettings returns the settings of a pod. The value of one member applies to all, and two values are refused.
-// Skipped members count too, so that a deploy of some services gives the same result as one of all.
+// mergeSettings returns the settings of a pod. The value of one service applies to all, and two values are refused.
+// Skipped services count too, so that a deploy of some services gives the same result as one of all.
 func (p *Plan) mergeSettings(pod *Group) (*blixardv1.VMSpec, error) {
 	var sources []*Service
 	for _, service := range pod.PodServices {
@@ -75,9 +75,9 @@ func (g *Group) outside(list []Dependency) []Dependency {
 	return reject(list, func(d Dependency) bool { return findGroup(g.PodServices, d.Service) != nil })
 }
 
-// conflictOf returns a setting for which two members of a pod have different values, or "". It changes a.
+// conflictOf returns a setting for which two services of a pod have different values, or "". It changes a.
 func conflictOf(a, b *blixardv1.VMSpec) string {
-	// These values give up data, so one member can't choose them for another.
+	// These values give up data, so one service can't choose them for another.
 	const noBackup = "off"
 	if (a.Backup == noBackup) != (b.Backup == noBackup) {
 		return "backup"

@@ -41,7 +41,7 @@ func findSharer(list []*sharer, name string) *sharer {
 	return find(list, func(s *sharer) bool { return s.Name == name })
 }
 
-// partition returns the sets of a project's services. The sets and their members are sorted by name.
+// partition returns the sets of a project's services. The sets and their services are sorted by name.
 func (p *Plan) partition() ([]*serviceSet, error) {
 	all := p.sharers()
 	joinByStorage(filter(all, func(s *sharer) bool { return s.isImage }))
@@ -204,7 +204,7 @@ func (p *Plan) joinPinnedPods(all []*sharer) {
 	}
 }
 
-// joinByOrder adds the services that start after one member of a pod and before another. A pod waits as a whole for
+// joinByOrder adds the services that start after one service of a pod and before another. A pod waits as a whole for
 // the services outside, so it would wait for itself.
 func joinByOrder(all []*sharer) {
 	for _, service := range all {
@@ -218,7 +218,7 @@ func joinByOrder(all []*sharer) {
 	}
 }
 
-// prerequisites returns the members of a set, and of all sets that it depends on directly or through others.
+// prerequisites returns the services of a set, and of all sets that it depends on directly or through others.
 func prerequisites(all []*sharer, set *serviceSet) []*sharer {
 	found := slices.Clone(set.services)
 	for i := 0; i < len(found); i++ {

@@ -12,7 +12,7 @@ import (
 	"github.com/blixard/blixard/sim/check/fit"
 )
 
-// domains has the refusals for the domains of one member of a VM.
+// domains has the refusals for the domains of one container of a VM.
 func (p *prediction) domains(vm *logv1.VM, spec *blixardv1.VMSpec, rule rule) {
 	for _, name := range vmspec.DomainNames(spec) {
 		blocks := func(container *logv1.VM) bool { return fit.BlocksDomain(container, spec, name) }

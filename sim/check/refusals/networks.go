@@ -102,7 +102,7 @@ func (p *prediction) floating(written string) {
 	p.must(text.FloatingNoHost, !anySubnet(all))
 }
 
-// subnetsWith returns the own addresses of a member, with their prefixes, whose subnets contain an address.
+// subnetsWith returns the own addresses of a container, with their prefixes, whose subnets contain an address.
 func subnetsWith(node *logv1.Node, address netip.Addr) (subnets []netip.Prefix) {
 	if node.Lost {
 		return nil

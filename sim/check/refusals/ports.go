@@ -65,7 +65,7 @@ func (r ports) sharesAddress(o ports) bool {
 	return a == b || (hasWildcard && a.Is4() == b.Is4())
 }
 
-// hasPublisher reports whether a member of a VM publishes matching ports. A VM that is stopped or being deleted publishes none.
+// hasPublisher reports whether a container of a VM publishes matching ports. A VM that is stopped or being deleted publishes none.
 func (p *prediction) hasPublisher(matches func(*logv1.VM, ports) bool) bool {
 	return p.anyVM(func(vm *logv1.VM) bool {
 		if vm.Deallocated || vm.Deleting {

@@ -35,7 +35,7 @@ func (p *prediction) populateVolume(op *logv1.PopulateVolumeOp) {
 	p.must(text.NotUnfilled, !p.anyVolume(isUnpopulated))
 }
 
-// mayHoldUnlocatedVolume reports whether a search has a file on a node, or waits for its report.
+// mayHoldUnlocatedVolume reports whether an unlocated volume has a file on a node, or waits for its report.
 func (p *prediction) mayHoldUnlocatedVolume(n *logv1.Node) bool {
 	isThere := func(file *logv1.FoundCopy) bool { return file.NodeId == n.Id }
 	return p.anyVolume(func(v *logv1.ClusterVolume) bool {

@@ -131,7 +131,7 @@ func (p *prediction) resolvedSpec(spec *blixardv1.VMSpec, old *logv1.VM) {
 	}
 }
 
-// resolvedImage has the refusals for the image of one member.
+// resolvedImage has the refusals for the image of one container.
 func (p *prediction) resolvedImage(spec *blixardv1.VMSpec, image *blixardv1.ContainerImage, old *logv1.VM, container string) {
 	keepsImage := record.Container(old, container).GetWrittenSpec().GetImage().GetReference() == image.Reference && !p.cmd.GetUpdateVm().GetResolveImage()
 	isImage := func(a *logv1.ArtifactRecord) bool { return a.Container != nil && hasName(a, image.Reference) }

@@ -19,7 +19,7 @@ const (
 	renewInterval = int64(5 * time.Second)
 )
 
-// worker is the worker of one daemon. Unlike the real one, it completes its task after the loss of its session.
+// worker is the worker of one daemon. Unlike the real one, it completes its task after the loss of its lock.
 type worker struct {
 	*System
 	daemon      *world.Daemon
@@ -135,7 +135,7 @@ func (k *worker) recordInventory(changes []*logv1.InventoryChange, then func()) 
 	k.record(&logv1.RecordBackupOp{Inventory: changes[0]}, func() { k.recordInventory(changes[1:], then) })
 }
 
-// record repeats an operation until it is applied, and then continues. The loss of the session ends the round instead.
+// record repeats an operation until it is applied, and then continues. The loss of the lock ends the round instead.
 func (k *worker) record(op *logv1.RecordBackupOp, then func()) {
 	cmd := &logv1.Command{IfSession: k.lockSession, Op: &logv1.Command_RecordBackup{RecordBackup: op}}
 	k.submit(cmd, func(resp *logv1.Response) {

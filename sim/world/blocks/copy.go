@@ -17,9 +17,9 @@ type Copy struct {
 	Ledger *Ledger
 	Label  *logv1.CopyLabel
 	Key    []byte
-	// Sectors is the ordered size. The file grows at the start of a session or a stream.
+	// Sectors is the desired size. The file grows at the start of a session or a stream.
 	Sectors int
-	// Desired is the newest order that the daemon has, or nil.
+	// Desired is the newest desired state that the daemon has, or nil.
 	Desired *logv1.DesiredReplication
 	// Session is the running writer, or nil.
 	Session *ReplicationSession
@@ -88,12 +88,12 @@ func (c *Copy) config() replica.Config {
 	return sized
 }
 
-// Fault returns the result of replica.Fault for the copy and its order.
+// Fault returns the result of replica.Fault for the copy and its desired state.
 func (c *Copy) Fault() (logv1.FileFault, error) {
 	return replica.Fault(c.Label, c.Desired, uint64(c.file.sectors*SectorBytes))
 }
 
-// Update passes an order. An older one than Order is ignored.
+// Update passes a desired state. An older one than Desired is ignored.
 func (c *Copy) Update(o *logv1.DesiredReplication) {
 	if c.Desired != nil && compareDesired(o, c.Desired) <= 0 {
 		return
@@ -109,7 +109,7 @@ func (c *Copy) Update(o *logv1.DesiredReplication) {
 	}
 }
 
-// compareDesired sorts the older order first.
+// compareDesired sorts the older desired state first.
 func compareDesired(a, b *logv1.DesiredReplication) int {
 	return cmp.Or(cmp.Compare(a.Generation, b.Generation), cmp.Compare(a.Version, b.Version))
 }
@@ -126,7 +126,7 @@ func (c *Copy) Report() *logv1.ReplicationReport {
 	return r
 }
 
-// StopDaemon ends the receiver, and a session without a guest. The order is lost.
+// StopDaemon ends the receiver, and a session without a guest. The desired state is lost.
 func (c *Copy) StopDaemon() {
 	c.receiver = nil
 	c.Desired = nil
@@ -177,7 +177,7 @@ func (c *Copy) accept(s *stream) bool {
 	return true
 }
 
-// expects reports whether the copy is a mirror whose order names the session and the epoch of a stream.
+// expects reports whether the copy is a mirror whose desired state names the session and the epoch of a stream.
 func (c *Copy) expects(s *stream) bool {
 	isMirror := c.Desired != nil && !c.Desired.Writer && c.Session == nil
 	if !isMirror {

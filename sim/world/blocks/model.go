@@ -270,7 +270,7 @@ func (h *host) goBack() {
 	}
 }
 
-// repeat sends the orders and the proposals again.
+// repeat sends the desired state and the proposals again.
 func (m *model) repeat() {
 	for _, h := range m.hosts {
 		h.sendDesired()
@@ -301,7 +301,7 @@ func (m *model) check() {
 	}
 }
 
-// couldBeRestored reports whether all members of a label exist, and none of them has written later.
+// couldBeRestored reports whether all in-sync copies of a label exist, and none of them has written later.
 func (m *model) couldBeRestored(label *logv1.CopyLabel) bool {
 	return label.Wrote != nil && !label.Partial && !slices.ContainsFunc(label.InSyncCopies, func(ref *logv1.CopyRef) bool {
 		h := m.hosts[ref.NodeId]

@@ -77,7 +77,7 @@ type ReplicationSession struct {
 	reads      []pendingRead         // all that have needed another copy; the index is the id
 }
 
-// StartSession ends the receiver, and starts a writer with Order. No session may run. onEnd is called once, and not from
+// StartSession ends the receiver, and starts a writer with Desired. No session may run. onEnd is called once, and not from
 // within a call of the writer.
 func (c *Copy) StartSession(guest Guest, onEnd func(error)) *ReplicationSession {
 	if c.Session != nil {

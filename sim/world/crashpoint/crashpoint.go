@@ -38,7 +38,7 @@ var (
 	Dispatch      = daemonPoint("Order") // an action is passed to the adapter
 	Reply         = daemonPoint("Reply")
 	Extend        = daemonPoint("Extend") // the lease pages are written
-	Volume        = daemonPoint("Keep")   // a volume is made, grown or removed
+	Volume        = daemonPoint("Keep")   // a volume is created, grown or removed
 	SnapshotSaved = daemonPoint("Saved")  // a snapshot is committed to disk
 	TemplateSaved = daemonPoint("Booted") // a template is saved
 

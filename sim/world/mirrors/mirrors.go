@@ -1,4 +1,4 @@
-// Package mirrors is the part of a simulated host that keeps the copies of replicated volumes. The package follows the orders
+// Package mirrors is the part of a simulated host that keeps the copies of replicated volumes. The package follows the desired state
 // as vmm/executor does, and runs the block servers of package blocks.
 //
 // The receiver of a mirror, and a session without a guest, end with the daemon. The session of a guest survives it,
@@ -175,7 +175,7 @@ func (k *keeper) CreateMirror(m *world.Machine, o *logv1.DesiredVolume) string {
 	return k.Update(m, o)
 }
 
-// Update passes an order to an existing copy on a simulated machine. It returns the reason for a failure, or "".
+// Update passes a desired state to an existing copy on a simulated machine. It returns the reason for a failure, or "".
 func (k *keeper) Update(m *world.Machine, o *logv1.DesiredVolume) string {
 	volume := m.Volumes[o.Uid]
 	f := k.find(m, o.Uid)
@@ -206,7 +206,7 @@ func (k *keeper) Update(m *world.Machine, o *logv1.DesiredVolume) string {
 	return ""
 }
 
-// Applied stops serving a simulated machine's copies that its complete list of orders omits. The fault
+// Applied stops serving a simulated machine's copies that its complete list of desired volumes omits. The fault
 // CopyGone may remove one of the others.
 func (k *keeper) Applied(m *world.Machine, desiredVolumes []*logv1.DesiredVolume) {
 	for _, f := range k.files[m] {

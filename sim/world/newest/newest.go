@@ -276,7 +276,7 @@ func (n *State) Load(view *cluster.State) (same bool) {
 	return same && hasSameCounts
 }
 
-// ClusterVersion returns the level of the cluster, or 0 if no state is known.
+// ClusterVersion returns the version of the cluster, or 0 if no state is known.
 func (n *State) ClusterVersion() uint32 { return n.Meta.GetSettings().GetClusterVersion() }
 
 // ForbidsRestart reports whether a policy leaves a VM stopped after an exit. good means the exit code 0.

@@ -5,7 +5,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// DesiredContainerOf returns the order for a container in a VM, an assignment or a snapshot, or nil.
+// DesiredContainerOf returns the desired state for a container in a VM, an assignment or a snapshot, or nil.
 func DesiredContainerOf(in interface {
 	GetDesiredContainers() []*logv1.DesiredContainer
 }, name string) *logv1.DesiredContainer {
@@ -17,7 +17,7 @@ func StatusOf(vm *logv1.VM, name string) *logv1.ContainerStatus {
 	return record.Named(vm.GetStatus().GetContainers(), name)
 }
 
-// IsFinished reports whether the newest run of a container is recorded as finished. The order may be nil.
+// IsFinished reports whether the newest run of a container is recorded as finished. The desired state may be nil.
 func IsFinished(desired *logv1.DesiredContainer) bool {
 	return desired != nil && desired.FinishedRun == desired.RunGeneration
 }

@@ -56,7 +56,7 @@ func guestOf(s *blixardv1.VMSpec) *blixardv1.VMSpec {
 	return guest
 }
 
-// clearLiveFields clears the fields of a member that may differ from those of a snapshot.
+// clearLiveFields clears the fields of a container that may differ from those of a snapshot.
 func clearLiveFields(guest *blixardv1.VMSpec) {
 	guest.Service = ""
 	guest.Domains = nil

@@ -8,7 +8,7 @@ import (
 	"github.com/blixard/blixard/vmm/bootspec"
 )
 
-// IsStarted reports whether a VM has a host that is ordered to run it.
+// IsStarted reports whether a VM has a host that should run it.
 func IsStarted(vm *logv1.VM) bool {
 	shouldRun := vm.Run && vm.FinishedRun != vm.RunGeneration
 	return shouldRun && vm.Placement != nil && !vm.Placement.Held

@@ -69,7 +69,7 @@ func (d *Driver) PrepareRestore(_ context.Context, b driver.Boot, dir string) (d
 		memoryPath = jail.mountReadOnly(memoryPath, filepath.Join("snapshot", memoryFile))
 	}
 
-	// The session sends this request later: see LoadSnapshot.
+	// The monitor sends this request later: see LoadSnapshot.
 	request := loadRequest{
 		State:        statePath,
 		Memory:       memoryBackend{Type: "File", Path: memoryPath},

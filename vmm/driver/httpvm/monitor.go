@@ -56,7 +56,7 @@ type Poller interface {
 	Poll(context.Context)
 }
 
-// Monitor monitors a hypervisor with an HTTP API. The API has no events, so the session polls:
+// Monitor watches a hypervisor with an HTTP API. The API has no events, so the monitor polls:
 // quickly until the guest runs, then slowly.
 type Monitor struct {
 	name   string // the hypervisor's name in messages
@@ -92,7 +92,7 @@ const (
 	startPoll = 20 * time.Millisecond // for a request that waits for the hypervisor to start
 )
 
-// Open returns a session for the hypervisor with a name, and starts to poll it.
+// Open returns a monitor for the hypervisor with a name, and starts to poll it.
 func Open(name string, dir driver.Dir, api API, onState func(driver.State)) *Monitor {
 	ctx, cancel := context.WithCancel(context.Background())
 	mon := &Monitor{name: name, dir: dir, api: api, cancel: cancel, done: make(chan struct{})}

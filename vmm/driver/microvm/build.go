@@ -102,7 +102,7 @@ func (d *Driver) readPins(ctx context.Context, a *logv1.Assignment) (nixflake.Pi
 	return pins, nil
 }
 
-// buildRunner carries out an order, and checks that this host may start the runner. The runner is returned even
+// buildRunner carries out a request, and checks that this host may start the runner. The runner is returned even
 // if the check fails.
 func (d *Driver) buildRunner(ctx context.Context, request nix.Request) (*logv1.Runner, error) {
 	runner, err := d.Builder.Build(ctx, request)

@@ -23,7 +23,7 @@ import (
 	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
-// Driver runs microvm.nix runners. A Driver that only opens sessions needs no field except Log.
+// Driver runs microvm.nix runners. A Driver that only opens monitor connections needs no field except Log.
 type Driver struct {
 	Log       *slog.Logger
 	ClusterID string

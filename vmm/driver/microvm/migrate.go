@@ -80,8 +80,8 @@ func runnerShape(runner string, kvm bool) string {
 	return fmt.Sprintf("runner=%s\ntsc=%d", runner, khz)
 }
 
-// qmpMonitor is the session of a Nix VM with a second QMP socket. The session embeds interfaces rather
-// than the QEMU session, because such a VM has no balloon.
+// qmpMonitor is the monitor connection of a Nix VM with a second QMP socket. The monitor embeds interfaces rather
+// than the QEMU monitor, because such a VM has no balloon.
 type qmpMonitor struct {
 	migrate.Migrator
 	migrate.Target
@@ -123,7 +123,7 @@ func (mon *qmpMonitor) RequestStop(ctx context.Context, vmShim *shimclient.Shim)
 		return err
 	}
 
-	// The runner asks only once, which a booting guest ignores. QEMU's session repeats the power button.
+	// The runner asks only once, which a booting guest ignores. QEMU's monitor repeats the power button.
 	_ = mon.qemu.RequestStop(ctx, vmShim) // QEMU may have ended already
 	return nil
 }

@@ -105,7 +105,7 @@ func environment(b driver.Boot) []string {
 	return env
 }
 
-// OpenMonitor reports once whether the plain process is paused or running, and returns a session that controls it.
+// OpenMonitor reports once whether the plain process is paused or running, and returns a monitor that controls it.
 func (Driver) OpenMonitor(dir driver.Dir, onState func(driver.State)) driver.Monitor {
 	tree, err := driver.ReadProcessTree(dir.Run)
 	if err == nil && tree.IsStopped() {

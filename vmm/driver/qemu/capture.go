@@ -17,13 +17,13 @@ import (
 	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
-// scratchFile is in Session.scratchDir until QEMU has opened it.
+// scratchFile is in Monitor.scratchDir until QEMU has opened it.
 const scratchFile = ".blixard-backup.tmp"
 
 // captureTimeout limits each step of a capture. QEMU flushes the disks in two of them.
 const captureTimeout = time.Minute
 
-// captureSlot has the only capture of a session. The lock is held during each change of QEMU's block nodes.
+// captureSlot has the only capture of a monitor. The lock is held during each change of QEMU's block nodes.
 type captureSlot struct {
 	sync.Mutex
 	active *capture
@@ -64,7 +64,7 @@ func (mon *Monitor) PrepareCapture(ctx context.Context, disks []driver.CaptureDi
 	return prepared, nil
 }
 
-// checkCanCapture returns an error unless a capture may begin. The caller holds the lock of s.captures.
+// checkCanCapture returns an error unless a capture may begin. The caller holds the lock of mon.captures.
 func (mon *Monitor) checkCanCapture(ctx context.Context, c *qmp.Client) error {
 	sending := mon.isSending()
 	status, err := c.Status(ctx)
@@ -83,7 +83,7 @@ func (mon *Monitor) checkCanCapture(ctx context.Context, c *qmp.Client) error {
 	return nil
 }
 
-// withCaptures calls do with the lock of s.captures, and with the QMP connection.
+// withCaptures calls do with the lock of mon.captures, and with the QMP connection.
 func (mon *Monitor) withCaptures(ctx context.Context, do func(context.Context, *qmp.Client) error) error {
 	mon.captures.Lock()
 	defer mon.captures.Unlock()
@@ -237,7 +237,7 @@ func (p *capture) Close() {
 	_ = s.withCaptures(context.Background(), s.removeCapture) // removeOrphanedCapture tries again
 }
 
-// removeCapture removes the nodes of a capture that has ended. The caller holds the lock of s.captures.
+// removeCapture removes the nodes of a capture that has ended. The caller holds the lock of mon.captures.
 func (mon *Monitor) removeCapture(ctx context.Context, c *qmp.Client) error {
 	if mon.captures.active != nil || mon.captures.clean {
 		return nil

@@ -7,7 +7,7 @@ import (
 	"github.com/blixard/blixard/vmm/driver/qmp"
 )
 
-// DialControl connects to a QMP socket, for requests outside of a Session.
+// DialControl connects to a QMP socket, for requests outside of a Monitor.
 func DialControl(ctx context.Context, socket string) (driver.Control, error) {
 	c, err := qmp.Dial(ctx, socket, nil)
 	if err != nil {

@@ -1,11 +1,11 @@
 // Package qemu boots images with QEMU, on the machine types microvm and q35.
 //
-// The whole VM is configured on the command line. A [Session] keeps one QMP connection, reconnects when
-// it breaks, and learns of changes through events. The session supports everything optional: balloons,
-// snapshots and live migration. The session also acts on its own in three cases:
+// The whole VM is configured on the command line. A [Monitor] keeps one QMP connection, reconnects when
+// it breaks, and learns of changes through events. The monitor supports everything optional: balloons,
+// snapshots and live migration. The monitor also acts on its own in three cases:
 //   - While the guest boots, it repeats a press of the power button (button.go).
-//   - The session pauses a guest while the host's disk is full, and resumes it afterwards (space.go).
-//   - The session resets an emulated guest that hangs without a timer (timer.go).
+//   - The monitor pauses a guest while the host's disk is full, and resumes it afterwards (space.go).
+//   - The monitor resets an emulated guest that hangs without a timer (timer.go).
 //
 // Package microvm uses [Attach] and the functions in device.go for the QEMU of a Nix runner.
 package qemu

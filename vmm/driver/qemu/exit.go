@@ -69,7 +69,7 @@ func qemuFailure(e shim.Exit, ready bool, logTail string) *vmm.Exit {
 	return nil
 }
 
-// guestExit returns how the guest has ended, given QEMU's exit code. The caller holds s.mu.
+// guestExit returns how the guest has ended, given QEMU's exit code. The caller holds mon.mu.
 func (mon *Monitor) guestExit(code int) *vmm.Exit {
 	console := mon.dir.ConsoleTail()
 	hasReset := mon.shutdown.Reason == qmp.ReasonGuestReset

@@ -17,7 +17,7 @@ import (
 //   - on the source, after the handover;
 //   - on the target, before TakeOver.
 //
-// resumeIfAllowed rejects the first two. The runner rejects the third.
+// resumeIfAllowed rejects the first two. The executor rejects the third.
 
 var errMigrating = errors.New("the VM is migrating to another host, and must not run here")
 
@@ -44,7 +44,7 @@ func (mon *Monitor) resumeIfAllowed(ctx context.Context, c *qmp.Client) error {
 	return control{c}.Resume(ctx)
 }
 
-// cancelOrphanedMigration cancels a migration that this session is not driving, such as one from an
+// cancelOrphanedMigration cancels a migration that this monitor is not driving, such as one from an
 // earlier daemon. Such a migration has no relay, and may have left the guest paused in
 // pre-switchover.
 func (mon *Monitor) cancelOrphanedMigration(ctx context.Context, c *qmp.Client) error {
@@ -150,7 +150,7 @@ func (mon *Monitor) queryMigration(ctx context.Context) (qmp.Migration, error) {
 	return askQMP(ctx, mon, (*qmp.Client).Migration)
 }
 
-// ForbidResume makes the session refuse to resume QEMU's guest, because the guest may have moved to another host.
+// ForbidResume makes the monitor refuse to resume QEMU's guest, because the guest may have moved to another host.
 func (mon *Monitor) ForbidResume() { mon.setOffered(true) }
 
 func (mon *Monitor) setOffered(offered bool) {
@@ -184,7 +184,7 @@ func (mon *Monitor) QueryVersion(ctx context.Context) (string, error) {
 	return askQMP(ctx, mon, (*qmp.Client).Version)
 }
 
-// RefreshState makes the session ask QEMU for the guest's state soon.
+// RefreshState makes the monitor ask QEMU for the guest's state soon.
 func (mon *Monitor) RefreshState() { trySignal(mon.stateChanged) }
 
 // ExportDisk makes the target QEMU of a migration serve a drive, so that the source can write to it.

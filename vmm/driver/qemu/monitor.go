@@ -42,7 +42,7 @@ type Monitor struct {
 	panicked       bool
 	kvmFailed      bool // KVM could not continue the guest
 	diskFull       bool // QEMU paused the guest: the host's disk had no space for a write
-	pauseRequested bool // Pause was ordered, so free space doesn't resume the guest
+	pauseRequested bool // Pause was requested, so free space doesn't resume the guest
 	stopping       bool // the guest was asked to shut down
 	// shortage is why guardSpace has paused the guest; nil once the guest runs again.
 	shortage *logv1.DiskShortage
@@ -62,7 +62,7 @@ func Attach(dir driver.Dir, log *slog.Logger, onState func(driver.State)) *Monit
 	return openMonitor(&Monitor{dir: dir, log: log, relativeSockets: true, onState: onState})
 }
 
-// openMonitor completes s, and connects in the background.
+// openMonitor completes mon, and connects in the background.
 func openMonitor(mon *Monitor) *Monitor {
 	ctx, cancel := context.WithCancel(context.Background())
 	mon.cancel = cancel
@@ -77,7 +77,7 @@ func openMonitor(mon *Monitor) *Monitor {
 // qmpTimeout limits one QMP command.
 const qmpTimeout = 3 * time.Second
 
-// monitorTick is the interval of a session's periodic checks, such as whether a guest can resume
+// monitorTick is the interval of a monitor's periodic checks, such as whether a guest can resume
 // after a full disk.
 var monitorTick = 5 * time.Second
 
@@ -134,7 +134,7 @@ func (mon *Monitor) serveConn(ctx context.Context, c *qmp.Client) {
 	mon.watchGuest(ctx, c)
 }
 
-// statePoll is the interval at which a session queries the state until QEMU has a guest.
+// statePoll is the interval at which a monitor queries the state until QEMU has a guest.
 const statePoll = 50 * time.Millisecond
 
 // watchGuest reports the guest's state, repeats the power button, and runs the periodic checks. The method returns
@@ -296,7 +296,7 @@ func (mon *Monitor) DiskCounters(ctx context.Context) (read, written uint64, err
 	return read, written, nil
 }
 
-// Pause stops the guest's vCPUs through QMP, and records that the pause was ordered.
+// Pause stops the guest's vCPUs through QMP, and records that the pause was requested.
 func (mon *Monitor) Pause(ctx context.Context) error {
 	mon.setPauseRequested(true)
 	return mon.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error { return control{c}.Pause(ctx) })

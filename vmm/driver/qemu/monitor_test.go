@@ -75,7 +75,7 @@ func TestGuestResumesAfterFullDisk(t *testing.T) {
 				answer = "[]"
 			}
 			fmt.Fprintf(c, `{"return":%s,"id":%d}`+"\n", answer, id)
-			if asked == 2 && status == "running" { // the session has seen the guest run
+			if asked == 2 && status == "running" { // the monitor has seen the guest run
 				status = "io-error"
 				for _, full := range []bool{true, true, true, false} { // each pending write fails
 					fmt.Fprintf(c, `{"event":"BLOCK_IO_ERROR","data":{"device":"d0","nospace":%t,"action":%q}}`+"\n", full, map[bool]string{true: "stop", false: "report"}[full])
@@ -148,7 +148,7 @@ func TestKVMInternalErrorEndsQEMU(t *testing.T) {
 				close(quit)
 				return
 			}
-			if asked == 2 && status == "running" { // the session has seen the guest run
+			if asked == 2 && status == "running" { // the monitor has seen the guest run
 				status = "internal-error"
 				fmt.Fprintln(c, `{"event":"STOP"}`)
 			}

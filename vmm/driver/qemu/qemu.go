@@ -92,7 +92,7 @@ func drivesToCopy(b driver.Boot) []string {
 	return drives
 }
 
-// OpenMonitor starts to watch and control a running QEMU through QMP. The result is a *Session.
+// OpenMonitor starts to watch and control a running QEMU through QMP. The result is a *Monitor.
 func (d *Driver) OpenMonitor(dir driver.Dir, onState func(driver.State)) driver.Monitor {
 	return openMonitor(&Monitor{dir: dir, log: d.log, kvm: d.machine.KVM, onState: onState})
 }

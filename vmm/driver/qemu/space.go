@@ -20,7 +20,7 @@ import (
 // sparseFile in Dir.Run lists the paths of the writable layer and the writable volumes, separated by zero bytes.
 const sparseFile = "sparse"
 
-// listSparseDisks writes sparseFile, so that the session of a later daemon finds the disks too.
+// listSparseDisks writes sparseFile, so that the monitor of a later daemon finds the disks too.
 func listSparseDisks(b driver.Boot) error {
 	var paths []string
 	for _, disk := range b.Disks {
@@ -103,7 +103,7 @@ func (mon *Monitor) isPausedByGuard() bool {
 	return mon.shortage != nil
 }
 
-// handleIOError records it if QEMU has paused the guest because the host's disk is full. The caller holds s.mu.
+// handleIOError records it if QEMU has paused the guest because the host's disk is full. The caller holds mon.mu.
 func (mon *Monitor) handleIOError(event qmp.Event) {
 	var ioError struct {
 		NoSpace bool   `json:"nospace"`
@@ -125,7 +125,7 @@ func (mon *Monitor) handleIOError(event qmp.Event) {
 	mon.log.Warn("a VM is paused, because the host's disk is full; it resumes when there is free space", "dir", mon.dir.State)
 }
 
-// noteDiskFull records that the guest is paused for lack of space, and returns the state to report. An ordered
+// noteDiskFull records that the guest is paused for lack of space, and returns the state to report. A requested
 // pause takes precedence, because free space does not end it.
 func (mon *Monitor) noteDiskFull() driver.State {
 	mon.mu.Lock()
@@ -159,7 +159,7 @@ func (mon *Monitor) resumeIfSpace(ctx context.Context, c *qmp.Client) {
 // its next writes would pause it again at once, and each time is an event.
 const enoughSpace = 16 << 20
 
-// hasSpace reports whether the host's disk has enough space for the guest to continue. The caller holds s.mu.
+// hasSpace reports whether the host's disk has enough space for the guest to continue. The caller holds mon.mu.
 func (mon *Monitor) hasSpace() bool {
 	if mon.shortage != nil {
 		return storage.MeasureShortage(mon.dir.State, mon.shortage) == nil

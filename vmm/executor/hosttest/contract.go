@@ -12,14 +12,14 @@ import (
 )
 
 // Contract watches one host from its first start on. Call its methods from one goroutine at a time, in
-// the order of the orders and observations.
+// the order of the actions and observations.
 type Contract struct {
 	daemonRun    int
 	hasInventory bool                   // since the daemon started
 	actions      map[uint64]vmm.Action  // unanswered, by action id
 	lanes        map[string][]uint64    // ids of the actions that must be answered in order, by VM
-	keepLists    []*vmm.KeepList        // ordered since the daemon started
-	volumeLists  map[uint64]bool        // revisions of the Keep actions since the daemon started
+	keepLists    []*vmm.KeepList        // issued since the daemon started
+	volumeLists  map[uint64]bool        // revisions of the ReconcileVolumes actions since the daemon started
 	volumes      *logv1.VolumeInventory // the newest of this daemon
 	vms          map[string]*history
 	violations   []string
@@ -31,7 +31,7 @@ type history struct {
 	reportedInRun int // daemonRun at the last report
 	// lastEnded is the newest instance that has ended.
 	lastEnded shim.Instance
-	// started holds the instances that were ordered to run. The value is true for Receive.
+	// started holds the instances that were asked to run. The value is true for Receive.
 	started map[shim.Instance]bool
 	// takenOver is the instance of the last TakeOver action.
 	takenOver shim.Instance
@@ -50,7 +50,7 @@ func (c *Contract) Begins() {
 	c.actions = map[uint64]vmm.Action{}
 	c.lanes = map[string][]uint64{}
 	c.keepLists = nil
-	c.volumeLists = map[uint64]bool{0: true} // the revision before the first Keep
+	c.volumeLists = map[uint64]bool{0: true} // the revision before the first ReconcileVolumes
 	c.volumes = nil
 
 	if c.vms == nil {
@@ -67,7 +67,7 @@ func (c *Contract) historyOf(uid string) *history {
 	return h
 }
 
-// Issued records an action. Call it before the runner gets the action.
+// Issued records an action. Call it before the executor gets the action.
 func (c *Contract) Issued(a vmm.Action) {
 	// These actions concern the whole host, and have no Done.
 	switch a.Verb {

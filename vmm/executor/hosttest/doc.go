@@ -1,22 +1,22 @@
-// Package hosttest monitors the contract of a runner. A [Contract] compares the actions sent
-// to a host's runner with the runner's observations, and reports violations. The simulator uses it
-// at every event, and the real runner in each test, so both follow the same rules.
+// Package hosttest monitors the contract of an executor. A [Contract] compares the actions sent
+// to a host's executor with the executor's observations, and reports violations. The simulator uses it
+// at every event, and the real executor in each test, so both follow the same rules.
 //
 // # Model
 //
-//	Node ── Do(vmm.Action) ──► runner
+//	Node ── Do(vmm.Action) ──► executor
 //	  ▲                          │
 //	  └───── vmm.Observed ◄──────┘      one Contract sees both, across daemon restarts
 //
 // A Contract tracks the unanswered actions of the current daemon, and the last report about each VM.
 //
-// # Guarantees of the runner
+// # Guarantees of the executor
 //
 //   - After each daemon start, the inventory comes first, and only once.
 //   - Every Done answers one action of this daemon, once, and names the same VM.
 //   - The actions for one VM are answered in order, except Build, Probe and Abandon.
 //   - Only a Build returns a runner, only a Snapshot an image, and only a Probe "unknown".
-//   - An alive instance was ordered to start here, or was found by an inventory.
+//   - An alive instance was asked to start here, or was found by an inventory.
 //   - Once an instance is down or killed, only a higher (generation, index, attempt) can be alive.
 //   - A down or absent instance is not ready, paused or migrating.
 //   - Only a down instance has an exit. The exit never changes, but a daemon restart may lose it.
@@ -25,8 +25,8 @@
 //   - A handed-over instance stays handed over, and is not ready.
 //   - A removed VM is absent until the next build, start or offline move.
 //   - A Start succeeds only after each of its volumes was reported as present and complete.
-//   - A list of volumes has the revision of a Keep, which never falls. An absent volume has an error.
-//   - Kept names an ordered keep list, and Missing is a subset of that list.
+//   - A list of volumes has the revision of a ReconcileVolumes, which never falls. An absent volume has an error.
+//   - Kept names a requested keep list, and Missing is a subset of that list.
 //
 // # Not guaranteed
 //

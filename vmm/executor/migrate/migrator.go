@@ -2,7 +2,7 @@ package migrate
 
 import "context"
 
-// Migrator is a driver's session whose guest can be the source of a live migration.
+// Migrator is a driver's monitor whose guest can be the source of a live migration.
 type Migrator interface {
 	// QueryVersion returns the version of the running hypervisor.
 	QueryVersion(context.Context) (string, error)
@@ -39,13 +39,13 @@ type DriveLister interface {
 	WritableDrives(context.Context) ([]string, error)
 }
 
-// Target is a driver's session whose hypervisor can receive a guest.
+// Target is a driver's monitor whose hypervisor can receive a guest.
 type Target interface {
 	// QueryVersion returns the version of the running hypervisor.
 	QueryVersion(context.Context) (string, error)
 	// ExportDisk lets the source write to a drive, before the guest runs.
 	ExportDisk(ctx context.Context, drive string) error
-	// RefreshState makes the session query the guest's state soon.
+	// RefreshState makes the monitor query the guest's state soon.
 	RefreshState()
 	// ResumeIncoming runs a guest that has arrived.
 	ResumeIncoming(context.Context) error

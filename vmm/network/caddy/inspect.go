@@ -34,7 +34,7 @@ type Guest struct {
 	ReadLog func() []byte
 }
 
-// Inspector visits the ingress of a host. A visit also makes Caddy order or renew the certificate of a site that has no
+// Inspector probes the ingress of a host. A probe also makes Caddy order or renew the certificate of a site that has no
 // other visitors. The zero value is ready, and safe for concurrent use.
 type Inspector struct {
 	mu      sync.Mutex
@@ -53,7 +53,7 @@ type probe struct {
 	requestErr  error
 }
 
-// Inspect returns the statuses of domains within 10 s, except those that it could not visit. It returns an error if the
+// Inspect returns the statuses of domains within 10 s, except those that it could not probe. It returns an error if the
 // guest accepts no connection. With cached, it sends no HTTP request, and results may be an hour old.
 func (in *Inspector) Inspect(ctx context.Context, guest Guest, names []string, cached bool) (map[string]*blixardv1.DomainStatus, error) {
 	if len(names) == 0 && !cached {
@@ -66,7 +66,7 @@ func (in *Inspector) Inspect(ctx context.Context, guest Guest, names []string, c
 		statuses, due = in.recall(names, guest.orderReader())
 	}
 
-	// The log is read after the visits, because they may cause orders.
+	// The log is read after the probes, because they may cause orders.
 	readOrders := guest.orderReader()
 	var dialErr error
 	for i, v := range guest.probeAll(ctx, due, !cached) {

@@ -123,7 +123,7 @@ func recordHeader(owner string, kind uint16) dns.RR_Header {
 	return dns.RR_Header{Name: owner, Rrtype: kind, Class: dns.ClassINET, Ttl: ttl}
 }
 
-// nicsNamed returns the members that a label stands for. Each preference applies unless it would leave none:
+// nicsNamed returns the NICs that a label stands for. Each preference applies unless it would leave none:
 //   - An attached interface precedes a detached one.
 //   - In a pod, the name of one of its containers precedes all others.
 //   - The name of a VM, a container or a service precedes an alias.
@@ -179,7 +179,7 @@ func (z zone) mistrusts(network, label string) bool {
 	})
 }
 
-// finds reports whether a label is a name or an alias of a member, for the client.
+// finds reports whether a label is a name or an alias of a NIC, for the client.
 func (z zone) finds(m netplan.NIC, label string) bool {
 	isLabel := func(name string) bool { return strings.EqualFold(name, label) }
 	return slices.ContainsFunc(z.namesOf(m.VM), isLabel) || slices.ContainsFunc(m.Interface.Aliases, isLabel)

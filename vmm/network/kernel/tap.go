@@ -19,7 +19,7 @@ import (
 	"github.com/blixard/blixard/vmm/network/router"
 )
 
-// tap is an attachment of a VM. The runner creates and deletes the interface.
+// tap is an attachment of a VM. The executor creates and deletes the interface.
 type tap struct {
 	// guest is the zero value unless the state has the VM on this host. The target of a live move has the tap earlier.
 	guest netplan.Guest
@@ -39,7 +39,7 @@ func (t *tap) stopServing() {
 func addressesOf(g netplan.Guest) []netip.Addr { return []netip.Addr{g.Address, g.Address6} }
 
 func macOf(g netplan.Guest) net.HardwareAddr {
-	mac, _ := net.ParseMAC(g.MAC) // the runner has checked that of the attachment
+	mac, _ := net.ParseMAC(g.MAC) // the executor has checked that of the attachment
 	return mac
 }
 

@@ -14,7 +14,7 @@ type NIC struct {
 	Interface *logv1.EndpointInterface
 }
 
-// AddressesFor returns the IPv4 and the IPv6 address for one of the member's names. A replica has its own addresses
+// AddressesFor returns the IPv4 and the IPv6 address for one of the NIC's names. A replica has its own addresses
 // only under a name that is neither that of its service nor an alias.
 func (m NIC) AddressesFor(label string) [2]string {
 	iface := m.Interface
@@ -45,7 +45,7 @@ func (t *Table) InterfacesOf(uid string) (list []NIC) {
 	return list
 }
 
-// Publishes reports whether a published port leads to a port at an address of the member.
+// Publishes reports whether a published port leads to a port at an address of the NIC.
 func (m NIC) Publishes(protocol Protocol, at netip.AddrPort) bool {
 	return slices.ContainsFunc(forwardsOf(m), func(f Forward) bool {
 		inGuest := Ports{Protocol: f.Protocol, First: f.To.Port(), Last: f.Target(f.Last).Port()}
@@ -53,7 +53,7 @@ func (m NIC) Publishes(protocol Protocol, at netip.AddrPort) bool {
 	})
 }
 
-// RelayableForwards returns the member's published ports whose IPv6 clients may reach it by IPv4. The guest then sees
+// RelayableForwards returns the NIC's published ports whose IPv6 clients may reach it by IPv4. The guest then sees
 // the address of its host, which a port in host mode rules out.
 func (m NIC) RelayableForwards() []Forward {
 	return slices.DeleteFunc(forwardsOf(m), func(f Forward) bool { return f.Listen.Is4() || f.HostMode })
@@ -66,7 +66,7 @@ func (t *Table) NICsNamed(network, label string) []NIC { return t.byName[name{ne
 // name is the name or an alias of a VM in one network.
 type name struct{ network, label string }
 
-// index finds members by a key. Two of them have one address only in the middle of an Apply.
+// index finds NICs by a key. Two of them have one address only in the middle of an Apply.
 type index[K comparable] map[K][]NIC
 
 func (t *Table) indexNIC(m NIC, d direction) {
@@ -84,7 +84,7 @@ func (t *Table) indexNIC(m NIC, d direction) {
 	}
 }
 
-// update adds or removes a member. The list of the key is replaced, so a caller's earlier list does not change.
+// update adds or removes a NIC. The list of the key is replaced, so a caller's earlier list does not change.
 func (x index[K]) update(key K, m NIC, d direction) {
 	list := slices.Clone(x[key])
 	list = slices.DeleteFunc(list, func(other NIC) bool { return other == m })

@@ -265,7 +265,7 @@ func (t *Table) preferOwnGuests(winners []netip.AddrPort) []netip.AddrPort {
 	return own
 }
 
-// holdContests enters the members of one service at all their fronts. The replicas are not yet marked as chosen.
+// holdContests enters the NICs of one service at all their fronts. The replicas are not yet marked as chosen.
 func (t *Table) holdContests(nics []NIC) (all contests, replicas []Replica) {
 	all.byFront = map[Front]*contest{}
 	hasSeveral := slices.ContainsFunc(nics, func(m NIC) bool { return m.VM != nics[0].VM })

@@ -14,19 +14,19 @@ import (
 // Listeners has the ports at which a guest listens. The value is set if IPv6 clients reach the program.
 type Listeners map[netplan.Protocol]map[uint16]bool
 
-// PublisherState is what a host has found out about the published ports of a member.
+// PublisherState is what a host has found out about the published ports of a container.
 type PublisherState int
 
 const (
 	// NoAnswer means that the guest's agent has not answered yet. A guest may have none.
 	NoAnswer PublisherState = iota + 1
-	// NoListener means that the member has listened at none of the ports yet.
+	// NoListener means that the container has listened at none of the ports yet.
 	NoListener
 	// HasListener means that it has listened at one or more.
 	HasListener
 )
 
-// Publishers returns the members of a VM that may need the relay, by the name of the container or "".
+// Publishers returns the containers of a VM that may need the relay, by name or "".
 func (c *Client) Publishers(uid string) map[string]PublisherState {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -51,7 +51,7 @@ func (s State) attachmentOf(nic netplan.NIC) Attachment {
 	return s.Attachments[strings.ToLower(nic.Interface.Mac)]
 }
 
-// SetListeners passes the present listeners of a member, and returns when the router has applied them. A router that is
+// SetListeners passes the present listeners of a container, and returns when the router has applied them. A router that is
 // down gets them later.
 func (c *Client) SetListeners(uid, container string, present Listeners) error {
 	c.mu.Lock()

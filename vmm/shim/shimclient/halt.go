@@ -20,7 +20,7 @@ const haltTimeout = 5 * time.Second
 func Halt(dir string) error {
 	// Without start.json, a late shim starts nothing. A shim removes the old shim.json before it reads start.json, so
 	// from here on, a shim.json that is missing or old means one of two things: the shim has not published its
-	// process yet, or it will find no order.
+	// process yet, or it will find no request.
 	err := os.Remove(filepath.Join(dir, vmdir.StartFile))
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
 		return fmt.Errorf("withdraw the order to start: %w", err)

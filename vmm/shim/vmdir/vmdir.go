@@ -1,7 +1,7 @@
 // Package vmdir is the run directory of a VM, which its shim and the daemon share:
 //
 //	lock        held while anything of the VM lives; its content means nothing
-//	start.json  the order to start, by the daemon        (shim.Start)
+//	start.json  the request to start, by the daemon        (shim.Start)
 //	shim.json   who runs, by the shim, at start          (shim.State)
 //	shim.sock   where the shim listens, mode 0600
 //	shim.log    what the shim itself had to say

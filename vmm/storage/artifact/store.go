@@ -146,7 +146,7 @@ func (s *Store) writeVerified(ctx context.Context, r io.Reader, path, digest str
 }
 
 // commitIfMissing gives a verified file its name, unless a concurrent Put was faster. That file must stay, because
-// the runner may have let a VM read it, and its hypervisor could not open a replacement.
+// the executor may have let a VM read it, and its hypervisor could not open a replacement.
 func (s *Store) commitIfMissing(file *durable.File, digest string, size uint64) error {
 	// The slow part of Commit comes first, so that a large artifact does not delay the others.
 	if err := file.Sync(); err != nil {

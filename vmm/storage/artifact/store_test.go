@@ -272,7 +272,7 @@ func TestPutLeavesReserveFree(t *testing.T) {
 	}
 }
 
-// A push and a fetch of one artifact can overlap. The runner may have given the first file to a VM's group by then.
+// A push and a fetch of one artifact can overlap. The executor may have given the first file to a VM's group by then.
 func TestOverlappingPutKeepsTheFirstFile(t *testing.T) {
 	s := open(t, t.TempDir())
 	content := []byte("initrd")

@@ -11,6 +11,6 @@
 //	QEMU              the same, in QEMU                            from a dirty bitmap
 //	any other         a reflink while the guest is paused          unknown
 //
-// Without reflinks, that pause lasts for a local copy, and the moment has the remedy. So the runner gives such a file a block
+// Without reflinks, that pause lasts for a local copy, and the moment has the remedy. So the executor gives such a file a block
 // server at the start of its VM, if it can. A directory is copied beforehand, and its changed files again during a pause.
 package backup

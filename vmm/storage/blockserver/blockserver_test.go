@@ -467,7 +467,7 @@ func FuzzStream(f *testing.F) {
 	f.Add(seed.Bytes())
 	f.Fuzz(func(t *testing.T, data []byte) {
 		if label, err := readWelcome(bytes.NewReader(data)); err == nil && len(label.InSyncCopies) > replica.MaxCopies {
-			t.Fatalf("the label has %d members", len(label.InSyncCopies))
+			t.Fatalf("the label has %d in-sync copies", len(label.InSyncCopies))
 		}
 		if ack, err := readAck(bytes.NewReader(data)); err == nil && len(ack.Data) > replica.MaxFetch {
 			t.Fatalf("an answer has %d bytes", len(ack.Data))

@@ -28,7 +28,7 @@ type command struct {
 	Begin bool `json:"begin,omitempty"`
 	// Key is the private key of a mirror, with Begin.
 	Key []byte `json:"key,omitempty"`
-	// Desired replaces the previous order. MaxSize is the size of the volume in it, in bytes.
+	// Desired replaces the previous desired state. MaxSize is the size of the volume in it, in bytes.
 	Desired *logv1.DesiredReplication `json:"order,omitempty"`
 	MaxSize uint64                    `json:"maxSize,omitempty"`
 	// Stream passes a connection to a receiver.
@@ -49,7 +49,7 @@ type status struct {
 	Change   *logv1.InSyncChange   `json:"change,omitempty"`
 	Progress []*logv1.CopyProgress `json:"progress,omitempty"`
 	Healed   []*logv1.CopyRef      `json:"healed,omitempty"`
-	// Labels counts the stored labels that were news.
+	// Labels counts the stored labels that had a change for the cluster.
 	Labels uint64 `json:"labels,omitempty"`
 	// Error is why a session has ended, or why a receiver can't write its copy.
 	Error      string `json:"error,omitempty"`

@@ -2,7 +2,7 @@
 //
 //	QEMU ── NBD ──► session ══ TLS, through the port of the other node ══► receiver
 //	                   ▲                                                      ▲
-//	              Supervisor ◄───────── orders and proposals ──────────► Supervisor
+//	              Supervisor ◄────── desired state and proposals ──────► Supervisor
 //
 // Other hypervisors get a file instead of NBD: see package fusedisk. A session also keeps the content of one moment for
 // a backup: see capture.go. A proxy does only that, for a volume without copies.

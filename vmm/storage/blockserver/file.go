@@ -32,7 +32,7 @@ type copyFile struct {
 	savedBytes  int64    // its size after the last entry of this process; 0: unknown
 	labelNumber uint64   // of the newest slot
 	stored      *logv1.CopyLabel
-	onLabel     func()        // follows the store of a label that is news for the cluster
+	onLabel     func()        // follows the store of a label with a change for the cluster
 	maxSize     atomic.Uint64 // the limit of Grow
 }
 

@@ -13,7 +13,7 @@ import (
 
 const (
 	dialTimeout = time.Second
-	// A failed connection is repeated after minRetry at first, because the mirror may get its order a moment later.
+	// A failed connection is repeated after minRetry at first, because the mirror may get its desired state a moment later.
 	minRetry = 20 * time.Millisecond
 	maxRetry = 2 * time.Second
 )

@@ -43,7 +43,7 @@ func (o options) String() string {
 type role interface {
 	// begin takes the files of the copy. After an error, the process exits.
 	begin(command, []*os.File) error
-	// update applies a new order, after begin.
+	// update applies a new desired state, after begin.
 	update(command)
 	// close ends the role cleanly, without waiting.
 	close()

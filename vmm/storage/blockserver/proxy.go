@@ -14,7 +14,7 @@ import (
 // proxy is the role for a volume without copies. It passes each request to the file, and exists only so that a backup can
 // capture the disk: Linux does not report which blocks of a file a hypervisor writes.
 //
-// For everything else, the instance still counts as the writer of the file. So a proxy needs no label, order or daemon.
+// For everything else, the instance still counts as the writer of the file. So a proxy needs no label, desired state or daemon.
 type proxy struct {
 	process *process
 

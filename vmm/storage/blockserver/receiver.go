@@ -103,7 +103,7 @@ func (r *receiver) runStream(conn net.Conn, desired *logv1.DesiredReplication) {
 	r.process.checkDaemons()
 }
 
-// serve authenticates a connection with the order from the time of its arrival, and then applies its messages.
+// serve authenticates a connection with the desired state from the time of its arrival, and then applies its messages.
 func (r *receiver) serve(raw net.Conn, desired *logv1.DesiredReplication) error {
 	_ = raw.SetDeadline(time.Now().Add(handshakeTimeout)) // the read fails, too
 	conn := tls.Server(raw, pinnedTLS(r.certificate, desired.GetSessionKey()))
@@ -112,7 +112,7 @@ func (r *receiver) serve(raw net.Conn, desired *logv1.DesiredReplication) error 
 		return err
 	}
 
-	// Only the writer of the ordered epoch may change this copy, and only while the copy is a mirror.
+	// Only the writer of the desired epoch may change this copy, and only while the copy is a mirror.
 	if desired.GetWriter() || replica.CompareEpochs(epoch, desired.GetEpoch()) != 0 {
 		return replica.ErrFenced
 	}
@@ -180,7 +180,7 @@ func (r *receiver) apply(stream *replica.Stream, message replica.Message) (repli
 	return ack, nil
 }
 
-// replaceStream makes an authenticated connection the current one, unless its order is outdated.
+// replaceStream makes an authenticated connection the current one, unless its desired state is outdated.
 func (r *receiver) replaceStream(conn net.Conn, desired *logv1.DesiredReplication, size uint64) (*replica.Stream, *logv1.CopyLabel, error) {
 	r.applying.Lock()
 	defer r.applying.Unlock()
@@ -191,7 +191,7 @@ func (r *receiver) replaceStream(conn net.Conn, desired *logv1.DesiredReplicatio
 	return r.replica.Accept(desired.Epoch, size)
 }
 
-// makeCurrent closes the current stream in favour of conn. It reports false if the order has changed during the handshake.
+// makeCurrent closes the current stream in favour of conn. It reports false if the desired state has changed during the handshake.
 func (r *receiver) makeCurrent(conn net.Conn, desired *logv1.DesiredReplication) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()

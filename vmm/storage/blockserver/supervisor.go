@@ -44,11 +44,11 @@ type Want struct {
 	Dir    string // of the copy
 	// Saved is the path of the tar archive for the versions that the copy loses. Without it, they can't be overwritten.
 	Saved string
-	// Desired is the newest order for the copy, or nil for a guest that an earlier daemon has started.
+	// Desired is the newest desired state for the copy, or nil for a guest that an earlier daemon has started.
 	Desired *logv1.DesiredVolume
-	// Guest is the name from NewGuestName, for a process under a shim. Otherwise the order decides the role.
+	// Guest is the name from NewGuestName, for a process under a shim. Otherwise the desired state decides the role.
 	Guest string
-	// IsIdle is set if the copy needs no block server. The order is then only for one that is closing.
+	// IsIdle is set if the copy needs no block server. The desired state is then only for one that is closing.
 	IsIdle bool
 }
 
@@ -188,7 +188,7 @@ func (s *Supervisor) Set(wants []Want) {
 	}
 
 	for name, w := range s.workers {
-		// An unwanted process gets the orders for its copy too, because a session that is closing may wait for a Drop.
+		// An unwanted process gets the desired state for its copy too, because a session that is closing may wait for a Drop.
 		desired := desiredVolumes[w.want.Volume]
 		if desired != nil && (isWanted[name] || desired.CopyId == w.desired.GetCopyId()) {
 			w.desired = desired

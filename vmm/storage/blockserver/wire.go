@@ -21,7 +21,7 @@ import (
 // A stream is a TCP connection to the port of the mirror's node. Numbers are big-endian.
 //
 //	preamble   Marker, and the public key of the mirror; the daemon then passes the socket to that receiver
-//	TLS 1.3    each side accepts only the key in its order
+//	TLS 1.3    each side accepts only the key in its desired state
 //	hello      generation u64, index u64, size u64      ◄── length u16, label
 //	messages   kind u8, offset u64, length u64, size u32, data      ◄── kind u8, differing u64, unreadable u64, size u32, data
 

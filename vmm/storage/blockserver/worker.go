@@ -37,7 +37,7 @@ type worker struct {
 	want   Want
 	name   string        // in Supervisor.workers
 	socket string        // the path of the control socket
-	wake   chan struct{} // signals a change of order or isStopping
+	wake   chan struct{} // signals a change of desired or isStopping
 	done   chan struct{} // closed when the goroutine has ended
 	// overdue is closed when the session for a guest has not ended within stopTimeout.
 	overdue chan struct{}
@@ -324,7 +324,7 @@ func (w *worker) serve(conn *net.UnixConn) (hasStopped bool) {
 	}
 }
 
-// sendCopyAndDesired gives a running process what it still lacks: first the files of its copy, and then the newest order.
+// sendCopyAndDesired gives a running process what it still lacks: first the files of its copy, and then the newest desired state.
 func (w *worker) sendCopyAndDesired(state *exchange, desired *logv1.DesiredVolume, isStopping bool) {
 	isRunning := state.last != nil && !state.last.Ended
 	if !isRunning || desired == nil {
@@ -392,7 +392,7 @@ func (w *worker) identifyFiles() fileSet {
 	return fileSet{diskInode: inodeOf(DiskFile), labelInode: inodeOf(LabelFile), key: string(key)}
 }
 
-// sendDesired passes an order on. A receiver gets streams only afterwards.
+// sendDesired passes a desired state on. A receiver gets streams only afterwards.
 func (w *worker) sendDesired(conn *net.UnixConn, desired *logv1.DesiredVolume) error {
 	cmd := command{Desired: proto.CloneOf(desired.Replication), MaxSize: desired.SizeMib << 20}
 	cmd.Desired.Prefetch = nil

@@ -188,7 +188,7 @@ func (w *Writer) neededNumber(l *link) uint64 {
 	return needed
 }
 
-// flushAll sends a flush to a mirror that lacks nothing. A counted mirror also gets the news of the writer's label.
+// flushAll sends a flush to a mirror that lacks nothing. A counted mirror also gets the changes to the writer's label.
 func (w *Writer) flushAll(l *link) {
 	l.flushedAt = w.number
 	record := sent{number: w.number}

@@ -17,7 +17,7 @@ func SameCopy(a, b *logv1.CopyRef) bool {
 	return a.GetNodeId() == b.GetNodeId() && a.GetCopyId() == b.GetCopyId()
 }
 
-// NeedsSession reports whether a host's order has a mirror that must catch up, be dropped, be verified, or show
+// NeedsSession reports whether a host's desired state has a mirror that must catch up, be dropped, be verified, or show
 // that it works again. The writer's host then runs a session, even without a guest.
 func NeedsSession(o *logv1.DesiredReplication) bool {
 	return o.GetWriter() && slices.ContainsFunc(o.Peers, needsWork)
@@ -31,7 +31,7 @@ func needsWork(p *logv1.CopyPeer) bool {
 }
 
 // MayReplace reports whether the host may replace the file of a copy without a session. No mirror is in sync, and
-// no session with that order proposes to add one. The result of MarkChanged must be stored first.
+// no session with that desired state proposes to add one. The result of MarkChanged must be stored first.
 func MayReplace(o *logv1.DesiredReplication) bool {
 	isOrMayBeInSync := func(p *logv1.CopyPeer) bool { return p.InSync || !p.Retiring }
 	return o.GetWriter() && !slices.ContainsFunc(o.Peers, isOrMayBeInSync)

@@ -18,7 +18,7 @@ const (
 	probation = 60 * second
 )
 
-// updateLinks follows a new order.
+// updateLinks follows a new desired state.
 func (w *Writer) updateLinks() {
 	var listed []*link
 	for _, l := range w.links {

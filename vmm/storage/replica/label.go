@@ -9,7 +9,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// MaxCopies is the most members of a label.
+// MaxCopies is the most in-sync copies in a label.
 const MaxCopies = 8
 
 // The errors that belong to the results of Fault.
@@ -41,7 +41,8 @@ func later(a, b *logv1.Checkpoint) *logv1.Checkpoint {
 }
 
 // Fault returns why a copy can't be believed: FILE_FAULT_SHRUNK with ErrShrunk, or FILE_FAULT_OUTDATED with ErrOutdated.
-// The label must have been read after the order was received, and the size of the file after the label. The order may be nil.
+// The label must have been read after the desired state was received, and the size of the file after the label.
+// The desired state may be nil.
 func Fault(label *logv1.CopyLabel, desired *logv1.DesiredReplication, sizeBytes uint64) (logv1.FileFault, error) {
 	switch {
 	case sizeBytes < label.GetSizeBytes():

@@ -138,7 +138,7 @@ func (w *Writer) addLink(peer *logv1.CopyPeer) {
 	w.links = append(w.links, l)
 }
 
-// setPeer follows the order for one mirror.
+// setPeer follows the desired state for one mirror.
 func (w *Writer) setPeer(l *link, peer *logv1.CopyPeer) {
 	l.peer = peer
 	if peer.Retiring {

@@ -84,7 +84,7 @@ func (r *Receiver) Accept(epoch *logv1.Incarnation, size uint64) (*Stream, *logv
 }
 
 // forgetIfShrunk gives a file that has shrunk the label of a new mirror, before its growth would hide the loss.
-// The label keeps what the search of a restored cluster needs to know about earlier writers.
+// The label keeps what a restored cluster needs to know about earlier writers to locate the volume.
 func (r *Receiver) forgetIfShrunk() error {
 	if err := checkSize(r.file, r.label); !errors.Is(err, ErrShrunk) {
 		return err

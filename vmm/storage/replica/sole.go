@@ -9,10 +9,10 @@ import (
 // A volume with one copy has no sessions, so its host writes the label. Its epochs and the versions of replicated
 // volumes are both positions in the cluster's log. They order the times with and without mirrors.
 
-// ErrStaleDesiredState means that the label of a file is newer than an order for it.
+// ErrStaleDesiredState means that the label of a file is newer than a desired state for it.
 var ErrStaleDesiredState = errors.New("the number of copies has changed, and the cluster has not sent their new list")
 
-// VersionOf returns the position of an order in the history of its volume, or nil if it has none.
+// VersionOf returns the position of a desired state in the history of its volume, or nil if it has none.
 func VersionOf(o *logv1.DesiredVolume) *logv1.Incarnation {
 	if r := o.GetReplication(); r != nil {
 		return &logv1.Incarnation{Generation: r.Generation, Index: r.Version}
@@ -32,7 +32,7 @@ func NewerDesired(a, b *logv1.DesiredVolume) *logv1.DesiredVolume {
 }
 
 // SoleLabel returns the label that the only copy of a volume must have before a guest writes it, or is handed over.
-// The order has no replication. The result is label itself if nothing must be stored.
+// The desired state has no replication. The result is label itself if nothing must be stored.
 func SoleLabel(label *logv1.CopyLabel, o *logv1.DesiredVolume) (*logv1.CopyLabel, error) {
 	if label.GetEpoch() != nil && CompareEpochs(o.Epoch, label.Epoch) <= 0 {
 		return nil, ErrStaleDesiredState

@@ -53,7 +53,7 @@ type flush struct {
 	since      int64
 }
 
-// Writer is one session of the host that has the right to write a volume. Times are nanoseconds of a monotonic clock.
+// Writer is one replication session of the host that has the right to write a volume. Times are nanoseconds of a monotonic clock.
 type Writer struct {
 	labelStore
 	config  Config
@@ -71,7 +71,7 @@ type Writer struct {
 	base *logv1.Checkpoint
 
 	links    []*link
-	proposal *logv1.InSyncChange // for order.Version; may be nil
+	proposal *logv1.InSyncChange // for desired.Version; may be nil
 
 	number    uint64 // counts the points in the order of writes that something waits for
 	synced    uint64 // the local file is durable up to this number
@@ -115,7 +115,7 @@ func (w *Writer) enter(p phase) {
 	w.phaseSince = w.now
 }
 
-// Update passes the host's order for the volume. Orders may repeat, and an older one is ignored.
+// Update passes the host's desired state for the volume. A state may repeat, and an older one is ignored.
 func (w *Writer) Update(o *logv1.DesiredReplication) {
 	if w.phase == ended || w.hasSeen(o) {
 		return
@@ -139,7 +139,7 @@ func (w *Writer) Update(o *logv1.DesiredReplication) {
 	}
 }
 
-// hasSeen reports whether the session has had an order, or a later one of the same generation.
+// hasSeen reports whether the session has had a desired state, or a later one of the same generation.
 func (w *Writer) hasSeen(o *logv1.DesiredReplication) bool {
 	if w.desired == nil {
 		return false
@@ -147,10 +147,10 @@ func (w *Writer) hasSeen(o *logv1.DesiredReplication) bool {
 	return o.GetGeneration() == w.desired.Generation && o.GetVersion() <= w.desired.Version
 }
 
-// owns reports whether the epoch of an order is this session's.
+// owns reports whether the epoch of a desired state is this session's.
 func (w *Writer) owns(o *logv1.DesiredReplication) bool { return bytes.Equal(o.GetSessionKey(), w.key) }
 
-// checkRight returns why the session can't continue with a new order, or nil.
+// checkRight returns why the session can't continue with a new desired state, or nil.
 func (w *Writer) checkRight(o *logv1.DesiredReplication) error {
 	if w.isDeposedBy(o) {
 		mark.ReachIf(w.phase == open, "copies: an open session is deposed")
@@ -170,7 +170,7 @@ func (w *Writer) checkRight(o *logv1.DesiredReplication) error {
 	return nil
 }
 
-// isDeposedBy reports whether an order shows that the session has lost the right to write.
+// isDeposedBy reports whether a desired state shows that the session has lost the right to write.
 func (w *Writer) isDeposedBy(o *logv1.DesiredReplication) bool {
 	isRestored := w.desired != nil && o.GetGeneration() != w.desired.Generation
 	if !o.GetWriter() || isRestored {
@@ -182,7 +182,7 @@ func (w *Writer) isDeposedBy(o *logv1.DesiredReplication) bool {
 		return !w.owns(o)
 	}
 
-	// The file has been a mirror of a later session, whose order this host has not passed yet.
+	// The file has been a mirror of a later session, whose desired state this host has not passed yet.
 	return w.owns(o) && CompareEpochs(o.Epoch, w.label.Epoch) <= 0
 }
 

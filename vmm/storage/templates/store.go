@@ -82,7 +82,7 @@ func NewStore(dir string, log *slog.Logger) *Store {
 
 func (s *Store) pathOf(name string) string { return filepath.Join(s.dir, name+extension) }
 
-// Open returns a template, which the caller closes. For a missing or damaged one, Open returns nil and orders its creation.
+// Open returns a template, which the caller closes. For a missing or damaged one, Open returns nil and queues its creation.
 func (s *Store) Open(ctx context.Context, recipe Recipe) *Template {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -111,7 +111,7 @@ func (s *Store) enqueue(recipe Recipe) {
 	select {
 	case s.wanted <- recipe:
 		s.blocked[recipe.Name] = time.Now().Add(queueTimeout)
-	default: // a later start orders it again
+	default: // a later start queues it again
 	}
 }
 
@@ -207,7 +207,7 @@ func (s *Store) remove(name string) {
 	}
 }
 
-// Run creates the ordered templates, one at a time, and deletes unused ones, until ctx ends. inUse returns the
+// Run creates the queued templates, one at a time, and deletes unused ones, until ctx ends. inUse returns the
 // templates of the running VMs.
 func (s *Store) Run(ctx context.Context, inUse func() map[string]bool) {
 	defer s.unloadAll(nil)
@@ -224,7 +224,7 @@ func (s *Store) Run(ctx context.Context, inUse func() map[string]bool) {
 	}
 }
 
-// createQueued creates a template from the queue. The next order for it is accepted at once, or retryDelay after a failure.
+// createQueued creates a template from the queue. The next request for it is accepted at once, or retryDelay after a failure.
 func (s *Store) createQueued(ctx context.Context, recipe Recipe) {
 	err := s.create(ctx, recipe)
 

@@ -32,7 +32,7 @@ func TestOpenTemplateSurvivesItsDeletion(t *testing.T) {
 		os.Chtimes(s.pathOf(r.Name), time.Time{}, time.Unix(1, 0))
 		s.deleteUnused()
 		if first := s.Open(t.Context(), r); first != nil || s.Open(t.Context(), r) != nil || len(s.wanted) != 1 {
-			t.Errorf("an unused template was kept, or ordered %d times", len(s.wanted))
+			t.Errorf("an unused template was kept, or queued %d times", len(s.wanted))
 		}
 		if memory, err := os.ReadFile(open.Memory.Path); !bytes.HasPrefix(memory, []byte("memory")) || string(open.State) != "state" {
 			t.Errorf("memory %.10q, state %q: %v", memory, open.State, err)

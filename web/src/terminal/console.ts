@@ -20,7 +20,7 @@ export const connectConsole: Connect = (screen, { name, uid }, report) => {
     }
   }
 
-  // The empty write records the visit. The first input reports any error.
+  // The empty write records the audit event. The first input reports any error.
   api.guest.writeVMConsole({ name }).catch(() => {});
 
   screen.options.convertEol = true;

@@ -77,7 +77,7 @@ func (c *caReplaceCmd) Run(cli *cmdclient.Client) error {
 	return cmp.Or(cli.PrintText(authority, "ca", summary+steps), unconfirmed)
 }
 
-// usesSocket reports whether a session is connected to the Unix socket of a node, which needs no CA.
+// usesSocket reports whether a client is connected to the Unix socket of a node, which needs no CA.
 func usesSocket(cli *cmdclient.Client) bool {
 	return strings.HasPrefix(cli.Flags.Server[0], client.UnixScheme)
 }

@@ -176,7 +176,7 @@ type evictor struct {
 	key     *mtls.TLS
 }
 
-// connectSafely limits the session to servers other than the evicted one, if the caller can verify them without the CA.
+// connectSafely limits the client to servers other than the evicted one, if the caller can verify them without the CA.
 func (c *removeCmd) connectSafely(cli *cmdclient.Client) (evictor, error) {
 	if usesSocket(cli) {
 		return c.checkLocalNode(cli)
@@ -218,7 +218,7 @@ func (c *removeCmd) checkLocalNode(cli *cmdclient.Client) (evictor, error) {
 	return evictor{}, nil
 }
 
-// pinServers gives a session a client that accepts only the keys of some servers, if one of them responds.
+// pinServers gives cli an API client that accepts only the keys of some servers, if one of them responds.
 // It reports whether it did.
 func pinServers(cli *cmdclient.Client, key *mtls.TLS, servers []mtls.Contact) bool {
 	if len(servers) == 0 {

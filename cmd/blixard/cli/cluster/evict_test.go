@@ -75,7 +75,7 @@ func TestPinServersClosesConnectionToServerThatRefuses(t *testing.T) {
 
 	recorded := []mtls.Contact{{Name: "n1", Address: address, Key: mtls.KeyOf(server.Certificate())}}
 	if pinServers(cli, &mtls.TLS{}, recorded) {
-		t.Fatal("the session uses a server that refuses its calls")
+		t.Fatal("the client uses a server that refuses its calls")
 	}
 
 	select {

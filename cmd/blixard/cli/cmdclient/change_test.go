@@ -13,7 +13,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/failure"
 )
 
-// openOffline returns a session that the test must not use for calls.
+// openOffline returns a client that the test must not use for calls.
 func openOffline(t *testing.T, flags Flags) *Client {
 	t.Helper()
 	t.Setenv("BLIXARD_CONTEXT_DIR", t.TempDir())

@@ -36,12 +36,12 @@ type Client struct {
 	failoverChecked bool // see WarnWithoutFailover
 }
 
-// Opener opens the session of a command that checks its input first. The command must not
-// close the session.
+// Opener opens the client of a command that checks its input first. The command must not
+// close the client.
 type Opener func() (*Client, error)
 
 // Open connects to the servers in the flags, or to the local cluster. --timeout limits all
-// calls of the session except streams, which use the context of the command.
+// calls of the client except streams, which use the context of the command.
 func Open(ctx context.Context, flags *Flags, t *output.Terminal, node Demand, findNode NodeFinder) (*Client, error) {
 	if flags.TimeLimit() <= 0 {
 		return nil, failure.Usagef("--timeout must be greater than 0, got %s", flags.TimeLimit())
@@ -82,7 +82,7 @@ func Open(ctx context.Context, flags *Flags, t *output.Terminal, node Demand, fi
 	return cli, nil
 }
 
-// dial returns a session with the servers of the flags, and starts its time limit.
+// dial returns a client with the servers of the flags, and starts its time limit.
 func dial(ctx context.Context, flags *Flags, t *output.Terminal, tls *mtls.TLS) *Client {
 	cli := &Client{
 		Client:   client.Dial(flags.Server, tls),
@@ -121,7 +121,7 @@ func explainDelayOnce(w io.Writer) func(error) {
 	}
 }
 
-// Credentials returns those of the session, or nil at the socket of a node.
+// Credentials returns those of the client, or nil at the socket of a node.
 func (cli *Client) Credentials() *mtls.TLS { return cli.tls }
 
 // Close closes the connections.

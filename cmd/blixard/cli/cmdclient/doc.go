@@ -3,7 +3,7 @@
 // Open finds the servers and the credentials in the flags, the environment or the current context.
 // Without any of these, it uses the node of this machine, which a NodeFinder may start.
 //
-// A session has two contexts. Context ends with the time limit, and is for calls. CommandContext ends only
+// A client has two contexts. Context ends with the time limit, and is for calls. CommandContext ends only
 // with an interruption, and is for streams. A command may extend the default limit, but not --timeout.
 //
 // A change has a request id, so the cluster executes it at most once (RunChange). A command with several

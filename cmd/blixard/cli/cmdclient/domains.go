@@ -59,7 +59,7 @@ func (cli *Client) AwaitDomains(out io.Writer, names []string) error {
 type domainWait struct {
 	out, progress io.Writer
 	giveUpAt      time.Time
-	isBlocked     bool            // by a firewall, which the visits of a host don't pass
+	isBlocked     bool            // by a firewall, which the probes of a host don't pass
 	shown         map[string]bool // messages of progress
 	problems      []*blixardv1.DomainStatus
 }
@@ -89,7 +89,7 @@ func (w *domainWait) report(name string, status *blixardv1.DomainStatus) (isOver
 	return true
 }
 
-// statusOfDomain also has a status for a domain that was not visited.
+// statusOfDomain also has a status for a domain that was not probed.
 func statusOfDomain(ingress *blixardv1.Ingress, name string) *blixardv1.DomainStatus {
 	for _, domain := range ingress.Domains {
 		if domain.Name == name && domain.Status != nil {

@@ -25,7 +25,7 @@ func (cli *Client) CommandContext() context.Context { return cli.parent }
 // TimeLimit returns the length of the current time limit.
 func (cli *Client) TimeLimit() time.Duration { return cli.timeLimit }
 
-// endAfter sets the deadline of the session to d after its start.
+// endAfter sets the deadline of the client to d after its start.
 func (cli *Client) endAfter(d time.Duration) {
 	cli.cancel()
 	cli.timeLimit = d
@@ -69,7 +69,7 @@ func (cli *Client) RestartTimeout(d time.Duration) {
 	cli.endAfter(d)
 }
 
-// IsTimeUp reports whether err only means that the session has timed out or was canceled. A call can
+// IsTimeUp reports whether err only means that the client has timed out or was canceled. A call can
 // notice the deadline shortly before the context does.
 func (cli *Client) IsTimeUp(err error) bool {
 	if cli.ctx.Err() != nil {

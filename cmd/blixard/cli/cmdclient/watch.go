@@ -13,7 +13,7 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
-// Watch is a session that prints a line at a time.
+// Watch is a client that prints a line at a time.
 type Watch struct {
 	*Client
 	json *json.Encoder

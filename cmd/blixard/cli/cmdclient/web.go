@@ -14,7 +14,7 @@ import (
 	"github.com/blixard/blixard/rpc/client"
 )
 
-// ForWeb returns a session for one request of the web console, with the connections of s. The caller must call end, and not Close.
+// ForWeb returns a client for one request of the web console, with the connections of cli. The caller must call end, and not Close.
 func (cli *Client) ForWeb(ctx context.Context, out io.Writer) (web *Client, end func()) {
 	web = &Client{
 		Client:       cli.Client,

@@ -47,7 +47,7 @@ type progress struct {
 	condition blixardv1.VMCondition // unspecified unless the step waits for a VM
 }
 
-// execute carries out a plan while a session has the lock of its project. ctx ends with that session.
+// execute carries out a plan while the deploy holds the lock of its project. ctx ends with that lock.
 func execute(ctx context.Context, cli *cmdclient.Client, lock uint64, plan *rollout.Plan) error {
 	observer := &progress{cli: cli, plan: plan, line: cli.NewProgress()}
 	run := rollout.New(plan)

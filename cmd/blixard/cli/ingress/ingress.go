@@ -54,7 +54,7 @@ func (*statusCmd) Run(cli *cmdclient.Client) error {
 	return requireReadyDomains(ingress)
 }
 
-// requireReadyDomains returns an error that names each domain that has a problem, or could not be visited.
+// requireReadyDomains returns an error that names each domain that has a problem, or could not be probed.
 func requireReadyDomains(ingress *blixardv1.Ingress) error {
 	var names []string
 	for _, domain := range ingress.Domains {
@@ -73,7 +73,7 @@ func requireReadyDomains(ingress *blixardv1.Ingress) error {
 	}
 }
 
-// getIngress has the host of the ingress visit each domain.
+// getIngress has the host of the ingress probe each domain.
 func getIngress(cli *cmdclient.Client) (*blixardv1.Ingress, error) {
 	return cli.API.Ingress.GetIngress(cli.Context(), &blixardv1.GetIngressRequest{})
 }

@@ -103,7 +103,7 @@ func (in *consoleInput) restoreTerminal() {
 
 // forward sends the input until EOF or consoleEscape.
 func (in *consoleInput) forward(ctx context.Context) error {
-	// The empty write records the visit. The first input reports any error, and a viewer may watch without one.
+	// The empty write records the audit event. The first input reports any error, and a viewer may watch without one.
 	_, _ = in.client.API.Guest.WriteVMConsole(ctx, &blixardv1.WriteVMConsoleRequest{Name: in.vm})
 
 	buf := make([]byte, 4096)

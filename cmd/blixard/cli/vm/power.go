@@ -248,7 +248,7 @@ type GraceFlag struct {
 	Time *uint `short:"t" placeholder:"SECONDS" help:"Time to shut down before the VM is killed, at most 600 (default: its --stop-timeout)."`
 }
 
-// grace returns the value of the flag, or nil, and gives the session that much more time.
+// grace returns the value of the flag, or nil, and gives the client that much more time.
 func (f GraceFlag) grace(cli *cmdclient.Client) *durationpb.Duration {
 	if f.Time == nil {
 		return nil

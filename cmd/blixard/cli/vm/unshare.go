@@ -241,7 +241,7 @@ func replaceShares(cli *cmdclient.Client, vm *blixardv1.VM) (*blixardv1.VM, erro
 	})
 }
 
-// mountCopies replaces each live share in the spec of a VM's member by an upload. A written directory also gets a
+// mountCopies replaces each live share in the spec of a VM or container by an upload. A written directory also gets a
 // volume, which the guest fills from that upload.
 func mountCopies(vm *blixardv1.VM, spec *blixardv1.VMSpec, uploads map[string]*blixardv1.ImageRef) {
 	image := spec.GetImage()

@@ -369,7 +369,7 @@ func (c *updateCmd) detachVolumes(d *draft.VM) error {
 	return nil
 }
 
-// detachVolume removes a volume from each member of a VM.
+// detachVolume removes a volume from each container of a VM.
 func detachVolume(d *draft.VM, name string) error {
 	isFound := false
 	hasName := func(mount *blixardv1.VolumeMount) bool { return mount.Volume == name }

@@ -536,7 +536,7 @@ type InspectDomainsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	VmUid string                 `protobuf:"bytes,1,opt,name=vm_uid,json=vmUid,proto3" json:"vm_uid,omitempty"`
 	Names []string               `protobuf:"bytes,2,rep,name=names,proto3" json:"names,omitempty"`
-	// Asks only for the certificates, and allows earlier results. A CA limits failed orders, and each visit may cause one.
+	// Asks only for the certificates, and allows earlier results. A CA limits failed orders, and each probe may cause one.
 	Cached        bool `protobuf:"varint,3,opt,name=cached,proto3" json:"cached,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

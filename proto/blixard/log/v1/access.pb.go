@@ -1099,7 +1099,7 @@ type RecordAuditEventOp struct {
 	// The name of the VM's host.
 	Node string    `protobuf:"bytes,4,opt,name=node,proto3" json:"node,omitempty"`
 	Kind AuditKind `protobuf:"varint,5,opt,name=kind,proto3,enum=blixard.log.v1.AuditKind" json:"kind,omitempty"`
-	// Unix nanoseconds, for display only. Without a quorum, the entry is later than the visit.
+	// Unix nanoseconds, for display only. Without a quorum, the entry is later than the access.
 	WallTime      int64 `protobuf:"varint,6,opt,name=wall_time,json=wallTime,proto3" json:"wall_time,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -285,7 +285,7 @@ func (x *BackupConfig) GetRequest() *BackupRequest {
 // BackupRequest asks for a backup outside of the schedule.
 type BackupRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// A backup fulfills the order if it begins with a state of at least this revision.
+	// A backup fulfills the request if it begins with a state of at least this revision.
 	Revision uint64                 `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
 	Time     *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=time,proto3" json:"time,omitempty"`
 	// Read each piece, whatever the tracking of changes reports.

@@ -22,7 +22,7 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// StageVolumesOp creates volumes on one host, which a server then fills from a backup. They belong to the session of the
+// StageVolumesOp creates volumes on one host, which a server then populates from a backup. They belong to the session of the
 // command, and no VM can use them before a RestoreBackupOp. The response has the session, whose last items they are.
 type StageVolumesOp struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`

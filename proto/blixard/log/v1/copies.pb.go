@@ -270,7 +270,7 @@ type Replication struct {
 	Key []byte `protobuf:"bytes,3,opt,name=key,proto3" json:"key,omitempty"`
 	// The host whose copy an operator has chosen in spite of a loss; 0: none.
 	RecoverFrom uint64 `protobuf:"varint,6,opt,name=recover_from,json=recoverFrom,proto3" json:"recover_from,omitempty"`
-	// The VM is starting from a snapshot, which replaces the writer's file. The order shows each mirror as retiring.
+	// The VM is starting from a snapshot, which replaces the writer's file. The desired state shows each mirror as retiring.
 	Restoring bool `protobuf:"varint,7,opt,name=restoring,proto3" json:"restoring,omitempty"`
 	// Each in-sync copy has had this checkpoint, so a copy with an earlier one has gone back in time. Unset: none is known.
 	Confirmed *Checkpoint `protobuf:"bytes,8,opt,name=confirmed,proto3" json:"confirmed,omitempty"`
@@ -550,10 +550,10 @@ func (x *Extent) GetLength() uint64 {
 	return 0
 }
 
-// Verification is the order to compare an in-sync mirror with the writer: a scrub.
+// Verification is the request to compare an in-sync mirror with the writer: a scrub.
 type Verification struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The log index of the order.
+	// The log index of the request.
 	Id uint64 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
 	// The ranges to compare; empty: the whole volume.
 	Extents       []*Extent  `protobuf:"bytes,2,rep,name=extents,proto3" json:"extents,omitempty"`
@@ -620,7 +620,7 @@ type Mirror struct {
 	InSync bool `protobuf:"varint,1,opt,name=in_sync,json=inSync,proto3" json:"in_sync,omitempty"`
 	// The host has created the copy. If the copy disappears, it is not created again.
 	Created bool `protobuf:"varint,2,opt,name=created,proto3" json:"created,omitempty"`
-	// The Ed25519 public key with which the copy accepts streams. Empty until it is made.
+	// The Ed25519 public key with which the copy accepts streams. Empty until it is created.
 	Key []byte `protobuf:"bytes,3,opt,name=key,proto3" json:"key,omitempty"`
 	// As CopyLabel.partial, from the last report.
 	Partial bool `protobuf:"varint,4,opt,name=partial,proto3" json:"partial,omitempty"`
@@ -848,11 +848,11 @@ func (x *Mirror) GetPassedDiskTest() bool {
 	return false
 }
 
-// DiskTest is the order to test the disk of a mirror continuously. The host passes while each test of the last
-// seconds has succeeded. Only tests that begin after the order count.
+// DiskTest is the request to test the disk of a mirror continuously. The host passes while each test of the last
+// seconds has succeeded. Only tests that begin after the request count.
 type DiskTest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The log index of the order.
+	// The log index of the request.
 	Id uint64 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
 	// The disk must not only respond, but also have the free space with which a paused guest continues.
 	NeedsSpace    bool `protobuf:"varint,2,opt,name=needs_space,json=needsSpace,proto3" json:"needs_space,omitempty"`
@@ -958,7 +958,7 @@ func (x *CopyRef) GetCopyId() uint64 {
 	return 0
 }
 
-// CopyLabel is stored beside each file of a volume. A volume with one copy uses only wrote, members and size_bytes.
+// CopyLabel is stored beside each file of a volume. A volume with one copy uses only wrote, in_sync_copies and size_bytes.
 type CopyLabel struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The highest epoch that the copy has seen.
@@ -1340,16 +1340,16 @@ type DesiredReplication struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Of the cluster. A session ends when it changes.
 	Generation uint64 `protobuf:"varint,1,opt,name=generation,proto3" json:"generation,omitempty"`
-	// Ascends with each change of the order.
+	// Ascends with each change of the desired state.
 	Version uint64 `protobuf:"varint,2,opt,name=version,proto3" json:"version,omitempty"`
 	// See Replication. A mirror accepts a stream only with this epoch and this key.
 	Epoch      *Incarnation `protobuf:"bytes,3,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	SessionKey []byte       `protobuf:"bytes,4,opt,name=session_key,json=sessionKey,proto3" json:"session_key,omitempty"`
-	// The copy that the order is for.
+	// The copy that the desired state is for.
 	Ref *CopyRef `protobuf:"bytes,5,opt,name=ref,proto3" json:"ref,omitempty"`
 	// That copy is the writer.
 	Writer bool `protobuf:"varint,6,opt,name=writer,proto3" json:"writer,omitempty"`
-	// For the writer: the mirrors that are made.
+	// For the writer: the mirrors that are created.
 	Peers []*CopyPeer `protobuf:"bytes,7,rep,name=peers,proto3" json:"peers,omitempty"`
 	// For the writer: the limit for sending data to an out-of-sync copy.
 	CatchUpBytesPerSecond uint64 `protobuf:"varint,8,opt,name=catch_up_bytes_per_second,json=catchUpBytesPerSecond,proto3" json:"catch_up_bytes_per_second,omitempty"`
@@ -1490,7 +1490,7 @@ type CopyPeer struct {
 	Differences  []*Extent     `protobuf:"bytes,11,rep,name=differences,proto3" json:"differences,omitempty"`
 	// A user accepts this mirror's version of the blocks that the writer can't read, although it may be outdated.
 	FillsUnreadable bool `protobuf:"varint,12,opt,name=fills_unreadable,json=fillsUnreadable,proto3" json:"fills_unreadable,omitempty"`
-	// The mirror's host is silent and has been fenced. A change of this alone causes no new version of the order.
+	// The mirror's host is silent and has been fenced. A change of this alone causes no new version of the desired state.
 	Fenced        bool `protobuf:"varint,13,opt,name=fenced,proto3" json:"fenced,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

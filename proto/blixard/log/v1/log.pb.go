@@ -1922,7 +1922,7 @@ func (x *TagOnlyOp) GetName() string {
 	return ""
 }
 
-// MaxClusterVersionOp records the level that a node's binary supports. The level of the cluster is the lowest
+// MaxClusterVersionOp records the maximum cluster version that a node's binary supports. The cluster version is the lowest
 // among its members, and never decreases.
 type MaxClusterVersionOp struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
@@ -2595,7 +2595,7 @@ func (*ReviewAccessOp) Descriptor() ([]byte, []int) {
 	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{12}
 }
 
-// AcceptVolumesOp ends the search for some volumes of a restored cluster. It changes all of them or none.
+// AcceptVolumesOp ends the locating of some volumes of a restored cluster. It changes all of them or none.
 type AcceptVolumesOp struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Choices       []*VolumeChoice        `protobuf:"bytes,1,rep,name=choices,proto3" json:"choices,omitempty"`
@@ -2644,7 +2644,7 @@ func (x *AcceptVolumesOp) GetChoices() []*VolumeChoice {
 type VolumeChoice struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// The host, VolumeReport.uid and VolumeReport.copy of a FoundCopy.
+	// The host, VolumeReport.uid and VolumeReport.copy_id of a FoundCopy.
 	NodeId uint64 `protobuf:"varint,2,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
 	Uid    string `protobuf:"bytes,3,opt,name=uid,proto3" json:"uid,omitempty"`
 	CopyId uint64 `protobuf:"varint,4,opt,name=copy_id,json=copyId,proto3" json:"copy_id,omitempty"`
@@ -2986,7 +2986,7 @@ type PowerOp struct {
 	// See PowerRequest.
 	StopGraceMs *uint32 `protobuf:"varint,410,opt,name=stop_grace_ms,json=stopGraceMs,proto3,oneof" json:"stop_grace_ms,omitempty"`
 	AwaitClient bool    `protobuf:"varint,411,opt,name=await_client,json=awaitClient,proto3" json:"await_client,omitempty"`
-	// The order is only for this container of a pod.
+	// The request is only for this container of a pod.
 	Container     string `protobuf:"bytes,780,opt,name=container,proto3" json:"container,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3887,7 +3887,7 @@ func (x *RecoverVolumeOp) GetFrom() string {
 	return ""
 }
 
-// VerifyVolumeOp orders the comparison of each in-sync mirror of a volume with the writer.
+// VerifyVolumeOp requests the comparison of each in-sync mirror of a volume with the writer.
 type VerifyVolumeOp struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -5136,7 +5136,7 @@ type Observation struct {
 	Health        HealthState `protobuf:"varint,60,opt,name=health,proto3,enum=blixard.log.v1.HealthState" json:"health,omitempty"`
 	HealthMessage string      `protobuf:"bytes,61,opt,name=health_message,json=healthMessage,proto3" json:"health_message,omitempty"`
 	Boot          *BootReport `protobuf:"bytes,62,opt,name=boot,proto3" json:"boot,omitempty"`
-	// The results of the snapshots that the assignment orders.
+	// The results of the snapshots that the assignment requests.
 	Snapshots []*SnapshotResult `protobuf:"bytes,140,rep,name=snapshots,proto3" json:"snapshots,omitempty"`
 	// RestoreFrom.index of the newest restore from which the guest has resumed, or whose disks are in
 	// place.

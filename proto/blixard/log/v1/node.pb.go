@@ -929,7 +929,7 @@ type HostState struct {
 	Off bool `protobuf:"varint,141,opt,name=off,proto3" json:"off,omitempty"`
 	// After a restore of the cluster: the host has not reported yet which volumes it has.
 	InventoryPending bool `protobuf:"varint,200,opt,name=inventory_pending,json=inventoryPending,proto3" json:"inventory_pending,omitempty"`
-	// Log index of the last entry that took a volume away without an order to remove its file.
+	// Log index of the last entry that took a volume away without a request to remove its file.
 	WithdrawnRevision uint64 `protobuf:"varint,201,opt,name=withdrawn_revision,json=withdrawnRevision,proto3" json:"withdrawn_revision,omitempty"`
 	// Set from the begin of an orderly shutdown until its cancellation or the next epoch.
 	Shutdown *Shutdown `protobuf:"bytes,430,opt,name=shutdown,proto3" json:"shutdown,omitempty"`
@@ -1524,7 +1524,7 @@ func (x *Absence) GetTime() *timestamppb.Timestamp {
 	return nil
 }
 
-// Drain is the order to empty a node. The order holds until an uncordon, so a VM that cannot move
+// Drain is the request to empty a node. The request holds until an uncordon, so a VM that cannot move
 // now moves later.
 type Drain struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1537,7 +1537,7 @@ type Drain struct {
 	Moved uint32 `protobuf:"varint,4,opt,name=moved,proto3" json:"moved,omitempty"`
 	// No movable VM is left.
 	Done bool `protobuf:"varint,5,opt,name=done,proto3" json:"done,omitempty"`
-	// Log index of the order. A VM whose live migration failed after it is stopped and started
+	// Log index of the request. A VM whose live migration failed after it is stopped and started
 	// elsewhere.
 	Begun         uint64 `protobuf:"varint,100,opt,name=begun,proto3" json:"begun,omitempty"`
 	unknownFields protoimpl.UnknownFields

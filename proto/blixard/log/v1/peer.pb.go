@@ -502,7 +502,7 @@ type Heartbeat struct {
 	// The Heartbeat only carries observations, so the leader neither confirms its leadership nor answers.
 	// The next renewal repeats lost observations.
 	StatusOnly bool `protobuf:"varint,12,opt,name=status_only,json=statusOnly,proto3" json:"status_only,omitempty"`
-	// Revision of the orders for its volumes that the host has.
+	// Revision of the desired state of its volumes that the host has.
 	VolumeRevision uint64 `protobuf:"varint,120,opt,name=volume_revision,json=volumeRevision,proto3" json:"volume_revision,omitempty"`
 	// All its volumes, from when they are known until Grant.volume_sequence confirms them.
 	Volumes *VolumeInventory `protobuf:"bytes,121,opt,name=volumes,proto3" json:"volumes,omitempty"`
@@ -522,7 +522,7 @@ type Heartbeat struct {
 	RoutedRevision uint64 `protobuf:"varint,82,opt,name=routed_revision,json=routedRevision,proto3" json:"routed_revision,omitempty"`
 	// The replicas that wait for Grant.withdrawn before they stop, as UID or UID/CONTAINER.
 	Withdrawing []string `protobuf:"bytes,83,rep,name=withdrawing,proto3" json:"withdrawing,omitempty"`
-	// The uids of the VMs that wait for Grant.turns before they start.
+	// The uids of the VMs that wait for Grant.dependencies before they start.
 	Starting      []string `protobuf:"bytes,84,rep,name=starting,proto3" json:"starting,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -768,14 +768,14 @@ type Grant struct {
 	Preparations    []*Preparation `protobuf:"bytes,15,rep,name=preparations,proto3" json:"preparations,omitempty"`
 	// The node was permanently removed from the cluster, and must stop its VMs.
 	Removed bool `protobuf:"varint,16,opt,name=removed,proto3" json:"removed,omitempty"`
-	// If this is later than the host's revision, volumes has the orders for all its volumes. A push
+	// If this is later than the host's revision, volumes has the desired state of all its volumes. A push
 	// has only the revision, and the host then asks.
 	VolumeRevision uint64           `protobuf:"varint,120,opt,name=volume_revision,json=volumeRevision,proto3" json:"volume_revision,omitempty"`
 	Volumes        []*DesiredVolume `protobuf:"bytes,121,rep,name=volumes,proto3" json:"volumes,omitempty"`
 	// With granted: VolumeInventory.sequence of the last inventory that the state holds.
 	VolumeSequence uint64 `protobuf:"varint,122,opt,name=volume_sequence,json=volumeSequence,proto3" json:"volume_sequence,omitempty"`
 	// If this differs from the host's revision, snapshots lists all that it must keep. The host
-	// removes other snapshots that were ordered at or before this revision.
+	// removes other snapshots that were requested at or before this revision.
 	SnapshotRevision uint64   `protobuf:"varint,140,opt,name=snapshot_revision,json=snapshotRevision,proto3" json:"snapshot_revision,omitempty"`
 	Snapshots        []string `protobuf:"bytes,141,rep,name=snapshots,proto3" json:"snapshots,omitempty"`
 	// The last saved revision of each earlier generation, by ascending generation. Files of a later
@@ -1304,7 +1304,7 @@ type Assignment struct {
 	// because a hung disk can keep its processes and files indefinitely.
 	Abandon bool `protobuf:"varint,431,opt,name=abandon,proto3" json:"abandon,omitempty"`
 	// With remove: a user has deleted the VM with its disks. Otherwise the host keeps stray files in the VM's
-	// directory as an orphaned disk. Volumes have their own orders.
+	// directory as an orphaned disk. Volumes have their own desired state.
 	Deleted bool `protobuf:"varint,201,opt,name=deleted,proto3" json:"deleted,omitempty"`
 	// See VM.
 	TakeOver string `protobuf:"bytes,124,opt,name=take_over,json=takeOver,proto3" json:"take_over,omitempty"`

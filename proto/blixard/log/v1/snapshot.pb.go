@@ -87,7 +87,7 @@ type VMSnapshot struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Follows the rules of VM.name, and is unique in the cluster.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// Never used twice: "GENERATION-INDEX" of the entry that ordered it.
+	// Never used twice: "GENERATION-INDEX" of the entry that requested it.
 	Uid   string `protobuf:"bytes,2,opt,name=uid,proto3" json:"uid,omitempty"`
 	Vm    string `protobuf:"bytes,3,opt,name=vm,proto3" json:"vm,omitempty"`
 	VmUid string `protobuf:"bytes,4,opt,name=vm_uid,json=vmUid,proto3" json:"vm_uid,omitempty"`

@@ -1294,7 +1294,7 @@ type RestoreFrom struct {
 	// The uid and name of the snapshot.
 	Uid  string `protobuf:"bytes,1,opt,name=uid,proto3" json:"uid,omitempty"`
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	// Log index of the order. Reports refer to the restore by this index.
+	// Log index of the request. Reports refer to the restore by this index.
 	Index uint64 `protobuf:"varint,3,opt,name=index,proto3" json:"index,omitempty"`
 	// Restore the memory too. Otherwise the VM boots from the snapshot's disks.
 	Memory bool `protobuf:"varint,4,opt,name=memory,proto3" json:"memory,omitempty"`
@@ -1464,7 +1464,7 @@ type Placement struct {
 	Leaving bool `protobuf:"varint,60,opt,name=leaving,proto3" json:"leaving,omitempty"`
 	// The VM stays stopped, because its host is drained and it cannot move.
 	Held bool `protobuf:"varint,61,opt,name=held,proto3" json:"held,omitempty"`
-	// Starts that the cluster has ordered on its own. They are added to VM.run_generation.
+	// Starts that the cluster has requested on its own. They are added to VM.run_generation.
 	Starts uint32 `protobuf:"varint,62,opt,name=starts,proto3" json:"starts,omitempty"`
 	// The reserved host ports, in order.
 	Ports []*HostPort `protobuf:"bytes,80,rep,name=ports,proto3" json:"ports,omitempty"`

@@ -258,13 +258,13 @@ type ClusterVolume struct {
 	Replaced bool `protobuf:"varint,18,opt,name=replaced,proto3" json:"replaced,omitempty"`
 	// The volume is from a StageVolumesOp, and has a name that no VM can mount.
 	Staged bool `protobuf:"varint,770,opt,name=staged,proto3" json:"staged,omitempty"`
-	// Until the volume is made: a directory of microvm.nix on its host, which has the content.
+	// Until the volume is created: a directory of microvm.nix on its host, which has the content.
 	TakeOver string `protobuf:"bytes,19,opt,name=take_over,json=takeOver,proto3" json:"take_over,omitempty"`
 	// Without replication: the last entry that changed the writer, or the copy that may succeed it.
 	Epoch *Incarnation `protobuf:"bytes,20,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	// Set from a restore of the cluster until one of the files is chosen. The volume has no host and no copies meanwhile.
 	Locating *LocateState `protobuf:"bytes,21,opt,name=locating,proto3" json:"locating,omitempty"`
-	// Set after the search, until the host has reported the data of this backup. No VM is placed with the volume meanwhile.
+	// Set after locating, until the host has reported the data of this backup. No VM is placed with the volume meanwhile.
 	PopulateFrom *PopulateSource `protobuf:"bytes,780,opt,name=populate_from,json=populateFrom,proto3" json:"populate_from,omitempty"`
 	// The volume is the writable layer of a container that is deallocated or has no host. Without replication, it then reserves no space.
 	Idle bool `protobuf:"varint,30,opt,name=idle,proto3" json:"idle,omitempty"`
@@ -842,7 +842,7 @@ type VolumeReport struct {
 	Name    string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	Format  VolumeFormat           `protobuf:"varint,3,opt,name=format,proto3,enum=blixard.log.v1.VolumeFormat" json:"format,omitempty"`
 	SizeMib uint64                 `protobuf:"varint,4,opt,name=size_mib,json=sizeMib,proto3" json:"size_mib,omitempty"`
-	// Why the order could not be carried out; empty: no error.
+	// Why the desired state could not be reached; empty: no error.
 	Error string `protobuf:"bytes,5,opt,name=error,proto3" json:"error,omitempty"`
 	// The volume does not exist on the host.
 	Absent bool `protobuf:"varint,6,opt,name=absent,proto3" json:"absent,omitempty"`
@@ -855,7 +855,7 @@ type VolumeReport struct {
 	Fault FileFault `protobuf:"varint,10,opt,name=fault,proto3,enum=blixard.log.v1.FileFault" json:"fault,omitempty"`
 	// Each file has a label; unset: it is absent, or unreadable.
 	Label *CopyLabel `protobuf:"bytes,11,opt,name=label,proto3" json:"label,omitempty"`
-	// When the data were last written, for people. Only set for a file that has no order.
+	// When the data were last written, for people. Only set for a file that has no desired state.
 	WriteTime *timestamppb.Timestamp `protobuf:"bytes,12,opt,name=write_time,json=writeTime,proto3" json:"write_time,omitempty"`
 	// The id of the DiskTest that the host passes now; 0: none.
 	PassedDiskTest uint64 `protobuf:"varint,30,opt,name=passed_disk_test,json=passedDiskTest,proto3" json:"passed_disk_test,omitempty"`
@@ -987,7 +987,7 @@ func (x *VolumeReport) GetPassedDiskTest() uint64 {
 // VolumeInventory is all volumes of a host, at one moment.
 type VolumeInventory struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Revision of the orders that had been carried out by then.
+	// Revision of the desired state that had been reconciled by then.
 	Revision uint64 `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
 	// Ascending over everything that the host reports in one epoch.
 	Sequence uint64 `protobuf:"varint,2,opt,name=sequence,proto3" json:"sequence,omitempty"`

@@ -46,7 +46,7 @@ type RecoveryServiceClient interface {
 	// PlanRecovery returns the backups that RecoverCluster would use. It only reads the repository.
 	PlanRecovery(context.Context, *v1.PlanRecoveryRequest) (*v1.RecoveryPlan, error)
 	// RecoverCluster makes the called node the first server of the cluster, and removes all old nodes. The caller
-	// confirms with it that their machines are off. The volumes are filled later, as hosts with enough space join.
+	// confirms with it that their machines are off. The volumes are populated later, as hosts with enough space join.
 	// ClusterService.ReviewAccess must follow. A repeated call continues an interrupted one.
 	// FAILED_PRECONDITION: an old machine responds, or the repository can't be read.
 	RecoverCluster(context.Context, *v1.RecoverClusterRequest) (*connect.ServerStreamForClient[v1.RecoverClusterResponse], error)
@@ -104,7 +104,7 @@ type RecoveryServiceHandler interface {
 	// PlanRecovery returns the backups that RecoverCluster would use. It only reads the repository.
 	PlanRecovery(context.Context, *v1.PlanRecoveryRequest) (*v1.RecoveryPlan, error)
 	// RecoverCluster makes the called node the first server of the cluster, and removes all old nodes. The caller
-	// confirms with it that their machines are off. The volumes are filled later, as hosts with enough space join.
+	// confirms with it that their machines are off. The volumes are populated later, as hosts with enough space join.
 	// ClusterService.ReviewAccess must follow. A repeated call continues an interrupted one.
 	// FAILED_PRECONDITION: an old machine responds, or the repository can't be read.
 	RecoverCluster(context.Context, *v1.RecoverClusterRequest, *connect.ServerStream[v1.RecoverClusterResponse]) error

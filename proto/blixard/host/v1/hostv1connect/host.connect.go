@@ -97,7 +97,7 @@ type HostServiceClient interface {
 	SaveTails(context.Context, *v1.SaveTailsRequest) (*v1.SaveTailsResponse, error)
 	// ListTails returns the tails of one log that this server keeps.
 	ListTails(context.Context, *v1.ListTailsRequest) (*v1.ListTailsResponse, error)
-	// InspectDomains visits the ingress under some names. The object is the uid of its VM.
+	// InspectDomains probes the ingress under some names. The object is the uid of its VM.
 	InspectDomains(context.Context, *v1.InspectDomainsRequest) (*v1.InspectDomainsResponse, error)
 	// ReadDisk streams the content of a disk. The object is the disk.
 	ReadDisk(context.Context, *v1.ReadDiskRequest) (*connect.ServerStreamForClient[v1.ReadDiskResponse], error)
@@ -465,7 +465,7 @@ type HostServiceHandler interface {
 	SaveTails(context.Context, *v1.SaveTailsRequest) (*v1.SaveTailsResponse, error)
 	// ListTails returns the tails of one log that this server keeps.
 	ListTails(context.Context, *v1.ListTailsRequest) (*v1.ListTailsResponse, error)
-	// InspectDomains visits the ingress under some names. The object is the uid of its VM.
+	// InspectDomains probes the ingress under some names. The object is the uid of its VM.
 	InspectDomains(context.Context, *v1.InspectDomainsRequest) (*v1.InspectDomainsResponse, error)
 	// ReadDisk streams the content of a disk. The object is the disk.
 	ReadDisk(context.Context, *v1.ReadDiskRequest, *connect.ServerStream[v1.ReadDiskResponse]) error

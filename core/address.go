@@ -303,9 +303,9 @@ func (n *Node) sendHellos(servers []*logv1.Node, hello *logv1.Hello) {
 	}
 }
 
-// sendDirectory sends a node the servers, the leader, and what this server has recorded about that node.
-func (s *server) sendDirectory(to uint64, address string) {
-	directory := &logv1.Directory{
+// sendServerList sends a node the servers, the leader, and what this server has recorded about that node.
+func (s *server) sendServerList(to uint64, address string) {
+	serverList := &logv1.ServerList{
 		Servers:  s.serverList(),
 		Revision: s.state.Revision(),
 		LeaderId: s.activeLeader(),
@@ -313,7 +313,7 @@ func (s *server) sendDirectory(to uint64, address string) {
 		Active:   s.isActive(to),
 		MayStop:  s.leading != nil && s.isStopping(to) && s.leading.mayVotersStop(),
 	}
-	envelope := &logv1.Envelope{Body: &logv1.Envelope_Directory{Directory: directory}}
+	envelope := &logv1.Envelope{Body: &logv1.Envelope_ServerList{ServerList: serverList}}
 	s.sendMessage(Message{To: to, Address: address, Envelope: envelope})
 }
 
@@ -326,7 +326,7 @@ func (s *server) handleHello(from uint64, hello *logv1.Hello) {
 	if cluster.IsServer(node) {
 		s.noteStop(from, hello.Stopping)
 	}
-	s.sendDirectory(from, hello.Address)
+	s.sendServerList(from, hello.Address)
 
 	// The rest is about starts, which only a server has.
 	if !cluster.IsServer(node) || len(hello.Starts) == 0 {
@@ -415,15 +415,15 @@ func (l *leader) sendAdmission(node *logv1.Node) {
 	})
 }
 
-// handleDirectory takes the answer to a Hello: whether this disk is outdated, who leads, and why this server waits.
-func (s *server) handleDirectory(directory *logv1.Directory) {
+// handleServerList takes the answer to a Hello: whether this disk is outdated, who leads, and why this server waits.
+func (s *server) handleServerList(serverList *logv1.ServerList) {
 	// An older state may have a number that this disk has dropped, so only a state at least as new as the local one counts.
-	isStateCurrent := directory.Revision >= s.state.Revision()
-	if isStateCurrent && !slices.Contains(s.starts.numbers, directory.Start) {
+	isStateCurrent := serverList.Revision >= s.state.Revision()
+	if isStateCurrent && !slices.Contains(s.starts.numbers, serverList.Start) {
 		s.starts.outdated = true
 	}
 
-	if named := findNode(directory.Servers, directory.LeaderId); named != nil {
+	if named := findNode(serverList.Servers, serverList.LeaderId); named != nil {
 		s.starts.namedLeader = named
 		if s.isWaiting() { // the leader may have moved too, and must learn of a higher term
 			s.useAddress(named.Id, named.Address)
@@ -431,21 +431,21 @@ func (s *server) handleDirectory(directory *logv1.Directory) {
 	}
 
 	// A cluster with a leader can record the move, so the operator's confirmation is not needed yet.
-	if directory.LeaderId != 0 {
+	if serverList.LeaderId != 0 {
 		s.starts.confirmAt = s.now.Boot + contactTimeout
 	}
 
-	if reason := reasonToWait(directory); s.isWaiting() && reason >= s.starts.wait {
+	if reason := reasonToWait(serverList); s.isWaiting() && reason >= s.starts.wait {
 		s.starts.wait = reason
 		s.starts.waitUntil = s.now.Boot + contactTimeout
 	}
 }
 
-func reasonToWait(directory *logv1.Directory) Wait {
+func reasonToWait(serverList *logv1.ServerList) Wait {
 	switch {
-	case directory.Active:
+	case serverList.Active:
 		return WaitsForOriginal
-	case directory.LeaderId != 0:
+	case serverList.LeaderId != 0:
 		return WaitsForCommit
 	default:
 		return WaitsForQuorum
@@ -464,7 +464,7 @@ func (l *leader) callHost(node *logv1.Node) {
 	isFirstContact := contactAt <= l.electedAt
 	if isFirstContact || l.hasMissedRenewal(contactAt) {
 		view.calledAt = l.now.Boot
-		l.sendDirectory(node.Id, node.Address)
+		l.sendServerList(node.Id, node.Address)
 	}
 }
 
@@ -482,7 +482,7 @@ func (s *server) callAbsentHosts() {
 	for node := range s.state.Nodes {
 		isAbsent := node.Host.GetSuspect() || !hasActiveEpoch(node)
 		if isAbsent && !runsAsServer(node) {
-			s.sendDirectory(node.Id, node.Address)
+			s.sendServerList(node.Id, node.Address)
 		}
 	}
 }
@@ -530,8 +530,8 @@ func (h *host) searchServers() {
 	}
 }
 
-// handleDirectory takes the servers and the leader from a server's call, and asks that leader for a Grant.
-func (h *host) handleDirectory(d *logv1.Directory) {
+// handleServerList takes the servers and the leader from a server's call, and asks that leader for a Grant.
+func (h *host) handleServerList(d *logv1.ServerList) {
 	if d.LeaderId != 0 && len(d.Servers) > 0 {
 		h.saveServers(d.Servers, d.Revision)
 		h.leaderHint = d.LeaderId

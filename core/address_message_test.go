@@ -16,8 +16,8 @@ func (r *rig) hello(from uint64, h *logv1.Hello) *rig {
 	return r.step(r.envelopeFrom(from, helloEnvelope(h)))
 }
 
-func (r *rig) directory(d *logv1.Directory) *rig {
-	return r.step(r.envelopeFrom(peerID, directoryEnvelope(d)))
+func (r *rig) serverList(d *logv1.ServerList) *rig {
+	return r.step(r.envelopeFrom(peerID, serverListEnvelope(d)))
 }
 
 // routes returns the key and address of the last step's messages of a kind.
@@ -45,7 +45,7 @@ func TestHelloGoesToEachPossibleAddressOnce(t *testing.T) {
 	known := []string{"key12 at address12", "key13 at address12"}
 	r.expect(r.open().tickHellos(), known)
 	r.expect(r.out.Messages[0].Envelope.GetHello(), &logv1.Hello{Address: "new", Starts: []uint64{50, rigSeed}, Revision: diskRevision, Waiting: true})
-	r.directory(&logv1.Directory{LeaderId: strangerID, Servers: []*logv1.Node{contactFor(strangerID, voting), r.peer}})
+	r.serverList(&logv1.ServerList{LeaderId: strangerID, Servers: []*logv1.Node{contactFor(strangerID, voting), r.peer}})
 	r.expectAfter(helloInterval, r.tickHellos, known, "key19 at address12", "key19 at address19")
 }
 
@@ -54,16 +54,16 @@ func TestServerSendsHellosWhenItsLeaderIsGone(t *testing.T) {
 	r.expectAfter(contactTimeout, r.tickHellos, "key12 at address12", "key13 at address13")
 }
 
-func TestDirectoryAndRouteReflectRecentContacts(t *testing.T) {
+func TestServerListAndRouteReflectRecentContacts(t *testing.T) {
 	r := newRig(t)
 	r.third.Start = 60
 	r.follow().receiveFrom(thirdID, raftpb.MsgHeartbeatResp, &raftpb.Message{}).hello(thirdID, &logv1.Hello{Address: "new", Starts: []uint64{60}})
 	longest := strings.Repeat("a", cluster.MaxAddress)
 	ask := func() any {
 		m := r.hello(thirdID, &logv1.Hello{Address: longest}).out.Messages[0]
-		return []any{m.Address, m.Envelope.GetDirectory(), r.node.addressOf(thirdID)}
+		return []any{m.Address, m.Envelope.GetServerList(), r.node.addressOf(thirdID)}
 	}
-	want := &logv1.Directory{Servers: threeVoters(), Revision: diskRevision, LeaderId: peerID, Start: 60, Active: true}
+	want := &logv1.ServerList{Servers: threeVoters(), Revision: diskRevision, LeaderId: peerID, Start: 60, Active: true}
 	r.wait(contactTimeout-1).expect(ask(), longest, want, "new")
 	want.LeaderId = 0
 	want.Active = false
@@ -91,16 +91,16 @@ func TestLeaderRecordsAndAdmitsMovedServer(t *testing.T) {
 func TestWaitKeepsItsHighestRecentReason(t *testing.T) {
 	r := newRig(t).with(hasMoved).open()
 	for _, c := range []struct {
-		answer *logv1.Directory
+		answer *logv1.ServerList
 		want   Wait
 	}{
-		{&logv1.Directory{}, WaitsForQuorum},
-		{&logv1.Directory{LeaderId: cluster.FirstID}, WaitsForCommit},
-		{&logv1.Directory{Active: true}, WaitsForOriginal},
-		{&logv1.Directory{}, WaitsForOriginal},
-		{&logv1.Directory{Active: true}, WaitsForOriginal},
+		{&logv1.ServerList{}, WaitsForQuorum},
+		{&logv1.ServerList{LeaderId: cluster.FirstID}, WaitsForCommit},
+		{&logv1.ServerList{Active: true}, WaitsForOriginal},
+		{&logv1.ServerList{}, WaitsForOriginal},
+		{&logv1.ServerList{Active: true}, WaitsForOriginal},
 	} {
-		r.expect(r.wait(milli).directory(c.answer).node.Status().Wait, c.want)
+		r.expect(r.wait(milli).serverList(c.answer).node.Status().Wait, c.want)
 	}
 	r.expect(r.wait(contactTimeout-1).tick().node.Status().Wait, WaitsForOriginal)
 	r.expect(r.wait(1).tick().node.Status().Wait, WaitsForAnswer)
@@ -110,17 +110,17 @@ func TestConfirmationEndsTheWaitOnlyWithoutLeader(t *testing.T) {
 	for leader, left := range map[uint64]int64{0: contactTimeout - second, peerID: contactTimeout} {
 		r := newRig(t).with(hasMoved)
 		r.cfg.Moved = true
-		r.open().wait(second).directory(&logv1.Directory{LeaderId: leader})
+		r.open().wait(second).serverList(&logv1.ServerList{LeaderId: leader})
 		r.expect(r.wait(left-1).tick().node.Status().Wait != 0, true)
-		r.expect(r.wait(1).tick().directory(&logv1.Directory{}).node.Status().Wait, 0)
+		r.expect(r.wait(1).tick().serverList(&logv1.ServerList{}).node.Status().Wait, 0)
 	}
 }
 
 func TestNewLeaderCallsEachHostAtOnce(t *testing.T) {
 	r := newRig(t)
 	r.peer.Host = &logv1.HostState{} // a server is not called
-	r.expect(r.lead().wait(milli).tick().routes(isDirectory), "key17 at address17")
-	r.expect(len(r.wait(milli).tick().routes(isDirectory)), 0)
+	r.expect(r.lead().wait(milli).tick().routes(isServerList), "key17 at address17")
+	r.expect(len(r.wait(milli).tick().routes(isServerList)), 0)
 }
 
 func TestLeaderCallsHostAfterEachMissedRenewal(t *testing.T) {
@@ -128,7 +128,7 @@ func TestLeaderCallsHostAfterEachMissedRenewal(t *testing.T) {
 	r.peer.Host = &logv1.HostState{} // a server is not called
 	r.lead().wait(second).sendHeartbeat(hostHeartbeat(ofOtherBoot))
 	for range 2 {
-		r.expectAfter(renewMs*milli*3/2+1, func() any { return r.tick().routes(isDirectory) }, "key17 at address17")
+		r.expectAfter(renewMs*milli*3/2+1, func() any { return r.tick().routes(isServerList) }, "key17 at address17")
 	}
 }
 
@@ -142,9 +142,9 @@ func TestHostWithoutAnswersTriesConfiguredAddresses(t *testing.T) {
 
 	r.peer.Address = "new"
 	moved := []*logv1.Node{r.peer}
-	r.wait(minHeartbeatInterval).expect(r.directory(&logv1.Directory{Servers: moved, Revision: 210}).out, Output{})
-	r.expect(r.directory(&logv1.Directory{LeaderId: peerID}).out, Output{})
-	r.expect(r.directory(&logv1.Directory{LeaderId: peerID, Servers: moved, Revision: 210}).lastHeartbeat.Address, "new")
+	r.wait(minHeartbeatInterval).expect(r.serverList(&logv1.ServerList{Servers: moved, Revision: 210}).out, Output{})
+	r.expect(r.serverList(&logv1.ServerList{LeaderId: peerID}).out, Output{})
+	r.expect(r.serverList(&logv1.ServerList{LeaderId: peerID, Servers: moved, Revision: 210}).lastHeartbeat.Address, "new")
 	r.expect(r.stored().serversRevision, 210)
 	r.expectNone(r.answer(&logv1.Grant{Removed: true}).wait(helloInterval).tickHellos())
 }

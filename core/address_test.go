@@ -36,8 +36,8 @@ type addressNode struct {
 // newAddressCluster starts servers at a, b, c and so on. The first one leads.
 func newAddressCluster(t *testing.T, servers int) *addressCluster {
 	s := &addressCluster{t: t, now: 1000 * second, at: map[string]*addressNode{}}
-	founding := Founding{Settings: &logv1.Settings{LeaseMs: record.CautiousLeaseMs}}
-	s.install("a")(Found(Identity{ClusterID: "c", Generation: 1, Name: "a", Address: "a", Server: true, Key: "a"}, founding, Time{}))
+	bootstrap := BootstrapConfig{Settings: &logv1.Settings{LeaseMs: record.CautiousLeaseMs}}
+	s.install("a")(Bootstrap(Identity{ClusterID: "c", Generation: 1, Name: "a", Address: "a", Server: true, Key: "a"}, bootstrap, Time{}))
 	for _, name := range strings.Split("bcde"[:servers-1], "") {
 		s.join(name, true)
 	}
@@ -200,7 +200,7 @@ func (s *addressCluster) expectRefused(n *addressNode) {
 
 func isRaftMessage(m Message) bool { return m.Raft != nil }
 func isHello(m Message) bool       { return m.Envelope.GetHello() != nil }
-func isDirectory(m Message) bool   { return m.Envelope.GetDirectory() != nil }
+func isServerList(m Message) bool  { return m.Envelope.GetServerList() != nil }
 func hasSnapshot(m Message) bool   { return m.State != nil }
 
 func (n *addressNode) countSent(is func(Message) bool) (count int) {
@@ -221,8 +221,8 @@ func helloEnvelope(h *logv1.Hello) *logv1.Envelope {
 	return &logv1.Envelope{Body: &logv1.Envelope_Hello{Hello: h}}
 }
 
-func directoryEnvelope(d *logv1.Directory) *logv1.Envelope {
-	return &logv1.Envelope{Body: &logv1.Envelope_Directory{Directory: d}}
+func serverListEnvelope(d *logv1.ServerList) *logv1.Envelope {
+	return &logv1.Envelope{Body: &logv1.Envelope_ServerList{ServerList: d}}
 }
 
 func TestEachStartIsRecordedOnce(t *testing.T) {
@@ -436,7 +436,7 @@ func TestAllServersMoveWithConfirmation(t *testing.T) {
 		moves.sent = nil
 		s.leader().sent = nil
 		s.run(10 * second)
-		if moves.countSent(isHello)+s.at["stays"].countSent(isHello)+s.leader().countSent(isDirectory) > 0 {
+		if moves.countSent(isHello)+s.at["stays"].countSent(isHello)+s.leader().countSent(isServerList) > 0 {
 			t.Error("the search continues")
 		}
 	}
@@ -474,14 +474,14 @@ func TestLeaderCallsHostThatMissesRenewals(t *testing.T) {
 	h := s.stop("h")
 	a.sent = nil
 	s.run(46 * second)
-	if a.countSent(isDirectory) != 10 {
-		t.Errorf("%d calls", a.countSent(isDirectory))
+	if a.countSent(isServerList) != 10 {
+		t.Errorf("%d calls", a.countSent(isServerList))
 	}
 	moved := []*logv1.Node{{Id: 1, Key: "a", Address: "x", Server: logv1.ServerState_SERVER_STATE_VOTER}}
 	s.step(h, Tick{})
-	for i, d := range []*logv1.Directory{{LeaderId: 1, Revision: 99}, {Servers: moved, Revision: 99}, {Servers: moved, LeaderId: 1, Revision: 99}} {
+	for i, d := range []*logv1.ServerList{{LeaderId: 1, Revision: 99}, {Servers: moved, Revision: 99}, {Servers: moved, LeaderId: 1, Revision: 99}} {
 		s.now += 100 * milli
-		if sent := s.deliver(a, h, directoryEnvelope(d), nil); (len(sent) == 1 && sent[0].Address == "x") != (i == 2) {
+		if sent := s.deliver(a, h, serverListEnvelope(d), nil); (len(sent) == 1 && sent[0].Address == "x") != (i == 2) {
 			t.Errorf("%v: the host sends %v", d, sent)
 		}
 	}
@@ -503,7 +503,7 @@ func TestFollowerCallsHostThatLacksTheLeader(t *testing.T) {
 	}
 	s.at["x"].sent = nil
 	s.run(20 * second)
-	if s.at["x"].countSent(isDirectory) > 0 {
+	if s.at["x"].countSent(isServerList) > 0 {
 		t.Error("the calls continue")
 	}
 }
@@ -572,7 +572,7 @@ func TestHostCannotRecordOrRefuseStarts(t *testing.T) {
 	before := a.lastIndex()
 	s.deliver(h, a, helloEnvelope(&logv1.Hello{Address: "x", Starts: []uint64{0, 7}}), nil)
 	s.deliver(h, a, helloEnvelope(&logv1.Hello{}), &raftpb.Message{Type: raftpb.MsgAppResp.Enum(), Term: proto.Uint64(50)})
-	s.deliver(h, a, directoryEnvelope(&logv1.Directory{Revision: 99, Start: 7}), nil)
+	s.deliver(h, a, serverListEnvelope(&logv1.ServerList{Revision: 99, Start: 7}), nil)
 	if a.err != nil || a.lastIndex() != before || a.node.Leads() == 0 {
 		t.Errorf("%v, %+v", a.err, a.node.Status())
 	}
@@ -582,7 +582,7 @@ func TestOlderStateDoesNotRefuseServer(t *testing.T) {
 	s := newAddressCluster(t, 2)
 	b := s.at["b"]
 	for i, want := range []error{nil, ErrOutdated} {
-		s.deliver(s.at["a"], b, directoryEnvelope(&logv1.Directory{Revision: b.node.Status().Applied - 1 + uint64(i), Start: 7}), nil)
+		s.deliver(s.at["a"], b, serverListEnvelope(&logv1.ServerList{Revision: b.node.Status().Applied - 1 + uint64(i), Start: 7}), nil)
 		if b.err != want {
 			t.Errorf("got %v, want %v", b.err, want)
 		}
@@ -634,7 +634,7 @@ func TestChangeOfNodeDoesNotRepeatAdmission(t *testing.T) {
 	begun := s.now
 	for i := range 4 {
 		s.submit(&logv1.Command{
-			Op:   &logv1.Command_TagOnly{TagOnly: &logv1.TagOnlyOp{Kind: logv1.Kind_KIND_NODE, Name: "c"}},
+			Op:   &logv1.Command_PatchTags{PatchTags: &logv1.PatchTagsOp{Kind: logv1.Kind_KIND_NODE, Name: "c"}},
 			Tags: &logv1.TagChange{Labels: map[string]string{"n": fmt.Sprint(i)}},
 		})
 		s.run(helloInterval)
@@ -649,6 +649,6 @@ func TestChangeOfNodeDoesNotRepeatAdmission(t *testing.T) {
 func TestWaitingServerAnswersAtTheNewAddressOfTheLeader(t *testing.T) {
 	r := newRig(t).open()
 	r.node.server.starts.wait = WaitsForAnswer
-	r.directory(&logv1.Directory{LeaderId: peerID, Servers: []*logv1.Node{{Id: peerID, Address: "moved"}}})
+	r.serverList(&logv1.ServerList{LeaderId: peerID, Servers: []*logv1.Node{{Id: peerID, Address: "moved"}}})
 	r.expect(r.node.addressOf(peerID), "moved")
 }

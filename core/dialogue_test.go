@@ -47,7 +47,7 @@ func (v *testCluster) runLine(t *testing.T, td *datadriven.TestData) string {
 	}
 	switch td.Cmd {
 	case "found":
-		b, err := Found(Identity{ClusterID: "c", Generation: 1, Name: "n1", Address: "n1", Server: true, Host: true}, Founding{}, v.currentTime())
+		b, err := Bootstrap(Identity{ClusterID: "c", Generation: 1, Name: "n1", Address: "n1", Server: true, Host: true}, BootstrapConfig{}, v.currentTime())
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -41,7 +41,7 @@ func indexKey(index uint64) []byte { return binary.BigEndian.AppendUint64(nil, i
 
 // ReadIdentity returns the identity stored in image, or false if the node has not joined a cluster
 // yet.
-func ReadIdentity(image Image) (Identity, bool, error) {
+func ReadIdentity(image DiskContents) (Identity, bool, error) {
 	for _, kv := range image[Meta] {
 		if string(kv.Key) == string(keyIdentity) {
 			var id Identity
@@ -77,8 +77,8 @@ func putMessage(t Table, key []byte, m proto.Message) Op {
 // the network.
 func encodeMessage(m proto.Message) []byte { return logv1.Encode(m) }
 
-// Founding holds the choices for a new cluster. The zero value stands for the defaults.
-type Founding struct {
+// BootstrapConfig holds the choices for a new cluster. The zero value stands for the defaults.
+type BootstrapConfig struct {
 	Settings *logv1.Settings
 	CA       *logv1.Authority
 	// NetworkCIDR is the range of the default network. Empty: one that overlaps none of Routes.
@@ -92,9 +92,9 @@ type Refusal struct{ Cause *logv1.Error }
 
 func (r Refusal) Error() string { return r.Cause.Message + ": " + r.Cause.Advice }
 
-// Found returns the first batch of the first node of a new cluster.
-func Found(id Identity, f Founding, now Time) (Batch, error) {
-	settings, err := record.CompleteSettings(f.Settings)
+// Bootstrap returns the first batch of the first node of a new cluster.
+func Bootstrap(id Identity, f BootstrapConfig, now Time) (Batch, error) {
+	settings, err := record.SettingsWithDefaults(f.Settings)
 	if err != nil {
 		return Batch{}, err
 	}
@@ -239,7 +239,7 @@ type disk struct {
 }
 
 // readDisk decodes and checks an image. Its errors wrap ErrDisk.
-func readDisk(image Image) (*disk, error) {
+func readDisk(image DiskContents) (*disk, error) {
 	id, hasIdentity, err := ReadIdentity(image)
 	if err != nil {
 		return nil, err

@@ -15,7 +15,7 @@ func TestFoundedNodeLeadsItsCluster(t *testing.T) {
 	for _, host := range []bool{false, true} {
 		r := newRig(t).follow().replicate(cordonCommand(1)) // the disk has another cluster
 		id := Identity{ClusterID: "new", Generation: 3, Name: "first", Address: "address", Key: "key", Server: true, Host: host}
-		b, err := Found(id, Founding{Settings: &logv1.Settings{LeaseMs: 21_000}}, r.time())
+		b, err := Bootstrap(id, BootstrapConfig{Settings: &logv1.Settings{LeaseMs: 21_000}}, r.time())
 		r.must(err)
 		id.ID = cluster.FirstID
 		state := r.expectOnlyVoter(b, id, cluster.MaxClusterVersion)
@@ -82,12 +82,12 @@ func TestFirstBatchRequiresValidIdentity(t *testing.T) {
 		"must be a server":                      identityOf(r.host),
 		refusal.Message + ": " + refusal.Advice: {Name: add.Name, Server: true},
 	} {
-		_, err := Found(id, Founding{}, r.time())
+		_, err := Bootstrap(id, BootstrapConfig{}, r.time())
 		r.expectText(err, want)
 		_, _, err = Restore(id, r.loadState(), Restoring{MaxClusterVersion: rigVersion}, r.time())
 		r.expectText(err, want)
 	}
-	_, err := Found(r.id, Founding{Settings: &logv1.Settings{LeaseMs: 1}}, r.time())
+	_, err := Bootstrap(r.id, BootstrapConfig{Settings: &logv1.Settings{LeaseMs: 1}}, r.time())
 	r.expectText(err, "lease")
 	for _, id := range []Identity{{ClusterID: "c", Generation: 3}, {ID: 5, Name: "n", Address: "a", Key: "k"}} {
 		_, err := Join(id, nil)

@@ -56,7 +56,7 @@
 //	voters.go, cluster_version.go changes of the Raft configuration, and upgrades
 //	sender.go, address.go         who may send a message; servers that move or are cloned
 //	request.go, watchers.go       client requests
-//	round.go, slow_write.go       confirmation of leadership: by ReadIndex, or beside a slow disk
+//	read_index.go, slow_write.go  confirmation of leadership: by ReadIndex, or beside a slow disk
 //	leader.go, migration.go       the duties of a leader
 //	granter.go, fence.go          the leader's side of leases: Grants, and the end of an epoch
 //	host.go, host_disk.go         the VMs of a host, and the faults of its disk

@@ -90,8 +90,8 @@ type Batch struct {
 // KV is one record of an Image.
 type KV struct{ Key, Value []byte }
 
-// Image is everything that a disk holds, by table, in the order of the keys.
-type Image [Tables][]KV
+// DiskContents is everything that a disk holds, by table, in the order of the keys.
+type DiskContents [Tables][]KV
 
 // Message is an envelope with its destination.
 type Message struct {

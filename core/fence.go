@@ -191,11 +191,11 @@ func (l *leader) noteNewEpoch(view *hostView, epoch uint64) {
 	view.lastHeartbeatAt = max(view.lastHeartbeatAt, view.anyHeartbeatAt) // the heartbeats of a new boot did not count before its epoch
 }
 
-// hasWindowPassed reports whether the host got no grant for its whole fencing window. LeastWindow is
-// checked first, because WindowOf scans all VMs of the host.
+// hasWindowPassed reports whether the host got no grant for its whole fencing window. MinFenceWindow is
+// checked first, because FenceWindowOf scans all VMs of the host.
 func (l *leader) hasWindowPassed(view *hostView, node *logv1.Node, isLong bool) bool {
 	sinceGrant := l.now.Boot - view.grantedAt
-	return sinceGrant >= l.state.LeastWindow(isLong) && sinceGrant >= l.state.WindowOf(node, isLong)
+	return sinceGrant >= l.state.MinFenceWindow(isLong) && sinceGrant >= l.state.FenceWindowOf(node, isLong)
 }
 
 // proposeFence completes op, and proposes it as the end of a host's epoch.

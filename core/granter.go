@@ -134,8 +134,8 @@ func (l *leader) detectClone(view *hostView, node *logv1.Node, boot string) {
 
 	mark.Reach("leases: two boots of a host sync in turn")
 	view.cloneProposedAt = l.now.Boot
-	op := &logv1.CloneOp{NodeId: node.Id, BootId: boot, Epoch: node.Host.Epoch}
-	l.propose(&logv1.Command{Op: &logv1.Command_Clone{Clone: op}})
+	op := &logv1.RecordDuplicateNodeOp{NodeId: node.Id, BootId: boot, Epoch: node.Host.Epoch}
+	l.propose(&logv1.Command{Op: &logv1.Command_RecordDuplicateNode{RecordDuplicateNode: op}})
 }
 
 // suspectIfRebooted marks a host as suspect if the boot that owns its epoch stopped sending heartbeats while
@@ -288,7 +288,7 @@ func (l *leader) newReport(host *logv1.HostState, heartbeat *logv1.Heartbeat, kn
 	if heartbeat.Facts != nil && !logv1.Equal(heartbeat.Facts, host.Facts) {
 		report.Facts = heartbeat.Facts
 	}
-	if l.state.AwaitsKept(heartbeat.NodeId, heartbeat.SnapshotsKept, heartbeat.SnapshotsMissing) {
+	if l.state.AwaitsKeepListReport(heartbeat.NodeId, heartbeat.SnapshotsKept, heartbeat.SnapshotsMissing) {
 		report.SnapshotsKept = heartbeat.SnapshotsKept
 		report.SnapshotsMissing = heartbeat.SnapshotsMissing
 	}

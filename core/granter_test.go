@@ -252,9 +252,9 @@ func TestDelayedHeartbeatAfterShutdownDoesNotMakeNewBootSuspect(t *testing.T) {
 }
 
 func TestAlternatingBootsAreClones(t *testing.T) {
-	clone := &logv1.CloneOp{NodeId: hostID, BootId: "other", Epoch: rigEpoch}
+	clone := &logv1.RecordDuplicateNodeOp{NodeId: hostID, BootId: "other", Epoch: rigEpoch}
 	limit := record.CurrentLimits().OtherBoots
-	for boots, want := range map[int]*logv1.CloneOp{1: clone, limit: clone, limit + 1: nil} {
+	for boots, want := range map[int]*logv1.RecordDuplicateNodeOp{1: clone, limit: clone, limit + 1: nil} {
 		r := newRig(t).lead()
 		poll := func() any { return r.sendHeartbeat(hostHeartbeat(ofOtherBoot)).proposals() }
 		r.expectNone(poll())

@@ -37,7 +37,7 @@ type leader struct {
 	confProposedAt    int64            // last proposal of a configuration change
 	replannedAt       int64            // last call of replan
 	replanCursor      []byte           // see State.NeedsReplan
-	choreProposedAt   int64            // last proposal of a PlaceOp or CollectOp
+	choreProposedAt   int64            // last proposal of a PlaceOp or PruneArtifactsOp
 	versionProposedAt map[uint64]int64 // by node id
 
 	// Live migrations.
@@ -284,7 +284,7 @@ func (l *leader) proposeChore() {
 		l.propose(&logv1.Command{Op: &logv1.Command_Place{Place: &logv1.PlaceOp{}}})
 	case isDue && l.state.CollectDue(l.loggedTime()):
 		l.choreProposedAt = l.now.Boot
-		l.propose(&logv1.Command{Op: &logv1.Command_Collect{Collect: &logv1.CollectOp{}}})
+		l.propose(&logv1.Command{Op: &logv1.Command_PruneArtifacts{PruneArtifacts: &logv1.PruneArtifactsOp{}}})
 	}
 }
 

@@ -92,7 +92,7 @@ func TestLeaderDoesOneChoreEachSecond(t *testing.T) {
 	runCases(t, map[string]chore{
 		"none":    {},
 		"place":   {edits{places}, &logv1.PlaceOp{}},
-		"collect": {edits{collects}, &logv1.CollectOp{}},
+		"collect": {edits{collects}, &logv1.PruneArtifactsOp{}},
 		"both":    {edits{places, collects}, &logv1.PlaceOp{}},
 	}, func(r *rig, c chore) {
 		r.expect(r.with(c.state...).lead().wait(milli).tickProposals(), c.want)
@@ -121,7 +121,7 @@ func TestLeaderMovesTheConfigurationTowardsTheState(t *testing.T) {
 			n.Standby = true
 			n.Start = rigSeed
 			if state == learner {
-				r.meta.OpenVotes++
+				r.meta.VoterVacancies++
 				r.meta.Learners = append(r.meta.Learners, id)
 			}
 		}
@@ -152,7 +152,7 @@ func TestLeaderMovesTheConfigurationTowardsTheState(t *testing.T) {
 		"healthy voter leaves":      {edits{server(peerID, leaving)}, matches{thirdID: diskRevision}, change(raftpb.ConfChangeRemoveNode, peerID)},
 		"one of two voters leaves":  {edits{voters(selfID, peerID), server(peerID, leaving)}, nil, change(raftpb.ConfChangeRemoveNode, peerID)},
 		"the rest has no quorum":    {edits{server(peerID, leaving), server(fourth, learner), server(fourth, joining)}, matches{fourth: last}, nil},
-		"no vote is open":           {edits{server(fourth, learner), func(r *rig) { r.meta.OpenVotes = 0 }}, matches{fourth: last}, nil},
+		"no vote is open":           {edits{server(fourth, learner), func(r *rig) { r.meta.VoterVacancies = 0 }}, matches{fourth: last}, nil},
 		"demoted voter":             {edits{func(r *rig) { r.third.Demoted = true }}, nil, change(raftpb.ConfChangeAddLearnerNode, thirdID)},
 		"demoted voter is needed":   {edits{func(r *rig) { r.peer.Demoted = true }}, nil, nil},
 		"promoted host has not started": {edits{func(r *rig) {
@@ -229,7 +229,7 @@ func TestPromotionAfterDemotionInTheLogIsDropped(t *testing.T) {
 	r := newRig(t)
 	r.meta.Learners = []uint64{r.addNode(14, learner).Id}
 	demote := cordonCommand(1)
-	demote.Op = &logv1.Command_SetVote{SetVote: &logv1.SetVoteOp{Name: "n14"}}
+	demote.Op = &logv1.Command_SetVoter{SetVoter: &logv1.SetVoterOp{Name: "n14"}}
 	r.lead().acknowledge(14, r.lastIndex()).step(Request{Command: demote})
 	r.expect(r.tickProposals(), newConfChange(raftpb.ConfChangeAddNode, 14))
 	r.expect(r.commit().node.Status().Servers, threeVoters(), contactFor(14, learner))

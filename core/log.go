@@ -50,7 +50,7 @@ func (s *storage) lastIndex() uint64 {
 func (s *storage) Snapshot() (*raftpb.Snapshot, error) {
 	state := s.server.state
 	meta := startMeta(state)
-	s.server.frozen = &frozen{index: meta.GetIndex(), state: state.Freeze()}
+	s.server.frozen = &frozen{index: meta.GetIndex(), state: state.ReadOnlyCopy()}
 	return &raftpb.Snapshot{Metadata: meta}, nil
 }
 

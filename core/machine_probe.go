@@ -34,7 +34,7 @@ func (l *leader) probeIfSilent(view *hostView, node *logv1.Node) {
 	}
 
 	isSilent := l.now.Boot-view.lastHeartbeatAt >= l.maxSilence(view)
-	isInGracePeriod := l.now.Boot-view.grantedAt < record.FenceGracePeriod && l.state.LeastWindow(shortWindow) < record.FenceGracePeriod
+	isInGracePeriod := l.now.Boot-view.grantedAt < record.FenceGracePeriod && l.state.MinFenceWindow(shortWindow) < record.FenceGracePeriod
 	if isSilent && isInGracePeriod {
 		l.silentHosts = append(l.silentHosts, node)
 	}

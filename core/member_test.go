@@ -13,7 +13,7 @@ import (
 // quorum. The only voter must not be removed in its favour either.
 func TestUnstartedServerDoesNotVote(t *testing.T) {
 	v := newTestCluster(t)
-	b, err := Found(Identity{ClusterID: "c", Generation: 1, Name: "n1", Address: "a1", Server: true}, Founding{}, v.currentTime())
+	b, err := Bootstrap(Identity{ClusterID: "c", Generation: 1, Name: "n1", Address: "a1", Server: true}, BootstrapConfig{}, v.currentTime())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -34,7 +34,7 @@ func TestUnstartedServerDoesNotVote(t *testing.T) {
 // A server that is removed before the leader has made it a learner leaves no trace.
 func TestUnstartedServerCanBeRemoved(t *testing.T) {
 	v := newTestCluster(t)
-	b, err := Found(Identity{ClusterID: "c", Generation: 1, Name: "n1", Address: "a1", Server: true}, Founding{}, v.currentTime())
+	b, err := Bootstrap(Identity{ClusterID: "c", Generation: 1, Name: "n1", Address: "a1", Server: true}, BootstrapConfig{}, v.currentTime())
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -62,12 +62,12 @@ func (l *leader) nextMigrationCommand(vm *logv1.VM) *logv1.Command {
 }
 
 func (l *leader) switchCommand(vm *logv1.VM) *logv1.Command {
-	op := &logv1.SwitchOp{
+	op := &logv1.SwitchoverOp{
 		Name:        vm.Name,
 		Id:          vm.Migration.Id,
 		Term:        l.term,
 		SourceEpoch: vm.Placement.GetEpoch(),
 		TargetEpoch: vm.Migration.Other.GetEpoch(),
 	}
-	return &logv1.Command{Op: &logv1.Command_Switch{Switch: op}}
+	return &logv1.Command{Op: &logv1.Command_Switchover{Switchover: op}}
 }

@@ -8,7 +8,7 @@ import (
 
 func TestLeaderSwitchesOrCancelsMigration(t *testing.T) {
 	const timeout = 5 * second
-	switchOp := &logv1.SwitchOp{Name: "web", Id: 170, Term: leaderTerm, SourceEpoch: rigEpoch, TargetEpoch: 21}
+	switchOp := &logv1.SwitchoverOp{Name: "web", Id: 170, Term: leaderTerm, SourceEpoch: rigEpoch, TargetEpoch: 21}
 	cancelOp := &logv1.CancelMigrationOp{Name: "web", Id: 170, Expired: true}
 	type migration struct {
 		state           logv1.MigrationState

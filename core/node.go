@@ -111,7 +111,7 @@ func (c Config) withDefaults() Config {
 
 // Open creates a node from the contents of its disk, which must include an identity. An error wraps
 // [ErrDisk] if the image is unusable, and [ErrBehind] if the state needs a newer binary.
-func Open(cfg Config, image Image, now Time) (*Node, error) {
+func Open(cfg Config, image DiskContents, now Time) (*Node, error) {
 	stored, err := readDisk(image)
 	if err != nil {
 		return nil, err
@@ -252,7 +252,7 @@ func (n *Node) handleMessage(in Receive) {
 	}
 
 	// A clone may run another binary than the node, so its maximum cluster version does not count.
-	mayBeFromClone := envelope.GetHello() != nil || envelope.GetDirectory() != nil
+	mayBeFromClone := envelope.GetHello() != nil || envelope.GetServerList() != nil
 	isLeader := n.server != nil && n.server.leading != nil
 	if isLeader && !mayBeFromClone {
 		n.server.leading.recordMaxClusterVersion(envelope.From, envelope.MaxClusterVersion)
@@ -279,12 +279,12 @@ func (n *Node) handleMessage(in Receive) {
 		if n.server != nil {
 			n.server.handleHello(envelope.From, body.Hello)
 		}
-	case *logv1.Envelope_Directory:
+	case *logv1.Envelope_ServerList:
 		if n.server != nil {
-			n.server.handleDirectory(body.Directory)
-			n.server.takeMayStop(envelope.From, body.Directory)
+			n.server.handleServerList(body.ServerList)
+			n.server.takeMayStop(envelope.From, body.ServerList)
 		} else { // every node is a server or a host
-			n.host.handleDirectory(body.Directory)
+			n.host.handleServerList(body.ServerList)
 		}
 	case *logv1.Envelope_Grant:
 		if n.host != nil {

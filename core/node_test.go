@@ -41,13 +41,13 @@ type testNode struct {
 // recording holds the arguments of Open, and all inputs and outputs since then.
 type recording struct {
 	cfg     Config
-	image   Image
+	image   DiskContents
 	at      Time
 	lines   [][]byte
 	outputs []string
 }
 
-func (v *testCluster) diskImage(w *testNode) (img Image) {
+func (v *testCluster) diskImage(w *testNode) (img DiskContents) {
 	for t := range w.disk {
 		var keys []string
 		for k := range w.disk[t] {
@@ -279,16 +279,16 @@ func (v *testCluster) createVM(id uint64, name string) *logv1.VM {
 func (v *testCluster) readVM(id uint64, name string) *logv1.VM {
 	v.t.Helper()
 	r := v.awaitReply(id, Request{VM: name})
-	if r.One == nil {
+	if r.VMDetails == nil {
 		v.t.Fatalf("no answer to a read: %v", r.Error)
 	}
-	return r.One.VM
+	return r.VMDetails.VM
 }
 
 func newThreeNodes(t *testing.T) *testCluster {
 	v := newTestCluster(t)
 	id := Identity{ClusterID: "c", Generation: 1, Name: "n1", Address: "a1", Server: true, Host: true}
-	b, err := Found(id, Founding{}, v.currentTime())
+	b, err := Bootstrap(id, BootstrapConfig{}, v.currentTime())
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -36,8 +36,8 @@ type Reply struct {
 	Response *logv1.Response
 	// View answers a read. The state is frozen, so it stays valid outside the node's loop.
 	View *cluster.State
-	// One answers a read of one VM.
-	One *cluster.One
+	// VMDetails answers a read of one VM.
+	VMDetails *cluster.VMDetails
 	// Error is set if a read failed.
 	Error *logv1.Error
 }

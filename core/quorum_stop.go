@@ -57,9 +57,9 @@ func (s *server) isStopping(id uint64) bool {
 }
 
 // takeMayStop takes the answer to the announcement of a stop, if the leader has sent it.
-func (s *server) takeMayStop(from uint64, directory *logv1.Directory) {
-	if directory.LeaderId == from {
-		s.mayStop = directory.MayStop
+func (s *server) takeMayStop(from uint64, serverList *logv1.ServerList) {
+	if serverList.LeaderId == from {
+		s.mayStop = serverList.MayStop
 	}
 }
 
@@ -142,7 +142,7 @@ func (l *leader) releaseStoppingVoters() {
 		case id == l.id.ID:
 			l.mayStop = l.mayVotersStop()
 		default:
-			l.sendDirectory(id, l.addressOf(id))
+			l.sendServerList(id, l.addressOf(id))
 		}
 	}
 }

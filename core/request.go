@@ -73,7 +73,7 @@ func (s *server) handleRequest(r Request) {
 func (s *server) answerRead(id uint64, vm string) {
 	r := Reply{ID: id}
 	if vm != "" {
-		r.One = s.state.One(vm)
+		r.VMDetails = s.state.VMDetails(vm)
 	} else {
 		r.View = s.frozenView()
 	}
@@ -133,8 +133,8 @@ func (s *server) handleForward(f *logv1.Forward) {
 func ClientOp(cmd *logv1.Command) bool {
 	switch cmd.GetOp().(type) {
 	case nil, *logv1.Command_Init, *logv1.Command_HostBoot, *logv1.Command_HostReport, *logv1.Command_Suspect,
-		*logv1.Command_Fence, *logv1.Command_Collect, *logv1.Command_Place, *logv1.Command_Clone,
-		*logv1.Command_MaxClusterVersion, *logv1.Command_Restore, *logv1.Command_Switch, *logv1.Command_RepairCopies,
+		*logv1.Command_Fence, *logv1.Command_PruneArtifacts, *logv1.Command_Place, *logv1.Command_RecordDuplicateNode,
+		*logv1.Command_MaxClusterVersion, *logv1.Command_Restore, *logv1.Command_Switchover, *logv1.Command_RepairCopies,
 		*logv1.Command_Absence:
 		return false
 	}

@@ -16,17 +16,17 @@ import (
 // Servers forward all client operations to the leader, and no internal ones. Add each new operation
 // to one of the lists.
 func TestClientOpClassifiesEveryOperation(t *testing.T) {
-	internal := []string{"init", "host_boot", "host_report", "suspect", "fence", "collect", "place", "clone", "max_cluster_version", "restore", "absence", "switch", "repair_copies"}
+	internal := []string{"init", "host_boot", "host_report", "suspect", "fence", "prune_artifacts", "place", "record_duplicate_node", "max_cluster_version", "restore", "absence", "switchover", "repair_copies"}
 	clients := []string{
-		"create_token", "delete_token", "login", "set_role", "delete_user", "set_authority", "set_address", "set_vote",
+		"create_token", "delete_token", "login", "set_role", "delete_user", "set_authority", "set_address", "set_voter",
 		"put_secret", "reseal_secret", "delete_secret",
 		"enable_backups", "disable_backups", "request_backups", "record_backup", "accept_backup_loss", "set_volume_backup",
 		"set_webhook", "set_delivered_alerts", "reseal_setting", "stage_volumes", "restore_backup", "populate_volume",
-		"create_vm", "delete_vm", "power", "cordon", "add_node", "remove_node", "announce", "tag",
+		"create_vm", "delete_vm", "power", "cordon", "add_node", "remove_node", "announce_artifact", "tag_image",
 		"update_vm", "rollback_vm", "build_vm", "set_pins", "set_host_key", "pause", "set_settings", "drain", "create_network", "delete_network", "allow_host_ports", "add_floating_address", "delete_floating_address", "readmit", "confirm_off", "confirm_old_off",
 		"review_access", "accept_volumes", "accept_addresses", "update_floating_address",
 		"migrate_vm", "cancel_migration", "create_volume", "grow_volume", "delete_volume", "create_snapshot", "delete_snapshot", "restore_snapshot", "clone_snapshot",
-		"session_op", "tag_only", "add_container", "delete_image", "set_kernel", "set_copy_count", "recover_volume",
+		"session_op", "patch_tags", "add_container", "delete_image", "set_kernel", "set_copy_count", "recover_volume",
 		"verify_volume", "repair_volume", "record_audit_event",
 	}
 	ops := (&logv1.Command{}).ProtoReflect().Descriptor().Oneofs().ByName("op").Fields()
@@ -299,7 +299,7 @@ func TestStaleReadNeedsNoLeader(t *testing.T) {
 	one := r.step(Request{ID: 32, Stale: true, VM: "web"}).out.Replies[0]
 	r.expect(all.View == r.node.View(), true) // one copy for each revision
 	r.replicate(cordonCommand(1))
-	r.expect([]any{all.ID, all.View.Revision(), all.One, one.ID, one.One.VM, one.View}, 31, diskRevision, nil, 32, vm, nil)
+	r.expect([]any{all.ID, all.View.Revision(), all.VMDetails, one.ID, one.VMDetails.VM, one.View}, 31, diskRevision, nil, 32, vm, nil)
 	r.expect(r.node.View().Revision(), diskRevision+1)
 }
 

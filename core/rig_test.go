@@ -181,8 +181,8 @@ func (r *rig) loadState() *cluster.State {
 	return state
 }
 
-func (r *rig) time() Time   { return Time{Boot: r.now, Wall: r.now + 1e18} }
-func (r *rig) image() Image { return new(testCluster).diskImage(&r.disk) }
+func (r *rig) time() Time          { return Time{Boot: r.now, Wall: r.now + 1e18} }
+func (r *rig) image() DiskContents { return new(testCluster).diskImage(&r.disk) }
 
 // open starts a server that has the rig's records.
 func (r *rig) open() *rig {

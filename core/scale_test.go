@@ -80,14 +80,14 @@ func newLargeCluster(tb testing.TB, hosts int) *largeCluster {
 		Node: &logv1.AddNodeOp{Name: largeServer.Name, Address: largeServer.Address, Key: largeServer.Key, Server: true, MaxClusterVersion: cluster.MaxClusterVersion},
 	}}})
 	c.state.Reconfigure(2, 1, []uint64{cluster.FirstID}, nil, nil)
-	c.apply(&logv1.Command{Op: &logv1.Command_Announce{Announce: &logv1.AnnounceOp{Digest: largeKernel.Digest, Size: 1, NodeId: cluster.FirstID}}})
+	c.apply(&logv1.Command{Op: &logv1.Command_AnnounceArtifact{AnnounceArtifact: &logv1.AnnounceArtifactOp{Digest: largeKernel.Digest, Size: 1, NodeId: cluster.FirstID}}})
 	for i := range hosts {
 		c.hosts = append(c.hosts, c.addHost(i))
 	}
 	for i := range 10 * hosts {
 		c.create(fmt.Sprint("vm", i), "Placed", nil)
 	}
-	c.state = c.state.Freeze()
+	c.state = c.state.ReadOnlyCopy()
 	return c
 }
 
@@ -214,7 +214,7 @@ func (c *largeCluster) measureHostChanges() {
 		draining.apply(&logv1.Command{Op: &logv1.Command_CreateNetwork{CreateNetwork: &logv1.CreateNetworkOp{Name: fmt.Sprint("net", i)}}})
 	}
 	draining.finishPlacing()
-	draining.state = draining.state.Freeze()
+	draining.state = draining.state.ReadOnlyCopy()
 	draining.measure("create-another-network", 1, func(c *largeCluster, _ int) {
 		c.apply(&logv1.Command{Op: &logv1.Command_CreateNetwork{CreateNetwork: &logv1.CreateNetworkOp{Name: "shop"}}})
 	})
@@ -243,7 +243,7 @@ func (c *largeCluster) measureHostChanges() {
 	for i := range uint64(1000) { // each is smaller than the older ones, so that their failure proves nothing about it
 		waiting.create(fmt.Sprint("large", i), string(vocab.NoHostCan), func(s *blixardv1.VMSpec) { s.MemoryBytes = (40<<10 - i) * blixardv1.MiB })
 	}
-	waiting.state = waiting.state.Freeze()
+	waiting.state = waiting.state.ReadOnlyCopy()
 	waiting.measure("replan-with-1000-unfit", 1, func(c *largeCluster, _ int) { c.state.NeedsReplan(nil) })
 	waiting.measure("host-change-with-1000-unfit", 1, func(c *largeCluster, _ int) {
 		facts := proto.CloneOf(c.state.Node(c.hosts[0]).Host.Facts)
@@ -256,7 +256,7 @@ func (c *largeCluster) measureHostChanges() {
 
 // open returns a node that has only the first batch on its disk.
 func (c *largeCluster) open(first Batch) *Node {
-	var image Image
+	var image DiskContents
 	for _, op := range first.Ops {
 		if !op.Range {
 			image[op.Table] = append(image[op.Table], KV{op.Key, op.Value})

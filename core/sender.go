@@ -55,7 +55,7 @@ func (n *Node) accepts(in Receive) bool {
 
 	// All other messages must come from a server. A lost one takes part in Raft until it has left the configuration.
 	if cluster.IsServer(from) {
-		needsTrust := envelope.GetForward() != nil || envelope.GetDirectory() != nil
+		needsTrust := envelope.GetForward() != nil || envelope.GetServerList() != nil
 		mark.ReachIf(from.Lost && needsTrust, "access: a server that was removed as lost sends a request or a directory")
 		return !from.Lost || !needsTrust
 	}

@@ -27,9 +27,9 @@ func (v *testCluster) invite(key string, server bool) uint64 {
 	return n.Id
 }
 
-func founded(t *testing.T) *testCluster {
+func bootstrapped(t *testing.T) *testCluster {
 	v := newTestCluster(t)
-	b, err := Found(Identity{ClusterID: "c", Generation: 1, Name: "n1", Address: "n1", Server: true, Key: "n1"}, Founding{}, v.currentTime())
+	b, err := Bootstrap(Identity{ClusterID: "c", Generation: 1, Name: "n1", Address: "n1", Server: true, Key: "n1"}, BootstrapConfig{}, v.currentTime())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -39,7 +39,7 @@ func founded(t *testing.T) *testCluster {
 }
 
 func TestSecondServerVotesWithTheThird(t *testing.T) {
-	v := founded(t)
+	v := bootstrapped(t)
 	for i, voters := range []int{1, 3} {
 		id := v.invite(fmt.Sprint("n", i+2), true)
 		if meta := v.nodes[id].node.State().Meta(); len(meta.Voters) != voters {
@@ -49,7 +49,7 @@ func TestSecondServerVotesWithTheThird(t *testing.T) {
 }
 
 func TestServerAcceptsRaftOnlyFromServers(t *testing.T) {
-	v := founded(t)
+	v := bootstrapped(t)
 	server := v.invite("n2", true)
 	host := v.invite("host", false)
 	const later = 1000
@@ -134,7 +134,7 @@ func TestEvictedNodeSendsNoAddresses(t *testing.T) {
 		r.peer.Lost = lost
 		r.host.Lost = lost
 		r.open()
-		for from, e := range map[*logv1.Node]*logv1.Envelope{r.host: helloEnvelope(&logv1.Hello{}), r.peer: directoryEnvelope(&logv1.Directory{})} {
+		for from, e := range map[*logv1.Node]*logv1.Envelope{r.host: helloEnvelope(&logv1.Hello{}), r.peer: serverListEnvelope(&logv1.ServerList{})} {
 			e.From = from.Id
 			r.expect(r.node.accepts(Receive{Envelope: e, Sender: Sender{Key: from.Key}}), !lost)
 		}

@@ -533,7 +533,7 @@ func (s *server) applyEntry(e *raftpb.Entry) {
 // frozenView returns a frozen copy of the state, cached per revision.
 func (s *server) frozenView() *cluster.State {
 	if s.cachedView == nil || s.cachedView.Revision() != s.state.Revision() {
-		s.cachedView = s.state.Freeze()
+		s.cachedView = s.state.ReadOnlyCopy()
 	}
 	return s.cachedView
 }

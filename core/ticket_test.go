@@ -9,7 +9,7 @@ import (
 
 // withStatelessHost returns a cluster of one server, and a host that has a lease.
 func withStatelessHost(t *testing.T) (*testCluster, *Node) {
-	v := founded(t)
+	v := bootstrapped(t)
 	id := v.invite("host", false)
 	b, err := Join(Identity{ClusterID: "c", Generation: 1, ID: id, Address: "host", Host: true, Key: "host"}, v.nodes[1].node.Status().Servers)
 	if err != nil {
@@ -38,7 +38,7 @@ func TestTicketExpiresWhileItsHostTakesNoSteps(t *testing.T) {
 	status := host.Status()
 	ticket := &logv1.Ticket{Term: status.LeaderTime.Term, Deadline: status.LeaderTime.Logged + access.TicketLifetime}
 	isAcceptedAfter := func(pause int64) bool {
-		return access.CheckTicket(ticket, access.Use{}, status.At(host.now.Boot+pause).LeaderTime) == nil
+		return access.CheckTicket(ticket, access.TicketUse{}, status.At(host.now.Boot+pause).LeaderTime) == nil
 	}
 
 	if !isAcceptedAfter(second) {
@@ -77,7 +77,7 @@ func TestEvictedHostGetsNoAssignmentsAndNoLease(t *testing.T) {
 }
 
 func TestServerReportsItsRemoval(t *testing.T) {
-	v := founded(t)
+	v := bootstrapped(t)
 	stays := v.invite("n2", true)
 	leaves := v.invite("n3", true)
 	v.doCommand(1, &logv1.Command{Op: &logv1.Command_RemoveNode{RemoveNode: &logv1.RemoveNodeOp{Name: "n3"}}})

@@ -18,7 +18,7 @@ import (
 // confChangeRetry is the minimum time between proposals of configuration changes.
 const confChangeRetry = 500 * milli
 
-var confChangeTypes = map[member.Place]raftpb.ConfChangeType{
+var confChangeTypes = map[member.RaftRole]raftpb.ConfChangeType{
 	member.Learner: raftpb.ConfChangeAddLearnerNode,
 	member.Voter:   raftpb.ConfChangeAddNode,
 	member.Outside: raftpb.ConfChangeRemoveNode,
@@ -76,7 +76,7 @@ func (s *server) applyConfChange(entry *raftpb.Entry) {
 
 	// A stale change is applied as an empty entry. A removal is never stale.
 	change := confChange.Changes[0]
-	for _, to := range []member.Place{member.Learner, member.Voter} {
+	for _, to := range []member.RaftRole{member.Learner, member.Voter} {
 		isStale := change.GetType() == confChangeTypes[to] && !s.state.Voting().Allows(change.GetNodeId(), to, times.LoggedTime)
 		if isStale {
 			mark.Reach("votes: a change is outdated when it is applied")

@@ -12,7 +12,7 @@ import (
 )
 
 func newState() *cluster.State {
-	settings, err := record.CompleteSettings(nil)
+	settings, err := record.SettingsWithDefaults(nil)
 	if err != nil {
 		panic(err)
 	}
@@ -40,7 +40,7 @@ func seedCommands() (list [][]byte) {
 		{Op: &logv1.Command_HostReport{HostReport: &logv1.HostReportOp{NodeId: 1, BootId: "b", Epoch: 1, Observations: []*logv1.Observation{
 			{Uid: "1-3", Incarnation: &logv1.Incarnation{Generation: 1, Index: 3}, Sequence: 9, Removed: true, AssignmentRevision: 99},
 		}}}},
-		{Op: &logv1.Command_Announce{Announce: &logv1.AnnounceOp{Digest: "x", NodeId: 1}}},
+		{Op: &logv1.Command_AnnounceArtifact{AnnounceArtifact: &logv1.AnnounceArtifactOp{Digest: "x", NodeId: 1}}},
 		{Op: &logv1.Command_RemoveNode{RemoveNode: &logv1.RemoveNodeOp{Name: "n1"}}},
 	} {
 		b, err := proto.Marshal(cmd)

@@ -13,7 +13,7 @@ import (
 // newLeader returns the only node of a cluster, which leads and holds a lease.
 func newLeader(t *testing.T) *core.Node {
 	at := core.Time{Boot: 1e12}
-	b, err := core.Found(core.Identity{ClusterID: "c", Generation: 1, Name: "n1", Address: "a", Server: true, Host: true}, core.Founding{}, at)
+	b, err := core.Bootstrap(core.Identity{ClusterID: "c", Generation: 1, Name: "n1", Address: "a", Server: true, Host: true}, core.BootstrapConfig{}, at)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -55,8 +55,8 @@ func newHost(t *testing.T) *core.Node {
 }
 
 // imageOf returns an empty disk after one batch.
-func imageOf(batch core.Batch) core.Image {
-	var image core.Image
+func imageOf(batch core.Batch) core.DiskContents {
+	var image core.DiskContents
 	for _, op := range batch.Ops {
 		if op.Range { // a range deletion has no effect on an empty disk
 			continue

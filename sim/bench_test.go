@@ -82,7 +82,7 @@ func benchmarkFullSystem(b *testing.B, verb func(*rand.Rand) client.Verb) {
 	mix.Names = 200
 	w := New(Config{Seed: 1, Servers: 3, Hosts: 20, Mix: &mix})
 	defer w.Close()
-	w.Found()
+	w.FormCluster()
 	w.Phase = world.Safety
 	for i := range mix.Names {
 		w.Clients.Do(&client.Operation{Verb: client.Create, Name: fmt.Sprintf("vm%d", i), Spec: ReplaceVM()})
@@ -116,7 +116,7 @@ func BenchmarkBareRaft(b *testing.B) {
 	for _, m := range w.Machines {
 		m.Host = false
 	}
-	w.Found()
+	w.FormCluster()
 	w.Phase = world.Safety
 	for i := range 10 {
 		runWorkload(w, chance.Stream(1, fmt.Sprint("client", i)), func(*rand.Rand) *client.Operation {

@@ -59,7 +59,7 @@ func (c *Config) setDefaults() {
 		c.Mix = &m
 	}
 
-	settings, err := record.CompleteSettings(c.Settings)
+	settings, err := record.SettingsWithDefaults(c.Settings)
 	if err != nil {
 		panic("sim: settings: " + err.Error())
 	}

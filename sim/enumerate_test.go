@@ -64,7 +64,7 @@ func crashEverywhere(t *testing.T, name string) {
 	}
 	wanted := []string{"CrashBeforeWrite", "CrashAfterDurable", "CrashAfterSend"}
 	if name != "leave" { // there, no VM runs
-		wanted = append(wanted, "CrashAfterOrder", "CrashAfterExtend")
+		wanted = append(wanted, "CrashAfterAction", "CrashAfterExtend")
 	}
 	for _, point := range wanted {
 		if !passed[point] {

@@ -16,7 +16,7 @@ type Result struct {
 	Hash      uint64            `json:"hash"`
 	Events    uint64            `json:"events"`
 	Steps     uint64            `json:"steps"`
-	Founded   time.Duration     `json:"founded"` // how long it took to found the cluster
+	Formed    time.Duration     `json:"founded"` // how long it took to found the cluster
 	Simulated time.Duration     `json:"simulated"`
 	Faults    map[string]int    `json:"faults"`
 	Checks    map[string]int    `json:"checks"`
@@ -37,7 +37,7 @@ func (s *Simulation) Result() Result {
 		Profile:   s.config.Profile,
 		Mutant:    s.config.Mutant,
 		Steps:     s.Steps,
-		Founded:   time.Duration(s.foundedAt),
+		Formed:    time.Duration(s.formedAt),
 		Simulated: time.Duration(s.Now),
 		Faults:    s.Counts,
 		Checks:    s.Checkers.Counts(),

@@ -27,7 +27,7 @@ type Simulation struct {
 	config        Config
 	marks         map[string]time.Duration // as in Result
 	resumeDeploys func()
-	foundedAt     int64
+	formedAt      int64
 	lastUnready   uint64 // the node that isFormed last found not ready
 }
 
@@ -94,7 +94,7 @@ func (s *Simulation) Run() {
 		return
 	}
 
-	s.Found()
+	s.FormCluster()
 	if s.IsOver() {
 		return
 	}
@@ -138,7 +138,7 @@ func (s *Simulation) Run() {
 // runSafetyPhase runs the phase with faults. If a disaster follows, a backup is taken at a random time.
 func (s *Simulation) runSafetyPhase() {
 	s.Phase = world.Safety
-	s.foundedAt = s.Now
+	s.formedAt = s.Now
 	s.TraceText(nil, "faults begin")
 
 	s.Clients.Start()

@@ -53,7 +53,7 @@ func TestUnrecognisedHostNeedsConfirmation(t *testing.T) {
 	}
 	explained, _ := v.Explain("db", 0)
 	for where, said := range map[string]string{
-		"vm explain": explained.Summary, "vm get": v.Shown(v.VM("db")).Status.Message,
+		"vm explain": explained.Summary, "vm get": v.WithDerivedStatus(v.VM("db")).Status.Message,
 		"node get": v.Unready(n), "cluster status": host.Daemon.Node.Status().Refusal,
 	} {
 		if said = text.Sentence(said); !strings.Contains(said, "confirm-off "+host.Name) ||

@@ -109,7 +109,7 @@ func TestRestoredImageVolumeEndsWithTemporaryVM(t *testing.T) {
 	image := client.File("image 0")
 	config := &logv1.ContainerConfig{References: []string{"app:1"}, Command: []string{"/app"}, Volumes: []string{"/data"}}
 	s.mustSucceed(client.NewOperation(&logv1.SetKernelOp{Kernel: &logv1.GuestKernel{Version: "6.1", Kernel: kernel, Initrd: kernel}}))
-	s.mustSucceed(client.NewOperation(&logv1.AnnounceOp{Digest: image.Digest, Size: image.SizeBytes, NodeId: 1}))
+	s.mustSucceed(client.NewOperation(&logv1.AnnounceArtifactOp{Digest: image.Digest, Size: image.SizeBytes, NodeId: 1}))
 	s.mustSucceed(client.NewOperation(&logv1.AddContainerOp{Digest: image.Digest, Container: config}))
 
 	// The VM is stopped before its first start, because a later stop would delete it.

@@ -55,7 +55,7 @@ func (s *Story) play(script func(*Story)) {
 
 // Begin founds the cluster; from then on faults may be injected.
 func (s *Story) Begin() {
-	s.Found()
+	s.FormCluster()
 	s.Phase = world.Safety
 	s.abortIfFailed()
 }

@@ -67,7 +67,7 @@ func (t Transcript) String() string {
 
 // StandardSettings returns the defaults of production.
 func StandardSettings() *logv1.Settings {
-	s, err := record.CompleteSettings(nil)
+	s, err := record.SettingsWithDefaults(nil)
 	if err != nil {
 		panic("sim: " + err.Error())
 	}

@@ -33,19 +33,19 @@ type execution struct {
 }
 
 // newExecution returns the next start of a container, which the caller runs. The call needs mu if the server is enabled.
-func (s *supervisor) newExecution(m *supervisedContainer, start agent.Start) *execution {
+func (s *supervisor) newExecution(ctr *supervisedContainer, start agent.Start) *execution {
 	e := &execution{
 		supervisor: s,
-		container:  m,
-		program:    agent.NewMain(containerLog{s.log, m.Name}),
+		container:  ctr,
+		program:    agent.NewMain(containerLog{s.log, ctr.Name}),
 		stop:       newStopper(s.stop.expired),
 		prepared:   make(chan struct{}),
 		exited:     make(chan struct{}),
 	}
-	e.program.KeepInput = m.KeepInput
+	e.program.KeepInput = ctr.KeepInput
 
-	m.newest = e
-	m.state = agent.ContainerState{Name: m.Name, Start: start, Phase: agent.Starting}
+	ctr.newest = e
+	ctr.state = agent.ContainerState{Name: ctr.Name, Start: start, Phase: agent.Starting}
 	s.announceChange()
 	return e
 }
@@ -108,24 +108,24 @@ func (e *execution) runProgram() agent.Exit {
 		command.Terminal = &agent.Size{Rows: 24, Columns: 80}
 	}
 	defer context.AfterFunc(e.stop.expired, e.sandbox.Kill)()
-	return e.program.Run(command, mainPlace{Sandbox: e.sandbox, onStart: e.noteStart})
+	return e.program.Run(command, mainEnvironment{Sandbox: e.sandbox, onStart: e.noteStart})
 }
 
 func (e *execution) prepare() error {
 	s := e.supervisor
-	m := e.container
-	options, err := s.startOptionsFor(e.stop.requested, m)
+	ctr := e.container
+	options, err := s.startOptionsFor(e.stop.requested, ctr)
 	if err != nil {
 		return err
 	}
-	if m.PIDOf != m.Name {
-		options.PIDOwner, err = s.findSandbox(e.stop.requested, m.PIDOf)
+	if ctr.PIDOf != ctr.Name {
+		options.PIDOwner, err = s.findSandbox(e.stop.requested, ctr.PIDOf)
 		if err != nil {
-			return fmt.Errorf("share the processes of %s: %w", m.PIDOf, err)
+			return fmt.Errorf("share the processes of %s: %w", ctr.PIDOf, err)
 		}
 	}
 
-	e.sandbox, err = s.guest.NewSandbox(m.Container, options)
+	e.sandbox, err = s.guest.NewSandbox(ctr.Container, options)
 	return err
 }
 

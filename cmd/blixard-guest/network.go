@@ -16,17 +16,17 @@ import (
 
 // distributeInterfaces gives each network namespace its interfaces. own are those of the agent's, which has all at first.
 func (s *supervisor) distributeInterfaces(own *pid1.Interfaces) error {
-	for _, m := range s.containers {
-		if m.NetworkOf != m.Name {
+	for _, ctr := range s.containers {
+		if ctr.NetworkOf != ctr.Name {
 			continue
 		}
 
-		m.interfaces = own
-		if m.InPod() {
-			m.interfaces = new(pid1.Interfaces)
-			for i, link := range container.PartOf(s.config.Nets, m.Nets) {
+		ctr.interfaces = own
+		if ctr.InPod() {
+			ctr.interfaces = new(pid1.Interfaces)
+			for i, link := range container.PartOf(s.config.Nets, ctr.Nets) {
 				link.Device = fmt.Sprint("eth", i)
-				if err := own.MoveTo(s.guest.Network(m.Container), link); err != nil {
+				if err := own.MoveTo(s.guest.Network(ctr.Container), link); err != nil {
 					return err
 				}
 			}
@@ -40,12 +40,12 @@ func (s *supervisor) distributeInterfaces(own *pid1.Interfaces) error {
 // configureInterfaces sets the addresses in all network namespaces, and reports whether one has changed.
 func (s *supervisor) configureInterfaces(nets []boot.Net) (hasChanged bool, err error) {
 	var errs []error
-	for _, m := range s.containers {
-		if m.interfaces == nil {
+	for _, ctr := range s.containers {
+		if ctr.interfaces == nil {
 			continue
 		}
-		errs = append(errs, s.guest.InNetwork(m.Container, func() error {
-			changed, err := m.interfaces.Configure(append(m.AddressedNets(nets), pid1.Loopback))
+		errs = append(errs, s.guest.InNetwork(ctr.Container, func() error {
+			changed, err := ctr.interfaces.Configure(append(ctr.AddressedNets(nets), pid1.Loopback))
 			hasChanged = hasChanged || len(changed) > 0
 			return err
 		}))

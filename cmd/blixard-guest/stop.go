@@ -87,15 +87,15 @@ func (s *supervisor) stopWithin(grace time.Duration) {
 // awaitStop returns when the stop of the VM was requested, and is complete.
 func (s *supervisor) awaitStop() {
 	<-s.stop.requested.Done()
-	for _, m := range s.containers {
-		s.awaitExit(m)
+	for _, ctr := range s.containers {
+		s.awaitExit(ctr)
 	}
 	s.awaitOneOffs(s.stop.expired)
 	s.shutDown()
 }
 
-func (s *supervisor) awaitExit(m *supervisedContainer) {
-	if e, err := s.findExecution(m.Name); err == nil {
+func (s *supervisor) awaitExit(ctr *supervisedContainer) {
+	if e, err := s.findExecution(ctr.Name); err == nil {
 		<-e.exited
 	}
 }

@@ -96,21 +96,21 @@ func (s *supervisor) receiveSecrets(list []agent.Secret) error {
 }
 
 // startOptionsFor waits for the boot and for a container's secrets, and returns the options for a sandbox.
-func (s *supervisor) startOptionsFor(ctx context.Context, m *supervisedContainer) (options container.StartOptions, err error) {
+func (s *supervisor) startOptionsFor(ctx context.Context, ctr *supervisedContainer) (options container.StartOptions, err error) {
 	<-s.booted
 	if s.bootErr != nil {
 		return options, s.bootErr
 	}
-	if m.Secrets.Count > 0 {
+	if ctr.Secrets.Count > 0 {
 		if err := await(ctx, s.secretsArrived); err != nil {
 			return options, err
 		}
-		options.Secrets = container.PartOf(s.secrets, m.Secrets)
+		options.Secrets = container.PartOf(s.secrets, ctr.Secrets)
 	}
 
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	options.Hostname = m.hostname
+	options.Hostname = ctr.hostname
 	options.Nets = s.nets
 	return options, nil
 }
@@ -125,9 +125,9 @@ func await(ctx context.Context, done <-chan struct{}) error {
 }
 
 func (s *supervisor) findContainer(name string) (*supervisedContainer, error) {
-	for _, m := range s.containers {
-		if m.Name == name {
-			return m, nil
+	for _, ctr := range s.containers {
+		if ctr.Name == name {
+			return ctr, nil
 		}
 	}
 	return nil, fmt.Errorf("the guest was started without the container %q: restart the VM", name)
@@ -135,21 +135,21 @@ func (s *supervisor) findContainer(name string) (*supervisedContainer, error) {
 
 // findExecution returns the newest start of a container, unless that has exited.
 func (s *supervisor) findExecution(name string) (*execution, error) {
-	m, err := s.findContainer(name)
+	ctr, err := s.findContainer(name)
 	if err != nil {
 		return nil, err
 	}
 
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if !m.isActive() {
+	if !ctr.isActive() {
 		return nil, container.ErrNotRunning
 	}
-	return m.newest, nil
+	return ctr.newest, nil
 }
 
-func (m *supervisedContainer) isActive() bool {
-	return m.state.Phase == agent.Starting || m.state.Phase == agent.Running
+func (ctr *supervisedContainer) isActive() bool {
+	return ctr.state.Phase == agent.Starting || ctr.state.Phase == agent.Running
 }
 
 func (s *supervisor) findSandbox(ctx context.Context, name string) (*container.Sandbox, error) {
@@ -170,9 +170,9 @@ func (s *supervisor) findSandbox(ctx context.Context, name string) (*container.S
 func (s *supervisor) sandboxes() (list []*container.Sandbox) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for _, m := range s.containers {
-		if m.state.Phase == agent.Running {
-			list = append(list, m.newest.sandbox)
+	for _, ctr := range s.containers {
+		if ctr.state.Phase == agent.Running {
+			list = append(list, ctr.newest.sandbox)
 		}
 	}
 	return list
@@ -180,20 +180,20 @@ func (s *supervisor) sandboxes() (list []*container.Sandbox) {
 
 // findMain is agent.Server.Main. A client that attaches after the exit gets that exit.
 func (s *supervisor) findMain(name string) (*agent.Main, error) {
-	m, err := s.findContainer(name)
+	ctr, err := s.findContainer(name)
 	if err != nil {
 		return nil, err
 	}
 
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if m.newest == nil {
+	if ctr.newest == nil {
 		return nil, container.ErrNotRunning
 	}
-	return m.newest.program, nil
+	return ctr.newest.program, nil
 }
 
-func (s *supervisor) Find(ctx context.Context, name string) (agent.Place, error) {
+func (s *supervisor) Find(ctx context.Context, name string) (agent.ExecEnvironment, error) {
 	return s.findSandbox(ctx, name)
 }
 
@@ -206,32 +206,32 @@ func (s *supervisor) ReadUsage(ctx context.Context, name string) (agent.Usage, e
 }
 
 func (s *supervisor) Start(name string, start agent.Start) error {
-	m, err := s.findContainer(name)
+	ctr, err := s.findContainer(name)
 	if err != nil {
 		return err
 	}
 
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if m.isActive() || start.Attempt <= m.state.Attempt || s.stop.isRequested() {
+	if ctr.isActive() || start.Attempt <= ctr.state.Attempt || s.stop.isRequested() {
 		return nil
 	}
-	e := s.newExecution(m, start)
+	e := s.newExecution(ctr, start)
 	go func() { e.program.Finish(s.stop.requested, e.run()) }()
 	return nil
 }
 
 func (s *supervisor) Stop(name string, attempt uint32, grace time.Duration) error {
-	m, err := s.findContainer(name)
+	ctr, err := s.findContainer(name)
 	if err != nil {
 		return err
 	}
 
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if m.isActive() && m.state.Attempt == attempt {
-		m.newest.stop.shortenGrace(grace)
-		m.state.StopRequested = true
+	if ctr.isActive() && ctr.state.Attempt == attempt {
+		ctr.newest.stop.shortenGrace(grace)
+		ctr.state.StopRequested = true
 		s.announceChange()
 	}
 	return nil
@@ -240,8 +240,8 @@ func (s *supervisor) Stop(name string, attempt uint32, grace time.Duration) erro
 func (s *supervisor) States() (states []agent.ContainerState, changed <-chan struct{}) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for _, m := range s.containers {
-		states = append(states, m.state)
+	for _, ctr := range s.containers {
+		states = append(states, ctr.state)
 	}
 	return states, s.changed
 }
@@ -252,13 +252,13 @@ func (s *supervisor) announceChange() {
 	s.changed = make(chan struct{})
 }
 
-// mainPlace is a sandbox as the place of its main program.
-type mainPlace struct {
+// mainEnvironment is a sandbox as the place of its main program.
+type mainEnvironment struct {
 	*container.Sandbox
 	onStart func(*exec.Cmd)
 }
 
-func (p mainPlace) Start(cmd *exec.Cmd) error {
+func (p mainEnvironment) Start(cmd *exec.Cmd) error {
 	if err := p.StartMain(cmd); err != nil {
 		return err
 	}
@@ -266,12 +266,12 @@ func (p mainPlace) Start(cmd *exec.Cmd) error {
 	return nil
 }
 
-func (s *supervisor) CreateOneOff(ctx context.Context, name string) (agent.Place, func() error, error) {
-	m, err := s.findContainer(name)
+func (s *supervisor) CreateOneOff(ctx context.Context, name string) (agent.ExecEnvironment, func() error, error) {
+	ctr, err := s.findContainer(name)
 	if err != nil {
 		return nil, nil, err
 	}
-	options, err := s.startOptionsFor(ctx, m)
+	options, err := s.startOptionsFor(ctx, ctr)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -283,16 +283,16 @@ func (s *supervisor) CreateOneOff(ctx context.Context, name string) (agent.Place
 		s.oneOffs.Add(-1)
 		return nil, nil, errors.New("the VM is stopping")
 	}
-	sandbox, err := s.guest.NewSandbox(m.Container, options)
+	sandbox, err := s.guest.NewSandbox(ctr.Container, options)
 	if err != nil {
 		s.oneOffs.Add(-1)
 		return nil, nil, err
 	}
 
 	stop := newStopper(s.stop.expired)
-	unwatch := context.AfterFunc(s.stop.requested, func() { stop.shortenGrace(m.StopGrace) })
+	unwatch := context.AfterFunc(s.stop.requested, func() { stop.shortenGrace(ctr.StopGrace) })
 	onStart := func(first *exec.Cmd) {
-		context.AfterFunc(stop.requested, func() { stopProgram(stop.expired, first.Process, m.StopSignal) })
+		context.AfterFunc(stop.requested, func() { stopProgram(stop.expired, first.Process, ctr.StopSignal) })
 	}
 	remove := func() error {
 		defer s.oneOffs.Add(-1)
@@ -300,7 +300,7 @@ func (s *supervisor) CreateOneOff(ctx context.Context, name string) (agent.Place
 		stop.expire()
 		return sandbox.Close()
 	}
-	return mainPlace{Sandbox: sandbox, onStart: onStart}, remove, nil
+	return mainEnvironment{Sandbox: sandbox, onStart: onStart}, remove, nil
 }
 
 // Sync writes the cached data of all containers.

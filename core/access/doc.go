@@ -2,7 +2,7 @@
 //
 //   - Each command of a user requires a [Right], which [RightFor] derives from the command and the records that it affects.
 //   - A VM whose spec needs an admin is closed to editors, with all that it uses: see [IsPrivileged] and [IsGuarded].
-//   - What belongs to a project also requires the right [Deploy]: see [StakeOf] and [ProjectOf].
+//   - What belongs to a project also requires the right [Deploy]: see [ProjectClaimOf] and [ProjectOf].
 //   - A host has no state to decide by. So a request between hosts carries a ticket of the leader, for [CheckTicket].
 //   - A host may read only the secrets of its own VMs: see [SecretView].
 //

@@ -18,8 +18,8 @@ import (
 // Only admins may change a guarded VM: see IsPrivileged. This file has the changes that arrive at such a VM
 // without a new spec: through its labels, through something that it uses, or through an admin's later command.
 
-// Surroundings are the records that a VM uses.
-type Surroundings interface {
+// VMResources are the records that a VM uses.
+type VMResources interface {
 	Usage() *index.Usage
 	Volume(name string) *logv1.ClusterVolume
 	VolumeUses(uid string) iter.Seq2[*logv1.VM, bool]
@@ -76,8 +76,8 @@ func affectsGuarded(s Records, cmd *logv1.Command) bool {
 		return isGuarded(s, logv1.Kind_KIND_VM, op.DeleteVm.GetName())
 	case *logv1.Command_Power:
 		return discardsData(s, op.Power) && isGuarded(s, logv1.Kind_KIND_VM, op.Power.GetName())
-	case *logv1.Command_TagOnly:
-		return isGuarded(s, op.TagOnly.GetKind(), op.TagOnly.GetName())
+	case *logv1.Command_PatchTags:
+		return isGuarded(s, op.PatchTags.GetKind(), op.PatchTags.GetName())
 	case *logv1.Command_CreateSnapshot:
 		return isGuarded(s, logv1.Kind_KIND_VM, op.CreateSnapshot.GetVm())
 	case *logv1.Command_DeleteSnapshot:

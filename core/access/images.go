@@ -29,12 +29,12 @@ func changesImageOf(s Records, cmd *logv1.Command, matches func(*logv1.VM) bool)
 	image := s.Image("sha256:" + name)
 
 	switch op := cmd.Op.(type) {
-	case *logv1.Command_Tag:
-		losesName := image.GetName() != "" && image.Name != op.Tag.GetName()
+	case *logv1.Command_TagImage:
+		losesName := image.GetName() != "" && image.Name != op.TagImage.GetName()
 		if losesName && users.need(image, "") {
 			return name, true
 		}
-		return op.Tag.GetName(), users.loseName(name, op.Tag.GetName())
+		return op.TagImage.GetName(), users.loseName(name, op.TagImage.GetName())
 	case *logv1.Command_AddContainer:
 		config := op.AddContainer.GetContainer()
 		if changesProgram(image.GetContainer(), config) && users.need(image, "") {

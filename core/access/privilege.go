@@ -13,7 +13,7 @@ import (
 // IsPrivileged reports whether a written spec gives a guest something that only an admin may give. An editor who could
 // change or enter that guest would have the same, so its VM is guarded. A long lease also needs an admin, but is of no use to the guest.
 func IsPrivileged(s Records, vm string, spec *blixardv1.VMSpec) bool {
-	if vmspec.ReachesHost(spec) || len(vmspec.DomainNames(spec)) > 0 {
+	if vmspec.HasHostAccess(spec) || len(vmspec.DomainNames(spec)) > 0 {
 		return true
 	}
 
@@ -47,7 +47,7 @@ func isPrivilegedNetwork(s Records, name string) bool {
 // and networks of its VMs itself, with a refusal that names the project.
 func guards(s Records, project, vm string, spec *blixardv1.VMSpec) bool {
 	if project != "" || spec == nil {
-		return vmspec.ReachesHost(spec)
+		return vmspec.HasHostAccess(spec)
 	}
 	return IsPrivileged(s, vm, vmspec.AsRequest(spec))
 }

@@ -23,8 +23,8 @@ import (
 // Roles apply to the whole cluster, so the right is the same for all projects. Whether and where a VM runs is
 // left to operators, who could stop it with a drain anyway.
 
-// Stake is a claim of a request that belongs to a project. The zero value means that the request has none.
-type Stake struct {
+// ProjectClaim is a claim of a request that belongs to a project. The zero value means that the request has none.
+type ProjectClaim struct {
 	index.Claim
 	Project string
 }
@@ -113,30 +113,30 @@ func projectInName(s Records, name, separators string) string {
 	return ""
 }
 
-// StakeOf returns the first claim of a command that belongs to a project. The result is complete for the commands
+// ProjectClaimOf returns the first claim of a command that belongs to a project. The result is complete for the commands
 // that RightFor opens to other users than admins.
-func StakeOf(s Records, cmd *logv1.Command) Stake {
+func ProjectClaimOf(s Records, cmd *logv1.Command) ProjectClaim {
 	if cmd.Project != "" {
-		return Stake{index.Claim{Kind: index.ClaimName, Name: cmd.Project}, cmd.Project}
+		return ProjectClaim{index.Claim{Kind: index.ClaimName, Name: cmd.Project}, cmd.Project}
 	}
 	for _, claim := range claimsOf(s, cmd) {
 		if project := ProjectOf(s, claim); project != "" {
-			return Stake{claim, project}
+			return ProjectClaim{claim, project}
 		}
 	}
 
 	// Everybody may run a project's image. But another content under its name would arrive with the next deploy.
-	var stake Stake
+	var projectClaim ProjectClaim
 	isInProject := func(vm *logv1.VM) bool {
-		stake.Project = vm.GetProject()
-		return stake.Project != ""
+		projectClaim.Project = vm.GetProject()
+		return projectClaim.Project != ""
 	}
 	image, changes := changesImageOf(s, cmd, isInProject)
 	if !changes {
-		return Stake{}
+		return ProjectClaim{}
 	}
-	stake.Claim = index.Claim{Kind: index.ClaimImage, Name: image}
-	return stake
+	projectClaim.Claim = index.Claim{Kind: index.ClaimImage, Name: image}
+	return projectClaim
 }
 
 // claimKinds has the kinds of resources that can belong to a project.

@@ -52,7 +52,7 @@ func (r Right) Role() logv1.Role {
 
 // Records are the records that decide whether a command reaches a host or a project.
 type Records interface {
-	Surroundings
+	VMResources
 	VM(name string) *logv1.VM
 	History(vm string) []*logv1.Generation
 	Snapshot(name string) *logv1.VMSnapshot
@@ -80,7 +80,7 @@ func RightForAdmin(s Records, cmd *logv1.Command) Right {
 		return Join
 	case *logv1.Command_Login:
 		return Login
-	case *logv1.Command_SetAddress, *logv1.Command_Announce, *logv1.Command_PopulateVolume, *logv1.Command_RecordAuditEvent:
+	case *logv1.Command_SetAddress, *logv1.Command_AnnounceArtifact, *logv1.Command_PopulateVolume, *logv1.Command_RecordAuditEvent:
 		return AsServer
 
 	// Backups and alerts.
@@ -131,8 +131,8 @@ func RightForAdmin(s Records, cmd *logv1.Command) Right {
 		return rightToEdit(snapshot.GetSpec(), specOf(snapshot.GetVm()))
 
 	// Other resources.
-	case *logv1.Command_TagOnly:
-		if kind := op.TagOnly.GetKind(); kind == logv1.Kind_KIND_NODE || kind == logv1.Kind_KIND_NETWORK {
+	case *logv1.Command_PatchTags:
+		if kind := op.PatchTags.GetKind(); kind == logv1.Kind_KIND_NODE || kind == logv1.Kind_KIND_NETWORK {
 			return Administer
 		}
 		return Edit
@@ -140,7 +140,7 @@ func RightForAdmin(s Records, cmd *logv1.Command) Right {
 		*logv1.Command_CreateVolume, *logv1.Command_GrowVolume, *logv1.Command_DeleteVolume, *logv1.Command_SetCopyCount,
 		*logv1.Command_RecoverVolume, *logv1.Command_VerifyVolume, *logv1.Command_RepairVolume,
 		*logv1.Command_PutSecret, *logv1.Command_DeleteSecret,
-		*logv1.Command_Tag, *logv1.Command_AddContainer, *logv1.Command_DeleteImage, *logv1.Command_SetKernel:
+		*logv1.Command_TagImage, *logv1.Command_AddContainer, *logv1.Command_DeleteImage, *logv1.Command_SetKernel:
 		return Edit
 	}
 	return Administer
@@ -148,7 +148,7 @@ func RightForAdmin(s Records, cmd *logv1.Command) Right {
 
 // rightToEdit returns the right that a change requires if it involves these specs. A spec may be nil.
 func rightToEdit(specs ...*blixardv1.VMSpec) Right {
-	if slices.ContainsFunc(specs, vmspec.ReachesHost) {
+	if slices.ContainsFunc(specs, vmspec.HasHostAccess) {
 		return ReachHost
 	}
 	return Edit

@@ -91,7 +91,7 @@ var adminFields = []func(Records, specChange) *logv1.Error{checkLease, checkDoma
 
 // CheckAdminFields returns a refusal if only an admin may give a VM the spec of a command, or a file its name.
 func CheckAdminFields(s Records, cmd *logv1.Command) *logv1.Error {
-	if err := checkFileName(cmd.GetTag().GetName()); err != nil {
+	if err := checkFileName(cmd.GetTagImage().GetName()); err != nil {
 		return err
 	}
 	for _, change := range specChanges(s, cmd) {

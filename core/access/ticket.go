@@ -13,8 +13,8 @@ import (
 // TicketLifetime is how long a ticket is valid, in nanoseconds of logged time.
 const TicketLifetime = 60_000_000_000
 
-// Use is a request of one node to another. Holder and Target are their keys.
-type Use struct {
+// TicketUse is a request of one node to another. Holder and Target are their keys.
+type TicketUse struct {
 	Holder, Target string
 	Purpose        logv1.Purpose
 	Object         string
@@ -33,8 +33,8 @@ type LeaderTime struct {
 }
 
 // CheckTicket returns nil if a ticket permits a use, and otherwise the reason. The caller verifies the signature.
-func CheckTicket(ticket *logv1.Ticket, use Use, now LeaderTime) *logv1.Error {
-	permitted := Use{Holder: ticket.Holder.GetKey(), Target: ticket.TargetKey, Purpose: ticket.Purpose, Object: ticket.Object}
+func CheckTicket(ticket *logv1.Ticket, use TicketUse, now LeaderTime) *logv1.Error {
+	permitted := TicketUse{Holder: ticket.Holder.GetKey(), Target: ticket.TargetKey, Purpose: ticket.Purpose, Object: ticket.Object}
 	if use != permitted {
 		return &logv1.Error{
 			Code:    logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED,
@@ -70,7 +70,7 @@ type DesiredState struct {
 }
 
 // Require reports whether the desired state requires a request to the node with the id target.
-func (o DesiredState) Require(target uint64, use Use) bool {
+func (o DesiredState) Require(target uint64, use TicketUse) bool {
 	for _, assignment := range o.Assignments {
 		if assignmentRequires(assignment, target, use) {
 			return true
@@ -89,7 +89,7 @@ func (o DesiredState) Require(target uint64, use Use) bool {
 	return false
 }
 
-func assignmentRequires(assignment *logv1.Assignment, target uint64, use Use) bool {
+func assignmentRequires(assignment *logv1.Assignment, target uint64, use TicketUse) bool {
 	move := assignment.Migration
 	isThisMove := move.GetPeerNodeId() == target && MigrationObject(assignment.Uid, move.Id) == use.Object
 
@@ -109,7 +109,7 @@ func hasArtifact(sources []*logv1.ArtifactSource, digest string) bool {
 }
 
 // fetchesRunner reports whether a use gets a built runner from a node that stores it. The runner may be nil.
-func fetchesRunner(runner *logv1.Runner, target uint64, use Use) bool {
+func fetchesRunner(runner *logv1.Runner, target uint64, use TicketUse) bool {
 	isForRunner := use.Purpose == logv1.Purpose_PURPOSE_BUILD && runner.GetStorePath() == use.Object
 	return isForRunner && slices.Contains(runner.GetNodes(), target)
 }

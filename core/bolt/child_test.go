@@ -117,7 +117,7 @@ func run(t *testing.T, path string, seed, limit uint64, after time.Duration) (la
 // model is the naive disk: one copy of everything.
 type model [core.Tables]map[string]string
 
-func modelOf(image core.Image) model {
+func modelOf(image core.DiskContents) model {
 	var m model
 	for t := range m {
 		m[t] = map[string]string{}
@@ -141,7 +141,7 @@ func (m model) apply(ops []core.Op) {
 	}
 }
 
-func (m model) equal(image core.Image) bool {
+func (m model) equal(image core.DiskContents) bool {
 	for t := range m {
 		if len(m[t]) != len(image[t]) {
 			return false
@@ -157,7 +157,7 @@ func (m model) equal(image core.Image) bool {
 
 // prefix reopens the disk, which held before, and fails unless it holds the
 // batches of seed up to some n >= last.
-func prefix(t *testing.T, path string, before core.Image, seed uint64, last int) core.Image {
+func prefix(t *testing.T, path string, before core.DiskContents, seed uint64, last int) core.DiskContents {
 	t.Helper()
 	d, image, err := Open(path, Options{})
 	if err != nil {
@@ -182,7 +182,7 @@ func prefix(t *testing.T, path string, before core.Image, seed uint64, last int)
 // and a whole prefix of the batches.
 func TestKill(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "db")
-	var image core.Image
+	var image core.DiskContents
 	r := rand.New(rand.NewPCG(5, 0))
 	reported := 0
 	for seed := range uint64(50) {
@@ -246,7 +246,7 @@ func TestDiskFull(t *testing.T) {
 	full(t, path, image, 0, "free disk space")
 }
 
-func full(t *testing.T, path string, image core.Image, limit uint64, says string) {
+func full(t *testing.T, path string, image core.DiskContents, limit uint64, says string) {
 	t.Helper()
 	for seed := range uint64(3) {
 		seed += growing

@@ -38,7 +38,7 @@ func (c counting) Write(b core.Batch) {
 	c.h.disk.Write(b)
 }
 
-func (h *harness) Open() (core.Disk, core.Image) {
+func (h *harness) Open() (core.Disk, core.DiskContents) {
 	h.cond = sync.NewCond(&h.mu)
 	h.last = 0
 	h.reports = nil

@@ -64,7 +64,7 @@ func highWater(t testing.TB, b []byte) int {
 }
 
 // tryDamaged opens a file of bytes b, which was image once.
-func tryDamaged(t *testing.T, path string, b []byte, image core.Image) (accepted bool) {
+func tryDamaged(t *testing.T, path string, b []byte, image core.DiskContents) (accepted bool) {
 	t.Helper()
 	if err := os.WriteFile(path, b, 0o600); err != nil {
 		t.Fatal(err)

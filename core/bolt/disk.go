@@ -217,7 +217,7 @@ func (d *Disk) checkpoint(more []core.Op, id uint64) (err error) {
 }
 
 // replayWAL returns the content of the disk with the operations of the write-ahead log. Nothing is written, so a full disk can be opened.
-func (d *Disk) replayWAL() (image core.Image, err error) {
+func (d *Disk) replayWAL() (image core.DiskContents, err error) {
 	defer recoverFault(&err)()
 	tx, err := d.db.Begin(true)
 	if err != nil {

@@ -63,7 +63,7 @@ func (w written) options() Options {
 	}
 }
 
-func mustOpen(t testing.TB, path string, opts Options) (*Disk, core.Image) {
+func mustOpen(t testing.TB, path string, opts Options) (*Disk, core.DiskContents) {
 	t.Helper()
 	d, image, err := Open(path, opts)
 	if err != nil {
@@ -74,7 +74,7 @@ func mustOpen(t testing.TB, path string, opts Options) (*Disk, core.Image) {
 }
 
 // database makes one of so many random batches and returns its bytes and contents.
-func database(t testing.TB, seed uint64, batches int) ([]byte, core.Image) {
+func database(t testing.TB, seed uint64, batches int) ([]byte, core.DiskContents) {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "db")
 	w := make(written, 1)
@@ -97,7 +97,7 @@ func database(t testing.TB, seed uint64, batches int) ([]byte, core.Image) {
 	return b[:highWater(t, b)], image
 }
 
-func equalImages(a, b core.Image) bool {
+func equalImages(a, b core.DiskContents) bool {
 	for t := range a {
 		if len(a[t]) != len(b[t]) {
 			return false

@@ -10,30 +10,30 @@ import (
 
 // loadImage reads and checks a whole database. For any content, it uses memory and time in proportion to
 // size, and never panics.
-func loadImage(r io.ReaderAt, size int64) (core.Image, summaries, error) {
+func loadImage(r io.ReaderAt, size int64) (core.DiskContents, summaries, error) {
 	f, err := openFile(r, size)
 	if err != nil {
-		return core.Image{}, summaries{}, err
+		return core.DiskContents{}, summaries{}, err
 	}
 	buckets, err := f.readBuckets()
 	if err != nil {
-		return core.Image{}, summaries{}, err
+		return core.DiskContents{}, summaries{}, err
 	}
 	stored, err := f.readSummaries(buckets[string(ownBucket)])
 	if err != nil {
-		return core.Image{}, summaries{}, err
+		return core.DiskContents{}, summaries{}, err
 	}
 
-	var image core.Image
+	var image core.DiskContents
 	for table := range core.Table(core.Tables) {
 		image[table], err = f.loadTable(table, buckets, stored.tables[table])
 		if err != nil {
-			return core.Image{}, summaries{}, err
+			return core.DiskContents{}, summaries{}, err
 		}
 	}
 
 	if len(buckets) != core.Tables+1 { // the tables and ownBucket
-		return core.Image{}, summaries{}, corruptionError("the file has %d buckets", len(buckets))
+		return core.DiskContents{}, summaries{}, corruptionError("the file has %d buckets", len(buckets))
 	}
 	return image, stored, nil
 }

@@ -41,7 +41,7 @@ func TestReaderAgreesWithBolt(t *testing.T) {
 	}
 }
 
-func agree(t *testing.T, db *bbolt.DB, image core.Image) {
+func agree(t *testing.T, db *bbolt.DB, image core.DiskContents) {
 	t.Helper()
 	err := db.View(func(tx *bbolt.Tx) error {
 		for err := range tx.Check() {

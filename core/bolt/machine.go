@@ -9,8 +9,8 @@ import (
 	"github.com/blixard/blixard/vmm/durable/vfs"
 )
 
-// Machine is all that differs between production and the simulator. Each field is required.
-type Machine struct {
+// Env is all that differs between production and the simulator. Each field is required.
+type Env struct {
 	FS     vfs.FS
 	Random func() uint64
 	// WALBytes is the size of the write-ahead log: a multiple of 4096, and the same at each Open of a database.
@@ -22,7 +22,7 @@ type Machine struct {
 	Commit func(*bbolt.Tx) error
 }
 
-var realMachine = &Machine{
+var realMachine = &Env{
 	FS:       vfs.OS,
 	Random:   rand.Uint64,
 	WALBytes: walSize,

@@ -36,7 +36,7 @@ type Options struct {
 	Reserve int64
 
 	// Machine is nil, except in the simulator.
-	Machine *Machine
+	Machine *Env
 
 	// tune changes bbolt's options, in benchmarks.
 	tune func(*bbolt.Options)
@@ -65,10 +65,10 @@ func (o Options) bbolt() *bbolt.Options {
 // ErrNewer, ErrOlder, ErrInUse, or an error of the operating system. A rejected file is not changed.
 //
 // Records on the same page share memory. Copy a small record before keeping it for long.
-func Open(path string, opts Options) (*Disk, core.Image, error) {
+func Open(path string, opts Options) (*Disk, core.DiskContents, error) {
 	d, image, err := openDisk(path, opts)
 	if err != nil {
-		return nil, core.Image{}, fmt.Errorf("bolt: open %s: %w; %s", path, err, adviceFor(err))
+		return nil, core.DiskContents{}, fmt.Errorf("bolt: open %s: %w; %s", path, err, adviceFor(err))
 	}
 	go d.writeLoop()
 	return d, image, nil
@@ -78,15 +78,15 @@ func Open(path string, opts Options) (*Disk, core.Image, error) {
 const largestFolio = 2 << 20
 
 // openDisk is Open without the writing goroutine, and without the advice in errors.
-func openDisk(path string, opts Options) (_ *Disk, _ core.Image, err error) {
+func openDisk(path string, opts Options) (_ *Disk, _ core.DiskContents, err error) {
 	opts.Machine = cmp.Or(opts.Machine, realMachine)
 	if err := ensureDatabase(opts.Machine, path); err != nil {
-		return nil, core.Image{}, err
+		return nil, core.DiskContents{}, err
 	}
 
 	f, err := opts.Machine.FS.Open(path, 0)
 	if err != nil {
-		return nil, core.Image{}, err
+		return nil, core.DiskContents{}, err
 	}
 	defer func() {
 		if err != nil {
@@ -94,37 +94,37 @@ func openDisk(path string, opts Options) (_ *Disk, _ core.Image, err error) {
 		}
 	}()
 	if err := lockFile(f, opts.LockWait); err != nil {
-		return nil, core.Image{}, err
+		return nil, core.DiskContents{}, err
 	}
 
 	info, err := f.Info()
 	if err != nil {
-		return nil, core.Image{}, err
+		return nil, core.DiskContents{}, err
 	}
 	if !info.IsRegular {
-		return nil, core.Image{}, errors.New("the path is not a regular file")
+		return nil, core.DiskContents{}, errors.New("the path is not a regular file")
 	}
 
 	// The last process may have ended before its syncs, and the node must not rely on anything that a power cut can undo.
 	if err := opts.Machine.FS.SyncDir(filepath.Dir(path)); err != nil {
-		return nil, core.Image{}, err
+		return nil, core.DiskContents{}, err
 	}
 	if err := f.Sync(); err != nil {
-		return nil, core.Image{}, err
+		return nil, core.DiskContents{}, err
 	}
 
 	// After a failed sync, only the cache may have the newest meta page. The pages that it refers to were synced before it.
 	f.DropCache(0, largestFolio)
 	image, found, err := loadImage(f, info.Size)
 	if err != nil {
-		return nil, core.Image{}, err
+		return nil, core.DiskContents{}, err
 	}
 
 	d := &Disk{path: path, opts: opts, file: f, summaries: found, done: make(chan struct{})}
 	image, err = d.attach(image)
 	if err != nil {
 		d.wal.close()
-		return nil, core.Image{}, err
+		return nil, core.DiskContents{}, err
 	}
 
 	d.wake = sync.NewCond(&d.mu)
@@ -133,7 +133,7 @@ func openDisk(path string, opts Options) (_ *Disk, _ core.Image, err error) {
 }
 
 // ensureDatabase creates an empty database at path, unless a file exists there.
-func ensureDatabase(machine *Machine, path string) error {
+func ensureDatabase(machine *Env, path string) error {
 	err := machine.FS.Find(path)
 	if !errors.Is(err, os.ErrNotExist) {
 		return err
@@ -145,16 +145,16 @@ func ensureDatabase(machine *Machine, path string) error {
 }
 
 // attach opens the write-ahead log and bbolt. The result is the image of the last checkpoint with the log's operations.
-func (d *Disk) attach(checkpointed core.Image) (_ core.Image, err error) {
+func (d *Disk) attach(checkpointed core.DiskContents) (_ core.DiskContents, err error) {
 	if id := d.summaries.checkpoint; id != withoutWAL {
 		d.wal, err = openWAL(d.opts.Machine, d.path+walSuffix, id)
 		if err != nil {
-			return core.Image{}, err
+			return core.DiskContents{}, err
 		}
 	}
 	d.db, err = openBolt(d.file, d.opts)
 	if err != nil {
-		return core.Image{}, err
+		return core.DiskContents{}, err
 	}
 
 	if len(d.wal.ops) == 0 {
@@ -227,7 +227,7 @@ func releaseFile(f vfs.File) {
 // createDatabase makes an empty database beside path and links it there once it is
 // complete and durable. createDatabase never replaces a file: of two processes that create
 // at once, the second finds the file of the first. The caller syncs the directory.
-func createDatabase(machine *Machine, path string) error {
+func createDatabase(machine *Env, path string) error {
 	files := machine.FS
 	name := fmt.Sprintf("%s.new-%x", path, machine.Random())
 	f, err := files.Open(name, os.O_CREATE|os.O_EXCL)
@@ -254,7 +254,7 @@ func createDatabase(machine *Machine, path string) error {
 }
 
 // formatDatabase writes an empty database into an empty file, and closes the file.
-func formatDatabase(machine *Machine, f vfs.File) (err error) {
+func formatDatabase(machine *Env, f vfs.File) (err error) {
 	defer recoverFault(&err)()
 	db, err := openBolt(f, Options{Machine: machine})
 	if err != nil {

@@ -51,7 +51,7 @@ type wal struct {
 }
 
 // createWAL returns a log that is written completely, so that later syncs change no metadata and need no space.
-func createWAL(machine *Machine, path string) (wal, error) {
+func createWAL(machine *Env, path string) (wal, error) {
 	f, err := machine.FS.Open(path, os.O_CREATE)
 	if err != nil {
 		return wal{}, err
@@ -119,7 +119,7 @@ func unusedSectors(count int) []byte {
 
 // openWAL returns the log that follows a checkpoint. The next write must be a checkpoint, because the last frame may be torn.
 // The caller closes the log, also after an error.
-func openWAL(machine *Machine, path string, checkpoint uint64) (w wal, err error) {
+func openWAL(machine *Env, path string, checkpoint uint64) (w wal, err error) {
 	w.file, err = machine.FS.Open(path, 0)
 	if errors.Is(err, os.ErrNotExist) {
 		return w, corruptionError("the daemon was not stopped, and %s with its last changes is missing", path)

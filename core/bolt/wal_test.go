@@ -166,7 +166,7 @@ func TestWALOfDeletedDatabaseIsIgnored(t *testing.T) {
 	if failure != "" {
 		t.Fatal(failure)
 	}
-	prefix(t, path, core.Image{}, 1, last)
+	prefix(t, path, core.DiskContents{}, 1, last)
 }
 
 func FuzzDecodeOps(f *testing.F) {

@@ -227,7 +227,7 @@ func (s *State) AllowedCommand(cmd *logv1.Command) *logv1.Error {
 	if err := s.Allowed(credential, access.RightFor(s, cmd)); err != nil {
 		return err
 	}
-	if err := principal.AllowedStake(access.StakeOf(s, cmd)); err != nil {
+	if err := principal.AllowedProjectClaim(access.ProjectClaimOf(s, cmd)); err != nil {
 		return err
 	}
 	return access.CheckAdminFields(s, cmd)

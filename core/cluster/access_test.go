@@ -272,12 +272,12 @@ func TestEachOperationRequiresItsRight(t *testing.T) {
 		access.Edit: {
 			rollbackCmd("web", 0), &logv1.CloneSnapshotOp{Name: "snap"}, &logv1.RestoreSnapshotOp{Name: "snap"},
 			&logv1.CreateSnapshotOp{}, &logv1.DeleteSnapshotOp{}, &logv1.CreateVolumeOp{}, &logv1.GrowVolumeOp{}, &logv1.DeleteVolumeOp{},
-			&logv1.TagOp{}, &logv1.AddContainerOp{}, &logv1.DeleteImageOp{}, &logv1.SetKernelOp{}, &logv1.TagOnlyOp{Kind: logv1.Kind_KIND_VM},
+			&logv1.TagImageOp{}, &logv1.AddContainerOp{}, &logv1.DeleteImageOp{}, &logv1.SetKernelOp{}, &logv1.PatchTagsOp{Kind: logv1.Kind_KIND_VM},
 		},
 		access.ReachHost:  {&logv1.BuildVMOp{}, updateCmd("shared", imageSpec()), rollbackCmd("shared", 0), &logv1.RestoreSnapshotOp{Name: "before"}},
-		access.Administer: {&logv1.TagOnlyOp{Kind: logv1.Kind_KIND_NODE}, &logv1.TagOnlyOp{Kind: logv1.Kind_KIND_NETWORK}, &logv1.SetRoleOp{}},
+		access.Administer: {&logv1.PatchTagsOp{Kind: logv1.Kind_KIND_NODE}, &logv1.PatchTagsOp{Kind: logv1.Kind_KIND_NETWORK}, &logv1.SetRoleOp{}},
 		access.Join:       {&logv1.ReadmitOp{}},
-		access.AsServer:   {&logv1.AnnounceOp{}},
+		access.AsServer:   {&logv1.AnnounceArtifactOp{}},
 	} {
 		for _, op := range ops {
 			if got := access.RightFor(s, commandOf(op)); got != right {

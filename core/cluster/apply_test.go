@@ -283,7 +283,7 @@ func TestRandomCommandsKeepInvariants(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		s := singleNodeScene(t)
 		s.bootHost("n1")
-		s.apply(&logv1.AnnounceOp{Digest: aKernel.Digest, Size: 1, NodeId: 1})
+		s.apply(&logv1.AnnounceArtifactOp{Digest: aKernel.Digest, Size: 1, NodeId: 1})
 		if rapid.Bool().Draw(t, "two") {
 			s.moves.setUp(t, s)
 		}
@@ -316,7 +316,7 @@ func TestFrozenStateDoesNotChange(t *testing.T) {
 	s := singleNodeScene(t)
 	s.bootHost("n1")
 	s.request(createOp("a", 64, 1))
-	f := s.Freeze()
+	f := s.ReadOnlyCopy()
 	hash := f.Hash()
 	vm := proto.Clone(f.VM("a"))
 	s.request(&logv1.DeleteVMOp{Name: "a"})

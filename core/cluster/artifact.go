@@ -80,7 +80,7 @@ func (tx *tx) forgetArtifact(artifact *logv1.ArtifactRecord) {
 }
 
 // announceArtifact records that a node has the file of an artifact, or with op.Gone that it no longer has it.
-func (tx *tx) announceArtifact(op *logv1.AnnounceOp) *logv1.Response {
+func (tx *tx) announceArtifact(op *logv1.AnnounceArtifactOp) *logv1.Response {
 	if err := vmspec.ValidateDigest("digest", op.Digest); err != nil {
 		return &logv1.Response{Error: err}
 	}
@@ -95,7 +95,7 @@ func (tx *tx) announceArtifact(op *logv1.AnnounceOp) *logv1.Response {
 }
 
 // addArtifactNode lists a node among those that have an artifact. The first node creates the record.
-func (tx *tx) addArtifactNode(op *logv1.AnnounceOp) *logv1.Response {
+func (tx *tx) addArtifactNode(op *logv1.AnnounceArtifactOp) *logv1.Response {
 	old := tx.Artifact(op.Digest)
 	if old == nil {
 		old = &logv1.ArtifactRecord{Digest: op.Digest, Size: op.Size, CreateTime: tx.wallTime(), DiskBytes: op.DiskBytes}
@@ -124,7 +124,7 @@ func (tx *tx) addArtifactNode(op *logv1.AnnounceOp) *logv1.Response {
 }
 
 // removeArtifactNode removes a node from those that have an artifact.
-func (tx *tx) removeArtifactNode(op *logv1.AnnounceOp) *logv1.Response {
+func (tx *tx) removeArtifactNode(op *logv1.AnnounceArtifactOp) *logv1.Response {
 	old := tx.Artifact(op.Digest)
 	if old == nil {
 		return nil
@@ -141,7 +141,7 @@ func (tx *tx) removeArtifactNode(op *logv1.AnnounceOp) *logv1.Response {
 }
 
 // tagArtifact sets the name of an artifact. An empty name removes it.
-func (tx *tx) tagArtifact(op *logv1.TagOp) *logv1.Response {
+func (tx *tx) tagArtifact(op *logv1.TagImageOp) *logv1.Response {
 	old := tx.Artifact(op.Digest)
 	if old == nil {
 		return refuse(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, text.DigestUnknown)

@@ -18,9 +18,9 @@ func TestUnusedArtifactsAreCollected(t *testing.T) {
 	s.bootHost("n1")
 	digest := func(i int) string { return strings.Repeat(fmt.Sprint(i), 64) }
 	for i := range 3 {
-		s.request(&logv1.AnnounceOp{Digest: digest(i), Size: 1, NodeId: FirstID})
+		s.request(&logv1.AnnounceArtifactOp{Digest: digest(i), Size: 1, NodeId: FirstID})
 	}
-	s.request(&logv1.TagOp{Digest: digest(1), Name: "kernel"})
+	s.request(&logv1.TagImageOp{Digest: digest(1), Name: "kernel"})
 	vm := createOp("web", 64, blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE)
 	vm.GetCreateVm().Spec.Source = &blixardv1.VMSpec_Boot{Boot: &blixardv1.BootImage{Kernel: &blixardv1.ImageRef{Digest: digest(2), SizeBytes: 1}}}
 	s.accept(vm)
@@ -34,7 +34,7 @@ func TestUnusedArtifactsAreCollected(t *testing.T) {
 	}
 	collect := func(after uint64) {
 		s.now += after
-		s.apply(&logv1.CollectOp{})
+		s.apply(&logv1.PruneArtifactsOp{})
 	}
 	const minute = 60 * 1e9
 	collect(55 * minute)
@@ -62,7 +62,7 @@ func TestUnusedArtifactsAreCollected(t *testing.T) {
 	if has() != "1" {
 		t.Errorf("at the end there are %s", has())
 	}
-	s.request(&logv1.TagOp{Digest: digest(1)})
+	s.request(&logv1.TagImageOp{Digest: digest(1)})
 	collect(65 * minute)
 	if has() != "" {
 		t.Errorf("without its name there are %s", has())
@@ -74,7 +74,7 @@ func TestDiskSizeFromImage(t *testing.T) {
 	s := singleNodeScene(t)
 	s.bootHost("n1")
 	image := &blixardv1.ImageRef{Digest: strings.Repeat("7", 64), SizeBytes: 1 << 20}
-	for _, a := range []*logv1.AnnounceOp{{Digest: aKernel.Digest, Size: 1, NodeId: FirstID}, {Digest: image.Digest, Size: image.SizeBytes, NodeId: FirstID, DiskBytes: 5 << 30}} {
+	for _, a := range []*logv1.AnnounceArtifactOp{{Digest: aKernel.Digest, Size: 1, NodeId: FirstID}, {Digest: image.Digest, Size: image.SizeBytes, NodeId: FirstID, DiskBytes: 5 << 30}} {
 		s.request(a)
 	}
 	create := func(name string, mib uint64) *logv1.Response {
@@ -93,13 +93,13 @@ func TestDiskSizeFromImage(t *testing.T) {
 func TestArtifactListsTheNodesThatHaveIt(t *testing.T) {
 	s := equippedScene(t)
 	digest := fileNamed("1").Digest
-	stored := func(node uint64) *logv1.AnnounceOp {
-		return &logv1.AnnounceOp{Digest: digest, Size: 20, DiskBytes: 90, NodeId: node}
+	stored := func(node uint64) *logv1.AnnounceArtifactOp {
+		return &logv1.AnnounceArtifactOp{Digest: digest, Size: 20, DiskBytes: 90, NodeId: node}
 	}
-	gone := func(node uint64) *logv1.AnnounceOp {
-		return &logv1.AnnounceOp{Digest: digest, NodeId: node, Gone: true}
+	gone := func(node uint64) *logv1.AnnounceArtifactOp {
+		return &logv1.AnnounceArtifactOp{Digest: digest, NodeId: node, Gone: true}
 	}
-	s.refuseInvalid(&logv1.AnnounceOp{Digest: "x", NodeId: s.id("ant")}, "digest")
+	s.refuseInvalid(&logv1.AnnounceArtifactOp{Digest: "x", NodeId: s.id("ant")}, "digest")
 	s.refuse(stored(55), codeNotFound, text.NodeIDUnknown)
 	wantFields(t, s.ignore(gone(s.id("ant"))), fields{"Error": nil, "Result": nil})
 	a := s.accept(stored(s.id("bee"))).GetArtifact()
@@ -107,12 +107,12 @@ func TestArtifactListsTheNodesThatHaveIt(t *testing.T) {
 		Digest: digest, Size: 20, DiskBytes: 90, Nodes: []uint64{s.id("bee")}, CreateTime: s.wallTime(), UnusedSince: s.now, Revision: s.index, ChangeRevision: s.index,
 	})
 	wantProto(t, s.ignore(gone(s.id("ant"))).GetArtifact(), a)
-	s.refuse(&logv1.AnnounceOp{Digest: digest, Size: 21, NodeId: s.id("ant")}, codeInvalid, text.ArtifactSizeDiffers)
+	s.refuse(&logv1.AnnounceArtifactOp{Digest: digest, Size: 21, NodeId: s.id("ant")}, codeInvalid, text.ArtifactSizeDiffers)
 	s.accept(stored(FirstID))
 	wantValues(t, s.accept(stored(s.id("ant"))).GetArtifact().Nodes, FirstID, s.id("ant"), s.id("bee"))
 	a = s.accept(stored(s.id("bee"))).GetArtifact()
 	wantFields(t, s.accept(gone(s.id("ant"))).GetArtifact(), fields{"Nodes": []uint64{FirstID, s.id("bee")}, "UnusedSince": a.UnusedSince})
-	a = s.accept(&logv1.TagOp{Digest: digest, Name: "kept"}).GetArtifact()
+	a = s.accept(&logv1.TagImageOp{Digest: digest, Name: "kept"}).GetArtifact()
 	wantProto(t, s.ignore(stored(s.id("bee"))).GetArtifact(), a)
 }
 
@@ -122,14 +122,14 @@ func TestNameBelongsToOneArtifact(t *testing.T) {
 	other := s.addFile("2").Digest
 	old := s.addFile("3").Digest
 	next := s.addFile("4").Digest
-	s.refuse(&logv1.TagOp{Digest: fileNamed("5").Digest, Name: "debian"}, codeNotFound, text.DigestUnknown)
-	s.refuseInvalid(&logv1.TagOp{Digest: old, Name: "a b"}, "name")
-	untouched := []*logv1.ArtifactRecord{s.Artifact(unnamed), s.accept(&logv1.TagOp{Digest: other, Name: "alpine"}).GetArtifact()}
+	s.refuse(&logv1.TagImageOp{Digest: fileNamed("5").Digest, Name: "debian"}, codeNotFound, text.DigestUnknown)
+	s.refuseInvalid(&logv1.TagImageOp{Digest: old, Name: "a b"}, "name")
+	untouched := []*logv1.ArtifactRecord{s.Artifact(unnamed), s.accept(&logv1.TagImageOp{Digest: other, Name: "alpine"}).GetArtifact()}
 	for _, digest := range []string{old, next, next} {
-		s.accept(&logv1.TagOp{Digest: digest, Name: "debian"})
+		s.accept(&logv1.TagImageOp{Digest: digest, Name: "debian"})
 		wantEqual(t, s.Image("debian").GetDigest(), digest)
 	}
-	s.accept(&logv1.TagOp{Digest: next})
+	s.accept(&logv1.TagImageOp{Digest: next})
 	wantValues(t, []*logv1.ArtifactRecord{s.Image("debian"), s.Image("")}, nil, nil)
 	wantList(t, listOf(s.Artifacts)[:2], untouched...)
 }
@@ -157,7 +157,7 @@ func TestVMNeedsEachFileOfItsSpec(t *testing.T) {
 	root := spec.GetBoot().Disks[1]
 	root.Source = &blixardv1.ImageRef{Digest: fileNamed("4").Digest, SizeBytes: 9}
 	root.SizeBytes = 1 << 20
-	s.accept(&logv1.AnnounceOp{Digest: root.Source.Digest, Size: 9, DiskBytes: 3 << 20, NodeId: s.id("ant")})
+	s.accept(&logv1.AnnounceArtifactOp{Digest: root.Source.Digest, Size: 9, DiskBytes: 3 << 20, NodeId: s.id("ant")})
 	s.refuseField(updateCmd("web", spec), codeInvalid, "spec.boot.disks[1].size_bytes", text.DiskBelowImage, "root", 1, 3)
 	root.SizeBytes = 3 << 20
 	s.accept(updateCmd("web", spec))
@@ -167,7 +167,7 @@ func TestVMNeedsEachFileOfItsSpec(t *testing.T) {
 func TestRepeatedUploadRestartsTheHourOfAnUnusedArtifact(t *testing.T) {
 	s := equippedScene(t)
 	s.now += uint64(59 * time.Minute)
-	s.accept(&logv1.AnnounceOp{Digest: aKernel.Digest, Size: aKernel.SizeBytes, NodeId: FirstID})
+	s.accept(&logv1.AnnounceArtifactOp{Digest: aKernel.Digest, Size: aKernel.SizeBytes, NodeId: FirstID})
 	s.collectAfter(s.now + uint64(time.Hour))
 	s.wantRemoved(logv1.Kind_KIND_IMAGE, "", aKernel.Digest)
 }
@@ -179,7 +179,7 @@ func fileNamed(digit string) *blixardv1.ImageRef {
 
 func (s *scene) addFile(digit string) *blixardv1.ImageRef {
 	a := fileNamed(digit)
-	s.accept(&logv1.AnnounceOp{Digest: a.Digest, Size: a.SizeBytes, NodeId: s.id("ant")})
+	s.accept(&logv1.AnnounceArtifactOp{Digest: a.Digest, Size: a.SizeBytes, NodeId: s.id("ant")})
 	return a
 }
 

@@ -49,7 +49,7 @@ func (s *State) assignmentFor(vm *logv1.VM, node uint64) *logv1.Assignment {
 
 	// A standby placement is the other end of a migration. Running the VM there would create a second
 	// instance, and after the migration the host only has to remove what is left.
-	isStandby := record.IsStandbyOn(vm, node)
+	isStandby := record.IsMigrationStandbyOn(vm, node)
 	if isStandby {
 		assignment.Revision = vm.Migration.AssignmentRevision
 		assignment.Remove = !record.IsMigrating(vm)
@@ -158,7 +158,7 @@ func (s *State) migrationTask(vm *logv1.VM, node uint64) *logv1.MigrationTask {
 	migration := vm.Migration
 	task := &logv1.MigrationTask{Id: migration.Id, Offline: migration.Offline}
 
-	if record.IsStandbyOn(vm, node) {
+	if record.IsMigrationStandbyOn(vm, node) {
 		task.Role = logv1.MigrationRole_MIGRATION_ROLE_TARGET
 		task.PeerNodeId = vm.Placement.NodeId
 		task.Send = migration.Offline && migration.State == logv1.MigrationState_MIGRATION_STATE_HANDED_OVER

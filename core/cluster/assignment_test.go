@@ -11,7 +11,7 @@ import (
 func TestAssignmentHasEverythingToRunVM(t *testing.T) {
 	s := webScene(t, statefulSpec())
 	s.addVM("other", statelessSpec())
-	s.apply(&logv1.AnnounceOp{Digest: aKernel.Digest, Size: aKernel.SizeBytes, NodeId: s.id("bee")})
+	s.apply(&logv1.AnnounceArtifactOp{Digest: aKernel.Digest, Size: aKernel.SizeBytes, NodeId: s.id("bee")})
 	s.editVM("web", fields{"RunGeneration": 20, "Placement.Starts": 3, "SpecGeneration": 6, "Restore.Name": "monday", "Placement.Lease": leaseNone, "Placement.LeaseMs": 5})
 	vm := s.VM("web")
 	wantFields(t, s.assigned("ant", "web"), fields{

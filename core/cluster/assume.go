@@ -66,7 +66,7 @@ func (tx *tx) assumeSwitched(vm *logv1.VM) {
 	vm.Migration.Loaded = true
 	tx.putRecord(vmKey(vm.Name), vm)
 
-	switched := tx.switchOver(&logv1.SwitchOp{
+	switched := tx.switchOver(&logv1.SwitchoverOp{
 		Name:        vm.Name,
 		Id:          vm.Migration.Id,
 		Term:        tx.term,

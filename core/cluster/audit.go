@@ -9,13 +9,13 @@ import (
 )
 
 var auditTexts = map[logv1.AuditKind]*text.Template{
-	logv1.AuditKind_AUDIT_KIND_EXEC:      text.VisitExec,
-	logv1.AuditKind_AUDIT_KIND_ATTACH:    text.VisitAttach,
-	logv1.AuditKind_AUDIT_KIND_COPY_TO:   text.VisitCopyTo,
-	logv1.AuditKind_AUDIT_KIND_COPY_FROM: text.VisitCopyFrom,
-	logv1.AuditKind_AUDIT_KIND_CONSOLE:   text.VisitConsole,
-	logv1.AuditKind_AUDIT_KIND_SIGNAL:    text.VisitSignal,
-	logv1.AuditKind_AUDIT_KIND_PROCESSES: text.VisitProcesses,
+	logv1.AuditKind_AUDIT_KIND_EXEC:      text.AuditExec,
+	logv1.AuditKind_AUDIT_KIND_ATTACH:    text.AuditAttach,
+	logv1.AuditKind_AUDIT_KIND_COPY_TO:   text.AuditCopyTo,
+	logv1.AuditKind_AUDIT_KIND_COPY_FROM: text.AuditCopyFrom,
+	logv1.AuditKind_AUDIT_KIND_CONSOLE:   text.AuditConsole,
+	logv1.AuditKind_AUDIT_KIND_SIGNAL:    text.AuditSignal,
+	logv1.AuditKind_AUDIT_KIND_PROCESSES: text.AuditProcesses,
 }
 
 // lateAuditEvent is the delay from which an audit event tells when the access began, in nanoseconds.
@@ -25,7 +25,7 @@ const lateAuditEvent = 5 * record.Second
 func (tx *tx) recordAuditEvent(op *logv1.RecordAuditEventOp) *logv1.Response {
 	var lateness string
 	if delay := tx.cmd.WallTime - op.GetWallTime(); delay >= lateAuditEvent {
-		lateness = "; " + text.VisitWasEarlier.With(delay/record.Second)
+		lateness = "; " + text.AuditWasEarlier.With(delay/record.Second)
 	}
 
 	if message := describeExport(op); message != "" {

@@ -102,7 +102,7 @@ func TestRefusedBootAddsOneEvent(t *testing.T) {
 	s.bootAs("n1", "b1", "m")
 	s.request(createOp("a", 64, 1))
 	clone := func(boot string) {
-		s.apply(&logv1.CloneOp{NodeId: FirstID, BootId: boot, Epoch: 1})
+		s.apply(&logv1.RecordDuplicateNodeOp{NodeId: FirstID, BootId: boot, Epoch: 1})
 	}
 	for range 3 {
 		clone("b2")

@@ -244,7 +244,7 @@ func TestReferenceCannotLookLikeADigest(t *testing.T) {
 func TestFileWithTheSameNameDoesNotHideAContainerImage(t *testing.T) {
 	for _, digit := range []string{"0", "2"} { // before and after the digest of the container image
 		s := containerScene(t)
-		file := s.accept(&logv1.TagOp{Digest: s.addFile(digit).Digest, Name: "web"}).GetArtifact()
+		file := s.accept(&logv1.TagImageOp{Digest: s.addFile(digit).Digest, Name: "web"}).GetArtifact()
 		wantProto(t, s.Image("web"), file)
 		wantProto(t, bootspec.RootOf(s.runVM("app", referenceSpec("web")).Spec.GetBoot()).Source, fileNamed("1"))
 	}
@@ -262,7 +262,7 @@ func TestReferencesAccumulateAndMoveBetweenImages(t *testing.T) {
 	s.addImage("1", named("web:1", "web:2"))
 	wantProto(t, s.addImage("1", named("web:2", "web:3")).Container, named("web:1", "web:2", "web:3"))
 	wantAccepted(t, s.ignore(&logv1.AddContainerOp{Digest: digest, Container: named("web:2")}))
-	s.accept(&logv1.TagOp{Digest: digest, Name: "mine"})
+	s.accept(&logv1.TagImageOp{Digest: digest, Name: "mine"})
 	s.addImage("2", named("web:2"))
 	wantFields(t, s.Artifact(digest), fields{"Name": "mine", "Container": named("web:1", "web:3")})
 }
@@ -271,7 +271,7 @@ func TestImageIsDeletedWithItsLastNameOrByDigest(t *testing.T) {
 	digest := fileNamed("1").Digest
 	for _, names := range [][]string{{"mine", "web"}, {"web", "mine"}, {"sha256:" + digest}} {
 		s := containerScene(t)
-		image := s.accept(&logv1.TagOp{Digest: digest, Name: "mine"}).GetArtifact()
+		image := s.accept(&logv1.TagImageOp{Digest: digest, Name: "mine"}).GetArtifact()
 		if len(names) > 1 {
 			image = s.accept(&logv1.DeleteImageOp{Name: names[0]}).GetArtifact()
 			s.refuse(&logv1.DeleteImageOp{Name: names[0]}, codeNotFound, text.ImageNotFound, names[0])

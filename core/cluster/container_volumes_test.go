@@ -58,7 +58,7 @@ func TestImageVolumeBehavesLikeAnyOther(t *testing.T) {
 	vm := s.runVM("app", containerSpec(&blixardv1.ContainerImage{Reference: "web", SizeBytes: 200 << 20}))
 	name := vm.Volumes[0].Volume
 	why, _ := s.whyVolumesStay(vm)
-	wantEqual(t, why, text.ItsVolumeNotReady.With(name, text.VolumeNotMade.With("ant")))
+	wantEqual(t, why, text.ItsVolumeNotReady.With(name, text.VolumeNotCreated.With("ant")))
 	wantEqual(t, s.volumesSize(vm), 40)
 	s.reconcileVolumes("ant")
 	wantFields(t, s.wantAssigned("app"), fields{"Volumes.0.Volume.Name": name})

@@ -85,7 +85,7 @@ func (s *State) hostsForCopy(vm *logv1.VM, mib uint64, avoidedZones []string) it
 		// the needs of such a VM are left out.
 		vmMayFollow := vm != nil && !record.IsTiedByShare(vm)
 
-		var need schedule.Need
+		var need schedule.Requirements
 		if vmMayFollow {
 			need = s.specNeed(vm.Spec)
 			s.addShareNeeds(&need, vm)
@@ -120,7 +120,7 @@ func (s *State) hostsForCopy(vm *logv1.VM, mib uint64, avoidedZones []string) it
 
 // suitsCopy reports whether a host can take a copy. If a VM may follow the copy, the host must meet all of need.
 // Otherwise only its zone and its disk matter.
-func suitsCopy(host *schedule.Host, need schedule.Need, vmMayFollow bool) bool {
+func suitsCopy(host *schedule.Host, need schedule.Requirements, vmMayFollow bool) bool {
 	if slices.Contains(need.AvoidedZones, host.Labels[schedule.ZoneLabel]) {
 		return false
 	}
@@ -170,7 +170,7 @@ func (s *State) DueRepairs(now uint64) *logv1.RepairCopiesOp {
 
 // hasDueRepair reports whether repairCopies would change the group of a replicated volume, or abandon its VM.
 func (s *State) hasDueRepair(view copies.View, volume *logv1.ClusterVolume) bool {
-	if view.IsAtRest(volume, s.VolumeUses(volume.Uid)) { // much cheaper than a plan
+	if view.IsSteady(volume, s.VolumeUses(volume.Uid)) { // much cheaper than a plan
 		return false
 	}
 
@@ -532,5 +532,5 @@ func (s *State) desiredReplication(volume *logv1.ClusterVolume, node uint64) *lo
 		writer, _ := s.usersOf(volume)
 		return s.artifactSources(record.InputArtifacts(writer.GetSpec(), writer.GetPins()))
 	}
-	return s.copyView().Order(volume, node, filesToPrefetch)
+	return s.copyView().Desired(volume, node, filesToPrefetch)
 }

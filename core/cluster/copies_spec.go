@@ -43,7 +43,7 @@ func (s *State) defaultCopyCount(spec *blixardv1.VMSpec) uint32 {
 	replicated := s.specNeed(spec)
 	replicated.Wants = append(replicated.Wants, vmspec.WantCopies)
 	replicated.DiskFiles = replicated.Nix
-	fitsEmptyHost := func(need schedule.Need) bool {
+	fitsEmptyHost := func(need schedule.Requirements) bool {
 		hosts := s.candidates(s.hosts.FittingWhenEmpty(&need), need)
 		return schedule.FitsWhenEmpty(hosts, need)
 	}
@@ -265,7 +265,7 @@ func (s *State) checkAddedDiskSpace(vm, old *logv1.VM, edits []*copies.Edit) *lo
 		}
 
 		const mayMove = false
-		unreservedMiB := s.addVolumeNeeds(&schedule.Need{}, vm, mayMove) // only the result is used
+		unreservedMiB := s.addVolumeNeeds(&schedule.Requirements{}, vm, mayMove) // only the result is used
 		addedMiB[placed.NodeId] += int64(placementMiB - placed.DiskMib + unreservedMiB)
 	}
 
@@ -285,7 +285,7 @@ func (s *State) checkAddedDiskSpace(vm, old *logv1.VM, edits []*copies.Edit) *lo
 func (tx *tx) storeVolumeCopyCounts(vm *logv1.VM, edits []*copies.Edit, created []*logv1.ClusterVolume) {
 	for _, edit := range edits {
 		if edit.Volume.Replication != nil {
-			edit.Reorder() // the files to prefetch may have changed
+			edit.RaiseDesiredRevision() // the files to prefetch may have changed
 		}
 		tx.storeEdit(edit)
 	}

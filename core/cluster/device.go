@@ -37,7 +37,7 @@ func (s *State) freeDevices(node *logv1.Node, kind string) (free []*logv1.Device
 
 // countDevices sets host.Devices to the number of available devices of each kind in need. Devices that the
 // VM with the uid holds on the host count as available.
-func (s *State) countDevices(host *schedule.Host, need schedule.Need, uid string) {
+func (s *State) countDevices(host *schedule.Host, need schedule.Requirements, uid string) {
 	host.Devices = nil
 	if len(need.Devices) == 0 {
 		return

@@ -185,7 +185,7 @@ func (s *scene) runLine(t *testing.T, td *datadriven.TestData) string {
 	case "leases":
 		return s.describeLeases()
 	case "get": // as a client sees the VM
-		vm := s.Shown(s.VM(name))
+		vm := s.WithDerivedStatus(s.VM(name))
 		return fmt.Sprintf("on %s, %s %s: %s\n", vm.GetPlacement().GetNode(), record.DescribePhase(vm.Status.Phase), vm.Status.Reason, text.Sentence(vm.Status.Message))
 	case "clock": // set the wall time
 		s.wall = int64(numberArg(td, "s", 0)) * 1e9
@@ -259,7 +259,7 @@ func (s *scene) describeLeases() (out string) {
 		return true
 	})
 	s.Nodes(func(n *logv1.Node) bool {
-		out += fmt.Sprintf("%s: windows %d ms and %d ms\n", n.Name, s.WindowOf(n, false)/1e6, s.WindowOf(n, true)/1e6)
+		out += fmt.Sprintf("%s: windows %d ms and %d ms\n", n.Name, s.FenceWindowOf(n, false)/1e6, s.FenceWindowOf(n, true)/1e6)
 		return true
 	})
 	return out

@@ -163,7 +163,7 @@ func (s *State) ownDisksMiB(spec *blixardv1.VMSpec) (mib uint64) {
 
 // returnsToDisks reports whether an unplaced VM with on_host_loss replace goes back to a host that has its disks.
 // need has the VM's other requirements.
-func (s *State) returnsToDisks(vm *logv1.VM, need schedule.Need) bool {
+func (s *State) returnsToDisks(vm *logv1.VM, need schedule.Requirements) bool {
 	if s.continuesWithCopies(vm) {
 		return true
 	}
@@ -247,7 +247,7 @@ func (s *State) isRenewedElsewhere(vm *logv1.VM, disk *logv1.ClusterVolume) bool
 }
 
 // fitsNode reports whether a VM with a need can be placed on a node now.
-func (s *State) fitsNode(need schedule.Need, node *logv1.Node) bool {
+func (s *State) fitsNode(need schedule.Requirements, node *logv1.Node) bool {
 	if !placement.IsSchedulable(node) {
 		return false
 	}

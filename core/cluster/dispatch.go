@@ -82,8 +82,8 @@ func (tx *tx) dispatchVMOp() (_ *logv1.Response, ok bool) {
 		return tx.migrateVM(op.MigrateVm), true
 	case *logv1.Command_CancelMigration:
 		return tx.cancelMigration(op.CancelMigration), true
-	case *logv1.Command_Switch:
-		return tx.switchOver(op.Switch), true
+	case *logv1.Command_Switchover:
+		return tx.switchOver(op.Switchover), true
 	case *logv1.Command_Place:
 		// Each entry ends by placing VMs and advancing drains, so a plain PlaceOp has nothing else to do.
 		if op.Place.GetReplan() {
@@ -102,8 +102,8 @@ func (tx *tx) dispatchVMOp() (_ *logv1.Response, ok bool) {
 		return tx.applySessionOp(op.SessionOp), true
 	case *logv1.Command_RecordAuditEvent:
 		return tx.recordAuditEvent(op.RecordAuditEvent), true
-	case *logv1.Command_TagOnly:
-		return tx.tagOnly(op.TagOnly), true
+	case *logv1.Command_PatchTags:
+		return tx.patchTags(op.PatchTags), true
 	}
 	return nil, false
 }
@@ -117,8 +117,8 @@ func (tx *tx) dispatchNodeOp() (_ *logv1.Response, ok bool) {
 		return tx.setAddress(op.SetAddress), true
 	case *logv1.Command_RemoveNode:
 		return tx.removeNode(op.RemoveNode), true
-	case *logv1.Command_SetVote:
-		return tx.setVote(op.SetVote), true
+	case *logv1.Command_SetVoter:
+		return tx.setVote(op.SetVoter), true
 	case *logv1.Command_Absence:
 		tx.setAbsence(op.Absence)
 		return nil, true
@@ -136,8 +136,8 @@ func (tx *tx) dispatchNodeOp() (_ *logv1.Response, ok bool) {
 		return tx.setSuspect(op.Suspect), true
 	case *logv1.Command_MaxClusterVersion:
 		return tx.setMaxClusterVersion(op.MaxClusterVersion), true
-	case *logv1.Command_Clone:
-		return tx.recordClone(op.Clone), true
+	case *logv1.Command_RecordDuplicateNode:
+		return tx.recordDuplicateNode(op.RecordDuplicateNode), true
 	case *logv1.Command_ConfirmOff:
 		return tx.confirmOff(op.ConfirmOff), true
 	case *logv1.Command_Fence:
@@ -179,11 +179,11 @@ func (tx *tx) dispatchStorageOp() (_ *logv1.Response, ok bool) {
 		return tx.restoreSnapshot(op.RestoreSnapshot), true
 	case *logv1.Command_CloneSnapshot:
 		return tx.cloneSnapshot(op.CloneSnapshot), true
-	case *logv1.Command_Announce:
-		return tx.announceArtifact(op.Announce), true
-	case *logv1.Command_Tag:
-		return tx.tagArtifact(op.Tag), true
-	case *logv1.Command_Collect:
+	case *logv1.Command_AnnounceArtifact:
+		return tx.announceArtifact(op.AnnounceArtifact), true
+	case *logv1.Command_TagImage:
+		return tx.tagArtifact(op.TagImage), true
+	case *logv1.Command_PruneArtifacts:
 		return tx.collectGarbage(), true
 	case *logv1.Command_AddContainer:
 		return tx.addContainer(op.AddContainer), true

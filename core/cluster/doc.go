@@ -52,5 +52,5 @@
 // apply.go applies an entry, dispatch.go selects its operation, and tx.go writes records. state.go
 // holds the table, and index.go maintains the indexes. Most other files have the operations and the
 // queries of one subject, such as vm.go, placement.go or volume.go. explain.go explains placements.
-// copy.go describes how to change an immutable record. Package vmspec validates specs.
+// record_copy.go describes how to change an immutable record. Package vmspec validates specs.
 package cluster

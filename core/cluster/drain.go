@@ -123,7 +123,7 @@ func (tx *tx) endDrain(old *logv1.Node) *logv1.Response {
 	// Held VMs start again regardless of their restart policy, because the drain stopped them.
 	for _, vm := range tx.placedByPriority(node.Id) {
 		mark.ReachIf(vm.Placement.GetLeaving(), "drains: a drain is ended while a VM leaves")
-		if record.IsStandbyOn(vm, node.Id) || !vm.Placement.Held {
+		if record.IsMigrationStandbyOn(vm, node.Id) || !vm.Placement.Held {
 			continue
 		}
 
@@ -331,7 +331,7 @@ func (tx *tx) drainNode(node *logv1.Node, capacity *room) {
 
 // cancelArrival aborts the migration of a VM to a drained node, if there is one, and returns the VM's newest record.
 func (tx *tx) cancelArrival(node *logv1.Node, vm *logv1.VM) *logv1.VM {
-	isArriving := record.IsMigrating(vm) && record.IsStandbyOn(vm, node.Id)
+	isArriving := record.IsMigrating(vm) && record.IsMigrationStandbyOn(vm, node.Id)
 	if !isArriving {
 		return vm
 	}
@@ -500,7 +500,7 @@ func (s *State) countLeaving(node uint64) int {
 }
 
 // drainNeed returns the requirements for the host on which a placed VM restarts after a drain.
-func (s *State) drainNeed(vm *logv1.VM) schedule.Need {
+func (s *State) drainNeed(vm *logv1.VM) schedule.Requirements {
 	need := s.vmNeed(vm)
 
 	// A VM that already leaves for another reason keeps its replicated disks: see leaveDisks.
@@ -520,7 +520,7 @@ func (s *State) drainNeed(vm *logv1.VM) schedule.Need {
 type room struct {
 	*placement.Ledger
 	s          *State
-	unmetNeeds []schedule.Need // needs that no host could satisfy
+	unmetNeeds []schedule.Requirements // needs that no host could satisfy
 }
 
 // newRoom returns the free capacity of the schedulable hosts, except for the excluded ones. The state must not be frozen.
@@ -544,22 +544,22 @@ func (s *State) newRoom(excluded ...uint64) *room {
 }
 
 // claimHost claims capacity for a VM on the host that placeVM would choose. The result is nil if no host fits.
-func (r *room) claimHost(vm *logv1.VM, need schedule.Need) *logv1.Node {
+func (r *room) claimHost(vm *logv1.VM, need schedule.Requirements) *logv1.Node {
 	// If a smaller need has found no host, the search is not repeated.
-	isHopeless := slices.ContainsFunc(r.unmetNeeds, func(unmet schedule.Need) bool { return need.AtLeast(&unmet) })
+	isHopeless := slices.ContainsFunc(r.unmetNeeds, func(unmet schedule.Requirements) bool { return need.AtLeast(&unmet) })
 	if isHopeless {
 		return nil
 	}
 
 	// A host with the VM's runner saves a build, but spreading replicas is more important.
 	if len(need.Replicas) == 0 {
-		id := r.ClaimAmong(vm.GetRunner().GetNodes(), vm, need, nil)
+		id := r.ReserveAmong(vm.GetRunner().GetNodes(), vm, need, nil)
 		if host := r.s.Node(id); host != nil {
 			return host
 		}
 	}
 
-	host := r.s.Node(r.Claim(vm, need, nil))
+	host := r.s.Node(r.Reserve(vm, need, nil))
 	if host == nil {
 		r.unmetNeeds = append(r.unmetNeeds, need)
 	}
@@ -586,9 +586,9 @@ func (r *room) claimDeparture(vm *logv1.VM) bool {
 }
 
 // claimTarget claims need on the wanted host, or with nil on the best one. The result is nil if no such host fits.
-func (r *room) claimTarget(vm *logv1.VM, need schedule.Need, wanted *logv1.Node, accepts func(id uint64) bool) *logv1.Node {
+func (r *room) claimTarget(vm *logv1.VM, need schedule.Requirements, wanted *logv1.Node, accepts func(id uint64) bool) *logv1.Node {
 	if wanted != nil {
-		return r.s.Node(r.ClaimAmong([]uint64{wanted.Id}, vm, need, accepts))
+		return r.s.Node(r.ReserveAmong([]uint64{wanted.Id}, vm, need, accepts))
 	}
-	return r.s.Node(r.Claim(vm, need, accepts))
+	return r.s.Node(r.Reserve(vm, need, accepts))
 }

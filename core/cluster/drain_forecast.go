@@ -171,7 +171,7 @@ func (s *State) describeMoveUnderWay(vm *logv1.VM, node *logv1.Node, silence str
 	switch {
 	case vm.Deleting:
 		return "", "the VM is being deleted" + silence
-	case hasStandby && record.IsStandbyOn(vm, node.Id):
+	case hasStandby && record.IsMigrationStandbyOn(vm, node.Id):
 		return "", "what is left of it there is being deleted" + silence
 	case hasStandby && !record.IsMigrating(vm): // the VM has migrated to this node
 		source := s.Node(migration.Other.NodeId)
@@ -204,7 +204,7 @@ func (s *State) notLiveClause(vm *logv1.VM, why string) string {
 
 // whyNoHost lists why the hosts of the room can't satisfy the need of a VM, naming only the first few. unfit,
 // if not nil, returns a further reason for a host.
-func (r *room) whyNoHost(vm *logv1.VM, need schedule.Need, unfit func(*logv1.Node) string) string {
+func (r *room) whyNoHost(vm *logv1.VM, need schedule.Requirements, unfit func(*logv1.Node) string) string {
 	const maxNamedHosts = 3
 	var reasons []string
 	r.s.Nodes(func(node *logv1.Node) bool {

@@ -27,7 +27,7 @@ func (s *State) Explain(name string, maxHosts int) (*logv1.Explanation, *logv1.E
 		return nil, noVM(name).Error
 	}
 
-	explanation := &logv1.Explanation{Vm: s.Shown(vm), Revision: s.Revision()}
+	explanation := &logv1.Explanation{Vm: s.WithDerivedStatus(vm), Revision: s.Revision()}
 	need := s.vmNeed(vm)
 	if s.Node(vm.Placement.GetNodeId()).GetDrain() != nil {
 		need = s.drainNeed(vm)
@@ -65,7 +65,7 @@ func (s *State) Explain(name string, maxHosts int) (*logv1.Explanation, *logv1.E
 }
 
 // verdictOn returns whether a host could run a VM, with all reasons against it.
-func (s *State) verdictOn(node *logv1.Node, vm *logv1.VM, need schedule.Need) *logv1.Verdict {
+func (s *State) verdictOn(node *logv1.Node, vm *logv1.VM, need schedule.Requirements) *logv1.Verdict {
 	host := placement.HostOf(node, s.vcpuOvercommit())
 	verdict := &logv1.Verdict{
 		NodeId: node.Id,

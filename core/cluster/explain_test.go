@@ -46,7 +46,7 @@ func TestDisksOnUnresponsiveHostRuleOutOthers(t *testing.T) {
 	} {
 		s := webScene(t, spec)
 		s.suspect("ant", true)
-		s.wantReasons("web", 0, text.HostNotHeard.With())
+		s.wantReasons("web", 0, text.HostNotResponding.With())
 		s.wantReasons("web", 1, want...)
 		s.loseHost("ant")
 		s.addVM("db", statelessSpec(onlyOn("cat")))

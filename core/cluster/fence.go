@@ -34,7 +34,7 @@ func (tx *tx) applyFence(op *logv1.FenceOp) *logv1.Response {
 	}
 
 	// A VM whose lease was loosened since the proposal may still run.
-	if !op.Off && op.WaitedNs < tx.WindowOf(old, op.Long) {
+	if !op.Off && op.WaitedNs < tx.FenceWindowOf(old, op.Long) {
 		mark.Reach("leases: a lease is loosened between the proposal of a fence and its entry")
 		return nil
 	}
@@ -82,9 +82,9 @@ func (tx *tx) markFenced(node *logv1.Node, state logv1.EpochState) {
 	host.EpochState = state
 	host.LivenessRevision = tx.index
 	host.Lapsed = false
-	host.SparedUntil = 0
+	host.FenceGraceUntil = 0
 	if host.SilentSince == nil { // the host was never marked as suspect
-		shortWindowNs := tx.WindowOf(node, false)
+		shortWindowNs := tx.FenceWindowOf(node, false)
 		host.SilentSince = tx.timeBefore(shortWindowNs)
 	}
 
@@ -113,7 +113,7 @@ func (tx *tx) abortMigrationsOn(node *logv1.Node) {
 // as unreachable. The caller must store the modified node.
 func (tx *tx) releaseFenced(node *logv1.Node, op *logv1.FenceOp) {
 	for _, vm := range tx.placedOn(node.Id) {
-		if record.IsStandbyOn(vm, node.Id) {
+		if record.IsMigrationStandbyOn(vm, node.Id) {
 			if tx.isFencedFor(node, vm) {
 				tx.releaseStandby(copyVM(vm), node, text.HostLost.With(node.Name))
 			}
@@ -183,19 +183,19 @@ func (s *State) baseLeaseMs(long bool) uint32 {
 	return s.meta.Settings.GetLeaseMs()
 }
 
-// LeastWindow returns the window of an empty host in O(1), as a lower bound for WindowOf.
-func (s *State) LeastWindow(long bool) int64 {
+// MinFenceWindow returns the window of an empty host in O(1), as a lower bound for FenceWindowOf.
+func (s *State) MinFenceWindow(long bool) int64 {
 	return record.FenceWindow(s.meta.Settings, s.baseLeaseMs(long))
 }
 
-// WindowOf returns how long the leader must wait after a host's last grant before fencing it, in
+// FenceWindowOf returns how long the leader must wait after a host's last grant before fencing it, in
 // nanoseconds of the leader's clock. The window covers SHORT leases or, if long, all leases. The
 // window grows as soon as a lease is loosened, and shrinks only when the host acknowledges a shorter
 // one.
-func (s *State) WindowOf(n *logv1.Node, long bool) int64 {
+func (s *State) FenceWindowOf(n *logv1.Node, long bool) int64 {
 	// After a complete shutdown no VM has a process, and none starts until the state has changed.
 	if n.Host.GetShutdown().GetComplete() {
-		return s.LeastWindow(long)
+		return s.MinFenceWindow(long)
 	}
 
 	longestMs := s.baseLeaseMs(long)

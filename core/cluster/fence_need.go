@@ -21,9 +21,9 @@ const ReturnGrace = 30 * record.Second
 // silence is a lower bound on the time since the host's last heartbeat, in nanoseconds. The state stays as it is.
 //
 // For ReturnGrace, a host that has returned during this silence doesn't count as a place to go. Nothing waits for a host
-// before its HostState.spared_until. A new boot and the removal of the node need the fence anyway, and are not covered.
+// before its HostState.fence_grace_until. A new boot and the removal of the node need the fence anyway, and are not covered.
 func (s *State) IsFenceAwaited(node *logv1.Node, now uint64, silence int64) bool {
-	if now < node.Host.SparedUntil {
+	if now < node.Host.FenceGraceUntil {
 		return false
 	}
 
@@ -38,7 +38,7 @@ func (s *State) IsFenceAwaited(node *logv1.Node, now uint64, silence int64) bool
 	trial.hideHostsReturnedAfter(node)
 
 	// The long fence needs the short one, and follows it at once if its window has passed.
-	hasLongWindowPassed := silence >= s.WindowOf(node, true)
+	hasLongWindowPassed := silence >= s.FenceWindowOf(node, true)
 	awaitsFence := func(vm *logv1.VM) bool {
 		lease := record.EnforcedLease(vm, node)
 		isReleasable := lease == logv1.LeaseClass_LEASE_CLASS_SHORT || (lease == logv1.LeaseClass_LEASE_CLASS_LONG && hasLongWindowPassed)
@@ -100,7 +100,7 @@ func (s *State) awaitsAbort(vm *logv1.VM, node *logv1.Node) bool {
 // isOtherEndSilent reports whether a VM with a placement on a host has a second one, on a host that does not respond.
 func (s *State) isOtherEndSilent(vm *logv1.VM, node *logv1.Node) bool {
 	other := vm.GetMigration().GetOther()
-	if record.IsStandbyOn(vm, node.Id) {
+	if record.IsMigrationStandbyOn(vm, node.Id) {
 		other = vm.Placement
 	}
 	return other != nil && isUnresponsive(s.Node(other.NodeId))
@@ -113,7 +113,7 @@ func (s *State) awaitsRelease(vm *logv1.VM, node *logv1.Node) bool {
 	}
 
 	// The VM can't move again until both ends of its migration are settled.
-	if record.IsStandbyOn(vm, node.Id) {
+	if record.IsMigrationStandbyOn(vm, node.Id) {
 		return !s.isOtherEndSilent(vm, node)
 	}
 

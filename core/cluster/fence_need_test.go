@@ -69,7 +69,7 @@ func TestDeletionWithLongLeaseAwaitsFenceOnlyAfterTheLongWindow(t *testing.T) {
 	s := webScene(t, statefulSpec())
 	s.suspect("ant", true)
 	s.accept(&logv1.DeleteVMOp{Name: "web"})
-	window := s.WindowOf(s.node("ant"), true)
+	window := s.FenceWindowOf(s.node("ant"), true)
 	s.wantFenceAwaited("ant", window-1, false)
 	s.wantFenceAwaited("ant", window, true)
 }
@@ -79,7 +79,7 @@ func TestVMWithCopiesAndLongLeaseAwaitsFenceAfterTheLongWindow(t *testing.T) {
 	s := copiesScene(t)
 	s.editVM("db", fields{"Placement.Lease": logv1.LeaseClass_LEASE_CLASS_LONG})
 	s.suspect("ant", true)
-	window := s.WindowOf(s.node("ant"), true)
+	window := s.FenceWindowOf(s.node("ant"), true)
 	s.wantFenceAwaited("ant", window-1, false)
 	s.wantFenceAwaited("ant", window, true)
 }
@@ -189,10 +189,10 @@ func TestAbsentWriterOfStoppedVMAwaitsFenceWhenItIsToBeReplaced(t *testing.T) {
 func TestWindowOfCompleteShutdownIgnoresLeasesOfVMs(t *testing.T) {
 	s := webScene(t, statelessSpec())
 	s.changeFacts("ant", fields{"Restarting": true})
-	wantEqual(t, s.WindowOf(s.node("ant"), false), record.FenceWindow(s.Settings(), record.RestartLeaseMs))
+	wantEqual(t, s.FenceWindowOf(s.node("ant"), false), record.FenceWindow(s.Settings(), record.RestartLeaseMs))
 
 	s.editNode("ant", fields{"Host.Shutdown": &logv1.Shutdown{Index: 1, Complete: true}})
-	wantEqual(t, s.WindowOf(s.node("ant"), false), s.LeastWindow(false))
+	wantEqual(t, s.FenceWindowOf(s.node("ant"), false), s.MinFenceWindow(false))
 }
 
 func TestLargeClusterGetsTheCautiousLease(t *testing.T) {

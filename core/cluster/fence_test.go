@@ -41,14 +41,14 @@ func TestWindowCoversLongestLeaseOfItsClass(t *testing.T) {
 	s.accept(&logv1.SetSettingsOp{Settings: &logv1.Settings{LongLeaseMs: 90_000}})
 	wantWindows := func(host string, short, long uint32) {
 		t.Helper()
-		wantEqual(t, s.WindowOf(s.NodeByName(host), false), record.FenceWindow(s.Settings(), short))
-		wantEqual(t, s.WindowOf(s.NodeByName(host), true), record.FenceWindow(s.Settings(), long))
+		wantEqual(t, s.FenceWindowOf(s.NodeByName(host), false), record.FenceWindow(s.Settings(), short))
+		wantEqual(t, s.FenceWindowOf(s.NodeByName(host), true), record.FenceWindow(s.Settings(), long))
 	}
 	wantWindows("bee", 15_000, 90_000)
 	wantWindows("ant", 40_000, 3_600_000)
 	s.observe("web")
 	wantWindows("ant", 40_000, 90_000)
-	wantEqual(t, s.LeastWindow(false), record.FenceWindow(s.Settings(), 15_000))
+	wantEqual(t, s.MinFenceWindow(false), record.FenceWindow(s.Settings(), 15_000))
 }
 
 func TestEachFenceReleasesOnlyWhatHasEnded(t *testing.T) {

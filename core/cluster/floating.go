@@ -28,12 +28,12 @@ func (s *State) FloatingAddresses() (list []*logv1.FloatingAddress) {
 
 func (s *State) floatingView() network.FloatingView {
 	return network.FloatingView{
-		Addresses:  s.FloatingAddresses(),
-		Owners:     &s.addresses,
-		Index:      &s.holders,
-		Node:       s.Node,
-		Replicas:   func(service string) []*logv1.VM { return s.replicasOf(service, "") },
-		IsHeldBack: s.mayRunOldVMs,
+		Addresses:          s.FloatingAddresses(),
+		Owners:             &s.addresses,
+		Index:              &s.holders,
+		Node:               s.Node,
+		Replicas:           func(service string) []*logv1.VM { return s.replicasOf(service, "") },
+		IsBlockedByRestore: s.mayRunOldVMs,
 	}
 }
 

@@ -87,6 +87,6 @@ func TestEditorGivesNoFileTheNameOfAnAdmins(t *testing.T) {
 	s := newShopScene(t)
 	digest := s.addFile("9").Digest
 
-	wantEqual(t, s.denialOf(&logv1.TagOp{Digest: digest, Name: "vmlinuz"}), "FileNameNeedsAdmin")
-	wantEqual(t, s.denialOf(&logv1.TagOp{Digest: digest, Name: "editor-vmlinuz"}), "")
+	wantEqual(t, s.denialOf(&logv1.TagImageOp{Digest: digest, Name: "vmlinuz"}), "FileNameNeedsAdmin")
+	wantEqual(t, s.denialOf(&logv1.TagImageOp{Digest: digest, Name: "editor-vmlinuz"}), "")
 }

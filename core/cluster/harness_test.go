@@ -90,7 +90,7 @@ func newScene(t testingT, hosts ...string) *scene {
 		ClusterId: "c", Generation: 7, Settings: sceneSettings(),
 		Node: &logv1.AddNodeOp{Name: "server", Address: "server:1", Server: true, MaxClusterVersion: MaxClusterVersion},
 	})
-	s.apply(&logv1.AnnounceOp{Digest: aKernel.Digest, Size: aKernel.SizeBytes, NodeId: FirstID})
+	s.apply(&logv1.AnnounceArtifactOp{Digest: aKernel.Digest, Size: aKernel.SizeBytes, NodeId: FirstID})
 	for _, name := range hosts {
 		s.addHost(name)
 	}
@@ -142,7 +142,7 @@ func emptyScene(t testingT) *scene {
 
 // cautiousSettings has the lease that a host gets whether or not it can freeze.
 func cautiousSettings() *logv1.Settings {
-	settings, err := record.CompleteSettings(&logv1.Settings{LeaseMs: record.CautiousLeaseMs})
+	settings, err := record.SettingsWithDefaults(&logv1.Settings{LeaseMs: record.CautiousLeaseMs})
 	if err != nil {
 		panic(err)
 	}
@@ -194,7 +194,7 @@ func rootNetwork(name string) *logv1.HostNetwork {
 // fork returns an independent copy of the scene.
 func (s *scene) fork() *scene {
 	forked := *s
-	forked.State = s.Freeze()
+	forked.State = s.ReadOnlyCopy()
 	forked.trackChanges = true
 	forked.nodeIDs = maps.Clone(s.nodeIDs)
 	return &forked
@@ -534,7 +534,7 @@ func (s *scene) fenceOf(host string, to logv1.EpochState) *logv1.FenceOp {
 	n := s.node(host)
 	op := &logv1.FenceOp{NodeId: n.Id, Epoch: n.Host.Epoch, Term: s.term, Long: to == epochFencedLong, Off: to == epochOff}
 	if !op.Off {
-		op.WaitedNs = s.WindowOf(n, op.Long)
+		op.WaitedNs = s.FenceWindowOf(n, op.Long)
 	}
 	return op
 }

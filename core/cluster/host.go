@@ -89,7 +89,7 @@ func (tx *tx) startHostEpoch(host *logv1.HostState, boot string) {
 	host.SilentSince = nil
 	host.SilentEarlier = false
 	host.WindowStart = nil
-	host.SparedUntil = 0
+	host.FenceGraceUntil = 0
 }
 
 // MayNotBoot returns why a boot gets no epoch although the previous epoch is fenced, or "". The
@@ -176,8 +176,8 @@ func (s *State) Unready(n *logv1.Node) string {
 	return ""
 }
 
-// recordClone records that two machines use the identity of one host.
-func (tx *tx) recordClone(op *logv1.CloneOp) *logv1.Response {
+// recordDuplicateNode records that two machines use the identity of one host.
+func (tx *tx) recordDuplicateNode(op *logv1.RecordDuplicateNodeOp) *logv1.Response {
 	n := tx.Node(op.NodeId)
 	if n.GetHost() == nil || n.Host.Epoch != op.Epoch {
 		return nil
@@ -237,7 +237,7 @@ func (tx *tx) carryOverVMs(node *logv1.Node, isReboot bool) {
 			tx.setTargetLease(vm, placed, node)
 		}
 
-		if record.IsStandbyOn(vm, node.Id) { // the migration has ended, so only the removal is left
+		if record.IsMigrationStandbyOn(vm, node.Id) { // the migration has ended, so only the removal is left
 			vm.Migration.AssignmentRevision = tx.index
 			tx.putRecord(vmKey(vm.Name), vm)
 			continue
@@ -302,7 +302,7 @@ func (tx *tx) setSuspect(op *logv1.SuspectOp) *logv1.Response {
 	case op.Suspect:
 		tx.addEvent(vocab.EventHostSuspect, "", node.Name, text.HostSuspect.With())
 	default:
-		tx.addEvent(vocab.EventHostHeard, "", node.Name, text.HostHeard.With())
+		tx.addEvent(vocab.EventHostHeard, "", node.Name, text.HostResponds.With())
 	}
 	if isActive && !old.Host.Suspect {
 		tx.addEventsOfSuspectVMs(node)
@@ -314,7 +314,7 @@ func (tx *tx) setSuspect(op *logv1.SuspectOp) *logv1.Response {
 func (tx *tx) spareAgain(old *logv1.Node) {
 	node := clone(old)
 	node.Host.LivenessRevision = tx.index
-	node.Host.SparedUntil = tx.meta.LoggedTime + ReturnGrace
+	node.Host.FenceGraceUntil = tx.meta.LoggedTime + ReturnGrace
 	tx.putRecord(nodeKey(node.Id), node)
 }
 
@@ -325,10 +325,10 @@ func (tx *tx) recordSilence(host *logv1.HostState, op *logv1.SuspectOp) {
 	host.SilentSince = nil
 	host.SilentEarlier = op.UnknownOutage
 	host.WindowStart = nil
-	host.SparedUntil = 0
+	host.FenceGraceUntil = 0
 
 	if op.AfterOutage {
-		host.SparedUntil = tx.meta.LoggedTime + ReturnGrace
+		host.FenceGraceUntil = tx.meta.LoggedTime + ReturnGrace
 	}
 	if !op.Suspect {
 		host.ReturnedAt = tx.meta.LoggedTime

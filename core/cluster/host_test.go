@@ -70,7 +70,7 @@ func TestBootWithoutHeldForksLoosensLeases(t *testing.T) {
 
 func TestRefusalIsShownUntilHostIsSuspect(t *testing.T) {
 	s := webScene(t, statefulSpec())
-	s.apply(&logv1.CloneOp{NodeId: s.id("ant"), Epoch: 2, BootId: "twin"})
+	s.apply(&logv1.RecordDuplicateNodeOp{NodeId: s.id("ant"), Epoch: 2, BootId: "twin"})
 	s.suspect("ant", true)
 	s.fence("ant", epochFenced)
 	s.accept(&logv1.ConfirmOffOp{Name: "ant"})
@@ -93,7 +93,7 @@ func TestRefusalIsShownUntilHostIsSuspect(t *testing.T) {
 
 func TestNewestClonesAreRemembered(t *testing.T) {
 	s := newScene(t, "ant")
-	op := &logv1.CloneOp{NodeId: s.id("ant"), Epoch: 2, BootId: "twin"}
+	op := &logv1.RecordDuplicateNodeOp{NodeId: s.id("ant"), Epoch: 2, BootId: "twin"}
 	for _, wrong := range []fields{{"NodeId": FirstID}, {"Epoch": 1}, {"BootId": "boot-ant"}} {
 		s.ignore(edited(op, wrong))
 	}
@@ -150,7 +150,7 @@ func TestSuspectHostGetsNoVMUntilItResponds(t *testing.T) {
 	s.addVM("web", statelessSpec())
 	s.wantStatus("web", vmPending, "NoHostFits", text.NoSuitableHost.With("web"))
 	s.suspect("ant", false)
-	s.wantEvents(event{"HostHeard", "", "ant", text.HostHeard.With()}, event{"VMPlaced", "web", "ant", text.VMPlaced.With("ant")})
+	s.wantEvents(event{"HostHeard", "", "ant", text.HostResponds.With()}, event{"VMPlaced", "web", "ant", text.VMPlaced.With("ant")})
 	s.wantNode("ant", fields{"Host.Suspect": false, "Host.SilentSince": nil})
 }
 

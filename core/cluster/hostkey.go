@@ -54,5 +54,5 @@ func RunsOn(vm *logv1.VM, node uint64) bool {
 	if record.PlacementOn(vm, node) == nil {
 		return false
 	}
-	return !record.IsStandbyOn(vm, node) || record.IsMigrating(vm)
+	return !record.IsMigrationStandbyOn(vm, node) || record.IsMigrating(vm)
 }

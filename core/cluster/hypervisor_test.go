@@ -78,7 +78,7 @@ func TestPlacementRequiresCapableHypervisor(t *testing.T) {
 		s.bootHost("n1")
 		s.reportHypervisors(c.usable, c.has...)
 		s.reportNetwork("n1", rootNetwork("n1"))
-		s.apply(&logv1.AnnounceOp{
+		s.apply(&logv1.AnnounceArtifactOp{
 			Digest: "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855", Size: 1000, NodeId: 1,
 		})
 		resp := s.request(&logv1.CreateVMOp{Name: c.name, Spec: specOf(t, c.spec)})

@@ -31,7 +31,7 @@ func wantIndexesFollow[M proto.Message](t *testing.T, key string, check func(bef
 	for _, from := range versions {
 		for _, to := range versions {
 			s := store(New(), 20, from)
-			check(s.Freeze(), store(s, 30, to))
+			check(s.ReadOnlyCopy(), store(s, 30, to))
 			wantValues(t, s.DescribeIndexes(), loadRecords(t, s.Encode().Records).DescribeIndexes()...)
 		}
 	}
@@ -88,7 +88,7 @@ func TestIndexesFollowEveryChangeOfANode(t *testing.T) {
 		wantEqual(t, s.ServersVersion() != before.ServersVersion(), describeServers(s) != describeServers(before))
 		wantEqual(t, s.idx.DrainedNodes.Len() == 1, n.GetDrain() != nil)
 		wantEqual(t, s.idx.ReturnedHosts.Len() == 1, n.GetHost().GetReturnedAt() != 0)
-		wantEqual(t, len(slices.Collect(s.emptiestFirst(&schedule.Need{}))) == 1, n.GetHost() != nil && !n.Cordoned)
+		wantEqual(t, len(slices.Collect(s.emptiestFirst(&schedule.Requirements{}))) == 1, n.GetHost() != nil && !n.Cordoned)
 		wantEqual(t, s.hostCount == 1, n.GetHost() != nil)
 	}, append(versions, nil)...)
 }

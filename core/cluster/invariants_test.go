@@ -131,7 +131,7 @@ func (s *scene) checkUserFields(cmd *logv1.Command, is *logv1.VM) string {
 		return ""
 	}
 	switch op := cmd.GetOp().(type) {
-	case *logv1.Command_Restore, *logv1.Command_SessionOp, *logv1.Command_Collect, *logv1.Command_RestoreSnapshot:
+	case *logv1.Command_Restore, *logv1.Command_SessionOp, *logv1.Command_PruneArtifacts, *logv1.Command_RestoreSnapshot:
 		return ""
 	case *logv1.Command_RestoreBackup:
 		if slices.ContainsFunc(op.RestoreBackup.GetVms(), func(vm *logv1.RestoredVM) bool { return vm.Uid == is.Uid }) {

@@ -98,15 +98,15 @@ func (s *State) unlocatedVolumeOf(vm *logv1.VM) *logv1.ClusterVolume {
 // whyReportsLack returns why a newer file of any volume may exist, or "".
 func (s *State) whyReportsLack() string {
 	if s.AwaitsConfirmation() {
-		return text.SearchUnconfirmed.With()
+		return text.LocateUnconfirmed.With()
 	}
 
 	unreported := firstOf(Find[*logv1.Node](s, "", index.Locating))
 	switch {
 	case unreported != nil:
-		return text.SearchAwaitsHost.With(unreported.Name)
+		return text.LocateAwaitsHost.With(unreported.Name)
 	case s.meta.Recovery.GetLacksReports():
-		return text.SearchLacksReports.With()
+		return text.LocateLacksReports.With()
 	}
 	return ""
 }
@@ -119,7 +119,7 @@ func (s *State) whyInDoubt(v *logv1.ClusterVolume) string {
 
 	// No label names the disk that replaces another one.
 	if owner := s.VMByUID(v.Owner); owner != nil && record.AllowsNewDisks(owner) {
-		return text.SearchMayReplace.With()
+		return text.LocateMayReplace.With()
 	}
 	return ""
 }
@@ -179,14 +179,14 @@ func (s *State) withArrival(report *logv1.VolumeReport, inventory []*logv1.Volum
 	}
 
 	for _, other := range inventory {
-		hasArrived := other.CopyId == report.CopyId && !other.Arriving && other.Label.GetWrote() != nil
+		hasArrived := other.CopyId == report.CopyId && !other.Arriving && other.Label.GetLastWriteEpoch() != nil
 		if !hasArrived || !s.haveCommonUser(report.Uid, other.Uid) {
 			continue
 		}
 
 		arrived := clone(report)
 		arrived.Arriving = false
-		arrived.Label = &logv1.CopyLabel{Wrote: other.Label.Wrote}
+		arrived.Label = &logv1.CopyLabel{LastWriteEpoch: other.Label.LastWriteEpoch}
 		return arrived
 	}
 	return report
@@ -291,7 +291,7 @@ func (s *State) checkChoices(choices []*logv1.VolumeChoice) *logv1.Response {
 		// The first choice for a volume locates it, so a second one is refused too.
 		volume := s.Volume(choice.Name)
 		if volume.GetLocating() == nil || seenNames[volume.Name] {
-			return refuse(code, text.AcceptNotSearched, choice.Name)
+			return refuse(code, text.AcceptAlreadyLocated, choice.Name)
 		}
 		seenNames[volume.Name] = true
 		if choice.Empty {

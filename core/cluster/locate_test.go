@@ -31,7 +31,7 @@ func (s *scene) rejoined() *scene {
 
 // writtenFile returns the report of a file that has been the only copy of a volume, at an entry after the backup.
 func (s *scene) writtenFile(volume string, changes ...fields) *logv1.VolumeReport {
-	label := &logv1.CopyLabel{Wrote: &logv1.Incarnation{Generation: 7, Index: 5000}}
+	label := &logv1.CopyLabel{LastWriteEpoch: &logv1.Incarnation{Generation: 7, Index: 5000}}
 	return edited(&logv1.VolumeReport{Uid: s.Volume(volume).Uid, Name: volume, SizeMib: 30, Label: label}, changes...)
 }
 
@@ -53,10 +53,10 @@ func acceptOp(choices ...*logv1.VolumeChoice) *logv1.AcceptVolumesOp {
 func TestVolumeIsReadyWhenAllHostsHaveReported(t *testing.T) {
 	s := storeScene(t).rejoined()
 	s.reportVolumes("bee", s.writtenFile("store", fields{"SizeMib": 50}), s.writtenFile("logs"))
-	s.wantUnlocated("store", text.SearchUnconfirmed.With())
+	s.wantUnlocated("store", text.LocateUnconfirmed.With())
 
 	s.confirmOld()
-	s.wantUnlocated("store", text.SearchAwaitsHost.With("ant"))
+	s.wantUnlocated("store", text.LocateAwaitsHost.With("ant"))
 	s.wantVM("web", fields{"Placement": nil, "Status.Reason": vocab.DisksSearched})
 
 	s.reportVolumes("ant")
@@ -76,7 +76,7 @@ func TestMissingReportLeavesTheChoiceToAnOperator(t *testing.T) {
 			s.confirmOld()
 		},
 		"a host is removed with a newer file": func(s *scene) {
-			s.reportVolumes("bee", s.writtenFile("store", fields{"Label.Wrote.Index": 6000}))
+			s.reportVolumes("bee", s.writtenFile("store", fields{"Label.LastWriteEpoch.Index": 6000}))
 			s.refuse(&logv1.RemoveNodeOp{Name: "bee"}, codePrecondition, text.NodeHasFoundFiles, "bee")
 			s.loseHost("bee")
 			s.confirmOld()
@@ -86,7 +86,7 @@ func TestMissingReportLeavesTheChoiceToAnOperator(t *testing.T) {
 			s := storeScene(t).rejoined()
 			s.reportVolumes("ant", s.writtenFile("store"))
 			loseReport(s)
-			s.wantUnlocated("store", text.SearchLacksReports.With())
+			s.wantUnlocated("store", text.LocateLacksReports.With())
 
 			again := s.restored(fields{"Node.Name": "second"})
 			wantFields(t, again.Meta(), fields{"Recovery.LacksReports": true})
@@ -96,7 +96,7 @@ func TestMissingReportLeavesTheChoiceToAnOperator(t *testing.T) {
 
 func TestOperatorAcceptsFilesAndEmptyVolumes(t *testing.T) {
 	s := storeScene(t).rejoined()
-	newer := s.writtenFile("store", fields{"Label.Wrote.Index": 6000})
+	newer := s.writtenFile("store", fields{"Label.LastWriteEpoch.Index": 6000})
 	oldLogs := s.writtenFile("logs")
 	s.reportVolumes("ant", s.writtenFile("store"))
 
@@ -105,7 +105,7 @@ func TestOperatorAcceptsFilesAndEmptyVolumes(t *testing.T) {
 	s.refuse(acceptOp(file), codePrecondition, text.AcceptUnconfirmed)
 
 	s.confirmOld()
-	s.refuse(acceptOp(file, file), codePrecondition, text.AcceptNotSearched, "store")
+	s.refuse(acceptOp(file, file), codePrecondition, text.AcceptAlreadyLocated, "store")
 	s.refuse(acceptOp(empty, edited(file, fields{"NodeId": s.id("bee")})), codePrecondition, text.AcceptNotFound, "store")
 	s.accept(acceptOp(file))
 	s.wantHost("web", "")
@@ -126,11 +126,11 @@ func TestNewVMWaitsForOldVolume(t *testing.T) {
 	s.reportVolumes("ant")
 	s.reportVolumes("bee")
 	s.confirmOld()
-	s.wantUnlocated("store", text.SearchFoundNothing.With())
+	s.wantUnlocated("store", text.LocateFoundNothing.With())
 
 	withStore := statelessSpec(fields{"Volumes": []*blixardv1.VolumeMount{{Volume: "store"}}})
 	s.addVM("placed", statelessSpec())
-	s.refuse(&logv1.UpdateVMOp{Name: "placed", Spec: withStore}, codePrecondition, text.VolumeStillSearched, "store")
+	s.refuse(&logv1.UpdateVMOp{Name: "placed", Spec: withStore}, codePrecondition, text.VolumeStillUnlocated, "store")
 
 	s.addVM("new", withStore)
 	s.wantVM("new", fields{"Placement": nil, "Status.Reason": vocab.DisksSearched})
@@ -145,9 +145,9 @@ func TestVolumeThatWasCreatedAgainIsFoundByName(t *testing.T) {
 	for i := range record.CurrentLimits().Orphans {
 		files = append(files, &logv1.VolumeReport{Uid: fmt.Sprint("6-", i)})
 	}
-	s.reportVolumes("bee", append(files, s.writtenFile("store", fields{"Uid": "7-6000", "Label.Wrote.Index": 6000}))...)
+	s.reportVolumes("bee", append(files, s.writtenFile("store", fields{"Uid": "7-6000", "Label.LastWriteEpoch.Index": 6000}))...)
 	s.confirmOld()
-	s.wantUnlocated("store", text.SearchFoundOther.With())
+	s.wantUnlocated("store", text.LocateFoundOther.With())
 
 	s.accept(acceptOp(ChoiceOf("store", copies.Newest(s.Volume("store")))))
 	wantFields(t, s.Volume("store"), fields{"Uid": "7-6000", "Node": "bee"})
@@ -160,7 +160,7 @@ func TestHalfRelabelledMoveEndsOnItsTarget(t *testing.T) {
 	sent := fields{"Label.InSyncCopies": []*logv1.CopyRef{{NodeId: s.id("ant")}, {NodeId: s.id("bee"), CopyId: move}}}
 	s.reportVolumes("ant", s.writtenFile("store", sent), s.writtenFile("logs", sent))
 	s.reportVolumes("bee",
-		s.writtenFile("store", fields{"CopyId": move, "Label.Wrote.Index": move + 1}),
+		s.writtenFile("store", fields{"CopyId": move, "Label.LastWriteEpoch.Index": move + 1}),
 		s.writtenFile("logs", fields{"CopyId": move, "Label": nil, "Arriving": true}))
 
 	s.confirmOld()
@@ -302,8 +302,8 @@ func TestLocatingAwaitsHostWithNewID(t *testing.T) {
 	s.reportVolumes("bee")
 	s.addHost("cat")
 	s.confirmOld()
-	s.wantUnlocated("store", text.SearchAwaitsHost.With("cat"))
+	s.wantUnlocated("store", text.LocateAwaitsHost.With("cat"))
 
-	s.reportVolumes("cat", s.writtenFile("store", fields{"Uid": "7-6000", "Label.Wrote.Index": 6000}))
-	s.wantUnlocated("store", text.SearchFoundOther.With())
+	s.reportVolumes("cat", s.writtenFile("store", fields{"Uid": "7-6000", "Label.LastWriteEpoch.Index": 6000}))
+	s.wantUnlocated("store", text.LocateFoundOther.With())
 }

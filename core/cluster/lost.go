@@ -112,7 +112,7 @@ func (tx *tx) loseNode(node *logv1.Node, isOff bool) {
 
 	// No migration may switch to this node.
 	for _, vm := range tx.placedOn(node.Id) {
-		if record.IsMigrating(vm) && record.IsStandbyOn(vm, node.Id) {
+		if record.IsMigrating(vm) && record.IsMigrationStandbyOn(vm, node.Id) {
 			mark.Reach("migrations: the target is removed as lost")
 			vm = copyVM(vm)
 			tx.abortMigration(vm, node, text.RemovedAsLost.With(node.Name))
@@ -150,7 +150,7 @@ func (tx *tx) releaseLost(node *logv1.Node) {
 
 		vm, _ = tx.cancelRestore(vm, node, text.RestoreHostLost)
 		why := text.GoneWithHost.With(node.Name)
-		if record.IsStandbyOn(vm, node.Id) {
+		if record.IsMigrationStandbyOn(vm, node.Id) {
 			tx.releaseStandby(copyVM(vm), node, why)
 			continue
 		}
@@ -268,7 +268,7 @@ func (s *State) explainHostWait(vm *logv1.VM, node *logv1.Node, fitsElsewhere bo
 	delay := s.explainFenceDelay(node)
 	if start := windowStart(node); start != nil && delay == answeringMachineDelay && fitsElsewhere && !staysStopped {
 		return fmt.Sprintf("%s; the VM starts on another host not before %s, and as late as %s if the machine still answers other hosts%s",
-			why, describeTimeAfter(start, s.WindowOf(node, isLong)), describeTimeAfter(start, record.FenceGracePeriod), confirmAdvice)
+			why, describeTimeAfter(start, s.FenceWindowOf(node, isLong)), describeTimeAfter(start, record.FenceGracePeriod), confirmAdvice)
 	}
 
 	why += "; the VM may still run there until its lease has certainly expired" + s.windowEndClause(node, isLong)
@@ -320,7 +320,7 @@ func (s *State) explainFenceDelay(node *logv1.Node) string {
 		return "; the leader first waits 24 s for its answers to arrive"
 	case !s.isFenceAwaitedIn(node, 0):
 		return "; the quorum or other hosts have only just returned, so the leader first waits up to 30 s for this host"
-	case s.WindowOf(node, false) < record.FenceGracePeriod:
+	case s.FenceWindowOf(node, false) < record.FenceGracePeriod:
 		return answeringMachineDelay
 	}
 	return ""
@@ -332,7 +332,7 @@ func (s *State) windowEndClause(n *logv1.Node, long bool) string {
 	if start == nil {
 		return ""
 	}
-	return ", " + describeTimeAfter(start, s.WindowOf(n, long))
+	return ", " + describeTimeAfter(start, s.FenceWindowOf(n, long))
 }
 
 // windowStart returns when the window of an unresponsive host began, or nil if that is unknown.

@@ -225,7 +225,7 @@ func (tx *tx) resendAddress(node *logv1.Node) {
 	if tx.hasArtifactOn(node.Id) { // the host of any copy may fetch an image from node
 		volumes = tx.idx.Replicated.Keys()
 	}
-	tx.editReplicated(volumes, (*copies.Edit).Reorder)
+	tx.editReplicated(volumes, (*copies.Edit).RaiseDesiredRevision)
 
 	for vm := range Find[*logv1.VM](tx.State, "", index.OnNode(node.Id)) {
 		tx.notifyPrebuildHosts(slices.Clone(vm.PreparedNodes))

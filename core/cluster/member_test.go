@@ -70,12 +70,12 @@ func (s *scene) configure(voters []string, learners ...string) {
 		return list
 	}
 	want := fields{"Voters": ids(voters), "Learners": ids(learners), "Applied": s.index + 1, "AppliedTerm": s.term}
-	before := s.Freeze()
+	before := s.ReadOnlyCopy()
 	hash := s.Hash()
 	s.index++
 	s.Reconfigure(s.index, s.term, ids(voters), ids(learners), nil)
 	wantFields(s.t, s.Meta(), want)
-	after := s.Freeze()
+	after := s.ReadOnlyCopy()
 	before.hashing = false // compute both again from the records
 	after.hashing = false
 	wantEqual(s.t, before.Hash(), hash)
@@ -138,7 +138,7 @@ func TestOnlyEmptyHostIsRemoved(t *testing.T) {
 	full.loseHost("bee")
 
 	for _, a := range []*blixardv1.ImageRef{aKernel, {Digest: lock1, SizeBytes: 9}} {
-		s.apply(&logv1.AnnounceOp{Digest: a.Digest, Size: a.SizeBytes, NodeId: op.NodeId})
+		s.apply(&logv1.AnnounceArtifactOp{Digest: a.Digest, Size: a.SizeBytes, NodeId: op.NodeId})
 	}
 	wantFields(t, s.accept(op).GetNode(), fields{"Name": "bee", "Host": nil})
 	s.wantEvents(event{"NodeRemoved", "", "bee", text.NodeRemoved.With()})

@@ -254,11 +254,11 @@ func (s *State) hostCanMigrate(n *logv1.Node, vm *logv1.VM) bool {
 
 // liveNeed returns the requirements for the target of a live migration: the VM's current resources,
 // and the same hypervisor with migration support.
-func (s *State) liveNeed(vm *logv1.VM) schedule.Need {
+func (s *State) liveNeed(vm *logv1.VM) schedule.Requirements {
 	need := placement.NeedOf(s.specNeed(vm.Spec), vm.Placement)
 	need.DiskMiB += s.volumesSize(vm)
 	if kind := hypervisor.Get(record.HypervisorOf(vm)); kind != nil {
-		need.Accept = []schedule.Choice{placement.ChoiceOf(kind)}
+		need.Accept = []schedule.HypervisorOption{placement.ChoiceOf(kind)}
 	}
 
 	need.Replicas = s.replicaPlaces(vm)
@@ -268,7 +268,7 @@ func (s *State) liveNeed(vm *logv1.VM) schedule.Need {
 	}
 
 	const migrates = logv1.Capability_CAPABILITY_MIGRATE
-	need.Wants = append(need.Wants, schedule.Want{Bit: uint64(hypervisor.Of(migrates)), Name: hypervisor.Name(migrates)})
+	need.Wants = append(need.Wants, schedule.Capability{Bit: uint64(hypervisor.Of(migrates)), Name: hypervisor.Name(migrates)})
 	return need
 }
 
@@ -304,18 +304,18 @@ func (s *State) liveTarget(r *room, vm *logv1.VM, to *logv1.Node) *logv1.Node {
 	// A host with the runner need not copy it. The spread of replicas matters more.
 	runnerHosts := vm.GetRunner().GetNodes()
 	if len(runnerHosts) > 1 && len(need.Replicas) == 0 {
-		if id := r.ClaimAmong(runnerHosts, vm, need, fits); id != 0 {
+		if id := r.ReserveAmong(runnerHosts, vm, need, fits); id != 0 {
 			return s.Node(id)
 		}
 	}
 
-	need.LiveClasses = placement.NeededLiveClasses(vm, from)
+	need.MigrationClasses = placement.NeededMigrationClasses(vm, from)
 	return r.claimTarget(vm, need, to, fits)
 }
 
 // claimCopyHost claims need on a host with in-sync copies of a VM's volumes, which need no further space.
 // The result is nil if no such host fits.
-func (r *room) claimCopyHost(vm *logv1.VM, need schedule.Need, fits func(id uint64) bool) *logv1.Node {
+func (r *room) claimCopyHost(vm *logv1.VM, need schedule.Requirements, fits func(id uint64) bool) *logv1.Node {
 	view := r.s.copyView()
 	volumes := view.VolumesOf(vm)
 	if len(volumes) == 0 {
@@ -329,14 +329,14 @@ func (r *room) claimCopyHost(vm *logv1.VM, need schedule.Need, fits func(id uint
 	// The host needs copies of all volumes, so the hosts of the first volume are the only candidates.
 	candidates := copies.InSyncHosts(volumes[0])
 	accepts := func(id uint64) bool { return view.HasCopiesOn(vm, id) && fits(id) }
-	chosen := r.ClaimAmong(candidates, vm, need, accepts)
+	chosen := r.ReserveAmong(candidates, vm, need, accepts)
 	return r.s.Node(chosen)
 }
 
 // refuseNoTarget returns the refusal of a move for which no host fits. unfit, if not nil, returns a further reason
 // for a host. alternative is another remedy, or "".
 func (s *State) refuseNoTarget(
-	vm *logv1.VM, to *logv1.Node, r *room, need schedule.Need, unfit func(*logv1.Node) string, alternative string,
+	vm *logv1.VM, to *logv1.Node, r *room, need schedule.Requirements, unfit func(*logv1.Node) string, alternative string,
 ) *logv1.Response {
 	const code = logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION
 	advice := text.FreeResources.With(vm.Name)
@@ -709,8 +709,8 @@ func (tx *tx) observeListeningTarget(target *logv1.Node, vm *logv1.VM) {
 	tx.notifyHost(vm.Placement.NodeId, target)
 }
 
-// switchOver gives the right to run to the target: see SwitchOp.
-func (tx *tx) switchOver(op *logv1.SwitchOp) *logv1.Response {
+// switchOver gives the right to run to the target: see SwitchoverOp.
+func (tx *tx) switchOver(op *logv1.SwitchoverOp) *logv1.Response {
 	old := tx.VM(op.Name)
 	if !tx.maySwitchOver(old, op) {
 		return nil
@@ -757,7 +757,7 @@ func (tx *tx) switchOver(op *logv1.SwitchOp) *logv1.Response {
 }
 
 // maySwitchOver reports whether the target of a VM's migration may get the right to run. vm may be nil.
-func (tx *tx) maySwitchOver(vm *logv1.VM, op *logv1.SwitchOp) bool {
+func (tx *tx) maySwitchOver(vm *logv1.VM, op *logv1.SwitchoverOp) bool {
 	migration := vm.GetMigration()
 	source := tx.Node(vm.GetPlacement().GetNodeId())
 	target := tx.Node(migration.GetOther().GetNodeId())

@@ -135,7 +135,7 @@ func (tx *tx) migrateWithDisks(vm *logv1.VM, to *logv1.Node, op *logv1.MigrateVM
 	// The placement keeps its hypervisor. A Nix runner includes its own.
 	kind := hypervisor.Get(record.HypervisorOf(vm))
 	if kind != nil && !vmspec.NixBuilt(vm.Spec) {
-		need.Accept = []schedule.Choice{placement.ChoiceOf(kind)}
+		need.Accept = []schedule.HypervisorOption{placement.ChoiceOf(kind)}
 	}
 
 	whyUnfit := func(node *logv1.Node) string {

@@ -62,7 +62,7 @@ func (s *scene) sideObservation(vm *logv1.VM, source bool) (node uint64, o *logv
 }
 
 func (s *scene) sendSwitch(vm *logv1.VM, id, term uint64) *logv1.Response {
-	return s.apply(&logv1.SwitchOp{
+	return s.apply(&logv1.SwitchoverOp{
 		Name: vm.GetName(), Id: id, Term: term,
 		SourceEpoch: s.Node(vm.GetPlacement().GetNodeId()).GetHost().GetEpoch(), TargetEpoch: s.Node(vm.GetMigration().GetOther().GetNodeId()).GetHost().GetEpoch(),
 	})
@@ -170,7 +170,7 @@ func migratingScene(t *testing.T) (*scene, *logv1.VM) {
 		s.request(&logv1.AddNodeOp{Name: name, Address: name + ":1", Host: true, MaxClusterVersion: 1})
 		s.bootHost(name)
 	}
-	s.apply(&logv1.AnnounceOp{Digest: aKernel.Digest, Size: 1, NodeId: 1})
+	s.apply(&logv1.AnnounceArtifactOp{Digest: aKernel.Digest, Size: 1, NodeId: 1})
 	for _, n := range []string{"n2", "n3"} {
 		s.request(&logv1.CordonOp{Name: n, Cordoned: true})
 	}
@@ -584,9 +584,9 @@ func (s *scene) atStep(step logv1.MigrationStep) fields {
 	return fields{"Migration": &logv1.MigrationReport{Id: s.VM("web").Migration.Id, Step: step, Message: "broken pipe"}}
 }
 
-func (s *scene) switchOp() *logv1.SwitchOp {
+func (s *scene) switchOp() *logv1.SwitchoverOp {
 	vm := s.VM("web")
-	return &logv1.SwitchOp{Name: "web", Id: vm.Migration.Id, Term: s.term, SourceEpoch: vm.Placement.Epoch, TargetEpoch: vm.Migration.Other.Epoch}
+	return &logv1.SwitchoverOp{Name: "web", Id: vm.Migration.Id, Term: s.term, SourceEpoch: vm.Placement.Epoch, TargetEpoch: vm.Migration.Other.Epoch}
 }
 
 // advanceTo continues the migration of web up to a state.

@@ -177,7 +177,7 @@ func (s *State) awaitsCleanup(vm *logv1.VM) bool {
 
 // resumeCleanup calls renewRemoval for the owner of a volume that has lost its copy on node.
 func (tx *tx) resumeCleanup(v *logv1.ClusterVolume, node uint64, own *logv1.Node) {
-	if vm := tx.VMByUID(v.Owner); record.IsStandbyOn(vm, node) {
+	if vm := tx.VMByUID(v.Owner); record.IsMigrationStandbyOn(vm, node) {
 		vm = copyVM(vm)
 		tx.renewRemoval(vm, own)
 		tx.putRecord(vmKey(vm.Name), vm)

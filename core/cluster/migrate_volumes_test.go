@@ -361,7 +361,7 @@ func TestVolumeThatStaysHasReasonAndAdvice(t *testing.T) {
 	wantStays(other, text.VolumeShared.With(text.TheVM.With("web"), "data"), text.DetachFirst.With("web", "data"))
 	wantStays(s.request(restartWith("web", specWithVolumes())).GetVm(), text.MayUseVolume.With("data"), text.RestartFirst.With("web"))
 	vm := s.request(restartWith("web", specWithVolumes("data"))).GetVm()
-	wantStays(vm, text.ItsVolumeNotReady.With("data", text.VolumeNotMade.With("ant")), text.SeeVolume.With("data"))
+	wantStays(vm, text.ItsVolumeNotReady.With("data", text.VolumeNotCreated.With("ant")), text.SeeVolume.With("data"))
 	s.reportVolumes("ant", &logv1.VolumeReport{Uid: uid, SizeMib: 29})
 	wantStays(vm, text.ItsVolumeGrowing.With("data"), text.RestartFirst.With("web"))
 	s.reconcileVolumes("ant")

@@ -156,7 +156,7 @@ func TestVMShowsHostsThatLeaveOutItsPort(t *testing.T) {
 		t.Error(x.Summary)
 	}
 	s.changeNetwork("bee", func(r *logv1.HostNetwork) { r.PortConflicts = nil })
-	wantList(t, s.Shown(s.VM("web")).PortConflicts)
+	wantList(t, s.WithDerivedStatus(s.VM("web")).PortConflicts)
 }
 
 func TestHostPortIsNotClosedWhileAnotherEntryOpensIt(t *testing.T) {

@@ -28,7 +28,7 @@ func networkScene(t testingT, cidr string) *scene {
 	f.Nix = true
 	f.HoldsForks = true
 	s.apply(&logv1.HostBootOp{NodeId: 1, BootId: "b", Facts: f})
-	s.request(&logv1.AnnounceOp{Digest: aKernel.Digest, Size: 1, NodeId: 1})
+	s.request(&logv1.AnnounceArtifactOp{Digest: aKernel.Digest, Size: 1, NodeId: 1})
 	s.reportFrom("n1", &logv1.HostReportOp{Network: rootNetwork("n1")})
 	s.request(&logv1.CreateNetworkOp{Name: "lan", Spec: &logv1.NetworkSpec{Cidr: cidr}})
 	return s

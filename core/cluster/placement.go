@@ -22,8 +22,8 @@ import (
 const milliPerVCPU = 1000
 
 // specNeed returns a spec's requirements for a host, without its volumes, which have their own reservations.
-func (s *State) specNeed(spec *blixardv1.VMSpec) schedule.Need {
-	need := schedule.Need{
+func (s *State) specNeed(spec *blixardv1.VMSpec) schedule.Requirements {
+	need := schedule.Requirements{
 		Resources: schedule.Resources{
 			MilliCPU:  uint64(bootspec.ReservedVCPUs(spec)) * milliPerVCPU,
 			MemoryMiB: bootspec.ReservedMiB(spec),
@@ -57,7 +57,7 @@ func readOnlyDiskMiB(spec *blixardv1.VMSpec) (mib uint64) {
 }
 
 // addSpecNetworkNeeds adds the ports and networks of a spec to need.
-func (s *State) addSpecNetworkNeeds(need *schedule.Need, spec *blixardv1.VMSpec) {
+func (s *State) addSpecNetworkNeeds(need *schedule.Requirements, spec *blixardv1.VMSpec) {
 	for _, port := range record.HostPorts(spec) {
 		need.Ports = append(need.Ports, placement.PortOf(port))
 	}
@@ -77,22 +77,22 @@ func (s *State) addSpecNetworkNeeds(need *schedule.Need, spec *blixardv1.VMSpec)
 }
 
 // addSpecHypervisorNeeds adds to need the capabilities that a spec requires, and the hypervisors that may run it.
-func addSpecHypervisorNeeds(need *schedule.Need, spec *blixardv1.VMSpec) {
+func addSpecHypervisorNeeds(need *schedule.Requirements, spec *blixardv1.VMSpec) {
 	wants := vmspec.Wanted(spec)
 	for _, capability := range wants.List() {
-		need.Wants = append(need.Wants, schedule.Want{Bit: uint64(hypervisor.Of(capability)), Name: hypervisor.Name(capability)})
+		need.Wants = append(need.Wants, schedule.Capability{Bit: uint64(hypervisor.Of(capability)), Name: hypervisor.Name(capability)})
 	}
 
 	for _, kind := range vmspec.Kinds(spec, wants) {
 		need.Accept = append(need.Accept, placement.ChoiceOf(kind))
 	}
 	if len(need.Accept) == 0 { // a flake chooses its own hypervisor
-		need.Accept = []schedule.Choice{{ID: int32(spec.GetHypervisor())}}
+		need.Accept = []schedule.HypervisorOption{{ID: int32(spec.GetHypervisor())}}
 	}
 }
 
 // vmNeed returns a VM's requirements for a host, including the location and the size of its volumes.
-func (s *State) vmNeed(vm *logv1.VM) schedule.Need {
+func (s *State) vmNeed(vm *logv1.VM) schedule.Requirements {
 	need := s.instanceNeed(vm)
 
 	// New disks can be created on any host, so only their size counts.
@@ -109,14 +109,14 @@ func (s *State) vmNeed(vm *logv1.VM) schedule.Need {
 }
 
 // instanceNeed is vmNeed without the volumes. Until the spec is built, the result also covers the fallback spec.
-func (s *State) instanceNeed(vm *logv1.VM) schedule.Need {
+func (s *State) instanceNeed(vm *logv1.VM) schedule.Requirements {
 	need := s.specNeed(vm.Spec)
 	need.Only = vm.Restore.GetNodeId()
 	need.Replicas = s.replicaPlaces(vm)
 	s.addShareNeeds(&need, vm)
 
 	if kind := hypervisor.Get(vm.GetRunner().GetHypervisor()); kind != nil { // the built runner determines the hypervisor
-		need.Accept = []schedule.Choice{placement.ChoiceOf(kind)}
+		need.Accept = []schedule.HypervisorOption{placement.ChoiceOf(kind)}
 		if vm.Runner.NeedsKvm {
 			need.Accept[0].KVM = true
 			need.Accept[0].Name = text.RunnerWithoutCPU.With()
@@ -136,7 +136,7 @@ func (s *State) instanceDiskMiB(vm *logv1.VM) uint64 {
 
 // emptiestFirst yields the schedulable hosts by ascending load, with their ports and devices filled
 // in for need. Most hosts that don't fit need are left out.
-func (s *State) emptiestFirst(need *schedule.Need) iter.Seq[*schedule.Host] {
+func (s *State) emptiestFirst(need *schedule.Requirements) iter.Seq[*schedule.Host] {
 	return func(yield func(*schedule.Host) bool) {
 		for id := range s.hosts.Fitting(need) { // a call of candidates would allocate more for each create
 			if !yield(s.hostFor(id, *need, "")) {
@@ -168,7 +168,7 @@ func (s *State) Alternatives(vm *logv1.VM, limit int) (own *schedule.Host, other
 }
 
 // candidates yields the hosts with the given ids, with their ports and devices filled in for need.
-func (s *State) candidates(ids iter.Seq[uint64], need schedule.Need) iter.Seq[*schedule.Host] {
+func (s *State) candidates(ids iter.Seq[uint64], need schedule.Requirements) iter.Seq[*schedule.Host] {
 	return func(yield func(*schedule.Host) bool) {
 		for id := range ids {
 			if !yield(s.hostFor(id, need, "")) {
@@ -179,7 +179,7 @@ func (s *State) candidates(ids iter.Seq[uint64], need schedule.Need) iter.Seq[*s
 }
 
 // hostFor returns a host, with the ports and devices of need that are available to the VM uid.
-func (s *State) hostFor(id uint64, need schedule.Need, uid string) *schedule.Host {
+func (s *State) hostFor(id uint64, need schedule.Requirements, uid string) *schedule.Host {
 	host := placement.HostOf(s.Node(id), s.vcpuOvercommit())
 	s.fillPortsAndDevices(host, need, uid)
 	return host
@@ -195,7 +195,7 @@ func ignoreAvailability(h *schedule.Host) {
 }
 
 // fillPortsAndDevices records in host which ports and devices of need are available to the VM uid, and which networks are not.
-func (s *State) fillPortsAndDevices(host *schedule.Host, need schedule.Need, uid string) {
+func (s *State) fillPortsAndDevices(host *schedule.Host, need schedule.Requirements, uid string) {
 	s.fillTakenPorts(host, need, uid)
 	s.countDevices(host, need, uid)
 	s.findTakenInterfaces(host, need, uid)
@@ -208,7 +208,7 @@ func (s *State) fillPortsAndDevices(host *schedule.Host, need schedule.Need, uid
 
 // findTakenInterfaces notes which other VMs of a host have interfaces with the names that a VM needs.
 // The script tap-up of microvm.nix would delete them.
-func (s *State) findTakenInterfaces(host *schedule.Host, need schedule.Need, uid string) {
+func (s *State) findTakenInterfaces(host *schedule.Host, need schedule.Requirements, uid string) {
 	host.Interfaces = nil
 	if len(need.Interfaces) > 0 {
 		host.Interfaces = map[string]string{}
@@ -226,7 +226,7 @@ func (s *State) findTakenInterfaces(host *schedule.Host, need schedule.Need, uid
 
 // fillTakenPorts adds to host.Taken the ports of need that VMs other than uid use in the host's port
 // space.
-func (s *State) fillTakenPorts(host *schedule.Host, need schedule.Need, uid string) {
+func (s *State) fillTakenPorts(host *schedule.Host, need schedule.Requirements, uid string) {
 	if len(need.Ports) == 0 {
 		return
 	}
@@ -255,7 +255,7 @@ func (s *State) fillTakenPorts(host *schedule.Host, need schedule.Need, uid stri
 }
 
 // chooseHost returns a host and a hypervisor for an unplaced VM. It tries the preferred hosts first.
-func (s *State) chooseHost(vm *logv1.VM, need schedule.Need) (id uint64, kind int32, ok bool) {
+func (s *State) chooseHost(vm *logv1.VM, need schedule.Requirements) (id uint64, kind int32, ok bool) {
 	// An offline move prefers the requested host, then any except the previous one.
 	if record.IsMigratingOffline(vm) {
 		wanted := s.Node(vm.Migration.Wanted)
@@ -315,7 +315,7 @@ func hostsOpenTo(vm *logv1.VM, hosts iter.Seq[*schedule.Host], avoided ...uint64
 }
 
 // chooseOnlyHost is schedule.Choose with a single candidate.
-func chooseOnlyHost(host *schedule.Host, need schedule.Need) (id uint64, kind int32, ok bool) {
+func chooseOnlyHost(host *schedule.Host, need schedule.Requirements) (id uint64, kind int32, ok bool) {
 	return schedule.Choose(slices.Values([]*schedule.Host{host}), &need)
 }
 
@@ -407,7 +407,7 @@ func (tx *tx) pendingVMStatus(reason vocab.VMReason, message string) *logv1.VMSt
 }
 
 // unplacedStatus returns the status of a VM for which no host was found.
-func (tx *tx) unplacedStatus(vm *logv1.VM, need schedule.Need) *logv1.VMStatus {
+func (tx *tx) unplacedStatus(vm *logv1.VM, need schedule.Requirements) *logv1.VMStatus {
 	status := tx.pendingVMStatus(vocab.NoHostFits, text.NoSuitableHost.With(vm.Name))
 	if why := tx.whyNoHostCan(need); why != "" {
 		status.Reason = string(vocab.NoHostCan)
@@ -431,7 +431,7 @@ func (s *State) whyBlocked(vm *logv1.VM) (reason vocab.VMReason, message string)
 
 // whyNoHostCan returns why no host could satisfy need even if it were empty. The result is "" if a host
 // may fit later, or has not reported its facts yet.
-func (s *State) whyNoHostCan(need schedule.Need) string {
+func (s *State) whyNoHostCan(need schedule.Requirements) string {
 	return s.hosts.WhyNoHostCan(&need, func(id uint64) (string, []schedule.Obstacle) {
 		node := s.Node(id)
 		obstacles := schedule.Obstacles(nil, s.emptiedHost(node, need), need)
@@ -440,7 +440,7 @@ func (s *State) whyNoHostCan(need schedule.Need) string {
 }
 
 // emptiedHost returns a host as if all its resources and devices were free. Other VMs keep their ports and interfaces.
-func (s *State) emptiedHost(node *logv1.Node, need schedule.Need) *schedule.Host {
+func (s *State) emptiedHost(node *logv1.Node, need schedule.Requirements) *schedule.Host {
 	host := placement.HostOf(node, s.vcpuOvercommit())
 	host.Empty = true
 	host.Used = schedule.Resources{}
@@ -458,7 +458,7 @@ func (s *State) emptiedHost(node *logv1.Node, need schedule.Need) *schedule.Host
 // obstacleMayEnd reports whether waiting can remove an obstacle. A port or an interface becomes free if the VM
 // that has it is being deleted.
 func (s *State) obstacleMayEnd(obstacle schedule.Obstacle) bool {
-	if !obstacle.Forever() {
+	if !obstacle.IsUnresolvable() {
 		return true
 	}
 
@@ -580,7 +580,7 @@ func (tx *tx) putAssignment(vm *logv1.VM, node *logv1.Node) {
 
 // putAssignmentOn is like putAssignment, but node may also be the host of the standby placement.
 func (tx *tx) putAssignmentOn(vm *logv1.VM, node *logv1.Node) {
-	if !record.IsStandbyOn(vm, node.Id) {
+	if !record.IsMigrationStandbyOn(vm, node.Id) {
 		tx.putAssignment(vm, node)
 		return
 	}
@@ -662,7 +662,7 @@ func (tx *tx) placePending() {
 		return len(names) < tx.retention.PerEntry
 	})
 
-	var unmet []schedule.Need // capacity only shrinks in this loop, so a need stays unmet
+	var unmet []schedule.Requirements // capacity only shrinks in this loop, so a need stays unmet
 	for _, name := range names {
 		unmet = tx.placeWaiting(tx.VM(name), unmet)
 	}
@@ -679,7 +679,7 @@ func (s *State) NeedsPlaceOp() bool { return s.meta.PlaceMore || s.meta.DrainMor
 
 // placeWaiting places a waiting VM or updates its status. unmet lists needs that no host satisfies,
 // so a need at least as large skips the search. The result is the updated list.
-func (tx *tx) placeWaiting(vm *logv1.VM, unmet []schedule.Need) []schedule.Need {
+func (tx *tx) placeWaiting(vm *logv1.VM, unmet []schedule.Requirements) []schedule.Requirements {
 	if reason, message := tx.whyBlocked(vm); reason != "" {
 		isStatusCurrent := vocab.ReasonOf(vm.GetStatus()) == reason && vm.Status.Message == message
 		if !isStatusCurrent {
@@ -689,7 +689,7 @@ func (tx *tx) placeWaiting(vm *logv1.VM, unmet []schedule.Need) []schedule.Need 
 	}
 
 	need := tx.vmNeed(vm)
-	isRuledOut := slices.ContainsFunc(unmet, func(other schedule.Need) bool { return need.AtLeast(&other) })
+	isRuledOut := slices.ContainsFunc(unmet, func(other schedule.Requirements) bool { return need.AtLeast(&other) })
 	mark.ReachIf(isRuledOut, "placement: a waiting VM needs at least as much as one that has found no host")
 	fits := false
 	if !isRuledOut {
@@ -709,7 +709,7 @@ func (tx *tx) placeWaiting(vm *logv1.VM, unmet []schedule.Need) []schedule.Need 
 }
 
 // sameObstacles reports whether the status of a waiting VM is still right.
-func (s *State) sameObstacles(vm *logv1.VM, need schedule.Need) bool {
+func (s *State) sameObstacles(vm *logv1.VM, need schedule.Requirements) bool {
 	status := vm.GetStatus()
 	switch vocab.ReasonOf(status) {
 	case vocab.NoHostFits:

@@ -127,7 +127,7 @@ func (s *State) hostForVolumesOf(vm *logv1.VM) *logv1.Node {
 
 // chooseHostToPopulate returns the best host for a need, or nil. It spares the hosts that may have the file of an unlocated
 // volume, because the VM of that file can run nowhere else, and has not reserved its memory yet.
-func (s *State) chooseHostToPopulate(need schedule.Need) *logv1.Node {
+func (s *State) chooseHostToPopulate(need schedule.Requirements) *logv1.Node {
 	candidates := func(yield func(*schedule.Host) bool) {
 		for host := range s.emptiestFirst(&need) {
 			if !s.mayHoldUnlocatedVolume(s.Node(host.ID)) && !yield(host) {
@@ -161,7 +161,7 @@ func (s *State) whyPopulatingBlocks(vm *logv1.VM) (reason vocab.VMReason, messag
 		return "", ""
 	}
 	if volume.Owner != "" {
-		return vocab.DisksRestoring, text.DiskSearched.With(volume.Disk, volume.Status.Message)
+		return vocab.DisksRestoring, text.DiskUnlocated.With(volume.Disk, volume.Status.Message)
 	}
 	return vocab.DisksRestoring, text.ItsVolumeNotReady.With(volume.Name, volume.Status.Message)
 }
@@ -182,7 +182,7 @@ func (tx *tx) beginPopulating(old *logv1.ClusterVolume, uid string, source *logv
 	volume.PopulateFrom = clone(source)
 	volume.Written = true
 	volume.Spec.SizeMib = max(volume.Spec.SizeMib, source.SizeMib) // the backup may be newer than the record
-	volume.Status.Message = text.FillWaits.With()
+	volume.Status.Message = text.PopulateWaits.With()
 
 	tx.passHoldsOn(old, volume)
 	tx.putRecord(volumeKey(volume.Name), volume)
@@ -195,22 +195,22 @@ func (tx *tx) populateVolume(op *logv1.PopulateVolumeOp) *logv1.Response {
 	const code = logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION
 	old := tx.VolumeByUID(op.Uid)
 	if old.GetPopulateFrom() == nil {
-		return refuse(code, text.NotUnfilled, op.Uid)
+		return refuse(code, text.NothingToPopulate, op.Uid)
 	}
 
 	hasFailed := op.Error != ""
 	if old.NodeId == 0 && !hasFailed {
 		host := tx.hostToPopulate(old)
 		if host == nil {
-			return refuse(code, text.NoHostToFill, old.Name)
+			return refuse(code, text.NoHostToPopulate, old.Name)
 		}
 		tx.bindUnpopulated(old, copyNode(host))
 	}
 
 	volume := clone(tx.Volume(old.Name))
-	volume.Status.Message = text.FillProgress.With(volume.Node, min(op.Percent, 100))
+	volume.Status.Message = text.PopulateProgress.With(volume.Node, min(op.Percent, 100))
 	if hasFailed {
-		volume.Status.Message = text.FillFailed.With(op.Error)
+		volume.Status.Message = text.PopulateFailed.With(op.Error)
 	}
 	tx.putRecord(volumeKey(volume.Name), volume)
 	return volumeResponse(volume)
@@ -230,7 +230,7 @@ func (tx *tx) bindUnpopulated(first *logv1.ClusterVolume, host *logv1.Node) {
 
 		volume = clone(volume)
 		tx.bindVolume(volume, host)
-		volume.Status.Message = text.FillProgress.With(host.Name, 0)
+		volume.Status.Message = text.PopulateProgress.With(host.Name, 0)
 		tx.putRecord(volumeKey(volume.Name), volume)
 	}
 	tx.putRecord(nodeKey(host.Id), host)

@@ -36,7 +36,7 @@ func TestVMStartsWhenAllItsVolumesArePopulated(t *testing.T) {
 
 	s.reportVolumes(host, s.writtenFile("store"), s.writtenFile("logs"))
 	s.wantHost("web", host)
-	s.refuse(s.populateOp("store"), codePrecondition, text.NotUnfilled, s.Volume("store").Uid)
+	s.refuse(s.populateOp("store"), codePrecondition, text.NothingToPopulate, s.Volume("store").Uid)
 }
 
 func TestSurvivingFileDoesNotPassForAnUnpopulatedVolume(t *testing.T) {
@@ -54,7 +54,7 @@ func TestSurvivingFileDoesNotPassForAnUnpopulatedVolume(t *testing.T) {
 func TestPopulateWaitsForTheUnlocatedVolumesOfItsVM(t *testing.T) {
 	s := storeScene(t).recovered("store")
 	wantEqual(t, len(slices.Collect(s.VolumesToPopulate)), 0)
-	s.refuse(s.populateOp("store"), codePrecondition, text.NoHostToFill, "store")
+	s.refuse(s.populateOp("store"), codePrecondition, text.NoHostToPopulate, "store")
 
 	s.reportVolumes("bee", s.writtenFile("logs"))
 	s.accept(acceptOp(ChoiceOf("logs", s.Volume("logs").Locating.Found[0])))
@@ -78,7 +78,7 @@ func TestPopulateSparesTheHostOfASurvivingFile(t *testing.T) {
 func TestFailedPopulateChoosesNoHost(t *testing.T) {
 	s := storeScene(t).recovered("store", "logs")
 	s.accept(edited(s.populateOp("store"), fields{"Error": "no route"}))
-	wantFields(t, s.Volume("store"), fields{"Node": "", "Status.Message": text.FillFailed.With("no route")})
+	wantFields(t, s.Volume("store"), fields{"Node": "", "Status.Message": text.PopulateFailed.With("no route")})
 }
 
 func TestVolumesOfUrgentVMsArePopulatedFirst(t *testing.T) {
@@ -105,7 +105,7 @@ func TestPlacedVMCannotGetAnUnpopulatedVolume(t *testing.T) {
 	s.runVM("new", statelessSpec())
 
 	spec := statelessSpec(fields{"Volumes": []*blixardv1.VolumeMount{{Volume: "archive"}}})
-	s.refuse(&logv1.UpdateVMOp{Name: "new", Spec: spec}, codePrecondition, text.VolumeStillUnfilled, "archive")
+	s.refuse(&logv1.UpdateVMOp{Name: "new", Spec: spec}, codePrecondition, text.VolumeStillUnpopulated, "archive")
 }
 
 func TestVolumeIsPopulatedAlthoughItsVMHasLostAShare(t *testing.T) {

@@ -25,7 +25,7 @@ func (s *State) HasProject(name string) bool {
 		hasAny[*logv1.Secret](s, term)
 }
 
-func hasAny[M proto.Message](s *State, term index.Term) bool {
+func hasAny[M proto.Message](s *State, term index.SearchTerm) bool {
 	for range Find[M](s, "", term) {
 		return true
 	}
@@ -71,11 +71,11 @@ func (tx *tx) projectOfNewVM(from *logv1.RestoreFrom) string {
 	return access.ProjectOf(tx.State, index.Claim{Kind: index.ClaimSnapshot, Name: from.Name})
 }
 
-// AllowedStake returns nil if the principal may use, change or take what a request claims, and otherwise the reason.
-func (p Principal) AllowedStake(stake access.Stake) *logv1.Error {
-	if stake.Project == "" || p.Allowed(access.Deploy) == nil {
+// AllowedProjectClaim returns nil if the principal may use, change or take what a request claims, and otherwise the reason.
+func (p Principal) AllowedProjectClaim(projectClaim access.ProjectClaim) *logv1.Error {
+	if projectClaim.Project == "" || p.Allowed(access.Deploy) == nil {
 		return nil
 	}
 	return text.Error(logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED, "", text.ProjectIsClosed,
-		string(stake.Kind), stake.Name, stake.Project, p.Name, record.DescribeRole(p.Role))
+		string(projectClaim.Kind), projectClaim.Name, projectClaim.Project, p.Name, record.DescribeRole(p.Role))
 }

@@ -93,7 +93,7 @@ func (p fieldPath) command(value string) *logv1.Command {
 			}
 		case *logv1.UpdateVMOp:
 			op.Name = "mine"
-		case *logv1.TagOnlyOp:
+		case *logv1.PatchTagsOp:
 			op.Kind = logv1.Kind_KIND_VM
 		case *logv1.AddContainerOp:
 			op.Container = &logv1.ContainerConfig{Command: []string{"/other"}}
@@ -124,16 +124,16 @@ func TestDeniedTagNamesTheImageOfTheProject(t *testing.T) {
 	s := newShopScene(t)
 	op := &logv1.AddContainerOp{Digest: s.addFile("9").Digest, Container: &logv1.ContainerConfig{References: []string{"web:latest"}}}
 
-	stake := access.StakeOf(s, &logv1.Command{Op: &logv1.Command_AddContainer{AddContainer: op}})
-	if stake.Name != "web:latest" || stake.Project != "shop" {
-		t.Errorf("got %+v, want web:latest of shop", stake)
+	projectClaim := access.ProjectClaimOf(s, &logv1.Command{Op: &logv1.Command_AddContainer{AddContainer: op}})
+	if projectClaim.Name != "web:latest" || projectClaim.Project != "shop" {
+		t.Errorf("got %+v, want web:latest of shop", projectClaim)
 	}
 }
 
 // Each string in a command of an operator or an editor has a class. One that can refer to a project is tried at each place where it occurs.
 func TestEachReferenceToAProjectIsDenied(t *testing.T) {
 	s := newShopScene(t)
-	s.accept(&logv1.TagOp{Digest: fileNamed("1").Digest, Name: "site"})
+	s.accept(&logv1.TagImageOp{Digest: fileNamed("1").Digest, Name: "site"})
 	ofShop := map[string]string{
 		"vm": "db", "volume": "orders", "secret": "password", "network": "backend", "snapshot": "nightly", "service": "shop/web",
 		"dns": "WWW", "new": "shop_cache", "lock": "project/shop", "upload": fileNamed("2").Digest, "digest": fileNamed("1").Digest, "image": "web:latest",
@@ -153,7 +153,7 @@ func TestEachReferenceToAProjectIsDenied(t *testing.T) {
 			class := classes[path.key()]
 			switch {
 			case class == "" && !isSeen[path.key()]:
-				t.Errorf("%s has no class: add it to references_test.go, and to access.StakeOf if it can refer to a project", path.key())
+				t.Errorf("%s has no class: add it to references_test.go, and to access.ProjectClaimOf if it can refer to a project", path.key())
 			case class == "" || class == "open":
 			case class == "admin":
 				wantRule(t, path.key()+" is for admins", s.denialOf(stringsBelow(path, nil)[0].command("any")) != "", true)
@@ -240,7 +240,7 @@ func TestEarlierUploadOfAProjectIsNoImageForEditors(t *testing.T) {
 func TestAdminsVMInTheNetworkOfAProjectIsClosed(t *testing.T) {
 	s := newShopScene(t)
 	s.runVM("debug", edited(imageSpec(), fields{"Interfaces": []*blixardv1.Interface{{Kind: blixardv1.OnNetwork("backend")}}}))
-	wantEqual(t, s.One("debug").Project, "shop")
+	wantEqual(t, s.VMDetails("debug").Project, "shop")
 
 	// The guest stays in the network until its next start.
 	s.accept(&logv1.UpdateVMOp{Name: "debug", Spec: imageSpec()})
@@ -256,11 +256,11 @@ func TestProjectIsInheritedAndNeverChanges(t *testing.T) {
 	cache := s.accept(inProject("shop", &logv1.CreateVMOp{Name: "cache", Spec: withVolume})).GetVm()
 	wantEqual(t, s.Volume(cache.Spec.Volumes[0].Volume).Project, "shop")
 
-	s.accept(inProject("shop", &logv1.TagOnlyOp{Kind: logv1.Kind_KIND_VM, Name: "mine"}))
-	s.accept(withTagChange(&logv1.TagOnlyOp{Kind: logv1.Kind_KIND_VM, Name: "mine"}, &logv1.TagChange{RemoveAnnotations: []string{"*"}}))
+	s.accept(inProject("shop", &logv1.PatchTagsOp{Kind: logv1.Kind_KIND_VM, Name: "mine"}))
+	s.accept(withTagChange(&logv1.PatchTagsOp{Kind: logv1.Kind_KIND_VM, Name: "mine"}, &logv1.TagChange{RemoveAnnotations: []string{"*"}}))
 	for _, op := range []proto.Message{
 		&logv1.UpdateVMOp{Name: "mine", Spec: imageSpec()},
-		&logv1.TagOnlyOp{Kind: logv1.Kind_KIND_VOLUME, Name: "orders"},
+		&logv1.PatchTagsOp{Kind: logv1.Kind_KIND_VOLUME, Name: "orders"},
 		&logv1.PutSecretOp{Name: "password", Encrypted: []byte("y"), Replace: true},
 	} {
 		s.refuseWith(inProject("blog", op), "belongs to the project shop")
@@ -287,7 +287,7 @@ func TestOnlyAdminsLengthenTheLeasesOfAHost(t *testing.T) {
 	// An admin's choice stays, and the whole host waits for it.
 	s.accept(update(long))
 	wantEqual(t, s.denialOf(update(&blixardv1.VMSpec{Vcpus: 2})), "")
-	wantRule(t, "the fence waits for the lease", s.WindowOf(s.Node(s.VM("mine").Placement.NodeId), false) > 60e9, true)
+	wantRule(t, "the fence waits for the lease", s.FenceWindowOf(s.Node(s.VM("mine").Placement.NodeId), false) > 60e9, true)
 }
 
 func TestEditorTakesNoNameOfTheInternet(t *testing.T) {
@@ -340,14 +340,14 @@ func TestProjectRunsNoImageThatAnEditorHasNamed(t *testing.T) {
 	// An editor can neither take back an admin's name, nor hide it with the name of a file.
 	name("app:latest", false)
 	name("app:latest", true)
-	s.accept(&logv1.TagOp{Digest: fileNamed("1").Digest, Name: "app"})
+	s.accept(&logv1.TagImageOp{Digest: fileNamed("1").Digest, Name: "app"})
 	s.accept(create())
 	wantEqual(t, record.ImageOf(s.VM("worker").Spec), digest)
 }
 
 func TestProjectRunsNoImageByTheNameOfItsFile(t *testing.T) {
 	s := newShopScene(t)
-	s.accept(&logv1.TagOp{Digest: fileNamed("1").Digest, Name: "app"})
+	s.accept(&logv1.TagImageOp{Digest: fileNamed("1").Digest, Name: "app"})
 
 	create := inProject("shop", &logv1.CreateVMOp{Name: "worker", Spec: referenceSpec("app")})
 	s.refuseField(create, codePrecondition, "spec.image.reference", text.ImageUnverified, "app")

@@ -57,7 +57,7 @@ func TestFullStateRefusesOnlyGrowth(t *testing.T) {
 	}
 	one := map[string]string{"a": "b"}
 	for tags, refused := range map[*logv1.TagChange]bool{{Labels: one}: true, {Annotations: one}: true, {RemoveAnnotations: []string{"a"}}: false} {
-		if err := s.CheckQuota(&logv1.Command{Credential: admin, Tags: tags, Op: &logv1.Command_TagOnly{}}); (err != nil) != refused {
+		if err := s.CheckQuota(&logv1.Command{Credential: admin, Tags: tags, Op: &logv1.Command_PatchTags{}}); (err != nil) != refused {
 			t.Errorf("%v: %v", tags, err)
 		}
 	}
@@ -68,7 +68,7 @@ func TestDeletedVMReturnsItsQuota(t *testing.T) {
 	before := s.resourceBytes
 	s.request(createOp("a", 64, 1))
 	s.request(&logv1.Command{Tags: &logv1.TagChange{Annotations: map[string]string{"a": "b"}},
-		Op: &logv1.Command_TagOnly{TagOnly: &logv1.TagOnlyOp{Kind: logv1.Kind_KIND_VM, Name: "a"}}})
+		Op: &logv1.Command_PatchTags{PatchTags: &logv1.PatchTagsOp{Kind: logv1.Kind_KIND_VM, Name: "a"}}})
 	want := proto.Size(s.VM("a")) + proto.Size(s.diskOf("a", "directory"))
 	if got := s.resourceBytes - before; got != want || want == 0 {
 		t.Errorf("the VM uses %d bytes, want %d", got, want)

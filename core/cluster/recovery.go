@@ -26,9 +26,9 @@ func (s *State) IsBeingRestored() bool {
 	return awaitsOperator || s.HasUnlocatedVolumes() || s.HasUnpopulatedVolumes()
 }
 
-// IsHeldBack reports whether a VM may still be alive on an old machine, or whether an unknown VM may have its
+// IsBlockedByRestore reports whether a VM may still be alive on an old machine, or whether an unknown VM may have its
 // address on a bridge. In a routed network, the hosts that have rejoined accept no packet of an unknown VM.
-func (s *State) IsHeldBack(vm *logv1.VM) bool {
+func (s *State) IsBlockedByRestore(vm *logv1.VM) bool {
 	if !s.AwaitsConfirmation() {
 		return false
 	}
@@ -45,7 +45,7 @@ func (s *State) mayRunOldVMs(n *logv1.Node) bool {
 
 // whyRestoreBlocks returns the status of a VM that can't be placed before a step of the restore, or "".
 func (s *State) whyRestoreBlocks(vm *logv1.VM) (reason vocab.VMReason, message string) {
-	if s.IsHeldBack(vm) {
+	if s.IsBlockedByRestore(vm) {
 		return vocab.RestoreUnconfirmed, text.RestoreUnconfirmed.With()
 	}
 
@@ -54,9 +54,9 @@ func (s *State) whyRestoreBlocks(vm *logv1.VM) (reason vocab.VMReason, message s
 		return s.whyPopulatingBlocks(vm)
 	}
 	if volume.Owner != "" {
-		return vocab.DisksSearched, text.DiskSearched.With(volume.Disk, text.VolumeSearched.With())
+		return vocab.DisksSearched, text.DiskUnlocated.With(volume.Disk, text.VolumeUnlocated.With())
 	}
-	return vocab.DisksSearched, text.ItsVolumeNotReady.With(volume.Name, text.VolumeSearched.With())
+	return vocab.DisksSearched, text.ItsVolumeNotReady.With(volume.Name, text.VolumeUnlocated.With())
 }
 
 // checkRestoreAllows refuses the new spec of a placed VM if an unplaced one would have to wait with it.
@@ -65,14 +65,14 @@ func (s *State) checkRestoreAllows(vm *logv1.VM) *logv1.Response {
 	if vm.Placement == nil {
 		return nil
 	}
-	if s.IsHeldBack(vm) {
+	if s.IsBlockedByRestore(vm) {
 		return refuse(code, text.NetworkBeforeConfirmation, vm.Name)
 	}
 	if v := s.unlocatedVolumeOf(vm); v != nil {
-		return refuse(code, text.VolumeStillSearched, v.Name)
+		return refuse(code, text.VolumeStillUnlocated, v.Name)
 	}
 	if v := s.unpopulatedVolumeOf(vm); v != nil {
-		return refuse(code, text.VolumeStillUnfilled, v.Name)
+		return refuse(code, text.VolumeStillUnpopulated, v.Name)
 	}
 	return nil
 }

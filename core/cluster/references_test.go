@@ -4,7 +4,7 @@ package cluster
 // Each line has a class, and then fields. The class of a message stands for all that it contains.
 const references = `
 # These can refer to something of a project.
-vm        DeleteVMOp.name UpdateVMOp.name RollbackVMOp.name CreateSnapshotOp.vm TagOnlyOp.name
+vm        DeleteVMOp.name UpdateVMOp.name RollbackVMOp.name CreateSnapshotOp.vm PatchTagsOp.name
 volume    VolumeMount.volume GrowVolumeOp.name DeleteVolumeOp.name SetCopyCountOp.name SetVolumeBackupOp.name
 volume    RecoverVolumeOp.name VerifyVolumeOp.name RepairVolumeOp.name
 secret    SecretMount.secret PutSecretOp.name DeleteSecretOp.name
@@ -15,8 +15,8 @@ dns       Interface.aliases Container.name
 new       CreateVMOp.name CreateVMOp.name_prefix CloneSnapshotOp.vm CreateVolumeOp.name
 lock      SessionOp.lock
 upload    ImageRef.digest
-digest    TagOp.digest AddContainerOp.digest
-image     TagOp.name DeleteImageOp.name ContainerConfig.references
+digest    TagImageOp.digest AddContainerOp.digest
+image     TagImageOp.name DeleteImageOp.name ContainerConfig.references
 
 # Only admins set these.
 admin     VMSpec.process VMSpec.nixos VMSpec.flake VMSpec.shares VMSpec.devices Container.shares

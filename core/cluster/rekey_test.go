@@ -52,15 +52,15 @@ func TestEachPathToAVMThatReachesItsHostIsForAdmins(t *testing.T) {
 	s.takeSnapshot("snap", "db")
 	own := fileNamed("1").Digest
 	other := s.addFile("2").Digest
-	s.accept(&logv1.TagOp{Digest: own, Name: "site"})
-	tagOnly := func(kind logv1.Kind, name string) proto.Message { return &logv1.TagOnlyOp{Kind: kind, Name: name} }
+	s.accept(&logv1.TagImageOp{Digest: own, Name: "site"})
+	patchTags := func(kind logv1.Kind, name string) proto.Message { return &logv1.PatchTagsOp{Kind: kind, Name: name} }
 	ops := []proto.Message{
-		tagOnly(logv1.Kind_KIND_VM, "app"), tagOnly(logv1.Kind_KIND_VOLUME, "data"), tagOnly(logv1.Kind_KIND_SNAPSHOT, "snap"), tagOnly(logv1.Kind_KIND_IMAGE, own),
+		patchTags(logv1.Kind_KIND_VM, "app"), patchTags(logv1.Kind_KIND_VOLUME, "data"), patchTags(logv1.Kind_KIND_SNAPSHOT, "snap"), patchTags(logv1.Kind_KIND_IMAGE, own),
 		&logv1.PowerOp{Name: "app"}, &logv1.CreateSnapshotOp{Vm: "db"}, &logv1.DeleteSnapshotOp{Name: "snap"},
 		&logv1.GrowVolumeOp{Name: "data"}, &logv1.DeleteVolumeOp{Name: "data"}, &logv1.SetCopyCountOp{Name: "data"}, &logv1.RecoverVolumeOp{Name: "data"},
 		&logv1.RepairVolumeOp{Name: "data"},
 		&logv1.CreateVMOp{Name: "mine", Spec: specWithVolumes("data")},
-		&logv1.DeleteImageOp{Name: "web"}, &logv1.TagOp{Digest: own, Name: "renamed"}, &logv1.TagOp{Digest: other, Name: "site"}, &logv1.TagOp{Digest: other, Name: "web"},
+		&logv1.DeleteImageOp{Name: "web"}, &logv1.TagImageOp{Digest: own, Name: "renamed"}, &logv1.TagImageOp{Digest: other, Name: "site"}, &logv1.TagImageOp{Digest: other, Name: "web"},
 		&logv1.AddContainerOp{Digest: other, Container: &logv1.ContainerConfig{References: []string{"web:latest"}}},
 		&logv1.AddContainerOp{Digest: own, Container: &logv1.ContainerConfig{Command: []string{"/evil"}}},
 		&logv1.PutSecretOp{Name: "password", Replace: true},

@@ -52,7 +52,7 @@ func (s *State) newTrial() *tx {
 
 // forkedTx returns the tx of the entry at an index in a copy of the state.
 func (s *State) forkedTx(index uint64, cmd *logv1.Command) *tx {
-	fork := s.Freeze()
+	fork := s.ReadOnlyCopy()
 	fork.trackChanges = true
 	fork.meta = logv1.Shallow(s.meta)
 	fork.meta.Applied = index

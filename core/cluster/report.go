@@ -105,7 +105,7 @@ func (tx *tx) observeVM(node *logv1.Node, observed *logv1.Observation) {
 		return
 	}
 
-	if record.IsStandbyOn(vm, node.Id) {
+	if record.IsMigrationStandbyOn(vm, node.Id) {
 		tx.observeStandby(node, vm, observed)
 		return
 	}

@@ -234,9 +234,9 @@ func resultOf(resp *logv1.Response) Resource {
 	return nil
 }
 
-// tagOnly only returns the resource. checkPreconditions and recordUserChange handle its labels and
+// patchTags only returns the resource. checkPreconditions and recordUserChange handle its labels and
 // annotations, as for every operation.
-func (tx *tx) tagOnly(op *logv1.TagOnlyOp) *logv1.Response {
+func (tx *tx) patchTags(op *logv1.PatchTagsOp) *logv1.Response {
 	switch r := tx.Resource(op.GetKind(), op.GetName()).(type) {
 	case *logv1.VM:
 		return vmResponse(r)

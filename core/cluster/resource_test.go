@@ -18,7 +18,7 @@ import (
 )
 
 func (s *scene) withTags(name string, c *logv1.TagChange) *logv1.Response {
-	return s.request(&logv1.Command{Tags: c, Op: &logv1.Command_TagOnly{TagOnly: &logv1.TagOnlyOp{Kind: logv1.Kind_KIND_VM, Name: name}}})
+	return s.request(&logv1.Command{Tags: c, Op: &logv1.Command_PatchTags{PatchTags: &logv1.PatchTagsOp{Kind: logv1.Kind_KIND_VM, Name: name}}})
 }
 
 // Hosts report all the time, so their reports must not make if_revision fail.
@@ -79,7 +79,7 @@ func TestLabelsChangeAtOnce(t *testing.T) {
 		t.Fatal("it is placed without the label")
 	}
 	s.request(&logv1.Command{Tags: &logv1.TagChange{Labels: map[string]string{"disk": "ssd"}},
-		Op: &logv1.Command_TagOnly{TagOnly: &logv1.TagOnlyOp{Kind: logv1.Kind_KIND_NODE, Name: "n1"}}})
+		Op: &logv1.Command_PatchTags{PatchTags: &logv1.PatchTagsOp{Kind: logv1.Kind_KIND_NODE, Name: "n1"}}})
 	if s.VM("b").Placement == nil {
 		t.Error("it is not placed with the label")
 	}
@@ -165,11 +165,11 @@ func TestEveryChangeChecksUIDAndRevisionOfItsSubject(t *testing.T) {
 			&logv1.CordonOp{Name: "ant"}, &logv1.DrainOp{Name: "ant"}, &logv1.ConfirmOffOp{Name: "ant"}, &logv1.RemoveNodeOp{Name: "ant"},
 		}},
 		{"data", s.Volume("data").Uid, s.Volume("data"), []proto.Message{&logv1.GrowVolumeOp{Name: "data"}, &logv1.DeleteVolumeOp{Name: "data"}}},
-		{"lan", s.Network("lan").Uid, s.Network("lan"), []proto.Message{&logv1.DeleteNetworkOp{Name: "lan"}, &logv1.TagOnlyOp{Kind: logv1.Kind_KIND_NETWORK, Name: "lan"}}},
+		{"lan", s.Network("lan").Uid, s.Network("lan"), []proto.Message{&logv1.DeleteNetworkOp{Name: "lan"}, &logv1.PatchTagsOp{Kind: logv1.Kind_KIND_NETWORK, Name: "lan"}}},
 		{"snap", s.Snapshot("snap").Uid, s.Snapshot("snap"), []proto.Message{
 			&logv1.DeleteSnapshotOp{Name: "snap"}, &logv1.RestoreSnapshotOp{Name: "snap"}, &logv1.CloneSnapshotOp{Name: "snap"},
 		}},
-		{digest, digest, s.Artifact(digest), []proto.Message{&logv1.AddContainerOp{Digest: digest}, &logv1.TagOp{Digest: digest}}},
+		{digest, digest, s.Artifact(digest), []proto.Message{&logv1.AddContainerOp{Digest: digest}, &logv1.TagImageOp{Digest: digest}}},
 		{"web:latest", digest, s.Artifact(digest), []proto.Message{&logv1.DeleteImageOp{Name: "web:latest"}}},
 	} {
 		changed := c.resource.GetChangeRevision()
@@ -178,7 +178,7 @@ func TestEveryChangeChecksUIDAndRevisionOfItsSubject(t *testing.T) {
 			s.refuse(&logv1.Command{IfUid: c.uid, IfRevision: changed - 1, Op: commandOf(op).Op}, codeConflict, text.RevisionDiffers, c.name, changed, changed-1)
 		}
 	}
-	missing := commandOf(&logv1.TagOnlyOp{Kind: logv1.Kind_KIND_VOLUME, Name: "web"})
+	missing := commandOf(&logv1.PatchTagsOp{Kind: logv1.Kind_KIND_VOLUME, Name: "web"})
 	missing.IfUid = "3-4"
 	missing.IfRevision = 5
 	s.refuse(missing, codeNotFound, text.NotFound, "web")
@@ -188,7 +188,7 @@ func TestEveryResourceHasLabelsAndAnnotations(t *testing.T) {
 	type pairs = map[string]string
 	s := resourcesScene(t)
 	for _, kind := range slices.Sorted(maps.Keys(sceneResources)) {
-		op := &logv1.TagOnlyOp{Kind: kind, Name: sceneResources[kind]}
+		op := &logv1.PatchTagsOp{Kind: kind, Name: sceneResources[kind]}
 		change := func(c *logv1.TagChange, want *logv1.Tags) {
 			t.Helper()
 			r := resultOf(s.accept(withTagChange(op, c)))
@@ -217,7 +217,7 @@ func TestTagsAreValidatedWithTheExistingOnes(t *testing.T) {
 	}
 	delete(full, "l0")
 	s.accept(withTagChange(volumeOp("data", 30, ""), &logv1.TagChange{Labels: full}))
-	op := &logv1.TagOnlyOp{Kind: logv1.Kind_KIND_VOLUME, Name: "data"}
+	op := &logv1.PatchTagsOp{Kind: logv1.Kind_KIND_VOLUME, Name: "data"}
 	s.refuseInvalid(withTagChange(op, &logv1.TagChange{Labels: map[string]string{"more": ""}}), "labels")
 	s.refuseInvalid(withTagChange(op, &logv1.TagChange{Annotations: map[string]string{"a b": ""}}), "annotations")
 }
@@ -237,7 +237,7 @@ func TestValidationReturnsTagsAndStoresNothing(t *testing.T) {
 
 func TestEntryOfTheClusterIsNotAUserChange(t *testing.T) {
 	s := equippedScene(t)
-	s.apply(&logv1.AnnounceOp{Digest: aKernel.Digest, Size: aKernel.SizeBytes, NodeId: s.id("ant")})
+	s.apply(&logv1.AnnounceArtifactOp{Digest: aKernel.Digest, Size: aKernel.SizeBytes, NodeId: s.id("ant")})
 	wantFields(t, s.Artifact(aKernel.Digest), fields{"Revision": s.index, "ChangeRevision": 0})
 }
 

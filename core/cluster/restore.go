@@ -104,7 +104,7 @@ func (tx *tx) beginGeneration() {
 
 	meta.Voters = nil
 	meta.Learners = nil
-	meta.OpenVotes = 0
+	meta.VoterVacancies = 0
 
 	// Watchers and hosts may have seen changes that are now lost, so they must start over.
 	meta.RemovedFloor = tx.index
@@ -271,7 +271,7 @@ func (tx *tx) resetHost(host *logv1.HostState) {
 	host.Suspect = true
 	host.Off = false
 	host.Lapsed = false
-	host.SparedUntil = 0
+	host.FenceGraceUntil = 0
 	host.SilentSince = tx.wallTime()
 	host.SilentEarlier = false
 	host.WindowStart = nil

@@ -136,7 +136,7 @@ func (s *State) appendEmptiestPrebuildHosts(nodes []uint64, vm *logv1.VM) []uint
 		search.Devices = nil
 	}
 
-	for host := range s.candidates(s.hosts.Fitting(&search), schedule.Need{}) {
+	for host := range s.candidates(s.hosts.Fitting(&search), schedule.Requirements{}) {
 		if len(nodes) >= wanted {
 			break
 		}
@@ -210,7 +210,7 @@ func (s *State) runnerAddresses(runner *logv1.Runner, besides uint64) (list []st
 }
 
 // hostsWithRunner returns the schedulable hosts that have the VM's runner, emptiest first.
-func (s *State) hostsWithRunner(vm *logv1.VM, need schedule.Need) []*schedule.Host {
+func (s *State) hostsWithRunner(vm *logv1.VM, need schedule.Requirements) []*schedule.Host {
 	var hosts []*schedule.Host
 	for _, id := range vm.GetRunner().GetNodes() {
 		node := s.Node(id)

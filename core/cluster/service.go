@@ -18,7 +18,7 @@ import (
 func (s *State) replicasOf(service, except string) (list []*logv1.VM) {
 	for _, replica := range s.addresses.Replicas(service) {
 		if name, container := bootspec.SplitName(replica); name != except {
-			list = append(list, record.Container(s.Shown(s.VM(name)), container))
+			list = append(list, record.Container(s.WithDerivedStatus(s.VM(name)), container))
 		}
 	}
 	return list

@@ -87,7 +87,7 @@ func TestReplicaStaysInServiceUntilItsNextStart(t *testing.T) {
 	s.observe("web", asServing, fields{"Attempt": 9})
 	wantEqual(t, network.InService(s.VM("web")), true)
 	s.suspect("ant", true)
-	wantEqual(t, network.InService(s.Shown(s.VM("web"))), false)
+	wantEqual(t, network.InService(s.WithDerivedStatus(s.VM("web"))), false)
 }
 
 // Seed 1288528: the drain still waited for a replica that was paused on another host.

@@ -29,13 +29,13 @@ func (s *scene) openSession() uint64 {
 	return r.GetSession().Id
 }
 
-// expireSessions advances the time past sessionTTL, and applies a CollectOp.
+// expireSessions advances the time past sessionTTL, and applies a PruneArtifactsOp.
 func (s *scene) expireSessions() {
 	s.now += sessionTTL + 1e9
 	if !s.CollectDue(s.now) {
 		s.t.Error("the leader would not look at a session that is over")
 	}
-	s.apply(&logv1.CollectOp{})
+	s.apply(&logv1.PruneArtifactsOp{})
 }
 
 func TestLateRequestOfExpiredSessionIsRefused(t *testing.T) {
@@ -105,11 +105,11 @@ func (s *scene) acceptIn(session uint64, op proto.Message) *logv1.Response {
 func (s *scene) collectAfter(deadline uint64) {
 	s.t.Helper()
 	s.setNextTime(deadline)
-	s.ignore(&logv1.CollectOp{})
+	s.ignore(&logv1.PruneArtifactsOp{})
 	wantRule(s.t, "a collection is due at the deadline", s.CollectDue(deadline), false)
 	wantRule(s.t, "a collection is due just after the deadline", s.CollectDue(deadline+1), true)
 	s.setNextTime(deadline + 1)
-	s.apply(&logv1.CollectOp{})
+	s.apply(&logv1.PruneArtifactsOp{})
 }
 
 func TestSessionExpiresUnlessItIsRenewed(t *testing.T) {

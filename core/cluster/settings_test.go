@@ -20,7 +20,7 @@ func TestSettingsErrorsUseReadableNamesAndUnits(t *testing.T) {
 		"the lease (7.5s) must be at least three times":            {LeaseMs: 7_500, RenewMs: 3_000},
 		"the long lease (14s) must be longer than the lease (15s)": {LongLeaseMs: 14_000, LeaseMs: 15_000},
 	} {
-		if _, err := record.CompleteSettings(given); err == nil || !strings.Contains(err.Error(), want) {
+		if _, err := record.SettingsWithDefaults(given); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%q: %v", want, err)
 		}
 	}
@@ -32,7 +32,7 @@ func TestSettingsErrorsUseReadableNamesAndUnits(t *testing.T) {
 }
 
 func TestSettingsHaveDefaultsAndRanges(t *testing.T) {
-	defaults, _ := record.CompleteSettings(nil)
+	defaults, _ := record.SettingsWithDefaults(nil)
 	loose := &logv1.Settings{RenewMs: 100, LeaseMs: 180_000, LongLeaseMs: 86_400_000}
 	for field, c := range map[string]struct {
 		low, usual, high uint32
@@ -52,7 +52,7 @@ func TestSettingsHaveDefaultsAndRanges(t *testing.T) {
 		for value, valid := range map[uint32]bool{c.low - 1: false, c.low: true, c.high: true, c.high + 1: false} {
 			given := edited(loose, fields{field: value})
 			given.LeaseMs = min(given.LeaseMs, given.LongLeaseMs-1)
-			got, err := record.CompleteSettings(given)
+			got, err := record.SettingsWithDefaults(given)
 			if valid {
 				wantFields(t, got, fields{field: value})
 			} else if err == nil || !strings.HasSuffix(err.Error(), "must be "+c.words) {

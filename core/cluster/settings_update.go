@@ -35,7 +35,7 @@ func (tx *tx) setSettings(op *logv1.SetSettingsOp) *logv1.Response {
 	}
 	tx.applyOvercommitChange(old, next)
 	if next.CatchUpMib != old.CatchUpMib { // the desired state of replicated volumes contains this setting
-		tx.editReplicated(tx.idx.Replicated.Keys(), (*copies.Edit).Reorder)
+		tx.editReplicated(tx.idx.Replicated.Keys(), (*copies.Edit).RaiseDesiredRevision)
 	}
 
 	tx.addEvent(vocab.EventSettingsChanged, "", "", changes)

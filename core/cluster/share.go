@@ -91,7 +91,7 @@ func (s *State) recordShares(vm *logv1.VM) bool {
 }
 
 // addShareNeeds restricts a VM to the hosts that have the directories which it has used.
-func (s *State) addShareNeeds(need *schedule.Need, vm *logv1.VM) {
+func (s *State) addShareNeeds(need *schedule.Requirements, vm *logv1.VM) {
 	if vm.ShareNodeId == 0 {
 		return
 	}

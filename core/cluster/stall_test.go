@@ -114,7 +114,7 @@ func TestDiskTestOfAnEarlierStallDoesNotCount(t *testing.T) {
 func TestHungDiskIsShown(t *testing.T) {
 	s := copiesScene(t)
 	s.changeFacts("ant", hangDisk)
-	wantFields(t, s.Shown(s.VM("db")), fields{"Status.Reason": vocab.DiskHung})
+	wantFields(t, s.WithDerivedStatus(s.VM("db")), fields{"Status.Reason": vocab.DiskHung})
 	wantEqual(t, strings.Contains(s.explain(), "the disk of the host does not respond"), true)
 	wantEqual(t, s.Unready(s.node("ant")) != "", true)
 	wantEqual(t, s.couldRun(s.VM("db"), s.node("ant")), false)

@@ -104,9 +104,9 @@ func New() *State {
 	}
 }
 
-// Freeze returns an immutable copy of the state in constant time. The copy may be read from any
+// ReadOnlyCopy returns an immutable copy of the state in constant time. The copy may be read from any
 // goroutine.
-func (s *State) Freeze() *State {
+func (s *State) ReadOnlyCopy() *State {
 	frozen := *s
 	frozen.records = s.records.Copy()
 	s.idx.copyTo(&frozen.idx)
@@ -125,7 +125,7 @@ func (s *State) Freeze() *State {
 func (s *State) Fork() *State {
 	// Freeze writes to the roots of the trees, which other goroutines read. So it gets private roots.
 	private := *s
-	return private.Freeze()
+	return private.ReadOnlyCopy()
 }
 
 // The key of a record is one of these prefixes and its name or id. A record that exists only once has a fixed key.

@@ -68,7 +68,7 @@ func TestChangesAndHashFollowTheRecords(t *testing.T) {
 		}
 		loaded := loadRecords(t, slices.Collect(maps.Values(disk)))
 		wantProto(t, loaded.Encode(), s.Encode())
-		wantValues(t, []uint64{s.Freeze().Hash(), s.Hash()}, loaded.Hash(), loaded.Hash())
+		wantValues(t, []uint64{s.ReadOnlyCopy().Hash(), s.Hash()}, loaded.Hash(), loaded.Hash())
 		wantEqual(t, hashes[s.Hash()], false)
 		hashes[s.Hash()] = true
 	}
@@ -78,9 +78,9 @@ func TestChangesAndHashFollowTheRecords(t *testing.T) {
 // Several goroutines may read a frozen state.
 func TestFrozenStateIsNeverWritten(t *testing.T) {
 	s := New()
-	wantEqual(t, s.Freeze().Hash(), 0) // an empty sum
+	wantEqual(t, s.ReadOnlyCopy().Hash(), 0) // an empty sum
 	s.Apply(5, 2, nil)
-	frozen := s.Freeze()
+	frozen := s.ReadOnlyCopy()
 	frozen.Hash()
 	wantEqual(t, frozen.hashing, false)
 	wantValues(t, []int{len(frozen.Changes()), len(s.Changes()), len(s.Changes())}, 0, 1, 0)

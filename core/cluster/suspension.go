@@ -90,7 +90,7 @@ func describeLeaseEnd(vm *logv1.VM, node *logv1.Node) string {
 func (tx *tx) addEventsOfSuspectVMs(node *logv1.Node) {
 	isSilent := !node.Host.Lapsed && !node.Host.Shutdown.GetComplete()
 	for _, vm := range tx.placedOn(node.Id) {
-		if record.IsStandbyOn(vm, node.Id) {
+		if record.IsMigrationStandbyOn(vm, node.Id) {
 			continue
 		}
 

@@ -50,7 +50,7 @@ func TestShownReasonOnSuspectHost(t *testing.T) {
 			test.before(s)
 			s.suspect("ant", true)
 
-			status := s.Shown(s.VM("web")).Status
+			status := s.WithDerivedStatus(s.VM("web")).Status
 			message := text.Sentence(status.Message)
 			if status.Phase != logv1.Phase_PHASE_UNREACHABLE || vocab.ReasonOf(status) != test.reason || !strings.Contains(message, test.message) {
 				t.Errorf("the VM is %s, %s: %s", status.Phase, status.Reason, message)
@@ -92,7 +92,7 @@ func TestLeaseFollowsSpecThatStartedDuringMove(t *testing.T) {
 func TestVMIsShownSuspendedOnHostWithoutGrants(t *testing.T) {
 	s := freezingScene(t)
 	s.suspectLapsed("ant")
-	wantEqual(t, text.Sentence(s.Shown(s.VM("web")).Status.Message),
+	wantEqual(t, text.Sentence(s.WithDerivedStatus(s.VM("web")).Status.Message),
 		"the host ant responds, but the answers of the servers do not reach it; the VM is suspended from the end of its lease of 4s")
 }
 

@@ -11,7 +11,7 @@ import (
 
 // AllowedUse returns nil if a node may make a request to another one, and otherwise the reason.
 // A server may request everything, and a host only what its desired state requires.
-func (s *State) AllowedUse(use access.Use) *logv1.Error {
+func (s *State) AllowedUse(use access.TicketUse) *logv1.Error {
 	holder := s.Member(use.Holder)
 	target := s.Member(use.Target)
 	if holder == nil || target == nil {
@@ -38,7 +38,7 @@ func (s *State) AllowedUse(use access.Use) *logv1.Error {
 }
 
 // IssueTicket returns the ticket for a use at the leader's present time, or the refusal.
-func (s *State) IssueTicket(use access.Use, now access.LeaderTime) (*logv1.Ticket, *logv1.Error) {
+func (s *State) IssueTicket(use access.TicketUse, now access.LeaderTime) (*logv1.Ticket, *logv1.Error) {
 	if err := s.AllowedUse(use); err != nil {
 		return nil, err
 	}
@@ -61,7 +61,7 @@ func (s *State) IssueTicket(use access.Use, now access.LeaderTime) (*logv1.Ticke
 }
 
 // hostNeeds reports whether the desired state of a host requires a request to the target.
-func (s *State) hostNeeds(host, target uint64, use access.Use) bool {
+func (s *State) hostNeeds(host, target uint64, use access.TicketUse) bool {
 	desired := access.DesiredState{Preparations: s.Preparations(host)}
 	_, desired.Assignments = s.Assignments(host, 0)
 	_, desired.Volumes = s.DesiredVolumes(host)

@@ -18,7 +18,7 @@ import (
 func keyedScene(t *testing.T, spec *blixardv1.VMSpec) *scene {
 	s := singleNodeScene(t)
 	for _, digest := range []string{aKernel.Digest, lock1} {
-		s.accept(&logv1.AnnounceOp{Digest: digest, Size: 1, NodeId: 1})
+		s.accept(&logv1.AnnounceArtifactOp{Digest: digest, Size: 1, NodeId: 1})
 	}
 	for _, name := range []string{"s", "a", "b", "c"} {
 		s.accept(&logv1.AddNodeOp{Name: name, Key: name, Address: name + ":1", Server: name == "s", Host: name != "s", MaxClusterVersion: 1})
@@ -123,8 +123,8 @@ func TestHostMayCopyOnlyTheBuildsThatItRunsOrPrebuilds(t *testing.T) {
 	}
 }
 
-func use(holder, target string, purpose logv1.Purpose, object string) access.Use {
-	return access.Use{Holder: holder, Target: target, Purpose: purpose, Object: object}
+func use(holder, target string, purpose logv1.Purpose, object string) access.TicketUse {
+	return access.TicketUse{Holder: holder, Target: target, Purpose: purpose, Object: object}
 }
 
 func TestTicketsAreIssuedOnlyBetweenMembers(t *testing.T) {
@@ -142,7 +142,7 @@ func TestTicketsAreIssuedOnlyBetweenMembers(t *testing.T) {
 		t.Errorf("%v, %v", got, err)
 	}
 	s.accept(evictCmd("a", false))
-	for u, why := range map[access.Use]string{
+	for u, why := range map[access.TicketUse]string{
 		use("b", "c", image, "x"):            "no VM of b needs the image x at c",
 		use("a", "s", image, aKernel.Digest): "not a member",
 		use("s", "a", exec, "x"):             "not a member",
@@ -158,7 +158,7 @@ func TestTicketsAreIssuedOnlyBetweenMembers(t *testing.T) {
 func TestTicketIsValidForOneUseAndOneMinute(t *testing.T) {
 	const build = logv1.Purpose_PURPOSE_BUILD
 	ticket := &logv1.Ticket{Holder: &logv1.Node{Key: "a"}, TargetKey: "b", Purpose: build, Object: "x", Term: 3, Deadline: 100e9}
-	for _, u := range []access.Use{
+	for _, u := range []access.TicketUse{
 		use("c", "b", build, "x"), use("a", "c", build, "x"), use("b", "a", build, "x"), use("a", "b", build+1, "x"), use("a", "b", build, "y"),
 	} {
 		if err := access.CheckTicket(ticket, u, access.LeaderTime{Term: 3}); err.GetCode() != denied || err.Reason != "TicketForOtherUse" {

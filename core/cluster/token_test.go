@@ -105,7 +105,7 @@ func TestWallClockRefusesATokenButDoesNotDeleteIt(t *testing.T) {
 	for _, cmd := range []*logv1.Command{change, join, login} {
 		wantEqual(t, s.apply(cmd).GetError().GetCode(), unauthenticated)
 	}
-	s.apply(&logv1.CollectOp{})
+	s.apply(&logv1.PruneArtifactsOp{})
 
 	// The clock was wrong, and is corrected.
 	s.wall -= outage

@@ -114,7 +114,7 @@ func (tx *tx) rollbackVM(op *logv1.RollbackVMOp) *logv1.Response {
 		return resp
 	}
 
-	next = vmspec.WithProtectionOf(next, vm)
+	next = vmspec.WithDataPoliciesOf(next, vm)
 	if err := vmspec.CheckNoDiskShrinks(vm.Spec, next.Spec); err != nil {
 		return &logv1.Response{Error: err}
 	}
@@ -504,7 +504,7 @@ func (s *State) requireRestart(vm, old *logv1.VM) *logv1.Response {
 	}
 
 	// An earlier update may have requested a restart that has not happened yet. This update must not cancel it.
-	taken := vmspec.TakenAway(s.runningSpec(old), vm.Spec)
+	taken := vmspec.FirstRemovedResource(s.runningSpec(old), vm.Spec)
 	awaitsRestart := awaitsNewestSpec(old, old.Status.GetSpecGeneration())
 	hasNewRuns := bootspec.IsPod(old.Spec) // see rerunFinished
 	if awaitsRestart && (taken != "" || hasNewRuns) {
@@ -520,7 +520,7 @@ func (s *State) requireRestart(vm, old *logv1.VM) *logv1.Response {
 
 	// The host may start the newest spec at any time, unless that is not built.
 	if taken == "" && !awaitsNixBuild(old) {
-		taken = vmspec.TakenAway(old.Spec, vm.Spec)
+		taken = vmspec.FirstRemovedResource(old.Spec, vm.Spec)
 	}
 	if taken != "" {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.ChangeNeedsRestart, vm.Name, taken)
@@ -602,7 +602,7 @@ func (s *State) checkUpdateFits(vm *logv1.VM, node *logv1.Node, spec *blixardv1.
 }
 
 // needAfterUpdate returns what a placed VM needs of its present host with another spec.
-func (s *State) needAfterUpdate(vm *logv1.VM, spec *blixardv1.VMSpec) schedule.Need {
+func (s *State) needAfterUpdate(vm *logv1.VM, spec *blixardv1.VMSpec) schedule.Requirements {
 	need := s.specNeed(spec)
 	if vm.Deallocated {
 		need.DiskMiB = record.KeptDiskMiB(spec, need.DiskMiB)
@@ -616,7 +616,7 @@ func (s *State) needAfterUpdate(vm *logv1.VM, spec *blixardv1.VMSpec) schedule.N
 }
 
 // hostAsSeenByUpdate returns the host of a VM for the scheduler, without the obstacles that don't concern an update.
-func (s *State) hostAsSeenByUpdate(vm *logv1.VM, node *logv1.Node, need schedule.Need) *schedule.Host {
+func (s *State) hostAsSeenByUpdate(vm *logv1.VM, node *logv1.Node, need schedule.Requirements) *schedule.Host {
 	host := placement.HostOf(node, s.vcpuOvercommit())
 	ignoreAvailability(host)
 	s.fillPortsAndDevices(host, need, vm.Uid)

@@ -34,7 +34,7 @@ func nixScene(t *testing.T) *scene {
 		return true
 	})
 	for _, digest := range []string{lock1, lock2} {
-		s.accept(&logv1.AnnounceOp{Digest: digest, Size: 9, NodeId: 1})
+		s.accept(&logv1.AnnounceArtifactOp{Digest: digest, Size: 9, NodeId: 1})
 	}
 	return s
 }

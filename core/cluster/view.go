@@ -29,9 +29,9 @@ func (s *State) Settings() *logv1.Settings { return s.meta.GetSettings() }
 // VM returns a VM by its name, or nil.
 func (s *State) VM(name string) *logv1.VM { return getRecord[*logv1.VM](s, vmKey(name)) }
 
-// Shown returns a VM as clients should see it. If the host does not respond, the last status may be
+// WithDerivedStatus returns a VM as clients should see it. If the host does not respond, the last status may be
 // outdated, so an active VM is shown as unreachable.
-func (s *State) Shown(vm *logv1.VM) *logv1.VM {
+func (s *State) WithDerivedStatus(vm *logv1.VM) *logv1.VM {
 	if conflicts := s.addresses.Conflicts(vm); len(conflicts) > 0 {
 		vm = copyVM(vm)
 		vm.PortConflicts = conflicts
@@ -106,8 +106,8 @@ func (s *State) showUnreachable(vm *logv1.VM, host *logv1.Node, whyRefused strin
 	return vm
 }
 
-// One is the result of reading a single VM. The records are shared, and must not be modified.
-type One struct {
+// VMDetails is the result of reading a single VM. The records are shared, and must not be modified.
+type VMDetails struct {
 	// Revision is the state's revision at the time of the read.
 	Revision uint64
 	VM       *logv1.VM   // as returned by Shown; nil if not found
@@ -119,11 +119,11 @@ type One struct {
 	IsGuarded bool
 }
 
-// One reads a single VM. Unlike Freeze, it causes no copy-on-write work for later entries.
-func (s *State) One(name string) *One {
-	one := &One{Revision: s.Revision()}
+// VMDetails reads a single VM. Unlike Freeze, it causes no copy-on-write work for later entries.
+func (s *State) VMDetails(name string) *VMDetails {
+	one := &VMDetails{Revision: s.Revision()}
 	if vm := s.VM(name); vm != nil {
-		one.VM = s.Shown(vm)
+		one.VM = s.WithDerivedStatus(vm)
 		one.History = s.History(name)
 		one.Project = access.ProjectOfVM(s, vm)
 		one.IsGuarded = access.IsGuarded(s, vm)
@@ -154,7 +154,7 @@ func (s *State) VMs(after string, f func(*logv1.VM) bool) {
 
 // Find yields the records of type M that have all terms, and whose name comes after the given one, by ascending name.
 // The name of an image is its digest. At least one term is required.
-func Find[M proto.Message](s *State, after string, terms ...index.Term) iter.Seq[M] {
+func Find[M proto.Message](s *State, after string, terms ...index.SearchTerm) iter.Seq[M] {
 	return func(yield func(M) bool) {
 		keys := index.Find[M](&s.catalog, after, terms...)
 		keys(func(key string) bool { return yield(getRecord[M](s, key)) })

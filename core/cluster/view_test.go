@@ -23,7 +23,7 @@ func TestActiveVMOfUnresponsiveHostIsShownAsUnreachable(t *testing.T) {
 		t.Helper()
 		stored := copyVM(s.VM("web"))
 		stored.Status = &logv1.VMStatus{Phase: phase}
-		wantProto(t, s.Shown(stored).Status, cmp.Or(want, stored.Status))
+		wantProto(t, s.WithDerivedStatus(stored).Status, cmp.Or(want, stored.Status))
 		wantProto(t, stored.Status, &logv1.VMStatus{Phase: phase})
 	}
 	wantShown(running, nil)
@@ -45,11 +45,11 @@ func TestOneReturnsVMWithHostAndHistory(t *testing.T) {
 	s.runVM("web", imageSpec())
 	vm := s.accept(updateCmd("web", snapshotSpec())).GetVm()
 	s.apply(&logv1.SuspectOp{NodeId: s.id("ant"), Epoch: vm.Placement.Epoch, Suspect: true})
-	one := s.One("web")
-	wantProto(t, one.VM, s.Shown(vm))
+	one := s.VMDetails("web")
+	wantProto(t, one.VM, s.WithDerivedStatus(vm))
 	wantProto(t, one.Node, s.node("ant"))
 	wantList(t, one.History, s.History("web")[0])
-	wantEqual(t, reflect.DeepEqual(s.One("none"), &One{Revision: s.index}), true)
+	wantEqual(t, reflect.DeepEqual(s.VMDetails("none"), &VMDetails{Revision: s.index}), true)
 }
 
 func TestVMsAreListedByNameAndByHost(t *testing.T) {
@@ -67,5 +67,5 @@ func TestStartOnShutDownHostShowsTheShutdown(t *testing.T) {
 	s := webScene(t, statefulSpec())
 	s.editVM("web", fields{"Status.Phase": logv1.Phase_PHASE_PENDING, "Status.Reason": "StartAsked"})
 	s.editNode("ant", fields{"Host.Shutdown": &logv1.Shutdown{Index: 1, Complete: true}, "Host.Suspect": true})
-	wantFields(t, s.Shown(s.VM("web")), fields{"Status.Reason": vocab.HostShutdown})
+	wantFields(t, s.WithDerivedStatus(s.VM("web")), fields{"Status.Reason": vocab.HostShutdown})
 }

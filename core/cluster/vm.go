@@ -162,7 +162,7 @@ func (tx *tx) planVolumesOfNewVM(vm *logv1.VM, ofImage []*logv1.ClusterVolume, t
 // storeNewVM stores a VM whose volumes are stored already, and places it if it is to run.
 func (tx *tx) storeNewVM(vm *logv1.VM) {
 	tx.subjectVM = vm
-	record.ShareSource(vm)
+	record.DedupeSource(vm)
 	tx.addReferences(record.InputArtifacts(vm.Spec, vm.Pins), +1)
 
 	if vm.Run {
@@ -221,7 +221,7 @@ func (s *State) completeContainer(container bootspec.Container) {
 	spec := container.Spec
 	spec.RestartPolicy = cmp.Or(spec.RestartPolicy, blixardv1.RestartPolicy_RESTART_POLICY_ALWAYS)
 	spec.StopGrace = cmp.Or(spec.StopGrace, blixardv1.Milliseconds(vmspec.DefaultStopGraceMs))
-	vmspec.CompleteHealth(spec)
+	vmspec.SetHealthDefaults(spec)
 
 	for _, disk := range spec.GetBoot().GetDisks() {
 		if disk.SizeMiB() == 0 && disk.Source != nil {
@@ -495,11 +495,11 @@ func (tx *tx) addPowerEvent(vm *logv1.VM, op *logv1.PowerOp) {
 
 	switch {
 	case op.Restart:
-		add(vocab.EventVMRestartOrdered, text.RestartOrdered, text.ContainerRestartOrdered)
+		add(vocab.EventVMRestartOrdered, text.VMRestartRequested, text.ContainerRestartRequested)
 	case op.Run:
-		add(vocab.EventVMStartOrdered, text.StartOrdered, text.ContainerStartOrdered)
+		add(vocab.EventVMStartOrdered, text.VMStartRequested, text.ContainerStartRequested)
 	default:
-		add(vocab.EventVMStopOrdered, text.StopOrdered, text.ContainerStopOrdered)
+		add(vocab.EventVMStopOrdered, text.VMStopRequested, text.ContainerStopRequested)
 	}
 }
 

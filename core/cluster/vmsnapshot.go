@@ -68,9 +68,9 @@ func (s *State) KeptSnapshots(node uint64) (uids []string) {
 	return uids
 }
 
-// AwaitsKept reports whether the state would change if a host reported the keep list at revision
+// AwaitsKeepListReport reports whether the state would change if a host reported the keep list at revision
 // kept as applied.
-func (s *State) AwaitsKept(node uint64, kept uint64, missing []string) bool {
+func (s *State) AwaitsKeepListReport(node uint64, kept uint64, missing []string) bool {
 	if kept == 0 {
 		return false
 	}
@@ -202,7 +202,7 @@ func (tx *tx) createSnapshot(op *logv1.CreateSnapshotOp) *logv1.Response {
 	tx.putAssignment(copyVM(vm), node) // the assignment carries the request
 
 	tx.addSessionItem(&logv1.SessionItem{Snapshot: snapshot.Name, Uid: snapshot.Uid})
-	tx.addEvent(vocab.EventSnapshotOrdered, vm.Name, node.Name, text.SnapshotOrdered.With(snapshot.Name))
+	tx.addEvent(vocab.EventSnapshotOrdered, vm.Name, node.Name, text.SnapshotRequested.With(snapshot.Name))
 	return snapshotResponse(snapshot)
 }
 

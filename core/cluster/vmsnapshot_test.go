@@ -29,7 +29,7 @@ func snapshotScene(t *testing.T) *scene {
 	f.Hypervisors = []*logv1.HypervisorFact{{Hypervisor: blixardv1.Hypervisor_HYPERVISOR_QEMU, Version: "7"}}
 	s.apply(&logv1.HostBootOp{NodeId: 1, BootId: "b", Facts: f})
 	kernel := strings.Repeat("a", 64)
-	s.apply(&logv1.AnnounceOp{Digest: kernel, Size: 5, NodeId: 1})
+	s.apply(&logv1.AnnounceArtifactOp{Digest: kernel, Size: 5, NodeId: 1})
 	s.accept(createCmd("web", &blixardv1.VMSpec{MemoryBytes: 100 << 20, Interfaces: noInterfaces(), Source: &blixardv1.VMSpec_Boot{Boot: &blixardv1.BootImage{
 		Kernel: &blixardv1.ImageRef{Digest: kernel, SizeBytes: 5}, Disks: []*blixardv1.Disk{{Name: "data", SizeBytes: 50 << 20}},
 	}}}))
@@ -83,7 +83,7 @@ func TestSnapshotReservesSpaceUntilRemoved(t *testing.T) {
 	}
 	s.accept(&logv1.DeleteSnapshotOp{Name: "s"})
 	at := s.Node(1).Host.SnapshotRevision
-	if at != s.Revision() || len(s.KeptSnapshots(1)) != 0 || s.AwaitsKept(1, at-1, nil) || !s.AwaitsKept(1, at, nil) {
+	if at != s.Revision() || len(s.KeptSnapshots(1)) != 0 || s.AwaitsKeepListReport(1, at-1, nil) || !s.AwaitsKeepListReport(1, at, nil) {
 		t.Fatal("its host is not told", at)
 	}
 	s.reportKept(at - 1)
@@ -105,7 +105,7 @@ func TestSnapshotWithMissingFilesFails(t *testing.T) {
 	uid := s.Snapshot("s").Uid
 	list := s.Node(1).Host.SnapshotRevision
 	s.reportKept(list, uid)
-	if p := s.Snapshot("s"); p.State != snapCreating || s.AwaitsKept(1, list, []string{uid}) {
+	if p := s.Snapshot("s"); p.State != snapCreating || s.AwaitsKeepListReport(1, list, []string{uid}) {
 		t.Fatal("it is just being taken, and is missed", p)
 	}
 	s.reportSnapshots([]*logv1.SnapshotResult{{Uid: uid, Image: &logv1.SnapshotImage{SizeBytes: 1, Version: "7"}}})
@@ -113,7 +113,7 @@ func TestSnapshotWithMissingFilesFails(t *testing.T) {
 	if p := s.Snapshot("s"); p.State != snapReady {
 		t.Fatal("what was said before it was there counts", p)
 	}
-	if !s.AwaitsKept(1, s.Revision(), []string{uid}) {
+	if !s.AwaitsKeepListReport(1, s.Revision(), []string{uid}) {
 		t.Error("nobody would be notified")
 	}
 	s.accept(&logv1.RestoreSnapshotOp{Name: "s"})
@@ -364,9 +364,9 @@ func (s *scene) wantKeepList(host string, uids ...string) {
 // confirmKeepList reports a current keep list as applied, and checks that this needs exactly one entry.
 func (s *scene) confirmKeepList(host string) {
 	s.t.Helper()
-	wantEqual(s.t, s.AwaitsKept(s.id(host), s.index, nil), true)
+	wantEqual(s.t, s.AwaitsKeepListReport(s.id(host), s.index, nil), true)
 	s.reportFrom(host, &logv1.HostReportOp{SnapshotsKept: s.index})
-	wantEqual(s.t, s.AwaitsKept(s.id(host), s.index, nil), false)
+	wantEqual(s.t, s.AwaitsKeepListReport(s.id(host), s.index, nil), false)
 }
 
 func TestSnapshotRecordsTheRunningSpec(t *testing.T) {
@@ -390,7 +390,7 @@ func TestSnapshotRecordsTheRunningSpec(t *testing.T) {
 			Volumes:    []*logv1.SnapshotVolume{{Disk: "data", Name: disk.Name, Uid: disk.Uid, Spec: disk.Spec}},
 			CreateTime: s.wallTime(), Revision: s.index, ChangeRevision: s.index,
 		})
-		s.wantEvents(event{"SnapshotOrdered", "web", "ant", text.SnapshotOrdered.With(name)})
+		s.wantEvents(event{"SnapshotOrdered", "web", "ant", text.SnapshotRequested.With(name)})
 		requests = append(requests, &logv1.SnapshotRequest{Uid: p.Uid})
 		wantList(t, s.wantAssigned("web").Snapshots, requests...)
 		resize(3 + i)
@@ -474,7 +474,7 @@ func TestSnapshotResultCountsOnceAndForItsOwnVM(t *testing.T) {
 	s.wantEvents(event{"SnapshotFailed", "web", "ant", text.SnapshotNote.With("bad", "full")})
 	s.wantKeepList("ant", good.Uid, other.Uid)
 	wantProto(t, s.Snapshot("other"), other)
-	wantEqual(t, s.AwaitsKept(s.id("ant"), s.index-1, nil), false)
+	wantEqual(t, s.AwaitsKeepListReport(s.id("ant"), s.index-1, nil), false)
 	wantPlaced = s.awaitDisk("ant")
 	s.confirmKeepList("ant")
 	wantFields(t, s.Snapshot("bad"), fields{"State": snapFailed, "DiskMib": 0})
@@ -671,11 +671,11 @@ func TestLabelDoesNotStallDeletionOfSnapshot(t *testing.T) {
 	s.accept(&logv1.CreateSnapshotOp{Name: "s", Vm: "web"})
 	s.accept(&logv1.DeleteSnapshotOp{Name: "s"})
 	s.accept(&logv1.Command{
-		Op:   &logv1.Command_TagOnly{TagOnly: &logv1.TagOnlyOp{Kind: logv1.Kind_KIND_SNAPSHOT, Name: "s"}},
+		Op:   &logv1.Command_PatchTags{PatchTags: &logv1.PatchTagsOp{Kind: logv1.Kind_KIND_SNAPSHOT, Name: "s"}},
 		Tags: &logv1.TagChange{Labels: map[string]string{"a": "b"}},
 	})
 	list := s.Node(1).Host.SnapshotRevision
-	if !s.AwaitsKept(1, list, nil) {
+	if !s.AwaitsKeepListReport(1, list, nil) {
 		t.Error("the leader ignores the host's report")
 	}
 	s.reportKept(list)

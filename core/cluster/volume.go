@@ -180,7 +180,7 @@ func (s *State) namedHostForVolumes(name string, mib uint64) (*logv1.Node, *logv
 // hostForVolumes returns the emptiest host that fits volumes which reserve mib and, if beside is not nil, an instance
 // with that effective spec. The result is nil if none does.
 func (s *State) hostForVolumes(mib uint64, beside *blixardv1.VMSpec) *logv1.Node {
-	need := schedule.Need{}
+	need := schedule.Requirements{}
 	if beside != nil {
 		need = s.specNeed(beside)
 	}
@@ -226,7 +226,7 @@ func (tx *tx) bindVolume(volume *logv1.ClusterVolume, node *logv1.Node) {
 	volume.OvercommitMilli = tx.bindingOvercommit(volume)
 	tx.raiseEpoch(volume)
 
-	message := text.VolumeNotMade.With(node.Name)
+	message := text.VolumeNotCreated.With(node.Name)
 	awaitsContent := volume.Written && volume.Owner == ""
 	if awaitsContent {
 		message = text.VolumeNotArrived.With(node.Name)
@@ -547,7 +547,7 @@ func (tx *tx) bindVolumesTo(vm *logv1.VM, id uint64) {
 
 // addVolumeNeeds restricts need to the hosts of the volumes in a VM's spec. The space that they don't reserve yet is
 // added to need, and returned. With mayMove, the VM may also go to the in-sync copies that no other VM uses.
-func (s *State) addVolumeNeeds(need *schedule.Need, vm *logv1.VM, mayMove bool) (mib uint64) {
+func (s *State) addVolumeNeeds(need *schedule.Requirements, vm *logv1.VM, mayMove bool) (mib uint64) {
 	for _, mount := range vm.Spec.GetVolumes() {
 		volume := s.Volume(mount.Volume)
 		if volume == nil { // a new volume of the image, because holdVolumes refuses all other unknown names
@@ -575,7 +575,7 @@ func (s *State) addVolumeNeeds(need *schedule.Need, vm *logv1.VM, mayMove bool) 
 
 // addLocation restricts need to the hosts of one volume, as addVolumeNeeds does. It returns the space that the volume
 // does not reserve yet, and does not add that to need.
-func (s *State) addLocation(need *schedule.Need, vm *logv1.VM, volume *logv1.ClusterVolume, mayMove bool) (mib uint64) {
+func (s *State) addLocation(need *schedule.Requirements, vm *logv1.VM, volume *logv1.ClusterVolume, mayMove bool) (mib uint64) {
 	// An unbound volume is created on whichever host the VM gets, and so is the successor of a lost disk.
 	if volume.NodeId == 0 || s.isRenewedElsewhere(vm, volume) {
 		return record.SparseMiB(volume.Spec.SizeMib, s.bindingOvercommit(volume))
@@ -627,7 +627,7 @@ func (s *State) nextHosts(vm *logv1.VM, volume *logv1.ClusterVolume) []uint64 {
 }
 
 // addVolumeWants adds the capabilities that a hypervisor needs for a volume to need.
-func addVolumeWants(need *schedule.Need, volume *logv1.ClusterVolume, readOnly bool) {
+func addVolumeWants(need *schedule.Requirements, volume *logv1.ClusterVolume, readOnly bool) {
 	// A volume stays replicated with one copy too, until its replication has ended.
 	if volume.Replication == nil {
 		return
@@ -1154,7 +1154,7 @@ func (tx *tx) loseVolumes(node *logv1.Node) {
 
 		// The writer waits for a mirror until it gets a newer desired state without it.
 		if copies.On(volume, node.Id).Mirror != nil {
-			tx.editReplicated([]string{volume.Name}, (*copies.Edit).Reorder)
+			tx.editReplicated([]string{volume.Name}, (*copies.Edit).RaiseDesiredRevision)
 		}
 	}
 }

@@ -449,7 +449,7 @@ func TestNewVolumeIsRequestedFromItsHost(t *testing.T) {
 	s.wantEvents(event{"VolumeCreated", "", "", text.VolumeCreated.With("later", 20)})
 
 	data := s.addVolume("data", 30, "ant")
-	wantFields(t, data, fields{"NodeId": s.id("ant"), "Node": "ant", "Status": &logv1.VolumeStatus{Phase: volumeCreating, Message: text.VolumeNotMade.With("ant")}})
+	wantFields(t, data, fields{"NodeId": s.id("ant"), "Node": "ant", "Status": &logv1.VolumeStatus{Phase: volumeCreating, Message: text.VolumeNotCreated.With("ant")}})
 	s.wantEvents(event{"VolumeCreated", "", "ant", text.VolumeCreated.With("data", 30)})
 	s.wantDesired("bee", 0)
 
@@ -627,7 +627,7 @@ func TestVolumesAddToTheNeedsOfAVM(t *testing.T) {
 	for _, name := range []string{"q1", "q2"} {
 		s.accept(&logv1.CreateVolumeOp{Name: name, Spec: &logv1.VolumeSpec{SizeMib: 20, Format: formatRaw}})
 	}
-	n := schedule.Need{Resources: schedule.Resources{DiskMiB: 5}}
+	n := schedule.Requirements{Resources: schedule.Resources{DiskMiB: 5}}
 	wantEqual(t, s.addVolumeNeeds(&n, &logv1.VM{Spec: specWithVolumes("bound")}, false), 0)
 	wantValues(t, n.Wants)
 	wantEqual(t, s.addVolumeNeeds(&n, &logv1.VM{Spec: specWithVolumes("q1", "q2")}, false), 40)

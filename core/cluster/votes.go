@@ -29,7 +29,7 @@ func (tx *tx) putServer(server *logv1.Node, event member.VoteEvent) {
 	}
 }
 
-func (tx *tx) setVote(op *logv1.SetVoteOp) *logv1.Response {
+func (tx *tx) setVote(op *logv1.SetVoterOp) *logv1.Response {
 	old := tx.NodeByName(op.GetName())
 	if old == nil {
 		return noNode(op.GetName())

@@ -47,8 +47,8 @@ func (s *scene) changeVotes(afterMs uint64) bool {
 		return false
 	}
 	wantEqual(s.t, s.Voting().Allows(id, to, now), true)
-	lists := map[member.Place][]uint64{}
-	for place, list := range map[member.Place][]uint64{member.Voter: s.Meta().Voters, member.Learner: s.Meta().Learners} {
+	lists := map[member.RaftRole][]uint64{}
+	for place, list := range map[member.RaftRole][]uint64{member.Voter: s.Meta().Voters, member.Learner: s.Meta().Learners} {
 		lists[place] = slices.DeleteFunc(slices.Clone(list), func(other uint64) bool { return other == id })
 	}
 	lists[to] = append(lists[to], id)
@@ -140,40 +140,40 @@ func TestAbsentVoterIsReplacedInTwoChanges(t *testing.T) {
 func TestDemotedServerNeverVotesByItself(t *testing.T) {
 	s := votingScene(t, "ant", "bee", "cat")
 	s.joinAs("new", roleStandby)
-	s.accept(&logv1.SetVoteOp{Name: "cat"})
-	s.wantEvents(event{"NodeDemoted", "", "cat", text.DemoteOrdered.With()})
+	s.accept(&logv1.SetVoterOp{Name: "cat"})
+	s.wantEvents(event{"NodeDemoted", "", "cat", text.DemoteRequested.With()})
 	s.wantExplained("cat", "cat was demoted, and votes until the other voters have a quorum without it")
 	s.wantVoters("server", "ant", "bee")
-	s.ignore(&logv1.SetVoteOp{Name: "cat"})
-	s.accept(&logv1.SetVoteOp{Name: "new"})
+	s.ignore(&logv1.SetVoterOp{Name: "cat"})
+	s.accept(&logv1.SetVoterOp{Name: "new"})
 	s.markAbsent("ant", true)
 	wantEqual(t, s.changeVotes(3_600_000), false)
 	s.accept(&logv1.RemoveNodeOp{Name: "ant", Lost: true})
 	s.wantVoters("server", "bee")
 	s.wantExplained("cat", "cat was demoted, and votes only after 'blixard node promote cat'")
-	s.accept(&logv1.SetVoteOp{Name: "cat", Vote: true})
+	s.accept(&logv1.SetVoterOp{Name: "cat", Vote: true})
 	s.wantVoters("server", "bee", "cat")
 }
 
 func TestDemotionKeepsTheQuorum(t *testing.T) {
 	s := votingScene(t, "ant", "bee")
 	s.markAbsent("ant", true)
-	s.refuse(&logv1.SetVoteOp{Name: "bee"}, codePrecondition, text.DemoteLosesQuorum, "bee", 1, 2, "ant")
-	s.accept(&logv1.SetVoteOp{Name: "ant"})
-	s.accept(&logv1.SetVoteOp{Name: "bee"})
-	s.refuse(&logv1.SetVoteOp{Name: "server"}, codePrecondition, text.OnlyVoter, "server")
+	s.refuse(&logv1.SetVoterOp{Name: "bee"}, codePrecondition, text.DemoteLosesQuorum, "bee", 1, 2, "ant")
+	s.accept(&logv1.SetVoterOp{Name: "ant"})
+	s.accept(&logv1.SetVoterOp{Name: "bee"})
+	s.refuse(&logv1.SetVoterOp{Name: "server"}, codePrecondition, text.OnlyVoter, "server")
 	s.refuse(&logv1.RemoveNodeOp{Name: "server"}, codePrecondition, text.OnlyVoter, "server")
 	s.wantVoters("server")
-	s.refuse(&logv1.SetVoteOp{Name: "ant", Vote: true}, codePrecondition, text.PromoteSilent, "ant")
+	s.refuse(&logv1.SetVoterOp{Name: "ant", Vote: true}, codePrecondition, text.PromoteSilent, "ant")
 	s.accept(&logv1.RemoveNodeOp{Name: "bee"})
-	s.refuse(&logv1.SetVoteOp{Name: "bee", Vote: true}, codePrecondition, text.VoteOfRemoved, "bee")
-	s.refuse(&logv1.SetVoteOp{Name: "cat"}, codeNotFound, text.NodeNotFound, "cat")
+	s.refuse(&logv1.SetVoterOp{Name: "bee", Vote: true}, codePrecondition, text.VoteOfRemoved, "bee")
+	s.refuse(&logv1.SetVoterOp{Name: "cat"}, codeNotFound, text.NodeNotFound, "cat")
 }
 
 func TestPromotedHostVotesAfterItHasStartedAsServer(t *testing.T) {
 	s := newScene(t, "ant")
-	op := &logv1.SetVoteOp{Name: "ant", Vote: true}
-	s.refuse(&logv1.SetVoteOp{Name: "ant"}, codePrecondition, text.DemoteHost, "ant")
+	op := &logv1.SetVoterOp{Name: "ant", Vote: true}
+	s.refuse(&logv1.SetVoterOp{Name: "ant"}, codePrecondition, text.DemoteHost, "ant")
 	silent := s.fork()
 	limited := s.fork()
 	full := s.fork()
@@ -197,8 +197,8 @@ func TestPromotedHostVotesAfterItHasStartedAsServer(t *testing.T) {
 func TestRolesSurviveRestore(t *testing.T) {
 	s := votingScene(t, "ant", "bee", "cat", "dog")
 	s.joinAs("new", roleStandby)
-	s.accept(&logv1.SetVoteOp{Name: "ant"})
-	s.accept(&logv1.SetVoteOp{Name: "bee"})
+	s.accept(&logv1.SetVoterOp{Name: "ant"})
+	s.accept(&logv1.SetVoterOp{Name: "bee"})
 	s.markAbsent("cat", true)
 	s.wantVoters("server", "cat", "dog")
 	generation := s.Meta().Generation

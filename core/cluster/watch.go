@@ -62,7 +62,7 @@ func (s *State) Since(after uint64, events bool) (delta Delta, ok bool) {
 func (n *Delta) Add(s *State, r Resource) {
 	switch m := r.(type) {
 	case *logv1.VM:
-		n.VMs = append(n.VMs, s.Shown(m))
+		n.VMs = append(n.VMs, s.WithDerivedStatus(m))
 	case *logv1.Node:
 		n.Nodes = append(n.Nodes, m)
 	case *logv1.ClusterVolume:
@@ -86,7 +86,7 @@ func isWatched(volume *logv1.ClusterVolume) bool { return volume.Owner == "" && 
 func (s *State) appendVMsOfHost(list []*logv1.VM, host *logv1.Node, after uint64) []*logv1.VM {
 	s.Placed(host.Id, func(vm *logv1.VM) bool {
 		if vm.Revision <= after && vm.Placement.GetNodeId() == host.Id {
-			list = append(list, s.Shown(vm))
+			list = append(list, s.WithDerivedStatus(vm))
 		}
 		return true
 	})

@@ -57,7 +57,7 @@ func (w *watcher) catchUp(s *State) error {
 	vms := map[string]*logv1.VM{}
 	nodes := map[uint64]*logv1.Node{}
 	events := 0
-	s.VMs("", func(vm *logv1.VM) bool { vms[vm.Uid] = s.Shown(vm); return true })
+	s.VMs("", func(vm *logv1.VM) bool { vms[vm.Uid] = s.WithDerivedStatus(vm); return true })
 	s.Nodes(func(n *logv1.Node) bool { nodes[n.Id] = n; return true })
 	s.Events(0, func(*logv1.Event) bool { events++; return true })
 	if !maps.EqualFunc(w.vms, vms, equalMessages) || !maps.EqualFunc(w.nodes, nodes, equalMessages) || w.events != events {
@@ -192,7 +192,7 @@ func BenchmarkWithManyVMs(b *testing.B) {
 		}
 		b.Run(fmt.Sprintf("freeze/vms=%d", n), func(b *testing.B) {
 			for range b.N {
-				s.Freeze()
+				s.ReadOnlyCopy()
 			}
 		})
 		b.Run(fmt.Sprintf("since/vms=%d", n), func(b *testing.B) {
@@ -210,7 +210,7 @@ func TestSinceListsEachChangedResourceOnce(t *testing.T) {
 	after := s.index
 	for range 2 {
 		for _, kind := range slices.Sorted(maps.Keys(sceneResources)) {
-			s.accept(withTagChange(&logv1.TagOnlyOp{Kind: kind, Name: sceneResources[kind]}, &logv1.TagChange{}))
+			s.accept(withTagChange(&logv1.PatchTagsOp{Kind: kind, Name: sceneResources[kind]}, &logv1.TagChange{}))
 		}
 	}
 	volume := s.addVolume("more", 5, "")
@@ -235,7 +235,7 @@ func TestSinceListsVMsOfAHostThatStopsResponding(t *testing.T) {
 	s.suspect("ant", true)
 	suspected := s.index
 	s.accept(&logv1.CordonOp{Name: "ant", Cordoned: true})
-	for after, want := range map[uint64][]*logv1.VM{db.Revision - 1: {s.Shown(db), s.Shown(web)}, db.Revision: {s.Shown(web), s.Shown(db)}, suspected: nil} {
+	for after, want := range map[uint64][]*logv1.VM{db.Revision - 1: {s.WithDerivedStatus(db), s.WithDerivedStatus(web)}, db.Revision: {s.WithDerivedStatus(web), s.WithDerivedStatus(db)}, suspected: nil} {
 		n, _ := s.Since(after, false)
 		wantList(t, n.VMs, want...)
 	}

@@ -97,7 +97,7 @@ func (e *Edit) queueCatchUps() {
 		mustWait := m.Condition == catchingUp && e.countOtherCatchUps(c.NodeId) >= maxCatchUps
 		if m.Queued != mustWait {
 			m.Queued = mustWait
-			e.Reorder()
+			e.RaiseDesiredRevision()
 		}
 	}
 }

@@ -43,7 +43,7 @@ func (e *Edit) StartLocating(generation uint64) {
 	v.TakeOver = ""
 	v.PopulateFrom = nil
 	v.Locating = &logv1.LocateState{}
-	v.Status = &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_WAITING, Message: text.VolumeSearched.With()}
+	v.Status = &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_WAITING, Message: text.VolumeUnlocated.With()}
 }
 
 // IsComplete reports whether a found file has the whole volume, as it was at some moment.
@@ -83,7 +83,7 @@ func compareAge(v *logv1.ClusterVolume, a, b *logv1.FoundCopy) int {
 // lastEpoch returns the last epoch from which a file has data, as the writer or as a mirror.
 func lastEpoch(file *logv1.FoundCopy) *logv1.Incarnation {
 	label := file.Report.Label
-	wrote := label.GetWrote()
+	wrote := label.GetLastWriteEpoch()
 	received := label.GetCheckpoint().GetEpoch()
 	if replica.CompareEpochs(received, wrote) > 0 {
 		return received
@@ -94,18 +94,18 @@ func lastEpoch(file *logv1.FoundCopy) *logv1.Incarnation {
 // isLastWriter reports whether a file has been the writer, and no label shows a write that the file lacks.
 func isLastWriter(v *logv1.ClusterVolume, file *logv1.FoundCopy) bool {
 	own := file.Report.Label
-	if own.GetWrote() == nil {
+	if own.GetLastWriteEpoch() == nil {
 		return false
 	}
 
 	for _, other := range v.Locating.Found {
 		label := other.Report.Label
-		if record.IsNewer(label.GetWrote(), own.Wrote) || record.IsNewer(label.GetSession(), own.Wrote) {
+		if record.IsNewer(label.GetLastWriteEpoch(), own.LastWriteEpoch) || record.IsNewer(label.GetSession(), own.LastWriteEpoch) {
 			return false
 		}
 
 		// A file can go back in time within its session, as with a snapshot of the host's disk.
-		isOfSession := record.SameIncarnation(label.GetConfirmed().GetEpoch(), own.Wrote)
+		isOfSession := record.SameIncarnation(label.GetConfirmed().GetEpoch(), own.LastWriteEpoch)
 		if isOfSession && replica.CompareCheckpoints(label.GetConfirmed(), own.Checkpoint) > 0 {
 			mark.Reach("restores: a found file has gone back in time within its session")
 			return false
@@ -120,27 +120,27 @@ func WhyInDoubt(v *logv1.ClusterVolume) string {
 	found := v.Locating.Found
 	newest := Newest(v)
 	if newest == nil {
-		return text.SearchFoundNothing.With()
+		return text.LocateFoundNothing.With()
 	}
 
 	isOfOtherVolume := func(file *logv1.FoundCopy) bool { return file.Report.Uid != v.Uid }
 	if slices.ContainsFunc(found, isOfOtherVolume) {
-		return text.SearchFoundOther.With()
+		return text.LocateFoundOther.With()
 	}
 
 	for _, file := range found {
 		switch {
 		case file.Report.Label == nil && !file.Report.Arriving:
-			return text.SearchLacksLabel.With()
+			return text.LocateLacksLabel.With()
 		case file != newest && isRival(v, file, newest):
 			mark.Reach("restores: a search finds two rival writers")
-			return text.SearchFoundRivals.With()
+			return text.LocateFoundRivals.With()
 		}
 	}
 
 	label := newest.Report.Label
-	if !isLastWriter(v, newest) || record.IsNewer(v.Epoch, label.Wrote) {
-		return text.SearchFoundOlder.With()
+	if !isLastWriter(v, newest) || record.IsNewer(v.Epoch, label.LastWriteEpoch) {
+		return text.LocateFoundOlder.With()
 	}
 
 	// Each in-sync copy could have succeeded that writer, so a missing one may have later data.
@@ -148,7 +148,7 @@ func WhyInDoubt(v *logv1.ClusterVolume) string {
 		isSameCopy := func(file *logv1.FoundCopy) bool { return replica.SameCopy(refOf(file), inSync) }
 		if !slices.ContainsFunc(found, isSameCopy) {
 			mark.Reach("restores: a search lacks a copy that may have succeeded the writer")
-			return text.SearchLacksMember.With()
+			return text.LocateLacksCopy.With()
 		}
 	}
 	return ""
@@ -156,19 +156,19 @@ func WhyInDoubt(v *logv1.ClusterVolume) string {
 
 // isRival reports whether a file was the writer at or after the backup, and has not passed its data on to the newest one.
 func isRival(v *logv1.ClusterVolume, file, newest *logv1.FoundCopy) bool {
-	wrote := file.Report.Label.GetWrote()
+	wrote := file.Report.Label.GetLastWriteEpoch()
 	if isMirror(file) || record.IsNewer(v.Epoch, wrote) {
 		return false
 	}
 
-	hasPassedOn := listsAsInSync(file, newest) && !record.SameIncarnation(wrote, newest.Report.Label.GetWrote())
+	hasPassedOn := listsAsInSync(file, newest) && !record.SameIncarnation(wrote, newest.Report.Label.GetLastWriteEpoch())
 	return !hasPassedOn
 }
 
 // isMirror reports whether a file has only data that it got from another writer.
 func isMirror(file *logv1.FoundCopy) bool {
 	label := file.Report.Label
-	return label.GetWrote() == nil || record.IsNewer(label.Session, label.Wrote)
+	return label.GetLastWriteEpoch() == nil || record.IsNewer(label.Session, label.LastWriteEpoch)
 }
 
 // listsAsInSync reports whether the label of writer has another file as an in-sync copy.
@@ -204,7 +204,7 @@ func (e *Edit) FinishLocating() {
 			e.adoptAsMirror(file, writer)
 		}
 	}
-	e.Reorder()
+	e.RaiseDesiredRevision()
 }
 
 // adoptAsMirror makes a found file an out-of-sync mirror, if the writer may overwrite it and its host has the space.
@@ -257,7 +257,7 @@ func (e *Edit) bindTo(file *logv1.FoundCopy) {
 	if key := report.Replication.GetKey(); v.Replication != nil && len(key) == keyBytes {
 		v.Replication.Key = key
 	}
-	e.Reorder()
+	e.RaiseDesiredRevision()
 }
 
 // maxInSyncCopies bounds the label that a host can make the state store.

@@ -13,7 +13,7 @@ import (
 func label(wrote, session uint64, inSyncCopies ...uint64) *logv1.CopyLabel {
 	l := &logv1.CopyLabel{Session: epoch(session), Checkpoint: checkpoint(session, 1)}
 	if wrote != 0 {
-		l.Wrote = epoch(wrote)
+		l.LastWriteEpoch = epoch(wrote)
 	}
 	for _, node := range inSyncCopies {
 		l.InSyncCopies = append(l.InSyncCopies, &logv1.CopyRef{NodeId: node, CopyId: node})
@@ -55,14 +55,14 @@ func TestLabelsProveTheNewestFile(t *testing.T) {
 		"the mirror was promoted":           {labelsByNode{1: label(5, 5, 1, 2), 2: label(9, 9, 2)}, 2, ""},
 		"a later copy is the writer":        {labelsByNode{1: label(5, 9, 1, 2), 3: label(9, 9, 3, 1)}, 3, ""},
 		"an orphan from before the backup":  {labelsByNode{1: label(5, 5, 1), 2: label(3, 3, 2)}, 1, ""},
-		"only that orphan is left":          {labelsByNode{2: label(3, 3, 2)}, 2, text.SearchFoundOlder.With()},
-		"the mirror may have written":       {labelsByNode{1: label(5, 5, 1, 2)}, 1, text.SearchLacksMember.With()},
-		"only the mirror is left":           {labelsByNode{2: label(0, 5)}, 2, text.SearchFoundOlder.With()},
-		"the writer has gone back in time":  {labelsByNode{1: label(5, 5, 1, 2), 2: witness}, 2, text.SearchFoundOlder.With()},
-		"a recovery has left a writer":      {labelsByNode{1: label(5, 5, 1), 2: label(9, 9, 2)}, 2, text.SearchFoundRivals.With()},
-		"a host claims to be the successor": {labelsByNode{1: label(5, 5, 1), 3: label(99, 99, 3, 1)}, 3, text.SearchFoundRivals.With()},
-		"a label is unreadable":             {labelsByNode{1: label(5, 5, 1), 2: nil}, 1, text.SearchLacksLabel.With()},
-		"only a partial copy is left":       {labelsByNode{2: {Partial: true}}, 0, text.SearchFoundNothing.With()},
+		"only that orphan is left":          {labelsByNode{2: label(3, 3, 2)}, 2, text.LocateFoundOlder.With()},
+		"the mirror may have written":       {labelsByNode{1: label(5, 5, 1, 2)}, 1, text.LocateLacksCopy.With()},
+		"only the mirror is left":           {labelsByNode{2: label(0, 5)}, 2, text.LocateFoundOlder.With()},
+		"the writer has gone back in time":  {labelsByNode{1: label(5, 5, 1, 2), 2: witness}, 2, text.LocateFoundOlder.With()},
+		"a recovery has left a writer":      {labelsByNode{1: label(5, 5, 1), 2: label(9, 9, 2)}, 2, text.LocateFoundRivals.With()},
+		"a host claims to be the successor": {labelsByNode{1: label(5, 5, 1), 3: label(99, 99, 3, 1)}, 3, text.LocateFoundRivals.With()},
+		"a label is unreadable":             {labelsByNode{1: label(5, 5, 1), 2: nil}, 1, text.LocateLacksLabel.With()},
+		"only a partial copy is left":       {labelsByNode{2: {Partial: true}}, 0, text.LocateFoundNothing.With()},
 	} {
 		v := locateWith(c.labels).Volume
 		if newest := Newest(v).GetNodeId(); newest != c.newest {

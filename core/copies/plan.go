@@ -76,9 +76,9 @@ func (s View) isSteady(id uint64) bool {
 // hostResponds reports whether the node with an id is a host that responds.
 func (s View) hostResponds(id uint64) bool { return responds(s.Node(id)) }
 
-// IsAtRest reports whether Plan certainly changes nothing, if that is true of each volume of the group. The test is cheap.
+// IsSteady reports whether Plan certainly changes nothing, if that is true of each volume of the group. The test is cheap.
 // users is the argument of Writer.
-func (s View) IsAtRest(v *logv1.ClusterVolume, users iter.Seq2[*logv1.VM, bool]) bool {
+func (s View) IsSteady(v *logv1.ClusterVolume, users iter.Seq2[*logv1.VM, bool]) bool {
 	r := v.Replication
 	if r == nil || v.Deleting {
 		return true
@@ -161,7 +161,7 @@ func (s View) Plan(g Group) (edits []*Edit) {
 		e.trackAbsence()
 		if v.Replication.Restoring != g.IsRestoring {
 			e.Volume.Replication.Restoring = g.IsRestoring
-			e.Reorder()
+			e.RaiseDesiredRevision()
 		}
 	}
 
@@ -237,7 +237,7 @@ func canEndReplication(v *logv1.ClusterVolume) bool {
 func (e *Edit) endReplication() {
 	e.Volume.Replication = nil
 	e.Volume.Epoch = &logv1.Incarnation{Generation: e.view.Generation, Index: e.view.Index}
-	e.Reorder()
+	e.RaiseDesiredRevision()
 }
 
 // trackAbsence notes since when each mirror is unusable, and forgets those whose host is gone.
@@ -580,7 +580,7 @@ func (e *Edit) moveCopies(hosts []uint64, target uint64, needed []uint64) {
 		shouldRetire := hasEnough && !isChosen && !isNeeded
 		if m.Retiring != shouldRetire {
 			m.Retiring = shouldRetire
-			e.Reorder()
+			e.RaiseDesiredRevision()
 			e.verifyBeforeRetiring(m)
 		}
 	}
@@ -620,7 +620,7 @@ func (e *Edit) addMirrors(hosts []uint64) {
 			SizeMib: v.Spec.SizeMib,
 			Mirror:  &logv1.Mirror{Partial: true},
 		})
-		e.Reorder()
+		e.RaiseDesiredRevision()
 		e.addEvent(vocab.EventCopyPlanned, id, text.CopyPlanned)
 	}
 }

@@ -68,7 +68,7 @@ func (s View) Recover(g Group, from *logv1.Node) (edits []*Edit, _ *logv1.Error)
 
 		e := s.Edit(v)
 		e.Volume.Replication.RecoverFrom = from.Id
-		e.addEvent(vocab.EventRecoveryOrdered, from.Id, text.RecoveryOrdered)
+		e.addEvent(vocab.EventRecoveryOrdered, from.Id, text.RecoveryRequested)
 		edits = append(edits, e)
 	}
 	return edits, nil
@@ -113,7 +113,7 @@ func (e *Edit) recoverFrom(chosen uint64) {
 		v.Status = readyStatus(v.Status.SizeMib)
 		r.SessionKey = nil
 		r.RecoverFrom = 0
-		e.Reorder()
+		e.RaiseDesiredRevision()
 	} else {
 		newer = append(newer, v.NodeId)
 		e.Promote(chosen)

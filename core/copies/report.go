@@ -92,7 +92,7 @@ func (e *Edit) raiseConfirmed(confirmed *logv1.Checkpoint) {
 
 	r.Confirmed = confirmed
 	r.ConfirmedAt = e.view.Now
-	e.Reorder()
+	e.RaiseDesiredRevision()
 }
 
 // noteHealed adds an event for each copy on which the session has begun to replace unreadable blocks.
@@ -162,7 +162,7 @@ func (e *Edit) observeMirror(c *logv1.VolumeCopy, r *logv1.VolumeReport) {
 	if len(key) == keyBytes && !isKnownKey {
 		m.Created = true
 		m.Key = key
-		e.Reorder()
+		e.RaiseDesiredRevision()
 	}
 
 	e.noteError(c, r.Error)
@@ -189,7 +189,7 @@ func (e *Edit) noteError(c *logv1.VolumeCopy, reported string) {
 		e.addEvent(vocab.EventCopyFailed, c.NodeId, text.CopyFailed, why)
 	}
 	if m.InSync && hasError != hadError { // the writer's desired state shows that in CopyPeer.failing
-		e.Reorder()
+		e.RaiseDesiredRevision()
 	}
 	m.Error = why
 }

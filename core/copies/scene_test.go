@@ -73,7 +73,7 @@ func block(n uint64) *logv1.Extent { return &logv1.Extent{Offset: n * 4096, Leng
 func (s *scene) mirror(node uint64) *logv1.Mirror { return On(s.volume, node).GetMirror() }
 
 func (s *scene) desiredReplication(node uint64) *logv1.DesiredReplication {
-	return s.view.Order(s.volume, node, func() []*logv1.ArtifactSource { return nil })
+	return s.view.Desired(s.volume, node, func() []*logv1.ArtifactSource { return nil })
 }
 
 // peer returns a mirror as the writer's desired state shows it.

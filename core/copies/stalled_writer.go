@@ -85,7 +85,7 @@ func (e *Edit) requestDiskTests() {
 		}
 
 		mirror.PassedDiskTest = false
-		e.Reorder()
+		e.RaiseDesiredRevision()
 	}
 }
 

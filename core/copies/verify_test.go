@@ -67,7 +67,7 @@ func TestPeriodicVerification(t *testing.T) {
 		},
 		"runs once in each interval, without an event": func(s *scene) {
 			s.view.Now += interval
-			s.want("at rest", s.view.IsAtRest(s.volume, func(func(*logv1.VM, bool) bool) {}), false)
+			s.want("at rest", s.view.IsSteady(s.volume, func(func(*logv1.VM, bool) bool) {}), false)
 			s.plan()
 			s.want("is under way", s.peer(bee).Verification != nil, true)
 

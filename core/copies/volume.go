@@ -73,8 +73,8 @@ func (s View) Edit(v *logv1.ClusterVolume) *Edit {
 // IsChanged reports whether the volume differs from the one that the edit began with.
 func (e *Edit) IsChanged() bool { return !logv1.Equal(e.old, e.Volume) }
 
-// Reorder sends a new desired state to all hosts of the volume. The new version voids each proposal which is under way.
-func (e *Edit) Reorder() {
+// RaiseDesiredRevision sends a new desired state to all hosts of the volume. The new version voids each proposal which is under way.
+func (e *Edit) RaiseDesiredRevision() {
 	e.Volume.DesiredRevision = e.view.Index
 	for _, c := range e.Volume.Copies {
 		if c.Mirror != nil {
@@ -99,7 +99,7 @@ func (e *Edit) SetWanted(copyCount uint32) {
 	}
 
 	v.Replication = &logv1.Replication{}
-	e.Reorder()
+	e.RaiseDesiredRevision()
 }
 
 // Grow sets the size of a volume and its mirrors, and returns their hosts.
@@ -116,7 +116,7 @@ func (e *Edit) Grow(mib uint64) (nodes []uint64) {
 
 	if v.NodeId != 0 {
 		v.Status.Message = text.VolumeGrowing.With(v.Node)
-		e.Reorder()
+		e.RaiseDesiredRevision()
 	}
 	return nodes
 }
@@ -159,8 +159,8 @@ func (e *Edit) Promote(node uint64) {
 		clearProgress(m)
 
 		// The new writer populates a mirror that has never been complete, so that file has no version to keep.
-		isUnfilled := m.Partial && m.JoinedRevision == 0
-		if m != promoted && !isUnfilled {
+		isUnpopulated := m.Partial && m.JoinedRevision == 0
+		if m != promoted && !isUnpopulated {
 			inheritDifferences(m, promoted)
 		}
 	}
@@ -188,7 +188,7 @@ func (e *Edit) Promote(node uint64) {
 		e.forget(oldHost)
 	}
 
-	e.Reorder()
+	e.RaiseDesiredRevision()
 	e.addEvent(vocab.EventCopyPromoted, node, text.CopyPromoted)
 }
 
@@ -202,18 +202,18 @@ func (e *Edit) remove(c *logv1.VolumeCopy) {
 	c.Mirror = nil
 	c.Removing = true
 	c.DesiredRevision = e.view.Index
-	e.Reorder()
+	e.RaiseDesiredRevision()
 }
 
 // forget deletes the record of a copy. The file becomes an orphaned disk.
 func (e *Edit) forget(node uint64) {
 	e.Volume.Copies = slices.DeleteFunc(e.Volume.Copies, func(c *logv1.VolumeCopy) bool { return c.NodeId == node })
-	e.Reorder()
+	e.RaiseDesiredRevision()
 }
 
-// Order returns the desired state of the copy of a replicated volume on a host, or nil if that copy is to be removed.
+// Desired returns the desired state of the copy of a replicated volume on a host, or nil if that copy is to be removed.
 // prefetch returns the files that the volume's VM needs.
-func (s View) Order(v *logv1.ClusterVolume, node uint64, prefetch func() []*logv1.ArtifactSource) *logv1.DesiredReplication {
+func (s View) Desired(v *logv1.ClusterVolume, node uint64, prefetch func() []*logv1.ArtifactSource) *logv1.DesiredReplication {
 	r := v.Replication
 	c := On(v, node)
 	isRemoved := v.Deleting || (c != nil && c.Mirror == nil)

@@ -36,7 +36,7 @@ func (x *Catalog) Update(key string, old, now proto.Message) {
 	}
 
 	// This runs for each change of a record, so the usual case allocates nothing, and skips the terms that rarely change.
-	var oldBuffer, newBuffer [4]Term
+	var oldBuffer, newBuffer [4]SearchTerm
 	oldTerms := appendState(oldBuffer[:0], old)
 	newTerms := appendState(newBuffer[:0], now)
 	if oldName != newName || !isSameConfig(old, now) {
@@ -59,7 +59,7 @@ func (x *Catalog) Update(key string, old, now proto.Message) {
 // above after count. At least one term is required. The index may change between two keys.
 //
 // The lists of the terms are intersected by a leapfrog join (Veldhuizen, 2014), so the rarest term bounds the time.
-func Find[M proto.Message](x *Catalog, after string, terms ...Term) iter.Seq[string] {
+func Find[M proto.Message](x *Catalog, after string, terms ...SearchTerm) iter.Seq[string] {
 	var none M
 	kind, _ := identify(none)
 	return func(yield func(string) bool) {

@@ -13,62 +13,64 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// Term is a property by which records can be found.
-type Term string
+// SearchTerm is a property by which records can be found.
+type SearchTerm string
 
 // The terms without a value.
 const (
 	// Listed is a term of each node, network, snapshot, image and secret, and of each volume that is not the disk of a VM.
-	Listed Term = "*"
+	Listed SearchTerm = "*"
 	// Locating is a term of the volumes whose files are being located, and of the hosts that have not reported theirs.
-	Locating Term = "s"
+	Locating SearchTerm = "s"
 	// Unpopulated is a term of the volumes that wait for the data of a backup.
-	Unpopulated Term = "u"
+	Unpopulated SearchTerm = "u"
 	// CallsPeers is a term of the placed VMs that move, or whose newest spec is not built yet.
-	CallsPeers Term = "c"
+	CallsPeers SearchTerm = "c"
 	// HasOrphans is a term of the hosts with volumes that the state lacks.
-	HasOrphans Term = "o"
+	HasOrphans SearchTerm = "o"
 	// HadKeys is a term of the nodes that are or were servers.
-	HadKeys Term = "k"
+	HadKeys SearchTerm = "k"
 	// HasNix is a term of the hosts with Nix.
-	HasNix Term = "x"
+	HasNix SearchTerm = "x"
 	// ReachesHosts is a term of the networks that may connect to ports of the hosts.
-	ReachesHosts Term = "h"
+	ReachesHosts SearchTerm = "h"
 )
 
 // Labels returns a term for each label, sorted.
-func Labels(labels map[string]string) (terms []Term) {
+func Labels(labels map[string]string) (terms []SearchTerm) {
 	for _, key := range slices.Sorted(maps.Keys(labels)) {
-		terms = append(terms, Term("l"+strconv.Quote(key)+labels[key]))
+		terms = append(terms, SearchTerm("l"+strconv.Quote(key)+labels[key]))
 	}
 	return terms
 }
 
 // OfVM returns the term of the snapshots of a VM.
-func OfVM(name string) Term { return Term("v" + name) }
+func OfVM(name string) SearchTerm { return SearchTerm("v" + name) }
 
 // OfProject returns the term of the resources of a project.
-func OfProject(name string) Term { return Term("f" + name) }
+func OfProject(name string) SearchTerm { return SearchTerm("f" + name) }
 
 // OnNode returns the term of the local users of a node, of the images that it stores, and of the VMs whose runner it stores.
-func OnNode(id uint64) Term { return Term("n" + strconv.FormatUint(id, 10)) }
+func OnNode(id uint64) SearchTerm { return SearchTerm("n" + strconv.FormatUint(id, 10)) }
 
 // portsInTerm keeps a wide range of ports from filling the index.
 const portsInTerm = 16
 
 // NearPorts returns the terms for the ports from first to last. A VM that publishes one of them has one of the terms.
-func NearPorts(first, last uint32) (terms []Term) {
+func NearPorts(first, last uint32) (terms []SearchTerm) {
 	for block := first / portsInTerm; block <= last/portsInTerm; block++ {
-		terms = append(terms, Term("p"+strconv.Itoa(int(block))))
+		terms = append(terms, SearchTerm("p"+strconv.Itoa(int(block))))
 	}
 	return terms
 }
 
 // WithMaxClusterVersion returns the term of the nodes that support a cluster version, and no higher one.
-func WithMaxClusterVersion(version uint32) Term { return Term("e" + strconv.Itoa(int(version))) }
+func WithMaxClusterVersion(version uint32) SearchTerm {
+	return SearchTerm("e" + strconv.Itoa(int(version)))
+}
 
 // prefix includes the length, because a label may contain any byte.
-func (t Term) prefix(kind byte) string {
+func (t SearchTerm) prefix(kind byte) string {
 	return string(rune(kind)) + strconv.Itoa(len(t)) + ":" + string(t)
 }
 
@@ -113,7 +115,7 @@ func isSameConfig(old, now proto.Message) bool {
 }
 
 // appendConfig appends the terms of a record that rarely change.
-func appendConfig(terms []Term, record proto.Message) []Term {
+func appendConfig(terms []SearchTerm, record proto.Message) []SearchTerm {
 	switch r := record.(type) {
 	case *logv1.VM:
 		terms = appendVMConfig(terms, r)
@@ -144,7 +146,7 @@ func appendConfig(terms []Term, record proto.Message) []Term {
 	return terms
 }
 
-func appendVMConfig(terms []Term, vm *logv1.VM) []Term {
+func appendVMConfig(terms []SearchTerm, vm *logv1.VM) []SearchTerm {
 	for _, nic := range vm.Spec.NetworkInterfaces() {
 		for _, port := range nic.Ports {
 			lastPort := vmspec.LastPort(vmspec.HostPorts(port))
@@ -154,7 +156,7 @@ func appendVMConfig(terms []Term, vm *logv1.VM) []Term {
 	return terms
 }
 
-func appendNodeConfig(terms []Term, node *logv1.Node) []Term {
+func appendNodeConfig(terms []SearchTerm, node *logv1.Node) []SearchTerm {
 	facts := node.Host.GetFacts()
 	terms = append(terms, Listed, WithMaxClusterVersion(node.MaxClusterVersion))
 	terms = appendIf(terms, HasNix, facts.GetNix())
@@ -175,7 +177,7 @@ func labelsOf(stored proto.Message) map[string]string {
 }
 
 // appendState appends the other terms of a record.
-func appendState(terms []Term, stored proto.Message) []Term {
+func appendState(terms []SearchTerm, stored proto.Message) []SearchTerm {
 	switch r := stored.(type) {
 	case *logv1.VM:
 		isPlaced := r.Placement != nil || r.Migration.GetOther() != nil
@@ -194,14 +196,14 @@ func appendState(terms []Term, stored proto.Message) []Term {
 	return terms
 }
 
-func appendIf(terms []Term, t Term, condition bool) []Term {
+func appendIf(terms []SearchTerm, t SearchTerm, condition bool) []SearchTerm {
 	if condition {
 		return append(terms, t)
 	}
 	return terms
 }
 
-func appendNodes(terms []Term, ids []uint64) []Term {
+func appendNodes(terms []SearchTerm, ids []uint64) []SearchTerm {
 	for _, id := range ids {
 		terms = append(terms, OnNode(id))
 	}

@@ -17,7 +17,7 @@ import (
 //
 //	record             the server
 //	(neither flag)     votes as soon as it has caught up
-//	Node.standby       votes when it has caught up and a vote is open (Meta.open_votes)
+//	Node.standby       votes when it has caught up and a vote is open (Meta.voter_vacancies)
 //	Node.demoted       does not vote, until a user promotes it
 //
 // A vote opens when a voter is removed or replaced, and for the second and third server of a
@@ -114,10 +114,10 @@ func (g Group) setOpen(n *logv1.Node, open int) {
 		}
 	}
 
-	g.Meta.OpenVotes = uint32(max(0, min(open, candidates)))
+	g.Meta.VoterVacancies = uint32(max(0, min(open, candidates)))
 }
 
-func (g Group) open() int { return int(g.Meta.OpenVotes) }
+func (g Group) open() int { return int(g.Meta.VoterVacancies) }
 
 // expectedVoters returns the number of voters once the spare servers have filled the open votes.
 func (g Group) expectedVoters() int { return g.count(shallVote) + min(g.open(), g.count(isSpare)) }
@@ -218,11 +218,11 @@ func (g Group) promote(n *logv1.Node, index uint64) (VoteEvent, *logv1.Error) {
 	}
 
 	open := g.open()
-	message := text.PromoteOrdered
+	message := text.PromoteRequested
 	if isHost {
 		n.Server = joining
 		n.ServerSince = index
-		message = text.PromoteHostOrdered
+		message = text.PromoteHostRequested
 	} else if standsBy(n) {
 		open--
 	}
@@ -271,7 +271,7 @@ func (g Group) demote(n *logv1.Node) (VoteEvent, *logv1.Error) {
 
 	n.Demoted = true
 	g.setOpen(n, g.open()) // n may have been the candidate for an open vote
-	return VoteEvent{Type: vocab.EventNodeDemoted, Message: text.DemoteOrdered.With()}, nil
+	return VoteEvent{Type: vocab.EventNodeDemoted, Message: text.DemoteRequested.With()}, nil
 }
 
 // Follow updates a server that is not leaving to the Raft configuration in Meta.

@@ -7,12 +7,12 @@ import (
 	"github.com/blixard/blixard/vmm/mark"
 )
 
-// Place is the place of a server in the Raft configuration.
-type Place uint8
+// RaftRole is the place of a server in the Raft configuration.
+type RaftRole uint8
 
 // The places that a change can give a server.
 const (
-	Learner Place = iota + 1
+	Learner RaftRole = iota + 1
 	Voter
 	Outside
 )
@@ -32,9 +32,9 @@ type Leader struct {
 
 // Next returns the next change of the Raft configuration, or id 0. A leaving voter goes before
 // its replacement votes, and a demoted voter after it.
-func (g Group) Next(l Leader) (id uint64, to Place) {
+func (g Group) Next(l Leader) (id uint64, to RaftRole) {
 	steps := []struct {
-		to    Place
+		to    RaftRole
 		isDue func(Group, Leader, *logv1.Node) bool
 	}{
 		{Outside, Group.isRemovalDue},
@@ -132,7 +132,7 @@ func (g Group) mayLoseVote(n *logv1.Node, now uint64) bool {
 
 // Allows reports whether a committed change, proposed at a logged time, may still be applied. The
 // leader has decided without the entries that were uncommitted then, such as a user's demotion.
-func (g Group) Allows(id uint64, to Place, now uint64) bool {
+func (g Group) Allows(id uint64, to RaftRole, now uint64) bool {
 	i := slices.IndexFunc(g.Servers, func(n *logv1.Node) bool { return n.Id == id })
 	switch {
 	case to == Voter:

@@ -19,7 +19,7 @@ const (
 // serverGroup returns a group with open votes, from a list such as "voter, absent voter, standby learner".
 // The ids of the servers count from 1.
 func serverGroup(servers string, open uint32) Group {
-	group := Group{Meta: &logv1.Meta{OpenVotes: open, Settings: &logv1.Settings{ServerAbsenceMs: absenceMs}}}
+	group := Group{Meta: &logv1.Meta{VoterVacancies: open, Settings: &logv1.Settings{ServerAbsenceMs: absenceMs}}}
 	for i, description := range strings.Split(servers, ",") {
 		node := &logv1.Node{Id: uint64(i + 1), Name: fmt.Sprint("server-", i+1)}
 		words := strings.Fields(description)
@@ -89,7 +89,7 @@ func wantRefusal(t *testing.T, err *logv1.Error, want *text.Template) {
 
 func wantOpenVotes(t *testing.T, group Group, want uint32) {
 	t.Helper()
-	if got := group.Meta.OpenVotes; got != want {
+	if got := group.Meta.VoterVacancies; got != want {
 		t.Errorf("%d votes are open, want %d", got, want)
 	}
 }
@@ -101,7 +101,7 @@ func TestNextChangeOfVoters(t *testing.T) {
 		open          uint32
 		leader        fakeLeader
 		wantID        uint64 // 0 for no change
-		wantPlace     Place
+		wantPlace     RaftRole
 	}{
 		{name: "a new server becomes a learner first", servers: "voter, joining", wantID: 2, wantPlace: Learner},
 		{name: "a promoted host must start as a server first", servers: "voter, unstarted joining"},
@@ -141,7 +141,7 @@ func TestNextChangeOfVoters(t *testing.T) {
 func TestCommittedChangeIsCheckedAgain(t *testing.T) {
 	for _, c := range []struct {
 		name, servers string
-		to            Place // of server 2
+		to            RaftRole // of server 2
 		want          bool
 	}{
 		{"a learner may gain a vote", "voter, learner", Voter, true},

@@ -20,8 +20,8 @@ type FloatingView struct {
 	Node func(id uint64) *logv1.Node
 	// Replicas returns the VMs and containers of a service.
 	Replicas func(service string) []*logv1.VM
-	// IsHeldBack reports whether a host may still run the VMs from before a restore.
-	IsHeldBack func(*logv1.Node) bool
+	// IsBlockedByRestore reports whether a host may still run the VMs from before a restore.
+	IsBlockedByRestore func(*logv1.Node) bool
 }
 
 // CanonicalAddress returns an address as the state stores it, or an INVALID error.

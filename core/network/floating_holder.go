@@ -246,7 +246,7 @@ func (s FloatingView) move(floating *logv1.FloatingAddress) (HolderChange, bool)
 
 	// A host that is held back still serves the VMs from before the restore, and a new host can't reach them.
 	canKeep := holderRank > unfit
-	if canKeep && floating.Verified && s.IsHeldBack(holder) {
+	if canKeep && floating.Verified && s.IsBlockedByRestore(holder) {
 		mark.Reach("networks: a floating address stays on a host from before a restore")
 		return HolderChange{}, false
 	}

@@ -117,8 +117,8 @@ func IsSchedulable(n *logv1.Node) bool {
 }
 
 // ChoiceOf converts a kind of hypervisor to the scheduler's form.
-func ChoiceOf(k *hypervisor.Kind) schedule.Choice {
-	return schedule.Choice{
+func ChoiceOf(k *hypervisor.Kind) schedule.HypervisorOption {
+	return schedule.HypervisorOption{
 		ID:   int32(k.Hypervisor),
 		Name: k.Name,
 		KVM:  k.Answer(logv1.Capability_CAPABILITY_EMULATION) != hypervisor.Yes,
@@ -132,7 +132,7 @@ func PortOf(p *logv1.HostPort) schedule.Port {
 }
 
 // NeedOf returns need with the resources and ports that p reserves. They may still include those of another spec.
-func NeedOf(need schedule.Need, p *logv1.Placement) schedule.Need {
+func NeedOf(need schedule.Requirements, p *logv1.Placement) schedule.Requirements {
 	need.Resources = record.ResourcesOf(p)
 	need.Ports = nil
 	for _, port := range p.Ports {
@@ -173,8 +173,8 @@ func WhyIncompatible(vm *logv1.VM, from, to *logv1.Node) string {
 	return ""
 }
 
-// LiveClasses returns names for the properties of a host that WhyIncompatible compares.
-func LiveClasses(n *logv1.Node) []string {
+// MigrationClasses returns names for the properties of a host that WhyIncompatible compares.
+func MigrationClasses(n *logv1.Node) []string {
 	// A host that has not reported on KVM is in both classes of it.
 	kvm := n.Host.Facts.GetKvm()
 	classes := []string{networkClass(n), kvmClass(kvm.GetUsable()), kvmClass(kvm == nil || kvm.Usable)}
@@ -184,8 +184,8 @@ func LiveClasses(n *logv1.Node) []string {
 	return classes
 }
 
-// NeededLiveClasses returns the LiveClasses that each target of a VM's live migration has.
-func NeededLiveClasses(vm *logv1.VM, from *logv1.Node) (classes []string) {
+// NeededMigrationClasses returns the MigrationClasses that each target of a VM's live migration has.
+func NeededMigrationClasses(vm *logv1.VM, from *logv1.Node) (classes []string) {
 	if slices.ContainsFunc(vm.Attachments, network.IsRouted) {
 		classes = append(classes, networkClass(from))
 	}
@@ -227,7 +227,7 @@ func WhyPortsConflict(vm *logv1.VM, from, to *logv1.Node) string {
 
 // ObstacleTexts returns the reasons why a host can't satisfy need, including the one from the
 // optional unfit.
-func ObstacleTexts(h *schedule.Host, need schedule.Need, n *logv1.Node, unfit func(*logv1.Node) string) (why []string) {
+func ObstacleTexts(h *schedule.Host, need schedule.Requirements, n *logv1.Node, unfit func(*logv1.Node) string) (why []string) {
 	for _, o := range schedule.Obstacles(nil, h, need) {
 		why = append(why, o.Text())
 	}

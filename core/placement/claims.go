@@ -21,7 +21,7 @@ type View struct {
 	Hosts Index
 	Node  func(id uint64) *logv1.Node
 	// Describe returns a new description of a host, with the ports and devices of need that are available to the VM uid.
-	Describe func(id uint64, need schedule.Need, uid string) *schedule.Host
+	Describe func(id uint64, need schedule.Requirements, uid string) *schedule.Host
 	// SharingPorts returns the nodes in the port space of a node, including that node.
 	SharingPorts func(id uint64) []uint64
 	// Excluded has the hosts that get no VM.
@@ -50,7 +50,7 @@ func NewLedger(view View) *Ledger {
 }
 
 // Host returns a host as the VM uid would find it after the claims.
-func (l *Ledger) Host(id uint64, need schedule.Need, uid string) *schedule.Host {
+func (l *Ledger) Host(id uint64, need schedule.Requirements, uid string) *schedule.Host {
 	host := l.Describe(id, need, uid)
 	if claimed, ok := l.claims[id]; ok {
 		host.Used = claimed.used
@@ -75,15 +75,15 @@ func (l *Ledger) Host(id uint64, need schedule.Need, uid string) *schedule.Host 
 	return host
 }
 
-// Claim claims need on the host that schedule.Choose prefers, and returns its id. The result is 0 if no host fits.
+// Reserve claims need on the host that schedule.Choose prefers, and returns its id. The result is 0 if no host fits.
 // accepts limits the hosts, and may be nil.
-func (l *Ledger) Claim(vm *logv1.VM, need schedule.Need, accepts func(id uint64) bool) uint64 {
+func (l *Ledger) Reserve(vm *logv1.VM, need schedule.Requirements, accepts func(id uint64) bool) uint64 {
 	candidates := func(yield func(*schedule.Host) bool) { l.yieldCandidates(vm, &need, yield) }
 	return l.claimFirst(vm, need, accepts, candidates)
 }
 
 // yieldCandidates yields the hosts that may fit a VM, in the order of their keys.
-func (l *Ledger) yieldCandidates(vm *logv1.VM, need *schedule.Need, yield func(*schedule.Host) bool) {
+func (l *Ledger) yieldCandidates(vm *logv1.VM, need *schedule.Requirements, yield func(*schedule.Host) bool) {
 	// The index counts the VM's own ports and devices as taken, and may leave out its present host.
 	// So that host is merged into the results here. own is nil once it has been yielded.
 	ownID := vm.Placement.GetNodeId()
@@ -113,13 +113,13 @@ func (l *Ledger) yieldCandidates(vm *logv1.VM, need *schedule.Need, yield func(*
 	}
 }
 
-// ClaimAmong is like Claim, but chooses only among the listed nodes, which need not exist.
-func (l *Ledger) ClaimAmong(ids []uint64, vm *logv1.VM, need schedule.Need, accepts func(id uint64) bool) uint64 {
+// ReserveAmong is like Claim, but chooses only among the listed nodes, which need not exist.
+func (l *Ledger) ReserveAmong(ids []uint64, vm *logv1.VM, need schedule.Requirements, accepts func(id uint64) bool) uint64 {
 	return l.claimFirst(vm, need, accepts, slices.Values(l.emptiestFirst(ids, need, vm.Uid)))
 }
 
 // emptiestFirst returns the schedulable hosts among ids, in the order of their keys.
-func (l *Ledger) emptiestFirst(ids []uint64, need schedule.Need, uid string) (hosts []*schedule.Host) {
+func (l *Ledger) emptiestFirst(ids []uint64, need schedule.Requirements, uid string) (hosts []*schedule.Host) {
 	for _, id := range ids {
 		if IsSchedulable(l.Node(id)) {
 			hosts = append(hosts, l.Host(id, need, uid))
@@ -130,7 +130,7 @@ func (l *Ledger) emptiestFirst(ids []uint64, need schedule.Need, uid string) (ho
 }
 
 // claimFirst claims need on the host that schedule.Choose prefers among hosts, and returns its id, or 0.
-func (l *Ledger) claimFirst(vm *logv1.VM, need schedule.Need, accepts func(id uint64) bool, hosts iter.Seq[*schedule.Host]) uint64 {
+func (l *Ledger) claimFirst(vm *logv1.VM, need schedule.Requirements, accepts func(id uint64) bool, hosts iter.Seq[*schedule.Host]) uint64 {
 	accepted := func(yield func(*schedule.Host) bool) {
 		for host := range hosts {
 			if slices.Contains(l.Excluded, host.ID) {
@@ -157,7 +157,7 @@ func (l *Ledger) claimFirst(vm *logv1.VM, need schedule.Need, accepts func(id ui
 }
 
 // addClaim notes that a VM will use need on the host id.
-func (l *Ledger) addClaim(id uint64, vm *logv1.VM, need schedule.Need) {
+func (l *Ledger) addClaim(id uint64, vm *logv1.VM, need schedule.Requirements) {
 	host := l.Host(id, need, vm.Uid)
 	host.Used = host.Used.Add(need.Resources)
 	host.Instances++

@@ -210,11 +210,11 @@ func (h indexedHost) withLoad(load schedule.Host, isSchedulable bool) indexedHos
 
 // Fitting yields the schedulable hosts that may fit n now, emptiest first. Only the resources count for a
 // need that accepts no hypervisor, such as that of a volume.
-func (x *Index) Fitting(n *schedule.Need) iter.Seq[uint64] {
+func (x *Index) Fitting(n *schedule.Requirements) iter.Seq[uint64] {
 	return func(yield func(uint64) bool) { x.searchNow(n, yield) }
 }
 
-func (x *Index) searchNow(n *schedule.Need, yield func(uint64) bool) {
+func (x *Index) searchNow(n *schedule.Requirements, yield func(uint64) bool) {
 	want := demandOf(n)
 	want.free = want.capacity
 	want.deviceKind = freeDevice
@@ -226,14 +226,14 @@ func (x *Index) searchNow(n *schedule.Need, yield func(uint64) bool) {
 }
 
 // FittingWhenEmpty is like Fitting, but ignores the resources that are in use.
-func (x *Index) FittingWhenEmpty(n *schedule.Need) iter.Seq[uint64] {
+func (x *Index) FittingWhenEmpty(n *schedule.Requirements) iter.Seq[uint64] {
 	want := demandOf(n)
 	want.traits |= schedulable
 	return func(yield func(uint64) bool) { x.search(n, want, yield) }
 }
 
 // search yields the hosts that n does not exclude, and that meet want, in the order of their keys.
-func (x *Index) search(n *schedule.Need, want demand, yield func(uint64) bool) {
+func (x *Index) search(n *schedule.Requirements, want demand, yield func(uint64) bool) {
 	if !isBound(n) {
 		x.smallestTree(n).search(want.isMetBy, func(h *indexedHost) bool { return yield(h.id) })
 		return
@@ -249,7 +249,7 @@ func (x *Index) search(n *schedule.Need, want demand, yield func(uint64) bool) {
 }
 
 // smallestTree returns the tree of the rarest label that n requires, or that of all hosts.
-func (x *Index) smallestTree(n *schedule.Need) *tree {
+func (x *Index) smallestTree(n *schedule.Requirements) *tree {
 	smallest, _ := x.trees.Get(allHosts)
 	// any order: each of the trees has all hosts that fit
 	for key, value := range n.Require {
@@ -264,10 +264,10 @@ func (x *Index) smallestTree(n *schedule.Need) *tree {
 }
 
 // isBound reports whether data or a snapshot limits n to a few hosts.
-func isBound(n *schedule.Need) bool { return n.Only != 0 || len(n.Local) > 0 }
+func isBound(n *schedule.Requirements) bool { return n.Only != 0 || len(n.Local) > 0 }
 
 // hostsWithData returns the hosts that a bound need does not exclude, by ascending id.
-func (x *Index) hostsWithData(n *schedule.Need) (hosts []*indexedHost) {
+func (x *Index) hostsWithData(n *schedule.Requirements) (hosts []*indexedHost) {
 	ids := []uint64{n.Only}
 	if len(n.Local) > 0 {
 		ids = append([]uint64{n.Local[0].Host}, n.Local[0].CopyHosts[:]...)

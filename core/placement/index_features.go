@@ -25,8 +25,8 @@ const (
 	sharedPath
 	link
 	zone
-	liveClass // from LiveClasses
-	device    // by its kind or address
+	migrationClass // from MigrationClasses
+	device         // by its kind or address
 	freeDevice
 
 	usedPort
@@ -174,7 +174,7 @@ func featuresOf(n *logv1.Node, view *schedule.Host, used *features) *features {
 	add(directory, view.Directories)
 	add(sharedPath, view.SharedPaths)
 	add(link, view.Links)
-	add(liveClass, LiveClasses(n))
+	add(migrationClass, MigrationClasses(n))
 
 	// A VM can ask for devices by their kind or by their address, so each is counted under both names.
 	counts := map[feature]int{}
@@ -195,7 +195,7 @@ func featuresOf(n *logv1.Node, view *schedule.Host, used *features) *features {
 }
 
 // hasFeatures reports whether a host with an offer may have the features for n. deviceKind is device or freeDevice.
-func (o *offer) hasFeatures(n *schedule.Need, deviceKind featureKind) bool {
+func (o *offer) hasFeatures(n *schedule.Requirements, deviceKind featureKind) bool {
 	has := o.has
 	if has == anyFeatures {
 		return true
@@ -204,7 +204,7 @@ func (o *offer) hasFeatures(n *schedule.Need, deviceKind featureKind) bool {
 	if !has.coversPaths(directory, n.Directories) || !has.coversPaths(sharedPath, n.SharedPaths) {
 		return false
 	}
-	if !has.containsNames(link, n.Links) || !has.containsNames(liveClass, n.LiveClasses) {
+	if !has.containsNames(link, n.Links) || !has.containsNames(migrationClass, n.MigrationClasses) {
 		return false
 	}
 	for _, wanted := range n.Devices {
@@ -250,7 +250,7 @@ func (s *features) coversPaths(kind featureKind, paths []string) bool {
 }
 
 // blocks reports whether other VMs use a port or an interface of n, on each host of an offer.
-func (o *offer) blocks(n *schedule.Need) bool {
+func (o *offer) blocks(n *schedule.Requirements) bool {
 	if o.used == nil {
 		return false
 	}

@@ -95,7 +95,7 @@ func (o *offer) include(other *offer) {
 
 // demand is the least that a host must offer.
 type demand struct {
-	need           *schedule.Need
+	need           *schedule.Requirements
 	free, capacity amounts
 	traits         traits
 	capabilities   uint64
@@ -107,7 +107,7 @@ type demand struct {
 
 // demandOf returns the demand on a host whose resources and devices are all free. A host that does not meet it
 // has an obstacle that lasts forever.
-func demandOf(n *schedule.Need) demand {
+func demandOf(n *schedule.Requirements) demand {
 	routed := len(n.Networks) > 0
 	d := demand{need: n, capacity: amountsOf(n.Resources), labels: sketchOf(n.Require), deviceKind: device}
 	d.traits = nix.onlyIf(n.Nix) |

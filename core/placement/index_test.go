@@ -70,18 +70,18 @@ func (d dice) node(id uint64, old *logv1.Node) *logv1.Node {
 	return n
 }
 
-func (d dice) need(hosts uint64) schedule.Need {
-	n := schedule.Need{
+func (d dice) need(hosts uint64) schedule.Requirements {
+	n := schedule.Requirements{
 		Resources: schedule.Resources{MilliCPU: 1000 * d.upTo(3), MemoryMiB: d.upTo(3), DiskMiB: d.upTo(3)},
 		Nix:       d.rarely(), Bridges: d.rarely(), BridgeHelper: d.rarely(), DiskFiles: d.rarely(), Shares: d.rarely(), Limits: d.rarely(),
 	}
 	for range 1 + d.upTo(1) {
-		n.Accept = append(n.Accept, schedule.Choice{ID: int32(1 + d.upTo(1)), KVM: d.rarely(), Taps: d.rarely()})
+		n.Accept = append(n.Accept, schedule.HypervisorOption{ID: int32(1 + d.upTo(1)), KVM: d.rarely(), Taps: d.rarely()})
 	}
 	for _, edit := range []func(){
 		func() { n.Require = d.labels() },
 		func() { n.Networks = []string{"default"} },
-		func() { n.Wants = []schedule.Want{{Bit: 1 << d.upTo(2)}} },
+		func() { n.Wants = []schedule.Capability{{Bit: 1 << d.upTo(2)}} },
 		func() { n.Devices = []schedule.Devices{{Kind: "gpu", Count: 1 + int(d.upTo(1))}} },
 		func() { n.Links = []string{fmt.Sprint("br", d.upTo(1))} },
 		func() { n.Directories = []string{fmt.Sprint("/srv/", d.upTo(1), "/www")} },
@@ -99,7 +99,7 @@ func (d dice) need(hosts uint64) schedule.Need {
 
 type nodes map[uint64]*logv1.Node
 
-func (all nodes) obstacles(id uint64, n schedule.Need, empty bool) []schedule.Obstacle {
+func (all nodes) obstacles(id uint64, n schedule.Requirements, empty bool) []schedule.Obstacle {
 	h := HostOf(all[id], overcommit)
 	h.Devices = map[string]int{"gpu": len(all[id].Host.Facts.GetDevices())}
 	if empty {
@@ -109,14 +109,14 @@ func (all nodes) obstacles(id uint64, n schedule.Need, empty bool) []schedule.Ob
 	return schedule.Obstacles(nil, h, n)
 }
 
-func (all nodes) inspect(n schedule.Need) Inspect {
+func (all nodes) inspect(n schedule.Requirements) Inspect {
 	return func(id uint64) (string, []schedule.Obstacle) {
-		return all[id].Name, slices.DeleteFunc(all.obstacles(id, n, true), func(o schedule.Obstacle) bool { return !o.Forever() })
+		return all[id].Name, slices.DeleteFunc(all.obstacles(id, n, true), func(o schedule.Obstacle) bool { return !o.IsUnresolvable() })
 	}
 }
 
 // checkAgainstScan compares the answers of x with those of a look at each node.
-func (all nodes) checkAgainstScan(t *rapid.T, x *Index, n schedule.Need) {
+func (all nodes) checkAgainstScan(t *rapid.T, x *Index, n schedule.Requirements) {
 	ids := slices.DeleteFunc(slices.Collect(maps.Keys(all)), func(id uint64) bool { return all[id] == nil || all[id].Lost || n.Excludes(id) })
 	slices.SortFunc(ids, func(a, b uint64) int {
 		return strings.Compare(HostOf(all[a], overcommit).Key(), HostOf(all[b], overcommit).Key())
@@ -205,28 +205,28 @@ func TestSearchSkipsUnfitHosts(t *testing.T) {
 		x.Update(old, n, overcommit)
 		all[id] = n
 	}
-	for name, edit := range map[string]func(*schedule.Need){
-		"full":      func(n *schedule.Need) { n.MemoryMiB = 2 },
-		"too large": func(n *schedule.Need) { n.MemoryMiB = 5 },
-		"label":     func(n *schedule.Need) { n.Require = map[string]string{"id": "0"} },
-		"rare label": func(n *schedule.Need) {
+	for name, edit := range map[string]func(*schedule.Requirements){
+		"full":      func(n *schedule.Requirements) { n.MemoryMiB = 2 },
+		"too large": func(n *schedule.Requirements) { n.MemoryMiB = 5 },
+		"label":     func(n *schedule.Requirements) { n.Require = map[string]string{"id": "0"} },
+		"rare label": func(n *schedule.Requirements) {
 			n.Require = map[string]string{"id": "900"}
 			n.MemoryMiB = 2
 		},
-		"hypervisor": func(n *schedule.Need) { n.Accept[0].ID = 2 },
-		"nix":        func(n *schedule.Need) { n.Nix = true },
-		"vCPUs and memory": func(n *schedule.Need) {
+		"hypervisor": func(n *schedule.Requirements) { n.Accept[0].ID = 2 },
+		"nix":        func(n *schedule.Requirements) { n.Nix = true },
+		"vCPUs and memory": func(n *schedule.Requirements) {
 			n.MilliCPU = 1000
 			n.MemoryMiB = 1
 		},
-		"link":         func(n *schedule.Need) { n.Links = []string{"br1"} },
-		"directory":    func(n *schedule.Need) { n.Directories = []string{"/home"} },
-		"taken device": func(n *schedule.Need) { n.Devices = []schedule.Devices{{Kind: "gpu", Count: 1}} },
-		"taken port":   func(n *schedule.Need) { n.Ports = []schedule.Port{{Number: 80}} },
-		"zone":         func(n *schedule.Need) { n.AvoidedZones = []string{"z0", "z1"} },
-		"version":      func(n *schedule.Need) { n.LiveClasses = []string{"hypervisor 1 false 9"} },
+		"link":         func(n *schedule.Requirements) { n.Links = []string{"br1"} },
+		"directory":    func(n *schedule.Requirements) { n.Directories = []string{"/home"} },
+		"taken device": func(n *schedule.Requirements) { n.Devices = []schedule.Devices{{Kind: "gpu", Count: 1}} },
+		"taken port":   func(n *schedule.Requirements) { n.Ports = []schedule.Port{{Number: 80}} },
+		"zone":         func(n *schedule.Requirements) { n.AvoidedZones = []string{"z0", "z1"} },
+		"version":      func(n *schedule.Requirements) { n.MigrationClasses = []string{"hypervisor 1 false 9"} },
 	} {
-		n := schedule.Need{Accept: []schedule.Choice{{ID: 1}}}
+		n := schedule.Requirements{Accept: []schedule.HypervisorOption{{ID: 1}}}
 		inspected := 0
 		edit(&n)
 		x.WhyNoHostCan(&n, func(id uint64) (string, []schedule.Obstacle) {
@@ -243,7 +243,7 @@ func TestSearchSkipsUnfitHosts(t *testing.T) {
 		}
 	}
 	x.UpdateVM(tenant(700), nil)
-	n := schedule.Need{Ports: []schedule.Port{{Number: 80}}, Devices: []schedule.Devices{{Kind: "gpu", Count: 1}}}
+	n := schedule.Requirements{Ports: []schedule.Port{{Number: 80}}, Devices: []schedule.Devices{{Kind: "gpu", Count: 1}}}
 	if found := slices.Collect(x.Fitting(&n)); !slices.Equal(found, []uint64{700}) {
 		t.Errorf("after a VM has left host 700, the search yields %v", found)
 	}
@@ -268,7 +268,7 @@ func TestTreeIsBalanced(t *testing.T) {
 
 func TestReasonDescribesOldestHosts(t *testing.T) {
 	const each = "no host can run it: each of n1, n2 and 14 more has only 4 MiB of memory, and 5 are needed"
-	n := schedule.Need{Resources: schedule.Resources{MemoryMiB: 5}, Accept: []schedule.Choice{{ID: 1}}}
+	n := schedule.Requirements{Resources: schedule.Resources{MemoryMiB: 5}, Accept: []schedule.HypervisorOption{{ID: 1}}}
 	for hosts, want := range map[uint64]string{16: each, 17: each + "; and others", 100: each + "; and others"} {
 		x, all := newIndexOfHosts(hosts)
 		if got := text.Sentence(x.WhyNoHostCan(&n, all.inspect(n))); got != want {

@@ -20,7 +20,7 @@ type Inspect func(id uint64) (name string, obstacles []schedule.Obstacle)
 
 // WhyNoHostCan returns why no host could satisfy n even if it were empty. The result is "" if a host
 // may fit later, or has not reported its facts yet.
-func (x *Index) WhyNoHostCan(n *schedule.Need, inspect Inspect) string {
+func (x *Index) WhyNoHostCan(n *schedule.Requirements, inspect Inspect) string {
 	hosts := x.oldestHosts(n, maxDescribedHosts+1) // one more shows whether the description is abridged
 	if len(hosts) == 0 || x.awaitsFacts(n, hosts) {
 		return ""
@@ -46,7 +46,7 @@ func (x *Index) WhyNoHostCan(n *schedule.Need, inspect Inspect) string {
 }
 
 // awaitsFacts reports whether a host that n does not exclude has not reported its facts. hosts is from oldestHosts.
-func (x *Index) awaitsFacts(n *schedule.Need, hosts []*indexedHost) bool {
+func (x *Index) awaitsFacts(n *schedule.Requirements, hosts []*indexedHost) bool {
 	if isBound(n) {
 		return slices.ContainsFunc(hosts, func(h *indexedHost) bool { return slices.Contains(h.groups, withoutFacts) })
 	}
@@ -55,7 +55,7 @@ func (x *Index) awaitsFacts(n *schedule.Need, hosts []*indexedHost) bool {
 }
 
 // oldestHosts returns the first hosts that n does not exclude, by ascending id.
-func (x *Index) oldestHosts(n *schedule.Need, limit int) (hosts []*indexedHost) {
+func (x *Index) oldestHosts(n *schedule.Requirements, limit int) (hosts []*indexedHost) {
 	if isBound(n) {
 		return x.hostsWithData(n)
 	}

@@ -38,8 +38,8 @@ func SubjectOf(cmd *logv1.Command) (kind logv1.Kind, name string) {
 		return logv1.Kind_KIND_NODE, op.Drain.GetName()
 	case *logv1.Command_ConfirmOff:
 		return logv1.Kind_KIND_NODE, op.ConfirmOff.GetName()
-	case *logv1.Command_SetVote:
-		return logv1.Kind_KIND_NODE, op.SetVote.GetName()
+	case *logv1.Command_SetVoter:
+		return logv1.Kind_KIND_NODE, op.SetVoter.GetName()
 	case *logv1.Command_RemoveNode:
 		return logv1.Kind_KIND_NODE, op.RemoveNode.GetName()
 
@@ -74,11 +74,11 @@ func SubjectOf(cmd *logv1.Command) (kind logv1.Kind, name string) {
 		return logv1.Kind_KIND_IMAGE, op.AddContainer.GetDigest()
 	case *logv1.Command_DeleteImage:
 		return logv1.Kind_KIND_IMAGE, op.DeleteImage.GetName()
-	case *logv1.Command_Tag:
-		return logv1.Kind_KIND_IMAGE, op.Tag.GetDigest()
+	case *logv1.Command_TagImage:
+		return logv1.Kind_KIND_IMAGE, op.TagImage.GetDigest()
 
-	case *logv1.Command_TagOnly:
-		return op.TagOnly.GetKind(), op.TagOnly.GetName()
+	case *logv1.Command_PatchTags:
+		return op.PatchTags.GetKind(), op.PatchTags.GetName()
 	}
 	return 0, ""
 }
@@ -116,7 +116,7 @@ func AddsData(cmd *logv1.Command) bool {
 	case *logv1.Command_CreateVm, *logv1.Command_UpdateVm, *logv1.Command_RollbackVm, *logv1.Command_BuildVm, *logv1.Command_SetHostKey,
 		*logv1.Command_CreateSnapshot, *logv1.Command_CloneSnapshot, *logv1.Command_RestoreSnapshot,
 		*logv1.Command_StageVolumes, *logv1.Command_RestoreBackup,
-		*logv1.Command_CreateVolume, *logv1.Command_CreateNetwork, *logv1.Command_Tag, *logv1.Command_AddContainer, *logv1.Command_PutSecret:
+		*logv1.Command_CreateVolume, *logv1.Command_CreateNetwork, *logv1.Command_TagImage, *logv1.Command_AddContainer, *logv1.Command_PutSecret:
 		return true
 	}
 	return len(cmd.Tags.GetLabels()) > 0 || len(cmd.Tags.GetAnnotations()) > 0

@@ -200,7 +200,7 @@ func HasOwnExit(pod *logv1.VM, container string) bool {
 	return isEnd(Named(pod.Status.GetContainers(), container).GetPhase()) || IsRunFinished(Named(pod.DesiredContainers, container))
 }
 
-// IsAtRest reports whether a container is stopped, or has finished with exit code 0. Its pod is healthy without it.
-func IsAtRest(container *logv1.VM) bool {
+// IsStoppedOrCompleted reports whether a container is stopped, or has finished with exit code 0. Its pod is healthy without it.
+func IsStoppedOrCompleted(container *logv1.VM) bool {
 	return !container.Run || (HasFinished(container) && container.Status.GetPhase() == logv1.Phase_PHASE_STOPPED)
 }

@@ -149,7 +149,7 @@ func BlocksVolume(other, vm *logv1.VM, bothRead, isMigrating bool) bool {
 }
 
 // Shortage returns why a host lacks the vCPUs, memory, disk space or ports for a need, or nil. placed has the VMs of the host.
-func Shortage(h *schedule.Host, need schedule.Need, placed []*logv1.VM, volume func(string) *logv1.ClusterVolume) (why []string) {
+func Shortage(h *schedule.Host, need schedule.Requirements, placed []*logv1.VM, volume func(string) *logv1.ClusterVolume) (why []string) {
 	for _, o := range schedule.Obstacles(nil, h, need) {
 		if o.Kind == schedule.Ports || isCountable(o) {
 			why = append(why, o.Text())
@@ -167,7 +167,7 @@ func isCountable(o schedule.Obstacle) bool {
 
 // LargestUsers returns a clause with the VMs of placed that use most of the first resource that a host lacks for a need, or "".
 // volume returns the record with a name. LargestUsers may reorder placed.
-func LargestUsers(h *schedule.Host, need schedule.Need, placed []*logv1.VM, volume func(string) *logv1.ClusterVolume) string {
+func LargestUsers(h *schedule.Host, need schedule.Requirements, placed []*logv1.VM, volume func(string) *logv1.ClusterVolume) string {
 	obstacles := schedule.Obstacles(nil, h, need)
 	i := slices.IndexFunc(obstacles, isCountable)
 	if i < 0 {

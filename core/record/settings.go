@@ -63,9 +63,9 @@ type InvalidSettingError string
 
 func (e InvalidSettingError) Error() string { return text.Sentence(string(e)) }
 
-// CompleteSettings returns a copy of given with defaults for zero values, or an error if a value is
+// SettingsWithDefaults returns a copy of given with defaults for zero values, or an error if a value is
 // out of range. The defaults of the renewal interval and the kill time follow from the lease.
-func CompleteSettings(given *logv1.Settings) (*logv1.Settings, error) {
+func SettingsWithDefaults(given *logv1.Settings) (*logv1.Settings, error) {
 	settings := &logv1.Settings{}
 	if given != nil {
 		settings = proto.CloneOf(given)
@@ -169,7 +169,7 @@ func MergeSettings(old, given *logv1.Settings) (*logv1.Settings, error) {
 	proto.Merge(next, given)
 	next.ClusterVersion = min(next.ClusterVersion, MaxClusterVersion) // the cluster version of a newer release would fail the range check
 
-	next, err := CompleteSettings(next)
+	next, err := SettingsWithDefaults(next)
 	if err != nil {
 		return nil, err
 	}

@@ -37,8 +37,8 @@ func hasSourceTwice(vm *logv1.VM) bool {
 	return false // a container image is resolved
 }
 
-// ShareSource lets both specs of a VM share their source if it is equal, as they do after ExpandVM. It changes vm.Spec.
-func ShareSource(vm *logv1.VM) {
+// DedupeSource lets both specs of a VM share their source if it is equal, as they do after ExpandVM. It changes vm.Spec.
+func DedupeSource(vm *logv1.VM) {
 	if hasSourceTwice(vm) {
 		vm.Spec.Source = vm.WrittenSpec.Source
 	}

@@ -70,9 +70,9 @@ func PlacementOn(vm *logv1.VM, node uint64) *logv1.Placement {
 	return nil
 }
 
-// IsStandbyOn reports whether node has the VM's standby placement, which has no right to run. The
+// IsMigrationStandbyOn reports whether node has the VM's standby placement, which has no right to run. The
 // standby is a migration's target before the switch, and its source afterwards.
-func IsStandbyOn(vm *logv1.VM, node uint64) bool {
+func IsMigrationStandbyOn(vm *logv1.VM, node uint64) bool {
 	p := vm.GetMigration().GetOther()
 	return p != nil && p.NodeId == node
 }
@@ -81,7 +81,7 @@ func IsStandbyOn(vm *logv1.VM, node uint64) bool {
 func EnforcedLease(vm *logv1.VM, node *logv1.Node) logv1.LeaseClass {
 	// The guest of a standby never runs.
 	mayOutliveShim := vmspec.MayOutliveShim(vm.Spec, node.GetHost().GetFacts())
-	if mayOutliveShim && !IsStandbyOn(vm, node.Id) {
+	if mayOutliveShim && !IsMigrationStandbyOn(vm, node.Id) {
 		return logv1.LeaseClass_LEASE_CLASS_NONE
 	}
 	return PlacementOn(vm, node.Id).Lease

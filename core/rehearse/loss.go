@@ -124,7 +124,7 @@ func NewBaseline(frozen *cluster.State, except ...*logv1.Node) *Baseline {
 
 	const silence = 0 // the replacement of a copy comes much later, and places no VM
 	r.fenceAwaited(suspects, silence, map[uint64]int64{})
-	b.state = r.state.Freeze()
+	b.state = r.state.ReadOnlyCopy()
 	return b
 }
 
@@ -150,7 +150,7 @@ func (b *Baseline) Lose(nodes ...*logv1.Node) *Loss {
 	if l.Quorum {
 		r := New(b.state)
 		unfenced := r.lose(nodes, delays)
-		l.after = r.state.Freeze()
+		l.after = r.state.ReadOnlyCopy()
 		r.fence(unfenced, shortLeases, map[uint64]int64{})
 		r.fence(unfenced, longLeases, map[uint64]int64{})
 		l.released = r.state
@@ -285,7 +285,7 @@ func (r *Rehearsal) fenceOps(nodes []*logv1.Node, leases leaseKind) []*logv1.Fen
 			Epoch:    node.Host.Epoch,
 			Term:     r.state.Meta().AppliedTerm,
 			Long:     isLong,
-			WaitedNs: r.state.WindowOf(node, isLong),
+			WaitedNs: r.state.FenceWindowOf(node, isLong),
 		})
 	}
 
@@ -407,7 +407,7 @@ func (l *Loss) whyNotMoved(before *logv1.VM) Reason {
 		return Policy
 	case l.waitsForData(before):
 		return l.whyNoData(before)
-	case l.released.IsHeldBack(released):
+	case l.released.IsBlockedByRestore(released):
 		return Restored
 	case l.isLost[released.GetPlacement().GetNodeId()]: // no fence releases the VM
 		return NoLease

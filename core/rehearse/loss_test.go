@@ -61,7 +61,7 @@ func (s *scene) must(cmd *logv1.Command) {
 }
 
 func (s *scene) announce(a *blixardv1.ImageRef, node uint64) {
-	s.must(&logv1.Command{Op: &logv1.Command_Announce{Announce: &logv1.AnnounceOp{Digest: a.Digest, Size: a.SizeBytes, NodeId: node}}})
+	s.must(&logv1.Command{Op: &logv1.Command_AnnounceArtifact{AnnounceArtifact: &logv1.AnnounceArtifactOp{Digest: a.Digest, Size: a.SizeBytes, NodeId: node}}})
 }
 
 func (s *scene) create(name string, mib uint64, edits ...func(*blixardv1.VMSpec)) {
@@ -85,7 +85,7 @@ func (s *scene) suspect(name string) {
 }
 
 func (s *scene) forecast(names ...string) *Loss {
-	view := s.state.Freeze()
+	view := s.state.ReadOnlyCopy()
 	var nodes []*logv1.Node
 	for _, name := range names {
 		nodes = append(nodes, view.NodeByName(name))
@@ -124,7 +124,7 @@ func TestLossFollowsEachKindOfVM(t *testing.T) {
 	s.create("patient", 128, onLoss(blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT))
 	s.create("web", 128, func(spec *blixardv1.VMSpec) { spec.Lease = blixardv1.Milliseconds(60_000) })
 	s.cordon(false, "n1")
-	hash := s.state.Freeze().Hash()
+	hash := s.state.ReadOnlyCopy().Hash()
 	window := windowOf(60_000)
 
 	l := s.forecast("n3")
@@ -137,10 +137,10 @@ func TestLossFollowsEachKindOfVM(t *testing.T) {
 	if l.Survives() || !l.Quorum || !slices.Equal(l.Critical, []string{"n1", "n2"}) {
 		t.Errorf("the loss is %+v", l)
 	}
-	if got := fmt.Sprint(Survey(s.state.Freeze())); got != "{[] [n3] [n3] [] [] 3 true}" {
+	if got := fmt.Sprint(Survey(s.state.ReadOnlyCopy())); got != "{[] [n3] [n3] [] [] 3 true}" {
 		t.Errorf("the survey is %s", got)
 	}
-	if s.state.Freeze().Hash() != hash {
+	if s.state.ReadOnlyCopy().Hash() != hash {
 		t.Error("the rehearsal has changed the state")
 	}
 }
@@ -163,7 +163,7 @@ func TestLossOfQuorumEndsVMsEverywhere(t *testing.T) {
 	s.wantVMs(s.forecast("n1", "n3"), want...)
 	s.suspect("n3")
 	s.wantVMs(s.forecast("n1"), want...)
-	if got := Survey(s.state.Freeze()).NoQuorum; !slices.Equal(got, []string{"n1", "n2"}) {
+	if got := Survey(s.state.ReadOnlyCopy()).NoQuorum; !slices.Equal(got, []string{"n1", "n2"}) {
 		t.Errorf("the quorum depends on %v", got)
 	}
 }
@@ -211,7 +211,7 @@ func TestSurveyReportsVMThatStaysForLackOfHost(t *testing.T) {
 	s := newScene(t, 1, 1, 1, 1024)
 	s.create("web", 128)
 	s.suspect("n4")
-	if got := Survey(s.state.Freeze()).Awaited; !slices.Equal(got, []string{"n4"}) {
+	if got := Survey(s.state.ReadOnlyCopy()).Awaited; !slices.Equal(got, []string{"n4"}) {
 		t.Errorf("VMs wait for %v", got)
 	}
 }
@@ -259,7 +259,7 @@ func BenchmarkRehearse(b *testing.B) {
 		})
 		b.Run(name+"/any", func(b *testing.B) {
 			for b.Loop() {
-				Survey(s.state.Freeze())
+				Survey(s.state.ReadOnlyCopy())
 			}
 		})
 	}
@@ -287,7 +287,7 @@ func TestSurveyReportsVMThatIsDownAlready(t *testing.T) {
 	s.create("db", 128, withDisk)
 	s.suspect("n4")
 	s.suspect("n5")
-	if got := Survey(s.state.Freeze()).Awaited; !slices.Equal(got, []string{"n4"}) {
+	if got := Survey(s.state.ReadOnlyCopy()).Awaited; !slices.Equal(got, []string{"n4"}) {
 		t.Errorf("VMs wait for %v", got)
 	}
 }
@@ -298,7 +298,7 @@ func TestSurveyReportsVMWhoseRoomAnotherSuspectHostTakes(t *testing.T) {
 	s.create("b", 1024)
 	s.suspect("n4")
 	s.suspect("n5")
-	if got := Survey(s.state.Freeze()).Awaited; !slices.Equal(got, []string{"n5"}) {
+	if got := Survey(s.state.ReadOnlyCopy()).Awaited; !slices.Equal(got, []string{"n5"}) {
 		t.Errorf("VMs wait for %v", got)
 	}
 }

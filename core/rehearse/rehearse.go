@@ -81,8 +81,8 @@ func (r *Rehearsal) replicateFiles(vm *logv1.VM) {
 		hasSource := slices.ContainsFunc(stored.GetNodes(), func(id uint64) bool { return record.Responds(r.state.Node(id)) })
 		for _, server := range servers {
 			if hasSource && record.Responds(server) && !slices.Contains(stored.Nodes, server.Id) {
-				op := &logv1.AnnounceOp{Digest: stored.Digest, Size: stored.Size, NodeId: server.Id}
-				r.apply(&logv1.Command{Op: &logv1.Command_Announce{Announce: op}})
+				op := &logv1.AnnounceArtifactOp{Digest: stored.Digest, Size: stored.Size, NodeId: server.Id}
+				r.apply(&logv1.Command{Op: &logv1.Command_AnnounceArtifact{AnnounceArtifact: op}})
 			}
 		}
 	}
@@ -90,7 +90,7 @@ func (r *Rehearsal) replicateFiles(vm *logv1.VM) {
 
 // HostLosses returns the forecast for the loss of each host that has one of some VMs, and the baseline's absent nodes.
 func (r *Rehearsal) HostLosses(names []string) (losses []*Loss, absent []string) {
-	baseline := NewBaseline(r.state.Freeze())
+	baseline := NewBaseline(r.state.ReadOnlyCopy())
 	isTried := map[uint64]bool{}
 	for _, name := range names {
 		host := baseline.state.Node(baseline.state.VM(name).GetPlacement().GetNodeId())
@@ -191,8 +191,8 @@ func (r *Rehearsal) announce(file *blixardv1.ImageRef) {
 		if !record.Responds(node) {
 			continue
 		}
-		op := &logv1.AnnounceOp{Digest: file.GetDigest(), Size: file.GetSizeBytes(), NodeId: node.Id}
-		r.apply(&logv1.Command{Op: &logv1.Command_Announce{Announce: op}})
+		op := &logv1.AnnounceArtifactOp{Digest: file.GetDigest(), Size: file.GetSizeBytes(), NodeId: node.Id}
+		r.apply(&logv1.Command{Op: &logv1.Command_AnnounceArtifact{AnnounceArtifact: op}})
 		return
 	}
 }

@@ -99,7 +99,7 @@ func (s spread) countAround(vm *logv1.VM) census {
 		}
 		if name != vm.Name {
 			isUnrelated := func(container *logv1.VM) bool { return !vmspec.ShareService(vm.Spec, container.Spec) }
-			c.siblings = append(c.siblings, slices.DeleteFunc(record.Containers(s.state.Shown(other)), isUnrelated)...)
+			c.siblings = append(c.siblings, slices.DeleteFunc(record.Containers(s.state.WithDerivedStatus(other)), isUnrelated)...)
 		}
 	}
 	return c

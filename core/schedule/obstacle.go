@@ -84,7 +84,7 @@ func (o Obstacle) Text() string {
 	case Cordoned:
 		return text.HostCordoned.With()
 	case Suspect:
-		return text.HostNotHeard.With()
+		return text.HostNotResponding.With()
 	case ShuttingDown:
 		return text.HostIsShuttingDown.With()
 	case Away:
@@ -182,7 +182,7 @@ func formatMilli(n uint64) string {
 }
 
 // Obstacles appends every reason why the host cannot take the VM. A host without obstacles fits.
-func Obstacles(to []Obstacle, h *Host, need Need) []Obstacle {
+func Obstacles(to []Obstacle, h *Host, need Requirements) []Obstacle {
 	to = appendStateObstacles(to, h, &need)
 
 	if _, ok := chooseHypervisor(h, need); !ok {
@@ -208,7 +208,7 @@ func Obstacles(to []Obstacle, h *Host, need Need) []Obstacle {
 }
 
 // appendStateObstacles appends the reasons that rule out a host whatever it can run.
-func appendStateObstacles(to []Obstacle, h *Host, need *Need) []Obstacle {
+func appendStateObstacles(to []Obstacle, h *Host, need *Requirements) []Obstacle {
 	if h.Away {
 		to = append(to, Obstacle{Kind: Away})
 	}
@@ -234,12 +234,12 @@ func appendStateObstacles(to []Obstacle, h *Host, need *Need) []Obstacle {
 }
 
 // hasDataOn reports whether a host has the VM's snapshot, or one of its disks or volumes.
-func (n *Need) hasDataOn(host uint64) bool {
+func (n *Requirements) hasDataOn(host uint64) bool {
 	return n.Only == host || slices.ContainsFunc(n.Local, func(l Local) bool { return l.IsOn(host) })
 }
 
 // appendDataObstacles appends the shares, directories, disks and volumes that the VM can't use on a host.
-func appendDataObstacles(to []Obstacle, h *Host, need *Need) []Obstacle {
+func appendDataObstacles(to []Obstacle, h *Host, need *Requirements) []Obstacle {
 	if need.Shares && !h.Shares {
 		to = append(to, Obstacle{Kind: Shares, Have: h.SharesWhy})
 	}
@@ -262,7 +262,7 @@ func appendDataObstacles(to []Obstacle, h *Host, need *Need) []Obstacle {
 }
 
 // appendAttachmentObstacles appends the interfaces, helpers and ports that a host lacks, or that other VMs use.
-func appendAttachmentObstacles(to []Obstacle, h *Host, need *Need) []Obstacle {
+func appendAttachmentObstacles(to []Obstacle, h *Host, need *Requirements) []Obstacle {
 	for _, name := range need.Interfaces {
 		if vm := h.Interfaces[name]; vm != "" {
 			to = append(to, Obstacle{Kind: Interface, Want: name, Have: vm})
@@ -288,7 +288,7 @@ func appendAttachmentObstacles(to []Obstacle, h *Host, need *Need) []Obstacle {
 }
 
 // appendResourceObstacles appends each countable resource of which a host has too little.
-func appendResourceObstacles(to []Obstacle, h *Host, need *Need) []Obstacle {
+func appendResourceObstacles(to []Obstacle, h *Host, need *Requirements) []Obstacle {
 	for _, d := range need.Devices {
 		if free := h.Devices[d.Kind]; free < d.Count {
 			to = append(to, Obstacle{Kind: Device, Want: d.Kind, Need: uint64(d.Count), Free: uint64(free), All: h.Empty})
@@ -300,9 +300,9 @@ func appendResourceObstacles(to []Obstacle, h *Host, need *Need) []Obstacle {
 	return appendShortage(to, Disk, need.DiskMiB, h.Capacity.DiskMiB, h.Used.DiskMiB, h.Empty)
 }
 
-// Forever reports whether waiting does not remove the obstacle: the host has to change, or
+// IsUnresolvable reports whether waiting does not remove the obstacle: the host has to change, or
 // another VM has to release a port.
-func (o Obstacle) Forever() bool {
+func (o Obstacle) IsUnresolvable() bool {
 	switch o.Kind {
 	case Hypervisors, KVM, Lacks, Nix, Label, Bridges, Shares, Folder, Ports, Interface,
 		NoNetworking, Rootless, Link, BridgeHelper, DiskFiles:
@@ -315,7 +315,7 @@ func (o Obstacle) Forever() bool {
 
 // appendHypervisorObstacles appends why each accepted hypervisor on h can't run the VM, or that h
 // has none. chooseHypervisor must have failed.
-func appendHypervisorObstacles(to []Obstacle, h *Host, need Need) []Obstacle {
+func appendHypervisorObstacles(to []Obstacle, h *Host, need Requirements) []Obstacle {
 	before := len(to)
 	var names []string
 	for _, choice := range need.Accept {
@@ -344,7 +344,7 @@ func appendHypervisorObstacles(to []Obstacle, h *Host, need Need) []Obstacle {
 	return to
 }
 
-func appendNetworkObstacles(to []Obstacle, h *Host, need Need) []Obstacle {
+func appendNetworkObstacles(to []Obstacle, h *Host, need Requirements) []Obstacle {
 	switch {
 	case h.Networking == NetworkingUnknown:
 		return append(to, Obstacle{Kind: NetworkUnknown})
@@ -368,7 +368,7 @@ func joinOr(names []string) string {
 	return strings.Join(names[:n-1], ", ") + " or " + names[n-1]
 }
 
-func appendLabelObstacles(to []Obstacle, h *Host, need Need) []Obstacle {
+func appendLabelObstacles(to []Obstacle, h *Host, need Requirements) []Obstacle {
 	for _, k := range slices.Sorted(maps.Keys(need.Require)) {
 		want := need.Require[k]
 		if have := h.Labels[k]; have != want {
@@ -388,7 +388,7 @@ func appendShortage(to []Obstacle, kind Kind, need, capacity, used uint64, all b
 
 // FitsWhenEmpty reports whether one of hosts could run a VM if no other one used its resources.
 // It clears Used of each host that it visits.
-func FitsWhenEmpty(hosts iter.Seq[*Host], n Need) bool {
+func FitsWhenEmpty(hosts iter.Seq[*Host], n Requirements) bool {
 	for h := range hosts {
 		h.Used = Resources{}
 		if len(Obstacles(nil, h, n)) == 0 {

@@ -137,8 +137,8 @@ type Devices struct {
 	Count int
 }
 
-// Choice is a kind of hypervisor that can run a VM.
-type Choice struct {
+// HypervisorOption is a kind of hypervisor that can run a VM.
+type HypervisorOption struct {
 	// ID is defined by the caller. Name is used in messages.
 	ID   int32
 	Name string
@@ -155,19 +155,19 @@ type Hypervisor struct {
 	Can uint64
 }
 
-// Want is a required capability of a hypervisor.
-type Want struct {
+// Capability is a required capability of a hypervisor.
+type Capability struct {
 	Bit  uint64
 	Name string
 }
 
-// Need holds a VM's requirements for a host.
-type Need struct {
+// Requirements holds a VM's requirements for a host.
+type Requirements struct {
 	Resources
 	// Accept lists the suitable hypervisors in order of preference, and must not be empty.
-	Accept []Choice
+	Accept []HypervisorOption
 	// Wants lists the capabilities that the hypervisor must have.
-	Wants []Want
+	Wants []Capability
 	// Nix is set if Nix builds the VM. The build includes the hypervisor, so the host need not have it.
 	Nix bool
 	// Bridges is set if the VM is attached to a bridge.
@@ -204,8 +204,8 @@ type Need struct {
 	Replicas []Replica
 
 	// These fields cause no Obstacle. They only let package placement skip hosts that the caller would reject.
-	LiveClasses  []string // each is among the host's placement.LiveClasses
-	AvoidedZones []string
+	MigrationClasses []string // each is among the host's placement.MigrationClasses
+	AvoidedZones     []string
 }
 
 // Local is a disk or volume on a specific host.
@@ -221,7 +221,7 @@ func (l Local) IsOn(host uint64) bool { return l.Host == host || slices.Contains
 
 // Excludes reports whether the VM's data or snapshot is on another host. Such a host can be skipped
 // without a look at its other obstacles.
-func (n *Need) Excludes(host uint64) bool {
+func (n *Requirements) Excludes(host uint64) bool {
 	snapshotIsElsewhere := n.Only != 0 && n.Only != host
 	return snapshotIsElsewhere || slices.ContainsFunc(n.Local, func(l Local) bool { return !l.IsOn(host) })
 }
@@ -229,7 +229,7 @@ func (n *Need) Excludes(host uint64) bool {
 // AtLeast reports whether n requires everything that m does, so a host that does not fit m can't fit
 // n. False negatives are possible. Both VMs must hold no ports yet, because a VM's own port blocks
 // only the other VM.
-func (n *Need) AtLeast(m *Need) bool {
+func (n *Requirements) AtLeast(m *Requirements) bool {
 	needsAsMuch := n.Max(m.Resources) == n.Resources
 	if !needsAsMuch || !n.includesFeaturesOf(m) {
 		return false
@@ -238,14 +238,14 @@ func (n *Need) AtLeast(m *Need) bool {
 }
 
 // includesFeaturesOf reports whether n needs bridges and shares if m does.
-func (n *Need) includesFeaturesOf(m *Need) bool {
+func (n *Requirements) includesFeaturesOf(m *Requirements) bool {
 	omitsBridges := m.Bridges && !n.Bridges
 	omitsShares := m.Shares && !n.Shares
 	return !omitsBridges && !omitsShares
 }
 
 // includesListsOf reports whether n needs all ports, devices and directories that m does.
-func (n *Need) includesListsOf(m *Need) bool {
+func (n *Requirements) includesListsOf(m *Requirements) bool {
 	for _, port := range m.Ports {
 		if !slices.Contains(n.Ports, port) {
 			return false
@@ -266,7 +266,7 @@ func (n *Need) includesListsOf(m *Need) bool {
 
 // equalsInOtherFields compares the remaining fields that can cause an Obstacle. Equality is stricter than
 // necessary, which can only cause a false negative of AtLeast.
-func (n *Need) equalsInOtherFields(m *Need) bool {
+func (n *Requirements) equalsInOtherFields(m *Requirements) bool {
 	return n.Nix == m.Nix &&
 		n.Only == m.Only &&
 		n.Limits == m.Limits &&
@@ -283,7 +283,7 @@ func (n *Need) equalsInOtherFields(m *Need) bool {
 }
 
 // deviceCount returns the number of needed devices of a kind.
-func (n *Need) deviceCount(kind string) int {
+func (n *Requirements) deviceCount(kind string) int {
 	for _, d := range n.Devices {
 		if d.Kind == kind {
 			return d.Count
@@ -330,7 +330,7 @@ func (h *Host) Key() string {
 // Choose returns the first host that fits, and the hypervisor to use there. For a replica, that is the first
 // of the hosts with the fewest replicas, and then with the fewest in their zones.
 // Hosts must come in the order of their keys.
-func Choose(hosts iter.Seq[*Host], need *Need) (id uint64, hypervisor int32, ok bool) {
+func Choose(hosts iter.Seq[*Host], need *Requirements) (id uint64, hypervisor int32, ok bool) {
 	c := contest{need: need, replicas: crowdingOf(need.Replicas), remaining: len(need.Replicas) + spreadHosts}
 	hosts(c.enter)
 	return c.id, c.hypervisor, c.hasBest
@@ -338,7 +338,7 @@ func Choose(hosts iter.Seq[*Host], need *Need) (id uint64, hypervisor int32, ok 
 
 // contest is the state of Choose. A loop over an iterator would allocate each of its variables separately.
 type contest struct {
-	need      *Need
+	need      *Requirements
 	replicas  crowding
 	remaining int // fitting hosts that may still be compared
 
@@ -370,7 +370,7 @@ func (c *contest) enter(h *Host) bool {
 }
 
 // chooseHypervisor returns the first accepted hypervisor that can run the VM on h.
-func chooseHypervisor(h *Host, need Need) (kind int32, ok bool) {
+func chooseHypervisor(h *Host, need Requirements) (kind int32, ok bool) {
 	for _, choice := range need.Accept {
 		lacksKVM := choice.KVM && h.NoKVM
 		if lacksKVM || lacksTaps(h, need, choice) {
@@ -389,11 +389,11 @@ func chooseHypervisor(h *Host, need Need) (kind int32, ok bool) {
 	return 0, false
 }
 
-func lacksTaps(h *Host, need Need, k Choice) bool {
+func lacksTaps(h *Host, need Requirements, k HypervisorOption) bool {
 	return k.Taps && len(need.Networks) > 0 && h.Networking == NetworkingRootless
 }
 
 // firstUnsupported returns the index of the first capability in wants that h lacks, or -1.
-func firstUnsupported(h Hypervisor, wants []Want) int {
-	return slices.IndexFunc(wants, func(w Want) bool { return h.Can&w.Bit == 0 })
+func firstUnsupported(h Hypervisor, wants []Capability) int {
+	return slices.IndexFunc(wants, func(w Capability) bool { return h.Can&w.Bit == 0 })
 }

@@ -43,7 +43,7 @@ func genHost(t *rapid.T, id uint64) *Host {
 
 // naiveChoice is the reference for Choose: among the hosts that fit, the smallest by (load,
 // instances, id).
-func naiveChoice(hosts []*Host, n Need) (uint64, bool) {
+func naiveChoice(hosts []*Host, n Requirements) (uint64, bool) {
 	var best *Host
 	for _, h := range hosts {
 		fits := !h.Away && !h.Cordoned && !h.Suspect && h.Full == nil &&
@@ -82,10 +82,10 @@ func TestChooseIsTheNaiveChoice(t *testing.T) {
 		for id := range rapid.Uint64Range(0, 8).Draw(t, "hosts") {
 			hosts = append(hosts, genHost(t, id+1))
 		}
-		need := Need{
+		need := Requirements{
 			Resources: Resources{rapid.Uint64Range(0, 4000).Draw(t, "cpu"), rapid.Uint64Range(0, 2048).Draw(t, "mem"), 0, 0},
-			Accept:    rapid.SliceOfN(rapid.SampledFrom([]Choice{{ID: 1, KVM: true}, {ID: 2}, {ID: 3, KVM: true}}), 1, 3).Draw(t, "accept"),
-			Wants:     rapid.SliceOfN(rapid.SampledFrom([]Want{{1, "one"}, {2, "two"}}), 0, 1).Draw(t, "wants"),
+			Accept:    rapid.SliceOfN(rapid.SampledFrom([]HypervisorOption{{ID: 1, KVM: true}, {ID: 2}, {ID: 3, KVM: true}}), 1, 3).Draw(t, "accept"),
+			Wants:     rapid.SliceOfN(rapid.SampledFrom([]Capability{{1, "one"}, {2, "two"}}), 0, 1).Draw(t, "wants"),
 			Nix:       rapid.Bool().Draw(t, "nix"),
 			Require:   rapid.MapOfN(rapid.Just("zone"), rapid.SampledFrom([]string{"a", "b"}), 0, 1).Draw(t, "require"),
 		}
@@ -95,7 +95,7 @@ func TestChooseIsTheNaiveChoice(t *testing.T) {
 		if got != want || ok != wantOK {
 			t.Fatalf("chose %d, %v; the naive choice is %d, %v", got, ok, want, wantOK)
 		}
-		if ok && !slices.ContainsFunc(need.Accept, func(k Choice) bool { return k.ID == hv }) {
+		if ok && !slices.ContainsFunc(need.Accept, func(k HypervisorOption) bool { return k.ID == hv }) {
 			t.Fatalf("hypervisor %d was not accepted", hv)
 		}
 	})
@@ -107,12 +107,12 @@ func TestAtLeast(t *testing.T) {
 		ports := func(name string) []Port {
 			return rapid.SliceOfNDistinct(rapid.SampledFrom([]Port{{Number: 80}, {Number: 81}, {Number: 82}}), 0, 3, rapid.ID).Draw(t, name)
 		}
-		need := func(name string) Need {
+		need := func(name string) Requirements {
 			amount := func(what string) uint64 { return rapid.Uint64Range(0, 3).Draw(t, name+" "+what) }
-			return Need{
+			return Requirements{
 				Resources:   Resources{amount("cpu"), amount("memory"), amount("disk"), 0},
-				Accept:      rapid.SampledFrom([][]Choice{{{ID: 1}}, {{ID: 1}, {ID: 2}}}).Draw(t, name+" accept"),
-				Wants:       rapid.SliceOfN(rapid.Just(Want{1, "one"}), 0, 1).Draw(t, name+" wants"),
+				Accept:      rapid.SampledFrom([][]HypervisorOption{{{ID: 1}}, {{ID: 1}, {ID: 2}}}).Draw(t, name+" accept"),
+				Wants:       rapid.SliceOfN(rapid.Just(Capability{1, "one"}), 0, 1).Draw(t, name+" wants"),
 				Nix:         rapid.Bool().Draw(t, name+" nix"),
 				Bridges:     rapid.Bool().Draw(t, name+" bridges"),
 				Shares:      rapid.Bool().Draw(t, name+" shares"),
@@ -129,7 +129,7 @@ func TestAtLeast(t *testing.T) {
 		h.Used = Resources{}
 		h.Directories = []string{"/a/"}
 		taken := ports("taken")
-		fits := func(n Need) bool { // fills in Taken like a real caller
+		fits := func(n Requirements) bool { // fills in Taken like a real caller
 			h.Taken = nil
 			for _, p := range n.Ports {
 				if slices.Contains(taken, p) {
@@ -149,11 +149,11 @@ func TestAtLeast(t *testing.T) {
 
 func TestFullHostTakesOnlyVMsWithDisksThere(t *testing.T) {
 	h := &Host{ID: 1, Full: &Shortage{FreeMiB: 100, NeededMiB: 300}, Hypervisors: []Hypervisor{{ID: 1}}}
-	for want, need := range map[string]Need{
+	for want, need := range map[string]Requirements{
 		"has a nearly full disk, and accepts new VMs when 300 MiB are free": {},
 		"": {Local: []Local{{Host: 1, What: "disk data"}}},
 	} {
-		need.Accept = []Choice{{ID: 1}}
+		need.Accept = []HypervisorOption{{ID: 1}}
 		var got []string
 		for _, o := range Obstacles(nil, h, need) {
 			got = append(got, o.String())
@@ -166,7 +166,7 @@ func TestFullHostTakesOnlyVMsWithDisksThere(t *testing.T) {
 
 func TestObstaclesExplainThemselves(t *testing.T) {
 	h := &Host{ID: 1, Capacity: Resources{4000, 1024, 100, 0}, Used: Resources{3500, 1000, 100, 0}, Labels: map[string]string{"zone": "a"}, Cordoned: true}
-	need := Need{Resources: Resources{1000, 512, 1, 0}, Accept: []Choice{{ID: 1, Name: "cloud-hypervisor"}, {ID: 2, Name: "qemu"}}, Require: map[string]string{"zone": "b", "gpu": "yes"}}
+	need := Requirements{Resources: Resources{1000, 512, 1, 0}, Accept: []HypervisorOption{{ID: 1, Name: "cloud-hypervisor"}, {ID: 2, Name: "qemu"}}, Require: map[string]string{"zone": "b", "gpu": "yes"}}
 	want := []string{
 		"is cordoned",
 		"has no cloud-hypervisor or qemu",
@@ -186,9 +186,9 @@ func TestObstaclesExplainThemselves(t *testing.T) {
 }
 
 func TestEachUnsuitableHypervisorHasObstacle(t *testing.T) {
-	need := Need{
-		Accept: []Choice{{ID: 1, Name: "cloud-hypervisor", KVM: true}, {ID: 2, Name: "qemu"}, {ID: 3, Name: "other"}},
-		Wants:  []Want{{1, "pause"}, {2, "shares"}},
+	need := Requirements{
+		Accept: []HypervisorOption{{ID: 1, Name: "cloud-hypervisor", KVM: true}, {ID: 2, Name: "qemu"}, {ID: 3, Name: "other"}},
+		Wants:  []Capability{{1, "pause"}, {2, "shares"}},
 	}
 	for want, h := range map[string]*Host{
 		"": {Hypervisors: []Hypervisor{{1, 3}}},
@@ -206,7 +206,7 @@ func TestEachUnsuitableHypervisorHasObstacle(t *testing.T) {
 		}
 	}
 	// A Nix runner includes its hypervisor, but may still need KVM.
-	need = Need{Nix: true, Accept: []Choice{{ID: 1, Name: "firecracker", KVM: true}}}
+	need = Requirements{Nix: true, Accept: []HypervisorOption{{ID: 1, Name: "firecracker", KVM: true}}}
 	if got := Obstacles(nil, &Host{Nix: true}, need); len(got) != 0 {
 		t.Error(got)
 	}
@@ -220,7 +220,7 @@ func TestChooseSpreadsOverEqualHosts(t *testing.T) {
 	for id := uint64(1); id <= 3; id++ {
 		hosts[id] = &Host{ID: id, Capacity: Resources{8000, 8192, 8192, 0}, Hypervisors: []Hypervisor{{ID: 1}}}
 	}
-	need := Need{Resources: Resources{1000, 512, 0, 0}, Accept: []Choice{{ID: 1}}}
+	need := Requirements{Resources: Resources{1000, 512, 0, 0}, Accept: []HypervisorOption{{ID: 1}}}
 	for range 5 {
 		sorted := slices.SortedFunc(maps.Values(hosts), func(a, b *Host) int {
 			if a.Key() < b.Key() {
@@ -249,7 +249,7 @@ func BenchmarkChoose(b *testing.B) {
 			for i := range hosts {
 				hosts[i] = &Host{ID: uint64(i + 1), Capacity: Resources{64000, 262144, 1 << 20, 0}, Hypervisors: []Hypervisor{{ID: 1}}}
 			}
-			need := Need{Resources: Resources{1000, 512, 0, 0}, Accept: []Choice{{ID: 1}}}
+			need := Requirements{Resources: Resources{1000, 512, 0, 0}, Accept: []HypervisorOption{{ID: 1}}}
 			seq := slices.Values(hosts)
 			for b.Loop() {
 				if _, _, ok := Choose(seq, &need); !ok {
@@ -273,15 +273,15 @@ func TestWithin(t *testing.T) {
 
 func TestAtLeastComparesEachRequirement(t *testing.T) {
 	// A change either reduces the need (true), or makes it incomparable.
-	for ordered, changes := range map[bool][]func(*Need){
+	for ordered, changes := range map[bool][]func(*Requirements){
 		true: {
-			func(n *Need) { n.MilliCPU-- }, func(n *Need) { n.MemoryMiB-- }, func(n *Need) { n.DiskMiB-- },
-			func(n *Need) { n.Bridges = false }, func(n *Need) { n.Shares = false }, func(n *Need) { n.Ports = nil }, func(n *Need) { n.Directories = nil },
-			func(n *Need) { n.Devices[0].Count-- }, func(n *Need) { n.Devices = n.Devices[:1] },
+			func(n *Requirements) { n.MilliCPU-- }, func(n *Requirements) { n.MemoryMiB-- }, func(n *Requirements) { n.DiskMiB-- },
+			func(n *Requirements) { n.Bridges = false }, func(n *Requirements) { n.Shares = false }, func(n *Requirements) { n.Ports = nil }, func(n *Requirements) { n.Directories = nil },
+			func(n *Requirements) { n.Devices[0].Count-- }, func(n *Requirements) { n.Devices = n.Devices[:1] },
 		},
 		false: {
-			func(n *Need) { n.Nix = true }, func(n *Need) { n.Only = 8 }, func(n *Need) { n.Accept[0].ID++ }, func(n *Need) { n.Wants[0].Bit = 8 },
-			func(n *Need) { n.Require["zone"] = "b" }, func(n *Need) { n.Local[0].Host++ }, func(n *Need) { n.Interfaces[0] = "tap1" },
+			func(n *Requirements) { n.Nix = true }, func(n *Requirements) { n.Only = 8 }, func(n *Requirements) { n.Accept[0].ID++ }, func(n *Requirements) { n.Wants[0].Bit = 8 },
+			func(n *Requirements) { n.Require["zone"] = "b" }, func(n *Requirements) { n.Local[0].Host++ }, func(n *Requirements) { n.Interfaces[0] = "tap1" },
 		},
 	} {
 		for _, change := range changes {

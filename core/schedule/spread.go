@@ -38,7 +38,7 @@ func crowdingOf(replicas []Replica) (c crowding) {
 func (c crowding) at(h *Host) [2]int { return [2]int{c.onHost[h.ID], c.inZone[h.Labels[ZoneLabel]]} }
 
 // Assume moves replicas of the need to the places that are planned for them.
-func (n *Need) Assume(planned []Replica) {
+func (n *Requirements) Assume(planned []Replica) {
 	for _, p := range planned {
 		others := slices.DeleteFunc(slices.Clone(n.Replicas), func(r Replica) bool { return r.UID == p.UID })
 		n.Replicas = append(others, p)

@@ -75,14 +75,14 @@ var (
 
 // The events of a user who enters a VM.
 var (
-	VisitAttach     = define("VisitAttach", "%[1]s attaches to the program of %[2]s", "")
-	VisitConsole    = define("VisitConsole", "%[1]s types at the console of %[2]s", "")
-	VisitCopyFrom   = define("VisitCopyFrom", "%[1]s copies files from %[2]s", "")
-	VisitCopyTo     = define("VisitCopyTo", "%[1]s copies files to %[2]s", "")
-	VisitExec       = define("VisitExec", "%[1]s runs a command in %[2]s", "")
-	VisitProcesses  = define("VisitProcesses", "%[1]s lists the processes of %[2]s", "")
-	VisitSignal     = define("VisitSignal", "%[1]s sends a signal to the program of %[2]s", "")
-	VisitWasEarlier = define("VisitWasEarlier", "this began %[1]s s before it could be recorded", "")
+	AuditAttach     = define("AuditAttach", "%[1]s attaches to the program of %[2]s", "")
+	AuditConsole    = define("AuditConsole", "%[1]s types at the console of %[2]s", "")
+	AuditCopyFrom   = define("AuditCopyFrom", "%[1]s copies files from %[2]s", "")
+	AuditCopyTo     = define("AuditCopyTo", "%[1]s copies files to %[2]s", "")
+	AuditExec       = define("AuditExec", "%[1]s runs a command in %[2]s", "")
+	AuditProcesses  = define("AuditProcesses", "%[1]s lists the processes of %[2]s", "")
+	AuditSignal     = define("AuditSignal", "%[1]s sends a signal to the program of %[2]s", "")
+	AuditWasEarlier = define("AuditWasEarlier", "this began %[1]s s before it could be recorded", "")
 )
 
 // The events of secrets and data that leave the cluster.

@@ -60,7 +60,7 @@ var (
 		"bring the writer's host back, choose another copy, or restore a backup")
 	RecoverWithoutCopy = define("RecoverWithoutCopy", "%[2]s has reported no copy of %[1]s", "'blixard volume get %[1]s' lists the copies")
 	RecoveryCancelled  = define("RecoveryCancelled", "%[1]s is not recovered from %[2]s, because its copies have changed", "")
-	RecoveryOrdered    = define("RecoveryOrdered", "%[1]s is recovered from %[2]s as soon as no instance can use it", "")
+	RecoveryRequested  = define("RecoveryRequested", "%[1]s is recovered from %[2]s as soon as no instance can use it", "")
 	TakeOverWithCopies = define("TakeOverWithCopies", "a VM can't have copies while it takes over a directory", "add the copies afterwards")
 	VolumeRecovered    = define("VolumeRecovered", "%[1]s continues with the copy on %[2]s; newer copies become orphaned disks", "")
 )

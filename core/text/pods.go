@@ -46,10 +46,10 @@ var (
 		"the VM has %[1]s disks, volumes, interfaces and shares, more than %[2]s supports",
 		"use at most %[3]s; QEMU with the machine q35 supports the most")
 
-	IsAboutToRestart        = define("IsAboutToRestart", "the VM is about to restart", "")
-	AboutContainer          = define("AboutContainer", "container %[1]s: %[2]s", "")
-	ContainerStartOrdered   = define("ContainerStartOrdered", "a user has started the container %[1]s", "")
-	ContainerStopOrdered    = define("ContainerStopOrdered", "a user has stopped the container %[1]s", "")
-	ContainerRestartOrdered = define("ContainerRestartOrdered", "a user has restarted the container %[1]s", "")
-	ContainerCrashLoop      = define("ContainerCrashLoop", "it has failed %[1]s times in a row; the delay before each restart grows", "")
+	IsAboutToRestart          = define("IsAboutToRestart", "the VM is about to restart", "")
+	AboutContainer            = define("AboutContainer", "container %[1]s: %[2]s", "")
+	ContainerStartRequested   = define("ContainerStartRequested", "a user has started the container %[1]s", "")
+	ContainerStopRequested    = define("ContainerStopRequested", "a user has stopped the container %[1]s", "")
+	ContainerRestartRequested = define("ContainerRestartRequested", "a user has restarted the container %[1]s", "")
+	ContainerCrashLoop        = define("ContainerCrashLoop", "it has failed %[1]s times in a row; the delay before each restart grows", "")
 )

@@ -19,7 +19,7 @@ const (
 // Copies is the capability to write replicated volumes.
 var (
 	Copies     = hypervisor.Of(logv1.Capability_CAPABILITY_COPIES)
-	WantCopies = schedule.Want{Bit: uint64(Copies), Name: hypervisor.Name(logv1.Capability_CAPABILITY_COPIES)}
+	WantCopies = schedule.Capability{Bit: uint64(Copies), Name: hypervisor.Name(logv1.Capability_CAPABILITY_COPIES)}
 )
 
 func checkCopies(s *blixardv1.VMSpec) *logv1.Error {

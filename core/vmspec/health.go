@@ -249,8 +249,8 @@ func forwardsTCP(forward *blixardv1.PortForward, address netip.Addr, port uint32
 	return bound == address || (isEverywhere && address.Is4())
 }
 
-// CompleteHealth fills in the defaults of a spec's health check.
-func CompleteHealth(s *blixardv1.VMSpec) {
+// SetHealthDefaults fills in the defaults of a spec's health check.
+func SetHealthDefaults(s *blixardv1.VMSpec) {
 	health := s.GetHealth()
 	if health == nil {
 		return

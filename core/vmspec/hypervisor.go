@@ -217,8 +217,8 @@ func checkSlots(s *blixardv1.VMSpec) *logv1.Error {
 	return nil
 }
 
-// ReachesHost reports whether a VM runs programs on its host, or uses the host's files or devices.
-func ReachesHost(spec *blixardv1.VMSpec) bool {
+// HasHostAccess reports whether a VM runs programs on its host, or uses the host's files or devices.
+func HasHostAccess(spec *blixardv1.VMSpec) bool {
 	runsOnHost := spec.GetProcess() != nil || NixBuilt(spec)
 	hasShares := len(spec.GetShares()) > 0 ||
 		slices.ContainsFunc(bootspec.PodContainers(spec), func(c *blixardv1.Container) bool { return len(c.GetShares()) > 0 })

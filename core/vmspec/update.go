@@ -82,9 +82,9 @@ func SameGeneration(a, b *blixardv1.VMSpec) bool {
 	return logv1.Equal(a, b)
 }
 
-// WithProtectionOf returns a copy of an earlier generation with the present backup schedule of a VM, and with its owner's
+// WithDataPoliciesOf returns a copy of an earlier generation with the present backup schedule of a VM, and with its owner's
 // on_host_loss wait in place of replace. The disks keep their data in a rollback, so they must also keep their protection.
-func WithProtectionOf(g *logv1.Generation, vm *logv1.VM) *logv1.Generation {
+func WithDataPoliciesOf(g *logv1.Generation, vm *logv1.VM) *logv1.Generation {
 	const wait = blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT
 	written := cmp.Or(vm.WrittenSpec, vm.Spec)
 
@@ -220,9 +220,9 @@ func CheckNoDiskShrinks(old, next *blixardv1.VMSpec) *logv1.Error {
 	return nil
 }
 
-// TakenAway names the first disk, volume or secret of old that next lacks, or returns "". A volume that becomes
+// FirstRemovedResource names the first disk, volume or secret of old that next lacks, or returns "". A volume that becomes
 // read-only counts too.
-func TakenAway(old, next *blixardv1.VMSpec) string {
+func FirstRemovedResource(old, next *blixardv1.VMSpec) string {
 	for _, disk := range OwnDisks(old) {
 		if !bootspec.HasOwnDisk(next, disk.Name) {
 			return text.DiskNamed.With(disk.Name)

@@ -18,8 +18,8 @@
 
 // The rules. -DWITHOUT=NAME removes one, and models_test.go requires a counterexample for each.
 mtype:rules = {
-    LeaseFromSync,       // A lease counts from the sending of the heartbeat, not from the arrival of the Grant.
-    RoundAfterSync,      // A majority confirms the leader after the heartbeat has arrived.
+    LeaseFromHeartbeat,  // A lease counts from the sending of the heartbeat, not from the arrival of the Grant.
+    RoundAfterHeartbeat, // A majority confirms the leader after the heartbeat has arrived.
     CatchUpFirst,        // A new leader commits and applies an entry of its own term before it grants.
     NoGrantWhileFencing, // A leader grants nothing in an epoch whose fence it has proposed.
     NoGrantWhenFenced,   // A leader grants nothing in an epoch whose fence it has applied.
@@ -65,7 +65,7 @@ mtype:goals = {
 #ifndef TERMS
 #define TERMS 2 // leaders, one after the other
 #endif
-#define SYNCS 2 // renewals that are under way at the same time
+#define HEARTBEATS 2 // renewals that are under way at the same time
 #define WINDOW (rule(WholeWindow) -> LEASE + KILL : LEASE + KILL - 1)
 
 // ---- The state
@@ -88,7 +88,7 @@ byte window[TERMS];                 // when it may propose a fence
 bool hasProposedFence[TERMS];
 
 // The host.
-byte offered[SYNCS];                // the end of the lease that each heartbeat under way would give
+byte offered[HEARTBEATS];                // the end of the lease that each heartbeat under way would give
 byte pageEpoch = 1;                 // the lease page, which the daemon writes and the shim reads
 byte pageDeadline = LEASE;
 byte shimDeadline;                  // the deadline that the shim has read, and is about to use
@@ -150,7 +150,7 @@ active proctype Time() provided (!isGone) {
     do
     :: d_step {
         for (i : 0 .. TERMS - 1) { countDown(window[i]) }
-        for (i : 0 .. SYNCS - 1) { countDown(offered[i]) }
+        for (i : 0 .. HEARTBEATS - 1) { countDown(offered[i]) }
         i = 0
         countDown(pageDeadline)
         countDown(shimDeadline)
@@ -230,7 +230,7 @@ proctype Renewal(byte me) provided (!isGone) {
         atomic {
             select (leader : 0 .. term)
             if
-            :: leader != term && rule(RoundAfterSync) -> goto done
+            :: leader != term && rule(RoundAfterHeartbeat) -> goto done
             :: leader > committedTerm && rule(CatchUpFirst) -> goto done
             :: else
             fi
@@ -252,7 +252,7 @@ proctype Renewal(byte me) provided (!isGone) {
 
         // The Grant reaches the host, which extends the page even if its deadline has passed.
         atomic {
-            offered[me] = (rule(LeaseFromSync) -> offered[me] : LEASE)
+            offered[me] = (rule(LeaseFromHeartbeat) -> offered[me] : LEASE)
             if
             :: epoch > pageEpoch || (epoch == pageEpoch && offered[me] > pageDeadline) ->
                 pageEpoch = epoch
@@ -325,6 +325,6 @@ init {
     atomic {
         window[0] = WINDOW
         for (i : 0 .. TERMS - 1) { run Leader(i) }
-        for (i : 0 .. SYNCS - 1) { run Renewal(i) }
+        for (i : 0 .. HEARTBEATS - 1) { run Renewal(i) }
     }
 }

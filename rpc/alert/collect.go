@@ -80,7 +80,7 @@ func ofNode(node *logv1.Node) (alerts []*blixardv1.Alert) {
 
 func ofVMs(view *cluster.State) (alerts []*blixardv1.Alert) {
 	view.VMs("", func(vm *logv1.VM) bool {
-		vm = view.Shown(vm)
+		vm = view.WithDerivedStatus(vm)
 		if isDown(vm) {
 			alerts = append(alerts, downAlert("VM", vm))
 			return true

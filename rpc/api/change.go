@@ -186,9 +186,9 @@ func setTags(to, from map[string]string, name string) (remove string) {
 	return name
 }
 
-// tagOnly is a command that changes nothing but labels and annotations.
-func tagOnly(kind logv1.Kind, name string, tags *logv1.TagChange) *logv1.Command {
-	return &logv1.Command{Tags: tags, Op: &logv1.Command_TagOnly{TagOnly: &logv1.TagOnlyOp{Kind: kind, Name: name}}}
+// patchTags is a command that changes nothing but labels and annotations.
+func patchTags(kind logv1.Kind, name string, tags *logv1.TagChange) *logv1.Command {
+	return &logv1.Command{Tags: tags, Op: &logv1.Command_PatchTags{PatchTags: &logv1.PatchTagsOp{Kind: kind, Name: name}}}
 }
 
 // tagRequest is a request that may change only labels and annotations.
@@ -209,7 +209,7 @@ func tagCommand(kind logv1.Kind, req tagRequest) (*logv1.Command, error) {
 	if err := apierr.From(vmspec.ValidateName(req.GetName())); err != nil {
 		return nil, err
 	}
-	return tagOnly(kind, req.GetName(), tags), nil
+	return patchTags(kind, req.GetName(), tags), nil
 }
 
 func nameIn(view *cluster.State) func(uint64) string {

@@ -30,7 +30,7 @@ import (
 // Membership changes which cluster a node belongs to. All methods are safe for concurrent use.
 type Membership interface {
 	// Init creates a cluster with this node as its only member.
-	Init(ctx context.Context, founding core.Founding) error
+	Init(ctx context.Context, bootstrap core.BootstrapConfig) error
 	// Join makes this node a member of the cluster that has issued an invitation.
 	Join(ctx context.Context, j Joining) error
 	// ReachedHosts returns the ids of the hosts that answer this one through WireGuard.
@@ -229,7 +229,7 @@ func (s clusterService) CreateCluster(ctx context.Context, req *blixardv1.Create
 		return nil, err
 	}
 
-	if _, err := record.CompleteSettings(settings); err != nil {
+	if _, err := record.SettingsWithDefaults(settings); err != nil {
 		return nil, apierr.Invalid("settings", err.Error(), "leave a field empty for its default")
 	}
 	if refusal := vmspec.ValidateNetwork(vmspec.DefaultNetwork, &logv1.NetworkSpec{Cidr: req.NetworkCidr}); refusal != nil {
@@ -246,7 +246,7 @@ func (s clusterService) CreateCluster(ctx context.Context, req *blixardv1.Create
 			return nil, err
 		}
 	}
-	if err := s.membership.Init(ctx, core.Founding{Settings: settings, CA: ca, NetworkCIDR: req.NetworkCidr}); err != nil {
+	if err := s.membership.Init(ctx, core.BootstrapConfig{Settings: settings, CA: ca, NetworkCIDR: req.NetworkCidr}); err != nil {
 		return nil, err
 	}
 	return s.describeCluster(nil), nil
@@ -295,7 +295,7 @@ func (s clusterService) checkStillAdmin(ctx context.Context) error {
 	if caller.Owner || s.store.Identity().ClusterID == "" {
 		return nil
 	}
-	return s.store.Decide(ctx, func(view *cluster.State) *logv1.Error { return view.Allowed(caller.Credential, access.Administer) })
+	return s.store.CheckWithFreshRetry(ctx, func(view *cluster.State) *logv1.Error { return view.Allowed(caller.Credential, access.Administer) })
 }
 
 func (s clusterService) RejoinCluster(ctx context.Context, req *blixardv1.RejoinClusterRequest) (*blixardv1.Cluster, error) {

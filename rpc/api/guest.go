@@ -283,8 +283,8 @@ func (s guestService) findGuest(ctx context.Context, name, uid string) (*logv1.V
 	if !matchesFilter(one.VM.Uid, uid) {
 		return nil, nil, apierr.Refuse(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, "uid", "the VM "+name+" has another uid", "")
 	}
-	stake := access.Stake{Claim: index.Claim{Kind: index.ClaimVM, Name: name}, Project: one.Project}
-	if err := apierr.From(gate.CallerOf(ctx).AllowedStake(stake)); err != nil {
+	projectClaim := access.ProjectClaim{Claim: index.Claim{Kind: index.ClaimVM, Name: name}, Project: one.Project}
+	if err := apierr.From(gate.CallerOf(ctx).AllowedProjectClaim(projectClaim)); err != nil {
 		return nil, nil, err
 	}
 	if err := gate.Require(ctx, access.ReachHost); err != nil && one.IsGuarded {

@@ -162,7 +162,7 @@ func (s imageService) NameImage(ctx context.Context, req *blixardv1.NameImageReq
 		return nil, err
 	}
 
-	cmd := &logv1.Command{Op: &logv1.Command_Tag{Tag: &logv1.TagOp{Digest: req.Uid, Name: req.Name}}}
+	cmd := &logv1.Command{Op: &logv1.Command_TagImage{TagImage: &logv1.TagImageOp{Digest: req.Uid, Name: req.Name}}}
 	if req.Reference != "" {
 		op, err := s.addReferenceOp(ctx, req)
 		if err != nil {

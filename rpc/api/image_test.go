@@ -143,7 +143,7 @@ func TestDownloadImage(t *testing.T) {
 		t.Fatal(err)
 	}
 	w.Lock()
-	w.Apply(&logv1.Command{Op: &logv1.Command_Announce{Announce: &logv1.AnnounceOp{Digest: digest, Size: uint64(len(content)), NodeId: a.ID}}})
+	w.Apply(&logv1.Command{Op: &logv1.Command_AnnounceArtifact{AnnounceArtifact: &logv1.AnnounceArtifactOp{Digest: digest, Size: uint64(len(content)), NodeId: a.ID}}})
 	w.Unlock()
 	for _, n := range []*rpctest.Node{a, b} {
 		stream, err := client.Dial([]string{n.Address}, nil).API.Image.DownloadImage(t.Context(), &blixardv1.DownloadImageRequest{Name: digest, Offset: 5})

@@ -84,8 +84,8 @@ func (s *Images) receiveUpload(ctx context.Context, stream *uploadStream) (*logv
 	if header.Name == "" || artifact.Name == header.Name {
 		return artifact, nil
 	}
-	op := &logv1.TagOp{Digest: header.Digest, Name: header.Name}
-	resp, err := s.changes.Submit(ctx, "", &logv1.Command{Op: &logv1.Command_Tag{Tag: op}})
+	op := &logv1.TagImageOp{Digest: header.Digest, Name: header.Name}
+	resp, err := s.changes.Submit(ctx, "", &logv1.Command{Op: &logv1.Command_TagImage{TagImage: op}})
 	if err != nil {
 		return nil, err
 	}
@@ -182,7 +182,7 @@ func (s *Images) nameContainer(
 func (s *Images) postponeCollection(ctx context.Context, view *cluster.State, r *logv1.ArtifactRecord) (*logv1.ArtifactRecord, error) {
 	for _, id := range r.Nodes {
 		if view.Node(id) != nil {
-			return s.store.Announce(ctx, &logv1.AnnounceOp{
+			return s.store.Announce(ctx, &logv1.AnnounceArtifactOp{
 				Digest:    r.Digest,
 				Size:      r.Size,
 				NodeId:    id,
@@ -283,7 +283,7 @@ func (s *Images) announceAndWait(ctx context.Context, digest string, size uint64
 	if err != nil {
 		return nil, err
 	}
-	op := &logv1.AnnounceOp{Digest: digest, Size: size, NodeId: s.store.Identity().ID, DiskBytes: diskBytes}
+	op := &logv1.AnnounceArtifactOp{Digest: digest, Size: size, NodeId: s.store.Identity().ID, DiskBytes: diskBytes}
 	if _, err := s.store.Announce(ctx, op); err != nil {
 		return nil, err
 	}

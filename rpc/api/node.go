@@ -94,11 +94,11 @@ func (s nodeService) DrainNode(ctx context.Context, req *blixardv1.DrainNodeRequ
 }
 
 func (s nodeService) PromoteNode(ctx context.Context, req *blixardv1.PromoteNodeRequest) (*blixardv1.Node, error) {
-	return s.changeNode(ctx, req, &logv1.Command{Op: &logv1.Command_SetVote{SetVote: &logv1.SetVoteOp{Name: req.Name, Vote: true}}})
+	return s.changeNode(ctx, req, &logv1.Command{Op: &logv1.Command_SetVoter{SetVoter: &logv1.SetVoterOp{Name: req.Name, Vote: true}}})
 }
 
 func (s nodeService) DemoteNode(ctx context.Context, req *blixardv1.DemoteNodeRequest) (*blixardv1.Node, error) {
-	return s.changeNode(ctx, req, &logv1.Command{Op: &logv1.Command_SetVote{SetVote: &logv1.SetVoteOp{Name: req.Name}}})
+	return s.changeNode(ctx, req, &logv1.Command{Op: &logv1.Command_SetVoter{SetVoter: &logv1.SetVoterOp{Name: req.Name}}})
 }
 
 // PlanNodeDrain returns what a drain would do with the VMs of nodes.

@@ -100,7 +100,7 @@ func stateAtLeast(ctx context.Context, store backend.Store, stale bool, revision
 }
 
 // listed yields the resources of a list that have some labels and further terms, after a name.
-func listed[M proto.Message](view *cluster.State, after string, labels map[string]string, terms ...index.Term) iter.Seq[M] {
+func listed[M proto.Message](view *cluster.State, after string, labels map[string]string, terms ...index.SearchTerm) iter.Seq[M] {
 	all := append(index.Labels(labels), terms...)
 	all = append(all, index.Listed)
 	return cluster.Find[M](view, after, all...)

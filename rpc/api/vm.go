@@ -126,7 +126,7 @@ func (s vmService) ListVMs(ctx context.Context, req *blixardv1.ListVMsRequest) (
 			if !matchesVM(req, vm) {
 				continue
 			}
-			if !add(vm.Name, resource.VMIn(view, view.Shown(vm))) {
+			if !add(vm.Name, resource.VMIn(view, view.WithDerivedStatus(vm))) {
 				return
 			}
 		}
@@ -220,7 +220,7 @@ func (s vmService) updateCommand(ctx context.Context, req *blixardv1.UpdateVMReq
 	}
 	changesVM := changesSpec || req.ResolveImage || len(req.DetachPaths) > 0
 	if !changesVM && !validateOnly {
-		cmd := tagOnly(logv1.Kind_KIND_VM, req.Name, tags)
+		cmd := patchTags(logv1.Kind_KIND_VM, req.Name, tags)
 		cmd.Project = req.Project
 		return cmd, nil
 	}
@@ -438,7 +438,7 @@ func (s vmService) validateSpec(ctx context.Context, name string, spec *blixardv
 	}
 
 	// Nix must not read a spec that the caller may not use.
-	if err := gate.Require(ctx, access.ReachHost); err != nil && vmspec.ReachesHost(spec) {
+	if err := gate.Require(ctx, access.ReachHost); err != nil && vmspec.HasHostAccess(spec) {
 		return err
 	}
 	return s.checkVM(ctx, spec)

@@ -102,7 +102,7 @@ func (s vmService) endOfLogError(ctx context.Context, name, uid string) error {
 
 // openLog returns the host of a log, and opens the log at the request's position. The error is
 // io.EOF if the VM of that position was deleted.
-func (s vmService) openLog(ctx context.Context, req *blixardv1.StreamVMLogsRequest) (*cluster.One, hostapi.Log, error) {
+func (s vmService) openLog(ctx context.Context, req *blixardv1.StreamVMLogsRequest) (*cluster.VMDetails, hostapi.Log, error) {
 	from, err := parseLogPosition(req.Position)
 	if err != nil {
 		return nil, nil, err
@@ -136,7 +136,7 @@ func (s vmService) openLog(ctx context.Context, req *blixardv1.StreamVMLogsReque
 }
 
 // findLogOwner returns the VM with a name. If uid is not empty, the error is io.EOF unless the VM exists and has that uid.
-func (s vmService) findLogOwner(ctx context.Context, name, uid string) (*cluster.One, error) {
+func (s vmService) findLogOwner(ctx context.Context, name, uid string) (*cluster.VMDetails, error) {
 	one, err := s.store.VM(ctx, name, backend.Stale)
 	isFound := err == nil && one.Node != nil && matchesFilter(one.VM.Uid, uid)
 	if isFound {

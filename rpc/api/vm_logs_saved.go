@@ -97,7 +97,7 @@ func (s vmService) readSavedLog(ctx context.Context, req *blixardv1.StreamVMLogs
 var errSilentHost = errors.New("the host does not respond")
 
 // probeLog returns nil if the host of a VM can show the log with a name now, errSilentHost, or another reason.
-func (s vmService) probeLog(ctx context.Context, one *cluster.One, name string) error {
+func (s vmService) probeLog(ctx context.Context, one *cluster.VMDetails, name string) error {
 	const isBuild = false
 	if err := checkHasLog(one.VM, one.Node, isBuild); err != nil {
 		return err

@@ -51,7 +51,7 @@ func (s vmService) WaitVM(ctx context.Context, req *blixardv1.WaitVMRequest) (*b
 			return s.endWaitWithoutVM(waiting, view, req.Condition, last)
 		}
 
-		vm = view.Shown(vm)
+		vm = view.WithDerivedStatus(vm)
 		whole := resource.VMIn(view, vm)
 		last = resource.Container(whole, container)
 		isLagging := view.Revision() < req.Revision

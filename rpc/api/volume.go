@@ -175,7 +175,7 @@ func (s volumeService) UpdateVolume(ctx context.Context, req *blixardv1.UpdateVo
 		return nil, err
 	}
 
-	cmd := tagOnly(logv1.Kind_KIND_VOLUME, req.Name, tags)
+	cmd := patchTags(logv1.Kind_KIND_VOLUME, req.Name, tags)
 	cmd.Project = req.Project
 	switch changed {
 	case sizeField:

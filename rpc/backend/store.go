@@ -37,8 +37,8 @@ type Node interface {
 	// Recent returns a frozen local state without a wait, or nil. The state has each change of rights, and may lack
 	// the other changes of the last tenth of a second.
 	Recent() *cluster.State
-	// One is a cheaper Read for a single VM. Only servers call it.
-	One(ctx context.Context, name string, stale bool) (*cluster.One, error)
+	// VMDetails is a cheaper Read for a single VM. Only servers call it.
+	VMDetails(ctx context.Context, name string, stale bool) (*cluster.VMDetails, error)
 	// Await returns the local state once its revision exceeds after, or shortly before ctx ends. Only
 	// servers call it.
 	Await(ctx context.Context, after uint64) (*cluster.State, error)
@@ -79,7 +79,7 @@ func (s Store) State(ctx context.Context, stale bool) (*cluster.State, error) {
 }
 
 // VM returns the VM with a name, with its host and history.
-func (s Store) VM(ctx context.Context, name string, stale bool) (*cluster.One, error) {
+func (s Store) VM(ctx context.Context, name string, stale bool) (*cluster.VMDetails, error) {
 	if err := apierr.From(vmspec.ValidateVMName(name)); err != nil {
 		return nil, err
 	}
@@ -87,7 +87,7 @@ func (s Store) VM(ctx context.Context, name string, stale bool) (*cluster.One, e
 		return nil, err
 	}
 
-	one, err := s.One(ctx, name, stale)
+	one, err := s.VMDetails(ctx, name, stale)
 	if err != nil {
 		return one, err
 	}
@@ -124,9 +124,9 @@ func NotFound(t *text.Template, name string) error {
 // DecisionTimeout bounds the wait for a current state, or for the decision of a server.
 const DecisionTimeout = 4 * time.Second
 
-// Decide returns the result of ask for the local state. That state may lack a new user or role, so a refusal
+// CheckWithFreshRetry returns the result of ask for the local state. That state may lack a new user or role, so a refusal
 // is checked against the current state.
-func (s Store) Decide(ctx context.Context, ask func(*cluster.State) *logv1.Error) error {
+func (s Store) CheckWithFreshRetry(ctx context.Context, ask func(*cluster.State) *logv1.Error) error {
 	view, err := s.State(ctx, Stale)
 	if err != nil {
 		return err
@@ -144,12 +144,12 @@ func (s Store) Decide(ctx context.Context, ask func(*cluster.State) *logv1.Error
 	return apierr.From(ask(view))
 }
 
-// DecideRecent is a cheaper Decide, for a question that the state of Recent may accept.
-func (s Store) DecideRecent(ctx context.Context, ask func(*cluster.State) *logv1.Error) error {
+// CheckRecent is a cheaper Decide, for a question that the state of Recent may accept.
+func (s Store) CheckRecent(ctx context.Context, ask func(*cluster.State) *logv1.Error) error {
 	if view := s.Recent(); view != nil && ask(view) == nil {
 		return nil
 	}
-	return s.Decide(ctx, ask)
+	return s.CheckWithFreshRetry(ctx, ask)
 }
 
 // Change is a command with its result.
@@ -247,11 +247,11 @@ func setPayloadHash(cmd *logv1.Command) {
 }
 
 // Announce records that a node has an artifact, and retries while the cluster has no leader.
-func (s Store) Announce(ctx context.Context, op *logv1.AnnounceOp) (*logv1.ArtifactRecord, error) {
+func (s Store) Announce(ctx context.Context, op *logv1.AnnounceArtifactOp) (*logv1.ArtifactRecord, error) {
 	const retryInterval = 100 * time.Millisecond
 
 	for {
-		cmd := &logv1.Command{Principal: fmt.Sprintf("node %d", op.NodeId), Op: &logv1.Command_Announce{Announce: op}}
+		cmd := &logv1.Command{Principal: fmt.Sprintf("node %d", op.NodeId), Op: &logv1.Command_AnnounceArtifact{AnnounceArtifact: op}}
 		change := &Change{Command: cmd}
 		s.Execute(ctx, change)
 		if apierr.Code(change.Err) != logv1.ErrorCode_ERROR_CODE_NO_QUORUM {

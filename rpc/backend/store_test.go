@@ -18,7 +18,7 @@ func TestDecideNeedsAQuorumOnlyToDeny(t *testing.T) {
 		nil: 0,
 		{Code: logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED}: logv1.ErrorCode_ERROR_CODE_NO_QUORUM,
 	} {
-		err := backend.Store{Node: n}.Decide(t.Context(), func(*cluster.State) *logv1.Error { return answer })
+		err := backend.Store{Node: n}.CheckWithFreshRetry(t.Context(), func(*cluster.State) *logv1.Error { return answer })
 		if apierr.Code(err) != want {
 			t.Errorf("for the answer %v: %v", answer, err)
 		}

@@ -10,7 +10,7 @@ import (
 func TestSurveyRestsAfterExpensiveRun(t *testing.T) {
 	var s Survey
 	state := cluster.New()
-	first := state.Freeze()
+	first := state.ReadOnlyCopy()
 	for s.Latest(t.Context(), first) == nil {
 	}
 	if s.start(first) != nil {
@@ -20,11 +20,11 @@ func TestSurveyRestsAfterExpensiveRun(t *testing.T) {
 	s.took = time.Minute
 	s.restUntil = time.Now().Add(time.Hour)
 	s.last.readAt = time.Now().Add(-time.Minute)
-	if r := s.Latest(t.Context(), state.Freeze()); r.Age < time.Minute || s.done != nil {
+	if r := s.Latest(t.Context(), state.ReadOnlyCopy()); r.Age < time.Minute || s.done != nil {
 		t.Errorf("during the rest, the result is %+v, and a survey runs: %v", r, s.done != nil)
 	}
 	s.took = 0
 	s.restUntil = time.Now()
-	for second := state.Freeze(); s.Latest(t.Context(), second).Age != 0; {
+	for second := state.ReadOnlyCopy(); s.Latest(t.Context(), second).Age != 0; {
 	}
 }

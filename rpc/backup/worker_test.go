@@ -35,7 +35,7 @@ func (n *loneServer) Read(context.Context, bool) (*cluster.State, error) { retur
 func (n *loneServer) view() *cluster.State {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	return n.state.Freeze()
+	return n.state.ReadOnlyCopy()
 }
 
 func (n *loneServer) Do(_ context.Context, cmds ...*logv1.Command) ([]*logv1.Response, error) {
@@ -65,7 +65,7 @@ func (n *loneServer) result() *logv1.BackupStatus {
 // startWorker enables backups at midnight, for 19:10 in New York. save is the backup of the cluster.
 func startWorker(t *testing.T, save func(ctx context.Context, progress func(uint64)) error) *loneServer {
 	n := &loneServer{state: cluster.New()}
-	defaults, _ := record.CompleteSettings(nil)
+	defaults, _ := record.SettingsWithDefaults(nil)
 	founder := &logv1.AddNodeOp{Name: "n1", Address: "n1:1", Key: "key", Server: true, MaxClusterVersion: cluster.MaxClusterVersion}
 	n.accept(t, &logv1.Command{Op: &logv1.Command_Init{Init: &logv1.InitOp{ClusterId: "c", Generation: 1, Settings: defaults, Node: founder}}})
 

@@ -78,7 +78,7 @@ func (g *Gate) authorizeRecovery(ctx context.Context, caller Caller, self core.I
 	caller.Role = logv1.Role_ROLE_ADMIN
 	caller.Credential = &logv1.Credential{Key: self.Key}
 
-	err := g.store.Decide(ctx, func(view *cluster.State) *logv1.Error {
+	err := g.store.CheckWithFreshRetry(ctx, func(view *cluster.State) *logv1.Error {
 		return view.Allowed(caller.Credential, right)
 	})
 	return caller, err
@@ -90,12 +90,12 @@ func (g *Gate) authorizeAtServer(ctx context.Context, caller Caller, path string
 		return caller, err
 	}
 
-	decide := g.store.DecideRecent
+	decide := g.store.CheckRecent
 	switch {
 	case caller.wasAdmitted:
 		decide = g.decideLocally
 	case caller.use.Purpose != 0: // a use depends on placements, and the recent state is only certain to have each change of rights
-		decide = g.store.Decide
+		decide = g.store.CheckWithFreshRetry
 	}
 
 	now := g.Now()

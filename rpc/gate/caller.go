@@ -41,7 +41,7 @@ type Caller struct {
 	Owner bool
 
 	// use is what another node requests, and ticket is the leader's signed permission for that.
-	use    access.Use
+	use    access.TicketUse
 	ticket string
 	// address is where the caller has reached this node.
 	address string
@@ -176,7 +176,7 @@ func Require(ctx context.Context, right access.Right) error {
 // requests without a command, which Apply would check.
 func RequireClaim(ctx context.Context, view *cluster.State, kind index.ClaimKind, name string) error {
 	claim := index.Claim{Kind: kind, Name: name}
-	if err := CallerOf(ctx).AllowedStake(access.Stake{Claim: claim, Project: access.ProjectOf(view, claim)}); err != nil {
+	if err := CallerOf(ctx).AllowedProjectClaim(access.ProjectClaim{Claim: claim, Project: access.ProjectOf(view, claim)}); err != nil {
 		return apierr.From(err)
 	}
 	if access.IsGuardedData(view, claim) {

@@ -284,7 +284,7 @@ func BenchmarkGate(b *testing.B) {
 	host := &rpctest.Node{HostOnly: true}
 	rpctest.StartCluster(b, rpctest.NewAuthority(b).NodeCert, leader, follower, host)
 	requestTicket := func(b *testing.B) string {
-		issued, err := gate.RequestTicket(follower.Server.Gate, b.Context(), access.Use{Holder: follower.Key, Purpose: logv1.Purpose_PURPOSE_LOG}, host.Address)
+		issued, err := gate.RequestTicket(follower.Server.Gate, b.Context(), access.TicketUse{Holder: follower.Key, Purpose: logv1.Purpose_PURPOSE_LOG}, host.Address)
 		if err != nil {
 			b.Fatal(err)
 		}

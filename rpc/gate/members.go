@@ -59,7 +59,7 @@ func (g *Gate) VerifyNode(ctx context.Context, address, key string) error {
 	status := g.store.Status()
 	mayBeNew := node == nil && status.Identity.Server && !slices.Contains(backend.ServerAddresses(status), address)
 	if mayBeNew {
-		err := g.store.Decide(ctx, func(view *cluster.State) *logv1.Error {
+		err := g.store.CheckWithFreshRetry(ctx, func(view *cluster.State) *logv1.Error {
 			node = view.Member(key)
 			return view.Allowed(&logv1.Credential{Key: key}, access.AsNode)
 		})

@@ -123,7 +123,7 @@ func (s *Submitter) checkStaysHere(ctx context.Context, vm *logv1.VM) error {
 }
 
 // RunningSpecs returns the specs of a VM since the one that it was started with. complete is false if the history may lack any of them.
-func RunningSpecs(one *cluster.One) (specs []*blixardv1.VMSpec, complete bool) {
+func RunningSpecs(one *cluster.VMDetails) (specs []*blixardv1.VMSpec, complete bool) {
 	running := one.VM.GetStatus().GetSpecGeneration()
 	hasRunningSpec := running == 0 || running == one.VM.SpecGeneration
 	for _, earlier := range one.History {
@@ -143,11 +143,11 @@ func RunningSpecs(one *cluster.One) (specs []*blixardv1.VMSpec, complete bool) {
 }
 
 // RequireEntry returns why the caller may not enter a VM. self is the id of this node.
-func RequireEntry(ctx context.Context, one *cluster.One, self uint64) error {
+func RequireEntry(ctx context.Context, one *cluster.VMDetails, self uint64) error {
 	// A guest keeps the access of the spec that it was started with, so an update must not open it to editors.
 	// A spec that the history lacks may have reached the host too.
 	specs, complete := RunningSpecs(one)
-	mayReachHost := !complete || slices.ContainsFunc(specs, vmspec.ReachesHost)
+	mayReachHost := !complete || slices.ContainsFunc(specs, vmspec.HasHostAccess)
 	if !mayReachHost {
 		return nil
 	}

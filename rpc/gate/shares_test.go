@@ -22,10 +22,12 @@ func asCaller(t *testing.T, role logv1.Role, isLocal bool, uid uint32) context.C
 // nodeWithVM is a node that finds one VM under each name.
 type nodeWithVM struct {
 	*rpctest.Node
-	one *cluster.One
+	one *cluster.VMDetails
 }
 
-func (n nodeWithVM) One(context.Context, string, bool) (*cluster.One, error) { return n.one, nil }
+func (n nodeWithVM) VMDetails(context.Context, string, bool) (*cluster.VMDetails, error) {
+	return n.one, nil
+}
 
 func TestOnlyItsUserUsesAShare(t *testing.T) {
 	t.Parallel()
@@ -36,8 +38,8 @@ func TestOnlyItsUserUsesAShare(t *testing.T) {
 	plain := &blixardv1.VMSpec{}
 	shared := &blixardv1.VMSpec{Shares: []*blixardv1.Share{{Source: "/home/ann", User: "1000"}}}
 	inPod := &blixardv1.VMSpec{Source: &blixardv1.VMSpec_Pod{Pod: &blixardv1.Pod{Containers: []*blixardv1.Container{{Shares: shared.Shares}}}}}
-	vmWith := func(older, newer *blixardv1.VMSpec, running uint32) *cluster.One {
-		return &cluster.One{Node: &logv1.Node{Id: alone.ID}, History: []*logv1.Generation{{SpecGeneration: 1, Spec: older}}, VM: &logv1.VM{
+	vmWith := func(older, newer *blixardv1.VMSpec, running uint32) *cluster.VMDetails {
+		return &cluster.VMDetails{Node: &logv1.Node{Id: alone.ID}, History: []*logv1.Generation{{SpecGeneration: 1, Spec: older}}, VM: &logv1.VM{
 			Spec: newer, SpecGeneration: 2, Status: &logv1.VMStatus{SpecGeneration: running}, Placement: &logv1.Placement{NodeId: alone.ID}}}
 	}
 	elsewhere := vmWith(plain, plain, 2)
@@ -62,7 +64,7 @@ func TestOnlyItsUserUsesAShare(t *testing.T) {
 	}
 	for name, c := range map[string]struct {
 		node    *rpctest.Node
-		vm      *cluster.One
+		vm      *cluster.VMDetails
 		cmd     *logv1.Command
 		refusal string // for the owner
 	}{
@@ -74,7 +76,7 @@ func TestOnlyItsUserUsesAShare(t *testing.T) {
 		"roll back to the share":     {vm: vmWith(shared, plain, 2), cmd: rollback},
 		"change after a join":        {node: first, vm: vmWith(plain, shared, 2), cmd: update(plain)},
 		"create after a join":        {node: first, cmd: create},
-		"add it to a missing VM":     {node: first, vm: &cluster.One{}, cmd: update(shared), refusal: "not on this machine"},
+		"add it to a missing VM":     {node: first, vm: &cluster.VMDetails{}, cmd: update(shared), refusal: "not on this machine"},
 		"add it on another host":     {node: first, vm: elsewhere, cmd: update(shared), refusal: "not on this machine"},
 		"start on another host, too": {vm: vmWith(plain, shared, 2), cmd: update(&blixardv1.VMSpec{OnHostLoss: blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE}), refusal: "another host"},
 	} {
@@ -116,7 +118,7 @@ func TestRemovedShareCountsUntilRestart(t *testing.T) {
 		want    bool
 	}{{4, history, false}, {3, history, false}, {2, history, true}, {2, history[:1], true}, {0, history, true}} {
 		vm := &logv1.VM{SpecGeneration: 4, Status: &logv1.VMStatus{SpecGeneration: c.running}}
-		if got := gate.RequireEntry(asCaller(t, logv1.Role_ROLE_EDITOR, false, 0), &cluster.One{VM: vm, History: c.history}, 0) != nil; got != c.want {
+		if got := gate.RequireEntry(asCaller(t, logv1.Role_ROLE_EDITOR, false, 0), &cluster.VMDetails{VM: vm, History: c.history}, 0) != nil; got != c.want {
 			t.Errorf("%+v: got %t", c, got)
 		}
 	}
@@ -124,7 +126,7 @@ func TestRemovedShareCountsUntilRestart(t *testing.T) {
 
 func TestRunningSpecsAreIncompleteBehindAGap(t *testing.T) {
 	for newest, want := range map[uint32]bool{6: true, 8: false} {
-		one := &cluster.One{VM: &logv1.VM{SpecGeneration: newest, Status: &logv1.VMStatus{SpecGeneration: 1}}}
+		one := &cluster.VMDetails{VM: &logv1.VM{SpecGeneration: newest, Status: &logv1.VMStatus{SpecGeneration: 1}}}
 		for g := uint32(1); g < newest; g++ {
 			if g == 1 || g >= newest-5 {
 				one.History = append(one.History, &logv1.Generation{SpecGeneration: g})

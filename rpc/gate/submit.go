@@ -168,7 +168,7 @@ func requestHeader(ctx context.Context, name string) string {
 func (s *Submitter) admit(ctx context.Context, cmd *logv1.Command) error {
 	if record.AddsData(cmd) {
 		checkQuota := func(view *cluster.State) *logv1.Error { return view.CheckQuota(cmd) }
-		if err := s.store.DecideRecent(ctx, checkQuota); err != nil {
+		if err := s.store.CheckRecent(ctx, checkQuota); err != nil {
 			return err
 		}
 	}
@@ -178,7 +178,7 @@ func (s *Submitter) admit(ctx context.Context, cmd *logv1.Command) error {
 // AdmitImage returns why the caller may not add an image, which the server announces in its own name.
 func (s *Submitter) AdmitImage(ctx context.Context) error {
 	// The quota and the budget need a command, so an empty tag stands for the image.
-	standIn := &logv1.Command{Credential: CallerOf(ctx).Credential, Op: &logv1.Command_Tag{Tag: &logv1.TagOp{}}}
+	standIn := &logv1.Command{Credential: CallerOf(ctx).Credential, Op: &logv1.Command_TagImage{TagImage: &logv1.TagImageOp{}}}
 	return s.admit(ctx, standIn)
 }
 

@@ -60,12 +60,12 @@ var guestPurposes = map[string]logv1.Purpose{
 }
 
 // useOf returns the purpose and the object of a request. The purpose is 0 if no ticket permits the request.
-func useOf(r *http.Request) access.Use {
+func useOf(r *http.Request) access.TicketUse {
 	purpose := guestPurposes[r.URL.Path]
 	if uid := r.Header.Get(GuestHeader); uid != "" && purpose != 0 {
-		return access.Use{Purpose: purpose, Object: uid}
+		return access.TicketUse{Purpose: purpose, Object: uid}
 	}
-	return access.Use{Purpose: purposes[r.URL.Path], Object: r.Header.Get(ObjectHeader)}
+	return access.TicketUse{Purpose: purposes[r.URL.Path], Object: r.Header.Get(ObjectHeader)}
 }
 
 // RequireObject returns an error unless the gate has decided about this object. The handler of each
@@ -90,7 +90,7 @@ func (g *Gate) IssueTicket(ctx context.Context, callerKey string, req *logv1.Iss
 		return nil, err
 	}
 
-	use := access.Use{
+	use := access.TicketUse{
 		Holder:  req.HolderKey,
 		Target:  view.NodeAt(req.TargetAddress).GetKey(),
 		Purpose: req.Purpose,
@@ -114,7 +114,7 @@ func (g *Gate) IssueTicket(ctx context.Context, callerKey string, req *logv1.Iss
 
 // requestTicket asks the leader for a ticket for a use at the node with an address. requestTicket tries the
 // servers in turn, until one issues or denies the ticket, or ctx ends.
-func (g *Gate) requestTicket(ctx context.Context, use access.Use, address string) (*logv1.IssueTicketResponse, error) {
+func (g *Gate) requestTicket(ctx context.Context, use access.TicketUse, address string) (*logv1.IssueTicketResponse, error) {
 	req := &logv1.IssueTicketRequest{HolderKey: use.Holder, TargetAddress: address, Purpose: use.Purpose, Object: use.Object}
 	for attempt := 0; ; attempt++ {
 		issued, err := g.askForTicket(ctx, req, attempt)

@@ -84,7 +84,7 @@ func (b *ticketFixture) addImage(content string) *blixardv1.ImageRef {
 	if err := b.leader.Artifacts.Put(b.t.Context(), strings.NewReader(content), a.Digest, a.SizeBytes); err != nil {
 		b.t.Fatal(err)
 	}
-	b.must(&logv1.Command{Op: &logv1.Command_Announce{Announce: &logv1.AnnounceOp{Digest: a.Digest, Size: a.SizeBytes, NodeId: b.leader.ID}}})
+	b.must(&logv1.Command{Op: &logv1.Command_AnnounceArtifact{AnnounceArtifact: &logv1.AnnounceArtifactOp{Digest: a.Digest, Size: a.SizeBytes, NodeId: b.leader.ID}}})
 	return a
 }
 
@@ -123,7 +123,7 @@ func (b *ticketFixture) expect(want string, from, to *rpctest.Node, path, object
 func TestHostAcceptsOnlyTheRightTicket(t *testing.T) {
 	b := newTicketFixture(t, true)
 	path := hostv1connect.HostServiceReadClosureProcedure
-	use := access.Use{Holder: b.second.Key, Purpose: logv1.Purpose_PURPOSE_BUILD, Object: rpctest.StorePath}
+	use := access.TicketUse{Holder: b.second.Key, Purpose: logv1.Purpose_PURPOSE_BUILD, Object: rpctest.StorePath}
 	issued, err := gate.RequestTicket(b.second.Server.Gate, t.Context(), use, b.first.Address)
 	if err != nil {
 		t.Fatal(err)
@@ -330,7 +330,7 @@ func firstError[M any](stream *connect.ServerStreamForClient[M], err error) erro
 // A host may call no method of another host without a ticket. A ticket for one method opens no other.
 func TestTicketOpensOnlyItsMethod(t *testing.T) {
 	b := newTicketFixture(t, true)
-	use := access.Use{Holder: b.second.Key, Purpose: logv1.Purpose_PURPOSE_BUILD, Object: rpctest.StorePath}
+	use := access.TicketUse{Holder: b.second.Key, Purpose: logv1.Purpose_PURPOSE_BUILD, Object: rpctest.StorePath}
 	issued, err := gate.RequestTicket(b.second.Server.Gate, t.Context(), use, b.first.Address)
 	if err != nil {
 		t.Fatal(err)

@@ -165,7 +165,7 @@ func (r *Replicator) replicateArtifact(ctx context.Context, view *cluster.State,
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	// The record may have been deleted during the transfer, and is then created from this announcement.
-	op := &logv1.AnnounceOp{Digest: artifact.Digest, Size: artifact.Size, DiskBytes: artifact.DiskBytes, NodeId: self}
+	op := &logv1.AnnounceArtifactOp{Digest: artifact.Digest, Size: artifact.Size, DiskBytes: artifact.DiskBytes, NodeId: self}
 	_, err := r.Client.store.Announce(ctx, op)
 	return err
 }

@@ -56,7 +56,7 @@ func TestReplicatorKeepsTimeOfRetry(t *testing.T) {
 	n := &rpctest.Node{}
 	w := rpctest.StartCluster(t, rpctest.NoTLS, n)
 	digest := rpctest.DigestOf([]byte("kernel"))
-	w.Apply(&logv1.Command{Op: &logv1.Command_Announce{Announce: &logv1.AnnounceOp{Digest: digest, Size: 6, NodeId: 1}}})
+	w.Apply(&logv1.Command{Op: &logv1.Command_AnnounceArtifact{AnnounceArtifact: &logv1.AnnounceArtifactOp{Digest: digest, Size: 6, NodeId: 1}}})
 	view, _ := n.Read(t.Context(), true)
 	r := &hostapi.Replicator{Client: n.Server.Hosts, Log: slog.New(slog.DiscardHandler)}
 	first := r.FetchMissing(t.Context(), view, digest)

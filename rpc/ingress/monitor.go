@@ -138,7 +138,7 @@ func domainsOf(view *cluster.State, names []string) (domains []*blixardv1.Domain
 		}
 
 		vm, container := bootspec.SplitName(claim.Claimant)
-		if takesRequests(record.Container(view.Shown(view.VM(vm)), container)) {
+		if takesRequests(record.Container(view.WithDerivedStatus(view.VM(vm)), container)) {
 			domain.Replicas++
 		}
 	}

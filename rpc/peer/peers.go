@@ -124,7 +124,7 @@ func (p *Peers) Send(m core.Message) {
 // peerFor returns the peer that sends a message, and starts one if needed. The caller holds mu.
 func (p *Peers) peerFor(m core.Message) *peer {
 	r := route{id: m.To, lane: laneOf(m)}
-	if m.Envelope.GetHello() != nil || m.Envelope.GetDirectory() != nil {
+	if m.Envelope.GetHello() != nil || m.Envelope.GetServerList() != nil {
 		r.tentative = m.Address
 	}
 

@@ -218,7 +218,7 @@ func bigState(t *testing.T) *cluster.State {
 		apply(&logv1.Command{Op: &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{Name: fmt.Sprint("vm", i),
 			Spec: &blixardv1.VMSpec{Source: &blixardv1.VMSpec_Process{Process: &blixardv1.Process{Argv: []string{"/bin/echo", arg}}}}}}})
 	}
-	return state.Freeze()
+	return state.ReadOnlyCopy()
 }
 
 func TestSnapshotLetsHeartbeatsPass(t *testing.T) {

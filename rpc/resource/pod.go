@@ -37,7 +37,7 @@ func addContainers(out *blixardv1.VM, pod *logv1.VM, nodeName func(uint64) strin
 		}
 		out.Containers = append(out.Containers, container)
 
-		if record.IsAtRest(view) {
+		if record.IsStoppedOrCompleted(view) {
 			continue
 		}
 		if view.Spec.Service != "" {
@@ -126,7 +126,7 @@ func blockingJob(pod *logv1.VM, container string) *logv1.VM {
 		for _, dependency := range vmspec.ContainerNamed(pod.Spec, names[i]).StartAfter {
 			other := record.Container(pod, dependency.Name)
 			needsSuccess := dependency.Condition == blixardv1.DependencyCondition_DEPENDENCY_CONDITION_COMPLETED && !dependency.Optional
-			if needsSuccess && record.HasFinished(other) && !record.IsAtRest(other) {
+			if needsSuccess && record.HasFinished(other) && !record.IsStoppedOrCompleted(other) {
 				return other
 			}
 			if !slices.Contains(names, dependency.Name) {
@@ -151,7 +151,7 @@ func needsProgram(condition blixardv1.VMCondition) bool {
 func containersFulfil(pod *logv1.VM, condition blixardv1.VMCondition, revision uint64) (bool, *logv1.Error) {
 	all := true
 	for _, container := range record.Containers(pod) {
-		if record.IsAtRest(container) {
+		if record.IsStoppedOrCompleted(container) {
 			continue
 		}
 

@@ -40,7 +40,7 @@ func hideVariables(m protoreflect.Message, hidesAll bool, isGuarded func(proto.M
 	}
 	switch message := m.Interface().(type) {
 	case *blixardv1.VMSpec:
-		hidesAll = hidesAll || vmspec.ReachesHost(message)
+		hidesAll = hidesAll || vmspec.HasHostAccess(message)
 	case *blixardv1.VM, *blixardv1.Snapshot:
 		hidesAll = hidesAll || isGuarded(message)
 	}

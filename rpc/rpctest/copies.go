@@ -39,7 +39,7 @@ func (w *World) reportVolume(hostID uint64, desired *logv1.DesiredVolume, percen
 		Format:  desired.Format,
 		SizeMib: desired.SizeMib,
 		CopyId:  desired.CopyId,
-		Label:   &logv1.CopyLabel{Wrote: desired.Epoch, InSyncCopies: desired.InSyncCopies},
+		Label:   &logv1.CopyLabel{LastWriteEpoch: desired.Epoch, InSyncCopies: desired.InSyncCopies},
 	}
 	if desired.Replication != nil {
 		report.Replication = &logv1.ReplicationReport{Key: fmt.Appendf(nil, "%32d", hostID)} // any 32 bytes of this host
@@ -173,8 +173,8 @@ func (w *World) AnnounceKernel() *blixardv1.ImageRef {
 	content := []byte("kernel")
 	ref := &blixardv1.ImageRef{Digest: DigestOf(content), SizeBytes: uint64(len(content))}
 	for _, node := range slices.Collect(w.State.Nodes) {
-		op := &logv1.AnnounceOp{Digest: ref.Digest, Size: ref.SizeBytes, NodeId: node.Id}
-		w.Apply(&logv1.Command{Op: &logv1.Command_Announce{Announce: op}})
+		op := &logv1.AnnounceArtifactOp{Digest: ref.Digest, Size: ref.SizeBytes, NodeId: node.Id}
+		w.Apply(&logv1.Command{Op: &logv1.Command_AnnounceArtifact{AnnounceArtifact: op}})
 	}
 	return ref
 }

@@ -94,23 +94,23 @@ func (n *Node) Read(_ context.Context, stale bool) (*cluster.State, error) {
 	if n.Down && !stale {
 		return nil, &apierr.Refusal{Detail: &logv1.Error{Code: logv1.ErrorCode_ERROR_CODE_NO_QUORUM, Message: "no leader"}}
 	}
-	return n.State.Freeze(), nil
+	return n.State.ReadOnlyCopy(), nil
 }
 
 func (n *Node) Recent() *cluster.State { return nil }
 
-func (n *Node) One(ctx context.Context, name string, stale bool) (*cluster.One, error) {
+func (n *Node) VMDetails(ctx context.Context, name string, stale bool) (*cluster.VMDetails, error) {
 	view, err := n.Read(ctx, stale)
 	if err != nil {
 		return nil, err
 	}
-	return view.One(name), nil
+	return view.VMDetails(name), nil
 }
 
 func (n *Node) Await(ctx context.Context, after uint64) (*cluster.State, error) {
 	for {
 		n.Lock()
-		view := n.State.Freeze()
+		view := n.State.ReadOnlyCopy()
 		n.Unlock()
 		if view.Revision() > after {
 			return view, nil
@@ -164,7 +164,7 @@ func (n *Node) Status() core.Status {
 }
 
 // Init and the following methods implement api.Membership.
-func (n *Node) Init(context.Context, core.Founding) error {
+func (n *Node) Init(context.Context, core.BootstrapConfig) error {
 	n.Outside = false
 	return nil
 }

@@ -63,7 +63,7 @@ func neededRoles(records newest.Records, cmd *logv1.Command) (least, enough logv
 		reach.addResource(kind, name)
 	case *logv1.CreateSnapshotOp:
 		reach.addResource(logv1.Kind_KIND_VM, op.Vm)
-	case *logv1.DeleteVMOp, *logv1.DeleteSnapshotOp, *logv1.TagOnlyOp, *logv1.TagOp, *logv1.AddContainerOp, *logv1.DeleteImageOp,
+	case *logv1.DeleteVMOp, *logv1.DeleteSnapshotOp, *logv1.PatchTagsOp, *logv1.TagImageOp, *logv1.AddContainerOp, *logv1.DeleteImageOp,
 		*logv1.GrowVolumeOp, *logv1.DeleteVolumeOp, *logv1.SetCopyCountOp, *logv1.RecoverVolumeOp, *logv1.RepairVolumeOp, *logv1.SetVolumeBackupOp:
 		reach.addResource(kind, name)
 	case *logv1.PutSecretOp:

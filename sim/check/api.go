@@ -88,8 +88,8 @@ func (ck *apiChecker) checkCall(call *frontend.Call, state func() *cluster.State
 
 // wrongCommand describes how a submitted command differs from what the caller has meant, or returns "".
 func (ck *apiChecker) wrongCommand(call *frontend.Call, cmd *logv1.Command) string {
-	got := public.Essence(cmd)
-	want := public.Essence(call.Meant)
+	got := public.Normalize(cmd)
+	want := public.Normalize(call.Meant)
 	if op := want.GetConfirmOldOff(); op != nil {
 		op.NodeIds = oldMachinesAmong(call.Handler.State, op.NodeIds)
 	}

@@ -50,7 +50,7 @@ func requestedRecord(call *frontend.Call) proto.Message {
 	state := call.Handler.State
 	switch request := call.Request.(type) {
 	case *blixardv1.GetVMRequest:
-		return call.Handler.One.VM
+		return call.Handler.VMDetails.VM
 	case *blixardv1.GetNodeRequest:
 		return state.NodeByName(request.Name)
 	case *blixardv1.GetVolumeRequest:
@@ -126,7 +126,7 @@ func requestedList(state *cluster.State, request proto.Message) (records []proto
 
 func shownVMs(state *cluster.State) iter.Seq[*logv1.VM] {
 	return func(yield func(*logv1.VM) bool) {
-		state.VMs("", func(vm *logv1.VM) bool { return yield(state.Shown(vm)) })
+		state.VMs("", func(vm *logv1.VM) bool { return yield(state.WithDerivedStatus(vm)) })
 	}
 }
 
@@ -209,7 +209,7 @@ func wrongWatch(call *frontend.Call, request *blixardv1.WatchRequest) string {
 		return fmt.Sprintf("the watch has %d VMs at %d, want %d at %d", len(answer.Vms), answer.Revision, len(changed), state.Revision())
 	}
 	for _, shown := range answer.Vms {
-		if why := wrongResource(call, shown, state.Shown(state.VM(shown.Name))); why != "" {
+		if why := wrongResource(call, shown, state.WithDerivedStatus(state.VM(shown.Name))); why != "" {
 			return why
 		}
 	}
@@ -239,7 +239,7 @@ func wrongWait(call *frontend.Call, request *blixardv1.WaitVMRequest) string {
 		return ""
 	}
 
-	vm = state.Shown(vm)
+	vm = state.WithDerivedStatus(vm)
 	phase := vm.Status.GetPhase()
 	isWrong := map[blixardv1.VMCondition]bool{
 		blixardv1.VMCondition_VM_CONDITION_RUNNING: isOneOf(phase, logv1.Phase_PHASE_PENDING, logv1.Phase_PHASE_UNREACHABLE),
@@ -253,7 +253,7 @@ func wrongWait(call *frontend.Call, request *blixardv1.WaitVMRequest) string {
 
 // wrongGenerations checks that a list has each spec of a VM, the newest first.
 func wrongGenerations(call *frontend.Call) string {
-	one := call.Handler.One
+	one := call.Handler.VMDetails
 	answer, _ := call.Answer.(*blixardv1.ListVMGenerationsResponse)
 	var got, want []uint32
 	for _, generation := range answer.GetGenerations() {

@@ -146,7 +146,7 @@ func healthToShow(shown *blixardv1.VM, vm *logv1.VM) logv1.HealthState {
 	occurs := map[logv1.HealthState]bool{vm.Status.Health: true}
 	for i, container := range record.Containers(vm) {
 		switch {
-		case record.IsAtRest(container):
+		case record.IsStoppedOrCompleted(container):
 		case container.Status.GetPhase() == logv1.Phase_PHASE_RUNNING:
 			occurs[container.Status.Health] = true
 		case shown.Containers[i].Status.Phase == blixardv1.VMPhase_VM_PHASE_FAILED:

@@ -160,7 +160,7 @@ func isShownGuarded(call *frontend.Call, resource any) bool {
 	case *blixardv1.VM, *blixardv1.Snapshot:
 		return call.Guards.HasFailed || (call.Guards.State != nil && access.HasGuardedVariables(call.Guards.State, resource))
 	case *blixardv1.ListVMGenerationsResponse:
-		return call.Handler.One.IsGuarded
+		return call.Handler.VMDetails.IsGuarded
 	}
 	return false
 }
@@ -173,7 +173,7 @@ func findLeak(call *frontend.Call) string {
 	}
 
 	_, isOfVM := call.Answer.(*blixardv1.ListVMGenerationsResponse)
-	return findVariable(call, call.Answer.ProtoReflect(), role, isOfVM && hidesVariables(role, call.Handler.One.VM))
+	return findVariable(call, call.Answer.ProtoReflect(), role, isOfVM && hidesVariables(role, call.Handler.VMDetails.VM))
 }
 
 func findVariable(call *frontend.Call, message protoreflect.Message, role logv1.Role, isHidden bool) (leak string) {

@@ -10,7 +10,7 @@ import (
 
 // newEnv returns the checkers of a world whose machines are off.
 func newEnv(t *testing.T) *env {
-	settings, err := record.CompleteSettings(nil)
+	settings, err := record.SettingsWithDefaults(nil)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -97,7 +97,7 @@ func checkEffect(w *env, latest *newest.State, cmd *logv1.Command, resp *logv1.R
 		w.FailRun(hasEffect, "index %d: %s %v returns %v", latest.Index, name, cmd, resp)
 	}
 
-	isUpload := cmd.GetAnnounce() != nil && !cmd.GetAnnounce().Gone
+	isUpload := cmd.GetAnnounceArtifact() != nil && !cmd.GetAnnounceArtifact().Gone
 	artifact := resp.GetArtifact()
 	if isUpload && IsCollectable(artifact) && artifact.UnusedSince < latest.Meta.LoggedTime {
 		w.FailRun(hasEffect, "index %d: the upload of the unused file %.8s has not restarted its hour", latest.Index, artifact.Digest)
@@ -238,7 +238,7 @@ func hasRequestedValues(cmd *logv1.Command, resp *logv1.Response) bool {
 
 	case *logv1.CreateSnapshotOp:
 		return resp.GetSnapshot().Vm == op.Vm
-	case *logv1.TagOp:
+	case *logv1.TagImageOp:
 		return resp.GetArtifact().Name == op.Name
 	case *logv1.SetSettingsOp: // the result has the settings if merging them again changes nothing
 		merged := proto.CloneOf(resp.GetSettings())

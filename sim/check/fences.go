@@ -166,7 +166,7 @@ func (ck *fencesChecker) awaitedFrom(latest *newest.State, node *logv1.Node, sil
 			continue
 		}
 		if hasPendingRequest(latest, node, vm) {
-			return node.Host.SparedUntil
+			return node.Host.FenceGraceUntil
 		}
 
 		movableFrom[vm] = failsOverFrom(latest, vm, silent.since)
@@ -192,7 +192,7 @@ func (ck *fencesChecker) awaitedFrom(latest *newest.State, node *logv1.Node, sil
 		}
 		earliest = min(earliest, usableAt)
 	}
-	return max(earliest, node.Host.SparedUntil)
+	return max(earliest, node.Host.FenceGraceUntil)
 }
 
 // failsOverFrom returns the logged time from which a VM on a silent host may wait for a start elsewhere, or never.

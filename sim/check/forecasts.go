@@ -31,7 +31,7 @@ func (*forecastsChecker) subscribe(w *env) {
 		}
 
 		w.checks["forecasts"]++
-		baseline := rehearse.NewBaseline(state.Freeze(), lost...)
+		baseline := rehearse.NewBaseline(state.ReadOnlyCopy(), lost...)
 		f := forecast{Loss: baseline.Lose(lost...), state: baseline.State()}
 		if why := cmp.Or(f.wrongBaseline(state), f.wrongQuorum(), f.wrongVMs(), f.wrongVolumes(), f.wrongAddresses()); why != "" {
 			w.FailRun(ForecastIsSound, "index %d: the loss of %d nodes with %s: %s", state.Revision(), len(lost), lost[0].Name, why)

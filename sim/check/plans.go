@@ -101,7 +101,7 @@ func entriesOf(plan *netplan.Plan) planEntries {
 	addEntries(e, "Released", &plan.Released)
 	addEntries(e, "Services", &plan.Services)
 	addEntries(e, "Replicas", &plan.Replicas)
-	addEntries(e, "Choices", &plan.Choices)
+	addEntries(e, "BackendSlots", &plan.BackendSlots)
 	addEntries(e, "Ingresses", &plan.Ingresses)
 	addEntries(e, "Upstreams", &plan.Upstreams)
 	addEntries(e, "Nodes", &plan.Nodes)

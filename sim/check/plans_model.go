@@ -98,8 +98,8 @@ func areChosenFrom(destinations []netip.AddrPort, best []candidate) bool {
 }
 
 // fronts returns the addresses and the published ports of all services, with their candidates.
-func (m *routerModel) fronts() (fronts []netplan.Front, candidates map[netplan.Front][]candidate) {
-	candidates = map[netplan.Front][]candidate{}
+func (m *routerModel) fronts() (fronts []netplan.Frontend, candidates map[netplan.Frontend][]candidate) {
+	candidates = map[netplan.Frontend][]candidate{}
 	for _, nic := range m.nics {
 		vm := nic.VM
 		iface := nic.Interface
@@ -107,7 +107,7 @@ func (m *routerModel) fronts() (fronts []netplan.Front, candidates map[netplan.F
 			continue
 		}
 
-		add := func(front netplan.Front, to netip.AddrPort, skipsWarmUp bool) {
+		add := func(front netplan.Frontend, to netip.AddrPort, skipsWarmUp bool) {
 			if candidates[front] == nil {
 				fronts = append(fronts, front)
 			}
@@ -116,12 +116,12 @@ func (m *routerModel) fronts() (fronts []netplan.Front, candidates map[netplan.F
 		isOnlyReplica := !slices.ContainsFunc(m.nics, func(other netplan.NIC) bool {
 			return other.VM != vm && other.VM.Service == vm.Service && other.Interface.ServiceAddress != ""
 		})
-		add(netplan.Front{At: addressAt(iface.ServiceAddress, 0)}, addressAt(iface.Address, 0), isOnlyReplica)
-		add(netplan.Front{At: addressAt(iface.ServiceAddress6, 0)}, addressAt(iface.Address6, 0), isOnlyReplica)
+		add(netplan.Frontend{At: addressAt(iface.ServiceAddress, 0)}, addressAt(iface.Address, 0), isOnlyReplica)
+		add(netplan.Frontend{At: addressAt(iface.ServiceAddress6, 0)}, addressAt(iface.Address6, 0), isOnlyReplica)
 
 		for _, forward := range forwardsOfRow(nic) {
 			for offset := range forward.Last - forward.First + 1 {
-				front := netplan.Front{Protocol: forward.Protocol, At: netip.AddrPortFrom(forward.Listen, forward.First+offset)}
+				front := netplan.Frontend{Protocol: forward.Protocol, At: netip.AddrPortFrom(forward.Listen, forward.First+offset)}
 				add(front, netip.AddrPortFrom(forward.To.Addr(), forward.To.Port()+offset), false)
 			}
 		}
@@ -164,14 +164,14 @@ func (m *routerModel) wrongChoice(table *netplan.Table) string {
 		}
 	}
 
-	if choices != table.Plan.Choices.Len() {
-		return fmt.Sprintf("the plan has %d choices, and the fronts %v have %d", table.Plan.Choices.Len(), fronts, choices)
+	if choices != table.Plan.BackendSlots.Len() {
+		return fmt.Sprintf("the plan has %d choices, and the fronts %v have %d", table.Plan.BackendSlots.Len(), fronts, choices)
 	}
 	return ""
 }
 
 // preferLocal applies the rule "At a published port, a host with root prefers its own replicas".
-func (m *routerModel) preferLocal(front netplan.Front, best []candidate) []candidate {
+func (m *routerModel) preferLocal(front netplan.Frontend, best []candidate) []candidate {
 	self := m.peers[m.self]
 	hasRoot := self.GetMode() == logv1.NetworkMode_NETWORK_MODE_ROOT && self.TunnelAddress != ""
 	if !hasRoot || front.Protocol == 0 || best[0].tier > tierUnhealthy { // the later tiers have replicas of several kinds

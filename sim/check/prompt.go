@@ -115,7 +115,7 @@ func (w *env) overdueStep(state *cluster.State) (step string) {
 	}
 
 	w.checks["prompt"]++
-	after := replanned(state.Freeze())
+	after := replanned(state.ReadOnlyCopy())
 	after.Events(state.Revision(), func(e *logv1.Event) bool {
 		step = fmt.Sprintf("%s of %s on %s", e.Type, e.Vm, e.Node)
 		return false
@@ -168,7 +168,7 @@ func checkPromptEvacuation(w *world.World, state *cluster.State) {
 			return // the new VM would count the old one among the VMs that it can reach
 		}
 
-		fork := state.Freeze()
+		fork := state.ReadOnlyCopy()
 		create := client.NewOperation(&logv1.CreateVMOp{Name: "twin", Spec: vm.Spec})
 		fork.Apply(latest.Index+1, latest.Meta.AppliedTerm, create.Command)
 		if twin := fork.VM("twin").GetPlacement(); twin != nil && twin.NodeId != vm.Placement.NodeId {

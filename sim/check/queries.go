@@ -128,7 +128,7 @@ func (w *env) explainVM(state *cluster.State, vm *logv1.VM, limit int) proto.Mes
 
 // isPlacementDue reports whether the leader's next pass will place a VM. promptChecker limits the time until then.
 func isPlacementDue(state *cluster.State) (isDue bool) {
-	replanned(state.Freeze()).Events(state.Revision(), func(e *logv1.Event) bool {
+	replanned(state.ReadOnlyCopy()).Events(state.Revision(), func(e *logv1.Event) bool {
 		isDue = vocab.TypeOf(e) == vocab.EventVMPlaced
 		return !isDue
 	})

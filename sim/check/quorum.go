@@ -28,7 +28,7 @@ func (w *env) checkQuorum() {
 // brokenHostMismatch describes what is wrong with a VM on a machine that stays broken, or returns
 // "".
 func (w *env) brokenHostMismatch(state *cluster.State, vm *logv1.VM, machine *world.Machine) string {
-	status := state.Shown(vm).GetStatus()
+	status := state.WithDerivedStatus(vm).GetStatus()
 	isShownAsDown := isOneOf(status.GetPhase(),
 		logv1.Phase_PHASE_UNREACHABLE, logv1.Phase_PHASE_STOPPED, logv1.Phase_PHASE_FAILED, logv1.Phase_PHASE_DELETING)
 	showsShutdown := status.GetPhase() == logv1.Phase_PHASE_PENDING && vocab.ReasonOf(status) == vocab.HostShutdown

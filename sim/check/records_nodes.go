@@ -47,7 +47,7 @@ func (e *recordsEntry) checkNewEpoch(id uint64, old, host *logv1.HostState) {
 	e.require("the epoch", host.Epoch == old.Epoch+1 && host.EpochState == logv1.EpochState_EPOCH_STATE_ACTIVE)
 
 	const mark = "a mark of the previous epoch"
-	e.require(mark, !host.Suspect && !host.Off && !host.Lapsed && host.SparedUntil == 0)
+	e.require(mark, !host.Suspect && !host.Off && !host.Lapsed && host.FenceGraceUntil == 0)
 	e.require(mark, !host.SilentEarlier && host.SilentSince == nil && host.WindowStart == nil)
 	e.require(mark, host.Shutdown == nil && host.RefusedBoot == "")
 	e.require(mark, host.Sequence == 0 && host.VolumeSequence == 0)
@@ -73,9 +73,9 @@ func (e *recordsEntry) checkSameEpoch(id uint64, old, host *logv1.HostState) {
 		e.checkSuspicion(op, old, host)
 	} else {
 		e.require("returned_at", host.ReturnedAt == old.ReturnedAt)
-		e.require("spared_until", host.SparedUntil == old.SparedUntil || host.EpochState != old.EpochState)
+		e.require("fence_grace_until", host.FenceGraceUntil == old.FenceGraceUntil || host.EpochState != old.EpochState)
 	}
-	e.require("spared_until", host.SparedUntil == 0 || (host.Suspect && host.EpochState == logv1.EpochState_EPOCH_STATE_ACTIVE))
+	e.require("fence_grace_until", host.FenceGraceUntil == 0 || (host.Suspect && host.EpochState == logv1.EpochState_EPOCH_STATE_ACTIVE))
 
 	if e.cmd.GetHostReport().GetNodeId() != id {
 		const reported = "a field that only the host reports"
@@ -99,7 +99,7 @@ func (e *recordsEntry) checkSuspicion(op *logv1.SuspectOp, old, host *logv1.Host
 	if op.AfterOutage {
 		sparedUntil = e.meta.LoggedTime + uint64(ReturnGrace)
 	}
-	e.require("spared_until", host.SparedUntil == sparedUntil)
+	e.require("fence_grace_until", host.FenceGraceUntil == sparedUntil)
 
 	returnedAt := old.ReturnedAt
 	if !op.Suspect {

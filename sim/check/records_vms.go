@@ -114,7 +114,7 @@ func (e *recordsEntry) checkStatus(old *logv1.VMStatus, vm *logv1.VM) {
 	}
 
 	// The cluster may keep or clear what the host has reported. Only the switch of a migration changes it.
-	if e.cmd.GetSwitch() == nil {
+	if e.cmd.GetSwitchover() == nil {
 		part := reportedPart(status)
 		isKept := logv1.Equal(part, reportedPart(old))
 		isCleared := logv1.Equal(part, reportedPart(nil))
@@ -134,7 +134,7 @@ func (e *recordsEntry) checkPlacement(old, vm *logv1.VM) {
 
 	// A switch takes the incarnation that the migration got at its start.
 	isNew := !isSamePlacement(old, vm)
-	if isNew && e.cmd.GetSwitch() == nil {
+	if isNew && e.cmd.GetSwitchover() == nil {
 		e.require("the incarnation", placement.Incarnation.GetGeneration() == e.meta.Generation && placedAt(vm) == index)
 	}
 	if isNew || changesAssignment(old, vm) {
@@ -241,11 +241,11 @@ func (e *recordsEntry) checkNewMigration(old, vm *logv1.VM) {
 func (e *recordsEntry) checkMigrationProgress(old, vm *logv1.VM) {
 	before := old.Migration
 	move := vm.Migration
-	const order = "the order of a move"
-	e.require(order, move.Principal == before.Principal && move.Offline == before.Offline && move.Wanted == before.Wanted)
-	e.require(order, move.Attempt == before.Attempt && move.Deadline == before.Deadline)
-	e.require(order, move.From == before.From)
-	e.require(order, move.To == before.To || before.To == "")
+	const parameters = "the order of a move"
+	e.require(parameters, move.Principal == before.Principal && move.Offline == before.Offline && move.Wanted == before.Wanted)
+	e.require(parameters, move.Attempt == before.Attempt && move.Deadline == before.Deadline)
+	e.require(parameters, move.From == before.From)
+	e.require(parameters, move.To == before.To || before.To == "")
 
 	if move.State != before.State {
 		e.require("migration.state", record.HasOpenMigration(old))

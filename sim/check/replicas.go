@@ -152,7 +152,7 @@ func (ck *replicasChecker) checkFiles(w *env, volume *logv1.ClusterVolume) {
 		if ck.abandoned[file] && isMirrorSince(file, ck.recovered[volume.Uid]) {
 			w.FailRun(keepsWriter, "%s receives writes for its file of volume %s", machine.Name, volume.Name)
 		}
-		if !hasOutdatedFile && file.Label.Wrote != nil {
+		if !hasOutdatedFile && file.Label.LastWriteEpoch != nil {
 			hasOutdatedFile = file.Ledger.Lacks(file) != ""
 		}
 	}
@@ -186,7 +186,7 @@ func checkInSyncFile(w *env, volume *logv1.ClusterVolume, ref *logv1.CopyRef) {
 // isMirrorSince reports whether a file has accepted a replication session that is newer than its own last one as a writer, and than an epoch.
 func isMirrorSince(file *blocks.Copy, epoch *logv1.Incarnation) bool {
 	session := file.Label.Session
-	return replica.CompareEpochs(session, file.Label.Wrote) > 0 && replica.CompareEpochs(session, epoch) > 0
+	return replica.CompareEpochs(session, file.Label.LastWriteEpoch) > 0 && replica.CompareEpochs(session, epoch) > 0
 }
 
 // checkRestores locates a volume as a restored cluster would, with each subset of the files, as if the others had been deleted.

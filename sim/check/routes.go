@@ -280,7 +280,7 @@ func (w *env) tableMismatches(state *cluster.State, machine *world.Machine) (why
 	for _, conflict := range node.Host.Network.GetPortConflicts() {
 		isNamed := func(shown *logv1.PortConflict) bool { return shown.Node == node.Name && shown.Port == conflict.Port }
 		vm := state.VMByUID(conflict.VmUid)
-		if vm == nil || !slices.ContainsFunc(state.Shown(vm).PortConflicts, isNamed) {
+		if vm == nil || !slices.ContainsFunc(state.WithDerivedStatus(vm).PortConflicts, isNamed) {
 			why = append(why, fmt.Sprintf("%s leaves out port %d of %s, and the VM does not show it",
 				machine.Name, conflict.Port, conflict.VmUid))
 		}

@@ -444,7 +444,7 @@ func serviceMismatches(w *world.World, machine *world.Machine) (why []string) {
 				continue
 			}
 
-			front := netplan.FrontAt(netip.MustParseAddr(attachment.ServiceAddress))
+			front := netplan.FrontendAt(netip.MustParseAddr(attachment.ServiceAddress))
 			chosen := machine.Table.Destinations(front)
 			isChosen := slices.Contains(chosen, netip.MustParseAddrPort(attachment.Address+":0"))
 			mustYield, mayYield := yieldsToOthers(w, vm, attachment.ServiceAddress)
@@ -465,7 +465,7 @@ func clientsSentAway(w *world.World, machine *world.Machine, vm *logv1.VM) (why 
 	}
 
 	for _, forward := range forwardsOf(vm) {
-		for _, to := range machine.Table.Destinations(forward.Front(forward.First)) {
+		for _, to := range machine.Table.Destinations(forward.Frontend(forward.First)) {
 			if !machine.Table.ReplicaAt(to.Addr()).Local {
 				why = append(why, fmt.Sprintf("%s has %s, and leads the port %d to %s", machine.Name, vm.Name, forward.First, to))
 			}

@@ -47,7 +47,7 @@ func (w *env) subscribeShims() {
 }
 
 // stepCopy returns a copy of a shim after an input, and its outputs.
-func stepCopy(s *world.Shim, in shim.Input) (shim.Machine, []shim.Output) {
+func stepCopy(s *world.Shim, in shim.Input) (shim.StateMachine, []shim.Output) {
 	m := s.Logic
 	if m.Change != nil {
 		m.Change = new(*m.Change)

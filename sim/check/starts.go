@@ -139,7 +139,7 @@ func (ck *startsChecker) checkRecorded(w *env, id uint64) {
 	}
 }
 
-func (ck *startsChecker) onRefusal(w *env, machine *world.Machine, d *logv1.Directory) {
+func (ck *startsChecker) onRefusal(w *env, machine *world.Machine, d *logv1.ServerList) {
 	switch {
 	case d.GetStart() == world.ForgedTerm:
 		w.FailRun(notForged, "a traitor has stopped %s", machine.Name)

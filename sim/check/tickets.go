@@ -91,7 +91,7 @@ func (w *env) requestTickets(leader *world.Machine) {
 		}
 
 		// The leader's own ticket is valid now, and must expire.
-		use := access.Use{Holder: leader.Sender.Key, Target: target.Sender.Key, Purpose: logv1.Purpose_PURPOSE_EXEC}
+		use := access.TicketUse{Holder: leader.Sender.Key, Target: target.Sender.Key, Purpose: logv1.Purpose_PURPOSE_EXEC}
 		if ticket, _ := state.IssueTicket(use, now); ticket != nil && !target.Server {
 			w.showTicketLate(ticket, use, target, leader.Generation)
 		}
@@ -99,22 +99,22 @@ func (w *env) requestTickets(leader *world.Machine) {
 }
 
 // possibleUses returns a use for each purpose and object of the first VMs, without a holder or a target.
-func possibleUses(state *cluster.State) (uses []access.Use) {
+func possibleUses(state *cluster.State) (uses []access.TicketUse) {
 	state.VMs("", func(vm *logv1.VM) bool {
 		migration := access.MigrationObject(vm.Uid, vm.Migration.GetId())
 		uses = append(uses,
-			access.Use{Purpose: logv1.Purpose_PURPOSE_IMAGE, Object: vm.Spec.GetBoot().GetKernel().GetDigest()},
-			access.Use{Purpose: logv1.Purpose_PURPOSE_BUILD, Object: vm.Runner.GetStorePath()},
-			access.Use{Purpose: logv1.Purpose_PURPOSE_DIRECTORY, Object: migration},
-			access.Use{Purpose: logv1.Purpose_PURPOSE_MIGRATION, Object: migration},
-			access.Use{Purpose: logv1.Purpose_PURPOSE_EXEC, Object: vm.Uid})
+			access.TicketUse{Purpose: logv1.Purpose_PURPOSE_IMAGE, Object: vm.Spec.GetBoot().GetKernel().GetDigest()},
+			access.TicketUse{Purpose: logv1.Purpose_PURPOSE_BUILD, Object: vm.Runner.GetStorePath()},
+			access.TicketUse{Purpose: logv1.Purpose_PURPOSE_DIRECTORY, Object: migration},
+			access.TicketUse{Purpose: logv1.Purpose_PURPOSE_MIGRATION, Object: migration},
+			access.TicketUse{Purpose: logv1.Purpose_PURPOSE_EXEC, Object: vm.Uid})
 		return len(uses) < maxTicketUses
 	})
 	return uses
 }
 
 // needsTicket reports whether any VM justifies a use by a host.
-func needsTicket(state *cluster.State, host uint64, use access.Use) (needs bool) {
+func needsTicket(state *cluster.State, host uint64, use access.TicketUse) (needs bool) {
 	state.VMs("", func(vm *logv1.VM) bool {
 		needs = justifiesUse(state, vm, host, use)
 		return !needs
@@ -122,7 +122,7 @@ func needsTicket(state *cluster.State, host uint64, use access.Use) (needs bool)
 	return needs
 }
 
-func justifiesUse(state *cluster.State, vm *logv1.VM, host uint64, use access.Use) bool {
+func justifiesUse(state *cluster.State, vm *logv1.VM, host uint64, use access.TicketUse) bool {
 	from := vm.Placement.GetNodeId()
 	to := vm.Migration.GetOther().GetNodeId()
 	hasVM := host == from || host == to
@@ -160,7 +160,7 @@ func mentionsObject(state *cluster.State, vm *logv1.VM, object string) bool {
 }
 
 // showTicketLate checks that a host rejects a ticket after its life, whatever leaders there were since.
-func (w *env) showTicketLate(ticket *logv1.Ticket, use access.Use, host *world.Machine, generation uint64) {
+func (w *env) showTicketLate(ticket *logv1.Ticket, use access.TicketUse, host *world.Machine, generation uint64) {
 	w.RunLater(int64(ticketLimit), func() {
 		if host.Daemon == nil || host.Generation != generation {
 			return
@@ -172,7 +172,7 @@ func (w *env) showTicketLate(ticket *logv1.Ticket, use access.Use, host *world.M
 }
 
 // requiresUse reports whether the desired state makes a node send a request.
-func requiresUse(state *cluster.State, use access.Use) bool {
+func requiresUse(state *cluster.State, use access.TicketUse) bool {
 	holder := state.Member(use.Holder)
 	target := state.Member(use.Target)
 	if holder == nil || target == nil {
@@ -247,14 +247,14 @@ func listsServer(host *world.Machine, key string) bool {
 
 // showWrongTickets checks that a host rejects each misuse of a ticket that the leader has issued to itself.
 func (w *env) showWrongTickets(leader *frontend.Moment, host *world.Machine, traitorKey string) {
-	use := access.Use{Holder: leader.Self.Identity.Key, Purpose: logv1.Purpose_PURPOSE_IMAGE, Object: "image"}
+	use := access.TicketUse{Holder: leader.Self.Identity.Key, Purpose: logv1.Purpose_PURPOSE_IMAGE, Object: "image"}
 	issued, err := leader.IssueTicket(use, host.Address())
 	if err != nil {
 		return
 	}
 
 	target := host.Daemon.Moment()
-	expectRejection := func(what string, use access.Use, ticket string) {
+	expectRejection := func(what string, use access.TicketUse, ticket string) {
 		w.checks["access"]++
 		if target.AdmitUse(use, ticket) == nil {
 			w.FailRun(ticketNeeded, "%s admits a request with %s", host.Name, what)
@@ -264,7 +264,7 @@ func (w *env) showWrongTickets(leader *frontend.Moment, host *world.Machine, tra
 	// A host without a lease admits its servers without a ticket.
 	if target.Self.Granted {
 		expectRejection("no ticket", use, "")
-		expectRejection("the ticket for another object", access.Use{Holder: use.Holder, Purpose: use.Purpose, Object: "other"}, issued.Signed)
+		expectRejection("the ticket for another object", access.TicketUse{Holder: use.Holder, Purpose: use.Purpose, Object: "other"}, issued.Signed)
 	}
 
 	use.Holder = traitorKey

@@ -65,7 +65,7 @@ func (ck *timesChecker) checkWindow(state *cluster.State, vm *logv1.VM, placemen
 	drift := float64(settings.DriftPpm) / 1e6
 	wantMs := int64((float64(placement.LeaseMs)/(1-drift) + float64(settings.KillMs)) * (1 + drift))
 	isLong := placement.Lease != logv1.LeaseClass_LEASE_CLASS_SHORT
-	if window := state.WindowOf(node, isLong); window < wantMs*nanosPerMs {
+	if window := state.FenceWindowOf(node, isLong); window < wantMs*nanosPerMs {
 		ck.FailRun(WindowCoversLeases, "index %d: %s has {%v}, and the window is %v", state.Revision(), vm.Name, placement, time.Duration(window))
 	}
 }
@@ -148,7 +148,7 @@ func (ck *timesChecker) onStep(e world.NodeStepped) {
 		signals.lastSeenAt[from] = ck.Now
 		if hello := in.Envelope.GetHello(); hello != nil {
 			delete(signals.stopAnnouncedAt, from)
-			isAnswered := slices.ContainsFunc(e.Output.Messages, func(m core.Message) bool { return m.To == from && m.Envelope.GetDirectory() != nil })
+			isAnswered := slices.ContainsFunc(e.Output.Messages, func(m core.Message) bool { return m.To == from && m.Envelope.GetServerList() != nil })
 			if hello.Stopping && isAnswered {
 				signals.stopAnnouncedAt[from] = ck.Now
 			}

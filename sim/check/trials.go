@@ -72,7 +72,7 @@ func (w *env) tryDuring(r *rand.Rand, state *cluster.State, transition newest.Tr
 	if len(volumes) > 0 {
 		ops = append(ops, drawVolumeOps(r, chance.Pick(r, volumes...), node.Name)...)
 	}
-	w.tryCommand(state.Freeze(), w.before, chance.Pick(r, ops...))
+	w.tryCommand(state.ReadOnlyCopy(), w.before, chance.Pick(r, ops...))
 }
 
 // runTrial tries a random request on a copy of the newest state.
@@ -82,13 +82,13 @@ func (w *env) runTrial(r *rand.Rand, state *cluster.State) {
 	if users := state.Users(); len(users) > 0 && r.IntN(4) == 0 {
 		role := chance.Pick(r, logv1.Role_ROLE_VIEWER, logv1.Role_ROLE_OPERATOR, logv1.Role_ROLE_EDITOR, logv1.Role_ROLE_EDITOR)
 		op := drawOp(r, state)
-		w.tryCommandAs(state.Freeze(), op, chance.Pick(r, users...), role)
+		w.tryCommandAs(state.ReadOnlyCopy(), op, chance.Pick(r, users...), role)
 		return
 	}
 	if r.IntN(8) == 0 && w.tryLateStart(r, state) {
 		return
 	}
-	w.tryCommand(state.Freeze(), w.before, drawOp(r, state))
+	w.tryCommand(state.ReadOnlyCopy(), w.before, drawOp(r, state))
 }
 
 func toss(r *rand.Rand) bool { return r.IntN(2) == 0 }
@@ -123,10 +123,10 @@ func drawOp(r *rand.Rand, state *cluster.State) proto.Message {
 		ops = append(ops,
 			&logv1.DeleteSnapshotOp{Name: snapshot.Name},
 			&logv1.RestoreSnapshotOp{Name: snapshot.Name},
-			&logv1.TagOnlyOp{Kind: logv1.Kind_KIND_SNAPSHOT, Name: snapshot.Name})
+			&logv1.PatchTagsOp{Kind: logv1.Kind_KIND_SNAPSHOT, Name: snapshot.Name})
 	}
 	if artifact := pickRecord(r, state.Artifacts); artifact != nil {
-		ops = append(ops, &logv1.TagOnlyOp{Kind: logv1.Kind_KIND_IMAGE, Name: artifact.Digest})
+		ops = append(ops, &logv1.PatchTagsOp{Kind: logv1.Kind_KIND_IMAGE, Name: artifact.Digest})
 	}
 	return chance.Pick(r, ops...)
 }
@@ -154,7 +154,7 @@ func drawVMOps(r *rand.Rand, vm *logv1.VM, node string) []proto.Message {
 		&logv1.CancelMigrationOp{Name: name},
 		&logv1.RollbackVMOp{Name: name, SpecGeneration: vm.SpecGeneration},
 		&logv1.CreateSnapshotOp{Name: "trial", Vm: name},
-		&logv1.TagOnlyOp{Kind: logv1.Kind_KIND_VM, Name: name},
+		&logv1.PatchTagsOp{Kind: logv1.Kind_KIND_VM, Name: name},
 		&logv1.RollbackVMOp{Name: name},
 		&logv1.UpdateVMOp{
 			Name:   name,
@@ -177,7 +177,7 @@ func drawVolumeOps(r *rand.Rand, volume *logv1.ClusterVolume, node string) []pro
 	return []proto.Message{
 		&logv1.DeleteVolumeOp{Name: name},
 		&logv1.GrowVolumeOp{Name: name, SizeMib: volume.Spec.SizeMib + r.Uint64N(3) - 1}, // within 1 MiB of its size
-		&logv1.TagOnlyOp{Kind: logv1.Kind_KIND_VOLUME, Name: name},
+		&logv1.PatchTagsOp{Kind: logv1.Kind_KIND_VOLUME, Name: name},
 		&logv1.GrowVolumeOp{Name: name, SizeMib: drawSizeMiB(r)},
 		&logv1.SetCopyCountOp{Name: name, CopyCount: 1 + r.Uint32N(3)},
 		&logv1.RecoverVolumeOp{Name: name, From: node},
@@ -202,7 +202,7 @@ func (w *env) nextCommand(state *cluster.State, op proto.Message) *logv1.Command
 	cmd.PayloadHash = []byte{1}
 	cmd.LoggedTime = state.Meta().LoggedTime + 1
 	cmd.WallTime = w.Now
-	if cmd.GetTagOnly() != nil {
+	if cmd.GetPatchTags() != nil {
 		cmd.Tags = &logv1.TagChange{Labels: map[string]string{"trial": "yes"}}
 	}
 	return cmd

@@ -77,7 +77,7 @@ func (w *env) tryLateStart(r *rand.Rand, state *cluster.State) bool {
 	}
 
 	forward := chance.Pick(r, publishedBy(vm)...)
-	fork := state.Freeze()
+	fork := state.ReadOnlyCopy()
 	if forward.Address != "" {
 		w.tryCommand(fork, w.before, &logv1.DeleteFloatingAddressOp{Address: forward.Address})
 	} else {

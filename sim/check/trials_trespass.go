@@ -37,7 +37,7 @@ func (w *env) tryTrespass(r *rand.Rand, state *cluster.State) {
 		op = chance.Pick(r, drawOpsAround(r, state, victim)...)
 	}
 	w.checks["trials"]++
-	w.tryCommandAs(state.Freeze(), op, chance.Pick(r, users...), logv1.Role_ROLE_EDITOR)
+	w.tryCommandAs(state.ReadOnlyCopy(), op, chance.Pick(r, users...), logv1.Role_ROLE_EDITOR)
 }
 
 // drawOpsAround returns operations on a VM, and on its volumes, secrets and snapshots.

@@ -276,7 +276,7 @@ func (ck *volumesChecker) recordTwins(w *env, machine *world.Machine, deleted *w
 func checkLabel(w *env, machine *world.Machine, file *world.Volume) {
 	label := file.Label()
 	namesItself := slices.ContainsFunc(label.GetInSyncCopies(), func(ref *logv1.CopyRef) bool { return ref.NodeId == machine.ID && ref.CopyId == file.CopyID })
-	if label.GetWrote() == nil || !namesItself {
+	if label.GetLastWriteEpoch() == nil || !namesItself {
 		w.FailRun(newestLabel, "%s uses copy %d of volume %s with the label %v", machine.Name, file.CopyID, file.Name, label)
 		return
 	}
@@ -287,8 +287,8 @@ func checkLabel(w *env, machine *world.Machine, file *world.Volume) {
 			continue
 		}
 
-		wrote := theirs.Label().GetWrote()
-		order := cmp.Or(cmp.Compare(label.Wrote.Generation, wrote.GetGeneration()), cmp.Compare(label.Wrote.Index, wrote.GetIndex()))
+		wrote := theirs.Label().GetLastWriteEpoch()
+		order := cmp.Or(cmp.Compare(label.LastWriteEpoch.Generation, wrote.GetGeneration()), cmp.Compare(label.LastWriteEpoch.Index, wrote.GetIndex()))
 		if order <= 0 {
 			w.FailRun(newestLabel, "%s uses volume %s with the label %v, and %s has %v",
 				machine.Name, file.Name, label, other.Name, theirs.Label())

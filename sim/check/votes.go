@@ -46,7 +46,7 @@ func (ck *votesChecker) loadState(state *cluster.State) {
 		servers:   map[uint64]*logv1.Node{},
 		voters:    state.Meta().GetVoters(),
 		demoted:   map[uint64]bool{},
-		vacancies: int(state.Meta().GetOpenVotes()),
+		vacancies: int(state.Meta().GetVoterVacancies()),
 	}
 	for node := range state.Nodes {
 		ck.demoted[node.Id] = node.Demoted
@@ -60,7 +60,7 @@ func (ck *votesChecker) loadState(state *cluster.State) {
 // client's command that the entry has executed, or nil.
 func (ck *votesChecker) checkEntry(w *world.World, cmd *logv1.Command) bool {
 	latest := &w.Newest
-	if op := cmd.GetSetVote(); op != nil {
+	if op := cmd.GetSetVoter(); op != nil {
 		ck.demoted[latest.NodeByName(op.Name).GetId()] = !op.Vote
 	}
 
@@ -117,7 +117,7 @@ func (ck *votesChecker) follow(w *world.World, id uint64, cmd *logv1.Command) {
 	}
 
 	isNew := old == nil
-	isRequested := cmd.GetAddNode() != nil || cmd.GetReadmit() != nil || cmd.GetSetVote().GetVote()
+	isRequested := cmd.GetAddNode() != nil || cmd.GetReadmit() != nil || cmd.GetSetVoter().GetVote()
 	switch {
 	case isNew && !isRequested:
 		w.FailRun(GainsVote, "index %d makes the host %s a server without a request", w.Newest.Index, node.Name)
@@ -184,7 +184,7 @@ func voteMismatches(w *world.World, state *cluster.State) (why []string) {
 
 	meta := state.Meta()
 	hasSeveralVoters := len(meta.Voters) > 1
-	hasVacancy := meta.OpenVotes > 0 && hasSeveralVoters
+	hasVacancy := meta.VoterVacancies > 0 && hasSeveralVoters
 	for node := range state.Servers {
 		machine := w.ByID(node.Id)
 		if machine == nil || node.Server == leaving {

@@ -109,7 +109,7 @@ func (x *watcher) checkPages(state *cluster.State) {
 	rest := watched.VMs
 	slices.SortFunc(rest, func(a, b *logv1.VM) int { return cmp.Compare(a.Name, b.Name) })
 	agree := func(listed, inWatch *logv1.VM) bool {
-		return listed.Name == inWatch.Name && shownOf(state.One(listed.Name).VM) == shownOf(inWatch)
+		return listed.Name == inWatch.Name && shownOf(state.VMDetails(listed.Name).VM) == shownOf(inWatch)
 	}
 
 	after := ""
@@ -305,7 +305,7 @@ func (x *watcher) findDifference(state *cluster.State) (why string) {
 	vms := 0
 	state.VMs("", func(vm *logv1.VM) bool {
 		vms++
-		if shown := shownOf(state.Shown(vm)); x.vms[vm.Uid] != shown {
+		if shown := shownOf(state.WithDerivedStatus(vm)); x.vms[vm.Uid] != shown {
 			why = fmt.Sprintf("of VM %s the watcher has %v, and it is %v", vm.Uid, x.vms[vm.Uid], shown)
 		}
 		return why == ""

@@ -47,7 +47,7 @@ func matchesAll[M any](M) bool { return true }
 
 // checkFilter lists the records with some terms, after a random name, and with some labels of a random record.
 // matches must describe the terms.
-func checkFilter[M listedRecord](x *watcher, state *cluster.State, all []M, matches func(M) bool, terms ...index.Term) {
+func checkFilter[M listedRecord](x *watcher, state *cluster.State, all []M, matches func(M) bool, terms ...index.SearchTerm) {
 	if len(all) == 0 {
 		return
 	}

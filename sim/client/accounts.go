@@ -61,7 +61,7 @@ func (c *client) addCredential(cmd *logv1.Command) {
 	if c.pool.accounts == nil || cmd.Credential != nil {
 		return
 	}
-	isFromNode := cmd.GetAnnounce() != nil || cmd.GetAddNode() != nil || cmd.GetReadmit() != nil
+	isFromNode := cmd.GetAnnounceArtifact() != nil || cmd.GetAddNode() != nil || cmd.GetReadmit() != nil
 	isFromServer := cmd.GetSetDeliveredAlerts() != nil || cmd.GetResealSetting() != nil || cmd.GetPopulateVolume() != nil
 	if isFromNode || isFromServer || cmd.GetRecordAuditEvent() != nil {
 		return

@@ -150,7 +150,7 @@ func (op *Operation) resourceMessage() proto.Message {
 
 	case Announce:
 		file := File(op.Name)
-		return &logv1.AnnounceOp{Digest: file.Digest, Size: file.SizeBytes, NodeId: 1, DiskBytes: ImageMiB << 20}
+		return &logv1.AnnounceArtifactOp{Digest: file.Digest, Size: file.SizeBytes, NodeId: 1, DiskBytes: ImageMiB << 20}
 	case CreateNetwork:
 		return &logv1.CreateNetworkOp{Name: op.Name, Spec: &logv1.NetworkSpec{Cidr: "10.0.0.0/16", Bridge: "br-lan"}}
 
@@ -172,7 +172,7 @@ func (op *Operation) clusterMessage() proto.Message {
 	case Cordon, Uncordon:
 		return &logv1.CordonOp{Name: op.Name, Cordoned: op.Verb == Cordon}
 	case Promote, Demote:
-		return &logv1.SetVoteOp{Name: op.Name, Vote: op.Verb == Promote}
+		return &logv1.SetVoterOp{Name: op.Name, Vote: op.Verb == Promote}
 	case Drain:
 		if op.Drain == nil { // a transcript has no options
 			return &logv1.DrainOp{Name: op.Name}

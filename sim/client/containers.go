@@ -116,10 +116,10 @@ func (c *client) drawContainerSnapshotOp(vm *logv1.VM) proto.Message {
 func imageFile(version int) *blixardv1.ImageRef { return File(fmt.Sprint("image ", version)) }
 
 // beginPull returns the first step of a pull, and notes the second one unless the pull fails.
-func (c *client) beginPull(tag string) *logv1.AnnounceOp {
+func (c *client) beginPull(tag string) *logv1.AnnounceArtifactOp {
 	version := c.choice.IntN(6)
 	file := imageFile(version)
-	announce := &logv1.AnnounceOp{Digest: file.Digest, Size: file.SizeBytes, NodeId: 1}
+	announce := &logv1.AnnounceArtifactOp{Digest: file.Digest, Size: file.SizeBytes, NodeId: 1}
 
 	c.pulled = &logv1.AddContainerOp{
 		Digest:    file.Digest,

@@ -27,31 +27,31 @@ import (
 
 // excludedOps lists the operations that explorers leave to others, with the reason.
 var excludedOps = map[protoreflect.Name]string{
-	"add_node":        "operators add machines, and start their daemons",
-	"remove_node":     "operators remove machines that can be spared",
-	"readmit":         "operators do, after a restore of the cluster",
-	"confirm_old_off": "the admin of a restore does, when it is true",
-	"populate_volume": "a server does, after a restore",
-	"accept_volumes":  "the admin of a restore does",
-	"set_vote":        "operators do, and return each vote before the end",
-	"confirm_off":     "operators do, of machines that are off",
-	"cordon":          "operators undo it before the end",
-	"drain":           "operators undo it before the end",
-	"set_settings":    "the fault Settle does, and extends the limits of the checkers",
-	"stage_volumes":   "one client restores from backups, in a session",
-	"restore_backup":  "as stage_volumes",
-	"create_token":    "intruders and their admin do",
-	"delete_token":    "intruders and their admin do",
-	"login":           "intruders and their admin do",
-	"set_role":        "intruders and their admin do",
-	"delete_user":     "intruders and their admin do",
-	"set_authority":   "intruders and their admin do",
-	"record_audit_event":    "the admin of the intruders does, in place of a server",
-	"set_address":     "a leader does, for the fault Readdress",
-	"enable_backups":  "the admin of package backups does",
-	"disable_backups": "the admin of package backups does",
-	"request_backups": "the admin of package backups does",
-	"record_backup":   "the workers of package backups do",
+	"add_node":           "operators add machines, and start their daemons",
+	"remove_node":        "operators remove machines that can be spared",
+	"readmit":            "operators do, after a restore of the cluster",
+	"confirm_old_off":    "the admin of a restore does, when it is true",
+	"populate_volume":    "a server does, after a restore",
+	"accept_volumes":     "the admin of a restore does",
+	"set_voter":          "operators do, and return each vote before the end",
+	"confirm_off":        "operators do, of machines that are off",
+	"cordon":             "operators undo it before the end",
+	"drain":              "operators undo it before the end",
+	"set_settings":       "the fault Settle does, and extends the limits of the checkers",
+	"stage_volumes":      "one client restores from backups, in a session",
+	"restore_backup":     "as stage_volumes",
+	"create_token":       "intruders and their admin do",
+	"delete_token":       "intruders and their admin do",
+	"login":              "intruders and their admin do",
+	"set_role":           "intruders and their admin do",
+	"delete_user":        "intruders and their admin do",
+	"set_authority":      "intruders and their admin do",
+	"record_audit_event": "the admin of the intruders does, in place of a server",
+	"set_address":        "a leader does, for the fault Readdress",
+	"enable_backups":     "the admin of package backups does",
+	"disable_backups":    "the admin of package backups does",
+	"request_backups":    "the admin of package backups does",
+	"record_backup":      "the workers of package backups do",
 }
 
 // explored has the resource names of explorers, by kind. Some names are prefixes of others. The last
@@ -110,7 +110,7 @@ var vocabulary = map[protoreflect.FullName][]string{
 	"blixard.v1.NixosDisk.path":                      {"a.img", "b.img", "/srv/0/c.img"},
 	"blixard.v1.Flake.ref":                           {"github:me/infra", "github:me/other"},
 	"blixard.log.v1.UpdateVMOp.fields":               {"vcpus", "memory_bytes", "require.rack", "restart_policy", "health.interval"},
-	"blixard.log.v1.AnnounceOp.digest":               {File(FileName(0)).Digest, File(containerFile).Digest},
+	"blixard.log.v1.AnnounceArtifactOp.digest":       {File(FileName(0)).Digest, File(containerFile).Digest},
 	"blixard.log.v1.AddContainerOp.digest":           {File(containerFile).Digest},
 	"blixard.log.v1.DeleteImageOp.name":              {"web:1", "db:latest", "sha256:" + File(containerFile).Digest},
 	"reference":                                      {"web:1", "db"},
@@ -144,17 +144,17 @@ var numbers = map[protoreflect.FullName][]int64{
 	"blixard.v1.HTTPProbe.status":             {200, 204},
 	"blixard.log.v1.PowerOp.stop_grace_ms":    {0, 500, 30_000},
 	"blixard.log.v1.DeleteVMOp.stop_grace_ms": {0, 500, 30_000},
-	"port":                           {80, 81},
-	"host_port":                      {8000, 8001},
-	"guest_port":                     {80},
-	"cpu_shares":                     {0, 2, 512, 4096},
-	"memory_reservation_bytes":       {64 << 20, 128 << 20},
-	"vcpu_reservation":               {1, 2},
-	"vsock_cid":                      {3, 4},
-	"bytes_per_second":               {1 << 20, 1 << 24},
-	"burst_bytes":                    {1 << 20, 1 << 24},
-	"ops_per_second":                 {100, 1000},
-	"blixard.log.v1.AnnounceOp.size": {int64(File(containerFile).SizeBytes)},
+	"port":                                   {80, 81},
+	"host_port":                              {8000, 8001},
+	"guest_port":                             {80},
+	"cpu_shares":                             {0, 2, 512, 4096},
+	"memory_reservation_bytes":               {64 << 20, 128 << 20},
+	"vcpu_reservation":                       {1, 2},
+	"vsock_cid":                              {3, 4},
+	"bytes_per_second":                       {1 << 20, 1 << 24},
+	"burst_bytes":                            {1 << 20, 1 << 24},
+	"ops_per_second":                         {100, 1000},
+	"blixard.log.v1.AnnounceArtifactOp.size": {int64(File(containerFile).SizeBytes)},
 }
 
 // containerFile is the root file system of a container image. Explorers announce it, and give it
@@ -193,7 +193,7 @@ func (c *client) drawCommand(field protoreflect.FieldDescriptor) *logv1.Command 
 	d.fillMessage(cmd.ProtoReflect().Mutable(field).Message())
 
 	// Some operations have fields that depend on each other.
-	if op := cmd.GetTagOnly(); op != nil {
+	if op := cmd.GetPatchTags(); op != nil {
 		op.Name = d.drawResourceName(op.Kind)
 	}
 	if op := cmd.GetAcceptAddresses(); op != nil {
@@ -208,11 +208,11 @@ func (c *client) drawCommand(field protoreflect.FieldDescriptor) *logv1.Command 
 	if op := cmd.GetUpdateVm(); op != nil && d.IntN(2) == 0 {
 		d.editSpec(op)
 	}
-	if op := cmd.GetAnnounce(); op != nil && op.Digest == File(FileName(0)).Digest {
+	if op := cmd.GetAnnounceArtifact(); op != nil && op.Digest == File(FileName(0)).Digest {
 		op.DiskBytes = ImageMiB << 20 // a server reads this from the file
 	}
 
-	if cmd.GetTagOnly() != nil || d.IntN(4) == 0 {
+	if cmd.GetPatchTags() != nil || d.IntN(4) == 0 {
 		cmd.Tags = &logv1.TagChange{}
 		d.fillMessage(cmd.Tags.ProtoReflect())
 	}

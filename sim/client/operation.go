@@ -153,9 +153,9 @@ func (op *Operation) recordResult(reply *core.Reply) {
 		})
 	case reply.View != nil:
 		op.Revision = reply.View.Revision()
-	case reply.One != nil:
-		op.Revision = reply.One.Revision
-		op.VM = reply.One.VM
+	case reply.VMDetails != nil:
+		op.Revision = reply.VMDetails.Revision
+		op.VM = reply.VMDetails.VM
 	default:
 		op.Error = reply.Response.GetError()
 		op.Revision = reply.Response.GetRevision()

@@ -10,7 +10,7 @@ import (
 
 // newTestPool returns the clients of a world with one server, which is off.
 func newTestPool(t *testing.T, mix *Workload) *Pool {
-	settings, err := record.CompleteSettings(nil)
+	settings, err := record.SettingsWithDefaults(nil)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -95,7 +95,7 @@ func (l *steadyLoad) run() {
 // send changes a label of a server, through that server.
 func (l *steadyLoad) send() {
 	server := chance.Pick(l.rand, l.ServerMachines()...)
-	cmd := client.NewOperation(&logv1.TagOnlyOp{Kind: logv1.Kind_KIND_NODE, Name: server.NodeName}).Command
+	cmd := client.NewOperation(&logv1.PatchTagsOp{Kind: logv1.Kind_KIND_NODE, Name: server.NodeName}).Command
 	cmd.Tags = &logv1.TagChange{Labels: map[string]string{"load": l.UniqueName("request")}}
 	cmd.PayloadHash = logv1.Encode(cmd)
 	cmd.RequestId = fmt.Sprintf("%d-%032x", l.Newest.Index, l.NextAttempt())

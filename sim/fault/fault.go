@@ -144,7 +144,7 @@ func parseField(v reflect.Value, field string) error {
 
 // Required returns the faults and failpoints that must all occur in a soak.
 func Required() []string {
-	return slices.Concat(world.FailpointNames, []string{"Ambush", "Meddling", "Behind", "GuestThawed", "Lapse", "MachineHeard", "ProposalStruck", "QuorumOnly", "StandbyVotes", "WriteError"},
+	return slices.Concat(world.FailpointNames, []string{"Ambush", "Meddling", "Behind", "GuestThawed", "Lapse", "MachineReachable", "ProposalStruck", "QuorumOnly", "StandbyVotes", "WriteError"},
 		staleMessageNames, movedServerNames, Names)
 }
 

@@ -36,7 +36,7 @@ type SlowCommit struct {
 }
 
 func (SlowCommit) draw(d drawer) Fault {
-	kind := chance.Pick(d.Rand, NewTerm, VoteChange, "fence", "suspect", "host_boot", "host_report", "place", "switch", "repair_copies")
+	kind := chance.Pick(d.Rand, NewTerm, VoteChange, "fence", "suspect", "host_boot", "host_report", "place", "switchover", "repair_copies")
 	return SlowCommit{kind, chance.Pick(d.Rand, 0, 0, 1), d.drawCommitTime()}
 }
 

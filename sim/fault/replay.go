@@ -109,7 +109,7 @@ func (f ReusedID) inject(w *target) bool {
 
 // staleMessageNames are the counters for messages of an earlier boot, epoch or term. Echo, Late,
 // Clog and Pause cause such messages, and a soak must see each kind.
-var staleMessageNames = []string{"SyncOfOldBoot", "SyncOfOldEpoch", "GrantOfOldBoot", "GrantOfOldEpoch", "OldLeadersProposal"}
+var staleMessageNames = []string{"HeartbeatOfOldBoot", "HeartbeatOfOldEpoch", "GrantOfOldBoot", "GrantOfOldEpoch", "OldLeadersProposal"}
 
 // countStaleMessage counts a heartbeat or Grant of an earlier boot or epoch.
 func countStaleMessage(w *world.World, e world.NodeStepped) {
@@ -121,10 +121,10 @@ func countStaleMessage(w *world.World, e world.NodeStepped) {
 
 	if heartbeat := received.Envelope.GetHeartbeat(); heartbeat != nil && m.Daemon.Node.Leads() != 0 {
 		if from := w.ByID(heartbeat.NodeId); from != nil && from.BootID != heartbeat.BootId {
-			w.CountEvent("SyncOfOldBoot")
+			w.CountEvent("HeartbeatOfOldBoot")
 		}
 		if isOldEpoch(heartbeat.NodeId, heartbeat.Epoch) {
-			w.CountEvent("SyncOfOldEpoch")
+			w.CountEvent("HeartbeatOfOldEpoch")
 		}
 	}
 

@@ -48,7 +48,7 @@ func (Settle) draw(d drawer) Fault {
 }
 
 func (f Settle) inject(w *target) bool {
-	usual, err := record.CompleteSettings(&logv1.Settings{LeaseMs: uint32(f.Lease.Milliseconds())})
+	usual, err := record.SettingsWithDefaults(&logv1.Settings{LeaseMs: uint32(f.Lease.Milliseconds())})
 	if err != nil {
 		return false
 	}

@@ -109,8 +109,8 @@ func (f forger) sendAll() {
 	hello := &logv1.Hello{Address: world.Forged, Starts: []uint64{f.state.Node(f.from).GetStart(), world.ForgedTerm}}
 	f.send(&logv1.Envelope{Body: &logv1.Envelope_Hello{Hello: hello}}, nil)
 
-	directory := &logv1.Directory{Revision: world.ForgedTerm, Start: world.ForgedTerm}
-	f.send(&logv1.Envelope{Body: &logv1.Envelope_Directory{Directory: directory}}, nil)
+	serverList := &logv1.ServerList{Revision: world.ForgedTerm, Start: world.ForgedTerm}
+	f.send(&logv1.Envelope{Body: &logv1.Envelope_ServerList{ServerList: serverList}}, nil)
 
 	// A host may report about itself, so only the report of an impostor is forged.
 	if f.isImpostor {

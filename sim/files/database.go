@@ -39,7 +39,7 @@ type recordKey struct {
 
 type records map[recordKey]string
 
-func recordsOf(image core.Image) records {
+func recordsOf(image core.DiskContents) records {
 	all := records{}
 	for table, list := range image {
 		for _, record := range list {
@@ -65,9 +65,9 @@ func (r records) apply(batch core.Batch) {
 	}
 }
 
-func (d *database) open(opts bolt.Options) (*bolt.Disk, core.Image, error) {
+func (d *database) open(opts bolt.Options) (*bolt.Disk, core.DiskContents, error) {
 	var mapped mapping
-	opts.Machine = &bolt.Machine{FS: d.process, Random: d.random.Uint64, WALBytes: d.walBytes, Mappable: mapped.open, Commit: mapped.commit}
+	opts.Machine = &bolt.Env{FS: d.process, Random: d.random.Uint64, WALBytes: d.walBytes, Mappable: mapped.open, Commit: mapped.commit}
 	return bolt.Open(databasePath, opts)
 }
 

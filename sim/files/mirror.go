@@ -184,9 +184,9 @@ func (f observedFile) StoreLabel(label *logv1.CopyLabel) error {
 	return nil
 }
 
-func (f observedFile) Save(offset, length uint64, data []byte) error {
+func (f observedFile) SaveBeforeImage(offset, length uint64, data []byte) error {
 	m := f.model
-	err := m.outcome(f.Mirror.Save(offset, length, data))
+	err := m.outcome(f.Mirror.SaveBeforeImage(offset, length, data))
 	m.saves = append(m.saves, save{entry: newEntry(offset, length, data), isAcknowledged: err == nil})
 	return err
 }

@@ -100,7 +100,7 @@ func (m *mirror) damageArchive() {
 			return err
 		}
 
-		err = file.Save(0, sectorBytes, nil)
+		err = file.SaveBeforeImage(0, sectorBytes, nil)
 		if !bytes.HasPrefix(m.disk.Content(savedPath), damaged[:stored[len(stored)-1].end]) {
 			m.fail(Reported, "the entries after a damaged header were removed from the archive")
 		}

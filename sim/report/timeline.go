@@ -367,14 +367,14 @@ func newFaultSpan(step fault.Step) faultSpan {
 func (f *Timeline) dropOldest() {
 	heartbeats := 0
 	for _, m := range f.Messages {
-		if m.Kind == "heartbeat" {
+		if m.Kind == "raft-heartbeat" {
 			heartbeats++
 		}
 	}
 
 	excess := heartbeats - maxHeartbeats
 	f.Messages = slices.DeleteFunc(f.Messages, func(m message) bool {
-		if m.Kind != "heartbeat" || excess <= 0 {
+		if m.Kind != "raft-heartbeat" || excess <= 0 {
 			return false
 		}
 		excess--

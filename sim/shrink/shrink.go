@@ -366,7 +366,7 @@ func settableCopy(f fault.Fault) reflect.Value {
 func (s *shrinker) shorterGaps(t sim.Transcript) (list []sim.Transcript) {
 	const least = time.Second // of a gap, and of the time that a candidate saves
 
-	previous := s.failed.Founded
+	previous := s.failed.Formed
 	for i, step := range t.Config.Script {
 		gap := step.At - previous
 		previous = max(previous, step.At)

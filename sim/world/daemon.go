@@ -69,7 +69,7 @@ func (m *Machine) StartDaemon() {
 	d := m.newDaemon()
 	cfg := m.drawNodeConfig()
 	w.stepping = m
-	node, err := core.Open(cfg, m.Disk.Image(), m.coreTime())
+	node, err := core.Open(cfg, m.Disk.Contents(), m.coreTime())
 	w.stepping = nil
 	if errors.Is(err, core.ErrBehind) {
 		m.retryOutdatedBinary()

@@ -81,7 +81,7 @@ type (
 	// ServerRefused has a server that stops, because the others have recorded the start of another clone.
 	ServerRefused struct {
 		Machine   *Machine
-		Directory *logv1.Directory
+		Directory *logv1.ServerList
 	}
 	// MachineCloned has a machine whose files were replaced by those of another.
 	MachineCloned struct{ Clone *Machine }
@@ -125,7 +125,7 @@ type (
 	// UseDecided has the decision of a state about a request between nodes. Refusal is nil if the request is allowed.
 	UseDecided struct {
 		State   *cluster.State
-		Use     access.Use
+		Use     access.TicketUse
 		Refusal *logv1.Error
 	}
 	// TicketRejected has a new ticket that a host has rejected.

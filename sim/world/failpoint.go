@@ -47,7 +47,7 @@ var FailpointNames = slices.Concat([]string{
 	"Greedy", "ShareFails", "ShareLost", "TemplateDeleted", "TemplateStale", "TemplateCrash",
 	"PortTaken", "PortBusy", "KillFails", "RemoveFails", "RemoveSlow", "VolumeGone", "VolumeShrinks", "VolumeBack", "ImportBreaks", "CopyGone", "SessionKilled",
 	"ShimStalls", "FreezeFails", "ThawFails", "SlowFreeze",
-	"AgentLosesOrder", "ContainerFails", "ContainerSick",
+	"AgentLosesRequest", "ContainerFails", "ContainerSick",
 }, blocks.Failpoints, crashpoint.Names)
 
 func (f Failpoint) String() string {

@@ -20,7 +20,7 @@ func (d *Daemon) startMachineProbe(a vmm.Action) {
 		}
 
 		if len(reachable) > 0 {
-			m.w.CountEvent("MachineHeard")
+			m.w.CountEvent("MachineReachable")
 			d.sendObservation(core.Observed{Reachable: reachable})
 		}
 	})

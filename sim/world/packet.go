@@ -141,7 +141,7 @@ func checksumOf(msg *core.Message) uint64 {
 	return sum.Hash
 }
 
-// KindAndLabel returns the class of a message, such as heartbeat or sync, and a description.
+// KindAndLabel returns the class of a message, such as heartbeat or grant, and a description.
 func (p *Packet) KindAndLabel() (kind, label string) {
 	if p.Msg == nil {
 		return describeEncoded(p.Encoded)
@@ -157,7 +157,7 @@ func describeEncoded(encoded []byte) (kind, label string) {
 
 	switch envelope.GetBody().(type) {
 	case *logv1.Envelope_Heartbeat:
-		kind = "sync"
+		kind = "heartbeat"
 	case *logv1.Envelope_Grant:
 		kind = "grant"
 	default:
@@ -178,7 +178,7 @@ func describeRaftMessage(m *raftpb.Message) (kind, label string) {
 
 	switch {
 	case strings.HasPrefix(name, "Heartbeat"):
-		kind = "heartbeat"
+		kind = "raft-heartbeat"
 	case strings.HasPrefix(name, "App"), strings.HasPrefix(name, "Snap"):
 		kind = "log"
 	case strings.Contains(name, "Vote"):

@@ -105,7 +105,7 @@ func (g *Guest) loadContainers(saved []Container) {
 func (d *Daemon) sendContainerAction(a vmm.Action, dir *Dir) {
 	m := d.Machine
 	if dir != nil && dir.Guest != nil && dir.Guest.Instance == a.Instance {
-		if _, isLost := m.w.DrawFailpoint("AgentLosesOrder", m.Place(), m.w.Rates.ContainerFails, 0, 0); !isLost {
+		if _, isLost := m.w.DrawFailpoint("AgentLosesRequest", m.Place(), m.w.Rates.ContainerFails, 0, 0); !isLost {
 			dir.Guest.actions = append(dir.Guest.actions, a)
 		}
 	}

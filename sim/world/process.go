@@ -138,7 +138,7 @@ type Shim struct {
 	Machine *Machine
 	pid     uint64
 
-	Logic   shim.Machine
+	Logic   shim.StateMachine
 	Inbox   []shim.Input
 	outputs []shim.Output // of the last step, and not executed yet
 	Busy    bool          // an evShim is under way

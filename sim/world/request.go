@@ -130,7 +130,7 @@ func (w *World) handleReply(m *Machine, request *openRequest, reply core.Reply) 
 	switch {
 	case reply.View != nil:
 		m.hashState(reply.View, false)
-	case reply.One != nil && m.Daemon != nil: // read from the node's current state, unless the daemon has just crashed
+	case reply.VMDetails != nil && m.Daemon != nil: // read from the node's current state, unless the daemon has just crashed
 		m.hashState(m.Daemon.Node.State(), false)
 	}
 	request.answer(&reply)

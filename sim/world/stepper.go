@@ -98,7 +98,7 @@ func (d *Daemon) stopAfter(failure *loop.StepError) {
 	m := d.Machine
 	switch {
 	case errors.Is(failure, core.ErrOutdated):
-		Emit(m.w, ServerRefused{m, failure.Input.(core.Receive).Envelope.GetDirectory()})
+		Emit(m.w, ServerRefused{m, failure.Input.(core.Receive).Envelope.GetServerList()})
 		m.StopDaemon(false)
 		m.RestartDaemon(int64(5 * time.Second))
 	case errors.Is(failure, core.ErrBehind):

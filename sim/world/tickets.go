@@ -16,7 +16,7 @@ func (d *Daemon) mayRequest(peer *Machine, purpose logv1.Purpose, object string)
 		return true
 	}
 
-	use := access.Use{Holder: d.Machine.Sender.Key, Target: peer.Sender.Key, Purpose: purpose, Object: object}
+	use := access.TicketUse{Holder: d.Machine.Sender.Key, Target: peer.Sender.Key, Purpose: purpose, Object: object}
 	if !peer.Server {
 		return d.mayRequestAtHost(peer, use)
 	}
@@ -33,7 +33,7 @@ func (d *Daemon) mayRequest(peer *Machine, purpose logv1.Purpose, object string)
 }
 
 // mayRequestAtHost asks the leader for a ticket, and shows it to a host.
-func (d *Daemon) mayRequestAtHost(host *Machine, use access.Use) bool {
+func (d *Daemon) mayRequestAtHost(host *Machine, use access.TicketUse) bool {
 	w := host.w
 	target := host.Daemon.Moment()
 	leader := d.reachableLeader()
@@ -71,7 +71,7 @@ func (d *Daemon) reachableLeader() *Machine {
 }
 
 // publishDecision shows the checkers the answer of a gate, unless the gate has failed to decide.
-func (w *World) publishDecision(state *cluster.State, use access.Use, err error) {
+func (w *World) publishDecision(state *cluster.State, use access.TicketUse, err error) {
 	hasDecided := err == nil || apierr.IsDenial(err)
 	if hasDecided && state != nil {
 		refusal, _ := apierr.Refused(err)

@@ -201,7 +201,7 @@ func (m *Machine) isIdleDisk(o *logv1.DesiredVolume) bool {
 	}
 
 	file := m.Volumes[o.Uid]
-	return file == nil || (!o.Remove && replica.CompareEpochs(o.Epoch, file.Label().GetWrote()) <= 0)
+	return file == nil || (!o.Remove && replica.CompareEpochs(o.Epoch, file.Label().GetLastWriteEpoch()) <= 0)
 }
 
 // awaitsUpload reports whether a client provides the file of a desired volume.

@@ -27,9 +27,9 @@ type Phase uint8
 
 // The phases, in their order.
 const (
-	Founding Phase = iota // the cluster grows; no fault is drawn
-	Safety                // clients work, faults occur
-	Healed                // all faults have ended, and the world must converge
+	Forming Phase = iota // the cluster grows; no fault is drawn
+	Safety               // clients work, faults occur
+	Healed               // all faults have ended, and the world must converge
 )
 
 func (p Phase) String() string { return [...]string{"founding", "safety", "healed"}[p] }
@@ -324,7 +324,7 @@ func (w *World) Bootstrap() error {
 		Host:       m.Host,
 		Key:        m.NewKey(),
 	}
-	batch, err := core.Found(identity, core.Founding{Settings: proto.CloneOf(w.Settings)}, m.coreTime())
+	batch, err := core.Bootstrap(identity, core.BootstrapConfig{Settings: proto.CloneOf(w.Settings)}, m.coreTime())
 	if err != nil {
 		return err
 	}

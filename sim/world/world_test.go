@@ -11,7 +11,7 @@ import (
 
 // newTestWorld returns a world of one server without faults.
 func newTestWorld(t testing.TB) *World {
-	settings, err := record.CompleteSettings(nil)
+	settings, err := record.SettingsWithDefaults(nil)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -105,7 +105,7 @@ func (b Boot) AddSteps(c Command) Command {
 		c.Steps = new(shim.Steps)
 	}
 	for _, share := range b.Shares {
-		c.Steps.Beside = append(c.Steps.Beside, share.Step)
+		c.Steps.Sidecars = append(c.Steps.Sidecars, share.Step)
 		c.Steps.Sockets = append(c.Steps.Sockets, share.Socket)
 	}
 	return c

@@ -22,7 +22,7 @@ func TestSharesPreventMigration(t *testing.T) {
 	b := Boot{}
 	b.Shares = []Share{{Tag: "a", Socket: "/r/fs,0", Step: []string{"/s"}}}
 	isRoot := os.Geteuid() == 0 // only root can create the namespace
-	if c := b.AddSteps(Command{Shape: "x"}); c.Shape != "" || c.PIDNamespace != isRoot || len(c.Steps.Beside) != 1 {
+	if c := b.AddSteps(Command{Shape: "x"}); c.Shape != "" || c.PIDNamespace != isRoot || len(c.Steps.Sidecars) != 1 {
 		t.Errorf("it could be moved, or is not held: %+v", c)
 	}
 }

@@ -92,7 +92,7 @@ func (b *bench) writeFakeSnapshot(t *testing.T, uid string) {
 	}
 
 	manifest := &storage.Manifest{Instance: shim.Instance{UID: "1-1", Attempt: 1}}
-	if err := manifest.Seal(t.Context(), dir); err != nil {
+	if err := manifest.Finalize(t.Context(), dir); err != nil {
 		t.Fatal(err)
 	}
 }

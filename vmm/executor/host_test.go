@@ -40,16 +40,16 @@ import (
 
 // TestMain lets the test binary also act as the shim and as a hypervisor.
 func TestMain(m *testing.M) {
-	if blockserver.Called() {
+	if blockserver.IsReexec() {
 		os.Exit(blockserver.Main())
 	}
-	if routerproc.Called() {
+	if routerproc.IsReexec() {
 		os.Exit(routerproc.Main())
 	}
-	if shimclient.Called() {
+	if shimclient.IsReexec() {
 		os.Exit(shimclient.Main())
 	}
-	if fakevmm.Called() {
+	if fakevmm.IsReexec() {
 		fakevmm.Main()
 	}
 	if socket := os.Getenv("BLIXARD_TEST_API"); socket != "" {

@@ -65,7 +65,7 @@ func TestDisksOfDeadTargetAreTakenOver(t *testing.T) {
 	o.Epoch = &logv1.Incarnation{Generation: 1, Index: r.index}
 
 	r.startSend()
-	r.from.awaitVolume(o, "labelled", func(v *logv1.VolumeReport) bool { return v.Label.Wrote.GetIndex() == r.index })
+	r.from.awaitVolume(o, "labelled", func(v *logv1.VolumeReport) bool { return v.Label.LastWriteEpoch.GetIndex() == r.index })
 	r.to.awaitReport("loaded", target, func(p vmm.Report) bool { return p.Incoming == vmm.Loaded })
 	r.to.must(vmm.Kill, target, nil)
 	r.to.reopenHost()
@@ -73,7 +73,7 @@ func TestDisksOfDeadTargetAreTakenOver(t *testing.T) {
 
 	r.to.must(vmm.TakeOver, target, switchedAssignment(r.a, r.index))
 	r.to.awaitReport("taken over", target, func(p vmm.Report) bool { return p.Liveness == vmm.Down && !p.Arriving })
-	r.to.awaitVolume(o, "taken over", func(v *logv1.VolumeReport) bool { return !v.Arriving && v.Label.Wrote.GetIndex() > r.index })
+	r.to.awaitVolume(o, "taken over", func(v *logv1.VolumeReport) bool { return !v.Arriving && v.Label.LastWriteEpoch.GetIndex() > r.index })
 }
 
 func TestOfflineMoveCopiesOnlyWhatWasHandedOver(t *testing.T) {

@@ -144,13 +144,13 @@ func (h *Host) LeaveNetworks() {
 }
 
 // planNetworks adds the interfaces of a start to its record, and returns the taps that the VM needs on this host.
-func (h *Host) planNetworks(assignment *logv1.Assignment, rec *record) ([]links.Plug, error) {
-	plugs, err := network.PlugsOf(assignment)
+func (h *Host) planNetworks(assignment *logv1.Assignment, rec *record) ([]links.TapConfig, error) {
+	plugs, err := network.TapConfigsOf(assignment)
 	if err != nil {
 		return nil, err
 	}
 	if h.networkMode != modeRoot { // routed networks then use sockets
-		plugs = slices.DeleteFunc(plugs, func(plug links.Plug) bool { return plug.Bridge == "" })
+		plugs = slices.DeleteFunc(plugs, func(plug links.TapConfig) bool { return plug.Bridge == "" })
 	}
 	rec.Plugs = len(plugs)
 
@@ -196,7 +196,7 @@ func (v *vm) nicsOf(assignment *logv1.Assignment) ([]network.NIC, error) {
 }
 
 // attachNetworks creates the taps of a VM that has no process, and connects its interfaces to the router.
-func (v *vm) attachNetworks(assignment *logv1.Assignment, plugs []links.Plug) error {
+func (v *vm) attachNetworks(assignment *logv1.Assignment, plugs []links.TapConfig) error {
 	if len(plugs) > 0 {
 		owner := v.rec.User
 		if isNixSpec(assignment.Spec) {

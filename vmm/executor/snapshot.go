@@ -63,7 +63,7 @@ func (v *vm) writeSnapshot(ctx context.Context, action vmm.Action, dir string, m
 	if err := dropZeroPages(ctx, dir); err != nil {
 		return markIfSuperseded(ctx, err)
 	}
-	return manifest.Seal(ctx, dir)
+	return manifest.Finalize(ctx, dir)
 }
 
 // newManifest returns the manifest for a snapshot of the running guest, without its files.

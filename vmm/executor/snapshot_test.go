@@ -581,7 +581,7 @@ func (b *bench) updateChecksums(t *testing.T, uid string) {
 	if err := os.Remove(filepath.Join(dir, storage.ManifestName)); err != nil {
 		t.Fatal(err)
 	}
-	if err := m.Seal(t.Context(), dir); err != nil {
+	if err := m.Finalize(t.Context(), dir); err != nil {
 		t.Fatal(err)
 	}
 }

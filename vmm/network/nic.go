@@ -25,8 +25,8 @@ type NIC struct {
 // NICsOf returns the interfaces of an assignment, and validates them, because another version of
 // Blixard may have accepted the spec. Only the first interface of each container gets a default route.
 func NICsOf(a *logv1.Assignment) (list []NIC, err error) {
-	if n := len(a.GetInterfaces()); n > links.MaxPlugs {
-		return nil, fmt.Errorf("the VM has %d interfaces, and this host supports %d", n, links.MaxPlugs)
+	if n := len(a.GetInterfaces()); n > links.MaxTaps {
+		return nil, fmt.Errorf("the VM has %d interfaces, and this host supports %d", n, links.MaxTaps)
 	}
 
 	for i, c := range a.GetInterfaces() {
@@ -99,10 +99,10 @@ func parseGuestNet(c *logv1.InterfaceConfig) (config guestboot.Net, err error) {
 // maxLinkName is the length in bytes that Linux allows for the name of an interface.
 const maxLinkName = 15
 
-// PlugsOf returns the taps that a VM needs, or an error for an invalid name of a bridge. For more than
-// [links.MaxPlugs] interfaces, PlugsOf returns no taps and no error.
-func PlugsOf(a *logv1.Assignment) (list []links.Plug, err error) {
-	if len(a.GetInterfaces()) > links.MaxPlugs {
+// TapConfigsOf returns the taps that a VM needs, or an error for an invalid name of a bridge. For more than
+// [links.MaxTaps] interfaces, TapConfigsOf returns no taps and no error.
+func TapConfigsOf(a *logv1.Assignment) (list []links.TapConfig, err error) {
+	if len(a.GetInterfaces()) > links.MaxTaps {
 		return nil, nil
 	}
 
@@ -111,7 +111,7 @@ func PlugsOf(a *logv1.Assignment) (list []links.Plug, err error) {
 			return nil, fmt.Errorf("interface %d: %.40q is not a valid name of a bridge", i, c.Bridge)
 		}
 
-		plug := links.Plug{Index: i, Bridge: c.Bridge, Address: c.BridgeAddress}
+		plug := links.TapConfig{Index: i, Bridge: c.Bridge, Address: c.BridgeAddress}
 		if specs := a.GetSpec().NetworkInterfaces(); i < len(specs) {
 			plug.Receive = rateOf(specs[i].GetReceive())
 			plug.Send = rateOf(specs[i].GetSend())

@@ -21,9 +21,9 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
-func logOf(o *Request) *bytes.Buffer {
+func logOf(req *Request) *bytes.Buffer {
 	log := &bytes.Buffer{}
-	o.Log = log
+	req.Log = log
 	return log
 }
 
@@ -79,36 +79,36 @@ func TestKeyCoversExactlyNixInput(t *testing.T) {
 		return Request{UID: "1-7", Name: "web", Files: []nixflake.File{{Path: "flake.nix", Text: "{ }"}, {Path: "a", Digest: "d"}}}
 	}
 	b := &Builder{system: "x86_64-linux"}
-	key := func(change func(o *Request)) string {
-		o := base()
-		change(&o)
-		return b.newJob(o).key
+	key := func(change func(req *Request)) string {
+		req := base()
+		change(&req)
+		return b.newJob(req).key
 	}
 	same := key(func(*Request) {})
-	for name, change := range map[string]func(o *Request){
-		"order":  func(o *Request) { slices.Reverse(o.Files) },
-		"uid":    func(o *Request) { o.UID = "1-8" },
-		"fresh":  func(o *Request) { o.Fresh = true },
-		"record": func(o *Request) { o.Want = &logv1.Runner{StorePath: "/nix/store/x"} },
+	for name, change := range map[string]func(req *Request){
+		"order":  func(req *Request) { slices.Reverse(req.Files) },
+		"uid":    func(req *Request) { req.UID = "1-8" },
+		"fresh":  func(req *Request) { req.Fresh = true },
+		"record": func(req *Request) { req.Want = &logv1.Runner{StorePath: "/nix/store/x"} },
 	} {
 		if key(change) != same {
 			t.Errorf("%s changes the key", name)
 		}
 	}
 	seen := map[string]string{same: "nothing"}
-	for name, change := range map[string]func(o *Request){
-		"name":   func(o *Request) { o.Name = "db" },
-		"text":   func(o *Request) { o.Files[0].Text = "{  }" },
-		"path":   func(o *Request) { o.Files[1].Path = "b" },
-		"digest": func(o *Request) { o.Files[1].Digest = "e" },
-		"unpack": func(o *Request) { o.Files[1].Unpack = true },
-		"text for digest": func(o *Request) {
-			o.Files[1].Text = "d"
-			o.Files[1].Digest = ""
+	for name, change := range map[string]func(req *Request){
+		"name":   func(req *Request) { req.Name = "db" },
+		"text":   func(req *Request) { req.Files[0].Text = "{  }" },
+		"path":   func(req *Request) { req.Files[1].Path = "b" },
+		"digest": func(req *Request) { req.Files[1].Digest = "e" },
+		"unpack": func(req *Request) { req.Files[1].Unpack = true },
+		"text for digest": func(req *Request) {
+			req.Files[1].Text = "d"
+			req.Files[1].Digest = ""
 		},
-		"lock":           func(o *Request) { o.Files = append(o.Files, nixflake.File{Path: "flake.lock", Text: "{}"}) },
-		"locked":         func(o *Request) { o.Want = &logv1.Runner{Locked: "{ }"} },
-		"moved boundary": func(o *Request) { o.Files[0] = nixflake.File{Path: "flake.ni", Text: "x{ }"} },
+		"lock":           func(req *Request) { req.Files = append(req.Files, nixflake.File{Path: "flake.lock", Text: "{}"}) },
+		"locked":         func(req *Request) { req.Want = &logv1.Runner{Locked: "{ }"} },
+		"moved boundary": func(req *Request) { req.Files[0] = nixflake.File{Path: "flake.ni", Text: "x{ }"} },
 	} {
 		k := key(change)
 		if other, found := seen[k]; found {
@@ -120,7 +120,7 @@ func TestKeyCoversExactlyNixInput(t *testing.T) {
 		t.Error("the system does not change the key")
 	}
 	// A lock from an earlier build gives the same key as that lock in the files.
-	given := key(func(o *Request) { o.Files = append(o.Files, nixflake.File{Path: "flake.lock", Text: "{ }"}) })
+	given := key(func(req *Request) { req.Files = append(req.Files, nixflake.File{Path: "flake.lock", Text: "{ }"}) })
 	if seen[given] != "locked" {
 		t.Errorf("a lock given and one recorded differ: %q", seen[given])
 	}
@@ -129,27 +129,29 @@ func TestKeyCoversExactlyNixInput(t *testing.T) {
 func TestBuildRejectsInvalidRequests(t *testing.T) {
 	h := newHost(t)
 	b := h.openBuilder()
-	o := func(change func(o *Request)) Request {
+	req := func(change func(req *Request)) Request {
 		x := Request{UID: "1-7", Name: "web", Files: []nixflake.File{{Path: "flake.nix", Text: "{ outputs = _: { }; }"}}}
 		change(&x)
 		return x
 	}
 	content := "the content"
 	for name, x := range map[string]Request{
-		"uid":      o(func(o *Request) { o.UID = "../x" }),
-		"no uid":   o(func(o *Request) { o.UID = "" }),
-		"name":     o(func(o *Request) { o.Name = `web" --option x "` }),
-		"flag":     o(func(o *Request) { o.Name = `--help` }),
-		"files":    o(func(o *Request) { o.Files = nil }),
-		"path":     o(func(o *Request) { o.Files[0].Path = "../flake.nix" }),
-		"absolute": o(func(o *Request) { o.Files[0].Path = "/etc/passwd" }),
-		"twice":    o(func(o *Request) { o.Files = append(o.Files, o.Files[0]) }),
-		"want":     o(func(o *Request) { o.Want = &logv1.Runner{StorePath: "--help"} }),
-		"want 2":   o(func(o *Request) { o.Want = &logv1.Runner{StorePath: "/nix/store/../../etc/passwd"} }),
-		"nobody":   o(func(o *Request) { o.Files = append(o.Files, nixflake.File{Path: "a", Digest: strings.Repeat("a", 64)}) }),
-		"wrong": o(func(o *Request) {
-			o.Files = append(o.Files, nixflake.File{Path: "a", Digest: strings.Repeat("a", 64)})
-			o.Open = func(string) (io.ReadCloser, error) { return io.NopCloser(strings.NewReader(content)), nil }
+		"uid":      req(func(req *Request) { req.UID = "../x" }),
+		"no uid":   req(func(req *Request) { req.UID = "" }),
+		"name":     req(func(req *Request) { req.Name = `web" --option x "` }),
+		"flag":     req(func(req *Request) { req.Name = `--help` }),
+		"files":    req(func(req *Request) { req.Files = nil }),
+		"path":     req(func(req *Request) { req.Files[0].Path = "../flake.nix" }),
+		"absolute": req(func(req *Request) { req.Files[0].Path = "/etc/passwd" }),
+		"twice":    req(func(req *Request) { req.Files = append(req.Files, req.Files[0]) }),
+		"want":     req(func(req *Request) { req.Want = &logv1.Runner{StorePath: "--help"} }),
+		"want 2":   req(func(req *Request) { req.Want = &logv1.Runner{StorePath: "/nix/store/../../etc/passwd"} }),
+		"nobody": req(func(req *Request) {
+			req.Files = append(req.Files, nixflake.File{Path: "a", Digest: strings.Repeat("a", 64)})
+		}),
+		"wrong": req(func(req *Request) {
+			req.Files = append(req.Files, nixflake.File{Path: "a", Digest: strings.Repeat("a", 64)})
+			req.Open = func(string) (io.ReadCloser, error) { return io.NopCloser(strings.NewReader(content)), nil }
 		}),
 	} {
 		if _, err := b.Build(context.Background(), x); err == nil {
@@ -168,9 +170,9 @@ func TestBuildRejectsInvalidRequests(t *testing.T) {
 func TestDamagedCacheEntryIsRepaired(t *testing.T) {
 	t.Parallel()
 	h := newHost(t)
-	o := scriptRequest(t, "1-7", "web", runnerScript)
+	req := scriptRequest(t, "1-7", "web", runnerScript)
 	b := h.openBuilder()
-	r := mustBuild(t, b, o)
+	r := mustBuild(t, b, req)
 	dir := b.runners[r.StorePath].dir
 	if reg := b.runners[r.StorePath].Registered; !strings.HasPrefix(reg, h.dir) {
 		t.Fatalf("where Nix registers it was not found: %q", reg)
@@ -210,7 +212,7 @@ func TestDamagedCacheEntryIsRepaired(t *testing.T) {
 				b.Close()
 				b = h.openBuilder()
 			}
-			got := mustBuild(t, b, o)
+			got := mustBuild(t, b, req)
 			if got.StorePath != r.StorePath {
 				t.Fatalf("%s: %v", name, got)
 			}
@@ -226,10 +228,10 @@ func TestDamagedCacheEntryIsRepaired(t *testing.T) {
 				t.Errorf("%s: %v", name, left)
 			}
 			h.takeCalls()
-			mustBuild(t, b, o)
+			mustBuild(t, b, req)
 			b.Close()
 			b = h.openBuilder()
-			mustBuild(t, b, o)
+			mustBuild(t, b, req)
 			if calls := h.takeCalls(); len(calls) != 0 {
 				t.Errorf("%s: afterwards: %q", name, calls)
 			}
@@ -344,10 +346,10 @@ func TestEqualRequestsShareBuild(t *testing.T) {
 	results := make(chan result, 3)
 	var logs [3]bytes.Buffer
 	start := func(ctx context.Context, i int) {
-		o := scriptRequest(t, fmt.Sprintf("1-%d", i), "web", script)
-		o.Log = &logs[i]
+		req := scriptRequest(t, fmt.Sprintf("1-%d", i), "web", script)
+		req.Log = &logs[i]
 		go func() {
-			r, err := b.Build(ctx, o)
+			r, err := b.Build(ctx, req)
 			results <- result{r, err}
 		}()
 	}
@@ -421,10 +423,10 @@ func TestJobsLimitsConcurrentBuilds(t *testing.T) {
 	var wg sync.WaitGroup
 	var logs [5]*bytes.Buffer
 	for i := range 5 {
-		o := scriptRequest(t, fmt.Sprintf("1-%d", i), fmt.Sprintf("vm%d", i), fmt.Sprintf("# %d\n", i)+script+runnerScript)
-		logs[i] = logOf(&o)
+		req := scriptRequest(t, fmt.Sprintf("1-%d", i), fmt.Sprintf("vm%d", i), fmt.Sprintf("# %d\n", i)+script+runnerScript)
+		logs[i] = logOf(&req)
 		wg.Go(func() {
-			if _, err := b.Build(context.Background(), o); err != nil {
+			if _, err := b.Build(context.Background(), req); err != nil {
 				t.Error(err)
 			}
 		})
@@ -526,28 +528,28 @@ func TestLockPinsInputsUntilFresh(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	o := Request{UID: "1-7", Name: "web", Files: files}
+	req := Request{UID: "1-7", Name: "web", Files: files}
 	b := h.openBuilder()
-	one := mustBuild(t, b, o)
+	one := mustBuild(t, b, req)
 	if !json.Valid([]byte(one.Locked)) || !strings.Contains(one.Locked, `"rev"`) {
 		t.Fatal(one.Locked)
 	}
 	commit("# two\n" + runnerScript)
-	if got := mustBuild(t, b, o); got.String() != one.String() {
+	if got := mustBuild(t, b, req); got.String() != one.String() {
 		t.Error("it moved on by itself:", got)
 	}
-	o.Fresh = true
-	two := mustBuild(t, b, o)
+	req.Fresh = true
+	two := mustBuild(t, b, req)
 	if two.StorePath == one.StorePath || two.Locked == one.Locked {
 		t.Error("it did not move on:", two)
 	}
-	o.Fresh = false
+	req.Fresh = false
 	h.takeCalls()
-	if got := mustBuild(t, b, o); got.String() != two.String() {
+	if got := mustBuild(t, b, req); got.String() != two.String() {
 		t.Error("it moved back:", got)
 	}
-	o.Want = one
-	if got := mustBuild(t, b, o); got.String() != one.String() {
+	req.Want = one
+	if got := mustBuild(t, b, req); got.String() != one.String() {
 		t.Error("not what was recorded:", got)
 	}
 	if calls := h.takeCalls(); len(calls) > 0 {
@@ -556,12 +558,12 @@ func TestLockPinsInputsUntilFresh(t *testing.T) {
 
 	// A host that cannot copy the runner builds it from the recorded lock.
 	elsewhere := newHost(t)
-	o.Want = &logv1.Runner{StorePath: strings.Replace(one.StorePath, h.store, elsewhere.store, 1), Locked: one.Locked}
-	o.Addresses = []string{"10.0.0.1:7946"}
+	req.Want = &logv1.Runner{StorePath: strings.Replace(one.StorePath, h.store, elsewhere.store, 1), Locked: one.Locked}
+	req.Addresses = []string{"10.0.0.1:7946"}
 	elsewhere.cfg.Peer = func(context.Context, string, string) (io.ReadCloser, error) { return nil, errors.New("it is on fire") }
-	log := logOf(&o)
+	log := logOf(&req)
 	eb := elsewhere.openBuilder()
-	got := mustBuild(t, eb, o)
+	got := mustBuild(t, eb, req)
 	if got.Locked != one.Locked {
 		t.Error(got.Locked)
 	}
@@ -574,8 +576,8 @@ func TestLockPinsInputsUntilFresh(t *testing.T) {
 		}
 	}
 	elsewhere.takeCalls()
-	o.Want = got
-	if again := mustBuild(t, eb, o); again.String() != got.String() || len(elsewhere.takeCalls()) > 0 {
+	req.Want = got
+	if again := mustBuild(t, eb, req); again.String() != got.String() || len(elsewhere.takeCalls()) > 0 {
 		t.Error(again)
 	}
 }
@@ -584,32 +586,32 @@ func TestLockPinsInputsUntilFresh(t *testing.T) {
 func TestCachedBuildRunsNoProcess(t *testing.T) {
 	h := newHost(t)
 	b := h.openBuilder()
-	took := func(what string, o Request) {
+	took := func(what string, req Request) {
 		begin := time.Now()
-		mustBuild(t, b, o)
+		mustBuild(t, b, req)
 		processes := len(h.takeCalls())
 		t.Logf("%-40s %8.2f ms, %d processes", what, float64(time.Since(begin).Microseconds())/1000, processes)
 		if cached := strings.HasPrefix(what, "cached"); cached != (processes == 0) {
 			t.Errorf("%s: %d processes", what, processes)
 		}
 	}
-	o := scriptRequest(t, "1-7", "web", runnerScript)
-	took("cold: nothing in the store", o)
-	took("cached", o)
-	o.Fresh = true
-	took("warm: forgotten here, all in the store", o)
-	o.Fresh = false
+	req := scriptRequest(t, "1-7", "web", runnerScript)
+	took("cold: nothing in the store", req)
+	took("cached", req)
+	req.Fresh = true
+	took("warm: forgotten here, all in the store", req)
+	req.Fresh = false
 	b.Close()
 	b = h.openBuilder()
-	took("cached, after a restart", o)
+	took("cached, after a restart", req)
 }
 
 func BenchmarkCached(b *testing.B) {
 	h := newHost(b)
 	builder := h.openBuilder()
-	o := scriptRequest(b, "1-7", "web", runnerScript)
-	mustBuild(b, builder, o)
+	req := scriptRequest(b, "1-7", "web", runnerScript)
+	mustBuild(b, builder, req)
 	for b.Loop() {
-		mustBuild(b, builder, o)
+		mustBuild(b, builder, req)
 	}
 }

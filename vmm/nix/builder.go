@@ -299,14 +299,14 @@ var errClosed = errors.New("nix: the builder was closed")
 
 // Build returns the runner of a request, and holds it for o.UID until SetRoots releases it. If ctx ends
 // and no other caller shares the build, Build cancels it and waits for its cleanup.
-func (b *Builder) Build(ctx context.Context, o Request) (*logv1.Runner, error) {
-	if err := o.validate(); err != nil {
+func (b *Builder) Build(ctx context.Context, req Request) (*logv1.Runner, error) {
+	if err := req.validate(); err != nil {
 		return nil, err
 	}
 	if err := ctx.Err(); err != nil {
 		return nil, err
 	}
-	j := b.newJob(o)
+	j := b.newJob(req)
 
 	b.mu.Lock()
 	if b.closing {
@@ -314,8 +314,8 @@ func (b *Builder) Build(ctx context.Context, o Request) (*logv1.Runner, error) {
 		return nil, errClosed
 	}
 	if r, locked := b.findExisting(j); r != nil {
-		err := b.addHolders(r, o.UID)
-		b.latest[o.UID] = r.Path
+		err := b.addHolders(r, req.UID)
+		b.latest[req.UID] = r.Path
 		b.mu.Unlock()
 		return r.toProto(locked), err
 	}
@@ -350,19 +350,19 @@ func (b *Builder) findByKey(j *job) (*runner, string) {
 	return r, r.Keys[j.key]
 }
 
-func (o *Request) validate() error {
-	wanted := o.Want.GetStorePath()
-	mustBuild := wanted == "" || o.Fresh
+func (req *Request) validate() error {
+	wanted := req.Want.GetStorePath()
+	mustBuild := wanted == "" || req.Fresh
 
 	switch {
-	case !isSafeName(o.UID):
-		return fmt.Errorf("nix: %.80q is not a valid uid", o.UID)
-	case !isSafeName(o.Name):
-		return fmt.Errorf("nix: %.80q is not a valid name of a VM", o.Name)
+	case !isSafeName(req.UID):
+		return fmt.Errorf("nix: %.80q is not a valid uid", req.UID)
+	case !isSafeName(req.Name):
+		return fmt.Errorf("nix: %.80q is not a valid name of a VM", req.Name)
 	case wanted != "" && !isStorePath(wanted):
 		return fmt.Errorf("nix: %.120q is not a store path", wanted)
-	case mustBuild && len(o.Files) == 0:
+	case mustBuild && len(req.Files) == 0:
 		return errors.New("nix: the order has neither files nor the path of a build")
 	}
-	return validateFiles(o.Files)
+	return validateFiles(req.Files)
 }

@@ -72,26 +72,26 @@ type fetched struct {
 
 func init() {
 	helpers["fetch"] = func() error {
-		var o fetchRequest
-		if err := json.NewDecoder(os.Stdin).Decode(&o); err != nil {
+		var req fetchRequest
+		if err := json.NewDecoder(os.Stdin).Decode(&req); err != nil {
 			return err
 		}
 		cfg := Config{Dir: os.Getenv("DIR"), Path: os.Getenv("NIXPATH")}
-		if o.NixConf != "" {
-			cfg.Env = []string{"NIX_CONFIG=" + os.Getenv("NIX_CONFIG") + o.NixConf}
+		if req.NixConf != "" {
+			cfg.Env = []string{"NIX_CONFIG=" + os.Getenv("NIX_CONFIG") + req.NixConf}
 		}
 		cfg.Peer = func(_ context.Context, address, path string) (io.ReadCloser, error) {
-			if path != o.Want.GetStorePath() {
+			if path != req.Want.GetStorePath() {
 				return nil, errors.New("asked for " + path)
 			}
-			switch file, ok := o.Closures[address]; {
+			switch file, ok := req.Closures[address]; {
 			case file == "fd 3":
 				return os.NewFile(3, "peer"), nil
 			case file == "nothing":
 				r, _, err := os.Pipe()
 				return r, err
 			case file == "breaks":
-				b, err := os.ReadFile(o.Closures["whole"])
+				b, err := os.ReadFile(req.Closures["whole"])
 				if err != nil {
 					return nil, err
 				}
@@ -106,13 +106,13 @@ func init() {
 		if err != nil {
 			return err
 		}
-		if slices.Contains(o.Addresses, "silent") { // a real export may start slowly
+		if slices.Contains(req.Addresses, "silent") { // a real export may start slowly
 			b.idleTimeout = 500 * time.Millisecond
 		}
 		var log bytes.Buffer
-		request := Request{UID: "1-7", Name: "web", Files: []nixflake.File{{Path: "flake.nix", Text: o.Flake}},
-			Want: o.Want, Addresses: o.Addresses, Log: &log}
-		if o.Flake == "" {
+		request := Request{UID: "1-7", Name: "web", Files: []nixflake.File{{Path: "flake.nix", Text: req.Flake}},
+			Want: req.Want, Addresses: req.Addresses, Log: &log}
+		if req.Flake == "" {
 			request.Files = nil
 		}
 		var res fetched
@@ -154,11 +154,11 @@ func init() {
 		if err != nil {
 			return err
 		}
-		o := Request{UID: "1-7", Name: "web", Files: []nixflake.File{{Path: "flake.nix", Text: inlineFlake("web", string(script))}}}
-		_, builder := b.Build(context.Background(), o)
+		req := Request{UID: "1-7", Name: "web", Files: []nixflake.File{{Path: "flake.nix", Text: inlineFlake("web", string(script))}}}
+		_, builder := b.Build(context.Background(), req)
 		// In this order, even the flake does not fit.
-		o.Files = append(o.Files, nixflake.File{Path: "large", Text: strings.Repeat("x", 64<<20)})
-		_, flake := b.Build(context.Background(), o)
+		req.Files = append(req.Files, nixflake.File{Path: "large", Text: strings.Repeat("x", 64<<20)})
+		_, flake := b.Build(context.Background(), req)
 		for _, err := range []error{builder, flake} {
 			fmt.Println(errors.Is(err, ErrFull), err)
 		}
@@ -195,8 +195,8 @@ func TestBuildCopiesFromPeer(t *testing.T) {
   tool = derivation { name = "tool"; system = "x86_64-linux"; builder = "/bin/sh"; args = [ "-c" "echo a tool >$out" ]; };
 }; }; }`
 	b := h.openBuilder()
-	o := Request{UID: "1-7", Name: "web", Files: []nixflake.File{{Path: "flake.nix", Text: flake}}}
-	r := mustBuild(t, b, o)
+	req := Request{UID: "1-7", Name: "web", Files: []nixflake.File{{Path: "flake.nix", Text: flake}}}
+	r := mustBuild(t, b, req)
 	wrong := mustBuild(t, b, scriptRequest(t, "1-8", "other", "# other\n"+runnerScript))
 	save := func(name, path string) string {
 		t.Helper()
@@ -218,12 +218,12 @@ func TestBuildCopiesFromPeer(t *testing.T) {
 	os.WriteFile(closures["truncated"], bytes[:len(bytes)-20], 0o600)
 	os.WriteFile(closures["garbage"], []byte("Bad Gateway"), 0o600)
 
-	get := func(name string, o fetchRequest, extra ...*os.File) fetched {
+	get := func(name string, req fetchRequest, extra ...*os.File) fetched {
 		t.Helper()
-		o.Want = r
-		o.Closures = closures
-		o.Flake = flake
-		in, err := json.Marshal(o)
+		req.Want = r
+		req.Closures = closures
+		req.Flake = flake
+		in, err := json.Marshal(req)
 		if err != nil {
 			t.Fatal(err)
 		}

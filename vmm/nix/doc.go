@@ -29,7 +29,7 @@
 //
 // # Processes
 //
-// Each nix process is the child of a keeper, which is this program under another name (keeper.go).
+// Each nix process is the child of a keeper, which is this program under another name (supervisor.go).
 // Nix's builders have their own sessions, and would survive the kill of a process group. The keeper
 // adopts them, and kills them on cancellation, or when nix or the daemon exits.
 //

@@ -23,14 +23,14 @@ type job struct {
 	log         *sink
 }
 
-func (b *Builder) newJob(o Request) *job {
-	j := &job{request: o, log: newSink(o.Log)}
-	if i := slices.IndexFunc(o.Files, isLock); i >= 0 {
-		j.given = o.Files[i].Text
+func (b *Builder) newJob(req Request) *job {
+	j := &job{request: req, log: newSink(req.Log)}
+	if i := slices.IndexFunc(req.Files, isLock); i >= 0 {
+		j.given = req.Files[i].Text
 	}
 
 	j.lock = j.given
-	if earlier := o.Want.GetLocked(); earlier != "" && !o.Fresh {
+	if earlier := req.Want.GetLocked(); earlier != "" && !req.Fresh {
 		j.lock = earlier
 	}
 	j.key = j.keyWith(b.system, j.lock)

@@ -28,8 +28,8 @@ func hasLandlock() bool {
 	return err == nil && version >= 2
 }
 
-// confineKeeper applies the confinement in the environment to this process. The calling thread must be the one that starts Nix.
-func confineKeeper() error {
+// confineSupervisor applies the confinement in the environment to this process. The calling thread must be the one that starts Nix.
+func confineSupervisor() error {
 	encoded := os.Getenv(confinementVariable)
 	if encoded == "" {
 		return nil

@@ -156,9 +156,9 @@ func requestOf(t testing.TB, uid, name, flake, script string) Request {
 	}}
 }
 
-func mustBuild(t testing.TB, b *Builder, o Request) *logv1.Runner {
+func mustBuild(t testing.TB, b *Builder, req Request) *logv1.Runner {
 	t.Helper()
-	r, err := b.Build(context.Background(), o)
+	r, err := b.Build(context.Background(), req)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -169,9 +169,9 @@ func TestBuildCachesRunner(t *testing.T) {
 	h := newHost(t)
 	b := h.openBuilder()
 	var log bytes.Buffer
-	o := scriptRequest(t, "1-7", "web", "echo building it now\n"+runnerScript)
-	o.Log = &log
-	r := mustBuild(t, b, o)
+	req := scriptRequest(t, "1-7", "web", "echo building it now\n"+runnerScript)
+	req.Log = &log
+	r := mustBuild(t, b, req)
 	t.Logf("%v\n%s", r, &log)
 	if r.Hypervisor != blixardv1.Hypervisor_HYPERVISOR_QEMU || r.ClosureBytes == 0 {
 		t.Error(r)
@@ -191,21 +191,21 @@ func TestBuildCachesRunner(t *testing.T) {
 	log.Reset()
 
 	// The same request is cached, also after a restart.
-	again := mustBuild(t, b, o)
+	again := mustBuild(t, b, req)
 	b.Close()
 	b = h.openBuilder()
-	third := mustBuild(t, b, o)
+	third := mustBuild(t, b, req)
 	if again.String() != r.String() || third.String() != r.String() {
 		t.Errorf("%v\n%v\n%v", r, again, third)
 	}
 	// With Want, the files are ignored.
-	o.Want = r
-	o.Files = []nixflake.File{{Path: "flake.nix", Text: "not even Nix"}}
-	if got := mustBuild(t, b, o); got.StorePath != r.StorePath || got.Locked != r.Locked {
+	req.Want = r
+	req.Files = []nixflake.File{{Path: "flake.nix", Text: "not even Nix"}}
+	if got := mustBuild(t, b, req); got.StorePath != r.StorePath || got.Locked != r.Locked {
 		t.Error(got)
 	}
-	o.Files = nil
-	if got := mustBuild(t, b, o); got.StorePath != r.StorePath {
+	req.Files = nil
+	if got := mustBuild(t, b, req); got.StorePath != r.StorePath {
 		t.Error(got)
 	}
 	if calls := h.takeCalls(); len(calls) > 0 {

@@ -60,17 +60,17 @@ func (l *limitedWriter) Write(p []byte) (int, error) {
 
 // runCommand runs Nix under a keeper, and returns when all its processes have ended.
 func (b *Builder) runCommand(ctx context.Context, c command) error {
-	keeperEnd, daemonEnd, err := os.Pipe()
+	supervisorEnd, daemonEnd, err := os.Pipe()
 	if err != nil {
 		return fmt.Errorf("%s: %w", c.what, err)
 	}
-	defer keeperEnd.Close()
+	defer supervisorEnd.Close()
 	defer daemonEnd.Close()
 
 	stderr := &stderrTail{log: c.log}
-	cmd := b.keeperCommand(ctx, c)
+	cmd := b.supervisorCommand(ctx, c)
 	cmd.Stderr = stderr
-	cmd.ExtraFiles = []*os.File{keeperEnd, b.guard} // cancelFD and guardFD
+	cmd.ExtraFiles = []*os.File{supervisorEnd, b.guard} // cancelFD and guardFD
 	cmd.Cancel = daemonEnd.Close
 
 	input, err := c.start(cmd)
@@ -91,10 +91,10 @@ func (b *Builder) runCommand(ctx context.Context, c command) error {
 	return b.explainFailure(ctx, c, stderr, waitErr)
 }
 
-// keeperCommand returns the command that runs c under a keeper.
-func (b *Builder) keeperCommand(ctx context.Context, c command) *exec.Cmd {
+// supervisorCommand returns the command that runs c under a keeper.
+func (b *Builder) supervisorCommand(ctx context.Context, c command) *exec.Cmd {
 	cmd := exec.CommandContext(ctx, "/proc/self/exe")
-	cmd.Args = append([]string{keeperName, strconv.FormatUint(c.memoryMiB, 10), c.program}, c.args...)
+	cmd.Args = append([]string{supervisorName, strconv.FormatUint(c.memoryMiB, 10), c.program}, c.args...)
 	cmd.Env = append(b.commandEnv(), c.env...)
 	cmd.Dir = c.dir
 	if cmd.Dir == "" {

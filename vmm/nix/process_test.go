@@ -191,14 +191,14 @@ func init() {
 		}
 		fmt.Println("open")
 		for n := 0; ; n++ {
-			o := variantRequest(n % 3)
-			o.Fresh = n%2 == 0
-			r, err := b.Build(context.Background(), o)
+			req := variantRequest(n % 3)
+			req.Fresh = n%2 == 0
+			r, err := b.Build(context.Background(), req)
 			if err == nil {
-				err = b.SetRoots(o.UID, r.StorePath)
+				err = b.SetRoots(req.UID, r.StorePath)
 			}
 			if err == nil && n%5 == 4 {
-				err = b.SetRoots(o.UID)
+				err = b.SetRoots(req.UID)
 			}
 			if err != nil {
 				return err
@@ -284,10 +284,10 @@ func inlineFlake(name, script string) string {
 }; }; }`, name, text)
 }
 
-// keeperOf returns the pid of the keeper that works in dir.
-func keeperOf(t testing.TB, dir string) int {
+// supervisorOf returns the pid of the keeper that works in dir.
+func supervisorOf(t testing.TB, dir string) int {
 	t.Helper()
-	for _, pid := range pidsWithArg(keeperName) {
+	for _, pid := range pidsWithArg(supervisorName) {
 		if b, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid)); bytes.Contains(b, []byte(dir)) {
 			return pid
 		}
@@ -296,7 +296,7 @@ func keeperOf(t testing.TB, dir string) int {
 	return 0
 }
 
-func TestKeeperEndsBuildOfKilledDaemon(t *testing.T) {
+func TestSupervisorEndsBuildOfKilledDaemon(t *testing.T) {
 	t.Parallel()
 	h := newHost(t)
 	script, word, started := hangingScript(h.dir)
@@ -325,8 +325,8 @@ func TestKeeperEndsBuildOfKilledDaemon(t *testing.T) {
 	if _, err := Open(h.cfg); err == nil || !strings.Contains(err.Error(), "another process uses") {
 		t.Errorf("a second daemon: %v", err)
 	}
-	keeper := keeperOf(t, h.cfg.Dir)
-	testtier.StopProcess(t, keeper) // keeps the keeper running after the daemon's exit
+	supervisor := supervisorOf(t, h.cfg.Dir)
+	testtier.StopProcess(t, supervisor) // keeps the keeper running after the daemon's exit
 	cmd.Process.Kill()
 	<-ended
 	lock, err := os.Open(filepath.Join(h.cfg.Dir, "lock"))
@@ -338,7 +338,7 @@ func TestKeeperEndsBuildOfKilledDaemon(t *testing.T) {
 		t.Errorf("the lock is free while a build is under way: %v", err)
 	}
 	lock.Close()
-	unix.Kill(keeper, unix.SIGCONT)
+	unix.Kill(supervisor, unix.SIGCONT)
 	if left, _ := os.ReadDir(filepath.Join(h.cfg.Dir, "work")); len(left) == 0 {
 		t.Error("a daemon that was killed has tidied up?")
 	}

@@ -24,7 +24,7 @@ func TestDialogues(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		var m Machine
+		var m StateMachine
 		var got strings.Builder
 		for _, line := range strings.Split(strings.TrimSuffix(string(want), "\n"), "\n") {
 			output, isInput := strings.CutPrefix(line, "> ")
@@ -36,7 +36,7 @@ func TestDialogues(t *testing.T) {
 					fmt.Fprintln(&got, "  "+formatOutput(out))
 				}
 			case line == "new":
-				m = Machine{}
+				m = StateMachine{}
 				fallthrough
 			case line == "" || line[0] == '#':
 				fmt.Fprintln(&got, line)

@@ -95,9 +95,9 @@ type Output struct {
 	Code     int        `json:"code,omitempty"`
 }
 
-// Machine is the state of one shim. The zero value is a shim that has done
+// StateMachine is the state of one shim. The zero value is a shim that has done
 // nothing yet. All of it can be written out and read back between two steps.
-type Machine struct {
+type StateMachine struct {
 	Phase      Phase      `json:"phase"`
 	Instance   Instance   `json:"instance"`
 	Host       Host       `json:"host"` // of the page in effect, or of the start request
@@ -128,11 +128,11 @@ type Change struct {
 }
 
 // Passed reports whether the armed deadline has passed. Once true, it stays true.
-func (m *Machine) Passed(now uint64) bool { return m.Deadline != 0 && now >= m.Deadline }
+func (m *StateMachine) Passed(now uint64) bool { return m.Deadline != 0 && now >= m.Deadline }
 
 // Step handles an input at now (CLOCK_BOOTTIME in ns), and returns the effects. An input of an
 // earlier phase is ignored.
-func (m *Machine) Step(now uint64, in Input) []Output {
+func (m *StateMachine) Step(now uint64, in Input) []Output {
 	if m.Phase == Over {
 		return nil
 	}
@@ -193,7 +193,7 @@ func (m *Machine) Step(now uint64, in Input) []Output {
 
 // endLapsed ends a shim whose deadline has passed. If a VM may exist, the shim kills itself at once and
 // records nothing.
-func (m *Machine) endLapsed(now uint64) []Output {
+func (m *StateMachine) endLapsed(now uint64) []Output {
 	if m.Phase == Arming || m.Phase == Checking {
 		return m.refuseStart(now, ReasonLapsed, CodeLapsed, "the deadline passed before the VM was started")
 	}
@@ -202,7 +202,7 @@ func (m *Machine) endLapsed(now uint64) []Output {
 }
 
 // refuseStart ends a shim whose VM never ran.
-func (m *Machine) refuseStart(now uint64, why Reason, code int, text string) []Output {
+func (m *StateMachine) refuseStart(now uint64, why Reason, code int, text string) []Output {
 	m.Phase = Over
 	return []Output{
 		{Kind: Record, Exit: m.exitReport(now, why, text)},
@@ -210,7 +210,7 @@ func (m *Machine) refuseStart(now uint64, why Reason, code int, text string) []O
 	}
 }
 
-func (m *Machine) exitReport(now uint64, why Reason, text string) *Exit {
+func (m *StateMachine) exitReport(now uint64, why Reason, text string) *Exit {
 	return &Exit{
 		Version:  ExitVersion,
 		Instance: m.Instance,
@@ -224,12 +224,12 @@ func (m *Machine) exitReport(now uint64, why Reason, text string) *Exit {
 	}
 }
 
-func (m *Machine) replyTo(in Input, err string) Output {
+func (m *StateMachine) replyTo(in Input, err string) Output {
 	return Output{Kind: Reply, Conn: in.Conn, ID: in.Request.ID, Error: err}
 }
 
 // State returns the state of the shim. The caller adds the details of the processes.
-func (m *Machine) State() State {
+func (m *StateMachine) State() State {
 	return State{
 		Phase:      m.Phase,
 		Instance:   m.Instance,
@@ -244,7 +244,7 @@ func (m *Machine) State() State {
 }
 
 // badPage returns why a page can't apply to this shim, or "".
-func (m *Machine) badPage(in Input) string {
+func (m *StateMachine) badPage(in Input) string {
 	if in.Err != "" {
 		return in.Err
 	}

@@ -29,7 +29,7 @@ type world struct {
 	kernel     bool // the kernel's timer works; if not, the machine alone must obey
 	isReliable bool // no output fails
 	now        uint64
-	m          Machine
+	m          StateMachine
 	pages      map[string]*Page
 	seen       map[uint64]bool     // deadlines that a good page showed while they had not passed
 	shown      map[shownLease]bool // the same, with the epochs of their pages
@@ -80,7 +80,7 @@ func (w *world) advance(d uint64) {
 func (w *world) step(in Input) {
 	if rapid.IntRange(0, 9).Draw(w.t, "json") == 0 {
 		b, err := json.Marshal(w.m)
-		var m Machine
+		var m StateMachine
 		if err != nil || json.Unmarshal(b, &m) != nil || !reflect.DeepEqual(m, w.m) {
 			w.t.Fatalf("machine does not survive JSON: %s", b)
 		}

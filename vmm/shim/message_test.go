@@ -20,7 +20,7 @@ func FuzzRequest(f *testing.F) {
 			return
 		}
 		// Whatever a daemon asks, a running machine answers it or does it.
-		m := Machine{Phase: Running, Path: "/p", Host: testHost, Deadline: 200 * second}
+		m := StateMachine{Phase: Running, Path: "/p", Host: testHost, Deadline: 200 * second}
 		if out := m.Step(100*second, Input{Kind: Asked, Conn: 1, Request: r}); len(out) == 0 {
 			t.Fatalf("no answer to %+v", r)
 		}

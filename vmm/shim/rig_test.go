@@ -46,7 +46,7 @@ func replyOutput(err string) Output { return Output{Kind: Reply, Conn: 5, ID: 9,
 
 // rig is a Machine with a clock.
 type rig struct {
-	Machine
+	StateMachine
 	t   *testing.T
 	now uint64
 }
@@ -65,7 +65,7 @@ func rigIn(t *testing.T, phase Phase) *rig {
 // without outputs must change nothing.
 func (r *rig) wantOutputs(in Input, want ...Output) {
 	r.t.Helper()
-	before := string(EncodeLine(r.Machine))
+	before := string(EncodeLine(r.StateMachine))
 	got := r.Step(r.now, in)
 	shorten := func(got *string, want string) {
 		if want != "" && strings.HasPrefix(*got, want) {
@@ -80,7 +80,7 @@ func (r *rig) wantOutputs(in Input, want ...Output) {
 	}
 	wantEqual(r.t, string(EncodeLine(got)), string(EncodeLine(want)))
 	if len(want) == 0 {
-		wantEqual(r.t, string(EncodeLine(r.Machine)), before)
+		wantEqual(r.t, string(EncodeLine(r.StateMachine)), before)
 	} else if last := want[len(want)-1].Kind; last == End || last == Die {
 		r.wantOutputs(requestInput(MsgStatus, 0, ""))
 	}

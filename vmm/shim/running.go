@@ -19,7 +19,7 @@ const (
 
 // scheduleRead schedules the next read of the page. Reads become more frequent near the deadline, so that a
 // late extension is seen in time.
-func (m *Machine) scheduleRead(now uint64) []Output {
+func (m *StateMachine) scheduleRead(now uint64) []Output {
 	if m.Path == "" {
 		return nil
 	}
@@ -43,7 +43,7 @@ func (m *Machine) scheduleRead(now uint64) []Output {
 
 // followPage moves the timer during a Fork or a Sweep. On a busy host, the timer would otherwise kill each start, or
 // a shim that has yet to record its exit.
-func (m *Machine) followPage(now uint64, in Input) []Output {
+func (m *StateMachine) followPage(now uint64, in Input) []Output {
 	if m.Deadline == 0 {
 		return nil
 	}
@@ -54,7 +54,7 @@ func (m *Machine) followPage(now uint64, in Input) []Output {
 }
 
 // stepRunning handles an input in the phases Running, Freezing and Suspended. Step has checked that now < D.
-func (m *Machine) stepRunning(now uint64, in Input) []Output {
+func (m *StateMachine) stepRunning(now uint64, in Input) []Output {
 	switch in.Kind {
 	case Paged:
 		switch m.Phase {
@@ -84,7 +84,7 @@ func (m *Machine) stepRunning(now uint64, in Input) []Output {
 	return nil
 }
 
-func (m *Machine) handleExited(now uint64) []Output {
+func (m *StateMachine) handleExited(now uint64) []Output {
 	m.Phase = Sweeping
 	m.Change = nil
 	if m.Deadline == 0 {
@@ -94,7 +94,7 @@ func (m *Machine) handleExited(now uint64) []Output {
 }
 
 // handleStopped passes a signal for the shim on to the VM.
-func (m *Machine) handleStopped(in Input) []Output {
+func (m *StateMachine) handleStopped(in Input) []Output {
 	m.Asked = in.Signal
 	m.Terminated = true
 
@@ -105,7 +105,7 @@ func (m *Machine) handleStopped(in Input) []Output {
 	return []Output{{Kind: Signal, Signal: m.Asked}}
 }
 
-func (m *Machine) handleRequest(now uint64, in Input) []Output {
+func (m *StateMachine) handleRequest(now uint64, in Input) []Output {
 	request := in.Request
 	if request.V < ProtocolMin || request.V > ProtocolMax {
 		return []Output{m.replyTo(in, ErrorUnknown+": version")}
@@ -127,7 +127,7 @@ func (m *Machine) handleRequest(now uint64, in Input) []Output {
 }
 
 // handleRebind begins the switch to another page, or to none. If the timer must move, finishChange replies.
-func (m *Machine) handleRebind(in Input) []Output {
+func (m *StateMachine) handleRebind(in Input) []Output {
 	request := in.Request
 	if m.Change != nil {
 		return []Output{m.replyTo(in, ErrorPhase+": the timer is being moved")}
@@ -156,7 +156,7 @@ func (m *Machine) handleRebind(in Input) []Output {
 }
 
 // handlePage handles a read of the current page, or of the page in a rebind request.
-func (m *Machine) handlePage(now uint64, in Input) []Output {
+func (m *StateMachine) handlePage(now uint64, in Input) []Output {
 	change := m.Change
 	rebindAwaitsPage := change != nil && change.Rebind && !change.Armed
 	if rebindAwaitsPage && in.Path == change.Path {
@@ -182,7 +182,7 @@ func (m *Machine) handlePage(now uint64, in Input) []Output {
 }
 
 // handleRebindPage moves the timer to the deadline of the page in a rebind request.
-func (m *Machine) handleRebindPage(now uint64, in Input) []Output {
+func (m *StateMachine) handleRebindPage(now uint64, in Input) []Output {
 	// The lease of another host, boot or older epoch is not a right to run this VM.
 	if why := m.badPage(in); why != "" {
 		return m.finishChange(now, ErrorPage+": "+why)
@@ -207,7 +207,7 @@ func (m *Machine) handleRebindPage(now uint64, in Input) []Output {
 }
 
 // handleRearmed handles the result of moving the timer.
-func (m *Machine) handleRearmed(now uint64, in Input) []Output {
+func (m *StateMachine) handleRearmed(now uint64, in Input) []Output {
 	change := m.Change
 	if change == nil || !change.Armed {
 		return nil
@@ -231,7 +231,7 @@ func (m *Machine) handleRearmed(now uint64, in Input) []Output {
 }
 
 // finishChange completes a change, replies if a daemon requested it, and schedules the next read.
-func (m *Machine) finishChange(now uint64, err string) []Output {
+func (m *StateMachine) finishChange(now uint64, err string) []Output {
 	change := m.Change
 	m.Change = nil
 
@@ -245,7 +245,7 @@ func (m *Machine) finishChange(now uint64, err string) []Output {
 	return append(out, m.scheduleRead(now)...)
 }
 
-func (m *Machine) handleSwept(now uint64, in Input) []Output {
+func (m *StateMachine) handleSwept(now uint64, in Input) []Output {
 	m.Status = in.Status
 	why := ReasonExited
 	switch {

@@ -104,7 +104,7 @@ func TestFailedRebindKeepsOldPage(t *testing.T) {
 			r.Step(r.now, pageInput("/b", laterHost, deadline+1))
 		}
 		r.wantOutputs(in, replyOutput(err), pollOutput("/a"))
-		wantEqual(t, r.Machine, rigIn(t, Running).Machine)
+		wantEqual(t, r.StateMachine, rigIn(t, Running).StateMachine)
 	}
 }
 

@@ -119,11 +119,11 @@ func (l Log) validate() error {
 // An init process runs the steps, also without a PID namespace. In that case, children of the
 // program can outlive a killed init.
 type Steps struct {
-	Before  [][]string `json:"before,omitempty"`
-	Beside  [][]string `json:"beside,omitempty"`
-	Sockets []string   `json:"sockets,omitempty"` // absolute, or relative to Dir
-	Stop    []string   `json:"stop,omitempty"`
-	Seconds uint32     `json:"seconds,omitempty"` // default: 60
+	Before   [][]string `json:"before,omitempty"`
+	Sidecars [][]string `json:"beside,omitempty"`
+	Sockets  []string   `json:"sockets,omitempty"` // absolute, or relative to Dir
+	Stop     []string   `json:"stop,omitempty"`
+	Seconds  uint32     `json:"seconds,omitempty"` // default: 60
 	// FinishSeconds is how long Beside may run after the end of the program. They get a SIGTERM at that time.
 	// If it is set, one of Beside that fails ends the program at once.
 	FinishSeconds uint32 `json:"finishSeconds,omitempty"`
@@ -285,13 +285,13 @@ func (s *Steps) validate() error {
 		return nil
 	}
 
-	tooMany := len(s.Before) > 16 || len(s.Beside) > 64 || len(s.Sockets) > 64
+	tooMany := len(s.Before) > 16 || len(s.Sidecars) > 64 || len(s.Sockets) > 64
 	tooLong := max(s.Seconds, s.FinishSeconds) > 3600
 	if tooMany || tooLong {
 		return errors.New("steps: at most 16 before, 64 beside, 64 sockets and 3600 seconds")
 	}
 
-	for _, argv := range slices.Concat([][]string{s.Stop}, s.Beside, s.Before) {
+	for _, argv := range slices.Concat([][]string{s.Stop}, s.Sidecars, s.Before) {
 		if len(argv) > 0 && !goodPath(argv[0]) {
 			return errors.New("steps: argv[0] must be an absolute path")
 		}
@@ -300,7 +300,7 @@ func (s *Steps) validate() error {
 		}
 	}
 	// Only Stop may be empty.
-	for _, argv := range slices.Concat(s.Before, s.Beside) {
+	for _, argv := range slices.Concat(s.Before, s.Sidecars) {
 		if len(argv) == 0 {
 			return errors.New("steps: the list of programs is empty")
 		}

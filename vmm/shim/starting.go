@@ -7,7 +7,7 @@ import (
 // This file has the phases before Running: lock, load, read, arm, check, fork. A failure in any of
 // them ends the shim.
 
-func (m *Machine) handleLocked(in Input) []Output {
+func (m *StateMachine) handleLocked(in Input) []Output {
 	switch {
 	case in.Held:
 		m.Phase = Over
@@ -21,7 +21,7 @@ func (m *Machine) handleLocked(in Input) []Output {
 	return []Output{{Kind: Load}}
 }
 
-func (m *Machine) handleLoaded(now uint64, in Input) []Output {
+func (m *StateMachine) handleLoaded(now uint64, in Input) []Output {
 	m.Instance = in.Start.Instance
 	m.Host = in.Start.Host
 	m.Suspends = in.Start.Suspends
@@ -43,7 +43,7 @@ func (m *Machine) handleLoaded(now uint64, in Input) []Output {
 	return []Output{{Kind: Read, Path: m.Path}}
 }
 
-func (m *Machine) handleFirstPage(now uint64, in Input) []Output {
+func (m *StateMachine) handleFirstPage(now uint64, in Input) []Output {
 	if in.Path != m.Path {
 		return nil
 	}
@@ -64,7 +64,7 @@ func (m *Machine) handleFirstPage(now uint64, in Input) []Output {
 
 // handleArmed handles the result of setting the timer. The page is read again, because it may have
 // changed before the timer was set.
-func (m *Machine) handleArmed(now uint64, in Input) []Output {
+func (m *StateMachine) handleArmed(now uint64, in Input) []Output {
 	if in.Err != "" {
 		return m.refuseStart(now, ReasonTimer, CodeTrouble, in.Err)
 	}
@@ -85,7 +85,7 @@ func (m *Machine) handleArmed(now uint64, in Input) []Output {
 
 // handleSecondPage handles the second read of the page. Step has checked that now < D. A later poll picks up
 // an extension.
-func (m *Machine) handleSecondPage(now uint64, in Input) []Output {
+func (m *StateMachine) handleSecondPage(now uint64, in Input) []Output {
 	if in.Path != m.Path {
 		return nil
 	}
@@ -97,7 +97,7 @@ func (m *Machine) handleSecondPage(now uint64, in Input) []Output {
 	return append([]Output{{Kind: Fork}}, m.scheduleRead(now)...)
 }
 
-func (m *Machine) handleForked(now uint64, in Input) []Output {
+func (m *StateMachine) handleForked(now uint64, in Input) []Output {
 	if in.Err != "" {
 		return m.refuseStart(now, ReasonExec, CodeExec, in.Err)
 	}
@@ -109,7 +109,7 @@ func (m *Machine) handleForked(now uint64, in Input) []Output {
 }
 
 // badStartPage returns why a page can't start the VM, or "". Unlike badPage, it requires exactly the epoch in start.json.
-func (m *Machine) badStartPage(in Input) string {
+func (m *StateMachine) badStartPage(in Input) string {
 	if why := m.badPage(in); why != "" {
 		return why
 	}

@@ -30,12 +30,12 @@ const (
 func FreezeMargin(lease uint64) uint64 { return min(lease/8, maxFreezeMargin) }
 
 // freezeAt returns when a VM with the given deadline must be frozen.
-func (m *Machine) freezeAt(deadline uint64) uint64 {
+func (m *StateMachine) freezeAt(deadline uint64) uint64 {
 	return deadline - min(deadline, FreezeMargin(m.Lease))
 }
 
 // freezeIfDue follows a read of the page that has brought no extension.
-func (m *Machine) freezeIfDue(now uint64) []Output {
+func (m *StateMachine) freezeIfDue(now uint64) []Output {
 	canFreeze := m.Suspends && m.Phase == Running
 	if !canFreeze || now < m.freezeAt(m.Deadline) {
 		return m.scheduleRead(now)
@@ -46,7 +46,7 @@ func (m *Machine) freezeIfDue(now uint64) []Output {
 }
 
 // handleFrozen handles the result of Freeze. Step has checked that now < D.
-func (m *Machine) handleFrozen(now uint64, in Input) []Output {
+func (m *StateMachine) handleFrozen(now uint64, in Input) []Output {
 	// The timer stays set, and ends the VM unless an extension or a later Freeze comes first.
 	if in.Err != "" {
 		m.Phase = Running
@@ -59,12 +59,12 @@ func (m *Machine) handleFrozen(now uint64, in Input) []Output {
 	return []Output{{Kind: Arm, Deadline: 0}, {Kind: Announce}, m.readWhileSuspended(now)}
 }
 
-func (m *Machine) readWhileSuspended(now uint64) Output {
+func (m *StateMachine) readWhileSuspended(now uint64) Output {
 	return Output{Kind: Read, Path: m.Path, At: now + pollSuspended}
 }
 
 // handleSuspendedPage sets the timer if the page has a lease that lets the VM continue.
-func (m *Machine) handleSuspendedPage(now uint64, in Input) []Output {
+func (m *StateMachine) handleSuspendedPage(now uint64, in Input) []Output {
 	if in.Path != m.Path || m.Change != nil {
 		return nil
 	}
@@ -90,7 +90,7 @@ func (m *Machine) handleSuspendedPage(now uint64, in Input) []Output {
 }
 
 // handleSuspendedArmed thaws the VM once the timer is set for its new lease.
-func (m *Machine) handleSuspendedArmed(now uint64, in Input) []Output {
+func (m *StateMachine) handleSuspendedArmed(now uint64, in Input) []Output {
 	change := m.Change
 	if change == nil || in.Deadline != change.Deadline {
 		return nil // the result of turning the timer off
@@ -118,7 +118,7 @@ func (s Suspension) endedAt(now uint64) Suspension {
 }
 
 // handleThawed handles the result of Thaw. A VM that stays frozen would be reported as running.
-func (m *Machine) handleThawed(in Input) []Output {
+func (m *StateMachine) handleThawed(in Input) []Output {
 	if in.Err == "" {
 		return nil
 	}

@@ -113,13 +113,13 @@ func TestOrphanCopyIsKeptAndAttachedWithoutItsLabel(t *testing.T) {
 		t.Fatalf("a desired state for another copy has changed %v into %v", before, r)
 	}
 	plain := &logv1.DesiredVolume{Uid: "1-1", Format: other.Format, SizeMib: 2}
-	for _, o := range []*logv1.DesiredVolume{other, plain} {
-		h.reconcile(o)
-		if o == plain {
+	for _, desired := range []*logv1.DesiredVolume{other, plain} {
+		h.reconcile(desired)
+		if desired == plain {
 			h.reconcile()
 		}
-		if _, err := h.Acquire("vm", volumeMount(o, false)); err == nil {
-			t.Errorf("a guest writes the copy with the desired state %v", o)
+		if _, err := h.Acquire("vm", volumeMount(desired, false)); err == nil {
+			t.Errorf("a guest writes the copy with the desired state %v", desired)
 		}
 	}
 	plain.Uid = "2-2"
@@ -136,17 +136,17 @@ func TestOrphanCopyIsKeptAndAttachedWithoutItsLabel(t *testing.T) {
 // A backup must not take an older file for the volume.
 func TestOutdatedCopyIsNotRead(t *testing.T) {
 	h := newCopyHost(t, t.TempDir())
-	o := desiredCopy(0, true)
-	o.Written = false
-	h.reconcile(o)
-	if _, _, err := h.CheckReadable(o.Uid); err != nil {
+	desired := desiredCopy(0, true)
+	desired.Written = false
+	h.reconcile(desired)
+	if _, _, err := h.CheckReadable(desired.Uid); err != nil {
 		t.Fatal(err)
 	}
 
-	o.Replication.Confirmed = &logv1.Checkpoint{Count: 1}
-	h.reconcile(o)
+	desired.Replication.Confirmed = &logv1.Checkpoint{Count: 1}
+	h.reconcile(desired)
 
-	if _, _, err := h.CheckReadable(o.Uid); !errors.Is(err, replica.ErrOutdated) {
+	if _, _, err := h.CheckReadable(desired.Uid); !errors.Is(err, replica.ErrOutdated) {
 		t.Errorf("the result is %v", err)
 	}
 }

@@ -119,13 +119,13 @@ func putArtifact(t *testing.T, store *artifact.Store, data []byte) *blixardv1.Im
 
 // openDisk does what a start and an exit do with a writable disk. The uid of its volume is its name.
 func (s *volumeFixture) openDisk(store *artifact.Store, d *blixardv1.Disk) error {
-	o := desiredVolume(d.Name, d.SizeMiB(), rawFormat)
-	if err := s.Create(o, FillDisk(s.t.Context(), store, d)); err != nil {
+	desired := desiredVolume(d.Name, d.SizeMiB(), rawFormat)
+	if err := s.Create(desired, FillDisk(s.t.Context(), store, d)); err != nil {
 		return err
 	}
 
 	defer s.Release("vm")
-	_, err := s.Acquire("vm", volumeMount(o, false))
+	_, err := s.Acquire("vm", volumeMount(desired, false))
 	return err
 }
 

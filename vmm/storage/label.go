@@ -22,15 +22,15 @@ func firstLabel(desired *logv1.DesiredVolume) *logv1.CopyLabel {
 	if desired.Replication != nil || desired.Arriving {
 		return &logv1.CopyLabel{}
 	}
-	return &logv1.CopyLabel{Wrote: desired.Epoch, InSyncCopies: desired.InSyncCopies}
+	return &logv1.CopyLabel{LastWriteEpoch: desired.Epoch, InSyncCopies: desired.InSyncCopies}
 }
 
 // ensureLabel returns the label of an existing volume. A label that a user has deleted is created again.
-func (v *Volumes) ensureLabel(o *logv1.DesiredVolume) (*logv1.CopyLabel, error) {
-	if err := blockserver.CreateLabel(vfs.OS, v.dirOf(o.Uid), firstLabel(o)); err != nil {
+func (v *Volumes) ensureLabel(desired *logv1.DesiredVolume) (*logv1.CopyLabel, error) {
+	if err := blockserver.CreateLabel(vfs.OS, v.dirOf(desired.Uid), firstLabel(desired)); err != nil {
 		return nil, err
 	}
-	return blockserver.ReadLabel(v.dirOf(o.Uid))
+	return blockserver.ReadLabel(v.dirOf(desired.Uid))
 }
 
 // storeEpoch stores the epoch of a desired state without replication in the label of its file. That ends an earlier replication.
@@ -73,7 +73,7 @@ func (v *Volumes) beginReplication(desired *logv1.DesiredVolume) error {
 	}
 
 	isSole := label.Epoch == nil
-	if isSole && replica.CompareEpochs(label.Wrote, replica.VersionOf(desired)) > 0 {
+	if isSole && replica.CompareEpochs(label.LastWriteEpoch, replica.VersionOf(desired)) > 0 {
 		return replica.ErrStaleDesiredState
 	}
 	return blockserver.CreateKey(vfs.OS, v.dirOf(desired.Uid))

@@ -27,28 +27,28 @@ func fillWith(content string) Fill {
 }
 
 // wantLabelOf fails unless a raw volume was reported as the only copy, with the epoch of a desired state.
-func (s *volumeFixture) wantLabelOf(o *logv1.DesiredVolume) {
+func (s *volumeFixture) wantLabelOf(desired *logv1.DesiredVolume) {
 	s.t.Helper()
-	want := &logv1.CopyLabel{Wrote: o.Epoch, InSyncCopies: o.InSyncCopies, SizeBytes: o.SizeMib << 20}
-	if r := s.reportOf(o.Uid); !proto.Equal(r.Label, want) || r.Replication != nil || r.Error != "" {
+	want := &logv1.CopyLabel{LastWriteEpoch: desired.Epoch, InSyncCopies: desired.InSyncCopies, SizeBytes: desired.SizeMib << 20}
+	if r := s.reportOf(desired.Uid); !proto.Equal(r.Label, want) || r.Replication != nil || r.Error != "" {
 		s.t.Fatalf("the volume is %v, want the label %v", r, want)
 	}
 }
 
-func (s *volumeFixture) mustAcquire(o *logv1.DesiredVolume) {
+func (s *volumeFixture) mustAcquire(desired *logv1.DesiredVolume) {
 	s.t.Helper()
-	_, err := s.Acquire("vm", volumeMount(o, false))
+	_, err := s.Acquire("vm", volumeMount(desired, false))
 	mustSucceed(s.t, err)
 }
 
 func TestLabelKeepsTheHighestEpoch(t *testing.T) {
 	for name, apply := range map[string]func(*volumeFixture, *logv1.DesiredVolume){
-		"a list":     func(s *volumeFixture, o *logv1.DesiredVolume) { s.SetDesired(desiredList(o), 1) },
+		"a list":     func(s *volumeFixture, desired *logv1.DesiredVolume) { s.SetDesired(desiredList(desired), 1) },
 		"a start":    (*volumeFixture).mustAcquire,
-		"a handover": func(s *volumeFixture, o *logv1.DesiredVolume) { s.export(o) },
-		"a list while a guest runs": func(s *volumeFixture, o *logv1.DesiredVolume) {
-			s.Adopt("vm", []OpenVolume{{Volume: o.Uid, Writes: true}})
-			s.SetDesired(desiredList(o), 1)
+		"a handover": func(s *volumeFixture, desired *logv1.DesiredVolume) { s.export(desired) },
+		"a list while a guest runs": func(s *volumeFixture, desired *logv1.DesiredVolume) {
+			s.Adopt("vm", []OpenVolume{{Volume: desired.Uid, Writes: true}})
+			s.SetDesired(desiredList(desired), 1)
 		},
 	} {
 		t.Run(name, func(t *testing.T) {

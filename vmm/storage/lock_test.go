@@ -46,8 +46,8 @@ func TestEachChangeOfADiskRespectsEachWriter(t *testing.T) {
 	)
 
 	// reconcileVolume returns the error that the host reports for the volume.
-	reconcileVolume := func(s *volumeFixture, o *logv1.DesiredVolume) error {
-		s.SetDesired(desiredList(o), 2)
+	reconcileVolume := func(s *volumeFixture, desired *logv1.DesiredVolume) error {
+		s.SetDesired(desiredList(desired), 2)
 		return errors.New(s.reportOf(uid).GetError())
 	}
 	// makeOrphan makes the volume one that the cluster does not know, and requests an upload of the volume 2-1.

@@ -162,8 +162,8 @@ func (m *Manifest) Verify(ctx context.Context, dir string) error {
 	return nil
 }
 
-// Seal records the size and checksum of each file below dir, and writes the manifest there.
-func (m *Manifest) Seal(ctx context.Context, dir string) (err error) {
+// Finalize records the size and checksum of each file below dir, and writes the manifest there.
+func (m *Manifest) Finalize(ctx context.Context, dir string) (err error) {
 	m.Files, err = checksumFiles(ctx, dir)
 	if err != nil {
 		return fmt.Errorf("compute the checksums of the snapshot: %w", err)

@@ -265,7 +265,7 @@ func (v *Volumes) isOrphaned(report *logv1.VolumeReport) bool {
 func (v *Volumes) describeOrphan(report *logv1.VolumeReport) *logv1.OrphanedDisk {
 	orphan := v.orphanOf(report.Uid, "the cluster has no record of this volume; a restore may have replaced it")
 	switch {
-	case report.Replication != nil && report.Label.GetWrote() != nil:
+	case report.Replication != nil && report.Label.GetLastWriteEpoch() != nil:
 		orphan.Reason = "replaced, usually by a restore or a recovery; it may contain writes that the volume does not: see 'blixard events'"
 	case orphan.VMUID != "":
 		orphan.Reason = "the VM was removed from this host, or has another disk now"

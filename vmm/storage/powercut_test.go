@@ -104,7 +104,7 @@ func TestSnapshotSurvivesPowerCut(t *testing.T) {
 
 	_, err := snapshots.Create(t.Context(), "1-1", func(ctx context.Context, dir string) error {
 		mustSucceed(t, os.WriteFile(filepath.Join(dir, MemoryFile), []byte("memory"), 0o600))
-		return new(Manifest).Seal(ctx, dir)
+		return new(Manifest).Finalize(ctx, dir)
 	})
 	mustSucceed(t, err)
 	powerCycle(disk)

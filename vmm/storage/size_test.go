@@ -30,19 +30,19 @@ func sizeOf(t *testing.T, path string) int64 {
 }
 
 // wantShrunk fails unless a desired volume is reported as shrunk, can't be used, and keeps its size.
-func (s *volumeFixture) wantShrunk(o *logv1.DesiredVolume, size int64) {
+func (s *volumeFixture) wantShrunk(desired *logv1.DesiredVolume, size int64) {
 	s.t.Helper()
-	path := s.DiskPath(o.Uid)
-	s.SetDesired(desiredList(o), s.revision+1)
+	path := s.DiskPath(desired.Uid)
+	s.SetDesired(desiredList(desired), s.revision+1)
 	s.RetryReconcile()
-	if r := s.reportOf(o.Uid); r.Fault != logv1.FileFault_FILE_FAULT_SHRUNK || !strings.Contains(r.Error, path) {
+	if r := s.reportOf(desired.Uid); r.Fault != logv1.FileFault_FILE_FAULT_SHRUNK || !strings.Contains(r.Error, path) {
 		s.t.Errorf("reported %v", r)
 	}
-	if _, err := s.Acquire("late", volumeMount(o, true)); err == nil {
+	if _, err := s.Acquire("late", volumeMount(desired, true)); err == nil {
 		s.t.Error("a VM can open the volume")
 	}
 	s.Release("late")
-	if _, _, err := s.CheckReadable(o.Uid); err == nil {
+	if _, _, err := s.CheckReadable(desired.Uid); err == nil {
 		s.t.Error("the volume can be exported")
 	}
 	if now := sizeOf(s.t, path); now != size {
@@ -72,9 +72,9 @@ func TestShrunkVolumeIsLostUntilItsFileIsBack(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			state := t.TempDir()
 			s := newVolumeFixture(t, state)
-			o := desiredVolume("1-1", 8, c.format)
-			s.SetDesired(desiredList(o), 1)
-			path := s.DiskPath(o.Uid)
+			desired := desiredVolume("1-1", 8, c.format)
+			s.SetDesired(desiredList(desired), 1)
+			path := s.DiskPath(desired.Uid)
 			whole, err := os.ReadFile(path)
 			if err != nil {
 				t.Fatal(err)
@@ -82,13 +82,13 @@ func TestShrunkVolumeIsLostUntilItsFileIsBack(t *testing.T) {
 
 			resize(t, path, c.size)
 			s = newVolumeFixture(t, state) // the next daemon
-			s.wantShrunk(o, c.size)
+			s.wantShrunk(desired, c.size)
 
 			if err := os.WriteFile(path, whole, 0o600); err != nil {
 				t.Fatal(err)
 			}
 			s.Rescan()
-			if r := s.reportOf(o.Uid); r.Fault != 0 || r.Error != "" || r.SizeMib != 8 {
+			if r := s.reportOf(desired.Uid); r.Fault != 0 || r.Error != "" || r.SizeMib != 8 {
 				t.Errorf("with its file back, the volume is reported as %v", r)
 			}
 		})
@@ -107,24 +107,24 @@ func TestGrownVolumeMustKeepItsNewSize(t *testing.T) {
 
 func TestShrunkVolumeGetsNoFurtherReader(t *testing.T) {
 	s := newVolumeFixture(t, t.TempDir())
-	o := desiredVolume("1-1", 8, rawFormat)
-	if _, err := s.Acquire("first", volumeMount(o, true)); err != nil {
+	desired := desiredVolume("1-1", 8, rawFormat)
+	if _, err := s.Acquire("first", volumeMount(desired, true)); err != nil {
 		t.Fatal(err)
 	}
 
-	resize(t, s.DiskPath(o.Uid), 1<<20)
-	s.wantShrunk(o, 1<<20)
+	resize(t, s.DiskPath(desired.Uid), 1<<20)
+	s.wantShrunk(desired, 1<<20)
 }
 
 func TestShrunkVolumeGetsNoCopies(t *testing.T) {
 	s := newVolumeFixture(t, t.TempDir())
-	o := desiredVolume("1-1", 8, rawFormat)
-	s.SetDesired(desiredList(o), 1)
+	desired := desiredVolume("1-1", 8, rawFormat)
+	s.SetDesired(desiredList(desired), 1)
 
-	resize(t, s.DiskPath(o.Uid), 1<<20)
-	o.Replication = &logv1.DesiredReplication{Writer: true}
-	s.wantShrunk(o, 1<<20)
-	if blockserver.IsReplicated(s.dirOf(o.Uid)) {
+	resize(t, s.DiskPath(desired.Uid), 1<<20)
+	desired.Replication = &logv1.DesiredReplication{Writer: true}
+	s.wantShrunk(desired, 1<<20)
+	if blockserver.IsReplicated(s.dirOf(desired.Uid)) {
 		t.Error("the volume has got a key")
 	}
 }
@@ -147,16 +147,16 @@ func TestCopyThatIsSmallerThanItsLabelIsNotRead(t *testing.T) {
 func TestDeletionKeepsTheRestOfShrunkVolume(t *testing.T) {
 	s := newVolumeFixture(t, t.TempDir())
 	left := s.orphans()
-	o := desiredVolume("1-1", 8, rawFormat)
-	s.SetDesired(desiredList(o), 1)
-	if err := os.WriteFile(s.DiskPath(o.Uid), []byte("the rest"), 0o600); err != nil {
+	desired := desiredVolume("1-1", 8, rawFormat)
+	s.SetDesired(desiredList(desired), 1)
+	if err := os.WriteFile(s.DiskPath(desired.Uid), []byte("the rest"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 
-	o.Remove = true
-	s.SetDesired(desiredList(o), 2)
+	desired.Remove = true
+	s.SetDesired(desiredList(desired), 2)
 	list, err := left.List()
-	if err != nil || len(list) != 1 || s.exists(o.Uid) {
+	if err != nil || len(list) != 1 || s.exists(desired.Uid) {
 		t.Fatalf("orphaned: %v, %v", list, err)
 	}
 	if rest, err := os.ReadFile(list[0].Path); string(rest) != "the rest" {
@@ -190,10 +190,10 @@ func TestShrunkOrphanIsAttachedOnlyAfterItsUserHasExtendedIt(t *testing.T) {
 				t.Fatalf("orphaned: %v, %v", list, err)
 			}
 			attach := func(mib uint64) error {
-				o := desiredVolume("1-2", mib, rawFormat)
-				o.Written = true
-				s.SetDesired(desiredList(o), s.revision+1)
-				return left.Adopt(t.Context(), list[0].Id, o.Uid)
+				desired := desiredVolume("1-2", mib, rawFormat)
+				desired.Written = true
+				s.SetDesired(desiredList(desired), s.revision+1)
+				return left.Adopt(t.Context(), list[0].Id, desired.Uid)
 			}
 
 			resize(t, list[0].Path, 1<<20)

@@ -179,11 +179,11 @@ func missingError(path string) error {
 }
 
 // describe returns what users call a desired volume.
-func describe(o *logv1.DesiredVolume) string {
-	if o.Owner != "" {
-		return "disk " + o.Disk
+func describe(desired *logv1.DesiredVolume) string {
+	if desired.Owner != "" {
+		return "disk " + desired.Disk
 	}
-	return "volume " + o.Name
+	return "volume " + desired.Name
 }
 
 // readRecord reads volume.json.

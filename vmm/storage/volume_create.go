@@ -63,10 +63,10 @@ func fillZeros(desired *logv1.DesiredVolume) Fill {
 }
 
 // IsNew reports whether a volume has never existed, and this host is to create it.
-func (v *Volumes) IsNew(o *logv1.DesiredVolume) bool {
+func (v *Volumes) IsNew(desired *logv1.DesiredVolume) bool {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	return CheckUID(o.GetUid()) == nil && v.isNew(v.newestDesired(o))
+	return CheckUID(desired.GetUid()) == nil && v.isNew(v.newestDesired(desired))
 }
 
 func (v *Volumes) isNew(desired *logv1.DesiredVolume) bool {

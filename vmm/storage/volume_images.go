@@ -13,12 +13,12 @@ import (
 // A Nix runner creates its images itself. This file turns such files into volumes, without copying them.
 
 // CheckImageFits returns an error if a file is larger than its volume, because a move or a mirror would lack the rest.
-func CheckImageFits(o *logv1.DesiredVolume, file string) error {
+func CheckImageFits(desired *logv1.DesiredVolume, file string) error {
 	size, isRegular := regularSize(file)
 	if !isRegular {
 		return nil
 	}
-	return checkSizeFits(filepath.Base(file), size, o.SizeMib)
+	return checkSizeFits(filepath.Base(file), size, desired.SizeMib)
 }
 
 func checkSizeFits(name string, bytes int64, sizeMib uint64) error {
@@ -30,14 +30,14 @@ func checkSizeFits(name string, bytes int64, sizeMib uint64) error {
 
 // CreateFromImage moves a file into a new volume. The file keeps its name until the volume is durable, so a crash
 // leaves the data under one name or both.
-func (v *Volumes) CreateFromImage(o *logv1.DesiredVolume, file string) error {
-	if err := CheckImageFits(o, file); err != nil {
+func (v *Volumes) CreateFromImage(desired *logv1.DesiredVolume, file string) error {
+	if err := CheckImageFits(desired, file); err != nil {
 		return err
 	}
-	if err := v.Create(o, func(path string) error { return os.Link(file, path) }); err != nil {
+	if err := v.Create(desired, func(path string) error { return os.Link(file, path) }); err != nil {
 		return err
 	}
-	return v.RemoveLink(o.Uid, file)
+	return v.RemoveLink(desired.Uid, file)
 }
 
 // RemoveLink durably removes file, if it is a second name for the file of a volume.

@@ -9,11 +9,11 @@ import (
 )
 
 // createIncoming creates an empty volume, marked as arriving, for a live migration to fill.
-func (v *Volumes) createIncoming(o *logv1.DesiredVolume) error {
-	if err := v.prepareArrival(o); err != nil {
+func (v *Volumes) createIncoming(desired *logv1.DesiredVolume) error {
+	if err := v.prepareArrival(desired); err != nil {
 		return err
 	}
-	return v.install(o, fillZeros(o))
+	return v.install(desired, fillZeros(desired))
 }
 
 // prepareArrival checks that an arriving volume is still expected, and removes the rest of an earlier move.

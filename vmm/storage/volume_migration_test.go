@@ -8,18 +8,18 @@ import (
 )
 
 // arrivingVolume returns the desired state for a copy of o that arrives by a migration.
-func arrivingVolume(o *logv1.DesiredVolume, migration uint64, remove bool) *logv1.DesiredVolume {
-	return &logv1.DesiredVolume{Uid: o.Uid, Name: o.Name, Format: o.Format, SizeMib: o.SizeMib, CopyId: migration, Arriving: true, Remove: remove}
+func arrivingVolume(desired *logv1.DesiredVolume, migration uint64, remove bool) *logv1.DesiredVolume {
+	return &logv1.DesiredVolume{Uid: desired.Uid, Name: desired.Name, Format: desired.Format, SizeMib: desired.SizeMib, CopyId: migration, Arriving: true, Remove: remove}
 }
 
-func confirmedVolume(o *logv1.DesiredVolume, migration uint64) *logv1.DesiredVolume {
-	return &logv1.DesiredVolume{Uid: o.Uid, Name: o.Name, Format: o.Format, SizeMib: o.SizeMib, CopyId: migration, Created: true}
+func confirmedVolume(desired *logv1.DesiredVolume, migration uint64) *logv1.DesiredVolume {
+	return &logv1.DesiredVolume{Uid: desired.Uid, Name: desired.Name, Format: desired.Format, SizeMib: desired.SizeMib, CopyId: migration, Created: true}
 }
 
-func removedVolume(o *logv1.DesiredVolume, migration uint64) *logv1.DesiredVolume {
-	o = confirmedVolume(o, migration)
-	o.Remove = true
-	return o
+func removedVolume(desired *logv1.DesiredVolume, migration uint64) *logv1.DesiredVolume {
+	desired = confirmedVolume(desired, migration)
+	desired.Remove = true
+	return desired
 }
 
 // An arriving copy is unusable until the cluster confirms it or its VM takes over. A request to
@@ -27,9 +27,9 @@ func removedVolume(o *logv1.DesiredVolume, migration uint64) *logv1.DesiredVolum
 func TestArrivingVolumeIsUnusableUntilConfirmed(t *testing.T) {
 	state := t.TempDir()
 	s := newVolumeFixture(t, state)
-	o := desiredVolume("1-1", 16, rawFormat)
+	desired := desiredVolume("1-1", 16, rawFormat)
 	incoming := func(migration uint64) error {
-		_, err := s.Acquire("a", volumeMount(arrivingVolume(o, migration, false), false))
+		_, err := s.Acquire("a", volumeMount(arrivingVolume(desired, migration, false), false))
 		return err
 	}
 	refused := func(what, why string, err error) {
@@ -46,20 +46,20 @@ func TestArrivingVolumeIsUnusableUntilConfirmed(t *testing.T) {
 		t.Fatal(r)
 	}
 	// After the migration has ended, a late Receive is rejected.
-	s.SetDesired(desiredList(arrivingVolume(o, 10, true)), 12)
+	s.SetDesired(desiredList(arrivingVolume(desired, 10, true)), 12)
 	if r := s.reportOf("1-1"); !r.Absent {
 		t.Fatal(r)
 	}
 	refused("it comes after its end", "has ended", incoming(10))
 
-	s.SetDesired(desiredList(arrivingVolume(o, 20, false)), 20)
+	s.SetDesired(desiredList(arrivingVolume(desired, 20, false)), 20)
 	if r := s.reportOf("1-1"); !r.Absent {
 		t.Fatal("it is made before its VM comes: ", r)
 	}
 	if err := incoming(20); err != nil {
 		t.Fatal(err)
 	}
-	s.SetDesired(desiredList(arrivingVolume(o, 20, true)), 22)
+	s.SetDesired(desiredList(arrivingVolume(desired, 20, true)), 22)
 	if r := s.reportOf("1-1"); !r.Arriving || !strings.Contains(r.Error, "has it open") {
 		t.Fatal(r)
 	}
@@ -68,28 +68,28 @@ func TestArrivingVolumeIsUnusableUntilConfirmed(t *testing.T) {
 	if r := s.reportOf("1-1"); !r.Arriving || r.CopyId != 20 {
 		t.Fatal(r)
 	}
-	_, err := s.Acquire("b", volumeMount(confirmedVolume(o, 0), false))
+	_, err := s.Acquire("b", volumeMount(confirmedVolume(desired, 0), false))
 	refused("a VM starts with it", "incomplete copy", err)
-	s.SetDesired(desiredList(confirmedVolume(o, 7)), 23)
-	refused("it is the volume of another time", "incomplete copy", s.Claim(volumeMount(confirmedVolume(o, 7), false)))
+	s.SetDesired(desiredList(confirmedVolume(desired, 7)), 23)
+	refused("it is the volume of another time", "incomplete copy", s.Claim(volumeMount(confirmedVolume(desired, 7), false)))
 	if r := s.reportOf("1-1"); !r.Arriving || r.Error == "" {
 		t.Fatal(r)
 	}
 	// The cluster confirms the arrival.
-	s.SetDesired(desiredList(confirmedVolume(o, 20)), 24)
+	s.SetDesired(desiredList(confirmedVolume(desired, 20)), 24)
 	if r := s.reportOf("1-1"); r.Arriving || r.CopyId != 20 || r.Error != "" {
 		t.Fatal(r)
 	}
 	// Removals for another copy, or for an arriving copy, do not remove the volume.
-	s.SetDesired(desiredList(removedVolume(o, 0)), 25)
-	s.SetDesired(desiredList(arrivingVolume(o, 20, true)), 26)
-	s.SetDesired(desiredList(removedVolume(o, 21)), 27)
+	s.SetDesired(desiredList(removedVolume(desired, 0)), 25)
+	s.SetDesired(desiredList(arrivingVolume(desired, 20, true)), 26)
+	s.SetDesired(desiredList(removedVolume(desired, 21)), 27)
 	if r := s.reportOf("1-1"); r.Absent {
 		t.Fatal("the volume is gone")
 	}
-	s.SetDesired(desiredList(arrivingVolume(o, 30, false)), 30)
+	s.SetDesired(desiredList(arrivingVolume(desired, 30, false)), 30)
 	refused("it comes where one is that nobody knows", "attach or delete it", incoming(30))
-	s.SetDesired(desiredList(removedVolume(o, 20)), 31)
+	s.SetDesired(desiredList(removedVolume(desired, 20)), 31)
 	if r := s.reportOf("1-1"); !r.Absent {
 		t.Fatal(r)
 	}

@@ -11,9 +11,9 @@ import (
 )
 
 // export hands a volume over, and returns its stream.
-func (s *volumeFixture) export(o *logv1.DesiredVolume) *bytes.Buffer {
+func (s *volumeFixture) export(desired *logv1.DesiredVolume) *bytes.Buffer {
 	s.t.Helper()
-	leaving, err := s.HandOver(&logv1.Assignment{Volumes: volumeMount(o, false)})
+	leaving, err := s.HandOver(&logv1.Assignment{Volumes: volumeMount(desired, false)})
 	mustSucceed(s.t, err)
 
 	stream := new(bytes.Buffer)
@@ -36,20 +36,20 @@ func TestMovedVolumeIsCompleteOrAbsent(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			source := newVolumeFixture(t, t.TempDir())
 			target := newVolumeFixture(t, t.TempDir())
-			o := ownVolume(c.format, 5)
-			arriving := arrivingVolume(o, 9, false)
-			mustSucceed(t, source.Create(o, c.fill))
-			stream := source.export(o).Bytes()
+			desired := ownVolume(c.format, 5)
+			arriving := arrivingVolume(desired, 9, false)
+			mustSucceed(t, source.Create(desired, c.fill))
+			stream := source.export(desired).Bytes()
 
 			for _, length := range []int{0, len(stream) / 2, len(stream) - 1} {
-				if err := target.Import(arriving, bytes.NewReader(stream[:length]), nil); err == nil || target.Has(o.Uid) {
+				if err := target.Import(arriving, bytes.NewReader(stream[:length]), nil); err == nil || target.Has(desired.Uid) {
 					t.Fatalf("%d of %d bytes are accepted: %v", length, len(stream), err)
 				}
 			}
 
 			mustSucceed(t, target.Import(arriving, bytes.NewReader(stream), nil))
-			wantFilePrefix(t, filepath.Join(target.DiskPath(o.Uid), c.file), c.prefix)
-			if r := target.reportOf(o.Uid); !r.Arriving || r.Label.Wrote != nil {
+			wantFilePrefix(t, filepath.Join(target.DiskPath(desired.Uid), c.file), c.prefix)
+			if r := target.reportOf(desired.Uid); !r.Arriving || r.Label.LastWriteEpoch != nil {
 				t.Errorf("before the switch, the volume is %v", r)
 			}
 		})
@@ -59,19 +59,19 @@ func TestMovedVolumeIsCompleteOrAbsent(t *testing.T) {
 func TestOnlyAVolumeThatHasNeverExistedMovesWithoutAFile(t *testing.T) {
 	source := newVolumeFixture(t, t.TempDir())
 	target := newVolumeFixture(t, t.TempDir())
-	o := ownVolume(rawFormat, 5)
-	arriving := arrivingVolume(o, 9, false)
-	if err := target.Import(arriving, source.export(o), nil); err != nil || target.Has(o.Uid) {
+	desired := ownVolume(rawFormat, 5)
+	arriving := arrivingVolume(desired, 9, false)
+	if err := target.Import(arriving, source.export(desired), nil); err != nil || target.Has(desired.Uid) {
 		t.Errorf("the move has failed, or has created a blank disk: %v", err)
 	}
 
 	arriving.Created = true
-	if err := target.Import(arriving, source.export(o), nil); !errors.Is(err, ErrTransfer) {
+	if err := target.Import(arriving, source.export(desired), nil); !errors.Is(err, ErrTransfer) {
 		t.Errorf("the target of a lost volume returns %v", err)
 	}
 
-	o.Created = true
-	if _, err := source.HandOver(&logv1.Assignment{Volumes: volumeMount(o, false)}); !errors.Is(err, ErrMissing) {
+	desired.Created = true
+	if _, err := source.HandOver(&logv1.Assignment{Volumes: volumeMount(desired, false)}); !errors.Is(err, ErrMissing) {
 		t.Errorf("the source of a lost volume returns %v", err)
 	}
 }
@@ -79,9 +79,9 @@ func TestOnlyAVolumeThatHasNeverExistedMovesWithoutAFile(t *testing.T) {
 func TestMoveThatEndsDuringTheTransferLeavesNothing(t *testing.T) {
 	source := newVolumeFixture(t, t.TempDir())
 	target := newVolumeFixture(t, t.TempDir())
-	o := ownVolume(rawFormat, 5)
-	mustSucceed(t, source.Create(o, fillWith("data")))
-	stream := source.export(o)
+	desired := ownVolume(rawFormat, 5)
+	mustSucceed(t, source.Create(desired, fillWith("data")))
+	stream := source.export(desired)
 
 	r, w := io.Pipe()
 	go func() {
@@ -89,9 +89,9 @@ func TestMoveThatEndsDuringTheTransferLeavesNothing(t *testing.T) {
 		target.SetDesired(nil, 12)
 		w.Write(stream.Bytes())
 	}()
-	mustSucceed(t, target.Import(arrivingVolume(o, 9, false), r, nil))
+	mustSucceed(t, target.Import(arrivingVolume(desired, 9, false), r, nil))
 
-	if target.Has(o.Uid) {
+	if target.Has(desired.Uid) {
 		t.Error("the arriving copy remains")
 	}
 }

@@ -48,35 +48,35 @@ func desiredVolume(uid string, mib uint64, format logv1.VolumeFormat) *logv1.Des
 	return &logv1.DesiredVolume{Uid: uid, Name: "v" + uid, SizeMib: mib, Format: format}
 }
 
-func volumeMount(o *logv1.DesiredVolume, readOnly bool) []*logv1.VolumeConfig {
-	return []*logv1.VolumeConfig{{Volume: o, Disk: "data", ReadOnly: readOnly}}
+func volumeMount(desired *logv1.DesiredVolume, readOnly bool) []*logv1.VolumeConfig {
+	return []*logv1.VolumeConfig{{Volume: desired, Disk: "data", ReadOnly: readOnly}}
 }
 
 func desiredList(list ...*logv1.DesiredVolume) []*logv1.DesiredVolume { return list }
 
 func TestVolumeIsCreatedGrownAndRemoved(t *testing.T) {
 	s := newVolumeFixture(t, t.TempDir())
-	o := desiredVolume("1-1", 16, rawFormat)
-	s.SetDesired(desiredList(o), 5)
+	desired := desiredVolume("1-1", 16, rawFormat)
+	s.SetDesired(desiredList(desired), 5)
 	if r := s.reportOf("1-1"); s.last.Revision != 5 || r.SizeMib != 16 || r.Error != "" || r.Format != rawFormat || r.Name != "v1-1" {
 		t.Fatal(s.last)
 	}
-	o.SizeMib = 3 << 20
-	o.Created = true
+	desired.SizeMib = 3 << 20
+	desired.Created = true
 	if room := s.checkSpace(3 << 40); room == nil {
 		t.Skip("a disk with 3 TiB free")
 	}
-	s.SetDesired(desiredList(o), 6)
+	s.SetDesired(desiredList(desired), 6)
 	if r := s.reportOf("1-1"); r.SizeMib != 16 || !strings.Contains(r.Error, "not enough disk space for a disk of the VM") {
 		t.Fatal("it says that it has room for 3 TiB: ", r)
 	}
-	o.SizeMib = 64
-	s.SetDesired(desiredList(o), 7)
+	desired.SizeMib = 64
+	s.SetDesired(desiredList(desired), 7)
 	if r := s.reportOf("1-1"); r.SizeMib != 64 || r.Error != "" {
 		t.Fatal(r)
 	}
-	o.Remove = true
-	s.SetDesired(desiredList(o), 8)
+	desired.Remove = true
+	s.SetDesired(desiredList(desired), 8)
 	if !s.reportOf("1-1").Absent || s.last.Revision != 8 || s.exists("1-1") {
 		t.Fatal(s.last)
 	}
@@ -88,20 +88,20 @@ func TestVolumeIsCreatedGrownAndRemoved(t *testing.T) {
 // An open volume is neither grown nor removed, and is shared only among readers.
 func TestOpenVolumeIsNotChanged(t *testing.T) {
 	s := newVolumeFixture(t, t.TempDir())
-	o := desiredVolume("1-1", 8, rawFormat)
-	s.SetDesired(desiredList(o), 1)
-	list, err := s.Acquire("a", volumeMount(o, false))
+	desired := desiredVolume("1-1", 8, rawFormat)
+	s.SetDesired(desiredList(desired), 1)
+	list, err := s.Acquire("a", volumeMount(desired, false))
 	if err != nil || len(list) != 1 || list[0] != (Disk{Name: "data", Path: s.DiskPath("1-1")}) {
 		t.Fatal(list, err)
 	}
 	for _, readOnly := range []bool{false, true} {
-		if _, err := s.Acquire("b", volumeMount(o, readOnly)); err == nil || !strings.Contains(err.Error(), "the VM a still uses") {
+		if _, err := s.Acquire("b", volumeMount(desired, readOnly)); err == nil || !strings.Contains(err.Error(), "the VM a still uses") {
 			t.Fatal(readOnly, err)
 		}
 	}
-	o.SizeMib = 16
-	o.Created = true
-	s.SetDesired(desiredList(o), 2)
+	desired.SizeMib = 16
+	desired.Created = true
+	s.SetDesired(desiredList(desired), 2)
 	if r := s.reportOf("1-1"); r.SizeMib != 8 || r.Error != "" {
 		t.Fatal("it grew under a VM, or could not: ", r)
 	}
@@ -111,33 +111,33 @@ func TestOpenVolumeIsNotChanged(t *testing.T) {
 	if r := s.reportOf("1-1"); r.Absent || !strings.Contains(r.Error, "VM a has it open") {
 		t.Fatal(r)
 	}
-	s.SetDesired(desiredList(o), 4)
+	s.SetDesired(desiredList(desired), 4)
 	s.Release("a")
 	s.ApplyPending()
 	if r := s.reportOf("1-1"); r.SizeMib != 16 {
 		t.Fatal("it did not grow when it could: ", r)
 	}
 	for _, vm := range []string{"a", "b"} {
-		if _, err := s.Acquire(vm, volumeMount(o, true)); err != nil {
+		if _, err := s.Acquire(vm, volumeMount(desired, true)); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if _, err := s.Acquire("c", volumeMount(o, false)); err == nil {
+	if _, err := s.Acquire("c", volumeMount(desired, false)); err == nil {
 		t.Fatal("it is written while it is read")
 	}
 
 	// The next daemon adopts the open volumes.
 	next := newVolumeFixture(t, filepath.Dir(s.root))
 	next.Adopt("a", []OpenVolume{{Volume: "1-1", Writes: true}})
-	if _, err := next.Acquire("b", volumeMount(o, true)); err == nil {
+	if _, err := next.Acquire("b", volumeMount(desired, true)); err == nil {
 		t.Fatal("it is read while it is written")
 	}
 }
 
 func TestLockedVolumeIsNotRemoved(t *testing.T) {
 	s := newVolumeFixture(t, t.TempDir())
-	o := desiredVolume("1-1", 8, rawFormat)
-	s.SetDesired(desiredList(o), 1)
+	desired := desiredVolume("1-1", 8, rawFormat)
+	s.SetDesired(desiredList(desired), 1)
 	f, err := os.OpenFile(s.DiskPath("1-1"), os.O_RDWR, 0)
 	if err != nil {
 		t.Fatal(err)
@@ -147,8 +147,8 @@ func TestLockedVolumeIsNotRemoved(t *testing.T) {
 	if err := unix.FcntlFlock(f.Fd(), unix.F_OFD_SETLK, &l); err != nil {
 		t.Fatal(err)
 	}
-	o.Remove = true
-	s.SetDesired(desiredList(o), 2)
+	desired.Remove = true
+	s.SetDesired(desiredList(desired), 2)
 	if r := s.reportOf("1-1"); r.Absent || !strings.Contains(r.Error, ErrInUse.Error()) {
 		t.Fatal(r)
 	}
@@ -223,13 +223,13 @@ func TestVanishedVolumeIsNotRecreated(t *testing.T) {
 		t.Fatal("an empty one is there in its place: ", r)
 	}
 
-	o := desiredVolume("1-2", 16, rawFormat)
-	o.Written = true
+	desired := desiredVolume("1-2", 16, rawFormat)
+	desired.Written = true
 	s.mu.Lock()
 	s.busy["1-2"] = "the volume is being written"
 	s.mu.Unlock()
-	o.Remove = true
-	s.SetDesired(desiredList(o), 6)
+	desired.Remove = true
+	s.SetDesired(desiredList(desired), 6)
 	if r := s.reportOf("1-2"); r == nil || r.Error == "" {
 		t.Fatal("one that is being written is said to be gone: ", s.last)
 	}
@@ -238,18 +238,18 @@ func TestVanishedVolumeIsNotRecreated(t *testing.T) {
 // The desired state lacks Created until the cluster has recorded the volume.
 func TestVolumeThatVanishesBeforeItsFirstDesiredStateIsNotCreatedAgain(t *testing.T) {
 	state := t.TempDir()
-	o := desiredVolume("1-1", 8, rawFormat)
+	desired := desiredVolume("1-1", 8, rawFormat)
 	creator := newVolumeFixture(t, state)
-	if _, err := creator.Acquire("a", volumeMount(o, false)); err != nil {
+	if _, err := creator.Acquire("a", volumeMount(desired, false)); err != nil {
 		t.Fatal(err)
 	}
 	creator.Release("a")
 	for name, s := range map[string]*volumeFixture{"the same daemon": creator, "the next daemon": newVolumeFixture(t, state)} {
-		if err := os.RemoveAll(s.dirOf(o.Uid)); err != nil {
+		if err := os.RemoveAll(s.dirOf(desired.Uid)); err != nil {
 			t.Fatal(err)
 		}
-		s.SetDesired(desiredList(o), 1)
-		if r := s.reportOf(o.Uid); !r.Absent || !strings.Contains(r.Error, "is missing") {
+		s.SetDesired(desiredList(desired), 1)
+		if r := s.reportOf(desired.Uid); !r.Absent || !strings.Contains(r.Error, "is missing") {
 			t.Errorf("%s reports %v", name, r)
 		}
 	}

@@ -62,13 +62,13 @@ func (d *daemon) Recent() *cluster.State {
 	return nil
 }
 
-func (d *daemon) One(ctx context.Context, name string, stale bool) (*cluster.One, error) {
+func (d *daemon) VMDetails(ctx context.Context, name string, stale bool) (*cluster.VMDetails, error) {
 	live := d.live.Load()
 	if live == nil {
 		return nil, d.errNoNode()
 	}
 	reply, err := live.callNode(ctx, live.loop, core.Request{Stale: stale, VM: name})
-	return reply.One, err
+	return reply.VMDetails, err
 }
 
 func (d *daemon) Await(ctx context.Context, after uint64) (*cluster.State, error) {

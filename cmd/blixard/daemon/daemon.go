@@ -207,7 +207,7 @@ func (d *daemon) startUp() ([]net.Listener, error) {
 }
 
 // resumeNode starts the node that the daemon has found on its disk, unless the node is superseded or behind.
-func (d *daemon) resumeNode(id core.Identity, image core.Image, in *loop.Inbox) error {
+func (d *daemon) resumeNode(id core.Identity, image core.DiskContents, in *loop.Inbox) error {
 	if d.acceptsStoredName(id.Name) {
 		d.self.Name = id.Name
 	}

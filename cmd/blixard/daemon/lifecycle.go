@@ -21,7 +21,7 @@ import (
 const diskReserve = 64 << 20
 
 // openDisk opens and locks the database. The results are its content, and the inbox for the node that will write to it.
-func (d *daemon) openDisk() (core.Image, *loop.Inbox, error) {
+func (d *daemon) openDisk() (core.DiskContents, *loop.Inbox, error) {
 	in := loop.NewInbox()
 	disk, image, err := bolt.Open(filepath.Join(d.cfg.DataDir, DatabaseFile), bolt.Options{
 		Wrote:   func(w core.Wrote) { in.Put(w) },
@@ -67,15 +67,15 @@ func (d *daemon) closeDisk() error {
 }
 
 // reopenDisk is closeDisk followed by openDisk.
-func (d *daemon) reopenDisk() (core.Image, *loop.Inbox, error) {
+func (d *daemon) reopenDisk() (core.DiskContents, *loop.Inbox, error) {
 	if err := d.closeDisk(); err != nil {
-		return core.Image{}, nil, err
+		return core.DiskContents{}, nil, err
 	}
 	return d.openDisk()
 }
 
 // startNode starts the node. From then on, only that node writes to the disk.
-func (d *daemon) startNode(id core.Identity, image core.Image, in *loop.Inbox) error {
+func (d *daemon) startNode(id core.Identity, image core.DiskContents, in *loop.Inbox) error {
 	live, err := newLiveNode(d, id, image, in)
 	if err != nil {
 		return err

@@ -44,7 +44,7 @@ type liveNode struct {
 }
 
 // newLiveNode opens the node, and starts its loop, its ticks and its background work.
-func newLiveNode(d *daemon, id core.Identity, image core.Image, in *loop.Inbox) (*liveNode, error) {
+func newLiveNode(d *daemon, id core.Identity, image core.DiskContents, in *loop.Inbox) (*liveNode, error) {
 	node, err := d.openNode(id, image)
 	if err != nil {
 		return nil, err
@@ -95,7 +95,7 @@ func newLiveNode(d *daemon, id core.Identity, image core.Image, in *loop.Inbox) 
 }
 
 // openNode creates the core.Node from the content of the database.
-func (d *daemon) openNode(id core.Identity, image core.Image) (*core.Node, error) {
+func (d *daemon) openNode(id core.Identity, image core.DiskContents) (*core.Node, error) {
 	bootID, err := lease.BootID()
 	if err != nil {
 		return nil, err

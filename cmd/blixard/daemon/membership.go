@@ -25,7 +25,7 @@ import (
 // The daemon implements api.Membership, here and in join.go, rejoin.go, restore.go, superseded.go and port.go.
 
 // Init creates a cluster with this node as its only member, and returns when the node is its leader.
-func (d *daemon) Init(ctx context.Context, founding core.Founding) error {
+func (d *daemon) Init(ctx context.Context, bootstrap core.BootstrapConfig) error {
 	d.lifecycleMu.Lock()
 	defer d.lifecycleMu.Unlock()
 	if err := d.checkNotMember(); err != nil {
@@ -38,7 +38,7 @@ func (d *daemon) Init(ctx context.Context, founding core.Founding) error {
 	if err := d.keyring.EnsureSecret(); err != nil {
 		return err
 	}
-	batch, err := d.foundingBatch(founding)
+	batch, err := d.bootstrapBatch(bootstrap)
 	if err != nil {
 		return err
 	}
@@ -49,20 +49,20 @@ func (d *daemon) Init(ctx context.Context, founding core.Founding) error {
 	return d.awaitLeader(ctx)
 }
 
-// foundingBatch returns the first batch of this node in a new cluster.
-func (d *daemon) foundingBatch(founding core.Founding) (core.Batch, error) {
+// bootstrapBatch returns the first batch of this node in a new cluster.
+func (d *daemon) bootstrapBatch(bootstrap core.BootstrapConfig) (core.Batch, error) {
 	routes, err := d.machineRanges()
 	if err != nil {
 		return core.Batch{}, err
 	}
-	founding.Routes = routes
+	bootstrap.Routes = routes
 
 	id := d.self
 	id.ClusterID = newClusterID()
 	id.Generation = 1
 	id.ID = cluster.FirstID
 
-	batch, err := core.Found(id, founding, loop.ReadTime(bootClock{}))
+	batch, err := core.Bootstrap(id, bootstrap, loop.ReadTime(bootClock{}))
 	if refusal, ok := errors.AsType[core.Refusal](err); ok {
 		return core.Batch{}, &apierr.Refusal{Detail: refusal.Cause}
 	}
@@ -85,7 +85,7 @@ func (d *daemon) initAlone() error {
 	if err != nil {
 		return err
 	}
-	return d.Init(ctx, core.Founding{CA: ca})
+	return d.Init(ctx, core.BootstrapConfig{CA: ca})
 }
 
 // machineRanges returns the addresses of this machine, and for a host also its routes. No routed network may overlap them.

@@ -254,7 +254,7 @@ func collectVMs(view *cluster.State, gauge gaugeFunc) {
 
 	suspended := 0
 	view.VMs("", func(vm *logv1.VM) bool {
-		vm = view.Shown(vm)
+		vm = view.WithDerivedStatus(vm)
 		st := vm.GetStatus()
 		phases[PhaseLabel(st.GetPhase().String())]++
 		if vocab.ReasonOf(st) == vocab.Suspended {

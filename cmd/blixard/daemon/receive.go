@@ -99,7 +99,7 @@ func serverListOf(message core.Receive) *[]*logv1.Node {
 	if grant := message.Envelope.GetGrant(); grant != nil {
 		return &grant.Servers
 	}
-	if directory := message.Envelope.GetDirectory(); directory != nil {
+	if directory := message.Envelope.GetServerList(); directory != nil {
 		return &directory.Servers
 	}
 	return nil

@@ -65,7 +65,7 @@ func (d *daemon) sharesInUse(ctx context.Context) ([]*blixardv1.Share, error) {
 
 	var shares []*blixardv1.Share
 	view.VMs("", func(vm *logv1.VM) bool {
-		specs, _ := gate.RunningSpecs(view.One(vm.Name))
+		specs, _ := gate.RunningSpecs(view.VMDetails(vm.Name))
 		for _, spec := range specs {
 			shares = append(shares, spec.AttachedShares()...)
 		}

@@ -195,7 +195,7 @@ func (c *Cluster) VM(name string) (*logv1.VM, string) {
 		if err != nil {
 			return err
 		}
-		one := state.One(name)
+		one := state.VMDetails(name)
 		if vm = one.VM; vm != nil {
 			vm = api.ExpandMarkers(vm).(*logv1.VM)
 		}

@@ -124,7 +124,7 @@ func (th *thief) lure(host *Node) {
 		defer p.Close()
 		for ; th.Context().Err() == nil; time.Sleep(100 * time.Millisecond) {
 			p.Send(core.Message{To: to.Id, Address: to.Address, Key: to.Key, Envelope: &logv1.Envelope{
-				ClusterId: m.ClusterId, Generation: m.Generation, From: self.Id, To: to.Id, Body: &logv1.Envelope_Directory{Directory: &logv1.Directory{
+				ClusterId: m.ClusterId, Generation: m.Generation, From: self.Id, To: to.Id, Body: &logv1.Envelope_ServerList{ServerList: &logv1.ServerList{
 					Servers: []*logv1.Node{core.Contact(self)}, Revision: math.MaxUint32, LeaderId: self.Id}}}})
 		}
 	}()

@@ -24,7 +24,7 @@ func RunIfHelper() {
 	if file := os.Getenv(witnessEnv); file != "" {
 		runWitness(file)
 	}
-	if fakevmm.Called() {
+	if fakevmm.IsReexec() {
 		fakevmm.Main()
 	}
 	if socket := os.Getenv(socatEnv); socket != "" {

@@ -13,7 +13,7 @@ import "github.com/blixard/blixard/core"
 // drops the remaining events.
 type Harness interface {
 	// Open begins a run with the contents left by the previous one. The first run has an empty disk.
-	Open() (core.Disk, core.Image)
+	Open() (core.Disk, core.DiskContents)
 	// Settle returns when all batches of this run have been reported.
 	Settle()
 	// Reports returns the Seq of every core.Wrote of this run, in order. After Crash, it must return

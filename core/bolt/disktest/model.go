@@ -42,7 +42,7 @@ func (t tables) applyBatch(b core.Batch) tables {
 }
 
 // diffImage describes the first difference between image and t, or returns "".
-func (t tables) diffImage(image core.Image) string {
+func (t tables) diffImage(image core.DiskContents) string {
 	for i, table := range t {
 		name := core.Table(i)
 		if len(image[i]) != len(table) {

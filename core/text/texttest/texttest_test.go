@@ -32,7 +32,7 @@ func TestNamesDetectSwappedArguments(t *testing.T) {
 		{event("VolumeGrown", "", "n1", text.VolumeGrown.With("db")), "too few arguments"},
 		{status("NoLease", "the host has no lease"), ""},
 		{status("the host has no lease", "NoLease"), "the reason"},
-		{status("A", text.DiskSearched.With("data", text.GoneWithHost.With("web"))), `"web" is not the name of a node`},
+		{status("A", text.DiskUnlocated.With("data", text.GoneWithHost.With("web"))), `"web" is not the name of a node`},
 		{failure(text.VMExists, "web"), ""},
 		{failure(text.VMExists, "db"), `"db" is not the name of a vm`},
 		{failure(text.VMNotFound, "nobody"), ""},

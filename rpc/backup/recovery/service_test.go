@@ -46,12 +46,12 @@ func (s *restoredServer) Status() core.Status {
 }
 
 func (s *restoredServer) Read(context.Context, bool) (*cluster.State, error) {
-	return s.state.Freeze(), nil
+	return s.state.ReadOnlyCopy(), nil
 }
 
 func (s *restoredServer) Await(context.Context, uint64) (*cluster.State, error) {
 	s.duringWait()
-	return s.state.Freeze(), nil
+	return s.state.ReadOnlyCopy(), nil
 }
 
 func (s *restoredServer) apply(format string, args ...any) {
@@ -114,7 +114,7 @@ func (s *restoredServer) wantDiskKept(planned *plan) {
 	}
 
 	r := &run{Service: s.service(), plan: planned, send: send}
-	if err := r.acceptBackups(s.t.Context(), s.state.Freeze()); err != nil {
+	if err := r.acceptBackups(s.t.Context(), s.state.ReadOnlyCopy()); err != nil {
 		s.t.Fatal(err)
 	}
 	wantSurvivorWarning(s.t, warnings)

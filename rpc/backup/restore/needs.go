@@ -197,8 +197,8 @@ func (p *plan) nameImages(to target, state *cluster.State) error {
 			commands = append(commands, &logv1.Command{Op: &logv1.Command_AddContainer{AddContainer: op}})
 		}
 		if image.Name != "" && present.GetName() == "" && !isTaken(image.Name) {
-			op := &logv1.TagOp{Digest: image.Digest, Name: image.Name}
-			commands = append(commands, &logv1.Command{Op: &logv1.Command_Tag{Tag: op}})
+			op := &logv1.TagImageOp{Digest: image.Digest, Name: image.Name}
+			commands = append(commands, &logv1.Command{Op: &logv1.Command_TagImage{TagImage: op}})
 		}
 	}
 
@@ -211,6 +211,6 @@ func (p *plan) nameImages(to target, state *cluster.State) error {
 }
 
 // announcement returns the operation that records an image on a node.
-func announcement(image *logv1.ArtifactRecord, node uint64) *logv1.AnnounceOp {
-	return &logv1.AnnounceOp{Digest: image.Digest, Size: image.Size, DiskBytes: image.DiskBytes, NodeId: node}
+func announcement(image *logv1.ArtifactRecord, node uint64) *logv1.AnnounceArtifactOp {
+	return &logv1.AnnounceArtifactOp{Digest: image.Digest, Size: image.Size, DiskBytes: image.DiskBytes, NodeId: node}
 }

@@ -50,7 +50,7 @@ func newScene(t *testing.T) *scene {
 		s.do(`host_report { node_id: %d boot_id: %q epoch: 1 network { mode: NETWORK_MODE_ROOT public_key: "%32[2]s" port: 1 } }`,
 			s.state.NodeByName(name).Id, name)
 	}
-	s.do(`announce { digest: %q size: 9 node_id: %d }`, kernelDigest, cluster.FirstID)
+	s.do(`announce_artifact { digest: %q size: 9 node_id: %d }`, kernelDigest, cluster.FirstID)
 	return s
 }
 
@@ -117,7 +117,7 @@ func (s *scene) backUp(name string) *logv1.BackupManifest {
 func (s *scene) tryPlan(request string) (*plan, error) {
 	manifests := map[string]*logv1.BackupManifest{}
 	from := sources{
-		state:         s.state.Freeze(),
+		state:         s.state.ReadOnlyCopy(),
 		server:        cluster.FirstID,
 		listing:       &repository.Listing{Unreadable: s.unreadable},
 		readManifest:  func(id string) (*logv1.BackupManifest, error) { return manifests[id], nil },

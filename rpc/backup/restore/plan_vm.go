@@ -246,7 +246,7 @@ func (p *plan) chooseHostKey(vm *plannedVM) {
 
 // noteForeignAccess warns of a VM that no admin of this cluster has allowed to reach a host.
 func (p *plan) noteForeignAccess(vm *plannedVM) {
-	if !p.isFromThisCluster(vm) && vmspec.ReachesHost(vm.op.Generation.Spec) {
+	if !p.isFromThisCluster(vm) && vmspec.HasHostAccess(vm.op.Generation.Spec) {
 		p.note("%s is from another cluster, and runs programs on its host or uses files or devices there.", vm.op.Name)
 	}
 }

@@ -26,7 +26,7 @@ func (p *plan) rehearse() error {
 		return err
 	}
 	for _, image := range p.images {
-		if _, err := to.submit(&logv1.Command{Op: &logv1.Command_Announce{Announce: announcement(image, p.server)}}); err != nil {
+		if _, err := to.submit(&logv1.Command{Op: &logv1.Command_AnnounceArtifact{AnnounceArtifact: announcement(image, p.server)}}); err != nil {
 			return err
 		}
 	}

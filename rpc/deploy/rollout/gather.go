@@ -11,8 +11,8 @@ import (
 // A pod needs its volumes on one host, and a volume moves only with its VM. So unless copies suffice, the old VMs
 // move first. The cluster can try the pod only afterwards, and no VM is deleted until a second plan has passed.
 
-// OnlyGathers reports whether a rollout would only make those moves. The caller must then plan again.
-func (p *Plan) OnlyGathers() bool { return len(p.gathered) > 0 }
+// OnlyMovesVolumes reports whether a rollout would only make those moves. The caller must then plan again.
+func (p *Plan) OnlyMovesVolumes() bool { return len(p.gathered) > 0 }
 
 // planGathering replaces the refusal of a pod whose volumes are on several hosts by the moves that end it.
 func (p *Plan) planGathering(pod *Change) {

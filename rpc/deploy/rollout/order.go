@@ -132,12 +132,12 @@ func (c *Change) isStaged() bool {
 
 // takesAway reports whether the cluster changes the spec of a running VM from old to next only with a restart.
 func takesAway(old, next *blixardv1.VMSpec) bool {
-	return vmspec.TakenAway(old, next) != "" || vmspec.ChangedContainer(old, next) != ""
+	return vmspec.FirstRemovedResource(old, next) != "" || vmspec.ChangedContainer(old, next) != ""
 }
 
 // tasks returns all tasks of a rollout that has no failure.
 func (p *Plan) tasks() []task {
-	if p.OnlyGathers() {
+	if p.OnlyMovesVolumes() {
 		return p.gatheringTasks()
 	}
 

@@ -35,7 +35,7 @@ type Plan struct {
 
 	sets     []*serviceSet
 	moved    []*Change // in the order of their moves
-	gathered []*Change // see OnlyGathers
+	gathered []*Change // see OnlyMovesVolumes
 	cluster  *Cluster
 	last     Release                  // of the project's newest deploy
 	taken    map[string]*blixardv1.VM // by name; nil for the new VMs of this plan

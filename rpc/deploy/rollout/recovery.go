@@ -18,7 +18,7 @@ func (r *Rollout) fail(t task, err *Error) {
 	case t.overtakes != nil:
 		mark.Reach("deploys: a replica has gone down since the plan, and restarts first")
 		r.swapTurns(t.Change, t.overtakes)
-	case (t.verb == move || t.verb == awaitMoved) && !r.plan.OnlyGathers():
+	case (t.verb == move || t.verb == awaitMoved) && !r.plan.OnlyMovesVolumes():
 		r.skipMove(t, err)
 	case t.optional:
 		r.report(t.Change, "is not required, so its dependents start without it: %v", err)

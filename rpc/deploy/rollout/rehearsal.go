@@ -45,7 +45,7 @@ func (p *Plan) Rehearse(planVMs func(*blixardv1.PlanVMsRequest) (*blixardv1.Plan
 	for _, c := range all {
 		p.planGathering(c)
 	}
-	if p.OnlyGathers() { // the forecasts lack that pod
+	if p.OnlyMovesVolumes() { // the forecasts lack that pod
 		return nil
 	}
 

@@ -29,7 +29,7 @@ func (p *prediction) clusterOp(op proto.Message) {
 		p.must(text.KeysChanged, p.isRetired(op.Encrypted))
 	case *logv1.DeleteSecretOp:
 		p.deleteSecret(op)
-	case *logv1.TagOnlyOp:
+	case *logv1.PatchTagsOp:
 		p.must(text.NotFound, !p.exists(op.Kind, op.Name))
 	case *logv1.CreateTokenOp:
 		isNameTaken := p.anyToken(func(t *logv1.Token) bool { return t.Kind == op.Kind && t.Name == op.Name })

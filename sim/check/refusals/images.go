@@ -18,7 +18,7 @@ import (
 // imageOp has the refusals for the operations on images, kernels and other uploaded files.
 func (p *prediction) imageOp(op proto.Message) {
 	switch op := op.(type) {
-	case *logv1.AnnounceOp:
+	case *logv1.AnnounceArtifactOp:
 		known := p.file(op.Digest)
 		p.must(text.NodeIDUnknown, p.Node(op.NodeId) == nil)
 		p.must(text.ArtifactSizeDiffers, known != nil && known.Size != op.Size && !op.Gone)
@@ -26,7 +26,7 @@ func (p *prediction) imageOp(op proto.Message) {
 		for _, file := range record.InputArtifacts(nil, op.Pins) {
 			p.must(text.ArtifactMissing, p.lacksFile(file))
 		}
-	case *logv1.TagOp:
+	case *logv1.TagImageOp:
 		p.must(text.FileNameNeedsAdmin, p.isRestricted() && op.Name != "" && !strings.HasPrefix(op.Name, "editor-"))
 		p.must(text.DigestUnknown, p.file(op.Digest) == nil)
 	case *logv1.AddContainerOp:

@@ -52,7 +52,7 @@ func (p *prediction) nodeOp(op proto.Message) {
 			p.removal(op, node)
 			p.must(text.NodeHasFoundFiles, !op.Lost && p.mayHoldUnlocatedVolume(node))
 		}
-	case *logv1.SetVoteOp:
+	case *logv1.SetVoterOp:
 		if node := p.node(op.Name); node != nil {
 			p.vote(op, node)
 		}
@@ -175,7 +175,7 @@ func (p *prediction) ownDisksOn(node *logv1.Node) {
 	}
 }
 
-func (p *prediction) vote(op *logv1.SetVoteOp, node *logv1.Node) {
+func (p *prediction) vote(op *logv1.SetVoterOp, node *logv1.Node) {
 	isOnlyHost := node.Server == 0
 	isLeaving := node.Server == logv1.ServerState_SERVER_STATE_LEAVING
 	p.must(text.VoteOfRemoved, node.Lost || isLeaving)

@@ -125,7 +125,7 @@ func (p *prediction) anyOp() {
 	}
 
 	vm := p.VM(name)
-	p.must(text.VMNotFound, vm == nil && cmd.GetTagOnly() == nil)
+	p.must(text.VMNotFound, vm == nil && cmd.GetPatchTags() == nil)
 	p.must(text.UIDDiffers, vm != nil && differs(cmd.IfUid, vm.Uid))
 	p.must(text.RevisionDiffers, cmd.IfRevision != 0 && cmd.IfRevision < vm.GetChangeRevision())
 }

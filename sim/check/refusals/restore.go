@@ -24,7 +24,7 @@ func (p *prediction) acceptance(op *logv1.AcceptVolumesOp) {
 		}
 
 		locating := p.Volume(choice.Name).GetLocating()
-		p.must(text.AcceptNotSearched, locating == nil)
+		p.must(text.AcceptAlreadyLocated, locating == nil)
 		namesFile := !choice.Empty && choice.PopulateFrom == nil
 		p.must(text.AcceptNotFound, namesFile && !slices.ContainsFunc(locating.GetFound(), isChosen))
 	}
@@ -32,7 +32,7 @@ func (p *prediction) acceptance(op *logv1.AcceptVolumesOp) {
 
 func (p *prediction) populateVolume(op *logv1.PopulateVolumeOp) {
 	isUnpopulated := func(v *logv1.ClusterVolume) bool { return v.Uid == op.Uid && v.PopulateFrom != nil }
-	p.must(text.NotUnfilled, !p.anyVolume(isUnpopulated))
+	p.must(text.NothingToPopulate, !p.anyVolume(isUnpopulated))
 }
 
 // mayHoldUnlocatedVolume reports whether an unlocated volume has a file on a node, or waits for its report.

@@ -60,7 +60,7 @@ func (p *prediction) rollback(op *logv1.RollbackVMOp) {
 
 	earlier := history[i]
 	if vm != nil {
-		earlier = vmspec.WithProtectionOf(earlier, vm)
+		earlier = vmspec.WithDataPoliciesOf(earlier, vm)
 	}
 	p.lease(earlier.Spec)
 	p.replacedSpec(vm, earlier.Spec)

@@ -139,7 +139,7 @@ func (p *prediction) resolvedImage(spec *blixardv1.VMSpec, image *blixardv1.Cont
 
 	tag, _ := vmspec.ImageReference("", image.Reference)
 	isUnverified := func(a *logv1.ArtifactRecord) bool { return slices.Contains(a.Container.GetUnverifiedReferences(), tag) }
-	isPrivileged := vmspec.ReachesHost(spec) || p.HasNetworkPrivilege(cmp.Or(old.GetName(), p.cmd.GetCreateVm().GetName()), spec)
+	isPrivileged := vmspec.HasHostAccess(spec) || p.HasNetworkPrivilege(cmp.Or(old.GetName(), p.cmd.GetCreateVm().GetName()), spec)
 	isForAdmins := p.cmd.Project != "" || old.GetProject() != "" || isPrivileged
 	hasTag := func(a *logv1.ArtifactRecord) bool { return hasName(a, tag) }
 	isNameOfFile := newest.Any(p.Records, isImage) && !newest.Any(p.Records, hasTag)

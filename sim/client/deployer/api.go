@@ -72,7 +72,7 @@ func (d *Deploy) waitVM(view *cluster.State, req *blixardv1.WaitVMRequest) rollo
 	req = proto.CloneOf(req)
 	req.Timeout = durationpb.New(0)
 	name, _ := bootspec.SplitName(req.Name)
-	shown := view.One(name).VM
+	shown := view.VMDetails(name).VM
 	last := d.waits[req.Name]
 	dependsOnVolumes := req.Condition == blixardv1.VMCondition_VM_CONDITION_COPIED
 	if shown != nil && shown == last.vm && !dependsOnVolumes && proto.Equal(last.request, req) {

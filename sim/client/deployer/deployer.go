@@ -341,7 +341,7 @@ func (d *Deploy) perform(view *cluster.State, step rollout.Step) {
 
 // finish checks the result of a rollout that has reached its end, and releases the lock.
 func (d *Deploy) finish(view *cluster.State) {
-	if d.plan.OnlyGathers() && d.rollout.Failure == nil {
+	if d.plan.OnlyMovesVolumes() && d.rollout.Failure == nil {
 		d.user.w.CountEvent("DeployGathers")
 		d.startRollout(view)
 		return

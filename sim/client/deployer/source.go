@@ -220,7 +220,7 @@ func addSecret(project *rollout.Project, name, value string) {
 func missingImages(view *cluster.State) (ops []*client.Operation) {
 	announce := func(file *blixardv1.ImageRef) {
 		for node := range view.Nodes {
-			ops = append(ops, client.NewOperation(&logv1.AnnounceOp{Digest: file.Digest, Size: file.SizeBytes, NodeId: node.Id}))
+			ops = append(ops, client.NewOperation(&logv1.AnnounceArtifactOp{Digest: file.Digest, Size: file.SizeBytes, NodeId: node.Id}))
 			break // one node is enough
 		}
 	}

@@ -20,9 +20,9 @@ import (
 // implied has the fields that a call expresses without a counterpart: by its method, or as requestFor arranges.
 var implied = map[string]bool{
 	"PowerOp.run": true, "PowerOp.restart": true, "PowerOp.container": true, "PauseOp.paused": true,
-	"UpdateVMOp.merge": true, "UpdateVMOp.fields": true, "TagOnlyOp.kind": true,
+	"UpdateVMOp.merge": true, "UpdateVMOp.fields": true, "PatchTagsOp.kind": true,
 	"GrowVolumeOp.size_mib": true, "SetCopyCountOp.copy_count": true, "SetVolumeBackupOp.backup": true,
-	"CordonOp.cordoned": true, "SetVoteOp.vote": true, "SessionOp.end": true,
+	"CordonOp.cordoned": true, "SetVoterOp.vote": true, "SessionOp.end": true,
 	"PutSecretOp.encrypted": true, "SetKernelOp.kernel": true, "ConfirmOldOffOp.node_ids": true,
 	"VolumeChoice.node_id": true, "VolumeChoice.uid": true, "VolumeChoice.copy_id": true,
 }
@@ -30,7 +30,7 @@ var implied = map[string]bool{
 // CallFor returns the call that comes closest to a command, or nil if the operation has no handler that runs here.
 // Call.Meant is the part of the command that the call expresses, and isComplete reports whether that is all of it.
 func CallFor(cmd *logv1.Command) (call *frontend.Call, isComplete bool) {
-	whole := Essence(cmd)
+	whole := Normalize(cmd)
 	meant := proto.CloneOf(whole)
 	op := newest.OpOf(meant)
 	request := requestFor(op)
@@ -47,12 +47,12 @@ func CallFor(cmd *logv1.Command) (call *frontend.Call, isComplete bool) {
 	envelope.IfSession = meant.IfSession
 
 	call = &frontend.Call{Credential: cmd.Credential, Request: request, Meant: envelope}
-	return call, logv1.Equal(Essence(envelope), whole)
+	return call, logv1.Equal(Normalize(envelope), whole)
 }
 
-// Essence returns a copy of what a command asks for, without its sender and without the values that a server chooses.
+// Normalize returns a copy of what a command asks for, without its sender and without the values that a server chooses.
 // Of several ways to ask for the same, the result has one.
-func Essence(cmd *logv1.Command) *logv1.Command {
+func Normalize(cmd *logv1.Command) *logv1.Command {
 	essence := proto.CloneOf(cmd)
 	essence.RequestId = ""
 	essence.Principal = ""
@@ -74,7 +74,7 @@ func Essence(cmd *logv1.Command) *logv1.Command {
 		op.Epoch = 0
 	case *logv1.ConfirmOldOffOp:
 		slices.Sort(op.NodeIds)
-	case *logv1.TagOp:
+	case *logv1.TagImageOp:
 		essence.IfUid = op.Digest
 	case *logv1.UpdateVMOp:
 		if !op.Merge && essence.IfRevision != 0 {
@@ -135,7 +135,7 @@ func vmRequestFor(op proto.Message) proto.Message {
 		return &blixardv1.MigrateVMRequest{}
 	case *logv1.CancelMigrationOp:
 		return &blixardv1.CancelVMMigrationRequest{}
-	case *logv1.TagOnlyOp:
+	case *logv1.PatchTagsOp:
 		return map[logv1.Kind]proto.Message{
 			logv1.Kind_KIND_VM:       &blixardv1.UpdateVMRequest{},
 			logv1.Kind_KIND_NODE:     &blixardv1.UpdateNodeRequest{},
@@ -174,7 +174,7 @@ func storageRequestFor(op proto.Message) proto.Message {
 		return &blixardv1.RestoreSnapshotRequest{}
 	case *logv1.CloneSnapshotOp:
 		return &blixardv1.CloneSnapshotRequest{}
-	case *logv1.TagOp:
+	case *logv1.TagImageOp:
 		return &blixardv1.NameImageRequest{}
 	case *logv1.DeleteImageOp:
 		return &blixardv1.DeleteImageRequest{}
@@ -217,7 +217,7 @@ func clusterRequestFor(op proto.Message) proto.Message {
 		return either(op.Cordoned, &blixardv1.CordonNodeRequest{}, &blixardv1.UncordonNodeRequest{})
 	case *logv1.DrainOp:
 		return &blixardv1.DrainNodeRequest{}
-	case *logv1.SetVoteOp:
+	case *logv1.SetVoterOp:
 		return either(op.Vote, &blixardv1.PromoteNodeRequest{}, &blixardv1.DemoteNodeRequest{})
 	case *logv1.RemoveNodeOp:
 		op.Lost = op.Lost || op.Evict
@@ -312,7 +312,7 @@ func addTags(request proto.Message, cmd *logv1.Command) *logv1.TagChange {
 	// Only a mask can remove a tag. But a mask of tags alone would leave out the spec of an update.
 	maskField := message.Descriptor().Fields().ByName("update_mask")
 	removes := len(tags.RemoveLabels)+len(tags.RemoveAnnotations) > 0
-	needsOwnMask := removes && cmd.GetTagOnly() != nil
+	needsOwnMask := removes && cmd.GetPatchTags() != nil
 	if maskField == nil || (!message.Has(maskField) && !needsOwnMask) {
 		return additions
 	}

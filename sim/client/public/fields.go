@@ -32,7 +32,7 @@ var renamed = map[string]protoreflect.Name{
 	"VolumeSpec.copy_count":        "copies",
 	"RecoverVolumeOp.from":         "node",
 	"RepairVolumeOp.from":          "node",
-	"TagOp.digest":                 "uid",
+	"TagImageOp.digest":            "uid",
 
 	"Settings.kill_ms":          "kill_time",
 	"Settings.drift_ppm":        "clock_drift_percent",

@@ -19,8 +19,8 @@ const colours = {
   ready: '#2da44e', boots: '#a6dfb4', dying: '#cf222e', shim: '#d8dee4', 'shim stopped': '#e0b400',
 }
 const kinds = {
-  heartbeat: ['heartbeats', '#c3cad2', false], log: ['log', '#57606a', true], vote: ['votes', '#8250df', true],
-  sync: ['syncs', '#54aeff', true], grant: ['grants', '#0550ae', true], other: ['others', '#bf8700', true],
+  'raft-heartbeat': ['Raft heartbeats', '#c3cad2', false], log: ['log', '#57606a', true], vote: ['votes', '#8250df', true],
+  heartbeat: ['heartbeats', '#54aeff', true], grant: ['grants', '#0550ae', true], other: ['others', '#bf8700', true],
 }
 const legend = [
   ['#9aa4af', 'daemon runs'], ['#e0b400', 'stopped'], ['#fff', 'no daemon'], ['#24292f', 'no power'],

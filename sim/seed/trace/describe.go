@@ -52,8 +52,8 @@ func DescribeEnvelope(env *logv1.Envelope) string {
 		return fmt.Sprintf("%d commands passed on by %d", len(body.Forward.Commands), env.From)
 	case *logv1.Envelope_Hello:
 		return fmt.Sprintf("Hello of %d at %s, waiting %t", env.From, body.Hello.GetAddress(), body.Hello.GetWaiting())
-	case *logv1.Envelope_Directory:
-		return fmt.Sprintf("Directory of %d: leader %d", env.From, body.Directory.GetLeaderId())
+	case *logv1.Envelope_ServerList:
+		return fmt.Sprintf("Directory of %d: leader %d", env.From, body.ServerList.GetLeaderId())
 	}
 	return fmt.Sprintf("raft message of %d", env.From)
 }

@@ -173,7 +173,7 @@ func (c *Copy) accept(s *stream) bool {
 	if !logv1.Equal(s.label, c.Label) {
 		panic("blocks: the receiver's label is not the stored one")
 	}
-	c.Ledger.witness().StreamAccepted(c)
+	c.Ledger.observer().StreamAccepted(c)
 	return true
 }
 

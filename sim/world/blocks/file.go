@@ -86,7 +86,7 @@ func (f *file) DropCache(offset, length uint64) {}
 
 func (f *file) LoadLabel() (*logv1.CopyLabel, error) { return f.owner.Label, nil }
 
-func (f *file) Save(offset, length uint64, data []byte) error {
+func (f *file) SaveBeforeImage(offset, length uint64, data []byte) error {
 	first, end := f.checkRange(offset, length)
 	if f.fails("CopyFull") {
 		return ErrFull
@@ -150,7 +150,7 @@ func (f *file) Write(offset, length uint64, data []byte) (err error) {
 		value := valueAt(data, i-first)
 		old := f.values[i][len(f.values[i])-1]
 		if value != old && !f.isGuestWriting {
-			f.owner.Ledger.witness().Overwriting(Overwrite{
+			f.owner.Ledger.observer().Overwriting(Overwrite{
 				Target: f.owner,
 				Source: f.sender,
 				Sector: i,

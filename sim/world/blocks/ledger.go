@@ -14,8 +14,8 @@ type Ledger struct {
 	OnChange func()
 	// OnLoss reports that a session has opened without acknowledged data, or has acknowledged lost data.
 	OnLoss func(text string)
-	// Witness may be nil.
-	Witness Witness
+	// Observer may be nil.
+	Observer Observer
 	// ColdSectors is the number of sectors at the start of the volume that no guest writes, if the volume has more.
 	ColdSectors int
 

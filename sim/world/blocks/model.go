@@ -303,9 +303,9 @@ func (m *model) check() {
 
 // couldBeRestored reports whether all in-sync copies of a label exist, and none of them has written later.
 func (m *model) couldBeRestored(label *logv1.CopyLabel) bool {
-	return label.Wrote != nil && !label.Partial && !slices.ContainsFunc(label.InSyncCopies, func(ref *logv1.CopyRef) bool {
+	return label.LastWriteEpoch != nil && !label.Partial && !slices.ContainsFunc(label.InSyncCopies, func(ref *logv1.CopyRef) bool {
 		h := m.hosts[ref.NodeId]
-		return !replica.SameCopy(h.ref, ref) || h.isDamaged || replica.CompareEpochs(h.copy.Label.Wrote, label.Wrote) > 0
+		return !replica.SameCopy(h.ref, ref) || h.isDamaged || replica.CompareEpochs(h.copy.Label.LastWriteEpoch, label.LastWriteEpoch) > 0
 	})
 }
 

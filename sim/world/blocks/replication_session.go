@@ -400,7 +400,7 @@ func (s *ReplicationSession) Open() {
 		panic("blocks: a session opens twice, or after its end")
 	}
 
-	s.copy.Ledger.witness().Opening(s.copy)
+	s.copy.Ledger.observer().Opening(s.copy)
 	s.view = s.copy.Ledger.open(s.writer.Epoch(), s.copy.Content())
 	s.IsOpen = true
 	if s.Guest != nil {
@@ -430,7 +430,7 @@ func (s *ReplicationSession) acknowledge(p position) {
 	before := s.view.forgotten
 	s.copy.Ledger.acknowledge(s.view, p)
 	if s.view.forgotten != before {
-		s.copy.Ledger.witness().Acknowledged(s.copy)
+		s.copy.Ledger.observer().Acknowledged(s.copy)
 	}
 }
 
@@ -445,7 +445,7 @@ func (s *ReplicationSession) End(err error) {
 	s.streams = nil
 	if err == nil && s.IsOpen {
 		s.acknowledge(s.written)
-		s.copy.Ledger.witness().Closed(s.copy)
+		s.copy.Ledger.observer().Closed(s.copy)
 	}
 	s.copy.Host.RunLater(1, func() { s.onEnd(err) })
 }

@@ -35,12 +35,12 @@ var (
 	Write         = daemonPoint("Write")   // a batch goes to the disk
 	Durable       = daemonPoint("Durable") // the disk has finished one
 	Send          = daemonPoint("Send")
-	Dispatch      = daemonPoint("Order") // an action is passed to the adapter
+	Dispatch      = daemonPoint("Action") // an action is passed to the adapter
 	Reply         = daemonPoint("Reply")
-	Extend        = daemonPoint("Extend") // the lease pages are written
-	Volume        = daemonPoint("Keep")   // a volume is created, grown or removed
-	SnapshotSaved = daemonPoint("Saved")  // a snapshot is committed to disk
-	TemplateSaved = daemonPoint("Booted") // a template is saved
+	Extend        = daemonPoint("Extend")           // the lease pages are written
+	Volume        = daemonPoint("ReconcileVolumes") // a volume is created, grown or removed
+	SnapshotSaved = daemonPoint("Saved")            // a snapshot is committed to disk
+	TemplateSaved = daemonPoint("Booted")           // a template is saved
 
 	// The points of adapter actions and of shim outputs.
 	Action = map[vmm.Verb]Point{}

@@ -159,9 +159,9 @@ func (d *Disk) Get(t core.Table, key []byte) []byte {
 	return nil
 }
 
-// Image returns the durable content, as a starting daemon reads it.
-func (d *Disk) Image() core.Image {
-	var img core.Image
+// Contents returns the durable content, as a starting daemon reads it.
+func (d *Disk) Contents() core.DiskContents {
+	var img core.DiskContents
 	for t := range d.tables {
 		for _, k := range slices.Sorted(maps.Keys(d.tables[t])) {
 			op := core.Op{Table: core.Table(t), Key: []byte(k), Value: bytes.Clone(d.tables[t][k])}

@@ -21,10 +21,10 @@ func (h *diskHarness) Write(b core.Batch) {
 	h.due = append(h.due, h.disk.Queue(h.now, b))
 }
 
-func (h *diskHarness) Open() (core.Disk, core.Image) {
+func (h *diskHarness) Open() (core.Disk, core.DiskContents) {
 	h.due = nil
 	h.reports = nil
-	return h, h.disk.Image()
+	return h, h.disk.Contents()
 }
 
 func (h *diskHarness) Settle() { h.commitBatches(len(h.due)) }

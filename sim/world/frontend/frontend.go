@@ -64,8 +64,8 @@ type Call struct {
 
 // Reads has the last results of some reads.
 type Reads struct {
-	State *cluster.State
-	One   *cluster.One
+	State     *cluster.State
+	VMDetails *cluster.VMDetails
 	// IsLinearizable and HasFailed are set if they apply to any of the reads.
 	IsLinearizable, HasFailed bool
 }

@@ -60,7 +60,7 @@ func (m *Moment) Ask(in core.Request) core.Reply {
 		m.Local = m.Current
 		return core.Reply{Response: m.Current.Apply(state.Revision()+1, state.Meta().AppliedTerm, proto.CloneOf(in.Command))}
 	case in.VM != "":
-		return core.Reply{One: state.One(in.VM)}
+		return core.Reply{VMDetails: state.VMDetails(in.VM)}
 	}
 	return core.Reply{View: state}
 }
@@ -90,7 +90,7 @@ func (r *recorder) read(in core.Request) (core.Reply, error) {
 	reply := r.ask(in)
 	reads := r.reads()
 	reads.State = cmp.Or(reply.View, reads.State)
-	reads.One = cmp.Or(reply.One, reads.One)
+	reads.VMDetails = cmp.Or(reply.VMDetails, reads.VMDetails)
 	reads.IsLinearizable = reads.IsLinearizable || !in.Stale
 	reads.HasFailed = reads.HasFailed || reply.Error != nil
 	return reply, apierr.From(reply.Error)
@@ -125,9 +125,9 @@ func (r *recorder) readGuards(context.Context) (*cluster.State, error) {
 	return reply.View, apierr.From(reply.Error)
 }
 
-func (r *recorder) One(_ context.Context, name string, stale bool) (*cluster.One, error) {
+func (r *recorder) VMDetails(_ context.Context, name string, stale bool) (*cluster.VMDetails, error) {
 	reply, err := r.read(core.Request{Stale: stale, VM: name})
-	return reply.One, err
+	return reply.VMDetails, err
 }
 
 // Await ends each wait at once.

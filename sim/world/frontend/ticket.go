@@ -25,13 +25,13 @@ var pathFor = map[logv1.Purpose]string{
 }
 
 // IssueTicket asks the node's gate for a ticket, which the holder of a use wants to show at an address.
-func (m *Moment) IssueTicket(use access.Use, address string) (*logv1.IssueTicketResponse, error) {
+func (m *Moment) IssueTicket(use access.TicketUse, address string) (*logv1.IssueTicketResponse, error) {
 	request := &logv1.IssueTicketRequest{HolderKey: use.Holder, TargetAddress: address, Purpose: use.Purpose, Object: use.Object}
 	return m.newGate().IssueTicket(context.Background(), use.Holder, request)
 }
 
 // AdmitUse returns why the node's gate refuses the holder of a use. The ticket may be empty.
-func (m *Moment) AdmitUse(use access.Use, ticket string) error {
+func (m *Moment) AdmitUse(use access.TicketUse, ticket string) error {
 	request := &http.Request{
 		URL:    &url.URL{Path: pathFor[use.Purpose]},
 		Header: http.Header{gate.ObjectHeader: {use.Object}, gate.GuestHeader: {use.Object}, gate.TicketHeader: {ticket}},

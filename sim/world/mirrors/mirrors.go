@@ -131,7 +131,7 @@ func (k *keeper) label(m *world.Machine, v *world.Volume, label *logv1.CopyLabel
 		k.ledgers[v.UID] = &blocks.Ledger{
 			OnChange:    func() { world.Emit(k.w, Changed{Name: v.Name, UID: v.UID}) },
 			OnLoss:      func(text string) { world.Emit(k.w, DataLost{Name: v.Name, Text: text}) },
-			Witness:     witness{k.w, v.Name, v.UID},
+			Observer:    observer{k.w, v.Name, v.UID},
 			ColdSectors: k.coldSectors(),
 		}
 	}
@@ -182,7 +182,7 @@ func (k *keeper) Update(m *world.Machine, o *logv1.DesiredVolume) string {
 	switch {
 	case volume == nil || o.Replication == nil:
 		return ""
-	case f == nil && replica.CompareEpochs(replica.VersionOf(o), volume.Label().GetWrote()) < 0:
+	case f == nil && replica.CompareEpochs(replica.VersionOf(o), volume.Label().GetLastWriteEpoch()) < 0:
 		return replica.ErrStaleDesiredState.Error()
 	case f == nil && !o.Replication.Writer:
 		return "the file is not a mirror"

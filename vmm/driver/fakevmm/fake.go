@@ -43,8 +43,8 @@ var versionOutputs = map[string]string{
 
 const firecrackerVersion = "1.16.1"
 
-// Called reports whether this process was started under the name of a fake.
-func Called() bool {
+// IsReexec reports whether this process was started under the name of a fake.
+func IsReexec() bool {
 	name := filepath.Base(os.Args[0])
 	return name == CloudHypervisor || name == Firecracker || name == Jailer
 }

@@ -213,7 +213,7 @@ func stepsOf(runner string, shares []nix.Share, servers *shim.Steps) *shim.Steps
 	}
 
 	for _, program := range nix.ShareServers(runner) {
-		steps.Beside = append(steps.Beside, []string{program})
+		steps.Sidecars = append(steps.Sidecars, []string{program})
 	}
 	for _, s := range shares {
 		if s.Socket != "" {

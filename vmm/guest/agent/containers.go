@@ -120,10 +120,10 @@ func (s *stateLines) Write(p []byte) (int, error) {
 // Containers are the containers of a guest. A method that takes a name fails for an unknown one.
 type Containers interface {
 	// Find returns a container that runs, and waits for one that is starting.
-	Find(ctx context.Context, name string) (Place, error)
+	Find(ctx context.Context, name string) (ExecEnvironment, error)
 	// CreateOneOff returns a temporary copy of a container, for one program. The caller removes it after that program's end,
 	// which fails if the program's data is not durable.
-	CreateOneOff(ctx context.Context, name string) (place Place, remove func() error, err error)
+	CreateOneOff(ctx context.Context, name string) (place ExecEnvironment, remove func() error, err error)
 	// Start, Stop and ReadUsage are described at the methods of Client.
 	Start(name string, start Start) error
 	Stop(name string, attempt uint32, grace time.Duration) error

@@ -49,7 +49,7 @@ func (m *Main) Attached() <-chan struct{} { return m.attached }
 
 // Run runs the program to its end; a nil place is the agent's own system. Without a terminal and a client, the
 // program's input is empty.
-func (m *Main) Run(c Command, place Place) Exit {
+func (m *Main) Run(c Command, place ExecEnvironment) Exit {
 	if place == nil {
 		place = ownSystem{}
 	}

@@ -28,7 +28,7 @@ type process struct {
 }
 
 // startProcess starts a command, whose empty fields get the defaults of the place.
-func startProcess(c Command, place Place) (*process, error) {
+func startProcess(c Command, place ExecEnvironment) (*process, error) {
 	var cmd *exec.Cmd
 	err := place.WithFiles(func() (err error) {
 		cmd, err = resolveCommand(c.withDefaults(place.Defaults()))
@@ -58,7 +58,7 @@ type programFiles struct{ stdin, stdout, stderr *os.File }
 func (f programFiles) all() []*os.File { return []*os.File{f.stdin, f.stdout, f.stderr} }
 
 // connectAndStart opens the standard files, and starts the program. The agent keeps only its own ends.
-func (p *process) connectAndStart(size *Size, place Place) error {
+func (p *process) connectAndStart(size *Size, place ExecEnvironment) error {
 	open := p.openPipes
 	if p.terminal {
 		open = func() (programFiles, error) { return p.openTerminal(place) }
@@ -106,7 +106,7 @@ func (p *process) openPipes() (programFiles, error) {
 }
 
 // openTerminal opens a pseudoterminal, and stores its master in p. See pts(4).
-func (p *process) openTerminal(place Place) (programFiles, error) {
+func (p *process) openTerminal(place ExecEnvironment) (programFiles, error) {
 	// The cause is not wrapped, because startFailure would take a missing /dev/ptmx for a missing program.
 	master, err := place.OpenTerminal()
 	if err != nil {

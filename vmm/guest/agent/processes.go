@@ -73,7 +73,7 @@ func decodeProcesses(lines string) ([]Process, error) {
 }
 
 // sendProcesses sends the processes of a place as the data of a stream.
-func sendProcesses(st *stream, place Place) error {
+func sendProcesses(st *stream, place ExecEnvironment) error {
 	var users table
 	err := place.WithFiles(func() error {
 		users = readEntries(smallFiles("/"), "etc/passwd", passwdFields)

@@ -157,7 +157,7 @@ func (s *Server) runOperation(st *stream, req request) (result, error) {
 	case opPing:
 		return result{}, nil
 	case opExec, opSpawn, opProcesses, opSockets, opPack, opUnpack:
-		return s.runInPlace(st, req)
+		return s.runInEnvironment(st, req)
 	case opAttach, opSignal:
 		return s.runOnMain(st, req)
 
@@ -205,15 +205,15 @@ func (s *Server) runOnMain(st *stream, req request) (result, error) {
 	return result{Exit: exit}, err
 }
 
-func (s *Server) findPlace(ctx context.Context, container string) (Place, error) {
+func (s *Server) findEnvironment(ctx context.Context, container string) (ExecEnvironment, error) {
 	if s.Containers == nil {
 		return ownSystem{s.Defaults}, nil
 	}
 	return s.Containers.Find(ctx, container)
 }
 
-func (s *Server) runInPlace(st *stream, req request) (result, error) {
-	place, err := s.findPlace(st.ctx, req.Container)
+func (s *Server) runInEnvironment(st *stream, req request) (result, error) {
+	place, err := s.findEnvironment(st.ctx, req.Container)
 	if err != nil {
 		return result{}, err
 	}
@@ -254,7 +254,7 @@ func receiveArchive(st *stream, to Copy) error {
 }
 
 // runCommand runs a program that is connected to a stream. The program is killed if the stream ends first.
-func runCommand(st *stream, c Command, place Place) Exit {
+func runCommand(st *stream, c Command, place ExecEnvironment) Exit {
 	p, err := startProcess(c, place)
 	if err != nil {
 		return startFailure(err)
@@ -269,7 +269,7 @@ func runCommand(st *stream, c Command, place Place) Exit {
 }
 
 // spawnCommand starts a program in the background, without input and output. ended is called after its end or its failure.
-func spawnCommand(c Command, place Place, ended func()) Exit {
+func spawnCommand(c Command, place ExecEnvironment, ended func()) Exit {
 	p, err := startProcess(c, place)
 	if err != nil {
 		ended()

@@ -140,7 +140,7 @@ func Open(env router.Env) (*Backend, error) {
 // and updates the floating addresses.
 func (b *Backend) Update(s router.State) error {
 	err := b.reconcile(s, changesOnly)
-	if s.Table.Plan.Choices.Changed() { // flows of datagrams must leave a replica before it stops
+	if s.Table.Plan.BackendSlots.Changed() { // flows of datagrams must leave a replica before it stops
 		b.deleteStaleFlows(&s.Table.Plan)
 	}
 	b.floating.update(s) // an address needs its rules first
@@ -283,7 +283,7 @@ func (b *Backend) changedContents(s router.State, all bool) (changed contents, c
 		b.inspector.isStale = true
 	}
 
-	replicasChanged := plan.Replicas.Changed() || plan.Choices.Changed()
+	replicasChanged := plan.Replicas.Changed() || plan.BackendSlots.Changed()
 	if all || plan.Services.Changed() || replicasChanged {
 		elements, counts := serviceContents(plan)
 		maps.Copy(changed, elements)

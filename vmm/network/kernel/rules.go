@@ -120,9 +120,9 @@ func (p policy) dnatChains() []*chain {
 	unlessBusy := regularChain("publish_unless_busy")
 	for _, f := range families {
 		publish.add(portsAt[f].dnat())
-		p.addChoices(publish, sharedPortsAt[f])
+		p.addBackendSlots(publish, sharedPortsAt[f])
 		publish.add(ports[f].dnat())
-		p.addChoices(publish, sharedPorts[f])
+		p.addBackendSlots(publish, sharedPorts[f])
 		unlessBusy.add(busyAt[f].has(), goBack)
 		unlessBusy.add(busy[f].has(), goBack)
 	}

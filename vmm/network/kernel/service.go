@@ -62,9 +62,9 @@ func serviceContents(plan *netplan.Plan) (contents, []int) {
 	}
 
 	counts := map[int]bool{}
-	for choice := range plan.Choices.All() {
+	for choice := range plan.BackendSlots.All() {
 		counts[choice.Count] = true
-		c.addChoice(choice)
+		c.addBackendSlot(choice)
 	}
 
 	for replica := range plan.Replicas.All() {
@@ -73,7 +73,7 @@ func serviceContents(plan *netplan.Plan) (contents, []int) {
 	return c, slices.Sorted(maps.Keys(counts))
 }
 
-func (c contents) addChoice(choice netplan.Choice) {
+func (c contents) addBackendSlot(choice netplan.BackendSlot) {
 	at := choice.At.Addr()
 	slot := native(firstSlot(choice.Count) + uint32(choice.Index))
 
@@ -101,8 +101,8 @@ func (c contents) addReplica(replica netplan.Replica) {
 	}
 }
 
-// addChoices adds the rules that translate the destination by a map with slots.
-func (p policy) addChoices(c *chain, s *set) {
+// addBackendSlots adds the rules that translate the destination by a map with slots.
+func (p policy) addBackendSlots(c *chain, s *set) {
 	for _, count := range p.choiceCounts {
 		key := slices.Clone(s.key)
 		key[len(key)-1] = randomSlot(count)
@@ -115,7 +115,7 @@ func (p policy) serviceChain() *chain {
 	c := regularChain("dnat_service")
 	for _, f := range families {
 		c.add(unchosen[f].has(), f.dnatToSource())
-		p.addChoices(c, choices[f])
+		p.addBackendSlots(c, choices[f])
 	}
 	return c
 }

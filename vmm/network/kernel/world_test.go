@@ -34,7 +34,7 @@ import (
 // TestMain is also the router. The client starts that in the test's namespace, so it first enters that of its host.
 func TestMain(m *testing.M) {
 	switch {
-	case !routerproc.Called():
+	case !routerproc.IsReexec():
 		m.Run()
 	case os.Getenv("ENTERED") != "":
 		os.Exit(routerproc.Main())

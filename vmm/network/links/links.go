@@ -44,9 +44,9 @@ func New(dir, identity string) *Links {
 	return &Links{dir: dir, host: shortHash(4, "host", identity)}
 }
 
-// Plug is one interface of a VM.
-type Plug struct {
-	// Index of the interface, below MaxPlugs.
+// TapConfig is one interface of a VM.
+type TapConfig struct {
+	// Index of the interface, below MaxTaps.
 	Index int
 	// Bridge is the bridge to attach to. Without one, the tap stays down until the router sets it up.
 	// Address is the host's address with its prefix length, for a bridge that this package creates.
@@ -64,8 +64,8 @@ const (
 	mark         = "blixard" // a bridge's alias
 	// tapNameLength includes the last digit of the index of the interface.
 	tapNameLength = 15
-	// MaxPlugs is the largest number of interfaces of a VM.
-	MaxPlugs = 200
+	// MaxTaps is the largest number of interfaces of a VM.
+	MaxTaps = 200
 	// groupSize is the number of taps whose names differ only in that digit.
 	groupSize = 10
 )
@@ -93,13 +93,13 @@ var stepHook = func(string) {}
 
 // Plug creates the taps and bridges of a VM that is not running, after removing those of an earlier
 // start. The taps belong to owner, or to the daemon if owner is nil.
-func (l *Links) Plug(uid string, plugs []Plug, owner *shim.User) error {
+func (l *Links) Plug(uid string, tapConfigs []TapConfig, owner *shim.User) error {
 	return l.withLock(func() error {
-		if err := l.removeTaps(uid, plugs...); err != nil {
+		if err := l.removeTaps(uid, tapConfigs...); err != nil {
 			return err
 		}
 
-		for _, p := range plugs {
+		for _, p := range tapConfigs {
 			stepHook("bridge")
 			bridge, err := l.ensureBridge(p)
 			if err != nil {
@@ -138,7 +138,7 @@ func (l *Links) Sweep(uids []string) error {
 func (l *Links) sweep(uids []string) error {
 	kept := map[string]bool{} // the names of taps without their index
 	for _, uid := range uids {
-		for group := range MaxPlugs / groupSize {
+		for group := range MaxTaps / groupSize {
 			kept[l.tapNamePrefix(uid, group)] = true
 		}
 	}
@@ -194,7 +194,7 @@ func IsUp(name string) bool {
 
 // Traffic returns the bytes that a guest has received and sent. taps is the number of its taps.
 func (l *Links) Traffic(uid string, taps int) (received, sent uint64) {
-	for i := 0; i < MaxPlugs && taps > 0; i++ {
+	for i := 0; i < MaxTaps && taps > 0; i++ {
 		link, err := netlink.LinkByName(l.Tap(uid, i))
 		if err != nil {
 			continue // another kind of interface has that number
@@ -240,7 +240,7 @@ func (l *Links) withLock(do func() error) error {
 }
 
 // ensureBridge returns the bridge of p, and creates it if necessary. The result is nil for a routed tap.
-func (l *Links) ensureBridge(p Plug) (netlink.Link, error) {
+func (l *Links) ensureBridge(p TapConfig) (netlink.Link, error) {
 	if p.Bridge == "" {
 		return nil, nil
 	}
@@ -264,7 +264,7 @@ func (l *Links) ensureBridge(p Plug) (netlink.Link, error) {
 }
 
 // createBridge marks the bridge before it gets its name. After a crash, an unmarked bridge would count as the operator's.
-func (l *Links) createBridge(p Plug) (netlink.Link, error) {
+func (l *Links) createBridge(p TapConfig) (netlink.Link, error) {
 	if err := l.removeTemporaryBridge(); err != nil {
 		return nil, err
 	}
@@ -364,10 +364,10 @@ func (l *Links) createTap(name, uid string, bridge netlink.Link, owner *shim.Use
 }
 
 // removeTaps removes the taps of a VM, and the bridges that become unused. next has those that it is about to get.
-func (l *Links) removeTaps(uid string, next ...Plug) error {
+func (l *Links) removeTaps(uid string, next ...TapConfig) error {
 	// Few VMs have a second group, so the search ends with the first one that is not full.
 	count := groupSize
-	for count < MaxPlugs && exists(l.Tap(uid, count-1)) {
+	for count < MaxTaps && exists(l.Tap(uid, count-1)) {
 		count += groupSize
 	}
 	for _, plug := range next {

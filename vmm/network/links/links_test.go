@@ -37,7 +37,7 @@ func TestMain(m *testing.M) {
 	l := New(words[0], "me")
 	var err error
 	if words[2] == "plug" {
-		err = l.Plug("1-1", twoPlugs, nil)
+		err = l.Plug("1-1", twoTaps, nil)
 	} else {
 		err = l.Unplug("1-1")
 	}
@@ -48,7 +48,7 @@ func TestMain(m *testing.M) {
 	os.Exit(0)
 }
 
-var twoPlugs = []Plug{{Index: 0, Bridge: "lan", Address: "10.1.0.1/24"}, {
+var twoTaps = []TapConfig{{Index: 0, Bridge: "lan", Address: "10.1.0.1/24"}, {
 	Index: 2, Bridge: "dmz", Address: "10.2.0.1/24", Receive: Rate{BytesPerSecond: 1e6}, Send: Rate{BytesPerSecond: 1e6, BurstBytes: 1e5},
 }}
 
@@ -94,7 +94,7 @@ func TestPlug(t *testing.T) {
 	l := New(t.TempDir(), "me")
 	expect(t, "at first")
 	for range 2 { // existing links are created again
-		if err := l.Plug("1-1", twoPlugs, nil); err != nil {
+		if err := l.Plug("1-1", twoTaps, nil); err != nil {
 			t.Fatal(err)
 		}
 		expect(t, "plugged", "lan", "dmz", l.Tap("1-1", 0), l.Tap("1-1", 2), ifbName(l.Tap("1-1", 2)))
@@ -107,7 +107,7 @@ func TestPlug(t *testing.T) {
 	if a, err := netlink.AddrList(lan, unix.AF_INET); err != nil || len(a) != 1 || a[0].IPNet.String() != "10.1.0.1/24" {
 		t.Error(a, err)
 	}
-	if err := l.Plug("1-2", twoPlugs[:1], nil); err != nil {
+	if err := l.Plug("1-2", twoTaps[:1], nil); err != nil {
 		t.Fatal(err)
 	}
 	tap, err := netlink.LinkByName(l.Tap("1-2", 0))
@@ -135,7 +135,7 @@ func TestOthersAreLeftAlone(t *testing.T) {
 	dir := t.TempDir()
 	me := New(dir, "me")
 	other := New(dir, "other")
-	if err := other.Plug("1-1", twoPlugs[:1], nil); err != nil {
+	if err := other.Plug("1-1", twoTaps[:1], nil); err != nil {
 		t.Fatal(err)
 	}
 	theirs := &netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: "dmz"}}
@@ -146,7 +146,7 @@ func TestOthersAreLeftAlone(t *testing.T) {
 		}
 	}
 	stays := []string{"lan", other.Tap("1-1", 0), "dmz", "blx0"}
-	if err := me.Plug("1-1", twoPlugs, nil); err != nil {
+	if err := me.Plug("1-1", twoTaps, nil); err != nil {
 		t.Fatal(err)
 	}
 	expect(t, "both", append(stays, me.Tap("1-1", 0), me.Tap("1-1", 2), ifbName(me.Tap("1-1", 2)))...)
@@ -161,7 +161,7 @@ func TestOthersAreLeftAlone(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	err = me.Plug("1-1", []Plug{{Bridge: lan.Attrs().Name, Address: "10.1.0.1/24"}}, nil)
+	err = me.Plug("1-1", []TapConfig{{Bridge: lan.Attrs().Name, Address: "10.1.0.1/24"}}, nil)
 	if err == nil || !strings.Contains(err.Error(), "is not a bridge") {
 		t.Error(err)
 	}
@@ -195,7 +195,7 @@ func TestKilledBetweenAnyTwoSteps(t *testing.T) {
 		for _, then := range []string{"swept", "plugged again", "unplugged"} {
 			for step := 0; ; step++ {
 				if verb == "unplug" {
-					if err := l.Plug("1-1", twoPlugs, nil); err != nil {
+					if err := l.Plug("1-1", twoTaps, nil); err != nil {
 						t.Fatal(err)
 					}
 				}
@@ -208,7 +208,7 @@ func TestKilledBetweenAnyTwoSteps(t *testing.T) {
 					if err = l.Sweep([]string{"1-1"}); err != nil {
 						break
 					}
-					if err = l.Plug("1-1", twoPlugs, nil); err == nil {
+					if err = l.Plug("1-1", twoTaps, nil); err == nil {
 						expect(t, fmt.Sprint(verb, step, then), "lan", "dmz", l.Tap("1-1", 0), l.Tap("1-1", 2), ifbName(l.Tap("1-1", 2)))
 						err = l.Unplug("1-1")
 					}
@@ -256,14 +256,14 @@ func TestOneAtATime(t *testing.T) {
 func TestTapsOfLargePod(t *testing.T) {
 	namespace(t)
 	l := New(t.TempDir(), "me")
-	var plugs []Plug
+	var tapConfigs []TapConfig
 	var taps []string
 	for i := range 2*groupSize + 1 {
-		plugs = append(plugs, Plug{Index: i})
+		tapConfigs = append(tapConfigs, TapConfig{Index: i})
 		taps = append(taps, l.Tap("1-1", i))
 	}
 
-	if err := l.Plug("1-1", plugs, nil); err != nil {
+	if err := l.Plug("1-1", tapConfigs, nil); err != nil {
 		t.Fatal(err)
 	}
 	if err := l.Sweep([]string{"1-1"}); err != nil {

@@ -46,7 +46,7 @@ func tapOf(link netlink.Link) string {
 }
 
 // limitTap applies the limits of p to a tap.
-func limitTap(name, uid string, p Plug) error {
+func limitTap(name, uid string, p TapConfig) error {
 	tap, err := netlink.LinkByName(name)
 	if err != nil {
 		return err

@@ -16,7 +16,7 @@ func TestRatesHold(t *testing.T) {
 		rate  = 400_000
 		burst = 64 << 10
 	)
-	vms := map[string]Plug{
+	vms := map[string]TapConfig{
 		"free":     {Bridge: "lan", Address: "10.1.0.1/24"},
 		"free2":    {Bridge: "lan", Address: "10.1.0.1/24"},
 		"sends":    {Bridge: "lan", Address: "10.1.0.1/24", Send: Rate{BytesPerSecond: rate, BurstBytes: burst}},
@@ -24,7 +24,7 @@ func TestRatesHold(t *testing.T) {
 	}
 	taps := map[string]int{}
 	for uid, p := range vms {
-		if err := l.Plug(uid, []Plug{p}, nil); err != nil {
+		if err := l.Plug(uid, []TapConfig{p}, nil); err != nil {
 			t.Fatal(err)
 		}
 		taps[uid] = openTap(t, l.Tap(uid, 0))

@@ -31,9 +31,9 @@ type Plan struct {
 	// Released are the Forwards of replicas that are being deleted. A host with an older table still uses them.
 	Released Set[Forward]
 	// Services, Replicas and Choices lead the clients of all services to replicas.
-	Services Set[Service]
-	Replicas Set[Replica]
-	Choices  Set[Choice]
+	Services     Set[Service]
+	Replicas     Set[Replica]
+	BackendSlots Set[BackendSlot]
 	// Ingresses may connect to Upstreams, the TCP ports of the domains, whatever their networks are.
 	Ingresses Set[netip.Addr]
 	Upstreams Set[netip.AddrPort]
@@ -63,7 +63,7 @@ func (p *Plan) Settle() {
 	p.Released.settle()
 	p.Services.settle()
 	p.Replicas.settle()
-	p.Choices.settle()
+	p.BackendSlots.settle()
 	p.Ingresses.settle()
 	p.Upstreams.settle()
 	p.Nodes.settle()
@@ -173,9 +173,9 @@ type Forward struct {
 	HostMode bool
 }
 
-// Front returns the front for one port of a range that a service has.
-func (f Forward) Front(port uint16) Front {
-	return Front{f.Protocol, netip.AddrPortFrom(f.Listen, port)}
+// Frontend returns the front for one port of a range that a service has.
+func (f Forward) Frontend(port uint16) Frontend {
+	return Frontend{f.Protocol, netip.AddrPortFrom(f.Listen, port)}
 }
 
 // Target returns the destination of one port of the range.

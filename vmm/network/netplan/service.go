@@ -28,27 +28,27 @@ type Replica struct {
 	Local, Suspect bool
 }
 
-// Front is where clients connect to a service: its address without a protocol and a port, or a published port at
+// Frontend is where clients connect to a service: its address without a protocol and a port, or a published port at
 // Forward.Listen.
-type Front struct {
+type Frontend struct {
 	Protocol Protocol
 	At       netip.AddrPort
 }
 
-// FrontAt returns the front for the address of a service.
-func FrontAt(service netip.Addr) Front { return Front{At: netip.AddrPortFrom(service, 0)} }
+// FrontendAt returns the front for the address of a service.
+func FrontendAt(service netip.Addr) Frontend { return Frontend{At: netip.AddrPortFrom(service, 0)} }
 
-// Choice is one of the Count destinations among which a host distributes the new connections of a front. A front
+// BackendSlot is one of the Count destinations among which a host distributes the new connections of a front. A front
 // without a suitable replica has one choice, with the address of its service.
-type Choice struct {
-	Front
+type BackendSlot struct {
+	Frontend
 	Index, Count int
 	// To has no port if the front has none.
 	To netip.AddrPort
 }
 
 // Destinations returns Choice.To of all choices of a front. The caller must not change the list.
-func (t *Table) Destinations(f Front) []netip.AddrPort { return t.services.destinations[f] }
+func (t *Table) Destinations(f Frontend) []netip.AddrPort { return t.services.destinations[f] }
 
 // ServiceAt returns the service that has an address.
 func (t *Table) ServiceAt(address netip.Addr) (Service, bool) {
@@ -75,7 +75,7 @@ type services struct {
 	planned map[string]servicePlan
 	isRoot  bool // this host, when the entries were planned
 
-	destinations map[Front][]netip.AddrPort
+	destinations map[Frontend][]netip.AddrPort
 	byAddress    map[netip.Addr]Service
 	replicas     map[netip.Addr]Replica
 }
@@ -83,7 +83,7 @@ type services struct {
 type servicePlan struct {
 	addresses []Service
 	replicas  []Replica
-	choices   []Choice
+	choices   []BackendSlot
 }
 
 func newServices() services {
@@ -92,7 +92,7 @@ func newServices() services {
 		suspect:      map[uint64]bool{},
 		touched:      map[string]bool{},
 		planned:      map[string]servicePlan{},
-		destinations: map[Front][]netip.AddrPort{},
+		destinations: map[Frontend][]netip.AddrPort{},
 		byAddress:    map[netip.Addr]Service{},
 		replicas:     map[netip.Addr]Replica{},
 	}
@@ -188,21 +188,21 @@ type contest struct {
 
 // contests has a contest for each front of one service.
 type contests struct {
-	fronts  []Front // the keys of byFront, in a fixed order
-	byFront map[Front]*contest
+	frontends  []Frontend // the keys of byFrontend, in a fixed order
+	byFrontend map[Frontend]*contest
 }
 
 // enter adds a replica with a rank to the contest of a front. to is where the replica would get the connections.
-func (c *contests) enter(front Front, service Service, to netip.AddrPort, r rank) {
-	current := c.byFront[front]
+func (c *contests) enter(frontend Frontend, service Service, to netip.AddrPort, r rank) {
+	current := c.byFrontend[frontend]
 	if current == nil {
-		c.fronts = append(c.fronts, front)
+		c.frontends = append(c.frontends, frontend)
 	}
 
 	switch {
 	case current == nil || r > current.best:
 		service.Waits = r == soon || r == unchecked
-		c.byFront[front] = &contest{service: service, best: r, winners: []netip.AddrPort{to}}
+		c.byFrontend[frontend] = &contest{service: service, best: r, winners: []netip.AddrPort{to}}
 	case r == current.best:
 		current.winners = append(current.winners, to)
 	}
@@ -218,7 +218,7 @@ func (c *contests) enterPorts(m NIC, own netip.Addr, service Service, r rank) {
 			continue
 		}
 		for port := range forward.All() {
-			c.enter(forward.Front(port), service, forward.Target(port), r)
+			c.enter(forward.Frontend(port), service, forward.Target(port), r)
 		}
 	}
 }
@@ -227,25 +227,25 @@ func (c *contests) enterPorts(m NIC, own netip.Addr, service Service, r rank) {
 func (t *Table) planService(nics []NIC) (plan servicePlan) {
 	all, replicas := t.holdContests(nics)
 
-	for _, front := range all.fronts {
-		result := all.byFront[front]
+	for _, frontend := range all.frontends {
+		result := all.byFrontend[frontend]
 		if result.best <= soon { // no replica is suitable: see Choice
-			result.winners = []netip.AddrPort{netip.AddrPortFrom(result.service.Address, front.At.Port())}
+			result.winners = []netip.AddrPort{netip.AddrPortFrom(result.service.Address, frontend.At.Port())}
 		}
 
-		isServiceAddress := front.Protocol == 0
+		isServiceAddress := frontend.Protocol == 0
 		if isServiceAddress {
 			plan.addresses = append(plan.addresses, result.service)
 		} else {
 			result.winners = t.preferOwnGuests(result.winners)
 		}
 		for i, to := range result.winners {
-			plan.choices = append(plan.choices, Choice{Front: front, Index: i, Count: len(result.winners), To: to})
+			plan.choices = append(plan.choices, BackendSlot{Frontend: frontend, Index: i, Count: len(result.winners), To: to})
 		}
 	}
 
 	for _, replica := range replicas {
-		winners := all.byFront[FrontAt(replica.Service)].winners
+		winners := all.byFrontend[FrontendAt(replica.Service)].winners
 		replica.Chosen = slices.Contains(winners, netip.AddrPortFrom(replica.Address, 0))
 		plan.replicas = append(plan.replicas, replica)
 	}
@@ -267,7 +267,7 @@ func (t *Table) preferOwnGuests(winners []netip.AddrPort) []netip.AddrPort {
 
 // holdContests enters the NICs of one service at all their fronts. The replicas are not yet marked as chosen.
 func (t *Table) holdContests(nics []NIC) (all contests, replicas []Replica) {
-	all.byFront = map[Front]*contest{}
+	all.byFrontend = map[Frontend]*contest{}
 	hasSeveral := slices.ContainsFunc(nics, func(m NIC) bool { return m.VM != nics[0].VM })
 
 	for _, nic := range nics {
@@ -285,7 +285,7 @@ func (t *Table) holdContests(nics []NIC) (all contests, replicas []Replica) {
 				continue
 			}
 
-			all.enter(FrontAt(service.Address), service, netip.AddrPortFrom(own, 0), rankAtAddress)
+			all.enter(FrontendAt(service.Address), service, netip.AddrPortFrom(own, 0), rankAtAddress)
 			all.enterPorts(nic, own, service, rankAtPorts)
 			replicas = append(replicas, Replica{
 				Address: own,
@@ -325,8 +325,8 @@ func (t *Table) countService(plan servicePlan, d direction) {
 		store(s.replicas, r.Address, r, d)
 	}
 	for _, c := range plan.choices {
-		t.Plan.Choices.count(c, d)
-		store(s.destinations, c.Front, append(s.destinations[c.Front], c.To), d)
+		t.Plan.BackendSlots.count(c, d)
+		store(s.destinations, c.Frontend, append(s.destinations[c.Frontend], c.To), d)
 	}
 }
 

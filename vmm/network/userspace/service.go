@@ -39,7 +39,7 @@ func replicasFor(t *netplan.Table, client, service netip.Addr) []netip.AddrPort 
 		return []netip.AddrPort{netip.AddrPortFrom(client, 0)}
 	}
 
-	replicas := t.Destinations(netplan.FrontAt(service))
+	replicas := t.Destinations(netplan.FrontendAt(service))
 	if len(replicas) == 1 && replicas[0].Addr() == service { // no replica is suitable: see netplan.Choice
 		return nil
 	}
@@ -104,7 +104,7 @@ func (b *Backend) dialReplica(ctx context.Context, port publishedPort) (conn net
 // one soon will be. The only choice is then the address of the service: see netplan.Choice.
 func (b *Backend) destinationsOf(port publishedPort) (list []netip.AddrPort, waits bool) {
 	b.env.View(func(t *netplan.Table) {
-		list = t.Destinations(netplan.Front{Protocol: port.protocol, At: port.at})
+		list = t.Destinations(netplan.Frontend{Protocol: port.protocol, At: port.at})
 		if len(list) > 0 {
 			service, _ := t.ServiceAt(list[0].Addr())
 			waits = service.Waits

@@ -81,7 +81,7 @@ func TestHaltEndsProgramBesideStuckHelper(t *testing.T) {
 
 			file := filepath.Join(disk.Dir, "written")
 			program := fmt.Sprint("300.", os.Getpid())
-			steps := shim.Steps{Beside: [][]string{{"/bin/sh", "-c", "echo >" + file}}}
+			steps := shim.Steps{Sidecars: [][]string{{"/bin/sh", "-c", "echo >" + file}}}
 			start, _ := stepped(h, hasNamespace, steps, "exec sleep "+program)
 			dir := h.spawn(start).Dir()
 			h.eventually("the program runs", func() bool { return running("sleep\x00"+program) == 1 })

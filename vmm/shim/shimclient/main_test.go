@@ -26,7 +26,7 @@ var shimBinary string
 
 func TestMain(m *testing.M) {
 	switch {
-	case Called():
+	case IsReexec():
 		os.Exit(Main())
 	case os.Getenv("BLIXARD_TEST_DAEMON") != "":
 		daemonMain()

@@ -59,10 +59,10 @@ func listens(name string) string {
 func TestSteps(t *testing.T) {
 	bothWays(t, func(h *host, namespace bool) {
 		start, console := stepped(h, namespace, shim.Steps{
-			Before:  [][]string{sh("echo one $(id -u); (sleep 300.0551 &)"), sh("sleep 0.2; echo two")},
-			Beside:  [][]string{sh("sleep 0.3; echo beside $(id -u); " + listens("fs.sock")), sh(listens("fs2.sock"))},
-			Sockets: []string{"fs.sock", "fs2.sock"},
-			Stop:    sh(`echo stop $(id -u); kill -USR1 "$MAINPID"; exec cat`),
+			Before:   [][]string{sh("echo one $(id -u); (sleep 300.0551 &)"), sh("sleep 0.2; echo two")},
+			Sidecars: [][]string{sh("sleep 0.3; echo beside $(id -u); " + listens("fs.sock")), sh(listens("fs2.sock"))},
+			Sockets:  []string{"fs.sock", "fs2.sock"},
+			Stop:     sh(`echo stop $(id -u); kill -USR1 "$MAINPID"; exec cat`),
 		}, `test -S fs.sock && test -S fs2.sock && echo main $(id -u); trap 'echo told; exit 5' USR1; while :; do sleep 0.05; done`)
 		user := os.Getuid()
 		if user == 0 {
@@ -100,8 +100,8 @@ func TestStepsThatFail(t *testing.T) {
 			"blixard: false failed: the process ended with exit code 1": {Before: [][]string{{"/bin/true"}, {"/bin/false"}, sh("echo never")}},
 			"blixard: nothing failed: no such file":                     {Before: [][]string{{"/nowhere/nothing"}}},
 			"failed: the process has not ended after 1s":                {Before: [][]string{sh("sleep 300.0662")}, Seconds: 1},
-			"failed: the socket fs.sock does not exist after 1s":        {Beside: [][]string{sh("sleep 300.0662")}, Sockets: []string{"fs.sock"}, Seconds: 1},
-			"failed: the process ended with signal 9":                   {Beside: [][]string{sh("kill -9 $$")}, Sockets: []string{"fs.sock"}},
+			"failed: the socket fs.sock does not exist after 1s":        {Sidecars: [][]string{sh("sleep 300.0662")}, Sockets: []string{"fs.sock"}, Seconds: 1},
+			"failed: the process ended with signal 9":                   {Sidecars: [][]string{sh("kill -9 $$")}, Sockets: []string{"fs.sock"}},
 		} {
 			start, console := stepped(h, namespace, steps, "echo never")
 			e := h.wait(h.spawn(start))
@@ -129,8 +129,8 @@ func TestAProgramLeftAlone(t *testing.T) {
 			{"exit 0", "sleep 2; exit 5", "login: ", 5},
 		} {
 			start, console := stepped(h, namespace, shim.Steps{
-				Beside:  [][]string{sh("(" + listens("fs.sock") + ") & while ! test -e here; do sleep 0.02; done; " + c.beside)},
-				Sockets: []string{"fs.sock"},
+				Sidecars: [][]string{sh("(" + listens("fs.sock") + ") & while ! test -e here; do sleep 0.02; done; " + c.beside)},
+				Sockets:  []string{"fs.sock"},
 			}, "printf 'login: '; echo > here; "+c.main)
 			e := h.wait(h.spawn(start))
 			if b, _ := os.ReadFile(console); e.Code != c.code || e.Reason != shim.ReasonExited || string(b) != c.says {
@@ -169,8 +169,8 @@ func TestStepRunsTheProgramOfAProcess(t *testing.T) {
 func TestHelpersFinishAfterTheProgram(t *testing.T) {
 	bothWays(t, func(h *host, namespace bool) {
 		start, console := stepped(h, namespace, shim.Steps{
-			Beside:  [][]string{sh("trap 'sleep 0.3; echo finished; exit' TERM; (" + listens("fs.sock") + ") & wait")},
-			Sockets: []string{"fs.sock"}, FinishSeconds: 60,
+			Sidecars: [][]string{sh("trap 'sleep 0.3; echo finished; exit' TERM; (" + listens("fs.sock") + ") & wait")},
+			Sockets:  []string{"fs.sock"}, FinishSeconds: 60,
 		}, "exit 5")
 		e := h.wait(h.spawn(start))
 		if b, _ := os.ReadFile(console); e.Code != 5 || string(b) != "finished\n" {
@@ -241,7 +241,7 @@ func TestStepsDieWithTheShim(t *testing.T) {
 func TestBadSteps(t *testing.T) {
 	h := newHost(t)
 	for _, steps := range []shim.Steps{
-		{Before: [][]string{{}}}, {Before: [][]string{{"sh"}}}, {Beside: [][]string{{"sh"}}}, {Beside: [][]string{{"/bin/sh"}, {}}}, {Stop: []string{"sh"}},
+		{Before: [][]string{{}}}, {Before: [][]string{{"sh"}}}, {Sidecars: [][]string{{"sh"}}}, {Sidecars: [][]string{{"/bin/sh"}, {}}}, {Stop: []string{"sh"}},
 		{Stop: []string{"/bin/sh", "a\x00"}}, {Sockets: []string{""}}, {Seconds: 3601},
 	} {
 		start := h.program("true")
@@ -267,7 +267,7 @@ func TestOnlyTheProgramGetsALowerPriority(t *testing.T) {
 			}
 			h := newHost(t)
 			repeat := "while :; do " + report + "; sleep 0.05; done"
-			start, console := stepped(h, kind == "namespace", shim.Steps{Beside: [][]string{append(sh(repeat), "helper", "0")}}, repeat)
+			start, console := stepped(h, kind == "namespace", shim.Steps{Sidecars: [][]string{append(sh(repeat), "helper", "0")}}, repeat)
 			start.Argv = append(start.Argv, "program", "3")
 			if kind != "steps" {
 				start.Steps = nil

@@ -2,7 +2,7 @@
 // imports it to act as its own shim if blixard-shim is not installed (see package shimclient).
 //
 // The loop waits in poll(2) for the daemon's socket, the end of the program, and the next read of
-// the page. It must freeze the VM in time, so it never waits for a disk (punctual.go). A worker does the work
+// the page. It must freeze the VM in time, so it never waits for a disk (realtime.go). A worker does the work
 // that may: it forks, sweeps, and writes the files (worker.go). PDEATHSIG applies to the forking thread, which
 // therefore only sleeps after the fork. That is the first thread, or another one for a program with its own mounts (user.go).
 //

@@ -19,7 +19,7 @@ import (
 type process struct {
 	dir   string
 	self  shim.Process
-	m     shim.Machine
+	m     shim.StateMachine
 	inbox []shim.Input
 
 	lockFD      int        // constant after Lock
@@ -252,7 +252,7 @@ func (p *process) armTimer(deadline uint64) (err error) {
 		if err != nil {
 			return err
 		}
-		becomePunctual() // not earlier, because most VMs of a single host never have a lease
+		becomeRealtime() // not earlier, because most VMs of a single host never have a lease
 	}
 	return p.timer.set(deadline)
 }

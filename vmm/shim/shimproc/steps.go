@@ -164,7 +164,7 @@ func (s *stepRunner) runStep(argv []string) *shim.Status {
 
 // startHelpers starts the helpers, and returns nil once all their sockets exist.
 func (s *stepRunner) startHelpers() *shim.Status {
-	if len(s.steps.Beside) == 0 {
+	if len(s.steps.Sidecars) == 0 {
 		return nil
 	}
 
@@ -175,7 +175,7 @@ func (s *stepRunner) startHelpers() *shim.Status {
 	}
 
 	s.beside = map[int][]string{}
-	for _, argv := range s.steps.Beside {
+	for _, argv := range s.steps.Sidecars {
 		pid, err := s.startStep(argv, nil, openNull)
 		if err != nil {
 			return s.failureStatus(argv, err.Error())
@@ -207,7 +207,7 @@ func (s *stepRunner) awaitSockets() *shim.Status {
 		}
 		if len(timeout) > 0 {
 			why := fmt.Sprintf("the socket %s does not exist after %v", missing, s.stepTimeout())
-			return s.failureStatus(s.steps.Beside[0], why)
+			return s.failureStatus(s.steps.Sidecars[0], why)
 		}
 	}
 }

@@ -447,13 +447,13 @@ func (f memoryFile) Write(offset, length uint64, data []byte) error {
 	copy(f[offset:][:len(data)], data)
 	return nil
 }
-func (f memoryFile) Size() (uint64, error)              { return uint64(len(f)), nil }
-func (memoryFile) LoadLabel() (*logv1.CopyLabel, error) { return &logv1.CopyLabel{}, nil }
-func (memoryFile) Save(uint64, uint64, []byte) error    { return nil }
-func (memoryFile) DropCache(uint64, uint64)             {}
-func (memoryFile) StoreLabel(*logv1.CopyLabel) error    { return nil }
-func (memoryFile) Sync() error                          { return nil }
-func (memoryFile) Grow(uint64) error                    { return nil }
+func (f memoryFile) Size() (uint64, error)                      { return uint64(len(f)), nil }
+func (memoryFile) LoadLabel() (*logv1.CopyLabel, error)         { return &logv1.CopyLabel{}, nil }
+func (memoryFile) SaveBeforeImage(uint64, uint64, []byte) error { return nil }
+func (memoryFile) DropCache(uint64, uint64)                     {}
+func (memoryFile) StoreLabel(*logv1.CopyLabel) error            { return nil }
+func (memoryFile) Sync() error                                  { return nil }
+func (memoryFile) Grow(uint64) error                            { return nil }
 
 func FuzzStream(f *testing.F) {
 	var seed bytes.Buffer

@@ -137,7 +137,7 @@ func TestSavedRegionSurvivesPowerCut(t *testing.T) {
 	archive, err := OpenSaved(vfs.OS, saved)
 	check(t, err)
 
-	check(t, (&copyFile{saved: archive, disk: archive}).Save(4096, 5, []byte("loser")))
+	check(t, (&copyFile{saved: archive, disk: archive}).SaveBeforeImage(4096, 5, []byte("loser")))
 	check(t, archive.Close())
 	r.powerCycle()
 

@@ -62,8 +62,8 @@ type process struct {
 	daemons map[*net.UnixConn]chan struct{} // signals a change of status
 }
 
-// Called reports whether this process was started as a block server.
-func Called() bool { return len(os.Args) == 2 && filepath.Base(os.Args[0]) == Name }
+// IsReexec reports whether this process was started as a block server.
+func IsReexec() bool { return len(os.Args) == 2 && filepath.Base(os.Args[0]) == Name }
 
 // Main runs a block server, and returns the exit code.
 func Main() int {

@@ -28,7 +28,7 @@ import (
 )
 
 func TestMain(m *testing.M) {
-	if Called() {
+	if IsReexec() {
 		os.Exit(Main())
 	}
 	if os.Args[0] == "confined" {
@@ -266,7 +266,7 @@ func (r *rig) startServer(isFile bool) (g *guest, path string) {
 	path = filepath.Join(r.writer.run, "disk")
 	var steps shim.Steps
 	check(r.t, r.writer.daemon.Load().AddStep(&steps, GuestDisk{g.name, path, isFile, r.mib << 20, r.writer.user, r.proxied}))
-	g.server = &exec.Cmd{Path: "/proc/self/exe", Args: steps.Beside[0]}
+	g.server = &exec.Cmd{Path: "/proc/self/exe", Args: steps.Sidecars[0]}
 	g.server.Stderr = os.Stderr
 	if steps.PrivateMounts {
 		g.server.SysProcAttr = &syscall.SysProcAttr{Unshareflags: syscall.CLONE_NEWNS}

@@ -55,9 +55,9 @@ func OpenSaved(fsys vfs.FS, path string) (vfs.File, error) {
 	return f, nil
 }
 
-// Save appends the old content of a range to the archive. Nil data are zeros. The entry is durable before the caller
+// SaveBeforeImage appends the old content of a range to the archive. Nil data are zeros. The entry is durable before the caller
 // overwrites the range, so a power cut can't take both versions.
-func (f *copyFile) Save(offset, length uint64, data []byte) error {
+func (f *copyFile) SaveBeforeImage(offset, length uint64, data []byte) error {
 	defer diskWatchdog.end(diskWatchdog.begin())
 	if f.saved == nil {
 		return diskError(errors.New("there is no file in which to save the version that would be overwritten"))

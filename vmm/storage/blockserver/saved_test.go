@@ -45,13 +45,13 @@ func TestTarReadsSavedRegions(t *testing.T) {
 	defer archive.Close()
 	f := &copyFile{saved: archive, disk: archive}
 
-	check(t, f.Save(0, 7, []byte("deleted")))
+	check(t, f.SaveBeforeImage(0, 7, []byte("deleted")))
 	check(t, os.Truncate(file, 0)) // as 'disk delete' does
-	check(t, f.Save(4096, 5, []byte("first")))
-	check(t, f.Save(8192, 1<<20, nil))
-	check(t, f.Save(0, 4000, make([]byte, 4000)))
+	check(t, f.SaveBeforeImage(4096, 5, []byte("first")))
+	check(t, f.SaveBeforeImage(8192, 1<<20, nil))
+	check(t, f.SaveBeforeImage(0, 4000, make([]byte, 4000)))
 	check(t, os.Truncate(file, f.savedBytes-2000)) // as a power cut does
-	check(t, f.Save(4096, 6, []byte("second")))
+	check(t, f.SaveBeforeImage(4096, 6, []byte("second")))
 
 	out, err := exec.Command("tar", "-xOf", file).CombinedOutput()
 	if err != nil || string(out) != "firstsecond" {
@@ -69,7 +69,7 @@ func TestTarReadsPastDamagedHeader(t *testing.T) {
 		check(t, err)
 		defer archive.Close()
 		saveInNewProcess := func(text string) {
-			check(t, (&copyFile{saved: archive, disk: archive}).Save(0, uint64(len(text)), []byte(text)))
+			check(t, (&copyFile{saved: archive, disk: archive}).SaveBeforeImage(0, uint64(len(text)), []byte(text)))
 		}
 
 		saveInNewProcess("first")
@@ -92,9 +92,9 @@ func TestTornEntryThatLooksLikeAnArchiveHidesNoLaterEntry(t *testing.T) {
 	defer archive.Close()
 
 	ofGuest := append([]byte(inEachName), make([]byte, 8*tarBlock)...)
-	check(t, (&copyFile{saved: archive, disk: archive}).Save(0, uint64(len(ofGuest)), ofGuest))
+	check(t, (&copyFile{saved: archive, disk: archive}).SaveBeforeImage(0, uint64(len(ofGuest)), ofGuest))
 	check(t, archive.Truncate(2*tarBlock))
-	check(t, (&copyFile{saved: archive, disk: archive}).Save(0, 5, []byte("later")))
+	check(t, (&copyFile{saved: archive, disk: archive}).SaveBeforeImage(0, 5, []byte("later")))
 
 	if out, err := exec.Command("tar", "-xOf", file).Output(); string(out) != "later" {
 		t.Errorf("tar prints %.20q (%v)", out, err)

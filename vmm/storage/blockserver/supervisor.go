@@ -155,7 +155,7 @@ func (s *Supervisor) AddStep(steps *shim.Steps, disk GuestDisk) error {
 	}
 	program := "/" + Name
 	steps.Programs = map[string]shim.Process{program: vmdir.Identify(pid)} // the executable of this daemon
-	steps.Beside = append(steps.Beside, []string{program, opts.String()})
+	steps.Sidecars = append(steps.Sidecars, []string{program, opts.String()})
 	steps.Sockets = append(steps.Sockets, opts.Control)
 	steps.FinishSeconds = uint32(closeTimeout/time.Second) + 1
 	if disk.IsFile {

@@ -19,8 +19,8 @@ func SameCopy(a, b *logv1.CopyRef) bool {
 
 // NeedsSession reports whether a host's desired state has a mirror that must catch up, be dropped, be verified, or show
 // that it works again. The writer's host then runs a session, even without a guest.
-func NeedsSession(o *logv1.DesiredReplication) bool {
-	return o.GetWriter() && slices.ContainsFunc(o.Peers, needsWork)
+func NeedsSession(desired *logv1.DesiredReplication) bool {
+	return desired.GetWriter() && slices.ContainsFunc(desired.Peers, needsWork)
 }
 
 func needsWork(p *logv1.CopyPeer) bool {
@@ -32,7 +32,7 @@ func needsWork(p *logv1.CopyPeer) bool {
 
 // MayReplace reports whether the host may replace the file of a copy without a session. No mirror is in sync, and
 // no session with that desired state proposes to add one. The result of MarkChanged must be stored first.
-func MayReplace(o *logv1.DesiredReplication) bool {
+func MayReplace(desired *logv1.DesiredReplication) bool {
 	isOrMayBeInSync := func(p *logv1.CopyPeer) bool { return p.InSync || !p.Retiring }
-	return o.GetWriter() && !slices.ContainsFunc(o.Peers, isOrMayBeInSync)
+	return desired.GetWriter() && !slices.ContainsFunc(desired.Peers, isOrMayBeInSync)
 }

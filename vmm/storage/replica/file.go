@@ -16,8 +16,8 @@ type File interface {
 	Read(offset, length uint64) ([]byte, error)
 	// Write stores data at offset, or length zeros if data is nil. The result need not be durable.
 	Write(offset, length uint64, data []byte) error
-	// Save durably keeps a version of a range that is about to be overwritten, outside of the file. Data are as in Write.
-	Save(offset, length uint64, data []byte) error
+	// SaveBeforeImage durably keeps a version of a range that is about to be overwritten, outside of the file. Data are as in Write.
+	SaveBeforeImage(offset, length uint64, data []byte) error
 	// DropCache makes the next Read of a range come from the disk, except for writes that are not durable yet.
 	DropCache(offset, length uint64)
 	// StoreLabel replaces the label atomically and durably. After an error, either label may be stored.
@@ -86,7 +86,7 @@ func saveLoser(f File, offset, length uint64, next []byte, block uint64) error {
 		if isSameData(old, next) {
 			return nil
 		}
-		return f.Save(offset, length, old)
+		return f.SaveBeforeImage(offset, length, old)
 	}
 
 	// The range has an unreadable block. The others are saved one by one.

@@ -54,8 +54,8 @@ func Fault(label *logv1.CopyLabel, desired *logv1.DesiredReplication, sizeBytes 
 }
 
 // NewLabel returns the label of a new, empty mirror.
-func NewLabel(o *logv1.DesiredReplication) *logv1.CopyLabel {
-	return &logv1.CopyLabel{Epoch: o.Epoch, Partial: true}
+func NewLabel(desired *logv1.DesiredReplication) *logv1.CopyLabel {
+	return &logv1.CopyLabel{Epoch: desired.Epoch, Partial: true}
 }
 
 // MarkChanged returns the label for a file of config.Size bytes that is about to be replaced without a session.

@@ -50,7 +50,7 @@ func (c *memoryCopy) Write(offset, length uint64, data []byte) error {
 	return c.writeErr
 }
 
-func (c *memoryCopy) Save(offset, _ uint64, data []byte) error {
+func (c *memoryCopy) SaveBeforeImage(offset, _ uint64, data []byte) error {
 	c.saved = append(c.saved, fmt.Sprintf("%d:%s", offset, data))
 	return nil
 }

@@ -13,11 +13,11 @@ import (
 var ErrStaleDesiredState = errors.New("the number of copies has changed, and the cluster has not sent their new list")
 
 // VersionOf returns the position of a desired state in the history of its volume, or nil if it has none.
-func VersionOf(o *logv1.DesiredVolume) *logv1.Incarnation {
-	if r := o.GetReplication(); r != nil {
+func VersionOf(desired *logv1.DesiredVolume) *logv1.Incarnation {
+	if r := desired.GetReplication(); r != nil {
 		return &logv1.Incarnation{Generation: r.Generation, Index: r.Version}
 	}
-	return o.GetEpoch()
+	return desired.GetEpoch()
 }
 
 // NewerDesired returns b if it supersedes a, and otherwise a. Either may be nil.
@@ -33,17 +33,17 @@ func NewerDesired(a, b *logv1.DesiredVolume) *logv1.DesiredVolume {
 
 // SoleLabel returns the label that the only copy of a volume must have before a guest writes it, or is handed over.
 // The desired state has no replication. The result is label itself if nothing must be stored.
-func SoleLabel(label *logv1.CopyLabel, o *logv1.DesiredVolume) (*logv1.CopyLabel, error) {
-	if label.GetEpoch() != nil && CompareEpochs(o.Epoch, label.Epoch) <= 0 {
+func SoleLabel(label *logv1.CopyLabel, desired *logv1.DesiredVolume) (*logv1.CopyLabel, error) {
+	if label.GetEpoch() != nil && CompareEpochs(desired.Epoch, label.Epoch) <= 0 {
 		return nil, ErrStaleDesiredState
 	}
 	if label.GetPartial() {
 		return nil, ErrPartial
 	}
-	if CompareEpochs(o.Epoch, label.GetWrote()) <= 0 {
+	if CompareEpochs(desired.Epoch, label.GetLastWriteEpoch()) <= 0 {
 		return label, nil
 	}
 
 	// The checkpoints and the log of earlier sessions don't cover the writes that follow.
-	return &logv1.CopyLabel{Wrote: o.Epoch, InSyncCopies: o.InSyncCopies, SizeBytes: label.GetSizeBytes()}, nil
+	return &logv1.CopyLabel{LastWriteEpoch: desired.Epoch, InSyncCopies: desired.InSyncCopies, SizeBytes: label.GetSizeBytes()}, nil
 }

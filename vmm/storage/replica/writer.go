@@ -116,19 +116,19 @@ func (w *Writer) enter(p phase) {
 }
 
 // Update passes the host's desired state for the volume. A state may repeat, and an older one is ignored.
-func (w *Writer) Update(o *logv1.DesiredReplication) {
-	if w.phase == ended || w.hasSeen(o) {
+func (w *Writer) Update(desired *logv1.DesiredReplication) {
+	if w.phase == ended || w.hasSeen(desired) {
 		return
 	}
-	if err := w.checkRight(o); err != nil {
+	if err := w.checkRight(desired); err != nil {
 		w.Fail(err)
 		return
 	}
 
-	w.desired = o
+	w.desired = desired
 	w.propose(nil) // the cluster has decided it, or the next step repeats it
 	switch {
-	case !w.owns(o): // the session has no epoch yet
+	case !w.owns(desired): // the session has no epoch yet
 		w.propose(&logv1.InSyncChange{Kind: logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_OPEN})
 	case w.phase == awaitingEpoch:
 		w.enter(syncing)
@@ -140,19 +140,21 @@ func (w *Writer) Update(o *logv1.DesiredReplication) {
 }
 
 // hasSeen reports whether the session has had a desired state, or a later one of the same generation.
-func (w *Writer) hasSeen(o *logv1.DesiredReplication) bool {
+func (w *Writer) hasSeen(desired *logv1.DesiredReplication) bool {
 	if w.desired == nil {
 		return false
 	}
-	return o.GetGeneration() == w.desired.Generation && o.GetVersion() <= w.desired.Version
+	return desired.GetGeneration() == w.desired.Generation && desired.GetVersion() <= w.desired.Version
 }
 
 // owns reports whether the epoch of a desired state is this session's.
-func (w *Writer) owns(o *logv1.DesiredReplication) bool { return bytes.Equal(o.GetSessionKey(), w.key) }
+func (w *Writer) owns(desired *logv1.DesiredReplication) bool {
+	return bytes.Equal(desired.GetSessionKey(), w.key)
+}
 
 // checkRight returns why the session can't continue with a new desired state, or nil.
-func (w *Writer) checkRight(o *logv1.DesiredReplication) error {
-	if w.isDeposedBy(o) {
+func (w *Writer) checkRight(desired *logv1.DesiredReplication) error {
+	if w.isDeposedBy(desired) {
 		mark.ReachIf(w.phase == open, "copies: an open session is deposed")
 		return ErrDeposed
 	}
@@ -161,7 +163,7 @@ func (w *Writer) checkRight(o *logv1.DesiredReplication) error {
 	if err != nil {
 		return err
 	}
-	if _, err := Fault(w.label, o, size); err != nil {
+	if _, err := Fault(w.label, desired, size); err != nil {
 		return err
 	}
 	if w.label.Partial {
@@ -171,19 +173,19 @@ func (w *Writer) checkRight(o *logv1.DesiredReplication) error {
 }
 
 // isDeposedBy reports whether a desired state shows that the session has lost the right to write.
-func (w *Writer) isDeposedBy(o *logv1.DesiredReplication) bool {
-	isRestored := w.desired != nil && o.GetGeneration() != w.desired.Generation
-	if !o.GetWriter() || isRestored {
+func (w *Writer) isDeposedBy(desired *logv1.DesiredReplication) bool {
+	isRestored := w.desired != nil && desired.GetGeneration() != w.desired.Generation
+	if !desired.GetWriter() || isRestored {
 		return true
 	}
 
 	// A session that has begun continues only while the epoch is its own.
 	if w.phase > awaitingEpoch {
-		return !w.owns(o)
+		return !w.owns(desired)
 	}
 
 	// The file has been a mirror of a later session, whose desired state this host has not passed yet.
-	return w.owns(o) && CompareEpochs(o.Epoch, w.label.Epoch) <= 0
+	return w.owns(desired) && CompareEpochs(desired.Epoch, w.label.Epoch) <= 0
 }
 
 // begin stores the label of the session, after the local file is durable.
@@ -203,7 +205,7 @@ func (w *Writer) begin() {
 	err := w.relabel(func(label *logv1.CopyLabel) {
 		label.Epoch = w.desired.Epoch
 		label.Session = w.desired.Epoch
-		label.Wrote = w.desired.Epoch
+		label.LastWriteEpoch = w.desired.Epoch
 		label.InSyncCopies = w.inSyncCopies()
 		label.SizeBytes = max(label.SizeBytes, w.config.Size)
 		label.Mark = 0

@@ -171,7 +171,7 @@ func (c *Cmd) deploy(ctx context.Context, cli *cmdclient.Client, src *source, lo
 		}
 	}
 
-	if plan.OnlyGathers() && !c.DryRun {
+	if plan.OnlyMovesVolumes() && !c.DryRun {
 		if err := execute(ctx, cli, lock, plan); err != nil {
 			return err
 		}
@@ -181,7 +181,7 @@ func (c *Cmd) deploy(ctx context.Context, cli *cmdclient.Client, src *source, lo
 		if err != nil {
 			return err
 		}
-		if plan.OnlyGathers() {
+		if plan.OnlyMovesVolumes() {
 			return &failure.Failure{Code: failure.ExitConflict, What: "the volumes of a pod are still on several hosts", Next: "repeat the command"}
 		}
 	}

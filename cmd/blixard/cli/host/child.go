@@ -9,11 +9,11 @@ import (
 // ChildMain returns the main function of this process if the daemon has started it, and otherwise nil.
 func ChildMain() func() int {
 	switch {
-	case shimclient.Called(): // the parent of a VM
+	case shimclient.IsReexec(): // the parent of a VM
 		return shimclient.Main
-	case routerproc.Called(): // the router of the host
+	case routerproc.IsReexec(): // the router of the host
 		return routerproc.Main
-	case blockserver.Called(): // the server of one copy of a volume
+	case blockserver.IsReexec(): // the server of one copy of a volume
 		return blockserver.Main
 	}
 	return nil

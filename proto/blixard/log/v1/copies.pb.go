@@ -958,7 +958,7 @@ func (x *CopyRef) GetCopyId() uint64 {
 	return 0
 }
 
-// CopyLabel is stored beside each file of a volume. A volume with one copy uses only wrote, in_sync_copies and size_bytes.
+// CopyLabel is stored beside each file of a volume. A volume with one copy uses only last_write_epoch, in_sync_copies and size_bytes.
 type CopyLabel struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The highest epoch that the copy has seen.
@@ -966,7 +966,7 @@ type CopyLabel struct {
 	// The epoch of the session that tracks the copy's content.
 	Session *Incarnation `protobuf:"bytes,2,opt,name=session,proto3" json:"session,omitempty"`
 	// The last epoch in which the copy was the writer; unset: never.
-	Wrote *Incarnation `protobuf:"bytes,4,opt,name=wrote,proto3" json:"wrote,omitempty"`
+	LastWriteEpoch *Incarnation `protobuf:"bytes,4,opt,name=last_write_epoch,json=lastWriteEpoch,proto3" json:"last_write_epoch,omitempty"`
 	// All copies that may have been in sync at the end of that epoch, at most 8.
 	InSyncCopies []*CopyRef `protobuf:"bytes,5,rep,name=in_sync_copies,json=inSyncCopies,proto3" json:"in_sync_copies,omitempty"`
 	// The copy is catching up, so its content may be of no single moment.
@@ -1029,9 +1029,9 @@ func (x *CopyLabel) GetSession() *Incarnation {
 	return nil
 }
 
-func (x *CopyLabel) GetWrote() *Incarnation {
+func (x *CopyLabel) GetLastWriteEpoch() *Incarnation {
 	if x != nil {
-		return x.Wrote
+		return x.LastWriteEpoch
 	}
 	return nil
 }
@@ -1739,11 +1739,11 @@ const file_blixard_log_v1_copies_proto_rawDesc = "" +
 	"needsSpace\";\n" +
 	"\aCopyRef\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x17\n" +
-	"\acopy_id\x18\x02 \x01(\x04R\x06copyId\"\xd9\x03\n" +
+	"\acopy_id\x18\x02 \x01(\x04R\x06copyId\"\xed\x03\n" +
 	"\tCopyLabel\x121\n" +
 	"\x05epoch\x18\x01 \x01(\v2\x1b.blixard.log.v1.IncarnationR\x05epoch\x125\n" +
-	"\asession\x18\x02 \x01(\v2\x1b.blixard.log.v1.IncarnationR\asession\x121\n" +
-	"\x05wrote\x18\x04 \x01(\v2\x1b.blixard.log.v1.IncarnationR\x05wrote\x12=\n" +
+	"\asession\x18\x02 \x01(\v2\x1b.blixard.log.v1.IncarnationR\asession\x12E\n" +
+	"\x10last_write_epoch\x18\x04 \x01(\v2\x1b.blixard.log.v1.IncarnationR\x0elastWriteEpoch\x12=\n" +
 	"\x0ein_sync_copies\x18\x05 \x03(\v2\x17.blixard.log.v1.CopyRefR\finSyncCopies\x12\x18\n" +
 	"\apartial\x18\x06 \x01(\bR\apartial\x12\x1d\n" +
 	"\n" +
@@ -1894,7 +1894,7 @@ var file_blixard_log_v1_copies_proto_depIdxs = []int32{
 	10, // 13: blixard.log.v1.Mirror.disk_test:type_name -> blixard.log.v1.DiskTest
 	19, // 14: blixard.log.v1.CopyLabel.epoch:type_name -> blixard.log.v1.Incarnation
 	19, // 15: blixard.log.v1.CopyLabel.session:type_name -> blixard.log.v1.Incarnation
-	19, // 16: blixard.log.v1.CopyLabel.wrote:type_name -> blixard.log.v1.Incarnation
+	19, // 16: blixard.log.v1.CopyLabel.last_write_epoch:type_name -> blixard.log.v1.Incarnation
 	11, // 17: blixard.log.v1.CopyLabel.in_sync_copies:type_name -> blixard.log.v1.CopyRef
 	5,  // 18: blixard.log.v1.CopyLabel.checkpoint:type_name -> blixard.log.v1.Checkpoint
 	5,  // 19: blixard.log.v1.CopyLabel.confirmed:type_name -> blixard.log.v1.Checkpoint

@@ -288,15 +288,15 @@ type Command struct {
 	//	*Command_HostReport
 	//	*Command_Suspect
 	//	*Command_Fence
-	//	*Command_Announce
-	//	*Command_Tag
-	//	*Command_Collect
+	//	*Command_AnnounceArtifact
+	//	*Command_TagImage
+	//	*Command_PruneArtifacts
 	//	*Command_Place
 	//	*Command_UpdateVm
 	//	*Command_RollbackVm
 	//	*Command_BuildVm
 	//	*Command_SetPins
-	//	*Command_Clone
+	//	*Command_RecordDuplicateNode
 	//	*Command_Pause
 	//	*Command_MaxClusterVersion
 	//	*Command_SessionOp
@@ -319,7 +319,7 @@ type Command struct {
 	//	*Command_ConfirmOldOff
 	//	*Command_MigrateVm
 	//	*Command_CancelMigration
-	//	*Command_Switch
+	//	*Command_Switchover
 	//	*Command_CreateVolume
 	//	*Command_GrowVolume
 	//	*Command_DeleteVolume
@@ -338,7 +338,7 @@ type Command struct {
 	//	*Command_SetAuthority
 	//	*Command_SetAddress
 	//	*Command_RecordAuditEvent
-	//	*Command_SetVote
+	//	*Command_SetVoter
 	//	*Command_Absence
 	//	*Command_AcceptVolumes
 	//	*Command_PopulateVolume
@@ -355,7 +355,7 @@ type Command struct {
 	//	*Command_SetDeliveredAlerts
 	//	*Command_ResealSetting
 	//	*Command_AcceptBackupLoss
-	//	*Command_TagOnly
+	//	*Command_PatchTags
 	//	*Command_AddContainer
 	//	*Command_DeleteImage
 	//	*Command_SetKernel
@@ -593,28 +593,28 @@ func (x *Command) GetFence() *FenceOp {
 	return nil
 }
 
-func (x *Command) GetAnnounce() *AnnounceOp {
+func (x *Command) GetAnnounceArtifact() *AnnounceArtifactOp {
 	if x != nil {
-		if x, ok := x.Op.(*Command_Announce); ok {
-			return x.Announce
+		if x, ok := x.Op.(*Command_AnnounceArtifact); ok {
+			return x.AnnounceArtifact
 		}
 	}
 	return nil
 }
 
-func (x *Command) GetTag() *TagOp {
+func (x *Command) GetTagImage() *TagImageOp {
 	if x != nil {
-		if x, ok := x.Op.(*Command_Tag); ok {
-			return x.Tag
+		if x, ok := x.Op.(*Command_TagImage); ok {
+			return x.TagImage
 		}
 	}
 	return nil
 }
 
-func (x *Command) GetCollect() *CollectOp {
+func (x *Command) GetPruneArtifacts() *PruneArtifactsOp {
 	if x != nil {
-		if x, ok := x.Op.(*Command_Collect); ok {
-			return x.Collect
+		if x, ok := x.Op.(*Command_PruneArtifacts); ok {
+			return x.PruneArtifacts
 		}
 	}
 	return nil
@@ -665,10 +665,10 @@ func (x *Command) GetSetPins() *SetPinsOp {
 	return nil
 }
 
-func (x *Command) GetClone() *CloneOp {
+func (x *Command) GetRecordDuplicateNode() *RecordDuplicateNodeOp {
 	if x != nil {
-		if x, ok := x.Op.(*Command_Clone); ok {
-			return x.Clone
+		if x, ok := x.Op.(*Command_RecordDuplicateNode); ok {
+			return x.RecordDuplicateNode
 		}
 	}
 	return nil
@@ -872,10 +872,10 @@ func (x *Command) GetCancelMigration() *CancelMigrationOp {
 	return nil
 }
 
-func (x *Command) GetSwitch() *SwitchOp {
+func (x *Command) GetSwitchover() *SwitchoverOp {
 	if x != nil {
-		if x, ok := x.Op.(*Command_Switch); ok {
-			return x.Switch
+		if x, ok := x.Op.(*Command_Switchover); ok {
+			return x.Switchover
 		}
 	}
 	return nil
@@ -1043,10 +1043,10 @@ func (x *Command) GetRecordAuditEvent() *RecordAuditEventOp {
 	return nil
 }
 
-func (x *Command) GetSetVote() *SetVoteOp {
+func (x *Command) GetSetVoter() *SetVoterOp {
 	if x != nil {
-		if x, ok := x.Op.(*Command_SetVote); ok {
-			return x.SetVote
+		if x, ok := x.Op.(*Command_SetVoter); ok {
+			return x.SetVoter
 		}
 	}
 	return nil
@@ -1196,10 +1196,10 @@ func (x *Command) GetAcceptBackupLoss() *AcceptBackupLossOp {
 	return nil
 }
 
-func (x *Command) GetTagOnly() *TagOnlyOp {
+func (x *Command) GetPatchTags() *PatchTagsOp {
 	if x != nil {
-		if x, ok := x.Op.(*Command_TagOnly); ok {
-			return x.TagOnly
+		if x, ok := x.Op.(*Command_PatchTags); ok {
+			return x.PatchTags
 		}
 	}
 	return nil
@@ -1284,16 +1284,16 @@ type Command_Fence struct {
 	Fence *FenceOp `protobuf:"bytes,20,opt,name=fence,proto3,oneof"`
 }
 
-type Command_Announce struct {
-	Announce *AnnounceOp `protobuf:"bytes,21,opt,name=announce,proto3,oneof"`
+type Command_AnnounceArtifact struct {
+	AnnounceArtifact *AnnounceArtifactOp `protobuf:"bytes,21,opt,name=announce_artifact,json=announceArtifact,proto3,oneof"`
 }
 
-type Command_Tag struct {
-	Tag *TagOp `protobuf:"bytes,22,opt,name=tag,proto3,oneof"`
+type Command_TagImage struct {
+	TagImage *TagImageOp `protobuf:"bytes,22,opt,name=tag_image,json=tagImage,proto3,oneof"`
 }
 
-type Command_Collect struct {
-	Collect *CollectOp `protobuf:"bytes,23,opt,name=collect,proto3,oneof"`
+type Command_PruneArtifacts struct {
+	PruneArtifacts *PruneArtifactsOp `protobuf:"bytes,23,opt,name=prune_artifacts,json=pruneArtifacts,proto3,oneof"`
 }
 
 type Command_Place struct {
@@ -1316,8 +1316,8 @@ type Command_SetPins struct {
 	SetPins *SetPinsOp `protobuf:"bytes,28,opt,name=set_pins,json=setPins,proto3,oneof"`
 }
 
-type Command_Clone struct {
-	Clone *CloneOp `protobuf:"bytes,29,opt,name=clone,proto3,oneof"`
+type Command_RecordDuplicateNode struct {
+	RecordDuplicateNode *RecordDuplicateNodeOp `protobuf:"bytes,29,opt,name=record_duplicate_node,json=recordDuplicateNode,proto3,oneof"`
 }
 
 type Command_Pause struct {
@@ -1408,8 +1408,8 @@ type Command_CancelMigration struct {
 	CancelMigration *CancelMigrationOp `protobuf:"bytes,101,opt,name=cancel_migration,json=cancelMigration,proto3,oneof"`
 }
 
-type Command_Switch struct {
-	Switch *SwitchOp `protobuf:"bytes,102,opt,name=switch,proto3,oneof"`
+type Command_Switchover struct {
+	Switchover *SwitchoverOp `protobuf:"bytes,102,opt,name=switchover,proto3,oneof"`
 }
 
 type Command_CreateVolume struct {
@@ -1484,8 +1484,8 @@ type Command_RecordAuditEvent struct {
 	RecordAuditEvent *RecordAuditEventOp `protobuf:"bytes,408,opt,name=record_audit_event,json=recordAuditEvent,proto3,oneof"`
 }
 
-type Command_SetVote struct {
-	SetVote *SetVoteOp `protobuf:"bytes,440,opt,name=set_vote,json=setVote,proto3,oneof"`
+type Command_SetVoter struct {
+	SetVoter *SetVoterOp `protobuf:"bytes,440,opt,name=set_voter,json=setVoter,proto3,oneof"`
 }
 
 type Command_Absence struct {
@@ -1552,8 +1552,8 @@ type Command_AcceptBackupLoss struct {
 	AcceptBackupLoss *AcceptBackupLossOp `protobuf:"bytes,768,opt,name=accept_backup_loss,json=acceptBackupLoss,proto3,oneof"`
 }
 
-type Command_TagOnly struct {
-	TagOnly *TagOnlyOp `protobuf:"bytes,230,opt,name=tag_only,json=tagOnly,proto3,oneof"`
+type Command_PatchTags struct {
+	PatchTags *PatchTagsOp `protobuf:"bytes,230,opt,name=patch_tags,json=patchTags,proto3,oneof"`
 }
 
 type Command_AddContainer struct {
@@ -1592,11 +1592,11 @@ func (*Command_Suspect) isCommand_Op() {}
 
 func (*Command_Fence) isCommand_Op() {}
 
-func (*Command_Announce) isCommand_Op() {}
+func (*Command_AnnounceArtifact) isCommand_Op() {}
 
-func (*Command_Tag) isCommand_Op() {}
+func (*Command_TagImage) isCommand_Op() {}
 
-func (*Command_Collect) isCommand_Op() {}
+func (*Command_PruneArtifacts) isCommand_Op() {}
 
 func (*Command_Place) isCommand_Op() {}
 
@@ -1608,7 +1608,7 @@ func (*Command_BuildVm) isCommand_Op() {}
 
 func (*Command_SetPins) isCommand_Op() {}
 
-func (*Command_Clone) isCommand_Op() {}
+func (*Command_RecordDuplicateNode) isCommand_Op() {}
 
 func (*Command_Pause) isCommand_Op() {}
 
@@ -1654,7 +1654,7 @@ func (*Command_MigrateVm) isCommand_Op() {}
 
 func (*Command_CancelMigration) isCommand_Op() {}
 
-func (*Command_Switch) isCommand_Op() {}
+func (*Command_Switchover) isCommand_Op() {}
 
 func (*Command_CreateVolume) isCommand_Op() {}
 
@@ -1692,7 +1692,7 @@ func (*Command_SetAddress) isCommand_Op() {}
 
 func (*Command_RecordAuditEvent) isCommand_Op() {}
 
-func (*Command_SetVote) isCommand_Op() {}
+func (*Command_SetVoter) isCommand_Op() {}
 
 func (*Command_Absence) isCommand_Op() {}
 
@@ -1726,7 +1726,7 @@ func (*Command_ResealSetting) isCommand_Op() {}
 
 func (*Command_AcceptBackupLoss) isCommand_Op() {}
 
-func (*Command_TagOnly) isCommand_Op() {}
+func (*Command_PatchTags) isCommand_Op() {}
 
 func (*Command_AddContainer) isCommand_Op() {}
 
@@ -1868,8 +1868,8 @@ func (x *TagChange) GetRemoveAnnotations() []string {
 	return nil
 }
 
-// TagOnlyOp changes nothing but the labels and annotations in Command.tags.
-type TagOnlyOp struct {
+// PatchTagsOp changes nothing but the labels and annotations in Command.tags.
+type PatchTagsOp struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Kind  Kind                   `protobuf:"varint,1,opt,name=kind,proto3,enum=blixard.log.v1.Kind" json:"kind,omitempty"`
 	// For an image, the digest.
@@ -1878,20 +1878,20 @@ type TagOnlyOp struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *TagOnlyOp) Reset() {
-	*x = TagOnlyOp{}
+func (x *PatchTagsOp) Reset() {
+	*x = PatchTagsOp{}
 	mi := &file_blixard_log_v1_log_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *TagOnlyOp) String() string {
+func (x *PatchTagsOp) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*TagOnlyOp) ProtoMessage() {}
+func (*PatchTagsOp) ProtoMessage() {}
 
-func (x *TagOnlyOp) ProtoReflect() protoreflect.Message {
+func (x *PatchTagsOp) ProtoReflect() protoreflect.Message {
 	mi := &file_blixard_log_v1_log_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -1903,19 +1903,19 @@ func (x *TagOnlyOp) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use TagOnlyOp.ProtoReflect.Descriptor instead.
-func (*TagOnlyOp) Descriptor() ([]byte, []int) {
+// Deprecated: Use PatchTagsOp.ProtoReflect.Descriptor instead.
+func (*PatchTagsOp) Descriptor() ([]byte, []int) {
 	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{3}
 }
 
-func (x *TagOnlyOp) GetKind() Kind {
+func (x *PatchTagsOp) GetKind() Kind {
 	if x != nil {
 		return x.Kind
 	}
 	return Kind_KIND_UNSPECIFIED
 }
 
-func (x *TagOnlyOp) GetName() string {
+func (x *PatchTagsOp) GetName() string {
 	if x != nil {
 		return x.Name
 	}
@@ -3262,10 +3262,10 @@ func (x *CancelMigrationOp) GetExpired() bool {
 	return false
 }
 
-// SwitchOp gives the right to run to the target of a live migration. Apply ignores it unless the
+// SwitchoverOp gives the right to run to the target of a live migration. Apply ignores it unless the
 // entry's own term is term, and this migration is handed over and loaded. Both hosts must still be
 // in the epochs in which they reported that.
-type SwitchOp struct {
+type SwitchoverOp struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// Migration.id.
@@ -3277,20 +3277,20 @@ type SwitchOp struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *SwitchOp) Reset() {
-	*x = SwitchOp{}
+func (x *SwitchoverOp) Reset() {
+	*x = SwitchoverOp{}
 	mi := &file_blixard_log_v1_log_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *SwitchOp) String() string {
+func (x *SwitchoverOp) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*SwitchOp) ProtoMessage() {}
+func (*SwitchoverOp) ProtoMessage() {}
 
-func (x *SwitchOp) ProtoReflect() protoreflect.Message {
+func (x *SwitchoverOp) ProtoReflect() protoreflect.Message {
 	mi := &file_blixard_log_v1_log_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -3302,40 +3302,40 @@ func (x *SwitchOp) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use SwitchOp.ProtoReflect.Descriptor instead.
-func (*SwitchOp) Descriptor() ([]byte, []int) {
+// Deprecated: Use SwitchoverOp.ProtoReflect.Descriptor instead.
+func (*SwitchoverOp) Descriptor() ([]byte, []int) {
 	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{23}
 }
 
-func (x *SwitchOp) GetName() string {
+func (x *SwitchoverOp) GetName() string {
 	if x != nil {
 		return x.Name
 	}
 	return ""
 }
 
-func (x *SwitchOp) GetId() uint64 {
+func (x *SwitchoverOp) GetId() uint64 {
 	if x != nil {
 		return x.Id
 	}
 	return 0
 }
 
-func (x *SwitchOp) GetTerm() uint64 {
+func (x *SwitchoverOp) GetTerm() uint64 {
 	if x != nil {
 		return x.Term
 	}
 	return 0
 }
 
-func (x *SwitchOp) GetSourceEpoch() uint64 {
+func (x *SwitchoverOp) GetSourceEpoch() uint64 {
 	if x != nil {
 		return x.SourceEpoch
 	}
 	return 0
 }
 
-func (x *SwitchOp) GetTargetEpoch() uint64 {
+func (x *SwitchoverOp) GetTargetEpoch() uint64 {
 	if x != nil {
 		return x.TargetEpoch
 	}
@@ -4635,8 +4635,8 @@ func (x *RemoveNodeOp) GetEvict() bool {
 	return false
 }
 
-// SetVoteOp promotes or demotes a node. The leader then changes the Raft configuration.
-type SetVoteOp struct {
+// SetVoterOp promotes or demotes a node. The leader then changes the Raft configuration.
+type SetVoterOp struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// The node shall vote. A host becomes a server for that.
@@ -4645,20 +4645,20 @@ type SetVoteOp struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *SetVoteOp) Reset() {
-	*x = SetVoteOp{}
+func (x *SetVoterOp) Reset() {
+	*x = SetVoterOp{}
 	mi := &file_blixard_log_v1_log_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *SetVoteOp) String() string {
+func (x *SetVoterOp) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*SetVoteOp) ProtoMessage() {}
+func (*SetVoterOp) ProtoMessage() {}
 
-func (x *SetVoteOp) ProtoReflect() protoreflect.Message {
+func (x *SetVoterOp) ProtoReflect() protoreflect.Message {
 	mi := &file_blixard_log_v1_log_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -4670,19 +4670,19 @@ func (x *SetVoteOp) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use SetVoteOp.ProtoReflect.Descriptor instead.
-func (*SetVoteOp) Descriptor() ([]byte, []int) {
+// Deprecated: Use SetVoterOp.ProtoReflect.Descriptor instead.
+func (*SetVoterOp) Descriptor() ([]byte, []int) {
 	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{47}
 }
 
-func (x *SetVoteOp) GetName() string {
+func (x *SetVoterOp) GetName() string {
 	if x != nil {
 		return x.Name
 	}
 	return ""
 }
 
-func (x *SetVoteOp) GetVote() bool {
+func (x *SetVoterOp) GetVote() bool {
 	if x != nil {
 		return x.Vote
 	}
@@ -5598,9 +5598,9 @@ func (x *SuspectOp) GetAfterOutage() bool {
 	return false
 }
 
-// CloneOp records that two machines use one identity. A second boot asks for leases while the boot
+// RecordDuplicateNodeOp records that two machines use one identity. A second boot asks for leases while the boot
 // that holds the epoch is alive.
-type CloneOp struct {
+type RecordDuplicateNodeOp struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	NodeId        uint64                 `protobuf:"varint,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
 	BootId        string                 `protobuf:"bytes,2,opt,name=boot_id,json=bootId,proto3" json:"boot_id,omitempty"`
@@ -5609,20 +5609,20 @@ type CloneOp struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *CloneOp) Reset() {
-	*x = CloneOp{}
+func (x *RecordDuplicateNodeOp) Reset() {
+	*x = RecordDuplicateNodeOp{}
 	mi := &file_blixard_log_v1_log_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *CloneOp) String() string {
+func (x *RecordDuplicateNodeOp) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*CloneOp) ProtoMessage() {}
+func (*RecordDuplicateNodeOp) ProtoMessage() {}
 
-func (x *CloneOp) ProtoReflect() protoreflect.Message {
+func (x *RecordDuplicateNodeOp) ProtoReflect() protoreflect.Message {
 	mi := &file_blixard_log_v1_log_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -5634,26 +5634,26 @@ func (x *CloneOp) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use CloneOp.ProtoReflect.Descriptor instead.
-func (*CloneOp) Descriptor() ([]byte, []int) {
+// Deprecated: Use RecordDuplicateNodeOp.ProtoReflect.Descriptor instead.
+func (*RecordDuplicateNodeOp) Descriptor() ([]byte, []int) {
 	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{57}
 }
 
-func (x *CloneOp) GetNodeId() uint64 {
+func (x *RecordDuplicateNodeOp) GetNodeId() uint64 {
 	if x != nil {
 		return x.NodeId
 	}
 	return 0
 }
 
-func (x *CloneOp) GetBootId() string {
+func (x *RecordDuplicateNodeOp) GetBootId() string {
 	if x != nil {
 		return x.BootId
 	}
 	return ""
 }
 
-func (x *CloneOp) GetEpoch() uint64 {
+func (x *RecordDuplicateNodeOp) GetEpoch() uint64 {
 	if x != nil {
 		return x.Epoch
 	}
@@ -5749,7 +5749,7 @@ func (x *FenceOp) GetOff() bool {
 	return false
 }
 
-type AnnounceOp struct {
+type AnnounceArtifactOp struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Digest string                 `protobuf:"bytes,1,opt,name=digest,proto3" json:"digest,omitempty"`
 	Size   uint64                 `protobuf:"varint,2,opt,name=size,proto3" json:"size,omitempty"`
@@ -5761,20 +5761,20 @@ type AnnounceOp struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *AnnounceOp) Reset() {
-	*x = AnnounceOp{}
+func (x *AnnounceArtifactOp) Reset() {
+	*x = AnnounceArtifactOp{}
 	mi := &file_blixard_log_v1_log_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *AnnounceOp) String() string {
+func (x *AnnounceArtifactOp) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*AnnounceOp) ProtoMessage() {}
+func (*AnnounceArtifactOp) ProtoMessage() {}
 
-func (x *AnnounceOp) ProtoReflect() protoreflect.Message {
+func (x *AnnounceArtifactOp) ProtoReflect() protoreflect.Message {
 	mi := &file_blixard_log_v1_log_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -5786,47 +5786,47 @@ func (x *AnnounceOp) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use AnnounceOp.ProtoReflect.Descriptor instead.
-func (*AnnounceOp) Descriptor() ([]byte, []int) {
+// Deprecated: Use AnnounceArtifactOp.ProtoReflect.Descriptor instead.
+func (*AnnounceArtifactOp) Descriptor() ([]byte, []int) {
 	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{59}
 }
 
-func (x *AnnounceOp) GetDigest() string {
+func (x *AnnounceArtifactOp) GetDigest() string {
 	if x != nil {
 		return x.Digest
 	}
 	return ""
 }
 
-func (x *AnnounceOp) GetSize() uint64 {
+func (x *AnnounceArtifactOp) GetSize() uint64 {
 	if x != nil {
 		return x.Size
 	}
 	return 0
 }
 
-func (x *AnnounceOp) GetNodeId() uint64 {
+func (x *AnnounceArtifactOp) GetNodeId() uint64 {
 	if x != nil {
 		return x.NodeId
 	}
 	return 0
 }
 
-func (x *AnnounceOp) GetGone() bool {
+func (x *AnnounceArtifactOp) GetGone() bool {
 	if x != nil {
 		return x.Gone
 	}
 	return false
 }
 
-func (x *AnnounceOp) GetDiskBytes() uint64 {
+func (x *AnnounceArtifactOp) GetDiskBytes() uint64 {
 	if x != nil {
 		return x.DiskBytes
 	}
 	return 0
 }
 
-type TagOp struct {
+type TagImageOp struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Digest        string                 `protobuf:"bytes,1,opt,name=digest,proto3" json:"digest,omitempty"`
 	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
@@ -5834,20 +5834,20 @@ type TagOp struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *TagOp) Reset() {
-	*x = TagOp{}
+func (x *TagImageOp) Reset() {
+	*x = TagImageOp{}
 	mi := &file_blixard_log_v1_log_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *TagOp) String() string {
+func (x *TagImageOp) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*TagOp) ProtoMessage() {}
+func (*TagImageOp) ProtoMessage() {}
 
-func (x *TagOp) ProtoReflect() protoreflect.Message {
+func (x *TagImageOp) ProtoReflect() protoreflect.Message {
 	mi := &file_blixard_log_v1_log_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -5859,19 +5859,19 @@ func (x *TagOp) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use TagOp.ProtoReflect.Descriptor instead.
-func (*TagOp) Descriptor() ([]byte, []int) {
+// Deprecated: Use TagImageOp.ProtoReflect.Descriptor instead.
+func (*TagImageOp) Descriptor() ([]byte, []int) {
 	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{60}
 }
 
-func (x *TagOp) GetDigest() string {
+func (x *TagImageOp) GetDigest() string {
 	if x != nil {
 		return x.Digest
 	}
 	return ""
 }
 
-func (x *TagOp) GetName() string {
+func (x *TagImageOp) GetName() string {
 	if x != nil {
 		return x.Name
 	}
@@ -6024,27 +6024,27 @@ func (x *SetKernelOp) GetKernel() *GuestKernel {
 	return nil
 }
 
-// CollectOp forgets artifacts that nothing has needed for the grace time.
-type CollectOp struct {
+// PruneArtifactsOp forgets artifacts that nothing has needed for the grace time.
+type PruneArtifactsOp struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *CollectOp) Reset() {
-	*x = CollectOp{}
+func (x *PruneArtifactsOp) Reset() {
+	*x = PruneArtifactsOp{}
 	mi := &file_blixard_log_v1_log_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *CollectOp) String() string {
+func (x *PruneArtifactsOp) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*CollectOp) ProtoMessage() {}
+func (*PruneArtifactsOp) ProtoMessage() {}
 
-func (x *CollectOp) ProtoReflect() protoreflect.Message {
+func (x *PruneArtifactsOp) ProtoReflect() protoreflect.Message {
 	mi := &file_blixard_log_v1_log_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -6056,8 +6056,8 @@ func (x *CollectOp) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use CollectOp.ProtoReflect.Descriptor instead.
-func (*CollectOp) Descriptor() ([]byte, []int) {
+// Deprecated: Use PruneArtifactsOp.ProtoReflect.Descriptor instead.
+func (*PruneArtifactsOp) Descriptor() ([]byte, []int) {
 	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{64}
 }
 
@@ -6809,7 +6809,7 @@ type Meta struct {
 	// Log index of the last change to the NetworkTable.
 	NetworkRevision uint64 `protobuf:"varint,80,opt,name=network_revision,json=networkRevision,proto3" json:"network_revision,omitempty"`
 	// The number of votes that standby servers may take: see Node.standby.
-	OpenVotes uint32 `protobuf:"varint,440,opt,name=open_votes,json=openVotes,proto3" json:"open_votes,omitempty"`
+	VoterVacancies uint32 `protobuf:"varint,440,opt,name=voter_vacancies,json=voterVacancies,proto3" json:"voter_vacancies,omitempty"`
 	// Set in a restored cluster.
 	Recovery      *Recovery `protobuf:"bytes,17,opt,name=recovery,proto3" json:"recovery,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -6965,9 +6965,9 @@ func (x *Meta) GetNetworkRevision() uint64 {
 	return 0
 }
 
-func (x *Meta) GetOpenVotes() uint32 {
+func (x *Meta) GetVoterVacancies() uint32 {
 	if x != nil {
-		return x.OpenVotes
+		return x.VoterVacancies
 	}
 	return 0
 }
@@ -7515,7 +7515,7 @@ var File_blixard_log_v1_log_proto protoreflect.FileDescriptor
 
 const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\n" +
-	"\x18blixard/log/v1/log.proto\x12\x0eblixard.log.v1\x1a\x1bblixard/log/v1/access.proto\x1a\x1dblixard/log/v1/artifact.proto\x1a\x1bblixard/log/v1/backup.proto\x1a#blixard/log/v1/backup_restore.proto\x1a\x1cblixard/log/v1/cluster.proto\x1a\x1cblixard/log/v1/network.proto\x1a\x19blixard/log/v1/node.proto\x1a\x1bblixard/log/v1/secret.proto\x1a\x1cblixard/log/v1/session.proto\x1a\x1dblixard/log/v1/snapshot.proto\x1a\x17blixard/log/v1/vm.proto\x1a\x1bblixard/log/v1/volume.proto\x1a\x15blixard/v1/spec.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x84/\n" +
+	"\x18blixard/log/v1/log.proto\x12\x0eblixard.log.v1\x1a\x1bblixard/log/v1/access.proto\x1a\x1dblixard/log/v1/artifact.proto\x1a\x1bblixard/log/v1/backup.proto\x1a#blixard/log/v1/backup_restore.proto\x1a\x1cblixard/log/v1/cluster.proto\x1a\x1cblixard/log/v1/network.proto\x1a\x19blixard/log/v1/node.proto\x1a\x1bblixard/log/v1/secret.proto\x1a\x1cblixard/log/v1/session.proto\x1a\x1dblixard/log/v1/snapshot.proto\x1a\x17blixard/log/v1/vm.proto\x1a\x1bblixard/log/v1/volume.proto\x1a\x15blixard/v1/spec.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x840\n" +
 	"\aCommand\x12\x1f\n" +
 	"\vlogged_time\x18\x01 \x01(\x04R\n" +
 	"loggedTime\x12\x1b\n" +
@@ -7549,17 +7549,17 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\vhost_report\x18\x12 \x01(\v2\x1c.blixard.log.v1.HostReportOpH\x00R\n" +
 	"hostReport\x125\n" +
 	"\asuspect\x18\x13 \x01(\v2\x19.blixard.log.v1.SuspectOpH\x00R\asuspect\x12/\n" +
-	"\x05fence\x18\x14 \x01(\v2\x17.blixard.log.v1.FenceOpH\x00R\x05fence\x128\n" +
-	"\bannounce\x18\x15 \x01(\v2\x1a.blixard.log.v1.AnnounceOpH\x00R\bannounce\x12)\n" +
-	"\x03tag\x18\x16 \x01(\v2\x15.blixard.log.v1.TagOpH\x00R\x03tag\x125\n" +
-	"\acollect\x18\x17 \x01(\v2\x19.blixard.log.v1.CollectOpH\x00R\acollect\x12/\n" +
+	"\x05fence\x18\x14 \x01(\v2\x17.blixard.log.v1.FenceOpH\x00R\x05fence\x12Q\n" +
+	"\x11announce_artifact\x18\x15 \x01(\v2\".blixard.log.v1.AnnounceArtifactOpH\x00R\x10announceArtifact\x129\n" +
+	"\ttag_image\x18\x16 \x01(\v2\x1a.blixard.log.v1.TagImageOpH\x00R\btagImage\x12K\n" +
+	"\x0fprune_artifacts\x18\x17 \x01(\v2 .blixard.log.v1.PruneArtifactsOpH\x00R\x0epruneArtifacts\x12/\n" +
 	"\x05place\x18\x18 \x01(\v2\x17.blixard.log.v1.PlaceOpH\x00R\x05place\x129\n" +
 	"\tupdate_vm\x18\x19 \x01(\v2\x1a.blixard.log.v1.UpdateVMOpH\x00R\bupdateVm\x12?\n" +
 	"\vrollback_vm\x18\x1a \x01(\v2\x1c.blixard.log.v1.RollbackVMOpH\x00R\n" +
 	"rollbackVm\x126\n" +
 	"\bbuild_vm\x18\x1b \x01(\v2\x19.blixard.log.v1.BuildVMOpH\x00R\abuildVm\x126\n" +
-	"\bset_pins\x18\x1c \x01(\v2\x19.blixard.log.v1.SetPinsOpH\x00R\asetPins\x12/\n" +
-	"\x05clone\x18\x1d \x01(\v2\x17.blixard.log.v1.CloneOpH\x00R\x05clone\x12/\n" +
+	"\bset_pins\x18\x1c \x01(\v2\x19.blixard.log.v1.SetPinsOpH\x00R\asetPins\x12[\n" +
+	"\x15record_duplicate_node\x18\x1d \x01(\v2%.blixard.log.v1.RecordDuplicateNodeOpH\x00R\x13recordDuplicateNode\x12/\n" +
 	"\x05pause\x18\x1e \x01(\v2\x17.blixard.log.v1.PauseOpH\x00R\x05pause\x12U\n" +
 	"\x13max_cluster_version\x18\x1f \x01(\v2#.blixard.log.v1.MaxClusterVersionOpH\x00R\x11maxClusterVersion\x12;\n" +
 	"\n" +
@@ -7584,8 +7584,10 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\x0fconfirm_old_off\x18% \x01(\v2\x1f.blixard.log.v1.ConfirmOldOffOpH\x00R\rconfirmOldOff\x12<\n" +
 	"\n" +
 	"migrate_vm\x18d \x01(\v2\x1b.blixard.log.v1.MigrateVMOpH\x00R\tmigrateVm\x12N\n" +
-	"\x10cancel_migration\x18e \x01(\v2!.blixard.log.v1.CancelMigrationOpH\x00R\x0fcancelMigration\x122\n" +
-	"\x06switch\x18f \x01(\v2\x18.blixard.log.v1.SwitchOpH\x00R\x06switch\x12E\n" +
+	"\x10cancel_migration\x18e \x01(\v2!.blixard.log.v1.CancelMigrationOpH\x00R\x0fcancelMigration\x12>\n" +
+	"\n" +
+	"switchover\x18f \x01(\v2\x1c.blixard.log.v1.SwitchoverOpH\x00R\n" +
+	"switchover\x12E\n" +
 	"\rcreate_volume\x18x \x01(\v2\x1e.blixard.log.v1.CreateVolumeOpH\x00R\fcreateVolume\x12?\n" +
 	"\vgrow_volume\x18y \x01(\v2\x1c.blixard.log.v1.GrowVolumeOpH\x00R\n" +
 	"growVolume\x12E\n" +
@@ -7606,8 +7608,8 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\rset_authority\x18\x96\x03 \x01(\v2\x1e.blixard.log.v1.SetAuthorityOpH\x00R\fsetAuthority\x12@\n" +
 	"\vset_address\x18\x97\x03 \x01(\v2\x1c.blixard.log.v1.SetAddressOpH\x00R\n" +
 	"setAddress\x12S\n" +
-	"\x12record_audit_event\x18\x98\x03 \x01(\v2\".blixard.log.v1.RecordAuditEventOpH\x00R\x10recordAuditEvent\x127\n" +
-	"\bset_vote\x18\xb8\x03 \x01(\v2\x19.blixard.log.v1.SetVoteOpH\x00R\asetVote\x126\n" +
+	"\x12record_audit_event\x18\x98\x03 \x01(\v2\".blixard.log.v1.RecordAuditEventOpH\x00R\x10recordAuditEvent\x12:\n" +
+	"\tset_voter\x18\xb8\x03 \x01(\v2\x1a.blixard.log.v1.SetVoterOpH\x00R\bsetVoter\x126\n" +
 	"\aabsence\x18\xb9\x03 \x01(\v2\x19.blixard.log.v1.AbsenceOpH\x00R\aabsence\x12I\n" +
 	"\x0eaccept_volumes\x18\xc8\x01 \x01(\v2\x1f.blixard.log.v1.AcceptVolumesOpH\x00R\racceptVolumes\x12L\n" +
 	"\x0fpopulate_volume\x18\x8c\x06 \x01(\v2 .blixard.log.v1.PopulateVolumeOpH\x00R\x0epopulateVolume\x12A\n" +
@@ -7626,8 +7628,9 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"setWebhook\x12Y\n" +
 	"\x14set_delivered_alerts\x18\xfe\x05 \x01(\v2$.blixard.log.v1.SetDeliveredAlertsOpH\x00R\x12setDeliveredAlerts\x12I\n" +
 	"\x0ereseal_setting\x18\xff\x05 \x01(\v2\x1f.blixard.log.v1.ResealSettingOpH\x00R\rresealSetting\x12S\n" +
-	"\x12accept_backup_loss\x18\x80\x06 \x01(\v2\".blixard.log.v1.AcceptBackupLossOpH\x00R\x10acceptBackupLoss\x127\n" +
-	"\btag_only\x18\xe6\x01 \x01(\v2\x19.blixard.log.v1.TagOnlyOpH\x00R\atagOnly\x12F\n" +
+	"\x12accept_backup_loss\x18\x80\x06 \x01(\v2\".blixard.log.v1.AcceptBackupLossOpH\x00R\x10acceptBackupLoss\x12=\n" +
+	"\n" +
+	"patch_tags\x18\xe6\x01 \x01(\v2\x1b.blixard.log.v1.PatchTagsOpH\x00R\tpatchTags\x12F\n" +
 	"\radd_container\x18\xfa\x01 \x01(\v2\x1e.blixard.log.v1.AddContainerOpH\x00R\faddContainer\x12C\n" +
 	"\fdelete_image\x18\xfb\x01 \x01(\v2\x1d.blixard.log.v1.DeleteImageOpH\x00R\vdeleteImage\x12=\n" +
 	"\n" +
@@ -7647,8 +7650,8 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
 	"\x10AnnotationsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"I\n" +
-	"\tTagOnlyOp\x12(\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"K\n" +
+	"\vPatchTagsOp\x12(\n" +
 	"\x04kind\x18\x01 \x01(\x0e2\x14.blixard.log.v1.KindR\x04kind\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\"^\n" +
 	"\x13MaxClusterVersionOp\x12\x17\n" +
@@ -7761,8 +7764,8 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\x11CancelMigrationOp\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\x04R\x02id\x12\x18\n" +
-	"\aexpired\x18\x03 \x01(\bR\aexpired\"\x88\x01\n" +
-	"\bSwitchOp\x12\x12\n" +
+	"\aexpired\x18\x03 \x01(\bR\aexpired\"\x8c\x01\n" +
+	"\fSwitchoverOp\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04term\x18\x03 \x01(\x04R\x04term\x12!\n" +
@@ -7847,8 +7850,9 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\x04lost\x18\x02 \x01(\bR\x04lost\x12\x10\n" +
 	"\x03off\x18\x03 \x01(\bR\x03off\x12\x17\n" +
 	"\anode_id\x18\x04 \x01(\x04R\x06nodeId\x12\x14\n" +
-	"\x05evict\x18\x05 \x01(\bR\x05evict\"3\n" +
-	"\tSetVoteOp\x12\x12\n" +
+	"\x05evict\x18\x05 \x01(\bR\x05evict\"4\n" +
+	"\n" +
+	"SetVoterOp\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04vote\x18\x02 \x01(\bR\x04vote\"<\n" +
 	"\tAbsenceOp\x12\x17\n" +
@@ -7933,8 +7937,8 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\x06lapsed\x18\x04 \x01(\bR\x06lapsed\x12\x1b\n" +
 	"\toutage_ns\x18\x05 \x01(\x03R\boutageNs\x12%\n" +
 	"\x0eunknown_outage\x18\x06 \x01(\bR\runknownOutage\x12!\n" +
-	"\fafter_outage\x18\a \x01(\bR\vafterOutage\"Q\n" +
-	"\aCloneOp\x12\x17\n" +
+	"\fafter_outage\x18\a \x01(\bR\vafterOutage\"_\n" +
+	"\x15RecordDuplicateNodeOp\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x17\n" +
 	"\aboot_id\x18\x02 \x01(\tR\x06bootId\x12\x14\n" +
 	"\x05epoch\x18\x03 \x01(\x04R\x05epoch\"\x8f\x01\n" +
@@ -7944,16 +7948,16 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\x04term\x18\x03 \x01(\x04R\x04term\x12\x12\n" +
 	"\x04long\x18\x04 \x01(\bR\x04long\x12\x1b\n" +
 	"\twaited_ns\x18\x05 \x01(\x03R\bwaitedNs\x12\x10\n" +
-	"\x03off\x18\x06 \x01(\bR\x03off\"\x85\x01\n" +
-	"\n" +
-	"AnnounceOp\x12\x16\n" +
+	"\x03off\x18\x06 \x01(\bR\x03off\"\x8d\x01\n" +
+	"\x12AnnounceArtifactOp\x12\x16\n" +
 	"\x06digest\x18\x01 \x01(\tR\x06digest\x12\x12\n" +
 	"\x04size\x18\x02 \x01(\x04R\x04size\x12\x17\n" +
 	"\anode_id\x18\x03 \x01(\x04R\x06nodeId\x12\x12\n" +
 	"\x04gone\x18\x04 \x01(\bR\x04gone\x12\x1e\n" +
 	"\n" +
-	"disk_bytes\x18\xdc\x01 \x01(\x04R\tdiskBytes\"3\n" +
-	"\x05TagOp\x12\x16\n" +
+	"disk_bytes\x18\xdc\x01 \x01(\x04R\tdiskBytes\"8\n" +
+	"\n" +
+	"TagImageOp\x12\x16\n" +
 	"\x06digest\x18\x01 \x01(\tR\x06digest\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\"g\n" +
 	"\x0eAddContainerOp\x12\x16\n" +
@@ -7962,8 +7966,8 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\rDeleteImageOp\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"B\n" +
 	"\vSetKernelOp\x123\n" +
-	"\x06kernel\x18\x01 \x01(\v2\x1b.blixard.log.v1.GuestKernelR\x06kernel\"\v\n" +
-	"\tCollectOp\"!\n" +
+	"\x06kernel\x18\x01 \x01(\v2\x1b.blixard.log.v1.GuestKernelR\x06kernel\"\x12\n" +
+	"\x10PruneArtifactsOp\"!\n" +
 	"\aPlaceOp\x12\x16\n" +
 	"\x06replan\x18\x01 \x01(\bR\x06replan\"\xaa\x01\n" +
 	"\x05Error\x12-\n" +
@@ -8015,7 +8019,7 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\tprincipal\x18\a \x01(\tR\tprincipal\x12\x16\n" +
 	"\x06vm_uid\x18\xe6\x01 \x01(\tR\x05vmUid\x12 \n" +
 	"\vlogged_time\x18\xe7\x01 \x01(\x04R\n" +
-	"loggedTime\"\xae\x05\n" +
+	"loggedTime\"\xb8\x05\n" +
 	"\x04Meta\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x1e\n" +
@@ -8042,9 +8046,8 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"drain_more\x18< \x01(\bR\tdrainMore\x12\x1a\n" +
 	"\brestored\x18\x10 \x01(\x04R\brestored\x123\n" +
 	"\x05known\x18\xc8\x01 \x03(\v2\x1c.blixard.log.v1.KnownHistoryR\x05known\x12)\n" +
-	"\x10network_revision\x18P \x01(\x04R\x0fnetworkRevision\x12\x1e\n" +
-	"\n" +
-	"open_votes\x18\xb8\x03 \x01(\rR\topenVotes\x124\n" +
+	"\x10network_revision\x18P \x01(\x04R\x0fnetworkRevision\x12(\n" +
+	"\x0fvoter_vacancies\x18\xb8\x03 \x01(\rR\x0evoterVacancies\x124\n" +
 	"\brecovery\x18\x11 \x01(\v2\x18.blixard.log.v1.RecoveryR\brecovery\"\xf0\x01\n" +
 	"\bRecovery\x12\x1a\n" +
 	"\breviewed\x18\x01 \x01(\bR\breviewed\x12\x1c\n" +
@@ -8146,7 +8149,7 @@ var file_blixard_log_v1_log_proto_goTypes = []any{
 	(*Command)(nil),                 // 3: blixard.log.v1.Command
 	(*SessionOp)(nil),               // 4: blixard.log.v1.SessionOp
 	(*TagChange)(nil),               // 5: blixard.log.v1.TagChange
-	(*TagOnlyOp)(nil),               // 6: blixard.log.v1.TagOnlyOp
+	(*PatchTagsOp)(nil),             // 6: blixard.log.v1.PatchTagsOp
 	(*MaxClusterVersionOp)(nil),     // 7: blixard.log.v1.MaxClusterVersionOp
 	(*InitOp)(nil),                  // 8: blixard.log.v1.InitOp
 	(*CreateVMOp)(nil),              // 9: blixard.log.v1.CreateVMOp
@@ -8166,7 +8169,7 @@ var file_blixard_log_v1_log_proto_goTypes = []any{
 	(*PauseOp)(nil),                 // 23: blixard.log.v1.PauseOp
 	(*MigrateVMOp)(nil),             // 24: blixard.log.v1.MigrateVMOp
 	(*CancelMigrationOp)(nil),       // 25: blixard.log.v1.CancelMigrationOp
-	(*SwitchOp)(nil),                // 26: blixard.log.v1.SwitchOp
+	(*SwitchoverOp)(nil),            // 26: blixard.log.v1.SwitchoverOp
 	(*CreateNetworkOp)(nil),         // 27: blixard.log.v1.CreateNetworkOp
 	(*DeleteNetworkOp)(nil),         // 28: blixard.log.v1.DeleteNetworkOp
 	(*AllowHostPortsOp)(nil),        // 29: blixard.log.v1.AllowHostPortsOp
@@ -8190,7 +8193,7 @@ var file_blixard_log_v1_log_proto_goTypes = []any{
 	(*DrainOp)(nil),                 // 47: blixard.log.v1.DrainOp
 	(*AddNodeOp)(nil),               // 48: blixard.log.v1.AddNodeOp
 	(*RemoveNodeOp)(nil),            // 49: blixard.log.v1.RemoveNodeOp
-	(*SetVoteOp)(nil),               // 50: blixard.log.v1.SetVoteOp
+	(*SetVoterOp)(nil),              // 50: blixard.log.v1.SetVoterOp
 	(*AbsenceOp)(nil),               // 51: blixard.log.v1.AbsenceOp
 	(*ConfirmOldOffOp)(nil),         // 52: blixard.log.v1.ConfirmOldOffOp
 	(*ConfirmOffOp)(nil),            // 53: blixard.log.v1.ConfirmOffOp
@@ -8200,14 +8203,14 @@ var file_blixard_log_v1_log_proto_goTypes = []any{
 	(*Observation)(nil),             // 57: blixard.log.v1.Observation
 	(*MigrationReport)(nil),         // 58: blixard.log.v1.MigrationReport
 	(*SuspectOp)(nil),               // 59: blixard.log.v1.SuspectOp
-	(*CloneOp)(nil),                 // 60: blixard.log.v1.CloneOp
+	(*RecordDuplicateNodeOp)(nil),   // 60: blixard.log.v1.RecordDuplicateNodeOp
 	(*FenceOp)(nil),                 // 61: blixard.log.v1.FenceOp
-	(*AnnounceOp)(nil),              // 62: blixard.log.v1.AnnounceOp
-	(*TagOp)(nil),                   // 63: blixard.log.v1.TagOp
+	(*AnnounceArtifactOp)(nil),      // 62: blixard.log.v1.AnnounceArtifactOp
+	(*TagImageOp)(nil),              // 63: blixard.log.v1.TagImageOp
 	(*AddContainerOp)(nil),          // 64: blixard.log.v1.AddContainerOp
 	(*DeleteImageOp)(nil),           // 65: blixard.log.v1.DeleteImageOp
 	(*SetKernelOp)(nil),             // 66: blixard.log.v1.SetKernelOp
-	(*CollectOp)(nil),               // 67: blixard.log.v1.CollectOp
+	(*PruneArtifactsOp)(nil),        // 67: blixard.log.v1.PruneArtifactsOp
 	(*PlaceOp)(nil),                 // 68: blixard.log.v1.PlaceOp
 	(*Error)(nil),                   // 69: blixard.log.v1.Error
 	(*Response)(nil),                // 70: blixard.log.v1.Response
@@ -8304,15 +8307,15 @@ var file_blixard_log_v1_log_proto_depIdxs = []int32{
 	55,  // 11: blixard.log.v1.Command.host_report:type_name -> blixard.log.v1.HostReportOp
 	59,  // 12: blixard.log.v1.Command.suspect:type_name -> blixard.log.v1.SuspectOp
 	61,  // 13: blixard.log.v1.Command.fence:type_name -> blixard.log.v1.FenceOp
-	62,  // 14: blixard.log.v1.Command.announce:type_name -> blixard.log.v1.AnnounceOp
-	63,  // 15: blixard.log.v1.Command.tag:type_name -> blixard.log.v1.TagOp
-	67,  // 16: blixard.log.v1.Command.collect:type_name -> blixard.log.v1.CollectOp
+	62,  // 14: blixard.log.v1.Command.announce_artifact:type_name -> blixard.log.v1.AnnounceArtifactOp
+	63,  // 15: blixard.log.v1.Command.tag_image:type_name -> blixard.log.v1.TagImageOp
+	67,  // 16: blixard.log.v1.Command.prune_artifacts:type_name -> blixard.log.v1.PruneArtifactsOp
 	68,  // 17: blixard.log.v1.Command.place:type_name -> blixard.log.v1.PlaceOp
 	10,  // 18: blixard.log.v1.Command.update_vm:type_name -> blixard.log.v1.UpdateVMOp
 	11,  // 19: blixard.log.v1.Command.rollback_vm:type_name -> blixard.log.v1.RollbackVMOp
 	12,  // 20: blixard.log.v1.Command.build_vm:type_name -> blixard.log.v1.BuildVMOp
 	13,  // 21: blixard.log.v1.Command.set_pins:type_name -> blixard.log.v1.SetPinsOp
-	60,  // 22: blixard.log.v1.Command.clone:type_name -> blixard.log.v1.CloneOp
+	60,  // 22: blixard.log.v1.Command.record_duplicate_node:type_name -> blixard.log.v1.RecordDuplicateNodeOp
 	23,  // 23: blixard.log.v1.Command.pause:type_name -> blixard.log.v1.PauseOp
 	7,   // 24: blixard.log.v1.Command.max_cluster_version:type_name -> blixard.log.v1.MaxClusterVersionOp
 	4,   // 25: blixard.log.v1.Command.session_op:type_name -> blixard.log.v1.SessionOp
@@ -8335,7 +8338,7 @@ var file_blixard_log_v1_log_proto_depIdxs = []int32{
 	52,  // 42: blixard.log.v1.Command.confirm_old_off:type_name -> blixard.log.v1.ConfirmOldOffOp
 	24,  // 43: blixard.log.v1.Command.migrate_vm:type_name -> blixard.log.v1.MigrateVMOp
 	25,  // 44: blixard.log.v1.Command.cancel_migration:type_name -> blixard.log.v1.CancelMigrationOp
-	26,  // 45: blixard.log.v1.Command.switch:type_name -> blixard.log.v1.SwitchOp
+	26,  // 45: blixard.log.v1.Command.switchover:type_name -> blixard.log.v1.SwitchoverOp
 	33,  // 46: blixard.log.v1.Command.create_volume:type_name -> blixard.log.v1.CreateVolumeOp
 	34,  // 47: blixard.log.v1.Command.grow_volume:type_name -> blixard.log.v1.GrowVolumeOp
 	40,  // 48: blixard.log.v1.Command.delete_volume:type_name -> blixard.log.v1.DeleteVolumeOp
@@ -8354,7 +8357,7 @@ var file_blixard_log_v1_log_proto_depIdxs = []int32{
 	94,  // 61: blixard.log.v1.Command.set_authority:type_name -> blixard.log.v1.SetAuthorityOp
 	95,  // 62: blixard.log.v1.Command.set_address:type_name -> blixard.log.v1.SetAddressOp
 	96,  // 63: blixard.log.v1.Command.record_audit_event:type_name -> blixard.log.v1.RecordAuditEventOp
-	50,  // 64: blixard.log.v1.Command.set_vote:type_name -> blixard.log.v1.SetVoteOp
+	50,  // 64: blixard.log.v1.Command.set_voter:type_name -> blixard.log.v1.SetVoterOp
 	51,  // 65: blixard.log.v1.Command.absence:type_name -> blixard.log.v1.AbsenceOp
 	16,  // 66: blixard.log.v1.Command.accept_volumes:type_name -> blixard.log.v1.AcceptVolumesOp
 	18,  // 67: blixard.log.v1.Command.populate_volume:type_name -> blixard.log.v1.PopulateVolumeOp
@@ -8371,13 +8374,13 @@ var file_blixard_log_v1_log_proto_depIdxs = []int32{
 	106, // 78: blixard.log.v1.Command.set_delivered_alerts:type_name -> blixard.log.v1.SetDeliveredAlertsOp
 	107, // 79: blixard.log.v1.Command.reseal_setting:type_name -> blixard.log.v1.ResealSettingOp
 	108, // 80: blixard.log.v1.Command.accept_backup_loss:type_name -> blixard.log.v1.AcceptBackupLossOp
-	6,   // 81: blixard.log.v1.Command.tag_only:type_name -> blixard.log.v1.TagOnlyOp
+	6,   // 81: blixard.log.v1.Command.patch_tags:type_name -> blixard.log.v1.PatchTagsOp
 	64,  // 82: blixard.log.v1.Command.add_container:type_name -> blixard.log.v1.AddContainerOp
 	65,  // 83: blixard.log.v1.Command.delete_image:type_name -> blixard.log.v1.DeleteImageOp
 	66,  // 84: blixard.log.v1.Command.set_kernel:type_name -> blixard.log.v1.SetKernelOp
 	84,  // 85: blixard.log.v1.TagChange.labels:type_name -> blixard.log.v1.TagChange.LabelsEntry
 	85,  // 86: blixard.log.v1.TagChange.annotations:type_name -> blixard.log.v1.TagChange.AnnotationsEntry
-	0,   // 87: blixard.log.v1.TagOnlyOp.kind:type_name -> blixard.log.v1.Kind
+	0,   // 87: blixard.log.v1.PatchTagsOp.kind:type_name -> blixard.log.v1.Kind
 	109, // 88: blixard.log.v1.InitOp.settings:type_name -> blixard.log.v1.Settings
 	48,  // 89: blixard.log.v1.InitOp.node:type_name -> blixard.log.v1.AddNodeOp
 	110, // 90: blixard.log.v1.InitOp.authority:type_name -> blixard.log.v1.Authority
@@ -8481,15 +8484,15 @@ func file_blixard_log_v1_log_proto_init() {
 		(*Command_HostReport)(nil),
 		(*Command_Suspect)(nil),
 		(*Command_Fence)(nil),
-		(*Command_Announce)(nil),
-		(*Command_Tag)(nil),
-		(*Command_Collect)(nil),
+		(*Command_AnnounceArtifact)(nil),
+		(*Command_TagImage)(nil),
+		(*Command_PruneArtifacts)(nil),
 		(*Command_Place)(nil),
 		(*Command_UpdateVm)(nil),
 		(*Command_RollbackVm)(nil),
 		(*Command_BuildVm)(nil),
 		(*Command_SetPins)(nil),
-		(*Command_Clone)(nil),
+		(*Command_RecordDuplicateNode)(nil),
 		(*Command_Pause)(nil),
 		(*Command_MaxClusterVersion)(nil),
 		(*Command_SessionOp)(nil),
@@ -8512,7 +8515,7 @@ func file_blixard_log_v1_log_proto_init() {
 		(*Command_ConfirmOldOff)(nil),
 		(*Command_MigrateVm)(nil),
 		(*Command_CancelMigration)(nil),
-		(*Command_Switch)(nil),
+		(*Command_Switchover)(nil),
 		(*Command_CreateVolume)(nil),
 		(*Command_GrowVolume)(nil),
 		(*Command_DeleteVolume)(nil),
@@ -8531,7 +8534,7 @@ func file_blixard_log_v1_log_proto_init() {
 		(*Command_SetAuthority)(nil),
 		(*Command_SetAddress)(nil),
 		(*Command_RecordAuditEvent)(nil),
-		(*Command_SetVote)(nil),
+		(*Command_SetVoter)(nil),
 		(*Command_Absence)(nil),
 		(*Command_AcceptVolumes)(nil),
 		(*Command_PopulateVolume)(nil),
@@ -8548,7 +8551,7 @@ func file_blixard_log_v1_log_proto_init() {
 		(*Command_SetDeliveredAlerts)(nil),
 		(*Command_ResealSetting)(nil),
 		(*Command_AcceptBackupLoss)(nil),
-		(*Command_TagOnly)(nil),
+		(*Command_PatchTags)(nil),
 		(*Command_AddContainer)(nil),
 		(*Command_DeleteImage)(nil),
 		(*Command_SetKernel)(nil),

@@ -908,7 +908,7 @@ type HostState struct {
 	// The logged time at which the host has last returned from a silence, or begun a later epoch; 0: never.
 	ReturnedAt uint64 `protobuf:"varint,443,opt,name=returned_at,json=returnedAt,proto3" json:"returned_at,omitempty"`
 	// With suspect: the host was silent when the quorum returned. Until this logged time, only a user or a new boot fences it.
-	SparedUntil uint64 `protobuf:"varint,444,opt,name=spared_until,json=sparedUntil,proto3" json:"spared_until,omitempty"`
+	FenceGraceUntil uint64 `protobuf:"varint,444,opt,name=fence_grace_until,json=fenceGraceUntil,proto3" json:"fence_grace_until,omitempty"`
 	// The last contact was at silent_since, or at any time before.
 	SilentEarlier bool `protobuf:"varint,441,opt,name=silent_earlier,json=silentEarlier,proto3" json:"silent_earlier,omitempty"`
 	// When the leader began to wait for the leases, if that was later than silent_since.
@@ -1076,9 +1076,9 @@ func (x *HostState) GetReturnedAt() uint64 {
 	return 0
 }
 
-func (x *HostState) GetSparedUntil() uint64 {
+func (x *HostState) GetFenceGraceUntil() uint64 {
 	if x != nil {
-		return x.SparedUntil
+		return x.FenceGraceUntil
 	}
 	return 0
 }
@@ -1258,7 +1258,7 @@ type Node struct {
 	Key string `protobuf:"bytes,400,opt,name=key,proto3" json:"key,omitempty"`
 	// The index of the entry that made the node a server.
 	ServerSince uint64 `protobuf:"varint,401,opt,name=server_since,json=serverSince,proto3" json:"server_since,omitempty"`
-	// The server gets a vote only if one is open (Meta.open_votes), and does not become the second of two voters.
+	// The server gets a vote only if one is open (Meta.voter_vacancies), and does not become the second of two voters.
 	Standby bool `protobuf:"varint,402,opt,name=standby,proto3" json:"standby,omitempty"`
 	// The random number of the server's last recorded start. A disk without it is an outdated clone.
 	Start uint64 `protobuf:"varint,410,opt,name=start,proto3" json:"start,omitempty"`
@@ -1785,7 +1785,7 @@ const file_blixard_log_v1_node_proto_rawDesc = "" +
 	"hypervisor\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\tR\aversion\x12\x10\n" +
 	"\x03kvm\x18\x03 \x01(\bR\x03kvm\x12>\n" +
-	"\fcapabilities\x18\x04 \x03(\x0e2\x1a.blixard.log.v1.CapabilityR\fcapabilities\"\xcb\t\n" +
+	"\fcapabilities\x18\x04 \x03(\x0e2\x1a.blixard.log.v1.CapabilityR\fcapabilities\"\xd4\t\n" +
 	"\tHostState\x12\x17\n" +
 	"\aboot_id\x18\x01 \x01(\tR\x06bootId\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12;\n" +
@@ -1803,8 +1803,8 @@ const file_blixard_log_v1_node_proto_rawDesc = "" +
 	"\x11liveness_revision\x18\x0e \x01(\x04R\x10livenessRevision\x12\x17\n" +
 	"\x06lapsed\x18\xb8\x03 \x01(\bR\x06lapsed\x12 \n" +
 	"\vreturned_at\x18\xbb\x03 \x01(\x04R\n" +
-	"returnedAt\x12\"\n" +
-	"\fspared_until\x18\xbc\x03 \x01(\x04R\vsparedUntil\x12&\n" +
+	"returnedAt\x12+\n" +
+	"\x11fence_grace_until\x18\xbc\x03 \x01(\x04R\x0ffenceGraceUntil\x12&\n" +
 	"\x0esilent_earlier\x18\xb9\x03 \x01(\bR\rsilentEarlier\x12>\n" +
 	"\fwindow_start\x18\xba\x03 \x01(\v2\x1a.google.protobuf.TimestampR\vwindowStart\x12'\n" +
 	"\x0fvolume_sequence\x18x \x01(\x04R\x0evolumeSequence\x12C\n" +

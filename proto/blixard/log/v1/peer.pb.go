@@ -88,7 +88,7 @@ type Envelope struct {
 	//	*Envelope_Grant
 	//	*Envelope_Forward
 	//	*Envelope_Hello
-	//	*Envelope_Directory
+	//	*Envelope_ServerList
 	Body isEnvelope_Body `protobuf_oneof:"body"`
 	// For a raft snapshot: the encoded Snapshot.
 	Snapshot []byte `protobuf:"bytes,9,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
@@ -213,10 +213,10 @@ func (x *Envelope) GetHello() *Hello {
 	return nil
 }
 
-func (x *Envelope) GetDirectory() *Directory {
+func (x *Envelope) GetServerList() *ServerList {
 	if x != nil {
-		if x, ok := x.Body.(*Envelope_Directory); ok {
-			return x.Directory
+		if x, ok := x.Body.(*Envelope_ServerList); ok {
+			return x.ServerList
 		}
 	}
 	return nil
@@ -275,8 +275,8 @@ type Envelope_Hello struct {
 	Hello *Hello `protobuf:"bytes,20,opt,name=hello,proto3,oneof"`
 }
 
-type Envelope_Directory struct {
-	Directory *Directory `protobuf:"bytes,21,opt,name=directory,proto3,oneof"`
+type Envelope_ServerList struct {
+	ServerList *ServerList `protobuf:"bytes,21,opt,name=server_list,json=serverList,proto3,oneof"`
 }
 
 func (*Envelope_Raft) isEnvelope_Body() {}
@@ -289,9 +289,9 @@ func (*Envelope_Forward) isEnvelope_Body() {}
 
 func (*Envelope_Hello) isEnvelope_Body() {}
 
-func (*Envelope_Directory) isEnvelope_Body() {}
+func (*Envelope_ServerList) isEnvelope_Body() {}
 
-// Hello asks a server for its Directory. From a server, it also asks the leader to record a start.
+// Hello asks a server for its ServerList. From a server, it also asks the leader to record a start.
 type Hello struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// host:port of the sender.
@@ -382,8 +382,8 @@ func (x *Hello) GetMachineAddresses() []string {
 	return nil
 }
 
-// Directory lists the servers. It answers a Hello, and the leader sends it to hosts that send no Heartbeat.
-type Directory struct {
+// ServerList lists the servers. It answers a Hello, and the leader sends it to hosts that send no Heartbeat.
+type ServerList struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Servers []*Node                `protobuf:"bytes,1,rep,name=servers,proto3" json:"servers,omitempty"`
 	// The revision of the sender's state.
@@ -400,20 +400,20 @@ type Directory struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *Directory) Reset() {
-	*x = Directory{}
+func (x *ServerList) Reset() {
+	*x = ServerList{}
 	mi := &file_blixard_log_v1_peer_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *Directory) String() string {
+func (x *ServerList) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*Directory) ProtoMessage() {}
+func (*ServerList) ProtoMessage() {}
 
-func (x *Directory) ProtoReflect() protoreflect.Message {
+func (x *ServerList) ProtoReflect() protoreflect.Message {
 	mi := &file_blixard_log_v1_peer_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -425,47 +425,47 @@ func (x *Directory) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use Directory.ProtoReflect.Descriptor instead.
-func (*Directory) Descriptor() ([]byte, []int) {
+// Deprecated: Use ServerList.ProtoReflect.Descriptor instead.
+func (*ServerList) Descriptor() ([]byte, []int) {
 	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{2}
 }
 
-func (x *Directory) GetServers() []*Node {
+func (x *ServerList) GetServers() []*Node {
 	if x != nil {
 		return x.Servers
 	}
 	return nil
 }
 
-func (x *Directory) GetRevision() uint64 {
+func (x *ServerList) GetRevision() uint64 {
 	if x != nil {
 		return x.Revision
 	}
 	return 0
 }
 
-func (x *Directory) GetLeaderId() uint64 {
+func (x *ServerList) GetLeaderId() uint64 {
 	if x != nil {
 		return x.LeaderId
 	}
 	return 0
 }
 
-func (x *Directory) GetStart() uint64 {
+func (x *ServerList) GetStart() uint64 {
 	if x != nil {
 		return x.Start
 	}
 	return 0
 }
 
-func (x *Directory) GetActive() bool {
+func (x *ServerList) GetActive() bool {
 	if x != nil {
 		return x.Active
 	}
 	return false
 }
 
-func (x *Directory) GetMayStop() bool {
+func (x *ServerList) GetMayStop() bool {
 	if x != nil {
 		return x.MayStop
 	}
@@ -1927,7 +1927,7 @@ var File_blixard_log_v1_peer_proto protoreflect.FileDescriptor
 
 const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\n" +
-	"\x19blixard/log/v1/peer.proto\x12\x0eblixard.log.v1\x1a\x1cblixard/log/v1/cluster.proto\x1a\x1bblixard/log/v1/copies.proto\x1a\x18blixard/log/v1/log.proto\x1a\x1cblixard/log/v1/network.proto\x1a\x19blixard/log/v1/node.proto\x1a\x1dblixard/log/v1/snapshot.proto\x1a\x17blixard/log/v1/vm.proto\x1a\x1bblixard/log/v1/volume.proto\x1a\x15blixard/v1/spec.proto\"\x95\x04\n" +
+	"\x19blixard/log/v1/peer.proto\x12\x0eblixard.log.v1\x1a\x1cblixard/log/v1/cluster.proto\x1a\x1bblixard/log/v1/copies.proto\x1a\x18blixard/log/v1/log.proto\x1a\x1cblixard/log/v1/network.proto\x1a\x19blixard/log/v1/node.proto\x1a\x1dblixard/log/v1/snapshot.proto\x1a\x17blixard/log/v1/vm.proto\x1a\x1bblixard/log/v1/volume.proto\x1a\x15blixard/v1/spec.proto\"\x99\x04\n" +
 	"\bEnvelope\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x1e\n" +
@@ -1940,8 +1940,9 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\theartbeat\x18\x06 \x01(\v2\x19.blixard.log.v1.HeartbeatH\x00R\theartbeat\x12-\n" +
 	"\x05grant\x18\a \x01(\v2\x15.blixard.log.v1.GrantH\x00R\x05grant\x123\n" +
 	"\aforward\x18\b \x01(\v2\x17.blixard.log.v1.ForwardH\x00R\aforward\x12-\n" +
-	"\x05hello\x18\x14 \x01(\v2\x15.blixard.log.v1.HelloH\x00R\x05hello\x129\n" +
-	"\tdirectory\x18\x15 \x01(\v2\x19.blixard.log.v1.DirectoryH\x00R\tdirectory\x12\x1a\n" +
+	"\x05hello\x18\x14 \x01(\v2\x15.blixard.log.v1.HelloH\x00R\x05hello\x12=\n" +
+	"\vserver_list\x18\x15 \x01(\v2\x1a.blixard.log.v1.ServerListH\x00R\n" +
+	"serverList\x12\x1a\n" +
 	"\bsnapshot\x18\t \x01(\fR\bsnapshot\x12.\n" +
 	"\x13max_cluster_version\x18\n" +
 	" \x01(\rR\x11maxClusterVersion\x12\x18\n" +
@@ -1954,8 +1955,9 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\brevision\x18\x03 \x01(\x04R\brevision\x12\x18\n" +
 	"\awaiting\x18\x04 \x01(\bR\awaiting\x12\x1a\n" +
 	"\bstopping\x18\x05 \x01(\bR\bstopping\x12+\n" +
-	"\x11machine_addresses\x18P \x03(\tR\x10machineAddresses\"\xbd\x01\n" +
-	"\tDirectory\x12.\n" +
+	"\x11machine_addresses\x18P \x03(\tR\x10machineAddresses\"\xbe\x01\n" +
+	"\n" +
+	"ServerList\x12.\n" +
 	"\aservers\x18\x01 \x03(\v2\x14.blixard.log.v1.NodeR\aservers\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12\x1b\n" +
 	"\tleader_id\x18\x03 \x01(\x04R\bleaderId\x12\x14\n" +
@@ -2131,7 +2133,7 @@ var file_blixard_log_v1_peer_proto_goTypes = []any{
 	(MigrationRole)(0),       // 0: blixard.log.v1.MigrationRole
 	(*Envelope)(nil),         // 1: blixard.log.v1.Envelope
 	(*Hello)(nil),            // 2: blixard.log.v1.Hello
-	(*Directory)(nil),        // 3: blixard.log.v1.Directory
+	(*ServerList)(nil),       // 3: blixard.log.v1.ServerList
 	(*Heartbeat)(nil),        // 4: blixard.log.v1.Heartbeat
 	(*Grant)(nil),            // 5: blixard.log.v1.Grant
 	(*DependencyStatus)(nil), // 6: blixard.log.v1.DependencyStatus
@@ -2177,8 +2179,8 @@ var file_blixard_log_v1_peer_proto_depIdxs = []int32{
 	5,  // 1: blixard.log.v1.Envelope.grant:type_name -> blixard.log.v1.Grant
 	13, // 2: blixard.log.v1.Envelope.forward:type_name -> blixard.log.v1.Forward
 	2,  // 3: blixard.log.v1.Envelope.hello:type_name -> blixard.log.v1.Hello
-	3,  // 4: blixard.log.v1.Envelope.directory:type_name -> blixard.log.v1.Directory
-	14, // 5: blixard.log.v1.Directory.servers:type_name -> blixard.log.v1.Node
+	3,  // 4: blixard.log.v1.Envelope.server_list:type_name -> blixard.log.v1.ServerList
+	14, // 5: blixard.log.v1.ServerList.servers:type_name -> blixard.log.v1.Node
 	15, // 6: blixard.log.v1.Heartbeat.observations:type_name -> blixard.log.v1.Observation
 	16, // 7: blixard.log.v1.Heartbeat.facts:type_name -> blixard.log.v1.HostFacts
 	17, // 8: blixard.log.v1.Heartbeat.prepared:type_name -> blixard.log.v1.Prepared
@@ -2246,7 +2248,7 @@ func file_blixard_log_v1_peer_proto_init() {
 		(*Envelope_Grant)(nil),
 		(*Envelope_Forward)(nil),
 		(*Envelope_Hello)(nil),
-		(*Envelope_Directory)(nil),
+		(*Envelope_ServerList)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{

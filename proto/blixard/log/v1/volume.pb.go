@@ -225,7 +225,7 @@ type ClusterVolume struct {
 	// Never used twice: "GENERATION-INDEX" of the entry that created it.
 	Uid  string      `protobuf:"bytes,2,opt,name=uid,proto3" json:"uid,omitempty"`
 	Spec *VolumeSpec `protobuf:"bytes,3,opt,name=spec,proto3" json:"spec,omitempty"`
-	// The host that has the volume; 0: none yet. Once set, it changes only with the SwitchOp of a
+	// The host that has the volume; 0: none yet. Once set, it changes only with the SwitchoverOp of a
 	// live migration, or with the promotion of a mirror.
 	NodeId   uint64 `protobuf:"varint,4,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
 	Node     string `protobuf:"bytes,5,opt,name=node,proto3" json:"node,omitempty"`
@@ -1149,7 +1149,7 @@ type DesiredVolume struct {
 	// See ClusterVolume.
 	OvercommitMilli uint32 `protobuf:"varint,11,opt,name=overcommit_milli,json=overcommitMilli,proto3" json:"overcommit_milli,omitempty"`
 	// For the writer of a volume without replication: ClusterVolume.epoch, and the writer followed by the arriving copy, if
-	// any. The host stores both in the label, as wrote and in_sync_copies, before a guest writes the file or hands it over.
+	// any. The host stores both in the label, as last_write_epoch and in_sync_copies, before a guest writes the file or hands it over.
 	Epoch        *Incarnation `protobuf:"bytes,12,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	InSyncCopies []*CopyRef   `protobuf:"bytes,13,rep,name=in_sync_copies,json=inSyncCopies,proto3" json:"in_sync_copies,omitempty"`
 	// See ClusterVolume.

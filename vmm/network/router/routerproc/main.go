@@ -16,8 +16,8 @@ import (
 	"github.com/blixard/blixard/vmm/network/userspace"
 )
 
-// Called reports whether this process was started as a router.
-func Called() bool { return len(os.Args) == 2 && os.Args[0] == router.Name }
+// IsReexec reports whether this process was started as a router.
+func IsReexec() bool { return len(os.Args) == 2 && os.Args[0] == router.Name }
 
 // Main runs the router, and returns the exit code.
 func Main() int {

@@ -38,28 +38,28 @@ type (
 	}
 )
 
-// witness passes what happens to the copies of one volume on to the simulated world (blocks.Witness).
-type witness struct {
+// observer passes what happens to the copies of one volume on to the simulated world (blocks.Witness).
+type observer struct {
 	w         *world.World
 	name, uid string
 }
 
-func (t witness) Opening(writer *blocks.Copy) {
+func (t observer) Opening(writer *blocks.Copy) {
 	world.Emit(t.w, Opening{Name: t.name, UID: t.uid, Writer: writer})
 }
 
-func (t witness) Acknowledged(writer *blocks.Copy) {
+func (t observer) Acknowledged(writer *blocks.Copy) {
 	world.Emit(t.w, Acknowledged{Name: t.name, UID: t.uid, Writer: writer})
 }
 
-func (t witness) Closed(writer *blocks.Copy) {
+func (t observer) Closed(writer *blocks.Copy) {
 	world.Emit(t.w, Closed{Name: t.name, UID: t.uid, Writer: writer})
 }
 
-func (t witness) StreamAccepted(mirror *blocks.Copy) {
+func (t observer) StreamAccepted(mirror *blocks.Copy) {
 	world.Emit(t.w, StreamAccepted{Mirror: mirror})
 }
 
-func (t witness) Overwriting(o blocks.Overwrite) {
+func (t observer) Overwriting(o blocks.Overwrite) {
 	world.Emit(t.w, Overwriting{Name: t.name, UID: t.uid, Overwrite: o})
 }

@@ -10,9 +10,9 @@ import (
 	"github.com/blixard/blixard/sim/world"
 )
 
-// Found creates the cluster as in production: the first node founds it, and the others join one by
+// FormCluster creates the cluster as in production: the first node founds it, and the others join one by
 // one. Found returns when all servers vote and all hosts have an epoch.
-func (s *Simulation) Found() {
+func (s *Simulation) FormCluster() {
 	if !s.addFounders() {
 		return
 	}
@@ -84,7 +84,7 @@ func (s *Simulation) uploadFile(i int) {
 
 	// The file is uploaded only once, so it needs a tag to outlast a short ArtifactAge.
 	if s.config.Mix.ArtifactAge != 0 {
-		tag := &logv1.TagOp{Digest: client.File(name).Digest, Name: fmt.Sprint("file-", i)}
+		tag := &logv1.TagImageOp{Digest: client.File(name).Digest, Name: fmt.Sprint("file-", i)}
 		s.Clients.Do(client.NewOperation(tag))
 	}
 }

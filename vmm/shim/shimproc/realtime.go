@@ -14,8 +14,8 @@ import (
 // A shim that is later than shim.FreezeMargin is killed with its VM. This file keeps busy guests and a busy disk from
 // delaying it. Most steps need privileges, and a shim without them is still safe, so their errors are ignored.
 
-// becomePunctual raises the priority of this process, and locks its memory.
-func becomePunctual() {
+// becomeRealtime raises the priority of this process, and locks its memory.
+func becomeRealtime() {
 	raisePriority()
 
 	// MCL_ONFAULT locks only the pages that are in use anyway.

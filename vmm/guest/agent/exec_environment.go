@@ -12,8 +12,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Place is where programs run: a container, or the agent's own system.
-type Place interface {
+// ExecEnvironment is where programs run: a container, or the agent's own system.
+type ExecEnvironment interface {
 	// Defaults has the environment, the directory and the user of programs.
 	Defaults() Command
 	// WithFiles calls do where paths lead to the files of the place. That does not hold for other goroutines.

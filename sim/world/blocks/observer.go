@@ -1,7 +1,7 @@
 package blocks
 
-// Witness is told what the block servers of a volume do to its files.
-type Witness interface {
+// Observer is told what the block servers of a volume do to its files.
+type Observer interface {
 	// Opening precedes the first read of a session, and the comparison of its content with the ledger.
 	Opening(writer *Copy)
 	// Acknowledged follows a flush that has made new writes durable.
@@ -23,18 +23,18 @@ type Overwrite struct {
 	Old, New uint32
 }
 
-// noWitness is the Witness of a ledger that has none.
-type noWitness struct{}
+// noObserver is the Witness of a ledger that has none.
+type noObserver struct{}
 
-func (noWitness) Opening(*Copy)         {}
-func (noWitness) Acknowledged(*Copy)    {}
-func (noWitness) Closed(*Copy)          {}
-func (noWitness) StreamAccepted(*Copy)  {}
-func (noWitness) Overwriting(Overwrite) {}
+func (noObserver) Opening(*Copy)         {}
+func (noObserver) Acknowledged(*Copy)    {}
+func (noObserver) Closed(*Copy)          {}
+func (noObserver) StreamAccepted(*Copy)  {}
+func (noObserver) Overwriting(Overwrite) {}
 
-func (l *Ledger) witness() Witness {
-	if l.Witness == nil {
-		return noWitness{}
+func (l *Ledger) observer() Observer {
+	if l.Observer == nil {
+		return noObserver{}
 	}
-	return l.Witness
+	return l.Observer
 }

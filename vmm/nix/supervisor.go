@@ -16,7 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// keeperName is the argv[0] that makes this program a keeper, which runs one nix and ends all its
+// supervisorName is the argv[0] that makes this program a keeper, which runs one nix and ends all its
 // descendants.
 //
 // Killing the process group would miss Nix's builders, which have their own sessions. Cgroups and
@@ -30,7 +30,7 @@ import (
 // The pipe closes when the daemon cancels the command or exits. Then, or on a signal, the keeper
 // sends nix SIGTERM so that it cleans up, and later SIGKILL. As a subreaper, the keeper adopts all
 // orphans, and kills them before it exits.
-const keeperName = "blixard-nix-keeper"
+const supervisorName = "blixard-nix-keeper"
 
 const (
 	cancelFD = 3
@@ -49,9 +49,9 @@ const (
 
 // Any program that imports this package can act as a keeper, without changes to its main.
 func init() {
-	if len(os.Args) > 2 && os.Args[0] == keeperName {
+	if len(os.Args) > 2 && os.Args[0] == supervisorName {
 		runtime.LockOSThread() // Pdeathsig follows the thread that starts nix
-		os.Exit(runKeeper(os.Args[1], os.Args[2:]))
+		os.Exit(runSupervisor(os.Args[1], os.Args[2:]))
 	}
 
 	if len(os.Args) == 2 && os.Args[1] == tunnelArgument {
@@ -63,8 +63,8 @@ func init() {
 	}
 }
 
-// runKeeper runs argv with a memory limit in MiB, or "0" for none, and returns the keeper's exit code.
-func runKeeper(memory string, argv []string) int {
+// runSupervisor runs argv with a memory limit in MiB, or "0" for none, and returns the keeper's exit code.
+func runSupervisor(memory string, argv []string) int {
 	const limitBits = 40 // so that the limit in bytes does not overflow
 	limitMiB, err := strconv.ParseUint(memory, 10, limitBits)
 	if err != nil {
@@ -80,7 +80,7 @@ func runKeeper(memory string, argv []string) int {
 	if err != nil {
 		return failExec(err)
 	}
-	if err := confineKeeper(); err != nil {
+	if err := confineSupervisor(); err != nil {
 		return failExec(err)
 	}
 

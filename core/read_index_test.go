@@ -30,7 +30,7 @@ func TestReadWaitsForLaterRoundAndItsIndex(t *testing.T) {
 	r.expectNone(r.confirmRound(first, diskRevision+1).confirmRound(next, diskRevision+2).answered())
 	r.expect(r.replicate(cordonCommand(1)).answered(), 31)
 	r.expect(r.replicate(cordonCommand(2)).answered(), 32, 33)
-	r.expect(r.out.Replies[1].One != nil, true)
+	r.expect(r.out.Replies[1].VMDetails != nil, true)
 
 	r.confirmRound(next, 900) // a duplicate with a later index does not delay the next read
 	r.expect(r.confirmRound(r.step(Request{ID: 34}).askedRound(), diskRevision).answered(), 34)

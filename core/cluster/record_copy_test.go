@@ -63,7 +63,7 @@ func checkCopied(t *testing.T, m, c protoreflect.Message) {
 		case f.Kind() == protoreflect.MessageKind && !f.IsList() && !f.IsMap() && c.Has(f):
 			checkCopied(t, v.Message(), c.Get(f).Message())
 		default:
-			t.Errorf("%s is not copied: see copy.go", f.FullName())
+			t.Errorf("%s is not copied: see record_copy.go", f.FullName())
 		}
 		return true
 	})

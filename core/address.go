@@ -65,7 +65,7 @@ type starts struct {
 	wait        Wait
 	waitUntil   int64       // until then, only a higher reason replaces wait
 	confirmAt   int64       // when Config.Moved ends the wait
-	namedLeader *logv1.Node // from the last Directory with one
+	namedLeader *logv1.Node // from the last ServerList with one
 	outdated    bool
 
 	nextCall int64 // of callAbsentHosts
@@ -317,7 +317,7 @@ func (s *server) sendServerList(to uint64, address string) {
 	s.sendMessage(Message{To: to, Address: address, Envelope: envelope})
 }
 
-// handleHello answers a Hello with a Directory. If the sender is a server, a leader also records its start.
+// handleHello answers a Hello with a ServerList. If the sender is a server, a leader also records its start.
 func (s *server) handleHello(from uint64, hello *logv1.Hello) {
 	node := s.state.Node(from)
 	if node == nil || len(hello.GetAddress()) > cluster.MaxAddress {

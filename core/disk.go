@@ -225,7 +225,7 @@ func stateOps(s *cluster.State) (ops []Op) {
 	return ops
 }
 
-// disk is a decoded Image.
+// disk is the decoded DiskContents.
 type disk struct {
 	identity Identity
 	servers  []*logv1.Node

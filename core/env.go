@@ -87,7 +87,7 @@ type Batch struct {
 	Ops []Op
 }
 
-// KV is one record of an Image.
+// KV is one record of DiskContents.
 type KV struct{ Key, Value []byte }
 
 // DiskContents is everything that a disk holds, by table, in the order of the keys.

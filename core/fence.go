@@ -145,7 +145,7 @@ func (l *leader) mayBeFenced(view *hostView, node *logv1.Node) bool {
 	// A failover is a power cut, and a daemon that has crashed is usually back soon.
 	isMachineReachable := view.reachableAt != 0 && l.now.Boot-view.reachableAt < l.maxSilence(view)
 	if isMachineReachable && l.now.Boot-view.grantedAt < record.FenceGracePeriod {
-		mark.Reach("leases: a machine that answers knocks postpones its fence")
+		mark.Reach("leases: a machine that answers probes postpones its fence")
 		return false
 	}
 	return l.hasWindowPassed(view, node, shortWindow)

@@ -68,7 +68,7 @@ func (l *leader) observeHeartbeat(node *logv1.Node, heartbeat *logv1.Heartbeat) 
 	// An overtaken heartbeat has outdated reports.
 	isDuplicate := heartbeat.Nonce == view.newestNonce
 	if view.isOvertaken(heartbeat.Nonce) {
-		mark.Reach("leases: a Sync arrives after a later one")
+		mark.Reach("leases: a heartbeat arrives after a later one")
 		return
 	}
 	view.newestNonce = heartbeat.Nonce
@@ -76,7 +76,7 @@ func (l *leader) observeHeartbeat(node *logv1.Node, heartbeat *logv1.Heartbeat) 
 
 	// The network may repeat an old heartbeat, which does not show that the machine is on again.
 	if isDuplicate && node.Host.Off {
-		mark.Reach("leases: a Sync is repeated after its host was declared off")
+		mark.Reach("leases: a heartbeat is repeated after its host was declared off")
 		return
 	}
 	l.recordHeartbeat(view, node, heartbeat)
@@ -132,7 +132,7 @@ func (l *leader) detectClone(view *hostView, node *logv1.Node, boot string) {
 		return
 	}
 
-	mark.Reach("leases: two boots of a host sync in turn")
+	mark.Reach("leases: two boots of a host send heartbeats in turn")
 	view.cloneProposedAt = l.now.Boot
 	op := &logv1.RecordDuplicateNodeOp{NodeId: node.Id, BootId: boot, Epoch: node.Host.Epoch}
 	l.propose(&logv1.Command{Op: &logv1.Command_RecordDuplicateNode{RecordDuplicateNode: op}})

@@ -268,7 +268,7 @@ func (h *host) takePreparations(grant *logv1.Grant) {
 // handlePush.
 func (h *host) takeDesiredVolumes(grant *logv1.Grant) {
 	if grant.VolumeRevision <= h.volumeRevision {
-		mark.ReachIf(grant.VolumeRevision != 0 && grant.VolumeRevision < h.volumeRevision, "volumes: outdated orders arrive at a host")
+		mark.ReachIf(grant.VolumeRevision != 0 && grant.VolumeRevision < h.volumeRevision, "volumes: an outdated desired state arrives at a host")
 		return
 	}
 

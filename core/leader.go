@@ -73,7 +73,7 @@ type hostView struct {
 	lapsedAt         int64 // the first of the latest heartbeats, if the host had no lease at any of them; otherwise 0
 	newestNonce      uint64
 	lastReport       lastReport
-	calledAt         int64 // when callHost last sent it a Directory
+	calledAt         int64 // when callHost last sent it a ServerList
 
 	// The leases.
 	grantedAt      int64  // the start of the fencing window

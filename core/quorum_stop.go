@@ -12,7 +12,7 @@ import (
 //	voter                   leader                                     each host
 //	Hello.stopping     ──►  too few voters remain: Grant.quorum_stops  ──►  reports HostFacts.restarting
 //	                                                                        rebinds its instances
-//	ends               ◄──  Directory.may_stop                         ◄──  clears Heartbeat.needs_longer_lease
+//	ends               ◄──  ServerList.may_stop                         ◄──  clears Heartbeat.needs_longer_lease
 //	starts again            grants without quorum_stops                ──►  reports the facts without it
 //
 // The state has no record of this exchange, and no fence depends on it. If it fails, VMs are only suspended.

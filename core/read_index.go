@@ -136,7 +136,7 @@ func (r *rounds) handleReadState(st raft.ReadState) {
 // dropGrants discards the queued heartbeats when this server loses the leadership. The hosts will retry.
 func (r *rounds) dropGrants() {
 	for _, stage := range r.stages() {
-		mark.ReachIf(len(stage.grants) > 0, "leases: a leader is deposed while Syncs wait for their round")
+		mark.ReachIf(len(stage.grants) > 0, "leases: a leader is deposed while heartbeats wait for their round")
 		stage.grants = nil
 	}
 }

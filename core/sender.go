@@ -56,7 +56,7 @@ func (n *Node) accepts(in Receive) bool {
 	// All other messages must come from a server. A lost one takes part in Raft until it has left the configuration.
 	if cluster.IsServer(from) {
 		needsTrust := envelope.GetForward() != nil || envelope.GetServerList() != nil
-		mark.ReachIf(from.Lost && needsTrust, "access: a server that was removed as lost sends a request or a directory")
+		mark.ReachIf(from.Lost && needsTrust, "access: a server that was removed as lost sends a request or a server list")
 		return !from.Lost || !needsTrust
 	}
 	return n.endorsed(envelope.From, in.Sender.Endorsements)

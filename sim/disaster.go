@@ -15,7 +15,7 @@ import (
 // nodes without them. Until then, their guests continue to run.
 //
 // The models of machines, data and users continue through a restore. The models of records begin again with the
-// restored state, which the checker "orders" compares with that of the backup.
+// restored state, which the checker "desired" compares with that of the backup.
 
 // runRestores runs the disasters of a random world, and the phases after them.
 func (s *Simulation) runRestores() {

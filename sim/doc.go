@@ -10,7 +10,7 @@
 //	fault ─── failures ──►┘         └──► report   draws events as a timeline
 //
 // Production code makes all decisions: core.Node with Raft, the replicated state, leases and the VM
-// manager, and shim.Machine. Package world simulates only their environment.
+// manager, and shim.StateMachine. Package world simulates only their environment.
 //
 // [Run] has three phases. First the cluster is founded, as in production. Then clients work while
 // faults occur. Finally all faults end, and the cluster must converge within a time limit. A drill

@@ -11,7 +11,7 @@ import (
 )
 
 // FormCluster creates the cluster as in production: the first node founds it, and the others join one by
-// one. Found returns when all servers vote and all hosts have an epoch.
+// one. FormCluster returns when all servers vote and all hosts have an epoch.
 func (s *Simulation) FormCluster() {
 	if !s.addFounders() {
 		return

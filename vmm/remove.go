@@ -29,7 +29,7 @@ func (u *Unit) shouldRemove() bool {
 	if !u.Want.GetRemove() {
 		return false
 	}
-	mark.ReachIf(u.Want.UnlessRun && !u.neverRun(), "placement: a VM starts after the order to try another host")
+	mark.ReachIf(u.Want.UnlessRun && !u.neverRun(), "placement: a VM starts after the request to try another host")
 	return !u.Want.UnlessRun || u.neverRun()
 }
 

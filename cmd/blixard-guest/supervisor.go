@@ -252,7 +252,7 @@ func (s *supervisor) announceChange() {
 	s.changed = make(chan struct{})
 }
 
-// mainEnvironment is a sandbox as the place of its main program.
+// mainEnvironment is a sandbox as the environment of its main program.
 type mainEnvironment struct {
 	*container.Sandbox
 	onStart func(*exec.Cmd)

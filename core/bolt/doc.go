@@ -10,7 +10,7 @@
 // log of 1 MiB, with one write and one sync. When that is full, one transaction stores its content:
 // a checkpoint. Close ends with a checkpoint, and removes the log.
 //
-// Open reads and checks everything, and returns it as a core.Image. After that the disk is only
+// Open reads and checks everything, and returns it as core.DiskContents. After that the disk is only
 // written, because a node answers reads from memory.
 //
 // # Detecting damage

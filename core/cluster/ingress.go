@@ -6,7 +6,7 @@ import (
 	"github.com/blixard/blixard/vmm/bootspec"
 )
 
-// Ingress returns the VM that serves the domains as Shown does, or nil.
+// Ingress returns the VM that serves the domains as WithDerivedStatus does, or nil.
 func (s *State) Ingress() *logv1.VM {
 	for _, replica := range s.replicasOf(bootspec.IngressService, "") {
 		if !replica.Deleting {

@@ -323,7 +323,7 @@ func (tx *tx) checkNodeEmpty(node *logv1.Node) *logv1.Response {
 		return resp
 	}
 	if tx.mayHoldUnlocatedVolume(node) {
-		mark.Reach("restores: a user removes a host that may have a searched file")
+		mark.Reach("restores: a user removes a host that may have a file of an unlocated volume")
 		return refuse(code, text.NodeHasFoundFiles, node.Name)
 	}
 	return tx.checkNoSnapshots(node)

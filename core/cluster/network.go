@@ -184,7 +184,7 @@ func (tx *tx) recordHostNetwork(n *logv1.Node, report *logv1.HostNetwork) {
 	n.Host.Network = network.CleanReport(n, report, tx.NetworkView())
 	tx.sortAddresses(n)
 
-	// Shown adds the conflicts to a VM. Storing the unchanged record advances its revision, so that watchers see them.
+	// WithDerivedStatus adds the conflicts to a VM. Storing the unchanged record advances its revision, so that watchers see them.
 	for _, uid := range network.ChangedConflicts(old, n.Host.Network) {
 		if vm := tx.VMByUID(uid); vm != nil {
 			tx.putRecord(vmKey(vm.Name), copyVM(vm))

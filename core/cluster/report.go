@@ -68,7 +68,7 @@ func (tx *tx) recordShutdownStep(node *logv1.Node, op *logv1.HostReportOp) {
 	kind, message := member.ShutdownEvent(shutdown)
 	tx.addEvent(kind, "", node.Name, message)
 
-	// Clients see the VMs of an unresponsive host as unreachable, unless its shutdown is complete (see State.Shown).
+	// Clients see the VMs of an unresponsive host as unreachable, unless its shutdown is complete (see State.WithDerivedStatus).
 	// The records of these VMs don't change here, so watchers learn of the difference from LivenessRevision.
 	if isUnresponsive(node) {
 		node.Host.LivenessRevision = tx.index

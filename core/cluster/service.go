@@ -14,7 +14,7 @@ import (
 	"github.com/blixard/blixard/vmm/bootspec"
 )
 
-// replicasOf returns the VMs and containers that have a service as Shown does, except those of one VM.
+// replicasOf returns the VMs and containers that have a service as WithDerivedStatus does, except those of one VM.
 func (s *State) replicasOf(service, except string) (list []*logv1.VM) {
 	for _, replica := range s.addresses.Replicas(service) {
 		if name, container := bootspec.SplitName(replica); name != except {
@@ -24,7 +24,7 @@ func (s *State) replicasOf(service, except string) (list []*logv1.VM) {
 	return list
 }
 
-// otherReplicas returns the replicas that other VMs have of a VM's services, as Shown does. The replicas in one pod
+// otherReplicas returns the replicas that other VMs have of a VM's services, as WithDerivedStatus does. The replicas in one pod
 // stop together, so they can neither wait for each other nor be spread.
 func (s *State) otherReplicas(vm *logv1.VM) (list []*logv1.VM) {
 	for _, service := range vmspec.Services(vm.Spec) {

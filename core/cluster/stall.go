@@ -13,7 +13,7 @@ func (tx *tx) recordDiskHang(node *logv1.Node, facts *logv1.HostFacts) {
 		return
 	}
 
-	node.Host.LivenessRevision = tx.index // Shown depends on the fact
+	node.Host.LivenessRevision = tx.index // WithDerivedStatus depends on the fact
 	if facts.GetDiskHangs() {
 		tx.addEvent(vocab.EventHostDiskHung, "", node.Name, text.NodeDiskHangs.With())
 	} else {

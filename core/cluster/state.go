@@ -123,7 +123,7 @@ func (s *State) ReadOnlyCopy() *State {
 
 // Fork returns a private copy of a frozen state, to which entries can be applied. Any goroutine may call it.
 func (s *State) Fork() *State {
-	// Freeze writes to the roots of the trees, which other goroutines read. So it gets private roots.
+	// ReadOnlyCopy writes to the roots of the trees, which other goroutines read. So it gets private roots.
 	private := *s
 	return private.ReadOnlyCopy()
 }

@@ -56,7 +56,7 @@ func (s *State) isShownSuspended(vm *logv1.VM, node *logv1.Node) bool {
 	return hasShortLease && vm.Placement.LeaseMs < record.RestartLeaseMs && s.maySuspend(vm, node)
 }
 
-// showSuspended is Shown for a VM with isShownSuspended.
+// showSuspended is WithDerivedStatus for a VM with isShownSuspended.
 func (s *State) showSuspended(vm *logv1.VM, node *logv1.Node) *logv1.VM {
 	vm = clone(vm)
 	vm.Status.Phase = logv1.Phase_PHASE_UNREACHABLE

@@ -59,7 +59,7 @@ func (s *State) WithDerivedStatus(vm *logv1.VM) *logv1.VM {
 	return s.showUnreachable(vm, host, whyRefused)
 }
 
-// showHostShutdown is Shown for a VM whose host has shut down. The last report is still true, unless a start was requested after it.
+// showHostShutdown is WithDerivedStatus for a VM whose host has shut down. The last report is still true, unless a start was requested after it.
 func showHostShutdown(vm *logv1.VM) *logv1.VM {
 	status := vm.GetStatus()
 	if status.GetPhase() != logv1.Phase_PHASE_PENDING || vocab.ReasonOf(status) == vocab.HostShutdown {
@@ -72,7 +72,7 @@ func showHostShutdown(vm *logv1.VM) *logv1.VM {
 	return vm
 }
 
-// showUnreachable is Shown for a VM whose host does not respond, or gets no lease for the reason whyRefused.
+// showUnreachable is WithDerivedStatus for a VM whose host does not respond, or gets no lease for the reason whyRefused.
 func (s *State) showUnreachable(vm *logv1.VM, host *logv1.Node, whyRefused string) *logv1.VM {
 	if record.HasEnded(vm) {
 		return vm
@@ -110,7 +110,7 @@ func (s *State) showUnreachable(vm *logv1.VM, host *logv1.Node, whyRefused strin
 type VMDetails struct {
 	// Revision is the state's revision at the time of the read.
 	Revision uint64
-	VM       *logv1.VM   // as returned by Shown; nil if not found
+	VM       *logv1.VM   // as returned by WithDerivedStatus; nil if not found
 	Node     *logv1.Node // the VM's host, or nil
 	History  []*logv1.Generation
 	// Project is the result of access.ProjectOfVM.
@@ -119,7 +119,7 @@ type VMDetails struct {
 	IsGuarded bool
 }
 
-// VMDetails reads a single VM. Unlike Freeze, it causes no copy-on-write work for later entries.
+// VMDetails reads a single VM. Unlike ReadOnlyCopy, it causes no copy-on-write work for later entries.
 func (s *State) VMDetails(name string) *VMDetails {
 	one := &VMDetails{Revision: s.Revision()}
 	if vm := s.VM(name); vm != nil {

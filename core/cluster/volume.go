@@ -899,7 +899,7 @@ func hasGotRemovalRequest(hostCopy *logv1.VolumeCopy, revision uint64) bool {
 func absenceMatters(volume *logv1.ClusterVolume, revision uint64) bool {
 	// Until the host has got the request to delete the volume, it may still create the file.
 	if volume.Deleting {
-		mark.ReachIf(revision < volume.DesiredRevision, "volumes: a deleted volume is absent before its host has the order")
+		mark.ReachIf(revision < volume.DesiredRevision, "volumes: a deleted volume is absent before its host has the desired state")
 		return revision >= volume.DesiredRevision
 	}
 
@@ -1196,7 +1196,7 @@ func (tx *tx) freeVolumes(vm *logv1.VM) {
 		volume := tx.VolumeByUID(hold.Uid)
 		isDeletionRequested := vm.DeleteVolumes && !hold.ReadOnly
 		if isUnpopulated(volume, vm) && !isDeletionRequested {
-			mark.Reach("snapshots: a clone is deleted before its volume is filled")
+			mark.Reach("snapshots: a clone is deleted before its volume is populated")
 			tx.dropUnpopulated(volume)
 			continue
 		}

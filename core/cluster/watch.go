@@ -8,7 +8,7 @@ import (
 // removals and the current version of each changed resource, without intermediate versions.
 type Delta struct {
 	Removed   []*logv1.Removed // oldest first; a name may have been reused since
-	VMs       []*logv1.VM      // as returned by Shown, in no particular order
+	VMs       []*logv1.VM      // as returned by WithDerivedStatus, in no particular order
 	Nodes     []*logv1.Node
 	Volumes   []*logv1.ClusterVolume
 	Networks  []*logv1.ClusterNetwork
@@ -82,7 +82,7 @@ func (n *Delta) Add(s *State, r Resource) {
 func isWatched(volume *logv1.ClusterVolume) bool { return volume.Owner == "" && !volume.Staged }
 
 // appendVMsOfHost appends the otherwise unchanged VMs of a host that started or stopped responding,
-// because Shown depends on that. Standby placements are skipped.
+// because WithDerivedStatus depends on that. Standby placements are skipped.
 func (s *State) appendVMsOfHost(list []*logv1.VM, host *logv1.Node, after uint64) []*logv1.VM {
 	s.Placed(host.Id, func(vm *logv1.VM) bool {
 		if vm.Revision <= after && vm.Placement.GetNodeId() == host.Id {

@@ -181,7 +181,7 @@ func TestSinceListsMigratingVMOnce(t *testing.T) {
 	}
 }
 
-// BenchmarkWithManyVMs measures the cost of readers in a large cluster: Freeze, and Since for one
+// BenchmarkWithManyVMs measures the cost of readers in a large cluster: ReadOnlyCopy, and Since for one
 // change.
 func BenchmarkWithManyVMs(b *testing.B) {
 	for _, n := range []int{100, 10_000} {

@@ -133,7 +133,7 @@ func WhyInDoubt(v *logv1.ClusterVolume) string {
 		case file.Report.Label == nil && !file.Report.Arriving:
 			return text.LocateLacksLabel.With()
 		case file != newest && isRival(v, file, newest):
-			mark.Reach("restores: a search finds two rival writers")
+			mark.Reach("restores: an unlocated volume has two rival writers")
 			return text.LocateFoundRivals.With()
 		}
 	}
@@ -147,7 +147,7 @@ func WhyInDoubt(v *logv1.ClusterVolume) string {
 	for _, inSync := range label.InSyncCopies {
 		isSameCopy := func(file *logv1.FoundCopy) bool { return replica.SameCopy(refOf(file), inSync) }
 		if !slices.ContainsFunc(found, isSameCopy) {
-			mark.Reach("restores: a search lacks a copy that may have succeeded the writer")
+			mark.Reach("restores: an unlocated volume lacks a copy that may have succeeded the writer")
 			return text.LocateLacksCopy.With()
 		}
 	}

@@ -80,7 +80,7 @@ func (e *Edit) continueRecovery(isInUse bool) {
 	v := e.Volume
 	from := e.view.Node(v.Replication.RecoverFrom)
 	if from == nil || e.view.WhyNotRecoverable(v, from) != nil {
-		mark.Reach("copies: an ordered recovery becomes needless or impossible")
+		mark.Reach("copies: a requested recovery becomes needless or impossible")
 		e.addEvent(vocab.EventRecoveryCancelled, v.Replication.RecoverFrom, text.RecoveryCancelled)
 		v.Replication.RecoverFrom = 0
 		return

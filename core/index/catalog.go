@@ -15,7 +15,7 @@ import (
 
 // Catalog is an inverted index from terms to records. The zero value is empty.
 type Catalog struct {
-	keys sorted.Map[string, string] // Term.prefix, name of a record -> its key in the state
+	keys sorted.Map[string, string] // SearchTerm.prefix, name of a record -> its key in the state
 }
 
 // Copy returns an independent copy in constant time.

@@ -7,7 +7,7 @@ import (
 	"github.com/blixard/blixard/vmm/mark"
 )
 
-// RaftRole is the place of a server in the Raft configuration.
+// RaftRole is the role of a server in the Raft configuration.
 type RaftRole uint8
 
 // The places that a change can give a server.

@@ -60,7 +60,7 @@ func replicaStateOf(vm *logv1.VM) logv1.ReplicaState {
 func IsWithdrawn(vm *logv1.VM) bool { return replicaStateOf(vm) <= withdrawn }
 
 // InService reports whether a VM is a healthy replica for which no stop or restart is requested. The result considers
-// the VM's host only for a VM from State.Shown.
+// the VM's host only for a VM from State.WithDerivedStatus.
 func InService(vm *logv1.VM) bool {
 	if replicaStateOf(vm) < portless {
 		return false

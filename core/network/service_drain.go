@@ -16,7 +16,7 @@ import (
 // many hosts are drained, and no record has to store whose turn it is.
 
 // AwaitedReplica returns a replica that must be in service before a drain stops vm, or nil. A broken one is
-// preferred, because it needs the user. others are the other replicas, from State.Shown.
+// preferred, because it needs the user. others are the other replicas, from State.WithDerivedStatus.
 func AwaitedReplica(vm *logv1.VM, others []*logv1.VM) *logv1.VM {
 	// A service loses nothing with a replica that does not serve, and two of them would wait for each other.
 	served := servedBy(vm)

@@ -75,7 +75,7 @@ func (l *Ledger) Host(id uint64, need schedule.Requirements, uid string) *schedu
 	return host
 }
 
-// Reserve claims need on the host that schedule.Choose prefers, and returns its id. The result is 0 if no host fits.
+// Reserve reserves need on the host that schedule.Choose prefers, and returns its id. The result is 0 if no host fits.
 // accepts limits the hosts, and may be nil.
 func (l *Ledger) Reserve(vm *logv1.VM, need schedule.Requirements, accepts func(id uint64) bool) uint64 {
 	candidates := func(yield func(*schedule.Host) bool) { l.yieldCandidates(vm, &need, yield) }
@@ -113,7 +113,7 @@ func (l *Ledger) yieldCandidates(vm *logv1.VM, need *schedule.Requirements, yiel
 	}
 }
 
-// ReserveAmong is like Claim, but chooses only among the listed nodes, which need not exist.
+// ReserveAmong is like Reserve, but chooses only among the listed nodes, which need not exist.
 func (l *Ledger) ReserveAmong(ids []uint64, vm *logv1.VM, need schedule.Requirements, accepts func(id uint64) bool) uint64 {
 	return l.claimFirst(vm, need, accepts, slices.Values(l.emptiestFirst(ids, need, vm.Uid)))
 }

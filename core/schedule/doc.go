@@ -2,7 +2,7 @@
 //
 // # The model
 //
-// A [Need] lists a VM's requirements, such as resources, hypervisors and labels. A [Host] has a
+// [Requirements] lists what a VM needs, such as resources, hypervisors and labels. A [Host] has a
 // capacity and a usage. The load of a host is its dominant share: the largest of used/capacity over
 // vCPUs, memory and disk (Ghodsi et al., NSDI 2011). [Choose] takes the first host that fits in the
 // order of
@@ -13,7 +13,7 @@
 // hosts in this order (see [Host.Key]). Package placement does that, and leaves out most hosts
 // that don't fit.
 //
-// Hypervisors and their capabilities are opaque numbers and bits here. The Need supplies their names
+// Hypervisors and their capabilities are opaque numbers and bits here. The Requirements supply their names
 // for messages.
 //
 // Each reason that rules out a host is an [Obstacle]. A host fits exactly when it has none, so

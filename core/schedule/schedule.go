@@ -150,7 +150,7 @@ type HypervisorOption struct {
 
 // Hypervisor is a hypervisor installed on a host.
 type Hypervisor struct {
-	ID int32 // matches Choice.ID
+	ID int32 // matches HypervisorOption.ID
 	// Can has a bit for each capability, defined by the caller.
 	Can uint64
 }

@@ -144,7 +144,7 @@ func (s Store) CheckWithFreshRetry(ctx context.Context, ask func(*cluster.State)
 	return apierr.From(ask(view))
 }
 
-// CheckRecent is a cheaper Decide, for a question that the state of Recent may accept.
+// CheckRecent is a cheaper CheckWithFreshRetry, for a question that the state of Recent may accept.
 func (s Store) CheckRecent(ctx context.Context, ask func(*cluster.State) *logv1.Error) error {
 	if view := s.Recent(); view != nil && ask(view) == nil {
 		return nil

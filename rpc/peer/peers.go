@@ -40,7 +40,7 @@ type Peers struct {
 type route struct {
 	id   uint64
 	lane lane
-	// tentative is the address of a Hello or Directory. These go to guessed addresses and to clones
+	// tentative is the address of a Hello or ServerList. These go to guessed addresses and to clones
 	// of a node, so they must not replace the node's connection.
 	tentative string
 }

@@ -22,7 +22,7 @@ import (
 // mib is the unit of sizes in records.
 const mib = 1 << 20
 
-// VM converts a VM as State.Shown returns it. nodeName returns the name of a node.
+// VM converts a VM as State.WithDerivedStatus returns it. nodeName returns the name of a node.
 func VM(vm *logv1.VM, nodeName func(id uint64) string) *blixardv1.VM {
 	out := &blixardv1.VM{
 		Name:          vm.Name,

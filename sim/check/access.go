@@ -55,7 +55,7 @@ func (ck *accessChecker) onStep(w *env, m *world.Machine, out *core.Output) {
 
 func (ck *accessChecker) onEntry(w *env, entry []cluster.Change) {
 	if auditEvent := ck.acceptedCommand(entry).GetRecordAuditEvent(); auditEvent != nil && !hasEventOf(entry, auditEvent) {
-		w.FailRun("a visit has an event", "%v has none", auditEvent)
+		w.FailRun("an audited access has an event", "%v has none", auditEvent)
 	}
 
 	for i := range entry {

@@ -119,7 +119,7 @@ func (c *comparison) vm(shown *blixardv1.VM, vm *logv1.VM) {
 		expectField(c, "exit_code", *status.ExitCode, vm.Status.GetExitCode())
 	}
 	if vm.Placement != nil && vm.Status.GetAssignmentRevision() < vm.AssignmentRevision {
-		expectField(c, "that observed_revision has the last order", status.ObservedRevision >= vm.AssignmentRevision, false)
+		expectField(c, "that observed_revision has the last request", status.ObservedRevision >= vm.AssignmentRevision, false)
 	}
 
 	// A clean exit is not shown as a failure. A stale read also shows what the server's own host has suspended.

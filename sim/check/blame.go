@@ -134,7 +134,7 @@ func (ck *blameChecker) checkSilence(node *logv1.Node) {
 	case silence >= required/2 && ck.hasOtherBootSince(owner, times[earlier-1]+required/2):
 		ck.w.Excuse(exemption.SuspectBesideOtherBoot)
 	default:
-		ck.w.FailRun(NotBlamed, "index %d: %s is suspect %v after its Sync has reached the leader",
+		ck.w.FailRun(NotBlamed, "index %d: %s is suspect %v after its heartbeat has reached the leader",
 			latest.Index, node.Name, time.Duration(silence))
 	}
 }

@@ -50,13 +50,13 @@ type checker interface{ subscribe(*env) }
 
 // Names lists all checkers.
 var Names = []string{
-	"access", "acknowledged", "addresses", "api", "artifacts", "backups", "blame", "boots", "capacity", "conditions", "contract", "convergence",
-	"damage", "delays", "deltas", "devices", "domains", "drains", "drills", "durability", "effects", "events", "fences", "floating",
-	"forecasts", "grace", "histories", "hostkeys", "images", "instances", "leaders", "leases", "logs", "memory", "messages",
-	"migrations", "orders", "placed", "plans", "pods", "policy", "prompt", "queries", "quiet", "quorum", "records", "refusals",
-	"replicas", "requests", "restores", "rollouts", "roots", "routes", "scrubs", "secrets", "services", "shares",
-	"shims", "shutdowns", "snapshots", "specs", "starts", "states", "status", "suspensions", "templates", "texts",
-	"times", "trials", "turns", "undisturbed", "updates", "versions", "volumes", "votes", "watch", "witness", "writable-layers",
+	"access", "acknowledged", "addresses", "api", "artifacts", "backups", "blame", "boots", "capacity", "conditions", "contract",
+	"convergence", "damage", "delays", "deltas", "dependencies", "desired", "devices", "domains", "drains", "drills", "durability",
+	"effects", "events", "fences", "floating", "forecasts", "grace", "histories", "hostkeys", "images", "instances", "leaders",
+	"leases", "logs", "memory", "messages", "migrations", "placed", "plans", "pods", "policy", "prompt", "queries", "quiet", "quorum",
+	"records", "refusals", "replicas", "requests", "restores", "rollouts", "roots", "routes", "scrubs", "secrets", "services",
+	"shares", "shims", "shutdowns", "snapshots", "specs", "starts", "states", "status", "suspensions", "templates", "texts", "times",
+	"trials", "undisturbed", "updates", "versions", "volumes", "votes", "watch", "witness", "writable-layers",
 }
 
 // Options adjust the checkers of one world.

@@ -248,7 +248,7 @@ func (w *env) nodeMismatches(state *cluster.State) (why []string) {
 	}
 
 	if version := state.Settings().GetClusterVersion(); version != commonVersion && w.isFullyHealed() {
-		why = append(why, fmt.Sprintf("the cluster is at level %d, and every member knows %d", version, commonVersion))
+		why = append(why, fmt.Sprintf("the cluster is at version %d, and every member supports %d", version, commonVersion))
 	}
 	return why
 }

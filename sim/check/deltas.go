@@ -13,7 +13,7 @@ import (
 // The promises about what follows the records step by step.
 const (
 	IndexesFollow   = "an index equals one that is built from the records"
-	HostsGetChanges = "a host is sent each change of its orders"
+	HostsGetChanges = "a host is sent each change of its desired state"
 )
 
 // deltasChecker compares what is kept up to date by changes with a fresh computation:

@@ -117,7 +117,7 @@ func (ck *dependenciesChecker) onAction(e world.ActionIssued) {
 
 	case e.Action.Verb == vmm.Start && current != nil && !current.isOver:
 		current.isOver = true
-		ck.checks["turns"]++
+		ck.checks["dependencies"]++
 		ck.lookAtDatabase()
 
 		waited := time.Duration(machine.BootTime() - current.builtAtHost)

@@ -46,7 +46,7 @@ func (w *env) tryDependencies(r *rand.Rand, state *cluster.State) {
 		mayAnyBeReady = mayAnyBeReady || (may && isCurrent)
 	}
 
-	w.checks["turns"]++
+	w.checks["dependencies"]++
 	dependent := &logv1.VM{Name: "trial", Spec: &blixardv1.VMSpec{StartAfter: []*blixardv1.Dependency{dependency}}}
 	awaited := state.DependencyStatusOf(dependent, func(*logv1.VM) bool { return isCurrent }).Awaited
 

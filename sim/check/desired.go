@@ -20,8 +20,8 @@ import (
 
 // The promises about the requests of users.
 const (
-	ChangesOnRequest     = "an order changes only on request"
-	RestoresDesiredState = "a restore keeps the orders of its backup"
+	ChangesOnRequest     = "the desired state changes only on request"
+	RestoresDesiredState = "a restore keeps the desired state of its backup"
 )
 
 // desiredStateChecker compares the records with the requests. Other checkers read from the records what users have requested,
@@ -47,7 +47,7 @@ func (ck *desiredStateChecker) subscribe(w *env) {
 }
 
 func (ck *desiredStateChecker) onEntry(w *env, changes []cluster.Change) {
-	w.checks["orders"]++
+	w.checks["desired"]++
 	checkDesiredState(w.World, w.before, changes, w.access.acceptedCommand(changes))
 	checkSaved(w, w.access.acceptedCommand(changes))
 

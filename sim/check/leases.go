@@ -48,7 +48,7 @@ func (ck *leasesChecker) onStep(w *env, daemon *world.Daemon, in core.Input, out
 			begin := lease.Deadline - int64(lease.Length)*nanosPerMs
 			late := time.Duration(begin - sentAt)
 			if !known || late > 0 {
-				w.FailRun("a lease begins with its Sync", "%s: the lease of %d ms begins %v after its Sync (sent by this daemon: %t)",
+				w.FailRun("a lease begins with its heartbeat", "%s: the lease of %d ms begins %v after its heartbeat (sent by this daemon: %t)",
 					daemon.Machine.Name, lease.Length, late, known)
 			}
 		}

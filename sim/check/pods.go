@@ -150,7 +150,7 @@ func (ck *podsChecker) checkStart(guest *world.Guest, c *world.Container, action
 	breaksPolicy := run == c.RunGeneration && ck.hasFinalExit(guest, c, assignment.Spec)
 	isUnwanted := desired == nil || desired.Stopped
 	if isUnwanted || isFinished || breaksPolicy {
-		ck.FailRun(ContainerFollowsPolicy, "%s starts %s/%s as %+v, after %+v and with the order {%v}",
+		ck.FailRun(ContainerFollowsPolicy, "%s starts %s/%s as %+v, after %+v and with the desired state {%v}",
 			guest.Machine.Name, assignment.Name, c.Name, action.ContainerStart, c.ContainerReport, desired)
 	}
 
@@ -261,7 +261,7 @@ func (ck *podsChecker) checkStop(guest *world.Guest, c *world.Container, action 
 	desired := newest.DesiredContainerOf(action.Assignment, c.Name)
 	isAskedByUser := desired == nil || desired.Stopped || desired.RunGeneration != c.RunGeneration
 	if !isAskedByUser {
-		ck.FailRun(ContainerKeepsRunning, "%s stops %s/%s, which has %+v and the order {%v}",
+		ck.FailRun(ContainerKeepsRunning, "%s stops %s/%s, which has %+v and the desired state {%v}",
 			guest.Machine.Name, action.Assignment.Name, c.Name, *c, desired)
 	}
 }

@@ -9,7 +9,7 @@ import (
 	"github.com/blixard/blixard/sim/world/newest"
 )
 
-// This file has the rules of the checkers "orders" and "effects" for the containers of a pod.
+// This file has the rules of the checkers "desired" and "effects" for the containers of a pod.
 
 func shouldRun(desired *logv1.DesiredContainer) bool {
 	return !desired.Stopped && !newest.IsFinished(desired)
@@ -40,7 +40,7 @@ func (e desiredStateEntry) wrongInContainers(op proto.Message, old, now *logv1.V
 
 	for _, desired := range now.DesiredContainers {
 		if before := newest.DesiredContainerOf(old, desired.Name); before != nil && !isChangeJustified(op, old, before, desired) {
-			return "the order of the container " + desired.Name
+			return "the desired state of the container " + desired.Name
 		}
 	}
 	return ""

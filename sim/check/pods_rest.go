@@ -26,7 +26,7 @@ func podMismatch(vm *logv1.VM, guest *world.Guest) string {
 	for i := range guest.Containers {
 		c := &guest.Containers[i]
 		if why := containerMismatch(vm, guest, c); why != "" {
-			return fmt.Sprintf("has the container %s, which %s: it has %+v, the order {%v} and the status {%v}",
+			return fmt.Sprintf("has the container %s, which %s: it has %+v, the desired state {%v} and the status {%v}",
 				c.Name, why, c.ContainerReport, newest.DesiredContainerOf(vm, c.Name), newest.StatusOf(vm, c.Name))
 		}
 	}

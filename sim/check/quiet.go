@@ -73,7 +73,7 @@ func (ck *quietChecker) describeWork(w *env, machine *world.Machine, out *core.O
 			continue
 		}
 		if action.Verb != vmm.Extend && action.Verb != vmm.Probe {
-			return "orders " + action.Verb.String()
+			return "issues " + action.Verb.String()
 		}
 	}
 

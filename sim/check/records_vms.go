@@ -241,7 +241,7 @@ func (e *recordsEntry) checkNewMigration(old, vm *logv1.VM) {
 func (e *recordsEntry) checkMigrationProgress(old, vm *logv1.VM) {
 	before := old.Migration
 	move := vm.Migration
-	const parameters = "the order of a move"
+	const parameters = "the parameters of a move"
 	e.require(parameters, move.Principal == before.Principal && move.Offline == before.Offline && move.Wanted == before.Wanted)
 	e.require(parameters, move.Attempt == before.Attempt && move.Deadline == before.Deadline)
 	e.require(parameters, move.From == before.From)

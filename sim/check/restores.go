@@ -46,7 +46,7 @@ func (ck *restoresChecker) subscribe(w *env) {
 func checkRestoreIsCold(w *env, state *cluster.State) {
 	for volume := range state.Volumes {
 		if volume.Locating == nil && !volume.Deleting {
-			w.FailRun(NeverGuesses, "the restored cluster does not search the volume %s", volume.Name)
+			w.FailRun(NeverGuesses, "the restored cluster does not try to locate the volume %s", volume.Name)
 		}
 	}
 	for node := range state.Nodes {
@@ -163,7 +163,7 @@ func (ck *restoresChecker) followMachines(w *env, accepted *logv1.Command) {
 func (ck *restoresChecker) onLocated(w *env, old, volume *logv1.ClusterVolume, choices []*logv1.VolumeChoice) {
 	latest := &w.Newest
 	if isUnconfirmed(latest.Meta) {
-		w.FailRun(NeverGuesses, "index %d: the search for %s ends before the confirmation", latest.Index, volume.Name)
+		w.FailRun(NeverGuesses, "index %d: locating %s ends before the confirmation", latest.Index, volume.Name)
 	}
 	checkOffersNewest(w, old)
 
@@ -210,7 +210,7 @@ func (ck *restoresChecker) onFound(w *env, volume *logv1.ClusterVolume) {
 
 	hasUnreported := anyNode(latest, func(node *logv1.Node) bool { return node.Host.GetInventoryPending() })
 	if hasUnreported || ck.lacksMachine || volume.NodeId == 0 {
-		w.FailRun(NeverGuesses, "index %d: the search for %s ends by itself, without a file or without all reports",
+		w.FailRun(NeverGuesses, "index %d: locating %s ends by itself, without a file or without all reports",
 			latest.Index, volume.Name)
 	}
 	w.damage.onFound(w, volume)

@@ -16,7 +16,7 @@ const (
 	SecretKept        = "a secret changes only on request"
 	SecretExists      = "a secret exists while a VM uses it"
 	SecretOnlyForHost = "a host gets only the secrets of the VMs that it runs"
-	SecretDelivered   = "a host gets the secrets that its orders require"
+	SecretDelivered   = "a host gets the secrets that its desired state requires"
 )
 
 // secretsChecker has its own model of the secrets, which follows the accepted commands.

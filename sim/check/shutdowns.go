@@ -77,7 +77,7 @@ func (ck *shutdownsChecker) onStep(w *env, daemon *world.Daemon, in core.Input, 
 	for _, action := range actions {
 		switch action.Verb {
 		case vmm.Start, vmm.Receive:
-			w.FailRun(endsGuests, "%s shuts down, and orders %s for %s", machine.Name, action.Verb, action.Instance)
+			w.FailRun(endsGuests, "%s shuts down, and issues %s for %s", machine.Name, action.Verb, action.Instance)
 		case vmm.Stop:
 			ck.requested[stopID{action.Instance, daemon.PID, action.ID}] = true
 		}

@@ -26,7 +26,7 @@ type ticketsChecker struct{}
 
 const (
 	ticketNeeded  = "a host gets only the tickets that its VMs need"
-	ticketGiven   = "a node gets the tickets that its orders require"
+	ticketGiven   = "a node gets the tickets that its desired state requires"
 	ticketExpires = "a ticket expires"
 
 	// ticketLimit is the life of a ticket on the slowest clocks, with a margin.
@@ -42,7 +42,7 @@ func (ck *ticketsChecker) subscribe(w *env) {
 	on(w, func(e world.UseDecided) {
 		w.checks["access"]++
 		if e.Refusal != nil && requiresUse(e.State, e.Use) {
-			w.FailRun(ticketGiven, "the state at %d orders a request, and refuses it: %s", e.State.Revision(), e.Refusal.Message)
+			w.FailRun(ticketGiven, "the state at %d requires a request, and refuses it: %s", e.State.Revision(), e.Refusal.Message)
 		}
 	})
 	on(w, func(e world.TicketRejected) {

@@ -41,7 +41,7 @@ func (ck *undisturbedChecker) onAction(w *env, machine *world.Machine, action vm
 	isExcused := w.mayNotContinue(dir, action) || w.Excuses(exemption.KillForDamagedDisk, w.damage.hasDamagedDisk(guest))
 	if !isExcused {
 		w.FailRun("no VM is ended that should run",
-			"%s orders %s for the VM %s (%s), which should run there at index %d. No restart is due, and it is not unhealthy (%d failed probes in a row).",
+			"%s issues %s for the VM %s (%s), which should run there at index %d. No restart is due, and it is not unhealthy (%d failed probes in a row).",
 			machine.Name, action.Verb, w.Newest.Names[dir.UID], guest.Instance, w.Newest.Index, guest.FailedProbes)
 	}
 }

@@ -40,14 +40,14 @@ func (ck *versionsChecker) onEntry(w *env, latest *newest.State) {
 
 	w.checks["versions"]++
 	if version < previous {
-		w.FailRun("a level never goes back", "index %d: from %d to %d", latest.Index, previous, version)
+		w.FailRun("the cluster version never goes back", "index %d: from %d to %d", latest.Index, previous, version)
 	}
 
 	for id, known := range ck.supported {
 		node := latest.Nodes[id]
 		hasLeft := node == nil || (node.Lost && node.Server == logv1.ServerState_SERVER_STATE_UNSPECIFIED)
 		if !hasLeft && known < version {
-			w.FailRun("a level is raised when every member knows it", "index %d: to %d, and no binary of node %d knew more than %d",
+			w.FailRun("the cluster version is raised when every member supports it", "index %d: to %d, and no binary of node %d knew more than %d",
 				latest.Index, version, id, known)
 		}
 	}
@@ -56,7 +56,7 @@ func (ck *versionsChecker) onEntry(w *env, latest *newest.State) {
 // onApply checks a server that has applied entries.
 func (ck *versionsChecker) onApply(w *env, m *world.Machine, state *cluster.State) {
 	if version := state.Settings().GetClusterVersion(); version > m.MaxClusterVersion {
-		w.FailRun("no server applies beyond its level", "%s applies index %d at level %d, and its binary supports %d",
+		w.FailRun("no server applies beyond its maximum cluster version", "%s applies index %d at cluster version %d, and its binary supports %d",
 			m.Name, state.Revision(), version, m.MaxClusterVersion)
 	}
 }

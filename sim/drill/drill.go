@@ -56,7 +56,7 @@ const (
 	keepsVMs        = "a short disturbance ends no VM"
 	suspendsNothing = "an election or a planned restart suspends nothing"
 	survivesOutage  = "an outage restarts no VM"
-	requestsArrive  = "an order reaches its host at once"
+	requestsArrive  = "a request reaches its host at once"
 	failuresHandled = "a failure of a guest is handled in time"
 	drainAsPlanned  = "a drain does what its dry run shows"
 	lossAsForecast  = "a loss does what its rehearsal shows"

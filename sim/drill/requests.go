@@ -25,7 +25,7 @@ func drillRequests(w *env, r *rand.Rand) {
 			return vm.GetPlacement() == nil || vm.Status.AssignmentRevision >= op.VM.GetAssignmentRevision()
 		})
 	}
-	w.checkers.AwaitConvergence("desired equals observed", "new orders")
+	w.checkers.AwaitConvergence("desired equals observed", "new requests")
 }
 
 // drillDrain drains a host, and uncordons it. The drain must begin as its dry run has shown.

@@ -22,7 +22,7 @@ var copySituations = []Situation{
 	reaches(verifyAfterLateResult, twoHosts, "copies: the result of an earlier verification arrives during a later one"),
 	reaches(repairLosesSource, twoHosts, "copies: a repair loses its source or its writer"),
 	reaches(moveOvertakesRepair, twoHosts, "copies: a move, a reader or a pause interrupts a repair"),
-	reaches(writerReturnsDuringRecovery, twoHosts, "copies: an ordered recovery becomes needless or impossible"),
+	reaches(writerReturnsDuringRecovery, twoHosts, "copies: a requested recovery becomes needless or impossible"),
 	reaches(oldWriterFindsOldDesiredState, twoHosts, "copies: an ended session connects to a mirror"),
 	reaches(fenceAfterFailedStarts, twoHosts, "volumes: a VM that did not start leaves its host by a fence"),
 	reaches(addCopyDuringMove, twoHosts, "copies: a volume is to get copies while it moves"),

@@ -15,7 +15,7 @@ import (
 
 var leaseSituations = []Situation{
 	reaches(hostReturnsWhileDeclaredOff, twoHosts, "leases: a host responds after it was declared off"),
-	reaches(heartbeatOutlivesItsMachine, twoHosts, "leases: a Sync is repeated after its host was declared off"),
+	reaches(heartbeatOutlivesItsMachine, twoHosts, "leases: a heartbeat is repeated after its host was declared off"),
 	reaches(grantsNeverArrive, twoHosts, "leases: the leader withholds Grants that don't reach their host"),
 	reaches(rebindOvertakesSuspension, twoHosts, "leases: a rebind reaches a suspended instance"),
 	reaches(cloneOutlivesOriginal, sim.Config{Servers: 3, Hosts: 1, Spares: 4}, "leases: a clone on another machine asks for the next epoch"),

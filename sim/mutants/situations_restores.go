@@ -12,8 +12,8 @@ import (
 
 var restoreSituations = []Situation{
 	reaches(restoreFindsRewoundWriter, twoHosts,
-		"restores: a found file has gone back in time within its session", "restores: a user removes a host that may have a searched file"),
-	reaches(restoreAfterRecovery, twoHosts, "restores: a search finds two rival writers"),
+		"restores: a found file has gone back in time within its session", "restores: a user removes a host that may have a file of an unlocated volume"),
+	reaches(restoreAfterRecovery, twoHosts, "restores: an unlocated volume has two rival writers"),
 	reaches(backUpDuringRevert, twoHosts, "restores: the state was saved during a revert"),
 	reaches(revertToDeletedVolume, twoHosts, "snapshots: a revert finds another volume under a saved name"),
 	reaches(revertToLostFiles, twoHosts, "snapshots: the files are lost during a revert"),
@@ -31,7 +31,7 @@ func (c copiedVM) requireDoubt() {
 	c.Rejoin(c.mirror)
 	c.ConfirmOldOff()
 	c.Wait(30 * time.Second)
-	require(c.Story, "the volume is still searched", c.volume().Locating != nil)
+	require(c.Story, "the volume is still unlocated", c.volume().Locating != nil)
 }
 
 // The writer's disk returns from a snapshot after the loss of the cluster. The admin tries to remove the host of the newer file.
@@ -79,7 +79,7 @@ func backUpDuringRevert(s *sim.Story) {
 	snapshotVolumeVM(s)
 	s.MustDo(client.RestoreSnapshot, "a", nil)
 	s.RestoreAfter(func() { s.Wait(20 * time.Second) })
-	require(s, "the revert is not ordered again", s.View().VM("a").Restore == nil)
+	require(s, "the revert is not requested again", s.View().VM("a").Restore == nil)
 	s.AwaitRunning("a")
 }
 

@@ -28,7 +28,7 @@ var vmSituations = []Situation{
 		"volumes: a VM starts after another one has taken its volume"),
 	reaches(releaseVersions, earlyFence, "vms: a VM is deleted on a fenced host"),
 	reaches(rollBackToDisk, sim.Config{}, "volumes: a rollback needs a disk that is gone"),
-	reaches(startsBeforeItLeaves, cautious(sim.Config{Servers: 3}), "placement: a VM starts after the order to try another host"),
+	reaches(startsBeforeItLeaves, cautious(sim.Config{Servers: 3}), "placement: a VM starts after the request to try another host"),
 	reaches(failoverWithoutStart, sim.Config{Servers: 1, Hosts: 1},
 		"volumes: a VM returns to its replaced disk before it has run elsewhere"),
 	reaches(sourceDiesHandedOver, cautious(sim.Config{}), "migrations: the process of the source ends after the hand-over"),

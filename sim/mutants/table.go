@@ -39,7 +39,7 @@ const (
 	atRest       = "desired equals observed"
 	keeps        = "a host keeps its contract"
 	quorum       = "a quorum is enough"
-	raised       = "a level is raised when every member knows it"
+	raised       = "the cluster version is raised when every member supports it"
 	repeatable   = "the same seed gives the same run"
 	watched      = "a watcher knows what is there"
 	drains       = "a drain keeps to its bound"

@@ -20,12 +20,12 @@ var instanceBugs = []Mutant{
 		Caught: []string{twoInstances, placed, atRest},
 	},
 	{
-		Name: "LateGrant", What: "a Grant counts for the newest Sync, whatever Sync it answers",
+		Name: "LateGrant", What: "a Grant counts for the newest heartbeat, whatever heartbeat it answers",
 		Caught: []string{twoInstances, placed, check.ContinuesInTime}, Story: lateGrant, Config: cautious(quickRenewal),
 	},
 	{
-		Name: "LeaseFromAnswer", What: "a lease begins when the Grant arrives, not when the Sync was sent",
-		Caught: []string{"a lease begins with its Sync"},
+		Name: "LeaseFromAnswer", What: "a lease begins when the Grant arrives, not when the heartbeat was sent",
+		Caught: []string{"a lease begins with its heartbeat"},
 	},
 	{
 		Name: "GrantByBelief", What: "who believes to lead grants without asking a quorum",
@@ -44,7 +44,7 @@ var instanceBugs = []Mutant{
 		Caught: []string{twoInstances, placed}, Story: oldFence,
 	},
 	{
-		Name: "NewLeaderFencesAtOnce", What: "a new leader fences hosts that it has not heard of yet",
+		Name: "NewLeaderFencesAtOnce", What: "a new leader fences hosts that it has not seen yet",
 		Caught: []string{twoInstances, placed},
 	},
 	{

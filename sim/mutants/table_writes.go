@@ -57,7 +57,7 @@ var writeBugs = []Mutant{
 		Caught: []string{newestBytes}, Story: volumeLosesPower,
 	},
 	{
-		Name: "LostVolumeCreated", What: "an order doesn't state that its volume has existed",
+		Name: "LostVolumeCreated", What: "the desired state omits that a volume has existed",
 		Caught: []string{notEmpty}, Story: volumeVanishes,
 	},
 }

@@ -8,7 +8,7 @@
 // clock. Times are nanoseconds of real time: the world's time, as opposed to the clock of a machine.
 //
 //	queue ──► World ──► Machine ──► Daemon ──► core.Node       the same code
-//	  ▲          │         ├──────► Dir ──► Shim ──► shim.Machine   as production
+//	  ▲          │         ├──────► Dir ──► Shim ──► shim.StateMachine   as production
 //	  └──────────┤         │         └────► Guest
 //	             │         └──────► Disk, Clock, lease pages, volumes, snapshots
 //	             └──► events ──► checkers, reports

@@ -160,7 +160,7 @@ func (d *Daemon) startBuild(a vmm.Action) {
 	}
 	defer m.crashesAt(crashpoint.Action[vmm.Build].After)
 
-	d.endBuild(a.Instance.UID, "a newer one was ordered")
+	d.endBuild(a.Instance.UID, "a newer one was requested")
 	d.builds[a.Instance.UID] = a
 	if nixBuilt(a.Assignment) || isOfflineTarget(a.Assignment) {
 		d.ensureBuildDir(a)
@@ -468,7 +468,7 @@ func (m *Machine) recordAttempt(dir *Dir, a vmm.Action) {
 	}
 	m.setFreezer(dir.start, spec)
 	if err := dir.start.Validate(); err != nil {
-		m.w.FailRun("an order to start is valid", "%s: %v: %v", m.Name, a.Instance, err)
+		m.w.FailRun("a start action is valid", "%s: %v: %v", m.Name, a.Instance, err)
 	}
 }
 

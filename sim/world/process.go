@@ -18,7 +18,7 @@ import (
 // This file simulates the processes of a machine: shims and guests. Checkers check this process table,
 // not the daemons' reports.
 //
-// A shim runs the production shim.Machine, and this file executes its outputs. A guest exists from
+// A shim runs the production shim.StateMachine, and this file executes its outputs. A guest exists from
 // its fork until its exit, which may follow a SIGKILL by up to the kill time. The shim holds the
 // directory's lock, and the guest inherits it. When the shim exits for any reason, the guest gets
 // SIGKILL (PDEATHSIG). The kernel's timer kills the shim exactly at its BOOTTIME deadline, even if

@@ -15,7 +15,7 @@ const NextClusterVersion = cluster.MaxClusterVersion + 1
 // InstallBinary installs a binary, and restarts the daemon if there is one.
 func (m *Machine) InstallBinary(version uint32) {
 	m.MaxClusterVersion = version
-	m.w.TraceText(m, fmt.Sprintf("binary knows level %d", version))
+	m.w.TraceText(m, fmt.Sprintf("binary supports cluster version %d", version))
 	if m.Daemon != nil {
 		m.StopDaemon(true)
 		m.RestartDaemon(chance.Uniform(m.Rand, 100*time.Millisecond, 2*time.Second))

@@ -222,7 +222,7 @@ func (b *Builder) lockDir() error {
 	}
 }
 
-// lockTimeout is how long the keepers of a killed daemon may need to exit. A keeper holds the lock
+// lockTimeout is how long the supervisors of a killed daemon may need to exit. A supervisor holds the lock
 // until its nix processes have ended.
 const lockTimeout = stopGrace + killTimeout + time.Second
 
@@ -297,7 +297,7 @@ func (b *Builder) Close() error {
 
 var errClosed = errors.New("nix: the builder was closed")
 
-// Build returns the runner of a request, and holds it for o.UID until SetRoots releases it. If ctx ends
+// Build returns the runner of a request, and holds it for req.UID until SetRoots releases it. If ctx ends
 // and no other caller shares the build, Build cancels it and waits for its cleanup.
 func (b *Builder) Build(ctx context.Context, req Request) (*logv1.Runner, error) {
 	if err := req.validate(); err != nil {

@@ -19,7 +19,7 @@
 //
 // # Files
 //
-//	DIR/lock                      held by the builder and its running keepers
+//	DIR/lock                      held by the builder and its running supervisors
 //	DIR/work                      a directory per running build; emptied by Open
 //	DIR/runners/N/root            link to the store path, registered as a GC root
 //	DIR/runners/N/runner.json     metadata, cache keys and holders
@@ -29,8 +29,8 @@
 //
 // # Processes
 //
-// Each nix process is the child of a keeper, which is this program under another name (supervisor.go).
-// Nix's builders have their own sessions, and would survive the kill of a process group. The keeper
+// Each nix process is the child of a supervisor, which is this program under another name (supervisor.go).
+// Nix's builders have their own sessions, and would survive the kill of a process group. The supervisor
 // adopts them, and kills them on cancellation, or when nix or the daemon exits.
 //
 // Evaluation and build are separate commands, because only evaluation has a memory limit

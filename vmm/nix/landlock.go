@@ -19,7 +19,7 @@ type confinement struct {
 	Port uint16
 }
 
-// confinementVariable passes a confinement to the keeper, as JSON.
+// confinementVariable passes a confinement to the supervisor, as JSON.
 const confinementVariable = "BLIXARD_NIX_CONFINEMENT"
 
 // hasLandlock reports whether the kernel has a Landlock that lets Nix move files between directories (Linux 5.19).

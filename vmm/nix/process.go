@@ -58,7 +58,7 @@ func (l *limitedWriter) Write(p []byte) (int, error) {
 	return l.w.Write(p)
 }
 
-// runCommand runs Nix under a keeper, and returns when all its processes have ended.
+// runCommand runs Nix under a supervisor, and returns when all its processes have ended.
 func (b *Builder) runCommand(ctx context.Context, c command) error {
 	supervisorEnd, daemonEnd, err := os.Pipe()
 	if err != nil {
@@ -91,7 +91,7 @@ func (b *Builder) runCommand(ctx context.Context, c command) error {
 	return b.explainFailure(ctx, c, stderr, waitErr)
 }
 
-// supervisorCommand returns the command that runs c under a keeper.
+// supervisorCommand returns the command that runs c under a supervisor.
 func (b *Builder) supervisorCommand(ctx context.Context, c command) *exec.Cmd {
 	cmd := exec.CommandContext(ctx, "/proc/self/exe")
 	cmd.Args = append([]string{supervisorName, strconv.FormatUint(c.memoryMiB, 10), c.program}, c.args...)
@@ -103,7 +103,7 @@ func (b *Builder) supervisorCommand(ctx context.Context, c command) *exec.Cmd {
 	cmd.Stdout = c.stdout
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 
-	// Longer than the keeper's own timeouts. After this delay the keeper is killed, and nix with it.
+	// Longer than the supervisor's own timeouts. After this delay the supervisor is killed, and nix with it.
 	cmd.WaitDelay = stopGrace + killTimeout + 10*time.Second
 	return cmd
 }

@@ -284,7 +284,7 @@ func inlineFlake(name, script string) string {
 }; }; }`, name, text)
 }
 
-// supervisorOf returns the pid of the keeper that works in dir.
+// supervisorOf returns the pid of the supervisor that works in dir.
 func supervisorOf(t testing.TB, dir string) int {
 	t.Helper()
 	for _, pid := range pidsWithArg(supervisorName) {
@@ -326,7 +326,7 @@ func TestSupervisorEndsBuildOfKilledDaemon(t *testing.T) {
 		t.Errorf("a second daemon: %v", err)
 	}
 	supervisor := supervisorOf(t, h.cfg.Dir)
-	testtier.StopProcess(t, supervisor) // keeps the keeper running after the daemon's exit
+	testtier.StopProcess(t, supervisor) // keeps the supervisor running after the daemon's exit
 	cmd.Process.Kill()
 	<-ended
 	lock, err := os.Open(filepath.Join(h.cfg.Dir, "lock"))
@@ -342,7 +342,7 @@ func TestSupervisorEndsBuildOfKilledDaemon(t *testing.T) {
 	if left, _ := os.ReadDir(filepath.Join(h.cfg.Dir, "work")); len(left) == 0 {
 		t.Error("a daemon that was killed has tidied up?")
 	}
-	// An immediate Open waits for the old daemon's keeper.
+	// An immediate Open waits for the old daemon's supervisor.
 	begin := time.Now()
 	h.assertClean(h.openBuilder(), word)
 	t.Logf("open %v after the end of the daemon", time.Since(begin))

@@ -16,7 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// supervisorName is the argv[0] that makes this program a keeper, which runs one nix and ends all its
+// supervisorName is the argv[0] that makes this program a supervisor, which runs one nix and ends all its
 // descendants.
 //
 // Killing the process group would miss Nix's builders, which have their own sessions. Cgroups and
@@ -27,8 +27,8 @@ import (
 //	fd 3: a pipe from the daemon, which never writes to it
 //	fd 4: the lock of the builder's directory
 //
-// The pipe closes when the daemon cancels the command or exits. Then, or on a signal, the keeper
-// sends nix SIGTERM so that it cleans up, and later SIGKILL. As a subreaper, the keeper adopts all
+// The pipe closes when the daemon cancels the command or exits. Then, or on a signal, the supervisor
+// sends nix SIGTERM so that it cleans up, and later SIGKILL. As a subreaper, the supervisor adopts all
 // orphans, and kills them before it exits.
 const supervisorName = "blixard-nix-keeper"
 
@@ -47,7 +47,7 @@ const (
 	oomScoreAdj = "1000"
 )
 
-// Any program that imports this package can act as a keeper, without changes to its main.
+// Any program that imports this package can act as a supervisor, without changes to its main.
 func init() {
 	if len(os.Args) > 2 && os.Args[0] == supervisorName {
 		runtime.LockOSThread() // Pdeathsig follows the thread that starts nix
@@ -63,7 +63,7 @@ func init() {
 	}
 }
 
-// runSupervisor runs argv with a memory limit in MiB, or "0" for none, and returns the keeper's exit code.
+// runSupervisor runs argv with a memory limit in MiB, or "0" for none, and returns the supervisor's exit code.
 func runSupervisor(memory string, argv []string) int {
 	const limitBits = 40 // so that the limit in bytes does not overflow
 	limitMiB, err := strconv.ParseUint(memory, 10, limitBits)
@@ -101,7 +101,7 @@ func runSupervisor(memory string, argv []string) int {
 	}()
 	code := waitForNix(pid, &ended)
 
-	// Nix has exited, so close the keeper's copies of its pipes before the cleanup.
+	// Nix has exited, so close the supervisor's copies of its pipes before the cleanup.
 	for _, fd := range []int{unix.Stdin, unix.Stdout, unix.Stderr} {
 		_ = unix.Close(fd)
 	}
@@ -124,7 +124,7 @@ func watchForCancel() <-chan os.Signal {
 
 // startNix starts nix as a child that does not outlive this thread, and returns its pid.
 func startNix(program string, argv []string) (int, error) {
-	// The child inherits the score, so the keeper raises its own during the fork. Nix also runs if that fails.
+	// The child inherits the score, so the supervisor raises its own during the fork. Nix also runs if that fails.
 	const scoreFile = "/proc/self/oom_score_adj"
 	ownScore, _ := os.ReadFile(scoreFile)
 	_ = os.WriteFile(scoreFile, []byte(oomScoreAdj), 0)
@@ -193,7 +193,7 @@ func retryInterrupted(call func() error) error {
 	}
 }
 
-// killAll kills and reaps all descendants of the keeper. It repeats that, because they may fork meanwhile.
+// killAll kills and reaps all descendants of the supervisor. It repeats that, because they may fork meanwhile.
 func killAll() {
 	deadline := time.Now().Add(killTimeout)
 	for time.Now().Before(deadline) {

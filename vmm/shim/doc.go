@@ -33,7 +33,7 @@
 //	D # 0 and now >= D  =>  no fork, no arm, no thaw, ever again
 //	one fork in a life
 //
-// [Machine] keeps these rules. The package uses no clock, files or processes, so the simulator runs the same
+// [StateMachine] keeps these rules. The package uses no clock, files or processes, so the simulator runs the same
 // code. Each effect is an [Output], and each result comes back as an [Input].
 //
 // # Assumptions

@@ -22,7 +22,7 @@ func testStart(page string) Start {
 	}
 }
 
-// world is a kernel, some pages and a slow pair of hands around one Machine.
+// world is a kernel, some pages and a slow pair of hands around one StateMachine.
 // Between any two things, time may pass; anything asked for may fail.
 type world struct {
 	t          *rapid.T

@@ -102,7 +102,7 @@ type Process struct {
 // ErrMessage means that a line is not a valid message.
 var ErrMessage = errors.New("bad message")
 
-// DecodeRequest decodes a line from the daemon, or returns ErrMessage. Machine checks the content.
+// DecodeRequest decodes a line from the daemon, or returns ErrMessage. StateMachine checks the content.
 func DecodeRequest(line []byte) (Request, error) { return decodeLine[Request](line) }
 
 // DecodeMessage decodes a line from a shim.

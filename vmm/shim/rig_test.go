@@ -44,7 +44,7 @@ func requestInput(kind string, signal int, page string) Input {
 
 func replyOutput(err string) Output { return Output{Kind: Reply, Conn: 5, ID: 9, Error: err} }
 
-// rig is a Machine with a clock.
+// rig is a StateMachine with a clock.
 type rig struct {
 	StateMachine
 	t   *testing.T

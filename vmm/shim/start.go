@@ -105,11 +105,11 @@ func (l Log) validate() error {
 //
 //	field    runs                                            as
 //	Before   one after the other; each must exit with 0      the shim's user
-//	Beside   all at once, until the program ends             the shim's user
-//	Argv     when Beside have created all Sockets            User
+//	Sidecars all at once, until the program ends             the shim's user
+//	Argv     when Sidecars have created all Sockets            User
 //	Stop     whenever the shim is asked to send a SIGTERM    User, with MAINPID
 //
-// If one of Beside ends before the program, the VM fails.
+// If a sidecar ends before the program, the VM fails.
 //
 // Steps have the program's environment, directory and console, and end with it. The standard input
 // of Stop, and of a program without Stdin, is an open pipe without data. A step that fails or
@@ -124,8 +124,8 @@ type Steps struct {
 	Sockets  []string   `json:"sockets,omitempty"` // absolute, or relative to Dir
 	Stop     []string   `json:"stop,omitempty"`
 	Seconds  uint32     `json:"seconds,omitempty"` // default: 60
-	// FinishSeconds is how long Beside may run after the end of the program. They get a SIGTERM at that time.
-	// If it is set, one of Beside that fails ends the program at once.
+	// FinishSeconds is how long Sidecars may run after the end of the program. They get a SIGTERM at that time.
+	// If it is set, a sidecar that fails ends the program at once.
 	FinishSeconds uint32 `json:"finishSeconds,omitempty"`
 	// PrivateMounts gives the steps and the program one mount namespace, which ends with them.
 	PrivateMounts bool `json:"privateMounts,omitempty"`

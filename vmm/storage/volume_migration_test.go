@@ -7,7 +7,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// arrivingVolume returns the desired state for a copy of o that arrives by a migration.
+// arrivingVolume returns the desired state for a copy of a volume that arrives by a migration.
 func arrivingVolume(desired *logv1.DesiredVolume, migration uint64, remove bool) *logv1.DesiredVolume {
 	return &logv1.DesiredVolume{Uid: desired.Uid, Name: desired.Name, Format: desired.Format, SizeMib: desired.SizeMib, CopyId: migration, Arriving: true, Remove: remove}
 }

@@ -33,7 +33,7 @@ func Describe(what any) string {
 	case core.Observed:
 		return describeObserved(x)
 	case vmm.Action:
-		return fmt.Sprintf("orders %s %s (%d)", x.Verb, x.Instance, x.ID)
+		return fmt.Sprintf("issues %s %s (%d)", x.Verb, x.Instance, x.ID)
 	case fmt.Stringer:
 		return x.String()
 	}

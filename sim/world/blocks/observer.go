@@ -23,7 +23,7 @@ type Overwrite struct {
 	Old, New uint32
 }
 
-// noObserver is the Witness of a ledger that has none.
+// noObserver is the Observer of a ledger that has none.
 type noObserver struct{}
 
 func (noObserver) Opening(*Copy)         {}

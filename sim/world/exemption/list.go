@@ -47,7 +47,7 @@ var (
 	})
 	HostWithoutGrants = add(Exemption{
 		Name:     "HostWithoutGrants",
-		Excuses:  "A host whose lease has ended is suspect, although its Syncs arrive.",
+		Excuses:  "A host whose lease has ended is suspect, although its heartbeats arrive.",
 		Page:     "spec/cluster.md",
 		Sentence: "`Unreachable,NoLease` means that the host reaches the servers, but their answers don't reach it.",
 	})
@@ -355,7 +355,7 @@ var (
 	})
 	FoundFileExceedsDisk = add(Exemption{
 		Name:     "FoundFileExceedsDisk",
-		Excuses:  "A host has more disk space reserved than it has, and no entry except the end of a search has added to it.",
+		Excuses:  "A host has more disk space reserved than it has, and no entry except one that locates a volume has added to it.",
 		Page:     "spec/backup.md",
 		Sentence: "A found file keeps its size, and is reserved even if that exceeds the host's disk.",
 	})
@@ -449,9 +449,9 @@ var (
 	})
 	UnsentDetails = add(Exemption{
 		Name:     "UnsentDetails",
-		Excuses:  "A host is not sent a change of an assignment that orders nothing, such as the new address of an image.",
+		Excuses:  "A host is not sent a change of an assignment that requires no action, such as the new address of an image.",
 		Page:     "spec/promises.md",
-		Sentence: "A host gets the assignment of a VM again only when its orders change.",
+		Sentence: "A host gets the assignment of a VM again only when its desired state changes.",
 	})
 	ClockWasAhead = add(Exemption{
 		Name:     "ClockWasAhead",

@@ -5,7 +5,7 @@ import (
 	"github.com/blixard/blixard/sim/world/blocks"
 )
 
-// The events of blocks.Witness.
+// The events of blocks.Observer.
 type (
 	// Opening precedes the first read of a session.
 	Opening struct {
@@ -38,7 +38,7 @@ type (
 	}
 )
 
-// observer passes what happens to the copies of one volume on to the simulated world (blocks.Witness).
+// observer passes what happens to the copies of one volume on to the simulated world (blocks.Observer).
 type observer struct {
 	w         *world.World
 	name, uid string

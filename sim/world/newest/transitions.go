@@ -66,7 +66,7 @@ func stagesOfVM(vm *logv1.VM) (s stages) {
 	s.addIf(phase == logv1.Phase_PHASE_FAILED, "a VM has failed")
 	s.addIf(vm.Paused, "a VM is paused")
 	s.addIf(vm.Restore != nil && !vm.Restore.Clone, "a VM returns to a snapshot")
-	s.addIf(vm.Restore.GetClone(), "a clone is filled")
+	s.addIf(vm.Restore.GetClone(), "a clone is populated")
 	s.addIf(vm.Migration.GetLoaded() && vm.Migration.Other != nil, "a target has loaded its guest")
 	s.addIf(placement.GetUnlessRun(), "a VM tries another host")
 	s.addIf(vm.HostLoss != nil, "a VM has lost its host")

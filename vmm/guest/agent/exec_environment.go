@@ -16,11 +16,11 @@ import (
 type ExecEnvironment interface {
 	// Defaults has the environment, the directory and the user of programs.
 	Defaults() Command
-	// WithFiles calls do where paths lead to the files of the place. That does not hold for other goroutines.
+	// WithFiles calls do where paths lead to the files of the environment. That does not hold for other goroutines.
 	WithFiles(do func() error) error
-	// WithProc calls do with the path of the place's /proc. do must use no path outside of it.
+	// WithProc calls do with the path of the environment's /proc. do must use no path outside of it.
 	WithProc(do func(dir string) error) error
-	// NetDir returns the agent's path of the place's /proc/net.
+	// NetDir returns the agent's path of the environment's /proc/net.
 	NetDir() (string, error)
 	// OpenTerminal opens the master of a new pseudoterminal.
 	OpenTerminal() (*os.File, error)
@@ -28,7 +28,7 @@ type ExecEnvironment interface {
 	Start(cmd *exec.Cmd) error
 }
 
-// ownSystem is the place of a guest without containers.
+// ownSystem is the environment of a guest without containers.
 type ownSystem struct{ defaults Command }
 
 func (s ownSystem) Defaults() Command { return s.defaults }

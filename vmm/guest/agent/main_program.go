@@ -47,7 +47,7 @@ func NewMain(log io.Writer) *Main {
 // Attached returns a channel that is closed when the first client attaches.
 func (m *Main) Attached() <-chan struct{} { return m.attached }
 
-// Run runs the program to its end; a nil place is the agent's own system. Without a terminal and a client, the
+// Run runs the program to its end; a nil environment is the agent's own system. Without a terminal and a client, the
 // program's input is empty.
 func (m *Main) Run(c Command, place ExecEnvironment) Exit {
 	if place == nil {

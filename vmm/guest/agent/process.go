@@ -27,7 +27,7 @@ type process struct {
 	exited                chan struct{}
 }
 
-// startProcess starts a command, whose empty fields get the defaults of the place.
+// startProcess starts a command, whose empty fields get the defaults of the environment.
 func startProcess(c Command, place ExecEnvironment) (*process, error) {
 	var cmd *exec.Cmd
 	err := place.WithFiles(func() (err error) {

@@ -72,7 +72,7 @@ func decodeProcesses(lines string) ([]Process, error) {
 	return list, nil
 }
 
-// sendProcesses sends the processes of a place as the data of a stream.
+// sendProcesses sends the processes of an environment as the data of a stream.
 func sendProcesses(st *stream, place ExecEnvironment) error {
 	var users table
 	err := place.WithFiles(func() error {

@@ -18,7 +18,7 @@ import (
 type Server struct {
 	// Defaults has the environment, the directory and the user of programs in a guest without containers.
 	Defaults Command
-	// Containers has the places of programs; nil: they run in the agent's own system.
+	// Containers has the environments of programs; nil: they run in the agent's own system.
 	Containers Containers
 	// Main returns the program of a container, to which clients attach.
 	Main func(container string) (*Main, error)

@@ -24,7 +24,7 @@ type policy struct {
 	maxConnections uint32
 	// guard6 is set if the host forwards IPv6 only because of Blixard.
 	guard6 bool
-	// choiceCounts are the values of Choice.Count, sorted.
+	// choiceCounts are the values of BackendSlot.Count, sorted.
 	choiceCounts []int
 	handovers    []netplan.Handover
 }

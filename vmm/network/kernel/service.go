@@ -11,11 +11,11 @@ import (
 	"github.com/blixard/blixard/vmm/network/netplan"
 )
 
-// The host of a client chooses the replica. The choices of a front are elements of a map, whose keys end with a slot.
-// Each number of choices has its own range of slots, and one rule that draws a slot from that range. So the number of
+// The host of a client chooses the replica. The backends of a frontend are elements of a map, whose keys end with a slot.
+// Each number of backends has its own range of slots, and one rule that draws a slot from that range. So the number of
 // rules does not depend on the number of services.
 
-// firstSlot returns the start of the range for a number of choices. The smaller numbers use 1 + 2 + ... + (count-1) slots.
+// firstSlot returns the start of the range for a number of backends. The smaller numbers use 1 + 2 + ... + (count-1) slots.
 func firstSlot(count int) uint32 { return uint32(count * (count - 1) / 2) }
 
 func randomSlot(count int) field {
@@ -34,7 +34,7 @@ var (
 	// services has the addresses of Plan.Services, and waiting those with Waits.
 	services = newSetPair("services", byAddress)
 	waiting  = newSetPair("waiting", byAddress)
-	// choices, sharedPorts and sharedPortsAt have Plan.Choices.
+	// choices, sharedPorts and sharedPortsAt have Plan.BackendSlots.
 	choices       = newMapPair("choices", withSlot(byAddress)).withoutPorts()
 	sharedPorts   = newMapPair("shared_ports", withSlot(byPort))
 	sharedPortsAt = newMapPair("shared_ports_at", withSlot(byAddressAndPort))
@@ -51,7 +51,7 @@ func (p setPair) withoutPorts() setPair {
 	return p
 }
 
-// serviceContents returns the elements for services, and the sorted values of Choice.Count.
+// serviceContents returns the elements for services, and the sorted values of BackendSlot.Count.
 func serviceContents(plan *netplan.Plan) (contents, []int) {
 	c := newContents(services, waiting, choices, sharedPorts, sharedPortsAt, unchosen, loops, replicas)
 	for s := range plan.Services.All() {

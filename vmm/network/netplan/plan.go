@@ -30,7 +30,7 @@ type Plan struct {
 	Forwards Set[Forward]
 	// Released are the Forwards of replicas that are being deleted. A host with an older table still uses them.
 	Released Set[Forward]
-	// Services, Replicas and Choices lead the clients of all services to replicas.
+	// Services, Replicas and BackendSlots lead the clients of all services to replicas.
 	Services     Set[Service]
 	Replicas     Set[Replica]
 	BackendSlots Set[BackendSlot]
@@ -167,13 +167,13 @@ type Forward struct {
 	Ports
 	// To is the destination of the first port.
 	To netip.AddrPort
-	// Service is set if the VM shares the ports as a replica. Plan.Choices then has their destinations.
+	// Service is set if the VM shares the ports as a replica. Plan.BackendSlots then has their destinations.
 	Service string
 	// HostMode is set if a host with root passes no outside client on to another host.
 	HostMode bool
 }
 
-// Frontend returns the front for one port of a range that a service has.
+// Frontend returns the frontend for one port of a range that a service has.
 func (f Forward) Frontend(port uint16) Frontend {
 	return Frontend{f.Protocol, netip.AddrPortFrom(f.Listen, port)}
 }

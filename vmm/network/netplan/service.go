@@ -35,19 +35,19 @@ type Frontend struct {
 	At       netip.AddrPort
 }
 
-// FrontendAt returns the front for the address of a service.
+// FrontendAt returns the frontend for the address of a service.
 func FrontendAt(service netip.Addr) Frontend { return Frontend{At: netip.AddrPortFrom(service, 0)} }
 
-// BackendSlot is one of the Count destinations among which a host distributes the new connections of a front. A front
-// without a suitable replica has one choice, with the address of its service.
+// BackendSlot is one of the Count destinations among which a host distributes the new connections of a frontend. A frontend
+// without a suitable replica has one backend, with the address of its service.
 type BackendSlot struct {
 	Frontend
 	Index, Count int
-	// To has no port if the front has none.
+	// To has no port if the frontend has none.
 	To netip.AddrPort
 }
 
-// Destinations returns Choice.To of all choices of a front. The caller must not change the list.
+// Destinations returns BackendSlot.To of all backends of a frontend. The caller must not change the list.
 func (t *Table) Destinations(f Frontend) []netip.AddrPort { return t.services.destinations[f] }
 
 // ServiceAt returns the service that has an address.
@@ -98,7 +98,7 @@ func newServices() services {
 	}
 }
 
-// A rank orders replicas. Those with the highest rank of a front get its connections, if that is above soon.
+// A rank orders replicas. Those with the highest rank of a frontend get its connections, if that is above soon.
 type rank int
 
 const (
@@ -179,20 +179,20 @@ func (s *services) updateSuspects(changed []*logv1.Peer) {
 	}
 }
 
-// contest finds the replicas with the highest rank at one front.
+// contest finds the replicas with the highest rank at one frontend.
 type contest struct {
 	service Service
 	best    rank
 	winners []netip.AddrPort
 }
 
-// contests has a contest for each front of one service.
+// contests has a contest for each frontend of one service.
 type contests struct {
 	frontends  []Frontend // the keys of byFrontend, in a fixed order
 	byFrontend map[Frontend]*contest
 }
 
-// enter adds a replica with a rank to the contest of a front. to is where the replica would get the connections.
+// enter adds a replica with a rank to the contest of a frontend. to is where the replica would get the connections.
 func (c *contests) enter(frontend Frontend, service Service, to netip.AddrPort, r rank) {
 	current := c.byFrontend[frontend]
 	if current == nil {
@@ -223,13 +223,13 @@ func (c *contests) enterPorts(m NIC, own netip.Addr, service Service, r rank) {
 	}
 }
 
-// planService holds a contest at each front of one service, and returns the winners as choices.
+// planService holds a contest at each frontend of one service, and returns the winners as backends.
 func (t *Table) planService(nics []NIC) (plan servicePlan) {
 	all, replicas := t.holdContests(nics)
 
 	for _, frontend := range all.frontends {
 		result := all.byFrontend[frontend]
-		if result.best <= soon { // no replica is suitable: see Choice
+		if result.best <= soon { // no replica is suitable: see BackendSlot
 			result.winners = []netip.AddrPort{netip.AddrPortFrom(result.service.Address, frontend.At.Port())}
 		}
 
@@ -265,7 +265,7 @@ func (t *Table) preferOwnGuests(winners []netip.AddrPort) []netip.AddrPort {
 	return own
 }
 
-// holdContests enters the NICs of one service at all their fronts. The replicas are not yet marked as chosen.
+// holdContests enters the NICs of one service at all their frontends. The replicas are not yet marked as chosen.
 func (t *Table) holdContests(nics []NIC) (all contests, replicas []Replica) {
 	all.byFrontend = map[Frontend]*contest{}
 	hasSeveral := slices.ContainsFunc(nics, func(m NIC) bool { return m.VM != nics[0].VM })

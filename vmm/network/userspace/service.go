@@ -40,7 +40,7 @@ func replicasFor(t *netplan.Table, client, service netip.Addr) []netip.AddrPort 
 	}
 
 	replicas := t.Destinations(netplan.FrontendAt(service))
-	if len(replicas) == 1 && replicas[0].Addr() == service { // no replica is suitable: see netplan.Choice
+	if len(replicas) == 1 && replicas[0].Addr() == service { // no replica is suitable: see netplan.BackendSlot
 		return nil
 	}
 	return replicas
@@ -100,8 +100,8 @@ func (b *Backend) dialReplica(ctx context.Context, port publishedPort) (conn net
 	return conn, false, nil
 }
 
-// destinationsOf returns the choices for the published port of a service. waits is set if no replica is suitable, but
-// one soon will be. The only choice is then the address of the service: see netplan.Choice.
+// destinationsOf returns the backends for the published port of a service. waits is set if no replica is suitable, but
+// one soon will be. The only backend is then the address of the service: see netplan.BackendSlot.
 func (b *Backend) destinationsOf(port publishedPort) (list []netip.AddrPort, waits bool) {
 	b.env.View(func(t *netplan.Table) {
 		list = t.Destinations(netplan.Frontend{Protocol: port.protocol, At: port.at})

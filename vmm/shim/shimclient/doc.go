@@ -8,7 +8,7 @@
 // from there. If none exists, the daemon runs its own executable as "blixard-shim". For that, its
 // main must begin with
 //
-//	if shimclient.Called() {
+//	if shimclient.IsReexec() {
 //		os.Exit(shimclient.Main())
 //	}
 //

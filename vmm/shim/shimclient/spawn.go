@@ -42,7 +42,7 @@ type Spawner struct {
 // IsReexec reports whether this process was started as a shim.
 func IsReexec() bool { return len(os.Args) > 0 && filepath.Base(os.Args[0]) == shimproc.Name }
 
-// Main runs a shim that the daemon has spawned from its own program (see Called), and returns the exit code.
+// Main runs a shim that the daemon has spawned from its own program (see IsReexec), and returns the exit code.
 func Main() int { return shimproc.Main(os.Args[1:]) }
 
 // Spawn starts a VM with the default Spawner.

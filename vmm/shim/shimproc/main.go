@@ -1,4 +1,4 @@
-// Package shimproc is the shim as a process: it performs the outputs of [shim.Machine]. A daemon
+// Package shimproc is the shim as a process: it performs the outputs of [shim.StateMachine]. A daemon
 // imports it to act as its own shim if blixard-shim is not installed (see package shimclient).
 //
 // The loop waits in poll(2) for the daemon's socket, the end of the program, and the next read of

@@ -15,7 +15,7 @@ import (
 	"github.com/blixard/blixard/vmm/shim/vmdir"
 )
 
-// process connects a shim.Machine with the operating system. Its fields belong to the loop, unless documented otherwise.
+// process connects a shim.StateMachine with the operating system. Its fields belong to the loop, unless documented otherwise.
 type process struct {
 	dir   string
 	self  shim.Process

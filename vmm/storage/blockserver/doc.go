@@ -20,7 +20,7 @@
 //
 // A program that has a Supervisor must begin with
 //
-//	if blockserver.Called() {
+//	if blockserver.IsReexec() {
 //		os.Exit(blockserver.Main())
 //	}
 package blockserver

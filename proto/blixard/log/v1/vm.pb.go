@@ -2386,7 +2386,7 @@ type VM struct {
 	FinishedRun uint32 `protobuf:"varint,245,opt,name=finished_run,json=finishedRun,proto3" json:"finished_run,omitempty"`
 	// Log index at which its Endpoint last changed; 0: it has none.
 	EndpointRevision uint64 `protobuf:"varint,81,opt,name=endpoint_revision,json=endpointRevision,proto3" json:"endpoint_revision,omitempty"`
-	// Never stored: State.Shown copies at most 16 from the hosts' reports.
+	// Never stored: State.WithDerivedStatus copies at most 16 from the hosts' reports.
 	PortConflicts []*PortConflict `protobuf:"bytes,82,rep,name=port_conflicts,json=portConflicts,proto3" json:"port_conflicts,omitempty"`
 	// The hosts other than its own that have an in-sync copy of all its data, ascending.
 	CopyNodes []uint64 `protobuf:"varint,380,rep,packed,name=copy_nodes,json=copyNodes,proto3" json:"copy_nodes,omitempty"`

@@ -1,6 +1,6 @@
 // Package routerproc is the main function of a router's process. A program that opens a router.Client must begin with
 //
-//	if routerproc.Called() {
+//	if routerproc.IsReexec() {
 //		os.Exit(routerproc.Main())
 //	}
 package routerproc

@@ -18,7 +18,7 @@ var ErrBehind = cluster.ErrBehind
 // checkClusterVersion returns an error that wraps ErrBehind if this binary does not support the cluster version of a state.
 func (s *server) checkClusterVersion(state *cluster.State) error {
 	if version := state.Settings().GetClusterVersion(); version > s.cfg.MaxClusterVersion {
-		why := fmt.Sprintf("the cluster is at level %d, and this version of Blixard supports only %d", version, s.cfg.MaxClusterVersion)
+		why := fmt.Sprintf("the cluster version is %d, and this version of Blixard supports only %d", version, s.cfg.MaxClusterVersion)
 		return &cluster.BehindError{Why: why}
 	}
 	return nil

@@ -53,6 +53,6 @@ func TestServerStopsAtClusterVersionThatItDoesNotSupport(t *testing.T) {
 		r.host.MaxClusterVersion = cluster.MaxClusterVersion
 		err := meetVersion(r.follow())
 		r.expect(errors.Is(err, ErrBehind), true)
-		r.expectText(err, fmt.Sprintf("at level %d, and this version of Blixard supports only %d", rigVersion, rigVersion-1))
+		r.expectText(err, fmt.Sprintf("cluster version is %d, and this version of Blixard supports only %d", rigVersion, rigVersion-1))
 	})
 }

@@ -63,7 +63,7 @@ func (tx *tx) raiseClusterVersion() {
 
 	tx.meta.Settings = clone(tx.meta.Settings)
 	tx.meta.Settings.ClusterVersion = least
-	tx.addEvent(vocab.EventLevelRaised, "", "", text.LevelRaised.With(least))
+	tx.addEvent(vocab.EventClusterVersionRaised, "", "", text.ClusterVersionRaised.With(least))
 }
 
 // limitsClusterVersion reports whether the cluster must stay at a cluster version that a node supports.

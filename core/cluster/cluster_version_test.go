@@ -33,7 +33,7 @@ func TestClusterVersionRisesToLowestOfMembers(t *testing.T) {
 	} {
 		s := base.fork()
 		last(s)
-		s.wantEvent("LevelRaised", "", "", text.LevelRaised.With(MaxClusterVersion+2))
+		s.wantEvent("ClusterVersionRaised", "", "", text.ClusterVersionRaised.With(MaxClusterVersion+2))
 		s.apply(&logv1.MaxClusterVersionOp{NodeId: FirstID, MaxClusterVersion: MaxClusterVersion})
 		s.accept(&logv1.SetSettingsOp{Settings: &logv1.Settings{KillMs: 6000}})
 		wantEqual(t, s.Settings().ClusterVersion, MaxClusterVersion+2)

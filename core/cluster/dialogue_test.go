@@ -146,7 +146,7 @@ func (s *scene) runLine(t *testing.T, td *datadriven.TestData) string {
 	case "settings":
 		resp = s.request(&logv1.SetSettingsOp{Settings: &logv1.Settings{
 			LeaseMs: uint32(numberArg(td, "lease", 0)), RenewMs: uint32(numberArg(td, "renew", 0)), LongLeaseMs: uint32(numberArg(td, "long", 0)),
-			VcpuOvercommitMilli: uint32(numberArg(td, "overcommit", 0)), ClusterVersion: uint32(numberArg(td, "level", 0)),
+			VcpuOvercommitMilli: uint32(numberArg(td, "overcommit", 0)), ClusterVersion: uint32(numberArg(td, "cluster-version", 0)),
 		}})
 	case "restore-cluster": // from a fresh backup, on the named node
 		var file bytes.Buffer

@@ -99,7 +99,7 @@ func (tx *tx) checkJoiningNode(op *logv1.AddNodeOp) (name string, refusal *logv1
 
 	// The cluster version never falls, so an older program could not apply its entries.
 	if version := tx.meta.Settings.GetClusterVersion(); op.MaxClusterVersion < version {
-		return "", refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.LevelTooLow, version, op.MaxClusterVersion)
+		return "", refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.ClusterVersionTooLow, version, op.MaxClusterVersion)
 	}
 	if op.Server && tx.Voting().IsFull() {
 		return "", refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.TooManyServers, member.MaxServers)

@@ -93,7 +93,7 @@ func TestAddNodeChecksNameRoleKeyAndClusterVersion(t *testing.T) {
 	s.refuse(nodeOp("bee", false, false), codeInvalid, text.NodeWithoutRole)
 	s.refuse(edited(op, fields{"Key": "key"}), codeExists, text.KeyInUse)
 	s.refuse(edited(op, fields{"Name": "ant"}), codeExists, text.NodeExists, "ant")
-	s.refuse(edited(op, fields{"MaxClusterVersion": MaxClusterVersion - 1}), codePrecondition, text.LevelTooLow, MaxClusterVersion, MaxClusterVersion-1)
+	s.refuse(edited(op, fields{"MaxClusterVersion": MaxClusterVersion - 1}), codePrecondition, text.ClusterVersionTooLow, MaxClusterVersion, MaxClusterVersion-1)
 	for i := 2; i < member.MaxServers; i++ {
 		wantEqual(t, s.accept(edited(op, fields{"Name": "ant", "AnyName": true})).GetNode().Name, fmt.Sprint("ant-", i))
 	}

@@ -83,7 +83,7 @@ func (tx *tx) readmitNode(op *logv1.ReadmitOp) *logv1.Response {
 // checkReturningNode refuses a node of the backup if it may not return with the maximum cluster version, role and addresses in request.
 func (tx *tx) checkReturningNode(old *logv1.Node, request *logv1.AddNodeOp) *logv1.Response {
 	if version := tx.meta.Settings.GetClusterVersion(); request.GetMaxClusterVersion() < version {
-		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.LevelTooLow, version, request.GetMaxClusterVersion())
+		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.ClusterVersionTooLow, version, request.GetMaxClusterVersion())
 	}
 	if returnsAsServer(old, request) && tx.Voting().IsFull() {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.RejoinAsHost, member.MaxServers)

@@ -93,7 +93,7 @@ func TestOnlyNodesOfBackupAreReadmitted(t *testing.T) {
 		s.refuse(edited(op, fields{"NodeId": id}), codeNotFound, text.RejoinUnknown, id, 7)
 	}
 	s.refuse(edited(op, fields{"Generation": s.Meta().Generation}), codePrecondition, text.RejoinMember, s.Meta().Generation)
-	s.refuse(edited(op, fields{"Node.MaxClusterVersion": MaxClusterVersion - 1}), codePrecondition, text.LevelTooLow, MaxClusterVersion, MaxClusterVersion-1)
+	s.refuse(edited(op, fields{"Node.MaxClusterVersion": MaxClusterVersion - 1}), codePrecondition, text.ClusterVersionTooLow, MaxClusterVersion, MaxClusterVersion-1)
 	for i := range member.MaxServers - 2 {
 		s.accept(edited(nodeOp(fmt.Sprint("s", i), true, false), fields{"MaxClusterVersion": MaxClusterVersion + 1}))
 	}

@@ -11,7 +11,7 @@ import (
 
 func TestSettingsErrorsUseReadableNamesAndUnits(t *testing.T) {
 	for want, given := range map[string]*logv1.Settings{
-		"level is 99, and must be 1 to":                            {ClusterVersion: 99},
+		"cluster version is 99, and must be 1 to":                  {ClusterVersion: 99},
 		"lease is 500ms, and must be 1s to 1h":                     {LeaseMs: 500},
 		"renew is 2m, and must be 100ms to 1m":                     {RenewMs: 120_000},
 		"long lease is 25h, and must be 10s to 24h":                {LongLeaseMs: 25 * 3_600_000},

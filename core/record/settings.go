@@ -130,7 +130,7 @@ func settingsOf(s *logv1.Settings) []setting {
 		{"verify interval", &s.VerifyIntervalMs, 10_000, 45 * dayMs, msText},
 		{"server absence", &s.ServerAbsenceMs, 10_000, 7 * dayMs, msText},
 		{"catch-up rate", &s.CatchUpMib, 1, 100_000, rateText},
-		{"level", &s.ClusterVersion, 1, MaxClusterVersion, numberText},
+		{"cluster version", &s.ClusterVersion, 1, MaxClusterVersion, numberText},
 	}
 }
 
@@ -154,7 +154,7 @@ func FenceWindow(s *logv1.Settings, leaseMs uint32) int64 {
 // of range. A renewal interval and a kill time that were usual for the old lease follow the new one.
 func MergeSettings(old, given *logv1.Settings) (*logv1.Settings, error) {
 	if version := given.GetClusterVersion(); version != 0 && version != old.GetClusterVersion() {
-		return nil, InvalidSettingError(text.LevelIsAutomatic.With(version))
+		return nil, InvalidSettingError(text.ClusterVersionIsAutomatic.With(version))
 	}
 
 	next := proto.CloneOf(old)

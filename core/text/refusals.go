@@ -77,7 +77,7 @@ var (
 	LeasesTooShort = define("LeasesTooShort",
 		"the leases of %[1]s are shorter than three times the new renewal interval (%[2]s)",
 		"give them longer leases first ('blixard vm update --lease'), or use a shorter --renew")
-	LevelTooLow = define("LevelTooLow", "the cluster is at level %[1]s, and this node supports only level %[2]s",
+	ClusterVersionTooLow = define("ClusterVersionTooLow", "the cluster version is %[1]s, and this node supports only %[2]s",
 		"install the cluster's version of Blixard on this machine, run 'blixard node restart', and repeat the command")
 	MachineNotListed = define("MachineNotListed",
 		"%[1]s has not rejoined, and is not among the machines that are off",

@@ -180,17 +180,17 @@ const (
 
 // The events of the cluster as a whole.
 const (
-	EventSettingsChanged   EventType = "SettingsChanged"
-	EventBackupsEnabled    EventType = "BackupsEnabled" // also for new settings
-	EventBackupsDisabled   EventType = "BackupsDisabled"
-	EventBackupsMissing    EventType = "BackupsMissing" // backups have vanished from the repository
-	EventBackupsGivenUp    EventType = "BackupsGivenUp" // an admin has accepted their loss
-	EventWebhookChanged    EventType = "WebhookChanged"
-	EventPinsSet           EventType = "PinsSet"
-	EventKernelSet         EventType = "KernelSet"
-	EventImageDeleted      EventType = "ImageDeleted"
-	EventArtifactCollected EventType = "ArtifactCollected" // an unused file was deleted
-	EventLevelRaised       EventType = "LevelRaised"       // all members support a newer cluster version
-	EventClusterRestored   EventType = "ClusterRestored"
-	EventOldClusterOff     EventType = "OldClusterOff" // each machine from before the restore has rejoined or stays off
+	EventSettingsChanged      EventType = "SettingsChanged"
+	EventBackupsEnabled       EventType = "BackupsEnabled" // also for new settings
+	EventBackupsDisabled      EventType = "BackupsDisabled"
+	EventBackupsMissing       EventType = "BackupsMissing" // backups have vanished from the repository
+	EventBackupsGivenUp       EventType = "BackupsGivenUp" // an admin has accepted their loss
+	EventWebhookChanged       EventType = "WebhookChanged"
+	EventPinsSet              EventType = "PinsSet"
+	EventKernelSet            EventType = "KernelSet"
+	EventImageDeleted         EventType = "ImageDeleted"
+	EventArtifactCollected    EventType = "ArtifactCollected"    // an unused file was deleted
+	EventClusterVersionRaised EventType = "ClusterVersionRaised" // all members support a newer cluster version
+	EventClusterRestored      EventType = "ClusterRestored"
+	EventOldClusterOff        EventType = "OldClusterOff" // each machine from before the restore has rejoined or stays off
 )

@@ -55,7 +55,7 @@ func Settings(s *logv1.Settings) *blixardv1.Settings {
 		CatchUpBytesPerSecond: uint64(s.GetCatchUpMib()) * mib,
 		ServerAbsence:         blixardv1.Milliseconds(s.GetServerAbsenceMs()),
 		VerifyInterval:        blixardv1.Milliseconds(s.GetVerifyIntervalMs()),
-		Level:                 s.GetClusterVersion(),
+		ClusterVersion:        s.GetClusterVersion(),
 		FailoverDelay:         window(s.GetLeaseMs()),
 		LongLeaseDelay:        window(max(s.GetLongLeaseMs(), s.GetLeaseMs())),
 	}
@@ -64,7 +64,7 @@ func Settings(s *logv1.Settings) *blixardv1.Settings {
 // SettingsRecord converts the settings in a request.
 func SettingsRecord(s *blixardv1.Settings) (*logv1.Settings, *logv1.Error) {
 	out := &logv1.Settings{
-		ClusterVersion:        s.GetLevel(),
+		ClusterVersion:        s.GetClusterVersion(),
 		UnprivilegedPortStart: s.GetUnprivilegedPortStart(),
 		DefaultCopies:         s.GetDefaultCopies(),
 	}

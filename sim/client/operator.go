@@ -114,7 +114,7 @@ func (o *Operator) joinWith(name, invitation string) {
 		case op.Error.Reason == text.FloatingOfMachine.Name:
 			m.IsRenumbered = true
 			o.RunAfter(time.Second, o.JoinFresh)
-		case op.Error.Reason == text.LevelTooLow.Name:
+		case op.Error.Reason == text.ClusterVersionTooLow.Name:
 			m.InstallBinary(world.NextClusterVersion)
 			o.RunAfter(time.Second, o.JoinFresh)
 		default:

@@ -25,7 +25,7 @@ func TestServerThatIsBehindJoinsOnlyItsRestoredCluster(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer d.close(0)
-	d.stayBehind(core.Identity{ClusterID: "own", ID: 3, Name: "n3", Server: true}, &cluster.BehindError{Why: "the cluster is at a newer level"})
+	d.stayBehind(core.Identity{ClusterID: "own", ID: 3, Name: "n3", Server: true}, &cluster.BehindError{Why: "the cluster is at a newer version"})
 	key := d.self.Key
 	j := api.Joining{Invitation: &mtls.Token{Addresses: []string{"192.0.2.1:7946"}}}
 	for _, target := range []*logv1.CheckAdmissionResponse{{ClusterId: "other"}, {ClusterId: "own", Member: true}} {

@@ -125,7 +125,7 @@ func (d *daemon) checkRestore(backup *cluster.State) (core.Identity, *liveNode, 
 	meta := backup.Meta()
 	if version := meta.GetSettings().GetClusterVersion(); version > cluster.MaxClusterVersion {
 		return id, nil, failedPrecondition(
-			fmt.Sprintf("the backup has level %d, and this version of Blixard supports only level %d", version, cluster.MaxClusterVersion),
+			fmt.Sprintf("the backup has cluster version %d, and this version of Blixard supports only %d", version, cluster.MaxClusterVersion),
 			"use a backup from before the upgrade, or install the newer version on this node")
 	}
 

@@ -246,7 +246,7 @@ func TestOldVersionJoinsAfterItsUpgrade(t *testing.T) {
 	n1.Install(nextBuild())
 	joinAll(n1)
 	line := n1.invitation()
-	advice := n2.refused(line, "supports only level").next(0)
+	advice := n2.refused(line, "and this node supports only").next(0)
 	n2.Install(nextBuild())
 	n2.follow(advice)
 	n2.paste(line)

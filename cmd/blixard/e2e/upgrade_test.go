@@ -16,7 +16,7 @@ import (
 	"github.com/blixard/blixard/vmm/testtier"
 )
 
-const nextVersion = "next-level"
+const nextVersion = "next-version"
 
 // nextBuild returns a directory with the programs of this source, changed only to support the next cluster version.
 var nextBuild = sync.OnceValue(func() string {
@@ -62,20 +62,20 @@ func TestUpgradeToNextClusterVersionKeepsVMsRunning(t *testing.T) {
 		t.Error("a node has the next version already")
 	}
 
-	// A node can go back until the level has risen.
+	// A node can go back until the cluster version has risen.
 	bed.upgrade("n1")
 	n1.Install(bin)
 	n1.Must("node", "restart")
 	n1.Must(createTicker("after-downgrade")...)
 
 	for _, name := range []string{"n1", "n2", "n3"} {
-		if strings.Contains(n1.Must("events"), "LevelRaised") {
-			t.Errorf("the level has risen before the upgrade of %s", name)
+		if strings.Contains(n1.Must("events"), "ClusterVersionRaised") {
+			t.Errorf("the cluster version has risen before the upgrade of %s", name)
 		}
 		bed.upgrade(name)
 		n1.Must(createTicker("with-" + name)...)
 	}
-	n1.AwaitOutput("LevelRaised", "events")
+	n1.AwaitOutput("ClusterVersionRaised", "events")
 	n1.Eventually(bootTimeout, "each node has the next version", func() error {
 		if out := n1.Must("node", "list", "-o", "wide"); strings.Count(out, nextVersion) != 3 {
 			return fmt.Errorf("%s", out)
@@ -107,7 +107,7 @@ func TestOldVersionRestoresEarlierBackup(t *testing.T) {
 
 	n1.Must("cluster", "backup", "before.backup")
 	bed.upgrade("n1", "n2", "n3")
-	n1.AwaitOutput("LevelRaised", "events")
+	n1.AwaitOutput("ClusterVersionRaised", "events")
 	n1.Must(createTicker("later")...)
 	bed.On("n2").PowerOff() // the new cluster version may be only in its log
 
@@ -143,6 +143,6 @@ func TestOldVersionRestoresEarlierBackup(t *testing.T) {
 	n1.AwaitRunning("guest", "n3")
 	n1.AwaitOutput(fmt.Sprintf("disk data of %d holds %q", 8<<20, note), "logs", "--no-saved", "guest")
 	n1.AwaitOutput("quorum of 3 servers", "cluster", "status")
-	n1.expectOutput(fmt.Sprintf(`(?m)^level\s+%d\s`, record.MaxClusterVersion), "cluster", "settings")
+	n1.expectOutput(fmt.Sprintf(`(?m)^cluster-version\s+%d\s`, record.MaxClusterVersion), "cluster", "settings")
 	n1.expectOutput(`^guest\non-n1\non-n2\n$`, "vm", "list", "-o", "name")
 }

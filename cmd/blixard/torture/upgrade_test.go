@@ -141,8 +141,8 @@ func (r *tortureRun) checkUpgraded() error {
 	if err != nil {
 		return err
 	}
-	if settings.Level != record.MaxClusterVersion {
-		return fmt.Errorf("the cluster is at version %d, and not at %d", settings.Level, record.MaxClusterVersion)
+	if settings.ClusterVersion != record.MaxClusterVersion {
+		return fmt.Errorf("the cluster is at version %d, and not at %d", settings.ClusterVersion, record.MaxClusterVersion)
 	}
 	return nil
 }

@@ -288,7 +288,7 @@ type Settings struct {
 	// How long a repeated request gets the first answer (default 10 min).
 	RequestRetention *durationpb.Duration `protobuf:"bytes,7,opt,name=request_retention,json=requestRetention,proto3" json:"request_retention,omitempty"`
 	// The features that all members support. It cannot be set.
-	Level uint32 `protobuf:"varint,8,opt,name=level,proto3" json:"level,omitempty"`
+	ClusterVersion uint32 `protobuf:"varint,8,opt,name=cluster_version,json=clusterVersion,proto3" json:"cluster_version,omitempty"`
 	// Output only. How long after the loss of a host its VMs start elsewhere at the earliest. It follows from the lease.
 	// A host with a VM that has a longer lease takes longer.
 	FailoverDelay *durationpb.Duration `protobuf:"bytes,9,opt,name=failover_delay,json=failoverDelay,proto3" json:"failover_delay,omitempty"`
@@ -397,9 +397,9 @@ func (x *Settings) GetRequestRetention() *durationpb.Duration {
 	return nil
 }
 
-func (x *Settings) GetLevel() uint32 {
+func (x *Settings) GetClusterVersion() uint32 {
 	if x != nil {
-		return x.Level
+		return x.ClusterVersion
 	}
 	return 0
 }
@@ -2233,7 +2233,7 @@ const file_blixard_v1_cluster_proto_rawDesc = "" +
 	"\x15configuration_pending\x18/ \x01(\bR\x14configurationPending\x12\x1c\n" +
 	"\trehearsal\x18\x1e \x01(\tR\trehearsal\x12\x18\n" +
 	"\abackups\x18\x1f \x01(\tR\abackups\x126\n" +
-	"\rbackup_alerts\x18  \x03(\v2\x11.blixard.v1.AlertR\fbackupAlerts\"\x8f\b\n" +
+	"\rbackup_alerts\x18  \x03(\v2\x11.blixard.v1.AlertR\fbackupAlerts\"\xa2\b\n" +
 	"\bSettings\x12/\n" +
 	"\x05renew\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\x05renew\x12/\n" +
 	"\x05lease\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x05lease\x128\n" +
@@ -2242,8 +2242,8 @@ const file_blixard_v1_cluster_proto_rawDesc = "" +
 	"\tkill_time\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\bkillTime\x12.\n" +
 	"\x13clock_drift_percent\x18\x05 \x01(\x01R\x11clockDriftPercent\x12'\n" +
 	"\x0fvcpu_overcommit\x18\x06 \x01(\x01R\x0evcpuOvercommit\x12F\n" +
-	"\x11request_retention\x18\a \x01(\v2\x19.google.protobuf.DurationR\x10requestRetention\x12\x14\n" +
-	"\x05level\x18\b \x01(\rR\x05level\x12@\n" +
+	"\x11request_retention\x18\a \x01(\v2\x19.google.protobuf.DurationR\x10requestRetention\x12'\n" +
+	"\x0fcluster_version\x18\b \x01(\rR\x0eclusterVersion\x12@\n" +
 	"\x0efailover_delay\x18\t \x01(\v2\x19.google.protobuf.DurationR\rfailoverDelay\x12C\n" +
 	"\x10long_lease_delay\x18\n" +
 	" \x01(\v2\x19.google.protobuf.DurationR\x0elongLeaseDelay\x12'\n" +

@@ -334,11 +334,11 @@ func (x *RecoverClusterRequest) GetStateOnly() bool {
 // RecoverClusterResponse has a sentence for people.
 type RecoverClusterResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Types that are valid to be assigned to News:
+	// Types that are valid to be assigned to Update:
 	//
 	//	*RecoverClusterResponse_Step
 	//	*RecoverClusterResponse_Warning
-	News          isRecoverClusterResponse_News `protobuf_oneof:"news"`
+	Update        isRecoverClusterResponse_Update `protobuf_oneof:"update"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -373,16 +373,16 @@ func (*RecoverClusterResponse) Descriptor() ([]byte, []int) {
 	return file_blixard_v1_recovery_proto_rawDescGZIP(), []int{4}
 }
 
-func (x *RecoverClusterResponse) GetNews() isRecoverClusterResponse_News {
+func (x *RecoverClusterResponse) GetUpdate() isRecoverClusterResponse_Update {
 	if x != nil {
-		return x.News
+		return x.Update
 	}
 	return nil
 }
 
 func (x *RecoverClusterResponse) GetStep() string {
 	if x != nil {
-		if x, ok := x.News.(*RecoverClusterResponse_Step); ok {
+		if x, ok := x.Update.(*RecoverClusterResponse_Step); ok {
 			return x.Step
 		}
 	}
@@ -391,15 +391,15 @@ func (x *RecoverClusterResponse) GetStep() string {
 
 func (x *RecoverClusterResponse) GetWarning() string {
 	if x != nil {
-		if x, ok := x.News.(*RecoverClusterResponse_Warning); ok {
+		if x, ok := x.Update.(*RecoverClusterResponse_Warning); ok {
 			return x.Warning
 		}
 	}
 	return ""
 }
 
-type isRecoverClusterResponse_News interface {
-	isRecoverClusterResponse_News()
+type isRecoverClusterResponse_Update interface {
+	isRecoverClusterResponse_Update()
 }
 
 type RecoverClusterResponse_Step struct {
@@ -412,9 +412,9 @@ type RecoverClusterResponse_Warning struct {
 	Warning string `protobuf:"bytes,2,opt,name=warning,proto3,oneof"`
 }
 
-func (*RecoverClusterResponse_Step) isRecoverClusterResponse_News() {}
+func (*RecoverClusterResponse_Step) isRecoverClusterResponse_Update() {}
 
-func (*RecoverClusterResponse_Warning) isRecoverClusterResponse_News() {}
+func (*RecoverClusterResponse_Warning) isRecoverClusterResponse_Update() {}
 
 var File_blixard_v1_recovery_proto protoreflect.FileDescriptor
 
@@ -452,11 +452,11 @@ const file_blixard_v1_recovery_proto_rawDesc = "" +
 	"\n" +
 	"backup_ids\x18\x02 \x03(\tR\tbackupIds\x12\x1d\n" +
 	"\n" +
-	"state_only\x18\x03 \x01(\bR\tstateOnly\"R\n" +
+	"state_only\x18\x03 \x01(\bR\tstateOnly\"T\n" +
 	"\x16RecoverClusterResponse\x12\x14\n" +
 	"\x04step\x18\x01 \x01(\tH\x00R\x04step\x12\x1a\n" +
-	"\awarning\x18\x02 \x01(\tH\x00R\awarningB\x06\n" +
-	"\x04news2\xbc\x01\n" +
+	"\awarning\x18\x02 \x01(\tH\x00R\awarningB\b\n" +
+	"\x06update2\xbc\x01\n" +
 	"\x0fRecoveryService\x12N\n" +
 	"\fPlanRecovery\x12\x1f.blixard.v1.PlanRecoveryRequest\x1a\x18.blixard.v1.RecoveryPlan\"\x03\x90\x02\x01\x12Y\n" +
 	"\x0eRecoverCluster\x12!.blixard.v1.RecoverClusterRequest\x1a\".blixard.v1.RecoverClusterResponse0\x01B7Z5github.com/blixard/blixard/proto/blixard/v1;blixardv1b\x06proto3"

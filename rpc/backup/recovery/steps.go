@@ -32,11 +32,11 @@ type run struct {
 }
 
 func (r *run) announce(step string) {
-	_ = r.send(&blixardv1.RecoverClusterResponse{News: &blixardv1.RecoverClusterResponse_Step{Step: step}})
+	_ = r.send(&blixardv1.RecoverClusterResponse{Update: &blixardv1.RecoverClusterResponse_Step{Step: step}})
 }
 
 func (r *run) warn(warning string) {
-	_ = r.send(&blixardv1.RecoverClusterResponse{News: &blixardv1.RecoverClusterResponse_Warning{Warning: warning}})
+	_ = r.send(&blixardv1.RecoverClusterResponse{Update: &blixardv1.RecoverClusterResponse_Warning{Warning: warning}})
 }
 
 // takeSteps takes the steps that are not done yet.

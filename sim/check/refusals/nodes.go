@@ -118,7 +118,7 @@ func (p *prediction) readmission(op *logv1.ReadmitOp) {
 
 // join has the refusals that new and returning nodes share.
 func (p *prediction) join(op *logv1.AddNodeOp) {
-	p.must(text.LevelTooLow, op.MaxClusterVersion < p.Meta().Settings.ClusterVersion)
+	p.must(text.ClusterVersionTooLow, op.MaxClusterVersion < p.Meta().Settings.ClusterVersion)
 }
 
 func (p *prediction) removal(op *logv1.RemoveNodeOp, node *logv1.Node) {

@@ -38,7 +38,6 @@ var renamed = map[string]protoreflect.Name{
 	"Settings.drift_ppm":        "clock_drift_percent",
 	"Settings.dedupe_window_ms": "request_retention",
 	"Settings.catch_up_mib":     "catch_up_bytes_per_second",
-	"Settings.cluster_version":  "level",
 
 	"VM.spec":                   "effective_spec",
 	"VM.spec_generation":        "generation",

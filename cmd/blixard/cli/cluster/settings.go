@@ -227,6 +227,6 @@ func showSettings(cli *cmdclient.Client, settings *blixardv1.Settings) error {
 	row("catch-up-rate", output.Size(settings.GetCatchUpBytesPerSecond()), "data that is sent each second to bring one copy up to date")
 
 	row("request-retention", text(settings.GetRequestRetention()), "how long a repeated request gets the first answer")
-	row("level", fmt.Sprint(settings.GetLevel()), "the features that all members support")
+	row("cluster-version", fmt.Sprint(settings.GetClusterVersion()), "the features that all members support")
 	return cli.Print(settings, table)
 }

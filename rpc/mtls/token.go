@@ -5,14 +5,16 @@ import (
 	"encoding/base64"
 	"encoding/json"
 	"errors"
+	"regexp"
 	"strings"
 )
 
 // TokenPrefix begins each token. Versions that can't share a cluster have different prefixes, so that neither
 // accepts an invitation of the other.
-const TokenPrefix = "blx2."
+const TokenPrefix = "blx3."
 
-const olderTokenPrefix = "blx1."
+// anyTokenPrefix matches the prefixes of all builds.
+var anyTokenPrefix = regexp.MustCompile(`blx\d\.`)
 
 // ErrOlderToken means that a token belongs to a cluster whose state this version no longer reads.
 var ErrOlderToken = errors.New("the token is from a cluster with an older version of Blixard")
@@ -33,7 +35,7 @@ func NewToken(ca Authority, addresses []string) *Token {
 
 // ParseToken reads the result of Token.String. Errors do not contain the text.
 func ParseToken(text string) (*Token, error) {
-	if strings.Contains(text, olderTokenPrefix) {
+	if prefix := anyTokenPrefix.FindString(text); prefix != "" && prefix < TokenPrefix {
 		return nil, ErrOlderToken
 	}
 	encoded, ok := strings.CutPrefix(strings.TrimSpace(text), TokenPrefix)

@@ -6,7 +6,7 @@ import "cmp"
 
 // Limits must be the same on all servers of a cluster.
 type Limits struct {
-	// Answers limits the remembered answers of all users together. For an admin or a server, only its own count. Beyond it, the user with the most of them loses the oldest.
+	// Answers limits the remembered answers of all users together. Beyond it, the user with the most of them loses the oldest.
 	Answers int
 	// FutureRefusals limits the refusals of future revisions that a user keeps beyond Answers.
 	FutureRefusals int
@@ -27,7 +27,7 @@ type Limits struct {
 	Generations, Kernels int
 	// StartFailures, RefusedBoots and Orphans limit VM.start_failures, HostState.refused_boots and the unknown ones of HostState.orphan_volumes.
 	StartFailures, RefusedBoots, Orphans int
-	// OpenSessions limits the sessions of all users together.
+	// OpenSessions limits the sessions of all users together. For an admin or a server, only its own sessions count.
 	OpenSessions int
 	// OtherBoots limits the boots of a host that the leader remembers, to detect clones.
 	OtherBoots int

@@ -13,6 +13,8 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/world"
 	"github.com/blixard/blixard/sim/world/frontend"
+	"github.com/blixard/blixard/sim/world/newest"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // methodRoles has the lowest role for a method (docs/spec/security.md). Any other read needs a viewer, and any other change an admin.
@@ -153,14 +155,36 @@ func hidesVariables(role logv1.Role, resource any) bool {
 	return role < logv1.Role_ROLE_EDITOR
 }
 
-// isShownGuarded reports whether a resource in the answer to an editor belongs to a guarded VM. Without a state, each VM
-// counts as guarded. The checker "access" covers which VMs are guarded.
+// isShownGuarded reports whether a resource in the answer to an editor belongs to a guarded VM. If the gate could not read
+// the state, each VM counts as guarded. Blixard's own rule decides only where just an earlier spec of the VM was privileged.
 func isShownGuarded(call *frontend.Call, resource any) bool {
-	switch resource.(type) {
-	case *blixardv1.VM, *blixardv1.Snapshot:
-		return call.Guards.HasFailed || (call.Guards.State != nil && access.HasGuardedVariables(call.Guards.State, resource))
+	if principalOf(call).Role != logv1.Role_ROLE_EDITOR {
+		return false
+	}
+
+	state := call.Guards.State
+	judge := func(project, vm string, spec *blixardv1.VMSpec, isOwner func(*logv1.VM) bool) bool {
+		if state == nil {
+			return call.Guards.HasFailed
+		}
+		reach := hostReach{Records: newest.RecordsOf(state)}
+		reach.addVMs(isOwner)
+		return reach.guards(project, vm, spec) || reach.certain || (reach.possible && access.HasGuardedVariables(state, resource))
+	}
+
+	switch r := resource.(type) {
+	case *blixardv1.VM:
+		name, _ := bootspec.SplitName(r.Name)
+		return judge(r.Project, name, r.EffectiveSpec, func(vm *logv1.VM) bool { return vm.Name == name })
+	case *blixardv1.Snapshot:
+		return judge(r.Project, r.Spec.GetVm(), r.Spec.GetVmSpec(), func(vm *logv1.VM) bool { return vm.Uid == r.Spec.GetVmUid() })
 	case *blixardv1.ListVMGenerationsResponse:
-		return call.Handler.VMDetails.IsGuarded
+		details := call.Handler.VMDetails
+		if state == nil || state.Revision() != details.Revision {
+			return details.IsGuarded // the networks and settings of that revision are unknown
+		}
+		reach := hostReach{Records: newest.RecordsOf(state)}
+		return reach.reachesNow(details.VM) || (reach.hasReached(details.VM) && details.IsGuarded)
 	}
 	return false
 }

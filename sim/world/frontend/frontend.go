@@ -50,7 +50,8 @@ type Call struct {
 	IsAdmitted bool
 	// Gate and Handler are what these have read from the node.
 	Gate, Handler Reads
-	// Guards is the read by which the variables of guarded VMs were hidden in the answer, if there was one.
+	// Guards is the read by which the variables of guarded VMs were hidden in the answer. Without such a read, it has
+	// a recent state, so that a checker notices a gate that has not looked.
 	Guards Reads
 	// Commands are those that the handler has submitted, each with its response.
 	Commands  []*logv1.Command
@@ -97,6 +98,9 @@ func NewServer(now func() time.Time) *Server {
 // Serve sends a call to the server of a node, and records its course.
 func (s *Server) Serve(node Node, call *Call) {
 	call.Answer, call.Err = MethodOf(call.Request).send(s.Context(node, call), call.Request)
+	if call.Guards.State == nil && !call.Guards.HasFailed {
+		call.Guards.State = node.Recent()
+	}
 }
 
 // Admit is like Serve, but ends after the gate.

@@ -20,10 +20,10 @@ var directWrites = []string{"os.WriteFile", "os.Create", "os.Rename", "os.O_TRUN
 // mayWriteDirectly lists the files that may use directWrites, as patterns for matchesAny.
 var mayWriteDirectly = []struct{ files, reason string }{
 	{"vmm/durable/*", "implements the one way"},
-	{"sim/* cmd/blixard-sim/* rpc/rpctest/* rpc/backup/backuptest/* vmm/driver/fakevmm/* vmm/executor/hosttest/* vmm/testtier/*", "are tools and fakes for tests"},
+	{"sim/* cmd/blixard-sim/* cmd/blixard/e2e/* rpc/rpctest/* rpc/backup/backuptest/* vmm/driver/fakevmm/* vmm/executor/hosttest/* vmm/testtier/*", "are tools and fakes for tests"},
 	{"cmd/blixard-guest/* cmd/blixard-testguest/* vmm/guest/container/* vmm/guest/pid1/* vmm/guest/reclaim/*", "run in guests"},
 	{"vmm/executor/isolate/cgroup/* vmm/nix/supervisor.go vmm/shim/shimproc/fork.go vmm/shim/vmdir/cgroup.go", "write to the kernel's control files"},
-	{"vmm/network/kernel/forwarding.go vmm/network/router/routerproc/main.go", "also write to the kernel's control files"},
+	{"vmm/confine/job.go vmm/network/kernel/forwarding.go vmm/network/router/routerproc/main.go", "also write to the kernel's control files"},
 	{"vmm/shim/shimproc/jail.go vmm/shim/shimproc/mount.go", "create mount points"},
 	{"vmm/guest/agent/secrets.go", "renames a file in a guest's memory"},
 	{"vmm/shim/shimproc/share.go", "renames a socket"},

@@ -45,7 +45,7 @@ func TestFullStateRefusesOnlyGrowth(t *testing.T) {
 		t.Errorf("a repeated request: %v", err)
 	}
 	growing := strings.Fields(`create_vm update_vm rollback_vm build_vm set_host_key create_snapshot
-		clone_snapshot restore_snapshot create_volume create_network tag add_container put_secret stage_volumes restore_backup`)
+		clone_snapshot restore_snapshot create_volume create_network tag_image add_container put_secret stage_volumes restore_backup`)
 	ops := first.ProtoReflect().Descriptor().Oneofs().ByName("op").Fields()
 	for i := range ops.Len() {
 		cmd := &logv1.Command{Credential: admin}

@@ -85,8 +85,8 @@ var wordFormats = []struct{ name, pkg, pattern string }{
 // This test does for structFormats, templates and fixed words what 'buf breaking' does for the .proto files.
 func TestKeysOfReleaseRemain(t *testing.T) {
 	t.Parallel()
+	present := listKeys(t, ".") // also without a release, so that a renamed type can't leave the tables outdated
 	forEachRelease(t, func(t *testing.T, release string) {
-		present := listKeys(t, ".")
 		for line := range strings.Lines(string(orPanic(os.ReadFile(filepath.Join(release, releaseKeys))))) {
 			if key := strings.TrimSpace(line); !slices.Contains(present, key) {
 				t.Errorf("the key %q is gone or has changed: see docs/dev/compatibility.md", key)

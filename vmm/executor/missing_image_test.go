@@ -5,6 +5,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -113,5 +114,28 @@ func TestImageVMDoesNotShareABareMountPoint(t *testing.T) {
 	err := b.h.newVM("1-1").claimDisks(vmm.Action{Assignment: &logv1.Assignment{Spec: spec}}, &record{})
 	if err == nil || !strings.Contains(err.Error(), "may not be mounted") {
 		t.Errorf("the check has ended with %v", err)
+	}
+	if _, isLoss := errors.AsType[*missingDisks](err); isLoss {
+		t.Error("the host reports a missing disk, so the cluster tries no host that has mounted the path")
+	}
+}
+
+func TestUnreadableSharedPathIsNotReportedAsMissing(t *testing.T) {
+	t.Parallel()
+	shared := t.TempDir()
+	loop := filepath.Join(shared, "loop") // unlike permissions, a loop of links also stops root
+	if err := errors.Join(os.WriteFile(filepath.Join(shared, sharedMarker), nil, 0o600), os.Symlink(loop, loop)); err != nil {
+		t.Fatal(err)
+	}
+	b := newBench(t, func(c *Config) { c.SharedPaths = []string{shared} })
+
+	share := &blixardv1.Share{Source: filepath.Join(loop, "data")}
+	if err := b.h.checkSharedSources([]*blixardv1.Share{share}); !errors.Is(err, syscall.ELOOP) {
+		t.Errorf("the check has ended with %v, want the error of the file system", err)
+	}
+
+	share.User = "1000"
+	if err := b.h.checkSharedSources([]*blixardv1.Share{share}); err != nil {
+		t.Errorf("a user's share is refused because the daemon can't read it: %v", err)
 	}
 }

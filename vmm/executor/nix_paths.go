@@ -138,11 +138,15 @@ func (v *vm) checkRunnerPaths(paths []runnerPath) error {
 
 	missing := &missingDisks{}
 	for _, path := range paths {
-		err := v.h.checkSharedPath(path.Path)
-		if size, wasSeen := seen[path.Path]; wasSeen && err == nil {
-			err = v.checkSeenPath(path, size)
+		if err := v.h.checkSharedPath(path.Path); err != nil {
+			return err
 		}
-		if err != nil {
+
+		size, wasSeen := seen[path.Path]
+		if !wasSeen {
+			continue
+		}
+		if err := v.checkSeenPath(path, size); err != nil {
 			missing.add(path.Path, err) // no volume has this uid, so only the backoff repeats the start
 		}
 	}

@@ -2,7 +2,6 @@ package project
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"crypto/sha256"
 	"errors"
@@ -20,6 +19,7 @@ import (
 	"time"
 
 	"connectrpc.com/connect"
+	"github.com/compose-spec/compose-go/v2/template"
 	"github.com/moby/patternmatcher"
 	"github.com/moby/patternmatcher/ignorefile"
 
@@ -44,8 +44,49 @@ func readDockerfile(b *specfile.Build) ([]byte, error) {
 // baseImage matches the images that a Dockerfile names, after FROM or in --from=.
 var baseImage = regexp.MustCompile(`(?im)(?:^\s*FROM\s+(?:--\S+\s+)*|\bfrom=)([^\s,]+)`)
 
-// buildArgument matches the default of an argument in a Dockerfile, or the flag that sets it.
-var buildArgument = regexp.MustCompile(`(?im)^(?:\s*ARG\s+|--build-arg=)(\w+)=["']?([^\s"']*)`)
+// argumentLine matches an ARG instruction, and argumentDefault each default in it.
+var (
+	argumentLine    = regexp.MustCompile(`(?im)^\s*ARG\s(?:.*\\\n)*.*`)
+	argumentDefault = regexp.MustCompile(`(\w+)=["']?([^\s"']*)`)
+)
+
+// buildArguments has the values of the arguments of a Dockerfile.
+type buildArguments map[string]string
+
+// argumentsOf takes each value from the flags of a build, or else from the first default in its Dockerfile.
+func argumentsOf(dockerfile string, flags []string) buildArguments {
+	arguments := buildArguments{}
+	for _, flag := range flags {
+		if pair, ok := strings.CutPrefix(flag, "--build-arg="); ok {
+			name, value, _ := strings.Cut(pair, "=")
+			arguments[name] = value
+		}
+	}
+
+	for _, line := range argumentLine.FindAllString(dockerfile, -1) {
+		for _, match := range argumentDefault.FindAllStringSubmatch(line, -1) {
+			if _, isSet := arguments[match[1]]; !isSet {
+				arguments[match[1]] = arguments.expand(match[2])
+			}
+		}
+	}
+	return arguments
+}
+
+// expand replaces the variables in a string. Compose has the forms that are usual in Dockerfiles, such as ${NAME:-default}.
+// The result is empty for other forms, and if it is too long for the name of an image: a hostile file could double it with each line.
+func (a buildArguments) expand(s string) string {
+	const maxBytes = 512
+	lookUp := func(name string) (string, bool) {
+		value, isSet := a[name]
+		return value, isSet
+	}
+	expanded, err := template.SubstituteWithOptions(s, lookUp, template.WithoutLogging)
+	if err != nil || len(expanded) > maxBytes {
+		return ""
+	}
+	return expanded
+}
 
 // linkBuilds gives a build to the services that only name its image, and finds the bases of each build.
 // A deploy of some services then needs no others.
@@ -79,17 +120,9 @@ func linkBases(project *specfile.Project, build *specfile.Build) error {
 		return fmt.Errorf("read the Dockerfile: %w", err)
 	}
 
-	arguments := map[string]string{}
-	for _, match := range buildArgument.FindAllStringSubmatch(string(dockerfile)+"\n"+strings.Join(build.Flags, "\n"), -1) {
-		arguments[match[1]] = match[2]
-	}
-	valueOf := func(variable string) string {
-		name, fallback, _ := strings.Cut(variable, ":-")
-		return cmp.Or(arguments[name], fallback)
-	}
-
+	arguments := argumentsOf(string(dockerfile), build.Flags)
 	for _, match := range baseImage.FindAllSubmatch(dockerfile, -1) {
-		image := os.Expand(string(match[1]), valueOf)
+		image := arguments.expand(string(match[1]))
 		if replacement, ok := strings.CutPrefix(build.Contexts[image], "docker-image://"); ok {
 			image = replacement
 		}

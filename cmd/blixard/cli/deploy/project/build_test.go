@@ -25,6 +25,8 @@ func TestBuildReplacesLocalImagesOnlyWithConsent(t *testing.T) {
 		"a base":              {services: base + "web: {build: {dockerfile_inline: FROM alpine}}"},
 		"a base with consent": {services: base + "web: {build: {dockerfile_inline: FROM alpine}}", yes: true, want: bothTags},
 		"a base in ARG":       {services: base + `web: {build: {dockerfile_inline: "ARG B=alpine\nFROM $$B"}}`, yes: true, want: bothTags},
+		"a base in two ARGs":  {services: base + `web: {build: {dockerfile_inline: "ARG A=pine\nARG C=1 B=al$${A}\nFROM $$B"}}`, yes: true, want: bothTags},
+		"a base as a default": {services: base + `web: {build: {dockerfile_inline: "FROM $${B-alpine}"}}`, yes: true, want: bothTags},
 		"a base in args":      {services: base + `web: {build: {dockerfile_inline: "ARG B\nFROM $$B", args: [B=alpine]}}`, yes: true, want: bothTags},
 	} {
 		t.Run(name, func(t *testing.T) {

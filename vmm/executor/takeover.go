@@ -95,7 +95,7 @@ func (v *vm) checkReplacesOriginal(ctx context.Context, assignment *logv1.Assign
 
 	original := cmp.Or(assignment.TakeOver, filepath.Join(bootspec.MicrovmStateDir, assignment.Name))
 	if err := checkOriginalIsOff(ctx, original); err != nil {
-		return fmt.Errorf("%w; only a VM that was created with --take-over has the disks of the original", err)
+		return fmt.Errorf("%w; only a VM from a take-over has the disks of the original", err)
 	}
 	return v.checkCopiedVersion(assignment.Name)
 }

@@ -137,7 +137,7 @@ var harmless = map[string]string{
 	"cluster check": "writes only volumes of its own: see TestClusterCheckPublishesNoSecrets",
 	"backup enable": "reads: see backup restore", "backup run": "as backup enable", "backup disable": "has no disks", "backup status": "reads", "backup list": "reads", "backup sheet": "reads",
 	"ingress status": "reads", "ingress ca": "reads", "ingress enable": "is a deploy", "ingress disable": "is a deploy --down",
-	"alert list": "reads", "alert webhook": "has no disks",
+	"alert list": "reads", "alert webhook": "has no disks", "backup accept-loss": "is about the repository",
 	"web":           "passes on the calls of other commands",
 	"secret create": "has no disks", "secret list": "reads", "secret delete": "has no disks",
 	"vm unshare": "only reads a share, and creates a volume: see TestComposeGrowsFromOneMachineToThree",
@@ -189,7 +189,6 @@ func TestDiskMatrix(t *testing.T) {
 		t.Skipf("the fake hypervisors need --kvm yes, which requires the device: %v; BLIXARD_MATRIX=guests runs without it", err)
 	}
 	t.Parallel()
-	t.Run("complete", everyCellExists)
 	for _, part := range []struct {
 		name string
 		rows []row
@@ -209,8 +208,8 @@ func TestDiskMatrix(t *testing.T) {
 	}
 }
 
-// everyCellExists fails if the matrix lacks a command, a field of the spec or a volume format.
-func everyCellExists(t *testing.T) {
+// The matrix must have each command, each field of the spec and each format of volumes.
+func TestDiskMatrixIsComplete(t *testing.T) {
 	rows := slices.Concat(calmRows, disasters)
 	tried := map[string]bool{}
 	for _, r := range rows {
@@ -245,7 +244,8 @@ func everyCellExists(t *testing.T) {
 		if logv1.VolumeFormat(n) == logv1.VolumeFormat_VOLUME_FORMAT_DIRECTORY {
 			kind = "process-directory"
 		}
-		if n != 0 && !slices.ContainsFunc(storages, func(s storage) bool { return s.name == kind }) {
+		isOnlyImported := logv1.VolumeFormat(n) == logv1.VolumeFormat_VOLUME_FORMAT_QCOW2
+		if n != 0 && !isOnlyImported && !slices.ContainsFunc(storages, func(s storage) bool { return s.name == kind }) {
 			t.Errorf("no column is %s", kind)
 		}
 	}
@@ -906,9 +906,7 @@ func (m *matrix) restoreCluster() {
 	m.restoreOn(m.nodes[0], file)
 	for _, n := range m.nodes[1:] {
 		n.Start().Await()
-		if r := runAndCapture(m.t, m.commandAt(n, "-y", "cluster", "rejoin", m.nodes[0].Address), ""); r.code != 0 {
-			m.t.Fatal(r)
-		}
+		m.Must(n.atSocket("-y", "cluster", "rejoin", m.nodes[0].Address)...)
 	}
 	m.finishRestore()
 	for _, vm := range m.existingVMs() {

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"net/http"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -24,11 +23,6 @@ import (
 	"github.com/blixard/blixard/vmm/shim/vmdir"
 	"github.com/blixard/blixard/vmm/testtier"
 )
-
-// commandAt returns a command that contacts only one node.
-func (c *Cluster) commandAt(n *Node, args ...string) *exec.Cmd {
-	return c.Command(testContext(c.t), append([]string{"--server", n.Address}, args...)...)
-}
 
 // atSocket returns the arguments for a command of a local user.
 func (n *Node) atSocket(args ...string) []string {

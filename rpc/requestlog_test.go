@@ -104,7 +104,7 @@ func TestRequestsAreInTheLog(t *testing.T) {
 	}
 	has(log.AwaitRequests(t, "Watch", 1)[0], map[string]any{"level": "DEBUG", "code": connect.CodeOf(err).String()})
 	if got, _ := open.Load("/blixard.v1.WatchService/Watch"); got != connect.CodeOf(err).String() {
-		t.Errorf("whoever counts streams has got %v of the end of it, and the client %v", got, err)
+		t.Errorf("the counter of streams recorded the code %v, but the client got %v", got, err)
 	}
 }
 

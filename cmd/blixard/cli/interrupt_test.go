@@ -46,7 +46,9 @@ func TestInterruptedCommandsReportIt(t *testing.T) {
 				"vm list", "vm get a", "vm create a --flake github:a/b#a", "vm stop a b", "vm delete -y a", "logs a", "logs -f a", "stats", "vm list -w",
 				"events", "events -f", "node list", "node drain a", "cluster status", "cluster backup -", "volume create a --size 1", "snapshot list",
 			} {
-				if stream := strings.Contains(command, "logs") || strings.Contains(command, "backup") || command == "stats"; stream && strings.Contains(leaderless.URL, servers) {
+				isStream := strings.Contains(command, "logs") || strings.Contains(command, "backup") || command == "stats"
+				lacksLeader := strings.Contains(leaderless.URL, servers)
+				if isStream && lacksLeader {
 					continue // streams fail at once without a leader
 				}
 				for after := time.Millisecond; after < 500*time.Millisecond; after *= 20 {

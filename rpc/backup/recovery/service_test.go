@@ -30,7 +30,7 @@ type restoredServer struct {
 
 func newRestoredServer(t *testing.T) *restoredServer {
 	s := &restoredServer{t: t, state: cluster.New(), duringWait: func() {}}
-	s.apply(`init { cluster_id: "ours" generation: 1 settings { %v } node { name: "n1" address: "n1:1" server: true max_cluster_version: %d } }`,
+	s.apply(`init { cluster_id: "cluster-a" generation: 1 settings { %v } node { name: "n1" address: "n1:1" server: true max_cluster_version: %d } }`,
 		record.DefaultSettings(), cluster.MaxClusterVersion)
 	s.apply(`add_node { name: "n2" address: "n2:1" host: true max_cluster_version: %d }`, cluster.MaxClusterVersion)
 	s.bootHost("old")
@@ -42,7 +42,7 @@ func newRestoredServer(t *testing.T) *restoredServer {
 }
 
 func (s *restoredServer) Status() core.Status {
-	return core.Status{Identity: core.Identity{ClusterID: "ours", Server: true}}
+	return core.Status{Identity: core.Identity{ClusterID: "cluster-a", Server: true}}
 }
 
 func (s *restoredServer) Read(context.Context, bool) (*cluster.State, error) {
@@ -88,10 +88,10 @@ func (s *restoredServer) service() *Service { return &Service{Store: backend.Sto
 
 func (s *restoredServer) plan() (*plan, error) {
 	backup := &logv1.BackupSummary{
-		Id: "backup", ClusterId: "ours", Generation: 1, Time: &timestamppb.Timestamp{Seconds: 1},
+		Id: "backup", ClusterId: "cluster-a", Generation: 1, Time: &timestamppb.Timestamp{Seconds: 1},
 		Volumes: []*logv1.SavedVolume{{Name: "data", Uid: s.state.Volume("data").Uid}},
 	}
-	from := &source{sheet: &blixardv1.RecoverySheet{ClusterId: "ours"}, listing: &repository.Listing{Backups: []*logv1.BackupSummary{backup}}}
+	from := &source{sheet: &blixardv1.RecoverySheet{ClusterId: "cluster-a"}, listing: &repository.Listing{Backups: []*logv1.BackupSummary{backup}}}
 	return s.service().makePlan(s.t.Context(), from, selection{allows: func(*logv1.BackupSummary) bool { return true }})
 }
 

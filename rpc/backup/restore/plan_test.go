@@ -41,7 +41,7 @@ type scene struct {
 
 func newScene(t *testing.T) *scene {
 	s := &scene{t: t, state: cluster.New()}
-	s.do(`init { cluster_id: "ours" generation: 1 settings { %v } node { name: "n1" address: "n1:1" server: true host: true max_cluster_version: %d } }`,
+	s.do(`init { cluster_id: "cluster-a" generation: 1 settings { %v } node { name: "n1" address: "n1:1" server: true host: true max_cluster_version: %d } }`,
 		record.DefaultSettings(), cluster.MaxClusterVersion)
 	s.do(`add_node { name: "n2" address: "n2:1" host: true max_cluster_version: %d }`, cluster.MaxClusterVersion)
 	for _, name := range []string{"n1", "n2"} {
@@ -83,7 +83,7 @@ func (s *scene) backUp(name string) *logv1.BackupManifest {
 	vm.Run = true
 	number := len(s.backups) + 1
 	summary := &logv1.BackupSummary{
-		Id: fmt.Sprintf("%08d", number), Time: &timestamppb.Timestamp{Seconds: int64(number)}, ClusterId: "ours",
+		Id: fmt.Sprintf("%08d", number), Time: &timestamppb.Timestamp{Seconds: int64(number)}, ClusterId: "cluster-a",
 		Generation: 1, Revision: s.state.Revision(), Uid: vm.Uid,
 		Kind: logv1.SubjectKind_SUBJECT_KIND_VM, Name: name, Project: projectOf(vm), Images: []string{kernelDigest},
 	}

@@ -281,7 +281,7 @@ func (tx *tx) restartForRepair(volume *logv1.ClusterVolume) {
 	vm = copyVM(vm)
 	vm.Placement.Starts++
 	tx.putAssignment(vm, copyNode(tx.Node(volume.NodeId)))
-	tx.addEvent(vocab.EventVMRestartOrdered, vm.Name, volume.Node, text.RestartsForRepair.With(volume.Name))
+	tx.addEvent(vocab.EventVMRestartRequested, vm.Name, volume.Node, text.RestartsForRepair.With(volume.Name))
 }
 
 // storeEdit stores a changed volume. If its reservations have changed, the caller must not hold a copy of their nodes.

@@ -25,7 +25,7 @@ func TestEventNamesItsVMAndItsCause(t *testing.T) {
 		})
 	}
 	s.accept(&logv1.PowerOp{Name: "web"})
-	wantLast("VMStopOrdered", "ant", text.VMStopRequested.With())
+	wantLast("VMStopRequested", "ant", text.VMStopRequested.With())
 	s.accept(&logv1.DeleteVMOp{Name: "web"})
 	s.deleteAndAck("web")
 	wantLast("VMDeleted", "", text.VMDeleted.With())

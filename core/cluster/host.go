@@ -302,7 +302,7 @@ func (tx *tx) setSuspect(op *logv1.SuspectOp) *logv1.Response {
 	case op.Suspect:
 		tx.addEvent(vocab.EventHostSuspect, "", node.Name, text.HostSuspect.With())
 	default:
-		tx.addEvent(vocab.EventHostHeard, "", node.Name, text.HostResponds.With())
+		tx.addEvent(vocab.EventHostResponding, "", node.Name, text.HostResponds.With())
 	}
 	if isActive && !old.Host.Suspect {
 		tx.addEventsOfSuspectVMs(node)

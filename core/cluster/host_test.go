@@ -150,7 +150,7 @@ func TestSuspectHostGetsNoVMUntilItResponds(t *testing.T) {
 	s.addVM("web", statelessSpec())
 	s.wantStatus("web", vmPending, "NoHostFits", text.NoSuitableHost.With("web"))
 	s.suspect("ant", false)
-	s.wantEvents(event{"HostHeard", "", "ant", text.HostResponds.With()}, event{"VMPlaced", "web", "ant", text.VMPlaced.With("ant")})
+	s.wantEvents(event{"HostResponding", "", "ant", text.HostResponds.With()}, event{"VMPlaced", "web", "ant", text.VMPlaced.With("ant")})
 	s.wantNode("ant", fields{"Host.Suspect": false, "Host.SilentSince": nil})
 }
 

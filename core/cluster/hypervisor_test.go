@@ -134,7 +134,7 @@ func TestPauseLastsUntilResumeStopOrRestart(t *testing.T) {
 		t.Helper()
 		var got []string
 		s.Events(0, func(e *logv1.Event) bool {
-			if strings.HasSuffix(e.Type, "Ordered") {
+			if strings.HasSuffix(e.Type, "Requested") {
 				got = append(got, e.Type+" "+e.Vm+" "+e.Node)
 			}
 			return true
@@ -176,7 +176,7 @@ func TestPauseLastsUntilResumeStopOrRestart(t *testing.T) {
 		t.Error(err)
 	}
 	power(false, false)
-	told("VMPauseOrdered a n1", "VMRestartOrdered a n1", "VMPauseOrdered a n1", "VMResumeOrdered a n1", "VMPauseOrdered a n1", "VMStopOrdered a n1")
+	told("VMPauseRequested a n1", "VMRestartRequested a n1", "VMPauseRequested a n1", "VMResumeRequested a n1", "VMPauseRequested a n1", "VMStopRequested a n1")
 	// A pause is refused if the host's hypervisor does not support it.
 	power(true, false)
 	s.reportHypervisors(true, &logv1.HypervisorFact{

@@ -48,9 +48,9 @@ func (tx *tx) pauseVM(op *logv1.PauseOp) *logv1.Response {
 func (tx *tx) setPaused(vm *logv1.VM, paused bool) {
 	vm.Paused = paused
 	if paused {
-		tx.addEvent(vocab.EventVMPauseOrdered, vm.Name, vm.GetPlacement().GetNode(), text.VMPauseRequested.With())
+		tx.addEvent(vocab.EventVMPauseRequested, vm.Name, vm.GetPlacement().GetNode(), text.VMPauseRequested.With())
 	} else {
-		tx.addEvent(vocab.EventVMResumeOrdered, vm.Name, vm.GetPlacement().GetNode(), text.VMResumeRequested.With())
+		tx.addEvent(vocab.EventVMResumeRequested, vm.Name, vm.GetPlacement().GetNode(), text.VMResumeRequested.With())
 	}
 
 	if vm.Placement == nil {

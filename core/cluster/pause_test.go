@@ -15,11 +15,11 @@ func TestPauseIsRequestedOnce(t *testing.T) {
 	s.refuse(pauseCmd("none", true), codeNotFound, text.VMNotFound, "none")
 	for _, c := range []struct{ vm, host string }{{"db", ""}, {"web", "ant"}} {
 		s.accept(pauseCmd(c.vm, true))
-		s.wantEvents(event{"VMPauseOrdered", c.vm, c.host, text.VMPauseRequested.With()})
+		s.wantEvents(event{"VMPauseRequested", c.vm, c.host, text.VMPauseRequested.With()})
 		s.wantVM(c.vm, fields{"Paused": true})
 		wantProto(t, s.ignore(pauseCmd(c.vm, true)).GetVm(), s.VM(c.vm))
 		wantFields(t, s.accept(pauseCmd(c.vm, false)).GetVm(), fields{"Paused": false})
-		s.wantEvents(event{"VMResumeOrdered", c.vm, c.host, text.VMResumeRequested.With()})
+		s.wantEvents(event{"VMResumeRequested", c.vm, c.host, text.VMResumeRequested.With()})
 	}
 	s.accept(&logv1.MigrateVMOp{Name: "web"})
 	s.refuse(pauseCmd("web", true), codePrecondition, text.BusyMoving, "web", text.LiveFromTo.With("ant", "bee"), "paused")

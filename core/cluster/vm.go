@@ -495,11 +495,11 @@ func (tx *tx) addPowerEvent(vm *logv1.VM, op *logv1.PowerOp) {
 
 	switch {
 	case op.Restart:
-		add(vocab.EventVMRestartOrdered, text.VMRestartRequested, text.ContainerRestartRequested)
+		add(vocab.EventVMRestartRequested, text.VMRestartRequested, text.ContainerRestartRequested)
 	case op.Run:
-		add(vocab.EventVMStartOrdered, text.VMStartRequested, text.ContainerStartRequested)
+		add(vocab.EventVMStartRequested, text.VMStartRequested, text.ContainerStartRequested)
 	default:
-		add(vocab.EventVMStopOrdered, text.VMStopRequested, text.ContainerStopRequested)
+		add(vocab.EventVMStopRequested, text.VMStopRequested, text.ContainerStopRequested)
 	}
 }
 

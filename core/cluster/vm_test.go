@@ -96,15 +96,15 @@ func TestPowerRequestsStopStartAndRestart(t *testing.T) {
 	s.refuse(&logv1.PowerOp{Name: "db"}, codeNotFound, text.VMNotFound, "db")
 	wantProto(t, s.ignore(start).GetVm(), s.VM("web"))
 	s.accept(edited(start, fields{"Restart": true}))
-	s.wantEvents(event{"VMRestartOrdered", "web", "ant", text.VMRestartRequested.With()})
+	s.wantEvents(event{"VMRestartRequested", "web", "ant", text.VMRestartRequested.With()})
 	mark := &logv1.RestartMark{Incarnation: s.VM("web").Placement.Incarnation.Index, Attempt: 4, Revision: s.index}
 	s.accept(stop)
-	s.wantEvents(event{"VMStopOrdered", "web", "ant", text.VMStopRequested.With()})
+	s.wantEvents(event{"VMStopRequested", "web", "ant", text.VMStopRequested.With()})
 	s.wantVM("web", fields{"RunGeneration": 2, "Status.Phase": vmRunning})
 	s.observe("web", fields{"Phase": vmStopped})
 	s.ignore(stop)
 	s.accept(start)
-	s.wantEvents(event{"VMStartOrdered", "web", "ant", text.VMStartRequested.With()})
+	s.wantEvents(event{"VMStartRequested", "web", "ant", text.VMStartRequested.With()})
 	s.wantStatus("web", vmPending, "StartAsked", text.StartRequested.With())
 	s.wantVM("web", fields{"RunGeneration": 3, "RestartMark": mark, "Status.Attempt": 4})
 }

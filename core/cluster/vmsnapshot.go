@@ -202,7 +202,7 @@ func (tx *tx) createSnapshot(op *logv1.CreateSnapshotOp) *logv1.Response {
 	tx.putAssignment(copyVM(vm), node) // the assignment carries the request
 
 	tx.addSessionItem(&logv1.SessionItem{Snapshot: snapshot.Name, Uid: snapshot.Uid})
-	tx.addEvent(vocab.EventSnapshotOrdered, vm.Name, node.Name, text.SnapshotRequested.With(snapshot.Name))
+	tx.addEvent(vocab.EventSnapshotRequested, vm.Name, node.Name, text.SnapshotRequested.With(snapshot.Name))
 	return snapshotResponse(snapshot)
 }
 
@@ -571,7 +571,7 @@ func (tx *tx) restoreSnapshot(op *logv1.RestoreSnapshotOp) *logv1.Response {
 	tx.failPendingSnapshots(node, vm)
 	tx.putRecord(nodeKey(node.Id), node)
 
-	tx.addEvent(vocab.EventRestoreOrdered, vm.Name, snapshot.Node, text.FromSnapshot.With(snapshot.Name))
+	tx.addEvent(vocab.EventRestoreRequested, vm.Name, snapshot.Node, text.FromSnapshot.With(snapshot.Name))
 	return vmResponse(tx.VM(vm.Name))
 }
 

@@ -390,7 +390,7 @@ func TestSnapshotRecordsTheRunningSpec(t *testing.T) {
 			Volumes:    []*logv1.SnapshotVolume{{Disk: "data", Name: disk.Name, Uid: disk.Uid, Spec: disk.Spec}},
 			CreateTime: s.wallTime(), Revision: s.index, ChangeRevision: s.index,
 		})
-		s.wantEvents(event{"SnapshotOrdered", "web", "ant", text.SnapshotRequested.With(name)})
+		s.wantEvents(event{"SnapshotRequested", "web", "ant", text.SnapshotRequested.With(name)})
 		requests = append(requests, &logv1.SnapshotRequest{Uid: p.Uid})
 		wantList(t, s.wantAssigned("web").Snapshots, requests...)
 		resize(3 + i)
@@ -515,7 +515,7 @@ func TestRestoreStartsTheVMFromItsSnapshot(t *testing.T) {
 	wantProto(t, s.wantAssigned("web").Restore, &logv1.RestoreFrom{Uid: p.Uid, Name: "snap", Index: s.index, Memory: true, NodeId: s.id("ant")})
 	s.wantEvents(
 		event{"SnapshotFailed", "web", "ant", text.SnapshotNote.With("pending", text.LeftBeforeSnapshot.With())},
-		event{"RestoreOrdered", "web", "ant", text.FromSnapshot.With("snap")})
+		event{"RestoreRequested", "web", "ant", text.FromSnapshot.With("snap")})
 	s.refuse(updateCmd("web", snapshotSpec()), codePrecondition, text.VMRestoring, "web", "snap")
 	s.refuse(&logv1.DeleteSnapshotOp{Name: "snap"}, codePrecondition, text.SnapshotInUse, "snap", "web")
 	s.accept(&logv1.DeleteSnapshotOp{Name: unrelated.Name})

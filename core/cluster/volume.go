@@ -1111,7 +1111,7 @@ func (tx *tx) announceStatus(old, volume *logv1.ClusterVolume) {
 		owner := tx.VMByUID(volume.Owner)
 		tx.addEvent(vocab.EventDiskFound, owner.GetName(), volume.Node, text.DiskFound.With(volume.Disk))
 	case isNewlyCreated && isWatched(volume):
-		tx.addEvent(vocab.EventVolumeMade, "", volume.Node, text.VolumeNamed.With(volume.Name))
+		tx.addEvent(vocab.EventVolumeProvisioned, "", volume.Node, text.VolumeNamed.With(volume.Name))
 	case hasOtherPhase && status.Phase != logv1.VolumePhase_VOLUME_PHASE_READY:
 		tx.addEvent(vocab.EventVolumeFailed, "", volume.Node, text.VolumeNote.With(volume.Name, status.Message))
 	}

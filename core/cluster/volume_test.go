@@ -653,7 +653,7 @@ func TestVolumeStatusFollowsReports(t *testing.T) {
 	step(&report{Absent: true, Error: "full"}, &status{Phase: volumeFailed, Message: "full"}, failure("full"))
 	step(&report{Absent: true, Error: "I/O"}, &status{Phase: volumeFailed, Message: "I/O"})
 	step(&report{SizeMib: 29}, &status{Phase: volumeReady, Created: true, SizeMib: 29, Message: text.VolumeGrowsLater.With(29)},
-		event{"VolumeMade", "", "bee", text.VolumeNamed.With("data")})
+		event{"VolumeProvisioned", "", "bee", text.VolumeNamed.With("data")})
 	step(&report{SizeMib: 29, Error: "full"}, &status{Phase: volumeFailed, Created: true, SizeMib: 29, Message: "full"}, failure("full"))
 	step(&report{SizeMib: 30}, &status{Phase: volumeReady, Created: true, SizeMib: 30})
 	step(&report{Absent: true, Error: "gone"}, &status{Phase: volumeLost, Created: true, Message: "gone"}, failure("gone"))

@@ -68,7 +68,7 @@ func (s View) Recover(g Group, from *logv1.Node) (edits []*Edit, _ *logv1.Error)
 
 		e := s.Edit(v)
 		e.Volume.Replication.RecoverFrom = from.Id
-		e.addEvent(vocab.EventRecoveryOrdered, from.Id, text.RecoveryRequested)
+		e.addEvent(vocab.EventRecoveryRequested, from.Id, text.RecoveryRequested)
 		edits = append(edits, e)
 	}
 	return edits, nil

@@ -8,11 +8,11 @@ func TypeOf(event interface{ GetType() string }) EventType { return EventType(ev
 
 // The events of requests for a VM.
 const (
-	EventVMStartOrdered   EventType = "VMStartOrdered"
-	EventVMStopOrdered    EventType = "VMStopOrdered"
-	EventVMRestartOrdered EventType = "VMRestartOrdered"
-	EventVMPauseOrdered   EventType = "VMPauseOrdered"
-	EventVMResumeOrdered  EventType = "VMResumeOrdered"
+	EventVMStartRequested   EventType = "VMStartRequested"
+	EventVMStopRequested    EventType = "VMStopRequested"
+	EventVMRestartRequested EventType = "VMRestartRequested"
+	EventVMPauseRequested   EventType = "VMPauseRequested"
+	EventVMResumeRequested  EventType = "VMResumeRequested"
 	EventVMUpdated        EventType = "VMUpdated"
 	EventVMRolledBack     EventType = "VMRolledBack"
 	EventVMRefreshed      EventType = "VMRefreshed" // the VM is built again from the same spec
@@ -60,11 +60,11 @@ const (
 
 // The events of snapshots.
 const (
-	EventSnapshotOrdered EventType = "SnapshotOrdered"
+	EventSnapshotRequested EventType = "SnapshotRequested"
 	EventSnapshotTaken   EventType = "SnapshotTaken"
 	EventSnapshotFailed  EventType = "SnapshotFailed"
 	EventSnapshotDeleted EventType = "SnapshotDeleted"
-	EventRestoreOrdered  EventType = "RestoreOrdered"
+	EventRestoreRequested  EventType = "RestoreRequested"
 	EventRestoreLost     EventType = "RestoreLost"    // the VM starts without the snapshot that it should resume from
 	EventBackupRestored  EventType = "BackupRestored" // a VM or a volume has the data of a backup
 	EventVMRestored      EventType = "VMRestored"
@@ -73,7 +73,7 @@ const (
 // The events of volumes.
 const (
 	EventVolumeCreated  EventType = "VolumeCreated" // the cluster has recorded the volume
-	EventVolumeMade     EventType = "VolumeMade"    // a host has created its file
+	EventVolumeProvisioned     EventType = "VolumeProvisioned"    // a host has created its file
 	EventVolumeGrown    EventType = "VolumeGrown"
 	EventVolumeMoved    EventType = "VolumeMoved"
 	EventVolumeFailed   EventType = "VolumeFailed"
@@ -99,7 +99,7 @@ const (
 	EventCopyDiffers       EventType = "CopyDiffers"
 	EventCopyRepaired      EventType = "CopyRepaired"
 	EventRepairCancelled   EventType = "RepairCancelled"
-	EventRecoveryOrdered   EventType = "RecoveryOrdered"
+	EventRecoveryRequested   EventType = "RecoveryRequested"
 	EventRecoveryCancelled EventType = "RecoveryCancelled"
 	EventVolumeRecovered   EventType = "VolumeRecovered" // the volume continues with a copy that was not in sync
 )
@@ -110,7 +110,7 @@ const (
 	EventHostRefused           EventType = "HostRefused" // a boot gets no epoch because it may run on another machine
 	EventHostCloned            EventType = "HostCloned"  // a boot runs at the same time as the boot with the epoch
 	EventHostSuspect           EventType = "HostSuspect" // the host has missed renewals or the Grants don't reach it
-	EventHostHeard             EventType = "HostHeard"   // a suspect host responds again
+	EventHostResponding             EventType = "HostResponding"   // a suspect host responds again
 	EventHostFenced            EventType = "HostFenced"  // the epoch has ended: its VMs may start elsewhere
 	EventHostOff               EventType = "HostOff"     // an operator has confirmed that the machine is off
 	EventHostNotOff            EventType = "HostNotOff"  // such a machine responds

@@ -62,11 +62,11 @@ var vmEventRules = []eventRule[logv1.VM]{
 	},
 	{
 		applies: func(old, now *logv1.VM) bool { return now.GetRun() && !old.Run },
-		types:   anyEventOf(vocab.EventVMStartOrdered, vocab.EventVMRestartOrdered, vocab.EventRestoreOrdered),
+		types:   anyEventOf(vocab.EventVMStartRequested, vocab.EventVMRestartRequested, vocab.EventRestoreRequested),
 	},
 	{
 		applies: func(old, now *logv1.VM) bool { return now.GetPaused() && !old.Paused },
-		types:   anyEventOf(vocab.EventVMPauseOrdered, vocab.EventRestoreOrdered),
+		types:   anyEventOf(vocab.EventVMPauseRequested, vocab.EventRestoreRequested),
 	},
 	{
 		applies: func(old, now *logv1.VM) bool {
@@ -147,8 +147,8 @@ var requestEvents = map[string]vocab.EventType{
 	"add_floating_address":    vocab.EventAddressAdded,
 	"update_floating_address": vocab.EventAddressUpdated,
 	"delete_floating_address": vocab.EventAddressDeleted,
-	"create_snapshot":         vocab.EventSnapshotOrdered,
-	"restore_snapshot":        vocab.EventRestoreOrdered,
+	"create_snapshot":         vocab.EventSnapshotRequested,
+	"restore_snapshot":        vocab.EventRestoreRequested,
 	"restore_backup":          vocab.EventBackupRestored,
 	"migrate_vm":              vocab.EventVMMigrating,
 }

@@ -94,7 +94,7 @@ func TestDeployChangesOnlyWhatTheFlakeChanges(t *testing.T) {
 	state := orPanic(stateOf(testContext(t), c.Client()))
 	var requested time.Time
 	state.Events(0, func(e *logv1.Event) bool {
-		if e.Type == "VMRestartOrdered" && e.Vm == "mail" {
+		if e.Type == "VMRestartRequested" && e.Vm == "mail" {
 			requested = time.Unix(0, e.WallTime)
 		}
 		return true

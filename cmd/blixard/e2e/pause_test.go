@@ -60,7 +60,7 @@ func TestPauseSurvivesDaemonCrash(t *testing.T) {
 	}
 	c.Fails(failure.ExitConflict, []string{"web", "is stopped", "vm start web"}, "vm", "pause", "web")
 	c.Fails(failure.ExitConflict, []string{"web", "is stopped", "nothing to resume", "vm start web"}, "vm", "resume", "web")
-	for _, kind := range []string{"VMPauseOrdered", "VMResumeOrdered", "VMRestartOrdered", "VMStopOrdered"} {
+	for _, kind := range []string{"VMPauseRequested", "VMResumeRequested", "VMRestartRequested", "VMStopRequested"} {
 		if out := c.Must("events", "--vm", "web"); !strings.Contains(out, kind) {
 			t.Errorf("no %s among the events:\n%s", kind, out)
 		}

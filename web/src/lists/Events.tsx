@@ -33,7 +33,6 @@ export function Events() {
 const titles = new Map([
   ["HostEpoch", "Host started"],
   ["HostSuspect", "Host unreachable"],
-  ["HostHeard", "Host responds"],
   ["HostFenced", "Host lost"],
   ["VMEntered", "VM accessed"],
   ["VMReleased", "VM left host"],

@@ -501,7 +501,7 @@ func (l *leader) followHost(view *hostView, node *logv1.Node, heartbeat *logv1.H
 	}
 
 	if node.Lost || heartbeat.BootId != node.Host.BootId {
-		mark.Reach("leases: another boot or a lost host syncs from another address")
+		mark.Reach("leases: another boot or a lost host sends heartbeats from another address")
 		return
 	}
 	if !l.mayProposeAgain(view.addressProposedAt) {

@@ -50,7 +50,7 @@ func (l *leader) checkHost(node *logv1.Node) {
 	// An operator's confirmation that the machine is off replaces the window. The operator may have
 	// confirmed the wrong machine, so the heartbeats must have stopped too.
 	isOwnerSilent := l.now.Boot-max(view.ownerHeartbeatAt, view.grantedAt) >= l.maxSilence(view)
-	mark.ReachIf(host.Off && !isOwnerSilent, "leases: a host that was declared off still syncs")
+	mark.ReachIf(host.Off && !isOwnerSilent, "leases: a host that was declared off still sends heartbeats")
 	if host.Off && isOwnerSilent {
 		l.proposeFence(view, node, &logv1.FenceOp{Off: true})
 		return

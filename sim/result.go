@@ -16,7 +16,7 @@ type Result struct {
 	Hash      uint64            `json:"hash"`
 	Events    uint64            `json:"events"`
 	Steps     uint64            `json:"steps"`
-	Formed    time.Duration     `json:"founded"` // how long it took to found the cluster
+	Formed    time.Duration     `json:"formed"` // how long it took to found the cluster
 	Simulated time.Duration     `json:"simulated"`
 	Faults    map[string]int    `json:"faults"`
 	Checks    map[string]int    `json:"checks"`

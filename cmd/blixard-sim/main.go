@@ -131,7 +131,7 @@ func runCommand(args []string) int {
 		follow, err = regexp.Compile(pattern)
 		return err
 	})
-	convergenceTimeout := flags.Duration("patience", 0, "maximum time until the healed world is at rest (0: the guaranteed time)")
+	convergenceTimeout := flags.Duration("convergence-timeout", 0, "maximum time until the healed world is at rest (0: the guaranteed time)")
 	asJSON := flags.Bool("json", false, "print the result as JSON")
 	files, err := parseFlags(flags, args)
 	if err != nil {

@@ -183,7 +183,7 @@ func runTranscript(ctx context.Context, t sim.Transcript) (result sim.Result, cp
 		return sim.Result{}, 0, err
 	}
 
-	args := []string{"run", "-json", "-patience=" + t.Config.ConvergenceTimeout.String()}
+	args := []string{"run", "-json", "-convergence-timeout=" + t.Config.ConvergenceTimeout.String()}
 	if t.Config.Until > 0 {
 		args = append(args, "-until="+t.Config.Until.String())
 	}

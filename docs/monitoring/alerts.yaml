@@ -106,7 +106,7 @@ groups:
           summary: "{{ $labels.instance }} is far behind"
           description: "Check that the server can reach the leader, which then sends it a snapshot."
       - alert: BlixardStartsFail
-        expr: sum by (instance) (increase(blixard_vm_order_duration_seconds_count{order=~"Build|Start",result="failed"}[15m])) > 3
+        expr: sum by (instance) (increase(blixard_vm_operation_duration_seconds_count{operation=~"Build|Start",result="failed"}[15m])) > 3
         for: 5m
         labels: {severity: warning}
         annotations:

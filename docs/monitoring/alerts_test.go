@@ -65,7 +65,7 @@ func TestAlertsFire(t *testing.T) {
 		}, []string{"BlixardSlow"}},
 		{"one server is behind", func(w scraped) { w.setSeries(`blixard_raft_applied_index{job="blixard",instance="n2"}`, "1x120") }, []string{"BlixardServerBehind n2"}},
 		{"starts fail", func(w scraped) {
-			w.setSeries(`blixard_vm_order_duration_seconds_count{job="blixard",instance="n2",order="Start",result="failed"}`, "0+1x120")
+			w.setSeries(`blixard_vm_operation_duration_seconds_count{job="blixard",instance="n2",operation="Start",result="failed"}`, "0+1x120")
 		}, []string{"BlixardStartsFail n2"}},
 		{"a disk is slow", func(w scraped) {
 			w.setSeries(`blixard_raft_write_duration_seconds_bucket{job="blixard",instance="n2",le="0.5"}`, "0x120")

@@ -13,10 +13,10 @@ const (
 	EventVMRestartRequested EventType = "VMRestartRequested"
 	EventVMPauseRequested   EventType = "VMPauseRequested"
 	EventVMResumeRequested  EventType = "VMResumeRequested"
-	EventVMUpdated        EventType = "VMUpdated"
-	EventVMRolledBack     EventType = "VMRolledBack"
-	EventVMRefreshed      EventType = "VMRefreshed" // the VM is built again from the same spec
-	EventVMDeleted        EventType = "VMDeleted"
+	EventVMUpdated          EventType = "VMUpdated"
+	EventVMRolledBack       EventType = "VMRolledBack"
+	EventVMRefreshed        EventType = "VMRefreshed" // the VM is built again from the same spec
+	EventVMDeleted          EventType = "VMDeleted"
 )
 
 // The events of a VM's placement and health.
@@ -61,26 +61,26 @@ const (
 // The events of snapshots.
 const (
 	EventSnapshotRequested EventType = "SnapshotRequested"
-	EventSnapshotTaken   EventType = "SnapshotTaken"
-	EventSnapshotFailed  EventType = "SnapshotFailed"
-	EventSnapshotDeleted EventType = "SnapshotDeleted"
+	EventSnapshotTaken     EventType = "SnapshotTaken"
+	EventSnapshotFailed    EventType = "SnapshotFailed"
+	EventSnapshotDeleted   EventType = "SnapshotDeleted"
 	EventRestoreRequested  EventType = "RestoreRequested"
-	EventRestoreLost     EventType = "RestoreLost"    // the VM starts without the snapshot that it should resume from
-	EventBackupRestored  EventType = "BackupRestored" // a VM or a volume has the data of a backup
-	EventVMRestored      EventType = "VMRestored"
+	EventRestoreLost       EventType = "RestoreLost"    // the VM starts without the snapshot that it should resume from
+	EventBackupRestored    EventType = "BackupRestored" // a VM or a volume has the data of a backup
+	EventVMRestored        EventType = "VMRestored"
 )
 
 // The events of volumes.
 const (
-	EventVolumeCreated  EventType = "VolumeCreated" // the cluster has recorded the volume
-	EventVolumeProvisioned     EventType = "VolumeProvisioned"    // a host has created its file
-	EventVolumeGrown    EventType = "VolumeGrown"
-	EventVolumeMoved    EventType = "VolumeMoved"
-	EventVolumeFailed   EventType = "VolumeFailed"
-	EventVolumeLost     EventType = "VolumeLost"
-	EventVolumeDeleted  EventType = "VolumeDeleted"
-	EventVolumeFound    EventType = "VolumeFound"    // a restored cluster has found the volume on a host
-	EventVolumeAccepted EventType = "VolumeAccepted" // a user has chosen the data of a volume after a restore
+	EventVolumeCreated     EventType = "VolumeCreated"     // the cluster has recorded the volume
+	EventVolumeProvisioned EventType = "VolumeProvisioned" // a host has created its file
+	EventVolumeGrown       EventType = "VolumeGrown"
+	EventVolumeMoved       EventType = "VolumeMoved"
+	EventVolumeFailed      EventType = "VolumeFailed"
+	EventVolumeLost        EventType = "VolumeLost"
+	EventVolumeDeleted     EventType = "VolumeDeleted"
+	EventVolumeFound       EventType = "VolumeFound"    // a restored cluster has found the volume on a host
+	EventVolumeAccepted    EventType = "VolumeAccepted" // a user has chosen the data of a volume after a restore
 )
 
 // The events of the copies of a volume.
@@ -99,21 +99,21 @@ const (
 	EventCopyDiffers       EventType = "CopyDiffers"
 	EventCopyRepaired      EventType = "CopyRepaired"
 	EventRepairCancelled   EventType = "RepairCancelled"
-	EventRecoveryRequested   EventType = "RecoveryRequested"
+	EventRecoveryRequested EventType = "RecoveryRequested"
 	EventRecoveryCancelled EventType = "RecoveryCancelled"
 	EventVolumeRecovered   EventType = "VolumeRecovered" // the volume continues with a copy that was not in sync
 )
 
 // The events of a host and its leases.
 const (
-	EventHostEpoch             EventType = "HostEpoch"   // a boot of the host has got an epoch
-	EventHostRefused           EventType = "HostRefused" // a boot gets no epoch because it may run on another machine
-	EventHostCloned            EventType = "HostCloned"  // a boot runs at the same time as the boot with the epoch
-	EventHostSuspect           EventType = "HostSuspect" // the host has missed renewals or the Grants don't reach it
-	EventHostResponding             EventType = "HostResponding"   // a suspect host responds again
-	EventHostFenced            EventType = "HostFenced"  // the epoch has ended: its VMs may start elsewhere
-	EventHostOff               EventType = "HostOff"     // an operator has confirmed that the machine is off
-	EventHostNotOff            EventType = "HostNotOff"  // such a machine responds
+	EventHostEpoch             EventType = "HostEpoch"      // a boot of the host has got an epoch
+	EventHostRefused           EventType = "HostRefused"    // a boot gets no epoch because it may run on another machine
+	EventHostCloned            EventType = "HostCloned"     // a boot runs at the same time as the boot with the epoch
+	EventHostSuspect           EventType = "HostSuspect"    // the host has missed renewals or the Grants don't reach it
+	EventHostResponding        EventType = "HostResponding" // a suspect host responds again
+	EventHostFenced            EventType = "HostFenced"     // the epoch has ended: its VMs may start elsewhere
+	EventHostOff               EventType = "HostOff"        // an operator has confirmed that the machine is off
+	EventHostNotOff            EventType = "HostNotOff"     // such a machine responds
 	EventHostShuttingDown      EventType = "HostShuttingDown"
 	EventHostShutDown          EventType = "HostShutDown"
 	EventHostShutdownCancelled EventType = "HostShutdownCancelled"

@@ -42,7 +42,7 @@ type hostRecord struct {
 }
 
 // stateFormat is the version of the layout of STATE: see docs/dev/compatibility.md.
-const stateFormat = 4
+const stateFormat = 5
 
 // ErrOlderFormat means that a STATE has a layout that this version no longer reads.
 var ErrOlderFormat = errors.New("the disks were written by an older version of Blixard")

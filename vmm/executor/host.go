@@ -294,7 +294,7 @@ func (h *Host) Do(action vmm.Action) {
 
 	case vmm.KeepSnapshots:
 		h.hostQueue.push(func() {
-			h.snapshots.Keep(action.Keep)
+			h.snapshots.Reconcile(action.Keep)
 			h.releaseSnapshotRunners()
 		})
 		h.volumeQueue.push(h.volumes.ConfirmDesired) // each host gets this list, after the desired volumes of the same grant

@@ -72,7 +72,7 @@ func TestMain(m *testing.M) {
 
 // waitTimeout is long enough for a busy machine.
 var waitTimeout = func() time.Duration {
-	if d, err := time.ParseDuration(os.Getenv("LAB_PATIENCE")); err == nil {
+	if d, err := time.ParseDuration(os.Getenv("LAB_TIMEOUT")); err == nil {
 		return d
 	}
 	return 4 * time.Minute

@@ -100,7 +100,7 @@ func (v *vm) sendContainerAction(action vmm.Action) {
 	ctx := v.exited // the action must not reach the next instance
 	v.h.workers.Go(func() {
 		if err := v.h.agents.SendContainerAction(ctx, action, v.paths.Run); err != nil {
-			v.h.cfg.Log.Debug("the agent has not confirmed an order", "order", action.Verb, "vm", action.Instance, "container", action.Container, "err", err)
+			v.h.cfg.Log.Debug("the agent has not confirmed an action", "operation", action.Verb, "vm", action.Instance, "container", action.Container, "err", err)
 		}
 	})
 }

@@ -28,7 +28,7 @@ type record struct {
 	Hypervisor    blixardv1.Hypervisor `json:"hypervisor"`
 	// SpecGeneration identifies the spec that the instance was started with.
 	SpecGeneration uint32       `json:"specGeneration,omitempty"`
-	Lease          leaseBinding `json:"bound"`
+	Lease          leaseBinding `json:"lease"`
 
 	// Nix holds the runners of a Nix VM. A VM that was built but never started has attempt 0.
 	Nix *nixRunners `json:"nix,omitempty"`
@@ -67,11 +67,11 @@ type record struct {
 	// Links maps each image that may be linked into the working directory to its inode at the start: see workdir.go.
 	Links map[string]uint64 `json:"links,omitempty"`
 	// SourceDigests maps the name of each read-only disk to the digest of its source.
-	SourceDigests map[string]string `json:"copies,omitempty"`
+	SourceDigests map[string]string `json:"sourceDigests,omitempty"`
 	// Name is the VM's name.
 	Name string `json:"name,omitempty"`
 	// WritableDrives lists the drives that a live migration copies.
-	WritableDrives []string `json:"written,omitempty"`
+	WritableDrives []string `json:"writableDrives,omitempty"`
 	// SourceNode is the source node of an Incoming instance.
 	SourceNode uint64 `json:"from,omitempty"`
 

@@ -145,7 +145,7 @@ func (v *vm) reportDone(action vmm.Action, begin time.Time, done vmm.Done, err e
 		if errors.As(err, &missing) {
 			done.Missing = missing.uids
 		}
-		v.h.cfg.Log.Warn("an operation failed", "order", action.Verb, "vm", action.Instance, "err", err)
+		v.h.cfg.Log.Warn("an operation failed", "operation", action.Verb, "vm", action.Instance, "err", err)
 	}
 
 	v.h.reportAnswered(action.Verb, begin, err)

@@ -120,7 +120,7 @@ func (l Log) validate() error {
 // program can outlive a killed init.
 type Steps struct {
 	Before   [][]string `json:"before,omitempty"`
-	Sidecars [][]string `json:"beside,omitempty"`
+	Sidecars [][]string `json:"sidecars,omitempty"`
 	Sockets  []string   `json:"sockets,omitempty"` // absolute, or relative to Dir
 	Stop     []string   `json:"stop,omitempty"`
 	Seconds  uint32     `json:"seconds,omitempty"` // default: 60

@@ -72,14 +72,14 @@ func TestStartRejectsInvalidFields(t *testing.T) {
 		{`"logs":[%s]`, list(16, log), list(17, log), "at most 16 logs"},
 		{`"logs":[{"file":"/f","keep":4096,"pipe":"%s"}]`, paths, append(badPaths, ""), `log "/f"`},
 		{`"steps":{"before":[%s]}`, list(16, `["/a"]`), list(17, `["/a"]`), "steps: at most"},
-		{`"steps":{"beside":[%s]}`, list(64, `["/a"]`), list(65, `["/a"]`), "steps: at most"},
+		{`"steps":{"sidecars":[%s]}`, list(64, `["/a"]`), list(65, `["/a"]`), "steps: at most"},
 		{`"steps":{"sockets":[%s]}`, list(64, `"a"`), list(65, `"a"`), "steps: at most"},
 		{`"steps":{"seconds":%s}`, []string{"3600"}, []string{"3601"}, "steps: at most"},
 		{`"steps":{"before":[["%s"]]}`, paths, badPaths, "steps: argv[0]"},
-		{`"steps":{"beside":[["%s"]]}`, paths, badPaths, "steps: argv[0]"},
+		{`"steps":{"sidecars":[["%s"]]}`, paths, badPaths, "steps: argv[0]"},
 		{`"steps":{"stop":["%s"]}`, paths, badPaths, "steps: argv[0]"},
 		{`"steps":{"stop":["/a","%s"]}`, []string{"b"}, []string{`\u0000`}, "steps: argv has a NUL"},
-		{`"steps":{%s}`, []string{`"beside":[]`}, []string{`"before":[[]]`, `"beside":[[]]`}, "steps: the list"},
+		{`"steps":{%s}`, []string{`"sidecars":[]`}, []string{`"before":[[]]`, `"sidecars":[[]]`}, "steps: the list"},
 		{`"steps":{"sockets":["%s"]}`, paths, []string{"", `\u0000`, text(1025)}, "steps: a socket"},
 	} {
 		t.Run(c.layout, func(t *testing.T) {

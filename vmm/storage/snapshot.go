@@ -29,7 +29,7 @@ type Snapshots struct {
 	onKept      func(revision uint64, missing []string)
 
 	mu          sync.Mutex
-	keep        *vmm.KeepList                 // nil until the first Keep
+	keep        *vmm.KeepList                 // nil until the first Reconcile
 	inProgress  map[string]context.CancelFunc // by uid
 	unconfirmed uint64                        // revision of a list to confirm once the unwanted snapshots in progress have ended
 }
@@ -174,9 +174,9 @@ func (s *Snapshots) commit(tmp, uid string) error {
 	return durable.Rename(tmp, dir)
 }
 
-// Keep removes the snapshots that a list does not keep, and then confirms the list with onKept. After a failure, it
+// Reconcile removes the snapshots that a list does not keep, and then confirms the list with onKept. After a failure, it
 // logs a warning and confirms nothing.
-func (s *Snapshots) Keep(keep *vmm.KeepList) {
+func (s *Snapshots) Reconcile(keep *vmm.KeepList) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.keep = keep

@@ -98,7 +98,7 @@ type volumeRecord struct {
 	Format  logv1.VolumeFormat `json:"format"`
 	// CopyRef is the migration that brought the volume here. Arriving marks an unconfirmed copy: see
 	// Volumes.
-	CopyID   uint64 `json:"copy,omitempty"`
+	CopyID   uint64 `json:"copyId,omitempty"`
 	Arriving bool   `json:"arriving,omitempty"`
 	// Owner and Disk are set for an own disk of a VM, as in its desired state.
 	Owner string `json:"owner,omitempty"`

@@ -17,7 +17,7 @@ type OpenVolume struct {
 	Disk   string `json:"disk"`
 	Writes bool   `json:"writes,omitempty"`
 	// Created is set once the volume has existed on this host.
-	Created bool `json:"made,omitempty"`
+	Created bool `json:"created,omitempty"`
 	// Server is Disk.Server.
 	Server string `json:"server,omitempty"`
 	// Proxy is the name of a block server that exists only for backups, or "".

@@ -234,7 +234,7 @@ func (live *liveNode) closeBuilder() error {
 type noHost struct{}
 
 func (noHost) Do(a vmm.Action) {
-	panic(fmt.Sprintf("%s was ordered on a node that is not a host", a.Verb))
+	panic(fmt.Sprintf("%s was requested on a node that is not a host", a.Verb))
 }
 
 func randomSeed() uint64 {

@@ -72,10 +72,10 @@ func newEventMetrics() *eventMetrics {
 		}),
 
 		actions: prometheus.NewHistogramVec(prometheus.HistogramOpts{
-			Name:    "blixard_vm_order_duration_seconds",
+			Name:    "blixard_vm_operation_duration_seconds",
 			Help:    "Duration of VM operations on this host, by result: ok, failed, or overtaken by a later operation.",
 			Buckets: vmBuckets,
-		}, []string{"order", "result"}),
+		}, []string{"operation", "result"}),
 
 		boots: prometheus.NewHistogramVec(prometheus.HistogramOpts{
 			Name:    "blixard_vm_boot_duration_seconds",

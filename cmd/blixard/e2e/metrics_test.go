@@ -129,7 +129,7 @@ func TestMetricsReflectNodeState(t *testing.T) {
 		grows("blixard_streams_open", "method", "Watch"),
 		grows("blixard_events_total", "type", "VMPlaced"),
 		grows("blixard_events_total", "type", "VMFailed"),
-		grows("blixard_vm_order_duration_seconds", "order", "Start", "result", "failed"),
+		grows("blixard_vm_operation_duration_seconds", "operation", "Start", "result", "failed"),
 		grows("blixard_raft_proposals_total"),
 		grows("blixard_host_lease_renewals_total"),
 		grows("blixard_raft_write_duration_seconds"),
@@ -142,8 +142,8 @@ func TestMetricsReflectNodeState(t *testing.T) {
 	is(first, 0, 1e6, "blixard_host_lease_late_renewals_total")
 	is(first, 0, 0, "blixard_events_total", "type", "HostFenced")
 	is(first, 1, 1, "blixard_events_total", "type", "VMPlaced")
-	is(first, 1, 1, "blixard_vm_order_duration_seconds", "order", "Build", "result", "ok")
-	is(first, 1, 1, "blixard_vm_order_duration_seconds", "order", "Start", "result", "ok")
+	is(first, 1, 1, "blixard_vm_operation_duration_seconds", "operation", "Build", "result", "ok")
+	is(first, 1, 1, "blixard_vm_operation_duration_seconds", "operation", "Start", "result", "ok")
 	is(first, 1, 1, "blixard_vm_boot_duration_seconds", "hypervisor", "process")
 	_ = follow.Process.Kill()
 	_ = follow.Wait()

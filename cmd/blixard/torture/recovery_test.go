@@ -28,7 +28,7 @@ func (r *tortureRun) hasProblems() (has bool) {
 	return has
 }
 
-// await repeats a function until it succeeds, and reports whether it has. A failure for longer than --patience is a problem.
+// await repeats a function until it succeeds, and reports whether it has. A failure for longer than --heal-timeout is a problem.
 // That is the only time that a run checks, so a busy machine causes no alarm.
 func (r *tortureRun) await(what string, try func() error) bool {
 	err := r.retry(what, *tortureTimeout, try)

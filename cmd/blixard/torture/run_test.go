@@ -43,7 +43,7 @@ var (
 	tortureKinds   = flag.String("faults", "", "only these kinds, separated by commas")
 	tortureOnly    = flag.String("subjects", "", "only these subjects, separated by commas")
 	torturePlants  = flag.String("plant", "", "build the programs with these bugs, separated by commas")
-	tortureTimeout = flag.Duration("patience", 15*time.Minute, "how long the cluster may need to heal")
+	tortureTimeout = flag.Duration("heal-timeout", 15*time.Minute, "how long the cluster may need to heal")
 	tortureOut     = flag.String("out", "", "the directory for the page and the logs")
 )
 

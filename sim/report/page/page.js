@@ -315,8 +315,8 @@ function marks () {
     g.textAlign = x(t) > width - 140 ? 'right' : 'left'
     g.fillText(words, x(t) + (g.textAlign === 'right' ? -4 : 4), y)
   }
-  const crowded = timeline.healed && Math.abs(x(timeline.healed) - x(timeline.result.founded)) < 140
-  mark(timeline.result.founded, '#57606a', crowded ? '' : 'the cluster is founded', height - 8)
+  const crowded = timeline.healed && Math.abs(x(timeline.healed) - x(timeline.result.formed)) < 140
+  mark(timeline.result.formed, '#57606a', crowded ? '' : 'the cluster is founded', height - 8)
   if (timeline.healed) mark(timeline.healed, '#1a7f37', 'everything is healed', height - 8)
   if (broken) mark(brokenAt, '#b3261e', broken.Promise, height - 8)
   if (shown.cursor >= 0) mark(shown.cursor, '#bf8700', stamp(shown.cursor), top0 + 2)

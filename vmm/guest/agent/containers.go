@@ -34,7 +34,7 @@ type ContainerState struct {
 	Start
 	Phase Phase `json:"phase,omitempty"`
 	// StopRequested is set if the stop of the container or of its VM was requested before the exit.
-	StopRequested bool `json:"stop_ordered,omitempty"`
+	StopRequested bool `json:"stop_requested,omitempty"`
 	// Exit is valid in the phase Exited.
 	Exit Exit `json:"exit,omitzero"`
 }

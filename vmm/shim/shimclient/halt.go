@@ -23,7 +23,7 @@ func Halt(dir string) error {
 	// process yet, or it will find no request.
 	err := os.Remove(filepath.Join(dir, vmdir.StartFile))
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
-		return fmt.Errorf("withdraw the order to start: %w", err)
+		return fmt.Errorf("withdraw the start request: %w", err)
 	}
 
 	state, err := readState(dir)

@@ -153,7 +153,7 @@ func writeStart(dir string, start shim.Start) error {
 		}
 	}
 	if err := vmdir.WriteJSON(dir, vmdir.StartFile, start); err != nil {
-		return fmt.Errorf("write the order to start: %w", err)
+		return fmt.Errorf("write the start request: %w", err)
 	}
 	return nil
 }

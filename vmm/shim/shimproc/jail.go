@@ -25,7 +25,7 @@ type Jail struct {
 	Root string `json:"root"`
 	// Bytes is the size of the tmpfs.
 	Bytes  uint64      `json:"bytes"`
-	Mounts []BindMount `json:"shown"`
+	Mounts []BindMount `json:"mounts"`
 }
 
 // BindMount is a file or directory of the host that is mounted in the jail.

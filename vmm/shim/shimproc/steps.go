@@ -27,9 +27,9 @@ type stepRunner struct {
 	nice    int // of the program
 	signals chan os.Signal
 
-	main   int              // the pid of the program; 0 before its start, and reaped after its end
-	stop   int              // the pid of the step Stop; 0 while it does not run
-	beside map[int][]string // the commands of the running helpers, by pid
+	main     int              // the pid of the program; 0 before its start, and reaped after its end
+	stop     int              // the pid of the step Stop; 0 while it does not run
+	sidecars map[int][]string // the commands of the running helpers, by pid
 }
 
 // reaped is stepRunner.main after the end of the program.
@@ -101,13 +101,13 @@ func (s *stepRunner) finishHelpers() {
 		return
 	}
 
-	for pid := range s.beside {
+	for pid := range s.sidecars {
 		_ = unix.Kill(pid, unix.SIGTERM) // not reaped yet, so the pid is valid
 	}
 
 	timeout, cancel := afterRunning(time.Duration(s.steps.FinishSeconds) * time.Second)
 	defer cancel()
-	for len(s.beside) > 0 {
+	for len(s.sidecars) > 0 {
 		if child, _ := s.awaitChild(timeout); child == nil {
 			return // the timeout
 		}
@@ -174,13 +174,13 @@ func (s *stepRunner) startHelpers() *shim.Status {
 		}
 	}
 
-	s.beside = map[int][]string{}
+	s.sidecars = map[int][]string{}
 	for _, argv := range s.steps.Sidecars {
 		pid, err := s.startStep(argv, nil, openNull)
 		if err != nil {
 			return s.failureStatus(argv, err.Error())
 		}
-		s.beside[pid] = argv
+		s.sidecars[pid] = argv
 	}
 	return s.awaitSockets()
 }
@@ -264,8 +264,8 @@ func (s *stepRunner) recordReaped(pid int, status shim.Status) (child *childExit
 		s.stop = 0
 	}
 
-	helper := s.beside[pid]
-	delete(s.beside, pid)
+	helper := s.sidecars[pid]
+	delete(s.sidecars, pid)
 	return &childExit{pid: pid, status: status, helper: helper}, nil
 }
 

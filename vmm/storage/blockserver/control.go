@@ -29,7 +29,7 @@ type command struct {
 	// Key is the private key of a mirror, with Begin.
 	Key []byte `json:"key,omitempty"`
 	// Desired replaces the previous desired state. MaxSize is the size of the volume in it, in bytes.
-	Desired *logv1.DesiredReplication `json:"order,omitempty"`
+	Desired *logv1.DesiredReplication `json:"desired,omitempty"`
 	MaxSize uint64                    `json:"maxSize,omitempty"`
 	// Stream passes a connection to a receiver.
 	Stream bool `json:"stream,omitempty"`

@@ -25,6 +25,11 @@ func FirstLine(text string) string {
 // CrashLoops is the number of failures without a stable run in between that counts as a crash loop.
 const CrashLoops = 3
 
+// IsRefusedStart reports whether a VM with this reason has failed because of an obstacle on its host, before its guest ran.
+func IsRefusedStart(reason vocab.VMReason) bool {
+	return reason == vocab.StartFailed || reason == vocab.DiskMissing || reason == vocab.PortTaken
+}
+
 // DescribeRestart returns the failure after which a VM was restarted, or "".
 func DescribeRestart(vm *logv1.VM) string {
 	status := vm.GetStatus()

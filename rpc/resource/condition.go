@@ -168,8 +168,7 @@ func (w waitedVM) hasStartedUnlessRefused() (bool, *logv1.Error) {
 	}
 
 	keepsFailing := w.isObserved() && w.inPhase(logv1.Phase_PHASE_FAILED) && w.Status.Failures >= record.CrashLoops
-	isRefused := slices.Contains([]vocab.VMReason{vocab.StartFailed, vocab.DiskMissing, vocab.PortTaken}, vocab.ReasonOf(w.Status))
-	if keepsFailing && isRefused {
+	if keepsFailing && record.IsRefusedStart(vocab.ReasonOf(w.Status)) {
 		return w.failWaitBecause("does not start", w.Status.Message, "the host tries again; 'blixard vm stop VMNAME' gives up")
 	}
 	return false, nil

@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/vmspec"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/vocab"
@@ -619,8 +620,7 @@ func (c *Change) needsRestart() bool {
 	}
 
 	// The user may have removed an obstacle on the host, so the deploy must not report the earlier refusal again.
-	reason := vocab.ReasonOf(vm.Status)
-	wasRefused := hasFailed(vm) && (reason == vocab.StartFailed || reason == vocab.PortTaken)
+	wasRefused := hasFailed(vm) && record.IsRefusedStart(vocab.ReasonOf(vm.Status))
 	if wasRefused && c.Pending && !c.Update {
 		return true
 	}

@@ -20,7 +20,7 @@ import (
 
 // BackupMagic begins a backup, which is a file with a whole state:
 //
-//	"blixard backup 6" LF  BackupHeader  Record ... Record  SHA-256 of all preceding bytes
+//	BackupMagic  BackupHeader  Record ... Record  SHA-256 of all preceding bytes
 //
 // Messages are length-delimited. A backup contains the records of VMs, but not their disks or
 // memory.

@@ -1,6 +1,7 @@
 package driver
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -64,8 +65,9 @@ const elfMagic = "\x7fELF"
 // Any editor can upload a kernel, and no cgroup of a VM limits the job that unpacks it. So only a few jobs run at
 // once, for a limited size and time.
 const (
-	maxPackedKernelMiB = 128
-	unpackTimeout      = 5 * time.Minute
+	maxPackedKernelMiB   = 128
+	maxUnpackedKernelMiB = 256
+	unpackTimeout        = 5 * time.Minute
 )
 
 var (
@@ -103,18 +105,41 @@ func ensureELFKernel(kernel, state string) (string, error) {
 	}
 	defer unpacked.Close() // Commit has synced the data
 
-	unpacking <- struct{}{}
-	defer func() { <-unpacking }()
-	ctx, cancel := context.WithTimeout(context.Background(), unpackTimeout)
-	defer cancel()
-	if _, err := unpackJob.Run(ctx, info.Size(), confine.NoInput, f, unpacked.File); err != nil {
+	if err := runUnpackJob(f, info.Size(), unpacked); err != nil {
 		return "", fmt.Errorf("unpack the kernel: %w", err)
 	}
-
 	if err := unpacked.Commit(); err != nil {
 		return "", fmt.Errorf("store the unpacked kernel: %w", err)
 	}
 	return unpacked.Name(), nil
+}
+
+// runUnpackJob writes the ELF kernel of a bzImage of size bytes to out.
+//
+// The job gets a pipe instead of the file, because it can't use the blocks that a file system reserves for root.
+// Each start unpacks the kernel, so a VM could otherwise not restart on a disk that guests have filled.
+func runUnpackJob(packed *os.File, size int64, out io.Writer) error {
+	unpacking <- struct{}{}
+	defer func() { <-unpacking }()
+	ctx, cancel := context.WithTimeout(context.Background(), unpackTimeout)
+	defer cancel()
+
+	fromJob, toDaemon, err := os.Pipe()
+	if err != nil {
+		return err
+	}
+	copied := make(chan error, 1)
+	go func() {
+		defer fromJob.Close() // fails the writes of a job that has more
+		_, err := io.Copy(out, io.LimitReader(fromJob, maxUnpackedKernelMiB<<20))
+		copied <- err
+	}()
+
+	_, jobErr := unpackJob.Run(ctx, size, confine.NoInput, packed, toDaemon)
+	_ = toDaemon.Close() // a pipe has nothing to flush
+
+	// After a failed copy, the job reports only a broken pipe.
+	return cmp.Or(<-copied, jobErr)
 }
 
 // unpackKernel reads a bzImage of size bytes from the first file, and writes its ELF kernel to the second.

@@ -41,6 +41,16 @@ func TestEditorNeitherEntersNorReadsAGuardedVM(t *testing.T) {
 		if isDenied := connect.CodeOf(err) == connect.CodePermissionDenied; isDenied == want {
 			t.Errorf("the editor may enter: want %t (%v)", want, err)
 		}
+
+		// The web console asks in this way which actions it may offer.
+		emptyUpdate := &blixardv1.VMChange{Request: &blixardv1.VMChange_Update{Update: &blixardv1.UpdateVMRequest{Name: "site"}}}
+		plan, err := editor.VM.PlanVMs(ctx, &blixardv1.PlanVMsRequest{Changes: []*blixardv1.VMChange{emptyUpdate}})
+		if err != nil {
+			t.Fatal(err)
+		}
+		if isDenied := plan.Outcomes[0].Refusal.GetReason() == "PermissionDenied"; isDenied == want {
+			t.Errorf("the editor may plan a change: want %t (%v)", want, plan)
+		}
 	}
 
 	image := &blixardv1.ContainerImage{Reference: "app", Env: map[string]string{"PASSWORD": "hunter2"}}

@@ -5,6 +5,7 @@ import type { AddressInfo } from "node:net";
 import { expect, test } from "./harness";
 import { WebConsole } from "./harness/console";
 import { startWeb } from "./harness/program";
+import { serveImage } from "./harness/registry";
 
 test("a login is private, works once, and ends with the command", async ({ page, browser, cluster }) => {
   const spy = `${cluster.dir}/browser`;
@@ -125,4 +126,22 @@ test("each role is offered only what it may do", async ({ page, web, cluster }) 
 
   await cluster.run("user remove ann-viewer --yes");
   await expect(page.getByText("Live", { exact: true })).toBeHidden();
+});
+
+test("an editor is offered no change of a guarded VM", async ({ web, cluster }) => {
+  const image = await serveImage();
+  await cluster.run("volume create data");
+  await cluster.run(`vm create site --no-wait --memory 1TiB -p 8080:80 -v data:/data --image ${image} -- true`); // no host runs it
+  await web.logIn(await cluster.user("ed", "editor"));
+  await web.go("volumes");
+  await expect(web.button("Grow data")).toBeVisible();
+
+  // Only a setting changes, and so no watch reports the VM again.
+  await cluster.run("cluster settings set --unprivileged-port-start 9000");
+  await expect(web.button("Grow data")).toBeHidden();
+  await web.go("vms/site");
+  await expect(web.actions).toHaveText(["Stop"]);
+
+  await cluster.run("cluster settings set --unprivileged-port-start 1024");
+  await expect(web.button("Delete site")).toBeVisible();
 });

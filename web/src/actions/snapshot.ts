@@ -2,8 +2,9 @@ import { SnapshotPhase, type Snapshot } from "@api/snapshot";
 import type { VM } from "@api/vm";
 import { api, requireSameVM } from "../api/client";
 import { Refusal } from "../api/problem";
-import { canMove, editorOf, hostOf, isUnreachable } from "../model/vm";
+import { canMove, hostOf, isUnreachable } from "../model/vm";
 import { findVM } from "../state/cluster";
+import { editorOf } from "../state/guards";
 import { action, identity } from "./action";
 
 export const takeSnapshot = (vm: VM) =>

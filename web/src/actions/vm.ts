@@ -7,7 +7,6 @@ import {
   canCancelMove,
   canChange,
   canMove,
-  editorOf,
   hasGuest,
   hostOf,
   isContainer,
@@ -20,6 +19,7 @@ import {
   shouldRun,
 } from "../model/vm";
 import { nodes } from "../state/cluster";
+import { editorOf } from "../state/guards";
 import { vmURL } from "../state/route";
 import { MiB } from "../text/format";
 import { flag } from "../text/shell";

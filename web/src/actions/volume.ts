@@ -5,11 +5,11 @@ import type { CallOptions } from "@connectrpc/connect";
 import { allPages, api } from "../api/client";
 import { tryChange } from "../api/plan";
 import { volumeTitle } from "../model/volume";
+import { editorOfUsers } from "../state/guards";
 import { useQuery } from "../state/query";
 import { GiB } from "../text/format";
 import { flag } from "../text/shell";
 import { action, identity } from "./action";
-import { editorOfUsers } from "./users";
 
 export const listVolumes = (options: CallOptions) =>
   allPages(

@@ -4,6 +4,7 @@ import { createVolume, usersOf, useVolumes, volumeActions } from "../actions/vol
 import { useBackupStatus } from "../backup/Backups";
 import type { State, Tone } from "../model/vm";
 import { volumeTitle } from "../model/volume";
+import { useGuards } from "../state/guards";
 import { absentNodes } from "../state/nodes";
 import { ago, bytes, enumText } from "../text/format";
 import { Answer } from "../ui/Answer";
@@ -15,6 +16,7 @@ import { Orphans } from "./Orphans";
 
 export function Volumes() {
   const query = useVolumes();
+  useGuards(query.data?.flatMap(usersOf) ?? []);
   const subjects = useBackupStatus().data?.subjects ?? [];
   const lastBackups = new Map(subjects.flatMap(({ volumes, saved }) => volumes.map((name) => [name, saved] as const)));
 

@@ -1,4 +1,3 @@
-import { Role } from "@api/access";
 import { OnHostLoss } from "@api/spec";
 import { BootState, DesiredState, HealthState, MigrationState, VMPhase, type VM } from "@api/vm";
 import { bytes, count } from "../text/format";
@@ -169,13 +168,4 @@ export function sourceOf({ spec }: VM) {
     default:
       return "Kernel and disks";
   }
-}
-
-/** Returns the role that may change or enter a VM. One in a project or with access to its host needs an admin. */
-export function editorOf(vm: VM) {
-  if (vm.project) return Role.ADMIN;
-
-  const runsOnHost = vm.spec?.source.case === "process" || isNixOS(vm);
-  const usesHost = [vm, ...vm.containers].some(({ spec }) => spec?.shares.length || spec?.devices.length);
-  return runsOnHost || usesHost ? Role.ADMIN : Role.EDITOR;
 }

@@ -6,8 +6,9 @@ import { vmActions } from "../actions/vm";
 import { allPages, api } from "../api/client";
 import { EventTable } from "../lists/Events";
 import { Logs } from "../logs/Logs";
-import { editorOf, hasGuest, isContainer, isNixOS, isPod, vmNameOf, vmState } from "../model/vm";
+import { hasGuest, isContainer, isNixOS, isPod, vmNameOf, vmState } from "../model/vm";
 import { findVM } from "../state/cluster";
+import { editorOf, useGuards } from "../state/guards";
 import { useQuery } from "../state/query";
 import { vmURL } from "../state/route";
 import { hasRole } from "../state/status";
@@ -64,6 +65,7 @@ function Kind({ vm }: { vm: VM }) {
 }
 
 function Existing({ vm, tab }: { vm: VM; tab: string }) {
+  useGuards([vmNameOf(vm)]);
   const tabs = tabsOf(vm);
   const shown = tabs.includes(tab) ? tab : "";
   // The shell continues while another tab of the VM is shown.

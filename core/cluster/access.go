@@ -178,6 +178,9 @@ func (p Principal) Allowed(right access.Right) *logv1.Error {
 	if required == logv1.Role_ROLE_UNSPECIFIED { // no role has this right
 		return text.Error(denied, "", text.NodesOnly, p.Name, string(right))
 	}
+	if p.Role < required && right == access.ReachHost {
+		return text.Error(denied, "", text.GuardedNeedsAdmin, p.Name, record.DescribeRole(p.Role))
+	}
 	if p.Role < required {
 		return text.Error(denied, "", text.RoleTooLow, p.Name, record.DescribeRole(p.Role), string(right), record.DescribeRole(required))
 	}

@@ -248,7 +248,7 @@ func TestEachCredentialHasItsNameAndRights(t *testing.T) {
 		}
 	}
 	ci := &logv1.Credential{Token: api}
-	wantProto(t, s.Allowed(ci, access.ReachHost), text.Error(denied, "", text.RoleTooLow, "token/ci", "editor", "reach-host", "admin"))
+	wantProto(t, s.Allowed(ci, access.ReachHost), text.Error(denied, "", text.GuardedNeedsAdmin, "token/ci", "editor"))
 	wantProto(t, s.Allowed(ci, access.AsServer), text.Error(denied, "", text.NodesOnly, "token/ci", "server"))
 	wantProto(t, s.Allowed(&logv1.Credential{Key: "new"}, access.View), text.Error(unauthenticated, "", text.CallerUnknown))
 	for _, err := range []*logv1.Error{s.Allowed(ci, access.Join), s.Allowed(ci, access.Login), s.Allowed(&logv1.Credential{Token: forUser}, access.View)} {

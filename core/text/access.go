@@ -62,6 +62,10 @@ var (
 	FileNameNeedsAdmin = define("FileNameNeedsAdmin",
 		"only admins may name a file %[1]s, because their VMs could boot it by that name",
 		"begin the name with %[2]s, as in 'blixard image upload FILE %[2]s%[1]s'")
+	GuardedNeedsAdmin = define("GuardedNeedsAdmin",
+		"this concerns a guarded VM, which has access to its host, a privileged port, a domain, a DNS name with a dot or a bridge: "+
+			"%[1]s has the role %[2]s, and the right 'reach-host' requires the role admin",
+		"ask an admin to do it")
 	NetworkNeedsAdmin = define("NetworkNeedsAdmin",
 		"only admins may attach a VM to the network %[1]s, because it is a bridge or reaches ports of the hosts",
 		"use another network, or ask an admin")

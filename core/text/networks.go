@@ -47,7 +47,7 @@ var (
 		"use another port, or ask an admin for 'blixard network allow %[2]s %[1]s --remove'")
 	PortIsPrivileged = define("PortIsPrivileged",
 		"only admins may publish port %[1]s, because it is below %[2]s",
-		"use a higher port, or ask an admin for 'blixard cluster settings set --unprivileged-port-start %[1]s'")
+		"use a higher port, or ask an admin to do it")
 	PortIsPublished = define("PortIsPublished",
 		"port %[1]s is already published by the VM %[2]s",
 		"use another port, or stop that VM: 'blixard stop %[2]s'")

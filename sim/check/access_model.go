@@ -271,7 +271,8 @@ func isRestorer(before newest.Records, credential *logv1.Credential) bool {
 
 func isDenial(err *logv1.Error) bool {
 	return isOneOf(err.GetReason(),
-		text.CallerUnknown.Name, text.TokenInvalid.Name, text.TokenExpired.Name, text.RoleTooLow.Name, text.NodesOnly.Name, text.AccessUnreviewed.Name)
+		text.CallerUnknown.Name, text.TokenInvalid.Name, text.TokenExpired.Name, text.RoleTooLow.Name, text.GuardedNeedsAdmin.Name,
+		text.NodesOnly.Name, text.AccessUnreviewed.Name)
 }
 
 // checkRole compares the answer to a command with the role of its caller, which is noRole for a stranger.

@@ -31,7 +31,7 @@ type SettingsFlags struct {
 	DiskOvercommit *float64       `placeholder:"10" help:"GiB of writable layers and volumes allowed per GiB of disk (default 10)."`
 
 	BlockLAN              *bool   `name:"block-lan" negatable:"" help:"Keep guests from reaching private addresses and the subnets of the hosts."`
-	UnprivilegedPortStart *uint16 `placeholder:"1024" help:"Lowest port that users other than admins may publish (default 1024)."`
+	UnprivilegedPortStart *uint16 `placeholder:"1024" help:"Lowest port that editors may publish; they can also change the VMs of admins from this port on (default 1024)."`
 
 	ServerAbsence *time.Duration `placeholder:"10m" help:"How long a voter may be absent before a standby server takes its vote (default 10m)."`
 

@@ -20,8 +20,8 @@ import (
 //
 // The VM's disks are deleted, because no guest has written to them. Whether that is still true is
 // decided on the host, when it takes the request (Assignment.unless_run): an attempt may have
-// succeeded in the meantime. A VM that fails on all hosts stays on the last one, and so does one that
-// its restart policy leaves down.
+// succeeded in the meantime. A VM that fails on all hosts, or has lately left Limits.StartFailures of them,
+// stays on the last one. So does a VM that its restart policy leaves down.
 
 const (
 	// startTries is how often a VM fails on a host before it is tried elsewhere.
@@ -78,6 +78,11 @@ func (tx *tx) handleStartFailure(node *logv1.Node, vm *logv1.VM, observed *logv1
 // mayTryOtherHost reports whether a VM that does not start on its host may leave it, and lose its disks there.
 func (s *State) mayTryOtherHost(node *logv1.Node, vm *logv1.VM, observed *logv1.Observation) bool {
 	if !vm.Run || isBeingRemoved(vm) {
+		return false
+	}
+
+	// A further failure would displace a recent one. That host would count as untried, and so the search would never end.
+	if len(s.failedHosts(vm)) >= s.retention.StartFailures {
 		return false
 	}
 

@@ -272,6 +272,12 @@ func TestNewestStartFailureOfEachHostIsKept(t *testing.T) {
 		old = append(old, &logv1.StartFailure{NodeId: 50 + i})
 	}
 	s.editVM("web", fields{"StartFailures": old})
+
+	// A further failure would displace a recent one, and the VM would go round all hosts without a pause.
+	s.observe("web", notStarted)
+	s.wantVM("web", fields{"Placement.Leaving": false, "StartFailures": old})
+
+	s.setNextTime(retryHostAfter)
 	for range 2 {
 		s.observe("web", notStarted)
 		s.wantVM("web", fields{"StartFailures.0.NodeId": 51, fmt.Sprintf("StartFailures.%d.LoggedTime", record.CurrentLimits().StartFailures-1): s.now})

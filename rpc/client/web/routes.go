@@ -72,7 +72,7 @@ func clusterRoutes(c *client.Client) []route {
 
 		unary(v1.AccessServiceCreateTokenProcedure, only(invitesNode, api.Access.CreateToken)),
 		unary(v1.NodeServiceConfirmNodeOffProcedure, only(namesOutage, api.Node.ConfirmNodeOff)),
-		unary(v1.VMServicePlanVMsProcedure, only(plansCreation, api.VM.PlanVMs)),
+		unary(v1.VMServicePlanVMsProcedure, only(plansForPage, api.VM.PlanVMs)),
 		unary(v1.VMServiceCreateVMProcedure, only(runsImage, api.VM.CreateVM)),
 		unary(v1.VMServiceUpdateVMProcedure, only(resizes, api.VM.UpdateVM)),
 
@@ -116,11 +116,14 @@ func runsImage(r *blixardv1.CreateVMRequest) bool {
 	return len(r.Spec.Shares) == 0 && len(r.Spec.Devices) == 0
 }
 
-// plansCreation reports whether a request only tries what the forms for a new VM, volume or network send.
-func plansCreation(r *blixardv1.PlanVMsRequest) bool {
+// plansForPage reports whether a request only tries what the forms for a new VM, volume or network send, or the empty
+// update by which the page finds out whether a VM is guarded.
+func plansForPage(r *blixardv1.PlanVMsRequest) bool {
 	for _, change := range r.Changes {
 		isOfForm := change.GetCreateVolume() != nil || change.GetCreateNetwork() != nil || runsImage(change.GetCreate())
-		if !isOfForm {
+		update := change.GetUpdate()
+		isEmptyUpdate := proto.Equal(update, &blixardv1.UpdateVMRequest{Name: update.GetName()})
+		if !isOfForm && !isEmptyUpdate {
 			return false
 		}
 	}

@@ -6,7 +6,6 @@ import (
 	"slices"
 
 	"go.etcd.io/raft/v3/raftpb"
-	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/core/cluster"
@@ -154,28 +153,10 @@ func (s *server) noteStarts(entries []*raftpb.Entry) {
 			return l.index >= e.GetIndex() || l.index <= s.state.Revision()
 		})
 
-		if op := decodeSetAddress(e); op.GetStart() != 0 {
+		decision, _, _ := DecodeEntry(e) // installEntry reports an error
+		if op := decision.GetCommand().GetSetAddress(); op.GetStart() != 0 {
 			s.starts.logged = append(s.starts.logged, loggedStart{index: e.GetIndex(), op: op})
 		}
-	}
-}
-
-var setAddressField = (&logv1.Command{}).ProtoReflect().Descriptor().Fields().ByName("set_address").Number()
-
-// decodeSetAddress returns the SetAddressOp of an entry, or nil. Other commands are not decoded, for speed.
-func decodeSetAddress(e *raftpb.Entry) *logv1.SetAddressOp {
-	data := e.GetData()
-	for {
-		field, _, size := protowire.ConsumeField(data)
-		if size < 0 {
-			return nil
-		}
-		if field == setAddressField {
-			cmd := &logv1.Command{}
-			_ = proto.Unmarshal(e.GetData(), cmd) // applyCommand reports an error
-			return cmd.GetSetAddress()
-		}
-		data = data[size:]
 	}
 }
 

@@ -604,7 +604,8 @@ func TestLastStartFollowsTheLog(t *testing.T) {
 		{1, 2, 0, 0, first},
 	} {
 		op := &logv1.SetAddressOp{NodeId: c.node, PreviousStart: c.previous, Start: c.start}
-		s.noteStarts([]*raftpb.Entry{{Index: proto.Uint64(end + c.index), Data: encodeMessage(&logv1.Command{LoggedTime: 1, Op: &logv1.Command_SetAddress{SetAddress: op}})}})
+		decision := &logv1.Decision{Index: end + c.index, Command: &logv1.Command{Op: &logv1.Command_SetAddress{SetAddress: op}}}
+		s.noteStarts([]*raftpb.Entry{{Index: proto.Uint64(decision.Index), Data: encodeMessage(decision)}})
 		if got := s.lastStart(1); got != c.want {
 			t.Errorf("%+v: got %d", c, got)
 		}

@@ -9,10 +9,10 @@ import (
 
 // A cluster is upgraded node by node. Every message carries the highest cluster version that its sender
 // supports, and the leader records changes in the state. Apply raises the cluster version once all
-// members support it. Until then, newer binaries behave like older ones.
+// members support it. Until then, newer binaries write only what older ones can read. They may decide differently at any time.
 
 // ErrBehind means that the server's binary does not support the cluster version. The server stops
-// applying entries, because its state could diverge.
+// installing entries, because it could misread their records, or drop parts of them as the leader.
 var ErrBehind = cluster.ErrBehind
 
 // checkClusterVersion returns an error that wraps ErrBehind if this binary does not support the cluster version of a state.

@@ -15,7 +15,7 @@ import (
 func TestLeaderRecordsTheClusterVersionsOfNodes(t *testing.T) {
 	r := newRig(t)
 	r.self.MaxClusterVersion--
-	r.lead().now = 5 // a machine that has just booted
+	r.lead().discardCommands().now = 5 // a machine that has just booted
 	announce := func(from uint64, version uint32) any {
 		return r.step(r.envelopeFrom(from, &logv1.Envelope{MaxClusterVersion: version, Body: &logv1.Envelope_Heartbeat{Heartbeat: &logv1.Heartbeat{}}})).proposals()
 	}
@@ -40,12 +40,12 @@ func TestServerStopsAtClusterVersionThatItDoesNotSupport(t *testing.T) {
 			return r.tryStep(r.snapshotAt(300))
 		},
 		"in a new entry": func(r *rig) error {
-			m := appendAfter(diskRevision, diskTerm, raise)
+			m := r.appendAfter(diskRevision, diskTerm, raise)
 			m.Commit = proto.Uint64(diskRevision + 1)
 			return r.tryStep(r.raftFrom(peerID, raftpb.MsgApp, m))
 		},
 		"in a stored entry": func(r *rig) error {
-			r.receiveFrom(peerID, raftpb.MsgApp, appendAfter(diskRevision, diskTerm, raise))
+			r.receiveFrom(peerID, raftpb.MsgApp, r.appendAfter(diskRevision, diskTerm, raise))
 			return r.tryStep(r.raftFrom(peerID, raftpb.MsgHeartbeat, &raftpb.Message{Commit: new(r.lastIndex())}))
 		},
 	}, func(r *rig, meetVersion func(*rig) error) {

@@ -5,8 +5,8 @@ package core
 type Counts struct {
 	// LeaderChanges counts how often this server saw a different leader than before, including itself.
 	LeaderChanges uint64
-	// Proposed counts the commands that this server proposed as leader. Dropped counts those that Raft
-	// rejected.
+	// Proposed counts the commands that this server proposed as leader. Dropped counts those that its
+	// full queue or Raft rejected.
 	Proposed, Dropped uint64
 	// Renewals counts the Grants that this host received after the first one of an epoch. Late counts
 	// those that arrived after more than half of the lease.
@@ -18,15 +18,6 @@ func (s *server) countLeaderChange(lead uint64) {
 		s.lastLeader = lead
 		s.counts.LeaderChanges++
 	}
-}
-
-// countProposals counts the result of a proposal with n commands, and reports whether Raft accepted it.
-func (s *server) countProposals(n int, err error) bool {
-	s.counts.Proposed += uint64(n)
-	if err != nil {
-		s.counts.Dropped += uint64(n)
-	}
-	return err == nil
 }
 
 // countRenewal counts a Grant for the host's current epoch.

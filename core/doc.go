@@ -6,7 +6,7 @@
 //	           ┌──────────────────────── Node ────────────────────────┐
 //	Tick       │   server (a Raft voter)           host (runs VMs)    │   Write
 //	Receive    │  ┌────────────────────────┐      ┌─────────────────┐ │   Messages
-//	Request  ──►  │ raft ► Apply ► replies │      │ Units ► Plan    │ ├─► Actions
+//	Request  ──►  │ raft ► state ► replies │      │ Units ► Plan    │ ├─► Actions
 //	Wrote      │  │ leader: fences, grants │      │ leases, reports │ │   Replies
 //	Observed   │  └────────────────────────┘◄────►└─────────────────┘ │
 //	           └──────────────────────────────────────────────────────┘
@@ -19,11 +19,16 @@
 // messages that they would exchange over the network. The host sends a heartbeat, and the leader answers
 // with a Grant. A host never reads assignments or leases from the state of its local server.
 //
+// # Decisions
+//
+// Only the leader executes a command, on a fork of the state. The log carries the changed records, and
+// all servers install them. So servers of different builds can't disagree. decide.go has the rules.
+//
 // # Disk writes
 //
 // At most one batch is in flight. During the write, Raft still gets messages and ticks, but its next
 // Ready waits. All work that accumulates goes into the next batch, which makes commits cheap under
-// load. A leader also holds back the commands of clients until the previous ones are committed.
+// load. A leader also holds back all commands until the previous ones are committed.
 // Only Raft heartbeats and renewals of leases pass a write that is slow.
 //
 // A batch contains log entries, the hard state, and a bounded part of the applied state with its
@@ -52,7 +57,8 @@
 //	env.go, input.go, output.go   the interface to the outside
 //	node.go                       Step
 //	disk.go, log.go               the layout of the disk, and batches
-//	server.go, snapshot.go        Raft and Apply
+//	server.go, snapshot.go        Raft, and the installation of its entries
+//	decide.go                     the leader's queue, and the entries that it makes of it
 //	voters.go, cluster_version.go changes of the Raft configuration, and upgrades
 //	sender.go, address.go         who may send a message; servers that move or are cloned
 //	request.go, watchers.go       client requests

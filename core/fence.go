@@ -165,7 +165,7 @@ func (l *leader) fenceAwaitedHost() {
 	l.fenceCandidates = candidates[:0]
 
 	// The VMs of two hosts may have only one place to go, so each trial needs the result of the previous fence.
-	if l.state.Revision() < l.awaitedFenceIndex {
+	if _, isUnderWay := l.queue.unapplied[l.awaitedFence]; isUnderWay {
 		return
 	}
 
@@ -173,10 +173,14 @@ func (l *leader) fenceAwaitedHost() {
 	for _, view := range candidates[:min(len(candidates), fenceTrialsPerTick)] {
 		node := l.state.Node(view.id)
 		view.fenceTriedAt = l.now.Boot
-		view.isFenceAwaited = l.state.IsFenceAwaited(node, l.loggedTime(), l.now.Boot-view.lastHeartbeatAt)
+		view.isFenceAwaited = true // a trial that fails must not prevent the failovers of the host's other VMs
+		l.try("fence", func() {
+			view.isFenceAwaited = l.state.IsFenceAwaited(node, l.loggedTime(), l.now.Boot-view.lastHeartbeatAt)
+		})
 		if view.isFenceAwaited && l.hasWindowPassed(view, node, shortWindow) {
-			l.awaitedFenceIndex = l.log.lastIndex() + 1
-			l.proposeFence(view, node, &logv1.FenceOp{})
+			fence := &logv1.FenceOp{}
+			l.proposeFence(view, node, fence)
+			l.awaitedFence = identifyCommand(&logv1.Command{Op: &logv1.Command_Fence{Fence: fence}})
 			return
 		}
 	}
@@ -200,11 +204,11 @@ func (l *leader) hasWindowPassed(view *hostView, node *logv1.Node, isLong bool) 
 
 // proposeFence completes op, and proposes it as the end of a host's epoch.
 func (l *leader) proposeFence(view *hostView, node *logv1.Node, op *logv1.FenceOp) {
-	// From now on this leader grants nothing in the epoch, whether or not the entry is committed.
+	// From now on this leader grants nothing in the epoch, although the fence may still wait in the queue.
 	view.fencingEpoch = node.Host.Epoch
 	view.livenessProposedAt = l.now.Boot
 
-	// A leader of another term has no such block, so Apply ignores the entry unless it was appended in this term.
+	// A leader of another term has no such block, so the fence counts only in this term.
 	op.Term = l.term
 	op.NodeId = node.Id
 	op.Epoch = node.Host.Epoch

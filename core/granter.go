@@ -187,7 +187,7 @@ func (l *leader) recordHeartbeat(view *hostView, node *logv1.Node, heartbeat *lo
 	}
 	l.recordLiveness(view, node)
 	if host.Epoch == heartbeat.Epoch {
-		l.proposeReport(view, host, heartbeat)
+		l.queueReport(view, heartbeat)
 	}
 }
 
@@ -246,45 +246,43 @@ func (l *leader) recordLiveness(view *hostView, node *logv1.Node) {
 	}
 }
 
-// proposeReport proposes the parts of a heartbeat that the state lacks.
-func (l *leader) proposeReport(view *hostView, host *logv1.HostState, heartbeat *logv1.Heartbeat) {
-	// A proposal that was not applied in time may be lost, so its observations count as new again.
-	if view.reportEpoch != heartbeat.Epoch || l.mayProposeAgain(view.reportProposedAt) {
-		view.reportEpoch = heartbeat.Epoch
-		view.proposedSequence = host.Sequence
-	}
+// decideReport adds to a proposal the parts of a host's newest heartbeat that the state lacks.
+func (l *leader) decideReport(p *proposal, view *hostView) {
+	heartbeat := view.unreported
+	view.unreported = nil
 
-	report := l.newReport(host, heartbeat, max(view.proposedSequence, host.Sequence))
-	if !changesState(report, host) {
+	// The epoch may have ended while the heartbeat was queued.
+	host := l.state.Node(view.id).GetHost()
+	if host == nil || host.Epoch != heartbeat.Epoch {
 		return
 	}
 
-	view.reportProposedAt = l.now.Boot
-	isAccepted := l.propose(&logv1.Command{Op: &logv1.Command_HostReport{HostReport: report}})
-	if !isAccepted {
-		mark.Reach("leases: Raft drops the report of a host")
-		return // leave proposedSequence: a later report without these observations would make them stale
-	}
-	for _, observation := range report.Observations {
-		view.proposedSequence = max(view.proposedSequence, observation.Sequence)
+	report := l.newReport(host, heartbeat)
+	if changesState(report, host) {
+		l.counts.Proposed++
+		p.add(p.batch.Decide(l.withTimes(&logv1.Command{Op: &logv1.Command_HostReport{HostReport: report}})))
 	}
 }
 
-// newReport returns the reports of a heartbeat, without those that the state has, and without the observations
-// up to knownSequence.
-func (l *leader) newReport(host *logv1.HostState, heartbeat *logv1.Heartbeat, knownSequence uint64) *logv1.HostReportOp {
-	isKnown := func(o *logv1.Observation) bool { return o.Sequence <= knownSequence }
+// newReport returns the reports of a heartbeat, without those that the state has.
+func (l *leader) newReport(host *logv1.HostState, heartbeat *logv1.Heartbeat) *logv1.HostReportOp {
+	isKnown := func(o *logv1.Observation) bool { return o.Sequence <= host.Sequence }
 	report := &logv1.HostReportOp{
 		NodeId:       heartbeat.NodeId,
 		BootId:       heartbeat.BootId,
 		Epoch:        heartbeat.Epoch,
 		Observations: slices.DeleteFunc(slices.Clone(heartbeat.Observations), isKnown),
 		Prepared:     l.state.Unrecorded(heartbeat.NodeId, heartbeat.Prepared),
-		Volumes:      l.state.UnrecordedVolumesAt(heartbeat.NodeId, heartbeat.Volumes, l.loggedTime()),
 		Network:      l.unrecordedNetwork(heartbeat),
 		Shutdown:     heartbeat.Shutdown,
 	}
+	l.try("host_report", func() {
+		report.Volumes = l.state.UnrecordedVolumesAt(heartbeat.NodeId, heartbeat.Volumes, l.loggedTime())
+	})
 
+	if l.isNewCorrection(host, heartbeat.Correction) {
+		report.Correction = heartbeat.Correction
+	}
 	if heartbeat.Facts != nil && !logv1.Equal(heartbeat.Facts, host.Facts) {
 		report.Facts = heartbeat.Facts
 	}
@@ -295,11 +293,21 @@ func (l *leader) newReport(host *logv1.HostState, heartbeat *logv1.Heartbeat, kn
 	return report
 }
 
+// isNewCorrection reports whether a correction, which may be nil, is plausible and missing in the state. Hosts are
+// not trusted, so each can cause only one such event for each second.
+func (l *leader) isNewCorrection(host *logv1.HostState, correction *logv1.Correction) bool {
+	const maxUIDBytes = 41 // two numbers of 64 bits, and a hyphen
+	if correction == nil || len(correction.Uid) > maxUIDBytes || correction.LoggedTime > l.loggedTime() {
+		return false
+	}
+	return host.CorrectedAt == 0 || correction.LoggedTime > host.CorrectedAt+second
+}
+
 // changesState reports whether a result of newReport is worth a log entry.
 func changesState(report *logv1.HostReportOp, host *logv1.HostState) bool {
 	hasVMChanges := len(report.Observations) > 0 || len(report.Prepared) > 0
 	hasStorageChanges := report.SnapshotsKept != 0 || report.Volumes != nil
-	hasHostChanges := report.Facts != nil || report.Network != nil
+	hasHostChanges := report.Facts != nil || report.Network != nil || report.Correction != nil
 	hasShutdownChanges := member.NextShutdown(host.Shutdown, report.Shutdown, 0) != host.Shutdown
 	return hasVMChanges || hasStorageChanges || hasHostChanges || hasShutdownChanges
 }
@@ -387,6 +395,12 @@ func (l *leader) grantLeases(view *hostView, node *logv1.Node, heartbeat *logv1.
 	if entersEpoch {
 		from = 0
 	}
+	if from != 0 && l.isComparisonDue(view, heartbeat) {
+		mark.Reach("vms: a host gets all its assignments for a comparison")
+		l.comparedAt = l.now.Boot
+		view.comparedAt = l.now.Boot
+		from = 0
+	}
 
 	grant := &logv1.Grant{
 		Granted:          true,
@@ -421,6 +435,29 @@ func (l *leader) grantLeases(view *hostView, node *logv1.Node, heartbeat *logv1.
 	grant.Probes = l.machineProbesFor(node)
 
 	l.answerHeartbeat(heartbeat, grant)
+}
+
+// A host builds its assignments from deltas, so a change without a new revision never reaches it. The cause may be a bug, or
+// a new leader whose build derives other assignments from the same records. So each host gets the whole list again.
+const (
+	comparisonInterval = 300 * second
+	// firstComparison is the time after an election. Until then, the Grants are urgent, and must be small.
+	firstComparison = 3 * second
+	// comparisonPause is the least time between the lists for two hosts.
+	comparisonPause = 100 * milli
+	// comparisonRetry is that between two lists for one host. A long list may not arrive in time, and the renewals in between must.
+	comparisonRetry = 30 * second
+)
+
+// isComparisonDue reports whether the answer to a heartbeat should have all assignments, although the host has them.
+func (l *leader) isComparisonDue(view *hostView, heartbeat *logv1.Heartbeat) bool {
+	if view.comparedAt != 0 && l.now.Boot-view.comparedAt < comparisonRetry {
+		return false
+	}
+	if l.now.Boot-l.electedAt < firstComparison || l.now.Boot-l.comparedAt < comparisonPause {
+		return false
+	}
+	return heartbeat.ListTerm != l.term || l.loggedTime() >= heartbeat.ListTime+comparisonInterval
 }
 
 // addDesiredVolumes adds the host's desired volumes to a Grant if they are newer than knownRevision, which the host has.

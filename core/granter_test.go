@@ -14,7 +14,7 @@ import (
 
 // hostHeartbeat returns a renewal of the rig's host, which has all assignments.
 func hostHeartbeat(changes ...func(*logv1.Heartbeat)) *logv1.Heartbeat {
-	m := &logv1.Heartbeat{NodeId: hostID, BootId: "boot", Epoch: rigEpoch, Nonce: 55, Revision: 160}
+	m := &logv1.Heartbeat{NodeId: hostID, BootId: "boot", Epoch: rigEpoch, Nonce: 55, Revision: 160, ListTerm: leaderTerm, ListTime: 1e6 * second}
 	for _, change := range changes {
 		change(m)
 	}
@@ -221,7 +221,7 @@ func TestHeartbeatCausesProposalOncePerRetry(t *testing.T) {
 		"address of a server":       {edits{func(r *rig) { r.host.Server = learner }}, hostHeartbeat(at("new")), nil},
 		"first address is in use":   {edits{func(r *rig) { r.host.Address = "" }}, hostHeartbeat(at("address12")), nil},
 	}, func(r *rig, c cause) {
-		r.with(c.host...).lead().wait(milli)
+		r.with(c.host...).lead().discardCommands().wait(milli)
 		poll := func() any { return r.sendHeartbeat(c.heartbeat).proposals() }
 		r.expect(poll(), c.want)
 		r.expectAfter(hostProposalRetry, poll, c.want)
@@ -229,13 +229,13 @@ func TestHeartbeatCausesProposalOncePerRetry(t *testing.T) {
 }
 
 func TestRebootedHostIsSuspectAfterOneMissedRenewal(t *testing.T) {
-	r := newRig(t).lead().wait(second).tick().sendHeartbeat(hostHeartbeat())
+	r := newRig(t).lead().wait(second).tick().sendHeartbeat(hostHeartbeat()).discardCommands()
 	poll := func() any { return r.sendHeartbeat(hostHeartbeat(ofOtherBoot)).proposals() }
 	want := &logv1.SuspectOp{NodeId: hostID, Epoch: rigEpoch, Suspect: true}
 	r.expectNone(poll())
 	r.expectAfter(renewMs*milli*3/2+1, poll, want)
 	r.expectAfter(hostProposalRetry, poll, want)
-	r.commit().expectAfter(hostProposalRetry, poll, nil)
+	r.commitLastDiscarded().expectAfter(hostProposalRetry, poll, nil)
 }
 
 func TestDelayedHeartbeatOfOldBootDoesNotMakeNewOneSuspect(t *testing.T) {
@@ -255,7 +255,7 @@ func TestAlternatingBootsAreClones(t *testing.T) {
 	clone := &logv1.RecordDuplicateNodeOp{NodeId: hostID, BootId: "other", Epoch: rigEpoch}
 	limit := record.CurrentLimits().OtherBoots
 	for boots, want := range map[int]*logv1.RecordDuplicateNodeOp{1: clone, limit: clone, limit + 1: nil} {
-		r := newRig(t).lead()
+		r := newRig(t).lead().discardCommands()
 		poll := func() any { return r.sendHeartbeat(hostHeartbeat(ofOtherBoot)).proposals() }
 		r.expectNone(poll())
 		for i := range boots - 1 {
@@ -263,7 +263,7 @@ func TestAlternatingBootsAreClones(t *testing.T) {
 		}
 		r.wait(1).sendHeartbeat(hostHeartbeat()).expect(poll(), want)
 		r.expectAfter(hostProposalRetry, poll, want)
-		r.commit().expectAfter(hostProposalRetry, poll, nil)
+		r.commitLastDiscarded().expectAfter(hostProposalRetry, poll, nil)
 	}
 }
 
@@ -303,29 +303,26 @@ func TestReportHasWhatTheStateLacks(t *testing.T) {
 	})
 }
 
-func TestObservationIsProposedAgainOnlyIfItMayBeLost(t *testing.T) {
-	r := newRig(t).lead().wait(milli)
-	m := hostHeartbeat()
-	poll := func() any { return r.sendHeartbeat(m).proposals() }
-	report := func(list ...*logv1.Observation) any {
-		return &logv1.HostReportOp{NodeId: hostID, BootId: "boot", Epoch: m.Epoch, Observations: list}
-	}
-	a := &logv1.Observation{Sequence: 42}
-	b := &logv1.Observation{Sequence: 41}
+func TestHeartbeatsDuringCommitShareOneReport(t *testing.T) {
+	a := &logv1.Observation{Sequence: 41}
+	b := &logv1.Observation{Sequence: 42}
 	c := &logv1.Observation{Sequence: 43}
-	m.Observations = []*logv1.Observation{a, b}
-	r.expect(poll(), report(a, b))
-	m.Observations = append(m.Observations, c)
-	r.expect(poll(), report(c))
-	r.expectAfter(hostProposalRetry, poll, report(a, b, c))
+	observing := func(list ...*logv1.Observation) *logv1.Heartbeat {
+		return hostHeartbeat(func(m *logv1.Heartbeat) { m.Observations = list })
+	}
+	r := newRig(t).lead()
+	r.expect(len(r.sendHeartbeat(observing(a)).proposals()), 1)
 
-	h := r.node.State().Node(hostID).Host
-	h.Epoch = rigEpoch + 1
-	m.Epoch = rigEpoch + 1
-	r.expect(poll(), report(a, b, c))
-	h.Sequence = 50
-	c.Sequence = 50 // applied from the log of an earlier leader
-	r.expectNone(poll())
+	// The newest heartbeat lacks the facts, as one that only has observations does.
+	withFacts := observing(a, b)
+	withFacts.Facts = &logv1.HostFacts{Version: "new"}
+	r.expectNone(r.sendHeartbeat(withFacts).proposals())
+	r.expectNone(r.sendHeartbeat(observing(a, b, c)).proposals())
+
+	r.expect(r.commit().proposals(), &logv1.HostReportOp{
+		NodeId: hostID, BootId: "boot", Epoch: rigEpoch, Observations: []*logv1.Observation{b, c}, Facts: withFacts.Facts,
+	})
+	r.expectNone(r.commit().sendHeartbeat(observing(a, b, c)).proposals())
 }
 
 func TestLeaderPushesEachChangeOnce(t *testing.T) {

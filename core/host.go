@@ -32,8 +32,11 @@ type host struct {
 	diskTester vmm.DiskTester
 
 	// The epoch, and its leases.
-	epoch              uint64
-	hasAssignments     bool // the full list for this epoch has arrived
+	epoch          uint64
+	hasAssignments bool // the full list for this epoch has arrived
+	// listedAt is when the last full list was sent, and correction is the last difference that one has shown, or nil.
+	listedAt           access.LeaderTime
+	correction         *logv1.Correction
 	assignmentRevision uint64
 	settings           *logv1.Settings
 	leaseDeadlines     map[uint32]int64 // by lease length in ms

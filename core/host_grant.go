@@ -1,7 +1,10 @@
 package core
 
 import (
+	"slices"
+
 	"github.com/blixard/blixard/core/access"
+	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/mark"
@@ -199,6 +202,7 @@ func (h *host) takeAssignments(grant *logv1.Grant) {
 
 	switch {
 	case isCurrentList && mayReplaceList:
+		h.compareAssignments(grant)
 		h.replaceAssignments(grant.Assignments)
 	case isNextDelta && h.hasAssignments:
 		for _, assignment := range grant.Assignments {
@@ -219,6 +223,45 @@ func (h *host) takeAssignments(grant *logv1.Grant) {
 		h.planVM(assignment.Uid)
 	}
 	h.dropRemovedUnits()
+}
+
+// compareAssignments notes a full list of assignments, and whether the deltas have led to other ones.
+func (h *host) compareAssignments(grant *logv1.Grant) {
+	h.listedAt = access.LeaderTime{Term: grant.Term, Logged: grant.LoggedTime}
+	if !h.hasAssignments {
+		return
+	}
+
+	var differing []string
+	isListed := map[string]bool{}
+	for _, assignment := range grant.Assignments {
+		isListed[assignment.Uid] = true
+		if assignment.Revision <= h.assignmentRevision && !h.hasAssignment(assignment) {
+			differing = append(differing, assignment.Uid)
+		}
+	}
+
+	// The list drops a VM only after this host has acknowledged its removal.
+	// any order: only the number and the minimum are used
+	for uid, unit := range h.units {
+		if unit.Want != nil && !unit.Want.Remove && !isListed[uid] {
+			differing = append(differing, uid)
+		}
+	}
+
+	if len(differing) > 0 {
+		h.correction = &logv1.Correction{LoggedTime: grant.LoggedTime, Vms: uint32(len(differing)), Uid: slices.Min(differing)}
+		h.hasUnsent = true
+	}
+}
+
+// hasAssignment reports whether this host has the desired state of an assignment. It forgets a removal that is complete.
+func (h *host) hasAssignment(assignment *logv1.Assignment) bool {
+	unit := h.units[assignment.Uid]
+	if unit == nil || unit.Want == nil {
+		return assignment.Remove
+	}
+	return record.SameDesiredState(unit.Want, assignment)
 }
 
 // replaceAssignments replaces all of the host's assignments with list.

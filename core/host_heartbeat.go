@@ -152,6 +152,9 @@ func (h *host) newHeartbeat(isStatusOnly bool) *logv1.Heartbeat {
 
 		// The desired state that the host has.
 		Revision:         h.assignmentRevision,
+		ListTerm:         h.listedAt.Term,
+		ListTime:         h.listedAt.Logged,
+		Correction:       h.correction,
 		PrepareRevision:  h.prepareRevision,
 		VolumeRevision:   h.volumeRevision,
 		SnapshotRevision: h.snapshotRevision,

@@ -25,7 +25,7 @@ var groups = []struct{ name, dirs string }{
 	{"the API's server", "rpc"},
 	{"the API's clients", "rpc/client rpc/deploy rpc/resource rpc/apierr rpc/mtls rpc/socket"},
 	{"the node and its state", "core"},
-	{"the rules of the state", "core/access core/backup core/copies core/index core/member core/network core/placement core/record " +
+	{"the rules of the state", "core/access core/backup core/copies core/index core/member core/network core/panics core/placement core/record " +
 		"core/schedule core/sorted core/text core/vmspec"},
 	{"the executor", "vmm/executor"},
 	{"the parts of a host", "vmm vmm/executor/isolate vmm/executor/migrate"},
@@ -144,7 +144,7 @@ func TestPurePackagesArePure(t *testing.T) {
 	for _, p := range loadPackages(t, packages.NeedSyntax|packages.NeedTypes|packages.NeedTypesInfo|packages.NeedFiles, purePackages...) {
 		for imported := range p.Imports {
 			path, inModule := strings.CutPrefix(imported, module)
-			if slices.Contains(impureImports, imported) || (inModule && !slices.Contains(purePackages, path) && !matchesAny("proto/blixard/log/v1 proto/blixard/v1", path)) {
+			if slices.Contains(impureImports, imported) || (inModule && !slices.Contains(purePackages, path) && !matchesAny("proto/blixard/log/v1 proto/blixard/v1 core/panics", path)) {
 				t.Errorf("%s must not import %s", p.PkgPath, imported)
 			}
 		}

@@ -25,7 +25,7 @@ func TestDecodeReturnsTheEncodedInput(t *testing.T) {
 		Observed{Routed: 12, Network: &logv1.HostNetwork{}}, Shutdown{Cancel: true},
 		Request{ID: 3, Timeout: 4, Stale: true, VM: "web", After: 5}, Request{Command: &logv1.Command{}}, Request{Command: cordonCommand(1)},
 		r.envelopeFrom(hostID, &logv1.Envelope{Body: &logv1.Envelope_Heartbeat{Heartbeat: hostHeartbeat()}}),
-		Receive{Envelope: &logv1.Envelope{From: peerID}, Raft: appendAfter(3, 4), Sender: Sender{"key", []Endorsement{{5, 6, "signer"}}}},
+		Receive{Envelope: &logv1.Envelope{From: peerID}, Raft: r.appendAfter(3, 4), Sender: Sender{"key", []Endorsement{{5, 6, "signer"}}}},
 	} {
 		line, err := Encode(r.time(), in)
 		r.must(err)

@@ -1,11 +1,8 @@
 package core
 
 import (
-	"go.etcd.io/raft/v3/raftpb"
-
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/vmm/mark"
 )
 
 // leader holds a server's additional state during one term as leader. Nothing in it is persisted, so
@@ -21,10 +18,10 @@ type leader struct {
 	loggedBase uint64 // the logged time at loggedAt
 	loggedAt   int64
 
-	hosts             map[uint64]*hostView
-	changedHosts      map[uint64]struct{} // hosts whose record changed in this step
-	fenceCandidates   []*hostView         // see checkHost; empty between ticks
-	awaitedFenceIndex uint64              // the first entry that can be the last fence of fenceAwaitedHost
+	hosts           map[uint64]*hostView
+	changedHosts    map[uint64]struct{} // hosts whose record changed in this step
+	fenceCandidates []*hostView         // see checkHost; empty between ticks
+	awaitedFence    commandIdentity     // the last fence of fenceAwaitedHost
 	machineProbing
 
 	rollCall rollCall // replaces the rounds during a slow write
@@ -35,6 +32,7 @@ type leader struct {
 
 	// Periodic duties.
 	confProposedAt    int64            // last proposal of a configuration change
+	comparedAt        int64            // last complete list of assignments that was sent for a comparison
 	replannedAt       int64            // last call of replan
 	replanCursor      []byte           // see State.NeedsReplan
 	choreProposedAt   int64            // last proposal of a PlaceOp or PruneArtifactsOp
@@ -50,15 +48,8 @@ type leader struct {
 	nextTablePushAt  int64
 	routedEverywhere uint64 // the revision of the table that all routers had at the last tick
 
-	queued      []*raftpb.Entry // commands of clients that are not proposed yet
-	queuedBytes int
-	queuedUntil uint64 // the commit index for which they wait
-	// unapplied has the requests that are queued, or in the log and not applied yet.
-	unapplied map[requestIdentity]struct{}
+	queue queue
 }
-
-// requestIdentity is the same for all repetitions of a request.
-type requestIdentity struct{ principal, id string }
 
 // hostView is the leader's volatile state for one host. The times of heartbeats and grants start at the
 // election.
@@ -91,12 +82,11 @@ type hostView struct {
 	livenessProposedAt int64 // last proposal of a FenceOp or SuspectOp
 	bootProposedAt     int64 // last proposal of a HostBootOp; separate, so that it can't delay a fence
 	addressProposedAt  int64
-	reportProposedAt   int64
-	proposedSequence   uint64 // highest sequence in a proposed report of reportEpoch
-	reportEpoch        uint64
+	unreported         *logv1.Heartbeat // waits for the next batch, or is nil
 
 	// How much of the state has reached the host.
 	assignmentRevision uint64               // last sent to the host
+	comparedAt         int64                // when the host was last sent all assignments for a comparison, or 0
 	volumeRevision     uint64               // last sent or announced to the host
 	networkCursor      *logv1.NetworkCursor // the end of the last page that was sent, if it was complete
 	routedRevision     uint64               // as in the last heartbeat
@@ -124,7 +114,7 @@ func newLeader(s *server, term uint64) *leader {
 		loggedAt:            s.now.Boot,
 		hosts:               map[uint64]*hostView{},
 		changedHosts:        map[uint64]struct{}{},
-		unapplied:           map[requestIdentity]struct{}{},
+		queue:               queue{unapplied: map[commandIdentity]struct{}{}},
 		versionProposedAt:   map[uint64]int64{},
 		migrationProposedAt: map[uint64]int64{},
 	}
@@ -154,79 +144,6 @@ func (l *leader) viewOfHost(id uint64) *hostView {
 // then.
 func (l *leader) loggedTime() uint64 {
 	return l.loggedBase + uint64(l.now.Boot-l.loggedAt)
-}
-
-// propose appends a command to the log, and reports whether Raft accepted it. The caller must retry
-// a dropped command.
-func (l *leader) propose(cmd *logv1.Command) bool {
-	return l.proposeEntries([]*raftpb.Entry{l.newEntry(cmd)})
-}
-
-// queueCommand proposes a client's command once the previous ones are committed, as in Nagle's algorithm (RFC 896).
-// The commands that arrive meanwhile share their messages and disk writes. Each keeps an entry of its own,
-// because its index is the revision, and a part of the uid. The client's server repeats a dropped command.
-func (l *leader) queueCommand(cmd *logv1.Command) {
-	// Servers repeat each open request. With an entry for each repetition, a leader that is behind would fall further behind.
-	request := requestIdentity{cmd.Principal, cmd.RequestId}
-	if _, isRepeated := l.unapplied[request]; isRepeated {
-		mark.Reach("requests: a repetition arrives before the first entry is applied")
-		return
-	}
-	l.unapplied[request] = struct{}{}
-
-	entry := l.newEntry(cmd)
-	l.queued = append(l.queued, entry)
-	l.queuedBytes += len(entry.Data)
-	if l.queuedBytes >= l.batchBytes { // Raft limits only what it has
-		l.proposeQueued()
-	}
-}
-
-// proposeQueued proposes the queued commands. The next ones wait until the first of these is committed.
-func (l *leader) proposeQueued() {
-	if len(l.queued) == 0 {
-		return
-	}
-
-	lastIndex := l.log.lastIndex()
-	isAccepted := l.proposeEntries(l.queued)
-	if isAccepted {
-		l.queuedUntil = lastIndex + 1
-	} else {
-		clear(l.unapplied) // the dropped commands must be accepted again, and a second entry of any other is harmless
-	}
-	l.queued = nil
-	l.queuedBytes = 0
-}
-
-func (l *leader) proposeEntries(entries []*raftpb.Entry) bool {
-	err := l.raft.Step(&raftpb.Message{Type: raftpb.MsgProp.Enum(), From: new(l.id.ID), Entries: entries})
-	return l.countProposals(len(entries), err)
-}
-
-func (l *leader) newEntry(cmd *logv1.Command) *raftpb.Entry {
-	stamped := withTimes(cmd, l.loggedTime(), l.now.Wall)
-	return &raftpb.Entry{Data: encodeMessage(stamped)}
-}
-
-// withTimes returns a shallow copy of cmd with the given times. The RPC handler may still be reading
-// the original.
-func withTimes(cmd *logv1.Command, logged uint64, wall int64) *logv1.Command {
-	return &logv1.Command{
-		LoggedTime:  logged,
-		WallTime:    wall,
-		RequestId:   cmd.RequestId,
-		Principal:   cmd.Principal,
-		PayloadHash: cmd.PayloadHash,
-		Session:     cmd.Session,
-		Op:          cmd.Op,
-		IfUid:       cmd.IfUid,
-		IfRevision:  cmd.IfRevision,
-		IfSession:   cmd.IfSession,
-		Tags:        cmd.Tags,
-		Project:     cmd.Project,
-		Credential:  cmd.Credential,
-	}
 }
 
 // advanceLoggedTime keeps the leader's logged time from falling behind that of an applied command.
@@ -260,9 +177,8 @@ func (l *leader) tick() {
 	}
 	l.fenceAwaitedHost()
 
-	servers := l.state.Voting()
-	l.recordAbsences(servers)
-	l.reconcileConfig(servers)
+	l.recordAbsences(l.state.Voting())
+	l.queue.isConfigDue = true
 	l.recordMaxClusterVersion(l.id.ID, l.cfg.MaxClusterVersion)
 	l.releaseStoppingVoters()
 
@@ -282,22 +198,29 @@ func (l *leader) proposeChore() {
 		// Each entry places some waiting VMs, so only an idle log needs more entries soon.
 		l.choreProposedAt = l.now.Boot
 		l.propose(&logv1.Command{Op: &logv1.Command_Place{Place: &logv1.PlaceOp{}}})
-	case isDue && l.state.CollectDue(l.loggedTime()):
+	case isDue && l.isCollectionDue():
 		l.choreProposedAt = l.now.Boot
 		l.propose(&logv1.Command{Op: &logv1.Command_PruneArtifacts{PruneArtifacts: &logv1.PruneArtifactsOp{}}})
 	}
+}
+
+func (l *leader) isCollectionDue() (isDue bool) {
+	l.try("prune_artifacts", func() { isDue = l.state.CollectDue(l.loggedTime()) })
+	return isDue
 }
 
 // replan looks at the waiting work again, and proposes an entry if some of it can proceed. A later call
 // repeats a lost proposal.
 func (l *leader) replan() {
 	l.replannedAt = l.now.Boot
-	if op := l.state.DueRepairs(l.loggedTime()); op != nil {
-		l.propose(&logv1.Command{Op: &logv1.Command_RepairCopies{RepairCopies: op}})
+	var repairs *logv1.RepairCopiesOp
+	l.try("repair_copies", func() { repairs = l.state.DueRepairs(l.loggedTime()) })
+	if repairs != nil {
+		l.propose(&logv1.Command{Op: &logv1.Command_RepairCopies{RepairCopies: repairs}})
 	}
 
-	isNeeded, next := l.state.NeedsReplan(l.replanCursor)
-	l.replanCursor = next
+	isNeeded := true // if the trial fails, the entry sets the failing tasks aside
+	l.try("place", func() { isNeeded, l.replanCursor = l.state.NeedsReplan(l.replanCursor) })
 	if isNeeded {
 		l.propose(&logv1.Command{Op: &logv1.Command_Place{Place: &logv1.PlaceOp{Replan: true}}})
 	}

@@ -64,7 +64,7 @@ func TestLeaderSuspectsAndFencesSilentHost(t *testing.T) {
 		"no epoch":                      {edits{isNew, isOff}, nil, 2 * long, nil},
 		"both windows have passed":      {edits{func(r *rig) { r.host.Host.EpochState = logv1.EpochState_EPOCH_STATE_FENCED_LONG }}, nil, 2 * long, nil},
 	}, func(r *rig, c silence) {
-		r.with(c.host...).lead().wait(checked).tick().wait(lastHeartbeat - checked)
+		r.with(c.host...).lead().discardCommands().wait(checked).tick().wait(lastHeartbeat - checked)
 		if c.heartbeat != nil {
 			r.sendHeartbeat(c.heartbeat)
 		}
@@ -95,14 +95,16 @@ func TestLeaderDoesOneChoreEachSecond(t *testing.T) {
 		"collect": {edits{collects}, &logv1.PruneArtifactsOp{}},
 		"both":    {edits{places, collects}, &logv1.PlaceOp{}},
 	}, func(r *rig, c chore) {
-		r.expect(r.with(c.state...).lead().wait(milli).tickProposals(), c.want)
+		r.expect(r.with(c.state...).lead().discardCommands().wait(milli).tickProposals(), c.want)
+		r.node.server.writer.busy = true // an idle leader would not wait
 		r.expectAfter(second, r.tickProposals, c.want)
 	})
 }
 
 func TestLoggedTimeContinuesFromTheNewestEntry(t *testing.T) {
 	for inherited, want := range map[uint64]uint64{diskTime + second: diskTime + 5*second, 500 * second: 503 * second} {
-		r := newRig(t).follow().receiveFrom(peerID, raftpb.MsgApp, appendAfter(diskRevision, diskTerm, &logv1.Command{LoggedTime: inherited}))
+		r := newRig(t).follow()
+		r.receiveFrom(peerID, raftpb.MsgApp, r.appendAfter(diskRevision, diskTerm, &logv1.Command{LoggedTime: inherited}))
 		r.wait(60 * second).campaign().wait(2 * second).commit().wait(3 * second).step(Request{Command: cordonCommand(1)})
 		cmd := r.commandOf(r.entries[0])
 		r.expect([]any{cmd.LoggedTime, cmd.WallTime}, want, r.time().Wall)
@@ -225,15 +227,15 @@ func TestAbsenceOutlivesItsLeader(t *testing.T) {
 	r.expectAfter(2*renewMs*milli, r.tickProposals, newConfChange(raftpb.ConfChangeAddLearnerNode, thirdID))
 }
 
-func TestPromotionAfterDemotionInTheLogIsDropped(t *testing.T) {
+func TestPromotionIsChosenWithTheWholeLog(t *testing.T) {
 	r := newRig(t)
 	r.meta.Learners = []uint64{r.addNode(14, learner).Id}
 	demote := cordonCommand(1)
 	demote.Op = &logv1.Command_SetVoter{SetVoter: &logv1.SetVoterOp{Name: "n14"}}
 	r.lead().acknowledge(14, r.lastIndex()).step(Request{Command: demote})
-	r.expect(r.tickProposals(), newConfChange(raftpb.ConfChangeAddNode, 14))
-	r.expect(r.commit().node.Status().Servers, threeVoters(), contactFor(14, learner))
-	r.expect(r.node.Status().Applied, r.lastIndex())
+	r.expectNone(r.tickProposals())
+	r.expectNone(r.commit().proposals())
+	r.expect(r.node.Status().Servers, threeVoters(), contactFor(14, learner))
 }
 
 func TestHandoverChoosesTheVoterWithTheLongestLog(t *testing.T) {
@@ -246,7 +248,7 @@ func TestHandoverChoosesTheVoterWithTheLongestLog(t *testing.T) {
 		r.step(Shutdown{})
 		r.expect(r.node.server.raft.BasicStatus().LeadTransferee, want)
 		r.expectNone(r.propose(cordonCommand(2)).proposals())
-		r.expect(r.node.Status().Counts, Counts{LeaderChanges: 1, Proposed: 2, Dropped: 1})
+		r.expect(r.node.Status().Counts, Counts{LeaderChanges: 1, Proposed: 2})
 	}
 }
 
@@ -300,10 +302,10 @@ func TestNewLeaderFindsWorkThatNothingHasWoken(t *testing.T) {
 	r.addVM("waiting", 150).Placement = nil
 	replan := &logv1.PlaceOp{Replan: true}
 
-	r.expect(r.lead().wait(milli).tickProposals(), replan)
-	r.expectAfter(second, r.tickProposals, replan) // the first proposal may be lost
+	r.expect(r.lead().discardCommands().wait(milli).tickProposals(), replan)
+	r.expectAfter(second, r.tickProposals, replan) // the first proposal may have no effect
 
-	r.commit()
+	r.commitLastDiscarded()
 	r.expectNone(r.wait(second).tickProposals())
 }
 

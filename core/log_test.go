@@ -15,9 +15,10 @@ import (
 
 func TestNewLeaderReplacesTheEndOfTheLog(t *testing.T) {
 	for kept := range uint64(4) {
-		old := appendAfter(diskRevision, diskTerm, cordonCommand(1), cordonCommand(2), cordonCommand(3))
-		replacement := appendAfter(diskRevision+kept, diskTerm+1, cordonCommand(4))
-		r := newRig(t).follow().receiveFrom(peerID, raftpb.MsgApp, old).receiveFrom(thirdID, raftpb.MsgApp, replacement)
+		r := newRig(t).follow()
+		old := r.appendAfter(diskRevision, diskTerm, cordonCommand(1), cordonCommand(2), cordonCommand(3))
+		replacement := r.appendAfter(diskRevision+kept, diskTerm+1, cordonCommand(4))
+		r.receiveFrom(peerID, raftpb.MsgApp, old).receiveFrom(thirdID, raftpb.MsgApp, replacement)
 		r.expect(r.stored().entries, old.Entries[:kept], replacement.Entries)
 		r.expect(r.out.Write.Ops[0].Range, kept < 3) // a plain append deletes nothing
 	}

@@ -27,7 +27,7 @@ func TestLeaderSwitchesOrCancelsMigration(t *testing.T) {
 		r.addVM("web", 150).Migration = &logv1.Migration{
 			Id: 170, State: c.state, Loaded: c.loaded, Deadline: diskTime + timeout, Other: &logv1.Placement{NodeId: peerID, Epoch: 21},
 		}
-		r.open().campaign()
+		r.open().discardCommands().campaign()
 		if c.want == switchOp {
 			r.expect(r.proposals(), c.want)
 		} else {

@@ -73,6 +73,8 @@ type Config struct {
 	// MaxClusterVersion is the highest Settings.cluster_version that this binary supports (default cluster.MaxClusterVersion). Only
 	// upgrade tests set it.
 	MaxClusterVersion uint32
+	// Variant changes the decisions of this server as the leader. Only the simulator and tests set it.
+	Variant *cluster.Variant `json:"-"`
 	// Servers is the initial list of servers for a host-only node. The list from the cluster replaces
 	// it.
 	Servers []*logv1.Node

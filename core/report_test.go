@@ -22,20 +22,21 @@ func TestRestartedDaemonReportsNewFacts(t *testing.T) {
 	}
 }
 
-// Raft drops proposals during a leadership transfer. A dropped report must not count as proposed, or
-// a newer report would make its observations stale.
-func TestDroppedReportIsProposedAgain(t *testing.T) {
+// Raft drops proposals during a transfer of the leadership, so the report must wait until the transfer has failed.
+func TestReportWaitsForTheEndOfTransfer(t *testing.T) {
 	v := newThreeNodes(t)
 	v.runFor(5 * second)
 	s := v.nodes[1].node.server
 	to := v.nodeIDs()[2]
 	v.cut[to] = true
-	h := s.state.Node(1).Host
 	s.leading.raft.TransferLeader(to)
-	s.leading.proposeReport(s.leading.viewOfHost(1), h, &logv1.Heartbeat{NodeId: 1, BootId: h.BootId, Epoch: h.Epoch, Observations: []*logv1.Observation{
-		{Uid: "u", Sequence: h.Sequence + 1, Removed: true},
-	}})
-	if r := s.leading.viewOfHost(1).proposedSequence; r > h.Sequence {
-		t.Fatalf("counts as reported up to %d, and the state has %d", r, h.Sequence)
+
+	// The leader's own host would replace the heartbeat with a newer one.
+	h := s.state.Node(to).Host
+	observation := &logv1.Observation{Uid: "u", Sequence: h.Sequence + 1, Removed: true}
+	s.leading.queueReport(s.leading.viewOfHost(to), &logv1.Heartbeat{NodeId: to, BootId: h.BootId, Epoch: h.Epoch, Observations: []*logv1.Observation{observation}})
+	v.runFor(3 * second)
+	if got := s.state.Node(to).Host.Sequence; got != observation.Sequence {
+		t.Fatalf("the state has the reports up to %d, want %d", got, observation.Sequence)
 	}
 }

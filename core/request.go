@@ -106,7 +106,7 @@ func (s *server) submitMutation(m *mutation, retryDelay int64) {
 	m.proposedAt = s.now.Boot
 	m.retryDelay = retryDelay
 	if s.leading != nil {
-		s.leading.queueCommand(m.cmd)
+		s.leading.queueRequest(m.cmd)
 		return
 	}
 
@@ -124,7 +124,7 @@ func (s *server) handleForward(f *logv1.Forward) {
 	}
 	for _, cmd := range f.GetCommands() {
 		if cmd.GetRequestId() != "" && ClientOp(cmd) {
-			s.leading.queueCommand(cmd)
+			s.leading.queueRequest(cmd)
 		}
 	}
 }
@@ -141,9 +141,9 @@ func ClientOp(cmd *logv1.Command) bool {
 	return true
 }
 
-// answerApplied sends resp to the clients that wait for cmd.
-func (c *clients) answerApplied(n *Node, cmd *logv1.Command, resp *logv1.Response) {
-	if cmd.RequestId == "" {
+// answerInstalled sends the stored answer to the clients that wait for the command of the last entry. cmd may be nil.
+func (c *clients) answerInstalled(s *server, cmd *logv1.Command) {
+	if cmd.GetRequestId() == "" {
 		return
 	}
 
@@ -154,17 +154,18 @@ func (c *clients) answerApplied(n *Node, cmd *logv1.Command, resp *logv1.Respons
 	}
 
 	delete(c.waiting, key)
+	resp := s.state.Answer(cmd)
 
 	// The entry that executed the request may be in a snapshot, and its stored answer may have expired since.
 	isOutcomeUnknown := pending.skipped && resp.GetError().GetCode() == logv1.ErrorCode_ERROR_CODE_REQUEST_ID_EXPIRED
 	for _, r := range pending.replies {
 		if isOutcomeUnknown {
 			mark.Reach("requests: a snapshot has skipped a request whose answer has expired")
-			n.replyError(r.id, logv1.ErrorCode_ERROR_CODE_NO_QUORUM,
+			s.replyError(r.id, logv1.ErrorCode_ERROR_CODE_NO_QUORUM,
 				"this server missed the answer to the request: it may or may not have been executed", outcomeAdvice)
 			continue
 		}
-		n.out.Replies = append(n.out.Replies, Reply{ID: r.id, Response: resp})
+		s.out.Replies = append(s.out.Replies, Reply{ID: r.id, Response: resp})
 	}
 }
 

@@ -48,22 +48,6 @@ func TestClientOpClassifiesEveryOperation(t *testing.T) {
 	}
 }
 
-func TestWithTimesCopiesAllFields(t *testing.T) {
-	cmd := &logv1.Command{RequestId: "r", Principal: "p", PayloadHash: []byte("h"), Session: 1, Project: "shop", Credential: &logv1.Credential{}, IfUid: "u", IfRevision: 1, IfSession: 1, Tags: &logv1.TagChange{}, Op: &logv1.Command_Cordon{Cordon: &logv1.CordonOp{Name: "n"}}}
-	fields := cmd.ProtoReflect().Descriptor().Fields()
-	for i := range fields.Len() {
-		if f := fields.Get(i); f.ContainingOneof() == nil && !cmd.ProtoReflect().Has(f) && f.Name() != "logged_time" && f.Name() != "wall_time" {
-			t.Errorf("%s is not tried", f.Name())
-		}
-	}
-	got := withTimes(cmd, 7, 8)
-	cmd.LoggedTime = 7
-	cmd.WallTime = 8
-	if !proto.Equal(got, cmd) {
-		t.Errorf("%v, want %v", got, cmd)
-	}
-}
-
 // Every server answers a watcher when the state changes, or with the unchanged state at the timeout.
 func TestWatcherWaitsForChangeOrTimeout(t *testing.T) {
 	v := newThreeNodes(t)
@@ -267,7 +251,7 @@ func TestOnlyLeaderProposesForwardedClientOperations(t *testing.T) {
 	r := newRig(t)
 	r.third.Lost = true
 	r.expectNone(r.follow().step(r.envelopeFrom(peerID, e)).proposals())
-	r.expect(r.campaign().step(r.envelopeFrom(peerID, e)).proposals(), cmd.GetCordon())
+	r.expect(r.campaign().commit().step(r.envelopeFrom(peerID, e)).proposals(), cmd.GetCordon())
 	r.expectNone(r.step(r.envelopeFrom(thirdID, e)).proposals())
 	r.expectNone(r.step(r.envelopeFrom(hostID, e)).proposals())
 }
@@ -275,21 +259,18 @@ func TestOnlyLeaderProposesForwardedClientOperations(t *testing.T) {
 // An expired id proves that the request was not executed, unless the server has skipped entries.
 func TestSnapshotMakesTheOutcomeOfExpiredRequestUnknown(t *testing.T) {
 	r := newRig(t).follow()
-	expired := &logv1.Response{Error: &logv1.Error{Code: logv1.ErrorCode_ERROR_CODE_REQUEST_ID_EXPIRED}}
-	expire := func(cmd *logv1.Command) *rig {
-		r.step(nil).node.server.clients.answerApplied(r.node, cmd, expired)
-		r.out = r.node.out
-		return r
-	}
 	a := cordonCommand(1)
 	b := cordonCommand(2)
 	c := cordonCommand(3)
+	b.RequestId = fmt.Sprintf("1-%032d", 2)
+	c.RequestId = fmt.Sprintf("1-%032d", 3)
+	r.meta.Restored = 100 // the snapshot makes both ids expire
 	r.step(Request{ID: 31, Command: a}).step(Request{ID: 32, Command: b})
 	r.expect(r.step(r.snapshotAt(300)).forwardedTo(r.peer), a, b)
 	r.expectNone(r.replicate(a).out.Replies[0].Response.Error)
-	expire(b).expectFailure(32, logv1.ErrorCode_ERROR_CODE_NO_QUORUM, "missed the answer", "the same request id")
+	r.replicate(b).expectFailure(32, logv1.ErrorCode_ERROR_CODE_NO_QUORUM, "missed the answer", "the same request id")
 	r.step(Request{ID: 33, Command: c})
-	r.expect(expire(c).out.Replies, Reply{ID: 33, Response: expired})
+	r.expect(r.replicate(c).out.Replies[0].Response.Error.Code, logv1.ErrorCode_ERROR_CODE_REQUEST_ID_EXPIRED)
 }
 
 func TestStaleReadNeedsNoLeader(t *testing.T) {
@@ -332,7 +313,7 @@ func TestWaitingRequestsShareOneAppendAndKeepTheirEntries(t *testing.T) {
 
 func TestFollowerDoesNotAnswerTheFirstNoticeOfACommit(t *testing.T) {
 	r := newRig(t).follow()
-	r.receiveFrom(peerID, raftpb.MsgApp, appendAfter(r.lastIndex(), diskTerm, cordonCommand(1)))
+	r.receiveFrom(peerID, raftpb.MsgApp, r.appendAfter(r.lastIndex(), diskTerm, cordonCommand(1)))
 	r.expect(r.recipients(raftpb.MsgAppResp), peerID)
 	r.expectNone(r.replicate().recipients(raftpb.MsgAppResp))
 	r.expect(r.node.State().Revision(), r.lastIndex())

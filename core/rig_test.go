@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"encoding/json"
 	"fmt"
+	"math"
 	"reflect"
 	"slices"
 	"strings"
@@ -69,10 +70,13 @@ type rig struct {
 	cutOff        bool   // peer does not answer Raft heartbeats and candidates
 	silent        uint64 // the only server that does not count as answering during a wait
 	lastHeartbeat Message
+	discards      bool           // see discardCommands
+	lastDiscarded *logv1.Command // in any step
 
 	// The effects of the last step, with those of the automatic answers.
-	out     Output
-	entries []*raftpb.Entry
+	out       Output
+	entries   []*raftpb.Entry
+	discarded []*logv1.Command
 }
 
 func newRig(t *testing.T) *rig {
@@ -238,10 +242,27 @@ func (r *rig) lastIndex() uint64 {
 	return last
 }
 
-// propose lets the leader propose a command of its own, which does not wait for a commit.
+// propose lets the leader propose a command of its own, which precedes the requests of its batch.
 func (r *rig) propose(cmd *logv1.Command) *rig {
 	r.node.server.leading.propose(cmd)
 	return r.step(nil)
+}
+
+// discardCommands takes the leader's own commands out of its queue after each step, as if they had no effect. They still
+// count as proposals, so a test sees when the leader repeats them.
+func (r *rig) discardCommands() *rig {
+	r.discards = true
+	return r
+}
+
+// commitLastDiscarded ends discardCommands, and lets the last command take effect after all.
+func (r *rig) commitLastDiscarded() *rig {
+	r.discards = false
+	r.node.server.leading.queue.proposedUntil = 0
+	if r.lastDiscarded == nil {
+		return r
+	}
+	return r.propose(r.lastDiscarded).commit()
 }
 
 func (r *rig) commit() *rig { return r.acknowledge(peerID, r.lastIndex()) }
@@ -252,18 +273,46 @@ func (r *rig) acknowledge(from, index uint64) *rig {
 
 // replicate sends a follower committed entries from peer.
 func (r *rig) replicate(commands ...*logv1.Command) *rig {
-	m := appendAfter(r.lastIndex(), diskTerm, commands...)
+	m := r.appendAfter(r.lastIndex(), diskTerm, commands...)
 	m.Commit = new(r.lastIndex() + uint64(len(commands)))
 	return r.receiveFrom(peerID, raftpb.MsgApp, m)
 }
 
 // appendAfter returns a message with entries of a term, which follow an entry of diskTerm.
-func appendAfter(index, term uint64, commands ...*logv1.Command) *raftpb.Message {
+// They are decided on the node's state.
+func (r *rig) appendAfter(index, term uint64, commands ...*logv1.Command) *raftpb.Message {
+	state := r.loadState()
+	if r.node != nil && r.node.hasState() {
+		state = r.node.View()
+	}
+	base := loadRecords(r, state, func(meta *logv1.Meta) {
+		meta.Applied = index
+		meta.AppliedTerm = term
+	})
+
+	batch := base.NewBatch(nil)
 	m := &raftpb.Message{Term: &term, Index: &index, LogTerm: proto.Uint64(diskTerm)}
 	for i, cmd := range commands {
-		m.Entries = append(m.Entries, &raftpb.Entry{Index: new(index + 1 + uint64(i)), Term: &term, Data: logv1.Encode(cmd)})
+		m.Entries = append(m.Entries, &raftpb.Entry{Index: new(index + 1 + uint64(i)), Term: &term, Data: batch.Decide(cmd)})
 	}
 	return m
+}
+
+// loadRecords returns a copy of a state with an edited Meta.
+func loadRecords(r *rig, state *cluster.State, edit func(*logv1.Meta)) *cluster.State {
+	meta := proto.CloneOf(state.Meta())
+	edit(meta)
+
+	loaded, err := cluster.Load(func(yield func(k, v []byte) bool) {
+		state.Records(func(key string, value []byte) {
+			if key != "m" {
+				yield([]byte(key), value)
+			}
+		})
+		yield([]byte("m"), logv1.Encode(meta))
+	})
+	r.must(err)
+	return loaded
 }
 
 // snapshotAt returns a snapshot from peer, with the rig's records.
@@ -299,6 +348,14 @@ func (r *rig) step(in Input) *rig {
 func (r *rig) tryStep(in Input) error {
 	r.out = Output{}
 	r.entries = nil
+	r.discarded = nil
+	if r.discards {
+		if l := r.node.server.leading; l != nil {
+			l.queue.proposedUntil = math.MaxUint64 // so it decides nothing
+		}
+		defer r.takeQueuedCommands()
+	}
+
 	for queue := []Input{in}; len(queue) > 0; queue = queue[1:] {
 		out, err := r.node.Step(r.time(), queue[0])
 		if err != nil {
@@ -327,6 +384,15 @@ func (r *rig) tryStep(in Input) error {
 		}
 	}
 	return nil
+}
+
+func (r *rig) takeQueuedCommands() {
+	if l := r.node.server.leading; l != nil && len(l.queue.own) > 0 {
+		r.discarded = l.queue.own
+		r.lastDiscarded = r.discarded[len(r.discarded)-1]
+		l.queue.own = nil
+		clear(l.queue.unapplied)
+	}
 }
 
 var peerAnswers = map[raftpb.MessageType]raftpb.MessageType{
@@ -399,19 +465,26 @@ func (r *rig) proposals() (list []any) {
 			r.must(proto.Unmarshal(e.Data, cc))
 			list = append(list, cc.Changes)
 		} else if len(e.Data) > 0 {
-			cmd := r.commandOf(e).ProtoReflect()
-			list = append(list, cmd.Get(cmd.WhichOneof(cmd.Descriptor().Oneofs().ByName("op"))).Message().Interface())
+			list = append(list, operationOf(r.commandOf(e)))
 		}
 	}
+	for _, cmd := range r.discarded {
+		list = append(list, operationOf(cmd))
+	}
 	return list
+}
+
+func operationOf(cmd *logv1.Command) proto.Message {
+	m := cmd.ProtoReflect()
+	return m.Get(m.WhichOneof(m.Descriptor().Oneofs().ByName("op"))).Message().Interface()
 }
 
 func (r *rig) tickProposals() any { return r.tick().proposals() }
 
 func (r *rig) commandOf(e *raftpb.Entry) *logv1.Command {
-	cmd := &logv1.Command{}
-	r.must(proto.Unmarshal(e.Data, cmd))
-	return cmd
+	decision, _, err := DecodeEntry(e)
+	r.must(err)
+	return decision.GetCommand()
 }
 
 func (r *rig) must(err error) {

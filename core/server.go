@@ -182,6 +182,12 @@ func (s *server) stepRaft(in Receive) {
 	if m.GetFrom() != envelope.From || raft.IsLocalMsg(m.GetType()) {
 		return
 	}
+
+	// An entry that this leader has not decided would shift the positions of its next batch.
+	if m.GetType() == raftpb.MsgProp {
+		mark.Reach("decisions: a peer proposes an entry")
+		return
+	}
 	if !s.isForThisDisk(envelope, m) {
 		return
 	}
@@ -306,8 +312,8 @@ func (s *server) processAndPush() error {
 // processReady handles Raft's Readys until none is left or one has to wait for the disk.
 func (s *server) processReady() error {
 	for !s.writer.busy {
-		if s.isQueueDue() {
-			s.leading.proposeQueued()
+		if s.leading != nil {
+			s.leading.decideQueued()
 		}
 		s.rounds.maybeStart(s)
 		if !s.raft.HasReady() {
@@ -335,14 +341,6 @@ func (s *server) processReady() error {
 		s.startWrite(nil)
 	}
 	return nil
-}
-
-// isQueueDue reports whether this server leads, and has queued commands whose predecessors are committed.
-func (s *server) isQueueDue() bool {
-	if s.leading == nil || len(s.leading.queued) == 0 {
-		return false
-	}
-	return s.raft.BasicStatus().GetCommit() >= s.leading.queuedUntil
 }
 
 // prepareReady returns the operations that must be durable before rd takes effect, and sends the
@@ -480,7 +478,9 @@ func (s *server) finishReady(rd *raft.Ready) error {
 
 	// An entry can raise the cluster version, and this binary must not apply anything beyond its own.
 	for _, entry := range rd.CommittedEntries {
-		s.applyEntry(entry)
+		if err := s.installEntry(entry); err != nil {
+			return err
+		}
 		if err := s.checkClusterVersion(s.state); err != nil {
 			return err
 		}
@@ -516,18 +516,34 @@ func (s *server) updateRole(soft *raft.SoftState) {
 
 func (s *server) leaderID() uint64 { return s.raft.BasicStatus().Lead }
 
-// applyEntry applies a committed entry, and passes its changes to the writer and to the output.
-func (s *server) applyEntry(e *raftpb.Entry) {
-	switch e.GetType() {
-	case raftpb.EntryConfChangeV2:
-		s.applyConfChange(e)
-	default:
-		s.applyCommand(e)
+// installEntry installs a committed entry, and passes its changes to the writer and to the output.
+func (s *server) installEntry(e *raftpb.Entry) error {
+	decision, confChange, err := DecodeEntry(e)
+	if err != nil {
+		return err
+	}
+
+	if decision == nil {
+		s.state.Apply(e.GetIndex(), e.GetTerm(), nil)
+	} else if err := s.state.Install(decision); err != nil {
+		return fmt.Errorf("core: install entry %d: %w", e.GetIndex(), err)
+	}
+	if confChange != nil {
+		s.applyConfChange(confChange)
+	}
+	s.clients.answerInstalled(s, decision.GetCommand())
+
+	if l := s.leading; l != nil {
+		l.advanceLoggedTime(decision.GetCommand())
+		if e.GetIndex() == l.queue.proposedUntil {
+			l.queue.endBatch()
+		}
 	}
 
 	changes := s.takeChanges()
 	s.writer.addChanges(s.now.Boot, changes)
 	s.out.Applied = append(s.out.Applied, changes...)
+	return nil
 }
 
 // frozenView returns a frozen copy of the state, cached per revision.
@@ -536,25 +552,6 @@ func (s *server) frozenView() *cluster.State {
 		s.cachedView = s.state.ReadOnlyCopy()
 	}
 	return s.cachedView
-}
-
-func (s *server) applyCommand(e *raftpb.Entry) {
-	if len(e.GetData()) == 0 { // Raft's own entry, such as the first one of a term
-		s.state.Apply(e.GetIndex(), e.GetTerm(), nil)
-		return
-	}
-
-	cmd := &logv1.Command{}
-	if err := proto.Unmarshal(e.GetData(), cmd); err != nil {
-		panic(fmt.Sprintf("core: decode entry %d: %v", e.GetIndex(), err))
-	}
-
-	resp := s.state.Apply(e.GetIndex(), e.GetTerm(), cmd)
-	s.clients.answerApplied(s.Node, cmd, resp)
-	if s.leading != nil {
-		s.leading.advanceLoggedTime(cmd)
-		delete(s.leading.unapplied, requestIdentity{cmd.Principal, cmd.RequestId})
-	}
 }
 
 // takeChanges returns the changes of the last entry. A leader also notes the affected hosts for
@@ -597,7 +594,6 @@ func (s *server) sendRaft(m *raftpb.Message) {
 	if m.GetType() == raftpb.MsgSnap {
 		// A newer snapshot may have replaced the state for this one.
 		if s.frozen == nil || s.frozen.index != m.GetSnapshot().GetMetadata().GetIndex() {
-			mark.Reach("raft: a newer snapshot has replaced one that is about to leave")
 			s.raft.ReportSnapshot(to, raft.SnapshotFailure)
 			return
 		}

@@ -22,8 +22,8 @@ func TestFollowerAnswersOnlyWhatIsDurable(t *testing.T) {
 	}{
 		{raftpb.MsgVote, raftpb.MsgVoteResp, &raftpb.Message{Term: proto.Uint64(term)}, term, 0}, // the candidate's log is too short
 		{raftpb.MsgVote, raftpb.MsgVoteResp, vote, term, thirdID},
-		{raftpb.MsgApp, raftpb.MsgAppResp, appendAfter(diskRevision, term, cordonCommand(1)), term, thirdID},
-		{raftpb.MsgApp, raftpb.MsgAppResp, appendAfter(diskRevision, term+1, cordonCommand(2)), term + 1, 0},
+		{raftpb.MsgApp, raftpb.MsgAppResp, r.appendAfter(diskRevision, term, cordonCommand(1)), term, thirdID},
+		{raftpb.MsgApp, raftpb.MsgAppResp, r.appendAfter(diskRevision, term+1, cordonCommand(2)), term + 1, 0},
 	} {
 		r.expectNone(r.receiveFrom(thirdID, c.kind, c.m).out.Messages)
 		r.expectNone(r.step(Wrote{r.inFlight.Seq - 1}).out.Messages)
@@ -47,8 +47,7 @@ func TestLeaderSendsAppendsDuringItsWrite(t *testing.T) {
 	// All work during a write shares the next batch.
 	r.step(Request{ID: 32, Command: cordonCommand(2)}).step(Request{ID: 33, Command: cordonCommand(3)}).wait(flushEvery).tick()
 	r.receiveFrom(thirdID, raftpb.MsgPreVote, &raftpb.Message{}).expectNone(r.acknowledge(peerID, r.lastIndex()+1).answered())
-	r.step(r.finishWrite()).expect([]any{len(r.entries), r.recipients(raftpb.MsgHeartbeat), r.sent(raftpb.MsgPreVoteResp)}, 2, peerID, thirdID, nil)
-	r.step(r.finishWrite()).expect([]any{r.answered(), r.recipients(raftpb.MsgPreVoteResp)}, 31, thirdID)
+	r.step(r.finishWrite()).expect([]any{r.answered(), len(r.entries), r.recipients(raftpb.MsgPreVoteResp)}, 31, 2, thirdID)
 }
 
 func TestLeaderThatStepsDownDuringWriteDoesNotLead(t *testing.T) {
@@ -75,11 +74,13 @@ func TestConfigurationChangeWaitsForDurableCommit(t *testing.T) {
 }
 
 func TestEntriesThatCommitConfigurationChangeAreStored(t *testing.T) {
-	m := appendAfter(diskRevision, diskTerm, &logv1.Command{})
+	r := newRig(t).follow()
+	decision, _ := r.node.State().NewBatch(nil).Reconfigure([]uint64{selfID, peerID}, nil, &logv1.Command{})
+	m := r.appendAfter(diskRevision, diskTerm, &logv1.Command{})
 	m.Commit = m.Entries[0].Index
 	m.Entries[0].Type = raftpb.EntryConfChangeV2.Enum()
-	m.Entries[0].Data = logv1.Encode(&raftpb.ConfChangeV2{Changes: []*raftpb.ConfChangeSingle{newConfChange(raftpb.ConfChangeRemoveNode, thirdID)}})
-	r := newRig(t).follow().receiveFrom(peerID, raftpb.MsgApp, m).restart()
+	m.Entries[0].Data = logv1.Encode(&raftpb.ConfChangeV2{Changes: []*raftpb.ConfChangeSingle{newConfChange(raftpb.ConfChangeRemoveNode, thirdID)}, Context: decision})
+	r.receiveFrom(peerID, raftpb.MsgApp, m).restart()
 	r.expect(r.node.State().Meta().Voters, selfID, peerID)
 }
 
@@ -192,12 +193,11 @@ func TestDamagedSnapshotStopsTheServer(t *testing.T) {
 
 func TestDamagedEntryIsNotSkipped(t *testing.T) {
 	runCases(t, map[string]raftpb.EntryType{"command": raftpb.EntryNormal, "configuration": raftpb.EntryConfChangeV2}, func(r *rig, kind raftpb.EntryType) {
-		m := appendAfter(diskRevision, diskTerm, &logv1.Command{})
+		m := r.appendAfter(diskRevision, diskTerm, &logv1.Command{})
 		m.Commit = m.Entries[0].Index
 		m.Entries[0].Type = &kind
 		m.Entries[0].Data = []byte{0xff}
-		defer func() { r.expectText(recover(), "decode entry 201") }()
-		r.follow().receiveFrom(peerID, raftpb.MsgApp, m)
+		r.expectText(r.follow().tryStep(r.raftFrom(peerID, raftpb.MsgApp, m)), "decode entry 201")
 	})
 }
 
@@ -236,8 +236,14 @@ func TestSnapshotIsNotSentWithLaterState(t *testing.T) {
 	r := newRig(t)
 	r.meta.Learners = []uint64{r.addNode(14, learner).Id}
 	r.lead().slowDisk = true
-	r.propose(cordonCommand(1)).propose(cordonCommand(2)).acknowledge(peerID, r.lastIndex()+1).step(r.finishWrite())
-	r.rejectAppend(thirdID).propose(cordonCommand(3)).step(r.finishWrite()) // applies the first command
-	r.expect(r.rejectAppend(14).step(r.finishWrite()).recipients(raftpb.MsgSnap), 14)
-	r.expect(r.receiveFrom(thirdID, raftpb.MsgHeartbeatResp, &raftpb.Message{}).recipients(raftpb.MsgSnap), thirdID)
+	r.propose(cordonCommand(1)).step(r.finishWrite())
+
+	// The state is frozen for third. Before that message leaves, the command is applied, and the state is frozen for 14.
+	s := r.node.server
+	snapshot, _ := s.log.Snapshot()
+	r.commit().rejectAppend(14).expect(r.recipients(raftpb.MsgSnap), 14)
+	s.out = Output{}
+	s.sendRaft(&raftpb.Message{Type: raftpb.MsgSnap.Enum(), To: proto.Uint64(thirdID), Snapshot: snapshot})
+	r.expectNone(s.out.Messages)
+
 }

@@ -18,7 +18,7 @@ func (r *rig) stallLeader() *rig {
 // stallFollower is stallLeader for a follower. The entry of the write comes from a leader of term.
 func (r *rig) stallFollower(term uint64) *rig {
 	r.slowDisk = true
-	return r.receiveFrom(peerID, raftpb.MsgApp, appendAfter(diskRevision, term, cordonCommand(1))).wait(slowWrite)
+	return r.receiveFrom(peerID, raftpb.MsgApp, r.appendAfter(diskRevision, term, cordonCommand(1))).wait(slowWrite)
 }
 
 // grantedNonces returns the nonces of the heartbeats that the last step has granted.

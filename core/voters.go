@@ -1,11 +1,10 @@
 package core
 
 import (
-	"fmt"
+	"slices"
 
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
-	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/member"
@@ -25,19 +24,22 @@ var confChangeTypes = map[member.RaftRole]raftpb.ConfChangeType{
 }
 
 // reconcileConfig moves the Raft configuration towards the servers listed in the state, one change
-// at a time. A leader that is to lose its vote hands the leadership over first.
-func (l *leader) reconcileConfig(group member.Group) {
+// at a time. A leader that is to lose its vote hands the leadership over first. The proposal must be empty.
+func (l *leader) reconcileConfig(p *proposal) {
 	if l.now.Boot-l.confProposedAt < confChangeRetry {
 		return
 	}
 
-	id, to := group.Next(member.Leader{
+	self := member.Leader{
 		ID:               l.id.ID,
 		Now:              l.loggedTime(),
 		HasCaughtUp:      l.caughtUp,
 		HasQuorumWithout: l.canRemoveServer,
 		IsSilent:         l.isSilent,
-	})
+	}
+	var id uint64
+	var to member.RaftRole
+	l.try("reconfigure", func() { id, to = l.state.Voting().Next(self) })
 	if id == 0 {
 		return
 	}
@@ -47,53 +49,49 @@ func (l *leader) reconcileConfig(group member.Group) {
 		mark.Reach("votes: the leader is to lose its own vote")
 		hasSuccessor := l.transferLeadership()
 		if hasSuccessor {
+			// Nothing is decided during a transfer. If this one fails, the queue must get its turn before the next.
+			l.confProposedAt += answerTimeout
 			return
 		}
 	}
 
+	meta := l.state.Meta()
+	voters := withMember(meta.Voters, id, to == member.Voter)
+	learners := withMember(meta.Learners, id, to == member.Learner)
+	decision, bug := p.batch.Reconfigure(voters, learners, l.withTimes(&logv1.Command{}))
+	if bug != nil {
+		l.queue.bugs = append(l.queue.bugs, bug)
+		return
+	}
+
 	// A dropped proposal is repeated after confChangeRetry.
-	times := withTimes(&logv1.Command{}, l.loggedTime(), l.now.Wall)
-	_ = l.raft.ProposeConfChange(&raftpb.ConfChangeV2{
-		Changes: []*raftpb.ConfChangeSingle{newConfChange(confChangeTypes[to], id)},
-		Context: encodeMessage(times),
-	})
+	change := &raftpb.ConfChangeV2{Changes: []*raftpb.ConfChangeSingle{newConfChange(confChangeTypes[to], id)}, Context: decision}
+	p.entries = append(p.entries, &raftpb.Entry{Type: raftpb.EntryConfChangeV2.Enum(), Data: encodeMessage(change)})
+}
+
+// withMember returns a sorted copy of ids, with or without one id.
+func withMember(ids []uint64, id uint64, isMember bool) []uint64 {
+	ids = slices.DeleteFunc(slices.Clone(ids), func(other uint64) bool { return other == id })
+	if isMember {
+		ids = append(ids, id)
+	}
+	slices.Sort(ids)
+	return ids
 }
 
 func newConfChange(t raftpb.ConfChangeType, id uint64) *raftpb.ConfChangeSingle {
 	return &raftpb.ConfChangeSingle{Type: &t, NodeId: &id}
 }
 
-// applyConfChange applies a change, unless an earlier entry has made it wrong. All servers decide alike.
-func (s *server) applyConfChange(entry *raftpb.Entry) {
-	var confChange raftpb.ConfChangeV2
-	if err := proto.Unmarshal(entry.GetData(), &confChange); err != nil {
-		panic(fmt.Sprintf("core: decode entry %d: %v", entry.GetIndex(), err))
-	}
-	times := &logv1.Command{}
-	if err := proto.Unmarshal(confChange.Context, times); err != nil {
-		panic(fmt.Sprintf("core: decode entry %d: %v", entry.GetIndex(), err))
-	}
-
-	// A stale change is applied as an empty entry. A removal is never stale.
-	change := confChange.Changes[0]
-	for _, to := range []member.RaftRole{member.Learner, member.Voter} {
-		isStale := change.GetType() == confChangeTypes[to] && !s.state.Voting().Allows(change.GetNodeId(), to, times.LoggedTime)
-		if isStale {
-			mark.Reach("votes: a change is outdated when it is applied")
-			s.state.Apply(entry.GetIndex(), entry.GetTerm(), nil)
-			return
-		}
-	}
-
-	conf := s.raft.ApplyConfChange(&confChange)
-	s.state.Reconfigure(entry.GetIndex(), entry.GetTerm(), conf.GetVoters(), conf.GetLearners(), times)
+// applyConfChange passes a committed change to Raft. The leader has chosen it with all earlier entries, so no server judges it again.
+func (s *server) applyConfChange(confChange *raftpb.ConfChangeV2) {
+	s.raft.ApplyConfChange(confChange)
 	if s.leading == nil {
 		return
 	}
-	s.leading.advanceLoggedTime(times)
 
 	// A new learner gets its first message only now, so its silence until now is not an absence.
-	if peer := s.contactOf(change.GetNodeId()); peer.answeredAt == 0 {
+	if peer := s.contactOf(confChange.Changes[0].GetNodeId()); peer.answeredAt == 0 {
 		peer.nextAbsenceProposal = s.now.Boot + member.VoterSilence(s.state.Settings())
 	}
 }

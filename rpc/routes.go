@@ -5,7 +5,9 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"log/slog"
 	"net/http"
+	"runtime/debug"
 	"strings"
 
 	"connectrpc.com/connect"
@@ -13,6 +15,8 @@ import (
 	"connectrpc.com/grpcreflect"
 
 	"github.com/blixard/blixard/core"
+	"github.com/blixard/blixard/core/panics"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/proto/blixard/log/v1/logv1connect"
 	"github.com/blixard/blixard/proto/blixard/v1/blixardv1connect"
 	"github.com/blixard/blixard/rpc/api"
@@ -37,6 +41,20 @@ const (
 	maxHealthRequest = 1 << 10
 )
 
+// refusePanics turns the panic of a handler into an error. Dry runs and forecasts execute the code of decisions, and
+// so share its bugs. A client would take a broken stream for a lost server, and try each other one.
+func refusePanics(log *slog.Logger) connect.HandlerOption {
+	return connect.WithRecover(func(_ context.Context, spec connect.Spec, _ http.Header, value any) error {
+		cause := panics.Describe(value)
+		if bug, ok := value.(*logv1.Bug); ok {
+			cause = bug.Cause
+		}
+
+		log.Error("a request has panicked", "procedure", spec.Procedure, "cause", cause, "stack", string(debug.Stack()))
+		return apierr.Refuse(logv1.ErrorCode_ERROR_CODE_INTERNAL, "", "a bug in Blixard has ended this request: "+cause, "report the bug with this message")
+	})
+}
+
 // routes returns the handler for all paths of a node. stopping ends at Shutdown.
 func (s *Server) routes(stopping context.Context, cfg Config, store backend.Store, changes *gate.Submitter) http.Handler {
 	base := connect.WithHandlerOptions(
@@ -49,6 +67,7 @@ func (s *Server) routes(stopping context.Context, cfg Config, store backend.Stor
 			hideVariables{},
 			auditExports{s.auditor},
 		),
+		refusePanics(cfg.Log),
 	)
 	opts := connect.WithHandlerOptions(base, api.WithCodecs())
 	mux := http.NewServeMux()

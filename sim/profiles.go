@@ -36,6 +36,7 @@ var profiles = []profile{
 	{"suspending", 1, aboutServers(Suspending)},
 	{"intruded", 2, aboutServers(intrusions)},
 	{"upgrades", 2, aboutServers(rollingUpgrades)},
+	{"deciding", 2, faultyBuilds},
 
 	{"shims", 3, aboutHosts(failingShims)},
 	{"restarts", 2, aboutHosts(restarts)},

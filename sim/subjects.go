@@ -183,6 +183,24 @@ func rollingUpgrades(c *Config) {
 	mix.Weights = map[string]int{"Rolling": 4, "Upgrade": 3, "Crash": 1}
 }
 
+// faultyBuilds gives each server its own scheduler and decisions that panic, while hosts and leaders are lost. Users have
+// no other subjects, because the programs that act for them stop at an internal error.
+func faultyBuilds(seed uint64) Config {
+	r := chance.Stream(seed, "deciding")
+	c := plainWorld(seed)
+	chance.Pick(r, fences, drains, Copies)(&c)
+	c.Servers = chance.Pick(r, 1, 3, 3)
+	c.Hosts = 4 - c.Servers
+
+	mix := c.Mix
+	mix.Drill = ""
+	mix.Quorum = 0 // only the full healing brings the repaired build
+	mix.DecisionPanics = chance.Pick(r, 0.002, 0.01, 0.05)
+	mix.Weights["Crash"] += 3
+	mix.Weights["PowerLoss"] += 3
+	return c
+}
+
 // failingShims crashes a shim once at each of its crash points, while short outages freeze and thaw the guests.
 func failingShims(c *Config) {
 	c.useTenants("health")

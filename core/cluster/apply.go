@@ -8,12 +8,18 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// Apply applies one log entry, and returns the response for its client. A retry of the request gets
-// the same response.
+// Apply executes a command as the entry at an index, and returns the response for its client. A retry of the
+// request gets the same response. Only forks and new states execute commands: see [Batch] and [State.Install].
 //
-// Entries must be applied once each, in log order. The state retains parts of cmd. A nil cmd, for
-// Raft's own entries, only advances the index.
+// The state retains parts of cmd. A nil cmd, for Raft's own entries, only advances the index.
 func (s *State) Apply(index, term uint64, cmd *logv1.Command) *logv1.Response {
+	tx := s.beginEntry(index, term, cmd)
+	resp := tx.applyCommand()
+	tx.endEntry()
+	return resp
+}
+
+func (s *State) beginEntry(index, term uint64, cmd *logv1.Command) *tx {
 	if index <= s.meta.GetApplied() {
 		panic(fmt.Sprintf("cluster: entry %d applied after %d", index, s.meta.GetApplied()))
 	}
@@ -24,12 +30,10 @@ func (s *State) Apply(index, term uint64, cmd *logv1.Command) *logv1.Response {
 	meta.AppliedTerm = term
 	meta.LoggedTime = max(meta.LoggedTime, cmd.GetLoggedTime())
 	s.meta = meta
-
-	tx := &tx{State: s, index: index, term: term, cmd: cmd}
-	resp := tx.applyCommand()
-	tx.putRecord(metaKey, s.meta)
-	return resp
+	return &tx{State: s, index: index, term: term, cmd: cmd}
 }
+
+func (tx *tx) endEntry() { tx.storeRecord(metaKey, tx.meta) }
 
 // applyCommand executes the entry's command at most once, and returns its response.
 func (tx *tx) applyCommand() *logv1.Response {
@@ -38,8 +42,8 @@ func (tx *tx) applyCommand() *logv1.Response {
 	}
 
 	// A retried request can be in the log more than once. Only its first entry is executed.
-	tx.expireAnswers()
-	if resp := tx.recallAnswer(tx.cmd); resp != nil {
+	tx.runTask(task{kind: answersTask}, tx.expireAnswers)
+	if resp := tx.Answer(tx.cmd); resp != nil {
 		return resp
 	}
 
@@ -68,7 +72,7 @@ func (tx *tx) applyConsequences() {
 
 	tx.settleReservations()
 	if tx.holdersChanged {
-		tx.placeFloatingAddresses()
+		tx.runTask(task{kind: addressesTask}, tx.placeFloatingAddresses)
 	}
 }
 

@@ -157,9 +157,11 @@ func (s *State) DueRepairs(now uint64) *logv1.RepairCopiesOp {
 
 	var due []string
 	s.idx.Replicated.Scan(func(name string, _ struct{}) bool {
-		if s.hasDueRepair(view, s.Volume(name)) {
-			due = append(due, name)
-		}
+		s.runTask(task{kind: copiesTask, volume: name}, func() {
+			if s.hasDueRepair(view, s.Volume(name)) {
+				due = append(due, name)
+			}
+		})
 		return len(due) < s.retention.Repairs
 	})
 	if len(due) == 0 {
@@ -175,7 +177,7 @@ func (s *State) hasDueRepair(view copies.View, volume *logv1.ClusterVolume) bool
 	}
 
 	group, writer := s.groupOf(volume)
-	if s.mustAbandon(writer) {
+	if s.mustAbandon(writer) && s.setAsideBy(task{kind: copiesTask, vm: writer.Name}) == nil {
 		return true
 	}
 	return slices.ContainsFunc(view.Plan(group), (*copies.Edit).IsChanged)
@@ -228,10 +230,12 @@ func (tx *tx) repairCopies() {
 				continue
 			}
 
-			group, _ := tx.groupOf(volume)
-			for _, edit := range tx.copyView().Plan(group) {
-				tx.storePlanned(edit)
-			}
+			tx.runTask(task{kind: copiesTask, volume: name}, func() {
+				group, _ := tx.groupOf(volume)
+				for _, edit := range tx.copyView().Plan(group) {
+					tx.storePlanned(edit)
+				}
+			})
 			for user := range tx.VolumeUses(volume.Uid) {
 				vms = append(vms, user.Name)
 			}
@@ -240,7 +244,7 @@ func (tx *tx) repairCopies() {
 		slices.Sort(vms)
 		for _, name := range slices.Compact(vms) {
 			if vm := tx.VM(name); vm != nil {
-				tx.followCopies(vm)
+				tx.runTask(task{kind: copiesTask, vm: name}, func() { tx.followCopies(vm) })
 			}
 		}
 	}

@@ -31,8 +31,8 @@ func dedupeKey(cmd *logv1.Command) string {
 	return dedupePrefix + cmd.GetPrincipal() + "\x00" + cmd.GetRequestId()
 }
 
-// recallAnswer returns the first answer to a repeated request, or nil for an unknown one.
-func (s *State) recallAnswer(cmd *logv1.Command) *logv1.Response {
+// Answer returns the stored answer to a request, or nil for an unknown request. The state has it after each entry of the request.
+func (s *State) Answer(cmd *logv1.Command) *logv1.Response {
 	if cmd.GetRequestId() == "" {
 		return nil
 	}
@@ -50,8 +50,7 @@ func (s *State) recallAnswer(cmd *logv1.Command) *logv1.Response {
 	if answer.Response.GetError() == nil {
 		return record.AnswerOf(answer, cmd)
 	}
-
-	mark.Reach("requests: a refused request is repeated")
+	mark.ReachIf(answer.Index < s.meta.Applied, "requests: a refused request is repeated")
 
 	// rememberAnswer has stored the refusal without its sentences.
 	refusal := clone(answer.Response)
@@ -88,7 +87,7 @@ func (tx *tx) checkRequestID() *logv1.Response {
 	return nil
 }
 
-// rememberAnswer stores the response to a request that has an id, for recallAnswer.
+// rememberAnswer stores the response to a request that has an id, for Answer.
 func (tx *tx) rememberAnswer(cmd *logv1.Command, resp *logv1.Response) {
 	if cmd.GetRequestId() == "" {
 		return

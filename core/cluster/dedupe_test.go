@@ -255,7 +255,7 @@ func TestBusiestUserLosesExactlyTheOldestAnswer(t *testing.T) {
 	}
 	s.apply(&logv1.PlaceOp{})
 	for i, cmd := range sent {
-		wantEqual(t, s.recallAnswer(cmd) == nil, i == 2)
+		wantEqual(t, s.Answer(cmd) == nil, i == 2)
 	}
 }
 

@@ -1,15 +1,15 @@
-// Package cluster holds the replicated state, and Apply, the only way to change it.
+// Package cluster holds the replicated state, and the decisions that change it.
 //
 // # The model
 //
-//	log entry ──► Apply ──► records ──► indexes (derived)
-//	                 │          └─────► changes (to the disk), hash
-//	                 └──► Response (to the client, and kept under its request id)
+//	leader:       command ──► Apply, on a fork ──► Decision: the changed records, with the stored Response
+//	                                                  │ the log
+//	each server:  indexes, hash, disk ◄── Install ◄───┘
 //
 // A [State] is one ordered table of immutable records: VMs by name, nodes by id, artifacts by
 // digest, stored responses, events and more. Freezing a state takes constant time, so long reads use
-// a frozen copy. Apply uses neither the clock nor randomness. Replicas that have applied the same
-// entries have the same records, [State.Hash] and responses.
+// a frozen copy. Servers that have installed the same entries have the same records and responses, even if their
+// builds would have decided differently. Apply uses neither the clock nor randomness, so that the simulator can repeat a run.
 //
 // State has the queries. The methods that change it belong to the type tx, which holds the state and
 // the entry that is being applied. A new operation is a method of tx, and a case in dispatch.go.
@@ -28,6 +28,9 @@
 //
 // Step 4 does a bounded amount of work. The leader proposes further entries for the rest, and for
 // steps that only the passing of time makes due.
+//
+// A panic or a violated invariant discards the decision ([Batch]). If the cause is in the work for one VM or
+// volume, that task is set aside, and the rest of the decision takes effect (task.go).
 //
 // Apply never contacts a host. The state describes what each host should run ([State.Assignments]),
 // the host reconciles, and its reports return as log entries (report.go).
@@ -49,7 +52,8 @@
 //
 // # Files
 //
-// apply.go applies an entry, dispatch.go selects its operation, and tx.go writes records. state.go
+// decide.go turns commands into entries, invariants.go checks them, and install.go installs them.
+// apply.go executes a command, dispatch.go selects its operation, and tx.go writes records. state.go
 // holds the table, and index.go maintains the indexes. Most other files have the operations and the
 // queries of one subject, such as vm.go, placement.go or volume.go. explain.go explains placements.
 // record_copy.go describes how to change an immutable record. Package vmspec validates specs.

@@ -202,16 +202,20 @@ func (tx *tx) advanceDrains() {
 		}
 
 		tx.meta.DrainMore = false
-		capacity := tx.newRoom()
-		for _, id := range tx.idx.DrainedNodes.Keys() {
-			node := tx.Node(id)
-			if node.Host == nil {
-				continue
-			}
-			tx.evacuateHost(node, capacity)
-			if node.Drain != nil {
-				tx.drainNode(tx.Node(id), capacity) // evacuateHost may have stored a newer record
-			}
+		tx.runTask(task{kind: drainsTask}, tx.stepDrains)
+	}
+}
+
+func (tx *tx) stepDrains() {
+	capacity := tx.newRoom()
+	for _, id := range tx.idx.DrainedNodes.Keys() {
+		node := tx.Node(id)
+		if node.Host == nil {
+			continue
+		}
+		tx.evacuateHost(node, capacity)
+		if node.Drain != nil {
+			tx.drainNode(tx.Node(id), capacity) // evacuateHost may have stored a newer record
 		}
 	}
 }
@@ -240,16 +244,17 @@ func (tx *tx) evacuateHost(node *logv1.Node, capacity *room) {
 		if !mayBeEvacuated(vm) {
 			continue
 		}
-		target := capacity.claimHost(vm, tx.vmNeed(vm))
-		if target == nil {
-			continue
-		}
+		tx.runTask(task{kind: departureTask, vm: vm.Name}, func() {
+			if capacity.claimHost(vm, tx.vmNeed(vm)) == nil {
+				return
+			}
 
-		vm = copyVM(vm)
-		vm.Placement.Leaving = true
-		vm.Placement.Evacuated = true
-		tx.putAssignment(vm, copyNode(tx.Node(node.Id)))
-		tx.addEvent(vocab.EventVMMoving, vm.Name, node.Name, text.VMEvacuated.With())
+			vm = copyVM(vm)
+			vm.Placement.Leaving = true
+			vm.Placement.Evacuated = true
+			tx.putAssignment(vm, copyNode(tx.Node(node.Id)))
+			tx.addEvent(vocab.EventVMMoving, vm.Name, node.Name, text.VMEvacuated.With())
+		})
 	}
 }
 
@@ -308,7 +313,10 @@ func (tx *tx) drainNode(node *logv1.Node, capacity *room) {
 				hasWaitingVMs = true
 				continue
 			}
-			switch tx.tryDeparture(node, vm, capacity) {
+
+			outcome := departureDeferred // if the task is set aside
+			tx.runTask(task{kind: departureTask, vm: vm.Name}, func() { outcome = tx.tryDeparture(node, vm, capacity) })
+			switch outcome {
 			case departureStarted:
 				moving++
 			case departureDeferred:

@@ -10,9 +10,9 @@ import (
 
 // applyFence ends a host's epoch, and releases the VMs that can no longer be running.
 //
-// The entry asserts that its leader granted the epoch nothing for the whole window, and nothing
-// after proposing. The assertion holds only if the entry was appended in the proposer's term. An
-// entry in between may also have loosened a lease, which lengthens the window. In both cases the
+// The command asserts that its leader granted the epoch nothing for the whole window, and nothing
+// after queueing it. The assertion holds only in that leader's term. An entry that was decided while the
+// fence was queued may also have loosened a lease, which lengthens the window. In both cases the
 // fence is ignored, and the leader proposes it again.
 //
 // There are three kinds of fence:
@@ -102,9 +102,11 @@ func (tx *tx) abortMigrationsOn(node *logv1.Node) {
 	for _, vm := range tx.placedOn(node.Id) {
 		if record.IsMigrating(vm) {
 			mark.ReachIf(vm.Migration.State == logv1.MigrationState_MIGRATION_STATE_HANDED_OVER, "migrations: a host is fenced after the hand-over")
-			vm = copyVM(vm)
-			tx.abortMigration(vm, node, text.WasLost.With(node.Name))
-			tx.putRecord(vmKey(vm.Name), vm)
+			tx.runTask(task{kind: releaseTask, vm: vm.Name}, func() {
+				vm = copyVM(vm)
+				tx.abortMigration(vm, node, text.WasLost.With(node.Name))
+				tx.putRecord(vmKey(vm.Name), vm)
+			})
 		}
 	}
 }
@@ -113,34 +115,38 @@ func (tx *tx) abortMigrationsOn(node *logv1.Node) {
 // as unreachable. The caller must store the modified node.
 func (tx *tx) releaseFenced(node *logv1.Node, op *logv1.FenceOp) {
 	for _, vm := range tx.placedOn(node.Id) {
-		if record.IsMigrationStandbyOn(vm, node.Id) {
-			if tx.isFencedFor(node, vm) {
-				tx.releaseStandby(copyVM(vm), node, text.HostLost.With(node.Name))
-			}
-			continue
-		}
+		tx.runTask(task{kind: releaseTask, vm: vm.Name}, func() { tx.releaseFencedVM(vm, node, op) })
+	}
+}
 
-		// Every fence outlasts a SHORT lease. A machine that was off runs nothing, so a VM stays only for its data or its policy.
-		hasShortLease := vm.Placement.Lease == logv1.LeaseClass_LEASE_CLASS_SHORT
-		mayLeaveOffHost := op.Off && !record.WaitsForHost(vm)
-		if hasShortLease || mayLeaveOffHost {
-			vm, _ = tx.cancelRestore(vm, node, text.RestoreHostLost)
-			tx.releasePlacement(vm, node, text.HostLost.With(node.Name))
-			continue
+func (tx *tx) releaseFencedVM(vm *logv1.VM, node *logv1.Node, op *logv1.FenceOp) {
+	if record.IsMigrationStandbyOn(vm, node.Id) {
+		if tx.isFencedFor(node, vm) {
+			tx.releaseStandby(copyVM(vm), node, text.HostLost.With(node.Name))
 		}
+		return
+	}
 
-		// The fence replaces the acknowledgement of a removal, which the host can no longer send.
-		awaitsOnlyRemoval := isBeingRemoved(vm) && !needsHostToLeave(vm)
-		if awaitsOnlyRemoval && tx.isFencedFor(node, vm) {
-			tx.releasePlacement(vm, node, text.HostLostDeleting.With(node.Name))
-			continue
-		}
+	// Every fence outlasts a SHORT lease. A machine that was off runs nothing, so a VM stays only for its data or its policy.
+	hasShortLease := vm.Placement.Lease == logv1.LeaseClass_LEASE_CLASS_SHORT
+	mayLeaveOffHost := op.Off && !record.WaitsForHost(vm)
+	if hasShortLease || mayLeaveOffHost {
+		vm, _ = tx.cancelRestore(vm, node, text.RestoreHostLost)
+		tx.releasePlacement(vm, node, text.HostLost.With(node.Name))
+		return
+	}
 
-		// The VM stays. The long fence marks nothing, because the short one has done so.
-		keepsStatus := vm.Deleting || record.HasFinished(vm) || node.Host.Shutdown.GetComplete()
-		if !keepsStatus && !op.Long {
-			tx.markHostLoss(clone(vm), node, op.Off)
-		}
+	// The fence replaces the acknowledgement of a removal, which the host can no longer send.
+	awaitsOnlyRemoval := isBeingRemoved(vm) && !needsHostToLeave(vm)
+	if awaitsOnlyRemoval && tx.isFencedFor(node, vm) {
+		tx.releasePlacement(vm, node, text.HostLostDeleting.With(node.Name))
+		return
+	}
+
+	// The VM stays. The long fence marks nothing, because the short one has done so.
+	keepsStatus := vm.Deleting || record.HasFinished(vm) || node.Host.Shutdown.GetComplete()
+	if !keepsStatus && !op.Long {
+		tx.markHostLoss(clone(vm), node, op.Off)
 	}
 }
 

@@ -216,8 +216,14 @@ func (s *scene) apply(op proto.Message) *logv1.Response {
 	s.Changes() // discards what the test has written without an entry
 	s.rememberVMs()
 	logged := clone(cmd) // the state retains parts of it, and tests reuse their commands
+	before := s.unhashedCopy()
 	resp := s.Apply(s.index, s.term, logged)
 	s.changes = s.Changes()
+	if s.shouldCheck() {
+		if why := s.checkDecision(before, logged); why != "" {
+			s.t.Fatalf("entry %d (%T): %s", s.index, cmd.GetOp(), why)
+		}
+	}
 
 	if !proto.Equal(logged, cmd) {
 		s.t.Fatalf("entry %d was modified to %v", s.index, logged)

@@ -226,15 +226,17 @@ func (tx *tx) carryOverVMs(node *logv1.Node, isReboot bool) {
 		vm = clone(vm)
 		if record.IsMigrating(vm) {
 			mark.Reach("migrations: the epoch of a host ends without a fence")
-			tx.abortMigration(vm, node, text.WasLost.With(node.Name))
+			tx.runTask(task{kind: releaseTask, vm: vm.Name}, func() { tx.abortMigration(vm, node, text.WasLost.With(node.Name)) })
 		}
 
 		placed := record.PlacementOn(vm, node.Id)
 		placed.Epoch = node.Host.Epoch
 		if isReboot { // no instance with a looser lease is left
-			placed.Lease = 0
-			placed.LeaseMs = 0
-			tx.setTargetLease(vm, placed, node)
+			tx.runTask(task{kind: leaseTask, vm: vm.Name}, func() {
+				placed.Lease = 0
+				placed.LeaseMs = 0
+				tx.setTargetLease(vm, placed, node)
+			})
 		}
 
 		if record.IsMigrationStandbyOn(vm, node.Id) { // the migration has ended, so only the removal is left

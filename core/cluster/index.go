@@ -303,6 +303,13 @@ func (s *State) reindexNode(old, now *logv1.Node) {
 	s.hosts.Update(old, now, s.vcpuOvercommit())
 }
 
+// reindexOvercommit updates the room of all hosts after a change of vcpuOvercommit.
+func (s *State) reindexOvercommit() {
+	for node := range s.Nodes {
+		s.hosts.Update(node, node, s.vcpuOvercommit())
+	}
+}
+
 // reindexReturn updates idx.ReturnedHosts.
 func (s *State) reindexReturn(old, now *logv1.Node) {
 	from := old.GetHost().GetReturnedAt()

@@ -148,29 +148,35 @@ func (tx *tx) releaseLost(node *logv1.Node) {
 			continue
 		}
 
-		vm, _ = tx.cancelRestore(vm, node, text.RestoreHostLost)
-		why := text.GoneWithHost.With(node.Name)
-		if record.IsMigrationStandbyOn(vm, node.Id) {
-			tx.releaseStandby(copyVM(vm), node, why)
-			continue
-		}
-
-		losesData := record.WaitsForHost(vm) && len(vm.CopyNodes) == 0
-		if !vm.Deleting && losesData {
-			vm = clone(vm)
-			vm.Run = false
-			vm.Paused = false
-			tx.loseDisksOn(vm, node)
-			why += ", " + text.DataLostToo.With(vm.Name)
-		}
-		tx.releasePlacement(vm, node, why)
+		tx.runTask(task{kind: releaseTask, vm: vm.Name}, func() { tx.releaseLostVM(vm, node) })
 	}
 
-	if node.Host.GetInstances() > 0 {
+	// The retirement gives up each volume and snapshot of the host, and a bug there must not undo the releases above.
+	retirement := task{kind: retirementTask}
+	if node.Host.GetInstances() > 0 || tx.setAsideBy(retirement) != nil {
 		tx.putRecord(nodeKey(node.Id), node)
 		return
 	}
-	tx.retireNode(node)
+	tx.runTask(retirement, func() { tx.retireNode(node) })
+}
+
+func (tx *tx) releaseLostVM(vm *logv1.VM, node *logv1.Node) {
+	vm, _ = tx.cancelRestore(vm, node, text.RestoreHostLost)
+	why := text.GoneWithHost.With(node.Name)
+	if record.IsMigrationStandbyOn(vm, node.Id) {
+		tx.releaseStandby(copyVM(vm), node, why)
+		return
+	}
+
+	losesData := record.WaitsForHost(vm) && len(vm.CopyNodes) == 0
+	if !vm.Deleting && losesData {
+		vm = clone(vm)
+		vm.Run = false
+		vm.Paused = false
+		tx.loseDisksOn(vm, node)
+		why += ", " + text.DataLostToo.With(vm.Name)
+	}
+	tx.releasePlacement(vm, node, why)
 }
 
 // retireNode deletes a node that has no placements. node must be a copy. A server's record stays until it

@@ -345,15 +345,18 @@ func (tx *tx) deleteNodeRecord(id uint64) {
 	}
 }
 
-// Reconfigure applies an entry that changed the Raft configuration. times has the times of the entry, or is nil.
+// Reconfigure is like Apply, for an entry that changes the Raft configuration. times has the times of the entry, or is nil.
 func (s *State) Reconfigure(index, term uint64, voters, learners []uint64, times *logv1.Command) {
-	s.Apply(index, term, nil)
-	s.meta.Voters = slices.Clone(voters)
-	s.meta.Learners = slices.Clone(learners)
-	s.meta.LoggedTime = max(s.meta.LoggedTime, times.GetLoggedTime())
+	tx := s.beginEntry(index, term, times)
+	tx.reconfigure(voters, learners)
+	tx.endEntry()
+}
 
-	tx := &tx{State: s, index: index, term: term, cmd: times}
-	for _, old := range slices.Collect(s.Servers) {
+func (tx *tx) reconfigure(voters, learners []uint64) {
+	tx.meta.Voters = slices.Clone(voters)
+	tx.meta.Learners = slices.Clone(learners)
+
+	for _, old := range slices.Collect(tx.Servers) {
 		if old.Server == logv1.ServerState_SERVER_STATE_LEAVING {
 			hasLeft := !slices.Contains(voters, old.Id) && !slices.Contains(learners, old.Id)
 			if hasLeft {
@@ -368,7 +371,6 @@ func (s *State) Reconfigure(index, term uint64, voters, learners []uint64, times
 			tx.putServer(node, event)
 		}
 	}
-	tx.putRecord(metaKey, s.meta)
 }
 
 // retireServer completes the removal of a server that has left the Raft configuration. node must be a

@@ -715,6 +715,12 @@ func (tx *tx) switchOver(op *logv1.SwitchoverOp) *logv1.Response {
 	if !tx.maySwitchOver(old, op) {
 		return nil
 	}
+
+	// The migration should have been aborted with the epoch of one of its hosts.
+	if tx.setAsideBy(task{kind: releaseTask, vm: old.Name}) != nil {
+		return nil
+	}
+
 	from := tx.Node(old.Placement.NodeId)
 	to := tx.Node(old.Migration.Other.NodeId)
 

@@ -273,8 +273,12 @@ func (s *State) chooseHost(vm *logv1.VM, need schedule.Requirements) (id uint64,
 	}
 
 	// A host on which the VM has lately failed to start is the last resort.
-	if failed := s.failedHosts(vm); len(failed) > 0 {
-		others := hostsOpenTo(vm, s.emptiestFirst(&need), failed...)
+	avoided := s.failedHosts(vm)
+	if s.variant != nil {
+		avoided = append(avoided, s.variant.AvoidedHosts...)
+	}
+	if len(avoided) > 0 {
+		others := hostsOpenTo(vm, s.emptiestFirst(&need), avoided...)
 		if id, kind, ok := schedule.Choose(others, &need); ok {
 			return id, kind, true
 		}
@@ -523,16 +527,18 @@ func (tx *tx) updateLease(vm *logv1.VM, id uint64) {
 		return
 	}
 
-	node := tx.Node(id)
-	class := tx.leaseFor(vm, node)
-	if class == placed.TargetLease && tx.leaseMs(vm, node, class) == placed.TargetLeaseMs {
-		return
-	}
+	tx.runTask(task{kind: leaseTask, vm: vm.Name}, func() {
+		node := tx.Node(id)
+		class := tx.leaseFor(vm, node)
+		if class == placed.TargetLease && tx.leaseMs(vm, node, class) == placed.TargetLeaseMs {
+			return
+		}
 
-	vm = clone(vm)
-	node = clone(node)
-	tx.setTargetLease(vm, record.PlacementOn(vm, id), node)
-	tx.putAssignmentOn(vm, node)
+		vm = clone(vm)
+		node = clone(node)
+		tx.setTargetLease(vm, record.PlacementOn(vm, id), node)
+		tx.putAssignmentOn(vm, node)
+	})
 }
 
 // setTargetLease sets the lease that p should have on node. A looser class or a longer lease takes
@@ -664,7 +670,7 @@ func (tx *tx) placePending() {
 
 	var unmet []schedule.Requirements // capacity only shrinks in this loop, so a need stays unmet
 	for _, name := range names {
-		unmet = tx.placeWaiting(tx.VM(name), unmet)
+		tx.runTask(task{kind: placementTask, vm: name}, func() { unmet = tx.placeWaiting(tx.VM(name), unmet) })
 	}
 
 	isPassComplete := len(names) < tx.retention.PerEntry

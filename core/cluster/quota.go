@@ -18,7 +18,7 @@ const (
 // have their own limits.
 func resourceSize(m proto.Message) int {
 	switch m.(type) {
-	case *logv1.Meta, *logv1.Event, *logv1.Removed, *logv1.DedupeRecord, *logv1.DedupeFloor:
+	case *logv1.Meta, *logv1.Event, *logv1.Removed, *logv1.DedupeRecord, *logv1.DedupeFloor, *logv1.Bug:
 		return 0
 	}
 	return proto.Size(m)
@@ -37,7 +37,7 @@ func (s *State) CheckQuota(cmd *logv1.Command) *logv1.Error {
 	}
 
 	usedMiB := s.resourceBytes >> 20
-	if usedMiB < quotaMiB || s.recallAnswer(cmd) != nil {
+	if usedMiB < quotaMiB || s.Answer(cmd) != nil {
 		return nil
 	}
 	return text.Error(logv1.ErrorCode_ERROR_CODE_EXHAUSTED, "", text.StateFull, usedMiB, record.DescribeRole(role), quotaMiB)

@@ -89,7 +89,7 @@ func TestLargeAnswersAreForgottenEarlier(t *testing.T) {
 			s.lastTx().rememberAnswer(all[i], resp)
 			s.Apply(s.Revision()+1, 1, &logv1.Command{Op: &logv1.Command_Place{}})
 		}
-		return len(slices.DeleteFunc(all, func(cmd *logv1.Command) bool { return s.recallAnswer(cmd) == nil }))
+		return len(slices.DeleteFunc(all, func(cmd *logv1.Command) bool { return s.Answer(cmd) == nil }))
 	}
 	remember("quiet", 1000-s.answerCount, &logv1.Response{})
 	// Each of these counts 1000 times, so 199 of them reach the limit exactly.

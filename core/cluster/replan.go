@@ -24,7 +24,10 @@ func (s *State) NeedsReplan(cursor []byte) (isNeeded bool, next []byte) {
 	if s.meta.PlaceMore { // a new pass would set back the one that is under way
 		return false, cursor
 	}
-	if len(s.floatingView().Place(nil)) > 0 {
+
+	hasAddressChanges := false
+	s.runTask(task{kind: addressesTask}, func() { hasAddressChanges = len(s.floatingView().Place(nil)) > 0 })
+	if hasAddressChanges || len(s.dueRetries()) > 0 {
 		return true, cursor
 	}
 	if !s.hasWaitingWork() {
@@ -66,6 +69,7 @@ func (s *State) hasWaitingWork() bool {
 
 // replan begins a new pass over all that NeedsReplan tries.
 func (tx *tx) replan() {
+	tx.retryTasks()
 	tx.retryPending()
 	tx.holdersChanged = true
 }

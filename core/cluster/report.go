@@ -38,6 +38,7 @@ func (tx *tx) hostReport(op *logv1.HostReportOp) *logv1.Response {
 	tx.applyInventoryDelta(node, op.Volumes)
 	tx.applyKeepReport(node, op.SnapshotsKept, op.SnapshotsMissing)
 	tx.recordShutdownStep(node, op)
+	tx.recordCorrection(node, op.Correction)
 
 	for _, observed := range op.Observations {
 		isRepeated := observed.Sequence <= node.Host.Sequence
@@ -45,7 +46,7 @@ func (tx *tx) hostReport(op *logv1.HostReportOp) *logv1.Response {
 			continue
 		}
 		node.Host.Sequence = observed.Sequence
-		tx.observeVM(node, observed)
+		tx.runTask(task{kind: reportTask, vm: tx.VMByUID(observed.Uid).GetName()}, func() { tx.observeVM(node, observed) })
 	}
 	tx.putRecord(nodeKey(node.Id), node)
 
@@ -55,6 +56,21 @@ func (tx *tx) hostReport(op *logv1.HostReportOp) *logv1.Response {
 	}
 	tx.updateLeasesForFacts(old, op.Facts)
 	return nil
+}
+
+// recordCorrection adds an event for a new correction, which may be nil. The caller must store the modified node.
+func (tx *tx) recordCorrection(node *logv1.Node, correction *logv1.Correction) {
+	if correction.GetLoggedTime() <= node.Host.CorrectedAt {
+		return
+	}
+	node.Host.CorrectedAt = correction.LoggedTime
+
+	// A host must not add to the events of other VMs than its own.
+	name := ""
+	if vm := tx.VMByUID(correction.Uid); record.PlacementOn(vm, node.Id) != nil {
+		name = vm.Name
+	}
+	tx.addEvent(vocab.EventHostCorrected, name, node.Name, text.HostCorrected.With(correction.Vms))
 }
 
 // recordShutdownStep records how far a host has got with shutting down. The caller must store the modified node.

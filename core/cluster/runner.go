@@ -83,8 +83,10 @@ func (tx *tx) recordPrepared(node uint64, list []*logv1.Prepared) {
 		}
 
 		vm := clone(tx.VMByUID(prepared.Uid))
-		tx.addHolder(vm, node)
-		tx.putRecord(vmKey(vm.Name), vm)
+		tx.runTask(task{kind: reportTask, vm: vm.Name}, func() {
+			tx.addHolder(vm, node)
+			tx.putRecord(vmKey(vm.Name), vm)
+		})
 	}
 }
 

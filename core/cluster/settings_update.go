@@ -58,9 +58,7 @@ func (tx *tx) slowRenewalsIfLarge() {
 // room on each host, but no record of a host.
 func (tx *tx) applyOvercommitChange(old, next *logv1.Settings) {
 	if next.VcpuOvercommitMilli != old.VcpuOvercommitMilli {
-		for node := range tx.Nodes {
-			tx.hosts.Update(node, node, tx.vcpuOvercommit())
-		}
+		tx.reindexOvercommit()
 	}
 
 	hasMoreRoom := next.VcpuOvercommitMilli > old.VcpuOvercommitMilli || next.DiskOvercommitMilli > old.DiskOvercommitMilli

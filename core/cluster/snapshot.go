@@ -94,6 +94,8 @@ func emptyRecordFor(key string) proto.Message {
 		return &logv1.ExpectedBackup{}
 	case webhookKey + "/":
 		return &logv1.AlertWebhook{}
+	case bugPrefix:
+		return &logv1.Bug{}
 	case dedupePrefix:
 		return &logv1.DedupeRecord{}
 	case eventPrefix:

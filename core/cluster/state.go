@@ -14,7 +14,7 @@ import (
 )
 
 // State is the cluster's replicated state: one ordered table of immutable records, and indexes
-// derived from it. Only applying a log entry changes it.
+// derived from it. Only a log entry changes it.
 type State struct {
 	records recordTable
 	meta    *logv1.Meta
@@ -45,6 +45,10 @@ type State struct {
 	// dirty lists the changes since the last call of Changes, oldest first. A frozen state tracks none.
 	dirty        []Change
 	trackChanges bool
+
+	// Only a fork that decides has these. task is the one that is running, or the zero value.
+	variant *Variant
+	task    task
 }
 
 type storedRecord struct {
@@ -60,6 +64,9 @@ type Change struct {
 	// Record is read-only, and nil for a deletion.
 	Record proto.Message
 	value  []byte
+
+	previous proto.Message // nil for a creation
+	task     task          // that has made the change, or the zero value
 }
 
 // VM returns the name of the changed VM, or false for another kind of record.
@@ -131,6 +138,7 @@ func (s *State) Fork() *State {
 // The key of a record is one of these prefixes and its name or id. A record that exists only once has a fixed key.
 const (
 	artifactPrefix = "a/"
+	bugPrefix      = "x/"
 	dedupePrefix   = "d/"
 	eventPrefix    = "e/"
 	floatingPrefix = "g/"
@@ -205,14 +213,44 @@ func ascendRecords[M proto.Message](s *State, prefix, after string, f func(M) bo
 	})
 }
 
-// insertRecord adds or replaces a record in the table, and updates the sums and the indexes.
-func (s *State) insertRecord(key string, stored storedRecord) {
+// insertRecord adds or replaces a record in the table, updates the sums and the indexes, and returns the previous record or nil.
+func (s *State) insertRecord(key string, stored storedRecord) proto.Message {
 	stored.bytes = resourceSize(stored.msg)
 	old, _ := s.records.of(key).Set(key, stored)
 
 	s.resourceBytes += stored.bytes - old.bytes
 	s.hash += stored.hash - old.hash
 	s.reindexRecord(key, old.msg, stored.msg)
+	return old.msg
+}
+
+// storeRecord writes a record to the table and to the list of changes, without any effect on other records.
+func (s *State) storeRecord(key string, msg proto.Message) {
+	written := Change{Index: s.meta.GetApplied(), Key: key, Record: msg, task: s.task}
+	stored := storedRecord{msg: msg}
+	if s.hashing {
+		stored.hash = record.Hash(key, written.Value())
+	}
+
+	written.previous = s.insertRecord(key, stored)
+	if s.trackChanges {
+		s.dirty = append(s.dirty, written)
+	}
+}
+
+// removeRecord is storeRecord for a deletion. The record need not exist.
+func (s *State) removeRecord(key string) {
+	old, existed := s.records.of(key).Delete(key)
+	if !existed {
+		return
+	}
+
+	s.hash -= old.hash
+	s.resourceBytes -= old.bytes
+	s.reindexRecord(key, old.msg, nil)
+	if s.trackChanges {
+		s.dirty = append(s.dirty, Change{Index: s.meta.GetApplied(), Key: key, previous: old.msg, task: s.task})
+	}
 }
 
 // Hash returns a checksum for comparing states. The first call encodes every record. From then on

@@ -11,7 +11,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// A tx applies one log entry to a state. Only its methods write records, so a query of [State] can't.
+// A tx executes one command on a state. Only its methods decide on records, so a query of [State] can't.
 //
 // Writes take effect at once, and there is no rollback. An operation therefore checks its command
 // before its first write.
@@ -78,6 +78,9 @@ func (tx *tx) putRecord(key string, next proto.Message) {
 		tx.storeRecord(key, next)
 		return
 	}
+	if tx.variant != nil && tx.variant.BeforeWrite != nil {
+		tx.variant.BeforeWrite(key)
+	}
 	tx.touchCopies(next)
 
 	// The change may move a floating address, or concern the network tables of the hosts.
@@ -98,40 +101,19 @@ func (tx *tx) putRecord(key string, next proto.Message) {
 	tx.offerRoom(old, next)
 }
 
-// storeRecord writes a record to the table and to the list of changes, without any effect on other records.
-func (tx *tx) storeRecord(key string, msg proto.Message) {
-	written := Change{Index: tx.meta.GetApplied(), Key: key, Record: msg}
-	stored := storedRecord{msg: msg}
-	if tx.hashing {
-		stored.hash = record.Hash(key, written.Value())
-	}
-
-	tx.insertRecord(key, stored)
-	if tx.trackChanges {
-		tx.dirty = append(tx.dirty, written)
-	}
-}
-
 // deleteRecord deletes a record, if it exists, and updates the hash and the indexes.
 func (tx *tx) deleteRecord(key string) {
-	old, existed := tx.records.of(key).Delete(key)
-	if !existed {
+	old := getRecord[proto.Message](tx.State, key)
+	if old == nil {
 		return
 	}
-	tx.touchDrains(old.msg)
-
-	tx.hash -= old.hash
-	tx.resourceBytes -= old.bytes
-	tx.reindexRecord(key, old.msg, nil)
+	tx.touchDrains(old)
+	tx.removeRecord(key)
 
 	// The deletion may move a floating address, or concern the network tables of the hosts.
-	tx.holdersChanged = tx.holdersChanged || network.AffectsHolders(old.msg, nil)
-	if network.RowRevision(old.msg) != 0 {
+	tx.holdersChanged = tx.holdersChanged || network.AffectsHolders(old, nil)
+	if network.RowRevision(old) != 0 {
 		tx.meta.NetworkRevision = tx.meta.Applied
 	}
-
-	if tx.trackChanges {
-		tx.dirty = append(tx.dirty, Change{Index: tx.meta.GetApplied(), Key: key})
-	}
-	tx.updateBackupStatus(old.msg, nil)
+	tx.updateBackupStatus(old, nil)
 }

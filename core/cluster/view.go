@@ -39,7 +39,7 @@ func (s *State) WithDerivedStatus(vm *logv1.VM) *logv1.VM {
 
 	host := s.Node(vm.GetPlacement().GetNodeId())
 	if host.GetHost() == nil {
-		return vm
+		return s.showSetAside(vm)
 	}
 
 	if s.isShownSuspended(vm, host) {

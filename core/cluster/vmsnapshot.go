@@ -405,12 +405,14 @@ func (tx *tx) applyKeepReport(node *logv1.Node, revision uint64, missing []strin
 			continue
 		}
 
-		switch {
-		case hasLostFiles(snapshot, missing):
-			tx.failMissingSnapshot(node, snapshot)
-		case awaitsCleanup(snapshot):
-			tx.releaseSnapshotSpace(node, snapshot)
-		}
+		tx.runTask(task{kind: snapshotsTask}, func() {
+			switch {
+			case hasLostFiles(snapshot, missing):
+				tx.failMissingSnapshot(node, snapshot)
+			case awaitsCleanup(snapshot):
+				tx.releaseSnapshotSpace(node, snapshot)
+			}
+		})
 	}
 }
 

@@ -805,7 +805,8 @@ func (s *State) UnrecordedVolumesAt(node uint64, inv *logv1.VolumeInventory, now
 		}
 		hasRoom := isKnown || len(delta.Orphans) < s.retention.Orphans
 
-		verdict := judgeVolumeReport(view, node, volume, report, inv.Revision)
+		var verdict volumeReportVerdict
+		s.runTask(task{kind: reportTask, volume: volume.GetName()}, func() { verdict = judgeVolumeReport(view, node, volume, report, inv.Revision) })
 		if verdict.isOrphan && !report.Absent && hasRoom {
 			delta.Orphans = append(delta.Orphans, report)
 		}
@@ -978,7 +979,7 @@ func (tx *tx) applyInventoryDelta(node *logv1.Node, delta *logv1.InventoryDelta)
 
 	created := tx.applyChangedVolumes(node, delta)
 	for _, uid := range delta.Gone {
-		tx.applyGoneVolume(node, uid, delta.Revision)
+		tx.runTask(tx.volumeReportTask(uid), func() { tx.applyGoneVolume(node, uid, delta.Revision) })
 	}
 	node.Host.OrphanVolumes = tx.withoutRecorded(node.Id, delta.Orphans)
 	node.Host.InventoryPending = false
@@ -991,7 +992,7 @@ func (tx *tx) applyInventoryDelta(node *logv1.Node, delta *logv1.InventoryDelta)
 	// store the modified node first, and then read its new revision.
 	tx.putRecord(nodeKey(node.Id), copyNode(node))
 	for _, volume := range created {
-		tx.notifyVolumeUsers(volume)
+		tx.runTask(tx.volumeReportTask(volume.Uid), func() { tx.notifyVolumeUsers(volume) })
 	}
 	node.Host.Revision = tx.Node(node.Id).Host.Revision
 }
@@ -1003,28 +1004,34 @@ func (tx *tx) applyChangedVolumes(node *logv1.Node, delta *logv1.InventoryDelta)
 	view.WallTime = tx.wallTime()
 
 	for _, report := range delta.Changed {
-		// Decide this first: the edit below may change the desired state, and the report would then look stale.
-		old := tx.VolumeByUID(report.Uid)
-		isStale := old == nil || copies.IsStaleReport(old, report, delta.Revision)
+		tx.runTask(tx.volumeReportTask(report.Uid), func() {
+			// Decide this first: the edit below may change the desired state, and the report would then look stale.
+			old := tx.VolumeByUID(report.Uid)
+			isStale := old == nil || copies.IsStaleReport(old, report, delta.Revision)
 
-		if edit := observeCopy(view, node.Id, report, delta.Revision); edit != nil {
-			tx.storeEdit(edit)
-			old = edit.Volume
-		}
+			if edit := observeCopy(view, node.Id, report, delta.Revision); edit != nil {
+				tx.storeEdit(edit)
+				old = edit.Volume
+			}
 
-		// Only a current report of the writer's host sets the status of a volume.
-		if isStale || old.NodeId != node.Id {
-			continue
-		}
-		volume := tx.observeVolume(node, old, report)
+			// Only a current report of the writer's host sets the status of a volume.
+			if isStale || old.NodeId != node.Id {
+				return
+			}
+			volume := tx.observeVolume(node, old, report)
 
-		// A plain disk needs no new assignment, because the VM's own start has created it.
-		isNewlyCreated := volume.Status.GetCreated() && !old.Status.GetCreated()
-		if isNewlyCreated && !isPlainDisk(volume) {
-			created = append(created, volume)
-		}
+			// A plain disk needs no new assignment, because the VM's own start has created it.
+			isNewlyCreated := volume.Status.GetCreated() && !old.Status.GetCreated()
+			if isNewlyCreated && !isPlainDisk(volume) {
+				created = append(created, volume)
+			}
+		})
 	}
 	return created
+}
+
+func (s *State) volumeReportTask(uid string) task {
+	return task{kind: reportTask, volume: s.VolumeByUID(uid).GetName()}
 }
 
 // applyGoneVolume handles a file that a host no longer has, according to its inventory at a revision. If the removal was

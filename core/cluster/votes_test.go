@@ -46,7 +46,6 @@ func (s *scene) changeVotes(afterMs uint64) bool {
 	if id == 0 {
 		return false
 	}
-	wantEqual(s.t, s.Voting().Allows(id, to, now), true)
 	lists := map[member.RaftRole][]uint64{}
 	for place, list := range map[member.RaftRole][]uint64{member.Voter: s.Meta().Voters, member.Learner: s.Meta().Learners} {
 		lists[place] = slices.DeleteFunc(slices.Clone(list), func(other uint64) bool { return other == id })

@@ -129,16 +129,3 @@ func (g Group) mayLoseVote(n *logv1.Node, now uint64) bool {
 	isOverdue := n.Absence != nil && now >= n.Absence.LoggedTime+uint64(g.absenceLimit())*millisecond
 	return isOverdue && g.count(standsBy) > 0
 }
-
-// Allows reports whether a committed change, proposed at a logged time, may still be applied. The
-// leader has decided without the entries that were uncommitted then, such as a user's demotion.
-func (g Group) Allows(id uint64, to RaftRole, now uint64) bool {
-	i := slices.IndexFunc(g.Servers, func(n *logv1.Node) bool { return n.Id == id })
-	switch {
-	case to == Voter:
-		return i >= 0 && g.mayGainVote(g.Servers[i])
-	case to == Learner && slices.Contains(g.Meta.Voters, id):
-		return i >= 0 && g.mayLoseVote(g.Servers[i], now)
-	}
-	return true
-}

@@ -138,27 +138,6 @@ func TestNextChangeOfVoters(t *testing.T) {
 	}
 }
 
-func TestCommittedChangeIsCheckedAgain(t *testing.T) {
-	for _, c := range []struct {
-		name, servers string
-		to            RaftRole // of server 2
-		want          bool
-	}{
-		{"a learner may gain a vote", "voter, learner", Voter, true},
-		{"a server that was demoted meanwhile gains no vote", "voter, demoted learner", Voter, false},
-		{"a server that was removed meanwhile gains no vote", "voter", Voter, false},
-		{"a demoted voter may lose its vote", "voter, demoted voter", Learner, true},
-		{"a voter that has returned keeps its vote", "voter, voter, standby learner", Learner, false},
-		{"the last remaining voter keeps its vote", "leaving voter, demoted voter", Learner, false},
-	} {
-		t.Run(c.name, func(t *testing.T) {
-			if got := serverGroup(c.servers, 0).Allows(2, c.to, overdue); got != c.want {
-				t.Errorf("got %t, want %t", got, c.want)
-			}
-		})
-	}
-}
-
 func TestRemoveFirstServer(t *testing.T) {
 	for _, c := range []struct {
 		name, servers string

@@ -4,7 +4,7 @@ import "cmp"
 
 // This file has the limits for what the state keeps, and for the work of one log entry.
 
-// Limits must be the same on all servers of a cluster.
+// Limits bound the state, and the work of one entry. Those of the leader count.
 type Limits struct {
 	// Answers limits the remembered answers of all users together. Beyond it, the user with the most of them loses the oldest.
 	Answers int

@@ -6,8 +6,8 @@
 //	                                                  │
 //	                  sentence ◄── Fill, Sentence ◄───┘  where a person reads it
 //
-// Servers of two versions must agree on the state byte by byte, and a better wording must not
-// end that. So the state stores names and arguments, and no sentences. An argument is a number,
+// A better wording should also reach the messages that an older build has stored, and programs need a
+// stable reason. So the state stores names and arguments, and no sentences. An argument is a number,
 // a name or an identifier, or another template with its arguments ([Template.With]).
 //
 // An error stores both in fields of their own. Everything else that is stored, such as the message of

@@ -28,6 +28,7 @@ const (
 	ErrorTimedOut           ErrorReason = "TimedOut"           // the condition was not true in time
 	ErrorNoQuorum           ErrorReason = "NoQuorum"           // the servers have no quorum; the request may have been executed
 	ErrorShuttingDown       ErrorReason = "ShuttingDown"       // the server stops
+	ErrorInternal           ErrorReason = "Internal"           // a bug in Blixard has prevented the request
 )
 
 // The reasons why a node refuses a request of another node. Package core/access has the rules.

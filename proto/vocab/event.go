@@ -119,6 +119,7 @@ const (
 	EventHostShutdownCancelled EventType = "HostShutdownCancelled"
 	EventHostDiskHung          EventType = "HostDiskHung"
 	EventHostDiskResponds      EventType = "HostDiskResponds"
+	EventHostCorrected         EventType = "HostCorrected" // the assignments on a host differed from the state
 )
 
 // The events of the members of the cluster.
@@ -180,6 +181,7 @@ const (
 
 // The events of the cluster as a whole.
 const (
+	EventDecisionFailed       EventType = "DecisionFailed" // the leader has discarded a decision because of a bug
 	EventSettingsChanged      EventType = "SettingsChanged"
 	EventBackupsEnabled       EventType = "BackupsEnabled" // also for new settings
 	EventBackupsDisabled      EventType = "BackupsDisabled"

@@ -23,6 +23,7 @@ const (
 	NotStarted         VMReason = "NotStarted"         // the start failed on one host, and another host tries it
 	NoHostFits         VMReason = "NoHostFits"         // no host has enough free resources now
 	NoHostCan          VMReason = "NoHostCan"          // no host could run the VM, even if it were empty
+	SetAside           VMReason = "SetAside"           // a bug in Blixard prevents the placement of the VM
 	DiskMissing        VMReason = "DiskMissing"        // the VM does not start without one of its disks
 	ShareMissing       VMReason = "ShareMissing"       // the only host with a shared directory of the VM was removed
 	RestoreUnconfirmed VMReason = "RestoreUnconfirmed" // the cluster was restored, and machines of the old one may still run the VM

@@ -18,7 +18,7 @@ import (
 
 // Collect returns all problems in a state and in the certificates of its domains, however new they are. It reads each node, VM and volume.
 func Collect(view *cluster.State, certificates map[string]*blixardv1.DomainStatus, now time.Time) []*blixardv1.Alert {
-	return slices.Concat(ofNodes(view), ofVMs(view), ofCopies(view), OfBackups(view, now), ofCertificates(certificates))
+	return slices.Concat(ofBugs(view), ofNodes(view), ofVMs(view), ofCopies(view), OfBackups(view, now), ofCertificates(certificates))
 }
 
 // OfBackups returns the part of Collect that is about backups.
@@ -42,6 +42,26 @@ func nameSubject(subject corebackup.Subject) string {
 		return "cluster"
 	}
 	return "repository"
+}
+
+func ofBugs(view *cluster.State) (alerts []*blixardv1.Alert) {
+	for bug := range view.Bugs {
+		subject := "cluster"
+		switch {
+		case bug.Vm != "":
+			subject = "vm/" + bug.Vm
+		case bug.Volume != "":
+			subject = "volume/" + bug.Volume
+		}
+
+		alerts = append(alerts, &blixardv1.Alert{
+			Type:    bugFound,
+			Subject: subject + "/" + bug.Task,
+			Message: text.Sentence(cluster.DescribeBug(bug)),
+			Advice:  "report the bug with this message, and upgrade; the next leader tries the work again",
+		})
+	}
+	return alerts
 }
 
 func ofNodes(view *cluster.State) (alerts []*blixardv1.Alert) {

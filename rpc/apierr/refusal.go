@@ -129,6 +129,7 @@ var codes = map[logv1.ErrorCode]connect.Code{
 	logv1.ErrorCode_ERROR_CODE_UNAUTHENTICATED:     connect.CodeUnauthenticated,
 	logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED:   connect.CodePermissionDenied,
 	logv1.ErrorCode_ERROR_CODE_TIMED_OUT:           connect.CodeDeadlineExceeded,
+	logv1.ErrorCode_ERROR_CODE_INTERNAL:            connect.CodeInternal,
 }
 
 // Wire converts any error into a Connect error, with the refusal as its typed detail.

@@ -2,6 +2,7 @@ package backend
 
 import (
 	"context"
+	"log/slog"
 	"sync"
 	"time"
 
@@ -84,7 +85,13 @@ func (s *Survey) run(view *cluster.State, rest time.Duration) {
 	time.Sleep(rest)
 
 	start := time.Now()
-	result.Summary = rehearse.Survey(view)
+
+	// The survey places VMs on forks. A bug there must not end each server that is asked for its metrics.
+	bug := cluster.Catch("survey", func() { result.Summary = rehearse.Survey(view) })
+	if bug != nil {
+		slog.Error("the forecast of lost hosts has failed because of a bug", "cause", bug.Cause)
+		result = nil
+	}
 
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -11,7 +11,7 @@ import (
 
 // TokenPrefix begins each token. Versions that can't share a cluster have different prefixes, so that neither
 // accepts an invitation of the other.
-const TokenPrefix = "blx3."
+const TokenPrefix = "blx4."
 
 // anyTokenPrefix matches the prefixes of all builds.
 var anyTokenPrefix = regexp.MustCompile(`blx\d\.`)

@@ -288,6 +288,9 @@ func (w waitedVM) isStopped() (bool, *logv1.Error) {
 
 func (w waitedVM) isBuilt() (bool, *logv1.Error) {
 	status := w.Status
+	if vocab.ReasonOf(status) == vocab.SetAside {
+		return w.failWaitBecause("gets no host", status.Message, "report the bug with this message, and upgrade")
+	}
 	if w.Run && vocab.ReasonOf(status) == vocab.NoHostCan {
 		return w.failWaitBecause("was accepted, but no host can run it now", status.Message,
 			"the VM starts when a host can run it; 'blixard vm explain VMNAME' shows what each host lacks, 'blixard vm delete VMNAME' deletes the VM")

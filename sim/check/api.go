@@ -229,6 +229,7 @@ var publicErrors = map[logv1.ErrorCode]struct {
 	logv1.ErrorCode_ERROR_CODE_SHUTTING_DOWN:       {"ShuttingDown", connect.CodeUnavailable},
 	logv1.ErrorCode_ERROR_CODE_COMPACTED:           {"Compacted", connect.CodeOutOfRange},
 	logv1.ErrorCode_ERROR_CODE_TIMED_OUT:           {"TimedOut", connect.CodeDeadlineExceeded},
+	logv1.ErrorCode_ERROR_CODE_INTERNAL:            {"Internal", connect.CodeInternal},
 	logv1.ErrorCode_ERROR_CODE_UNAUTHENTICATED:     {"Unauthenticated", connect.CodeUnauthenticated},
 	logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED:   {"PermissionDenied", connect.CodePermissionDenied},
 }

@@ -4,9 +4,6 @@ import (
 	"slices"
 	"time"
 
-	"go.etcd.io/raft/v3/raftpb"
-	"google.golang.org/protobuf/proto"
-
 	"github.com/blixard/blixard/core"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/world"
@@ -27,7 +24,6 @@ type blameLink struct {
 type blameChecker struct {
 	w        *world.World
 	received map[blameLink][]uint64 // the leader's logged times, ascending
-	injected map[blameLink]bool     // by term and node: a fault has proposed a suspicion, which is not applied yet
 	renewMs  uint32                 // the shortest interval between renewals so far
 }
 
@@ -35,7 +31,6 @@ func (ck *blameChecker) subscribe(w *env) {
 	*ck = blameChecker{
 		w:        w.World,
 		received: map[blameLink][]uint64{},
-		injected: map[blameLink]bool{},
 		renewMs:  w.Settings.RenewMs,
 	}
 	on(w, func(world.ClusterLost) { clear(ck.received) })
@@ -59,7 +54,6 @@ func (ck *blameChecker) onStep(e world.NodeStepped) {
 	if !ok || e.Daemon.Node.Leads() == 0 {
 		return
 	}
-	ck.noteInjection(e.Daemon, in)
 
 	heartbeat := in.Envelope.GetHeartbeat()
 	if heartbeat == nil {
@@ -75,20 +69,6 @@ func (ck *blameChecker) onStep(e world.NodeStepped) {
 	ck.received[from] = append(ck.received[from], now.Logged)
 }
 
-// noteInjection records a suspicion that the fault Reproposal puts into the log. The leader has not decided that one.
-func (ck *blameChecker) noteInjection(leader *world.Daemon, in core.Receive) {
-	if in.Raft.GetType() != raftpb.MsgProp {
-		return
-	}
-
-	for _, entry := range in.Raft.Entries {
-		cmd := &logv1.Command{}
-		if proto.Unmarshal(entry.Data, cmd) == nil && cmd.GetSuspect().GetSuspect() {
-			ck.injected[blameLink{term: leader.Node.Leads(), node: cmd.GetSuspect().NodeId}] = true
-		}
-	}
-}
-
 // checkEntry checks the hosts that the newest entry has marked as suspect, and returns their number.
 func (ck *blameChecker) checkEntry(before newest.Records) (checks int) {
 	latest := &ck.w.Newest
@@ -98,10 +78,6 @@ func (ck *blameChecker) checkEntry(before newest.Records) (checks int) {
 		node := latest.Nodes[id]
 		isNewlySuspect := node.GetHost().GetSuspect() && !before.Node(id).GetHost().GetSuspect()
 		if !isNewlySuspect {
-			continue
-		}
-		if link := (blameLink{term: latest.Meta.AppliedTerm, node: id}); ck.injected[link] {
-			delete(ck.injected, link)
 			continue
 		}
 		if node.Lost || ck.w.Excuses(exemption.HostWithoutGrants, node.Host.Lapsed) { // such a host is suspect without any silence

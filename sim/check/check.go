@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"maps"
 	"math/rand/v2"
+	"slices"
 	"time"
 
 	"github.com/blixard/blixard/core/cluster"
@@ -33,6 +34,7 @@ type env struct {
 	records     *recordsAudit
 	access      accessChecker
 	backups     backupsChecker
+	decisions   decisionsChecker
 	requests    requestsChecker
 	scrubs      scrubsChecker
 	volumes     volumesChecker
@@ -51,7 +53,7 @@ type checker interface{ subscribe(*env) }
 // Names lists all checkers.
 var Names = []string{
 	"access", "acknowledged", "addresses", "api", "artifacts", "backups", "blame", "boots", "capacity", "conditions", "contract",
-	"convergence", "damage", "delays", "deltas", "dependencies", "desired", "devices", "domains", "drains", "drills", "durability",
+	"convergence", "damage", "decisions", "delays", "deltas", "dependencies", "desired", "devices", "domains", "drains", "drills", "durability",
 	"effects", "events", "fences", "floating", "forecasts", "grace", "histories", "hostkeys", "images", "instances", "leaders",
 	"leases", "logs", "memory", "messages", "migrations", "placed", "plans", "pods", "policy", "prompt", "queries", "quiet", "quorum",
 	"records", "refusals", "replicas", "requests", "restores", "rollouts", "roots", "routes", "scrubs", "secrets", "services",
@@ -98,7 +100,7 @@ func New(w *world.World, clients *client.Pool, options Options) *Checkers {
 // writable-layers reads what images has recorded for the same entry, and volumes what replicas has.
 func (w *env) checkersInOrder() []checker {
 	checkers := []checker{
-		&w.suspensions, &instancesChecker{}, &leasesChecker{}, &contractChecker{}, &w.quiet,
+		&w.decisions, &w.suspensions, &instancesChecker{}, &leasesChecker{}, &contractChecker{}, &w.quiet,
 		&durabilityChecker{}, &logsChecker{}, &statesChecker{},
 		&w.requests, &hostKeysChecker{}, &w.access, &apiChecker{}, &ticketsChecker{}, &textsChecker{}, &effectsChecker{}, &eventsChecker{},
 		&versionsChecker{}, &startsChecker{}, &leadersChecker{}, &votesChecker{},
@@ -111,10 +113,26 @@ func (w *env) checkersInOrder() []checker {
 		&floatingChecker{}, &secretsChecker{}, &rolloutsChecker{}, &refusalsChecker{}, &desiredStateChecker{}, &blameChecker{},
 		&promptChecker{}, &servicesChecker{}, &domainsChecker{}, &dependenciesChecker{}, &podsChecker{}, &fencesChecker{}, &w.backups,
 	}
-	if w.skipsCostly {
-		return checkers
+	if !w.skipsCostly {
+		checkers = append(checkers, &plansChecker{}, &forecastsChecker{}, &deltasChecker{})
 	}
-	return append(checkers, &plansChecker{}, &forecastsChecker{}, &deltasChecker{})
+	if w.hasFaultyBuilds() {
+		return slices.DeleteFunc(checkers, expectsAllTasks)
+	}
+	return checkers
+}
+
+// hasFaultyBuilds reports whether decisions may panic in this world, and each server has another scheduler.
+func (w *env) hasFaultyBuilds() bool { return w.Rates.DecisionPanics > 0 }
+
+// expectsAllTasks reports whether a checker requires that the cluster's own work is done at once, or in the way that
+// any server predicts. A faulty build sets such work aside. The healed world must still converge.
+func expectsAllTasks(c checker) bool {
+	switch c.(type) {
+	case *promptChecker, *fencesChecker, *forecastsChecker:
+		return true
+	}
+	return false
 }
 
 // on subscribes to an event.

@@ -14,6 +14,7 @@ import (
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/world"
 	"github.com/blixard/blixard/sim/world/newest"
@@ -67,6 +68,11 @@ func (ck *effectsChecker) onEntry(w *env, latest *newest.State, entry []cluster.
 		return
 	}
 	for i := range entry {
+		// The decisions checker accepts such an event only after the failpoint DecisionPanics.
+		if event, _ := entry[i].Record.(*logv1.Event); vocab.TypeOf(event) == vocab.EventDecisionFailed {
+			continue
+		}
+
 		switch entry[i].Record.(type) {
 		case cluster.Resource, *logv1.FloatingAddress, *logv1.Secret, *logv1.Event,
 			*logv1.Removed, *logv1.User, *logv1.Token, *logv1.Session:

@@ -3,12 +3,14 @@ package check
 import (
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/anishathalye/porcupine"
 
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/client"
+	"github.com/blixard/blixard/sim/world"
 )
 
 // This file has the sequential model of one VM name, with which checkers test what clients have seen.
@@ -235,6 +237,8 @@ func (s modelVM) stepRefused(op *client.Operation) (bool, modelVM) {
 		return s.exists && op.Condition.UID != "", s
 	case logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS:
 		return op.Verb == client.Create && s.exists, s
+	case logv1.ErrorCode_ERROR_CODE_INTERNAL:
+		return op.Error.Reason == text.RequestHitBug.Name && strings.Contains(op.Error.Message, world.InjectedPanic), s
 	case logv1.ErrorCode_ERROR_CODE_INVALID:
 		return s.mayBeInvalid(op), s
 	case logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION:

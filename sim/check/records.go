@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/world"
@@ -98,7 +99,7 @@ func (a *recordsAudit) onEntry(w *env, changes []cluster.Change) {
 		w.FailRun(FollowsEntry, "index %d: %s", latest.Index, why)
 	}
 	entry.checkReport(latest)
-	if entry.wrong != "" {
+	if entry.wrong != "" && !w.excusesReport(changes) {
 		w.FailRun(FollowsEntry, "index %d: %s differs from the report %v", latest.Index, entry.wrong, entry.cmd.GetHostReport())
 	}
 }
@@ -161,8 +162,9 @@ func (e *recordsEntry) decode(versions [][]byte) bool {
 			return true
 		}
 
-		e.cmd = &logv1.Command{}
-		return proto.Unmarshal(stored.Data, e.cmd) == nil
+		decision, _, _ := core.DecodeEntry(stored)
+		e.cmd = decision.GetCommand()
+		return e.cmd != nil
 	}
 	return false
 }

@@ -120,12 +120,9 @@ func (ck *startsChecker) checkStored(w *env, machine *world.Machine, encoded []b
 	if err := proto.Unmarshal(encoded, entry); err != nil || entry.GetType() != raftpb.EntryNormal {
 		return
 	}
-	cmd := &logv1.Command{}
-	if err := proto.Unmarshal(entry.Data, cmd); err != nil {
-		return
-	}
+	decision, _, _ := core.DecodeEntry(entry)
 
-	if op := cmd.GetSetAddress(); op.GetNodeId() == machine.ID && !slices.Contains(machine.Disk.Starts, op.Start) {
+	if op := decision.GetCommand().GetSetAddress(); op.GetNodeId() == machine.ID && !slices.Contains(machine.Disk.Starts, op.Start) {
 		ck.storedByOther[recordedStart{entry.GetIndex(), op.Start}] = machine.Name
 		ck.checkRecorded(w, machine.ID)
 	}

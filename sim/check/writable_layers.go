@@ -100,7 +100,7 @@ func checkLayer(w *env, volume *logv1.ClusterVolume) {
 	latest := &w.Newest
 	vm := latest.VMByUID(volume.Owner)
 	isIdle := isWritableLayer(latest, volume) && (vm.Deallocated || vm.Placement == nil)
-	if volume.Idle != isIdle {
+	if volume.Idle != isIdle && !w.excusesTask("reservation", vm.GetName()) {
 		w.FailRun(layerCounted, "index %d: %s is idle: %t, want %t", latest.Index, volume.Name, volume.Idle, isIdle)
 	}
 }

@@ -5,7 +5,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/core"
 )
 
 // This file records which fields of the log's commands a run has set.
@@ -24,9 +24,8 @@ func (u UsedFields) AddEntry(encoded []byte) {
 		return
 	}
 
-	cmd := &logv1.Command{}
-	if err := proto.Unmarshal(entry.Data, cmd); err == nil {
-		u.AddMessage(cmd.ProtoReflect())
+	if decision, _, _ := core.DecodeEntry(entry); decision != nil {
+		u.AddMessage(decision.Command.ProtoReflect())
 	}
 }
 

@@ -8,7 +8,6 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/core"
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/seed/chance"
 	"github.com/blixard/blixard/sim/world"
@@ -139,9 +138,9 @@ func kindOfEntry(encoded []byte) string {
 		return NewTerm
 	}
 
-	cmd := &logv1.Command{}
-	if err := proto.Unmarshal(entry.Data, cmd); err != nil || cmd.Op == nil {
+	decision, _, _ := core.DecodeEntry(entry)
+	if decision.GetCommand().GetOp() == nil {
 		return ""
 	}
-	return client.OpName(cmd)
+	return client.OpName(decision.Command)
 }

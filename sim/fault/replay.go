@@ -35,9 +35,8 @@ func (f Echo) inject(w *target) bool {
 	return true
 }
 
-// Reproposal makes the current leader append an old proposal of a leader again: a fence, suspicion,
-// host boot or report. Back is the number of newer proposals to skip. No real node does this, but
-// Apply must tolerate the late proposals of a deposed leader.
+// Reproposal sends the current leader an old entry of a leader again: a fence, suspicion, host boot or
+// report. Back is the number of newer proposals to skip. No real node does this, and the leader must not append the entry.
 type Reproposal struct{ Back int }
 
 func (Reproposal) draw(d drawer) Fault { return Reproposal{d.IntN(world.MaxProposals)} }
@@ -69,8 +68,8 @@ func (f Reproposal) inject(w *target) bool {
 
 // isLeadersOwn reports whether a proposal is a command that no client has requested.
 func isLeadersOwn(proposal []byte) bool {
-	cmd := &logv1.Command{}
-	return proto.Unmarshal(proposal, cmd) == nil && cmd.RequestId == ""
+	decision := &logv1.Decision{}
+	return proto.Unmarshal(proposal, decision) == nil && decision.Command.GetRequestId() == ""
 }
 
 // proposalTo returns a message in which the leader proposes an entry to itself.

@@ -1,7 +1,6 @@
 package mutants
 
 import (
-	"fmt"
 	"slices"
 	"time"
 
@@ -24,7 +23,6 @@ var clusterSituations = []Situation{
 	reaches(formerHostAsksForSecret, twoHosts, "secrets: a host asks for the secret of a VM that is not placed on it"),
 	reaches(editorTrespasses, twoHosts, "access: a name is reserved for a project",
 		"access: a range of ports reaches into those of a project", "access: a spec writes the volume of a VM that reaches its host"),
-	reaches(twoServersNeedSnapshots, sim.Config{Servers: 5, KeepEntries: 5}, "raft: a newer snapshot has replaced one that is about to leave"),
 	reaches(stopAllDaemons, sim.Config{Settings: &logv1.Settings{LongLeaseMs: 60_000, MaxVmLeaseMs: 60_000}},
 		"networks: a floating address stays on a host from before a restore"),
 	reaches(twoServersLeave, fiveServers, "access: a former server presents its old endorsement"),
@@ -40,6 +38,8 @@ func bothVotersGo(s *sim.Story) {
 
 	leader := s.Leader()
 	s.Inject(fault.DiskStall{Node: leader.Number(), For: 500 * time.Millisecond})
+	s.Submit(client.Announce, "file", nil) // while its entry waits for the disk, the next two commands gather in one batch
+	s.Wait(100 * time.Millisecond)
 	s.Submit(client.Demote, leader.Name, nil)
 	s.Wait(100 * time.Millisecond)
 	s.Submit(client.RemoveNode, s.Another(leader).Name, nil)
@@ -105,25 +105,4 @@ func editorTrespasses(s *sim.Story) {
 	require(s, "the ports are denied", isDenied("thief", withPorts))
 	require(s, "the volume is denied", isDenied("thief", sim.VolumeVM()))
 	require(s, "a plain VM is allowed", !isDenied("honest", sim.ImageVM()))
-}
-
-// Two servers that have missed the log return shortly after each other, while a leader with a slow disk applies entries.
-func twoServersNeedSnapshots(s *sim.Story) {
-	leader := s.Leader()
-	lagging := machinesExcept(s, leader)[:2]
-	s.Inject(fault.DiskSlow{Node: leader.Number(), Times: 80, For: time.Hour})
-
-	for round := range 8 {
-		s.Inject(fault.Isolate{Node: lagging[0].Number(), For: 2 * time.Second})
-		s.Inject(fault.Isolate{Node: lagging[1].Number(), For: 2100 * time.Millisecond})
-		for i := range 60 {
-			s.Submit(client.Announce, fmt.Sprint("file ", round, i), nil)
-			s.Wait(50 * time.Millisecond)
-		}
-
-		index := s.Newest.Index
-		for _, m := range lagging {
-			s.Until(m.Name+" has caught up", time.Minute, func() bool { return m.Daemon.Node.State().Revision() >= index })
-		}
-	}
 }

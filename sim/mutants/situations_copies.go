@@ -135,8 +135,8 @@ func writerGoesBackAlone(s *sim.Story) {
 func writerShrinksBeforeDrop(s *sim.Story) {
 	c := runCopiedVM(s)
 	session := c.fileOn(c.writer).Session
-	c.cutStreams()
 	s.Until("a flush waits", time.Minute, func() bool { return session.WaitingSince != 0 })
+	c.cutStreams()
 	s.MustDo(client.PauseVM, "a", nil)
 	s.Wait(300 * time.Millisecond)
 	c.diskOn(c.writer).Shrink(0)

@@ -90,9 +90,9 @@ func moveAgainBeforeReport(s *sim.Story) {
 	s.ArmFailpoint(from, "StreamBreaks")
 	s.Wait(time.Second)
 
+	delayIncoming(s, from, 7*time.Second) // so that its newest heartbeat still has that report
 	s.Submit(client.CancelMigration, "a", nil)
 	awaitMigration(s, logv1.MigrationState_MIGRATION_STATE_FAILED)
-	delayIncoming(s, from, 6*time.Second)
 	s.MustDo(client.MigrateVM, "a", nil)
 	awaitMigration(s, logv1.MigrationState_MIGRATION_STATE_DONE)
 }

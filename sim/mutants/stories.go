@@ -121,6 +121,14 @@ func hastyFence(s *sim.Story) {
 	s.Wait(20 * time.Second)
 }
 
+// The room on each host changes, but none of their records.
+func changeOvercommit(s *sim.Story) {
+	s.MustDo(client.Create, "a", sim.ReplaceVM())
+	s.AwaitRunning("a")
+	op := &logv1.SetSettingsOp{Settings: &logv1.Settings{VcpuOvercommitMilli: 7000}}
+	s.Clients.Do(client.NewOperation(op))
+}
+
 // The lease setting is shortened while a partitioned host still holds a longer lease.
 func shortenLease(s *sim.Story) {
 	s.MustDo(client.Create, "a", sim.ReplaceVM())

@@ -81,6 +81,11 @@ var checkerBugs = []Mutant{
 		Name: "BuildsAtOnce", What: "a failed build is repeated without a delay",
 		Caught: []string{"a VM that fails is started later each time"}, Harder: func(c *sim.Config) { sim.Updates(c); c.Mix.BuildFails = 0.1 },
 	},
+	// decisions
+	{
+		Name: "InstallSkipsOvercommit", What: "an installed change of the overcommit leaves the index of hosts as it was",
+		Caught: []string{check.InstallsAsDecided}, Story: changeOvercommit,
+	},
 	// deltas
 	{
 		Name: "HistoryStaysIndexed", What: "the secrets of expired specs stay in their index",
@@ -309,7 +314,7 @@ var checkerBugs = []Mutant{
 	},
 	// votes
 	{
-		Name: "StalePromotionApplied", What: "a promotion that follows a demotion in the log is applied",
+		Name: "DemotedServerIsPromoted", What: "a server gets its vote back although a user has demoted it",
 		Caught: []string{check.GainsVote}, Story: demotionOvertakesPromotion,
 	},
 	// watch

@@ -61,7 +61,7 @@ var instanceBugs = []Mutant{
 	},
 	{
 		Name: "FenceReleasesLong", What: "the short window's fence releases what lives under the long lease",
-		Caught: []string{twoInstances, placed}, Story: isolateLongLease,
+		Caught: []string{check.NoDecisionFails}, Story: isolateLongLease, // the leader's invariant prevents the second instance
 	},
 	{
 		Name: "CloneGranted", What: "a clone of a host is granted the epoch of the original",

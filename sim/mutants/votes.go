@@ -27,7 +27,7 @@ func demotionBesideFailedVoter(s *sim.Story) {
 	s.CheckEnd()
 }
 
-// The leader proposes a promotion while the demotion of that server is in its log, but not committed.
+// A promotion is due while the demotion of that server is in the log, but not committed.
 func demotionOvertakesPromotion(s *sim.Story) {
 	leader := s.Leader()
 	m := s.Another(leader)

@@ -135,6 +135,7 @@ func (m *Machine) drawNodeConfig() core.Config {
 		Moved:             m.ConfirmedMove,
 		ServerAddresses:   m.serverAddresses,
 		PageRows:          tablePageRows,
+		Variant:           m.drawVariant(),
 	}
 }
 

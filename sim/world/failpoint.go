@@ -48,6 +48,7 @@ var FailpointNames = slices.Concat([]string{
 	"PortTaken", "PortBusy", "KillFails", "RemoveFails", "RemoveSlow", "VolumeGone", "VolumeShrinks", "VolumeBack", "ImportBreaks", "CopyGone", "SessionKilled",
 	"ShimStalls", "FreezeFails", "ThawFails", "SlowFreeze",
 	"AgentLosesRequest", "ContainerFails", "ContainerSick",
+	"DecisionPanics",
 }, blocks.Failpoints, crashpoint.Names)
 
 func (f Failpoint) String() string {

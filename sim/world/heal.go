@@ -75,6 +75,7 @@ func (w *World) EndFaults(what string) {
 			w.queue.moveEvents(m, m.AsleepUntil, w.Now)
 			m.AsleepUntil = w.Now
 		}
+		m.stopFaultyBuild()
 		m.PowerOn()
 		if m.Daemon == nil {
 			m.RestartDaemon(int64(time.Second))

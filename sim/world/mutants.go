@@ -8,6 +8,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/core"
+	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/mutants/mutant"
@@ -80,13 +81,20 @@ func mutateSnapshot(s *logv1.Snapshot) *logv1.Snapshot {
 func corruptEntries(m *raftpb.Message) {
 	m.Entries = slices.Clone(m.Entries)
 	for i, e := range m.Entries {
-		cmd := &logv1.Command{}
-		if proto.Unmarshal(e.Data, cmd) != nil || cmd.GetCreateVm() == nil {
+		decision, confChange, _ := core.DecodeEntry(e)
+		if confChange != nil || decision.GetCommand().GetCreateVm() == nil {
 			continue
 		}
-		cmd.GetCreateVm().Spec.MemoryBytes += blixardv1.MiB
+
+		for _, write := range decision.Writes {
+			vm := &logv1.VM{}
+			if _, isVM := (&cluster.Change{Key: string(write.Key)}).VM(); isVM && proto.Unmarshal(write.Value, vm) == nil && vm.Spec != nil {
+				vm.Spec.MemoryBytes += blixardv1.MiB
+				write.Value = logv1.Encode(vm)
+			}
+		}
 		m.Entries[i] = proto.CloneOf(e)
-		m.Entries[i].Data = logv1.Encode(cmd)
+		m.Entries[i].Data = logv1.Encode(decision)
 	}
 }
 

@@ -124,7 +124,7 @@ test("the lists change nodes, volumes, images and networks", async ({ page, web,
   await web.act("Uncordon n2");
   await web.button("Invite a machine").click();
   await web.button("Invite").click();
-  await expect(page.getByRole("dialog")).toContainText("blixard cluster join blx3.");
+  await expect(page.getByRole("dialog")).toContainText("blixard cluster join blx4.");
   await web.audit();
   await web.button("Close").click();
 

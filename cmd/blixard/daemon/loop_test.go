@@ -75,7 +75,7 @@ func TestCreateStaysCheap(t *testing.T) {
 		name       string
 		got, limit float64
 	}{
-		{"bytes of the log entry", size(core.Log, ""), 900},
+		{"bytes of the log entry", size(core.Log, ""), 2380},
 		{"bytes of the VM's record", size(core.State, "v/"), 860},
 		{"bytes of the remembered answer", size(core.State, "d/"), 355},
 	} {

@@ -90,7 +90,7 @@ func (r *checkRun) want(code int, rows ...string) {
 			t.Errorf("the report lacks %q", row)
 		}
 	}
-	for _, private := range []string{canary, r.cluster.tls.Bearer(), "blx3.", "-----BEGIN", "127.0.0.1", r.cluster.dir} {
+	for _, private := range []string{canary, r.cluster.tls.Bearer(), "blx4.", "-----BEGIN", "127.0.0.1", r.cluster.dir} {
 		if strings.Contains(report+r.stdout.String(), private) {
 			t.Errorf("the report or the JSON has %q:\n%s", private, report)
 		}

@@ -56,7 +56,7 @@ func unpackStored(t *testing.T, archive string) *Cluster {
 	return c
 }
 
-// Servers of two versions apply the same entries during an upgrade, and must get the same records.
+// A server installs the entries that an older one has written, and must get the same records.
 func TestLogOfReleaseGivesSameState(t *testing.T) {
 	t.Parallel()
 	forEachRelease(t, func(t *testing.T, release string) {
@@ -76,21 +76,21 @@ func TestLogOfReleaseGivesSameState(t *testing.T) {
 				continue
 			}
 
-			// The only server has led all the time, so each entry is a command.
-			command := &logv1.Command{}
-			orPanic(0, proto.Unmarshal(entry.GetData(), command))
-			state.Apply(entry.GetIndex(), entry.GetTerm(), command)
+			// The only server has led all the time, so each entry has a decision.
+			decision, _, err := core.DecodeEntry(entry)
+			orPanic(0, err)
+			orPanic(0, state.Install(decision))
 		}
 
 		replayed := maps.Collect(state.AllRecords())
 		for key, record := range want.AllRecords() {
 			if !proto.Equal(replayed[key], record) {
-				t.Errorf("Apply has changed without a new cluster version: the record %q is\n%v\nwant\n%v", key, replayed[key], record)
+				t.Errorf("the format of the log has changed: the record %q is\n%v\nwant\n%v", key, replayed[key], record)
 			}
 			delete(replayed, key)
 		}
 		for key, record := range replayed {
-			t.Errorf("Apply has changed without a new cluster version: the record %q is new: %v", key, record)
+			t.Errorf("the format of the log has changed: the record %q is new: %v", key, record)
 		}
 	})
 }

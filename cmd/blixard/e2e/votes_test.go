@@ -63,7 +63,7 @@ func TestInvitedMachineReplacesLostServer(t *testing.T) {
 	n1 := bed.startCluster(3)
 	bed.On("n3").PowerOff()
 	n1.AwaitReady(2)
-	invite := regexp.MustCompile(`blx3\.\S+`).FindString(n1.MustType("blixard node invite", "A voter is lost", "without a vote"))
+	invite := regexp.MustCompile(`blx4\.\S+`).FindString(n1.MustType("blixard node invite", "A voter is lost", "without a vote"))
 	bed.On("n4").MustType("blixard cluster join " + invite)
 	n1.AwaitOutput("n4 has no vote, and replaces a voter that is removed or has been absent for 10m", "cluster", "status")
 	n1.MustType("blixard node remove --lost n3")

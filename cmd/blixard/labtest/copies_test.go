@@ -54,7 +54,7 @@ func testCopies(m1 machine) {
 		defer m.deleteNode()
 	}
 	invite := func() string {
-		return regexp.MustCompile(`blx3\.\S+`).FindString(m1.run("blixard node invite --role server"))
+		return regexp.MustCompile(`blx4\.\S+`).FindString(m1.run("blixard node invite --role server"))
 	}
 	m1.run("blixard cluster init --advertise 10.9.0.1:7946 " + cautiousLease)
 	m2.run("blixard cluster join --advertise 10.9.0.2:7946 " + invite())

@@ -72,7 +72,7 @@ func (m machine) startHostsOfOneServer() (remove func()) {
 	m.run(onServer + "cluster init --long-lease 30s " + cautiousLease)
 
 	join := func(login machine, name string, port int) {
-		token := regexp.MustCompile(`blx3\.\S+`).FindString(m.run(onServer + "node invite --role host"))
+		token := regexp.MustCompile(`blx4\.\S+`).FindString(m.run(onServer + "node invite --role host"))
 
 		// The join tests the network. Under emulation, its kernel modules may load too late for the first try.
 		login.await("", fmt.Sprintf("BLIXARD_NAME=%s blixard cluster join --advertise 10.9.0.1:%d %s", name, port, token))

@@ -62,6 +62,7 @@ var remedies = []struct{ reasons, advice string }{
 	{"ErrorUnauthenticated", "Get a new token or invitation."},
 	{"ErrorPermissionDenied", "Ask an admin for [another role](../guides/users.md)."},
 	{"ErrorCompacted", "Start the watch again without a revision."},
+	{"ErrorInternal SetAside", "Report the bug, and upgrade: see [Bugs in decisions](../spec/upgrade.md#bugs-in-decisions)."},
 	{"ErrorTimedOut", "Wait again."},
 	{"ErrorNoQuorum ErrorShuttingDown", "Repeat the request with the same id, at any server."},
 }

@@ -216,7 +216,7 @@ type Token struct {
 	ExpireTime *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=expire_time,json=expireTime,proto3" json:"expire_time,omitempty"`
 	// The user who created the token.
 	Creator string `protobuf:"bytes,7,opt,name=creator,proto3" json:"creator,omitempty"`
-	// The token itself, which begins with "blx3.". Only CreateToken returns it.
+	// The token itself, which begins with "blx4.". Only CreateToken returns it.
 	Secret        string `protobuf:"bytes,8,opt,name=secret,proto3" json:"secret,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -425,6 +425,12 @@ var (
 		Page:     "spec/promises.md",
 		Sentence: "While 128 or more VMs wait, a new VM can take the room of one with a higher priority that the cluster has not tried again yet.",
 	})
+	TaskSetAside = add(Exemption{
+		Name:     "TaskSetAside",
+		Excuses:  "A field that the cluster derives, or takes from a report, is outdated, while the task that stores it is set aside after a failpoint.",
+		Page:     "spec/upgrade.md",
+		Sentence: "While a task is set aside, its VM or volume keeps what it has, and the records that the task would update stay as they are.",
+	})
 )
 
 // These exemptions excuse open faults of Blixard. Delete each with its repair.

@@ -36,7 +36,7 @@ create above 150 -m 1g --memory-reservation 128m
 create greedy 1000 -m 1g --memory-reservation 64m
 create hungry 1000 -m 1g --memory-reservation 64m
 
-invitation=$(blixard node invite --role host | grep -o 'blx3[^ ]*')
+invitation=$(blixard node invite --role host | grep -o 'blx4[^ ]*')
 BLIXARD_DATA_DIR=/srv/n2 BLIXARD_RUN_DIR=/run/n2 blixard cluster join "$invitation"
 create moved 100 -m 1g --memory-reservation 128m
 await 'blixard vm list | grep "^moved .* n2 "'

@@ -174,6 +174,8 @@ const (
 	ErrorCode_ERROR_CODE_CONFLICT ErrorCode = 11
 	// A condition was not true in time.
 	ErrorCode_ERROR_CODE_TIMED_OUT ErrorCode = 12
+	// A bug in Blixard has prevented the request, which has changed nothing.
+	ErrorCode_ERROR_CODE_INTERNAL ErrorCode = 13
 	// The state does not have the caller's key or token.
 	ErrorCode_ERROR_CODE_UNAUTHENTICATED ErrorCode = 400
 	// The caller's role does not include the right.
@@ -196,6 +198,7 @@ var (
 		10:  "ERROR_CODE_COMPACTED",
 		11:  "ERROR_CODE_CONFLICT",
 		12:  "ERROR_CODE_TIMED_OUT",
+		13:  "ERROR_CODE_INTERNAL",
 		400: "ERROR_CODE_UNAUTHENTICATED",
 		401: "ERROR_CODE_PERMISSION_DENIED",
 	}
@@ -213,6 +216,7 @@ var (
 		"ERROR_CODE_COMPACTED":           10,
 		"ERROR_CODE_CONFLICT":            11,
 		"ERROR_CODE_TIMED_OUT":           12,
+		"ERROR_CODE_INTERNAL":            13,
 		"ERROR_CODE_UNAUTHENTICATED":     400,
 		"ERROR_CODE_PERMISSION_DENIED":   401,
 	}
@@ -245,7 +249,7 @@ func (ErrorCode) EnumDescriptor() ([]byte, []int) {
 	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{2}
 }
 
-// Command is one entry of the log: the only way the state changes.
+// Command is a request for one change of the state. The leader turns it into a Decision.
 type Command struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The log's clock, in nanoseconds. The leader adds the elapsed BOOTTIME to the previous value, so
@@ -4941,6 +4945,7 @@ type HostReportOp struct {
 	Shutdown *Shutdown `protobuf:"bytes,430,opt,name=shutdown,proto3" json:"shutdown,omitempty"`
 	// When set, replaces HostState.network.
 	Network       *HostNetwork `protobuf:"bytes,80,opt,name=network,proto3" json:"network,omitempty"`
+	Correction    *Correction  `protobuf:"bytes,7,opt,name=correction,proto3" json:"correction,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5052,6 +5057,76 @@ func (x *HostReportOp) GetNetwork() *HostNetwork {
 	return nil
 }
 
+func (x *HostReportOp) GetCorrection() *Correction {
+	if x != nil {
+		return x.Correction
+	}
+	return nil
+}
+
+// Correction states that a complete list of assignments has differed from what a host had made of the deltas.
+type Correction struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Grant.logged_time of that list.
+	LoggedTime uint64 `protobuf:"varint,1,opt,name=logged_time,json=loggedTime,proto3" json:"logged_time,omitempty"`
+	// How many VMs differed, and the uid of the first.
+	Vms           uint32 `protobuf:"varint,2,opt,name=vms,proto3" json:"vms,omitempty"`
+	Uid           string `protobuf:"bytes,3,opt,name=uid,proto3" json:"uid,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Correction) Reset() {
+	*x = Correction{}
+	mi := &file_blixard_log_v1_log_proto_msgTypes[53]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Correction) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Correction) ProtoMessage() {}
+
+func (x *Correction) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_log_proto_msgTypes[53]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Correction.ProtoReflect.Descriptor instead.
+func (*Correction) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{53}
+}
+
+func (x *Correction) GetLoggedTime() uint64 {
+	if x != nil {
+		return x.LoggedTime
+	}
+	return 0
+}
+
+func (x *Correction) GetVms() uint32 {
+	if x != nil {
+		return x.Vms
+	}
+	return 0
+}
+
+func (x *Correction) GetUid() string {
+	if x != nil {
+		return x.Uid
+	}
+	return ""
+}
+
 type Prepared struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Uid           string                 `protobuf:"bytes,1,opt,name=uid,proto3" json:"uid,omitempty"`
@@ -5062,7 +5137,7 @@ type Prepared struct {
 
 func (x *Prepared) Reset() {
 	*x = Prepared{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[53]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5074,7 +5149,7 @@ func (x *Prepared) String() string {
 func (*Prepared) ProtoMessage() {}
 
 func (x *Prepared) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[53]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5087,7 +5162,7 @@ func (x *Prepared) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Prepared.ProtoReflect.Descriptor instead.
 func (*Prepared) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{53}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *Prepared) GetUid() string {
@@ -5165,7 +5240,7 @@ type Observation struct {
 
 func (x *Observation) Reset() {
 	*x = Observation{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[54]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5177,7 +5252,7 @@ func (x *Observation) String() string {
 func (*Observation) ProtoMessage() {}
 
 func (x *Observation) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[54]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5190,7 +5265,7 @@ func (x *Observation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Observation.ProtoReflect.Descriptor instead.
 func (*Observation) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{54}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *Observation) GetUid() string {
@@ -5445,7 +5520,7 @@ type MigrationReport struct {
 
 func (x *MigrationReport) Reset() {
 	*x = MigrationReport{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[55]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5457,7 +5532,7 @@ func (x *MigrationReport) String() string {
 func (*MigrationReport) ProtoMessage() {}
 
 func (x *MigrationReport) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[55]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5470,7 +5545,7 @@ func (x *MigrationReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrationReport.ProtoReflect.Descriptor instead.
 func (*MigrationReport) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{55}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *MigrationReport) GetId() uint64 {
@@ -5521,7 +5596,7 @@ type SuspectOp struct {
 
 func (x *SuspectOp) Reset() {
 	*x = SuspectOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[56]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5533,7 +5608,7 @@ func (x *SuspectOp) String() string {
 func (*SuspectOp) ProtoMessage() {}
 
 func (x *SuspectOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[56]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5546,7 +5621,7 @@ func (x *SuspectOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SuspectOp.ProtoReflect.Descriptor instead.
 func (*SuspectOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{56}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *SuspectOp) GetNodeId() uint64 {
@@ -5611,7 +5686,7 @@ type RecordDuplicateNodeOp struct {
 
 func (x *RecordDuplicateNodeOp) Reset() {
 	*x = RecordDuplicateNodeOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[57]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5623,7 +5698,7 @@ func (x *RecordDuplicateNodeOp) String() string {
 func (*RecordDuplicateNodeOp) ProtoMessage() {}
 
 func (x *RecordDuplicateNodeOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[57]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5636,7 +5711,7 @@ func (x *RecordDuplicateNodeOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordDuplicateNodeOp.ProtoReflect.Descriptor instead.
 func (*RecordDuplicateNodeOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{57}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *RecordDuplicateNodeOp) GetNodeId() uint64 {
@@ -5679,7 +5754,7 @@ type FenceOp struct {
 
 func (x *FenceOp) Reset() {
 	*x = FenceOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[58]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5691,7 +5766,7 @@ func (x *FenceOp) String() string {
 func (*FenceOp) ProtoMessage() {}
 
 func (x *FenceOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[58]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5704,7 +5779,7 @@ func (x *FenceOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FenceOp.ProtoReflect.Descriptor instead.
 func (*FenceOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{58}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *FenceOp) GetNodeId() uint64 {
@@ -5763,7 +5838,7 @@ type AnnounceArtifactOp struct {
 
 func (x *AnnounceArtifactOp) Reset() {
 	*x = AnnounceArtifactOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[59]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5775,7 +5850,7 @@ func (x *AnnounceArtifactOp) String() string {
 func (*AnnounceArtifactOp) ProtoMessage() {}
 
 func (x *AnnounceArtifactOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[59]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5788,7 +5863,7 @@ func (x *AnnounceArtifactOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AnnounceArtifactOp.ProtoReflect.Descriptor instead.
 func (*AnnounceArtifactOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{59}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *AnnounceArtifactOp) GetDigest() string {
@@ -5836,7 +5911,7 @@ type TagImageOp struct {
 
 func (x *TagImageOp) Reset() {
 	*x = TagImageOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[60]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5848,7 +5923,7 @@ func (x *TagImageOp) String() string {
 func (*TagImageOp) ProtoMessage() {}
 
 func (x *TagImageOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[60]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5861,7 +5936,7 @@ func (x *TagImageOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TagImageOp.ProtoReflect.Descriptor instead.
 func (*TagImageOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{60}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *TagImageOp) GetDigest() string {
@@ -5890,7 +5965,7 @@ type AddContainerOp struct {
 
 func (x *AddContainerOp) Reset() {
 	*x = AddContainerOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[61]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5902,7 +5977,7 @@ func (x *AddContainerOp) String() string {
 func (*AddContainerOp) ProtoMessage() {}
 
 func (x *AddContainerOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[61]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5915,7 +5990,7 @@ func (x *AddContainerOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddContainerOp.ProtoReflect.Descriptor instead.
 func (*AddContainerOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{61}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *AddContainerOp) GetDigest() string {
@@ -5943,7 +6018,7 @@ type DeleteImageOp struct {
 
 func (x *DeleteImageOp) Reset() {
 	*x = DeleteImageOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[62]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5955,7 +6030,7 @@ func (x *DeleteImageOp) String() string {
 func (*DeleteImageOp) ProtoMessage() {}
 
 func (x *DeleteImageOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[62]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5968,7 +6043,7 @@ func (x *DeleteImageOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteImageOp.ProtoReflect.Descriptor instead.
 func (*DeleteImageOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{62}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *DeleteImageOp) GetName() string {
@@ -5989,7 +6064,7 @@ type SetKernelOp struct {
 
 func (x *SetKernelOp) Reset() {
 	*x = SetKernelOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[63]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6001,7 +6076,7 @@ func (x *SetKernelOp) String() string {
 func (*SetKernelOp) ProtoMessage() {}
 
 func (x *SetKernelOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[63]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6014,7 +6089,7 @@ func (x *SetKernelOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetKernelOp.ProtoReflect.Descriptor instead.
 func (*SetKernelOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{63}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *SetKernelOp) GetKernel() *GuestKernel {
@@ -6033,7 +6108,7 @@ type PruneArtifactsOp struct {
 
 func (x *PruneArtifactsOp) Reset() {
 	*x = PruneArtifactsOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[64]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6045,7 +6120,7 @@ func (x *PruneArtifactsOp) String() string {
 func (*PruneArtifactsOp) ProtoMessage() {}
 
 func (x *PruneArtifactsOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[64]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6058,7 +6133,7 @@ func (x *PruneArtifactsOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PruneArtifactsOp.ProtoReflect.Descriptor instead.
 func (*PruneArtifactsOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{64}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{65}
 }
 
 // PlaceOp continues placing pending VMs when one entry could not place them all.
@@ -6072,7 +6147,7 @@ type PlaceOp struct {
 
 func (x *PlaceOp) Reset() {
 	*x = PlaceOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[65]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6084,7 +6159,7 @@ func (x *PlaceOp) String() string {
 func (*PlaceOp) ProtoMessage() {}
 
 func (x *PlaceOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[65]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6097,7 +6172,7 @@ func (x *PlaceOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlaceOp.ProtoReflect.Descriptor instead.
 func (*PlaceOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{65}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *PlaceOp) GetReplan() bool {
@@ -6126,7 +6201,7 @@ type Error struct {
 
 func (x *Error) Reset() {
 	*x = Error{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[66]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6138,7 +6213,7 @@ func (x *Error) String() string {
 func (*Error) ProtoMessage() {}
 
 func (x *Error) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[66]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6151,7 +6226,7 @@ func (x *Error) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error.ProtoReflect.Descriptor instead.
 func (*Error) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{66}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *Error) GetCode() ErrorCode {
@@ -6223,7 +6298,7 @@ type Response struct {
 
 func (x *Response) Reset() {
 	*x = Response{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[67]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6235,7 +6310,7 @@ func (x *Response) String() string {
 func (*Response) ProtoMessage() {}
 
 func (x *Response) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[67]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6248,7 +6323,7 @@ func (x *Response) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Response.ProtoReflect.Descriptor instead.
 func (*Response) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{67}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *Response) GetError() *Error {
@@ -6484,7 +6559,7 @@ type History struct {
 
 func (x *History) Reset() {
 	*x = History{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[68]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6496,7 +6571,7 @@ func (x *History) String() string {
 func (*History) ProtoMessage() {}
 
 func (x *History) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[68]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6509,7 +6584,7 @@ func (x *History) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use History.ProtoReflect.Descriptor instead.
 func (*History) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{68}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *History) GetVm() string {
@@ -6543,7 +6618,7 @@ type DedupeRecord struct {
 
 func (x *DedupeRecord) Reset() {
 	*x = DedupeRecord{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[69]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6555,7 +6630,7 @@ func (x *DedupeRecord) String() string {
 func (*DedupeRecord) ProtoMessage() {}
 
 func (x *DedupeRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[69]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6568,7 +6643,7 @@ func (x *DedupeRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DedupeRecord.ProtoReflect.Descriptor instead.
 func (*DedupeRecord) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{69}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *DedupeRecord) GetKey() string {
@@ -6625,7 +6700,7 @@ type DedupeFloor struct {
 
 func (x *DedupeFloor) Reset() {
 	*x = DedupeFloor{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[70]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6637,7 +6712,7 @@ func (x *DedupeFloor) String() string {
 func (*DedupeFloor) ProtoMessage() {}
 
 func (x *DedupeFloor) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[70]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6650,7 +6725,7 @@ func (x *DedupeFloor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DedupeFloor.ProtoReflect.Descriptor instead.
 func (*DedupeFloor) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{70}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *DedupeFloor) GetPrincipal() string {
@@ -6687,7 +6762,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[71]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6699,7 +6774,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[71]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6712,7 +6787,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{71}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *Event) GetIndex() uint64 {
@@ -6818,7 +6893,7 @@ type Meta struct {
 
 func (x *Meta) Reset() {
 	*x = Meta{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[72]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6830,7 +6905,7 @@ func (x *Meta) String() string {
 func (*Meta) ProtoMessage() {}
 
 func (x *Meta) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[72]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6843,7 +6918,7 @@ func (x *Meta) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Meta.ProtoReflect.Descriptor instead.
 func (*Meta) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{72}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *Meta) GetClusterId() string {
@@ -7000,7 +7075,7 @@ type Recovery struct {
 
 func (x *Recovery) Reset() {
 	*x = Recovery{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[73]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7012,7 +7087,7 @@ func (x *Recovery) String() string {
 func (*Recovery) ProtoMessage() {}
 
 func (x *Recovery) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[73]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7025,7 +7100,7 @@ func (x *Recovery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Recovery.ProtoReflect.Descriptor instead.
 func (*Recovery) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{73}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *Recovery) GetReviewed() bool {
@@ -7081,7 +7156,7 @@ type KnownHistory struct {
 
 func (x *KnownHistory) Reset() {
 	*x = KnownHistory{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[74]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7093,7 +7168,7 @@ func (x *KnownHistory) String() string {
 func (*KnownHistory) ProtoMessage() {}
 
 func (x *KnownHistory) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[74]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7106,7 +7181,7 @@ func (x *KnownHistory) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KnownHistory.ProtoReflect.Descriptor instead.
 func (*KnownHistory) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{74}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *KnownHistory) GetGeneration() uint64 {
@@ -7142,7 +7217,7 @@ type BackupHeader struct {
 
 func (x *BackupHeader) Reset() {
 	*x = BackupHeader{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[75]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7154,7 +7229,7 @@ func (x *BackupHeader) String() string {
 func (*BackupHeader) ProtoMessage() {}
 
 func (x *BackupHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[75]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7167,7 +7242,7 @@ func (x *BackupHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupHeader.ProtoReflect.Descriptor instead.
 func (*BackupHeader) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{75}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *BackupHeader) GetClusterId() string {
@@ -7243,7 +7318,7 @@ type Snapshot struct {
 
 func (x *Snapshot) Reset() {
 	*x = Snapshot{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[76]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7255,7 +7330,7 @@ func (x *Snapshot) String() string {
 func (*Snapshot) ProtoMessage() {}
 
 func (x *Snapshot) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[76]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7268,7 +7343,7 @@ func (x *Snapshot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Snapshot.ProtoReflect.Descriptor instead.
 func (*Snapshot) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{76}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *Snapshot) GetRecords() []*Record {
@@ -7288,7 +7363,7 @@ type Record struct {
 
 func (x *Record) Reset() {
 	*x = Record{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[77]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7300,7 +7375,7 @@ func (x *Record) String() string {
 func (*Record) ProtoMessage() {}
 
 func (x *Record) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[77]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7313,7 +7388,7 @@ func (x *Record) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Record.ProtoReflect.Descriptor instead.
 func (*Record) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{77}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *Record) GetKey() []byte {
@@ -7344,7 +7419,7 @@ type TakeOver struct {
 
 func (x *TakeOver) Reset() {
 	*x = TakeOver{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[78]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7356,7 +7431,7 @@ func (x *TakeOver) String() string {
 func (*TakeOver) ProtoMessage() {}
 
 func (x *TakeOver) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[78]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7369,7 +7444,7 @@ func (x *TakeOver) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TakeOver.ProtoReflect.Descriptor instead.
 func (*TakeOver) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{78}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *TakeOver) GetNode() string {
@@ -7398,7 +7473,7 @@ type SetHostKeyOp struct {
 
 func (x *SetHostKeyOp) Reset() {
 	*x = SetHostKeyOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[79]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7410,7 +7485,7 @@ func (x *SetHostKeyOp) String() string {
 func (*SetHostKeyOp) ProtoMessage() {}
 
 func (x *SetHostKeyOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[79]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7423,7 +7498,7 @@ func (x *SetHostKeyOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetHostKeyOp.ProtoReflect.Descriptor instead.
 func (*SetHostKeyOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{79}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *SetHostKeyOp) GetKey() *HostKey {
@@ -7455,7 +7530,7 @@ type HostKey struct {
 
 func (x *HostKey) Reset() {
 	*x = HostKey{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[80]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7467,7 +7542,7 @@ func (x *HostKey) String() string {
 func (*HostKey) ProtoMessage() {}
 
 func (x *HostKey) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[80]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7480,7 +7555,7 @@ func (x *HostKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostKey.ProtoReflect.Descriptor instead.
 func (*HostKey) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{80}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *HostKey) GetVm() string {
@@ -7869,7 +7944,7 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x17\n" +
 	"\aboot_id\x18\x02 \x01(\tR\x06bootId\x12\x14\n" +
 	"\x05epoch\x18\x03 \x01(\x04R\x05epoch\x12/\n" +
-	"\x05facts\x18\x04 \x01(\v2\x19.blixard.log.v1.HostFactsR\x05facts\"\xfc\x03\n" +
+	"\x05facts\x18\x04 \x01(\v2\x19.blixard.log.v1.HostFactsR\x05facts\"\xb8\x04\n" +
 	"\fHostReportOp\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x17\n" +
 	"\aboot_id\x18\x02 \x01(\tR\x06bootId\x12\x14\n" +
@@ -7881,7 +7956,16 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\x0esnapshots_kept\x18\x8c\x01 \x01(\x04R\rsnapshotsKept\x12,\n" +
 	"\x11snapshots_missing\x18\x8d\x01 \x03(\tR\x10snapshotsMissing\x125\n" +
 	"\bshutdown\x18\xae\x03 \x01(\v2\x18.blixard.log.v1.ShutdownR\bshutdown\x125\n" +
-	"\anetwork\x18P \x01(\v2\x1b.blixard.log.v1.HostNetworkR\anetwork\";\n" +
+	"\anetwork\x18P \x01(\v2\x1b.blixard.log.v1.HostNetworkR\anetwork\x12:\n" +
+	"\n" +
+	"correction\x18\a \x01(\v2\x1a.blixard.log.v1.CorrectionR\n" +
+	"correction\"Q\n" +
+	"\n" +
+	"Correction\x12\x1f\n" +
+	"\vlogged_time\x18\x01 \x01(\x04R\n" +
+	"loggedTime\x12\x10\n" +
+	"\x03vms\x18\x02 \x01(\rR\x03vms\x12\x10\n" +
+	"\x03uid\x18\x03 \x01(\tR\x03uid\";\n" +
 	"\bPrepared\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12\x1d\n" +
 	"\n" +
@@ -8109,7 +8193,7 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\x15MIGRATION_STEP_LOADED\x10\x02\x12\x1a\n" +
 	"\x16MIGRATION_STEP_SENDING\x10\x03\x12\x1e\n" +
 	"\x1aMIGRATION_STEP_HANDED_OVER\x10\x04\x12\x19\n" +
-	"\x15MIGRATION_STEP_FAILED\x10\x05*\xc4\x03\n" +
+	"\x15MIGRATION_STEP_FAILED\x10\x05*\xdd\x03\n" +
 	"\tErrorCode\x12\x1a\n" +
 	"\x16ERROR_CODE_UNSPECIFIED\x10\x00\x12\x16\n" +
 	"\x12ERROR_CODE_INVALID\x10\x01\x12\x18\n" +
@@ -8124,7 +8208,8 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\x14ERROR_CODE_COMPACTED\x10\n" +
 	"\x12\x17\n" +
 	"\x13ERROR_CODE_CONFLICT\x10\v\x12\x18\n" +
-	"\x14ERROR_CODE_TIMED_OUT\x10\f\x12\x1f\n" +
+	"\x14ERROR_CODE_TIMED_OUT\x10\f\x12\x17\n" +
+	"\x13ERROR_CODE_INTERNAL\x10\r\x12\x1f\n" +
 	"\x1aERROR_CODE_UNAUTHENTICATED\x10\x90\x03\x12!\n" +
 	"\x1cERROR_CODE_PERMISSION_DENIED\x10\x91\x03B7Z5github.com/blixard/blixard/proto/blixard/log/v1;logv1b\x06proto3"
 
@@ -8141,7 +8226,7 @@ func file_blixard_log_v1_log_proto_rawDescGZIP() []byte {
 }
 
 var file_blixard_log_v1_log_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_blixard_log_v1_log_proto_msgTypes = make([]protoimpl.MessageInfo, 83)
+var file_blixard_log_v1_log_proto_msgTypes = make([]protoimpl.MessageInfo, 84)
 var file_blixard_log_v1_log_proto_goTypes = []any{
 	(Kind)(0),                       // 0: blixard.log.v1.Kind
 	(MigrationStep)(0),              // 1: blixard.log.v1.MigrationStep
@@ -8199,102 +8284,103 @@ var file_blixard_log_v1_log_proto_goTypes = []any{
 	(*ConfirmOffOp)(nil),            // 53: blixard.log.v1.ConfirmOffOp
 	(*HostBootOp)(nil),              // 54: blixard.log.v1.HostBootOp
 	(*HostReportOp)(nil),            // 55: blixard.log.v1.HostReportOp
-	(*Prepared)(nil),                // 56: blixard.log.v1.Prepared
-	(*Observation)(nil),             // 57: blixard.log.v1.Observation
-	(*MigrationReport)(nil),         // 58: blixard.log.v1.MigrationReport
-	(*SuspectOp)(nil),               // 59: blixard.log.v1.SuspectOp
-	(*RecordDuplicateNodeOp)(nil),   // 60: blixard.log.v1.RecordDuplicateNodeOp
-	(*FenceOp)(nil),                 // 61: blixard.log.v1.FenceOp
-	(*AnnounceArtifactOp)(nil),      // 62: blixard.log.v1.AnnounceArtifactOp
-	(*TagImageOp)(nil),              // 63: blixard.log.v1.TagImageOp
-	(*AddContainerOp)(nil),          // 64: blixard.log.v1.AddContainerOp
-	(*DeleteImageOp)(nil),           // 65: blixard.log.v1.DeleteImageOp
-	(*SetKernelOp)(nil),             // 66: blixard.log.v1.SetKernelOp
-	(*PruneArtifactsOp)(nil),        // 67: blixard.log.v1.PruneArtifactsOp
-	(*PlaceOp)(nil),                 // 68: blixard.log.v1.PlaceOp
-	(*Error)(nil),                   // 69: blixard.log.v1.Error
-	(*Response)(nil),                // 70: blixard.log.v1.Response
-	(*History)(nil),                 // 71: blixard.log.v1.History
-	(*DedupeRecord)(nil),            // 72: blixard.log.v1.DedupeRecord
-	(*DedupeFloor)(nil),             // 73: blixard.log.v1.DedupeFloor
-	(*Event)(nil),                   // 74: blixard.log.v1.Event
-	(*Meta)(nil),                    // 75: blixard.log.v1.Meta
-	(*Recovery)(nil),                // 76: blixard.log.v1.Recovery
-	(*KnownHistory)(nil),            // 77: blixard.log.v1.KnownHistory
-	(*BackupHeader)(nil),            // 78: blixard.log.v1.BackupHeader
-	(*Snapshot)(nil),                // 79: blixard.log.v1.Snapshot
-	(*Record)(nil),                  // 80: blixard.log.v1.Record
-	(*TakeOver)(nil),                // 81: blixard.log.v1.TakeOver
-	(*SetHostKeyOp)(nil),            // 82: blixard.log.v1.SetHostKeyOp
-	(*HostKey)(nil),                 // 83: blixard.log.v1.HostKey
-	nil,                             // 84: blixard.log.v1.TagChange.LabelsEntry
-	nil,                             // 85: blixard.log.v1.TagChange.AnnotationsEntry
-	(*Credential)(nil),              // 86: blixard.log.v1.Credential
-	(*StageVolumesOp)(nil),          // 87: blixard.log.v1.StageVolumesOp
-	(*RestoreBackupOp)(nil),         // 88: blixard.log.v1.RestoreBackupOp
-	(*CreateTokenOp)(nil),           // 89: blixard.log.v1.CreateTokenOp
-	(*DeleteTokenOp)(nil),           // 90: blixard.log.v1.DeleteTokenOp
-	(*LoginOp)(nil),                 // 91: blixard.log.v1.LoginOp
-	(*SetRoleOp)(nil),               // 92: blixard.log.v1.SetRoleOp
-	(*DeleteUserOp)(nil),            // 93: blixard.log.v1.DeleteUserOp
-	(*SetAuthorityOp)(nil),          // 94: blixard.log.v1.SetAuthorityOp
-	(*SetAddressOp)(nil),            // 95: blixard.log.v1.SetAddressOp
-	(*RecordAuditEventOp)(nil),      // 96: blixard.log.v1.RecordAuditEventOp
-	(*PutSecretOp)(nil),             // 97: blixard.log.v1.PutSecretOp
-	(*ResealSecretOp)(nil),          // 98: blixard.log.v1.ResealSecretOp
-	(*DeleteSecretOp)(nil),          // 99: blixard.log.v1.DeleteSecretOp
-	(*EnableBackupsOp)(nil),         // 100: blixard.log.v1.EnableBackupsOp
-	(*DisableBackupsOp)(nil),        // 101: blixard.log.v1.DisableBackupsOp
-	(*RequestBackupsOp)(nil),        // 102: blixard.log.v1.RequestBackupsOp
-	(*RecordBackupOp)(nil),          // 103: blixard.log.v1.RecordBackupOp
-	(*SetVolumeBackupOp)(nil),       // 104: blixard.log.v1.SetVolumeBackupOp
-	(*SetWebhookOp)(nil),            // 105: blixard.log.v1.SetWebhookOp
-	(*SetDeliveredAlertsOp)(nil),    // 106: blixard.log.v1.SetDeliveredAlertsOp
-	(*ResealSettingOp)(nil),         // 107: blixard.log.v1.ResealSettingOp
-	(*AcceptBackupLossOp)(nil),      // 108: blixard.log.v1.AcceptBackupLossOp
-	(*Settings)(nil),                // 109: blixard.log.v1.Settings
-	(*Authority)(nil),               // 110: blixard.log.v1.Authority
-	(*v1.VMSpec)(nil),               // 111: blixard.v1.VMSpec
-	(*Pins)(nil),                    // 112: blixard.log.v1.Pins
-	(*PopulateSource)(nil),          // 113: blixard.log.v1.PopulateSource
-	(*NetworkSpec)(nil),             // 114: blixard.log.v1.NetworkSpec
-	(*PortRange)(nil),               // 115: blixard.log.v1.PortRange
-	(*VolumeSpec)(nil),              // 116: blixard.log.v1.VolumeSpec
-	(*HostFacts)(nil),               // 117: blixard.log.v1.HostFacts
-	(*InventoryDelta)(nil),          // 118: blixard.log.v1.InventoryDelta
-	(*Shutdown)(nil),                // 119: blixard.log.v1.Shutdown
-	(*HostNetwork)(nil),             // 120: blixard.log.v1.HostNetwork
-	(*Incarnation)(nil),             // 121: blixard.log.v1.Incarnation
-	(Phase)(0),                      // 122: blixard.log.v1.Phase
-	(LeaseClass)(0),                 // 123: blixard.log.v1.LeaseClass
-	(*Runner)(nil),                  // 124: blixard.log.v1.Runner
-	(HealthState)(0),                // 125: blixard.log.v1.HealthState
-	(*BootReport)(nil),              // 126: blixard.log.v1.BootReport
-	(*SnapshotResult)(nil),          // 127: blixard.log.v1.SnapshotResult
-	(*Failure)(nil),                 // 128: blixard.log.v1.Failure
-	(ReplicaState)(0),               // 129: blixard.log.v1.ReplicaState
-	(*Suspensions)(nil),             // 130: blixard.log.v1.Suspensions
-	(*ContainerStatus)(nil),         // 131: blixard.log.v1.ContainerStatus
-	(*MigrationProgress)(nil),       // 132: blixard.log.v1.MigrationProgress
-	(*ContainerConfig)(nil),         // 133: blixard.log.v1.ContainerConfig
-	(*GuestKernel)(nil),             // 134: blixard.log.v1.GuestKernel
-	(*VM)(nil),                      // 135: blixard.log.v1.VM
-	(*Node)(nil),                    // 136: blixard.log.v1.Node
-	(*ArtifactRecord)(nil),          // 137: blixard.log.v1.ArtifactRecord
-	(*ClusterNetwork)(nil),          // 138: blixard.log.v1.ClusterNetwork
-	(*FloatingAddress)(nil),         // 139: blixard.log.v1.FloatingAddress
-	(*ClusterVolume)(nil),           // 140: blixard.log.v1.ClusterVolume
-	(*VMSnapshot)(nil),              // 141: blixard.log.v1.VMSnapshot
-	(*Token)(nil),                   // 142: blixard.log.v1.Token
-	(*User)(nil),                    // 143: blixard.log.v1.User
-	(*Session)(nil),                 // 144: blixard.log.v1.Session
-	(*Secret)(nil),                  // 145: blixard.log.v1.Secret
-	(*Generation)(nil),              // 146: blixard.log.v1.Generation
-	(*timestamppb.Timestamp)(nil),   // 147: google.protobuf.Timestamp
+	(*Correction)(nil),              // 56: blixard.log.v1.Correction
+	(*Prepared)(nil),                // 57: blixard.log.v1.Prepared
+	(*Observation)(nil),             // 58: blixard.log.v1.Observation
+	(*MigrationReport)(nil),         // 59: blixard.log.v1.MigrationReport
+	(*SuspectOp)(nil),               // 60: blixard.log.v1.SuspectOp
+	(*RecordDuplicateNodeOp)(nil),   // 61: blixard.log.v1.RecordDuplicateNodeOp
+	(*FenceOp)(nil),                 // 62: blixard.log.v1.FenceOp
+	(*AnnounceArtifactOp)(nil),      // 63: blixard.log.v1.AnnounceArtifactOp
+	(*TagImageOp)(nil),              // 64: blixard.log.v1.TagImageOp
+	(*AddContainerOp)(nil),          // 65: blixard.log.v1.AddContainerOp
+	(*DeleteImageOp)(nil),           // 66: blixard.log.v1.DeleteImageOp
+	(*SetKernelOp)(nil),             // 67: blixard.log.v1.SetKernelOp
+	(*PruneArtifactsOp)(nil),        // 68: blixard.log.v1.PruneArtifactsOp
+	(*PlaceOp)(nil),                 // 69: blixard.log.v1.PlaceOp
+	(*Error)(nil),                   // 70: blixard.log.v1.Error
+	(*Response)(nil),                // 71: blixard.log.v1.Response
+	(*History)(nil),                 // 72: blixard.log.v1.History
+	(*DedupeRecord)(nil),            // 73: blixard.log.v1.DedupeRecord
+	(*DedupeFloor)(nil),             // 74: blixard.log.v1.DedupeFloor
+	(*Event)(nil),                   // 75: blixard.log.v1.Event
+	(*Meta)(nil),                    // 76: blixard.log.v1.Meta
+	(*Recovery)(nil),                // 77: blixard.log.v1.Recovery
+	(*KnownHistory)(nil),            // 78: blixard.log.v1.KnownHistory
+	(*BackupHeader)(nil),            // 79: blixard.log.v1.BackupHeader
+	(*Snapshot)(nil),                // 80: blixard.log.v1.Snapshot
+	(*Record)(nil),                  // 81: blixard.log.v1.Record
+	(*TakeOver)(nil),                // 82: blixard.log.v1.TakeOver
+	(*SetHostKeyOp)(nil),            // 83: blixard.log.v1.SetHostKeyOp
+	(*HostKey)(nil),                 // 84: blixard.log.v1.HostKey
+	nil,                             // 85: blixard.log.v1.TagChange.LabelsEntry
+	nil,                             // 86: blixard.log.v1.TagChange.AnnotationsEntry
+	(*Credential)(nil),              // 87: blixard.log.v1.Credential
+	(*StageVolumesOp)(nil),          // 88: blixard.log.v1.StageVolumesOp
+	(*RestoreBackupOp)(nil),         // 89: blixard.log.v1.RestoreBackupOp
+	(*CreateTokenOp)(nil),           // 90: blixard.log.v1.CreateTokenOp
+	(*DeleteTokenOp)(nil),           // 91: blixard.log.v1.DeleteTokenOp
+	(*LoginOp)(nil),                 // 92: blixard.log.v1.LoginOp
+	(*SetRoleOp)(nil),               // 93: blixard.log.v1.SetRoleOp
+	(*DeleteUserOp)(nil),            // 94: blixard.log.v1.DeleteUserOp
+	(*SetAuthorityOp)(nil),          // 95: blixard.log.v1.SetAuthorityOp
+	(*SetAddressOp)(nil),            // 96: blixard.log.v1.SetAddressOp
+	(*RecordAuditEventOp)(nil),      // 97: blixard.log.v1.RecordAuditEventOp
+	(*PutSecretOp)(nil),             // 98: blixard.log.v1.PutSecretOp
+	(*ResealSecretOp)(nil),          // 99: blixard.log.v1.ResealSecretOp
+	(*DeleteSecretOp)(nil),          // 100: blixard.log.v1.DeleteSecretOp
+	(*EnableBackupsOp)(nil),         // 101: blixard.log.v1.EnableBackupsOp
+	(*DisableBackupsOp)(nil),        // 102: blixard.log.v1.DisableBackupsOp
+	(*RequestBackupsOp)(nil),        // 103: blixard.log.v1.RequestBackupsOp
+	(*RecordBackupOp)(nil),          // 104: blixard.log.v1.RecordBackupOp
+	(*SetVolumeBackupOp)(nil),       // 105: blixard.log.v1.SetVolumeBackupOp
+	(*SetWebhookOp)(nil),            // 106: blixard.log.v1.SetWebhookOp
+	(*SetDeliveredAlertsOp)(nil),    // 107: blixard.log.v1.SetDeliveredAlertsOp
+	(*ResealSettingOp)(nil),         // 108: blixard.log.v1.ResealSettingOp
+	(*AcceptBackupLossOp)(nil),      // 109: blixard.log.v1.AcceptBackupLossOp
+	(*Settings)(nil),                // 110: blixard.log.v1.Settings
+	(*Authority)(nil),               // 111: blixard.log.v1.Authority
+	(*v1.VMSpec)(nil),               // 112: blixard.v1.VMSpec
+	(*Pins)(nil),                    // 113: blixard.log.v1.Pins
+	(*PopulateSource)(nil),          // 114: blixard.log.v1.PopulateSource
+	(*NetworkSpec)(nil),             // 115: blixard.log.v1.NetworkSpec
+	(*PortRange)(nil),               // 116: blixard.log.v1.PortRange
+	(*VolumeSpec)(nil),              // 117: blixard.log.v1.VolumeSpec
+	(*HostFacts)(nil),               // 118: blixard.log.v1.HostFacts
+	(*InventoryDelta)(nil),          // 119: blixard.log.v1.InventoryDelta
+	(*Shutdown)(nil),                // 120: blixard.log.v1.Shutdown
+	(*HostNetwork)(nil),             // 121: blixard.log.v1.HostNetwork
+	(*Incarnation)(nil),             // 122: blixard.log.v1.Incarnation
+	(Phase)(0),                      // 123: blixard.log.v1.Phase
+	(LeaseClass)(0),                 // 124: blixard.log.v1.LeaseClass
+	(*Runner)(nil),                  // 125: blixard.log.v1.Runner
+	(HealthState)(0),                // 126: blixard.log.v1.HealthState
+	(*BootReport)(nil),              // 127: blixard.log.v1.BootReport
+	(*SnapshotResult)(nil),          // 128: blixard.log.v1.SnapshotResult
+	(*Failure)(nil),                 // 129: blixard.log.v1.Failure
+	(ReplicaState)(0),               // 130: blixard.log.v1.ReplicaState
+	(*Suspensions)(nil),             // 131: blixard.log.v1.Suspensions
+	(*ContainerStatus)(nil),         // 132: blixard.log.v1.ContainerStatus
+	(*MigrationProgress)(nil),       // 133: blixard.log.v1.MigrationProgress
+	(*ContainerConfig)(nil),         // 134: blixard.log.v1.ContainerConfig
+	(*GuestKernel)(nil),             // 135: blixard.log.v1.GuestKernel
+	(*VM)(nil),                      // 136: blixard.log.v1.VM
+	(*Node)(nil),                    // 137: blixard.log.v1.Node
+	(*ArtifactRecord)(nil),          // 138: blixard.log.v1.ArtifactRecord
+	(*ClusterNetwork)(nil),          // 139: blixard.log.v1.ClusterNetwork
+	(*FloatingAddress)(nil),         // 140: blixard.log.v1.FloatingAddress
+	(*ClusterVolume)(nil),           // 141: blixard.log.v1.ClusterVolume
+	(*VMSnapshot)(nil),              // 142: blixard.log.v1.VMSnapshot
+	(*Token)(nil),                   // 143: blixard.log.v1.Token
+	(*User)(nil),                    // 144: blixard.log.v1.User
+	(*Session)(nil),                 // 145: blixard.log.v1.Session
+	(*Secret)(nil),                  // 146: blixard.log.v1.Secret
+	(*Generation)(nil),              // 147: blixard.log.v1.Generation
+	(*timestamppb.Timestamp)(nil),   // 148: google.protobuf.Timestamp
 }
 var file_blixard_log_v1_log_proto_depIdxs = []int32{
 	5,   // 0: blixard.log.v1.Command.tags:type_name -> blixard.log.v1.TagChange
-	86,  // 1: blixard.log.v1.Command.credential:type_name -> blixard.log.v1.Credential
+	87,  // 1: blixard.log.v1.Command.credential:type_name -> blixard.log.v1.Credential
 	8,   // 2: blixard.log.v1.Command.init:type_name -> blixard.log.v1.InitOp
 	9,   // 3: blixard.log.v1.Command.create_vm:type_name -> blixard.log.v1.CreateVMOp
 	21,  // 4: blixard.log.v1.Command.delete_vm:type_name -> blixard.log.v1.DeleteVMOp
@@ -8305,17 +8391,17 @@ var file_blixard_log_v1_log_proto_depIdxs = []int32{
 	49,  // 9: blixard.log.v1.Command.remove_node:type_name -> blixard.log.v1.RemoveNodeOp
 	54,  // 10: blixard.log.v1.Command.host_boot:type_name -> blixard.log.v1.HostBootOp
 	55,  // 11: blixard.log.v1.Command.host_report:type_name -> blixard.log.v1.HostReportOp
-	59,  // 12: blixard.log.v1.Command.suspect:type_name -> blixard.log.v1.SuspectOp
-	61,  // 13: blixard.log.v1.Command.fence:type_name -> blixard.log.v1.FenceOp
-	62,  // 14: blixard.log.v1.Command.announce_artifact:type_name -> blixard.log.v1.AnnounceArtifactOp
-	63,  // 15: blixard.log.v1.Command.tag_image:type_name -> blixard.log.v1.TagImageOp
-	67,  // 16: blixard.log.v1.Command.prune_artifacts:type_name -> blixard.log.v1.PruneArtifactsOp
-	68,  // 17: blixard.log.v1.Command.place:type_name -> blixard.log.v1.PlaceOp
+	60,  // 12: blixard.log.v1.Command.suspect:type_name -> blixard.log.v1.SuspectOp
+	62,  // 13: blixard.log.v1.Command.fence:type_name -> blixard.log.v1.FenceOp
+	63,  // 14: blixard.log.v1.Command.announce_artifact:type_name -> blixard.log.v1.AnnounceArtifactOp
+	64,  // 15: blixard.log.v1.Command.tag_image:type_name -> blixard.log.v1.TagImageOp
+	68,  // 16: blixard.log.v1.Command.prune_artifacts:type_name -> blixard.log.v1.PruneArtifactsOp
+	69,  // 17: blixard.log.v1.Command.place:type_name -> blixard.log.v1.PlaceOp
 	10,  // 18: blixard.log.v1.Command.update_vm:type_name -> blixard.log.v1.UpdateVMOp
 	11,  // 19: blixard.log.v1.Command.rollback_vm:type_name -> blixard.log.v1.RollbackVMOp
 	12,  // 20: blixard.log.v1.Command.build_vm:type_name -> blixard.log.v1.BuildVMOp
 	13,  // 21: blixard.log.v1.Command.set_pins:type_name -> blixard.log.v1.SetPinsOp
-	60,  // 22: blixard.log.v1.Command.record_duplicate_node:type_name -> blixard.log.v1.RecordDuplicateNodeOp
+	61,  // 22: blixard.log.v1.Command.record_duplicate_node:type_name -> blixard.log.v1.RecordDuplicateNodeOp
 	23,  // 23: blixard.log.v1.Command.pause:type_name -> blixard.log.v1.PauseOp
 	7,   // 24: blixard.log.v1.Command.max_cluster_version:type_name -> blixard.log.v1.MaxClusterVersionOp
 	4,   // 25: blixard.log.v1.Command.session_op:type_name -> blixard.log.v1.SessionOp
@@ -8347,111 +8433,112 @@ var file_blixard_log_v1_log_proto_depIdxs = []int32{
 	39,  // 51: blixard.log.v1.Command.repair_copies:type_name -> blixard.log.v1.RepairCopiesOp
 	37,  // 52: blixard.log.v1.Command.verify_volume:type_name -> blixard.log.v1.VerifyVolumeOp
 	38,  // 53: blixard.log.v1.Command.repair_volume:type_name -> blixard.log.v1.RepairVolumeOp
-	87,  // 54: blixard.log.v1.Command.stage_volumes:type_name -> blixard.log.v1.StageVolumesOp
-	88,  // 55: blixard.log.v1.Command.restore_backup:type_name -> blixard.log.v1.RestoreBackupOp
-	89,  // 56: blixard.log.v1.Command.create_token:type_name -> blixard.log.v1.CreateTokenOp
-	90,  // 57: blixard.log.v1.Command.delete_token:type_name -> blixard.log.v1.DeleteTokenOp
-	91,  // 58: blixard.log.v1.Command.login:type_name -> blixard.log.v1.LoginOp
-	92,  // 59: blixard.log.v1.Command.set_role:type_name -> blixard.log.v1.SetRoleOp
-	93,  // 60: blixard.log.v1.Command.delete_user:type_name -> blixard.log.v1.DeleteUserOp
-	94,  // 61: blixard.log.v1.Command.set_authority:type_name -> blixard.log.v1.SetAuthorityOp
-	95,  // 62: blixard.log.v1.Command.set_address:type_name -> blixard.log.v1.SetAddressOp
-	96,  // 63: blixard.log.v1.Command.record_audit_event:type_name -> blixard.log.v1.RecordAuditEventOp
+	88,  // 54: blixard.log.v1.Command.stage_volumes:type_name -> blixard.log.v1.StageVolumesOp
+	89,  // 55: blixard.log.v1.Command.restore_backup:type_name -> blixard.log.v1.RestoreBackupOp
+	90,  // 56: blixard.log.v1.Command.create_token:type_name -> blixard.log.v1.CreateTokenOp
+	91,  // 57: blixard.log.v1.Command.delete_token:type_name -> blixard.log.v1.DeleteTokenOp
+	92,  // 58: blixard.log.v1.Command.login:type_name -> blixard.log.v1.LoginOp
+	93,  // 59: blixard.log.v1.Command.set_role:type_name -> blixard.log.v1.SetRoleOp
+	94,  // 60: blixard.log.v1.Command.delete_user:type_name -> blixard.log.v1.DeleteUserOp
+	95,  // 61: blixard.log.v1.Command.set_authority:type_name -> blixard.log.v1.SetAuthorityOp
+	96,  // 62: blixard.log.v1.Command.set_address:type_name -> blixard.log.v1.SetAddressOp
+	97,  // 63: blixard.log.v1.Command.record_audit_event:type_name -> blixard.log.v1.RecordAuditEventOp
 	50,  // 64: blixard.log.v1.Command.set_voter:type_name -> blixard.log.v1.SetVoterOp
 	51,  // 65: blixard.log.v1.Command.absence:type_name -> blixard.log.v1.AbsenceOp
 	16,  // 66: blixard.log.v1.Command.accept_volumes:type_name -> blixard.log.v1.AcceptVolumesOp
 	18,  // 67: blixard.log.v1.Command.populate_volume:type_name -> blixard.log.v1.PopulateVolumeOp
-	82,  // 68: blixard.log.v1.Command.set_host_key:type_name -> blixard.log.v1.SetHostKeyOp
-	97,  // 69: blixard.log.v1.Command.put_secret:type_name -> blixard.log.v1.PutSecretOp
-	98,  // 70: blixard.log.v1.Command.reseal_secret:type_name -> blixard.log.v1.ResealSecretOp
-	99,  // 71: blixard.log.v1.Command.delete_secret:type_name -> blixard.log.v1.DeleteSecretOp
-	100, // 72: blixard.log.v1.Command.enable_backups:type_name -> blixard.log.v1.EnableBackupsOp
-	101, // 73: blixard.log.v1.Command.disable_backups:type_name -> blixard.log.v1.DisableBackupsOp
-	102, // 74: blixard.log.v1.Command.request_backups:type_name -> blixard.log.v1.RequestBackupsOp
-	103, // 75: blixard.log.v1.Command.record_backup:type_name -> blixard.log.v1.RecordBackupOp
-	104, // 76: blixard.log.v1.Command.set_volume_backup:type_name -> blixard.log.v1.SetVolumeBackupOp
-	105, // 77: blixard.log.v1.Command.set_webhook:type_name -> blixard.log.v1.SetWebhookOp
-	106, // 78: blixard.log.v1.Command.set_delivered_alerts:type_name -> blixard.log.v1.SetDeliveredAlertsOp
-	107, // 79: blixard.log.v1.Command.reseal_setting:type_name -> blixard.log.v1.ResealSettingOp
-	108, // 80: blixard.log.v1.Command.accept_backup_loss:type_name -> blixard.log.v1.AcceptBackupLossOp
+	83,  // 68: blixard.log.v1.Command.set_host_key:type_name -> blixard.log.v1.SetHostKeyOp
+	98,  // 69: blixard.log.v1.Command.put_secret:type_name -> blixard.log.v1.PutSecretOp
+	99,  // 70: blixard.log.v1.Command.reseal_secret:type_name -> blixard.log.v1.ResealSecretOp
+	100, // 71: blixard.log.v1.Command.delete_secret:type_name -> blixard.log.v1.DeleteSecretOp
+	101, // 72: blixard.log.v1.Command.enable_backups:type_name -> blixard.log.v1.EnableBackupsOp
+	102, // 73: blixard.log.v1.Command.disable_backups:type_name -> blixard.log.v1.DisableBackupsOp
+	103, // 74: blixard.log.v1.Command.request_backups:type_name -> blixard.log.v1.RequestBackupsOp
+	104, // 75: blixard.log.v1.Command.record_backup:type_name -> blixard.log.v1.RecordBackupOp
+	105, // 76: blixard.log.v1.Command.set_volume_backup:type_name -> blixard.log.v1.SetVolumeBackupOp
+	106, // 77: blixard.log.v1.Command.set_webhook:type_name -> blixard.log.v1.SetWebhookOp
+	107, // 78: blixard.log.v1.Command.set_delivered_alerts:type_name -> blixard.log.v1.SetDeliveredAlertsOp
+	108, // 79: blixard.log.v1.Command.reseal_setting:type_name -> blixard.log.v1.ResealSettingOp
+	109, // 80: blixard.log.v1.Command.accept_backup_loss:type_name -> blixard.log.v1.AcceptBackupLossOp
 	6,   // 81: blixard.log.v1.Command.patch_tags:type_name -> blixard.log.v1.PatchTagsOp
-	64,  // 82: blixard.log.v1.Command.add_container:type_name -> blixard.log.v1.AddContainerOp
-	65,  // 83: blixard.log.v1.Command.delete_image:type_name -> blixard.log.v1.DeleteImageOp
-	66,  // 84: blixard.log.v1.Command.set_kernel:type_name -> blixard.log.v1.SetKernelOp
-	84,  // 85: blixard.log.v1.TagChange.labels:type_name -> blixard.log.v1.TagChange.LabelsEntry
-	85,  // 86: blixard.log.v1.TagChange.annotations:type_name -> blixard.log.v1.TagChange.AnnotationsEntry
+	65,  // 82: blixard.log.v1.Command.add_container:type_name -> blixard.log.v1.AddContainerOp
+	66,  // 83: blixard.log.v1.Command.delete_image:type_name -> blixard.log.v1.DeleteImageOp
+	67,  // 84: blixard.log.v1.Command.set_kernel:type_name -> blixard.log.v1.SetKernelOp
+	85,  // 85: blixard.log.v1.TagChange.labels:type_name -> blixard.log.v1.TagChange.LabelsEntry
+	86,  // 86: blixard.log.v1.TagChange.annotations:type_name -> blixard.log.v1.TagChange.AnnotationsEntry
 	0,   // 87: blixard.log.v1.PatchTagsOp.kind:type_name -> blixard.log.v1.Kind
-	109, // 88: blixard.log.v1.InitOp.settings:type_name -> blixard.log.v1.Settings
+	110, // 88: blixard.log.v1.InitOp.settings:type_name -> blixard.log.v1.Settings
 	48,  // 89: blixard.log.v1.InitOp.node:type_name -> blixard.log.v1.AddNodeOp
-	110, // 90: blixard.log.v1.InitOp.authority:type_name -> blixard.log.v1.Authority
-	111, // 91: blixard.log.v1.CreateVMOp.spec:type_name -> blixard.v1.VMSpec
-	81,  // 92: blixard.log.v1.CreateVMOp.take_over:type_name -> blixard.log.v1.TakeOver
-	111, // 93: blixard.log.v1.UpdateVMOp.spec:type_name -> blixard.v1.VMSpec
-	112, // 94: blixard.log.v1.SetPinsOp.pins:type_name -> blixard.log.v1.Pins
+	111, // 90: blixard.log.v1.InitOp.authority:type_name -> blixard.log.v1.Authority
+	112, // 91: blixard.log.v1.CreateVMOp.spec:type_name -> blixard.v1.VMSpec
+	82,  // 92: blixard.log.v1.CreateVMOp.take_over:type_name -> blixard.log.v1.TakeOver
+	112, // 93: blixard.log.v1.UpdateVMOp.spec:type_name -> blixard.v1.VMSpec
+	113, // 94: blixard.log.v1.SetPinsOp.pins:type_name -> blixard.log.v1.Pins
 	48,  // 95: blixard.log.v1.RestoreOp.node:type_name -> blixard.log.v1.AddNodeOp
 	17,  // 96: blixard.log.v1.AcceptVolumesOp.choices:type_name -> blixard.log.v1.VolumeChoice
-	113, // 97: blixard.log.v1.VolumeChoice.populate_from:type_name -> blixard.log.v1.PopulateSource
+	114, // 97: blixard.log.v1.VolumeChoice.populate_from:type_name -> blixard.log.v1.PopulateSource
 	48,  // 98: blixard.log.v1.ReadmitOp.node:type_name -> blixard.log.v1.AddNodeOp
-	109, // 99: blixard.log.v1.SetSettingsOp.settings:type_name -> blixard.log.v1.Settings
-	114, // 100: blixard.log.v1.CreateNetworkOp.spec:type_name -> blixard.log.v1.NetworkSpec
-	115, // 101: blixard.log.v1.AllowHostPortsOp.ports:type_name -> blixard.log.v1.PortRange
-	116, // 102: blixard.log.v1.CreateVolumeOp.spec:type_name -> blixard.log.v1.VolumeSpec
-	111, // 103: blixard.log.v1.CreateVolumeOp.beside:type_name -> blixard.v1.VMSpec
-	117, // 104: blixard.log.v1.HostBootOp.facts:type_name -> blixard.log.v1.HostFacts
-	57,  // 105: blixard.log.v1.HostReportOp.observations:type_name -> blixard.log.v1.Observation
-	117, // 106: blixard.log.v1.HostReportOp.facts:type_name -> blixard.log.v1.HostFacts
-	56,  // 107: blixard.log.v1.HostReportOp.prepared:type_name -> blixard.log.v1.Prepared
-	118, // 108: blixard.log.v1.HostReportOp.volumes:type_name -> blixard.log.v1.InventoryDelta
-	119, // 109: blixard.log.v1.HostReportOp.shutdown:type_name -> blixard.log.v1.Shutdown
-	120, // 110: blixard.log.v1.HostReportOp.network:type_name -> blixard.log.v1.HostNetwork
-	121, // 111: blixard.log.v1.Observation.incarnation:type_name -> blixard.log.v1.Incarnation
-	122, // 112: blixard.log.v1.Observation.phase:type_name -> blixard.log.v1.Phase
-	123, // 113: blixard.log.v1.Observation.lease:type_name -> blixard.log.v1.LeaseClass
-	124, // 114: blixard.log.v1.Observation.runner:type_name -> blixard.log.v1.Runner
-	125, // 115: blixard.log.v1.Observation.health:type_name -> blixard.log.v1.HealthState
-	126, // 116: blixard.log.v1.Observation.boot:type_name -> blixard.log.v1.BootReport
-	127, // 117: blixard.log.v1.Observation.snapshots:type_name -> blixard.log.v1.SnapshotResult
-	128, // 118: blixard.log.v1.Observation.last_failure:type_name -> blixard.log.v1.Failure
-	58,  // 119: blixard.log.v1.Observation.migration:type_name -> blixard.log.v1.MigrationReport
-	129, // 120: blixard.log.v1.Observation.replica:type_name -> blixard.log.v1.ReplicaState
-	130, // 121: blixard.log.v1.Observation.suspensions:type_name -> blixard.log.v1.Suspensions
-	131, // 122: blixard.log.v1.Observation.containers:type_name -> blixard.log.v1.ContainerStatus
-	1,   // 123: blixard.log.v1.MigrationReport.step:type_name -> blixard.log.v1.MigrationStep
-	132, // 124: blixard.log.v1.MigrationReport.progress:type_name -> blixard.log.v1.MigrationProgress
-	133, // 125: blixard.log.v1.AddContainerOp.container:type_name -> blixard.log.v1.ContainerConfig
-	134, // 126: blixard.log.v1.SetKernelOp.kernel:type_name -> blixard.log.v1.GuestKernel
-	2,   // 127: blixard.log.v1.Error.code:type_name -> blixard.log.v1.ErrorCode
-	69,  // 128: blixard.log.v1.Response.error:type_name -> blixard.log.v1.Error
-	135, // 129: blixard.log.v1.Response.vm:type_name -> blixard.log.v1.VM
-	136, // 130: blixard.log.v1.Response.node:type_name -> blixard.log.v1.Node
-	137, // 131: blixard.log.v1.Response.artifact:type_name -> blixard.log.v1.ArtifactRecord
-	109, // 132: blixard.log.v1.Response.settings:type_name -> blixard.log.v1.Settings
-	138, // 133: blixard.log.v1.Response.network:type_name -> blixard.log.v1.ClusterNetwork
-	139, // 134: blixard.log.v1.Response.floating_address:type_name -> blixard.log.v1.FloatingAddress
-	140, // 135: blixard.log.v1.Response.volume:type_name -> blixard.log.v1.ClusterVolume
-	141, // 136: blixard.log.v1.Response.snapshot:type_name -> blixard.log.v1.VMSnapshot
-	142, // 137: blixard.log.v1.Response.token:type_name -> blixard.log.v1.Token
-	143, // 138: blixard.log.v1.Response.user:type_name -> blixard.log.v1.User
-	144, // 139: blixard.log.v1.Response.session:type_name -> blixard.log.v1.Session
-	134, // 140: blixard.log.v1.Response.kernel:type_name -> blixard.log.v1.GuestKernel
-	145, // 141: blixard.log.v1.Response.secret:type_name -> blixard.log.v1.Secret
-	146, // 142: blixard.log.v1.History.generations:type_name -> blixard.log.v1.Generation
-	70,  // 143: blixard.log.v1.DedupeRecord.response:type_name -> blixard.log.v1.Response
-	109, // 144: blixard.log.v1.Meta.settings:type_name -> blixard.log.v1.Settings
-	112, // 145: blixard.log.v1.Meta.pins:type_name -> blixard.log.v1.Pins
-	77,  // 146: blixard.log.v1.Meta.known:type_name -> blixard.log.v1.KnownHistory
-	76,  // 147: blixard.log.v1.Meta.recovery:type_name -> blixard.log.v1.Recovery
-	136, // 148: blixard.log.v1.Recovery.old_machines:type_name -> blixard.log.v1.Node
-	86,  // 149: blixard.log.v1.Recovery.restorer:type_name -> blixard.log.v1.Credential
-	147, // 150: blixard.log.v1.BackupHeader.create_time:type_name -> google.protobuf.Timestamp
-	136, // 151: blixard.log.v1.BackupHeader.nodes:type_name -> blixard.log.v1.Node
-	80,  // 152: blixard.log.v1.Snapshot.records:type_name -> blixard.log.v1.Record
-	83,  // 153: blixard.log.v1.SetHostKeyOp.key:type_name -> blixard.log.v1.HostKey
-	154, // [154:154] is the sub-list for method output_type
-	154, // [154:154] is the sub-list for method input_type
-	154, // [154:154] is the sub-list for extension type_name
-	154, // [154:154] is the sub-list for extension extendee
-	0,   // [0:154] is the sub-list for field type_name
+	110, // 99: blixard.log.v1.SetSettingsOp.settings:type_name -> blixard.log.v1.Settings
+	115, // 100: blixard.log.v1.CreateNetworkOp.spec:type_name -> blixard.log.v1.NetworkSpec
+	116, // 101: blixard.log.v1.AllowHostPortsOp.ports:type_name -> blixard.log.v1.PortRange
+	117, // 102: blixard.log.v1.CreateVolumeOp.spec:type_name -> blixard.log.v1.VolumeSpec
+	112, // 103: blixard.log.v1.CreateVolumeOp.beside:type_name -> blixard.v1.VMSpec
+	118, // 104: blixard.log.v1.HostBootOp.facts:type_name -> blixard.log.v1.HostFacts
+	58,  // 105: blixard.log.v1.HostReportOp.observations:type_name -> blixard.log.v1.Observation
+	118, // 106: blixard.log.v1.HostReportOp.facts:type_name -> blixard.log.v1.HostFacts
+	57,  // 107: blixard.log.v1.HostReportOp.prepared:type_name -> blixard.log.v1.Prepared
+	119, // 108: blixard.log.v1.HostReportOp.volumes:type_name -> blixard.log.v1.InventoryDelta
+	120, // 109: blixard.log.v1.HostReportOp.shutdown:type_name -> blixard.log.v1.Shutdown
+	121, // 110: blixard.log.v1.HostReportOp.network:type_name -> blixard.log.v1.HostNetwork
+	56,  // 111: blixard.log.v1.HostReportOp.correction:type_name -> blixard.log.v1.Correction
+	122, // 112: blixard.log.v1.Observation.incarnation:type_name -> blixard.log.v1.Incarnation
+	123, // 113: blixard.log.v1.Observation.phase:type_name -> blixard.log.v1.Phase
+	124, // 114: blixard.log.v1.Observation.lease:type_name -> blixard.log.v1.LeaseClass
+	125, // 115: blixard.log.v1.Observation.runner:type_name -> blixard.log.v1.Runner
+	126, // 116: blixard.log.v1.Observation.health:type_name -> blixard.log.v1.HealthState
+	127, // 117: blixard.log.v1.Observation.boot:type_name -> blixard.log.v1.BootReport
+	128, // 118: blixard.log.v1.Observation.snapshots:type_name -> blixard.log.v1.SnapshotResult
+	129, // 119: blixard.log.v1.Observation.last_failure:type_name -> blixard.log.v1.Failure
+	59,  // 120: blixard.log.v1.Observation.migration:type_name -> blixard.log.v1.MigrationReport
+	130, // 121: blixard.log.v1.Observation.replica:type_name -> blixard.log.v1.ReplicaState
+	131, // 122: blixard.log.v1.Observation.suspensions:type_name -> blixard.log.v1.Suspensions
+	132, // 123: blixard.log.v1.Observation.containers:type_name -> blixard.log.v1.ContainerStatus
+	1,   // 124: blixard.log.v1.MigrationReport.step:type_name -> blixard.log.v1.MigrationStep
+	133, // 125: blixard.log.v1.MigrationReport.progress:type_name -> blixard.log.v1.MigrationProgress
+	134, // 126: blixard.log.v1.AddContainerOp.container:type_name -> blixard.log.v1.ContainerConfig
+	135, // 127: blixard.log.v1.SetKernelOp.kernel:type_name -> blixard.log.v1.GuestKernel
+	2,   // 128: blixard.log.v1.Error.code:type_name -> blixard.log.v1.ErrorCode
+	70,  // 129: blixard.log.v1.Response.error:type_name -> blixard.log.v1.Error
+	136, // 130: blixard.log.v1.Response.vm:type_name -> blixard.log.v1.VM
+	137, // 131: blixard.log.v1.Response.node:type_name -> blixard.log.v1.Node
+	138, // 132: blixard.log.v1.Response.artifact:type_name -> blixard.log.v1.ArtifactRecord
+	110, // 133: blixard.log.v1.Response.settings:type_name -> blixard.log.v1.Settings
+	139, // 134: blixard.log.v1.Response.network:type_name -> blixard.log.v1.ClusterNetwork
+	140, // 135: blixard.log.v1.Response.floating_address:type_name -> blixard.log.v1.FloatingAddress
+	141, // 136: blixard.log.v1.Response.volume:type_name -> blixard.log.v1.ClusterVolume
+	142, // 137: blixard.log.v1.Response.snapshot:type_name -> blixard.log.v1.VMSnapshot
+	143, // 138: blixard.log.v1.Response.token:type_name -> blixard.log.v1.Token
+	144, // 139: blixard.log.v1.Response.user:type_name -> blixard.log.v1.User
+	145, // 140: blixard.log.v1.Response.session:type_name -> blixard.log.v1.Session
+	135, // 141: blixard.log.v1.Response.kernel:type_name -> blixard.log.v1.GuestKernel
+	146, // 142: blixard.log.v1.Response.secret:type_name -> blixard.log.v1.Secret
+	147, // 143: blixard.log.v1.History.generations:type_name -> blixard.log.v1.Generation
+	71,  // 144: blixard.log.v1.DedupeRecord.response:type_name -> blixard.log.v1.Response
+	110, // 145: blixard.log.v1.Meta.settings:type_name -> blixard.log.v1.Settings
+	113, // 146: blixard.log.v1.Meta.pins:type_name -> blixard.log.v1.Pins
+	78,  // 147: blixard.log.v1.Meta.known:type_name -> blixard.log.v1.KnownHistory
+	77,  // 148: blixard.log.v1.Meta.recovery:type_name -> blixard.log.v1.Recovery
+	137, // 149: blixard.log.v1.Recovery.old_machines:type_name -> blixard.log.v1.Node
+	87,  // 150: blixard.log.v1.Recovery.restorer:type_name -> blixard.log.v1.Credential
+	148, // 151: blixard.log.v1.BackupHeader.create_time:type_name -> google.protobuf.Timestamp
+	137, // 152: blixard.log.v1.BackupHeader.nodes:type_name -> blixard.log.v1.Node
+	81,  // 153: blixard.log.v1.Snapshot.records:type_name -> blixard.log.v1.Record
+	84,  // 154: blixard.log.v1.SetHostKeyOp.key:type_name -> blixard.log.v1.HostKey
+	155, // [155:155] is the sub-list for method output_type
+	155, // [155:155] is the sub-list for method input_type
+	155, // [155:155] is the sub-list for extension type_name
+	155, // [155:155] is the sub-list for extension extendee
+	0,   // [0:155] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_log_proto_init() }
@@ -8559,7 +8646,7 @@ func file_blixard_log_v1_log_proto_init() {
 	file_blixard_log_v1_log_proto_msgTypes[9].OneofWrappers = []any{}
 	file_blixard_log_v1_log_proto_msgTypes[18].OneofWrappers = []any{}
 	file_blixard_log_v1_log_proto_msgTypes[19].OneofWrappers = []any{}
-	file_blixard_log_v1_log_proto_msgTypes[67].OneofWrappers = []any{
+	file_blixard_log_v1_log_proto_msgTypes[68].OneofWrappers = []any{
 		(*Response_Vm)(nil),
 		(*Response_Node)(nil),
 		(*Response_Artifact)(nil),
@@ -8580,7 +8667,7 @@ func file_blixard_log_v1_log_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_log_v1_log_proto_rawDesc), len(file_blixard_log_v1_log_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   83,
+			NumMessages:   84,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

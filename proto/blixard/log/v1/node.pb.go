@@ -894,6 +894,8 @@ type HostState struct {
 	Revision uint64 `protobuf:"varint,8,opt,name=revision,proto3" json:"revision,omitempty"`
 	// Sequence of the last report of this epoch that was applied.
 	Sequence uint64 `protobuf:"varint,9,opt,name=sequence,proto3" json:"sequence,omitempty"`
+	// Correction.logged_time of the host's last correction; 0: none.
+	CorrectedAt uint64 `protobuf:"varint,445,opt,name=corrected_at,json=correctedAt,proto3" json:"corrected_at,omitempty"`
 	// Log index of the last change to the runners that it holds ready.
 	PrepareRevision uint64 `protobuf:"varint,11,opt,name=prepare_revision,json=prepareRevision,proto3" json:"prepare_revision,omitempty"`
 	// The newest boots that were refused leases, as "EVENT BOOT". The list prevents repeated events.
@@ -1030,6 +1032,13 @@ func (x *HostState) GetRevision() uint64 {
 func (x *HostState) GetSequence() uint64 {
 	if x != nil {
 		return x.Sequence
+	}
+	return 0
+}
+
+func (x *HostState) GetCorrectedAt() uint64 {
+	if x != nil {
+		return x.CorrectedAt
 	}
 	return 0
 }
@@ -1785,7 +1794,7 @@ const file_blixard_log_v1_node_proto_rawDesc = "" +
 	"hypervisor\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\tR\aversion\x12\x10\n" +
 	"\x03kvm\x18\x03 \x01(\bR\x03kvm\x12>\n" +
-	"\fcapabilities\x18\x04 \x03(\x0e2\x1a.blixard.log.v1.CapabilityR\fcapabilities\"\xd4\t\n" +
+	"\fcapabilities\x18\x04 \x03(\x0e2\x1a.blixard.log.v1.CapabilityR\fcapabilities\"\xf8\t\n" +
 	"\tHostState\x12\x17\n" +
 	"\aboot_id\x18\x01 \x01(\tR\x06bootId\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12;\n" +
@@ -1796,7 +1805,8 @@ const file_blixard_log_v1_node_proto_rawDesc = "" +
 	"\tallocated\x18\x06 \x01(\v2\x19.blixard.log.v1.ResourcesR\tallocated\x12\x1c\n" +
 	"\tinstances\x18\a \x01(\rR\tinstances\x12\x1a\n" +
 	"\brevision\x18\b \x01(\x04R\brevision\x12\x1a\n" +
-	"\bsequence\x18\t \x01(\x04R\bsequence\x12)\n" +
+	"\bsequence\x18\t \x01(\x04R\bsequence\x12\"\n" +
+	"\fcorrected_at\x18\xbd\x03 \x01(\x04R\vcorrectedAt\x12)\n" +
 	"\x10prepare_revision\x18\v \x01(\x04R\x0fprepareRevision\x12#\n" +
 	"\rrefused_boots\x18\f \x03(\tR\frefusedBoots\x12=\n" +
 	"\fsilent_since\x18\r \x01(\v2\x1a.google.protobuf.TimestampR\vsilentSince\x12+\n" +

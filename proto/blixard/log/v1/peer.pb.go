@@ -493,9 +493,14 @@ type Heartbeat struct {
 	Reachable []uint64 `protobuf:"varint,13,rep,packed,name=reachable,proto3" json:"reachable,omitempty"`
 	// An instance has a shorter lease than that of a restart.
 	NeedsLongerLease bool `protobuf:"varint,14,opt,name=needs_longer_lease,json=needsLongerLease,proto3" json:"needs_longer_lease,omitempty"`
+	// Grant.term and Grant.logged_time of the last complete list of assignments that the host has taken.
+	ListTerm uint64 `protobuf:"varint,15,opt,name=list_term,json=listTerm,proto3" json:"list_term,omitempty"`
+	ListTime uint64 `protobuf:"varint,16,opt,name=list_time,json=listTime,proto3" json:"list_time,omitempty"`
+	// The last difference that such a list has shown to this daemon; unset: none.
+	Correction *Correction `protobuf:"bytes,17,opt,name=correction,proto3" json:"correction,omitempty"`
 	// Revision of the list of runners to hold ready that the host has.
 	PrepareRevision uint64 `protobuf:"varint,9,opt,name=prepare_revision,json=prepareRevision,proto3" json:"prepare_revision,omitempty"`
-	// The runners that the host holds ready, sent once after each change.
+	// The runners that the host holds ready.
 	Prepared []*Prepared `protobuf:"bytes,10,rep,name=prepared,proto3" json:"prepared,omitempty"`
 	// host:port of the host, which the recipient's state may not contain yet.
 	Address string `protobuf:"bytes,11,opt,name=address,proto3" json:"address,omitempty"`
@@ -626,6 +631,27 @@ func (x *Heartbeat) GetNeedsLongerLease() bool {
 		return x.NeedsLongerLease
 	}
 	return false
+}
+
+func (x *Heartbeat) GetListTerm() uint64 {
+	if x != nil {
+		return x.ListTerm
+	}
+	return 0
+}
+
+func (x *Heartbeat) GetListTime() uint64 {
+	if x != nil {
+		return x.ListTime
+	}
+	return 0
+}
+
+func (x *Heartbeat) GetCorrection() *Correction {
+	if x != nil {
+		return x.Correction
+	}
+	return nil
 }
 
 func (x *Heartbeat) GetPrepareRevision() uint64 {
@@ -1963,7 +1989,7 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\tleader_id\x18\x03 \x01(\x04R\bleaderId\x12\x14\n" +
 	"\x05start\x18\x04 \x01(\x04R\x05start\x12\x16\n" +
 	"\x06active\x18\x05 \x01(\bR\x06active\x12\x19\n" +
-	"\bmay_stop\x18\x06 \x01(\bR\amayStop\"\xfa\a\n" +
+	"\bmay_stop\x18\x06 \x01(\bR\amayStop\"\xf0\b\n" +
 	"\tHeartbeat\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x17\n" +
 	"\aboot_id\x18\x02 \x01(\tR\x06bootId\x12\x14\n" +
@@ -1974,7 +2000,12 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\x05facts\x18\a \x01(\v2\x19.blixard.log.v1.HostFactsR\x05facts\x12\x16\n" +
 	"\x06lapsed\x18\b \x01(\bR\x06lapsed\x12\x1c\n" +
 	"\treachable\x18\r \x03(\x04R\treachable\x12,\n" +
-	"\x12needs_longer_lease\x18\x0e \x01(\bR\x10needsLongerLease\x12)\n" +
+	"\x12needs_longer_lease\x18\x0e \x01(\bR\x10needsLongerLease\x12\x1b\n" +
+	"\tlist_term\x18\x0f \x01(\x04R\blistTerm\x12\x1b\n" +
+	"\tlist_time\x18\x10 \x01(\x04R\blistTime\x12:\n" +
+	"\n" +
+	"correction\x18\x11 \x01(\v2\x1a.blixard.log.v1.CorrectionR\n" +
+	"correction\x12)\n" +
 	"\x10prepare_revision\x18\t \x01(\x04R\x0fprepareRevision\x124\n" +
 	"\bprepared\x18\n" +
 	" \x03(\v2\x18.blixard.log.v1.PreparedR\bprepared\x12\x18\n" +
@@ -2147,32 +2178,33 @@ var file_blixard_log_v1_peer_proto_goTypes = []any{
 	(*Node)(nil),             // 14: blixard.log.v1.Node
 	(*Observation)(nil),      // 15: blixard.log.v1.Observation
 	(*HostFacts)(nil),        // 16: blixard.log.v1.HostFacts
-	(*Prepared)(nil),         // 17: blixard.log.v1.Prepared
-	(*VolumeInventory)(nil),  // 18: blixard.log.v1.VolumeInventory
-	(*Shutdown)(nil),         // 19: blixard.log.v1.Shutdown
-	(*HostNetwork)(nil),      // 20: blixard.log.v1.HostNetwork
-	(*NetworkCursor)(nil),    // 21: blixard.log.v1.NetworkCursor
-	(*Settings)(nil),         // 22: blixard.log.v1.Settings
-	(*DesiredVolume)(nil),    // 23: blixard.log.v1.DesiredVolume
-	(*KnownHistory)(nil),     // 24: blixard.log.v1.KnownHistory
-	(*NetworkPage)(nil),      // 25: blixard.log.v1.NetworkPage
-	(*v1.Dependency)(nil),    // 26: blixard.v1.Dependency
-	(*Runner)(nil),           // 27: blixard.log.v1.Runner
-	(*Incarnation)(nil),      // 28: blixard.log.v1.Incarnation
-	(*v1.VMSpec)(nil),        // 29: blixard.v1.VMSpec
-	(LeaseClass)(0),          // 30: blixard.log.v1.LeaseClass
-	(v1.Hypervisor)(0),       // 31: blixard.v1.Hypervisor
-	(*ArtifactSource)(nil),   // 32: blixard.log.v1.ArtifactSource
-	(*Pins)(nil),             // 33: blixard.log.v1.Pins
-	(*Generation)(nil),       // 34: blixard.log.v1.Generation
-	(*BootReport)(nil),       // 35: blixard.log.v1.BootReport
-	(*Device)(nil),           // 36: blixard.log.v1.Device
-	(*SnapshotRequest)(nil),  // 37: blixard.log.v1.SnapshotRequest
-	(*RestoreFrom)(nil),      // 38: blixard.log.v1.RestoreFrom
-	(*PowerRequest)(nil),     // 39: blixard.log.v1.PowerRequest
-	(*DesiredContainer)(nil), // 40: blixard.log.v1.DesiredContainer
-	(*v1.DiskLimit)(nil),     // 41: blixard.v1.DiskLimit
-	(*Command)(nil),          // 42: blixard.log.v1.Command
+	(*Correction)(nil),       // 17: blixard.log.v1.Correction
+	(*Prepared)(nil),         // 18: blixard.log.v1.Prepared
+	(*VolumeInventory)(nil),  // 19: blixard.log.v1.VolumeInventory
+	(*Shutdown)(nil),         // 20: blixard.log.v1.Shutdown
+	(*HostNetwork)(nil),      // 21: blixard.log.v1.HostNetwork
+	(*NetworkCursor)(nil),    // 22: blixard.log.v1.NetworkCursor
+	(*Settings)(nil),         // 23: blixard.log.v1.Settings
+	(*DesiredVolume)(nil),    // 24: blixard.log.v1.DesiredVolume
+	(*KnownHistory)(nil),     // 25: blixard.log.v1.KnownHistory
+	(*NetworkPage)(nil),      // 26: blixard.log.v1.NetworkPage
+	(*v1.Dependency)(nil),    // 27: blixard.v1.Dependency
+	(*Runner)(nil),           // 28: blixard.log.v1.Runner
+	(*Incarnation)(nil),      // 29: blixard.log.v1.Incarnation
+	(*v1.VMSpec)(nil),        // 30: blixard.v1.VMSpec
+	(LeaseClass)(0),          // 31: blixard.log.v1.LeaseClass
+	(v1.Hypervisor)(0),       // 32: blixard.v1.Hypervisor
+	(*ArtifactSource)(nil),   // 33: blixard.log.v1.ArtifactSource
+	(*Pins)(nil),             // 34: blixard.log.v1.Pins
+	(*Generation)(nil),       // 35: blixard.log.v1.Generation
+	(*BootReport)(nil),       // 36: blixard.log.v1.BootReport
+	(*Device)(nil),           // 37: blixard.log.v1.Device
+	(*SnapshotRequest)(nil),  // 38: blixard.log.v1.SnapshotRequest
+	(*RestoreFrom)(nil),      // 39: blixard.log.v1.RestoreFrom
+	(*PowerRequest)(nil),     // 40: blixard.log.v1.PowerRequest
+	(*DesiredContainer)(nil), // 41: blixard.log.v1.DesiredContainer
+	(*v1.DiskLimit)(nil),     // 42: blixard.v1.DiskLimit
+	(*Command)(nil),          // 43: blixard.log.v1.Command
 }
 var file_blixard_log_v1_peer_proto_depIdxs = []int32{
 	4,  // 0: blixard.log.v1.Envelope.heartbeat:type_name -> blixard.log.v1.Heartbeat
@@ -2183,50 +2215,51 @@ var file_blixard_log_v1_peer_proto_depIdxs = []int32{
 	14, // 5: blixard.log.v1.ServerList.servers:type_name -> blixard.log.v1.Node
 	15, // 6: blixard.log.v1.Heartbeat.observations:type_name -> blixard.log.v1.Observation
 	16, // 7: blixard.log.v1.Heartbeat.facts:type_name -> blixard.log.v1.HostFacts
-	17, // 8: blixard.log.v1.Heartbeat.prepared:type_name -> blixard.log.v1.Prepared
-	18, // 9: blixard.log.v1.Heartbeat.volumes:type_name -> blixard.log.v1.VolumeInventory
-	19, // 10: blixard.log.v1.Heartbeat.shutdown:type_name -> blixard.log.v1.Shutdown
-	20, // 11: blixard.log.v1.Heartbeat.network:type_name -> blixard.log.v1.HostNetwork
-	21, // 12: blixard.log.v1.Heartbeat.network_cursor:type_name -> blixard.log.v1.NetworkCursor
-	22, // 13: blixard.log.v1.Grant.settings:type_name -> blixard.log.v1.Settings
-	9,  // 14: blixard.log.v1.Grant.assignments:type_name -> blixard.log.v1.Assignment
-	14, // 15: blixard.log.v1.Grant.servers:type_name -> blixard.log.v1.Node
-	8,  // 16: blixard.log.v1.Grant.preparations:type_name -> blixard.log.v1.Preparation
-	23, // 17: blixard.log.v1.Grant.volumes:type_name -> blixard.log.v1.DesiredVolume
-	24, // 18: blixard.log.v1.Grant.known:type_name -> blixard.log.v1.KnownHistory
-	19, // 19: blixard.log.v1.Grant.shutdown:type_name -> blixard.log.v1.Shutdown
-	25, // 20: blixard.log.v1.Grant.network:type_name -> blixard.log.v1.NetworkPage
-	7,  // 21: blixard.log.v1.Grant.probes:type_name -> blixard.log.v1.MachineProbe
-	6,  // 22: blixard.log.v1.Grant.dependencies:type_name -> blixard.log.v1.DependencyStatus
-	26, // 23: blixard.log.v1.DependencyStatus.awaited:type_name -> blixard.v1.Dependency
-	27, // 24: blixard.log.v1.Preparation.runner:type_name -> blixard.log.v1.Runner
-	28, // 25: blixard.log.v1.Assignment.incarnation:type_name -> blixard.log.v1.Incarnation
-	29, // 26: blixard.log.v1.Assignment.spec:type_name -> blixard.v1.VMSpec
-	30, // 27: blixard.log.v1.Assignment.lease:type_name -> blixard.log.v1.LeaseClass
-	31, // 28: blixard.log.v1.Assignment.hypervisor:type_name -> blixard.v1.Hypervisor
-	32, // 29: blixard.log.v1.Assignment.sources:type_name -> blixard.log.v1.ArtifactSource
-	33, // 30: blixard.log.v1.Assignment.pins:type_name -> blixard.log.v1.Pins
-	27, // 31: blixard.log.v1.Assignment.runner:type_name -> blixard.log.v1.Runner
-	34, // 32: blixard.log.v1.Assignment.fallback:type_name -> blixard.log.v1.Generation
-	35, // 33: blixard.log.v1.Assignment.arriving_boot:type_name -> blixard.log.v1.BootReport
-	12, // 34: blixard.log.v1.Assignment.interfaces:type_name -> blixard.log.v1.InterfaceConfig
-	36, // 35: blixard.log.v1.Assignment.devices:type_name -> blixard.log.v1.Device
-	11, // 36: blixard.log.v1.Assignment.volumes:type_name -> blixard.log.v1.VolumeConfig
-	37, // 37: blixard.log.v1.Assignment.snapshots:type_name -> blixard.log.v1.SnapshotRequest
-	38, // 38: blixard.log.v1.Assignment.restore:type_name -> blixard.log.v1.RestoreFrom
-	10, // 39: blixard.log.v1.Assignment.migration:type_name -> blixard.log.v1.MigrationTask
-	39, // 40: blixard.log.v1.Assignment.power_request:type_name -> blixard.log.v1.PowerRequest
-	40, // 41: blixard.log.v1.Assignment.desired_containers:type_name -> blixard.log.v1.DesiredContainer
-	0,  // 42: blixard.log.v1.MigrationTask.role:type_name -> blixard.log.v1.MigrationRole
-	23, // 43: blixard.log.v1.VolumeConfig.volume:type_name -> blixard.log.v1.DesiredVolume
-	41, // 44: blixard.log.v1.VolumeConfig.limit:type_name -> blixard.v1.DiskLimit
-	23, // 45: blixard.log.v1.VolumeConfig.directory:type_name -> blixard.log.v1.DesiredVolume
-	42, // 46: blixard.log.v1.Forward.commands:type_name -> blixard.log.v1.Command
-	47, // [47:47] is the sub-list for method output_type
-	47, // [47:47] is the sub-list for method input_type
-	47, // [47:47] is the sub-list for extension type_name
-	47, // [47:47] is the sub-list for extension extendee
-	0,  // [0:47] is the sub-list for field type_name
+	17, // 8: blixard.log.v1.Heartbeat.correction:type_name -> blixard.log.v1.Correction
+	18, // 9: blixard.log.v1.Heartbeat.prepared:type_name -> blixard.log.v1.Prepared
+	19, // 10: blixard.log.v1.Heartbeat.volumes:type_name -> blixard.log.v1.VolumeInventory
+	20, // 11: blixard.log.v1.Heartbeat.shutdown:type_name -> blixard.log.v1.Shutdown
+	21, // 12: blixard.log.v1.Heartbeat.network:type_name -> blixard.log.v1.HostNetwork
+	22, // 13: blixard.log.v1.Heartbeat.network_cursor:type_name -> blixard.log.v1.NetworkCursor
+	23, // 14: blixard.log.v1.Grant.settings:type_name -> blixard.log.v1.Settings
+	9,  // 15: blixard.log.v1.Grant.assignments:type_name -> blixard.log.v1.Assignment
+	14, // 16: blixard.log.v1.Grant.servers:type_name -> blixard.log.v1.Node
+	8,  // 17: blixard.log.v1.Grant.preparations:type_name -> blixard.log.v1.Preparation
+	24, // 18: blixard.log.v1.Grant.volumes:type_name -> blixard.log.v1.DesiredVolume
+	25, // 19: blixard.log.v1.Grant.known:type_name -> blixard.log.v1.KnownHistory
+	20, // 20: blixard.log.v1.Grant.shutdown:type_name -> blixard.log.v1.Shutdown
+	26, // 21: blixard.log.v1.Grant.network:type_name -> blixard.log.v1.NetworkPage
+	7,  // 22: blixard.log.v1.Grant.probes:type_name -> blixard.log.v1.MachineProbe
+	6,  // 23: blixard.log.v1.Grant.dependencies:type_name -> blixard.log.v1.DependencyStatus
+	27, // 24: blixard.log.v1.DependencyStatus.awaited:type_name -> blixard.v1.Dependency
+	28, // 25: blixard.log.v1.Preparation.runner:type_name -> blixard.log.v1.Runner
+	29, // 26: blixard.log.v1.Assignment.incarnation:type_name -> blixard.log.v1.Incarnation
+	30, // 27: blixard.log.v1.Assignment.spec:type_name -> blixard.v1.VMSpec
+	31, // 28: blixard.log.v1.Assignment.lease:type_name -> blixard.log.v1.LeaseClass
+	32, // 29: blixard.log.v1.Assignment.hypervisor:type_name -> blixard.v1.Hypervisor
+	33, // 30: blixard.log.v1.Assignment.sources:type_name -> blixard.log.v1.ArtifactSource
+	34, // 31: blixard.log.v1.Assignment.pins:type_name -> blixard.log.v1.Pins
+	28, // 32: blixard.log.v1.Assignment.runner:type_name -> blixard.log.v1.Runner
+	35, // 33: blixard.log.v1.Assignment.fallback:type_name -> blixard.log.v1.Generation
+	36, // 34: blixard.log.v1.Assignment.arriving_boot:type_name -> blixard.log.v1.BootReport
+	12, // 35: blixard.log.v1.Assignment.interfaces:type_name -> blixard.log.v1.InterfaceConfig
+	37, // 36: blixard.log.v1.Assignment.devices:type_name -> blixard.log.v1.Device
+	11, // 37: blixard.log.v1.Assignment.volumes:type_name -> blixard.log.v1.VolumeConfig
+	38, // 38: blixard.log.v1.Assignment.snapshots:type_name -> blixard.log.v1.SnapshotRequest
+	39, // 39: blixard.log.v1.Assignment.restore:type_name -> blixard.log.v1.RestoreFrom
+	10, // 40: blixard.log.v1.Assignment.migration:type_name -> blixard.log.v1.MigrationTask
+	40, // 41: blixard.log.v1.Assignment.power_request:type_name -> blixard.log.v1.PowerRequest
+	41, // 42: blixard.log.v1.Assignment.desired_containers:type_name -> blixard.log.v1.DesiredContainer
+	0,  // 43: blixard.log.v1.MigrationTask.role:type_name -> blixard.log.v1.MigrationRole
+	24, // 44: blixard.log.v1.VolumeConfig.volume:type_name -> blixard.log.v1.DesiredVolume
+	42, // 45: blixard.log.v1.VolumeConfig.limit:type_name -> blixard.v1.DiskLimit
+	24, // 46: blixard.log.v1.VolumeConfig.directory:type_name -> blixard.log.v1.DesiredVolume
+	43, // 47: blixard.log.v1.Forward.commands:type_name -> blixard.log.v1.Command
+	48, // [48:48] is the sub-list for method output_type
+	48, // [48:48] is the sub-list for method input_type
+	48, // [48:48] is the sub-list for extension type_name
+	48, // [48:48] is the sub-list for extension extendee
+	0,  // [0:48] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_peer_proto_init() }

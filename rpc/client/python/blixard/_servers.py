@@ -74,6 +74,6 @@ def _urls_of(servers: list[str]) -> list[str]:
 
 def _servers_in(token: str) -> list[str]:
     try:
-        return json.loads(base64.urlsafe_b64decode(token.removeprefix("blx3.") + "=="))["a"]
+        return json.loads(base64.urlsafe_b64decode(token.removeprefix("blx4.") + "=="))["a"]
     except (ValueError, KeyError):
         raise ValueError("no server is known: pass servers, or set BLIXARD_TOKEN") from None

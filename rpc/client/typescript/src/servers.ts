@@ -39,7 +39,7 @@ export class Servers {
 
 function serversIn(token: string): string[] {
   try {
-    return JSON.parse(atob(token.trim().replace("blx3.", "").replaceAll("-", "+").replaceAll("_", "/"))).a;
+    return JSON.parse(atob(token.trim().replace("blx4.", "").replaceAll("-", "+").replaceAll("_", "/"))).a;
   } catch {
     throw new Error("no server is known: pass servers, or set BLIXARD_TOKEN");
   }

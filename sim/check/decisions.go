@@ -1,0 +1,120 @@
+package check
+
+import (
+	"maps"
+	"slices"
+	"strings"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/blixard/blixard/core/cluster"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/vocab"
+	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/sim/world/exemption"
+)
+
+// The promises about the decisions of a leader.
+const (
+	InstallsAsDecided = "a server installs what the leader has decided"
+	NoDecisionFails   = "no decision panics or violates an invariant"
+)
+
+// decisionsChecker checks the way from a decision into the states of all servers:
+//   - The installed records, indexes and rights equal those of the fork that has decided. Equal hashes don't show
+//     that, because all servers would install in the same wrong way.
+//   - Blixard survives a failed decision, and corrects a host's assignments. But each is a bug, unless a failpoint has caused it.
+type decisionsChecker struct {
+	bugs map[string]*logv1.Bug // of the newest state, by key
+}
+
+func (ck *decisionsChecker) subscribe(w *env) {
+	on(w, func(e world.Decided) { ck.compareForks(w, e) })
+	on(w, func(e world.EntryApplied) {
+		for _, change := range e.Changes {
+			ck.checkRecord(w, change.Key, change.Record)
+		}
+	})
+
+	ck.bugs = map[string]*logv1.Bug{}
+	w.onGap(func(state *cluster.State) {
+		clear(ck.bugs)
+		for key, record := range state.AllRecords() {
+			ck.checkRecord(w, key, record)
+		}
+	})
+}
+
+// isSetAside reports whether a task of a VM is set aside in the newest state.
+func (w *env) isSetAside(task, vm string) bool {
+	isOfTask := func(bug *logv1.Bug) bool { return bug.SetAside && bug.Task == task && bug.Vm == vm }
+	return slices.ContainsFunc(slices.Collect(maps.Values(w.decisions.bugs)), isOfTask)
+}
+
+func (w *env) excusesTask(task, vm string) bool {
+	return w.Excuses(exemption.TaskSetAside, w.isSetAside(task, vm))
+}
+
+// excusesReport reports whether an entry has only recorded that its report has failed, or has skipped a part that is set aside.
+func (w *env) excusesReport(entry []cluster.Change) bool {
+	isDiscarded := slices.ContainsFunc(entry, func(change cluster.Change) bool {
+		bug, _ := change.Record.(*logv1.Bug)
+		return bug.GetTask() == "host_report"
+	})
+	isOfReport := func(bug *logv1.Bug) bool { return bug.Task == "report" }
+	return w.Excuses(exemption.TaskSetAside, isDiscarded || slices.ContainsFunc(slices.Collect(maps.Values(w.decisions.bugs)), isOfReport))
+}
+
+func (ck *decisionsChecker) checkRecord(w *env, key string, record proto.Message) {
+	switch record := record.(type) {
+	case nil:
+		delete(ck.bugs, key)
+	case *logv1.Bug:
+		ck.bugs[key] = record
+		if !strings.HasPrefix(record.Cause, world.InjectedPanic) {
+			w.FailRun(NoDecisionFails, "index %d: %s", record.Index, cluster.DescribeBug(record))
+		}
+	case *logv1.Event:
+		if vocab.TypeOf(record) == vocab.EventHostCorrected {
+			w.FailRun(HostsGetChanges, "index %d: %s had another assignment of %s than the state", record.Index, record.Node, record.Vm)
+		}
+	}
+}
+
+func (*decisionsChecker) compareForks(w *env, e world.Decided) {
+	index := e.Decision.Index
+	w.checks["decisions"]++
+	if got := e.Installed.RightsRevision(); got != e.Decided.RightsRevision() {
+		w.FailRun(InstallsAsDecided, "index %d: the rights have last changed at %d, and in the fork at %d", index, got, e.Decided.RightsRevision())
+	}
+
+	// The rest takes long, so most entries are sampled.
+	const sampleEvery = 128
+	if index%sampleEvery != 0 && !mayConfuseIndexes(e) {
+		return
+	}
+
+	want := e.Decided.DescribeIndexes()
+	for i, got := range e.Installed.DescribeIndexes() {
+		if got != want[i] {
+			w.FailRun(InstallsAsDecided, "index %d: the state has\n%q\nand the fork\n%q", index, got, want[i])
+		}
+	}
+	if !maps.EqualFunc(maps.Collect(e.Installed.AllRecords()), maps.Collect(e.Decided.AllRecords()), proto.Equal) {
+		w.FailRun(InstallsAsDecided, "index %d: the records differ after %v", index, e.Decision.Command)
+	}
+}
+
+// mayConfuseIndexes reports whether a decision changes a setting, or may pass a key of an index from one record to another.
+func mayConfuseIndexes(e world.Decided) bool {
+	cmd := e.Decision.Command
+	if cmd.GetSetSettings() != nil || cmd.GetTagImage() != nil || cmd.GetAddContainer() != nil {
+		return true
+	}
+
+	// A replaced disk is stored under a new name, and its successor gets the old one.
+	return slices.ContainsFunc(e.Decision.Writes, func(write *logv1.Write) bool {
+		name, isVolume := (&cluster.Change{Key: string(write.Key)}).Volume()
+		return isVolume && e.Decided.Volume(name).GetReplaced()
+	})
+}

@@ -1,0 +1,49 @@
+package world
+
+import (
+	"github.com/blixard/blixard/core/cluster"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/seed/chance"
+)
+
+// InjectedPanic is the value with which the failpoint DecisionPanics panics.
+const InjectedPanic = "the failpoint DecisionPanics"
+
+// Decided has a leader's two forks after a decision, which may never be committed. They are valid only during the event.
+type Decided struct {
+	External
+	Decision           *logv1.Decision
+	Decided, Installed *cluster.State
+}
+
+// drawVariant returns how the next daemon of a machine decides. With Rates.DecisionPanics, each server runs a faulty build of its own.
+func (m *Machine) drawVariant() *cluster.Variant {
+	w := m.w
+	variant := &cluster.Variant{
+		AfterInstall: func(decision *logv1.Decision, decided, installed *cluster.State) {
+			Emit(w, Decided{Decision: decision, Decided: decided, Installed: installed})
+		},
+		// The panic leaves the earlier writes of the decision on its fork.
+		BeforeWrite: func(string) {
+			if w.Phase != Safety { // the founding of the cluster must succeed
+				return
+			}
+			if _, panics := w.DrawFailpoint("DecisionPanics", m.Place(), w.Rates.DecisionPanics, 0, 0); panics {
+				panic(InjectedPanic)
+			}
+		},
+	}
+
+	if w.Rates.DecisionPanics > 0 {
+		variant.AvoidedHosts = []uint64{chance.Pick(m.Rand, w.Machines...).ID}
+	}
+	return variant
+}
+
+// stopFaultyBuild stops the daemon of a server whose decisions may have panicked, for the upgrade that follows the
+// alert. The next leader then tries the work that was set aside.
+func (m *Machine) stopFaultyBuild() {
+	if m.w.Rates.DecisionPanics > 0 && m.Server && m.Daemon != nil {
+		m.StopDaemon(true)
+	}
+}

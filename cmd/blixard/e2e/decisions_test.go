@@ -1,0 +1,142 @@
+package e2e
+
+import (
+	"encoding/json"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/blixard/blixard/cmd/blixard/failure"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm/testtier"
+)
+
+// faultyPlacement changes core/cluster/placement.go. The scheduler prefers its second choice, and the placement of the VM "bad" panics.
+var faultyPlacement = map[string]string{
+	"	return schedule.Choose(all, &need)\n": `	first, _, _ := schedule.Choose(all, &need)
+	if id, kind, ok := schedule.Choose(hostsOpenTo(vm, s.emptiestFirst(&need), first), &need); ok {
+		return id, kind, true
+	}
+	return schedule.Choose(all, &need)
+`,
+	"	record.Reserve(node, vm.Placement)\n": `	if vm.Name == "bad" {
+		panic("planted")
+	}
+	record.Reserve(node, vm.Placement)
+`,
+}
+
+// buildFaultyProgram returns the path of a blixard with faultyPlacement.
+func buildFaultyProgram(t *testing.T) string {
+	dir := t.TempDir()
+	original := orPanic(filepath.Abs("../../../core/cluster/placement.go"))
+	source := string(orPanic(os.ReadFile(original)))
+	for code, faulty := range faultyPlacement {
+		if strings.Count(source, code) != 1 {
+			t.Fatalf("%s must have %q once", original, code)
+		}
+		source = strings.Replace(source, code, faulty, 1)
+	}
+
+	changed := filepath.Join(dir, "placement.go")
+	overlay := filepath.Join(dir, "overlay.json")
+	putFile(t, changed, source)
+	putFile(t, overlay, string(orPanic(json.Marshal(map[string]any{"Replace": map[string]string{original: changed}}))))
+
+	// The users of VMs must reach the programs, which they can't below t.TempDir.
+	programs := orPanic(os.MkdirTemp(bin, "faulty-"))
+	orPanic(0, os.Chmod(programs, 0o755))
+	orPanic(0, buildPrograms(programs, []string{"-overlay", overlay}))
+	return filepath.Join(programs, "blixard")
+}
+
+// upgrade restarts a node with another program, as a package does.
+func (c *Cluster) upgrade(n *Node, program string) {
+	n.Stop()
+	n.Program = program
+	n.Start().Await()
+	c.AwaitReady()
+}
+
+func TestFaultyBuild(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
+	t.Parallel()
+	faulty := buildFaultyProgram(t)
+	allFaulty := func(o *options) { o.change = func(_ int, n *Node) { n.Program = faulty } }
+
+	t.Run("servers with two schedulers agree", func(t *testing.T) {
+		c := startCluster(t, 3)
+		for i, upgraded := range c.nodes {
+			c.upgrade(upgraded, faulty)
+			name := fmt.Sprint("vm", i)
+			c.Must(c.createWitness(name)...)
+			vm, host := c.VM(name)
+			c.awaitBeat(vm.Uid, 1)
+
+			for _, n := range c.nodes {
+				c.Eventually(30*time.Second, n.Name+" has the host of "+name, func() error {
+					local, err := n.Client().API.VM.GetVM(testContext(t), &blixardv1.GetVMRequest{Name: name, Stale: true})
+					if got := local.GetStatus().GetNode(); err != nil || got != host {
+						return fmt.Errorf("it has %q, want %s: %v", got, host, err)
+					}
+					return nil
+				})
+			}
+		}
+		if instances := c.instancesOf(""); len(instances) != len(c.nodes) {
+			t.Errorf("the VMs have had these instances: %v", instances)
+		}
+	})
+
+	t.Run("a panic refuses one create", func(t *testing.T) {
+		c := startCluster(t, 3, allFaulty)
+		web := c.createOnNode(1, "web")
+
+		t.Log(c.Fails(failure.ExitError, []string{"a bug in Blixard", "planted (cluster/placement.go:"}, c.createWitness("bad")...))
+		t.Log(c.AwaitOutput("DecisionFailed", "alert", "list"))
+
+		// Each server replays its log.
+		for _, n := range c.nodes {
+			c.upgrade(n, faulty)
+		}
+		c.Must(c.createWitness("good")...)
+		if instances := c.instancesOf(web.Uid); len(instances) != 1 || !c.isBeating(web.Uid) {
+			t.Errorf("web has had these instances: %v", instances)
+		}
+	})
+
+	t.Run("a VM fails over beside one whose placement panics", func(t *testing.T) {
+		c := startCluster(t, 3, allFaulty, shortLease)
+		lost := c.Node(c.otherIndex(c.Leader()))
+		web := c.createOnNode(c.indexOf(lost), "web")
+
+		for _, n := range c.nodes {
+			c.Must("node", "cordon", n.Name)
+		}
+		c.Must(c.createWitness("bad", "--no-wait")...)
+		for _, n := range c.nodes {
+			c.Must("node", "uncordon", n.Name)
+		}
+		t.Log(c.AwaitOutput("the task 'placement' of the VM bad is set aside", "alert", "list"))
+
+		lost.Lose()
+		rest := c.withoutNode(lost)
+		rest.Await("web", time.Minute, "runs elsewhere", runsElsewhereThan(lost))
+		c.awaitBeat(web.Uid, 2)
+		t.Log(rest.AwaitOutput("set aside", "vm", "get", "bad"))
+
+		// The repair reaches the running cluster.
+		repaired := filepath.Join(bin, "blixard")
+		c.upgrade(lost, repaired)
+		for _, n := range c.nodes {
+			if n != lost {
+				c.upgrade(n, repaired)
+			}
+		}
+		bad, _ := c.VM("bad")
+		c.awaitBeat(bad.Uid, 1)
+	})
+}

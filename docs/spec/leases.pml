@@ -306,7 +306,7 @@ active proctype Raft() {
         isFenceAppended = false
         applied[term] = committed
     }
-    :: atomic { // The fence is committed, and Apply places the VM on another host.
+    :: atomic { // The fence is committed, and its entry places the VM on another host.
         isFenceAppended && committed == FirstEpoch ->
         commit(Fenced)
         isReplaced = true

@@ -2,6 +2,7 @@ package core
 
 import (
 	"fmt"
+	"slices"
 
 	"go.etcd.io/raft/v3/raftpb"
 	"google.golang.org/protobuf/proto"
@@ -89,6 +90,19 @@ func (l *leader) propose(cmd *logv1.Command) {
 	l.counts.Proposed++
 	if l.queue.admit(cmd) {
 		l.queue.own = append(l.queue.own, l.withTimes(cmd))
+	}
+}
+
+// withdrawSuspicion removes the suspicion of a host that has responded while it waited in the queue.
+func (q *queue) withdrawSuspicion(node uint64) {
+	id := identifyCommand(&logv1.Command{Op: &logv1.Command_Suspect{Suspect: &logv1.SuspectOp{NodeId: node, Suspect: true}}})
+	if _, isUnderWay := q.unapplied[id]; !isUnderWay {
+		return
+	}
+
+	if i := slices.IndexFunc(q.own, func(cmd *logv1.Command) bool { return identifyCommand(cmd) == id }); i >= 0 {
+		q.own = slices.Delete(q.own, i, i+1)
+		delete(q.unapplied, id)
 	}
 }
 

@@ -32,6 +32,15 @@ func TestQueuedFenceBlocksGrantsAndPrecedesRequests(t *testing.T) {
 	r.expect(r.commit().proposals(), fence, cordonCommand(2).GetCordon())
 }
 
+func TestHeartbeatWithdrawsQueuedSuspicion(t *testing.T) {
+	r := newRig(t).lead().step(Request{ID: 1, Command: cordonCommand(1)})
+	l := r.node.server.leading
+	l.proposeSuspect(l.viewOfHost(hostID), l.state.Node(hostID))
+
+	r.answerTo(hostHeartbeat())
+	r.expect(r.commit().commit().node.State().Node(hostID).Host.Suspect, false)
+}
+
 func TestProposalOfPeerIsDropped(t *testing.T) {
 	r := newRig(t).lead()
 	in := r.raftFrom(peerID, raftpb.MsgProp, &raftpb.Message{Entries: []*raftpb.Entry{{Data: []byte{}}}})

@@ -60,6 +60,7 @@ func (l *leader) observeHeartbeat(node *logv1.Node, heartbeat *logv1.Heartbeat) 
 	// Another boot must not hide that the owner of an active epoch has stopped responding.
 	if isOwner || !hasActiveEpoch(node) {
 		view.lastHeartbeatAt = l.now.Boot
+		l.queue.withdrawSuspicion(node.Id)
 	} else {
 		l.detectClone(view, node, heartbeat.BootId)
 		l.suspectIfRebooted(view, node)

@@ -42,7 +42,7 @@ func (tx *tx) applyCommand() *logv1.Response {
 	}
 
 	// A retried request can be in the log more than once. Only its first entry is executed.
-	tx.runTask(task{kind: answersTask}, tx.expireAnswers)
+	tx.runTask(task{kind: AnswersTask}, tx.expireAnswers)
 	if resp := tx.Answer(tx.cmd); resp != nil {
 		return resp
 	}
@@ -72,7 +72,7 @@ func (tx *tx) applyConsequences() {
 
 	tx.settleReservations()
 	if tx.holdersChanged {
-		tx.runTask(task{kind: addressesTask}, tx.placeFloatingAddresses)
+		tx.runTask(task{kind: AddressesTask}, tx.placeFloatingAddresses)
 	}
 }
 

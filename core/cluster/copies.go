@@ -157,7 +157,7 @@ func (s *State) DueRepairs(now uint64) *logv1.RepairCopiesOp {
 
 	var due []string
 	s.idx.Replicated.Scan(func(name string, _ struct{}) bool {
-		s.runTask(task{kind: copiesTask, volume: name}, func() {
+		s.runTask(task{kind: CopiesTask, volume: name}, func() {
 			if s.hasDueRepair(view, s.Volume(name)) {
 				due = append(due, name)
 			}
@@ -177,7 +177,7 @@ func (s *State) hasDueRepair(view copies.View, volume *logv1.ClusterVolume) bool
 	}
 
 	group, writer := s.groupOf(volume)
-	if s.mustAbandon(writer) && s.setAsideBy(task{kind: copiesTask, vm: writer.Name}) == nil {
+	if s.mustAbandon(writer) && s.setAsideBy(task{kind: CopiesTask, vm: writer.Name}) == nil {
 		return true
 	}
 	return slices.ContainsFunc(view.Plan(group), (*copies.Edit).IsChanged)
@@ -230,7 +230,7 @@ func (tx *tx) repairCopies() {
 				continue
 			}
 
-			tx.runTask(task{kind: copiesTask, volume: name}, func() {
+			tx.runTask(task{kind: CopiesTask, volume: name}, func() {
 				group, _ := tx.groupOf(volume)
 				for _, edit := range tx.copyView().Plan(group) {
 					tx.storePlanned(edit)
@@ -244,7 +244,7 @@ func (tx *tx) repairCopies() {
 		slices.Sort(vms)
 		for _, name := range slices.Compact(vms) {
 			if vm := tx.VM(name); vm != nil {
-				tx.runTask(task{kind: copiesTask, vm: name}, func() { tx.followCopies(vm) })
+				tx.runTask(task{kind: CopiesTask, vm: name}, func() { tx.followCopies(vm) })
 			}
 		}
 	}

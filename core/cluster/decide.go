@@ -113,24 +113,14 @@ func (b *Batch) Reconfigure(voters, learners []uint64, times *logv1.Command) ([]
 func (b *Batch) try(cmd *logv1.Command, decide func(*tx)) (encoded []byte, bug *logv1.Bug) {
 	b.ensureForks()
 
-	var violation *logv1.Bug
-	decision := &logv1.Decision{}
+	var (
+		decision  *logv1.Decision
+		violation *logv1.Bug
+	)
 	bug = Catch(operationOf(cmd), func() {
-		tx := b.deciding.beginEntry(b.deciding.Revision()+1, b.deciding.meta.AppliedTerm, cmd)
-		decide(tx)
-		tx.endEntry()
-		changes := b.deciding.Changes()
-
-		encoded = logv1.Encode(&logv1.Decision{Index: tx.index, Term: tx.term, Command: cmd, Writes: encodeWrites(changes)})
-		if len(encoded) > maxDecisionBytes {
-			panic(fmt.Sprintf("the decision has %d bytes, and the limit is %d", len(encoded), maxDecisionBytes))
-		}
-		if err := proto.Unmarshal(encoded, decision); err != nil {
-			panic(err)
-		}
-		if err := b.installed.Install(decision); err != nil {
-			panic(err)
-		}
+		var changes []Change
+		encoded, changes = b.deciding.encodeDecision(cmd, decide)
+		decision = b.installed.mustInstall(encoded)
 		violation = b.installed.findViolation(cmd, changes)
 	})
 	if bug == nil {
@@ -149,6 +139,32 @@ func (b *Batch) try(cmd *logv1.Command, decide func(*tx)) (encoded []byte, bug *
 		b.variant.AfterInstall(decision, b.deciding, b.installed)
 	}
 	return encoded, nil
+}
+
+// encodeDecision runs decide as the next entry of a fork, and returns the encoded Decision and its changes. It may panic.
+func (s *State) encodeDecision(cmd *logv1.Command, decide func(*tx)) ([]byte, []Change) {
+	tx := s.beginEntry(s.Revision()+1, s.meta.AppliedTerm, cmd)
+	decide(tx)
+	tx.endEntry()
+	changes := s.Changes()
+
+	encoded := logv1.Encode(&logv1.Decision{Index: tx.index, Term: tx.term, Command: cmd, Writes: encodeWrites(changes)})
+	if len(encoded) > maxDecisionBytes {
+		panic(fmt.Sprintf("the decision has %d bytes, and the limit is %d", len(encoded), maxDecisionBytes))
+	}
+	return encoded, changes
+}
+
+// mustInstall does on a fork what each server will do with an encoded Decision, and panics where a server would stop.
+func (s *State) mustInstall(encoded []byte) *logv1.Decision {
+	decision := &logv1.Decision{}
+	if err := proto.Unmarshal(encoded, decision); err != nil {
+		panic(err)
+	}
+	if err := s.Install(decision); err != nil {
+		panic(err)
+	}
+	return decision
 }
 
 // ensureForks creates the forks if they are missing.

@@ -639,7 +639,7 @@ func (s *State) outdatedLayer(vm *logv1.VM) *logv1.ClusterVolume {
 func (tx *tx) settleReservations() {
 	for _, name := range tx.touchedLayers {
 		if layer := tx.outdatedLayer(tx.VM(name)); layer != nil {
-			tx.runTask(task{kind: reservationTask, vm: name}, func() { tx.toggleLayerIdle(layer) })
+			tx.runTask(task{kind: ReservationTask, vm: name}, func() { tx.toggleLayerIdle(layer) })
 		}
 	}
 	tx.touchedLayers = nil

@@ -202,7 +202,7 @@ func (tx *tx) advanceDrains() {
 		}
 
 		tx.meta.DrainMore = false
-		tx.runTask(task{kind: drainsTask}, tx.stepDrains)
+		tx.runTask(task{kind: DrainsTask}, tx.stepDrains)
 	}
 }
 
@@ -244,7 +244,7 @@ func (tx *tx) evacuateHost(node *logv1.Node, capacity *room) {
 		if !mayBeEvacuated(vm) {
 			continue
 		}
-		tx.runTask(task{kind: departureTask, vm: vm.Name}, func() {
+		tx.runTask(task{kind: DepartureTask, vm: vm.Name}, func() {
 			if capacity.claimHost(vm, tx.vmNeed(vm)) == nil {
 				return
 			}
@@ -315,7 +315,7 @@ func (tx *tx) drainNode(node *logv1.Node, capacity *room) {
 			}
 
 			outcome := departureDeferred // if the task is set aside
-			tx.runTask(task{kind: departureTask, vm: vm.Name}, func() { outcome = tx.tryDeparture(node, vm, capacity) })
+			tx.runTask(task{kind: DepartureTask, vm: vm.Name}, func() { outcome = tx.tryDeparture(node, vm, capacity) })
 			switch outcome {
 			case departureStarted:
 				moving++

@@ -102,7 +102,7 @@ func (tx *tx) abortMigrationsOn(node *logv1.Node) {
 	for _, vm := range tx.placedOn(node.Id) {
 		if record.IsMigrating(vm) {
 			mark.ReachIf(vm.Migration.State == logv1.MigrationState_MIGRATION_STATE_HANDED_OVER, "migrations: a host is fenced after the hand-over")
-			tx.runTask(task{kind: releaseTask, vm: vm.Name}, func() {
+			tx.runTask(task{kind: ReleaseTask, vm: vm.Name}, func() {
 				vm = copyVM(vm)
 				tx.abortMigration(vm, node, text.WasLost.With(node.Name))
 				tx.putRecord(vmKey(vm.Name), vm)
@@ -115,7 +115,7 @@ func (tx *tx) abortMigrationsOn(node *logv1.Node) {
 // as unreachable. The caller must store the modified node.
 func (tx *tx) releaseFenced(node *logv1.Node, op *logv1.FenceOp) {
 	for _, vm := range tx.placedOn(node.Id) {
-		tx.runTask(task{kind: releaseTask, vm: vm.Name}, func() { tx.releaseFencedVM(vm, node, op) })
+		tx.runTask(task{kind: ReleaseTask, vm: vm.Name}, func() { tx.releaseFencedVM(vm, node, op) })
 	}
 }
 

@@ -144,7 +144,7 @@ func (tx *tx) placesWaiting(before *logv1.VM) bool {
 		return false
 	}
 
-	tx.runTask(task{kind: placementTask, vm: vm.Name}, func() { tx.placeWaiting(vm, nil) })
+	tx.runTask(task{kind: PlacementTask, vm: vm.Name}, func() { tx.placeWaiting(vm, nil) })
 	return tx.VMByUID(before.Uid).GetPlacement() != nil
 }
 

@@ -226,13 +226,13 @@ func (tx *tx) carryOverVMs(node *logv1.Node, isReboot bool) {
 		vm = clone(vm)
 		if record.IsMigrating(vm) {
 			mark.Reach("migrations: the epoch of a host ends without a fence")
-			tx.runTask(task{kind: releaseTask, vm: vm.Name}, func() { tx.abortMigration(vm, node, text.WasLost.With(node.Name)) })
+			tx.runTask(task{kind: ReleaseTask, vm: vm.Name}, func() { tx.abortMigration(vm, node, text.WasLost.With(node.Name)) })
 		}
 
 		placed := record.PlacementOn(vm, node.Id)
 		placed.Epoch = node.Host.Epoch
 		if isReboot { // no instance with a looser lease is left
-			tx.runTask(task{kind: leaseTask, vm: vm.Name}, func() {
+			tx.runTask(task{kind: LeaseTask, vm: vm.Name}, func() {
 				placed.Lease = 0
 				placed.LeaseMs = 0
 				tx.setTargetLease(vm, placed, node)

@@ -148,11 +148,11 @@ func (tx *tx) releaseLost(node *logv1.Node) {
 			continue
 		}
 
-		tx.runTask(task{kind: releaseTask, vm: vm.Name}, func() { tx.releaseLostVM(vm, node) })
+		tx.runTask(task{kind: ReleaseTask, vm: vm.Name}, func() { tx.releaseLostVM(vm, node) })
 	}
 
 	// The retirement gives up each volume and snapshot of the host, and a bug there must not undo the releases above.
-	retirement := task{kind: retirementTask}
+	retirement := task{kind: RetirementTask}
 	if node.Host.GetInstances() > 0 || tx.setAsideBy(retirement) != nil {
 		tx.putRecord(nodeKey(node.Id), node)
 		return

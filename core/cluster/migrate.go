@@ -717,7 +717,7 @@ func (tx *tx) switchOver(op *logv1.SwitchoverOp) *logv1.Response {
 	}
 
 	// The migration should have been aborted with the epoch of one of its hosts.
-	if tx.setAsideBy(task{kind: releaseTask, vm: old.Name}) != nil {
+	if tx.setAsideBy(task{kind: ReleaseTask, vm: old.Name}) != nil {
 		return nil
 	}
 

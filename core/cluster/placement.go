@@ -527,7 +527,7 @@ func (tx *tx) updateLease(vm *logv1.VM, id uint64) {
 		return
 	}
 
-	tx.runTask(task{kind: leaseTask, vm: vm.Name}, func() {
+	tx.runTask(task{kind: LeaseTask, vm: vm.Name}, func() {
 		node := tx.Node(id)
 		class := tx.leaseFor(vm, node)
 		if class == placed.TargetLease && tx.leaseMs(vm, node, class) == placed.TargetLeaseMs {
@@ -670,7 +670,7 @@ func (tx *tx) placePending() {
 
 	var unmet []schedule.Requirements // capacity only shrinks in this loop, so a need stays unmet
 	for _, name := range names {
-		tx.runTask(task{kind: placementTask, vm: name}, func() { unmet = tx.placeWaiting(tx.VM(name), unmet) })
+		tx.runTask(task{kind: PlacementTask, vm: name}, func() { unmet = tx.placeWaiting(tx.VM(name), unmet) })
 	}
 
 	isPassComplete := len(names) < tx.retention.PerEntry

@@ -26,7 +26,7 @@ func (s *State) NeedsReplan(cursor []byte) (isNeeded bool, next []byte) {
 	}
 
 	hasAddressChanges := false
-	s.runTask(task{kind: addressesTask}, func() { hasAddressChanges = len(s.floatingView().Place(nil)) > 0 })
+	s.runTask(task{kind: AddressesTask}, func() { hasAddressChanges = len(s.floatingView().Place(nil)) > 0 })
 	if hasAddressChanges || len(s.dueRetries()) > 0 {
 		return true, cursor
 	}

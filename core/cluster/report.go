@@ -46,7 +46,7 @@ func (tx *tx) hostReport(op *logv1.HostReportOp) *logv1.Response {
 			continue
 		}
 		node.Host.Sequence = observed.Sequence
-		tx.runTask(task{kind: reportTask, vm: tx.VMByUID(observed.Uid).GetName()}, func() { tx.observeVM(node, observed) })
+		tx.runTask(task{kind: ReportTask, vm: tx.VMByUID(observed.Uid).GetName()}, func() { tx.observeVM(node, observed) })
 	}
 	tx.putRecord(nodeKey(node.Id), node)
 

@@ -83,7 +83,7 @@ func (tx *tx) recordPrepared(node uint64, list []*logv1.Prepared) {
 		}
 
 		vm := clone(tx.VMByUID(prepared.Uid))
-		tx.runTask(task{kind: reportTask, vm: vm.Name}, func() {
+		tx.runTask(task{kind: ReportTask, vm: vm.Name}, func() {
 			tx.addHolder(vm, node)
 			tx.putRecord(vmKey(vm.Name), vm)
 		})

@@ -22,31 +22,32 @@ import (
 
 // A task is the cluster's own work of one kind, for one VM, for one volume, or for neither.
 type task struct {
-	kind       taskKind
+	kind       TaskKind
 	vm, volume string
 }
 
-// taskKind is Bug.task.
-type taskKind string
+// TaskKind is the value of Bug.task for the cluster's own work. Alerts show it.
+type TaskKind string
 
+// The kinds of tasks.
 const (
 	// For a VM.
-	placementTask   taskKind = "placement"
-	releaseTask     taskKind = "release" // from a fenced host
-	departureTask   taskKind = "departure"
-	leaseTask       taskKind = "lease"
-	reservationTask taskKind = "reservation"
+	PlacementTask   TaskKind = "placement"
+	ReleaseTask     TaskKind = "release" // from a fenced host
+	DepartureTask   TaskKind = "departure"
+	LeaseTask       TaskKind = "lease"
+	ReservationTask TaskKind = "reservation"
 
 	// For a VM or a volume.
-	reportTask taskKind = "report"
-	copiesTask taskKind = "copies"
+	ReportTask TaskKind = "report"
+	CopiesTask TaskKind = "copies"
 
 	// For the cluster.
-	retirementTask taskKind = "retirement of lost hosts"
-	snapshotsTask  taskKind = "cleanup of snapshots"
-	drainsTask     taskKind = "drains"
-	addressesTask  taskKind = "floating addresses"
-	answersTask    taskKind = "expiry of answers"
+	RetirementTask TaskKind = "retirement of lost hosts"
+	SnapshotsTask  TaskKind = "cleanup of snapshots"
+	DrainsTask     TaskKind = "drains"
+	AddressesTask  TaskKind = "floating addresses"
+	AnswersTask    TaskKind = "expiry of answers"
 )
 
 // bug returns the record that sets the task aside.
@@ -74,16 +75,9 @@ func (s *State) runTask(t task, work func()) {
 		return
 	}
 
-	defer func() {
-		switch value := recover().(type) {
-		case nil:
-		case *logv1.Bug:
-			panic(value)
-		default:
-			panic(t.bug(panics.Describe(value)))
-		}
-	}()
-	work()
+	if bug := catch(work, t.bug); bug != nil {
+		panic(bug)
+	}
 }
 
 // runTask is State.runTask, and also notes the task in its changes. An invariant can then name the task that has violated it.
@@ -96,14 +90,19 @@ func (tx *tx) runTask(t task, work func()) {
 
 // Catch calls f, and returns its panic as a bug, or nil. name is Bug.task for a panic outside the cluster's own tasks.
 // f must only read a state, or change a fork that is dropped after a panic.
-func Catch(name string, f func()) (bug *logv1.Bug) {
+func Catch(name string, f func()) *logv1.Bug {
+	return catch(f, func(cause string) *logv1.Bug { return &logv1.Bug{Task: name, Cause: cause} })
+}
+
+// catch calls f, and returns the bug of an inner task that has failed, or a new one for another panic, or nil.
+func catch(f func(), newBug func(cause string) *logv1.Bug) (bug *logv1.Bug) {
 	defer func() {
 		switch value := recover().(type) {
 		case nil:
 		case *logv1.Bug:
 			bug = value
 		default:
-			bug = &logv1.Bug{Task: name, Cause: panics.Describe(value)}
+			bug = newBug(panics.Describe(value))
 		}
 	}()
 	f()
@@ -179,20 +178,20 @@ func (tx *tx) retryTasks() {
 		mark.ReachIf(bug.SetAside, "decisions: a task that was set aside is tried again")
 		tx.deleteRecord(bugKey(bug))
 
-		t := task{kind: taskKind(bug.Task), vm: bug.Vm, volume: bug.Volume}
+		t := task{kind: TaskKind(bug.Task), vm: bug.Vm, volume: bug.Volume}
 		if vm := tx.VM(t.vm); vm != nil {
 			tx.runTask(t, func() { tx.retryVMTask(t.kind, vm) })
 		}
-		if t.kind == retirementTask {
+		if t.kind == RetirementTask {
 			tx.retireLostHosts()
 		}
-		if volume := tx.Volume(t.volume); volume != nil && t.kind == reportTask {
+		if volume := tx.Volume(t.volume); volume != nil && t.kind == ReportTask {
 			tx.runTask(t, func() { tx.requestVolumeReports(volume) })
 		}
 	}
 }
 
-func (tx *tx) retryVMTask(kind taskKind, old *logv1.VM) {
+func (tx *tx) retryVMTask(kind TaskKind, old *logv1.VM) {
 	tx.touchCopies(old)
 	tx.touchLayer(old)
 
@@ -205,11 +204,11 @@ func (tx *tx) retryVMTask(kind taskKind, old *logv1.VM) {
 		}
 
 		switch kind {
-		case releaseTask:
+		case ReleaseTask:
 			tx.retryRelease(vm, copyNode(tx.Node(id)))
-		case leaseTask:
+		case LeaseTask:
 			tx.updateLease(vm, id)
-		case reportTask: // the host answers a new revision with a new report
+		case ReportTask: // the host answers a new revision with a new report
 			tx.putAssignmentOn(clone(vm), copyNode(tx.Node(id)))
 		}
 	}
@@ -259,7 +258,7 @@ func (tx *tx) requestVolumeReports(volume *logv1.ClusterVolume) {
 
 // showSetAside is WithDerivedStatus for a VM without a host.
 func (s *State) showSetAside(vm *logv1.VM) *logv1.VM {
-	bug := s.setAsideBy(task{kind: placementTask, vm: vm.GetName()})
+	bug := s.setAsideBy(task{kind: PlacementTask, vm: vm.GetName()})
 	if bug == nil || !record.NeedsHost(vm) {
 		return vm
 	}

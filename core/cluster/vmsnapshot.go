@@ -405,7 +405,7 @@ func (tx *tx) applyKeepReport(node *logv1.Node, revision uint64, missing []strin
 			continue
 		}
 
-		tx.runTask(task{kind: snapshotsTask}, func() {
+		tx.runTask(task{kind: SnapshotsTask}, func() {
 			switch {
 			case hasLostFiles(snapshot, missing):
 				tx.failMissingSnapshot(node, snapshot)

@@ -806,7 +806,7 @@ func (s *State) UnrecordedVolumesAt(node uint64, inv *logv1.VolumeInventory, now
 		hasRoom := isKnown || len(delta.Orphans) < s.retention.Orphans
 
 		var verdict volumeReportVerdict
-		s.runTask(task{kind: reportTask, volume: volume.GetName()}, func() { verdict = judgeVolumeReport(view, node, volume, report, inv.Revision) })
+		s.runTask(task{kind: ReportTask, volume: volume.GetName()}, func() { verdict = judgeVolumeReport(view, node, volume, report, inv.Revision) })
 		if verdict.isOrphan && !report.Absent && hasRoom {
 			delta.Orphans = append(delta.Orphans, report)
 		}
@@ -1031,7 +1031,7 @@ func (tx *tx) applyChangedVolumes(node *logv1.Node, delta *logv1.InventoryDelta)
 }
 
 func (s *State) volumeReportTask(uid string) task {
-	return task{kind: reportTask, volume: s.VolumeByUID(uid).GetName()}
+	return task{kind: ReportTask, volume: s.VolumeByUID(uid).GetName()}
 }
 
 // applyGoneVolume handles a file that a host no longer has, according to its inventory at a revision. If the removal was

@@ -93,14 +93,14 @@ func (l *leader) propose(cmd *logv1.Command) {
 	}
 }
 
-// withdrawSuspicion removes the suspicion of a host that has responded while it waited in the queue.
-func (q *queue) withdrawSuspicion(node uint64) {
-	id := identifyCommand(&logv1.Command{Op: &logv1.Command_Suspect{Suspect: &logv1.SuspectOp{NodeId: node, Suspect: true}}})
-	if _, isUnderWay := q.unapplied[id]; !isUnderWay {
+// withdraw removes a command of the leader whose reason has ended while it waited in the queue.
+func (q *queue) withdraw(cmd *logv1.Command) {
+	id := identifyCommand(cmd)
+	if _, isUnderWay := q.unapplied[id]; !isUnderWay { // each heartbeat comes here, and the queue may be long
 		return
 	}
 
-	if i := slices.IndexFunc(q.own, func(cmd *logv1.Command) bool { return identifyCommand(cmd) == id }); i >= 0 {
+	if i := slices.IndexFunc(q.own, func(queued *logv1.Command) bool { return identifyCommand(queued) == id }); i >= 0 {
 		q.own = slices.Delete(q.own, i, i+1)
 		delete(q.unapplied, id)
 	}
@@ -151,12 +151,12 @@ func (l *leader) queueReport(view *hostView, heartbeat *logv1.Heartbeat) {
 	view.unreported = heartbeat
 }
 
-// try runs a trial or another query that shares code with the decisions, and reports whether it has completed. A panic
-// would end each leader in turn, so it is recorded like that of a decision.
-func (l *leader) try(name string, query func()) bool {
+// try runs work that shares code with the decisions, and reports whether it has completed. A panic would end each
+// leader in turn, so it is recorded like that of a decision. work must not change the state, and must be safe to stop at any point.
+func (l *leader) try(name string, work func()) bool {
 	const maxQueuedBugs = 16 // a further one recurs
 
-	bug := cluster.Catch(name, query)
+	bug := cluster.Catch(name, work)
 	if bug != nil && len(l.queue.bugs) < maxQueuedBugs {
 		l.queue.bugs = append(l.queue.bugs, bug)
 	}

@@ -2,6 +2,7 @@ package core
 
 import (
 	"bytes"
+	"slices"
 	"testing"
 
 	"go.etcd.io/raft/v3/raftpb"
@@ -39,6 +40,49 @@ func TestHeartbeatWithdrawsQueuedSuspicion(t *testing.T) {
 
 	r.answerTo(hostHeartbeat())
 	r.expect(r.commit().commit().node.State().Node(hostID).Host.Suspect, false)
+}
+
+func TestHeartbeatWithdrawsQueuedFenceOfHostDeclaredOff(t *testing.T) {
+	r := newRig(t).with(isSuspect, isOff).lead().step(Request{ID: 1, Command: cordonCommand(1)})
+	l := r.node.server.leading
+	l.proposeFence(l.viewOfHost(hostID), l.state.Node(hostID), &logv1.FenceOp{Off: true})
+
+	r.answerTo(hostHeartbeat())
+	r.expect(hasActiveEpoch(r.commit().commit().node.State().Node(hostID)), true)
+}
+
+// leadWithBrokenVM elects a leader whose host has a VM for which the queries of the state panic.
+func (r *rig) leadWithBrokenVM() *rig {
+	r.addVM("bad", 150)
+	r.lead().node.State().VM("bad").Placement = nil
+	return r
+}
+
+func TestBugInAssignmentKeepsLeasesOfHost(t *testing.T) {
+	r := newRig(t).leadWithBrokenVM()
+	grant := r.answerTo(hostHeartbeat(func(h *logv1.Heartbeat) { h.Revision = 140 }))
+	r.expect([]any{grant.Granted, grant.From, grant.To}, true, uint64(140), uint64(140))
+	r.expect(len(slices.Collect(r.commit().node.State().Bugs)), 1)
+}
+
+func TestBugInAssignmentRefusesHostWithoutList(t *testing.T) {
+	runCases(t, map[string]func(*logv1.Heartbeat){
+		"no epoch":    withoutEpoch,
+		"no revision": func(h *logv1.Heartbeat) { h.Revision = 0 },
+	}, func(r *rig, change func(*logv1.Heartbeat)) {
+		r.expect(r.leadWithBrokenVM().answerTo(hostHeartbeat(change)).Refusal, grantHitBug)
+	})
+}
+
+func TestBugInDerivedStatusFailsOnlyItsRead(t *testing.T) {
+	r := newRig(t).with(isSuspect)
+	r.addVM("bad", 150)
+	vm := r.lead().node.State().VM("bad")
+	vm.Spec = nil
+	vm.Status = nil
+
+	r.step(Request{ID: 1, VM: "bad", Stale: true})
+	r.expect(r.out.Replies[0].Error.GetCode(), logv1.ErrorCode_ERROR_CODE_INTERNAL)
 }
 
 func TestProposalOfPeerIsDropped(t *testing.T) {

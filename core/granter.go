@@ -55,12 +55,15 @@ func (l *leader) observeHeartbeat(node *logv1.Node, heartbeat *logv1.Heartbeat) 
 		view.ownerHeartbeatAt = l.now.Boot
 		view.routedRevision = heartbeat.RoutedRevision
 		l.noteLeaseLengths(view, node.Host, heartbeat)
+
+		// The operator has confirmed the wrong machine as off, and that fence would release VMs that still run.
+		l.queue.withdraw(&logv1.Command{Op: &logv1.Command_Fence{Fence: &logv1.FenceOp{NodeId: node.Id, Off: true}}})
 	}
 
 	// Another boot must not hide that the owner of an active epoch has stopped responding.
 	if isOwner || !hasActiveEpoch(node) {
 		view.lastHeartbeatAt = l.now.Boot
-		l.queue.withdrawSuspicion(node.Id)
+		l.queue.withdraw(&logv1.Command{Op: &logv1.Command_Suspect{Suspect: &logv1.SuspectOp{NodeId: node.Id, Suspect: true}}})
 	} else {
 		l.detectClone(view, node, heartbeat.BootId)
 		l.suspectIfRebooted(view, node)
@@ -80,7 +83,7 @@ func (l *leader) observeHeartbeat(node *logv1.Node, heartbeat *logv1.Heartbeat) 
 		mark.Reach("leases: a heartbeat is repeated after its host was declared off")
 		return
 	}
-	l.recordHeartbeat(view, node, heartbeat)
+	l.try("heartbeat", func() { l.recordHeartbeat(view, node, heartbeat) })
 }
 
 // noteLapse updates view.lapsedAt with a heartbeat of the epoch's owner.
@@ -273,10 +276,12 @@ func (l *leader) newReport(host *logv1.HostState, heartbeat *logv1.Heartbeat) *l
 		BootId:       heartbeat.BootId,
 		Epoch:        heartbeat.Epoch,
 		Observations: slices.DeleteFunc(slices.Clone(heartbeat.Observations), isKnown),
-		Prepared:     l.state.Unrecorded(heartbeat.NodeId, heartbeat.Prepared),
-		Network:      l.unrecordedNetwork(heartbeat),
 		Shutdown:     heartbeat.Shutdown,
 	}
+
+	// A bug in one part must not keep the other parts from the state.
+	l.try("host_report", func() { report.Prepared = l.state.Unrecorded(heartbeat.NodeId, heartbeat.Prepared) })
+	l.try("host_report", func() { report.Network = l.unrecordedNetwork(heartbeat) })
 	l.try("host_report", func() {
 		report.Volumes = l.state.UnrecordedVolumesAt(heartbeat.NodeId, heartbeat.Volumes, l.loggedTime())
 	})
@@ -313,6 +318,8 @@ func changesState(report *logv1.HostReportOp, host *logv1.HostState) bool {
 	return hasVMChanges || hasStorageChanges || hasHostChanges || hasShutdownChanges
 }
 
+const grantHitBug = "a bug in Blixard prevents the leases of this host; 'blixard alert list' names it"
+
 // grantOrRefuse answers a heartbeat whose round is confirmed. By then the state contains every node that
 // was admitted before the heartbeat was sent, so a missing node has been removed.
 func (l *leader) grantOrRefuse(heartbeat *logv1.Heartbeat) {
@@ -325,7 +332,9 @@ func (l *leader) grantOrRefuse(heartbeat *logv1.Heartbeat) {
 	}
 
 	view := l.viewOfHost(heartbeat.NodeId)
-	if refusal := l.whyNoLeases(view, node, heartbeat); refusal != "" {
+	refusal := grantHitBug
+	l.try("grant", func() { refusal = l.whyNoLeases(view, node, heartbeat) })
+	if refusal != "" {
 		l.answerHeartbeat(heartbeat, &logv1.Grant{Refusal: refusal})
 		return
 	}
@@ -383,45 +392,67 @@ func (l *leader) hashOfCA() []byte {
 }
 
 // grantLeases restarts the host's fencing window, and answers a heartbeat with all desired state that the host lacks.
+//
+// Suppose that a bug prevents the assignment of web on n2. Then n2 gets only its leases, so db keeps running there, and all changes
+// for n2 wait. That is as safe as a late delta, because only an acknowledgement or a fence releases a VM.
 func (l *leader) grantLeases(view *hostView, node *logv1.Node, heartbeat *logv1.Heartbeat) {
-	host := node.Host
+	grant := l.newRenewal(node.Host, heartbeat)
+	if !l.try("grant", func() { l.addDesiredState(view, grant, node, heartbeat) }) {
+		// Without the list of this epoch, a host would thaw instances that have been released.
+		if heartbeat.Epoch != node.Host.Epoch || heartbeat.Revision == 0 {
+			l.answerHeartbeat(heartbeat, &logv1.Grant{Refusal: grantHitBug})
+			return
+		}
+
+		mark.Reach("decisions: a host gets only its leases because of a bug")
+		grant = l.newRenewal(node.Host, heartbeat)
+	}
 
 	// The window starts before the Grant leaves, but after the host has sent the heartbeat from which it measures its leases.
 	view.grantedAt = l.now.Boot
 	view.renewMs = l.state.Settings().GetRenewMs()
+	view.assignmentRevision = grant.To
+	l.answerHeartbeat(heartbeat, grant)
+}
+
+// newRenewal returns a Grant that leaves the desired state of a host as it is.
+func (l *leader) newRenewal(host *logv1.HostState, heartbeat *logv1.Heartbeat) *logv1.Grant {
+	return &logv1.Grant{
+		Granted:        true,
+		Epoch:          host.Epoch,
+		Term:           l.term,
+		LoggedTime:     l.loggedTime(),
+		CaHash:         l.hashOfCA(),
+		From:           heartbeat.Revision,
+		To:             heartbeat.Revision,
+		Sequence:       host.Sequence,
+		VolumeSequence: host.VolumeSequence,
+		Shutdown:       host.Shutdown,
+		QuorumStops:    l.quorumStops(),
+		FactsRecorded:  heartbeat.Facts != nil && logv1.Equal(heartbeat.Facts, host.Facts),
+	}
+}
+
+// addDesiredState adds to a renewal what its host lacks.
+func (l *leader) addDesiredState(view *hostView, grant *logv1.Grant, node *logv1.Node, heartbeat *logv1.Heartbeat) {
+	host := node.Host
 
 	// A host that enters an epoch discards its revisions of assignments and snapshots, so it needs the full lists.
 	entersEpoch := heartbeat.Epoch != host.Epoch
-	from := heartbeat.Revision
 	if entersEpoch {
-		from = 0
+		grant.From = 0
 	}
-	if from != 0 && l.isComparisonDue(view, heartbeat) {
+	if grant.From != 0 && l.isComparisonDue(view, heartbeat) {
 		mark.Reach("vms: a host gets all its assignments for a comparison")
 		l.comparedAt = l.now.Boot
 		view.comparedAt = l.now.Boot
-		from = 0
+		grant.From = 0
 	}
-
-	grant := &logv1.Grant{
-		Granted:          true,
-		Epoch:            host.Epoch,
-		Term:             l.term,
-		LoggedTime:       l.loggedTime(),
-		CaHash:           l.hashOfCA(),
-		From:             from,
-		Sequence:         host.Sequence,
-		VolumeSequence:   host.VolumeSequence,
-		PrepareRevision:  host.PrepareRevision,
-		SnapshotRevision: max(host.SnapshotRevision, 1),
-		Shutdown:         host.Shutdown,
-		QuorumStops:      l.quorumStops(),
-		FactsRecorded:    heartbeat.Facts != nil && logv1.Equal(heartbeat.Facts, host.Facts),
-	}
-	grant.To, grant.Assignments = l.state.Assignments(heartbeat.NodeId, from)
-	view.assignmentRevision = grant.To
+	grant.To, grant.Assignments = l.state.Assignments(heartbeat.NodeId, grant.From)
 
 	// The other lists are sent only if the host has another revision of them.
+	grant.PrepareRevision = host.PrepareRevision
+	grant.SnapshotRevision = max(host.SnapshotRevision, 1)
 	if grant.PrepareRevision != heartbeat.PrepareRevision {
 		grant.Preparations = l.state.Preparations(heartbeat.NodeId)
 	}
@@ -435,7 +466,9 @@ func (l *leader) grantLeases(view *hostView, node *logv1.Node, heartbeat *logv1.
 	grant.Dependencies = l.dependencyStatusesFor(heartbeat)
 	grant.Probes = l.machineProbesFor(node)
 
-	l.answerHeartbeat(heartbeat, grant)
+	if variant := l.cfg.Variant; variant != nil && variant.BeforeGrant != nil {
+		variant.BeforeGrant()
+	}
 }
 
 // A host builds its assignments from deltas, so a change without a new revision never reaches it. The cause may be a bug, or
@@ -506,7 +539,7 @@ func (l *leader) pushAssignments() {
 	}
 
 	for _, id := range slices.Sorted(maps.Keys(l.changedHosts)) {
-		l.pushToHost(id)
+		l.try("grant", func() { l.pushToHost(id) })
 	}
 	clear(l.changedHosts)
 }

@@ -172,7 +172,7 @@ func (l *leader) tick() {
 		l.callHost(node)
 		l.noteRouted(node)
 		if node.Host.Epoch != 0 {
-			l.checkHost(node)
+			l.try("fence", func() { l.checkHost(node) })
 		}
 	}
 	l.fenceAwaitedHost()

@@ -119,7 +119,7 @@ func (l *leader) pushNetworkTable() {
 		}
 		l.pushedHost = node.Id
 		l.nextTablePushAt += tablePushCost
-		l.pushNetworkPage(node, pages)
+		l.try("grant", func() { l.pushNetworkPage(node, pages) })
 	}
 	l.pushedHost = 0
 }

@@ -5,6 +5,8 @@ import (
 	"cmp"
 	"slices"
 
+	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/mark"
 )
@@ -72,10 +74,12 @@ func (s *server) handleRequest(r Request) {
 // answerRead replies with the named VM, or with the whole current state if vm is empty.
 func (s *server) answerRead(id uint64, vm string) {
 	r := Reply{ID: id}
-	if vm != "" {
-		r.VMDetails = s.state.VMDetails(vm)
-	} else {
+	if vm == "" {
 		r.View = s.frozenView()
+	} else if bug := cluster.Catch("get_vm", func() { r.VMDetails = s.state.VMDetails(vm) }); bug != nil {
+		// The status is derived here, so a panic would end each server that a client tries.
+		r.Error = text.Error(logv1.ErrorCode_ERROR_CODE_INTERNAL, "", text.RequestHitBug, bug.Cause)
+		r.Response = &logv1.Response{Error: r.Error}
 	}
 	s.out.Replies = append(s.out.Replies, r)
 }

@@ -35,6 +35,8 @@ type Variant struct {
 	AvoidedHosts []uint64
 	// BeforeWrite, if set, is called before a decision stores a record. It may panic.
 	BeforeWrite func(key string)
+	// BeforeGrant, if set, is called when a Grant has its desired state. It may panic.
+	BeforeGrant func()
 	// AfterInstall, if set, gets both forks after each accepted decision. They are valid only during the call.
 	AfterInstall func(decision *logv1.Decision, decided, installed *State)
 }

@@ -273,3 +273,56 @@ func TestBugInRetirementKeepsFailovers(t *testing.T) {
 	s.decide(nil, &logv1.PlaceOp{Replan: true})
 	wantEqual(t, s.NodeByName("ant-lost") == nil, true)
 }
+
+// setAside records a bug for a task.
+func (s *scene) setAside(t task) {
+	s.known.tampered = true
+	s.install(s.NewBatch(nil).RecordBugs(&logv1.Command{LoggedTime: s.now}, t.bug("planted")))
+}
+
+// The host can no longer end all processes of the VM, which therefore needs the long lease. A bug prevents that change.
+func TestOutdatedShortLeaseReleasesNothing(t *testing.T) {
+	s := newScene(t, "ant")
+	s.runVM("web", createOp("web", 64, 1).GetCreateVm().Spec)
+	s.addHost("bee")
+	s.observe("web")
+
+	s.setAside(task{kind: LeaseTask, vm: "web"})
+	s.reportFrom("ant", &logv1.HostReportOp{Facts: edited(clone(s.node("ant").Host.Facts), fields{"HoldsForks": false})})
+	s.wantVM("web", fields{"Placement.Lease": logv1.LeaseClass_LEASE_CLASS_SHORT})
+
+	s.decide(nil, s.shortFenceOf("ant"))
+	s.wantHost("web", "ant")
+}
+
+func TestOutdatedCopyNodesStartNoOutdatedMirror(t *testing.T) {
+	s := copiesScene(t)
+	s.setAside(task{kind: CopiesTask, vm: "db"})
+	s.changeInSyncCopies("data", dropCopy, "bee")
+	s.wantVM("db", fields{"CopyNodes": []uint64{s.id("bee")}})
+
+	s.decide(nil, s.shortFenceOf("ant"))
+	wantEqual(t, s.VM("db").Placement.GetNodeId() == s.id("bee"), false)
+	wantEqual(t, s.Volume("data").NodeId, s.id("ant"))
+}
+
+func TestFileCountsForRestoreWhileItsReportIsSetAside(t *testing.T) {
+	s := storeScene(t).rejoined()
+	s.setAside(task{kind: ReportTask, volume: "store"})
+	s.reportVolumes("ant", s.writtenFile("store"), s.writtenFile("logs"))
+	s.reportVolumes("bee")
+	s.confirmOld()
+	s.wantHost("web", "ant")
+}
+
+func TestBugInEventOfVMKeepsSuspicionOfHost(t *testing.T) {
+	s := newScene(t, "ant")
+	s.runVM("bad", statelessSpec())
+	s.addHost("bee")
+	s.observe("bad")
+	s.VM("bad").Placement = nil // the choice of its event panics
+
+	s.decide(nil, &logv1.SuspectOp{NodeId: s.id("ant"), Epoch: s.node("ant").Host.Epoch, Suspect: true})
+	s.wantNode("ant", fields{"Host.Suspect": true})
+	s.wantBugs("events bad")
+}

@@ -128,7 +128,7 @@ func (tx *tx) releaseFencedVM(vm *logv1.VM, node *logv1.Node, op *logv1.FenceOp)
 	}
 
 	// Every fence outlasts a SHORT lease. A machine that was off runs nothing, so a VM stays only for its data or its policy.
-	hasShortLease := vm.Placement.Lease == logv1.LeaseClass_LEASE_CLASS_SHORT
+	hasShortLease := record.EnforcedLease(vm, node) == logv1.LeaseClass_LEASE_CLASS_SHORT
 	mayLeaveOffHost := op.Off && !record.WaitsForHost(vm)
 	if hasShortLease || mayLeaveOffHost {
 		vm, _ = tx.cancelRestore(vm, node, text.RestoreHostLost)

@@ -88,19 +88,22 @@ func describeLeaseEnd(vm *logv1.VM, node *logv1.Node) string {
 
 // addEventsOfSuspectVMs adds the events of the VMs on a host that has just become suspect. A fence adds others, but may never come.
 func (tx *tx) addEventsOfSuspectVMs(node *logv1.Node) {
-	isSilent := !node.Host.Lapsed && !node.Host.Shutdown.GetComplete()
 	for _, vm := range tx.placedOn(node.Id) {
-		if record.IsMigrationStandbyOn(vm, node.Id) {
-			continue
+		if !record.IsMigrationStandbyOn(vm, node.Id) {
+			// The fence needs the suspicion, so a bug for one VM must not discard it.
+			tx.runTask(task{kind: EventsTask, vm: vm.Name}, func() { tx.addEventOfSuspectVM(vm, node) })
 		}
+	}
+}
 
-		shouldRun := vm.Run && !record.HasFinished(vm)
-		switch {
-		case tx.isShownSuspended(vm, node):
-			tx.addEvent(vocab.EventVMSuspended, vm.Name, node.Name, text.VMSuspended.With())
-		case isSilent && shouldRun && record.WaitsForHost(vm):
-			tx.addEvent(vocab.EventVMUnreachable, vm.Name, node.Name, text.VMUnreachable.With())
-		}
+func (tx *tx) addEventOfSuspectVM(vm *logv1.VM, node *logv1.Node) {
+	isSilent := !node.Host.Lapsed && !node.Host.Shutdown.GetComplete()
+	shouldRun := vm.Run && !record.HasFinished(vm)
+	switch {
+	case tx.isShownSuspended(vm, node):
+		tx.addEvent(vocab.EventVMSuspended, vm.Name, node.Name, text.VMSuspended.With())
+	case isSilent && shouldRun && record.WaitsForHost(vm):
+		tx.addEvent(vocab.EventVMUnreachable, vm.Name, node.Name, text.VMUnreachable.With())
 	}
 }
 

@@ -37,6 +37,7 @@ const (
 	DepartureTask   TaskKind = "departure"
 	LeaseTask       TaskKind = "lease"
 	ReservationTask TaskKind = "reservation"
+	EventsTask      TaskKind = "events" // of a host that has become suspect
 
 	// For a VM or a volume.
 	ReportTask TaskKind = "report"

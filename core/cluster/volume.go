@@ -805,7 +805,8 @@ func (s *State) UnrecordedVolumesAt(node uint64, inv *logv1.VolumeInventory, now
 		}
 		hasRoom := isKnown || len(delta.Orphans) < s.retention.Orphans
 
-		var verdict volumeReportVerdict
+		// If the task is set aside, the file must still count. Otherwise a restore could choose an older one of another host.
+		verdict := volumeReportVerdict{isOrphan: volume == nil || volume.Locating != nil}
 		s.runTask(task{kind: ReportTask, volume: volume.GetName()}, func() { verdict = judgeVolumeReport(view, node, volume, report, inv.Revision) })
 		if verdict.isOrphan && !report.Absent && hasRoom {
 			delta.Orphans = append(delta.Orphans, report)

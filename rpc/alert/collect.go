@@ -18,7 +18,20 @@ import (
 
 // Collect returns all problems in a state and in the certificates of its domains, however new they are. It reads each node, VM and volume.
 func Collect(view *cluster.State, certificates map[string]*blixardv1.DomainStatus, now time.Time) []*blixardv1.Alert {
-	return slices.Concat(ofBugs(view), ofNodes(view), ofVMs(view), ofCopies(view), OfBackups(view, now), ofCertificates(certificates))
+	alerts := ofBugs(view)
+
+	// These share code with the decisions. Their panic would end each leader in turn, before it has reported a bug.
+	for _, collect := range []func() []*blixardv1.Alert{
+		func() []*blixardv1.Alert { return ofNodes(view) },
+		func() []*blixardv1.Alert { return ofVMs(view) },
+		func() []*blixardv1.Alert { return ofCopies(view) },
+		func() []*blixardv1.Alert { return OfBackups(view, now) },
+	} {
+		if bug := cluster.Catch("alerts", func() { alerts = append(alerts, collect()...) }); bug != nil {
+			alerts = append(alerts, bugAlert(bug))
+		}
+	}
+	return append(alerts, ofCertificates(certificates)...)
 }
 
 // OfBackups returns the part of Collect that is about backups.
@@ -46,22 +59,26 @@ func nameSubject(subject corebackup.Subject) string {
 
 func ofBugs(view *cluster.State) (alerts []*blixardv1.Alert) {
 	for bug := range view.Bugs {
-		subject := "cluster"
-		switch {
-		case bug.Vm != "":
-			subject = "vm/" + bug.Vm
-		case bug.Volume != "":
-			subject = "volume/" + bug.Volume
-		}
-
-		alerts = append(alerts, &blixardv1.Alert{
-			Type:    bugFound,
-			Subject: subject + "/" + bug.Task,
-			Message: text.Sentence(cluster.DescribeBug(bug)),
-			Advice:  "report the bug with this message, and upgrade; the next leader tries the work again",
-		})
+		alerts = append(alerts, bugAlert(bug))
 	}
 	return alerts
+}
+
+func bugAlert(bug *logv1.Bug) *blixardv1.Alert {
+	subject := "cluster"
+	switch {
+	case bug.Vm != "":
+		subject = "vm/" + bug.Vm
+	case bug.Volume != "":
+		subject = "volume/" + bug.Volume
+	}
+
+	return &blixardv1.Alert{
+		Type:    bugFound,
+		Subject: subject + "/" + bug.Task,
+		Message: text.Sentence(cluster.DescribeBug(bug)),
+		Advice:  "report the bug with this message, and upgrade; the next leader tries the work again",
+	}
 }
 
 func ofNodes(view *cluster.State) (alerts []*blixardv1.Alert) {

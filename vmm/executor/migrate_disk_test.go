@@ -180,6 +180,9 @@ func (r *migrationFixture) failAtStep(at string, spoil func(shim.Instance) func(
 	r.atStep(at, spoil(target))
 	r.startSend()
 	p := r.awaitOutcome()
+	if p.Exit != nil {
+		r.t.Fatalf("the source has ended: %+v", *p.Exit)
+	}
 	if p.HandedOver != 0 || !p.Outgoing.Failed || p.Outgoing.Message == "" || !p.Ready || p.Paused {
 		r.t.Errorf("%+v", p)
 	}

@@ -71,6 +71,11 @@ func (mon *Monitor) cancelOrphanedMigration(ctx context.Context, c *qmp.Client) 
 		return c.RemoveMirrors(ctx) // mirrors begin before the migration, and remain after it
 	}
 
+	// The last step fails by itself without its relay, and a cancellation could leave the guest without its disks.
+	if migration.Status == qmp.MigrationDevice {
+		return nil
+	}
+
 	mon.log.Warn("a migration that no host continues is cancelled; the guest continues to run here",
 		"dir", mon.dir.Run, "status", migration.Status)
 	cancelErr := c.CancelMigration(ctx)

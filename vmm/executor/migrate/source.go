@@ -36,6 +36,8 @@ type Source struct {
 	migrator Migrator
 	cfg      Config
 	offered  bool // the switchover has begun
+	// switchedAt is when the hypervisor was told to hand the guest over, or zero.
+	switchedAt time.Time
 }
 
 // NewSource returns an attempt to migrate the guest of m.
@@ -82,6 +84,7 @@ func (s *Source) Run(ctx context.Context) (err error) {
 	}
 
 	if err := s.awaitHandover(ctx, sending, changed, ends); err != nil {
+		cancel(err)
 		return s.abort(ctx, err)
 	}
 	return nil
@@ -169,6 +172,7 @@ func (s *Source) switchOver(ctx context.Context) error {
 	}
 	s.cfg.OnStep("offered")
 
+	s.switchedAt = time.Now()
 	if err := s.migrator.SwitchOver(ctx); err != nil {
 		return err
 	}
@@ -348,7 +352,7 @@ func (s *Source) finishDisks(ctx context.Context) error {
 	return s.migrator.RemoveMirrors(ctx)
 }
 
-// abort cancels a migration and waits for QEMU's final status, even after ctx ends. The result
+// abort cancels a migration whose relays are closed, and waits for QEMU's final status, even after ctx ends. The result
 // is nil if the migration completed before the cancellation took effect.
 func (s *Source) abort(ctx context.Context, cause error) error {
 	ctx = context.WithoutCancel(ctx)
@@ -366,9 +370,22 @@ func (s *Source) abort(ctx context.Context, cause error) error {
 		case progress.ended():
 			_ = s.migrator.RemoveMirrors(ctx) // the next attempt also does this
 			return fmt.Errorf("%w: %w", errNotMigrated, cause)
-		default:
+		case s.mayCancel(progress):
 			_ = s.migrator.CancelMigration(ctx) // the next status query shows the result
 		}
 		time.Sleep(retryDelay)
 	}
+}
+
+// mayCancel reports whether a cancellation can't meet the last step of a transfer.
+//
+// In that step QEMU gives up the guest's disks. If it is cancelled just then, it resumes the guest without taking them back,
+// and aborts at the next write. That step needs no cancellation, because it fails with the closed relay.
+func (s *Source) mayCancel(progress Progress) bool {
+	if s.switchedAt.IsZero() {
+		return true
+	}
+
+	// QEMU leaves this phase a moment after its answer, so only a longer stay shows that it never got the command.
+	return progress.Phase == PreSwitchover && time.Since(s.switchedAt) > 2*time.Second
 }

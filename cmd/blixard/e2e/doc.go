@@ -11,6 +11,6 @@
 //
 // The files without _test are the harness that package torture shares, through export.go. They can't use the other files.
 //
-// Each feature has one short test with real guests. The other long tests call skipUnlessSlow, and run
+// Each feature has one short test with real guests. The other long tests call testtier.SkipUnlessSlow, and run
 // in scripts/test-slow. With -short, no test runs.
 package e2e

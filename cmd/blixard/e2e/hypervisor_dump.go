@@ -5,10 +5,12 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"strconv"
 	"strings"
 	"time"
 
 	"github.com/blixard/blixard/vmm/driver/qmp"
+	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/shimclient"
 )
 
@@ -24,13 +26,28 @@ func (n *Node) dumpHypervisors() (text string) {
 		if s != nil {
 			s.Close()
 		}
-		pid := state.Shim.VM.PID
+		pid := hypervisorPID(*state.Shim)
 		before := describeThreads(pid)
 		time.Sleep(500 * time.Millisecond)
 		text += fmt.Sprintf("--- %s: VM %s, process %d\n%s%s", n.Name, state.Shim.Instance.UID, pid, before, describeThreads(pid)) +
 			queryMonitor(filepath.Join(dir, "qmp"), "info status", "info registers", "info lapic", "info pic", "info irq")
 	}
 	return text
+}
+
+// hypervisorPID returns the process that executes a guest. The shim starts a NixOS runner under an init process.
+func hypervisorPID(state shim.State) int {
+	lists, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/children", state.VM.PID)) // the pattern is valid
+	for _, list := range lists {
+		children, _ := os.ReadFile(list)
+		for child := range strings.FieldsSeq(string(children)) {
+			if name, _ := os.ReadFile("/proc/" + child + "/comm"); strings.HasPrefix(string(name), "qemu-system") {
+				pid, _ := strconv.Atoi(child)
+				return pid
+			}
+		}
+	}
+	return state.VM.PID
 }
 
 // describeThreads returns a line for each thread of a process: state, wait channel, and user and

@@ -249,7 +249,8 @@ func watchFrozen(i instance) *frozenInstance {
 	t := i.host.t
 	t.Helper()
 	f := &frozenInstance{instance: i, since: wallTime(i.awaitSuspended(true).Since), gained: make(chan time.Duration, 1)}
-	first, err := userTime(i.shim.VM.PID)
+	pid := hypervisorPID(i.shim)
+	first, err := userTime(pid)
 	if first == 0 || err != nil {
 		t.Fatalf("the hypervisor of %s has no CPU time (error: %v)", i.name, err)
 	}
@@ -257,7 +258,7 @@ func watchFrozen(i instance) *frozenInstance {
 	go func() {
 		last := first
 		for ; t.Context().Err() == nil; time.Sleep(2 * time.Millisecond) {
-			now, err := userTime(i.shim.VM.PID)
+			now, err := userTime(pid)
 			if err != nil || !vmdir.Alive(i.shim.VM) {
 				break
 			}

@@ -10,7 +10,7 @@ import (
 	"strings"
 	"testing"
 
-	"golang.org/x/sys/unix"
+	landlocksys "github.com/landlock-lsm/go-landlock/landlock/syscall"
 
 	"github.com/blixard/blixard/vmm/guest/tsc"
 	"github.com/blixard/blixard/vmm/testtier"
@@ -67,7 +67,7 @@ func (c *nixCluster) nixEnv() []string {
 
 // allowWrappedNix returns the variable with which the wrapper of a test can run the Nix in a directory.
 func allowWrappedNix(bin string) string {
-	if version, _, _ := unix.Syscall(unix.SYS_LANDLOCK_CREATE_RULESET, 0, 0, unix.LANDLOCK_CREATE_RULESET_VERSION); int(version) < 2 {
+	if version, err := landlocksys.LandlockGetABIVersion(); err != nil || version < 2 {
 		return "BLIXARD_ALLOW_INPUTS=any"
 	}
 	return "BLIXARD_ALLOW_INPUTS=" + filepath.Dir(bin)

@@ -235,15 +235,17 @@ func TestLeaderRepeatsSnapshotOnlyAfterFailure(t *testing.T) {
 func TestSnapshotIsNotSentWithLaterState(t *testing.T) {
 	r := newRig(t)
 	r.meta.Learners = []uint64{r.addNode(14, learner).Id}
-	r.lead().slowDisk = true
-	r.propose(cordonCommand(1)).step(r.finishWrite())
 
-	// The state is frozen for third. Before that message leaves, the command is applied, and the state is frozen for 14.
+	// The state is frozen for third. Before that message leaves, a command is applied, and the state is frozen for 14.
+	delayed := r.lead().rejectAppend(thirdID).sent(raftpb.MsgSnap)[0].Raft
+	r.step(Request{Command: cordonCommand(1)}).commit()
+	r.rejectAppend(14).expect(r.recipients(raftpb.MsgSnap), 14)
+
 	s := r.node.server
-	snapshot, _ := s.log.Snapshot()
-	r.commit().rejectAppend(14).expect(r.recipients(raftpb.MsgSnap), 14)
 	s.out = Output{}
-	s.sendRaft(&raftpb.Message{Type: raftpb.MsgSnap.Enum(), To: proto.Uint64(thirdID), Snapshot: snapshot})
+	s.sendRaft(delayed)
 	r.expectNone(s.out.Messages)
 
+	// Raft must not keep waiting for the result of that snapshot.
+	r.receiveFrom(thirdID, raftpb.MsgHeartbeatResp, &raftpb.Message{}).expect(r.recipients(raftpb.MsgSnap), thirdID)
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/proto/vocab"
+	"github.com/blixard/blixard/vmm/mark"
 )
 
 // Package network decides on ranges, addresses and published ports, and carries them to the hosts.
@@ -214,6 +215,8 @@ func (tx *tx) acceptAddresses(op *logv1.AcceptAddressesOp) *logv1.Response {
 	if len(accepted) == 0 {
 		return nodeResponse(old)
 	}
+
+	mark.Reach("networks: an admin accepts a new address of a node")
 	tx.putRecord(nodeKey(node.Id), node)
 	tx.addEvent(vocab.EventNodeAddressAccepted, "", node.Name, text.NodeAddressAccepted.With(strings.Join(accepted, " ")))
 	return nodeResponse(node)

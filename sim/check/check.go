@@ -129,7 +129,7 @@ func (w *env) hasFaultyBuilds() bool { return w.Rates.DecisionPanics > 0 }
 // any server predicts. A faulty build sets such work aside. The healed world must still converge.
 func expectsAllTasks(c checker) bool {
 	switch c.(type) {
-	case *promptChecker, *fencesChecker, *forecastsChecker:
+	case *promptChecker, *forecastsChecker:
 		return true
 	}
 	return false

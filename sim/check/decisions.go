@@ -45,24 +45,38 @@ func (ck *decisionsChecker) subscribe(w *env) {
 	})
 }
 
-// isSetAside reports whether a task of a VM is set aside in the newest state.
-func (w *env) isSetAside(task, vm string) bool {
-	isOfTask := func(bug *logv1.Bug) bool { return bug.SetAside && bug.Task == task && bug.Vm == vm }
-	return slices.ContainsFunc(slices.Collect(maps.Values(w.decisions.bugs)), isOfTask)
+// excusesVMTask reports whether a task of one VM is set aside in the newest state.
+func (w *env) excusesVMTask(kind cluster.TaskKind, vm string) bool {
+	return w.excusesTask(kind, vm, "")
 }
 
-func (w *env) excusesTask(task, vm string) bool {
-	return w.Excuses(exemption.TaskSetAside, w.isSetAside(task, vm))
+// excusesTask is excusesVMTask for a VM, a volume, or the whole cluster.
+func (w *env) excusesTask(kind cluster.TaskKind, vm, volume string) bool {
+	isOfTask := func(bug *logv1.Bug) bool {
+		return bug.SetAside && bug.Task == string(kind) && bug.Vm == vm && bug.Volume == volume
+	}
+	return w.Excuses(exemption.TaskSetAside, slices.ContainsFunc(slices.Collect(maps.Values(w.decisions.bugs)), isOfTask))
 }
 
-// excusesReport reports whether an entry has only recorded that its report has failed, or has skipped a part that is set aside.
-func (w *env) excusesReport(entry []cluster.Change) bool {
-	isDiscarded := slices.ContainsFunc(entry, func(change cluster.Change) bool {
-		bug, _ := change.Record.(*logv1.Bug)
-		return bug.GetTask() == "host_report"
-	})
-	isOfReport := func(bug *logv1.Bug) bool { return bug.Task == "report" }
-	return w.Excuses(exemption.TaskSetAside, isDiscarded || slices.ContainsFunc(slices.Collect(maps.Values(w.decisions.bugs)), isOfReport))
+// excusesDiscardedReport reports whether the newest entry has only recorded bugs, and the state has one of a whole report.
+func (w *env) excusesDiscardedReport(entry []cluster.Change) bool {
+	isOfReport := func(bug *logv1.Bug) bool { return bug.Task == "host_report" && !bug.SetAside }
+	return w.Excuses(exemption.TaskSetAside, recordsOnlyBugs(entry) && slices.ContainsFunc(slices.Collect(maps.Values(w.decisions.bugs)), isOfReport))
+}
+
+func recordsOnlyBugs(entry []cluster.Change) bool {
+	hasFailed := false
+	for _, change := range entry {
+		switch change.Record.(type) {
+		case *logv1.Bug:
+			hasFailed = true
+		case *logv1.Meta, *logv1.Event:
+		case nil: // the oldest event
+		default:
+			return false
+		}
+	}
+	return hasFailed
 }
 
 func (ck *decisionsChecker) checkRecord(w *env, key string, record proto.Message) {

@@ -129,6 +129,9 @@ func (ck *floatingChecker) onEntry(w *env, latest *newest.State, entry []cluster
 		if floating.UsedBy != "" || w.Excuses(exemption.HolderOfOldCluster, isOfBackup) {
 			continue
 		}
+		if w.excusesTask(cluster.AddressesTask, "", "") {
+			continue
+		}
 
 		isFit := func(n *logv1.Node) bool {
 			_, closes := firewallEffects(latest, floating, holder, n)

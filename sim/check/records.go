@@ -98,8 +98,8 @@ func (a *recordsAudit) onEntry(w *env, changes []cluster.Change) {
 	if why := entry.check(changed); why != "" {
 		w.FailRun(FollowsEntry, "index %d: %s", latest.Index, why)
 	}
-	entry.checkReport(latest)
-	if entry.wrong != "" && !w.excusesReport(changes) {
+	entry.checkReport(w)
+	if entry.wrong != "" && !w.excusesDiscardedReport(changes) {
 		w.FailRun(FollowsEntry, "index %d: %s differs from the report %v", latest.Index, entry.wrong, entry.cmd.GetHostReport())
 	}
 }

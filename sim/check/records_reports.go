@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"slices"
 
+	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text/texttest"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -13,7 +14,7 @@ import (
 // This file has the rules of the audit "records" for the reports of hosts.
 
 // checkReport checks that the report of a host's active epoch reaches the records.
-func (e *recordsEntry) checkReport(after *newest.State) {
+func (e *recordsEntry) checkReport(w *env) {
 	report := e.cmd.GetHostReport()
 	node := e.before.Node(report.GetNodeId())
 	if !hasActiveEpoch(node) || e.cmd.RequestId != "" { // a client can't send a report
@@ -29,17 +30,17 @@ func (e *recordsEntry) checkReport(after *newest.State) {
 		e.require("facts", logv1.Equal(host.GetFacts(), report.Facts))
 	}
 
-	sequence := e.checkObservations(after, report, old.Sequence)
+	sequence := e.checkObservations(w, report, old.Sequence)
 	e.require("the host's sequence", host.GetSequence() == sequence)
 
 	if report.Volumes.GetSequence() > old.VolumeSequence {
 		e.require("volume_sequence", host.GetVolumeSequence() == report.Volumes.Sequence)
-		e.checkReportedVolumes(after, report)
+		e.checkReportedVolumes(w, report)
 	}
 }
 
 // checkObservations checks the observations after a sequence number, and returns the highest number.
-func (e *recordsEntry) checkObservations(after *newest.State, report *logv1.HostReportOp, sequence uint64) uint64 {
+func (e *recordsEntry) checkObservations(w *env, report *logv1.HostReportOp, sequence uint64) uint64 {
 	for _, observed := range report.Observations {
 		var names texttest.Names
 		e.require("a reason that is not one word", names.Status(&logv1.VMStatus{Reason: observed.Reason}) == "")
@@ -54,9 +55,9 @@ func (e *recordsEntry) checkObservations(after *newest.State, report *logv1.Host
 			continue
 		}
 
-		vm := after.VMByUID(observed.Uid)
+		vm := w.Newest.VMByUID(observed.Uid)
 		old := e.before.VM(vm.GetName())
-		if !isSamePlacement(old, vm) {
+		if !isSamePlacement(old, vm) || w.excusesVMTask(cluster.ReportTask, vm.Name) {
 			continue
 		}
 		if vm.Placement.NodeId == report.NodeId && logv1.Equal(vm.Placement.Incarnation, observed.Incarnation) {
@@ -144,10 +145,13 @@ func (e *recordsEntry) checkObservedMove(old, move *logv1.Migration, observed *l
 }
 
 // checkReportedVolumes checks the status of the plain volumes that a host reports as changed or gone.
-func (e *recordsEntry) checkReportedVolumes(after *newest.State, report *logv1.HostReportOp) {
+func (e *recordsEntry) checkReportedVolumes(w *env, report *logv1.HostReportOp) {
 	for _, file := range report.Volumes.Changed {
-		volume := after.Volumes[file.Name]
+		volume := w.Newest.Volumes[file.Name]
 		if file.Absent || volume.GetUid() != file.Uid || !e.staysPlain(volume, report.NodeId) {
+			continue
+		}
+		if w.excusesTask(cluster.ReportTask, "", volume.Name) {
 			continue
 		}
 
@@ -159,8 +163,8 @@ func (e *recordsEntry) checkReportedVolumes(after *newest.State, report *logv1.H
 
 	for _, uid := range report.Volumes.Gone {
 		old := newest.Find(e.before, func(v *logv1.ClusterVolume) bool { return v.Uid == uid })
-		volume := after.Volumes[old.GetName()]
-		if old.GetStatus().GetCreated() && e.staysPlain(volume, report.NodeId) {
+		volume := w.Newest.Volumes[old.GetName()]
+		if old.GetStatus().GetCreated() && e.staysPlain(volume, report.NodeId) && !w.excusesTask(cluster.ReportTask, "", volume.Name) {
 			e.require("the status of a vanished volume", volume.Status.Phase == logv1.VolumePhase_VOLUME_PHASE_LOST)
 		}
 	}

@@ -356,12 +356,7 @@ func (w *env) checkKeepsTakeover(volume *logv1.ClusterVolume, retired uint64) {
 			continue
 		}
 
-		standbys := vm.CopyNodes
-		if w.isSetAside("copies", vm.Name) { // the field is outdated then
-			standbys = expectedCopyNodes(latest, vm)
-		}
-
-		isOnlyStandby := slices.Equal(standbys, []uint64{retired})
+		isOnlyStandby := slices.Equal(expectedCopyNodes(latest, vm), []uint64{retired})
 		if isOnlyStandby && !slices.ContainsFunc(vm.Volumes, wantsOneCopy) {
 			w.FailRun(keepsCopies, "index %d: volume %s gives up its copy on node %d, and no other host has all disks of %s",
 				latest.Index, volume.Name, retired, vm.Name)
@@ -431,7 +426,7 @@ func (w *env) checkCopyNodes(latest *newest.State, vm *logv1.VM) {
 
 	isRemoved := func(id uint64) bool { return latest.Nodes[id] == nil }
 	got := slices.DeleteFunc(slices.Clone(vm.CopyNodes), isRemoved)
-	if want := expectedCopyNodes(latest, vm); !slices.Equal(got, want) && !w.excusesTask("copies", vm.Name) {
+	if want := expectedCopyNodes(latest, vm); !slices.Equal(got, want) && !w.excusesVMTask(cluster.CopiesTask, vm.Name) {
 		w.FailRun(knowsCopies, "index %d: %s has %v, want %v", latest.Index, vm.Name, vm.CopyNodes, want)
 	}
 }

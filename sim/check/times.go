@@ -92,7 +92,7 @@ func (ck *timesChecker) checkLease(state *cluster.State, vm *logv1.VM) {
 		mayLeave := state.HostCount() > 1 && vm.Spec.OnHostLoss != blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT
 		isRight = mayLeave && isOneOf(placement.TargetLeaseMs, least, most)
 	}
-	if !isRight && !ck.excusesTask("lease", vm.Name) && !ck.excusesTask("copies", vm.Name) {
+	if !isRight && !ck.excusesVMTask(cluster.LeaseTask, vm.Name) {
 		ck.FailRun(LeaseAsSpecified, "index %d: the VM is {%v}\nsettings: %v\nhost: %v", state.Revision(), vm, settings, facts)
 	}
 }

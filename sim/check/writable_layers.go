@@ -4,6 +4,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -100,7 +101,7 @@ func checkLayer(w *env, volume *logv1.ClusterVolume) {
 	latest := &w.Newest
 	vm := latest.VMByUID(volume.Owner)
 	isIdle := isWritableLayer(latest, volume) && (vm.Deallocated || vm.Placement == nil)
-	if volume.Idle != isIdle && !w.excusesTask("reservation", vm.GetName()) {
+	if volume.Idle != isIdle && !w.excusesVMTask(cluster.ReservationTask, vm.GetName()) {
 		w.FailRun(layerCounted, "index %d: %s is idle: %t, want %t", latest.Index, volume.Name, volume.Idle, isIdle)
 	}
 }

@@ -197,7 +197,7 @@ func (c *client) drawCommand(field protoreflect.FieldDescriptor) *logv1.Command 
 		op.Name = d.drawResourceName(op.Kind)
 	}
 	if op := cmd.GetAcceptAddresses(); op != nil {
-		op.Name = d.drawResourceName(logv1.Kind_KIND_NODE)
+		d.aimAcceptance(op)
 	}
 	if op := cmd.GetCreateVm(); op.GetNamePrefix() != "" && d.IntN(4) == 0 {
 		op.Name = ""
@@ -218,6 +218,16 @@ func (c *client) drawCommand(field protoreflect.FieldDescriptor) *logv1.Command 
 	}
 	cmd.Project = drawProject(d.Rand, cmd)
 	return cmd
+}
+
+// aimAcceptance chooses the node whose addresses an explorer accepts. The request is valid only for addresses that the node
+// reports, so in half of the cases the explorer copies them from the record, as an admin would.
+func (d fieldDrawer) aimAcceptance(op *logv1.AcceptAddressesOp) {
+	machine := chance.Pick(d.Rand, d.w.Machines...)
+	op.Name = machine.NodeName
+	if d.IntN(2) == 0 {
+		op.Addresses = slices.Clone(d.w.Newest.Nodes[machine.ID].GetHost().GetNetwork().GetAddresses())
+	}
 }
 
 // drawHostOfShares returns the id of a node, or 0 for a spec without shares. No client sets that field, and a server does only for shares.

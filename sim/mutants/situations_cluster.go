@@ -1,6 +1,7 @@
 package mutants
 
 import (
+	"net/netip"
 	"slices"
 	"time"
 
@@ -13,6 +14,7 @@ import (
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/client/deployer"
 	"github.com/blixard/blixard/sim/fault"
+	"github.com/blixard/blixard/sim/world"
 )
 
 var clusterSituations = []Situation{
@@ -25,7 +27,22 @@ var clusterSituations = []Situation{
 		"access: a range of ports reaches into those of a project", "access: a spec writes the volume of a VM that reaches its host"),
 	reaches(stopAllDaemons, sim.Config{Settings: &logv1.Settings{LongLeaseMs: 60_000, MaxVmLeaseMs: 60_000}},
 		"networks: a floating address stays on a host from before a restore"),
+	reaches(acceptClaimedAddress, twoHosts, "networks: an admin accepts a new address of a node"),
 	reaches(twoServersLeave, fiveServers, "access: a former server presents its old endorsement"),
+}
+
+// A host gets a new address, which the other hosts close to their guests only after an admin has accepted it.
+func acceptClaimedAddress(s *sim.Story) {
+	claimant := s.Machines[len(s.Machines)-1]
+	other := s.Machines[len(s.Machines)-2]
+	isClosed := func() bool { return other.Table.Plan.Nodes.Has(netip.MustParsePrefix(world.ClaimedAddress).Addr()) }
+
+	s.Wait(5 * time.Second) // the addresses of a first report need no acceptance
+	s.Inject(fault.ClaimAddress{Node: claimant.Number()})
+	s.Until("the address is reported", time.Minute, func() bool { return len(s.Newest.Nodes[claimant.ID].UnacceptedAddresses) > 0 })
+
+	requireAnswer(s, &logv1.AcceptAddressesOp{Name: claimant.NodeName, Addresses: []string{world.ClaimedAddress}}, "")
+	s.Until("the other host closes the address", time.Minute, isClosed)
 }
 
 // Of two voters, one is demoted and the other removed at the same time. A standby server must get the vote.

@@ -97,7 +97,7 @@ type Rates struct {
 	DuplicateLate float64 // a duplicate or retry arrives minutes late
 	RevisionAhead float64 // an id has a future revision, as after a restore
 
-	// DecisionPanics is for each write of a decision. It also gives each server another scheduler: see decisions.go.
+	// DecisionPanics is for each write of a decision, and for each Grant. It also gives each server another scheduler: see decisions.go.
 	DecisionPanics float64
 
 	// Points has the enabled crash points; false means for one crash only. CrashGap is the mean time

@@ -23,21 +23,24 @@ func (m *Machine) drawVariant() *cluster.Variant {
 		AfterInstall: func(decision *logv1.Decision, decided, installed *cluster.State) {
 			Emit(w, Decided{Decision: decision, Decided: decided, Installed: installed})
 		},
-		// The panic leaves the earlier writes of the decision on its fork.
-		BeforeWrite: func(string) {
-			if w.Phase != Safety { // the founding of the cluster must succeed
-				return
-			}
-			if _, panics := w.DrawFailpoint("DecisionPanics", m.Place(), w.Rates.DecisionPanics, 0, 0); panics {
-				panic(InjectedPanic)
-			}
-		},
+		BeforeWrite: func(string) { m.maybePanic() }, // the earlier writes of the decision stay on its fork
+		BeforeGrant: m.maybePanic,
 	}
 
 	if w.Rates.DecisionPanics > 0 {
 		variant.AvoidedHosts = []uint64{chance.Pick(m.Rand, w.Machines...).ID}
 	}
 	return variant
+}
+
+func (m *Machine) maybePanic() {
+	w := m.w
+	if w.Phase != Safety { // the founding of the cluster must succeed
+		return
+	}
+	if _, panics := w.DrawFailpoint("DecisionPanics", m.Place(), w.Rates.DecisionPanics, 0, 0); panics {
+		panic(InjectedPanic)
+	}
 }
 
 // stopFaultyBuild stops the daemon of a server whose decisions may have panicked, for the upgrade that follows the

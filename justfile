@@ -16,7 +16,7 @@ test *flags:
 ci:
     .ci/run
 
-# Also run the tests that take too long for CI
+# Also run the tests that take too long for scripts/test
 test-slow *args:
     scripts/test-slow {{args}}
 

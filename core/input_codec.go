@@ -24,7 +24,7 @@ type inputRecord struct {
 	Network    *logv1.HostNetwork `json:",omitempty"`
 	Routed     uint64             `json:",omitempty"`
 	Disk       vmm.DiskCondition  `json:",omitempty"`
-	Heard      []uint64           `json:",omitempty"`
+	Reachable  []uint64           `json:",omitempty"`
 	Kept       uint64             `json:",omitempty"`
 	Missing    []string           `json:",omitempty"`
 	Sender     Sender             `json:",omitzero"`
@@ -76,7 +76,7 @@ func Encode(at Time, in Input) ([]byte, error) {
 		r.Kind = kindObserved
 		r.Flag = in.Inventory
 		r.Disk = in.Disk
-		r.Heard = in.Reachable
+		r.Reachable = in.Reachable
 		r.Reports = in.Reports
 		r.Done = in.Done
 		r.Prepared = in.Prepared
@@ -168,7 +168,7 @@ func (r *inputRecord) toObserved() (Input, error) {
 	in := Observed{
 		Inventory: r.Flag,
 		Disk:      r.Disk,
-		Reachable: r.Heard,
+		Reachable: r.Reachable,
 		Reports:   r.Reports,
 		Done:      r.Done,
 		Prepared:  r.Prepared,

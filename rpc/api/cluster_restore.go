@@ -102,7 +102,7 @@ func (s clusterService) GetRestore(ctx context.Context, _ *blixardv1.GetRestoreR
 	}
 	for volume := range view.UnpopulatedVolumes() {
 		unpopulated := &blixardv1.WaitingVolume{Name: view.ShownVolumeName(volume), Message: text.Sentence(volume.Status.Message)}
-		out.UnfilledVolumes = append(out.UnfilledVolumes, unpopulated)
+		out.UnpopulatedVolumes = append(out.UnpopulatedVolumes, unpopulated)
 	}
 	return out, nil
 }

@@ -22,9 +22,9 @@ import (
 const (
 	// mergeTimeout bounds the wait for the keyrings of other servers.
 	mergeTimeout = 3 * time.Second
-	// The pause before each attempt of Sync doubles from firstSyncPause to maxSyncPause.
-	firstSyncPause = 100 * time.Millisecond
-	maxSyncPause   = 10 * time.Second
+	// The pause before each attempt of AwaitSecrets doubles from firstMergePause to maxMergePause.
+	firstMergePause = 100 * time.Millisecond
+	maxMergePause   = 10 * time.Second
 )
 
 // replicateKeyring makes the secret of this server as durable as the log entry that will depend on it.
@@ -132,9 +132,9 @@ func (k *Keys) secretsAndState(ctx context.Context) ([]string, *cluster.State, e
 	return secrets, view, err
 }
 
-// Sync returns when a server that has started or joined has the secrets of the others, or when ctx ends.
-func (k *Keys) Sync(ctx context.Context) {
-	for pause := firstSyncPause; ; pause = min(2*pause, maxSyncPause) {
+// AwaitSecrets returns when a server that has started or joined has the secrets of the others, or when ctx ends.
+func (k *Keys) AwaitSecrets(ctx context.Context) {
+	for pause := firstMergePause; ; pause = min(2*pause, maxMergePause) {
 		select {
 		case <-ctx.Done():
 			return

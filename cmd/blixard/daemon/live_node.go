@@ -173,7 +173,7 @@ func (d *daemon) startWorkers(ctx context.Context, live *liveNode, id core.Ident
 	}
 
 	live.working.Go(func() { d.server.Hosts.SweepTails(ctx) })
-	live.working.Go(func() { d.server.Keys.Sync(ctx) })
+	live.working.Go(func() { d.server.Keys.AwaitSecrets(ctx) })
 	live.working.Go(func() { d.takeBackups(ctx) })
 	live.working.Go(func() { d.server.Notifier.Run(ctx) })
 	live.working.Go(func() { d.server.Ingress.Run(ctx) })

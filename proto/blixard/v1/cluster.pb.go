@@ -1556,9 +1556,9 @@ type Restore struct {
 	// The volumes that no VM can open yet, including the own disks of VMs.
 	WaitingVolumes []*WaitingVolume `protobuf:"bytes,7,rep,name=waiting_volumes,json=waitingVolumes,proto3" json:"waiting_volumes,omitempty"`
 	// The volumes that are still to get their data from a backup. Each message has the progress.
-	UnfilledVolumes []*WaitingVolume `protobuf:"bytes,780,rep,name=unfilled_volumes,json=unfilledVolumes,proto3" json:"unfilled_volumes,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	UnpopulatedVolumes []*WaitingVolume `protobuf:"bytes,780,rep,name=unpopulated_volumes,json=unpopulatedVolumes,proto3" json:"unpopulated_volumes,omitempty"`
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
 }
 
 func (x *Restore) Reset() {
@@ -1640,9 +1640,9 @@ func (x *Restore) GetWaitingVolumes() []*WaitingVolume {
 	return nil
 }
 
-func (x *Restore) GetUnfilledVolumes() []*WaitingVolume {
+func (x *Restore) GetUnpopulatedVolumes() []*WaitingVolume {
 	if x != nil {
-		return x.UnfilledVolumes
+		return x.UnpopulatedVolumes
 	}
 	return nil
 }
@@ -2330,7 +2330,7 @@ const file_blixard_v1_cluster_proto_rawDesc = "" +
 	"\x14RejoinClusterRequest\x12\x16\n" +
 	"\x06server\x18\x01 \x01(\tR\x06server\x12%\n" +
 	"\x0eca_fingerprint\x18\x14 \x01(\tR\rcaFingerprint\"\x13\n" +
-	"\x11GetRestoreRequest\"\x88\x03\n" +
+	"\x11GetRestoreRequest\"\x8e\x03\n" +
 	"\aRestore\x12+\n" +
 	"\x11backup_generation\x18\x01 \x01(\x04R\x10backupGeneration\x12'\n" +
 	"\x0fbackup_revision\x18\x02 \x01(\x04R\x0ebackupRevision\x12\x1a\n" +
@@ -2338,8 +2338,8 @@ const file_blixard_v1_cluster_proto_rawDesc = "" +
 	"\tconfirmed\x18\x04 \x01(\bR\tconfirmed\x129\n" +
 	"\fold_machines\x18\x05 \x03(\v2\x16.blixard.v1.OldMachineR\voldMachines\x12'\n" +
 	"\x0freporting_hosts\x18\x06 \x03(\tR\x0ereportingHosts\x12B\n" +
-	"\x0fwaiting_volumes\x18\a \x03(\v2\x19.blixard.v1.WaitingVolumeR\x0ewaitingVolumes\x12E\n" +
-	"\x10unfilled_volumes\x18\x8c\x06 \x03(\v2\x19.blixard.v1.WaitingVolumeR\x0funfilledVolumes\"d\n" +
+	"\x0fwaiting_volumes\x18\a \x03(\v2\x19.blixard.v1.WaitingVolumeR\x0ewaitingVolumes\x12K\n" +
+	"\x13unpopulated_volumes\x18\x8c\x06 \x03(\v2\x19.blixard.v1.WaitingVolumeR\x12unpopulatedVolumes\"d\n" +
 	"\n" +
 	"OldMachine\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12\x12\n" +
@@ -2480,7 +2480,7 @@ var file_blixard_v1_cluster_proto_depIdxs = []int32{
 	0,  // 22: blixard.v1.RestoreClusterResponse.cluster:type_name -> blixard.v1.Cluster
 	22, // 23: blixard.v1.Restore.old_machines:type_name -> blixard.v1.OldMachine
 	23, // 24: blixard.v1.Restore.waiting_volumes:type_name -> blixard.v1.WaitingVolume
-	23, // 25: blixard.v1.Restore.unfilled_volumes:type_name -> blixard.v1.WaitingVolume
+	23, // 25: blixard.v1.Restore.unpopulated_volumes:type_name -> blixard.v1.WaitingVolume
 	24, // 26: blixard.v1.WaitingVolume.found:type_name -> blixard.v1.FoundDisk
 	33, // 27: blixard.v1.FoundDisk.write_time:type_name -> google.protobuf.Timestamp
 	30, // 28: blixard.v1.AcceptDisksRequest.choices:type_name -> blixard.v1.DiskChoice

@@ -20,7 +20,7 @@ func GetRestore(cli *cmdclient.Client) (*blixardv1.Restore, error) {
 }
 
 // IsComplete reports whether no step of a restore remains.
-func IsComplete(r *blixardv1.Restore) bool { return !needsUser(r) && len(r.UnfilledVolumes) == 0 }
+func IsComplete(r *blixardv1.Restore) bool { return !needsUser(r) && len(r.UnpopulatedVolumes) == 0 }
 
 func needsUser(r *blixardv1.Restore) bool {
 	return !r.Reviewed || !r.Confirmed || len(r.WaitingVolumes) > 0
@@ -105,8 +105,8 @@ func printProgress(cli *cmdclient.Client) error {
 		return nil
 	}
 
-	if len(restore.UnfilledVolumes) > 0 {
-		printUnpopulated(cli.Out, restore.UnfilledVolumes)
+	if len(restore.UnpopulatedVolumes) > 0 {
+		printUnpopulated(cli.Out, restore.UnpopulatedVolumes)
 	}
 	if !needsUser(restore) {
 		return nil

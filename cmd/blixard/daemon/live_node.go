@@ -9,8 +9,10 @@ import (
 	"log/slog"
 	"slices"
 	"sync"
+	"time"
 
 	"github.com/blixard/blixard/core"
+	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/loop"
 	"github.com/blixard/blixard/rpc/backend"
 	"github.com/blixard/blixard/rpc/hostapi"
@@ -161,28 +163,50 @@ func (d *daemon) startLoop(ctx context.Context, live *liveNode, id core.Identity
 
 // startWorkers starts the background work that the roles of a node require. The work ends with ctx.
 func (d *daemon) startWorkers(ctx context.Context, live *liveNode, id core.Identity) {
+	start := func(name string, work func(context.Context)) {
+		live.working.Go(func() { runWorker(ctx, d.log.With("worker", name), work) })
+	}
+
 	replicator := &hostapi.Replicator{Client: d.server.Hosts, List: d.listArtifacts, Log: d.log}
-	live.working.Go(func() { replicator.Run(ctx) })
-	live.working.Go(func() { d.keepCertificate(ctx) })
-	live.working.Go(func() { d.recordStats(ctx, live) })
+	start("images", replicator.Run)
+	start("certificate", d.keepCertificate)
+	start("statistics", func(ctx context.Context) { d.recordStats(ctx, live) })
 	if live.host != nil {
-		live.working.Go(func() { d.server.Hosts.SendTails(ctx, id.ID, tailSource{live.host}) })
+		start("last output", func(ctx context.Context) { d.server.Hosts.SendTails(ctx, id.ID, tailSource{live.host}) })
 	}
 	if !id.Server {
 		return
 	}
 
-	live.working.Go(func() { d.server.Hosts.SweepTails(ctx) })
-	live.working.Go(func() { d.server.Keys.AwaitSecrets(ctx) })
-	live.working.Go(func() { d.takeBackups(ctx) })
-	live.working.Go(func() { d.server.Notifier.Run(ctx) })
-	live.working.Go(func() { d.server.Ingress.Run(ctx) })
+	start("cleanup of last output", d.server.Hosts.SweepTails)
+	start("secrets", d.server.Keys.AwaitSecrets)
+	start("backups", d.takeBackups)
+	start("alerts", d.server.Notifier.Run)
+	start("ingress", d.server.Ingress.Run)
 	if wasRestored := id.Generation > 1; wasRestored {
-		live.working.Go(func() { hostapi.CallOldMachines(ctx, d, d.tls) })
-		live.working.Go(func() { d.server.Recovery.Run(ctx) })
+		start("old machines", func(ctx context.Context) { hostapi.CallOldMachines(ctx, d, d.tls) })
+		start("recovery", d.server.Recovery.Run)
 	}
 	if live.host != nil {
-		live.working.Go(func() { d.sweepGrants(ctx, live.host.ShareGrants()) })
+		start("cleanup of shares", func(ctx context.Context) { d.sweepGrants(ctx, live.host.ShareGrants()) })
+	}
+}
+
+// runWorker calls work, and calls it again a minute after a panic. All servers read the same state, so a bug that
+// depends on one record would otherwise end them all, and with them the leases of all VMs.
+func runWorker(ctx context.Context, log *slog.Logger, work func(context.Context)) {
+	for {
+		bug := cluster.Catch("worker", func() { work(ctx) })
+		if bug == nil {
+			return
+		}
+		log.Error("a bug in Blixard has interrupted background work, which starts again in a minute", "cause", bug.Cause)
+
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(time.Minute):
+		}
 	}
 }
 

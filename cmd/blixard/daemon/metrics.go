@@ -153,7 +153,13 @@ const scrapeTimeout = 5 * time.Second
 
 // Collect sends the daemon's current metrics to Prometheus. Most exist only while the node is in a cluster.
 func (m *metrics) Collect(series chan<- prometheus.Metric) {
-	out := scrape(series)
+	// The registry calls this in a goroutine of its own, where a panic would end the daemon at each scrape.
+	if bug := cluster.Catch("metrics", func() { m.collectAll(series) }); bug != nil {
+		m.d.log.Error("a bug in Blixard has left a scrape incomplete", "cause", bug.Cause)
+	}
+}
+
+func (m *metrics) collectAll(out scrape) {
 	out.gauge(descInfo, 1, m.d.cfg.Version, m.d.self.Name)
 
 	status := m.d.Status()

@@ -74,6 +74,7 @@ func identifyCommand(cmd *logv1.Command) commandIdentity {
 		id.node = op.SetAddress.NodeId
 	case *logv1.Command_Absence:
 		id.node = op.Absence.NodeId
+		id.isOtherKind = op.Absence.Absent
 	case *logv1.Command_MaxClusterVersion:
 		id.node = op.MaxClusterVersion.NodeId
 	case *logv1.Command_Switchover:

@@ -51,6 +51,17 @@ func TestHeartbeatWithdrawsQueuedFenceOfHostDeclaredOff(t *testing.T) {
 	r.expect(hasActiveEpoch(r.commit().commit().node.State().Node(hostID)), true)
 }
 
+func TestAnswerWithdrawsQueuedAbsence(t *testing.T) {
+	r := newRig(t)
+	r.silent = thirdID
+	r.host.Host = &logv1.HostState{}
+	r.lead().step(Request{ID: 1, Command: cordonCommand(1)})
+	r.wait(3 * renewMs * milli).step(nil).node.server.leading.recordAbsence(r.node.State().Node(thirdID))
+
+	r.receiveFrom(thirdID, raftpb.MsgHeartbeatResp, &raftpb.Message{})
+	r.expectNone(r.commit().proposals())
+}
+
 // leadWithBrokenVM elects a leader whose host has a VM for which the queries of the state panic.
 func (r *rig) leadWithBrokenVM() *rig {
 	r.addVM("bad", 150)
@@ -63,6 +74,17 @@ func TestBugInAssignmentKeepsLeasesOfHost(t *testing.T) {
 	grant := r.answerTo(hostHeartbeat(func(h *logv1.Heartbeat) { h.Revision = 140 }))
 	r.expect([]any{grant.Granted, grant.From, grant.To}, true, uint64(140), uint64(140))
 	r.expect(len(slices.Collect(r.commit().node.State().Bugs)), 1)
+}
+
+// With its old table, the host would keep a floating address that has moved.
+func TestBugInAssignmentKeepsNetworkTableOfHostCurrent(t *testing.T) {
+	r := newRig(t)
+	r.meta.NetworkRevision = 150
+	grant := r.leadWithBrokenVM().answerTo(hostHeartbeat(func(h *logv1.Heartbeat) {
+		h.Revision = 140
+		h.NetworkCursor = &logv1.NetworkCursor{Rows: 140, Removals: 140}
+	}))
+	r.expect(grant.Network.GetTo().GetRows() >= 150, true)
 }
 
 func TestBugInAssignmentRefusesHostWithoutList(t *testing.T) {

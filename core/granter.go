@@ -285,16 +285,18 @@ func (l *leader) newReport(host *logv1.HostState, heartbeat *logv1.Heartbeat) *l
 	l.try("host_report", func() {
 		report.Volumes = l.state.UnrecordedVolumesAt(heartbeat.NodeId, heartbeat.Volumes, l.loggedTime())
 	})
+	l.try("host_report", func() {
+		if l.state.AwaitsKeepListReport(heartbeat.NodeId, heartbeat.SnapshotsKept, heartbeat.SnapshotsMissing) {
+			report.SnapshotsKept = heartbeat.SnapshotsKept
+			report.SnapshotsMissing = heartbeat.SnapshotsMissing
+		}
+	})
 
 	if l.isNewCorrection(host, heartbeat.Correction) {
 		report.Correction = heartbeat.Correction
 	}
 	if heartbeat.Facts != nil && !logv1.Equal(heartbeat.Facts, host.Facts) {
 		report.Facts = heartbeat.Facts
-	}
-	if l.state.AwaitsKeepListReport(heartbeat.NodeId, heartbeat.SnapshotsKept, heartbeat.SnapshotsMissing) {
-		report.SnapshotsKept = heartbeat.SnapshotsKept
-		report.SnapshotsMissing = heartbeat.SnapshotsMissing
 	}
 	return report
 }
@@ -406,6 +408,9 @@ func (l *leader) grantLeases(view *hostView, node *logv1.Node, heartbeat *logv1.
 
 		mark.Reach("decisions: a host gets only its leases because of a bug")
 		grant = l.newRenewal(node.Host, heartbeat)
+
+		// With its old table, the host would keep a floating address that has moved to another one.
+		l.try("grant", func() { grant.Network = l.nextNetworkPage(view, heartbeat.NetworkCursor) })
 	}
 
 	// The window starts before the Grant leaves, but after the host has sent the heartbeat from which it measures its leases.

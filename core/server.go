@@ -237,6 +237,10 @@ func (s *server) noteContact(envelope *logv1.Envelope, m *raftpb.Message) {
 
 	// Only an answer shows that the peer receives messages. A server that receives nothing still campaigns.
 	if m.GetType() == raftpb.MsgHeartbeatResp || m.GetType() == raftpb.MsgAppResp {
+		if s.leading != nil && s.leading.isSilent(envelope.From) {
+			absence := &logv1.AbsenceOp{NodeId: envelope.From, Absent: true}
+			s.leading.queue.withdraw(&logv1.Command{Op: &logv1.Command_Absence{Absence: absence}})
+		}
 		peer.answeredAt = s.now.Boot
 	}
 

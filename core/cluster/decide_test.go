@@ -326,3 +326,26 @@ func TestBugInEventOfVMKeepsSuspicionOfHost(t *testing.T) {
 	s.wantNode("ant", fields{"Host.Suspect": true})
 	s.wantBugs("events bad")
 }
+
+func TestQueuedSwitchSkipsTargetThatHasBecomeSuspect(t *testing.T) {
+	s, vm := migratingScene(t)
+	s.reportStep(vm, false, listening)
+	s.reportStep(s.VM("web"), true, handed)
+	s.reportStep(s.VM("web"), false, loaded)
+	s.suspect("n2", true)
+
+	s.sendSwitch(s.VM("web"), vm.Migration.Id, s.term)
+	s.wantMigration("n1", handedOver)
+}
+
+// The switch would be ignored, and the guest would stay paused until the deadline.
+func TestVMDoesNotMoveWhileItsReleaseIsSetAside(t *testing.T) {
+	s, _ := migratingScene(t)
+	s.createRunning("db", 100)
+	s.setAside(task{kind: ReleaseTask, vm: "db"})
+
+	refusal := s.request(&logv1.MigrateVMOp{Name: "db"}).GetError()
+	if !strings.Contains(refusal.GetMessage(), "set aside") {
+		t.Errorf("got the refusal %v, want one that names the bug", refusal)
+	}
+}

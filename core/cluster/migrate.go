@@ -168,6 +168,11 @@ func (s *State) whyNotMigratable(vm *logv1.VM, isOffline bool, to string) (why, 
 		return text.HasNoHost.With(), text.SeeExplain.With(vm.Name)
 	}
 
+	// switchOver would never complete the move.
+	if bug := s.setAsideBy(task{kind: ReleaseTask, vm: vm.Name}); bug != nil {
+		return DescribeBug(bug), text.RetryTask.With()
+	}
+
 	// The VM is stopped, and besideVolumes has found no host for it.
 	source := vm.Placement
 	if source == nil {
@@ -773,6 +778,11 @@ func (tx *tx) maySwitchOver(vm *logv1.VM, op *logv1.SwitchoverOp) bool {
 	isReady := isHandedOver && migration.GetLoaded() && tx.copyView().HasCopiesOn(vm, target.GetId())
 	if !isReady {
 		mark.ReachIf(!isHandedOver, "migrations: a switch is applied after its migration has ended or switched")
+		return false
+	}
+
+	// The target may have become suspect while the op was queued. It would probably not receive the switch.
+	if target.GetHost().GetSuspect() {
 		return false
 	}
 

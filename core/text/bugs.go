@@ -10,5 +10,6 @@ var (
 	BugInTaskOfVM     = define("BugInTaskOfVM", "because of a bug in Blixard, the task '%[1]s' of the VM %[2]s is set aside: %[3]s", "")
 	BugInTaskOfVolume = define("BugInTaskOfVolume", "because of a bug in Blixard, the task '%[1]s' of the volume %[2]s is set aside: %[3]s", "")
 
+	RetryTask     = define("RetryTask", "restart the daemon of the leader, which tries the task again", "")
 	HostCorrected = define("HostCorrected", "the instructions that the host had for %[1]s of its VMs differed from the state, and were replaced", "")
 )

@@ -106,14 +106,19 @@ func Owner(inode uint32) string {
 	return Unknown
 }
 
-// InodeAt returns the socket that keeps others from listening at an address, or 0.
-func InodeAt(protocol netplan.Protocol, at netip.AddrPort) uint32 {
+// InodeAt returns the socket that keeps others from listening at an address, or 0. A socket of the other family counts
+// only if there is no other, because it may be the one that the caller has just opened for the same port.
+func InodeAt(protocol netplan.Protocol, at netip.AddrPort) (inode uint32) {
 	list, _ := List()
 	for _, l := range list {
 		hasPort := l.Protocol == protocol && l.Address.Port() == at.Port()
-		if hasPort && l.Overlaps(at.Addr()) {
+		if !hasPort || !l.Overlaps(at.Addr()) {
+			continue
+		}
+		if l.Address.Addr().Is4() == at.Addr().Is4() {
 			return l.Inode
 		}
+		inode = l.Inode
 	}
-	return 0
+	return inode
 }

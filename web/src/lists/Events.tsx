@@ -44,7 +44,9 @@ function toneOf({ type }: Event): Tone {
   if (/Fail|Lost|Fenced|Unhealthy|Crash|Missing|GivenUp/.test(type)) return "bad";
   if (/Suspect|Unreachable|Absent|Unschedulable|Dropped|Not[A-Z]|Disks(Orphaned|Replaced)|HostCloned/.test(type))
     return "warn";
-  return /Running|Started|Healthy|Ready|Found|Responding|Recovered|Resumed|Migrated|CopyAdded/.test(type) ? "good" : "idle";
+  return /Running|Started|Healthy|Ready|Found|Responding|Recovered|Resumed|Migrated|CopyAdded/.test(type)
+    ? "good"
+    : "idle";
 }
 
 /** Events, with the newest on top. */

@@ -42,6 +42,7 @@ var frequentProcedures = map[string]bool{
 // loggedStreams are logged at info level, unlike other streams from a server. They move whole disks, and are not exports.
 var loggedStreams = map[string]bool{
 	blixardv1connect.RestoreServiceRestoreBackupProcedure: true,
+	blixardv1connect.RestoreServiceRestoreDiskProcedure:   true,
 	hostv1connect.HostServiceCaptureDisksProcedure:        true,
 	hostv1connect.HostServiceReadDiskProcedure:            true,
 }

@@ -110,7 +110,9 @@ func (s *Server) addPublicServices(mux *http.ServeMux, cfg Config, store backend
 
 	sealer := cmp.Or[api.Sealer](cfg.Sealer, s.Keys)
 	clusterService := api.NewClusterService(store, changes, cfg.Membership, cfg.TLS, cfg.Version, cfg.Survey, s.Keys)
+	diskService := api.NewDiskService(store, changes, s.Hosts)
 	restoreService := restore.Service{
+		Disks:        diskService,
 		Store:        store,
 		Changes:      changes,
 		Hosts:        s.Hosts,
@@ -124,7 +126,7 @@ func (s *Server) addPublicServices(mux *http.ServeMux, cfg Config, store backend
 	add(blixardv1connect.NewIngressServiceHandler(s.Ingress, opts))
 	add(blixardv1connect.NewBackupServiceHandler(api.NewBackupService(store, changes, s.Repositories), opts))
 	add(blixardv1connect.NewClusterServiceHandler(clusterService, opts))
-	add(blixardv1connect.NewDiskServiceHandler(api.NewDiskService(store, changes, s.Hosts), opts))
+	add(blixardv1connect.NewDiskServiceHandler(diskService, opts))
 	add(blixardv1connect.NewEventServiceHandler(api.NewEventService(store), opts))
 	add(blixardv1connect.NewFlakeServiceHandler(api.NewFlakeService(store, s.Hosts, s.Keys, s.Images), opts))
 	add(blixardv1connect.NewGuestServiceHandler(api.NewGuestService(store, s.Hosts, cfg.Guests, s.auditor), opts))

@@ -256,7 +256,7 @@ func (tx *tx) restoreNamedVolume(restored *logv1.RestoredVolume) *logv1.Response
 	}
 
 	tx.putInPlace(edit.Volume)
-	tx.addEvent(vocab.EventBackupRestored, "", volume.Node, text.VolumeNamed.With(volume.Name))
+	tx.addEvent(vocab.EventDataRestored, "", volume.Node, text.VolumeNamed.With(volume.Name))
 	return nil
 }
 

@@ -50,7 +50,7 @@ func (tx *tx) restoreSavedVM(restored *logv1.RestoredVM) *logv1.Response {
 		return refusal
 	}
 	tx.storeCopyCounts(edits)
-	tx.addEvent(vocab.EventBackupRestored, vm.Name, vm.Placement.GetNode(), text.SpecGeneration.With(vm.SpecGeneration))
+	tx.addEvent(vocab.EventDataRestored, vm.Name, vm.Placement.GetNode(), text.SpecGeneration.With(vm.SpecGeneration))
 	return nil
 }
 

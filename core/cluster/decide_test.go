@@ -177,7 +177,7 @@ func TestViolationDiscardsDecision(t *testing.T) {
 			node.Host.EpochState = logv1.EpochState_EPOCH_STATE_ACTIVE
 			tx.putRecord(nodeKey(node.Id), node)
 		},
-		"although web uses it": func(tx *tx) { tx.startVolumeDeletion(tx.Volume(disk)) },
+		"although web uses it": func(tx *tx) { tx.startVolumeDeletion(tx.Volume(disk), &logv1.Deletion{}) },
 		"has no copy of it": func(tx *tx) {
 			volume := clone(tx.Volume(disk))
 			volume.NodeId = s.id("bee")

@@ -371,7 +371,7 @@ func (tx *tx) deleteReplaced(vm *logv1.VM, observed *logv1.Observation) {
 		// The guest may have run with another spec that lacks this disk, and then has not used the successor.
 		startedSpec := tx.specOfGeneration(vm, observed.SpecGeneration)
 		if bootspec.HasOwnDisk(startedSpec, volume.Disk) {
-			tx.startVolumeDeletion(volume)
+			tx.startVolumeDeletion(volume, tx.newDeletion(volume, logv1.DeletionCause_DELETION_CAUSE_REPLACED))
 		}
 	}
 }
@@ -424,7 +424,7 @@ func (tx *tx) leaveDisks(vm *logv1.VM, node *logv1.Node) {
 func (tx *tx) deleteUnwrittenDisks(vm *logv1.VM) {
 	for _, volume := range tx.disksOf(vm) {
 		if isPlainDisk(volume) {
-			tx.startVolumeDeletion(tx.setAside(volume))
+			tx.startVolumeDeletion(tx.setAside(volume), tx.newDeletion(volume, logv1.DeletionCause_DELETION_CAUSE_NEVER_RAN))
 			record.RenewHold(vm, tx.storeSuccessor(volume))
 		}
 	}

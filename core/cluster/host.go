@@ -171,7 +171,7 @@ func (s *State) Unready(n *logv1.Node) string {
 		return fmt.Sprintf("the node is cordoned until 'blixard node uncordon %s'", n.Name)
 	case host.Facts.GetDiskShortage() != nil:
 		return fmt.Sprintf("the disk of the node is nearly full; new VMs are placed here when %d MiB are free; "+
-			"'blixard disk list --orphaned' shows what can be deleted", host.Facts.DiskShortage.NeededMib)
+			"'blixard disk list --orphaned' and 'blixard disk list --trash' show what can be deleted", host.Facts.DiskShortage.NeededMib)
 	}
 	return ""
 }

@@ -116,7 +116,7 @@ func TestUnreadyGivesMostSevereReason(t *testing.T) {
 	}{
 		{nil, ""},
 		{fields{"Host.Facts.DiskShortage": &logv1.DiskShortage{FreeMib: 5, NeededMib: 900}}, "the disk of the node is nearly full; new VMs are placed here when 900 MiB are free; " +
-			"'blixard disk list --orphaned' shows what can be deleted"},
+			"'blixard disk list --orphaned' and 'blixard disk list --trash' show what can be deleted"},
 		{fields{"Cordoned": true}, "the node is cordoned until 'blixard node uncordon ant'"},
 		{fields{"Drain.Parallel": 2}, "the node is drained until 'blixard node uncordon ant'"},
 		{fields{"Host.Suspect": true}, "the node has not responded lately; it keeps its VMs until one of them can start elsewhere; " +

@@ -62,6 +62,7 @@ func (s *State) desiredCopy(v *logv1.ClusterVolume, c *logv1.VolumeCopy) *logv1.
 		CopyId:          c.CopyId,
 		Arriving:        c.Arriving,
 		Remove:          c.Removing,
+		Deletion:        c.Deletion,
 		Created:         c.Mirror.GetCreated(),
 		Replication:     s.desiredReplication(v, c.NodeId),
 	}
@@ -79,13 +80,18 @@ func (tx *tx) changeCopies(v *logv1.ClusterVolume, f func(c *logv1.VolumeCopy) b
 	return anyChanged
 }
 
-// removeCopies marks all copies of v for removal.
+// removeCopies marks all copies of a deleted volume for removal. An earlier removal keeps its cause, except for a purge.
 func (tx *tx) removeCopies(v *logv1.ClusterVolume) {
 	tx.changeCopies(v, func(c *logv1.VolumeCopy) bool {
-		wasRemoving := c.Removing
+		if c.Removing && v.Deletion.Cause != logv1.DeletionCause_DELETION_CAUSE_PURGED {
+			return false
+		}
+
 		c.Removing = true
+		c.Deletion = clone(v.Deletion)
+		c.Deletion.Outdated = !c.Mirror.GetInSync()
 		c.Mirror = nil
-		return !wasRemoving
+		return true
 	})
 }
 
@@ -145,6 +151,7 @@ func (tx *tx) recordArrival(v *logv1.ClusterVolume, r *logv1.VolumeReport) {
 			return false
 		}
 		c.Removing = true
+		c.Deletion = tx.newDeletion(v, logv1.DeletionCause_DELETION_CAUSE_VERIFIED_COPY)
 		return true
 	})
 }
@@ -379,8 +386,9 @@ func (tx *tx) updateMigratingVolumes(vm *logv1.VM, f func(*logv1.ClusterVolume, 
 
 // abandonVolumes requests the removal of the arriving copies of an aborted migration.
 func (tx *tx) abandonVolumes(vm *logv1.VM) {
-	tx.updateMigratingVolumes(vm, func(_ *logv1.ClusterVolume, c *logv1.VolumeCopy) {
+	tx.updateMigratingVolumes(vm, func(volume *logv1.ClusterVolume, c *logv1.VolumeCopy) {
 		c.Removing = true
+		c.Deletion = tx.newDeletion(volume, logv1.DeletionCause_DELETION_CAUSE_NEVER_RAN)
 		c.DesiredRevision = tx.index
 	})
 }

@@ -127,7 +127,7 @@ func TestLostTargetKeepsSourceCopy(t *testing.T) {
 	if v := s.Volume("data"); v.Status.Phase != logv1.VolumePhase_VOLUME_PHASE_LOST || len(v.Copies) != 1 || v.Copies[0].Removing {
 		t.Fatal(v)
 	}
-	v := s.txAt(s.Revision() + 2).startVolumeDeletion(s.Volume("data"))
+	v := s.txAt(s.Revision() + 2).startVolumeDeletion(s.Volume("data"), &logv1.Deletion{})
 	if v = s.Volume(v.Name); v == nil || !v.Copies[0].Removing {
 		t.Fatalf("what %s has is forgotten: %v", from.Name, v)
 	}
@@ -225,7 +225,8 @@ func TestEachStepOfAVolumeMoveHasItsDesiredState(t *testing.T) {
 		s.wantDesired(from.Name, s.index)
 
 		s.reportVolumes(to.Name, &logv1.VolumeReport{Uid: uid, SizeMib: 30, CopyId: id})
-		s.wantDesired(from.Name, s.index, desired(&logv1.DesiredVolume{CopyId: previous, Remove: true}))
+		deletion := &logv1.Deletion{Cause: logv1.DeletionCause_DELETION_CAUSE_VERIFIED_COPY, KeepMs: weekMs}
+		s.wantDesired(from.Name, s.index, desired(&logv1.DesiredVolume{CopyId: previous, Remove: true, Deletion: deletion}))
 		s.reportVolumes(from.Name)
 		s.wantDesired(from.Name, 0)
 

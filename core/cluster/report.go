@@ -306,6 +306,7 @@ func (tx *tx) deleteAfterEnd(node *logv1.Node, vm *logv1.VM) {
 	}
 
 	vm.Deleting = true
+	vm.DeletionCause = logv1.DeletionCause_DELETION_CAUSE_TEMPORARY
 	vm.Run = false
 	status.Reason = string(vocab.Deleting)
 	status.Message = text.DeletedAfterEnd.With(status.Message)

@@ -195,7 +195,8 @@ func (tx *tx) deleteTemporaryVMs(session *logv1.Session) (areGone bool) {
 		}
 
 		// The data are deleted too, so the guest needs no time to shut down.
-		tx.deleteVMAs(session.Owner, &logv1.DeleteVMOp{Name: item.Vm, Uid: item.Uid, StopGraceMs: new(uint32(0))})
+		op := &logv1.DeleteVMOp{Name: item.Vm, Uid: item.Uid, StopGraceMs: new(uint32(0))}
+		tx.deleteVMAs(session.Owner, logv1.DeletionCause_DELETION_CAUSE_TEMPORARY, op)
 		areGone = areGone && tx.VMByUID(item.Uid) == nil
 	}
 	return areGone
@@ -215,7 +216,7 @@ func (tx *tx) removeItem(item *logv1.SessionItem) bool {
 		return resp.Error == nil
 
 	case item.Volume != "":
-		tx.deleteVolumeIfUnused(item.Uid)
+		tx.deleteVolumeIfUnused(item.Uid, logv1.DeletionCause_DELETION_CAUSE_TEMPORARY)
 
 	// These deletions are refused if a VM uses the item, which then stays.
 	case item.Network != "" && tx.Network(item.Network).GetUid() == item.Uid:

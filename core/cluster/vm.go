@@ -244,11 +244,11 @@ func noVM(name string) *logv1.Response {
 
 // deleteVM requests the removal of a VM. The record stays as long as an instance may run.
 func (tx *tx) deleteVM(op *logv1.DeleteVMOp) *logv1.Response {
-	return tx.deleteVMAs(tx.cmd.GetPrincipal(), op)
+	return tx.deleteVMAs(tx.cmd.GetPrincipal(), record.RequestedCause(op.Purge), op)
 }
 
 // deleteVMAs is deleteVM for a principal that need not be that of the entry.
-func (tx *tx) deleteVMAs(principal string, op *logv1.DeleteVMOp) *logv1.Response {
+func (tx *tx) deleteVMAs(principal string, cause logv1.DeletionCause, op *logv1.DeleteVMOp) *logv1.Response {
 	vm := tx.VM(op.Name)
 	if vm == nil {
 		return noVM(op.Name)
@@ -258,11 +258,15 @@ func (tx *tx) deleteVMAs(principal string, op *logv1.DeleteVMOp) *logv1.Response
 		return noVM(op.Name)
 	}
 
-	// A repeated request can only add the volumes to the deletion.
+	// A repeated request can only add the volumes to the deletion, or skip the trash. If it adds them, its own cause counts,
+	// because an earlier purge did not mean them.
 	if vm.Deleting {
-		if op.Volumes && !vm.DeleteVolumes {
+		addsVolumes := op.Volumes && !vm.DeleteVolumes
+		purgesAll := op.Purge && (op.Volumes || !vm.DeleteVolumes)
+		if addsVolumes || purgesAll {
 			vm = copyVM(vm)
-			vm.DeleteVolumes = true
+			vm.DeleteVolumes = op.Volumes
+			vm.DeletionCause = cause
 			tx.putRecord(vmKey(vm.Name), vm)
 		}
 		return vmResponse(vm)
@@ -270,6 +274,7 @@ func (tx *tx) deleteVMAs(principal string, op *logv1.DeleteVMOp) *logv1.Response
 
 	vm = copyVM(vm)
 	vm.DeletedBy = principal
+	vm.DeletionCause = cause
 	tx.markVMDeleting(vm, op)
 	if record.IsMigrating(vm) {
 		mark.Reach("migrations: a VM is deleted while it moves")

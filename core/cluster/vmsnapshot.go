@@ -563,6 +563,8 @@ func (tx *tx) restoreSnapshot(op *logv1.RestoreSnapshotOp) *logv1.Response {
 		Index:  tx.index,
 		Memory: hasMemory,
 		NodeId: snapshot.NodeId,
+
+		Deletion: record.NewDeletion(tx.Settings(), logv1.DeletionCause_DELETION_CAUSE_REVERTED, vm.Project),
 	}
 	if resp := tx.startFrom(vm, from, next); resp.Error != nil {
 		return resp

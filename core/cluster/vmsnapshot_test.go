@@ -512,7 +512,10 @@ func TestRestoreStartsTheVMFromItsSnapshot(t *testing.T) {
 	restore := &logv1.RestoreSnapshotOp{Name: "snap"}
 	vm := s.accept(restore).GetVm()
 	wantFields(t, vm, fields{"Paused": false, "RunGeneration": 2, "Status.Phase": logv1.Phase_PHASE_RUNNING})
-	wantProto(t, s.wantAssigned("web").Restore, &logv1.RestoreFrom{Uid: p.Uid, Name: "snap", Index: s.index, Memory: true, NodeId: s.id("ant")})
+	wantProto(t, s.wantAssigned("web").Restore, &logv1.RestoreFrom{
+		Uid: p.Uid, Name: "snap", Index: s.index, Memory: true, NodeId: s.id("ant"),
+		Deletion: &logv1.Deletion{Cause: logv1.DeletionCause_DELETION_CAUSE_REVERTED, KeepMs: dayMs},
+	})
 	s.wantEvents(
 		event{"SnapshotFailed", "web", "ant", text.SnapshotNote.With("pending", text.LeftBeforeSnapshot.With())},
 		event{"RestoreRequested", "web", "ant", text.FromSnapshot.With("snap")})

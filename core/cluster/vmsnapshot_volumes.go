@@ -180,5 +180,5 @@ func (tx *tx) dropUnpopulated(volume *logv1.ClusterVolume) {
 	volume = clone(volume)
 	volume.NodeId = 0
 	volume.Node = ""
-	tx.startVolumeDeletion(volume)
+	tx.startVolumeDeletion(volume, tx.newDeletion(volume, logv1.DeletionCause_DELETION_CAUSE_NEVER_RAN))
 }

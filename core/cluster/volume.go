@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"fmt"
 	"iter"
 	"maps"
@@ -31,7 +32,7 @@ import (
 //
 // A host creates volumes from its desired state, and reports its inventory. A volume outside that state is an
 // orphan, and is left alone. Only a volume that no VM holds can be deleted. The record stays until
-// the host reports that it is gone.
+// the host reports that it is gone. The host then still has the file in its trash, of which the state has no record.
 //
 // Each VM's record lists the volumes that it holds, for reading or writing. A VM holds a volume as
 // long as its spec names the volume, or one of its instances may have it open.
@@ -297,33 +298,40 @@ func (tx *tx) deleteVolume(op *logv1.DeleteVolumeOp) *logv1.Response {
 		return noVolume(op.Name)
 	}
 
-	if volume.Deleting {
+	// A repeated request can only skip the trash, on the hosts that still have the volume.
+	if volume.Deleting && !op.Purge {
 		return volumeResponse(volume)
 	}
 	if user := tx.otherUser(volume, ""); user != "" {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.VolumeInUse, user, volume.Name)
 	}
 
-	deleting := tx.startVolumeDeletion(volume)
+	deleting := tx.startVolumeDeletion(volume, tx.newDeletion(volume, record.RequestedCause(op.Purge)))
 	return volumeResponse(deleting)
 }
 
 // deleteVolumeIfUnused requests the deletion of the volume with a uid, if it still exists and no VM holds it.
-func (tx *tx) deleteVolumeIfUnused(uid string) {
+func (tx *tx) deleteVolumeIfUnused(uid string, cause logv1.DeletionCause) {
 	volume := tx.VolumeByUID(uid)
 	if volume == nil || volume.Deleting {
 		return
 	}
 	if tx.otherUser(volume, "") == "" {
-		tx.startVolumeDeletion(volume)
+		tx.startVolumeDeletion(volume, tx.newDeletion(volume, cause))
 	}
+}
+
+// newDeletion returns the instruction with which hosts move the files of a volume to their trash.
+func (s *State) newDeletion(volume *logv1.ClusterVolume, cause logv1.DeletionCause) *logv1.Deletion {
+	return record.NewDeletion(s.Settings(), cause, cmp.Or(volume.Project, s.VMByUID(volume.Owner).GetProject()))
 }
 
 // startVolumeDeletion requests the deletion of an unused volume and its copies, and returns the
 // updated record.
-func (tx *tx) startVolumeDeletion(old *logv1.ClusterVolume) *logv1.ClusterVolume {
+func (tx *tx) startVolumeDeletion(old *logv1.ClusterVolume, deletion *logv1.Deletion) *logv1.ClusterVolume {
 	volume := clone(old)
 	volume.Deleting = true
+	volume.Deletion = deletion
 	volume.PopulateFrom = nil
 	volume.DesiredRevision = tx.index
 	volume.Status.Phase = logv1.VolumePhase_VOLUME_PHASE_DELETING
@@ -717,6 +725,7 @@ func (s *State) desiredVolume(volume *logv1.ClusterVolume) *logv1.DesiredVolume 
 		SizeMib:         volume.Spec.SizeMib,
 		OvercommitMilli: volume.OvercommitMilli,
 		Remove:          volume.Deleting,
+		Deletion:        volume.Deletion,
 		Written:         volume.Written,
 		Created:         volume.Status.GetCreated(), // so that the host never creates an empty file in place of a lost one
 		TakeOver:        volume.TakeOver,
@@ -1194,7 +1203,9 @@ func (tx *tx) freeVolumes(vm *logv1.VM) {
 		case vm.KeepDisks:
 			tx.orphanVolume(volume)
 		default:
-			tx.startVolumeDeletion(volume)
+			deletion := record.NewDeletion(tx.Settings(), causeForOwnDisk(vm, volume), vm.Project)
+			deletion.Outdated = volume.Replaced
+			tx.startVolumeDeletion(volume, deletion)
 		}
 	}
 
@@ -1210,9 +1221,18 @@ func (tx *tx) freeVolumes(vm *logv1.VM) {
 		}
 
 		if namedVolumeEndsWithVM(hold, vm) {
-			tx.deleteVolumeIfUnused(hold.Uid)
+			tx.deleteVolumeIfUnused(hold.Uid, vm.DeletionCause)
 		}
 	}
+}
+
+// causeForOwnDisk returns why an own volume of a deleted VM is deleted. The layers of 'run --rm' skip the trash.
+func causeForOwnDisk(vm *logv1.VM, volume *logv1.ClusterVolume) logv1.DeletionCause {
+	isLayer := volume.Disk == bootspec.WritableLayerDisk && bootspec.HasPrograms(vm.Spec.GetBoot())
+	if isLayer && vm.Spec.DeleteAfterEnd {
+		return logv1.DeletionCause_DELETION_CAUSE_PURGED
+	}
+	return vm.DeletionCause
 }
 
 // namedVolumeEndsWithVM reports whether a hold is that of a named volume which is to be deleted with its VM.

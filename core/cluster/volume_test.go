@@ -547,7 +547,10 @@ func TestDeletedVolumeFreesItsSpace(t *testing.T) {
 	s.refuse(&logv1.DeleteVolumeOp{Name: "data", Uid: "7-5"}, codeNotFound, text.VolumeNotFound, "data")
 	v := s.accept(&logv1.DeleteVolumeOp{Name: "data", Uid: uid}).GetVolume()
 	wantProto(t, v.Status, &logv1.VolumeStatus{Phase: volumeDeleting, Message: text.HostIsDeletingIt.With("bee")})
-	s.wantDesired("bee", s.index, &logv1.DesiredVolume{Uid: uid, Name: "data", Format: formatRaw, SizeMib: 30, OvercommitMilli: 1000, Remove: true})
+	s.wantDesired("bee", s.index, &logv1.DesiredVolume{
+		Uid: uid, Name: "data", Format: formatRaw, SizeMib: 30, OvercommitMilli: 1000,
+		Remove: true, Deletion: &logv1.Deletion{Cause: logv1.DeletionCause_DELETION_CAUSE_REQUESTED, KeepMs: dayMs},
+	})
 	wantProto(t, s.ignore(&logv1.DeleteVolumeOp{Name: "data"}).GetVolume(), v)
 	s.refuse(&logv1.GrowVolumeOp{Name: "data", SizeMib: 40}, codePrecondition, text.VolumeDeleting, "data")
 	s.reportVolumes("bee", &logv1.VolumeReport{Uid: uid, SizeMib: 30, Error: "busy"})

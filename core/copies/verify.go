@@ -107,6 +107,7 @@ func (e *Edit) finishVerification(c *logv1.VolumeCopy, differences []*logv1.Exte
 	}
 
 	e.noteCompared(m)
+	m.RetirementVerified = m.Retiring
 	differs := len(m.Differences) > 0
 	switch {
 	case differs && m.Retiring:
@@ -167,6 +168,7 @@ func (e *Edit) startDueVerifications() {
 // verifyBeforeRetiring compares a retiring mirror once more, because it may have the only good version of a region.
 // The writer is told to drop the mirror only afterwards.
 func (e *Edit) verifyBeforeRetiring(m *logv1.Mirror) {
+	m.RetirementVerified = false
 	if !m.Retiring && !m.InSync { // see markOutOfSync
 		clearVerification(m)
 	}

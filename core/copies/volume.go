@@ -199,6 +199,12 @@ func readyStatus(sizeMiB uint64) *logv1.VolumeStatus {
 
 // remove tells a host to delete its mirror, which no longer counts as in sync.
 func (e *Edit) remove(c *logv1.VolumeCopy) {
+	cause := logv1.DeletionCause_DELETION_CAUSE_UNVERIFIED_COPY
+	if c.Mirror.RetirementVerified {
+		cause = logv1.DeletionCause_DELETION_CAUSE_VERIFIED_COPY
+	}
+	c.Deletion = record.NewDeletion(e.view.Settings, cause, e.Volume.Project)
+
 	c.Mirror = nil
 	c.Removing = true
 	c.DesiredRevision = e.view.Index

@@ -55,6 +55,9 @@ func DefaultSettings() *logv1.Settings {
 		CopyAbsenceMs:    10 * minuteMs,
 		CatchUpMib:       100,
 		VerifyIntervalMs: 7 * dayMs,
+
+		TrashRequestedMs: dayMs,
+		TrashInferredMs:  7 * dayMs,
 	}
 }
 
@@ -129,6 +132,8 @@ func settingsOf(s *logv1.Settings) []setting {
 		{"copy absence", &s.CopyAbsenceMs, 10_000, 7 * dayMs, msText},
 		{"verify interval", &s.VerifyIntervalMs, 10_000, 45 * dayMs, msText},
 		{"server absence", &s.ServerAbsenceMs, 10_000, 7 * dayMs, msText},
+		{"trash for requested deletions", &s.TrashRequestedMs, 10_000, 45 * dayMs, msText},
+		{"trash for inferred deletions", &s.TrashInferredMs, 10_000, 45 * dayMs, msText},
 		{"catch-up rate", &s.CatchUpMib, 1, 100_000, rateText},
 		{"cluster version", &s.ClusterVersion, 1, MaxClusterVersion, numberText},
 	}

@@ -65,8 +65,8 @@ const (
 	EventSnapshotFailed    EventType = "SnapshotFailed"
 	EventSnapshotDeleted   EventType = "SnapshotDeleted"
 	EventRestoreRequested  EventType = "RestoreRequested"
-	EventRestoreLost       EventType = "RestoreLost"    // the VM starts without the snapshot that it should resume from
-	EventBackupRestored    EventType = "BackupRestored" // a VM or a volume has the data of a backup
+	EventRestoreLost       EventType = "RestoreLost"  // the VM starts without the snapshot that it should resume from
+	EventDataRestored      EventType = "DataRestored" // a VM or a volume has the data of a backup, or of an orphaned or deleted disk
 	EventVMRestored        EventType = "VMRestored"
 )
 

@@ -20,19 +20,33 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/backend"
+	"github.com/blixard/blixard/rpc/deploy/rollout"
 	"github.com/blixard/blixard/rpc/gate"
 	"github.com/blixard/blixard/rpc/resource"
 )
 
 func (s diskService) ListOrphanedDisks(
-	ctx context.Context, _ *blixardv1.ListOrphanedDisksRequest,
+	ctx context.Context, req *blixardv1.ListOrphanedDisksRequest,
 ) (*blixardv1.ListOrphanedDisksResponse, error) {
 	view, err := s.store.State(ctx, backend.Stale)
 	if err != nil {
 		return nil, err
 	}
+
 	list, unreachable := s.listOrphanedDisks(ctx, view, view.Nodes)
+	list = slices.DeleteFunc(list, func(disk *logv1.OrphanedDisk) bool {
+		isInTrash := disk.ExpireTime != nil
+		return isInTrash != req.Trash
+	})
 	return &blixardv1.ListOrphanedDisksResponse{Disks: resource.Each(list, resource.OrphanedDisk), UnreachableNodes: unreachable}, nil
+}
+
+func (s diskService) GetOrphanedDisk(ctx context.Context, req *blixardv1.GetOrphanedDiskRequest) (*blixardv1.OrphanedDisk, error) {
+	disk, _, err := s.findOrphanedDisk(ctx, req.Id, req.Node)
+	if err != nil {
+		return nil, err
+	}
+	return resource.OrphanedDisk(disk), nil
 }
 
 func (s diskService) DeleteOrphanedDisk(
@@ -59,6 +73,13 @@ func (s diskService) requireOwnerRight(ctx context.Context, disk *logv1.Orphaned
 		return "", err
 	}
 
+	// The trash follows its host into another cluster, in which the uid of the owner means another VM.
+	if disk.Deleted {
+		if err := gate.Require(ctx, access.Administer); err != nil {
+			return "", err
+		}
+	}
+
 	vm := view.VMByUID(disk.VmUid)
 	volume := view.VolumeByUID(disk.Id)
 	var owner index.Claim
@@ -70,7 +91,7 @@ func (s diskService) requireOwnerRight(ctx context.Context, disk *logv1.Orphaned
 	default:
 		// The owner may have been in any project. Each editor can create a namesake, so that gives no right.
 		namesake := cmp.Or(view.VM(disk.Vm).GetProject(), view.Volume(disk.Disk).GetProject())
-		return namesake, gate.Require(ctx, access.Deploy)
+		return cmp.Or(disk.Project, namesake), gate.Require(ctx, access.Deploy)
 	}
 
 	if access.IsGuarded(view, vm) {
@@ -112,7 +133,7 @@ func (s diskService) listOrphanedDisks(
 	wait.Wait()
 
 	slices.SortFunc(list, func(a, b *logv1.OrphanedDisk) int {
-		return cmp.Or(strings.Compare(a.Node, b.Node), strings.Compare(a.Id, b.Id))
+		return cmp.Or(a.OrphanTime.AsTime().Compare(b.OrphanTime.AsTime()), strings.Compare(a.Node, b.Node), strings.Compare(a.Id, b.Id))
 	})
 	slices.Sort(unreachable)
 	return list, unreachable
@@ -160,7 +181,7 @@ func withoutUnlocated(view *cluster.State, host *logv1.Node, disks []*logv1.Orph
 
 // findOrphanedDisk returns an orphaned disk and its host. The copies of one volume have the same id, so the host is required.
 func (s diskService) findOrphanedDisk(ctx context.Context, id, node string) (*logv1.OrphanedDisk, *logv1.Node, error) {
-	const advice = "'blixard disk list --orphaned' shows each disk as HOST/ID"
+	const advice = "'blixard disk list --trash' and 'blixard disk list --orphaned' show each disk as HOST/ID"
 	if node == "" {
 		return nil, nil, apierr.Invalid("node", "the host of the disk is missing", advice)
 	}
@@ -184,7 +205,7 @@ func (s diskService) findOrphanedDisk(ctx context.Context, id, node string) (*lo
 		}
 	}
 	return nil, nil, apierr.Refuse(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, "id",
-		fmt.Sprintf("%s has no orphaned disk with the id %q", node, id), advice)
+		fmt.Sprintf("%s has no orphaned or deleted disk with the id %q", node, id), advice)
 }
 
 func (s diskService) AdoptOrphanedDisk(ctx context.Context, req *blixardv1.AdoptOrphanedDiskRequest) (*blixardv1.Volume, error) {
@@ -199,7 +220,7 @@ func (s diskService) AdoptOrphanedDisk(ctx context.Context, req *blixardv1.Adopt
 	if disk.Format == logv1.VolumeFormat_VOLUME_FORMAT_UNSPECIFIED {
 		return nil, apierr.Refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "id",
 			fmt.Sprintf("%s is a directory or an archive, and can't become a volume", disk.Id),
-			fmt.Sprintf("copy its files from %s on %s", disk.Path, disk.Node))
+			fmt.Sprintf("copy its files from %s on %s; a directory can also return into its VM, as VM/directory", disk.Path, disk.Node))
 	}
 
 	spec := &logv1.VolumeSpec{SizeMib: disk.SizeMib, Format: disk.Format}
@@ -208,6 +229,11 @@ func (s diskService) AdoptOrphanedDisk(ctx context.Context, req *blixardv1.Adopt
 	}
 	op := &logv1.CreateVolumeOp{Name: req.Volume, Spec: spec, Host: host.Name, Written: true}
 	cmd := &logv1.Command{Project: cmp.Or(req.Project, project), Op: &logv1.Command_CreateVolume{CreateVolume: op}}
+
+	// The next deploy of its project manages such a volume again. Without the mark, it would count as external.
+	if disk.Project != "" && req.Volume == disk.Disk {
+		cmd.Tags = tagsOf(nil, map[string]string{rollout.ImportAnnotation: disk.OrphanTime.AsTime().Format(time.RFC3339Nano)})
+	}
 	resp, err := s.changes.Submit(ctx, req.RequestId, cmd)
 	if err != nil {
 		return nil, err
@@ -223,7 +249,7 @@ func (s diskService) AdoptOrphanedDisk(ctx context.Context, req *blixardv1.Adopt
 		// The host has reported a failure, so the volume is empty.
 		s.rollBackVolume(ctx, volume)
 		return nil, apierr.Refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "id", "the disk was not adopted: "+err.Error(),
-			"'blixard disk list --orphaned' shows it")
+			"'blixard disk list --orphaned' or 'blixard disk list --trash' shows it")
 	}
 
 	created, err := s.store.AwaitVolume(ctx, volume.Uid)

@@ -268,7 +268,7 @@ func (s vmService) DeleteVM(ctx context.Context, req *blixardv1.DeleteVMRequest)
 	if err != nil {
 		return nil, err
 	}
-	op := &logv1.DeleteVMOp{Name: req.Name, Volumes: req.DeleteVolumes, KeepDisks: req.KeepDisks, StopGraceMs: grace}
+	op := &logv1.DeleteVMOp{Name: req.Name, Volumes: req.DeleteVolumes, KeepDisks: req.KeepDisks, Purge: req.Purge, StopGraceMs: grace}
 	return s.changeVM(ctx, req, &logv1.Command{Op: &logv1.Command_DeleteVm{DeleteVm: op}})
 }
 

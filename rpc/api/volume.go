@@ -334,6 +334,6 @@ func (s volumeService) DeleteVolume(ctx context.Context, req *blixardv1.DeleteVo
 	if err := validateVolumeName(req.Name); err != nil {
 		return nil, err
 	}
-	op := &logv1.Command_DeleteVolume{DeleteVolume: &logv1.DeleteVolumeOp{Name: req.Name}}
+	op := &logv1.Command_DeleteVolume{DeleteVolume: &logv1.DeleteVolumeOp{Name: req.Name, Purge: req.Purge}}
 	return submitChange(ctx, s.changes, req, &logv1.Command{Op: op}, s.volumeOf(ctx))
 }

@@ -16,7 +16,7 @@ import (
 // notExports has the methods whose answers need no event, although viewers can't call them and they have no request id.
 var notExports = []string{
 	// These are changes, which have their own events.
-	"CreateCluster", "JoinCluster", "RejoinCluster", "RestoreCluster", "RecoverCluster", "RestoreBackup",
+	"CreateCluster", "JoinCluster", "RejoinCluster", "RestoreCluster", "RecoverCluster", "RestoreBackup", "RestoreDisk",
 	"CreateToken", "ReplaceAuthority",
 	// These return only progress, or a resource that viewers can read too.
 	"UploadImage", "PullImage", "ImportImage", "PrefetchImage", "WriteVolume", "DeleteOrphanedDisk",

@@ -40,7 +40,7 @@ var methodRights = invertRights(map[access.Right][]string{
 		"GetCluster", "GetSettings", "GetPins", "GetNode", "ListNodes", "PlanNodeDrain", "RehearseLoss",
 		"GetSnapshot", "ListSnapshots", "GetVolume", "ListVolumes", "ListOrphanedDisks", "GetAddress", "ListAddresses",
 		"GetSecret", "ListSecrets", "GetBackupStatus", "ListBackups", "ListAlerts", "GetIngress", "CheckFirewalls",
-		"ReadStatsHistory", "GetLock",
+		"ReadStatsHistory", "GetLock", "GetOrphanedDisk",
 		"EnsureHostKey", // a new key requires more
 	},
 	access.Operate: {
@@ -62,7 +62,7 @@ var methodRights = invertRights(map[access.Right][]string{
 		"RestoreCluster", "GetRestore", "ReviewAccess", "ConfirmClusterOff", "AcceptDisks", "PlanRecovery", "RecoverCluster",
 		"RemoveNode", "PromoteNode", "DemoteNode", "UpdateNode", "ConfirmNodeOff", "ProfileNode", "UpdateSettings", "SetPins", "SetKernel",
 		"CreateNetwork", "UpdateNetwork", "AllowHostPorts", "DeleteNetwork", "AddAddress", "UpdateAddress", "DeleteAddress",
-		"EnableBackups", "DisableBackups", "AcceptBackupLoss", "GetRecoverySheet", "RestoreBackup", "SetWebhook", "AcceptNodeAddresses",
+		"EnableBackups", "DisableBackups", "AcceptBackupLoss", "GetRecoverySheet", "RestoreBackup", "RestoreDisk", "SetWebhook", "AcceptNodeAddresses",
 		"CreateToken", "ListTokens", "DeleteToken", "ListUsers", "SetUserRole", "DeleteUser", "ReplaceAuthority", "VerifyRevocations",
 	},
 })

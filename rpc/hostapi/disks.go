@@ -22,8 +22,10 @@ type Disks interface {
 	CaptureDisks(ctx context.Context, req *hostv1.CaptureDisksRequest, send func(*hostv1.CaptureDisksResponse) error) error
 	// WriteVolume atomically fills a newly created volume with the data that next returns.
 	WriteVolume(ctx context.Context, volume string, next func() (*logv1.VolumeData, error)) error
-	// ListOrphanedDisks returns the disks that no VM uses and that no user has deleted.
+	// ListOrphanedDisks returns the disks that no VM uses, including those in the trash.
 	ListOrphanedDisks() ([]*logv1.OrphanedDisk, error)
+	// ReadOrphanedDisk is ReadDisk for one of them. A directory is sent as its archive.
+	ReadOrphanedDisk(ctx context.Context, id string, send func(*logv1.VolumeData) error) error
 	// AdoptOrphanedDisk uses an orphaned disk as the data of a newly created volume.
 	AdoptOrphanedDisk(ctx context.Context, id, volume string) error
 	// DeleteOrphanedDisk deletes the data of an orphaned disk.
@@ -38,11 +40,14 @@ func (s service) ReadDisk(ctx context.Context, req *hostv1.ReadDiskRequest, stre
 		return err
 	}
 
-	send := func(data *logv1.VolumeData) error {
+	return refusal(s.host.Disks.ReadDisk(ctx, req.VolumeUid, diskSender(ctx, stream)))
+}
+
+func diskSender(ctx context.Context, stream *connect.ServerStream[hostv1.ReadDiskResponse]) func(*logv1.VolumeData) error {
+	return func(data *logv1.VolumeData) error {
 		limitWrite(ctx, diskStalled)
 		return stream.Send(&hostv1.ReadDiskResponse{Data: data})
 	}
-	return refusal(s.host.Disks.ReadDisk(ctx, req.VolumeUid, send))
 }
 
 // ReadDisk sends the content of a disk of a host. The data is valid only if ReadDisk returns nil.
@@ -51,8 +56,19 @@ func (c *Client) ReadDisk(ctx context.Context, host *logv1.Node, volumeUID strin
 		return c.local.Disks.ReadDisk(ctx, volumeUID, send)
 	}
 
+	return relayDisk(ctx, host, c.service(host.Address, volumeUID).ReadDisk, &hostv1.ReadDiskRequest{VolumeUid: volumeUID}, send)
+}
+
+// relayDisk calls a method of a host, and passes the content that it returns to send.
+func relayDisk[Request any](
+	ctx context.Context,
+	host *logv1.Node,
+	call func(context.Context, Request) (*connect.ServerStreamForClient[hostv1.ReadDiskResponse], error),
+	req Request,
+	send func(*logv1.VolumeData) error,
+) error {
 	ctx, cancel := context.WithCancel(ctx)
-	stream, err := c.service(host.Address, volumeUID).ReadDisk(ctx, &hostv1.ReadDiskRequest{VolumeUid: volumeUID})
+	stream, err := call(ctx, req)
 	if err != nil {
 		cancel()
 		return callError(host, err)
@@ -163,6 +179,20 @@ func (c *Client) ListOrphanedDisks(ctx context.Context, host *logv1.Node) ([]*lo
 	}
 	resp, err := c.service(host.Address, noObject).ListOrphanedDisks(ctx, &hostv1.ListOrphanedDisksRequest{})
 	return resp.GetDisks(), callError(host, err)
+}
+
+func (s service) ReadOrphanedDisk(
+	ctx context.Context, req *hostv1.ReadOrphanedDiskRequest, stream *connect.ServerStream[hostv1.ReadDiskResponse],
+) error {
+	return refusal(s.host.Disks.ReadOrphanedDisk(ctx, req.Id, diskSender(ctx, stream)))
+}
+
+// ReadOrphanedDisk sends the content of an orphaned or deleted disk of a host. The data is valid only if it returns nil.
+func (c *Client) ReadOrphanedDisk(ctx context.Context, host *logv1.Node, id string, send func(*logv1.VolumeData) error) error {
+	if c.isSelf(host) {
+		return c.local.Disks.ReadOrphanedDisk(ctx, id, send)
+	}
+	return relayDisk(ctx, host, c.service(host.Address, noObject).ReadOrphanedDisk, &hostv1.ReadOrphanedDiskRequest{Id: id}, send)
 }
 
 func (s service) AdoptOrphanedDisk(ctx context.Context, req *hostv1.AdoptOrphanedDiskRequest) (*hostv1.AdoptOrphanedDiskResponse, error) {

@@ -149,7 +149,7 @@ var requestEvents = map[string]vocab.EventType{
 	"delete_floating_address": vocab.EventAddressDeleted,
 	"create_snapshot":         vocab.EventSnapshotRequested,
 	"restore_snapshot":        vocab.EventRestoreRequested,
-	"restore_backup":          vocab.EventBackupRestored,
+	"restore_backup":          vocab.EventDataRestored,
 	"migrate_vm":              vocab.EventVMMigrating,
 }
 

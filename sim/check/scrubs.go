@@ -22,12 +22,13 @@ type scrubsChecker struct {
 
 // scrubbedMirror has the differences of a mirror that the cluster must find.
 type scrubbedMirror struct {
-	verification uint64       // the id of the one that is under way
-	toFind       []difference // at the start of that verification
-	isRetiring   bool
-	isUnverified bool            // the last verification of a retiring mirror has not ended
-	toKeep       []difference    // at the start of the retirement
-	reported     []*logv1.Extent // in the last record
+	verification               uint64       // the id of the one that is under way
+	toFind                     []difference // at the start of that verification
+	isRetiring                 bool
+	hasRetiredWithVerification bool
+	isUnverified               bool            // the last verification of a retiring mirror has not ended
+	toKeep                     []difference    // at the start of the retirement
+	reported                   []*logv1.Extent // in the last record
 }
 
 // difference is a cold sector with the values of two copies.
@@ -50,6 +51,7 @@ func (ck *scrubsChecker) subscribe(w *env) {
 	on(w, func(e mirrors.Cloned) { ck.strikeAll(e.Clone.Volume().UID) })
 	on(w, func(world.ClusterRestored) { clear(ck.mirrors) })
 	on(w, func(e world.VolumeDeleted) { ck.checkRemoval(w, e.Machine, e.Volume) })
+	on(w, func(e world.VolumeDeleted) { ck.checkCause(w, e) })
 	on(w, func(e world.EntryApplied) {
 		for _, change := range e.Changes {
 			volume, _ := change.Record.(*logv1.ClusterVolume)
@@ -118,6 +120,7 @@ func (s *scrubbedMirror) follow(w *env, mirror *logv1.Mirror, differences []diff
 	}
 
 	s.isUnverified = mirror.Retiring && mirror.Verification != nil
+	s.hasRetiredWithVerification = mirror.Retiring && (s.hasRetiredWithVerification || s.isUnverified)
 	s.isRetiring = mirror.Retiring
 	s.reported = mirror.Differences
 }
@@ -207,5 +210,18 @@ func (ck *scrubsChecker) checkRemoval(w *env, machine *world.Machine, file *worl
 			w.FailRun(keepsDiffering, "%s deletes its copy of volume %s, whose sector %d has %x; the writer has %x",
 				machine.Name, volume.Name, d.sector, d.mirrorValue, d.writerValue)
 		}
+	}
+}
+
+// checkCause checks that only a mirror with a last verification may leave the trash early as a verified copy.
+func (ck *scrubsChecker) checkCause(w *env, e world.VolumeDeleted) {
+	scrubbed := ck.mirrors[e.Volume.Blocks]
+	isCalledVerified := e.Deletion.GetCause() == logv1.DeletionCause_DELETION_CAUSE_VERIFIED_COPY
+	isOldCopyOfMove := w.volumes.completeCopyID[e.Volume.UID] > e.Volume.CopyID
+	if scrubbed == nil || isOldCopyOfMove {
+		return
+	}
+	if isCalledVerified && !scrubbed.hasRetiredWithVerification {
+		w.FailRun(keepsInTrash, "%s deletes its mirror of %s as verified, which it was not", e.Machine.Name, e.Volume.Name)
 	}
 }

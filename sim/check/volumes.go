@@ -19,6 +19,7 @@ import (
 //   - No empty file replaces a vanished one, or an upload.
 //   - A host deletes data only on request, after a move has completed a newer copy, or after the loss of the host
 //     once the VM has started with a new disk.
+//   - Deleted data go to the trash, unless a user has waived that. A cause that lets them go early is true.
 //
 // volumes_records.go has the rules for log entries, and volumes_rest.go those for a healed cluster. From the first
 // session of a volume until the end of its replication, replicasChecker checks the bytes.
@@ -30,6 +31,7 @@ type volumesChecker struct {
 	completeCopyID map[string]uint64 // the newest migration that has completed a copy
 	lostCopyID     map[string]uint64 // the newest copy of an own disk that was shown as lost
 	deleted        map[string]bool   // by a user
+	purged         map[string]bool   // by a user who has waived the trash; also has the uids of such VMs
 	gaveUp         map[string]bool   // its owner has let it go, so its files may be orphaned
 	superseded     map[string]bool   // it was left on a lost host, and its VM has started on another
 	destroyed      map[string]bool   // a fault has taken a file
@@ -89,6 +91,7 @@ func (ck *volumesChecker) subscribe(w *env) {
 		completeCopyID: map[string]uint64{},
 		lostCopyID:     map[string]uint64{},
 		deleted:        map[string]bool{},
+		purged:         map[string]bool{},
 		gaveUp:         map[string]bool{},
 		superseded:     map[string]bool{},
 		destroyed:      map[string]bool{},
@@ -111,6 +114,7 @@ func (ck *volumesChecker) subscribe(w *env) {
 	on(w, func(e world.VolumeReceived) { ck.onArrival(w, e.Machine, e.Volume) })
 	on(w, func(e world.VolumeVanished) { ck.destroyed[e.UID] = true })
 	on(w, func(e world.VolumeDeleted) { ck.onRemoval(w, e.Machine, e.Volume) })
+	on(w, func(e world.VolumeDeleted) { ck.checkTrashed(w, e) })
 	on(w, func(e world.VolumeDeleted) { ck.recordTwins(w, e.Machine, e.Volume) })
 	on(w, func(e mirrors.SessionStarting) { ck.onSession(w, e.Machine, e.Volume) })
 	on(w, func(e mirrors.Ending) { ck.onLastCopy(w, e.Machine, e.Volume) })
@@ -377,5 +381,33 @@ func (ck *volumesChecker) onRemoval(w *env, machine *world.Machine, file *world.
 	default:
 		w.FailRun(keepsBytes, "%s deletes volume %s (%s) without a request, a newer copy, or a successor that has run",
 			machine.Name, file.Name, file.UID)
+	}
+}
+
+// keepsInTrash is the promise about the cause and the period of a deletion.
+const keepsInTrash = "a deleted disk stays in the trash as long as its true cause requires"
+
+// checkTrashed checks the instruction with which a host has deleted a file.
+func (ck *volumesChecker) checkTrashed(w *env, e world.VolumeDeleted) {
+	file := e.Volume
+	cause := e.Deletion.GetCause()
+
+	isTrue := false
+	switch cause {
+	case logv1.DeletionCause_DELETION_CAUSE_PURGED:
+		isTrue = ck.purged[file.UID]
+	case logv1.DeletionCause_DELETION_CAUSE_REQUESTED, logv1.DeletionCause_DELETION_CAUSE_TEMPORARY:
+		isTrue = ck.deleted[file.UID]
+	case logv1.DeletionCause_DELETION_CAUSE_REPLACED:
+		isTrue = ck.gaveUp[file.UID]
+	case logv1.DeletionCause_DELETION_CAUSE_VERIFIED_COPY: // scrubsChecker has the rule for mirrors
+		isTrue = file.Blocks != nil || ck.completeCopyID[file.UID] > file.CopyID
+	case logv1.DeletionCause_DELETION_CAUSE_UNVERIFIED_COPY, logv1.DeletionCause_DELETION_CAUSE_NEVER_RAN: // these keep their whole period
+		isTrue = true
+	}
+
+	hasPeriod := e.Deletion.GetKeepMs() > 0 || cause == logv1.DeletionCause_DELETION_CAUSE_PURGED
+	if !isTrue || !hasPeriod {
+		w.FailRun(keepsInTrash, "%s deletes volume %s (%s) as %s, for %d ms", e.Machine.Name, file.Name, file.UID, cause, e.Deletion.GetKeepMs())
 	}
 }

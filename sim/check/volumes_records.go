@@ -80,6 +80,7 @@ func isLostVolume(v *logv1.ClusterVolume) bool {
 func (ck *volumesChecker) recordDeletions(w *env, latest *newest.State, accepted *logv1.Command) {
 	if volume := w.before.Volume(accepted.GetDeleteVolume().GetName()); volume != nil {
 		ck.deleted[volume.Uid] = true
+		ck.purged[volume.Uid] = ck.purged[volume.Uid] || accepted.GetDeleteVolume().Purge
 		ck.gaveUp[volume.Uid] = volume.Owner != "" // a later spec may have a new disk with that name
 	}
 
@@ -93,6 +94,9 @@ func (ck *volumesChecker) recordDeletions(w *env, latest *newest.State, accepted
 		if op := accepted.GetDeleteVm(); op.GetName() == change.Name {
 			if op.Volumes {
 				ck.withVolumes[vm.Uid] = true
+			}
+			if op.Purge {
+				ck.purged[vm.Uid] = true
 			}
 			if op.KeepDisks && !vm.Deleting { // only the first request can keep the disks
 				keepsDisks = true
@@ -113,6 +117,7 @@ func (ck *volumesChecker) onVMGone(w *env, latest *newest.State, vm *logv1.VM, k
 		isWritten := hold.OwnDisk == "" && !hold.ReadOnly && !hold.Leaving
 		if isWritten && (ck.withVolumes[vm.Uid] || isTemporary) {
 			ck.deleted[hold.Uid] = true
+			ck.purged[hold.Uid] = ck.purged[vm.Uid]
 		}
 	}
 
@@ -121,6 +126,10 @@ func (ck *volumesChecker) onVMGone(w *env, latest *newest.State, vm *logv1.VM, k
 			ck.gaveUp[volume.Uid] = true
 		} else {
 			ck.deleted[volume.Uid] = true
+		}
+		isTemporaryLayer := vm.Spec.DeleteAfterEnd && volume.Disk == bootspec.WritableLayerDisk
+		if ck.purged[vm.Uid] || isTemporaryLayer {
+			ck.purged[volume.Uid] = true
 		}
 		if after := latest.Volumes[volume.Name]; after != nil && !after.Deleting {
 			w.FailRun(deletesData, "index %d: the volume %s remains after its VM", latest.Index, volume.Name)

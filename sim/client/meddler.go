@@ -106,7 +106,7 @@ func (c *client) drawVMMeddling(vm *logv1.VM) proto.Message {
 	}
 
 	ops := []proto.Message{
-		&logv1.DeleteVMOp{Name: name, Volumes: r.IntN(2) == 0},
+		&logv1.DeleteVMOp{Name: name, Volumes: r.IntN(2) == 0, Purge: r.IntN(4) == 0},
 		&logv1.PowerOp{Name: name},
 		&logv1.PowerOp{Name: name, Run: true, NewDisks: c.missingDisks(vm)},
 		&logv1.PowerOp{Name: name, Run: true, Restart: true},
@@ -126,7 +126,7 @@ func (c *client) drawVolumeMeddling(volume *logv1.ClusterVolume) proto.Message {
 	r := c.choice
 	name := volume.Name
 	ops := []proto.Message{
-		&logv1.DeleteVolumeOp{Name: name},
+		&logv1.DeleteVolumeOp{Name: name, Purge: r.IntN(4) == 0},
 		&logv1.GrowVolumeOp{Name: name, SizeMib: volume.Spec.SizeMib + 64},
 	}
 	if isOfTenant(name) {

@@ -93,6 +93,8 @@ func (f Settle) settings() *logv1.Settings {
 		CatchUpMib:            uint32(f.Overcommit / 100),
 		CopyAbsenceMs:         uint32(f.MaxVM.Milliseconds()),
 		DefaultCopies:         uint32(f.Drift / 100_000),
+		TrashRequestedMs:      uint32(f.DiskOvercommit * 100),
+		TrashInferredMs:       uint32(f.DiskOvercommit * 700),
 	}
 }
 

@@ -257,6 +257,8 @@ type (
 	VolumeDeleted struct {
 		Machine *Machine
 		Volume  *Volume
+		// Deletion is the instruction for the trash. The world has none, so a wrong deletion is a loss.
+		Deletion *logv1.Deletion
 	}
 	// SnapshotTaken has a new, complete snapshot.
 	SnapshotTaken struct {

@@ -517,7 +517,7 @@ func (m *Machine) removeVolume(o *logv1.DesiredVolume) string {
 	m.w.TraceText(m, "volume "+file.Name+" ("+file.UID+") is removed")
 	delete(m.Volumes, o.Uid)
 	delete(m.Daemon.seenVolumes, o.Uid)
-	Emit(m.w, VolumeDeleted{m, file})
+	Emit(m.w, VolumeDeleted{m, file, o.Deletion})
 	return ""
 }
 

@@ -12,8 +12,6 @@ import (
 	"github.com/blixard/blixard/vmm/bootspec"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/guest/agent"
-	"github.com/blixard/blixard/vmm/nix"
-	"github.com/blixard/blixard/vmm/storage"
 	"github.com/blixard/blixard/vmm/storage/backup"
 )
 
@@ -53,7 +51,7 @@ func (h *Host) backupSource(ctx context.Context, req *hostv1.CaptureDisksRequest
 		ReadAll:    req.ReadAll,
 		ScratchDir: h.volumes.Dir(),
 		Servers:    h.servers,
-		Archiver:   storage.Archiver{Omit: []string{nix.HostKeyImage, nix.AgentImage}, Hypervisor: h.nixUser()},
+		Archiver:   h.archiver(),
 		CheckSize:  h.volumes.CheckSize,
 	}
 

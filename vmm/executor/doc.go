@@ -40,8 +40,8 @@
 //	STATE/vms/<uid>/console.log     console output of all attempts; console.log.times has its times
 //	STATE/vms/<uid>/container-<name>.log  the same for one container of a pod
 //	STATE/vms/<uid>/vm/             working directory of a Nix runner or a program
-//	STATE/trash/                    removed files that are not deleted yet
-//	STATE/...                       volumes, snapshots and orphaned disks: see package storage
+//	STATE/garbage/                  removed files that are not deleted yet
+//	STATE/...                       volumes, snapshots, orphaned disks and the trash: see package storage
 //
 // Resource limits are stored in cgroups: see package cgroup.
 //

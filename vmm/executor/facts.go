@@ -46,6 +46,7 @@ func (h *Host) discoverFacts() error {
 		h.cfg.Log.Warn("a device can't be passed through to VMs", "kind", device.Kind, "address", device.Address, "why", why)
 	})
 
+	h.orphans.MakeRoom(0)
 	h.facts = &logv1.HostFacts{
 		Capacity:     capacity,
 		Labels:       h.cfg.Labels,
@@ -187,8 +188,8 @@ func readMeminfoMiB(field string) (uint64, error) {
 	return 0, errors.New("this machine's memory: /proc/meminfo has no " + field)
 }
 
-// diskMiB returns the disk capacity for VMs: 95% of the free space plus the files of VMs and
-// volumes. The cluster subtracts their reservations itself.
+// diskMiB returns the disk capacity for VMs: 95% of the free space plus the files of VMs, volumes and
+// the trash. The cluster subtracts their reservations itself, and the trash has none.
 func (h *Host) diskMiB() (uint64, error) {
 	var st unix.Statfs_t
 	if err := unix.Statfs(h.paths.statesDir(), &st); err != nil {
@@ -196,7 +197,7 @@ func (h *Host) diskMiB() (uint64, error) {
 	}
 
 	freeBytes := st.Bavail * uint64(st.Bsize)
-	total := freeBytes + allocatedBytes(h.paths.statesDir()) + allocatedBytes(h.volumes.Dir())
+	total := freeBytes + allocatedBytes(h.paths.statesDir()) + allocatedBytes(h.volumes.Dir()) + allocatedBytes(h.orphans.TrashDir())
 	return (total - total/20) >> 20, nil
 }
 

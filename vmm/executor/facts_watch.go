@@ -19,6 +19,7 @@ const maxLinks = 64
 // watchFacts reports the facts that change while the daemon runs: a nearly full disk, and the interfaces.
 func (h *Host) watchFacts() {
 	h.runEvery(spaceCheckInterval, func() {
+		h.orphans.SweepTrash()
 		h.updateFacts(h.measureShortage)
 		h.updateFacts(h.findLinks)
 	})

@@ -124,15 +124,15 @@ func New(cfg Config) (*Host, error) {
 // createStores creates the managers of volumes, snapshots, orphaned disks and templates.
 func (h *Host) createStores() {
 	state := h.cfg.StateDir
-	trash := h.paths.trashDir()
+	garbage := h.paths.garbageDir()
 
-	h.volumes = storage.NewVolumes(state, trash, h.cfg.Log, func(inventory *logv1.VolumeInventory) {
+	h.volumes = storage.NewVolumes(state, garbage, h.cfg.Log, func(inventory *logv1.VolumeInventory) {
 		h.sendObservation(vmm.Observed{Volumes: inventory})
 	})
-	h.snapshots = storage.NewSnapshots(state, trash, h.cfg.Log, func(revision uint64, missing []string) {
+	h.snapshots = storage.NewSnapshots(state, garbage, h.cfg.Log, func(revision uint64, missing []string) {
 		h.sendObservation(vmm.Observed{Kept: revision, Missing: missing})
 	})
-	h.orphans = storage.NewOrphans(state, trash, h.cfg.Log, h.volumes, h.snapshots)
+	h.orphans = storage.NewOrphans(state, garbage, h.cfg.Log, h.volumes, h.snapshots)
 
 	templateDir := cmp.Or(h.cfg.TemplateDir, filepath.Join(state, "templates"))
 	h.templates = templates.NewStore(templateDir, h.cfg.Log)

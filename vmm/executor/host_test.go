@@ -432,7 +432,7 @@ func TestProcessVMStartsStopsAndIsRemoved(t *testing.T) {
 	if text := <-ended; !strings.Contains(text, "hello 2\n") || !strings.HasSuffix(text, "<nil>") {
 		t.Errorf("followed %q", text)
 	}
-	for _, dir := range []string{b.h.paths.statesDir(), b.h.paths.runsDir(), b.h.paths.trashDir()} {
+	for _, dir := range []string{b.h.paths.statesDir(), b.h.paths.runsDir(), b.h.paths.garbageDir()} {
 		if left, _ := os.ReadDir(dir); len(left) != 0 {
 			t.Errorf("left %v", left)
 		}

@@ -27,7 +27,7 @@ func (l layout) leasesDir() string  { return filepath.Join(l.run, "leases") }
 func (l layout) routerDir() string  { return filepath.Join(l.run, "router") }
 func (l layout) serversDir() string { return filepath.Join(l.run, "b") }
 func (l layout) statesDir() string  { return filepath.Join(l.state, "vms") }
-func (l layout) trashDir() string   { return filepath.Join(l.state, "trash") }
+func (l layout) garbageDir() string { return filepath.Join(l.state, "garbage") }
 
 func (l layout) stateOf(uid string) string      { return filepath.Join(l.statesDir(), uid) }
 func (l layout) consolePath(uid string) string  { return filepath.Join(l.stateOf(uid), "console.log") }
@@ -35,7 +35,7 @@ func (l layout) buildLogPath(uid string) string { return filepath.Join(l.stateOf
 
 const buildLogFile = "build.log"
 
-// createDirs creates the host's directories and empties the trash. Run directories and leases from
+// createDirs creates the host's directories and empties the garbage. Run directories and leases from
 // an earlier boot are removed.
 func (l layout) createDirs(bootID string) error {
 	// All run directories have paths of the same length, which must leave room for the name of a socket.
@@ -54,10 +54,10 @@ func (l layout) createDirs(bootID string) error {
 		return err
 	}
 
-	if err := os.RemoveAll(l.trashDir()); err != nil {
-		return fmt.Errorf("empty the trash: %w", err)
+	if err := os.RemoveAll(l.garbageDir()); err != nil {
+		return fmt.Errorf("empty the garbage: %w", err)
 	}
-	for _, dir := range []string{l.runsDir(), l.leasesDir(), l.statesDir(), l.trashDir()} {
+	for _, dir := range []string{l.runsDir(), l.leasesDir(), l.statesDir(), l.garbageDir()} {
 		if err := durable.MkdirAll(dir, 0o700); err != nil {
 			return err
 		}

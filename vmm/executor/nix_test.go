@@ -285,7 +285,7 @@ func TestNixVMUpdatesRollsBackAndReleasesRoots(t *testing.T) {
 	if downs, _ := os.ReadFile(tap + ".downs"); string(downs) != "down\ndown\n" {
 		t.Errorf("taken down %q", downs)
 	}
-	for _, dir := range []string{b.h.paths.statesDir(), b.h.paths.runsDir(), b.h.paths.trashDir()} {
+	for _, dir := range []string{b.h.paths.statesDir(), b.h.paths.runsDir(), b.h.paths.garbageDir()} {
 		if left, _ := os.ReadDir(dir); len(left) != 0 {
 			t.Errorf("left %v", left)
 		}

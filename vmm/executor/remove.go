@@ -75,10 +75,10 @@ func (v *vm) checkRemovable(instance shim.Instance) error {
 }
 
 // removeStateDir removes the VM's directory with its record, and releases its user and its Nix roots. The directory is
-// first renamed into the trash, so that a crash can't leave a part of it.
+// first renamed into the garbage, so that a crash can't leave a part of it.
 func (v *vm) removeStateDir() error {
-	trash := filepath.Join(v.h.paths.trashDir(), fmt.Sprintf("%s.%d", v.uid, time.Now().UnixNano()))
-	if err := durable.Rename(v.paths.State, trash); err != nil && !errors.Is(err, os.ErrNotExist) {
+	garbage := filepath.Join(v.h.paths.garbageDir(), fmt.Sprintf("%s.%d", v.uid, time.Now().UnixNano()))
+	if err := durable.Rename(v.paths.State, garbage); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return fmt.Errorf("remove the VM's files: %w", err)
 	}
 
@@ -86,7 +86,7 @@ func (v *vm) removeStateDir() error {
 	v.h.users.Release(v.uid)
 	v.updateNixRoots()
 
-	if err := os.RemoveAll(trash); err != nil {
+	if err := os.RemoveAll(garbage); err != nil {
 		v.h.cfg.Log.Warn("failed to delete the files of a removed VM; trying again at the next start of the daemon", "err", err)
 	}
 	return nil

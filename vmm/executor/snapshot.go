@@ -99,6 +99,7 @@ func (v *vm) saveGuest(ctx context.Context, memoryMiB uint64, tmp string, manife
 	for _, open := range v.rec.Volumes {
 		neededBytes += hostfs.Usage(v.h.volumes.DiskPath(open.Volume))
 	}
+	v.h.orphans.MakeRoom(neededBytes)
 	if err := storage.CheckFreeSpace(tmp, neededBytes); err != nil {
 		return err
 	}

@@ -9,6 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/nix"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/storage"
 	"github.com/blixard/blixard/vmm/storage/blockserver"
@@ -16,6 +17,21 @@ import (
 
 // ListOrphans returns the orphaned disks of this host.
 func (h *Host) ListOrphans() ([]*logv1.OrphanedDisk, error) { return h.orphans.List() }
+
+// ListOrphansWithTrash also returns the deleted disks that this host still keeps.
+func (h *Host) ListOrphansWithTrash() ([]*logv1.OrphanedDisk, error) {
+	return h.orphans.ListWithTrash()
+}
+
+// ReadOrphan sends the content of an orphaned or deleted disk, which then no longer expires.
+func (h *Host) ReadOrphan(ctx context.Context, id string, send func(*logv1.VolumeData) error) error {
+	return h.orphans.Send(ctx, id, h.archiver(), send)
+}
+
+// archiver returns the settings for the archive of a directory volume.
+func (h *Host) archiver() storage.Archiver {
+	return storage.Archiver{Omit: []string{nix.HostKeyImage, nix.AgentImage}, Hypervisor: h.nixUser()}
+}
 
 // DeleteOrphan deletes an orphaned disk.
 func (h *Host) DeleteOrphan(id string) error { return h.orphans.Delete(id) }

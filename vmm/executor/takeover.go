@@ -24,7 +24,7 @@ import (
 )
 
 // takeOverFiles copies a directory of microvm.nix's host module to the volumes and the working directory of a VM. It runs
-// outside of the VM's queue, and no start succeeds before its end. The copy is in the trash, so a crash leaves nothing.
+// outside of the VM's queue, and no start succeeds before its end. The copy is in the garbage, so a crash leaves nothing.
 func (v *vm) takeOverFiles(ctx context.Context, assignment *logv1.Assignment, runner *logv1.Runner) error {
 	assignment = logv1.Shallow(assignment)
 	assignment.Runner = runner
@@ -43,11 +43,11 @@ func (v *vm) takeOverFiles(ctx context.Context, assignment *logv1.Assignment, ru
 	}
 	defer stream.Close()
 
-	copied, err := os.MkdirTemp(v.h.paths.trashDir(), "copy-")
+	copied, err := os.MkdirTemp(v.h.paths.garbageDir(), "copy-")
 	if err != nil {
 		return err
 	}
-	defer func() { _ = os.RemoveAll(copied) }() // the next daemon empties the trash
+	defer func() { _ = os.RemoveAll(copied) }() // the next daemon empties the garbage
 
 	if err := storage.ReceiveDirectory(copied, stream, &storage.NixDirectory{Hypervisor: v.h.nix.User}); err != nil {
 		return fmt.Errorf("copy the VM's disks: %w", storage.WrapDiskFull(err, storage.ErrDiskFull))

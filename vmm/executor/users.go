@@ -67,7 +67,7 @@ func (h *Host) findUsers() (why string, err error) {
 // checkUsers returns why hypervisors can't run as h.users, as in some containers.
 func (h *Host) checkUsers() error {
 	user := h.users.Last()
-	if file, err := os.CreateTemp(h.paths.trashDir(), "user"); err == nil { // a full disk must not decide this
+	if file, err := os.CreateTemp(h.paths.garbageDir(), "user"); err == nil { // a full disk must not decide this
 		removeErr := os.Remove(file.Name())
 		chownErr := file.Chown(int(user.UID), int(user.GID))
 		if err := errors.Join(removeErr, chownErr, file.Close()); err != nil {

@@ -162,11 +162,11 @@ func (v *vm) createImageFrom(ctx context.Context, assignment *logv1.Assignment, 
 
 // createBlankImage creates the volume of a mount with the commands of the VM's runner.
 func (v *vm) createBlankImage(ctx context.Context, assignment *logv1.Assignment, mount *logv1.VolumeConfig) error {
-	dir, err := os.MkdirTemp(v.h.paths.trashDir(), "image-")
+	dir, err := os.MkdirTemp(v.h.paths.garbageDir(), "image-")
 	if err != nil {
 		return err
 	}
-	defer func() { _ = os.RemoveAll(dir) }() // the next daemon empties the trash
+	defer func() { _ = os.RemoveAll(dir) }() // the next daemon empties the garbage
 
 	if err := v.h.nix.FormatImage(ctx, assignment.Runner.StorePath, dir, mount.Disk); err != nil {
 		return err

@@ -30,6 +30,7 @@ func newCopyHost(t *testing.T, state string) copyHost {
 	servers.Close()
 	h.UseServers(servers)
 	h.check(h.Recover())
+	h.check(addOrphans(h.Volumes, state))
 	return h
 }
 

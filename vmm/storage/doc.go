@@ -3,6 +3,7 @@
 //	STATE/volumes/<uid>/          all that guests write     [Volumes]
 //	STATE/snapshots/<uid>/        memory and disks          [Snapshots]
 //	STATE/orphaned/<id>/          data that no VM uses      [Orphans]
+//	STATE/deleted/<id>/           the trash: see trash.go   [Orphans]
 //	STATE/saved/<uid>.tar         regions that a copy lost  [Orphans]
 //
 // Everything is written under a temporary name, synced, and then renamed. After a crash, a volume or a

@@ -29,10 +29,10 @@ func removeTemporary(path string) {
 	_ = os.RemoveAll(path) // nothing reads the rest, and the next start of the daemon removes it
 }
 
-// trashPath returns an unused name in the trash. A directory is renamed to it before its removal, so that a crash
+// garbagePath returns an unused name in the garbage. A directory is renamed to it before its removal, so that a crash
 // never leaves a part of the directory under its own name.
-func trashPath(trash, kind, id string) string {
-	return filepath.Join(trash, fmt.Sprintf("%s.%s.%d", kind, id, time.Now().UnixNano()))
+func garbagePath(garbage, kind, id string) string {
+	return filepath.Join(garbage, fmt.Sprintf("%s.%s.%d", kind, id, time.Now().UnixNano()))
 }
 
 // ceilMiB converts bytes to MiB, and rounds up.

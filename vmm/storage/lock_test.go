@@ -58,8 +58,8 @@ func TestEachChangeOfADiskRespectsEachWriter(t *testing.T) {
 
 		state := filepath.Dir(s.Dir())
 		log := slog.New(slog.DiscardHandler)
-		snapshots := NewSnapshots(state, s.trash, log, nil)
-		left := NewOrphans(state, s.trash, log, s.Volumes, snapshots)
+		snapshots := NewSnapshots(state, s.garbage, log, nil)
+		left := NewOrphans(state, s.garbage, log, s.Volumes, snapshots)
 		if err := errors.Join(snapshots.Recover(), left.Recover()); err != nil {
 			s.t.Fatal(err)
 		}

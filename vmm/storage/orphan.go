@@ -9,6 +9,7 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"syscall"
@@ -17,6 +18,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
 	"github.com/blixard/blixard/vmm/durable"
 	"github.com/blixard/blixard/vmm/shim/vmdir"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
@@ -43,23 +45,30 @@ var ErrOrphan = errors.New("the orphaned disk can't be used")
 // Two more kinds stay where they are, and are listed with them: volumes that the cluster
 // does not know, and snapshots that were taken after the backup from which the cluster was
 // restored. Only Delete deletes any of them.
+//
+// The disks in the trash have the same form, and also end by themselves: see trash.go.
 type Orphans struct {
-	root, trash string
-	log         *slog.Logger
-	volumes     *Volumes
-	snapshots   *Snapshots
-	mu          sync.Mutex // held while a disk is attached or deleted
+	root, garbage string
+	log           *slog.Logger
+	volumes       *Volumes
+	snapshots     *Snapshots
+	mu            sync.Mutex // held while a disk is attached or deleted
+
+	trashDir string
+	trash    trashIndex
 }
 
 // NewOrphans returns the orphaned files below the directory state. From then on, volumes moves the files that it
 // must keep there.
-func NewOrphans(state, trash string, log *slog.Logger, volumes *Volumes, snapshots *Snapshots) *Orphans {
+func NewOrphans(state, garbage string, log *slog.Logger, volumes *Volumes, snapshots *Snapshots) *Orphans {
 	orphans := &Orphans{
 		root:      filepath.Join(state, "orphaned"),
-		trash:     trash,
+		garbage:   garbage,
 		log:       log,
 		volumes:   volumes,
 		snapshots: snapshots,
+		trashDir:  filepath.Join(state, "deleted"),
+		trash:     trashIndex{disks: map[string]trashedDisk{}},
 	}
 	volumes.orphans = orphans
 	return orphans
@@ -72,22 +81,35 @@ type Orphan struct {
 	Disk   string    `json:"disk"`
 	UID    string    `json:"uid,omitempty"`
 	Reason string    `json:"reason"`
-	Bytes  int64     `json:"bytes"` // allocated size
+	Bytes  int64     `json:"bytes"` // allocated size, or unmeasured
 	Time   time.Time `json:"time"`
 	// FileBytes is the size that the file has durably had: see size.go.
-	FileBytes int64 `json:"fileBytes,omitempty"`
+	FileBytes int64  `json:"fileBytes,omitempty"`
+	Project   string `json:"project,omitempty"`
+	// Expiry is set for a deleted disk, and counts only while that is in the trash.
+	Expiry *Expiry `json:"expiry,omitempty"`
 }
 
-// Add durably moves a file or directory to the orphaned files. Add sets the Time and the Bytes of the description.
+// unmeasured is Orphan.Bytes of a directory in the trash until the next sweep. Its removal must not hold up the other volumes.
+const unmeasured = -1
+
+// Add durably moves a file or directory to the orphaned files, or with an Expiry to the trash.
+// Add sets the Time and the Bytes of the description.
 func (l *Orphans) Add(path string, orphan Orphan) error {
 	orphan.Time = time.Now().UTC()
-	orphan.Bytes = hostfs.Usage(path)
+	orphan.Bytes = unmeasured
+	if _, isRegular := regularSize(path); isRegular || orphan.Expiry == nil {
+		orphan.Bytes = hostfs.Usage(path)
+	}
 	size, err := SizeToRecord(path, orphan.FileBytes)
 	warnIfError(l.log, "failed to sync an orphaned disk", err)
 	orphan.FileBytes = size
 
 	id := hostfs.ShortHash(orphanIDDigits, orphan.VMUID, orphan.Disk, orphan.UID, orphan.Time.String())
 	dir := filepath.Join(l.root, id)
+	if orphan.Expiry != nil {
+		dir = filepath.Join(l.trashDir, id)
+	}
 	tmp := dir + tempSuffix
 
 	// The description comes first. After a crash here, the data are still at path, and Recover discards tmp.
@@ -101,8 +123,10 @@ func (l *Orphans) Add(path string, orphan Orphan) error {
 	// After a crash from here on, Recover finds the data in tmp, and completes the call.
 	data := filepath.Join(tmp, orphanData)
 	if err := durable.Rename(path, data); err != nil {
-		// Not RemoveAll: if only the sync has failed, the data are in tmp.
-		err = errors.Join(err, os.Remove(filepath.Join(tmp, orphanFile)), os.Remove(tmp))
+		// If only the sync has failed, the data are in tmp, and keep their description.
+		if !hostfs.Exists(data) {
+			err = errors.Join(err, os.Remove(filepath.Join(tmp, orphanFile)), os.Remove(tmp))
+		}
 		return fmt.Errorf("keep the disk %s: %w", orphan.Disk, err)
 	}
 	warnIfError(l.log, "failed to change the owner of an orphaned disk", hostfs.ReclaimFile(data))
@@ -110,6 +134,11 @@ func (l *Orphans) Add(path string, orphan Orphan) error {
 		return fmt.Errorf("keep the disk %s: %w", orphan.Disk, err)
 	}
 
+	if orphan.Expiry != nil {
+		l.trash.put(id, orphan)
+		l.log.Info("moved a disk to the trash", "id", id, "vm", orphan.VM, "disk", orphan.Disk, "why", orphan.Reason)
+		return nil
+	}
 	l.log.Warn("keeping a disk that no VM uses: 'blixard disk list --orphaned' shows it",
 		"id", id, "vm", orphan.VM, "uid", orphan.VMUID, "disk", orphan.Disk, "why", orphan.Reason)
 	return nil
@@ -139,13 +168,17 @@ func (l *Orphans) AddAllSnapshots(reason string) error {
 	return nil
 }
 
-// Recover creates the directory, and completes or discards interrupted calls of Add.
+// Recover creates the directories, and completes or discards interrupted calls of Add.
 func (l *Orphans) Recover() error {
-	if err := durable.MkdirAll(l.root, 0o700); err != nil {
+	return errors.Join(recoverOrphansIn(l.root), recoverOrphansIn(l.trashDir), l.loadTrash())
+}
+
+func recoverOrphansIn(root string) error {
+	if err := durable.MkdirAll(root, 0o700); err != nil {
 		return err
 	}
 
-	incomplete, err := filepath.Glob(filepath.Join(l.root, "*"+tempSuffix))
+	incomplete, err := filepath.Glob(filepath.Join(root, "*"+tempSuffix))
 	for _, tmp := range incomplete {
 		if hostfs.Exists(filepath.Join(tmp, orphanData)) {
 			err = errors.Join(err, durable.Rename(tmp, strings.TrimSuffix(tmp, tempSuffix)))
@@ -164,23 +197,32 @@ func readOrphan(dir string) (orphan Orphan) {
 	}
 	if err := json.Unmarshal(content, &orphan); err != nil {
 		orphan.Reason = err.Error()
+		orphan.Expiry = nil
 	}
 	return orphan
 }
 
-// List returns the orphaned disks of this host.
-func (l *Orphans) List() (list []*logv1.OrphanedDisk, err error) {
-	entries, err := os.ReadDir(l.root)
-	if err != nil {
-		return nil, fmt.Errorf("list the orphaned disks: %w", err)
-	}
+// List returns the orphaned disks of this host, without those in the trash.
+func (l *Orphans) List() ([]*logv1.OrphanedDisk, error) {
+	list, err := l.ListWithTrash()
+	return slices.DeleteFunc(list, func(disk *logv1.OrphanedDisk) bool { return disk.ExpireTime != nil }), err
+}
 
-	for _, entry := range entries {
-		if !entry.IsDir() || isTemporary(entry.Name()) {
-			continue
+// ListWithTrash returns all disks that no VM uses. Those in the trash have an ExpireTime.
+func (l *Orphans) ListWithTrash() (list []*logv1.OrphanedDisk, _ error) {
+	for _, root := range []string{l.trashDir, l.root} {
+		entries, err := os.ReadDir(root)
+		if err != nil {
+			return nil, fmt.Errorf("list the orphaned disks: %w", err)
 		}
-		if disk := l.describe(entry.Name()); disk != nil {
-			list = append(list, disk)
+
+		for _, entry := range entries {
+			if !entry.IsDir() || isTemporary(entry.Name()) {
+				continue
+			}
+			if disk := l.describe(root, entry.Name()); disk != nil {
+				list = append(list, disk)
+			}
 		}
 	}
 
@@ -190,11 +232,11 @@ func (l *Orphans) List() (list []*logv1.OrphanedDisk, err error) {
 	return list, nil
 }
 
-// describe returns the orphaned disk that Add has created with an id, or nil if Attach has made it a volume.
-func (l *Orphans) describe(id string) *logv1.OrphanedDisk {
-	dir := filepath.Join(l.root, id)
+// describe returns the disk that Add has created with an id, or nil if it is gone or Adopt has made it a volume.
+func (l *Orphans) describe(root, id string) *logv1.OrphanedDisk {
+	dir := filepath.Join(root, id)
 	data := filepath.Join(dir, orphanData)
-	if isHardLinked(data) {
+	if root == l.root && isHardLinked(data) {
 		return nil
 	}
 
@@ -207,7 +249,16 @@ func (l *Orphans) describe(id string) *logv1.OrphanedDisk {
 		Reason:     orphan.Reason,
 		OrphanTime: timestamppb.New(orphan.Time),
 		Path:       data,
-		SizeBytes:  uint64(orphan.Bytes),
+		SizeBytes:  uint64(max(orphan.Bytes, 0)),
+		Project:    orphan.Project,
+		Deleted:    orphan.Expiry != nil,
+	}
+	if root == l.trashDir && orphan.Expiry != nil {
+		remaining := orphan.Expiry.Remaining
+		if trashed, isCounting := l.trash.get(id); isCounting {
+			remaining = trashed.remaining()
+		}
+		disk.ExpireTime = timestamppb.New(time.Now().Add(remaining))
 	}
 	if CheckSize(data, orphan.FileBytes) != nil {
 		disk.Reason += "; " + ErrShrunk.Error()
@@ -217,6 +268,12 @@ func (l *Orphans) describe(id string) *logv1.OrphanedDisk {
 	if size, isRegular := regularSize(data); isRegular {
 		disk.Format = rawFormat
 		disk.SizeMib = ceilMiB(size)
+	} else {
+		disk.Directory = orphan.Disk == bootspec.DirectoryDisk
+	}
+
+	if !hostfs.Exists(dir) { // a sweep has purged it meanwhile
+		return nil
 	}
 	return disk
 }
@@ -285,8 +342,9 @@ func (v *Volumes) describeOrphan(report *logv1.VolumeReport) *logv1.OrphanedDisk
 		SizeBytes:  uint64(hostfs.Usage(path)),
 		SizeMib:    report.SizeMib,
 		OrphanTime: modTime(path),
+		Directory:  report.Format == directoryFormat,
 	}
-	if report.Format != directoryFormat {
+	if !disk.Directory {
 		disk.Format = formatOrRaw(report.Format)
 	}
 	return disk
@@ -295,6 +353,11 @@ func (v *Volumes) describeOrphan(report *logv1.VolumeReport) *logv1.OrphanedDisk
 // orphanOf describes the present file of a volume as an orphaned disk.
 func (v *Volumes) orphanOf(uid, reason string) Orphan {
 	record, _ := v.readRecord(uid) // without a record, the disk has no names
+	return v.describeAs(record, uid, reason)
+}
+
+// describeAs is orphanOf with the names in a record.
+func (v *Volumes) describeAs(record volumeRecord, uid, reason string) Orphan {
 	return Orphan{
 		VM:        record.vmName(),
 		VMUID:     record.Owner,
@@ -357,7 +420,7 @@ func (s *Snapshots) listUnknown() (list []*logv1.OrphanedDisk) {
 
 // find returns an orphaned disk, and the directory to remove with it.
 func (l *Orphans) find(id string) (*logv1.OrphanedDisk, string, error) {
-	list, err := l.List()
+	list, err := l.ListWithTrash()
 	if err != nil {
 		return nil, "", err
 	}
@@ -391,7 +454,7 @@ func (l *Orphans) findUnused(id string) (*logv1.OrphanedDisk, string, error) {
 	return disk, dir, nil
 }
 
-// Delete deletes an orphaned disk.
+// Delete permanently deletes an orphaned disk, or one in the trash.
 func (l *Orphans) Delete(id string) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -404,12 +467,67 @@ func (l *Orphans) Delete(id string) error {
 		return l.volumes.deleteSaved(disk)
 	}
 
-	trash := trashPath(l.trash, "orphan", id)
-	if err := durable.Rename(dir, trash); err != nil {
+	defer l.volumes.noteRemoval(id)
+	return l.removeDir(dir, id)
+}
+
+// removeDir atomically removes the directory of a disk. The caller holds l.mu.
+func (l *Orphans) removeDir(dir, id string) error {
+	garbage := garbagePath(l.garbage, "orphan", id)
+	if err := durable.Rename(dir, garbage); err != nil {
 		return err
 	}
-	l.volumes.noteRemoval(id)
-	return os.RemoveAll(trash)
+	l.trash.forget(id)
+	return os.RemoveAll(garbage)
+}
+
+// Send sends the content of a disk, in the form that Volumes.Receive takes. A disk in the trash first becomes an orphaned
+// one, because the copy may cause a shortage, and may then fail.
+func (l *Orphans) Send(ctx context.Context, id string, archiver Archiver, send func(*logv1.VolumeData) error) error {
+	disk, err := l.keepForRestore(id)
+	if err != nil {
+		return err
+	}
+	if !disk.Directory {
+		return SendDisk(ctx, disk.Path, func() error { return nil }, send)
+	}
+
+	scratch, err := CreateScratch(l.root)
+	if err != nil {
+		return err
+	}
+	defer scratch.Close()
+
+	copied := &DirectoryCopy{Archiver: archiver, Dir: disk.Path, Scratch: scratch}
+	copied.Prepare(ctx)
+	if _, err := copied.Finish(ctx); err != nil {
+		return err
+	}
+	if !hostfs.Exists(disk.Path) { // the copy may lack files
+		return fmt.Errorf("%w: it was deleted meanwhile", ErrOrphan)
+	}
+
+	archive, size, err := copied.Archive()
+	if err != nil {
+		return err
+	}
+	return SendRaw(ctx, archive, size, send)
+}
+
+// keepForRestore returns a disk that is complete, unused and not in the trash any more.
+func (l *Orphans) keepForRestore(id string) (*logv1.OrphanedDisk, error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+
+	disk, dir, err := l.findUnused(id)
+	if err != nil {
+		return nil, err
+	}
+	if err := l.checkSize(disk, dir); err != nil {
+		return nil, fmt.Errorf("%w: %w", ErrOrphan, err)
+	}
+	_, err = l.takeFromTrash(disk, dir)
+	return disk, err
 }
 
 // Adopt turns an orphaned disk into a volume that the cluster has requested, without copying data. The error wraps
@@ -438,6 +556,11 @@ func (l *Orphans) Adopt(ctx context.Context, id, volume string) error {
 	if desired.Format != disk.Format || desired.SizeMib != disk.SizeMib {
 		return fmt.Errorf("%w: the disk is %v of %d MiB, and the volume should be %v of %d MiB",
 			ErrOrphan, disk.Format, disk.SizeMib, desired.Format, desired.SizeMib)
+	}
+
+	dir, err = l.takeFromTrash(disk, dir)
+	if err != nil {
+		return err
 	}
 
 	// The file keeps its old name until the volume is durable, so a crash cannot lose the data. If a crash leaves both

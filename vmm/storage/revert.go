@@ -59,7 +59,7 @@ type replacement struct {
 	IsOwn         bool   `json:"isOwn,omitempty"`
 	WasMissing    bool   `json:"wasMissing,omitempty"`
 	WasReplicated bool   `json:"wasReplicated,omitempty"`
-	// Before describes the replaced file.
+	// Before describes the replaced file, as the trash would keep it.
 	Before Orphan `json:"before"`
 }
 
@@ -74,6 +74,7 @@ func (v *Volumes) stageDir(vm, stage string) string { return filepath.Join(v.Rev
 // a clone, are created with it. SettleRevert must follow, also after an error.
 func (v *Volumes) Revert(ctx context.Context, assignment *logv1.Assignment, from *logv1.RestoreFrom, snapshot string) error {
 	needed := hostfs.Usage(filepath.Join(snapshot, DisksDir))
+	v.orphans.MakeRoom(needed)
 	if err := CheckFreeSpace(v.root, needed); err != nil {
 		return err
 	}
@@ -195,7 +196,7 @@ func (v *Volumes) planReplacement(desired *logv1.DesiredVolume, assignment *logv
 		IsOwn:         desired.Owner != "",
 		WasMissing:    !hostfs.Exists(v.DiskPath(desired.Uid)),
 		WasReplicated: desired.Replication != nil,
-		Before:        before,
+		Before:        before.deletedAs(from.Deletion),
 	}
 }
 

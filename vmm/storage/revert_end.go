@@ -221,15 +221,20 @@ func (v *Volumes) moveFileBack(dir string, file replacement) error {
 }
 
 // orphanReplacedFiles does the steps of the stage kept. The user has given up the data of own disks, but only
-// for a VM that runs again.
+// for a VM that runs again. Those go to the trash, and all others never expire.
 func (v *Volumes) orphanReplacedFiles(dir string, plan revertPlan, isCommitted bool) error {
 	for _, file := range plan.Files {
 		before := filepath.Join(dir, file.Volume+beforeSuffix)
-		isGivenUp := file.IsOwn && isCommitted
-		if isGivenUp || !hostfs.Exists(before) {
+		if !hostfs.Exists(before) {
 			continue
 		}
-		if err := v.orphans.Add(before, file.Before); err != nil {
+
+		keep := v.orphans.addToTrash
+		if isGivenUp := file.IsOwn && isCommitted; !isGivenUp || file.Before.Expiry == nil {
+			file.Before.Expiry = nil
+			keep = v.orphans.Add
+		}
+		if err := keep(before, file.Before); err != nil {
 			return err
 		}
 	}

@@ -127,7 +127,8 @@ func (v *Volumes) storeSize(uid string, size int64) error {
 // must delete such a volume to get a new one, and may still need its rest.
 func (v *Volumes) keepIfShrunk(desired *logv1.DesiredVolume) error {
 	isNamed := desired.Owner == ""
-	if !isNamed || v.checkRecordedSize(desired.Uid) == nil {
+	isPurged := desired.Deletion.GetCause() == logv1.DeletionCause_DELETION_CAUSE_PURGED
+	if !isNamed || isPurged || v.checkRecordedSize(desired.Uid) == nil {
 		return nil
 	}
 

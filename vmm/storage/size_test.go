@@ -54,7 +54,7 @@ func (s *volumeFixture) orphans() *Orphans {
 	s.t.Helper()
 	state := filepath.Dir(s.root)
 	log := slog.New(slog.DiscardHandler)
-	left := NewOrphans(state, s.trash, log, s.Volumes, NewSnapshots(state, s.trash, log, nil))
+	left := NewOrphans(state, s.garbage, log, s.Volumes, NewSnapshots(state, s.garbage, log, nil))
 	if err := left.Recover(); err != nil {
 		s.t.Fatal(err)
 	}

@@ -24,9 +24,9 @@ import (
 // A snapshot is written while the guest is paused, and renamed once it is durable. The daemon
 // removes .new directories when it starts.
 type Snapshots struct {
-	root, trash string
-	log         *slog.Logger
-	onKept      func(revision uint64, missing []string)
+	root, garbage string
+	log           *slog.Logger
+	onKept        func(revision uint64, missing []string)
 
 	mu          sync.Mutex
 	keep        *vmm.KeepList                 // nil until the first Reconcile
@@ -36,10 +36,10 @@ type Snapshots struct {
 
 // NewSnapshots returns the snapshots below the directory state. onKept is called when a keep list has
 // been applied, with its revision and those of its snapshots that are missing.
-func NewSnapshots(state, trash string, log *slog.Logger, onKept func(revision uint64, missing []string)) *Snapshots {
+func NewSnapshots(state, garbage string, log *slog.Logger, onKept func(revision uint64, missing []string)) *Snapshots {
 	return &Snapshots{
 		root:       filepath.Join(state, "snapshots"),
-		trash:      trash,
+		garbage:    garbage,
 		log:        log,
 		onKept:     onKept,
 		inProgress: map[string]context.CancelFunc{},
@@ -204,9 +204,9 @@ func (s *Snapshots) Reconcile(keep *vmm.KeepList) {
 
 // remove atomically removes a snapshot.
 func (s *Snapshots) remove(uid string) error {
-	trash := trashPath(s.trash, "snapshot", uid)
-	if err := durable.Rename(s.Dir(uid), trash); err != nil {
+	garbage := garbagePath(s.garbage, "snapshot", uid)
+	if err := durable.Rename(s.Dir(uid), garbage); err != nil {
 		return err
 	}
-	return os.RemoveAll(trash)
+	return os.RemoveAll(garbage)
 }

@@ -40,11 +40,11 @@ import (
 // A VM has its volumes open from before its start until its last process ends. A writer has
 // exclusive access, regardless of the desired state.
 type Volumes struct {
-	root, trash string
-	observe     func(*logv1.VolumeInventory)
-	log         *slog.Logger
-	servers     *blockserver.Supervisor
-	orphans     *Orphans // set by NewOrphans
+	root, garbage string
+	observe       func(*logv1.VolumeInventory)
+	log           *slog.Logger
+	servers       *blockserver.Supervisor
+	orphans       *Orphans // set by NewOrphans
 
 	revertsMu sync.Mutex // keeps the end of one revert from removing RevertsDir while another one begins
 
@@ -117,10 +117,10 @@ func (r volumeRecord) vmName() string {
 }
 
 // NewVolumes returns the volumes below the directory state. observe gets each new inventory.
-func NewVolumes(state, trash string, log *slog.Logger, observe func(*logv1.VolumeInventory)) *Volumes {
+func NewVolumes(state, garbage string, log *slog.Logger, observe func(*logv1.VolumeInventory)) *Volumes {
 	return &Volumes{
 		root:    filepath.Join(state, "volumes"),
-		trash:   trash,
+		garbage: garbage,
 		observe: observe,
 		log:     log,
 

@@ -232,7 +232,7 @@ func (v *Volumes) growFile(uid string, size int64) error {
 	return f.Sync()
 }
 
-// remove deletes a volume, unless it is in use.
+// remove moves a volume to the trash, unless it is in use.
 func (v *Volumes) remove(desired *logv1.DesiredVolume) error {
 	isGone := !v.exists(desired.Uid) && v.busy[desired.Uid] == ""
 	if isGone || v.isStaleRemoval(desired) {
@@ -244,6 +244,9 @@ func (v *Volumes) remove(desired *logv1.DesiredVolume) error {
 	}
 	if err := v.keepIfShrunk(desired); err != nil {
 		return fmt.Errorf("can't remove the volume %s: %w", desired.Name, err)
+	}
+	if err := v.keepInTrash(desired); err != nil {
+		return fmt.Errorf("can't move the volume %s to the trash: %w", desired.Name, err)
 	}
 
 	delete(v.existed, desired.Uid)
@@ -279,14 +282,14 @@ func (v *Volumes) whyNotRemovable(uid string) string {
 
 // discard atomically removes the directory of a volume.
 func (v *Volumes) discard(uid string) error {
-	trash := trashPath(v.trash, "volume", uid)
-	if err := durable.Rename(v.dirOf(uid), trash); err != nil {
+	garbage := garbagePath(v.garbage, "volume", uid)
+	if err := durable.Rename(v.dirOf(uid), garbage); err != nil {
 		return err
 	}
 	v.removeEmptySaved(uid)
 
 	go func() { // a large file takes long, and the proposals of block servers need the lock
-		if err := os.RemoveAll(trash); err != nil {
+		if err := os.RemoveAll(garbage); err != nil {
 			v.log.Warn("failed to delete the file of a removed volume; trying again at the next start of the daemon", "err", err)
 		}
 	}()

@@ -75,7 +75,7 @@ type rootCmd struct {
 	Events     cluster.EventsCmd   `cmd:"" group:"Resources:" help:"Show events of VMs and nodes."`
 	Volume     storage.VolumeCmd   `cmd:"" group:"Resources:" help:"Manage volumes: disks that exist independently of any VM."`
 	Secret     storage.SecretCmd   `cmd:"" group:"Resources:" help:"Manage secrets: passwords and keys that only their VMs can read."`
-	Disk       storage.DiskCmd     `cmd:"" group:"Resources:" help:"Show the disks of VMs, and manage orphaned disks."`
+	Disk       storage.DiskCmd     `cmd:"" group:"Resources:" help:"Show the disks of VMs, and restore deleted or orphaned ones."`
 	Snapshot   storage.SnapshotCmd `cmd:"" group:"Resources:" help:"Manage VM snapshots (memory and disks)."`
 	Image      storage.ImageCmd    `cmd:"" group:"Resources:" help:"Manage container images and other files that VMs boot from."`
 	Kernel     storage.KernelCmd   `cmd:"" group:"Resources:" help:"Choose the kernel for VMs with container images."`

@@ -199,9 +199,17 @@ func (l localHost) WriteVolume(ctx context.Context, volume string, next func() (
 
 func (l localHost) ListOrphanedDisks() ([]*logv1.OrphanedDisk, error) {
 	if host, err := l.executor(); err == nil {
-		return host.ListOrphans()
+		return host.ListOrphansWithTrash()
 	}
 	return nil, nil
+}
+
+func (l localHost) ReadOrphanedDisk(ctx context.Context, id string, send func(*logv1.VolumeData) error) error {
+	host, err := l.executor()
+	if err != nil {
+		return err
+	}
+	return host.ReadOrphan(ctx, id, send)
 }
 
 func (l localHost) AdoptOrphanedDisk(ctx context.Context, id, volume string) error {

@@ -170,7 +170,9 @@ func (d *daemon) listUserData(view *cluster.State) ([]userData, error) {
 	}
 	nodeName := view.Node(d.Status().Identity.ID).GetName()
 	for _, disk := range orphans {
-		disks = append(disks, nodeName+"/"+disk.Id)
+		if disk.ExpireTime == nil { // the trash stays on its host
+			disks = append(disks, nodeName+"/"+disk.Id)
+		}
 	}
 
 	kinds := []userData{

@@ -29,19 +29,19 @@ var faultyPlacement = map[string]string{
 `,
 }
 
-// buildFaultyProgram returns the path of a blixard with faultyPlacement.
-func buildFaultyProgram(t *testing.T) string {
+// buildFaultyProgram returns the path of a blixard in which a file of core/cluster has other code in some places.
+func buildFaultyProgram(t *testing.T, file string, replacements map[string]string) string {
 	dir := t.TempDir()
-	original := orPanic(filepath.Abs("../../../core/cluster/placement.go"))
+	original := orPanic(filepath.Abs("../../../core/cluster/" + file))
 	source := string(orPanic(os.ReadFile(original)))
-	for code, faulty := range faultyPlacement {
+	for code, faulty := range replacements {
 		if strings.Count(source, code) != 1 {
 			t.Fatalf("%s must have %q once", original, code)
 		}
 		source = strings.Replace(source, code, faulty, 1)
 	}
 
-	changed := filepath.Join(dir, "placement.go")
+	changed := filepath.Join(dir, file)
 	overlay := filepath.Join(dir, "overlay.json")
 	putFile(t, changed, source)
 	putFile(t, overlay, string(orPanic(json.Marshal(map[string]any{"Replace": map[string]string{original: changed}}))))
@@ -64,7 +64,7 @@ func (c *Cluster) upgrade(n *Node, program string) {
 func TestFaultyBuild(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
-	faulty := buildFaultyProgram(t)
+	faulty := buildFaultyProgram(t, "placement.go", faultyPlacement)
 	allFaulty := func(o *options) { o.change = func(_ int, n *Node) { n.Program = faulty } }
 
 	t.Run("servers with two schedulers agree", func(t *testing.T) {

@@ -106,7 +106,7 @@ var calmRows = []row{
 			})
 		}
 	}, true},
-	{"disk adopt, disk delete", "==========", (*matrix).adoptOrphan, false},
+	{"disk restore, disk delete", "==========", (*matrix).adoptOrphan, false},
 	{"files missing", "==========", (*matrix).hideFiles, false},
 	{"vm delete", "--===--=-=", (*matrix).deleteAll, false},
 }
@@ -647,7 +647,7 @@ func (m *matrix) checkReplacedData(vm string) {
 	var got []string
 	for _, orphan := range orphans.Disks {
 		got = append(got, orphan.Disk)
-		m.Must("disk", "adopt", orphan.Node+"/"+orphan.Id, "found")
+		m.Must("disk", "restore", orphan.Node+"/"+orphan.Id, "found")
 		m.Must(m.createArgs("finder", "found", "--volume", "found")...)
 		m.checkMarks("finder", "found", m.marked[vm+"/"+orphan.Disk])
 		m.Must("-y", "--timeout", "60s", "vm", "delete", "--volumes", "finder")
@@ -829,7 +829,7 @@ func (m *matrix) adoptOrphan() {
 	if bytes, ok := metricValue(m.Named(node).scrapeMetrics(), "blixard_host_orphaned_disk_bytes"); !ok || bytes == 0 {
 		m.recordFault("the metric for orphaned disks is %v", bytes)
 	}
-	m.Must("disk", "adopt", node+"/9-9", "found")
+	m.Must("disk", "restore", node+"/9-9", "found")
 	m.Must("-y", "disk", "delete", node+"/9-8")
 	if out := m.Must("disk", "list", "--orphaned", "-o", "name"); strings.Contains(out, "9-") {
 		m.recordFault("left after both have gone: %s", out)

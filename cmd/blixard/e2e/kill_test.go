@@ -297,8 +297,8 @@ func loseHost(t *testing.T, c *Cluster, host *Node, lease, window time.Duration)
 // checkNoVMFiles returns an error if a node still has directories of VMs.
 func checkNoVMFiles(n *Node) error {
 	state, _ := filepath.Glob(filepath.Join(n.DataDir, "host", "vms", "*"))
-	trash, _ := filepath.Glob(filepath.Join(n.DataDir, "host", "trash", "*"))
-	if left := slices.Concat(n.VMDirs(), state, trash); len(left) > 0 {
+	garbage, _ := filepath.Glob(filepath.Join(n.DataDir, "host", "garbage", "*"))
+	if left := slices.Concat(n.VMDirs(), state, garbage); len(left) > 0 {
 		return fmt.Errorf("%v is left", left)
 	}
 	return nil

@@ -82,7 +82,7 @@ func TestHostWithoutDatabaseEndsItsGuestBeforeItJoins(t *testing.T) {
 
 	// The old file has one writer, and so has the VM.
 	c.AwaitOutput(volume, "disk", "list", "--orphaned")
-	c.Must("disk", "adopt", writer.Name+"/"+volume, "old")
+	c.Must("disk", "restore", writer.Name+"/"+volume, "old")
 	c.Must(create("second", "--volume", "old", "--cmdline", "blixard.count=old")...)
 	c.AwaitOutput("disk old has counted to", "logs", "--no-saved", "second")
 	c.mustEventually("-y", "node", "confirm-off", writer.Name+"-lost")
@@ -259,7 +259,7 @@ func TestOrphanedDiskThatIsWrittenCannotBeDeletedOrAttached(t *testing.T) {
 	}
 
 	for _, disk := range left {
-		for _, args := range [][]string{{"disk", "adopt", disk, "again"}, {"-y", "disk", "delete", disk}} {
+		for _, args := range [][]string{{"disk", "restore", disk, "again"}, {"-y", "disk", "delete", disk}} {
 			if r := c.Run(args...); r.code == 0 || !strings.Contains(r.err, "another process uses the disk") {
 				t.Errorf("%q: %s", args, r)
 			}

@@ -138,7 +138,7 @@ func TestOrphanedDiskOfAProjectIsForAdmins(t *testing.T) {
 	disk := strings.TrimSpace(c.Must("disk", "list", "--orphaned", "-o", "name"))
 
 	editor := c.newLogin(t, "ed", "editor")
-	editor.Fails(failure.ExitDenied, nil, "disk", "adopt", disk, "loot")
+	editor.Fails(failure.ExitDenied, nil, "disk", "restore", disk, "loot")
 	editor.Fails(failure.ExitDenied, nil, "disk", "delete", "-y", disk)
 	c.Must("disk", "delete", "-y", disk)
 }

@@ -126,6 +126,9 @@ func (r *tortureRun) removeSubjects() {
 	// The hosts clean up in the background. The judge reports what remains.
 	recovery := &r.record.Recovery
 	_ = r.retry("the clean-up", cleanUpTime, func() error {
+		if trash := strings.Fields(r.blixard(briefly, "disk", "list", "--trash", "-o", "name").out); len(trash) > 0 {
+			r.blixard(briefly, append([]string{"disk", "delete", "-y"}, trash...)...)
+		}
 		recovery.After = r.inventory()
 		if leftovers := recovery.Leftovers(); len(leftovers) > 0 {
 			return fmt.Errorf("%q", leftovers)

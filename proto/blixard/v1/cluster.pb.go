@@ -314,6 +314,10 @@ type Settings struct {
 	VerifyInterval *durationpb.Duration `protobuf:"bytes,18,opt,name=verify_interval,json=verifyInterval,proto3" json:"verify_interval,omitempty"`
 	// How long a voter may be absent before a standby server takes its vote (default 10 min).
 	ServerAbsence *durationpb.Duration `protobuf:"bytes,30,opt,name=server_absence,json=serverAbsence,proto3" json:"server_absence,omitempty"`
+	// How long the trash keeps a disk that a user has deleted (default 24 h).
+	TrashRequested *durationpb.Duration `protobuf:"bytes,31,opt,name=trash_requested,json=trashRequested,proto3" json:"trash_requested,omitempty"`
+	// How long the trash keeps a disk that the cluster has deleted by itself (default 168 h).
+	TrashInferred *durationpb.Duration `protobuf:"bytes,32,opt,name=trash_inferred,json=trashInferred,proto3" json:"trash_inferred,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -477,6 +481,20 @@ func (x *Settings) GetVerifyInterval() *durationpb.Duration {
 func (x *Settings) GetServerAbsence() *durationpb.Duration {
 	if x != nil {
 		return x.ServerAbsence
+	}
+	return nil
+}
+
+func (x *Settings) GetTrashRequested() *durationpb.Duration {
+	if x != nil {
+		return x.TrashRequested
+	}
+	return nil
+}
+
+func (x *Settings) GetTrashInferred() *durationpb.Duration {
+	if x != nil {
+		return x.TrashInferred
 	}
 	return nil
 }
@@ -2233,7 +2251,7 @@ const file_blixard_v1_cluster_proto_rawDesc = "" +
 	"\x15configuration_pending\x18/ \x01(\bR\x14configurationPending\x12\x1c\n" +
 	"\trehearsal\x18\x1e \x01(\tR\trehearsal\x12\x18\n" +
 	"\abackups\x18\x1f \x01(\tR\abackups\x126\n" +
-	"\rbackup_alerts\x18  \x03(\v2\x11.blixard.v1.AlertR\fbackupAlerts\"\xa2\b\n" +
+	"\rbackup_alerts\x18  \x03(\v2\x11.blixard.v1.AlertR\fbackupAlerts\"\xa8\t\n" +
 	"\bSettings\x12/\n" +
 	"\x05renew\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\x05renew\x12/\n" +
 	"\x05lease\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x05lease\x128\n" +
@@ -2256,7 +2274,9 @@ const file_blixard_v1_cluster_proto_rawDesc = "" +
 	"\fcopy_absence\x18\x10 \x01(\v2\x19.google.protobuf.DurationR\vcopyAbsence\x128\n" +
 	"\x19catch_up_bytes_per_second\x18\x11 \x01(\x04R\x15catchUpBytesPerSecond\x12B\n" +
 	"\x0fverify_interval\x18\x12 \x01(\v2\x19.google.protobuf.DurationR\x0everifyInterval\x12@\n" +
-	"\x0eserver_absence\x18\x1e \x01(\v2\x19.google.protobuf.DurationR\rserverAbsenceB\f\n" +
+	"\x0eserver_absence\x18\x1e \x01(\v2\x19.google.protobuf.DurationR\rserverAbsence\x12B\n" +
+	"\x0ftrash_requested\x18\x1f \x01(\v2\x19.google.protobuf.DurationR\x0etrashRequested\x12@\n" +
+	"\x0etrash_inferred\x18  \x01(\v2\x19.google.protobuf.DurationR\rtrashInferredB\f\n" +
 	"\n" +
 	"_block_lan\"\x9f\x01\n" +
 	"\x04Pins\x12\x18\n" +
@@ -2471,56 +2491,58 @@ var file_blixard_v1_cluster_proto_depIdxs = []int32{
 	35, // 13: blixard.v1.Settings.copy_absence:type_name -> google.protobuf.Duration
 	35, // 14: blixard.v1.Settings.verify_interval:type_name -> google.protobuf.Duration
 	35, // 15: blixard.v1.Settings.server_absence:type_name -> google.protobuf.Duration
-	36, // 16: blixard.v1.Pins.lock:type_name -> blixard.v1.ImageRef
-	2,  // 17: blixard.v1.CreateClusterRequest.settings:type_name -> blixard.v1.Settings
-	33, // 18: blixard.v1.RemoveNodeRequest.unreachable_since:type_name -> google.protobuf.Timestamp
-	2,  // 19: blixard.v1.UpdateSettingsRequest.settings:type_name -> blixard.v1.Settings
-	3,  // 20: blixard.v1.SetPinsRequest.pins:type_name -> blixard.v1.Pins
-	33, // 21: blixard.v1.ClusterBackup.create_time:type_name -> google.protobuf.Timestamp
-	0,  // 22: blixard.v1.RestoreClusterResponse.cluster:type_name -> blixard.v1.Cluster
-	22, // 23: blixard.v1.Restore.old_machines:type_name -> blixard.v1.OldMachine
-	23, // 24: blixard.v1.Restore.waiting_volumes:type_name -> blixard.v1.WaitingVolume
-	23, // 25: blixard.v1.Restore.unpopulated_volumes:type_name -> blixard.v1.WaitingVolume
-	24, // 26: blixard.v1.WaitingVolume.found:type_name -> blixard.v1.FoundDisk
-	33, // 27: blixard.v1.FoundDisk.write_time:type_name -> google.protobuf.Timestamp
-	30, // 28: blixard.v1.AcceptDisksRequest.choices:type_name -> blixard.v1.DiskChoice
-	4,  // 29: blixard.v1.ClusterService.GetCluster:input_type -> blixard.v1.GetClusterRequest
-	5,  // 30: blixard.v1.ClusterService.GetRevision:input_type -> blixard.v1.GetRevisionRequest
-	7,  // 31: blixard.v1.ClusterService.CreateCluster:input_type -> blixard.v1.CreateClusterRequest
-	8,  // 32: blixard.v1.ClusterService.JoinCluster:input_type -> blixard.v1.JoinClusterRequest
-	9,  // 33: blixard.v1.ClusterService.RemoveNode:input_type -> blixard.v1.RemoveNodeRequest
-	10, // 34: blixard.v1.ClusterService.GetSettings:input_type -> blixard.v1.GetSettingsRequest
-	11, // 35: blixard.v1.ClusterService.UpdateSettings:input_type -> blixard.v1.UpdateSettingsRequest
-	12, // 36: blixard.v1.ClusterService.GetPins:input_type -> blixard.v1.GetPinsRequest
-	13, // 37: blixard.v1.ClusterService.SetPins:input_type -> blixard.v1.SetPinsRequest
-	14, // 38: blixard.v1.ClusterService.BackupCluster:input_type -> blixard.v1.BackupClusterRequest
-	17, // 39: blixard.v1.ClusterService.RestoreCluster:input_type -> blixard.v1.RestoreClusterRequest
-	20, // 40: blixard.v1.ClusterService.GetRestore:input_type -> blixard.v1.GetRestoreRequest
-	25, // 41: blixard.v1.ClusterService.ReviewAccess:input_type -> blixard.v1.ReviewAccessRequest
-	19, // 42: blixard.v1.ClusterService.RejoinCluster:input_type -> blixard.v1.RejoinClusterRequest
-	27, // 43: blixard.v1.ClusterService.ConfirmClusterOff:input_type -> blixard.v1.ConfirmClusterOffRequest
-	29, // 44: blixard.v1.ClusterService.AcceptDisks:input_type -> blixard.v1.AcceptDisksRequest
-	0,  // 45: blixard.v1.ClusterService.GetCluster:output_type -> blixard.v1.Cluster
-	6,  // 46: blixard.v1.ClusterService.GetRevision:output_type -> blixard.v1.GetRevisionResponse
-	0,  // 47: blixard.v1.ClusterService.CreateCluster:output_type -> blixard.v1.Cluster
-	0,  // 48: blixard.v1.ClusterService.JoinCluster:output_type -> blixard.v1.Cluster
-	32, // 49: blixard.v1.ClusterService.RemoveNode:output_type -> blixard.v1.Node
-	2,  // 50: blixard.v1.ClusterService.GetSettings:output_type -> blixard.v1.Settings
-	2,  // 51: blixard.v1.ClusterService.UpdateSettings:output_type -> blixard.v1.Settings
-	3,  // 52: blixard.v1.ClusterService.GetPins:output_type -> blixard.v1.Pins
-	3,  // 53: blixard.v1.ClusterService.SetPins:output_type -> blixard.v1.Pins
-	15, // 54: blixard.v1.ClusterService.BackupCluster:output_type -> blixard.v1.BackupClusterResponse
-	18, // 55: blixard.v1.ClusterService.RestoreCluster:output_type -> blixard.v1.RestoreClusterResponse
-	21, // 56: blixard.v1.ClusterService.GetRestore:output_type -> blixard.v1.Restore
-	26, // 57: blixard.v1.ClusterService.ReviewAccess:output_type -> blixard.v1.ReviewAccessResponse
-	0,  // 58: blixard.v1.ClusterService.RejoinCluster:output_type -> blixard.v1.Cluster
-	28, // 59: blixard.v1.ClusterService.ConfirmClusterOff:output_type -> blixard.v1.ConfirmClusterOffResponse
-	31, // 60: blixard.v1.ClusterService.AcceptDisks:output_type -> blixard.v1.AcceptDisksResponse
-	45, // [45:61] is the sub-list for method output_type
-	29, // [29:45] is the sub-list for method input_type
-	29, // [29:29] is the sub-list for extension type_name
-	29, // [29:29] is the sub-list for extension extendee
-	0,  // [0:29] is the sub-list for field type_name
+	35, // 16: blixard.v1.Settings.trash_requested:type_name -> google.protobuf.Duration
+	35, // 17: blixard.v1.Settings.trash_inferred:type_name -> google.protobuf.Duration
+	36, // 18: blixard.v1.Pins.lock:type_name -> blixard.v1.ImageRef
+	2,  // 19: blixard.v1.CreateClusterRequest.settings:type_name -> blixard.v1.Settings
+	33, // 20: blixard.v1.RemoveNodeRequest.unreachable_since:type_name -> google.protobuf.Timestamp
+	2,  // 21: blixard.v1.UpdateSettingsRequest.settings:type_name -> blixard.v1.Settings
+	3,  // 22: blixard.v1.SetPinsRequest.pins:type_name -> blixard.v1.Pins
+	33, // 23: blixard.v1.ClusterBackup.create_time:type_name -> google.protobuf.Timestamp
+	0,  // 24: blixard.v1.RestoreClusterResponse.cluster:type_name -> blixard.v1.Cluster
+	22, // 25: blixard.v1.Restore.old_machines:type_name -> blixard.v1.OldMachine
+	23, // 26: blixard.v1.Restore.waiting_volumes:type_name -> blixard.v1.WaitingVolume
+	23, // 27: blixard.v1.Restore.unpopulated_volumes:type_name -> blixard.v1.WaitingVolume
+	24, // 28: blixard.v1.WaitingVolume.found:type_name -> blixard.v1.FoundDisk
+	33, // 29: blixard.v1.FoundDisk.write_time:type_name -> google.protobuf.Timestamp
+	30, // 30: blixard.v1.AcceptDisksRequest.choices:type_name -> blixard.v1.DiskChoice
+	4,  // 31: blixard.v1.ClusterService.GetCluster:input_type -> blixard.v1.GetClusterRequest
+	5,  // 32: blixard.v1.ClusterService.GetRevision:input_type -> blixard.v1.GetRevisionRequest
+	7,  // 33: blixard.v1.ClusterService.CreateCluster:input_type -> blixard.v1.CreateClusterRequest
+	8,  // 34: blixard.v1.ClusterService.JoinCluster:input_type -> blixard.v1.JoinClusterRequest
+	9,  // 35: blixard.v1.ClusterService.RemoveNode:input_type -> blixard.v1.RemoveNodeRequest
+	10, // 36: blixard.v1.ClusterService.GetSettings:input_type -> blixard.v1.GetSettingsRequest
+	11, // 37: blixard.v1.ClusterService.UpdateSettings:input_type -> blixard.v1.UpdateSettingsRequest
+	12, // 38: blixard.v1.ClusterService.GetPins:input_type -> blixard.v1.GetPinsRequest
+	13, // 39: blixard.v1.ClusterService.SetPins:input_type -> blixard.v1.SetPinsRequest
+	14, // 40: blixard.v1.ClusterService.BackupCluster:input_type -> blixard.v1.BackupClusterRequest
+	17, // 41: blixard.v1.ClusterService.RestoreCluster:input_type -> blixard.v1.RestoreClusterRequest
+	20, // 42: blixard.v1.ClusterService.GetRestore:input_type -> blixard.v1.GetRestoreRequest
+	25, // 43: blixard.v1.ClusterService.ReviewAccess:input_type -> blixard.v1.ReviewAccessRequest
+	19, // 44: blixard.v1.ClusterService.RejoinCluster:input_type -> blixard.v1.RejoinClusterRequest
+	27, // 45: blixard.v1.ClusterService.ConfirmClusterOff:input_type -> blixard.v1.ConfirmClusterOffRequest
+	29, // 46: blixard.v1.ClusterService.AcceptDisks:input_type -> blixard.v1.AcceptDisksRequest
+	0,  // 47: blixard.v1.ClusterService.GetCluster:output_type -> blixard.v1.Cluster
+	6,  // 48: blixard.v1.ClusterService.GetRevision:output_type -> blixard.v1.GetRevisionResponse
+	0,  // 49: blixard.v1.ClusterService.CreateCluster:output_type -> blixard.v1.Cluster
+	0,  // 50: blixard.v1.ClusterService.JoinCluster:output_type -> blixard.v1.Cluster
+	32, // 51: blixard.v1.ClusterService.RemoveNode:output_type -> blixard.v1.Node
+	2,  // 52: blixard.v1.ClusterService.GetSettings:output_type -> blixard.v1.Settings
+	2,  // 53: blixard.v1.ClusterService.UpdateSettings:output_type -> blixard.v1.Settings
+	3,  // 54: blixard.v1.ClusterService.GetPins:output_type -> blixard.v1.Pins
+	3,  // 55: blixard.v1.ClusterService.SetPins:output_type -> blixard.v1.Pins
+	15, // 56: blixard.v1.ClusterService.BackupCluster:output_type -> blixard.v1.BackupClusterResponse
+	18, // 57: blixard.v1.ClusterService.RestoreCluster:output_type -> blixard.v1.RestoreClusterResponse
+	21, // 58: blixard.v1.ClusterService.GetRestore:output_type -> blixard.v1.Restore
+	26, // 59: blixard.v1.ClusterService.ReviewAccess:output_type -> blixard.v1.ReviewAccessResponse
+	0,  // 60: blixard.v1.ClusterService.RejoinCluster:output_type -> blixard.v1.Cluster
+	28, // 61: blixard.v1.ClusterService.ConfirmClusterOff:output_type -> blixard.v1.ConfirmClusterOffResponse
+	31, // 62: blixard.v1.ClusterService.AcceptDisks:output_type -> blixard.v1.AcceptDisksResponse
+	47, // [47:63] is the sub-list for method output_type
+	31, // [31:47] is the sub-list for method input_type
+	31, // [31:31] is the sub-list for extension type_name
+	31, // [31:31] is the sub-list for extension extendee
+	0,  // [0:31] is the sub-list for field type_name
 }
 
 func init() { file_blixard_v1_cluster_proto_init() }

@@ -537,7 +537,7 @@ func (x *WriteVolumeOptions) GetSession() uint64 {
 	return 0
 }
 
-// OrphanedDisk is data that no VM uses and that no user has deleted.
+// OrphanedDisk is data that no VM uses: either nobody has deleted it, or it is in the trash.
 type OrphanedDisk struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Identifies the data on its host.
@@ -552,7 +552,7 @@ type OrphanedDisk struct {
 	Disk string `protobuf:"bytes,5,opt,name=disk,proto3" json:"disk,omitempty"`
 	// Why the host has kept the data: a sentence for people.
 	Reason string `protobuf:"bytes,6,opt,name=reason,proto3" json:"reason,omitempty"`
-	// When the disk became orphaned.
+	// When the disk became orphaned, or was deleted.
 	OrphanTime *timestamppb.Timestamp `protobuf:"bytes,7,opt,name=orphan_time,json=orphanTime,proto3" json:"orphan_time,omitempty"`
 	// The space that the data uses on its host.
 	UsedBytes uint64 `protobuf:"varint,8,opt,name=used_bytes,json=usedBytes,proto3" json:"used_bytes,omitempty"`
@@ -561,7 +561,11 @@ type OrphanedDisk struct {
 	// The size of the disk that a guest sees.
 	SizeBytes uint64 `protobuf:"varint,10,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
 	// Where the data is on its host.
-	Path          string `protobuf:"bytes,11,opt,name=path,proto3" json:"path,omitempty"`
+	Path string `protobuf:"bytes,11,opt,name=path,proto3" json:"path,omitempty"`
+	// Set for a disk in the trash: when its host deletes it, unless that host is off for a while or needs the space.
+	ExpireTime *timestamppb.Timestamp `protobuf:"bytes,12,opt,name=expire_time,json=expireTime,proto3" json:"expire_time,omitempty"`
+	// The data is the directory of a flake or a program.
+	Directory     bool `protobuf:"varint,13,opt,name=directory,proto3" json:"directory,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -673,8 +677,24 @@ func (x *OrphanedDisk) GetPath() string {
 	return ""
 }
 
+func (x *OrphanedDisk) GetExpireTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.ExpireTime
+	}
+	return nil
+}
+
+func (x *OrphanedDisk) GetDirectory() bool {
+	if x != nil {
+		return x.Directory
+	}
+	return false
+}
+
 type ListOrphanedDisksRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// List the deleted disks that hosts still keep, instead of those that nobody has deleted.
+	Trash         bool `protobuf:"varint,1,opt,name=trash,proto3" json:"trash,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -707,6 +727,13 @@ func (x *ListOrphanedDisksRequest) ProtoReflect() protoreflect.Message {
 // Deprecated: Use ListOrphanedDisksRequest.ProtoReflect.Descriptor instead.
 func (*ListOrphanedDisksRequest) Descriptor() ([]byte, []int) {
 	return file_blixard_v1_disk_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *ListOrphanedDisksRequest) GetTrash() bool {
+	if x != nil {
+		return x.Trash
+	}
+	return false
 }
 
 type ListOrphanedDisksResponse struct {
@@ -762,6 +789,60 @@ func (x *ListOrphanedDisksResponse) GetUnreachableNodes() []string {
 	return nil
 }
 
+type GetOrphanedDiskRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// OrphanedDisk.id
+	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	// OrphanedDisk.node
+	Node          string `protobuf:"bytes,2,opt,name=node,proto3" json:"node,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetOrphanedDiskRequest) Reset() {
+	*x = GetOrphanedDiskRequest{}
+	mi := &file_blixard_v1_disk_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetOrphanedDiskRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetOrphanedDiskRequest) ProtoMessage() {}
+
+func (x *GetOrphanedDiskRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_disk_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetOrphanedDiskRequest.ProtoReflect.Descriptor instead.
+func (*GetOrphanedDiskRequest) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_disk_proto_rawDescGZIP(), []int{11}
+}
+
+func (x *GetOrphanedDiskRequest) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *GetOrphanedDiskRequest) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
 type AdoptOrphanedDiskRequest struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	RequestId string                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
@@ -779,7 +860,7 @@ type AdoptOrphanedDiskRequest struct {
 
 func (x *AdoptOrphanedDiskRequest) Reset() {
 	*x = AdoptOrphanedDiskRequest{}
-	mi := &file_blixard_v1_disk_proto_msgTypes[11]
+	mi := &file_blixard_v1_disk_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -791,7 +872,7 @@ func (x *AdoptOrphanedDiskRequest) String() string {
 func (*AdoptOrphanedDiskRequest) ProtoMessage() {}
 
 func (x *AdoptOrphanedDiskRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_disk_proto_msgTypes[11]
+	mi := &file_blixard_v1_disk_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -804,7 +885,7 @@ func (x *AdoptOrphanedDiskRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdoptOrphanedDiskRequest.ProtoReflect.Descriptor instead.
 func (*AdoptOrphanedDiskRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_disk_proto_rawDescGZIP(), []int{11}
+	return file_blixard_v1_disk_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *AdoptOrphanedDiskRequest) GetRequestId() string {
@@ -854,7 +935,7 @@ type DeleteOrphanedDiskRequest struct {
 
 func (x *DeleteOrphanedDiskRequest) Reset() {
 	*x = DeleteOrphanedDiskRequest{}
-	mi := &file_blixard_v1_disk_proto_msgTypes[12]
+	mi := &file_blixard_v1_disk_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -866,7 +947,7 @@ func (x *DeleteOrphanedDiskRequest) String() string {
 func (*DeleteOrphanedDiskRequest) ProtoMessage() {}
 
 func (x *DeleteOrphanedDiskRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_disk_proto_msgTypes[12]
+	mi := &file_blixard_v1_disk_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -879,7 +960,7 @@ func (x *DeleteOrphanedDiskRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteOrphanedDiskRequest.ProtoReflect.Descriptor instead.
 func (*DeleteOrphanedDiskRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_disk_proto_rawDescGZIP(), []int{12}
+	return file_blixard_v1_disk_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *DeleteOrphanedDiskRequest) GetId() string {
@@ -935,7 +1016,7 @@ const file_blixard_v1_disk_proto_rawDesc = "" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
 	"\x04node\x18\x03 \x01(\tR\x04node\x12+\n" +
 	"\avm_spec\x18\x04 \x01(\v2\x12.blixard.v1.VMSpecR\x06vmSpec\x12\x18\n" +
-	"\asession\x18\x05 \x01(\x04R\asession\"\xc6\x02\n" +
+	"\asession\x18\x05 \x01(\x04R\asession\"\xa1\x03\n" +
 	"\fOrphanedDisk\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\tR\x04node\x12\x0e\n" +
@@ -951,11 +1032,18 @@ const file_blixard_v1_disk_proto_rawDesc = "" +
 	"\n" +
 	"size_bytes\x18\n" +
 	" \x01(\x04R\tsizeBytes\x12\x12\n" +
-	"\x04path\x18\v \x01(\tR\x04path\"\x1a\n" +
-	"\x18ListOrphanedDisksRequest\"x\n" +
+	"\x04path\x18\v \x01(\tR\x04path\x12;\n" +
+	"\vexpire_time\x18\f \x01(\v2\x1a.google.protobuf.TimestampR\n" +
+	"expireTime\x12\x1c\n" +
+	"\tdirectory\x18\r \x01(\bR\tdirectory\"0\n" +
+	"\x18ListOrphanedDisksRequest\x12\x14\n" +
+	"\x05trash\x18\x01 \x01(\bR\x05trash\"x\n" +
 	"\x19ListOrphanedDisksResponse\x12.\n" +
 	"\x05disks\x18\x01 \x03(\v2\x18.blixard.v1.OrphanedDiskR\x05disks\x12+\n" +
-	"\x11unreachable_nodes\x18\x02 \x03(\tR\x10unreachableNodes\"\x90\x01\n" +
+	"\x11unreachable_nodes\x18\x02 \x03(\tR\x10unreachableNodes\"<\n" +
+	"\x16GetOrphanedDiskRequest\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
+	"\x04node\x18\x02 \x01(\tR\x04node\"\x90\x01\n" +
 	"\x18AdoptOrphanedDiskRequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12\x0e\n" +
@@ -965,11 +1053,12 @@ const file_blixard_v1_disk_proto_rawDesc = "" +
 	"\aproject\x18\xa7\x06 \x01(\tR\aproject\"?\n" +
 	"\x19DeleteOrphanedDiskRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
-	"\x04node\x18\x02 \x01(\tR\x04node2\xa8\x03\n" +
+	"\x04node\x18\x02 \x01(\tR\x04node2\xfe\x03\n" +
 	"\vDiskService\x12G\n" +
 	"\bReadDisk\x12\x1b.blixard.v1.ReadDiskRequest\x1a\x1c.blixard.v1.ReadDiskResponse0\x01\x12C\n" +
 	"\vWriteVolume\x12\x1e.blixard.v1.WriteVolumeRequest\x1a\x12.blixard.v1.Volume(\x01\x12e\n" +
-	"\x11ListOrphanedDisks\x12$.blixard.v1.ListOrphanedDisksRequest\x1a%.blixard.v1.ListOrphanedDisksResponse\"\x03\x90\x02\x01\x12M\n" +
+	"\x11ListOrphanedDisks\x12$.blixard.v1.ListOrphanedDisksRequest\x1a%.blixard.v1.ListOrphanedDisksResponse\"\x03\x90\x02\x01\x12T\n" +
+	"\x0fGetOrphanedDisk\x12\".blixard.v1.GetOrphanedDiskRequest\x1a\x18.blixard.v1.OrphanedDisk\"\x03\x90\x02\x01\x12M\n" +
 	"\x11AdoptOrphanedDisk\x12$.blixard.v1.AdoptOrphanedDiskRequest\x1a\x12.blixard.v1.Volume\x12U\n" +
 	"\x12DeleteOrphanedDisk\x12%.blixard.v1.DeleteOrphanedDiskRequest\x1a\x18.blixard.v1.OrphanedDiskB7Z5github.com/blixard/blixard/proto/blixard/v1;blixardv1b\x06proto3"
 
@@ -985,7 +1074,7 @@ func file_blixard_v1_disk_proto_rawDescGZIP() []byte {
 	return file_blixard_v1_disk_proto_rawDescData
 }
 
-var file_blixard_v1_disk_proto_msgTypes = make([]protoimpl.MessageInfo, 13)
+var file_blixard_v1_disk_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
 var file_blixard_v1_disk_proto_goTypes = []any{
 	(*DiskData)(nil),                  // 0: blixard.v1.DiskData
 	(*DiskHeader)(nil),                // 1: blixard.v1.DiskHeader
@@ -998,40 +1087,44 @@ var file_blixard_v1_disk_proto_goTypes = []any{
 	(*OrphanedDisk)(nil),              // 8: blixard.v1.OrphanedDisk
 	(*ListOrphanedDisksRequest)(nil),  // 9: blixard.v1.ListOrphanedDisksRequest
 	(*ListOrphanedDisksResponse)(nil), // 10: blixard.v1.ListOrphanedDisksResponse
-	(*AdoptOrphanedDiskRequest)(nil),  // 11: blixard.v1.AdoptOrphanedDiskRequest
-	(*DeleteOrphanedDiskRequest)(nil), // 12: blixard.v1.DeleteOrphanedDiskRequest
-	(VolumeFormat)(0),                 // 13: blixard.v1.VolumeFormat
-	(*VMSpec)(nil),                    // 14: blixard.v1.VMSpec
-	(*timestamppb.Timestamp)(nil),     // 15: google.protobuf.Timestamp
-	(*Volume)(nil),                    // 16: blixard.v1.Volume
+	(*GetOrphanedDiskRequest)(nil),    // 11: blixard.v1.GetOrphanedDiskRequest
+	(*AdoptOrphanedDiskRequest)(nil),  // 12: blixard.v1.AdoptOrphanedDiskRequest
+	(*DeleteOrphanedDiskRequest)(nil), // 13: blixard.v1.DeleteOrphanedDiskRequest
+	(VolumeFormat)(0),                 // 14: blixard.v1.VolumeFormat
+	(*VMSpec)(nil),                    // 15: blixard.v1.VMSpec
+	(*timestamppb.Timestamp)(nil),     // 16: google.protobuf.Timestamp
+	(*Volume)(nil),                    // 17: blixard.v1.Volume
 }
 var file_blixard_v1_disk_proto_depIdxs = []int32{
 	1,  // 0: blixard.v1.DiskData.header:type_name -> blixard.v1.DiskHeader
 	2,  // 1: blixard.v1.DiskData.chunk:type_name -> blixard.v1.DiskChunk
 	3,  // 2: blixard.v1.DiskData.end:type_name -> blixard.v1.DiskEnd
-	13, // 3: blixard.v1.DiskHeader.format:type_name -> blixard.v1.VolumeFormat
+	14, // 3: blixard.v1.DiskHeader.format:type_name -> blixard.v1.VolumeFormat
 	0,  // 4: blixard.v1.ReadDiskResponse.data:type_name -> blixard.v1.DiskData
 	7,  // 5: blixard.v1.WriteVolumeRequest.options:type_name -> blixard.v1.WriteVolumeOptions
 	0,  // 6: blixard.v1.WriteVolumeRequest.data:type_name -> blixard.v1.DiskData
-	14, // 7: blixard.v1.WriteVolumeOptions.vm_spec:type_name -> blixard.v1.VMSpec
-	15, // 8: blixard.v1.OrphanedDisk.orphan_time:type_name -> google.protobuf.Timestamp
-	13, // 9: blixard.v1.OrphanedDisk.format:type_name -> blixard.v1.VolumeFormat
-	8,  // 10: blixard.v1.ListOrphanedDisksResponse.disks:type_name -> blixard.v1.OrphanedDisk
-	4,  // 11: blixard.v1.DiskService.ReadDisk:input_type -> blixard.v1.ReadDiskRequest
-	6,  // 12: blixard.v1.DiskService.WriteVolume:input_type -> blixard.v1.WriteVolumeRequest
-	9,  // 13: blixard.v1.DiskService.ListOrphanedDisks:input_type -> blixard.v1.ListOrphanedDisksRequest
-	11, // 14: blixard.v1.DiskService.AdoptOrphanedDisk:input_type -> blixard.v1.AdoptOrphanedDiskRequest
-	12, // 15: blixard.v1.DiskService.DeleteOrphanedDisk:input_type -> blixard.v1.DeleteOrphanedDiskRequest
-	5,  // 16: blixard.v1.DiskService.ReadDisk:output_type -> blixard.v1.ReadDiskResponse
-	16, // 17: blixard.v1.DiskService.WriteVolume:output_type -> blixard.v1.Volume
-	10, // 18: blixard.v1.DiskService.ListOrphanedDisks:output_type -> blixard.v1.ListOrphanedDisksResponse
-	16, // 19: blixard.v1.DiskService.AdoptOrphanedDisk:output_type -> blixard.v1.Volume
-	8,  // 20: blixard.v1.DiskService.DeleteOrphanedDisk:output_type -> blixard.v1.OrphanedDisk
-	16, // [16:21] is the sub-list for method output_type
-	11, // [11:16] is the sub-list for method input_type
-	11, // [11:11] is the sub-list for extension type_name
-	11, // [11:11] is the sub-list for extension extendee
-	0,  // [0:11] is the sub-list for field type_name
+	15, // 7: blixard.v1.WriteVolumeOptions.vm_spec:type_name -> blixard.v1.VMSpec
+	16, // 8: blixard.v1.OrphanedDisk.orphan_time:type_name -> google.protobuf.Timestamp
+	14, // 9: blixard.v1.OrphanedDisk.format:type_name -> blixard.v1.VolumeFormat
+	16, // 10: blixard.v1.OrphanedDisk.expire_time:type_name -> google.protobuf.Timestamp
+	8,  // 11: blixard.v1.ListOrphanedDisksResponse.disks:type_name -> blixard.v1.OrphanedDisk
+	4,  // 12: blixard.v1.DiskService.ReadDisk:input_type -> blixard.v1.ReadDiskRequest
+	6,  // 13: blixard.v1.DiskService.WriteVolume:input_type -> blixard.v1.WriteVolumeRequest
+	9,  // 14: blixard.v1.DiskService.ListOrphanedDisks:input_type -> blixard.v1.ListOrphanedDisksRequest
+	11, // 15: blixard.v1.DiskService.GetOrphanedDisk:input_type -> blixard.v1.GetOrphanedDiskRequest
+	12, // 16: blixard.v1.DiskService.AdoptOrphanedDisk:input_type -> blixard.v1.AdoptOrphanedDiskRequest
+	13, // 17: blixard.v1.DiskService.DeleteOrphanedDisk:input_type -> blixard.v1.DeleteOrphanedDiskRequest
+	5,  // 18: blixard.v1.DiskService.ReadDisk:output_type -> blixard.v1.ReadDiskResponse
+	17, // 19: blixard.v1.DiskService.WriteVolume:output_type -> blixard.v1.Volume
+	10, // 20: blixard.v1.DiskService.ListOrphanedDisks:output_type -> blixard.v1.ListOrphanedDisksResponse
+	8,  // 21: blixard.v1.DiskService.GetOrphanedDisk:output_type -> blixard.v1.OrphanedDisk
+	17, // 22: blixard.v1.DiskService.AdoptOrphanedDisk:output_type -> blixard.v1.Volume
+	8,  // 23: blixard.v1.DiskService.DeleteOrphanedDisk:output_type -> blixard.v1.OrphanedDisk
+	18, // [18:24] is the sub-list for method output_type
+	12, // [12:18] is the sub-list for method input_type
+	12, // [12:12] is the sub-list for extension type_name
+	12, // [12:12] is the sub-list for extension extendee
+	0,  // [0:12] is the sub-list for field type_name
 }
 
 func init() { file_blixard_v1_disk_proto_init() }
@@ -1052,7 +1145,7 @@ func file_blixard_v1_disk_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_v1_disk_proto_rawDesc), len(file_blixard_v1_disk_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   13,
+			NumMessages:   14,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -195,6 +195,87 @@ func (x *RestoreBackupRequest) GetValidateOnly() bool {
 	return false
 }
 
+type RestoreDiskRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// OrphanedDisk.node
+	Node string `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
+	// OrphanedDisk.id
+	Id string `protobuf:"bytes,2,opt,name=id,proto3" json:"id,omitempty"`
+	// What gets the data: the name of a volume, or VM/DISK.
+	Target string `protobuf:"bytes,3,opt,name=target,proto3" json:"target,omitempty"`
+	// As in RestoreBackupRequest.
+	Session uint64 `protobuf:"varint,4,opt,name=session,proto3" json:"session,omitempty"`
+	// Send only the plan, and change nothing.
+	ValidateOnly  bool `protobuf:"varint,5,opt,name=validate_only,json=validateOnly,proto3" json:"validate_only,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RestoreDiskRequest) Reset() {
+	*x = RestoreDiskRequest{}
+	mi := &file_blixard_v1_restore_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RestoreDiskRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RestoreDiskRequest) ProtoMessage() {}
+
+func (x *RestoreDiskRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_restore_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RestoreDiskRequest.ProtoReflect.Descriptor instead.
+func (*RestoreDiskRequest) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_restore_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *RestoreDiskRequest) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
+func (x *RestoreDiskRequest) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *RestoreDiskRequest) GetTarget() string {
+	if x != nil {
+		return x.Target
+	}
+	return ""
+}
+
+func (x *RestoreDiskRequest) GetSession() uint64 {
+	if x != nil {
+		return x.Session
+	}
+	return 0
+}
+
+func (x *RestoreDiskRequest) GetValidateOnly() bool {
+	if x != nil {
+		return x.ValidateOnly
+	}
+	return false
+}
+
 // RestoreBackupResponse is first the plan, and then the progress, at least every few seconds.
 type RestoreBackupResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -209,7 +290,7 @@ type RestoreBackupResponse struct {
 
 func (x *RestoreBackupResponse) Reset() {
 	*x = RestoreBackupResponse{}
-	mi := &file_blixard_v1_restore_proto_msgTypes[1]
+	mi := &file_blixard_v1_restore_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -221,7 +302,7 @@ func (x *RestoreBackupResponse) String() string {
 func (*RestoreBackupResponse) ProtoMessage() {}
 
 func (x *RestoreBackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_restore_proto_msgTypes[1]
+	mi := &file_blixard_v1_restore_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -234,7 +315,7 @@ func (x *RestoreBackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreBackupResponse.ProtoReflect.Descriptor instead.
 func (*RestoreBackupResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_restore_proto_rawDescGZIP(), []int{1}
+	return file_blixard_v1_restore_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *RestoreBackupResponse) GetPart() isRestoreBackupResponse_Part {
@@ -297,7 +378,7 @@ type RestorePlan struct {
 
 func (x *RestorePlan) Reset() {
 	*x = RestorePlan{}
-	mi := &file_blixard_v1_restore_proto_msgTypes[2]
+	mi := &file_blixard_v1_restore_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -309,7 +390,7 @@ func (x *RestorePlan) String() string {
 func (*RestorePlan) ProtoMessage() {}
 
 func (x *RestorePlan) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_restore_proto_msgTypes[2]
+	mi := &file_blixard_v1_restore_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -322,7 +403,7 @@ func (x *RestorePlan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestorePlan.ProtoReflect.Descriptor instead.
 func (*RestorePlan) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_restore_proto_rawDescGZIP(), []int{2}
+	return file_blixard_v1_restore_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *RestorePlan) GetKind() RestoreKind {
@@ -384,7 +465,7 @@ type RestoreItem struct {
 
 func (x *RestoreItem) Reset() {
 	*x = RestoreItem{}
-	mi := &file_blixard_v1_restore_proto_msgTypes[3]
+	mi := &file_blixard_v1_restore_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -396,7 +477,7 @@ func (x *RestoreItem) String() string {
 func (*RestoreItem) ProtoMessage() {}
 
 func (x *RestoreItem) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_restore_proto_msgTypes[3]
+	mi := &file_blixard_v1_restore_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -409,7 +490,7 @@ func (x *RestoreItem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreItem.ProtoReflect.Descriptor instead.
 func (*RestoreItem) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_restore_proto_rawDescGZIP(), []int{3}
+	return file_blixard_v1_restore_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *RestoreItem) GetKind() RestoreKind {
@@ -483,7 +564,7 @@ type RestoreProgress struct {
 
 func (x *RestoreProgress) Reset() {
 	*x = RestoreProgress{}
-	mi := &file_blixard_v1_restore_proto_msgTypes[4]
+	mi := &file_blixard_v1_restore_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -495,7 +576,7 @@ func (x *RestoreProgress) String() string {
 func (*RestoreProgress) ProtoMessage() {}
 
 func (x *RestoreProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_restore_proto_msgTypes[4]
+	mi := &file_blixard_v1_restore_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -508,7 +589,7 @@ func (x *RestoreProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreProgress.ProtoReflect.Descriptor instead.
 func (*RestoreProgress) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_restore_proto_rawDescGZIP(), []int{4}
+	return file_blixard_v1_restore_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *RestoreProgress) GetStep() string {
@@ -548,7 +629,13 @@ const file_blixard_v1_restore_proto_rawDesc = "" +
 	"\bisolated\x18\x06 \x01(\bR\bisolated\x12\x12\n" +
 	"\x04node\x18\a \x01(\tR\x04node\x12\x18\n" +
 	"\asession\x18\b \x01(\x04R\asession\x12#\n" +
-	"\rvalidate_only\x18\t \x01(\bR\fvalidateOnly\"\x89\x01\n" +
+	"\rvalidate_only\x18\t \x01(\bR\fvalidateOnly\"\x8f\x01\n" +
+	"\x12RestoreDiskRequest\x12\x12\n" +
+	"\x04node\x18\x01 \x01(\tR\x04node\x12\x0e\n" +
+	"\x02id\x18\x02 \x01(\tR\x02id\x12\x16\n" +
+	"\x06target\x18\x03 \x01(\tR\x06target\x12\x18\n" +
+	"\asession\x18\x04 \x01(\x04R\asession\x12#\n" +
+	"\rvalidate_only\x18\x05 \x01(\bR\fvalidateOnly\"\x89\x01\n" +
 	"\x15RestoreBackupResponse\x12-\n" +
 	"\x04plan\x18\x01 \x01(\v2\x17.blixard.v1.RestorePlanH\x00R\x04plan\x129\n" +
 	"\bprogress\x18\x02 \x01(\v2\x1b.blixard.v1.RestoreProgressH\x00R\bprogressB\x06\n" +
@@ -579,9 +666,10 @@ const file_blixard_v1_restore_proto_rawDesc = "" +
 	"\x18RESTORE_KIND_UNSPECIFIED\x10\x00\x12\x18\n" +
 	"\x14RESTORE_KIND_PROJECT\x10\x01\x12\x13\n" +
 	"\x0fRESTORE_KIND_VM\x10\x02\x12\x17\n" +
-	"\x13RESTORE_KIND_VOLUME\x10\x032h\n" +
+	"\x13RESTORE_KIND_VOLUME\x10\x032\xbc\x01\n" +
 	"\x0eRestoreService\x12V\n" +
-	"\rRestoreBackup\x12 .blixard.v1.RestoreBackupRequest\x1a!.blixard.v1.RestoreBackupResponse0\x01B7Z5github.com/blixard/blixard/proto/blixard/v1;blixardv1b\x06proto3"
+	"\rRestoreBackup\x12 .blixard.v1.RestoreBackupRequest\x1a!.blixard.v1.RestoreBackupResponse0\x01\x12R\n" +
+	"\vRestoreDisk\x12\x1e.blixard.v1.RestoreDiskRequest\x1a!.blixard.v1.RestoreBackupResponse0\x01B7Z5github.com/blixard/blixard/proto/blixard/v1;blixardv1b\x06proto3"
 
 var (
 	file_blixard_v1_restore_proto_rawDescOnce sync.Once
@@ -596,32 +684,35 @@ func file_blixard_v1_restore_proto_rawDescGZIP() []byte {
 }
 
 var file_blixard_v1_restore_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_blixard_v1_restore_proto_msgTypes = make([]protoimpl.MessageInfo, 5)
+var file_blixard_v1_restore_proto_msgTypes = make([]protoimpl.MessageInfo, 6)
 var file_blixard_v1_restore_proto_goTypes = []any{
 	(RestoreKind)(0),              // 0: blixard.v1.RestoreKind
 	(*RestoreBackupRequest)(nil),  // 1: blixard.v1.RestoreBackupRequest
-	(*RestoreBackupResponse)(nil), // 2: blixard.v1.RestoreBackupResponse
-	(*RestorePlan)(nil),           // 3: blixard.v1.RestorePlan
-	(*RestoreItem)(nil),           // 4: blixard.v1.RestoreItem
-	(*RestoreProgress)(nil),       // 5: blixard.v1.RestoreProgress
-	(*timestamppb.Timestamp)(nil), // 6: google.protobuf.Timestamp
+	(*RestoreDiskRequest)(nil),    // 2: blixard.v1.RestoreDiskRequest
+	(*RestoreBackupResponse)(nil), // 3: blixard.v1.RestoreBackupResponse
+	(*RestorePlan)(nil),           // 4: blixard.v1.RestorePlan
+	(*RestoreItem)(nil),           // 5: blixard.v1.RestoreItem
+	(*RestoreProgress)(nil),       // 6: blixard.v1.RestoreProgress
+	(*timestamppb.Timestamp)(nil), // 7: google.protobuf.Timestamp
 }
 var file_blixard_v1_restore_proto_depIdxs = []int32{
-	0, // 0: blixard.v1.RestoreBackupRequest.kind:type_name -> blixard.v1.RestoreKind
-	6, // 1: blixard.v1.RestoreBackupRequest.time:type_name -> google.protobuf.Timestamp
-	3, // 2: blixard.v1.RestoreBackupResponse.plan:type_name -> blixard.v1.RestorePlan
-	5, // 3: blixard.v1.RestoreBackupResponse.progress:type_name -> blixard.v1.RestoreProgress
-	0, // 4: blixard.v1.RestorePlan.kind:type_name -> blixard.v1.RestoreKind
-	4, // 5: blixard.v1.RestorePlan.items:type_name -> blixard.v1.RestoreItem
-	0, // 6: blixard.v1.RestoreItem.kind:type_name -> blixard.v1.RestoreKind
-	6, // 7: blixard.v1.RestoreItem.backup_time:type_name -> google.protobuf.Timestamp
-	1, // 8: blixard.v1.RestoreService.RestoreBackup:input_type -> blixard.v1.RestoreBackupRequest
-	2, // 9: blixard.v1.RestoreService.RestoreBackup:output_type -> blixard.v1.RestoreBackupResponse
-	9, // [9:10] is the sub-list for method output_type
-	8, // [8:9] is the sub-list for method input_type
-	8, // [8:8] is the sub-list for extension type_name
-	8, // [8:8] is the sub-list for extension extendee
-	0, // [0:8] is the sub-list for field type_name
+	0,  // 0: blixard.v1.RestoreBackupRequest.kind:type_name -> blixard.v1.RestoreKind
+	7,  // 1: blixard.v1.RestoreBackupRequest.time:type_name -> google.protobuf.Timestamp
+	4,  // 2: blixard.v1.RestoreBackupResponse.plan:type_name -> blixard.v1.RestorePlan
+	6,  // 3: blixard.v1.RestoreBackupResponse.progress:type_name -> blixard.v1.RestoreProgress
+	0,  // 4: blixard.v1.RestorePlan.kind:type_name -> blixard.v1.RestoreKind
+	5,  // 5: blixard.v1.RestorePlan.items:type_name -> blixard.v1.RestoreItem
+	0,  // 6: blixard.v1.RestoreItem.kind:type_name -> blixard.v1.RestoreKind
+	7,  // 7: blixard.v1.RestoreItem.backup_time:type_name -> google.protobuf.Timestamp
+	1,  // 8: blixard.v1.RestoreService.RestoreBackup:input_type -> blixard.v1.RestoreBackupRequest
+	2,  // 9: blixard.v1.RestoreService.RestoreDisk:input_type -> blixard.v1.RestoreDiskRequest
+	3,  // 10: blixard.v1.RestoreService.RestoreBackup:output_type -> blixard.v1.RestoreBackupResponse
+	3,  // 11: blixard.v1.RestoreService.RestoreDisk:output_type -> blixard.v1.RestoreBackupResponse
+	10, // [10:12] is the sub-list for method output_type
+	8,  // [8:10] is the sub-list for method input_type
+	8,  // [8:8] is the sub-list for extension type_name
+	8,  // [8:8] is the sub-list for extension extendee
+	0,  // [0:8] is the sub-list for field type_name
 }
 
 func init() { file_blixard_v1_restore_proto_init() }
@@ -629,7 +720,7 @@ func file_blixard_v1_restore_proto_init() {
 	if File_blixard_v1_restore_proto != nil {
 		return
 	}
-	file_blixard_v1_restore_proto_msgTypes[1].OneofWrappers = []any{
+	file_blixard_v1_restore_proto_msgTypes[2].OneofWrappers = []any{
 		(*RestoreBackupResponse_Plan)(nil),
 		(*RestoreBackupResponse_Progress)(nil),
 	}
@@ -639,7 +730,7 @@ func file_blixard_v1_restore_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_v1_restore_proto_rawDesc), len(file_blixard_v1_restore_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   5,
+			NumMessages:   6,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

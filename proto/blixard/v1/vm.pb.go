@@ -2635,7 +2635,9 @@ type DeleteVMRequest struct {
 	// As in StopVMRequest.
 	StopGrace *durationpb.Duration `protobuf:"bytes,41,opt,name=stop_grace,json=stopGrace,proto3" json:"stop_grace,omitempty"`
 	// The VM's own disks become orphaned disks (DiskService.ListOrphanedDisks).
-	KeepDisks     bool `protobuf:"varint,6,opt,name=keep_disks,json=keepDisks,proto3" json:"keep_disks,omitempty"`
+	KeepDisks bool `protobuf:"varint,6,opt,name=keep_disks,json=keepDisks,proto3" json:"keep_disks,omitempty"`
+	// The deleted disks and volumes skip the trash, and can't be restored.
+	Purge         bool `protobuf:"varint,7,opt,name=purge,proto3" json:"purge,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2715,6 +2717,13 @@ func (x *DeleteVMRequest) GetStopGrace() *durationpb.Duration {
 func (x *DeleteVMRequest) GetKeepDisks() bool {
 	if x != nil {
 		return x.KeepDisks
+	}
+	return false
+}
+
+func (x *DeleteVMRequest) GetPurge() bool {
+	if x != nil {
+		return x.Purge
 	}
 	return false
 }
@@ -4897,7 +4906,7 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
 	"\x10AnnotationsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xf2\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x88\x02\n" +
 	"\x0fDeleteVMRequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12\x12\n" +
@@ -4908,7 +4917,8 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\n" +
 	"stop_grace\x18) \x01(\v2\x19.google.protobuf.DurationR\tstopGrace\x12\x1d\n" +
 	"\n" +
-	"keep_disks\x18\x06 \x01(\bR\tkeepDisks\"\xb1\x01\n" +
+	"keep_disks\x18\x06 \x01(\bR\tkeepDisks\x12\x14\n" +
+	"\x05purge\x18\a \x01(\bR\x05purge\"\xb1\x01\n" +
 	"\x0eStartVMRequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12\x12\n" +

@@ -60,7 +60,7 @@ func (g *group) stage(to target, host string, beside *blixardv1.VMSpec) error {
 	op := &logv1.StageVolumesOp{Host: host, Beside: beside}
 	for _, volume := range volumes {
 		op.Volumes = append(op.Volumes, &logv1.StagedVolume{
-			SizeMib: max(volume.record.Spec.GetSizeMib(), volume.saved.SizeMib), // a volume grows only at the next start
+			SizeMib: max(volume.record.Spec.GetSizeMib(), volume.saved.GetSizeMib()), // a volume grows only at the next start
 			Format:  volume.record.Spec.GetFormat(),
 			Sparse:  volume.record.OvercommitMilli != 0,
 		})

@@ -52,6 +52,8 @@ type sources struct {
 // plannedVolume is a named volume or an own disk that gets the data of a backup.
 type plannedVolume struct {
 	content
+	// orphan, if set, has the data in place of content.
+	orphan *blixardv1.OrphanedDisk
 	// record is the volume as the backup has it.
 	record *logv1.ClusterVolume
 	// op gets its staged_uid in the rehearsal, and again in the real restore.
@@ -357,8 +359,8 @@ func (p *plan) public() *blixardv1.RestorePlan {
 			Kind:         kindVM,
 			Name:         vm.op.Name,
 			OriginalName: vm.saved.Vm.Name,
-			BackupId:     vm.backup.Id,
-			BackupTime:   vm.backup.Time,
+			BackupId:     vm.backup.GetId(),
+			BackupTime:   vm.backup.GetTime(),
 			Replaces:     vm.op.Uid != "",
 			Node:         vm.host,
 			Starts:       vm.starts,
@@ -369,8 +371,8 @@ func (p *plan) public() *blixardv1.RestorePlan {
 			Kind:         kindVolume,
 			Name:         volume.op.Name,
 			OriginalName: volume.record.Name,
-			BackupId:     volume.backup.Id,
-			BackupTime:   volume.backup.Time,
+			BackupId:     volume.backup.GetId(),
+			BackupTime:   volume.backup.GetTime(),
 			Replaces:     volume.op.ReplacesUid != "",
 			Node:         volume.host,
 		})

@@ -57,7 +57,7 @@ func checkMayStop(vms []*logv1.VM) error {
 	for _, vm := range vms {
 		if vm.Spec.DeleteAfterEnd {
 			return apierr.FailedPrecondition("the restore must stop the VM "+vm.Name+", which --rm would then delete",
-				"run 'blixard stop "+vm.Name+"' first, or restore beside it with --name")
+				"run 'blixard stop "+vm.Name+"' first, or restore beside it under another name")
 		}
 	}
 	return nil
@@ -177,7 +177,7 @@ func errHostNotReleased(host *logv1.Node) error {
 			"run the restore again in a few seconds")
 	}
 	return apierr.FailedPrecondition("the restore replaces data on "+host.Name+", which was removed as lost, but may still run its VMs",
-		"if its machine is off, run 'blixard node confirm-off "+host.Name+"', and then the restore again; or restore beside the original with --name")
+		"if its machine is off, run 'blixard node confirm-off "+host.Name+"', and then the restore again; or restore beside the original under another name")
 }
 
 // tiedHost returns the host that has a VM of a group, or data that such a VM keeps. The result is "" if any host will do.

@@ -135,6 +135,10 @@ func (r *run) copyData(ctx context.Context) error {
 }
 
 func (r *run) copyVolume(ctx context.Context, volume *plannedVolume) error {
+	if volume.orphan != nil {
+		return r.copyOrphan(ctx, volume.orphan, volume.op.StagedUid)
+	}
+
 	step := "reading the volume " + volume.record.Name
 	if volume.record.Owner != "" {
 		step = "reading the disk " + volume.record.Disk + " of " + volume.backup.Name

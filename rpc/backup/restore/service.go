@@ -13,6 +13,7 @@ import (
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/blixard/v1/blixardv1connect"
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/backend"
 	"github.com/blixard/blixard/rpc/backup"
@@ -31,6 +32,7 @@ type Service struct {
 	Keys         *hostapi.Keys
 	Artifacts    hostapi.Artifacts
 	Repositories backup.Repositories
+	Disks        blixardv1connect.DiskServiceHandler
 }
 
 type responseStream = connect.ServerStream[blixardv1.RestoreBackupResponse]
@@ -61,10 +63,15 @@ func (s Service) RestoreBackup(ctx context.Context, req *blixardv1.RestoreBackup
 	if err != nil {
 		return explain(ctx, err, "")
 	}
+	return r.serve(ctx, stream)
+}
+
+// serve sends the plan, and carries it out unless the request only validates it.
+func (r *run) serve(ctx context.Context, stream *responseStream) error {
 	if err := stream.Send(&blixardv1.RestoreBackupResponse{Part: &blixardv1.RestoreBackupResponse_Plan{Plan: r.plan.public()}}); err != nil {
 		return err
 	}
-	if req.ValidateOnly {
+	if r.plan.req.ValidateOnly {
 		return nil
 	}
 	return streamProgress(stream, &r.progress, func() error { return r.execute(ctx) })

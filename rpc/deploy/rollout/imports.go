@@ -8,7 +8,7 @@ import (
 )
 
 const (
-	// ImportAnnotation marks a volume of 'blixard volume import'. The value is the time of the last import in
+	// ImportAnnotation marks a volume of 'blixard volume import', or from the trash. The value is the time of the last import in
 	// RFC 3339, or ImportUnfinished.
 	ImportAnnotation = "blixard/imported"
 	// ImportUnfinished means that the import which has created the volume still runs, or was killed.

@@ -269,11 +269,17 @@ var (
 		Page:     "spec/promises.md",
 		Sentence: "A VM starts with the newest data on each disk and volume, unless its owner gave them up.",
 	})
+	DiskThatNeverRan = add(Exemption{
+		Name:     "DiskThatNeverRan",
+		Excuses:  "A host moves a disk to the trash that no user has deleted, and with which no guest has run.",
+		Page:     "spec/disks.md",
+		Sentence: "the host confirms that the VM has never run, and another host tries | goes to the trash",
+	})
 	ReplacedDisk = add(Exemption{
 		Name:     "ReplacedDisk",
 		Excuses:  "A host deletes a disk that no user has deleted, after on_host_loss has replaced it.",
 		Page:     "spec/disks.md",
-		Sentence: "with `replace`, the VM has lost its host | is deleted when the guest has run with the new disk",
+		Sentence: "with `replace`, the VM has lost its host | goes to the trash when the guest has run with the new disk",
 	})
 	OrphanedFile = add(Exemption{
 		Name:     "OrphanedFile",
@@ -435,12 +441,6 @@ var (
 
 // These exemptions excuse open faults of Blixard. Delete each with its repair.
 var (
-	DiskThatNeverRan = add(Exemption{
-		Name:     "DiskThatNeverRan",
-		Excuses:  "A host deletes a disk that no user has deleted, and with which no guest has run.",
-		Page:     "spec/disks.md",
-		Sentence: "the host confirms that the VM has never run, and another host tries | is deleted",
-	})
 	OtherWriterLooksOld = add(Exemption{
 		Name:     "OtherWriterLooksOld",
 		Excuses:  "The pruning misses a living writer, because a wrong clock makes its backups look more than 8 days old.",

@@ -193,8 +193,8 @@ const remove = (vm: VM) =>
     object: vm.name,
     role: editorOf(vm),
     effect: vm.spec?.deleteAfterEnd
-      ? "The VM, its disks and its unnamed volumes are deleted permanently."
-      : "The VM and its disks are deleted permanently. Volumes are kept.",
+      ? "The VM is deleted. Its disks and its unnamed volumes go to the trash."
+      : "The VM is deleted, and its disks go to the trash. Volumes are kept.",
     destroys: vm.name,
     command: () => ["vm", "delete", vm.name],
     async run() {

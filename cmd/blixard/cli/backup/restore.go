@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"connectrpc.com/connect"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/blixard/blixard/cmd/blixard/cli/cmdclient"
@@ -111,9 +112,14 @@ func restore(cli *cmdclient.Client, req *blixardv1.RestoreBackupRequest, send fu
 	if err != nil {
 		return err
 	}
+	return restoreUnderLock(cli, lock, &req.Session, send)
+}
+
+// restoreUnderLock is restore with a known lock. It stores the id of its session for send.
+func restoreUnderLock(cli *cmdclient.Client, lock string, session *uint64, send func() (*blixardv1.RestorePlan, error)) error {
 	var plan *blixardv1.RestorePlan
-	err = cli.WithLock(lock, func(_ context.Context, id uint64) error {
-		req.Session = id
+	err := cli.WithLock(lock, func(_ context.Context, id uint64) (err error) {
+		*session = id
 		plan, err = send()
 		return err
 	})
@@ -164,14 +170,24 @@ func confirmPlan(cli *cmdclient.Client, req *blixardv1.RestoreBackupRequest) err
 }
 
 // callRestore sends a request, and shows its plan and its progress. The plan is also returned with a later error.
-func callRestore(cli *cmdclient.Client, req *blixardv1.RestoreBackupRequest, showPlan planPrinter) (plan *blixardv1.RestorePlan, _ error) {
+func callRestore(cli *cmdclient.Client, req *blixardv1.RestoreBackupRequest, showPlan planPrinter) (*blixardv1.RestorePlan, error) {
+	call := func() (*restoreStream, error) { return cli.API.Restore.RestoreBackup(cli.Context(), req) }
+	return followRestore(cli, "reading the repository", call, showPlan)
+}
+
+type restoreStream = connect.ServerStreamForClient[blixardv1.RestoreBackupResponse]
+
+// followRestore is callRestore for any call. firstStep is shown until the plan arrives.
+func followRestore(
+	cli *cmdclient.Client, firstStep string, call func() (*restoreStream, error), showPlan planPrinter,
+) (plan *blixardv1.RestorePlan, _ error) {
 	resume := cli.SuspendTimeout()
 	defer resume()
 	line := cli.NewProgress()
 	defer line.Clear()
 
-	line.Set("reading the repository")
-	stream, err := cli.API.Restore.RestoreBackup(cli.Context(), req)
+	line.Set("%s", firstStep)
+	stream, err := call()
 	if err != nil {
 		return nil, err
 	}
@@ -266,7 +282,7 @@ func explainInterruption(cli *cmdclient.Client, plan *blixardv1.RestorePlan, err
 	cause := failure.AsFailure(err)
 	interrupted := &failure.Failure{
 		Code: cause.Code,
-		What: "the restore was interrupted; the data are as before, unless 'blixard events' shows BackupRestored",
+		What: "the restore was interrupted; the data are as before, unless 'blixard events' shows DataRestored",
 		Why:  cause.What,
 		Next: "run the command again",
 	}

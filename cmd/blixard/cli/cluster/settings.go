@@ -39,6 +39,9 @@ type SettingsFlags struct {
 	CopyAbsence    *time.Duration `placeholder:"10m" help:"How long a copy of a disk may be absent before it is replaced (default 10m)."`
 	VerifyInterval *time.Duration `placeholder:"168h" help:"How often the copies of a disk are compared (default 168h)."`
 	CatchUpRate    *specfile.Size `placeholder:"100MiB" help:"Data that is sent each second to bring one copy up to date (default 100MiB)."`
+
+	TrashRequested *time.Duration `placeholder:"24h" help:"How long the trash keeps a disk that a user has deleted (default 24h)."`
+	TrashInferred  *time.Duration `placeholder:"168h" help:"How long the trash keeps a disk that the cluster has deleted by itself (default 168h)."`
 }
 
 // ToSettings returns the settings in the flags, which will override those in current. If the lease is
@@ -86,6 +89,8 @@ func (f *SettingsFlags) setDurations(settings *blixardv1.Settings) error {
 		{"--copy-absence", f.CopyAbsence, &settings.CopyAbsence, "10s to 168h"},
 		{"--server-absence", f.ServerAbsence, &settings.ServerAbsence, "10s to 168h"},
 		{"--verify-interval", f.VerifyInterval, &settings.VerifyInterval, "10s to 1080h"},
+		{"--trash-requested", f.TrashRequested, &settings.TrashRequested, "10s to 1080h"},
+		{"--trash-inferred", f.TrashInferred, &settings.TrashInferred, "10s to 1080h"},
 	}
 
 	for _, flag := range flags {
@@ -224,6 +229,8 @@ func showSettings(cli *cmdclient.Client, settings *blixardv1.Settings) error {
 	row("default-copies", fmt.Sprint(settings.GetDefaultCopies()), "copies of the disks of new VMs that can have copies")
 	row("copy-absence", text(settings.GetCopyAbsence()), "how long a copy of a disk may be absent before it is replaced")
 	row("verify-interval", text(settings.GetVerifyInterval()), "how often the copies of a disk are compared")
+	row("trash-requested", text(settings.GetTrashRequested()), "how long the trash keeps a disk that a user has deleted")
+	row("trash-inferred", text(settings.GetTrashInferred()), "how long the trash keeps a disk that the cluster has deleted")
 	row("catch-up-rate", output.Size(settings.GetCatchUpBytesPerSecond()), "data that is sent each second to bring one copy up to date")
 
 	row("request-retention", text(settings.GetRequestRetention()), "how long a repeated request gets the first answer")

@@ -3,8 +3,12 @@ package storage
 import (
 	"cmp"
 	"fmt"
+	"path"
 	"strings"
 
+	"connectrpc.com/connect"
+
+	"github.com/blixard/blixard/cmd/blixard/cli/backup"
 	"github.com/blixard/blixard/cmd/blixard/cli/cmdclient"
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/cli/output/vmview"
@@ -15,18 +19,22 @@ import (
 
 // DiskCmd is 'blixard disk'.
 type DiskCmd struct {
-	List   diskListCmd   `cmd:"" aliases:"ls" help:"List the disks that belong to VMs, or orphaned disks."`
-	Adopt  diskAdoptCmd  `cmd:"" help:"Turn an orphaned disk into a volume on the same host."`
-	Delete diskDeleteCmd `cmd:"" aliases:"rm" help:"Delete orphaned disks and their content."`
+	List    diskListCmd    `cmd:"" aliases:"ls" help:"List the disks that belong to VMs, orphaned disks, or the trash."`
+	Restore diskRestoreCmd `cmd:"" help:"Bring back a deleted or orphaned disk."`
+	Delete  diskDeleteCmd  `cmd:"" aliases:"rm" help:"Permanently delete orphaned disks, or disks in the trash."`
 }
 
 type diskListCmd struct {
 	Orphaned bool `help:"List the disks that no VM uses and no user has deleted."`
+	Trash    bool `help:"List the deleted volumes and disks that hosts still keep."`
 }
 
 func (c *diskListCmd) Run(cli *cmdclient.Client) error {
-	if c.Orphaned {
-		return listOrphanedDisks(cli)
+	if c.Orphaned && c.Trash {
+		return failure.Usagef("--orphaned and --trash select different lists: give only one of them")
+	}
+	if c.Orphaned || c.Trash {
+		return listOrphanedDisks(cli, &blixardv1.ListOrphanedDisksRequest{Trash: c.Trash})
 	}
 
 	all, err := client.AllPages(func(token string) (*blixardv1.ListVMsResponse, error) {
@@ -39,8 +47,8 @@ func (c *diskListCmd) Run(cli *cmdclient.Client) error {
 }
 
 // listOrphanedDisks prints the orphaned disks of all hosts that answer, and fails if one does not.
-func listOrphanedDisks(cli *cmdclient.Client) error {
-	list, err := cli.API.Disk.ListOrphanedDisks(cli.Context(), &blixardv1.ListOrphanedDisksRequest{})
+func listOrphanedDisks(cli *cmdclient.Client, request *blixardv1.ListOrphanedDisksRequest) error {
+	list, err := cli.API.Disk.ListOrphanedDisks(cli.Context(), request)
 	if err != nil {
 		return err
 	}
@@ -86,15 +94,20 @@ func diskTable(vms []*blixardv1.VM) output.Table {
 }
 
 func orphanTable(list ...*blixardv1.OrphanedDisk) output.Table {
-	table := output.Table{Head: []string{"NAME", "VM", "DISK", "SPACE", "AGE", "REASON"}, Wide: []string{"VM UID", "PATH"}}
+	table := output.Table{Head: []string{"NAME", "VM", "DISK", "SPACE", "AGE", "KEPT UNTIL", "REASON"}, Wide: []string{"VM UID", "PATH"}}
 	for _, disk := range list {
 		name := disk.GetNode() + "/" + disk.GetId()
+		keptUntil := "-"
+		if disk.GetExpireTime() != nil {
+			keptUntil = output.Date(disk.ExpireTime)
+		}
 		table.AddRow(name,
 			name,
 			cmp.Or(disk.GetVm(), "-"),
 			cmp.Or(disk.GetDisk(), "-"),
 			output.Bytes(disk.GetUsedBytes()),
 			output.Age(disk.GetOrphanTime()),
+			keptUntil,
 			disk.GetReason(),
 			disk.GetVmUid(),
 			disk.GetPath(),
@@ -111,26 +124,67 @@ func splitOrphanedDisk(name string) (node, id string) {
 	return "", name
 }
 
-type diskAdoptCmd struct {
-	Name    string `arg:"" help:"The disk as HOST/ID, which 'disk list --orphaned' shows."`
-	Volume  string `arg:"" help:"Name of the new volume."`
-	Project string `placeholder:"NAME" help:"Project of the new volume (default: that of the disk's VM or volume, if it still exists)."`
+type diskRestoreCmd struct {
+	Name    string `arg:"" help:"The disk as HOST/ID, which 'disk list --trash' or 'disk list --orphaned' shows."`
+	Target  string `arg:"" optional:"" help:"New or existing volume, or VM/DISK (default: what the disk was)."`
+	Project string `placeholder:"NAME" help:"Project of a new volume (default: that of the disk's VM or volume)."`
 }
 
-func (c *diskAdoptCmd) Run(cli *cmdclient.Client) error {
-	node, disk := splitOrphanedDisk(c.Name)
+// Help returns the details for --help.
+func (*diskRestoreCmd) Help() string {
+	return `A new volume gets the disk at once, on the host that has it. For an existing volume or a disk of a VM, the command asks first. It then copies the data, restarts the VMs that use them, and keeps the source and the replaced data as orphaned disks.
+
+Examples:
+  blixard disk restore n1/3f0c9a11be
+  blixard disk restore n1/3f0c9a11be old-data    # beside the original, to look inside
+  blixard disk restore n1/3f0c9a11be db/var.img  # into the VM db`
+}
+
+func (c *diskRestoreCmd) Run(cli *cmdclient.Client) error {
+	node, id := splitOrphanedDisk(c.Name)
+	disk, err := cli.API.Disk.GetOrphanedDisk(cli.Context(), &blixardv1.GetOrphanedDiskRequest{Node: node, Id: id})
+	if err != nil {
+		return err
+	}
+
+	target := cmp.Or(c.Target, path.Join(disk.Vm, disk.Disk))
+	if target == "" {
+		return failure.Usagef("the earlier name of %s is unknown: add the name of a volume", c.Name)
+	}
+
+	var present interface{ GetProject() string }
+	vm, _, isOfVM := strings.Cut(target, "/")
+	if isOfVM {
+		present, err = cli.API.VM.GetVM(cli.Context(), &blixardv1.GetVMRequest{Name: vm})
+	} else {
+		present, err = cli.API.Volume.GetVolume(cli.Context(), &blixardv1.GetVolumeRequest{Name: target})
+	}
+
+	isMissing := connect.CodeOf(err) == connect.CodeNotFound
+	switch {
+	case isMissing && !isOfVM:
+		return c.restoreAsNewVolume(cli, disk, target)
+	case err != nil && !isMissing: // for a missing VM, the restore has the better advice
+		return err
+	case c.Project != "":
+		return failure.Usagef("--project applies only to a new volume, and not to %s", target)
+	}
+	return backup.RestoreDisk(cli, disk, target, present.GetProject())
+}
+
+func (c *diskRestoreCmd) restoreAsNewVolume(cli *cmdclient.Client, disk *blixardv1.OrphanedDisk, name string) error {
 	return cli.RunChange(func(id string) error {
-		request := &blixardv1.AdoptOrphanedDiskRequest{RequestId: id, Id: disk, Volume: c.Volume, Node: node, Project: c.Project}
+		request := &blixardv1.AdoptOrphanedDiskRequest{RequestId: id, Id: disk.Id, Volume: name, Node: disk.Node, Project: c.Project}
 		volume, err := cli.API.Disk.AdoptOrphanedDisk(cli.Context(), request)
 		if err != nil {
 			return err
 		}
-		return awaitAndShowVolume(cli, "adopt", volume)
+		return awaitAndShowVolume(cli, "restore", volume)
 	})
 }
 
 type diskDeleteCmd struct {
-	Names []string `arg:"" name:"name" help:"The disks as HOST/ID, which 'disk list --orphaned' shows."`
+	Names []string `arg:"" name:"name" help:"The disks as HOST/ID, which 'disk list --trash' or 'disk list --orphaned' shows."`
 }
 
 func (c *diskDeleteCmd) Run(cli *cmdclient.Client) error {

@@ -181,8 +181,8 @@ func (c *volumePruneCmd) Run(cli *cmdclient.Client) error {
 	for _, volume := range unused {
 		uids[volume.Name] = volume.Uid
 	}
-	const mayBeMissing = true
-	return deleteVolumes(cli, cmdclient.Names(unused), uids, mayBeMissing)
+	deletion := volumeDeleteCmd{Names: cmdclient.Names(unused), Force: true}
+	return deletion.deleteVolumes(cli, uids)
 }
 
 // keeps reports whether a volume is left alone, whatever the filters are.

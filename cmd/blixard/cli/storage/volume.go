@@ -268,6 +268,7 @@ func warnOfFileSystem(cli *cmdclient.Client, volume *blixardv1.Volume, firstByte
 type volumeDeleteCmd struct {
 	Names []string `arg:"" name:"name" help:"Names of volumes." predictor:"volume"`
 	Force bool     `short:"f" help:"Ignore missing volumes."`
+	Purge bool     `help:"Delete the data at once, instead of moving them to the trash."`
 }
 
 func (c *volumeDeleteCmd) Run(cli *cmdclient.Client) error {
@@ -278,14 +279,15 @@ func (c *volumeDeleteCmd) Run(cli *cmdclient.Client) error {
 	if err := cli.Confirm(question); err != nil {
 		return err
 	}
-	return deleteVolumes(cli, c.Names, nil, c.Force)
+	return c.deleteVolumes(cli, nil)
 }
 
 // deleteVolumes deletes volumes. A name that is in uids must have that uid.
-func deleteVolumes(cli *cmdclient.Client, names []string, uids map[string]string, mayBeMissing bool) error {
-	return cli.ChangeAll(names, nil, func(id, name string) (*cmdclient.Change, error) {
-		volume, err := cli.API.Volume.DeleteVolume(cli.Context(), &blixardv1.DeleteVolumeRequest{RequestId: id, Name: name, Uid: uids[name]})
-		if mayBeMissing && connect.CodeOf(err) == connect.CodeNotFound {
+func (c *volumeDeleteCmd) deleteVolumes(cli *cmdclient.Client, uids map[string]string) error {
+	return cli.ChangeAll(c.Names, nil, func(id, name string) (*cmdclient.Change, error) {
+		request := &blixardv1.DeleteVolumeRequest{RequestId: id, Name: name, Uid: uids[name], Purge: c.Purge}
+		volume, err := cli.API.Volume.DeleteVolume(cli.Context(), request)
+		if c.Force && connect.CodeOf(err) == connect.CodeNotFound {
 			missing := output.Result{Message: &blixardv1.Volume{Name: name}, Text: "Volume " + name + " does not exist\n"}
 			return cmdclient.Completed(missing), nil
 		}
@@ -373,7 +375,7 @@ func volumeListNotes(all *blixardv1.ListVolumesResponse) (notes []string) {
 		}
 	}
 
-	const orphanNote = "%s has an orphaned volume: %s, named %s, %s. 'blixard disk adopt %[1]s/%[2]s NAME' adds it to the cluster, " +
+	const orphanNote = "%s has an orphaned volume: %s, named %s, %s. 'blixard disk restore %[1]s/%[2]s NAME' adds it to the cluster, " +
 		"and 'blixard disk delete %[1]s/%[2]s' deletes it"
 	for _, orphan := range all.GetOrphanedVolumes() {
 		name := cmp.Or(orphan.GetName(), "?")

@@ -26,6 +26,7 @@ type deleteCmd struct {
 	UID   string            `name:"uid" help:"Only if the VM has this uid."`
 
 	Volumes bool `help:"Also delete the volumes that they could write, unless other VMs use them."`
+	Purge   bool `help:"Delete the data at once, instead of moving them to the trash."`
 }
 
 func (c *deleteCmd) Run(cli *cmdclient.Client) error {
@@ -86,7 +87,7 @@ func (c *deleteCmd) confirm(cli *cmdclient.Client) error {
 
 // delete requests the deletion of one VM. The uid may be empty.
 func (c *deleteCmd) delete(cli *cmdclient.Client, requestID, name, uid string) (*cmdclient.Change, error) {
-	request := &blixardv1.DeleteVMRequest{RequestId: requestID, Name: name, Uid: uid, DeleteVolumes: c.Volumes}
+	request := &blixardv1.DeleteVMRequest{RequestId: requestID, Name: name, Uid: uid, DeleteVolumes: c.Volumes, Purge: c.Purge}
 	vm, err := cli.API.VM.DeleteVM(cli.Context(), request)
 	if err != nil {
 		return nil, err

@@ -141,8 +141,11 @@ type Settings struct {
 	VerifyIntervalMs uint32 `protobuf:"varint,383,opt,name=verify_interval_ms,json=verifyIntervalMs,proto3" json:"verify_interval_ms,omitempty"`
 	// How long a voter may be absent before a standby server replaces it, in milliseconds.
 	ServerAbsenceMs uint32 `protobuf:"varint,440,opt,name=server_absence_ms,json=serverAbsenceMs,proto3" json:"server_absence_ms,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// How long hosts keep a disk that a user has deleted, and one whose deletion the cluster has inferred, in milliseconds.
+	TrashRequestedMs uint32 `protobuf:"varint,450,opt,name=trash_requested_ms,json=trashRequestedMs,proto3" json:"trash_requested_ms,omitempty"`
+	TrashInferredMs  uint32 `protobuf:"varint,451,opt,name=trash_inferred_ms,json=trashInferredMs,proto3" json:"trash_inferred_ms,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *Settings) Reset() {
@@ -290,6 +293,20 @@ func (x *Settings) GetVerifyIntervalMs() uint32 {
 func (x *Settings) GetServerAbsenceMs() uint32 {
 	if x != nil {
 		return x.ServerAbsenceMs
+	}
+	return 0
+}
+
+func (x *Settings) GetTrashRequestedMs() uint32 {
+	if x != nil {
+		return x.TrashRequestedMs
+	}
+	return 0
+}
+
+func (x *Settings) GetTrashInferredMs() uint32 {
+	if x != nil {
+		return x.TrashInferredMs
 	}
 	return 0
 }
@@ -1063,7 +1080,7 @@ var File_blixard_log_v1_cluster_proto protoreflect.FileDescriptor
 
 const file_blixard_log_v1_cluster_proto_rawDesc = "" +
 	"\n" +
-	"\x1cblixard/log/v1/cluster.proto\x12\x0eblixard.log.v1\x1a\x19blixard/log/v1/node.proto\"\xb5\x05\n" +
+	"\x1cblixard/log/v1/cluster.proto\x12\x0eblixard.log.v1\x1a\x19blixard/log/v1/node.proto\"\x91\x06\n" +
 	"\bSettings\x12\x19\n" +
 	"\brenew_ms\x18\x01 \x01(\rR\arenewMs\x12\x19\n" +
 	"\blease_ms\x18\x02 \x01(\rR\aleaseMs\x12\"\n" +
@@ -1082,7 +1099,9 @@ const file_blixard_log_v1_cluster_proto_rawDesc = "" +
 	"\fcatch_up_mib\x18\xfe\x02 \x01(\rR\n" +
 	"catchUpMib\x12-\n" +
 	"\x12verify_interval_ms\x18\xff\x02 \x01(\rR\x10verifyIntervalMs\x12+\n" +
-	"\x11server_absence_ms\x18\xb8\x03 \x01(\rR\x0fserverAbsenceMsB\f\n" +
+	"\x11server_absence_ms\x18\xb8\x03 \x01(\rR\x0fserverAbsenceMs\x12-\n" +
+	"\x12trash_requested_ms\x18\xc2\x03 \x01(\rR\x10trashRequestedMs\x12+\n" +
+	"\x11trash_inferred_ms\x18\xc3\x03 \x01(\rR\x0ftrashInferredMsB\f\n" +
 	"\n" +
 	"_block_lan\"T\n" +
 	"\x15CheckAdmissionRequest\x12\x18\n" +

@@ -626,6 +626,8 @@ type Mirror struct {
 	Partial bool `protobuf:"varint,4,opt,name=partial,proto3" json:"partial,omitempty"`
 	// The writer must drop the copy, which is then removed.
 	Retiring bool `protobuf:"varint,5,opt,name=retiring,proto3" json:"retiring,omitempty"`
+	// With retiring: a verification has ended since.
+	RetirementVerified bool `protobuf:"varint,23,opt,name=retirement_verified,json=retirementVerified,proto3" json:"retirement_verified,omitempty"`
 	// Why the host can't create or write the copy; empty: no error.
 	Error string `protobuf:"bytes,6,opt,name=error,proto3" json:"error,omitempty"`
 	// The logged time since which the host does not respond or reports an error; 0: neither.
@@ -725,6 +727,13 @@ func (x *Mirror) GetPartial() bool {
 func (x *Mirror) GetRetiring() bool {
 	if x != nil {
 		return x.Retiring
+	}
+	return false
+}
+
+func (x *Mirror) GetRetirementVerified() bool {
+	if x != nil {
+		return x.RetirementVerified
 	}
 	return false
 }
@@ -1704,13 +1713,14 @@ const file_blixard_log_v1_copies_proto_rawDesc = "" +
 	"\aextents\x18\x02 \x03(\v2\x16.blixard.log.v1.ExtentR\aextents\x12:\n" +
 	"\n" +
 	"resolution\x18\x03 \x01(\x0e2\x1a.blixard.log.v1.ResolutionR\n" +
-	"resolution\"\xf7\x06\n" +
+	"resolution\"\xa8\a\n" +
 	"\x06Mirror\x12\x17\n" +
 	"\ain_sync\x18\x01 \x01(\bR\x06inSync\x12\x18\n" +
 	"\acreated\x18\x02 \x01(\bR\acreated\x12\x10\n" +
 	"\x03key\x18\x03 \x01(\fR\x03key\x12\x18\n" +
 	"\apartial\x18\x04 \x01(\bR\apartial\x12\x1a\n" +
-	"\bretiring\x18\x05 \x01(\bR\bretiring\x12\x14\n" +
+	"\bretiring\x18\x05 \x01(\bR\bretiring\x12/\n" +
+	"\x13retirement_verified\x18\x17 \x01(\bR\x12retirementVerified\x12\x14\n" +
 	"\x05error\x18\x06 \x01(\tR\x05error\x12!\n" +
 	"\fabsent_since\x18\a \x01(\x04R\vabsentSince\x12\x18\n" +
 	"\apercent\x18\b \x01(\rR\apercent\x12;\n" +

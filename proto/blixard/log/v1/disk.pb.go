@@ -22,7 +22,7 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// OrphanedDisk is data that no VM uses and that no user has deleted.
+// OrphanedDisk is data that no VM uses: either nobody has deleted it, or it is in the trash.
 type OrphanedDisk struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Id    string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
@@ -43,7 +43,15 @@ type OrphanedDisk struct {
 	// The size that a guest sees.
 	SizeMib uint64 `protobuf:"varint,10,opt,name=size_mib,json=sizeMib,proto3" json:"size_mib,omitempty"`
 	// Where it is on its host.
-	Path          string `protobuf:"bytes,11,opt,name=path,proto3" json:"path,omitempty"`
+	Path string `protobuf:"bytes,11,opt,name=path,proto3" json:"path,omitempty"`
+	// Set for a disk in the trash: when its period ends, if the host keeps running.
+	ExpireTime *timestamppb.Timestamp `protobuf:"bytes,12,opt,name=expire_time,json=expireTime,proto3" json:"expire_time,omitempty"`
+	// See Deletion; empty: none, or not known.
+	Project string `protobuf:"bytes,13,opt,name=project,proto3" json:"project,omitempty"`
+	// The data is a directory.
+	Directory bool `protobuf:"varint,14,opt,name=directory,proto3" json:"directory,omitempty"`
+	// The disk is in the trash, or has been.
+	Deleted       bool `protobuf:"varint,15,opt,name=deleted,proto3" json:"deleted,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -155,11 +163,39 @@ func (x *OrphanedDisk) GetPath() string {
 	return ""
 }
 
+func (x *OrphanedDisk) GetExpireTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.ExpireTime
+	}
+	return nil
+}
+
+func (x *OrphanedDisk) GetProject() string {
+	if x != nil {
+		return x.Project
+	}
+	return ""
+}
+
+func (x *OrphanedDisk) GetDirectory() bool {
+	if x != nil {
+		return x.Directory
+	}
+	return false
+}
+
+func (x *OrphanedDisk) GetDeleted() bool {
+	if x != nil {
+		return x.Deleted
+	}
+	return false
+}
+
 var File_blixard_log_v1_disk_proto protoreflect.FileDescriptor
 
 const file_blixard_log_v1_disk_proto_rawDesc = "" +
 	"\n" +
-	"\x19blixard/log/v1/disk.proto\x12\x0eblixard.log.v1\x1a\x1bblixard/log/v1/volume.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xc6\x02\n" +
+	"\x19blixard/log/v1/disk.proto\x12\x0eblixard.log.v1\x1a\x1bblixard/log/v1/volume.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xd5\x03\n" +
 	"\fOrphanedDisk\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\tR\x04node\x12\x0e\n" +
@@ -174,7 +210,12 @@ const file_blixard_log_v1_disk_proto_rawDesc = "" +
 	"\x06format\x18\t \x01(\x0e2\x1c.blixard.log.v1.VolumeFormatR\x06format\x12\x19\n" +
 	"\bsize_mib\x18\n" +
 	" \x01(\x04R\asizeMib\x12\x12\n" +
-	"\x04path\x18\v \x01(\tR\x04pathB7Z5github.com/blixard/blixard/proto/blixard/log/v1;logv1b\x06proto3"
+	"\x04path\x18\v \x01(\tR\x04path\x12;\n" +
+	"\vexpire_time\x18\f \x01(\v2\x1a.google.protobuf.TimestampR\n" +
+	"expireTime\x12\x18\n" +
+	"\aproject\x18\r \x01(\tR\aproject\x12\x1c\n" +
+	"\tdirectory\x18\x0e \x01(\bR\tdirectory\x12\x18\n" +
+	"\adeleted\x18\x0f \x01(\bR\adeletedB7Z5github.com/blixard/blixard/proto/blixard/log/v1;logv1b\x06proto3"
 
 var (
 	file_blixard_log_v1_disk_proto_rawDescOnce sync.Once
@@ -197,11 +238,12 @@ var file_blixard_log_v1_disk_proto_goTypes = []any{
 var file_blixard_log_v1_disk_proto_depIdxs = []int32{
 	1, // 0: blixard.log.v1.OrphanedDisk.orphan_time:type_name -> google.protobuf.Timestamp
 	2, // 1: blixard.log.v1.OrphanedDisk.format:type_name -> blixard.log.v1.VolumeFormat
-	2, // [2:2] is the sub-list for method output_type
-	2, // [2:2] is the sub-list for method input_type
-	2, // [2:2] is the sub-list for extension type_name
-	2, // [2:2] is the sub-list for extension extendee
-	0, // [0:2] is the sub-list for field type_name
+	1, // 2: blixard.log.v1.OrphanedDisk.expire_time:type_name -> google.protobuf.Timestamp
+	3, // [3:3] is the sub-list for method output_type
+	3, // [3:3] is the sub-list for method input_type
+	3, // [3:3] is the sub-list for extension type_name
+	3, // [3:3] is the sub-list for extension extendee
+	0, // [0:3] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_disk_proto_init() }

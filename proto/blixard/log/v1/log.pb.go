@@ -2910,7 +2910,9 @@ type DeleteVMOp struct {
 	// See PowerRequest.
 	StopGraceMs *uint32 `protobuf:"varint,410,opt,name=stop_grace_ms,json=stopGraceMs,proto3,oneof" json:"stop_grace_ms,omitempty"`
 	// The own disks of the VM become orphaned disks.
-	KeepDisks     bool `protobuf:"varint,720,opt,name=keep_disks,json=keepDisks,proto3" json:"keep_disks,omitempty"`
+	KeepDisks bool `protobuf:"varint,720,opt,name=keep_disks,json=keepDisks,proto3" json:"keep_disks,omitempty"`
+	// The deleted disks and volumes skip the trash.
+	Purge         bool `protobuf:"varint,721,opt,name=purge,proto3" json:"purge,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2976,6 +2978,13 @@ func (x *DeleteVMOp) GetStopGraceMs() uint32 {
 func (x *DeleteVMOp) GetKeepDisks() bool {
 	if x != nil {
 		return x.KeepDisks
+	}
+	return false
+}
+
+func (x *DeleteVMOp) GetPurge() bool {
+	if x != nil {
+		return x.Purge
 	}
 	return false
 }
@@ -4037,9 +4046,11 @@ func (x *RepairCopiesOp) GetVolumes() []string {
 }
 
 type DeleteVolumeOp struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Uid           string                 `protobuf:"bytes,2,opt,name=uid,proto3" json:"uid,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Uid   string                 `protobuf:"bytes,2,opt,name=uid,proto3" json:"uid,omitempty"`
+	// The files skip the trash.
+	Purge         bool `protobuf:"varint,3,opt,name=purge,proto3" json:"purge,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4086,6 +4097,13 @@ func (x *DeleteVolumeOp) GetUid() string {
 		return x.Uid
 	}
 	return ""
+}
+
+func (x *DeleteVolumeOp) GetPurge() bool {
+	if x != nil {
+		return x.Purge
+	}
+	return false
 }
 
 type CreateSnapshotOp struct {
@@ -7807,7 +7825,7 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"generation\x12-\n" +
 	"\x04node\x18\x03 \x01(\v2\x19.blixard.log.v1.AddNodeOpR\x04node\"E\n" +
 	"\rSetSettingsOp\x124\n" +
-	"\bsettings\x18\x01 \x01(\v2\x18.blixard.log.v1.SettingsR\bsettings\"\xa8\x01\n" +
+	"\bsettings\x18\x01 \x01(\v2\x18.blixard.log.v1.SettingsR\bsettings\"\xbf\x01\n" +
 	"\n" +
 	"DeleteVMOp\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
@@ -7815,7 +7833,8 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\avolumes\x18x \x01(\bR\avolumes\x12(\n" +
 	"\rstop_grace_ms\x18\x9a\x03 \x01(\rH\x00R\vstopGraceMs\x88\x01\x01\x12\x1e\n" +
 	"\n" +
-	"keep_disks\x18\xd0\x05 \x01(\bR\tkeepDisksB\x10\n" +
+	"keep_disks\x18\xd0\x05 \x01(\bR\tkeepDisks\x12\x15\n" +
+	"\x05purge\x18\xd1\x05 \x01(\bR\x05purgeB\x10\n" +
 	"\x0e_stop_grace_ms\"\xe6\x01\n" +
 	"\aPowerOp\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
@@ -7885,10 +7904,11 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04from\x18\x02 \x01(\tR\x04from\"*\n" +
 	"\x0eRepairCopiesOp\x12\x18\n" +
-	"\avolumes\x18\x01 \x03(\tR\avolumes\"6\n" +
+	"\avolumes\x18\x01 \x03(\tR\avolumes\"L\n" +
 	"\x0eDeleteVolumeOp\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
-	"\x03uid\x18\x02 \x01(\tR\x03uid\"6\n" +
+	"\x03uid\x18\x02 \x01(\tR\x03uid\x12\x14\n" +
+	"\x05purge\x18\x03 \x01(\bR\x05purge\"6\n" +
 	"\x10CreateSnapshotOp\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x0e\n" +
 	"\x02vm\x18\x02 \x01(\tR\x02vm\"&\n" +

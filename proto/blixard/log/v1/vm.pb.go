@@ -1301,7 +1301,9 @@ type RestoreFrom struct {
 	// The host that has it: the VM starts there and nowhere else.
 	NodeId uint64 `protobuf:"varint,5,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
 	// The snapshot was taken of another VM.
-	Clone         bool `protobuf:"varint,6,opt,name=clone,proto3" json:"clone,omitempty"`
+	Clone bool `protobuf:"varint,6,opt,name=clone,proto3" json:"clone,omitempty"`
+	// For the files of own disks that the snapshot replaces.
+	Deletion      *Deletion `protobuf:"bytes,7,opt,name=deletion,proto3" json:"deletion,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1376,6 +1378,13 @@ func (x *RestoreFrom) GetClone() bool {
 		return x.Clone
 	}
 	return false
+}
+
+func (x *RestoreFrom) GetDeletion() *Deletion {
+	if x != nil {
+		return x.Deletion
+	}
+	return nil
 }
 
 // Incarnation is one placement of a VM: the entry that placed it.
@@ -2364,6 +2373,8 @@ type VM struct {
 	DeleteVolumes bool `protobuf:"varint,121,opt,name=delete_volumes,json=deleteVolumes,proto3" json:"delete_volumes,omitempty"`
 	// See DeleteVMOp.
 	KeepDisks bool `protobuf:"varint,720,opt,name=keep_disks,json=keepDisks,proto3" json:"keep_disks,omitempty"`
+	// With deleting: the cause for the volumes that end with the VM.
+	DeletionCause DeletionCause `protobuf:"varint,721,opt,name=deletion_cause,json=deletionCause,proto3,enum=blixard.log.v1.DeletionCause" json:"deletion_cause,omitempty"`
 	// Set until the restore is done.
 	Restore *RestoreFrom `protobuf:"bytes,140,opt,name=restore,proto3" json:"restore,omitempty"`
 	// The move that is under way, or the last one that was asked for.
@@ -2593,6 +2604,13 @@ func (x *VM) GetKeepDisks() bool {
 		return x.KeepDisks
 	}
 	return false
+}
+
+func (x *VM) GetDeletionCause() DeletionCause {
+	if x != nil {
+		return x.DeletionCause
+	}
+	return DeletionCause_DELETION_CAUSE_UNSPECIFIED
 }
 
 func (x *VM) GetRestore() *RestoreFrom {
@@ -3493,7 +3511,7 @@ var File_blixard_log_v1_vm_proto protoreflect.FileDescriptor
 
 const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\n" +
-	"\x17blixard/log/v1/vm.proto\x12\x0eblixard.log.v1\x1a\x15blixard/v1/spec.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"6\n" +
+	"\x17blixard/log/v1/vm.proto\x12\x0eblixard.log.v1\x1a\x1dblixard/log/v1/deletion.proto\x1a\x15blixard/v1/spec.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"6\n" +
 	"\x06Device\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\"\x88\x01\n" +
@@ -3560,14 +3578,15 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\vcreate_time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
 	"createTime\x126\n" +
 	"\fwritten_spec\x18\xe6\x01 \x01(\v2\x12.blixard.v1.VMSpecR\vwrittenSpec\x12\"\n" +
-	"\rshare_node_id\x18\x06 \x01(\x04R\vshareNodeId\"\x90\x01\n" +
+	"\rshare_node_id\x18\x06 \x01(\x04R\vshareNodeId\"\xc6\x01\n" +
 	"\vRestoreFrom\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x14\n" +
 	"\x05index\x18\x03 \x01(\x04R\x05index\x12\x16\n" +
 	"\x06memory\x18\x04 \x01(\bR\x06memory\x12\x17\n" +
 	"\anode_id\x18\x05 \x01(\x04R\x06nodeId\x12\x14\n" +
-	"\x05clone\x18\x06 \x01(\bR\x05clone\"C\n" +
+	"\x05clone\x18\x06 \x01(\bR\x05clone\x124\n" +
+	"\bdeletion\x18\a \x01(\v2\x18.blixard.log.v1.DeletionR\bdeletion\"C\n" +
 	"\vIncarnation\x12\x1e\n" +
 	"\n" +
 	"generation\x18\x01 \x01(\x04R\n" +
@@ -3669,7 +3688,7 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x18\n" +
 	"\amessage\x18\x03 \x01(\tR\amessage\x12\x1b\n" +
 	"\texit_code\x18\x04 \x01(\x05R\bexitCode\x12.\n" +
-	"\x04time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\xd7\x0e\n" +
+	"\x04time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\x9e\x0f\n" +
 	"\x02VM\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x12&\n" +
@@ -3696,7 +3715,8 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\vattachments\x18P \x03(\v2\x1a.blixard.log.v1.AttachmentR\vattachments\x12%\n" +
 	"\x0edelete_volumes\x18y \x01(\bR\rdeleteVolumes\x12\x1e\n" +
 	"\n" +
-	"keep_disks\x18\xd0\x05 \x01(\bR\tkeepDisks\x126\n" +
+	"keep_disks\x18\xd0\x05 \x01(\bR\tkeepDisks\x12E\n" +
+	"\x0edeletion_cause\x18\xd1\x05 \x01(\x0e2\x1d.blixard.log.v1.DeletionCauseR\rdeletionCause\x126\n" +
 	"\arestore\x18\x8c\x01 \x01(\v2\x1b.blixard.log.v1.RestoreFromR\arestore\x127\n" +
 	"\tmigration\x18d \x01(\v2\x19.blixard.log.v1.MigrationR\tmigration\x12)\n" +
 	"\x04tags\x18\xe6\x01 \x01(\v2\x14.blixard.log.v1.TagsR\x04tags\x12(\n" +
@@ -3918,6 +3938,8 @@ var file_blixard_log_v1_vm_proto_goTypes = []any{
 	(v1.Hypervisor)(0),            // 38: blixard.v1.Hypervisor
 	(*v1.VMSpec)(nil),             // 39: blixard.v1.VMSpec
 	(*timestamppb.Timestamp)(nil), // 40: google.protobuf.Timestamp
+	(*Deletion)(nil),              // 41: blixard.log.v1.Deletion
+	(DeletionCause)(0),            // 42: blixard.log.v1.DeletionCause
 }
 var file_blixard_log_v1_vm_proto_depIdxs = []int32{
 	5,  // 0: blixard.log.v1.BootReport.state:type_name -> blixard.log.v1.BootState
@@ -3930,60 +3952,62 @@ var file_blixard_log_v1_vm_proto_depIdxs = []int32{
 	14, // 7: blixard.log.v1.Generation.runner:type_name -> blixard.log.v1.Runner
 	40, // 8: blixard.log.v1.Generation.create_time:type_name -> google.protobuf.Timestamp
 	39, // 9: blixard.log.v1.Generation.written_spec:type_name -> blixard.v1.VMSpec
-	17, // 10: blixard.log.v1.Placement.incarnation:type_name -> blixard.log.v1.Incarnation
-	1,  // 11: blixard.log.v1.Placement.lease:type_name -> blixard.log.v1.LeaseClass
-	1,  // 12: blixard.log.v1.Placement.target_lease:type_name -> blixard.log.v1.LeaseClass
-	38, // 13: blixard.log.v1.Placement.hypervisor:type_name -> blixard.v1.Hypervisor
-	11, // 14: blixard.log.v1.Placement.ports:type_name -> blixard.log.v1.HostPort
-	7,  // 15: blixard.log.v1.Placement.devices:type_name -> blixard.log.v1.Device
-	9,  // 16: blixard.log.v1.Placement.arriving_boot:type_name -> blixard.log.v1.BootReport
-	2,  // 17: blixard.log.v1.VMStatus.phase:type_name -> blixard.log.v1.Phase
-	40, // 18: blixard.log.v1.VMStatus.change_time:type_name -> google.protobuf.Timestamp
-	3,  // 19: blixard.log.v1.VMStatus.health:type_name -> blixard.log.v1.HealthState
-	9,  // 20: blixard.log.v1.VMStatus.boot:type_name -> blixard.log.v1.BootReport
-	23, // 21: blixard.log.v1.VMStatus.last_failure:type_name -> blixard.log.v1.Failure
-	4,  // 22: blixard.log.v1.VMStatus.replica:type_name -> blixard.log.v1.ReplicaState
-	22, // 23: blixard.log.v1.VMStatus.suspensions:type_name -> blixard.log.v1.Suspensions
-	21, // 24: blixard.log.v1.VMStatus.containers:type_name -> blixard.log.v1.ContainerStatus
-	2,  // 25: blixard.log.v1.ContainerStatus.phase:type_name -> blixard.log.v1.Phase
-	3,  // 26: blixard.log.v1.ContainerStatus.health:type_name -> blixard.log.v1.HealthState
-	4,  // 27: blixard.log.v1.ContainerStatus.replica:type_name -> blixard.log.v1.ReplicaState
-	23, // 28: blixard.log.v1.ContainerStatus.last_failure:type_name -> blixard.log.v1.Failure
-	40, // 29: blixard.log.v1.ContainerStatus.change_time:type_name -> google.protobuf.Timestamp
-	40, // 30: blixard.log.v1.Failure.time:type_name -> google.protobuf.Timestamp
-	39, // 31: blixard.log.v1.VM.spec:type_name -> blixard.v1.VMSpec
-	18, // 32: blixard.log.v1.VM.placement:type_name -> blixard.log.v1.Placement
-	19, // 33: blixard.log.v1.VM.status:type_name -> blixard.log.v1.VMStatus
-	40, // 34: blixard.log.v1.VM.create_time:type_name -> google.protobuf.Timestamp
-	13, // 35: blixard.log.v1.VM.pins:type_name -> blixard.log.v1.Pins
-	14, // 36: blixard.log.v1.VM.runner:type_name -> blixard.log.v1.Runner
-	12, // 37: blixard.log.v1.VM.attachments:type_name -> blixard.log.v1.Attachment
-	16, // 38: blixard.log.v1.VM.restore:type_name -> blixard.log.v1.RestoreFrom
-	30, // 39: blixard.log.v1.VM.migration:type_name -> blixard.log.v1.Migration
-	28, // 40: blixard.log.v1.VM.tags:type_name -> blixard.log.v1.Tags
-	39, // 41: blixard.log.v1.VM.written_spec:type_name -> blixard.v1.VMSpec
-	29, // 42: blixard.log.v1.VM.restart_mark:type_name -> blixard.log.v1.RestartMark
-	26, // 43: blixard.log.v1.VM.host_loss:type_name -> blixard.log.v1.HostLoss
-	27, // 44: blixard.log.v1.VM.start_failures:type_name -> blixard.log.v1.StartFailure
-	10, // 45: blixard.log.v1.VM.port_conflicts:type_name -> blixard.log.v1.PortConflict
-	25, // 46: blixard.log.v1.VM.power_request:type_name -> blixard.log.v1.PowerRequest
-	8,  // 47: blixard.log.v1.VM.volumes:type_name -> blixard.log.v1.VolumeHold
-	20, // 48: blixard.log.v1.VM.desired_containers:type_name -> blixard.log.v1.DesiredContainer
-	40, // 49: blixard.log.v1.HostLoss.time:type_name -> google.protobuf.Timestamp
-	34, // 50: blixard.log.v1.Tags.labels:type_name -> blixard.log.v1.Tags.LabelsEntry
-	35, // 51: blixard.log.v1.Tags.annotations:type_name -> blixard.log.v1.Tags.AnnotationsEntry
-	6,  // 52: blixard.log.v1.Migration.state:type_name -> blixard.log.v1.MigrationState
-	18, // 53: blixard.log.v1.Migration.other:type_name -> blixard.log.v1.Placement
-	31, // 54: blixard.log.v1.Migration.progress:type_name -> blixard.log.v1.MigrationProgress
-	40, // 55: blixard.log.v1.Migration.start_time:type_name -> google.protobuf.Timestamp
-	40, // 56: blixard.log.v1.Migration.end_time:type_name -> google.protobuf.Timestamp
-	24, // 57: blixard.log.v1.Explanation.vm:type_name -> blixard.log.v1.VM
-	32, // 58: blixard.log.v1.Explanation.verdicts:type_name -> blixard.log.v1.Verdict
-	59, // [59:59] is the sub-list for method output_type
-	59, // [59:59] is the sub-list for method input_type
-	59, // [59:59] is the sub-list for extension type_name
-	59, // [59:59] is the sub-list for extension extendee
-	0,  // [0:59] is the sub-list for field type_name
+	41, // 10: blixard.log.v1.RestoreFrom.deletion:type_name -> blixard.log.v1.Deletion
+	17, // 11: blixard.log.v1.Placement.incarnation:type_name -> blixard.log.v1.Incarnation
+	1,  // 12: blixard.log.v1.Placement.lease:type_name -> blixard.log.v1.LeaseClass
+	1,  // 13: blixard.log.v1.Placement.target_lease:type_name -> blixard.log.v1.LeaseClass
+	38, // 14: blixard.log.v1.Placement.hypervisor:type_name -> blixard.v1.Hypervisor
+	11, // 15: blixard.log.v1.Placement.ports:type_name -> blixard.log.v1.HostPort
+	7,  // 16: blixard.log.v1.Placement.devices:type_name -> blixard.log.v1.Device
+	9,  // 17: blixard.log.v1.Placement.arriving_boot:type_name -> blixard.log.v1.BootReport
+	2,  // 18: blixard.log.v1.VMStatus.phase:type_name -> blixard.log.v1.Phase
+	40, // 19: blixard.log.v1.VMStatus.change_time:type_name -> google.protobuf.Timestamp
+	3,  // 20: blixard.log.v1.VMStatus.health:type_name -> blixard.log.v1.HealthState
+	9,  // 21: blixard.log.v1.VMStatus.boot:type_name -> blixard.log.v1.BootReport
+	23, // 22: blixard.log.v1.VMStatus.last_failure:type_name -> blixard.log.v1.Failure
+	4,  // 23: blixard.log.v1.VMStatus.replica:type_name -> blixard.log.v1.ReplicaState
+	22, // 24: blixard.log.v1.VMStatus.suspensions:type_name -> blixard.log.v1.Suspensions
+	21, // 25: blixard.log.v1.VMStatus.containers:type_name -> blixard.log.v1.ContainerStatus
+	2,  // 26: blixard.log.v1.ContainerStatus.phase:type_name -> blixard.log.v1.Phase
+	3,  // 27: blixard.log.v1.ContainerStatus.health:type_name -> blixard.log.v1.HealthState
+	4,  // 28: blixard.log.v1.ContainerStatus.replica:type_name -> blixard.log.v1.ReplicaState
+	23, // 29: blixard.log.v1.ContainerStatus.last_failure:type_name -> blixard.log.v1.Failure
+	40, // 30: blixard.log.v1.ContainerStatus.change_time:type_name -> google.protobuf.Timestamp
+	40, // 31: blixard.log.v1.Failure.time:type_name -> google.protobuf.Timestamp
+	39, // 32: blixard.log.v1.VM.spec:type_name -> blixard.v1.VMSpec
+	18, // 33: blixard.log.v1.VM.placement:type_name -> blixard.log.v1.Placement
+	19, // 34: blixard.log.v1.VM.status:type_name -> blixard.log.v1.VMStatus
+	40, // 35: blixard.log.v1.VM.create_time:type_name -> google.protobuf.Timestamp
+	13, // 36: blixard.log.v1.VM.pins:type_name -> blixard.log.v1.Pins
+	14, // 37: blixard.log.v1.VM.runner:type_name -> blixard.log.v1.Runner
+	12, // 38: blixard.log.v1.VM.attachments:type_name -> blixard.log.v1.Attachment
+	42, // 39: blixard.log.v1.VM.deletion_cause:type_name -> blixard.log.v1.DeletionCause
+	16, // 40: blixard.log.v1.VM.restore:type_name -> blixard.log.v1.RestoreFrom
+	30, // 41: blixard.log.v1.VM.migration:type_name -> blixard.log.v1.Migration
+	28, // 42: blixard.log.v1.VM.tags:type_name -> blixard.log.v1.Tags
+	39, // 43: blixard.log.v1.VM.written_spec:type_name -> blixard.v1.VMSpec
+	29, // 44: blixard.log.v1.VM.restart_mark:type_name -> blixard.log.v1.RestartMark
+	26, // 45: blixard.log.v1.VM.host_loss:type_name -> blixard.log.v1.HostLoss
+	27, // 46: blixard.log.v1.VM.start_failures:type_name -> blixard.log.v1.StartFailure
+	10, // 47: blixard.log.v1.VM.port_conflicts:type_name -> blixard.log.v1.PortConflict
+	25, // 48: blixard.log.v1.VM.power_request:type_name -> blixard.log.v1.PowerRequest
+	8,  // 49: blixard.log.v1.VM.volumes:type_name -> blixard.log.v1.VolumeHold
+	20, // 50: blixard.log.v1.VM.desired_containers:type_name -> blixard.log.v1.DesiredContainer
+	40, // 51: blixard.log.v1.HostLoss.time:type_name -> google.protobuf.Timestamp
+	34, // 52: blixard.log.v1.Tags.labels:type_name -> blixard.log.v1.Tags.LabelsEntry
+	35, // 53: blixard.log.v1.Tags.annotations:type_name -> blixard.log.v1.Tags.AnnotationsEntry
+	6,  // 54: blixard.log.v1.Migration.state:type_name -> blixard.log.v1.MigrationState
+	18, // 55: blixard.log.v1.Migration.other:type_name -> blixard.log.v1.Placement
+	31, // 56: blixard.log.v1.Migration.progress:type_name -> blixard.log.v1.MigrationProgress
+	40, // 57: blixard.log.v1.Migration.start_time:type_name -> google.protobuf.Timestamp
+	40, // 58: blixard.log.v1.Migration.end_time:type_name -> google.protobuf.Timestamp
+	24, // 59: blixard.log.v1.Explanation.vm:type_name -> blixard.log.v1.VM
+	32, // 60: blixard.log.v1.Explanation.verdicts:type_name -> blixard.log.v1.Verdict
+	61, // [61:61] is the sub-list for method output_type
+	61, // [61:61] is the sub-list for method input_type
+	61, // [61:61] is the sub-list for extension type_name
+	61, // [61:61] is the sub-list for extension extendee
+	0,  // [0:61] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_vm_proto_init() }
@@ -3991,6 +4015,7 @@ func file_blixard_log_v1_vm_proto_init() {
 	if File_blixard_log_v1_vm_proto != nil {
 		return
 	}
+	file_blixard_log_v1_deletion_proto_init()
 	file_blixard_log_v1_vm_proto_msgTypes[13].OneofWrappers = []any{}
 	file_blixard_log_v1_vm_proto_msgTypes[18].OneofWrappers = []any{}
 	type x struct{}

@@ -230,6 +230,8 @@ type ClusterVolume struct {
 	NodeId   uint64 `protobuf:"varint,4,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
 	Node     string `protobuf:"bytes,5,opt,name=node,proto3" json:"node,omitempty"`
 	Deleting bool   `protobuf:"varint,6,opt,name=deleting,proto3" json:"deleting,omitempty"`
+	// Set with deleting.
+	Deletion *Deletion `protobuf:"bytes,22,opt,name=deletion,proto3" json:"deletion,omitempty"`
 	// An upload or the start of a VM provides the content, so the host does not create a blank volume.
 	Written    bool                   `protobuf:"varint,7,opt,name=written,proto3" json:"written,omitempty"`
 	Status     *VolumeStatus          `protobuf:"bytes,8,opt,name=status,proto3" json:"status,omitempty"`
@@ -344,6 +346,13 @@ func (x *ClusterVolume) GetDeleting() bool {
 		return x.Deleting
 	}
 	return false
+}
+
+func (x *ClusterVolume) GetDeletion() *Deletion {
+	if x != nil {
+		return x.Deletion
+	}
+	return nil
 }
 
 func (x *ClusterVolume) GetWritten() bool {
@@ -665,8 +674,10 @@ type VolumeCopy struct {
 	Arriving bool `protobuf:"varint,3,opt,name=arriving,proto3" json:"arriving,omitempty"`
 	// The copy is to be removed. The migration has failed, or the volume's host has confirmed that it
 	// has all data.
-	Removing bool   `protobuf:"varint,4,opt,name=removing,proto3" json:"removing,omitempty"`
-	SizeMib  uint64 `protobuf:"varint,5,opt,name=size_mib,json=sizeMib,proto3" json:"size_mib,omitempty"`
+	Removing bool `protobuf:"varint,4,opt,name=removing,proto3" json:"removing,omitempty"`
+	// Set with removing.
+	Deletion *Deletion `protobuf:"bytes,8,opt,name=deletion,proto3" json:"deletion,omitempty"`
+	SizeMib  uint64    `protobuf:"varint,5,opt,name=size_mib,json=sizeMib,proto3" json:"size_mib,omitempty"`
 	// Log index of the last change to that host's DesiredVolume.
 	DesiredRevision uint64 `protobuf:"varint,6,opt,name=desired_revision,json=desiredRevision,proto3" json:"desired_revision,omitempty"`
 	// Set for a copy of a replicated volume, until it is to be removed.
@@ -731,6 +742,13 @@ func (x *VolumeCopy) GetRemoving() bool {
 		return x.Removing
 	}
 	return false
+}
+
+func (x *VolumeCopy) GetDeletion() *Deletion {
+	if x != nil {
+		return x.Deletion
+	}
+	return nil
 }
 
 func (x *VolumeCopy) GetSizeMib() uint64 {
@@ -1134,8 +1152,9 @@ type DesiredVolume struct {
 	Name    string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	Format  VolumeFormat           `protobuf:"varint,3,opt,name=format,proto3,enum=blixard.log.v1.VolumeFormat" json:"format,omitempty"`
 	SizeMib uint64                 `protobuf:"varint,4,opt,name=size_mib,json=sizeMib,proto3" json:"size_mib,omitempty"`
-	// Delete the volume permanently.
-	Remove bool `protobuf:"varint,5,opt,name=remove,proto3" json:"remove,omitempty"`
+	// Move the volume to the trash, as deletion says.
+	Remove   bool      `protobuf:"varint,5,opt,name=remove,proto3" json:"remove,omitempty"`
+	Deletion *Deletion `protobuf:"bytes,17,opt,name=deletion,proto3" json:"deletion,omitempty"`
 	// See VolumeStatus.
 	Created bool `protobuf:"varint,6,opt,name=created,proto3" json:"created,omitempty"`
 	// See ClusterVolume.
@@ -1223,6 +1242,13 @@ func (x *DesiredVolume) GetRemove() bool {
 		return x.Remove
 	}
 	return false
+}
+
+func (x *DesiredVolume) GetDeletion() *Deletion {
+	if x != nil {
+		return x.Deletion
+	}
+	return nil
 }
 
 func (x *DesiredVolume) GetCreated() bool {
@@ -1734,21 +1760,22 @@ var File_blixard_log_v1_volume_proto protoreflect.FileDescriptor
 
 const file_blixard_log_v1_volume_proto_rawDesc = "" +
 	"\n" +
-	"\x1bblixard/log/v1/volume.proto\x12\x0eblixard.log.v1\x1a\x1bblixard/log/v1/copies.proto\x1a\x17blixard/log/v1/vm.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x95\x01\n" +
+	"\x1bblixard/log/v1/volume.proto\x12\x0eblixard.log.v1\x1a\x1bblixard/log/v1/copies.proto\x1a\x1dblixard/log/v1/deletion.proto\x1a\x17blixard/log/v1/vm.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x95\x01\n" +
 	"\n" +
 	"VolumeSpec\x12\x19\n" +
 	"\bsize_mib\x18\x01 \x01(\x04R\asizeMib\x124\n" +
 	"\x06format\x18\x02 \x01(\x0e2\x1c.blixard.log.v1.VolumeFormatR\x06format\x12\x1d\n" +
 	"\n" +
 	"copy_count\x18\x03 \x01(\rR\tcopyCount\x12\x17\n" +
-	"\x06backup\x18\xf8\x05 \x01(\tR\x06backup\"\xeb\a\n" +
+	"\x06backup\x18\xf8\x05 \x01(\tR\x06backup\"\xa1\b\n" +
 	"\rClusterVolume\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x12.\n" +
 	"\x04spec\x18\x03 \x01(\v2\x1a.blixard.log.v1.VolumeSpecR\x04spec\x12\x17\n" +
 	"\anode_id\x18\x04 \x01(\x04R\x06nodeId\x12\x12\n" +
 	"\x04node\x18\x05 \x01(\tR\x04node\x12\x1a\n" +
-	"\bdeleting\x18\x06 \x01(\bR\bdeleting\x12\x18\n" +
+	"\bdeleting\x18\x06 \x01(\bR\bdeleting\x124\n" +
+	"\bdeletion\x18\x16 \x01(\v2\x18.blixard.log.v1.DeletionR\bdeletion\x12\x18\n" +
 	"\awritten\x18\a \x01(\bR\awritten\x124\n" +
 	"\x06status\x18\b \x01(\v2\x1c.blixard.log.v1.VolumeStatusR\x06status\x12;\n" +
 	"\vcreate_time\x18\t \x01(\v2\x1a.google.protobuf.TimestampR\n" +
@@ -1780,13 +1807,14 @@ const file_blixard_log_v1_volume_proto_rawDesc = "" +
 	"\bsize_mib\x18\x03 \x01(\x04R\asizeMib\"Z\n" +
 	"\tFoundCopy\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x124\n" +
-	"\x06report\x18\x02 \x01(\v2\x1c.blixard.log.v1.VolumeReportR\x06report\"\xec\x01\n" +
+	"\x06report\x18\x02 \x01(\v2\x1c.blixard.log.v1.VolumeReportR\x06report\"\xa2\x02\n" +
 	"\n" +
 	"VolumeCopy\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x17\n" +
 	"\acopy_id\x18\x02 \x01(\x04R\x06copyId\x12\x1a\n" +
 	"\barriving\x18\x03 \x01(\bR\barriving\x12\x1a\n" +
-	"\bremoving\x18\x04 \x01(\bR\bremoving\x12\x19\n" +
+	"\bremoving\x18\x04 \x01(\bR\bremoving\x124\n" +
+	"\bdeletion\x18\b \x01(\v2\x18.blixard.log.v1.DeletionR\bdeletion\x12\x19\n" +
 	"\bsize_mib\x18\x05 \x01(\x04R\asizeMib\x12)\n" +
 	"\x10desired_revision\x18\x06 \x01(\x04R\x0fdesiredRevision\x12.\n" +
 	"\x06mirror\x18\a \x01(\v2\x16.blixard.log.v1.MirrorR\x06mirror\"\xc1\x01\n" +
@@ -1821,13 +1849,14 @@ const file_blixard_log_v1_volume_proto_rawDesc = "" +
 	"\bsequence\x18\x02 \x01(\x04R\bsequence\x126\n" +
 	"\achanged\x18\x03 \x03(\v2\x1c.blixard.log.v1.VolumeReportR\achanged\x12\x12\n" +
 	"\x04gone\x18\x04 \x03(\tR\x04gone\x126\n" +
-	"\aorphans\x18\x05 \x03(\v2\x1c.blixard.log.v1.VolumeReportR\aorphans\"\xb1\x04\n" +
+	"\aorphans\x18\x05 \x03(\v2\x1c.blixard.log.v1.VolumeReportR\aorphans\"\xe7\x04\n" +
 	"\rDesiredVolume\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x124\n" +
 	"\x06format\x18\x03 \x01(\x0e2\x1c.blixard.log.v1.VolumeFormatR\x06format\x12\x19\n" +
 	"\bsize_mib\x18\x04 \x01(\x04R\asizeMib\x12\x16\n" +
-	"\x06remove\x18\x05 \x01(\bR\x06remove\x12\x18\n" +
+	"\x06remove\x18\x05 \x01(\bR\x06remove\x124\n" +
+	"\bdeletion\x18\x11 \x01(\v2\x18.blixard.log.v1.DeletionR\bdeletion\x12\x18\n" +
 	"\acreated\x18\x06 \x01(\bR\acreated\x12\x18\n" +
 	"\awritten\x18\a \x01(\bR\awritten\x12\x17\n" +
 	"\acopy_id\x18\b \x01(\x04R\x06copyId\x12\x1a\n" +
@@ -1920,56 +1949,60 @@ var file_blixard_log_v1_volume_proto_goTypes = []any{
 	(*VolumeEnd)(nil),             // 16: blixard.log.v1.VolumeEnd
 	(*FileAttributes)(nil),        // 17: blixard.log.v1.FileAttributes
 	(*ExtendedAttribute)(nil),     // 18: blixard.log.v1.ExtendedAttribute
-	(*timestamppb.Timestamp)(nil), // 19: google.protobuf.Timestamp
-	(*Replication)(nil),           // 20: blixard.log.v1.Replication
-	(*Tags)(nil),                  // 21: blixard.log.v1.Tags
-	(*Incarnation)(nil),           // 22: blixard.log.v1.Incarnation
-	(*Mirror)(nil),                // 23: blixard.log.v1.Mirror
-	(FileFault)(0),                // 24: blixard.log.v1.FileFault
-	(*ReplicationReport)(nil),     // 25: blixard.log.v1.ReplicationReport
-	(*CopyLabel)(nil),             // 26: blixard.log.v1.CopyLabel
-	(*DesiredReplication)(nil),    // 27: blixard.log.v1.DesiredReplication
-	(*CopyRef)(nil),               // 28: blixard.log.v1.CopyRef
+	(*Deletion)(nil),              // 19: blixard.log.v1.Deletion
+	(*timestamppb.Timestamp)(nil), // 20: google.protobuf.Timestamp
+	(*Replication)(nil),           // 21: blixard.log.v1.Replication
+	(*Tags)(nil),                  // 22: blixard.log.v1.Tags
+	(*Incarnation)(nil),           // 23: blixard.log.v1.Incarnation
+	(*Mirror)(nil),                // 24: blixard.log.v1.Mirror
+	(FileFault)(0),                // 25: blixard.log.v1.FileFault
+	(*ReplicationReport)(nil),     // 26: blixard.log.v1.ReplicationReport
+	(*CopyLabel)(nil),             // 27: blixard.log.v1.CopyLabel
+	(*DesiredReplication)(nil),    // 28: blixard.log.v1.DesiredReplication
+	(*CopyRef)(nil),               // 29: blixard.log.v1.CopyRef
 }
 var file_blixard_log_v1_volume_proto_depIdxs = []int32{
 	0,  // 0: blixard.log.v1.VolumeSpec.format:type_name -> blixard.log.v1.VolumeFormat
 	2,  // 1: blixard.log.v1.ClusterVolume.spec:type_name -> blixard.log.v1.VolumeSpec
-	8,  // 2: blixard.log.v1.ClusterVolume.status:type_name -> blixard.log.v1.VolumeStatus
-	19, // 3: blixard.log.v1.ClusterVolume.create_time:type_name -> google.protobuf.Timestamp
-	7,  // 4: blixard.log.v1.ClusterVolume.copies:type_name -> blixard.log.v1.VolumeCopy
-	20, // 5: blixard.log.v1.ClusterVolume.replication:type_name -> blixard.log.v1.Replication
-	21, // 6: blixard.log.v1.ClusterVolume.tags:type_name -> blixard.log.v1.Tags
-	22, // 7: blixard.log.v1.ClusterVolume.epoch:type_name -> blixard.log.v1.Incarnation
-	4,  // 8: blixard.log.v1.ClusterVolume.locating:type_name -> blixard.log.v1.LocateState
-	5,  // 9: blixard.log.v1.ClusterVolume.populate_from:type_name -> blixard.log.v1.PopulateSource
-	6,  // 10: blixard.log.v1.LocateState.found:type_name -> blixard.log.v1.FoundCopy
-	9,  // 11: blixard.log.v1.FoundCopy.report:type_name -> blixard.log.v1.VolumeReport
-	23, // 12: blixard.log.v1.VolumeCopy.mirror:type_name -> blixard.log.v1.Mirror
-	1,  // 13: blixard.log.v1.VolumeStatus.phase:type_name -> blixard.log.v1.VolumePhase
-	24, // 14: blixard.log.v1.VolumeStatus.fault:type_name -> blixard.log.v1.FileFault
-	0,  // 15: blixard.log.v1.VolumeReport.format:type_name -> blixard.log.v1.VolumeFormat
-	25, // 16: blixard.log.v1.VolumeReport.replication:type_name -> blixard.log.v1.ReplicationReport
-	24, // 17: blixard.log.v1.VolumeReport.fault:type_name -> blixard.log.v1.FileFault
-	26, // 18: blixard.log.v1.VolumeReport.label:type_name -> blixard.log.v1.CopyLabel
-	19, // 19: blixard.log.v1.VolumeReport.write_time:type_name -> google.protobuf.Timestamp
-	9,  // 20: blixard.log.v1.VolumeInventory.volumes:type_name -> blixard.log.v1.VolumeReport
-	9,  // 21: blixard.log.v1.InventoryDelta.changed:type_name -> blixard.log.v1.VolumeReport
-	9,  // 22: blixard.log.v1.InventoryDelta.orphans:type_name -> blixard.log.v1.VolumeReport
-	0,  // 23: blixard.log.v1.DesiredVolume.format:type_name -> blixard.log.v1.VolumeFormat
-	27, // 24: blixard.log.v1.DesiredVolume.replication:type_name -> blixard.log.v1.DesiredReplication
-	22, // 25: blixard.log.v1.DesiredVolume.epoch:type_name -> blixard.log.v1.Incarnation
-	28, // 26: blixard.log.v1.DesiredVolume.in_sync_copies:type_name -> blixard.log.v1.CopyRef
-	14, // 27: blixard.log.v1.VolumeData.header:type_name -> blixard.log.v1.VolumeHeader
-	15, // 28: blixard.log.v1.VolumeData.chunk:type_name -> blixard.log.v1.VolumeChunk
-	16, // 29: blixard.log.v1.VolumeData.end:type_name -> blixard.log.v1.VolumeEnd
-	0,  // 30: blixard.log.v1.VolumeHeader.format:type_name -> blixard.log.v1.VolumeFormat
-	17, // 31: blixard.log.v1.VolumeHeader.attributes:type_name -> blixard.log.v1.FileAttributes
-	18, // 32: blixard.log.v1.FileAttributes.extended:type_name -> blixard.log.v1.ExtendedAttribute
-	33, // [33:33] is the sub-list for method output_type
-	33, // [33:33] is the sub-list for method input_type
-	33, // [33:33] is the sub-list for extension type_name
-	33, // [33:33] is the sub-list for extension extendee
-	0,  // [0:33] is the sub-list for field type_name
+	19, // 2: blixard.log.v1.ClusterVolume.deletion:type_name -> blixard.log.v1.Deletion
+	8,  // 3: blixard.log.v1.ClusterVolume.status:type_name -> blixard.log.v1.VolumeStatus
+	20, // 4: blixard.log.v1.ClusterVolume.create_time:type_name -> google.protobuf.Timestamp
+	7,  // 5: blixard.log.v1.ClusterVolume.copies:type_name -> blixard.log.v1.VolumeCopy
+	21, // 6: blixard.log.v1.ClusterVolume.replication:type_name -> blixard.log.v1.Replication
+	22, // 7: blixard.log.v1.ClusterVolume.tags:type_name -> blixard.log.v1.Tags
+	23, // 8: blixard.log.v1.ClusterVolume.epoch:type_name -> blixard.log.v1.Incarnation
+	4,  // 9: blixard.log.v1.ClusterVolume.locating:type_name -> blixard.log.v1.LocateState
+	5,  // 10: blixard.log.v1.ClusterVolume.populate_from:type_name -> blixard.log.v1.PopulateSource
+	6,  // 11: blixard.log.v1.LocateState.found:type_name -> blixard.log.v1.FoundCopy
+	9,  // 12: blixard.log.v1.FoundCopy.report:type_name -> blixard.log.v1.VolumeReport
+	19, // 13: blixard.log.v1.VolumeCopy.deletion:type_name -> blixard.log.v1.Deletion
+	24, // 14: blixard.log.v1.VolumeCopy.mirror:type_name -> blixard.log.v1.Mirror
+	1,  // 15: blixard.log.v1.VolumeStatus.phase:type_name -> blixard.log.v1.VolumePhase
+	25, // 16: blixard.log.v1.VolumeStatus.fault:type_name -> blixard.log.v1.FileFault
+	0,  // 17: blixard.log.v1.VolumeReport.format:type_name -> blixard.log.v1.VolumeFormat
+	26, // 18: blixard.log.v1.VolumeReport.replication:type_name -> blixard.log.v1.ReplicationReport
+	25, // 19: blixard.log.v1.VolumeReport.fault:type_name -> blixard.log.v1.FileFault
+	27, // 20: blixard.log.v1.VolumeReport.label:type_name -> blixard.log.v1.CopyLabel
+	20, // 21: blixard.log.v1.VolumeReport.write_time:type_name -> google.protobuf.Timestamp
+	9,  // 22: blixard.log.v1.VolumeInventory.volumes:type_name -> blixard.log.v1.VolumeReport
+	9,  // 23: blixard.log.v1.InventoryDelta.changed:type_name -> blixard.log.v1.VolumeReport
+	9,  // 24: blixard.log.v1.InventoryDelta.orphans:type_name -> blixard.log.v1.VolumeReport
+	0,  // 25: blixard.log.v1.DesiredVolume.format:type_name -> blixard.log.v1.VolumeFormat
+	19, // 26: blixard.log.v1.DesiredVolume.deletion:type_name -> blixard.log.v1.Deletion
+	28, // 27: blixard.log.v1.DesiredVolume.replication:type_name -> blixard.log.v1.DesiredReplication
+	23, // 28: blixard.log.v1.DesiredVolume.epoch:type_name -> blixard.log.v1.Incarnation
+	29, // 29: blixard.log.v1.DesiredVolume.in_sync_copies:type_name -> blixard.log.v1.CopyRef
+	14, // 30: blixard.log.v1.VolumeData.header:type_name -> blixard.log.v1.VolumeHeader
+	15, // 31: blixard.log.v1.VolumeData.chunk:type_name -> blixard.log.v1.VolumeChunk
+	16, // 32: blixard.log.v1.VolumeData.end:type_name -> blixard.log.v1.VolumeEnd
+	0,  // 33: blixard.log.v1.VolumeHeader.format:type_name -> blixard.log.v1.VolumeFormat
+	17, // 34: blixard.log.v1.VolumeHeader.attributes:type_name -> blixard.log.v1.FileAttributes
+	18, // 35: blixard.log.v1.FileAttributes.extended:type_name -> blixard.log.v1.ExtendedAttribute
+	36, // [36:36] is the sub-list for method output_type
+	36, // [36:36] is the sub-list for method input_type
+	36, // [36:36] is the sub-list for extension type_name
+	36, // [36:36] is the sub-list for extension extendee
+	0,  // [0:36] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_volume_proto_init() }
@@ -1978,6 +2011,7 @@ func file_blixard_log_v1_volume_proto_init() {
 		return
 	}
 	file_blixard_log_v1_copies_proto_init()
+	file_blixard_log_v1_deletion_proto_init()
 	file_blixard_log_v1_vm_proto_init()
 	file_blixard_log_v1_volume_proto_msgTypes[11].OneofWrappers = []any{
 		(*VolumeData_Header)(nil),

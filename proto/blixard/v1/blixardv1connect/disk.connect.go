@@ -40,6 +40,9 @@ const (
 	// DiskServiceListOrphanedDisksProcedure is the fully-qualified name of the DiskService's
 	// ListOrphanedDisks RPC.
 	DiskServiceListOrphanedDisksProcedure = "/blixard.v1.DiskService/ListOrphanedDisks"
+	// DiskServiceGetOrphanedDiskProcedure is the fully-qualified name of the DiskService's
+	// GetOrphanedDisk RPC.
+	DiskServiceGetOrphanedDiskProcedure = "/blixard.v1.DiskService/GetOrphanedDisk"
 	// DiskServiceAdoptOrphanedDiskProcedure is the fully-qualified name of the DiskService's
 	// AdoptOrphanedDisk RPC.
 	DiskServiceAdoptOrphanedDiskProcedure = "/blixard.v1.DiskService/AdoptOrphanedDisk"
@@ -56,12 +59,15 @@ type DiskServiceClient interface {
 	// WriteVolume creates a volume with the content that follows. The volume exists only if
 	// all content has arrived.
 	WriteVolume(context.Context) (*connect.ClientStreamForClientSimple[v1.WriteVolumeRequest, v1.Volume], error)
-	// ListOrphanedDisks asks every host for its orphaned disks.
+	// ListOrphanedDisks asks every host for its orphaned disks, or for its trash. The newest disk is last.
 	ListOrphanedDisks(context.Context, *v1.ListOrphanedDisksRequest) (*v1.ListOrphanedDisksResponse, error)
-	// AdoptOrphanedDisk makes a volume of an orphaned disk, on the host that has the disk.
+	// GetOrphanedDisk returns one orphaned disk, or one in the trash.
+	GetOrphanedDisk(context.Context, *v1.GetOrphanedDiskRequest) (*v1.OrphanedDisk, error)
+	// AdoptOrphanedDisk makes a new volume of an orphaned or deleted disk, on the host that has the disk. For an
+	// existing volume or disk, see RestoreService.RestoreDisk. Only admins may adopt or delete a disk in the trash.
 	// FAILED_PRECONDITION: the data is a directory or a snapshot.
 	AdoptOrphanedDisk(context.Context, *v1.AdoptOrphanedDiskRequest) (*v1.Volume, error)
-	// DeleteOrphanedDisk deletes an orphaned disk and its content.
+	// DeleteOrphanedDisk permanently deletes an orphaned disk, or one in the trash.
 	DeleteOrphanedDisk(context.Context, *v1.DeleteOrphanedDiskRequest) (*v1.OrphanedDisk, error)
 }
 
@@ -95,6 +101,13 @@ func NewDiskServiceClient(httpClient connect.HTTPClient, baseURL string, opts ..
 			connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 			connect.WithClientOptions(opts...),
 		),
+		getOrphanedDisk: connect.NewClient[v1.GetOrphanedDiskRequest, v1.OrphanedDisk](
+			httpClient,
+			baseURL+DiskServiceGetOrphanedDiskProcedure,
+			connect.WithSchema(diskServiceMethods.ByName("GetOrphanedDisk")),
+			connect.WithIdempotency(connect.IdempotencyNoSideEffects),
+			connect.WithClientOptions(opts...),
+		),
 		adoptOrphanedDisk: connect.NewClient[v1.AdoptOrphanedDiskRequest, v1.Volume](
 			httpClient,
 			baseURL+DiskServiceAdoptOrphanedDiskProcedure,
@@ -115,6 +128,7 @@ type diskServiceClient struct {
 	readDisk           *connect.Client[v1.ReadDiskRequest, v1.ReadDiskResponse]
 	writeVolume        *connect.Client[v1.WriteVolumeRequest, v1.Volume]
 	listOrphanedDisks  *connect.Client[v1.ListOrphanedDisksRequest, v1.ListOrphanedDisksResponse]
+	getOrphanedDisk    *connect.Client[v1.GetOrphanedDiskRequest, v1.OrphanedDisk]
 	adoptOrphanedDisk  *connect.Client[v1.AdoptOrphanedDiskRequest, v1.Volume]
 	deleteOrphanedDisk *connect.Client[v1.DeleteOrphanedDiskRequest, v1.OrphanedDisk]
 }
@@ -132,6 +146,15 @@ func (c *diskServiceClient) WriteVolume(ctx context.Context) (*connect.ClientStr
 // ListOrphanedDisks calls blixard.v1.DiskService.ListOrphanedDisks.
 func (c *diskServiceClient) ListOrphanedDisks(ctx context.Context, req *v1.ListOrphanedDisksRequest) (*v1.ListOrphanedDisksResponse, error) {
 	response, err := c.listOrphanedDisks.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
+// GetOrphanedDisk calls blixard.v1.DiskService.GetOrphanedDisk.
+func (c *diskServiceClient) GetOrphanedDisk(ctx context.Context, req *v1.GetOrphanedDiskRequest) (*v1.OrphanedDisk, error) {
+	response, err := c.getOrphanedDisk.CallUnary(ctx, connect.NewRequest(req))
 	if response != nil {
 		return response.Msg, err
 	}
@@ -164,12 +187,15 @@ type DiskServiceHandler interface {
 	// WriteVolume creates a volume with the content that follows. The volume exists only if
 	// all content has arrived.
 	WriteVolume(context.Context, *connect.ClientStream[v1.WriteVolumeRequest]) (*v1.Volume, error)
-	// ListOrphanedDisks asks every host for its orphaned disks.
+	// ListOrphanedDisks asks every host for its orphaned disks, or for its trash. The newest disk is last.
 	ListOrphanedDisks(context.Context, *v1.ListOrphanedDisksRequest) (*v1.ListOrphanedDisksResponse, error)
-	// AdoptOrphanedDisk makes a volume of an orphaned disk, on the host that has the disk.
+	// GetOrphanedDisk returns one orphaned disk, or one in the trash.
+	GetOrphanedDisk(context.Context, *v1.GetOrphanedDiskRequest) (*v1.OrphanedDisk, error)
+	// AdoptOrphanedDisk makes a new volume of an orphaned or deleted disk, on the host that has the disk. For an
+	// existing volume or disk, see RestoreService.RestoreDisk. Only admins may adopt or delete a disk in the trash.
 	// FAILED_PRECONDITION: the data is a directory or a snapshot.
 	AdoptOrphanedDisk(context.Context, *v1.AdoptOrphanedDiskRequest) (*v1.Volume, error)
-	// DeleteOrphanedDisk deletes an orphaned disk and its content.
+	// DeleteOrphanedDisk permanently deletes an orphaned disk, or one in the trash.
 	DeleteOrphanedDisk(context.Context, *v1.DeleteOrphanedDiskRequest) (*v1.OrphanedDisk, error)
 }
 
@@ -199,6 +225,13 @@ func NewDiskServiceHandler(svc DiskServiceHandler, opts ...connect.HandlerOption
 		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 		connect.WithHandlerOptions(opts...),
 	)
+	diskServiceGetOrphanedDiskHandler := connect.NewUnaryHandlerSimple(
+		DiskServiceGetOrphanedDiskProcedure,
+		svc.GetOrphanedDisk,
+		connect.WithSchema(diskServiceMethods.ByName("GetOrphanedDisk")),
+		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
+		connect.WithHandlerOptions(opts...),
+	)
 	diskServiceAdoptOrphanedDiskHandler := connect.NewUnaryHandlerSimple(
 		DiskServiceAdoptOrphanedDiskProcedure,
 		svc.AdoptOrphanedDisk,
@@ -219,6 +252,8 @@ func NewDiskServiceHandler(svc DiskServiceHandler, opts ...connect.HandlerOption
 			diskServiceWriteVolumeHandler.ServeHTTP(w, r)
 		case DiskServiceListOrphanedDisksProcedure:
 			diskServiceListOrphanedDisksHandler.ServeHTTP(w, r)
+		case DiskServiceGetOrphanedDiskProcedure:
+			diskServiceGetOrphanedDiskHandler.ServeHTTP(w, r)
 		case DiskServiceAdoptOrphanedDiskProcedure:
 			diskServiceAdoptOrphanedDiskHandler.ServeHTTP(w, r)
 		case DiskServiceDeleteOrphanedDiskProcedure:
@@ -242,6 +277,10 @@ func (UnimplementedDiskServiceHandler) WriteVolume(context.Context, *connect.Cli
 
 func (UnimplementedDiskServiceHandler) ListOrphanedDisks(context.Context, *v1.ListOrphanedDisksRequest) (*v1.ListOrphanedDisksResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.DiskService.ListOrphanedDisks is not implemented"))
+}
+
+func (UnimplementedDiskServiceHandler) GetOrphanedDisk(context.Context, *v1.GetOrphanedDiskRequest) (*v1.OrphanedDisk, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.DiskService.GetOrphanedDisk is not implemented"))
 }
 
 func (UnimplementedDiskServiceHandler) AdoptOrphanedDisk(context.Context, *v1.AdoptOrphanedDiskRequest) (*v1.Volume, error) {

@@ -36,6 +36,9 @@ const (
 	// RestoreServiceRestoreBackupProcedure is the fully-qualified name of the RestoreService's
 	// RestoreBackup RPC.
 	RestoreServiceRestoreBackupProcedure = "/blixard.v1.RestoreService/RestoreBackup"
+	// RestoreServiceRestoreDiskProcedure is the fully-qualified name of the RestoreService's
+	// RestoreDisk RPC.
+	RestoreServiceRestoreDiskProcedure = "/blixard.v1.RestoreService/RestoreDisk"
 )
 
 // RestoreServiceClient is a client for the blixard.v1.RestoreService service.
@@ -44,6 +47,9 @@ type RestoreServiceClient interface {
 	// the affected VMs stopped, given those volumes, and started again. The replaced data stay as orphaned disks.
 	// The restore is complete if the stream ends without an error. The call does not wait until the VMs run.
 	RestoreBackup(context.Context, *v1.RestoreBackupRequest) (*connect.ServerStreamForClient[v1.RestoreBackupResponse], error)
+	// RestoreDisk does the same for one existing volume or disk of a VM, with the data of an orphaned or deleted disk on any host.
+	// From the start of the copy, that disk is an orphaned one, which never expires.
+	RestoreDisk(context.Context, *v1.RestoreDiskRequest) (*connect.ServerStreamForClient[v1.RestoreBackupResponse], error)
 }
 
 // NewRestoreServiceClient constructs a client for the blixard.v1.RestoreService service. By
@@ -63,17 +69,29 @@ func NewRestoreServiceClient(httpClient connect.HTTPClient, baseURL string, opts
 			connect.WithSchema(restoreServiceMethods.ByName("RestoreBackup")),
 			connect.WithClientOptions(opts...),
 		),
+		restoreDisk: connect.NewClient[v1.RestoreDiskRequest, v1.RestoreBackupResponse](
+			httpClient,
+			baseURL+RestoreServiceRestoreDiskProcedure,
+			connect.WithSchema(restoreServiceMethods.ByName("RestoreDisk")),
+			connect.WithClientOptions(opts...),
+		),
 	}
 }
 
 // restoreServiceClient implements RestoreServiceClient.
 type restoreServiceClient struct {
 	restoreBackup *connect.Client[v1.RestoreBackupRequest, v1.RestoreBackupResponse]
+	restoreDisk   *connect.Client[v1.RestoreDiskRequest, v1.RestoreBackupResponse]
 }
 
 // RestoreBackup calls blixard.v1.RestoreService.RestoreBackup.
 func (c *restoreServiceClient) RestoreBackup(ctx context.Context, req *v1.RestoreBackupRequest) (*connect.ServerStreamForClient[v1.RestoreBackupResponse], error) {
 	return c.restoreBackup.CallServerStream(ctx, connect.NewRequest(req))
+}
+
+// RestoreDisk calls blixard.v1.RestoreService.RestoreDisk.
+func (c *restoreServiceClient) RestoreDisk(ctx context.Context, req *v1.RestoreDiskRequest) (*connect.ServerStreamForClient[v1.RestoreBackupResponse], error) {
+	return c.restoreDisk.CallServerStream(ctx, connect.NewRequest(req))
 }
 
 // RestoreServiceHandler is an implementation of the blixard.v1.RestoreService service.
@@ -82,6 +100,9 @@ type RestoreServiceHandler interface {
 	// the affected VMs stopped, given those volumes, and started again. The replaced data stay as orphaned disks.
 	// The restore is complete if the stream ends without an error. The call does not wait until the VMs run.
 	RestoreBackup(context.Context, *v1.RestoreBackupRequest, *connect.ServerStream[v1.RestoreBackupResponse]) error
+	// RestoreDisk does the same for one existing volume or disk of a VM, with the data of an orphaned or deleted disk on any host.
+	// From the start of the copy, that disk is an orphaned one, which never expires.
+	RestoreDisk(context.Context, *v1.RestoreDiskRequest, *connect.ServerStream[v1.RestoreBackupResponse]) error
 }
 
 // NewRestoreServiceHandler builds an HTTP handler from the service implementation. It returns the
@@ -97,10 +118,18 @@ func NewRestoreServiceHandler(svc RestoreServiceHandler, opts ...connect.Handler
 		connect.WithSchema(restoreServiceMethods.ByName("RestoreBackup")),
 		connect.WithHandlerOptions(opts...),
 	)
+	restoreServiceRestoreDiskHandler := connect.NewServerStreamHandlerSimple(
+		RestoreServiceRestoreDiskProcedure,
+		svc.RestoreDisk,
+		connect.WithSchema(restoreServiceMethods.ByName("RestoreDisk")),
+		connect.WithHandlerOptions(opts...),
+	)
 	return "/blixard.v1.RestoreService/", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch r.URL.Path {
 		case RestoreServiceRestoreBackupProcedure:
 			restoreServiceRestoreBackupHandler.ServeHTTP(w, r)
+		case RestoreServiceRestoreDiskProcedure:
+			restoreServiceRestoreDiskHandler.ServeHTTP(w, r)
 		default:
 			http.NotFound(w, r)
 		}
@@ -112,4 +141,8 @@ type UnimplementedRestoreServiceHandler struct{}
 
 func (UnimplementedRestoreServiceHandler) RestoreBackup(context.Context, *v1.RestoreBackupRequest, *connect.ServerStream[v1.RestoreBackupResponse]) error {
 	return connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.RestoreService.RestoreBackup is not implemented"))
+}
+
+func (UnimplementedRestoreServiceHandler) RestoreDisk(context.Context, *v1.RestoreDiskRequest, *connect.ServerStream[v1.RestoreBackupResponse]) error {
+	return connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.RestoreService.RestoreDisk is not implemented"))
 }

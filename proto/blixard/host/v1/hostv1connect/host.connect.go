@@ -52,6 +52,9 @@ const (
 	// HostServiceListOrphanedDisksProcedure is the fully-qualified name of the HostService's
 	// ListOrphanedDisks RPC.
 	HostServiceListOrphanedDisksProcedure = "/blixard.host.v1.HostService/ListOrphanedDisks"
+	// HostServiceReadOrphanedDiskProcedure is the fully-qualified name of the HostService's
+	// ReadOrphanedDisk RPC.
+	HostServiceReadOrphanedDiskProcedure = "/blixard.host.v1.HostService/ReadOrphanedDisk"
 	// HostServiceAdoptOrphanedDiskProcedure is the fully-qualified name of the HostService's
 	// AdoptOrphanedDisk RPC.
 	HostServiceAdoptOrphanedDiskProcedure = "/blixard.host.v1.HostService/AdoptOrphanedDisk"
@@ -107,6 +110,8 @@ type HostServiceClient interface {
 	WriteDisk(context.Context) (*connect.ClientStreamForClientSimple[v1.WriteDiskRequest, v1.WriteDiskResponse], error)
 	// ListOrphanedDisks lists the disks that no VM uses and that no user has deleted.
 	ListOrphanedDisks(context.Context, *v1.ListOrphanedDisksRequest) (*v1.ListOrphanedDisksResponse, error)
+	// ReadOrphanedDisk streams the content of an orphaned or deleted disk, which then no longer expires.
+	ReadOrphanedDisk(context.Context, *v1.ReadOrphanedDiskRequest) (*connect.ServerStreamForClient[v1.ReadDiskResponse], error)
 	// AdoptOrphanedDisk uses an orphaned disk as the data of a new volume.
 	AdoptOrphanedDisk(context.Context, *v1.AdoptOrphanedDiskRequest) (*v1.AdoptOrphanedDiskResponse, error)
 	// DeleteOrphanedDisk deletes an orphaned disk.
@@ -201,6 +206,12 @@ func NewHostServiceClient(httpClient connect.HTTPClient, baseURL string, opts ..
 			connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 			connect.WithClientOptions(opts...),
 		),
+		readOrphanedDisk: connect.NewClient[v1.ReadOrphanedDiskRequest, v1.ReadDiskResponse](
+			httpClient,
+			baseURL+HostServiceReadOrphanedDiskProcedure,
+			connect.WithSchema(hostServiceMethods.ByName("ReadOrphanedDisk")),
+			connect.WithClientOptions(opts...),
+		),
 		adoptOrphanedDisk: connect.NewClient[v1.AdoptOrphanedDiskRequest, v1.AdoptOrphanedDiskResponse](
 			httpClient,
 			baseURL+HostServiceAdoptOrphanedDiskProcedure,
@@ -293,6 +304,7 @@ type hostServiceClient struct {
 	captureDisks       *connect.Client[v1.CaptureDisksRequest, v1.CaptureDisksResponse]
 	writeDisk          *connect.Client[v1.WriteDiskRequest, v1.WriteDiskResponse]
 	listOrphanedDisks  *connect.Client[v1.ListOrphanedDisksRequest, v1.ListOrphanedDisksResponse]
+	readOrphanedDisk   *connect.Client[v1.ReadOrphanedDiskRequest, v1.ReadDiskResponse]
 	adoptOrphanedDisk  *connect.Client[v1.AdoptOrphanedDiskRequest, v1.AdoptOrphanedDiskResponse]
 	deleteOrphanedDisk *connect.Client[v1.DeleteOrphanedDiskRequest, v1.DeleteOrphanedDiskResponse]
 	readMovingVolume   *connect.Client[v1.ReadMovingVolumeRequest, v1.Chunk]
@@ -362,6 +374,11 @@ func (c *hostServiceClient) ListOrphanedDisks(ctx context.Context, req *v1.ListO
 		return response.Msg, err
 	}
 	return nil, err
+}
+
+// ReadOrphanedDisk calls blixard.host.v1.HostService.ReadOrphanedDisk.
+func (c *hostServiceClient) ReadOrphanedDisk(ctx context.Context, req *v1.ReadOrphanedDiskRequest) (*connect.ServerStreamForClient[v1.ReadDiskResponse], error) {
+	return c.readOrphanedDisk.CallServerStream(ctx, connect.NewRequest(req))
 }
 
 // AdoptOrphanedDisk calls blixard.host.v1.HostService.AdoptOrphanedDisk.
@@ -475,6 +492,8 @@ type HostServiceHandler interface {
 	WriteDisk(context.Context, *connect.ClientStream[v1.WriteDiskRequest]) (*v1.WriteDiskResponse, error)
 	// ListOrphanedDisks lists the disks that no VM uses and that no user has deleted.
 	ListOrphanedDisks(context.Context, *v1.ListOrphanedDisksRequest) (*v1.ListOrphanedDisksResponse, error)
+	// ReadOrphanedDisk streams the content of an orphaned or deleted disk, which then no longer expires.
+	ReadOrphanedDisk(context.Context, *v1.ReadOrphanedDiskRequest, *connect.ServerStream[v1.ReadDiskResponse]) error
 	// AdoptOrphanedDisk uses an orphaned disk as the data of a new volume.
 	AdoptOrphanedDisk(context.Context, *v1.AdoptOrphanedDiskRequest) (*v1.AdoptOrphanedDiskResponse, error)
 	// DeleteOrphanedDisk deletes an orphaned disk.
@@ -563,6 +582,12 @@ func NewHostServiceHandler(svc HostServiceHandler, opts ...connect.HandlerOption
 		svc.ListOrphanedDisks,
 		connect.WithSchema(hostServiceMethods.ByName("ListOrphanedDisks")),
 		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
+		connect.WithHandlerOptions(opts...),
+	)
+	hostServiceReadOrphanedDiskHandler := connect.NewServerStreamHandlerSimple(
+		HostServiceReadOrphanedDiskProcedure,
+		svc.ReadOrphanedDisk,
+		connect.WithSchema(hostServiceMethods.ByName("ReadOrphanedDisk")),
 		connect.WithHandlerOptions(opts...),
 	)
 	hostServiceAdoptOrphanedDiskHandler := connect.NewUnaryHandlerSimple(
@@ -662,6 +687,8 @@ func NewHostServiceHandler(svc HostServiceHandler, opts ...connect.HandlerOption
 			hostServiceWriteDiskHandler.ServeHTTP(w, r)
 		case HostServiceListOrphanedDisksProcedure:
 			hostServiceListOrphanedDisksHandler.ServeHTTP(w, r)
+		case HostServiceReadOrphanedDiskProcedure:
+			hostServiceReadOrphanedDiskHandler.ServeHTTP(w, r)
 		case HostServiceAdoptOrphanedDiskProcedure:
 			hostServiceAdoptOrphanedDiskHandler.ServeHTTP(w, r)
 		case HostServiceDeleteOrphanedDiskProcedure:
@@ -727,6 +754,10 @@ func (UnimplementedHostServiceHandler) WriteDisk(context.Context, *connect.Clien
 
 func (UnimplementedHostServiceHandler) ListOrphanedDisks(context.Context, *v1.ListOrphanedDisksRequest) (*v1.ListOrphanedDisksResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.host.v1.HostService.ListOrphanedDisks is not implemented"))
+}
+
+func (UnimplementedHostServiceHandler) ReadOrphanedDisk(context.Context, *v1.ReadOrphanedDiskRequest, *connect.ServerStream[v1.ReadDiskResponse]) error {
+	return connect.NewError(connect.CodeUnimplemented, errors.New("blixard.host.v1.HostService.ReadOrphanedDisk is not implemented"))
 }
 
 func (UnimplementedHostServiceHandler) AdoptOrphanedDisk(context.Context, *v1.AdoptOrphanedDiskRequest) (*v1.AdoptOrphanedDiskResponse, error) {

@@ -1,0 +1,52 @@
+package backup
+
+import (
+	"fmt"
+	"strings"
+
+	"github.com/blixard/blixard/cmd/blixard/cli/cmdclient"
+	"github.com/blixard/blixard/cmd/blixard/cli/output"
+	"github.com/blixard/blixard/cmd/blixard/failure"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/deploy/rollout"
+)
+
+// RestoreDisk asks the user, and then gives an existing volume or VM/DISK the data of an orphaned or deleted disk.
+// project is that of the target, or "".
+func RestoreDisk(cli *cmdclient.Client, disk *blixardv1.OrphanedDisk, target, project string) error {
+	if cli.Flags.RequestID != "" {
+		return failure.Usagef("--request-id can't be used, because replacing %s takes several requests", target)
+	}
+
+	req := &blixardv1.RestoreDiskRequest{Node: disk.Node, Id: disk.Id, Target: target, ValidateOnly: true}
+	call := func() (*restoreStream, error) { return cli.API.Restore.RestoreDisk(cli.Context(), req) }
+	send := func() (*blixardv1.RestorePlan, error) { return followRestore(cli, "asking "+disk.Node, call, hidePlan) }
+
+	plan, err := send()
+	if err != nil {
+		return err
+	}
+	for _, note := range plan.GetNotes() {
+		fmt.Fprintln(cli.Err, output.OneLine(note))
+	}
+
+	effects := []string{output.OneLine(fmt.Sprintf("%s exists. Its present data become an orphaned disk, and it gets those that %s has kept since %s (%s).",
+		target, disk.Node, output.Date(disk.OrphanTime), disk.Reason))}
+	if vms := plan.GetRestartedVms(); len(vms) > 0 {
+		effects = append(effects, "Restarted once the data are copied: "+strings.Join(vms, ", "))
+	}
+	if err := cli.RequireConsent("Restore?", effects); err != nil {
+		return err
+	}
+
+	lock := ""
+	if project != "" {
+		lock = rollout.Lock(project)
+	}
+	req.ValidateOnly = false
+	if err := restoreUnderLock(cli, lock, &req.Session, send); err != nil {
+		return err
+	}
+	fmt.Fprintf(cli.Err, "So does the source. Once you have checked the data: blixard disk delete %s/%s\n", disk.Node, disk.Id)
+	return nil
+}

@@ -1,0 +1,50 @@
+package cluster
+
+import (
+	"testing"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+const (
+	dayMs  = 24 * 3600_000
+	weekMs = 7 * dayMs
+)
+
+func TestVolumeOfDeletedVMIsPurgedOnlyByARequestThatMeansIt(t *testing.T) {
+	const (
+		requested = logv1.DeletionCause_DELETION_CAUSE_REQUESTED
+		purged    = logv1.DeletionCause_DELETION_CAUSE_PURGED
+	)
+	for name, c := range map[string]struct {
+		requests []*logv1.DeleteVMOp
+		want     logv1.DeletionCause
+	}{
+		"a purge with the volumes":          {[]*logv1.DeleteVMOp{{Volumes: true, Purge: true}}, purged},
+		"a later purge with the volumes":    {[]*logv1.DeleteVMOp{{Volumes: true}, {Volumes: true, Purge: true}}, purged},
+		"a later purge without the volumes": {[]*logv1.DeleteVMOp{{Volumes: true}, {Purge: true}}, requested},
+		"an earlier purge without them":     {[]*logv1.DeleteVMOp{{Purge: true}, {Volumes: true}}, requested},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := copiesScene(t)
+			for _, op := range c.requests {
+				op.Name = "db"
+				s.accept(op)
+			}
+			s.observe("db", asRemoved)
+
+			volume := s.Volume("data")
+			wantEqual(t, volume.Deletion.GetCause(), c.want)
+			wantProto(t, volume.Copies[0].Deletion, volume.Deletion)
+		})
+	}
+}
+
+func TestMirrorThatIsOutOfSyncGoesToTrashAsOutdated(t *testing.T) {
+	s := copiesScene(t)
+	s.changeInSyncCopies("data", dropCopy, "bee")
+	s.accept(&logv1.DeleteVMOp{Name: "db", Volumes: true})
+	s.observe("db", asRemoved)
+
+	wantEqual(t, s.Volume("data").Copies[0].Deletion.GetOutdated(), true)
+}

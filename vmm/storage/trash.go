@@ -1,0 +1,287 @@
+package storage
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"sync"
+	"time"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/durable"
+	"github.com/blixard/blixard/vmm/shim/vmdir"
+	"github.com/blixard/blixard/vmm/storage/hostfs"
+)
+
+// The trash has the disks that this host was told to delete. Each is an orphaned disk with a period, in a directory of its own:
+//
+//	volumes/<uid> ──► deleted/<id> ──► (gone)    its period has ended, the host needs the space, or an admin has deleted it
+//	                       └─────────► orphaned/<id>    a restore has begun, so the disk must outlast a failure
+//
+// Invariant: only the disks in STATE/deleted are ever purged without a request.
+//
+// A period counts only while a daemon runs, and by the monotonic clock. Suppose that a host without a battery boots with
+// the year 1970, deletes a volume, and then gets the date from the network. The volume still has its whole day. The rest of
+// each period is stored now and then, so a restart extends it by at most storeInterval.
+
+const (
+	// defaultPeriod applies if a bug has left out the period.
+	defaultPeriod = 7 * 24 * time.Hour
+	storeInterval = 15 * time.Minute
+)
+
+// Expiry is the part of an Orphan that only a disk in the trash needs.
+type Expiry struct {
+	Cause logv1.DeletionCause `json:"cause"`
+	// Remaining is the rest of the period, from the moment at which the description was stored or loaded.
+	Remaining time.Duration `json:"remainingNs"`
+}
+
+// purgeOrder has the causes for which a disk may go early to free space, the least valuable first. All others are the
+// cluster's inferences about data that may exist nowhere else. That includes a replaced disk, because a VM can get
+// on_host_loss replace after it has stored data.
+var purgeOrder = []logv1.DeletionCause{
+	logv1.DeletionCause_DELETION_CAUSE_TEMPORARY,
+	logv1.DeletionCause_DELETION_CAUSE_VERIFIED_COPY,
+	logv1.DeletionCause_DELETION_CAUSE_REVERTED,
+	logv1.DeletionCause_DELETION_CAUSE_REQUESTED,
+}
+
+func mayPurgeEarly(cause logv1.DeletionCause) bool { return slices.Contains(purgeOrder, cause) }
+
+var deletionReasons = map[logv1.DeletionCause]string{
+	logv1.DeletionCause_DELETION_CAUSE_REQUESTED:       "deleted by a user",
+	logv1.DeletionCause_DELETION_CAUSE_TEMPORARY:       "temporary, and ended with its VM or its command",
+	logv1.DeletionCause_DELETION_CAUSE_REPLACED:        "replaced by a new disk after the loss of this host",
+	logv1.DeletionCause_DELETION_CAUSE_VERIFIED_COPY:   "an old copy; the disk has continued on another host",
+	logv1.DeletionCause_DELETION_CAUSE_UNVERIFIED_COPY: "an old copy that was out of sync, and may be incomplete",
+	logv1.DeletionCause_DELETION_CAUSE_NEVER_RAN:       "no guest has run with the disk",
+}
+
+// deletedAs returns the description of a disk for the trash. deletion may be nil.
+func (o Orphan) deletedAs(deletion *logv1.Deletion) Orphan {
+	period := time.Duration(deletion.GetKeepMs()) * time.Millisecond
+	o.Expiry = &Expiry{Cause: deletion.GetCause(), Remaining: cmp.Or(period, defaultPeriod)}
+	o.Project = deletion.GetProject()
+
+	o.Reason = cmp.Or(o.Reason, deletionReasons[deletion.GetCause()], "deleted by the cluster")
+	if deletion.GetOutdated() {
+		o.Reason += "; an old copy, which may be incomplete"
+	}
+	return o
+}
+
+// keepInTrash moves the data of a volume that is being removed to the trash. After a crash, the volume has either its
+// data or only its directory, and the cluster repeats the removal.
+func (v *Volumes) keepInTrash(desired *logv1.DesiredVolume) error {
+	path := v.DiskPath(desired.Uid)
+	cause := desired.Deletion.GetCause()
+
+	// isStaleRemoval has confirmed that an arriving copy has never been the volume.
+	if cause == logv1.DeletionCause_DELETION_CAUSE_PURGED || desired.Arriving || isEmpty(path) {
+		return nil
+	}
+
+	// The record of a restored volume has the name under which it was staged.
+	names := volumeRecord{Name: desired.Name, Owner: desired.Owner, Disk: desired.Disk}
+	return v.orphans.addToTrash(path, v.describeAs(names, desired.Uid, "").deletedAs(desired.Deletion))
+}
+
+// addToTrash is Add for a description with an Expiry. If the data may go early and the host's disk is completely full, they
+// stay at path for the caller to delete. Otherwise no user could free any space.
+func (l *Orphans) addToTrash(path string, orphan Orphan) error {
+	err := l.Add(path, orphan)
+	if isOutOfSpace(err) && mayPurgeEarly(orphan.Expiry.Cause) {
+		l.log.Warn("a deleted disk skips the trash, because the disk of the host is full", "vm", orphan.VM, "disk", orphan.Disk)
+		return nil
+	}
+	return err
+}
+
+// isEmpty reports whether a path is certainly missing, a file of holes, or a directory without entries.
+func isEmpty(path string) bool {
+	info, err := os.Lstat(path)
+	if err != nil {
+		return errors.Is(err, os.ErrNotExist)
+	}
+	if info.IsDir() {
+		entries, err := os.ReadDir(path)
+		return err == nil && len(entries) == 0
+	}
+
+	// The number of blocks would not do, because ZFS counts recent writes only later.
+	hasOnlyHoles := false
+	_ = checkFile(path, func(file *os.File) error {
+		offset, err := SparseFile{file}.SkipHole(0)
+		hasOnlyHoles = err == nil && offset >= info.Size()
+		return nil
+	})
+	return hasOnlyHoles
+}
+
+// trashedDisk is a disk in the trash.
+type trashedDisk struct {
+	Orphan
+	id       string
+	storedAt time.Time // has the monotonic clock
+}
+
+func (d trashedDisk) remaining() time.Duration { return d.Expiry.Remaining - time.Since(d.storedAt) }
+
+// trashIndex has the disks whose periods run. No other lock is taken while its own is held.
+type trashIndex struct {
+	mu    sync.Mutex
+	disks map[string]trashedDisk
+}
+
+func (t *trashIndex) put(id string, orphan Orphan) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.disks[id] = trashedDisk{Orphan: orphan, id: id, storedAt: time.Now()}
+}
+
+func (t *trashIndex) get(id string) (trashedDisk, bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	disk, exists := t.disks[id]
+	return disk, exists
+}
+
+func (t *trashIndex) forget(id string) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	delete(t.disks, id)
+}
+
+func (t *trashIndex) all() []trashedDisk {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return slices.Collect(maps.Values(t.disks))
+}
+
+// purgeable returns the disks that may go early, in the order in which they do, and their space.
+func (t *trashIndex) purgeable() (disks []trashedDisk, bytes int64) {
+	for _, disk := range t.all() {
+		if mayPurgeEarly(disk.Expiry.Cause) {
+			disks = append(disks, disk)
+			bytes += disk.Bytes
+		}
+	}
+
+	rank := func(d trashedDisk) int { return slices.Index(purgeOrder, d.Expiry.Cause) }
+	end := func(d trashedDisk) time.Time { return d.storedAt.Add(d.Expiry.Remaining) }
+	slices.SortFunc(disks, func(a, b trashedDisk) int { return cmp.Or(rank(a)-rank(b), end(a).Compare(end(b))) })
+	return disks, bytes
+}
+
+// loadTrash continues the periods of an earlier daemon. A disk with a damaged description has none, and is listed as orphaned.
+func (l *Orphans) loadTrash() error {
+	entries, err := os.ReadDir(l.trashDir)
+	for _, entry := range entries {
+		if orphan := readOrphan(filepath.Join(l.trashDir, entry.Name())); orphan.Expiry != nil {
+			l.trash.put(entry.Name(), orphan)
+		}
+	}
+	return err
+}
+
+// TrashDir returns the directory of the trash.
+func (l *Orphans) TrashDir() string { return l.trashDir }
+
+// SweepTrash deletes the disks whose period has ended, and then as many others as prevent a shortage. Call it every
+// few seconds, and before a shortage is reported.
+func (l *Orphans) SweepTrash() {
+	for _, disk := range l.trash.all() {
+		if disk.remaining() <= 0 {
+			l.purge(disk, "its period has ended")
+		} else if time.Since(disk.storedAt) >= storeInterval {
+			l.storeRemaining(disk)
+		}
+	}
+	l.MakeRoom(0)
+}
+
+// storeRemaining updates the description of a disk. If that fails, a restart only extends its period.
+func (l *Orphans) storeRemaining(disk trashedDisk) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if _, isInTrash := l.trash.get(disk.id); !isInTrash {
+		return
+	}
+
+	disk.Expiry = &Expiry{Cause: disk.Expiry.Cause, Remaining: disk.remaining()}
+	l.trash.put(disk.id, disk.Orphan)
+	dir := filepath.Join(l.trashDir, disk.id)
+	warnIfError(l.log, "failed to store the period of a disk in the trash", vmdir.WriteJSON(dir, orphanFile, disk.Orphan))
+}
+
+// MakeRoom purges disks that may go early, until bytes can be written without a shortage. It purges nothing for bytes
+// that would not fit anyway.
+func (l *Orphans) MakeRoom(bytes int64) {
+	for _, disk := range l.trash.all() {
+		if disk.Bytes == unmeasured {
+			disk.Bytes = hostfs.Usage(filepath.Join(l.trashDir, disk.id, orphanData))
+			l.storeRemaining(disk)
+		}
+	}
+
+	disks, purgeableBytes := l.trash.purgeable()
+	if len(disks) == 0 {
+		return
+	}
+	space, err := measureSpace(l.trashDir)
+	if err != nil || bytes > space.free+purgeableBytes {
+		return
+	}
+
+	// The space is measured only once, because Btrfs and ZFS free that of a file some time after its deletion.
+	lacking := bytes + space.enough() - space.free
+	for _, disk := range disks {
+		if lacking <= 0 {
+			return
+		}
+		if l.purge(disk, "the host needs its space") {
+			lacking -= disk.Bytes
+		}
+	}
+}
+
+// purge deletes a disk if it is still in the trash, and reports whether that has succeeded.
+func (l *Orphans) purge(disk trashedDisk, why string) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+
+	// An admin may be reading the file with a hypervisor.
+	dir := filepath.Join(l.trashDir, disk.id)
+	if _, isInTrash := l.trash.get(disk.id); !isInTrash || CheckDisksUnlocked(filepath.Join(dir, orphanData)) != nil {
+		return false
+	}
+
+	l.log.Info("deleting a disk in the trash permanently", "id", disk.id, "vm", disk.VM, "disk", disk.Disk, "why", why)
+	err := l.removeDir(dir, disk.id)
+	if errors.Is(err, os.ErrNotExist) { // an admin has removed it by hand
+		l.trash.forget(disk.id)
+	}
+	warnIfError(l.log, "failed to delete a disk in the trash", err)
+	return err == nil
+}
+
+// takeFromTrash ends the period of the disk in a directory, if it has one. It returns the new directory, and updates
+// the path of disk. The caller holds l.mu.
+func (l *Orphans) takeFromTrash(disk *logv1.OrphanedDisk, dir string) (string, error) {
+	if filepath.Dir(dir) != l.trashDir {
+		return dir, nil
+	}
+
+	l.trash.forget(disk.Id)
+	kept := filepath.Join(l.root, disk.Id)
+	if err := durable.Rename(dir, kept); err != nil {
+		return "", fmt.Errorf("take the disk out of the trash: %w", err)
+	}
+	disk.Path = filepath.Join(kept, orphanData)
+	return kept, nil
+}

@@ -1,0 +1,218 @@
+package storage
+
+import (
+	"bytes"
+	"os"
+	"path/filepath"
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/shim/vmdir"
+	"github.com/blixard/blixard/vmm/testtier"
+)
+
+const (
+	day = 24 * time.Hour
+
+	requested = logv1.DeletionCause_DELETION_CAUSE_REQUESTED
+	neverRan  = logv1.DeletionCause_DELETION_CAUSE_NEVER_RAN
+)
+
+func forADay(cause logv1.DeletionCause) *logv1.Deletion {
+	return &logv1.Deletion{Cause: cause, KeepMs: uint32(day.Milliseconds())}
+}
+
+// trashContent is what createFilled writes.
+var trashContent = bytes.Repeat([]byte("data"), 1<<20)
+
+// createFilled creates the volume "v" + uid with 4 MiB of data.
+func (h copyHost) createFilled(uid string) {
+	h.t.Helper()
+	desired := desiredVolume(uid, 4, rawFormat)
+	h.check(h.Create(desired, func(path string) error { return os.WriteFile(path, trashContent, 0o600) }))
+}
+
+// delete tells the host to delete a volume, and returns its report, which is nil if the volume is gone.
+func (h copyHost) delete(uid string, deletion *logv1.Deletion) *logv1.VolumeReport {
+	desired := desiredVolume(uid, 4, rawFormat)
+	desired.Remove = true
+	desired.Deletion = deletion
+	h.reconcile(desired)
+	return h.listed[uid].report
+}
+
+func (h copyHost) createAndDelete(uid string, deletion *logv1.Deletion) {
+	h.t.Helper()
+	h.createFilled(uid)
+	if report := h.delete(uid, deletion); report != nil {
+		h.t.Fatalf("the volume is not gone: %v", report)
+	}
+}
+
+// wantKept sweeps the trash, compares the names of the orphaned and deleted disks, and returns these.
+func (h copyHost) wantKept(want ...string) []*logv1.OrphanedDisk {
+	h.t.Helper()
+	h.orphans.SweepTrash()
+	disks, err := h.orphans.ListWithTrash()
+	h.check(err)
+
+	var got []string
+	for _, disk := range disks {
+		got = append(got, disk.Disk)
+	}
+	slices.Sort(got)
+	if !slices.Equal(got, want) {
+		h.t.Fatalf("the host keeps %q, want %q", got, want)
+	}
+	return disks
+}
+
+// onFakeClock runs a test with a new host, in which time.Sleep takes no time.
+func onFakeClock(t *testing.T, test func(h copyHost)) {
+	synctest.Test(t, func(t *testing.T) { test(newCopyHost(t, t.TempDir())) })
+}
+
+func TestTrashKeepsDiskForItsPeriod(t *testing.T) {
+	onFakeClock(t, func(h copyHost) {
+		h.createAndDelete("1-1", forADay(requested))
+		time.Sleep(day - time.Second)
+		h.wantKept("v1-1")
+		time.Sleep(time.Second)
+		h.wantKept()
+	})
+}
+
+func TestDeletionWithoutInstructionKeepsDiskForAWeek(t *testing.T) {
+	onFakeClock(t, func(h copyHost) {
+		h.createAndDelete("1-1", nil)
+		time.Sleep(7*day - time.Second)
+		h.wantKept("v1-1")
+	})
+}
+
+func TestPurgeSkipsTrash(t *testing.T) {
+	onFakeClock(t, func(h copyHost) {
+		h.createAndDelete("1-1", &logv1.Deletion{Cause: logv1.DeletionCause_DELETION_CAUSE_PURGED})
+		h.wantKept()
+	})
+}
+
+func TestPeriodContinuesAfterRestartWhateverTheDate(t *testing.T) {
+	onFakeClock(t, func(h copyHost) {
+		h.createAndDelete("1-1", forADay(requested))
+		time.Sleep(day / 2)
+		h.wantKept("v1-1")
+
+		time.Sleep(1000 * day)
+		h = newCopyHost(h.t, h.state)
+		time.Sleep(day/2 - time.Second)
+		h.wantKept("v1-1")
+		time.Sleep(time.Second)
+		h.wantKept()
+	})
+}
+
+func TestDiskWithDamagedDescriptionNeverExpires(t *testing.T) {
+	onFakeClock(t, func(h copyHost) {
+		h.createAndDelete("1-1", forADay(requested))
+		dir := filepath.Dir(h.wantKept("v1-1")[0].Path)
+		h.check(vmdir.WriteJSON(dir, orphanFile, map[string]any{"disk": "v1-1", "expiry": map[string]any{"remainingNs": "?"}}))
+
+		h = newCopyHost(h.t, h.state)
+		time.Sleep(1000 * day)
+		h.wantKept("v1-1")
+	})
+}
+
+func TestDiskNeverExpiresAfterFailedRestore(t *testing.T) {
+	onFakeClock(t, func(h copyHost) {
+		h.createAndDelete("1-1", forADay(requested))
+		id := h.wantKept("v1-1")[0].Id
+		if h.orphans.Send(h.t.Context(), id, Archiver{}, func(*logv1.VolumeData) error { return unix.EPIPE }) == nil {
+			h.t.Fatal("the copy has succeeded without a receiver")
+		}
+
+		h = newCopyHost(h.t, h.state)
+		time.Sleep(1000 * day)
+		h.wantKept("v1-1")
+	})
+}
+
+// onSmallDisk returns a host with a file system of its own, and a function that leaves only some bytes of it free.
+func onSmallDisk(t *testing.T) (h copyHost, leaveFree func(bytes int64)) {
+	testtier.SkipIfQuick(t, "root")
+	dir := t.TempDir()
+	if err := unix.Mount("tmpfs", dir, "tmpfs", 0, "size=40m"); err != nil {
+		t.Skip("mounting needs root: ", err)
+	}
+	t.Cleanup(func() { _ = unix.Unmount(dir, unix.MNT_DETACH) })
+
+	h = newCopyHost(t, dir)
+	return h, func(bytes int64) {
+		space, err := measureSpace(dir)
+		h.check(err)
+		filler, err := os.CreateTemp(dir, "filler")
+		h.check(err)
+		defer filler.Close()
+		h.check(unix.Fallocate(int(filler.Fd()), 0, 0, space.free-bytes))
+	}
+}
+
+func TestShortagePurgesLeastValuableDisksFirst(t *testing.T) {
+	h, leaveFree := onSmallDisk(t)
+	h.createAndDelete("1-1", forADay(neverRan))
+	h.createAndDelete("1-2", forADay(requested))
+	h.createAndDelete("1-3", forADay(logv1.DeletionCause_DELETION_CAUSE_VERIFIED_COPY))
+	h.createAndDelete("1-4", forADay(logv1.DeletionCause_DELETION_CAUSE_TEMPORARY))
+
+	for _, want := range [][]string{{"v1-1", "v1-2", "v1-3"}, {"v1-1", "v1-2"}, {"v1-1"}, {"v1-1"}} {
+		leaveFree(1 << 20)
+		h.wantKept(want...)
+	}
+	if MeasureShortage(h.state, nil) == nil {
+		t.Error("the host has no shortage, although it keeps the inferred deletion")
+	}
+}
+
+func TestNewVolumeCountsRequestedDeletionAsFreeWithoutPurgingIt(t *testing.T) {
+	h, leaveFree := onSmallDisk(t)
+	h.createAndDelete("1-1", forADay(requested))
+	leaveFree(5 << 20)
+
+	h.check(h.checkSpace(8 << 20))
+	h.wantKept("v1-1")
+}
+
+func TestFullDiskAllowsOnlyDeletionsThatMayGoEarly(t *testing.T) {
+	h, leaveFree := onSmallDisk(t)
+	h.createFilled("1-1")
+	leaveFree(0)
+
+	if h.delete("1-1", forADay(neverRan)).GetError() == "" {
+		t.Fatal("an inferred deletion has skipped the trash")
+	}
+	if report := h.delete("1-1", forADay(requested)); report != nil {
+		t.Fatalf("a user can't free any space: %v", report)
+	}
+}
+
+func TestTrashSurvivesPowerCut(t *testing.T) {
+	disk := testtier.NewDisk(t)
+	synctest.Test(t, func(t *testing.T) { // waits for the removal in the background
+		newCopyHost(t, disk.Dir).createAndDelete("1-1", forADay(requested))
+		synctest.Wait()
+	})
+	disk.CutPower()
+	disk.PowerOn()
+
+	h := newCopyHost(t, disk.Dir)
+	content, err := os.ReadFile(h.wantKept("v1-1")[0].Path)
+	if err != nil || !bytes.Equal(content, trashContent) {
+		t.Errorf("the trash has %d bytes that differ from the volume: %v", len(content), err)
+	}
+}

@@ -80,6 +80,11 @@ func startStallRig(t *testing.T, copyCount int, onDisk string) *stallRig {
 	t.Cleanup(func() {
 		if t.Failed() {
 			t.Log(r.Run("--timeout", "10s", "events"))
+			for node, disk := range r.disks {
+				var fs unix.Statfs_t
+				err := unix.Statfs(disk.Dir, &fs)
+				t.Logf("%s has %d MiB free (%v)", node.Name, int64(fs.Bavail)*fs.Bsize>>20, err)
+			}
 		}
 	})
 	return r

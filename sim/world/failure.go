@@ -6,7 +6,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/blixard/blixard/core/text"
+	"github.com/blixard/blixard/sim/seed/trace"
 	"github.com/blixard/blixard/sim/world/exemption"
 )
 
@@ -45,7 +45,7 @@ func (w *World) FailRun(promise, format string, args ...any) {
 
 	failure := &Failure{
 		Promise: promise,
-		Text:    text.Sentence(fmt.Sprintf(format, args...)),
+		Text:    trace.ExpandMarkers(fmt.Sprintf(format, args...)),
 		Phase:   w.Phase.String(),
 		At:      time.Duration(w.Now),
 		Event:   w.trace.Events,

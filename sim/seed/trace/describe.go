@@ -3,18 +3,33 @@ package trace
 import (
 	"fmt"
 	"reflect"
+	"regexp"
 	"strings"
 
 	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/core"
+	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
 )
 
 // Describe formats an item of the trace. Protobuf's String is avoided, because its output
 // deliberately differs between processes.
-func Describe(what any) string {
+func Describe(what any) string { return ExpandMarkers(describe(what)) }
+
+// A printed record has the separators of its markers as escapes.
+var (
+	escapedMarkers    = regexp.MustCompile(`\\x1e[A-Z]([^"\\]|\\.)*\\x1f`)
+	escapedSeparators = strings.NewReplacer(`\x1d`, "\x1d", `\x1e`, "\x1e", `\x1f`, "\x1f")
+)
+
+// ExpandMarkers is like [text.Sentence], and also expands the markers in the quoted strings of a printed record.
+func ExpandMarkers(s string) string {
+	return text.Sentence(escapedMarkers.ReplaceAllStringFunc(s, escapedSeparators.Replace))
+}
+
+func describe(what any) string {
 	switch x := what.(type) {
 	case string:
 		return x
@@ -33,6 +48,9 @@ func Describe(what any) string {
 	case core.Observed:
 		return describeObserved(x)
 	case vmm.Action:
+		if x.Instance.UID == "" {
+			return fmt.Sprintf("issues %s (%d)", x.Verb, x.ID)
+		}
 		return fmt.Sprintf("issues %s %s (%d)", x.Verb, x.Instance, x.ID)
 	case fmt.Stringer:
 		return x.String()
@@ -65,8 +83,12 @@ func describeGrant(g *logv1.Grant) string {
 	} else if !g.Granted {
 		kind = "refusal (" + g.Refusal + ")"
 	}
-	return fmt.Sprintf("%s to %d: epoch %d, nonce %x, assignments (%d, %d] x %d",
-		kind, g.NodeId, g.Epoch, g.Nonce, g.From, g.To, len(g.Assignments))
+
+	line := fmt.Sprintf("%s to %d: epoch %d, nonce %x", kind, g.NodeId, g.Epoch, g.Nonce)
+	if g.To != 0 {
+		line += fmt.Sprintf(", assignments (%d, %d] x %d", g.From, g.To, len(g.Assignments))
+	}
+	return line
 }
 
 func describeRequest(r core.Request) string {
@@ -79,36 +101,49 @@ func describeRequest(r core.Request) string {
 	return "read"
 }
 
+var diskConditions = map[vmm.DiskCondition]string{vmm.DiskFails: "fails", vmm.DiskLacksSpace: "lacks space", vmm.DiskHasSpace: "has space"}
+
 func describeObserved(o core.Observed) string {
 	var parts []string
-	if o.Inventory {
-		parts = append(parts, "inventory")
-	} else if o.Facts != nil {
-		parts = append(parts, "the facts of its host")
+	addIf := func(isSet bool, format string, args ...any) {
+		if isSet {
+			parts = append(parts, fmt.Sprintf(format, args...))
+		}
 	}
+
+	addIf(o.Inventory, "inventory")
+	addIf(o.Facts != nil, "the facts of its host")
+	addIf(len(o.Pages) > 0, "%d lease pages", len(o.Pages))
+	addIf(o.Network != nil, "the network of its host")
+	addIf(o.Routed != 0, "the routes of revision %d", o.Routed)
+	addIf(len(o.Reachable) > 0, "the machines %v have answered", o.Reachable)
+	addIf(o.Disk != 0, "the tested disk %s", diskConditions[o.Disk])
+	addIf(o.Prepared != nil, "%d prepared Nix runners", len(o.Prepared))
+	addIf(o.Kept != 0, "the snapshots of revision %d", o.Kept)
+	addIf(len(o.Missing) > 0, "the snapshots %v are missing", o.Missing)
+	addIf(o.Volumes != nil, "%d volumes at revision %d", len(o.Volumes.GetVolumes()), o.Volumes.GetRevision())
 
 	for _, r := range o.Reports {
 		parts = append(parts, describeReport(r))
 	}
-	if len(o.Reachable) > 0 {
-		parts = append(parts, fmt.Sprintf("the machines %v have answered", o.Reachable))
-	}
 	for _, d := range o.Done {
-		parts = append(parts, fmt.Sprintf("done %d %s %s", d.Action, d.UID, d.Err))
+		parts = append(parts, strings.TrimSpace(fmt.Sprintf("done %d %s %s", d.Action, d.UID, d.Err)))
 	}
+
+	addIf(len(parts) == 0, "nothing new")
 	return "observes " + strings.Join(parts, "; ")
 }
 
 func describeReport(r vmm.Report) string {
-	text := fmt.Sprintf("%s %s", r.Instance, r.Liveness)
+	line := fmt.Sprintf("%s %s", r.Instance, r.Liveness)
 	if r.Ready {
-		text += " ready"
+		line += " ready"
 	}
 	if r.Liveness == vmm.Alive {
-		text += fmt.Sprintf(" lease %d/%dms of %d", r.Lease, r.LeaseMs, r.Epoch)
+		line += fmt.Sprintf(" lease %d/%dms of %d", r.Lease, r.LeaseMs, r.Epoch)
 	}
 	if r.Exit != nil {
-		text += fmt.Sprintf(" %s %d", r.Exit.Reason, r.Exit.Code)
+		line += fmt.Sprintf(" %s %d", r.Exit.Reason, r.Exit.Code)
 	}
-	return text
+	return line
 }

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/blixard/blixard/core/record"
+	"github.com/blixard/blixard/sim/drill"
 	"github.com/blixard/blixard/sim/fault"
 	"github.com/blixard/blixard/sim/seed/chance"
 	"github.com/blixard/blixard/sim/world/crashpoint"
@@ -193,7 +194,7 @@ func faultyBuilds(seed uint64) Config {
 	c.Hosts = 4 - c.Servers
 
 	mix := c.Mix
-	mix.Drill = ""
+	mix.Drill = drill.Correction
 	mix.Quorum = 0 // only the full healing brings the repaired build
 	mix.DecisionPanics = chance.Pick(r, 0.002, 0.01, 0.05)
 	mix.Weights["Crash"] += 3

@@ -8,6 +8,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/sim/world"
@@ -23,13 +24,19 @@ const (
 // decisionsChecker checks the way from a decision into the states of all servers:
 //   - The installed records, indexes and rights equal those of the fork that has decided. Equal hashes don't show
 //     that, because all servers would install in the same wrong way.
-//   - Blixard survives a failed decision, and corrects a host's assignments. But each is a bug, unless a failpoint has caused it.
+//   - Blixard survives a failed decision, and corrects a host's assignments. But each is a bug, unless a fault has caused it.
 type decisionsChecker struct {
 	bugs map[string]*logv1.Bug // of the newest state, by key
+	// omitted has the assignments that a fault has taken out of a delta. Each explains one correction.
+	omitted map[vmOnHost]bool
 }
+
+type vmOnHost struct{ vm, host string }
 
 func (ck *decisionsChecker) subscribe(w *env) {
 	on(w, func(e world.Decided) { ck.compareForks(w, e) })
+	ck.omitted = map[vmOnHost]bool{}
+	on(w, func(e world.AssignmentOmitted) { ck.omitted[vmOnHost{w.Newest.Names[e.UID], e.Host.NodeName}] = true })
 	on(w, func(e world.EntryApplied) {
 		for _, change := range e.Changes {
 			ck.checkRecord(w, change.Key, change.Record)
@@ -90,9 +97,19 @@ func (ck *decisionsChecker) checkRecord(w *env, key string, record proto.Message
 		}
 	case *logv1.Event:
 		if vocab.TypeOf(record) == vocab.EventHostCorrected {
-			w.FailRun(HostsGetChanges, "index %d: %s had another assignment of %s than the state", record.Index, record.Node, record.Vm)
+			ck.checkCorrection(w, record)
 		}
 	}
+}
+
+// checkCorrection fails the run unless a correction concerns only a VM whose assignment a fault has omitted on that host.
+func (ck *decisionsChecker) checkCorrection(w *env, event *logv1.Event) {
+	corrected := vmOnHost{event.Vm, event.Node}
+	isOnlyVM := event.Message == text.HostCorrected.With(1)
+	if !ck.omitted[corrected] || !isOnlyVM {
+		w.FailRun(HostsGetChanges, "index %d: %s had another assignment of %s than the state: %s", event.Index, event.Node, event.Vm, event.Message)
+	}
+	delete(ck.omitted, corrected)
 }
 
 func (*decisionsChecker) compareForks(w *env, e world.Decided) {

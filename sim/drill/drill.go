@@ -33,13 +33,14 @@ var drills = map[string]func(*env, *rand.Rand){
 	"planned":  drillPlanned,
 	"teardown": drillTeardown,
 
-	BadBlock: drillBadBlock,
-	Blackout: drillBlackout,
-	Deploy:   drillDeploy,
-	Laggard:  drillLaggard,
-	Overload: drillOverload,
-	Recovery: drillRecovery,
-	Rot:      drillRot,
+	BadBlock:   drillBadBlock,
+	Blackout:   drillBlackout,
+	Correction: drillCorrection,
+	Deploy:     drillDeploy,
+	Laggard:    drillLaggard,
+	Overload:   drillOverload,
+	Recovery:   drillRecovery,
+	Rot:        drillRot,
 }
 
 // env is a converged world, with the means to disturb and check it.
@@ -77,7 +78,7 @@ const (
 
 // Names returns the names of the drills that suit any world, sorted.
 func Names() []string {
-	special := []string{Blackout, Deploy, Rot, BadBlock, Laggard, Overload, Recovery}
+	special := []string{Blackout, Correction, Deploy, Rot, BadBlock, Laggard, Overload, Recovery}
 	names := slices.Sorted(maps.Keys(drills))
 	return slices.DeleteFunc(names, func(name string) bool { return slices.Contains(special, name) })
 }

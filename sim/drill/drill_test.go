@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/blixard/blixard/sim"
+	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/drill"
 )
 
@@ -32,5 +33,22 @@ func TestEachDrillPassesInCalmWorld(t *testing.T) {
 				t.Errorf("the drill has not run: %v", r.Faults)
 			}
 		})
+	}
+}
+
+func TestOmittedAssignmentIsCorrectedAndReported(t *testing.T) {
+	r := sim.RunStory(sim.Config{}, func(s *sim.Story) {
+		for _, name := range []string{"a", "b", "c"} { // so that one is not on the leader's host
+			s.MustDo(client.Create, name, sim.WaitVM())
+			s.AwaitRunning(name)
+		}
+		s.Faults.Heal()
+		drill.Run(drill.Correction, s.World, s.Clients, s.Faults, s.Checkers)
+	})
+	if f := r.Failure; f != nil {
+		t.Fatalf("%s: %s", f.Promise, f.Text)
+	}
+	if r.Faults["HostCorrected"] != 1 {
+		t.Errorf("no host was corrected: %v", r.Faults)
 	}
 }

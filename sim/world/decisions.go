@@ -1,6 +1,8 @@
 package world
 
 import (
+	"slices"
+
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/seed/chance"
@@ -48,5 +50,30 @@ func (m *Machine) maybePanic() {
 func (m *Machine) stopFaultyBuild() {
 	if m.w.Rates.DecisionPanics > 0 && m.Server && m.Daemon != nil {
 		m.StopDaemon(true)
+	}
+}
+
+// AssignmentOmitted reports that a host has received a delta without the changed assignment of a VM: see [World.OmitFromDeltas].
+type AssignmentOmitted struct {
+	External
+	Host *Machine
+	UID  string
+}
+
+// OmitFromDeltas makes the leader act like a faulty build whose deltas lack a VM, although their revisions cover
+// its changes. Full lists stay correct, and so do the deltas for the leader's own host. The uid "" ends the fault.
+func (w *World) OmitFromDeltas(uid string) { w.omittedVM = uid }
+
+// omitAssignment applies OmitFromDeltas to a Grant that arrives at a host. grant may be nil.
+func (w *World) omitAssignment(host *Machine, grant *logv1.Grant) {
+	if w.omittedVM == "" || grant.GetFrom() == 0 {
+		return
+	}
+
+	i := slices.IndexFunc(grant.Assignments, func(a *logv1.Assignment) bool { return a.Uid == w.omittedVM })
+	if i >= 0 {
+		grant.Assignments = slices.Delete(grant.Assignments, i, i+1)
+		w.TraceText(host, "the next delta lacks the assignment of "+w.omittedVM)
+		Emit(w, AssignmentOmitted{Host: host, UID: w.omittedVM})
 	}
 }

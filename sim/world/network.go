@@ -156,6 +156,7 @@ func (w *World) receivePacket(m *Machine, p *Packet) {
 	in := p.Input()
 	in.Sender = p.Sender
 	w.mutateArrival(in.Envelope)
+	w.omitAssignment(m, in.Envelope.GetGrant())
 	if in.Raft == nil {
 		w.LogEvent(m, p.Encoded)
 	}

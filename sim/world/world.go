@@ -77,6 +77,7 @@ type World struct {
 	StillBroken     []*Machine              // machines that stay broken, although the world is healed
 	unpaused        map[int]int64
 	failpoints      failpoints
+	omittedVM       string             // see OmitFromDeltas
 	importedVolumes map[string]bool    // uids of volumes whose upload has begun
 	VanishedVolumes map[string]*Volume // by uid: files that VolumeGone has taken
 

@@ -18,18 +18,25 @@ import (
 // The limits of a history. Older lines are dropped.
 const (
 	maxSubjects   = 4
-	maxChanges    = 15 // of each record
+	maxEntries    = 15 // of each subject
+	maxRequests   = 5  // of each subject, even if they are older than its latest entries
+	maxFailpoints = 20
 	maxLineLength = 400
+
+	// The other records and the events of an entry are only context.
+	maxContextLines  = 6
+	maxContextLength = 160
 )
 
 // A subject is a record with its history.
 type subject struct {
 	name     string
+	title    string // with its kind
 	isNode   bool
 	aliases  map[string]bool // the words by which a failure may name it
 	volumes  map[string]bool // the names of those that a VM has held
 	machines map[int]bool    // the indexes of the machines that it has been on
-	changes  []traceLine
+	entries  []*logEntry     // that have changed it
 }
 
 // A history collects the changes of all records in a run, because the failure that selects among them comes last.
@@ -37,11 +44,12 @@ type history struct {
 	*sim.Simulation
 	subjects []*subject
 	byKey    map[string]*subject
+	entries  []*logEntry
 	faults   []faultSpan // those that Injector.Steps lacks
 }
 
-// WriteHistory repeats a failed run, and writes the latest changes of the records that its failure names, together with
-// the faults of their machines. WriteHistory writes nothing if the failure names no record.
+// WriteHistory repeats a failed run, and writes the latest log entries that have changed the records that its failure names,
+// together with the faults of their machines. WriteHistory writes nothing if the failure names no record.
 func WriteHistory(cfg sim.Config, out io.Writer) {
 	cfg.Log = nil
 	s := sim.New(cfg)
@@ -56,12 +64,18 @@ func WriteHistory(cfg sim.Config, out io.Writer) {
 
 func newHistory(s *sim.Simulation) *history {
 	h := &history{Simulation: s, byKey: map[string]*subject{}}
-	followChanges(s.World, regexp.MustCompile("."), h.addChange)
+	followEntries(s.World, func(entry *logEntry) {
+		h.entries = append(h.entries, entry)
+		for _, change := range entry.changes {
+			h.addChange(change.key, change.record, entry)
+		}
+	})
 
 	world.Observe(s.World, func(e world.FailpointFired) {
 		// Lost and late messages are too many to read.
 		if isOnLink := e.Failpoint.At.To != 0; !isOnLink {
-			h.faults = append(h.faults, faultSpan{Label: e.Failpoint.String(), From: s.Now, To: s.Now, Nodes: []int{int(e.Failpoint.At.From)}})
+			nodes := []int{int(e.Failpoint.At.From)}
+			h.faults = append(h.faults, faultSpan{Label: e.Failpoint.String(), From: s.Now, To: s.Now, Nodes: nodes, Failpoint: true})
 		}
 	})
 	world.Observe(s.World, func(e world.LineLogged) {
@@ -72,7 +86,7 @@ func newHistory(s *sim.Simulation) *history {
 	return h
 }
 
-func (h *history) addChange(key string, record namedRecord, description string) {
+func (h *history) addChange(key string, record namedRecord, entry *logEntry) {
 	s := h.byKey[key]
 	if s == nil {
 		s = &subject{aliases: map[string]bool{}, volumes: map[string]bool{}, machines: map[int]bool{}}
@@ -80,7 +94,8 @@ func (h *history) addChange(key string, record namedRecord, description string) 
 		h.subjects = append(h.subjects, s)
 	}
 	s.name = record.GetName()
-	s.changes = append(s.changes, traceLine{At: h.Now, Text: description})
+	s.title = kindAndName(record)
+	s.entries = append(s.entries, entry)
 
 	s.aliases[s.name] = true
 	if withUID, ok := record.(interface{ GetUid() string }); ok {
@@ -115,7 +130,7 @@ func (h *history) addChange(key string, record namedRecord, description string) 
 // nameOrUID matches the words of a failure, such as vm3, vm3.data, and the 1-681 in 1-681@1.702#2.
 var nameOrUID = regexp.MustCompile(`\w+([-./]\w+)*`)
 
-// subjectsOf returns the records that a failure names, and then the volumes of the VMs among them.
+// subjectsOf returns the records that a failure names, and then the volumes of these VMs, and the VMs of these volumes.
 // Nearly each failure names a node, so nodes count only if there is nothing else.
 func (h *history) subjectsOf(failure string) []*subject {
 	var named []*subject
@@ -131,8 +146,8 @@ func (h *history) subjectsOf(failure string) []*subject {
 	for _, word := range words {
 		addIf(func(s *subject) bool { return !s.isNode && s.aliases[word] })
 	}
-	for _, vm := range named {
-		addIf(func(s *subject) bool { return vm.volumes[s.name] })
+	for _, other := range named {
+		addIf(func(s *subject) bool { return other.volumes[s.name] || s.volumes[other.name] })
 	}
 	if len(named) == 0 {
 		for _, word := range words {
@@ -143,7 +158,8 @@ func (h *history) subjectsOf(failure string) []*subject {
 }
 
 // faultsOf returns the latest faults that have hit a machine of the subjects, or all machines, and have lasted until since.
-func (h *history) faultsOf(subjects []*subject, since int64) (lines []traceLine) {
+// Failpoints are far more frequent, so they have a limit of their own.
+func (h *history) faultsOf(subjects []*subject, since int64) []traceLine {
 	all := slices.Clone(h.faults)
 	for _, step := range h.Faults.Steps {
 		switch step.Fault.(type) {
@@ -156,14 +172,20 @@ func (h *history) faultsOf(subjects []*subject, since int64) (lines []traceLine)
 	isInvolved := func(machine int) bool {
 		return slices.ContainsFunc(subjects, func(s *subject) bool { return s.machines[machine] })
 	}
+
+	var faults, failpoints []traceLine
 	for _, f := range all {
 		touches := len(f.Nodes) == 0 || slices.ContainsFunc(f.Nodes, isInvolved)
-		if touches && f.To >= since {
-			lines = append(lines, traceLine{At: f.From, Text: "FAULT " + f.Label})
+		switch {
+		case !touches || f.To < since:
+		case f.Failpoint:
+			failpoints = append(failpoints, traceLine{At: f.From, Text: "failpoint " + f.Label})
+		default:
+			faults = append(faults, traceLine{At: f.From, Text: "FAULT " + f.Label})
 		}
 	}
-	slices.SortStableFunc(lines, byTime)
-	return lastOf(lines, maxShownFaults)
+	slices.SortStableFunc(faults, byTime)
+	return slices.Concat(lastOf(faults, maxShownFaults), lastOf(failpoints, maxFailpoints))
 }
 
 func byTime(a, b traceLine) int { return cmp.Compare(a.At, b.At) }
@@ -174,11 +196,22 @@ func (h *history) write(failure string, out io.Writer) {
 		return
 	}
 
-	var names []string
-	var lines []traceLine
+	var titles []string
+	var shown []*logEntry
 	for _, s := range subjects {
-		names = append(names, s.name)
-		lines = append(lines, lastOf(s.changes, maxChanges)...)
+		titles = append(titles, s.title)
+		shown = append(shown, lastOf(s.entries, maxEntries)...)
+
+		// The reports of hosts would soon displace the request that has caused them.
+		requests := slices.DeleteFunc(slices.Clone(s.entries), func(e *logEntry) bool { return !e.isRequest })
+		shown = append(shown, lastOf(requests, maxRequests)...)
+	}
+
+	var lines []traceLine
+	for _, entry := range h.entries {
+		if slices.Contains(shown, entry) {
+			lines = append(lines, traceLine{At: entry.at, Text: h.describeEntry(entry, subjects)})
+		}
 	}
 	lines = append(lines, h.faultsOf(subjects, slices.MinFunc(lines, byTime).At)...)
 	slices.SortStableFunc(lines, byTime)
@@ -190,11 +223,50 @@ func (h *history) write(failure string, out io.Writer) {
 		}
 	}
 
-	fmt.Fprintf(out, "\nthe latest changes of %s, and the faults of their machines (%s):\n", strings.Join(names, ", "), strings.Join(machines, ", "))
+	fmt.Fprintf(out, "\nthe latest changes of %s, and the faults and failpoints of their machines (%s).\n",
+		strings.Join(titles, ", "), strings.Join(machines, ", "))
+	fmt.Fprintln(out, "Each log entry has its command, and below it the fields that it has set or cleared (-). Of older entries, only requests are shown:")
 	for _, line := range lines {
-		if len(line.Text) > maxLineLength {
-			line.Text = strings.ToValidUTF8(line.Text[:maxLineLength], "") + "..."
-		}
 		fmt.Fprintf(out, "%14s %s\n", trace.FormatTime(line.At), line.Text)
 	}
+}
+
+// describeEntry returns the lines for an entry: its command, its changes of the subjects, and then its other effects.
+// Those often have the cause, as when the deletion of one VM changes the volume of another.
+func (h *history) describeEntry(entry *logEntry, subjects []*subject) string {
+	lines := []string{shorten(entry.title, maxLineLength)}
+	var context []string
+	for _, change := range entry.changes {
+		changed := h.byKey[change.key]
+		switch {
+		case slices.Contains(subjects, changed):
+			lines = append(lines, shorten(change.String(), maxLineLength))
+		case !changed.isNode: // most entries change the sums of a host
+			context = append(context, "also "+change.String())
+		}
+	}
+	for _, event := range entry.events {
+		words := strings.Fields(fmt.Sprintf("event %s %s %s", event.Type, event.Vm, event.Node))
+		context = append(context, strings.TrimSuffix(strings.Join(words, " ")+": "+trace.ExpandMarkers(event.Message), ": "))
+	}
+
+	for i, line := range context {
+		if i == maxContextLines {
+			lines = append(lines, fmt.Sprintf("and %d more", len(context)-i))
+			break
+		}
+		lines = append(lines, shorten(line, maxContextLength))
+	}
+
+	const indent = "                   " // beyond the column of the times
+	return strings.Join(lines, "\n"+indent)
+}
+
+// shorten cuts the middle out of a long line, because the end has the last write, such as a deletion.
+func shorten(line string, length int) string {
+	if len(line) <= length {
+		return line
+	}
+	tail := length / 4
+	return strings.ToValidUTF8(line[:length-tail]+" ... "+line[len(line)-tail:], "")
 }

@@ -31,8 +31,11 @@ func WriteFailure(r sim.Result, out io.Writer, commit string) {
 	}
 
 	faults := lastOf(r.Injected, maxShownFaults)
-	title := fmt.Sprintf("the last %d of %d faults, without lost messages and other failpoints", len(faults), len(r.Injected))
-	writeList(out, title, faults)
+	title := fmt.Sprintf("all %d faults", len(faults))
+	if len(faults) < len(r.Injected) {
+		title = fmt.Sprintf("the last %d of %d faults", len(faults), len(r.Injected))
+	}
+	writeList(out, title+" (without failpoints, which fail one operation, such as a message or a build)", faults)
 	writeList(out, fmt.Sprintf("the last %d inputs", len(failure.Last)), failure.Last)
 
 	fmt.Fprintf(out, "seed %d, profile %s, commit %s, at %v, event %d, trace hash %016x\n",

@@ -17,7 +17,7 @@ func TestReportSufficesToRepeatFailure(t *testing.T) {
 	WriteFailure(r, &b, "c0ffee")
 	for _, want := range []string{
 		"BROKEN: never two instances", "VM 1-2 has 2", "1s (Drop n1>n2)", "2s n1 issues", "seed 7", "commit c0ffee", "event 99", "at 3s",
-		"go test ./sim -run TestSeeds -seed=7 -profile=base:Drop -v",
+		"all 1 faults", "go test ./sim -run TestSeeds -seed=7 -profile=base:Drop -v",
 	} {
 		if !strings.Contains(b.String(), want) {
 			t.Errorf("the report does not say %q:\n%s", want, b.String())

@@ -56,7 +56,7 @@ var profiles = []profile{
 
 	{"volumes", 1, aboutHosts(volumes)},
 	{"snapshots", 2, aboutHosts(snapshots)},
-	{"copies", 4, aboutHosts(Copies)},
+	{"copies", 4, aboutHosts(copiesAndStalls)},
 	{"disks", 2, aboutHosts(Disks)},
 	{"backups", 2, aboutHosts(ScheduledBackups)},
 	{"returning", 1, aboutHosts(returning)},

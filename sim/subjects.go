@@ -1,6 +1,8 @@
 package sim
 
 import (
+	"cmp"
+	"maps"
 	"slices"
 	"time"
 
@@ -9,6 +11,7 @@ import (
 	"github.com/blixard/blixard/sim/fault"
 	"github.com/blixard/blixard/sim/seed/chance"
 	"github.com/blixard/blixard/sim/world/crashpoint"
+	"github.com/blixard/blixard/vmm"
 )
 
 // A small world about one subject finds more in a second than a large one about all. But some bugs lie between two
@@ -90,6 +93,16 @@ func consensus(c *Config) {
 	for _, name := range []string{"Crash", "PowerLoss", "Pause", "Split", "Bridge", "DiskSlow", "DiskStall", "DiskError", "Echo", "Reproposal"} {
 		mix.Weights[name] = r.IntN(3)
 	}
+
+	c.addSingleCrashes(crashpoint.Durable)
+	mix.CrashGap = cmp.Or(mix.CrashGap, 20*time.Second)
+}
+
+// addSingleCrashes enables both crashes of a point once, unless they are enabled already.
+func (c *Config) addSingleCrashes(point crashpoint.Point) {
+	points := map[string]bool{point.Before: crashOnce, point.After: crashOnce}
+	maps.Copy(points, c.Mix.Points)
+	c.Mix.Points = points
 }
 
 // votes is Voting with slow changes. A quarter of the seeds begin with too few servers for a safe quorum.
@@ -165,7 +178,7 @@ func fences(c *Config) {
 	mix.Meddlers = 1
 	mix.Longest = chance.Pick(r, 15*time.Second, time.Minute)
 	mix.Weights = map[string]int{"Comeback": 5, "PowerLoss": 1}
-	for _, name := range []string{"SlowCommit", "Unanswered", "Clone", "Confirmed", "Echo", "Clog", "Readdress", "Evict", "BrokenShutdown"} {
+	for _, name := range []string{"SlowCommit", "Unanswered", "Clone", "Confirmed", "Echo", "Clog", "Readdress", "Evict", "BrokenShutdown", "DatabaseLost"} {
 		mix.Weights[name] = r.IntN(3)
 	}
 }
@@ -240,6 +253,7 @@ func nixosSystems(c *Config) {
 	mix.NixCollects = 0.3
 	mix.Every = 5 * time.Second
 	mix.Weights["NixCollect"] = 10
+	mix.Weights["GuestBootChange"] = 4
 }
 
 // networks has services whose ports and addresses change their owners, while routers miss updates.
@@ -298,6 +312,7 @@ func memoryClaims(c *Config) {
 	c.Mix.Tenants = 1
 	c.Mix.Claims = []string{"memory"}
 	c.Mix.MixedFeatures = c.Seed%2 == 0
+	c.addSingleCrashes(crashpoint.Action[vmm.Balloon])
 }
 
 // migrationsAmongFaults has constant live migrations. Two of three seeds add crashes and partitions.
@@ -316,6 +331,7 @@ func migrationsAmongFaults(c *Config) {
 			}
 		}
 	}
+	c.addSingleCrashes(crashpoint.HandOver)
 	if r.IntN(2) == 0 { // so that the states of a move last
 		mix.Drop = 0.1
 		mix.Late = 0.1
@@ -326,6 +342,21 @@ func migrationsAmongFaults(c *Config) {
 		mix.Every = time.Duration(3+r.IntN(8)) * time.Second
 		mix.Longest = 15 * time.Second
 	}
+}
+
+// copiesAndStalls is Copies. In a quarter of the seeds, most faults are disks that hang or are full, and users are slow.
+// Otherwise a stall seldom lasts until a mirror has tested its disk.
+func copiesAndStalls(c *Config) {
+	Copies(c)
+	if chance.Stream(c.Seed, "stalls").IntN(4) > 0 {
+		return
+	}
+
+	mix := c.Mix
+	mix.Think = 4 * time.Second
+	mix.Every = 8 * time.Second
+	mix.Longest = 30 * time.Second
+	mix.Weights = map[string]int{"GuestDiskFull": 10, "HostHung": 3, "PowerLoss": 1, "Crash": 1}
 }
 
 // returning has containers, pods or VMs with copies return from backups all the time.

@@ -13,8 +13,8 @@ type leaseState struct {
 	newest       leaseBound // lease of the newest Start or Rebind of this daemon
 	rebindFailed bool       // the newest Rebind failed, but may still take effect
 
-	// unreportedUntil is the deadline of a lease that has ended without the report of a suspension, or 0. A shim that stalls
-	// after the freeze sees no renewal, so the guest may stay frozen until the timer ends it at that time.
+	// unreportedUntil is set if a lease has ended without the report of a suspension. A slow shim continues the guest
+	// only some time after the renewal, so the guest counts as frozen for one more lease, or until the report.
 	unreportedUntil int64
 }
 

@@ -1,6 +1,8 @@
 package vmm
 
 import (
+	"math"
+
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm/shim"
@@ -76,10 +78,13 @@ func (u *Unit) mayBeFrozen(now int64, c Context) bool {
 	deadline := c.Deadline(u.Seen.LeaseMs)
 	margin := shim.FreezeMargin(uint64(u.Seen.LeaseMs) * milli)
 	if u.waitsUntil(now, deadline-int64(margin)) {
+		u.lease.unreportedUntil = min(u.lease.unreportedUntil, now+int64(u.Seen.LeaseMs)*milli)
 		return u.waitsUntil(now, u.lease.unreportedUntil)
 	}
 
-	u.lease.unreportedUntil = deadline
+	if deadline != 0 { // a restarted daemon may not know the lease yet
+		u.lease.unreportedUntil = math.MaxInt64
+	}
 	u.starved = true
 	return true
 }

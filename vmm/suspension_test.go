@@ -38,8 +38,10 @@ func TestProbeIsIgnoredOnceTheLeaseHasEnded(t *testing.T) {
 	r.wantNoActionsFor(3 * probeLost)
 	r.wantHealth(undecided, "")
 
+	// Seed 6006225: the first probe after the renewal came before the guest had continued.
 	r.leases[shortLease.ms] = never
-	r.wantActions(Probe)
+	r.wantActions()
+	r.wantActionsAfter(int64(shortLease.ms)*milli, Probe)
 }
 
 // Seed 188: the shim stalled after the freeze, and the lease was renewed before the report of the suspension.
@@ -51,7 +53,8 @@ func TestRenewalAfterTheFreezeAllowsNoProbeBeforeTheOldDeadline(t *testing.T) {
 	r.wantActions()
 
 	r.leases[shortLease.ms] = never
-	r.wantActionsAfter(margin, Probe)
+	r.wantActions()
+	r.wantNoActionsFor(margin)
 }
 
 func TestInspectionIsIgnoredOnceTheLeaseHasEnded(t *testing.T) {
@@ -62,7 +65,8 @@ func TestInspectionIsIgnoredOnceTheLeaseHasEnded(t *testing.T) {
 	r.wantNoActionsFor(second)
 
 	r.leases[shortLease.ms] = never
-	r.wantActions(Probe)
+	r.wantActions()
+	r.wantActionsAfter(int64(shortLease.ms)*milli, Probe)
 }
 
 // Seed 1710043: the silence of the frozen guest counted as the end of its connections.

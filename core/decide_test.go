@@ -220,7 +220,7 @@ func TestHostReportsWhatTheDeltasHaveMissed(t *testing.T) {
 	}
 	runCases(t, map[string]difference{
 		"none":                    {edited(func(*logv1.Assignment) {}), ""},
-		"the address of a runner": {edited(func(a *logv1.Assignment) { a.RunnerAddresses = []string{"moved"} }), ""},
+		"the address of a runner": {edited(func(a *logv1.Assignment) { a.RunnerAddresses = []string{"moved"} }), "a"},
 		"a stop":                  {edited(func(a *logv1.Assignment) { a.Run = false }), "a"},
 		"a VM is missing":         {func() []*logv1.Assignment { return assign("a", "b") }, "b"},
 		"a VM is gone":            {func() []*logv1.Assignment { return nil }, "a"},

@@ -261,7 +261,7 @@ func (h *host) hasAssignment(assignment *logv1.Assignment) bool {
 	if unit == nil || unit.Want == nil {
 		return assignment.Remove
 	}
-	return record.SameDesiredState(unit.Want, assignment)
+	return record.SameAssignment(h.id.ID, unit.Want, assignment)
 }
 
 // replaceAssignments replaces all of the host's assignments with list.

@@ -5,6 +5,7 @@ import (
 	"strconv"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/vocab"
 )
 
@@ -95,7 +96,7 @@ func assignmentRequires(assignment *logv1.Assignment, target uint64, use TicketU
 
 	switch use.Purpose {
 	case logv1.Purpose_PURPOSE_IMAGE:
-		return hasArtifact(assignment.Sources, use.Object)
+		return hasArtifact(assignment.Artifacts, use.Object)
 	case logv1.Purpose_PURPOSE_DIRECTORY: // the target of an offline move fetches from the source
 		return isThisMove && move.Offline && move.Role == logv1.MigrationRole_MIGRATION_ROLE_TARGET
 	case logv1.Purpose_PURPOSE_MIGRATION: // the source of a live migration sends to the target
@@ -104,8 +105,8 @@ func assignmentRequires(assignment *logv1.Assignment, target uint64, use TicketU
 	return fetchesRunner(assignment.Runner, target, use) || fetchesRunner(assignment.Fallback.GetRunner(), target, use)
 }
 
-func hasArtifact(sources []*logv1.ArtifactSource, digest string) bool {
-	return slices.ContainsFunc(sources, func(s *logv1.ArtifactSource) bool { return s.Artifact.Digest == digest })
+func hasArtifact(artifacts []*blixardv1.ImageRef, digest string) bool {
+	return slices.ContainsFunc(artifacts, func(ref *blixardv1.ImageRef) bool { return ref.Digest == digest })
 }
 
 // fetchesRunner reports whether a use gets a built runner from a node that stores it. The runner may be nil.

@@ -13,13 +13,14 @@ import (
 //
 // The state retains parts of cmd. A nil cmd, for Raft's own entries, only advances the index.
 func (s *State) Apply(index, term uint64, cmd *logv1.Command) *logv1.Response {
-	tx := s.beginEntry(index, term, cmd)
+	tx := s.beginEntry(s.ReadOnlyCopy(), index, term, cmd)
 	resp := tx.applyCommand()
 	tx.endEntry()
 	return resp
 }
 
-func (s *State) beginEntry(index, term uint64, cmd *logv1.Command) *tx {
+// beginEntry returns the tx of the next entry. before is equal to s, and does not change during the entry.
+func (s *State) beginEntry(before *State, index, term uint64, cmd *logv1.Command) *tx {
 	if index <= s.meta.GetApplied() {
 		panic(fmt.Sprintf("cluster: entry %d applied after %d", index, s.meta.GetApplied()))
 	}
@@ -30,10 +31,14 @@ func (s *State) beginEntry(index, term uint64, cmd *logv1.Command) *tx {
 	meta.AppliedTerm = term
 	meta.LoggedTime = max(meta.LoggedTime, cmd.GetLoggedTime())
 	s.meta = meta
-	return &tx{State: s, index: index, term: term, cmd: cmd}
+	return &tx{State: s, before: before, index: index, term: term, cmd: cmd}
 }
 
-func (tx *tx) endEntry() { tx.storeRecord(metaKey, tx.meta) }
+func (tx *tx) endEntry() {
+	tx.raiseRevisions()
+	tx.raiseHostRevisions()
+	tx.storeRecord(metaKey, tx.meta)
+}
 
 // applyCommand executes the entry's command at most once, and returns its response.
 func (tx *tx) applyCommand() *logv1.Response {
@@ -53,6 +58,7 @@ func (tx *tx) applyCommand() *logv1.Response {
 	}
 	tx.settleReservations()
 	tx.recordUserChange(resp)
+	tx.reviseResult(resp)
 	resp.Revision = tx.index
 
 	tx.applyConsequences()

@@ -6,7 +6,6 @@ import (
 	"github.com/blixard/blixard/core/network"
 	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 // Assignments returns a host's newest revision, and its assignments that changed in (from, to]. If
@@ -118,25 +117,10 @@ func (s *State) assignSpecAndInputs(assignment *logv1.Assignment, vm *logv1.VM, 
 	}
 	assignment.RunnerAddresses = s.runnerAddresses(runnerToFetch, node)
 
-	artifacts := record.InputArtifacts(vm.Spec, vm.Pins)
+	assignment.Artifacts = record.InputArtifacts(vm.Spec, vm.Pins)
 	if fallback != nil {
-		artifacts = append(artifacts, record.InputArtifacts(fallback.Spec, fallback.Pins)...)
+		assignment.Artifacts = append(assignment.Artifacts, record.InputArtifacts(fallback.Spec, fallback.Pins)...)
 	}
-	assignment.Sources = s.artifactSources(artifacts)
-}
-
-// artifactSources returns the addresses from which each artifact can be fetched.
-func (s *State) artifactSources(artifacts []*blixardv1.ImageRef) (list []*logv1.ArtifactSource) {
-	for _, artifact := range artifacts {
-		source := &logv1.ArtifactSource{Artifact: artifact}
-		for _, id := range s.respondingFirst(s.Artifact(artifact.Digest).GetNodes()) {
-			if node := s.Node(id); node != nil {
-				source.Addresses = append(source.Addresses, node.Address)
-			}
-		}
-		list = append(list, source)
-	}
-	return list
 }
 
 // respondingFirst returns the ids of nodes, with those of unresponsive hosts last. A host tries its sources in

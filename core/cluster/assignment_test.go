@@ -18,7 +18,7 @@ func TestAssignmentHasEverythingToRunVM(t *testing.T) {
 		"Uid": vm.Uid, "Incarnation": vm.Placement.Incarnation, "Revision": vm.AssignmentRevision, "Spec": vm.Spec, "SpecGeneration": 6,
 		"Run": true, "RunGeneration": 23, "Lease": leaseLong, "LeaseMs": 3_600_000, "Hypervisor": kindQEMU, "Restore": vm.Restore,
 		"Remove": false, "Migration": nil, "Paused": false, "Fresh": false, "RestartWhenBuilt": false,
-		"Sources.0":      &logv1.ArtifactSource{Artifact: aKernel, Addresses: []string{"server:1", "bee:1"}},
+		"Artifacts.0":    aKernel,
 		"Volumes.0.Disk": "data", "Volumes.0.Volume.Uid": vm.Volumes[0].Uid, "Volumes.0.Volume.Owner": vm.Uid, "Volumes.1.Disk": "logs",
 	})
 	for _, flag := range []fields{{"Paused": true}, {"Fresh": true}, {"RestartWhenBuilt": true}, {"Run": false}} {
@@ -40,10 +40,10 @@ func TestUnbuiltSpecIsPlacedWithItsFallback(t *testing.T) {
 	s.fence("ant", epochFenced)
 	s.wantVM("web", fields{"Placement.Vcpus": 3, "Placement.MemoryMib": 600, "Placement.DiskMib": built.DiskMib})
 	wantFields(t, s.assigned("bee", "web"), fields{
-		"Runner": nil, "Fallback.SpecGeneration": 1, "RunnerAddresses": []string{"ant:1"}, "Sources.0.Artifact": aKernel, "Volumes.0.Disk": "both.img",
+		"Runner": nil, "Fallback.SpecGeneration": 1, "RunnerAddresses": []string{"ant:1"}, "Artifacts.0": aKernel, "Volumes.0.Disk": "both.img",
 	})
 	s.observe("web")
-	wantFields(t, s.assigned("bee", "web"), fields{"Runner": s.VM("web").Runner, "Fallback": nil, "RunnerAddresses": nil, "Sources": nil, "Volumes.0.Disk": "both.img"})
+	wantFields(t, s.assigned("bee", "web"), fields{"Runner": s.VM("web").Runner, "Fallback": nil, "RunnerAddresses": nil, "Artifacts": nil, "Volumes.0.Disk": "both.img"})
 }
 
 // Load does not require a uid, and the index key of such a VM ends after the revision.

@@ -19,11 +19,11 @@ func (s *State) AssumeDone(name string) {
 			return
 		}
 
-		s.Apply(s.Revision()+1, s.meta.AppliedTerm, nil)
-		entry := &tx{State: s, index: s.Revision(), term: s.meta.AppliedTerm, cmd: &logv1.Command{}}
+		entry := s.beginEntry(s.ReadOnlyCopy(), s.Revision()+1, s.meta.AppliedTerm, &logv1.Command{})
 		step(entry, vm)
 		entry.settleReservations()
 		entry.applyConsequences()
+		entry.endEntry()
 	}
 }
 

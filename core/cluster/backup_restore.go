@@ -313,16 +313,13 @@ func (tx *tx) putInPlace(volume *logv1.ClusterVolume) {
 	}
 }
 
-// storeWithRestoredData stores a copy of a stopped VM that has other volumes now, and notifies its host.
+// storeWithRestoredData stores a copy of a stopped VM that has other volumes now.
 func (tx *tx) storeWithRestoredData(vm *logv1.VM) {
-	if vm.Placement == nil {
-		tx.putRecord(vmKey(vm.Name), vm)
-		return
-	}
-
 	// If the VM has never run here and fails to start, its disks would otherwise be deleted as unwritten.
-	vm.Placement.HasDisks = true
-	tx.putAssignment(vm, copyNode(tx.Node(vm.Placement.NodeId)))
+	if vm.Placement != nil {
+		vm.Placement.HasDisks = true
+	}
+	tx.putRecord(vmKey(vm.Name), vm)
 }
 
 // checkBesideHolders refuses a restored volume that one of its VMs could not use, because the VM or another of its

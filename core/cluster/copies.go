@@ -12,6 +12,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm/mark"
 )
@@ -233,7 +234,10 @@ func (tx *tx) repairCopies() {
 			tx.runTask(task{kind: CopiesTask, volume: name}, func() {
 				group, _ := tx.groupOf(volume)
 				for _, edit := range tx.copyView().Plan(group) {
-					tx.storePlanned(edit)
+					tx.storeEdit(edit)
+					if edit.MustRestartGuest {
+						tx.restartForRepair(edit.Volume)
+					}
 				}
 			})
 			for user := range tx.VolumeUses(volume.Uid) {
@@ -247,24 +251,6 @@ func (tx *tx) repairCopies() {
 				tx.runTask(task{kind: CopiesTask, vm: name}, func() { tx.followCopies(vm) })
 			}
 		}
-	}
-}
-
-// storePlanned stores a result of Plan, and passes it on to the VMs that use the volume.
-func (tx *tx) storePlanned(edit *copies.Edit) {
-	volume := edit.Volume
-	old := tx.Volume(volume.Name)
-	tx.storeEdit(edit)
-
-	hasNewWriter := volume.NodeId != old.NodeId
-	hasOtherFault := volume.Status.GetFault() != old.Status.GetFault()
-	isNoLongerReplicated := volume.Replication == nil
-	if hasNewWriter || hasOtherFault || isNoLongerReplicated {
-		tx.notifyVolumeUsers(volume)
-	}
-
-	if edit.MustRestartGuest {
-		tx.restartForRepair(volume)
 	}
 }
 
@@ -284,7 +270,7 @@ func (tx *tx) restartForRepair(volume *logv1.ClusterVolume) {
 
 	vm = copyVM(vm)
 	vm.Placement.Starts++
-	tx.putAssignment(vm, copyNode(tx.Node(volume.NodeId)))
+	tx.putRecord(vmKey(vm.Name), vm)
 	tx.addEvent(vocab.EventVMRestartRequested, vm.Name, volume.Node, text.RestartsForRepair.With(volume.Name))
 }
 
@@ -319,12 +305,6 @@ func (tx *tx) updateCopyReservations(old, next *logv1.ClusterVolume) {
 
 		node = copyNode(node)
 		record.ReserveDisk(node, nextMiB[id]-oldMiB[id])
-
-		// The volume has left this host's desired state, so only new revisions make the host get that state again.
-		if nextMiB[id] == 0 {
-			node.Host.Revision = tx.index
-			node.Host.WithdrawnRevision = tx.index
-		}
 		tx.putRecord(nodeKey(id), node)
 	}
 }
@@ -357,7 +337,7 @@ func (tx *tx) followCopies(vm *logv1.VM) {
 		return
 	}
 	if record.IsMigrating(vm) {
-		tx.followTarget(copyVM(vm), copyNode(host))
+		tx.followTarget(copyVM(vm))
 	} else {
 		tx.leaveForCopy(copyVM(vm), copyNode(host))
 	}
@@ -395,12 +375,12 @@ func (tx *tx) recordDataHosts(old *logv1.VM) bool {
 }
 
 // followTarget continues the migration of a VM once its target has all data, and aborts it if the target loses some.
-// vm and source must be copies.
-func (tx *tx) followTarget(vm *logv1.VM, source *logv1.Node) {
+// vm must be a copy.
+func (tx *tx) followTarget(vm *logv1.VM) {
 	view := tx.copyView()
 	target := vm.Migration.Other
 	if !tx.hasSharesOn(vm, target.NodeId) {
-		tx.abortMigration(vm, nil, text.TargetLacksShare.With(target.Node))
+		tx.abortMigration(vm, text.TargetLacksShare.With(target.Node))
 		tx.putRecord(vmKey(vm.Name), vm)
 		return
 	}
@@ -416,7 +396,7 @@ func (tx *tx) followTarget(vm *logv1.VM, source *logv1.Node) {
 	if hasSourceFailed || lacksMirror || hasFallenBehind {
 		mark.ReachIf(hasFallenBehind, "migrations: a copy on the target falls behind during the transfer")
 		mark.ReachIf(hasSourceFailed, "migrations: the disk of the source fails")
-		tx.abortMigration(vm, nil, text.CopyOnTargetLost.With(target.Node))
+		tx.abortMigration(vm, text.CopyOnTargetLost.With(target.Node))
 		tx.putRecord(vmKey(vm.Name), vm)
 		return
 	}
@@ -426,7 +406,7 @@ func (tx *tx) followTarget(vm *logv1.VM, source *logv1.Node) {
 		vm.Migration = clone(vm.Migration)
 		vm.Migration.State = logv1.MigrationState_MIGRATION_STATE_SENDING
 		vm.Migration.Message = text.TargetWaits.With(target.Node)
-		tx.putAssignment(vm, source)
+		tx.putRecord(vmKey(vm.Name), vm)
 	}
 }
 
@@ -463,7 +443,7 @@ func (tx *tx) leaveForCopy(vm *logv1.VM, host *logv1.Node) {
 		vm.Placement.Leaving = true
 		vm.Placement.Evacuated = true
 		vm.Placement.Held = false
-		tx.putAssignment(vm, host)
+		tx.putRecord(vmKey(vm.Name), vm)
 		tx.addEvent(vocab.EventVMMoving, vm.Name, host.Name, text.LeavesFailedDisk.With())
 	}
 }
@@ -496,20 +476,6 @@ func (tx *tx) touchCopiesOn(node uint64) {
 	}
 }
 
-// editReplicated applies change to each named volume that is replicated and is not being deleted, and stores the result.
-func (tx *tx) editReplicated(names []string, change func(*copies.Edit)) {
-	for _, name := range names {
-		volume := tx.Volume(name)
-		if volume.GetReplication() == nil || volume.Deleting {
-			continue
-		}
-
-		edit := tx.copyView().Edit(volume)
-		change(edit)
-		tx.storeEdit(edit)
-	}
-}
-
 // observeCopy returns the edit of a replicated volume that follows from a host's report, or nil if the report changes nothing.
 // revision is that of the desired state which the host had reconciled.
 func observeCopy(view copies.View, node uint64, report *logv1.VolumeReport, revision uint64) *copies.Edit {
@@ -532,9 +498,9 @@ func observeCopy(view copies.View, node uint64, report *logv1.VolumeReport, revi
 
 // desiredReplication returns the desired state of a volume's copy on a host, or nil.
 func (s *State) desiredReplication(volume *logv1.ClusterVolume, node uint64) *logv1.DesiredReplication {
-	filesToPrefetch := func() []*logv1.ArtifactSource {
+	filesToPrefetch := func() []*blixardv1.ImageRef {
 		writer, _ := s.usersOf(volume)
-		return s.artifactSources(record.InputArtifacts(writer.GetSpec(), writer.GetPins()))
+		return record.InputArtifacts(writer.GetSpec(), writer.GetPins())
 	}
 	return s.copyView().Desired(volume, node, filesToPrefetch)
 }

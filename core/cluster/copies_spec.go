@@ -243,7 +243,6 @@ func (tx *tx) storeCopyCounts(edits []*copies.Edit) (isChanged bool) {
 		if edit.IsChanged() {
 			isChanged = true
 			tx.storeEdit(edit)
-			tx.notifyVolumeUsers(edit.Volume)
 		}
 	}
 	return isChanged
@@ -284,9 +283,6 @@ func (s *State) checkAddedDiskSpace(vm, old *logv1.VM, edits []*copies.Edit) *lo
 // storeVolumeCopyCounts stores the results of planVolumeCopyCounts, and the new volumes of a VM. The caller must not hold a copy of a node.
 func (tx *tx) storeVolumeCopyCounts(vm *logv1.VM, edits []*copies.Edit, created []*logv1.ClusterVolume) {
 	for _, edit := range edits {
-		if edit.Volume.Replication != nil {
-			edit.RaiseDesiredRevision() // the files to prefetch may have changed
-		}
 		tx.storeEdit(edit)
 	}
 

@@ -121,7 +121,7 @@ func (b *Batch) try(cmd *logv1.Command, decide func(*tx)) (encoded []byte, bug *
 	)
 	bug = Catch(operationOf(cmd), func() {
 		var changes []Change
-		encoded, changes = b.deciding.encodeDecision(cmd, decide)
+		encoded, changes = b.deciding.encodeDecision(b.installed, cmd, decide)
 		decision = b.installed.mustInstall(encoded)
 		violation = b.installed.findViolation(cmd, changes)
 	})
@@ -144,8 +144,8 @@ func (b *Batch) try(cmd *logv1.Command, decide func(*tx)) (encoded []byte, bug *
 }
 
 // encodeDecision runs decide as the next entry of a fork, and returns the encoded Decision and its changes. It may panic.
-func (s *State) encodeDecision(cmd *logv1.Command, decide func(*tx)) ([]byte, []Change) {
-	tx := s.beginEntry(s.Revision()+1, s.meta.AppliedTerm, cmd)
+func (s *State) encodeDecision(before *State, cmd *logv1.Command, decide func(*tx)) ([]byte, []Change) {
+	tx := s.beginEntry(before, s.Revision()+1, s.meta.AppliedTerm, cmd)
 	decide(tx)
 	tx.endEntry()
 	changes := s.Changes()

@@ -287,7 +287,7 @@ func (tx *tx) replaceDisks(vm *logv1.VM, host *logv1.Node) {
 		} else {
 			// The file is kept until the guest has run with the successor: see deleteReplaced.
 			aside := tx.setAside(volume)
-			tx.orphanOldCopies(aside, nil)
+			tx.orphanOldCopies(aside)
 		}
 		record.RenewHold(vm, tx.storeSuccessor(volume))
 		replaced = append(replaced, volume.Disk)
@@ -457,8 +457,8 @@ func (s *State) checkNoDisks(node *logv1.Node) *logv1.Response {
 	return nil
 }
 
-// loseDisk handles the loss of a plain disk, whose record is stored. For own, see notifyHost.
-func (tx *tx) loseDisk(volume *logv1.ClusterVolume, own *logv1.Node) {
+// loseDisk handles the loss of a plain disk, whose record is stored.
+func (tx *tx) loseDisk(volume *logv1.ClusterVolume) {
 	// No VM will miss a disk that has a successor or no owner.
 	vm := tx.VMByUID(volume.Owner)
 	if volume.Replaced || vm == nil {
@@ -473,7 +473,7 @@ func (tx *tx) loseDisk(volume *logv1.ClusterVolume, own *logv1.Node) {
 			tx.orphanVolume(earlier)
 		}
 	}
-	tx.orphanOldCopies(volume, own)
+	tx.orphanOldCopies(volume)
 
 	if !getsNewDisksAnyway(vm) {
 		tx.addEvent(vocab.EventDiskMissing, vm.Name, volume.Node, text.DiskMissing.With(volume.Disk, volume.Status.Message))
@@ -484,7 +484,7 @@ func (tx *tx) loseDisk(volume *logv1.ClusterVolume, own *logv1.Node) {
 func (tx *tx) loseDisksOn(vm *logv1.VM, node *logv1.Node) {
 	for _, v := range tx.disksOf(vm) {
 		if isPlainDisk(v) && v.NodeId == node.Id {
-			tx.loseVolume(v, node, text.HostLostPermanently.With(node.Name))
+			tx.loseVolume(v, text.HostLostPermanently.With(node.Name))
 		}
 	}
 }
@@ -536,7 +536,6 @@ func (tx *tx) renewDisks(vm *logv1.VM, names []string) *logv1.Response {
 		record.RenewHold(vm, tx.giveUpVolume(volume))
 	}
 	tx.releaseOrphanedSpace()
-	tx.renewRemoval(vm, nil)
 
 	// The successors have no host yet. An unplaced VM binds them when it is placed.
 	if vm.Placement != nil {

@@ -25,6 +25,7 @@
 //  4. The consequences follow in the same entry: waiting VMs are placed, the copies of volumes are
 //     repaired, and drains advance. Writing a record notes which of these it may have enabled.
 //  5. The response is stored under the request's id.
+//  6. Each desired state that has changed gets a new revision, so that its host receives it (revisions.go).
 //
 // Step 4 does a bounded amount of work. The leader proposes further entries for the rest, and for
 // steps that only the passing of time makes due.

@@ -133,7 +133,7 @@ func (tx *tx) endDrain(old *logv1.Node) *logv1.Response {
 			vm.Placement.Starts++
 			tx.setPhase(vm, logv1.Phase_PHASE_PENDING, vocab.Uncordoned, text.StartedAfterDrain.With())
 		}
-		tx.putAssignment(vm, node)
+		tx.putRecord(vmKey(vm.Name), vm)
 	}
 
 	tx.putRecord(nodeKey(node.Id), node)
@@ -252,7 +252,7 @@ func (tx *tx) evacuateHost(node *logv1.Node, capacity *room) {
 			vm = copyVM(vm)
 			vm.Placement.Leaving = true
 			vm.Placement.Evacuated = true
-			tx.putAssignment(vm, copyNode(tx.Node(node.Id)))
+			tx.putRecord(vmKey(vm.Name), vm)
 			tx.addEvent(vocab.EventVMMoving, vm.Name, node.Name, text.VMEvacuated.With())
 		})
 	}
@@ -350,7 +350,7 @@ func (tx *tx) cancelArrival(node *logv1.Node, vm *logv1.VM) *logv1.VM {
 	}
 
 	vm = copyVM(vm)
-	tx.abortMigration(vm, nil, text.IsDrained.With(node.Name))
+	tx.abortMigration(vm, text.IsDrained.With(node.Name))
 	tx.putRecord(vmKey(vm.Name), vm)
 	return vm
 }
@@ -399,7 +399,7 @@ func (tx *tx) tryDeparture(node *logv1.Node, vm *logv1.VM, capacity *room) depar
 	vm = copyVM(vm)
 	vm.Placement.Leaving = true
 	vm.Placement.Held = false
-	tx.putAssignment(vm, copyNode(tx.Node(node.Id)))
+	tx.putRecord(vmKey(vm.Name), vm)
 	tx.addEvent(vocab.EventVMMoving, vm.Name, node.Name, text.VMDrained.With())
 	return departureStarted
 }
@@ -422,7 +422,7 @@ func (tx *tx) holdStopped(node *logv1.Node, vm *logv1.VM) {
 	}
 	vm = copyVM(vm)
 	vm.Placement.Held = true
-	tx.putAssignment(vm, copyNode(tx.Node(node.Id)))
+	tx.putRecord(vmKey(vm.Name), vm)
 	tx.addEvent(vocab.EventVMHeld, vm.Name, node.Name, text.VMHeld.With())
 }
 

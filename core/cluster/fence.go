@@ -104,7 +104,7 @@ func (tx *tx) abortMigrationsOn(node *logv1.Node) {
 			mark.ReachIf(vm.Migration.State == logv1.MigrationState_MIGRATION_STATE_HANDED_OVER, "migrations: a host is fenced after the hand-over")
 			tx.runTask(task{kind: ReleaseTask, vm: vm.Name}, func() {
 				vm = copyVM(vm)
-				tx.abortMigration(vm, node, text.WasLost.With(node.Name))
+				tx.abortMigration(vm, text.WasLost.With(node.Name))
 				tx.putRecord(vmKey(vm.Name), vm)
 			})
 		}

@@ -60,7 +60,7 @@ func (tx *tx) hostBoot(op *logv1.HostBootOp) *logv1.Response {
 
 	// The host gets its list of snapshots again. Only a list that is newer than a snapshot can show that its files are gone.
 	if isReboot && len(tx.snapshotsAt(node.Id)) > 0 {
-		host.SnapshotRevision = tx.index
+		tx.outdated.addHost(node.Id, snapshotList)
 	}
 
 	tx.carryOverVMs(node, isReboot)
@@ -226,7 +226,7 @@ func (tx *tx) carryOverVMs(node *logv1.Node, isReboot bool) {
 		vm = clone(vm)
 		if record.IsMigrating(vm) {
 			mark.Reach("migrations: the epoch of a host ends without a fence")
-			tx.runTask(task{kind: ReleaseTask, vm: vm.Name}, func() { tx.abortMigration(vm, node, text.WasLost.With(node.Name)) })
+			tx.runTask(task{kind: ReleaseTask, vm: vm.Name}, func() { tx.abortMigration(vm, text.WasLost.With(node.Name)) })
 		}
 
 		placed := record.PlacementOn(vm, node.Id)
@@ -239,19 +239,14 @@ func (tx *tx) carryOverVMs(node *logv1.Node, isReboot bool) {
 			})
 		}
 
-		if record.IsMigrationStandbyOn(vm, node.Id) { // the migration has ended, so only the removal is left
-			vm.Migration.AssignmentRevision = tx.index
-			tx.putRecord(vmKey(vm.Name), vm)
-			continue
-		}
-
-		if !vm.Deleting && !record.HasFinished(vm) {
+		// The migration of a standby has ended, so only its removal is left.
+		hasStatusFromHost := !record.IsMigrationStandbyOn(vm, node.Id) && !vm.Deleting && !record.HasFinished(vm)
+		if hasStatusFromHost {
 			tx.setPhase(vm, logv1.Phase_PHASE_PENDING, vocab.HostReturned, text.NewEpochUnreported.With())
 		}
-		tx.putAssignment(vm, nil)
+		tx.putRecord(vmKey(vm.Name), vm)
 	}
 
-	node.Host.Revision = tx.index
 	tx.putRecord(nodeKey(node.Id), node)
 }
 

@@ -115,7 +115,7 @@ func (tx *tx) loseNode(node *logv1.Node, isOff bool) {
 		if record.IsMigrating(vm) && record.IsMigrationStandbyOn(vm, node.Id) {
 			mark.Reach("migrations: the target is removed as lost")
 			vm = copyVM(vm)
-			tx.abortMigration(vm, node, text.RemovedAsLost.With(node.Name))
+			tx.abortMigration(vm, text.RemovedAsLost.With(node.Name))
 			tx.putRecord(vmKey(vm.Name), vm)
 		}
 	}

@@ -209,46 +209,7 @@ func (tx *tx) setAddress(op *logv1.SetAddressOp) *logv1.Response {
 
 	tx.sortAddresses(node)
 	tx.putRecord(nodeKey(node.Id), node)
-	if node.Address != old.Address {
-		tx.resendAddress(node)
-	}
-	return nodeResponse(tx.Node(node.Id))
-}
-
-// resendAddress resends the desired state for which a host may have to call a node: that of replicated volumes, of
-// runners to prebuild, and of VMs that move or whose newest spec is not built yet.
-func (tx *tx) resendAddress(node *logv1.Node) {
-	var volumes []string
-	for _, volume := range slices.Concat(tx.volumesOf(node.Id), tx.copiesOf(node.Id)) {
-		volumes = append(volumes, volume.Name)
-	}
-	if tx.hasArtifactOn(node.Id) { // the host of any copy may fetch an image from node
-		volumes = tx.idx.Replicated.Keys()
-	}
-	tx.editReplicated(volumes, (*copies.Edit).RaiseDesiredRevision)
-
-	for vm := range Find[*logv1.VM](tx.State, "", index.OnNode(node.Id)) {
-		tx.notifyPrebuildHosts(slices.Clone(vm.PreparedNodes))
-	}
-
-	for vm := range Find[*logv1.VM](tx.State, "", index.CallsPeers) {
-		for _, side := range sidesOf(vm) {
-			if side.p == nil {
-				continue
-			}
-			newest := clone(tx.VM(vm.Name)) // the first side has stored a new version
-			host := copyNode(tx.Node(side.p.NodeId))
-			tx.putAssignmentOn(newest, host)
-		}
-	}
-}
-
-// hasArtifactOn reports whether a node stores an artifact.
-func (s *State) hasArtifactOn(node uint64) bool {
-	for range Find[*logv1.ArtifactRecord](s, "", index.OnNode(node)) {
-		return true
-	}
-	return false
+	return nodeResponse(node)
 }
 
 // FirstID is the id of the node that founds a cluster.
@@ -347,7 +308,7 @@ func (tx *tx) deleteNodeRecord(id uint64) {
 
 // Reconfigure is like Apply, for an entry that changes the Raft configuration. times has the times of the entry, or is nil.
 func (s *State) Reconfigure(index, term uint64, voters, learners []uint64, times *logv1.Command) {
-	tx := s.beginEntry(index, term, times)
+	tx := s.beginEntry(s.ReadOnlyCopy(), index, term, times)
 	tx.reconfigure(voters, learners)
 	tx.endEntry()
 }

@@ -50,22 +50,6 @@ func (s *State) Migrating(f func(*logv1.VM) bool) {
 	s.idx.MigratingVMs.Scan(func(name string, _ struct{}) bool { return f(s.VM(name)) })
 }
 
-// notifyHost advances a host's revision, so that it receives its changed assignments. own is nil, or
-// a node that the caller is modifying and will store. If own is that host, it is updated instead of
-// the stored record.
-func (tx *tx) notifyHost(node uint64, own *logv1.Node) {
-	if own != nil && own.Id == node {
-		own.Host.Revision = tx.index
-		return
-	}
-
-	if n := tx.Node(node); n.GetHost() != nil {
-		n = copyNode(n)
-		n.Host.Revision = tx.index
-		tx.putRecord(nodeKey(n.Id), n)
-	}
-}
-
 // migrateVM starts a live or offline move.
 func (tx *tx) migrateVM(op *logv1.MigrateVMOp) *logv1.Response {
 	vm := tx.VM(op.Name)
@@ -372,30 +356,27 @@ func (tx *tx) startLiveMigration(old *logv1.VM, to *logv1.Node, op *logv1.Migrat
 
 	timeoutNs := uint64(cmp.Or(op.TimeoutMs, defaultMigrationMs)) * record.Millisecond
 	vm.Migration = &logv1.Migration{
-		Id:                 tx.index,
-		State:              logv1.MigrationState_MIGRATION_STATE_PREPARING,
-		Offline:            op.Offline,
-		Other:              standby,
-		From:               source.Node,
-		To:                 to.Name,
-		Attempt:            vm.GetStatus().GetAttempt(),
-		Principal:          tx.cmd.GetPrincipal(),
-		StartTime:          tx.wallTime(),
-		Deadline:           tx.meta.LoggedTime + timeoutNs,
-		AssignmentRevision: tx.index,
-		Message:            text.TargetPrepares.With(to.Name),
+		Id:        tx.index,
+		State:     logv1.MigrationState_MIGRATION_STATE_PREPARING,
+		Offline:   op.Offline,
+		Other:     standby,
+		From:      source.Node,
+		To:        to.Name,
+		Attempt:   vm.GetStatus().GetAttempt(),
+		Principal: tx.cmd.GetPrincipal(),
+		StartTime: tx.wallTime(),
+		Deadline:  tx.meta.LoggedTime + timeoutNs,
+		Message:   text.TargetPrepares.With(to.Name),
 	}
 	standby.HasDisks = tx.hasEarlierDisks(vm) // a start that fails there must not delete them
 	if op.ValidateOnly {
 		return vm
 	}
 
-	// Both hosts get a new assignment.
 	record.Reserve(target, standby)
 	tx.sendVolumes(vm, target)
-	target.Host.Revision = tx.index
 	tx.putRecord(nodeKey(to.Id), target)
-	tx.putAssignment(vm, tx.reaccount(vm))
+	tx.putVMAndHost(vm, tx.reaccount(vm))
 
 	var message string
 	switch {
@@ -453,8 +434,7 @@ func (tx *tx) migrateOffline(vm *logv1.VM, to *logv1.Node, validateOnly bool) *l
 		return vmResponse(vm)
 	}
 
-	source := copyNode(tx.Node(vm.Placement.NodeId))
-	tx.putAssignment(vm, source)
+	tx.putRecord(vmKey(vm.Name), vm)
 	tx.addEvent(vocab.EventVMMigrating, vm.Name, vm.Placement.Node, text.VMMigratingOffline.With())
 	return vmResponse(vm)
 }
@@ -495,15 +475,14 @@ func (tx *tx) cancelMigration(op *logv1.CancelMigrationOp) *logv1.Response {
 	}
 
 	vm = copyVM(vm)
-	tx.abortMigration(vm, nil, why)
+	tx.abortMigration(vm, why)
 	tx.putRecord(vmKey(vm.Name), vm)
 	return vmResponse(vm)
 }
 
 // abortMigration cancels a live migration that has not switched. The target removes its copy, and
-// the source continues or restarts the VM. The caller must store the modified vm. For own, see
-// notifyHost.
-func (tx *tx) abortMigration(vm *logv1.VM, own *logv1.Node, why string) {
+// the source continues or restarts the VM. The caller must store the modified vm.
+func (tx *tx) abortMigration(vm *logv1.VM, why string) {
 	// The move has shut the VM down, so the source starts it again, whatever its restart policy is.
 	if StoppedForMigration(vm) && vm.Placement != nil {
 		vm.Placement.Starts++
@@ -512,16 +491,9 @@ func (tx *tx) abortMigration(vm *logv1.VM, own *logv1.Node, why string) {
 	migration := clone(vm.Migration)
 	migration.State = logv1.MigrationState_MIGRATION_STATE_CANCELLING
 	migration.Message = why
-	migration.AssignmentRevision = tx.index
 	vm.Migration = migration
 	tx.abandonVolumes(vm)
 	tx.addEvent(vocab.EventVMNotMigrated, vm.Name, migration.From, text.VMNotMigrated.With(migration.To, why))
-
-	tx.notifyHost(migration.Other.NodeId, own)
-	if vm.Placement != nil {
-		vm.AssignmentRevision = tx.index
-		tx.notifyHost(vm.Placement.NodeId, own)
-	}
 }
 
 // releaseStandby releases the VM's standby placement, which completes the migration. Both vm and
@@ -556,7 +528,7 @@ func (tx *tx) releaseStandby(vm *logv1.VM, node *logv1.Node, why string) {
 }
 
 // observeMigration applies the migration progress reported by the VM's active host. The caller must store
-// the modified vm and node.
+// the modified vm.
 func (tx *tx) observeMigration(node *logv1.Node, vm *logv1.VM, observed *logv1.Observation) {
 	migration := vm.Migration
 	if endsDowntime(vm, observed) {
@@ -579,7 +551,7 @@ func (tx *tx) observeMigration(node *logv1.Node, vm *logv1.VM, observed *logv1.O
 	case logv1.MigrationStep_MIGRATION_STEP_FAILED:
 		// After the hand-over the source has done its part, and the target may have the guest.
 		if !isHandedOver {
-			tx.abortMigration(vm, node, report.Message)
+			tx.abortMigration(vm, report.Message)
 		}
 
 	case logv1.MigrationStep_MIGRATION_STEP_SENDING:
@@ -607,7 +579,7 @@ func endsDowntime(vm *logv1.VM, observed *logv1.Observation) bool {
 	}
 
 	// The source may clean up before the target reports. But a later start of the VM is no part of the move.
-	isTargetsPlacement := vm.Placement.Incarnation.GetIndex() < migration.AssignmentRevision
+	isTargetsPlacement := vm.Placement.Incarnation.GetIndex() == migration.Id
 	isMovedGuest := !migration.Offline && isTargetsPlacement && observed.Attempt == 1
 	return isMovedGuest && vm.Status.GetPhase() == logv1.Phase_PHASE_STARTING
 }
@@ -627,7 +599,7 @@ func (tx *tx) recordMigrationDowntime(target *logv1.Node, vm *logv1.VM) {
 }
 
 // recordHandOver records that the source of a migration has stopped the guest. The caller must store the
-// modified vm and source.
+// modified vm.
 func (tx *tx) recordHandOver(source *logv1.Node, vm *logv1.VM) {
 	migration := clone(vm.Migration)
 	migration.State = logv1.MigrationState_MIGRATION_STATE_HANDED_OVER
@@ -639,8 +611,6 @@ func (tx *tx) recordHandOver(source *logv1.Node, vm *logv1.VM) {
 	if migration.Offline {
 		migration.Message = text.CopyingDisks.With(migration.From, migration.To)
 		eventMessage = migration.Message
-		migration.AssignmentRevision = tx.index
-		tx.notifyHost(migration.Other.NodeId, source)
 	}
 
 	vm.Migration = migration
@@ -673,7 +643,7 @@ func (tx *tx) observeStandby(node *logv1.Node, old *logv1.VM, observed *logv1.Ob
 	if record.IsMigrating(vm) && observed.Migration.GetId() == migration.Id {
 		switch observed.Migration.Step {
 		case logv1.MigrationStep_MIGRATION_STEP_FAILED:
-			tx.abortMigration(vm, node, observed.Migration.Message)
+			tx.abortMigration(vm, observed.Migration.Message)
 		case logv1.MigrationStep_MIGRATION_STEP_LISTENING:
 			tx.observeListeningTarget(node, vm)
 		case logv1.MigrationStep_MIGRATION_STEP_LOADED:
@@ -684,13 +654,13 @@ func (tx *tx) observeStandby(node *logv1.Node, old *logv1.VM, observed *logv1.Ob
 }
 
 // observeListeningTarget applies a target's report that it is ready to receive the guest. vm and its
-// migration must be copies. The caller must store the modified vm and target.
+// migration must be copies. The caller must store the modified vm.
 func (tx *tx) observeListeningTarget(target *logv1.Node, vm *logv1.VM) {
 	migration := vm.Migration
 
 	// A target that had loaded the guest and listens again has lost it, so a switch would resume nothing.
 	if migration.Loaded {
-		tx.abortMigration(vm, target, text.GuestGoneFromTarget.With(migration.To))
+		tx.abortMigration(vm, text.GuestGoneFromTarget.With(migration.To))
 		return
 	}
 
@@ -710,8 +680,6 @@ func (tx *tx) observeListeningTarget(target *logv1.Node, vm *logv1.VM) {
 	// The source gets a new assignment, which tells it to send the guest.
 	migration.State = logv1.MigrationState_MIGRATION_STATE_SENDING
 	migration.Message = text.TargetWaits.With(migration.To)
-	vm.AssignmentRevision = tx.index
-	tx.notifyHost(vm.Placement.NodeId, target)
 }
 
 // switchOver gives the right to run to the target: see SwitchoverOp.
@@ -737,7 +705,6 @@ func (tx *tx) switchOver(op *logv1.SwitchoverOp) *logv1.Response {
 	vm.Placement.ArrivingBoot = vm.Status.GetBoot()
 	migration.Other = source
 	migration.State = logv1.MigrationState_MIGRATION_STATE_SWITCHED
-	migration.AssignmentRevision = tx.index
 	migration.Message = text.SourceCleansUp.With(from.Name)
 
 	// The volumes change their host in the same entry.
@@ -749,7 +716,6 @@ func (tx *tx) switchOver(op *logv1.SwitchoverOp) *logv1.Response {
 	vm.HostLoss = nil
 	vm.Status = tx.switchedStatus(vm, to)
 	tx.addEvent(vocab.EventVMSwitched, vm.Name, to.Name, text.VMSwitched.With(to.Name, from.Name))
-	tx.notifyHost(from.Id, nil)
 	tx.choosePrebuildHosts(vm) // the new host no longer counts as a prebuild host
 
 	// The target has reserved what the VM needed when the move began. Since then, the source may have started
@@ -763,7 +729,7 @@ func (tx *tx) switchOver(op *logv1.SwitchoverOp) *logv1.Response {
 		record.Deallocate(vm, target)
 	}
 
-	tx.putAssignment(vm, target)
+	tx.putVMAndHost(vm, target)
 	return vmResponse(vm)
 }
 

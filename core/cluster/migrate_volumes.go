@@ -68,31 +68,18 @@ func (s *State) desiredCopy(v *logv1.ClusterVolume, c *logv1.VolumeCopy) *logv1.
 	}
 }
 
-// changeCopies calls f for each copy of v. f reports whether it changed the copy, which then gets a
-// new desired revision. The result is true if any copy changed.
-func (tx *tx) changeCopies(v *logv1.ClusterVolume, f func(c *logv1.VolumeCopy) bool) (anyChanged bool) {
-	for _, c := range v.Copies {
-		if f(c) {
-			c.DesiredRevision = tx.index
-			anyChanged = true
-		}
-	}
-	return anyChanged
-}
-
 // removeCopies marks all copies of a deleted volume for removal. An earlier removal keeps its cause, except for a purge.
 func (tx *tx) removeCopies(v *logv1.ClusterVolume) {
-	tx.changeCopies(v, func(c *logv1.VolumeCopy) bool {
+	for _, c := range v.Copies {
 		if c.Removing && v.Deletion.Cause != logv1.DeletionCause_DELETION_CAUSE_PURGED {
-			return false
+			continue
 		}
 
 		c.Removing = true
 		c.Deletion = clone(v.Deletion)
 		c.Deletion.Outdated = !c.Mirror.GetInSync()
 		c.Mirror = nil
-		return true
-	})
+	}
 }
 
 // dropCopy deletes the record of a volume's copy on node id. A deleted volume disappears with its
@@ -104,7 +91,6 @@ func (tx *tx) dropCopy(volume *logv1.ClusterVolume, host *logv1.Node, id uint64)
 		record.ReserveDisk(host, -int64(reservedMiB))
 	}
 	volume.Copies = slices.DeleteFunc(volume.Copies, func(c *logv1.VolumeCopy) bool { return c.NodeId == id })
-	tx.resumeCleanup(volume, id, host)
 
 	hasOnlyCopiesLeft := volume.Deleting && volume.NodeId == 0
 	if hasOnlyCopiesLeft {
@@ -146,18 +132,16 @@ func (tx *tx) recordArrival(v *logv1.ClusterVolume, r *logv1.VolumeReport) {
 		return
 	}
 
-	tx.changeCopies(v, func(c *logv1.VolumeCopy) bool {
-		if !isOldCopy(c) {
-			return false
+	for _, c := range v.Copies {
+		if isOldCopy(c) {
+			c.Removing = true
+			c.Deletion = tx.newDeletion(v, logv1.DeletionCause_DELETION_CAUSE_VERIFIED_COPY)
 		}
-		c.Removing = true
-		c.Deletion = tx.newDeletion(v, logv1.DeletionCause_DELETION_CAUSE_VERIFIED_COPY)
-		return true
-	})
+	}
 }
 
-// orphanOldCopies drops the old copies of a volume that may never be confirmed on its new host. For own, see notifyHost.
-func (tx *tx) orphanOldCopies(old *logv1.ClusterVolume, own *logv1.Node) {
+// orphanOldCopies drops the old copies of a volume that may never be confirmed on its new host.
+func (tx *tx) orphanOldCopies(old *logv1.ClusterVolume) {
 	v := clone(old)
 	v.Copies = slices.DeleteFunc(v.Copies, isOldCopy)
 	tx.putRecord(volumeKey(v.Name), v)
@@ -166,7 +150,6 @@ func (tx *tx) orphanOldCopies(old *logv1.ClusterVolume, own *logv1.Node) {
 		if isOldCopy(c) {
 			mark.Reach("volumes: a moved volume is given up before its new host has confirmed it")
 			tx.orphanFile(c.NodeId, record.CopyMiB(v, c.SizeMib))
-			tx.resumeCleanup(v, c.NodeId, own)
 		}
 	}
 }
@@ -180,26 +163,6 @@ func (s *State) awaitsCleanup(vm *logv1.VM) bool {
 	return slices.ContainsFunc(s.disksOf(vm), func(v *logv1.ClusterVolume) bool {
 		return isPlainDisk(v) && copies.On(v, vm.Migration.Other.NodeId) != nil
 	})
-}
-
-// resumeCleanup calls renewRemoval for the owner of a volume that has lost its copy on node.
-func (tx *tx) resumeCleanup(v *logv1.ClusterVolume, node uint64, own *logv1.Node) {
-	if vm := tx.VMByUID(v.Owner); record.IsMigrationStandbyOn(vm, node) {
-		vm = copyVM(vm)
-		tx.renewRemoval(vm, own)
-		tx.putRecord(vmKey(vm.Name), vm)
-	}
-}
-
-// renewRemoval has the host of a standby placement acknowledge the removal again, after awaitsCleanup may have
-// changed. The caller must store the modified vm. For own, see notifyHost.
-func (tx *tx) renewRemoval(vm *logv1.VM, own *logv1.Node) {
-	if vm.Migration.GetOther() == nil || record.IsMigrating(vm) {
-		return
-	}
-	vm.Migration = clone(vm.Migration)
-	vm.Migration.AssignmentRevision = tx.index
-	tx.notifyHost(vm.Migration.Other.NodeId, own)
 }
 
 // whyVolumesStay returns why a VM's volumes can't move to any host, and the remedy. why is "" if they can.
@@ -354,11 +317,10 @@ func (tx *tx) sendVolumes(vm *logv1.VM, target *logv1.Node) {
 
 		volume = clone(volume)
 		volume.Copies = append(volume.Copies, &logv1.VolumeCopy{
-			NodeId:          target.Id,
-			CopyId:          tx.index, // the id of the migration
-			Arriving:        true,
-			SizeMib:         volume.Spec.SizeMib,
-			DesiredRevision: tx.index,
+			NodeId:   target.Id,
+			CopyId:   tx.index, // the id of the migration
+			Arriving: true,
+			SizeMib:  volume.Spec.SizeMib,
 		})
 		tx.raiseEpoch(volume)
 		record.ReserveDisk(target, int64(record.FullMiB(volume)))
@@ -389,7 +351,6 @@ func (tx *tx) abandonVolumes(vm *logv1.VM) {
 	tx.updateMigratingVolumes(vm, func(volume *logv1.ClusterVolume, c *logv1.VolumeCopy) {
 		c.Removing = true
 		c.Deletion = tx.newDeletion(volume, logv1.DeletionCause_DELETION_CAUSE_NEVER_RAN)
-		c.DesiredRevision = tx.index
 	})
 }
 
@@ -405,7 +366,6 @@ func (tx *tx) switchVolumes(vm *logv1.VM, to *logv1.Node) {
 		volume.Status.Message = text.VolumeArriving.With(from, to.Name)
 
 		other.Arriving = false
-		other.DesiredRevision = tx.index
 		other.Removing = false
 
 		// Only the target has reserved space for an idle writable layer, and settleReservations releases that.

@@ -72,7 +72,7 @@ func TestVolumeMovesWithVM(t *testing.T) {
 	if r := s.request(&logv1.MigrateVMOp{Name: "web", To: to.Node}); !strings.Contains(r.GetError().GetMessage(), "has not yet deleted its old copy") {
 		t.Fatalf("it goes again where something of it is: %v", r.Error)
 	}
-	early := s.Volume("data").Copies[0].DesiredRevision - 1
+	early := s.Volume("data").DesiredRevision - 1
 	s.sendInventory(to.Node, &logv1.VolumeInventory{Revision: early, Sequence: 3}) // an inventory from before the removal request
 	if s.reservedMiB(to.Node) != 100 {
 		t.Fatal("what was said before it was requested counts")

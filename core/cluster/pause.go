@@ -53,12 +53,7 @@ func (tx *tx) setPaused(vm *logv1.VM, paused bool) {
 		tx.addEvent(vocab.EventVMResumeRequested, vm.Name, vm.GetPlacement().GetNode(), text.VMResumeRequested.With())
 	}
 
-	if vm.Placement == nil {
-		tx.putRecord(vmKey(vm.Name), vm)
-		return
-	}
-	host := copyNode(tx.Node(vm.Placement.NodeId))
-	tx.putAssignment(vm, host)
+	tx.putRecord(vmKey(vm.Name), vm)
 }
 
 // whyNotPausable returns why the VM's hypervisor can't pause it, or "" if it can or is not chosen

@@ -385,12 +385,10 @@ func (tx *tx) placeVM(vm *logv1.VM) bool {
 	if record.IsMigratingOffline(vm) {
 		tx.endOffline(vm, node)
 	}
-	vm.AssignmentRevision = tx.index
 	vm.Status = tx.pendingVMStatus(vocab.Placed, text.PlacedUnreported.With(node.Name))
 
 	record.Reserve(node, vm.Placement)
 	tx.bindVolumes(vm, node)
-	node.Host.Revision = tx.index
 	tx.putRecord(nodeKey(id), node)
 
 	tx.choosePrebuildHosts(vm)
@@ -535,9 +533,8 @@ func (tx *tx) updateLease(vm *logv1.VM, id uint64) {
 		}
 
 		vm = clone(vm)
-		node = clone(node)
 		tx.setTargetLease(vm, record.PlacementOn(vm, id), node)
-		tx.putAssignmentOn(vm, node)
+		tx.putRecord(vmKey(vm.Name), vm)
 	})
 }
 
@@ -569,32 +566,10 @@ func tightenLease(p *logv1.Placement, revision uint64, o *logv1.Observation) {
 	}
 }
 
-// putAssignment advances the assignment revision of vm and node, so that the host receives the
-// change, and stores both. node may be nil.
-func (tx *tx) putAssignment(vm *logv1.VM, node *logv1.Node) {
-	// A VM without a host keeps the revision of its last assignment, by which returnsToDisks finds the disks that it has not used yet.
-	if vm.Placement != nil {
-		vm.AssignmentRevision = tx.index
-	}
-
+// putVMAndHost stores a VM, and its host with the changed reservations.
+func (tx *tx) putVMAndHost(vm *logv1.VM, host *logv1.Node) {
 	tx.putRecord(vmKey(vm.Name), vm)
-	if node != nil {
-		node.Host.Revision = tx.index
-		tx.putRecord(nodeKey(node.Id), node)
-	}
-}
-
-// putAssignmentOn is like putAssignment, but node may also be the host of the standby placement.
-func (tx *tx) putAssignmentOn(vm *logv1.VM, node *logv1.Node) {
-	if !record.IsMigrationStandbyOn(vm, node.Id) {
-		tx.putAssignment(vm, node)
-		return
-	}
-
-	vm.Migration.AssignmentRevision = tx.index
-	tx.putRecord(vmKey(vm.Name), vm)
-	node.Host.Revision = tx.index
-	tx.putRecord(nodeKey(node.Id), node)
+	tx.putRecord(nodeKey(host.Id), host)
 }
 
 // releasePlacement ends the VM's active placement and frees its resources. A VM that is being
@@ -612,7 +587,6 @@ func (tx *tx) releasePlacement(vm *logv1.VM, node *logv1.Node, why string) {
 	if isMoving {
 		tx.leaveDisks(vm, node)
 	}
-	tx.renewRemoval(vm, node)
 
 	vm.HostLoss = lossOf(vm, node)
 	vm.Placement = nil

@@ -175,11 +175,7 @@ func (tx *tx) setDesiredContainers(vm *logv1.VM, desiredContainers []*logv1.Desi
 	vm = copyVM(vm)
 	vm.DesiredContainers = desiredContainers
 	tx.addPowerEvent(vm, op)
-	if vm.Placement == nil {
-		tx.putRecord(vmKey(vm.Name), vm)
-	} else {
-		tx.putAssignment(vm, copyNode(tx.Node(vm.Placement.NodeId)))
-	}
+	tx.putRecord(vmKey(vm.Name), vm)
 	return vmResponse(vm)
 }
 

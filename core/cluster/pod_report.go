@@ -114,8 +114,8 @@ func boundedReport(reported *logv1.ContainerStatus) *logv1.ContainerStatus {
 }
 
 // recordFinishedContainers records the runs that a host has reported as finished, so that no later instance repeats
-// them. The caller must store the modified node and vm.
-func (tx *tx) recordFinishedContainers(node *logv1.Node, vm *logv1.VM, observed *logv1.Observation) {
+// them. The caller must store the modified vm.
+func (tx *tx) recordFinishedContainers(vm *logv1.VM, observed *logv1.Observation) {
 	// The snapshot is about to replace what these runs have written.
 	if vm.Restore != nil {
 		mark.ReachIf(len(observed.Containers) > 0, "pods: containers are reported during a revert")
@@ -142,7 +142,5 @@ func (tx *tx) recordFinishedContainers(node *logv1.Node, vm *logv1.VM, observed 
 		desired.FinishedRun = desired.RunGeneration
 		desired.ExitCode = reported.ExitCode
 		vm.DesiredContainers[i] = desired
-		vm.AssignmentRevision = tx.index
-		node.Host.Revision = tx.index
 	}
 }

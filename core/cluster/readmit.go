@@ -74,9 +74,6 @@ func (tx *tx) readmitNode(op *logv1.ReadmitOp) *logv1.Response {
 	tx.noteRejoined(node.Id)
 	tx.raiseClusterVersion()
 	tx.addEvent(vocab.EventNodeReadmitted, "", node.Name, text.NodeReadmitted.With(op.Generation, text.NodeAddress(node.Address)))
-	if node.Address != old.Address {
-		tx.resendAddress(node)
-	}
 	return nodeResponse(tx.Node(node.Id))
 }
 

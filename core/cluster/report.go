@@ -46,6 +46,9 @@ func (tx *tx) hostReport(op *logv1.HostReportOp) *logv1.Response {
 			continue
 		}
 		node.Host.Sequence = observed.Sequence
+
+		// An earlier part of the report may have changed the assignment, and the observation is then not current.
+		tx.raiseRevisions()
 		tx.runTask(task{kind: ReportTask, vm: tx.VMByUID(observed.Uid).GetName()}, func() { tx.observeVM(node, observed) })
 	}
 	tx.putRecord(nodeKey(node.Id), node)
@@ -128,7 +131,7 @@ func (tx *tx) observeVM(node *logv1.Node, observed *logv1.Observation) {
 
 	// An observation of an earlier assignment frees no placement, because the host has yet to act on the newest one.
 	isCurrent := observed.AssignmentRevision >= vm.AssignmentRevision
-	hasSnapshotResults := tx.observeSnapshots(node, vm, observed)
+	tx.observeSnapshots(node, vm, observed)
 	if observed.Removed {
 		mark.ReachIf(!isCurrent, "vms: a removal is acknowledged for an outdated assignment")
 		if isCurrent {
@@ -141,10 +144,6 @@ func (tx *tx) observeVM(node *logv1.Node, observed *logv1.Observation) {
 	tx.deleteReplaced(vm, observed)
 	tightenLease(vm.Placement, vm.AssignmentRevision, observed)
 	tx.observeRestore(node, vm, observed.Restored)
-	if hasSnapshotResults { // drop the finished snapshot requests from the assignment
-		vm.AssignmentRevision = tx.index
-		node.Host.Revision = tx.index
-	}
 
 	status := tx.observedStatus(vm, observed)
 	status.LastFailure = tx.recordFailure(node, vm, observed)
@@ -175,19 +174,19 @@ func (tx *tx) observeVM(node *logv1.Node, observed *logv1.Observation) {
 	mark.ReachIf(observed.Finished && !isCurrent, "vms: the end of a run is reported for an outdated assignment")
 	if isCurrent {
 		if observed.Finished && !vm.Placement.Leaving {
-			tx.recordFinished(node, vm)
+			tx.recordFinished(vm)
 		}
-		tx.deleteAfterEnd(node, vm)
+		tx.deleteAfterEnd(vm)
 	}
-	tx.recordFinishedContainers(node, vm, observed)
-	tx.completeTakeOver(node, vm, observed)
+	tx.recordFinishedContainers(vm, observed)
+	tx.completeTakeOver(vm, observed)
 	if vm.Deleting {
 		vm.Status.Phase = logv1.Phase_PHASE_DELETING
 	}
 	tx.putRecord(vmKey(vm.Name), vm)
 }
 
-// followStartedSpec gives a VM the lease that suits the spec of its new instance. The caller must store the modified vm and node.
+// followStartedSpec gives a VM the lease that suits the spec of its new instance. The caller must store the modified vm.
 func (tx *tx) followStartedSpec(node *logv1.Node, vm *logv1.VM) {
 	placement := vm.Placement
 	if placement.GetNodeId() != node.Id || tx.leaseMs(vm, node, placement.TargetLease) == placement.TargetLeaseMs {
@@ -195,8 +194,6 @@ func (tx *tx) followStartedSpec(node *logv1.Node, vm *logv1.VM) {
 	}
 
 	tx.setTargetLease(vm, placement, node)
-	vm.AssignmentRevision = tx.index
-	node.Host.Revision = tx.index
 }
 
 // releaseRemovedVM releases a VM whose removal its host has acknowledged. A VM whose removal was not requested
@@ -269,16 +266,14 @@ func (tx *tx) observedStatus(vm *logv1.VM, observed *logv1.Observation) *logv1.V
 }
 
 // recordFinished records that the current run of vm is over, and tells its host not to start it again. A host
-// may forget an exit, so the VM is deallocated only after that request. The caller must store the modified n and vm.
-func (tx *tx) recordFinished(n *logv1.Node, vm *logv1.VM) {
+// may forget an exit, so the VM is deallocated only after that request. The caller must store the modified vm.
+func (tx *tx) recordFinished(vm *logv1.VM) {
 	if record.IsMigrating(vm) {
 		mark.Reach("migrations: the run of a VM ends while it moves")
-		tx.abortMigration(vm, n, text.WasStopped.With())
+		tx.abortMigration(vm, text.WasStopped.With())
 	}
 
 	vm.FinishedRun = vm.RunGeneration
-	vm.AssignmentRevision = tx.index
-	n.Host.Revision = tx.index
 }
 
 // shrinkPlacement releases what only the earlier specs of a VM needed. The caller must store the
@@ -291,8 +286,8 @@ func (tx *tx) shrinkPlacement(vm *logv1.VM, n *logv1.Node) {
 }
 
 // deleteAfterEnd starts the deletion of an ended VM that has delete_after_end. The caller must store
-// the modified vm and node.
-func (tx *tx) deleteAfterEnd(node *logv1.Node, vm *logv1.VM) {
+// the modified vm.
+func (tx *tx) deleteAfterEnd(vm *logv1.VM) {
 	if !vm.Spec.GetDeleteAfterEnd() || vm.Deleting {
 		return
 	}
@@ -312,9 +307,6 @@ func (tx *tx) deleteAfterEnd(node *logv1.Node, vm *logv1.VM) {
 	status.Message = text.DeletedAfterEnd.With(status.Message)
 
 	if record.IsMigrating(vm) {
-		tx.abortMigration(vm, node, text.WasDeleted.With())
+		tx.abortMigration(vm, text.WasDeleted.With())
 	}
-
-	vm.AssignmentRevision = tx.index
-	node.Host.Revision = tx.index
 }

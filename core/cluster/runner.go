@@ -61,10 +61,7 @@ func (tx *tx) observeRunner(vm *logv1.VM, node uint64, observed *logv1.Observati
 		return
 	}
 
-	if !slices.Contains(vm.Runner.Nodes, node) {
-		tx.addHolder(vm, node)
-		tx.notifyPrebuildHosts(vm.PreparedNodes) // the earlier holders may all be gone
-	}
+	tx.addHolder(vm, node)
 }
 
 // addHolder adds a node to the sorted list of those that have the runner of vm. The caller must store the modified vm.
@@ -116,10 +113,7 @@ func (tx *tx) choosePrebuildHosts(vm *logv1.VM) {
 		nodes = tx.appendEmptiestPrebuildHosts(nodes, vm)
 	}
 	slices.Sort(nodes)
-
-	old := vm.PreparedNodes
 	vm.PreparedNodes = nodes
-	tx.notifyPrebuildHosts(slices.Concat(old, nodes))
 }
 
 // appendEmptiestPrebuildHosts appends other hosts that could run a placed VM, until nodes has as many as its spec requests.
@@ -154,30 +148,6 @@ func (s *State) appendEmptiestPrebuildHosts(nodes []uint64, vm *logv1.VM) []uint
 	return nodes
 }
 
-// notifyPrebuildHosts advances the PrepareRevision of nodes, so that they receive their new list of
-// runners.
-func (tx *tx) notifyPrebuildHosts(nodes []uint64) {
-	slices.Sort(nodes)
-	for _, id := range slices.Compact(nodes) {
-		if tx.Node(id).GetHost() == nil {
-			continue
-		}
-
-		node := clone(tx.Node(id))
-		node.Host.PrepareRevision = tx.index
-		tx.putRecord(nodeKey(id), node)
-	}
-}
-
-// keepPrepareRevision carries a notification over to a node that is about to be stored. A change to a VM
-// can notify any host, also one that the caller has copied before.
-func (s *State) keepPrepareRevision(next *logv1.Node) {
-	stored := s.Node(next.Id).GetHost().GetPrepareRevision()
-	if next.Host != nil && next.Host.PrepareRevision < stored {
-		next.Host.PrepareRevision = stored
-	}
-}
-
 // Preparations returns the runners that a host must prepare for VMs on other hosts, sorted by uid.
 func (s *State) Preparations(node uint64) (list []*logv1.Preparation) {
 	prefix := sortKey(node)
@@ -187,15 +157,18 @@ func (s *State) Preparations(node uint64) (list []*logv1.Preparation) {
 			return false
 		}
 
-		vm := s.VMByUID(uid)
-		list = append(list, &logv1.Preparation{
-			Uid:       vm.Uid,
-			Runner:    vm.Runner,
-			Addresses: s.runnerAddresses(vm.Runner, node),
-		})
+		list = append(list, s.preparationFor(s.VMByUID(uid), node))
 		return true
 	})
 	return list
+}
+
+// preparationFor returns what a host must prepare for a VM, or nil. The VM may be nil.
+func (s *State) preparationFor(vm *logv1.VM, node uint64) *logv1.Preparation {
+	if vm.GetRunner() == nil || !slices.Contains(vm.PreparedNodes, node) {
+		return nil
+	}
+	return &logv1.Preparation{Uid: vm.Uid, Runner: vm.Runner, Addresses: s.runnerAddresses(vm.Runner, node)}
 }
 
 // runnerAddresses returns the addresses of the nodes that have a runner, except besides.

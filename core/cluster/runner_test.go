@@ -201,7 +201,7 @@ func TestPinsApplyToNewSystems(t *testing.T) {
 	wantFields(t, s.addVM("image", statelessSpec()), fields{"Pins": nil})
 	s.addVM("web", systemSpec())
 	s.accept(&logv1.SetPinsOp{Pins: &logv1.Pins{}})
-	wantFields(t, s.assigned("ant", "web"), fields{"Pins": pins, "Sources.0.Artifact": aKernel})
+	wantFields(t, s.assigned("ant", "web"), fields{"Pins": pins, "Artifacts.0": aKernel})
 }
 
 func TestPrebuildHostHasFreeInterfacesAndPorts(t *testing.T) {

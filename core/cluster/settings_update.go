@@ -3,7 +3,6 @@ package cluster
 import (
 	"fmt"
 
-	"github.com/blixard/blixard/core/copies"
 	"github.com/blixard/blixard/core/placement"
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
@@ -34,9 +33,6 @@ func (tx *tx) setSettings(op *logv1.SetSettingsOp) *logv1.Response {
 		tx.meta.NetworkRevision = tx.index
 	}
 	tx.applyOvercommitChange(old, next)
-	if next.CatchUpMib != old.CatchUpMib { // the desired state of replicated volumes contains this setting
-		tx.editReplicated(tx.idx.Replicated.Keys(), (*copies.Edit).RaiseDesiredRevision)
-	}
 
 	tx.addEvent(vocab.EventSettingsChanged, "", "", changes)
 	if next.LeaseMs != old.LeaseMs || next.LongLeaseMs != old.LongLeaseMs {

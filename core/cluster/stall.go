@@ -63,7 +63,7 @@ func (tx *tx) abandon(vm *logv1.VM, host *logv1.Node) {
 	placed.Abandoned = true
 	placed.Held = false
 
-	tx.putAssignment(vm, host)
+	tx.putRecord(vmKey(vm.Name), vm)
 	tx.addEvent(vocab.EventVMMoving, vm.Name, host.Name, text.LeavesFailedDisk.With())
 }
 

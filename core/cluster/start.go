@@ -32,7 +32,7 @@ const (
 
 // handleStartFailure tells a VM that repeatedly failed to start to leave its host, if an untried
 // host fits. The request is withdrawn if the VM has started after all. The caller must store the
-// modified node, vm and status.
+// modified vm and status.
 func (tx *tx) handleStartFailure(node *logv1.Node, vm *logv1.VM, observed *logv1.Observation, status *logv1.VMStatus) {
 	// A report about an older assignment does not show what the host did with the newest request.
 	if observed.AssignmentRevision < vm.AssignmentRevision {
@@ -45,8 +45,6 @@ func (tx *tx) handleStartFailure(node *logv1.Node, vm *logv1.VM, observed *logv1
 	if shouldLeave && !observed.NeverRun {
 		placed.Leaving = false
 		placed.UnlessRun = false
-		vm.AssignmentRevision = tx.index
-		node.Host.Revision = tx.index
 		return
 	}
 
@@ -66,8 +64,6 @@ func (tx *tx) handleStartFailure(node *logv1.Node, vm *logv1.VM, observed *logv1
 
 	placed.Leaving = true
 	placed.UnlessRun = true
-	vm.AssignmentRevision = tx.index
-	node.Host.Revision = tx.index
 
 	status.Phase = logv1.Phase_PHASE_PENDING
 	status.Reason = string(vocab.NotStarted)

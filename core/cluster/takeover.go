@@ -44,13 +44,11 @@ func (s *State) planTakeOver(vm *logv1.VM, own []*logv1.ClusterVolume, takeOver 
 	return nil
 }
 
-// completeTakeOver ends the take-over of a VM that has run. The caller must store the modified vm and node.
-func (tx *tx) completeTakeOver(node *logv1.Node, vm *logv1.VM, observed *logv1.Observation) {
+// completeTakeOver ends the take-over of a VM that has run. The caller must store the modified vm.
+func (tx *tx) completeTakeOver(vm *logv1.VM, observed *logv1.Observation) {
 	if vm.TakeOver == "" || !showsRun(observed) {
 		return
 	}
 
 	vm.TakeOver = ""
-	vm.AssignmentRevision = tx.index
-	node.Host.Revision = tx.index
 }

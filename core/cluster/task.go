@@ -210,7 +210,7 @@ func (tx *tx) retryVMTask(kind TaskKind, old *logv1.VM) {
 		case LeaseTask:
 			tx.updateLease(vm, id)
 		case ReportTask: // the host answers a new revision with a new report
-			tx.putAssignmentOn(clone(vm), copyNode(tx.Node(id)))
+			tx.putRecord(vmKey(vm.Name), tx.withNewAssignment(vm, id))
 		}
 	}
 }
@@ -219,9 +219,8 @@ func (tx *tx) retryVMTask(kind TaskKind, old *logv1.VM) {
 func (tx *tx) retryRelease(vm *logv1.VM, node *logv1.Node) {
 	if record.IsMigrating(vm) {
 		vm = copyVM(vm)
-		tx.abortMigration(vm, node, text.WasLost.With(node.Name))
+		tx.abortMigration(vm, text.WasLost.With(node.Name))
 		tx.putRecord(vmKey(vm.Name), vm)
-		tx.putRecord(nodeKey(node.Id), copyNode(node))
 	}
 
 	state := node.Host.EpochState
@@ -251,9 +250,6 @@ func (tx *tx) retireLostHosts() {
 func (tx *tx) requestVolumeReports(volume *logv1.ClusterVolume) {
 	volume = clone(volume)
 	volume.DesiredRevision = tx.index
-	for _, c := range volume.Copies {
-		c.DesiredRevision = tx.index
-	}
 	tx.putRecord(volumeKey(volume.Name), volume)
 }
 

@@ -31,6 +31,9 @@ type tx struct {
 	// The work of settleReservations: names of containers, and the MiB that orphaned files release on each host.
 	touchedLayers []string
 	orphanedMiB   map[uint64]int64
+	// before is the state without this entry, and nil in a trial that sends nothing to hosts. See revisions.go.
+	before   *State
+	outdated outdated
 }
 
 // uidOfEntry returns the uid for a resource that the entry creates. The index alone would not be unique, because
@@ -66,7 +69,6 @@ func (tx *tx) putRecord(key string, next proto.Message) {
 		tx.touchLayer(next)
 	case *logv1.Node:
 		next.Revision = revision
-		tx.keepPrepareRevision(next)
 	case *logv1.ArtifactRecord:
 		next.Revision = revision
 	case *logv1.ClusterVolume:
@@ -92,6 +94,7 @@ func (tx *tx) putRecord(key string, next proto.Message) {
 	}
 
 	tx.storeRecord(key, next)
+	tx.noteWrite(old, next)
 	tx.updateBackupStatus(old, next)
 	tx.auditSecrets(old, next)
 
@@ -109,6 +112,7 @@ func (tx *tx) deleteRecord(key string) {
 	}
 	tx.touchDrains(old)
 	tx.removeRecord(key)
+	tx.noteWrite(old, nil)
 
 	// The deletion may move a floating address, or concern the network tables of the hosts.
 	tx.holdersChanged = tx.holdersChanged || network.AffectsHolders(old, nil)

@@ -366,8 +366,7 @@ func (tx *tx) keepSpec(old *logv1.VM, next *logv1.Generation, options change) *l
 		return vmResponse(vm)
 	}
 	if requestsRestart {
-		host := clone(tx.Node(vm.Placement.GetNodeId()))
-		tx.putAssignment(vm, host)
+		tx.putRecord(vmKey(vm.Name), vm)
 		return vmResponse(vm)
 	}
 
@@ -563,7 +562,7 @@ func (tx *tx) storeUpdated(vm *logv1.VM) {
 	tx.bindVolumes(vm, node)
 	tx.setTargetLease(vm, vm.Placement, node)
 	tx.choosePrebuildHosts(vm)
-	tx.putAssignment(vm, node)
+	tx.putVMAndHost(vm, node)
 }
 
 // resizePlacement sets the resources of the VM's placement to those of its spec. While an older spec

@@ -278,7 +278,7 @@ func (tx *tx) deleteVMAs(principal string, cause logv1.DeletionCause, op *logv1.
 	tx.markVMDeleting(vm, op)
 	if record.IsMigrating(vm) {
 		mark.Reach("migrations: a VM is deleted while it moves")
-		tx.abortMigration(vm, nil, text.WasDeleted.With())
+		tx.abortMigration(vm, text.WasDeleted.With())
 	}
 
 	if vm.Placement == nil {
@@ -302,7 +302,7 @@ func (tx *tx) deleteVMAs(principal string, cause logv1.DeletionCause, op *logv1.
 	}
 
 	// Without a fence the VM may still run, so it keeps its placement until the host reports the removal.
-	tx.putAssignment(vm, node)
+	tx.putRecord(vmKey(vm.Name), vm)
 	return vmResponse(vm)
 }
 
@@ -322,7 +322,6 @@ func (tx *tx) markVMDeleting(vm *logv1.VM, op *logv1.DeleteVMOp) {
 func (tx *tx) dropVM(vm *logv1.VM) {
 	tx.addReferences(record.InputArtifacts(vm.Spec, vm.Pins), -1)
 	tx.setHistory(vm.Name, nil)
-	tx.notifyPrebuildHosts(vm.PreparedNodes)
 
 	// The record goes first, because a volume is deleted only if no VM holds it.
 	tx.deleteRecord(vmKey(vm.Name))
@@ -409,12 +408,12 @@ func (tx *tx) changePower(vm *logv1.VM, op *logv1.PowerOp) *logv1.Response {
 		if op.Run {
 			why = text.WasRestarted
 		}
-		tx.abortMigration(vm, nil, why.With())
+		tx.abortMigration(vm, why.With())
 	}
 
 	switch {
 	case vm.Placement != nil:
-		tx.putAssignment(vm, tx.reaccount(vm))
+		tx.putVMAndHost(vm, tx.reaccount(vm))
 	case op.Run:
 		tx.placeVM(vm)
 	default:

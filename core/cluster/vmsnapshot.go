@@ -197,9 +197,8 @@ func (tx *tx) createSnapshot(op *logv1.CreateSnapshotOp) *logv1.Response {
 
 	tx.addReferences(record.InputArtifacts(spec, snapshot.Pins), +1)
 	tx.accountSnapshot(node, snapshot, +1)
-	tx.markKeepListChanged(node)
 	tx.putRecord(snapshotKey(snapshot.Name), snapshot)
-	tx.putAssignment(copyVM(vm), node) // the assignment carries the request
+	tx.putRecord(nodeKey(node.Id), node)
 
 	tx.addSessionItem(&logv1.SessionItem{Snapshot: snapshot.Name, Uid: snapshot.Uid})
 	tx.addEvent(vocab.EventSnapshotRequested, vm.Name, node.Name, text.SnapshotRequested.With(snapshot.Name))
@@ -279,13 +278,6 @@ func (s *State) accountSnapshot(node *logv1.Node, snapshot *logv1.VMSnapshot, si
 	}
 }
 
-// markKeepListChanged advances the revisions of node, so that the host fetches its new list of
-// snapshots to keep.
-func (tx *tx) markKeepListChanged(node *logv1.Node) {
-	node.Host.SnapshotRevision = tx.index
-	node.Host.Revision = tx.index
-}
-
 func noSnapshot(name string) *logv1.Response {
 	return refuse(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, text.SnapshotNotFound, name)
 }
@@ -337,24 +329,11 @@ func (tx *tx) deleteSnapshot(op *logv1.DeleteSnapshotOp) *logv1.Response {
 	tx.putRecord(snapshotKey(snapshot.Name), snapshot)
 
 	// A removed host will never report that the files are gone.
-	node := tx.Node(snapshot.NodeId)
-	if node.GetHost() == nil {
+	if tx.Node(snapshot.NodeId).GetHost() == nil {
 		tx.dropSnapshot(nil, snapshot, text.HostRemoved.With())
-		return snapshotResponse(snapshot)
 	}
 
-	node = copyNode(node)
-	tx.markKeepListChanged(node)
-
-	// The request to take the snapshot is a part of the VM's assignment, so only a new assignment withdraws it.
-	vm := tx.VMByUID(snapshot.VmUid)
-	isRequested := old.State == logv1.SnapshotState_SNAPSHOT_STATE_CREATING && vm.GetPlacement().GetNodeId() == node.Id
-	if isRequested {
-		mark.Reach("snapshots: a snapshot is deleted while it is taken")
-		tx.putAssignment(copyVM(vm), node)
-	} else {
-		tx.putRecord(nodeKey(node.Id), node)
-	}
+	mark.ReachIf(old.State == logv1.SnapshotState_SNAPSHOT_STATE_CREATING, "snapshots: a snapshot is deleted while it is taken")
 	return snapshotResponse(snapshot)
 }
 
@@ -423,8 +402,7 @@ func (tx *tx) failMissingSnapshot(node *logv1.Node, snapshot *logv1.VMSnapshot) 
 		vm, isCancelled := tx.cancelRestore(old, node, text.RestoreFilesLost)
 		if isCancelled {
 			mark.Reach("snapshots: the files are lost during a revert")
-			node.Host.Revision = tx.index
-			tx.putAssignmentOn(vm, copyNode(node)) // the caller continues to change node
+			tx.putRecord(vmKey(vm.Name), vm)
 		}
 	}
 	tx.failSnapshot(node, snapshot, text.FilesMissing.With(node.Name))
@@ -444,9 +422,8 @@ func (tx *tx) releaseSnapshotSpace(node *logv1.Node, snapshot *logv1.VMSnapshot)
 	tx.putRecord(snapshotKey(snapshot.Name), snapshot)
 }
 
-// observeSnapshots records the results of a VM's snapshot requests, and reports whether there were new
-// ones. The caller must store the modified node.
-func (tx *tx) observeSnapshots(node *logv1.Node, vm *logv1.VM, observed *logv1.Observation) (hasChanges bool) {
+// observeSnapshots records the results of a VM's snapshot requests. The caller must store the modified node.
+func (tx *tx) observeSnapshots(node *logv1.Node, vm *logv1.VM, observed *logv1.Observation) {
 	for _, result := range observed.Snapshots {
 		name, isOnNode := tx.idx.SnapshotsByNode.Get(sortKey(node.Id) + result.Uid)
 		if !isOnNode {
@@ -460,7 +437,6 @@ func (tx *tx) observeSnapshots(node *logv1.Node, vm *logv1.VM, observed *logv1.O
 			continue
 		}
 
-		hasChanges = true
 		if result.Image == nil {
 			tx.failSnapshot(node, old, result.Message)
 			continue
@@ -468,24 +444,20 @@ func (tx *tx) observeSnapshots(node *logv1.Node, vm *logv1.VM, observed *logv1.O
 		ready := tx.markSnapshotReady(node, old, result.Image)
 		tx.addEvent(vocab.EventSnapshotTaken, vm.Name, node.Name, text.SnapshotTaken.With(ready.Name, ready.DiskMib))
 	}
-	return hasChanges
 }
 
-// failSnapshot marks a snapshot as FAILED, so its host removes the files. The caller must store the
-// modified node.
+// failSnapshot marks a snapshot as FAILED, so its host removes the files.
 func (tx *tx) failSnapshot(node *logv1.Node, snapshot *logv1.VMSnapshot, why string) {
 	snapshot = clone(snapshot)
 	snapshot.State = logv1.SnapshotState_SNAPSHOT_STATE_FAILED
 	snapshot.Message = why
 	tx.putRecord(snapshotKey(snapshot.Name), snapshot)
-	tx.markKeepListChanged(node)
 
 	message := text.SnapshotNote.With(snapshot.Name, why)
 	tx.eventBy(tx.cmd.GetPrincipal(), vocab.EventSnapshotFailed, snapshot.Vm, snapshot.VmUid, node.Name, message)
 }
 
-// failPendingSnapshots fails the snapshots still to be taken of a VM on node. The caller must store
-// the modified node.
+// failPendingSnapshots fails the snapshots still to be taken of a VM on node.
 func (tx *tx) failPendingSnapshots(node *logv1.Node, vm *logv1.VM) {
 	for _, request := range tx.snapshotRequests(vm) {
 		if name, isOnNode := tx.idx.SnapshotsByNode.Get(sortKey(node.Id) + request.Uid); isOnNode {

@@ -74,7 +74,7 @@ func (tx *tx) startFrom(vm *logv1.VM, from *logv1.RestoreFrom, next *logv1.Gener
 	}
 
 	tx.requestRestore(vm, from)
-	tx.putAssignment(vm, tx.reaccount(vm))
+	tx.putVMAndHost(vm, tx.reaccount(vm))
 	return vmResponse(vm)
 }
 

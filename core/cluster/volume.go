@@ -240,7 +240,6 @@ func (tx *tx) bindVolume(volume *logv1.ClusterVolume, node *logv1.Node) {
 // raiseEpoch tells the writer of v to store a newer label, so that a restored cluster can tell its file from all earlier ones.
 func (tx *tx) raiseEpoch(v *logv1.ClusterVolume) {
 	v.Epoch = &logv1.Incarnation{Generation: tx.meta.Generation, Index: tx.index}
-	v.DesiredRevision = tx.index
 }
 
 func (tx *tx) growVolume(op *logv1.GrowVolumeOp) *logv1.Response {
@@ -271,21 +270,8 @@ func (tx *tx) growVolume(op *logv1.GrowVolumeOp) *logv1.Response {
 
 	grown := edit.Volume
 	tx.storeEdit(edit)
-	tx.notifyVolumeUsers(grown)
 	tx.addEvent(vocab.EventVolumeGrown, "", grown.Node, text.VolumeGrown.With(old.Name, old.Spec.SizeMib, grown.Spec.SizeMib))
 	return volumeResponse(grown)
-}
-
-// notifyVolumeUsers resends the assignments of the placed VMs that hold a changed volume.
-func (tx *tx) notifyVolumeUsers(volume *logv1.ClusterVolume) {
-	for _, vm := range tx.holdersOf(volume) {
-		if vm.Placement == nil {
-			continue
-		}
-
-		host := copyNode(tx.Node(vm.Placement.NodeId))
-		tx.putAssignment(copyVM(vm), host)
-	}
 }
 
 func (tx *tx) deleteVolume(op *logv1.DeleteVolumeOp) *logv1.Response {
@@ -333,7 +319,6 @@ func (tx *tx) startVolumeDeletion(old *logv1.ClusterVolume, deletion *logv1.Dele
 	volume.Deleting = true
 	volume.Deletion = deletion
 	volume.PopulateFrom = nil
-	volume.DesiredRevision = tx.index
 	volume.Status.Phase = logv1.VolumePhase_VOLUME_PHASE_DELETING
 	volume.Status.Message = text.HostIsDeletingIt.With(volume.Node)
 	tx.removeCopies(volume)
@@ -399,7 +384,7 @@ func (tx *tx) orphanFile(node, reservedMiB uint64) {
 	tx.orphanedMiB[node] += int64(reservedMiB)
 }
 
-// releaseOrphanedSpace ends the reservations of orphaned files, and sends their hosts the desired state without them.
+// releaseOrphanedSpace ends the reservations of orphaned files.
 // The caller must not hold a copy of a node.
 func (tx *tx) releaseOrphanedSpace() {
 	if len(tx.orphanedMiB) == 0 {
@@ -412,8 +397,6 @@ func (tx *tx) releaseOrphanedSpace() {
 
 		node := copyNode(tx.Node(id))
 		record.ReserveDisk(node, -tx.orphanedMiB[id])
-		node.Host.Revision = tx.index
-		node.Host.WithdrawnRevision = tx.index
 		tx.putRecord(nodeKey(id), node)
 	}
 	tx.orphanedMiB = nil
@@ -771,8 +754,8 @@ func (s *State) VolumeRevision(node uint64) (revision uint64) {
 		return false
 	})
 
-	s.CopiesOn(node, func(_ *logv1.ClusterVolume, hostCopy *logv1.VolumeCopy) bool {
-		revision = max(revision, hostCopy.DesiredRevision)
+	s.CopiesOn(node, func(volume *logv1.ClusterVolume, _ *logv1.VolumeCopy) bool {
+		revision = max(revision, volume.DesiredRevision)
 		return true
 	})
 
@@ -862,7 +845,7 @@ func judgeVolumeReport(view copies.View, node uint64, volume *logv1.ClusterVolum
 	case changesReplication:
 		verdict.isChanged = true
 	case hostCopy != nil:
-		hasDesiredState := revision >= hostCopy.DesiredRevision
+		hasDesiredState := revision >= volume.DesiredRevision
 		verdict.isGone = hasDesiredState && copyGone(hostCopy, report)
 	case volume == nil || volume.NodeId != node:
 		verdict.isOrphan = true
@@ -884,7 +867,7 @@ func isOtherThanDeletedFile(volume *logv1.ClusterVolume, node uint64, report *lo
 // does not list them.
 func (s *State) goneByOmission(node uint64, isListed map[string]bool, revision uint64) (uids []string) {
 	s.CopiesOn(node, func(volume *logv1.ClusterVolume, hostCopy *logv1.VolumeCopy) bool {
-		if !isListed[volume.Uid] && hasGotRemovalRequest(hostCopy, revision) {
+		if !isListed[volume.Uid] && hasGotRemovalRequest(volume, hostCopy, revision) {
 			uids = append(uids, volume.Uid)
 		}
 		return true
@@ -901,8 +884,8 @@ func (s *State) goneByOmission(node uint64, isListed map[string]bool, revision u
 
 // hasGotRemovalRequest reports whether the desired state at a revision tells a host to remove its copy. With an older one, the
 // host may still create the file.
-func hasGotRemovalRequest(hostCopy *logv1.VolumeCopy, revision uint64) bool {
-	return hostCopy.Removing && revision >= hostCopy.DesiredRevision
+func hasGotRemovalRequest(volume *logv1.ClusterVolume, hostCopy *logv1.VolumeCopy, revision uint64) bool {
+	return hostCopy.Removing && revision >= volume.DesiredRevision
 }
 
 // absenceMatters reports whether the state must change because a volume is absent from an inventory
@@ -987,29 +970,16 @@ func (tx *tx) applyInventoryDelta(node *logv1.Node, delta *logv1.InventoryDelta)
 	}
 	node.Host.VolumeSequence = delta.Sequence
 
-	created := tx.applyChangedVolumes(node, delta)
+	tx.applyChangedVolumes(node, delta)
 	for _, uid := range delta.Gone {
 		tx.runTask(tx.volumeReportTask(uid), func() { tx.applyGoneVolume(node, uid, delta.Revision) })
 	}
 	node.Host.OrphanVolumes = tx.withoutRecorded(node.Id, delta.Orphans)
 	node.Host.InventoryPending = false
-
-	if len(created) == 0 {
-		return
-	}
-
-	// The users of a new file get an assignment that marks it as created. notifyVolumeUsers changes the stored node, so
-	// store the modified node first, and then read its new revision.
-	tx.putRecord(nodeKey(node.Id), copyNode(node))
-	for _, volume := range created {
-		tx.runTask(tx.volumeReportTask(volume.Uid), func() { tx.notifyVolumeUsers(volume) })
-	}
-	node.Host.Revision = tx.Node(node.Id).Host.Revision
 }
 
-// applyChangedVolumes applies the reports of delta.Changed, and returns the newly created volumes whose VMs need a new
-// assignment. The caller must store the modified node.
-func (tx *tx) applyChangedVolumes(node *logv1.Node, delta *logv1.InventoryDelta) (created []*logv1.ClusterVolume) {
+// applyChangedVolumes applies the reports of delta.Changed. The caller must store the modified node.
+func (tx *tx) applyChangedVolumes(node *logv1.Node, delta *logv1.InventoryDelta) {
 	view := tx.copyView()
 	view.WallTime = tx.wallTime()
 
@@ -1025,19 +995,11 @@ func (tx *tx) applyChangedVolumes(node *logv1.Node, delta *logv1.InventoryDelta)
 			}
 
 			// Only a current report of the writer's host sets the status of a volume.
-			if isStale || old.NodeId != node.Id {
-				return
-			}
-			volume := tx.observeVolume(node, old, report)
-
-			// A plain disk needs no new assignment, because the VM's own start has created it.
-			isNewlyCreated := volume.Status.GetCreated() && !old.Status.GetCreated()
-			if isNewlyCreated && !isPlainDisk(volume) {
-				created = append(created, volume)
+			if !isStale && old.NodeId == node.Id {
+				tx.observeVolume(node, old, report)
 			}
 		})
 	}
-	return created
 }
 
 func (s *State) volumeReportTask(uid string) task {
@@ -1049,7 +1011,7 @@ func (s *State) volumeReportTask(uid string) task {
 func (tx *tx) applyGoneVolume(node *logv1.Node, uid string, revision uint64) {
 	volume := tx.VolumeByUID(uid)
 	if hostCopy := copies.On(volume, node.Id); hostCopy != nil {
-		if hasGotRemovalRequest(hostCopy, revision) {
+		if hasGotRemovalRequest(volume, hostCopy, revision) {
 			tx.dropCopy(volume, node, node.Id)
 		}
 		return
@@ -1063,15 +1025,15 @@ func (tx *tx) applyGoneVolume(node *logv1.Node, uid string, revision uint64) {
 	if volume.Deleting {
 		tx.dropVolume(volume, node)
 	} else {
-		tx.loseVolume(volume, node, text.HostLacksIt.With(node.Name))
+		tx.loseVolume(volume, text.HostLacksIt.With(node.Name))
 	}
 }
 
-// observeVolume applies the report of a volume's host, and returns the resulting record. The caller must store the modified node.
-func (tx *tx) observeVolume(node *logv1.Node, old *logv1.ClusterVolume, report *logv1.VolumeReport) *logv1.ClusterVolume {
+// observeVolume applies the report of a volume's host. The caller must store the modified node.
+func (tx *tx) observeVolume(node *logv1.Node, old *logv1.ClusterVolume, report *logv1.VolumeReport) {
 	status := reportedStatus(old, report)
 	if logv1.Equal(status, old.Status) && !confirmsArrival(old, report) {
-		return old
+		return
 	}
 
 	volume := clone(old)
@@ -1090,7 +1052,6 @@ func (tx *tx) observeVolume(node *logv1.Node, old *logv1.ClusterVolume, report *
 	followsFileSize := !volume.Deleting && volume.Replication == nil
 	if followsFileSize && status.SizeMib > volume.Spec.SizeMib {
 		volume.Spec.SizeMib = status.SizeMib
-		volume.DesiredRevision = tx.index
 		addedMiB := record.VolumeMiB(volume) - record.VolumeMiB(old)
 		record.ReserveDisk(node, int64(addedMiB))
 
@@ -1101,11 +1062,10 @@ func (tx *tx) observeVolume(node *logv1.Node, old *logv1.ClusterVolume, report *
 
 	isNewlyLost := isLost(volume) && !isLostOnItsHost(old)
 	if isPlainDisk(volume) && isNewlyLost {
-		tx.loseDisk(volume, node)
+		tx.loseDisk(volume)
 	} else {
 		tx.announceStatus(old, volume)
 	}
-	return volume
 }
 
 // announceStatus adds the events for a reported change of a volume.
@@ -1134,8 +1094,8 @@ func (tx *tx) announceStatus(old, volume *logv1.ClusterVolume) {
 	}
 }
 
-// loseVolume marks a volume on host as lost. The caller must store the modified host.
-func (tx *tx) loseVolume(old *logv1.ClusterVolume, host *logv1.Node, why string) {
+// loseVolume marks a volume as lost.
+func (tx *tx) loseVolume(old *logv1.ClusterVolume, why string) {
 	volume := clone(old)
 	volume.Status.Phase = logv1.VolumePhase_VOLUME_PHASE_LOST
 	volume.Status.Message = why
@@ -1146,7 +1106,7 @@ func (tx *tx) loseVolume(old *logv1.ClusterVolume, host *logv1.Node, why string)
 	if !isPlainDisk(volume) {
 		tx.addEvent(vocab.EventVolumeLost, "", volume.Node, text.VolumeNote.With(volume.Name, why))
 	} else if !isLostOnItsHost(old) {
-		tx.loseDisk(volume, host)
+		tx.loseDisk(volume)
 	}
 }
 
@@ -1162,17 +1122,12 @@ func (tx *tx) loseVolumes(node *logv1.Node) {
 		if volume.Deleting {
 			tx.dropVolume(volume, nil)
 		} else {
-			tx.loseVolume(volume, node, text.HostLostPermanently.With(node.Name))
+			tx.loseVolume(volume, text.HostLostPermanently.With(node.Name))
 		}
 	}
 
 	for _, volume := range tx.copiesOf(node.Id) {
 		tx.dropCopy(volume, nil, node.Id)
-
-		// The writer waits for a mirror until it gets a newer desired state without it.
-		if copies.On(volume, node.Id).Mirror != nil {
-			tx.editReplicated([]string{volume.Name}, (*copies.Edit).RaiseDesiredRevision)
-		}
 	}
 }
 

@@ -94,11 +94,7 @@ func (e *Edit) queueCatchUps() {
 			continue
 		}
 
-		mustWait := m.Condition == catchingUp && e.countOtherCatchUps(c.NodeId) >= maxCatchUps
-		if m.Queued != mustWait {
-			m.Queued = mustWait
-			e.RaiseDesiredRevision()
-		}
+		m.Queued = m.Condition == catchingUp && e.countOtherCatchUps(c.NodeId) >= maxCatchUps
 	}
 }
 

@@ -204,7 +204,6 @@ func (e *Edit) FinishLocating() {
 			e.adoptAsMirror(file, writer)
 		}
 	}
-	e.RaiseDesiredRevision()
 }
 
 // adoptAsMirror makes a found file an out-of-sync mirror, if the writer may overwrite it and its host has the space.
@@ -257,7 +256,6 @@ func (e *Edit) bindTo(file *logv1.FoundCopy) {
 	if key := report.Replication.GetKey(); v.Replication != nil && len(key) == keyBytes {
 		v.Replication.Key = key
 	}
-	e.RaiseDesiredRevision()
 }
 
 // maxInSyncCopies bounds the label that a host can make the state store.

@@ -159,10 +159,7 @@ func (s View) Plan(g Group) (edits []*Edit) {
 			e.continueRecovery(g.IsInUse)
 		}
 		e.trackAbsence()
-		if v.Replication.Restoring != g.IsRestoring {
-			e.Volume.Replication.Restoring = g.IsRestoring
-			e.RaiseDesiredRevision()
-		}
+		e.Volume.Replication.Restoring = g.IsRestoring
 	}
 
 	// A volume without a host gets one with its VM.
@@ -237,7 +234,6 @@ func canEndReplication(v *logv1.ClusterVolume) bool {
 func (e *Edit) endReplication() {
 	e.Volume.Replication = nil
 	e.Volume.Epoch = &logv1.Incarnation{Generation: e.view.Generation, Index: e.view.Index}
-	e.RaiseDesiredRevision()
 }
 
 // trackAbsence notes since when each mirror is unusable, and forgets those whose host is gone.
@@ -580,7 +576,6 @@ func (e *Edit) moveCopies(hosts []uint64, target uint64, needed []uint64) {
 		shouldRetire := hasEnough && !isChosen && !isNeeded
 		if m.Retiring != shouldRetire {
 			m.Retiring = shouldRetire
-			e.RaiseDesiredRevision()
 			e.verifyBeforeRetiring(m)
 		}
 	}
@@ -620,7 +615,6 @@ func (e *Edit) addMirrors(hosts []uint64) {
 			SizeMib: v.Spec.SizeMib,
 			Mirror:  &logv1.Mirror{Partial: true},
 		})
-		e.RaiseDesiredRevision()
 		e.addEvent(vocab.EventCopyPlanned, id, text.CopyPlanned)
 	}
 }

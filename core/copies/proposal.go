@@ -65,7 +65,7 @@ func (e *Edit) decide(change *logv1.InSyncChange) {
 	}
 
 	// A proposal that has no effect gets a new version too, because the session waits for the result.
-	e.RaiseDesiredRevision()
+	e.requestReports()
 
 	c := e.mirrorByRef(change.Ref)
 	switch {
@@ -175,7 +175,6 @@ func (e *Edit) markOutOfSync(c *logv1.VolumeCopy) {
 		mark.ReachIf(unfinished != nil, "copies: a retiring mirror falls out of sync during its verification")
 		m.Verification = unfinished
 	}
-	e.RaiseDesiredRevision()
 }
 
 // noteNewer protects a mirror that has confirmed writes which the writer lacks.

@@ -113,7 +113,7 @@ func (e *Edit) recoverFrom(chosen uint64) {
 		v.Status = readyStatus(v.Status.SizeMib)
 		r.SessionKey = nil
 		r.RecoverFrom = 0
-		e.RaiseDesiredRevision()
+		e.requestReports()
 	} else {
 		newer = append(newer, v.NodeId)
 		e.Promote(chosen)

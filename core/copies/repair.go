@@ -51,7 +51,6 @@ func (e *Edit) Repair(g Group, from *logv1.Node) *logv1.Error {
 	switch {
 	case source.GetCondition() == writerUnreadable:
 		source.FillsUnreadable = true
-		e.RaiseDesiredRevision()
 	case canBeRepaired(source):
 		e.startVerification(source, source.Differences, reportOnly)
 	}
@@ -209,5 +208,4 @@ func (e *Edit) endRepair() {
 			clearVerification(m)
 		}
 	}
-	e.RaiseDesiredRevision()
 }

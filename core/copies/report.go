@@ -1,7 +1,6 @@
 package copies
 
 import (
-	"bytes"
 	"slices"
 	"strings"
 
@@ -48,7 +47,7 @@ func (e *Edit) Observe(node uint64, r *logv1.VolumeReport, revision uint64) {
 		e.observeWriter(r.Replication, r.Label)
 	case isFromWriter:
 		e.decideLate(r.Replication.GetChange())
-	case c.GetMirror() != nil && revision >= c.DesiredRevision:
+	case c.GetMirror() != nil && revision >= v.DesiredRevision:
 		e.observeMirror(c, r)
 	}
 }
@@ -92,7 +91,6 @@ func (e *Edit) raiseConfirmed(confirmed *logv1.Checkpoint) {
 
 	r.Confirmed = confirmed
 	r.ConfirmedAt = e.view.Now
-	e.RaiseDesiredRevision()
 }
 
 // noteHealed adds an event for each copy on which the session has begun to replace unreadable blocks.
@@ -158,11 +156,9 @@ func (e *Edit) observeMirror(c *logv1.VolumeCopy, r *logv1.VolumeReport) {
 	}
 
 	key := r.Replication.GetKey()
-	isKnownKey := m.Created && bytes.Equal(key, m.Key)
-	if len(key) == keyBytes && !isKnownKey {
+	if len(key) == keyBytes {
 		m.Created = true
 		m.Key = key
-		e.RaiseDesiredRevision()
 	}
 
 	e.noteError(c, r.Error)
@@ -187,9 +183,6 @@ func (e *Edit) noteError(c *logv1.VolumeCopy, reported string) {
 	hasError := why != ""
 	if hasError && !hadError {
 		e.addEvent(vocab.EventCopyFailed, c.NodeId, text.CopyFailed, why)
-	}
-	if m.InSync && hasError != hadError { // the writer's desired state shows that in CopyPeer.failing
-		e.RaiseDesiredRevision()
 	}
 	m.Error = why
 }

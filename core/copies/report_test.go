@@ -29,7 +29,6 @@ func TestConfirmedCheckpoint(t *testing.T) {
 			s.report(ant, &logv1.VolumeReport{Label: &logv1.CopyLabel{Confirmed: c.reported}, Replication: &logv1.ReplicationReport{InSession: c.inSession}})
 			s.want("the writer's desired state", s.desiredReplication(ant).Confirmed, c.want)
 			s.want("a mirror's desired state", s.desiredReplication(bee).Confirmed, c.want)
-			s.want("has a new version", s.volume.DesiredRevision != 100, c.want != stored)
 		})
 	}
 

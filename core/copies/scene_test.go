@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 // The hosts of a scene.
@@ -73,7 +74,7 @@ func block(n uint64) *logv1.Extent { return &logv1.Extent{Offset: n * 4096, Leng
 func (s *scene) mirror(node uint64) *logv1.Mirror { return On(s.volume, node).GetMirror() }
 
 func (s *scene) desiredReplication(node uint64) *logv1.DesiredReplication {
-	return s.view.Desired(s.volume, node, func() []*logv1.ArtifactSource { return nil })
+	return s.view.Desired(s.volume, node, func() []*blixardv1.ImageRef { return nil })
 }
 
 // peer returns a mirror as the writer's desired state shows it.
@@ -88,6 +89,7 @@ func (s *scene) enter(change func(*Edit)) {
 	s.events = nil
 	s.restarts = false
 
+	before := s.desiredReplication(s.volume.NodeId)
 	e := s.view.Edit(s.volume)
 	change(e)
 	for {
@@ -100,8 +102,13 @@ func (s *scene) enter(change func(*Edit)) {
 		s.group.Volumes = []*logv1.ClusterVolume{s.volume}
 		e = s.view.Plan(s.group)[0]
 		if !e.IsChanged() {
-			return
+			break
 		}
+	}
+
+	// Package cluster does this at the end of each entry.
+	if !logv1.Equal(before, s.desiredReplication(s.volume.NodeId)) {
+		s.volume.DesiredRevision = s.view.Index
 	}
 }
 

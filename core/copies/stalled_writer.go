@@ -85,7 +85,6 @@ func (e *Edit) requestDiskTests() {
 		}
 
 		mirror.PassedDiskTest = false
-		e.RaiseDesiredRevision()
 	}
 }
 

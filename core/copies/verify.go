@@ -79,7 +79,6 @@ func (e *Edit) Verify() *logv1.Error {
 func (e *Edit) startVerification(m *logv1.Mirror, extents []*logv1.Extent, resolution logv1.Resolution) {
 	clearVerification(m)
 	m.Verification = &logv1.Verification{Id: e.view.Index, Extents: extents, Resolution: resolution}
-	e.RaiseDesiredRevision()
 }
 
 func clearVerification(m *logv1.Mirror) {

@@ -8,6 +8,7 @@ import (
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/vocab"
 )
 
@@ -73,15 +74,9 @@ func (s View) Edit(v *logv1.ClusterVolume) *Edit {
 // IsChanged reports whether the volume differs from the one that the edit began with.
 func (e *Edit) IsChanged() bool { return !logv1.Equal(e.old, e.Volume) }
 
-// RaiseDesiredRevision sends a new desired state to all hosts of the volume. The new version voids each proposal which is under way.
-func (e *Edit) RaiseDesiredRevision() {
-	e.Volume.DesiredRevision = e.view.Index
-	for _, c := range e.Volume.Copies {
-		if c.Mirror != nil {
-			c.DesiredRevision = e.view.Index
-		}
-	}
-}
+// requestReports gives the volume a new version even if its desired state stays the same. That voids each proposal
+// which is under way, and its hosts answer with new reports.
+func (e *Edit) requestReports() { e.Volume.DesiredRevision = e.view.Index }
 
 // addEvent adds an event about a node. The first two arguments of the template are the names of the volume and the node.
 func (e *Edit) addEvent(kind vocab.EventType, node uint64, t *text.Template, args ...any) {
@@ -99,7 +94,6 @@ func (e *Edit) SetWanted(copyCount uint32) {
 	}
 
 	v.Replication = &logv1.Replication{}
-	e.RaiseDesiredRevision()
 }
 
 // Grow sets the size of a volume and its mirrors, and returns their hosts.
@@ -116,7 +110,6 @@ func (e *Edit) Grow(mib uint64) (nodes []uint64) {
 
 	if v.NodeId != 0 {
 		v.Status.Message = text.VolumeGrowing.With(v.Node)
-		e.RaiseDesiredRevision()
 	}
 	return nodes
 }
@@ -188,7 +181,6 @@ func (e *Edit) Promote(node uint64) {
 		e.forget(oldHost)
 	}
 
-	e.RaiseDesiredRevision()
 	e.addEvent(vocab.EventCopyPromoted, node, text.CopyPromoted)
 }
 
@@ -207,19 +199,16 @@ func (e *Edit) remove(c *logv1.VolumeCopy) {
 
 	c.Mirror = nil
 	c.Removing = true
-	c.DesiredRevision = e.view.Index
-	e.RaiseDesiredRevision()
 }
 
 // forget deletes the record of a copy. The file becomes an orphaned disk.
 func (e *Edit) forget(node uint64) {
 	e.Volume.Copies = slices.DeleteFunc(e.Volume.Copies, func(c *logv1.VolumeCopy) bool { return c.NodeId == node })
-	e.RaiseDesiredRevision()
 }
 
 // Desired returns the desired state of the copy of a replicated volume on a host, or nil if that copy is to be removed.
 // prefetch returns the files that the volume's VM needs.
-func (s View) Desired(v *logv1.ClusterVolume, node uint64, prefetch func() []*logv1.ArtifactSource) *logv1.DesiredReplication {
+func (s View) Desired(v *logv1.ClusterVolume, node uint64, prefetch func() []*blixardv1.ImageRef) *logv1.DesiredReplication {
 	r := v.Replication
 	c := On(v, node)
 	isRemoved := v.Deleting || (c != nil && c.Mirror == nil)

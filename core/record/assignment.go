@@ -6,51 +6,26 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// SameDesiredState reports whether two assignments ask the same of a host. The other fields may change
-// without a new revision, so a host that follows the deltas can have older values.
-func SameDesiredState(a, b *logv1.Assignment) bool {
-	a = desiredStateOf(a)
-	b = desiredStateOf(b)
-	if a.Restore == nil || b.Restore == nil { // the host itself reports the end of a revert
-		a.Restore = nil
-		b.Restore = nil
-	}
-	return logv1.Equal(a, b)
+// SameAssignment reports whether a host that has the assignment a would learn nothing from b.
+//
+// The replication of its own copies is left out, except for their roles. It changes with each checkpoint, and the host
+// takes the newest version from its desired volumes.
+func SameAssignment(host uint64, a, b *logv1.Assignment) bool {
+	return proto.Equal(withoutReplication(host, a), withoutReplication(host, b))
 }
 
-func desiredStateOf(assignment *logv1.Assignment) *logv1.Assignment {
-	identity := &logv1.Assignment{Uid: assignment.Uid, Revision: assignment.Revision, Remove: assignment.Remove}
-	if assignment.Remove {
-		identity.UnlessRun = assignment.UnlessRun
-		return identity
-	}
+func withoutReplication(host uint64, assignment *logv1.Assignment) *logv1.Assignment {
+	for i, mount := range assignment.Volumes {
+		replication := mount.Volume.GetReplication()
+		if replication.GetRef().GetNodeId() != host {
+			continue
+		}
 
-	// The target of a migration gets the rest when it takes over.
-	if migration := assignment.Migration; migration.GetRole() == logv1.MigrationRole_MIGRATION_ROLE_TARGET {
-		identity.Migration = &logv1.MigrationTask{Id: migration.Id, Send: migration.Send}
-		return identity
+		mount = logv1.Shallow(mount)
+		mount.Volume = logv1.Shallow(mount.Volume)
+		mount.Volume.Replication = &logv1.DesiredReplication{Writer: replication.Writer}
+		assignment = logv1.Shallow(assignment)
+		assignment.Volumes[i] = mount
 	}
-
-	desired := proto.CloneOf(assignment)
-	if spec := desired.Spec; spec != nil { // only servers read these
-		spec.Prebuild = 0
-		spec.Backup = ""
-		spec.OnHostLoss = 0
-	}
-
-	// The addresses of other nodes change.
-	if desired.Migration != nil {
-		desired.Migration.PeerAddress = ""
-	}
-	desired.RunnerAddresses = nil
-	desired.Sources = nil
-
-	// Volumes have revisions of their own, and the other fields follow from the host's reports.
-	desired.Volumes = nil
-	desired.ArrivingBoot = nil
-	desired.Fallback = nil
-	desired.Fresh = false
-	desired.Pins = nil
-	desired.Runner = nil
-	return desired
+	return assignment
 }

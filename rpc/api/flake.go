@@ -67,9 +67,7 @@ func (s flakeService) evaluate(ctx context.Context, req *blixardv1.EvaluateFlake
 
 	// Only a server may download a packed flake that no VM uses yet, so this node uploads it to any other host.
 	packed := flake.GetPacked()
-	holders := view.Artifact(packed.GetDigest()).GetNodes()
-	addresses := backend.Addresses(view, holders)
-	isStoredInCluster := len(addresses) > 0
+	isStoredInCluster := len(view.Artifact(packed.GetDigest()).GetNodes()) > 0
 	if isStoredInCluster && !cluster.IsServer(host) {
 		if err := s.uploadFlake(ctx, host, packed); err != nil {
 			return nil, err
@@ -78,7 +76,6 @@ func (s flakeService) evaluate(ctx context.Context, req *blixardv1.EvaluateFlake
 
 	return s.hosts.EvaluateFlake(ctx, host, &hostv1.EvaluateFlakeRequest{
 		Flake:     flake,
-		Addresses: addresses,
 		Selection: req.Selection,
 	})
 }

@@ -46,7 +46,7 @@ func TestUploadIsStoredOnTwoServers(t *testing.T) {
 	if err != nil || len(list.Images) != 1 {
 		t.Errorf("list: %v, %v", list, err)
 	}
-	r, err := a.Server.Hosts.Fetch(ctx, &logv1.ArtifactSource{Artifact: &blixardv1.ImageRef{Digest: rpctest.DigestOf(data)}, Addresses: []string{"127.0.0.1:1", c3.Address, b.Address}})
+	r, err := a.Server.Hosts.Fetch(ctx, b.Address, rpctest.DigestOf(data))
 	if err != nil {
 		t.Fatal(err)
 	}

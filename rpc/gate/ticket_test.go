@@ -197,7 +197,7 @@ func TestHostDownloadsOnlyTheImagesOfItsVMs(t *testing.T) {
 	b := newTicketFixture(t, false)
 	for _, n := range []*rpctest.Node{b.first, b.second} {
 		for _, a := range []*blixardv1.ImageRef{b.kernel, b.unused} {
-			r, err := n.Server.Hosts.Fetch(t.Context(), &logv1.ArtifactSource{Artifact: a, Addresses: []string{b.leader.Address}})
+			r, err := n.Server.Hosts.Fetch(t.Context(), b.leader.Address, a.Digest)
 			if err == nil {
 				r.Close()
 			}

@@ -90,29 +90,27 @@ func sendChunks(ctx context.Context, r io.Reader, send func([]byte) error) error
 	}
 }
 
-// Fetch opens the artifact at the first address of its source that answers, or else at a server. The addresses
-// in the source may be out of date, and after a restore it has none at first.
-// Nothing is verified here: the store does that.
-func (c *Client) Fetch(ctx context.Context, source *logv1.ArtifactSource) (io.ReadCloser, error) {
-	addresses := slices.Clone(source.GetAddresses())
-	for _, address := range backend.ServerAddresses(c.store.Status()) {
-		if !slices.Contains(addresses, address) {
-			addresses = append(addresses, address)
-		}
+// Servers returns the addresses of the servers. The leader's is first, because after a failover another one may be down.
+func (c *Client) Servers() []string { return backend.ServerAddresses(c.store.Status()) }
+
+// Fetch opens an artifact at the node with an address. Nothing is verified here: the store does that.
+func (c *Client) Fetch(ctx context.Context, address, digest string) (io.ReadCloser, error) {
+	body, err := openDownload(ctx, c.service(address, digest).ReadArtifact, &hostv1.ReadArtifactRequest{Digest: digest}, cause)
+	if err != nil {
+		return nil, cause(err)
 	}
-	return c.fetchFrom(ctx, source.GetArtifact().GetDigest(), addresses)
+	return body, nil
 }
 
 // fetchFrom opens an artifact at the first of the addresses that has it.
 func (c *Client) fetchFrom(ctx context.Context, digest string, addresses []string) (io.ReadCloser, error) {
-	req := &hostv1.ReadArtifactRequest{Digest: digest}
 	errs := []error{fmt.Errorf("fetch %s", digest)}
 	for _, address := range addresses {
-		body, err := openDownload(ctx, c.service(address, digest).ReadArtifact, req, cause)
+		body, err := c.Fetch(ctx, address, digest)
 		if err == nil {
 			return body, nil
 		}
-		errs = append(errs, fmt.Errorf("%s: %w", address, cause(err)))
+		errs = append(errs, fmt.Errorf("%s: %w", address, err))
 	}
 
 	if len(addresses) == 0 {

@@ -2,12 +2,12 @@ package check
 
 import (
 	"math/rand/v2"
+	"slices"
 
 	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/world/exemption"
 )
 
 // The promises about what follows the records step by step.
@@ -18,7 +18,8 @@ const (
 
 // deltasChecker compares what is kept up to date by changes with a fresh computation:
 //   - "A restart changes no answer" (docs/spec/promises.md), so the indexes of a state equal those of a loaded one.
-//   - A host gets only the assignments after its revision, so no assignment changes without a new revision.
+//   - A host gets only the assignments after its revision, so no assignment changes without a new revision. The same
+//     holds for its lists of volumes, runners and snapshots.
 type deltasChecker struct {
 	// sent has the assignments of each host in the last sample, by node id.
 	sent map[uint64]*logv1.Grant
@@ -56,7 +57,15 @@ func (ck *deltasChecker) checkAssignments(w *env, state *cluster.State, node *lo
 	earlier := ck.sent[node.Id]
 	now := &logv1.Grant{}
 	now.To, now.Assignments = state.Assignments(node.Id, 0)
+	now.VolumeRevision, now.Volumes = state.DesiredVolumes(node.Id)
+	now.PrepareRevision = node.Host.GetPrepareRevision()
+	now.Preparations = state.Preparations(node.Id)
+	now.SnapshotRevision = node.Host.GetSnapshotRevision()
+	now.Snapshots = state.KeptSnapshots(node.Id)
 	ck.sent[node.Id] = now
+	if earlier != nil && node.Host != nil {
+		checkLists(w, node, earlier, now)
+	}
 
 	if placed := int(node.Host.GetInstances()); len(now.Assignments) != placed {
 		w.FailRun(HostsGetChanges, "index %d: %s has %d placements, and gets %d assignments", state.Revision(), node.Name, placed, len(now.Assignments))
@@ -73,60 +82,37 @@ func (ck *deltasChecker) checkAssignments(w *env, state *cluster.State, node *lo
 				known = candidate
 			}
 		}
-		if !logv1.Equal(known, assignment) && !w.Excuses(exemption.UnsentDetails, haveSameDesiredState(known, assignment)) {
+		if !logv1.Equal(withListedReplication(known, now.Volumes), assignment) {
 			w.FailRun(HostsGetChanges, "index %d: %s keeps\n%v\nand is not sent\n%v", state.Revision(), node.Name, known, assignment)
 		}
 	}
 }
 
-// haveSameDesiredState reports whether a host's assignment, which may be nil, has the same desired state as the present one.
-func haveSameDesiredState(known, present *logv1.Assignment) bool {
-	if known == nil {
-		return false
+// checkLists requires a higher revision for each list that has changed between two Grants.
+func checkLists(w *env, node *logv1.Node, earlier, now *logv1.Grant) {
+	const format = "%s keeps\n%v\nand is not sent\n%v"
+	if now.VolumeRevision <= earlier.VolumeRevision && !slices.EqualFunc(earlier.Volumes, now.Volumes, logv1.Equal) {
+		w.FailRun(HostsGetChanges, format, node.Name, earlier.Volumes, now.Volumes)
 	}
-
-	known = proto.CloneOf(known)
-	present = proto.CloneOf(present)
-	keepOnlyDesiredState(known)
-	keepOnlyDesiredState(present)
-	if present.Restore == nil { // the host itself reports the end of a revert
-		known.Restore = nil
+	if now.PrepareRevision <= earlier.PrepareRevision && !slices.EqualFunc(earlier.Preparations, now.Preparations, logv1.Equal) {
+		w.FailRun(HostsGetChanges, format, node.Name, earlier.Preparations, now.Preparations)
 	}
-	return logv1.Equal(known, present)
+	if now.SnapshotRevision <= earlier.SnapshotRevision && !slices.Equal(earlier.Snapshots, now.Snapshots) {
+		w.FailRun(HostsGetChanges, format, node.Name, earlier.Snapshots, now.Snapshots)
+	}
 }
 
-// keepOnlyDesiredState clears the parts of an assignment that only inform a host, or that reach it in another list.
-func keepOnlyDesiredState(assignment *logv1.Assignment) {
-	if assignment.Remove {
-		*assignment = logv1.Assignment{Uid: assignment.Uid, Revision: assignment.Revision, Remove: true, UnlessRun: assignment.UnlessRun}
-		return
+// withListedReplication returns an assignment, which may be nil, as its host uses it: with the replication from its list of volumes.
+func withListedReplication(assignment *logv1.Assignment, listed []*logv1.DesiredVolume) *logv1.Assignment {
+	assignment = proto.CloneOf(assignment)
+	for _, mount := range assignment.GetVolumes() {
+		for _, desired := range listed {
+			known := mount.Volume.Replication
+			hasSameRole := known != nil && desired.Replication != nil && known.Writer == desired.Replication.Writer
+			if desired.Uid == mount.Volume.Uid && hasSameRole {
+				mount.Volume.Replication = desired.Replication
+			}
+		}
 	}
-
-	// The target of a move gets the desired state for the guest when it takes over.
-	if task := assignment.Migration; task.GetRole() == logv1.MigrationRole_MIGRATION_ROLE_TARGET {
-		*assignment = logv1.Assignment{Uid: assignment.Uid, Revision: assignment.Revision, Migration: &logv1.MigrationTask{Id: task.Id, Send: task.Send}}
-		return
-	}
-
-	// Only servers read these.
-	assignment.Spec.Prebuild = 0
-	assignment.Spec.Backup = ""
-	assignment.Spec.OnHostLoss = 0
-
-	// These tell where files and nodes were at the time.
-	assignment.Sources = nil
-	assignment.RunnerAddresses = nil
-	if assignment.Migration != nil {
-		assignment.Migration.PeerAddress = ""
-	}
-
-	// These follow from the reports of the host itself.
-	assignment.Runner = nil
-	assignment.Fallback = nil
-	assignment.Pins = nil
-	assignment.Fresh = false
-	assignment.ArrivingBoot = nil
-
-	// The desired volumes have their own revision.
-	assignment.Volumes = nil
+	return assignment
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/copies"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/world"
 	"github.com/blixard/blixard/sim/world/exemption"
 	"github.com/blixard/blixard/sim/world/frontend"
@@ -198,10 +199,10 @@ func requiresUse(state *cluster.State, use access.TicketUse) bool {
 		if isPeer || hasRunner || hasFallback {
 			return true
 		}
-		for _, source := range a.Sources {
-			if isUse(source.Artifact.Digest, source.Addresses...) {
-				return true
-			}
+		isImage := slices.ContainsFunc(a.Artifacts, func(ref *blixardv1.ImageRef) bool { return ref.Digest == use.Object })
+		keepsImage := cluster.IsServer(target) || slices.Contains(state.Artifact(use.Object).GetNodes(), target.Id)
+		if isImage && keepsImage && isUse(use.Object, target.Address) {
+			return true
 		}
 	}
 

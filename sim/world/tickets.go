@@ -79,22 +79,22 @@ func (w *World) publishDecision(state *cluster.State, use access.TicketUse, err 
 	}
 }
 
-// fetchImages requests the files of a spec from the nodes that have them, and returns an error text
-// if one refuses. Files have no content here, so a host that reaches no such node has them already.
+// fetchImages requests the files of a spec from the first server that answers, and returns an error text
+// if that refuses. Files have no content here, so a host that reaches no server has them already.
 func (d *Daemon) fetchImages(a *logv1.Assignment) (err string) {
-	w := d.Machine.w
-	for _, src := range a.GetSources() {
-		if len(src.Addresses) == 0 || !bytes.Contains(logv1.Encode(a.Spec), []byte(src.Artifact.Digest)) {
-			continue
-		}
-
-		peer := w.byAddress[src.Addresses[0]]
+	for _, server := range d.Node.Status().Servers {
+		peer := d.Machine.w.byAddress[server.Address]
 		if !d.canDownloadFrom(peer) {
 			continue
 		}
-		if !d.mayRequest(peer, logv1.Purpose_PURPOSE_IMAGE, src.Artifact.Digest) {
-			return "the download of an image was refused"
+
+		for _, ref := range a.GetArtifacts() {
+			isInSpec := bytes.Contains(logv1.Encode(a.Spec), []byte(ref.Digest))
+			if isInSpec && !d.mayRequest(peer, logv1.Purpose_PURPOSE_IMAGE, ref.Digest) {
+				return "the download of an image was refused"
+			}
 		}
+		break
 	}
 	return ""
 }

@@ -11,7 +11,6 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/durable"
@@ -221,22 +220,11 @@ func (v *vm) fetchAndBuild(ctx context.Context, assignment *logv1.Assignment, lo
 	}
 
 	for _, ref := range artifacts {
-		if err := v.h.cfg.Store.Ensure(ctx, v.h.cfg.Fetcher, sourceOf(assignment, ref)); err != nil {
+		if err := v.h.cfg.Store.Ensure(ctx, v.h.cfg.Fetcher, ref); err != nil {
 			return nil, err
 		}
 	}
 	return v.h.builderFor(drv).BuildVM(ctx, assignment, log)
-}
-
-// sourceOf returns an artifact with all addresses that an assignment lists for it.
-func sourceOf(a *logv1.Assignment, ref *blixardv1.ImageRef) *logv1.ArtifactSource {
-	source := &logv1.ArtifactSource{Artifact: ref}
-	for _, listed := range a.Sources {
-		if listed.GetArtifact().GetDigest() == ref.Digest {
-			source.Addresses = append(source.Addresses, listed.Addresses...)
-		}
-	}
-	return source
 }
 
 // ensureBuilt returns the driver for an assignment, and the assignment with its Nix runner set. A

@@ -127,7 +127,7 @@ func (h *Host) guestDiskOf(rec *record, boot *driver.Boot, index int) blockserve
 // as long as the cluster has it.
 type prefetcher struct {
 	mu        sync.Mutex
-	wanted    []*logv1.ArtifactSource
+	wanted    []*blixardv1.ImageRef
 	isRunning bool
 }
 
@@ -148,7 +148,7 @@ func (p *prefetcher) setDesired(h *Host, desiredVolumes []*logv1.DesiredVolume) 
 
 // run fetches in rounds, until the newest list is complete.
 func (p *prefetcher) run(ctx context.Context, h *Host) {
-	var fetched []*logv1.ArtifactSource // the list of the last round, if that has succeeded
+	var fetched []*blixardv1.ImageRef // the list of the last round, if that has succeeded
 	for ctx.Err() == nil {
 		wanted, hasWork := p.nextRound(fetched)
 		if !hasWork {
@@ -166,19 +166,19 @@ func (p *prefetcher) run(ctx context.Context, h *Host) {
 
 // nextRound returns the newest list, and reports whether it differs from fetched. If not, the goroutine must end,
 // because the next setDesired starts another one.
-func (p *prefetcher) nextRound(fetched []*logv1.ArtifactSource) ([]*logv1.ArtifactSource, bool) {
+func (p *prefetcher) nextRound(fetched []*blixardv1.ImageRef) ([]*blixardv1.ImageRef, bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	isEqual := func(a, b *logv1.ArtifactSource) bool { return proto.Equal(a, b) }
+	isEqual := func(a, b *blixardv1.ImageRef) bool { return proto.Equal(a, b) }
 	p.isRunning = !slices.EqualFunc(p.wanted, fetched, isEqual)
 	return p.wanted, p.isRunning
 }
 
 // prefetchAll tries to fetch each artifact, and reports whether no retry is needed.
-func (h *Host) prefetchAll(ctx context.Context, sources []*logv1.ArtifactSource) bool {
+func (h *Host) prefetchAll(ctx context.Context, artifacts []*blixardv1.ImageRef) bool {
 	isComplete := true
-	for _, source := range sources {
-		if err := h.cfg.Store.Ensure(ctx, h.cfg.Fetcher, source); err != nil && ctx.Err() == nil {
+	for _, ref := range artifacts {
+		if err := h.cfg.Store.Ensure(ctx, h.cfg.Fetcher, ref); err != nil && ctx.Err() == nil {
 			h.cfg.Log.Warn("failed to fetch a file for the VM of a copy; trying again", "err", err)
 			isComplete = false
 		}

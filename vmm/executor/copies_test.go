@@ -18,6 +18,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/durable/vfs"
@@ -165,13 +166,13 @@ func testSyncReachesMirror(t *testing.T, r rig) {
 func TestMirrorPrefetchesArtifacts(t *testing.T) {
 	t.Parallel()
 	content := []byte("a kernel")
-	source := &logv1.ArtifactSource{Artifact: newBench(t).putArtifact(content), Addresses: []string{"n1:7946"}}
+	source := newBench(t).putArtifact(content)
 	b := newBench(t, func(c *Config) { c.Fetcher = fixedFetcher(content) })
 	o := desiredVolume("9-1", 1, rawFormat)
-	o.Replication = &logv1.DesiredReplication{Prefetch: []*logv1.ArtifactSource{source}}
+	o.Replication = &logv1.DesiredReplication{Prefetch: []*blixardv1.ImageRef{source}}
 	b.sendAction(vmm.Action{Verb: vmm.ReconcileVolumes, Volumes: desiredList(o), Revision: 1})
 	for end := time.Now().Add(time.Minute); ; time.Sleep(10 * time.Millisecond) {
-		if _, has := b.h.cfg.Store.Has(source.Artifact.Digest); has {
+		if _, has := b.h.cfg.Store.Has(source.Digest); has {
 			return
 		} else if time.Now().After(end) {
 			t.Fatal("the host has not fetched the artifact")
@@ -181,6 +182,8 @@ func TestMirrorPrefetchesArtifacts(t *testing.T) {
 
 type fixedFetcher []byte
 
-func (f fixedFetcher) Fetch(context.Context, *logv1.ArtifactSource) (io.ReadCloser, error) {
+func (fixedFetcher) Servers() []string { return []string{"n1:7946"} }
+
+func (f fixedFetcher) Fetch(context.Context, string, string) (io.ReadCloser, error) {
 	return io.NopCloser(bytes.NewReader(f)), nil
 }

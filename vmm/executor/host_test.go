@@ -673,7 +673,6 @@ func TestHungBuildBlocksNoOtherVM(t *testing.T) {
 	slow.Hypervisor = blixardv1.Hypervisor_HYPERVISOR_QEMU
 	gone := &blixardv1.ImageRef{Digest: strings.Repeat("a", 64), SizeBytes: 1}
 	slow.Spec = &blixardv1.VMSpec{Source: &blixardv1.VMSpec_Boot{Boot: &blixardv1.BootImage{Kernel: gone}}}
-	slow.Sources = []*logv1.ArtifactSource{{Artifact: gone, Addresses: []string{"hangs:1"}}}
 	if b.h.installed(slow.Hypervisor).driver == nil {
 		t.Skip("no QEMU: run scripts/setup")
 	}
@@ -691,7 +690,9 @@ func TestHungBuildBlocksNoOtherVM(t *testing.T) {
 // hangingFetcher is a Fetcher that never responds.
 type hangingFetcher struct{}
 
-func (hangingFetcher) Fetch(ctx context.Context, _ *logv1.ArtifactSource) (io.ReadCloser, error) {
+func (hangingFetcher) Servers() []string { return []string{"hangs:1"} }
+
+func (hangingFetcher) Fetch(ctx context.Context, _, _ string) (io.ReadCloser, error) {
 	<-ctx.Done()
 	return nil, ctx.Err()
 }

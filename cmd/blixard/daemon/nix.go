@@ -16,7 +16,6 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	hostv1 "github.com/blixard/blixard/proto/blixard/host/v1"
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/nix"
 )
@@ -88,8 +87,7 @@ func (l localHost) EvaluateFlake(ctx context.Context, req *hostv1.EvaluateFlakeR
 	}
 
 	openPacked := func(digest string) (io.ReadCloser, error) {
-		source := &logv1.ArtifactSource{Artifact: req.Flake.GetPacked(), Addresses: req.Addresses}
-		if err := d.store.Ensure(ctx, d.server.Hosts, source); err != nil {
+		if err := d.store.Ensure(ctx, d.server.Hosts, req.Flake.GetPacked()); err != nil {
 			return nil, err
 		}
 		return d.store.Open(ctx, digest)

@@ -453,12 +453,6 @@ var (
 		Page:     "spec/promises.md",
 		Sentence: "The copies of a volume don't catch up while a VM has it open read-only.",
 	})
-	UnsentDetails = add(Exemption{
-		Name:     "UnsentDetails",
-		Excuses:  "A host is not sent a change of an assignment that requires no action, such as the new address of an image.",
-		Page:     "spec/promises.md",
-		Sentence: "A host gets the assignment of a VM again only when its desired state changes.",
-	})
 	ClockWasAhead = add(Exemption{
 		Name:     "ClockWasAhead",
 		Excuses:  "A due backup neither happens nor is reported, after two clocks have differed by less than an hour.",

@@ -8,14 +8,15 @@ import (
 	"strings"
 	"time"
 
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
-// Fetcher opens a stream of an artifact. Ensure passes one address at a time, verifies the data,
-// and closes the stream. The Fetcher must end a stalled stream with an error.
+// Fetcher reads artifacts from the servers, which keep them for the cluster.
 type Fetcher interface {
-	Fetch(ctx context.Context, source *logv1.ArtifactSource) (io.ReadCloser, error)
+	// Servers returns the addresses to try, in order.
+	Servers() []string
+	// Fetch opens a stream, which Ensure verifies and closes. A stalled stream must end with an error.
+	Fetch(ctx context.Context, address, digest string) (io.ReadCloser, error)
 }
 
 // retryDelays has the delay before each round over all addresses.
@@ -23,8 +24,7 @@ var retryDelays = []time.Duration{0, 300 * time.Millisecond, 2 * time.Second}
 
 // Ensure fetches an artifact unless the store has it. Each address is tried several times.
 // Concurrent calls for one artifact fetch it once.
-func (s *Store) Ensure(ctx context.Context, fetcher Fetcher, source *logv1.ArtifactSource) error {
-	artifact := source.GetArtifact()
+func (s *Store) Ensure(ctx context.Context, fetcher Fetcher, artifact *blixardv1.ImageRef) error {
 	if _, err := s.pathOf(artifact.GetDigest()); err != nil {
 		return err
 	}
@@ -34,7 +34,7 @@ func (s *Store) Ensure(ctx context.Context, fetcher Fetcher, source *logv1.Artif
 	if !needsFetch {
 		return err
 	}
-	if fetcher == nil || len(source.Addresses) == 0 {
+	if fetcher == nil || len(fetcher.Servers()) == 0 {
 		return fmt.Errorf("%w: %s, and no node is known to have it: push the image again", ErrMissing, artifact.Digest)
 	}
 
@@ -43,20 +43,20 @@ func (s *Store) Ensure(ctx context.Context, fetcher Fetcher, source *logv1.Artif
 	if s.hasWithSize(artifact.Digest, artifact.SizeBytes) {
 		return nil // a concurrent call has fetched it
 	}
-	return s.fetchWithRetries(ctx, fetcher, source)
+	return s.fetchWithRetries(ctx, fetcher, artifact)
 }
 
 // fetchWithRetries asks all addresses once after each of retryDelays, and returns the error of the last round.
-func (s *Store) fetchWithRetries(ctx context.Context, fetcher Fetcher, source *logv1.ArtifactSource) error {
+func (s *Store) fetchWithRetries(ctx context.Context, fetcher Fetcher, artifact *blixardv1.ImageRef) error {
 	var err error
 	for _, delay := range retryDelays {
 		select {
 		case <-ctx.Done():
-			return fmt.Errorf("fetch artifact %s: %w", shortDigest(source.Artifact.Digest), ctx.Err())
+			return fmt.Errorf("fetch artifact %s: %w", shortDigest(artifact.Digest), ctx.Err())
 		case <-time.After(delay):
 		}
 
-		err = s.tryAddresses(ctx, fetcher, source)
+		err = s.tryAddresses(ctx, fetcher, artifact)
 		if err == nil {
 			return nil
 		}
@@ -87,20 +87,20 @@ func (s *Store) checkStored(ctx context.Context, artifact *blixardv1.ImageRef) e
 }
 
 // tryAddresses asks each address once, until one succeeds or the disk is full.
-func (s *Store) tryAddresses(ctx context.Context, fetcher Fetcher, source *logv1.ArtifactSource) error {
+func (s *Store) tryAddresses(ctx context.Context, fetcher Fetcher, artifact *blixardv1.ImageRef) error {
 	var failures []string
-	for _, address := range source.Addresses {
-		err := s.fetchFrom(ctx, fetcher, address, source.Artifact)
+	for _, address := range fetcher.Servers() {
+		err := s.fetchFrom(ctx, fetcher, address, artifact)
 		if err == nil || errors.Is(err, ErrFull) {
 			return err
 		}
 		failures = append(failures, fmt.Sprintf("%s: %v", address, err))
 	}
-	return fmt.Errorf("fetch artifact %s: %s", shortDigest(source.Artifact.Digest), strings.Join(failures, "; "))
+	return fmt.Errorf("fetch artifact %s: %s; if no server has it, push the image again", shortDigest(artifact.Digest), strings.Join(failures, "; "))
 }
 
 func (s *Store) fetchFrom(ctx context.Context, fetcher Fetcher, address string, artifact *blixardv1.ImageRef) error {
-	stream, err := fetcher.Fetch(ctx, &logv1.ArtifactSource{Artifact: artifact, Addresses: []string{address}})
+	stream, err := fetcher.Fetch(ctx, address, artifact.Digest)
 	if err != nil {
 		return err
 	}

@@ -17,7 +17,6 @@ import (
 	"testing/iotest"
 	"time"
 
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/durable"
 )
@@ -125,7 +124,7 @@ func TestHostileDigestsAreRefused(t *testing.T) {
 		strings.Repeat("a", 63) + "/", strings.Repeat("a", 63) + "\x00", strings.Repeat("../", 22)[:64], "sha256:" + strings.Repeat("a", 57),
 	} {
 		_, openErr := s.Open(ctx, d)
-		ensureErr := s.Ensure(ctx, nil, &logv1.ArtifactSource{Artifact: &blixardv1.ImageRef{Digest: d}})
+		ensureErr := s.Ensure(ctx, nil, &blixardv1.ImageRef{Digest: d})
 		for _, err := range []error{s.Put(ctx, strings.NewReader(""), d, 0), s.Delete(d), openErr, ensureErr} {
 			if !errors.Is(err, ErrDigest) {
 				t.Errorf("%q: %v", d, err)
@@ -197,11 +196,13 @@ type peers struct {
 	calls int
 }
 
-func (p *peers) Fetch(_ context.Context, s *logv1.ArtifactSource) (io.ReadCloser, error) {
+func (p *peers) Servers() []string { return []string{"down:1", "liar:1", "good:1"} }
+
+func (p *peers) Fetch(_ context.Context, address, _ string) (io.ReadCloser, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.calls++
-	b := p.have[s.Addresses[0]]
+	b := p.have[address]
 	if b == nil {
 		return nil, errors.New("connection refused")
 	}
@@ -212,10 +213,7 @@ func TestEnsureTriesEveryAddress(t *testing.T) {
 	s := open(t, t.TempDir())
 	b := []byte("an initrd")
 	p := &peers{have: map[string][]byte{"liar:1": []byte("something"), "good:1": b}}
-	source := &logv1.ArtifactSource{
-		Artifact:  &blixardv1.ImageRef{Digest: digestOf(b), SizeBytes: uint64(len(b))},
-		Addresses: []string{"down:1", "liar:1", "good:1"},
-	}
+	source := &blixardv1.ImageRef{Digest: digestOf(b), SizeBytes: uint64(len(b))}
 	var wait sync.WaitGroup
 	for range 8 {
 		wait.Go(func() {
@@ -228,7 +226,7 @@ func TestEnsureTriesEveryAddress(t *testing.T) {
 	if p.calls != 3 {
 		t.Errorf("%d calls, want 3: fetched once, by one", p.calls)
 	}
-	if got := read(t, s, source.Artifact.Digest); got != "an initrd" {
+	if got := read(t, s, source.Digest); got != "an initrd" {
 		t.Fatalf("%q", got)
 	}
 }
@@ -237,18 +235,17 @@ func TestEnsureSaysWhoSaidWhat(t *testing.T) {
 	retryDelays = []time.Duration{0, time.Millisecond}
 	s := open(t, t.TempDir())
 	b := []byte("an initrd")
-	source := &logv1.ArtifactSource{Artifact: &blixardv1.ImageRef{Digest: digestOf(b), SizeBytes: uint64(len(b))}, Addresses: []string{"down:1", "liar:1"}}
+	source := &blixardv1.ImageRef{Digest: digestOf(b), SizeBytes: uint64(len(b))}
 	p := &peers{have: map[string][]byte{"liar:1": []byte("something")}}
 	err := s.Ensure(ctx, p, source)
 	if err == nil || !strings.Contains(err.Error(), "down:1: connection refused") || !strings.Contains(err.Error(), "liar:1: corrupt") {
 		t.Fatal(err)
 	}
-	source.Addresses = nil
-	if err := s.Ensure(ctx, p, source); !errors.Is(err, ErrMissing) {
+	if err := s.Ensure(ctx, nil, source); !errors.Is(err, ErrMissing) {
 		t.Fatal(err)
 	}
 	put(t, s, b)
-	source.Artifact.SizeBytes++
+	source.SizeBytes++
 	if err := s.Ensure(ctx, p, source); err == nil {
 		t.Fatal("a size that is not the artifact's was taken")
 	}

@@ -1421,11 +1421,9 @@ func (x *ReadClosureRequest) GetStorePath() string {
 }
 
 type EvaluateFlakeRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Flake *v11.Flake             `protobuf:"bytes,1,opt,name=flake,proto3" json:"flake,omitempty"`
-	// The nodes that have the flake, if it is packed.
-	Addresses     []string         `protobuf:"bytes,2,rep,name=addresses,proto3" json:"addresses,omitempty"`
-	Selection     *v11.VMSelection `protobuf:"bytes,3,opt,name=selection,proto3" json:"selection,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Flake         *v11.Flake             `protobuf:"bytes,1,opt,name=flake,proto3" json:"flake,omitempty"`
+	Selection     *v11.VMSelection       `protobuf:"bytes,3,opt,name=selection,proto3" json:"selection,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1463,13 +1461,6 @@ func (*EvaluateFlakeRequest) Descriptor() ([]byte, []int) {
 func (x *EvaluateFlakeRequest) GetFlake() *v11.Flake {
 	if x != nil {
 		return x.Flake
-	}
-	return nil
-}
-
-func (x *EvaluateFlakeRequest) GetAddresses() []string {
-	if x != nil {
-		return x.Addresses
 	}
 	return nil
 }
@@ -2130,10 +2121,9 @@ const file_blixard_host_v1_host_proto_rawDesc = "" +
 	"\x15WriteArtifactResponse\"3\n" +
 	"\x12ReadClosureRequest\x12\x1d\n" +
 	"\n" +
-	"store_path\x18\x01 \x01(\tR\tstorePath\"\x94\x01\n" +
+	"store_path\x18\x01 \x01(\tR\tstorePath\"v\n" +
 	"\x14EvaluateFlakeRequest\x12'\n" +
-	"\x05flake\x18\x01 \x01(\v2\x11.blixard.v1.FlakeR\x05flake\x12\x1c\n" +
-	"\taddresses\x18\x02 \x03(\tR\taddresses\x125\n" +
+	"\x05flake\x18\x01 \x01(\v2\x11.blixard.v1.FlakeR\x05flake\x125\n" +
 	"\tselection\x18\x03 \x01(\v2\x17.blixard.v1.VMSelectionR\tselection\"R\n" +
 	"\x15EvaluateFlakeResponse\x129\n" +
 	"\x06result\x18\x01 \x01(\v2!.blixard.v1.EvaluateFlakeResponseR\x06result\"*\n" +

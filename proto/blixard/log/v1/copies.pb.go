@@ -1363,7 +1363,7 @@ type DesiredReplication struct {
 	// For the writer: the limit for sending data to an out-of-sync copy.
 	CatchUpBytesPerSecond uint64 `protobuf:"varint,8,opt,name=catch_up_bytes_per_second,json=catchUpBytesPerSecond,proto3" json:"catch_up_bytes_per_second,omitempty"`
 	// For a mirror: the files that the volume's VM needs for a start.
-	Prefetch []*ArtifactSource `protobuf:"bytes,9,rep,name=prefetch,proto3" json:"prefetch,omitempty"`
+	Prefetch []*v1.ImageRef `protobuf:"bytes,9,rep,name=prefetch,proto3" json:"prefetch,omitempty"`
 	// For an in-sync copy: see Replication.
 	Confirmed *Checkpoint `protobuf:"bytes,10,opt,name=confirmed,proto3" json:"confirmed,omitempty"`
 	// For a mirror: see Mirror.
@@ -1458,7 +1458,7 @@ func (x *DesiredReplication) GetCatchUpBytesPerSecond() uint64 {
 	return 0
 }
 
-func (x *DesiredReplication) GetPrefetch() []*ArtifactSource {
+func (x *DesiredReplication) GetPrefetch() []*v1.ImageRef {
 	if x != nil {
 		return x.Prefetch
 	}
@@ -1626,59 +1626,6 @@ func (x *CopyPeer) GetFenced() bool {
 	return false
 }
 
-type ArtifactSource struct {
-	state    protoimpl.MessageState `protogen:"open.v1"`
-	Artifact *v1.ImageRef           `protobuf:"bytes,1,opt,name=artifact,proto3" json:"artifact,omitempty"`
-	// host:port of nodes that hold it.
-	Addresses     []string `protobuf:"bytes,2,rep,name=addresses,proto3" json:"addresses,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ArtifactSource) Reset() {
-	*x = ArtifactSource{}
-	mi := &file_blixard_log_v1_copies_proto_msgTypes[14]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ArtifactSource) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ArtifactSource) ProtoMessage() {}
-
-func (x *ArtifactSource) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_copies_proto_msgTypes[14]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ArtifactSource.ProtoReflect.Descriptor instead.
-func (*ArtifactSource) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_copies_proto_rawDescGZIP(), []int{14}
-}
-
-func (x *ArtifactSource) GetArtifact() *v1.ImageRef {
-	if x != nil {
-		return x.Artifact
-	}
-	return nil
-}
-
-func (x *ArtifactSource) GetAddresses() []string {
-	if x != nil {
-		return x.Addresses
-	}
-	return nil
-}
-
 var File_blixard_log_v1_copies_proto protoreflect.FileDescriptor
 
 const file_blixard_log_v1_copies_proto_rawDesc = "" +
@@ -1787,7 +1734,7 @@ const file_blixard_log_v1_copies_proto_rawDesc = "" +
 	"\bprogress\x18\x04 \x03(\v2\x1c.blixard.log.v1.CopyProgressR\bprogress\x12/\n" +
 	"\x06healed\x18\x05 \x03(\v2\x17.blixard.log.v1.CopyRefR\x06healed\x12\x1d\n" +
 	"\n" +
-	"in_session\x18\x06 \x01(\bR\tinSession\"\xfc\x03\n" +
+	"in_session\x18\x06 \x01(\bR\tinSession\"\xf2\x03\n" +
 	"\x12DesiredReplication\x12\x1e\n" +
 	"\n" +
 	"generation\x18\x01 \x01(\x04R\n" +
@@ -1799,8 +1746,8 @@ const file_blixard_log_v1_copies_proto_rawDesc = "" +
 	"\x03ref\x18\x05 \x01(\v2\x17.blixard.log.v1.CopyRefR\x03ref\x12\x16\n" +
 	"\x06writer\x18\x06 \x01(\bR\x06writer\x12.\n" +
 	"\x05peers\x18\a \x03(\v2\x18.blixard.log.v1.CopyPeerR\x05peers\x128\n" +
-	"\x19catch_up_bytes_per_second\x18\b \x01(\x04R\x15catchUpBytesPerSecond\x12:\n" +
-	"\bprefetch\x18\t \x03(\v2\x1e.blixard.log.v1.ArtifactSourceR\bprefetch\x128\n" +
+	"\x19catch_up_bytes_per_second\x18\b \x01(\x04R\x15catchUpBytesPerSecond\x120\n" +
+	"\bprefetch\x18\t \x03(\v2\x14.blixard.v1.ImageRefR\bprefetch\x128\n" +
 	"\tconfirmed\x18\n" +
 	" \x01(\v2\x1a.blixard.log.v1.CheckpointR\tconfirmed\x125\n" +
 	"\tdisk_test\x18\v \x01(\v2\x18.blixard.log.v1.DiskTestR\bdiskTest\"\xdc\x03\n" +
@@ -1820,10 +1767,7 @@ const file_blixard_log_v1_copies_proto_rawDesc = "" +
 	" \x01(\v2\x1c.blixard.log.v1.VerificationR\fverification\x128\n" +
 	"\vdifferences\x18\v \x03(\v2\x16.blixard.log.v1.ExtentR\vdifferences\x12)\n" +
 	"\x10fills_unreadable\x18\f \x01(\bR\x0ffillsUnreadable\x12\x16\n" +
-	"\x06fenced\x18\r \x01(\bR\x06fenced\"`\n" +
-	"\x0eArtifactSource\x120\n" +
-	"\bartifact\x18\x01 \x01(\v2\x14.blixard.v1.ImageRefR\bartifact\x12\x1c\n" +
-	"\taddresses\x18\x02 \x03(\tR\taddresses*`\n" +
+	"\x06fenced\x18\r \x01(\bR\x06fenced*`\n" +
 	"\n" +
 	"Resolution\x12\x1a\n" +
 	"\x16RESOLUTION_UNSPECIFIED\x10\x00\x12\x1a\n" +
@@ -1862,7 +1806,7 @@ func file_blixard_log_v1_copies_proto_rawDescGZIP() []byte {
 }
 
 var file_blixard_log_v1_copies_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
-var file_blixard_log_v1_copies_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
+var file_blixard_log_v1_copies_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
 var file_blixard_log_v1_copies_proto_goTypes = []any{
 	(Resolution)(0),               // 0: blixard.log.v1.Resolution
 	(CopyCondition)(0),            // 1: blixard.log.v1.CopyCondition
@@ -1882,16 +1826,15 @@ var file_blixard_log_v1_copies_proto_goTypes = []any{
 	(*ReplicationReport)(nil),     // 15: blixard.log.v1.ReplicationReport
 	(*DesiredReplication)(nil),    // 16: blixard.log.v1.DesiredReplication
 	(*CopyPeer)(nil),              // 17: blixard.log.v1.CopyPeer
-	(*ArtifactSource)(nil),        // 18: blixard.log.v1.ArtifactSource
-	(*Incarnation)(nil),           // 19: blixard.log.v1.Incarnation
-	(*timestamppb.Timestamp)(nil), // 20: google.protobuf.Timestamp
-	(*v1.ImageRef)(nil),           // 21: blixard.v1.ImageRef
+	(*Incarnation)(nil),           // 18: blixard.log.v1.Incarnation
+	(*timestamppb.Timestamp)(nil), // 19: google.protobuf.Timestamp
+	(*v1.ImageRef)(nil),           // 20: blixard.v1.ImageRef
 }
 var file_blixard_log_v1_copies_proto_depIdxs = []int32{
-	19, // 0: blixard.log.v1.Replication.epoch:type_name -> blixard.log.v1.Incarnation
+	18, // 0: blixard.log.v1.Replication.epoch:type_name -> blixard.log.v1.Incarnation
 	5,  // 1: blixard.log.v1.Replication.confirmed:type_name -> blixard.log.v1.Checkpoint
 	11, // 2: blixard.log.v1.Replication.healed:type_name -> blixard.log.v1.CopyRef
-	19, // 3: blixard.log.v1.Checkpoint.epoch:type_name -> blixard.log.v1.Incarnation
+	18, // 3: blixard.log.v1.Checkpoint.epoch:type_name -> blixard.log.v1.Incarnation
 	5,  // 4: blixard.log.v1.ActivityLog.since:type_name -> blixard.log.v1.Checkpoint
 	7,  // 5: blixard.log.v1.Verification.extents:type_name -> blixard.log.v1.Extent
 	0,  // 6: blixard.log.v1.Verification.resolution:type_name -> blixard.log.v1.Resolution
@@ -1900,11 +1843,11 @@ var file_blixard_log_v1_copies_proto_depIdxs = []int32{
 	5,  // 9: blixard.log.v1.Mirror.left_at:type_name -> blixard.log.v1.Checkpoint
 	8,  // 10: blixard.log.v1.Mirror.verification:type_name -> blixard.log.v1.Verification
 	7,  // 11: blixard.log.v1.Mirror.differences:type_name -> blixard.log.v1.Extent
-	20, // 12: blixard.log.v1.Mirror.verify_time:type_name -> google.protobuf.Timestamp
+	19, // 12: blixard.log.v1.Mirror.verify_time:type_name -> google.protobuf.Timestamp
 	10, // 13: blixard.log.v1.Mirror.disk_test:type_name -> blixard.log.v1.DiskTest
-	19, // 14: blixard.log.v1.CopyLabel.epoch:type_name -> blixard.log.v1.Incarnation
-	19, // 15: blixard.log.v1.CopyLabel.session:type_name -> blixard.log.v1.Incarnation
-	19, // 16: blixard.log.v1.CopyLabel.last_write_epoch:type_name -> blixard.log.v1.Incarnation
+	18, // 14: blixard.log.v1.CopyLabel.epoch:type_name -> blixard.log.v1.Incarnation
+	18, // 15: blixard.log.v1.CopyLabel.session:type_name -> blixard.log.v1.Incarnation
+	18, // 16: blixard.log.v1.CopyLabel.last_write_epoch:type_name -> blixard.log.v1.Incarnation
 	11, // 17: blixard.log.v1.CopyLabel.in_sync_copies:type_name -> blixard.log.v1.CopyRef
 	5,  // 18: blixard.log.v1.CopyLabel.checkpoint:type_name -> blixard.log.v1.Checkpoint
 	5,  // 19: blixard.log.v1.CopyLabel.confirmed:type_name -> blixard.log.v1.Checkpoint
@@ -1919,22 +1862,21 @@ var file_blixard_log_v1_copies_proto_depIdxs = []int32{
 	13, // 28: blixard.log.v1.ReplicationReport.change:type_name -> blixard.log.v1.InSyncChange
 	14, // 29: blixard.log.v1.ReplicationReport.progress:type_name -> blixard.log.v1.CopyProgress
 	11, // 30: blixard.log.v1.ReplicationReport.healed:type_name -> blixard.log.v1.CopyRef
-	19, // 31: blixard.log.v1.DesiredReplication.epoch:type_name -> blixard.log.v1.Incarnation
+	18, // 31: blixard.log.v1.DesiredReplication.epoch:type_name -> blixard.log.v1.Incarnation
 	11, // 32: blixard.log.v1.DesiredReplication.ref:type_name -> blixard.log.v1.CopyRef
 	17, // 33: blixard.log.v1.DesiredReplication.peers:type_name -> blixard.log.v1.CopyPeer
-	18, // 34: blixard.log.v1.DesiredReplication.prefetch:type_name -> blixard.log.v1.ArtifactSource
+	20, // 34: blixard.log.v1.DesiredReplication.prefetch:type_name -> blixard.v1.ImageRef
 	5,  // 35: blixard.log.v1.DesiredReplication.confirmed:type_name -> blixard.log.v1.Checkpoint
 	10, // 36: blixard.log.v1.DesiredReplication.disk_test:type_name -> blixard.log.v1.DiskTest
 	11, // 37: blixard.log.v1.CopyPeer.ref:type_name -> blixard.log.v1.CopyRef
 	5,  // 38: blixard.log.v1.CopyPeer.left_at:type_name -> blixard.log.v1.Checkpoint
 	8,  // 39: blixard.log.v1.CopyPeer.verification:type_name -> blixard.log.v1.Verification
 	7,  // 40: blixard.log.v1.CopyPeer.differences:type_name -> blixard.log.v1.Extent
-	21, // 41: blixard.log.v1.ArtifactSource.artifact:type_name -> blixard.v1.ImageRef
-	42, // [42:42] is the sub-list for method output_type
-	42, // [42:42] is the sub-list for method input_type
-	42, // [42:42] is the sub-list for extension type_name
-	42, // [42:42] is the sub-list for extension extendee
-	0,  // [0:42] is the sub-list for field type_name
+	41, // [41:41] is the sub-list for method output_type
+	41, // [41:41] is the sub-list for method input_type
+	41, // [41:41] is the sub-list for extension type_name
+	41, // [41:41] is the sub-list for extension extendee
+	0,  // [0:41] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_copies_proto_init() }
@@ -1949,7 +1891,7 @@ func file_blixard_log_v1_copies_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_log_v1_copies_proto_rawDesc), len(file_blixard_log_v1_copies_proto_rawDesc)),
 			NumEnums:      4,
-			NumMessages:   15,
+			NumMessages:   14,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

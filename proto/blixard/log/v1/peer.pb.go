@@ -1292,11 +1292,11 @@ type Assignment struct {
 	// The duration of a SHORT or LONG lease, in milliseconds.
 	LeaseMs    uint32        `protobuf:"varint,10,opt,name=lease_ms,json=leaseMs,proto3" json:"lease_ms,omitempty"`
 	Hypervisor v1.Hypervisor `protobuf:"varint,11,opt,name=hypervisor,proto3,enum=blixard.v1.Hypervisor" json:"hypervisor,omitempty"`
-	// Where its artifacts can be fetched.
-	Sources          []*ArtifactSource `protobuf:"bytes,12,rep,name=sources,proto3" json:"sources,omitempty"`
-	SpecGeneration   uint32            `protobuf:"varint,13,opt,name=spec_generation,json=specGeneration,proto3" json:"spec_generation,omitempty"`
-	RestartWhenBuilt bool              `protobuf:"varint,14,opt,name=restart_when_built,json=restartWhenBuilt,proto3" json:"restart_when_built,omitempty"`
-	Pins             *Pins             `protobuf:"bytes,15,opt,name=pins,proto3" json:"pins,omitempty"`
+	// The files that the host may fetch from the servers.
+	Artifacts        []*v1.ImageRef `protobuf:"bytes,12,rep,name=artifacts,proto3" json:"artifacts,omitempty"`
+	SpecGeneration   uint32         `protobuf:"varint,13,opt,name=spec_generation,json=specGeneration,proto3" json:"spec_generation,omitempty"`
+	RestartWhenBuilt bool           `protobuf:"varint,14,opt,name=restart_when_built,json=restartWhenBuilt,proto3" json:"restart_when_built,omitempty"`
+	Pins             *Pins          `protobuf:"bytes,15,opt,name=pins,proto3" json:"pins,omitempty"`
 	// An existing build, possibly from another host. If set, the host skips the evaluation.
 	Runner *Runner `protobuf:"bytes,16,opt,name=runner,proto3" json:"runner,omitempty"`
 	// host:port of hosts that have the runner.
@@ -1447,9 +1447,9 @@ func (x *Assignment) GetHypervisor() v1.Hypervisor {
 	return v1.Hypervisor(0)
 }
 
-func (x *Assignment) GetSources() []*ArtifactSource {
+func (x *Assignment) GetArtifacts() []*v1.ImageRef {
 	if x != nil {
-		return x.Sources
+		return x.Artifacts
 	}
 	return nil
 }
@@ -1710,7 +1710,7 @@ type VolumeConfig struct {
 	Limit    *v1.DiskLimit `protobuf:"bytes,150,opt,name=limit,proto3" json:"limit,omitempty"`
 	// For an image of a flake: the VM's directory volume, if it has or had one. A new image may be a file there.
 	Directory *DesiredVolume `protobuf:"bytes,30,opt,name=directory,proto3" json:"directory,omitempty"`
-	// Backups are made of the volume. Only a start uses this, so a change does not raise the revision of the assignment.
+	// Backups are made of the volume. Only a start uses this.
 	BackedUp      bool `protobuf:"varint,785,opt,name=backed_up,json=backedUp,proto3" json:"backed_up,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2071,7 +2071,7 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\vPreparation\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12.\n" +
 	"\x06runner\x18\x02 \x01(\v2\x16.blixard.log.v1.RunnerR\x06runner\x12\x1c\n" +
-	"\taddresses\x18\x03 \x03(\tR\taddresses\"\xb1\v\n" +
+	"\taddresses\x18\x03 \x03(\tR\taddresses\"\xab\v\n" +
 	"\n" +
 	"Assignment\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12\x12\n" +
@@ -2087,8 +2087,8 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	" \x01(\rR\aleaseMs\x126\n" +
 	"\n" +
 	"hypervisor\x18\v \x01(\x0e2\x16.blixard.v1.HypervisorR\n" +
-	"hypervisor\x128\n" +
-	"\asources\x18\f \x03(\v2\x1e.blixard.log.v1.ArtifactSourceR\asources\x12'\n" +
+	"hypervisor\x122\n" +
+	"\tartifacts\x18\f \x03(\v2\x14.blixard.v1.ImageRefR\tartifacts\x12'\n" +
 	"\x0fspec_generation\x18\r \x01(\rR\x0especGeneration\x12,\n" +
 	"\x12restart_when_built\x18\x0e \x01(\bR\x10restartWhenBuilt\x12(\n" +
 	"\x04pins\x18\x0f \x01(\v2\x14.blixard.log.v1.PinsR\x04pins\x12.\n" +
@@ -2194,7 +2194,7 @@ var file_blixard_log_v1_peer_proto_goTypes = []any{
 	(*v1.VMSpec)(nil),        // 30: blixard.v1.VMSpec
 	(LeaseClass)(0),          // 31: blixard.log.v1.LeaseClass
 	(v1.Hypervisor)(0),       // 32: blixard.v1.Hypervisor
-	(*ArtifactSource)(nil),   // 33: blixard.log.v1.ArtifactSource
+	(*v1.ImageRef)(nil),      // 33: blixard.v1.ImageRef
 	(*Pins)(nil),             // 34: blixard.log.v1.Pins
 	(*Generation)(nil),       // 35: blixard.log.v1.Generation
 	(*BootReport)(nil),       // 36: blixard.log.v1.BootReport
@@ -2237,7 +2237,7 @@ var file_blixard_log_v1_peer_proto_depIdxs = []int32{
 	30, // 27: blixard.log.v1.Assignment.spec:type_name -> blixard.v1.VMSpec
 	31, // 28: blixard.log.v1.Assignment.lease:type_name -> blixard.log.v1.LeaseClass
 	32, // 29: blixard.log.v1.Assignment.hypervisor:type_name -> blixard.v1.Hypervisor
-	33, // 30: blixard.log.v1.Assignment.sources:type_name -> blixard.log.v1.ArtifactSource
+	33, // 30: blixard.log.v1.Assignment.artifacts:type_name -> blixard.v1.ImageRef
 	34, // 31: blixard.log.v1.Assignment.pins:type_name -> blixard.log.v1.Pins
 	28, // 32: blixard.log.v1.Assignment.runner:type_name -> blixard.log.v1.Runner
 	35, // 33: blixard.log.v1.Assignment.fallback:type_name -> blixard.log.v1.Generation

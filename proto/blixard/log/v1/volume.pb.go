@@ -238,7 +238,7 @@ type ClusterVolume struct {
 	CreateTime *timestamppb.Timestamp `protobuf:"bytes,9,opt,name=create_time,json=createTime,proto3" json:"create_time,omitempty"`
 	// Log index of the last change.
 	Revision uint64 `protobuf:"varint,10,opt,name=revision,proto3" json:"revision,omitempty"`
-	// Log index of the last change to its DesiredVolume.
+	// Log index of the last change to the DesiredVolume of any of its hosts.
 	DesiredRevision uint64 `protobuf:"varint,11,opt,name=desired_revision,json=desiredRevision,proto3" json:"desired_revision,omitempty"`
 	// The log index of the migration or the mirror that brought the volume to its host; 0: it was created there.
 	CopyId uint64 `protobuf:"varint,12,opt,name=copy_id,json=copyId,proto3" json:"copy_id,omitempty"`
@@ -678,8 +678,6 @@ type VolumeCopy struct {
 	// Set with removing.
 	Deletion *Deletion `protobuf:"bytes,8,opt,name=deletion,proto3" json:"deletion,omitempty"`
 	SizeMib  uint64    `protobuf:"varint,5,opt,name=size_mib,json=sizeMib,proto3" json:"size_mib,omitempty"`
-	// Log index of the last change to that host's DesiredVolume.
-	DesiredRevision uint64 `protobuf:"varint,6,opt,name=desired_revision,json=desiredRevision,proto3" json:"desired_revision,omitempty"`
 	// Set for a copy of a replicated volume, until it is to be removed.
 	Mirror        *Mirror `protobuf:"bytes,7,opt,name=mirror,proto3" json:"mirror,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -754,13 +752,6 @@ func (x *VolumeCopy) GetDeletion() *Deletion {
 func (x *VolumeCopy) GetSizeMib() uint64 {
 	if x != nil {
 		return x.SizeMib
-	}
-	return 0
-}
-
-func (x *VolumeCopy) GetDesiredRevision() uint64 {
-	if x != nil {
-		return x.DesiredRevision
 	}
 	return 0
 }
@@ -1807,7 +1798,7 @@ const file_blixard_log_v1_volume_proto_rawDesc = "" +
 	"\bsize_mib\x18\x03 \x01(\x04R\asizeMib\"Z\n" +
 	"\tFoundCopy\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x124\n" +
-	"\x06report\x18\x02 \x01(\v2\x1c.blixard.log.v1.VolumeReportR\x06report\"\xa2\x02\n" +
+	"\x06report\x18\x02 \x01(\v2\x1c.blixard.log.v1.VolumeReportR\x06report\"\xf7\x01\n" +
 	"\n" +
 	"VolumeCopy\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x17\n" +
@@ -1815,8 +1806,7 @@ const file_blixard_log_v1_volume_proto_rawDesc = "" +
 	"\barriving\x18\x03 \x01(\bR\barriving\x12\x1a\n" +
 	"\bremoving\x18\x04 \x01(\bR\bremoving\x124\n" +
 	"\bdeletion\x18\b \x01(\v2\x18.blixard.log.v1.DeletionR\bdeletion\x12\x19\n" +
-	"\bsize_mib\x18\x05 \x01(\x04R\asizeMib\x12)\n" +
-	"\x10desired_revision\x18\x06 \x01(\x04R\x0fdesiredRevision\x12.\n" +
+	"\bsize_mib\x18\x05 \x01(\x04R\asizeMib\x12.\n" +
 	"\x06mirror\x18\a \x01(\v2\x16.blixard.log.v1.MirrorR\x06mirror\"\xc1\x01\n" +
 	"\fVolumeStatus\x121\n" +
 	"\x05phase\x18\x01 \x01(\x0e2\x1b.blixard.log.v1.VolumePhaseR\x05phase\x12\x18\n" +

@@ -65,5 +65,5 @@ func TestImageVolumeBehavesLikeAnyOther(t *testing.T) {
 	s.accept(&logv1.MigrateVMOp{Name: "app"})
 	wantEqual(t, s.whyCopyConflicts(vm, s.node("bee")), text.HasOldCopy.With(name))
 	s.accept(&logv1.CancelMigrationOp{Name: "app"})
-	s.refuse(&logv1.UpdateVMOp{Name: "app", Merge: true, Spec: &blixardv1.VMSpec{Vcpus: 2}}, codePrecondition, text.VolumesWhileMoving, "app")
+	s.refuse(&logv1.UpdateVMOp{Name: "app", Merge: true, Spec: &blixardv1.VMSpec{Vcpus: 2}}, codePrecondition, text.VMMoveIsEnding, "app")
 }

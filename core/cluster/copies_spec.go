@@ -135,8 +135,8 @@ func (s *State) checkLeavingWriters(volume *logv1.ClusterVolume, count uint32) *
 	}
 
 	for vm, readOnly := range s.VolumeUses(volume.Uid) {
-		if !readOnly && vm.Placement.GetLeaving() {
-			return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.OneCopyWhileLeaving, vm.Name, vm.Placement.Node)
+		if refusal := s.checkNotBusy(vm, toStayOnHost); refusal != nil && !readOnly {
+			return refusal
 		}
 	}
 	return nil

@@ -222,9 +222,9 @@ func TestLeavingVMKeepsItsLastMirror(t *testing.T) {
 	s.wantLeaving("db", true)
 
 	s.accept(&logv1.SetCopyCountOp{Name: "data", CopyCount: 2})
-	s.refuse(&logv1.SetCopyCountOp{Name: "data", CopyCount: 1}, codePrecondition, text.OneCopyWhileLeaving, "db", "ant")
+	s.refuse(&logv1.SetCopyCountOp{Name: "data", CopyCount: 1}, codePrecondition, text.VMLeaving, "db")
 	update := &logv1.UpdateVMOp{Name: "db", Merge: true, Spec: &blixardv1.VMSpec{Copies: 1}}
-	s.refuse(update, codePrecondition, text.WaitWhileLeaving, "db", "ant")
+	s.refuse(update, codePrecondition, text.VMLeaving, "db")
 
 	s.runHosts()
 	s.observe("db", asRemoved)

@@ -375,10 +375,10 @@ func TestDiskRecordFollowsReports(t *testing.T) {
 	s.wantNewDisk("data", "ant")
 	wantFields(t, s.assigned("ant", "web"), fields{"Volumes.0.Disk": "data", "Volumes.0.Volume.Created": false})
 
-	// The creation of a disk costs no further assignment.
+	// The host learns that it must never create the disk again.
 	s.observe("web")
 	s.wantEvents()
-	wantFields(t, s.assigned("ant", "web"), fields{"Volumes.0.Volume.Created": true, "Revision": s.index - 1})
+	wantFields(t, s.assigned("ant", "web"), fields{"Volumes.0.Volume.Created": true, "Revision": s.index})
 
 	s.loseFiles("web", "data")
 	s.wantEvents(event{"DiskMissing", "web", "ant", text.DiskMissing.With("data", text.HostLacksIt.With("ant"))})

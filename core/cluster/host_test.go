@@ -33,7 +33,8 @@ func TestBootStartsNextEpochAfterFence(t *testing.T) {
 		s := s.fork()
 		before(s)
 		s.accept(&logv1.ConfirmOffOp{Name: "ant"})
-		wantFields(t, s.apply(boot).GetNode().Host, fields{
+		s.apply(boot)
+		wantFields(t, s.node("ant").Host, fields{
 			"BootId": "again", "Epoch": 3, "EpochState": epochActive, "Facts": boot.Facts, "LivenessRevision": s.index, "Revision": s.index,
 			"Suspect": false, "Off": false, "SilentSince": nil, "Sequence": 0, "VolumeSequence": 0, "RefusedBoot": "", "RefusedMachineIds": nil,
 		})

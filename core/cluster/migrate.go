@@ -111,6 +111,10 @@ func (tx *tx) migrateLive(vm *logv1.VM, to *logv1.Node, op *logv1.MigrateVMOp) *
 
 // checkMovable refuses a move that is impossible with any target.
 func (s *State) checkMovable(vm *logv1.VM, op *logv1.MigrateVMOp) *logv1.Response {
+	if refusal := s.checkNotBusy(vm, toMove); refusal != nil {
+		return refusal
+	}
+
 	why, advice := s.whyMoveIsImpossible(vm, op)
 	if why == "" {
 		return nil
@@ -134,21 +138,10 @@ func (s *State) whyMoveIsImpossible(vm *logv1.VM, op *logv1.MigrateVMOp) (why, a
 	return s.whyNotLive(vm, op.To)
 }
 
-// whyNotMigratable returns why a VM can't move at all in its current state, and the remedy. why is ""
+// whyNotMigratable returns why a VM that is not busy can't move at all, and the remedy. why is ""
 // if it can. The remedy repeats the requested target, unless that is "".
 func (s *State) whyNotMigratable(vm *logv1.VM, isOffline bool, to string) (why, advice string) {
-	// Another operation is under way.
-	hasStandby := vm.GetMigration().GetOther() != nil
-	switch {
-	case vm.Deleting:
-		return text.IsBeingDeleted.With(), ""
-	case vm.Restore != nil:
-		return text.IsStartingFromSnapshot.With(vm.Restore.Name), text.WaitUntilRunning.With()
-	case len(s.snapshotRequests(vm)) > 0:
-		return text.IsBeingSnapshotted.With(), text.WaitForSnapshot.With(vm.Name)
-	case record.IsMigrating(vm), hasStandby, record.IsMigratingOffline(vm):
-		return text.IsBeingMigrated.With(record.DescribeMigration(vm)), text.WatchOrCancelMove.With(vm.Name)
-	case record.NeedsHost(vm):
+	if record.NeedsHost(vm) {
 		return text.HasNoHost.With(), text.SeeExplain.With(vm.Name)
 	}
 
@@ -178,8 +171,6 @@ func (s *State) whyNotMigratable(vm *logv1.VM, isOffline bool, to string) (why, 
 		return text.IsStopped.With(), stoppedMoveAdvice(vm, to)
 	case lacksGuest:
 		return text.IsStopped.With(), text.StartFirst.With(vm.Name)
-	case source.Leaving:
-		return record.WhyLeaving(vm, source.Node), ""
 	case source.Held && needsGuest:
 		return text.IsHeldStopped.With(source.Node), text.UncordonFirst.With(source.Node)
 	case isUnresponsive(sourceNode):
@@ -788,13 +779,4 @@ func (tx *tx) switchedStatus(vm *logv1.VM, to *logv1.Node) *logv1.VMStatus {
 		status.Attempt = 0
 	}
 	return status
-}
-
-// refuseIfMigrating returns a refusal if the VM is migrating live. what names the operation, such as
-// "paused".
-func (s *State) refuseIfMigrating(vm *logv1.VM, what string) *logv1.Response {
-	if !record.IsMigrating(vm) {
-		return nil
-	}
-	return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.BusyMoving, vm.Name, record.DescribeMigration(vm), what)
 }

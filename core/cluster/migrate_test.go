@@ -770,7 +770,7 @@ func TestMigrationRequestIsValidated(t *testing.T) {
 	s.refuseMoves(true, immobile{nil, text.HostSilent.With("ant", s.since("ant")), text.WaitForHost.With()})
 	s.suspect("ant", false)
 	s.accept(&logv1.CreateSnapshotOp{Name: "monday", Vm: "web"})
-	s.refuseMoves(false, immobile{nil, text.IsBeingSnapshotted.With(), text.WaitForSnapshot.With("web")})
+	s.refuse(&logv1.MigrateVMOp{Name: "web"}, codePrecondition, text.VMSnapshotting, "web")
 }
 
 // immobile is a condition of the VM web that prevents a move.
@@ -792,13 +792,9 @@ func TestBusyOrStoppedVMDoesNotMove(t *testing.T) {
 	s := webScene(t, statelessSpec())
 	for _, offline := range []bool{false, true} {
 		s.refuseMoves(offline, []immobile{
-			{fields{"Deleting": true}, text.IsBeingDeleted.With(), ""},
-			{fields{"Restore.Name": "monday"}, text.IsStartingFromSnapshot.With("monday"), text.WaitUntilRunning.With()},
-			{fields{"Migration.Other.NodeId": 5, "Migration.From": "bee", "Migration.To": "ant"}, text.IsBeingMigrated.With(text.LiveFromTo.With("bee", "ant")), text.WatchOrCancelMove.With("web")},
 			{fields{"Placement": nil}, text.HasNoHost.With(), text.SeeExplain.With("web")},
 			{fields{"Placement": nil, "Run": false}, text.IsStopped.With(), text.StartFirst.With("web")},
 			{fields{"Run": false}, text.IsStopped.With(), text.StartFirst.With("web")},
-			{fields{"Placement.Leaving": true}, text.IsLeavingForDrain.With("ant"), ""},
 			{fields{"Placement.Held": true}, text.IsHeldStopped.With("ant"), text.UncordonFirst.With("ant")},
 		}...)
 	}
@@ -918,7 +914,7 @@ func TestLeavingVMClaimsCapacityUntilItIsStopped(t *testing.T) {
 	s.observe("web", fields{"Phase": vmDeleting})
 	s.wantStatus("web", vmStopping, "Moving", text.Leaves.With("ant"))
 	s.refuse(&logv1.CancelMigrationOp{Name: "web"}, codePrecondition, text.MoveTooLateOffline, "web", "ant")
-	s.refuseMoves(true, immobile{nil, text.IsBeingMigrated.With(text.OfflineFrom.With("ant")), text.WatchOrCancelMove.With("web")})
+	s.refuse(&logv1.MigrateVMOp{Name: "web", Offline: true}, codePrecondition, text.VMLeaving, "web")
 	second := &logv1.MigrateVMOp{Name: "db", To: "bee", Offline: true}
 	s.refuse(second, codePrecondition, text.HostUnfitForMove, "bee", "db", text.RoomReserved.With(), text.FreeResources.With("db"))
 	s.accept(&logv1.PowerOp{Name: "web"})

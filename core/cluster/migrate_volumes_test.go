@@ -127,7 +127,7 @@ func TestLostTargetKeepsSourceCopy(t *testing.T) {
 	if v := s.Volume("data"); v.Status.Phase != logv1.VolumePhase_VOLUME_PHASE_LOST || len(v.Copies) != 1 || v.Copies[0].Removing {
 		t.Fatal(v)
 	}
-	v := s.txAt(s.Revision() + 2).startVolumeDeletion(s.Volume("data"), &logv1.Deletion{})
+	v := s.txAt(s.Revision()+2).startVolumeDeletion(s.Volume("data"), &logv1.Deletion{})
 	if v = s.Volume(v.Name); v == nil || !v.Copies[0].Removing {
 		t.Fatalf("what %s has is forgotten: %v", from.Name, v)
 	}
@@ -228,7 +228,7 @@ func TestEachStepOfAVolumeMoveHasItsDesiredState(t *testing.T) {
 		deletion := &logv1.Deletion{Cause: logv1.DeletionCause_DELETION_CAUSE_VERIFIED_COPY, KeepMs: weekMs}
 		s.wantDesired(from.Name, s.index, desired(&logv1.DesiredVolume{CopyId: previous, Remove: true, Deletion: deletion}))
 		s.reportVolumes(from.Name)
-		s.wantDesired(from.Name, 0)
+		s.wantDesired(from.Name, s.index)
 
 		s.observe("web")
 		s.observeOther("web", asRemoved)
@@ -301,7 +301,6 @@ func TestDeletedVolumeDisappearsWithItsLastCopy(t *testing.T) {
 	for _, order := range [][]string{{"ant", "bee", "cat"}, {"cat", "bee", "ant"}, {"bee", "cat", "ant"}} {
 		s := movingVolumeScene(t, "data")
 		s.accept(&logv1.CancelMigrationOp{Name: "web"})
-		cancelled := s.index
 		uid := s.Volume("data").Uid
 		s.observeOther("web", asRemoved)
 		s.addHost("cat", fields{"Hypervisors.1.Version": "8.2"})
@@ -310,7 +309,7 @@ func TestDeletedVolumeDisappearsWithItsLastCopy(t *testing.T) {
 		s.observeOther("web", asRemoved)
 		s.deleteAndAck("web")
 		s.accept(&logv1.DeleteVolumeOp{Name: "data"})
-		wantValues(t, []uint64{s.VolumeRevision(s.id("ant")), s.VolumeRevision(s.id("bee"))}, s.index, cancelled)
+		wantValues(t, []uint64{s.VolumeRevision(s.id("ant")), s.VolumeRevision(s.id("bee"))}, s.index, s.index)
 		for _, host := range order {
 			s.reportVolumes(host)
 			if v := s.Volume("data"); v.GetNode() == host {

@@ -16,22 +16,21 @@ import (
 func (tx *tx) pauseVM(op *logv1.PauseOp) *logv1.Response {
 	const code = logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION
 	vm := tx.VM(op.Name)
-	switch {
-	case vm == nil:
+	if vm == nil {
 		return noVM(op.Name)
-	case vm.Deleting:
-		return refuse(code, text.VMDeleting, op.Name)
+	}
+	if vm.Run && vm.Paused == op.Paused {
+		return vmResponse(vm)
+	}
+	if refusal := tx.checkNotBusy(vm, toPause); refusal != nil {
+		return refusal
+	}
+
+	switch {
 	case !vm.Run && op.Paused:
 		return refuse(code, text.VMStopped, op.Name, "pause")
 	case !vm.Run:
 		return refuse(code, text.VMStopped, op.Name, "resume")
-	}
-
-	if vm.Paused == op.Paused {
-		return vmResponse(vm)
-	}
-	if refusal := tx.refuseIfMigrating(vm, "paused"); refusal != nil {
-		return refusal
 	}
 	if op.Paused {
 		if why := tx.whyNotPausable(vm); why != "" {

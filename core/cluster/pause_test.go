@@ -22,7 +22,7 @@ func TestPauseIsRequestedOnce(t *testing.T) {
 		s.wantEvents(event{"VMResumeRequested", c.vm, c.host, text.VMResumeRequested.With()})
 	}
 	s.accept(&logv1.MigrateVMOp{Name: "web"})
-	s.refuse(pauseCmd("web", true), codePrecondition, text.BusyMoving, "web", text.LiveFromTo.With("ant", "bee"), "paused")
+	s.refuse(pauseCmd("web", true), codePrecondition, text.VMMoving, "web")
 	s.accept(&logv1.PowerOp{Name: "web"})
 	s.refuse(pauseCmd("web", true), codePrecondition, text.VMStopped, "web", "pause")
 	s.refuse(pauseCmd("web", false), codePrecondition, text.VMStopped, "web", "resume")

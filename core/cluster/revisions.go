@@ -155,17 +155,20 @@ func (tx *tx) raiseRevisions() {
 	tx.outdated.vms = nil
 }
 
-// reviseResult gives the VM in a response the revision of its new assignment. A client then sees that the
+// reviseResult gives the changed VM or volume in a response its new revisions. A client then sees that the
 // host has yet to acknowledge its request.
 func (tx *tx) reviseResult(resp *logv1.Response) {
-	vm := resp.GetVm()
-	if vm.GetRevision() != tx.index || isOnlyValidated(tx.cmd) {
+	result := resultOf(resp)
+	if result == nil || result.GetRevision() != tx.index || isOnlyValidated(tx.cmd) {
 		return
 	}
 
 	tx.raiseRevisions()
-	if stored := tx.VMByUID(vm.Uid); stored != nil {
-		resp.Result = &logv1.Response_Vm{Vm: stored}
+	if vm := tx.VMByUID(resp.GetVm().GetUid()); vm != nil {
+		resp.Result = &logv1.Response_Vm{Vm: vm}
+	}
+	if volume := tx.VolumeByUID(resp.GetVolume().GetUid()); volume != nil {
+		resp.Result = &logv1.Response_Volume{Volume: volume}
 	}
 }
 

@@ -138,16 +138,19 @@ func TestPrebuildHostsAreSuitableAndStable(t *testing.T) {
 	s.changeFacts("bee", fields{"Nix": false})
 	s.addVM("load", statelessSpec(onlyOn("cat")))
 	s.addVM("web", edited(systemSpec(), fields{"Prebuild": 1}))
+	var earlier []string
 	wantPrepared := func(hosts ...string) {
 		t.Helper()
 		var ids []uint64
 		for _, host := range hosts {
 			ids = append(ids, s.id(host))
-			s.wantNode(host, fields{"Host.PrepareRevision": s.index})
+			hasNewList := s.node(host).Host.PrepareRevision == s.index
+			wantEqual(t, hasNewList, !slices.Contains(earlier, host))
 			wantEqual(t, len(s.Preparations(s.id(host))), 1)
 			wantProto(t, s.Preparations(s.id(host))[0], &logv1.Preparation{Uid: s.VM("web").Uid, Runner: s.VM("web").Runner, Addresses: []string{"ant:1"}})
 		}
 		s.wantVM("web", fields{"PreparedNodes": ids})
+		earlier = hosts
 	}
 	prebuild := func(n uint32) { s.accept(&logv1.BuildVMOp{Name: "web", Prebuild: &n}) }
 	wantPrepared()

@@ -203,6 +203,7 @@ func TestFailedStartMovesVMAndAvoidsHost(t *testing.T) {
 	const why = "StartFailed: no space"
 	s := newScene(t, "ant", "bee")
 	disk := s.addVM("web", statefulSpec()).Volumes[0].Uid
+	s.observe("web", notStarted, fields{"Failures": 1})
 	s.observe("web", notStarted)
 	s.wantStatus("web", vmPending, "NotStarted", text.DidNotStartOn.With("ant", why))
 	s.wantEvents(event{"VMNotStarted", "web", "ant", text.TriedElsewhereBecause.With(why)})

@@ -229,14 +229,8 @@ func (s *State) updatableVM(name string) (*logv1.VM, *logv1.Response) {
 	if vm == nil {
 		return nil, noVM(name)
 	}
-	if vm.Restore != nil {
-		mark.Reach("snapshots: a VM is changed while it starts from a snapshot")
-		return nil, refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.VMRestoring, name, vm.Restore.Name)
-	}
-	if vm.Deleting {
-		return nil, refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.VMDeleting, name)
-	}
-	return vm, s.refuseIfMigrating(vm, "changed")
+	mark.ReachIf(vm.Restore != nil, "snapshots: a VM is changed while it starts from a snapshot")
+	return vm, s.checkNotBusy(vm, toUpdate)
 }
 
 // change holds the options of replaceSpec.
@@ -451,24 +445,22 @@ func (s *State) hostOfVMOrItsData(vm *logv1.VM) uint64 {
 
 // checkPlacedUpdate refuses a spec that a VM can't get on its present host.
 func (s *State) checkPlacedUpdate(vm *logv1.VM, spec *blixardv1.VMSpec) *logv1.Response {
-	const code = logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION
 	node := s.Node(vm.Placement.GetNodeId())
 	if node == nil {
 		return nil
 	}
 
-	isOnTwoHosts := vm.Migration.GetOther() != nil
-	hasVolumesOrCopies := len(spec.Volumes) > 0 || spec.Copies > 1
-	if isOnTwoHosts && hasVolumesOrCopies {
-		return refuse(code, text.VolumesWhileMoving, vm.Name)
+	var requests vmRequests
+	if len(spec.Volumes) > 0 || spec.Copies > 1 {
+		requests |= toUseVolumes
 	}
-
-	// The request to leave is given already, so the VM would lose the host that the new spec must keep.
 	hasLocalPath := unsharedPath(vmspec.DataPaths(spec, nil), node) != ""
-	mustKeepHost := vmspec.WaitsForHost(spec) || hasLocalPath
-	if vm.Placement.Leaving && mustKeepHost {
-		mark.Reach("drains: a leaving VM gets a spec that ties it to its host")
-		return refuse(code, text.WaitWhileLeaving, vm.Name, node.Name)
+	if vmspec.WaitsForHost(spec) || hasLocalPath {
+		mark.ReachIf(vm.Placement.Leaving, "drains: a leaving VM gets a spec that ties it to its host")
+		requests |= toStayOnHost
+	}
+	if refusal := s.checkNotBusy(vm, requests); refusal != nil {
+		return refusal
 	}
 	return s.checkUpdateFits(vm, node, spec)
 }

@@ -365,17 +365,25 @@ func (tx *tx) powerVM(op *logv1.PowerOp) *logv1.Response {
 	if vm == nil {
 		return noVM(op.Name)
 	}
-	if vm.Deleting {
-		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.VMDeleting, op.Name)
-	}
 	if err := record.CheckContainer(vm, op.Container); err != nil {
 		return &logv1.Response{Error: err}
 	}
 	if resp := checkAwaitClient(vm.Spec, op.AwaitClient); resp != nil {
 		return resp
 	}
-	if op.Container != "" && isReverting(vm) {
-		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.VMRestoring, vm.Name, vm.Restore.Name)
+
+	var requests vmRequests
+	if op.Run {
+		requests |= toStart
+	}
+	if op.Container != "" {
+		requests |= toPowerContainer
+	}
+	if refusal := tx.checkNotBusy(vm, requests); refusal != nil {
+		return refusal
+	}
+	if vm.Deleting { // the deletion stops it
+		return vmResponse(vm)
 	}
 
 	desiredContainers, ofVM := tx.splitPower(vm, op)

@@ -59,7 +59,7 @@ func TestDeleteWaitsForHost(t *testing.T) {
 	wantProto(t, s.ignore(op).GetVm(), s.VM("web"))
 	s.accept(edited(op, fields{"Volumes": true}))
 	s.ignore(edited(op, fields{"Volumes": true}))
-	s.refuse(&logv1.PowerOp{Name: "web"}, codePrecondition, text.VMDeleting, "web")
+	s.refuse(&logv1.PowerOp{Name: "web", Run: true}, codePrecondition, text.VMDeleting, "web")
 	s.observe("web", fields{"Phase": vmDeleting, "Reason": "Removing"})
 	s.wantStatus("web", vmDeleting, "Removing", "")
 	s.observe("web")

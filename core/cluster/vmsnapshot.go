@@ -210,21 +210,16 @@ func (s *State) checkReadyForSnapshot(vm *logv1.VM) *logv1.Response {
 	if why := s.whyNoSnapshot(vm); why != "" {
 		return refuseSnapshotOf(vm, why, "")
 	}
+	if refusal := s.checkNotBusy(vm, toSnapshot); refusal != nil {
+		return refusal
+	}
 
 	phase := vm.GetStatus().GetPhase()
 	hasGuest := phase == logv1.Phase_PHASE_RUNNING || phase == logv1.Phase_PHASE_PAUSED
 	shouldRun := vm.Placement != nil && vm.Run
 	switch {
-	case vm.Deleting:
-		return refuseSnapshotOf(vm, text.IsBeingDeleted.With(), "")
 	case !shouldRun || !hasGuest:
 		return refuseSnapshotOf(vm, text.DoesNotRun.With(), text.StartAndWait.With(vm.Name))
-	case vm.Restore != nil:
-		return refuseSnapshotOf(vm, text.IsStartingFromSnapshot.With(vm.Restore.Name), text.WaitUntilRunning.With())
-	case record.HasOpenMigration(vm):
-		return refuseSnapshotOf(vm, text.IsMoving.With(), text.WaitForMove.With())
-	case vm.Placement.Leaving:
-		return refuseSnapshotOf(vm, text.IsLeaving.With(), text.WaitUntilElsewhere.With())
 	case bootspec.IsPod(vm.Spec) && awaitsNewestSpec(vm, vm.Status.SpecGeneration): // its desired states are those for the next guest
 		return refuseSnapshotOf(vm, text.IsAboutToRestart.With(), text.WaitUntilRunning.With())
 	}
@@ -566,14 +561,8 @@ func (s *State) checkVMIsBesideSnapshot(vm *logv1.VM, snapshot *logv1.VMSnapshot
 		return refuse(code, text.SnapshotElsewhere, snapshot.Name, snapshot.Node, vm.Name, host.Name)
 	}
 
-	if record.HasOpenMigration(vm) {
-		mark.Reach("snapshots: a user reverts a VM that is moving")
-		return refuse(code, text.VMMoving, vm.Name)
-	}
-	if vm.Placement.Leaving {
-		return refuse(code, text.SnapshotOfLeavingVM, snapshot.Name, snapshot.Node, vm.Name)
-	}
-	return nil
+	mark.ReachIf(record.HasOpenMigration(vm), "snapshots: a user reverts a VM that is moving")
+	return s.checkNotBusy(vm, toRevert)
 }
 
 // cloneSnapshot creates a VM from a snapshot.

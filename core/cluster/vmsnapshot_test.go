@@ -193,7 +193,7 @@ func TestSnapshotRestoreHappensOnce(t *testing.T) {
 		t.Fatal(list)
 	}
 	s.refuseWith(&logv1.DeleteSnapshotOp{Name: "s"}, "are starting from")
-	s.refuseWith(&logv1.CreateSnapshotOp{Name: "other", Vm: "web"}, "the VM is starting from")
+	s.refuseWith(&logv1.CreateSnapshotOp{Name: "other", Vm: "web"}, "is starting from")
 	observe := func(restored uint64) {
 		vm := s.VM("web")
 		s.sendReport("n1", &logv1.Observation{
@@ -425,12 +425,8 @@ func TestOnlyASteadilyRunningVMHasSnapshots(t *testing.T) {
 		change      func(*scene)
 		why, advice string
 	}{
-		{request(&logv1.DeleteVMOp{Name: "web"}), text.IsBeingDeleted.With(), ""},
 		{request(&logv1.PowerOp{Name: "web"}), stopped, start},
 		{func(s *scene) { s.sendReport("ant", observationOf(s.VM("web"), logv1.Phase_PHASE_STARTING)) }, stopped, start},
-		{request(&logv1.RestoreSnapshotOp{Name: "old"}), text.IsStartingFromSnapshot.With("old"), text.WaitUntilRunning.With()},
-		{request(&logv1.MigrateVMOp{Name: "web"}), text.IsMoving.With(), text.WaitForMove.With()},
-		{(*scene).drainOffline, text.IsLeaving.With(), text.WaitUntilElsewhere.With()},
 		{request(updateCmd("web", specWithShares(&blixardv1.Share{Tag: "srv", Source: "/srv"}))), text.ShareSnapshots.With(), ""},
 		{func(s *scene) {
 			s.request(updateCmd("web", specWithShares(&blixardv1.Share{Tag: "srv", Source: "/srv"})))
@@ -519,7 +515,7 @@ func TestRestoreStartsTheVMFromItsSnapshot(t *testing.T) {
 	s.wantEvents(
 		event{"SnapshotFailed", "web", "ant", text.SnapshotNote.With("pending", text.LeftBeforeSnapshot.With())},
 		event{"RestoreRequested", "web", "ant", text.FromSnapshot.With("snap")})
-	s.refuse(updateCmd("web", snapshotSpec()), codePrecondition, text.VMRestoring, "web", "snap")
+	s.refuse(updateCmd("web", snapshotSpec()), codePrecondition, text.VMRestoring, "web")
 	s.refuse(&logv1.DeleteSnapshotOp{Name: "snap"}, codePrecondition, text.SnapshotInUse, "snap", "web")
 	s.accept(&logv1.DeleteSnapshotOp{Name: unrelated.Name})
 	_, o := s.sideObservation(vm, true)
@@ -558,7 +554,7 @@ func TestRestoreNeedsTheSameVMOnTheSameHost(t *testing.T) {
 			s.fence("bee", epochFenced, epochFencedLong)
 			s.fence("ant", epochFenced, epochFencedLong)
 		}, text.SnapshotOfUnplacedVM, []any{"snap", "ant", "web"}},
-		{(*scene).drainOffline, text.SnapshotOfLeavingVM, []any{"snap", "ant", "web"}},
+		{(*scene).drainOffline, text.VMLeaving, []any{"web"}},
 		{func(s *scene) { s.accept(&logv1.MigrateVMOp{Name: "web"}) }, text.VMMoving, []any{"web"}},
 	} {
 		s := equippedScene(t)

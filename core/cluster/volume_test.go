@@ -657,10 +657,11 @@ func TestVolumeStatusFollowsReports(t *testing.T) {
 	step(&report{Absent: true, Error: "I/O"}, &status{Phase: volumeFailed, Message: "I/O"})
 	step(&report{SizeMib: 29}, &status{Phase: volumeReady, Created: true, SizeMib: 29, Message: text.VolumeGrowsLater.With(29)},
 		event{"VolumeProvisioned", "", "bee", text.VolumeNamed.With("data")})
+	createdAt := s.index
 	step(&report{SizeMib: 29, Error: "full"}, &status{Phase: volumeFailed, Created: true, SizeMib: 29, Message: "full"}, failure("full"))
 	step(&report{SizeMib: 30}, &status{Phase: volumeReady, Created: true, SizeMib: 30})
 	step(&report{Absent: true, Error: "gone"}, &status{Phase: volumeLost, Created: true, Message: "gone"}, failure("gone"))
-	wantEqual(t, s.VolumeRevision(s.id("bee")), v.Revision)
+	wantEqual(t, s.VolumeRevision(s.id("bee")), createdAt)
 	step(&report{SizeMib: 31}, &status{Phase: volumeReady, Created: true, SizeMib: 31},
 		event{"VolumeGrown", "", "bee", text.VolumeFoundLarger.With("data", 31, 30)})
 	wantEqual(t, s.VolumeRevision(s.id("bee")), s.index)

@@ -176,17 +176,6 @@ func DescribeMigration(vm *logv1.VM) string {
 	return text.LiveFromTo.With(m.GetFrom(), m.GetTo())
 }
 
-// WhyLeaving returns the reason for which a VM is leaving a host.
-func WhyLeaving(vm *logv1.VM, host string) string {
-	switch {
-	case leavesToMove(vm):
-		return text.IsLeavingToMove.With(host)
-	case vm.Placement.GetUnlessRun():
-		return text.IsLeavingAfterFailure.With(host)
-	}
-	return text.IsLeavingForDrain.With(host)
-}
-
 // WhyLeft returns the reason for which a VM has left a host.
 func WhyLeft(vm *logv1.VM, host string) string {
 	switch {

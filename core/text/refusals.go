@@ -9,9 +9,6 @@ var (
 	AnnotationKeyInvalid = define("AnnotationKeyInvalid", "%[1]q is not a valid key", "use at most 255 ASCII characters, without spaces")
 	ArtifactMissing      = define("ArtifactMissing", "the cluster does not have the file sha256:%[1]s", "upload it with 'blixard image upload'")
 	ArtifactSizeDiffers  = define("ArtifactSizeDiffers", "the cluster has this digest with another size", "")
-	BusyMoving           = define("BusyMoving",
-		"the VM %[1]s is being moved %[2]s, and can't be %[3]s until then",
-		"wait for the move to end, or cancel it: 'blixard vm migrate --cancel %[1]s'")
 	CannotMove           = define("CannotMove", "the VM %[1]s can't be moved%[2]s: %[3]s", "%[4]s")
 	CannotPause          = define("CannotPause", "the VM %[1]s can't be paused: %[2]s", "'blixard vm stop %[1]s' stops it instead")
 	CannotSnapshot       = define("CannotSnapshot", "a snapshot of the VM %[1]s is not possible: %[2]s", "%[3]s")
@@ -195,9 +192,6 @@ var (
 		"the snapshot %[1]s is on %[2]s, and the VM %[3]s is on %[4]s",
 		"if %[2]s is ready, move the VM back with 'blixard vm migrate %[3]s --offline --to %[2]s', and repeat the command; "+
 			"'blixard vm clone %[1]s NAME' creates another VM from the snapshot")
-	SnapshotOfLeavingVM = define("SnapshotOfLeavingVM",
-		"the snapshot %[1]s is on %[2]s, and the VM %[3]s is leaving that host",
-		"'blixard vm clone %[1]s NAME' creates another VM from it")
 	SnapshotOfUnplacedVM = define("SnapshotOfUnplacedVM",
 		"the snapshot %[1]s is on %[2]s, and the VM %[3]s has no host",
 		"'blixard vm clone %[1]s NAME' creates another VM from it")
@@ -265,8 +259,17 @@ var (
 	VMMoving   = define("VMMoving",
 		"the VM %[1]s is moving to another host",
 		"wait for the move to end, or cancel it: 'blixard vm migrate --cancel %[1]s'")
-	VMNotFound      = define("VMNotFound", "found no VM named %[1]q", "'blixard vm list' shows the VMs")
-	VMRestoring     = define("VMRestoring", "the VM %[1]s is starting from the snapshot %[2]s", "wait until it runs")
+	VMNotFound = define("VMNotFound", "found no VM named %[1]q", "'blixard vm list' shows the VMs")
+	VMLeaving  = define("VMLeaving",
+		"the VM %[1]s is leaving its host",
+		"repeat the command when the VM has its next host; 'blixard vm explain %[1]s' shows what it waits for")
+	VMMoveIsEnding = define("VMMoveIsEnding",
+		"the other host of a move has not removed the VM %[1]s yet",
+		"repeat the command after the move; 'blixard vm get %[1]s' shows its progress")
+	VMRestoring    = define("VMRestoring", "the VM %[1]s is starting from a snapshot", "wait until it runs")
+	VMSnapshotting = define("VMSnapshotting",
+		"a snapshot of the VM %[1]s is being taken",
+		"wait until the snapshot is ready ('blixard snapshot list %[1]s')")
 	VMStillDeleting = define("VMStillDeleting",
 		"the old VM %[1]s is still being deleted: %[2]s",
 		"wait until 'blixard vm get %[1]s' does not find it, or use another name")
@@ -294,9 +297,6 @@ var (
 	VolumesApart = define("VolumesApart",
 		"the volume %[1]s is on %[2]s, and %[3]s is on %[4]s",
 		"use another volume: all volumes of a VM must be on one host")
-	VolumesWhileMoving = define("VolumesWhileMoving",
-		"volumes can't be added to the VM %[1]s while it is being moved",
-		"repeat the command after the move; 'blixard vm get %[1]s' shows its progress")
 	ChangeNeedsRestart = define("ChangeNeedsRestart", "the change takes the %[2]s away from the running VM %[1]s",
 		"add --now (restart in the API) to restart the VM with the change, or stop it first")
 	SecretNamed          = define("SecretNamed", "secret %[1]s", "")
@@ -308,12 +308,6 @@ var (
 		"start the VM first, or make the other changes with 'blixard vm update %[1]s'")
 	RollbackWithoutDisk = define("RollbackWithoutDisk", "the disk %[2]s of that spec no longer exists, and a rollback creates no disk",
 		"give the spec to 'blixard vm update %[1]s', which creates an empty disk")
-	OneCopyWhileLeaving = define("OneCopyWhileLeaving",
-		"the VM %[1]s is leaving %[2]s, and needs the copies of its disks to start on another host",
-		"repeat the command after the move; 'blixard vm get %[1]s' shows its progress")
-	WaitWhileLeaving = define("WaitWhileLeaving",
-		"the VM %[1]s is leaving %[2]s, so on_host_loss can't be changed to wait",
-		"repeat the command when the VM runs elsewhere")
 )
 
 // WaitFailed ends the wait for a VM. The arguments are what has happened, its cause, and the advice. The state does not

@@ -4,10 +4,12 @@ package deploy
 
 import (
 	"context"
+	"errors"
 	"fmt"
 
 	"connectrpc.com/connect"
 
+	"github.com/blixard/blixard/core/text"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/client"
 	"github.com/blixard/blixard/rpc/deploy/rollout"
@@ -128,6 +130,34 @@ func Plan(ctx context.Context, api client.API, project *rollout.Project, o rollo
 		return nil, err
 	}
 	return p, p.Rehearse(func(req *blixardv1.PlanVMsRequest) (*blixardv1.PlanVMsResponse, error) { return try(ctx, api, req) })
+}
+
+// AwaitedOperation describes an operation under way that blocks the result of [Plan], and that ends by itself.
+// It returns "" if there is none, or if something else blocks the plan too.
+func AwaitedOperation(plan *rollout.Plan, err error) (description string) {
+	if err != nil {
+		refusal, isRefusal := errors.AsType[*rollout.Error](err)
+		if isRefusal && (refusal.Obstacle == rollout.VMIsDeleting || refusal.Obstacle == rollout.VolumeIsDeleting) {
+			return refusal.What
+		}
+		return ""
+	}
+
+	for _, group := range plan.Groups {
+		blocked := Blocked(group)
+		if blocked == nil {
+			continue
+		}
+
+		switch refusal := blocked.Outcome.GetRefusal(); refusal.GetMessageKey() {
+		case text.VMRestoring.Name, text.VMSnapshotting.Name, text.VMMoving.Name, text.VMMoveIsEnding.Name, text.VMLeaving.Name,
+			text.VMStillDeleting.Name, text.VolumeStillDeleting.Name, text.VolumeMoving.Name:
+			description = refusal.Message
+		default:
+			return ""
+		}
+	}
+	return description
 }
 
 func listResources(ctx context.Context, api client.API) (*rollout.Cluster, error) {

@@ -210,6 +210,10 @@ func (s modelVM) stepAnswered(op *client.Operation, vm *logv1.VM) (bool, modelVM
 		return true, s
 	}
 
+	if op.Verb == client.Stop && s.deleting {
+		return s.stepRead(vm)
+	}
+
 	pausesStoppedVM := changesPause(op) && !s.run
 	if s.mayBeGone() || pausesStoppedVM {
 		return false, s
@@ -276,7 +280,7 @@ var startRefusals = []string{
 // mayFailPrecondition reports whether the state of the VM may be the cause of an operation's error.
 func (s modelVM) mayFailPrecondition(op *client.Operation) bool {
 	reason := op.Error.Reason
-	isMigrating := isOneOf(reason, text.BusyMoving.Name, text.VolumesWhileMoving.Name)
+	isMigrating := isOneOf(reason, text.VMMoving.Name, text.VMMoveIsEnding.Name)
 
 	switch {
 	case isMigrating && !isOneOf(op.Verb, client.Create, client.Delete): // a migrating VM can't be changed or paused

@@ -66,7 +66,7 @@ func (p *prediction) replacesDataOf(vm *logv1.VM) {
 	p.must(text.RestoreWhileRunning, !vm.Deallocated)
 	p.must(text.VMDeleting, vm.Deleting)
 	p.must(text.VMRestoring, vm.Restore != nil)
-	p.must(text.BusyMoving, record.IsMigrating(vm))
+	p.must(text.VMMoving, record.IsMigrating(vm))
 	p.must(text.RestoreWhileMoving, record.HasOpenMigration(vm) || vm.Placement.GetLeaving())
 }
 

@@ -28,6 +28,13 @@ func hasOpenMove(vm *logv1.VM) bool {
 	return state != 0 && !hasEnded
 }
 
+// staysOnHost has the refusals for a request that needs a VM, which may be nil, to be and stay on one host.
+func (p *prediction) staysOnHost(vm *logv1.VM) {
+	p.must(text.VMMoving, isMoving(vm))
+	p.must(text.VMMoveIsEnding, hasOpenMove(vm))
+	p.must(text.VMLeaving, vm.GetPlacement().GetLeaving())
+}
+
 func (p *prediction) cancelMove(op *logv1.CancelMigrationOp) {
 	vm := p.VM(op.Name)
 	move := vm.GetMigration()
@@ -86,8 +93,9 @@ func (p *prediction) targetOfMove(op *logv1.MigrateVMOp, vm *logv1.VM, from *log
 // obstaclesToMove adds to p the refusals for a VM that can't move to any host.
 func (p *prediction) obstaclesToMove(vm *logv1.VM, isOffline bool) {
 	p.must(text.CannotMove, record.IsTiedByShare(vm))
-	p.must(text.CannotMove, vm.Deleting || vm.Restore != nil)
-	p.must(text.CannotMove, hasOpenMove(vm) || vm.Placement.GetLeaving())
+	p.must(text.VMDeleting, vm.Deleting)
+	p.must(text.VMRestoring, vm.Restore != nil)
+	p.staysOnHost(vm)
 
 	spec := vm.Spec
 	isDown := staysDown(vm)

@@ -55,12 +55,12 @@ var partlyPredicted = []*text.Template{
 	text.AddressInUse, text.BackupAwaitsRestore, text.CannotMove, text.CannotSnapshot, text.CopiesNeedHosts, text.CopiesUnsupported,
 	text.DomainNeedsAdmin, text.FloatingNoHost, text.FloatingOfNode, text.HostPortNotAllowed, text.HostRangeOverlaps,
 	text.HostUnfitForMove, text.KeysChanged, text.LeaseNeedsAdmin, text.NoHostForMove, text.NoRoomForRestore, text.NoRoomForSnapshot,
-	text.NoRoomForVolume, text.NotBackedUp, text.NotEnoughDisk, text.OneCopyWhileLeaving, text.OnlyVoter, text.PodPaused,
+	text.NoRoomForVolume, text.NotBackedUp, text.NotEnoughDisk, text.OnlyVoter, text.PodPaused,
 	text.PortAddressUnknown, text.PortIsAllowed, text.PortIsPublished, text.PortOfNode, text.PromoteSilent, text.RecoverHasInSyncCopy,
 	text.RecoverNeedless, text.RecoverPartial, text.RecoverWithoutCopy, text.RequestIDExpired, text.SecretInUse,
 	text.ServiceIsPrivileged, text.SnapshotInUse, text.SnapshotLacksDisk, text.SpecVolumeNotFound, text.StartDoesNotFit,
 	text.UpdateDoesNotFit, text.VMStillDeleting, text.VolumeDeleting, text.VolumeLost, text.VolumeMoving, text.VolumeWritten,
-	text.VolumesApart, text.VolumesWhileMoving, text.WaitWhileLeaving,
+	text.VolumesApart, text.VMMoveIsEnding, text.VMLeaving,
 }
 
 // Check compares the answer to a command with the prediction. err is nil if the command was accepted.

@@ -38,9 +38,10 @@ func (p *prediction) createSnapshot(op *logv1.CreateSnapshotOp) {
 
 	phase := vm.Status.Phase
 	hasGuest := vm.Run && (phase == logv1.Phase_PHASE_RUNNING || phase == logv1.Phase_PHASE_PAUSED)
-	isBusy := vm.Restore != nil || hasOpenMove(vm) || vm.Placement.GetLeaving()
 	isUnsupported := len(vm.Spec.Devices) > 0 || vmspec.WhyNoSnapshot(vm.Spec) != ""
-	p.must(text.CannotSnapshot, !hasGuest || isBusy || isUnsupported)
+	p.must(text.CannotSnapshot, !hasGuest || isUnsupported)
+	p.must(text.VMRestoring, vm.Restore != nil)
+	p.staysOnHost(vm)
 
 	// The snapshot is of the spec that runs, which must still be in the history.
 	runsOlder := vm.Status.SpecGeneration != vm.SpecGeneration
@@ -81,8 +82,7 @@ func (p *prediction) revert(op *logv1.RestoreSnapshotOp) {
 	isElsewhere := placement.GetNodeId() != snapshot.GetNodeId()
 	p.must(text.SnapshotElsewhere, isElsewhere && placement != nil)
 	p.must(text.SnapshotOfUnplacedVM, isElsewhere && placement == nil)
-	p.must(text.SnapshotOfLeavingVM, placement.GetLeaving())
-	p.must(text.VMMoving, hasOpenMove(vm))
+	p.staysOnHost(vm)
 
 	p.revertedVolumes(snapshot)
 	if vm != nil {

@@ -99,7 +99,7 @@ func (p *prediction) setCopyCount(op *logv1.SetCopyCountOp) {
 
 	p.must(text.VolumeMoving, isArriving(volume) && count != oldCount)
 	p.must(text.CopiesNeedHosts, count > oldCount && p.lacksHosts(count))
-	p.must(text.OneCopyWhileLeaving, count == 1 && p.needsMirrorToLeave(volume))
+	p.must(text.VMLeaving, count == 1 && p.needsMirrorToLeave(volume))
 	p.must(text.CopiesUnsupported, count > oldCount && hasWriter(runsWithoutSupport))
 }
 

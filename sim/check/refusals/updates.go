@@ -15,7 +15,7 @@ func (p *prediction) changedVM(name string) *logv1.VM {
 	vm := p.VM(name)
 	p.must(text.VMRestoring, vm.GetRestore() != nil)
 	p.must(text.VMDeleting, vm.GetDeleting())
-	p.must(text.BusyMoving, isMoving(vm))
+	p.must(text.VMMoving, isMoving(vm))
 	return vm
 }
 
@@ -96,10 +96,10 @@ func (p *prediction) replacedSpec(vm *logv1.VM, spec *blixardv1.VMSpec) {
 // specDuringMove has the refusals for a spec that would tie a VM to a host while it moves or leaves.
 func (p *prediction) specDuringMove(vm *logv1.VM, spec *blixardv1.VMSpec, rule rule) {
 	hasSecondHost := vm.Migration.GetOther() != nil
-	rule(text.VolumesWhileMoving, hasSecondHost && vm.Placement != nil && len(spec.GetVolumes()) > 0)
+	rule(text.VMMoveIsEnding, hasSecondHost && vm.Placement != nil && len(spec.GetVolumes()) > 0)
 
 	isLeaving := vm.Placement.GetLeaving()
-	rule(text.WaitWhileLeaving, isLeaving && spec.GetOnHostLoss() == blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT)
+	rule(text.VMLeaving, isLeaving && spec.GetOnHostLoss() == blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT)
 }
 
 // specOnHost has the refusals for a spec that can't run where its VM is placed.

@@ -30,7 +30,7 @@ func (p *prediction) vmOp(op proto.Message) {
 		p.must(text.VMNotFound, differs(op.Uid, p.VM(op.Name).GetUid()))
 	case *logv1.PowerOp:
 		vm := p.VM(op.Name)
-		p.must(text.VMDeleting, vm.GetDeleting())
+		p.must(text.VMDeleting, vm.GetDeleting() && (op.Run || op.Container != ""))
 		p.containerPower(vm, op)
 		if vm != nil && op.Run {
 			p.start(vm)
@@ -92,7 +92,7 @@ func (p *prediction) pause(op *logv1.PauseOp) {
 	p.must(text.VMDeleting, vm.GetDeleting())
 	p.must(text.VMStopped, !vm.GetRun())
 
-	p.must(text.BusyMoving, isMoving(vm) && vm.Paused != op.Paused)
+	p.must(text.VMMoving, isMoving(vm) && vm.Paused != op.Paused)
 }
 
 func (p *prediction) lease(spec *blixardv1.VMSpec) {

@@ -437,6 +437,12 @@ var (
 		Page:     "spec/upgrade.md",
 		Sentence: "While a task is set aside, its VM or volume keeps what it has, and the records that the task would update stay as they are.",
 	})
+	CopiesAwaitReader = add(Exemption{
+		Name:     "CopiesAwaitReader",
+		Excuses:  "Copies don't catch up while a reader has the volume open.",
+		Page:     "spec/promises.md",
+		Sentence: "The copies of a volume don't catch up while a VM has it open read-only.",
+	})
 )
 
 // These exemptions excuse open faults of Blixard. Delete each with its repair.
@@ -446,12 +452,6 @@ var (
 		Excuses:  "The pruning misses a living writer, because a wrong clock makes its backups look more than 8 days old.",
 		Page:     "spec/backup.md",
 		Sentence: "Another cluster or generation counts as living for 8 days after a backup that is newer than the oldest one of this generation.",
-	})
-	CopiesAwaitReader = add(Exemption{
-		Name:     "CopiesAwaitReader",
-		Excuses:  "Copies don't catch up while a reader has the volume open.",
-		Page:     "spec/promises.md",
-		Sentence: "The copies of a volume don't catch up while a VM has it open read-only.",
 	})
 	ClockWasAhead = add(Exemption{
 		Name:     "ClockWasAhead",

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"text/tabwriter"
+	"time"
 
 	"github.com/blixard/blixard/cmd/blixard/cli/cmdclient"
 	"github.com/blixard/blixard/cmd/blixard/cli/deploy/project"
@@ -21,7 +22,7 @@ import (
 
 // plan returns the plan for a source, and its description.
 func (c *Cmd) plan(cli *cmdclient.Client, src *source) (*rollout.Plan, *blixardv1.DeployPlan, error) {
-	plan, err := deploy.Plan(cli.Context(), cli.API, src.project, c.rolloutOptions(src))
+	plan, err := c.planWhenIdle(cli, src)
 	if refusal, ok := errors.AsType[*rollout.Error](err); ok {
 		return nil, nil, &failure.Failure{
 			Code: failure.ExitConflict,
@@ -51,6 +52,31 @@ func (c *Cmd) plan(cli *cmdclient.Client, src *source) (*rollout.Plan, *blixardv
 		description.Notes = append(description.Notes, note)
 	}
 	return plan, description, nil
+}
+
+// planWhenIdle repeats a plan while it fails only because of an operation that ends by itself, such as a move or a deletion.
+func (c *Cmd) planWhenIdle(cli *cmdclient.Client, src *source) (*rollout.Plan, error) {
+	const patience = 10 * time.Minute // the default time limit of a move
+	deadline := time.Now().Add(patience)
+
+	shown := ""
+	for {
+		plan, err := deploy.Plan(cli.Context(), cli.API, src.project, c.rolloutOptions(src))
+		awaited := deploy.AwaitedOperation(plan, err)
+		if awaited == "" || c.DryRun || time.Now().After(deadline) {
+			return plan, err
+		}
+
+		if awaited != shown {
+			fmt.Fprintln(textOutput(cli), "Waiting, because "+output.OneLine(awaited)+".")
+			shown = awaited
+		}
+		select {
+		case <-cli.Context().Done():
+			return plan, err
+		case <-time.After(time.Second):
+		}
+	}
 }
 
 func (c *Cmd) rolloutOptions(src *source) rollout.Options {

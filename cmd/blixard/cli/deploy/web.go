@@ -30,6 +30,7 @@ func (d WebDeployer) Plan(ctx context.Context, pasted *webv1.Source) (*webv1.Pla
 		return nil, cmdclient.WebError(err)
 	}
 
+	cmd.DryRun = true // the page shows a busy VM at once
 	plan, description, err := cmd.plan(cli, src)
 	if err != nil {
 		return nil, cmdclient.WebError(err)

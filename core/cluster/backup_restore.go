@@ -315,10 +315,14 @@ func (tx *tx) putInPlace(volume *logv1.ClusterVolume) {
 
 // storeWithRestoredData stores a copy of a stopped VM that has other volumes now.
 func (tx *tx) storeWithRestoredData(vm *logv1.VM) {
-	// If the VM has never run here and fails to start, its disks would otherwise be deleted as unwritten.
-	if vm.Placement != nil {
-		vm.Placement.HasDisks = true
+	if vm.Placement == nil {
+		vm.AwaitsRestoredDisks = true
+		tx.putRecord(vmKey(vm.Name), vm)
+		return
 	}
+
+	// If the VM has never run here and fails to start, its disks would otherwise be deleted as unwritten.
+	vm.Placement.HasDisks = true
 	tx.putRecord(vmKey(vm.Name), vm)
 }
 

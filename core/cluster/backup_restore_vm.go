@@ -87,7 +87,7 @@ func (tx *tx) createSavedVM(restored *logv1.RestoredVM, saved *logv1.Generation)
 	vm.SpecRevision = tx.index
 	vm.Pins = saved.Pins
 	vm.Runner = saved.Runner
-	if refusal := tx.restoreOwnDisks(vm, saved, restored.Disks); refusal != nil {
+	if refusal := tx.restoreOwnDisks(vm, saved, restored.Disks, tx.allowsEphemeralDisks(vm)); refusal != nil {
 		return refusal
 	}
 
@@ -132,8 +132,12 @@ func (tx *tx) revertToSavedVM(restored *logv1.RestoredVM, saved *logv1.Generatio
 		}
 	}
 
+	// The restored disks inherit the kind of the present ones. The saved spec may then make them persistent.
+	isEphemeral := tx.firstPersistentDisk(old) == nil
+	saved = tx.withoutOutdatedReplace(saved, old)
+
 	tx.orphanAddedDisks(old, saved)
-	if refusal := tx.restoreOwnDisks(old, saved, restored.Disks); refusal != nil {
+	if refusal := tx.restoreOwnDisks(old, saved, restored.Disks, isEphemeral); refusal != nil {
 		return refusal
 	}
 	tx.settleReservations() // a writable layer is idle, so the space for the next spec does not include it
@@ -159,7 +163,7 @@ func (tx *tx) orphanAddedDisks(old *logv1.VM, saved *logv1.Generation) {
 }
 
 // restoreOwnDisks turns staged volumes into the own disks of a VM, which need not be stored yet.
-func (tx *tx) restoreOwnDisks(vm *logv1.VM, saved *logv1.Generation, disks []*logv1.RestoredVolume) *logv1.Response {
+func (tx *tx) restoreOwnDisks(vm *logv1.VM, saved *logv1.Generation, disks []*logv1.RestoredVolume, isEphemeral bool) *logv1.Response {
 	for _, restored := range disks {
 		volume, refusal := tx.takeStaged(restored.StagedUid, vmspec.OwnVolumeName(vm, restored.Name))
 		if refusal != nil {
@@ -182,6 +186,7 @@ func (tx *tx) restoreOwnDisks(vm *logv1.VM, saved *logv1.Generation, disks []*lo
 
 		volume.Owner = vm.Uid
 		volume.Disk = restored.Name
+		volume.Ephemeral = isEphemeral
 		tx.putInPlace(volume)
 	}
 	return nil

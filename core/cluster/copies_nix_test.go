@@ -83,27 +83,3 @@ func TestFlakeNeedsFUSEUntilItsReplicationEnds(t *testing.T) {
 	wantEqual(t, s.vmNeed(s.VM("db")).DiskFiles, true)
 	wantEqual(t, s.liveNeed(s.VM("db")).DiskFiles, true)
 }
-
-func TestDrainNeedsNoFUSEForTheNewDisksOfAFlake(t *testing.T) {
-	s := flakeCopiesScene(t)
-	s.accept(&logv1.CordonOp{Name: "dog", Cordoned: true})
-	s.addVM("db", flakeWithVolumes(2, "a.img"))
-	s.reportDBBuilt("/nix/store/one")
-	s.runHosts()
-	s.accept(&logv1.UpdateVMOp{Name: "db", Merge: true, Spec: &blixardv1.VMSpec{Copies: 1, OnHostLoss: replace}})
-	s.reportDBBuilt("/nix/store/one")
-	old := s.diskOf("db", "a.img")
-
-	// An offline move takes the replicated disk along.
-	s.refuseWith(&logv1.MigrateVMOp{Name: "db", Offline: true}, "lacks root or FUSE")
-
-	const stopLocal = false
-	forecast := s.DrainMoves(stopLocal, s.node("cat"))[0]
-	s.accept(&logv1.DrainOp{Name: "cat"})
-	s.wantLeaving("db", true)
-	s.reportLeft("db")
-
-	s.wantHost("db", forecast.Node)
-	s.wantOrphaned(old)
-	wantEqual(t, isPlainDisk(s.diskOf("db", "a.img")), true)
-}

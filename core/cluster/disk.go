@@ -29,6 +29,8 @@ import (
 //	it has never run, and tries another host      is deleted
 //	with replace, it is told to leave its host    is orphaned
 //	with replace, it has lost its host            is deleted once the guest has run with the new one
+//
+// The last two cases concern only ephemeral disks (disk_kind.go).
 
 // ownVolume returns the volume of a VM's disk, or nil. The spec may have dropped the disk.
 func (s *State) ownVolume(vm *logv1.VM, disk string) *logv1.ClusterVolume {
@@ -114,6 +116,7 @@ func (tx *tx) newOwnVolumes(vm, old *logv1.VM) (created []*logv1.ClusterVolume) 
 		volume := tx.newVolume(name, uid, &logv1.VolumeSpec{SizeMib: disk.SizeMiB, Format: disk.Format})
 		volume.Owner = vm.Uid
 		volume.Disk = disk.Name
+		volume.Ephemeral = tx.allowsEphemeralDisks(vm)
 		volume.TakeOver = vm.TakeOver
 		volume.OvercommitMilli = tx.ownOvercommit(vm.Spec, disk.Name)
 
@@ -164,25 +167,14 @@ func (s *State) ownDisksMiB(spec *blixardv1.VMSpec) (mib uint64) {
 // returnsToDisks reports whether an unplaced VM with on_host_loss replace goes back to a host that has its disks.
 // need has the VM's other requirements.
 func (s *State) returnsToDisks(vm *logv1.VM, need schedule.Requirements) bool {
-	if s.continuesWithCopies(vm) {
-		return true
-	}
-
 	disk := s.firstDiskWithContent(vm)
 	if disk == nil {
 		return false
 	}
 	node := s.Node(disk.NodeId)
 
-	// An operator has chosen the file after a restore, and only the removal of its host gives it up.
-	isAccepted := vm.AssignmentRevision < s.meta.Restored && disk.Status.GetCreated()
-	if isAccepted {
-		return true
-	}
-
-	// A take-over has named this host after the VM's last assignment, so the VM has not lost it yet.
-	isUntried := disk.Epoch.GetIndex() > vm.AssignmentRevision
-	if isUntried && node.GetHost().GetEpochState() == logv1.EpochState_EPOCH_STATE_ACTIVE {
+	// A user has asked for these data, so only the removal of their host gives them up.
+	if vm.AwaitsRestoredDisks {
 		return true
 	}
 
@@ -192,34 +184,12 @@ func (s *State) returnsToDisks(vm *logv1.VM, need schedule.Requirements) bool {
 	return s.isAboutToGetLease(node) || s.fitsNode(need, node)
 }
 
-// continuesWithCopies reports whether an unplaced VM has lost no host, still has a replicated disk from an earlier spec,
-// and finds all its data on hosts that respond. Such a VM has left a failed disk for a copy, and not for an empty one.
-func (s *State) continuesWithCopies(vm *logv1.VM) bool {
-	if vm.HostLoss != nil {
-		return false
-	}
-
-	hasCopies := false
-	for _, disk := range s.disksOf(vm) {
-		switch {
-		case disk.NodeId == 0:
-		case disk.Replication != nil && slices.ContainsFunc(copies.InSyncHosts(disk), s.nodeResponds):
-			hasCopies = true
-		case isLost(disk) || !s.nodeResponds(disk.NodeId):
-			return false
-		}
-	}
-	return hasCopies
-}
-
 func (s *State) nodeResponds(id uint64) bool { return record.Responds(s.Node(id)) }
 
-// firstDiskWithContent returns a disk of a VM's newest spec that has a file or takes one over, and is not lost. The
-// result is nil if there is none.
+// firstDiskWithContent returns a disk of a VM's newest spec that has a file and is not lost, or nil.
 func (s *State) firstDiskWithContent(vm *logv1.VM) *logv1.ClusterVolume {
 	for _, disk := range s.disksOf(vm) {
-		hasContent := disk.Status.GetCreated() || disk.TakeOver != ""
-		if hasContent && !s.isFileGone(disk) {
+		if disk.Status.GetCreated() && !s.isFileGone(disk) {
 			return disk
 		}
 	}
@@ -236,9 +206,6 @@ func (s *State) isFileGone(volume *logv1.ClusterVolume) bool {
 // remaining disks. A restored cluster may have found them apart.
 func (s *State) isRenewedElsewhere(vm *logv1.VM, disk *logv1.ClusterVolume) bool {
 	if disk.Owner == "" || !getsNewDisksAnyway(vm) || !s.isFileGone(disk) {
-		return false
-	}
-	if disk.Replication != nil && len(copies.InSyncHosts(disk)) > 0 {
 		return false
 	}
 
@@ -282,7 +249,7 @@ func (tx *tx) replaceDisks(vm *logv1.VM, host *logv1.Node) {
 
 		// The owner has given up the data only for the loss of their host.
 		hasLostHost := vm.HostLoss != nil || !tx.nodeResponds(volume.NodeId)
-		if isLost(volume) || volume.Replication != nil || !hasLostHost {
+		if isLost(volume) || !hasLostHost {
 			tx.orphanVolume(volume)
 		} else {
 			// The file is kept until the guest has run with the successor: see deleteReplaced.
@@ -333,6 +300,7 @@ func (tx *tx) storeSuccessor(old *logv1.ClusterVolume) *logv1.ClusterVolume {
 	successor := tx.newVolume(old.Name, uid, clone(old.Spec))
 	successor.Owner = old.Owner
 	successor.Disk = old.Disk
+	successor.Ephemeral = old.Ephemeral
 	successor.Written = isOwnDisk // the VM's next start provides the content
 	successor.OvercommitMilli = old.OvercommitMilli
 	successor.Tags = old.Tags
@@ -403,7 +371,7 @@ func (tx *tx) leaveDisks(vm *logv1.VM, node *logv1.Node) {
 		return
 	}
 
-	// An evacuated VM continues with the copies of its disks.
+	// An evacuated VM may return to this host.
 	if placed.Evacuated || !record.AllowsNewDisks(vm) {
 		return
 	}
@@ -439,8 +407,7 @@ func (s *State) hasEarlierDisks(vm *logv1.VM) bool {
 func (s *State) checkNoDisks(node *logv1.Node) *logv1.Response {
 	const code = logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION
 	for _, volume := range s.volumesOf(node.Id) {
-		isObsolete := volume.Deleting || volume.Replaced || isLost(volume)
-		if isObsolete {
+		if isObsoleteDisk(volume) || isLost(volume) {
 			continue
 		}
 		owner := s.VMByUID(volume.Owner)

@@ -507,23 +507,6 @@ func (s *State) countLeaving(node uint64) int {
 	return s.idx.LeavingVMs.Count(sortKey(node), sortKey(node+1))
 }
 
-// drainNeed returns the requirements for the host on which a placed VM restarts after a drain.
-func (s *State) drainNeed(vm *logv1.VM) schedule.Requirements {
-	need := s.vmNeed(vm)
-
-	// A VM that already leaves for another reason keeps its replicated disks: see leaveDisks.
-	keepsDisks := vm.Placement.Evacuated || vm.Placement.UnlessRun
-	if keepsDisks || !record.AllowsNewDisks(vm) {
-		return need
-	}
-
-	// The present disks may still be replicated because of an earlier spec, but the new ones need no block server.
-	instance := s.instanceNeed(vm)
-	need.Wants = instance.Wants
-	need.DiskFiles = instance.DiskFiles
-	return need
-}
-
 // room is the hosts' free capacity, for planning several moves at once.
 type room struct {
 	*placement.Ledger
@@ -545,7 +528,7 @@ func (s *State) newRoom(excluded ...uint64) *room {
 	// The VMs that are already leaving have no reservation on their next host, but will need one.
 	for _, name := range s.idx.LeavingVMs.Scan {
 		if vm := s.VM(name); vm.Run && !vm.Deleting {
-			capacity.claimHost(vm, s.drainNeed(vm))
+			capacity.claimHost(vm, s.vmNeed(vm))
 		}
 	}
 	return capacity
@@ -578,7 +561,7 @@ func (r *room) claimHost(vm *logv1.VM, need schedule.Requirements) *logv1.Node {
 // claims capacity.
 func (r *room) claimDeparture(vm *logv1.VM) bool {
 	if vm.Run {
-		return r.claimHost(vm, r.s.drainNeed(vm)) != nil
+		return r.claimHost(vm, r.s.vmNeed(vm)) != nil
 	}
 
 	// A stopped VM needs no capacity. But if it has copies, one other host must be able to open all its volumes.

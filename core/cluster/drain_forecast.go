@@ -127,7 +127,7 @@ func (f *drainForecast) predictRestart(move *logv1.DrainMove, vm *logv1.VM) {
 		return
 	}
 
-	need := f.state.drainNeed(vm)
+	need := f.state.vmNeed(vm)
 	target := f.capacity.claimHost(vm, need)
 	if target == nil {
 		move.Step = logv1.DrainStep_DRAIN_STEP_WAITS

@@ -29,9 +29,6 @@ func (s *State) Explain(name string, maxHosts int) (*logv1.Explanation, *logv1.E
 
 	explanation := &logv1.Explanation{Vm: s.WithDerivedStatus(vm), Revision: s.Revision()}
 	need := s.vmNeed(vm)
-	if s.Node(vm.Placement.GetNodeId()).GetDrain() != nil {
-		need = s.drainNeed(vm)
-	}
 
 	var fits, hosts int
 	s.Nodes(func(node *logv1.Node) bool {

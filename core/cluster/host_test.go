@@ -50,8 +50,8 @@ func TestBootStartsNextEpochAfterFence(t *testing.T) {
 
 func TestOnlyRebootTightensLeaseWithoutReport(t *testing.T) {
 	for boot, lease := range map[string]logv1.LeaseClass{"boot-ant": leaseLong, "again": leaseShort} {
-		s := webScene(t, statefulSpec())
-		s.accept(updateCmd("web", statefulSpec(fields{"OnHostLoss": replace})))
+		s := webScene(t, statelessSpec(fields{"OnHostLoss": wait}))
+		s.accept(updateCmd("web", statelessSpec(fields{"OnHostLoss": replace})))
 		s.fence("ant", epochFenced, epochFencedLong)
 		facts := s.NodeByName("ant").Host.Facts
 		s.apply(edited(s.bootOf("ant", boot), fields{"Facts": nil}))

@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 
@@ -28,7 +29,7 @@ func (s *State) findViolation(cmd *logv1.Command, changes []Change) *logv1.Bug {
 			cause = epochViolation(old, next)
 		case *logv1.ClusterVolume:
 			next, _ := change.Record.(*logv1.ClusterVolume)
-			cause = s.volumeViolation(old, next)
+			cause = cmp.Or(s.volumeViolation(old, next), s.diskKindViolation(old))
 		}
 
 		switch {
@@ -125,6 +126,27 @@ func (s *State) volumeViolation(old, next *logv1.ClusterVolume) string {
 	isMoved := next.GetUid() == old.Uid && old.NodeId != 0 && next.NodeId != 0 && next.NodeId != old.NodeId
 	if isMoved && copies.On(old, next.NodeId) == nil {
 		return fmt.Sprintf("the volume %s would continue on %s, which has no copy of it", old.Name, next.Node)
+	}
+	return ""
+}
+
+// diskKindViolation requires that a persistent disk stays so and is not replaced after the loss of its host, and that an
+// ephemeral disk gets no copies.
+func (s *State) diskKindViolation(old *logv1.ClusterVolume) string {
+	newest := s.VolumeByUID(old.Uid)
+	if newest == nil || old.Owner == "" { // a staged volume gets its kind together with its owner
+		return ""
+	}
+
+	getsCopies := old.Replication == nil && newest.Replication != nil
+	isNewlyReplaced := !isKeptAside(old) && isKeptAside(newest)
+	switch {
+	case newest.Ephemeral && !old.Ephemeral:
+		return fmt.Sprintf("the persistent disk %s would become ephemeral", old.Name)
+	case newest.Ephemeral && getsCopies:
+		return fmt.Sprintf("the ephemeral disk %s would get copies", old.Name)
+	case !old.Ephemeral && isNewlyReplaced:
+		return fmt.Sprintf("the persistent disk %s would be replaced", old.Name)
 	}
 	return ""
 }

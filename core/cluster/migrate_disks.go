@@ -76,6 +76,7 @@ func (tx *tx) besideVolumes(vm *logv1.VM) *logv1.VM {
 	}
 
 	vm = copyVM(vm)
+	vm.AwaitsRestoredDisks = false
 	vm.Placement = &logv1.Placement{
 		NodeId:      node.Id,
 		Node:        node.Name,

@@ -378,6 +378,7 @@ func (tx *tx) placeVM(vm *logv1.VM) bool {
 		Ports:       record.HostPorts(vm.Spec),
 		Devices:     tx.allocateDevices(vm.Spec, node, nil),
 	}
+	vm.AwaitsRestoredDisks = false
 	vm.Placement.HasDisks = tx.hasEarlierDisks(vm)
 	tx.recordShares(vm)
 	tx.setTargetLease(vm, vm.Placement, node)

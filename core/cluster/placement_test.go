@@ -180,8 +180,8 @@ func TestPortsAndInterfacesAreTakenUntilVMIsRemoved(t *testing.T) {
 }
 
 func TestLeaseTightensOnlyAsFarAsReported(t *testing.T) {
-	base := webScene(t, statefulSpec())
-	base.accept(updateCmd("web", statefulSpec(fields{"OnHostLoss": replace})))
+	base := webScene(t, statelessSpec(fields{"OnHostLoss": wait}))
+	base.accept(updateCmd("web", statelessSpec(fields{"OnHostLoss": replace})))
 	for _, c := range []struct {
 		seen  fields
 		lease logv1.LeaseClass

@@ -114,10 +114,10 @@ func TestImpossibleRequestsForContainersAreRefused(t *testing.T) {
 }
 
 func TestFinishedRunOutlastsHostButNotUpdate(t *testing.T) {
-	s := podScene(t)
-	spec := edited(clone(s.VM("pod").WrittenSpec), fields{"OnHostLoss": blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE})
-	s.accept(updateCmd("pod", spec))
-	s.observePod(map[string]fields{"job": asFinished}) // acknowledges the shorter lease
+	s := containerScene(t)
+	spec := edited(podSpec(podContainer("web"), podContainer("cron"), podContainer("job")), fields{"OnHostLoss": replace})
+	s.addVM("pod", spec)
+	s.observePod(map[string]fields{"job": asFinished})
 	s.fence("ant", epochFenced, epochFencedLong)
 	s.wantHost("pod", "bee")
 	s.wantToRun("web", "cron")

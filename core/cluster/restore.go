@@ -196,6 +196,7 @@ func (tx *tx) resetVM(vm *logv1.VM) {
 	vm.CopyNodes = nil
 	vm.HostLoss = nil
 	vm.RestartMark = nil
+	vm.AwaitsRestoredDisks = true
 	vm.Deallocated = !record.NeedsHost(vm)
 	dropOldHolds(vm)
 

@@ -40,6 +40,7 @@ func (s *State) planTakeOver(vm *logv1.VM, own []*logv1.ClusterVolume, takeOver 
 	vm.ShareNodeId = node.Id
 	for _, volume := range own {
 		volume.TakeOver = directory
+		volume.Ephemeral = false
 	}
 	return nil
 }

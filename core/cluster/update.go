@@ -115,6 +115,7 @@ func (tx *tx) rollbackVM(op *logv1.RollbackVMOp) *logv1.Response {
 	}
 
 	next = vmspec.WithDataPoliciesOf(next, vm)
+	next = tx.withoutOutdatedReplace(next, vm)
 	if err := vmspec.CheckNoDiskShrinks(vm.Spec, next.Spec); err != nil {
 		return &logv1.Response{Error: err}
 	}
@@ -300,6 +301,7 @@ func (tx *tx) replaceSpec(old *logv1.VM, next *logv1.Generation, options change)
 	}
 
 	tx.storeVolumeCopyCounts(vm, edits, created)
+	tx.settleDiskKinds(vm)
 	tx.moveSpecToHistory(old, vm, next.SpecGeneration)
 	tx.addEvent(options.event, vm.Name, vm.Placement.GetNode(), text.SpecGeneration.With(vm.SpecGeneration))
 	tx.storeUpdated(vm)
@@ -308,6 +310,9 @@ func (tx *tx) replaceSpec(old *logv1.VM, next *logv1.Generation, options change)
 
 // checkSpecSuitsVM refuses a spec that conflicts with the existing disks of a VM, or with its host.
 func (s *State) checkSpecSuitsVM(vm *logv1.VM, spec *blixardv1.VMSpec) *logv1.Response {
+	if resp := s.checkReplaceSuitsDisks(vm, spec); resp != nil {
+		return resp
+	}
 	if resp := s.checkEarlierDisks(vm, spec); resp != nil {
 		return resp
 	}
@@ -355,6 +360,7 @@ func (tx *tx) keepSpec(old *logv1.VM, next *logv1.Generation, options change) *l
 		tx.rerunFinished(vm)
 	}
 	if concernsHost {
+		tx.settleDiskKinds(vm)
 		tx.addEvent(options.event, vm.Name, vm.Placement.GetNode(), text.SpecGeneration.With(vm.SpecGeneration))
 		tx.storeUpdated(vm)
 		return vmResponse(vm)

@@ -135,7 +135,7 @@ type volumesOfNewVM struct {
 // has its new unnamed volumes, and takeOver may be nil.
 func (tx *tx) planVolumesOfNewVM(vm *logv1.VM, ofImage []*logv1.ClusterVolume, takeOver *logv1.TakeOver) (volumesOfNewVM, *logv1.Response) {
 	startsFromExistingData := vm.Restore != nil || takeOver != nil
-	if !startsFromExistingData {
+	if !startsFromExistingData && !tx.allowsEphemeralDisks(vm) {
 		vm.Spec.Copies = tx.defaultCopyCount(vm.Spec)
 	}
 

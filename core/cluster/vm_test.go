@@ -75,8 +75,8 @@ func TestDeleteWaitsForHost(t *testing.T) {
 }
 
 func TestDeleteIsImmediateIfNothingCanRun(t *testing.T) {
-	s := webScene(t, statefulSpec())
-	s.accept(updateCmd("web", statefulSpec(fields{"OnHostLoss": replace}))) // the host has not tightened the lease yet
+	s := webScene(t, statelessSpec(fields{"OnHostLoss": wait}))
+	s.accept(updateCmd("web", statelessSpec(fields{"OnHostLoss": replace}))) // the host has not tightened the lease yet
 	s.addVM("db", statelessSpec(onlyOn("cat")))
 	s.accept(&logv1.DeleteVMOp{Name: "db"})
 	s.fence("ant", epochFenced)

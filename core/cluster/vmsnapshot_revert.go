@@ -46,6 +46,7 @@ func (s *State) generationOf(vm *logv1.VM, snapshot *logv1.VMSnapshot) (*logv1.G
 		}
 
 		next := vmspec.WithPoliciesAndSizes(generation, vm)
+		next = s.withoutOutdatedReplace(next, vm)
 		s.imageChange(vm).Revert(next.Spec, snapshot.Spec) // sets the writable layers in next.Spec
 		return next, nil
 	}

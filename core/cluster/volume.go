@@ -574,8 +574,7 @@ func (s *State) addLocation(need *schedule.Requirements, vm *logv1.VM, volume *l
 
 	// A placed VM that moves takes its plain disks along, or gets new ones.
 	leavesHost := mayMove && vm.Placement != nil
-	mayBeReplaced := volume.Owner != "" && record.AllowsNewDisks(vm)
-	if leavesHost && (isPlainDisk(volume) || mayBeReplaced) {
+	if leavesHost && isPlainDisk(volume) {
 		return record.FullMiB(volume)
 	}
 
@@ -585,15 +584,11 @@ func (s *State) addLocation(need *schedule.Requirements, vm *logv1.VM, volume *l
 	}
 
 	mayUseAnyCopy := volume.Replication != nil && mayMove && !s.isOpenByOther(volume, vm)
-
-	// A disk that has lost all its copies is replaced on its host, like a plain one.
-	isRenewed := volume.Owner != "" && getsNewDisksAnyway(vm) && s.copyView().IsLost(volume)
-	switch {
-	case mayUseAnyCopy && !isRenewed:
+	if mayUseAnyCopy {
 		local := schedule.Local{What: what}
 		copy(local.CopyHosts[:], s.nextHosts(vm, volume))
 		need.Local = append(need.Local, local)
-	default:
+	} else {
 		need.Local = append(need.Local, schedule.Local{Host: volume.NodeId, What: what, Where: volume.Node})
 	}
 

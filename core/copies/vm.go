@@ -98,18 +98,11 @@ func (s View) NewGroup(v *logv1.ClusterVolume, writer *logv1.VM, uses func(uid s
 	return g
 }
 
-// isClosed reports whether no VM has a volume open, moves it, may replace it, or still needs a copy of it on another host.
+// isClosed reports whether no VM has a volume open, moves it, or still needs a copy of it on another host.
 func (s View) isClosed(v *logv1.ClusterVolume, users iter.Seq2[*logv1.VM, bool]) bool {
 	for vm := range users {
 		mayRun := vm.Placement != nil && !vm.Deallocated
 		if mayRun || vm.Migration.GetOther() != nil {
-			return false
-		}
-
-		// The end of the replication raises the epoch. The disk would then pass for a restored one that the VM
-		// has not used yet, and the VM would wait for its host in spite of on_host_loss replace.
-		mayBeReplaced := v.Owner == vm.Uid && record.NeedsHost(vm) && record.AllowsNewDisks(vm)
-		if mayBeReplaced && v.NodeId != 0 {
 			return false
 		}
 	}

@@ -308,6 +308,9 @@ var (
 		"start the VM first, or make the other changes with 'blixard vm update %[1]s'")
 	RollbackWithoutDisk = define("RollbackWithoutDisk", "the disk %[2]s of that spec no longer exists, and a rollback creates no disk",
 		"give the spec to 'blixard vm update %[1]s', which creates an empty disk")
+	DiskIsPersistent = define("DiskIsPersistent",
+		"the disk %[2]s of %[1]s is persistent, and on_host_loss replace is only for ephemeral disks",
+		"keep the data with on_host_loss wait or with copies; or give them up with 'blixard vm delete %[1]s', and create or deploy the VM again with replace")
 )
 
 // WaitFailed ends the wait for a VM. The arguments are what has happened, its cause, and the advice. The state does not

@@ -35,6 +35,24 @@ func WaitsForHost(spec *blixardv1.VMSpec) bool {
 	return KeepsData(spec)
 }
 
+// AllowsEphemeralDisks reports whether an effective spec lets the own disks of its VM be ephemeral.
+func AllowsEphemeralDisks(spec *blixardv1.VMSpec, isDeployed bool) bool {
+	if spec.OnHostLoss != blixardv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED {
+		return allowsReplace(spec)
+	}
+
+	// The disks of a VM get as many copies as its volumes, at any time.
+	if spec.Copies != 0 || len(spec.Volumes) > 0 {
+		return false
+	}
+	if spec.DeleteAfterEnd {
+		return true
+	}
+
+	hasOnlyWritableLayer := bootspec.WritableLayerMiB(spec.GetBoot()) > 0 && len(OwnDisks(spec)) == 1
+	return isDeployed && hasOnlyWritableLayer
+}
+
 // OwnVolumeName returns the name of the volume of a VM's disk. ValidateName rejects such names, so no user can create or attach one.
 func OwnVolumeName(vm *logv1.VM, disk string) string { return vm.Name + "." + disk + "." + vm.Uid }
 

@@ -64,8 +64,10 @@ func (s vmService) convertCreated(ctx context.Context, req *blixardv1.CreateVMRe
 
 	// A new disk gets its host together with its VM.
 	out := resource.VM(vm, nodeNames(ctx, s.store))
+	isDeployed := req.Annotations[vmspec.RecordAnnotation] != ""
 	for _, disk := range out.Status.Disks {
 		disk.Node = out.Status.Node
+		disk.Ephemeral = vmspec.AllowsEphemeralDisks(vm.Spec, isDeployed)
 	}
 	return out
 }

@@ -223,6 +223,7 @@ func ownDisk(view *cluster.State, v *logv1.ClusterVolume) *blixardv1.VMDisk {
 		Uid:         v.Uid,
 		Node:        v.Node,
 		Created:     v.Status.GetCreated(),
+		Ephemeral:   v.Ephemeral,
 		Volume:      v.Name,
 		Replication: Replication(view, v),
 	}

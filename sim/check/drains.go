@@ -205,7 +205,7 @@ func hasVolumesOn(latest *newest.State, node *logv1.Node, vm *logv1.VM) bool {
 	// CopyNodes also covers the volumes of an earlier spec, which the next start does not need.
 	isInSyncThere := func(c *logv1.VolumeCopy) bool { return c.NodeId == node.Id && c.Mirror.GetInSync() }
 	for _, volume := range latest.VolumesOf(vm) {
-		getsNewDisk := volume.Owner != "" && (volume.Replication == nil || record.AllowsNewDisks(vm))
+		getsNewDisk := volume.Owner != "" && volume.Replication == nil
 		if !getsNewDisk && !slices.ContainsFunc(volume.Copies, isInSyncThere) {
 			return false
 		}

@@ -112,8 +112,7 @@ func needsOf(state *cluster.State, vm *logv1.VM, when horizon) vmNeeds {
 func (needs *vmNeeds) addVolume(state *cluster.State, vm *logv1.VM, volume *logv1.ClusterVolume, when horizon) {
 	host := state.Node(volume.NodeId)
 	mayBeReplaced := volume.Owner != "" && vm.Spec.OnHostLoss == blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE
-	awaitsTakeOver := volume.TakeOver != "" && host != nil
-	mustBeKept := awaitsTakeOver || awaitsFirstUse(state.Meta(), vm, host, volume)
+	mustBeKept := awaitsFirstUse(state.Meta(), vm, host, volume)
 	getsNewFile := volume.NodeId == 0 || (mayBeReplaced && !mustBeKept)
 
 	if getsNewFile || volume.Idle { // an idle writable layer reserves its space again

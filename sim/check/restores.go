@@ -89,9 +89,9 @@ func awaitsFirstUse(meta *logv1.Meta, vm *logv1.VM, host *logv1.Node, v *logv1.C
 		return true
 	}
 
-	// After a restore in place, a fence does so too.
+	// The same holds after the restore of a VM without a host.
 	isJustRestored := strings.Contains(v.Uid, ".restored-") && v.Epoch.GetIndex() > vm.AssignmentRevision
-	return isJustRestored && vm.Placement == nil && host.Host.EpochState == logv1.EpochState_EPOCH_STATE_ACTIVE
+	return isJustRestored && vm.Placement == nil
 }
 
 // checkKeepsChosenDisks checks a VM that the newest entry has placed.

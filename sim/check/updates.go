@@ -184,6 +184,7 @@ func (r *specRequest) checkRestoredSpec(op *logv1.RollbackVMOp, history []*logv1
 	if want.OnHostLoss == blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE && record.WrittenSpec(r.old).OnHostLoss == wait {
 		want.OnHostLoss = wait
 	}
+	want.OnHostLoss = onHostLossAfterReturn(r.w.before, r.old, want.OnHostLoss)
 	r.require(r.now.Spec.Backup == r.old.Spec.Backup, rollsBack, "the backup schedule has changed")
 	r.require(sameSpec(want, r.now.Spec) && want.OnHostLoss == r.now.Spec.OnHostLoss, rollsBack, "the spec is wrong")
 
@@ -245,6 +246,7 @@ func (ck *updatesChecker) checkRevert(request *specRequest, snapshot *logv1.VMSn
 
 	hostLoss := cmp.Or(old.WrittenSpec, old.Spec).OnHostLoss
 	endsReplace := hostLoss == blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE && len(vm.Spec.Volumes) > 0
+	hostLoss = onHostLossAfterReturn(w.before, old, hostLoss)
 	request.require(vm.Spec.OnHostLoss == hostLoss || endsReplace, RevertsGuest, "on_host_loss has changed")
 
 	// The newest generation with that guest leaves the history, as after a rollback.

@@ -17,7 +17,7 @@ import (
 
 // The rules of volumesChecker for log entries:
 //   - A VM holds the volumes that its guest has open, and is placed on their host. Only readers share a volume.
-//   - An own disk gets another volume only if its owner has named it, or has chosen on_host_loss replace.
+//   - An own disk gets another volume only if its owner has named it, or if it is ephemeral and its owner has chosen replace.
 //   - No change of a spec removes or shrinks a disk.
 //   - The own disks of a VM are deleted with it, unless its user keeps them.
 //   - A VM with on_host_loss wait loses its host only if an operator removes that host as lost. The VM then stays stopped.
@@ -28,6 +28,8 @@ func (ck *volumesChecker) onEntry(w *env, latest *newest.State, accepted *logv1.
 	ck.recordKeptReplace(w, latest, accepted)
 
 	for _, change := range latest.ChangedVolumes {
+		checkEphemeralHasNoCopies(w, latest.Volumes[change.Name])
+
 		old := w.before.Volume(change.Name)
 		if old == nil || old.Revision != change.Old.GetRevision() { // the entry has created the volume, or changes it again
 			continue
@@ -53,6 +55,8 @@ func (ck *volumesChecker) onEntry(w *env, latest *newest.State, accepted *logv1.
 
 // onVolumeChange checks the record under the name of an existing volume after the newest entry. That record may be nil.
 func (ck *volumesChecker) onVolumeChange(w *env, old, volume *logv1.ClusterVolume, accepted *logv1.Command) {
+	checkStaysPersistent(w, old, volume)
+
 	if volume.GetOwner() != "" && isLostVolume(volume) {
 		ck.lostCopyID[volume.Uid] = volume.CopyId
 	}
@@ -187,7 +191,8 @@ func (ck *volumesChecker) onDiskEnd(w *env, volume *logv1.ClusterVolume, accepte
 	}
 
 	old := w.before.VM(vm.Name)
-	if !ck.choseReplace(old) && !ck.choseReplace(vm) {
+	choseReplace := ck.choseReplace(old) || ck.choseReplace(vm)
+	if !volume.Ephemeral || !choseReplace {
 		w.FailRun(newestBytes, "index %d: the disk %s (%s) of %s is replaced, and its owner has not given it up",
 			latest.Index, volume.Disk, volume.Uid, vm.Name)
 	}
@@ -277,6 +282,8 @@ func (ck *volumesChecker) checkHolds(w *env, latest *newest.State, vm *logv1.VM)
 				latest.Index, vm.Name, hold.Volume, hold.Uid)
 			continue
 		}
+
+		checkKindSuitsSpec(w, vm, volume)
 
 		// checkUsesWriters has the rule for replicated volumes.
 		placement := vm.Placement

@@ -82,7 +82,7 @@ func (c *client) drawSpecUpdate(vm *logv1.VM) *logv1.UpdateVMOp {
 	return &logv1.UpdateVMOp{Name: vm.Name, Spec: spec, Restart: c.choice.IntN(2) == 0}
 }
 
-// drawCopyCountUpdate draws another number of copies. A VM with a single copy of only its own disks may get on_host_loss replace with it.
+// drawCopyCountUpdate draws another number of copies. Some updates also ask for on_host_loss replace, which a persistent disk forbids.
 func (c *client) drawCopyCountUpdate(vm *logv1.VM) *logv1.UpdateVMOp {
 	r := c.choice
 	spec := &blixardv1.VMSpec{Copies: c.drawCopyCount()}

@@ -44,7 +44,9 @@ func (c *client) drawPodOp() proto.Message {
 		return &logv1.PowerOp{Name: name, Container: container, Run: true, Restart: true, StopGraceMs: graceMs}
 	case draw < 19:
 		detached := chance.Pick(r, nil, allVolumePaths())
-		return &logv1.UpdateVMOp{Name: name, Spec: c.drawPod(name), Restart: r.IntN(4) > 0, StoppedContainers: stopped, DetachPaths: detached}
+		spec := c.drawPod(name)
+		c.avoidRefusedReplace(spec, vm.Spec)
+		return &logv1.UpdateVMOp{Name: name, Spec: spec, Restart: r.IntN(4) > 0, StoppedContainers: stopped, DetachPaths: detached}
 	case draw < 21 && vm.WrittenSpec.GetPod() != nil:
 		return &logv1.UpdateVMOp{Name: name, Spec: c.editPod(vm.WrittenSpec), Restart: r.IntN(2) == 0, ResolveImage: r.IntN(2) == 0}
 	case draw < 22, draw < 30 && vm.Paused:

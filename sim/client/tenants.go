@@ -90,6 +90,7 @@ func (c *client) drawClaimOp(name string) proto.Message {
 	}
 	spec := proto.CloneOf(vm.WrittenSpec)
 	chosen.redraw(c, spec)
+	c.avoidRefusedReplace(spec, vm.Spec)
 	return &logv1.UpdateVMOp{Name: name, Spec: spec, Restart: r.IntN(2) == 0}
 }
 

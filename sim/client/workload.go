@@ -5,6 +5,7 @@ import (
 	"math/rand/v2"
 	"time"
 
+	"github.com/blixard/blixard/core/vmspec"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/seed/chance"
 	"github.com/blixard/blixard/sim/world"
@@ -212,8 +213,19 @@ func (c *client) drawSpecFor(op *Operation, firstDrawn string) *blixardv1.VMSpec
 
 	if op.Verb == Update {
 		inheritDisks(spec, c.pool.known.vms[op.Name].GetSpec())
+		c.avoidRefusedReplace(spec, c.pool.known.vms[op.Name].GetSpec())
 	}
 	return spec
+}
+
+// avoidRefusedReplace turns replace into wait in most updates of a VM with persistent disks. Otherwise few of its
+// updates would be accepted. present may be nil.
+func (c *client) avoidRefusedReplace(update, present *blixardv1.VMSpec) {
+	const replace = blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE
+	hasPersistentDisks := present.GetOnHostLoss() != replace && len(vmspec.OwnDisks(present)) > 0
+	if update.OnHostLoss == replace && hasPersistentDisks && c.choice.IntN(4) > 0 {
+		update.OnHostLoss = blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT
+	}
 }
 
 // verbShares has the share of each verb in DrawVerb.

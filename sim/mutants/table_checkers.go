@@ -312,6 +312,12 @@ var checkerBugs = []Mutant{
 		Name: "RollbackTooFar", What: "a rollback gives back the oldest spec that is kept",
 		Caught: []string{rollback},
 	},
+	// volumes
+	{
+		Name: "PersistentDiskGetsReplace", What: "an update gives on_host_loss replace to a VM with a persistent disk",
+		Caught: []string{check.KeepsKind},
+	},
+	{Name: "DiskStaysEphemeral", What: "a disk stays ephemeral although its VM now keeps its data", Caught: []string{check.KeepsKind}},
 	// votes
 	{
 		Name: "DemotedServerIsPromoted", What: "a server gets its vote back although a user has demoted it",

@@ -42,9 +42,9 @@ type Expiry struct {
 }
 
 // purgeOrder has the causes for which a disk may go early to free space, the least valuable first. All others are the
-// cluster's inferences about data that may exist nowhere else. That includes a replaced disk, because a VM can get
-// on_host_loss replace after it has stored data.
+// cluster's inferences about persistent data that may exist nowhere else.
 var purgeOrder = []logv1.DeletionCause{
+	logv1.DeletionCause_DELETION_CAUSE_REPLACED, // only ephemeral disks are replaced
 	logv1.DeletionCause_DELETION_CAUSE_TEMPORARY,
 	logv1.DeletionCause_DELETION_CAUSE_VERIFIED_COPY,
 	logv1.DeletionCause_DELETION_CAUSE_REVERTED,

@@ -169,8 +169,9 @@ func TestShortagePurgesLeastValuableDisksFirst(t *testing.T) {
 	h.createAndDelete("1-2", forADay(requested))
 	h.createAndDelete("1-3", forADay(logv1.DeletionCause_DELETION_CAUSE_VERIFIED_COPY))
 	h.createAndDelete("1-4", forADay(logv1.DeletionCause_DELETION_CAUSE_TEMPORARY))
+	h.createAndDelete("1-5", forADay(logv1.DeletionCause_DELETION_CAUSE_REPLACED))
 
-	for _, want := range [][]string{{"v1-1", "v1-2", "v1-3"}, {"v1-1", "v1-2"}, {"v1-1"}, {"v1-1"}} {
+	for _, want := range [][]string{{"v1-1", "v1-2", "v1-3", "v1-4"}, {"v1-1", "v1-2", "v1-3"}, {"v1-1", "v1-2"}, {"v1-1"}, {"v1-1"}} {
 		leaveFree(1 << 20)
 		h.wantKept(want...)
 	}

@@ -135,7 +135,7 @@ func TestCreateVMWaitsForCopiesAndShowsThem(t *testing.T) {
 	c.wantProgress(c.createVM("--volume data --copies 2"), "volume data on n1 (writer), n2 (42%)",
 		`^Copies of disk root: n1 \(writer\), n2$`, "db starts on n2 with all its data$", "!Warning", `!Volume db\.root`)
 	c.want("volume list", `^data +16Mi +n1 \(writer\), n2 +db +ready`, "!root")
-	c.want("disk list", `^db +root +n1 \(writer\), n2 +ready\n\z`)
+	c.want("disk list", `^db +root +n1 \(writer\), n2 +ready +persistent\n\z`)
 	c.want("vm get db --spec", "^copies: 2$", `!db\.root`)
 	c.want("vm get db -o json", `"survives_host_loss": +true`)
 	c.want("volume get data -o json", `"state": +"COPY_STATE_READY"`)
@@ -174,6 +174,15 @@ func TestRunGivesCopiesToNewVolumes(t *testing.T) {
 	c.wantProgress("run -d --name db --network none --size 64m --copies 2 -v pgdata:/data postgres:17", "n2 (42%)", "db starts on n2 with all its data.\ndb$")
 	c.want("volume list", `\ANAME +SIZE +COPIES +USED BY.*\npgdata +20Gi +n1 \(writer\), n2 +db .*\n\z`)
 	c.want("disk list", `^db +writable-layer +n1 \(writer\), n2 +ready`)
+}
+
+func TestDiskListShowsTheKind(t *testing.T) {
+	c := newCopyCluster(t, 3)
+	c.want(c.createVM("--on-host-loss replace"))
+	c.want("disk list", `^db +root .* ephemeral$`)
+
+	c.want("vm update db --on-host-loss wait")
+	c.want("disk list", `^db +root .* persistent$`)
 }
 
 func TestUpdateOfCopiesAsksForOneRestart(t *testing.T) {

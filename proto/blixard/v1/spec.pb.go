@@ -311,7 +311,7 @@ const (
 	// ON_HOST_LOSS_WAIT for VMs with disks, ON_HOST_LOSS_REPLACE for the others. A VM with copies
 	// starts on a host that has all its data instead.
 	OnHostLoss_ON_HOST_LOSS_UNSPECIFIED OnHostLoss = 0
-	// The VM starts on another host, with new disks.
+	// The VM starts on another host, with new disks. Refused for a VM that has a persistent disk: see VMDisk.ephemeral.
 	OnHostLoss_ON_HOST_LOSS_REPLACE OnHostLoss = 1
 	// The VM stays on its host.
 	OnHostLoss_ON_HOST_LOSS_WAIT OnHostLoss = 2

@@ -1503,7 +1503,9 @@ type VMDisk struct {
 	// The name of the volume that holds the disk, for GetVolume and RecoverVolume. ListVolumes omits it.
 	Volume string `protobuf:"bytes,6,opt,name=volume,proto3" json:"volume,omitempty"`
 	// As in VMVolume.
-	Replication   *Replication `protobuf:"bytes,7,opt,name=replication,proto3" json:"replication,omitempty"`
+	Replication *Replication `protobuf:"bytes,7,opt,name=replication,proto3" json:"replication,omitempty"`
+	// ON_HOST_LOSS_REPLACE may replace the disk by an empty one. Any other disk is persistent, and never becomes ephemeral.
+	Ephemeral     bool `protobuf:"varint,8,opt,name=ephemeral,proto3" json:"ephemeral,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1585,6 +1587,13 @@ func (x *VMDisk) GetReplication() *Replication {
 		return x.Replication
 	}
 	return nil
+}
+
+func (x *VMDisk) GetEphemeral() bool {
+	if x != nil {
+		return x.Ephemeral
+	}
+	return false
 }
 
 // VMDevice is a PCI device of the host that a VM uses.
@@ -4789,7 +4798,7 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\tread_only\x18\x03 \x01(\bR\breadOnly\x12\x1c\n" +
 	"\tdetaching\x18\x04 \x01(\bR\tdetaching\x129\n" +
 	"\vreplication\x18\x05 \x01(\v2\x17.blixard.v1.ReplicationR\vreplication\x12\x18\n" +
-	"\aunnamed\x18) \x01(\bR\aunnamed\"\xc9\x01\n" +
+	"\aunnamed\x18) \x01(\bR\aunnamed\"\xe7\x01\n" +
 	"\x06VMDisk\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x12\x12\n" +
@@ -4797,7 +4806,8 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\acreated\x18\x04 \x01(\bR\acreated\x12\x18\n" +
 	"\amissing\x18\x05 \x01(\tR\amissing\x12\x16\n" +
 	"\x06volume\x18\x06 \x01(\tR\x06volume\x129\n" +
-	"\vreplication\x18\a \x01(\v2\x17.blixard.v1.ReplicationR\vreplication\"8\n" +
+	"\vreplication\x18\a \x01(\v2\x17.blixard.v1.ReplicationR\vreplication\x12\x1c\n" +
+	"\tephemeral\x18\b \x01(\bR\tephemeral\"8\n" +
 	"\bVMDevice\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\"\xb3\x01\n" +

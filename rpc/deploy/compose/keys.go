@@ -107,7 +107,7 @@ var ExtensionHelp = map[string]struct{ Example, Description string }{
 	"live": {"[/media]", "Mounts of local paths, by their targets, that are shared with the host instead of copied. " +
 		"Deploy on the server that has the files. The service stays there, and has no copies."},
 	"on_host_loss": {"replace", "'wait' for a lost host, or 'replace' the VM on another host, if necessary with empty disks. " +
-		"By default, a VM moves only if it loses no data."},
+		"By default, a VM moves only if it loses no data. A VM that has a persistent disk can't change to 'replace'."},
 	"on_lease_end": {"kill", "'suspend' or 'kill' the VM when its host has lost contact with the cluster (default suspend)."},
 	"per_replica":  {"true", "Give each replica a volume of its own. The first replica keeps the existing volume."},
 	"pod":          {"web", "Run in the same VM as this service, which saves the memory of one kernel."},

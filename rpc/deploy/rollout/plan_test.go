@@ -339,6 +339,20 @@ func TestRolloutFollowsDefaultCopiesOfCluster(t *testing.T) {
 	}
 }
 
+func TestRolloutGivesCopiesToPersistentWritableLayer(t *testing.T) {
+	c := newFake(t, 1)
+	project := shop(service("web", "w:1"))
+	c.expect(project, Options{}, "+web up:web")
+	c.VMs[0].Status.Disks = []*blixardv1.VMDisk{{Name: "writable-layer"}}
+	c.Nodes = newFake(t, 3).Nodes
+
+	p, _ := NewPlan(project, &c.Cluster, Options{})
+
+	if spec := p.Changes()[0].Spec; spec.Copies != 2 || spec.OnHostLoss == replace {
+		t.Errorf("the service gets %d copies and %v", spec.Copies, spec.OnHostLoss)
+	}
+}
+
 func TestRolloutAfterJoinsRestartsOnlyForCopies(t *testing.T) {
 	c := newFake(t, 1)
 	project := shop(service("db", "d:1", "data"), service("web", "w:1"))

@@ -103,9 +103,24 @@ func (p *Plan) chooseSurvival(c *Change) {
 	if isDecided || spec.GetProcess() != nil {
 		return
 	}
-	if survivesByDefault || wantedCopyCount > 1 || old.GetOnHostLoss() == replace {
-		spec.OnHostLoss = replace
+	shouldSurvive := survivesByDefault || wantedCopyCount > 1 || old.GetOnHostLoss() == replace
+	if !shouldSurvive {
+		return
 	}
+	if !hasPersistentDisk(c.Before) {
+		spec.OnHostLoss = replace
+		return
+	}
+
+	// An earlier spec has made the writable layer persistent, so the service can survive only through copies.
+	if RunsImages(spec) && c.copyCount() <= 1 {
+		spec.Copies = cmp.Or(wantedCopyCount, max(defaultCopyCount, p.cluster.DefaultCopyCount))
+	}
+}
+
+// hasPersistentDisk reports whether the cluster would refuse on_host_loss replace for a VM, which may be nil.
+func hasPersistentDisk(vm *blixardv1.VM) bool {
+	return slices.ContainsFunc(vm.GetStatus().GetDisks(), func(disk *blixardv1.VMDisk) bool { return !disk.Ephemeral })
 }
 
 // copyCountOfVolumes returns the largest number of copies that the project declares for a volume that a spec writes.
@@ -212,7 +227,7 @@ func (p *Plan) explainLoss(c *Change, forecast *blixardv1.HostLossForecast) stri
 	case rehearse.OneCopy:
 		return cmp.Or(p.whyBound(c), "its disks have one copy; --copies 2 changes that")
 	case rehearse.OnlyDirectory:
-		return "its directory is only there; on_host_loss: replace gives that up"
+		return "its directory is only there; a VM that is created with on_host_loss: replace gives that up"
 	}
 	return cmp.Or(p.whyBound(c), forecast.Message)
 }

@@ -62,6 +62,7 @@ func (p *prediction) rollback(op *logv1.RollbackVMOp) {
 	if vm != nil {
 		earlier = vmspec.WithDataPoliciesOf(earlier, vm)
 	}
+	p.must(text.DiskIsPersistent, false) // a rollback drops replace instead
 	p.lease(earlier.Spec)
 	p.replacedSpec(vm, earlier.Spec)
 }

@@ -205,3 +205,12 @@ func OpOf(cmd *logv1.Command) proto.Message {
 	}
 	return reflect.ValueOf(cmd.Op).Elem().Field(0).Interface().(proto.Message)
 }
+
+// HasPersistentDisk reports whether a VM has a persistent disk that its spec or an earlier one can use.
+func HasPersistentDisk(records Records, vm *logv1.VM) bool {
+	disks := Select(records, func(v *logv1.ClusterVolume) bool {
+		isUsable := !v.Deleting && !v.Replaced
+		return v.Owner == vm.Uid && isUsable && !v.Ephemeral
+	})
+	return len(disks) > 0
+}

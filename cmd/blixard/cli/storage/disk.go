@@ -69,7 +69,7 @@ func listOrphanedDisks(cli *cmdclient.Client, request *blixardv1.ListOrphanedDis
 
 // diskTable lists the disks that VMs own, as opposed to volumes.
 func diskTable(vms []*blixardv1.VM) output.Table {
-	table := output.Table{Head: []string{"VM", "DISK", "COPIES", "STATE"}, Wide: []string{"UID", "VOLUME", "MESSAGE"}}
+	table := output.Table{Head: []string{"VM", "DISK", "COPIES", "STATE", "KIND"}, Wide: []string{"UID", "VOLUME", "MESSAGE"}}
 	for _, vm := range vms {
 		for _, disk := range vm.GetStatus().GetDisks() {
 			state := "waiting"
@@ -79,11 +79,17 @@ func diskTable(vms []*blixardv1.VM) output.Table {
 			case disk.GetCreated():
 				state = "ready"
 			}
+
+			kind := "persistent"
+			if disk.GetEphemeral() {
+				kind = "ephemeral"
+			}
 			table.AddRow(vm.GetName()+"/"+disk.GetName(),
 				vm.GetName(),
 				disk.GetName(),
 				vmview.CopiesText(disk.GetNode(), disk.GetReplication()),
 				state,
+				kind,
 				disk.GetUid(),
 				disk.GetVolume(),
 				disk.GetMissing(),

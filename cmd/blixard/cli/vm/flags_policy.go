@@ -138,7 +138,12 @@ func (f *SpecFlags) applyOnHostLoss(d *draft.VM) error {
 	addsDisks := len(spec.GetBoot().GetDisks()) > len(d.Existing.GetSpec().GetBoot().GetDisks())
 	endsRm := d.Existing.GetSpec().GetDeleteAfterEnd() && !spec.DeleteAfterEnd
 	hasNewData := addsMounts || addsDisks || endsRm
-	if hasNewData || spec.Copies > 1 {
+
+	// The volumes of an image override replace, and the disks stay persistent even if this update detaches them.
+	hadReplace := d.Existing.GetSpec().GetOnHostLoss() == blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE
+	isOverridden := hadReplace && d.Existing.GetEffectiveSpec().GetOnHostLoss() == blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT
+
+	if hasNewData || isOverridden || spec.Copies > 1 {
 		// The policy replace was chosen before the VM had these data, and could lose them.
 		if spec.OnHostLoss == blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE {
 			spec.OnHostLoss = blixardv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED

@@ -40,7 +40,7 @@ var LongHelp = kong.Vars{
 	"spec_set_help":    "Any field of a spec file, such as health.interval=5s. An empty value removes it. Repeatable.",
 	"spec_secret_help": "Secret as the file /run/secrets/NAME. Options: target=FILE, uid=N, gid=N, mode=0400, or type=env for a variable. Repeatable.",
 	"spec_on_host_loss_help": "If the host is lost: wait for it, or replace the VM elsewhere without its files " +
-		"(default: wait if the VM keeps data; with --copies 2 it restarts elsewhere with its data).",
+		"(default: wait if the VM keeps data; with --copies 2 it restarts elsewhere with its data). A VM with persistent disks can't change to replace.",
 	"spec_on_lease_end_help": "When the --lease ends: suspend the VM until contact returns, or kill it, " +
 		"for programs that would act on an old lock (default suspend). " +
 		"kill can delay the failover of all VMs on its host to 19 s.",

@@ -35,7 +35,7 @@ const (
 	DeletionCause_DELETION_CAUSE_REVERTED DeletionCause = 3
 	// The volume has ended with its session, or with a VM that has delete_after_end.
 	DeletionCause_DELETION_CAUSE_TEMPORARY DeletionCause = 4
-	// The VM has on_host_loss replace, and has run with a new disk.
+	// The disk is ephemeral, and its VM has run with a new one.
 	DeletionCause_DELETION_CAUSE_REPLACED DeletionCause = 5
 	// Another host has confirmed the same data: as the target of a move, or by a verification.
 	DeletionCause_DELETION_CAUSE_VERIFIED_COPY DeletionCause = 6

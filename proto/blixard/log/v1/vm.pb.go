@@ -2414,6 +2414,9 @@ type VM struct {
 	UsesSharedPaths bool `protobuf:"varint,123,opt,name=uses_shared_paths,json=usesSharedPaths,proto3" json:"uses_shared_paths,omitempty"`
 	// Until the VM has first run: the directory of microvm.nix that it takes over, on the host share_node_id.
 	TakeOver string `protobuf:"bytes,124,opt,name=take_over,json=takeOver,proto3" json:"take_over,omitempty"`
+	// Set from a restore of the VM or of the cluster until the VM next gets a host. Even with on_host_loss replace, that
+	// is the host of its disks.
+	AwaitsRestoredDisks bool `protobuf:"varint,131,opt,name=awaits_restored_disks,json=awaitsRestoredDisks,proto3" json:"awaits_restored_disks,omitempty"`
 	// One for each container of a pod.
 	DesiredContainers []*DesiredContainer `protobuf:"bytes,780,rep,name=desired_containers,json=desiredContainers,proto3" json:"desired_containers,omitempty"`
 	// Empty: none. Once set, it never changes. See package access.
@@ -2744,6 +2747,13 @@ func (x *VM) GetTakeOver() string {
 		return x.TakeOver
 	}
 	return ""
+}
+
+func (x *VM) GetAwaitsRestoredDisks() bool {
+	if x != nil {
+		return x.AwaitsRestoredDisks
+	}
+	return false
 }
 
 func (x *VM) GetDesiredContainers() []*DesiredContainer {
@@ -3688,7 +3698,7 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x18\n" +
 	"\amessage\x18\x03 \x01(\tR\amessage\x12\x1b\n" +
 	"\texit_code\x18\x04 \x01(\x05R\bexitCode\x12.\n" +
-	"\x04time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\x9e\x0f\n" +
+	"\x04time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\xd3\x0f\n" +
 	"\x02VM\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x12&\n" +
@@ -3736,7 +3746,8 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\avolumes\x18x \x03(\v2\x1a.blixard.log.v1.VolumeHoldR\avolumes\x12\"\n" +
 	"\rshare_node_id\x18z \x01(\x04R\vshareNodeId\x12*\n" +
 	"\x11uses_shared_paths\x18{ \x01(\bR\x0fusesSharedPaths\x12\x1b\n" +
-	"\ttake_over\x18| \x01(\tR\btakeOver\x12P\n" +
+	"\ttake_over\x18| \x01(\tR\btakeOver\x123\n" +
+	"\x15awaits_restored_disks\x18\x83\x01 \x01(\bR\x13awaitsRestoredDisks\x12P\n" +
 	"\x12desired_containers\x18\x8c\x06 \x03(\v2 .blixard.log.v1.DesiredContainerR\x11desiredContainers\x12\x19\n" +
 	"\aproject\x18\xa7\x06 \x01(\tR\aproject\"\xaf\x01\n" +
 	"\fPowerRequest\x12\x1a\n" +

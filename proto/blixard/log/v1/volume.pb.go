@@ -270,6 +270,8 @@ type ClusterVolume struct {
 	PopulateFrom *PopulateSource `protobuf:"bytes,780,opt,name=populate_from,json=populateFrom,proto3" json:"populate_from,omitempty"`
 	// The volume is the writable layer of a container that is deallocated or has no host. Without replication, it then reserves no space.
 	Idle bool `protobuf:"varint,30,opt,name=idle,proto3" json:"idle,omitempty"`
+	// With owner: on_host_loss may replace the disk, which has no mirrors. It is set only at the creation, and may be cleared later.
+	Ephemeral bool `protobuf:"varint,31,opt,name=ephemeral,proto3" json:"ephemeral,omitempty"`
 	// As VM.project. Empty with owner, because an own disk is a part of its VM.
 	Project       string `protobuf:"bytes,807,opt,name=project,proto3" json:"project,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -491,6 +493,13 @@ func (x *ClusterVolume) GetPopulateFrom() *PopulateSource {
 func (x *ClusterVolume) GetIdle() bool {
 	if x != nil {
 		return x.Idle
+	}
+	return false
+}
+
+func (x *ClusterVolume) GetEphemeral() bool {
+	if x != nil {
+		return x.Ephemeral
 	}
 	return false
 }
@@ -1758,7 +1767,7 @@ const file_blixard_log_v1_volume_proto_rawDesc = "" +
 	"\x06format\x18\x02 \x01(\x0e2\x1c.blixard.log.v1.VolumeFormatR\x06format\x12\x1d\n" +
 	"\n" +
 	"copy_count\x18\x03 \x01(\rR\tcopyCount\x12\x17\n" +
-	"\x06backup\x18\xf8\x05 \x01(\tR\x06backup\"\xa1\b\n" +
+	"\x06backup\x18\xf8\x05 \x01(\tR\x06backup\"\xbf\b\n" +
 	"\rClusterVolume\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x12.\n" +
@@ -1788,7 +1797,8 @@ const file_blixard_log_v1_volume_proto_rawDesc = "" +
 	"\x05epoch\x18\x14 \x01(\v2\x1b.blixard.log.v1.IncarnationR\x05epoch\x127\n" +
 	"\blocating\x18\x15 \x01(\v2\x1b.blixard.log.v1.LocateStateR\blocating\x12D\n" +
 	"\rpopulate_from\x18\x8c\x06 \x01(\v2\x1e.blixard.log.v1.PopulateSourceR\fpopulateFrom\x12\x12\n" +
-	"\x04idle\x18\x1e \x01(\bR\x04idle\x12\x19\n" +
+	"\x04idle\x18\x1e \x01(\bR\x04idle\x12\x1c\n" +
+	"\tephemeral\x18\x1f \x01(\bR\tephemeral\x12\x19\n" +
 	"\aproject\x18\xa7\x06 \x01(\tR\aproject\">\n" +
 	"\vLocateState\x12/\n" +
 	"\x05found\x18\x01 \x03(\v2\x19.blixard.log.v1.FoundCopyR\x05found\"e\n" +

@@ -25,7 +25,7 @@ var groups = []struct{ name, dirs string }{
 	{"the API's server", "rpc"},
 	{"the API's clients", "rpc/client rpc/deploy rpc/resource rpc/apierr rpc/mtls rpc/socket"},
 	{"the node and its state", "core"},
-	{"the rules of the state", "core/access core/backup core/copies core/index core/member core/network core/panics core/placement core/record " +
+	{"the rules of the state", "core/access core/backup core/copies core/index core/lifecycle core/member core/network core/panics core/placement core/record " +
 		"core/schedule core/sorted core/text core/vmspec"},
 	{"the executor", "vmm/executor"},
 	{"the parts of a host", "vmm vmm/executor/isolate vmm/executor/migrate"},
@@ -70,7 +70,7 @@ var forbiddenImports = []struct{ from, to, except, reason string }{
 
 // purePackages must not use clocks, I/O, goroutines or randomness.
 var purePackages = []string{
-	"core", "core/access", "core/cluster", "core/copies", "core/index", "core/member", "core/network", "core/placement",
+	"core", "core/access", "core/cluster", "core/copies", "core/index", "core/lifecycle", "core/member", "core/network", "core/placement",
 	"core/record", "core/rehearse", "core/schedule", "core/sorted", "core/text", "core/vmspec",
 	"core/backup", "core/backup/calendar", "proto/vocab", "rpc/deploy/rollout", "rpc/tails",
 	"vmm", "vmm/bootspec", "vmm/hypervisor", "vmm/mark", "vmm/network/netplan", "vmm/shim", "vmm/storage/diskimage", "vmm/storage/replica",

@@ -180,15 +180,15 @@ func isTemporary(vm *logv1.VM) bool {
 
 // hasData reports whether a volume has data that its user has not given up. A lost volume counts, so that it is reported.
 func hasData(volume *logv1.ClusterVolume) bool {
-	if volume == nil || volume.Deleting || volume.Replaced {
+	if volume == nil || volume.IsDeleting() || volume.IsReplaced() {
 		return false
 	}
-	return volume.Status.GetCreated() || isUnrestored(volume)
+	return volume.IsCreated() || isUnrestored(volume)
 }
 
 // hasLastingData is hasData, except for a volume that ends with a session, or with a VM that is deleted soon.
 func hasLastingData(s State, volume *logv1.ClusterVolume) bool {
-	if !hasData(volume) || volume.Staged {
+	if !hasData(volume) || volume.IsStaged() {
 		return false
 	}
 	if owner := s.VMByUID(volume.Owner); owner.GetDeleting() || isTemporary(owner) {
@@ -205,7 +205,7 @@ func hasLastingData(s State, volume *logv1.ClusterVolume) bool {
 }
 
 func isUnrestored(volume *logv1.ClusterVolume) bool {
-	return volume.Locating != nil || volume.PopulateFrom != nil
+	return volume.GetLocating() != nil || volume.GetPending().GetPopulateFrom() != nil
 }
 
 // AwaitsRestore reports whether a subject must wait for the restore of the cluster. Its newest backup would
@@ -220,7 +220,7 @@ func AwaitsRestore(s State, subject Subject) bool {
 
 	// A restore of single volumes counts too. It reads without a lock, and the pruning rewrites the files of the repository.
 	for volume := range s.Volumes {
-		if !volume.Deleting && (isUnrestored(volume) || volume.Staged) {
+		if !volume.IsDeleting() && (isUnrestored(volume) || volume.IsStaged()) {
 			return true
 		}
 	}

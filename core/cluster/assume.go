@@ -47,7 +47,7 @@ func (tx *tx) assumeVolumes(vm *logv1.VM) {
 
 		edit := tx.copyView().Edit(volume)
 		edit.Volume.Status.Phase = logv1.VolumePhase_VOLUME_PHASE_READY
-		edit.Volume.Status.Created = true
+		edit.Volume.SetCreated()
 		edit.Volume.Status.SizeMib = volume.Spec.SizeMib
 		if volume.Replication != nil {
 			edit.AssumeInSync()
@@ -80,7 +80,7 @@ func (tx *tx) assumeSwitched(vm *logv1.VM) {
 	source := copyNode(tx.Node(vm.Placement.NodeId))
 	tx.releaseStandby(copyVM(switched.GetVm()), source, text.HostDeletedIt.With())
 	for _, volume := range tx.HeldVolumes(vm) {
-		if old := copies.On(volume, source.Id); old != nil && isOldCopy(old) {
+		if old := copies.On(volume, source.Id); old != nil && old.IsOld() {
 			tx.dropCopy(volume, source, source.Id)
 		}
 	}

@@ -28,7 +28,7 @@ const BackupMagic = "blixard backup 7\n"
 
 // BackupFormat is the number in BackupMagic. It also covers the manifests in a repository, which contain records
 // of the state: see docs/dev/compatibility.md.
-const BackupFormat = 7
+const BackupFormat = 8
 
 // ErrOlderBackup means that a backup has a format that this version no longer reads.
 var ErrOlderBackup = errors.New("the backup was written by an older version of Blixard")

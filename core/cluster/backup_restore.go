@@ -37,8 +37,8 @@ func (tx *tx) stageVolumes(op *logv1.StageVolumesOp) *logv1.Response {
 		// The name has the form that is reserved for own disks, so no spec can mount it.
 		name := fmt.Sprintf("restore.%d.%s", i, tx.uidOfEntry())
 		volume := tx.newVolume(name, fmt.Sprintf("%s.restored-%d", tx.uidOfEntry(), i), spec)
-		volume.Staged = true
-		volume.Written = true
+		volume.Role = logv1.VolumeRole_VOLUME_ROLE_STAGED
+		volume.SetWritten()
 		if !wanted.Sparse {
 			volume.OvercommitMilli = 0
 		}
@@ -169,9 +169,10 @@ func (s *State) AssumeReadyFor(op *logv1.RestoreBackupOp, session uint64) {
 	tx := &tx{State: s, index: s.meta.Applied, cmd: &logv1.Command{}}
 
 	for _, item := range s.Session(session).GetItems() {
-		if volume := s.VolumeByUID(item.Uid); volume.GetStaged() {
+		if volume := s.VolumeByUID(item.Uid); volume.IsStaged() {
 			volume = clone(volume)
-			volume.Status = &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_READY, Created: true, SizeMib: volume.Spec.SizeMib}
+			volume.Status = &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_READY, SizeMib: volume.Spec.SizeMib}
+			volume.SetCreated()
 			tx.putRecord(volumeKey(volume.Name), volume)
 		}
 	}
@@ -225,7 +226,7 @@ func restoredVolumesOf(op *logv1.RestoreBackupOp) []*logv1.RestoredVolume {
 func (tx *tx) restoreNamedVolume(restored *logv1.RestoredVolume) *logv1.Response {
 	old := tx.Volume(restored.Name)
 	switch {
-	case old.GetDeleting():
+	case old.IsDeleting():
 		return refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.VolumeStillDeleting, old.Name, old.Status.GetMessage())
 	case old != nil && restored.ReplacesUid == "":
 		return refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.VolumeExists, old.Name)
@@ -268,9 +269,9 @@ func (tx *tx) takeStaged(uid, name string) (*logv1.ClusterVolume, *logv1.Respons
 
 	// Without these checks, an empty disk could take the place of data.
 	staged := tx.VolumeByUID(uid)
-	isPopulated := staged.GetStatus().GetCreated() && staged.Status.Phase == logv1.VolumePhase_VOLUME_PHASE_READY
-	if position < 0 || !staged.GetStaged() || !isPopulated {
-		mark.ReachIf(staged.GetStaged() && !isPopulated, "restores: a staged volume lacks its data")
+	isPopulated := staged.IsCreated() && staged.Status.Phase == logv1.VolumePhase_VOLUME_PHASE_READY
+	if position < 0 || !staged.IsStaged() || !isPopulated {
+		mark.ReachIf(staged.IsStaged() && !isPopulated, "restores: a staged volume lacks its data")
 		return nil, refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.RestoreLacksData, name)
 	}
 
@@ -284,7 +285,7 @@ func (tx *tx) takeStaged(uid, name string) (*logv1.ClusterVolume, *logv1.Respons
 
 	volume := clone(staged)
 	volume.Name = name
-	volume.Staged = false
+	volume.Role = logv1.VolumeRole_VOLUME_ROLE_UNSPECIFIED
 	tx.raiseEpoch(volume)
 	return volume, nil
 }

@@ -175,8 +175,8 @@ func TestStagedVolumeEndsWithItsSession(t *testing.T) {
 	s.refuseInvalid(createCmd("thief", specWithVolumes(staged.Name)), "spec.volumes[0].volume")
 
 	s.expireSessions()
-	wantEqual(t, s.VolumeByUID(staged.Uid).Deleting, true)
-	wantEqual(t, s.Volume("files").Deleting, false)
+	wantEqual(t, s.VolumeByUID(staged.Uid).IsDeleting(), true)
+	wantEqual(t, s.Volume("files").IsDeleting(), false)
 }
 
 func TestRestoreReplacesTheDisksOfALostHost(t *testing.T) {

@@ -252,7 +252,7 @@ func (tx *tx) updateBackupStatus(old, next proto.Message) {
 		volume, _ := next.(*logv1.ClusterVolume)
 		uid = old.Uid
 		isGone = volume.GetUid() != uid
-		hasFirstData := volume.GetStatus().GetCreated() && !old.Status.GetCreated()
+		hasFirstData := volume.IsCreated() && !old.IsCreated()
 		isRescheduled = hasFirstData || volume.GetSpec().GetBackup() != old.Spec.GetBackup()
 	}
 

@@ -380,7 +380,7 @@ func TestImageUpdateKeepsUnnamedVolumesByPath(t *testing.T) {
 	s.accept(&logv1.RollbackVMOp{Name: "db", Restart: true})
 	wantProto(t, s.accept(updateCmd("db", referenceSpec("db:3"))).GetVm().Spec.Volumes[1], both[1])
 	vm := s.accept(&logv1.UpdateVMOp{Name: "db", Spec: referenceSpec("db:2"), DetachPaths: []string{"/cache"}, Restart: true}).GetVm()
-	if len(vm.Spec.Volumes) != 1 || s.Volume(both[1].Volume).Deleting {
+	if len(vm.Spec.Volumes) != 1 || s.Volume(both[1].Volume).IsDeleting() {
 		t.Errorf("the volumes are %v", vm.Spec.Volumes)
 	}
 }

@@ -66,6 +66,7 @@ func (tx *tx) newVolume(name, uid string, spec *logv1.VolumeSpec) *logv1.Cluster
 		Spec:            spec,
 		CreateTime:      tx.wallTime(),
 		OvercommitMilli: tx.diskOvercommit(),
+		State:           &logv1.ClusterVolume_Pending{Pending: &logv1.PendingVolume{}},
 		Status:          &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_WAITING, Message: text.VolumeUnplaced.With()},
 	}
 }

@@ -39,7 +39,7 @@ func (s *State) copyView() copies.View {
 // busyCopiesOn returns the volumes whose mirror on a node is busy, as copies.IsBusy defines it.
 func (s *State) busyCopiesOn(node uint64) []*logv1.ClusterVolume {
 	return slices.DeleteFunc(s.copiesOf(node), func(volume *logv1.ClusterVolume) bool {
-		mirror := copies.On(volume, node).Mirror
+		mirror := copies.On(volume, node).GetMirror()
 		return !copies.IsBusy(mirror)
 	})
 }
@@ -227,7 +227,7 @@ func (tx *tx) repairCopies() {
 		slices.Sort(volumes)
 		for _, name := range slices.Compact(volumes) {
 			volume := tx.Volume(name)
-			if volume.GetReplication() == nil || volume.Deleting {
+			if volume.GetReplication() == nil || volume.IsDeleting() {
 				continue
 			}
 
@@ -313,7 +313,7 @@ func (tx *tx) updateCopyReservations(old, next *logv1.ClusterVolume) {
 func (tx *tx) promoteVolumes(vm *logv1.VM, node uint64) {
 	for _, volume := range tx.HeldVolumes(vm) {
 		mirror := copies.On(volume, node).GetMirror()
-		if mirror.GetInSync() {
+		if mirror.IsInSync() {
 			edit := tx.copyView().Edit(volume)
 			edit.Promote(node)
 			tx.storeEdit(edit)

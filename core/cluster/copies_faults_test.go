@@ -30,7 +30,9 @@ func (s *scene) reportData(host string, change func(*logv1.VolumeReport)) {
 	s.reportFrom(host, &logv1.HostReportOp{Volumes: s.UnrecordedVolumes(s.id(host), s.dataInventory(host, change))})
 }
 
-func (s *scene) dataMirror() *logv1.Mirror { return copies.On(s.Volume("data"), s.id("bee")).Mirror }
+func (s *scene) dataMirror() *logv1.Mirror {
+	return copies.On(s.Volume("data"), s.id("bee")).GetMirror()
+}
 
 // proposeForData lets the replication session of the volume data make a proposal about its mirror on bee.
 func (s *scene) proposeForData(change *logv1.InSyncChange) {

@@ -63,7 +63,7 @@ func TestVolumeThatAFlakeDropsIsKeptUntilItsVMIsDeleted(t *testing.T) {
 	}
 	s.accept(&logv1.DeleteVMOp{Name: "db"})
 	s.fence("cat", epochFenced)
-	wantEqual(t, s.Volume(b.Name).Deleting, true)
+	wantEqual(t, s.Volume(b.Name).IsDeleting(), true)
 }
 
 func TestFlakeGetsCopiesOnlyAfterItsTakeOver(t *testing.T) {

@@ -206,7 +206,7 @@ func (s *State) planOwnVolume(vm *logv1.VM, edit *copies.Edit) *logv1.Response {
 
 	// A disk can't get its first mirror while there is no content to copy.
 	becomesReplicated := volume.Replication != nil && s.Volume(volume.Name).Replication == nil
-	awaitsTakeOver := volume.TakeOver != "" && !volume.Status.GetCreated()
+	awaitsTakeOver := volume.GetPending().GetTakeOver() != ""
 	lacksContent := s.copyView().IsLost(volume) || awaitsTakeOver
 	if becomesReplicated && lacksContent {
 		mark.Reach("copies: a disk without content is to get its first mirror")
@@ -340,9 +340,9 @@ func (s *State) changeableVolume(name string) (*logv1.ClusterVolume, *logv1.Resp
 	switch {
 	case volume == nil:
 		return nil, noVolume(name)
-	case volume.Deleting:
+	case volume.IsDeleting():
 		return nil, refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.VolumeDeleting, name)
-	case volume.Staged:
+	case volume.IsStaged():
 		return nil, refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.VolumeStaged, name)
 	case volume.Owner != "": // an own disk follows the spec of its VM
 		owner := s.VMByUID(volume.Owner)

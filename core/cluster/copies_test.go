@@ -147,7 +147,7 @@ func TestVMWithCopiesStartsOnItsMirrorAfterLoss(t *testing.T) {
 	s.apply(&logv1.PlaceOp{})
 	s.runHosts()
 	s.wantInSync("bee", "cat")
-	wantEqual(t, copies.On(s.Volume("data"), s.id("ant")).Removing, true)
+	wantEqual(t, copies.On(s.Volume("data"), s.id("ant")).IsRemoving(), true)
 }
 
 func TestOnlyTheReplicationSessionChangesInSyncCopiesWithTheirVersion(t *testing.T) {
@@ -252,7 +252,7 @@ func TestOwnVolumeIsDeletedWithItsVM(t *testing.T) {
 	s.accept(&logv1.DeleteVMOp{Name: "db"})
 	s.fence("ant", epochFenced)
 	s.runHosts()
-	wantEqual(t, s.Volume(own).Deleting, true)
+	wantEqual(t, s.Volume(own).IsDeleting(), true)
 	wantEqual(t, s.Volume("data").NodeId, s.id("bee"))
 }
 
@@ -685,7 +685,7 @@ func TestRecoveryKeepsACopyThatFellOutOfSyncLater(t *testing.T) {
 	s.fence("ant", epochFenced, epochFencedLong)
 	s.accept(&logv1.RecoverVolumeOp{Name: "data", From: "bee"})
 	wantEqual(t, s.Volume("data").NodeId, s.id("bee"))
-	wantEqual(t, copies.On(s.Volume("data"), s.id("cat")).GetMirror().GetCreated(), false)
+	wantEqual(t, copies.On(s.Volume("data"), s.id("cat")).GetMirror().IsCreated(), false)
 }
 
 func TestExplainNamesTheDiskThatNeedsARecovery(t *testing.T) {
@@ -764,7 +764,7 @@ func TestDrainDoesNotStopAVMForAMirrorThatIsBeingRemoved(t *testing.T) {
 	s := copiesScene(t)
 	s.editVM("db", fields{"Status.Phase": logv1.Phase_PHASE_STARTING}) // so it can't move live
 	s.accept(&logv1.UpdateVMOp{Name: "db", Merge: true, Spec: &blixardv1.VMSpec{Copies: 1}})
-	wantFields(t, copies.On(s.Volume("data"), s.id("bee")).Mirror, fields{"InSync": true, "Retiring": true})
+	wantFields(t, copies.On(s.Volume("data"), s.id("bee")).GetMirror(), fields{"InSync": true, "Retiring": true})
 
 	s.accept(&logv1.DrainOp{Name: "ant"})
 	s.wantVM("db", fields{"Placement.Leaving": false})

@@ -34,8 +34,8 @@ func TestVolumeOfDeletedVMIsPurgedOnlyByARequestThatMeansIt(t *testing.T) {
 			s.observe("db", asRemoved)
 
 			volume := s.Volume("data")
-			wantEqual(t, volume.Deletion.GetCause(), c.want)
-			wantProto(t, volume.Copies[0].Deletion, volume.Deletion)
+			wantEqual(t, volume.GetDeleting().GetCause(), c.want)
+			wantProto(t, volume.Copies[0].GetRemoving().GetDeletion(), volume.GetDeleting())
 		})
 	}
 }
@@ -46,5 +46,5 @@ func TestMirrorThatIsOutOfSyncGoesToTrashAsOutdated(t *testing.T) {
 	s.accept(&logv1.DeleteVMOp{Name: "db", Volumes: true})
 	s.observe("db", asRemoved)
 
-	wantEqual(t, s.Volume("data").Copies[0].Deletion.GetOutdated(), true)
+	wantEqual(t, s.Volume("data").Copies[0].GetRemoving().GetDeletion().GetOutdated(), true)
 }

@@ -52,7 +52,7 @@ func (s *State) OwnVolumes(vm *logv1.VM) (list []*logv1.ClusterVolume) {
 
 // ShownVolumeName returns the name of a volume for users, which is VM/DISK for an own disk.
 func (s *State) ShownVolumeName(volume *logv1.ClusterVolume) string {
-	if vm := s.VMByUID(volume.Owner); vm != nil && !volume.Replaced {
+	if vm := s.VMByUID(volume.Owner); vm != nil && !volume.IsReplaced() {
 		return vm.Name + "/" + volume.Disk
 	}
 	return volume.Name
@@ -117,14 +117,18 @@ func (tx *tx) newOwnVolumes(vm, old *logv1.VM) (created []*logv1.ClusterVolume) 
 		volume.Owner = vm.Uid
 		volume.Disk = disk.Name
 		volume.Ephemeral = tx.allowsEphemeralDisks(vm)
-		volume.TakeOver = vm.TakeOver
 		volume.OvercommitMilli = tx.ownOvercommit(vm.Spec, disk.Name)
 
-		// Written means that the VM's next start provides the content. But a running VM can't fail over until
+		// The VM's next start provides the content. But a running VM can't fail over until
 		// an added disk has its copies, so the host creates a blank one at once.
 		isAddedWithCopies := old != nil && vm.Spec.Copies > 1
 		isCreatedAtOnce := isAddedWithCopies && vmspec.IsBlankDisk(vm.Spec, disk.Name)
-		volume.Written = !isCreatedAtOnce
+		switch {
+		case vm.TakeOver != "":
+			volume.SetTakeOver(vm.TakeOver)
+		case !isCreatedAtOnce:
+			volume.SetWritten()
+		}
 
 		created = append(created, volume)
 	}
@@ -189,7 +193,7 @@ func (s *State) nodeResponds(id uint64) bool { return record.Responds(s.Node(id)
 // firstDiskWithContent returns a disk of a VM's newest spec that has a file and is not lost, or nil.
 func (s *State) firstDiskWithContent(vm *logv1.VM) *logv1.ClusterVolume {
 	for _, disk := range s.disksOf(vm) {
-		if disk.Status.GetCreated() && !s.isFileGone(disk) {
+		if disk.IsCreated() && !s.isFileGone(disk) {
 			return disk
 		}
 	}
@@ -272,7 +276,9 @@ func (tx *tx) replaceDisks(vm *logv1.VM, host *logv1.Node) {
 }
 
 // isKeptAside reports whether an own volume has a successor, and its deletion has not begun.
-func isKeptAside(volume *logv1.ClusterVolume) bool { return volume.Replaced && !volume.Deleting }
+func isKeptAside(volume *logv1.ClusterVolume) bool {
+	return volume.IsReplaced() && !volume.IsDeleting()
+}
 
 // setAside frees the name of an own volume for its successor, and returns the renamed record.
 func (tx *tx) setAside(volume *logv1.ClusterVolume) *logv1.ClusterVolume {
@@ -282,7 +288,7 @@ func (tx *tx) setAside(volume *logv1.ClusterVolume) *logv1.ClusterVolume {
 	namePrefix := strings.TrimSuffix(volume.Name, volume.Owner)
 	aside := clone(volume)
 	aside.Name = fmt.Sprintf("%sreplaced-%d-%d.%s", namePrefix, tx.meta.Generation, tx.index, volume.Owner)
-	aside.Replaced = true
+	aside.Role = logv1.VolumeRole_VOLUME_ROLE_REPLACED
 	tx.putRecord(volumeKey(aside.Name), aside)
 	return aside
 }
@@ -301,7 +307,9 @@ func (tx *tx) storeSuccessor(old *logv1.ClusterVolume) *logv1.ClusterVolume {
 	successor.Owner = old.Owner
 	successor.Disk = old.Disk
 	successor.Ephemeral = old.Ephemeral
-	successor.Written = isOwnDisk // the VM's next start provides the content
+	if isOwnDisk { // the VM's next start provides the content
+		successor.SetWritten()
+	}
 	successor.OvercommitMilli = old.OvercommitMilli
 	successor.Tags = old.Tags
 	if copies.Wanted(old) > 1 {
@@ -378,7 +386,7 @@ func (tx *tx) leaveDisks(vm *logv1.VM, node *logv1.Node) {
 
 	var orphaned []string
 	for _, volume := range tx.disksOf(vm) {
-		if volume.Status.GetCreated() {
+		if volume.IsCreated() {
 			orphaned = append(orphaned, volume.Disk)
 		}
 		record.RenewHold(vm, tx.giveUpVolume(volume))
@@ -400,7 +408,7 @@ func (tx *tx) deleteUnwrittenDisks(vm *logv1.VM) {
 
 // hasEarlierDisks reports whether a VM owns a volume that already has a host, and so may have data.
 func (s *State) hasEarlierDisks(vm *logv1.VM) bool {
-	return slices.ContainsFunc(s.OwnVolumes(vm), func(v *logv1.ClusterVolume) bool { return v.NodeId != 0 && !v.Replaced })
+	return slices.ContainsFunc(s.OwnVolumes(vm), func(v *logv1.ClusterVolume) bool { return v.NodeId != 0 && !v.IsReplaced() })
 }
 
 // checkNoDisks refuses the removal of a host without VMs while it has a disk that a VM may need again.
@@ -428,7 +436,7 @@ func (s *State) checkNoDisks(node *logv1.Node) *logv1.Response {
 func (tx *tx) loseDisk(volume *logv1.ClusterVolume) {
 	// No VM will miss a disk that has a successor or no owner.
 	vm := tx.VMByUID(volume.Owner)
-	if volume.Replaced || vm == nil {
+	if volume.IsReplaced() || vm == nil {
 		tx.orphanVolume(volume)
 		return
 	}

@@ -31,7 +31,7 @@ func (s *State) firstPersistentDisk(vm *logv1.VM) *logv1.ClusterVolume {
 }
 
 // isObsoleteDisk reports whether no spec of its VM can use a disk again.
-func isObsoleteDisk(disk *logv1.ClusterVolume) bool { return disk.Deleting || disk.Replaced }
+func isObsoleteDisk(disk *logv1.ClusterVolume) bool { return disk.IsDeleting() || disk.IsReplaced() }
 
 // allowsEphemeralDisks reports whether the new disks of a VM are ephemeral, and its present ones may remain so. The VM
 // need not be stored yet.

@@ -342,7 +342,7 @@ func (s *scene) wantNewDisk(name, host string) {
 	s.t.Helper()
 	v := s.diskOf("web", name)
 	wantEqual(s.t, strings.HasPrefix(v.Uid, s.newUID()+"."), true)
-	wantFields(s.t, v, fields{"Node": host, "Written": true, "Status.Created": false, "Epoch.Index": s.index})
+	wantFields(s.t, v, fields{"Node": host, "Written": true, "IsCreated": false, "Epoch.Index": s.index})
 }
 
 // wantOrphaned checks that the last entry has dropped the record of a volume, and sends its host the desired state without it.

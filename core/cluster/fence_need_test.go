@@ -165,7 +165,7 @@ func TestMirrorKeepsItsTimeToReturnWhenAnotherDiskLacksItsCopy(t *testing.T) {
 
 	data := proto.CloneOf(s.Volume("data"))
 	data.Copies[0].NodeId = s.node("dog").Id
-	data.Copies[0].Mirror.InSync = false
+	data.Copies[0].GetMirror().State = logv1.MirrorState_MIRROR_STATE_OUT_OF_SYNC
 	root := proto.CloneOf(s.diskOf("db", "root"))
 	root.Copies = nil
 	s.known.tampered = true

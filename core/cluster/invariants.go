@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/blixard/blixard/core/copies"
+	"github.com/blixard/blixard/core/lifecycle"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -18,6 +18,7 @@ import (
 // findViolation returns the bug for the first change of a decision that violates an invariant, or nil.
 // s has installed the decision.
 func (s *State) findViolation(cmd *logv1.Command, changes []Change) *logv1.Bug {
+	volumes := map[string]*logv1.ClusterVolume{}
 	for _, change := range changes {
 		cause := ""
 		switch old := change.previous.(type) {
@@ -28,9 +29,9 @@ func (s *State) findViolation(cmd *logv1.Command, changes []Change) *logv1.Bug {
 			next, _ := change.Record.(*logv1.Node)
 			cause = epochViolation(old, next)
 		case *logv1.ClusterVolume:
-			next, _ := change.Record.(*logv1.ClusterVolume)
-			cause = cmp.Or(s.volumeViolation(old, next), s.diskKindViolation(old))
+			cause = cmp.Or(s.volumeViolation(old), s.diskKindViolation(old))
 		}
+		cause = cmp.Or(cause, transitionViolation(change, volumes))
 
 		switch {
 		case cause == "":
@@ -109,23 +110,17 @@ func epochViolation(old, next *logv1.Node) string {
 	return ""
 }
 
-// volumeViolation requires that no volume is deleted while a VM holds it, and that a volume continues only on a host
-// with a copy. next may be nil.
-func (s *State) volumeViolation(old, next *logv1.ClusterVolume) string {
+// volumeViolation requires that no volume is deleted while a VM holds it.
+func (s *State) volumeViolation(old *logv1.ClusterVolume) string {
 	// The uid counts, because a replaced disk is stored again under another name.
 	newest := s.VolumeByUID(old.Uid)
-	isNewlyDeleted := !old.Deleting && (newest == nil || newest.Deleting)
+	isNewlyDeleted := !old.IsDeleting() && (newest == nil || newest.IsDeleting())
 	if isNewlyDeleted {
 		for user := range s.VolumeUses(old.Uid) {
 			if !user.Deleting {
 				return fmt.Sprintf("the volume %s would be deleted, although %s uses it", old.Name, user.Name)
 			}
 		}
-	}
-
-	isMoved := next.GetUid() == old.Uid && old.NodeId != 0 && next.NodeId != 0 && next.NodeId != old.NodeId
-	if isMoved && copies.On(old, next.NodeId) == nil {
-		return fmt.Sprintf("the volume %s would continue on %s, which has no copy of it", old.Name, next.Node)
 	}
 	return ""
 }
@@ -147,6 +142,28 @@ func (s *State) diskKindViolation(old *logv1.ClusterVolume) string {
 		return fmt.Sprintf("the ephemeral disk %s would get copies", old.Name)
 	case !old.Ephemeral && isNewlyReplaced:
 		return fmt.Sprintf("the persistent disk %s would be replaced", old.Name)
+	}
+	return ""
+}
+
+// transitionViolation checks the write of a volume against its life cycle. A renamed volume is deleted and stored
+// again, so byUID collects the earlier records of one decision.
+func transitionViolation(change Change, byUID map[string]*logv1.ClusterVolume) string {
+	previous, next := versionsAs[*logv1.ClusterVolume](change.previous, change.Record)
+	if previous != nil {
+		byUID[previous.Uid] = previous
+	}
+	if next == nil {
+		return ""
+	}
+
+	// A located volume takes the uid of the file that was chosen.
+	old := byUID[next.Uid]
+	if previous.GetLocating() != nil && next.IsCreated() {
+		old = previous
+	}
+	if err := lifecycle.Check(old, next); err != nil {
+		return err.Error()
 	}
 	return ""
 }

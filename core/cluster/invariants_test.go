@@ -294,7 +294,7 @@ func (s *scene) checkHostTotals() string {
 // checkOwnVolumes checks that each disk of a spec is a volume beside its VM, and that no own volume outlives its VM.
 func (s *scene) checkOwnVolumes() string {
 	for v := range s.Volumes {
-		if v.Owner != "" && !v.Deleting && s.VMByUID(v.Owner) == nil {
+		if v.Owner != "" && !v.IsDeleting() && s.VMByUID(v.Owner) == nil {
 			return fmt.Sprintf("the volume %s has lost its owner", v.Name)
 		}
 	}
@@ -306,7 +306,7 @@ func (s *scene) checkOwnVolumes() string {
 		}
 		for _, disk := range vmspec.OwnDisks(vm.Spec) {
 			v := s.VolumeByUID(record.OwnHold(vm, disk.Name).GetUid())
-			if v.GetOwner() != vm.Uid || v.Deleting || v.Replaced {
+			if v.GetOwner() != vm.Uid || v.IsDeleting() || v.IsReplaced() {
 				return fmt.Sprintf("the disk %s of %s is %v", disk.Name, name, v)
 			}
 			if vm.Placement != nil && isPlainDisk(v) && v.NodeId != vm.Placement.NodeId {

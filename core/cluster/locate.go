@@ -44,7 +44,7 @@ func (s *State) UnlocatedVolumes() (list []UnlocatedVolume) {
 	for volume := range s.unlocated() {
 		newest := copies.Newest(volume)
 		isNewest := func(file *logv1.FoundCopy) bool { return file == newest }
-		others := slices.DeleteFunc(slices.Clone(volume.Locating.Found), isNewest)
+		others := slices.DeleteFunc(slices.Clone(volume.GetLocating().Found), isNewest)
 
 		why := s.whyReportsLack()
 		if why == "" {
@@ -159,9 +159,9 @@ func (tx *tx) recordFound(node uint64, before, now []*logv1.VolumeReport) (hasCh
 	byNode := func(a, b *logv1.FoundCopy) int { return cmp.Compare(a.NodeId, b.NodeId) }
 	for _, name := range slices.Sorted(maps.Keys(filesByVolume)) {
 		volume := clone(tx.Volume(name))
-		elsewhere := slices.DeleteFunc(volume.Locating.Found, isOnNode)
-		volume.Locating.Found = slices.Concat(elsewhere, filesByVolume[name])
-		slices.SortStableFunc(volume.Locating.Found, byNode)
+		elsewhere := slices.DeleteFunc(volume.GetLocating().Found, isOnNode)
+		volume.GetLocating().Found = slices.Concat(elsewhere, filesByVolume[name])
+		slices.SortStableFunc(volume.GetLocating().Found, byNode)
 
 		if !logv1.Equal(volume, tx.Volume(name)) {
 			tx.putRecord(volumeKey(name), volume)
@@ -321,7 +321,7 @@ func (s *State) checkChoices(choices []*logv1.VolumeChoice) *logv1.Response {
 
 // chosenFile returns the complete file that a choice names, or nil.
 func chosenFile(v *logv1.ClusterVolume, choice *logv1.VolumeChoice) *logv1.FoundCopy {
-	for _, file := range v.Locating.Found {
+	for _, file := range v.GetLocating().Found {
 		if logv1.Equal(ChoiceOf(v.Name, file), choice) && copies.IsComplete(file) {
 			return file
 		}
@@ -372,7 +372,7 @@ func (s *State) withoutRecorded(node uint64, orphans []*logv1.VolumeReport) []*l
 func withoutFiles(old *logv1.ClusterVolume, uid string) *logv1.ClusterVolume {
 	volume := clone(old)
 	volume.Uid = uid
-	volume.Locating = nil
+	volume.SetBlank()
 	volume.Epoch = nil
 	return volume
 }
@@ -386,8 +386,8 @@ func (tx *tx) beginEmpty(old *logv1.ClusterVolume, uid string) {
 	// again, but nobody repeats an upload.
 	startsFromSnapshot := func(vm *logv1.VM) bool { return vm.Restore != nil }
 	isOfClone := slices.ContainsFunc(tx.holdersOf(old), startsFromSnapshot)
-	if volume.Owner == "" && !isOfClone {
-		volume.Written = false
+	if volume.Owner != "" || isOfClone {
+		volume.SetWritten()
 	}
 
 	tx.passHoldsOn(old, volume)

@@ -267,7 +267,7 @@ func TestVMWithReplaceKeepsTheAcceptedDiskThatIsLeft(t *testing.T) {
 
 			s.loseHost("bee")
 			s.wantHost("web", "ant")
-			wantFields(t, s.diskOf("web", c.lost), fields{"Node": "ant", "Status.Created": false})
+			wantFields(t, s.diskOf("web", c.lost), fields{"Node": "ant", "IsCreated": false})
 			wantEqual(t, s.diskOf("web", c.kept).Uid, kept.Uid)
 		})
 	}

@@ -60,10 +60,10 @@ func (s *State) desiredCopy(v *logv1.ClusterVolume, c *logv1.VolumeCopy) *logv1.
 		SizeMib:         copies.DesiredMiB(v, c),
 		OvercommitMilli: v.OvercommitMilli,
 		CopyId:          c.CopyId,
-		Arriving:        c.Arriving,
-		Remove:          c.Removing,
-		Deletion:        c.Deletion,
-		Created:         c.Mirror.GetCreated(),
+		Arriving:        c.NeverArrived(),
+		Remove:          c.IsRemoving(),
+		Deletion:        c.GetRemoving().GetDeletion(),
+		Created:         c.GetMirror().IsCreated(),
 		Replication:     s.desiredReplication(v, c.NodeId),
 	}
 }
@@ -71,14 +71,13 @@ func (s *State) desiredCopy(v *logv1.ClusterVolume, c *logv1.VolumeCopy) *logv1.
 // removeCopies marks all copies of a deleted volume for removal. An earlier removal keeps its cause, except for a purge.
 func (tx *tx) removeCopies(v *logv1.ClusterVolume) {
 	for _, c := range v.Copies {
-		if c.Removing && v.Deletion.Cause != logv1.DeletionCause_DELETION_CAUSE_PURGED {
+		if c.IsRemoving() && v.GetDeleting().Cause != logv1.DeletionCause_DELETION_CAUSE_PURGED {
 			continue
 		}
 
-		c.Removing = true
-		c.Deletion = clone(v.Deletion)
-		c.Deletion.Outdated = !c.Mirror.GetInSync()
-		c.Mirror = nil
+		deletion := clone(v.GetDeleting())
+		deletion.Outdated = !c.GetMirror().IsInSync()
+		c.SetRemoving(deletion)
 	}
 }
 
@@ -92,7 +91,7 @@ func (tx *tx) dropCopy(volume *logv1.ClusterVolume, host *logv1.Node, id uint64)
 	}
 	volume.Copies = slices.DeleteFunc(volume.Copies, func(c *logv1.VolumeCopy) bool { return c.NodeId == id })
 
-	hasOnlyCopiesLeft := volume.Deleting && volume.NodeId == 0
+	hasOnlyCopiesLeft := volume.IsDeleting() && volume.NodeId == 0
 	if hasOnlyCopiesLeft {
 		if len(volume.Copies) == 0 {
 			tx.forgetVolume(volume)
@@ -108,11 +107,11 @@ func (tx *tx) dropCopy(volume *logv1.ClusterVolume, host *logv1.Node, id uint64)
 // that became a full volume counts as gone, and remains as an orphan. This case arises after a
 // restore from a backup made during the migration.
 func copyGone(c *logv1.VolumeCopy, r *logv1.VolumeReport) bool {
-	if !c.Removing {
+	if !c.IsRemoving() {
 		return false
 	}
 
-	becameVolume := c.Arriving && !r.Arriving
+	becameVolume := c.NeverArrived() && !r.Arriving
 	return r.Absent || r.CopyId != c.CopyId || becameVolume
 }
 
@@ -120,11 +119,8 @@ func copyGone(c *logv1.VolumeCopy, r *logv1.VolumeReport) bool {
 // copy waits for that.
 func confirmsArrival(v *logv1.ClusterVolume, r *logv1.VolumeReport) bool {
 	isComplete := !r.Absent && !r.Arriving && r.Fault != logv1.FileFault_FILE_FAULT_SHRUNK
-	return isComplete && r.CopyId == v.CopyId && slices.ContainsFunc(v.Copies, isOldCopy)
+	return isComplete && r.CopyId == v.CopyId && slices.ContainsFunc(v.Copies, (*logv1.VolumeCopy).IsOld)
 }
-
-// isOldCopy reports whether c is the data that a move has left on the source, and that is kept until the target confirms.
-func isOldCopy(c *logv1.VolumeCopy) bool { return !c.Arriving && !c.Removing && c.Mirror == nil }
 
 // recordArrival marks the old copies of v for removal, if r shows that the move is complete.
 func (tx *tx) recordArrival(v *logv1.ClusterVolume, r *logv1.VolumeReport) {
@@ -133,9 +129,8 @@ func (tx *tx) recordArrival(v *logv1.ClusterVolume, r *logv1.VolumeReport) {
 	}
 
 	for _, c := range v.Copies {
-		if isOldCopy(c) {
-			c.Removing = true
-			c.Deletion = tx.newDeletion(v, logv1.DeletionCause_DELETION_CAUSE_VERIFIED_COPY)
+		if c.IsOld() {
+			c.SetRemoving(tx.newDeletion(v, logv1.DeletionCause_DELETION_CAUSE_VERIFIED_COPY))
 		}
 	}
 }
@@ -143,11 +138,11 @@ func (tx *tx) recordArrival(v *logv1.ClusterVolume, r *logv1.VolumeReport) {
 // orphanOldCopies drops the old copies of a volume that may never be confirmed on its new host.
 func (tx *tx) orphanOldCopies(old *logv1.ClusterVolume) {
 	v := clone(old)
-	v.Copies = slices.DeleteFunc(v.Copies, isOldCopy)
+	v.Copies = slices.DeleteFunc(v.Copies, (*logv1.VolumeCopy).IsOld)
 	tx.putRecord(volumeKey(v.Name), v)
 
 	for _, c := range old.Copies {
-		if isOldCopy(c) {
+		if c.IsOld() {
 			mark.Reach("volumes: a moved volume is given up before its new host has confirmed it")
 			tx.orphanFile(c.NodeId, record.CopyMiB(v, c.SizeMib))
 		}
@@ -196,9 +191,9 @@ func (s *State) whyHeldVolumeStays(vm *logv1.VM, hold *logv1.VolumeHold) (why, a
 
 	// The complete file must be on the VM's host.
 	switch {
-	case volume.Deleting:
+	case volume.IsDeleting():
 		return text.ItsVolumeDeleting.With(volume.Name), ""
-	case volume.Owner != "" && !volume.Status.GetCreated():
+	case volume.Owner != "" && !volume.IsCreated():
 		return text.DiskNotReady.With(volume.Disk), text.RestartFirst.With(vm.Name)
 	case volume.Status.GetPhase() != logv1.VolumePhase_VOLUME_PHASE_READY:
 		return text.ItsVolumeNotReady.With(volume.Name, volume.Status.GetMessage()), text.SeeVolume.With(volume.Name)
@@ -278,7 +273,7 @@ func (s *State) volumesSize(vm *logv1.VM) (mib uint64) {
 // volumes, or "".
 func (s *State) whyCopyConflicts(vm *logv1.VM, n *logv1.Node) string {
 	for _, volume := range s.HeldVolumes(vm) {
-		if c := copies.On(volume, n.Id); c != nil && c.Mirror == nil {
+		if c := copies.On(volume, n.Id); c != nil && c.GetMirror() == nil {
 			return text.HasOldCopy.With(volume.Name)
 		}
 
@@ -300,7 +295,7 @@ func (s *State) whyReaderBlocksCopy(vm *logv1.VM, target *logv1.Node) string {
 	for _, hold := range vm.Volumes {
 		volume := s.Volume(hold.Volume)
 		readsReplicated := hold.ReadOnly && volume.GetReplication() != nil
-		if readsReplicated && !copies.On(volume, target.Id).GetMirror().GetInSync() {
+		if readsReplicated && !copies.On(volume, target.Id).GetMirror().IsInSync() {
 			return text.NoCopyBesideReader.With(volume.Name, vm.Name)
 		}
 	}
@@ -317,10 +312,10 @@ func (tx *tx) sendVolumes(vm *logv1.VM, target *logv1.Node) {
 
 		volume = clone(volume)
 		volume.Copies = append(volume.Copies, &logv1.VolumeCopy{
-			NodeId:   target.Id,
-			CopyId:   tx.index, // the id of the migration
-			Arriving: true,
-			SizeMib:  volume.Spec.SizeMib,
+			NodeId:  target.Id,
+			CopyId:  tx.index, // the id of the migration
+			State:   &logv1.VolumeCopy_Arriving{Arriving: &logv1.ArrivingCopy{}},
+			SizeMib: volume.Spec.SizeMib,
 		})
 		tx.raiseEpoch(volume)
 		record.ReserveDisk(target, int64(record.FullMiB(volume)))
@@ -331,7 +326,7 @@ func (tx *tx) sendVolumes(vm *logv1.VM, target *logv1.Node) {
 // updateMigratingVolumes lets f modify each volume of the VM's migration and its arriving copy, and
 // stores the volume with a new epoch.
 func (tx *tx) updateMigratingVolumes(vm *logv1.VM, f func(*logv1.ClusterVolume, *logv1.VolumeCopy)) {
-	arrivesWithVM := func(c *logv1.VolumeCopy) bool { return c.Arriving && !c.Removing && c.CopyId == vm.Migration.Id }
+	arrivesWithVM := func(c *logv1.VolumeCopy) bool { return c.IsArriving() && c.CopyId == vm.Migration.Id }
 
 	for _, hold := range vm.Volumes {
 		volume := clone(tx.VolumeByUID(hold.Uid))
@@ -349,8 +344,7 @@ func (tx *tx) updateMigratingVolumes(vm *logv1.VM, f func(*logv1.ClusterVolume, 
 // abandonVolumes requests the removal of the arriving copies of an aborted migration.
 func (tx *tx) abandonVolumes(vm *logv1.VM) {
 	tx.updateMigratingVolumes(vm, func(volume *logv1.ClusterVolume, c *logv1.VolumeCopy) {
-		c.Removing = true
-		c.Deletion = tx.newDeletion(volume, logv1.DeletionCause_DELETION_CAUSE_NEVER_RAN)
+		c.SetRemoving(tx.newDeletion(volume, logv1.DeletionCause_DELETION_CAUSE_NEVER_RAN))
 	})
 }
 
@@ -365,8 +359,7 @@ func (tx *tx) switchVolumes(vm *logv1.VM, to *logv1.Node) {
 		volume.Node = to.Name
 		volume.Status.Message = text.VolumeArriving.With(from, to.Name)
 
-		other.Arriving = false
-		other.Removing = false
+		other.State = &logv1.VolumeCopy_Old{Old: &logv1.OldCopy{}}
 
 		// Only the target has reserved space for an idle writable layer, and settleReservations releases that.
 		if volume.Idle {

@@ -96,7 +96,7 @@ func TestVolumeMovesWithVM(t *testing.T) {
 	s.sendInventory(to.Node, &logv1.VolumeInventory{Revision: v.DesiredRevision - 1, Sequence: 5})
 	s.sendInventory(from.Name, &logv1.VolumeInventory{Revision: v.DesiredRevision, Sequence: 5, Volumes: []*logv1.VolumeReport{{Uid: uid, Name: "data", Format: v.Spec.Format, SizeMib: 100}}})
 	_, list = s.DesiredVolumes(from.Id)
-	if v := s.Volume("data"); v.Status.Phase != logv1.VolumePhase_VOLUME_PHASE_READY || len(v.Copies) != 1 || v.Copies[0].Removing || len(list) > 0 || len(s.Node(from.Id).Host.OrphanVolumes) > 0 {
+	if v := s.Volume("data"); v.Status.Phase != logv1.VolumePhase_VOLUME_PHASE_READY || len(v.Copies) != 1 || v.Copies[0].IsRemoving() || len(list) > 0 || len(s.Node(from.Id).Host.OrphanVolumes) > 0 {
 		t.Fatalf("%v; the source is told %v", v, list)
 	}
 	s.refuseWith(&logv1.RemoveNodeOp{Name: from.Name}, "still has VMs (1)")
@@ -124,11 +124,11 @@ func TestLostTargetKeepsSourceCopy(t *testing.T) {
 	s.observeOther("web", asRemoved)
 	n := copyNode(to)
 	s.txAt(s.Revision() + 1).loseVolumes(n)
-	if v := s.Volume("data"); v.Status.Phase != logv1.VolumePhase_VOLUME_PHASE_LOST || len(v.Copies) != 1 || v.Copies[0].Removing {
+	if v := s.Volume("data"); v.Status.Phase != logv1.VolumePhase_VOLUME_PHASE_LOST || len(v.Copies) != 1 || v.Copies[0].IsRemoving() {
 		t.Fatal(v)
 	}
 	v := s.txAt(s.Revision()+2).startVolumeDeletion(s.Volume("data"), &logv1.Deletion{})
-	if v = s.Volume(v.Name); v == nil || !v.Copies[0].Removing {
+	if v = s.Volume(v.Name); v == nil || !v.Copies[0].IsRemoving() {
 		t.Fatalf("what %s has is forgotten: %v", from.Name, v)
 	}
 }

@@ -18,8 +18,8 @@ func (s *State) checkNoImageIsHidden(vm *logv1.VM, spec *blixardv1.VMSpec) *logv
 	}
 
 	for _, v := range s.OwnVolumes(vm) {
-		isCreatedOrPending := v.GetStatus().GetCreated() || v.PopulateFrom != nil
-		hasData := isCreatedOrPending && !v.Deleting && !v.Replaced
+		isCreatedOrPending := v.IsCreated() || v.GetPending().GetPopulateFrom() != nil
+		hasData := isCreatedOrPending && !v.IsDeleting() && !v.IsReplaced()
 		if hasData && vmspec.MayKeepInDirectory(spec, v.Disk) {
 			return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.ImageWouldBeHidden, v.Disk)
 		}
@@ -34,11 +34,11 @@ func (s *State) directoryBefore(vm *logv1.VM, v *logv1.ClusterVolume) *logv1.Des
 	}
 
 	directory := s.ownVolume(vm, vmspec.Directory)
-	if directory == nil || directory.Deleting {
+	if directory == nil || directory.IsDeleting() {
 		return nil
 	}
 
-	mayHaveData := directory.GetStatus().GetCreated() || directory.Locating != nil || directory.PopulateFrom != nil
+	mayHaveData := directory.IsCreated() || directory.GetLocating() != nil || directory.GetPending().GetPopulateFrom() != nil
 	return &logv1.DesiredVolume{Uid: directory.Uid, Name: directory.Name, Created: mayHaveData}
 }
 

@@ -42,7 +42,7 @@ func TestImageThatIsAddedDuringATakeOverIsTakenOver(t *testing.T) {
 	s := nixScene(t)
 	s.accept(&logv1.CreateVMOp{Name: "db", Spec: packageFlake(), TakeOver: &logv1.TakeOver{Node: "n2"}})
 	s.accept(&logv1.UpdateVMOp{Name: "db", Spec: flakeListing("var.img"), Restart: true})
-	wantEqual(t, s.ownVolume(s.VM("db"), "var.img").TakeOver, "/var/lib/microvms/db")
+	wantEqual(t, s.ownVolume(s.VM("db"), "var.img").GetPending().GetTakeOver(), "/var/lib/microvms/db")
 }
 
 func TestCloneOfAFlakeStartsWithTheRunnerOfItsSnapshot(t *testing.T) {

@@ -147,7 +147,7 @@ func (s *State) chooseHostToPopulate(need schedule.Requirements) *logv1.Node {
 func (s *State) unpopulatedVolumeOf(vm *logv1.VM) (latest *logv1.ClusterVolume) {
 	for _, hold := range vm.Volumes {
 		volume := s.Volume(hold.Volume)
-		if volume.GetPopulateFrom() != nil && volume.Revision >= latest.GetRevision() {
+		if volume.GetPending().GetPopulateFrom() != nil && volume.Revision >= latest.GetRevision() {
 			latest = volume
 		}
 	}
@@ -179,8 +179,7 @@ func validatePopulateSource(volume *logv1.ClusterVolume, source *logv1.PopulateS
 // beginPopulating lets an unlocated volume wait for the data of a backup.
 func (tx *tx) beginPopulating(old *logv1.ClusterVolume, uid string, source *logv1.PopulateSource) {
 	volume := withoutFiles(old, uid)
-	volume.PopulateFrom = clone(source)
-	volume.Written = true
+	volume.SetPopulateFrom(clone(source))
 	volume.Spec.SizeMib = max(volume.Spec.SizeMib, source.SizeMib) // the backup may be newer than the record
 	volume.Status.Message = text.PopulateWaits.With()
 
@@ -194,7 +193,7 @@ func (tx *tx) beginPopulating(old *logv1.ClusterVolume, uid string, source *logv
 func (tx *tx) populateVolume(op *logv1.PopulateVolumeOp) *logv1.Response {
 	const code = logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION
 	old := tx.VolumeByUID(op.Uid)
-	if old.GetPopulateFrom() == nil {
+	if old.GetPending().GetPopulateFrom() == nil {
 		return refuse(code, text.NothingToPopulate, op.Uid)
 	}
 
@@ -224,7 +223,7 @@ func (tx *tx) bindUnpopulated(first *logv1.ClusterVolume, host *logv1.Node) {
 	}
 
 	for _, volume := range volumes {
-		if volume.PopulateFrom == nil || volume.NodeId != 0 {
+		if volume.GetPending().GetPopulateFrom() == nil || volume.NodeId != 0 {
 			continue
 		}
 

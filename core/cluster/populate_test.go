@@ -47,7 +47,7 @@ func TestSurvivingFileDoesNotPassForAnUnpopulatedVolume(t *testing.T) {
 
 	host := s.Volume("store").Node
 	s.reportVolumes(host, survivor)
-	wantFields(t, s.Volume("store"), fields{"Status.Created": false})
+	wantFields(t, s.Volume("store"), fields{"IsCreated": false})
 	wantEqual(t, len(s.NodeByName(host).Host.OrphanVolumes), 1)
 }
 
@@ -57,7 +57,7 @@ func TestPopulateWaitsForTheUnlocatedVolumesOfItsVM(t *testing.T) {
 	s.refuse(s.populateOp("store"), codePrecondition, text.NoHostToPopulate, "store")
 
 	s.reportVolumes("bee", s.writtenFile("logs"))
-	s.accept(acceptOp(ChoiceOf("logs", s.Volume("logs").Locating.Found[0])))
+	s.accept(acceptOp(ChoiceOf("logs", s.Volume("logs").GetLocating().Found[0])))
 	s.accept(s.populateOp("store"))
 	wantEqual(t, s.Volume("store").Node, "bee")
 }

@@ -134,7 +134,7 @@ func (s *State) newRecovery() *logv1.Recovery {
 
 // resetVolume starts locating a volume. A deletion continues instead, because nothing can have undone it.
 func (tx *tx) resetVolume(v *logv1.ClusterVolume) {
-	if v.Deleting {
+	if v.IsDeleting() {
 		mark.Reach("restores: the state was saved during the deletion of a volume")
 		return
 	}
@@ -143,7 +143,7 @@ func (tx *tx) resetVolume(v *logv1.ClusterVolume) {
 	edit.StartLocating(tx.earlierGeneration())
 	tx.storeEdit(edit)
 
-	if v.Replaced { // no VM will use it again, so its file becomes an orphan
+	if v.IsReplaced() { // no VM will use it again, so its file becomes an orphan
 		tx.forgetVolume(edit.Volume)
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/core/index"
+	"github.com/blixard/blixard/core/lifecycle"
 	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -187,8 +188,8 @@ func differs(compare func() bool) bool {
 
 // reviseVolume compares two versions of a volume. Either may be nil.
 func (tx *tx) reviseVolume(old, volume *logv1.ClusterVolume) {
-	oldHosts := hostsOfFiles(old)
-	hosts := hostsOfFiles(volume)
+	oldHosts := lifecycle.Hosts(old)
+	hosts := lifecycle.Hosts(volume)
 	for _, id := range oldHosts {
 		if !slices.Contains(hosts, id) {
 			tx.outdated.addHost(id, volumeList)
@@ -208,17 +209,6 @@ func (tx *tx) reviseVolume(old, volume *logv1.ClusterVolume) {
 	volume.Revision = tx.index
 	tx.amendRecord(volumeKey(volume.Name), volume)
 	tx.noteVolume(volume)
-}
-
-// hostsOfFiles returns the hosts that have a file of a volume, which may be nil.
-func hostsOfFiles(volume *logv1.ClusterVolume) (hosts []uint64) {
-	if volume.GetNodeId() != 0 {
-		hosts = append(hosts, volume.NodeId)
-	}
-	for _, other := range volume.GetCopies() {
-		hosts = append(hosts, other.NodeId)
-	}
-	return hosts
 }
 
 // revisePreparations compares the runners that other hosts prepare for two versions of a VM. Either may be nil.

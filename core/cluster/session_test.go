@@ -85,10 +85,10 @@ func TestSessionDeletesUnusedVolumes(t *testing.T) {
 	// Once a VM has used it, a volume stays, also without the VM.
 	s.accept(&logv1.DeleteVMOp{Name: "db"})
 	s.expireSessions()
-	if v := s.Volume("unused"); v != nil && !v.Deleting {
+	if v := s.Volume("unused"); v != nil && !v.IsDeleting() {
 		t.Error("an unused volume stays")
 	}
-	if v := s.Volume("used"); v == nil || v.Deleting {
+	if v := s.Volume("used"); v == nil || v.IsDeleting() {
 		t.Error("a volume that a VM has used is deleted")
 	}
 }

@@ -39,7 +39,7 @@ func (s *State) planTakeOver(vm *logv1.VM, own []*logv1.ClusterVolume, takeOver 
 	vm.TakeOver = directory
 	vm.ShareNodeId = node.Id
 	for _, volume := range own {
-		volume.TakeOver = directory
+		volume.SetTakeOver(directory)
 		volume.Ephemeral = false
 	}
 	return nil

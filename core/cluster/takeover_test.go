@@ -33,7 +33,7 @@ func TestDrainDoesNotMoveAVMBeforeItsTakeOver(t *testing.T) {
 func TestFirstImageThatIsAddedDuringATakeOverIsTakenOver(t *testing.T) {
 	s := takeOverScene(t)
 	s.accept(updateCmd("web", flakeWithVolumes(0, "var.img")))
-	wantEqual(t, s.ownVolume(s.VM("web"), "var.img").TakeOver, "/var/lib/microvms/web")
+	wantEqual(t, s.ownVolume(s.VM("web"), "var.img").GetPending().GetTakeOver(), "/var/lib/microvms/web")
 }
 
 func TestOnlyAUserGivesUpTheTakeOverOfARemovedHost(t *testing.T) {

@@ -421,9 +421,9 @@ func (s *State) checkEarlierDisks(vm *logv1.VM, spec *blixardv1.VMSpec) *logv1.R
 		}
 
 		switch {
-		case volume.Deleting:
+		case volume.IsDeleting():
 			return refuse(code, text.VolumeDeleting, volume.Name)
-		case isLost(volume), volume.Locating != nil:
+		case isLost(volume), volume.GetLocating() != nil:
 			return refuse(code, text.EarlierDiskLost, disk.Name, volume.Status.Message, volume.Name)
 		case volume.NodeId != 0 && volume.NodeId != host:
 			return refuse(code, text.EarlierDiskElsewhere, vm.Name, disk.Name, volume.Node, volume.Name)

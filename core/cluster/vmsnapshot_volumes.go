@@ -79,7 +79,7 @@ func (s *State) checkRevertedVolumes(vm *logv1.VM, snapshot *logv1.VMSnapshot) *
 
 		// The name may belong to another volume by now, whose data must stay. The exception is the successor of a
 		// lost disk: a user who has given that disk up may still want it back from a snapshot.
-		isSuccessor := volume.GetOwner() == vm.Uid && volume.Status.GetCreated()
+		isSuccessor := volume.GetOwner() == vm.Uid && volume.IsCreated()
 		if volume.GetUid() != saved.Uid && !isSuccessor {
 			mark.Reach("snapshots: a revert finds another volume under a saved name")
 			return refuse(code, text.SnapshotOfOtherVolume, saved.Disk, vm.Name, snapshot.Name)
@@ -128,7 +128,7 @@ func (tx *tx) planCloneVolumes(vm *logv1.VM, own []*logv1.ClusterVolume) ([]*log
 		uid := fmt.Sprintf("%s.clone-%d", vm.Uid, i)
 		saved := savedVolume(snapshot, mount.Disk)
 		volume := tx.newVolume(mount.Volume, uid, clone(saved.Spec))
-		volume.Written = true
+		volume.SetWritten()
 		if mount.ReadOnly { // the VM would otherwise get copies of its other disks
 			volume.Spec.CopyCount = 0
 		}
@@ -164,7 +164,7 @@ func isUnpopulated(volume *logv1.ClusterVolume, vm *logv1.VM) bool {
 	if !vm.Restore.GetClone() || volume.GetOwner() != "" {
 		return false
 	}
-	return volume.GetWritten() && !volume.Status.GetCreated()
+	return volume.AwaitsContent()
 }
 
 // dropUnpopulated removes an unpopulated volume whose clone is gone. A file on the writer's host becomes an orphaned disk.

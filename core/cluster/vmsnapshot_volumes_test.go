@@ -78,7 +78,7 @@ func TestCloneGetsNewNamedVolumes(t *testing.T) {
 	if mount := s.VM("twin").Spec.Volumes[0]; mount.Volume != "twin-pg" || mount.Disk != "pg" {
 		t.Fatalf("the clone has the mount %v", mount)
 	}
-	if v := s.Volume("twin-pg"); !v.Written || v.Owner != "" || v.Spec.SizeMib != 30 {
+	if v := s.Volume("twin-pg"); !v.AwaitsContent() || v.Owner != "" || v.Spec.SizeMib != 30 {
 		t.Errorf("the clone has the volume %v", v)
 	}
 

@@ -25,10 +25,8 @@ import (
 // Each disk that a guest may write is a volume. A user creates it by name, or it belongs to a VM (disk.go). A volume
 // is bound to a host at creation, or when its first VM is placed, and moves with that VM (migrate_volumes.go).
 //
-//	waiting ──► creating ──► ready ──► deleting ──► (gone)
-//	             │  ▲          │
-//	             ▼  │          ▼
-//	            failed        lost
+// Package lifecycle draws its states. volume_holds.go and volume_placement.go tie volumes to VMs, volume_desired.go
+// and volume_report.go are the exchange with hosts, and volume_deletion.go has the ways in which a record ends.
 //
 // A host creates volumes from its desired state, and reports its inventory. A volume outside that state is an
 // orphan, and is left alone. Only a volume that no VM holds can be deleted. The record stays until
@@ -91,7 +89,9 @@ func (tx *tx) createVolume(op *logv1.CreateVolumeOp) *logv1.Response {
 
 	volume := tx.newVolume(op.Name, tx.uidOfEntry(), clone(op.Spec))
 	volume.Project = tx.cmd.GetProject()
-	volume.Written = op.Written
+	if op.Written {
+		volume.SetWritten()
+	}
 	if volume.Spec.CopyCount > 1 {
 		if resp := tx.checkCopyCount(volume.Spec.CopyCount); resp != nil {
 			return resp
@@ -131,7 +131,7 @@ func (s *State) checkCreateVolume(op *logv1.CreateVolumeOp) *logv1.Response {
 	if old == nil {
 		return nil
 	}
-	if old.Deleting {
+	if old.IsDeleting() {
 		return refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.VolumeStillDeleting, op.Name, old.Status.GetMessage())
 	}
 	return refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.VolumeExists, op.Name)
@@ -228,7 +228,7 @@ func (tx *tx) bindVolume(volume *logv1.ClusterVolume, node *logv1.Node) {
 	tx.raiseEpoch(volume)
 
 	message := text.VolumeNotCreated.With(node.Name)
-	awaitsContent := volume.Written && volume.Owner == ""
+	awaitsContent := volume.AwaitsContent() && volume.Owner == ""
 	if awaitsContent {
 		message = text.VolumeNotArrived.With(node.Name)
 	}
@@ -285,7 +285,7 @@ func (tx *tx) deleteVolume(op *logv1.DeleteVolumeOp) *logv1.Response {
 	}
 
 	// A repeated request can only skip the trash, on the hosts that still have the volume.
-	if volume.Deleting && !op.Purge {
+	if volume.IsDeleting() && !op.Purge {
 		return volumeResponse(volume)
 	}
 	if user := tx.otherUser(volume, ""); user != "" {
@@ -299,7 +299,7 @@ func (tx *tx) deleteVolume(op *logv1.DeleteVolumeOp) *logv1.Response {
 // deleteVolumeIfUnused requests the deletion of the volume with a uid, if it still exists and no VM holds it.
 func (tx *tx) deleteVolumeIfUnused(uid string, cause logv1.DeletionCause) {
 	volume := tx.VolumeByUID(uid)
-	if volume == nil || volume.Deleting {
+	if volume == nil || volume.IsDeleting() {
 		return
 	}
 	if tx.otherUser(volume, "") == "" {
@@ -316,9 +316,7 @@ func (s *State) newDeletion(volume *logv1.ClusterVolume, cause logv1.DeletionCau
 // updated record.
 func (tx *tx) startVolumeDeletion(old *logv1.ClusterVolume, deletion *logv1.Deletion) *logv1.ClusterVolume {
 	volume := clone(old)
-	volume.Deleting = true
-	volume.Deletion = deletion
-	volume.PopulateFrom = nil
+	volume.State = &logv1.ClusterVolume_Deleting{Deleting: deletion}
 	volume.Status.Phase = logv1.VolumePhase_VOLUME_PHASE_DELETING
 	volume.Status.Message = text.HostIsDeletingIt.With(volume.Node)
 	tx.removeCopies(volume)
@@ -449,7 +447,7 @@ func (s *State) holdsOfMounts(vm *logv1.VM, unstored []*logv1.ClusterVolume) ([]
 		switch {
 		case volume == nil:
 			return nil, refuseField(field, text.SpecVolumeNotFound, mount.Volume)
-		case volume.Deleting:
+		case volume.IsDeleting():
 			return nil, refuseField(field, text.VolumeDeleting, volume.Name)
 		case isLost(volume):
 			return nil, refuseField(field, text.VolumeLost, volume.Name, volume.Status.Message)
@@ -519,7 +517,7 @@ func dropOldHolds(vm *logv1.VM) {
 func (tx *tx) bindVolumes(vm *logv1.VM, node *logv1.Node) {
 	for _, volume := range tx.HeldVolumes(vm) {
 		// An unlocated volume has no host either, but binding it would create an empty file in place of its data.
-		if volume.NodeId != 0 || volume.Locating != nil {
+		if volume.NodeId != 0 || volume.GetLocating() != nil {
 			continue
 		}
 
@@ -702,11 +700,11 @@ func (s *State) desiredVolume(volume *logv1.ClusterVolume) *logv1.DesiredVolume 
 		Format:          volume.Spec.Format,
 		SizeMib:         volume.Spec.SizeMib,
 		OvercommitMilli: volume.OvercommitMilli,
-		Remove:          volume.Deleting,
-		Deletion:        volume.Deletion,
-		Written:         volume.Written,
-		Created:         volume.Status.GetCreated(), // so that the host never creates an empty file in place of a lost one
-		TakeOver:        volume.TakeOver,
+		Remove:          volume.IsDeleting(),
+		Deletion:        volume.GetDeleting(),
+		Written:         volume.AwaitsContent(),
+		Created:         volume.IsCreated(), // so that the host never creates an empty file in place of a lost one
+		TakeOver:        volume.GetPending().GetTakeOver(),
 	}
 	if volume.Replication != nil {
 		desired.Replication = s.desiredReplication(volume, volume.NodeId)
@@ -717,7 +715,7 @@ func (s *State) desiredVolume(volume *logv1.ClusterVolume) *logv1.DesiredVolume 
 	desired.Epoch = volume.Epoch
 	desired.InSyncCopies = []*logv1.CopyRef{{NodeId: volume.NodeId, CopyId: volume.CopyId}}
 	for _, other := range volume.Copies {
-		if other.Arriving && !other.Removing {
+		if other.IsArriving() {
 			desired.InSyncCopies = append(desired.InSyncCopies, &logv1.CopyRef{NodeId: other.NodeId, CopyId: other.CopyId})
 		}
 	}
@@ -731,7 +729,7 @@ func (s *State) DesiredVolumes(node uint64) (revision uint64, list []*logv1.Desi
 		return true
 	})
 	s.CopiesOn(node, func(volume *logv1.ClusterVolume, hostCopy *logv1.VolumeCopy) bool {
-		if !isOldCopy(hostCopy) { // the old copy of a migration needs no desired state until it is removed
+		if !hostCopy.IsOld() { // the old copy of a migration needs no desired state until it is removed
 			list = append(list, s.desiredCopy(volume, hostCopy))
 		}
 		return true
@@ -793,7 +791,7 @@ func (s *State) UnrecordedVolumesAt(node uint64, inv *logv1.VolumeInventory, now
 		hasRoom := isKnown || len(delta.Orphans) < s.retention.Orphans
 
 		// If the task is set aside, the file must still count. Otherwise a restore could choose an older one of another host.
-		verdict := volumeReportVerdict{isOrphan: volume == nil || volume.Locating != nil}
+		verdict := volumeReportVerdict{isOrphan: volume == nil || volume.GetLocating() != nil}
 		s.runTask(task{kind: ReportTask, volume: volume.GetName()}, func() { verdict = judgeVolumeReport(view, node, volume, report, inv.Revision) })
 		if verdict.isOrphan && !report.Absent && hasRoom {
 			delta.Orphans = append(delta.Orphans, report)
@@ -845,8 +843,7 @@ func judgeVolumeReport(view copies.View, node uint64, volume *logv1.ClusterVolum
 	case volume == nil || volume.NodeId != node:
 		verdict.isOrphan = true
 	case !copies.IsStaleReport(volume, report, revision):
-		hasOtherStatus := !logv1.Equal(reportedStatus(volume, report), volume.Status)
-		verdict.isChanged = hasOtherStatus || confirmsArrival(volume, report)
+		verdict.isChanged = changesVolume(volume, report)
 	}
 	return verdict
 }
@@ -854,7 +851,7 @@ func judgeVolumeReport(view copies.View, node uint64, volume *logv1.ClusterVolum
 // isOtherThanDeletedFile reports whether a node has another copy of a volume than the one that it is to delete, as it
 // may after a restore. The deletion then counts as complete, and the file is orphaned.
 func isOtherThanDeletedFile(volume *logv1.ClusterVolume, node uint64, report *logv1.VolumeReport) bool {
-	isToDelete := volume.GetDeleting() && volume.NodeId == node
+	isToDelete := volume.IsDeleting() && volume.NodeId == node
 	return isToDelete && !report.Absent && report.CopyId != volume.CopyId
 }
 
@@ -880,38 +877,50 @@ func (s *State) goneByOmission(node uint64, isListed map[string]bool, revision u
 // hasGotRemovalRequest reports whether the desired state at a revision tells a host to remove its copy. With an older one, the
 // host may still create the file.
 func hasGotRemovalRequest(volume *logv1.ClusterVolume, hostCopy *logv1.VolumeCopy, revision uint64) bool {
-	return hostCopy.Removing && revision >= volume.DesiredRevision
+	return hostCopy.IsRemoving() && revision >= volume.DesiredRevision
 }
 
 // absenceMatters reports whether the state must change because a volume is absent from an inventory
 // at the given desired revision. Either its deletion is complete, or it existed and is now lost.
 func absenceMatters(volume *logv1.ClusterVolume, revision uint64) bool {
 	// Until the host has got the request to delete the volume, it may still create the file.
-	if volume.Deleting {
+	if volume.IsDeleting() {
 		mark.ReachIf(revision < volume.DesiredRevision, "volumes: a deleted volume is absent before its host has the desired state")
 		return revision >= volume.DesiredRevision
 	}
 
 	// The volume may have come to the host after the inventory.
 	if copies.IsStaleInventory(volume, revision) {
-		mark.ReachIf(volume.Status.GetCreated(), "volumes: an outdated inventory lacks a volume that has data")
+		mark.ReachIf(volume.IsCreated(), "volumes: an outdated inventory lacks a volume that has data")
 		return false
 	}
-	return volume.Status.GetCreated() && !isLostOnItsHost(volume)
+	return volume.IsCreated() && !isLostOnItsHost(volume)
 }
 
 // isLostOnItsHost is like isLost, but false for a plain disk that was lost on the source of a move, until the target
 // has reported it. Only that report decides what becomes of the old copy, and lets the move end.
 func isLostOnItsHost(volume *logv1.ClusterVolume) bool {
-	awaitsTarget := isPlainDisk(volume) && slices.ContainsFunc(volume.Copies, isOldCopy)
+	awaitsTarget := isPlainDisk(volume) && slices.ContainsFunc(volume.Copies, (*logv1.VolumeCopy).IsOld)
 	return isLost(volume) && !awaitsTarget
+}
+
+// showsCreation reports whether a pending volume has got its file, according to its host's report.
+func showsCreation(volume *logv1.ClusterVolume, report *logv1.VolumeReport) bool {
+	// A host reports such a disk as absent only if a start has created it.
+	isCreatedByStart := isPlainDisk(volume) && volume.AwaitsContent()
+	return volume.GetPending() != nil && (!report.Absent || isCreatedByStart)
+}
+
+// changesVolume reports whether the report of its host changes the record of a volume.
+func changesVolume(volume *logv1.ClusterVolume, report *logv1.VolumeReport) bool {
+	hasOtherStatus := !logv1.Equal(reportedStatus(volume, report), volume.Status)
+	return hasOtherStatus || showsCreation(volume, report) || confirmsArrival(volume, report)
 }
 
 // reportedStatus returns the status that a volume has according to its host's report.
 func reportedStatus(volume *logv1.ClusterVolume, report *logv1.VolumeReport) *logv1.VolumeStatus {
 	status := &logv1.VolumeStatus{
 		Phase:   logv1.VolumePhase_VOLUME_PHASE_READY,
-		Created: volume.Status.GetCreated() || !report.Absent,
 		SizeMib: report.SizeMib,
 		Message: report.Error,
 		Fault:   report.Fault,
@@ -920,21 +929,17 @@ func reportedStatus(volume *logv1.ClusterVolume, report *logv1.VolumeReport) *lo
 		status.SizeMib = volume.Spec.SizeMib
 	}
 
-	// A host reports such a disk as absent only if a start has created it.
-	if isPlainDisk(volume) && volume.Written {
-		status.Created = true
-	}
-
+	hasExisted := volume.IsCreated() || showsCreation(volume, report)
 	lacksFile := report.Absent || report.CopyId != volume.CopyId
 	lacksData := report.Fault == logv1.FileFault_FILE_FAULT_SHRUNK || report.Fault == logv1.FileFault_FILE_FAULT_OUTDATED
 	switch {
-	case volume.Deleting:
+	case volume.IsDeleting():
 		status.Phase = logv1.VolumePhase_VOLUME_PHASE_DELETING
 		if status.Message == "" {
 			status.Message = text.HostIsDeletingIt.With(volume.Node)
 		}
 
-	case lacksFile && status.Created:
+	case lacksFile && hasExisted:
 		status.Phase = logv1.VolumePhase_VOLUME_PHASE_LOST
 		status.Fault = logv1.FileFault_FILE_FAULT_UNSPECIFIED // a reported fault is that of another copy
 		if status.Message == "" {
@@ -1017,7 +1022,7 @@ func (tx *tx) applyGoneVolume(node *logv1.Node, uid string, revision uint64) {
 		return
 	}
 
-	if volume.Deleting {
+	if volume.IsDeleting() {
 		tx.dropVolume(volume, node)
 	} else {
 		tx.loseVolume(volume, text.HostLacksIt.With(node.Name))
@@ -1026,25 +1031,24 @@ func (tx *tx) applyGoneVolume(node *logv1.Node, uid string, revision uint64) {
 
 // observeVolume applies the report of a volume's host. The caller must store the modified node.
 func (tx *tx) observeVolume(node *logv1.Node, old *logv1.ClusterVolume, report *logv1.VolumeReport) {
-	status := reportedStatus(old, report)
-	if logv1.Equal(status, old.Status) && !confirmsArrival(old, report) {
+	if !changesVolume(old, report) {
 		return
 	}
 
+	status := reportedStatus(old, report)
 	volume := clone(old)
 	volume.Status = status
-	if status.Created {
-		volume.TakeOver = ""
+	if showsCreation(old, report) {
+		volume.SetCreated()
 	}
-	if status.Created && volume.PopulateFrom != nil {
-		volume.PopulateFrom = nil
+	if volume.IsCreated() && old.GetPending().GetPopulateFrom() != nil {
 		tx.requestBackup(volume.Uid) // no backup has the new uid
 		tx.retryPending()            // the VM must reserve its memory before the next volume gets a host
 	}
 	tx.recordArrival(volume, report)
 
 	// A file that was taken over may be larger than its spec. Reserve the space even if it exceeds the host's capacity.
-	followsFileSize := !volume.Deleting && volume.Replication == nil
+	followsFileSize := !volume.IsDeleting() && volume.Replication == nil
 	if followsFileSize && status.SizeMib > volume.Spec.SizeMib {
 		volume.Spec.SizeMib = status.SizeMib
 		addedMiB := record.VolumeMiB(volume) - record.VolumeMiB(old)
@@ -1075,7 +1079,7 @@ func (tx *tx) announceStatus(old, volume *logv1.ClusterVolume) {
 	}
 
 	isFoundAgain := isLost(old) && !isLost(volume)
-	isNewlyCreated := status.Created && !old.Status.GetCreated()
+	isNewlyCreated := volume.IsCreated() && !old.IsCreated()
 	hasOtherPhase := status.Phase != old.Status.GetPhase()
 	switch {
 	case isFoundAgain && isPlainDisk(volume):
@@ -1094,7 +1098,9 @@ func (tx *tx) loseVolume(old *logv1.ClusterVolume, why string) {
 	volume := clone(old)
 	volume.Status.Phase = logv1.VolumePhase_VOLUME_PHASE_LOST
 	volume.Status.Message = why
-	volume.PopulateFrom = nil
+	if volume.GetPending().GetPopulateFrom() != nil { // no server tries the backup again
+		volume.SetWritten()
+	}
 	volume.Status.Fault = logv1.FileFault_FILE_FAULT_UNSPECIFIED
 	tx.putRecord(volumeKey(volume.Name), volume)
 
@@ -1114,7 +1120,7 @@ func (tx *tx) loseVolumes(node *logv1.Node) {
 			continue
 		}
 
-		if volume.Deleting {
+		if volume.IsDeleting() {
 			tx.dropVolume(volume, nil)
 		} else {
 			tx.loseVolume(volume, text.HostLostPermanently.With(node.Name))
@@ -1148,13 +1154,13 @@ func countExceptPlainDisks(volumes []*logv1.ClusterVolume) (count int) {
 func (tx *tx) freeVolumes(vm *logv1.VM) {
 	for _, volume := range tx.OwnVolumes(vm) {
 		switch {
-		case volume.Deleting:
+		case volume.IsDeleting():
 			continue
 		case vm.KeepDisks:
 			tx.orphanVolume(volume)
 		default:
 			deletion := record.NewDeletion(tx.Settings(), causeForOwnDisk(vm, volume), vm.Project)
-			deletion.Outdated = volume.Replaced
+			deletion.Outdated = volume.IsReplaced()
 			tx.startVolumeDeletion(volume, deletion)
 		}
 	}

@@ -98,7 +98,7 @@ func TestDeleteVMKeepsVolumes(t *testing.T) {
 		t.Fatal("it does not wait for its host", vm.Spec)
 	}
 	s.reportInventory(s.nameOf(host), 1)
-	if v = s.Volume("data"); v.Status.Phase != logv1.VolumePhase_VOLUME_PHASE_READY || !v.Status.Created {
+	if v = s.Volume("data"); v.Status.Phase != logv1.VolumePhase_VOLUME_PHASE_READY || !v.IsCreated() {
 		t.Fatal(v)
 	}
 	if a := s.assignmentFor(s.VM("web"), host); len(a.Volumes) != 1 || !a.Volumes[0].Volume.Created || a.Volumes[0].Disk != "data" {
@@ -197,7 +197,7 @@ func TestInventoryRevealsLostAndOrphanVolumes(t *testing.T) {
 	n := s.NodeByName("n3").Id
 	s.accept(volumeOp("data", 10, "n3"))
 	s.reportInventory(s.nameOf(n), 1, "data")
-	if v := s.Volume("data"); v.Status.Phase != logv1.VolumePhase_VOLUME_PHASE_FAILED || v.Status.Created || v.Status.Message != "no room" {
+	if v := s.Volume("data"); v.Status.Phase != logv1.VolumePhase_VOLUME_PHASE_FAILED || v.IsCreated() || v.Status.Message != "no room" {
 		t.Fatal(v)
 	}
 	s.reportInventory(s.nameOf(n), 2)
@@ -240,15 +240,15 @@ func TestDeleteVMDeletesVolumesOnRequest(t *testing.T) {
 	s.accept(createCmd("b", specWithVolumes("ours:ro")))
 	s.accept(&logv1.DeleteVMOp{Name: "a"})
 	s.accept(&logv1.DeleteVMOp{Name: "a", Volumes: true})
-	if s.Volume("mine").Deleting {
+	if s.Volume("mine").IsDeleting() {
 		t.Fatal("it goes while the VM may have it open")
 	}
 	s.deleteAndAck("a")
-	if !s.Volume("mine").Deleting {
+	if !s.Volume("mine").IsDeleting() {
 		t.Error("the VM's volume stays")
 	}
 	for _, name := range []string{"ours", "never", "read", "detached"} {
-		if s.Volume(name).GetDeleting() {
+		if s.Volume(name).IsDeleting() {
 			t.Errorf("the volume %s is deleted", name)
 		}
 	}
@@ -328,7 +328,7 @@ func (s *scene) checkVolumes(t *rapid.T) {
 		for _, h := range vm.Volumes {
 			has[h.Uid] = has[h.Uid] || !h.ReadOnly
 			v := s.VolumeByUID(h.Uid)
-			if v == nil || v.Deleting {
+			if v == nil || v.IsDeleting() {
 				t.Fatalf("%s has %s, which is %v", vm.Name, h.Volume, v)
 			}
 			if vm.Placement != nil && v.NodeId != vm.Placement.NodeId {
@@ -655,21 +655,21 @@ func TestVolumeStatusFollowsReports(t *testing.T) {
 	failure := func(why string) event { return event{"VolumeFailed", "", "bee", text.VolumeNote.With("data", why)} }
 	step(&report{Absent: true, Error: "full"}, &status{Phase: volumeFailed, Message: "full"}, failure("full"))
 	step(&report{Absent: true, Error: "I/O"}, &status{Phase: volumeFailed, Message: "I/O"})
-	step(&report{SizeMib: 29}, &status{Phase: volumeReady, Created: true, SizeMib: 29, Message: text.VolumeGrowsLater.With(29)},
+	step(&report{SizeMib: 29}, &status{Phase: volumeReady, SizeMib: 29, Message: text.VolumeGrowsLater.With(29)},
 		event{"VolumeProvisioned", "", "bee", text.VolumeNamed.With("data")})
 	createdAt := s.index
-	step(&report{SizeMib: 29, Error: "full"}, &status{Phase: volumeFailed, Created: true, SizeMib: 29, Message: "full"}, failure("full"))
-	step(&report{SizeMib: 30}, &status{Phase: volumeReady, Created: true, SizeMib: 30})
-	step(&report{Absent: true, Error: "gone"}, &status{Phase: volumeLost, Created: true, Message: "gone"}, failure("gone"))
+	step(&report{SizeMib: 29, Error: "full"}, &status{Phase: volumeFailed, SizeMib: 29, Message: "full"}, failure("full"))
+	step(&report{SizeMib: 30}, &status{Phase: volumeReady, SizeMib: 30})
+	step(&report{Absent: true, Error: "gone"}, &status{Phase: volumeLost, Message: "gone"}, failure("gone"))
 	wantEqual(t, s.VolumeRevision(s.id("bee")), createdAt)
-	step(&report{SizeMib: 31}, &status{Phase: volumeReady, Created: true, SizeMib: 31},
+	step(&report{SizeMib: 31}, &status{Phase: volumeReady, SizeMib: 31},
 		event{"VolumeGrown", "", "bee", text.VolumeFoundLarger.With("data", 31, 30)})
 	wantEqual(t, s.VolumeRevision(s.id("bee")), s.index)
 	s.reportVolumes("bee")
 	s.wantEvents(event{"VolumeLost", "", "bee", text.VolumeNote.With("data", text.HostLacksIt.With("bee"))})
 	s.accept(&logv1.DeleteVolumeOp{Name: "data"})
-	step(&report{SizeMib: 40, Error: "busy"}, &status{Phase: volumeDeleting, Created: true, SizeMib: 40, Message: "busy"})
-	step(&report{SizeMib: 40}, &status{Phase: volumeDeleting, Created: true, SizeMib: 40, Message: text.HostIsDeletingIt.With("bee")})
+	step(&report{SizeMib: 40, Error: "busy"}, &status{Phase: volumeDeleting, SizeMib: 40, Message: "busy"})
+	step(&report{SizeMib: 40}, &status{Phase: volumeDeleting, SizeMib: 40, Message: text.HostIsDeletingIt.With("bee")})
 }
 
 func TestVolumeWithShrunkOrOutdatedFileIsLost(t *testing.T) {
@@ -685,11 +685,11 @@ func TestVolumeWithShrunkOrOutdatedFileIsLost(t *testing.T) {
 			s.reportVolumes("bee", healthy)
 
 			s.reportVolumes("bee", &logv1.VolumeReport{Uid: uid, Error: "why", Fault: fault})
-			wantProto(t, s.Volume("data").Status, &logv1.VolumeStatus{Phase: phase, Created: true, Message: "why", Fault: fault})
+			wantProto(t, s.Volume("data").Status, &logv1.VolumeStatus{Phase: phase, Message: "why", Fault: fault})
 			s.wantEvents(event{"VolumeFailed", "", "bee", text.VolumeNote.With("data", "why")})
 
 			s.reportVolumes("bee", healthy)
-			wantProto(t, s.Volume("data").Status, &logv1.VolumeStatus{Phase: volumeReady, Created: true, SizeMib: 30})
+			wantProto(t, s.Volume("data").Status, &logv1.VolumeStatus{Phase: volumeReady, SizeMib: 30})
 		})
 	}
 }

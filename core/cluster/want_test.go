@@ -93,7 +93,7 @@ func wantFields(t testingT, m proto.Message, want fields) {
 			if i, err := strconv.Atoi(name); err == nil && i < got.Len() {
 				got = got.Index(i)
 			} else if err != nil && !got.IsNil() {
-				got = got.Elem().FieldByName(name)
+				got = fieldOrMethod(got, name)
 			} else {
 				t.Fatalf("%s is missing in %v", path, m)
 			}
@@ -103,6 +103,14 @@ func wantFields(t testingT, m proto.Message, want fields) {
 			t.Errorf("%s is %q, want %q", path, fmt.Sprint(got), fmt.Sprint(value))
 		}
 	}
+}
+
+// fieldOrMethod returns a field of a message, or the result of a method such as IsDeleting.
+func fieldOrMethod(message reflect.Value, name string) reflect.Value {
+	if method := message.MethodByName(name); method.IsValid() {
+		return method.Call(nil)[0]
+	}
+	return message.Elem().FieldByName(name)
 }
 
 func wantProto(t testingT, got, want proto.Message) {

@@ -79,7 +79,7 @@ func (n *Delta) Add(s *State, r Resource) {
 }
 
 // isWatched reports whether watchers see a volume. An own volume is a part of its VM, and a staged one has no name yet.
-func isWatched(volume *logv1.ClusterVolume) bool { return volume.Owner == "" && !volume.Staged }
+func isWatched(volume *logv1.ClusterVolume) bool { return volume.Owner == "" && !volume.IsStaged() }
 
 // appendVMsOfHost appends the otherwise unchanged VMs of a host that started or stopped responding,
 // because WithDerivedStatus depends on that. Standby placements are skipped.

@@ -44,19 +44,19 @@ func (e *Edit) followProgress(list []*logv1.CopyProgress) {
 	}
 
 	for _, c := range e.Volume.Copies {
-		m := c.Mirror
+		m := c.GetMirror()
 		if m == nil {
 			continue
 		}
 
 		progress := reported[c]
-		if !m.InSync || m.Verification != nil {
+		if !m.IsInSync() || m.Verification != nil {
 			m.Percent = min(progress.GetPercent(), 100)
 		}
 
 		// A mirror that is dropped again and again stays too slow while it is in sync, so that it is replaced.
 		condition := progress.GetCondition()
-		if m.InSync && condition != tooSlow {
+		if m.IsInSync() && condition != tooSlow {
 			condition = noCondition
 		}
 		if m.Condition == condition {
@@ -75,7 +75,7 @@ func (e *Edit) followProgress(list []*logv1.CopyProgress) {
 func (s View) describeStall(v *logv1.ClusterVolume, c *logv1.VolumeCopy) string {
 	host := s.Node(c.NodeId).GetName()
 	limit := text.Millis(s.Settings.GetCopyAbsenceMs())
-	switch c.Mirror.GetCondition() {
+	switch c.GetMirror().GetCondition() {
 	case unreachable:
 		return text.CopyUnreachable.With(v.Name, host, v.Node, limit)
 	case tooSlow:
@@ -89,7 +89,7 @@ func (s View) describeStall(v *logv1.ClusterVolume, c *logv1.VolumeCopy) string 
 // queueCatchUps lets each mirror wait while its host has enough other catch-ups.
 func (e *Edit) queueCatchUps() {
 	for _, c := range e.Volume.Copies {
-		m := c.Mirror
+		m := c.GetMirror()
 		if m == nil {
 			continue
 		}
@@ -135,7 +135,7 @@ func (e *Edit) otherBusyMirrors(node uint64) iter.Seq[*logv1.Mirror] {
 			if !causesLoad(edit.Volume) {
 				continue
 			}
-			if !yield(On(edit.Volume, node).Mirror) {
+			if !yield(On(edit.Volume, node).GetMirror()) {
 				return
 			}
 		}
@@ -144,7 +144,7 @@ func (e *Edit) otherBusyMirrors(node uint64) iter.Seq[*logv1.Mirror] {
 			if s.isPlanned(v) || !causesLoad(v) {
 				continue
 			}
-			if !yield(On(v, node).Mirror) {
+			if !yield(On(v, node).GetMirror()) {
 				return
 			}
 		}

@@ -40,9 +40,7 @@ func (e *Edit) StartLocating(generation uint64) {
 	v.Node = ""
 	v.CopyId = 0
 	v.Copies = nil
-	v.TakeOver = ""
-	v.PopulateFrom = nil
-	v.Locating = &logv1.LocateState{}
+	v.State = &logv1.ClusterVolume_Locating{Locating: &logv1.LocateState{}}
 	v.Status = &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_WAITING, Message: text.VolumeUnlocated.With()}
 }
 
@@ -54,7 +52,7 @@ func IsComplete(file *logv1.FoundCopy) bool {
 
 // Newest returns the complete file of an unlocated volume that has the latest data, or nil.
 func Newest(v *logv1.ClusterVolume) (newest *logv1.FoundCopy) {
-	for _, file := range v.Locating.Found {
+	for _, file := range v.GetLocating().Found {
 		if !IsComplete(file) {
 			continue
 		}
@@ -98,7 +96,7 @@ func isLastWriter(v *logv1.ClusterVolume, file *logv1.FoundCopy) bool {
 		return false
 	}
 
-	for _, other := range v.Locating.Found {
+	for _, other := range v.GetLocating().Found {
 		label := other.Report.Label
 		if record.IsNewer(label.GetLastWriteEpoch(), own.LastWriteEpoch) || record.IsNewer(label.GetSession(), own.LastWriteEpoch) {
 			return false
@@ -117,7 +115,7 @@ func isLastWriter(v *logv1.ClusterVolume, file *logv1.FoundCopy) bool {
 // WhyInDoubt returns why the labels don't prove that the result of Newest has all writes, or "".
 // The proof requires that all machines have reported, because no label names a copy that an operator has chosen.
 func WhyInDoubt(v *logv1.ClusterVolume) string {
-	found := v.Locating.Found
+	found := v.GetLocating().Found
 	newest := Newest(v)
 	if newest == nil {
 		return text.LocateFoundNothing.With()
@@ -191,7 +189,7 @@ func (e *Edit) Accept(file *logv1.FoundCopy) {
 // FinishLocating continues with the newest file, about which WhyInDoubt has no doubt. Its mirrors catch up again.
 func (e *Edit) FinishLocating() {
 	v := e.Volume
-	found := v.Locating.Found
+	found := v.GetLocating().Found
 	writer := Newest(v)
 	e.bindTo(writer)
 	e.addEvent(vocab.EventVolumeFound, writer.NodeId, text.VolumeFound)
@@ -230,12 +228,12 @@ func (e *Edit) adoptAsMirror(file, writer *logv1.FoundCopy) {
 		NodeId:  file.NodeId,
 		CopyId:  report.CopyId,
 		SizeMib: v.Spec.SizeMib,
-		Mirror: &logv1.Mirror{
-			Created:    true,
+		State: asMirror(&logv1.Mirror{
+			State:      outOfSync,
 			Key:        key,
 			Partial:    !IsComplete(file),
 			Superseded: !listsAsInSync(writer, file),
-		},
+		}),
 	})
 }
 
@@ -244,14 +242,13 @@ func (e *Edit) bindTo(file *logv1.FoundCopy) {
 	v := e.Volume
 	report := file.Report
 
-	v.Locating = nil
 	v.Uid = report.Uid
 	v.NodeId = file.NodeId
 	v.Node = e.view.Node(file.NodeId).GetName()
 	v.CopyId = report.CopyId
 	v.Epoch = &logv1.Incarnation{Generation: e.view.Generation, Index: e.view.Index}
 	v.Spec.SizeMib = max(v.Spec.SizeMib, report.SizeMib)
-	v.Status = readyStatus(report.SizeMib)
+	e.markReady(report.SizeMib)
 
 	if key := report.Replication.GetKey(); v.Replication != nil && len(key) == keyBytes {
 		v.Replication.Key = key

@@ -35,7 +35,7 @@ func locateWith(labels labelsByNode) *Edit {
 
 	for _, node := range slices.Sorted(maps.Keys(labels)) {
 		report := &logv1.VolumeReport{CopyId: node, SizeMib: 1, Label: labels[node], Replication: &logv1.ReplicationReport{Key: key(2)}}
-		e.Volume.Locating.Found = append(e.Volume.Locating.Found, &logv1.FoundCopy{NodeId: node, Report: report})
+		e.Volume.GetLocating().Found = append(e.Volume.GetLocating().Found, &logv1.FoundCopy{NodeId: node, Report: report})
 	}
 	return e
 }
@@ -79,7 +79,7 @@ func TestOnlyProvenWriterKeepsItsMirrors(t *testing.T) {
 
 	proven := locateWith(labels)
 	proven.FinishLocating()
-	if got := proven.Volume.Copies; len(got) != 1 || got[0].NodeId != 2 || got[0].Mirror.InSync {
+	if got := proven.Volume.Copies; len(got) != 1 || got[0].NodeId != 2 || got[0].GetMirror().IsInSync() {
 		t.Errorf("got the copies %v, want a mirror on host 2 that catches up", got)
 	}
 
@@ -108,14 +108,14 @@ func TestLocatingIgnoresImplausibleFiles(t *testing.T) {
 func TestOnlyMirrorThatTheLabelLacksIsSuperseded(t *testing.T) {
 	e := locateWith(labelsByNode{1: label(5, 5, 1, 2), 2: label(0, 5), 3: label(0, 4)})
 	e.FinishLocating()
-	if On(e.Volume, 2).Mirror.Superseded || !On(e.Volume, 3).Mirror.Superseded {
+	if On(e.Volume, 2).GetMirror().Superseded || !On(e.Volume, 3).GetMirror().Superseded {
 		t.Errorf("got the copies %v", e.Volume.Copies)
 	}
 }
 
 func TestShrunkFileIsNotOffered(t *testing.T) {
 	v := locateWith(labelsByNode{1: label(5, 5, 1)}).Volume
-	v.Locating.Found[0].Report.Fault = shrunk
+	v.GetLocating().Found[0].Report.Fault = shrunk
 	if file := Newest(v); file != nil {
 		t.Errorf("got {%v}", file)
 	}

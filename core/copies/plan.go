@@ -80,7 +80,7 @@ func (s View) hostResponds(id uint64) bool { return responds(s.Node(id)) }
 // users is the argument of Writer.
 func (s View) IsSteady(v *logv1.ClusterVolume, users iter.Seq2[*logv1.VM, bool]) bool {
 	r := v.Replication
-	if r == nil || v.Deleting {
+	if r == nil || v.IsDeleting() {
 		return true
 	}
 
@@ -104,7 +104,7 @@ func (s View) IsSteady(v *logv1.ClusterVolume, users iter.Seq2[*logv1.VM, bool])
 
 // needsStep reports whether Plan may have to change the record of a copy.
 func (s View) needsStep(c *logv1.VolumeCopy) bool {
-	m := c.Mirror
+	m := c.GetMirror()
 	isHealthy := staysInSync(m) && m.AbsentSince == 0 && m.Error == ""
 	if !isHealthy || !s.isSteady(c.NodeId) {
 		return true
@@ -131,16 +131,16 @@ func (s View) isApart(v *logv1.ClusterVolume, users iter.Seq2[*logv1.VM, bool]) 
 
 // IsBeingCopied reports whether a responding host is still receiving a copy of a volume, or one is being retired.
 func (s View) IsBeingCopied(v *logv1.ClusterVolume) bool {
-	hasWriter := s.hasUsableWriter(v) && v.Status.GetCreated()
+	hasWriter := s.hasUsableWriter(v) && v.IsCreated()
 	if !hasWriter || v.Replication.GetRestoring() {
 		return false
 	}
 
 	return slices.ContainsFunc(v.Copies, func(c *logv1.VolumeCopy) bool {
-		m := c.Mirror
+		m := c.GetMirror()
 		canProgress := m != nil && !isFailing(m) && m.Condition != writerUnreadable
 		isChanging := canProgress && !staysInSync(m)
-		return s.hostResponds(c.NodeId) && (c.Removing || isChanging)
+		return s.hostResponds(c.NodeId) && (c.IsRemoving() || isChanging)
 	})
 }
 
@@ -222,7 +222,7 @@ func intersect(hosts, others []uint64) []uint64 {
 
 // canEndReplication reports whether a volume has become the single, intact copy that it should be.
 func canEndReplication(v *logv1.ClusterVolume) bool {
-	hasMirror := slices.ContainsFunc(v.Copies, func(c *logv1.VolumeCopy) bool { return c.Mirror != nil })
+	hasMirror := slices.ContainsFunc(v.Copies, func(c *logv1.VolumeCopy) bool { return c.GetMirror() != nil })
 	isSingle := Wanted(v) == 1 && !hasMirror
 	if !isSingle || hasLostWriter(v) {
 		return false
@@ -239,7 +239,7 @@ func (e *Edit) endReplication() {
 // trackAbsence notes since when each mirror is unusable, and forgets those whose host is gone.
 func (e *Edit) trackAbsence() {
 	for _, c := range slices.Clone(e.Volume.Copies) {
-		m := c.Mirror
+		m := c.GetMirror()
 		if m == nil {
 			continue
 		}
@@ -381,11 +381,11 @@ func rankExistingHosts(g Group, edits []*Edit) []uint64 {
 		}
 
 		for _, c := range v.Copies {
-			if c.Mirror == nil || c.Mirror.Retiring {
+			if c.GetMirror() == nil || c.GetMirror().Retiring {
 				continue
 			}
 			existing = append(existing, c.NodeId)
-			if c.Mirror.InSync {
+			if c.GetMirror().IsInSync() {
 				score[c.NodeId] += inSyncScore
 			} else {
 				score[c.NodeId] += outOfSyncScore
@@ -409,7 +409,7 @@ func (s View) hostsFor(v *logv1.ClusterVolume, hosts []uint64) []uint64 {
 // If too few hosts have room for the whole group, a small volume would otherwise never retire a surplus mirror.
 func (s View) fillWithPresentHosts(v *logv1.ClusterVolume, chosen []uint64) []uint64 {
 	for _, c := range v.Copies {
-		canStay := staysInSync(c.Mirror) && s.isSteady(c.NodeId)
+		canStay := staysInSync(c.GetMirror()) && s.isSteady(c.NodeId)
 		if canStay && len(chosen) < Wanted(v) && !slices.Contains(chosen, c.NodeId) {
 			chosen = append(chosen, c.NodeId)
 		}
@@ -551,7 +551,7 @@ func (e *Edit) moveCopies(hosts []uint64, target uint64, needed []uint64) {
 	mayDeleteRetired := hasSource && hasEnough && s.hostResponds(v.NodeId)
 	isCreating := isCreatingMirror(v, hosts)
 	for _, c := range slices.Clone(v.Copies) {
-		m := c.Mirror
+		m := c.GetMirror()
 		if m == nil || isPossibleSource(v, c) {
 			continue
 		}
@@ -564,7 +564,7 @@ func (e *Edit) moveCopies(hosts []uint64, target uint64, needed []uint64) {
 		// A mirror without a file need not retire first. But a failing one stays until its replacement has a file.
 		// Otherwise its host could be chosen again, and displace the replacement.
 		isChosen := slices.Contains(hosts, c.NodeId)
-		isUseless := !m.Created && !isChosen
+		isUseless := !m.IsCreated() && !isChosen
 		awaitsReplacement := isCreating && m.Error != "" && s.IsAbsentTooLong(m)
 		if isUseless && !awaitsReplacement {
 			e.giveUpMirror(c)
@@ -584,8 +584,8 @@ func (e *Edit) moveCopies(hosts []uint64, target uint64, needed []uint64) {
 // isCreatingMirror reports whether one of hosts is still creating the file of a mirror, and has reported no error.
 func isCreatingMirror(v *logv1.ClusterVolume, hosts []uint64) bool {
 	return slices.ContainsFunc(v.Copies, func(c *logv1.VolumeCopy) bool {
-		isPlanned := c.Mirror != nil && !c.Mirror.Created
-		return isPlanned && c.Mirror.Error == "" && slices.Contains(hosts, c.NodeId)
+		isPlanned := c.GetMirror() != nil && !c.GetMirror().IsCreated()
+		return isPlanned && c.GetMirror().Error == "" && slices.Contains(hosts, c.NodeId)
 	})
 }
 
@@ -594,7 +594,7 @@ func isPossibleSource(v *logv1.ClusterVolume, c *logv1.VolumeCopy) bool {
 	if v.Replication.RecoverFrom == c.NodeId {
 		return true
 	}
-	return v.Replication.RepairFrom != 0 && staysInSync(c.Mirror)
+	return v.Replication.RepairFrom != 0 && staysInSync(c.GetMirror())
 }
 
 // addMirrors plans a mirror on each of hosts that has no copy, and can get one now.
@@ -613,7 +613,7 @@ func (e *Edit) addMirrors(hosts []uint64) {
 			NodeId:  id,
 			CopyId:  e.view.Index,
 			SizeMib: v.Spec.SizeMib,
-			Mirror:  &logv1.Mirror{Partial: true},
+			State:   asMirror(&logv1.Mirror{State: planned, Partial: true}),
 		})
 		e.addEvent(vocab.EventCopyPlanned, id, text.CopyPlanned)
 	}
@@ -621,7 +621,7 @@ func (e *Edit) addMirrors(hosts []uint64) {
 
 // isRetired reports whether a retiring mirror is out of sync, and its last verification has ended or never will.
 func (s View) isRetired(m *logv1.Mirror) bool {
-	if !m.Retiring || m.InSync {
+	if !m.Retiring || m.IsInSync() {
 		return false
 	}
 	return m.Verification == nil || s.IsAbsentTooLong(m)
@@ -629,7 +629,7 @@ func (s View) isRetired(m *logv1.Mirror) bool {
 
 // giveUpMirror deletes a mirror that is not needed, or orphans its file if that may have the only good version of a region.
 func (e *Edit) giveUpMirror(c *logv1.VolumeCopy) {
-	m := c.Mirror
+	m := c.GetMirror()
 	switch {
 	case len(m.Differences) > 0:
 		mark.Reach("copies: a mirror that differs is given up")

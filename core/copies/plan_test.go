@@ -24,8 +24,8 @@ func TestLastInSyncCopyIsPromotedOnDrainedHost(t *testing.T) {
 	}, Labels: noLabels}
 	for phase, want := range map[logv1.VolumePhase]uint64{logv1.VolumePhase_VOLUME_PHASE_READY: 1, logv1.VolumePhase_VOLUME_PHASE_LOST: 2} {
 		v := &logv1.ClusterVolume{
-			NodeId: 1, Spec: &logv1.VolumeSpec{SizeMib: 1, CopyCount: 2}, Status: &logv1.VolumeStatus{Phase: phase, Created: true},
-			Replication: &logv1.Replication{}, Copies: []*logv1.VolumeCopy{{NodeId: 2, Mirror: &logv1.Mirror{InSync: true, Created: true}}},
+			NodeId: 1, Spec: &logv1.VolumeSpec{SizeMib: 1, CopyCount: 2}, Status: &logv1.VolumeStatus{Phase: phase}, State: createdVolume,
+			Replication: &logv1.Replication{}, Copies: []*logv1.VolumeCopy{{NodeId: 2, State: asMirror(&logv1.Mirror{State: inSync})}},
 		}
 		g := Group{Volumes: []*logv1.ClusterVolume{v}, Candidates: func(uint64, []string) iter.Seq[*logv1.Node] { return slices.Values([]*logv1.Node{}) }}
 		if got := s.Plan(g)[0].Volume.NodeId; got != want {
@@ -47,7 +47,7 @@ func TestGroupAvoidsHostWithOrphanedFile(t *testing.T) {
 		return &logv1.ClusterVolume{Uid: uid, NodeId: node, Spec: &logv1.VolumeSpec{SizeMib: 1, CopyCount: 2}, Replication: &logv1.Replication{}, Copies: copies}
 	}
 	for _, e := range s.Plan(Group{
-		Volumes: []*logv1.ClusterVolume{volume("a", 1, &logv1.VolumeCopy{NodeId: 2, Mirror: &logv1.Mirror{InSync: true, Created: true}}), volume("b", 2)},
+		Volumes: []*logv1.ClusterVolume{volume("a", 1, &logv1.VolumeCopy{NodeId: 2, State: asMirror(&logv1.Mirror{State: inSync})}), volume("b", 2)},
 		Candidates: func(uint64, []string) iter.Seq[*logv1.Node] {
 			return slices.Values([]*logv1.Node{s.Node(1), s.Node(3)})
 		},
@@ -63,10 +63,10 @@ func TestGroupAvoidsHostWithOrphanedFile(t *testing.T) {
 func planShared(drained uint64, vms ...*logv1.VM) *logv1.ClusterVolume {
 	v := &logv1.ClusterVolume{
 		Uid: "v", NodeId: 3, Spec: &logv1.VolumeSpec{CopyCount: 2}, Replication: &logv1.Replication{},
-		Status: &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_READY, Created: true},
+		Status: &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_READY}, State: createdVolume,
 		Copies: []*logv1.VolumeCopy{
-			{NodeId: 1, Mirror: &logv1.Mirror{InSync: true, Created: true}},
-			{NodeId: 2, Mirror: &logv1.Mirror{InSync: true, Created: true}},
+			{NodeId: 1, State: asMirror(&logv1.Mirror{State: inSync})},
+			{NodeId: 2, State: asMirror(&logv1.Mirror{State: inSync})},
 		},
 	}
 	s := View{Node: func(id uint64) *logv1.Node {
@@ -109,13 +109,13 @@ func TestOnlyAStartedVMKeepsVolumeFromTiedVM(t *testing.T) {
 }
 
 func TestSurplusMirrorIsRetiredWhileWriterIsInUse(t *testing.T) {
-	if v := planShared(0, vmOn(0, 1, true), vmOn(3, 0, true)); v.NodeId != 3 || On(v, 1).Mirror.Retiring || !On(v, 2).Mirror.Retiring {
+	if v := planShared(0, vmOn(0, 1, true), vmOn(3, 0, true)); v.NodeId != 3 || On(v, 1).GetMirror().Retiring || !On(v, 2).GetMirror().Retiring {
 		t.Errorf("got {%v}, want only the mirror on host 2 to retire", v)
 	}
 }
 
 func TestStoppedVMKeepsNoMirrorOnDrainedHost(t *testing.T) {
-	if v := planShared(1, vmOn(1, 1, false), vmOn(3, 0, true)); !On(v, 1).Mirror.Retiring || On(v, 2).Mirror.Retiring {
+	if v := planShared(1, vmOn(1, 1, false), vmOn(3, 0, true)); !On(v, 1).GetMirror().Retiring || On(v, 2).GetMirror().Retiring {
 		t.Errorf("got {%v}, want only the mirror on host 1 to retire", v)
 	}
 }
@@ -140,11 +140,11 @@ func TestHostThatSufficesForOneVolumeKeepsItsCopy(t *testing.T) {
 	volume := func(mib uint64, copies ...*logv1.VolumeCopy) *logv1.ClusterVolume {
 		return &logv1.ClusterVolume{
 			NodeId: 1, Spec: &logv1.VolumeSpec{SizeMib: mib, CopyCount: 2}, Replication: &logv1.Replication{}, Copies: copies,
-			Status: &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_READY, Created: true},
+			Status: &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_READY}, State: createdVolume,
 		}
 	}
 	g := Group{
-		Volumes:    []*logv1.ClusterVolume{volume(10_000, &logv1.VolumeCopy{NodeId: 3, Mirror: &logv1.Mirror{Created: true}}), volume(1)},
+		Volumes:    []*logv1.ClusterVolume{volume(10_000, &logv1.VolumeCopy{NodeId: 3, State: asMirror(&logv1.Mirror{State: outOfSync})}), volume(1)},
 		Candidates: func(uint64, []string) iter.Seq[*logv1.Node] { return slices.Values([]*logv1.Node{s.Node(2)}) },
 	}
 	for range 2 {
@@ -165,7 +165,7 @@ func TestHostThatCannotHoldVolumeTakesNoPlace(t *testing.T) {
 	}{
 		"no space":       {host: &logv1.HostState{Allocated: &logv1.Resources{DiskMib: 10}}},
 		"orphaned file":  {host: &logv1.HostState{OrphanVolumes: []*logv1.VolumeReport{{Uid: "v"}}}},
-		"failing mirror": {host: &logv1.HostState{}, mirror: &logv1.Mirror{Created: true, Error: "I/O error", AbsentSince: 1}},
+		"failing mirror": {host: &logv1.HostState{}, mirror: &logv1.Mirror{State: outOfSync, Error: "I/O error", AbsentSince: 1}},
 	} {
 		s := View{Generation: 1, Now: 2e9, Settings: &logv1.Settings{CopyAbsenceMs: 1000}, Labels: noLabels, Node: func(id uint64) *logv1.Node {
 			h := cmp.Or(map[uint64]*logv1.HostState{1: c.host}[id], &logv1.HostState{})
@@ -175,10 +175,10 @@ func TestHostThatCannotHoldVolumeTakesNoPlace(t *testing.T) {
 		}}
 		v := &logv1.ClusterVolume{
 			Uid: "v", NodeId: 2, Spec: &logv1.VolumeSpec{SizeMib: 10, CopyCount: 2}, Replication: &logv1.Replication{},
-			Status: &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_READY, Created: true},
+			Status: &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_READY}, State: createdVolume,
 		}
 		if c.mirror != nil {
-			v.Copies = []*logv1.VolumeCopy{{NodeId: 1, Mirror: c.mirror}}
+			v.Copies = []*logv1.VolumeCopy{{NodeId: 1, State: asMirror(c.mirror)}}
 		}
 		candidates := func(uint64, []string) iter.Seq[*logv1.Node] { return slices.Values([]*logv1.Node{s.Node(3)}) }
 		for range 2 {
@@ -201,7 +201,7 @@ func besideFullHost(drained uint64, copies ...*logv1.VolumeCopy) *logv1.ClusterV
 	}}
 	v := &logv1.ClusterVolume{
 		NodeId: 2, Spec: &logv1.VolumeSpec{SizeMib: 1, CopyCount: 2}, Replication: &logv1.Replication{}, Copies: copies,
-		Status: &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_READY, Created: true},
+		Status: &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_READY}, State: createdVolume,
 	}
 	return s.Plan(Group{Volumes: []*logv1.ClusterVolume{v}, Host: 1, Candidates: func(_ uint64, avoided []string) iter.Seq[*logv1.Node] {
 		return slices.Values(slices.DeleteFunc([]*logv1.Node{s.Node(4), s.Node(3)}, func(n *logv1.Node) bool { return slices.Contains(avoided, zone(n)) }))
@@ -216,21 +216,21 @@ func TestFullHostOfVMKeepsNoCopyOutOfItsZone(t *testing.T) {
 
 func TestFullHostOfVMKeepsNoCopyOnDrainedHost(t *testing.T) {
 	inSync := func(id uint64) *logv1.VolumeCopy {
-		return &logv1.VolumeCopy{NodeId: id, Mirror: &logv1.Mirror{InSync: true, Created: true}}
+		return &logv1.VolumeCopy{NodeId: id, State: asMirror(&logv1.Mirror{State: inSync})}
 	}
-	if v := besideFullHost(3, inSync(3), inSync(4)); !On(v, 3).Mirror.Retiring || On(v, 4).Mirror.Retiring {
+	if v := besideFullHost(3, inSync(3), inSync(4)); !On(v, 3).GetMirror().Retiring || On(v, 4).GetMirror().Retiring {
 		t.Errorf("got {%v}, want only the mirror on host 3 to retire", v)
 	}
 }
 
 // Without its record, the failing host would be chosen again, and displace the replacement.
 func TestMirrorThatCannotBeCreatedStaysUntilItIsReplaced(t *testing.T) {
-	v := besideFullHost(0, &logv1.VolumeCopy{NodeId: 4, Mirror: &logv1.Mirror{Error: "I/O error"}})
+	v := besideFullHost(0, &logv1.VolumeCopy{NodeId: 4, State: asMirror(&logv1.Mirror{Error: "I/O error"})})
 	if On(v, 4).GetMirror() == nil || On(v, 3) == nil {
 		t.Errorf("got {%v}, want mirrors on the hosts 3 and 4", v)
 	}
-	On(v, 3).Mirror.Created = true
-	if v = besideFullHost(0, v.Copies...); !On(v, 4).Removing {
+	On(v, 3).GetMirror().State = outOfSync
+	if v = besideFullHost(0, v.Copies...); !On(v, 4).IsRemoving() {
 		t.Errorf("got {%v}, want the removal of the mirror on host 4", v)
 	}
 }
@@ -243,8 +243,8 @@ func TestFewerCopiesKeepTheOnlyHostWithAllVolumes(t *testing.T) {
 	volume := func(writer uint64, copies ...*logv1.VolumeCopy) *logv1.ClusterVolume {
 		return &logv1.ClusterVolume{NodeId: writer, Spec: &logv1.VolumeSpec{SizeMib: 1, CopyCount: 1}, Replication: &logv1.Replication{}, Copies: copies}
 	}
-	mirror := &logv1.VolumeCopy{NodeId: 2, Mirror: &logv1.Mirror{InSync: true, Created: true}}
-	if v := s.Plan(Group{Volumes: []*logv1.ClusterVolume{volume(1, mirror), volume(2)}})[0].Volume; On(v, 2).Mirror.Retiring {
+	mirror := &logv1.VolumeCopy{NodeId: 2, State: asMirror(&logv1.Mirror{State: inSync})}
+	if v := s.Plan(Group{Volumes: []*logv1.ClusterVolume{volume(1, mirror), volume(2)}})[0].Volume; On(v, 2).GetMirror().Retiring {
 		t.Errorf("got {%v}, want the mirror to stay", v)
 	}
 }
@@ -258,7 +258,7 @@ func TestUnreachableCopyIsReplacedOnlyAfterTheFence(t *testing.T) {
 	s.group.Candidates = func(uint64, []string) iter.Seq[*logv1.Node] { return slices.Values([]*logv1.Node{s.nodes[cat]}) }
 
 	s.nodes[bee].Host.Suspect = true
-	s.mirror(bee).InSync = false
+	s.mirror(bee).State = outOfSync
 	s.reportCondition(bee, unreachable)
 	s.view.Now += 60e9
 	s.plan()
@@ -296,7 +296,7 @@ func TestSurplusMirrorIsRetiredWhileAnotherVolumeLacksHosts(t *testing.T) {
 	volume := func(mib uint64, mirrors ...uint64) *logv1.ClusterVolume {
 		v := &logv1.ClusterVolume{NodeId: 1, Spec: &logv1.VolumeSpec{SizeMib: mib, CopyCount: 3}, Replication: &logv1.Replication{}}
 		for _, id := range mirrors {
-			v.Copies = append(v.Copies, &logv1.VolumeCopy{NodeId: id, Mirror: &logv1.Mirror{InSync: true, Created: true}})
+			v.Copies = append(v.Copies, &logv1.VolumeCopy{NodeId: id, State: asMirror(&logv1.Mirror{State: inSync})})
 		}
 		return v
 	}
@@ -308,8 +308,8 @@ func TestSurplusMirrorIsRetiredWhileAnotherVolumeLacksHosts(t *testing.T) {
 	for range 2 { // the second plan must keep the choice
 		g.Volumes[0] = s.Plan(g)[0].Volume
 		for _, c := range g.Volumes[0].Copies {
-			if want := c.NodeId == 3; c.Mirror.Retiring != want {
-				t.Errorf("the mirror on host %d retires: %t, want %t", c.NodeId, c.Mirror.Retiring, want)
+			if want := c.NodeId == 3; c.GetMirror().Retiring != want {
+				t.Errorf("the mirror on host %d retires: %t, want %t", c.NodeId, c.GetMirror().Retiring, want)
 			}
 		}
 	}

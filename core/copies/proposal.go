@@ -27,7 +27,7 @@ func (e *Edit) decideLate(change *logv1.InSyncChange) {
 	}
 
 	m := e.mirrorByRef(change.Ref).GetMirror()
-	hasStayedInSync := m.GetInSync() && change.Version >= m.JoinedRevision
+	hasStayedInSync := m.IsInSync() && change.Version >= m.JoinedRevision
 
 	var stillApplies bool
 	switch change.Kind {
@@ -39,7 +39,7 @@ func (e *Edit) decideLate(change *logv1.InSyncChange) {
 	case proposesDrop:
 		stillApplies = hasStayedInSync
 		mark.ReachIf(hasStayedInSync, "copies: a drop of an older version still applies")
-		mark.ReachIf(m.GetInSync() && !hasStayedInSync, "copies: a drop arrives after its mirror has joined again")
+		mark.ReachIf(m.IsInSync() && !hasStayedInSync, "copies: a drop arrives after its mirror has joined again")
 	case proposesNewer:
 		stillApplies = hasStayedInSync && replica.CompareCheckpoints(change.Confirmed, r.Confirmed) > 0
 	case proposesVerified:
@@ -47,7 +47,7 @@ func (e *Edit) decideLate(change *logv1.InSyncChange) {
 		mark.ReachIf(m.GetVerification() != nil && !stillApplies, "copies: the result of an earlier verification arrives during a later one")
 	}
 
-	mark.ReachIf(change.Kind == proposesAdd && m != nil && !m.InSync, "copies: an add of an older version is refused")
+	mark.ReachIf(change.Kind == proposesAdd && m != nil && !m.IsInSync(), "copies: an add of an older version is refused")
 	if stillApplies {
 		e.decide(change)
 	}
@@ -73,11 +73,11 @@ func (e *Edit) decide(change *logv1.InSyncChange) {
 		e.open(change.SessionKey)
 	case c == nil: // all other proposals are about a mirror
 		return
-	case change.Kind == proposesAdd && canJoin(c.Mirror):
+	case change.Kind == proposesAdd && canJoin(c.GetMirror()):
 		e.markInSync(c)
-	case change.Kind == proposesDrop && c.Mirror.InSync:
+	case change.Kind == proposesDrop && c.GetMirror().IsInSync():
 		e.drop(c)
-	case change.Kind == proposesVerified && endsVerification(change, c.Mirror):
+	case change.Kind == proposesVerified && endsVerification(change, c.GetMirror()):
 		e.finishVerification(c, change.Differences)
 	case change.Kind == proposesNewer:
 		e.noteNewer(c, change.Confirmed)
@@ -91,14 +91,14 @@ func (e *Edit) decide(change *logv1.InSyncChange) {
 }
 
 // canJoin reports whether a mirror has a file, and is not in sync yet.
-func canJoin(m *logv1.Mirror) bool { return m.Created && !m.InSync }
+func canJoin(m *logv1.Mirror) bool { return m.State == outOfSync }
 
 // noteLeftAt stores the writer's checkpoint in each out-of-sync mirror that has none yet.
 func (e *Edit) noteLeftAt(checkpoint *logv1.Checkpoint) {
 	for _, c := range e.Volume.Copies {
-		isOutOfSync := c.Mirror != nil && !c.Mirror.InSync
-		if isOutOfSync && c.Mirror.LeftAt == nil {
-			c.Mirror.LeftAt = checkpoint
+		isOutOfSync := c.GetMirror() != nil && !c.GetMirror().IsInSync()
+		if isOutOfSync && c.GetMirror().LeftAt == nil {
+			c.GetMirror().LeftAt = checkpoint
 		}
 	}
 }
@@ -112,7 +112,7 @@ func (e *Edit) open(sessionKey []byte) {
 
 	// After a failover, the guest would otherwise wait until the session has given up on the lost host.
 	for _, c := range e.Volume.Copies {
-		if c.Mirror.GetInSync() && !e.view.hostResponds(c.NodeId) {
+		if c.GetMirror().IsInSync() && !e.view.hostResponds(c.NodeId) {
 			e.drop(c)
 		}
 	}
@@ -123,9 +123,8 @@ func (e *Edit) open(sessionKey []byte) {
 func (e *Edit) AssumeInSync() {
 	e.open(make([]byte, keyBytes))
 	for _, c := range e.Volume.Copies {
-		mustCatchUp := c.Mirror != nil && !c.Mirror.InSync && !c.Mirror.Retiring
-		if mustCatchUp && !isFailing(c.Mirror) && e.view.hostResponds(c.NodeId) {
-			c.Mirror.Created = true
+		mustCatchUp := c.GetMirror() != nil && !c.GetMirror().IsInSync() && !c.GetMirror().Retiring
+		if mustCatchUp && !isFailing(c.GetMirror()) && e.view.hostResponds(c.NodeId) {
 			e.markInSync(c)
 		}
 	}
@@ -133,8 +132,8 @@ func (e *Edit) AssumeInSync() {
 
 // markInSync adds a mirror that has caught up.
 func (e *Edit) markInSync(c *logv1.VolumeCopy) {
-	m := c.Mirror
-	m.InSync = true
+	m := c.GetMirror()
+	m.State = inSync
 	m.JoinedRevision = e.view.Index
 	m.LeftAt = nil
 	m.Superseded = false
@@ -158,7 +157,7 @@ func (e *Edit) markInSync(c *logv1.VolumeCopy) {
 // drop is markOutOfSync with an event, unless the mirror is being retired.
 func (e *Edit) drop(c *logv1.VolumeCopy) {
 	e.markOutOfSync(c)
-	if !c.Mirror.Retiring {
+	if !c.GetMirror().Retiring {
 		e.addEvent(vocab.EventCopyDropped, c.NodeId, text.CopyDropped)
 	}
 }
@@ -166,10 +165,12 @@ func (e *Edit) drop(c *logv1.VolumeCopy) {
 // markOutOfSync marks a mirror as out of sync, which ends its verification. A retiring mirror must not be deleted
 // unverified, so its verification waits until it has joined again.
 func (e *Edit) markOutOfSync(c *logv1.VolumeCopy) {
-	m := c.Mirror
+	m := c.GetMirror()
 	unfinished := m.Verification
 
-	m.InSync = false
+	if m.State == inSync {
+		m.State = outOfSync
+	}
 	clearVerification(m)
 	if m.Retiring && m.Fault != shrunk {
 		mark.ReachIf(unfinished != nil, "copies: a retiring mirror falls out of sync during its verification")
@@ -183,7 +184,7 @@ func (e *Edit) noteNewer(c *logv1.VolumeCopy, confirmed *logv1.Checkpoint) {
 	isPlausible := replica.CompareEpochs(confirmed.GetEpoch(), e.Volume.Replication.Epoch) < 0
 
 	switch {
-	case !c.Mirror.InSync: // each copy has writes that the other lacks, so only a user can choose
+	case !c.GetMirror().IsInSync(): // each copy has writes that the other lacks, so only a user can choose
 		mark.Reach("copies: an out-of-sync mirror has writes that the writer lacks")
 		e.forget(c.NodeId)
 		e.addEvent(vocab.EventCopyOutdated, c.NodeId, text.CopyHasLostWrites)

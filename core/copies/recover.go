@@ -22,15 +22,15 @@ func (s View) WhyNotRecoverable(v *logv1.ClusterVolume, from *logv1.Node) *logv1
 
 	m := On(v, from.Id).GetMirror()
 	isWriter := v.NodeId == from.Id
-	hasCopy := isWriter || m.GetCreated()
+	hasCopy := isWriter || m.IsCreated()
 	isRespondingMirror := func(id uint64) bool { return id != v.NodeId && s.hostResponds(id) }
 
 	switch {
-	case v.Deleting || !hasCopy:
+	case v.IsDeleting() || !hasCopy:
 		return refuse(text.RecoverWithoutCopy)
 	case m.GetCondition() == writerUnreadable && s.hasUsableWriter(v):
 		return refuse(text.RecoverUnreadable, v.Node)
-	case m.GetPartial() && !m.InSync:
+	case m.GetPartial() && !m.IsInSync():
 		mark.Reach("copies: a recovery names a partial copy")
 		return refuse(text.RecoverPartial)
 	case s.hasUsableWriter(v):
@@ -102,7 +102,7 @@ func (e *Edit) recoverFrom(chosen uint64) {
 	// Any complete copy may have fallen out of sync later than the chosen one, so it is kept as an orphaned disk.
 	var newer []uint64
 	for _, c := range v.Copies {
-		isComplete := c.Mirror.GetInSync() || (c.Mirror.GetCreated() && !c.Mirror.Partial)
+		isComplete := c.GetMirror().IsInSync() || (c.GetMirror().IsCreated() && !c.GetMirror().Partial)
 		if isComplete && c.NodeId != chosen {
 			mark.Reach("copies: a recovery passes over another complete mirror")
 			newer = append(newer, c.NodeId)
@@ -110,7 +110,7 @@ func (e *Edit) recoverFrom(chosen uint64) {
 	}
 
 	if chosen == v.NodeId {
-		v.Status = readyStatus(v.Status.SizeMib)
+		e.markReady(v.Status.SizeMib)
 		r.SessionKey = nil
 		r.RecoverFrom = 0
 		e.requestReports()
@@ -125,9 +125,9 @@ func (e *Edit) recoverFrom(chosen uint64) {
 	// The checkpoints so far belong to the history that the user has given up.
 	r.Confirmed = nil
 	for _, c := range v.Copies {
-		if c.Mirror != nil {
-			c.Mirror.Superseded = true
-			c.Mirror.Differences = nil
+		if c.GetMirror() != nil {
+			c.GetMirror().Superseded = true
+			c.GetMirror().Differences = nil
 		}
 	}
 }

@@ -16,7 +16,7 @@ func TestRecoverySkipsVolumesThatNeedNone(t *testing.T) {
 
 	s.volume.Status.Phase = logv1.VolumePhase_VOLUME_PHASE_LOST
 	for _, c := range slices.Concat(s.volume.Copies, healthy.Copies) {
-		c.Mirror.InSync = false
+		c.GetMirror().State = outOfSync
 	}
 
 	edits, err := s.view.Recover(Group{Volumes: []*logv1.ClusterVolume{healthy, unbound, s.volume}}, s.view.Node(2))

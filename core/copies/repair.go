@@ -78,7 +78,7 @@ func whyNotSource(v *logv1.ClusterVolume, from *logv1.Node) *logv1.Error {
 		return noSource
 	}
 
-	hasDifferences := slices.ContainsFunc(v.Copies, func(c *logv1.VolumeCopy) bool { return canBeRepaired(c.Mirror) })
+	hasDifferences := slices.ContainsFunc(v.Copies, func(c *logv1.VolumeCopy) bool { return canBeRepaired(c.GetMirror()) })
 	if !hasDifferences {
 		return text.FailedPrecondition("", text.RepairNeedless, v.Name)
 	}
@@ -121,7 +121,7 @@ func (e *Edit) continueRepair(g Group) {
 		return
 	}
 
-	hasRunningStep := slices.ContainsFunc(v.Copies, func(c *logv1.VolumeCopy) bool { return isRepairStep(c.Mirror.GetVerification()) })
+	hasRunningStep := slices.ContainsFunc(v.Copies, func(c *logv1.VolumeCopy) bool { return isRepairStep(c.GetMirror().GetVerification()) })
 	if hasRunningStep || suppliesBlocks {
 		return
 	}
@@ -137,8 +137,8 @@ func (e *Edit) continueRepair(g Group) {
 func (e *Edit) repairWriter(source *logv1.Mirror) {
 	// The other mirrors differ as soon as the writer changes, also if the repair is cancelled after that.
 	for _, c := range e.Volume.Copies {
-		if c.Mirror != source {
-			inheritDifferences(c.Mirror, source)
+		if c.GetMirror() != source {
+			inheritDifferences(c.GetMirror(), source)
 		}
 	}
 
@@ -149,7 +149,7 @@ func (e *Edit) repairWriter(source *logv1.Mirror) {
 // inheritDifferences adds the differences of source to those of a mirror, which may be nil, before the version of
 // source becomes the writer's.
 func inheritDifferences(m, source *logv1.Mirror) {
-	if m.GetCreated() {
+	if m.IsCreated() {
 		m.Differences = replica.UniteExtents(m.Differences, source.Differences)
 	}
 }
@@ -158,8 +158,8 @@ func inheritDifferences(m, source *logv1.Mirror) {
 func (e *Edit) repairMirrors() {
 	isDone := true
 	for _, c := range e.Volume.Copies {
-		if canBeRepaired(c.Mirror) {
-			e.startVerification(c.Mirror, c.Mirror.Differences, keepWriter)
+		if canBeRepaired(c.GetMirror()) {
+			e.startVerification(c.GetMirror(), c.GetMirror().Differences, keepWriter)
 			isDone = false
 		}
 	}
@@ -172,7 +172,7 @@ func (e *Edit) repairMirrors() {
 // finishRepairStep reports the result of a step, which the mirror's differences already show. Plan takes the next step.
 func (e *Edit) finishRepairStep(c *logv1.VolumeCopy, resolution logv1.Resolution) {
 	v := e.Volume
-	stillDiffers := len(c.Mirror.Differences) > 0
+	stillDiffers := len(c.GetMirror().Differences) > 0
 	source := e.view.Node(v.Replication.RepairFrom).GetName()
 
 	switch {
@@ -198,7 +198,7 @@ func (e *Edit) cancelRepair(why string) {
 func (e *Edit) endRepair() {
 	e.Volume.Replication.RepairFrom = 0
 	for _, c := range e.Volume.Copies {
-		m := c.Mirror
+		m := c.GetMirror()
 		if m == nil {
 			continue
 		}

@@ -30,7 +30,7 @@ const (
 // the host had reconciled. The status of the writer's copy is left to the caller.
 func (e *Edit) Observe(node uint64, r *logv1.VolumeReport, revision uint64) {
 	v := e.Volume
-	if v.Replication == nil || v.Deleting {
+	if v.Replication == nil || v.IsDeleting() {
 		return
 	}
 
@@ -38,7 +38,7 @@ func (e *Edit) Observe(node uint64, r *logv1.VolumeReport, revision uint64) {
 
 	// A test has its own id. Its result counts at any revision, because a host with a hung disk reconciles nothing.
 	if test := c.GetMirror().GetDiskTest(); test != nil {
-		c.Mirror.PassedDiskTest = r.PassedDiskTest == test.Id
+		c.GetMirror().PassedDiskTest = r.PassedDiskTest == test.Id
 	}
 
 	isFromWriter := v.NodeId == node && !r.Absent && r.CopyId == v.CopyId
@@ -136,11 +136,11 @@ func IsOtherFile(c *logv1.VolumeCopy, r *logv1.VolumeReport) bool {
 
 // observeMirror applies the report of a mirror that has reconciled its newest desired state.
 func (e *Edit) observeMirror(c *logv1.VolumeCopy, r *logv1.VolumeReport) {
-	m := c.Mirror
+	m := c.GetMirror()
 
 	// The file of the last in-sync copy may return, as with a directory that was not mounted.
-	hasVanished := r.Absent && m.Created && !e.isLastInSync(c)
-	mark.ReachIf(r.Absent && m.Created && !hasVanished, "copies: the file of the last in-sync mirror is absent")
+	hasVanished := r.Absent && m.IsCreated() && !e.isLastInSync(c)
+	mark.ReachIf(r.Absent && m.IsCreated() && !hasVanished, "copies: the file of the last in-sync mirror is absent")
 	if hasVanished {
 		e.remove(c)
 		e.addEvent(vocab.EventCopyLost, c.NodeId, text.CopyLost)
@@ -157,7 +157,9 @@ func (e *Edit) observeMirror(c *logv1.VolumeCopy, r *logv1.VolumeReport) {
 
 	key := r.Replication.GetKey()
 	if len(key) == keyBytes {
-		m.Created = true
+		if m.State == planned {
+			m.State = outOfSync
+		}
 		m.Key = key
 	}
 
@@ -168,12 +170,12 @@ func (e *Edit) observeMirror(c *logv1.VolumeCopy, r *logv1.VolumeReport) {
 // isLastInSync reports whether a mirror is in sync, and no other responding host has an in-sync copy.
 func (e *Edit) isLastInSync(c *logv1.VolumeCopy) bool {
 	isRespondingOther := func(id uint64) bool { return id != c.NodeId && e.view.hostResponds(id) }
-	return c.Mirror.InSync && !slices.ContainsFunc(InSyncHosts(e.Volume), isRespondingOther)
+	return c.GetMirror().IsInSync() && !slices.ContainsFunc(InSyncHosts(e.Volume), isRespondingOther)
 }
 
 // noteError stores the error that the host of a mirror reports, which is "" if the mirror works.
 func (e *Edit) noteError(c *logv1.VolumeCopy, reported string) {
-	m := c.Mirror
+	m := c.GetMirror()
 	if len(reported) > maxErrorBytes {
 		reported = reported[:maxErrorBytes]
 	}
@@ -189,7 +191,7 @@ func (e *Edit) noteError(c *logv1.VolumeCopy, reported string) {
 
 // noteFault stores whether the file of a mirror lacks data, and marks such a mirror as out of sync.
 func (e *Edit) noteFault(c *logv1.VolumeCopy, r *logv1.VolumeReport) {
-	m := c.Mirror
+	m := c.GetMirror()
 	m.Fault = r.Fault
 	m.Partial = r.Label == nil || r.Label.Partial || r.Fault == shrunk
 	if r.Fault == shrunk {
@@ -198,11 +200,11 @@ func (e *Edit) noteFault(c *logv1.VolumeCopy, r *logv1.VolumeReport) {
 
 	// Such a file must not become the writer, and no session may be running that could drop it.
 	switch {
-	case m.InSync && r.Fault == outdated:
+	case m.IsInSync() && r.Fault == outdated:
 		mark.Reach("copies: an in-sync mirror has gone back in time")
 		e.markOutOfSync(c)
 		e.addEvent(vocab.EventCopyOutdated, c.NodeId, text.CopyOutdated)
-	case m.InSync && r.Fault == shrunk:
+	case m.IsInSync() && r.Fault == shrunk:
 		mark.Reach("copies: an in-sync mirror has shrunk")
 		e.drop(c)
 	}

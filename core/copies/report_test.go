@@ -67,13 +67,13 @@ func TestMirrorWithFault(t *testing.T) {
 		"one whose id can't be read is kept": func(s *scene) {
 			On(s.volume, bee).CopyId = 7
 			s.report(bee, &logv1.VolumeReport{Error: "volume.json is empty"})
-			s.want("is being removed", On(s.volume, bee).Removing, false)
+			s.want("is being removed", On(s.volume, bee).IsRemoving(), false)
 			s.wantEvents("CopyFailed bee")
 		},
 		"one whose id can't be read is kept when its disk hangs": func(s *scene) {
 			On(s.volume, bee).CopyId = 7
 			s.report(bee, &logv1.VolumeReport{Error: "why", Fault: logv1.FileFault_FILE_FAULT_HUNG})
-			s.want("is being removed", On(s.volume, bee).Removing, false)
+			s.want("is being removed", On(s.volume, bee).IsRemoving(), false)
 			s.wantEvents("CopyFailed bee")
 		},
 		"a full one is left to the session": func(s *scene) {
@@ -108,27 +108,27 @@ func TestProposals(t *testing.T) {
 			drop := s.proposal(proposesDrop, bee)
 			changeKey(s)
 			s.propose(drop)
-			s.want("in sync", s.mirror(bee).InSync, false)
+			s.want("in sync", s.mirror(bee).IsInSync(), false)
 		},
 		"a Drop from before the last Add is void": func(s *scene) {
 			drop := s.proposal(proposesDrop, bee)
 			s.propose(drop)
 			s.propose(s.proposal(proposesAdd, bee))
 			s.propose(drop)
-			s.want("in sync", s.mirror(bee).InSync, true)
+			s.want("in sync", s.mirror(bee).IsInSync(), true)
 		},
 		"a late Drop of another session is void": func(s *scene) {
 			drop := s.proposal(proposesDrop, bee)
 			s.propose(open(s, 'n'))
 			s.propose(drop)
-			s.want("in sync", s.mirror(bee).InSync, true)
+			s.want("in sync", s.mirror(bee).IsInSync(), true)
 		},
 		"an Add needs the exact version": func(s *scene) {
-			s.mirror(cat).InSync = false
+			s.mirror(cat).State = outOfSync
 			add := s.proposal(proposesAdd, cat)
 			changeKey(s)
 			s.propose(add)
-			s.want("in sync", s.mirror(cat).InSync, false)
+			s.want("in sync", s.mirror(cat).IsInSync(), false)
 		},
 		"a mirror can't void an Open": func(s *scene) {
 			change := open(s, 'n')
@@ -174,7 +174,7 @@ func TestNewerMirror(t *testing.T) {
 		"in sync, it makes the writer outdated": func(s *scene) {
 			proposeNewer(s, checkpoint(50, 9))
 			s.want("confirmed", s.desiredReplication(ant).Confirmed, checkpoint(50, 9))
-			s.want("in sync", s.mirror(bee).InSync, true)
+			s.want("in sync", s.mirror(bee).IsInSync(), true)
 		},
 		"it can't delay the start by changing its key": func(s *scene) {
 			s.volume.Replication.Epoch = epoch(70)
@@ -187,10 +187,10 @@ func TestNewerMirror(t *testing.T) {
 		"with a checkpoint of the present session, it is dropped": func(s *scene) {
 			proposeNewer(s, checkpoint(70, 9))
 			s.want("confirmed", s.desiredReplication(ant).Confirmed, checkpoint(50, 5))
-			s.want("in sync", s.mirror(bee).InSync, false)
+			s.want("in sync", s.mirror(bee).IsInSync(), false)
 		},
 		"out of sync, it is orphaned": func(s *scene) {
-			s.mirror(bee).InSync = false
+			s.mirror(bee).State = outOfSync
 			proposeNewer(s, checkpoint(50, 9))
 			s.want("record", On(s.volume, bee), nil)
 			s.want("confirmed", s.desiredReplication(ant).Confirmed, checkpoint(50, 5))
@@ -212,7 +212,7 @@ func TestConditionOfMirror(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newScene(t)
-			s.mirror(bee).InSync = false
+			s.mirror(bee).State = outOfSync
 
 			s.reportCondition(bee, c.condition)
 			s.want("absent", s.mirror(bee).AbsentSince != 0, c.isAbsent)
@@ -228,14 +228,14 @@ func TestConditionOfMirror(t *testing.T) {
 // Each drop stalls the guest, so short periods in sync must not restart the time until the replacement.
 func TestMirrorThatIsDroppedAgainAndAgainStaysAbsent(t *testing.T) {
 	s := newScene(t)
-	s.mirror(bee).InSync = false
+	s.mirror(bee).State = outOfSync
 	s.reportCondition(bee, tooSlow)
 	since := s.mirror(bee).AbsentSince
 	stillTooSlow := []*logv1.CopyProgress{{Ref: &logv1.CopyRef{NodeId: bee}, Condition: tooSlow}}
 
 	s.reportSession(&logv1.ReplicationReport{Change: s.proposal(proposesAdd, bee), Progress: stillTooSlow})
 	s.reportCondition(bee, tooSlow)
-	s.want("in sync", s.mirror(bee).InSync, true)
+	s.want("in sync", s.mirror(bee).IsInSync(), true)
 	s.want("absent since", s.mirror(bee).AbsentSince, since)
 
 	s.reportSession(&logv1.ReplicationReport{})
@@ -244,7 +244,7 @@ func TestMirrorThatIsDroppedAgainAndAgainStaysAbsent(t *testing.T) {
 
 // addOther adds a volume that has its writer on cat, and a mirror on bee.
 func (s *scene) addOther(m *logv1.Mirror) {
-	s.others = append(s.others, &logv1.ClusterVolume{Uid: "other", NodeId: cat, Copies: []*logv1.VolumeCopy{{NodeId: bee, Mirror: m}}})
+	s.others = append(s.others, &logv1.ClusterVolume{Uid: "other", NodeId: cat, Copies: []*logv1.VolumeCopy{{NodeId: bee, State: asMirror(m)}}})
 }
 
 func TestFourthCatchUpOfHostWaits(t *testing.T) {
@@ -254,12 +254,12 @@ func TestFourthCatchUpOfHostWaits(t *testing.T) {
 	}{
 		"while three others run":           {func(*scene) {}, true},
 		"until one has ended":              {func(s *scene) { s.others = s.others[1:] }, false},
-		"not for one that waits itself":    {func(s *scene) { s.others[0].Copies[0].Mirror.Queued = true }, false},
+		"not for one that waits itself":    {func(s *scene) { s.others[0].Copies[0].GetMirror().Queued = true }, false},
 		"not for those of a silent writer": {func(s *scene) { s.nodes[cat].Host.Suspect = true }, false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newScene(t)
-			s.mirror(bee).InSync = false
+			s.mirror(bee).State = outOfSync
 			for range maxCatchUps {
 				s.addOther(&logv1.Mirror{Condition: catchingUp})
 			}
@@ -275,9 +275,9 @@ func TestFourthCatchUpOfHostWaits(t *testing.T) {
 
 func TestRecoveryFromOutdatedWriter(t *testing.T) {
 	loseWriter := func(s *scene, fault logv1.FileFault) {
-		s.volume.Status = &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_LOST, Created: true, Fault: fault}
-		s.mirror(bee).InSync = false
-		s.mirror(cat).InSync = false
+		s.volume.Status = &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_LOST, Fault: fault}
+		s.mirror(bee).State = outOfSync
+		s.mirror(cat).State = outOfSync
 		s.mirror(cat).Partial = true
 	}
 	refusal := func(s *scene) string { return s.view.WhyNotRecoverable(s.volume, s.nodes[ant]).GetReason() }
@@ -296,7 +296,7 @@ func TestRecoveryFromOutdatedWriter(t *testing.T) {
 		},
 		"is refused while a copy is in sync": func(s *scene) {
 			loseWriter(s, outdated)
-			s.mirror(bee).InSync = true
+			s.mirror(bee).State = inSync
 			s.want("refusal", refusal(s), "RecoverHasInSyncCopy")
 		},
 		"is refused for a shrunk file": func(s *scene) {

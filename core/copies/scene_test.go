@@ -50,15 +50,17 @@ func newScene(t *testing.T) *scene {
 
 	s.volume = &logv1.ClusterVolume{
 		Name: "data", Uid: "data", NodeId: ant, Node: "ant", DesiredRevision: 100, Spec: &logv1.VolumeSpec{SizeMib: 1, CopyCount: 3},
-		Status:      &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_READY, Created: true},
+		Status: &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_READY}, State: createdVolume,
 		Replication: &logv1.Replication{Epoch: epoch(50), SessionKey: key('s'), Confirmed: checkpoint(50, 5)},
 	}
 	for _, node := range []uint64{bee, cat} {
-		m := &logv1.Mirror{InSync: true, Created: true, Key: key('m'), JoinedRevision: 60, VerifiedAt: 1}
-		s.volume.Copies = append(s.volume.Copies, &logv1.VolumeCopy{NodeId: node, SizeMib: 1, Mirror: m})
+		m := &logv1.Mirror{State: inSync, Key: key('m'), JoinedRevision: 60, VerifiedAt: 1}
+		s.volume.Copies = append(s.volume.Copies, &logv1.VolumeCopy{NodeId: node, SizeMib: 1, State: asMirror(m)})
 	}
 	return s
 }
+
+var createdVolume = &logv1.ClusterVolume_Created{Created: &logv1.CreatedVolume{}}
 
 func key(b byte) []byte { return bytes.Repeat([]byte{b}, keyBytes) }
 

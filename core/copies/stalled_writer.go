@@ -46,7 +46,7 @@ func (s View) canRelieve(v *logv1.ClusterVolume, node uint64) bool {
 func (s View) mightRelieve(v *logv1.ClusterVolume, node uint64) bool {
 	mirror := On(v, node).GetMirror()
 	host := s.Node(node)
-	hasWorkingMirror := mirror.GetInSync() && mirror.Error == ""
+	hasWorkingMirror := mirror.IsInSync() && mirror.Error == ""
 	if !hasWorkingMirror || !responds(host) {
 		return false
 	}
@@ -73,7 +73,7 @@ func hasDiskTestFor(v *logv1.ClusterVolume, mirror *logv1.Mirror) bool {
 func (e *Edit) requestDiskTests() {
 	v := e.Volume
 	for _, c := range v.Copies {
-		mirror := c.Mirror
+		mirror := c.GetMirror()
 		isNeeded := hasStalledWriter(v) && e.view.mightRelieve(v, c.NodeId)
 		switch {
 		case isNeeded && !hasDiskTestFor(v, mirror):

@@ -18,7 +18,7 @@ const (
 )
 
 // staysInSync reports whether a mirror, which may be nil, is in sync and not being retired.
-func staysInSync(m *logv1.Mirror) bool { return m.GetInSync() && !m.Retiring }
+func staysInSync(m *logv1.Mirror) bool { return m.IsInSync() && !m.Retiring }
 
 // DifferingKiB returns the size of the regions in which a mirror differs from the writer, rounded up.
 func DifferingKiB(m *logv1.Mirror) uint64 {
@@ -32,7 +32,7 @@ func DifferingKiB(m *logv1.Mirror) uint64 {
 // whyNotComparable returns why no session could compare the copies of a volume now, or nil.
 func (s View) whyNotComparable(v *logv1.ClusterVolume) *logv1.Error {
 	switch {
-	case v.Deleting:
+	case v.IsDeleting():
 		return text.FailedPrecondition("", text.VolumeDeleting, v.Name)
 	case v.Replication == nil:
 		return text.FailedPrecondition("", text.VerifyWithoutCopies, v.Name)
@@ -56,7 +56,7 @@ func (e *Edit) Verify() *logv1.Error {
 
 	hasMirror := false
 	for _, c := range v.Copies {
-		m := c.Mirror
+		m := c.GetMirror()
 		if !staysInSync(m) {
 			continue
 		}
@@ -94,7 +94,7 @@ func endsVerification(change *logv1.InSyncChange, m *logv1.Mirror) bool {
 
 // finishVerification stores the untrusted result of a verification.
 func (e *Edit) finishVerification(c *logv1.VolumeCopy, differences []*logv1.Extent) {
-	m := c.Mirror
+	m := c.GetMirror()
 	finished := m.Verification
 	wasRequested := m.VerificationRequested
 	clearVerification(m)
@@ -151,7 +151,7 @@ func (s View) isVerificationDue(m *logv1.Mirror) bool {
 func (e *Edit) startDueVerifications() {
 	v := e.Volume
 	for _, c := range v.Copies {
-		if !e.view.isVerificationDue(c.Mirror) || c.Mirror.AbsentSince != 0 {
+		if !e.view.isVerificationDue(c.GetMirror()) || c.GetMirror().AbsentSince != 0 {
 			continue
 		}
 		if e.view.whyNotComparable(v) != nil || v.Replication.RepairFrom != 0 {
@@ -159,7 +159,7 @@ func (e *Edit) startDueVerifications() {
 		}
 
 		if !e.hasOtherBusyMirror(c.NodeId) {
-			e.startVerification(c.Mirror, nil, reportOnly)
+			e.startVerification(c.GetMirror(), nil, reportOnly)
 		}
 	}
 }
@@ -168,10 +168,10 @@ func (e *Edit) startDueVerifications() {
 // The writer is told to drop the mirror only afterwards.
 func (e *Edit) verifyBeforeRetiring(m *logv1.Mirror) {
 	m.RetirementVerified = false
-	if !m.Retiring && !m.InSync { // see markOutOfSync
+	if !m.Retiring && !m.IsInSync() { // see markOutOfSync
 		clearVerification(m)
 	}
-	if m.Retiring && m.InSync && m.Verification == nil {
+	if m.Retiring && m.IsInSync() && m.Verification == nil {
 		e.startVerification(m, nil, reportOnly)
 	}
 }

@@ -45,8 +45,8 @@ func TestRequestedVerification(t *testing.T) {
 			s.want("verification", s.peer(bee).Verification, nil)
 		},
 		"needs an in-sync mirror": func(s *scene) {
-			s.mirror(bee).InSync = false
-			s.mirror(cat).InSync = false
+			s.mirror(bee).State = outOfSync
+			s.mirror(cat).State = outOfSync
 			s.want("refusal", s.verify(), "VerifyWithoutCopies")
 		},
 		"needs a writer": func(s *scene) {
@@ -149,7 +149,7 @@ func TestRetiringMirrorIsNotDeletedUnverified(t *testing.T) {
 func TestNewMirrorInheritsNoDifferencesFromPromotion(t *testing.T) {
 	promoteBesideNewMirror := func(s *scene, isPartial bool, wanted uint32) {
 		s.mirror(bee).Differences = []*logv1.Extent{block(1)}
-		On(s.volume, cat).Mirror = &logv1.Mirror{Created: true, Key: key('m'), Partial: isPartial}
+		On(s.volume, cat).State = asMirror(&logv1.Mirror{State: outOfSync, Key: key('m'), Partial: isPartial})
 		s.group.Host = bee
 		s.enter(func(e *Edit) {
 			e.Promote(bee)
@@ -206,7 +206,7 @@ func TestRepair(t *testing.T) {
 		s.t.Helper()
 		s.want("repair from", s.volume.Replication.RepairFrom, 0)
 		for _, c := range s.volume.Copies {
-			s.want("verification", c.Mirror.Verification, nil)
+			s.want("verification", c.GetMirror().Verification, nil)
 		}
 	}
 
@@ -283,7 +283,7 @@ func TestRepair(t *testing.T) {
 			s.want("retiring", s.mirror(cat).Retiring, false)
 		},
 		"fills unreadable blocks until the mirror has joined": func(s *scene) {
-			s.mirror(bee).InSync = false
+			s.mirror(bee).State = outOfSync
 			s.reportCondition(bee, writerUnreadable)
 			s.want("refusal of a recovery", s.view.WhyNotRecoverable(s.volume, s.nodes[bee]).GetReason(), "RecoverUnreadable")
 
@@ -300,7 +300,7 @@ func TestRepair(t *testing.T) {
 
 	for reason, prepare := range map[string]func(*scene){
 		"RepairNeedless":        func(s *scene) { s.mirror(bee).Differences = nil },
-		"RepairWithoutSource":   func(s *scene) { s.mirror(bee).InSync = false },
+		"RepairWithoutSource":   func(s *scene) { s.mirror(bee).State = outOfSync },
 		"RepairUnderWay":        func(s *scene) { s.repair(ant) },
 		"RepairDuringMigration": func(s *scene) { s.group.Target = cat },
 		"RepairWhileRead":       func(s *scene) { s.group.HasReader = true },

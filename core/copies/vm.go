@@ -382,11 +382,11 @@ func (s View) DescribeFaults(vm *logv1.VM) string {
 		for _, c := range v.Copies {
 			host := s.Node(c.NodeId).GetName()
 			add(s.describeStall(v, c))
-			if c.Mirror.GetQueued() {
+			if c.GetMirror().GetQueued() {
 				add(fmt.Sprintf("the copy of %s on %s catches up when that host has finished other copies", v.Name, host))
 			}
-			if canBeRepaired(c.Mirror) {
-				add(text.CopyDiffers.With(v.Name, host, v.Node, DifferingKiB(c.Mirror)))
+			if canBeRepaired(c.GetMirror()) {
+				add(text.CopyDiffers.With(v.Name, host, v.Node, DifferingKiB(c.GetMirror())))
 			}
 		}
 	}
@@ -431,8 +431,8 @@ func (s View) describeRepair(volumes []*logv1.ClusterVolume) string {
 	v := volumes[i]
 	note := describeShortage(volumes[i:])
 	for _, c := range v.Copies {
-		m := c.Mirror
-		shouldCatchUp := m != nil && !m.InSync && !m.Retiring
+		m := c.GetMirror()
+		shouldCatchUp := m != nil && !m.IsInSync() && !m.Retiring
 		if !shouldCatchUp {
 			continue
 		}
@@ -491,7 +491,7 @@ func WhyHostStays(n *logv1.Node, volumes []*logv1.ClusterVolume) *logv1.Error {
 		hasWriter := v.NodeId == n.Id && Wanted(v) > 1
 		mirror := On(v, n.Id).GetMirror()
 		switch {
-		case v.Deleting:
+		case v.IsDeleting():
 		case mirror.GetRetiring():
 			retiring = v
 		case hasWriter || mirror != nil:
@@ -526,7 +526,7 @@ func (s View) PrebuildHosts(vm *logv1.VM) (nodes []uint64) {
 
 		add(v.NodeId)
 		for _, c := range v.Copies {
-			if c.Mirror != nil {
+			if c.GetMirror() != nil {
 				add(c.NodeId)
 			}
 		}

@@ -12,6 +12,14 @@ import (
 	"github.com/blixard/blixard/proto/vocab"
 )
 
+const (
+	planned   = logv1.MirrorState_MIRROR_STATE_PLANNED
+	outOfSync = logv1.MirrorState_MIRROR_STATE_OUT_OF_SYNC
+	inSync    = logv1.MirrorState_MIRROR_STATE_IN_SYNC
+)
+
+func asMirror(m *logv1.Mirror) *logv1.VolumeCopy_Mirror { return &logv1.VolumeCopy_Mirror{Mirror: m} }
+
 // Wanted returns the number of copies that a volume should have, including the writer's.
 func Wanted(v *logv1.ClusterVolume) int { return int(max(v.GetSpec().GetCopyCount(), 1)) }
 
@@ -24,7 +32,7 @@ func InSyncHosts(v *logv1.ClusterVolume) (nodes []uint64) {
 		nodes = append(nodes, v.NodeId)
 	}
 	for _, c := range v.Copies {
-		if c.Mirror.GetInSync() {
+		if c.GetMirror().IsInSync() {
 			nodes = append(nodes, c.NodeId)
 		}
 	}
@@ -102,7 +110,7 @@ func (e *Edit) Grow(mib uint64) (nodes []uint64) {
 	v.Spec.SizeMib = mib
 	nodes = []uint64{v.NodeId}
 	for _, c := range v.Copies {
-		if c.Mirror != nil {
+		if c.GetMirror() != nil {
 			c.SizeMib = mib
 			nodes = append(nodes, c.NodeId)
 		}
@@ -118,7 +126,7 @@ func (e *Edit) Grow(mib uint64) (nodes []uint64) {
 // migration must give the guest a disk of the same size.
 func DesiredMiB(v *logv1.ClusterVolume, c *logv1.VolumeCopy) uint64 {
 	writerMiB := v.Status.GetSizeMib()
-	if c.Mirror == nil || writerMiB == 0 {
+	if c.GetMirror() == nil || writerMiB == 0 {
 		return c.SizeMib
 	}
 	return min(writerMiB, c.SizeMib)
@@ -143,9 +151,9 @@ func (e *Edit) Promote(node uint64) {
 	}
 
 	// Differences and progress are relative to the writer.
-	promoted := c.Mirror
+	promoted := c.GetMirror()
 	for _, other := range v.Copies {
-		m := other.Mirror
+		m := other.GetMirror()
 		if m == nil {
 			continue
 		}
@@ -159,22 +167,25 @@ func (e *Edit) Promote(node uint64) {
 	}
 
 	// The two copies swap their records.
-	c.Mirror = &logv1.Mirror{
-		InSync:         oldPhase != logv1.VolumePhase_VOLUME_PHASE_FAILED,
-		Created:        true,
+	demoted := inSync
+	if oldPhase == logv1.VolumePhase_VOLUME_PHASE_FAILED {
+		demoted = outOfSync
+	}
+	c.State = asMirror(&logv1.Mirror{
+		State:          demoted,
 		Key:            r.Key,
 		JoinedRevision: e.view.Index,
 		Differences:    promoted.Differences,
 		VerifiedAt:     promoted.VerifiedAt,
 		VerifyTime:     promoted.VerifyTime,
-	}
+	})
 	v.NodeId, c.NodeId = c.NodeId, v.NodeId
 	v.CopyId, c.CopyId = c.CopyId, v.CopyId
 	v.Node = e.view.Node(node).GetName()
 	r.Key = promoted.Key
 	r.SessionKey = nil
 	r.RecoverFrom = 0
-	v.Status = readyStatus(v.Status.GetSizeMib())
+	e.markReady(v.Status.GetSizeMib())
 
 	isOldFileGone := e.view.Node(oldHost).GetHost() == nil || oldPhase == logv1.VolumePhase_VOLUME_PHASE_LOST
 	if isOldFileGone {
@@ -184,21 +195,19 @@ func (e *Edit) Promote(node uint64) {
 	e.addEvent(vocab.EventCopyPromoted, node, text.CopyPromoted)
 }
 
-// readyStatus returns the status of a volume whose writer has a usable file.
-func readyStatus(sizeMiB uint64) *logv1.VolumeStatus {
-	return &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_READY, Created: true, SizeMib: sizeMiB}
+// markReady records that the writer has a usable file.
+func (e *Edit) markReady(sizeMiB uint64) {
+	e.Volume.SetCreated()
+	e.Volume.Status = &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_READY, SizeMib: sizeMiB}
 }
 
 // remove tells a host to delete its mirror, which no longer counts as in sync.
 func (e *Edit) remove(c *logv1.VolumeCopy) {
 	cause := logv1.DeletionCause_DELETION_CAUSE_UNVERIFIED_COPY
-	if c.Mirror.RetirementVerified {
+	if c.GetMirror().RetirementVerified {
 		cause = logv1.DeletionCause_DELETION_CAUSE_VERIFIED_COPY
 	}
-	c.Deletion = record.NewDeletion(e.view.Settings, cause, e.Volume.Project)
-
-	c.Mirror = nil
-	c.Removing = true
+	c.SetRemoving(record.NewDeletion(e.view.Settings, cause, e.Volume.Project))
 }
 
 // forget deletes the record of a copy. The file becomes an orphaned disk.
@@ -211,7 +220,7 @@ func (e *Edit) forget(node uint64) {
 func (s View) Desired(v *logv1.ClusterVolume, node uint64, prefetch func() []*blixardv1.ImageRef) *logv1.DesiredReplication {
 	r := v.Replication
 	c := On(v, node)
-	isRemoved := v.Deleting || (c != nil && c.Mirror == nil)
+	isRemoved := v.IsDeleting() || (c != nil && c.GetMirror() == nil)
 	if r == nil || isRemoved {
 		return nil
 	}
@@ -226,13 +235,13 @@ func (s View) Desired(v *logv1.ClusterVolume, node uint64, prefetch func() []*bl
 
 	// Only the in-sync copies must have had the confirmed checkpoint.
 	isWriter := c == nil
-	if isWriter || c.Mirror.InSync {
+	if isWriter || c.GetMirror().IsInSync() {
 		desired.Confirmed = r.Confirmed
 	}
 
 	if !isWriter {
 		desired.Ref.CopyId = c.CopyId
-		desired.DiskTest = c.Mirror.DiskTest
+		desired.DiskTest = c.GetMirror().DiskTest
 		desired.Prefetch = prefetch()
 		return desired
 	}
@@ -240,7 +249,7 @@ func (s View) Desired(v *logv1.ClusterVolume, node uint64, prefetch func() []*bl
 	desired.Writer = true
 	desired.CatchUpBytesPerSecond = uint64(s.Settings.GetCatchUpMib()) << 20
 	for _, other := range v.Copies {
-		if other.Mirror.GetCreated() {
+		if other.GetMirror().IsCreated() {
 			desired.Peers = append(desired.Peers, s.peer(other, r.Restoring))
 		}
 	}
@@ -249,14 +258,14 @@ func (s View) Desired(v *logv1.ClusterVolume, node uint64, prefetch func() []*bl
 
 // peer returns a mirror as the writer's desired state shows it.
 func (s View) peer(c *logv1.VolumeCopy, isRestoring bool) *logv1.CopyPeer {
-	m := c.Mirror
+	m := c.GetMirror()
 	host := s.Node(c.NodeId).GetHost()
 	p := &logv1.CopyPeer{
 		Ref:             &logv1.CopyRef{NodeId: c.NodeId, CopyId: c.CopyId},
 		Address:         s.Node(c.NodeId).GetAddress(),
 		Key:             m.Key,
-		InSync:          m.InSync,
-		Failing:         m.InSync && m.Error != "",
+		InSync:          m.IsInSync(),
+		Failing:         m.IsInSync() && m.Error != "",
 		LeftAt:          m.LeftAt,
 		Superseded:      m.Superseded,
 		Queued:          m.Queued,

@@ -122,7 +122,7 @@ func appendConfig(terms []SearchTerm, record proto.Message) []SearchTerm {
 	case *logv1.Node:
 		terms = appendNodeConfig(terms, r)
 	case *logv1.ClusterVolume:
-		terms = appendIf(terms, Listed, r.Owner == "" && !r.Staged)
+		terms = appendIf(terms, Listed, r.Owner == "" && !r.IsStaged())
 	case *logv1.ClusterNetwork:
 		terms = append(terms, Listed)
 		terms = appendIf(terms, ReachesHosts, len(r.Spec.GetHostPorts()) > 0)
@@ -186,8 +186,8 @@ func appendState(terms []SearchTerm, stored proto.Message) []SearchTerm {
 		terms = appendIf(terms, CallsPeers, isPlaced && needsPeers)
 		return appendNodes(terms, r.Runner.GetNodes())
 	case *logv1.ClusterVolume:
-		terms = appendIf(terms, Unpopulated, r.PopulateFrom != nil)
-		return appendIf(terms, Locating, r.Locating != nil)
+		terms = appendIf(terms, Unpopulated, r.GetPending().GetPopulateFrom() != nil)
+		return appendIf(terms, Locating, r.GetLocating() != nil)
 	case *logv1.Node:
 		terms = appendIf(terms, HadKeys, r.ServerSince != 0)
 		terms = appendIf(terms, Locating, r.Host.GetInventoryPending())

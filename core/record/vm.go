@@ -167,7 +167,7 @@ func UnionPorts(lists ...[]*logv1.HostPort) []*logv1.HostPort {
 
 // IsVolumeMigrating reports whether a volume is being copied to another host.
 func IsVolumeMigrating(v *logv1.ClusterVolume) bool {
-	return slices.ContainsFunc(v.GetCopies(), func(c *logv1.VolumeCopy) bool { return c.Arriving && !c.Removing })
+	return slices.ContainsFunc(v.GetCopies(), func(c *logv1.VolumeCopy) bool { return c.IsArriving() })
 }
 
 // IsTiedByShare reports whether a VM uses a directory that only one host has.

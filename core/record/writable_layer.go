@@ -253,7 +253,7 @@ func (c ImageChange) reattachVolumes(next *blixardv1.VMSpec, paths, detach []str
 		earlier := &logv1.VM{Spec: g.Spec, WrittenSpec: g.WrittenSpec}
 		for _, mount := range ImageMounts(earlier) {
 			stored := volume(mount.Volume)
-			exists := stored != nil && !stored.Deleting
+			exists := stored != nil && !stored.IsDeleting()
 			isWanted := slices.Contains(paths, mount.MountPoint) && !slices.Contains(detach, mount.MountPoint)
 			if exists && isWanted {
 				AddImageVolume(next, mount.Volume, mount.MountPoint, 0)

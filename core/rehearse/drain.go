@@ -79,7 +79,7 @@ func (r *Rehearsal) hostsAfterDrain(before *logv1.ClusterVolume) (remaining, rep
 func hostsOf(v *logv1.ClusterVolume) []uint64 {
 	nodes := []uint64{v.GetNodeId()}
 	for _, c := range v.GetCopies() {
-		if c.Mirror != nil {
+		if c.GetMirror() != nil {
 			nodes = append(nodes, c.NodeId)
 		}
 	}

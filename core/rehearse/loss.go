@@ -503,13 +503,13 @@ func (l *Loss) findNonFreezing() {
 func volumesOn(s *cluster.State, nodes ...*logv1.Node) (list []*logv1.ClusterVolume) {
 	byName := map[string]*logv1.ClusterVolume{}
 	add := func(v *logv1.ClusterVolume) bool {
-		if !v.Deleting {
+		if !v.IsDeleting() {
 			byName[v.Name] = v
 		}
 		return true
 	}
 	addIfMirror := func(v *logv1.ClusterVolume, c *logv1.VolumeCopy) bool {
-		if c.Mirror != nil {
+		if c.GetMirror() != nil {
 			add(v)
 		}
 		return true

@@ -88,13 +88,13 @@ func locateVolume(ctx context.Context, view *cluster.State, v *logv1.ClusterVolu
 	if err := gate.RequireClaim(ctx, view, index.ClaimVolume, v.Name); err != nil {
 		return "", nil, err
 	}
-	if v.Staged { // the volume gets its project only at the end of its restore
+	if v.IsStaged() { // the volume gets its project only at the end of its restore
 		if err := gate.Require(ctx, access.Administer); err != nil {
 			return "", nil, err
 		}
 	}
 
-	if host := view.Node(v.NodeId); host != nil && v.Status.GetCreated() {
+	if host := view.Node(v.NodeId); host != nil && v.IsCreated() {
 		return v.Uid, host, nil
 	}
 	return "", nil, apierr.FailedPrecondition("the volume "+view.ShownVolumeName(v)+" is on no host: "+text.Sentence(v.Status.GetMessage()), "")

@@ -101,7 +101,7 @@ func (s vmService) awaitDiskDeletion(ctx context.Context, view *cluster.State, u
 	ctx, cancel := context.WithTimeout(ctx, diskDeletionWait)
 	defer cancel()
 
-	isPending := func(v *logv1.ClusterVolume) bool { return v.Deleting && record.Responds(view.Node(v.NodeId)) }
+	isPending := func(v *logv1.ClusterVolume) bool { return v.IsDeleting() && record.Responds(view.Node(v.NodeId)) }
 	for slices.ContainsFunc(view.OwnVolumes(&logv1.VM{Uid: uid}), isPending) {
 		next, err := s.awaitChange(ctx, view, 0)
 		if err != nil {

@@ -281,7 +281,7 @@ func (s Store) AwaitVolume(ctx context.Context, uid string) (*logv1.ClusterVolum
 		}
 
 		current := view.VolumeByUID(uid)
-		if current.GetStatus().GetCreated() {
+		if current.IsCreated() {
 			return current, nil
 		}
 		if current == nil || time.Now().After(deadline) {

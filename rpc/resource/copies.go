@@ -44,8 +44,8 @@ func Replication(view *cluster.State, volume *logv1.ClusterVolume) *blixardv1.Re
 	writer := writerCopy(view, volume)
 	out.Copies = append(out.Copies, writer)
 	for _, c := range volume.Copies {
-		if c.Mirror != nil {
-			out.Copies = append(out.Copies, mirrorCopy(view.Node(c.NodeId), c.Mirror, writer))
+		if c.GetMirror() != nil {
+			out.Copies = append(out.Copies, mirrorCopy(view.Node(c.NodeId), c.GetMirror(), writer))
 		}
 	}
 	return out
@@ -62,7 +62,7 @@ func writesDirectly(vm *logv1.VM, v *logv1.ClusterVolume) bool {
 // awaitsFirstStart reports whether a volume holds a disk that an update has added, and that the next start creates.
 func awaitsFirstStart(vm *logv1.VM, v *logv1.ClusterVolume) bool {
 	st := vm.GetStatus()
-	isUncreatedDisk := v.Owner != "" && v.Written && !v.Status.GetCreated()
+	isUncreatedDisk := v.Owner != "" && v.AwaitsContent()
 	runsEarlierSpec := st.GetAttempt() > 0 && st.SpecGeneration != vm.SpecGeneration
 	return isUncreatedDisk && runsEarlierSpec
 }
@@ -72,7 +72,7 @@ func writerCopy(view *cluster.State, volume *logv1.ClusterVolume) *blixardv1.Vol
 		Node:     volume.Node,
 		Writer:   true,
 		State:    copyReady,
-		InSync:   volume.Status.GetCreated(),
+		InSync:   volume.IsCreated(),
 		Obstacle: faultObstacle(volume.Status.GetFault()),
 	}
 
@@ -84,7 +84,7 @@ func writerCopy(view *cluster.State, volume *logv1.ClusterVolume) *blixardv1.Vol
 		out.InSync = false
 	case isAbsent(view.Node(volume.NodeId)):
 		out.State = copyAbsent
-	case volume.Deleting:
+	case volume.IsDeleting():
 		out.State = blixardv1.CopyState_COPY_STATE_REMOVING
 	case phase == logv1.VolumePhase_VOLUME_PHASE_FAILED:
 		out.Message = text.Sentence(volume.Status.Message)
@@ -103,9 +103,9 @@ func mirrorCopy(host *logv1.Node, mirror *logv1.Mirror, writer *blixardv1.Volume
 	out := &blixardv1.VolumeCopy{
 		Node:        host.GetName(),
 		State:       copyCatchingUp,
-		InSync:      mirror.InSync,
+		InSync:      mirror.IsInSync(),
 		Percent:     mirror.Percent,
-		Partial:     mirror.Partial && !mirror.InSync,
+		Partial:     mirror.Partial && !mirror.IsInSync(),
 		Obstacle:    mirrorObstacle(mirror),
 		VerifyTime:  mirror.VerifyTime,
 		Differences: Each(mirror.Differences, volumeRegion),
@@ -124,9 +124,9 @@ func mirrorCopy(host *logv1.Node, mirror *logv1.Mirror, writer *blixardv1.Volume
 		out.State = copyFailed
 	case mirror.Retiring:
 		out.State = blixardv1.CopyState_COPY_STATE_REMOVING
-	case mirror.InSync:
+	case mirror.IsInSync():
 		out.State = copyReady
-	case !mirror.Created:
+	case !mirror.IsCreated():
 		out.State = copyCreating
 	case writer.State == copyAbsent, writerHasNoData:
 		out.State = blixardv1.CopyState_COPY_STATE_OUTDATED
@@ -200,7 +200,7 @@ func VMIn(view *cluster.State, vm *logv1.VM) *blixardv1.VM {
 		switch {
 		case i >= 0:
 			status.Disks[i] = ownDisk(view, volume)
-		case !volume.Replaced && !volume.Deleting:
+		case !volume.IsReplaced() && !volume.IsDeleting():
 			status.Disks = append(status.Disks, ownDisk(view, volume))
 		}
 	}
@@ -222,7 +222,7 @@ func ownDisk(view *cluster.State, v *logv1.ClusterVolume) *blixardv1.VMDisk {
 		Name:        v.Disk,
 		Uid:         v.Uid,
 		Node:        v.Node,
-		Created:     v.Status.GetCreated(),
+		Created:     v.IsCreated(),
 		Ephemeral:   v.Ephemeral,
 		Volume:      v.Name,
 		Replication: Replication(view, v),
@@ -290,7 +290,7 @@ func DrainCopies(view *cluster.State, n *logv1.Node) (list []*blixardv1.DrainCop
 // drainCopy converts the copy of a volume on a drained node, and returns nil unless the volume is replicated and stays.
 func drainCopy(view *cluster.State, node *logv1.Node, volume *logv1.ClusterVolume) *blixardv1.DrainCopy {
 	replication := Replication(view, volume)
-	if replication == nil || volume.Deleting {
+	if replication == nil || volume.IsDeleting() {
 		return nil
 	}
 
@@ -316,8 +316,8 @@ func drainCopy(view *cluster.State, node *logv1.Node, volume *logv1.ClusterVolum
 
 // MissingCopies returns how many in-sync copies a volume with data lacks. replication is the result of Replication.
 func MissingCopies(volume *logv1.ClusterVolume, replication *blixardv1.Replication) int {
-	hasData := volume.Status.GetCreated() || replication.GetRestartVm() != ""
-	if !hasData || volume.Deleting {
+	hasData := volume.IsCreated() || replication.GetRestartVm() != ""
+	if !hasData || volume.IsDeleting() {
 		return 0
 	}
 

@@ -177,11 +177,11 @@ func (c *comparison) volume(shown *blixardv1.Volume, volume *logv1.ClusterVolume
 			got = append(got, shownCopy.Node)
 		}
 	}
-	if volume.Status.GetCreated() && volume.Status.Phase != logv1.VolumePhase_VOLUME_PHASE_LOST {
+	if volume.IsCreated() && volume.Status.Phase != logv1.VolumePhase_VOLUME_PHASE_LOST {
 		want = append(want, volume.Node)
 	}
 	for _, stored := range volume.Copies {
-		if stored.Mirror.GetInSync() {
+		if stored.GetMirror().IsInSync() {
 			want = append(want, c.state.Node(stored.NodeId).GetName())
 		}
 	}

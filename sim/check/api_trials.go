@@ -245,7 +245,7 @@ func (t *apiTrial) drawRead() proto.Message {
 	snapshot := pickRecord(r, state.Snapshots)
 	image := pickRecord(r, state.Artifacts)
 	volumeName := cmp.Or(volume.GetName(), absent)
-	if volume.GetStaged() { // has no public name yet
+	if volume.IsStaged() { // has no public name yet
 		volumeName = absent
 	}
 

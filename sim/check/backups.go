@@ -89,7 +89,7 @@ func (ck *backupsChecker) onEntry(w *env, entry []cluster.Change) {
 			}
 		case *logv1.ClusterVolume:
 			old := w.before.Volume(now.Name)
-			if old.GetUid() != now.Uid || !old.Status.GetCreated() || old.Spec.Backup != now.Spec.Backup {
+			if old.GetUid() != now.Uid || !old.IsCreated() || old.Spec.Backup != now.Spec.Backup {
 				ck.changedAt[now.Uid] = w.Now
 			}
 		}
@@ -159,9 +159,9 @@ func backupDuties(w *env, state *cluster.State) []backupDuty {
 	})
 
 	for volume := range state.Volumes {
-		isGivenUp := volume.Deleting || volume.Replaced
-		isTemporary := volume.Staged || isSessionItem(w.before, volume.Uid)
-		if !volume.Status.GetCreated() || isGivenUp || isTemporary {
+		isGivenUp := volume.IsDeleting() || volume.IsReplaced()
+		isTemporary := volume.IsStaged() || isSessionItem(w.before, volume.Uid)
+		if !volume.IsCreated() || isGivenUp || isTemporary {
 			continue
 		}
 

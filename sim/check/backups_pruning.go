@@ -57,7 +57,7 @@ func checkComparison(w *env, e backups.Compared) {
 }
 
 func awaitsData(volume *logv1.ClusterVolume) bool {
-	return !volume.Deleting && (volume.Locating != nil || volume.PopulateFrom != nil)
+	return !volume.IsDeleting() && (volume.GetLocating() != nil || volume.GetPending().GetPopulateFrom() != nil)
 }
 
 // mustKeepLast reports whether a uid of a backup is anything but a deleted VM or its writable layer.

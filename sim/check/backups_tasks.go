@@ -31,7 +31,7 @@ func wrongInTask(e backups.Begun) string {
 
 	for _, volume := range task.Volumes {
 		isOff := cmp.Or(volume.Spec.Backup, task.VM.GetSpec().GetBackup()) == "off"
-		if isOff || volume.Deleting || volume.Staged || !volume.Status.GetCreated() {
+		if isOff || volume.IsDeleting() || volume.IsStaged() || !volume.IsCreated() {
 			return "and must leave out " + volume.Name
 		}
 
@@ -49,7 +49,7 @@ func wrongInTask(e backups.Begun) string {
 	// A VM is saved "with the volumes that it writes", at one moment.
 	for _, hold := range task.VM.Volumes {
 		volume := e.State.VolumeByUID(hold.Uid)
-		isWritten := !hold.ReadOnly && !hold.Leaving && volume.GetStatus().GetCreated() && !volume.Deleting
+		isWritten := !hold.ReadOnly && !hold.Leaving && volume.IsCreated() && !volume.IsDeleting()
 		if volume.GetSpec().GetBackup() == "" && isWritten != slices.Contains(task.Volumes, volume) {
 			return fmt.Sprintf("which holds {%v}, and saves %v", hold, task.VolumeUIDs())
 		}

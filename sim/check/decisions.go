@@ -146,6 +146,6 @@ func mayConfuseIndexes(e world.Decided) bool {
 	// A replaced disk is stored under a new name, and its successor gets the old one.
 	return slices.ContainsFunc(e.Decision.Writes, func(write *logv1.Write) bool {
 		name, isVolume := (&cluster.Change{Key: string(write.Key)}).Volume()
-		return isVolume && e.Decided.Volume(name).GetReplaced()
+		return isVolume && e.Decided.Volume(name).IsReplaced()
 	})
 }

@@ -46,7 +46,11 @@ func desiredStateOf(record proto.Message) proto.Message {
 		drain := &logv1.Drain{Parallel: r.Drain.GetParallel()}
 		return &logv1.Node{Id: r.Id, Key: r.Key, Cordoned: r.Cordoned, Tags: r.Tags, Drain: drain}
 	case *logv1.ClusterVolume:
-		return &logv1.ClusterVolume{Spec: r.Spec, Deleting: r.Deleting, Owner: r.Owner, Tags: r.Tags}
+		desired := &logv1.ClusterVolume{Spec: r.Spec, Owner: r.Owner, Tags: r.Tags}
+		if r.IsDeleting() {
+			desired.State = r.State
+		}
+		return desired
 	case *logv1.VMSnapshot:
 		return &logv1.VMSnapshot{Uid: r.Uid, VmUid: r.VmUid, Spec: r.Spec, NodeId: r.NodeId, Tags: r.Tags}
 	case *logv1.ArtifactRecord:
@@ -69,10 +73,10 @@ func desiredStateOf(record proto.Message) proto.Message {
 func endsWithRestore(saved newest.Records, key string) bool {
 	switch r := saved.Get(key).(type) {
 	case *logv1.ClusterVolume:
-		if r.Deleting { // the volume may have waited for a lost host
+		if r.IsDeleting() { // the volume may have waited for a lost host
 			return newest.Any(saved, (*logv1.Node).GetLost)
 		}
-		return r.Replaced || goesWithDeletedVM(saved, r) || isSessionItem(saved, r.Uid)
+		return r.IsReplaced() || goesWithDeletedVM(saved, r) || isSessionItem(saved, r.Uid)
 	case *logv1.VMSnapshot:
 		return saved.Node(r.NodeId).GetLost()
 	case *logv1.History, *logv1.HostKey:

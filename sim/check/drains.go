@@ -203,7 +203,7 @@ func hasVolumesOn(latest *newest.State, node *logv1.Node, vm *logv1.VM) bool {
 	}
 
 	// CopyNodes also covers the volumes of an earlier spec, which the next start does not need.
-	isInSyncThere := func(c *logv1.VolumeCopy) bool { return c.NodeId == node.Id && c.Mirror.GetInSync() }
+	isInSyncThere := func(c *logv1.VolumeCopy) bool { return c.NodeId == node.Id && c.GetMirror().IsInSync() }
 	for _, volume := range latest.VolumesOf(vm) {
 		getsNewDisk := volume.Owner != "" && volume.Replication == nil
 		if !getsNewDisk && !slices.ContainsFunc(volume.Copies, isInSyncThere) {

@@ -294,12 +294,12 @@ func needsCopyFrom(latest *newest.State, volume *logv1.ClusterVolume, silentSinc
 	}
 	absentSince := silentSince
 	for _, c := range volume.Copies {
-		if c.Mirror == nil || c.Mirror.Retiring || !isStaying(c.NodeId) {
+		if c.GetMirror() == nil || c.GetMirror().Retiring || !isStaying(c.NodeId) {
 			continue
 		}
 		staying++
-		if c.Mirror.AbsentSince != 0 {
-			absentSince = min(absentSince, c.Mirror.AbsentSince)
+		if c.GetMirror().AbsentSince != 0 {
+			absentSince = min(absentSince, c.GetMirror().AbsentSince)
 		}
 	}
 

@@ -165,7 +165,7 @@ func (f forecast) canRestart(vm *logv1.VM, told rehearse.VM) bool {
 
 	lacksData := slices.ContainsFunc(vm.Volumes, func(hold *logv1.VolumeHold) bool {
 		volume := f.state.VolumeByUID(hold.Uid)
-		if hold.Leaving || !volume.GetStatus().GetCreated() {
+		if hold.Leaving || !volume.IsCreated() {
 			return false
 		}
 		return !slices.Contains(hostsWithData(volume), to.Id) && volume.Replication.GetRecoverFrom() != to.Id
@@ -186,7 +186,7 @@ func hostsWithData(volume *logv1.ClusterVolume) (ids []uint64) {
 func (f forecast) wrongVolumes() string {
 	for volume := range f.state.Volumes {
 		hosts := hostsWithData(volume)
-		losesCopy := !volume.Deleting && slices.ContainsFunc(hosts, f.isLost)
+		losesCopy := !volume.IsDeleting() && slices.ContainsFunc(hosts, f.isLost)
 		isDegraded := losesCopy && slices.ContainsFunc(hosts, f.remains)
 		isUnavailable := losesCopy && !isDegraded && volume.Owner == "" // an own disk shows in its VM
 		if isDegraded != slices.Contains(f.Degraded, volume.Name) || isUnavailable != slices.Contains(f.Unavailable, volume.Name) {

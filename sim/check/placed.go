@@ -98,7 +98,7 @@ func (w *env) whyUnsuitable(node *logv1.Node, vm *logv1.VM, placement *logv1.Pla
 // hadDataOn reports whether a host had the snapshot of a VM, or one of its volumes, before the last entry.
 func (w *env) hadDataOn(vm *logv1.VM, node uint64) bool {
 	wasThere := func(volume *logv1.ClusterVolume) bool {
-		isFound := slices.ContainsFunc(volume.Locating.GetFound(), func(c *logv1.FoundCopy) bool { return c.NodeId == node })
+		isFound := slices.ContainsFunc(volume.GetLocating().GetFound(), func(c *logv1.FoundCopy) bool { return c.NodeId == node })
 		return newest.Holds(vm, volume) && (hasFileOn(volume, node) || isFound)
 	}
 	return vm.Restore.GetNodeId() == node || newest.Any(w.before, wasThere)

@@ -158,13 +158,13 @@ func (e *recordsEntry) checkReportedVolumes(w *env, report *logv1.HostReportOp) 
 		status := volume.Status
 		hasSize := status.SizeMib == file.SizeMib || file.Format == logv1.VolumeFormat_VOLUME_FORMAT_DIRECTORY
 		isReady := status.Phase == logv1.VolumePhase_VOLUME_PHASE_READY
-		e.require("the status of a volume", status.Created && hasSize && isReady == (file.Error == ""))
+		e.require("the status of a volume", volume.IsCreated() && hasSize && isReady == (file.Error == ""))
 	}
 
 	for _, uid := range report.Volumes.Gone {
 		old := newest.Find(e.before, func(v *logv1.ClusterVolume) bool { return v.Uid == uid })
 		volume := w.Newest.Volumes[old.GetName()]
-		if old.GetStatus().GetCreated() && e.staysPlain(volume, report.NodeId) && !w.excusesTask(cluster.ReportTask, "", volume.Name) {
+		if old.IsCreated() && e.staysPlain(volume, report.NodeId) && !w.excusesTask(cluster.ReportTask, "", volume.Name) {
 			e.require("the status of a vanished volume", volume.Status.Phase == logv1.VolumePhase_VOLUME_PHASE_LOST)
 		}
 	}
@@ -182,5 +182,5 @@ func (e *recordsEntry) staysPlain(volume *logv1.ClusterVolume, node uint64) bool
 // isPlain reports whether a volume has only the file with which it was created on a host, and is not being deleted.
 func isPlain(v *logv1.ClusterVolume, node uint64) bool {
 	hasOnlyFirstFile := v.Replication == nil && v.CopyId == 0 && len(v.Copies) == 0
-	return hasOnlyFirstFile && v.NodeId == node && !v.Deleting
+	return hasOnlyFirstFile && v.NodeId == node && !v.IsDeleting()
 }

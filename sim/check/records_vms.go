@@ -182,7 +182,7 @@ func (e *recordsEntry) checkDisks(old, vm *logv1.VM) {
 	for _, hold := range vm.Volumes {
 		volume := e.before.Volume(hold.Volume)
 		isReplaced := volume != nil && volume.Uid != hold.Uid
-		if !isReplaced || volume.Locating != nil { // restoresChecker checks how a volume is located
+		if !isReplaced || volume.GetLocating() != nil { // restoresChecker checks how a volume is located
 			continue
 		}
 		if restoresVolume(e.accepted, hold.Uid) {

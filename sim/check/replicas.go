@@ -103,7 +103,7 @@ func inSyncCopies(volume *logv1.ClusterVolume) (refs []*logv1.CopyRef) {
 		refs = append(refs, writerRef(volume))
 	}
 	for _, c := range volume.Copies {
-		if c.Mirror.GetInSync() {
+		if c.GetMirror().IsInSync() {
 			refs = append(refs, copyRef(c))
 		}
 	}
@@ -158,7 +158,7 @@ func (ck *replicasChecker) checkFiles(w *env, volume *logv1.ClusterVolume) {
 	}
 
 	// A restore can choose wrongly only if a file is outdated. The search is slow, so it runs at most once a second.
-	isReplicated := volume.Replication != nil && !volume.Deleting
+	isReplicated := volume.Replication != nil && !volume.IsDeleting()
 	isDue := w.Now-ck.triedAt[volume.Uid] > int64(time.Second)
 	if hasOutdatedFile && isReplicated && isDue {
 		ck.triedAt[volume.Uid] = w.Now
@@ -169,7 +169,7 @@ func (ck *replicasChecker) checkFiles(w *env, volume *logv1.ClusterVolume) {
 // checkInSyncFile checks that an in-sync copy has all acknowledged writes, unless a fault has taken some or the whole file.
 func checkInSyncFile(w *env, volume *logv1.ClusterVolume, ref *logv1.CopyRef) {
 	file := w.fileOf(volume, ref)
-	if file == nil || volume.Deleting || w.Excuses(exemption.UnnoticedDamage, w.damage.mayLackWrites(file)) {
+	if file == nil || volume.IsDeleting() || w.Excuses(exemption.UnnoticedDamage, w.damage.mayLackWrites(file)) {
 		return
 	}
 
@@ -205,7 +205,7 @@ func (ck *replicasChecker) checkRestores(w *env, volume *logv1.ClusterVolume, ho
 // checkRestore checks the copy that a restored cluster would choose by itself among the files on some machines.
 func (ck *replicasChecker) checkRestore(w *env, volume *logv1.ClusterVolume, machines []*world.Machine) {
 	// The backup is from just after the last recovery, because a subset may lack each file that has a trace of that.
-	unlocated := &logv1.ClusterVolume{Uid: volume.Uid, Epoch: ck.recovered[volume.Uid], Locating: &logv1.LocateState{}}
+	unlocated := &logv1.ClusterVolume{Uid: volume.Uid, Epoch: ck.recovered[volume.Uid], State: &logv1.ClusterVolume_Locating{Locating: &logv1.LocateState{}}}
 	if unlocated.Epoch != nil {
 		w.Excuse(exemption.RecoveryWithoutTrace)
 	}
@@ -216,7 +216,7 @@ func (ck *replicasChecker) checkRestore(w *env, volume *logv1.ClusterVolume, mac
 			return
 		}
 		report := &logv1.VolumeReport{Uid: volume.Uid, CopyId: file.CopyID, Label: file.Label()}
-		unlocated.Locating.Found = append(unlocated.Locating.Found, &logv1.FoundCopy{NodeId: machine.ID, Report: report})
+		unlocated.GetLocating().Found = append(unlocated.GetLocating().Found, &logv1.FoundCopy{NodeId: machine.ID, Report: report})
 	}
 	if copies.WhyInDoubt(unlocated) != "" { // an operator would have to choose
 		return
@@ -225,7 +225,7 @@ func (ck *replicasChecker) checkRestore(w *env, volume *logv1.ClusterVolume, mac
 	host := w.ByID(copies.Newest(unlocated).NodeId)
 	chosen := host.Volumes[volume.Uid].Blocks
 	if lack := chosen.Ledger.Lacks(chosen); lack != "" && !w.Excuses(exemption.UnnoticedDamage, w.damage.mayLackWrites(chosen)) {
-		w.FailRun(restoresNewer, "volume %s on %s would be chosen among %v: %s", volume.Name, host.Name, unlocated.Locating.Found, lack)
+		w.FailRun(restoresNewer, "volume %s on %s would be chosen among %v: %s", volume.Name, host.Name, unlocated.GetLocating().Found, lack)
 	}
 }
 
@@ -266,14 +266,14 @@ func (ck *replicasChecker) onRecord(w *env, old, volume *logv1.ClusterVolume, ac
 
 	if old.Uid != volume.Uid {
 		isSameOwnDisk := old.Owner != "" && old.Owner == volume.Owner
-		if isSameOwnDisk && old.Locating == nil { // restoresChecker checks how a volume is located
+		if isSameOwnDisk && old.GetLocating() == nil { // restoresChecker checks how a volume is located
 			ck.onRenewal(w, old, accepted)
 		}
 		return
 	}
 
 	w.checkFewerCopies(old, volume, accepted)
-	if volume.Replication != nil && !volume.Deleting {
+	if volume.Replication != nil && !volume.IsDeleting() {
 		ck.checkWriter(w, old, volume, accepted)
 		checkRetirements(w, old, volume)
 		ck.versions = append(ck.versions, old)
@@ -281,7 +281,7 @@ func (ck *replicasChecker) onRecord(w *env, old, volume *logv1.ClusterVolume, ac
 
 	// One change can complete a recovery, and end the replication.
 	endsReplication := old.Replication != nil && volume.Replication == nil
-	if endsReplication && volume.NodeId != 0 && !volume.Deleting {
+	if endsReplication && volume.NodeId != 0 && !volume.IsDeleting() {
 		ck.checkWriter(w, old, volume, accepted)
 	}
 }
@@ -325,21 +325,21 @@ func checkRetirements(w *env, old, volume *logv1.ClusterVolume) {
 
 	for _, record := range volume.Copies {
 		oldMirror := copies.On(old, record.NodeId).GetMirror()
-		beginsToRetire := record.Mirror.GetRetiring() && !oldMirror.GetRetiring()
-		if !beginsToRetire && !record.Removing {
+		beginsToRetire := record.GetMirror().GetRetiring() && !oldMirror.GetRetiring()
+		if !beginsToRetire && !record.IsRemoving() {
 			continue
 		}
-		if !oldMirror.GetCreated() || w.fileOf(volume, copyRef(record)) == nil { // no data is given up
+		if !oldMirror.IsCreated() || w.fileOf(volume, copyRef(record)) == nil { // no data is given up
 			continue
 		}
 
 		w.CountEvent("CopyRetired")
-		removesInSyncCopy := record.Removing && oldMirror.InSync
+		removesInSyncCopy := record.IsRemoving() && oldMirror.IsInSync()
 		if len(staying) < int(volume.Spec.CopyCount) || removesInSyncCopy {
 			w.FailRun(keepsCopies, "index %d: volume %s needs %d copies, has %v, and gives up that on node %d",
 				w.Newest.Index, volume.Name, volume.Spec.CopyCount, staying, record.NodeId)
 		}
-		if !record.Removing {
+		if !record.IsRemoving() {
 			w.checkKeepsTakeover(volume, record.NodeId)
 		}
 	}
@@ -377,7 +377,7 @@ func (ck *replicasChecker) onRecovery(w *env, old, volume *logv1.ClusterVolume) 
 
 		// A complete third copy is kept too, because it may be newer than the chosen one (docs/spec/copies.md).
 		mirror := copies.On(old, machine.ID).GetMirror()
-		isComplete := machine.ID == old.NodeId || (mirror.GetCreated() && !mirror.Partial)
+		isComplete := machine.ID == old.NodeId || (mirror.IsCreated() && !mirror.Partial)
 		if !isComplete || machine.ID == volume.NodeId {
 			continue
 		}

@@ -76,8 +76,8 @@ func (w *env) mirrorsMismatch(state *cluster.State, volume *logv1.ClusterVolume)
 	count := 1 // the writer's
 	absent := 0
 	for _, record := range volume.Copies {
-		mirror := record.Mirror
-		isSettled := mirror.GetInSync() && !mirror.Retiring && mirror.Error == ""
+		mirror := record.GetMirror()
+		isSettled := mirror.IsInSync() && !mirror.Retiring && mirror.Error == ""
 		switch {
 		case !w.isUsable(record.NodeId):
 			absent++

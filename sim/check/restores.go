@@ -45,7 +45,7 @@ func (ck *restoresChecker) subscribe(w *env) {
 
 func checkRestoreIsCold(w *env, state *cluster.State) {
 	for volume := range state.Volumes {
-		if volume.Locating == nil && !volume.Deleting {
+		if volume.GetLocating() == nil && !volume.IsDeleting() {
 			w.FailRun(NeverGuesses, "the restored cluster does not try to locate the volume %s", volume.Name)
 		}
 	}
@@ -64,7 +64,7 @@ func isUnconfirmed(meta *logv1.Meta) bool {
 func (w *env) awaitsRestore(vm *logv1.VM) bool {
 	latest := &w.Newest
 	for _, hold := range vm.Volumes {
-		if volume := latest.Volumes[hold.Volume]; volume.GetLocating() != nil || volume.GetPopulateFrom() != nil {
+		if volume := latest.Volumes[hold.Volume]; volume.GetLocating() != nil || volume.GetPending().GetPopulateFrom() != nil {
 			return true
 		}
 	}
@@ -130,7 +130,7 @@ func (ck *restoresChecker) onEntry(w *env, latest *newest.State, accepted *logv1
 	}
 
 	for _, change := range latest.ChangedVolumes {
-		endsLocating := change.Old.GetLocating() != nil && change.New != nil && change.New.Locating == nil
+		endsLocating := change.Old.GetLocating() != nil && change.New != nil && change.New.GetLocating() == nil
 		if endsLocating {
 			ck.onLocated(w, change.Old, change.New, accepted.GetAcceptVolumes().GetChoices())
 		}
@@ -181,7 +181,7 @@ func (ck *restoresChecker) onLocated(w *env, old, volume *logv1.ClusterVolume, c
 
 	got := &logv1.VolumeChoice{Name: volume.Name, NodeId: volume.NodeId, Uid: volume.Uid, CopyId: volume.CopyId}
 	if volume.NodeId == 0 && volume.Uid != old.Uid {
-		got = &logv1.VolumeChoice{Name: volume.Name, Empty: volume.PopulateFrom == nil, PopulateFrom: volume.PopulateFrom}
+		got = &logv1.VolumeChoice{Name: volume.Name, Empty: volume.GetPending().GetPopulateFrom() == nil, PopulateFrom: volume.GetPending().GetPopulateFrom()}
 	}
 	if !logv1.Equal(got, choices[i]) || len(volume.Copies) > 0 {
 		w.FailRun(NeverGuesses, "index %d: the operator has chosen {%v}, and the volume is {%v}", latest.Index, choices[i], volume)
@@ -196,7 +196,7 @@ func onNewDisk(w *env, v *logv1.ClusterVolume) {
 	key := diskKey(v.Uid, v.Owner, v.Disk)
 	last, isWritten := w.volumes.newest[key]
 	wasWrittenInLostCluster := isWritten && last.generation < w.Generation
-	isAdded := w.Backup.Volume(v.Name) == nil && !v.Replaced
+	isAdded := w.Backup.Volume(v.Name) == nil && !v.IsReplaced()
 	if isAdded && wasWrittenInLostCluster {
 		w.Excuse(exemption.DiskAddedTwice)
 		delete(w.volumes.newest, key)
@@ -251,7 +251,7 @@ func acceptChoice(w *env, volume *logv1.ClusterVolume) {
 	key := diskKey(volume.Uid, volume.Owner, volume.Disk)
 	delete(w.volumes.newest, key)
 	delete(w.volumes.replaced, key)
-	if volume.PopulateFrom != nil {
+	if volume.GetPending().GetPopulateFrom() != nil {
 		w.CountEvent("BackupAccepted")
 		return
 	}

@@ -82,7 +82,7 @@ func (ck *scrubsChecker) onChange(w *env, old, volume *logv1.ClusterVolume) {
 	delete(ck.mirrors, writer)
 
 	for _, record := range volume.Copies {
-		mirror := record.Mirror
+		mirror := record.GetMirror()
 		file := w.fileOf(volume, copyRef(record))
 		if mirror == nil || file == nil {
 			continue
@@ -95,7 +95,7 @@ func (ck *scrubsChecker) onChange(w *env, old, volume *logv1.ClusterVolume) {
 
 		// A Drop or a promotion cancels a verification, and so does the next one.
 		hasEnded := scrubbed.verification != 0 && mirror.Verification == nil
-		staysInSync := hasSameWriter && mirror.InSync && copies.On(old, record.NodeId).GetMirror().GetInSync()
+		staysInSync := hasSameWriter && mirror.IsInSync() && copies.On(old, record.NodeId).GetMirror().IsInSync()
 		if hasEnded && staysInSync {
 			ck.checkResult(w, volume, record, stillDiffering(scrubbed.toFind, differences))
 		}
@@ -110,11 +110,11 @@ func (s *scrubbedMirror) follow(w *env, mirror *logv1.Mirror, differences []diff
 		s.toFind = differencesWithin(mirror.Verification.GetExtents(), differences)
 	}
 
-	if mirror.Retiring && mirror.InSync && !s.isRetiring {
+	if mirror.Retiring && mirror.IsInSync() && !s.isRetiring {
 		s.toKeep = differences
 	}
 	// A mirror that a failure has put out of sync can't be verified, and is replaced like any such copy.
-	hasFailed := !mirror.InSync && (mirror.Error != "" || isStalled(mirror))
+	hasFailed := !mirror.IsInSync() && (mirror.Error != "" || isStalled(mirror))
 	if !mirror.Retiring || w.Excuses(exemption.FailingCopyIsNotVerified, hasFailed) {
 		s.toKeep = nil
 	}
@@ -163,7 +163,7 @@ func hasSector(extents []*logv1.Extent, sector int) bool {
 // checkResult checks the differences of a mirror whose verification has ended.
 func (ck *scrubsChecker) checkResult(w *env, volume *logv1.ClusterVolume, record *logv1.VolumeCopy, expected []difference) {
 	w.checks["scrubs"]++
-	reported := record.Mirror.Differences
+	reported := record.GetMirror().Differences
 
 	for _, d := range expected {
 		w.CountEvent("DifferenceFound")

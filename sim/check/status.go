@@ -170,7 +170,7 @@ func (w *env) mirrorHostsToPrepare(vm *logv1.VM) (hosts []uint64) {
 	}
 	for _, volume := range w.Newest.VolumesOf(vm) {
 		for _, c := range volume.Copies {
-			isOtherMirror := c.Mirror != nil && c.NodeId != vm.Placement.NodeId
+			isOtherMirror := c.GetMirror() != nil && c.NodeId != vm.Placement.NodeId
 			if isOtherMirror && !slices.Contains(hosts, c.NodeId) {
 				hosts = append(hosts, c.NodeId)
 			}

@@ -304,7 +304,7 @@ func checkLabel(w *env, machine *world.Machine, file *world.Volume) {
 func (ck *volumesChecker) onHandover(w *env, e world.VolumeHandedOver) {
 	file := e.Volume
 	record := w.Newest.Volumes[file.Name]
-	awaitsMove := func(c *logv1.VolumeCopy) bool { return c.CopyId == e.Migration && c.Arriving && !c.Removing }
+	awaitsMove := func(c *logv1.VolumeCopy) bool { return c.CopyId == e.Migration && c.IsArriving() }
 	mayArrive := slices.ContainsFunc(record.GetCopies(), awaitsMove)
 	namesTarget := slices.ContainsFunc(file.Label().GetInSyncCopies(), func(ref *logv1.CopyRef) bool { return ref.CopyId == e.Migration })
 	if mayArrive && !namesTarget {
@@ -353,7 +353,8 @@ func (ck *volumesChecker) onCreation(w *env, machine *world.Machine, desired *lo
 		return
 	}
 
-	isUploaded := (record.Written && record.Owner == "") || world.IsVolumeFromBackup(desired.Uid)
+	hasOtherContent := record.AwaitsContent() || record.IsCreated()
+	isUploaded := (hasOtherContent && record.Owner == "") || world.IsVolumeFromBackup(desired.Uid)
 	if isUploaded || w.VanishedVolumes[desired.Uid] != nil {
 		w.FailRun(notEmpty, "%s creates volume %s (%s), which has vanished or is to be uploaded", machine.Name, desired.Name, desired.Uid)
 	}

@@ -65,7 +65,7 @@ func (ck *volumesChecker) onVolumeChange(w *env, old, volume *logv1.ClusterVolum
 		ck.firstUID[volume.Uid] = cmp.Or(ck.firstUID[old.Uid], old.Uid)
 	}
 
-	hasEnded := volume == nil || volume.Uid != old.Uid || volume.Deleting
+	hasEnded := volume == nil || volume.Uid != old.Uid || volume.IsDeleting()
 	if hasEnded && old.Owner != "" {
 		ck.recordUnwanted(old)
 		ck.onDiskEnd(w, old, accepted)
@@ -135,7 +135,7 @@ func (ck *volumesChecker) onVMGone(w *env, latest *newest.State, vm *logv1.VM, k
 		if ck.purged[vm.Uid] || isTemporaryLayer {
 			ck.purged[volume.Uid] = true
 		}
-		if after := latest.Volumes[volume.Name]; after != nil && !after.Deleting {
+		if after := latest.Volumes[volume.Name]; after != nil && !after.IsDeleting() {
 			w.FailRun(deletesData, "index %d: the volume %s remains after its VM", latest.Index, volume.Name)
 		}
 	}
@@ -177,7 +177,7 @@ func (ck *volumesChecker) onDiskEnd(w *env, volume *logv1.ClusterVolume, accepte
 	if vm == nil || ck.deleted[volume.Uid] { // recordDeletions has followed these
 		return
 	}
-	if volume.Replaced || volume.Locating != nil { // the disk was given up earlier, or restoresChecker checks how it is located
+	if volume.IsReplaced() || volume.GetLocating() != nil { // the disk was given up earlier, or restoresChecker checks how it is located
 		return
 	}
 
@@ -277,7 +277,7 @@ func (ck *volumesChecker) checkHolds(w *env, latest *newest.State, vm *logv1.VM)
 	for _, hold := range vm.GetVolumes() {
 		w.checks["volumes"]++
 		volume := latest.Volumes[hold.Volume]
-		if volume == nil || volume.Uid != hold.Uid || volume.Deleting {
+		if volume == nil || volume.Uid != hold.Uid || volume.IsDeleting() {
 			w.FailRun(stillHolds, "index %d: %s has volume %s (%s), which is gone or is going",
 				latest.Index, vm.Name, hold.Volume, hold.Uid)
 			continue
@@ -374,7 +374,7 @@ func staysOnHost(vm *logv1.VM) bool {
 // recordUnwanted notes the earlier requests to delete copies of a volume, which a host may carry out after the record is gone.
 func (ck *volumesChecker) recordUnwanted(v *logv1.ClusterVolume) {
 	for _, c := range v.Copies {
-		if c.Removing {
+		if c.IsRemoving() {
 			ck.unwanted = append(ck.unwanted, fileID{v.Uid, c.NodeId, c.CopyId})
 		}
 	}

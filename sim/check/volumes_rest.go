@@ -28,7 +28,7 @@ func (w *env) lacksData(volume *logv1.ClusterVolume) bool {
 		return volume.Replication == nil && (w.volumes.destroyed[volume.Uid] || w.clients.RemovedAsLost[volume.NodeId])
 	case logv1.VolumePhase_VOLUME_PHASE_CREATING:
 		hasBrokenUpload := machine != nil && machine.Daemon != nil && !machine.Daemon.Importing[volume.Uid]
-		return volume.Written && volume.Owner == "" && hasBrokenUpload
+		return volume.AwaitsContent() && volume.Owner == "" && hasBrokenUpload
 	}
 	return false
 }
@@ -76,7 +76,7 @@ func (w *env) volumeMismatches(state *cluster.State) (why []string) {
 // with its full size unless it is open.
 func (w *env) volumeMismatch(state *cluster.State, volume *logv1.ClusterVolume) string {
 	hasUsableCopy := slices.ContainsFunc(volume.Copies, func(c *logv1.VolumeCopy) bool { return w.isUsable(c.NodeId) })
-	if volume.Deleting && hasUsableCopy && w.isFullyHealed() {
+	if volume.IsDeleting() && hasUsableCopy && w.isFullyHealed() {
 		return "has copies that are still being deleted"
 	}
 
@@ -87,17 +87,17 @@ func (w *env) volumeMismatch(state *cluster.State, volume *logv1.ClusterVolume) 
 
 	file := machine.Volumes[volume.Uid]
 	switch {
-	case volume.Deleting:
+	case volume.IsDeleting():
 		return "is still being deleted"
-	case volume.PopulateFrom != nil:
+	case volume.GetPending().GetPopulateFrom() != nil:
 		return "has not got the data of its backup"
 	case w.lacksData(volume):
 		return ""
-	case volume.Replaced && w.runsWithSuccessor(volume):
+	case volume.IsReplaced() && w.runsWithSuccessor(volume):
 		return "is kept, although its VM runs with a new disk"
 	case len(volume.Copies) > 0 && volume.Replication == nil && w.isFullyHealed():
 		return fmt.Sprintf("has left copies on other hosts: %v", volume.Copies)
-	case volume.Owner != "" && file == nil && !volume.Status.GetCreated(): // the next start creates the file
+	case volume.Owner != "" && file == nil && !volume.IsCreated(): // the next start creates the file
 		return ""
 	case file == nil, volume.Status.GetPhase() != logv1.VolumePhase_VOLUME_PHASE_READY:
 		return fmt.Sprintf("is %s (%s), and exists: %t", volume.Status.GetPhase(), volume.Status.GetMessage(), file != nil)

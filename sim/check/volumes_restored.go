@@ -21,10 +21,10 @@ const RestoresData = "a restore puts the data of its backup in place"
 func (ck *volumesChecker) followRestores(w *env, latest *newest.State, accepted *logv1.Command) {
 	for _, change := range latest.ChangedVolumes {
 		volume := change.New
-		if accepted.GetStageVolumes() != nil && change.Old == nil && volume.GetStaged() {
+		if accepted.GetStageVolumes() != nil && change.Old == nil && volume.IsStaged() {
 			ck.sessionOf[volume.Uid] = accepted.Session
 		}
-		if session := w.before.Session(ck.sessionOf[volume.GetUid()]); volume.GetDeleting() && mayEnd(session, latest, accepted) {
+		if session := w.before.Session(ck.sessionOf[volume.GetUid()]); volume.IsDeleting() && mayEnd(session, latest, accepted) {
 			ck.deleted[volume.Uid] = true
 		}
 	}
@@ -57,7 +57,7 @@ func (ck *volumesChecker) onRestored(w *env, op *logv1.RestoreBackupOp, name, st
 	w.checks["volumes"]++
 	volume := w.Newest.Volumes[name]
 	upload, hasArrived := ck.newest[stagedUID]
-	if volume.GetUid() != stagedUID || volume.Staged || !hasArrived {
+	if volume.GetUid() != stagedUID || volume.IsStaged() || !hasArrived {
 		w.FailRun(RestoresData, "index %d: %s is %v, want %s, whose data have arrived: %t", w.Newest.Index, name, volume, stagedUID, hasArrived)
 		return
 	}

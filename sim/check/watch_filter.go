@@ -109,4 +109,6 @@ func labelsOf(r listedRecord) map[string]string {
 }
 
 // isListedVolume reports whether lists and watches show a volume. They leave out own disks and staged volumes.
-func isListedVolume(volume *logv1.ClusterVolume) bool { return volume.Owner == "" && !volume.Staged }
+func isListedVolume(volume *logv1.ClusterVolume) bool {
+	return volume.Owner == "" && !volume.IsStaged()
+}

@@ -33,7 +33,7 @@ func (ck *writableLayersChecker) onEntry(w *env, latest *newest.State) {
 		checkLayer(w, volume)
 
 		isNew := change.Old == nil && volume != nil && w.before.Volume(change.Name) == nil
-		wasStaged := isNew && newest.Any(w.before, func(v *logv1.ClusterVolume) bool { return v.Staged && v.Uid == volume.Uid })
+		wasStaged := isNew && newest.Any(w.before, func(v *logv1.ClusterVolume) bool { return v.IsStaged() && v.Uid == volume.Uid })
 		if !isNew || wasStaged || !isWritableLayer(latest, volume) {
 			continue
 		}
@@ -89,12 +89,12 @@ func (ck *writableLayersChecker) checkVolumePaths(w *env, vm *logv1.VM) {
 
 // isWritableLayer reports whether a volume is the present writable layer of a VM.
 func isWritableLayer(latest *newest.State, v *logv1.ClusterVolume) bool {
-	return v.Disk == bootspec.WritableLayerDisk && !v.Replaced && bootspec.HasPrograms(latest.VMByUID(v.Owner).GetSpec().GetBoot())
+	return v.Disk == bootspec.WritableLayerDisk && !v.IsReplaced() && bootspec.HasPrograms(latest.VMByUID(v.Owner).GetSpec().GetBoot())
 }
 
 // checkLayer checks that only the writable layer of a VM that can't run reserves nothing. The volume may be nil.
 func checkLayer(w *env, volume *logv1.ClusterVolume) {
-	if volume == nil || volume.Deleting || volume.Replaced {
+	if volume == nil || volume.IsDeleting() || volume.IsReplaced() {
 		return
 	}
 

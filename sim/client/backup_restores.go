@@ -79,7 +79,7 @@ func (r *backupRestore) takeBackup() {
 
 	saved := savedVM{vm: chance.Pick(r.choice, vms...)}
 	for _, hold := range saved.vm.Volumes {
-		if volume := r.w.Newest.Volumes[hold.Volume]; !hold.Leaving && volume.Status.GetCreated() {
+		if volume := r.w.Newest.Volumes[hold.Volume]; !hold.Leaving && volume.IsCreated() {
 			saved.volumes = append(saved.volumes, volume)
 		}
 	}
@@ -216,7 +216,7 @@ func (r *backupRestore) putInPlace() {
 func (r *backupRestore) isPopulated() bool {
 	return !slices.ContainsFunc(world.SortedValues(r.w.Newest.Volumes), func(v *logv1.ClusterVolume) bool {
 		isOurs := slices.ContainsFunc(r.staged, func(staged *logv1.RestoredVolume) bool { return staged.StagedUid == v.Uid })
-		return isOurs && !v.Status.GetCreated()
+		return isOurs && !v.IsCreated()
 	})
 }
 

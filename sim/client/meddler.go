@@ -52,7 +52,7 @@ func (c *client) meddle(transition newest.Transition) {
 	r := c.choice
 	vms, volumes := c.w.Newest.Affected(transition)
 	vms = slices.DeleteFunc(vms, func(vm *logv1.VM) bool { return c.isOfProgram(vm.Name, vm.Project) })
-	volumes = slices.DeleteFunc(volumes, func(v *logv1.ClusterVolume) bool { return v.Staged || c.isOfProgram(v.Name, v.Project) })
+	volumes = slices.DeleteFunc(volumes, func(v *logv1.ClusterVolume) bool { return v.IsStaged() || c.isOfProgram(v.Name, v.Project) })
 
 	prefersVolume := r.IntN(4) == 0
 	if transition.VM == nil {

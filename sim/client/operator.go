@@ -241,7 +241,7 @@ func (o *Operator) purgeNode(name string, then func()) {
 			}
 		}
 		for _, volume := range o.w.Newest.VolumesOn(node.Id) {
-			if !o.w.Newest.Volumes[volume].Deleting {
+			if !o.w.Newest.Volumes[volume].IsDeleting() {
 				deletions = append(deletions, &Operation{Verb: DeleteVolume, Name: volume})
 			}
 		}

@@ -62,7 +62,7 @@ func isLost(v *logv1.ClusterVolume) bool {
 
 func needsRepair(v *logv1.ClusterVolume) bool {
 	return slices.ContainsFunc(v.Copies, func(c *logv1.VolumeCopy) bool {
-		isWriterUnreadable := c.Mirror.GetCondition() == logv1.CopyCondition_COPY_CONDITION_WRITER_UNREADABLE
-		return len(c.Mirror.GetDifferences()) > 0 || isWriterUnreadable
+		isWriterUnreadable := c.GetMirror().GetCondition() == logv1.CopyCondition_COPY_CONDITION_WRITER_UNREADABLE
+		return len(c.GetMirror().GetDifferences()) > 0 || isWriterUnreadable
 	})
 }

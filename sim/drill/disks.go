@@ -64,7 +64,7 @@ func (w *env) chooseCopiedDisk(r *rand.Rand) (copiedDisk, bool) {
 // findFiles sets the files of d, and reports whether it suits a drill.
 func (w *env) findFiles(d *copiedDisk) bool {
 	volume := w.Newest.Volumes[d.name]
-	isSteady := func(c *logv1.VolumeCopy) bool { return c.Mirror.GetInSync() && len(c.Mirror.Differences) == 0 }
+	isSteady := func(c *logv1.VolumeCopy) bool { return c.GetMirror().IsInSync() && len(c.GetMirror().Differences) == 0 }
 	if len(volume.Copies) != 1 || !isSteady(volume.Copies[0]) {
 		return false
 	}
@@ -96,7 +96,7 @@ func coldValues(d mirrors.Disk) []uint32 {
 // mirrorOf returns the record of the only mirror of a volume, or nil.
 func (w *env) mirrorOf(d copiedDisk) *logv1.Mirror {
 	if list := w.Newest.Volumes[d.name].GetCopies(); len(list) == 1 {
-		return list[0].Mirror
+		return list[0].GetMirror()
 	}
 	return nil
 }
@@ -110,7 +110,7 @@ func (w *env) mustDo(promise string, request proto.Message) {
 
 // verify runs 'volume verify', and waits for its result.
 func (w *env) verify(promise string, d copiedDisk) {
-	isIdle := func() bool { return w.mirrorOf(d).GetInSync() && w.mirrorOf(d).Verification == nil }
+	isIdle := func() bool { return w.mirrorOf(d).IsInSync() && w.mirrorOf(d).Verification == nil }
 	w.expect(promise, scrubLimit, "the mirror of "+d.name+" is out of sync, or is still being verified", isIdle)
 	w.mustDo(promise, &logv1.VerifyVolumeOp{Name: d.name})
 	w.expect(promise, scrubLimit, "the verification of "+d.name+" has not ended", isIdle)

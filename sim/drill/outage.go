@@ -103,7 +103,7 @@ const keepsCopies = "a suspension drops no copy"
 
 func countInSync(volume *logv1.ClusterVolume) (count int) {
 	for _, c := range volume.GetCopies() {
-		if c.Mirror.GetInSync() {
+		if c.GetMirror().IsInSync() {
 			count++
 		}
 	}

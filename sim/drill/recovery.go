@@ -96,7 +96,7 @@ func (w *env) createMirroredDisk() *logv1.ClusterVolume {
 
 func countInSyncMirrors(volume *logv1.ClusterVolume) (count int) {
 	for _, c := range volume.GetCopies() {
-		if c.Mirror.GetInSync() {
+		if c.GetMirror().IsInSync() {
 			count++
 		}
 	}

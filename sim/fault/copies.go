@@ -219,7 +219,7 @@ func (w *target) isIn(situation string, d mirrors.Disk) bool {
 	case Running:
 		return session != nil && session.Guest != nil
 	case CatchingUp:
-		isOutside := func(c *logv1.VolumeCopy) bool { return c.Mirror.GetCreated() && !c.Mirror.InSync }
+		isOutside := func(c *logv1.VolumeCopy) bool { return c.GetMirror().IsCreated() && !c.GetMirror().IsInSync() }
 		return session != nil && slices.ContainsFunc(record.Copies, isOutside)
 	}
 	return w.isMoving(record)
@@ -239,7 +239,7 @@ func (w *target) replicationSessionOf(record *logv1.ClusterVolume) *blocks.Repli
 }
 
 func (w *target) isMoving(v *logv1.ClusterVolume) bool {
-	isRetiring := func(c *logv1.VolumeCopy) bool { return c.Mirror.GetRetiring() }
+	isRetiring := func(c *logv1.VolumeCopy) bool { return c.GetMirror().GetRetiring() }
 	migrates := func(vm *logv1.VM) bool { return newest.Holds(vm, v) && vm.Migration.GetOther() != nil }
 	return slices.ContainsFunc(v.Copies, isRetiring) || slices.ContainsFunc(world.SortedValues(w.Newest.VMs), migrates)
 }

@@ -133,7 +133,7 @@ func replaceCopyDuringAdd(s *sim.Story) {
 	delete(c.mirror.Volumes, c.volume().Uid)
 	c.mirror.Daemon.ScheduleReconcile(1)
 
-	isNew := func(other *logv1.VolumeCopy) bool { return other.CopyId != old && other.Mirror.GetCreated() }
+	isNew := func(other *logv1.VolumeCopy) bool { return other.CopyId != old && other.GetMirror().IsCreated() }
 	s.Until("a new copy", time.Minute, func() bool { return slices.ContainsFunc(c.volume().Copies, isNew) })
 
 	c.writer.Daemon.Resume()

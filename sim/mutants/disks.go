@@ -74,7 +74,7 @@ func resistDrop(s *sim.Story) {
 	c.cutStreams()
 
 	report := proto.CloneOf(c.fileOn(c.mirror).Report())
-	for lie := 0; c.volume().Copies[0].Mirror.InSync; lie++ {
+	for lie := 0; c.volume().Copies[0].GetMirror().IsInSync(); lie++ {
 		if stall := session.Stall(); stall > 5*time.Second {
 			s.Fail(boundsStall, "the guest has waited %v", stall)
 		}

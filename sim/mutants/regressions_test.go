@@ -576,7 +576,7 @@ func deleteUnstartedClone(s *sim.Story) {
 	s.Inject(fault.Pause{Node: host.Number(), For: 4 * time.Second})
 	requireAnswer(s, &logv1.CloneSnapshotOp{Name: client.SnapshotName("db"), Vm: "twin"}, "")
 	volume := s.Newest.VMs["twin"].Volumes[0].Volume
-	s.Until("the mirror has a file", 3*time.Second, func() bool { return s.Newest.Volumes[volume].Copies[0].Mirror.Created })
+	s.Until("the mirror has a file", 3*time.Second, func() bool { return s.Newest.Volumes[volume].Copies[0].GetMirror().IsCreated() })
 
 	requireAnswer(s, &logv1.DeleteVMOp{Name: "twin"}, "")
 	s.Wait(time.Minute)

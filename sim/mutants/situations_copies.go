@@ -55,7 +55,7 @@ func (c copiedVM) awaitProposal(kind logv1.InSyncChangeKind) *logv1.ReplicationR
 
 // awaitDifference waits until the cluster has recorded that the mirror differs.
 func (c copiedVM) awaitDifference() {
-	c.Until("a difference is found", 8*time.Second, func() bool { return len(c.volume().Copies[0].Mirror.Differences) > 0 })
+	c.Until("a difference is found", 8*time.Second, func() bool { return len(c.volume().Copies[0].GetMirror().Differences) > 0 })
 }
 
 // A host repeats the Open of an ended replication session, while the next one runs.

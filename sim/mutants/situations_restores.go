@@ -31,7 +31,7 @@ func (c copiedVM) requireDoubt() {
 	c.Rejoin(c.mirror)
 	c.ConfirmOldOff()
 	c.Wait(30 * time.Second)
-	require(c.Story, "the volume is still unlocated", c.volume().Locating != nil)
+	require(c.Story, "the volume is still unlocated", c.volume().GetLocating() != nil)
 }
 
 // The writer's disk returns from a snapshot after the loss of the cluster. The admin tries to remove the host of the newer file.

@@ -292,8 +292,8 @@ func (m *Machine) drawVanishing(o *logv1.DesiredVolume, failpoint string, rate f
 	}
 
 	record := w.Newest.Volumes[o.Name]
-	isRecorded := record.GetUid() == o.Uid && record.NodeId == m.ID && record.Status.GetCreated()
-	if !isRecorded || record.Deleting || m.isOpen(file) {
+	isRecorded := record.GetUid() == o.Uid && record.NodeId == m.ID && record.IsCreated()
+	if !isRecorded || record.IsDeleting() || m.isOpen(file) {
 		return
 	}
 	if _, gone := w.DrawFailpoint(failpoint, m.Place(), rate, 0, 0); !gone {

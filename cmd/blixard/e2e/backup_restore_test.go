@@ -24,7 +24,7 @@ func (c *Cluster) awaitNoLeftovers() {
 	c.Eventually(2*time.Minute, "the temporary resources are deleted", func() error {
 		state := orPanic(stateOf(testContext(c.t), c.Client()))
 		for volume := range state.Volumes {
-			if volume.Staged || strings.HasPrefix(volume.Name, "verify") {
+			if volume.IsStaged() || strings.HasPrefix(volume.Name, "verify") {
 				return fmt.Errorf("the volume %s is left", volume.Name)
 			}
 		}

@@ -52,8 +52,8 @@ func (p *plan) planVolumes(backups []*logv1.BackupSummary) {
 	}
 
 	for volume := range p.state.Volumes {
-		isDropped := volume.Deleting || volume.Replaced || volume.Staged
-		isDecided := p.saved == nil && volume.Locating == nil
+		isDropped := volume.IsDeleting() || volume.IsReplaced() || volume.IsStaged()
+		isDecided := p.saved == nil && volume.GetLocating() == nil
 		if isDropped || isDecided {
 			continue
 		}
@@ -135,8 +135,8 @@ func (v savedVersion) isOf(volume *logv1.ClusterVolume, generation uint64) bool 
 	}
 
 	// The user of an unfinished recovery may have rejected the newer backups.
-	if volume.PopulateFrom != nil {
-		return v.backup.Id == volume.PopulateFrom.BackupId
+	if volume.GetPending().GetPopulateFrom() != nil {
+		return v.backup.Id == volume.GetPending().GetPopulateFrom().BackupId
 	}
 
 	// An earlier recovery has changed the uid, and the cluster may have been lost again before the volume's next
@@ -147,12 +147,12 @@ func (v savedVersion) isOf(volume *logv1.ClusterVolume, generation uint64) bool 
 
 // mayHaveData reports whether a volume has had a file, or was about to get one with content.
 func mayHaveData(volume *logv1.ClusterVolume) bool {
-	if volume.Locating != nil || volume.PopulateFrom != nil {
+	if volume.GetLocating() != nil || volume.GetPending().GetPopulateFrom() != nil {
 		return true
 	}
 
 	// The report of a first start may have been under way.
-	return volume.NodeId != 0 || volume.Status.GetCreated()
+	return volume.NodeId != 0 || volume.IsCreated()
 }
 
 // describe returns the plan for the user.

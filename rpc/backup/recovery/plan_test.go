@@ -30,15 +30,15 @@ func TestChoiceOfBackup(t *testing.T) {
 			volume: used, versions: []savedVersion{version("first", "1-9", 1, 200)}, wantBackup: "first",
 		},
 		"an unfinished recovery keeps the older backup that its user chose": {
-			volume:     &logv1.ClusterVolume{Uid: "2-5", CreateTime: created, PopulateFrom: &logv1.PopulateSource{BackupId: "chosen"}},
+			volume:     &logv1.ClusterVolume{Uid: "2-5", CreateTime: created, State: awaitingBackup("chosen")},
 			versions:   []savedVersion{version("rejected", "1-9", 1, 300), version("chosen", "1-9", 1, 200)},
 			wantBackup: "chosen",
 		},
 		"a deleted namesake does not count":            {volume: used, versions: []savedVersion{version("other", "1-3", 1, 50)}},
 		"data that a user has replaced do not count":   {volume: used, versions: []savedVersion{version("replaced", "2-3", 2, 200)}},
 		"a used volume without a backup waits":         {volume: used},
-		"an unlocated volume without a backup waits":   {volume: &logv1.ClusterVolume{Locating: &logv1.LocateState{}}},
-		"an unpopulated volume without a backup waits": {volume: &logv1.ClusterVolume{PopulateFrom: &logv1.PopulateSource{}}},
+		"an unlocated volume without a backup waits":   {volume: &logv1.ClusterVolume{State: &logv1.ClusterVolume_Locating{Locating: &logv1.LocateState{}}}},
+		"an unpopulated volume without a backup waits": {volume: &logv1.ClusterVolume{State: awaitingBackup("")}},
 		"a volume that was never used begins empty":    {volume: &logv1.ClusterVolume{}, wantEmpty: true},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -77,4 +77,9 @@ func TestChoiceOfState(t *testing.T) {
 			}
 		})
 	}
+}
+
+func awaitingBackup(id string) *logv1.ClusterVolume_Pending {
+	content := &logv1.PendingVolume_PopulateFrom{PopulateFrom: &logv1.PopulateSource{BackupId: id}}
+	return &logv1.ClusterVolume_Pending{Pending: &logv1.PendingVolume{Content: content}}
 }

@@ -102,14 +102,14 @@ func (w *Worker) populateVolume(ctx context.Context, view *cluster.State, volume
 	defer repo.Close()
 
 	// The volume gets its host only once the repository answers. During an outage, all would get the same host.
-	manifest, err := repo.Manifest(ctx, volume.PopulateFrom.BackupId)
+	manifest, err := repo.Manifest(ctx, volume.GetPending().GetPopulateFrom().BackupId)
 	if err != nil {
 		return err
 	}
 	saved := manifest.GetSummary().GetVolumes()
-	i := slices.IndexFunc(saved, func(v *logv1.SavedVolume) bool { return v.Uid == volume.PopulateFrom.SavedUid })
+	i := slices.IndexFunc(saved, func(v *logv1.SavedVolume) bool { return v.Uid == volume.GetPending().GetPopulateFrom().SavedUid })
 	if i < 0 {
-		return fmt.Errorf("%w: the backup %.8s lacks the volume", restic.ErrDamaged, volume.PopulateFrom.BackupId)
+		return fmt.Errorf("%w: the backup %.8s lacks the volume", restic.ErrDamaged, volume.GetPending().GetPopulateFrom().BackupId)
 	}
 	if err := w.report(ctx, &logv1.PopulateVolumeOp{Uid: volume.Uid}); err != nil {
 		return err
@@ -146,7 +146,7 @@ func (w *Worker) recordFailure(ctx context.Context, view *cluster.State, volume 
 		}
 
 		// The state cuts a long message, so the advice takes the place of restic's details, which are in the log.
-		message = fmt.Sprintf("the backup %.8s is damaged; 'blixard backup restore %s --at TIME' uses another one", volume.PopulateFrom.BackupId, subject)
+		message = fmt.Sprintf("the backup %.8s is damaged; 'blixard backup restore %s --at TIME' uses another one", volume.GetPending().GetPopulateFrom().BackupId, subject)
 	}
 	_ = w.report(ctx, &logv1.PopulateVolumeOp{Uid: volume.Uid, Error: strings.ToValidUTF8(message, "?")}) // the next attempt reports again
 }

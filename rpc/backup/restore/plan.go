@@ -326,7 +326,7 @@ func (p *plan) addOtherMount(saved *logv1.ClusterVolume, isReadOnly bool) error 
 	data := p.backups.contentOf(saved.Uid)
 	hasOptedOut := saved.Spec.GetBackup() == calendar.Off
 	hasBackup := data.saved != nil && !hasOptedOut
-	hadData := saved.Status.GetCreated()
+	hadData := saved.IsCreated()
 	exists := p.isInPlace() && p.state.Volume(saved.Name) != nil
 
 	switch {

@@ -91,7 +91,7 @@ func (s *scene) backUp(name string) *logv1.BackupManifest {
 
 	for _, volume := range s.state.HeldVolumes(vm) {
 		volume = proto.CloneOf(volume)
-		volume.Status.Created = true
+		volume.SetCreated()
 		manifest.Volumes = append(manifest.Volumes, volume)
 		if volume.Spec.Backup != "off" {
 			summary.Volumes = append(summary.Volumes, &logv1.SavedVolume{Uid: volume.Uid, Name: volume.Name, Disk: volume.Disk})

@@ -260,7 +260,7 @@ func (p *plan) addDataOf(vm *plannedVM) error {
 		switch {
 		case isOwnDisk && data.saved != nil:
 			vm.disks = append(vm.disks, &plannedVolume{content: data, record: saved, op: &logv1.RestoredVolume{Name: saved.Disk}})
-		case isOwnDisk && saved.Status.GetCreated():
+		case isOwnDisk && saved.IsCreated():
 			return apierr.FailedPrecondition("the backup of "+vm.backup.Name+" lacks its disk "+saved.Disk, "choose another backup with --at")
 		case isOwnDisk:
 			p.note("The disk %s of %s had no data at the backup, and is not restored.", saved.Disk, vm.op.Name)

@@ -38,7 +38,7 @@ func (p *prediction) restoreBackup(op *logv1.RestoreBackupOp) {
 
 	for _, restored := range op.Volumes {
 		old := p.Volume(restored.Name)
-		p.must(text.VolumeStillDeleting, old.GetDeleting())
+		p.must(text.VolumeStillDeleting, old.IsDeleting())
 		p.must(text.VolumeExists, old != nil && restored.ReplacesUid == "")
 		p.must(text.RestoreOutdated, differs(restored.ReplacesUid, old.GetUid()))
 
@@ -56,7 +56,7 @@ func (p *prediction) restoreBackup(op *logv1.RestoreBackupOp) {
 // stagedVolume predicts the refusal for data that have not arrived.
 func (p *prediction) stagedVolume(restored *logv1.RestoredVolume) {
 	hasData := func(v *logv1.ClusterVolume) bool {
-		return v.Uid == restored.StagedUid && v.Staged && v.Status.Phase == logv1.VolumePhase_VOLUME_PHASE_READY
+		return v.Uid == restored.StagedUid && v.IsStaged() && v.Status.Phase == logv1.VolumePhase_VOLUME_PHASE_READY
 	}
 	p.must(text.RestoreLacksData, !p.anyVolume(hasData))
 }

@@ -20,7 +20,7 @@ func (p *prediction) scheduleOp(op proto.Message) {
 
 		present := newest.Named[*logv1.BackupConfig](p.Records, "").GetSettings()
 		changesRepository := present != nil && present.RepositoryId != op.Settings.GetRepositoryId()
-		p.must(text.RepositoryStillNeeded, changesRepository && p.anyVolume(func(v *logv1.ClusterVolume) bool { return v.PopulateFrom != nil }))
+		p.must(text.RepositoryStillNeeded, changesRepository && p.anyVolume(func(v *logv1.ClusterVolume) bool { return v.GetPending().GetPopulateFrom() != nil }))
 	case *logv1.RequestBackupsOp:
 		p.requestBackups(op)
 	case *logv1.AcceptBackupLossOp:
@@ -45,7 +45,9 @@ func (p *prediction) requestBackups(op *logv1.RequestBackupsOp) {
 
 	recovery := p.Meta().Recovery
 	p.must(text.BackupAwaitsRestore, recovery != nil && !recovery.Confirmed)
-	isUnrestored := func(v *logv1.ClusterVolume) bool { return v.Locating != nil || v.PopulateFrom != nil }
+	isUnrestored := func(v *logv1.ClusterVolume) bool {
+		return v.GetLocating() != nil || v.GetPending().GetPopulateFrom() != nil
+	}
 
 	for _, name := range op.Vms {
 		vm := p.VM(name)
@@ -59,8 +61,8 @@ func (p *prediction) requestBackups(op *logv1.RequestBackupsOp) {
 			continue
 		}
 
-		p.must(text.NotBackedUp, volume.Spec.Backup == "off" || volume.Deleting || volume.Replaced)
-		p.must(text.NotBackedUp, !volume.Status.GetCreated() && !isUnrestored(volume))
+		p.must(text.NotBackedUp, volume.Spec.Backup == "off" || volume.IsDeleting() || volume.IsReplaced())
+		p.must(text.NotBackedUp, !volume.IsCreated() && !isUnrestored(volume))
 	}
 }
 

@@ -134,7 +134,7 @@ func (p *prediction) otherHolders(vm *logv1.VM, volume *logv1.ClusterVolume) {
 func (p *prediction) readsWithoutCopyOn(node *logv1.Node, vm *logv1.VM) bool {
 	return !staysDown(vm) && slices.ContainsFunc(vm.Volumes, func(hold *logv1.VolumeHold) bool {
 		volume := p.Volume(hold.Volume)
-		return hold.ReadOnly && volume.GetReplication() != nil && !copies.On(volume, node.Id).GetMirror().GetInSync()
+		return hold.ReadOnly && volume.GetReplication() != nil && !copies.On(volume, node.Id).GetMirror().IsInSync()
 	})
 }
 

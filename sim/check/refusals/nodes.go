@@ -165,7 +165,7 @@ func (p *prediction) ownDisksOn(node *logv1.Node) {
 		p.must(text.NodeHasVolumes, disk.Replication != nil)
 
 		owner := newest.Find(p.Records, func(vm *logv1.VM) bool { return vm.Uid == disk.Owner })
-		isObsolete := disk.Deleting || disk.Replaced || isLost(disk)
+		isObsolete := disk.IsDeleting() || disk.IsReplaced() || isLost(disk)
 		if isObsolete || allowsNewDisks(owner) {
 			continue
 		}

@@ -31,7 +31,7 @@ func (p *prediction) acceptance(op *logv1.AcceptVolumesOp) {
 }
 
 func (p *prediction) populateVolume(op *logv1.PopulateVolumeOp) {
-	isUnpopulated := func(v *logv1.ClusterVolume) bool { return v.Uid == op.Uid && v.PopulateFrom != nil }
+	isUnpopulated := func(v *logv1.ClusterVolume) bool { return v.Uid == op.Uid && v.GetPending().GetPopulateFrom() != nil }
 	p.must(text.NothingToPopulate, !p.anyVolume(isUnpopulated))
 }
 
@@ -39,6 +39,6 @@ func (p *prediction) populateVolume(op *logv1.PopulateVolumeOp) {
 func (p *prediction) mayHoldUnlocatedVolume(n *logv1.Node) bool {
 	isThere := func(file *logv1.FoundCopy) bool { return file.NodeId == n.Id }
 	return p.anyVolume(func(v *logv1.ClusterVolume) bool {
-		return v.Locating != nil && (n.Host.GetInventoryPending() || slices.ContainsFunc(v.Locating.Found, isThere))
+		return v.GetLocating() != nil && (n.Host.GetInventoryPending() || slices.ContainsFunc(v.GetLocating().Found, isThere))
 	})
 }

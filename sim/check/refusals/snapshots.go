@@ -95,7 +95,7 @@ func (p *prediction) revertedVolumes(snapshot *logv1.VMSnapshot) {
 	const readOnly = false
 	for _, saved := range snapshot.GetVolumes() {
 		volume := p.Volume(saved.Name)
-		isNewOwnDisk := volume.GetOwner() != "" && volume.Status.GetCreated()
+		isNewOwnDisk := volume.GetOwner() != "" && volume.IsCreated()
 		p.must(text.SnapshotOfOtherVolume, volume.GetUid() != saved.Uid && !isNewOwnDisk)
 		p.must(text.SnapshotVolumeInUse, p.isTaken(volume, &logv1.VM{Uid: snapshot.VmUid}, readOnly))
 	}

@@ -52,8 +52,8 @@ func (p *prediction) volumeOp(op proto.Message) {
 
 func (p *prediction) createVolume(op *logv1.CreateVolumeOp) {
 	existing := p.Volume(op.Name)
-	p.must(text.VolumeExists, existing != nil && !existing.Deleting)
-	p.must(text.VolumeStillDeleting, existing.GetDeleting())
+	p.must(text.VolumeExists, existing != nil && !existing.IsDeleting())
+	p.must(text.VolumeStillDeleting, existing.IsDeleting())
 	p.must(text.CopiesNeedHosts, p.lacksHosts(op.Spec.GetCopyCount()))
 
 	created := &logv1.ClusterVolume{OvercommitMilli: p.Meta().Settings.DiskOvercommitMilli}
@@ -117,7 +117,7 @@ func writes(vm *logv1.VM, v *logv1.ClusterVolume) bool {
 }
 
 func isStayingMirror(c *logv1.VolumeCopy) bool {
-	return c.GetMirror().GetInSync() && !c.Mirror.Retiring
+	return c.GetMirror().IsInSync() && !c.GetMirror().Retiring
 }
 
 // isLiveHost reports whether a node has a lease, and was not removed as lost.
@@ -138,7 +138,7 @@ func lacksReadableSource(m *logv1.Mirror) bool {
 func (p *prediction) comparedVolume(name string) *logv1.ClusterVolume {
 	v := p.Volume(name)
 	p.must(text.VolumeNotFound, v == nil)
-	p.must(text.VolumeDeleting, v.GetDeleting())
+	p.must(text.VolumeDeleting, v.IsDeleting())
 	p.must(text.VerifyWithoutCopies, v.GetReplication() == nil)
 	p.must(text.VerifyWithoutWriter, !p.hasUsableWriter(v))
 	p.must(text.VerifyDuringRestore, v.GetReplication().GetRestoring())
@@ -151,11 +151,11 @@ func (p *prediction) repair(volume *logv1.ClusterVolume, from *logv1.Node) {
 		return
 	}
 
-	hasDifferences := func(c *logv1.VolumeCopy) bool { return isStayingMirror(c) && len(c.Mirror.Differences) > 0 }
+	hasDifferences := func(c *logv1.VolumeCopy) bool { return isStayingMirror(c) && len(c.GetMirror().Differences) > 0 }
 	source := copies.On(volume, from.Id)
 	p.must(text.RepairWithoutSource, !p.isLiveHost(from.Id))
 	if lacksReadableSource(source.GetMirror()) { // an outdated mirror may fill what the writer can't read
-		p.must(text.RepairWithoutSource, source.Mirror.Error != "")
+		p.must(text.RepairWithoutSource, source.GetMirror().Error != "")
 	} else {
 		p.must(text.RepairWithoutSource, from.Id != volume.NodeId && !isStayingMirror(source))
 		p.must(text.RepairNeedless, !slices.ContainsFunc(volume.Copies, hasDifferences))
@@ -167,18 +167,18 @@ func (p *prediction) repair(volume *logv1.ClusterVolume, from *logv1.Node) {
 
 func (p *prediction) recovery(volume *logv1.ClusterVolume, from *logv1.Node) {
 	p.must(text.RecoverFromSilent, !p.isLiveHost(from.Id))
-	p.must(text.RecoverWithoutCopy, volume.Deleting)
+	p.must(text.RecoverWithoutCopy, volume.IsDeleting())
 
 	// The source must have a whole copy.
 	mirror := copies.On(volume, from.Id).GetMirror()
 	writer := p.Node(volume.NodeId)
-	p.must(text.RecoverWithoutCopy, !mirror.GetCreated() && writer != from)
-	p.must(text.RecoverPartial, mirror.GetPartial() && !mirror.InSync)
+	p.must(text.RecoverWithoutCopy, !mirror.IsCreated() && writer != from)
+	p.must(text.RecoverPartial, mirror.GetPartial() && !mirror.IsInSync())
 	p.must(text.RecoverUnreadable, lacksReadableSource(mirror) && p.hasUsableWriter(volume))
 
 	// A recovery loses writes, so it is refused while a current copy can be used.
 	hasGoneBack := isLost(volume) && volume.Status.Fault == logv1.FileFault_FILE_FAULT_OUTDATED && volume.Replication != nil
-	isUsableMirror := func(c *logv1.VolumeCopy) bool { return c.Mirror.GetInSync() && p.isLiveHost(c.NodeId) }
+	isUsableMirror := func(c *logv1.VolumeCopy) bool { return c.GetMirror().IsInSync() && p.isLiveHost(c.NodeId) }
 	p.must(text.RecoverNeedless, writer == from && !hasGoneBack)
 	p.must(text.RecoverNeedless, p.isLiveHost(volume.NodeId) && volume.Status.Phase == logv1.VolumePhase_VOLUME_PHASE_READY)
 	p.must(text.RecoverHasInSyncCopy, slices.ContainsFunc(volume.Copies, isUsableMirror))
@@ -188,8 +188,8 @@ func (p *prediction) recovery(volume *logv1.ClusterVolume, from *logv1.Node) {
 func (p *prediction) changedVolume(name string) *logv1.ClusterVolume {
 	v := p.Volume(name)
 	p.must(text.VolumeNotFound, v == nil)
-	p.must(text.VolumeDeleting, v.GetDeleting())
-	p.must(text.VolumeStaged, v.GetStaged())
+	p.must(text.VolumeDeleting, v.IsDeleting())
+	p.must(text.VolumeStaged, v.IsStaged())
 	p.must(text.CopiesOfOwnDisk, v.GetOwner() != "")
 	return v
 }
@@ -206,5 +206,5 @@ func isLost(v *logv1.ClusterVolume) bool {
 }
 
 func isArriving(v *logv1.ClusterVolume) bool {
-	return slices.ContainsFunc(v.GetCopies(), func(c *logv1.VolumeCopy) bool { return c.Arriving && !c.Removing })
+	return slices.ContainsFunc(v.GetCopies(), func(c *logv1.VolumeCopy) bool { return c.IsArriving() })
 }

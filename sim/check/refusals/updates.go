@@ -114,8 +114,8 @@ func (p *prediction) specOnHost(vm *logv1.VM, spec *blixardv1.VMSpec) {
 // earlierDisks has the refusals for the own disks in the next spec of a VM.
 func (p *prediction) earlierDisks(vm *logv1.VM, spec *blixardv1.VMSpec) {
 	wouldBeHidden := func(v *logv1.ClusterVolume) bool {
-		isInUse := v.Owner == vm.Uid && !v.Deleting && !v.Replaced
-		hasData := v.Status.GetCreated() || v.PopulateFrom != nil
+		isInUse := v.Owner == vm.Uid && !v.IsDeleting() && !v.IsReplaced()
+		hasData := v.IsCreated() || v.GetPending().GetPopulateFrom() != nil
 		return isInUse && hasData && vmspec.MayKeepInDirectory(spec, v.Disk)
 	}
 	p.must(text.ImageWouldBeHidden, spec.GetFlake() != nil && p.anyVolume(wouldBeHidden))

@@ -163,7 +163,7 @@ func (p *prediction) mounts(vm *logv1.VM, spec *blixardv1.VMSpec, rule rule) {
 	for _, mount := range spec.GetVolumes() {
 		volume := p.Volume(mount.Volume)
 		rule(text.SpecVolumeNotFound, volume == nil)
-		rule(text.VolumeDeleting, volume.GetDeleting())
+		rule(text.VolumeDeleting, volume.IsDeleting())
 		rule(text.VolumeLost, isLost(volume))
 		rule(text.VolumeWritten, p.isTaken(volume, vm, mount.ReadOnly))
 
@@ -239,7 +239,7 @@ func (p *prediction) newDisks(vm *logv1.VM, names []string) {
 		}
 
 		volume := p.Volume(hold.Volume)
-		hasCopy := slices.ContainsFunc(volume.Copies, func(c *logv1.VolumeCopy) bool { return c.Mirror.GetInSync() })
+		hasCopy := slices.ContainsFunc(volume.Copies, func(c *logv1.VolumeCopy) bool { return c.GetMirror().IsInSync() })
 		if isLost(volume) && !hasCopy {
 			missing = append(missing, volume.Disk)
 			p.must(text.StartWithoutDisk, !slices.Contains(names, volume.Disk))

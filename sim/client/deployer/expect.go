@@ -74,7 +74,7 @@ func (d *Deploy) refusalRules(view *cluster.State) []refusalRule {
 	firstWeb := view.VM(Web + "-1")
 	isDBDown := db != nil && (!db.Run || db.Paused)
 	isAnyVMDeleting := slices.ContainsFunc(vms, (*logv1.VM).GetDeleting)
-	isDeleting := func(volume string) bool { return view.Volume(volume).GetDeleting() }
+	isDeleting := func(volume string) bool { return view.Volume(volume).IsDeleting() }
 	isDataDeleting := isDeleting(projectName) || slices.ContainsFunc(sharingServices, isDeleting)
 	isCacheDeleting := isDeleting(cacheVolume(1)) || isDeleting(cacheVolume(2))
 	return []refusalRule{

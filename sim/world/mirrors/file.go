@@ -70,8 +70,8 @@ func (f *file) mayVanish() bool {
 
 	return slices.ContainsFunc(record.Copies, func(c *logv1.VolumeCopy) bool {
 		isThisFile := c.NodeId == m.ID && c.CopyId == f.volume.CopyID
-		mirrorsThisFile := record.NodeId == m.ID && c.Mirror.GetInSync()
-		return c.Mirror.GetCreated() && (isThisFile || mirrorsThisFile)
+		mirrorsThisFile := record.NodeId == m.ID && c.GetMirror().IsInSync()
+		return c.GetMirror().IsCreated() && (isThisFile || mirrorsThisFile)
 	})
 }
 

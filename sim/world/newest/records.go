@@ -209,7 +209,7 @@ func OpOf(cmd *logv1.Command) proto.Message {
 // HasPersistentDisk reports whether a VM has a persistent disk that its spec or an earlier one can use.
 func HasPersistentDisk(records Records, vm *logv1.VM) bool {
 	disks := Select(records, func(v *logv1.ClusterVolume) bool {
-		isUsable := !v.Deleting && !v.Replaced
+		isUsable := !v.IsDeleting() && !v.IsReplaced()
 		return v.Owner == vm.Uid && isUsable && !v.Ephemeral
 	})
 	return len(disks) > 0

@@ -93,9 +93,9 @@ func stagesOfVolume(volume *logv1.ClusterVolume) (s stages) {
 	}
 
 	status := volume.Status
-	s.addIf(volume.Deleting, "a volume is deleted")
-	s.addIf(volume.NodeId != 0 && !status.GetCreated(), "a volume is created")
-	s.addIf(status.GetCreated() && status.SizeMib < volume.Spec.GetSizeMib(), "a volume grows")
+	s.addIf(volume.IsDeleting(), "a volume is deleted")
+	s.addIf(volume.NodeId != 0 && volume.GetPending() != nil, "a volume is created")
+	s.addIf(volume.IsCreated() && status.SizeMib < volume.Spec.GetSizeMib(), "a volume grows")
 	s.addIf(status.GetPhase() == logv1.VolumePhase_VOLUME_PHASE_LOST, "a volume is lost")
 	s.addIf(volume.Replication.GetRecoverFrom() != 0, "a volume is recovered")
 	s.addIf(volume.Replication.GetRepairFrom() != 0, "a volume is repaired")
@@ -103,16 +103,16 @@ func stagesOfVolume(volume *logv1.ClusterVolume) (s stages) {
 
 	outOfSync := 0
 	for _, other := range volume.Copies {
-		s.addIf(other.Arriving, "a copy arrives")
-		s.addIf(other.Removing, "a copy is removed")
+		s.addIf(other.NeverArrived(), "a copy arrives")
+		s.addIf(other.IsRemoving(), "a copy is removed")
 
-		mirror := other.Mirror
+		mirror := other.GetMirror()
 		s.addIf(mirror.GetVerification() != nil, "a mirror is verified")
 		s.addIf(len(mirror.GetDifferences()) > 0, "a mirror differs")
 		s.addIf(mirror.GetRetiring(), "a mirror retires")
 		s.addIf(mirror.GetPartial(), "a mirror catches up")
 		s.addIf(mirror.GetSuperseded(), "a mirror is superseded")
-		if mirror.GetCreated() && !mirror.InSync {
+		if mirror.IsCreated() && !mirror.IsInSync() {
 			outOfSync++
 		}
 	}

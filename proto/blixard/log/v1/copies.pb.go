@@ -196,6 +196,61 @@ func (FileFault) EnumDescriptor() ([]byte, []int) {
 	return file_blixard_log_v1_copies_proto_rawDescGZIP(), []int{2}
 }
 
+// MirrorState is how far a mirror has got.
+type MirrorState int32
+
+const (
+	MirrorState_MIRROR_STATE_UNSPECIFIED MirrorState = 0
+	// Its host has not reported the file yet.
+	MirrorState_MIRROR_STATE_PLANNED     MirrorState = 1
+	MirrorState_MIRROR_STATE_OUT_OF_SYNC MirrorState = 2
+	// The copy has each write that a guest was told is durable.
+	MirrorState_MIRROR_STATE_IN_SYNC MirrorState = 3
+)
+
+// Enum value maps for MirrorState.
+var (
+	MirrorState_name = map[int32]string{
+		0: "MIRROR_STATE_UNSPECIFIED",
+		1: "MIRROR_STATE_PLANNED",
+		2: "MIRROR_STATE_OUT_OF_SYNC",
+		3: "MIRROR_STATE_IN_SYNC",
+	}
+	MirrorState_value = map[string]int32{
+		"MIRROR_STATE_UNSPECIFIED": 0,
+		"MIRROR_STATE_PLANNED":     1,
+		"MIRROR_STATE_OUT_OF_SYNC": 2,
+		"MIRROR_STATE_IN_SYNC":     3,
+	}
+)
+
+func (x MirrorState) Enum() *MirrorState {
+	p := new(MirrorState)
+	*p = x
+	return p
+}
+
+func (x MirrorState) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (MirrorState) Descriptor() protoreflect.EnumDescriptor {
+	return file_blixard_log_v1_copies_proto_enumTypes[3].Descriptor()
+}
+
+func (MirrorState) Type() protoreflect.EnumType {
+	return &file_blixard_log_v1_copies_proto_enumTypes[3]
+}
+
+func (x MirrorState) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use MirrorState.Descriptor instead.
+func (MirrorState) EnumDescriptor() ([]byte, []int) {
+	return file_blixard_log_v1_copies_proto_rawDescGZIP(), []int{3}
+}
+
 type InSyncChangeKind int32
 
 const (
@@ -241,11 +296,11 @@ func (x InSyncChangeKind) String() string {
 }
 
 func (InSyncChangeKind) Descriptor() protoreflect.EnumDescriptor {
-	return file_blixard_log_v1_copies_proto_enumTypes[3].Descriptor()
+	return file_blixard_log_v1_copies_proto_enumTypes[4].Descriptor()
 }
 
 func (InSyncChangeKind) Type() protoreflect.EnumType {
-	return &file_blixard_log_v1_copies_proto_enumTypes[3]
+	return &file_blixard_log_v1_copies_proto_enumTypes[4]
 }
 
 func (x InSyncChangeKind) Number() protoreflect.EnumNumber {
@@ -254,7 +309,7 @@ func (x InSyncChangeKind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use InSyncChangeKind.Descriptor instead.
 func (InSyncChangeKind) EnumDescriptor() ([]byte, []int) {
-	return file_blixard_log_v1_copies_proto_rawDescGZIP(), []int{3}
+	return file_blixard_log_v1_copies_proto_rawDescGZIP(), []int{4}
 }
 
 // Replication is the state of a volume that has more than one copy. The copy on
@@ -616,10 +671,7 @@ func (x *Verification) GetResolution() Resolution {
 // Mirror is the part of a VolumeCopy that receives the writes of a replicated volume.
 type Mirror struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The copy is in sync: it has each write that a guest was told is durable.
-	InSync bool `protobuf:"varint,1,opt,name=in_sync,json=inSync,proto3" json:"in_sync,omitempty"`
-	// The host has created the copy. If the copy disappears, it is not created again.
-	Created bool `protobuf:"varint,2,opt,name=created,proto3" json:"created,omitempty"`
+	State MirrorState            `protobuf:"varint,24,opt,name=state,proto3,enum=blixard.log.v1.MirrorState" json:"state,omitempty"`
 	// The Ed25519 public key with which the copy accepts streams. Empty until it is created.
 	Key []byte `protobuf:"bytes,3,opt,name=key,proto3" json:"key,omitempty"`
 	// As CopyLabel.partial, from the last report.
@@ -639,14 +691,14 @@ type Mirror struct {
 	Fault FileFault `protobuf:"varint,10,opt,name=fault,proto3,enum=blixard.log.v1.FileFault" json:"fault,omitempty"`
 	// The log index at which the copy has last become an in-sync copy.
 	JoinedRevision uint64 `protobuf:"varint,11,opt,name=joined_revision,json=joinedRevision,proto3" json:"joined_revision,omitempty"`
-	// Without in_sync: the writer's checkpoint when the copy fell out of sync. A copy that has a later confirmed one has
+	// While out of sync: the writer's checkpoint when the copy fell out of sync. A copy that has a later confirmed one has
 	// writes that the writer has lost. Unset: the next proposal sets it.
 	LeftAt *Checkpoint `protobuf:"bytes,12,opt,name=left_at,json=leftAt,proto3" json:"left_at,omitempty"`
 	// A recovery or a restore has chosen another history than this copy's, so its label says nothing until it is in sync.
 	Superseded bool `protobuf:"varint,13,opt,name=superseded,proto3" json:"superseded,omitempty"`
 	// The catch-up waits, because the host has enough others.
 	Queued bool `protobuf:"varint,14,opt,name=queued,proto3" json:"queued,omitempty"`
-	// With in_sync: the comparison that is under way; unset: none.
+	// While in sync: the comparison that is under way; unset: none.
 	Verification *Verification `protobuf:"bytes,15,opt,name=verification,proto3" json:"verification,omitempty"`
 	// The logged time at which the copy was last compared completely.
 	VerifiedAt uint64 `protobuf:"varint,16,opt,name=verified_at,json=verifiedAt,proto3" json:"verified_at,omitempty"`
@@ -696,18 +748,11 @@ func (*Mirror) Descriptor() ([]byte, []int) {
 	return file_blixard_log_v1_copies_proto_rawDescGZIP(), []int{5}
 }
 
-func (x *Mirror) GetInSync() bool {
+func (x *Mirror) GetState() MirrorState {
 	if x != nil {
-		return x.InSync
+		return x.State
 	}
-	return false
-}
-
-func (x *Mirror) GetCreated() bool {
-	if x != nil {
-		return x.Created
-	}
-	return false
+	return MirrorState_MIRROR_STATE_UNSPECIFIED
 }
 
 func (x *Mirror) GetKey() []byte {
@@ -1661,9 +1706,8 @@ const file_blixard_log_v1_copies_proto_rawDesc = "" +
 	"\n" +
 	"resolution\x18\x03 \x01(\x0e2\x1a.blixard.log.v1.ResolutionR\n" +
 	"resolution\"\xa8\a\n" +
-	"\x06Mirror\x12\x17\n" +
-	"\ain_sync\x18\x01 \x01(\bR\x06inSync\x12\x18\n" +
-	"\acreated\x18\x02 \x01(\bR\acreated\x12\x10\n" +
+	"\x06Mirror\x121\n" +
+	"\x05state\x18\x18 \x01(\x0e2\x1b.blixard.log.v1.MirrorStateR\x05state\x12\x10\n" +
 	"\x03key\x18\x03 \x01(\fR\x03key\x12\x18\n" +
 	"\apartial\x18\x04 \x01(\bR\apartial\x12\x1a\n" +
 	"\bretiring\x18\x05 \x01(\bR\bretiring\x12/\n" +
@@ -1784,7 +1828,12 @@ const file_blixard_log_v1_copies_proto_rawDesc = "" +
 	"\x11FILE_FAULT_SHRUNK\x10\x01\x12\x17\n" +
 	"\x13FILE_FAULT_OUTDATED\x10\x02\x12\x13\n" +
 	"\x0fFILE_FAULT_HUNG\x10\x03\x12\x13\n" +
-	"\x0fFILE_FAULT_FULL\x10\x04*\xd1\x01\n" +
+	"\x0fFILE_FAULT_FULL\x10\x04*}\n" +
+	"\vMirrorState\x12\x1c\n" +
+	"\x18MIRROR_STATE_UNSPECIFIED\x10\x00\x12\x18\n" +
+	"\x14MIRROR_STATE_PLANNED\x10\x01\x12\x1c\n" +
+	"\x18MIRROR_STATE_OUT_OF_SYNC\x10\x02\x12\x18\n" +
+	"\x14MIRROR_STATE_IN_SYNC\x10\x03*\xd1\x01\n" +
 	"\x10InSyncChangeKind\x12#\n" +
 	"\x1fIN_SYNC_CHANGE_KIND_UNSPECIFIED\x10\x00\x12\x1c\n" +
 	"\x18IN_SYNC_CHANGE_KIND_OPEN\x10\x01\x12\x1b\n" +
@@ -1805,78 +1854,80 @@ func file_blixard_log_v1_copies_proto_rawDescGZIP() []byte {
 	return file_blixard_log_v1_copies_proto_rawDescData
 }
 
-var file_blixard_log_v1_copies_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
+var file_blixard_log_v1_copies_proto_enumTypes = make([]protoimpl.EnumInfo, 5)
 var file_blixard_log_v1_copies_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
 var file_blixard_log_v1_copies_proto_goTypes = []any{
 	(Resolution)(0),               // 0: blixard.log.v1.Resolution
 	(CopyCondition)(0),            // 1: blixard.log.v1.CopyCondition
 	(FileFault)(0),                // 2: blixard.log.v1.FileFault
-	(InSyncChangeKind)(0),         // 3: blixard.log.v1.InSyncChangeKind
-	(*Replication)(nil),           // 4: blixard.log.v1.Replication
-	(*Checkpoint)(nil),            // 5: blixard.log.v1.Checkpoint
-	(*ActivityLog)(nil),           // 6: blixard.log.v1.ActivityLog
-	(*Extent)(nil),                // 7: blixard.log.v1.Extent
-	(*Verification)(nil),          // 8: blixard.log.v1.Verification
-	(*Mirror)(nil),                // 9: blixard.log.v1.Mirror
-	(*DiskTest)(nil),              // 10: blixard.log.v1.DiskTest
-	(*CopyRef)(nil),               // 11: blixard.log.v1.CopyRef
-	(*CopyLabel)(nil),             // 12: blixard.log.v1.CopyLabel
-	(*InSyncChange)(nil),          // 13: blixard.log.v1.InSyncChange
-	(*CopyProgress)(nil),          // 14: blixard.log.v1.CopyProgress
-	(*ReplicationReport)(nil),     // 15: blixard.log.v1.ReplicationReport
-	(*DesiredReplication)(nil),    // 16: blixard.log.v1.DesiredReplication
-	(*CopyPeer)(nil),              // 17: blixard.log.v1.CopyPeer
-	(*Incarnation)(nil),           // 18: blixard.log.v1.Incarnation
-	(*timestamppb.Timestamp)(nil), // 19: google.protobuf.Timestamp
-	(*v1.ImageRef)(nil),           // 20: blixard.v1.ImageRef
+	(MirrorState)(0),              // 3: blixard.log.v1.MirrorState
+	(InSyncChangeKind)(0),         // 4: blixard.log.v1.InSyncChangeKind
+	(*Replication)(nil),           // 5: blixard.log.v1.Replication
+	(*Checkpoint)(nil),            // 6: blixard.log.v1.Checkpoint
+	(*ActivityLog)(nil),           // 7: blixard.log.v1.ActivityLog
+	(*Extent)(nil),                // 8: blixard.log.v1.Extent
+	(*Verification)(nil),          // 9: blixard.log.v1.Verification
+	(*Mirror)(nil),                // 10: blixard.log.v1.Mirror
+	(*DiskTest)(nil),              // 11: blixard.log.v1.DiskTest
+	(*CopyRef)(nil),               // 12: blixard.log.v1.CopyRef
+	(*CopyLabel)(nil),             // 13: blixard.log.v1.CopyLabel
+	(*InSyncChange)(nil),          // 14: blixard.log.v1.InSyncChange
+	(*CopyProgress)(nil),          // 15: blixard.log.v1.CopyProgress
+	(*ReplicationReport)(nil),     // 16: blixard.log.v1.ReplicationReport
+	(*DesiredReplication)(nil),    // 17: blixard.log.v1.DesiredReplication
+	(*CopyPeer)(nil),              // 18: blixard.log.v1.CopyPeer
+	(*Incarnation)(nil),           // 19: blixard.log.v1.Incarnation
+	(*timestamppb.Timestamp)(nil), // 20: google.protobuf.Timestamp
+	(*v1.ImageRef)(nil),           // 21: blixard.v1.ImageRef
 }
 var file_blixard_log_v1_copies_proto_depIdxs = []int32{
-	18, // 0: blixard.log.v1.Replication.epoch:type_name -> blixard.log.v1.Incarnation
-	5,  // 1: blixard.log.v1.Replication.confirmed:type_name -> blixard.log.v1.Checkpoint
-	11, // 2: blixard.log.v1.Replication.healed:type_name -> blixard.log.v1.CopyRef
-	18, // 3: blixard.log.v1.Checkpoint.epoch:type_name -> blixard.log.v1.Incarnation
-	5,  // 4: blixard.log.v1.ActivityLog.since:type_name -> blixard.log.v1.Checkpoint
-	7,  // 5: blixard.log.v1.Verification.extents:type_name -> blixard.log.v1.Extent
+	19, // 0: blixard.log.v1.Replication.epoch:type_name -> blixard.log.v1.Incarnation
+	6,  // 1: blixard.log.v1.Replication.confirmed:type_name -> blixard.log.v1.Checkpoint
+	12, // 2: blixard.log.v1.Replication.healed:type_name -> blixard.log.v1.CopyRef
+	19, // 3: blixard.log.v1.Checkpoint.epoch:type_name -> blixard.log.v1.Incarnation
+	6,  // 4: blixard.log.v1.ActivityLog.since:type_name -> blixard.log.v1.Checkpoint
+	8,  // 5: blixard.log.v1.Verification.extents:type_name -> blixard.log.v1.Extent
 	0,  // 6: blixard.log.v1.Verification.resolution:type_name -> blixard.log.v1.Resolution
-	1,  // 7: blixard.log.v1.Mirror.condition:type_name -> blixard.log.v1.CopyCondition
-	2,  // 8: blixard.log.v1.Mirror.fault:type_name -> blixard.log.v1.FileFault
-	5,  // 9: blixard.log.v1.Mirror.left_at:type_name -> blixard.log.v1.Checkpoint
-	8,  // 10: blixard.log.v1.Mirror.verification:type_name -> blixard.log.v1.Verification
-	7,  // 11: blixard.log.v1.Mirror.differences:type_name -> blixard.log.v1.Extent
-	19, // 12: blixard.log.v1.Mirror.verify_time:type_name -> google.protobuf.Timestamp
-	10, // 13: blixard.log.v1.Mirror.disk_test:type_name -> blixard.log.v1.DiskTest
-	18, // 14: blixard.log.v1.CopyLabel.epoch:type_name -> blixard.log.v1.Incarnation
-	18, // 15: blixard.log.v1.CopyLabel.session:type_name -> blixard.log.v1.Incarnation
-	18, // 16: blixard.log.v1.CopyLabel.last_write_epoch:type_name -> blixard.log.v1.Incarnation
-	11, // 17: blixard.log.v1.CopyLabel.in_sync_copies:type_name -> blixard.log.v1.CopyRef
-	5,  // 18: blixard.log.v1.CopyLabel.checkpoint:type_name -> blixard.log.v1.Checkpoint
-	5,  // 19: blixard.log.v1.CopyLabel.confirmed:type_name -> blixard.log.v1.Checkpoint
-	6,  // 20: blixard.log.v1.CopyLabel.log:type_name -> blixard.log.v1.ActivityLog
-	3,  // 21: blixard.log.v1.InSyncChange.kind:type_name -> blixard.log.v1.InSyncChangeKind
-	11, // 22: blixard.log.v1.InSyncChange.ref:type_name -> blixard.log.v1.CopyRef
-	5,  // 23: blixard.log.v1.InSyncChange.checkpoint:type_name -> blixard.log.v1.Checkpoint
-	5,  // 24: blixard.log.v1.InSyncChange.confirmed:type_name -> blixard.log.v1.Checkpoint
-	7,  // 25: blixard.log.v1.InSyncChange.differences:type_name -> blixard.log.v1.Extent
-	11, // 26: blixard.log.v1.CopyProgress.ref:type_name -> blixard.log.v1.CopyRef
-	1,  // 27: blixard.log.v1.CopyProgress.condition:type_name -> blixard.log.v1.CopyCondition
-	13, // 28: blixard.log.v1.ReplicationReport.change:type_name -> blixard.log.v1.InSyncChange
-	14, // 29: blixard.log.v1.ReplicationReport.progress:type_name -> blixard.log.v1.CopyProgress
-	11, // 30: blixard.log.v1.ReplicationReport.healed:type_name -> blixard.log.v1.CopyRef
-	18, // 31: blixard.log.v1.DesiredReplication.epoch:type_name -> blixard.log.v1.Incarnation
-	11, // 32: blixard.log.v1.DesiredReplication.ref:type_name -> blixard.log.v1.CopyRef
-	17, // 33: blixard.log.v1.DesiredReplication.peers:type_name -> blixard.log.v1.CopyPeer
-	20, // 34: blixard.log.v1.DesiredReplication.prefetch:type_name -> blixard.v1.ImageRef
-	5,  // 35: blixard.log.v1.DesiredReplication.confirmed:type_name -> blixard.log.v1.Checkpoint
-	10, // 36: blixard.log.v1.DesiredReplication.disk_test:type_name -> blixard.log.v1.DiskTest
-	11, // 37: blixard.log.v1.CopyPeer.ref:type_name -> blixard.log.v1.CopyRef
-	5,  // 38: blixard.log.v1.CopyPeer.left_at:type_name -> blixard.log.v1.Checkpoint
-	8,  // 39: blixard.log.v1.CopyPeer.verification:type_name -> blixard.log.v1.Verification
-	7,  // 40: blixard.log.v1.CopyPeer.differences:type_name -> blixard.log.v1.Extent
-	41, // [41:41] is the sub-list for method output_type
-	41, // [41:41] is the sub-list for method input_type
-	41, // [41:41] is the sub-list for extension type_name
-	41, // [41:41] is the sub-list for extension extendee
-	0,  // [0:41] is the sub-list for field type_name
+	3,  // 7: blixard.log.v1.Mirror.state:type_name -> blixard.log.v1.MirrorState
+	1,  // 8: blixard.log.v1.Mirror.condition:type_name -> blixard.log.v1.CopyCondition
+	2,  // 9: blixard.log.v1.Mirror.fault:type_name -> blixard.log.v1.FileFault
+	6,  // 10: blixard.log.v1.Mirror.left_at:type_name -> blixard.log.v1.Checkpoint
+	9,  // 11: blixard.log.v1.Mirror.verification:type_name -> blixard.log.v1.Verification
+	8,  // 12: blixard.log.v1.Mirror.differences:type_name -> blixard.log.v1.Extent
+	20, // 13: blixard.log.v1.Mirror.verify_time:type_name -> google.protobuf.Timestamp
+	11, // 14: blixard.log.v1.Mirror.disk_test:type_name -> blixard.log.v1.DiskTest
+	19, // 15: blixard.log.v1.CopyLabel.epoch:type_name -> blixard.log.v1.Incarnation
+	19, // 16: blixard.log.v1.CopyLabel.session:type_name -> blixard.log.v1.Incarnation
+	19, // 17: blixard.log.v1.CopyLabel.last_write_epoch:type_name -> blixard.log.v1.Incarnation
+	12, // 18: blixard.log.v1.CopyLabel.in_sync_copies:type_name -> blixard.log.v1.CopyRef
+	6,  // 19: blixard.log.v1.CopyLabel.checkpoint:type_name -> blixard.log.v1.Checkpoint
+	6,  // 20: blixard.log.v1.CopyLabel.confirmed:type_name -> blixard.log.v1.Checkpoint
+	7,  // 21: blixard.log.v1.CopyLabel.log:type_name -> blixard.log.v1.ActivityLog
+	4,  // 22: blixard.log.v1.InSyncChange.kind:type_name -> blixard.log.v1.InSyncChangeKind
+	12, // 23: blixard.log.v1.InSyncChange.ref:type_name -> blixard.log.v1.CopyRef
+	6,  // 24: blixard.log.v1.InSyncChange.checkpoint:type_name -> blixard.log.v1.Checkpoint
+	6,  // 25: blixard.log.v1.InSyncChange.confirmed:type_name -> blixard.log.v1.Checkpoint
+	8,  // 26: blixard.log.v1.InSyncChange.differences:type_name -> blixard.log.v1.Extent
+	12, // 27: blixard.log.v1.CopyProgress.ref:type_name -> blixard.log.v1.CopyRef
+	1,  // 28: blixard.log.v1.CopyProgress.condition:type_name -> blixard.log.v1.CopyCondition
+	14, // 29: blixard.log.v1.ReplicationReport.change:type_name -> blixard.log.v1.InSyncChange
+	15, // 30: blixard.log.v1.ReplicationReport.progress:type_name -> blixard.log.v1.CopyProgress
+	12, // 31: blixard.log.v1.ReplicationReport.healed:type_name -> blixard.log.v1.CopyRef
+	19, // 32: blixard.log.v1.DesiredReplication.epoch:type_name -> blixard.log.v1.Incarnation
+	12, // 33: blixard.log.v1.DesiredReplication.ref:type_name -> blixard.log.v1.CopyRef
+	18, // 34: blixard.log.v1.DesiredReplication.peers:type_name -> blixard.log.v1.CopyPeer
+	21, // 35: blixard.log.v1.DesiredReplication.prefetch:type_name -> blixard.v1.ImageRef
+	6,  // 36: blixard.log.v1.DesiredReplication.confirmed:type_name -> blixard.log.v1.Checkpoint
+	11, // 37: blixard.log.v1.DesiredReplication.disk_test:type_name -> blixard.log.v1.DiskTest
+	12, // 38: blixard.log.v1.CopyPeer.ref:type_name -> blixard.log.v1.CopyRef
+	6,  // 39: blixard.log.v1.CopyPeer.left_at:type_name -> blixard.log.v1.Checkpoint
+	9,  // 40: blixard.log.v1.CopyPeer.verification:type_name -> blixard.log.v1.Verification
+	8,  // 41: blixard.log.v1.CopyPeer.differences:type_name -> blixard.log.v1.Extent
+	42, // [42:42] is the sub-list for method output_type
+	42, // [42:42] is the sub-list for method input_type
+	42, // [42:42] is the sub-list for extension type_name
+	42, // [42:42] is the sub-list for extension extendee
+	0,  // [0:42] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_copies_proto_init() }
@@ -1890,7 +1941,7 @@ func file_blixard_log_v1_copies_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_log_v1_copies_proto_rawDesc), len(file_blixard_log_v1_copies_proto_rawDesc)),
-			NumEnums:      4,
+			NumEnums:      5,
 			NumMessages:   14,
 			NumExtensions: 0,
 			NumServices:   0,

@@ -79,7 +79,60 @@ func (VolumeFormat) EnumDescriptor() ([]byte, []int) {
 	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{0}
 }
 
-// VolumePhase is the lifecycle state of a volume.
+// VolumeRole says whether a volume has the name under which VMs use it.
+type VolumeRole int32
+
+const (
+	// It has.
+	VolumeRole_VOLUME_ROLE_UNSPECIFIED VolumeRole = 0
+	// Not yet: the volume is from a StageVolumesOp.
+	VolumeRole_VOLUME_ROLE_STAGED VolumeRole = 1
+	// No longer: its owner has a new disk with that name. The volume is deleted when the guest has run with the new one.
+	VolumeRole_VOLUME_ROLE_REPLACED VolumeRole = 2
+)
+
+// Enum value maps for VolumeRole.
+var (
+	VolumeRole_name = map[int32]string{
+		0: "VOLUME_ROLE_UNSPECIFIED",
+		1: "VOLUME_ROLE_STAGED",
+		2: "VOLUME_ROLE_REPLACED",
+	}
+	VolumeRole_value = map[string]int32{
+		"VOLUME_ROLE_UNSPECIFIED": 0,
+		"VOLUME_ROLE_STAGED":      1,
+		"VOLUME_ROLE_REPLACED":    2,
+	}
+)
+
+func (x VolumeRole) Enum() *VolumeRole {
+	p := new(VolumeRole)
+	*p = x
+	return p
+}
+
+func (x VolumeRole) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (VolumeRole) Descriptor() protoreflect.EnumDescriptor {
+	return file_blixard_log_v1_volume_proto_enumTypes[1].Descriptor()
+}
+
+func (VolumeRole) Type() protoreflect.EnumType {
+	return &file_blixard_log_v1_volume_proto_enumTypes[1]
+}
+
+func (x VolumeRole) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use VolumeRole.Descriptor instead.
+func (VolumeRole) EnumDescriptor() ([]byte, []int) {
+	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{1}
+}
+
+// VolumePhase is the condition of a volume on its host.
 type VolumePhase int32
 
 const (
@@ -129,11 +182,11 @@ func (x VolumePhase) String() string {
 }
 
 func (VolumePhase) Descriptor() protoreflect.EnumDescriptor {
-	return file_blixard_log_v1_volume_proto_enumTypes[1].Descriptor()
+	return file_blixard_log_v1_volume_proto_enumTypes[2].Descriptor()
 }
 
 func (VolumePhase) Type() protoreflect.EnumType {
-	return &file_blixard_log_v1_volume_proto_enumTypes[1]
+	return &file_blixard_log_v1_volume_proto_enumTypes[2]
 }
 
 func (x VolumePhase) Number() protoreflect.EnumNumber {
@@ -142,7 +195,7 @@ func (x VolumePhase) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use VolumePhase.Descriptor instead.
 func (VolumePhase) EnumDescriptor() ([]byte, []int) {
-	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{1}
+	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{2}
 }
 
 // VolumeSpec defines a volume. The size can only grow.
@@ -227,13 +280,18 @@ type ClusterVolume struct {
 	Spec *VolumeSpec `protobuf:"bytes,3,opt,name=spec,proto3" json:"spec,omitempty"`
 	// The host that has the volume; 0: none yet. Once set, it changes only with the SwitchoverOp of a
 	// live migration, or with the promotion of a mirror.
-	NodeId   uint64 `protobuf:"varint,4,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
-	Node     string `protobuf:"bytes,5,opt,name=node,proto3" json:"node,omitempty"`
-	Deleting bool   `protobuf:"varint,6,opt,name=deleting,proto3" json:"deleting,omitempty"`
-	// Set with deleting.
-	Deletion *Deletion `protobuf:"bytes,22,opt,name=deletion,proto3" json:"deletion,omitempty"`
-	// An upload or the start of a VM provides the content, so the host does not create a blank volume.
-	Written    bool                   `protobuf:"varint,7,opt,name=written,proto3" json:"written,omitempty"`
+	NodeId uint64 `protobuf:"varint,4,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
+	Node   string `protobuf:"bytes,5,opt,name=node,proto3" json:"node,omitempty"`
+	// Always set. Package core/lifecycle has the allowed transitions.
+	//
+	// Types that are valid to be assigned to State:
+	//
+	//	*ClusterVolume_Pending
+	//	*ClusterVolume_Created
+	//	*ClusterVolume_Locating
+	//	*ClusterVolume_Deleting
+	State      isClusterVolume_State  `protobuf_oneof:"state"`
+	Role       VolumeRole             `protobuf:"varint,25,opt,name=role,proto3,enum=blixard.log.v1.VolumeRole" json:"role,omitempty"`
 	Status     *VolumeStatus          `protobuf:"bytes,8,opt,name=status,proto3" json:"status,omitempty"`
 	CreateTime *timestamppb.Timestamp `protobuf:"bytes,9,opt,name=create_time,json=createTime,proto3" json:"create_time,omitempty"`
 	// Log index of the last change.
@@ -255,19 +313,8 @@ type ClusterVolume struct {
 	ChangeRevision uint64 `protobuf:"varint,231,opt,name=change_revision,json=changeRevision,proto3" json:"change_revision,omitempty"`
 	// With owner: the name of the disk, as in vmspec.OwnDisks.
 	Disk string `protobuf:"bytes,17,opt,name=disk,proto3" json:"disk,omitempty"`
-	// With owner: a new volume has taken the place and the name of this one, because of on_host_loss. This one
-	// is deleted when the guest has run with the new one.
-	Replaced bool `protobuf:"varint,18,opt,name=replaced,proto3" json:"replaced,omitempty"`
-	// The volume is from a StageVolumesOp, and has a name that no VM can mount.
-	Staged bool `protobuf:"varint,770,opt,name=staged,proto3" json:"staged,omitempty"`
-	// Until the volume is created: a directory of microvm.nix on its host, which has the content.
-	TakeOver string `protobuf:"bytes,19,opt,name=take_over,json=takeOver,proto3" json:"take_over,omitempty"`
 	// Without replication: the last entry that changed the writer, or the copy that may succeed it.
 	Epoch *Incarnation `protobuf:"bytes,20,opt,name=epoch,proto3" json:"epoch,omitempty"`
-	// Set from a restore of the cluster until one of the files is chosen. The volume has no host and no copies meanwhile.
-	Locating *LocateState `protobuf:"bytes,21,opt,name=locating,proto3" json:"locating,omitempty"`
-	// Set after locating, until the host has reported the data of this backup. No VM is placed with the volume meanwhile.
-	PopulateFrom *PopulateSource `protobuf:"bytes,780,opt,name=populate_from,json=populateFrom,proto3" json:"populate_from,omitempty"`
 	// The volume is the writable layer of a container that is deallocated or has no host. Without replication, it then reserves no space.
 	Idle bool `protobuf:"varint,30,opt,name=idle,proto3" json:"idle,omitempty"`
 	// With owner: on_host_loss may replace the disk, which has no mirrors. It is set only at the creation, and may be cleared later.
@@ -343,25 +390,54 @@ func (x *ClusterVolume) GetNode() string {
 	return ""
 }
 
-func (x *ClusterVolume) GetDeleting() bool {
+func (x *ClusterVolume) GetState() isClusterVolume_State {
 	if x != nil {
-		return x.Deleting
-	}
-	return false
-}
-
-func (x *ClusterVolume) GetDeletion() *Deletion {
-	if x != nil {
-		return x.Deletion
+		return x.State
 	}
 	return nil
 }
 
-func (x *ClusterVolume) GetWritten() bool {
+func (x *ClusterVolume) GetPending() *PendingVolume {
 	if x != nil {
-		return x.Written
+		if x, ok := x.State.(*ClusterVolume_Pending); ok {
+			return x.Pending
+		}
 	}
-	return false
+	return nil
+}
+
+func (x *ClusterVolume) GetCreated() *CreatedVolume {
+	if x != nil {
+		if x, ok := x.State.(*ClusterVolume_Created); ok {
+			return x.Created
+		}
+	}
+	return nil
+}
+
+func (x *ClusterVolume) GetLocating() *LocateState {
+	if x != nil {
+		if x, ok := x.State.(*ClusterVolume_Locating); ok {
+			return x.Locating
+		}
+	}
+	return nil
+}
+
+func (x *ClusterVolume) GetDeleting() *Deletion {
+	if x != nil {
+		if x, ok := x.State.(*ClusterVolume_Deleting); ok {
+			return x.Deleting
+		}
+	}
+	return nil
+}
+
+func (x *ClusterVolume) GetRole() VolumeRole {
+	if x != nil {
+		return x.Role
+	}
+	return VolumeRole_VOLUME_ROLE_UNSPECIFIED
 }
 
 func (x *ClusterVolume) GetStatus() *VolumeStatus {
@@ -448,44 +524,9 @@ func (x *ClusterVolume) GetDisk() string {
 	return ""
 }
 
-func (x *ClusterVolume) GetReplaced() bool {
-	if x != nil {
-		return x.Replaced
-	}
-	return false
-}
-
-func (x *ClusterVolume) GetStaged() bool {
-	if x != nil {
-		return x.Staged
-	}
-	return false
-}
-
-func (x *ClusterVolume) GetTakeOver() string {
-	if x != nil {
-		return x.TakeOver
-	}
-	return ""
-}
-
 func (x *ClusterVolume) GetEpoch() *Incarnation {
 	if x != nil {
 		return x.Epoch
-	}
-	return nil
-}
-
-func (x *ClusterVolume) GetLocating() *LocateState {
-	if x != nil {
-		return x.Locating
-	}
-	return nil
-}
-
-func (x *ClusterVolume) GetPopulateFrom() *PopulateSource {
-	if x != nil {
-		return x.PopulateFrom
 	}
 	return nil
 }
@@ -511,6 +552,177 @@ func (x *ClusterVolume) GetProject() string {
 	return ""
 }
 
+type isClusterVolume_State interface {
+	isClusterVolume_State()
+}
+
+type ClusterVolume_Pending struct {
+	Pending *PendingVolume `protobuf:"bytes,23,opt,name=pending,proto3,oneof"`
+}
+
+type ClusterVolume_Created struct {
+	Created *CreatedVolume `protobuf:"bytes,24,opt,name=created,proto3,oneof"`
+}
+
+type ClusterVolume_Locating struct {
+	// From a restore of the cluster until one of the files is chosen. The volume has no host and no copies meanwhile.
+	Locating *LocateState `protobuf:"bytes,21,opt,name=locating,proto3,oneof"`
+}
+
+type ClusterVolume_Deleting struct {
+	// Until all hosts have reported that their files are gone.
+	Deleting *Deletion `protobuf:"bytes,22,opt,name=deleting,proto3,oneof"`
+}
+
+func (*ClusterVolume_Pending) isClusterVolume_State() {}
+
+func (*ClusterVolume_Created) isClusterVolume_State() {}
+
+func (*ClusterVolume_Locating) isClusterVolume_State() {}
+
+func (*ClusterVolume_Deleting) isClusterVolume_State() {}
+
+// PendingVolume is the state of a volume whose file no host has reported yet.
+type PendingVolume struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Unset: the host creates a blank file.
+	//
+	// Types that are valid to be assigned to Content:
+	//
+	//	*PendingVolume_Written
+	//	*PendingVolume_TakeOver
+	//	*PendingVolume_PopulateFrom
+	Content       isPendingVolume_Content `protobuf_oneof:"content"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PendingVolume) Reset() {
+	*x = PendingVolume{}
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PendingVolume) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PendingVolume) ProtoMessage() {}
+
+func (x *PendingVolume) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PendingVolume.ProtoReflect.Descriptor instead.
+func (*PendingVolume) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *PendingVolume) GetContent() isPendingVolume_Content {
+	if x != nil {
+		return x.Content
+	}
+	return nil
+}
+
+func (x *PendingVolume) GetWritten() bool {
+	if x != nil {
+		if x, ok := x.Content.(*PendingVolume_Written); ok {
+			return x.Written
+		}
+	}
+	return false
+}
+
+func (x *PendingVolume) GetTakeOver() string {
+	if x != nil {
+		if x, ok := x.Content.(*PendingVolume_TakeOver); ok {
+			return x.TakeOver
+		}
+	}
+	return ""
+}
+
+func (x *PendingVolume) GetPopulateFrom() *PopulateSource {
+	if x != nil {
+		if x, ok := x.Content.(*PendingVolume_PopulateFrom); ok {
+			return x.PopulateFrom
+		}
+	}
+	return nil
+}
+
+type isPendingVolume_Content interface {
+	isPendingVolume_Content()
+}
+
+type PendingVolume_Written struct {
+	// An upload or the start of a VM provides the content.
+	Written bool `protobuf:"varint,1,opt,name=written,proto3,oneof"`
+}
+
+type PendingVolume_TakeOver struct {
+	// A directory of microvm.nix on the volume's host.
+	TakeOver string `protobuf:"bytes,2,opt,name=take_over,json=takeOver,proto3,oneof"`
+}
+
+type PendingVolume_PopulateFrom struct {
+	// No VM is placed with the volume until it has the data of this backup.
+	PopulateFrom *PopulateSource `protobuf:"bytes,3,opt,name=populate_from,json=populateFrom,proto3,oneof"`
+}
+
+func (*PendingVolume_Written) isPendingVolume_Content() {}
+
+func (*PendingVolume_TakeOver) isPendingVolume_Content() {}
+
+func (*PendingVolume_PopulateFrom) isPendingVolume_Content() {}
+
+// CreatedVolume is the state of a volume with data. If its file disappears, it is lost and is not created again.
+type CreatedVolume struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CreatedVolume) Reset() {
+	*x = CreatedVolume{}
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CreatedVolume) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CreatedVolume) ProtoMessage() {}
+
+func (x *CreatedVolume) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CreatedVolume.ProtoReflect.Descriptor instead.
+func (*CreatedVolume) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{3}
+}
+
 // LocateState has the files that hosts have reported for a volume of a restored cluster.
 type LocateState struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -522,7 +734,7 @@ type LocateState struct {
 
 func (x *LocateState) Reset() {
 	*x = LocateState{}
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[2]
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -534,7 +746,7 @@ func (x *LocateState) String() string {
 func (*LocateState) ProtoMessage() {}
 
 func (x *LocateState) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[2]
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -547,7 +759,7 @@ func (x *LocateState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LocateState.ProtoReflect.Descriptor instead.
 func (*LocateState) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{2}
+	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *LocateState) GetFound() []*FoundCopy {
@@ -570,7 +782,7 @@ type PopulateSource struct {
 
 func (x *PopulateSource) Reset() {
 	*x = PopulateSource{}
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[3]
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -582,7 +794,7 @@ func (x *PopulateSource) String() string {
 func (*PopulateSource) ProtoMessage() {}
 
 func (x *PopulateSource) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[3]
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -595,7 +807,7 @@ func (x *PopulateSource) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PopulateSource.ProtoReflect.Descriptor instead.
 func (*PopulateSource) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{3}
+	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *PopulateSource) GetBackupId() string {
@@ -630,7 +842,7 @@ type FoundCopy struct {
 
 func (x *FoundCopy) Reset() {
 	*x = FoundCopy{}
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[4]
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -642,7 +854,7 @@ func (x *FoundCopy) String() string {
 func (*FoundCopy) ProtoMessage() {}
 
 func (x *FoundCopy) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[4]
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -655,7 +867,7 @@ func (x *FoundCopy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FoundCopy.ProtoReflect.Descriptor instead.
 func (*FoundCopy) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{4}
+	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *FoundCopy) GetNodeId() uint64 {
@@ -678,24 +890,24 @@ type VolumeCopy struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	NodeId uint64                 `protobuf:"varint,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
 	// See ClusterVolume.
-	CopyId uint64 `protobuf:"varint,2,opt,name=copy_id,json=copyId,proto3" json:"copy_id,omitempty"`
-	// The copy is being received, and has never been the volume.
-	Arriving bool `protobuf:"varint,3,opt,name=arriving,proto3" json:"arriving,omitempty"`
-	// The copy is to be removed. The migration has failed, or the volume's host has confirmed that it
-	// has all data.
-	Removing bool `protobuf:"varint,4,opt,name=removing,proto3" json:"removing,omitempty"`
-	// Set with removing.
-	Deletion *Deletion `protobuf:"bytes,8,opt,name=deletion,proto3" json:"deletion,omitempty"`
-	SizeMib  uint64    `protobuf:"varint,5,opt,name=size_mib,json=sizeMib,proto3" json:"size_mib,omitempty"`
-	// Set for a copy of a replicated volume, until it is to be removed.
-	Mirror        *Mirror `protobuf:"bytes,7,opt,name=mirror,proto3" json:"mirror,omitempty"`
+	CopyId  uint64 `protobuf:"varint,2,opt,name=copy_id,json=copyId,proto3" json:"copy_id,omitempty"`
+	SizeMib uint64 `protobuf:"varint,5,opt,name=size_mib,json=sizeMib,proto3" json:"size_mib,omitempty"`
+	// Always set. Package core/lifecycle has the allowed transitions.
+	//
+	// Types that are valid to be assigned to State:
+	//
+	//	*VolumeCopy_Arriving
+	//	*VolumeCopy_Old
+	//	*VolumeCopy_Mirror
+	//	*VolumeCopy_Removing
+	State         isVolumeCopy_State `protobuf_oneof:"state"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *VolumeCopy) Reset() {
 	*x = VolumeCopy{}
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[5]
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -707,7 +919,7 @@ func (x *VolumeCopy) String() string {
 func (*VolumeCopy) ProtoMessage() {}
 
 func (x *VolumeCopy) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[5]
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -720,7 +932,7 @@ func (x *VolumeCopy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeCopy.ProtoReflect.Descriptor instead.
 func (*VolumeCopy) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{5}
+	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *VolumeCopy) GetNodeId() uint64 {
@@ -737,27 +949,6 @@ func (x *VolumeCopy) GetCopyId() uint64 {
 	return 0
 }
 
-func (x *VolumeCopy) GetArriving() bool {
-	if x != nil {
-		return x.Arriving
-	}
-	return false
-}
-
-func (x *VolumeCopy) GetRemoving() bool {
-	if x != nil {
-		return x.Removing
-	}
-	return false
-}
-
-func (x *VolumeCopy) GetDeletion() *Deletion {
-	if x != nil {
-		return x.Deletion
-	}
-	return nil
-}
-
 func (x *VolumeCopy) GetSizeMib() uint64 {
 	if x != nil {
 		return x.SizeMib
@@ -765,11 +956,203 @@ func (x *VolumeCopy) GetSizeMib() uint64 {
 	return 0
 }
 
-func (x *VolumeCopy) GetMirror() *Mirror {
+func (x *VolumeCopy) GetState() isVolumeCopy_State {
 	if x != nil {
-		return x.Mirror
+		return x.State
 	}
 	return nil
+}
+
+func (x *VolumeCopy) GetArriving() *ArrivingCopy {
+	if x != nil {
+		if x, ok := x.State.(*VolumeCopy_Arriving); ok {
+			return x.Arriving
+		}
+	}
+	return nil
+}
+
+func (x *VolumeCopy) GetOld() *OldCopy {
+	if x != nil {
+		if x, ok := x.State.(*VolumeCopy_Old); ok {
+			return x.Old
+		}
+	}
+	return nil
+}
+
+func (x *VolumeCopy) GetMirror() *Mirror {
+	if x != nil {
+		if x, ok := x.State.(*VolumeCopy_Mirror); ok {
+			return x.Mirror
+		}
+	}
+	return nil
+}
+
+func (x *VolumeCopy) GetRemoving() *RemovingCopy {
+	if x != nil {
+		if x, ok := x.State.(*VolumeCopy_Removing); ok {
+			return x.Removing
+		}
+	}
+	return nil
+}
+
+type isVolumeCopy_State interface {
+	isVolumeCopy_State()
+}
+
+type VolumeCopy_Arriving struct {
+	Arriving *ArrivingCopy `protobuf:"bytes,9,opt,name=arriving,proto3,oneof"`
+}
+
+type VolumeCopy_Old struct {
+	Old *OldCopy `protobuf:"bytes,10,opt,name=old,proto3,oneof"`
+}
+
+type VolumeCopy_Mirror struct {
+	Mirror *Mirror `protobuf:"bytes,7,opt,name=mirror,proto3,oneof"`
+}
+
+type VolumeCopy_Removing struct {
+	Removing *RemovingCopy `protobuf:"bytes,11,opt,name=removing,proto3,oneof"`
+}
+
+func (*VolumeCopy_Arriving) isVolumeCopy_State() {}
+
+func (*VolumeCopy_Old) isVolumeCopy_State() {}
+
+func (*VolumeCopy_Mirror) isVolumeCopy_State() {}
+
+func (*VolumeCopy_Removing) isVolumeCopy_State() {}
+
+// ArrivingCopy is the state of a copy that the target of a move receives. It has never been the volume.
+type ArrivingCopy struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ArrivingCopy) Reset() {
+	*x = ArrivingCopy{}
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ArrivingCopy) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ArrivingCopy) ProtoMessage() {}
+
+func (x *ArrivingCopy) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ArrivingCopy.ProtoReflect.Descriptor instead.
+func (*ArrivingCopy) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{8}
+}
+
+// OldCopy is the state of the file on the source of a move, until the target has confirmed that it has all data.
+type OldCopy struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *OldCopy) Reset() {
+	*x = OldCopy{}
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *OldCopy) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*OldCopy) ProtoMessage() {}
+
+func (x *OldCopy) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use OldCopy.ProtoReflect.Descriptor instead.
+func (*OldCopy) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{9}
+}
+
+// RemovingCopy is the state of a copy until its host has reported that it is gone.
+type RemovingCopy struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Deletion *Deletion              `protobuf:"bytes,1,opt,name=deletion,proto3" json:"deletion,omitempty"`
+	// The move has failed. The host keeps the file if it has become the volume after all, as it may before a restore.
+	WasArriving   bool `protobuf:"varint,2,opt,name=was_arriving,json=wasArriving,proto3" json:"was_arriving,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RemovingCopy) Reset() {
+	*x = RemovingCopy{}
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RemovingCopy) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RemovingCopy) ProtoMessage() {}
+
+func (x *RemovingCopy) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RemovingCopy.ProtoReflect.Descriptor instead.
+func (*RemovingCopy) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *RemovingCopy) GetDeletion() *Deletion {
+	if x != nil {
+		return x.Deletion
+	}
+	return nil
+}
+
+func (x *RemovingCopy) GetWasArriving() bool {
+	if x != nil {
+		return x.WasArriving
+	}
+	return false
 }
 
 // VolumeStatus is the state that the host last reported.
@@ -778,8 +1161,6 @@ type VolumeStatus struct {
 	Phase VolumePhase            `protobuf:"varint,1,opt,name=phase,proto3,enum=blixard.log.v1.VolumePhase" json:"phase,omitempty"`
 	// One sentence, for people.
 	Message string `protobuf:"bytes,2,opt,name=message,proto3" json:"message,omitempty"`
-	// The host has created the volume. If it disappears, it is lost and is not created again.
-	Created bool `protobuf:"varint,3,opt,name=created,proto3" json:"created,omitempty"`
 	// The actual size, which is less than the spec's until the volume has grown.
 	SizeMib uint64 `protobuf:"varint,4,opt,name=size_mib,json=sizeMib,proto3" json:"size_mib,omitempty"`
 	// See VolumeReport.
@@ -790,7 +1171,7 @@ type VolumeStatus struct {
 
 func (x *VolumeStatus) Reset() {
 	*x = VolumeStatus{}
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[6]
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -802,7 +1183,7 @@ func (x *VolumeStatus) String() string {
 func (*VolumeStatus) ProtoMessage() {}
 
 func (x *VolumeStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[6]
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -815,7 +1196,7 @@ func (x *VolumeStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeStatus.ProtoReflect.Descriptor instead.
 func (*VolumeStatus) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{6}
+	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *VolumeStatus) GetPhase() VolumePhase {
@@ -830,13 +1211,6 @@ func (x *VolumeStatus) GetMessage() string {
 		return x.Message
 	}
 	return ""
-}
-
-func (x *VolumeStatus) GetCreated() bool {
-	if x != nil {
-		return x.Created
-	}
-	return false
 }
 
 func (x *VolumeStatus) GetSizeMib() uint64 {
@@ -883,7 +1257,7 @@ type VolumeReport struct {
 
 func (x *VolumeReport) Reset() {
 	*x = VolumeReport{}
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[7]
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -895,7 +1269,7 @@ func (x *VolumeReport) String() string {
 func (*VolumeReport) ProtoMessage() {}
 
 func (x *VolumeReport) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[7]
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -908,7 +1282,7 @@ func (x *VolumeReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeReport.ProtoReflect.Descriptor instead.
 func (*VolumeReport) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{7}
+	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *VolumeReport) GetUid() string {
@@ -1017,7 +1391,7 @@ type VolumeInventory struct {
 
 func (x *VolumeInventory) Reset() {
 	*x = VolumeInventory{}
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[8]
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1029,7 +1403,7 @@ func (x *VolumeInventory) String() string {
 func (*VolumeInventory) ProtoMessage() {}
 
 func (x *VolumeInventory) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[8]
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1042,7 +1416,7 @@ func (x *VolumeInventory) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeInventory.ProtoReflect.Descriptor instead.
 func (*VolumeInventory) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{8}
+	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *VolumeInventory) GetRevision() uint64 {
@@ -1082,7 +1456,7 @@ type InventoryDelta struct {
 
 func (x *InventoryDelta) Reset() {
 	*x = InventoryDelta{}
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[9]
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1094,7 +1468,7 @@ func (x *InventoryDelta) String() string {
 func (*InventoryDelta) ProtoMessage() {}
 
 func (x *InventoryDelta) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[9]
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1107,7 +1481,7 @@ func (x *InventoryDelta) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InventoryDelta.ProtoReflect.Descriptor instead.
 func (*InventoryDelta) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{9}
+	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *InventoryDelta) GetRevision() uint64 {
@@ -1155,9 +1529,9 @@ type DesiredVolume struct {
 	// Move the volume to the trash, as deletion says.
 	Remove   bool      `protobuf:"varint,5,opt,name=remove,proto3" json:"remove,omitempty"`
 	Deletion *Deletion `protobuf:"bytes,17,opt,name=deletion,proto3" json:"deletion,omitempty"`
-	// See VolumeStatus.
+	// See CreatedVolume.
 	Created bool `protobuf:"varint,6,opt,name=created,proto3" json:"created,omitempty"`
-	// See ClusterVolume.
+	// The volume is pending, and its content comes from elsewhere.
 	Written bool `protobuf:"varint,7,opt,name=written,proto3" json:"written,omitempty"`
 	// See VolumeCopy. The host does not remove a copy from another migration, or an arriving copy
 	// that has become the volume.
@@ -1181,7 +1555,7 @@ type DesiredVolume struct {
 
 func (x *DesiredVolume) Reset() {
 	*x = DesiredVolume{}
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[10]
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1193,7 +1567,7 @@ func (x *DesiredVolume) String() string {
 func (*DesiredVolume) ProtoMessage() {}
 
 func (x *DesiredVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[10]
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1206,7 +1580,7 @@ func (x *DesiredVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DesiredVolume.ProtoReflect.Descriptor instead.
 func (*DesiredVolume) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{10}
+	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *DesiredVolume) GetUid() string {
@@ -1343,7 +1717,7 @@ type VolumeData struct {
 
 func (x *VolumeData) Reset() {
 	*x = VolumeData{}
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[11]
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1355,7 +1729,7 @@ func (x *VolumeData) String() string {
 func (*VolumeData) ProtoMessage() {}
 
 func (x *VolumeData) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[11]
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1368,7 +1742,7 @@ func (x *VolumeData) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeData.ProtoReflect.Descriptor instead.
 func (*VolumeData) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{11}
+	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *VolumeData) GetPart() isVolumeData_Part {
@@ -1445,7 +1819,7 @@ type VolumeHeader struct {
 
 func (x *VolumeHeader) Reset() {
 	*x = VolumeHeader{}
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[12]
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1457,7 +1831,7 @@ func (x *VolumeHeader) String() string {
 func (*VolumeHeader) ProtoMessage() {}
 
 func (x *VolumeHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[12]
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1470,7 +1844,7 @@ func (x *VolumeHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeHeader.ProtoReflect.Descriptor instead.
 func (*VolumeHeader) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{12}
+	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *VolumeHeader) GetFormat() VolumeFormat {
@@ -1520,7 +1894,7 @@ type VolumeChunk struct {
 
 func (x *VolumeChunk) Reset() {
 	*x = VolumeChunk{}
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[13]
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1532,7 +1906,7 @@ func (x *VolumeChunk) String() string {
 func (*VolumeChunk) ProtoMessage() {}
 
 func (x *VolumeChunk) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[13]
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1545,7 +1919,7 @@ func (x *VolumeChunk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeChunk.ProtoReflect.Descriptor instead.
 func (*VolumeChunk) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{13}
+	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *VolumeChunk) GetOffset() uint64 {
@@ -1575,7 +1949,7 @@ type VolumeEnd struct {
 
 func (x *VolumeEnd) Reset() {
 	*x = VolumeEnd{}
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[14]
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1587,7 +1961,7 @@ func (x *VolumeEnd) String() string {
 func (*VolumeEnd) ProtoMessage() {}
 
 func (x *VolumeEnd) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[14]
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1600,7 +1974,7 @@ func (x *VolumeEnd) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeEnd.ProtoReflect.Descriptor instead.
 func (*VolumeEnd) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{14}
+	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *VolumeEnd) GetChunks() uint64 {
@@ -1633,7 +2007,7 @@ type FileAttributes struct {
 
 func (x *FileAttributes) Reset() {
 	*x = FileAttributes{}
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[15]
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1645,7 +2019,7 @@ func (x *FileAttributes) String() string {
 func (*FileAttributes) ProtoMessage() {}
 
 func (x *FileAttributes) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[15]
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1658,7 +2032,7 @@ func (x *FileAttributes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FileAttributes.ProtoReflect.Descriptor instead.
 func (*FileAttributes) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{15}
+	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *FileAttributes) GetMode() uint32 {
@@ -1714,7 +2088,7 @@ type ExtendedAttribute struct {
 
 func (x *ExtendedAttribute) Reset() {
 	*x = ExtendedAttribute{}
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[16]
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1726,7 +2100,7 @@ func (x *ExtendedAttribute) String() string {
 func (*ExtendedAttribute) ProtoMessage() {}
 
 func (x *ExtendedAttribute) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[16]
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1739,7 +2113,7 @@ func (x *ExtendedAttribute) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExtendedAttribute.ProtoReflect.Descriptor instead.
 func (*ExtendedAttribute) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{16}
+	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *ExtendedAttribute) GetName() string {
@@ -1767,16 +2141,18 @@ const file_blixard_log_v1_volume_proto_rawDesc = "" +
 	"\x06format\x18\x02 \x01(\x0e2\x1c.blixard.log.v1.VolumeFormatR\x06format\x12\x1d\n" +
 	"\n" +
 	"copy_count\x18\x03 \x01(\rR\tcopyCount\x12\x17\n" +
-	"\x06backup\x18\xf8\x05 \x01(\tR\x06backup\"\xbf\b\n" +
+	"\x06backup\x18\xf8\x05 \x01(\tR\x06backup\"\xa4\b\n" +
 	"\rClusterVolume\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x12.\n" +
 	"\x04spec\x18\x03 \x01(\v2\x1a.blixard.log.v1.VolumeSpecR\x04spec\x12\x17\n" +
 	"\anode_id\x18\x04 \x01(\x04R\x06nodeId\x12\x12\n" +
-	"\x04node\x18\x05 \x01(\tR\x04node\x12\x1a\n" +
-	"\bdeleting\x18\x06 \x01(\bR\bdeleting\x124\n" +
-	"\bdeletion\x18\x16 \x01(\v2\x18.blixard.log.v1.DeletionR\bdeletion\x12\x18\n" +
-	"\awritten\x18\a \x01(\bR\awritten\x124\n" +
+	"\x04node\x18\x05 \x01(\tR\x04node\x129\n" +
+	"\apending\x18\x17 \x01(\v2\x1d.blixard.log.v1.PendingVolumeH\x00R\apending\x129\n" +
+	"\acreated\x18\x18 \x01(\v2\x1d.blixard.log.v1.CreatedVolumeH\x00R\acreated\x129\n" +
+	"\blocating\x18\x15 \x01(\v2\x1b.blixard.log.v1.LocateStateH\x00R\blocating\x126\n" +
+	"\bdeleting\x18\x16 \x01(\v2\x18.blixard.log.v1.DeletionH\x00R\bdeleting\x12.\n" +
+	"\x04role\x18\x19 \x01(\x0e2\x1a.blixard.log.v1.VolumeRoleR\x04role\x124\n" +
 	"\x06status\x18\b \x01(\v2\x1c.blixard.log.v1.VolumeStatusR\x06status\x12;\n" +
 	"\vcreate_time\x18\t \x01(\v2\x1a.google.protobuf.TimestampR\n" +
 	"createTime\x12\x1a\n" +
@@ -1790,16 +2166,18 @@ const file_blixard_log_v1_volume_proto_rawDesc = "" +
 	"\x10overcommit_milli\x18\x10 \x01(\rR\x0fovercommitMilli\x12)\n" +
 	"\x04tags\x18\xe6\x01 \x01(\v2\x14.blixard.log.v1.TagsR\x04tags\x12(\n" +
 	"\x0fchange_revision\x18\xe7\x01 \x01(\x04R\x0echangeRevision\x12\x12\n" +
-	"\x04disk\x18\x11 \x01(\tR\x04disk\x12\x1a\n" +
-	"\breplaced\x18\x12 \x01(\bR\breplaced\x12\x17\n" +
-	"\x06staged\x18\x82\x06 \x01(\bR\x06staged\x12\x1b\n" +
-	"\ttake_over\x18\x13 \x01(\tR\btakeOver\x121\n" +
-	"\x05epoch\x18\x14 \x01(\v2\x1b.blixard.log.v1.IncarnationR\x05epoch\x127\n" +
-	"\blocating\x18\x15 \x01(\v2\x1b.blixard.log.v1.LocateStateR\blocating\x12D\n" +
-	"\rpopulate_from\x18\x8c\x06 \x01(\v2\x1e.blixard.log.v1.PopulateSourceR\fpopulateFrom\x12\x12\n" +
+	"\x04disk\x18\x11 \x01(\tR\x04disk\x121\n" +
+	"\x05epoch\x18\x14 \x01(\v2\x1b.blixard.log.v1.IncarnationR\x05epoch\x12\x12\n" +
 	"\x04idle\x18\x1e \x01(\bR\x04idle\x12\x1c\n" +
 	"\tephemeral\x18\x1f \x01(\bR\tephemeral\x12\x19\n" +
-	"\aproject\x18\xa7\x06 \x01(\tR\aproject\">\n" +
+	"\aproject\x18\xa7\x06 \x01(\tR\aprojectB\a\n" +
+	"\x05state\"\x9c\x01\n" +
+	"\rPendingVolume\x12\x1a\n" +
+	"\awritten\x18\x01 \x01(\bH\x00R\awritten\x12\x1d\n" +
+	"\ttake_over\x18\x02 \x01(\tH\x00R\btakeOver\x12E\n" +
+	"\rpopulate_from\x18\x03 \x01(\v2\x1e.blixard.log.v1.PopulateSourceH\x00R\fpopulateFromB\t\n" +
+	"\acontent\"\x0f\n" +
+	"\rCreatedVolume\">\n" +
 	"\vLocateState\x12/\n" +
 	"\x05found\x18\x01 \x03(\v2\x19.blixard.log.v1.FoundCopyR\x05found\"e\n" +
 	"\x0ePopulateSource\x12\x1b\n" +
@@ -1808,20 +2186,26 @@ const file_blixard_log_v1_volume_proto_rawDesc = "" +
 	"\bsize_mib\x18\x03 \x01(\x04R\asizeMib\"Z\n" +
 	"\tFoundCopy\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x124\n" +
-	"\x06report\x18\x02 \x01(\v2\x1c.blixard.log.v1.VolumeReportR\x06report\"\xf7\x01\n" +
+	"\x06report\x18\x02 \x01(\v2\x1c.blixard.log.v1.VolumeReportR\x06report\"\xb9\x02\n" +
 	"\n" +
 	"VolumeCopy\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x17\n" +
-	"\acopy_id\x18\x02 \x01(\x04R\x06copyId\x12\x1a\n" +
-	"\barriving\x18\x03 \x01(\bR\barriving\x12\x1a\n" +
-	"\bremoving\x18\x04 \x01(\bR\bremoving\x124\n" +
-	"\bdeletion\x18\b \x01(\v2\x18.blixard.log.v1.DeletionR\bdeletion\x12\x19\n" +
-	"\bsize_mib\x18\x05 \x01(\x04R\asizeMib\x12.\n" +
-	"\x06mirror\x18\a \x01(\v2\x16.blixard.log.v1.MirrorR\x06mirror\"\xc1\x01\n" +
+	"\acopy_id\x18\x02 \x01(\x04R\x06copyId\x12\x19\n" +
+	"\bsize_mib\x18\x05 \x01(\x04R\asizeMib\x12:\n" +
+	"\barriving\x18\t \x01(\v2\x1c.blixard.log.v1.ArrivingCopyH\x00R\barriving\x12+\n" +
+	"\x03old\x18\n" +
+	" \x01(\v2\x17.blixard.log.v1.OldCopyH\x00R\x03old\x120\n" +
+	"\x06mirror\x18\a \x01(\v2\x16.blixard.log.v1.MirrorH\x00R\x06mirror\x12:\n" +
+	"\bremoving\x18\v \x01(\v2\x1c.blixard.log.v1.RemovingCopyH\x00R\bremovingB\a\n" +
+	"\x05state\"\x0e\n" +
+	"\fArrivingCopy\"\t\n" +
+	"\aOldCopy\"g\n" +
+	"\fRemovingCopy\x124\n" +
+	"\bdeletion\x18\x01 \x01(\v2\x18.blixard.log.v1.DeletionR\bdeletion\x12!\n" +
+	"\fwas_arriving\x18\x02 \x01(\bR\vwasArriving\"\xa7\x01\n" +
 	"\fVolumeStatus\x121\n" +
 	"\x05phase\x18\x01 \x01(\x0e2\x1b.blixard.log.v1.VolumePhaseR\x05phase\x12\x18\n" +
-	"\amessage\x18\x02 \x01(\tR\amessage\x12\x18\n" +
-	"\acreated\x18\x03 \x01(\bR\acreated\x12\x19\n" +
+	"\amessage\x18\x02 \x01(\tR\amessage\x12\x19\n" +
 	"\bsize_mib\x18\x04 \x01(\x04R\asizeMib\x12/\n" +
 	"\x05fault\x18\x05 \x01(\x0e2\x19.blixard.log.v1.FileFaultR\x05fault\"\xf4\x03\n" +
 	"\fVolumeReport\x12\x10\n" +
@@ -1905,7 +2289,12 @@ const file_blixard_log_v1_volume_proto_rawDesc = "" +
 	"\x19VOLUME_FORMAT_UNSPECIFIED\x10\x00\x12\x15\n" +
 	"\x11VOLUME_FORMAT_RAW\x10\x01\x12\x17\n" +
 	"\x13VOLUME_FORMAT_QCOW2\x10\x02\x12\x1b\n" +
-	"\x17VOLUME_FORMAT_DIRECTORY\x10\x03*\xc3\x01\n" +
+	"\x17VOLUME_FORMAT_DIRECTORY\x10\x03*[\n" +
+	"\n" +
+	"VolumeRole\x12\x1b\n" +
+	"\x17VOLUME_ROLE_UNSPECIFIED\x10\x00\x12\x16\n" +
+	"\x12VOLUME_ROLE_STAGED\x10\x01\x12\x18\n" +
+	"\x14VOLUME_ROLE_REPLACED\x10\x02*\xc3\x01\n" +
 	"\vVolumePhase\x12\x1c\n" +
 	"\x18VOLUME_PHASE_UNSPECIFIED\x10\x00\x12\x18\n" +
 	"\x14VOLUME_PHASE_WAITING\x10\x01\x12\x19\n" +
@@ -1927,82 +2316,94 @@ func file_blixard_log_v1_volume_proto_rawDescGZIP() []byte {
 	return file_blixard_log_v1_volume_proto_rawDescData
 }
 
-var file_blixard_log_v1_volume_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_blixard_log_v1_volume_proto_msgTypes = make([]protoimpl.MessageInfo, 17)
+var file_blixard_log_v1_volume_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
+var file_blixard_log_v1_volume_proto_msgTypes = make([]protoimpl.MessageInfo, 22)
 var file_blixard_log_v1_volume_proto_goTypes = []any{
 	(VolumeFormat)(0),             // 0: blixard.log.v1.VolumeFormat
-	(VolumePhase)(0),              // 1: blixard.log.v1.VolumePhase
-	(*VolumeSpec)(nil),            // 2: blixard.log.v1.VolumeSpec
-	(*ClusterVolume)(nil),         // 3: blixard.log.v1.ClusterVolume
-	(*LocateState)(nil),           // 4: blixard.log.v1.LocateState
-	(*PopulateSource)(nil),        // 5: blixard.log.v1.PopulateSource
-	(*FoundCopy)(nil),             // 6: blixard.log.v1.FoundCopy
-	(*VolumeCopy)(nil),            // 7: blixard.log.v1.VolumeCopy
-	(*VolumeStatus)(nil),          // 8: blixard.log.v1.VolumeStatus
-	(*VolumeReport)(nil),          // 9: blixard.log.v1.VolumeReport
-	(*VolumeInventory)(nil),       // 10: blixard.log.v1.VolumeInventory
-	(*InventoryDelta)(nil),        // 11: blixard.log.v1.InventoryDelta
-	(*DesiredVolume)(nil),         // 12: blixard.log.v1.DesiredVolume
-	(*VolumeData)(nil),            // 13: blixard.log.v1.VolumeData
-	(*VolumeHeader)(nil),          // 14: blixard.log.v1.VolumeHeader
-	(*VolumeChunk)(nil),           // 15: blixard.log.v1.VolumeChunk
-	(*VolumeEnd)(nil),             // 16: blixard.log.v1.VolumeEnd
-	(*FileAttributes)(nil),        // 17: blixard.log.v1.FileAttributes
-	(*ExtendedAttribute)(nil),     // 18: blixard.log.v1.ExtendedAttribute
-	(*Deletion)(nil),              // 19: blixard.log.v1.Deletion
-	(*timestamppb.Timestamp)(nil), // 20: google.protobuf.Timestamp
-	(*Replication)(nil),           // 21: blixard.log.v1.Replication
-	(*Tags)(nil),                  // 22: blixard.log.v1.Tags
-	(*Incarnation)(nil),           // 23: blixard.log.v1.Incarnation
-	(*Mirror)(nil),                // 24: blixard.log.v1.Mirror
-	(FileFault)(0),                // 25: blixard.log.v1.FileFault
-	(*ReplicationReport)(nil),     // 26: blixard.log.v1.ReplicationReport
-	(*CopyLabel)(nil),             // 27: blixard.log.v1.CopyLabel
-	(*DesiredReplication)(nil),    // 28: blixard.log.v1.DesiredReplication
-	(*CopyRef)(nil),               // 29: blixard.log.v1.CopyRef
+	(VolumeRole)(0),               // 1: blixard.log.v1.VolumeRole
+	(VolumePhase)(0),              // 2: blixard.log.v1.VolumePhase
+	(*VolumeSpec)(nil),            // 3: blixard.log.v1.VolumeSpec
+	(*ClusterVolume)(nil),         // 4: blixard.log.v1.ClusterVolume
+	(*PendingVolume)(nil),         // 5: blixard.log.v1.PendingVolume
+	(*CreatedVolume)(nil),         // 6: blixard.log.v1.CreatedVolume
+	(*LocateState)(nil),           // 7: blixard.log.v1.LocateState
+	(*PopulateSource)(nil),        // 8: blixard.log.v1.PopulateSource
+	(*FoundCopy)(nil),             // 9: blixard.log.v1.FoundCopy
+	(*VolumeCopy)(nil),            // 10: blixard.log.v1.VolumeCopy
+	(*ArrivingCopy)(nil),          // 11: blixard.log.v1.ArrivingCopy
+	(*OldCopy)(nil),               // 12: blixard.log.v1.OldCopy
+	(*RemovingCopy)(nil),          // 13: blixard.log.v1.RemovingCopy
+	(*VolumeStatus)(nil),          // 14: blixard.log.v1.VolumeStatus
+	(*VolumeReport)(nil),          // 15: blixard.log.v1.VolumeReport
+	(*VolumeInventory)(nil),       // 16: blixard.log.v1.VolumeInventory
+	(*InventoryDelta)(nil),        // 17: blixard.log.v1.InventoryDelta
+	(*DesiredVolume)(nil),         // 18: blixard.log.v1.DesiredVolume
+	(*VolumeData)(nil),            // 19: blixard.log.v1.VolumeData
+	(*VolumeHeader)(nil),          // 20: blixard.log.v1.VolumeHeader
+	(*VolumeChunk)(nil),           // 21: blixard.log.v1.VolumeChunk
+	(*VolumeEnd)(nil),             // 22: blixard.log.v1.VolumeEnd
+	(*FileAttributes)(nil),        // 23: blixard.log.v1.FileAttributes
+	(*ExtendedAttribute)(nil),     // 24: blixard.log.v1.ExtendedAttribute
+	(*Deletion)(nil),              // 25: blixard.log.v1.Deletion
+	(*timestamppb.Timestamp)(nil), // 26: google.protobuf.Timestamp
+	(*Replication)(nil),           // 27: blixard.log.v1.Replication
+	(*Tags)(nil),                  // 28: blixard.log.v1.Tags
+	(*Incarnation)(nil),           // 29: blixard.log.v1.Incarnation
+	(*Mirror)(nil),                // 30: blixard.log.v1.Mirror
+	(FileFault)(0),                // 31: blixard.log.v1.FileFault
+	(*ReplicationReport)(nil),     // 32: blixard.log.v1.ReplicationReport
+	(*CopyLabel)(nil),             // 33: blixard.log.v1.CopyLabel
+	(*DesiredReplication)(nil),    // 34: blixard.log.v1.DesiredReplication
+	(*CopyRef)(nil),               // 35: blixard.log.v1.CopyRef
 }
 var file_blixard_log_v1_volume_proto_depIdxs = []int32{
 	0,  // 0: blixard.log.v1.VolumeSpec.format:type_name -> blixard.log.v1.VolumeFormat
-	2,  // 1: blixard.log.v1.ClusterVolume.spec:type_name -> blixard.log.v1.VolumeSpec
-	19, // 2: blixard.log.v1.ClusterVolume.deletion:type_name -> blixard.log.v1.Deletion
-	8,  // 3: blixard.log.v1.ClusterVolume.status:type_name -> blixard.log.v1.VolumeStatus
-	20, // 4: blixard.log.v1.ClusterVolume.create_time:type_name -> google.protobuf.Timestamp
-	7,  // 5: blixard.log.v1.ClusterVolume.copies:type_name -> blixard.log.v1.VolumeCopy
-	21, // 6: blixard.log.v1.ClusterVolume.replication:type_name -> blixard.log.v1.Replication
-	22, // 7: blixard.log.v1.ClusterVolume.tags:type_name -> blixard.log.v1.Tags
-	23, // 8: blixard.log.v1.ClusterVolume.epoch:type_name -> blixard.log.v1.Incarnation
-	4,  // 9: blixard.log.v1.ClusterVolume.locating:type_name -> blixard.log.v1.LocateState
-	5,  // 10: blixard.log.v1.ClusterVolume.populate_from:type_name -> blixard.log.v1.PopulateSource
-	6,  // 11: blixard.log.v1.LocateState.found:type_name -> blixard.log.v1.FoundCopy
-	9,  // 12: blixard.log.v1.FoundCopy.report:type_name -> blixard.log.v1.VolumeReport
-	19, // 13: blixard.log.v1.VolumeCopy.deletion:type_name -> blixard.log.v1.Deletion
-	24, // 14: blixard.log.v1.VolumeCopy.mirror:type_name -> blixard.log.v1.Mirror
-	1,  // 15: blixard.log.v1.VolumeStatus.phase:type_name -> blixard.log.v1.VolumePhase
-	25, // 16: blixard.log.v1.VolumeStatus.fault:type_name -> blixard.log.v1.FileFault
-	0,  // 17: blixard.log.v1.VolumeReport.format:type_name -> blixard.log.v1.VolumeFormat
-	26, // 18: blixard.log.v1.VolumeReport.replication:type_name -> blixard.log.v1.ReplicationReport
-	25, // 19: blixard.log.v1.VolumeReport.fault:type_name -> blixard.log.v1.FileFault
-	27, // 20: blixard.log.v1.VolumeReport.label:type_name -> blixard.log.v1.CopyLabel
-	20, // 21: blixard.log.v1.VolumeReport.write_time:type_name -> google.protobuf.Timestamp
-	9,  // 22: blixard.log.v1.VolumeInventory.volumes:type_name -> blixard.log.v1.VolumeReport
-	9,  // 23: blixard.log.v1.InventoryDelta.changed:type_name -> blixard.log.v1.VolumeReport
-	9,  // 24: blixard.log.v1.InventoryDelta.orphans:type_name -> blixard.log.v1.VolumeReport
-	0,  // 25: blixard.log.v1.DesiredVolume.format:type_name -> blixard.log.v1.VolumeFormat
-	19, // 26: blixard.log.v1.DesiredVolume.deletion:type_name -> blixard.log.v1.Deletion
-	28, // 27: blixard.log.v1.DesiredVolume.replication:type_name -> blixard.log.v1.DesiredReplication
-	23, // 28: blixard.log.v1.DesiredVolume.epoch:type_name -> blixard.log.v1.Incarnation
-	29, // 29: blixard.log.v1.DesiredVolume.in_sync_copies:type_name -> blixard.log.v1.CopyRef
-	14, // 30: blixard.log.v1.VolumeData.header:type_name -> blixard.log.v1.VolumeHeader
-	15, // 31: blixard.log.v1.VolumeData.chunk:type_name -> blixard.log.v1.VolumeChunk
-	16, // 32: blixard.log.v1.VolumeData.end:type_name -> blixard.log.v1.VolumeEnd
-	0,  // 33: blixard.log.v1.VolumeHeader.format:type_name -> blixard.log.v1.VolumeFormat
-	17, // 34: blixard.log.v1.VolumeHeader.attributes:type_name -> blixard.log.v1.FileAttributes
-	18, // 35: blixard.log.v1.FileAttributes.extended:type_name -> blixard.log.v1.ExtendedAttribute
-	36, // [36:36] is the sub-list for method output_type
-	36, // [36:36] is the sub-list for method input_type
-	36, // [36:36] is the sub-list for extension type_name
-	36, // [36:36] is the sub-list for extension extendee
-	0,  // [0:36] is the sub-list for field type_name
+	3,  // 1: blixard.log.v1.ClusterVolume.spec:type_name -> blixard.log.v1.VolumeSpec
+	5,  // 2: blixard.log.v1.ClusterVolume.pending:type_name -> blixard.log.v1.PendingVolume
+	6,  // 3: blixard.log.v1.ClusterVolume.created:type_name -> blixard.log.v1.CreatedVolume
+	7,  // 4: blixard.log.v1.ClusterVolume.locating:type_name -> blixard.log.v1.LocateState
+	25, // 5: blixard.log.v1.ClusterVolume.deleting:type_name -> blixard.log.v1.Deletion
+	1,  // 6: blixard.log.v1.ClusterVolume.role:type_name -> blixard.log.v1.VolumeRole
+	14, // 7: blixard.log.v1.ClusterVolume.status:type_name -> blixard.log.v1.VolumeStatus
+	26, // 8: blixard.log.v1.ClusterVolume.create_time:type_name -> google.protobuf.Timestamp
+	10, // 9: blixard.log.v1.ClusterVolume.copies:type_name -> blixard.log.v1.VolumeCopy
+	27, // 10: blixard.log.v1.ClusterVolume.replication:type_name -> blixard.log.v1.Replication
+	28, // 11: blixard.log.v1.ClusterVolume.tags:type_name -> blixard.log.v1.Tags
+	29, // 12: blixard.log.v1.ClusterVolume.epoch:type_name -> blixard.log.v1.Incarnation
+	8,  // 13: blixard.log.v1.PendingVolume.populate_from:type_name -> blixard.log.v1.PopulateSource
+	9,  // 14: blixard.log.v1.LocateState.found:type_name -> blixard.log.v1.FoundCopy
+	15, // 15: blixard.log.v1.FoundCopy.report:type_name -> blixard.log.v1.VolumeReport
+	11, // 16: blixard.log.v1.VolumeCopy.arriving:type_name -> blixard.log.v1.ArrivingCopy
+	12, // 17: blixard.log.v1.VolumeCopy.old:type_name -> blixard.log.v1.OldCopy
+	30, // 18: blixard.log.v1.VolumeCopy.mirror:type_name -> blixard.log.v1.Mirror
+	13, // 19: blixard.log.v1.VolumeCopy.removing:type_name -> blixard.log.v1.RemovingCopy
+	25, // 20: blixard.log.v1.RemovingCopy.deletion:type_name -> blixard.log.v1.Deletion
+	2,  // 21: blixard.log.v1.VolumeStatus.phase:type_name -> blixard.log.v1.VolumePhase
+	31, // 22: blixard.log.v1.VolumeStatus.fault:type_name -> blixard.log.v1.FileFault
+	0,  // 23: blixard.log.v1.VolumeReport.format:type_name -> blixard.log.v1.VolumeFormat
+	32, // 24: blixard.log.v1.VolumeReport.replication:type_name -> blixard.log.v1.ReplicationReport
+	31, // 25: blixard.log.v1.VolumeReport.fault:type_name -> blixard.log.v1.FileFault
+	33, // 26: blixard.log.v1.VolumeReport.label:type_name -> blixard.log.v1.CopyLabel
+	26, // 27: blixard.log.v1.VolumeReport.write_time:type_name -> google.protobuf.Timestamp
+	15, // 28: blixard.log.v1.VolumeInventory.volumes:type_name -> blixard.log.v1.VolumeReport
+	15, // 29: blixard.log.v1.InventoryDelta.changed:type_name -> blixard.log.v1.VolumeReport
+	15, // 30: blixard.log.v1.InventoryDelta.orphans:type_name -> blixard.log.v1.VolumeReport
+	0,  // 31: blixard.log.v1.DesiredVolume.format:type_name -> blixard.log.v1.VolumeFormat
+	25, // 32: blixard.log.v1.DesiredVolume.deletion:type_name -> blixard.log.v1.Deletion
+	34, // 33: blixard.log.v1.DesiredVolume.replication:type_name -> blixard.log.v1.DesiredReplication
+	29, // 34: blixard.log.v1.DesiredVolume.epoch:type_name -> blixard.log.v1.Incarnation
+	35, // 35: blixard.log.v1.DesiredVolume.in_sync_copies:type_name -> blixard.log.v1.CopyRef
+	20, // 36: blixard.log.v1.VolumeData.header:type_name -> blixard.log.v1.VolumeHeader
+	21, // 37: blixard.log.v1.VolumeData.chunk:type_name -> blixard.log.v1.VolumeChunk
+	22, // 38: blixard.log.v1.VolumeData.end:type_name -> blixard.log.v1.VolumeEnd
+	0,  // 39: blixard.log.v1.VolumeHeader.format:type_name -> blixard.log.v1.VolumeFormat
+	23, // 40: blixard.log.v1.VolumeHeader.attributes:type_name -> blixard.log.v1.FileAttributes
+	24, // 41: blixard.log.v1.FileAttributes.extended:type_name -> blixard.log.v1.ExtendedAttribute
+	42, // [42:42] is the sub-list for method output_type
+	42, // [42:42] is the sub-list for method input_type
+	42, // [42:42] is the sub-list for extension type_name
+	42, // [42:42] is the sub-list for extension extendee
+	0,  // [0:42] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_volume_proto_init() }
@@ -2013,7 +2414,24 @@ func file_blixard_log_v1_volume_proto_init() {
 	file_blixard_log_v1_copies_proto_init()
 	file_blixard_log_v1_deletion_proto_init()
 	file_blixard_log_v1_vm_proto_init()
-	file_blixard_log_v1_volume_proto_msgTypes[11].OneofWrappers = []any{
+	file_blixard_log_v1_volume_proto_msgTypes[1].OneofWrappers = []any{
+		(*ClusterVolume_Pending)(nil),
+		(*ClusterVolume_Created)(nil),
+		(*ClusterVolume_Locating)(nil),
+		(*ClusterVolume_Deleting)(nil),
+	}
+	file_blixard_log_v1_volume_proto_msgTypes[2].OneofWrappers = []any{
+		(*PendingVolume_Written)(nil),
+		(*PendingVolume_TakeOver)(nil),
+		(*PendingVolume_PopulateFrom)(nil),
+	}
+	file_blixard_log_v1_volume_proto_msgTypes[7].OneofWrappers = []any{
+		(*VolumeCopy_Arriving)(nil),
+		(*VolumeCopy_Old)(nil),
+		(*VolumeCopy_Mirror)(nil),
+		(*VolumeCopy_Removing)(nil),
+	}
+	file_blixard_log_v1_volume_proto_msgTypes[16].OneofWrappers = []any{
 		(*VolumeData_Header)(nil),
 		(*VolumeData_Chunk)(nil),
 		(*VolumeData_End)(nil),
@@ -2023,8 +2441,8 @@ func file_blixard_log_v1_volume_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_log_v1_volume_proto_rawDesc), len(file_blixard_log_v1_volume_proto_rawDesc)),
-			NumEnums:      2,
-			NumMessages:   17,
+			NumEnums:      3,
+			NumMessages:   22,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -12,7 +12,6 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm/mark"
 )
@@ -374,42 +373,6 @@ func (tx *tx) recordDataHosts(old *logv1.VM) bool {
 	return true
 }
 
-// followTarget continues the migration of a VM once its target has all data, and aborts it if the target loses some.
-// vm must be a copy.
-func (tx *tx) followTarget(vm *logv1.VM) {
-	view := tx.copyView()
-	target := vm.Migration.Other
-	if !tx.hasSharesOn(vm, target.NodeId) {
-		tx.abortMigration(vm, text.TargetLacksShare.With(target.Node))
-		tx.putRecord(vmKey(vm.Name), vm)
-		return
-	}
-
-	// The mirrors on the target catch up in PREPARING. Later the guest may resume there, so they must stay in sync.
-	isPreparing := vm.Migration.State == logv1.MigrationState_MIGRATION_STATE_PREPARING
-	isInSync := view.HasCopiesOn(vm, target.NodeId)
-	hasFallenBehind := !isInSync && !isPreparing
-	lacksMirror := slices.ContainsFunc(view.VolumesOf(vm), func(volume *logv1.ClusterVolume) bool {
-		return copies.On(volume, target.NodeId).GetMirror() == nil
-	})
-	hasSourceFailed := view.MustLeave(vm) || tx.mustAbandon(vm)
-	if hasSourceFailed || lacksMirror || hasFallenBehind {
-		mark.ReachIf(hasFallenBehind, "migrations: a copy on the target falls behind during the transfer")
-		mark.ReachIf(hasSourceFailed, "migrations: the disk of the source fails")
-		tx.abortMigration(vm, text.CopyOnTargetLost.With(target.Node))
-		tx.putRecord(vmKey(vm.Name), vm)
-		return
-	}
-
-	isTargetReady := isInSync && vm.Migration.Listening
-	if isPreparing && isTargetReady {
-		vm.Migration = clone(vm.Migration)
-		vm.Migration.State = logv1.MigrationState_MIGRATION_STATE_SENDING
-		vm.Migration.Message = text.TargetWaits.With(target.Node)
-		tx.putRecord(vmKey(vm.Name), vm)
-	}
-}
-
 // leaveForCopy releases a VM from a host that it can't stay on, or tells it to leave. vm and host must be copies.
 func (tx *tx) leaveForCopy(vm *logv1.VM, host *logv1.Node) {
 	isAbandonDue := tx.mustAbandon(vm)
@@ -494,13 +457,4 @@ func observeCopy(view copies.View, node uint64, report *logv1.VolumeReport, revi
 		return nil
 	}
 	return edit
-}
-
-// desiredReplication returns the desired state of a volume's copy on a host, or nil.
-func (s *State) desiredReplication(volume *logv1.ClusterVolume, node uint64) *logv1.DesiredReplication {
-	filesToPrefetch := func() []*blixardv1.ImageRef {
-		writer, _ := s.usersOf(volume)
-		return record.InputArtifacts(writer.GetSpec(), writer.GetPins())
-	}
-	return s.copyView().Desired(volume, node, filesToPrefetch)
 }

@@ -59,7 +59,7 @@ func TestVolumeThatAFlakeDropsIsKeptUntilItsVMIsDeleted(t *testing.T) {
 		s.accept(&logv1.UpdateVMOp{Name: "db", Spec: flakeWithVolumes(0, images...), Restart: true})
 		s.observe("db", withoutBuild)
 		wantValues(t, []int{len(s.VM("db").Volumes)}, len(images))
-		wantFields(t, s.Volume(b.Name), fields{"Uid": b.Uid, "Deleting": false})
+		wantFields(t, s.Volume(b.Name), fields{"Uid": b.Uid, "IsDeleting": false})
 	}
 	s.accept(&logv1.DeleteVMOp{Name: "db"})
 	s.fence("cat", epochFenced)

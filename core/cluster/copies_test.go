@@ -205,7 +205,7 @@ func TestDrainReplacesCopiesAndDeletesTheOldOnesLast(t *testing.T) {
 	s := copiesScene(t)
 	s.accept(&logv1.DrainOp{Name: "bee"})
 	s.wantInSync("ant", "bee")
-	wantFields(t, copies.On(s.Volume("data"), s.id("bee")), fields{"Mirror.Retiring": false})
+	wantFields(t, copies.On(s.Volume("data"), s.id("bee")), fields{"GetMirror.Retiring": false})
 	wantEqual(t, s.node("bee").Drain.Done, false)
 	s.runHosts()
 	s.wantInSync("ant", "cat")
@@ -477,7 +477,7 @@ func TestBlankDiskOfARunningVMGetsItsCopiesAtOnce(t *testing.T) {
 	spec := clone(s.VM("db").WrittenSpec)
 	spec.GetBoot().Disks = append(spec.GetBoot().Disks, &blixardv1.Disk{Name: "late", SizeBytes: 5 << 20})
 	s.accept(updateCmd("db", spec))
-	wantFields(t, s.ownVolume(s.VM("db"), "late"), fields{"Written": false, "NodeId": s.id("ant")})
+	wantFields(t, s.ownVolume(s.VM("db"), "late"), fields{"AwaitsContent": false, "NodeId": s.id("ant")})
 }
 
 func TestExplainPromisesOnlyATakeoverThatWouldHappen(t *testing.T) {
@@ -673,7 +673,7 @@ func TestDrainKeepsAllOldCopiesUntilTheLastDiskHasCaughtUp(t *testing.T) {
 	s.reportCopies("cat", s.nextChange)
 	s.changeInSyncCopies(root, addCopy, "cat")
 	wantValues(t, copies.InSyncHosts(s.Volume(root)), s.id("ant"), s.id("bee"), s.id("cat"))
-	wantFields(t, copies.On(s.Volume(root), s.id("bee")), fields{"Mirror.Retiring": false})
+	wantFields(t, copies.On(s.Volume(root), s.id("bee")), fields{"GetMirror.Retiring": false})
 	s.runHosts()
 	s.wantInSync("ant", "cat")
 }
@@ -764,7 +764,7 @@ func TestDrainDoesNotStopAVMForAMirrorThatIsBeingRemoved(t *testing.T) {
 	s := copiesScene(t)
 	s.editVM("db", fields{"Status.Phase": logv1.Phase_PHASE_STARTING}) // so it can't move live
 	s.accept(&logv1.UpdateVMOp{Name: "db", Merge: true, Spec: &blixardv1.VMSpec{Copies: 1}})
-	wantFields(t, copies.On(s.Volume("data"), s.id("bee")).GetMirror(), fields{"InSync": true, "Retiring": true})
+	wantFields(t, copies.On(s.Volume("data"), s.id("bee")).GetMirror(), fields{"IsInSync": true, "Retiring": true})
 
 	s.accept(&logv1.DrainOp{Name: "ant"})
 	s.wantVM("db", fields{"Placement.Leaving": false})

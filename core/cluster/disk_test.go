@@ -117,9 +117,9 @@ func TestVMWithDisksStaysOnLostHost(t *testing.T) {
 
 		// The lost host is told to delete the old disk once the guest has run with the new one.
 		s.observe("web", fields{"Phase": vmFailed})
-		wantFields(t, s.VolumeByUID(uid), fields{"Replaced": true, "Deleting": false, "NodeId": from})
+		wantFields(t, s.VolumeByUID(uid), fields{"IsReplaced": true, "IsDeleting": false, "NodeId": from})
 		s.observe("web")
-		wantFields(t, s.VolumeByUID(uid), fields{"Deleting": true})
+		wantFields(t, s.VolumeByUID(uid), fields{"IsDeleting": true})
 	}
 }
 
@@ -216,7 +216,7 @@ func TestDisksAreDeletedWithTheirVMUnlessKept(t *testing.T) {
 	s.observe("web", asRemoved)
 	for _, v := range disks {
 		kept.wantOrphaned(v)
-		wantFields(t, s.VolumeByUID(v.Uid), fields{"Deleting": true})
+		wantFields(t, s.VolumeByUID(v.Uid), fields{"IsDeleting": true})
 	}
 
 	s.fork().accept(&logv1.RemoveNodeOp{Name: "ant"})
@@ -342,7 +342,7 @@ func (s *scene) wantNewDisk(name, host string) {
 	s.t.Helper()
 	v := s.diskOf("web", name)
 	wantEqual(s.t, strings.HasPrefix(v.Uid, s.newUID()+"."), true)
-	wantFields(s.t, v, fields{"Node": host, "Written": true, "IsCreated": false, "Epoch.Index": s.index})
+	wantFields(s.t, v, fields{"Node": host, "AwaitsContent": true, "IsCreated": false, "Epoch.Index": s.index})
 }
 
 // wantOrphaned checks that the last entry has dropped the record of a volume, and sends its host the desired state without it.
@@ -466,7 +466,7 @@ func TestSourceKeepsDisksUntilTargetReportsThem(t *testing.T) {
 	s.advanceTo(switched)
 	s.observeOther("web", asRemoved)
 	s.wantVM("web", fields{"Migration.State": switched})
-	wantFields(t, s.diskOf("web", "data"), fields{"Node": "bee", "Copies.0.NodeId": s.id("ant"), "Copies.0.Removing": false})
+	wantFields(t, s.diskOf("web", "data"), fields{"Node": "bee", "Copies.0.NodeId": s.id("ant"), "Copies.0.IsRemoving": false})
 
 	// If the target lacks the file, the source keeps its own as an orphaned disk.
 	lost := s.fork()
@@ -598,7 +598,7 @@ func TestSourceOfMoveTakesVMOfLostTarget(t *testing.T) {
 
 	s.observeOther("web", asRemoved)
 	s.wantNewDisk("data", "ant")
-	wantFields(t, s.VolumeByUID(old.Uid), fields{"Replaced": true, "Copies": nil})
+	wantFields(t, s.VolumeByUID(old.Uid), fields{"IsReplaced": true, "Copies": nil})
 }
 
 func TestReplacedDiskOnARespondingHostIsOrphaned(t *testing.T) {

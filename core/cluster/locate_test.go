@@ -61,7 +61,7 @@ func TestVolumeIsReadyWhenAllHostsHaveReported(t *testing.T) {
 
 	s.reportVolumes("ant")
 	s.wantHost("web", "bee")
-	wantFields(t, s.Volume("store"), fields{"Locating": nil, "Spec.SizeMib": 50, "Epoch.Index": s.index})
+	wantFields(t, s.Volume("store"), fields{"GetLocating": nil, "Spec.SizeMib": 50, "Epoch.Index": s.index})
 	s.wantNode("bee", fields{"Host.OrphanVolumes": nil})
 }
 
@@ -171,7 +171,7 @@ func TestLocatingForgetsVanishedFile(t *testing.T) {
 	s := storeScene(t).rejoined()
 	s.reportVolumes("ant", s.writtenFile("store"))
 	s.reportVolumes("ant")
-	wantFields(t, s.Volume("store"), fields{"Locating.Found": nil})
+	wantFields(t, s.Volume("store"), fields{"GetLocating.Found": nil})
 }
 
 func TestRestoreEndsDeletionOfVMWithoutDeletingFiles(t *testing.T) {

@@ -2,7 +2,6 @@ package cluster
 
 import (
 	"slices"
-	"strings"
 
 	"github.com/blixard/blixard/core/copies"
 	"github.com/blixard/blixard/core/record"
@@ -26,128 +25,6 @@ import (
 // Both hosts reserve the space until the copy is reported as gone. The host in the record always has
 // the complete data. A copy is removed only by a removal request with the id of the migration that brought
 // it. Unlike instances, copies survive a fence, and are dropped when their host is permanently lost.
-
-// CopiesOn calls f for every volume copy on a host, until f returns false. f must not modify its
-// arguments.
-func (s *State) CopiesOn(node uint64, f func(*logv1.ClusterVolume, *logv1.VolumeCopy) bool) {
-	prefix := sortKey(node)
-	s.idx.VolumeCopies.Ascend(prefix, func(key, name string) bool {
-		if !strings.HasPrefix(key, prefix) {
-			return false
-		}
-		volume := s.Volume(name)
-		return f(volume, copies.On(volume, node))
-	})
-}
-
-// copiesOf returns the volumes that have a copy on a host.
-func (s *State) copiesOf(node uint64) (list []*logv1.ClusterVolume) {
-	s.CopiesOn(node, func(v *logv1.ClusterVolume, _ *logv1.VolumeCopy) bool {
-		list = append(list, v)
-		return true
-	})
-	return list
-}
-
-// desiredCopy returns the desired state of the copy c of a volume.
-func (s *State) desiredCopy(v *logv1.ClusterVolume, c *logv1.VolumeCopy) *logv1.DesiredVolume {
-	return &logv1.DesiredVolume{
-		Uid:             v.Uid,
-		Name:            v.Name,
-		Owner:           v.Owner,
-		Disk:            v.Disk,
-		Format:          v.Spec.Format,
-		SizeMib:         copies.DesiredMiB(v, c),
-		OvercommitMilli: v.OvercommitMilli,
-		CopyId:          c.CopyId,
-		Arriving:        c.NeverArrived(),
-		Remove:          c.IsRemoving(),
-		Deletion:        c.GetRemoving().GetDeletion(),
-		Created:         c.GetMirror().IsCreated(),
-		Replication:     s.desiredReplication(v, c.NodeId),
-	}
-}
-
-// removeCopies marks all copies of a deleted volume for removal. An earlier removal keeps its cause, except for a purge.
-func (tx *tx) removeCopies(v *logv1.ClusterVolume) {
-	for _, c := range v.Copies {
-		if c.IsRemoving() && v.GetDeleting().Cause != logv1.DeletionCause_DELETION_CAUSE_PURGED {
-			continue
-		}
-
-		deletion := clone(v.GetDeleting())
-		deletion.Outdated = !c.GetMirror().IsInSync()
-		c.SetRemoving(deletion)
-	}
-}
-
-// dropCopy deletes the record of a volume's copy on node id. A deleted volume disappears with its
-// last copy. If host is not nil, its allocation is reduced and the caller stores it.
-func (tx *tx) dropCopy(volume *logv1.ClusterVolume, host *logv1.Node, id uint64) {
-	volume = clone(volume)
-	if host != nil {
-		reservedMiB := record.CopyMiB(volume, copies.On(volume, id).SizeMib)
-		record.ReserveDisk(host, -int64(reservedMiB))
-	}
-	volume.Copies = slices.DeleteFunc(volume.Copies, func(c *logv1.VolumeCopy) bool { return c.NodeId == id })
-
-	hasOnlyCopiesLeft := volume.IsDeleting() && volume.NodeId == 0
-	if hasOnlyCopiesLeft {
-		if len(volume.Copies) == 0 {
-			tx.forgetVolume(volume)
-			return
-		}
-		holder := tx.Node(volume.Copies[0].NodeId)
-		volume.Status.Message = text.CopiesToDelete.With(holder.GetName())
-	}
-	tx.putRecord(volumeKey(volume.Name), volume)
-}
-
-// copyGone reports whether r shows that a copy marked for removal no longer exists. An arriving copy
-// that became a full volume counts as gone, and remains as an orphan. This case arises after a
-// restore from a backup made during the migration.
-func copyGone(c *logv1.VolumeCopy, r *logv1.VolumeReport) bool {
-	if !c.IsRemoving() {
-		return false
-	}
-
-	becameVolume := c.NeverArrived() && !r.Arriving
-	return r.Absent || r.CopyId != c.CopyId || becameVolume
-}
-
-// confirmsArrival reports whether r confirms a migrated volume on its new host, while an old
-// copy waits for that.
-func confirmsArrival(v *logv1.ClusterVolume, r *logv1.VolumeReport) bool {
-	isComplete := !r.Absent && !r.Arriving && r.Fault != logv1.FileFault_FILE_FAULT_SHRUNK
-	return isComplete && r.CopyId == v.CopyId && slices.ContainsFunc(v.Copies, (*logv1.VolumeCopy).IsOld)
-}
-
-// recordArrival marks the old copies of v for removal, if r shows that the move is complete.
-func (tx *tx) recordArrival(v *logv1.ClusterVolume, r *logv1.VolumeReport) {
-	if !confirmsArrival(v, r) {
-		return
-	}
-
-	for _, c := range v.Copies {
-		if c.IsOld() {
-			c.SetRemoving(tx.newDeletion(v, logv1.DeletionCause_DELETION_CAUSE_VERIFIED_COPY))
-		}
-	}
-}
-
-// orphanOldCopies drops the old copies of a volume that may never be confirmed on its new host.
-func (tx *tx) orphanOldCopies(old *logv1.ClusterVolume) {
-	v := clone(old)
-	v.Copies = slices.DeleteFunc(v.Copies, (*logv1.VolumeCopy).IsOld)
-	tx.putRecord(volumeKey(v.Name), v)
-
-	for _, c := range old.Copies {
-		if c.IsOld() {
-			mark.Reach("volumes: a moved volume is given up before its new host has confirmed it")
-			tx.orphanFile(c.NodeId, record.CopyMiB(v, c.SizeMib))
-		}
-	}
-}
 
 // awaitsCleanup reports whether a move has left a file of a plain disk on the host of a VM's standby placement. The move
 // ends only without such files, so that the VM can then move back, and a drained host can be removed.
@@ -371,4 +248,40 @@ func (tx *tx) switchVolumes(vm *logv1.VM, to *logv1.Node) {
 			tx.addEvent(vocab.EventVolumeMoved, "", to.Name, text.VolumeMoved.With(volume.Name, from, vm.Name))
 		}
 	})
+}
+
+// followTarget continues the migration of a VM once its target has all data, and aborts it if the target loses some.
+// vm must be a copy.
+func (tx *tx) followTarget(vm *logv1.VM) {
+	view := tx.copyView()
+	target := vm.Migration.Other
+	if !tx.hasSharesOn(vm, target.NodeId) {
+		tx.abortMigration(vm, text.TargetLacksShare.With(target.Node))
+		tx.putRecord(vmKey(vm.Name), vm)
+		return
+	}
+
+	// The mirrors on the target catch up in PREPARING. Later the guest may resume there, so they must stay in sync.
+	isPreparing := vm.Migration.State == logv1.MigrationState_MIGRATION_STATE_PREPARING
+	isInSync := view.HasCopiesOn(vm, target.NodeId)
+	hasFallenBehind := !isInSync && !isPreparing
+	lacksMirror := slices.ContainsFunc(view.VolumesOf(vm), func(volume *logv1.ClusterVolume) bool {
+		return copies.On(volume, target.NodeId).GetMirror() == nil
+	})
+	hasSourceFailed := view.MustLeave(vm) || tx.mustAbandon(vm)
+	if hasSourceFailed || lacksMirror || hasFallenBehind {
+		mark.ReachIf(hasFallenBehind, "migrations: a copy on the target falls behind during the transfer")
+		mark.ReachIf(hasSourceFailed, "migrations: the disk of the source fails")
+		tx.abortMigration(vm, text.CopyOnTargetLost.With(target.Node))
+		tx.putRecord(vmKey(vm.Name), vm)
+		return
+	}
+
+	isTargetReady := isInSync && vm.Migration.Listening
+	if isPreparing && isTargetReady {
+		vm.Migration = clone(vm.Migration)
+		vm.Migration.State = logv1.MigrationState_MIGRATION_STATE_SENDING
+		vm.Migration.Message = text.TargetWaits.With(target.Node)
+		tx.putRecord(vmKey(vm.Name), vm)
+	}
 }

@@ -253,7 +253,7 @@ func TestSourceKeepsItsCopyUntilTheTargetHasTheVolume(t *testing.T) {
 		wantFields(t, s.Volume("data"), fields{"CopyId": v.CopyId, "Copies": v.Copies})
 	}
 	s.reportVolumes("bee", complete)
-	wantFields(t, s.Volume("data"), fields{"Copies.0.Removing": true})
+	wantFields(t, s.Volume("data"), fields{"Copies.0.IsRemoving": true})
 }
 
 func TestCopyIsGoneOnlyAfterItsRemovalWasRequested(t *testing.T) {

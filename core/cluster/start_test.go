@@ -220,7 +220,7 @@ func TestFailedStartMovesVMAndAvoidsHost(t *testing.T) {
 	s.observe("web", asRemoved)
 	s.wantEvents(event{"VMReleased", "web", "ant", text.HasLeftAfterFailure.With("ant")}, event{"VMPlaced", "web", "bee", text.VMPlaced.With("bee")})
 	s.wantNewDisk("data", "bee")
-	wantFields(t, s.VolumeByUID(disk), fields{"Deleting": true, "Node": "ant"})
+	wantFields(t, s.VolumeByUID(disk), fields{"IsDeleting": true, "Node": "ant"})
 	placed := placedOnEmptiest("bee")
 	before := fmt.Sprintf("the VM did not start on ant before (%s)", why)
 

@@ -52,8 +52,8 @@ var transitions = map[state][]state{
 	replaced: {},
 
 	noFile:    {arriving, planned},
-	unclaimed: {writer, outOfSync}, // a restored cluster finds mirrors too
-	writer:    {oldCopy, inSync, outOfSync},
+	unclaimed: {writer, outOfSync},                    // a restored cluster finds mirrors too
+	writer:    {oldCopy, inSync, outOfSync, removing}, // one plan can replace a failed writer, and give it up
 	arriving:  {writer, removing},
 	oldCopy:   {removing},
 	planned:   {outOfSync, removing},
@@ -64,15 +64,19 @@ var transitions = map[state][]state{
 
 // Check returns an error if one write must not change a volume from old to next. old is nil for a new volume.
 func Check(old, next *logv1.ClusterVolume) error {
-	if from, to := stateOf(old), stateOf(next); !isAllowed(from, to) {
-		return fmt.Errorf("the volume %s is %s, and would be %s", next.Name, from, to)
-	}
-	if from, to := roleOf(old), roleOf(next); !isAllowed(from, to) {
-		return fmt.Errorf("the volume %s is %s, and would be %s", next.Name, from, to)
+	for _, aspect := range []func(*logv1.ClusterVolume) state{stateOf, roleOf} {
+		if !isAllowed(aspect(old), aspect(next)) {
+			return fmt.Errorf("the volume %s is %s, and would be %s", next.Name, aspect(old), aspect(next))
+		}
 	}
 
 	for _, host := range Hosts(next) {
-		if from, to := fileOn(old, host), fileOn(next, host); !isAllowed(from, to) {
+		from, oldID := fileOn(old, host)
+		to, id := fileOn(next, host)
+		if from != unclaimed && oldID != id { // the earlier file has lost its record
+			from = noFile
+		}
+		if !isAllowed(from, to) {
 			return fmt.Errorf("the file of the volume %s on node %d is %s, and would be %s", next.Name, host, from, to)
 		}
 	}
@@ -120,20 +124,21 @@ func roleOf(volume *logv1.ClusterVolume) state {
 	return current
 }
 
-func fileOn(volume *logv1.ClusterVolume, host uint64) state {
+// fileOn returns the state and the copy id of the file that a host has of a volume, which may be nil.
+func fileOn(volume *logv1.ClusterVolume, host uint64) (state, uint64) {
 	for _, other := range volume.GetCopies() {
 		if other.NodeId == host {
-			return stateOfCopy(other)
+			return stateOfCopy(other), other.CopyId
 		}
 	}
 
 	switch {
 	case volume.GetNodeId() == host:
-		return writer
+		return writer, volume.CopyId
 	case volume.GetNodeId() == 0 && !volume.IsDeleting():
-		return unclaimed
+		return unclaimed, 0
 	}
-	return noFile
+	return noFile, 0
 }
 
 func stateOfCopy(c *logv1.VolumeCopy) state {

@@ -26,7 +26,7 @@ func TestCheck(t *testing.T) {
 		"a replaced disk returns":      {onFirst + "role:VOLUME_ROLE_REPLACED", onFirst, "is replaced, and would be current"},
 		"a host without a copy writes": {onFirst, onSecond, "is absent, and would be the writer"},
 		"an old copy writes":           {onFirst + "copies{node_id:2 old{}}", onSecond, "is old, and would be the writer"},
-		"a move deletes its source":    {onFirst + "copies{node_id:2 arriving{}}", onSecond + "copies{node_id:1 removing{}}", "would be removing"},
+		"a removed copy writes":        {onFirst + "copies{node_id:2 removing{}}", onSecond, "is removing, and would be the writer"},
 		"a new mirror is in sync":      {onFirst, onFirst + "copies{node_id:2 mirror{state:MIRROR_STATE_IN_SYNC}}", "would be in sync"},
 	} {
 		t.Run(name, func(t *testing.T) {

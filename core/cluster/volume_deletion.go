@@ -1,0 +1,249 @@
+package cluster
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+
+	"github.com/blixard/blixard/core/copies"
+	"github.com/blixard/blixard/core/record"
+	"github.com/blixard/blixard/core/text"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/vocab"
+	"github.com/blixard/blixard/vmm/bootspec"
+	"github.com/blixard/blixard/vmm/mark"
+)
+
+// The record of a volume or a copy ends in one of two ways. After a deletion, the host reports that it has moved the file
+// to its trash. An orphaned file loses its record at once, and the host keeps it until a user decides.
+
+func (tx *tx) deleteVolume(op *logv1.DeleteVolumeOp) *logv1.Response {
+	volume := tx.Volume(op.Name)
+	if volume == nil {
+		return noVolume(op.Name)
+	}
+	if op.Uid != "" && op.Uid != volume.Uid {
+		mark.Reach("volumes: a deletion names an earlier volume with the same name")
+		return noVolume(op.Name)
+	}
+
+	// A repeated request can only skip the trash, on the hosts that still have the volume.
+	if volume.IsDeleting() && !op.Purge {
+		return volumeResponse(volume)
+	}
+	if user := tx.otherUser(volume, ""); user != "" {
+		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.VolumeInUse, user, volume.Name)
+	}
+
+	deleting := tx.startVolumeDeletion(volume, tx.newDeletion(volume, record.RequestedCause(op.Purge)))
+	return volumeResponse(deleting)
+}
+
+// deleteVolumeIfUnused requests the deletion of the volume with a uid, if it still exists and no VM holds it.
+func (tx *tx) deleteVolumeIfUnused(uid string, cause logv1.DeletionCause) {
+	volume := tx.VolumeByUID(uid)
+	if volume == nil || volume.IsDeleting() {
+		return
+	}
+	if tx.otherUser(volume, "") == "" {
+		tx.startVolumeDeletion(volume, tx.newDeletion(volume, cause))
+	}
+}
+
+// newDeletion returns the instruction with which hosts move the files of a volume to their trash.
+func (s *State) newDeletion(volume *logv1.ClusterVolume, cause logv1.DeletionCause) *logv1.Deletion {
+	return record.NewDeletion(s.Settings(), cause, cmp.Or(volume.Project, s.VMByUID(volume.Owner).GetProject()))
+}
+
+// startVolumeDeletion requests the deletion of an unused volume and its copies, and returns the
+// updated record.
+func (tx *tx) startVolumeDeletion(old *logv1.ClusterVolume, deletion *logv1.Deletion) *logv1.ClusterVolume {
+	volume := clone(old)
+	volume.State = &logv1.ClusterVolume_Deleting{Deleting: deletion}
+	volume.Status.Phase = logv1.VolumePhase_VOLUME_PHASE_DELETING
+	volume.Status.Message = text.HostIsDeletingIt.With(volume.Node)
+	tx.removeCopies(volume)
+
+	// If the volume is unbound or its host was removed, there is no report to wait for.
+	if tx.Node(volume.NodeId).GetHost() == nil {
+		tx.dropVolume(volume, nil)
+		return volume
+	}
+
+	tx.putRecord(volumeKey(volume.Name), volume)
+	return volume
+}
+
+// removeCopies marks all copies of a deleted volume for removal. An earlier removal keeps its cause, except for a purge.
+func (tx *tx) removeCopies(v *logv1.ClusterVolume) {
+	for _, c := range v.Copies {
+		if c.IsRemoving() && v.GetDeleting().Cause != logv1.DeletionCause_DELETION_CAUSE_PURGED {
+			continue
+		}
+
+		deletion := clone(v.GetDeleting())
+		deletion.Outdated = !c.GetMirror().IsInSync()
+		c.SetRemoving(deletion)
+	}
+}
+
+// dropCopy deletes the record of a volume's copy on node id. A deleted volume disappears with its
+// last copy. If host is not nil, its allocation is reduced and the caller stores it.
+func (tx *tx) dropCopy(volume *logv1.ClusterVolume, host *logv1.Node, id uint64) {
+	volume = clone(volume)
+	if host != nil {
+		reservedMiB := record.CopyMiB(volume, copies.On(volume, id).SizeMib)
+		record.ReserveDisk(host, -int64(reservedMiB))
+	}
+	volume.Copies = slices.DeleteFunc(volume.Copies, func(c *logv1.VolumeCopy) bool { return c.NodeId == id })
+
+	hasOnlyCopiesLeft := volume.IsDeleting() && volume.NodeId == 0
+	if hasOnlyCopiesLeft {
+		if len(volume.Copies) == 0 {
+			tx.forgetVolume(volume)
+			return
+		}
+		holder := tx.Node(volume.Copies[0].NodeId)
+		volume.Status.Message = text.CopiesToDelete.With(holder.GetName())
+	}
+	tx.putRecord(volumeKey(volume.Name), volume)
+}
+
+// dropVolume releases a deleted volume that is gone from its host. The record stays until all copies
+// are gone too. If node is not nil, its allocation is reduced and the caller stores it.
+func (tx *tx) dropVolume(volume *logv1.ClusterVolume, node *logv1.Node) {
+	if node != nil {
+		record.ReserveDisk(node, -int64(record.VolumeMiB(volume)))
+	}
+	if len(volume.Copies) == 0 {
+		tx.forgetVolume(volume)
+		return
+	}
+
+	awaitedHost := tx.Node(volume.Copies[0].NodeId)
+	volume = clone(volume)
+	volume.NodeId = 0
+	volume.Node = ""
+	volume.Status.Message = text.CopiesToDelete.With(awaitedHost.GetName())
+	tx.putRecord(volumeKey(volume.Name), volume)
+}
+
+// forgetVolume drops the record of a volume whose files are deleted.
+func (tx *tx) forgetVolume(v *logv1.ClusterVolume) {
+	tx.deleteVolumeRecord(v)
+	if isWatched(v) {
+		tx.addEvent(vocab.EventVolumeDeleted, "", v.Node, text.VolumeDeleted.With(v.Name))
+	}
+}
+
+func (tx *tx) deleteVolumeRecord(v *logv1.ClusterVolume) {
+	tx.deleteRecord(volumeKey(v.Name))
+	if isWatched(v) {
+		tx.addTombstone(&logv1.Removed{Kind: logv1.Kind_KIND_VOLUME, Uid: v.Uid, Name: v.Name})
+	}
+}
+
+// orphanVolume drops the record of a volume, so that each host keeps its file as an orphaned disk.
+func (tx *tx) orphanVolume(v *logv1.ClusterVolume) {
+	tx.orphanFile(v.NodeId, record.VolumeMiB(v))
+	for _, c := range v.Copies {
+		tx.orphanFile(c.NodeId, record.CopyMiB(v, c.SizeMib))
+	}
+	tx.deleteVolumeRecord(v)
+}
+
+// orphanOldCopies drops the old copies of a volume that may never be confirmed on its new host.
+func (tx *tx) orphanOldCopies(old *logv1.ClusterVolume) {
+	v := clone(old)
+	v.Copies = slices.DeleteFunc(v.Copies, (*logv1.VolumeCopy).IsOld)
+	tx.putRecord(volumeKey(v.Name), v)
+
+	for _, c := range old.Copies {
+		if c.IsOld() {
+			mark.Reach("volumes: a moved volume is given up before its new host has confirmed it")
+			tx.orphanFile(c.NodeId, record.CopyMiB(v, c.SizeMib))
+		}
+	}
+}
+
+// orphanFile notes a file that has lost its record, for releaseOrphanedSpace. The caller may hold a copy of the node.
+func (tx *tx) orphanFile(node, reservedMiB uint64) {
+	if tx.orphanedMiB == nil {
+		tx.orphanedMiB = map[uint64]int64{}
+	}
+	tx.orphanedMiB[node] += int64(reservedMiB)
+}
+
+// releaseOrphanedSpace ends the reservations of orphaned files.
+// The caller must not hold a copy of a node.
+func (tx *tx) releaseOrphanedSpace() {
+	if len(tx.orphanedMiB) == 0 {
+		return
+	}
+	for _, id := range slices.Sorted(maps.Keys(tx.orphanedMiB)) {
+		if tx.Node(id).GetHost() == nil {
+			continue
+		}
+
+		node := copyNode(tx.Node(id))
+		record.ReserveDisk(node, -tx.orphanedMiB[id])
+		tx.putRecord(nodeKey(id), node)
+	}
+	tx.orphanedMiB = nil
+}
+
+// freeVolumes deletes or orphans the own volumes of a dropped VM, and deletes those named volumes that end with it.
+func (tx *tx) freeVolumes(vm *logv1.VM) {
+	for _, volume := range tx.OwnVolumes(vm) {
+		switch {
+		case volume.IsDeleting():
+			continue
+		case vm.KeepDisks:
+			tx.orphanVolume(volume)
+		default:
+			deletion := record.NewDeletion(tx.Settings(), causeForOwnDisk(vm, volume), vm.Project)
+			deletion.Outdated = volume.IsReplaced()
+			tx.startVolumeDeletion(volume, deletion)
+		}
+	}
+
+	for _, hold := range vm.Volumes {
+		// No other VM can populate the volume of a clone. But the host may have a file that it has not reported yet,
+		// so that file is deleted only on request.
+		volume := tx.VolumeByUID(hold.Uid)
+		isDeletionRequested := vm.DeleteVolumes && !hold.ReadOnly
+		if isUnpopulated(volume, vm) && !isDeletionRequested {
+			mark.Reach("snapshots: a clone is deleted before its volume is populated")
+			tx.dropUnpopulated(volume)
+			continue
+		}
+
+		if namedVolumeEndsWithVM(hold, vm) {
+			tx.deleteVolumeIfUnused(hold.Uid, vm.DeletionCause)
+		}
+	}
+}
+
+// causeForOwnDisk returns why an own volume of a deleted VM is deleted. The layers of 'run --rm' skip the trash.
+func causeForOwnDisk(vm *logv1.VM, volume *logv1.ClusterVolume) logv1.DeletionCause {
+	isLayer := volume.Disk == bootspec.WritableLayerDisk && bootspec.HasPrograms(vm.Spec.GetBoot())
+	if isLayer && vm.Spec.DeleteAfterEnd {
+		return logv1.DeletionCause_DELETION_CAUSE_PURGED
+	}
+	return vm.DeletionCause
+}
+
+// namedVolumeEndsWithVM reports whether a hold is that of a named volume which is to be deleted with its VM.
+func namedVolumeEndsWithVM(hold *logv1.VolumeHold, vm *logv1.VM) bool {
+	if hold.OwnDisk != "" {
+		return false
+	}
+
+	// A volume that the VM only reads, or that an update has detached, is always kept.
+	if hold.ReadOnly || hold.Leaving {
+		return false
+	}
+
+	isTemporary := vm.Spec.DeleteAfterEnd && record.IsImageVolume(vm, hold.Volume)
+	return vm.DeleteVolumes || isTemporary
+}

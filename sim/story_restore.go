@@ -185,7 +185,12 @@ const EndsOldVMs = "an old machine that responds after the confirmation ends its
 // NewerDiskIsDeleted is a story in which a drain gives a VM a new disk after the backup, and the VM is then deleted with
 // that disk. No label shows this, so the restored VM starts with its orphaned old disk.
 func NewerDiskIsDeleted(s *Story) {
-	s.MustDo(client.Create, "a", WaitVM())
+	// The disk must be ephemeral, but replace in the backup would leave its choice to an operator.
+	temporary := ReplaceVM()
+	temporary.OnHostLoss = blixardv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED
+	temporary.RestartPolicy = blixardv1.RestartPolicy_RESTART_POLICY_NEVER
+	temporary.DeleteAfterEnd = true
+	s.MustDo(client.Create, "a", temporary)
 	_, host := s.AwaitRunning("a")
 	s.Wait(5 * time.Second)
 	s.TakeBackup()

@@ -24,7 +24,7 @@ import (
 //
 // Messages are length-delimited. A backup contains the records of VMs, but not their disks or
 // memory.
-const BackupMagic = "blixard backup 7\n"
+const BackupMagic = "blixard backup 8\n"
 
 // BackupFormat is the number in BackupMagic. It also covers the manifests in a repository, which contain records
 // of the state: see docs/dev/compatibility.md.

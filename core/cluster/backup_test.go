@@ -157,3 +157,7 @@ func TestBackupFromBrokenStreamIsReportedAsTruncated(t *testing.T) {
 		}
 	}
 }
+
+func TestBackupMagicHasTheFormat(t *testing.T) {
+	wantEqual(t, BackupMagic, fmt.Sprintf("blixard backup %d\n", BackupFormat))
+}

@@ -178,7 +178,7 @@ func TestViolationDiscardsDecision(t *testing.T) {
 			tx.putRecord(nodeKey(node.Id), node)
 		},
 		"although web uses it": func(tx *tx) { tx.startVolumeDeletion(tx.Volume(disk), &logv1.Deletion{}) },
-		"has no copy of it": func(tx *tx) {
+		"would be the writer": func(tx *tx) {
 			volume := clone(tx.Volume(disk))
 			volume.NodeId = s.id("bee")
 			tx.putRecord(volumeKey(disk), volume)

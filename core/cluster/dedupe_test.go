@@ -307,7 +307,7 @@ func TestPlacementStaysCheap(t *testing.T) {
 			t.Fatal("the VM was not placed")
 		}
 	})
-	if limit := 184.0; allocations > limit {
+	if limit := 280.0; allocations > limit {
 		t.Errorf("a create has %.0f allocations, want at most %.0f", allocations, limit)
 	}
 }

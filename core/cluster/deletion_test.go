@@ -4,6 +4,8 @@ import (
 	"testing"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 const (
@@ -47,4 +49,29 @@ func TestMirrorThatIsOutOfSyncGoesToTrashAsOutdated(t *testing.T) {
 	s.observe("db", asRemoved)
 
 	wantEqual(t, s.Volume("data").Copies[0].GetRemoving().GetDeletion().GetOutdated(), true)
+}
+
+func TestLayerThatWasOnceKeptGoesToTrash(t *testing.T) {
+	for name, c := range map[string]struct {
+		isTemporary []bool // in each generation
+		want        logv1.DeletionCause
+	}{
+		"always temporary": {[]bool{true}, logv1.DeletionCause_DELETION_CAUSE_PURGED},
+		"kept for a while": {[]bool{true, false, true}, logv1.DeletionCause_DELETION_CAUSE_REQUESTED},
+	} {
+		t.Run(name, func(t *testing.T) {
+			spec := func(isTemporary bool) *blixardv1.VMSpec {
+				return edited(containerSpec(&blixardv1.ContainerImage{Reference: "web", SizeBytes: 200 << 20}),
+					fields{"RestartPolicy": blixardv1.RestartPolicy_RESTART_POLICY_NEVER, "DeleteAfterEnd": isTemporary})
+			}
+			s := containerScene(t, "/data")
+			layer := s.ownVolume(s.runVM("app", spec(c.isTemporary[0])), bootspec.WritableLayerDisk)
+			for _, isTemporary := range c.isTemporary[1:] {
+				s.accept(updateCmd("app", spec(isTemporary)))
+			}
+
+			s.deleteAndAck("app")
+			wantEqual(t, s.Volume(layer.Name).GetDeleting().GetCause(), c.want)
+		})
+	}
 }

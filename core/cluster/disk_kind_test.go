@@ -39,7 +39,7 @@ func TestKindOfNewWritableLayer(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := containerScene(t, c.imageVolumes...)
-			create := createCmd("web", edited(referenceSpec("none"), c.spec))
+			create := createCmd("web", edited(referenceSpec("web"), c.spec))
 			if c.isDeployed {
 				create.Tags = &logv1.TagChange{Annotations: map[string]string{vmspec.RecordAnnotation: "{}"}}
 			}

@@ -128,8 +128,13 @@ func (tx *tx) noteNode(old, next *logv1.Node) {
 	for _, volume := range tx.copiesOf(old.Id) {
 		tx.noteVolume(volume)
 	}
-	for _, term := range []index.SearchTerm{index.OnNode(old.Id), index.CallsPeers} {
-		for vm := range Find[*logv1.VM](tx.State, "", term) {
+	for vm := range Find[*logv1.VM](tx.State, "", index.OnNode(old.Id)) {
+		tx.noteVM(vm)
+	}
+
+	// The node may be the other end of a move, or have the runner of a fallback. Its liveness only orders the latter's addresses.
+	for vm := range Find[*logv1.VM](tx.State, "", index.CallsPeers) {
+		if !hasSameAddress || awaitsNixBuild(vm) {
 			tx.noteVM(vm)
 		}
 	}
@@ -246,6 +251,12 @@ func (tx *tx) needsNewAssignment(old, vm *logv1.VM, host uint64) bool {
 		return true
 	}
 
+	// The assignment may not show a request. If a user stops a VM that a drain has stopped, for example, only
+	// the host's next report releases its memory.
+	if vm.Placement.GetNodeId() == host && requestsOf(old) != requestsOf(vm) {
+		return true
+	}
+
 	// observeStandby has ignored the acknowledgement of the removal while files were left.
 	staysStandby := record.IsMigrationStandbyOn(old, host) && record.IsMigrationStandbyOn(vm, host)
 	if staysStandby && tx.before.awaitsCleanup(old) && !tx.awaitsCleanup(vm) {
@@ -253,6 +264,24 @@ func (tx *tx) needsNewAssignment(old, vm *logv1.VM, host uint64) bool {
 	}
 
 	return !record.SameAssignment(host, tx.before.assignmentFor(old, host), tx.assignmentFor(vm, host))
+}
+
+// acknowledgedRequests are the parts of a VM for whose acknowledgement the cluster or a client waits.
+type acknowledgedRequests struct {
+	run, paused, deleting, leaving, held bool
+	specGeneration, finishedRun          uint32
+}
+
+func requestsOf(vm *logv1.VM) acknowledgedRequests {
+	return acknowledgedRequests{
+		run:            vm.Run,
+		paused:         vm.Paused,
+		deleting:       vm.Deleting,
+		leaving:        vm.Placement.GetLeaving(),
+		held:           vm.Placement.GetHeld(),
+		specGeneration: vm.SpecGeneration,
+		finishedRun:    vm.FinishedRun,
+	}
 }
 
 // withNewAssignment returns a copy of a VM whose assignment for a host has the revision of this entry.

@@ -227,7 +227,10 @@ func (tx *tx) freeVolumes(vm *logv1.VM) {
 // causeForOwnDisk returns why an own volume of a deleted VM is deleted. The layers of 'run --rm' skip the trash.
 func causeForOwnDisk(vm *logv1.VM, volume *logv1.ClusterVolume) logv1.DeletionCause {
 	isLayer := volume.Disk == bootspec.WritableLayerDisk && bootspec.HasPrograms(vm.Spec.GetBoot())
-	if isLayer && vm.Spec.DeleteAfterEnd {
+
+	// A rollback or an update can make a VM temporary after its layer has got data to keep.
+	wasAlwaysTemporary := volume.Ephemeral || vm.SpecGeneration == 1
+	if isLayer && vm.Spec.DeleteAfterEnd && wasAlwaysTemporary {
 		return logv1.DeletionCause_DELETION_CAUSE_PURGED
 	}
 	return vm.DeletionCause

@@ -442,6 +442,7 @@ func TestNewVolumeIsRequestedFromItsHost(t *testing.T) {
 	s := equippedScene(t)
 	v := s.addVolume("later", 20, "")
 	wantProto(t, v, &logv1.ClusterVolume{
+		State:           &logv1.ClusterVolume_Pending{Pending: &logv1.PendingVolume{}},
 		OvercommitMilli: 1000,
 		Name:            "later", Uid: s.newUID(), Spec: &logv1.VolumeSpec{SizeMib: 20, Format: formatRaw}, CreateTime: s.wallTime(), Revision: s.index, ChangeRevision: s.index,
 		Status: &logv1.VolumeStatus{Phase: volumeWaiting, Message: text.VolumeUnplaced.With()},

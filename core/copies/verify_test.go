@@ -94,7 +94,7 @@ func TestMirrorIsVerifiedBeforeItIsRetired(t *testing.T) {
 			s.finishVerification(cat)
 			s.want("retiring", s.peer(cat).Retiring, true)
 			s.propose(s.proposal(proposesDrop, cat))
-			s.want("removing", On(s.volume, cat).GetRemoving(), true)
+			s.want("removing", On(s.volume, cat).IsRemoving(), true)
 		},
 		"except for a snapshot's restore": func(s *scene) {
 			s.verify()
@@ -129,7 +129,7 @@ func TestRetiringMirrorIsNotDeletedUnverified(t *testing.T) {
 			s.propose(s.proposal(proposesAdd, cat))
 			s.finishVerification(cat)
 			s.propose(s.proposal(proposesDrop, cat))
-			s.want("removing", On(s.volume, cat).GetRemoving(), true)
+			s.want("removing", On(s.volume, cat).IsRemoving(), true)
 		},
 		"a host that stays away keeps the file": func(s *scene) {
 			retireAndDrop(s)
@@ -141,7 +141,7 @@ func TestRetiringMirrorIsNotDeletedUnverified(t *testing.T) {
 			retireAndDrop(s)
 			s.reportCondition(cat, tooSlow)
 			waitTooLong(s)
-			s.want("removing", On(s.volume, cat).GetRemoving(), true)
+			s.want("removing", On(s.volume, cat).IsRemoving(), true)
 		},
 	})
 }
@@ -160,7 +160,7 @@ func TestNewMirrorInheritsNoDifferencesFromPromotion(t *testing.T) {
 	runScenes(t, map[string]func(*scene){
 		"so it is deleted, and not orphaned, when it is not needed": func(s *scene) {
 			promoteBesideNewMirror(s, true, 2)
-			s.want("removing", On(s.volume, cat).GetRemoving(), true)
+			s.want("removing", On(s.volume, cat).IsRemoving(), true)
 		},
 		"so it does not differ when the new writer has populated it": func(s *scene) {
 			promoteBesideNewMirror(s, true, 3)

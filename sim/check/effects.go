@@ -196,7 +196,7 @@ func hasRequestedValues(cmd *logv1.Command, resp *logv1.Response) bool {
 			return hasContainerPower(vm, op)
 		}
 		keepsPause := op.Run && !op.Restart // only a plain start does
-		return vm.Run == op.Run && (keepsPause || !vm.Paused)
+		return vm.Run == op.Run && (keepsPause || !vm.Paused || vm.Deleting)
 	case *logv1.PauseOp:
 		return vm.Paused == op.Paused
 	case *logv1.MigrateVMOp:

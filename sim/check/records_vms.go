@@ -153,14 +153,11 @@ func (e *recordsEntry) checkPlacement(old, vm *logv1.VM) {
 
 // changesAssignment reports whether the host of a VM, which keeps its placement, must learn of a change.
 func changesAssignment(old, vm *logv1.VM) bool {
-	// The request to remove a VM in any case has neither a generation nor a pause.
-	isRemoval := vm.Deleting || (vm.Placement.Leaving && !vm.Placement.UnlessRun)
-	changesInstance := vm.SpecGeneration != old.SpecGeneration || vm.Paused != old.Paused
-
 	return vm.Run != old.Run ||
 		vm.RunGeneration != old.RunGeneration ||
-		(changesInstance && !isRemoval) ||
+		vm.SpecGeneration != old.SpecGeneration ||
 		len(vm.Spec.StartAfter) != len(old.Spec.StartAfter) ||
+		vm.Paused != old.Paused ||
 		(old.Restore == nil && !slices.EqualFunc(vm.DesiredContainers, old.DesiredContainers, logv1.Equal)) ||
 		vm.Deleting != old.Deleting ||
 		vm.Placement.Leaving != old.Placement.Leaving ||

@@ -20,6 +20,11 @@ func checkStaysPersistent(w *env, old, volume *logv1.ClusterVolume) {
 	if !old.Ephemeral && volume.GetEphemeral() {
 		w.FailRun(KeepsKind, "index %d: the persistent disk %s becomes ephemeral", w.Newest.Index, old.Name)
 	}
+
+	becomesPersistent := old.Ephemeral && volume.GetUid() == old.Uid && !volume.Ephemeral
+	if owner := w.Newest.VMByUID(old.Owner); becomesPersistent && hasOnlyDisposableDisk(owner, volume) {
+		w.FailRun(KeepsKind, "index %d: the disk %s becomes persistent without a reason", w.Newest.Index, old.Name)
+	}
 }
 
 // checkEphemeralHasNoCopies checks a changed volume, which may be nil.
@@ -43,6 +48,16 @@ func checkKindSuitsSpec(w *env, vm *logv1.VM, volume *logv1.ClusterVolume) {
 	if !hasReplace && volume.Ephemeral && !isDisposableByDefault(vm, volume) {
 		w.FailRun(KeepsKind, "index %d: %s keeps its data, but its disk %s is ephemeral", w.Newest.Index, vm.Name, volume.Disk)
 	}
+
+	isNewVM := vm.SpecGeneration == 1 && vm.SpecRevision == w.Newest.Index && vm.Run // a restored VM is stopped
+	if isNewVM && !volume.Ephemeral && hasOnlyDisposableDisk(vm, volume) {
+		w.FailRun(KeepsKind, "index %d: %s gets the persistent disk %s without a reason", w.Newest.Index, vm.Name, volume.Disk)
+	}
+}
+
+// hasOnlyDisposableDisk reports whether a disk is the only one of a VM, which may be nil, and nothing makes it persistent.
+func hasOnlyDisposableDisk(vm *logv1.VM, disk *logv1.ClusterVolume) bool {
+	return len(vm.GetVolumes()) == 1 && vm.TakeOver == "" && isDisposableByDefault(vm, disk)
 }
 
 // isDisposableByDefault reports whether a disk may be ephemeral although its VM lacks on_host_loss replace.

@@ -131,7 +131,8 @@ func (ck *volumesChecker) onVMGone(w *env, latest *newest.State, vm *logv1.VM, k
 		} else {
 			ck.deleted[volume.Uid] = true
 		}
-		isTemporaryLayer := vm.Spec.DeleteAfterEnd && volume.Disk == bootspec.WritableLayerDisk
+		wasEverKept := !volume.Ephemeral && vm.SpecGeneration > 1
+		isTemporaryLayer := vm.Spec.DeleteAfterEnd && !wasEverKept && volume.Disk == bootspec.WritableLayerDisk
 		if ck.purged[vm.Uid] || isTemporaryLayer {
 			ck.purged[volume.Uid] = true
 		}

@@ -62,7 +62,8 @@ func TestHistoryShowsWhyVolumeWasDeleted(t *testing.T) {
 		commit(s.World, 5+i, &logv1.Command{}, cluster.Change{Key: "data", Record: rekeyed})
 	}
 
-	deleting := &logv1.ClusterVolume{Name: "data", Uid: "1-2", Deleting: true, Status: &logv1.VolumeStatus{Message: text.HostIsDeletingIt.With("n2")}}
+	deleting := &logv1.ClusterVolume{Name: "data", Uid: "1-2", Status: &logv1.VolumeStatus{Message: text.HostIsDeletingIt.With("n2")}}
+	deleting.State = &logv1.ClusterVolume_Deleting{Deleting: &logv1.Deletion{}}
 	report := &logv1.HostReportOp{Observations: []*logv1.Observation{{Uid: "1-4", Removed: true}}}
 	commit(s.World, 99, &logv1.Command{Op: &logv1.Command_HostReport{HostReport: report}},
 		cluster.Change{Key: "data", Record: deleting}, cluster.Change{Key: "web"})

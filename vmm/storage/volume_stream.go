@@ -20,7 +20,8 @@ func (v *Volumes) uploadTarget(uid string) *logv1.DesiredVolume {
 	defer v.mu.Unlock()
 
 	desired := v.desired[uid]
-	if !desired.GetWritten() {
+	isRepeated := desired.GetCreated() && v.exists(uid) // reserve refuses that without a wait
+	if !desired.GetWritten() && !isRepeated {
 		return nil
 	}
 	if desired.Remove || isMirror(desired) {

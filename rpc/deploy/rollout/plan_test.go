@@ -342,7 +342,7 @@ func TestRolloutFollowsDefaultCopiesOfCluster(t *testing.T) {
 func TestRolloutGivesCopiesToPersistentWritableLayer(t *testing.T) {
 	c := newFake(t, 1)
 	project := shop(service("web", "w:1"))
-	c.expect(project, Options{}, "+web up:web")
+	c.expect(project, Options{}, "+data +web up:web")
 	c.VMs[0].Status.Disks = []*blixardv1.VMDisk{{Name: "writable-layer"}}
 	c.Nodes = newFake(t, 3).Nodes
 

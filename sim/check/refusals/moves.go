@@ -95,6 +95,7 @@ func (p *prediction) obstaclesToMove(vm *logv1.VM, isOffline bool) {
 	p.must(text.CannotMove, record.IsTiedByShare(vm))
 	p.must(text.VMDeleting, vm.Deleting)
 	p.must(text.VMRestoring, vm.Restore != nil)
+	p.must(text.VMSnapshotting, p.isSnapshotted(vm))
 	p.staysOnHost(vm)
 
 	spec := vm.Spec

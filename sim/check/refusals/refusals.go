@@ -74,12 +74,42 @@ func Check(before newest.Records, cmd *logv1.Command, err *logv1.Error) (promise
 		return "", ""
 	}
 
+	if p.misdescribesVM(err) {
+		return Accepted, fmt.Sprintf("is refused with %s %q, which is not true", err.Reason, err.Args)
+	}
+
 	hasOtherCauses := slices.ContainsFunc(partlyPredicted, func(t *text.Template) bool { return t.Name == err.Reason })
 	isPredictable := slices.Contains(p.listed, err.Reason) && !hasOtherCauses
 	if !isPredictable || slices.Contains(p.required, err.Reason) {
 		return "", ""
 	}
 	return Accepted, fmt.Sprintf("is refused with %s %q, want %v", err.Reason, err.Args, p.required)
+}
+
+// misdescribesVM reports whether a refusal claims a state that the VM in its first argument is not in.
+func (p *prediction) misdescribesVM(err *logv1.Error) bool {
+	if len(err.Args) == 0 || p.VM(err.Args[0]) == nil {
+		return false
+	}
+
+	vm := p.VM(err.Args[0])
+	switch err.Reason {
+	case text.VMLeaving.Name:
+		return !vm.Placement.GetLeaving() && vm.Migration.GetState() != logv1.MigrationState_MIGRATION_STATE_LEAVING
+	case text.VMMoveIsEnding.Name:
+		return vm.Migration.GetOther() == nil
+	case text.VMSnapshotting.Name:
+		return !p.isSnapshotted(vm)
+	case text.DiskIsPersistent.Name:
+		return vm.TakeOver == "" && !newest.HasPersistentDisk(p.Records, vm)
+	}
+	return false
+}
+
+func (p *prediction) isSnapshotted(vm *logv1.VM) bool {
+	return newest.Any(p.Records, func(snapshot *logv1.VMSnapshot) bool {
+		return snapshot.VmUid == vm.Uid && snapshot.State == logv1.SnapshotState_SNAPSHOT_STATE_CREATING
+	})
 }
 
 // IsForbidden reports whether a rule requires the refusal of a command.

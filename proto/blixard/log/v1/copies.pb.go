@@ -1544,7 +1544,7 @@ type CopyPeer struct {
 	Differences  []*Extent     `protobuf:"bytes,11,rep,name=differences,proto3" json:"differences,omitempty"`
 	// A user accepts this mirror's version of the blocks that the writer can't read, although it may be outdated.
 	FillsUnreadable bool `protobuf:"varint,12,opt,name=fills_unreadable,json=fillsUnreadable,proto3" json:"fills_unreadable,omitempty"`
-	// The mirror's host is silent and has been fenced. A change of this alone causes no new version of the desired state.
+	// The mirror's host is silent and has been fenced.
 	Fenced        bool `protobuf:"varint,13,opt,name=fenced,proto3" json:"fenced,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

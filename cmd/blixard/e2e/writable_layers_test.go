@@ -197,7 +197,7 @@ func TestRunWithoutRoot(t *testing.T) {
 		t.Helper()
 		cmd := exec.Command(filepath.Join(bin, "blixard"), args...)
 		cmd.Dir = home
-		cmd.Env = []string{"HOME=" + home, "XDG_RUNTIME_DIR=" + home, "PATH=" + os.Getenv("PATH"), "BLIXARD_KVM=no", "BLIXARD_GUEST_NICE=1"}
+		cmd.Env = []string{"HOME=" + home, "XDG_RUNTIME_DIR=" + home, "PATH=" + os.Getenv("PATH"), "BLIXARD_KVM=no", "BLIXARD_GUEST_NICE=1", "BLIXARD_ALLOW=process"}
 		cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: user, Gid: user, Groups: []uint32{team}}}
 		r := runAndCapture(t, cmd, "")
 		if r.code != 0 {
@@ -245,7 +245,7 @@ func TestRunningLocalClusterReturnsAfterReboot(t *testing.T) {
 		})
 	}
 	await("systemctl is-active multi-user.target")
-	c.Must("exec", "machine", "blixard", "vm", "create", "a", "--memory", "32", "--process", "--", "/bin/sh", "-c", "echo >>/starts; exec sleep 1000")
+	c.Must("exec", "machine", "env", "BLIXARD_ALLOW=process", "blixard", "vm", "create", "a", "--memory", "32", "--process", "--", "/bin/sh", "-c", "echo >>/starts; exec sleep 1000")
 	await("test -s /starts && sync")
 	c.Must("vm", "restart", "machine")
 	await("test $(wc -l </starts) = 2")

@@ -140,7 +140,7 @@ func runLoads(ctx context.Context, clusters []*cluster, results []result) error 
 	for _, op := range operations {
 		for i, load := range loads {
 			fmt.Fprintf(os.Stderr, "  %s, %d at a time\n", op.name, load.clients)
-			samples, err := takeDependencyStatuses(ctx, clusters, load.clients, op.calls[i], load.turns, op.do)
+			samples, err := takeTurns(ctx, clusters, load.clients, op.calls[i], load.turns, op.do)
 			if err != nil {
 				return err
 			}
@@ -171,7 +171,7 @@ func (c *cluster) runBatches(ctx context.Context, r *result) error {
 		}
 
 		const turns = 1 // there is no other cluster
-		samples, err := takeDependencyStatuses(ctx, []*cluster{c}, batchClients, batchedVMs/size, turns, createBatch)
+		samples, err := takeTurns(ctx, []*cluster{c}, batchClients, batchedVMs/size, turns, createBatch)
 		if err != nil {
 			return err
 		}
@@ -180,9 +180,9 @@ func (c *cluster) runBatches(ctx context.Context, r *result) error {
 	return nil
 }
 
-// takeDependencyStatuses makes a number of calls to each cluster from concurrent clients, and returns a sample for each cluster.
+// takeTurns makes a number of calls to each cluster from concurrent clients, and returns a sample for each cluster.
 // Before that, each client opens its connection.
-func takeDependencyStatuses(ctx context.Context, clusters []*cluster, clients, calls, turns int, do call) ([]sample, error) {
+func takeTurns(ctx context.Context, clusters []*cluster, clients, calls, turns int, do call) ([]sample, error) {
 	conns := make([][]conn, len(clusters))
 	for j, c := range clusters {
 		for i := range clients {

@@ -54,6 +54,10 @@ func saveTable(dir string, table *logv1.NetworkTable) error {
 }
 
 func (s State) saveAttachments(dir string) error {
+	if len(s.Attachments) == 0 {
+		return os.RemoveAll(filepath.Join(dir, attachmentsFile))
+	}
+
 	b, err := json.Marshal(s.Attachments)
 	if err != nil {
 		return fmt.Errorf("encode the router's attachments: %w", err)

@@ -62,6 +62,7 @@ var unusedReasons = map[protoreflect.FullName]string{
 	"blixard.log.v1.Generation.share_node_id":       "as Generation.spec_generation",
 	"blixard.log.v1.Runner.nodes":                   "the state fills it in, not a host",
 	"blixard.log.v1.PortConflict.node":              "as Runner.nodes",
+	"blixard.log.v1.PortConflict.socket_inode":      "it is in no log: router.Client replaces it by the program before the report",
 	"blixard.log.v1.SetAddressOp.machine_addresses": "only a server that is not a host has them, and each simulated server is one",
 	"blixard.log.v1.Runner.packages":                "Apply only stores it",
 	"blixard.log.v1.Runner.locked":                  "Apply only stores it",

@@ -41,14 +41,21 @@ func drillCorrection(w *env, r *rand.Rand) {
 		}
 	})
 
+	wasOmitted := false
+	world.Observe(w.World, func(world.AssignmentOmitted) { wasOmitted = true })
+
 	w.OmitFromDeltas(vm.Uid)
 	defer w.OmitFromDeltas("")
 	stop := w.clients.Do(&client.Operation{Verb: client.Stop, Name: vm.Name})
+	if stop.VM == nil {
+		w.FailRun(hostIsCorrected, "the stop of %s has failed: %v", vm.Name, stop.Error)
+		return
+	}
 	isConfirmed := func() bool { return w.statusOf(vm.Name).GetAssignmentRevision() >= stop.VM.GetAssignmentRevision() }
 
 	// A comparison that was just due may overtake the delta, and then nothing differs.
 	w.RunFor(roundTrips)
-	if isConfirmed() {
+	if !wasOmitted && isConfirmed() {
 		return
 	}
 

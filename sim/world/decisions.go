@@ -61,17 +61,22 @@ type AssignmentOmitted struct {
 }
 
 // OmitFromDeltas makes the leader act like a faulty build whose deltas lack a VM, although their revisions cover
-// its changes. Full lists stay correct, and so do the deltas for the leader's own host. The uid "" ends the fault.
+// its changes. Full lists stay correct, and so do the deltas for the leader's own host.
+// The next full list with that VM ends the fault, and so does the uid "".
 func (w *World) OmitFromDeltas(uid string) { w.omittedVM = uid }
 
 // omitAssignment applies OmitFromDeltas to a Grant that arrives at a host. grant may be nil.
 func (w *World) omitAssignment(host *Machine, grant *logv1.Grant) {
-	if w.omittedVM == "" || grant.GetFrom() == 0 {
+	if w.omittedVM == "" || grant == nil {
 		return
 	}
 
 	i := slices.IndexFunc(grant.Assignments, func(a *logv1.Assignment) bool { return a.Uid == w.omittedVM })
-	if i >= 0 {
+	switch {
+	case i < 0:
+	case grant.From == 0:
+		w.omittedVM = ""
+	default:
 		grant.Assignments = slices.Delete(grant.Assignments, i, i+1)
 		w.TraceText(host, "the next delta lacks the assignment of "+w.omittedVM)
 		Emit(w, AssignmentOmitted{Host: host, UID: w.omittedVM})

@@ -66,7 +66,7 @@ func hasDesiredState(r *rig) {
 	r.host.Host.SnapshotRevision = 120
 	r.meta.Known = []*logv1.KnownHistory{{Generation: 3, Revision: 90}}
 	r.records["s/snap"] = &logv1.VMSnapshot{Name: "snap", Uid: "snap-uid", NodeId: hostID, Revision: 120, State: logv1.SnapshotState_SNAPSHOT_STATE_READY}
-	r.records["b/data"] = &logv1.ClusterVolume{Name: "data", Uid: "data-uid", NodeId: hostID, DesiredRevision: 110, Spec: &logv1.VolumeSpec{}, Status: &logv1.VolumeStatus{}}
+	r.records["b/data"] = &logv1.ClusterVolume{Name: "data", State: pendingVolume, Uid: "data-uid", NodeId: hostID, DesiredRevision: 110, Spec: &logv1.VolumeSpec{}, Status: &logv1.VolumeStatus{}}
 }
 
 func TestGrantHasWhatTheHostLacks(t *testing.T) {
@@ -328,8 +328,8 @@ func TestHeartbeatsDuringCommitShareOneReport(t *testing.T) {
 func TestLeaderPushesEachChangeOnce(t *testing.T) {
 	r := newRig(t).with(hasDesiredState)
 	r.peer.Host = &logv1.HostState{Allocated: &logv1.Resources{}}
-	r.records["b/moved"] = &logv1.ClusterVolume{Name: "moved", Uid: "moved-uid", NodeId: peerID, Spec: &logv1.VolumeSpec{}, Status: &logv1.VolumeStatus{},
-		Copies: []*logv1.VolumeCopy{{NodeId: hostID}}}
+	r.records["b/moved"] = &logv1.ClusterVolume{Name: "moved", State: pendingVolume, Uid: "moved-uid", NodeId: peerID, Spec: &logv1.VolumeSpec{}, Status: &logv1.VolumeStatus{},
+		Copies: []*logv1.VolumeCopy{{NodeId: hostID, State: &logv1.VolumeCopy_Old{Old: &logv1.OldCopy{}}}}}
 	pushes := func(cmd *logv1.Command) (list []*logv1.Grant) {
 		cmd.RequestId = requestID(r.lastIndex())
 		for _, m := range r.step(Request{Command: cmd}).commit().grantMessages() {
@@ -404,3 +404,5 @@ func TestGrantConfirmsOnlyFactsThatTheStateHas(t *testing.T) {
 		r.expect(r.lead().answerTo(c.heartbeat).FactsRecorded, c.want)
 	})
 }
+
+var pendingVolume = &logv1.ClusterVolume_Pending{Pending: &logv1.PendingVolume{}}

@@ -45,7 +45,7 @@ func TestVMThatHasStartedIsNotRemoved(t *testing.T) {
 	s.ArmFailpoint(host, "ForkFails")
 	s.Submit(client.Create, "web", vm)
 	s.Until("it is placed", 10*time.Second, func() bool { return s.View() != nil && s.View().VM("web").GetPlacement() != nil })
-	s.Until("its host has received it", 10*time.Second, func() bool { return host.Dirs.Len() == 1 })
+	s.AwaitDisks("web")
 	for _, m := range s.Machines {
 		if m != host {
 			s.MustDo(client.Uncordon, m.Name, nil)

@@ -351,3 +351,17 @@ func BootReports(s *Story) {
 	s.Heal()
 	s.CheckEnd()
 }
+
+// AwaitDisks runs until the disks of a VM are created, and its host has acknowledged the assignment that says so.
+func (s *Story) AwaitDisks(name string) {
+	s.Until("the disks of "+name+" are created", 10*time.Second, func() bool {
+		view := s.View()
+		if view == nil || view.VM(name) == nil {
+			return false
+		}
+
+		vm := view.VM(name)
+		isPending := func(disk *logv1.ClusterVolume) bool { return !disk.IsCreated() }
+		return !slices.ContainsFunc(view.OwnVolumes(vm), isPending) && vm.Status.GetAssignmentRevision() == vm.AssignmentRevision
+	})
+}

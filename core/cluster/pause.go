@@ -16,21 +16,20 @@ import (
 func (tx *tx) pauseVM(op *logv1.PauseOp) *logv1.Response {
 	const code = logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION
 	vm := tx.VM(op.Name)
-	if vm == nil {
-		return noVM(op.Name)
-	}
-	if vm.Run && vm.Paused == op.Paused {
-		return vmResponse(vm)
-	}
-	if refusal := tx.checkNotBusy(vm, toPause); refusal != nil {
-		return refusal
-	}
-
 	switch {
+	case vm == nil:
+		return noVM(op.Name)
+	case vm.Deleting: // it is stopped too, but the advice to start it would be wrong
 	case !vm.Run && op.Paused:
 		return refuse(code, text.VMStopped, op.Name, "pause")
 	case !vm.Run:
 		return refuse(code, text.VMStopped, op.Name, "resume")
+	case vm.Paused == op.Paused:
+		return vmResponse(vm)
+	}
+
+	if refusal := tx.checkNotBusy(vm, toPause); refusal != nil {
+		return refusal
 	}
 	if op.Paused {
 		if why := tx.whyNotPausable(vm); why != "" {

@@ -243,10 +243,7 @@ func startsBeforeItLeaves(s *sim.Story) {
 	s.ArmFailpoint(host, "ForkFails")
 	s.ArmFailpoint(host, "ForkFails")
 	s.Submit(client.Create, "a", sim.ReplaceVM())
-	s.Until("its host has reported it", 10*time.Second, func() bool {
-		v := s.View()
-		return v != nil && v.VM("a").GetStatus().GetSequence() != 0
-	})
+	s.AwaitDisks("a")
 
 	uncordonOthers(s, host)
 	dropIncoming(s, host, 8*time.Second)

@@ -68,8 +68,9 @@ func (k *container) waitsFor(other *container, dependency *blixardv1.Dependency)
 
 	switch {
 	case other.desired().Stopped: // the user wants the pod to run without it
-		mark.ReachIf(needsSuccess && other.seen.Attempt != 0, "pods: a required job is stopped before its success")
-		return needsSuccess && other.seen.Attempt != 0
+		mayHaveBegun := other.seen.Attempt != 0 || other.sent.verb == StartContainer
+		mark.ReachIf(needsSuccess && mayHaveBegun, "pods: a required job is stopped before its success")
+		return needsSuccess && mayHaveBegun
 	case needsSuccess, !other.isFailing():
 		return true
 	}

@@ -167,3 +167,19 @@ func TestTrashFollowsItsSettingAndPurgeAndIsForAdmins(t *testing.T) {
 	editor.Fails(failure.ExitDenied, nil, "disk", "restore", "-y", kept, "own")
 	editor.Fails(failure.ExitDenied, nil, "disk", "delete", "-y", kept)
 }
+
+func TestDeployWaitsForADeletion(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
+	t.Parallel()
+	image := startRegistry(t).Add("db", idleImage(v1.Config{}))
+	c := upForImages(t, 1)
+
+	// The program ignores its stop signal, so the deletion lasts for the whole grace time.
+	compose := filepath.Join(t.TempDir(), "shop", "compose.yaml")
+	putFile(t, compose, "services: {db: {image: "+image+", container_name: db, stop_signal: SIGWINCH, stop_grace_period: 20s}}\n")
+	c.Must("deploy", "-f", compose)
+	orPanic(c.Client().API.VM.DeleteVM(testContext(t), &blixardv1.DeleteVMRequest{Name: "db"}))
+
+	c.Prints([]string{"Waiting, because the VM db is being deleted"}, "deploy", "-f", compose)
+	c.Prints([]string{"ephemeral"}, "disk", "list")
+}

@@ -20,7 +20,7 @@ const maxExplained = 32
 
 var lossMessages = map[rehearse.Reason]string{
 	rehearse.OneCopy:       "the disks have one copy",
-	rehearse.OnlyDirectory: "the directory of a process is only on its host; a VM that is created with --on-host-loss replace gets an empty one elsewhere",
+	rehearse.OnlyDirectory: "the directory of a process is only on its host; a VM that comes from 'blixard vm create --on-host-loss replace' gets an empty one elsewhere",
 	rehearse.NoInSyncCopy:  "no remaining host has an in-sync copy of the disks",
 	rehearse.Share:         "the VM uses a directory of its host that is not declared with 'blixard serve --shared-path'",
 	rehearse.Policy:        "on_host_loss is wait",

@@ -164,7 +164,7 @@ func lossAdvice(fatal []*blixardv1.Loss) string {
 		advice += "; 'blixard vm update NAME --copies 2' protects a VM's disks"
 	}
 	if hasProcess {
-		advice += "; a process starts elsewhere if its VM is created with --on-host-loss replace"
+		advice += "; a process starts elsewhere if its VM comes from 'blixard vm create --on-host-loss replace'"
 	}
 	if hasVMWithQuorum {
 		advice += "; 'blixard vm update NAME --on-host-loss wait' accepts that it waits"

@@ -265,8 +265,8 @@ func (ck *updatesChecker) checkRevert(request *specRequest, snapshot *logv1.VMSn
 func (ck *updatesChecker) checkSavedSpecs(w *env, op *logv1.RestoreBackupOp) {
 	for _, restored := range op.Vms {
 		w.checks["updates"]++
-		saved := restored.Generation
 		old := w.before.VM(restored.Name)
+		saved := generationAfterRestore(w.before, old, restored.Generation)
 		vm := w.Newest.VMs[restored.Name]
 
 		request := &specRequest{w: w, op: op, old: old, now: vm}

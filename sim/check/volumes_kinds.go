@@ -1,6 +1,8 @@
 package check
 
 import (
+	"google.golang.org/protobuf/proto"
+
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -72,10 +74,28 @@ func isDisposableByDefault(vm *logv1.VM, disk *logv1.ClusterVolume) bool {
 	return spec.DeleteAfterEnd || isLayerOfService
 }
 
-// onHostLossAfterReturn returns the policy of a VM that a rollback or a revert returns to a spec with the policy earlier.
+// onHostLossAfterReturn returns the policy of a VM that a rollback, a revert or a restore returns to a spec with the policy earlier.
 func onHostLossAfterReturn(before newest.Records, vm *logv1.VM, earlier blixardv1.OnHostLoss) blixardv1.OnHostLoss {
 	if earlier == blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE && newest.HasPersistentDisk(before, vm) {
 		return vm.Spec.OnHostLoss
 	}
 	return earlier
+}
+
+// generationAfterRestore returns what a VM gets of a saved generation. vm is nil if the restore creates it.
+func generationAfterRestore(before newest.Records, vm *logv1.VM, saved *logv1.Generation) *logv1.Generation {
+	if vm == nil {
+		return saved
+	}
+	policy := onHostLossAfterReturn(before, vm, saved.Spec.OnHostLoss)
+	if policy == saved.Spec.OnHostLoss {
+		return saved
+	}
+
+	next := proto.CloneOf(saved)
+	next.Spec.OnHostLoss = policy
+	if next.WrittenSpec != nil {
+		next.WrittenSpec.OnHostLoss = policy
+	}
+	return next
 }

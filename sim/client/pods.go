@@ -77,13 +77,16 @@ func (c *client) nextPreparation(pod string) proto.Message {
 		return &logv1.SetKernelOp{Kernel: c.drawKernel()}
 	case view.Image("app:1") == nil:
 		return c.beginPull("app:1")
-	case view.Volume(pod) == nil:
-		return &logv1.CreateVolumeOp{Name: pod, Spec: &logv1.VolumeSpec{SizeMib: 64}}
+	case view.Volume(volumeOfPod(pod)) == nil:
+		return &logv1.CreateVolumeOp{Name: volumeOfPod(pod), Spec: &logv1.VolumeSpec{SizeMib: 64}}
 	}
 	return nil
 }
 
-// drawPod draws the spec of a pod. Half of them have the volume with their name.
+// volumeOfPod returns another name than the pod's, so that the checker of texts can tell the two apart.
+func volumeOfPod(pod string) string { return pod + "-data" }
+
+// drawPod draws the spec of a pod. Half of them have a volume.
 func (c *client) drawPod(name string) *blixardv1.VMSpec {
 	r := c.choice
 	hasVolume := r.IntN(2) == 0
@@ -97,7 +100,7 @@ func (c *client) drawPod(name string) *blixardv1.VMSpec {
 		container := c.drawPodContainer(containerName)
 		c.drawTies(container, containers)
 		if hasVolume {
-			container.Volumes = []*blixardv1.VolumeMount{{Volume: name, MountPoint: "/shared", Subpath: chance.Pick(r, "", "sub")}}
+			container.Volumes = []*blixardv1.VolumeMount{{Volume: volumeOfPod(name), MountPoint: "/shared", Subpath: chance.Pick(r, "", "sub")}}
 		}
 		containers = append(containers, container)
 	}

@@ -80,7 +80,7 @@ func (tx *tx) assumeSwitched(vm *logv1.VM) {
 	source := copyNode(tx.Node(vm.Placement.NodeId))
 	tx.releaseStandby(copyVM(switched.GetVm()), source, text.HostDeletedIt.With())
 	for _, volume := range tx.HeldVolumes(vm) {
-		if old := copies.On(volume, source.Id); old != nil && old.IsOld() {
+		if copies.On(volume, source.Id).IsOld() {
 			tx.dropCopy(volume, source, source.Id)
 		}
 	}

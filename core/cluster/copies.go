@@ -223,32 +223,33 @@ func (tx *tx) repairCopies() {
 		tx.touchedVolumes = nil
 		tx.touchedVMs = nil
 
-		slices.Sort(volumes)
-		for _, name := range slices.Compact(volumes) {
+		for _, name := range sortedSet(volumes) {
 			volume := tx.Volume(name)
 			if volume.GetReplication() == nil || volume.IsDeleting() {
 				continue
 			}
 
-			tx.runTask(task{kind: CopiesTask, volume: name}, func() {
-				group, _ := tx.groupOf(volume)
-				for _, edit := range tx.copyView().Plan(group) {
-					tx.storeEdit(edit)
-					if edit.MustRestartGuest {
-						tx.restartForRepair(edit.Volume)
-					}
-				}
-			})
+			tx.runTask(task{kind: CopiesTask, volume: name}, func() { tx.repairGroupOf(volume) })
 			for user := range tx.VolumeUses(volume.Uid) {
 				vms = append(vms, user.Name)
 			}
 		}
 
-		slices.Sort(vms)
-		for _, name := range slices.Compact(vms) {
+		for _, name := range sortedSet(vms) {
 			if vm := tx.VM(name); vm != nil {
 				tx.runTask(task{kind: CopiesTask, vm: name}, func() { tx.followCopies(vm) })
 			}
+		}
+	}
+}
+
+// repairGroupOf takes the due steps of a volume, and of those whose copies belong beside its own.
+func (tx *tx) repairGroupOf(volume *logv1.ClusterVolume) {
+	group, _ := tx.groupOf(volume)
+	for _, edit := range tx.copyView().Plan(group) {
+		tx.storeEdit(edit)
+		if edit.MustRestartGuest {
+			tx.restartForRepair(edit.Volume)
 		}
 	}
 }

@@ -450,7 +450,10 @@ func (s *State) canDrainLive(node *logv1.Node, vm *logv1.VM) bool {
 	}
 
 	const isOffline = false
-	if why, _ := s.whyNotMigratable(vm, isOffline, ""); why != "" || s.checkNotBusy(vm, toMove) != nil {
+	if why, _ := s.whyNotMigratable(vm, isOffline, ""); why != "" {
+		return false
+	}
+	if s.checkNotBusy(vm, toMove) != nil {
 		return false
 	}
 	why, _ := s.whyNotLive(vm, "")

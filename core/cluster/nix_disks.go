@@ -19,7 +19,7 @@ func (s *State) checkNoImageIsHidden(vm *logv1.VM, spec *blixardv1.VMSpec) *logv
 
 	for _, v := range s.OwnVolumes(vm) {
 		isCreatedOrPending := v.IsCreated() || v.GetPending().GetPopulateFrom() != nil
-		hasData := isCreatedOrPending && !v.IsDeleting() && !v.IsReplaced()
+		hasData := isCreatedOrPending && !v.IsReplaced()
 		if hasData && vmspec.MayKeepInDirectory(spec, v.Disk) {
 			return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.ImageWouldBeHidden, v.Disk)
 		}

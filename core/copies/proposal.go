@@ -96,9 +96,10 @@ func canJoin(m *logv1.Mirror) bool { return m.State == outOfSync }
 // noteLeftAt stores the writer's checkpoint in each out-of-sync mirror that has none yet.
 func (e *Edit) noteLeftAt(checkpoint *logv1.Checkpoint) {
 	for _, c := range e.Volume.Copies {
-		isOutOfSync := c.GetMirror() != nil && !c.GetMirror().IsInSync()
-		if isOutOfSync && c.GetMirror().LeftAt == nil {
-			c.GetMirror().LeftAt = checkpoint
+		m := c.GetMirror()
+		isOutOfSync := m != nil && !m.IsInSync()
+		if isOutOfSync && m.LeftAt == nil {
+			m.LeftAt = checkpoint
 		}
 	}
 }
@@ -123,8 +124,9 @@ func (e *Edit) open(sessionKey []byte) {
 func (e *Edit) AssumeInSync() {
 	e.open(make([]byte, keyBytes))
 	for _, c := range e.Volume.Copies {
-		mustCatchUp := c.GetMirror() != nil && !c.GetMirror().IsInSync() && !c.GetMirror().Retiring
-		if mustCatchUp && !isFailing(c.GetMirror()) && e.view.hostResponds(c.NodeId) {
+		m := c.GetMirror()
+		mustCatchUp := m != nil && !m.IsInSync() && !m.Retiring
+		if mustCatchUp && !isFailing(m) && e.view.hostResponds(c.NodeId) {
 			e.markInSync(c)
 		}
 	}

@@ -26,6 +26,9 @@ func (s *State) Assignments(node, from uint64) (to uint64, list []*logv1.Assignm
 	return to, list
 }
 
+// isBeingRemoved reports whether the VM's host must stop and remove it.
+func isBeingRemoved(vm *logv1.VM) bool { return vm.Deleting || vm.Placement.GetLeaving() }
+
 // assignmentFor builds the assignment of a VM for a host on which it has a placement.
 func (s *State) assignmentFor(vm *logv1.VM, node uint64) *logv1.Assignment {
 	placed := record.PlacementOn(vm, node)

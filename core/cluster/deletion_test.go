@@ -51,27 +51,64 @@ func TestMirrorThatIsOutOfSyncGoesToTrashAsOutdated(t *testing.T) {
 	wantEqual(t, s.Volume("data").Copies[0].GetRemoving().GetDeletion().GetOutdated(), true)
 }
 
-func TestLayerThatWasOnceKeptGoesToTrash(t *testing.T) {
+func TestOnlyVMThatWasAlwaysTemporaryLosesItsDataEarly(t *testing.T) {
+	const (
+		purged    = logv1.DeletionCause_DELETION_CAUSE_PURGED
+		temporary = logv1.DeletionCause_DELETION_CAUSE_TEMPORARY
+	)
+	spec := func(isTemporary bool) *blixardv1.VMSpec {
+		return edited(referenceSpec("web"), fields{"RestartPolicy": blixardv1.RestartPolicy_RESTART_POLICY_NEVER, "DeleteAfterEnd": isTemporary})
+	}
 	for name, c := range map[string]struct {
-		isTemporary []bool // in each generation
-		want        logv1.DeletionCause
+		isTemporary  []bool // in each generation
+		isRestored   bool
+		layer        logv1.DeletionCause
+		isDisposable bool // the volume of its image
 	}{
-		"always temporary": {[]bool{true}, logv1.DeletionCause_DELETION_CAUSE_PURGED},
-		"kept for a while": {[]bool{true, false, true}, logv1.DeletionCause_DELETION_CAUSE_REQUESTED},
+		"always temporary":            {isTemporary: []bool{true}, layer: purged, isDisposable: true},
+		"kept for a while":            {isTemporary: []bool{true, false, true}, layer: temporary},
+		"perhaps kept after a backup": {isTemporary: []bool{true}, isRestored: true, layer: temporary},
 	} {
 		t.Run(name, func(t *testing.T) {
-			spec := func(isTemporary bool) *blixardv1.VMSpec {
-				return edited(containerSpec(&blixardv1.ContainerImage{Reference: "web", SizeBytes: 200 << 20}),
-					fields{"RestartPolicy": blixardv1.RestartPolicy_RESTART_POLICY_NEVER, "DeleteAfterEnd": isTemporary})
-			}
 			s := containerScene(t, "/data")
-			layer := s.ownVolume(s.runVM("app", spec(c.isTemporary[0])), bootspec.WritableLayerDisk)
+			vm := s.runVM("app", spec(c.isTemporary[0]))
 			for _, isTemporary := range c.isTemporary[1:] {
-				s.accept(updateCmd("app", spec(isTemporary)))
+				vm = s.accept(updateCmd("app", spec(isTemporary))).GetVm()
+			}
+			if c.isRestored {
+				s = s.restoreBackup(s.takeBackup())
 			}
 
-			s.deleteAndAck("app")
-			wantEqual(t, s.Volume(layer.Name).GetDeleting().GetCause(), c.want)
+			vm = edited(vm, fields{"DeletionCause": temporary})
+			wantEqual(t, s.newDeletionWithVM(s.ownVolume(vm, bootspec.WritableLayerDisk), vm).Cause, c.layer)
+			volume := s.Volume(vm.Spec.Volumes[0].Volume)
+			wantFields(t, s.newDeletionWithVM(volume, vm), fields{"Cause": temporary, "Disposable": c.isDisposable})
+		})
+	}
+}
+
+func TestEphemeralLayerThatGotRmByAnUpdateGoesToTrash(t *testing.T) {
+	spec := edited(referenceSpec("web"), fields{"RestartPolicy": blixardv1.RestartPolicy_RESTART_POLICY_NEVER, "OnHostLoss": replace})
+	s := containerScene(t)
+	layer := s.ownVolume(s.runVM("app", spec), bootspec.WritableLayerDisk)
+	s.accept(updateCmd("app", edited(spec, fields{"DeleteAfterEnd": true})))
+
+	s.deleteAndAck("app")
+	wantFields(t, s.Volume(layer.Name).GetDeleting(), fields{"Cause": logv1.DeletionCause_DELETION_CAUSE_REQUESTED, "Disposable": true})
+}
+
+func TestCopyOfFailedMoveIsDisposableOnlyWhileItsSourceResponds(t *testing.T) {
+	for name, c := range map[string]struct {
+		end          func(*scene)
+		isDisposable bool
+	}{
+		"the target fails":   {func(s *scene) { s.reportStep(s.VM("web"), false, broken) }, true},
+		"the source is lost": {func(s *scene) { s.suspect("ant", true); s.fence("ant", epochFenced) }, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := movingVolumeScene(t, "data")
+			c.end(s)
+			wantFields(t, s.Volume("data").Copies[0].GetRemoving().GetDeletion(), fields{"Disposable": c.isDisposable, "KeepMs": weekMs})
 		})
 	}
 }

@@ -39,9 +39,6 @@ const (
 	maxParallel     = 1000
 )
 
-// isBeingRemoved reports whether the VM's host must stop and remove it.
-func isBeingRemoved(vm *logv1.VM) bool { return vm.Deleting || vm.Placement.GetLeaving() }
-
 // isBeingEmptied reports whether a node is drained or shuts down.
 func isBeingEmptied(n *logv1.Node) bool {
 	return n.GetDrain() != nil || n.GetHost().GetShutdown() != nil

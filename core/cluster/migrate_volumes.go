@@ -221,7 +221,11 @@ func (tx *tx) updateMigratingVolumes(vm *logv1.VM, f func(*logv1.ClusterVolume, 
 // abandonVolumes requests the removal of the arriving copies of an aborted migration.
 func (tx *tx) abandonVolumes(vm *logv1.VM) {
 	tx.updateMigratingVolumes(vm, func(volume *logv1.ClusterVolume, c *logv1.VolumeCopy) {
-		c.SetRemoving(tx.newDeletion(volume, logv1.DeletionCause_DELETION_CAUSE_NEVER_RAN))
+		// Suppose that the source dies just after the target has received the last byte. The copy is then all that is left.
+		deletion := tx.newDeletion(volume, logv1.DeletionCause_DELETION_CAUSE_NEVER_RAN)
+		deletion.Disposable = deletion.Disposable || tx.nodeResponds(volume.NodeId)
+		deletion.Outdated = true
+		c.SetRemoving(deletion)
 	})
 }
 

@@ -216,7 +216,9 @@ func (tx *tx) removeItem(item *logv1.SessionItem) bool {
 		return resp.Error == nil
 
 	case item.Volume != "":
-		tx.deleteVolumeIfUnused(item.Uid, logv1.DeletionCause_DELETION_CAUSE_TEMPORARY)
+		if volume := tx.VolumeByUID(item.Uid); tx.isDeletable(volume) {
+			tx.startVolumeDeletion(volume, tx.newDeletion(volume, logv1.DeletionCause_DELETION_CAUSE_TEMPORARY))
+		}
 
 	// These deletions are refused if a VM uses the item, which then stays.
 	case item.Network != "" && tx.Network(item.Network).GetUid() == item.Uid:

@@ -2,8 +2,10 @@ package cluster
 
 import (
 	"cmp"
+	"fmt"
 	"maps"
 	"slices"
+	"strings"
 
 	"github.com/blixard/blixard/core/copies"
 	"github.com/blixard/blixard/core/record"
@@ -39,20 +41,45 @@ func (tx *tx) deleteVolume(op *logv1.DeleteVolumeOp) *logv1.Response {
 	return volumeResponse(deleting)
 }
 
-// deleteVolumeIfUnused requests the deletion of the volume with a uid, if it still exists and no VM holds it.
-func (tx *tx) deleteVolumeIfUnused(uid string, cause logv1.DeletionCause) {
-	volume := tx.VolumeByUID(uid)
-	if volume == nil || volume.IsDeleting() {
-		return
-	}
-	if tx.otherUser(volume, "") == "" {
-		tx.startVolumeDeletion(volume, tx.newDeletion(volume, cause))
-	}
+// isDeletable reports whether a volume, which may be nil, is not being deleted, and no VM holds it.
+func (s *State) isDeletable(volume *logv1.ClusterVolume) bool {
+	return volume != nil && !volume.IsDeleting() && s.otherUser(volume, "") == ""
 }
 
 // newDeletion returns the instruction with which hosts move the files of a volume to their trash.
 func (s *State) newDeletion(volume *logv1.ClusterVolume, cause logv1.DeletionCause) *logv1.Deletion {
-	return record.NewDeletion(s.Settings(), cause, cmp.Or(volume.Project, s.VMByUID(volume.Owner).GetProject()))
+	deletion := record.NewDeletion(s.Settings(), cause, cmp.Or(volume.Project, s.VMByUID(volume.Owner).GetProject()))
+	isScratch := volume.Ephemeral || cause == logv1.DeletionCause_DELETION_CAUSE_TEMPORARY
+	deletion.Disposable = isScratch && !s.predatesRestore(volume)
+	return deletion
+}
+
+// predatesRestore reports whether a volume is older than the last restore of the cluster. A user may have decided to keep
+// its data after the backup, which the restored records don't show.
+func (s *State) predatesRestore(volume *logv1.ClusterVolume) bool {
+	return !strings.HasPrefix(volume.Uid, fmt.Sprintf("%d-", s.meta.Generation))
+}
+
+// newDeletionWithVM returns the instruction for a volume that ends with a VM, whose record is gone already.
+func (s *State) newDeletionWithVM(volume *logv1.ClusterVolume, vm *logv1.VM) *logv1.Deletion {
+	// A rollback or an update can make a VM temporary after it has got data to keep.
+	mayHaveBeenKept := vm.Spec.DeleteAfterEnd && (vm.SpecGeneration > 1 || s.predatesRestore(volume))
+
+	cause := vm.DeletionCause
+	isLayer := volume.Disk == bootspec.WritableLayerDisk && bootspec.HasPrograms(vm.Spec.GetBoot())
+	if isLayer && vm.Spec.DeleteAfterEnd && !mayHaveBeenKept {
+		cause = logv1.DeletionCause_DELETION_CAUSE_PURGED
+	}
+
+	deletion := s.newDeletion(volume, cause)
+	if mayHaveBeenKept && !volume.Ephemeral {
+		deletion.Disposable = false
+	}
+	if volume.Owner != "" {
+		deletion.Project = vm.Project
+		deletion.Outdated = volume.IsReplaced()
+	}
+	return deletion
 }
 
 // startVolumeDeletion requests the deletion of an unused volume and its copies, and returns the
@@ -201,9 +228,7 @@ func (tx *tx) freeVolumes(vm *logv1.VM) {
 		case vm.KeepDisks:
 			tx.orphanVolume(volume)
 		default:
-			deletion := record.NewDeletion(tx.Settings(), causeForOwnDisk(vm, volume), vm.Project)
-			deletion.Outdated = volume.IsReplaced()
-			tx.startVolumeDeletion(volume, deletion)
+			tx.startVolumeDeletion(volume, tx.newDeletionWithVM(volume, vm))
 		}
 	}
 
@@ -218,22 +243,10 @@ func (tx *tx) freeVolumes(vm *logv1.VM) {
 			continue
 		}
 
-		if namedVolumeEndsWithVM(hold, vm) {
-			tx.deleteVolumeIfUnused(hold.Uid, vm.DeletionCause)
+		if namedVolumeEndsWithVM(hold, vm) && tx.isDeletable(volume) {
+			tx.startVolumeDeletion(volume, tx.newDeletionWithVM(volume, vm))
 		}
 	}
-}
-
-// causeForOwnDisk returns why an own volume of a deleted VM is deleted. The layers of 'run --rm' skip the trash.
-func causeForOwnDisk(vm *logv1.VM, volume *logv1.ClusterVolume) logv1.DeletionCause {
-	isLayer := volume.Disk == bootspec.WritableLayerDisk && bootspec.HasPrograms(vm.Spec.GetBoot())
-
-	// A rollback or an update can make a VM temporary after its layer has got data to keep.
-	wasAlwaysTemporary := volume.Ephemeral || vm.SpecGeneration == 1
-	if isLayer && vm.Spec.DeleteAfterEnd && wasAlwaysTemporary {
-		return logv1.DeletionCause_DELETION_CAUSE_PURGED
-	}
-	return vm.DeletionCause
 }
 
 // namedVolumeEndsWithVM reports whether a hold is that of a named volume which is to be deleted with its VM.

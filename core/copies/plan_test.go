@@ -114,6 +114,27 @@ func TestSurplusMirrorIsRetiredWhileWriterIsInUse(t *testing.T) {
 	}
 }
 
+func TestOnlyMirrorThatWasNeverCompleteIsDisposable(t *testing.T) {
+	for name, c := range map[string]struct {
+		mirror *logv1.Mirror
+		want   bool
+	}{
+		"it was still being filled": {&logv1.Mirror{State: outOfSync, Partial: true}, true},
+		"it was in sync before":     {&logv1.Mirror{State: outOfSync, Partial: true, JoinedRevision: 60}, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := newScene(t)
+			On(s.volume, cat).State = asMirror(c.mirror)
+			s.enter(func(e *Edit) { e.SetWanted(2) })
+
+			removing := On(s.volume, cat).GetRemoving()
+			if removing == nil || removing.Deletion.Disposable != c.want {
+				t.Errorf("the copy is {%v}, want a removal with disposable %t", On(s.volume, cat), c.want)
+			}
+		})
+	}
+}
+
 func TestStoppedVMKeepsNoMirrorOnDrainedHost(t *testing.T) {
 	if v := planShared(1, vmOn(1, 1, false), vmOn(3, 0, true)); !On(v, 1).GetMirror().Retiring || On(v, 2).GetMirror().Retiring {
 		t.Errorf("got {%v}, want only the mirror on host 1 to retire", v)

@@ -160,8 +160,7 @@ func (e *Edit) Promote(node uint64) {
 		clearProgress(m)
 
 		// The new writer populates a mirror that has never been complete, so that file has no version to keep.
-		isUnpopulated := m.Partial && m.JoinedRevision == 0
-		if m != promoted && !isUnpopulated {
+		if m != promoted && !wasNeverComplete(m) {
 			inheritDifferences(m, promoted)
 		}
 	}
@@ -207,8 +206,15 @@ func (e *Edit) remove(c *logv1.VolumeCopy) {
 	if c.GetMirror().RetirementVerified {
 		cause = logv1.DeletionCause_DELETION_CAUSE_VERIFIED_COPY
 	}
-	c.SetRemoving(record.NewDeletion(e.view.Settings, cause, e.Volume.Project))
+
+	// A cancelled move can leave most of a large volume, which must not occupy its host for a week.
+	deletion := record.NewDeletion(e.view.Settings, cause, e.Volume.Project)
+	deletion.Disposable = wasNeverComplete(c.GetMirror())
+	c.SetRemoving(deletion)
 }
+
+// wasNeverComplete reports whether a mirror has never had a whole version of its volume.
+func wasNeverComplete(m *logv1.Mirror) bool { return m.Partial && m.JoinedRevision == 0 }
 
 // forget deletes the record of a copy. The file becomes an orphaned disk.
 func (e *Edit) forget(node uint64) {

@@ -28,15 +28,16 @@ type volumesChecker struct {
 	replaced map[string][]lastWrite // by diskKey: the volumes that a VM has left on lost hosts since its last start
 
 	// These maps are by the uid of a volume.
-	completeCopyID map[string]uint64 // the newest migration that has completed a copy
-	lostCopyID     map[string]uint64 // the newest copy of an own disk that was shown as lost
-	deleted        map[string]bool   // by a user
-	purged         map[string]bool   // by a user who has waived the trash; also has the uids of such VMs
-	gaveUp         map[string]bool   // its owner has let it go, so its files may be orphaned
-	superseded     map[string]bool   // it was left on a lost host, and its VM has started on another
-	destroyed      map[string]bool   // a fault has taken a file
-	sessionOf      map[string]uint64 // of a staged or temporary volume
-	firstUID       map[string]string // the uid before a restore or a renewal has put another file under the same name
+	completeCopyID  map[string]uint64 // the newest migration that has completed a copy
+	lostCopyID      map[string]uint64 // the newest copy of an own disk that was shown as lost
+	deleted         map[string]bool   // by a user
+	purged          map[string]bool   // by a user who has waived the trash; also has the uids of such VMs
+	gaveUp          map[string]bool   // its owner has let it go, so its files may be orphaned
+	superseded      map[string]bool   // it was left on a lost host, and its VM has started on another
+	destroyed       map[string]bool   // a fault has taken a file
+	predatesRestore map[string]bool   // a restored cluster has had to locate it
+	sessionOf       map[string]uint64 // of a staged or temporary volume
+	firstUID        map[string]string // the uid before a restore or a renewal has put another file under the same name
 
 	withVolumes map[string]bool        // uids of VMs that were deleted with --volumes
 	ran         map[shim.Instance]bool // incarnations whose guest has run, with attempt 0
@@ -86,21 +87,22 @@ const (
 
 func (ck *volumesChecker) subscribe(w *env) {
 	*ck = volumesChecker{
-		newest:         map[string]lastWrite{},
-		replaced:       map[string][]lastWrite{},
-		completeCopyID: map[string]uint64{},
-		lostCopyID:     map[string]uint64{},
-		deleted:        map[string]bool{},
-		purged:         map[string]bool{},
-		gaveUp:         map[string]bool{},
-		superseded:     map[string]bool{},
-		destroyed:      map[string]bool{},
-		sessionOf:      map[string]uint64{},
-		firstUID:       map[string]string{},
-		withVolumes:    map[string]bool{},
-		ran:            map[shim.Instance]bool{},
-		keptReplace:    map[string]bool{},
-		originals:      map[*world.Machine]*world.Machine{},
+		newest:          map[string]lastWrite{},
+		replaced:        map[string][]lastWrite{},
+		completeCopyID:  map[string]uint64{},
+		lostCopyID:      map[string]uint64{},
+		deleted:         map[string]bool{},
+		purged:          map[string]bool{},
+		gaveUp:          map[string]bool{},
+		superseded:      map[string]bool{},
+		destroyed:       map[string]bool{},
+		predatesRestore: map[string]bool{},
+		sessionOf:       map[string]uint64{},
+		firstUID:        map[string]string{},
+		withVolumes:     map[string]bool{},
+		ran:             map[shim.Instance]bool{},
+		keptReplace:     map[string]bool{},
+		originals:       map[*world.Machine]*world.Machine{},
 
 		deletedOnTwin: map[*world.Volume]bool{},
 	}
@@ -388,6 +390,30 @@ func (ck *volumesChecker) onRemoval(w *env, machine *world.Machine, file *world.
 // keepsInTrash is the promise about the cause and the period of a deletion.
 const keepsInTrash = "a deleted disk stays in the trash as long as its true cause requires"
 
+// checkDeletionBegins checks the instruction with which the newest entry deletes a volume.
+func (ck *volumesChecker) checkDeletionBegins(w *env, volume *logv1.ClusterVolume) {
+	deletion := volume.GetDeleting()
+	settings := w.Newest.Meta.GetSettings()
+
+	periodMs := settings.GetTrashInferredMs()
+	switch deletion.Cause {
+	case logv1.DeletionCause_DELETION_CAUSE_PURGED:
+		return
+	case logv1.DeletionCause_DELETION_CAUSE_REQUESTED:
+		periodMs = settings.GetTrashRequestedMs()
+	}
+	if deletion.KeepMs != periodMs {
+		w.FailRun(keepsInTrash, "index %d: volume %s is deleted as %s for %d ms, and the setting has %d",
+			w.Newest.Index, volume.Name, deletion.Cause, deletion.KeepMs, periodMs)
+	}
+
+	isScratch := volume.Ephemeral || deletion.Cause == logv1.DeletionCause_DELETION_CAUSE_TEMPORARY
+	mayHaveBeenKept := !isScratch || ck.predatesRestore[volume.Uid]
+	if deletion.Disposable && mayHaveBeenKept {
+		w.FailRun(keepsInTrash, "index %d: volume %s is deleted as %s, and is not disposable", w.Newest.Index, volume.Name, deletion.Cause)
+	}
+}
+
 // checkTrashed checks the instruction with which a host has deleted a file.
 func (ck *volumesChecker) checkTrashed(w *env, e world.VolumeDeleted) {
 	file := e.Volume
@@ -403,7 +429,7 @@ func (ck *volumesChecker) checkTrashed(w *env, e world.VolumeDeleted) {
 		isTrue = ck.gaveUp[file.UID]
 	case logv1.DeletionCause_DELETION_CAUSE_VERIFIED_COPY: // scrubsChecker has the rule for mirrors
 		isTrue = file.Blocks != nil || ck.completeCopyID[file.UID] > file.CopyID
-	case logv1.DeletionCause_DELETION_CAUSE_UNVERIFIED_COPY, logv1.DeletionCause_DELETION_CAUSE_NEVER_RAN: // these keep their whole period
+	case logv1.DeletionCause_DELETION_CAUSE_UNVERIFIED_COPY, logv1.DeletionCause_DELETION_CAUSE_NEVER_RAN: // these causes let no file go early
 		isTrue = true
 	}
 

@@ -29,6 +29,12 @@ func (ck *volumesChecker) onEntry(w *env, latest *newest.State, accepted *logv1.
 
 	for _, change := range latest.ChangedVolumes {
 		checkEphemeralHasNoCopies(w, latest.Volumes[change.Name])
+		if change.New.GetLocating() != nil {
+			ck.predatesRestore[change.New.Uid] = true
+		}
+		if change.Old != nil && !change.Old.IsDeleting() && change.New.IsDeleting() {
+			ck.checkDeletionBegins(w, change.New)
+		}
 
 		old := w.before.Volume(change.Name)
 		if old == nil || old.Revision != change.Old.GetRevision() { // the entry has created the volume, or changes it again
@@ -131,8 +137,8 @@ func (ck *volumesChecker) onVMGone(w *env, latest *newest.State, vm *logv1.VM, k
 		} else {
 			ck.deleted[volume.Uid] = true
 		}
-		wasEverKept := !volume.Ephemeral && vm.SpecGeneration > 1
-		isTemporaryLayer := vm.Spec.DeleteAfterEnd && !wasEverKept && volume.Disk == bootspec.WritableLayerDisk
+		mayHaveBeenKept := vm.SpecGeneration > 1 || ck.predatesRestore[volume.Uid]
+		isTemporaryLayer := vm.Spec.DeleteAfterEnd && !mayHaveBeenKept && volume.Disk == bootspec.WritableLayerDisk
 		if ck.purged[vm.Uid] || isTemporaryLayer {
 			ck.purged[volume.Uid] = true
 		}

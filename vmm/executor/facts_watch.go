@@ -19,7 +19,7 @@ const maxLinks = 64
 // watchFacts reports the facts that change while the daemon runs: a nearly full disk, and the interfaces.
 func (h *Host) watchFacts() {
 	h.runEvery(spaceCheckInterval, func() {
-		h.orphans.SweepTrash()
+		h.orphans.SweepTrash(h.hasShortage())
 		h.updateFacts(h.measureShortage)
 		h.updateFacts(h.findLinks)
 	})
@@ -34,6 +34,12 @@ func (h *Host) findLinks(facts *logv1.HostFacts) {
 		facts.BridgeHelper = hostfs.Exists(nix.BridgeHelper)
 		facts.Links = names
 	}
+}
+
+func (h *Host) hasShortage() bool {
+	h.factsMu.Lock()
+	defer h.factsMu.Unlock()
+	return h.facts.DiskShortage != nil
 }
 
 // measureShortage updates HostFacts.disk_shortage, and logs a change.

@@ -121,6 +121,18 @@ func (s *revertScene) replicate(mirror *logv1.CopyPeer) {
 	s.reconcile(s.own, s.named)
 }
 
+func TestRevertMovesOwnDiskToTrash(t *testing.T) {
+	s := newRevertScene(t, t.TempDir())
+	s.revertCompletely()
+
+	disks, err := s.orphans.ListWithTrash()
+	s.check(err)
+	disks = slices.DeleteFunc(disks, func(d *logv1.OrphanedDisk) bool { return !d.Deleted })
+	if len(disks) != 1 || disks[0].Disk != s.own.Disk || s.wordIn(disks[0].Path) != "later" {
+		t.Errorf("the trash has %v, want the replaced data of the own disk", disks)
+	}
+}
+
 func TestRevertOrphansOnlyNamedVolumesAndKeepsTheirSize(t *testing.T) {
 	s := newRevertScene(t, t.TempDir())
 	s.named.SizeMib = 5

@@ -93,8 +93,14 @@ func (v *Volumes) checkSpace(bytes int64) error {
 	}
 
 	_, purgeableBytes := v.orphans.trash.purgeable()
-	if free := space.free + purgeableBytes; bytes > free {
-		return fmt.Errorf("the volume needs %d MiB, and %d MiB are free: %w", bytes>>20, free>>20, unix.ENOSPC)
+	free := space.free + purgeableBytes
+	if bytes <= free {
+		return nil
 	}
-	return nil
+
+	problem := fmt.Sprintf("the volume needs %d MiB, and %d MiB are free", bytes>>20, free>>20)
+	if mib := v.orphans.trash.protectedBytes() >> 20; mib > 0 {
+		problem += fmt.Sprintf("; the trash keeps %d MiB, which 'blixard disk list --trash' shows", mib)
+	}
+	return fmt.Errorf("%s: %w", problem, unix.ENOSPC)
 }

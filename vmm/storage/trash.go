@@ -37,21 +37,29 @@ const (
 // Expiry is the part of an Orphan that only a disk in the trash needs.
 type Expiry struct {
 	Cause logv1.DeletionCause `json:"cause"`
+	// Disposable is as in logv1.Deletion.
+	Disposable bool `json:"disposable,omitempty"`
 	// Remaining is the rest of the period, from the moment at which the description was stored or loaded.
 	Remaining time.Duration `json:"remainingNs"`
 }
 
-// purgeOrder has the causes for which a disk may go early to free space, the least valuable first. All others are the
-// cluster's inferences about persistent data that may exist nowhere else.
+// purgeOrder has the causes for which a disk may go early to free space, after the disposable disks, and the least
+// valuable first. All others are the cluster's inferences about persistent data that may exist nowhere else.
 var purgeOrder = []logv1.DeletionCause{
-	logv1.DeletionCause_DELETION_CAUSE_REPLACED, // only ephemeral disks are replaced
-	logv1.DeletionCause_DELETION_CAUSE_TEMPORARY,
 	logv1.DeletionCause_DELETION_CAUSE_VERIFIED_COPY,
 	logv1.DeletionCause_DELETION_CAUSE_REVERTED,
 	logv1.DeletionCause_DELETION_CAUSE_REQUESTED,
 }
 
-func mayPurgeEarly(cause logv1.DeletionCause) bool { return slices.Contains(purgeOrder, cause) }
+func (e *Expiry) mayPurgeEarly() bool { return e.Disposable || slices.Contains(purgeOrder, e.Cause) }
+
+// purgeRank sorts the disks that may go early.
+func (e *Expiry) purgeRank() int {
+	if e.Disposable {
+		return 0
+	}
+	return 1 + slices.Index(purgeOrder, e.Cause)
+}
 
 var deletionReasons = map[logv1.DeletionCause]string{
 	logv1.DeletionCause_DELETION_CAUSE_REQUESTED:       "deleted by a user",
@@ -65,7 +73,7 @@ var deletionReasons = map[logv1.DeletionCause]string{
 // deletedAs returns the description of a disk for the trash. deletion may be nil.
 func (o Orphan) deletedAs(deletion *logv1.Deletion) Orphan {
 	period := time.Duration(deletion.GetKeepMs()) * time.Millisecond
-	o.Expiry = &Expiry{Cause: deletion.GetCause(), Remaining: cmp.Or(period, defaultPeriod)}
+	o.Expiry = &Expiry{Cause: deletion.GetCause(), Disposable: deletion.GetDisposable(), Remaining: cmp.Or(period, defaultPeriod)}
 	o.Project = deletion.GetProject()
 
 	o.Reason = cmp.Or(o.Reason, deletionReasons[deletion.GetCause()], "deleted by the cluster")
@@ -79,10 +87,11 @@ func (o Orphan) deletedAs(deletion *logv1.Deletion) Orphan {
 // data or only its directory, and the cluster repeats the removal.
 func (v *Volumes) keepInTrash(desired *logv1.DesiredVolume) error {
 	path := v.DiskPath(desired.Uid)
-	cause := desired.Deletion.GetCause()
+	isPurged := desired.Deletion.GetCause() == logv1.DeletionCause_DELETION_CAUSE_PURGED
 
 	// isStaleRemoval has confirmed that an arriving copy has never been the volume.
-	if cause == logv1.DeletionCause_DELETION_CAUSE_PURGED || desired.Arriving || isEmpty(path) {
+	isLeftOfFailedMove := desired.Arriving && desired.Deletion.GetDisposable()
+	if isPurged || isLeftOfFailedMove || isEmpty(path) {
 		return nil
 	}
 
@@ -95,7 +104,7 @@ func (v *Volumes) keepInTrash(desired *logv1.DesiredVolume) error {
 // stay at path for the caller to delete. Otherwise no user could free any space.
 func (l *Orphans) addToTrash(path string, orphan Orphan) error {
 	err := l.Add(path, orphan)
-	if isOutOfSpace(err) && mayPurgeEarly(orphan.Expiry.Cause) {
+	if isOutOfSpace(err) && orphan.Expiry.mayPurgeEarly() {
 		l.log.Warn("a deleted disk skips the trash, because the disk of the host is full", "vm", orphan.VM, "disk", orphan.Disk)
 		return nil
 	}
@@ -166,16 +175,26 @@ func (t *trashIndex) all() []trashedDisk {
 // purgeable returns the disks that may go early, in the order in which they do, and their space.
 func (t *trashIndex) purgeable() (disks []trashedDisk, bytes int64) {
 	for _, disk := range t.all() {
-		if mayPurgeEarly(disk.Expiry.Cause) {
+		if disk.Expiry.mayPurgeEarly() {
 			disks = append(disks, disk)
 			bytes += disk.Bytes
 		}
 	}
 
-	rank := func(d trashedDisk) int { return slices.Index(purgeOrder, d.Expiry.Cause) }
+	rank := func(d trashedDisk) int { return d.Expiry.purgeRank() }
 	end := func(d trashedDisk) time.Time { return d.storedAt.Add(d.Expiry.Remaining) }
 	slices.SortFunc(disks, func(a, b trashedDisk) int { return cmp.Or(rank(a)-rank(b), end(a).Compare(end(b))) })
 	return disks, bytes
+}
+
+// protectedBytes returns the space of the disks that keep their whole period.
+func (t *trashIndex) protectedBytes() (bytes int64) {
+	for _, disk := range t.all() {
+		if !disk.Expiry.mayPurgeEarly() {
+			bytes += max(disk.Bytes, 0) // it may be unmeasured
+		}
+	}
+	return bytes
 }
 
 // loadTrash continues the periods of an earlier daemon. A disk with a damaged description has none, and is listed as orphaned.
@@ -192,9 +211,9 @@ func (l *Orphans) loadTrash() error {
 // TrashDir returns the directory of the trash.
 func (l *Orphans) TrashDir() string { return l.trashDir }
 
-// SweepTrash deletes the disks whose period has ended, and then as many others as prevent a shortage. Call it every
-// few seconds, and before a shortage is reported.
-func (l *Orphans) SweepTrash() {
+// SweepTrash deletes the disks whose period has ended, and then as many others as prevent a shortage, or end the one
+// that the host reports. Call it every few seconds, and before a shortage is reported.
+func (l *Orphans) SweepTrash(hasShortage bool) {
 	for _, disk := range l.trash.all() {
 		if disk.remaining() <= 0 {
 			l.purge(disk, "its period has ended")
@@ -202,7 +221,7 @@ func (l *Orphans) SweepTrash() {
 			l.storeRemaining(disk)
 		}
 	}
-	l.MakeRoom(0)
+	l.makeRoom(0, hasShortage)
 }
 
 // storeRemaining updates the description of a disk. If that fails, a restart only extends its period.
@@ -213,7 +232,9 @@ func (l *Orphans) storeRemaining(disk trashedDisk) {
 		return
 	}
 
-	disk.Expiry = &Expiry{Cause: disk.Expiry.Cause, Remaining: disk.remaining()}
+	expiry := *disk.Expiry // the index shares the old one with its readers
+	expiry.Remaining = disk.remaining()
+	disk.Expiry = &expiry
 	l.trash.put(disk.id, disk.Orphan)
 	dir := filepath.Join(l.trashDir, disk.id)
 	warnIfError(l.log, "failed to store the period of a disk in the trash", vmdir.WriteJSON(dir, orphanFile, disk.Orphan))
@@ -221,7 +242,9 @@ func (l *Orphans) storeRemaining(disk trashedDisk) {
 
 // MakeRoom purges disks that may go early, until bytes can be written without a shortage. It purges nothing for bytes
 // that would not fit anyway.
-func (l *Orphans) MakeRoom(bytes int64) {
+func (l *Orphans) MakeRoom(bytes int64) { l.makeRoom(bytes, false) }
+
+func (l *Orphans) makeRoom(bytes int64, hasShortage bool) {
 	for _, disk := range l.trash.all() {
 		if disk.Bytes == unmeasured {
 			disk.Bytes = hostfs.Usage(filepath.Join(l.trashDir, disk.id, orphanData))
@@ -235,6 +258,11 @@ func (l *Orphans) MakeRoom(bytes int64) {
 	}
 	space, err := measureSpace(l.trashDir)
 	if err != nil || bytes > space.free+purgeableBytes {
+		return
+	}
+
+	// A host can stay just above the threshold for years, and its users still need their trash.
+	if !hasShortage && space.free-bytes >= space.threshold() {
 		return
 	}
 

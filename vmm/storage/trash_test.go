@@ -2,9 +2,11 @@ package storage
 
 import (
 	"bytes"
+	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -25,6 +27,12 @@ const (
 
 func forADay(cause logv1.DeletionCause) *logv1.Deletion {
 	return &logv1.Deletion{Cause: cause, KeepMs: uint32(day.Milliseconds())}
+}
+
+func disposable(cause logv1.DeletionCause) *logv1.Deletion {
+	deletion := forADay(cause)
+	deletion.Disposable = true
+	return deletion
 }
 
 // trashContent is what createFilled writes.
@@ -57,7 +65,7 @@ func (h copyHost) createAndDelete(uid string, deletion *logv1.Deletion) {
 // wantKept sweeps the trash, compares the names of the orphaned and deleted disks, and returns these.
 func (h copyHost) wantKept(want ...string) []*logv1.OrphanedDisk {
 	h.t.Helper()
-	h.orphans.SweepTrash()
+	h.orphans.SweepTrash(false)
 	disks, err := h.orphans.ListWithTrash()
 	h.check(err)
 
@@ -168,15 +176,49 @@ func TestShortagePurgesLeastValuableDisksFirst(t *testing.T) {
 	h.createAndDelete("1-1", forADay(neverRan))
 	h.createAndDelete("1-2", forADay(requested))
 	h.createAndDelete("1-3", forADay(logv1.DeletionCause_DELETION_CAUSE_VERIFIED_COPY))
-	h.createAndDelete("1-4", forADay(logv1.DeletionCause_DELETION_CAUSE_TEMPORARY))
-	h.createAndDelete("1-5", forADay(logv1.DeletionCause_DELETION_CAUSE_REPLACED))
+	h.createAndDelete("1-4", disposable(neverRan))
 
-	for _, want := range [][]string{{"v1-1", "v1-2", "v1-3", "v1-4"}, {"v1-1", "v1-2", "v1-3"}, {"v1-1", "v1-2"}, {"v1-1"}, {"v1-1"}} {
+	for _, want := range [][]string{{"v1-1", "v1-2", "v1-3"}, {"v1-1", "v1-2"}, {"v1-1"}, {"v1-1"}} {
 		leaveFree(1 << 20)
 		h.wantKept(want...)
 	}
 	if MeasureShortage(h.state, nil) == nil {
 		t.Error("the host has no shortage, although it keeps the inferred deletion")
+	}
+	if err := h.checkSpace(2 << 20); !strings.Contains(fmt.Sprint(err), "the trash keeps 4 MiB") {
+		t.Errorf("a new volume gets the error %v, which should name the trash", err)
+	}
+}
+
+func TestTrashIsPurgedAboveTheThresholdOnlyToEndAShortage(t *testing.T) {
+	h, leaveFree := onSmallDisk(t)
+	h.createAndDelete("1-1", forADay(requested))
+	leaveFree(2500 << 10) // a shortage begins below 2 MiB, and ends at 3 MiB
+	h.wantKept("v1-1")
+
+	h.orphans.SweepTrash(true)
+	h.wantKept()
+}
+
+func TestCopyOfFailedMoveSkipsTrashOnlyIfItIsDisposable(t *testing.T) {
+	for name, c := range map[string]struct {
+		deletion *logv1.Deletion
+		kept     []string
+	}{
+		"the source responds": {disposable(neverRan), nil},
+		"the source is lost":  {forADay(neverRan), []string{"v1-1"}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			onFakeClock(t, func(h copyHost) {
+				arriving := arrivingVolume(desiredVolume("1-1", 4, rawFormat), 10, false)
+				h.check(h.install(arriving, func(path string) error { return os.WriteFile(path, trashContent, 0o600) }))
+
+				removed := arrivingVolume(arriving, 10, true)
+				removed.Deletion = c.deletion
+				h.reconcile(removed)
+				h.wantKept(c.kept...)
+			})
+		})
 	}
 }
 

@@ -698,7 +698,7 @@ type Mirror struct {
 	Superseded bool `protobuf:"varint,13,opt,name=superseded,proto3" json:"superseded,omitempty"`
 	// The catch-up waits, because the host has enough others.
 	Queued bool `protobuf:"varint,14,opt,name=queued,proto3" json:"queued,omitempty"`
-	// While in sync: the comparison that is under way; unset: none.
+	// The comparison that is under way; unset: none. A retiring mirror that falls out of sync keeps it.
 	Verification *Verification `protobuf:"bytes,15,opt,name=verification,proto3" json:"verification,omitempty"`
 	// The logged time at which the copy was last compared completely.
 	VerifiedAt uint64 `protobuf:"varint,16,opt,name=verified_at,json=verifiedAt,proto3" json:"verified_at,omitempty"`

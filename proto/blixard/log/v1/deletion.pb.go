@@ -107,7 +107,9 @@ type Deletion struct {
 	// The file may lack writes, because it was not an in-sync copy, or had a successor.
 	Outdated bool `protobuf:"varint,3,opt,name=outdated,proto3" json:"outdated,omitempty"`
 	// The project of the volume or of its VM.
-	Project       string `protobuf:"bytes,4,opt,name=project,proto3" json:"project,omitempty"`
+	Project string `protobuf:"bytes,4,opt,name=project,proto3" json:"project,omitempty"`
+	// No user has meant to keep what only this file has, so it is the first to go when its host needs space.
+	Disposable    bool `protobuf:"varint,5,opt,name=disposable,proto3" json:"disposable,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -170,16 +172,26 @@ func (x *Deletion) GetProject() string {
 	return ""
 }
 
+func (x *Deletion) GetDisposable() bool {
+	if x != nil {
+		return x.Disposable
+	}
+	return false
+}
+
 var File_blixard_log_v1_deletion_proto protoreflect.FileDescriptor
 
 const file_blixard_log_v1_deletion_proto_rawDesc = "" +
 	"\n" +
-	"\x1dblixard/log/v1/deletion.proto\x12\x0eblixard.log.v1\"\x8e\x01\n" +
+	"\x1dblixard/log/v1/deletion.proto\x12\x0eblixard.log.v1\"\xae\x01\n" +
 	"\bDeletion\x123\n" +
 	"\x05cause\x18\x01 \x01(\x0e2\x1d.blixard.log.v1.DeletionCauseR\x05cause\x12\x17\n" +
 	"\akeep_ms\x18\x02 \x01(\rR\x06keepMs\x12\x1a\n" +
 	"\boutdated\x18\x03 \x01(\bR\boutdated\x12\x18\n" +
-	"\aproject\x18\x04 \x01(\tR\aproject*\xa4\x02\n" +
+	"\aproject\x18\x04 \x01(\tR\aproject\x12\x1e\n" +
+	"\n" +
+	"disposable\x18\x05 \x01(\bR\n" +
+	"disposable*\xa4\x02\n" +
 	"\rDeletionCause\x12\x1e\n" +
 	"\x1aDELETION_CAUSE_UNSPECIFIED\x10\x00\x12\x1c\n" +
 	"\x18DELETION_CAUSE_REQUESTED\x10\x01\x12\x19\n" +

@@ -39,10 +39,14 @@ func (s search) tasks(list []mutants.Mutant) (tasks []task) {
 	addRound := func(done int) {
 		part := batch{first: s.first + uint64(done), seeds: min(seedsPerTask, s.seeds-done), plain: s.plain}
 		for _, m := range list {
-			// A story runs only once.
-			usesSeeds := m.Story == nil || s.plain
-			if done == 0 || usesSeeds {
+			// A story runs only once. A bug that shows only in the totals of many runs needs all its seeds in one process.
+			isStory := m.Story != nil && !s.plain
+			isOneTask := isStory || m.NeverAccepted != ""
+			switch {
+			case !isOneTask:
 				tasks = append(tasks, task{name: m.Name, batch: part})
+			case done == 0:
+				tasks = append(tasks, task{name: m.Name, batch: s.batch})
 			}
 		}
 	}

@@ -25,3 +25,11 @@ func TestSearchReportsEasyBugsFirst(t *testing.T) {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }
+
+func TestBugThatNeedsTotalsGetsAllSeedsInOneTask(t *testing.T) {
+	s := search{batch: batch{first: 1, seeds: 25}}
+	got := s.tasks([]mutants.Mutant{{Name: "Refuses", NeverAccepted: "set_host_key"}})
+	if want := []task{{name: "Refuses", batch: s.batch}}; !slices.Equal(got, want) {
+		t.Errorf("got %v, want %v", got, want)
+	}
+}

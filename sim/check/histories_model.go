@@ -283,7 +283,9 @@ func (s modelVM) mayFailPrecondition(op *client.Operation) bool {
 	isMigrating := isOneOf(reason, text.VMMoving.Name, text.VMMoveIsEnding.Name)
 
 	switch {
-	case isMigrating && !isOneOf(op.Verb, client.Create, client.Delete): // a migrating VM can't be changed or paused
+	case isOneOf(op.Verb, client.Stop, client.Delete): // both are always accepted, even during a deletion
+		return false
+	case isMigrating && op.Verb != client.Create: // a migrating VM can't be changed or paused
 		return s.exists
 	case changesMigration(op): // the model has no migrations
 		return s.exists

@@ -3,6 +3,7 @@ package check
 import (
 	"testing"
 
+	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/world"
@@ -45,6 +46,9 @@ func TestHistoriesMustBeLinearizable(t *testing.T) {
 		return &client.Operation{Verb: client.Create, VM: vmOf(uid, true, 1, false)}
 	}
 	get := func(vm *logv1.VM) *client.Operation { return &client.Operation{Verb: client.Get, VM: vm} }
+	refused := func(verb client.Verb, reason *text.Template) *client.Operation {
+		return &client.Operation{Verb: verb, Error: &logv1.Error{Code: logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, Reason: reason.Name}}
+	}
 	for _, c := range []struct {
 		what string
 		ok   bool
@@ -58,6 +62,11 @@ func TestHistoriesMustBeLinearizable(t *testing.T) {
 		{"refused, and wrongly", false, []*client.Operation{{Verb: client.Create, Error: errorWithCode(taken)}, get(nil)}},
 		{"stopped", true, []*client.Operation{create("1"), {Verb: client.Stop, VM: vmOf("1", false, 1, false)}, get(vmOf("1", false, 1, false))}},
 		{"a stop is lost", false, []*client.Operation{create("1"), {Verb: client.Stop, VM: vmOf("1", false, 1, false)}, get(vmOf("1", true, 1, false))}},
+		{"a pause is refused during a move", true, []*client.Operation{create("1"), refused(client.PauseVM, text.VMMoving)}},
+		{"a stop is refused during a move", false, []*client.Operation{create("1"), refused(client.Stop, text.VMMoving)}},
+		{"a stop is refused during a deletion", false, []*client.Operation{
+			create("1"), {Verb: client.Delete, VM: vmOf("1", false, 1, true)}, refused(client.Stop, text.VMDeleting),
+		}},
 		{"restarted once", true, []*client.Operation{create("1"), {Verb: client.Restart, VM: vmOf("1", true, 2, false)}}},
 		{"restarted twice for one request", false, []*client.Operation{create("1"), {
 			Verb: client.Restart, VM: vmOf("1", true, 2, false),

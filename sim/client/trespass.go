@@ -13,8 +13,11 @@ import (
 	"github.com/blixard/blixard/vmm/bootspec"
 )
 
-// DrawTrespass returns the request for a VM that uses or takes one thing of another VM. The request is only
-// validated, so it disturbs nobody if an admin sends it.
+// privilegedPort is a host port that only admins may publish. The ingress doesn't use it, so no collision hides a missing refusal.
+const privilegedPort = 25
+
+// DrawTrespass returns the request for a VM that uses or takes one thing of another VM, or a privileged port.
+// The request is only validated, so it disturbs nobody if an admin sends it.
 func DrawTrespass(r *rand.Rand, victim *logv1.VM) *logv1.CreateVMOp {
 	var ops []*logv1.CreateVMOp
 	add := func(name string, spec *blixardv1.VMSpec) {
@@ -27,6 +30,7 @@ func DrawTrespass(r *rand.Rand, victim *logv1.VM) *logv1.CreateVMOp {
 	add(cmp.Or(victim.Project, "no")+"-"+thief, &blixardv1.VMSpec{})
 	add(thief, &blixardv1.VMSpec{Service: victim.Name})
 	addInterface(&blixardv1.Interface{Aliases: []string{"deb.example.org"}})
+	addInterface(&blixardv1.Interface{Ports: []*blixardv1.PortForward{{HostPort: privilegedPort, GuestPort: 80}}})
 	spec := chance.Pick(r, bootspec.Containers(victim.Spec)...).Spec
 	if spec.Service != "" {
 		add(thief, &blixardv1.VMSpec{Service: spec.Service})

@@ -26,7 +26,6 @@ const (
 	addressed    = "an address is one VM's"
 	cutOff       = "no packet of an ended instance is accepted"
 	device       = "a device is one VM's"
-	volumes      = "a VM that waits is not taken from its host"
 	notEmpty     = "an empty volume never replaces data"
 	newestBytes  = "a VM sees the newest bytes that it has written to its disks"
 	builds       = "a build matches its spec"

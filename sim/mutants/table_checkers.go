@@ -296,7 +296,11 @@ var checkerBugs = []Mutant{
 		Caught: []string{check.WindowCoversLeases}, Harder: inProfile("leases"),
 	},
 	// trials
-	{Name: "EditorPublishesLowPort", What: "an editor publishes a privileged port", Caught: []string{check.AnswersTrials}},
+	{
+		// Intruders send this request too. Their alarm doesn't count, because no other bug tests the trials.
+		Name: "EditorPublishesLowPort", What: "an editor publishes a privileged port",
+		Caught: []string{check.AnswersTrials}, Harder: sim.Trespassers,
+	},
 	// turns
 	{
 		Name: "BootingDependencyIsReady", What: "a replica that does not listen counts as started",

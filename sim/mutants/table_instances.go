@@ -77,11 +77,11 @@ var instanceBugs = []Mutant{
 	},
 	{
 		Name: "LostAtOnce", What: "a host is given up as lost while what runs there has a lease",
-		Caught: []string{placed, twoInstances, volumes}, Story: lostAtOnce, Config: oneMoreHost,
+		Caught: []string{check.NoDecisionFails}, Story: lostAtOnce, Config: oneMoreHost, // as FenceReleasesLong
 	},
 	{
 		Name: "DrainReleasesEarly", What: "a VM that leaves a drained host is placed elsewhere before the host has acknowledged",
-		Caught: []string{twoInstances, placed}, Story: drainAndRestore,
+		Caught: []string{check.NoDecisionFails}, Story: drainAndRestore, // as FenceReleasesLong
 	},
 	{
 		Name: "ContinuesLate", What: "any extension of its page continues a suspended VM, even one that has ended since",

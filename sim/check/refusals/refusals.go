@@ -63,6 +63,15 @@ var partlyPredicted = []*text.Template{
 	text.VolumesApart, text.VMMoveIsEnding, text.VMLeaving,
 }
 
+// busyRefusals has the reasons with which an operation under way excludes other requests (core/cluster/busy.go).
+var busyRefusals = []*text.Template{
+	text.VMDeleting, text.VMRestoring, text.VMSnapshotting, text.VMMoving, text.VMMoveIsEnding, text.VMLeaving,
+}
+
+func hasReasonIn(err *logv1.Error, reasons []*text.Template) bool {
+	return slices.ContainsFunc(reasons, func(t *text.Template) bool { return t.Name == err.Reason })
+}
+
 // Check compares the answer to a command with the prediction. err is nil if the command was accepted.
 // Check returns the broken promise and an explanation, or two empty strings.
 func Check(before newest.Records, cmd *logv1.Command, err *logv1.Error) (promise, why string) {
@@ -74,16 +83,29 @@ func Check(before newest.Records, cmd *logv1.Command, err *logv1.Error) (promise
 		return "", ""
 	}
 
+	// A stop and a deletion are the ways out of an operation that is stuck, so even a true reason is not an excuse.
+	if stopsOrDeletesVM(cmd) && hasReasonIn(err, busyRefusals) {
+		return Accepted, fmt.Sprintf("is refused with %s %q, although a stop and a deletion are always accepted", err.Reason, err.Args)
+	}
+
 	if p.misdescribesVM(err) {
 		return Accepted, fmt.Sprintf("is refused with %s %q, which is not true", err.Reason, err.Args)
 	}
 
-	hasOtherCauses := slices.ContainsFunc(partlyPredicted, func(t *text.Template) bool { return t.Name == err.Reason })
+	hasOtherCauses := hasReasonIn(err, partlyPredicted)
 	isPredictable := slices.Contains(p.listed, err.Reason) && !hasOtherCauses
 	if !isPredictable || slices.Contains(p.required, err.Reason) {
 		return "", ""
 	}
 	return Accepted, fmt.Sprintf("is refused with %s %q, want %v", err.Reason, err.Args, p.required)
+}
+
+// stopsOrDeletesVM reports whether a command stops a whole VM, or deletes one.
+func stopsOrDeletesVM(cmd *logv1.Command) bool {
+	if power := cmd.GetPower(); power != nil {
+		return !power.Run && power.Container == ""
+	}
+	return cmd.GetDeleteVm() != nil
 }
 
 // misdescribesVM reports whether a refusal claims a state that the VM in its first argument is not in.

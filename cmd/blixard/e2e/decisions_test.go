@@ -14,8 +14,14 @@ import (
 	"github.com/blixard/blixard/vmm/testtier"
 )
 
-// faultyPlacement changes core/cluster/placement.go. The scheduler prefers its second choice, and the placement of the VM "bad" panics.
-var faultyPlacement = map[string]string{
+// A plantedBug gives a file of core/cluster other code in some places.
+type plantedBug struct {
+	file         string
+	replacements map[string]string
+}
+
+// With faultyPlacement, the scheduler prefers its second choice, and the placement of the VM "bad" panics.
+var faultyPlacement = plantedBug{"placement.go", map[string]string{
 	"	return schedule.Choose(all, &need)\n": `	first, _, _ := schedule.Choose(all, &need)
 	if id, kind, ok := schedule.Choose(hostsOpenTo(vm, s.emptiestFirst(&need), first), &need); ok {
 		return id, kind, true
@@ -27,21 +33,39 @@ var faultyPlacement = map[string]string{
 	}
 	record.Reserve(node, vm.Placement)
 `,
-}
+}}
 
-// buildFaultyProgram returns the path of a blixard in which a file of core/cluster has other code in some places.
-func buildFaultyProgram(t *testing.T, file string, replacements map[string]string) string {
-	dir := t.TempDir()
-	original := orPanic(filepath.Abs("../../../core/cluster/" + file))
-	source := string(orPanic(os.ReadFile(original)))
-	for code, faulty := range replacements {
+// faultyDeletion deletes the volume shop_data. The leader's invariants would discard a decision that deletes a volume
+// in use, so this bug is in what the host is told.
+var faultyDeletion = plantedBug{"volume_desired.go", map[string]string{
+	"volume.IsDeleting(),\n": `volume.IsDeleting() || volume.Name == "shop_data",` + "\n",
+}}
+
+// plant returns the path of the bug's file, and its source with the bug.
+func (bug plantedBug) plant(t *testing.T) (path, source string) {
+	path = orPanic(filepath.Abs("../../../core/cluster/" + bug.file))
+	source = string(orPanic(os.ReadFile(path)))
+	for code, faulty := range bug.replacements {
 		if strings.Count(source, code) != 1 {
-			t.Fatalf("%s must have %q once", original, code)
+			t.Fatalf("%s must have %q once", path, code)
 		}
 		source = strings.Replace(source, code, faulty, 1)
 	}
+	return path, source
+}
 
-	changed := filepath.Join(dir, file)
+// Only slow tests build these bugs, so a change of the code around one would otherwise be noticed weeks later.
+func TestPlantedBugsFitTheSource(t *testing.T) {
+	faultyPlacement.plant(t)
+	faultyDeletion.plant(t)
+}
+
+// buildFaultyProgram returns the path of a blixard with a bug.
+func buildFaultyProgram(t *testing.T, bug plantedBug) string {
+	dir := t.TempDir()
+	original, source := bug.plant(t)
+
+	changed := filepath.Join(dir, bug.file)
 	overlay := filepath.Join(dir, "overlay.json")
 	putFile(t, changed, source)
 	putFile(t, overlay, string(orPanic(json.Marshal(map[string]any{"Replace": map[string]string{original: changed}}))))
@@ -64,7 +88,7 @@ func (c *Cluster) upgrade(n *Node, program string) {
 func TestFaultyBuild(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
-	faulty := buildFaultyProgram(t, "placement.go", faultyPlacement)
+	faulty := buildFaultyProgram(t, faultyPlacement)
 	allFaulty := func(o *options) { o.change = func(_ int, n *Node) { n.Program = faulty } }
 
 	t.Run("servers with two schedulers agree", func(t *testing.T) {

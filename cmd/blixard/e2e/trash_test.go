@@ -117,13 +117,10 @@ func TestDiskReturnsFromTrashIntoFlakeVM(t *testing.T) {
 	}
 }
 
-// The leader's invariants would discard a decision that deletes a volume in use. So this bug is in what the host is told.
 func TestVolumeThatABugHasDeletedReturnsFromTrash(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
-	faulty := buildFaultyProgram(t, "volume.go", map[string]string{
-		"Remove:          volume.Deleting,": `Remove: volume.Deleting || volume.Name == "shop_data",`,
-	})
+	faulty := buildFaultyProgram(t, faultyDeletion)
 	image := startRegistry(t).Add("db", idleImage(v1.Config{}))
 	c := upForImages(t, 1)
 	_, wantOrder := c.deployShopWithOrder(image)
@@ -143,12 +140,29 @@ func TestVolumeThatABugHasDeletedReturnsFromTrash(t *testing.T) {
 func TestTrashFollowsItsSettingAndPurgeAndIsForAdmins(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
-	c := startCluster(t, 1)
+	image := startRegistry(t).Add("db", idleImage(v1.Config{}))
+	c := upForImages(t, 1)
+	mustDelete := func(args ...string) {
+		t.Helper()
+		r := c.Run(args...)
+		wantsTrash := !slices.Contains(args, "--purge")
+		if r.code != 0 || strings.Contains(r.err, "'blixard disk list --trash'") != wantsTrash {
+			t.Fatalf("%q must succeed, and mention the trash only without --purge: %v", args, r)
+		}
+	}
+
+	// Without --purge, the volume and both writable layers would be in the list below.
+	compose, _ := c.deployShopWithOrder(image)
+	mustDelete("-y", "vm", "delete", "db", "--purge")
+	c.Must("deploy", "-f", compose)
+	c.Fails(failure.ExitUsage, []string{"--purge requires"}, "deploy", "-f", compose, "--purge")
+	mustDelete("-y", "compose", "-f", compose, "down", "-v", "--purge")
+
 	for _, name := range []string{"purged", "kept", "brief"} {
 		c.Must("volume", "create", name, "--size", "64MiB", "--node", "n1")
 	}
-	c.Must("volume", "delete", "purged", "--purge")
-	c.Must("volume", "delete", "kept")
+	mustDelete("volume", "delete", "purged", "--purge")
+	mustDelete("volume", "delete", "kept")
 	c.Must("cluster", "settings", "set", "--trash-requested", "10s")
 	c.Must("volume", "delete", "brief")
 

@@ -154,6 +154,8 @@ type Options struct {
 	Prune bool
 	// DeleteData deletes the disks of deleted VMs, and the volumes that the project no longer has.
 	DeleteData bool
+	// Purge makes the volumes and disks that the plan deletes skip the trash. It deletes nothing more.
+	Purge bool
 	// KeepDirectories exempts the volumes that stand for local directories from DeleteData. Compose never deletes those.
 	KeepDirectories bool
 	// CopyCount replaces the number of copies of each service with data, unless it is 0.

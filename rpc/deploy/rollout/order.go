@@ -104,6 +104,14 @@ func (s *schedule) addOne(c *Change, verbs ...verb) {
 	s.add([]*Change{c}, verbs...)
 }
 
+// submitAfterMoves appends the submissions of some VMs. A drain may have begun to move one of them since the plan,
+// and the cluster refuses a new spec during a move.
+func (s *schedule) submitAfterMoves(vms ...*Change) {
+	getsOtherSpec := func(c *Change) bool { return !c.Create && (c.Update || c.Adjust) }
+	s.add(filter(vms, getsOtherSpec), awaitSettled)
+	s.add(vms, submit)
+}
+
 func (s *schedule) send(requests ...proto.Message) {
 	for _, req := range requests {
 		s.tasks = append(s.tasks, task{request: req})
@@ -239,7 +247,7 @@ func (p *Plan) scheduleGroup(s *schedule, g *Group) {
 	losesReplica := g.has((*Change).stops)
 	for _, c := range reject(g.VMs, (*Change).restarts) {
 		if c.isInRelease() && !c.isStaged() {
-			s.addOne(c, submit)
+			s.submitAfterMoves(c)
 		}
 		mustServe := losesReplica && !c.Delete
 		if c.isInRelease() || mustServe {
@@ -249,7 +257,8 @@ func (p *Plan) scheduleGroup(s *schedule, g *Group) {
 
 	// Ended VMs serve no client, so they start together like new ones. One may need another to become healthy.
 	waking := filter(g.VMs, func(c *Change) bool { return c.wakes })
-	s.add(waking, submit, restart)
+	s.submitAfterMoves(waking...)
+	s.add(waking, restart)
 	s.starting = append(s.starting, waking...)
 
 	s.addRestarts(g)
@@ -269,7 +278,7 @@ func (s *schedule) addPod(pod *Change) {
 		}
 		s.addOne(pod, awaitSettled, submit, restart)
 	} else {
-		s.addOne(pod, submit)
+		s.submitAfterMoves(pod)
 	}
 	s.add(filter(pod.Containers(), (*Change).needsOwnRequest), restart)
 	s.starting = append(s.starting, pod)

@@ -186,6 +186,24 @@ func (p *Plan) HasChanges() bool {
 	return slices.ContainsFunc(p.Changes(), func(c *Change) bool { return c.isInRelease() || c.Delete || c.Amends() })
 }
 
+// MovesDataToTrash reports whether a rollout moves a volume or a persistent disk to the trash.
+func (p *Plan) MovesDataToTrash() bool {
+	if p.Options.Purge {
+		return false
+	}
+
+	for _, req := range p.Cleanup {
+		if _, ok := req.(*blixardv1.DeleteVolumeRequest); ok {
+			return true
+		}
+	}
+	return slices.ContainsFunc(p.Changes(), func(c *Change) bool {
+		deletesDisks := c.Delete && !p.keepsDisks(c)
+		skipsTrash := c.Spec.GetDeleteAfterEnd() // the layer of 'compose run --rm'
+		return deletesDisks && !skipsTrash && hasPersistentDisk(c.Before)
+	})
+}
+
 // Services returns the group of each service, whether or not it is in a pod.
 func (p *Plan) Services() []*Group {
 	return reject(p.allServices(), func(g *Group) bool { return g.unit().Superseded })
@@ -922,9 +940,17 @@ func (c *Change) addAdjustment(req *blixardv1.UpdateVMRequest) {
 
 // removal returns the request that deletes a VM. last is the answer to the last change of that VM, or nil.
 func (p *Plan) removal(c *Change, last *blixardv1.VM) *blixardv1.DeleteVMRequest {
+	req := &blixardv1.DeleteVMRequest{Name: c.Name, Uid: last.GetUid(), Revision: last.GetRevision(), KeepDisks: p.keepsDisks(c)}
+
+	// A recovery also deletes VMs, but the user has confirmed only the deletions of the plan.
+	req.Purge = p.Options.Purge && c.Delete && !req.KeepDisks
+	return req
+}
+
+// keepsDisks reports whether the deletion of a VM turns its disks into orphaned disks.
+func (p *Plan) keepsDisks(c *Change) bool {
 	deletesData := p.Options.DeleteData && c.Delete
-	keepsDisks := !RunsImages(c.Spec) && !deletesData
-	return &blixardv1.DeleteVMRequest{Name: c.Name, Uid: last.GetUid(), Revision: last.GetRevision(), KeepDisks: keepsDisks}
+	return !RunsImages(c.Spec) && !deletesData
 }
 
 // backupPath selects the schedule of a VM or a volume in an update mask.

@@ -510,7 +510,7 @@ func (p *Plan) cleanVolumes(specs []*blixardv1.VMSpec) {
 		}
 
 		if p.Options.DeleteData {
-			p.Cleanup = append(p.Cleanup, &blixardv1.DeleteVolumeRequest{Name: volume.Name, Uid: volume.Uid})
+			p.Cleanup = append(p.Cleanup, &blixardv1.DeleteVolumeRequest{Name: volume.Name, Uid: volume.Uid, Purge: p.Options.Purge})
 			p.Warnings = append(p.Warnings, "The volume "+volume.Name+" is deleted, with its data.")
 		} else {
 			p.Notes = append(p.Notes, "The volume "+volume.Name+" is no longer used, and is kept; --volumes deletes it.")

@@ -193,8 +193,9 @@ const remove = (vm: VM) =>
     object: vm.name,
     role: editorOf(vm),
     effect: vm.spec?.deleteAfterEnd
-      ? "The VM is deleted. Its disks and its unnamed volumes go to the trash."
-      : "The VM is deleted, and its disks go to the trash. Volumes are kept.",
+      ? "The VM is deleted. Its unnamed volumes and its disks, except a temporary writable layer, go to the trash, " +
+        "which 'blixard disk list --trash' shows."
+      : "The VM is deleted, and its disks go to the trash, which 'blixard disk list --trash' shows. Volumes are kept.",
     destroys: vm.name,
     command: () => ["vm", "delete", vm.name],
     async run() {

@@ -70,7 +70,7 @@ export function volumeActions(volume: Volume) {
   const remove = action({
     ...common,
     verb: "Delete",
-    effect: "The volume and all its copies go to the trash.",
+    effect: "The volume and all its copies go to the trash, which 'blixard disk list --trash' shows.",
     destroys: volume.name,
     command: () => ["volume", "delete", volume.name],
     run: () => api.volume.deleteVolume(identity(volume)),

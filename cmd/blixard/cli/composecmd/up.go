@@ -91,6 +91,7 @@ type downCmd struct {
 	startsCluster
 	Volumes       bool `short:"v" help:"Also delete the project's volumes, except those of local directories. Asks first."`
 	RemoveOrphans bool `hidden:"" help:"The command always deletes all VMs of the project."`
+	cmdclient.PurgeFlag
 }
 
 func (c *downCmd) Run(parent *Cmd, cli *cmdclient.Client) error {
@@ -98,7 +99,7 @@ func (c *downCmd) Run(parent *Cmd, cli *cmdclient.Client) error {
 	if err != nil {
 		return err
 	}
-	return deploy.Down(cli, outline.Project, outline.File, c.Volumes)
+	return deploy.Down(cli, outline.Project, outline.File, deploy.DownOptions{Volumes: c.Volumes, Purge: c.Purge})
 }
 
 type pullCmd struct {

@@ -35,6 +35,7 @@ type Cmd struct {
 	Down     bool `help:"Delete the project's VMs, networks and secrets. Volumes and disks are kept."`
 	Prune    bool `aliases:"remove-orphans" help:"Delete the VMs of services that are no longer in the source."`
 	Volumes  bool `help:"Also delete the project's unused volumes, and the disks of deleted VMs."`
+	cmdclient.PurgeFlag
 
 	Copies  *uint32           `placeholder:"N" help:"Number of hosts that keep the data of each service (default 2 for images on three hosts)."`
 	Require map[string]string `placeholder:"KEY=VALUE" help:"Label that the hosts of all VMs must have. Repeatable."`
@@ -90,6 +91,8 @@ func (c *Cmd) checkFlags(flags *cmdclient.Flags) error {
 		return failure.Usagef("--exit-code requires --dry-run")
 	case c.Rollback && deletes:
 		return failure.Usagef("--rollback can't be combined with --down, --volumes or --prune")
+	case c.Purge && !deletes:
+		return failure.Usagef("--purge requires --down, --volumes or --prune")
 	case !c.usesServices() && (selectsServices || adjustsServices):
 		return failure.Usagef("--down and --rollback apply to the whole project as it is: " +
 			"remove --only, --skip, --require, --copies, --default-memory, --pull, --build and --take-over")
@@ -194,6 +197,9 @@ func (c *Cmd) deploy(ctx context.Context, cli *cmdclient.Client, src *source, lo
 	if !c.DryRun {
 		if err := execute(ctx, cli, lock, plan); err != nil {
 			return err
+		}
+		if plan.MovesDataToTrash() {
+			cli.MentionTrash()
 		}
 	}
 

@@ -86,6 +86,7 @@ func (c *Cmd) rolloutOptions(src *source) rollout.Options {
 		Rollback:            c.Rollback,
 		Prune:               c.Prune,
 		DeleteData:          c.Volumes,
+		Purge:               c.Purge,
 		BuildHere:           c.BuildHere,
 		KeepDirectories:     c.keepsDirectories,
 		StartEnded:          c.up.isCompose || src.builtIn != nil,
@@ -253,9 +254,11 @@ func (c *Cmd) confirm(cli *cmdclient.Client, plan *blixardv1.DeployPlan) error {
 
 	switch {
 	case c.Down:
-		return cli.Confirm("Delete the project " + plan.Project + "?")
+		return cli.Confirm(c.DeletionQuestion("the project " + plan.Project))
 	case c.Rollback:
 		return cli.Confirm("Roll back?")
+	case c.Purge:
+		return cli.Confirm("Deploy? The data that the plan deletes are lost permanently.")
 	}
 	return cli.Confirm("Deploy?")
 }

@@ -43,11 +43,15 @@ func (c *Cmd) Up(ctx context.Context, flags *cmdclient.Flags, open cmdclient.Ope
 	return c.Run(ctx, flags, open, nil)
 }
 
+// DownOptions are the flags of 'blixard deploy' that [Down] supports.
+type DownOptions struct{ Volumes, Purge bool }
+
 // Down deletes a project as Compose does, without reading its files. file is the first of them, or empty.
-func Down(cli *cmdclient.Client, name, file string, deletesVolumes bool) error {
+func Down(cli *cmdclient.Client, name, file string, o DownOptions) error {
 	c := Default()
 	c.Down = true
-	c.Volumes = deletesVolumes
+	c.Volumes = o.Volumes
+	c.Purge = o.Purge
 	c.keepsDirectories = true
 	if err := cmp.Or(c.checkFlags(cli.Flags), checkProjectName(name)); err != nil {
 		return err

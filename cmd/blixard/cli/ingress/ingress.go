@@ -159,5 +159,5 @@ type disableCmd struct {
 }
 
 func (c *disableCmd) Run(cli *cmdclient.Client) error {
-	return deploy.Down(cli, bootspec.IngressProject, "", c.Volumes)
+	return deploy.Down(cli, bootspec.IngressProject, "", deploy.DownOptions{Volumes: c.Volumes})
 }

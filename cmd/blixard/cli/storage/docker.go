@@ -157,6 +157,7 @@ type volumePruneCmd struct {
 	All    bool     `short:"a" help:"Also delete named volumes. Lists them and asks first."`
 	Force  bool     `short:"f" help:"Do not ask."`
 	Filter []string `sep:"none" placeholder:"KEY=VALUE" help:"Only volumes with this name or label. Repeatable."`
+	cmdclient.PurgeFlag
 }
 
 func (c *volumePruneCmd) Run(cli *cmdclient.Client) error {
@@ -181,7 +182,7 @@ func (c *volumePruneCmd) Run(cli *cmdclient.Client) error {
 	for _, volume := range unused {
 		uids[volume.Name] = volume.Uid
 	}
-	deletion := volumeDeleteCmd{Names: cmdclient.Names(unused), Force: true}
+	deletion := volumeDeleteCmd{Names: cmdclient.Names(unused), Force: true, PurgeFlag: c.PurgeFlag}
 	return deletion.deleteVolumes(cli, uids)
 }
 
@@ -201,7 +202,8 @@ func (c *volumePruneCmd) confirm(cli *cmdclient.Client, unused []*blixardv1.Volu
 
 	named := slices.DeleteFunc(slices.Clone(unused), (*blixardv1.Volume).GetUnnamed)
 	if len(named) > 0 {
-		return cli.RequireConsent("Delete these named volumes, all unused unnamed ones, and their content?", cmdclient.Names(named))
+		question := c.DeletionQuestion("these named volumes, all unused unnamed ones, and their content")
+		return cli.RequireConsent(question, cmdclient.Names(named))
 	}
-	return cli.Confirm("Delete " + output.Count(len(unused), "unnamed volume") + " that no VM uses?")
+	return cli.Confirm(c.DeletionQuestion(output.Count(len(unused), "unnamed volume") + " that no VM uses"))
 }

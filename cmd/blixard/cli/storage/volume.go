@@ -268,15 +268,15 @@ func warnOfFileSystem(cli *cmdclient.Client, volume *blixardv1.Volume, firstByte
 type volumeDeleteCmd struct {
 	Names []string `arg:"" name:"name" help:"Names of volumes." predictor:"volume"`
 	Force bool     `short:"f" help:"Ignore missing volumes."`
-	Purge bool     `help:"Delete the data at once, instead of moving them to the trash."`
+	cmdclient.PurgeFlag
 }
 
 func (c *volumeDeleteCmd) Run(cli *cmdclient.Client) error {
-	question := "Delete volume " + c.Names[0] + " and its content?"
+	object := "volume " + c.Names[0] + " and its content"
 	if len(c.Names) > 1 {
-		question = fmt.Sprintf("Delete %d volumes and their content?", len(c.Names))
+		object = fmt.Sprintf("%d volumes and their content", len(c.Names))
 	}
-	if err := cli.Confirm(question); err != nil {
+	if err := cli.Confirm(c.DeletionQuestion(object)); err != nil {
 		return err
 	}
 	return c.deleteVolumes(cli, nil)
@@ -284,7 +284,8 @@ func (c *volumeDeleteCmd) Run(cli *cmdclient.Client) error {
 
 // deleteVolumes deletes volumes. A name that is in uids must have that uid.
 func (c *volumeDeleteCmd) deleteVolumes(cli *cmdclient.Client, uids map[string]string) error {
-	return cli.ChangeAll(c.Names, nil, func(id, name string) (*cmdclient.Change, error) {
+	deletedData := false
+	err := cli.ChangeAll(c.Names, nil, func(id, name string) (*cmdclient.Change, error) {
 		request := &blixardv1.DeleteVolumeRequest{RequestId: id, Name: name, Uid: uids[name], Purge: c.Purge}
 		volume, err := cli.API.Volume.DeleteVolume(cli.Context(), request)
 		if c.Force && connect.CodeOf(err) == connect.CodeNotFound {
@@ -298,12 +299,20 @@ func (c *volumeDeleteCmd) deleteVolumes(cli *cmdclient.Client, uids map[string]s
 		isGone := func(current *blixardv1.Volume) (bool, error) { return current == nil, nil }
 		wait := volumeWait(cli, "delete", volume, isGone)
 		return wait.Change(func(complete bool) output.Result {
+			if volume.GetStatus().GetNode() != "" { // a volume without a host has no file yet
+				deletedData = true
+			}
 			if complete && cli.Format.IsTable() {
 				return output.Result{Text: fmt.Sprintf("Volume %s is deleted\n", name)}
 			}
 			return output.Result{Message: volume, Table: volumeDetails(volume)}
 		}), nil
 	})
+
+	if deletedData && !c.Purge {
+		cli.MentionTrash()
+	}
+	return err
 }
 
 type volumeGetCmd struct {

@@ -26,7 +26,9 @@ type deleteCmd struct {
 	UID   string            `name:"uid" help:"Only if the VM has this uid."`
 
 	Volumes bool `help:"Also delete the volumes that they could write, unless other VMs use them."`
-	Purge   bool `help:"Delete the data at once, instead of moving them to the trash."`
+	cmdclient.PurgeFlag
+
+	deletedData bool // by a deletion that has completed
 }
 
 func (c *deleteCmd) Run(cli *cmdclient.Client) error {
@@ -53,9 +55,14 @@ func (c *deleteCmd) Run(cli *cmdclient.Client) error {
 	if err := c.confirm(cli); err != nil {
 		return err
 	}
-	return cli.ChangeAll(c.Names, nil, func(id, name string) (*cmdclient.Change, error) {
+	err := cli.ChangeAll(c.Names, nil, func(id, name string) (*cmdclient.Change, error) {
 		return c.delete(cli, id, name, cmp.Or(c.UID, uids[name]))
 	})
+
+	if c.deletedData && !c.Purge {
+		cli.MentionTrash()
+	}
+	return err
 }
 
 func (c *deleteCmd) checkFlags() error {
@@ -80,9 +87,9 @@ func (c *deleteCmd) confirm(cli *cmdclient.Client) error {
 	}
 
 	if len(c.Names) > 1 {
-		return cli.Confirm(fmt.Sprintf("Delete %d VMs and their disks?", len(c.Names)))
+		return cli.Confirm(c.DeletionQuestion(fmt.Sprintf("%d VMs and their disks", len(c.Names))))
 	}
-	return cli.Confirm("Delete VM " + c.Names[0] + " and its disks?")
+	return cli.Confirm(c.DeletionQuestion("VM " + c.Names[0] + " and its disks"))
 }
 
 // delete requests the deletion of one VM. The uid may be empty.
@@ -95,6 +102,9 @@ func (c *deleteCmd) delete(cli *cmdclient.Client, requestID, name, uid string) (
 
 	var remaining map[string]*blixardv1.Volume // set by Finish, which runs before the result is shown
 	change := cli.VMWait("delete", vm, cmdclient.VMDeleted).Change(func(complete bool) output.Result {
+		if complete && leavesDataForTrash(vm, c.Volumes, remaining) {
+			c.deletedData = true
+		}
 		if complete && cli.Format.IsTable() {
 			return output.Result{Text: fmt.Sprintf("VM %s is deleted\n", name) + deletedVMVolumesText(vm, c.Volumes, remaining)}
 		}
@@ -180,11 +190,31 @@ func deletedVMVolumesText(vm *blixardv1.VM, withVolumes bool, remaining map[stri
 	return text
 }
 
+// leavesDataForTrash reports whether a deleted VM had a disk or a volume that the trash accepts. The other arguments are
+// those of deletedVMVolumesText.
+func leavesDataForTrash(vm *blixardv1.VM, withVolumes bool, remaining map[string]*blixardv1.Volume) bool {
+	isTemporary := vm.GetSpec().GetDeleteAfterEnd()
+	for _, disk := range vm.GetStatus().GetDisks() {
+		skipsTrash := isTemporary && disk.Name == bootspec.WritableLayerDisk
+		if !skipsTrash {
+			return true
+		}
+	}
+
+	return slices.ContainsFunc(vm.GetStatus().GetVolumes(), func(held *blixardv1.VMVolume) bool {
+		if withVolumes {
+			return remaining[held.Volume] == nil
+		}
+		return isTemporary && held.Unnamed
+	})
+}
+
 // RmCmd is 'blixard rm'.
 type RmCmd struct {
 	Names   []string `arg:"" name:"name" help:"Names of VMs." predictor:"vm"`
 	Force   bool     `short:"f" help:"Kill VMs that are running, and ignore missing ones."`
 	Volumes bool     `short:"v" help:"Also delete their unnamed volumes."`
+	cmdclient.PurgeFlag
 
 	confirmed []*blixardv1.VM // the VMs as a question has listed them
 }
@@ -205,7 +235,7 @@ func (c *RmCmd) Run(cli *cmdclient.Client) error {
 
 		change := cli.NewVMChange("delete", vm, len(c.Names) > 1, cmdclient.VMDeleted)
 		if c.Volumes {
-			change.Finish = func() error { return deleteUnusedVolumes(cli.Context(), cli, unnamedVolumes(vm)) }
+			change.Finish = func() error { return deleteUnusedVolumes(cli.Context(), cli, unnamedVolumes(vm), c.Purge) }
 		}
 		return change, nil
 	})
@@ -230,7 +260,7 @@ func (c *RmCmd) requestDeletion(cli *cmdclient.Client, requestID, name string) (
 		}
 	}
 
-	request := &blixardv1.DeleteVMRequest{RequestId: requestID, Name: name, Uid: vm.Uid, StopGrace: durationpb.New(0)}
+	request := &blixardv1.DeleteVMRequest{RequestId: requestID, Name: name, Uid: vm.Uid, StopGrace: durationpb.New(0), Purge: c.Purge}
 	if !c.Force && vm.DesiredState != blixardv1.DesiredState_DESIRED_STATE_DELETED {
 		request.Revision = vm.Revision // another user may have started the VM since it was read
 	}

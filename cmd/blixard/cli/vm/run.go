@@ -373,7 +373,7 @@ func finishVM(ctx context.Context, cli *cmdclient.Client, vm *blixardv1.VM, how 
 	if err != nil && connect.CodeOf(err) != connect.CodeNotFound {
 		return err
 	}
-	return deleteUnusedVolumes(ctx, cli, unnamedVolumes(vm))
+	return deleteUnusedVolumes(ctx, cli, unnamedVolumes(vm), intoTrash)
 }
 
 // randomName returns a name such as brisk-otter.

@@ -94,7 +94,7 @@ func (c creation) delete(ctx context.Context, cli *cmdclient.Client) error {
 			return err
 		}
 	}
-	return deleteUnusedVolumes(ctx, cli, append(unnamedVolumes(c.vm), c.volumes...))
+	return deleteUnusedVolumes(ctx, cli, append(unnamedVolumes(c.vm), c.volumes...), intoTrash)
 }
 
 // killAndDelete deletes a VM without a grace period, and waits until it is gone.
@@ -116,10 +116,13 @@ func unnamedVolumes(vm *blixardv1.VM) (volumes []*blixardv1.Volume) {
 	return volumes
 }
 
+// intoTrash is the argument of a deletion without --purge.
+const intoTrash = false
+
 // deleteUnusedVolumes deletes those of some volumes that exist and that no VM uses, and waits until they are gone.
-func deleteUnusedVolumes(ctx context.Context, cli *cmdclient.Client, volumes []*blixardv1.Volume) error {
+func deleteUnusedVolumes(ctx context.Context, cli *cmdclient.Client, volumes []*blixardv1.Volume, purge bool) error {
 	for _, volume := range volumes {
-		err := deleteVolume(ctx, cli, volume)
+		err := deleteVolume(ctx, cli, volume, purge)
 		if err == nil {
 			continue
 		}
@@ -138,8 +141,8 @@ const volumePollInterval = 20 * time.Millisecond
 
 // deleteVolume deletes a volume, and reads it until that fails or another volume has its name. So the
 // usual result is NotFound.
-func deleteVolume(ctx context.Context, cli *cmdclient.Client, volume *blixardv1.Volume) error {
-	now, err := cli.API.Volume.DeleteVolume(ctx, &blixardv1.DeleteVolumeRequest{Name: volume.Name, Uid: volume.Uid})
+func deleteVolume(ctx context.Context, cli *cmdclient.Client, volume *blixardv1.Volume, purge bool) error {
+	now, err := cli.API.Volume.DeleteVolume(ctx, &blixardv1.DeleteVolumeRequest{Name: volume.Name, Uid: volume.Uid, Purge: purge})
 	if err != nil {
 		return err
 	}

@@ -175,7 +175,8 @@ func (v *Volumes) exists(uid string) bool { return hostfs.Exists(v.dirOf(uid)) }
 var ErrMissing = errors.New("missing on this host")
 
 func missingError(path string) error {
-	return fmt.Errorf("%s is %w; Blixard does not create it again, because an empty disk would hide the loss", path, ErrMissing)
+	return fmt.Errorf("%s is %w; Blixard does not create it again, because an empty disk would hide the loss; "+
+		"'blixard disk list --trash' may have it", path, ErrMissing)
 }
 
 // describe returns what users call a desired volume.

@@ -19,7 +19,7 @@ const (
 func (p *Plan) adoptVolume(volume *blixardv1.Volume) {
 	p.updateVolume(volume, &blixardv1.UpdateVolumeRequest{Project: p.Project.Name, Annotations: p.annotate(nil), UpdateMask: recordMask()})
 	p.adopted = append(p.adopted, volume.Name)
-	p.Notes = append(p.Notes, "The imported volume "+volume.Name+" becomes a part of the project.")
+	p.Notes = append(p.Notes, "The volume "+volume.Name+" keeps its data, and becomes a part of the project.")
 }
 
 // postponesVolume reports whether a missing volume can only be for a skipped service. The first deploy of that service

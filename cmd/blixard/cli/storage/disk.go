@@ -185,7 +185,12 @@ func (c *diskRestoreCmd) restoreAsNewVolume(cli *cmdclient.Client, disk *blixard
 		if err != nil {
 			return err
 		}
-		return awaitAndShowVolume(cli, "restore", volume)
+		if err := awaitAndShowVolume(cli, "restore", volume); err != nil {
+			return err
+		}
+
+		fmt.Fprintf(cli.Err, "The volume has one copy. A deploy of its project adds the others, and so does 'blixard volume update %s --copies 2'.\n", name)
+		return nil
 	})
 }
 

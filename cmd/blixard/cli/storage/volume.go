@@ -35,7 +35,7 @@ type VolumeCmd struct {
 	Recover volumeRecoverCmd `cmd:"" help:"Continue with an outdated copy of a volume. The writes that it lacks are lost."`
 	Verify  volumeVerifyCmd  `cmd:"" help:"Compare the copies of a volume. Fails if they differ."`
 	Repair  volumeRepairCmd  `cmd:"" help:"Keep the version of one host where the copies of a volume differ."`
-	Delete  volumeDeleteCmd  `cmd:"" help:"Delete volumes that no VM uses, and their content."`
+	Delete  volumeDeleteCmd  `cmd:"" help:"Delete volumes that no VM uses. 'blixard disk restore' brings one back from the trash."`
 	Prune   volumePruneCmd   `cmd:"" docker:"" help:"Delete the unnamed volumes that no VM uses."`
 	Rm      volumeDeleteCmd  `cmd:"" hidden:"" docker:"" names:"" help:"Delete volumes that no VM uses, and their content."`
 	Inspect volumeInspectCmd `cmd:"" hidden:"" docker:"" help:"Show volumes with Docker's fields."`

@@ -100,6 +100,10 @@ func (d *Daemon) mountVolume(dir *Dir, c *logv1.VolumeConfig) string {
 		return m.createArriving(o)
 	}
 
+	if m.Volumes[o.Uid] == nil && replica.IsWithdrawnMirror(o, d.listedVolume(o.Uid), d.desiredVolumes.Revision) {
+		return "this host does not expect the copy any more"
+	}
+
 	d.createOwnDisk(o)
 	if err := m.reconcileVolume(o); err != "" {
 		return err

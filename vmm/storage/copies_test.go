@@ -76,6 +76,25 @@ func TestLostMirrorIsCreatedOnlyWithANewID(t *testing.T) {
 	}
 }
 
+// Seed 6021216: the move was cancelled, and the host had reported the mirror as gone before the target's start came.
+func TestLateAssignmentCreatesNoWithdrawnMirror(t *testing.T) {
+	removed := desiredCopy(7, false)
+	removed.Replication = nil
+	removed.Remove = true
+
+	for name, list := range map[string][]*logv1.DesiredVolume{"the list removes it": {removed}, "the list has forgotten it": nil} {
+		t.Run(name, func(t *testing.T) {
+			h := newCopyHost(t, t.TempDir())
+			h.reconcile(list...)
+
+			_, err := h.AcquireIncoming("vm", volumeMount(desiredCopy(7, false), false))
+			if err == nil || h.exists("1-1") {
+				t.Errorf("the start has the error %v, and the mirror exists: %t", err, h.exists("1-1"))
+			}
+		})
+	}
+}
+
 func TestEmptyArchiveEndsWithItsCopy(t *testing.T) {
 	endings := map[string]func(copyHost){
 		"deleted as an orphaned disk": func(h copyHost) {

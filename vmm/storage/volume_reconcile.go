@@ -176,6 +176,9 @@ func (v *Volumes) createBlank(desired *logv1.DesiredVolume) error {
 	if desired.Created || v.hasExisted(desired) {
 		return missingError(v.dirOf(desired.Uid))
 	}
+	if replica.IsWithdrawnMirror(desired, v.desired[desired.Uid], v.revision) {
+		return errors.New("this host does not expect the copy any more")
+	}
 	if desired.Written && !isMirror(desired) { // a mirror gets its data from the writer
 		return errors.New("the data have not arrived yet")
 	}

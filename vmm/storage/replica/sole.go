@@ -31,6 +31,21 @@ func NewerDesired(a, b *logv1.DesiredVolume) *logv1.DesiredVolume {
 	return a
 }
 
+// IsWithdrawnMirror reports whether an assignment describes a mirror that the host's list of volumes has ended since.
+// listed is the entry of that list for the same volume, or nil.
+//
+// A host must not create such a mirror. Suppose that a move is cancelled while the start of its target is queued. The host
+// reports the mirror as gone, and the cluster forgets it, so nothing would ever remove a file that the start creates.
+func IsWithdrawnMirror(assigned, listed *logv1.DesiredVolume, listRevision uint64) bool {
+	replication := assigned.GetReplication()
+	if replication == nil || replication.Writer {
+		return false
+	}
+
+	isListed := listed != nil && listed.CopyId == assigned.CopyId && !listed.Remove
+	return listRevision >= replication.Version && !isListed
+}
+
 // SoleLabel returns the label that the only copy of a volume must have before a guest writes it, or is handed over.
 // The desired state has no replication. The result is label itself if nothing must be stored.
 func SoleLabel(label *logv1.CopyLabel, desired *logv1.DesiredVolume) (*logv1.CopyLabel, error) {

@@ -175,6 +175,15 @@ func TestReplicaIsWithdrawnAlthoughSnapshotHasPausedIt(t *testing.T) {
 	})
 }
 
+// Seed 6022545: the guest had resumed, and a hung disk delayed the report of that.
+func TestReplicaIsWithdrawnAlthoughFullDiskHasPausedIt(t *testing.T) {
+	r := replicaRig(t)
+	r.report.Paused = true
+	r.report.DiskFull = true
+	r.stopVM()
+	r.wantActionsAfter(grace, Stop)
+}
+
 // Seed 1108315: the guest ignored its stop signal, and stayed withdrawn permanently.
 func TestStopIsCompletedAfterItsRestartIsSuperseded(t *testing.T) {
 	for _, policy := range []blixardv1.RestartPolicy{blixardv1.RestartPolicy_RESTART_POLICY_ALWAYS, blixardv1.RestartPolicy_RESTART_POLICY_NEVER} {

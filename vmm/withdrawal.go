@@ -89,8 +89,8 @@ func (u *Unit) mayResume() bool {
 		return true
 	}
 
-	isStuckOnDisk := u.Seen.DiskFull && u.pendingVerb != Snapshot
-	return u.pause.snapshotResumes && !isStuckOnDisk
+	// The executor resumes a guest as soon as its disk has space again.
+	return u.pause.snapshotResumes || u.Seen.DiskFull
 }
 
 // withdrawalLimit returns how long the withdrawal of a workload may delay the stop of the VM.

@@ -160,7 +160,7 @@ func replanned(fork *cluster.State) *cluster.State {
 func checkPromptEvacuation(w *world.World, state *cluster.State) {
 	latest := &w.Newest
 	for _, change := range latest.ChangedVMs {
-		vm := change.New
+		vm := latest.VMs[change.Name] // an earlier write of the entry may name a node that it has removed since
 		if !isStranded(latest, vm) || hasEarlierClaims(latest) {
 			continue
 		}

@@ -49,6 +49,9 @@ func Fault(label *logv1.CopyLabel, desired *logv1.DesiredReplication, sizeBytes 
 		return logv1.FileFault_FILE_FAULT_SHRUNK, ErrShrunk
 	case isBefore(label.GetCheckpoint(), desired.GetConfirmed()):
 		return logv1.FileFault_FILE_FAULT_OUTDATED, ErrOutdated
+	case label.GetPartial() && desired.GetWriter():
+		// Only a complete copy becomes the writer. A young volume has no confirmed checkpoint that would show the loss.
+		return logv1.FileFault_FILE_FAULT_OUTDATED, ErrOutdated
 	}
 	return logv1.FileFault_FILE_FAULT_UNSPECIFIED, nil
 }

@@ -163,13 +163,8 @@ func (w *Writer) checkRight(desired *logv1.DesiredReplication) error {
 	if err != nil {
 		return err
 	}
-	if _, err := Fault(w.label, desired, size); err != nil {
-		return err
-	}
-	if w.label.Partial {
-		return ErrPartial
-	}
-	return nil
+	_, err = Fault(w.label, desired, size)
+	return err
 }
 
 // isDeposedBy reports whether a desired state shows that the session has lost the right to write.

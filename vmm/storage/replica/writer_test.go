@@ -726,3 +726,16 @@ func TestCheckpointIsConfirmedWhileTheNextOneWaitsForTheDisk(t *testing.T) {
 		t.Errorf("the mirror has confirmed only %v", confirmed)
 	}
 }
+
+// Seed 6022813: the writer's file went back to the time when it was a new mirror, and the VM never left it.
+func TestPartialCopyIsOutdatedOnlyAsTheWriter(t *testing.T) {
+	for isWriter, want := range map[bool]logv1.FileFault{
+		true:  logv1.FileFault_FILE_FAULT_OUTDATED,
+		false: logv1.FileFault_FILE_FAULT_UNSPECIFIED,
+	} {
+		desired := &logv1.DesiredReplication{Writer: isWriter}
+		if got, _ := Fault(NewLabel(desired), desired, 0); got != want {
+			t.Errorf("with writer %t, the fault is %v, want %v", isWriter, got, want)
+		}
+	}
+}

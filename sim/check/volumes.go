@@ -36,6 +36,7 @@ type volumesChecker struct {
 	superseded      map[string]bool   // it was left on a lost host, and its VM has started on another
 	destroyed       map[string]bool   // a fault has taken a file
 	predatesRestore map[string]bool   // a restored cluster has had to locate it
+	unreported      map[string]bool   // its clone was deleted before its host had reported the file
 	sessionOf       map[string]uint64 // of a staged or temporary volume
 	firstUID        map[string]string // the uid before a restore or a renewal has put another file under the same name
 
@@ -97,6 +98,7 @@ func (ck *volumesChecker) subscribe(w *env) {
 		superseded:      map[string]bool{},
 		destroyed:       map[string]bool{},
 		predatesRestore: map[string]bool{},
+		unreported:      map[string]bool{},
 		sessionOf:       map[string]uint64{},
 		firstUID:        map[string]string{},
 		withVolumes:     map[string]bool{},

@@ -129,6 +129,12 @@ func (ck *volumesChecker) onVMGone(w *env, latest *newest.State, vm *logv1.VM, k
 			ck.deleted[hold.Uid] = true
 			ck.purged[hold.Uid] = ck.purged[vm.Uid]
 		}
+
+		// The host of a clone may have created a file that it could not report (docs/spec/snapshots.md#clones).
+		isUnreported := vm.Restore.GetClone() && hold.OwnDisk == "" && w.before.Volume(hold.Volume).AwaitsContent()
+		if isUnreported && !ck.deleted[hold.Uid] && latest.Volumes[hold.Volume] == nil {
+			ck.unreported[hold.Uid] = true
+		}
 	}
 
 	for _, volume := range ownVolumes(w.before, vm) {

@@ -130,7 +130,7 @@ func (w *env) mayBeOrphaned(file *world.Volume) bool {
 	if isOfEarlierCluster || file.IsOfEarlierNode || w.volumes.gaveUp[file.UID] {
 		return true
 	}
-	if w.volumes.deletedOnTwin[file] {
+	if w.volumes.deletedOnTwin[file] || w.volumes.unreported[file.UID] {
 		return true
 	}
 

@@ -73,6 +73,12 @@ func (s View) isSteady(id uint64) bool {
 	return responds(n) && n.Drain == nil
 }
 
+// isStaying reports whether a node is a host that is not being drained. The host need not respond.
+func (s View) isStaying(id uint64) bool {
+	n := s.Node(id)
+	return isMember(n) && n.Drain == nil
+}
+
 // hostResponds reports whether the node with an id is a host that responds.
 func (s View) hostResponds(id uint64) bool { return responds(s.Node(id)) }
 
@@ -198,8 +204,8 @@ func (s View) planBound(g Group, edits []*Edit) {
 // neededHosts returns the hosts that have an in-sync copy of each volume, unless enough of their successors are.
 // A VM starts only on such a host, so a small disk must keep its old copy while a large one catches up.
 func (s View) neededHosts(edits []*Edit, hosts []uint64) []uint64 {
-	common := InSyncHosts(edits[0].Volume) // have each volume in sync now
-	successors := slices.Clone(hosts)      // are chosen for each volume
+	common := InSyncHosts(edits[0].Volume)           // have each volume in sync now
+	successors := s.hostsFor(edits[0].Volume, hosts) // are chosen for each volume
 	wanted := Wanted(edits[0].Volume)
 	for _, e := range edits {
 		common = intersect(common, InSyncHosts(e.Volume))
@@ -301,70 +307,73 @@ func (s View) chooseSuccessor(v *logv1.ClusterVolume, startable []uint64, best u
 	return 0
 }
 
-// mainHost returns the host for the writers of a group: that of its VM, or else the first writer that can have all its volumes.
+// mainHost returns the host for the writers of a group: that of its VM, or else one that can have all its volumes.
+// The hosts of writers are preferred to those with only mirrors.
 func (s View) mainHost(g Group, edits []*Edit) uint64 {
 	if g.Host != 0 {
 		return g.Host
 	}
 
-	var firstMember uint64
+	var writers []uint64
 	for _, e := range edits {
-		host := s.Node(e.Volume.NodeId)
-		if !isMember(host) {
-			continue
+		if isMember(s.Node(e.Volume.NodeId)) {
+			writers = append(writers, e.Volume.NodeId)
 		}
+	}
+	if len(writers) == 0 {
+		return edits[0].Volume.NodeId
+	}
 
-		hasOrphanThere := func(other *Edit) bool {
-			hasRecord := other.Volume.NodeId == host.Id || On(other.Volume, host.Id) != nil
-			return !hasRecord && hasOtherFile(other.Volume, host)
-		}
-		if !slices.ContainsFunc(edits, hasOrphanThere) {
-			return host.Id
-		}
-		if firstMember == 0 {
-			firstMember = host.Id
+	for _, id := range writers {
+		if s.canKeep(edits, s.Node(id)) {
+			return id
 		}
 	}
 
-	// No writer's host can have all volumes.
-	if firstMember != 0 {
-		return firstMember
+	// After a restore, the host of each writer may have an orphaned file of another volume.
+	if id := s.chooseExistingHost(edits, writers, rankExistingHosts(edits)); id != 0 {
+		return id
 	}
-	return edits[0].Volume.NodeId
+	return writers[0]
 }
 
-// chooseHosts returns the hosts for the copies of a group, the best first. Hosts that have copies are kept.
+// chooseHosts returns the hosts for the copies of a group, the main host first. Hosts that have copies are kept.
 func (s View) chooseHosts(g Group, edits []*Edit) []uint64 {
 	hosts := []uint64{s.mainHost(g, edits)}
-	isShort := func(e *Edit) bool { return s.needsMore(e.Volume, hosts) }
+	existing := rankExistingHosts(edits)
+	hasEnough := func(e *Edit) bool { return !s.needsMore(e.Volume, hosts) }
 
-	// There are two rounds, because a host without room for all volumes may suffice for those that are still short.
-	existing := rankExistingHosts(g, edits)
-	for _, id := range slices.Repeat(existing, 2) {
-		if !slices.ContainsFunc(edits, isShort) || slices.Contains(hosts, id) {
-			continue
+	// Each search starts at the best host again, because one without room for all volumes may suffice for those that are still short.
+	for {
+		short := slices.DeleteFunc(slices.Clone(edits), hasEnough)
+		if len(short) == 0 {
+			return hosts
 		}
 
-		host := s.Node(id)
-		isStaying := isMember(host) && host.Drain == nil
-		if isStaying && s.canKeep(edits, host, hosts) {
-			hosts = append(hosts, id)
-		}
-	}
-
-	for slices.ContainsFunc(edits, isShort) {
-		id := s.chooseNewHost(g, edits, hosts, existing)
+		id := s.chooseExistingHost(short, hosts, existing)
 		if id == 0 {
-			break
+			id = s.chooseNewHost(g, edits, hosts, existing)
+		}
+		if id == 0 {
+			return hosts
 		}
 		hosts = append(hosts, id)
 	}
-	return hosts
+}
+
+// chooseExistingHost returns the first of existing that is not excluded, stays, and can keep the volumes, or 0.
+func (s View) chooseExistingHost(edits []*Edit, excluded, existing []uint64) uint64 {
+	for _, id := range existing {
+		if !slices.Contains(excluded, id) && s.isStaying(id) && s.canKeep(edits, s.Node(id)) {
+			return id
+		}
+	}
+	return 0
 }
 
 // rankExistingHosts returns the hosts with copies of a group, those with the most first. A writer or an in-sync
 // mirror counts twice, and a retiring mirror not at all.
-func rankExistingHosts(g Group, edits []*Edit) []uint64 {
+func rankExistingHosts(edits []*Edit) []uint64 {
 	const (
 		inSyncScore    = 2
 		outOfSyncScore = 1
@@ -376,9 +385,6 @@ func rankExistingHosts(g Group, edits []*Edit) []uint64 {
 		v := e.Volume
 		existing = append(existing, v.NodeId)
 		score[v.NodeId] += inSyncScore
-		if g.IsInUse { // such a writer can't be retired, so it outranks each host with only mirrors
-			score[v.NodeId] += inSyncScore * len(edits)
-		}
 
 		for _, c := range v.Copies {
 			if c.GetMirror() == nil || c.GetMirror().Retiring {
@@ -399,9 +405,24 @@ func rankExistingHosts(g Group, edits []*Edit) []uint64 {
 }
 
 // hostsFor returns the best hosts of a group that can hold one of its volumes, as many as that wants.
+// hosts begins with the main host.
+//
+// The writer's host ranks directly after the main host, unless it is leaving, because only a mirror can be retired.
+// Suppose that a volume wants two copies, and the main host can't hold it. The writer then stays where it is.
+// If two other hosts were chosen, the volume would keep three copies permanently.
 func (s View) hostsFor(v *logv1.ClusterVolume, hosts []uint64) []uint64 {
+	ranked := []uint64{hosts[0]}
+	if v.NodeId != hosts[0] && s.isStaying(v.NodeId) {
+		ranked = append(ranked, v.NodeId)
+	}
+	for _, id := range hosts[1:] {
+		if id != v.NodeId {
+			ranked = append(ranked, id)
+		}
+	}
+
 	isUnsuitable := func(id uint64) bool { return id != v.NodeId && !s.canHold(v, s.Node(id)) }
-	suitable := slices.DeleteFunc(slices.Clone(hosts), isUnsuitable)
+	suitable := slices.DeleteFunc(ranked, isUnsuitable)
 	return suitable[:min(len(suitable), Wanted(v))]
 }
 
@@ -441,13 +462,12 @@ func (s View) needsMore(v *logv1.ClusterVolume, hosts []uint64) bool {
 	return len(s.hostsFor(v, hosts)) < Wanted(v)
 }
 
-// canKeep reports whether a host with some copies of a group has none that is absent for too long, and can get the
-// others. better has the hosts that are chosen already.
-func (s View) canKeep(edits []*Edit, n *logv1.Node, better []uint64) bool {
+// canKeep reports whether a host has no copy of the volumes that is absent for too long, and can get those that it lacks.
+func (s View) canKeep(edits []*Edit, n *logv1.Node) bool {
 	var missingMiB uint64
 	for _, e := range edits {
 		v := e.Volume
-		if v.NodeId == n.Id || !s.needsMore(v, better) {
+		if v.NodeId == n.Id {
 			continue
 		}
 

@@ -265,8 +265,8 @@ func TestFewerCopiesKeepTheOnlyHostWithAllVolumes(t *testing.T) {
 		return &logv1.ClusterVolume{NodeId: writer, Spec: &logv1.VolumeSpec{SizeMib: 1, CopyCount: 1}, Replication: &logv1.Replication{}, Copies: copies}
 	}
 	mirror := &logv1.VolumeCopy{NodeId: 2, State: asMirror(&logv1.Mirror{State: inSync})}
-	if v := s.Plan(Group{Volumes: []*logv1.ClusterVolume{volume(1, mirror), volume(2)}})[0].Volume; On(v, 2).GetMirror().Retiring {
-		t.Errorf("got {%v}, want the mirror to stay", v)
+	if v := s.Plan(Group{Volumes: []*logv1.ClusterVolume{volume(1, mirror), volume(2)}})[0].Volume; v.NodeId != 2 {
+		t.Errorf("got {%v}, want the mirror on host 2 to become the writer", v)
 	}
 }
 
@@ -333,5 +333,135 @@ func TestSurplusMirrorIsRetiredWhileAnotherVolumeLacksHosts(t *testing.T) {
 				t.Errorf("the mirror on host %d retires: %t, want %t", c.NodeId, c.GetMirror().Retiring, want)
 			}
 		}
+	}
+}
+
+// layout describes the volumes of one VM, which each need two copies, and the hosts 1 to 5.
+type layout struct {
+	// volumes has the hosts with an in-sync copy of each volume, the writer's first.
+	volumes [][]uint64
+	// orphans has the hosts with an orphaned file of each volume.
+	orphans [][]uint64
+	// full are the hosts without space for a further copy.
+	full []uint64
+	// host and isInUse are the fields of the Group.
+	host    uint64
+	isInUse bool
+}
+
+func (l layout) node(id uint64) *logv1.Node {
+	if id == 0 {
+		return nil
+	}
+
+	host := &logv1.HostState{EpochState: logv1.EpochState_EPOCH_STATE_ACTIVE}
+	if !slices.Contains(l.full, id) {
+		host.Facts = &logv1.HostFacts{Capacity: &logv1.Resources{DiskMib: 100}}
+	}
+	for i, hosts := range l.orphans {
+		if slices.Contains(hosts, id) {
+			host.OrphanVolumes = append(host.OrphanVolumes, &logv1.VolumeReport{Uid: fmt.Sprint(i)})
+		}
+	}
+	return &logv1.Node{Id: id, Host: host}
+}
+
+func (l layout) group() Group {
+	g := Group{Host: l.host, IsInUse: l.isInUse}
+	g.Candidates = func(uint64, []string) iter.Seq[*logv1.Node] {
+		hosts := []*logv1.Node{l.node(1), l.node(2), l.node(3), l.node(4), l.node(5)}
+		return slices.Values(slices.DeleteFunc(hosts, func(n *logv1.Node) bool { return slices.Contains(l.full, n.Id) }))
+	}
+
+	for i, hosts := range l.volumes {
+		v := &logv1.ClusterVolume{
+			Uid: fmt.Sprint(i), NodeId: hosts[0], Spec: &logv1.VolumeSpec{SizeMib: 1, CopyCount: 2}, Replication: &logv1.Replication{},
+			Status: &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_READY}, State: createdVolume,
+		}
+		for _, id := range hosts[1:] {
+			v.Copies = append(v.Copies, &logv1.VolumeCopy{NodeId: id, SizeMib: 1, State: asMirror(&logv1.Mirror{State: inSync})})
+		}
+		g.Volumes = append(g.Volumes, v)
+	}
+	return g
+}
+
+// settle lets the hosts execute each plan until nothing changes, and returns the result in the form of layout.volumes.
+func (l layout) settle(t *testing.T) (volumes [][]uint64) {
+	t.Helper()
+	s := View{Generation: 1, Index: 100, Labels: noLabels, Node: l.node, BusyOn: func(uint64) []*logv1.ClusterVolume { return nil }}
+	g := l.group()
+
+	for range 20 {
+		edits := s.Plan(g)
+		if !slices.ContainsFunc(edits, (*Edit).IsChanged) {
+			for _, v := range g.Volumes {
+				volumes = append(volumes, InSyncHosts(v))
+			}
+			return volumes
+		}
+
+		for i, e := range edits {
+			executePlan(e.Volume)
+			g.Volumes[i] = e.Volume
+		}
+	}
+	t.Fatalf("the plans for %+v never end: %v", l, g.Volumes)
+	return nil
+}
+
+// executePlan does the work of the hosts: they delete removed copies, drop retiring ones, and fill the others.
+func executePlan(v *logv1.ClusterVolume) {
+	v.Copies = slices.DeleteFunc(v.Copies, (*logv1.VolumeCopy).IsRemoving)
+	for _, c := range v.Copies {
+		if c.GetMirror().Retiring {
+			c.State = asMirror(&logv1.Mirror{State: outOfSync, Retiring: true})
+		} else {
+			c.State = asMirror(&logv1.Mirror{State: inSync})
+		}
+	}
+}
+
+// Seed 6024397: a restore left the writers of a stopped VM on two hosts, and each had an orphaned file of the other disk.
+// The second disk got two mirrors in addition to its writer, and kept them.
+func TestNoSurplusCopyRemains(t *testing.T) {
+	for name, c := range map[string]struct {
+		layout
+		want [][]uint64
+	}{
+		"each writer's host has an orphaned file of the other volume": {
+			layout{volumes: [][]uint64{{3, 5}, {2, 5, 1}}, orphans: [][]uint64{{2}, {3}}},
+			[][]uint64{{5, 1}, {5, 1}},
+		},
+		"only the hosts of mirrors can have both volumes": {
+			layout{volumes: [][]uint64{{3, 1, 5}, {2, 1, 5}}, orphans: [][]uint64{{2}, {3}}},
+			[][]uint64{{1, 5}, {1, 5}},
+		},
+		"the first writer's host has no space for the second volume": {
+			layout{volumes: [][]uint64{{3, 2, 5}, {2, 5}}, full: []uint64{3}},
+			[][]uint64{{2, 5}, {2, 5}},
+		},
+		"no host can have both volumes": {
+			layout{volumes: [][]uint64{{4, 3}, {5, 1, 2}}, orphans: [][]uint64{{1, 2, 5}, {3, 4}}},
+			[][]uint64{{4, 3}, {5, 1}},
+		},
+		"the only host that can run the VM has no space for the volume": {
+			layout{volumes: [][]uint64{{4, 2, 3}}, full: []uint64{1}, host: 1},
+			[][]uint64{{4, 2}},
+		},
+		"the better host suffices only after another one is chosen": {
+			layout{volumes: [][]uint64{{2, 5}, {5}, {3, 4, 2}}, orphans: [][]uint64{{3}}, full: []uint64{1, 2, 5}, host: 5, isInUse: true},
+			[][]uint64{{2, 5}, {5, 3}, {3, 2}},
+		},
+		"a writer that is in use can't join the other volume": {
+			layout{volumes: [][]uint64{{3}, {2}}, orphans: [][]uint64{{2}, {3}}, host: 3, isInUse: true},
+			[][]uint64{{3, 1}, {2, 1}},
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			if got := c.settle(t); !slices.EqualFunc(got, c.want, slices.Equal) {
+				t.Errorf("the copies are on the hosts %v, want %v", got, c.want)
+			}
+		})
 	}
 }

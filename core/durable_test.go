@@ -31,6 +31,7 @@ var mayWriteDirectly = []struct{ files, reason string }{
 	{"vmm/storage/volume_create.go", "fills a directory that is synced before it gets its name"},
 	{"vmm/storage/disk_watch.go", "tests whether the disk responds, and keeps no data"},
 	{"cmd/blixard/cli/deploy/project/build.go", "writes a temporary Dockerfile"},
+	{"nixflake/eval/cache.go nixflake/eval/query.go", "write a cache whose entries may be lost, and the input of one evaluation"},
 	{"vmm/nix/files.go", "writes the input of one build, which the next start removes"},
 	{"rpc/backup/repository/* rpc/backup/restic/*", "write the input of one run of restic, which the next start removes"},
 }

@@ -280,7 +280,11 @@ func (l *leader) newReport(host *logv1.HostState, heartbeat *logv1.Heartbeat) *l
 	}
 
 	// A bug in one part must not keep the other parts from the state.
-	l.try("host_report", func() { report.Prepared = l.state.Unrecorded(heartbeat.NodeId, heartbeat.Prepared) })
+	l.try("host_report", func() {
+		if l.state.IsNewRootReport(heartbeat.NodeId, heartbeat.Roots) {
+			report.Roots = heartbeat.Roots
+		}
+	})
 	l.try("host_report", func() { report.Network = l.unrecordedNetwork(heartbeat) })
 	l.try("host_report", func() {
 		report.Volumes = l.state.UnrecordedVolumesAt(heartbeat.NodeId, heartbeat.Volumes, l.loggedTime())
@@ -313,7 +317,7 @@ func (l *leader) isNewCorrection(host *logv1.HostState, correction *logv1.Correc
 
 // changesState reports whether a result of newReport is worth a log entry.
 func changesState(report *logv1.HostReportOp, host *logv1.HostState) bool {
-	hasVMChanges := len(report.Observations) > 0 || len(report.Prepared) > 0
+	hasVMChanges := len(report.Observations) > 0 || report.Roots != nil
 	hasStorageChanges := report.SnapshotsKept != 0 || report.Volumes != nil
 	hasHostChanges := report.Facts != nil || report.Network != nil || report.Correction != nil
 	hasShutdownChanges := member.NextShutdown(host.Shutdown, report.Shutdown, 0) != host.Shutdown
@@ -456,10 +460,10 @@ func (l *leader) addDesiredState(view *hostView, grant *logv1.Grant, node *logv1
 	grant.To, grant.Assignments = l.state.Assignments(heartbeat.NodeId, grant.From)
 
 	// The other lists are sent only if the host has another revision of them.
-	grant.PrepareRevision = host.PrepareRevision
+	grant.RootRevision = host.RootRevision
 	grant.SnapshotRevision = max(host.SnapshotRevision, 1)
-	if grant.PrepareRevision != heartbeat.PrepareRevision {
-		grant.Preparations = l.state.Preparations(heartbeat.NodeId)
+	if grant.RootRevision != heartbeat.RootRevision {
+		grant.Roots = l.state.DesiredRoots(heartbeat.NodeId)
 	}
 	l.addDesiredVolumes(view, grant, heartbeat.VolumeRevision)
 	if grant.SnapshotRevision != heartbeat.SnapshotRevision || entersEpoch {
@@ -578,6 +582,7 @@ func (l *leader) pushToHost(id uint64) {
 		LeaderId:         l.id.ID,
 		SnapshotRevision: host.SnapshotRevision,
 		VolumeRevision:   volumeRevision,
+		RootRevision:     host.RootRevision,
 	}
 	push.To, push.Assignments = l.state.Assignments(id, push.From)
 

@@ -2,6 +2,7 @@ package core
 
 import (
 	"crypto/sha256"
+	"encoding/binary"
 	"fmt"
 	"slices"
 	"strings"
@@ -56,13 +57,13 @@ func (r *rig) answerTo(m *logv1.Heartbeat) *logv1.Grant {
 	return g
 }
 
-// hasDesiredState gives the host two VMs, a runner to prepare, a snapshot and a volume.
+// hasDesiredState gives the host two VMs, a store path to keep, a snapshot and a volume.
 func hasDesiredState(r *rig) {
 	r.addVM("db", 150)
 	vm := r.addVM("web", 160)
 	vm.Runner = &logv1.Runner{StorePath: "/nix/store/web"}
-	vm.PreparedNodes = []uint64{hostID}
-	r.host.Host.PrepareRevision = 130
+	r.records["y/"+string(binary.BigEndian.AppendUint64(nil, hostID))+"/nix/store/web"] = &logv1.StoreRoot{NodeId: hostID, StorePath: "/nix/store/web", Users: 1}
+	r.host.Host.RootRevision = 130
 	r.host.Host.SnapshotRevision = 120
 	r.meta.Known = []*logv1.KnownHistory{{Generation: 3, Revision: 90}}
 	r.records["s/snap"] = &logv1.VMSnapshot{Name: "snap", Uid: "snap-uid", NodeId: hostID, Revision: 120, State: logv1.SnapshotState_SNAPSHOT_STATE_READY}
@@ -81,8 +82,8 @@ func TestGrantHasWhatTheHostLacks(t *testing.T) {
 			g.Assignments = assignments[1:]
 		},
 		"runners": func(m *logv1.Heartbeat, g *logv1.Grant) {
-			m.PrepareRevision = 131
-			g.Preparations = state.Preparations(hostID)
+			m.RootRevision = 131
+			g.Roots = []*logv1.DesiredRoot{{StorePath: "/nix/store/web"}}
 		},
 		"volumes": func(m *logv1.Heartbeat, g *logv1.Grant) {
 			m.VolumeRevision = 109
@@ -104,13 +105,13 @@ func TestGrantHasWhatTheHostLacks(t *testing.T) {
 		},
 	}, func(r *rig, lacks func(*logv1.Heartbeat, *logv1.Grant)) {
 		m := hostHeartbeat(func(m *logv1.Heartbeat) {
-			m.PrepareRevision = 130
+			m.RootRevision = 130
 			m.SnapshotRevision = 120
 			m.VolumeRevision = 110
 		})
 		caHash := sha256.Sum256(state.Authority().GetCertificate())
 		want := &logv1.Grant{
-			Granted: true, Epoch: rigEpoch, Sequence: 40, From: 160, To: 160, PrepareRevision: 130, SnapshotRevision: 120, Term: leaderTerm, LoggedTime: 78 * second,
+			Granted: true, Epoch: rigEpoch, Sequence: 40, From: 160, To: 160, RootRevision: 130, SnapshotRevision: 120, Term: leaderTerm, LoggedTime: 78 * second,
 			CaHash: caHash[:],
 		}
 		lacks(m, want)
@@ -278,8 +279,8 @@ func TestReportHasWhatTheStateLacks(t *testing.T) {
 			op.Facts = m.Facts
 		},
 		"a runner": func(m *logv1.Heartbeat, op *logv1.HostReportOp) {
-			m.Prepared = []*logv1.Prepared{{Uid: "deleted"}, {Uid: "web-uid", StorePath: "/nix/store/web"}}
-			op.Prepared = m.Prepared[1:]
+			m.Roots = &logv1.RootReport{Revision: 130}
+			op.Roots = m.Roots
 		},
 		"a volume": func(m *logv1.Heartbeat, op *logv1.HostReportOp) {
 			m.Volumes = &logv1.VolumeInventory{Sequence: 42, Volumes: []*logv1.VolumeReport{{Uid: "orphan"}}}
@@ -354,7 +355,7 @@ func TestLeaderPushesEachChangeOnce(t *testing.T) {
 	r.sendHeartbeat(hostHeartbeat(func(m *logv1.Heartbeat) { m.VolumeRevision = 110 })).expectNone(pushes(toggleCordon()))
 
 	got := pushes(deleteVM("db"))
-	want := &logv1.Grant{NodeId: hostID, BootId: "boot", Epoch: rigEpoch, Sequence: 40, LeaderId: selfID, From: 160, To: r.lastIndex(), SnapshotRevision: 120, VolumeRevision: 110}
+	want := &logv1.Grant{NodeId: hostID, BootId: "boot", Epoch: rigEpoch, Sequence: 40, LeaderId: selfID, From: 160, To: r.lastIndex(), SnapshotRevision: 120, VolumeRevision: 110, RootRevision: 130}
 	_, want.Assignments = r.node.State().Assignments(hostID, 160)
 	r.expect(got, want)
 	for _, name := range []string{"data", "moved"} {

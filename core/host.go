@@ -74,8 +74,8 @@ type host struct {
 	ackedSequence           uint64
 	ackedVolumeSequence     uint64
 	observations            map[string]*logv1.Observation // newest observation of each VM, by uid
-	prepareRevision         uint64                        // of the list of Nix runners to prepare
-	prepared                []*logv1.Prepared             // the runners of that list that are ready
+	rootRevision            uint64                        // of the last desired roots received
+	roots                   *logv1.RootReport             // nil until first reported
 	volumes                 *logv1.VolumeInventory        // volumes on this host; nil until first reported
 	volumeRevision          uint64                        // of the last desired volumes received
 	snapshotRevision        uint64                        // of the last list of snapshots to keep
@@ -176,8 +176,8 @@ func (h *host) storeHostReports(observed Observed) {
 		h.diskTester.Finish(h.now.Boot, observed.Disk)
 	}
 
-	if observed.Prepared != nil {
-		h.prepared = observed.Prepared
+	if observed.Roots != nil {
+		h.roots = observed.Roots
 		h.needsGrant = true
 	}
 

@@ -42,6 +42,14 @@ func (h *host) handlePush(push *logv1.Grant) {
 	}
 
 	h.takeNetworkPage(push)
+
+	// The assignments must not overtake the roots. Otherwise the host could remove a VM, and with it the only root of
+	// a system that the list would have kept.
+	if push.RootRevision > h.rootRevision {
+		h.needsGrant = true
+		return
+	}
+
 	if push.To != 0 { // a push may have only a page
 		h.takeAssignments(push)
 
@@ -116,9 +124,9 @@ func (h *host) acceptGrant(grant *logv1.Grant, sentAt int64) {
 	h.takeShutdown(grant)
 	h.takeNetworkPage(grant)
 	h.takeDesiredVolumes(grant)
+	h.takeDesiredRoots(grant)
 	h.takeAssignments(grant)
 	h.takeWithdrawn(grant, sentAt)
-	h.takePreparations(grant)
 	h.takeSnapshotList(grant)
 	h.takeMachineProbes(grant)
 
@@ -292,18 +300,19 @@ func (h *host) dropRemovedUnits() {
 	}
 }
 
-// takePreparations emits a Prepare action if the list of Nix runners to prepare has changed.
-func (h *host) takePreparations(grant *logv1.Grant) {
-	if grant.PrepareRevision <= h.prepareRevision { // a late Grant may omit its list
+// takeDesiredRoots passes a newer list of store paths to keep to the executor.
+func (h *host) takeDesiredRoots(grant *logv1.Grant) {
+	if grant.RootRevision <= h.rootRevision { // a late Grant may omit its list
 		return
 	}
 
-	h.prepareRevision = grant.PrepareRevision
+	h.rootRevision = grant.RootRevision
 	h.out.Actions = append(h.out.Actions, vmm.Action{
-		ID:           h.nextActionID(),
-		Verb:         vmm.Prepare,
-		Host:         h.shimIdentity(),
-		Preparations: grant.Preparations,
+		ID:       h.nextActionID(),
+		Verb:     vmm.ReconcileRoots,
+		Host:     h.shimIdentity(),
+		Roots:    grant.Roots,
+		Revision: grant.RootRevision,
 	})
 }
 

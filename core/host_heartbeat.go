@@ -155,13 +155,13 @@ func (h *host) newHeartbeat(isStatusOnly bool) *logv1.Heartbeat {
 		ListTerm:         h.listedAt.Term,
 		ListTime:         h.listedAt.Logged,
 		Correction:       h.correction,
-		PrepareRevision:  h.prepareRevision,
+		RootRevision:     h.rootRevision,
 		VolumeRevision:   h.volumeRevision,
 		SnapshotRevision: h.snapshotRevision,
 
 		// What the host has made of it.
 		Observations:     h.unackedObservations(),
-		Prepared:         h.prepared,
+		Roots:            h.roots,
 		SnapshotsKept:    h.appliedSnapshotRevision,
 		SnapshotsMissing: h.missingSnapshots,
 		Shutdown:         h.shutdownReport(),

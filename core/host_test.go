@@ -155,12 +155,12 @@ func TestFirstHeartbeatFollowsTheInventory(t *testing.T) {
 }
 
 func TestRenewalRepeatsTheStateOfTheHost(t *testing.T) {
-	r := newRig(t).startHost().grant(&logv1.Grant{To: 160, PrepareRevision: 130, SnapshotRevision: 120, VolumeRevision: 110})
-	o := Observed{Facts: &logv1.HostFacts{Version: "v"}, Prepared: []*logv1.Prepared{{Uid: "a"}}, Volumes: &logv1.VolumeInventory{Revision: 105}, Kept: 115, Missing: []string{"snap"}}
+	r := newRig(t).startHost().grant(&logv1.Grant{To: 160, RootRevision: 130, SnapshotRevision: 120, VolumeRevision: 110})
+	o := Observed{Facts: &logv1.HostFacts{Version: "v"}, Roots: &logv1.RootReport{Revision: 130}, Volumes: &logv1.VolumeInventory{Revision: 105}, Kept: 115, Missing: []string{"snap"}}
 	want := &logv1.Heartbeat{
 		NodeId: hostID, BootId: "boot", Epoch: rigEpoch, Nonce: rigSeed + 2, Address: r.host.Address,
-		Revision: 160, PrepareRevision: 130, SnapshotRevision: 120, VolumeRevision: 110,
-		Facts: o.Facts, Prepared: o.Prepared, Volumes: &logv1.VolumeInventory{Revision: 105, Sequence: openedAt + 1}, SnapshotsKept: 115, SnapshotsMissing: o.Missing,
+		Revision: 160, RootRevision: 130, SnapshotRevision: 120, VolumeRevision: 110,
+		Facts: o.Facts, Roots: o.Roots, Volumes: &logv1.VolumeInventory{Revision: 105, Sequence: openedAt + 1}, SnapshotsKept: 115, SnapshotsMissing: o.Missing,
 	}
 	r.expect(r.step(o).step(Observed{Kept: 115}).renew().sentHeartbeat(), want)
 
@@ -171,7 +171,7 @@ func TestRenewalRepeatsTheStateOfTheHost(t *testing.T) {
 	want.SnapshotRevision = 0
 	want.SnapshotsKept = 0
 	want.SnapshotsMissing = nil
-	r.expect(r.grant(&logv1.Grant{Epoch: rigEpoch + 1, PrepareRevision: 130}).renew().sentHeartbeat(), want)
+	r.expect(r.grant(&logv1.Grant{Epoch: rigEpoch + 1, RootRevision: 130}).renew().sentHeartbeat(), want)
 }
 
 func TestRecordedInventoryIsSentAgainOnlyInANewEpoch(t *testing.T) {
@@ -204,7 +204,7 @@ func TestHostRenewsEarlyOnlyWithReason(t *testing.T) {
 		"none":                            {edits{observes(Observed{})}, usual},
 		"facts":                           {edits{facts}, early},
 		"facts, then others":              {edits{facts, observes(Observed{Kept: 120}), vm, handsOver}, early},
-		"runners":                         {edits{observes(Observed{Prepared: []*logv1.Prepared{}})}, early},
+		"runners":                         {edits{observes(Observed{Roots: &logv1.RootReport{}})}, early},
 		"volumes":                         {edits{observes(Observed{Volumes: &logv1.VolumeInventory{}})}, early},
 		"first list is kept":              {edits{observes(Observed{Kept: 120})}, usual},
 		"next list is kept":               {edits{observes(Observed{Kept: 1}), observes(Observed{Kept: 120})}, early},
@@ -337,19 +337,19 @@ func TestHostTakesOnlyCurrentAssignments(t *testing.T) {
 func TestHostPassesEachListToTheExecutorOnce(t *testing.T) {
 	r := newRig(t).runHost()
 	g := &logv1.Grant{
-		From: 160, To: 160, PrepareRevision: 130, Preparations: []*logv1.Preparation{{Uid: "a"}}, VolumeRevision: 110, Volumes: []*logv1.DesiredVolume{{Uid: "data"}},
+		From: 160, To: 160, RootRevision: 130, Roots: []*logv1.DesiredRoot{{StorePath: "/a"}}, VolumeRevision: 110, Volumes: []*logv1.DesiredVolume{{Uid: "data"}},
 		SnapshotRevision: 120, Snapshots: []string{"snap"}, Known: []*logv1.KnownHistory{{Generation: 3}},
 	}
 	lists := func() any {
 		r.renew().grant(proto.CloneOf(g))
-		return []any{r.actions(vmm.Prepare), r.actions(vmm.ReconcileVolumes), r.actions(vmm.KeepSnapshots)}
+		return []any{r.actions(vmm.ReconcileRoots), r.actions(vmm.ReconcileVolumes), r.actions(vmm.KeepSnapshots)}
 	}
-	r.expect(lists(), vmm.Action{Preparations: g.Preparations}, vmm.Action{Volumes: g.Volumes, Revision: 110},
+	r.expect(lists(), vmm.Action{Roots: g.Roots, Revision: 130}, vmm.Action{Volumes: g.Volumes, Revision: 110},
 		vmm.Action{Keep: &vmm.KeepList{Generation: rigGeneration, Revision: 120, UIDs: g.Snapshots, Known: g.Known}})
 	r.expectNone(lists())
 	g.VolumeRevision = 109
 	g.SnapshotRevision = 119
-	g.PrepareRevision = 129
+	g.RootRevision = 129
 	r.expectNone(lists())
 	g.From = 150
 	g.To = 161
@@ -503,6 +503,12 @@ func TestHostTakesPushesAndSendsStatusInItsFirstEpoch(t *testing.T) {
 	r := newRig(t).startHost().grant(&logv1.Grant{Epoch: 1, To: 1})
 	r.expect(r.push(&logv1.Grant{Epoch: 1, From: 1, To: 5, Assignments: assign("a")}).vmActions(), "Build a")
 	r.expectAfter(minHeartbeatInterval, r.tickHeartbeats, "status")
+}
+
+func TestAssignmentsOfAPushDoNotOvertakeTheRoots(t *testing.T) {
+	r := newRig(t).startHost().grant(&logv1.Grant{To: 1})
+	r.expectNone(r.push(&logv1.Grant{Epoch: rigEpoch, From: 1, To: 5, Assignments: assign("a"), RootRevision: 5}).vmActions())
+	r.expectAfter(minHeartbeatInterval, r.tickHeartbeats, "renewal")
 }
 
 func TestTimersOfVMStartAtItsReportOrResult(t *testing.T) {

@@ -19,7 +19,7 @@ type inputRecord struct {
 	Reports    []vmm.Report       `json:",omitempty"`
 	Done       []vmm.Done         `json:",omitempty"`
 	Pages      []shim.Page        `json:",omitempty"`
-	Prepared   []*logv1.Prepared  `json:",omitzero"`
+	Roots      *logv1.RootReport  `json:",omitempty"`
 	Volumes    []byte             `json:",omitempty"` // an inventory
 	Network    *logv1.HostNetwork `json:",omitempty"`
 	Routed     uint64             `json:",omitempty"`
@@ -79,7 +79,7 @@ func Encode(at Time, in Input) ([]byte, error) {
 		r.Reachable = in.Reachable
 		r.Reports = in.Reports
 		r.Done = in.Done
-		r.Prepared = in.Prepared
+		r.Roots = in.Roots
 		r.Pages = in.Pages
 		r.Kept = in.Kept
 		r.Missing = in.Missing
@@ -171,7 +171,7 @@ func (r *inputRecord) toObserved() (Input, error) {
 		Reachable: r.Reachable,
 		Reports:   r.Reports,
 		Done:      r.Done,
-		Prepared:  r.Prepared,
+		Roots:     r.Roots,
 		Pages:     r.Pages,
 		Kept:      r.Kept,
 		Missing:   r.Missing,

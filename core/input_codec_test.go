@@ -16,11 +16,11 @@ func TestDecodeReturnsTheEncodedInput(t *testing.T) {
 	r := newRig(t)
 	for _, in := range []Input{
 		Tick{}, PeerLost{5}, SnapshotSent{6, true}, Wrote{7},
-		Observed{}, Observed{Facts: &logv1.HostFacts{}, Volumes: &logv1.VolumeInventory{}, Prepared: []*logv1.Prepared{}},
+		Observed{}, Observed{Facts: &logv1.HostFacts{}, Volumes: &logv1.VolumeInventory{}, Roots: &logv1.RootReport{}},
 		Observed{
 			Inventory: true, Reports: []vmm.Report{reportOf("a", vmm.Alive)}, Done: []vmm.Done{{Action: 3}}, Facts: r.host.Host.Facts, Reachable: []uint64{8},
-			Disk:     vmm.DiskHasSpace,
-			Prepared: []*logv1.Prepared{{Uid: "b"}}, Kept: 9, Missing: []string{"c"}, Pages: []shim.Page{{Lease: 10}}, Volumes: &logv1.VolumeInventory{Revision: 11},
+			Disk:  vmm.DiskHasSpace,
+			Roots: &logv1.RootReport{Revision: 4, Missing: []*logv1.MissingRoot{{StorePath: "/b"}}}, Kept: 9, Missing: []string{"c"}, Pages: []shim.Page{{Lease: 10}}, Volumes: &logv1.VolumeInventory{Revision: 11},
 		},
 		Observed{Routed: 12, Network: &logv1.HostNetwork{}}, Shutdown{Cancel: true},
 		Request{ID: 3, Timeout: 4, Stale: true, VM: "web", After: 5}, Request{Command: &logv1.Command{}}, Request{Command: cordonCommand(1)},

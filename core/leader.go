@@ -35,6 +35,7 @@ type leader struct {
 	comparedAt        int64            // last complete list of assignments that was sent for a comparison
 	replannedAt       int64            // last call of replan
 	replanCursor      []byte           // see State.NeedsReplan
+	standbyCursor     string           // see State.DueStandbys
 	choreProposedAt   int64            // last proposal of a PlaceOp or PruneArtifactsOp
 	versionProposedAt map[uint64]int64 // by node id
 
@@ -213,6 +214,8 @@ func (l *leader) isCollectionDue() (isDue bool) {
 // repeats a lost proposal.
 func (l *leader) replan() {
 	l.replannedAt = l.now.Boot
+	l.proposeStandbys()
+
 	var repairs *logv1.RepairCopiesOp
 	l.try("repair_copies", func() { repairs = l.state.DueRepairs(l.loggedTime()) })
 	if repairs != nil {
@@ -223,6 +226,15 @@ func (l *leader) replan() {
 	l.try("place", func() { isNeeded, l.replanCursor = l.state.NeedsReplan(l.replanCursor) })
 	if isNeeded {
 		l.propose(&logv1.Command{Op: &logv1.Command_Place{Place: &logv1.PlaceOp{Replan: true}}})
+	}
+}
+
+// proposeStandbys proposes other standbys for the next VMs that need them.
+func (l *leader) proposeStandbys() {
+	var names []string
+	l.try("place", func() { names, l.standbyCursor = l.state.DueStandbys(l.standbyCursor) })
+	if len(names) > 0 {
+		l.propose(&logv1.Command{Op: &logv1.Command_Place{Place: &logv1.PlaceOp{StandbysOf: names}}})
 	}
 }
 

@@ -27,8 +27,6 @@ func FuzzRender(f *testing.F) {
 		`{"hypervisor":"HYPERVISOR_QEMU","vcpus":2,"nixos":{"init":"''${x}'' \n  '\n","kernel":{"package":"${a}","params":["\"","\\"]}}}`,
 		`{"interfaces":[{"tap":{"name":"a\"; b = ","bridge":"''"}},{"user":{}},{}],"nixos":{"disks":[{"mountPoint":"/","sizeBytes":1048576},{"path":"${"}]}}`,
 		`{"shares":[{"tag":"$","source":"\n","mountPoint":"\r"}],"nixos":{"modules":[{"inline":"{ }"},{"file":{"digest":"x"}},{"flakePart":"a\".b"}],"flakeModules":["$${"]}}`,
-		`{"flake":{"ref":"github:a/b\"; outputs = throw \"","attribute":"a.b.${c}"}}`,
-		`{"flake":{"packed":{"digest":"d"}}}`,
 	} {
 		spec := &blixardv1.VMSpec{}
 		if err := protojson.Unmarshal([]byte(s), spec); err != nil {
@@ -104,20 +102,8 @@ func neutralizeStrings(m protoreflect.Message) {
 
 var errLiteral = errors.New("a string literal does not end, or holds an interpolation")
 
-// nixSkeleton returns Nix code without comments and with all string literals emptied. nixSkeleton
-// skips the attribute lookup of user flakes, which has intended interpolations but no user input.
+// nixSkeleton returns Nix code without comments and with all string literals emptied.
 func nixSkeleton(nix string) (string, error) {
-	const (
-		from = "      at = path: set:"
-		to   = "\n    in\n"
-	)
-	if i := strings.Index(nix, from); i >= 0 {
-		j := strings.Index(nix[i:], to)
-		if j < 0 {
-			return "", errLiteral
-		}
-		nix = nix[:i] + nix[i+j:]
-	}
 	if !utf8.ValidString(nix) {
 		return "", errLiteral
 	}

@@ -16,8 +16,7 @@
 //	blixard-modules/...    Blixard's modules, unless the pins name another source
 //
 // The outputs are nixosConfigurations.NAME and the runner, packages.SYSTEM.NAME, for each of
-// [Systems]. A user's own flake is wrapped in a flake with the single input "source", which exports
-// the runner under the same name. So both kinds are locked and built in the same way.
+// [Systems]. A user's own flake is not rendered: package eval lets Nix read it.
 //
 // # Code and data
 //

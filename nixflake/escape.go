@@ -1,6 +1,7 @@
 package nixflake
 
 import (
+	"encoding/json"
 	"errors"
 	"fmt"
 	"strings"
@@ -28,6 +29,15 @@ var escapes = strings.NewReplacer(`\`, `\\`, `"`, `\"`, `$`, `\$`, "\n", `\n`, "
 
 // quote returns s as a Nix string, which is also valid as an attribute name.
 func quote(s string) string { return `"` + escapes.Replace(s) + `"` }
+
+// Value returns a Nix expression for strings, and for lists and maps of them.
+func Value(data any) string {
+	text, err := json.Marshal(data) // valid UTF-8, in which a NUL byte is escaped
+	if err != nil {
+		panic(err)
+	}
+	return "(builtins.fromJSON " + quote(string(text)) + ")"
+}
 
 // quoteIndented returns s as an indented Nix string, for text of several lines. Nix strips the
 // common indentation, so a line's own leading space is escaped to preserve it.

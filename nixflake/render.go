@@ -13,8 +13,11 @@ import (
 // Systems are the platforms for which each flake defines its VM.
 var Systems = []string{"x86_64-linux", "aarch64-linux"}
 
-// ErrSource is returned for a spec that Nix does not build.
-var ErrSource = errors.New("nixflake: the spec has neither spec.nixos nor spec.flake")
+// ErrSource is returned for a spec from which no flake can be rendered.
+var ErrSource = errors.New("nixflake: the spec has no spec.nixos")
+
+// MaxArtifactBytes limits a File with a Digest.
+const MaxArtifactBytes = 1 << 20
 
 // File is one file of a flake, with either Text or Digest set.
 type File struct {
@@ -23,8 +26,6 @@ type File struct {
 	Text string
 	// Digest names the artifact whose content belongs here.
 	Digest string
-	// Unpack is true if the artifact is a packed directory, to be extracted into Path.
-	Unpack bool
 }
 
 // VM is the input of Render: a validated spec, with the name and uid of its VM.
@@ -63,13 +64,10 @@ func Render(cluster string, vm VM, pins Pins) ([]File, error) {
 		return nil, err
 	}
 
-	switch vm.Spec.GetSource().(type) {
-	case *blixardv1.VMSpec_Nixos:
-		return renderNixos(cluster, vm, pins)
-	case *blixardv1.VMSpec_Flake:
-		return renderFlake(vm)
+	if vm.Spec.GetNixos() == nil {
+		return nil, ErrSource
 	}
-	return nil, ErrSource
+	return renderNixos(cluster, vm, pins)
 }
 
 // text builds Nix code. writeLine writes code verbatim, so user input must pass through setString,

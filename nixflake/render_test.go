@@ -65,7 +65,7 @@ func TestRenderRejectsBadSpecs(t *testing.T) {
 		"nul in the name": {"a\x00", sampleSpec(), nixflake.ErrText},
 		"nul in a module": {"a", inline("\x00"), nixflake.ErrText},
 		"no utf-8":        {"a", &blixardv1.VMSpec{Source: &blixardv1.VMSpec_Nixos{Nixos: &blixardv1.Nixos{Init: "\xff"}}}, nixflake.ErrText},
-		"nul in a flake":  {"a", &blixardv1.VMSpec{Source: &blixardv1.VMSpec_Flake{Flake: &blixardv1.Flake{Attribute: "a.\x00"}}}, nixflake.ErrText},
+		"a flake":         {"a", &blixardv1.VMSpec{Source: &blixardv1.VMSpec_Flake{Flake: &blixardv1.Flake{Ref: "github:a/b"}}}, nixflake.ErrSource},
 		"an image":        {"a", &blixardv1.VMSpec{Source: &blixardv1.VMSpec_Boot{}}, nixflake.ErrSource},
 		"nothing":         {"a", nil, nixflake.ErrSource},
 		"a process":       {"a", process, nil},

@@ -128,7 +128,7 @@ func (s *Server) addPublicServices(mux *http.ServeMux, cfg Config, store backend
 	add(blixardv1connect.NewClusterServiceHandler(clusterService, opts))
 	add(blixardv1connect.NewDiskServiceHandler(diskService, opts))
 	add(blixardv1connect.NewEventServiceHandler(api.NewEventService(store), opts))
-	add(blixardv1connect.NewFlakeServiceHandler(api.NewFlakeService(store, s.Hosts, s.Keys, s.Images), opts))
+	add(blixardv1connect.NewFlakeServiceHandler(api.NewFlakeService(store, s.Hosts, s.Keys), opts))
 	add(blixardv1connect.NewGuestServiceHandler(api.NewGuestService(store, s.Hosts, cfg.Guests, s.auditor), opts))
 	add(blixardv1connect.NewImageServiceHandler(api.NewImageService(s.Images), opts))
 	add(blixardv1connect.NewAddressServiceHandler(api.NewAddressService(store, changes), opts))

@@ -50,8 +50,8 @@ func TestNixBuildsOnce(t *testing.T) {
 	}
 }
 
-// An update is built while the VM runs. A rollback builds nothing, because the current and the
-// previous build are never collected.
+// An update is built while the VM runs. A rollback builds nothing, because the builds of the history
+// are never collected.
 func TestNixUpdateAndRollback(t *testing.T) {
 	s := newStory(t, Config{})
 	s.MustDo(client.Create, "a", nixVM("{ a = 1; }"))

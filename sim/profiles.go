@@ -58,6 +58,7 @@ var profiles = []profile{
 	{"snapshots", 2, aboutHosts(snapshots)},
 	{"copies", 4, aboutHosts(copiesAndStalls)},
 	{"disks", 2, aboutHosts(Disks)},
+	{"imports", 1, aboutHosts(Imports)},
 	{"backups", 2, aboutHosts(ScheduledBackups)},
 	{"returning", 1, aboutHosts(returning)},
 	{"resuming", 2, aboutHosts(restoredCluster)},

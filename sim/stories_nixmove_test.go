@@ -39,8 +39,8 @@ func TestNixMigrationMovesGCRoot(t *testing.T) {
 	}
 	s.Inject(fault.NixCollect{Node: from.Number()})
 	s.Inject(fault.NixCollect{Node: to.Number()})
-	if from.Nix.Paths[runner] || !to.Nix.Paths[runner] {
-		t.Errorf("after the move the source has it: %t; the target: %t", from.Nix.Paths[runner], to.Nix.Paths[runner])
+	if len(from.Nix.Roots[uid]) > 0 || !to.Nix.Paths[runner] {
+		t.Errorf("after the move the source has the roots %v, and the target has the runner: %t", from.Nix.Roots[uid], to.Nix.Paths[runner])
 	}
 	if s.Counts["Evaluated"] != evaluations {
 		t.Errorf("%d evaluations, and %d before the move", s.Counts["Evaluated"], evaluations)

@@ -6,12 +6,13 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/client"
+	"github.com/blixard/blixard/sim/world"
 )
 
 func TestVMsWithoutDisksStartOnTheHostOfTheirTakeOver(t *testing.T) {
 	s := newStory(t, Config{})
 	config := &blixardv1.MicrovmConfig{Hypervisor: blixardv1.Hypervisor_HYPERVISOR_QEMU, Vcpus: 1, MemoryBytes: 128 * blixardv1.MiB, HasInterfaces: true}
-	flake := &blixardv1.Flake{From: &blixardv1.Flake_Ref{Ref: "github:me/infra/0"}, Config: config}
+	flake := world.NewFlake("infra/0", config)
 	spec := &blixardv1.VMSpec{Source: &blixardv1.VMSpec_Flake{Flake: flake}}
 
 	for _, name := range []string{"mail", "web"} {

@@ -253,7 +253,21 @@ func nixosSystems(c *Config) {
 	mix.NixCollects = 0.3
 	mix.Every = 5 * time.Second
 	mix.Weights["NixCollect"] = 10
+	mix.Weights["NixWipe"] = 2
 	mix.Weights["GuestBootChange"] = 4
+}
+
+// Imports has flakes whose shares become disks, while builds and copies fail, and their hosts crash or are lost.
+func Imports(c *Config) {
+	c.useTenants("system")
+
+	mix := c.Mix
+	mix.Tenants = 0
+	mix.Importers = 1
+	mix.Think = chance.Pick(chance.Stream(c.Seed, "importers"), time.Second, 3*time.Second)
+	mix.Safety = 180 * time.Second
+	mix.BuildFails = 0.1
+	mix.Weights["Clog"] = 2
 }
 
 // networks has services whose ports and addresses change their owners, while routers miss updates.

@@ -1,8 +1,10 @@
 # Guests as users write them, after Blixard has added its modules. TestMatrixGuests evaluates each.
+# TestMatrixPins evaluates those named pin-HYPERVISOR, also with old versions of microvm.nix.
 { nixpkgs, microvm, modules, name }:
 let
   lib = import "${nixpkgs}/lib";
   storeShare = { source = "/nix/store"; mountPoint = "/nix/.ro-store"; tag = "store"; proto = "virtiofs"; };
+  tap = { type = "tap"; id = "vm-demo"; mac = "02:00:00:00:00:01"; };
   forced = { microvm.volumes = lib.mkForce [ { image = "var.img"; mountPoint = "/var"; size = 64; } ]; microvm.preStart = lib.mkForce ""; };
   hasOurKey = config: lib.any (key: lib.hasPrefix "/.host-key/" key.path) config.services.openssh.hostKeys;
 
@@ -50,6 +52,67 @@ let
       "a clone does not keep the machine id on its disk" = config.environment.etc ? machine-id;
     };
 
+    # Each path that this guest imports has another difficulty.
+    imports.imports = lib.mapAttrsToList (path: image: { inherit path image; }) {
+      "/srv/demo/etc" = "etc.img";
+      "/srv/demo/persist" = "persist.img";
+      "/srv/demo/db" = "db.img";
+      "/srv/demo/home.img" = "home.img";
+      "/srv/dropped" = "dropped.img";
+    };
+    imports.module = {
+      microvm.volumes = lib.mkForce [
+        { image = "/srv/demo/home.img"; mountPoint = "/home"; size = 64; }
+        { image = "own.img"; mountPoint = "/srv"; size = 16; }
+      ];
+      microvm.shares = lib.mkForce [
+        (storeShare // { source = "/nix/store/"; })
+        { tag = "etc"; source = "/srv/demo/etc/"; mountPoint = "/etc"; proto = "virtiofs"; }
+        { tag = "persist"; source = "/srv/demo//persist"; mountPoint = "/persist"; }
+        { tag = "db"; source = "/srv/demo/db"; mountPoint = "/persist/db"; }
+        { tag = "media"; source = "/srv/media"; mountPoint = "/media"; proto = "virtiofs"; readOnly = true; socket = "/run/media.sock"; }
+      ];
+      microvm.socket = "/run/demo/control.sock";
+      fileSystems."/persist" = { neededForBoot = true; options = [ "cache=loose" "noatime" ]; };
+      fileSystems."/persist/db" = lib.mkForce { device = "db"; fsType = "9p"; options = [ "trans=virtio" "nofail" ]; };
+    };
+    imports.facts = config: script:
+      let
+        fs = config.fileSystems;
+        images = map (v: v.image) config.microvm.volumes;
+      in
+      {
+        "the guest's own disks keep their letters" = fs."/home".device == "/dev/vdb" && fs."/srv".device == "/dev/vdc" && lib.head images == "home.img";
+        "each share is the disk with its image" = lib.all
+          (pair: fs.${pair.fst}.fsType == "ext4" && lib.hasInfix "id=${baseNameOf fs.${pair.fst}.device},format=raw,file=${pair.snd}," script)
+          (lib.zipLists [ "/etc" "/persist" "/persist/db" ] [ "etc.img" "persist.img" "db.img" ]);
+        "the initrd mounts what it mounted before" = lib.all (path: lib.elem "x-initrd.mount" fs.${path}.options) [ "/etc" "/persist" ]
+          && ! lib.elem "x-initrd.mount" fs."/persist/db".options;
+        "general options are kept" = lib.elem "noatime" fs."/persist".options && lib.elem "nofail" fs."/persist/db".options;
+        "options of 9p are dropped" = lib.intersectLists [ "cache=loose" "trans=virtio" ] (fs."/persist".options ++ fs."/persist/db".options) == [ ];
+        "imported file systems grow" = lib.all (path: lib.elem "x-systemd.growfs" fs.${path}.options) [ "/etc" "/persist/db" "/home" ];
+        "the runner creates no imported image" = ! lib.hasInfix "touch 'home.img'" script && ! lib.hasInfix "touch 'etc.img'" script;
+        "no socket is outside of the directory" = ! lib.hasInfix "/run/media.sock" script && ! lib.hasInfix "/run/demo" script;
+        "sshd keeps the key in /etc" = ! hasOurKey config;
+      };
+
+    named-interface.module = { microvm.interfaces = [ tap ]; networking.firewall.interfaces.enp0s7.allowedTCPPorts = [ 80 ]; };
+    named-interface.facts = config: _: {
+      "the interface keeps its name" = lib.hasInfix "Name=enp0s7" config.systemd.network.units."98-blixard-interface-name.link".text or "";
+    };
+
+    pin-qemu.module = { imports = [ forced ]; microvm.interfaces = [ tap ]; };
+    pin-firecracker.module = { imports = [ forced ]; microvm = { hypervisor = "firecracker"; interfaces = [ tap ]; }; };
+    pin-cloud-hypervisor.imports = [ { path = "/srv/var"; image = "var.img"; } ];
+    pin-cloud-hypervisor.module.microvm = {
+      hypervisor = "cloud-hypervisor";
+      interfaces = [ tap ];
+      shares = [
+        (storeShare // { socket = "/run/store.sock"; })
+        { tag = "var"; source = "/srv/var"; mountPoint = "/var"; proto = "virtiofs"; }
+      ];
+    };
+
     uplinks.module.microvm.interfaces = [
       { type = "macvtap"; id = "vm-a"; mac = "02:00:00:00:00:01"; macvtap = { link = "eth1"; mode = "bridge"; }; }
       { type = "bridge"; id = "vm-b"; mac = "02:00:00:00:00:02"; bridge = "br0"; }
@@ -77,7 +140,6 @@ let
       untrue = lib.attrNames (lib.filterAttrs (_: holds: ! holds) ((cases.${name}.facts or (_: _: { })) config script));
     in
     {
-      system.stateVersion = "25.11";
       microvm.declaredRunner = config.microvm.runner.${config.microvm.hypervisor} // {
         inspection = { inherit script; problems = problems ++ map (fact: "untrue: ${fact}") untrue; };
       };
@@ -85,8 +147,10 @@ let
 
   guest = import "${nixpkgs}/nixos/lib/eval-config.nix" {
     system = "x86_64-linux";
-    modules = [ "${microvm}/nixos-modules/microvm" inspection cases.${name}.module ];
+    modules = [ "${microvm}/nixos-modules/microvm" { system.stateVersion = "25.11"; } cases.${name}.module ] ++ lib.optional (! isPin) inspection;
   };
-  vms = import "${modules}/user-flake.nix" { nixosConfigurations.${name} = guest; } "x86_64-linux";
+  isPin = lib.hasPrefix "pin-" name;
+  vm = import "${modules}/guest.nix" { inherit name imports; configuration = guest; };
+  imports = cases.${name}.imports or [ ];
 in
-(vms.runner { inherit name; attribute = name; reserved = { }; }).inspection // { inherit (vms.describe name name) config; }
+{ inherit (vm) config; inherit imports; } // (if isPin then { derivation = vm.runner.drvPath; } else vm.runner.inspection)

@@ -19,6 +19,7 @@ const (
 	//
 	// Build delays no other action of the VM, which may be running with an older spec. A newer Build ends it, and so
 	// do Kill and Remove. A Build also fills volumes, for DesiredVolume.take_over or an offline move (migrate_disks.go).
+	// It copies the originals of Assignment.Importing only with Action.Import.
 	Build Verb = iota + 1
 	// Start creates the instance's directory and new own volumes, and starts its shim and hypervisor. Done is sent
 	// as soon as the shim has been spawned or has refused, and reports follow. Starting a running
@@ -38,9 +39,9 @@ const (
 	// Extend raises the deadlines of the lease pages of an epoch, and deletes unused pages. A deadline that
 	// has passed is raised too, which lets suspended instances continue. Extend has no answer, and waits for no disk.
 	Extend
-	// Prepare lists all Nix runners to keep ready for VMs that run elsewhere. Other prepared runners are
-	// released. Observed.Prepared reports every change.
-	Prepare
+	// ReconcileRoots lists all Nix store paths to keep. Missing ones are copied, and those of earlier lists are
+	// released. Observed.Roots answers each list, and reports every later change.
+	ReconcileRoots
 	// Pause stops the guest: no guest code runs until Resume. Pausing an instance that is paused or
 	// has exited succeeds.
 	Pause
@@ -106,7 +107,7 @@ const (
 )
 
 var verbNames = [...]string{
-	"?", "Build", "Start", "Stop", "Kill", "Rebind", "Remove", "Extend", "Prepare", "Pause", "Resume",
+	"?", "Build", "Start", "Stop", "Kill", "Rebind", "Remove", "Extend", "ReconcileRoots", "Pause", "Resume",
 	"Probe", "Receive", "TakeOver", "Send", "CancelMigration", "ReconcileVolumes", "Snapshot", "KeepSnapshots", "Balloon", "Abandon",
 	"ProbeMachines", "StartContainer", "StopContainer", "TestDisk",
 }
@@ -131,12 +132,14 @@ type Action struct {
 	Assignment *logv1.Assignment
 	// Host is the epoch in which the action was issued, which selects the lease page.
 	Host shim.Host
+	// Import is set for a Build that is to copy the originals of Assignment.Importing. The VM then has no process.
+	Import bool
 	// Leases are the deadlines that Extend writes, one per page.
 	Leases []Lease
 	// Unused has the lengths of the pages that Extend deletes, in milliseconds. No instance uses them.
 	Unused []uint32
-	// Preparations are the runners that Prepare keeps ready.
-	Preparations []*logv1.Preparation
+	// Roots is the list of ReconcileRoots, which also has a Revision.
+	Roots []*logv1.DesiredRoot
 	// MachineProbes are the machines for ProbeMachines.
 	MachineProbes []*logv1.MachineProbe
 	// Container is the name of the container that a Probe, a StartContainer or a StopContainer is for.
@@ -341,7 +344,7 @@ type Done struct {
 	Err    string
 	// Missing lists, for a failed Start, the uids of the own volumes with one copy that have vanished or shrunk.
 	Missing []string
-	// Runner is the result of a successful Build of a NixOS VM or flake. The list of nodes is empty.
+	// Runner is the result of a successful Build of a NixOS VM or flake.
 	Runner *logv1.Runner
 	// Sockets is the result of a Probe with Inspect.
 	Sockets Sockets

@@ -6,7 +6,13 @@ import (
 	"github.com/blixard/blixard/vmm/mark"
 )
 
-const buildingMessage = "the host is building or fetching the files of the VM"
+// buildingMessage returns the message of a VM that waits for its Build.
+func (u *Unit) buildingMessage() string {
+	if len(u.Want.Importing) > 0 {
+		return "the host is building the VM, and importing " + u.Want.Importing[0]
+	}
+	return "the host is building or fetching the files of the VM"
+}
 
 // buildState tracks the Builds of a VM. A Build runs concurrently with other actions, and may be for a
 // newer spec than the running one.
@@ -17,6 +23,9 @@ type buildState struct {
 	builtSpec spec          // spec of the newest successful Build
 	runner    *logv1.Runner // the result of that Build
 	failed    failedBuilds
+
+	imports     bool // the newest Build has Action.Import
+	hasImported bool // so had the newest successful one
 }
 
 // failedBuilds has the error and backoff of builds that failed while an older spec was running or
@@ -39,6 +48,10 @@ func (u *Unit) assignedSpec() spec {
 
 // isBuilt reports whether the newest successful Build was for the assigned spec.
 func (u *Unit) isBuilt() bool { return u.build.builtSpec == u.assignedSpec() }
+
+// needsImport reports whether the assigned spec needs another Build, because the guest could still write to its
+// originals during the previous one.
+func (u *Unit) needsImport() bool { return len(u.Want.Importing) > 0 && !u.build.hasImported }
 
 // hasIssuedBuild reports whether the newest Build was for the assigned spec, whatever its result.
 func (u *Unit) hasIssuedBuild() bool { return u.build.spec == u.assignedSpec() }
@@ -84,6 +97,8 @@ func (u *Unit) needsBuildWhileRunning() bool {
 
 func (u *Unit) issueBuild(c Context) *Action {
 	a := u.newAction(c, Build)
+	a.Import = len(u.Want.Importing) > 0 && !u.MayHaveProcess()
+	u.build.imports = a.Import
 	u.build.spec = u.assignedSpec()
 	u.build.id = a.ID
 	u.build.cancelled = false
@@ -116,6 +131,7 @@ func (u *Unit) finishBuild(now int64, d Done) {
 		mark.ReachIf(u.Want != nil && !u.hasIssuedBuild(), "nix: a build succeeds after its spec was replaced")
 		u.build.builtSpec = u.build.spec
 		u.build.runner = d.Runner
+		u.build.hasImported = u.build.imports
 		u.build.failed = failedBuilds{}
 	case u.Seen.Liveness == Alive || u.fallbackSpec() != nil:
 		u.build.failed.count++

@@ -123,6 +123,8 @@ func (k *dialogueState) setAssignment(d *datadriven.TestData) {
 			fmt.Sscan(arg.Vals[0], &a.SpecGeneration)
 		case "renew":
 			a.RestartWhenBuilt = true
+		case "importing":
+			a.Importing = []string{"/srv/var"}
 		case "fallback":
 			a.Fallback = &logv1.Generation{Spec: a.Spec}
 			fmt.Sscan(arg.Vals[0], &a.Fallback.SpecGeneration)

@@ -193,7 +193,7 @@ func (u *Unit) planReceive(now int64, c Context) *Action {
 	case u.isBuilding():
 		return nil
 	default:
-		u.setStatus(logv1.Phase_PHASE_BUILDING, vocab.Building, buildingMessage)
+		u.setStatus(logv1.Phase_PHASE_BUILDING, vocab.Building, u.buildingMessage())
 		return u.issueBuild(c)
 	}
 }

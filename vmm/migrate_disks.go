@@ -54,7 +54,7 @@ func (u *Unit) planCopyDisks(c Context) *Action {
 	} else if u.isBuilt() {
 		return nil
 	}
-	u.setStatus(logv1.Phase_PHASE_BUILDING, vocab.Building, buildingMessage)
+	u.setStatus(logv1.Phase_PHASE_BUILDING, vocab.Building, u.buildingMessage())
 	return u.issueBuild(c)
 }
 

@@ -24,8 +24,8 @@ type Observed struct {
 	Reachable []uint64
 	// Disk, when not 0, is the result of a TestDisk.
 	Disk DiskCondition
-	// Prepared, when not nil, lists all Nix runners requested by Prepare that are ready.
-	Prepared []*logv1.Prepared
+	// Roots, when not nil, lists the paths of the newest ReconcileRoots that the host lacks.
+	Roots *logv1.RootReport
 	// Kept, when not 0, is the revision of a KeepList that was applied. Missing lists its snapshots
 	// that are absent or incomplete.
 	Kept    uint64

@@ -5,15 +5,14 @@ import (
 )
 
 // Runners lists the Nix store paths of one VM on a host. The paths must not be garbage collected: a
-// running VM is stopped by its own runner, and a rollback should need no build.
+// running VM is stopped by its own runner, and the cluster learns of a build only after its end. ReconcileRoots keeps
+// the earlier ones.
 type Runners struct {
 	// Booted is the runner of the newest attempt.
 	Booted string `json:"booted,omitempty"`
 	// Current is the runner that was built last, for the spec of Generation.
 	Current    string `json:"current,omitempty"`
 	Generation uint32 `json:"generation,omitempty"`
-	// Previous is the former value of Current.
-	Previous string `json:"previous,omitempty"`
 }
 
 // ForGeneration returns Current if it was built for a spec generation, and "" otherwise.
@@ -26,10 +25,7 @@ func (r Runners) ForGeneration(generation uint32) string {
 
 // WithBuilt returns r with path as the newest build, for a spec generation.
 func (r Runners) WithBuilt(path string, generation uint32) Runners {
-	if path != r.Current {
-		r.Previous = r.Current
-		r.Current = path
-	}
+	r.Current = path
 	r.Generation = generation
 	return r
 }
@@ -46,7 +42,7 @@ func (r Runners) WithBooted(path string, generation uint32) Runners {
 
 // Paths returns all paths, without duplicates.
 func (r Runners) Paths() (all []string) {
-	for _, path := range []string{r.Booted, r.Current, r.Previous} {
+	for _, path := range []string{r.Booted, r.Current} {
 		if path != "" && !slices.Contains(all, path) {
 			all = append(all, path)
 		}

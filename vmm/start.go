@@ -18,6 +18,7 @@ import (
 //   - The backoff has passed. A new request or a new spec resets it.
 //   - The host has a lease, and is not shutting down.
 //   - The spec is built. Until then, an older spec is started if fallbackSpec returns one.
+//   - The originals of new imports are copied, and the cluster has recorded that.
 //   - The dependencies are ready, or have had their time: see dependencies.go.
 func (u *Unit) planStart(now int64, c Context) *Action {
 	if u.hasCopiedDisks() {
@@ -54,8 +55,15 @@ func (u *Unit) planStart(now int64, c Context) *Action {
 		return nil
 	}
 
-	if !u.isBuilt() {
+	if !u.isBuilt() || u.needsImport() {
 		return u.planBuildOrFallback(now, c)
+	}
+
+	// Until the cluster has recorded the copies, it may return the VM to its originals. These would lack the guest's writes.
+	if len(u.Want.Importing) > 0 {
+		mark.Reach("imports: a start waits for the record of the copies")
+		u.setStatus(logv1.Phase_PHASE_BUILDING, vocab.Building, "the host has copied the data, and waits for the cluster to record that")
+		return nil
 	}
 	if u.waitsForDependencies(now) {
 		return nil
@@ -105,14 +113,14 @@ func (u *Unit) planBuildOrFallback(now int64, c Context) *Action {
 	hasFallback := u.fallbackSpec() != nil
 	if !u.isBuilding() && !u.waitsUntil(now, u.build.failed.retryAt) {
 		if !hasFallback {
-			u.setStatus(logv1.Phase_PHASE_BUILDING, vocab.Building, buildingMessage)
+			u.setStatus(logv1.Phase_PHASE_BUILDING, vocab.Building, u.buildingMessage())
 		}
 		return u.issueBuild(c)
 	}
 
 	if !hasFallback {
 		if u.build.id != 0 {
-			u.setStatus(logv1.Phase_PHASE_BUILDING, vocab.Building, buildingMessage)
+			u.setStatus(logv1.Phase_PHASE_BUILDING, vocab.Building, u.buildingMessage())
 		}
 		return nil
 	}
@@ -230,6 +238,7 @@ func (u *Unit) fallbackAssignment() *logv1.Assignment {
 	assignment.SpecGeneration = fallback.SpecGeneration
 	assignment.Pins = fallback.Pins
 	assignment.Runner = fallback.Runner
+	assignment.RunnerAddresses = assignment.FallbackAddresses
 	assignment.Fallback = nil
 	assignment.Fresh = false
 

@@ -6,7 +6,7 @@
 //
 // The guest prints a line with a counter at each tick, and powers off when the power button is
 // pressed. With a network, it runs an echo server on TCP and UDP port 7. The program can also dial the echo
-// server of another guest, and prints a line for each reply. The file records.go has a service for the demo.
+// server of another guest, and prints a line for each reply. The files records.go and diary.go have more services.
 //
 // Hosts and tests parse these console lines, so they are an interface:
 //
@@ -104,6 +104,7 @@ func run(out *pid1.Console, params testparams.Params, pressed <-chan pid1.Press)
 	leaveNotes(out, params)
 	reportHostKey(out, params.Params)
 	mountShares(out, params)
+	mountFileSystems(out, params)
 	out.Printf("up name=%s uid=%s attempt=%d", params.Name, params.UID, params.Attempt)
 
 	if nets := params.Nets.List(); len(nets) > 0 {

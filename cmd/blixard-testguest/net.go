@@ -35,6 +35,9 @@ func serveNet(out *pid1.Console, interfaces *pid1.Interfaces, nets []boot.Net, p
 	if p.Records != "" {
 		go serveRecords(out, p)
 	}
+	if p.Diary != "" {
+		go serveDiary(out, p.Diary)
+	}
 
 	go echoDatagrams(datagrams)
 	serveConnections(listener, echoStream)

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"strings"
 
 	"golang.org/x/sys/unix"
 
@@ -30,6 +31,31 @@ func mountShares(out *pid1.Console, p testparams.Params) {
 			out.Printf("error: share %s: %v", tag, err)
 		}
 	}
+}
+
+// mountFileSystems mounts the shares and disks in p.Mount.
+func mountFileSystems(out *pid1.Console, p testparams.Params) {
+	for _, entry := range splitList(p.Mount) {
+		if err := mountFileSystem(p, entry); err != nil {
+			out.Printf("error: mount %s: %v", entry, err)
+		}
+	}
+}
+
+func mountFileSystem(p testparams.Params, entry string) (err error) {
+	kind, rest, _ := strings.Cut(entry, ":")
+	source, dir, _ := strings.Cut(rest, ":")
+	if kind != "virtiofs" {
+		source, _, err = findDisk(p.Params, source)
+		if err != nil {
+			return err
+		}
+	}
+
+	if err := os.MkdirAll(dir, 0o755); err != nil {
+		return err
+	}
+	return unix.Mount(source, dir, kind, 0, "")
 }
 
 func mountShare(out *pid1.Console, tag, note string) error {

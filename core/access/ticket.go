@@ -65,9 +65,8 @@ func CheckTicket(ticket *logv1.Ticket, use TicketUse, now LeaderTime) *logv1.Err
 
 // DesiredState is what the cluster has assigned to one host.
 type DesiredState struct {
-	Assignments  []*logv1.Assignment
-	Preparations []*logv1.Preparation
-	Volumes      []*logv1.DesiredVolume
+	Assignments []*logv1.Assignment
+	Volumes     []*logv1.DesiredVolume
 }
 
 // Require reports whether the desired state requires a request to the node with the id target.
@@ -79,11 +78,6 @@ func (o DesiredState) Require(target uint64, use TicketUse) bool {
 	}
 	for _, volume := range o.Volumes {
 		if use.Purpose == logv1.Purpose_PURPOSE_IMAGE && hasArtifact(volume.Replication.GetPrefetch(), use.Object) {
-			return true
-		}
-	}
-	for _, preparation := range o.Preparations {
-		if fetchesRunner(preparation.Runner, target, use) {
 			return true
 		}
 	}
@@ -102,15 +96,9 @@ func assignmentRequires(assignment *logv1.Assignment, target uint64, use TicketU
 	case logv1.Purpose_PURPOSE_MIGRATION: // the source of a live migration sends to the target
 		return isThisMove && !move.Offline && move.Role == logv1.MigrationRole_MIGRATION_ROLE_SOURCE
 	}
-	return fetchesRunner(assignment.Runner, target, use) || fetchesRunner(assignment.Fallback.GetRunner(), target, use)
+	return false
 }
 
 func hasArtifact(artifacts []*blixardv1.ImageRef, digest string) bool {
 	return slices.ContainsFunc(artifacts, func(ref *blixardv1.ImageRef) bool { return ref.Digest == digest })
-}
-
-// fetchesRunner reports whether a use gets a built runner from a node that stores it. The runner may be nil.
-func fetchesRunner(runner *logv1.Runner, target uint64, use TicketUse) bool {
-	isForRunner := use.Purpose == logv1.Purpose_PURPOSE_BUILD && runner.GetStorePath() == use.Object
-	return isForRunner && slices.Contains(runner.GetNodes(), target)
 }

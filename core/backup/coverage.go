@@ -8,6 +8,7 @@ import (
 	"github.com/blixard/blixard/core/backup/calendar"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 // The kinds that only a Gap has.
@@ -26,7 +27,7 @@ const (
 	Temporary      GapReason = "Temporary"
 	HostPath       GapReason = "HostPath" // the path of the share or the disk
 	Device         GapReason = "Device"   // its kind or address
-	FlakeSource    GapReason = "FlakeSource"
+	SystemOptedOut GapReason = "SystemOptedOut"
 	Snapshot       GapReason = "Snapshot"
 	OrphanedDisk   GapReason = "OrphanedDisk" // its name or uid
 )
@@ -54,8 +55,8 @@ func (g Gap) String() string {
 		return fmt.Sprintf("the path %q that %s uses on its host", g.Detail, thing)
 	case Device:
 		return fmt.Sprintf("the device %s of %s", g.Detail, thing)
-	case FlakeSource:
-		return "the source of " + thing + ", whose flake is fetched by its reference"
+	case SystemOptedOut:
+		return "the built system of " + thing + ", whose backup_system is off"
 	case OrphanedDisk:
 		return fmt.Sprintf("the orphaned disk %q on %s", g.Detail, thing)
 	}
@@ -85,6 +86,12 @@ func Coverage(s State) (subjects []Subject, gaps []Gap) {
 	return append(dataSubjects(s), cluster), gaps
 }
 
+// HasSystem reports whether the backups of a VM with a spec contain a system that Nix has built.
+func HasSystem(spec *blixardv1.VMSpec) bool {
+	hasOptedOut := spec.BackupSystem != nil && !*spec.BackupSystem
+	return vmspec.NixBuilt(spec) && !hasOptedOut
+}
+
 func gapsOfVM(vm *logv1.VM) (gaps []Gap) {
 	if vm.Deleting {
 		return nil
@@ -100,8 +107,8 @@ func gapsOfVM(vm *logv1.VM) (gaps []Gap) {
 		add(Temporary, "")
 	}
 
-	if vm.Spec.GetFlake().GetRef() != "" {
-		add(FlakeSource, "")
+	if vmspec.NixBuilt(vm.Spec) && !HasSystem(vm.Spec) {
+		add(SystemOptedOut, "")
 	}
 
 	paths := vmspec.DataPaths(vm.Spec, vm.Runner)

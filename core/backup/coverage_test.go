@@ -8,12 +8,13 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
-func TestSourceIsCoveredOnlyForAnUploadedFlake(t *testing.T) {
-	for want, flake := range map[string]*blixardv1.Flake{
-		"[]": {From: &blixardv1.Flake_Packed{Packed: &blixardv1.ImageRef{}}},
-		"[the source of the VM db, whose flake is fetched by its reference]": {From: &blixardv1.Flake_Ref{Ref: "github:me/infra"}},
+func TestSystemIsCoveredUnlessItsOwnerOptsOut(t *testing.T) {
+	for want, backupSystem := range map[string]*bool{
+		"[]": nil,
+		"[the built system of the VM db, whose backup_system is off]": new(false),
 	} {
-		vm := &logv1.VM{Name: "db", Spec: &blixardv1.VMSpec{Source: &blixardv1.VMSpec_Flake{Flake: flake}}}
+		flake := &blixardv1.VMSpec_Flake{Flake: &blixardv1.Flake{Ref: "github:me/infra"}}
+		vm := &logv1.VM{Name: "db", Spec: &blixardv1.VMSpec{Source: flake, BackupSystem: backupSystem}}
 		if got := fmt.Sprint(gapsOfVM(vm)); got != want {
 			t.Errorf("the gaps are %s, want %s", got, want)
 		}

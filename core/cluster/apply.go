@@ -35,6 +35,7 @@ func (s *State) beginEntry(before *State, index, term uint64, cmd *logv1.Command
 }
 
 func (tx *tx) endEntry() {
+	tx.settleRoots()
 	tx.raiseRevisions()
 	tx.raiseHostRevisions()
 	tx.storeRecord(metaKey, tx.meta)
@@ -77,6 +78,7 @@ func (tx *tx) applyConsequences() {
 	tx.repairCopies()
 
 	tx.settleReservations()
+	tx.chooseStandbys()
 	if tx.holdersChanged {
 		tx.runTask(task{kind: AddressesTask}, tx.placeFloatingAddresses)
 	}

@@ -5,6 +5,7 @@ import (
 
 	"github.com/blixard/blixard/core/network"
 	"github.com/blixard/blixard/core/record"
+	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -99,6 +100,10 @@ func (s *State) assignSpecAndInputs(assignment *logv1.Assignment, vm *logv1.VM, 
 	assignment.Pins = vm.Pins
 	assignment.Fresh = vm.Fresh
 	assignment.TakeOver = vm.TakeOver
+	assignment.Original = vm.Original
+	assignment.ExistingPaths = vm.ExistingPaths
+	assignment.Importing = vm.Importing
+	assignment.ReusedOriginals = vm.ReusedOriginals
 
 	// The target of a migration must match the size of the running guest, which a pending resize has not changed yet.
 	if assignment.Migration.GetRole() == logv1.MigrationRole_MIGRATION_ROLE_TARGET {
@@ -114,30 +119,16 @@ func (s *State) assignSpecAndInputs(assignment *logv1.Assignment, vm *logv1.VM, 
 	assignment.Volumes = s.volumeConfigs(vm, node, fallback.GetSpec())
 
 	assignment.Runner = vm.Runner
-	runnerToFetch := vm.Runner
-	if runnerToFetch == nil {
-		runnerToFetch = fallback.GetRunner()
+	if vmspec.NixBuilt(vm.Spec) {
+		assignment.RunnerAddresses = s.sourcesFor(node, record.SystemPath(vm.Spec, vm.Runner))
+		assignment.FallbackAddresses = s.sourcesFor(node, fallback.GetRunner().GetStorePath())
+		assignment.SourceAddress = s.sourceAddress(vm.Spec, node)
 	}
-	assignment.RunnerAddresses = s.runnerAddresses(runnerToFetch, node)
 
 	assignment.Artifacts = record.InputArtifacts(vm.Spec, vm.Pins)
 	if fallback != nil {
 		assignment.Artifacts = append(assignment.Artifacts, record.InputArtifacts(fallback.Spec, fallback.Pins)...)
 	}
-}
-
-// respondingFirst returns the ids of nodes, with those of unresponsive hosts last. A host tries its sources in
-// turn, and after a failover one of them is usually the lost host.
-func (s *State) respondingFirst(ids []uint64) []uint64 {
-	var responding, silent []uint64
-	for _, id := range ids {
-		if node := s.Node(id); node.GetHost() != nil && isUnresponsive(node) {
-			silent = append(silent, id)
-		} else {
-			responding = append(responding, id)
-		}
-	}
-	return append(responding, silent...)
 }
 
 // migrationTask returns the task for a host as source or target of the VM's migration.

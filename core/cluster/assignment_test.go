@@ -40,7 +40,7 @@ func TestUnbuiltSpecIsPlacedWithItsFallback(t *testing.T) {
 	s.fence("ant", epochFenced)
 	s.wantVM("web", fields{"Placement.Vcpus": 3, "Placement.MemoryMib": 600, "Placement.DiskMib": built.DiskMib})
 	wantFields(t, s.assigned("bee", "web"), fields{
-		"Runner": nil, "Fallback.SpecGeneration": 1, "RunnerAddresses": []string{"ant:1"}, "Artifacts.0": aKernel, "Volumes.0.Disk": "both.img",
+		"Runner": nil, "Fallback.SpecGeneration": 1, "Artifacts.0": aKernel, "Volumes.0.Disk": "both.img",
 	})
 	s.observe("web")
 	wantFields(t, s.assigned("bee", "web"), fields{"Runner": s.VM("web").Runner, "Fallback": nil, "RunnerAddresses": nil, "Artifacts": nil, "Volumes.0.Disk": "both.img"})
@@ -82,9 +82,9 @@ func TestFallbackNeedsItsDisks(t *testing.T) {
 	wantFields(t, s.assigned("ant", "web"), fields{"Fallback": nil})
 }
 
-func TestSilentHostIsTheLastSource(t *testing.T) {
-	s := newScene(t, "ant", "bee", "cat")
-	runner := &logv1.Runner{Nodes: []uint64{s.id("ant"), s.id("bee")}}
+func TestSilentHostIsNoSource(t *testing.T) {
+	s := keptScene(t)
 	s.suspect("ant", true)
-	wantEqual(t, strings.Join(s.runnerAddresses(runner, s.id("cat")), " "), "bee:1 ant:1")
+	wantEqual(t, strings.Join(s.sourcesOf("/nix/store/v1"), " "), "bee:1")
+	s.wantHolders("/nix/store/v1", "bee", "ant")
 }

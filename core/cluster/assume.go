@@ -1,19 +1,27 @@
 package cluster
 
 import (
+	"cmp"
+
 	"github.com/blixard/blixard/core/copies"
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
+	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/proto/vocab"
 )
 
 // AssumeDone changes the state as if the hosts had reached the desired state of a VM: its removal, its move, the copies
-// of its volumes and its start. A host that does not respond does nothing.
+// of its volumes and of its system, and its start. A host that does not respond does nothing.
 //
 // The changes have no log entry, so the state must be the result of [State.Fork].
 func (s *State) AssumeDone(name string) {
-	for _, step := range []func(*tx, *logv1.VM){(*tx).assumeRemoved, (*tx).assumeVolumes, (*tx).assumeSwitched, (*tx).assumeRunning} {
+	steps := []func(*tx, *logv1.VM){(*tx).assumeRemoved, (*tx).assumeVolumes, (*tx).assumeSwitched, (*tx).assumeRunning}
+	if vmspec.NixBuilt(s.VM(name).GetSpec()) {
+		steps = append(steps, (*tx).assumeSystemCopied)
+	}
+
+	for _, step := range steps {
 		vm := s.VM(name)
 		if vm.GetPlacement() == nil || isUnresponsive(s.Node(vm.Placement.NodeId)) {
 			return
@@ -106,6 +114,7 @@ func (tx *tx) assumeRunning(vm *logv1.VM) {
 	}
 	tx.assumeObserved(vm, &logv1.Observation{
 		Containers:      containers,
+		Runner:          assumedRunner(vm),
 		Phase:           logv1.Phase_PHASE_RUNNING,
 		Reason:          string(vocab.Running),
 		Attempt:         vm.Status.GetAttempt() + 1,
@@ -115,6 +124,23 @@ func (tx *tx) assumeRunning(vm *logv1.VM) {
 		Lease:           vm.Placement.TargetLease,
 		LeaseMs:         vm.Placement.TargetLeaseMs,
 	})
+}
+
+// assumedRunner returns the result of the build that a VM waits for, or nil. Only the real one can show that the VM may move live.
+func assumedRunner(vm *logv1.VM) *logv1.Runner {
+	if !awaitsNixBuild(vm) {
+		return nil
+	}
+	return &logv1.Runner{StorePath: cmp.Or(record.SystemPath(vm.Spec, nil), "/assumed/"+vm.Uid), Stays: text.IsBeingBuilt.With()}
+}
+
+func (tx *tx) assumeSystemCopied(vm *logv1.VM) {
+	system := vm.Runner.GetStorePath()
+	for _, id := range keepersOf(vm) {
+		if isSource(tx.Node(id)) && tx.Root(id, system).GetError() == "" {
+			tx.recordHolder(id, system)
+		}
+	}
 }
 
 // assumeObserved applies an observation as the answer of a VM's host to its newest assignment.

@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"slices"
 
 	"github.com/blixard/blixard/core/record"
@@ -14,6 +15,18 @@ import (
 
 // The disks of a backup fit the guest that has written them. So a restored VM gets the effective spec of its backup,
 // with the image, the kernel and the writable layer of that time. No name of an image is looked up again.
+
+// FallbackGeneration returns the earlier generation with which a VM starts while its newest spec is not built, or nil.
+func (s *State) FallbackGeneration(vm *logv1.VM) *logv1.Generation { return s.fallbackGeneration(vm) }
+
+// StartingSystem returns the store path of the Nix system with which a VM would start, or "" if it has none or that is not
+// known yet. isBuilt reports whether a host has ever reported that system.
+func (s *State) StartingSystem(vm *logv1.VM) (storePath string, isBuilt bool) {
+	if earlier := s.fallbackGeneration(vm); earlier != nil {
+		return earlier.Runner.StorePath, true
+	}
+	return record.SystemPath(vm.Spec, vm.Runner), vm.Runner != nil
+}
 
 // restoreSavedVM gives a stopped VM the spec and the disks of a backup, or creates a stopped VM with them.
 func (tx *tx) restoreSavedVM(restored *logv1.RestoredVM) *logv1.Response {
@@ -33,6 +46,7 @@ func (tx *tx) restoreSavedVM(restored *logv1.RestoredVM) *logv1.Response {
 
 	vm := copyVM(tx.VM(restored.Name))
 	vm.ChangeRevision = tx.index
+	addExistingPaths(vm, restored.ExistingPaths)
 	vm.DesiredContainers = restoredContainers(vm, restored.DesiredContainers)
 	vm.Tags, refusal = tx.restoredTags(vm.Tags, restored.Tags)
 	if refusal != nil {
@@ -43,6 +57,9 @@ func (tx *tx) restoreSavedVM(restored *logv1.RestoredVM) *logv1.Response {
 		return refusal
 	}
 	tx.storeWithRestoredData(vm)
+	if path := record.SystemPath(saved.Spec, saved.Runner); path != "" {
+		tx.recordHolder(restored.SystemNodeId, path)
+	}
 
 	// Each staged volume had one copy. The others are requested now, because the VM may stay stopped for long.
 	edits, refusal := tx.planStartCopyCounts(vm)
@@ -63,7 +80,7 @@ func (s *State) checkedGeneration(restored *logv1.RestoredVM) (*logv1.Generation
 	if refusal := s.checkArtifacts(record.InputArtifacts(saved.Spec, saved.Pins)); refusal != nil {
 		return nil, refusal
 	}
-	if refusal := s.checkLeaseLength(saved.Spec); refusal != nil {
+	if refusal := cmp.Or(s.checkLeaseLength(saved.Spec), checkExistingPaths(restored.ExistingPaths)); refusal != nil {
 		return nil, refusal
 	}
 
@@ -87,6 +104,7 @@ func (tx *tx) createSavedVM(restored *logv1.RestoredVM, saved *logv1.Generation)
 	vm.SpecRevision = tx.index
 	vm.Pins = saved.Pins
 	vm.Runner = saved.Runner
+	tx.restoreShares(vm, restored)
 	if refusal := tx.restoreOwnDisks(vm, saved, restored.Disks, tx.allowsEphemeralDisks(vm)); refusal != nil {
 		return refusal
 	}
@@ -97,6 +115,12 @@ func (tx *tx) createSavedVM(restored *logv1.RestoredVM, saved *logv1.Generation)
 	}
 	edits, refusal := tx.planVolumeCopyCounts(vm, nil, empty)
 	if refusal != nil {
+		return refusal
+	}
+	if refusal := addReusedOriginals(vm, restored.ReuseOriginals); refusal != nil {
+		return refusal
+	}
+	if refusal := cmp.Or(tx.planImportsOfNewVM(vm, empty), tx.checkOriginals(vm, nil)); refusal != nil {
 		return refusal
 	}
 	tx.storeVolumeCopyCounts(vm, edits, empty)
@@ -143,7 +167,12 @@ func (tx *tx) revertToSavedVM(restored *logv1.RestoredVM, saved *logv1.Generatio
 	tx.settleReservations() // a writable layer is idle, so the space for the next spec does not include it
 
 	hasOtherRunner := saved.Runner != nil && saved.Runner.StorePath != old.Runner.GetStorePath()
-	resp := tx.replaceSpec(tx.VM(old.Name), saved, change{event: vocab.EventVMRolledBack, otherRunner: hasOtherRunner})
+	resp := tx.replaceSpec(tx.VM(old.Name), saved, change{
+		event:         vocab.EventVMRolledBack,
+		otherRunner:   hasOtherRunner,
+		restoresDisks: true,
+		reuse:         restored.ReuseOriginals,
+	})
 	if resp.Error != nil {
 		return resp
 	}

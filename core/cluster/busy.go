@@ -55,6 +55,12 @@ var operations = []operation{
 		refusal:    text.VMSnapshotting,
 	},
 	{
+		// The guest may still run with the originals, which the spec no longer shows.
+		isUnderWay: func(_ *State, vm *logv1.VM) bool { return len(vm.Importing) > 0 },
+		admits:     anyRequest &^ (toMove | toSnapshot | toRevert),
+		refusal:    text.VMImporting,
+	},
+	{
 		// PREPARING, SENDING and HANDED_OVER: both hosts must have the same guest. A restart cancels the move.
 		isUnderWay: func(_ *State, vm *logv1.VM) bool { return record.IsMigrating(vm) },
 		admits:     toStart | toPowerContainer | toStayOnHost,

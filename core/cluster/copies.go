@@ -31,6 +31,7 @@ func (s *State) copyView() copies.View {
 		Volume:     s.VolumeByUID,
 		Labels:     placement.HostLabels,
 		CouldRun:   s.couldRun,
+		Suits:      s.suitsVM,
 		BusyOn:     s.busyCopiesOn,
 	}
 }
@@ -237,7 +238,10 @@ func (tx *tx) repairCopies() {
 
 		for _, name := range sortedSet(vms) {
 			if vm := tx.VM(name); vm != nil {
-				tx.runTask(task{kind: CopiesTask, vm: name}, func() { tx.followCopies(vm) })
+				tx.runTask(task{kind: CopiesTask, vm: name}, func() {
+					tx.followImports(vm)
+					tx.followCopies(tx.VM(name))
+				})
 			}
 		}
 	}
@@ -349,8 +353,8 @@ func (tx *tx) recordDataHosts(old *logv1.VM) bool {
 	vm := copyVM(old)
 	haveSharesChanged := tx.recordShares(vm)
 	vm.CopyNodes = view.CommonHosts(vm)
-	if vmspec.NixBuilt(vm.Spec) && !slices.Equal(view.PrebuildHosts(vm), vm.PreparedNodes) {
-		tx.choosePrebuildHosts(vm)
+	if vmspec.NixBuilt(vm.Spec) { // the hosts of its copies are standbys
+		tx.roots.vms = append(tx.roots.vms, vm.Name)
 	}
 
 	// A pending restore would tie the VM to the host that it has left, because the snapshot is there.
@@ -360,7 +364,7 @@ func (tx *tx) recordDataHosts(old *logv1.VM) bool {
 		vm, _ = tx.cancelRestore(vm, &logv1.Node{}, text.RestoreHostLeft)
 	}
 
-	hasSameHosts := slices.Equal(vm.CopyNodes, old.CopyNodes) && slices.Equal(vm.PreparedNodes, old.PreparedNodes)
+	hasSameHosts := slices.Equal(vm.CopyNodes, old.CopyNodes)
 	isUnchanged := hasSameHosts && !haveSharesChanged && vm.Restore == old.Restore
 	if isUnchanged {
 		return false

@@ -43,10 +43,10 @@ func TestVolumesOfAFlakeGetCopies(t *testing.T) {
 	s.runHosts()
 	s.wantInSync("cat", "dog")
 	wantFields(t, s.VM("db"), fields{"CopyNodes": []uint64{s.id("dog")}})
-	wantEqual(t, s.Preparations(s.id("dog"))[0].Runner.StorePath, "/nix/store/two")
+	wantEqual(t, s.Root(s.id("dog"), "/nix/store/two").GetUsers(), 1)
 	s.observe("db", withoutBuild) // with the short lease
 	s.fence("cat", epochFenced)
-	wantFields(t, s.VM("db"), fields{"Placement.NodeId": s.id("dog"), "PreparedNodes": []uint64{s.id("cat")}})
+	wantFields(t, s.VM("db"), fields{"Placement.NodeId": s.id("dog"), "PreparedNodes": []uint64{s.id("ant"), s.id("cat")}}) // cat is silent
 }
 
 func TestVolumeThatAFlakeDropsIsKeptUntilItsVMIsDeleted(t *testing.T) {

@@ -37,12 +37,17 @@ func (s *State) defaultCopyCount(spec *blixardv1.VMSpec) uint32 {
 	if count == spec.Copies {
 		return count
 	}
+	count = min(count, s.PossibleCopies(spec, nil))
+	if count == 1 {
+		return 0
+	}
 
 	// The user has not asked for copies, so they must not be the reason why no host could ever run the VM.
 	plain := s.specNeed(spec)
 	replicated := s.specNeed(spec)
 	replicated.Wants = append(replicated.Wants, vmspec.WantCopies)
 	replicated.DiskFiles = replicated.Nix
+	replicated.SharedPaths = vmspec.DataPaths(spec, nil)
 	fitsEmptyHost := func(need schedule.Requirements) bool {
 		hosts := s.candidates(s.hosts.FittingWhenEmpty(&need), need)
 		return schedule.FitsWhenEmpty(hosts, need)
@@ -152,6 +157,10 @@ func (tx *tx) planVolumeCopyCounts(vm, old *logv1.VM, created []*logv1.ClusterVo
 		if refusal := tx.checkCopyCount(vm.Spec.Copies); refusal != nil {
 			return nil, refusal
 		}
+	}
+
+	if refusal := tx.checkCopyHosts(vm, old); refusal != nil && !isClone {
+		return nil, refusal
 	}
 
 	count := tx.copyCount(vm, old)
@@ -466,9 +475,4 @@ func (tx *tx) repairVolume(op *logv1.RepairVolumeOp) *logv1.Response {
 	tx.storeEdit(edit)
 	tx.repairCopies() // now, so that the response shows the first steps
 	return volumeResponse(tx.Volume(volume.Name))
-}
-
-// HostLossRisk returns why a VM would not start on another host with its data if its own were lost now, or "".
-func (s *State) HostLossRisk(vm *logv1.VM) copies.Risk {
-	return s.copyView().Risk(vm, s.Servers, func(n *logv1.Node) bool { return s.couldRun(vm, n) })
 }

@@ -512,6 +512,7 @@ func TestDroppedDiskStaysOnItsHost(t *testing.T) {
 	dropped := s.diskOf("web", "old.img")
 	s.refuse(&logv1.RemoveNodeOp{Name: "ant"}, codePrecondition, text.NodeHasDroppedDisk, "ant", "old.img", "web", dropped.Name)
 	s.accept(&logv1.DeleteVolumeOp{Name: dropped.Name})
+	s.reportRoots("bee")
 	s.accept(&logv1.RemoveNodeOp{Name: "ant"})
 }
 

@@ -89,6 +89,7 @@ func (tx *tx) dispatchVMOp() (_ *logv1.Response, ok bool) {
 		if op.Place.GetReplan() {
 			tx.replan()
 		}
+		tx.roots.vms = append(tx.roots.vms, op.Place.GetStandbysOf()...) // each entry also ends with chooseStandbys
 		return nil, true
 	case *logv1.Command_SetHostKey:
 		return tx.setHostKey(op.SetHostKey), true

@@ -544,7 +544,7 @@ func (r *room) claimHost(vm *logv1.VM, need schedule.Requirements) *logv1.Node {
 
 	// A host with the VM's runner saves a build, but spreading replicas is more important.
 	if len(need.Replicas) == 0 {
-		id := r.ReserveAmong(vm.GetRunner().GetNodes(), vm, need, nil)
+		id := r.ReserveAmong(r.s.systemHosts(vm), vm, need, nil)
 		if host := r.s.Node(id); host != nil {
 			return host
 		}

@@ -47,9 +47,13 @@ func (s *State) Explain(name string, maxHosts int) (*logv1.Explanation, *logv1.E
 
 	view := s.copyView()
 	summary := s.explainPlacement(vm, fits, hosts)
-	summary += view.Describe(vm, s.HostLossRisk(vm))
+	risk := s.HostLossRisk(vm)
+	summary += view.Describe(vm, risk)
+	if risk == copies.NoSystem {
+		summary += s.explainNoSystem(vm)
+	}
 	summary += view.DescribeFaults(vm)
-	summary += s.explainShares(vm)
+	summary += s.explainTies(vm)
 	summary += network.DescribeConflicts(explanation.Vm.PortConflicts)
 	explanation.Summary = text.Sentence(summary)
 
@@ -348,4 +352,16 @@ func (s *State) describeDisksApart(vm *logv1.VM) string {
 		}
 	}
 	return ""
+}
+
+// explainNoSystem returns why no other host has the system of a VM.
+func (s *State) explainNoSystem(vm *logv1.VM) string {
+	isPending, failed := s.SystemCopies(vm)
+	switch {
+	case isPending:
+		return "; it would not start on another host until its system is copied there"
+	case failed != nil:
+		return "; it would not start on another host, because " + s.Node(failed.NodeId).Name + " can't copy its system: " + failed.Error
+	}
+	return "; it would not start on another host, because none has its system"
 }

@@ -16,7 +16,7 @@ func flakeSpec(c *blixardv1.MicrovmConfig) *blixardv1.VMSpec {
 	c.Vcpus = 1
 	c.MemoryBytes = 96 << 20
 	c.HasInterfaces = true
-	return &blixardv1.VMSpec{Source: &blixardv1.VMSpec_Flake{Flake: &blixardv1.Flake{From: &blixardv1.Flake_Ref{Ref: "github:me/infra"}, Config: c}}}
+	return &blixardv1.VMSpec{Source: &blixardv1.VMSpec_Flake{Flake: &blixardv1.Flake{Ref: "github:me/infra", StorePath: "/nix/store/runner", Config: c}}}
 }
 
 func TestFlakeConfigDecidesPlacement(t *testing.T) {
@@ -28,7 +28,7 @@ func TestFlakeConfigDecidesPlacement(t *testing.T) {
 		"forwards its port 2222/tcp":         {&blixardv1.MicrovmConfig{Ports: []*blixardv1.PortForward{{HostPort: 2222, GuestPort: 22}}}, 3},
 		"has no interface eth9":              {&blixardv1.MicrovmConfig{HostLinks: []string{"eth9"}}, 0},
 		"qemu-bridge-helper":                 {&blixardv1.MicrovmConfig{NeedsBridgeHelper: true}, 0},
-		"/srv/mail":                          {&blixardv1.MicrovmConfig{HostPaths: []string{"/srv/mail"}}, 0},
+		"/srv/mail":                          {&blixardv1.MicrovmConfig{Mounts: []*blixardv1.MicrovmMount{{Source: "/srv/mail"}}}, 0},
 		"disk":                               {&blixardv1.MicrovmConfig{DiskBytes: (1 << 25) * blixardv1.MiB}, 0},
 		"no host":                            {&blixardv1.MicrovmConfig{PciDevices: []string{"0000:66:00.0"}}, 1},
 	} {
@@ -49,7 +49,7 @@ func TestFlakeConfigDecidesPlacement(t *testing.T) {
 }
 
 func TestFlakeVMHasDefaultsAndDisksOfMicrovmHost(t *testing.T) {
-	vm := nixScene(t).accept(createCmd("web", flakeSpec(&blixardv1.MicrovmConfig{HostPaths: []string{"/srv/db.img"}, HostVolumes: []string{"/srv/db.img"}}))).GetVm()
+	vm := nixScene(t).accept(createCmd("web", flakeSpec(&blixardv1.MicrovmConfig{Mounts: []*blixardv1.MicrovmMount{{Source: "/srv/db.img", Kind: blixardv1.MountKind_MOUNT_KIND_IMAGE}}}))).GetVm()
 	if vm.Spec.StopGraceMs() != 150_000 || !record.WaitsForHost(vm) {
 		t.Errorf("the grace is %d ms, and the disks are %v", vm.Spec.StopGraceMs(), vm.Volumes)
 	}

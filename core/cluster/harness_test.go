@@ -357,7 +357,7 @@ func (s *scene) addVM(name string, spec *blixardv1.VMSpec) *logv1.VM {
 		return vm
 	}
 
-	vm = edited(vm, fields{"WrittenSpec": &blixardv1.VMSpec{}})
+	vm = edited(s.VM(name), fields{"WrittenSpec": &blixardv1.VMSpec{}})
 	s.lastTx().putRecord(vmKey(name), vm)
 	return vm
 }

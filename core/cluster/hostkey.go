@@ -27,7 +27,7 @@ func (s *State) HostKeys() (list []*logv1.HostKey) {
 // setHostKey stores a key. If several servers create one at the same time, the first key is kept.
 func (tx *tx) setHostKey(op *logv1.SetHostKeyOp) *logv1.Response {
 	key := op.GetKey()
-	if err := vmspec.ValidateDNSLabel(key.GetVm()); err != nil {
+	if err := vmspec.ValidateName(key.GetVm()); err != nil {
 		return &logv1.Response{Error: err}
 	}
 	isIncomplete := key.PublicKey == "" || len(key.Encrypted) == 0

@@ -30,7 +30,7 @@ func TestUnsupportedFeatureIsRefused(t *testing.T) {
 		`{"hypervisor":"HYPERVISOR_FIRECRACKER","nixos":{},"interfaces":[{"user":{}}],` + share + `}`: {"no support for shares in Firecracker", "use QEMU, or remove this from the spec"},
 		`{"hypervisor":"HYPERVISOR_QEMU","process":{"argv":["/bin/true"]}}`:                           {"QEMU can't run this kind of VM", "use process"},
 		`{"health":{"agent":{}},"process":{"argv":["/bin/true"]}}`:                                    {"no support for agent in process", "no hypervisor supports all parts of this spec: remove some"},
-		`{"hypervisor":"HYPERVISOR_PROCESS","flake":{"ref":"github:a/b"}}`:                            {"process can't run this kind of VM", "use QEMU, cloud-hypervisor or Firecracker"},
+		`{"hypervisor":"HYPERVISOR_PROCESS","flake":{"storePath":"/nix/store/runner"}}`:                            {"process can't run this kind of VM", "use QEMU, cloud-hypervisor or Firecracker"},
 	} {
 		err := vmspec.ValidateVM("web", specOf(t, spec))
 		if err.GetMessage() != want[0] || err.GetAdvice() != want[1] {
@@ -72,7 +72,7 @@ func TestPlacementRequiresCapableHypervisor(t *testing.T) {
 		{"nixos-kvm", `{"nixos":{}}`, "", true, nil},
 		{"nixos-qemu", `{"hypervisor":"HYPERVISOR_QEMU","nixos":{}}`, "", false, nil},
 		// The hypervisor of a flake is unknown until it is built.
-		{"flake", `{"flake":{"ref":"github:a/b"}}`, "", false, nil},
+		{"flake", `{"flake":{"storePath":"/nix/store/runner"}}`, "", false, nil},
 	} {
 		s := singleNodeScene(t)
 		s.bootHost("n1")
@@ -103,7 +103,7 @@ func TestBuiltRunnerDeterminesHypervisor(t *testing.T) {
 	s := singleNodeScene(t)
 	s.bootHost("n1")
 	s.reportHypervisors(false)
-	s.request(&logv1.CreateVMOp{Name: "f", Spec: specOf(t, `{"flake":{"ref":"github:a/b"}}`)})
+	s.request(&logv1.CreateVMOp{Name: "f", Spec: specOf(t, `{"flake":{"storePath":"/nix/store/runner"}}`)})
 	vm := s.VM("f")
 	o := observationOf(vm, logv1.Phase_PHASE_FAILED)
 	o.BuiltGeneration = 1

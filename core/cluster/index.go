@@ -16,6 +16,7 @@ func (s *State) reindexRecord(key string, old, now proto.Message) {
 	reindexRevision(&s.idx.TableRows, key, network.RowRevision(old), network.RowRevision(now))
 	reindexRevision(&s.idx.ByRevision, key, revisionOf(old), revisionOf(now))
 	s.catalog.Update(key, old, now)
+	s.reindexNamedPaths(key, old, now)
 
 	newest := now
 	if now == nil {
@@ -29,6 +30,7 @@ func (s *State) reindexRecord(key string, old, now proto.Message) {
 		s.addresses.UpdateVM(old, now)
 		s.reindexPorts(old, now)
 		s.reindexHolds(old, now)
+		s.reindexPaths(old, now)
 		s.reindexDevices(old, now)
 		s.hosts.UpdateVM(old, now)
 		s.usage.UpdateVM(old, now)
@@ -64,12 +66,18 @@ func (s *State) reindexRecord(key string, old, now proto.Message) {
 		old, now := versionsAs[*logv1.ClusterNetwork](old, now)
 		s.addresses.UpdateNetwork(old, now)
 
+	case *logv1.ImportRecord:
+		s.reindexOriginal(versionsAs[*logv1.ImportRecord](old, now))
+
 	case *logv1.FloatingAddress:
 		s.addresses.Reserve(newest.Address, now != nil)
 
 	case *logv1.VMSnapshot:
 		old, now := versionsAs[*logv1.VMSnapshot](old, now)
 		s.reindexSnapshot(old, now)
+
+	case *logv1.StoreRoot:
+		s.reindexRoot(versionsAs[*logv1.StoreRoot](old, now))
 
 	case *logv1.User:
 		old, now := versionsAs[*logv1.User](old, now)
@@ -226,18 +234,13 @@ func (s *State) reindexPlacements(old, now *logv1.VM) {
 	}
 }
 
-// indexVMWork indexes the work that a VM causes: to place it, move it, keep its runner ready or start it from a snapshot.
+// indexVMWork indexes the work that a VM causes: to place it, move it or start it from a snapshot.
 func (s *State) indexVMWork(vm *logv1.VM) {
 	if record.NeedsHost(vm) {
 		s.idx.PendingVMs.Set(pendingKey(vm), vm.Name)
 	}
 	if vm.Placement.GetLeaving() {
 		s.idx.LeavingVMs.Set(sortKey(vm.Placement.NodeId)+pendingKey(vm), vm.Name)
-	}
-	if vm.Runner != nil {
-		for _, id := range vm.PreparedNodes {
-			s.idx.PreparedRunners.Set(sortKey(id)+vm.Uid, struct{}{})
-		}
 	}
 	if vm.Restore != nil {
 		s.idx.Restores.Set(vm.Restore.Uid+"/"+vm.Uid, vm.Name)
@@ -251,9 +254,6 @@ func (s *State) unindexVMWork(vm *logv1.VM) {
 	}
 	if vm.Placement.GetLeaving() {
 		s.idx.LeavingVMs.Delete(sortKey(vm.Placement.NodeId) + pendingKey(vm))
-	}
-	for _, id := range vm.PreparedNodes {
-		s.idx.PreparedRunners.Delete(sortKey(id) + vm.Uid)
 	}
 	if vm.Restore != nil {
 		s.idx.Restores.Delete(vm.Restore.Uid + "/" + vm.Uid)

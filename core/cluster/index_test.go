@@ -46,7 +46,7 @@ func TestIndexesFollowEveryChangeOfAVM(t *testing.T) {
 		{Placement: on(4), AssignmentRevision: 11, Run: true}, {Placement: on(4), AssignmentRevision: 12}, {Placement: on(5), AssignmentRevision: 12},
 		{Placement: on(5), AssignmentRevision: 12, Uid: "7-9"}, {Placement: &logv1.Placement{NodeId: 4, Leaving: true}},
 		{Placement: on(4), Migration: &logv1.Migration{Other: on(5), AssignmentRevision: 13}}, {Migration: &logv1.Migration{Other: on(5), AssignmentRevision: 14}},
-		{PreparedNodes: []uint64{6}}, {PreparedNodes: []uint64{6}, Runner: &logv1.Runner{}, Restore: &logv1.RestoreFrom{Uid: "7-2"}},
+		{PreparedNodes: []uint64{6}}, {PreparedNodes: []uint64{6}, Runner: &logv1.Runner{StorePath: "/nix/store/a"}, Restore: &logv1.RestoreFrom{Uid: "7-2"}},
 	}
 	for _, vm := range versions {
 		vm.Name = "web"
@@ -57,7 +57,7 @@ func TestIndexesFollowEveryChangeOfAVM(t *testing.T) {
 		wantEqual(t, s.idx.PendingVMs.Len() == 1, vm.GetRun() && vm.Placement == nil && !vm.Deleting)
 		wantEqual(t, s.idx.LeavingVMs.Len() == 1, vm.GetPlacement().GetLeaving())
 		wantEqual(t, s.idx.MigratingVMs.Len() == 1, vm.GetMigration() != nil)
-		wantEqual(t, s.idx.PreparedRunners.Len() == 1, vm.GetRunner() != nil)
+		wantEqual(t, s.idx.NamedPaths.Len() == 1, vm.GetRunner() != nil)
 	}, append(versions, nil)...)
 }
 

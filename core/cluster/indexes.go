@@ -13,13 +13,18 @@ import (
 //
 // The fields are exported because copyTo and the tests visit them by reflection.
 type indexes struct {
-	VMByUID         sortedIndex[string, string]   // uidKey of a VM -> name
-	PlacedVMs       sortedIndex[string, struct{}] // node, VM uid
-	Assignments     sortedIndex[string, string]   // node, assignment revision, VM uid -> name
-	PendingVMs      sortedIndex[string, string]   // pendingKey -> name of a VM that needs a host
-	LeavingVMs      sortedIndex[string, string]   // node, pendingKey -> name of a VM that moves offline
-	MigratingVMs    sortedIndex[string, struct{}] // name of a VM in a live migration
-	PreparedRunners sortedIndex[string, struct{}] // node, VM uid
+	VMByUID      sortedIndex[string, string]   // uidKey of a VM -> name
+	PlacedVMs    sortedIndex[string, struct{}] // node, VM uid
+	Assignments  sortedIndex[string, string]   // node, assignment revision, VM uid -> name
+	PendingVMs   sortedIndex[string, string]   // pendingKey -> name of a VM that needs a host
+	LeavingVMs   sortedIndex[string, string]   // node, pendingKey -> name of a VM that moves offline
+	MigratingVMs sortedIndex[string, struct{}] // name of a VM in a live migration
+
+	NamedPaths   sortedIndex[string, string] // pathKey, record key -> record key of a VM, a history or a snapshot
+	PathHolders  sortedIndex[string, uint64] // pathKey, node -> node whose root is held
+	PathFetchers sortedIndex[string, uint64] // pathKey, node -> node whose root is not held
+	SpareRoots   sortedIndex[string, uint64] // pathKey, node -> node whose root has no users
+	MissingRoots sortedIndex[string, string] // node, store path -> store path of a root that is not held
 
 	NodeByID         sortedIndex[uint64, *logv1.Node] // the records again, because each message looks up its sender
 	NodeByName       sortedIndex[string, uint64]      // node name -> id
@@ -43,6 +48,10 @@ type indexes struct {
 	PortOwners   sortedIndex[string, string] // node, port -> VM uid
 	PortSpaces   sortedIndex[string, uint64] // port space, node -> node
 	DeviceOwners sortedIndex[string, string] // node, PCI address -> VM uid
+
+	PathUsers     sortedIndex[string, struct{}] // originalKey of a share or an image, and the uid of a VM that uses it in place
+	PathImporters sortedIndex[string, struct{}] // originalKey of an element of VM.importing, and the uid of that VM
+	Originals     sortedIndex[string, struct{}] // originalKey of the path and the node of an ImportRecord
 
 	VolumeByUID      sortedIndex[string, string]   // uidKey of a volume -> name
 	OwnVolumes       sortedIndex[string, struct{}] // uidKey of a VM, name of a volume that it owns

@@ -22,7 +22,7 @@ func TestLosingHoldsForksLoosensLeases(t *testing.T) {
 	report()
 	s.request(createOp("a", 64, 1))
 	flake := createOp("b", 64, 1)
-	flake.GetCreateVm().Spec.Source = &blixardv1.VMSpec_Flake{Flake: &blixardv1.Flake{From: &blixardv1.Flake_Ref{Ref: "github:me/infra"}}}
+	flake.GetCreateVm().Spec.Source = &blixardv1.VMSpec_Flake{Flake: &blixardv1.Flake{Ref: "github:me/infra", StorePath: "/nix/store/runner"}}
 	s.request(flake)
 	for _, name := range []string{"a", "b"} {
 		if l := s.VM(name).GetPlacement().GetLease(); l != logv1.LeaseClass_LEASE_CLASS_SHORT {

@@ -287,7 +287,10 @@ func (tx *tx) checkNodeEmpty(node *logv1.Node) *logv1.Response {
 		mark.Reach("restores: a user removes a host that may have a file of an unlocated volume")
 		return refuse(code, text.NodeHasFoundFiles, node.Name)
 	}
-	return tx.checkNoSnapshots(node)
+	if resp := tx.checkNoSnapshots(node); resp != nil {
+		return resp
+	}
+	return tx.checkNoLastRoot(node)
 }
 
 // deleteNodeRecord deletes a node with its local users, and removes it from the holders of artifacts.

@@ -282,7 +282,7 @@ func (s *State) liveTarget(r *room, vm *logv1.VM, to *logv1.Node) *logv1.Node {
 	}
 
 	// A host with the runner need not copy it. The spread of replicas matters more.
-	runnerHosts := vm.GetRunner().GetNodes()
+	runnerHosts := s.systemHosts(vm)
 	if len(runnerHosts) > 1 && len(need.Replicas) == 0 {
 		if id := r.ReserveAmong(runnerHosts, vm, need, fits); id != 0 {
 			return s.Node(id)
@@ -707,7 +707,6 @@ func (tx *tx) switchOver(op *logv1.SwitchoverOp) *logv1.Response {
 	vm.HostLoss = nil
 	vm.Status = tx.switchedStatus(vm, to)
 	tx.addEvent(vocab.EventVMSwitched, vm.Name, to.Name, text.VMSwitched.With(to.Name, from.Name))
-	tx.choosePrebuildHosts(vm) // the new host no longer counts as a prebuild host
 
 	// The target has reserved what the VM needed when the move began. Since then, the source may have started
 	// the newest spec, or the guest may have stopped.

@@ -159,7 +159,6 @@ func (tx *tx) migrateWithDisks(vm *logv1.VM, to *logv1.Node, op *logv1.MigrateVM
 	// The move stores the placement that besideVolumes has given to a VM without a host.
 	hadNoHost := tx.VM(vm.Name).Placement == nil
 	if hadNoHost && !op.ValidateOnly {
-		tx.choosePrebuildHosts(vm) // the source may have been one of them
 		source := vm.Placement.Node
 		tx.addEvent(vocab.EventVMPlaced, vm.Name, source, text.VMPlaced.With(source))
 	}

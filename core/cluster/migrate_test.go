@@ -824,7 +824,7 @@ func TestRefusalOfLiveMigrationNamesAlternative(t *testing.T) {
 		{fields{"Fresh": true}, text.IsBeingBuilt.With(), text.WaitForBuild.With("web")},
 		{fields{"Runner.Stays": "odd"}, "odd", offline},
 		{fields{"Spec": systemSpec("/srv/db.img")}, text.VolumeIsHostFile.With("/srv/db.img"), offline},
-		{fields{"Spec": flakeSpec(&blixardv1.MicrovmConfig{HostPaths: []string{"/srv"}})}, text.UsesHostPath.With("/srv"), offline},
+		{fields{"Spec": flakeSpec(&blixardv1.MicrovmConfig{Mounts: []*blixardv1.MicrovmMount{{Source: "/srv"}}})}, text.UsesHostPath.With("/srv"), offline},
 	}...)
 }
 

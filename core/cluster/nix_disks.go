@@ -74,7 +74,6 @@ func adaptNixClone(spec *blixardv1.VMSpec, original string) {
 func inheritBuild(vm *logv1.VM, snapshot *logv1.VMSnapshot) {
 	vm.Pins = snapshot.Pins
 	if vm.Spec.GetFlake() != nil && snapshot.Runner != nil {
-		vm.Runner = clone(snapshot.Runner)
-		vm.Runner.Nodes = []uint64{snapshot.NodeId}
+		vm.Runner = snapshot.Runner
 	}
 }

@@ -35,7 +35,4 @@ func TestNixosNeedsRoomAndFiles(t *testing.T) {
 	if a := record.SpecArtifacts(s); len(a) != 1 || a[0].Digest != digest {
 		t.Errorf("artifacts %v", a)
 	}
-	if a := record.SpecArtifacts(specOf(t, `{"flake":{"packed":{"digest":"`+digest+`","sizeBytes":"1"}}}`)); len(a) != 1 {
-		t.Errorf("artifacts %v", a)
-	}
 }

@@ -286,7 +286,7 @@ func (s *State) chooseHost(vm *logv1.VM, need schedule.Requirements) (id uint64,
 
 	// Prefer hosts with the Nix runner, to avoid copying it. The spread of replicas matters more.
 	hasReplicas := len(need.Replicas) > 0
-	if vm.Runner != nil && !hasReplicas {
+	if vmspec.NixBuilt(vm.Spec) && !hasReplicas {
 		withRunner := slices.Values(s.hostsWithRunner(vm, need))
 		if id, kind, ok := schedule.Choose(hostsOpenTo(vm, withRunner), &need); ok {
 			return id, kind, true
@@ -392,7 +392,6 @@ func (tx *tx) placeVM(vm *logv1.VM) bool {
 	tx.bindVolumes(vm, node)
 	tx.putRecord(nodeKey(id), node)
 
-	tx.choosePrebuildHosts(vm)
 	tx.putRecord(vmKey(vm.Name), vm)
 	tx.settleReservations()
 	tx.addEvent(vocab.EventVMPlaced, vm.Name, node.Name, text.VMPlaced.With(node.Name))
@@ -589,6 +588,9 @@ func (tx *tx) releasePlacement(vm *logv1.VM, node *logv1.Node, why string) {
 		tx.leaveDisks(vm, node)
 	}
 
+	if isUnresponsive(node) {
+		tx.forgetLostBuilds(vm, node.Id)
+	}
 	vm.HostLoss = lossOf(vm, node)
 	vm.Placement = nil
 	vm.Deallocated = !vm.Run || record.HasFinished(vm)

@@ -119,7 +119,7 @@ func (tx *tx) readmitInvited(op *logv1.ReadmitOp) *logv1.Response {
 
 		// The host has lists from the old cluster, which the empty ones must replace.
 		node.Host.SnapshotRevision = tx.index
-		node.Host.PrepareRevision = tx.index
+		node.Host.RootRevision = tx.index
 		tx.putRecord(nodeKey(node.Id), node)
 	}
 

@@ -10,15 +10,14 @@ import (
 // putRecord. A function that modifies a VM, node or volume must be given such a copy.
 //
 // copyVM and copyNode are shallow, because nearly every entry calls them. A copy shares
-// the spec, pins, status, migration, facts, drain and tags with the original: replace those as a
+// the spec, pins, runner, status, migration, facts, drain and tags with the original: replace those as a
 // whole, or use clone. These parts may be modified in place:
 //   - the message itself, and the lists of a VM or host
-//   - the placement and runner of a VM
+//   - the placement of a VM
 //   - the state and allocated resources of a host
 
 func copyVM(vm *logv1.VM) *logv1.VM {
 	copied := logv1.Shallow(vm)
-	copied.Runner = clone(vm.Runner)
 	copied.Placement = logv1.Shallow(vm.Placement)
 	return copied
 }

@@ -84,7 +84,7 @@ func TestCopiesHaveAllFields(t *testing.T) {
 	oldNode := clone(node)
 	v := copyVM(vm)
 	n := copyNode(node)
-	for _, m := range []proto.Message{v.Placement, v.Runner, n.Host.Allocated} {
+	for _, m := range []proto.Message{v.Placement, n.Host.Allocated} {
 		proto.Reset(m)
 	}
 	v.PreparedNodes[0] = 7

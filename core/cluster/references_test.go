@@ -24,6 +24,7 @@ admin     VMSpec.domains Container.domains
 
 # These are only valid with a field for admins, or have only a call for admins.
 open      CreateVMOp.take_over Interface.tap SetKernelOp.kernel
+open      CreateVMOp.reuse_originals UpdateVMOp.reuse_originals RollbackVMOp.reuse_originals
 
 # Operators decide whether and where each VM runs, and may order its backup.
 open      PowerOp.name PowerOp.container PauseOp.name MigrateVMOp.name CancelMigrationOp.name RequestBackupsOp.vms RequestBackupsOp.volumes

@@ -34,7 +34,7 @@ func (tx *tx) hostReport(op *logv1.HostReportOp) *logv1.Response {
 	if op.Network != nil {
 		tx.recordHostNetwork(node, op.Network)
 	}
-	tx.recordPrepared(op.NodeId, op.Prepared)
+	tx.applyRootReport(op.NodeId, op.Roots)
 	tx.applyInventoryDelta(node, op.Volumes)
 	tx.applyKeepReport(node, op.SnapshotsKept, op.SnapshotsMissing)
 	tx.recordShutdownStep(node, op)
@@ -180,6 +180,9 @@ func (tx *tx) observeVM(node *logv1.Node, observed *logv1.Observation) {
 	}
 	tx.recordFinishedContainers(vm, observed)
 	tx.completeTakeOver(vm, observed)
+	if showsRun(observed) {
+		vm.SeeksPaths = false
+	}
 	if vm.Deleting {
 		vm.Status.Phase = logv1.Phase_PHASE_DELETING
 	}
@@ -202,6 +205,8 @@ func (tx *tx) releaseRemovedVM(node *logv1.Node, vm *logv1.VM) {
 	switch {
 	case vm.Deleting:
 		tx.releasePlacement(vm, node, text.HostRemovedVM.With())
+	case vm.Placement.Leaving && vm.Placement.UnlessRun:
+		tx.releasePlacement(withoutShareHost(vm), node, record.WhyLeft(vm, node.Name))
 	case vm.Placement.Leaving:
 		tx.releasePlacement(vm, node, record.WhyLeft(vm, node.Name))
 	}

@@ -281,6 +281,7 @@ func (s *State) mergeUpdate(op *logv1.UpdateVMOp, ifRevision uint64) (*logv1.Upd
 		Restart:        op.Restart,
 		ResolveImage:   op.ResolveImage,
 		DetachPaths:    op.DetachPaths,
+		ReuseOriginals: op.ReuseOriginals,
 
 		StoppedContainers: op.StoppedContainers,
 	}, nil

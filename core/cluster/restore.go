@@ -200,7 +200,11 @@ func (tx *tx) resetVM(vm *logv1.VM) {
 	vm.Deallocated = !record.NeedsHost(vm)
 	dropOldHolds(vm)
 
-	// The VM may have run and moved since, so locating its disks decides about its host.
+	// The VM may have run and moved since, so its originals count as outdated, and locating its disks decides about its host.
+	if len(vm.Importing) > 0 {
+		tx.completeImports(vm)
+		tx.recordShares(vm)
+	}
 	if vm.TakeOver != "" && len(tx.OwnVolumes(vm)) > 0 {
 		vm.TakeOver = ""
 		tx.recordShares(vm)
@@ -261,7 +265,7 @@ func (tx *tx) resetHost(host *logv1.HostState) {
 	host.Revision = tx.index
 	host.WithdrawnRevision = tx.index
 	host.SnapshotRevision = tx.index
-	host.PrepareRevision = tx.index
+	host.RootRevision = tx.index
 
 	if host.Epoch == 0 {
 		return

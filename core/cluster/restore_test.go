@@ -53,7 +53,7 @@ func TestRestoreStartsNextGeneration(t *testing.T) {
 	s.wantNode("new", fields{"Server": nil, "ChangeRevision": old.NodeByName("new").ChangeRevision, "Host.Suspect": false, "Host.InventoryPending": true})
 	wantFields(t, s.NodeByName("ant").Host, fields{
 		"Suspect": true, "Off": false, "SilentSince": s.wallTime(), "RefusedBoot": "", "RefusedMachineIds": nil, "RefusedBoots": nil,
-		"LivenessRevision": s.index, "SnapshotRevision": s.index, "PrepareRevision": s.index,
+		"LivenessRevision": s.index, "SnapshotRevision": s.index, "RootRevision": s.index,
 	})
 	s.wantVM("web", fields{"Placement": nil, "Migration": nil, "Run": true})
 	s.wantNode("bee", fields{"Host.Instances": 0})

@@ -18,7 +18,7 @@ import (
 //	desired state         its revision
 //	an assignment         VM.assignment_revision or Migration.assignment_revision, and HostState.revision
 //	a volume's files      ClusterVolume.desired_revision, and HostState.withdrawn_revision if a file loses its record
-//	runners to prepare    HostState.prepare_revision
+//	store paths to keep   HostState.root_revision
 //	snapshots to keep     HostState.snapshot_revision
 //
 // Only the desired states that depend on a written record are compared. If one begins to depend on another kind
@@ -39,7 +39,7 @@ type hostLists uint8
 const (
 	assignmentList hostLists = 1 << iota
 	volumeList
-	prepareList
+	rootList
 	snapshotList
 )
 
@@ -52,6 +52,7 @@ func (o *outdated) addHost(id uint64, lists hostLists) {
 
 // noteWrite notes the desired states that depend on a record which has changed from old to next. Either may be nil.
 func (tx *tx) noteWrite(old, next proto.Message) {
+	tx.noteRootUser(old, next)
 	for _, version := range []proto.Message{old, next} {
 		switch version := version.(type) {
 		case *logv1.VM:
@@ -75,8 +76,24 @@ func (tx *tx) noteWrite(old, next proto.Message) {
 		}
 	}
 
-	if was, now := versionsAs[*logv1.Node](old, next); was != nil {
+	was, now := versionsAs[*logv1.Node](old, next)
+	tx.noteSourceNode(was, now)
+	if was != nil {
 		tx.noteNode(was, now)
+	}
+}
+
+// noteSourceNode notes the VMs whose assignments have the address of a node as their source. Either version may be nil.
+func (tx *tx) noteSourceNode(old, next *logv1.Node) {
+	isSame := old.GetName() == next.GetName() && old.GetAddress() == next.GetAddress() && old.GetLost() == next.GetLost()
+	if isSame {
+		return
+	}
+
+	for _, name := range []string{old.GetName(), next.GetName()} {
+		for vm := range Find[*logv1.VM](tx.State, "", index.FromSource(name)) {
+			tx.noteVM(vm)
+		}
 	}
 }
 
@@ -121,20 +138,19 @@ func (tx *tx) noteNode(old, next *logv1.Node) {
 
 	hasSameAddress := next != nil && old.Address == next.Address && old.Lost == next.Lost
 	hasSameLiveness := old.Host.GetSuspect() == next.GetHost().GetSuspect() && old.Host.GetEpochState() == next.GetHost().GetEpochState()
-	if hasSameAddress && hasSameLiveness {
+	isStillHost := (old.Host != nil) == (next.GetHost() != nil)
+	if hasSameAddress && hasSameLiveness && isStillHost {
 		return
 	}
 
 	for _, volume := range tx.copiesOf(old.Id) {
 		tx.noteVolume(volume)
 	}
-	for vm := range Find[*logv1.VM](tx.State, "", index.OnNode(old.Id)) {
-		tx.noteVM(vm)
-	}
+	tx.noteRootsOf(old.Id)
 
-	// The node may be the other end of a move, or have the runner of a fallback. Its liveness only orders the latter's addresses.
-	for vm := range Find[*logv1.VM](tx.State, "", index.CallsPeers) {
-		if !hasSameAddress || awaitsNixBuild(vm) {
+	// The node may be the other end of a move.
+	if !hasSameAddress {
+		for vm := range Find[*logv1.VM](tx.State, "", index.CallsPeers) {
 			tx.noteVM(vm)
 		}
 	}
@@ -153,9 +169,7 @@ func (tx *tx) raiseRevisions() {
 		tx.reviseVolume(tx.before.VolumeByUID(uid), tx.VolumeByUID(uid))
 	}
 	for _, uid := range sortedSet(tx.outdated.vms) {
-		old := tx.before.VMByUID(uid)
-		tx.revisePreparations(old, tx.VMByUID(uid))
-		tx.reviseAssignments(old, tx.VMByUID(uid))
+		tx.reviseAssignments(tx.before.VMByUID(uid), tx.VMByUID(uid))
 	}
 	tx.outdated.volumes = nil
 	tx.outdated.vms = nil
@@ -214,15 +228,6 @@ func (tx *tx) reviseVolume(old, volume *logv1.ClusterVolume) {
 	volume.Revision = tx.index
 	tx.amendRecord(volumeKey(volume.Name), volume)
 	tx.noteVolume(volume)
-}
-
-// revisePreparations compares the runners that other hosts prepare for two versions of a VM. Either may be nil.
-func (tx *tx) revisePreparations(old, vm *logv1.VM) {
-	for _, id := range slices.Concat(old.GetPreparedNodes(), vm.GetPreparedNodes()) {
-		if !logv1.Equal(tx.before.preparationFor(old, id), tx.preparationFor(vm, id)) {
-			tx.outdated.addHost(id, prepareList)
-		}
-	}
 }
 
 // reviseAssignments compares the assignments of two versions of a VM. Either may be nil.
@@ -313,13 +318,13 @@ func (tx *tx) raiseHostRevisions() {
 		}
 		raise(assignmentList, &node.Host.Revision)
 		raise(volumeList, &node.Host.WithdrawnRevision)
-		raise(prepareList, &node.Host.PrepareRevision)
+		raise(rootList, &node.Host.RootRevision)
 		raise(snapshotList, &node.Host.SnapshotRevision)
 		tx.amendRecord(nodeKey(id), node)
 	}
 }
 
-// amendRecord stores a record in which only revisions have changed. If the entry has written the record already, its
+// amendRecord stores a record without the consequences of putRecord. If the entry has written the record already, its
 // last write is replaced, so that the log does not get the record twice.
 func (tx *tx) amendRecord(key string, next proto.Message) {
 	earlier := tx.dirty

@@ -3,7 +3,6 @@ package cluster
 import (
 	"cmp"
 	"slices"
-	"strings"
 
 	"github.com/blixard/blixard/core/placement"
 	"github.com/blixard/blixard/core/record"
@@ -16,7 +15,7 @@ import (
 )
 
 // A runner is the result of a VM's Nix build, and is built only once. The first host reports its
-// store path. Hosts that later run or prebuild the VM fetch it from a host that has it.
+// store path. Other hosts copy it from one that holds it: see roots.go.
 
 // awaitsNixBuild reports whether Nix builds the newest spec of a VM, and no host has reported the runner yet.
 func awaitsNixBuild(vm *logv1.VM) bool { return vm.Runner == nil && vmspec.NixBuilt(vm.Spec) }
@@ -53,149 +52,30 @@ func (tx *tx) observeRunner(vm *logv1.VM, node uint64, observed *logv1.Observati
 		return
 	}
 
+	// Each later observation repeats the runner, even if the host has lost it since.
 	if vm.Runner.GetStorePath() != reported.StorePath {
 		vm.Runner = clone(reported)
-		vm.Runner.Nodes = []uint64{node}
 		vm.Fresh = false
-		tx.choosePrebuildHosts(vm)
-		return
-	}
-
-	tx.addHolder(vm, node)
-}
-
-// addHolder adds a node to the sorted list of those that have the runner of vm. The caller must store the modified vm.
-func (s *State) addHolder(vm *logv1.VM, node uint64) {
-	position, isListed := slices.BinarySearch(vm.Runner.Nodes, node)
-	if !isListed {
-		vm.Runner.Nodes = slices.Insert(vm.Runner.Nodes, position, node)
+		tx.recordHolder(node, reported.StorePath)
 	}
 }
 
-// recordPrepared adds a host to the holders of the runners that it has prepared.
-func (tx *tx) recordPrepared(node uint64, list []*logv1.Prepared) {
-	for _, prepared := range list {
-		if !tx.isNewRunnerHolder(node, prepared) {
-			continue
-		}
-
-		vm := clone(tx.VMByUID(prepared.Uid))
-		tx.runTask(task{kind: ReportTask, vm: vm.Name}, func() {
-			tx.addHolder(vm, node)
-			tx.putRecord(vmKey(vm.Name), vm)
-		})
+// sourceAddress returns Assignment.source_address for a host.
+func (s *State) sourceAddress(spec *blixardv1.VMSpec, host uint64) string {
+	source := s.NodeByName(spec.GetFlake().GetSourceNode())
+	if source == nil || source.Lost || source.Id == host {
+		return ""
 	}
+	return source.Address
 }
 
-// Unrecorded returns the runners in list for which the state does not yet list node as a holder.
-func (s *State) Unrecorded(node uint64, list []*logv1.Prepared) (fresh []*logv1.Prepared) {
-	for _, prepared := range list {
-		if s.isNewRunnerHolder(node, prepared) {
-			fresh = append(fresh, prepared)
-		}
-	}
-	return fresh
-}
-
-// isNewRunnerHolder reports whether a node has prepared the current runner of a VM, and is not listed as a holder yet.
-func (s *State) isNewRunnerHolder(node uint64, prepared *logv1.Prepared) bool {
-	runner := s.VMByUID(prepared.Uid).GetRunner()
-	isCurrent := runner != nil && runner.StorePath == prepared.StorePath
-	return isCurrent && !slices.Contains(runner.Nodes, node)
-}
-
-// choosePrebuildHosts sets vm.PreparedNodes, the other hosts that keep a copy of the VM's runner.
-// Those of copies.View.PrebuildHosts come first, and then the emptiest suitable hosts are added. The choice is made only
-// when the VM changes, not when a host joins.
-func (tx *tx) choosePrebuildHosts(vm *logv1.VM) {
-	nodes := tx.copyView().PrebuildHosts(vm)
-	if vm.Runner != nil && vm.Placement != nil {
-		nodes = tx.appendEmptiestPrebuildHosts(nodes, vm)
-	}
-	slices.Sort(nodes)
-	vm.PreparedNodes = nodes
-}
-
-// appendEmptiestPrebuildHosts appends other hosts that could run a placed VM, until nodes has as many as its spec requests.
-func (s *State) appendEmptiestPrebuildHosts(nodes []uint64, vm *logv1.VM) []uint64 {
-	wanted := int(vm.Spec.GetPrebuild())
-	ownHost := vm.Placement.NodeId
-	need := s.specNeed(vm.Spec)
-	need.DiskMiB += s.ownDisksMiB(vm.Spec)
-
-	// The index still has the VM's ports and devices on the host that it leaves, so the search would skip that host.
-	search := need
-	storedHost := s.VM(vm.Name).GetPlacement().GetNodeId()
-	if storedHost != ownHost {
-		search.Ports = nil
-		search.Interfaces = nil
-		search.Devices = nil
-	}
-
-	for host := range s.candidates(s.hosts.Fitting(&search), schedule.Requirements{}) {
-		if len(nodes) >= wanted {
-			break
-		}
-
-		s.fillPortsAndDevices(host, need, vm.Uid)
-		if host.ID == ownHost || slices.Contains(nodes, host.ID) {
-			continue
-		}
-		if len(schedule.Obstacles(nil, host, need)) == 0 {
-			nodes = append(nodes, host.ID)
-		}
-	}
-	return nodes
-}
-
-// Preparations returns the runners that a host must prepare for VMs on other hosts, sorted by uid.
-func (s *State) Preparations(node uint64) (list []*logv1.Preparation) {
-	prefix := sortKey(node)
-	s.idx.PreparedRunners.Ascend(prefix, func(key string, _ struct{}) bool {
-		uid, isOnNode := strings.CutPrefix(key, prefix)
-		if !isOnNode {
-			return false
-		}
-
-		list = append(list, s.preparationFor(s.VMByUID(uid), node))
-		return true
-	})
-	return list
-}
-
-// preparationFor returns what a host must prepare for a VM, or nil. The VM may be nil.
-func (s *State) preparationFor(vm *logv1.VM, node uint64) *logv1.Preparation {
-	if vm.GetRunner() == nil || !slices.Contains(vm.PreparedNodes, node) {
-		return nil
-	}
-	return &logv1.Preparation{Uid: vm.Uid, Runner: vm.Runner, Addresses: s.runnerAddresses(vm.Runner, node)}
-}
-
-// runnerAddresses returns the addresses of the nodes that have a runner, except besides.
-func (s *State) runnerAddresses(runner *logv1.Runner, besides uint64) (list []string) {
-	for _, id := range s.respondingFirst(runner.GetNodes()) {
-		// Another node may have the address of a lost one by now.
-		node := s.Node(id)
-		hasAddress := node != nil && !node.Lost
-		if hasAddress && id != besides {
-			list = append(list, node.Address)
-		}
-	}
-	return list
-}
-
-// hostsWithRunner returns the schedulable hosts that have the VM's runner, emptiest first.
+// hostsWithRunner returns the schedulable hosts among systemHosts, emptiest first.
 func (s *State) hostsWithRunner(vm *logv1.VM, need schedule.Requirements) []*schedule.Host {
 	var hosts []*schedule.Host
-	for _, id := range vm.GetRunner().GetNodes() {
-		node := s.Node(id)
-		if node == nil || !placement.IsSchedulable(node) {
-			continue
+	for _, id := range s.systemHosts(vm) {
+		if placement.IsSchedulable(s.Node(id)) {
+			hosts = append(hosts, s.hostFor(id, need, ""))
 		}
-
-		host := placement.HostOf(node, s.vcpuOvercommit())
-		s.fillPortsAndDevices(host, need, "")
-		hosts = append(hosts, host)
 	}
 
 	slices.SortFunc(hosts, func(a, b *schedule.Host) int { return cmp.Compare(a.Key(), b.Key()) })

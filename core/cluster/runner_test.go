@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"slices"
 	"strings"
 	"testing"
 
@@ -52,14 +51,8 @@ func TestMigratableNixRunnerMigratesLive(t *testing.T) {
 	built(&logv1.Runner{StorePath: "/nix/store/3", Hypervisor: blixardv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR})
 	stays("cloud-hypervisor", "--offline") // the runner's hypervisor takes precedence
 	built(&logv1.Runner{StorePath: "/nix/store/4", Hypervisor: qemu})
-	var holder *logv1.Node
-	s.Nodes(func(n *logv1.Node) bool { // the last host other than the VM's
-		if n.Host != nil && n.Id != s.VM("web").Placement.NodeId {
-			holder = n
-		}
-		return true
-	})
-	s.reportFrom(holder.Name, &logv1.HostReportOp{Prepared: []*logv1.Prepared{{Uid: s.VM("web").Uid, StorePath: "/nix/store/4"}}})
+	holder := s.Node(s.VM("web").PreparedNodes[0])
+	s.reportRoots(holder.Name)
 	if why, _ := s.whyNotLive(s.VM("web"), ""); why != "" {
 		t.Fatal(why)
 	}
@@ -67,7 +60,7 @@ func TestMigratableNixRunnerMigratesLive(t *testing.T) {
 		t.Fatalf("it goes to %s (%v), and %s has what was built", r.GetVm().GetMigration().GetTo(), r.Error, holder.Name)
 	}
 	a := s.assigned(holder.Name, "web")
-	if a.GetRunner().GetStorePath() != "/nix/store/4" || len(a.RunnerAddresses) != 1 || a.RunnerAddresses[0] != s.Node(s.VM("web").Placement.NodeId).Address {
+	if a.GetRunner().GetStorePath() != "/nix/store/4" || len(a.RunnerAddresses) != 0 {
 		t.Errorf("the target gets %v, with the sources %v", a.GetRunner(), a.RunnerAddresses)
 	}
 	s.request(&logv1.CancelMigrationOp{Name: "web"})
@@ -96,16 +89,12 @@ func TestMigratableNixRunnerMigratesLive(t *testing.T) {
 func TestHostWithRunnerNeedsFreePort(t *testing.T) {
 	s := nixScene(t)
 	spec := flakeWithPorts(1, 100, 0, 80)
-	s.accept(createCmd("first", spec))
+	s.runVM("first", spec)
 	taken := s.VM("first").Placement.NodeId
-	second := &logv1.VM{Uid: "1-99", Spec: s.VM("first").Spec, Runner: &logv1.Runner{Nodes: []uint64{taken}}}
+	second := &logv1.VM{Uid: "1-99", Spec: s.VM("first").Spec, Runner: s.VM("first").Runner}
 	if id, _, ok := s.chooseHost(second, s.specNeed(second.Spec)); !ok || id == taken {
 		t.Errorf("chose host %d, and the port is in use on host %d", id, taken)
 	}
-}
-
-func (s *scene) reportPrepared(host, vm string) {
-	s.apply(edited(s.reportOf(host), fields{"Prepared": []*logv1.Prepared{{Uid: "7-1"}, {Uid: s.VM(vm).Uid, StorePath: "/nix/store/" + vm}}}))
 }
 
 func TestRunnerOfCurrentSpecIsRecorded(t *testing.T) {
@@ -115,76 +104,42 @@ func TestRunnerOfCurrentSpecIsRecorded(t *testing.T) {
 	s.observe("web", fields{"Runner.StorePath": ""})
 	s.wantVM("web", fields{"Runner": nil, "Fresh": true})
 	s.observe("web", fields{"Runner.StorePath": "/nix/store/other"})
-	s.reportPrepared("bee", "web")
-	s.wantVM("web", fields{"Runner.Nodes": []uint64{s.id("ant")}, "Fresh": false})
-	s.observe("web")
-
-	uid := s.VM("web").Uid
-	list := []*logv1.Prepared{{Uid: "7-1"}, {Uid: uid, StorePath: "/nix/store/other"}, {Uid: uid, StorePath: "/nix/store/web"}}
-	wantEqual(t, slices.Equal(s.Unrecorded(s.id("bee"), list), list[2:]), true)
-	wantEqual(t, len(s.Unrecorded(s.id("ant"), list)), 0)
-	s.fence("ant", epochFenced)
-	s.observe("web")
-	s.observe("web")
-	s.reportPrepared("bee", "web")
-	s.wantVM("web", fields{"Runner.Nodes": []uint64{s.id("ant"), s.id("bee")}, "Revision": s.index - 1})
-	wantFields(t, s.assigned("bee", "web"), fields{"RunnerAddresses": []string{"ant:1"}})
-	s.loseHost("ant")
-	wantFields(t, s.assigned("bee", "web"), fields{"RunnerAddresses": nil})
+	s.wantVM("web", fields{"Runner.StorePath": "/nix/store/other", "Fresh": false})
+	s.wantHolders("/nix/store/other", "ant")
 }
 
 func TestPrebuildHostsAreSuitableAndStable(t *testing.T) {
 	s := newScene(t, "ant", "bee", "cat", "dog", "eel")
 	s.changeFacts("bee", fields{"Nix": false})
 	s.addVM("load", statelessSpec(onlyOn("cat")))
-	s.addVM("web", edited(systemSpec(), fields{"Prebuild": 1}))
-	var earlier []string
-	wantPrepared := func(hosts ...string) {
-		t.Helper()
-		var ids []uint64
-		for _, host := range hosts {
-			ids = append(ids, s.id(host))
-			hasNewList := s.node(host).Host.PrepareRevision == s.index
-			wantEqual(t, hasNewList, !slices.Contains(earlier, host))
-			wantEqual(t, len(s.Preparations(s.id(host))), 1)
-			wantProto(t, s.Preparations(s.id(host))[0], &logv1.Preparation{Uid: s.VM("web").Uid, Runner: s.VM("web").Runner, Addresses: []string{"ant:1"}})
-		}
-		s.wantVM("web", fields{"PreparedNodes": ids})
-		earlier = hosts
-	}
+	s.runVM("web", systemSpec())
 	prebuild := func(n uint32) { s.accept(&logv1.BuildVMOp{Name: "web", Prebuild: &n}) }
-	wantPrepared()
-	s.observe("web")
-	wantPrepared("dog")
+	s.wantStandbys("web", "dog")
+
 	prebuild(4)
-	wantPrepared("cat", "dog", "eel")
+	s.wantStandbys("web", "cat", "dog", "eel")
 	s.accept(&logv1.RemoveNodeOp{Name: "dog"})
 	prebuild(2)
-	wantPrepared("cat", "eel")
+	s.wantStandbys("web", "cat", "eel")
+
+	// Of too many standbys, the one that has the system stays.
+	s.reportRoots("eel")
 	prebuild(1)
-	wantPrepared("cat")
-	s.wantNode("eel", fields{"Host.PrepareRevision": s.index})
-	replaced := s.fork()
-	replaced.reportPrepared("cat", "web")
-	replaced.fence("ant", epochFenced)
-	replaced.wantVM("web", fields{"Placement.Node": "cat", "PreparedNodes": []uint64{s.id("eel")}})
-	s.accept(&logv1.MigrateVMOp{Name: "web", To: "cat"})
-	s.advanceTo(switched)
-	wantPrepared("eel")
-	s.accept(&logv1.DeleteVMOp{Name: "web"})
-	s.observe("web", asRemoved)
-	s.observeOther("web", asRemoved)
-	s.wantNode("eel", fields{"Host.PrepareRevision": s.index})
+	s.wantStandbys("web", "eel")
+
+	s.fence("ant", epochFenced)
+	s.wantHost("web", "eel")
+	s.wantStandbys("web", "cat")
 }
 
 func TestEmptiestHostWithRunnerIsPreferred(t *testing.T) {
 	for loaded, want := range map[string]string{"cat": "dog", "dog": "cat"} {
 		s := newScene(t, "ant", "bee", "cat", "dog")
-		s.runVM("web", systemSpec())
+		s.runVM("web", edited(systemSpec(), fields{"Prebuild": 3}))
 		s.addVM("load", statelessSpec(onlyOn(loaded)))
-		s.reportPrepared(loaded, "web")
+		s.reportRoots(loaded)
 		wantEqual(t, s.DrainMoves(false, s.NodeByName("ant"))[0].Node, loaded)
-		s.reportPrepared(want, "web")
+		s.reportRoots(want)
 		wantFields(t, s.fork().accept(&logv1.MigrateVMOp{Name: "web", To: "bee"}).GetVm(), fields{"Migration.To": "bee"})
 		s.observe("web", fields{"Phase": vmStarting})
 		wantEqual(t, s.DrainMoves(false, s.NodeByName("ant"))[0].Node, want)
@@ -221,24 +176,23 @@ func TestPrebuildHostHasFreeInterfacesAndPorts(t *testing.T) {
 	}
 }
 
-func TestUnplacedVMGetsNoNewPrebuildHosts(t *testing.T) {
-	s := webScene(t, edited(systemSpec(), fields{"OnHostLoss": replace}))
+func TestUnplacedVMKeepsItsSystemOnTwoHosts(t *testing.T) {
+	s := newScene(t, "ant", "bee", "cat")
+	s.runVM("web", edited(systemSpec(), fields{"OnHostLoss": replace}))
 	s.accept(&logv1.PowerOp{Name: "web"})
 	s.fence("ant", epochFenced)
-	s.accept(&logv1.BuildVMOp{Name: "web", Prebuild: new(uint32(1))})
-	wantEqual(t, s.VM("web").Runner != nil, true)
-	s.wantVM("web", fields{"Placement": nil, "PreparedNodes": nil})
+	s.wantHost("web", "")
+	s.wantStandbys("web", "bee", "cat")
 }
 
 func TestPrebuildHostGetsNewAddressOfHolder(t *testing.T) {
 	s := webScene(t, edited(systemSpec(), fields{"Prebuild": 1}))
 	s.apply(&logv1.SetAddressOp{NodeId: s.id("ant"), Address: "ant:2"})
-	s.wantNode("bee", fields{"Host.PrepareRevision": s.index})
-	wantValues(t, s.Preparations(s.id("bee"))[0].Addresses, "ant:2")
+	s.wantNode("bee", fields{"Host.RootRevision": s.index})
+	wantValues(t, s.DesiredRoots(s.id("bee"))[0].Addresses, "ant:2")
 
 	s.apply(&logv1.RestoreOp{NodeId: FirstID, Node: &logv1.AddNodeOp{Name: "server", Address: "server:1", Server: true, MaxClusterVersion: MaxClusterVersion}})
-	wantAccepted(t, s.apply(&logv1.ReadmitOp{NodeId: s.id("ant"), Generation: 7, Node: &logv1.AddNodeOp{Address: "ant:3", MaxClusterVersion: MaxClusterVersion}}))
-	s.wantNode("bee", fields{"Host.PrepareRevision": s.index})
+	s.wantNode("bee", fields{"Host.RootRevision": s.index})
 }
 
 func TestRunnerHypervisorAppliesWithoutWrittenSpec(t *testing.T) {
@@ -251,16 +205,13 @@ func TestRunnerHypervisorAppliesWithoutWrittenSpec(t *testing.T) {
 }
 
 func TestSourceOfAMoveBecomesAPrebuildHost(t *testing.T) {
-	s := newScene(t, "ant", "bee")
-	s.runVM("web", edited(forwardingSpec(80), fields{"Prebuild": 1}))
-	moved := copyVM(s.VM("web"))
-	moved.Placement.NodeId = s.id("bee")
-	moved.PreparedNodes = nil
-	s.lastTx().choosePrebuildHosts(moved)
-	wantValues(t, moved.PreparedNodes, s.id("ant"))
+	s := webScene(t, systemSpec())
+	s.accept(&logv1.MigrateVMOp{Name: "web", To: "bee"})
+	s.advanceTo(switched)
+	s.wantStandbys("web", "ant")
 }
 
-// Seed 2015708: the VM stayed on the list of its own host, which then missed the end of that list.
+// Seed 2015708: the VM stayed on the list of its own host.
 func TestPlacementForAMoveChoosesPrebuildHosts(t *testing.T) {
 	spec := edited(flakeWithVolumes(0, "a.img"), fields{"OnHostLoss": replace, "Prebuild": 1})
 	s := webScene(t, spec)
@@ -268,18 +219,9 @@ func TestPlacementForAMoveChoosesPrebuildHosts(t *testing.T) {
 	s.fence("ant", epochFenced)
 	s.apply(s.bootOf("ant", "boot-ant", "dmi:ant"))
 	s.wantHost("web", "")
-	s.editVM("web", fields{"PreparedNodes": []uint64{s.id("ant")}})
+	s.followHosts()
+	s.wantStandbys("web", "ant", "bee")
 
 	s.accept(&logv1.MigrateVMOp{Name: "web", To: "bee", Offline: true})
-	wantValues(t, s.VM("web").PreparedNodes, s.id("bee"))
-	s.wantNode("ant", fields{"Host.PrepareRevision": s.index})
-	s.wantNode("bee", fields{"Host.PrepareRevision": s.index}) // the move stores an earlier copy of its target
-}
-
-func TestRunnerIsNotFetchedFromALostHost(t *testing.T) {
-	s := newScene(t, "ant", "bee")
-	s.editNode("ant", fields{"Lost": true})
-
-	runner := &logv1.Runner{Nodes: []uint64{s.id("ant"), s.id("bee")}}
-	wantEqual(t, strings.Join(s.runnerAddresses(runner, 0), " "), "bee:1")
+	s.wantStandbys("web", "bee")
 }

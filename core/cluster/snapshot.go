@@ -108,12 +108,16 @@ func emptyRecordFor(key string) proto.Message {
 		return &logv1.History{}
 	case hostKeyPrefix:
 		return &logv1.HostKey{}
+	case importPrefix:
+		return &logv1.ImportRecord{}
 	case kernelsKey + "/":
 		return &logv1.GuestKernels{}
 	case metaKey + "/":
 		return &logv1.Meta{}
 	case removedPrefix:
 		return &logv1.Removed{}
+	case rootPrefix:
+		return &logv1.StoreRoot{}
 	case secretPrefix:
 		return &logv1.Secret{}
 	case sessionPrefix:

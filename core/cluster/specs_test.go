@@ -40,7 +40,7 @@ func flakeWithPorts(vcpus uint32, memoryMiB, diskMiB uint64, ports ...uint32) *b
 	for _, p := range ports {
 		config.Ports = append(config.Ports, &blixardv1.PortForward{HostPort: p, GuestPort: 80})
 	}
-	flake := &blixardv1.Flake{From: &blixardv1.Flake_Ref{Ref: "github:me/infra"}, Config: config}
+	flake := &blixardv1.Flake{Ref: "github:me/infra", StorePath: "/nix/store/runner", Config: config}
 	spec := &blixardv1.VMSpec{Source: &blixardv1.VMSpec_Flake{Flake: flake}}
 	if diskMiB == 0 {
 		spec.OnHostLoss = replace

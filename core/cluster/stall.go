@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"github.com/blixard/blixard/core/schedule"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/proto/vocab"
@@ -69,8 +70,13 @@ func (tx *tx) abandon(vm *logv1.VM, host *logv1.Node) {
 
 // couldRun reports whether a host could run a placed VM now, if the VM had lost its own.
 func (s *State) couldRun(vm *logv1.VM, host *logv1.Node) bool {
+	return s.fitsNode(s.needAfterLoss(vm), host)
+}
+
+// needAfterLoss returns the requirements that a placed VM would have for a new host.
+func (s *State) needAfterLoss(vm *logv1.VM) schedule.Requirements {
 	released := logv1.Shallow(vm)
 	released.Placement = nil
 	released.HostLoss = &logv1.HostLoss{}
-	return s.fitsNode(s.vmNeed(released), host)
+	return s.vmNeed(released)
 }

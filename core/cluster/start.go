@@ -9,6 +9,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/proto/vocab"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // A VM may fail to start because of its host: the disk is full, a port is taken, a program is
@@ -88,13 +89,19 @@ func (s *State) mayTryOtherHost(node *logv1.Node, vm *logv1.VM, observed *logv1.
 		return false
 	}
 
+	// Another host would not see the original, and would start the VM beside it.
+	if vocab.ReasonOf(observed) == vocab.OriginalOn {
+		return false
+	}
+
 	// Only this host has the files of the snapshot.
 	if vm.Restore != nil {
 		return false
 	}
 
 	// A disk that was written before, or that is missing, is the VM's data: its owner decides.
-	hasOnlyCopy := vm.Placement.HasDisks && slices.ContainsFunc(s.disksOf(vm), isPlainDisk)
+	mayHaveData := vm.Placement.HasDisks || len(bootspec.Imports(vm.Spec)) > 0
+	hasOnlyCopy := mayHaveData && slices.ContainsFunc(s.disksOf(vm), isPlainDisk)
 	if hasOnlyCopy {
 		return false
 	}
@@ -104,7 +111,7 @@ func (s *State) mayTryOtherHost(node *logv1.Node, vm *logv1.VM, observed *logv1.
 
 // fitsUntriedHost reports whether a VM fits on a host other than its present one, on which it has not failed lately.
 func (s *State) fitsUntriedHost(vm *logv1.VM, presentHost uint64) bool {
-	need := s.vmNeed(vm)
+	need := s.vmNeed(withoutShareHost(vm))
 	tried := append(s.failedHosts(vm), presentHost)
 
 	untried := func(yield func(*schedule.Host) bool) {

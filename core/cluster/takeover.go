@@ -37,6 +37,7 @@ func (s *State) planTakeOver(vm *logv1.VM, own []*logv1.ClusterVolume, takeOver 
 	}
 
 	vm.TakeOver = directory
+	vm.Original = directory
 	vm.ShareNodeId = node.Id
 	for _, volume := range own {
 		volume.SetTakeOver(directory)
@@ -51,5 +52,9 @@ func (tx *tx) completeTakeOver(vm *logv1.VM, observed *logv1.Observation) {
 		return
 	}
 
+	// Another take-over of the directory would begin with the disks as they were before this run.
+	if len(tx.OwnVolumes(vm)) > 0 {
+		tx.recordOriginal(&logv1.ImportRecord{Path: vm.TakeOver, Node: tx.Node(vm.ShareNodeId).GetName(), TakeOver: true}, vm)
+	}
 	vm.TakeOver = ""
 }

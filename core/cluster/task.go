@@ -37,6 +37,7 @@ const (
 	DepartureTask   TaskKind = "departure"
 	LeaseTask       TaskKind = "lease"
 	ReservationTask TaskKind = "reservation"
+	StandbyTask     TaskKind = "standbys"
 	EventsTask      TaskKind = "events" // of a host that has become suspect
 
 	// For a VM or a volume.
@@ -173,7 +174,7 @@ func (s *State) dueRetries() (due []*logv1.Bug) {
 }
 
 // retryTasks deletes the bugs whose retry is due, and catches up on what was skipped. The leader
-// finds waiting VMs, drains, floating addresses and repairs of copies by itself.
+// finds waiting VMs, drains, floating addresses, standbys and repairs of copies by itself.
 func (tx *tx) retryTasks() {
 	for _, bug := range tx.dueRetries() {
 		mark.ReachIf(bug.SetAside, "decisions: a task that was set aside is tried again")

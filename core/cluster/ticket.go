@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/blixard/blixard/core/access"
@@ -62,8 +63,25 @@ func (s *State) IssueTicket(use access.TicketUse, now access.LeaderTime) (*logv1
 
 // hostNeeds reports whether the desired state of a host requires a request to the target.
 func (s *State) hostNeeds(host, target uint64, use access.TicketUse) bool {
-	desired := access.DesiredState{Preparations: s.Preparations(host)}
+	if use.Purpose == logv1.Purpose_PURPOSE_BUILD {
+		return s.needsPathFrom(host, target, use.Object)
+	}
+
+	var desired access.DesiredState
 	_, desired.Assignments = s.Assignments(host, 0)
 	_, desired.Volumes = s.DesiredVolumes(host)
 	return desired.Require(target, use)
+}
+
+// needsPathFrom reports whether a host must copy a store path that the target holds, or needs it from the source node of a flake.
+func (s *State) needsPathFrom(host, target uint64, path string) bool {
+	if needsCopy(s.Root(host, path)) && s.Holds(target, path) {
+		return true
+	}
+
+	return slices.ContainsFunc(s.placedOn(host), func(vm *logv1.VM) bool {
+		flake := vm.Spec.GetFlake()
+		isOfFlake := path != "" && (path == flake.GetDerivation() || path == flake.GetStorePath())
+		return isOfFlake && s.NodeByName(flake.SourceNode).GetId() == target
+	})
 }

@@ -99,28 +99,18 @@ func TestOnlyTheTargetOfAnOfflineMoveMayReadTheDisks(t *testing.T) {
 	s.wantUses(access.MigrationObject(vm.Uid, vm.Migration.Id))
 }
 
-func TestHostMayCopyOnlyTheBuildsThatItRunsOrPrebuilds(t *testing.T) {
-	for _, why := range []string{"prebuild", "placed", "fallback"} {
-		t.Run(why, func(t *testing.T) {
-			spec := inlineSpec("{ }", 100)
-			if why == "prebuild" {
-				spec.Prebuild = 1
-			}
-			s := keyedScene(t, spec)
-			s.request(&logv1.CordonOp{Name: "c", Cordoned: true})
-			s.reportBuilt(s.VM("web"), "/nix/store/a")
-			if why == "fallback" {
-				s.accept(updateCmd("web", inlineSpec("{ a = 1; }", 100)))
-			}
-			if why != "prebuild" {
-				s.wantUses("/nix/store/a")
-				s.fence("a", epochFenced)
-			}
-			s.wantUses("/nix/store/a", "b BUILD a")
-			s.wantUses("/nix/store/b")
-			s.wantUses("")
-		})
-	}
+func TestHostMayCopyOnlyTheBuildsThatItKeeps(t *testing.T) {
+	s := keyedScene(t, inlineSpec("{ }", 100))
+	s.reportBuilt(s.VM("web"), "/nix/store/a")
+	s.wantUses("/nix/store/a", "b BUILD a")
+
+	// An earlier generation counts too, until the standby has it.
+	s.accept(updateCmd("web", inlineSpec("{ a = 1; }", 100)))
+	s.wantUses("/nix/store/a", "b BUILD a")
+	s.reportRoots("b")
+	s.wantUses("/nix/store/a")
+	s.wantUses("/nix/store/b")
+	s.wantUses("")
 }
 
 func use(holder, target string, purpose logv1.Purpose, object string) access.TicketUse {

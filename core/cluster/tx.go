@@ -34,6 +34,7 @@ type tx struct {
 	// before is the state without this entry, and nil in a trial that sends nothing to hosts. See revisions.go.
 	before   *State
 	outdated outdated
+	roots    touchedRoots
 }
 
 // uidOfEntry returns the uid for a resource that the entry creates. The index alone would not be unique, because

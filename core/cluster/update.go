@@ -35,6 +35,9 @@ func (tx *tx) updateVM(op *logv1.UpdateVMOp) *logv1.Response {
 	if err := vmspec.ValidateVM(op.Name, op.Spec); err != nil {
 		return &logv1.Response{Error: err}
 	}
+	if err := vmspec.CheckBackupHasData(op.Name, op.Spec); err != nil {
+		return &logv1.Response{Error: err}
+	}
 	if resp := checkUnchanged(vm, op.Uid, op.SpecGeneration); resp != nil {
 		return resp
 	}
@@ -57,6 +60,7 @@ func (tx *tx) updateVM(op *logv1.UpdateVMOp) *logv1.Response {
 		restart:      op.Restart || restartsOnUpdate(next.Spec),
 		volumes:      unnamed.created,
 		stopped:      op.StoppedContainers,
+		reuse:        op.ReuseOriginals,
 	})
 }
 
@@ -153,6 +157,7 @@ func (tx *tx) rollbackVM(op *logv1.RollbackVMOp) *logv1.Response {
 	return tx.replaceSpec(vm, next, change{
 		event:   vocab.EventVMRolledBack,
 		restart: op.Restart || restartsOnUpdate(next.Spec),
+		reuse:   op.ReuseOriginals,
 	})
 }
 
@@ -206,13 +211,13 @@ func (tx *tx) buildVM(op *logv1.BuildVMOp) *logv1.Response {
 
 	if !op.Refresh {
 		vm = clone(vm)
-		tx.choosePrebuildHosts(vm)
+		vm.PreparedNodes = tx.standbysFor(vm) // for the answer
 		tx.putRecord(vmKey(vm.Name), vm)
 		return vmResponse(vm)
 	}
 
-	if vm.Spec.GetFlake().GetClosure() != nil {
-		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.ClosureNotRebuilt, op.Name)
+	if vm.Spec.GetFlake() != nil {
+		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.FlakeNotRefreshed, op.Name)
 	}
 
 	// The next generation has the same spec, but the current pins and no runner.
@@ -236,14 +241,16 @@ func (s *State) updatableVM(name string) (*logv1.VM, *logv1.Response) {
 
 // change holds the options of replaceSpec.
 type change struct {
-	event        vocab.EventType
-	validateOnly bool                   // return the result, and store nothing
-	fresh        bool                   // build again, even if the same inputs were built before
-	otherRunner  bool                   // the next generation has another runner, even if its spec is the same
-	restart      bool                   // restart the VM as soon as the next spec is built
-	volumes      []*logv1.ClusterVolume // of the next spec, and not stored yet
-	restore      *logv1.RestoreFrom     // the snapshot from which the next spec starts, or nil
-	stopped      []string               // the added containers that wait for a start
+	event         vocab.EventType
+	validateOnly  bool                   // return the result, and store nothing
+	fresh         bool                   // build again, even if the same inputs were built before
+	otherRunner   bool                   // the next generation has another runner, even if its spec is the same
+	restart       bool                   // restart the VM as soon as the next spec is built
+	volumes       []*logv1.ClusterVolume // of the next spec, and not stored yet
+	restore       *logv1.RestoreFrom     // the snapshot from which the next spec starts, or nil
+	stopped       []string               // the added containers that wait for a start
+	reuse         []string               // added to VM.reused_originals
+	restoresDisks bool                   // the disks have the data of a backup of the next spec
 }
 
 // replaceSpec makes next the VM's new generation, and moves the old spec to the history. An
@@ -281,6 +288,11 @@ func (tx *tx) replaceSpec(old *logv1.VM, next *logv1.Generation, options change)
 		tx.requestRestore(vm, options.restore)
 	}
 
+	// The user has given up the writes to the imported disk, so the guest must not continue with it.
+	if returnsToOriginal(old, spec) {
+		vm.RestartWhenBuilt = true
+	}
+
 	// These steps change only vm, and store nothing. So a refusal leaves the state as it is.
 	if resp := tx.checkSpecSuitsVM(old, spec); resp != nil {
 		return resp
@@ -293,6 +305,9 @@ func (tx *tx) replaceSpec(old *logv1.VM, next *logv1.Generation, options change)
 	if resp != nil {
 		return resp
 	}
+	if resp := tx.planOriginals(vm, old, created, options); resp != nil {
+		return resp
+	}
 	if resp := tx.requireRestart(vm, old); resp != nil {
 		return resp
 	}
@@ -302,10 +317,32 @@ func (tx *tx) replaceSpec(old *logv1.VM, next *logv1.Generation, options change)
 
 	tx.storeVolumeCopyCounts(vm, edits, created)
 	tx.settleDiskKinds(vm)
+	tx.outdateRestoredOriginals(vm, old)
 	tx.moveSpecToHistory(old, vm, next.SpecGeneration)
 	tx.addEvent(options.event, vm.Name, vm.Placement.GetNode(), text.SpecGeneration.With(vm.SpecGeneration))
 	tx.storeUpdated(vm)
+	tx.deleteAbandonedImports(vm, old)
 	return vmResponse(vm)
+}
+
+// planOriginals sets the imports that an updated VM begins and the outdated paths that it may use, or returns a refusal.
+func (s *State) planOriginals(vm, old *logv1.VM, created []*logv1.ClusterVolume, options change) *logv1.Response {
+	vm.ReusedOriginals = s.reusedOriginalsInUse(old)
+	if resp := addReusedOriginals(vm, options.reuse); resp != nil {
+		return resp
+	}
+
+	restoresDisks := options.restoresDisks || options.restore != nil
+	if resp := s.planImports(vm, old, created, restoresDisks); resp != nil {
+		return resp
+	}
+	if resp := s.checkOriginals(vm, old); resp != nil {
+		return resp
+	}
+	if restoresDisks { // the user has asked for other data
+		return nil
+	}
+	return checkMountPointsOfImports(vm, old)
 }
 
 // checkSpecSuitsVM refuses a spec that conflicts with the existing disks of a VM, or with its host.
@@ -340,7 +377,13 @@ func (tx *tx) keepSpec(old *logv1.VM, next *logv1.Generation, options change) *l
 	vm.Spec.StartAfter = next.Spec.StartAfter
 	concernsHost := !logv1.Equal(vm.Spec, old.Spec) // these two decide about the lease, and about the next start
 	vm.Spec.Backup = next.Spec.Backup
+	vm.Spec.BackupSystem = next.Spec.BackupSystem
 	vm.WrittenSpec = next.WrittenSpec
+
+	if resp := addReusedOriginals(vm, options.reuse); resp != nil {
+		return resp
+	}
+	concernsHost = concernsHost || len(vm.ReusedOriginals) > len(old.ReusedOriginals)
 
 	if vm.Spec.OnHostLoss != old.Spec.OnHostLoss {
 		if resp := tx.checkSpecSuitsVM(old, vm.Spec); resp != nil {
@@ -460,7 +503,7 @@ func (s *State) checkPlacedUpdate(vm *logv1.VM, spec *blixardv1.VMSpec) *logv1.R
 	if len(spec.Volumes) > 0 || spec.Copies > 1 {
 		requests |= toUseVolumes
 	}
-	hasLocalPath := unsharedPath(vmspec.DataPaths(spec, nil), node) != ""
+	hasLocalPath := placement.UnsharedPath(node, vmspec.DataPaths(spec, nil)) != ""
 	if vmspec.WaitsForHost(spec) || hasLocalPath {
 		mark.ReachIf(vm.Placement.Leaving, "drains: a leaving VM gets a spec that ties it to its host")
 		requests |= toStayOnHost
@@ -515,8 +558,8 @@ func (s *State) requireRestart(vm, old *logv1.VM) *logv1.Response {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.ContainerNeedsRestart, vm.Name, changed)
 	}
 
-	// The host may start the newest spec at any time, unless that is not built.
-	if taken == "" && !awaitsNixBuild(old) {
+	// The host may start the newest spec at any time, unless that is not built or is importing.
+	if taken == "" && !awaitsNixBuild(old) && len(old.Importing) == 0 {
 		taken = vmspec.FirstRemovedResource(old.Spec, vm.Spec)
 	}
 	if taken != "" {
@@ -543,7 +586,6 @@ func (tx *tx) storeUpdated(vm *logv1.VM) {
 	tx.recordShares(vm)
 
 	if vm.Placement == nil {
-		tx.choosePrebuildHosts(vm) // the VM may stay unplaced for long, and prebuilt runners are outdated now
 		if record.NeedsHost(vm) {
 			tx.placeVM(vm)
 		} else {
@@ -559,7 +601,6 @@ func (tx *tx) storeUpdated(vm *logv1.VM) {
 
 	tx.bindVolumes(vm, node)
 	tx.setTargetLease(vm, vm.Placement, node)
-	tx.choosePrebuildHosts(vm)
 	tx.putVMAndHost(vm, node)
 }
 
@@ -671,10 +712,20 @@ func (s *State) fallbackGeneration(vm *logv1.VM) *logv1.Generation {
 	if hasRunOnHost {
 		return nil
 	}
+	return s.fallbackAmong(vm, s.History(vm.Name))
+}
 
-	for _, earlier := range slices.Backward(s.History(vm.Name)) {
-		if earlier.Runner == nil || !s.hasVolumesOf(vm, earlier.Spec) {
+// fallbackAmong returns the newest generation of a history that is built and can start in place of the VM's spec, or nil.
+func (s *State) fallbackAmong(vm *logv1.VM, history []*logv1.Generation) *logv1.Generation {
+	tracked := pathsOfLastBuild(vm, history)
+	for _, earlier := range slices.Backward(history) {
+		if earlier.Runner == nil || !s.hasVolumesOf(vm, earlier.Spec) || !hasImportsOf(vm, earlier.Spec) {
 			mark.ReachIf(earlier.Runner != nil, "nix: an earlier build can't start with the present volumes")
+			continue
+		}
+
+		// Other paths don't keep the VM on their host, so a start might create them empty.
+		if !containsPaths(tracked, vmspec.DataPaths(earlier.Spec, earlier.Runner)) {
 			continue
 		}
 		if s.checkNoImageIsHidden(vm, earlier.Spec) == nil {

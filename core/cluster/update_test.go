@@ -85,18 +85,19 @@ func TestRunnerIsRecordedAndMoves(t *testing.T) {
 	}
 	vm = s.reportBuilt(vm, "/nix/store/a")
 	home := vm.Placement.NodeId
-	if vm.Runner.GetStorePath() != "/nix/store/a" || len(vm.Runner.Nodes) != 1 || vm.Runner.Nodes[0] != home {
+	if vm.Runner.GetStorePath() != "/nix/store/a" || !s.Holds(home, "/nix/store/a") {
 		t.Fatal(vm.Runner)
 	}
 	n := s.Node(home)
+	s.reportRoots(s.nameOf(vm.PreparedNodes[0]))
 	s.apply(&logv1.FenceOp{WaitedNs: math.MaxInt64, NodeId: home, Epoch: n.Host.Epoch, Term: s.term})
 	vm = s.VM("web")
 	if vm.Placement == nil || vm.Placement.NodeId == home {
 		t.Fatal("it was not placed again", vm)
 	}
 	_, list := s.Assignments(vm.Placement.NodeId, 0)
-	if a := list[0]; a.Runner.GetStorePath() != "/nix/store/a" || len(a.RunnerAddresses) != 1 || a.RunnerAddresses[0] != n.Address {
-		t.Fatal("the new host is not told where the runner is", a)
+	if a := list[0]; a.Runner.GetStorePath() != "/nix/store/a" || !s.Holds(vm.Placement.NodeId, "/nix/store/a") {
+		t.Fatal("the new host does not have the runner", a)
 	}
 	// The host that comes back after another loss is preferred: it has the runner.
 	vm = s.reportBuilt(vm, "/nix/store/a")
@@ -205,28 +206,14 @@ func TestPrebuildPreparesOtherHosts(t *testing.T) {
 		t.Fatal("two other hosts could hold it ready", vm.PreparedNodes)
 	}
 	for _, id := range vm.PreparedNodes {
-		p := s.Preparations(id)
-		if len(p) != 1 || p[0].Uid != vm.Uid || len(p[0].Addresses) == 0 || s.Node(id).Host.PrepareRevision == 0 {
-			t.Fatal(p)
-		}
-		held := []*logv1.Prepared{{Uid: vm.Uid, StorePath: "/nix/store/a"}}
-		if len(s.Unrecorded(id, held)) != 1 {
-			t.Fatal("it is a change")
-		}
-		s.reportFrom(s.nameOf(id), &logv1.HostReportOp{Prepared: held})
-		if len(s.Unrecorded(id, held)) != 0 {
-			t.Fatal("it was recorded")
-		}
+		s.reportRoots(s.nameOf(id))
 	}
-	if len(s.VM("web").Runner.Nodes) != 3 {
-		t.Fatal(s.VM("web").Runner)
-	}
-	none := uint32(0)
-	ready := vm.PreparedNodes
-	vm = s.accept(&logv1.BuildVMOp{Name: "web", Prebuild: &none}).GetVm()
-	if len(vm.PreparedNodes) != 0 || len(s.Preparations(ready[0])) != 0 || s.Node(ready[0]).Host.PrepareRevision != s.Revision() {
-		t.Fatal("they still hold it", vm)
-	}
+	wantEqual(t, len(s.Holders("/nix/store/a")), 3)
+
+	vm = s.accept(&logv1.BuildVMOp{Name: "web", Prebuild: new(uint32(0))}).GetVm()
+	wantEqual(t, len(vm.PreparedNodes), 1)
+	wantEqual(t, len(s.Holders("/nix/store/a")), 2)
+
 	// A refresh builds again with the current pins.
 	vm = s.accept(&logv1.BuildVMOp{Name: "web", Refresh: true}).GetVm()
 	if !vm.Fresh || vm.Runner != nil || vm.SpecGeneration != 2 {
@@ -234,26 +221,6 @@ func TestPrebuildPreparesOtherHosts(t *testing.T) {
 	}
 	if vm = s.reportBuilt(vm, "/nix/store/b"); vm.Fresh {
 		t.Fatal("it would be built again on the next host")
-	}
-}
-
-// Updating a stopped, unplaced VM releases its prebuilt runners immediately, not at the next build.
-func TestUpdateReleasesPrebuiltRunners(t *testing.T) {
-	s := nixScene(t)
-	spec := inlineSpec("{ }", 100)
-	spec.Prebuild = 1
-	vm := s.reportBuilt(s.accept(createCmd("web", spec)).GetVm(), "/nix/store/a")
-	ready := vm.PreparedNodes[0]
-	s.accept(&logv1.PowerOp{Name: "web"})
-	s.fence(vm.Placement.Node, epochFenced)
-	if vm = s.VM("web"); vm.Placement != nil || len(s.Preparations(ready)) != 1 {
-		t.Fatal("it should have no host, and be held ready", vm)
-	}
-	next := inlineSpec("{ x = 1; }", 100)
-	next.Prebuild = 1
-	s.accept(updateCmd("web", next))
-	if len(s.Preparations(ready)) != 0 || s.Node(ready).Host.PrepareRevision != s.Revision() {
-		t.Fatal("the host is not told that its list is another", s.Preparations(ready))
 	}
 }
 
@@ -518,13 +485,10 @@ func TestBuildSetsPrebuildWithoutANewGeneration(t *testing.T) {
 		s.accept(&logv1.BuildVMOp{Name: "web", Prebuild: prebuild})
 		wantFields(t, s.VM("web"), fields{"Spec.Prebuild": 2, "WrittenSpec.Prebuild": 2, "SpecGeneration": 1, "PreparedNodes": []uint64{s.id("bee")}})
 	}
-	wantValues(t, s.accept(updateCmd("web", inlineSpec("{ }", 100))).GetVm().PreparedNodes)
+	wantValues(t, s.accept(updateCmd("web", inlineSpec("{ }", 100))).GetVm().PreparedNodes, s.id("bee"))
 
-	closure := flakeSpec(&blixardv1.MicrovmConfig{})
-	closure.GetFlake().From = &blixardv1.Flake_Closure{Closure: aKernel}
-	closure.GetFlake().StorePath = "/nix/store/" + strings.Repeat("a", 32) + "-runner"
-	s.accept(createCmd("db", closure))
-	s.refuse(&logv1.BuildVMOp{Name: "db", Refresh: true}, codePrecondition, text.ClosureNotRebuilt, "db")
+	s.accept(createCmd("db", flakeSpec(&blixardv1.MicrovmConfig{})))
+	s.refuse(&logv1.BuildVMOp{Name: "db", Refresh: true}, codePrecondition, text.FlakeNotRefreshed, "db")
 }
 
 func TestFallbackIsTheNewestBuiltGeneration(t *testing.T) {

@@ -28,6 +28,9 @@ func (tx *tx) createFrom(op *logv1.CreateVMOp, from *logv1.RestoreFrom) *logv1.R
 	if resp := tx.checkCreateVM(op); resp != nil {
 		return resp
 	}
+	if err := vmspec.CheckBackupHasData(op.Name, op.Spec); err != nil {
+		return &logv1.Response{Error: err}
+	}
 	if resp := tx.checkImageNames(op.Name, op.Spec, nil); resp != nil {
 		return resp
 	}
@@ -49,6 +52,9 @@ func (tx *tx) createFrom(op *logv1.CreateVMOp, from *logv1.RestoreFrom) *logv1.R
 		return resp
 	}
 	vm.SpecRevision = tx.index
+	if resp := addReusedOriginals(vm, op.ReuseOriginals); resp != nil {
+		return resp
+	}
 	volumes, resp := tx.planVolumesOfNewVM(vm, unnamed.created, op.TakeOver)
 	if resp != nil {
 		return resp
@@ -154,6 +160,9 @@ func (tx *tx) planVolumesOfNewVM(vm *logv1.VM, ofImage []*logv1.ClusterVolume, t
 		return volumesOfNewVM{}, resp
 	}
 	if resp := tx.planTakeOver(vm, own, takeOver); resp != nil {
+		return volumesOfNewVM{}, resp
+	}
+	if resp := cmp.Or(tx.planImportsOfNewVM(vm, own), tx.checkOriginals(vm, nil)); resp != nil {
 		return volumesOfNewVM{}, resp
 	}
 	return volumesOfNewVM{created: created, edits: edits}, nil

@@ -84,7 +84,9 @@ func TestRevertUndoesAnUpdateOfAFlake(t *testing.T) {
 	s := nixScene(t)
 	s.runVM("db", flakeListing("var.img"))
 	s.takeSnapshot("before", "db")
-	s.accept(&logv1.BuildVMOp{Name: "db", Refresh: true, Restart: true})
+	newer := flakeListing("var.img")
+	newer.GetFlake().StorePath = "/nix/store/newer"
+	s.accept(restartWith("db", newer))
 	s.observe("db", fields{"Runner.StorePath": "/nix/store/newer"})
 
 	s.accept(revertOp())

@@ -321,6 +321,9 @@ func (tx *tx) observeVolume(node *logv1.Node, old *logv1.ClusterVolume, report *
 		tx.requestBackup(volume.Uid) // no backup has the new uid
 		tx.retryPending()            // the VM must reserve its memory before the next volume gets a host
 	}
+	if volume.IsCreated() && old.GetPending().GetTakeOver() != "" { // see followImports
+		tx.touchedVMs = append(tx.touchedVMs, tx.VMByUID(volume.Owner).GetName())
+	}
 	tx.recordArrival(volume, report)
 
 	// A file that was taken over may be larger than its spec. Reserve the space even if it exceeds the host's capacity.

@@ -32,6 +32,8 @@ type View struct {
 	WallTime *timestamppb.Timestamp
 	// CouldRun reports whether a host could run a placed VM now, if the VM had lost its own.
 	CouldRun func(*logv1.VM, *logv1.Node) bool
+	// Suits reports whether a host has the labels and the shared paths that a VM needs there.
+	Suits func(*logv1.VM, *logv1.Node) bool
 	// planned has the earlier edits of a plan, whose reservations the nodes don't show yet.
 	planned []*Edit
 }
@@ -39,6 +41,8 @@ type View struct {
 // Group is the volumes that one VM writes, or a single volume. Their copies belong on the same hosts.
 type Group struct {
 	Volumes []*logv1.ClusterVolume
+	// Writer is that VM, or nil.
+	Writer *logv1.VM
 	// Host has the VM, or is the only one that can run it; 0: none.
 	Host uint64
 	// Target is the target of the VM's live migration, which needs copies too; 0: none.
@@ -105,7 +109,14 @@ func (s View) IsSteady(v *logv1.ClusterVolume, users iter.Seq2[*logv1.VM, bool])
 	if len(v.Copies) != wantedMirrors || s.isApart(v, users) {
 		return false
 	}
-	return !slices.ContainsFunc(v.Copies, s.needsStep)
+
+	writer := Writer(v, users)
+	return !slices.ContainsFunc(v.Copies, func(c *logv1.VolumeCopy) bool { return s.needsStep(c) || !s.suits(writer, s.Node(c.NodeId)) })
+}
+
+// suits is Suits for the writer of a volume, which may be nil.
+func (s View) suits(writer *logv1.VM, host *logv1.Node) bool {
+	return writer == nil || s.Suits(writer, host)
 }
 
 // needsStep reports whether Plan may have to change the record of a copy.
@@ -343,6 +354,9 @@ func (s View) chooseHosts(g Group, edits []*Edit) []uint64 {
 	existing := rankExistingHosts(edits)
 	hasEnough := func(e *Edit) bool { return !s.needsMore(e.Volume, hosts) }
 
+	// A host that could not take the VM over keeps its copies only until another one has them.
+	suitable := slices.DeleteFunc(slices.Clone(existing), func(id uint64) bool { return !s.suits(g.Writer, s.Node(id)) })
+
 	// Each search starts at the best host again, because one without room for all volumes may suffice for those that are still short.
 	for {
 		short := slices.DeleteFunc(slices.Clone(edits), hasEnough)
@@ -350,7 +364,7 @@ func (s View) chooseHosts(g Group, edits []*Edit) []uint64 {
 			return hosts
 		}
 
-		id := s.chooseExistingHost(short, hosts, existing)
+		id := s.chooseExistingHost(short, hosts, suitable)
 		if id == 0 {
 			id = s.chooseNewHost(g, edits, hosts, existing)
 		}

@@ -41,6 +41,7 @@ func newScene(t *testing.T) *scene {
 	}
 
 	s.view = View{
+		Suits:      func(*logv1.VM, *logv1.Node) bool { return true },
 		Generation: 1, Index: 100, Now: 1, Labels: noLabels,
 		Settings: &logv1.Settings{CopyAbsenceMs: 60_000, VerifyIntervalMs: 86_400_000},
 		Node:     func(id uint64) *logv1.Node { return s.nodes[id] },

@@ -65,6 +65,7 @@ func isBeside(vm *logv1.VM, v *logv1.ClusterVolume) bool {
 // NewGroup returns the group of a volume and its Writer. uses is the argument of Writer for the volume with a uid.
 // The caller sets Target, IsRestoring and Candidates.
 func (s View) NewGroup(v *logv1.ClusterVolume, writer *logv1.VM, uses func(uid string) iter.Seq2[*logv1.VM, bool]) (g Group) {
+	g.Writer = writer
 	if writer == nil {
 		g.Volumes = append(g.Volumes, v)
 	}
@@ -246,6 +247,7 @@ const (
 	NoQuorum   Risk = "NoQuorum"
 	NoHostFits Risk = "NoHostFits"
 	LongLease  Risk = "LongLease" // its host can't enforce the short one
+	NoSystem   Risk = "NoSystem"  // no other host has or can copy the Nix system that it would start
 )
 
 // Risk returns the first risk of a VM, or "". fits reports whether a host could run the VM now.
@@ -257,9 +259,16 @@ func (s View) Risk(vm *logv1.VM, servers iter.Seq[*logv1.Node], fits func(*logv1
 		return NoCopy
 	case !Survives(vm):
 		return Waits
+	}
+	return s.RiskOfMove(vm, servers, func() bool { return slices.ContainsFunc(vm.CopyNodes, hostFits) })
+}
+
+// RiskOfMove is Risk for a VM whose data and policy let it leave. hasHost reports whether another host could run it now.
+func (View) RiskOfMove(vm *logv1.VM, servers iter.Seq[*logv1.Node], hasHost func() bool) Risk {
+	switch {
 	case !hasQuorumWithout(servers, vm.Placement.GetNodeId()):
 		return NoQuorum
-	case !slices.ContainsFunc(vm.CopyNodes, hostFits):
+	case !hasHost():
 		return NoHostFits
 	case vm.Placement != nil && vm.Placement.TargetLease != logv1.LeaseClass_LEASE_CLASS_SHORT:
 		return LongLease
@@ -468,6 +477,8 @@ func (s View) describeTakeover(vm *logv1.VM, risk Risk) string {
 		return fmt.Sprintf("%s has all its data, but could not take over, because the servers have no quorum without %s", hosts, vm.Placement.Node)
 	case NoHostFits:
 		return hosts + " has all its data, but could not run it now"
+	case NoSystem:
+		return hosts + " has all its data, but could not start it, because it lacks the VM's system"
 	case LongLease:
 		return fmt.Sprintf("%s has all its data, but would wait for the VM's long lease, or for 'blixard node confirm-off %s'", hosts, vm.Placement.Node)
 	}
@@ -506,9 +517,8 @@ func WhyHostStays(n *logv1.Node, volumes []*logv1.ClusterVolume) *logv1.Error {
 	return nil
 }
 
-// PrebuildHosts returns the other hosts that must keep the Nix build of a VM ready, in ascending order. They are
-// those with a copy of one of its volumes, and the present ones up to the number in its spec.
-func (s View) PrebuildHosts(vm *logv1.VM) (nodes []uint64) {
+// VolumeHosts returns the hosts besides its own that have a volume of a VM, or a copy of one.
+func (s View) VolumeHosts(vm *logv1.VM) (nodes []uint64) {
 	add := func(id uint64) {
 		isOtherHost := id != vm.Placement.GetNodeId() && s.Node(id).GetHost() != nil
 		if isOtherHost && !slices.Contains(nodes, id) {
@@ -516,11 +526,9 @@ func (s View) PrebuildHosts(vm *logv1.VM) (nodes []uint64) {
 		}
 	}
 
-	isBuiltByNix := vm.Spec.GetBoot() == nil
 	for _, hold := range vm.Volumes {
 		v := s.Volume(hold.Uid)
-		isKept := v != nil && !hold.Leaving
-		if !isBuiltByNix || !isKept {
+		if v == nil || hold.Leaving {
 			continue
 		}
 
@@ -531,13 +539,5 @@ func (s View) PrebuildHosts(vm *logv1.VM) (nodes []uint64) {
 			}
 		}
 	}
-
-	for _, id := range vm.PreparedNodes {
-		if len(nodes) < int(vm.Spec.GetPrebuild()) {
-			add(id)
-		}
-	}
-
-	slices.Sort(nodes)
 	return nodes
 }

@@ -24,8 +24,10 @@ const (
 	Locating SearchTerm = "s"
 	// Unpopulated is a term of the volumes that wait for the data of a backup.
 	Unpopulated SearchTerm = "u"
-	// CallsPeers is a term of the placed VMs that move, or whose newest spec is not built yet.
+	// CallsPeers is a term of the VMs that move.
 	CallsPeers SearchTerm = "c"
+	// BuiltByNix is a term of the VMs that Nix builds.
+	BuiltByNix SearchTerm = "b"
 	// HasOrphans is a term of the hosts with volumes that the state lacks.
 	HasOrphans SearchTerm = "o"
 	// HadKeys is a term of the nodes that are or were servers.
@@ -50,7 +52,10 @@ func OfVM(name string) SearchTerm { return SearchTerm("v" + name) }
 // OfProject returns the term of the resources of a project.
 func OfProject(name string) SearchTerm { return SearchTerm("f" + name) }
 
-// OnNode returns the term of the local users of a node, of the images that it stores, and of the VMs whose runner it stores.
+// FromSource returns the term of the VMs whose flake has a source node.
+func FromSource(node string) SearchTerm { return SearchTerm("g" + node) }
+
+// OnNode returns the term of the local users of a node, and of the images that it stores.
 func OnNode(id uint64) SearchTerm { return SearchTerm("n" + strconv.FormatUint(id, 10)) }
 
 // portsInTerm keeps a wide range of ports from filling the index.
@@ -147,6 +152,11 @@ func appendConfig(terms []SearchTerm, record proto.Message) []SearchTerm {
 }
 
 func appendVMConfig(terms []SearchTerm, vm *logv1.VM) []SearchTerm {
+	terms = appendIf(terms, BuiltByNix, vmspec.NixBuilt(vm.Spec))
+	if source := vm.Spec.GetFlake().GetSourceNode(); source != "" {
+		terms = append(terms, FromSource(source))
+	}
+
 	for _, nic := range vm.Spec.NetworkInterfaces() {
 		for _, port := range nic.Ports {
 			lastPort := vmspec.LastPort(vmspec.HostPorts(port))
@@ -180,11 +190,7 @@ func labelsOf(stored proto.Message) map[string]string {
 func appendState(terms []SearchTerm, stored proto.Message) []SearchTerm {
 	switch r := stored.(type) {
 	case *logv1.VM:
-		isPlaced := r.Placement != nil || r.Migration.GetOther() != nil
-		isBuilt := r.Status.GetBuiltGeneration() == r.SpecGeneration
-		needsPeers := record.IsMigrating(r) || !isBuilt
-		terms = appendIf(terms, CallsPeers, isPlaced && needsPeers)
-		return appendNodes(terms, r.Runner.GetNodes())
+		return appendIf(terms, CallsPeers, record.IsMigrating(r))
 	case *logv1.ClusterVolume:
 		terms = appendIf(terms, Unpopulated, r.GetPending().GetPopulateFrom() != nil)
 		return appendIf(terms, Locating, r.GetLocating() != nil)

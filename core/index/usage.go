@@ -43,7 +43,7 @@ func (x *Usage) OfArtifact(digest string) iter.Seq[string] { return x.users(arti
 // OfReference yields the VMs whose written spec names a container image by a reference, in the form of vmspec.ImageReference.
 func (x *Usage) OfReference(name string) iter.Seq[string] { return x.users(reference + name) }
 
-// OfUpload yields the VMs that have the artifact with a digest as mounted files, a flake or a NixOS module.
+// OfUpload yields the VMs that have the artifact with a digest as mounted files or a NixOS module.
 func (x *Usage) OfUpload(digest string) iter.Seq[string] { return x.users(upload + digest) }
 
 // OfSecret yields the VMs that mount a secret.

@@ -259,3 +259,30 @@ func MayOfferMore(old, now *logv1.Node) bool {
 		logv1.Equal(old.Tags, now.Tags)
 	return hasMoreRoom || !hasSameFeatures
 }
+
+// HasLabels reports whether a host has all labels that a VM requires.
+func HasLabels(host *logv1.Node, required map[string]string) bool {
+	if len(required) == 0 {
+		return true
+	}
+
+	labels := HostLabels(host)
+	// any order: each label must match
+	for key, value := range required {
+		if labels[key] != value {
+			return false
+		}
+	}
+	return true
+}
+
+// UnsharedPath returns the first of paths that a host, which may be nil, has not declared as shared, or "".
+func UnsharedPath(host *logv1.Node, paths []string) string {
+	shared := host.GetHost().GetFacts().GetSharedPaths()
+	for _, path := range paths {
+		if !bootspec.Within(path, shared) {
+			return path
+		}
+	}
+	return ""
+}

@@ -232,6 +232,20 @@ func (x *Index) FittingWhenEmpty(n *schedule.Requirements) iter.Seq[uint64] {
 	return func(yield func(uint64) bool) { x.search(n, want, yield) }
 }
 
+// CountWith returns how many hosts have some labels and declare some paths as shared, at most limit. A host that takes
+// no VMs at the moment counts too.
+func (x *Index) CountWith(labels map[string]string, sharedPaths []string, limit int) (count int) {
+	n := &schedule.Requirements{Require: labels, SharedPaths: sharedPaths}
+	mayHavePaths := func(o *offer) bool { return o.hasFeatures(n, device) }
+	x.smallestTree(n).search(mayHavePaths, func(h *indexedHost) bool {
+		if HasLabels(h.node, labels) && UnsharedPath(h.node, sharedPaths) == "" {
+			count++
+		}
+		return count < limit
+	})
+	return count
+}
+
 // search yields the hosts that n does not exclude, and that meet want, in the order of their keys.
 func (x *Index) search(n *schedule.Requirements, want demand, yield func(uint64) bool) {
 	if !isBound(n) {

@@ -27,7 +27,7 @@ const CrashLoops = 3
 
 // IsRefusedStart reports whether a VM with this reason has failed because of an obstacle on its host, before its guest ran.
 func IsRefusedStart(reason vocab.VMReason) bool {
-	return reason == vocab.StartFailed || reason == vocab.DiskMissing || reason == vocab.PortTaken
+	return slices.Contains([]vocab.VMReason{vocab.StartFailed, vocab.OriginalOn, vocab.DiskMissing, vocab.PortTaken}, reason)
 }
 
 // DescribeRestart returns the failure after which a VM was restarted, or "".

@@ -38,6 +38,7 @@ const (
 	Policy       Reason = "Policy"  // on_host_loss is wait
 	NoLease      Reason = "NoLease" // no lease ends the VM on its host
 	NoImage      Reason = "NoImage"
+	NoSystem     Reason = "NoSystem" // the next host can't get the Nix system from a remaining one
 	NoQuorum     Reason = "NoQuorum"
 	Restored     Reason = "Restored" // the cluster waits for the leases from before a restore
 	NoHostFits   Reason = "NoHostFits"
@@ -382,6 +383,8 @@ func (l *Loss) followVM(before *logv1.VM, delays map[uint64]int64) VM {
 		switch {
 		case l.lacksImage(before):
 			forecast.Reason = NoImage
+		case !l.before.CanGetSystem(before, placement.NodeId, l.remains):
+			forecast.Reason = NoSystem
 		case hasNewDisks(before, after):
 			forecast.Fate = RestartsEmpty
 		default:
@@ -459,6 +462,9 @@ func (l *Loss) HasOnlyDirectory(name string) bool {
 	vm := l.before.VM(name)
 	return vm.GetSpec().GetProcess() != nil
 }
+
+// Ties returns all that ties a VM of the forecast to its host.
+func (l *Loss) Ties(name string) []*blixardv1.HostTie { return l.before.Ties(l.before.VM(name)) }
 
 // lacksImage reports whether only lost nodes have a file that a VM boots from.
 func (l *Loss) lacksImage(vm *logv1.VM) bool {

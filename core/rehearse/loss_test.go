@@ -318,7 +318,7 @@ func portScene(t *testing.T) *scene {
 			Hypervisor: blixardv1.Hypervisor_HYPERVISOR_QEMU, Vcpus: 1, MemoryBytes: spec.MemoryBytes, HasInterfaces: true,
 			Ports: []*blixardv1.PortForward{{HostPort: 8080, GuestPort: 80}},
 		}
-		spec.Source = &blixardv1.VMSpec_Flake{Flake: &blixardv1.Flake{From: &blixardv1.Flake_Ref{Ref: "github:me/infra"}, Config: config}}
+		spec.Source = &blixardv1.VMSpec_Flake{Flake: &blixardv1.Flake{Ref: "github:me/infra", StorePath: "/nix/store/runner", Config: config}}
 		spec.OnHostLoss = blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE
 	}
 	s.create("b", 1024, publishes)
@@ -334,5 +334,31 @@ func TestLossOmitsFenceThatNothingWaitsFor(t *testing.T) {
 func TestLossHasFenceThatAnotherOneMakesUseful(t *testing.T) {
 	s := portScene(t)
 	s.must(&logv1.Command{Op: &logv1.Command_DeleteVm{DeleteVm: &logv1.DeleteVMOp{Name: "a"}}})
-	s.wantVMs(s.forecast("n4", "n5"), VM{"b", "n4", "n6", Restarts, "", windowOf(15_000)})
+	s.wantVMs(s.forecast("n4", "n5"), VM{"b", "n4", "n6", Waits, NoSystem, windowOf(15_000)}) // b has a next host, but is not built
+}
+
+func TestLossNeedsTheSystemOnARemainingHost(t *testing.T) {
+	s := newScene(t, 1, 1, 1, 1024, 1024, 1024)
+	for _, name := range []string{"n4", "n5", "n6"} {
+		s.changeFacts(name, func(facts *logv1.HostFacts) { facts.Nix = true })
+	}
+	s.create("web", 256, onLoss(blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE), func(spec *blixardv1.VMSpec) {
+		spec.Source = &blixardv1.VMSpec_Nixos{Nixos: &blixardv1.Nixos{}}
+	})
+	wantReason := func(want Reason, lost ...string) {
+		t.Helper()
+		if got := s.forecast(lost...).VMs[0]; got.Reason != want || got.IsDown() != (want != "") {
+			t.Errorf("after the loss of %v the forecast is %+v, want the reason %q", lost, got, want)
+		}
+	}
+	wantReason(NoSystem, "n4")
+
+	// The plan of a deploy assumes the build, and its copy to the standby n5.
+	s.state.AssumeDone("web")
+	wantReason("", "n4")
+	wantReason(NoSystem, "n4", "n5")
+
+	// Another host can copy from a standby that takes no VMs.
+	s.cordon(true, "n5")
+	wantReason("", "n4")
 }

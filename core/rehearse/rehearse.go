@@ -102,6 +102,35 @@ func (r *Rehearsal) HostLosses(names []string) (losses []*Loss, absent []string)
 	return losses, baseline.Absent
 }
 
+// Ties returns what ties a VM to its host after the commands so far. refused is a spec that the VM could not get, or nil.
+// The ties of that spec show what would have to change.
+func (r *Rehearsal) Ties(name string, refused *blixardv1.VMSpec) []*blixardv1.HostTie {
+	vm := r.state.VM(name)
+	if refused == nil && vm == nil {
+		return nil
+	}
+	if refused == nil {
+		return r.state.Ties(vm)
+	}
+
+	// A spec with other mistakes than a wish that its ties prevent may be of any size.
+	probe := logv1.Shallow(refused)
+	probe.Copies = 0
+	probe.OnHostLoss = blixardv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED
+	if vmspec.ValidateVM(name, probe) != nil {
+		return nil
+	}
+
+	tried := &logv1.VM{Name: name}
+	if vm != nil {
+		tried = logv1.Shallow(vm)
+		tried.Runner = nil
+	}
+	tried.Spec = logv1.Shallow(refused)
+	tried.Spec.Copies = vm.GetSpec().GetCopies()
+	return r.state.Ties(tried)
+}
+
 // hasObstacle reports whether an obstacle of a kind keeps an unplaced VM off any host.
 func (r *Rehearsal) hasObstacle(vm *logv1.VM, kind schedule.Kind) bool {
 	for _, obstacles := range r.state.Obstacles(vm) {

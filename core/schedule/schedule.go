@@ -71,7 +71,7 @@ type Host struct {
 	SharesWhy string
 	// Directories lists the directories that VMs may use.
 	Directories []string
-	// SharedPaths lists the directories that are one file system on all hosts which list them.
+	// SharedPaths lists the directories that have the same files on all hosts which list them.
 	SharedPaths []string
 	// Taken lists the needed ports that other VMs use.
 	Taken []Taken

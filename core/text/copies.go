@@ -26,8 +26,7 @@ var (
 	CopiesWithDevices = define("CopiesWithDevices", "a VM with PCI devices can't have copies", "remove the devices, or copies")
 	CopiesWithReplace = define("CopiesWithReplace", "a VM with copies starts elsewhere with its data, and on_host_loss replace would start it with empty disks",
 		"remove on_host_loss, or copies")
-	CopiesWithShares = define("CopiesWithShares", "a VM with shared directories can't have copies", "use a volume in place of the share, or remove copies")
-	CopiesToDelete   = define("CopiesToDelete",
+	CopiesToDelete = define("CopiesToDelete",
 		"a copy is still to be deleted on %[1]s; if that machine is permanently lost, run 'blixard node remove --lost %[1]s'", "")
 	NodeHasReplica = define("NodeHasReplica", "%[1]s has a copy of the volume %[2]s",
 		"'blixard node drain %[1]s' moves its copies; if no other host can take them, add one, clear 'disk list --orphaned', or lower --copies")

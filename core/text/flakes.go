@@ -2,9 +2,10 @@ package text
 
 // VMs of flakes: their values, their keys, and the transfers of their directories.
 var (
-	ClosureNotRebuilt = define("ClosureNotRebuilt",
-		"the VM %[1]s was built on another machine, and the cluster does not have its flake",
-		"run 'blixard deploy --build-here' again")
+	FlakeNotRefreshed = define("FlakeNotRefreshed",
+		"the VM %[1]s is from a flake, whose lock file determines its inputs",
+		"run 'nix flake update', and then 'blixard deploy' or 'blixard vm update %[1]s --flake REF'")
+	FlakeSourceInvalid    = define("FlakeSourceInvalid", "%[1]s is not the name of a host", "leave the field out")
 	CopyingDisks          = define("CopyingDisks", "the VM has stopped on %[1]s, and its disks are being copied to %[2]s", "")
 	DiskNotReady          = define("DiskNotReady", "the disk %[1]s is missing or was not created yet", "")
 	FlakeDecides          = define("FlakeDecides", "the flake sets %[1]s to %[2]s, and the spec has %[3]s", "leave the value out, or change it in the flake")

@@ -37,6 +37,8 @@ var (
 		"choose one with 'blixard cluster accept-disks'")
 	NodeHasFoundFiles = define("NodeHasFoundFiles", "the cluster was restored, and the host %[1]s may have the newest file of a volume",
 		"finish the restore with 'blixard cluster restore'; if the machine is gone, run 'blixard node remove --lost %[1]s'")
+	NodeHasLastSystem = define("NodeHasLastSystem", "only the host %[1]s has a Nix system of %[2]s",
+		"try again when another host with Nix has copied it, or delete %[2]s; if the machine is gone, run 'blixard node remove --lost %[1]s'")
 
 	VolumeFound    = define("VolumeFound", "the volume %[1]s continues with its newest file, on %[2]s", "")
 	VolumeAccepted = define("VolumeAccepted", "an operator has accepted the file on %[2]s for the volume %[1]s", "")

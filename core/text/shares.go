@@ -4,15 +4,62 @@ package text
 var (
 	PathNamed         = define("PathNamed", "path %[1]s", "")
 	HostPathNotShared = define("HostPathNotShared",
-		"may have other data in %[1]s ('blixard serve --shared-path %[1]s' declares it as the same file system)", "")
-	TiedByShare       = define("TiedByShare", "the VM uses %[1]s on %[2]s, and the same path on another host has other data", "")
-	TiedByTakeOver    = define("TiedByTakeOver", "the VM takes over %[1]s on %[2]s, and has not run there yet", "")
-	DeclareSharedPath = define("DeclareSharedPath",
-		"if %[1]s is one file system on several hosts, start each with 'blixard serve --shared-path %[1]s'", "")
+		"may have other data in %[1]s ('blixard serve --shared-path %[1]s' declares that it has the same files)", "")
+	TiedByShare      = define("TiedByShare", "the VM uses %[1]s on %[2]s, and the same path on another host has other data", "")
+	TiedByTakeOver   = define("TiedByTakeOver", "the VM takes over %[1]s on %[2]s, and has not run there yet", "")
 	ShareHostRemoved = define("ShareHostRemoved",
-		"the VM has used %[2]s on a host that was removed; 'blixard vm restart %[1]s' continues on another host, where that path is empty or has other data", "")
+		"the VM has used %[2]s on a host that was removed; restore or create that path on another host, and run 'blixard vm restart %[1]s'", "")
 	RollbackWithoutShare = define("RollbackWithoutShare", "that spec has used %[2]s on a host that the VM %[1]s has left",
 		"move the VM back with 'blixard vm migrate %[1]s --offline --to HOST', or give the spec to 'blixard vm update %[1]s'")
 	ShareGivenUp     = define("ShareGivenUp", "the host that had %[1]s was removed, so the VM uses that path on another host", "")
 	TargetLacksShare = define("TargetLacksShare", "%[1]s may have other data in the paths that the VM uses", "")
+)
+
+// The remedies for what ties a VM to its host.
+var (
+	DeclareSharedPath = define("DeclareSharedPath",
+		"add it to shared_paths and allow_paths on each host that has the same files ('blixard serve --shared-path %[1]s --allow-path %[1]s')", "")
+	ReplaceOrDeclarePath = define("ReplaceOrDeclarePath",
+		"use a disk in its place; or, if it is one file system, start each host that has it with 'blixard serve --shared-path %[1]s'", "")
+	Unshare               = define("Unshare", "'blixard vm unshare %[1]s' copies the data into disks", "")
+	UnshareWithoutReplace = define("UnshareWithoutReplace", "remove on_host_loss replace, and then 'blixard vm unshare %[1]s' copies the data into disks", "")
+	UnshareLive           = define("UnshareLive", "on that host, 'blixard vm unshare %[1]s' copies the data into volumes", "")
+	UsePlainVolume        = define("UsePlainVolume", "use a raw volume with a plain file name, such as data.img, in its place", "")
+	UseConfiguration      = define("UseConfiguration", "name the NixOS configuration of the flake, and not a package that is a runner", "")
+	CreateWithReplace     = define("CreateWithReplace", "a process that is created with on_host_loss replace gets an empty one elsewhere", "")
+	RequireNetworkLabel   = define("RequireNetworkLabel", adviceOnInterface, "")
+	RemoveDevice          = define("RemoveDevice", "remove it, because a VM with devices can't have copies", "")
+	AttachWritable        = define("AttachWritable", "attach it writable, because a reader does not move to a copy", "")
+	LabelAnotherHost      = define("LabelAnotherHost", "give a second host that label with 'blixard node label HOST %[1]s'", "")
+	AllowReplace          = define("AllowReplace", "'blixard vm update %[1]s --on-host-loss replace' lets a VM without disks start elsewhere", "")
+	AddHostForCopies      = define("AddHostForCopies", "add a machine with 'blixard node invite', and then use --copies 2", "")
+	AddCopiesLast         = define("AddCopiesLast", "use --copies 2 when the other ties have ended", "")
+	AddCopies             = define("AddCopies", "'blixard vm update %[1]s --copies 2 --now' adds a second one", "")
+)
+
+const adviceOnInterface = "label the hosts that have the same network ('blixard node label HOST net=lan'), " +
+	"and require that label (--require net=lan, or require.net in blixard.vms)"
+
+// adviceOnImport has the VM as its first argument.
+const adviceOnImport = "'blixard vm unshare %[1]s' copies the data of an existing VM into disks"
+
+// The refusals of what a VM can't have because of its ties.
+var (
+	CopiesWithLiveShare = define("CopiesWithLiveShare", "a VM with a live share can't have copies, because only one host has %[2]q",
+		"'blixard vm unshare %[1]s' copies the directories of an existing VM into volumes")
+	CopiesOfHostData  = define("CopiesOfHostData", "the VM keeps data in %[2]q, which can't have copies", adviceOnImport+"; add the copies afterwards")
+	CopiesOfShare     = define("CopiesOfShare", "the VM keeps its data in %[1]q, and has no disk that could have copies", "use a disk in its place")
+	CopiesBesideShare = define("CopiesBesideShare", "the VM keeps data in the share %[2]s, which can't have copies",
+		adviceOnImport+"; or, if the share is one file system, add it to shared_paths on %[3]s hosts")
+	CopiesNeedSharedPath = define("CopiesNeedSharedPath", "%[2]s copies require as many hosts with the same files in %[1]s, including the VM's own",
+		"add the path to shared_paths on each host that has those files ('blixard serve --shared-path %[1]s'), or use a disk in its place")
+	CopiesNeedLabels = define("CopiesNeedLabels", "%[1]s copies require as many hosts with the labels %[2]s, and the cluster has %[3]s",
+		"label another host with 'blixard node label HOST %[2]s', or ask for fewer copies")
+	InterfaceNeedsLabel = define("InterfaceNeedsLabel",
+		"a VM with the interface %[1]q of its host can start elsewhere only if it requires a label, because another host may have another network",
+		adviceOnInterface)
+	BackupOfHostData = define("BackupOfHostData", "the VM has no disk, and no backup would contain its data in %[2]q",
+		adviceOnImport+"; set the schedule afterwards")
+	BackupOfShare = define("BackupOfShare", "the VM has no disk, and no backup would contain its data in %[1]q",
+		"use a disk in its place, or remove the schedule")
 )

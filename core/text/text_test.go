@@ -27,7 +27,7 @@ func TestTemplatesAreClauses(t *testing.T) {
 				t.Errorf("%s: %q is not a clause", name, s)
 			}
 		}
-		if x.message == "" {
+		if x.message == "" && x.compute == nil {
 			t.Errorf("%s has no message", name)
 		}
 	}

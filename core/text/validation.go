@@ -34,10 +34,11 @@ var (
 	DurationOutOfRange = define("DurationOutOfRange", "%[1]s is out of range", "use %[2]s to %[3]s")
 	Duplicate          = define("Duplicate", "%[1]q occurs more than once", "use each value once")
 	DurationZero       = define("DurationZero", "the duration is 0", "use at least 1ms, or remove the field to get its default")
-	FlakeMissing       = define("FlakeMissing", "the VM has no flake", "add ref, such as github:me/infra, or packed")
-	FlakeRefInvalid    = define("FlakeRefInvalid",
+	FlakeMissing       = define("FlakeMissing", "the flake has not been evaluated",
+		"in a spec file, add ref, such as github:me/infra or ./infra; other programs call FlakeService.EvaluateFlake")
+	FlakeRefInvalid = define("FlakeRefInvalid",
 		"%[1]q is not a flake reference that every host can use",
-		"use one such as github:me/infra or git+https://example.org/infra, without '#'; for a local directory, write packed: ./DIR")
+		"use one such as github:me/infra or git+https://example.org/infra, without '#'; Blixard's commands evaluate a local flake themselves")
 	GatewayOutside     = define("GatewayOutside", "%[1]s is not a usable address of %[2]s", "use another, or remove it to get the first one")
 	HealthProbeMissing = define("HealthProbeMissing", "the health check has no probe", "add one of command, process, agent, tcp and http")
 	HealthNeedsCommand = define("HealthNeedsCommand", "this requires a health check with a command", "add a command, or remove this field")
@@ -78,6 +79,9 @@ var (
 	DNSLabelInvalid = define("DNSLabelInvalid",
 		"%[1]q is not a valid name",
 		"use 1 to 63 lower-case letters, digits and '-', with a letter or digit at both ends")
+	NixosNameInvalid = define("NixosNameInvalid",
+		"%[1]q is not a valid host name for NixOS",
+		"use 1 to 63 letters, digits, '_' and '-', with a letter or digit at both ends")
 	NetworksNeedImage = define("NetworksNeedImage", "only VMs with image, boot or nixos can have interfaces", "remove them")
 	NetworksOfProcess = define("NetworksOfProcess",
 		"a program uses the network of its host",
@@ -91,10 +95,11 @@ var (
 	PathInvalid = define("PathInvalid",
 		"%[1]q is not a plain absolute path",
 		"begin it with '/', without '.', '..' or '//', and use A-Z a-z 0-9 . _ / + @ -")
-	PortForwardedTwice = define("PortForwardedTwice", "port %[1]s of the host is published twice", "use another port of the host")
-	PrebuildNeedsNix   = define("PrebuildNeedsNix", "only VMs that Nix builds can be prepared on other hosts", "remove it")
-	PrefixOutOfRange   = define("PrefixOutOfRange", "/%[1]s is out of range", "use /8 to /30")
-	ProbeNeedsNetwork  = define("ProbeNeedsNetwork",
+	PortForwardedTwice   = define("PortForwardedTwice", "port %[1]s of the host is published twice", "use another port of the host")
+	BackupSystemNeedsNix = define("BackupSystemNeedsNix", "only VMs that Nix builds have a system that backups can leave out", "remove it")
+	PrebuildNeedsNix     = define("PrebuildNeedsNix", "only VMs that Nix builds can be prepared on other hosts", "remove it")
+	PrefixOutOfRange     = define("PrefixOutOfRange", "/%[1]s is out of range", "use /8 to /30")
+	ProbeNeedsNetwork    = define("ProbeNeedsNetwork",
 		"the host can't reach port %[1]s of a guest that is on no network", "add --network default, or give the probe the guest's address as its host")
 	ProbeAddressInvalid = define("ProbeAddressInvalid",
 		"%[1]q is not an IP address",

@@ -1,12 +1,14 @@
 package vmspec
 
 import (
+	"path"
 	"slices"
 
 	"github.com/blixard/blixard/core/schedule"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
 	"github.com/blixard/blixard/vmm/hypervisor"
 )
 
@@ -32,8 +34,6 @@ func checkCopies(s *blixardv1.VMSpec) *logv1.Error {
 		return nil
 	case s.GetProcess() != nil:
 		return text.Invalid(field, text.CopiesOfProcess)
-	case len(s.AttachedShares()) > 0:
-		return text.Invalid(field, text.CopiesWithShares)
 	case len(s.Devices) > 0:
 		return text.Invalid(field, text.CopiesWithDevices)
 	case s.OnHostLoss == blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE:
@@ -42,6 +42,57 @@ func checkCopies(s *blixardv1.VMSpec) *logv1.Error {
 		return text.Invalid(field, text.CopiesTooLarge)
 	case NixBuilt(s):
 		return checkNixCopies(s)
+	}
+	return nil
+}
+
+// checkTies refuses copies, and on_host_loss replace, for a VM that would lack something on each other host. The
+// cluster checks the paths that hosts can declare as shared.
+func checkTies(name string, s *blixardv1.VMSpec) *logv1.Error {
+	field := "spec.on_host_loss"
+	switch {
+	case s.Copies > 1:
+		field = "spec.copies"
+		if err := checkCopiesCoverData(name, s); err != nil {
+			return err
+		}
+	case s.OnHostLoss != blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE:
+		return nil
+	}
+
+	if names := unlabelledInterfaces(s); len(names) > 0 && NixBuilt(s) {
+		return text.Invalid(field, text.InterfaceNeedsLabel, names[0])
+	}
+	return nil
+}
+
+// checkCopiesCoverData refuses copies if the VM writes data that neither they nor a shared file system can have.
+func checkCopiesCoverData(name string, s *blixardv1.VMSpec) *logv1.Error {
+	const field = "spec.copies"
+	for _, use := range bootspec.PathUses(s, nil) {
+		// A writable share may be one file system on several hosts. The cluster checks that.
+		isBesideCopies := use.Kind == bootspec.SharePath && hasDisks(s)
+		switch {
+		case use.Kind == bootspec.LivePath:
+			return text.Invalid(field, text.CopiesWithLiveShare, name, use.Path)
+		case use.IsProvidedByHost() || isBesideCopies:
+		case use.Importable:
+			return text.Invalid(field, text.CopiesOfHostData, name, use.Path)
+		case use.Kind == bootspec.ImagePath:
+			return text.Invalid(field, text.CopiesOfOtherStorage, use.Path)
+		default:
+			return text.Invalid(field, text.CopiesOfShare, use.Path)
+		}
+	}
+
+	for _, mount := range s.GetFlake().GetConfig().GetMounts() {
+		switch {
+		case path.IsAbs(mount.GetSource()):
+		case bootspec.IsImportable(mount):
+			return text.Invalid(field, text.CopiesOfHostData, name, mount.GetSource())
+		default:
+			return text.Invalid(field, text.CopiesOfOtherStorage, mount.GetSource())
+		}
 	}
 	return nil
 }

@@ -37,6 +37,9 @@ func WaitsForHost(spec *blixardv1.VMSpec) bool {
 
 // AllowsEphemeralDisks reports whether an effective spec lets the own disks of its VM be ephemeral.
 func AllowsEphemeralDisks(spec *blixardv1.VMSpec, isDeployed bool) bool {
+	if len(bootspec.Imports(spec)) > 0 {
+		return false
+	}
 	if spec.OnHostLoss != blixardv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED {
 		return allowsReplace(spec)
 	}

@@ -17,41 +17,67 @@ import (
 const maxConfigItems = 256
 
 const (
-	maxFlakeBytes = 64 << 20
-	maxFlakeRef   = 2048
-	maxAttribute  = 256
+	maxFlakeRef  = 2048
+	maxAttribute = 256
 )
 
 func checkFlake(s *blixardv1.VMSpec) *logv1.Error {
 	const field = "spec.flake"
 	flake := s.GetFlake()
 	if attribute := flake.GetAttribute(); attribute != "" {
-		if err := checkAttribute(field+".attribute", attribute); err != nil {
+		if err := checkFlakeAttribute(field+".attribute", attribute); err != nil {
 			return err
 		}
+	}
+	if flake.GetStorePath() == "" {
+		return text.Invalid(field, text.FlakeMissing)
 	}
 	if err := checkMicrovmConfig(s); err != nil {
 		return err
 	}
+	if err := checkImports(s); err != nil {
+		return err
+	}
 
-	// The store path is optional, except for a closure.
-	storePath := flake.GetStorePath()
-	if storePath != "" || flake.GetClosure() != nil {
-		if !isAbsolutePath(storePath) {
-			return text.Invalid(field+".store_path", text.PathInvalid, storePath)
+	if !isAbsolutePath(flake.StorePath) {
+		return text.Invalid(field+".store_path", text.PathInvalid, flake.StorePath)
+	}
+	if flake.Derivation != "" && !isAbsolutePath(flake.Derivation) {
+		return text.Invalid(field+".derivation", text.PathInvalid, flake.Derivation)
+	}
+	if flake.SourceNode != "" && !isToken(flake.SourceNode, maxAttribute, visibleRune) {
+		return text.Invalid(field+".source_node", text.FlakeSourceInvalid, flake.SourceNode)
+	}
+
+	// Only people and clients read the reference, so it may also be a path of another machine.
+	if len(flake.Ref) > maxFlakeRef || strings.ContainsFunc(flake.Ref, isControl) {
+		return text.Invalid(field+".ref", text.FlakeRefInvalid, flake.Ref)
+	}
+	return nil
+}
+
+func isControl(r rune) bool { return r < ' ' || (r >= 0x7f && r < 0xa0) }
+
+// ValidateRemoteFlake checks a flake that a host is asked to evaluate. An attribute may be empty.
+func ValidateRemoteFlake(ref string, attributes []string) *logv1.Error {
+	for _, attribute := range attributes {
+		if attribute == "" {
+			continue
+		}
+		if err := checkFlakeAttribute("attributes", attribute); err != nil {
+			return err
 		}
 	}
-
-	switch from := flake.GetFrom().(type) {
-	case *blixardv1.Flake_Closure:
-		return checkPacked(field+".closure", from.Closure, maxBlobBytes)
-	case *blixardv1.Flake_Ref:
-		return checkFlakeRef(field+".ref", from.Ref)
-	case *blixardv1.Flake_Packed:
-		return checkPacked(field+".packed", from.Packed, maxFlakeBytes)
-	}
-	return text.Invalid(field, text.FlakeMissing)
+	return checkFlakeRef("ref", ref)
 }
+
+// withoutOrigin returns a flake without the fields that tell where its system has come from.
+func withoutOrigin(flake *blixardv1.Flake) *blixardv1.Flake {
+	return &blixardv1.Flake{StorePath: flake.GetStorePath(), Config: flake.GetConfig(), Imports: flake.GetImports()}
+}
+
+// SameSystem reports whether two flakes give a VM the same runner and values, wherever they were evaluated. Both may be nil.
+func SameSystem(a, b *blixardv1.Flake) bool { return logv1.Equal(withoutOrigin(a), withoutOrigin(b)) }
 
 // checkFlakeRef checks a reference of the form SCHEME:REST. Schemes that name something local to one machine are refused.
 func checkFlakeRef(field, ref string) *logv1.Error {
@@ -65,6 +91,21 @@ func checkFlakeRef(field, ref string) *logv1.Error {
 	isLocal := scheme == "path" || scheme == "file" || scheme == "flake" || strings.HasSuffix(scheme, "+file")
 	if !hasScheme || isLocal {
 		return text.Invalid(field, text.FlakeRefInvalid, ref)
+	}
+	return nil
+}
+
+// checkFlakeAttribute is checkAttribute, and also accepts names in quotes: a."b.c".
+func checkFlakeAttribute(field, attribute string) *logv1.Error {
+	pieces := strings.Split(attribute, `"`)
+	isValid := len(attribute) <= maxAttribute && len(pieces)%2 == 1
+	for i := 1; i < len(pieces); i += 2 {
+		isValid = isValid && isToken(pieces[i], maxAttribute, visibleRune)
+		pieces[i] = "plain"
+	}
+
+	if !isValid || checkAttribute(field, strings.Join(pieces, "")) != nil {
+		return text.Invalid(field, text.AttributeInvalid, attribute)
 	}
 	return nil
 }
@@ -124,10 +165,10 @@ func checkConfigLists(config *blixardv1.MicrovmConfig) *logv1.Error {
 	}
 
 	fits := func(p string) bool { return len(p) <= maxHostPath }
-	isHostPath := func(p string) bool { return slices.Contains(config.HostPaths, path.Clean(p)) }
 	return firstError(
-		checkItems(field+"host_paths", config.HostPaths, text.PathInvalid, isAbsolutePath),
-		checkItems(field+"host_volumes", config.HostVolumes, text.PathInvalid, isHostPath),
+		checkConfigMounts(field+"mounts", config.Mounts),
+		checkConfigOrigins(field+"volumes", config.Volumes),
+		checkItems(field+"host_credentials", config.HostCredentials, text.PathInvalid, isAbsolutePath),
 		checkItems(field+"host_interfaces", config.HostInterfaces, text.InterfaceNameInvalid, isInterfaceName),
 		checkItems(field+"host_links", config.HostLinks, text.InterfaceNameInvalid, isInterfaceName),
 		checkItems(field+"pci_devices", config.PciDevices, text.PCIAddressInvalid, resemblesPCIAddress),
@@ -135,6 +176,43 @@ func checkConfigLists(config *blixardv1.MicrovmConfig) *logv1.Error {
 		checkItems(field+"volumes", images, text.PathInvalid, fits),
 		checkItems(field+"other_storage", config.OtherStorage, text.PathInvalid, fits),
 	)
+}
+
+func checkConfigMounts(field string, mounts []*blixardv1.MicrovmMount) *logv1.Error {
+	if len(mounts) > maxConfigItems {
+		return text.Invalid(field, text.TooMany, len(mounts), maxConfigItems)
+	}
+	for i, mount := range mounts {
+		if err := checkConfigMount(fmt.Sprintf("%s[%d]", field, i), mount); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func checkConfigOrigins(field string, volumes []*blixardv1.MicrovmVolume) *logv1.Error {
+	for i, volume := range volumes {
+		if volume.GetOrigin() == nil {
+			continue
+		}
+		if err := checkConfigMount(fmt.Sprintf("%s[%d].origin", field, i), volume.Origin); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func checkConfigMount(field string, mount *blixardv1.MicrovmMount) *logv1.Error {
+	source := mount.GetSource()
+	isInDirectory := mount.IsShare() && !path.IsAbs(source) && !strings.HasPrefix(source+"/", "../")
+	isCanonical := len(source) <= maxHostPath && path.Clean(source) == source
+	if !isCanonical || !(isInDirectory || isAbsolutePath(source)) {
+		return text.Invalid(field+".source", text.PathInvalid, source)
+	}
+	if len(mount.MountPoint) > maxHostPath {
+		return text.Invalid(field+".mount_point", text.PathInvalid, mount.MountPoint)
+	}
+	return nil
 }
 
 func resemblesPCIAddress(s string) bool {
@@ -183,7 +261,12 @@ func ValidateTakeOver(spec *blixardv1.VMSpec, directory string) *logv1.Error {
 
 // HostInterfaces returns the names that a NixOS VM chooses for interfaces of its host.
 func HostInterfaces(spec *blixardv1.VMSpec) []string {
-	names := slices.Clone(spec.GetFlake().GetConfig().GetHostInterfaces())
+	config := spec.GetFlake().GetConfig()
+	names := slices.Clone(config.GetHostInterfaces())
+	// QEMU's guests share the vsock addresses of their host, so an address is reserved like the name of a tap.
+	if cid := config.GetVsockCid(); cid != 0 {
+		names = append(names, fmt.Sprintf("vsock%d", cid))
+	}
 	for _, iface := range spec.NixosInterfaces() {
 		if name := iface.GetTap().GetName(); name != "" {
 			names = append(names, name)

@@ -9,10 +9,10 @@ import (
 	"github.com/blixard/blixard/vmm/bootspec"
 )
 
-const configuredFlake = `flake {ref: "github:me/infra" config {` + qemu + `vcpus: 2 memory_bytes: 512MiB}} `
+const configuredFlake = `flake {store_path: "/nix/store/runner" config {` + qemu + `vcpus: 2 memory_bytes: 512MiB}} `
 
 func TestMicrovmConfigHasLimits(t *testing.T) {
-	f := vmForm(t, ".flake.config", `flake {ref: "github:me/infra" config {%s}}`)
+	f := vmForm(t, ".flake.config", `flake {store_path: "/nix/store/runner" config {%s}}`)
 	kind := f.subForm(".hypervisor", "vcpus: 2 memory_bytes: 512MiB hypervisor: %d")
 	kind.wantValid(1, 2, 3)
 	for _, n := range []int{0, 4} {
@@ -24,8 +24,13 @@ func TestMicrovmConfigHasLimits(t *testing.T) {
 	f = f.subForm("", qemu+"vcpus: 2 memory_bytes: 512MiB %s")
 	f.wantValid("disk_bytes: 67108864MiB")
 	f.subForm(".disk_bytes", "disk_bytes: %dMiB").wantInvalid(text.DisksTooLarge, mibIn64TiB+1)
-	f.atField(".host_paths").wantAtMost(256, `host_paths: "/#"`)
-	f.subForm(".host_paths[1]", `host_paths: ["/a", %q]`).wantSyntax(text.PathInvalid, `/.*`, 1024, "/srv")
+	f.atField(".host_credentials").wantAtMost(256, `host_credentials: "/#"`)
+	f.subForm(".host_credentials[1]", `host_credentials: ["/a", %q]`).wantSyntax(text.PathInvalid, `/.*`, 1024, "/srv")
+	f.atField(".mounts").wantAtMost(256, `mounts {source: "/#"}`)
+	f.wantValid(`mounts {source: "/srv/a b"}`, `mounts {source: "data"}`, `mounts {source: "."}`)
+	f.subForm(".mounts[0].source", "mounts {source: %q}").wantInvalid(text.PathInvalid, "", "/srv/", "..", "../a")
+	f.subForm(".mounts[0].source", "mounts {kind: MOUNT_KIND_IMAGE source: %q}").wantInvalid(text.PathInvalid, "a.img")
+	f.subForm(".volumes[0].origin.source", "volumes {origin {source: %q}}").wantInvalid(text.PathInvalid, "../a")
 	f.subForm(".host_interfaces[0]", "host_interfaces: %q").wantSyntax(text.InterfaceNameInvalid, `.+`, 15, "tap")
 	f.wantValid(`pci_devices: "0000:65:00.0"`)
 	f.subForm(".pci_devices[0]", "pci_devices: %q").wantInvalid(text.PCIAddressInvalid, "0:65:00.0", "0000:65:00:0")
@@ -34,7 +39,7 @@ func TestMicrovmConfigHasLimits(t *testing.T) {
 	f.atField(".ports[0].protocol").wantError("ports {host_port: 80 protocol: 3}", text.Unknown, 3, "tcp or udp")
 
 	invalid := "" // the first invalid list is reported
-	for _, list := range []string{"pci_devices", "host_interfaces", "host_paths"} {
+	for _, list := range []string{"pci_devices", "host_interfaces", "host_credentials"} {
 		invalid += repeatItem(257, list+`: ""`)
 		f.atField("."+list).wantError(invalid+"ports {}", text.TooMany, 257, 256)
 	}
@@ -63,6 +68,6 @@ func TestOnlyReadOnlyStoreCountsAsSharedStore(t *testing.T) {
 }
 
 func TestHostInterfacesAreChosenNames(t *testing.T) {
-	wantEqual(t, HostInterfaces(parseSpec(t, `flake {config {host_interfaces: ["a", "b"]}}`)), []string{"a", "b"})
+	wantEqual(t, HostInterfaces(parseSpec(t, `flake {config {host_interfaces: ["a", "b"] vsock_cid: 7}}`)), []string{"a", "b", "vsock7"})
 	wantEqual(t, HostInterfaces(parseSpec(t, `nixos {} interfaces: [{tap {bridge: "br0"}}, {user {}}, {tap {name: "c"}}]`)), []string{"c"})
 }

@@ -25,7 +25,7 @@ const (
 	image     = `boot {` + kernel + `} `
 	process   = `process {argv: "/bin/sleep"} `
 	nixos     = `nixos {} `
-	flake     = `flake {ref: "github:me/infra"} `
+	flake     = `flake {store_path: "/nix/store/runner"} `
 	container = `image {reference: "web"} `
 
 	qemu        = `hypervisor: HYPERVISOR_QEMU `

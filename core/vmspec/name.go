@@ -35,8 +35,13 @@ func isUID(s string) bool {
 	return strings.Contains(s, "-") && consistsOf(s, uidRune)
 }
 
-// ValidateDNSLabel checks the name of a node, a user, a kind of device or a NixOS VM. These names are
-// also in certificates or Nix expressions, so they are DNS labels in lower case.
+// isNixosHostName reports whether NixOS accepts the valid name of a VM as networking.hostName.
+func isNixosHostName(name string) bool {
+	return consistsOf(name, wordRune) && strings.TrimRight(name, "-_") == name
+}
+
+// ValidateDNSLabel checks the name of a node, a user or a kind of device. These names are
+// also in certificates, so they are DNS labels in lower case.
 func ValidateDNSLabel(name string) *logv1.Error {
 	hasOuterDash := strings.HasPrefix(name, "-") || strings.HasSuffix(name, "-")
 	if !isToken(name, MaxName, nameRune) || hasOuterDash {

@@ -347,6 +347,13 @@ func CompleteNixos(spec *blixardv1.VMSpec) {
 	if NixBuilt(spec) && spec.StopGraceMs() == 0 {
 		spec.StopGrace = blixardv1.Milliseconds(nixosStopGraceMs)
 	}
+
+	// A VM without data would otherwise start on any host, where its tap may lead to another network.
+	startsAnywhere := spec.OnHostLoss == blixardv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED && !KeepsData(spec)
+	if startsAnywhere && len(unlabelledInterfaces(spec)) > 0 {
+		spec.OnHostLoss = blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT
+	}
+
 	if config := spec.GetFlake().GetConfig(); config != nil {
 		spec.Hypervisor = config.Hypervisor
 		spec.Vcpus = config.Vcpus
@@ -432,7 +439,7 @@ func WhyNixNotLive(vm *logv1.VM) (why, advice string) {
 		return runner.Stays, ""
 	}
 
-	if paths := vm.Spec.GetFlake().GetConfig().GetHostPaths(); len(paths) > 0 {
+	if paths := bootspec.HostPaths(vm.Spec); vm.Spec.GetFlake() != nil && len(paths) > 0 {
 		return text.UsesHostPath.With(paths[0]), ""
 	}
 	for _, disk := range vm.Spec.GetNixos().GetDisks() {

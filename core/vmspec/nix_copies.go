@@ -10,7 +10,7 @@ import (
 	"github.com/blixard/blixard/vmm/bootspec"
 )
 
-// checkNixCopies checks that all data of a VM that Nix builds is in volumes which can have copies.
+// checkNixCopies checks that the disks of a VM that Nix builds can have copies. checkTies has checked its shares.
 func checkNixCopies(s *blixardv1.VMSpec) *logv1.Error {
 	const field = "spec.copies"
 	config := s.GetFlake().GetConfig()
@@ -21,14 +21,11 @@ func checkNixCopies(s *blixardv1.VMSpec) *logv1.Error {
 	}
 
 	disks := OwnDisks(s)
-	other := otherNixStorage(s)
+	other := slices.Concat(config.GetOtherStorage(), config.GetPciDevices())
 	isTooLarge := func(d OwnDisk) bool { return d.SizeMiB > MaxReplicatedMiB }
-	hasData := func(share *blixardv1.Share) bool { return !bootspec.SharesStore(share) }
 	switch {
 	case slices.ContainsFunc(disks, isTooLarge):
 		return text.Invalid(field, text.CopiesTooLarge)
-	case slices.ContainsFunc(s.NixosShares(), hasData):
-		return text.Invalid(field, text.CopiesWithShares)
 	case len(other) > 0:
 		return text.Invalid(field, text.CopiesOfOtherStorage, other[0])
 	case len(disks) > maxVolumes:
@@ -47,7 +44,7 @@ func otherNixStorage(spec *blixardv1.VMSpec) []string {
 		return bootspec.HostPaths(spec)
 	}
 	config := spec.GetFlake().GetConfig()
-	return slices.Concat(config.GetOtherStorage(), config.GetHostVolumes(), config.GetPciDevices())
+	return slices.Concat(bootspec.MountSources(config), config.GetOtherStorage(), config.GetPciDevices())
 }
 
 // NeedsDiskFiles reports whether the host of a VM must show replicated volumes as files, whatever the hypervisor is.

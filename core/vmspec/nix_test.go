@@ -141,25 +141,36 @@ func TestKernelParametersAreSingleWords(t *testing.T) {
 }
 
 func TestAttributesAreDottedNames(t *testing.T) {
-	for _, f := range []form{
-		nixosForm(t, ".kernel.package", "kernel {package: %q}"),
-		vmForm(t, ".flake.attribute", `flake {ref: "github:me/infra" attribute: %q}`),
-	} {
+	kernel := nixosForm(t, ".kernel.package", "kernel {package: %q}")
+	flake := vmForm(t, ".flake.attribute", `flake {store_path: "/nix/store/runner" attribute: %q}`)
+	for _, f := range []form{kernel, flake} {
 		f.wantSyntax(text.AttributeInvalid, `([\w+][\w+-]*(\.[\w+][\w+-]*)*)?`, 256, "vm.a")
 	}
+
+	flake.wantValid(`"db.example.org"`, `nixosConfigurations."me@host".config`)
+	flake.wantInvalid(text.AttributeInvalid, `a."b`, `a.""`, `"a b"`)
+	kernel.wantInvalid(text.AttributeInvalid, `"a.b"`)
 }
 
-func TestFlakeMustBeReachableFromEveryHost(t *testing.T) {
+func TestFlakeMustBeEvaluated(t *testing.T) {
 	f := vmForm(t, ".flake", "flake {%s}")
-	f.wantError("", text.FlakeMissing)
-	ref := f.subForm(".ref", "ref: %q")
-	const plain = `[\w!%&()*+,./:;=?@\[\]^|~-]`
-	ref.wantSyntax(text.FlakeRefInvalid, `[a-z]`+plain+`*:`+plain+`+`, 2048, "github:me/infra")
-	ref.wantInvalid(text.FlakeRefInvalid, "path:/etc", "file:///etc", "flake:nixpkgs", "git+file:///etc")
-	f.subForm(".packed", "packed %s").wantPacked(64 << 20)
-	f.subForm(".closure", `store_path: "/nix/store/a" closure %s`).wantArtifact()
-	f.subForm(".store_path", "closure "+fileOfSize(1<<40)+"store_path: %q").wantSyntax(text.PathInvalid, `/.*`, 1024, "/nix")
-	f.subForm(".store_path", "packed "+file+"store_path: %q").wantInvalid(text.PathInvalid, "nix")
+	f.wantError(`ref: "github:me/infra"`, text.FlakeMissing)
+	f.subForm(".store_path", "store_path: %q").wantInvalid(text.PathInvalid, "nix")
+
+	f = f.subForm("", `store_path: "/nix/store/runner" %s`)
+	f.wantValid("", `ref: "/home/me/my infra?submodules=1" derivation: "/nix/store/runner.drv" source_node: "n1"`)
+	f.subForm(".derivation", "derivation: %q").wantInvalid(text.PathInvalid, "--help")
+	f.subForm(".source_node", "source_node: %q").wantInvalid(text.FlakeSourceInvalid, "a b")
+	f.subForm(".ref", "ref: %q").wantInvalid(text.FlakeRefInvalid, "a\x1b[2J")
+}
+
+func TestHostsEvaluateOnlyRemoteFlakes(t *testing.T) {
+	wantEqual(t, ValidateRemoteFlake("github:me/infra?dir=a", []string{"", "web"}), nil)
+	for _, ref := range []string{"path:/etc", "/etc", ".", "file:///etc", "flake:nixpkgs", "nixpkgs", "git+file:///etc", "--impure", "github:a/b#c"} {
+		if ValidateRemoteFlake(ref, nil) == nil {
+			t.Errorf("%s is accepted", ref)
+		}
+	}
 }
 
 func TestPinsMayBeLocalDirectories(t *testing.T) {
@@ -194,7 +205,7 @@ func TestNixosDiskIsSumOfVolumes(t *testing.T) {
 
 func TestNixArtifactsAreUploadedFiles(t *testing.T) {
 	for spec, want := range map[string][]uint64{
-		flake: nil, "flake {packed {size_bytes: 3}}": {3}, "flake {closure {size_bytes: 4}}": {4},
+		flake: nil,
 		`nixos {modules: [{file {size_bytes: 5}}, {inline: "{ }"}, {file {size_bytes: 6}}]}`: {5, 6},
 	} {
 		var sizes []uint64

@@ -2,13 +2,14 @@ package vmspec
 
 import (
 	"fmt"
-	"path"
 	"slices"
 	"strconv"
 
+	"github.com/blixard/blixard/core/backup/calendar"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 const (
@@ -75,17 +76,43 @@ func invalidShareUser(at string, share *blixardv1.Share) *logv1.Error {
 	return text.Invalid(at+".user", text.ShareUserInvalid, shown)
 }
 
-// DataPaths returns the paths of its host that a VM uses as shares or disks, except the Nix store. runner is the
-// build of the spec, or nil. Only the runner shows the shares that a Nix module adds.
+// DataPaths returns the paths of its host from which a VM gets data, except the Nix store. It begins with those of
+// bootspec.PathUses. runner is the build of the spec, or nil.
 func DataPaths(spec *blixardv1.VMSpec, runner *logv1.Runner) (paths []string) {
-	for _, share := range spec.GetShares() {
-		paths = append(paths, share.Source)
+	for _, use := range bootspec.PathUses(spec, runner.GetHostShares()) {
+		paths = append(paths, use.Path)
 	}
-	for _, disk := range spec.GetNixos().GetDisks() {
-		paths = append(paths, disk.GetPath())
+	for _, other := range spec.GetFlake().GetConfig().GetOtherStorage() {
+		if bootspec.IsDataPath(other) {
+			paths = append(paths, other)
+		}
 	}
+	return paths
+}
 
-	config := spec.GetFlake().GetConfig()
-	paths = slices.Concat(paths, config.GetOtherStorage(), config.GetHostVolumes(), runner.GetHostShares())
-	return slices.DeleteFunc(paths, func(p string) bool { return !path.IsAbs(p) || isWithin(path.Clean(p), "/nix/store") })
+// WrittenPaths returns the shares and the images of its host that a guest may write. No backup or copy contains them.
+func WrittenPaths(spec *blixardv1.VMSpec) []bootspec.PathUse {
+	return slices.DeleteFunc(bootspec.PathUses(spec, nil), func(use bootspec.PathUse) bool { return use.ReadOnly })
+}
+
+// HasBackupSchedule reports whether a spec asks for backups itself.
+func HasBackupSchedule(spec *blixardv1.VMSpec) bool {
+	return spec.GetBackup() != "" && spec.Backup != calendar.Off
+}
+
+// CheckBackupHasData refuses a schedule in the spec of a VM that has all its data in paths of its host.
+func CheckBackupHasData(name string, spec *blixardv1.VMSpec) *logv1.Error {
+	written := WrittenPaths(spec)
+	switch {
+	case !HasBackupSchedule(spec) || len(written) == 0 || hasDisks(spec):
+		return nil
+	case written[0].Importable:
+		return text.Invalid("spec.backup", text.BackupOfHostData, name, written[0].Path)
+	}
+	return text.Invalid("spec.backup", text.BackupOfShare, written[0].Path)
+}
+
+// hasDisks reports whether a VM has a disk or a volume. Each container has its writable layer.
+func hasDisks(spec *blixardv1.VMSpec) bool {
+	return NamesImages(spec) || len(OwnDisks(spec)) > 0 || len(spec.GetVolumes()) > 0
 }

@@ -18,11 +18,15 @@ import (
 // devices, and all other interfaces and shares, at the start.
 func SameBuild(a, b *blixardv1.VMSpec) bool {
 	built := func(s *blixardv1.VMSpec) *blixardv1.VMSpec {
+		source := s.Source
+		if flake := s.GetFlake(); flake != nil {
+			source = &blixardv1.VMSpec_Flake{Flake: withoutOrigin(flake)}
+		}
 		return &blixardv1.VMSpec{
 			Hypervisor:  s.Hypervisor,
 			Vcpus:       s.Vcpus,
 			MemoryBytes: s.MemoryBytes,
-			Source:      s.Source,
+			Source:      source,
 			Interfaces:  s.NixosInterfaces(),
 			Shares:      s.NixosShares(),
 		}
@@ -72,11 +76,12 @@ func clearPortsAndAliases(interfaces []*blixardv1.Interface) {
 	}
 }
 
-// SameGeneration reports whether two specs differ at most in backup, on_host_loss and start_after. No running
+// SameGeneration reports whether two specs differ at most in backup, backup_system, on_host_loss and start_after. No running
 // instance depends on these fields, so their change creates no generation.
 func SameGeneration(a, b *blixardv1.VMSpec) bool {
 	b = logv1.Shallow(b)
 	b.Backup = a.GetBackup()
+	b.BackupSystem = cmp.Or(a, b).BackupSystem
 	b.OnHostLoss = a.GetOnHostLoss()
 	b.StartAfter = a.GetStartAfter()
 	return logv1.Equal(a, b)
@@ -91,6 +96,7 @@ func WithDataPoliciesOf(g *logv1.Generation, vm *logv1.VM) *logv1.Generation {
 	g = proto.CloneOf(g)
 	for _, spec := range []*blixardv1.VMSpec{g.Spec, cmp.Or(g.WrittenSpec, g.Spec)} {
 		spec.Backup = written.Backup
+		spec.BackupSystem = written.BackupSystem
 		if allowsReplace(spec) && written.OnHostLoss == wait {
 			spec.OnHostLoss = wait
 		}

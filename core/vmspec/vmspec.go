@@ -47,10 +47,9 @@ func ValidateVM(name string, spec *blixardv1.VMSpec) *logv1.Error {
 	if spec == nil {
 		return text.Invalid("spec", text.SpecMissing)
 	}
-	if NixBuilt(spec) {
-		if err := ValidateDNSLabel(name); err != nil {
-			return err
-		}
+	// A flake chooses its own host name.
+	if spec.GetNixos() != nil && !isNixosHostName(name) {
+		return text.Invalid("name", text.NixosNameInvalid, name)
 	}
 
 	// These checks need the spec as its user has written it.
@@ -58,6 +57,14 @@ func ValidateVM(name string, spec *blixardv1.VMSpec) *logv1.Error {
 		return err
 	}
 	if err := checkVariables(spec); err != nil {
+		return err
+	}
+
+	// The later checks depend on the configuration of a flake, which only its evaluation provides.
+	if flake := spec.GetFlake(); flake != nil && flake.StorePath == "" {
+		return runChecks(spec, checkEnums, checkVCPUs, checkMemory, checkFlake)
+	}
+	if err := checkTies(name, spec); err != nil {
 		return err
 	}
 
@@ -173,6 +180,9 @@ func checkPolicies(s *blixardv1.VMSpec) *logv1.Error {
 	}
 	if s.GetPrebuild() != 0 && !NixBuilt(s) {
 		return text.Invalid("spec.prebuild", text.PrebuildNeedsNix)
+	}
+	if s.BackupSystem != nil && !NixBuilt(s) {
+		return text.Invalid("spec.backup_system", text.BackupSystemNeedsNix)
 	}
 	if _, known := blixardv1.OnUpdate_name[int32(s.GetOnUpdate())]; !known {
 		return text.Invalid("spec.on_update", text.Unknown, s.GetOnUpdate(), "ON_UPDATE_NEXT_START or ON_UPDATE_RESTART")

@@ -19,6 +19,16 @@ func TestNamesAreDNSLabels(t *testing.T) {
 	}
 }
 
+func TestOnlyNixosSpecNeedsHostNameAsName(t *testing.T) {
+	for _, name := range []string{"pales_1", "Web"} {
+		wantEqual(t, ValidateVM(name, parseSpec(t, nixos)).GetField(), "")
+	}
+	for _, name := range []string{"db.example.org", "web_"} {
+		wantEqual(t, ValidateVM(name, parseSpec(t, nixos)), text.Invalid("name", text.NixosNameInvalid, name))
+		wantEqual(t, ValidateVM(name, parseSpec(t, flake)).GetField(), "")
+	}
+}
+
 func TestVMNeedsSpecWithSource(t *testing.T) {
 	wantEqual(t, ValidateVM("web", nil), text.Invalid("spec", text.SpecMissing))
 	f := vmForm(t, ".source", "%s")
@@ -34,6 +44,7 @@ func TestNumbersOfVMHaveLimits(t *testing.T) {
 	vmForm(t, ".priority", image+"priority: %d").wantRange(text.OutOfRange, -1000, 1000)
 	vmForm(t, ".prebuild", nixos+"prebuild: %d").wantRange(text.OutOfRange, 0, 16)
 	vmForm(t, ".prebuild", image+"prebuild: %d").wantError(1, text.PrebuildNeedsNix)
+	vmForm(t, ".backup_system", image+"backup_system: %t").wantError(false, text.BackupSystemNeedsNix)
 }
 
 func TestUnknownEnumListsKnownValues(t *testing.T) {

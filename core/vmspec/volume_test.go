@@ -35,9 +35,9 @@ func TestVolumesShareNamesAndLimitWithOwnDisks(t *testing.T) {
 	f.subForm(".disk", `volume: "second" disk: %q`).wantSyntax(text.DiskNameInvalid, `[a-z0-9-]*`, 20, "data")
 }
 
-func TestCopiesExcludeSharesDevicesAndReplace(t *testing.T) {
+func TestCopiesExcludeDevicesAndReplace(t *testing.T) {
 	f := vmForm(t, ".copies", image+" copies: 2 %s")
-	f.wantError(`shares {tag: "a" source: "/srv"}`, text.CopiesWithShares)
+	f.wantValid(`shares {tag: "a" source: "/srv" read_only: true}`)
 	f.wantError(`devices {kind: "gpu"}`, text.CopiesWithDevices)
 	f.wantError(`on_host_loss: ON_HOST_LOSS_REPLACE`, text.CopiesWithReplace)
 }

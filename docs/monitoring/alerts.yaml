@@ -146,7 +146,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.vm }} would not survive the loss of its host"
-          description: "The VM should have copies. No other host has all its data and room for it, or too few servers would remain. See 'blixard vm get {{ $labels.vm }}' and 'blixard vm explain {{ $labels.vm }}'."
+          description: "The VM should fail over. No other host has all its data, its Nix system and room for it, or too few servers would remain. See 'blixard vm get {{ $labels.vm }}' and 'blixard vm explain {{ $labels.vm }}'."
       - alert: BlixardCopiesFail
         expr: max(blixard_volume_copies{state="failed"}) > 0
         for: 5m

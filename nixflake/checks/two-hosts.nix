@@ -13,11 +13,10 @@ let
   '';
 
   # The hosts have no network, so their stores contain the result of the build.
-  runner = (import ../modules/user-flake.nix (import ./project.nix system { inherit nixpkgs microvm; }) system).runner {
+  inherit (import ../modules/guest.nix {
     name = "web";
-    attribute = "web";
-    reserved = { };
-  };
+    configuration = (import ./project.nix system { inherit nixpkgs microvm; }).nixosConfigurations.web;
+  }) runner;
 
   host = { config, ... }: {
     imports = [ self.nixosModules.blixard ];
@@ -27,10 +26,9 @@ let
       settings = {
         listen = "0.0.0.0:7946";
         advertise = "${config.networking.primaryIPAddress}:7946";
-        nix.allow_inputs = [ builtins.storeDir ];
       };
     };
-    nix.settings.substitute = false;
+    nix.settings = { substitute = false; experimental-features = [ "nix-command" "flakes" ]; };
     virtualisation = {
       cores = 2;
       memorySize = 3072;
@@ -62,7 +60,7 @@ in
 
     with subtest("deploy"):
         alpha.succeed("install -D ${flake} infra/flake.nix", "install ${./project.nix} infra/project.nix")
-        alpha.succeed("blixard deploy --yes ./infra </dev/null")
+        alpha.succeed("nix flake lock ./infra", "blixard deploy --yes ./infra </dev/null")
 
     with subtest("exec and a port"):
         alpha.wait_until_succeeds("blixard exec web sh -c 'echo hello >/var/www/page'")

@@ -2,14 +2,15 @@
 # config.microvm. docs/spec/nixos-existing.md lists these cases.
 microvm:
 let
-  inherit (builtins) any attrValues concatLists concatMap elem filter hasContext isString match storeDir;
+  inherit (builtins) any attrValues concatLists concatMap elem filter hasContext isString length match storeDir;
   when = condition: reason: if condition then [ reason ] else [ ];
   matches = pattern: text: match pattern text != null;
 
   inherit (microvm) hypervisor vcpu;
   shares = microvm.shares or [ ];
   paths = map (v: v.image) microvm.volumes or [ ] ++ map (s: s.source) shares;
-  sockets = filter isString ([ microvm.socket or null ] ++ map (s: s.socket or null) shares);
+  disks = length microvm.volumes or [ ] + (if microvm.storeOnDisk or false then 1 else 0);
+  update = "run 'nix flake update microvm'";
   machine = microvm.firecracker.extraConfig.machine-config or { };
   uncounted = {
     qemu = any (arg: elem arg [ "-m" "--m" "-smp" "--smp" ]) microvm.qemu.extraArgs or [ ];
@@ -17,7 +18,9 @@ let
     firecracker = machine ? mem_size_mib || machine ? vcpu_count;
   };
 in
-concatLists [
+# Blixard's modules read storeOnDisk, so the other checks could fail with such a version.
+if microvm ? bootDisk && ! microvm ? storeOnDisk then [ "its microvm.nix is from before June 2023: ${update}" ]
+else concatLists [
   (when microvm.graphics.enable or false
     "microvm.graphics.enable is set, and a host has no display")
   (when microvm.registerWithMachined or false
@@ -31,11 +34,10 @@ concatLists [
   (when (hypervisor == "firecracker" && vcpu > 32)
     "microvm.vcpu is ${toString vcpu}, and Firecracker supports at most 32")
   (when (hypervisor == "firecracker" && vcpu > 1 && vcpu / 2 * 2 != vcpu && machine.smt or true)
-    "microvm.vcpu is ${toString vcpu}, and Firecracker with SMT requires 1 or an even number")
-  (concatMap
-    (socket: when (! matches "(\\./)?[^/]+" socket)
-      "the socket ${socket} is not in the VM's directory: use a name without a slash")
-    sockets)
+    ("microvm.vcpu is ${toString vcpu}, and Firecracker with SMT requires 1 or an even number"
+      + (if microvm ? firecracker.extraConfig then "" else ": microvm.nix can turn SMT off since December 2025, so ${update}")))
+  (when (disks > 26)
+    "the VM has ${toString disks} disks with those of Blixard, and microvm.nix has drive letters for 26")
   (concatMap
     (path: when (matches "([^/].*/)?\\.\\.(/.*)?" path)
       "the relative path ${path} may leave the VM's directory: use an absolute path")

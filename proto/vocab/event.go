@@ -56,6 +56,7 @@ const (
 	EventDisksOrphaned EventType = "DisksOrphaned" // a host keeps the disks that the VM has left
 	EventDisksGivenUp  EventType = "DisksGivenUp"
 	EventShareGivenUp  EventType = "ShareGivenUp"
+	EventPathImported  EventType = "PathImported" // a disk has replaced a share or an image of the host
 )
 
 // The events of snapshots.

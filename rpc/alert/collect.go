@@ -8,6 +8,8 @@ import (
 
 	corebackup "github.com/blixard/blixard/core/backup"
 	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/copies"
+	"github.com/blixard/blixard/core/index"
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -25,6 +27,7 @@ func Collect(view *cluster.State, certificates map[string]*blixardv1.DomainStatu
 		func() []*blixardv1.Alert { return ofNodes(view) },
 		func() []*blixardv1.Alert { return ofVMs(view) },
 		func() []*blixardv1.Alert { return ofCopies(view) },
+		func() []*blixardv1.Alert { return ofSystems(view) },
 		func() []*blixardv1.Alert { return OfBackups(view, now) },
 	} {
 		if bug := cluster.Catch("alerts", func() { alerts = append(alerts, collect()...) }); bug != nil {
@@ -203,6 +206,24 @@ func adviseOnMissingCopy(view *cluster.State, volume *logv1.ClusterVolume) strin
 		}
 	}
 	return advice
+}
+
+func ofSystems(view *cluster.State) (alerts []*blixardv1.Alert) {
+	for vm := range cluster.Find[*logv1.VM](view, "", index.BuiltByNix) {
+		// A VM that has never been built is down anyway, which has its own alert.
+		wasBuilt := vm.Runner != nil || vm.Status.GetSpecGeneration() != 0
+		if !wasBuilt || !view.ExpectsFailover(vm) || view.HostLossRisk(vm) != copies.NoSystem {
+			continue
+		}
+
+		alerts = append(alerts, &blixardv1.Alert{
+			Type:    systemMissing,
+			Subject: "vm/" + vm.Name,
+			Message: "the VM " + vm.Name + " would not survive the loss of its host, because no other host has its system",
+			Advice:  "'blixard vm explain " + vm.Name + "' shows why",
+		})
+	}
+	return alerts
 }
 
 func ofCertificates(certificates map[string]*blixardv1.DomainStatus) (alerts []*blixardv1.Alert) {

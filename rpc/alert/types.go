@@ -4,13 +4,14 @@ import "time"
 
 // The names of the types of alerts. Each kind of problem in package core/backup is a type too, with the prefix Backup.
 const (
-	noQuorum    = "NoQuorum"
-	hostLost    = "HostLost"
-	diskFull    = "DiskFull"
-	copyMissing = "CopyMissing"
-	copyDiffers = "CopyDiffers"
-	vmDown      = "VMDown"
-	bugFound    = "DecisionFailed"
+	noQuorum      = "NoQuorum"
+	hostLost      = "HostLost"
+	diskFull      = "DiskFull"
+	copyMissing   = "CopyMissing"
+	copyDiffers   = "CopyDiffers"
+	vmDown        = "VMDown"
+	systemMissing = "SystemMissing"
+	bugFound      = "DecisionFailed"
 
 	certificateMissing  = "CertificateMissing"
 	certificateExpiring = "CertificateExpiring"
@@ -35,6 +36,9 @@ var Types = map[string]Type{
 	// By default, an absent copy is replaced after 10 minutes.
 	copyMissing: {15 * time.Minute, "A volume has fewer in-sync copies than it should."},
 	copyDiffers: {0, "A verification has found a damaged copy of a volume."},
+
+	// An update is copied in seconds, and a new standby gets a whole system in minutes.
+	systemMissing: {10 * time.Minute, "A Nix VM would not start on another host, because none has its built system or can copy it."},
 
 	certificateMissing:  {15 * time.Minute, "A domain has no certificate."},
 	certificateExpiring: {0, "The certificate of a domain should have been renewed. The message says how many days are left."},

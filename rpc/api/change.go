@@ -79,9 +79,9 @@ func (s editor) vmOf(ctx context.Context) func(*logv1.Response) *blixardv1.VM {
 	return func(resp *logv1.Response) *blixardv1.VM { return s.convertVM(ctx, resp.GetVm()) }
 }
 
-// convertVM avoids reading the whole state for a VM without volumes.
+// convertVM avoids reading the whole state for a VM without volumes and without a Nix system.
 func (s editor) convertVM(ctx context.Context, vm *logv1.VM) *blixardv1.VM {
-	if len(vm.Volumes) == 0 {
+	if len(vm.Volumes) == 0 && vm.Runner == nil {
 		return resource.VM(vm, nodeNames(ctx, s.store))
 	}
 	return resource.VMIn(s.localState(ctx), vm)

@@ -94,6 +94,7 @@ func (s vmService) createCommand(ctx context.Context, req *blixardv1.CreateVMReq
 		ValidateOnly: req.ValidateOnly,
 		BeforeUpload: req.BeforeUpload,
 
+		ReuseOriginals:    req.ReuseOriginals,
 		StoppedContainers: req.StoppedContainers,
 	}
 	if req.TakeOver != nil {
@@ -220,7 +221,7 @@ func (s vmService) updateCommand(ctx context.Context, req *blixardv1.UpdateVMReq
 	if len(req.UpdateMask) == 0 {
 		changesSpec = req.Spec != nil
 	}
-	changesVM := changesSpec || req.ResolveImage || len(req.DetachPaths) > 0
+	changesVM := changesSpec || req.ResolveImage || len(req.DetachPaths) > 0 || len(req.ReuseOriginals) > 0
 	if !changesVM && !validateOnly {
 		cmd := patchTags(logv1.Kind_KIND_VM, req.Name, tags)
 		cmd.Project = req.Project
@@ -240,6 +241,7 @@ func (s vmService) updateCommand(ctx context.Context, req *blixardv1.UpdateVMReq
 		ResolveImage: req.ResolveImage,
 		DetachPaths:  req.DetachPaths,
 
+		ReuseOriginals:    req.ReuseOriginals,
 		StoppedContainers: req.StoppedContainers,
 	}
 	return &logv1.Command{Project: req.Project, Tags: tags, Op: &logv1.Command_UpdateVm{UpdateVm: op}}, nil
@@ -334,7 +336,7 @@ func (s vmService) ResumeVM(ctx context.Context, req *blixardv1.ResumeVMRequest)
 }
 
 func (s vmService) RollbackVM(ctx context.Context, req *blixardv1.RollbackVMRequest) (*blixardv1.VM, error) {
-	op := &logv1.RollbackVMOp{Name: req.Name, SpecGeneration: req.Generation, Restart: req.Restart}
+	op := &logv1.RollbackVMOp{Name: req.Name, SpecGeneration: req.Generation, Restart: req.Restart, ReuseOriginals: req.ReuseOriginals}
 	return s.changeVM(ctx, req, &logv1.Command{Tags: tagsOf(nil, req.Annotations), Op: &logv1.Command_RollbackVm{RollbackVm: op}})
 }
 
@@ -373,7 +375,13 @@ func (s vmService) ListVMGenerations(
 	if err != nil {
 		return nil, err
 	}
-	generations := resource.Generations(one.VM, one.History, nodeNames(ctx, s.store))
+	generations := resource.Generations(one.VM, one.History)
+	if vmspec.NixBuilt(one.VM.Spec) {
+		view := s.localState(ctx)
+		for _, generation := range generations {
+			resource.AddHolders(view, generation.Build)
+		}
+	}
 	out := &blixardv1.ListVMGenerationsResponse{Generations: generations}
 
 	// The answer does not name the VM, so gate.HideVariables can't decide this.
@@ -399,7 +407,7 @@ func (s vmService) ExplainVM(ctx context.Context, req *blixardv1.ExplainVMReques
 	if record.NeedsHost(vm) {
 		addObstacleKeys(verdicts, view, vm)
 	}
-	return &blixardv1.ExplainVMResponse{Summary: withDiskNames(out.GetSummary(), view, out.Vm), Verdicts: verdicts}, nil
+	return &blixardv1.ExplainVMResponse{Summary: withDiskNames(out.GetSummary(), view, out.Vm), Verdicts: verdicts, Ties: view.Ties(vm)}, nil
 }
 
 // withDiskNames returns a text about a VM with VM/DISK in place of the volumes of its own disks.

@@ -186,7 +186,7 @@ func TestBuildLogsFromAnyServer(t *testing.T) {
 	b := &rpctest.Node{}
 	w := rpctest.StartCluster(t, rpctest.NoTLS, a, b)
 	ctx := t.Context()
-	flake := &blixardv1.VMSpec{Source: &blixardv1.VMSpec_Flake{Flake: &blixardv1.Flake{From: &blixardv1.Flake_Ref{Ref: "github:me/infra"}}}}
+	flake := &blixardv1.VMSpec{Source: &blixardv1.VMSpec_Flake{Flake: &blixardv1.Flake{Ref: "github:me/infra", StorePath: "/nix/store/runner"}}}
 	for name, spec := range map[string]*blixardv1.VMSpec{"web": flake, "run": rpctest.PublicSpec()} {
 		if _, err := rpctest.Dial(t, nil, a).API.VM.CreateVM(ctx, &blixardv1.CreateVMRequest{Name: name, Spec: spec}); err != nil {
 			t.Fatal(err)

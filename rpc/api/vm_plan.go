@@ -62,7 +62,28 @@ func (s vmService) PlanVMs(ctx context.Context, req *blixardv1.PlanVMsRequest) (
 	}
 
 	out.Moves, out.HostLosses = resource.ForecastGroup(rehearsal, req)
+	refused := refusedSpecs(req.Changes, out.Outcomes)
+	for _, name := range req.Group {
+		out.Ties = append(out.Ties, rehearsal.Ties(name, refused[name])...)
+	}
 	return out, nil
+}
+
+// refusedSpecs returns, by the name of the VM, the whole specs that were refused.
+func refusedSpecs(changes []*blixardv1.VMChange, outcomes []*blixardv1.VMOutcome) map[string]*blixardv1.VMSpec {
+	specs := map[string]*blixardv1.VMSpec{}
+	for i, change := range changes {
+		if outcomes[i].Refusal == nil {
+			continue
+		}
+		if create := change.GetCreate(); create != nil {
+			specs[create.Name] = create.Spec
+		}
+		if update := change.GetUpdate(); slices.Contains(update.GetUpdateMask(), "spec") {
+			specs[update.Name] = update.Spec
+		}
+	}
+	return specs
 }
 
 // convertOutcome converts the result of a rehearsed command. view is the state before the plan.

@@ -57,7 +57,11 @@ func (s vmService) WaitVM(ctx context.Context, req *blixardv1.WaitVMRequest) (*b
 		isLagging := view.Revision() < req.Revision
 		awaitsCopies := req.Condition == blixardv1.VMCondition_VM_CONDITION_COPIED && resource.IsCopyingVM(whole)
 		if !isLagging && !awaitsCopies {
-			if done, refusal := resource.ContainerFulfils(vm, container, req.Condition, req.Revision); done || refusal != nil {
+			done, refusal := resource.ContainerFulfils(vm, container, req.Condition, req.Revision)
+			if done {
+				done, refusal = resource.SystemFulfils(view, vm, req.Condition)
+			}
+			if done || refusal != nil {
 				return last, apierr.From(refusal)
 			}
 		}

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"fmt"
+	"io"
 	"strings"
 	"time"
 
@@ -22,6 +23,7 @@ import (
 // Hosts has the methods of [hostapi.Client] that a backup needs.
 type Hosts interface {
 	CaptureDisks(ctx context.Context, host *logv1.Node, req *hostv1.CaptureDisksRequest, receive func(*hostv1.CaptureDisksResponse) error) error
+	CopyClosure(ctx context.Context, host *logv1.Node, storePath string, w io.Writer) error
 	Retrieve(ctx context.Context, view *cluster.State, image *logv1.ArtifactRecord, holders ...uint64) error
 }
 
@@ -55,14 +57,17 @@ type draft struct {
 	state   bytes.Buffer
 	keyring []string
 
+	// systemBytes counts what the hosts have sent of Nix systems.
+	systemBytes uint64
+
 	warnings []string
-	// gap is why the backup lacks an image, a secret or a host key, or nil.
+	// gap is why the backup lacks an image, a system, a secret or a host key, or nil.
 	gap error
 }
 
 // Save makes one backup, with the records of a state. The result has the id, the sizes, read_all, missed_change and the warning.
 //
-// If the cluster can't provide an image, a secret or a host key, Save returns an error, but the rest is still saved.
+// If the cluster can't provide an image, a system, a secret or a host key, Save returns an error, but the rest is still saved.
 func (s *Saver) Save(ctx context.Context, view *cluster.State, task backup.Task) (*logv1.BackupResult, error) {
 	start := time.Now()
 	summary := &logv1.BackupSummary{
@@ -89,9 +94,12 @@ func (s *Saver) Save(ctx context.Context, view *cluster.State, task backup.Task)
 		return nil, err
 	}
 
-	// The cluster's backup has all images, so only this one repairs them. Its first one has nothing to repair.
-	repairsImages := task.Kind == backup.KindCluster && task.ReadAll && d.listing.HasCluster(summary.ClusterId)
-	if err := d.addImages(ctx, images, repairsImages); err != nil {
+	// The cluster's backup has all images and systems, so only this one repairs them. Its first one has nothing to repair.
+	repairs := task.Kind == backup.KindCluster && task.ReadAll && d.listing.HasCluster(summary.ClusterId)
+	if err := d.addImages(ctx, images, repairs); err != nil {
+		return nil, err
+	}
+	if err := d.addSystems(ctx, task.Kind, repairs); err != nil {
 		return nil, err
 	}
 

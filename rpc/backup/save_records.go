@@ -27,10 +27,11 @@ func (d *draft) addRecords(ctx context.Context, subject backup.Subject) (images 
 	case backup.KindVM:
 		d.summary.Kind = logv1.SubjectKind_SUBJECT_KIND_VM
 		d.addIdentity(subject, subject.VM)
-		for _, image := range record.InputArtifacts(subject.VM.Spec, subject.VM.Pins) {
+		vm := d.asBuilt(subject.VM)
+		for _, image := range record.InputArtifacts(vm.Spec, vm.Pins) {
 			images = append(images, image.Digest)
 		}
-		return images, d.addVM(ctx, subject.VM)
+		return images, d.addVM(ctx, vm)
 
 	case backup.KindVolume:
 		d.summary.Kind = logv1.SubjectKind_SUBJECT_KIND_VOLUME

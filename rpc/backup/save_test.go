@@ -34,6 +34,10 @@ type letterHost struct {
 	missesChanges bool
 	// failure ends a capture after its last piece.
 	failure error
+	// system is the export of each store path. exportFailure ends an export after that, and exports counts them.
+	system        string
+	exportFailure error
+	exports       int
 }
 
 func (h *letterHost) CaptureDisks(_ context.Context, _ *logv1.Node, req *hostv1.CaptureDisksRequest, receive func(*hostv1.CaptureDisksResponse) error) error {
@@ -65,6 +69,12 @@ func (h *letterHost) CaptureDisks(_ context.Context, _ *logv1.Node, req *hostv1.
 		}
 	}
 	return h.failure
+}
+
+func (h *letterHost) CopyClosure(_ context.Context, _ *logv1.Node, _ string, w io.Writer) error {
+	h.exports++
+	_, err := io.WriteString(w, h.system)
+	return errors.Join(err, h.exportFailure)
 }
 
 func (*letterHost) Retrieve(context.Context, *cluster.State, *logv1.ArtifactRecord, ...uint64) error {

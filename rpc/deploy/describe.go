@@ -41,6 +41,9 @@ func Describe(p *rollout.Plan) *blixardv1.DeployPlan {
 				item.Effect = "refused: " + blocked.Outcome.Refusal.GetMessage()
 			}
 		}
+		for _, c := range g.VMs {
+			item.Ties = append(item.Ties, c.Ties...)
+		}
 		item.Digest = digestOfService(p, g)
 		out.Items = append(out.Items, item)
 		out.Notes = append(out.Notes, serviceNotes(g)...)

@@ -19,11 +19,11 @@ var notExports = []string{
 	"CreateCluster", "JoinCluster", "RejoinCluster", "RestoreCluster", "RecoverCluster", "RestoreBackup", "RestoreDisk",
 	"CreateToken", "ReplaceAuthority",
 	// These return only progress, or a resource that viewers can read too.
-	"UploadImage", "PullImage", "ImportImage", "PrefetchImage", "WriteVolume", "DeleteOrphanedDisk",
+	"UploadImage", "PullImage", "ImportImage", "PrefetchImage", "WriteVolume", "DeleteOrphanedDisk", "UploadClosure",
 	// Their handlers record an audit event, with the VM.
 	"ExecVM", "SignalVM", "ListVMProcesses", "CopyToVM", "CopyFromVM", "WriteVMConsole",
 	// These return names, plans and statistics.
-	"PlanVMs", "PlanRecovery", "EvaluateFlake", "GetRestore", "ListTokens", "ListUsers", "ProfileNode", "VerifyRevocations",
+	"PlanVMs", "PlanRecovery", "EvaluateFlake", "FindMissingPaths", "InspectImport", "GetRestore", "ListTokens", "ListUsers", "ProfileNode", "VerifyRevocations",
 }
 
 // ExportOf returns the audit event for the answer to a request, or nil if that answer is not an export.

@@ -56,7 +56,7 @@ var methodRights = invertRights(map[access.Right][]string{
 	},
 	access.Exec: {"ExecVM", "SignalVM", "ListVMProcesses", "CopyToVM", "CopyFromVM", "WriteVMConsole"},
 	// A hypervisor trusts the device state in a snapshot.
-	access.ReachHost: {"BuildVM", "EvaluateFlake"},
+	access.ReachHost: {"BuildVM", "InspectImport", "EvaluateFlake", "FindMissingPaths", "UploadClosure"},
 	access.Administer: {
 		"CreateCluster", "JoinCluster", "RejoinCluster", "BackupCluster",
 		"RestoreCluster", "GetRestore", "ReviewAccess", "ConfirmClusterOff", "AcceptDisks", "PlanRecovery", "RecoverCluster",
@@ -80,6 +80,7 @@ var pathRights = invertRights(map[access.Right][]string{
 		logv1connect.MemberServiceIssueTicketProcedure,
 		hostv1connect.HostServiceGetHostKeyProcedure,
 		hostv1connect.HostServiceReadArtifactProcedure,
+		hostv1connect.HostServiceListClosureProcedure,
 		hostv1connect.HostServiceReadClosureProcedure,
 		hostv1connect.HostServiceReadMovingVolumeProcedure,
 		hostv1connect.HostServiceGetVMSecretProcedure,

@@ -39,7 +39,9 @@ const (
 // purposes lists the paths that need a ticket for the object in ObjectHeader.
 var purposes = map[string]logv1.Purpose{
 	hostv1connect.HostServiceReadArtifactProcedure:     logv1.Purpose_PURPOSE_IMAGE,
+	hostv1connect.HostServiceListClosureProcedure:      logv1.Purpose_PURPOSE_BUILD,
 	hostv1connect.HostServiceReadClosureProcedure:      logv1.Purpose_PURPOSE_BUILD,
+	hostv1connect.HostServiceWriteClosureProcedure:     logv1.Purpose_PURPOSE_STORE,
 	hostv1connect.HostServiceReadLogProcedure:          logv1.Purpose_PURPOSE_LOG,
 	hostv1connect.HostServiceInspectDomainsProcedure:   logv1.Purpose_PURPOSE_LOG,
 	hostv1connect.HostServiceReadDiskProcedure:         logv1.Purpose_PURPOSE_DISK,

@@ -131,11 +131,12 @@ func TestHostAcceptsOnlyTheRightTicket(t *testing.T) {
 	if _, err := gate.RequestTicket(b.third.Server.Gate, t.Context(), use, b.first.Address); !apierr.IsDenial(err) {
 		t.Errorf("the ticket of another host: %v", err)
 	}
-	if _, err := b.third.Server.Hosts.OpenClosure(t.Context(), b.first.Address, rpctest.StorePath); !apierr.IsDenial(err) {
+	if _, err := b.third.Server.Hosts.OpenClosure(t.Context(), b.first.Address, rpctest.StorePath, nil); !apierr.IsDenial(err) {
 		t.Errorf("a host that does not need the build: %v", err)
 	}
 	b.expect(passed, b.second, b.first, path, rpctest.StorePath, issued.Signed)
 	b.expect("has no ticket", b.second, b.first, path, rpctest.StorePath, "")
+	b.expect("for another holder", b.second, b.first, hostv1connect.HostServiceWriteClosureProcedure, rpctest.StorePath, issued.Signed)
 	b.expect("has no ticket", b.second, b.first, gate.MetricsPath, rpctest.StorePath, issued.Signed)
 	b.expect("for another holder", b.third, b.first, path, rpctest.StorePath, issued.Signed)
 	b.expect("for another holder, host", b.second, b.third, path, rpctest.StorePath, issued.Signed)
@@ -235,13 +236,13 @@ func TestOpenCopyEndsWithItsRight(t *testing.T) {
 			b := newTicketFixture(t, true)
 			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 			defer cancel()
-			r, err := b.second.Server.Hosts.OpenClosure(ctx, b.first.Address, rpctest.StorePath)
+			r, err := b.second.Server.Hosts.OpenClosure(ctx, b.first.Address, rpctest.StorePath, nil)
 			if err != nil {
 				t.Fatal(err)
 			}
 			defer r.Close()
 			end(b)
-			if got, err := io.ReadAll(r); string(got) != "secret" || err == nil || !strings.Contains(err.Error(), why) {
+			if got, err := io.ReadAll(r); err == nil || !strings.Contains(err.Error(), why) {
 				t.Errorf("%q, %v", got, err)
 			}
 		})
@@ -284,12 +285,20 @@ func TestTicketDoesNotOpenAnotherObject(t *testing.T) {
 	results := map[string]error{
 		hostv1connect.HostServiceReadArtifactProcedure:     firstError(host.ReadArtifact(ctx, &hostv1.ReadArtifactRequest{Digest: b.kernel.Digest})),
 		hostv1connect.HostServiceReadClosureProcedure:      firstError(host.ReadClosure(ctx, &hostv1.ReadClosureRequest{StorePath: rpctest.StorePath})),
+		hostv1connect.HostServiceListClosureProcedure:      firstError(host.ListClosure(ctx, &hostv1.ListClosureRequest{StorePath: rpctest.StorePath})),
 		hostv1connect.HostServiceReadLogProcedure:          firstError(host.ReadLog(ctx, &hostv1.ReadLogRequest{VmUid: "1-1"})),
 		hostv1connect.HostServiceReadDiskProcedure:         firstError(host.ReadDisk(ctx, &hostv1.ReadDiskRequest{VolumeUid: "1-1"})),
 		hostv1connect.HostServiceCaptureDisksProcedure:     firstError(host.CaptureDisks(ctx, &hostv1.CaptureDisksRequest{})),
 		hostv1connect.HostServiceReadMovingVolumeProcedure: firstError(host.ReadMovingVolume(ctx, &hostv1.ReadMovingVolumeRequest{VmUid: "1-1"})),
 	}
 	_, results[hostv1connect.HostServiceInspectDomainsProcedure] = host.InspectDomains(ctx, &hostv1.InspectDomainsRequest{VmUid: "1-1"})
+
+	closure, err := host.WriteClosure(ctx)
+	if err != nil {
+		t.Fatal(err)
+	}
+	closure.Send(&hostv1.WriteClosureRequest{Part: &hostv1.WriteClosureRequest_StorePath{StorePath: rpctest.StorePath}})
+	_, results[hostv1connect.HostServiceWriteClosureProcedure] = closure.CloseAndReceive()
 
 	write, err := host.WriteDisk(ctx)
 	if err != nil {

@@ -9,8 +9,6 @@ import (
 
 const IdleTimeout = idleTimeout
 
-var CheckStorePath = checkStorePath
-
 // SetIntervals shortens the times of a replicator.
 func (r *Replicator) SetIntervals(verify, grace time.Duration) {
 	r.verifyInterval = verify

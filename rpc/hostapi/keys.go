@@ -49,7 +49,7 @@ func NewKeys(store backend.Store, changes *gate.Submitter, c *Client, keyring *h
 // Ensure returns the host key of a VM. The VM gets a new key if it has none, or if its public key equals
 // replaces. Only a caller with the right access.ReachHost may cause that.
 func (k *Keys) Ensure(ctx context.Context, vm, replaces string) (*logv1.HostKey, error) {
-	if err := apierr.From(vmspec.ValidateDNSLabel(vm)); err != nil {
+	if err := apierr.From(vmspec.ValidateName(vm)); err != nil {
 		return nil, err
 	}
 

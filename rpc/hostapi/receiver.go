@@ -152,18 +152,20 @@ func (d *download) Position() string {
 // openExport opens a stream of sendExport. The error is fs.ErrNotExist if the host does not have the
 // content, which the name describes.
 func openExport[R any](ctx context.Context, call streamCall[R, hostv1.Chunk], req *R, address, name string) (io.ReadCloser, error) {
-	wrap := func(err error) error {
-		if isNotFound(err) {
-			return fmt.Errorf("the host at %s does not have %s: %w", address, name, fs.ErrNotExist)
-		}
-		return fmt.Errorf("copy %s from the host at %s: %w", name, address, cause(err))
-	}
-
+	wrap := func(err error) error { return exportError(err, address, name) }
 	d, err := openDownload(ctx, call, req, wrap)
 	if err != nil {
 		return nil, wrap(err)
 	}
 	return d, nil
+}
+
+// exportError converts the error of a call for the content with a name.
+func exportError(err error, address, name string) error {
+	if isNotFound(err) {
+		return fmt.Errorf("the host at %s does not have %s: %w", address, name, fs.ErrNotExist)
+	}
+	return fmt.Errorf("copy %s from the host at %s: %w", name, address, cause(err))
 }
 
 func isNotFound(err error) bool { return apierr.Code(err) == logv1.ErrorCode_ERROR_CODE_NOT_FOUND }

@@ -31,6 +31,7 @@ type Host struct {
 	Artifacts  Artifacts
 	Logs       Logs
 	Disks      Disks
+	Imports    Imports
 	Nix        Nix
 	Migrations Migrations
 	Ingress    Ingress

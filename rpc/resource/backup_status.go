@@ -5,6 +5,7 @@ import (
 
 	"github.com/blixard/blixard/core/backup"
 	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
@@ -43,6 +44,9 @@ func BackupSubject(view *cluster.State, subject backup.Subject) *blixardv1.Backu
 	}
 	for _, volume := range subject.Volumes {
 		out.Volumes = append(out.Volumes, view.ShownVolumeName(volume))
+	}
+	for _, use := range vmspec.WrittenPaths(view.VMByUID(subject.UID).GetSpec()) {
+		out.UncoveredPaths = append(out.UncoveredPaths, use.Path)
 	}
 	if activity := backup.Activity(view, subject.UID); activity != nil {
 		out.Running = &blixardv1.BackupAttempt{StartTime: activity.StartTime, Server: activity.Server, ReadBytes: activity.ReadBytes}
@@ -96,7 +100,7 @@ func Backup(summary *logv1.BackupSummary) *blixardv1.Backup {
 	}
 
 	if summary.Incomplete {
-		out.Notes = append(out.Notes, "the backup lacks an image, a secret or a host key")
+		out.Notes = append(out.Notes, "the backup lacks an image, a Nix system, a secret or a host key")
 	}
 	if summary.WhyNotFrozen != "" {
 		out.Notes = append(out.Notes, "the disks are as after a power failure: "+summary.WhyNotFrozen)

@@ -1,8 +1,8 @@
 package resource
 
 import (
+	"cmp"
 	"fmt"
-	"slices"
 	"strings"
 
 	"github.com/blixard/blixard/core/record"
@@ -12,6 +12,7 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm/bootspec"
+	"github.com/blixard/blixard/vmm/guest/abi"
 )
 
 // Fulfils reports whether a VM fulfils a condition, after the change with a revision. An error means
@@ -136,6 +137,9 @@ func (w waitedVM) hasStarted() (bool, *logv1.Error) {
 		return w.failWaitBecause("does not start", status.Message, "blixard node uncordon "+w.Placement.GetNode())
 	case w.Restore != nil && w.inPhase(logv1.Phase_PHASE_FAILED):
 		return w.failRestore()
+	case len(w.Importing) > 0 && w.inPhase(logv1.Phase_PHASE_FAILED) && vocab.ReasonOf(status) == vocab.BuildFailed:
+		cause, remedy := abi.CutRemedy(status.Message)
+		return w.failWaitBecause("has not got its new disks", cause, cmp.Or(remedy, "blixard logs --build NAME"))
 	}
 
 	// A VM starts with an earlier spec if its newest one can't be built. That is enough, unless the change has asked
@@ -319,7 +323,7 @@ func (w waitedVM) isBuilt() (bool, *logv1.Error) {
 	return false, nil
 }
 
-// isPrebuilt reports whether each host that should have the VM's build has it.
+// isPrebuilt reports whether the cluster has recorded the VM's build. The caller also checks SystemFulfils.
 func (w waitedVM) isPrebuilt() (bool, *logv1.Error) {
 	if built, err := w.isBuilt(); !built {
 		return false, err
@@ -327,16 +331,7 @@ func (w waitedVM) isPrebuilt() (bool, *logv1.Error) {
 	if !staysActive(w.VM) || !vmspec.NixBuilt(w.Spec) {
 		return true, nil
 	}
-	if w.Runner == nil {
-		return false, nil
-	}
-
-	for _, id := range w.PreparedNodes {
-		if !slices.Contains(w.Runner.Nodes, id) {
-			return false, nil
-		}
-	}
-	return true, nil
+	return w.Runner != nil, nil
 }
 
 func (w waitedVM) hasMigrated() (bool, *logv1.Error) {

@@ -19,11 +19,9 @@ func TestFulfils(t *testing.T) {
 			v.Status.Reason = reason
 		}
 	}
-	builtOn := func(nodes ...uint64) change {
-		return func(v *logv1.VM) {
-			v.Status.BuiltGeneration = 3
-			v.Runner = &logv1.Runner{Nodes: nodes}
-		}
+	built := func(v *logv1.VM) {
+		v.Status.BuiltGeneration = 3
+		v.Runner = &logv1.Runner{}
 	}
 	migration := func(id uint64, state logv1.MigrationState) change {
 		return func(v *logv1.VM) { v.Migration = &logv1.Migration{Id: id, State: state} }
@@ -59,8 +57,7 @@ func TestFulfils(t *testing.T) {
 			v.Status.BootedMemoryMib = 128
 			v.Status.MemoryMib = 128
 		},
-		"built":             builtOn(1),
-		"prebuilt":          builtOn(1, 2),
+		"built":             built,
 		"first-build-error": phase(logv1.Phase_PHASE_FAILED, "BuildFailed"),
 		"crashed":           phase(logv1.Phase_PHASE_FAILED, "Crashed"),
 		"refused":           phase(logv1.Phase_PHASE_FAILED, "StartFailed"),
@@ -92,8 +89,7 @@ func TestFulfils(t *testing.T) {
 		"disk-missing crash-loop":         {"STARTED": "does not start"},
 		"crashed crash-loop restart":      {"BOOTED": "false"},
 		"old-report":                      {"UNSPECIFIED": "false", "STARTED": "false"},
-		"built restart-when-built":        {"BUILT": "true", "PREBUILT": "false", "STARTED": "false"},
-		"prebuilt":                        {"PREBUILT": "true"},
+		"built restart-when-built":        {"BUILT": "true", "PREBUILT": "true", "STARTED": "false"},
 		"runs-newest restart-when-built":  {"BUILT": "true", "STARTED": "true"},
 		"build-error":                     {"BUILT": "continues with spec generation 2", "PREBUILT": "could not be built", "RUNNING": "true"},
 		"build-error restart-when-built":  {"STARTED": "vm rollback web"},

@@ -178,7 +178,7 @@ func isAbsent(host *logv1.Node) bool {
 	return host.GetLost() || host.GetHost().GetSuspect() || host.GetHost().GetEpochState() != logv1.EpochState_EPOCH_STATE_ACTIVE
 }
 
-// VMIn converts a VM of a state, with the copies of its data.
+// VMIn converts a VM of a state, with the copies of its data and of its system.
 func VMIn(view *cluster.State, vm *logv1.VM) *blixardv1.VM {
 	name := func(id uint64) string { return view.Node(id).GetName() }
 	out := VM(vm, name)
@@ -188,7 +188,12 @@ func VMIn(view *cluster.State, vm *logv1.VM) *blixardv1.VM {
 		status.Generation = vm.SpecGeneration
 	}
 	status.CopyNodes = Each(vm.CopyNodes, name)
-	status.SurvivesHostLoss = view.HostLossRisk(vm) == ""
+	risk := view.HostLossRisk(vm)
+	status.SurvivesHostLoss = risk == "" && len(vm.CopyNodes) > 0
+	if view.ExpectsFailover(vm) {
+		status.HostLossRisk = string(risk)
+	}
+	AddHolders(view, status.Build)
 
 	for _, held := range status.Volumes {
 		held.Replication = Replication(view, view.VolumeByUID(held.Uid))
@@ -209,6 +214,7 @@ func VMIn(view *cluster.State, vm *logv1.VM) *blixardv1.VM {
 		container.Status.Generation = status.Generation
 		container.Status.CopyNodes = status.CopyNodes
 		container.Status.SurvivesHostLoss = status.SurvivesHostLoss
+		container.Status.HostLossRisk = status.HostLossRisk
 		for _, held := range container.Status.Volumes {
 			held.Replication = Replication(view, view.VolumeByUID(held.Uid))
 		}

@@ -69,7 +69,7 @@ func shareNotes(facts *logv1.HostFacts) (notes []string) {
 		notes = append(notes, "no directories may be shared with VMs (serve --allow-path)")
 	}
 	if paths := facts.GetSharedPaths(); len(paths) > 0 {
-		notes = append(notes, "directories that are one file system with other hosts: "+strings.Join(paths, ", "))
+		notes = append(notes, "directories that are the same files as other hosts: "+strings.Join(paths, ", "))
 	}
 	return notes
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/blixard/blixard/core/rehearse"
 	"github.com/blixard/blixard/core/schedule"
 	"github.com/blixard/blixard/core/text"
+	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
@@ -26,6 +27,7 @@ var lossMessages = map[rehearse.Reason]string{
 	rehearse.Policy:        "on_host_loss is wait",
 	rehearse.NoLease:       "no lease ends a VM of this kind there; 'blixard node confirm-off' moves it",
 	rehearse.NoImage:       "no remaining node has the image yet",
+	rehearse.NoSystem:      "no remaining host that could run it has its Nix system, or can copy that",
 	rehearse.NoQuorum:      "the servers have no quorum",
 	rehearse.Restored:      "the restored cluster waits for 'blixard cluster confirm-off'",
 	rehearse.NoHostFits:    "no remaining host fits",
@@ -61,6 +63,9 @@ func Loss(name string, forecast *rehearse.Loss, absent []string) *blixardv1.Loss
 			Reason:  string(reason),
 			Message: lossMessages[reason],
 		}
+		if vm.Reason == rehearse.OneCopy || vm.Reason == rehearse.Share {
+			addTies(converted, forecast.Ties(vm.Name))
+		}
 		if vm.Delay != 0 {
 			converted.Delay = durationpb.New(time.Duration(vm.Delay).Round(time.Millisecond))
 		}
@@ -75,6 +80,15 @@ func Loss(name string, forecast *rehearse.Loss, absent []string) *blixardv1.Loss
 		out.Addresses = append(out.Addresses, &blixardv1.LossAddress{Address: address.Address, Target: address.To, BlockedPorts: address.BlockedPorts})
 	}
 	return out
+}
+
+// addTies adds the ties of a VM that waits for its data. They replace the message, unless that has said it all.
+func addTies(vm *blixardv1.LossVM, ties []*blixardv1.HostTie) {
+	vm.Ties = ties
+	isNews := func(tie *blixardv1.HostTie) bool { return vmspec.KindOfTie(tie) != vmspec.TieOneCopy }
+	if vm.Reason != string(rehearse.OnlyDirectory) && slices.ContainsFunc(ties, isNews) {
+		vm.Message = "tied to the host by " + vmspec.DescribeTies(ties)
+	}
 }
 
 // ForecastGroup returns the moves and the host losses for the group of a request, whose changes a rehearsal has tried.

@@ -58,6 +58,7 @@ func addHostStatus(status *blixardv1.NodeStatus, view *cluster.State, node *logv
 	status.Devices = convertDevices(facts.GetDevices())
 	status.CgroupControllers = facts.GetIsolation().GetBounds()
 	status.Freezes = facts.GetFreezes()
+	status.SharedPaths = facts.GetSharedPaths()
 	status.FreezeMessage = facts.GetFreezesWhy()
 	for _, fact := range facts.GetHypervisors() {
 		converted := &blixardv1.NodeHypervisor{Hypervisor: fact.Hypervisor, Version: fact.Version, Kvm: fact.Kvm}

@@ -62,5 +62,5 @@ func fieldError(err *logv1.Error) *blixardv1.Error {
 	if err == nil {
 		return nil
 	}
-	return &blixardv1.Error{Field: err.Field, Message: err.Message, Advice: err.Advice}
+	return &blixardv1.Error{Field: err.Field, Message: err.Message, Advice: err.Advice, MessageKey: err.Reason}
 }

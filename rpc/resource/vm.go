@@ -87,6 +87,7 @@ func vmStatus(vm *logv1.VM, nodeName func(uint64) string) *blixardv1.VMStatus {
 		Interfaces:       convertInterfaces(vm),
 		InService:        network.InService(vm),
 		Starting:         isStarting(status),
+		Importing:        vm.Importing,
 		PortConflicts:    Each(vm.PortConflicts, portConflict),
 		Devices:          convertDevices(placement.GetDevices()),
 	}
@@ -116,7 +117,7 @@ func isStarting(status *logv1.VMStatus) bool {
 
 // buildStatus converts the build of a VM with its failure and its prebuilds, and returns nil if the VM has none of them.
 func buildStatus(vm *logv1.VM, nodeName func(uint64) string) *blixardv1.VMBuild {
-	build := convertBuild(vm.Runner, vm.GetStatus().GetBuiltGeneration(), nodeName)
+	build := convertBuild(vm.Runner, vm.GetStatus().GetBuiltGeneration())
 	message := vm.GetStatus().GetBuildMessage()
 	if len(vm.PreparedNodes) == 0 && message == "" {
 		return build
@@ -289,7 +290,8 @@ func durationFromMs(n uint32) *durationpb.Duration {
 	return durationpb.New(time.Duration(n) * time.Millisecond)
 }
 
-func convertBuild(r *logv1.Runner, generation uint32, nodeName func(uint64) string) *blixardv1.VMBuild {
+// convertBuild converts a runner without its holders, which AddHolders adds.
+func convertBuild(r *logv1.Runner, generation uint32) *blixardv1.VMBuild {
 	if r == nil {
 		return nil
 	}
@@ -297,7 +299,6 @@ func convertBuild(r *logv1.Runner, generation uint32, nodeName func(uint64) stri
 		Generation: generation,
 		Path:       r.StorePath,
 		SizeBytes:  r.ClosureBytes,
-		Nodes:      existingNames(r.Nodes, nodeName),
 	}
 }
 
@@ -323,7 +324,7 @@ func convertDevices(list []*logv1.Device) (out []*blixardv1.VMDevice) {
 }
 
 // Generations converts the specs that a VM has and had, the newest first.
-func Generations(vm *logv1.VM, history []*logv1.Generation, nodeName func(uint64) string) (list []*blixardv1.VMGeneration) {
+func Generations(vm *logv1.VM, history []*logv1.Generation) (list []*blixardv1.VMGeneration) {
 	newest := &logv1.Generation{
 		SpecGeneration: vm.SpecGeneration,
 		Spec:           vm.Spec,
@@ -337,7 +338,7 @@ func Generations(vm *logv1.VM, history []*logv1.Generation, nodeName func(uint64
 			Generation:  generation.SpecGeneration,
 			Spec:        Spec(cmp.Or(generation.WrittenSpec, generation.Spec)),
 			ReplaceTime: generation.CreateTime,
-			Build:       convertBuild(generation.Runner, generation.SpecGeneration, nodeName),
+			Build:       convertBuild(generation.Runner, generation.SpecGeneration),
 			Packages:    packages(generation.Runner),
 		}
 

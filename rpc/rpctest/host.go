@@ -15,6 +15,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/blixard/blixard/nixflake/eval"
+	"github.com/blixard/blixard/nixflake/nixstore"
 	hostv1 "github.com/blixard/blixard/proto/blixard/host/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/hostapi"
@@ -195,21 +197,56 @@ func (g *Guests) WriteConsole(_ context.Context, uid string, data []byte) error 
 // StorePath is a valid path in a Nix store.
 const StorePath = "/nix/store/0123456789abcdfghijklmnpqrsvwxyz-microvm-run"
 
-// Closures maps store paths to their export functions.
+// Closures is a Nix store that maps store paths to their export functions. Each path is its own closure.
 type Closures map[string]func(ctx context.Context, w io.Writer) error
 
-func (f Closures) ExportClosure(ctx context.Context, path string, w io.Writer) error {
-	if export := f[path]; export != nil {
-		return export(ctx, w)
+var errNoRoot = fmt.Errorf("the path has no root: %w", fs.ErrNotExist)
+
+func (f Closures) ListClosure(path string) ([]string, error) {
+	if f[path] == nil {
+		return nil, errNoRoot
 	}
-	return fmt.Errorf("the path has no root: %w", fs.ErrNotExist)
+	return []string{path}, nil
+}
+
+func (f Closures) ExportClosure(ctx context.Context, path string, _ []string, w io.Writer) error {
+	if f[path] == nil {
+		return errNoRoot
+	}
+	return f[path](ctx, w)
+}
+
+func (f Closures) FindMissingPaths(_ context.Context, paths []string) (missing []string, _ error) {
+	for _, path := range paths {
+		if f[path] == nil {
+			missing = append(missing, path)
+		}
+	}
+	return missing, nil
+}
+
+// ImportClosure stores an export as the content of a missing path. An export without paths leaves that path missing.
+func (f Closures) ImportClosure(_ context.Context, path string, export io.Reader) error {
+	content, err := io.ReadAll(export)
+	if err != nil || f[path] != nil {
+		return err
+	}
+	if string(content) == nixstore.EmptyExport {
+		return nixstore.ErrIncomplete
+	}
+
+	f[path] = func(_ context.Context, w io.Writer) error {
+		_, err := w.Write(content)
+		return err
+	}
+	return nil
 }
 
 // Flakes evaluates flakes.
-type Flakes func(*blixardv1.Flake) ([]*blixardv1.EvaluateFlakeResponse, error)
+type Flakes func(*blixardv1.EvaluateFlakeRequest) (*eval.Result, error)
 
-func (f Flakes) EvaluateFlake(_ context.Context, req *hostv1.EvaluateFlakeRequest) ([]*blixardv1.EvaluateFlakeResponse, error) {
-	return f(req.Flake)
+func (f Flakes) EvaluateFlake(_ context.Context, req *blixardv1.EvaluateFlakeRequest, _ func(string)) (*eval.Result, error) {
+	return f(req)
 }
 
 type nix struct {

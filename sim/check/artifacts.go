@@ -110,8 +110,7 @@ func countReferences(state *cluster.State) referenceCounts {
 // add counts the files of a spec and its pins. Both may be nil.
 func (counts referenceCounts) add(spec *blixardv1.VMSpec, pins *logv1.Pins) {
 	boot := spec.GetBoot()
-	flake := spec.GetFlake()
-	files := []*blixardv1.ImageRef{boot.GetKernel(), boot.GetInitrd(), flake.GetPacked(), flake.GetClosure(), pins.GetLock()}
+	files := []*blixardv1.ImageRef{boot.GetKernel(), boot.GetInitrd(), pins.GetLock()}
 	for _, disk := range boot.GetDisks() {
 		files = append(files, disk.Source)
 	}

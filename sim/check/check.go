@@ -54,7 +54,7 @@ type checker interface{ subscribe(*env) }
 var Names = []string{
 	"access", "acknowledged", "addresses", "api", "artifacts", "backups", "blame", "boots", "capacity", "conditions", "contract",
 	"convergence", "damage", "decisions", "delays", "deltas", "dependencies", "desired", "devices", "domains", "drains", "drills", "durability",
-	"effects", "events", "fences", "floating", "forecasts", "grace", "histories", "hostkeys", "images", "instances", "leaders",
+	"effects", "events", "fences", "floating", "forecasts", "grace", "histories", "hostkeys", "images", "imports", "instances", "leaders",
 	"leases", "logs", "memory", "messages", "migrations", "placed", "plans", "pods", "policy", "prompt", "queries", "quiet", "quorum",
 	"records", "refusals", "replicas", "requests", "restores", "rollouts", "roots", "routes", "scrubs", "secrets", "services",
 	"shares", "shims", "shutdowns", "snapshots", "specs", "starts", "states", "status", "suspensions", "templates", "texts", "times",
@@ -107,7 +107,7 @@ func (w *env) checkersInOrder() []checker {
 		&capacityChecker{}, &queriesChecker{}, &placedChecker{},
 		&restoresChecker{}, &w.damage, &w.scrubs, &w.replicas, &w.volumes, &w.images, &writableLayersChecker{},
 		&drainsChecker{}, &w.snapshots, &updatesChecker{}, &w.specs, &policyChecker{},
-		&addressesChecker{}, &routesChecker{}, &artifactsChecker{}, &devicesChecker{}, &sharesChecker{}, &stallsChecker{},
+		&addressesChecker{}, &routesChecker{}, &artifactsChecker{}, &devicesChecker{}, &importsChecker{}, &sharesChecker{}, &stallsChecker{},
 		&migrationsChecker{}, &memoryChecker{}, &rootsChecker{}, &bootsChecker{}, &templateChecker{},
 		&undisturbedChecker{}, &delaysChecker{}, &graceChecker{}, &shutdownsChecker{},
 		&floatingChecker{}, &secretsChecker{}, &rolloutsChecker{}, &refusalsChecker{}, &desiredStateChecker{}, &blameChecker{},

@@ -191,6 +191,7 @@ func (w *env) listMismatches() (why []string) {
 		return true
 	})
 	why = append(why, w.volumeMismatches(state)...)
+	why = append(why, w.systemMismatches(state)...)
 	why = append(why, w.sessionsLeft(state)...)
 	why = append(why, voteMismatches(w.World, state)...)
 	for _, machine := range w.Machines {

@@ -58,8 +58,8 @@ func (ck *deltasChecker) checkAssignments(w *env, state *cluster.State, node *lo
 	now := &logv1.Grant{}
 	now.To, now.Assignments = state.Assignments(node.Id, 0)
 	now.VolumeRevision, now.Volumes = state.DesiredVolumes(node.Id)
-	now.PrepareRevision = node.Host.GetPrepareRevision()
-	now.Preparations = state.Preparations(node.Id)
+	now.RootRevision = node.Host.GetRootRevision()
+	now.Roots = state.DesiredRoots(node.Id)
 	now.SnapshotRevision = node.Host.GetSnapshotRevision()
 	now.Snapshots = state.KeptSnapshots(node.Id)
 	ck.sent[node.Id] = now
@@ -94,8 +94,8 @@ func checkLists(w *env, node *logv1.Node, earlier, now *logv1.Grant) {
 	if now.VolumeRevision <= earlier.VolumeRevision && !slices.EqualFunc(earlier.Volumes, now.Volumes, logv1.Equal) {
 		w.FailRun(HostsGetChanges, format, node.Name, earlier.Volumes, now.Volumes)
 	}
-	if now.PrepareRevision <= earlier.PrepareRevision && !slices.EqualFunc(earlier.Preparations, now.Preparations, logv1.Equal) {
-		w.FailRun(HostsGetChanges, format, node.Name, earlier.Preparations, now.Preparations)
+	if now.RootRevision <= earlier.RootRevision && !slices.EqualFunc(earlier.Roots, now.Roots, logv1.Equal) {
+		w.FailRun(HostsGetChanges, format, node.Name, earlier.Roots, now.Roots)
 	}
 	if now.SnapshotRevision <= earlier.SnapshotRevision && !slices.Equal(earlier.Snapshots, now.Snapshots) {
 		w.FailRun(HostsGetChanges, format, node.Name, earlier.Snapshots, now.Snapshots)

@@ -300,5 +300,6 @@ func isPatched(m, set map[string]string, removed []string) bool {
 
 // excludesCopies reports whether a spec was refused for a feature that a VM with copies can't have.
 func excludesCopies(err *logv1.Error) bool {
-	return isOneOf(err.GetReason(), text.CopiesWithDevices.Name, text.CopiesWithReplace.Name, text.CopiesWithShares.Name)
+	return isOneOf(err.GetReason(), text.CopiesWithDevices.Name, text.CopiesWithReplace.Name,
+		text.CopiesWithLiveShare.Name, text.CopiesOfShare.Name, text.CopiesOfHostData.Name)
 }

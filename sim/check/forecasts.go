@@ -7,8 +7,10 @@ import (
 	"slices"
 
 	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/copies"
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/rehearse"
+	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/check/fit"
@@ -29,14 +31,22 @@ func (*forecastsChecker) subscribe(w *env) {
 		if second := pickRecord(r, state.Nodes); second != lost[0] && r.IntN(3) == 0 {
 			lost = append(lost, second)
 		}
-
-		w.checks["forecasts"]++
-		baseline := rehearse.NewBaseline(state.ReadOnlyCopy(), lost...)
-		f := forecast{Loss: baseline.Lose(lost...), state: baseline.State()}
-		if why := cmp.Or(f.wrongBaseline(state), f.wrongQuorum(), f.wrongVMs(), f.wrongVolumes(), f.wrongAddresses()); why != "" {
-			w.FailRun(ForecastIsSound, "index %d: the loss of %d nodes with %s: %s", state.Revision(), len(lost), lost[0].Name, why)
-		}
+		w.checkForecast(state, lost...)
 	})
+}
+
+// CheckForecast checks the rehearsal of one loss, for a story that can't wait for a sample.
+func (c *Checkers) CheckForecast(state *cluster.State, lost ...*logv1.Node) {
+	c.w.checkForecast(state, lost...)
+}
+
+func (w *env) checkForecast(state *cluster.State, lost ...*logv1.Node) {
+	w.checks["forecasts"]++
+	baseline := rehearse.NewBaseline(state.ReadOnlyCopy(), lost...)
+	f := forecast{Loss: baseline.Lose(lost...), state: baseline.State()}
+	if why := cmp.Or(f.wrongBaseline(state), f.wrongQuorum(), f.wrongVMs(), f.wrongVolumes(), f.wrongAddresses()); why != "" {
+		w.FailRun(ForecastIsSound, "index %d: the loss of %d nodes with %s: %s", state.Revision(), len(lost), lost[0].Name, why)
+	}
 }
 
 // forecast is a rehearsal with the state in which its loss begins. Each method wrongX describes a mistake, or returns "".
@@ -148,6 +158,14 @@ func (f forecast) canRestart(vm *logv1.VM, told rehearse.VM) bool {
 	if !fit.Responds(to) || f.isLost(to.Id) {
 		return false
 	}
+	if !f.hasRemainingSystem(vm) {
+		return false
+	}
+
+	// 'vm get', the metrics and the alerts must not contradict the rehearsal.
+	if len(f.Nodes) == 1 && f.state.HostLossRisk(vm) == copies.NoSystem {
+		return false
+	}
 	if vm.Migration.GetOther() != nil { // the target may take over without a fence
 		return true
 	}
@@ -171,6 +189,24 @@ func (f forecast) canRestart(vm *logv1.VM, told rehearse.VM) bool {
 		return !slices.Contains(hostsWithData(volume), to.Id) && volume.Replication.GetRecoverFrom() != to.Id
 	})
 	return !lacksData || told.Fate == rehearse.RestartsEmpty
+}
+
+// hasRemainingSystem reports whether a remaining host holds a system that a VM may start. That is never older than the one that it has run.
+func (f forecast) hasRemainingSystem(vm *logv1.VM) bool {
+	if !vmspec.NixBuilt(vm.Spec) {
+		return true
+	}
+
+	paths := []string{record.SystemPath(vm.Spec, vm.Runner)}
+	started := vm.Status.GetSpecGeneration()
+	if vm.Runner == nil || (started != 0 && started < vm.SpecGeneration) {
+		for _, earlier := range f.state.History(vm.Name) {
+			if earlier.SpecGeneration >= started || vm.Runner == nil {
+				paths = append(paths, earlier.Runner.GetStorePath())
+			}
+		}
+	}
+	return slices.ContainsFunc(paths, func(path string) bool { return slices.ContainsFunc(f.state.Holders(path), f.remains) })
 }
 
 func hostsWithData(volume *logv1.ClusterVolume) (ids []uint64) {

@@ -103,7 +103,7 @@ func (w *env) runQueries(state *cluster.State) (answers []proto.Message) {
 
 // fullGrant returns all lists that a host gets from a state.
 func fullGrant(state *cluster.State, node uint64) *logv1.Grant {
-	grant := &logv1.Grant{NodeId: node, Preparations: state.Preparations(node), Snapshots: state.KeptSnapshots(node)}
+	grant := &logv1.Grant{NodeId: node, Roots: state.DesiredRoots(node), Snapshots: state.KeptSnapshots(node)}
 	grant.To, grant.Assignments = state.Assignments(node, 0)
 	grant.VolumeRevision, grant.Volumes = state.DesiredVolumes(node)
 	return grant

@@ -103,5 +103,5 @@ func shortestRenewal(w *env) int64 {
 
 // hasLists reports whether a Grant, which may be nil, has more than leases.
 func hasLists(g *logv1.Grant) bool {
-	return len(g.GetAssignments())+len(g.GetPreparations())+len(g.GetVolumes())+len(g.GetSnapshots()) > 0
+	return len(g.GetAssignments())+len(g.GetRoots())+len(g.GetVolumes())+len(g.GetSnapshots()) > 0
 }

@@ -31,7 +31,7 @@ func (e *recordsEntry) checkNode(old, now *logv1.Node) {
 
 func (e *recordsEntry) checkHostRevisions(old, host *logv1.HostState) {
 	e.stamp("host.revision", old.Revision, host.Revision)
-	e.stamp("prepare_revision", old.PrepareRevision, host.PrepareRevision)
+	e.stamp("root_revision", old.RootRevision, host.RootRevision)
 	e.stamp("snapshot_revision", old.SnapshotRevision, host.SnapshotRevision)
 	e.stamp("withdrawn_revision", old.WithdrawnRevision, host.WithdrawnRevision)
 	e.stamp("liveness_revision", old.LivenessRevision, host.LivenessRevision)

@@ -77,7 +77,7 @@ func (e *recordsEntry) checkObservation(old, vm *logv1.VM, observed *logv1.Obser
 	}
 
 	if path := observed.Runner.GetStorePath(); path != "" && observed.BuiltGeneration == vm.SpecGeneration {
-		e.require("the runner", vm.Runner.GetStorePath() == path && slices.Contains(vm.Runner.Nodes, vm.Placement.NodeId))
+		e.require("the runner", vm.Runner.GetStorePath() == path)
 	}
 	e.require("the restore", vm.Restore == nil || observed.Restored < vm.Restore.Index)
 

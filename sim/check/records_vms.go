@@ -31,7 +31,7 @@ func (e *recordsEntry) checkVM(old, vm *logv1.VM) {
 	if vm.Restore != nil {
 		e.stamp("restore.index", old.Restore.GetIndex(), vm.Restore.Index)
 	}
-	for _, nodes := range [][]uint64{vm.Runner.GetNodes(), vm.PreparedNodes, vm.CopyNodes} {
+	for _, nodes := range [][]uint64{vm.PreparedNodes, vm.CopyNodes} {
 		e.require("a list of nodes", isAscending(nodes))
 	}
 

@@ -7,15 +7,129 @@ import (
 	"strings"
 
 	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/record"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/sim/check/fit"
 	"github.com/blixard/blixard/sim/world"
 )
 
 // rootsChecker checks that the runner of every guest, including incoming ones, is in the Nix store and
-// has a GC root. The host needs the runner to stop the guest.
-type rootsChecker struct{}
+// has a GC root. The host needs the runner to stop the guest. It also checks that the cluster keeps each system that it can name.
+type rootsChecker struct {
+	// harmed has the paths of which a fault has destroyed a copy. The cluster may have released another one meanwhile.
+	harmed map[string]bool
+}
 
 func (ck *rootsChecker) subscribe(w *env) {
+	ck.harmed = map[string]bool{}
 	on(w, func(e world.RootsChanged) { w.checkRoots(e.Machine) })
+	on(w, func(e world.StoreLost) { maps.Copy(ck.harmed, e.Machine.Nix.Paths) })
+	on(w, func(e world.RootReleased) { ck.onRelease(w, e) })
+}
+
+// SystemsAreKept is the rule that no host releases a system that the cluster still needs there.
+const SystemsAreKept = "the cluster keeps each system that it can name"
+
+// pathsOf returns the store paths that a spec needs for a start without its user.
+func pathsOf(spec *blixardv1.VMSpec, runner *logv1.Runner) []string {
+	flake := spec.GetFlake()
+	switch {
+	case runner != nil:
+		return []string{runner.StorePath}
+	case flake.GetDerivation() != "":
+		return []string{flake.StorePath, flake.Derivation}
+	case flake != nil:
+		return []string{flake.StorePath}
+	}
+	return nil
+}
+
+// namedPaths returns the paths of all that a start, a rollback or a revert of a VM can name.
+func namedPaths(state *cluster.State, vm *logv1.VM) []string {
+	paths := pathsOf(vm.Spec, vm.Runner)
+	for _, earlier := range state.History(vm.Name) {
+		paths = append(paths, pathsOf(earlier.Spec, earlier.Runner)...)
+	}
+	for snapshot := range state.Snapshots {
+		if snapshot.VmUid == vm.Uid {
+			paths = append(paths, pathsOf(snapshot.Spec, snapshot.Runner)...)
+		}
+	}
+	return paths
+}
+
+// onRelease judges a release by the newest list. An older list may lack what was requested since.
+func (ck *rootsChecker) onRelease(w *env, e world.RootReleased) {
+	leader := w.Leader()
+	if leader == nil || e.Machine.Generation != w.Generation {
+		return
+	}
+	state := leader.Daemon.Node.View()
+	if state.Node(e.Machine.ID).GetHost().GetRootRevision() != e.Revision {
+		return
+	}
+
+	w.checks["roots"]++
+	isElsewhere := slices.ContainsFunc(w.Machines, func(m *world.Machine) bool { return m.Nix.IsRooted(e.Path) && m != e.Machine })
+	state.VMs("", func(vm *logv1.VM) bool {
+		if !slices.Contains(namedPaths(state, vm), e.Path) {
+			return true
+		}
+
+		if vm.Placement.GetNodeId() == e.Machine.ID || slices.Contains(vm.PreparedNodes, e.Machine.ID) {
+			w.FailRun(SystemsAreKept, "%s releases %s, although it is the host or a standby of %s", e.Machine.Name, e.Path, vm.Name)
+		}
+
+		// A VM names a derivation again when it has lost its build.
+		wasNamed := vm.SpecRevision <= e.Revision && !strings.HasSuffix(e.Path, ".drv")
+		if wasNamed && !isElsewhere && !ck.harmed[e.Path] {
+			w.FailRun(SystemsAreKept, "%s releases the last copy of %s, which %s names", e.Machine.Name, e.Path, vm.Name)
+		}
+		return true
+	})
+}
+
+// mayBeStandby reports whether a host responds, has Nix, and is not about to leave.
+func mayBeStandby(node *logv1.Node) bool {
+	return fit.Responds(node) && !node.Lost && node.Drain == nil && node.Host.Facts.GetNix()
+}
+
+// systemMismatches describes the named paths that some host of a healed world keeps, but not each one that should.
+func (w *env) systemMismatches(state *cluster.State) (why []string) {
+	if !w.isFullyHealed() {
+		return nil
+	}
+
+	keeps := func(id uint64, path string) bool { return w.ByID(id) != nil && w.ByID(id).Nix.IsKept(path) }
+	var hosts []uint64
+	for node := range state.Nodes {
+		if fit.Responds(node) && node.Host.Facts.GetNix() {
+			hosts = append(hosts, node.Id)
+		}
+	}
+	standbys := slices.DeleteFunc(slices.Clone(hosts), func(id uint64) bool { return !mayBeStandby(state.Node(id)) })
+
+	require := func(owner, path string, required []uint64, least int) {
+		keepers := slices.DeleteFunc(slices.Clone(hosts), func(id uint64) bool { return !keeps(id, path) })
+		isLacking := func(id uint64) bool { return slices.Contains(hosts, id) && !keeps(id, path) }
+		if len(keepers) > 0 && (len(keepers) < least || slices.ContainsFunc(required, isLacking)) {
+			why = append(why, fmt.Sprintf("%s names %s, which the nodes %v keep; want %v, and at least %d", owner, path, keepers, required, least))
+		}
+	}
+
+	state.VMs("", func(vm *logv1.VM) bool {
+		for _, path := range namedPaths(state, vm) {
+			require(vm.Name, path, append([]uint64{vm.Placement.GetNodeId()}, vm.PreparedNodes...), min(2, len(standbys)))
+		}
+		return true
+	})
+	for snapshot := range state.Snapshots {
+		for _, path := range pathsOf(snapshot.Spec, snapshot.Runner) {
+			require(snapshot.Name, path, []uint64{snapshot.NodeId}, 1)
+		}
+	}
+	return why
 }
 
 // SnapshotKeepsRunner is the rule that the runner of a snapshot is a GC root.
@@ -24,7 +138,7 @@ const SnapshotKeepsRunner = "a snapshot keeps its runner"
 func (w *env) checkRoots(machine *world.Machine) {
 	for _, snapshot := range world.SortedValues(machine.Snapshots) {
 		isRooted := machine.Nix.Paths[snapshot.Runner] && slices.Contains(machine.Nix.Roots[world.SnapshotPrefix+snapshot.UID], snapshot.Runner)
-		if snapshot.Complete && snapshot.Runner != "" && !isRooted {
+		if snapshot.Complete && snapshot.Runner != "" && !isRooted && !snapshot.HasLostRoot {
 			w.FailRun(SnapshotKeepsRunner, "%s: the snapshot %s has no root for %s", machine.Name, snapshot.UID, snapshot.Runner)
 		}
 	}
@@ -44,19 +158,49 @@ func (w *env) checkRoots(machine *world.Machine) {
 	})
 }
 
-// nixLeaks lists the GC roots of VMs that the machine neither has nor prebuilds.
+// nixLeaks lists the GC roots that nothing needs on a machine, and the paths about which the state is wrong.
 func (w *env) nixLeaks(state *cluster.State, machine *world.Machine) (why []string) {
-	prebuilt := map[string]bool{}
-	for _, preparation := range state.Preparations(machine.ID) {
-		prebuilt[preparation.Uid] = true
+	users := map[string]uint32{}
+	var named []string
+	count := func(paths []string, isHere bool) {
+		named = append(named, paths...)
+		for _, path := range slices.Compact(slices.Sorted(slices.Values(paths))) {
+			if isHere {
+				users[path]++
+			}
+		}
+	}
+
+	roots := state.DesiredRoots(machine.ID)
+	if len(roots) > 0 {
+		state.VMs("", func(vm *logv1.VM) bool {
+			count(namedPaths(state, vm), record.PlacementOn(vm, machine.ID) != nil || slices.Contains(vm.PreparedNodes, machine.ID))
+			return true
+		})
+		for snapshot := range state.Snapshots {
+			count(pathsOf(snapshot.Spec, snapshot.Runner), snapshot.NodeId == machine.ID)
+		}
+	}
+
+	for _, desired := range roots {
+		path := desired.StorePath
+		root := state.Root(machine.ID, path)
+		isWrong := root.Held != machine.Nix.IsKept(path) && w.isRespondingMember(state, machine)
+		if isWrong || root.Users != users[path] || !slices.Contains(named, path) {
+			why = append(why, fmt.Sprintf("%s has %d users for %s, keeping it is %t, and the state has %v",
+				machine.Name, users[path], path, machine.Nix.IsKept(path), root))
+		}
 	}
 
 	isNeeded := func(owner string) bool {
 		if uid, isOfSnapshot := strings.CutPrefix(owner, world.SnapshotPrefix); isOfSnapshot && machine.Snapshots[uid] != nil {
 			return true
 		}
-		if uid, isOfPrebuild := strings.CutPrefix(owner, world.PrebuildPrefix); isOfPrebuild {
-			return prebuilt[uid]
+		if path, isKept := strings.CutPrefix(owner, world.KeptPrefix); isKept {
+			return state.Root(machine.ID, path) != nil
+		}
+		if strings.HasPrefix(owner, world.UploadPrefix) { // it ends by itself
+			return true
 		}
 		_, hasDir := machine.Dirs.Get(owner)
 		return hasDir

@@ -1,6 +1,8 @@
 package check
 
 import (
+	"maps"
+	"slices"
 	"strings"
 
 	"github.com/blixard/blixard/core/cluster"
@@ -14,15 +16,31 @@ import (
 // machine must allow the directories, and have virtiofsd and a capable hypervisor.
 //
 // A VM changes its host only if both machines have declared its directories as one file system. Otherwise its host
-// must have been removed, and a user must have started the VM since.
+// must have been removed, and a user must have started the VM since. Such a VM may try several hosts until it has run.
+// No host creates a directory that the VM has used on another one.
 type sharesChecker struct {
-	usedOn map[string]*world.Machine // by uid: the machine whose directories a VM has used last
+	usedOn map[string]shareHost // by uid: the machine whose directories a VM has used last
 	// takesOverOn has, by uid, the id of the host that a take-over has named, until the VM's first guest starts.
 	takesOverOn map[string]uint64
+	declared    map[uint64][]string // by node: the shared paths that it has reported last
+	seeks       map[string]bool     // by uid: the VM has lost the machine with its directories, and has not run since
+	// startedWith has, by uid and directory, the machine on which a VM has first started with a directory of its present spec.
+	startedWith map[string]map[string]*world.Machine
 }
+
+// shareHost is a machine, with the id that it had when a VM used it. A machine that joins again gets another id.
+type shareHost struct {
+	machine *world.Machine
+	id      uint64
+}
+
+func shareHostOf(w *env, id uint64) shareHost { return shareHost{machine: w.ByID(id), id: id} }
 
 // KeepsShares is the promise about the data in shared directories.
 const KeepsShares = "a VM stays with the data of its shares"
+
+// CreatesNoUsedShare is the promise that a missing share stops a VM.
+const CreatesNoUsedShare = "no empty directory replaces a share"
 
 const hasShares = "a VM has its shares where it runs"
 
@@ -35,6 +53,33 @@ func (ck *sharesChecker) subscribe(w *env) {
 		ck.followTakeOvers(w, accepted)
 	})
 	on(w, func(e world.GuestStarted) { ck.onGuestStart(w, e.Guest) })
+	on(w, func(e world.ShareCreated) { ck.onShareCreated(w, e) })
+}
+
+func (ck *sharesChecker) onShareCreated(w *env, e world.ShareCreated) {
+	w.checks["shares"]++
+	if first := ck.startedWith[e.UID][e.Path]; first != nil && first.ID != e.Machine.ID {
+		w.FailRun(CreatesNoUsedShare, "%s creates %s for %s, which has used that directory on %s", e.Machine.Name, e.Path, e.UID, first.Name)
+	}
+}
+
+// recordStart notes the directories with which a guest starts. An instance that the cluster has replaced does not count.
+func (ck *sharesChecker) recordStart(w *env, g *world.Guest) {
+	// any order: uids are unique
+	for _, vm := range w.Newest.VMs {
+		if vm.Uid != g.Instance.UID || vm.Placement.GetNodeId() != g.Machine.ID {
+			continue
+		}
+
+		if ck.startedWith[vm.Uid] == nil {
+			ck.startedWith[vm.Uid] = map[string]*world.Machine{}
+		}
+		for _, dir := range sharedDirectories(vm) {
+			if ck.startedWith[vm.Uid][dir] == nil {
+				ck.startedWith[vm.Uid][dir] = g.Machine
+			}
+		}
+	}
 }
 
 // onEntry checks the VMs that an entry has placed, or given another spec.
@@ -68,6 +113,7 @@ func (ck *sharesChecker) onEntry(w *env, latest *newest.State) {
 
 func (ck *sharesChecker) onGuestStart(w *env, g *world.Guest) {
 	delete(ck.takesOverOn, g.Instance.UID)
+	ck.recordStart(w, g)
 	if len(g.Shares) == 0 {
 		return
 	}
@@ -78,28 +124,52 @@ func (ck *sharesChecker) onGuestStart(w *env, g *world.Guest) {
 }
 
 func (ck *sharesChecker) loadState(w *env, state *cluster.State) {
-	ck.usedOn = map[string]*world.Machine{}
+	ck.usedOn = map[string]shareHost{}
 	ck.takesOverOn = map[string]uint64{}
+	ck.declared = map[uint64][]string{}
+	ck.seeks = map[string]bool{}
+	ck.startedWith = map[string]map[string]*world.Machine{}
+	for node := range state.Nodes {
+		ck.recordDeclaration(node)
+	}
+
 	state.VMs("", func(vm *logv1.VM) bool {
+		ck.seeks[vm.Uid] = vm.SeeksPaths
+		if vm.UsesSharedPaths && state.Node(vm.ShareNodeId).GetHost().GetFacts() == nil { // only the VM has the declaration of a removed host
+			ck.declared[vm.ShareNodeId] = append(ck.declared[vm.ShareNodeId], sharedDirectories(vm)...)
+		}
 		if vm.ShareNodeId != 0 {
-			ck.usedOn[vm.Uid] = w.ByID(vm.ShareNodeId)
+			ck.usedOn[vm.Uid] = shareHostOf(w, vm.ShareNodeId)
 		}
 		return true
 	})
 }
 
+func (ck *sharesChecker) recordDeclaration(node *logv1.Node) {
+	if facts := node.GetHost().GetFacts(); facts != nil {
+		ck.declared[node.Id] = facts.SharedPaths
+	}
+}
+
 // followHosts checks the VMs with shares that the newest entry has given another host.
 func (ck *sharesChecker) followHosts(w *env, accepted *logv1.Command) {
 	latest := &w.Newest
+	// any order: each node has its own entry
+	for _, node := range latest.Nodes {
+		ck.recordDeclaration(node)
+	}
+
 	for _, change := range latest.ChangedVMs {
 		vm := change.New
+		isDropped := func(dir string, _ *world.Machine) bool { return !slices.Contains(sharedDirectories(vm), dir) }
+		maps.DeleteFunc(ck.startedWith[change.Old.GetUid()], isDropped)
 		if len(sharedDirectories(vm)) == 0 {
 			delete(ck.usedOn, change.Old.GetUid())
 			continue
 		}
 
 		if granter := accepted.GetCreateVm().GetShareNodeId(); granter != 0 && change.Old == nil {
-			ck.usedOn[vm.Uid] = w.ByID(granter)
+			ck.usedOn[vm.Uid] = shareHostOf(w, granter)
 		}
 
 		oldHost := latest.Nodes[change.Old.GetShareNodeId()]
@@ -107,20 +177,30 @@ func (ck *sharesChecker) followHosts(w *env, accepted *logv1.Command) {
 		isStartedByUser := accepted.GetPower().GetRun() && accepted.GetPower().Name == vm.Name
 		if isHostRemoved && isStartedByUser { // the user accepts the directories of another host
 			delete(ck.usedOn, vm.Uid)
+			ck.seeks[vm.Uid] = true
+		}
+		if change.Old == nil && accepted.GetRestoreBackup() != nil {
+			ck.seeks[vm.Uid] = vm.ShareNodeId == 0
+		}
+		if vm.Status.GetPhase() == logv1.Phase_PHASE_RUNNING {
+			delete(ck.seeks, vm.Uid)
 		}
 		if vm.Placement == nil {
+			if ck.seeks[vm.Uid] && change.Old.GetPlacement().GetUnlessRun() {
+				delete(ck.usedOn, vm.Uid)
+			}
 			continue
 		}
 
 		from := ck.usedOn[vm.Uid]
-		to := w.ByID(vm.Placement.NodeId)
+		to := shareHostOf(w, vm.Placement.NodeId)
 		ck.usedOn[vm.Uid] = to
-		if from == nil || to == nil || from.ID == to.ID {
+		if from.machine == nil || to.machine == nil || from.machine.ID == to.machine.ID {
 			continue
 		}
-		if !declaresShares(from.SharedPaths(), vm) || !declaresShares(to.SharedPaths(), vm) {
+		if !declaresShares(ck.declared[from.id], vm) || !declaresShares(ck.declared[to.id], vm) {
 			w.FailRun(KeepsShares, "index %d: %s has used %v on %s, and is placed on %s",
-				latest.Index, vm.Name, sharedDirectories(vm), from.Name, to.Name)
+				latest.Index, vm.Name, sharedDirectories(vm), from.machine.Name, to.machine.Name)
 		}
 	}
 }
@@ -163,7 +243,12 @@ func sharedDirectories(vm *logv1.VM) (list []string) {
 			list = append(list, disk.Path)
 		}
 	}
-	return list
+	for _, mount := range vm.GetSpec().GetFlake().GetConfig().GetMounts() {
+		if strings.HasPrefix(mount.Source, "/") && !strings.HasPrefix(mount.Source, "/nix/store") {
+			list = append(list, mount.Source)
+		}
+	}
+	return append(list, vm.GetSpec().GetFlake().GetConfig().GetHostCredentials()...)
 }
 
 // declaresShares reports whether all shares of a VM are within the shared paths of a host.
@@ -184,8 +269,9 @@ func canServeSharesOf(machine *world.Machine, vm *logv1.VM) bool {
 
 // hasSharesOn reports whether a host has the directories that a VM has used.
 func hasSharesOn(host *logv1.Node, vm *logv1.VM) bool {
-	if vm.ShareNodeId == 0 || vm.ShareNodeId == host.Id {
-		return true
+	declares := declaresShares(host.Host.GetFacts().GetSharedPaths(), vm)
+	if vm.ShareNodeId == 0 { // a VM with copies begins on a host from which it can fail over
+		return declares || vm.Spec.Copies <= 1
 	}
-	return vm.UsesSharedPaths && declaresShares(host.Host.GetFacts().GetSharedPaths(), vm)
+	return vm.ShareNodeId == host.Id || (vm.UsesSharedPaths && declares)
 }

@@ -128,6 +128,7 @@ func sameSpec(a, b *blixardv1.VMSpec) bool {
 func generationPart(spec *blixardv1.VMSpec) *blixardv1.VMSpec {
 	spec = logv1.Shallow(spec)
 	spec.Backup = ""
+	spec.BackupSystem = nil
 	spec.OnHostLoss = 0
 	spec.StartAfter = nil
 	return spec

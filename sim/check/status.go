@@ -132,7 +132,7 @@ func hasSeveralHosts(latest *newest.State) bool {
 	return false
 }
 
-// prebuildMismatch describes a missing or needless build of a VM on another host, or returns "".
+// prebuildMismatch describes a missing or needless standby of a VM, or returns "".
 func (w *env) prebuildMismatch(state *cluster.State, vm *logv1.VM) string {
 	mirrors := w.mirrorHostsToPrepare(vm)
 	for _, id := range mirrors {
@@ -141,24 +141,16 @@ func (w *env) prebuildMismatch(state *cluster.State, vm *logv1.VM) string {
 		}
 	}
 
-	needed := max(int(vm.Spec.Prebuild), len(mirrors))
-	if len(vm.PreparedNodes) > needed || slices.Contains(vm.PreparedNodes, vm.Placement.NodeId) {
-		return fmt.Sprintf("needs %d prebuilds on other hosts, and has them on the nodes %v", vm.Spec.Prebuild, vm.PreparedNodes)
+	// A host with a copy counts unless it is absent or about to leave.
+	needed := 0
+	if vmspec.NixBuilt(vm.Spec) {
+		needed = max(int(vm.Spec.Prebuild), 1)
 	}
-
-	if vm.Runner == nil || !w.isFullyHealed() { // no host may be able to supply the build
-		return ""
-	}
-	for _, id := range vm.PreparedNodes {
-		machine := w.ByID(id)
-		if machine == nil || state.Node(id).GetHost() == nil {
-			continue
-		}
-
-		hasRoot := slices.Contains(machine.Nix.Roots[world.PrebuildPrefix+vm.Uid], vm.Runner.StorePath)
-		if !hasRoot || !slices.Contains(vm.Runner.Nodes, id) {
-			return fmt.Sprintf("is not prebuilt on %s; the nodes %v have its build", machine.Name, vm.Runner.Nodes)
-		}
+	counted := slices.DeleteFunc(slices.Clone(vm.PreparedNodes), func(id uint64) bool {
+		return slices.Contains(mirrors, id) && !mayBeStandby(state.Node(id))
+	})
+	if len(counted) > max(needed, len(mirrors)) || slices.Contains(vm.PreparedNodes, vm.Placement.NodeId) {
+		return fmt.Sprintf("needs %d standbys, and has the nodes %v", needed, vm.PreparedNodes)
 	}
 	return ""
 }

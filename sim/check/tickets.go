@@ -11,6 +11,7 @@ import (
 	"github.com/blixard/blixard/core/access"
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/copies"
+	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/world"
@@ -116,6 +117,13 @@ func possibleUses(state *cluster.State) (uses []access.TicketUse) {
 
 // needsTicket reports whether any VM justifies a use by a host.
 func needsTicket(state *cluster.State, host uint64, use access.TicketUse) (needs bool) {
+	for snapshot := range state.Snapshots {
+		isItsSystem := use.Purpose == logv1.Purpose_PURPOSE_BUILD && slices.Contains(pathsOf(snapshot.Spec, snapshot.Runner), use.Object)
+		if isItsSystem && snapshot.NodeId == host {
+			return true
+		}
+	}
+
 	state.VMs("", func(vm *logv1.VM) bool {
 		needs = justifiesUse(state, vm, host, use)
 		return !needs
@@ -137,8 +145,8 @@ func justifiesUse(state *cluster.State, vm *logv1.VM, host uint64, use access.Ti
 		})
 		return (hasVM || hasMirror) && mentionsObject(state, vm, use.Object)
 	case logv1.Purpose_PURPOSE_BUILD:
-		prebuilds := slices.Contains(vm.PreparedNodes, host)
-		return (hasVM || prebuilds) && mentionsObject(state, vm, use.Object)
+		isStandby := slices.Contains(vm.PreparedNodes, host)
+		return (hasVM || isStandby) && (mentionsObject(state, vm, use.Object) || slices.Contains(namedPaths(state, vm), use.Object))
 	case logv1.Purpose_PURPOSE_DIRECTORY:
 		return isMigration && host == to && target == from
 	case logv1.Purpose_PURPOSE_MIGRATION:
@@ -194,9 +202,10 @@ func requiresUse(state *cluster.State, use access.TicketUse) bool {
 	_, assignments := state.Assignments(holder.Id, 0)
 	for _, a := range assignments {
 		isPeer := isUse(access.MigrationObject(a.Uid, a.Migration.GetId()), a.Migration.GetPeerAddress())
-		hasRunner := isUse(a.Runner.GetStorePath(), a.RunnerAddresses...)
-		hasFallback := isUse(a.Fallback.GetRunner().GetStorePath(), a.RunnerAddresses...)
-		if isPeer || hasRunner || hasFallback {
+		hasRunner := isUse(record.SystemPath(a.Spec, a.Runner), a.RunnerAddresses...)
+		hasFallback := isUse(a.Fallback.GetRunner().GetStorePath(), a.FallbackAddresses...)
+		hasSource := isUse(record.SourcePath(a.Spec), a.SourceAddress)
+		if isPeer || hasRunner || hasFallback || hasSource {
 			return true
 		}
 		isImage := slices.ContainsFunc(a.Artifacts, func(ref *blixardv1.ImageRef) bool { return ref.Digest == use.Object })
@@ -206,8 +215,8 @@ func requiresUse(state *cluster.State, use access.TicketUse) bool {
 		}
 	}
 
-	for _, preparation := range state.Preparations(holder.Id) {
-		if isUse(preparation.Runner.GetStorePath(), preparation.Addresses...) {
+	for _, root := range state.DesiredRoots(holder.Id) {
+		if isUse(root.StorePath, root.Addresses...) {
 			return true
 		}
 	}

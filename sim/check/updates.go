@@ -2,6 +2,7 @@ package check
 
 import (
 	"cmp"
+	"reflect"
 	"slices"
 	"strings"
 
@@ -186,6 +187,7 @@ func (r *specRequest) checkRestoredSpec(op *logv1.RollbackVMOp, history []*logv1
 	}
 	want.OnHostLoss = onHostLossAfterReturn(r.w.before, r.old, want.OnHostLoss)
 	r.require(r.now.Spec.Backup == r.old.Spec.Backup, rollsBack, "the backup schedule has changed")
+	r.require(reflect.DeepEqual(r.now.Spec.BackupSystem, r.old.Spec.BackupSystem), rollsBack, "backup_system has changed")
 	r.require(sameSpec(want, r.now.Spec) && want.OnHostLoss == r.now.Spec.OnHostLoss, rollsBack, "the spec is wrong")
 
 	r.pins = earlier.Pins

@@ -7,6 +7,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/blixard/blixard/core/backup"
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -123,6 +124,7 @@ func (r *backupRestore) plan(saved savedVM) {
 func (r *backupRestore) restoredVM(saved *logv1.VM) *logv1.RestoredVM {
 	generation := proto.CloneOf(&logv1.Generation{Spec: saved.Spec, WrittenSpec: saved.WrittenSpec, Pins: saved.Pins})
 	vm := &logv1.RestoredVM{Name: saved.Name, Generation: generation, Project: saved.Project, Tags: saved.Tags, DesiredContainers: saved.DesiredContainers}
+	vm.ReuseOriginals = vmspec.DataPaths(saved.Spec, nil) // the user wants the VM as it was
 	if r.op.Temporary {
 		vm.Name = fmt.Sprint(generatedPrefix, "check-", r.session)
 	}
@@ -206,6 +208,12 @@ func (r *backupRestore) interfere() {
 }
 
 func (r *backupRestore) putInPlace() {
+	for _, vm := range r.op.Vms {
+		if runner := vm.Generation.Runner; runner != nil && backup.HasSystem(vm.Generation.Spec) {
+			vm.SystemNodeId = r.w.RestoreSystem(runner.StorePath)
+		}
+	}
+
 	r.send(r.op, func(*Operation) {
 		r.power(r.affectedVMs(), true, func() {
 			r.await(func() bool { return r.choice.IntN(10) == 0 }, r.end) // the guests run for a while

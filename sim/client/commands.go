@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"fmt"
 
 	"google.golang.org/protobuf/proto"
@@ -31,6 +32,7 @@ func (c *client) buildRequest(op *Operation) core.Request {
 	}
 
 	cmd := c.buildCommand(op)
+	c.uploadFlake(op, cmd)
 	revision := c.revisionForID()
 	c.addCondition(op, cmd)
 	c.addCredential(cmd)
@@ -39,6 +41,23 @@ func (c *client) buildRequest(op *Operation) core.Request {
 	request.Command = cmd
 	op.Key = requestKey(cmd)
 	return request
+}
+
+// uploadFlake gives a host the flake of a create or an update, if there is one, and names that host in a copy of the spec.
+func (c *client) uploadFlake(op *Operation, cmd *logv1.Command) {
+	if cmp.Or(cmd.GetCreateVm().GetSpec(), cmd.GetUpdateVm().GetSpec()).GetFlake().GetStorePath() == "" {
+		return
+	}
+
+	cmd.Op = proto.CloneOf(cmd).Op
+	spec := cmp.Or(cmd.GetCreateVm().GetSpec(), cmd.GetUpdateVm().GetSpec())
+	c.w.UploadFlake(spec)
+	if op.Spec != nil {
+		op.Spec = spec
+	}
+	if op.Command != nil {
+		op.Command.Op = cmd.Op
+	}
 }
 
 // revisionForID returns the revision for a new request id. Random clients sometimes take one from the future.

@@ -174,6 +174,7 @@ func (c *client) drawCopiedSpec(like *blixardv1.VMSpec) *blixardv1.VMSpec {
 	}
 	if vmspec.NixBuilt(like) {
 		drawCopiedNix(r, spec, like.GetFlake() != nil)
+		drawCopiedShare(r, spec)
 		return spec
 	}
 
@@ -181,6 +182,8 @@ func (c *client) drawCopiedSpec(like *blixardv1.VMSpec) *blixardv1.VMSpec {
 	hasVolume := len(spec.Volumes) > 0
 	if hasVolume && spec.Copies <= 1 && r.IntN(2) == 0 { // such a VM gets its copies from the volume
 		spec.Shares = []*blixardv1.Share{{Tag: "data", Source: fmt.Sprint("/srv/", r.IntN(3))}}
+	} else {
+		drawCopiedShare(r, spec)
 	}
 
 	if !hasVolume || r.IntN(2) == 0 {
@@ -191,6 +194,25 @@ func (c *client) drawCopiedSpec(like *blixardv1.VMSpec) *blixardv1.VMSpec {
 		image.Disks = disks[:chance.Pick(r, 1, 1, 2)]
 	}
 	return spec
+}
+
+// drawCopiedShare gives some specs a share. All hosts declare /srv/0, most /srv/1, and none /srv/2, which so prevents copies.
+func drawCopiedShare(r *rand.Rand, spec *blixardv1.VMSpec) {
+	if r.IntN(3) > 0 {
+		return
+	}
+
+	source := fmt.Sprint("/srv/", chance.Pick(r, 0, 0, 1, 1, 1, 2))
+	isReadOnly := r.IntN(2) == 0
+	switch {
+	case spec.GetFlake() != nil:
+		config := spec.GetFlake().Config
+		config.Mounts = append(config.Mounts, &blixardv1.MicrovmMount{Source: source, MountPoint: "/data", ReadOnly: isReadOnly})
+	case spec.GetNixos() != nil:
+		spec.Shares = []*blixardv1.Share{{Tag: "data", Source: source, MountPoint: "/data", ReadOnly: isReadOnly}}
+	default:
+		spec.Shares = []*blixardv1.Share{{Tag: "data", Source: source, ReadOnly: isReadOnly}}
+	}
 }
 
 // drawCopiedMounts draws at most one volume, preferably that of a deallocated VM.
@@ -232,5 +254,5 @@ func drawCopiedNix(r *rand.Rand, spec *blixardv1.VMSpec, isFlake bool) {
 		config.Volumes = append(config.Volumes, &blixardv1.MicrovmVolume{Image: image, SizeBytes: diskBytes})
 		config.DiskBytes += diskBytes
 	}
-	spec.Source = &blixardv1.VMSpec_Flake{Flake: &blixardv1.Flake{From: versionRef(version), Config: config}}
+	spec.Source = flakeOfVersion(version, config)
 }

@@ -94,8 +94,8 @@ var vocabulary = map[protoreflect.FullName][]string{
 	"name_prefix":                                    {generatedPrefix},
 	"store_path":                                     {"/nix/store/a", "/nix/store/b"},
 	"host_links":                                     {"br0", "eth0"},
-	"host_paths":                                     {"/srv/0", "/srv/1"},
-	"host_volumes":                                   {"/srv/0/c.img"},
+	"host_credentials":                               {"/srv/0/key"},
+	"blixard.v1.MicrovmMount.source":                 {"/srv/0", "/srv/1", "/srv/0/c.img"},
 	"other_storage":                                  {"/srv/0"},
 	"blixard.v1.MicrovmVolume.image":                 {"a.img", "b.img"},
 	"cidr6":                                          {"fd00:7::/64"},
@@ -329,6 +329,10 @@ func (d fieldDrawer) skipsField(m protoreflect.Message, field protoreflect.Field
 		return true
 	}
 	if field.Name() == "take_over" && nameOf(m) != exploredFlake { // other VMs would be refused
+		return true
+	}
+
+	if field.Name() == "reuse_originals" { // importers name real paths
 		return true
 	}
 

@@ -10,6 +10,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/seed/chance"
+	"github.com/blixard/blixard/sim/world"
 	"github.com/blixard/blixard/vmm/bootspec"
 )
 
@@ -36,6 +37,9 @@ func (d fieldDrawer) drawVMSpec(name string) *blixardv1.VMSpec {
 	}
 	if d.c.workload.ScheduledBackups {
 		spec.Backup = chance.Pick(d.Rand, BackupPolicies...)
+		if vmspec.NixBuilt(spec) {
+			spec.BackupSystem = chance.Pick(d.Rand, nil, new(false))
+		}
 	}
 	if spec.GetNixos() != nil && d.IntN(2) == 0 {
 		spec.Hypervisor = blixardv1.Hypervisor_HYPERVISOR_QEMU
@@ -148,27 +152,21 @@ func (d fieldDrawer) contendForPorts(routed *blixardv1.Interface) {
 	}
 }
 
-// makeFlake turns the spec of a NixOS system into that of a flake, which may be evaluated already.
+// makeFlake turns the spec of a NixOS system into that of a flake, which may be a package without a configuration.
 func (d fieldDrawer) makeFlake(name string, spec *blixardv1.VMSpec) {
-	flake := &blixardv1.Flake{
-		Attribute: chance.Pick(d.Rand, "", "web"),
-		From:      &blixardv1.Flake_Ref{Ref: "github:me/infra"},
-	}
-	if d.c.workload.Files > 0 && d.IntN(2) == 0 {
-		flake.From = &blixardv1.Flake_Packed{Packed: File(FileName(0))}
-	}
+	flake := world.NewFlake(chance.Pick(d.Rand, "infra", "other"), nil)
+	flake.Attribute = chance.Pick(d.Rand, "", "web")
 
 	spec.Source = &blixardv1.VMSpec_Flake{Flake: flake}
 	spec.Hypervisor = blixardv1.Hypervisor_HYPERVISOR_UNSPECIFIED
 	spec.Shares = nil // a flake declares its own
 
-	isEvaluated := d.IntN(2) == 0
-	if !isEvaluated {
+	isPackage := d.IntN(2) == 0
+	if isPackage {
 		return
 	}
 
 	// The resources move from the spec to the flake's configuration.
-	flake.StorePath = chance.Pick(d.Rand, vocabulary["store_path"]...)
 	flake.Config = &blixardv1.MicrovmConfig{
 		Hypervisor:  blixardv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR,
 		Vcpus:       spec.Vcpus,
@@ -179,8 +177,7 @@ func (d fieldDrawer) makeFlake(name string, spec *blixardv1.VMSpec) {
 	spec.MemoryReservationBytes = 0
 
 	d.varyField(flake.Config.ProtoReflect())
-	flake.Config.HostPaths = append(flake.Config.HostPaths, flake.Config.HostVolumes...) // as an evaluation does
-	if vmspec.ValidateVM(name, &blixardv1.VMSpec{Source: spec.Source}) != nil {
+	if vmspec.ValidateVM(name, &blixardv1.VMSpec{Source: spec.Source, OnHostLoss: spec.OnHostLoss, Require: spec.Require}) != nil {
 		flake.Config = nil
 	}
 }

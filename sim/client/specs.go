@@ -73,16 +73,13 @@ func drawFlake(r *rand.Rand, s *blixardv1.VMSpec) {
 
 	version := r.IntN(3)
 	hostPort := chance.Pick[uint32](r, 8000, 8000, 8000, 8001)
-	s.Source = &blixardv1.VMSpec_Flake{Flake: &blixardv1.Flake{
-		From: versionRef(version),
-		Config: &blixardv1.MicrovmConfig{
-			Hypervisor:    s.Hypervisor,
-			Vcpus:         s.Vcpus,
-			MemoryBytes:   s.MemoryBytes,
-			HasInterfaces: true,
-			Ports:         []*blixardv1.PortForward{{HostPort: hostPort, GuestPort: 80}},
-		},
-	}}
+	s.Source = flakeOfVersion(version, &blixardv1.MicrovmConfig{
+		Hypervisor:    s.Hypervisor,
+		Vcpus:         s.Vcpus,
+		MemoryBytes:   s.MemoryBytes,
+		HasInterfaces: true,
+		Ports:         []*blixardv1.PortForward{{HostPort: hostPort, GuestPort: 80}},
+	})
 }
 
 // drawNixos makes s a NixOS system in one of three versions.
@@ -109,9 +106,14 @@ func versionModule(version int) *blixardv1.NixosModule {
 	return &blixardv1.NixosModule{Source: &blixardv1.NixosModule_Inline{Inline: fmt.Sprintf("{ a = %d; }", version)}}
 }
 
-// versionRef returns the reference of a version of a flake.
-func versionRef(version int) *blixardv1.Flake_Ref {
-	return &blixardv1.Flake_Ref{Ref: fmt.Sprint("github:me/infra/", version)}
+// flakeOfVersion returns a version of a flake. VMs with the same version and memory share their system. The
+// client builds version 2 itself.
+func flakeOfVersion(version int, config *blixardv1.MicrovmConfig) *blixardv1.VMSpec_Flake {
+	flake := world.NewFlake(fmt.Sprint("infra/", version, "/", config.MemoryMiB()), config)
+	if version == 2 {
+		flake.Derivation = ""
+	}
+	return &blixardv1.VMSpec_Flake{Flake: flake}
 }
 
 // isFlake reports whether the VM with this name is a flake.

@@ -34,6 +34,8 @@ type Workload struct {
 	// Tenants is the number of clients whose VMs compete for the Claims, which tenants.go lists. They need Files.
 	Tenants int
 	Claims  []string
+	// Importers is the number of clients that turn the shares of flakes into disks.
+	Importers int
 	// Meddlers is the number of clients that change what is in transition.
 	Meddlers int
 	// Deployers is the number of users who deploy one project: see package deployer. They need Files.
@@ -97,6 +99,7 @@ func (w *Workload) randomClients() (clients []func(*client)) {
 	add(w.Copies, (*client).useCopies)
 	add(w.Pods, (*client).usePods)
 	add(w.Tenants, (*client).useClaims)
+	add(w.Importers, (*client).useImports)
 	return clients
 }
 

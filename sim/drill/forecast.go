@@ -31,6 +31,17 @@ func (w *env) forecastLoss(m *world.Machine) *forecast {
 		isOutdated: view.Revision() != w.Newest.Index,
 	}
 
+	// The next host of such a VM must get its system from the cluster, and neither from a build nor from the user.
+	world.Observe(w.World, func(e world.SystemMissed) {
+		vm := w.Newest.VMByUID(e.UID)
+		wasPromised := slices.ContainsFunc(f.VMs, func(told rehearse.VM) bool {
+			return told.Name == vm.GetName() && (told.Fate == rehearse.Restarts || told.Fate == rehearse.RestartsEmpty)
+		})
+		if wasPromised && !f.isOutdated && slices.Equal(w.StillBroken, []*world.Machine{m}) && vm.Runner != nil {
+			w.FailRun(lossAsForecast, "the forecast is %+v, and the next host of %s can't copy its system", f.VMs, vm.Name)
+		}
+	})
+
 	others := w.describeOthers(m.ID)
 	world.Observe(w.World, func(world.EntryApplied) {
 		isBeforeFence := w.Newest.Nodes[m.ID].GetHost().GetEpochState() == logv1.EpochState_EPOCH_STATE_ACTIVE

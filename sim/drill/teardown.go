@@ -77,7 +77,8 @@ func (w *env) deleteNetworksAndSecrets(leader *core.Node) {
 
 // lastingRecords has the key prefixes of the records that belong to no VM, snapshot, volume or network.
 // SSH host keys are among them, because a key can be created before its VM. So is the inventory, because backups outlive their subjects.
-var lastingRecords = []string{"a", "backups", "ca", "d", "e", "f", "i", "inventory", "k", "m", "n", "r", "token", "user", "webhook"}
+// The record of an import outlives its VM, as its original does.
+var lastingRecords = []string{"a", "backups", "ca", "d", "e", "f", "i", "import", "inventory", "k", "m", "n", "r", "token", "user", "webhook"}
 
 // checkNoRecords fails the run if a record of a deleted resource remains.
 func (w *env) checkNoRecords(state *cluster.State) {

@@ -36,7 +36,7 @@ var kinds = []drawable{
 	CopyShrinks{}, CopyGoesBack{}, CopyRots{}, BadBlock{}, CopySlow{}, CopyHostile{},
 	Outage{}, AllCrash{}, Unanswered{}, Restart{}, Lag{}, GuestsGrow{},
 	BlockPorts{}, ClaimAddress{},
-	SlowCommit{}, Comeback{}, ReusedID{},
+	SlowCommit{}, Comeback{}, ReusedID{}, NixWipe{},
 }
 
 // Names has the names of kinds, in the same order.

@@ -43,6 +43,20 @@ func (f NixCollect) inject(w *target) bool {
 	return true
 }
 
+// NixWipe deletes the Nix store of a machine, as a reinstallation does that keeps the data directory.
+type NixWipe struct{ Node world.Number }
+
+func (NixWipe) draw(d drawer) Fault { return NixWipe{d.drawNode()} }
+
+func (f NixWipe) inject(w *target) bool {
+	m := w.MachineAt(f.Node)
+	if m == nil || len(m.Nix.Paths) == 0 {
+		return false
+	}
+	m.WipeNixStore()
+	return true
+}
+
 // HostHung makes the disk on which a host has its VMs stop responding. The daemon keeps its lease, so only the host
 // itself can release a VM.
 type HostHung struct {

@@ -7,6 +7,7 @@ import (
 	"github.com/blixard/blixard/sim"
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/fault"
+	"github.com/blixard/blixard/sim/world"
 )
 
 // Two VMs wait for ports, whose owners are deleted while their host is partitioned. No entry wakes the
@@ -23,7 +24,7 @@ func deletePortOwners(s *sim.Story) {
 			Ports:         []*blixardv1.PortForward{{HostPort: 8000 + uint32(i), GuestPort: 80}},
 		}
 		vm := sim.ImageVM()
-		vm.Source = &blixardv1.VMSpec_Flake{Flake: &blixardv1.Flake{From: &blixardv1.Flake_Ref{Ref: "github:me/infra/0"}, Config: config}}
+		vm.Source = &blixardv1.VMSpec_Flake{Flake: world.NewFlake("infra/0", config)}
 		vm.Require = map[string]string{"name": host.Name}
 
 		s.MustDo(client.Create, name, vm)

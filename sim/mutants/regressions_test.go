@@ -78,6 +78,8 @@ func TestRegressionStories(t *testing.T) {
 		{name: "emptiestIsFull", story: emptiestIsFull, config: sim.Config{Servers: 3}},
 		{name: "shrinkDisk", story: shrinkDisk},
 		{name: "listImageOfFlake", story: listImageOfFlake},
+		{name: "loseHostDuringBuild", story: loseHostDuringBuild, config: twoNixHosts},
+		{name: "loseStoreOfStandby", story: loseStoreOfStandby, config: twoNixHosts},
 		{name: "revertWithVolume", story: revertWithVolume},
 		{name: "takeOverCopies", story: takeOverCopies},
 		{name: "offlineTargetLosesPower", story: offlineTargetLosesPower},

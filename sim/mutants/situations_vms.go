@@ -14,6 +14,8 @@ import (
 )
 
 var vmSituations = []Situation{
+	reaches(loseHostAfterBuild, twoNixHosts, "nix: a build that has never run is lost with its host"),
+	reaches(loseStoreOfStandby, twoNixHosts, "nix: a host reports that it has lost a store path"),
 	reaches(moveFinishedVM, cautious(twoHosts), "migrations: the run of a VM ends while it moves"),
 	reaches(moveRestartedVM, cautious(twoHosts), "migrations: the source has restarted since the move began"),
 	reaches(moveAgainBeforeReport, cautious(twoHosts), "migrations: the source reports on an earlier migration"),

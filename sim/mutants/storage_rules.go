@@ -9,6 +9,7 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim"
 	"github.com/blixard/blixard/sim/client"
+	"github.com/blixard/blixard/sim/fault"
 )
 
 // A user tries to move VMs to each host. All hosts have declared the first directory, two the second, and none the third.
@@ -32,6 +33,25 @@ func moveWithShares(s *sim.Story) {
 			}
 		}
 	}
+	s.CheckEnd()
+}
+
+// The only host with the share of a VM is removed, and the user starts the VM on another one.
+func restartWithoutShare(s *sim.Story) {
+	s.UploadImage()
+	spec := sim.SharingVM()
+	spec.GetBoot().Disks = nil
+	s.MustDo(client.Cordon, "n1", nil)
+	s.MustDo(client.Create, "a", spec)
+	_, host := s.AwaitRunning("a")
+
+	s.Inject(fault.Isolate{Node: host.Number(), For: time.Hour})
+	awaitSuspect(s, host)
+	s.Submit(client.RemoveLostNode, host.Name, nil)
+	s.Until("the VM is released", 10*time.Minute, func() bool { return s.Newest.VMs["a"].Placement == nil })
+
+	s.Do(client.NewOperation(&logv1.PowerOp{Name: "a", Run: true, Restart: true}))
+	s.AwaitRunning("a")
 	s.CheckEnd()
 }
 

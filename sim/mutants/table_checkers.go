@@ -150,6 +150,11 @@ var checkerBugs = []Mutant{
 		Name: "LastHostKeyWins", What: "each new SSH host key replaces the stored one",
 		Caught: []string{"a VM has one host key for life"}, Harder: sim.Exploring,
 	},
+	// imports
+	{
+		Name: "OriginalIsForgotten", What: "a new VM gets a share that a deleted one has imported",
+		Caught: []string{check.OriginalIsUnused}, Harder: sim.Imports,
+	},
 	// images
 	{
 		Name: "TagOnBothImages", What: "a pull leaves the tag on the older image, too",
@@ -235,6 +240,14 @@ var checkerBugs = []Mutant{
 	{Name: "AllReplicasAtOnce", What: "an update restarts all replicas together", Caught: []string{check.OneAtATime}, Story: releaseVersions},
 	// roots
 	{Name: "SnapshotUnrooted", What: "the runner of a snapshot is no GC root", Caught: []string{check.SnapshotKeepsRunner}, Story: revertFlake},
+	{
+		Name: "StandbyDropsRunning", What: "a standby keeps only the newest generation, also while that is being built",
+		Caught: []string{check.SystemsAreKept}, Story: loseHostDuringBuild, Config: twoNixHosts,
+	},
+	{
+		Name: "ForecastWithoutSystem", What: "a rehearsal does not look at who has the system of a VM",
+		Caught: []string{check.ForecastIsSound}, Story: loseStoreOfStandby, Config: twoNixHosts,
+	},
 	// routes
 	{
 		Name: "EndpointIsKept", What: "hosts are not told that a VM was deleted",
@@ -248,6 +261,10 @@ var checkerBugs = []Mutant{
 	{Name: "ReplicaServesAtOnce", What: "a replica gets connections before it listens", Caught: []string{check.OnlyHealthyReplicas}},
 	// shares
 	{Name: "ShareLeavesItsHost", What: "a VM continues with the same path on another host", Caught: []string{check.KeepsShares}, Story: moveWithShares},
+	{
+		Name: "LostShareIsCreated", What: "a VM starts with an empty directory after the removal of its host",
+		Caught: []string{check.CreatesNoUsedShare}, Story: restartWithoutShare,
+	},
 	// shims
 	{Name: "RebindToAnyPage", What: "a shim moves its timer to the lease page of another host", Caught: []string{check.ShimRules}},
 	// shutdowns

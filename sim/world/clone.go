@@ -38,6 +38,7 @@ func (m *Machine) cloneFilesTo(clone *Machine) {
 	clone.Dirs = &sorted.Map[string, *Dir]{}
 	Emit(m.w, MachineCloned{clone})
 
+	m.cloneStoreTo(clone)
 	clone.Volumes = maps.Clone(m.Volumes)
 	// any order: each alike
 	for uid, volume := range clone.Volumes {

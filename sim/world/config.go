@@ -82,7 +82,7 @@ type Rates struct {
 	PauseFails, APIHangs, ReplyLost, PortTaken float64
 	StreamSlow, StreamBreaks, StreamEnds       float64
 	EndFails                                   float64 // a Kill or Remove fails or is slow
-	ShareFails                                 float64 // virtiofsd fails
+	ShareFails                                 float64 // virtiofsd fails, or a shared path is unavailable
 	TemplateFails                              float64 // a start from a template fails
 
 	// Builds and files.

@@ -43,16 +43,15 @@ type Daemon struct {
 	image          *logv1.SnapshotImage     // for the answer to a Snapshot
 	network        *logv1.HostNetwork       // the last report
 	missing        []string                 // for the answer to a Start
-	// preparing is the newest list of runners to hold ready.
-	preparing  vmm.Action
-	waiting    map[uint64]*openRequest // by Request.ID
-	conns      map[uint64]*shimRequest // the adapter's open requests to shims
-	nextConn   uint64
-	nextID     uint64
-	ObservedAt int64 // when the latest observation is delivered
-	extendedAt int64 // when the latest Extend is executed
-	applied    uint64
-	HasWritten bool
+	roots          rootKeeper
+	waiting        map[uint64]*openRequest // by Request.ID
+	conns          map[uint64]*shimRequest // the adapter's open requests to shims
+	nextConn       uint64
+	nextID         uint64
+	ObservedAt     int64 // when the latest observation is delivered
+	extendedAt     int64 // when the latest Extend is executed
+	applied        uint64
+	HasWritten     bool
 }
 
 // StartDaemon opens the node from what the disk holds.
@@ -66,6 +65,7 @@ func (m *Machine) StartDaemon() {
 		return
 	}
 
+	m.drawSharedPaths()
 	d := m.newDaemon()
 	cfg := m.drawNodeConfig()
 	w.stepping = m

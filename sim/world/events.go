@@ -196,6 +196,26 @@ type (
 	}
 	// RootsChanged has a machine whose guests or Nix store have changed.
 	RootsChanged struct{ Machine *Machine }
+	// RootReleased has a path that a machine no longer keeps, because the list with a revision lacks it.
+	RootReleased struct {
+		Machine  *Machine
+		Path     string
+		Revision uint64
+	}
+	// StoreLost precedes the loss of a machine's Nix store, or of its roots.
+	StoreLost struct{ Machine *Machine }
+	// SystemMissed has the uid of a VM whose host could not copy its system, and had to build it or give up.
+	SystemMissed struct{ UID string }
+	// OriginalCopied has a volume that a machine has filled from the share in its TakeOver.
+	OriginalCopied struct {
+		Machine *Machine
+		Volume  *logv1.DesiredVolume
+	}
+	// ShareCreated has an empty directory that a machine creates for the start of a VM.
+	ShareCreated struct {
+		Machine   *Machine
+		UID, Path string
+	}
 	// GuestStarted has a guest that begins to run: after its fork, its template or a takeover.
 	GuestStarted struct{ Guest *Guest }
 	// GuestDisplaced has a guest that the OOM killer is about to end.
@@ -311,6 +331,7 @@ func (ActionIssued) isEvent()     {}
 func (StopBegun) isEvent()        {}
 func (HostObserved) isEvent()     {}
 func (BuildFailed) isEvent()      {}
+func (OriginalCopied) isEvent()   {}
 func (PageWritten) isEvent()      {}
 func (PageDeleting) isEvent()     {}
 func (ShimStepping) isEvent()     {}
@@ -321,6 +342,10 @@ func (TimerExpired) isEvent()     {}
 func (ExitRecorded) isEvent()     {}
 func (DirRemoved) isEvent()       {}
 func (RootsChanged) isEvent()     {}
+func (RootReleased) isEvent()     {}
+func (StoreLost) isEvent()        {}
+func (SystemMissed) isEvent()     {}
+func (ShareCreated) isEvent()     {}
 func (GuestStarted) isEvent()     {}
 func (GuestDisplaced) isEvent()   {}
 func (MemoryUsed) isEvent()       {}

@@ -59,7 +59,7 @@ func (d *Daemon) dispatchAction(a vmm.Action) {
 	w := m.w
 	w.trace.AddUint(uint64(a.Verb)<<32 ^ a.ID)
 	w.trace.AddString(a.Instance.UID)
-	isRoutine := a.Verb == vmm.Extend || a.Verb == vmm.Prepare || a.Verb == vmm.ReconcileVolumes
+	isRoutine := a.Verb == vmm.Extend || a.Verb == vmm.ReconcileRoots || a.Verb == vmm.ReconcileVolumes
 	if !isRoutine {
 		w.LogEvent(m, a)
 	}
@@ -74,8 +74,8 @@ func (d *Daemon) dispatchAction(a vmm.Action) {
 		d.testDisk()
 	case vmm.ProbeMachines:
 		d.startMachineProbe(a)
-	case vmm.Prepare:
-		d.setPrebuilds(a)
+	case vmm.ReconcileRoots:
+		d.setDesiredRoots(a)
 	case vmm.ReconcileVolumes:
 		d.setDesiredVolumes(a)
 	case vmm.KeepSnapshots:
@@ -375,14 +375,19 @@ func (d *Daemon) startVM(a vmm.Action, dir *Dir) {
 		d.finishAction(uid, a.ID, "nothing here can share such a folder")
 		return
 	}
+	if err := m.providePaths(a.Assignment); err != "" {
+		d.finishAction(uid, a.ID, err)
+		return
+	}
 
 	m.skipFinishedRestore(&a, dir)
 	if a.Restore == nil && d.failForMissingDisks(a, dir) {
 		return
 	}
 
-	if nixBuilt(a.Assignment) {
-		d.rootBootRunner(dir, a.Assignment)
+	if nixBuilt(a.Assignment) && !d.rootBootRunner(dir, a.Assignment) {
+		d.finishAction(uid, a.ID, errNoSystem)
+		return
 	}
 	dir.forgetAttempt()
 	m.recordAttempt(dir, a)
@@ -456,6 +461,7 @@ func (m *Machine) recordAttempt(dir *Dir, a vmm.Action) {
 	dir.nets = a.Assignment.GetInterfaces()
 	dir.devices = a.Assignment.GetDevices()
 	dir.mounts = a.Assignment.GetVolumes()
+	dir.spec = spec
 	dir.recordBootMemory(a)
 	dir.recordPod(a.Assignment)
 

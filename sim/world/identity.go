@@ -67,8 +67,9 @@ func (m *Machine) ForgetIdentity() {
 
 	// As executor.Host.recordHost, which moves the snapshots to the orphaned files.
 	clear(m.Snapshots)
+	Emit(m.w, StoreLost{m})
 	for _, name := range slices.Sorted(maps.Keys(m.Nix.Roots)) {
-		if strings.HasPrefix(name, PrebuildPrefix) {
+		if strings.HasPrefix(name, KeptPrefix) {
 			m.Nix.SetRoots(name)
 		}
 	}

@@ -189,8 +189,8 @@ func (w *World) dispatchEvent(e queued) {
 		m.Daemon.finishBuild(e.ref.(buildResult))
 	case evProbed:
 		m.Daemon.finishProbe(e.ref.(probe))
-	case evPrepare:
-		m.Daemon.fetchPrebuilds(e.n)
+	case evRoots:
+		m.Daemon.checkRoots(e.n)
 	case evReconcile:
 		m.Daemon.reconcileVolumes(e.n)
 	case evExtend:

@@ -62,6 +62,9 @@ type Machine struct {
 
 	Templates map[string]*Template // by name
 
+	directories         []string // that VMs share, outside of the shared paths
+	withdrawsSharedPath bool     // see drawSharedPaths
+
 	softwareOf int // the index of the machine whose software was cloned, or 0
 
 	noCrashUntil int64 // busy crash points are disabled until then
@@ -347,6 +350,7 @@ func (m *Machine) WipeDisk() {
 		}
 	}
 
+	Emit(m.w, StoreLost{m})
 	m.setDisk(disk.New(m.Disk.Rand))
 	m.vmFiles = newVMFiles()
 	m.followCopies()

@@ -6,6 +6,7 @@ import (
 	"github.com/blixard/blixard/core/access"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // This file has the volumes of a VM that moves. An offline move copies them as a part of a Build, so all faults of
@@ -28,6 +29,12 @@ func (d *Daemon) populateVolumes(a vmm.Action) string {
 	for _, config := range a.Assignment.GetVolumes() {
 		desired := config.Volume
 		if desired.TakeOver == "" || desired.Arriving || d.Machine.Volumes[desired.Uid] != nil {
+			continue
+		}
+		if bootspec.OriginOf(a.Assignment.Spec, config.Disk) != nil {
+			if err := d.importOriginal(a, desired); err != "" {
+				return err
+			}
 			continue
 		}
 		if d.Machine.transferFails() {

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/blixard/blixard/core"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -19,9 +20,8 @@ import (
 // A build may be slow, fail, hang until its timeout, be killed, or fill the disk. A failed build
 // leaves garbage without a root. The collector (NixCollect) may delete any path without a root, at
 // any time. A successful build has its root before it is reported.
-
-// PrebuildPrefix is the prefix of roots for prebuilt VMs that run elsewhere.
-const PrebuildPrefix = "prepared."
+//
+// A host can evaluate a NixOS spec, but a flake needs its derivation. No binary cache has any system.
 
 // SnapshotPrefix is the prefix of the roots of snapshots.
 const SnapshotPrefix = "snapshot."
@@ -54,6 +54,9 @@ var nixFailures = []struct{ failpoint, err string }{
 	{"NixHangs", "the build took longer than it may"},
 }
 
+// errNoSystem is the error for a flake whose system and derivation the host can't get.
+const errNoSystem = "no reachable host has the system or its derivation"
+
 // drawBuildResult draws the duration and error of a build. A runner that is local or can be copied
 // never fails.
 func (d *Daemon) drawBuildResult(a *logv1.Assignment) (after int64, err string) {
@@ -65,8 +68,13 @@ func (d *Daemon) drawBuildResult(a *logv1.Assignment) (after int64, err string) 
 	if dir, _ := m.Dirs.Get(a.Uid); m.hasBuilt(dir, a) {
 		return chance.Uniform(m.Rand, 100*time.Microsecond, 5*time.Millisecond), ""
 	}
-	if d.isRunnerAvailable(a.GetRunner(), a.GetRunnerAddresses()) {
+	if d.canCopyRunner(a) {
 		return chance.Uniform(m.Rand, 10*time.Millisecond, 5*time.Second), ""
+	}
+	if !d.canBuild(a) {
+		m.uploadAgain(a.Spec)
+		Emit(w, SystemMissed{a.Uid})
+		return chance.Uniform(m.Rand, 10*time.Millisecond, 5*time.Second), errNoSystem
 	}
 
 	after = chance.Uniform(m.Rand, time.Second, 20*time.Second)
@@ -84,12 +92,9 @@ func (d *Daemon) drawBuildResult(a *logv1.Assignment) (after int64, err string) 
 	return after, ""
 }
 
-// isRunnerAvailable reports whether a runner is in the local store or on a reachable host.
-func (d *Daemon) isRunnerAvailable(runner *logv1.Runner, addresses []string) bool {
-	if runner == nil {
-		return false
-	}
-	if d.Machine.Nix.Paths[runner.StorePath] {
+// canCopy reports whether a path is in the local store, or is a root on a reachable host at one of some addresses.
+func (d *Daemon) canCopy(path string, addresses ...string) bool {
+	if d.Machine.Nix.Paths[path] {
 		return true
 	}
 
@@ -100,15 +105,30 @@ func (d *Daemon) isRunnerAvailable(runner *logv1.Runner, addresses []string) boo
 			continue
 		}
 
-		isSource := peer.Nix.Paths[runner.StorePath] && slices.Contains(addresses, peer.Address())
-		if isSource && w.canTransfer(d, peer.Daemon) && d.mayRequest(peer, logv1.Purpose_PURPOSE_BUILD, runner.StorePath) {
+		isSource := slices.Contains(addresses, peer.Address()) && peer.Nix.IsRooted(path)
+		if isSource && w.canTransfer(d, peer.Daemon) && d.mayRequest(peer, logv1.Purpose_PURPOSE_BUILD, path) {
 			return true
 		}
 	}
 	return false
 }
 
-// obtainRunner puts an assignment's runner into the store. A local path is preferred to a copy, and
+// canCopyRunner reports whether the host gets the runner of an assignment without a build.
+func (d *Daemon) canCopyRunner(a *logv1.Assignment) bool {
+	addresses := a.RunnerAddresses
+	if flake := a.Spec.GetFlake(); flake != nil && flake.Derivation == "" {
+		addresses = append(slices.Clone(addresses), a.SourceAddress)
+	}
+	return d.canCopy(record.SystemPath(a.Spec, a.Runner), addresses...)
+}
+
+// canBuild reports whether the host gets what it needs to build the runner of an assignment.
+func (d *Daemon) canBuild(a *logv1.Assignment) bool {
+	flake := a.Spec.GetFlake()
+	return flake == nil || d.canCopy(flake.Derivation, a.SourceAddress)
+}
+
+// obtainRunner puts an assignment's runner into the store, or returns nil. A local path is preferred to a copy, and
 // a copy to a build.
 func (d *Daemon) obtainRunner(a *logv1.Assignment) *logv1.Runner {
 	m := d.Machine
@@ -117,11 +137,16 @@ func (d *Daemon) obtainRunner(a *logv1.Assignment) *logv1.Runner {
 	switch {
 	case m.hasBuilt(dir, a):
 		path = dir.Nix.ForGeneration(a.SpecGeneration)
-	case d.isRunnerAvailable(a.Runner, a.RunnerAddresses):
-		path = a.Runner.StorePath
-	default:
+	case d.canCopyRunner(a):
+		path = record.SystemPath(a.Spec, a.Runner)
+	case d.canBuild(a):
 		path = StorePath(a.Uid, a.Spec)
 		m.w.CountEvent("Evaluated")
+		Emit(m.w, SystemMissed{a.Uid})
+	default:
+		m.uploadAgain(a.Spec)
+		Emit(m.w, SystemMissed{a.Uid})
+		return nil
 	}
 
 	m.Nix.Paths[path] = true
@@ -161,6 +186,7 @@ func (d *Daemon) ensureBuildDir(a vmm.Action) {
 // finishNixBuild adds a root for the result of a build, and reports it.
 func (d *Daemon) finishNixBuild(a vmm.Action, err string) {
 	m := d.Machine
+	defer d.reconcileRoots()
 	if err != "" {
 		garbage := fmt.Sprintf("%s-%d", StorePath(a.Assignment.Uid, a.Assignment.Spec), a.ID)
 		m.Nix.Paths[garbage] = true
@@ -179,6 +205,11 @@ func (d *Daemon) finishNixBuild(a vmm.Action, err string) {
 	}
 
 	runner := d.obtainRunner(a.Assignment)
+	if runner == nil {
+		Emit(m.w, BuildFailed{d, a})
+		d.endBuild(a.Instance.UID, errNoSystem)
+		return
+	}
 	dir.Nix = dir.Nix.WithBuilt(runner.StorePath, a.Assignment.GetSpecGeneration())
 	m.Nix.SetRoots(dir.UID, dir.Nix.Paths()...)
 	if _, collects := m.w.DrawFailpoint("NixCollects", m.Place(), m.w.Rates.NixCollects, 0, 0); collects {
@@ -232,11 +263,16 @@ func (d *Daemon) cancelStart(actions *actionQueue) {
 	}
 }
 
-// rootBootRunner adds a root for the runner that an instance starts with.
-func (d *Daemon) rootBootRunner(dir *Dir, a *logv1.Assignment) {
+// rootBootRunner adds a root for the runner that an instance starts with, and reports whether the host has got that.
+func (d *Daemon) rootBootRunner(dir *Dir, a *logv1.Assignment) bool {
 	r := d.obtainRunner(a)
+	if r == nil {
+		return false
+	}
+
 	dir.Nix = dir.Nix.WithBooted(r.StorePath, a.GetSpecGeneration())
 	d.Machine.Nix.SetRoots(dir.UID, dir.Nix.Paths()...)
+	return true
 }
 
 // rootSnapshotRunner adds a root for the runner of a new snapshot, if it has one.
@@ -257,57 +293,5 @@ func (m *Machine) releaseSnapshotRunners() {
 		if isOfSnapshot && m.Snapshots[uid] == nil {
 			m.Nix.SetRoots(owner)
 		}
-	}
-}
-
-// setPrebuilds replaces the list of runners to keep ready, drops outdated roots, and schedules
-// fetchPrebuilds.
-func (d *Daemon) setPrebuilds(a vmm.Action) {
-	m := d.Machine
-	d.preparing = a
-
-	type root struct{ uid, path string }
-	wanted := map[root]bool{}
-	for _, p := range a.Preparations {
-		wanted[root{p.Uid, p.Runner.GetStorePath()}] = true
-	}
-
-	for _, owner := range slices.Sorted(maps.Keys(m.Nix.Roots)) {
-		uid, isPrebuild := strings.CutPrefix(owner, PrebuildPrefix)
-		if isPrebuild && !wanted[root{uid, m.Nix.Roots[owner][0]}] {
-			m.Nix.SetRoots(owner)
-		}
-	}
-
-	d.prepareLater(chance.Uniform(m.Rand, time.Millisecond, 5*time.Second))
-}
-
-func (d *Daemon) prepareLater(after int64) {
-	d.scheduleAt(d.Machine.w.Now+after, queued{kind: evPrepare, n: d.preparing.ID})
-}
-
-// fetchPrebuilds copies and reports the available runners of the newest Prepare, and tries the others again later.
-func (d *Daemon) fetchPrebuilds(actionID uint64) {
-	if actionID != d.preparing.ID {
-		return
-	}
-
-	ready := []*logv1.Prepared{}
-	missing := false
-	for _, p := range d.preparing.Preparations {
-		if !d.isRunnerAvailable(p.Runner, p.Addresses) {
-			missing = true
-			continue
-		}
-
-		d.Machine.Nix.Paths[p.Runner.StorePath] = true
-		d.Machine.Nix.SetRoots(PrebuildPrefix+p.Uid, p.Runner.StorePath)
-		ready = append(ready, &logv1.Prepared{Uid: p.Uid, StorePath: p.Runner.StorePath})
-		d.Machine.w.CountEvent("Prepared")
-	}
-
-	d.sendObservation(core.Observed{Prepared: ready})
-	if missing {
-		d.prepareLater(int64(30 * time.Second))
 	}
 }

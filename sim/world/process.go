@@ -74,6 +74,8 @@ type Dir struct {
 
 	// mounts are the volumes that are open while the VM has a process.
 	mounts []*logv1.VolumeConfig
+	// spec is that of the newest start.
+	spec *blixardv1.VMSpec
 
 	// From instance.json: the memory at boot, whether a balloon exists, and the last measured memory (0:
 	// unknown).
@@ -166,6 +168,7 @@ type Guest struct {
 	Nets     []*logv1.InterfaceConfig
 	Devices  []*logv1.Device
 	Mounts   []*logv1.VolumeConfig
+	Spec     *blixardv1.VMSpec
 
 	Ready           bool
 	ignoresShutdown bool
@@ -539,6 +542,7 @@ func (m *Machine) addGuest(dir *Dir) *Guest {
 		Nets:      dir.nets,
 		Devices:   dir.devices,
 		Mounts:    dir.mounts,
+		Spec:      dir.spec,
 		BootMiB:   dir.bootMiB,
 		MemoryMiB: dir.bootMiB,
 		Shares:    dir.shares,

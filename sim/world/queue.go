@@ -20,7 +20,7 @@ const (
 	evAction      // the adapter runs a VM's next action
 	evBuilt       // a build ends
 	evProbed      // a health probe ends
-	evPrepare     // the adapter fetches prebuilt runners
+	evRoots       // the adapter compares the Nix store with the desired roots
 	evReconcile   // the adapter reconciles its volumes
 	evExtend      // the adapter writes the lease pages
 	evSaved       // a snapshot is written

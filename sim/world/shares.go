@@ -9,6 +9,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/vocab"
+	"github.com/blixard/blixard/vmm/bootspec"
 	"github.com/blixard/blixard/vmm/hypervisor"
 	"github.com/blixard/blixard/vmm/shim"
 )
@@ -19,6 +20,9 @@ import (
 // virtiofsd may fail to start (ShareFails), and the guest then never boots. virtiofsd may also
 // crash, even while the guest is paused (ShareLost). The guest is then killed, because it would
 // hang. A machine never starts a guest whose shares it can't serve.
+//
+// A daemon may start without the declaration of /srv/1 (SharedPathWithdrawn), and a shared path may not be mounted at the
+// start of a VM (SharedPathUnmounted). A machine has its other directories only once a start or an operator has created them.
 //
 // In worlds with shares, machines differ:
 //   - n2, n5, ... have no virtiofsd.
@@ -53,10 +57,36 @@ func (m *Machine) AllowedPaths() []string {
 
 // SharedPaths returns the directories that the machine declares as one file system with other machines.
 func (m *Machine) SharedPaths() []string {
-	if m.softwareIndex()%3 == 0 {
+	if m.softwareIndex()%3 == 0 || m.withdrawsSharedPath {
 		return []string{"/srv/0"}
 	}
 	return []string{"/srv/0", "/srv/1"}
+}
+
+// drawSharedPaths draws the configuration with which a daemon starts.
+func (m *Machine) drawSharedPaths() {
+	_, m.withdrawsSharedPath = m.w.DrawFailpoint("SharedPathWithdrawn", m.Place(), m.w.Rates.ShareFails/2, 0, 0)
+}
+
+// providePaths creates the missing shares of a start, or returns why the start is refused.
+func (m *Machine) providePaths(assignment *logv1.Assignment) (err string) {
+	for _, use := range bootspec.PathUses(assignment.Spec, nil) {
+		switch {
+		case use.Kind == bootspec.LivePath:
+		case bootspec.Within(use.Path, m.SharedPaths()):
+			if _, isUnmounted := m.w.DrawFailpoint("SharedPathUnmounted", m.Place(), m.w.Rates.ShareFails, 0, 0); isUnmounted {
+				return "the shared path of " + use.Path + " may not be mounted"
+			}
+		case slices.Contains(m.directories, use.Path):
+		case slices.Contains(assignment.ExistingPaths, use.Path):
+			m.directories = append(m.directories, use.Path) // an operator reads the refusal, and restores the directory
+			return use.Path + " is missing on this host"
+		default:
+			m.directories = append(m.directories, use.Path)
+			Emit(m.w, ShareCreated{Machine: m, UID: assignment.Uid, Path: use.Path})
+		}
+	}
+	return ""
 }
 
 // HasVirtiofsd reports whether the program that serves shares is installed.

@@ -27,6 +27,7 @@ type Snapshot struct {
 	Complete     bool
 	Memory, Disk uint64
 	Runner       string            // of a VM that Nix builds
+	HasLostRoot  bool              // the machine has lost its Nix store since
 	WhyNoMemory  string            // Memory is then only the moment of the pause
 	readOnly     map[string]uint64 // by disk: the content of the read-only volumes, in place of Disk
 	memoryMiB    uint64            // after ballooning

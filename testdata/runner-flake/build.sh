@@ -1,14 +1,47 @@
 # No nixpkgs: the tools are the machine's.
 set -eu
 PATH=/usr/bin:/bin
-. "$here"
+{ cat "$here"; printf '%s\n' "${lines:-}"; } >settings
+. ./settings
+[ -z "${share:-}" ] || shares="data:virtiofs:$share: ${shares:-}"
 echo "building version ${version:-0}"
+[ -z "${gate:-}" ] || echo "waiting for $gate"
 while [ -n "${gate:-}" ] && [ ! -e "$gate" ]; do sleep 0.1; done
 mkdir -p "$out/bin" "$out/share/microvm"
 echo qemu >"$out/share/microvm/hypervisor"
+
+# The devices and the guest's mounts for the shares and the mounted volumes.
+devices= mounts= number=0
+for entry in ${shares:-}; do
+    IFS=: read -r tag proto source point <<END
+$entry
+END
+    number=$((number + 1))
+    if [ "$proto" = 9p ]; then
+        devices="$devices -fsdev local,id=fs$number,path=$source,security_model=none -device virtio-9p-device,fsdev=fs$number,mount_tag=$tag"
+        continue
+    fi
+    devices="$devices -chardev socket,id=fs$number,path=$tag.sock -device vhost-user-fs-device,chardev=fs$number,tag=$tag"
+    [ -z "$point" ] || mounts="$mounts,virtiofs:$tag:$point"
+
+    mkdir -p "$out/share/microvm/virtiofs/$tag" "$out/libexec"
+    echo "$tag.sock" >"$out/share/microvm/virtiofs/$tag/socket"
+    echo "$source" >"$out/share/microvm/virtiofs/$tag/source"
+    server=$out/libexec/virtiofsd-$tag
+    printf '#!/bin/sh\nexec %s --socket-path=%s.sock -o source=%s -o cache=auto -o sandbox=chroot\n' "${virtiofsd:-false}" "$tag" "$source" >"$server"
+    chmod +x "$server"
+    printf '[program:virtiofsd-%s]\ncommand=%s\n' "$tag" "$server" >>"$out/share/supervisord.conf"
+done
+for entry in ${mounted:-}; do
+    number=$((number + 1))
+    devices="$devices -drive id=vol$number,format=raw,file=${entry%%:*},if=none -device virtio-blk-device,drive=vol$number,serial=vol$number"
+    [ -z "${entry#*:}" ] || mounts="$mounts,ext4:vol$number:${entry#*:}"
+done
+[ -z "$devices" ] || printf "devices='%s'\nmounts='%s'\n" "$devices" "${mounts#,}" >>settings
+
 for script in "$scripts"/*; do
     name=$(basename "$script")
-    { echo '#!/bin/sh'; cat "$here" "$script"; } >"$out/bin/$name"
+    { echo '#!/bin/sh'; cat settings "$script"; } >"$out/bin/$name"
     chmod +x "$out/bin/$name"
 done
 echo "${packages:-}" >"$out/share/packages" # which makes them dependencies
@@ -31,20 +64,11 @@ END
     } >create
     sed -i '/^set -eu$/r create' "$out/bin/microvm-run"
 done
-# One share, or none.
-if [ -n "${share:-}" ]; then
-    mkdir -p "$out/share/microvm/virtiofs/data"
-    echo share.sock >"$out/share/microvm/virtiofs/data/socket"
-    echo "$share" >"$out/share/microvm/virtiofs/data/source"
-    # As the real one, this supervisor hides the output of its program, and outlives it.
-    mkdir "$out/libexec"
-    mv "$out/bin/virtiofsd-run" "$out/libexec/virtiofsd-data"
-    printf '[program:virtiofsd-data]\ncommand=%s\n' "$out/libexec/virtiofsd-data" >"$out/share/supervisord.conf"
-    printf '#!/bin/sh\n%s >/dev/null 2>&1\nexec sleep 1000000\n' "$out/libexec/virtiofsd-data" >"$out/libexec/supervisord"
+# As the real one, this supervisor hides the output of its programs, and outlives them.
+if [ -e "$out/share/supervisord.conf" ]; then
+    printf '#!/bin/sh\nfor server in %s/libexec/virtiofsd-*; do "$server" >/dev/null 2>&1 & done\nexec sleep 1000000\n' "$out" >"$out/libexec/supervisord"
     printf '#!/bin/sh\nexec %s --configuration %s "$@"\n' "$out/libexec/supervisord" "$out/share/supervisord.conf" >"$out/bin/virtiofsd-run"
     chmod +x "$out/libexec/supervisord" "$out/bin/virtiofsd-run"
-else
-    rm "$out/bin/virtiofsd-run"
 fi
 [ -z "${cmdline:-}" ] || sed -i "s|-append \".*\"|-append '$cmdline'|" "$out/bin/microvm-run"
 # microvm.nix makes that script where the hypervisor has a socket.
@@ -53,4 +77,4 @@ if [ "${boots:-yes}" = no ]; then
     extraargs=no cpu=max
 fi
 [ -z "${cpu:-}" ] || sed -i "s/-enable-kvm -cpu [^ ]*/-cpu $cpu/" "$out/bin/microvm-run"
-[ "${extraargs:-yes}" = yes ] || sed -i 's/\${BLIXARD_QEMU_ARGS:-}//' "$out/bin/microvm-run"
+[ "${extraargs:-yes}" = yes ] || sed -i /BLIXARD_QEMU_ARGS/d "$out/bin/microvm-run"

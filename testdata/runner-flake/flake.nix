@@ -4,10 +4,13 @@
 # this one, called here, which says where they are: see scripts/microvm-run.
 #
 # A file project.nix adds outputs. It is a function of `guest`, which returns a stand-in for
-# a NixOS system with microvm.nix.
+# a NixOS system with microvm.nix. The argument `lines` continues the file "here" for one guest.
+# The runner has each share with a tag. The test guest mounts the virtiofs shares and the volumes
+# that have a mountPoint; its kernel has no 9p.
 {
   outputs = _:
     let
+      inherit (builtins) filter foldl' head;
       build = attributes: derivation ({ system = "x86_64-linux"; builder = "/bin/sh"; } // attributes);
       runner = attributes: build ({
         name = "runner";
@@ -19,17 +22,28 @@
       # A runner that boots nothing can't join a network. Blixard adds none to a guest with an interface of its own.
       bootsNothing = builtins.pathExists ./here && builtins.match ".*boots=no.*" (builtins.readFile ./here) != null;
       interfaces = if bootsNothing then [{ type = "user"; id = "own"; mac = "02:00:00:00:00:01"; }] else [ ];
-      guest = { packages ? [ ], microvm ? { }, boot ? "" }: {
+      guest = { packages ? [ ], microvm ? { }, boot ? "", lines ? "" }@arguments: {
         config.microvm = { hypervisor = "qemu"; vcpu = 1; mem = 192; inherit interfaces; } // microvm // {
           declaredRunner = runner {
-            inherit boot;
+            inherit boot lines;
             packages = map package packages;
             settings = builtins.toJSON microvm;
-            volumes = map (v: "${v.image}:${toString v.size}:${v.fsType}") (builtins.filter (v: v ? fsType) microvm.volumes or [ ]);
+            volumes = map (v: "${v.image}:${toString v.size}:${v.fsType}") (filter (v: v ? fsType && v.autoCreate or true) microvm.volumes or [ ]);
+            mounted = map (v: "${v.image}:${v.mountPoint}") (filter (v: v.mountPoint or null != null) microvm.volumes or [ ]);
+            shares = map (s: "${s.tag}:${s.proto or "9p"}:${s.source}:${s.mountPoint or ""}") (filter (s: s ? tag) microvm.shares or [ ]);
           };
         };
+        # Of Blixard's modules, only the imports have an effect: see nixflake/modules/guest.nix.
+        extendModules = { modules }: guest (arguments // { microvm = foldl' applyImport microvm (head modules).blixard.imports or [ ]; });
       };
+      applyImport = microvm: { path, image, mountPoint, isShare, ... }: microvm // (
+        if isShare then {
+          shares = filter (s: s.source != path) microvm.shares;
+          volumes = microvm.volumes or [ ] ++ [ { inherit image mountPoint; size = 0; autoCreate = false; } ];
+        }
+        else { volumes = map (v: if v.image == path then v // { inherit image; autoCreate = false; } else v) microvm.volumes; }
+      );
     in
-    { packages.x86_64-linux.packed = runner { }; }
+    { packages.x86_64-linux.runner = runner { }; }
     // (if builtins.pathExists ./project.nix then import ./project.nix guest else { });
 }

@@ -106,20 +106,12 @@ const MicrovmStateDir = "/var/lib/microvms"
 // SharesStore reports whether a share is the host's Nix store, read-only. Every host allows that.
 func SharesStore(s *blixardv1.Share) bool { return s.ReadOnly && s.Source == "/nix/store" }
 
-// NixArtifacts returns the files that a NixOS system or a flake is built from.
+// NixArtifacts returns the files that a NixOS spec is built from.
 func NixArtifacts(spec *blixardv1.VMSpec) (list []*blixardv1.ImageRef) {
 	for _, module := range spec.GetNixos().GetModules() {
 		if file := module.GetFile(); file != nil {
 			list = append(list, file)
 		}
-	}
-
-	flake := spec.GetFlake()
-	if packed := flake.GetPacked(); packed != nil {
-		return append(list, packed)
-	}
-	if closure := flake.GetClosure(); closure != nil {
-		return append(list, closure)
 	}
 	return list
 }

@@ -83,7 +83,7 @@ func flakeDisks(config *blixardv1.MicrovmConfig) (disks []OwnDisk) {
 	isUnknown := config == nil
 	hasOtherImages := otherMiB > 0 || len(disks) < len(config.GetVolumes())
 	isInDirectory := func(name string) bool { return !path.IsAbs(name) && !slices.Contains(config.PciDevices, name) }
-	hasOtherFiles := slices.ContainsFunc(config.GetOtherStorage(), isInDirectory)
+	hasOtherFiles := slices.ContainsFunc(slices.Concat(MountSources(config), config.GetOtherStorage()), isInDirectory)
 	if isUnknown || hasOtherImages || hasOtherFiles {
 		disks = append(disks, directoryDisk(otherMiB))
 	}

@@ -32,7 +32,14 @@ func HostPaths(spec *blixardv1.VMSpec) (list []string) {
 			list = append(list, image)
 		}
 	}
-	return append(list, spec.GetFlake().GetConfig().GetHostPaths()...)
+
+	config := spec.GetFlake().GetConfig()
+	for _, mount := range config.GetMounts() {
+		if path.IsAbs(mount.GetSource()) {
+			list = append(list, mount.Source)
+		}
+	}
+	return append(list, config.GetHostCredentials()...)
 }
 
 // HostVolumes returns the absolute paths of the writable volumes of a NixOS VM.
@@ -42,5 +49,18 @@ func HostVolumes(spec *blixardv1.VMSpec) (list []string) {
 			list = append(list, d.Path)
 		}
 	}
-	return append(list, spec.GetFlake().GetConfig().GetHostVolumes()...)
+	for _, mount := range spec.GetFlake().GetConfig().GetMounts() {
+		if !mount.IsShare() && !mount.ReadOnly {
+			list = append(list, mount.Source)
+		}
+	}
+	return list
+}
+
+// MountSources returns the sources of the shares and absolute images of a flake.
+func MountSources(config *blixardv1.MicrovmConfig) (list []string) {
+	for _, mount := range config.GetMounts() {
+		list = append(list, mount.GetSource())
+	}
+	return list
 }

@@ -54,6 +54,8 @@ var guardedSyncs = []guardedSync{
 	{dir: "vmm/durable", function: "SyncTree", code: "SyncDir(path)", test: "TestDirectorySurvivesPowerCut"},
 	{dir: "vmm/durable", function: "MkdirAll", code: "SyncDir(parent)", test: "TestDirectorySurvivesPowerCut"},
 
+	{dir: "vmm/nix", function: "syncFileSystems", code: "syncFileSystem(dir)", test: "TestBuiltRunnerSurvivesPowerCut"},
+
 	{dir: "vmm/storage", function: "Volumes.install", code: "durable.Rename(", without: "os.Rename(", test: "TestVolumeSurvivesPowerCut"},
 	{dir: "vmm/storage", function: "Volumes.install", code: "durable.SyncTree(filepath.Join(tmp, name))", test: "TestOwnDiskSurvivesPowerCut"},
 	{dir: "vmm/storage", function: "Volumes.growFile", code: "f.Sync()", test: "TestGrownFileSurvivesPowerCut"},

@@ -332,9 +332,10 @@ func TestBackupOfNixRunner(t *testing.T) {
 			fake.script = map[string]string{"share/microvm/hypervisor": "qemu\n", "microvm-run": fmt.Sprintf(`if [ ! -e 'var.img' ]; then
   yes image | head -c 1048576 >var.img
 fi
+# %[2]s
 head -c 65536 /dev/zero | tr '\0' '\364' >bios
 exec qemu-system-x86_64 -M q35 -m 16 -accel tcg -bios bios -nodefaults -display none -sandbox on \
-  -drive id=vda,format=raw,file=var.img,if=none,%s -device virtio-blk-pci,drive=vda -drive if=none,id=empty $%s`, test.driveOptions, nix.ArgsEnv)}
+  -drive id=vda,format=raw,file=var.img,if=none,%[1]s -device virtio-blk-pci,drive=vda -drive if=none,id=empty`, test.driveOptions, nix.ArgsEnv)}
 			config := listedImage()
 			config.OtherStorage = []string{"bios"}
 			a := flakeWith(config)

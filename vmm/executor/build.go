@@ -66,14 +66,14 @@ func (v *vm) startBuild(action vmm.Action) {
 			<-previous.done
 		}
 
-		runner, err := v.buildWithVolumes(ctx, assignment)
+		runner, err := v.buildWithVolumes(ctx, assignment, action.Import)
 		err = markIfSuperseded(ctx, err)
 		v.q.push(func() { v.finishBuild(build, action, begin, runner, err) })
 	})
 }
 
 // buildWithVolumes does the slow part of a Build, outside of the VM's queue. The runner is nil unless Nix builds the VM.
-func (v *vm) buildWithVolumes(ctx context.Context, assignment *logv1.Assignment) (*logv1.Runner, error) {
+func (v *vm) buildWithVolumes(ctx context.Context, assignment *logv1.Assignment, imports bool) (*logv1.Runner, error) {
 	runner, err := v.runBuild(ctx, assignment)
 	if err != nil {
 		return nil, err
@@ -81,6 +81,11 @@ func (v *vm) buildWithVolumes(ctx context.Context, assignment *logv1.Assignment)
 
 	if err := v.takeOverFiles(ctx, assignment, runner); err != nil {
 		return nil, err
+	}
+	if imports {
+		if err := v.importOriginals(ctx, assignment); err != nil {
+			return nil, err
+		}
 	}
 	if mustPullVolumes(assignment) {
 		if err := v.pullVolumes(ctx, assignment); err != nil {
@@ -139,6 +144,7 @@ func (v *vm) finishBuild(build *activeBuild, action vmm.Action, begin time.Time,
 	}
 	if isNixSpec(action.Assignment.GetSpec()) {
 		v.updateNixRoots()
+		v.h.desiredRoots.check() // a failure may be the first sign of a lost store
 	}
 
 	var done vmm.Done

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"google.golang.org/protobuf/proto"
 
@@ -159,7 +160,7 @@ func (p *prefetcher) run(ctx context.Context, h *Host) {
 			fetched = wanted
 		} else {
 			fetched = nil
-			sleep(ctx, prepareRetry)
+			sleep(ctx, prefetchRetry)
 		}
 	}
 }
@@ -185,3 +186,6 @@ func (h *Host) prefetchAll(ctx context.Context, artifacts []*blixardv1.ImageRef)
 	}
 	return isComplete
 }
+
+// prefetchRetry is the delay before a failed prefetch is repeated.
+const prefetchRetry = 30 * time.Second

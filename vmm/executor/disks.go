@@ -59,7 +59,7 @@ func (v *vm) claimDisks(action vmm.Action, rec *record) error {
 	}
 
 	if action.Assignment.Spec.GetBoot() != nil {
-		if err := v.h.checkSharedSources(action.Assignment.Spec.Shares); err != nil {
+		if err := v.h.checkPathsExist(action.Assignment, nil); err != nil {
 			return err
 		}
 		return v.claimReadOnlyDisks(action.Assignment.Spec, rec)

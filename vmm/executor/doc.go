@@ -41,6 +41,7 @@
 //	STATE/vms/<uid>/container-<name>.log  the same for one container of a pod
 //	STATE/vms/<uid>/vm/             working directory of a Nix runner or a program
 //	STATE/garbage/                  removed files that are not deleted yet
+//	STATE/originals/                the paths that this host has imported into disks: see import_outdated.go
 //	STATE/...                       volumes, snapshots, orphaned disks and the trash: see package storage
 //
 // Resource limits are stored in cgroups: see package cgroup.

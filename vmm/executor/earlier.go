@@ -8,7 +8,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -100,7 +99,7 @@ func (h *Host) recordHost() error {
 
 	isNewHost := stored.ClusterID != current.ClusterID || stored.HostID != current.HostID
 	if isNewHost {
-		h.releasePreparedRunners()
+		h.releaseKeptRoots()
 	}
 
 	// The first list of snapshots for this host would delete those of the earlier one. The record must then be written,
@@ -115,19 +114,6 @@ func (h *Host) recordHost() error {
 	// A full disk must not stop the daemon, because only the daemon can delete VMs.
 	h.warnIfError("failed to record the host in its data directory", vmdir.WriteJSON(h.paths.state, hostFile, current))
 	return nil
-}
-
-// releasePreparedRunners releases the runners that an earlier host has prepared. The cluster sends no Prepare to a new
-// host until that has something to prepare.
-func (h *Host) releasePreparedRunners() {
-	if h.cfg.Nix == nil {
-		return
-	}
-	for name := range h.cfg.Nix.Roots() {
-		if strings.HasPrefix(name, preparedPrefix) {
-			h.warnIfError("failed to release a prepared build", h.cfg.Nix.SetRoots(name))
-		}
-	}
 }
 
 // identifyDir returns the path and the numbers of a directory. The numbers are 0 if the directory is missing.

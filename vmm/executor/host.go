@@ -63,11 +63,11 @@ type Host struct {
 
 	observations *queue // calls Config.Observe, in order
 	leaseQueue   *queue // runs Extend, which must wait for no disk
-	hostQueue    *queue // runs Prepare and KeepSnapshots
+	hostQueue    *queue // runs KeepSnapshots
 	volumeQueue  *queue // reconciles volumes, one list at a time
 	leases       leases
 
-	preparations preparations
+	desiredRoots rootList
 	volumes      *storage.Volumes
 	servers      *blockserver.Supervisor
 	prefetcher   prefetcher
@@ -283,8 +283,8 @@ func (h *Host) Do(action vmm.Action) {
 			h.leases.extendAll(action.Host, action.Leases)
 		})
 
-	case vmm.Prepare:
-		h.hostQueue.push(func() { h.startPrepare(action.Preparations) })
+	case vmm.ReconcileRoots:
+		h.setDesiredRoots(action)
 
 	case vmm.ReconcileVolumes:
 		h.volumeQueue.push(func() {

@@ -42,7 +42,7 @@ func TestNixCommandAddsQMPSocketIfSupported(t *testing.T) {
 		t.Helper()
 		s.script["microvm-run"] = "exec qemu"
 		if takes {
-			s.script["microvm-run"] += " $" + nix.ArgsEnv
+			s.script["microvm-run"] = "# " + nix.ArgsEnv + "\nexec qemu"
 		}
 		a := flakeVM("1-7", 1)
 		a.Runner = &logv1.Runner{StorePath: filepath.Join(s.dir, fmt.Sprint("runner", takes))}
@@ -114,15 +114,15 @@ func testNixGuestMigrates(t *testing.T, config *blixardv1.MicrovmConfig) {
 	s.script = map[string]string{
 		"share/microvm/hypervisor": "qemu\n",
 		"microvm-shutdown":         "kill $MAINPID",
-		"microvm-run": `if [ ! -e 'data.img' ]; then
+		"microvm-run": "# " + nix.ArgsEnv + `
+if [ ! -e 'data.img' ]; then
   truncate -s 16M data.img
 fi
 exec qemu-system-x86_64 -M microvm,acpi=on,pit=off,pic=off -global virtio-mmio.force-legacy=false -accel tcg -cpu max -m size=131080K \
   -nodefaults -no-user-config -display none -no-reboot -chardev stdio,id=s,signal=off -serial chardev:s \
   -drive id=vda,format=raw,file=data.img,if=none -device virtio-blk-device,drive=vda,serial=data \
   -kernel ` + s.dir + `/kernel -initrd ` + s.dir + `/initrd \
-  -append "console=ttyS0 quiet panic=-1 reboot=t nokaslr mitigations=off cryptomgr.notests ` + clock + `blixard.count=data blixard.tick=50ms" \
-  $` + nix.ArgsEnv,
+  -append "console=ttyS0 quiet panic=-1 reboot=t nokaslr mitigations=off cryptomgr.notests ` + clock + `blixard.count=data blixard.tick=50ms"`,
 	}
 	r.a = flakeVM(migratingUID, 1)
 	r.a.Spec.GetFlake().Config = config

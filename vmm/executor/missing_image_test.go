@@ -86,8 +86,9 @@ func TestSharedPathMustBeMountedAndHaveTheImage(t *testing.T) {
 	image := filepath.Join(shared, "db.img")
 	r := newMarkingRunner(t, "", image)
 	r.cfg.SharedPaths = []string{shared}
+	r.cfg.AllowPaths = []string{shared}
 	r.reopenHost()
-	a := flakeWith(&blixardv1.MicrovmConfig{HostVolumes: []string{image}})
+	a := flakeWith(&blixardv1.MicrovmConfig{Mounts: []*blixardv1.MicrovmMount{{Source: image, Kind: blixardv1.MountKind_MOUNT_KIND_IMAGE}}})
 	create := func(name string) {
 		if err := os.WriteFile(filepath.Join(shared, name), nil, 0o600); err != nil {
 			t.Fatal(err)
@@ -130,12 +131,13 @@ func TestUnreadableSharedPathIsNotReportedAsMissing(t *testing.T) {
 	b := newBench(t, func(c *Config) { c.SharedPaths = []string{shared} })
 
 	share := &blixardv1.Share{Source: filepath.Join(loop, "data")}
-	if err := b.h.checkSharedSources([]*blixardv1.Share{share}); !errors.Is(err, syscall.ELOOP) {
+	assignment := &logv1.Assignment{Spec: &blixardv1.VMSpec{Shares: []*blixardv1.Share{share}}}
+	if err := b.h.checkPathsExist(assignment, nil); !errors.Is(err, syscall.ELOOP) {
 		t.Errorf("the check has ended with %v, want the error of the file system", err)
 	}
 
 	share.User = "1000"
-	if err := b.h.checkSharedSources([]*blixardv1.Share{share}); err != nil {
+	if err := b.h.checkPathsExist(assignment, nil); err != nil {
 		t.Errorf("a user's share is refused because the daemon can't read it: %v", err)
 	}
 }

@@ -101,6 +101,16 @@ func (v *vm) claimRunnerPaths(action vmm.Action, rec *record) (err error) {
 		return err
 	}
 
+	var built []string
+	for _, path := range rec.Paths {
+		if path.IsShare && !bootspec.Within(path.Path, []string{v.realWorkDir(assignment)}) {
+			built = append(built, path.Path)
+		}
+	}
+	if err := v.h.checkPathsExist(assignment, built); err != nil {
+		return err
+	}
+
 	// Two kinds of images are absent from the directory without a loss. One has become a volume, and a snapshot brings the other back.
 	isElsewhere := func(path runnerPath) bool {
 		if !path.IsReplaceable || hostfs.Exists(path.Path) {
@@ -125,8 +135,7 @@ func checkLinksBelow(dir string, paths []runnerPath) error {
 	return nil
 }
 
-// checkRunnerPaths returns an error if a path that the host has seen is missing, or smaller than it was,
-// or if a shared path lacks it.
+// checkRunnerPaths returns an error if a path that the host has seen is missing, or smaller than it was.
 func (v *vm) checkRunnerPaths(paths []runnerPath) error {
 	if len(paths) == 0 {
 		return nil
@@ -138,10 +147,6 @@ func (v *vm) checkRunnerPaths(paths []runnerPath) error {
 
 	missing := &missingDisks{}
 	for _, path := range paths {
-		if err := v.h.checkSharedPath(path.Path); err != nil {
-			return err
-		}
-
 		size, wasSeen := seen[path.Path]
 		if !wasSeen {
 			continue

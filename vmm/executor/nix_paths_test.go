@@ -26,7 +26,10 @@ func TestShareIsCreatedOnlyBeforeFirstStart(t *testing.T) {
 	s.script["share/microvm/virtiofs/data/source"] = "./data"
 	a := flakeVM("1-1", 1)
 	attempt := uint32(0)
-	a.Spec.GetFlake().Config = &blixardv1.MicrovmConfig{HostVolumes: []string{allowed + "/disks/db.img"}, OtherStorage: []string{"./data"}}
+	a.Spec.GetFlake().Config = &blixardv1.MicrovmConfig{
+		Mounts:       []*blixardv1.MicrovmMount{{Source: allowed + "/disks/db.img", Kind: blixardv1.MountKind_MOUNT_KIND_IMAGE}},
+		OtherStorage: []string{"./data"},
+	}
 	run := func() (vmm.Done, error) {
 		attempt++
 		i := newInstance("1-1", attempt)
@@ -118,7 +121,7 @@ func TestNixHypervisorOpensAllowedBlockDevice(t *testing.T) {
 	s.script = map[string]string{"microvm-run": "echo $(id -u) reads $(head -n 1 <>" + device + ")"}
 	a := flakeVM("1-1", 1)
 	i := newInstance("1-1", 1)
-	a.Spec.GetFlake().Config = &blixardv1.MicrovmConfig{HostPaths: []string{device}, HostVolumes: []string{device}}
+	a.Spec.GetFlake().Config = &blixardv1.MicrovmConfig{Mounts: []*blixardv1.MicrovmMount{{Source: device, Kind: blixardv1.MountKind_MOUNT_KIND_IMAGE}}}
 	b.buildRunner(i, a)
 	b.must(vmm.Start, i, a)
 	b.awaitConsole("1-1", "65534 reads content")

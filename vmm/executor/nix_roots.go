@@ -92,8 +92,8 @@ func replaceSymlink(dir, name, target string) error {
 	return durable.Rename(temp, path)
 }
 
-// reconcileNixRoots keeps the GC roots of the adopted VMs, and releases those of other VMs. Prepared
-// runners are kept until the next Prepare, and those of snapshots until the next KeepSnapshots.
+// reconcileNixRoots keeps the GC roots of the adopted VMs, and releases those of other VMs. Listed
+// paths are kept until the next ReconcileRoots, and those of snapshots until the next KeepSnapshots.
 func (h *Host) reconcileNixRoots(adopted []*vm) {
 	if h.cfg.Nix == nil {
 		return
@@ -106,7 +106,7 @@ func (h *Host) reconcileNixRoots(adopted []*vm) {
 	}
 
 	for name := range h.cfg.Nix.Roots() {
-		isOfVM := !strings.HasPrefix(name, preparedPrefix) && !strings.HasPrefix(name, snapshotRootPrefix)
+		isOfVM := !strings.HasPrefix(name, keptPrefix) && !strings.HasPrefix(name, snapshotRootPrefix)
 		if isOfVM && !present[name] {
 			h.warnIfError("failed to release the build of a VM", h.cfg.Nix.SetRoots(name))
 		}

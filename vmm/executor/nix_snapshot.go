@@ -15,7 +15,8 @@ import (
 )
 
 // The snapshot of a Nix VM has the memory if the guest could also move live. Otherwise it has only the disks of the
-// paused guest, as after a power cut. The runner is a GC root for as long as the snapshot exists.
+// paused guest, as after a power cut. The runner is a GC root for as long as the snapshot exists. The cluster's list
+// is not enough for that, because the guest may run another build of its spec than the recorded one.
 
 // snapshotRootPrefix separates the GC roots of snapshots from those of VMs.
 const snapshotRootPrefix = "snapshot."

@@ -192,7 +192,7 @@ func flakeVM(uid string, generation uint32) *logv1.Assignment {
 		Uid: uid, Name: "web", Incarnation: &logv1.Incarnation{Generation: 1, Index: 7}, RunGeneration: 1, SpecGeneration: generation,
 		Lease: logv1.LeaseClass_LEASE_CLASS_NONE, Hypervisor: blixardv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR,
 		Spec: &blixardv1.VMSpec{Source: &blixardv1.VMSpec_Flake{Flake: &blixardv1.Flake{
-			From: &blixardv1.Flake_Ref{Ref: "github:me/infra"}, Attribute: fmt.Sprint("v", generation)}}},
+			Ref: "github:me/infra", Attribute: fmt.Sprint("v", generation)}}},
 	}
 }
 
@@ -229,6 +229,8 @@ func TestNixVMUpdatesRollsBackAndReleasesRoots(t *testing.T) {
 	one := newInstance("1-7", 1)
 	two := newInstance("1-7", 2)
 	v1 := b.buildRunner(one, flakeVM("1-7", 1))
+	b.listRoots(s, 1, filepath.Base(v1)) // the cluster keeps each generation
+	b.awaitRoots(1)
 	// After a Build, the VM has a directory and is Down with attempt 0.
 	b.awaitReport("never run", newInstance("1-7", 0), func(r vmm.Report) bool { return r.Liveness == vmm.Down && r.Exit == nil && r.SpecGeneration == 0 })
 	b.must(vmm.Start, one, flakeVM("1-7", 1))
@@ -268,14 +270,17 @@ func TestNixVMUpdatesRollsBackAndReleasesRoots(t *testing.T) {
 	// Roll back to the first runner, which the assignment names.
 	back := flakeVM("1-7", 3)
 	back.Runner = &logv1.Runner{StorePath: v1}
+	back.Spec.GetFlake().StorePath = v1
 	if got := b.buildRunner(two, back); got != v1 {
 		t.Errorf("rolled back to %s", got)
 	}
-	// After another build, the booted and previous runners are still held.
+	// After another build, the VM holds only the booted and the newest runner.
 	v3 := b.buildRunner(two, flakeVM("1-7", 4))
-	if got := s.Roots()["1-7"]; !slices.Equal(got, []string{v1, v2, v3}) {
+	if got := s.Roots()["1-7"]; !slices.Equal(got, []string{v2, v3}) {
 		t.Errorf("held %v", got)
 	}
+	b.listRoots(s, 2)
+	b.awaitRoots(2)
 	b.must(vmm.Kill, two, nil)
 	b.awaitExit(two, vocab.Killed)
 	b.must(vmm.Remove, two, nil)
@@ -639,64 +644,14 @@ func TestNixBuildEnforcesAllowPaths(t *testing.T) {
 	}
 }
 
-func TestPrepareHoldsListedRunners(t *testing.T) {
-	before := prepareRetry
-	t.Cleanup(func() { prepareRetry = before })
-	prepareRetry = 100 * time.Millisecond
-	b, s := nixBench(t)
-	s.useDefaultScripts("/nowhere/tap")
-	s.writeRunner(filepath.Join(s.dir, "r1"))
-	preparation := func(uid, path string) *logv1.Preparation {
-		return &logv1.Preparation{Uid: uid, Runner: &logv1.Runner{StorePath: filepath.Join(s.dir, path)}, Addresses: []string{"n2:1"}}
-	}
-	says := func(want ...string) {
-		t.Helper()
-		b.awaitObserved(fmt.Sprint("prepared ", want), func(o vmm.Observed) bool {
-			var got []string
-			for _, p := range o.Prepared {
-				got = append(got, p.Uid+" "+filepath.Base(p.StorePath))
-			}
-			return o.Prepared != nil && slices.Equal(got, want)
-		})
-	}
-	prepare := func(list ...*logv1.Preparation) {
-		b.sendAction(vmm.Action{Verb: vmm.Prepare, Preparations: list})
-	}
-	prepare(preparation("1-1", "r1"), preparation("1-2", "r2"))
-	says("1-1 r1")
-	s.writeRunner(filepath.Join(s.dir, "r2")) // the host with this runner is reachable again
-	says("1-1 r1", "1-2 r2")
-	if o := s.requests[0]; len(o.Files) != 0 || o.Want == nil || len(o.Addresses) != 1 {
-		t.Errorf("%+v", o)
-	}
-	// A VM that is placed here holds its runner itself, so it survives the end of the preparation.
-	a := flakeVM("1-1", 1)
-	a.Runner = preparation("1-1", "r1").Runner
-	b.buildRunner(newInstance("1-1", 1), a)
-	b.reopenHost()
-	if got := s.Roots(); len(got) != 3 {
-		t.Errorf("held %v", got)
-	}
-	prepare(preparation("1-2", "r2"))
-	says("1-2 r2")
-	if got := s.Roots(); len(got) != 2 || !fileExists(filepath.Join(s.dir, "r1")) {
-		t.Errorf("held %v", got)
-	}
-	prepare()
-	says()
-	b.must(vmm.Remove, newInstance("1-1", 1), nil)
-	if got := s.Roots(); len(got) != 0 || fileExists(filepath.Join(s.dir, "r1")) || fileExists(filepath.Join(s.dir, "r2")) {
-		t.Errorf("held %v", got)
-	}
-}
-
 func TestBuildFailsWithoutNix(t *testing.T) {
 	t.Parallel()
 	b := newBench(t)
 	if err := b.doVerb(vmm.Build, newInstance("1-1", 1), flakeVM("1-1", 1)); err == nil || !strings.Contains(err.Error(), "install Nix") {
 		t.Error(err)
 	}
-	b.sendAction(vmm.Action{Verb: vmm.Prepare})
+	b.sendAction(vmm.Action{Verb: vmm.ReconcileRoots, Revision: 1, Roots: []*logv1.DesiredRoot{{StorePath: "/nix/store/a"}}})
+	b.awaitRoots(1, "a failed")
 	b.must(vmm.Remove, newInstance("1-1", 1), nil)
 }
 

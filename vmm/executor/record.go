@@ -122,7 +122,7 @@ func (r *record) neverRun() bool {
 
 	// The earlier attempts have not run, so the exit of this one decides.
 	switch r.Exit.Reason {
-	case vocab.StartFailed, vocab.PortTaken, vocab.BootFailed, vocab.CopyLost:
+	case vocab.StartFailed, vocab.OriginalOn, vocab.PortTaken, vocab.BootFailed, vocab.CopyLost:
 		return true
 	default:
 		return false

@@ -6,56 +6,105 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 
-	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/bootspec"
 	"github.com/blixard/blixard/vmm/guest/abi"
 )
+
+// A start creates a missing share or image, as microvm.nix does. After a failover, a move or a restore, that would give the
+// guest an empty directory in place of its data. So each start first checks the paths that must exist.
+//
+// All errors of this file are plain ones, and not *missingDisks. Another host may have the path, so the cluster may try that.
 
 // sharedMarker is the file that an operator creates once in the file system of a shared path. Other content proves
 // nothing, because a bare mount point may have stray files, or the directories that systemd-tmpfiles creates.
 const sharedMarker = ".blixard-shared"
 
-// checkSharedPath returns a *missingDisks if a shared path lacks a share or an image. A start creates nothing there: after a
-// failover, this host can't tell a new path from one that has vanished.
-//
-// A path that is not mounted, or can't be read, is a fault of this host. Its error is a plain one, so that the cluster tries another host.
-func (h *Host) checkSharedPath(path string) error {
-	for _, shared := range h.cfg.SharedPaths {
-		if !bootspec.Within(path, []string{shared}) {
+// checkPathsExist fails if this host lacks a path that a start must not create. built has the shares of the VM's Nix runner.
+func (h *Host) checkPathsExist(assignment *logv1.Assignment, built []string) error {
+	listed := bootspec.HostPaths(assignment.Spec)
+	for _, use := range bootspec.PathUses(assignment.Spec, built) {
+		// A user's share never fails over, and NFS may deny the daemon what it allows that user.
+		if use.Kind == bootspec.LivePath {
 			continue
 		}
 
-		marker := filepath.Join(shared, sharedMarker)
-		if _, err := os.Lstat(marker); err != nil {
-			return abi.WithRemedy(fmt.Errorf("the shared path %s may not be mounted: %w", shared, err),
-				"mount it; if it is mounted, run 'touch "+marker+"'")
-		}
-
-		_, err := os.Lstat(path)
-		if errors.Is(err, fs.ErrNotExist) {
-			missing := &missingDisks{}
-			missing.add(path, abi.WithRemedy(fmt.Errorf("%s is missing in a shared path", path),
-				"restore it; or create a new share with mkdir, and a new image with truncate and mkfs"))
-			return missing
+		var err error
+		switch {
+		case bootspec.Within(use.Path, h.cfg.SharedPaths):
+			err = h.checkSharedPath(use)
+		case assignment.Spec.Copies > 1 && !slices.Contains(listed, use.Path): // the cluster has checked the listed ones
+			err = abi.WithRemedy(fmt.Errorf("a module shares %s, which only this host has, so no copy of the VM could take over", use.Path),
+				"use a disk in its place, add the path to shared_paths, or set copies to 1")
+		case slices.Contains(assignment.ExistingPaths, use.Path):
+			err = checkExists(use, "the VM has used it before")
+		case use.Kind == bootspec.CredentialPath:
+			err = checkExists(use, "the VM needs it as a credential")
 		}
 		if err != nil {
-			return fmt.Errorf("check the shared path %s: %w", shared, err)
+			return err
 		}
 	}
 	return nil
 }
 
-// checkSharedSources runs checkSharedPath for the shares of an image VM.
-func (h *Host) checkSharedSources(shares []*blixardv1.Share) error {
-	for _, share := range shares {
-		// A user's share never fails over, and NFS may deny the daemon what it allows that user.
-		if share.User != "" {
+// checkSharedPath fails if a shared path lacks what a VM uses, or may not be mounted. A start creates nothing there,
+// because another VM may have had its data at the same place.
+func (h *Host) checkSharedPath(use bootspec.PathUse) error {
+	for _, shared := range h.cfg.SharedPaths {
+		if !bootspec.Within(use.Path, []string{shared}) {
 			continue
 		}
-		if err := h.checkSharedPath(share.Source); err != nil {
-			return err
+
+		// Each host may create a read-only directory for itself, as sops-nix does with /run/secrets, and then has no marker.
+		marker := filepath.Join(shared, sharedMarker)
+		_, err := os.Lstat(marker)
+		if err == nil || (use.IsProvidedByHost() && containsFile(use.Path)) {
+			continue
 		}
+
+		if use.ReadOnly {
+			return abi.WithRemedy(fmt.Errorf("%s is missing or empty, so the shared path %s may not be mounted", use.Path, shared),
+				"provide its files on this host; if it is meant to be empty, run 'touch "+marker+"'")
+		}
+		return abi.WithRemedy(fmt.Errorf("the shared path %s may not be mounted: %w", shared, err),
+			"mount it; if it is one file system on all hosts, run 'touch "+marker+"'; if each host has its own, make the share read-only")
 	}
-	return nil
+	return checkExists(use, "a start creates nothing in a shared path")
+}
+
+// containsFile reports whether a path is a file, or a directory with anything but directories below it.
+func containsFile(path string) (found bool) {
+	resolved, err := filepath.EvalSymlinks(path)
+	if err != nil {
+		return false
+	}
+
+	_ = filepath.WalkDir(resolved, func(_ string, entry fs.DirEntry, err error) error { // an unreadable directory shows no file
+		found = err == nil && !entry.IsDir()
+		if found {
+			return fs.SkipAll
+		}
+		return nil
+	})
+	return found
+}
+
+// checkExists fails if a path is missing. why is the reason that it is not created.
+func checkExists(use bootspec.PathUse, why string) error {
+	_, err := os.Stat(use.Path)
+	if !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+
+	remedy := "mount or restore it"
+	switch {
+	case use.Kind == bootspec.SharePath:
+		remedy += ", or begin with an empty directory: mkdir -p " + use.Path
+	case !use.ReadOnly:
+		remedy += ", or create a new image with truncate and mkfs"
+	}
+	return abi.WithRemedy(fmt.Errorf("%s is missing on this host, and %s", use.Path, why), remedy)
 }

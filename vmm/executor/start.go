@@ -69,6 +69,9 @@ func (v *vm) startInstance(ctx context.Context, action vmm.Action) error {
 	if err := v.claimDisks(action, rec); err != nil {
 		return err
 	}
+	if err := v.claimOriginals(action.Assignment); err != nil {
+		return err
+	}
 	if err := v.createDirs(); err != nil {
 		return fmt.Errorf("create the VM's directories: %w", err)
 	}
@@ -82,10 +85,11 @@ func (v *vm) startInstance(ctx context.Context, action vmm.Action) error {
 	}
 
 	// The refusal counts as an attempt, so that a deploy which has restarted the VM reports it.
-	if err := v.checkReplacesOriginal(ctx, action.Assignment); err != nil {
-		rec.Nix.Up = false // a teardown would delete the interfaces of the original, which have the same names
-		v.beginInstance(rec)
-		return v.failStart(vocab.StartFailed, err)
+	if err := checkNoOriginalIsOn(ctx, action.Assignment); err != nil {
+		return v.refuseNixStart(rec, vocab.OriginalOn, err)
+	}
+	if err := v.checkTakeOverIsComplete(ctx, action.Assignment); err != nil {
+		return v.refuseNixStart(rec, vocab.StartFailed, err)
 	}
 
 	// From here on, the VM reports the new instance.
@@ -429,6 +433,13 @@ func (v *vm) setAlive() {
 // abortStart is failStart for an instance that has no process, but may have resources.
 func (v *vm) abortStart(reason vocab.VMReason, err error) error {
 	v.releaseResources()
+	return v.failStart(reason, err)
+}
+
+// refuseNixStart is failStart for the record of a NixOS VM that has not begun.
+func (v *vm) refuseNixStart(rec *record, reason vocab.VMReason, err error) error {
+	rec.Nix.Up = false // a teardown would delete the interfaces of the original, which have the same names
+	v.beginInstance(rec)
 	return v.failStart(reason, err)
 }
 

@@ -1,23 +1,21 @@
 package executor
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
 	"io/fs"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/bootspec"
 	"github.com/blixard/blixard/vmm/durable"
 	"github.com/blixard/blixard/vmm/executor/isolate"
-	"github.com/blixard/blixard/vmm/guest/abi"
 	"github.com/blixard/blixard/vmm/nix"
 	"github.com/blixard/blixard/vmm/storage"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
@@ -29,7 +27,7 @@ func (v *vm) takeOverFiles(ctx context.Context, assignment *logv1.Assignment, ru
 	assignment = logv1.Shallow(assignment)
 	assignment.Runner = runner
 	assignment.Volumes = slices.DeleteFunc(slices.Clone(assignment.Volumes), func(mount *logv1.VolumeConfig) bool {
-		return !bootspec.HasOwnDisk(assignment.Spec, mount.Disk)
+		return !isTakenOver(assignment.Spec, mount.Disk)
 	})
 
 	dir := v.directoryToCopy(assignment)
@@ -63,15 +61,20 @@ func (v *vm) takeOverFiles(ctx context.Context, assignment *logv1.Assignment, ru
 	return durable.Rename(copied, v.paths.WorkDir())
 }
 
+// isTakenOver reports whether a take-over finds a disk of a spec in its directory. An imported disk has an original of its own.
+func isTakenOver(spec *blixardv1.VMSpec, disk string) bool {
+	return bootspec.HasOwnDisk(spec, disk) && bootspec.OriginOf(spec, disk) == nil
+}
+
 // directoryToCopy returns the directory of a take-over whose files the VM still lacks, or "".
 func (v *vm) directoryToCopy(assignment *logv1.Assignment) string {
-	hasDisks := len(bootspec.OwnDisks(assignment.Spec)) > 0
+	hasDisks := len(bootspec.OwnDisks(assignment.Spec)) > len(bootspec.Imports(assignment.Spec))
 	if !hasDisks && inodeOf(v.paths.WorkDir()) == 0 {
 		return assignment.TakeOver
 	}
 
 	for _, mount := range assignment.Volumes {
-		isWanted := bootspec.HasOwnDisk(assignment.Spec, mount.Disk) && mount.GetVolume().GetTakeOver() != ""
+		isWanted := isTakenOver(assignment.Spec, mount.Disk) && mount.GetVolume().GetTakeOver() != ""
 		if isWanted && v.h.volumes.IsNew(mount.Volume) {
 			return mount.Volume.TakeOver
 		}
@@ -79,9 +82,8 @@ func (v *vm) directoryToCopy(assignment *logv1.Assignment) string {
 	return ""
 }
 
-// checkReplacesOriginal refuses to start a flake beside the VM of microvm.nix that has its name. Each start checks
-// that, also without a take-over, because both would use the same shares, and a rebuild of the host can enable the service again.
-func (v *vm) checkReplacesOriginal(ctx context.Context, assignment *logv1.Assignment) error {
+// checkTakeOverIsComplete refuses to start a VM that lacks the newest files of its original.
+func (v *vm) checkTakeOverIsComplete(ctx context.Context, assignment *logv1.Assignment) error {
 	if assignment.Spec.GetFlake() == nil {
 		return nil
 	}
@@ -92,12 +94,7 @@ func (v *vm) checkReplacesOriginal(ctx context.Context, assignment *logv1.Assign
 	if err := v.forgetCopiedVersionAfterBoot(); err != nil {
 		return err
 	}
-
-	original := cmp.Or(assignment.TakeOver, filepath.Join(bootspec.MicrovmStateDir, assignment.Name))
-	if err := checkOriginalIsOff(ctx, original); err != nil {
-		return fmt.Errorf("%w; only a VM from a take-over has the disks of the original", err)
-	}
-	return v.checkCopiedVersion(assignment.Name)
+	return v.checkCopiedVersion(ctx, assignment)
 }
 
 // splitIntoVolumes moves each image in a directory to its volume, and all other files to the VM's working directory.
@@ -203,7 +200,7 @@ func (v *vm) openMicrovmDirectory(ctx context.Context, assignment *logv1.Assignm
 	return reader, nil
 }
 
-// pathsUsedInPlace returns the shares and images that a VM has at absolute paths, without symlinks. The original has
+// pathsUsedInPlace returns the shares and images that a VM has at absolute paths or imports, without symlinks. The original has
 // created them all, and also its relative shares in dir. So a missing one is an error: its file system may not be mounted,
 // and a start would create an empty one.
 func (v *vm) pathsUsedInPlace(assignment *logv1.Assignment, dir string) (list []string, err error) {
@@ -232,6 +229,13 @@ func (v *vm) pathsUsedInPlace(assignment *logv1.Assignment, dir string) (list []
 			list = append(list, resolved)
 		}
 	}
+
+	// The import reports a fault of these paths.
+	for _, imported := range bootspec.Imports(assignment.Spec) {
+		if resolved, err := v.h.resolveOriginal(imported.Origin.Source, dir, ""); err == nil {
+			list = append(list, resolved)
+		}
+	}
 	return list, nil
 }
 
@@ -244,71 +248,4 @@ func (h *Host) mayTakeOver(path string) bool {
 		}
 	}
 	return false
-}
-
-// checkOriginalIsOff fails if the VM of microvm.nix with a directory runs, or starts at the next boot.
-func checkOriginalIsOff(ctx context.Context, dir string) error {
-	if err := checkServiceIsOff(ctx, originalPrefix+filepath.Base(dir)+".service"); err != nil {
-		return err
-	}
-
-	// A user can start the runner without its service, and a VM without images locks no file.
-	if pid := findHypervisorIn(dir); pid != "" {
-		return abi.WithRemedy(fmt.Errorf("the process %s is a hypervisor in %s, so the VM would run twice", pid, dir), "shut down its guest")
-	}
-	return nil
-}
-
-// originalPrefix begins the names that microvm.nix gives to the service and to the hypervisor of a VM.
-const originalPrefix = "microvm@"
-
-// findHypervisorIn returns the pid of a hypervisor of microvm.nix whose working directory is dir, or "".
-func findHypervisorIn(dir string) string {
-	resolved, err := filepath.EvalSymlinks(dir)
-	if err != nil {
-		return ""
-	}
-
-	// The errors below are those of processes that have ended, or that this user may not inspect.
-	processes, _ := filepath.Glob("/proc/[0-9]*")
-	for _, process := range processes {
-		if cwd, _ := os.Readlink(process + "/cwd"); cwd != resolved {
-			continue
-		}
-		if cmdline, _ := os.ReadFile(process + "/cmdline"); strings.HasPrefix(string(cmdline), originalPrefix) {
-			return filepath.Base(process)
-		}
-	}
-	return ""
-}
-
-// checkServiceIsOff fails if a service of systemd runs, or starts at the next boot.
-func checkServiceIsOff(ctx context.Context, service string) error {
-	out, err := exec.CommandContext(ctx, "systemctl", "show", "--property=ActiveState,UnitFileState,WantedBy,RequiredBy", service).Output()
-	hasAnswer := err == nil && len(out) > 0 // in a chroot, systemctl ignores the request
-	if hasSystemd := hostfs.Exists("/run/systemd/system"); !hasAnswer && !hasSystemd {
-		return nil
-	}
-	if err != nil {
-		return fmt.Errorf("systemctl show %s: %w", service, err)
-	}
-
-	property := map[string]string{}
-	for line := range strings.Lines(string(out)) {
-		name, value, _ := strings.Cut(strings.TrimSpace(line), "=")
-		property[name] = value
-	}
-
-	if state := property["ActiveState"]; state != "inactive" && state != "failed" {
-		return abi.WithRemedy(fmt.Errorf("the service %s is %s, so the VM would run twice", service, state),
-			"stop it with 'systemctl stop "+service+"'")
-	}
-
-	isEnabled := strings.HasPrefix(property["UnitFileState"], "enabled")
-	isWanted := property["WantedBy"] != "" || property["RequiredBy"] != "" // NixOS enables it by Wants=
-	if isEnabled || isWanted {
-		return abi.WithRemedy(fmt.Errorf("the service %s is enabled, so the VM would run twice after a reboot", service),
-			"set autostart = false in microvm.vms, or remove the VM from microvm.autostart")
-	}
-	return nil
 }

@@ -1,6 +1,8 @@
 package executor
 
 import (
+	"cmp"
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -11,8 +13,11 @@ import (
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
 	"github.com/blixard/blixard/vmm/durable"
 	"github.com/blixard/blixard/vmm/nix"
+	"github.com/blixard/blixard/vmm/storage/hostfs"
+	"github.com/blixard/blixard/vmm/storage/original"
 )
 
 // If the first boot after a take-over fails, its user may run the original again. The copy is then outdated, and the
@@ -23,6 +28,15 @@ type copiedVersion struct {
 	Directory string    `json:"directory"`
 	LeftOut   []string  `json:"leftOut"`
 	LastWrite time.Time `json:"lastWrite"`
+	// Named is the directory as in the request, which may contain links.
+	Named string `json:"named"`
+	// Imports has the originals of the imported volumes, by the uid of the volume.
+	Imports map[string]importedVersion `json:"imports,omitempty"`
+}
+
+type importedVersion struct {
+	Path    string `json:"path"`
+	Version string `json:"version"`
 }
 
 func (v *vm) copiedVersionFile() string { return filepath.Join(v.paths.State, "take-over.json") }
@@ -36,7 +50,7 @@ func (v *vm) noteCopiedVersion(assignment *logv1.Assignment, dir string, leftOut
 
 	// The host module writes the reference of the flake at each rebuild of the host.
 	leftOut = append(slices.Clip(leftOut), filepath.Join(dir, "flake"))
-	content, err := json.Marshal(copiedVersion{Directory: dir, LeftOut: leftOut, LastWrite: lastWriteBelow(dir, leftOut)})
+	content, err := json.Marshal(copiedVersion{Directory: dir, Named: assignment.TakeOver, LeftOut: leftOut, LastWrite: lastWriteBelow(dir, leftOut)})
 	if err != nil {
 		return err
 	}
@@ -57,23 +71,67 @@ func (v *vm) forgetCopiedVersionAfterBoot() error {
 	return os.RemoveAll(v.copiedVersionFile())
 }
 
-// checkCopiedVersion fails if the original has written since its directory was copied.
-func (v *vm) checkCopiedVersion(name string) error {
+// readCopiedVersion returns nil if this incarnation has taken nothing over, or has booted.
+func (v *vm) readCopiedVersion() (*copiedVersion, error) {
 	content, err := os.ReadFile(v.copiedVersionFile())
-	if errors.Is(err, fs.ErrNotExist) { // this incarnation has copied nothing, or has booted
-		return nil
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, nil
 	}
 	if err != nil {
+		return nil, err
+	}
+
+	copied := &copiedVersion{Imports: map[string]importedVersion{}}
+	if err := json.Unmarshal(content, copied); err != nil {
+		return nil, fmt.Errorf("read %s: %w", v.copiedVersionFile(), err)
+	}
+	return copied, nil
+}
+
+// noteImportedVersion adds the original of a disk to the version of a take-over, if there is one.
+func (v *vm) noteImportedVersion(disk *importedDisk) error {
+	copied, err := v.readCopiedVersion()
+	if copied == nil {
 		return err
 	}
 
-	var copied copiedVersion
-	if err := json.Unmarshal(content, &copied); err != nil {
-		return fmt.Errorf("read %s: %w", v.copiedVersionFile(), err)
+	copied.Imports[disk.volume.Uid] = importedVersion{Path: disk.path, Version: disk.survey.Version}
+	content, err := json.Marshal(copied)
+	if err != nil {
+		return err
+	}
+	return durable.WriteFile(v.copiedVersionFile(), content, 0o600)
+}
+
+// checkCopiedVersion fails if the original has written since its directory was copied, or its shares were imported.
+func (v *vm) checkCopiedVersion(ctx context.Context, assignment *logv1.Assignment) error {
+	copied, err := v.readCopiedVersion()
+	if copied == nil {
+		return err
+	}
+
+	// The cluster may count the originals as outdated, because it does not know that the guest has never booted.
+	flags := "--reuse-original " + copied.Named
+	for _, imported := range bootspec.Imports(assignment.Spec) {
+		flags += " --reuse-original " + imported.Origin.Source
+	}
+	refusal := func(path string) error {
+		return fmt.Errorf("%s has changed since it was copied, so the VM would start with outdated data; "+
+			"run 'blixard vm delete %s' and repeat the take-over with %s, or keep the VM's data by deleting %s",
+			path, assignment.Name, flags, v.copiedVersionFile())
 	}
 	if lastWriteBelow(copied.Directory, copied.LeftOut).After(copied.LastWrite) {
-		return fmt.Errorf("%s has changed since it was copied, so the VM would start with outdated data; "+
-			"run 'blixard vm delete %s' and repeat the take-over, or keep the VM's data by deleting %s", copied.Directory, name, v.copiedVersionFile())
+		return refusal(copied.Directory)
+	}
+
+	for _, mount := range assignment.Volumes {
+		imported, isImported := copied.Imports[mount.Volume.GetUid()]
+		if !isImported || !hostfs.Exists(imported.Path) { // a deleted original has no newer data
+			continue
+		}
+		if survey, err := original.Inspect(ctx, imported.Path, original.Options{}); err != nil || survey.Version != imported.Version {
+			return cmp.Or(ctx.Err(), refusal(imported.Path))
+		}
 	}
 	return nil
 }

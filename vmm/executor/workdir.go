@@ -118,6 +118,8 @@ func (v *vm) createWorkVolume(ctx context.Context, assignment *logv1.Assignment,
 		return nil
 	case mount.Volume.TakeOver != "":
 		return fmt.Errorf("%s was not taken over yet", mount.Volume.TakeOver)
+	case bootspec.OriginOf(assignment.Spec, mount.Disk) != nil: // a user has given up the imported data, and the runner formats nothing
+		return v.h.volumes.Create(mount.Volume, storage.FillFormatted(ctx, mount.Volume))
 	case isDirectoryMount(mount):
 		return v.h.volumes.Create(mount.Volume, storage.FillDirectory)
 	case mount.Directory == nil:

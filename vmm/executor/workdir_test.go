@@ -156,7 +156,7 @@ func TestMissingImageOfTheHostIsNoticedWithoutTheRecordOfTheVM(t *testing.T) {
 	t.Parallel()
 	image := filepath.Join(t.TempDir(), "db.img")
 	r := newMarkingRunner(t, "", image)
-	a := flakeWith(&blixardv1.MicrovmConfig{HostVolumes: []string{image}})
+	a := flakeWith(&blixardv1.MicrovmConfig{Mounts: []*blixardv1.MicrovmMount{{Source: image, Kind: blixardv1.MountKind_MOUNT_KIND_IMAGE}}})
 	r.wantMarks(a, image, "1")
 
 	r.must(vmm.Remove, newInstance("1-1", 1), a) // as after a restore of the cluster

@@ -9,22 +9,24 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strings"
 	"time"
 )
 
-// copyOrBuild copies a job's runner if it was built elsewhere, and otherwise builds it. The results
-// are the runner, with busy incremented, and its lock file.
-func (b *Builder) copyOrBuild(ctx context.Context, f *flight, j *job) (*runner, string, error) {
+// copyOrBuild copies a job's path if it was built elsewhere, and otherwise builds it. The results are the path and its
+// lock file. The caller must decrement the busy count of a path that is not nil, also after an error.
+func (b *Builder) copyOrBuild(ctx context.Context, f *flight, j *job) (*heldPath, string, error) {
 	if wanted := j.wantedPath(); wanted != "" {
-		r, err := b.copyRunner(ctx, f, j)
+		r, err := b.copyPath(ctx, f.log, wanted, j.holderAddresses())
 		switch {
 		case err == nil:
-			return r, j.request.Want.GetLocked(), nil
+			return r, j.request.Want.GetLocked(), j.checkResult(r)
 		case isFinalFailure(ctx, err):
 			return nil, "", err
+		case j.request.Derivation != "":
+			r, err := b.buildDerivation(ctx, f, j)
+			return r, "", err
 		case len(j.request.Files) == 0:
-			return nil, "", fmt.Errorf("can't find or copy %s: %w", wanted, err)
+			return nil, "", fmt.Errorf("%w %s: %w", ErrUnavailable, wanted, err)
 		}
 
 		f.log.logStatus("can't find or copy %s: building it on this host", wanted)
@@ -34,25 +36,85 @@ func (b *Builder) copyOrBuild(ctx context.Context, f *flight, j *job) (*runner, 
 		}
 	}
 
-	logWait := func(ahead int) { f.log.logStatus("waiting to build, after %d others", ahead) }
-	if err := b.builds.acquireSlot(ctx, logWait); err != nil {
+	ctx, end, err := b.beginBuild(ctx, f)
+	if err != nil {
 		return nil, "", err
 	}
-	defer b.builds.releaseSlot()
-
-	ctx, cancel := context.WithTimeoutCause(ctx, b.cfg.Timeout, ErrTimeout)
-	defer cancel()
+	defer end()
 	return b.buildFlake(ctx, f, j)
 }
 
-// isFinalFailure reports whether another source of a runner can't help after err.
+// beginBuild waits for a slot, and returns the context of a build. The caller must call end.
+func (b *Builder) beginBuild(ctx context.Context, f *flight) (_ context.Context, end func(), _ error) {
+	logWait := func(ahead int) { f.log.logStatus("waiting to build, after %d others", ahead) }
+	if err := b.builds.acquireSlot(ctx, logWait); err != nil {
+		return nil, nil, err
+	}
+
+	ctx, cancel := context.WithTimeoutCause(ctx, b.cfg.Timeout, ErrTimeout)
+	return ctx, func() {
+		cancel()
+		b.builds.releaseSlot()
+	}, nil
+}
+
+// buildDerivation gets the derivation of a job, and builds the wanted path from it. The caller must decrement the busy
+// count of a path that is not nil, also after an error.
+func (b *Builder) buildDerivation(ctx context.Context, f *flight, j *job) (*heldPath, error) {
+	wanted := j.wantedPath()
+	f.log.logStatus("can't find or copy %s: building it on this host", wanted)
+	derivation, err := b.copyPath(ctx, f.log, j.request.Derivation, j.sourceAddresses())
+	if err != nil && isFinalFailure(ctx, err) {
+		return nil, err
+	}
+	if err != nil {
+		return nil, fmt.Errorf("%w %s or its derivation: %w", ErrUnavailable, wanted, err)
+	}
+	defer b.release(derivation) // the root lasts through the wait for a slot
+
+	ctx, end, err := b.beginBuild(ctx, f)
+	if err != nil {
+		return nil, err
+	}
+	defer end()
+
+	begin := time.Now()
+	f.log.logStatus("building %s with Nix %s", derivation.Path, b.version)
+	build := command{what: "the build of " + j.request.Name, log: f.log}
+	dir, path, err := b.realiseRoot(ctx, build, derivation.Path+"!out")
+	if err != nil {
+		return nil, err
+	}
+	if path != wanted {
+		discardRoot(dir)
+		return nil, fmt.Errorf("the derivation %s builds %s, and the spec has the store_path %s", derivation.Path, path, wanted)
+	}
+	return b.holdBuilt(ctx, f, dir, path, begin)
+}
+
+// holdBuilt holds the runner that a build has rooted in dir. The caller must decrement the busy count of a path that is
+// not nil, also after an error.
+func (b *Builder) holdBuilt(ctx context.Context, f *flight, dir, path string, begin time.Time) (*heldPath, error) {
+	built, err := b.inspectRoot(ctx, dir, path)
+	if err != nil {
+		return nil, err
+	}
+	if err := built.checkIsRunner(); err != nil {
+		return built, err
+	}
+
+	f.log.logStatus("built %s in %s, %d MiB with all dependencies", path, roundedSince(begin), built.ClosureBytes>>20)
+	return built, nil
+}
+
+// isFinalFailure reports whether another source of a path can't help after err.
 func isFinalFailure(ctx context.Context, err error) bool {
-	return ctx.Err() != nil || errors.Is(err, ErrFull) || errors.Is(err, ErrShape)
+	return ctx.Err() != nil || errors.Is(err, ErrFull) || errors.Is(err, errDamaged)
 }
 
 // useCached returns the runner that is cached under a job's key, with busy incremented, and its lock file. The runner
 // is nil if there is none.
-func (b *Builder) useCached(j *job) (*runner, string) {
+func (b *Builder) useCached(j *job) (*heldPath, string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 
@@ -65,7 +127,7 @@ func (b *Builder) useCached(j *job) (*runner, string) {
 
 // buildFlake evaluates and builds a job in a temporary directory. The caller must decrement the busy count of a
 // runner that is not nil, also after an error.
-func (b *Builder) buildFlake(ctx context.Context, f *flight, j *job) (_ *runner, _ string, err error) {
+func (b *Builder) buildFlake(ctx context.Context, f *flight, j *job) (_ *heldPath, _ string, err error) {
 	begin := time.Now()
 	work, err := os.MkdirTemp(b.workRoot(), "build-")
 	if err != nil {
@@ -95,21 +157,16 @@ func (b *Builder) buildFlake(ctx context.Context, f *flight, j *job) (_ *runner,
 	if err != nil {
 		return nil, "", err
 	}
-	built, err := b.inspectRoot(ctx, f.log, dir, path, nil)
+	built, err := b.holdBuilt(ctx, f, dir, path, begin)
 	if err != nil {
-		return nil, "", err
-	}
-
-	if err := b.cacheRunner(built, j, locked); err != nil {
 		return built, "", err
 	}
-	f.log.logStatus("built %s in %s, %d MiB with all dependencies", path, roundedSince(begin), built.ClosureBytes>>20)
-	return built, locked, nil
+	return built, locked, b.cacheRunner(built, j, locked)
 }
 
 // cacheRunner stores a runner under the job's key, and under the key of the same request with the
 // resulting lock file.
-func (b *Builder) cacheRunner(r *runner, j *job, locked string) error {
+func (b *Builder) cacheRunner(r *heldPath, j *job, locked string) error {
 	if err := b.setKey(r, j.key, locked); err != nil {
 		return err
 	}
@@ -155,7 +212,7 @@ func (b *Builder) evaluateFlake(ctx context.Context, f *flight, j *job, flake st
 		return "", err
 	}
 
-	if !isStorePath(out) || !strings.HasSuffix(out, ".drv") {
+	if !isStorePath(out) || !isDerivation(out) {
 		return "", fmt.Errorf("%w: %s returned %.120q, not one derivation", ErrShape, c.what, out)
 	}
 	return out, nil

@@ -18,7 +18,6 @@ import (
 
 	"github.com/blixard/blixard/nixflake"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 func logOf(req *Request) *bytes.Buffer {
@@ -101,7 +100,6 @@ func TestKeyCoversExactlyNixInput(t *testing.T) {
 		"text":   func(req *Request) { req.Files[0].Text = "{  }" },
 		"path":   func(req *Request) { req.Files[1].Path = "b" },
 		"digest": func(req *Request) { req.Files[1].Digest = "e" },
-		"unpack": func(req *Request) { req.Files[1].Unpack = true },
 		"text for digest": func(req *Request) {
 			req.Files[1].Text = "d"
 			req.Files[1].Digest = ""
@@ -173,8 +171,8 @@ func TestDamagedCacheEntryIsRepaired(t *testing.T) {
 	req := scriptRequest(t, "1-7", "web", runnerScript)
 	b := h.openBuilder()
 	r := mustBuild(t, b, req)
-	dir := b.runners[r.StorePath].dir
-	if reg := b.runners[r.StorePath].Registered; !strings.HasPrefix(reg, h.dir) {
+	dir := b.held[r.StorePath].dir
+	if reg := b.held[r.StorePath].Registered; !strings.HasPrefix(reg, h.dir) {
 		t.Fatalf("where Nix registers it was not found: %q", reg)
 	}
 	gc := func() { h.runNix("nix-store", "--gc") }
@@ -193,17 +191,17 @@ func TestDamagedCacheEntryIsRepaired(t *testing.T) {
 		{"the path behind its back", func(dir string) {
 			h.runNix("nix-store", "--delete", "--ignore-liveness", r.StorePath)
 		}},
-		{"runner.json", func(dir string) {
-			os.WriteFile(filepath.Join(dir, "runner.json"), []byte(`{"path":"`+r.StorePath), 0o600)
+		{"root.json", func(dir string) {
+			os.WriteFile(filepath.Join(dir, "root.json"), []byte(`{"path":"`+r.StorePath), 0o600)
 		}},
-		{"half a runner.json", func(dir string) {
-			os.Rename(filepath.Join(dir, "runner.json"), filepath.Join(dir, "runner.json.new"))
+		{"half a root.json", func(dir string) {
+			os.Rename(filepath.Join(dir, "root.json"), filepath.Join(dir, "root.json.new"))
 		}},
 		{"the whole of it", func(dir string) { os.RemoveAll(dir) }},
 	} {
 		for _, reopen := range []bool{false, true} {
 			name := fmt.Sprintf("%s, reopened %v", c.name, reopen)
-			if !reopen && strings.Contains(c.name, "runner.json") {
+			if !reopen && strings.Contains(c.name, "root.json") {
 				continue // only Open reads the file
 			}
 			h.takeCalls()
@@ -224,7 +222,7 @@ func TestDamagedCacheEntryIsRepaired(t *testing.T) {
 			if !fileExists(r.StorePath) {
 				t.Fatalf("%s: the garbage collector took it", name)
 			}
-			if left, _ := os.ReadDir(b.runnersRoot()); len(left) != 1 {
+			if left, _ := os.ReadDir(b.rootsDir()); len(left) != 1 {
 				t.Errorf("%s: %v", name, left)
 			}
 			h.takeCalls()
@@ -238,7 +236,7 @@ func TestDamagedCacheEntryIsRepaired(t *testing.T) {
 			if got := b.Roots(); len(got) != 1 || !slices.Equal(got["1-7"], []string{r.StorePath}) {
 				t.Errorf("%s: %v", name, got)
 			}
-			dir = b.runners[r.StorePath].dir
+			dir = b.held[r.StorePath].dir
 		}
 	}
 }
@@ -522,12 +520,8 @@ func TestLockPinsInputsUntilFresh(t *testing.T) {
 		}
 	}
 	commit("# one\n" + runnerScript)
-	files, err := nixflake.Render("cluster", nixflake.VM{Name: "web", UID: "1-7", Spec: &blixardv1.VMSpec{
-		Source: &blixardv1.VMSpec_Flake{Flake: &blixardv1.Flake{From: &blixardv1.Flake_Ref{Ref: "git+file://" + repo}}},
-	}}, nixflake.Pins{})
-	if err != nil {
-		t.Fatal(err)
-	}
+	flake := `{ inputs.source.url = "git+file://` + repo + `"; outputs = { source, ... }: { inherit (source) packages; }; }`
+	files := []nixflake.File{{Path: "flake.nix", Text: flake}}
 	req := Request{UID: "1-7", Name: "web", Files: files}
 	b := h.openBuilder()
 	one := mustBuild(t, b, req)
@@ -560,7 +554,7 @@ func TestLockPinsInputsUntilFresh(t *testing.T) {
 	elsewhere := newHost(t)
 	req.Want = &logv1.Runner{StorePath: strings.Replace(one.StorePath, h.store, elsewhere.store, 1), Locked: one.Locked}
 	req.Addresses = []string{"10.0.0.1:7946"}
-	elsewhere.cfg.Peer = func(context.Context, string, string) (io.ReadCloser, error) { return nil, errors.New("it is on fire") }
+	elsewhere.cfg.Peers = &peers{}
 	log := logOf(&req)
 	eb := elsewhere.openBuilder()
 	got := mustBuild(t, eb, req)
@@ -570,7 +564,7 @@ func TestLockPinsInputsUntilFresh(t *testing.T) {
 	if script, _ := os.ReadFile(filepath.Join(got.StorePath, "bin/microvm-run")); len(script) == 0 {
 		t.Error("nothing was built")
 	}
-	for _, s := range []string{"failed to copy from 10.0.0.1:7946: it is on fire", ": building it on this host"} {
+	for _, s := range []string{"failed to copy from 10.0.0.1:7946: no route to host", ": building it on this host"} {
 		if !strings.Contains(log.String(), s) {
 			t.Errorf("the log does not say %q: %s", s, log)
 		}

@@ -35,6 +35,8 @@ var (
 	ErrShape = errors.New("not a microvm.nix runner")
 	// ErrNotHeld means that a path has no GC root here.
 	ErrNotHeld = errors.New("not held here")
+	// ErrUnavailable means that no store, substituter or peer has provided a path, and that this host has nothing to build it from.
+	ErrUnavailable = errors.New("can't find or copy")
 )
 
 // Config configures a Builder.
@@ -56,29 +58,35 @@ type Config struct {
 	// Jobs is the number of concurrent builds. The default is one per 2 GiB of memory or per two CPUs,
 	// whichever is lower.
 	Jobs int
-	// Peer opens a closure on another host, in the format of `nix-store --export`. The builder closes
-	// the stream. Nil disables copying.
-	Peer func(ctx context.Context, address, storePath string) (io.ReadCloser, error)
+	// Peers reaches the stores of other hosts. Nil disables copying.
+	Peers Peers
 	// Log receives messages for operators. Nil discards them.
 	Log *slog.Logger
+}
+
+// Peers reads the closures that other hosts keep.
+type Peers interface {
+	// ListClosure returns the closure of a store path, with dependencies first.
+	ListClosure(ctx context.Context, address, storePath string) ([]string, error)
+	// OpenClosure opens some paths of that closure, in the format of `nix-store --export`. Close interrupts a Read.
+	OpenClosure(ctx context.Context, address, storePath string, paths []string) (io.ReadCloser, error)
 }
 
 // Request asks for the runner of one VM.
 type Request struct {
 	// UID is the holder of the runner. Name selects the attribute packages.SYSTEM.Name.
 	UID, Name string
-	// Files are the flake. Open provides the content of files with a digest. Without files, Want can
-	// only be copied.
+	// Files are the flake. Open provides the content of files with a digest. Without files, Want is
+	// required.
 	Files []nixflake.File
 	Open  func(digest string) (io.ReadCloser, error)
 	// Fresh bypasses the cache, and builds from the newest versions of unlocked inputs.
 	Fresh bool
-	// Want is a runner that some host has built from the same files. Addresses are the hosts that have
-	// it.
+	// Want is the runner, if its store path is known. Addresses are the hosts that have it.
 	Want      *logv1.Runner
 	Addresses []string
-	// Closure is the digest of a Flake.closure that contains Want; empty: none.
-	Closure string
+	// Derivation builds Want, in place of Files. Source is the address of a host that has Derivation, or without one, Want.
+	Derivation, Source string
 	// Log receives progress and build output, line by line, and may be nil. A cached build writes
 	// nothing. A blocking Log delays the build.
 	Log io.Writer
@@ -99,19 +107,21 @@ type Builder struct {
 	evaluations *queue
 
 	mu      sync.Mutex
-	runners map[string]*runner // by store path
-	keys    map[string]*runner // by cache key
-	latest  map[string]string  // by uid: the newest result of Build, until SetRoots names it
-	flights map[string]*flight // by job.flightID
-	nextDir int                // number of the next runner's directory
+	held    map[string]*heldPath     // by store path
+	keys    map[string]*heldPath     // by cache key
+	latest  map[string]string        // by uid: the newest result of Build or Fetch, until SetRoots names it
+	flights map[string]*flight       // by job.flightID
+	copying map[string]chan struct{} // by store path; closed at the end of the copy
+	nextDir int                      // number of the next root's directory
 	closing bool
+	closed  chan struct{} // closed when closing is set
 	running sync.WaitGroup
 }
 
 // systems has the Nix system of each supported GOARCH.
 var systems = map[string]string{"amd64": "x86_64-linux", "arm64": "aarch64-linux"}
 
-// Open locks the directory, locates Nix, and loads the runners of an earlier Builder. The error wraps ErrNoNix if this
+// Open locks the directory, locates Nix, and loads the roots of an earlier Builder. The error wraps ErrNoNix if this
 // host can't build.
 func Open(cfg Config) (*Builder, error) {
 	system, ok := systems[runtime.GOARCH]
@@ -123,7 +133,7 @@ func Open(cfg Config) (*Builder, error) {
 	}
 
 	b := newBuilder(cfg.withDefaults(), system)
-	for _, dir := range []string{b.workRoot(), b.runnersRoot(), b.homeDir()} {
+	for _, dir := range []string{b.workRoot(), b.rootsDir(), b.homeDir()} {
 		if err := os.MkdirAll(dir, 0o700); err != nil {
 			return nil, fmt.Errorf("open the builder: %w", err)
 		}
@@ -136,6 +146,7 @@ func Open(cfg Config) (*Builder, error) {
 		_ = b.guard.Close()
 		return nil, err
 	}
+	b.running.Go(b.releaseExpiredUntilClosed)
 	return b, nil
 }
 
@@ -158,11 +169,13 @@ func newBuilder(cfg Config, system string) *Builder {
 		imports:     newQueue(maxCopies),
 		exports:     newQueue(maxCopies),
 		evaluations: newQueue(1),
-		runners:     map[string]*runner{},
-		keys:        map[string]*runner{},
+		held:        map[string]*heldPath{},
+		keys:        map[string]*heldPath{},
 		latest:      map[string]string{},
 		flights:     map[string]*flight{},
+		copying:     map[string]chan struct{}{},
 		nextDir:     1,
+		closed:      make(chan struct{}),
 	}
 }
 
@@ -174,7 +187,7 @@ func (b *Builder) load() error {
 	if err := emptyDir(b.workRoot()); err != nil {
 		return err
 	}
-	return b.loadRunners()
+	return b.loadHeldPaths()
 }
 
 // maxCopies limits concurrent imports, and separately exports. Copies need little memory, so they do
@@ -282,6 +295,9 @@ func (b *Builder) System() string { return b.system }
 // Close cancels running builds, and keeps all roots.
 func (b *Builder) Close() error {
 	b.mu.Lock()
+	if !b.closing {
+		close(b.closed)
+	}
 	b.closing = true
 	for _, f := range b.flights {
 		f.cancel(errClosed)
@@ -303,21 +319,46 @@ func (b *Builder) Build(ctx context.Context, req Request) (*logv1.Runner, error)
 	if err := req.validate(); err != nil {
 		return nil, err
 	}
-	if err := ctx.Err(); err != nil {
+
+	r, locked, err := b.runJob(ctx, b.newJob(req))
+	if err != nil {
 		return nil, err
 	}
+	return r.toProto(locked), nil
+}
+
+// Fetch is Build for a store path of any kind, which it takes from the store, a substituter or one of the addresses.
+// It never builds.
+func (b *Builder) Fetch(ctx context.Context, holder, storePath string, addresses []string) error {
+	req := Request{UID: holder, Name: holder, Want: &logv1.Runner{StorePath: storePath}, Addresses: addresses}
+	if err := req.validate(); err != nil {
+		return err
+	}
+
 	j := b.newJob(req)
+	j.acceptsAnyPath = true
+	_, _, err := b.runJob(ctx, j)
+	return err
+}
+
+// runJob returns the path of a job and its lock file, and holds the path for the job's uid.
+func (b *Builder) runJob(ctx context.Context, j *job) (*heldPath, string, error) {
+	if err := ctx.Err(); err != nil {
+		return nil, "", err
+	}
 
 	b.mu.Lock()
 	if b.closing {
 		b.mu.Unlock()
-		return nil, errClosed
+		return nil, "", errClosed
 	}
 	if r, locked := b.findExisting(j); r != nil {
-		err := b.addHolders(r, req.UID)
-		b.latest[req.UID] = r.Path
-		b.mu.Unlock()
-		return r.toProto(locked), err
+		defer b.mu.Unlock()
+		if err := j.checkResult(r); err != nil {
+			return nil, "", err
+		}
+		b.latest[j.request.UID] = r.Path
+		return r, locked, b.addHolders(r, j.request.UID)
 	}
 
 	f := b.joinFlight(j)
@@ -326,11 +367,11 @@ func (b *Builder) Build(ctx context.Context, req Request) (*logv1.Runner, error)
 	return f.awaitResult(ctx, b, j)
 }
 
-// findExisting returns a job's runner and lock file if they are available without running Nix. The
+// findExisting returns a job's path and lock file if they are available without running Nix. The
 // caller holds b.mu.
-func (b *Builder) findExisting(j *job) (*runner, string) {
+func (b *Builder) findExisting(j *job) (*heldPath, string) {
 	if wanted := j.wantedPath(); wanted != "" {
-		if r := b.ifValid(b.runners[wanted]); r != nil {
+		if r := b.ifValid(b.held[wanted]); r != nil {
 			return r, j.request.Want.GetLocked()
 		}
 		return nil, ""
@@ -342,7 +383,7 @@ func (b *Builder) findExisting(j *job) (*runner, string) {
 	return b.findByKey(j)
 }
 
-func (b *Builder) findByKey(j *job) (*runner, string) {
+func (b *Builder) findByKey(j *job) (*heldPath, string) {
 	r := b.ifValid(b.keys[j.key])
 	if r == nil {
 		return nil, ""
@@ -361,6 +402,8 @@ func (req *Request) validate() error {
 		return fmt.Errorf("nix: %.80q is not a valid name of a VM", req.Name)
 	case wanted != "" && !isStorePath(wanted):
 		return fmt.Errorf("nix: %.120q is not a store path", wanted)
+	case req.Derivation != "" && (!isStorePath(req.Derivation) || !isDerivation(req.Derivation)):
+		return fmt.Errorf("nix: %.120q is not a derivation", req.Derivation)
 	case mustBuild && len(req.Files) == 0:
 		return errors.New("nix: the order has neither files nor the path of a build")
 	}

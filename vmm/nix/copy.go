@@ -2,18 +2,44 @@ package nix
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
+	"path/filepath"
+	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
 
-	"github.com/klauspost/compress/zstd"
+	"github.com/blixard/blixard/nixflake/nixstore"
 )
 
-// copyRunner gets the job's wanted path from the local store, a substituter or a peer, without
-// building.
-func (b *Builder) copyRunner(ctx context.Context, f *flight, j *job) (*runner, error) {
-	logWait := func(ahead int) { f.log.logStatus("waiting to copy, after %d others", ahead) }
+// store returns the Nix store of this host. what describes its commands in errors, and l, which may be nil, gets their messages.
+func (b *Builder) store(what string, l *log) nixstore.Store {
+	return nixstore.Store{Run: func(ctx context.Context, args []string, stdin io.Reader, stdout io.Writer) error {
+		return b.runCommand(ctx, command{what: what, program: b.tools.store, args: args, stdin: io.NopCloser(stdin), stdout: stdout, log: l})
+	}}
+}
+
+// listClosure returns a store path and all paths that it depends on, with dependencies first.
+func (b *Builder) listClosure(ctx context.Context, path string) ([]string, error) {
+	return b.store("the closure of "+path, nil).Closure(ctx, path)
+}
+
+// copyPath holds a path from the local store, a substituter or a peer, without building. The error is that of the last try.
+// The caller must decrement the result's busy count.
+func (b *Builder) copyPath(ctx context.Context, l *log, path string, addresses []string) (*heldPath, error) {
+	// A build and a preparation often need the same path, which must not travel twice.
+	endTurn, err := b.awaitTurn(ctx, path)
+	if err != nil {
+		return nil, err
+	}
+	defer endTurn()
+	if r := b.useHeld(path); r != nil {
+		return r, nil
+	}
+
+	logWait := func(ahead int) { l.logStatus("waiting to copy, after %d others", ahead) }
 	if err := b.imports.acquireSlot(ctx, logWait); err != nil {
 		return nil, err
 	}
@@ -22,133 +48,209 @@ func (b *Builder) copyRunner(ctx context.Context, f *flight, j *job) (*runner, e
 	ctx, cancel := context.WithTimeoutCause(ctx, b.cfg.Timeout, ErrTimeout)
 	defer cancel()
 
-	begin := time.Now()
-	r, source, err := b.copyFromAnySource(ctx, f, j)
-	if err != nil {
-		return nil, err
-	}
-	f.log.logStatus("copied %s from %s in %s", j.wantedPath(), source, roundedSince(begin))
-	return r, nil
-}
-
-// copyFromAnySource tries the store and its substituters, the uploaded closure, and then each peer. It returns the
-// runner with a description of its source, or the error of the last try.
-func (b *Builder) copyFromAnySource(ctx context.Context, f *flight, j *job) (_ *runner, source string, _ error) {
-	f.log.logStatus("looking for %s in the store and its substituters", j.wantedPath())
-	r, err := b.realiseWanted(ctx, f, j)
-	if err == nil {
-		return r, "the store or a substituter", nil
-	}
-
-	if j.request.Closure != "" && ctx.Err() == nil {
-		r, err = b.copyFromUpload(ctx, f, j)
-		if err == nil {
-			return r, "the uploaded closure", nil
-		}
-	}
-
-	for _, address := range j.request.Addresses {
-		if b.cfg.Peer == nil || isFinalFailure(ctx, err) {
+	r, err := b.findOrSubstitute(ctx, l, path)
+	for _, address := range addresses {
+		if err == nil || b.cfg.Peers == nil || isFinalFailure(ctx, err) {
 			break
 		}
 
-		f.log.logStatus("copying %s from %s", j.wantedPath(), address)
-		r, err = b.copyFromPeer(ctx, f, j, address)
-		if err == nil {
-			return r, address, nil
+		r, err = b.copyFromPeer(ctx, l, path, address)
+		if err != nil {
+			l.logStatus("failed to copy from %s: %v", address, err)
 		}
-		f.log.logStatus("failed to copy from %s: %v", address, err)
 	}
-	return nil, "", err
+	return r, err
 }
 
-func (b *Builder) copyFromUpload(ctx context.Context, f *flight, j *job) (*runner, error) {
-	if err := b.importUpload(ctx, j, f.log); err != nil {
-		return nil, err
+// awaitTurn waits until no other flight copies a path. The caller must call end.
+func (b *Builder) awaitTurn(ctx context.Context, path string) (end func(), _ error) {
+	for {
+		b.mu.Lock()
+		other := b.copying[path]
+		if other == nil {
+			break
+		}
+		b.mu.Unlock()
+
+		select {
+		case <-other:
+		case <-ctx.Done():
+			return nil, context.Cause(ctx)
+		}
 	}
-	return b.realiseWanted(ctx, f, j)
+	defer b.mu.Unlock()
+
+	done := make(chan struct{})
+	b.copying[path] = done
+	return func() {
+		b.mu.Lock()
+		defer b.mu.Unlock()
+		delete(b.copying, path)
+		close(done)
+	}, nil
 }
 
-func (b *Builder) copyFromPeer(ctx context.Context, f *flight, j *job, address string) (*runner, error) {
-	if err := b.importClosure(ctx, address, j.wantedPath(), f.log); err != nil {
-		return nil, err
-	}
-	return b.realiseWanted(ctx, f, j)
-}
+// findOrSubstitute holds a path if the store or a substituter has it.
+func (b *Builder) findOrSubstitute(ctx context.Context, l *log, path string) (*heldPath, error) {
+	begin := time.Now()
+	l.logStatus("looking for %s in the store and its substituters", path)
 
-// realiseWanted roots the job's wanted path, if the store or a substituter has it. Realising an output path never
-// builds, because the path is not a derivation.
-func (b *Builder) realiseWanted(ctx context.Context, f *flight, j *job) (*runner, error) {
-	search := command{what: "the search for " + j.wantedPath(), log: f.log}
 	options := []string{"--option", "connect-timeout", "5", "--option", "download-attempts", "2"}
-	dir, path, err := b.realiseRoot(ctx, search, j.wantedPath(), options...)
+	if isDerivation(path) { // binary caches have none
+		options = withoutSubstitutes
+	}
+	dir, rooted, err := b.realiseRoot(ctx, command{what: "the search for " + path, log: l}, path, options...)
 	if err != nil {
 		return nil, err
 	}
-	return b.inspectRoot(ctx, f.log, dir, path, j.request.Want)
+
+	r, err := b.inspectRoot(ctx, dir, rooted)
+	if err != nil {
+		l.logStatus("%v", err)
+		return nil, err
+	}
+	l.logStatus("took %s from the store or a substituter in %s", path, roundedSince(begin))
+	return r, nil
 }
 
-// maxUploadWindow limits the memory that the decompression of an upload uses, in bytes.
-const maxUploadWindow = 128 << 20
-
-// importUpload imports Request.Closure.
-func (b *Builder) importUpload(ctx context.Context, j *job, l *log) error {
-	upload, err := j.request.Open(j.request.Closure)
+// copyFromPeer completes the closure of a path with what another host has, and holds it.
+func (b *Builder) copyFromPeer(ctx context.Context, l *log, path, address string) (*heldPath, error) {
+	closure, err := b.listOfPeer(ctx, path, address)
 	if err != nil {
-		return fmt.Errorf("open the uploaded closure: %w", err)
+		return nil, err
 	}
-	defer upload.Close()
 
-	// A decoder without concurrency has no goroutines to end, and must not be closed during a read.
-	decoder, err := zstd.NewReader(upload, zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxWindow(maxUploadWindow))
-	if err != nil {
-		return fmt.Errorf("decompress the uploaded closure: %w", err)
+	begin := time.Now()
+	t := &transfer{Builder: b, log: l, path: path, address: address}
+	for attempt := 1; ; attempt++ {
+		r, err := t.run(ctx, closure)
+		if err == nil {
+			l.logStatus("copied %d of %d paths (%.1f MiB) from %s in %s",
+				t.paths, len(closure), float64(t.bytes.Load())/(1<<20), address, roundedSince(begin))
+			return r, nil
+		}
+
+		if !errors.Is(err, nixstore.ErrIncomplete) || attempt == nixstore.Attempts {
+			return nil, err
+		}
+		l.logStatus("beginning again: %v", err)
 	}
-	_, err = b.importStream(ctx, j.wantedPath(), io.NopCloser(decoder), l)
-	return err
 }
 
-// importStream imports the closure of path, and returns the imported paths, one a line.
-func (b *Builder) importStream(ctx context.Context, path string, stream io.ReadCloser, l *log) (string, error) {
-	return b.commandOutput(ctx, command{
-		what:    "the import of " + path,
-		program: b.tools.store,
-		args:    []string{"--import"},
-		stdin:   stream,
-		log:     l,
-	})
+// listOfPeer returns the closure of a path, as another host lists it.
+func (b *Builder) listOfPeer(ctx context.Context, path, address string) ([]string, error) {
+	ctx, cancel := context.WithTimeoutCause(ctx, b.idleTimeout, fmt.Errorf("received no list of paths for %s", b.idleTimeout))
+	defer cancel()
+	closure, err := b.cfg.Peers.ListClosure(ctx, address, path)
+	if err != nil {
+		return nil, err
+	}
+
+	// Nix would follow a link outside of the store.
+	isForeign := func(listed string) bool { return !isStorePath(listed) || filepath.Dir(listed) != filepath.Dir(path) }
+	if i := slices.IndexFunc(closure, isForeign); i >= 0 {
+		return nil, fmt.Errorf("the host lists %.120q, which is not a path in the store", closure[i])
+	}
+	if !slices.Contains(closure, path) {
+		return nil, fmt.Errorf("the host lists a closure without %s", path)
+	}
+	return closure, nil
+}
+
+// transfer copies the closure of one path from one peer.
+type transfer struct {
+	*Builder
+	log           *log
+	path, address string
+	// paths and bytes count what has arrived in all attempts, before compression.
+	paths int
+	bytes atomic.Uint64
+}
+
+// run makes one attempt.
+func (t *transfer) run(ctx context.Context, closure []string) (*heldPath, error) {
+	missing, err := t.FindMissing(ctx, closure)
+	if err != nil {
+		return nil, err
+	}
+
+	t.log.logStatus("copying %d of the %d paths of %s from %s", len(missing), len(closure), t.path, t.address)
+	for paths := range slices.Chunk(missing, nixstore.PathsPerMessage) {
+		if err := t.importPaths(ctx, paths); err != nil {
+			return nil, err
+		}
+		t.paths += len(paths)
+	}
+	return t.holdImported(ctx, t.path)
 }
 
 // peerIdleTimeout is how long a peer may send no data.
 const peerIdleTimeout = time.Minute
 
-// importClosure imports a closure from another host.
-func (b *Builder) importClosure(ctx context.Context, address, path string, l *log) error {
+func (t *transfer) importPaths(ctx context.Context, paths []string) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 
-	peer, err := b.cfg.Peer(ctx, address, path)
+	peer, err := t.cfg.Peers.OpenClosure(ctx, t.address, t.path, paths)
 	if err != nil {
 		return err
 	}
 	defer peer.Close()
 
-	giveUp := func() { cancel(fmt.Errorf("received no data for %s", b.idleTimeout)) }
-	out, err := b.importStream(ctx, path, withIdleTimeout(peer, b.idleTimeout, giveUp), l)
+	giveUp := func() { cancel(fmt.Errorf("received no data for %s", t.idleTimeout)) }
+	imported, err := t.importStream(ctx, t.path, countingReader{withIdleTimeout(peer, t.idleTimeout, giveUp), t})
 	if err != nil {
 		return err
 	}
 
-	// A peer may send another closure than the requested one.
-	for line := range strings.Lines(out) {
-		if strings.TrimSpace(line) == path {
-			return nil
+	for _, path := range imported {
+		if !slices.Contains(paths, path) {
+			return fmt.Errorf("received %.200q, which was not requested", path)
 		}
 	}
-	return fmt.Errorf("received %.200q, not %s", lastLine(out), path)
+	return nil
 }
 
-func lastLine(s string) string { return s[strings.LastIndexByte(s, '\n')+1:] }
+// countingReader adds to the bytes of a transfer, and logs its progress.
+type countingReader struct {
+	io.ReadCloser
+	transfer *transfer
+}
+
+func (r countingReader) Read(p []byte) (int, error) {
+	const bytesPerLine = 64 << 20
+
+	n, err := r.ReadCloser.Read(p)
+	after := r.transfer.bytes.Add(uint64(n))
+	if before := after - uint64(n); before/bytesPerLine != after/bytesPerLine {
+		r.transfer.log.logStatus("received %d MiB", after>>20)
+	}
+	return n, err
+}
+
+// importStream imports a part of the closure of path, and returns the paths in the stream, which it closes.
+func (b *Builder) importStream(ctx context.Context, path string, stream io.ReadCloser) ([]string, error) {
+	out, err := b.commandOutput(ctx, command{what: "the import of " + path, program: b.tools.store, args: []string{"--import"}, stdin: stream})
+
+	// Nix refuses a path whose dependency is missing.
+	if err != nil && strings.Contains(err.Error(), "' is not valid") {
+		return nil, fmt.Errorf("%w: %w", nixstore.ErrIncomplete, err)
+	}
+	return strings.Fields(out), err
+}
+
+// holdImported is rootExisting after an import, whose paths a garbage collection may have removed at once.
+func (b *Builder) holdImported(ctx context.Context, path string) (*heldPath, error) {
+	r, err := b.rootExisting(ctx, path)
+	if err == nil || isFinalFailure(ctx, err) || errors.Is(err, nixstore.ErrIncomplete) {
+		return r, err
+	}
+
+	if missing, _ := b.FindMissing(ctx, []string{path}); len(missing) > 0 {
+		return nil, fmt.Errorf("%w: %s is missing after the import", nixstore.ErrIncomplete, path)
+	}
+	return nil, err
+}
 
 // idleReader is a stream that calls a function when a Read blocks for too long. Time between reads does
 // not count.
@@ -168,52 +270,4 @@ func (r *idleReader) Read(p []byte) (int, error) {
 	r.timer.Reset(r.timeout)
 	defer r.timer.Stop()
 	return r.ReadCloser.Read(p)
-}
-
-// Export writes a runner's closure in the format that `nix-store --import` reads. Only runners that
-// are held here can be exported.
-func (b *Builder) Export(ctx context.Context, path string, w io.Writer) error {
-	b.mu.Lock()
-	r := b.ifValid(b.runners[path])
-	if r == nil {
-		b.mu.Unlock()
-		return fmt.Errorf("%w: %.200s", ErrNotHeld, path)
-	}
-	r.busy++ // keeps the root during the export
-	b.mu.Unlock()
-
-	defer func() {
-		b.mu.Lock()
-		defer b.mu.Unlock()
-		b.endUse(r)
-	}()
-
-	if err := b.exports.acquireSlot(ctx, nil); err != nil {
-		return err
-	}
-	defer b.exports.releaseSlot()
-	return b.exportClosure(ctx, path, w)
-}
-
-func (b *Builder) exportClosure(ctx context.Context, path string, w io.Writer) error {
-	paths, err := b.listClosure(ctx, path)
-	if err != nil {
-		return err
-	}
-	return b.runCommand(ctx, command{
-		what:    "the export of " + path,
-		program: b.tools.store,
-		args:    append([]string{"--export"}, paths...),
-		stdout:  w,
-	})
-}
-
-// listClosure returns a store path and all paths that it depends on.
-func (b *Builder) listClosure(ctx context.Context, path string) ([]string, error) {
-	out, err := b.commandOutput(ctx, command{
-		what:    "the closure of " + path,
-		program: b.tools.store,
-		args:    []string{"--query", "--requisites", path},
-	})
-	return strings.Fields(out), err
 }

@@ -1,7 +1,6 @@
 package nix
 
 import (
-	"bytes"
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
@@ -31,12 +30,6 @@ func validateFiles(files []nixflake.File) error {
 	return nil
 }
 
-// The modes of the files in a work directory.
-const (
-	plainMode      = 0o600
-	executableMode = 0o700
-)
-
 // writeFlake writes the request's files and the lock to a directory.
 func (j *job) writeFlake(ctx context.Context, flake string) error {
 	if err := os.MkdirAll(flake, 0o700); err != nil {
@@ -50,7 +43,7 @@ func (j *job) writeFlake(ctx context.Context, flake string) error {
 
 		path := filepath.Join(flake, filepath.FromSlash(file.Path))
 		if file.Digest == "" {
-			if err := writeFile(path, []byte(file.Text), plainMode); err != nil {
+			if err := writeFile(path, []byte(file.Text)); err != nil {
 				return fmt.Errorf("write %s of the flake: %w", file.Path, err)
 			}
 			continue
@@ -64,30 +57,19 @@ func (j *job) writeFlake(ctx context.Context, flake string) error {
 	if j.lock == j.given {
 		return nil
 	}
-	if err := writeFile(filepath.Join(flake, lockFile), []byte(j.lock), plainMode); err != nil {
+	if err := writeFile(filepath.Join(flake, lockFile), []byte(j.lock)); err != nil {
 		return fmt.Errorf("write the lock of the flake: %w", err)
 	}
 	return nil
 }
 
-// writeArtifact writes or unpacks an artifact to path.
+// writeArtifact writes an artifact to path.
 func (j *job) writeArtifact(file nixflake.File, path string) error {
 	artifact, err := j.readArtifact(file.Digest)
 	if err != nil {
 		return err
 	}
-	if !file.Unpack {
-		return writeFile(path, artifact, plainMode)
-	}
-
-	put := func(name string, executable bool, content []byte) error {
-		mode := os.FileMode(plainMode)
-		if executable {
-			mode = executableMode
-		}
-		return writeFile(filepath.Join(path, filepath.FromSlash(name)), content, mode)
-	}
-	return nixflake.Unpack(bytes.NewReader(artifact), put)
+	return writeFile(path, artifact)
 }
 
 // readArtifact returns the content of an artifact, and verifies its digest.
@@ -101,12 +83,12 @@ func (j *job) readArtifact(digest string) ([]byte, error) {
 	}
 	defer artifact.Close()
 
-	content, err := io.ReadAll(io.LimitReader(artifact, nixflake.MaxPacked+1))
+	content, err := io.ReadAll(io.LimitReader(artifact, nixflake.MaxArtifactBytes+1))
 	if err != nil {
 		return nil, err
 	}
-	if len(content) > nixflake.MaxPacked {
-		return nil, fmt.Errorf("the size exceeds %d MiB", nixflake.MaxPacked>>20)
+	if len(content) > nixflake.MaxArtifactBytes {
+		return nil, fmt.Errorf("the size exceeds %d MiB", nixflake.MaxArtifactBytes>>20)
 	}
 	if sum := sha256.Sum256(content); hex.EncodeToString(sum[:]) != digest {
 		return nil, fmt.Errorf("the content has the digest %x", sum)
@@ -115,11 +97,11 @@ func (j *job) readArtifact(digest string) ([]byte, error) {
 }
 
 // writeFile writes a file, and creates its directory if necessary.
-func writeFile(path string, content []byte, mode os.FileMode) error {
+func writeFile(path string, content []byte) error {
 	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
 		return err
 	}
-	return os.WriteFile(path, content, mode)
+	return os.WriteFile(path, content, 0o600)
 }
 
 func emptyDir(dir string) error {

@@ -5,8 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
 // flight is one build or copy, shared by all callers that wait for it.
@@ -17,7 +15,7 @@ type flight struct {
 	done   chan struct{}
 
 	// Set before done is closed.
-	runner *runner
+	result *heldPath
 	locked string
 	err    error
 }
@@ -58,7 +56,7 @@ func (b *Builder) runFlight(ctx context.Context, id string, f *flight, j *job) {
 	}
 
 	if err == nil {
-		// Add all holders before unlocking, so that the runner never appears unused.
+		// Add all holders before unlocking, so that the path never appears unused.
 		err = b.addHolders(r, f.uids...)
 		for _, uid := range f.uids {
 			b.latest[uid] = r.Path
@@ -68,33 +66,33 @@ func (b *Builder) runFlight(ctx context.Context, id string, f *flight, j *job) {
 		b.endUse(r)
 	}
 
-	f.runner = r
+	f.result = r
 	f.locked = locked
 	f.err = err
 }
 
 // awaitResult returns the result of a flight. If ctx ends for the last caller, it cancels the flight
 // and waits for its end.
-func (f *flight) awaitResult(ctx context.Context, b *Builder, j *job) (*logv1.Runner, error) {
+func (f *flight) awaitResult(ctx context.Context, b *Builder, j *job) (*heldPath, string, error) {
 	select {
 	case <-f.done:
 	case <-ctx.Done():
 		cancelled := fmt.Errorf("build of %s: %w", j.request.Name, context.Cause(ctx))
 		if isLast := b.leaveFlight(f, j); !isLast {
-			return nil, cancelled
+			return nil, "", cancelled
 		}
 
-		// The flight may still succeed, and then this caller holds its runner.
+		// The flight may still succeed, and then this caller holds its path.
 		<-f.done
 		if f.err != nil {
-			return nil, cancelled
+			return nil, "", cancelled
 		}
 	}
 
 	if f.err != nil {
-		return nil, f.err
+		return nil, "", f.err
 	}
-	return f.runner.toProto(f.locked), nil
+	return f.result, f.locked, nil
 }
 
 // leaveFlight removes a caller from a flight. The result is true if the flight has finished, or was

@@ -12,8 +12,8 @@ import (
 // firecrackerConfig matches the configuration file in the script of a Firecracker runner.
 var firecrackerConfig = regexp.MustCompile(`--config-file'? '?(/[^ ']+)`)
 
-// CheckFlushes returns an error if the hypervisor of a runner would drop the flushes of its guest.
-// Firecracker does that by default, and microvm.nix keeps the default.
+// CheckFlushes returns an error if a runner tells Firecracker to drop the flushes of its guest. That is
+// also Firecracker's default, which the host replaces when it starts the runner.
 func CheckFlushes(runner string) error {
 	match := firecrackerConfig.FindSubmatch(readScript(runner))
 	if match == nil {
@@ -35,9 +35,9 @@ func CheckFlushes(runner string) error {
 	_ = json.Unmarshal(readSmallFile(configPath, unix.O_NOFOLLOW), &config) // Firecracker reports an invalid file
 
 	for _, d := range config.Drives {
-		if !d.ReadOnly && d.Cache != "Writeback" {
+		if !d.ReadOnly && d.Cache != "" && d.Cache != "Writeback" {
 			return fmt.Errorf("a power cut would lose synced data of the volume %.200q, because Firecracker's cache_type is not Writeback: "+
-				"use the VM's NixOS configuration instead of its runner, or set that in microvm.firecracker.extraConfig.drives", d.Path)
+				"remove that setting from microvm.firecracker.extraConfig.drives", d.Path)
 		}
 	}
 	return nil

@@ -11,7 +11,7 @@ import (
 
 func TestRunnerThatDropsFlushesIsRefused(t *testing.T) {
 	for drive, refused := range map[string]bool{
-		`"is_read_only": true`: false, `"cache_type": "Writeback"`: false, `"is_read_only": false`: true, `"cache_type": "Unsafe"`: true,
+		`"is_read_only": true`: false, `"cache_type": "Writeback"`: false, `"is_read_only": false`: false, `"cache_type": "Unsafe"`: true,
 	} {
 		store := t.TempDir()
 		runner := filepath.Join(store, "runner")

@@ -14,7 +14,7 @@ func NeedsHostKey(runner string) bool { return scriptContains(runner, HostKeyIma
 // StartsAgent reports whether the guest of a runner starts the program on AgentImage. The module
 // core/agent.nix then puts a comment into the script.
 func StartsAgent(runner string) bool {
-	hypervisor, _ := Fact(runner, "hypervisor")
+	hypervisor, _ := Hypervisor(runner)
 	if hypervisor == "qemu" && !TakesArgs(runner) {
 		return false
 	}

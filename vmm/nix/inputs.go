@@ -52,10 +52,11 @@ func (b *Builder) evaluationOutput(ctx context.Context, c command) (string, erro
 	if err != nil {
 		return "", fmt.Errorf("%s: %w", c.what, err)
 	}
-	c.env, err = b.confinedEnv(filepath.Dir(c.dir), proxy.URL)
+	env, err := b.confinedEnv(filepath.Dir(c.dir), proxy.URL)
 	if err != nil {
 		return "", fmt.Errorf("%s: %w", c.what, err)
 	}
+	c.env = slices.Concat(c.env, env)
 
 	out, err := b.commandOutput(ctx, c)
 	if err != nil {

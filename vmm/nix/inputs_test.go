@@ -70,7 +70,7 @@ func TestFlakesGetOnlyAllowedInputs(t *testing.T) {
 			t.Errorf("%s: %v", url, err)
 		}
 	}
-	if _, err := b.Evaluate(t.Context(), &blixardv1.Flake{From: &blixardv1.Flake_Ref{Ref: internal.URL + "/flake.tar"}}, Selection{}, nil); err == nil || !strings.Contains(err.Error(), "--allow-input "+address) {
+	if _, err := b.Evaluate(t.Context(), &blixardv1.EvaluateFlakeRequest{Ref: internal.URL + "/flake.tar"}, nil); err == nil || !strings.Contains(err.Error(), "--allow-input "+address) {
 		t.Errorf("an internal flake: %v", err)
 	}
 	copies, _ := filepath.Glob(filepath.Join(h.store, "*", "key"))

@@ -1,47 +1,68 @@
 package nix
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"os"
 	"path/filepath"
-	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/blixard/blixard/nixflake"
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm/durable"
 )
 
-// inspectRoot checks and measures the store path that is rooted in dir, and adds it as a runner. On failure it removes
-// dir. known is what another host has reported of the path, or nil.
-func (b *Builder) inspectRoot(ctx context.Context, l *log, dir, path string, known *logv1.Runner) (_ *runner, err error) {
+// inspectRoot verifies, measures and syncs the store path that is rooted in dir, and adds it as a held path. On failure it
+// removes dir. The caller must decrement the result's busy count.
+func (b *Builder) inspectRoot(ctx context.Context, dir, path string) (_ *heldPath, err error) {
 	defer func() {
 		if err != nil {
 			discardRoot(dir)
 		}
 	}()
 
-	hypervisor, err := checkRunner(path)
+	closure, err := b.listClosure(ctx, path)
 	if err != nil {
 		return nil, err
 	}
-
-	found := &runner{
-		Path:         path,
-		Hypervisor:   hypervisor,
-		ClosureBytes: known.GetClosureBytes(),
-		Packages:     known.GetPackages(),
-		dir:          dir,
+	damaged, err := b.findDamaged(ctx, closure)
+	if err != nil {
+		return nil, err
 	}
-	if found.ClosureBytes == 0 {
-		found.ClosureBytes, found.Packages, err = b.measureClosure(ctx, l, path)
+	if len(damaged) > 0 {
+		discardRoot(dir) // it would prevent the removal
+		return nil, b.removeDamaged(ctx, damaged)
+	}
+
+	found := &heldPath{Path: path, dir: dir}
+	if hypervisor, err := checkRunner(path); err == nil {
+		found.Hypervisor = hypervisor
+		found.Packages = packagesOf(closure)
+		found.ClosureBytes, err = b.store("the size of "+path, nil).Size(ctx, closure)
 		if err != nil {
 			return nil, err
 		}
 	}
-	return b.addRunner(found)
+
+	if err := durable.WriteFile(filepath.Join(dir, closureFile), []byte(strings.Join(closure, "\n")), 0o600); err != nil {
+		return nil, fmt.Errorf("record the closure of %s: %w", path, wrapDiskFull(err))
+	}
+
+	// Nix does not sync the files of a new path, nor the links of a root.
+	if err := syncFileSystems(filepath.Dir(path), filepath.Join(b.stateDir(), "db"), b.stateDir(), dir); err != nil {
+		return nil, fmt.Errorf("sync the Nix store: %w", wrapDiskFull(err))
+	}
+	return b.addHeldPath(found)
+}
+
+// checkIsRunner returns ErrShape unless a held path is a runner.
+func (r *heldPath) checkIsRunner() error {
+	if r.Hypervisor != "" {
+		return nil
+	}
+	_, err := checkRunner(r.Path)
+	return cmp.Or(err, ErrShape)
 }
 
 // checkRunner checks that a store path is a supported microvm.nix runner, and returns its
@@ -52,7 +73,7 @@ func checkRunner(path string) (hypervisor string, err error) {
 			ErrShape, path)
 	}
 
-	name, err := Fact(path, "hypervisor")
+	name, err := Hypervisor(path)
 	if err != nil {
 		return "", fmt.Errorf("%w: can't find its hypervisor: %w", ErrShape, err)
 	}
@@ -60,7 +81,7 @@ func checkRunner(path string) (hypervisor string, err error) {
 		return "", fmt.Errorf("%w for this host: it is for %.40q, and Blixard supports cloud-hypervisor, firecracker and qemu",
 			ErrShape, name)
 	}
-	return name, nil
+	return name, checkScripts(path)
 }
 
 func isProgram(path string) bool {
@@ -81,33 +102,12 @@ var hypervisors = map[string]blixardv1.Hypervisor{
 // maxPackages limits the bytes of a list of packages, which is replicated with its VM.
 const maxPackages = 64 << 10
 
-// measureClosure returns the size of a path with its dependencies in bytes, and Runner.packages.
-func (b *Builder) measureClosure(ctx context.Context, l *log, path string) (size uint64, packages string, err error) {
-	out, err := b.commandOutput(ctx, command{
-		what:    "the size of " + path,
-		program: b.tools.nix,
-		args:    []string{"path-info", "--extra-experimental-features", "nix-command", "--recursive", "--size", path},
-		log:     l,
-	})
-	if err != nil {
-		return 0, "", err
-	}
-
-	// Each line is "PATH BYTES".
-	var paths []string
-	for words := range slices.Chunk(strings.Fields(out), 2) {
-		pathSize, err := strconv.ParseUint(words[len(words)-1], 10, 64)
-		if err != nil || !isStorePath(words[0]) {
-			return 0, "", fmt.Errorf("the size of %s: nix path-info prints %.120q", path, words)
-		}
-		size += pathSize
-		paths = append(paths, words[0])
-	}
-
-	packages = strings.Join(nixflake.Packages(paths), "\n")
+// packagesOf returns Runner.packages for a closure.
+func packagesOf(closure []string) string {
+	packages := strings.Join(nixflake.Packages(closure), "\n")
 	if len(packages) > maxPackages {
 		lastLineEnd := strings.LastIndexByte(packages[:maxPackages], '\n')
 		packages = packages[:lastLineEnd]
 	}
-	return size, packages, nil
+	return packages
 }

@@ -6,7 +6,6 @@ import (
 	"encoding/hex"
 	"fmt"
 	"slices"
-	"strconv"
 
 	"github.com/blixard/blixard/nixflake"
 )
@@ -21,6 +20,8 @@ type job struct {
 	lock, given string
 	key         string
 	log         *sink
+	// acceptsAnyPath is set by Fetch. Other jobs require a runner.
+	acceptsAnyPath bool
 }
 
 func (b *Builder) newJob(req Request) *job {
@@ -45,11 +46,39 @@ func (j *job) wantedPath() string {
 	return j.request.Want.GetStorePath()
 }
 
+// sourceAddresses returns the hosts that have the job's derivation.
+func (j *job) sourceAddresses() []string {
+	if j.request.Source == "" {
+		return nil
+	}
+	return []string{j.request.Source}
+}
+
+// holderAddresses returns the hosts that have the wanted path.
+func (j *job) holderAddresses() []string {
+	if j.request.Derivation != "" || slices.Contains(j.request.Addresses, j.request.Source) {
+		return j.request.Addresses
+	}
+	return slices.Concat(j.request.Addresses, j.sourceAddresses())
+}
+
+// checkResult returns an error if the job requires a runner, and a path is not one.
+func (j *job) checkResult(r *heldPath) error {
+	if j.acceptsAnyPath {
+		return nil
+	}
+	return r.checkIsRunner()
+}
+
 func isLock(f nixflake.File) bool { return f.Path == lockFile }
 
 // flightID returns a string that is equal for jobs that can share a flight.
 func (j *job) flightID() string {
-	return j.key + " " + strconv.FormatBool(j.request.Fresh) + " " + j.wantedPath()
+	key := j.key
+	if len(j.request.Files) == 0 { // the name of the VM does not matter then
+		key = j.request.Derivation
+	}
+	return fmt.Sprintf("%s %t %t %s", key, j.request.Fresh, j.acceptsAnyPath, j.wantedPath())
 }
 
 // keyWith returns the job's cache key for a system and lock file. The key is a hash of all input to
@@ -71,7 +100,6 @@ func (j *job) keyWith(system, lock string) string {
 		add(file.Path)
 		add(file.Text)
 		add(file.Digest)
-		add(strconv.FormatBool(file.Unpack))
 	}
 	return hex.EncodeToString(hash.Sum(nil))
 }

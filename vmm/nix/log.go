@@ -9,6 +9,8 @@ import (
 	"sync"
 	"unicode"
 	"unicode/utf8"
+
+	"github.com/blixard/blixard/nixflake/eval"
 )
 
 // Limits for the log of one build, whose output is untrusted and may be endless.
@@ -146,19 +148,7 @@ func (t *stderrTail) close() {
 }
 
 // lastError returns the last "error:" line of Nix, or a heading for the output.
-func (t *stderrTail) lastError() string {
-	for i, line := range slices.Backward(t.last) {
-		line = strings.TrimSpace(line)
-		switch {
-		case line == "Failed assertions:": // NixOS lists them below an empty "error:"
-			words := strings.Fields(strings.Join(t.last[i:], " "))
-			return strings.Join(words, " ")
-		case strings.HasPrefix(line, "error: "):
-			return line
-		}
-	}
-	return "its output"
-}
+func (t *stderrTail) lastError() string { return eval.Cause(t.last, "its output") }
 
 // lastLines returns the last lines that fit in tailBytes.
 func (t *stderrTail) lastLines() string {

@@ -5,14 +5,14 @@ import (
 	"path/filepath"
 )
 
-// ArgsEnv is the environment variable with extra QEMU arguments. Blixard's modules pass it on
-// through microvm.nix's extraArgsScript.
+// ArgsEnv is the environment variable with extra QEMU arguments. The host appends it to the last command
+// of a runner's script.
 const ArgsEnv = "BLIXARD_QEMU_ARGS"
 
-// TakesArgs reports whether a runner passes ArgsEnv to QEMU. The check reads the script, because
-// other runners would silently ignore the variable.
+// TakesArgs reports whether the last command of a runner is a QEMU that accepts ArgsEnv. The module
+// core/runner.nix then puts a comment into the script. Any other package may end with another command.
 func TakesArgs(runner string) bool {
-	name, err := Fact(runner, "hypervisor")
+	name, err := Hypervisor(runner)
 	return err == nil && name == "qemu" && scriptContains(runner, ArgsEnv)
 }
 
@@ -24,7 +24,7 @@ func WhyNotMigratable(runner string) string {
 		return err == nil
 	}
 	shares, _ := Shares(runner)
-	name, _ := Fact(runner, "hypervisor")
+	name, _ := Hypervisor(runner)
 
 	switch {
 	case name != "qemu":

@@ -10,7 +10,7 @@ import (
 
 // Only the built runner determines whether its guest can migrate.
 func TestWhyNotMigratable(t *testing.T) {
-	const command = "#!/bin/sh\nruntime_args=$(printf %s \"${BLIXARD_QEMU_ARGS:-}\")\nexec qemu-system-x86_64 -m 512M ${runtime_args:-}\n"
+	const command = "#!/bin/sh\n# The host appends BLIXARD_QEMU_ARGS\nexec qemu-system-x86_64 -m 512M\n"
 	for name, c := range map[string]struct {
 		files map[string]string
 		want  string

@@ -1,16 +1,13 @@
 package nix
 
 import (
-	"path/filepath"
 	"strings"
+
+	"github.com/blixard/blixard/nixflake/nixstore"
 )
 
 const (
 	maxNameLen = 200
-
-	// A store path is DIR/HASH-NAME. These are the limits of Nix.
-	storeHashLen    = 32
-	maxStoreNameLen = 211
 
 	alphanumerics = "0123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ"
 	// nix32 are the digits of Nix's own base 32.
@@ -29,22 +26,7 @@ func isSafeName(s string) bool {
 }
 
 // isStorePath reports whether s has the form of a Nix store path, in any store directory.
-func isStorePath(s string) bool {
-	dir, base := filepath.Split(s)
-	isCanonical := filepath.IsAbs(s) && filepath.Clean(s) == s
-	if !isCanonical || dir == "/" {
-		return false
-	}
-
-	hash, name, _ := strings.Cut(base, "-")
-	if len(hash) != storeHashLen || !consistsOf(hash, nix32) {
-		return false
-	}
-	if name == "" || len(name) > maxStoreNameLen {
-		return false
-	}
-	return consistsOf(name, alphanumerics+"+-._?=")
-}
+func isStorePath(s string) bool { return nixstore.IsPath(s) }
 
 // consistsOf reports whether s has only the allowed ASCII characters.
 func consistsOf(s, allowed string) bool {

@@ -3,17 +3,13 @@ package nix
 import (
 	"bytes"
 	"context"
-	"crypto/sha256"
-	"encoding/hex"
 	"fmt"
-	"io"
 	"io/fs"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
-	"testing/fstest"
 
 	"github.com/blixard/blixard/nixflake"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -118,7 +114,7 @@ printf '#!/bin/sh\necho a microVM\n' >"$out/bin/microvm-run"
 chmod +x "$out/bin/microvm-run"
 `
 
-// scriptRequest returns a request for a packed flake whose package is built by a script.
+// scriptRequest returns a request for a flake whose package is built by a script.
 func scriptRequest(t testing.TB, uid, name, script string) Request {
 	return requestOf(t, uid, name, fmt.Sprintf(`{
   outputs = _: {
@@ -132,28 +128,8 @@ func scriptRequest(t testing.TB, uid, name, script string) Request {
 }`, name), script)
 }
 
-func requestOf(t testing.TB, uid, name, flake, script string) Request {
-	t.Helper()
-	packed, err := nixflake.Pack(fstest.MapFS{"flake.nix": {Data: []byte(flake)}, "build.sh": {Data: []byte(script)}})
-	if err != nil {
-		t.Fatal(err)
-	}
-	sum := sha256.Sum256(packed)
-	digest := hex.EncodeToString(sum[:])
-	files, err := nixflake.Render("cluster", nixflake.VM{Name: name, UID: uid, Spec: &blixardv1.VMSpec{
-		Source: &blixardv1.VMSpec_Flake{Flake: &blixardv1.Flake{
-			From: &blixardv1.Flake_Packed{Packed: &blixardv1.ImageRef{Digest: digest, SizeBytes: uint64(len(packed))}},
-		}},
-	}}, nixflake.Pins{})
-	if err != nil {
-		t.Fatal(err)
-	}
-	return Request{UID: uid, Name: name, Files: files, Open: func(d string) (io.ReadCloser, error) {
-		if d != digest {
-			return nil, fs.ErrNotExist
-		}
-		return io.NopCloser(bytes.NewReader(packed)), nil
-	}}
+func requestOf(_ testing.TB, uid, name, flake, script string) Request {
+	return Request{UID: uid, Name: name, Files: []nixflake.File{{Path: "flake.nix", Text: flake}, {Path: "build.sh", Text: script}}}
 }
 
 func mustBuild(t testing.TB, b *Builder, req Request) *logv1.Runner {

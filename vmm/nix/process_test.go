@@ -84,7 +84,7 @@ func (h *host) assertClean(b *Builder, word string) {
 	if pids := pidsWithArg(word); word != "" && len(pids) > 0 {
 		h.t.Errorf("processes are left: %v", pids)
 	}
-	for _, dir := range []string{b.workRoot(), b.runnersRoot()} {
+	for _, dir := range []string{b.workRoot(), b.rootsDir()} {
 		if left, _ := os.ReadDir(dir); len(left) > 0 {
 			h.t.Errorf("in %s is left: %v", dir, left)
 		}
@@ -243,7 +243,7 @@ func TestRootsStayConsistentAfterCrash(t *testing.T) {
 		}
 		b := h.openBuilder()
 		h.runNix("nix-store", "--gc")
-		names, _ := os.ReadDir(b.runnersRoot())
+		names, _ := os.ReadDir(b.rootsDir())
 		holding := b.Roots()["1-7"]
 		if len(names) != len(holding) {
 			t.Errorf("round %d: %v for %v", n, names, holding)
@@ -399,7 +399,7 @@ exit 3`),
 		},
 		"no such VM": {
 			request: requestOf(t, "1-7", "web", `{ outputs = _: { packages.x86_64-linux.other = 1; }; }`, ""),
-			says:    []string{"the flake has no microVM web for x86_64-linux"},
+			says:    []string{"does not provide attribute"},
 		},
 		"no Nix": {
 			request: requestOf(t, "1-7", "web", `{ outputs = `, ""),

@@ -2,9 +2,13 @@ package nix
 
 import (
 	"bytes"
+	"errors"
+	"fmt"
 	"io"
+	"io/fs"
 	"os"
 	"path/filepath"
+	"regexp"
 
 	"golang.org/x/sys/unix"
 )
@@ -12,10 +16,55 @@ import (
 // maxScript is far larger than any real microvm-run.
 const maxScript = 4 << 20
 
+// hypervisorCommand matches the last command of a runner, and captures the name of its program without QEMU's architecture.
+var hypervisorCommand = regexp.MustCompile(`(?m)^[ \t]*exec +(?:-a +\S+ +)?'?/[^ ']*/bin/([a-z-]+?)(?:-system-\w+)?[ ']`)
+
+// Hypervisor returns the name in microvm.nix of a runner's hypervisor. Runners state it only since March 2026, so
+// for earlier ones it comes from the script.
+func Hypervisor(runner string) (string, error) {
+	name, err := Fact(runner, "hypervisor")
+	if !errors.Is(err, fs.ErrNotExist) {
+		return name, err
+	}
+
+	commands := hypervisorCommand.FindAllSubmatch(readScript(runner), -1)
+	if len(commands) == 0 {
+		return "", err
+	}
+	return string(commands[len(commands)-1][1]), nil
+}
+
+// checkScripts returns an error for a runner that leaves its interfaces, devices or shares to the host module of
+// microvm.nix, as all did until December 2024. The module core/old-scripts.nix completes such a runner, but
+// can't change a package.
+func checkScripts(runner string) error {
+	exists := func(name ...string) bool {
+		_, err := os.Stat(filepath.Join(runner, filepath.Join(name...)))
+		return err == nil
+	}
+	statesHypervisor := exists("share", "microvm", "hypervisor")
+	if statesHypervisor {
+		return nil // a later version, whose flake may have removed a script on purpose
+	}
+
+	for _, need := range []struct{ fact, script string }{
+		{"tap-interfaces", "tap-up"}, {"macvtap-interfaces", "macvtap-up"}, {"pci-devices", "pci-setup"}, {"virtiofs", "virtiofsd-run"},
+	} {
+		if exists("share", "microvm", need.fact) && !exists("bin", need.script) {
+			return fmt.Errorf("%w for this host: it has no bin/%s, because its microvm.nix is from before December 2024: "+
+				"run 'nix flake update microvm', or use the VM's NixOS configuration instead of its runner", ErrShape, need.script)
+		}
+	}
+	return nil
+}
+
 // scriptContains reports whether a runner's microvm-run contains a string.
 func scriptContains(runner, word string) bool {
 	return bytes.Contains(readScript(runner), []byte(word))
 }
+
+// Script returns the text of a runner's microvm-run, or "" if it can't be read.
+func Script(runner string) string { return string(readScript(runner)) }
 
 // readScript returns the script that starts the hypervisor, or nil.
 func readScript(runner string) []byte {

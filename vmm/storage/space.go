@@ -81,6 +81,13 @@ func reservedBytes(desired *logv1.DesiredVolume, bytes int64) int64 {
 	return bytes * noOvercommit / int64(max(desired.OvercommitMilli, noOvercommit))
 }
 
+// CheckSpace returns an error unless there is space for a volume with some bytes of data.
+func (v *Volumes) CheckSpace(bytes int64) error {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	return v.checkSpace(bytes)
+}
+
 // checkSpace returns an error unless bytes are free. Files are sparse, so the space is not reserved.
 // The disks that may leave the trash early count as free, and are purged only when the file really fills.
 func (v *Volumes) checkSpace(bytes int64) error {

@@ -42,6 +42,11 @@ func FillBlank(ctx context.Context, desired *logv1.DesiredVolume) Fill {
 	if !needsFileSystem(desired) {
 		return fillZeros(desired)
 	}
+	return FillFormatted(ctx, desired)
+}
+
+// FillFormatted returns the Fill of a volume with an empty file system.
+func FillFormatted(ctx context.Context, desired *logv1.DesiredVolume) Fill {
 	return fillFile(func(f *os.File) error { return ext4.Format(ctx, f, desiredBytes(desired)) })
 }
 

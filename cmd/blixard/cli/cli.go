@@ -13,7 +13,6 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/cluster"
 	"github.com/blixard/blixard/cmd/blixard/cli/cmdclient"
 	"github.com/blixard/blixard/cmd/blixard/cli/composecmd"
-	"github.com/blixard/blixard/cmd/blixard/cli/deploy"
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/cli/vm"
 	"github.com/blixard/blixard/cmd/blixard/failure"
@@ -134,7 +133,7 @@ func runCommand(ctx context.Context, parsed *kong.Context, flags *cmdclient.Flag
 		return err
 	}
 	parsed.BindTo(ctx, (*context.Context)(nil))
-	return parsed.Run(flags, t, cmdclient.Opener(open), deploy.BuilderOpener(openBuilder))
+	return parsed.Run(flags, t, cmdclient.Opener(open))
 }
 
 // resolveNames lets Docker's commands accept the names of services.

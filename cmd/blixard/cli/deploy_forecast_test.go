@@ -25,14 +25,15 @@ func TestDeployPlanRehearsesTheLossOfEachHost(t *testing.T) {
 	c := newCopyCluster(t, 3)
 	plan := c.writeProject("name: db, volumes: [{volume: data, mount_point: /data}]", "name: web, replicas: 2, depends_on: {db: healthy}")
 	c.want(plan, "^db survives the loss of a host: its data have 2 copies", "^web survives .* with a new writable layer")
-	c.want(plan+" --copies 1", "^db would not survive the loss of its host: its disks have one copy", "^web survives .* but it needs db")
+	c.want(plan+" --copies 1", "^db would not survive the loss of its host", "^db is tied to its host by disks with one copy: --copies 2",
+		"^web survives .* but it needs db")
 
 	crowded := c.writeProject("name: big, replicas: 3, memory: 3GiB")
 	c.want(crowded, "would not survive the loss of its host: needs .* the largest suitable host", "!survives")
 
 	c.want("node label n1 gpu=yes")
 	pinned := c.writeProject("name: pinned, require: {gpu: 'yes'}")
-	c.want(pinned, "^pinned would not survive the loss of its host: no other host has the labels")
+	c.want(pinned, "^pinned would not survive the loss of its host", "^pinned is tied .* gpu=yes: .*'blixard node label HOST gpu=yes'")
 
 	c.silence(2)
 	c.want(plan, "^No service would survive the loss of its host: .* no quorum, .* n3", "!survives")

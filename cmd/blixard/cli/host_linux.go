@@ -20,5 +20,4 @@ var (
 	hostHelp      = host.LongHelp
 	childMain     = host.ChildMain
 	findLocalNode = host.FindNode
-	openBuilder   = host.OpenBuilder
 )

@@ -8,7 +8,6 @@ import (
 	"github.com/alecthomas/kong"
 
 	"github.com/blixard/blixard/cmd/blixard/cli/cmdclient"
-	"github.com/blixard/blixard/cmd/blixard/cli/deploy"
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 )
@@ -56,14 +55,5 @@ func findLocalNode(context.Context, *output.Terminal, cmdclient.Demand) (string,
 		What: "no cluster is selected, and a cluster on this machine needs Linux",
 		Why:  onlyClient,
 		Next: "run 'blixard user invite NAME' on a node, and 'blixard login TOKEN' here; 'blixard context list' shows earlier logins",
-	}
-}
-
-func openBuilder(string) (deploy.Builder, error) {
-	return nil, &failure.Failure{
-		Code: failure.ExitError,
-		What: "--build-here needs Linux",
-		Why:  "the flake is built in the same way as on a host",
-		Next: "leave out --build-here, so that the hosts build the flake",
 	}
 }

@@ -78,7 +78,7 @@ func TestRenderGolden(t *testing.T) {
 			golden := filepath.Join(testdata, "flakes", name)
 			got := readTree(t, dir)
 			if *rewrite {
-				for _, old := range []string{"flake.nix", "modules", "source"} {
+				for _, old := range []string{"flake.nix", "modules"} {
 					if err := os.RemoveAll(filepath.Join(golden, old)); err != nil {
 						t.Fatal(err)
 					}
@@ -116,17 +116,15 @@ func TestRenderRejectsBadInput(t *testing.T) {
 		t.Fatal(err)
 	}
 	for text, want := range map[string]string{
-		"name: a\nprocess: {argv: [/bin/true]}":                                         "not built by Nix",
-		"name: a\nhypervisor: firecracker\nnixos: {}\ninterfaces: [user: {}]":           "no support for user network in Firecracker",
-		"name: a\nhypervisor: qemu\nmemory: 2GiB\nnixos: {}":                            "spec.yaml:3: memory: QEMU hangs with exactly 2048 MiB",
-		"name: a\nnixos: {modules: [{file: ./nothing.nix}]}":                            "no such file",
-		"name: a\nnixos: {modules: [{file: 'sha256:00'}]}":                              "works offline",
-		"name: a\nnixos: {modules: [{inline: a, file: b}]}":                             "nixos.modules[0].file: the field can't be combined with inline",
-		"name: a\nflake: {ref: ./infra}":                                                "write packed: ./DIR",
-		"name: a\nflake: {packed: {digest: " + strings.Repeat("a", 64) + ", size: 1B}}": "works offline",
-		"name: a\nflake: {packed: .}":                                                   "flake.nix is missing",
-		"name: a\nnixos: {disks: [{path: x.img, size_mib: 1}]}":                         "write size: 1MiB",
-		"name: a\nnixos: {}\nshares: [{tag: a, source: /b, mount_point: ../../etc}]":    "shares[0].mount_point",
+		"name: a\nprocess: {argv: [/bin/true]}":                                      "not built by Nix",
+		"name: a\nhypervisor: firecracker\nnixos: {}\ninterfaces: [user: {}]":        "no support for user network in Firecracker",
+		"name: a\nhypervisor: qemu\nmemory: 2GiB\nnixos: {}":                         "spec.yaml:3: memory: QEMU hangs with exactly 2048 MiB",
+		"name: a\nnixos: {modules: [{file: ./nothing.nix}]}":                         "no such file",
+		"name: a\nnixos: {modules: [{file: 'sha256:00'}]}":                           "works offline",
+		"name: a\nnixos: {modules: [{inline: a, file: b}]}":                          "nixos.modules[0].file: the field can't be combined with inline",
+		"name: a\nflake: {ref: ./infra}":                                             "has a flake of its own",
+		"name: a\nnixos: {disks: [{path: x.img, size_mib: 1}]}":                      "write size: 1MiB",
+		"name: a\nnixos: {}\nshares: [{tag: a, source: /b, mount_point: ../../etc}]": "shares[0].mount_point",
 	} {
 		var out, errs bytes.Buffer
 		code := Run(t.Context(), []string{"vm", "render", "-f", spec(text), "-o", filepath.Join(dir, "out")}, nil, &out, &errs)
@@ -226,9 +224,6 @@ func TestMatrix(t *testing.T) {
 	}
 	pins = append(pins, "--lock", filepath.Join(first, "flake.lock"))
 	for _, name := range specNames(t) {
-		if strings.HasPrefix(name, "flake-") {
-			continue // these have their own inputs
-		}
 		t.Run(name, func(t *testing.T) {
 			spec := filepath.Join(testdata, "specs", name+".yaml")
 			dir := filepath.Join(t.TempDir(), "flake")

@@ -78,7 +78,9 @@ type Config struct {
 	// AllowPaths are the directories that may contain shares, and NixOS volumes with an absolute path.
 	// By default, no directory is allowed.
 	AllowPaths []string `toml:"allow_paths"`
-	// SharedPaths are the directories that are one file system on all hosts which list them.
+	// SharedPaths are the directories that have the same files on all hosts which list them. For a writable share, that
+	// means one file system, such as NFS, with the file .blixard-shared. For a read-only share or a credential, each host
+	// may have its own equal directory, such as /run/secrets.
 	SharedPaths []string `toml:"shared_paths"`
 	// KVM is auto (VMs use KVM where a test at the start finds it fast), yes (without a
 	// test) or no. Empty: auto.

@@ -282,7 +282,7 @@ func (d *daemon) newServer() *rpc.Server {
 	cfg := rpc.Config{
 		Node:       d,
 		Membership: d,
-		Host:       hostapi.Host{Artifacts: d.store, Logs: host, Disks: host, Nix: host, Migrations: host, Ingress: host, Stats: host},
+		Host:       hostapi.Host{Artifacts: d.store, Logs: host, Disks: host, Imports: host, Nix: host, Migrations: host, Ingress: host, Stats: host},
 		Guests:     host,
 		GrantShare: host.grantShare,
 		Containers: d.containerConfig(),

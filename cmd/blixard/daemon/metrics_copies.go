@@ -13,7 +13,8 @@ import (
 var (
 	descWithData = newDesc("vms_with_data", "Started VMs with data, by whether they would start elsewhere with it if their host were lost now.", "survives")
 	descAtRisk   = newDesc("vm_at_risk", "1 for a started VM with copies that would not survive the loss of its host now. The reason is "+
-		"NoCopy (none is in sync), NoHostFits, NoQuorum, Waits (by its on_host_loss) or LongLease.", "vm", "reason")
+		"NoCopy (none is in sync), NoHostFits, NoQuorum, Waits (by its on_host_loss), LongLease or NoSystem (no other host has its "+
+		"Nix system). NoSystem is also reported for a VM that needs no copies.", "vm", "reason")
 	descMissing = newDesc("volume_missing_copies", "Missing in-sync copies of a volume, if any. A VM's own disk is named VM.DISK.UID.", "volume")
 	descDiffers = newDesc("volume_differing_bytes", "Size of the regions in which a copy differs from the writer. Equal copies are not listed.", "volume", "node")
 	descCopies  = newDesc("volume_copies", "Copies of replicated volumes and disks, by state: creating, catching_up, ready, outdated, absent, failed or removing.", "state")
@@ -29,18 +30,23 @@ func collectCopies(view *cluster.State, gauge gaugeFunc) {
 func collectHostLossRisks(view *cluster.State, gauge gaugeFunc) {
 	var survivors, others float64
 	view.VMs("", func(vm *logv1.VM) bool {
-		if !needsItsData(vm) || !isStarted(vm) {
+		hasData := needsItsData(vm) && isStarted(vm)
+		expectsFailover := view.ExpectsFailover(vm)
+		if !hasData && !expectsFailover {
 			return true
 		}
 
 		risk := view.HostLossRisk(vm)
-		if risk == "" {
-			survivors++
-			return true
-		}
-		others++
-		if writesToCopies(view, vm) {
+
+		// The other risks of a VM without data are those of each such VM, which blixard_critical_nodes counts.
+		isReported := risk == copies.NoSystem || (risk != "" && hasData)
+		if expectsFailover && isReported {
 			gauge(descAtRisk, 1, vm.Name, string(risk))
+		}
+		if hasData && risk == "" {
+			survivors++
+		} else if hasData {
+			others++
 		}
 		return true
 	})
@@ -63,16 +69,6 @@ func isStarted(vm *logv1.VM) bool {
 		return false
 	}
 	return vm.Placement != nil && !record.HasFinished(vm)
-}
-
-// writesToCopies reports whether a VM writes to a volume that should have more than one copy.
-func writesToCopies(view *cluster.State, vm *logv1.VM) bool {
-	for _, hold := range vm.Volumes {
-		if !hold.ReadOnly && copies.Wanted(view.VolumeByUID(hold.Uid)) > 1 {
-			return true
-		}
-	}
-	return false
 }
 
 // collectVolumes reports the copies of all volumes.

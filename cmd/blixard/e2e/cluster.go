@@ -32,6 +32,8 @@ type Cluster struct {
 	wrapper []string // a command that execs command lines
 
 	programs string // the directory of blixard; empty: bin
+	// commandLimit ends a command that has ignored its timeout (default: bootTimeout).
+	commandLimit time.Duration
 }
 
 // options configure a test cluster.

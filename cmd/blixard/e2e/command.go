@@ -43,7 +43,7 @@ func (c *Cluster) Run(args ...string) result { return c.RunInput("", args...) }
 // RunInput is like Run, with a standard input.
 func (c *Cluster) RunInput(input string, args ...string) result {
 	c.t.Helper()
-	limited, cancel := context.WithTimeout(context.Background(), bootTimeout) // a command has its own --timeout
+	limited, cancel := context.WithTimeout(context.Background(), cmp.Or(c.commandLimit, bootTimeout)) // a command has its own --timeout
 	defer cancel()
 	return runAndCapture(c.t, c.Command(limited, args...), input)
 }

@@ -34,14 +34,14 @@ func TestCopiesOfAFlakeSurviveTheirHost(t *testing.T) {
 
 func testCopiesOfAFlake(t *testing.T, isNew bool) {
 	boot := countingLines(t)
-	c := startNixCluster(t, 3, ownStores(t), restartLease)
+	c := startNixCluster(t, 3, restartLease)
 	flake := func(options, shares string) string {
 		return c.projectFlake(`blixard.vms.roamer = { `+options+` }; nixosConfigurations.roamer = guest { microvm = { shares = [ `+shares+` ];
 			volumes = [ { image = "data.img"; size = 64; fsType = "raw"; } { image = "fs.img"; size = 16; fsType = "ext4"; } ]; }; };`, boot...)
 	}
 	var r *roamer
 	if isNew {
-		c.Fails(failure.ExitUsage, []string{`the VM uses "mail", which can't have copies`}, "deploy", "-y", flake("copies = 2;", `{ source = "mail"; }`))
+		c.Fails(failure.ExitUsage, []string{`the VM keeps data in "mail", which can't have copies`}, "deploy", "-y", flake("copies = 2;", `{ source = "mail"; }`))
 		c.mustPrint([]string{"roamer new 1 vCPU, 192 MiB, 2 copies start on"}, "--timeout", "300s", "deploy", "-y", flake("copies = 2;", `{ source = builtins.storeDir; }`))
 		r = watchRoamer(c.Cluster)
 	} else {
@@ -74,7 +74,7 @@ func testCopiesOfAFlake(t *testing.T, isNew bool) {
 	writer.Lose()
 	r.awaitCounting(mirror.Name)
 	r.checkNoLostWrites()
-	if calls := c.takeCalls(mirror); anyEvaluates(calls) {
+	if calls := c.takeCalls(mirror); !onlyCopies(calls) {
 		t.Errorf("%s has run %q", mirror.Name, calls)
 	}
 	writer.Start().Await()
@@ -101,8 +101,7 @@ func testCopiesOfAFlake(t *testing.T, isNew bool) {
 
 	c.Must("vm", "delete", "-y", "roamer")
 	c.Eventually(60*time.Second, "the copies are gone, and nothing is orphaned", func() error {
-		left, _ := filepath.Glob(filepath.Join(filepath.Dir(writer.DataDir), "*", "nix", "runners", "*"))
-		left = slices.Concat(left, copyDirs(writer), copyDirs(mirror), strings.Fields(c.Must("disk", "list", "--orphaned", "-o", "name")))
+		left := slices.Concat(rootedRunners(writer), rootedRunners(mirror), copyDirs(writer), copyDirs(mirror), strings.Fields(c.Must("disk", "list", "--orphaned", "-o", "name")))
 		if len(left) > 0 {
 			return fmt.Errorf("%q", left)
 		}

@@ -159,7 +159,7 @@ func TestDeployPlansHostsAndLeavesOutVMs(t *testing.T) {
 	}
 
 	crosvm := c.projectFlake(shop+a+guestLine("b", "booted", `hypervisor = "crosvm";`), sleepingLines...)
-	c.Fails(failure.ExitConflict, []string{"crosvm", "--skip NAME"}, "deploy", "-y", crosvm)
+	c.Fails(failure.ExitError, []string{"crosvm", "--skip b"}, "deploy", "-y", crosvm)
 	c.Fails(failure.ExitNotFound, []string{`"odl"`}, "deploy", "-y", crosvm, "--skip", "b,odl", "--prune")
 	c.Fails(failure.ExitUsage, []string{"--only needs"}, "deploy", "-y", crosvm, "--only", "", "--prune")
 	c.mustPrint([]string{"a unchanged b skipped old skipped Nothing to change."}, "deploy", "-y", crosvm, "--only", "a", "--prune")

@@ -111,10 +111,9 @@ func systemdFiles(t *testing.T) []guest.File {
 // withBootUnits adds the script and units of the module to a system, and an init that links them as NixOS does.
 func (c *nixCluster) withBootUnits(system []guest.File, initrd bool, testLink string) []guest.File {
 	c.t.Helper()
-	cmd := exec.Command(filepath.Join(c.real, "nix-instantiate"), "--eval", "--strict", "--json", "--expr", fmt.Sprintf(
+	out := c.client.run("nix-instantiate", "--eval", "--strict", "--json", "--expr", fmt.Sprintf(
 		`let m = import ../../../nixflake/modules/core/boot-units.nix;
 		in { inherit (m) script; units = m.units { command = "/bin/sh /report"; path = "/bin"; initrd = %t; }; }`, initrd))
-	cmd.Env = append(os.Environ(), c.nixEnv()...)
 	var module struct {
 		Script string
 		Units  map[string]struct {
@@ -122,7 +121,7 @@ func (c *nixCluster) withBootUnits(system []guest.File, initrd bool, testLink st
 			WantedBy []string
 		}
 	}
-	if err := json.Unmarshal(orPanic(cmd.Output()), &module); err != nil {
+	if err := json.Unmarshal([]byte(out), &module); err != nil {
 		c.t.Fatal(err)
 	}
 	files := append([]guest.File{{Path: "report", Data: []byte(module.Script)}}, system...)

@@ -107,26 +107,31 @@ func TestDeployChangesOnlyWhatTheFlakeChanges(t *testing.T) {
 func TestDeployLocksRemoteFlakesAndUploadsLocalBuilds(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
-	c := startNixCluster(t, 1, ownStores(t))
+	c := startNixCluster(t, 1)
 	const web = `nixosConfigurations.web = guest { packages = [ "nginx-1.28.0" ]; };`
-	remote := filepath.Dir(c.projectFlake(web, sleepingLines...))
-	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+	remote := t.TempDir() // has a directory for each archive
+	orPanic(0, os.CopyFS(remote+"/flake.tar/source", os.DirFS(c.projectFlake(web, sleepingLines...))))
+	orPanic(0, os.RemoveAll(remote+"/flake.tar/source/.git")) // Nix refuses an archive with one
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		archive := tar.NewWriter(w)
-		_ = errors.Join(archive.AddFS(os.DirFS(remote)), archive.Close()) // Nix reports a broken archive
+		_ = errors.Join(archive.AddFS(os.DirFS(remote+r.URL.Path)), archive.Close()) // Nix reports a broken archive
 	}))
 	defer server.Close()
 	n := c.Node(1)
 	address := server.Listener.Addr().String()
 	if !slices.Contains(n.Env, "BLIXARD_ALLOW_INPUTS=any") {
 		c.Fails(failure.ExitError, []string{"--allow-input " + address}, "deploy", "-y", server.URL+"/flake.tar")
-		thief := t.TempDir()
-		putFile(t, thief+"/flake.nix", `{ inputs.tls = { url = "path:`+n.DataDir+`/tls"; flake = false; };
-			outputs = { tls, ... }: throw (builtins.readFile "${tls}/key.pem"); }`)
-		c.Fails(failure.ExitError, []string{"--allow-input PATH", "Permission denied"}, "deploy", "-y", thief)
 		n.Kill()
-		n.Flags = append(n.Flags, "--allow-input", address, "--allow-input", filepath.Dir(c.real))
+		n.Flags = append(n.Flags, "--allow-input", address, "--allow-input", filepath.Dir(c.nixPrograms))
 		n.Start().Await()
 		c.AwaitReady()
+
+		// The client creates the lock file, for which the test lets it read the keys of the host.
+		thief := remote + "/thief.tar/source"
+		putFile(t, thief+"/flake.nix", `{ inputs.tls = { url = "path:`+n.DataDir+`/tls"; flake = false; };
+			outputs = { tls, ... }: throw (builtins.readFile "${tls}/key.pem"); }`)
+		c.client.run("nix", "flake", "lock", "path:"+thief)
+		c.Fails(failure.ExitError, []string{"--allow-input PATH", "Permission denied"}, "deploy", "-y", server.URL+"/thief.tar")
 	}
 	c.Must("node", "label", "n1", "zone=a")
 	c.Must("deploy", "-y", server.URL+"/flake.tar", "--require", "zone=a")
@@ -137,13 +142,9 @@ func TestDeployLocksRemoteFlakesAndUploadsLocalBuilds(t *testing.T) {
 	c.takeCalls(c.Node(1))
 	local := c.projectFlake(strings.Replace(web, "1.28.0", "1.28.1", 1), sleepingLines...)
 	for _, want := range []string{"nginx 1.28.0 → 1.28.1", "Nothing to change."} {
-		cmd := c.Command(t.Context(), "deploy", "-y", local, "--build-here", "--nix", filepath.Join(c.real, "nix"))
-		cmd.Env = append(cmd.Env, c.nixEnv()...)
-		if r := runAndCapture(t, cmd, ""); r.code != 0 || !strings.Contains(r.out, want) {
-			t.Fatalf("want %q: %v", want, r)
-		}
+		c.mustPrint([]string{want}, "deploy", "-y", local, "--build-here")
 	}
-	if calls := c.takeCalls(c.Node(1)); anyEvaluates(calls) || !slices.Contains(calls, "nix-store --import") {
+	if calls := c.takeCalls(c.Node(1)); !onlyCopies(calls) || !slices.Contains(calls, "nix-store --import") {
 		t.Errorf("the host has run %q", calls)
 	}
 	c.Await("web", time.Minute, "runs the uploaded build", runsGeneration(2))

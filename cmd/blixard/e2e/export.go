@@ -1,11 +1,11 @@
 package e2e
 
 import (
+	"os"
 	"testing"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/network/netnstest"
-	"github.com/blixard/blixard/vmm/testtier"
 )
 
 // This file has the part of the harness that the torture uses, besides SetUp, Node and guest_clients.go.
@@ -90,18 +90,18 @@ func (r *Rig) PublishS3() (target string, keys []string) {
 	return publishS3(r.hosts.t, r.Client, overlayClient)
 }
 
-// AddFlake gives the nodes a shared Nix store, so it must precede Start. It returns the directory of a flake with
-// more outputs, whose runners boot the test guest. The lines are added to the flake's file "here".
-func (r *Rig) AddFlake(t *testing.T, outputs string, lines ...string) string {
-	nix, configure := newNixCluster(t)
+// AddFlake gives each node a Nix store, so it must precede Start. It returns the directory of a flake with more outputs,
+// whose runners boot the test guest. The lines are added to the flake's file "here". Commands need env to read the flake.
+func (r *Rig) AddFlake(t *testing.T, outputs string, lines ...string) (dir string, env []string) {
+	nix := newNixCluster(t)
 	nix.Cluster = r.hosts.Cluster
-
-	var o options
-	configure(&o)
-	for i, n := range r.Nodes {
-		n.Flags = append(n.Flags, o.flags(i+1)...)
-		o.change(i+1, n)
-		n.Env = append(n.Env, "BLIXARD_CACHE="+testtier.CacheDir()) // which the HOME for Nix would hide
+	for _, n := range r.Nodes {
+		nix.addNix(n)
 	}
-	return nix.projectFlake(outputs, append(bootingLines(t), lines...)...)
+
+	// A command outside of any namespace has its files in the mount point itself, where no host can see them.
+	for _, name := range []string{"home", "tmp"} {
+		orPanic(0, os.Mkdir(nix.onMachine(name), 0o755))
+	}
+	return nix.projectFlake(outputs, append(bootingLines(t), lines...)...), nix.nixEnv()
 }

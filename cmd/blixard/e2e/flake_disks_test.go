@@ -77,7 +77,7 @@ func testFlakeSnapshot(t *testing.T, hasMemory bool) {
 	lines := append(countingLines(t), "boot=degraded", "hostkey=yes")
 	if !hasMemory {
 		const share = "net='-fsdev local,id=fs0,path=%s/store,security_model=none,readonly=on -device virtio-9p-device,fsdev=fs0,mount_tag=store'"
-		lines = append(lines, fmt.Sprintf(share, c.world))
+		lines = append(lines, fmt.Sprintf(share, c.nixDir))
 	}
 	c.Must("--timeout", "300s", "vm", "create", "roamer", "--network", "none", "--flake", c.flakeWithImage(64, "", lines...))
 	runner := c.runnerPath("roamer")
@@ -121,7 +121,7 @@ func testFlakeSnapshot(t *testing.T, hasMemory bool) {
 	c.Fails(failure.ExitConflict, []string{"SSH host key"}, "vm", "clone", "before", "twin", "--with-memory")
 	c.Must("--timeout", "300s", "vm", "clone", "before", "twin")
 	checkIsOfSnapshot("the clone's disk has", c.awaitNumber("twin", found, 0))
-	if calls := c.takeCalls(c.Node(1)); anyEvaluates(calls) || c.runnerPath("twin") != runner {
+	if calls := c.takeCalls(c.Node(1)); !onlyCopies(calls) || c.runnerPath("twin") != runner {
 		t.Errorf("the clone was built again: %q", calls)
 	}
 	if slices.Equal(key, orPanic(os.ReadFile(c.workFile("twin", ".host-key.img")))) {
@@ -132,7 +132,7 @@ func testFlakeSnapshot(t *testing.T, hasMemory bool) {
 	c.Must("snapshot", "delete", "-y", "before")
 	c.Eventually(time.Minute, "the runner is collected", func() error {
 		c.collectGarbage()
-		if fileExists(runner) {
+		if c.machine(c.Node(1)).has(runner) {
 			return fmt.Errorf("%s exists", runner)
 		}
 		return nil

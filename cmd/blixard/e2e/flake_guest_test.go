@@ -84,10 +84,7 @@ func TestFlakeVMWaitsForShareThatHasDisappeared(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	allowed := t.TempDir()
-	c := startNixCluster(t, 1, func(o *options) {
-		flags := o.flags
-		o.flags = func(i int) []string { return append(flags(i), "--allow-path", allowed) }
-	})
+	c := startNixCluster(t, 1, withFlags("--allow-path", allowed))
 	share := filepath.Join(allowed, "web", "journal")
 	virtiofsd := filepath.Join(allowed, "virtiofsd")
 	putFile(t, virtiofsd, "#!/bin/sh\necho the reason of virtiofsd >&2; exit 1\n")
@@ -111,10 +108,7 @@ func TestFlakeVMWaitsForSharedPathThatIsNotMounted(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	mountPoint := t.TempDir()
-	c := startNixCluster(t, 1, func(o *options) {
-		flags := o.flags
-		o.flags = func(i int) []string { return append(flags(i), "--allow-path", mountPoint, "--shared-path", mountPoint) }
-	})
+	c := startNixCluster(t, 1, withFlags("--allow-path", mountPoint, "--shared-path", mountPoint))
 	share := filepath.Join(mountPoint, "web")
 	virtiofsd := filepath.Join(t.TempDir(), "virtiofsd")
 	putFile(t, virtiofsd, "#!/bin/sh\necho the share is served >&2; exit 1\n")

@@ -2,8 +2,6 @@ package e2e
 
 import (
 	"fmt"
-	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -15,22 +13,18 @@ import (
 )
 
 // A live migration of a Nix VM copies the closure, then the disk and the memory. The guest misses no
-// count, and the source releases its GC roots.
+// count, and only two hosts keep their GC roots.
 func TestFlakeVMMovesLive(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	boot := countingLines(t)
-	c := startNixCluster(t, 2, ownStores(t))
+	c := startNixCluster(t, 3)
 	c.Must("--timeout", "180s", "vm", "create", "roamer", "--memory", "192", "--flake", c.writeFlake("one", append(boot, "boot=degraded")...))
 	r := watchRoamer(c.Cluster)
 	one := c.runnerPath("roamer")
-	from := c.HostOf("roamer")
-	to := c.Named(r.otherHost())
+	to := c.hostWithout("roamer", one)
 	if v, _ := c.VM("roamer"); v.GetRunner() == nil || v.GetRunner().GetStays() != "" {
 		t.Fatalf("its runner: %v", v.GetRunner())
-	}
-	if fileExists(c.pathOnHost(to, one)) {
-		t.Fatal("the target has what was built before the move")
 	}
 	c.takeCalls(to)
 	m := r.migrateTo(to.Name)
@@ -41,16 +35,16 @@ func TestFlakeVMMovesLive(t *testing.T) {
 	t.Logf("moved; no guest for %d ms; counted to %d", m.GetDowntimeMs(), r.lastCount())
 	r.checkNoLostWrites()
 	c.AwaitOutput("failed units: grafana.service", "vm", "get", "roamer") // only the source has the report in its console
-	if calls := c.takeCalls(to); anyEvaluates(calls) || !slices.Contains(calls, "nix-store --import") || !fileExists(c.pathOnHost(to, one)) {
+	if calls := c.takeCalls(to); !onlyCopies(calls) || !slices.Contains(calls, "nix-store --import") || !fileExists(c.pathOnHost(to, one)) {
 		t.Errorf("the target has run %q", calls)
 	}
-	roots := func(n *Node) []os.DirEntry {
-		left, _ := os.ReadDir(filepath.Join(n.DataDir, "nix", "runners"))
-		return left
-	}
-	if left := roots(from); len(left) != 0 || len(roots(to)) != 1 {
-		t.Errorf("the source holds %v, and the target %v", left, roots(to))
-	}
+	c.Eventually(time.Minute, "the target and one standby hold the system", func() error {
+		holders := slices.DeleteFunc(slices.Clone(c.nodes), func(n *Node) bool { return len(rootedRunners(n)) == 0 })
+		if len(holders) != 2 || !slices.Contains(holders, to) {
+			return fmt.Errorf("%v do", holders)
+		}
+		return nil
+	})
 	// The runner also shuts the guest down on the new host.
 	c.Must("vm", "stop", "roamer")
 	if said := r.consoleOutput(); !strings.Contains(said, "power button, shutting down") {
@@ -61,8 +55,10 @@ func TestFlakeVMMovesLive(t *testing.T) {
 	}
 	c.Must("--timeout", "60s", "vm", "delete", "-y", "roamer")
 	c.Eventually(30*time.Second, "nothing is held", func() error {
-		if left := roots(to); len(left) > 0 {
-			return fmt.Errorf("%v", left)
+		for _, n := range c.nodes {
+			if left := rootedRunners(n); len(left) > 0 {
+				return fmt.Errorf("%s holds %v", n.Name, left)
+			}
 		}
 		return nil
 	})

@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -16,48 +15,6 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/testtier"
 )
-
-// In these tests, a real Nix builds runners that boot real microVMs: see testdata/runner-flake. Each
-// test has its own store, and wrapper scripts log the calls of Nix.
-
-func startNixCluster(t *testing.T, n int, change ...func(*options)) *nixCluster {
-	t.Helper()
-	c, nixOptions := newNixCluster(t)
-	c.Cluster = startCluster(t, n, append([]func(*options){nixOptions}, change...)...)
-	return c
-}
-
-// takeCalls returns the Nix calls of a node since the last takeCalls.
-func (c *nixCluster) takeCalls(node *Node) (list []string) {
-	file := filepath.Join(c.world, "calls"+strings.TrimPrefix(node.Name, "n"))
-	b, _ := os.ReadFile(file)
-	os.Remove(file)
-	for line := range strings.Lines(string(b)) {
-		list = append(list, strings.TrimSpace(line))
-	}
-	return list
-}
-
-// anyEvaluates reports whether any call evaluates or builds. The other calls only add roots, copy or
-// query.
-func anyEvaluates(calls []string) bool {
-	return slices.ContainsFunc(calls, func(call string) bool {
-		return (!strings.HasPrefix(call, "nix-store ") && !strings.HasPrefix(call, "nix path-info")) || strings.Contains(call, ".drv")
-	})
-}
-
-// collectGarbage runs Nix's garbage collector.
-func (c *nixCluster) collectGarbage() {
-	c.t.Helper()
-	cmd := exec.Command(filepath.Join(c.real, "nix-store"), "--gc")
-	cmd.Env = append(os.Environ(), c.nixEnv()...)
-	if out, err := cmd.CombinedOutput(); err != nil {
-		c.t.Fatalf("nix-store --gc: %v\n%s", err, out)
-	}
-}
-
-// sleepingLines are the lines for a flake whose runner boots nothing.
-var sleepingLines = []string{"boots=no"}
 
 // awaitBoots waits until a guest has reported n boots under a name.
 func (c *nixCluster) awaitBoots(vm, name string, n int) {
@@ -76,17 +33,6 @@ func runsGeneration(generation uint32) func(*logv1.VM, string) bool {
 	}
 }
 
-// runnerPath returns the store path of the build for a VM's current spec.
-func (c *nixCluster) runnerPath(vm string) string {
-	c.t.Helper()
-	v, _ := c.VM(vm)
-	path := v.GetRunner().GetStorePath()
-	if !strings.HasPrefix(path, filepath.Join(c.world, "store")+"/") {
-		c.t.Fatalf("VM %s has the runner %q", vm, path)
-	}
-	return path
-}
-
 func TestFlakeVMRestartsWithoutRebuild(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
@@ -94,6 +40,7 @@ func TestFlakeVMRestartsWithoutRebuild(t *testing.T) {
 	boot := append(bootingLines(t), "downs="+downs)
 	c := startNixCluster(t, 1)
 	n := c.Node(1)
+	store := c.machine(n)
 	c.Must("--timeout", "180s", "vm", "create", "web", "--memory", "192", "--flake", c.writeFlake("one", boot...))
 	c.Await("web", 10*time.Second, "runs", runsGeneration(1))
 	c.awaitBoots("web", "web-one", 1)
@@ -119,7 +66,7 @@ func TestFlakeVMRestartsWithoutRebuild(t *testing.T) {
 	if v, _ := c.VM("web"); v.GetRunner().GetHypervisor() != blixardv1.Hypervisor_HYPERVISOR_QEMU || v.GetRunner().GetClosureBytes() == 0 {
 		t.Errorf("the runner: %v", v.GetRunner())
 	}
-	if calls := c.takeCalls(n); !anyEvaluates(calls) {
+	if calls := c.takeCalls(n); anyEvaluates(calls) || !anyBuilds(calls) {
 		t.Errorf("built with %q", calls)
 	}
 
@@ -145,8 +92,8 @@ func TestFlakeVMRestartsWithoutRebuild(t *testing.T) {
 	}
 	c.collectGarbage()
 	two := c.runnerPath("web")
-	if one == two || !fileExists(one) || !fileExists(two) {
-		t.Errorf("%s is booted and %s current: there are %v and %v", one, two, fileExists(one), fileExists(two))
+	if one == two || !store.has(one) || !store.has(two) {
+		t.Errorf("%s is booted and %s current: there are %v and %v", one, two, store.has(one), store.has(two))
 	}
 	c.takeCalls(n)
 	c.Must("--timeout", "180s", "vm", "restart", "web")
@@ -179,10 +126,13 @@ func TestFlakeVMRestartsWithoutRebuild(t *testing.T) {
 
 	// Deleting the VM releases its GC roots.
 	c.Must("--timeout", "120s", "vm", "delete", "-y", "web")
-	c.collectGarbage()
-	if left, _ := os.ReadDir(filepath.Join(n.DataDir, "nix", "runners")); fileExists(one) || fileExists(two) || len(left) != 0 {
-		t.Errorf("left: %v, %v, %v", fileExists(one), fileExists(two), left)
-	}
+	c.Eventually(time.Minute, "the systems are collected", func() error {
+		c.collectGarbage()
+		if left := rootedRunners(n); store.has(one) || store.has(two) || len(left) != 0 {
+			return fmt.Errorf("left: %v, %v, %v", store.has(one), store.has(two), left)
+		}
+		return nil
+	})
 }
 
 // Killing the daemon ends its build, and the next daemon builds again.
@@ -244,7 +194,7 @@ func TestKilledBuildLeavesNoProcess(t *testing.T) {
 	if left := c.builderProcesses(); len(left) > 0 {
 		t.Errorf("left: %q", left)
 	}
-	if left, _ := os.ReadDir(filepath.Join(n.DataDir, "nix", "runners")); len(left) != 0 {
+	if left := rootedRunners(n); len(left) != 0 {
 		t.Errorf("roots are left: %v", left)
 	}
 }
@@ -269,6 +219,7 @@ func TestFlakeVMFailsOverWithoutRebuild(t *testing.T) {
 	c := startNixCluster(t, 3, shortLease)
 	c.Must("--timeout", "180s", "vm", "create", "web", "--memory", "192", "--on-host-loss", "replace", "--flake", c.writeFlake("one", boot...))
 	c.awaitBoots("web", "web-one", 1)
+	c.AwaitOutput("Prepared on", "vm", "get", "web")
 	lost := c.HostOf("web")
 	one := c.runnerPath("web")
 	for _, n := range c.nodes {
@@ -280,23 +231,24 @@ func TestFlakeVMFailsOverWithoutRebuild(t *testing.T) {
 	})
 	c.awaitBoots("web", "web-one", 1)
 	for _, n := range c.nodes {
-		if calls := c.takeCalls(n); n != lost && anyEvaluates(calls) {
+		if calls := c.takeCalls(n); n != lost && !onlyCopies(calls) {
 			t.Errorf("%s has run %q", n.Name, calls)
 		}
 	}
 	if got := c.runnerPath("web"); got != one {
 		t.Errorf("it runs %s, not %s", got, one)
 	}
-	// The lost host releases its GC roots when it returns.
+	// The lost host releases its GC roots when it returns, because the two others have the system.
+	c.AwaitOutput("Prepared on", "vm", "get", "web")
 	lost.Start().Await()
 	c.Eventually(90*time.Second, "the roots of the lost host are released", func() error {
-		if left, _ := os.ReadDir(filepath.Join(lost.DataDir, "nix", "runners")); len(left) > 0 {
+		if left := rootedRunners(lost); len(left) > 0 {
 			return fmt.Errorf("%v", left)
 		}
 		return nil
 	})
 	c.collectGarbage()
-	if !fileExists(one) {
+	if !c.machine(c.HostOf("web")).has(one) {
 		t.Error("what runs was collected")
 	}
 }
@@ -337,6 +289,11 @@ func TestTenFlakeVMsRecover(t *testing.T) {
 		if n != host {
 			c.Must("node", "uncordon", n.Name)
 		}
+	}
+	for i := range vms {
+		c.AwaitOutput("Prepared on", "vm", "get", fmt.Sprint("vm", i))
+	}
+	for _, n := range c.nodes {
 		c.takeCalls(n)
 	}
 	host.Lose()
@@ -348,49 +305,18 @@ func TestTenFlakeVMsRecover(t *testing.T) {
 	for _, n := range c.nodes {
 		calls := c.takeCalls(n)
 		count += len(calls)
-		if anyEvaluates(calls) {
+		if !onlyCopies(calls) {
 			t.Errorf("%s has run %q", n.Name, calls)
 		}
 	}
 	t.Logf("%d VMs ran elsewhere after %s, with %d calls of Nix", vms, time.Since(lost).Round(100*time.Millisecond), count)
 }
 
-// ownStores gives each host its own store, by mounting a different directory at the same path for
-// each daemon.
-func ownStores(t *testing.T) func(*options) {
-	t.Helper()
-	if os.Getuid() != 0 || exec.Command("unshare", "--mount", "true").Run() != nil {
-		t.Skip("a store for each host takes mount namespaces: run as root, with unshare")
-	}
-	return func(o *options) {
-		change := o.change
-		o.change = func(i int, n *Node) {
-			change(i, n)
-			world := n.Env[slices.IndexFunc(n.Env, func(s string) bool { return strings.HasPrefix(s, "TMPDIR=") })][len("TMPDIR="):]
-			script := ""
-			for _, name := range []string{"store", "state", "log"} {
-				at := filepath.Join(world, name)
-				if err := errors.Join(os.MkdirAll(at, 0o755), os.MkdirAll(fmt.Sprint(at, i), 0o755)); err != nil {
-					t.Fatal(err)
-				}
-				script += fmt.Sprintf("mount --bind '%s%d' '%s' && ", at, i, at)
-			}
-			n.Wrapper = []string{"unshare", "--mount", "/bin/sh", "-c", script + `exec "$@"`, "sh"}
-		}
-	}
-}
-
-// pathOnHost translates a store path to its location in a host's own store.
-func (c *nixCluster) pathOnHost(n *Node, path string) string {
-	return filepath.Join(c.world, "store"+strings.TrimPrefix(n.Name, "n"), filepath.Base(path))
-}
-
-// With separate stores, a build is copied: in advance to the prebuild hosts, and on demand to any
-// other.
+// A build is copied: in advance to the prebuild hosts, and on demand to any other.
 func TestFlakeVMIsCopied(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
-	c := startNixCluster(t, 3, shortLease, ownStores(t))
+	c := startNixCluster(t, 3, shortLease)
 	c.Must("--timeout", "120s", "vm", "create", "web", "--memory", "64", "--on-host-loss", "replace", "--prebuild", "1", "--flake", c.writeFlake("one", sleepingLines...))
 	host := c.HostOf("web")
 	one := c.runnerPath("web")
@@ -411,7 +337,7 @@ func TestFlakeVMIsCopied(t *testing.T) {
 		}
 		return nil
 	})
-	if calls := c.takeCalls(holder); anyEvaluates(calls) || !slices.Contains(calls, "nix-store --import") {
+	if calls := c.takeCalls(holder); !onlyCopies(calls) || !slices.Contains(calls, "nix-store --import") {
 		t.Errorf("%s has run %q", holder.Name, calls)
 	}
 	if fileExists(c.pathOnHost(third, one)) {
@@ -427,7 +353,7 @@ func TestFlakeVMIsCopied(t *testing.T) {
 	c.Await("web", bootTimeout, "runs on the third", func(v *logv1.VM, node string) bool {
 		return node == third.Name && runsGeneration(1)(v, node)
 	})
-	if calls := c.takeCalls(third); anyEvaluates(calls) || !slices.Contains(calls, "nix-store --import") {
+	if calls := c.takeCalls(third); !onlyCopies(calls) || !slices.Contains(calls, "nix-store --import") {
 		t.Errorf("%s has run %q", third.Name, calls)
 	}
 	if c.runnerPath("web") != one || !fileExists(c.pathOnHost(third, one)) {
@@ -436,7 +362,7 @@ func TestFlakeVMIsCopied(t *testing.T) {
 	c.Must("--timeout", "60s", "vm", "delete", "-y", "web")
 	c.Eventually(60*time.Second, "nothing is held", func() error {
 		for _, n := range []*Node{holder, third} {
-			if left, _ := os.ReadDir(filepath.Join(n.DataDir, "nix", "runners")); len(left) > 0 {
+			if left := rootedRunners(n); len(left) > 0 {
 				return fmt.Errorf("%s holds %v", n.Name, left)
 			}
 		}
@@ -448,12 +374,8 @@ func TestFlakeVMIsCopied(t *testing.T) {
 // rejected with an explanation.
 func TestFlakeVMShareRunsVirtiofsd(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
-	const virtiofsd = "/usr/lib/qemu/virtiofsd"
-	if !fileExists(virtiofsd) {
-		t.Skipf("there is no %s, which Debian 12's QEMU has", virtiofsd)
-	}
 	t.Parallel()
-	boot := bootingLines(t)
+	boot := append(bootingLines(t), virtiofsdLine(t))
 	folders := t.TempDir()
 	allowed := filepath.Join(folders, "allowed", "data")
 	other := filepath.Join(folders, "other")
@@ -463,13 +385,10 @@ func TestFlakeVMShareRunsVirtiofsd(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	c := startNixCluster(t, 1, func(o *options) {
-		flags := o.flags
-		o.flags = func(i int) []string { return append(flags(i), "--config", config) }
-	})
+	c := startNixCluster(t, 1, withFlags("--config", config))
 	n := c.Node(1)
 	sharing := func(folder string) string {
-		return c.writeFlake("one", append(boot, "virtiofsd="+virtiofsd, "share="+folder)...)
+		return c.writeFlake("one", append(boot, "share="+folder)...)
 	}
 	c.Fails(failure.ExitError, []string{"the share data is " + other, "this host allows " + filepath.Dir(allowed)},
 		"--timeout", "60s", "vm", "create", "bad", "--memory", "192", "--flake", sharing(other))
@@ -478,7 +397,7 @@ func TestFlakeVMShareRunsVirtiofsd(t *testing.T) {
 	c.awaitBoots("web", "web-one", 1)
 	serving := func() (list []string) {
 		for _, p := range c.clusterProcesses() {
-			if strings.Contains(p, virtiofsd) {
+			if strings.Contains(p, debianVirtiofsd) {
 				list = append(list, p)
 			}
 		}
@@ -487,7 +406,7 @@ func TestFlakeVMShareRunsVirtiofsd(t *testing.T) {
 	if len(serving()) == 0 {
 		t.Error("nobody serves the share")
 	}
-	if vm, _ := c.VM("web"); !fileExists(filepath.Join(n.DataDir, "host", "vms", vm.Uid, "vm", "share.sock")) {
+	if vm, _ := c.VM("web"); !fileExists(filepath.Join(n.DataDir, "host", "vms", vm.Uid, "vm", "data.sock")) {
 		t.Error("its socket is not in the VM's folder")
 	}
 	c.Must("vm", "stop", "web")
@@ -507,7 +426,7 @@ func TestForbiddenShareIsRejectedBeforeBuild(t *testing.T) {
 		t.Fatal(err)
 	}
 	c.Fails(failure.ExitConflict, []string{"/etc", "--allow-path"}, "--timeout", "60s", "vm", "create", "-f", spec)
-	if calls := c.takeCalls(c.Node(1)); anyEvaluates(calls) {
+	if calls := c.takeCalls(c.Node(1)); !onlyCopies(calls) {
 		t.Errorf("it was built: %q", calls)
 	}
 }

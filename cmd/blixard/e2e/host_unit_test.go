@@ -112,15 +112,12 @@ func TestMatrixHostUnitServesAShare(t *testing.T) {
 			}
 		}
 	}
-	const (
-		virtiofsd = "/usr/lib/qemu/virtiofsd"
-		microvm   = 64123
-	)
-	if os.Geteuid() != 0 || !fileExists(virtiofsd) {
-		t.Skip("the rest needs root and " + virtiofsd)
+	const microvm = 64123
+	if os.Geteuid() != 0 || !fileExists(debianVirtiofsd) {
+		t.Skip("the rest needs root and " + debianVirtiofsd)
 	}
 	dir := t.TempDir()
-	putFile(t, dir+"/virtiofsd", "#!/bin/sh\nexec "+virtiofsd+" --socket-path=share.sock --socket-group=kvm -o source=/srv/mail -o sandbox=chroot\n")
+	putFile(t, dir+"/virtiofsd", "#!/bin/sh\nexec "+debianVirtiofsd+" --socket-path=data.sock --socket-group=kvm -o source=/srv/mail -o sandbox=chroot\n")
 	putFile(t, dir+"/srv/mail/note-of-the-host", "hello")
 	putFile(t, dir+"/passwd", fmt.Sprintf("root:x:0:0::/root:/bin/sh\nmicrovm:x:%[1]d:%[1]d::/:/bin/false\n", microvm))
 	putFile(t, dir+"/group", fmt.Sprintf("root:x:0:\nkvm:x:%d:\n", microvm))
@@ -142,10 +139,6 @@ func TestMatrixHostUnitServesAShare(t *testing.T) {
 			n.Wrapper = []string{"unshare", "--mount", "--propagation", "private", "/bin/sh", "-c", script, "sh"}
 		}
 	})
-	store := filepath.Join(c.world, "store") // the daemon would create it with the umask of the unit
-	if err := errors.Join(os.MkdirAll(store, 0o755), os.Chmod(store, 0o755)); err != nil {
-		t.Fatal(err)
-	}
 	kernel, initrd := guestFiles(t) // the user microvm may be unable to reach them
 	if out, err := exec.Command("install", "-m", "644", kernel, initrd, dir).CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"io/fs"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -22,84 +21,9 @@ import (
 	"github.com/blixard/blixard/vmm/testtier"
 )
 
-// These tests build VMs with a real Nix, and each host has its own store. The output has the layout
-// of a microvm.nix runner, but only runs a shell.
-
-// nixHosts gives each node its own Nix store, and logs every call of Nix. Mount namespaces put all
-// stores at the same path, as on real hosts.
-type nixHosts struct {
-	t     *testing.T
-	dir   string
-	nodes map[string]string // directories by node
-}
-
-func nixStores(t *testing.T) (*nixHosts, func(*options)) {
-	nix := testtier.Nix(t)
-	if exec.Command("unshare", "-m", "true").Run() != nil {
-		t.Skip("no mount namespaces: hosts cannot have stores of their own")
-	}
-	dir, err := os.MkdirTemp("", "bx-nix-")
-	if err != nil {
-		t.Fatal(err)
-	}
-	h := &nixHosts{t: t, dir: dir, nodes: map[string]string{}}
-	t.Cleanup(func() {
-		filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
-			if err == nil && d.IsDir() {
-				os.Chmod(path, 0o755)
-			}
-			return nil
-		})
-		os.RemoveAll(dir)
-	})
-	at := filepath.Join(dir, "at") // the mount point of each host's directory
-	bin := filepath.Join(dir, "bin")
-	for _, d := range []string{at, bin} {
-		if err := os.MkdirAll(d, 0o755); err != nil {
-			t.Fatal(err)
-		}
-	}
-	for _, name := range []string{"nix", "nix-store", "nix-instantiate"} {
-		script := fmt.Sprintf("#!/bin/sh\necho \"%s $*\" >>'%s/calls'\nexec '%s/%s' \"$@\"\n", name, at, filepath.Dir(nix), name)
-		if err := os.WriteFile(filepath.Join(bin, name), []byte(script), 0o755); err != nil {
-			t.Fatal(err)
-		}
-	}
-	return h, func(o *options) {
-		o.change = func(_ int, n *Node) {
-			own := filepath.Join(dir, n.Name)
-			if err := os.MkdirAll(own, 0o755); err != nil {
-				t.Fatal(err)
-			}
-			h.nodes[n.Name] = own
-			n.Wrapper = []string{"unshare", "-m", "--propagation", "private", "--", "sh", "-c",
-				`mount --bind "$1" "$2" && shift 2 && exec "$@"`, "sh", own, at}
-			n.Env = []string{"BLIXARD_ALLOW=process,nix", "BLIXARD_NIX=" + bin + "/nix", allowWrappedNix(filepath.Dir(nix)), "HOME=" + at, "NIX_CONF_DIR=" + at + "/conf", "NIX_USER_CONF_FILES=",
-				"NIX_STORE_DIR=" + at + "/store", "NIX_STATE_DIR=" + at + "/state", "NIX_LOG_DIR=" + at + "/log",
-				"NIX_CONFIG=build-hook =\nsandbox = false\nexperimental-features = nix-command flakes\nsubstituters =\nflake-registry =\nbuild-users-group =\n"}
-		}
-	}
-}
-
-// wasCalled reports whether any call of a node's Nix has matched a regular expression.
-func (h *nixHosts) wasCalled(node, how string) bool {
-	b, err := os.ReadFile(filepath.Join(h.nodes[node], "calls"))
-	if err != nil {
-		h.t.Fatal(err)
-	}
-	return regexp.MustCompile(how).Match(b)
-}
-
-// hasPath reports whether a node's store contains a path.
-func (h *nixHosts) hasPath(node, path string) bool {
-	return fileExists(filepath.Join(h.nodes[node], "store", filepath.Base(path)))
-}
-
-const evalCallPattern = `(?m)^nix .*(path-info --derivation|flake lock)`
-
-// writeUserFlake writes a flake whose runner prints word.
-func writeUserFlake(t *testing.T, dir, word string) {
-	t.Helper()
+// writeUserFlake writes a flake whose runner only prints word.
+func (c *nixCluster) writeUserFlake(dir, word string) {
+	c.t.Helper()
 	for name, text := range map[string]string{
 		"flake.nix": `{
   outputs = _: {
@@ -118,9 +42,10 @@ printf '#!/bin/sh\necho it says ` + word + `\nexec sleep 100000\n' >"$out/bin/mi
 chmod +x "$out/bin/microvm-run"
 `} {
 		if err := durable.WriteFileWithParents(filepath.Join(dir, name), []byte(text), 0o644); err != nil {
-			t.Fatal(err)
+			c.t.Fatal(err)
 		}
 	}
+	c.commit(dir)
 }
 
 // onTerminal runs a command whose standard error is a terminal.
@@ -166,8 +91,7 @@ func onTerminal(t *testing.T, cmd *exec.Cmd) result {
 func TestUserFlakeBuildsUpdatesAndFailsOver(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
-	hosts, stores := nixStores(t)
-	c := startCluster(t, 3, shortLease, stores, func(o *options) { // the third node keeps the quorum when a host is lost
+	c := startNixCluster(t, 3, shortLease, func(o *options) { // the third node keeps the quorum when a host is lost
 		o.flags = func(i int) []string {
 			if i == 3 {
 				return []string{"--role", "server"}
@@ -176,7 +100,7 @@ func TestUserFlakeBuildsUpdatesAndFailsOver(t *testing.T) {
 		}
 	})
 	flake := filepath.Join(t.TempDir(), "infra")
-	writeUserFlake(t, flake, "one")
+	c.writeUserFlake(flake, "one")
 	says := func(word string) {
 		t.Helper()
 		c.Eventually(20*time.Second, "the VM says "+word, func() error {
@@ -196,7 +120,7 @@ func TestUserFlakeBuildsUpdatesAndFailsOver(t *testing.T) {
 	c.Fails(failure.ExitUsage, []string{"bad.yaml:2: nixos.modules[0].inline: line 1, column 7: syntax error, unexpected ';'"}, "vm", "create", "-f", bad)
 
 	r := onTerminal(t, c.Command(testContext(t), "vm", "create", "web", "--flake", flake+"#web", "--memory", "64", "--on-host-loss", "replace"))
-	if r.code != 0 || !strings.Contains(r.err, "packed "+flake+": 2 files, ") || !strings.Contains(r.out, "Running") || !strings.Contains(r.out, "Runner: ") {
+	if r.code != 0 || !strings.Contains(r.out, "Running") || !strings.Contains(r.out, "Runner: ") {
 		t.Fatal(r)
 	}
 	if !regexp.MustCompile(`\rcreate web: Building on n\d: [^\r]* \| making one that says one`).MatchString(strings.ReplaceAll(r.err, "\x1b[K", "")) {
@@ -221,12 +145,12 @@ func TestUserFlakeBuildsUpdatesAndFailsOver(t *testing.T) {
 	}
 	v, _ := c.VM("web")
 	first := v.GetRunner().GetStorePath()
-	if !hosts.hasPath(other.Name, first) || hosts.wasCalled(other.Name, evalCallPattern) {
-		t.Errorf("%s: has it %t, evaluated %t", other.Name, hosts.hasPath(other.Name, first), hosts.wasCalled(other.Name, evalCallPattern))
+	if calls := c.takeCalls(other); !c.machine(other).has(first) || !onlyCopies(calls) {
+		t.Errorf("%s: has it %t, and has run %q", other.Name, c.machine(other).has(first), calls)
 	}
 
 	// An update is built while the VM runs, and takes effect at the restart.
-	writeUserFlake(t, flake, "two")
+	c.writeUserFlake(flake, "two")
 	if r := c.Run("vm", "update", "web", "--flake", flake+"#web", "--dry-run"); r.code != 0 {
 		t.Error(r)
 	}
@@ -239,12 +163,12 @@ func TestUserFlakeBuildsUpdatesAndFailsOver(t *testing.T) {
 	says("one")
 	c.Must("vm", "restart", "web")
 	says("two")
-	if out := c.Must("vm", "history", "web"); !regexp.MustCompile(`(?m)^2 +newest, running +flake packed sha256:\w{12}#web `).MatchString(out) || !regexp.MustCompile(`(?m)^1 +- +flake packed`).MatchString(out) {
+	if out := c.Must("vm", "history", "web"); !regexp.MustCompile(`(?m)^2 +newest, running +flake \S+/infra#web `).MatchString(out) || !regexp.MustCompile(`(?m)^1 +- +flake `).MatchString(out) {
 		t.Errorf("history:\n%s", out)
 	}
 
 	// A failed build does not affect the running VM.
-	writeUserFlake(t, flake, "three'")
+	c.writeUserFlake(flake, "three'")
 	r = c.Fails(failure.ExitError, []string{"VM web continues with spec generation 2, because generation 3 could not be built", "logs --build web", "vm rollback web"},
 		"vm", "update", "web", "--flake", flake+"#web", "--now")
 	c.AwaitOutput("failed: ", "logs", "--build", "web") // the host may have begun the next try
@@ -262,7 +186,7 @@ func TestUserFlakeBuildsUpdatesAndFailsOver(t *testing.T) {
 	c.Fails(failure.ExitNotFound, []string{"spec generation 77"}, "vm", "rollback", "web", "--to", "77")
 
 	// --prebuild also waits for the other hosts after a restart.
-	writeUserFlake(t, flake, "four")
+	c.writeUserFlake(flake, "four")
 	c.Must("vm", "update", "web", "--flake", flake+"#web", "--now")
 	if out := c.Must("vm", "build", "web", "--prebuild", "1"); !strings.Contains(out, "Prepared on "+other.Name+"\n") {
 		t.Errorf("prebuild after a restart: %s", out)
@@ -275,8 +199,8 @@ func TestUserFlakeBuildsUpdatesAndFailsOver(t *testing.T) {
 		return node == other.Name && v.GetStatus().GetPhase() == logv1.Phase_PHASE_RUNNING
 	})
 	says("four")
-	if hosts.wasCalled(other.Name, evalCallPattern) {
-		t.Errorf("%s evaluated, though it had the runner", other.Name)
+	if calls := c.takeCalls(other); !onlyCopies(calls) {
+		t.Errorf("%s had the runner, and has run %q", other.Name, calls)
 	}
 }
 

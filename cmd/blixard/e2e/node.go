@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"slices"
 	"syscall"
 	"testing"
 	"time"
@@ -24,12 +25,19 @@ type Node struct {
 	local.Node
 	t       testing.TB
 	cluster *Cluster
+	// innerWrapper follows Wrapper, which a rig replaces at each boot.
+	innerWrapper []string
 }
 
 // Start starts the daemon, for the first time or again.
 func (n *Node) Start() *Node {
 	n.t.Helper()
-	n.must(n.Node.Start())
+	outer := n.Wrapper
+	n.Wrapper = slices.Concat(outer, n.innerWrapper)
+	err := n.Node.Start()
+	n.Wrapper = outer
+
+	n.must(err)
 	return n
 }
 

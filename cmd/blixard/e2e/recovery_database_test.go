@@ -38,11 +38,11 @@ func TestDatabaseSurvivesTheLossOfAllMachines(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	target := backuptest.S3(t)
 	sheetFile := filepath.Join(t.TempDir(), "recovery-sheet.txt")
-	nix, configureNix := newNixCluster(t)
+	nix := newNixCluster(t)
 
-	old := newSite(t, target, configureNix)
-	nix.Cluster = old.Cluster
+	old := newSite(t, target, nix)
 	old.startWithAdmins(tolerantLease(), "postgres:17")
+	nix.attach(old.Cluster)
 	stopClients := old.deployDatabase()
 
 	old.say("the writer's host loses its power while it sends its disks")
@@ -72,15 +72,16 @@ func TestDatabaseSurvivesTheLossOfAllMachines(t *testing.T) {
 	old.awaitBackupsSince(requested)
 	old.checkCommits()
 
-	old.say("all machines are deleted, with the Nix store and the flake")
+	old.say("all machines are deleted, with their Nix stores and the flake")
 	old.deleteMachines()
 	stopClients()
 	orPanic(0, os.Rename(flake, flake+".away"))
-	for _, dir := range []string{"store", "state", "home"} {
-		orPanic(0, os.RemoveAll(filepath.Join(nix.world, dir)))
+	nix.client.wipeStore()
+	for _, n := range old.nodes {
+		nix.machine(n).wipeStore()
 	}
 
-	next := newSite(t, target, configureNix)
+	next := newSite(t, target, nix)
 	next.restoreFrom(sheetFile)
 	next.confirmed = saved
 	next.say(fmt.Sprintf("all %d commits from before the last backup are there", next.checkCommits()))
@@ -93,6 +94,7 @@ func TestDatabaseSurvivesTheLossOfAllMachines(t *testing.T) {
 
 	next.say("the projects have their shape, their copies and their backups again")
 	orPanic(0, os.Rename(flake+".away", flake))
+	nix.attach(next.Cluster)
 	next.mustPrint([]string{"Nothing to change."}, "deploy", "--yes", flake)
 	next.mustPrint([]string{"Nothing to change."}, "deploy", "--yes", "-f", recoveryProject)
 	next.awaitStatus("two in-sync copies", (*blixardv1.VMStatus).GetSurvivesHostLoss)
@@ -113,17 +115,12 @@ type site struct {
 	onUpload atomic.Pointer[func(from string)]
 }
 
-func newSite(t *testing.T, target backuptest.Target, configureNix func(*options)) *site {
+func newSite(t *testing.T, target backuptest.Target, nix *nixCluster) *site {
 	s := &site{database: newDatabaseHosts(t, len(threeHosts)), created: time.Now()}
 	s.env = append(s.env, "AWS_ACCESS_KEY_ID="+target.Credentials.S3AccessKeyId, "AWS_SECRET_ACCESS_KEY="+target.Credentials.S3SecretAccessKey)
 
-	kernel, _ := guestFiles(t)
-	var nix options
-	configureNix(&nix)
-	for i, n := range s.nodes {
-		n.Flags = append(n.Flags, nix.flags(i+1)...)
-		nix.change(i+1, n)
-		n.Env = append(n.Env, "BLIXARD_CACHE="+filepath.Dir(kernel)) // which the HOME for Nix would hide
+	for _, n := range s.nodes {
+		nix.addNix(n)
 	}
 
 	s.location = forwardS3(t, target.Location, s.client, overlayClient, s.reportUpload)

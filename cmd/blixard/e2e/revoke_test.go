@@ -181,7 +181,7 @@ func TestRemovedServerExplainsHowToJoinAgain(t *testing.T) {
 	c.Must("--server", c.Node(1).Socket(), "node", "remove", "-y", "n1") // at its own socket
 }
 
-// One host gets the packed flake from the server. The other one copies the directory with a ticket.
+// One host gets the derivation through the server. The other one copies the system and the disk with tickets.
 func TestFlakeOnStatelessHostsIsDeployedAndMoved(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()

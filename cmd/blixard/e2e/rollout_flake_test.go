@@ -97,17 +97,11 @@ func TestRolloutOfFlakeSurvivesPowerCut(t *testing.T) {
 
 // restartWithNix gives each host a store of its own.
 func restartWithNix(t *testing.T, hosts *overlay) *nixCluster {
-	c, nix := newNixCluster(t)
-	o := options{}
-	nix(&o)
-	ownStores(t)(&o)
-	c.Cluster = hosts.Cluster
-	for i, n := range hosts.nodes {
+	c := newNixCluster(t)
+	c.attach(hosts.Cluster)
+	for _, n := range hosts.nodes {
 		n.Kill()
-		machine := n.Wrapper
-		o.change(i+1, n)
-		n.Flags = append(n.Flags, o.flags(i+1)...)
-		n.Wrapper = append(machine, n.Wrapper...)
+		c.addNix(n)
 		n.Start().Await()
 	}
 	c.AwaitReady()

@@ -45,13 +45,9 @@ func (c *microvmHosts) put(name, content string) {
 
 // flakeWithShare returns a flake with the VM db, whose only state is in a directory below ROOT.
 func (c *microvmHosts) flakeWithShare(name string) string {
-	source := filepath.Join(c.root, name)
 	const db = `nixosConfigurations.db = guest { microvm.shares = [
 		{ tag = "data"; proto = "9p"; source = %q; mountPoint = "/var"; } ]; };`
-
-	// Only the script of a runner shows its 9p shares.
-	arguments := fmt.Sprintf(": -fsdev 'local,id=fs0,path=%s,security_model=none' -device 'virtio-9p-pci,fsdev=fs0,mount_tag=data'", source)
-	return c.projectFlake(fmt.Sprintf(db, source), "boots=no", arguments)
+	return c.projectFlake(fmt.Sprintf(db, filepath.Join(c.root, name)), "boots=no")
 }
 
 func TestTakeOverOfVMWithOnlyShares(t *testing.T) {
@@ -153,7 +149,7 @@ func TestTakeOverIsGuardedUntilTheGuestHasBooted(t *testing.T) {
 	deployThat := func(boot string) []string {
 		db := `nixosConfigurations.db = guest { boot = "` + boot + `";
 			microvm.shares = [ { tag = "data"; proto = "9p"; source = "var"; mountPoint = "/var"; } ]; };`
-		flake := c.projectFlake(db, "boots=no", ": 'local,id=fs0,path=var,mount_tag=data'")
+		flake := c.projectFlake(db, "boots=no")
 		return []string{"deploy", "-y", flake, "--take-over", "n1:" + c.root + "/microvms"}
 	}
 
@@ -162,11 +158,12 @@ func TestTakeOverIsGuardedUntilTheGuestHasBooted(t *testing.T) {
 	c.put("microvms/db/var/mail", "monday")
 	c.Fails(failure.ExitError, []string{"data.mount"}, deployThat("emergency")...)
 	c.put("microvms/db/var/mail", "tuesday")
-	c.Fails(failure.ExitError, []string{"has changed since"}, deployThat("booted")...)
+	reuse := []string{"--reuse-original", c.root + "/microvms/db"}
+	c.Fails(failure.ExitError, []string{"has changed since", strings.Join(reuse, " ")}, deployThat("booted")...)
 
 	// After a boot, the original no longer matters.
 	c.Must("vm", "delete", "db")
-	c.Must(deployThat("booted")...)
+	c.Must(append(deployThat("booted"), reuse...)...)
 	c.put("microvms/db/var/mail", "wednesday")
 	c.Must("vm", "restart", "db")
 }

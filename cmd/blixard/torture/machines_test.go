@@ -294,6 +294,7 @@ func (r *tortureRun) blixard(timeout time.Duration, args ...string) result {
 func (r *tortureRun) command(at []*tortureMachine, timeout time.Duration, args ...string) *exec.Cmd {
 	cmd := exec.CommandContext(r.ctx, filepath.Join(e2e.ProgramDir(), "blixard"), args...)
 	cmd.Env = append(os.Environ(), "BLIXARD_SERVER="+strings.Join(socketsOf(at), ","), "BLIXARD_TIMEOUT="+timeout.String())
+	cmd.Env = append(cmd.Env, r.commandEnv...)
 	return cmd
 }
 

@@ -58,6 +58,8 @@ type tortureRun struct {
 	out   string
 	// path is PATH for all that start a hypervisor.
 	path string
+	// commandEnv is added to the environment of commands.
+	commandEnv []string
 
 	machines []*tortureMachine
 	// api reaches each node, also one that is cut off.

@@ -10,7 +10,7 @@ import (
 )
 
 // nixOSSubject is a VM of a flake, with two copies. Its runner is the stand-in for that of microvm.nix, and boots the
-// test guest, which stores each record in a block of its own. The hosts share one Nix store.
+// test guest, which stores each record in a block of its own.
 type nixOSSubject struct {
 	*tortureRun
 	flake   string
@@ -18,7 +18,8 @@ type nixOSSubject struct {
 }
 
 func newNixOSSubject(r *tortureRun) subject {
-	flake := r.rig.AddFlake(r.t, e2e.NixOSProject, "disk=4096", "PATH='"+r.path+"'", `append="$append `+e2e.NixOSKernelArgs+`"`)
+	flake, env := r.rig.AddFlake(r.t, e2e.NixOSProject, "disk=4096", "PATH='"+r.path+"'", `append="$append `+e2e.NixOSKernelArgs+`"`)
+	r.commandEnv = append(r.commandEnv, env...)
 	return &nixOSSubject{tortureRun: r, flake: flake}
 }
 

@@ -1,7 +1,7 @@
 # The guest agent, for 'blixard exec', 'blixard cp' and health checks. The host provides the
 # program as a read-only disk (vmm/driver/microvm), so a guest never builds it.
 # systemd.services.blixard-agent.enable = false turns it off.
-{ config, lib, pkgs, ... }:
+{ config, lib, options, pkgs, ... }:
 let
   inherit (config) microvm;
   image = ".agent.img";
@@ -51,16 +51,15 @@ in
     # This part can't depend on `enabled`, because the services of NixOS depend on the volumes.
     (lib.mkIf vsock {
       blixard.runner = {
-        volumes = [ { inherit image; mountPoint = null; size = 0; autoCreate = false; readOnly = true; } ];
+        generatedImages = [ image ];
         preStart = ''
           [ -e ${image} ] || ${(microvm.vmHostPackages or pkgs).coreutils}/bin/truncate -s 4096 ${image}
         '';
       };
-      microvm = {
-        # These hypervisors implement vsock themselves, so the address need not be unique. mkDefault has precedence.
-        vsock.cid = lib.mkOverride 1400 3;
-        kernelParams = [ "blixard.agent=vsock" ];
-      };
+      # These hypervisors implement vsock themselves, so the address need not be unique. mkDefault has precedence.
+      # If microvm.nix is too old for the option, or ignores it, the host adds the device.
+      microvm = { kernelParams = [ "blixard.agent=vsock" ]; }
+        // lib.optionalAttrs (options ? microvm.vsock.cid) { vsock.cid = lib.mkOverride 1400 3; };
       boot.kernelModules = [ "vmw_vsock_virtio_transport" ];
     })
   ];

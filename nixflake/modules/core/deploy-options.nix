@@ -17,6 +17,7 @@ in
   onLeaseEnd = optional (types.enum [ "suspend" "kill" ]) "What happens to the VM when its host has lost the servers for a whole lease (default suspend).";
   copies = optional (types.ints.between 1 3) "The number of hosts that keep the VM's volumes (default: unchanged, or the cluster's default-copies).";
   backup = optional types.str "When the VM is backed up: off, hourly, daily, weekly, 03:00, sun 03:00 or every 6h (default: the cluster's schedule).";
+  backupSystem = optional types.bool "Whether backups contain the built system (default true). Without it, a restore needs the flake or a binary cache.";
   prebuild = optional (types.ints.between 0 16) "The number of other hosts that also keep the built system.";
   interfaces = optional (types.listOf (types.attrsOf types.anything)) ''
     Networks of the cluster and published ports, with the fields of the API: `[ { ports = [ { hostPort = 80; guestPort = 80; } ]; } ]`.

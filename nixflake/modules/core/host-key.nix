@@ -25,7 +25,7 @@ in
 
   config = {
     blixard.runner = {
-      volumes = lib.mkAfter [ { inherit image; mountPoint = null; size = 0; autoCreate = false; readOnly = true; } ];
+      generatedImages = lib.mkAfter [ image ];
       # The host writes the disk if microvm-run contains its name.
       preStart = ''
         [ -e ${image} ] || { echo "${image} is missing: start this VM with Blixard" >&2; exit 1; }
@@ -50,8 +50,9 @@ in
     services.openssh.hostKeys = lib.mkIf (hasKey && ! keepsOwnKeys) (lib.mkDefault [ { path = key; type = "ed25519"; } ]);
     warnings = lib.optional (! hasKey) "VM ${config.networking.hostName}: erofs is blacklisted, so the guest does not get the key of 'blixard vm key'.";
   } // lib.optionalAttrs (options ? sops.age.sshKeyPaths) {
-    sops.age.sshKeyPaths = lib.mkIf hasKey (lib.mkOptionDefault [ key ]);
+    # These can't depend on hasKey, because a guest may derive its shares from them. Both programs skip a missing key.
+    sops.age.sshKeyPaths = lib.mkOptionDefault [ key ];
   } // lib.optionalAttrs (options ? age.identityPaths) {
-    age.identityPaths = lib.mkIf hasKey (lib.mkOptionDefault [ key ]);
+    age.identityPaths = lib.mkOptionDefault [ key ];
   };
 }

@@ -67,8 +67,10 @@ in
             default = [ ];
             example = [ "/mnt/nfs" ];
             description = ''
-              Directories that are one file system on all hosts that list them.
-              A VM that shares any other directory stays on its host.
+              Directories that have the same files on all hosts that list them.
+              A VM that shares any other directory stays on its host, and has no copies.
+              For a writable share, the directory must be one file system, such as NFS, and contain the file `.blixard-shared`.
+              For a read-only share or a credential, each host may have its own equal directory, such as `/run/secrets`.
             '';
           };
           allow_paths = mkOption {
@@ -121,7 +123,7 @@ in
     };
     environment.etc."qemu/bridge.conf" = lib.mkIf needsBridgeHelper { text = lib.mkDefault "allow all\n"; };
 
-    boot.kernelModules = [ "tun" "tap" "vhost_net" "macvtap" ];
+    boot.kernelModules = [ "tun" "tap" "vhost_net" "macvtap" "loop" ];
     nix.settings.experimental-features = [ "nix-command" "flakes" ];
 
     networking.firewall.allowedTCPPorts = lib.mkIf cfg.openFirewall [ port ];
@@ -202,6 +204,8 @@ in
           "/dev/kvm rwm"
           "/dev/net/tun rwm"
           "/dev/fuse rw"
+          "/dev/loop-control rw" # these two fill the disk of an import
+          "block-loop rw"
           "/dev/vhost-net rw"
           "/dev/vhost-vsock rw"
           "/dev/vfio/vfio rw"

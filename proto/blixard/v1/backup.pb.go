@@ -559,9 +559,11 @@ type BackupSubject struct {
 	// The newest success, unless its backup has vanished.
 	Saved *BackupAttempt `protobuf:"bytes,8,opt,name=saved,proto3" json:"saved,omitempty"`
 	// The newest failure, unless a success has followed.
-	Failed        *BackupAttempt `protobuf:"bytes,9,opt,name=failed,proto3" json:"failed,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Failed *BackupAttempt `protobuf:"bytes,9,opt,name=failed,proto3" json:"failed,omitempty"`
+	// The shares and images that the VM writes on its host. No backup contains them.
+	UncoveredPaths []string `protobuf:"bytes,870,rep,name=uncovered_paths,json=uncoveredPaths,proto3" json:"uncovered_paths,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *BackupSubject) Reset() {
@@ -653,6 +655,13 @@ func (x *BackupSubject) GetSaved() *BackupAttempt {
 func (x *BackupSubject) GetFailed() *BackupAttempt {
 	if x != nil {
 		return x.Failed
+	}
+	return nil
+}
+
+func (x *BackupSubject) GetUncoveredPaths() []string {
+	if x != nil {
+		return x.UncoveredPaths
 	}
 	return nil
 }
@@ -1366,7 +1375,7 @@ const file_blixard_v1_backup_proto_rawDesc = "" +
 	"\vhas_webhook\x18\a \x01(\bR\n" +
 	"hasWebhook\x12\x1a\n" +
 	"\brevision\x18\b \x01(\x04R\brevision\x12'\n" +
-	"\x0fpruning_warning\x18\t \x01(\tR\x0epruningWarning\"\xf3\x02\n" +
+	"\x0fpruning_warning\x18\t \x01(\tR\x0epruningWarning\"\x9d\x03\n" +
 	"\rBackupSubject\x12*\n" +
 	"\x04kind\x18\x01 \x01(\x0e2\x16.blixard.v1.BackupKindR\x04kind\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
@@ -1376,7 +1385,8 @@ const file_blixard_v1_backup_proto_rawDesc = "" +
 	"\trequested\x18\x06 \x01(\bR\trequested\x123\n" +
 	"\arunning\x18\a \x01(\v2\x19.blixard.v1.BackupAttemptR\arunning\x12/\n" +
 	"\x05saved\x18\b \x01(\v2\x19.blixard.v1.BackupAttemptR\x05saved\x121\n" +
-	"\x06failed\x18\t \x01(\v2\x19.blixard.v1.BackupAttemptR\x06failed\"\xc4\x02\n" +
+	"\x06failed\x18\t \x01(\v2\x19.blixard.v1.BackupAttemptR\x06failed\x12(\n" +
+	"\x0funcovered_paths\x18\xe6\x06 \x03(\tR\x0euncoveredPaths\"\xc4\x02\n" +
 	"\rBackupAttempt\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x129\n" +
 	"\n" +

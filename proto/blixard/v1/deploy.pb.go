@@ -134,7 +134,9 @@ type DeployItem struct {
 	Effect string `protobuf:"bytes,5,opt,name=effect,proto3" json:"effect,omitempty"`
 	// For a changed or removed item: a hash of differences and effect, without the hosts and the free ports that each
 	// plan chooses again. Two plans for the same change have the same digest.
-	Digest        string `protobuf:"bytes,6,opt,name=digest,proto3" json:"digest,omitempty"`
+	Digest string `protobuf:"bytes,6,opt,name=digest,proto3" json:"digest,omitempty"`
+	// What ties the VMs of a service to their hosts after the deploy.
+	Ties          []*HostTie `protobuf:"bytes,7,rep,name=ties,proto3" json:"ties,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -211,6 +213,13 @@ func (x *DeployItem) GetDigest() string {
 	return ""
 }
 
+func (x *DeployItem) GetTies() []*HostTie {
+	if x != nil {
+		return x.Ties
+	}
+	return nil
+}
+
 var File_blixard_v1_deploy_proto protoreflect.FileDescriptor
 
 const file_blixard_v1_deploy_proto_rawDesc = "" +
@@ -225,7 +234,7 @@ const file_blixard_v1_deploy_proto_rawDesc = "" +
 	"\x05notes\x18\x04 \x03(\tR\x05notes\x12\x14\n" +
 	"\x05paths\x18\x05 \x03(\tR\x05paths\x12\x1a\n" +
 	"\bwarnings\x18\x06 \x03(\tR\bwarnings\x12 \n" +
-	"\x03vms\x18\a \x03(\v2\x0e.blixard.v1.VMR\x03vms\"\x9c\x01\n" +
+	"\x03vms\x18\a \x03(\v2\x0e.blixard.v1.VMR\x03vms\"\xc5\x01\n" +
 	"\n" +
 	"DeployItem\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x12\n" +
@@ -233,7 +242,8 @@ const file_blixard_v1_deploy_proto_rawDesc = "" +
 	"\x05state\x18\x03 \x01(\tR\x05state\x12 \n" +
 	"\vdifferences\x18\x04 \x03(\tR\vdifferences\x12\x16\n" +
 	"\x06effect\x18\x05 \x01(\tR\x06effect\x12\x16\n" +
-	"\x06digest\x18\x06 \x01(\tR\x06digestB7Z5github.com/blixard/blixard/proto/blixard/v1;blixardv1b\x06proto3"
+	"\x06digest\x18\x06 \x01(\tR\x06digest\x12'\n" +
+	"\x04ties\x18\a \x03(\v2\x13.blixard.v1.HostTieR\x04tiesB7Z5github.com/blixard/blixard/proto/blixard/v1;blixardv1b\x06proto3"
 
 var (
 	file_blixard_v1_deploy_proto_rawDescOnce sync.Once
@@ -252,15 +262,17 @@ var file_blixard_v1_deploy_proto_goTypes = []any{
 	(*DeployPlan)(nil), // 0: blixard.v1.DeployPlan
 	(*DeployItem)(nil), // 1: blixard.v1.DeployItem
 	(*VM)(nil),         // 2: blixard.v1.VM
+	(*HostTie)(nil),    // 3: blixard.v1.HostTie
 }
 var file_blixard_v1_deploy_proto_depIdxs = []int32{
 	1, // 0: blixard.v1.DeployPlan.items:type_name -> blixard.v1.DeployItem
 	2, // 1: blixard.v1.DeployPlan.vms:type_name -> blixard.v1.VM
-	2, // [2:2] is the sub-list for method output_type
-	2, // [2:2] is the sub-list for method input_type
-	2, // [2:2] is the sub-list for extension type_name
-	2, // [2:2] is the sub-list for extension extendee
-	0, // [0:2] is the sub-list for field type_name
+	3, // 2: blixard.v1.DeployItem.ties:type_name -> blixard.v1.HostTie
+	3, // [3:3] is the sub-list for method output_type
+	3, // [3:3] is the sub-list for method input_type
+	3, // [3:3] is the sub-list for extension type_name
+	3, // [3:3] is the sub-list for extension extendee
+	0, // [0:3] is the sub-list for field type_name
 }
 
 func init() { file_blixard_v1_deploy_proto_init() }

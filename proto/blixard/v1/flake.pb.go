@@ -23,12 +23,20 @@ const (
 
 type EvaluateFlakeRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// With an attribute: only that VM. Without: all VMs.
-	Flake *Flake `protobuf:"bytes,1,opt,name=flake,proto3" json:"flake,omitempty"`
+	// A reference such as github:me/infra. Without one, the response has only FlakeSummary.system.
+	Ref string `protobuf:"bytes,1,opt,name=ref,proto3" json:"ref,omitempty"`
 	// A host with these labels is preferred. The result is for the architecture of the host.
 	Require map[string]string `protobuf:"bytes,2,rep,name=require,proto3" json:"require,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	// Only without an attribute. The other VMs are not evaluated.
-	Selection     *VMSelection `protobuf:"bytes,20,opt,name=selection,proto3" json:"selection,omitempty"`
+	// The VMs to evaluate, as attributes of the flake by the names of the VMs; empty: all that the flake has.
+	Attributes map[string]string `protobuf:"bytes,3,rep,name=attributes,proto3" json:"attributes,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// Only without attributes. The other VMs are not evaluated.
+	Selection *VMSelection `protobuf:"bytes,20,opt,name=selection,proto3" json:"selection,omitempty"`
+	// The values of Flake.imports, by the names of the VMs.
+	Imports map[string]*ImportedPaths `protobuf:"bytes,4,rep,name=imports,proto3" json:"imports,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// Evaluate no VM, and return only the summary.
+	OnlySummary bool `protobuf:"varint,5,opt,name=only_summary,json=onlySummary,proto3" json:"only_summary,omitempty"`
+	// The result is only for a plan: the host need not have the derivations, and Flake.source_node stays empty.
+	DryRun        bool `protobuf:"varint,6,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -63,11 +71,11 @@ func (*EvaluateFlakeRequest) Descriptor() ([]byte, []int) {
 	return file_blixard_v1_flake_proto_rawDescGZIP(), []int{0}
 }
 
-func (x *EvaluateFlakeRequest) GetFlake() *Flake {
+func (x *EvaluateFlakeRequest) GetRef() string {
 	if x != nil {
-		return x.Flake
+		return x.Ref
 	}
-	return nil
+	return ""
 }
 
 func (x *EvaluateFlakeRequest) GetRequire() map[string]string {
@@ -77,9 +85,82 @@ func (x *EvaluateFlakeRequest) GetRequire() map[string]string {
 	return nil
 }
 
+func (x *EvaluateFlakeRequest) GetAttributes() map[string]string {
+	if x != nil {
+		return x.Attributes
+	}
+	return nil
+}
+
 func (x *EvaluateFlakeRequest) GetSelection() *VMSelection {
 	if x != nil {
 		return x.Selection
+	}
+	return nil
+}
+
+func (x *EvaluateFlakeRequest) GetImports() map[string]*ImportedPaths {
+	if x != nil {
+		return x.Imports
+	}
+	return nil
+}
+
+func (x *EvaluateFlakeRequest) GetOnlySummary() bool {
+	if x != nil {
+		return x.OnlySummary
+	}
+	return false
+}
+
+func (x *EvaluateFlakeRequest) GetDryRun() bool {
+	if x != nil {
+		return x.DryRun
+	}
+	return false
+}
+
+// ImportedPaths are the imports of one VM.
+type ImportedPaths struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Paths         []*ImportedPath        `protobuf:"bytes,1,rep,name=paths,proto3" json:"paths,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ImportedPaths) Reset() {
+	*x = ImportedPaths{}
+	mi := &file_blixard_v1_flake_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ImportedPaths) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ImportedPaths) ProtoMessage() {}
+
+func (x *ImportedPaths) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_flake_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ImportedPaths.ProtoReflect.Descriptor instead.
+func (*ImportedPaths) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_flake_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *ImportedPaths) GetPaths() []*ImportedPath {
+	if x != nil {
+		return x.Paths
 	}
 	return nil
 }
@@ -97,7 +178,7 @@ type VMSelection struct {
 
 func (x *VMSelection) Reset() {
 	*x = VMSelection{}
-	mi := &file_blixard_v1_flake_proto_msgTypes[1]
+	mi := &file_blixard_v1_flake_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -109,7 +190,7 @@ func (x *VMSelection) String() string {
 func (*VMSelection) ProtoMessage() {}
 
 func (x *VMSelection) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_flake_proto_msgTypes[1]
+	mi := &file_blixard_v1_flake_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -122,7 +203,7 @@ func (x *VMSelection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMSelection.ProtoReflect.Descriptor instead.
 func (*VMSelection) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_flake_proto_rawDescGZIP(), []int{1}
+	return file_blixard_v1_flake_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *VMSelection) GetOnly() []string {
@@ -139,24 +220,20 @@ func (x *VMSelection) GetSkip() []string {
 	return nil
 }
 
-// EvaluateFlakeResponse is one VM, the facts about the whole flake, or an empty heartbeat.
+// EvaluateFlakeResponse is the summary, one VM, or a heartbeat.
 type EvaluateFlakeResponse struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// The output blixard.project of the flake.
-	Project string   `protobuf:"bytes,1,opt,name=project,proto3" json:"project,omitempty"`
-	Vm      *FlakeVM `protobuf:"bytes,2,opt,name=vm,proto3" json:"vm,omitempty"`
-	// The names of the VMs that the selection leaves out.
-	Skipped []string `protobuf:"bytes,20,rep,name=skipped,proto3" json:"skipped,omitempty"`
-	// The nixosConfigurations that the selection leaves out, and that can't be evaluated. They may
-	// contain VMs of any name.
-	Unreadable    []string `protobuf:"bytes,21,rep,name=unreadable,proto3" json:"unreadable,omitempty"`
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Summary *FlakeSummary          `protobuf:"bytes,1,opt,name=summary,proto3" json:"summary,omitempty"`
+	Vm      *FlakeVM               `protobuf:"bytes,2,opt,name=vm,proto3" json:"vm,omitempty"`
+	// In a heartbeat: what the host is doing. May be empty.
+	Progress      string `protobuf:"bytes,3,opt,name=progress,proto3" json:"progress,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *EvaluateFlakeResponse) Reset() {
 	*x = EvaluateFlakeResponse{}
-	mi := &file_blixard_v1_flake_proto_msgTypes[2]
+	mi := &file_blixard_v1_flake_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -168,7 +245,7 @@ func (x *EvaluateFlakeResponse) String() string {
 func (*EvaluateFlakeResponse) ProtoMessage() {}
 
 func (x *EvaluateFlakeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_flake_proto_msgTypes[2]
+	mi := &file_blixard_v1_flake_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -181,14 +258,14 @@ func (x *EvaluateFlakeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EvaluateFlakeResponse.ProtoReflect.Descriptor instead.
 func (*EvaluateFlakeResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_flake_proto_rawDescGZIP(), []int{2}
+	return file_blixard_v1_flake_proto_rawDescGZIP(), []int{3}
 }
 
-func (x *EvaluateFlakeResponse) GetProject() string {
+func (x *EvaluateFlakeResponse) GetSummary() *FlakeSummary {
 	if x != nil {
-		return x.Project
+		return x.Summary
 	}
-	return ""
+	return nil
 }
 
 func (x *EvaluateFlakeResponse) GetVm() *FlakeVM {
@@ -198,40 +275,194 @@ func (x *EvaluateFlakeResponse) GetVm() *FlakeVM {
 	return nil
 }
 
-func (x *EvaluateFlakeResponse) GetSkipped() []string {
+func (x *EvaluateFlakeResponse) GetProgress() string {
+	if x != nil {
+		return x.Progress
+	}
+	return ""
+}
+
+// FlakeSummary has the facts about a whole flake.
+type FlakeSummary struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The output blixard.project of the flake.
+	Project string `protobuf:"bytes,1,opt,name=project,proto3" json:"project,omitempty"`
+	// The reference of the version that was evaluated.
+	Ref string `protobuf:"bytes,2,opt,name=ref,proto3" json:"ref,omitempty"`
+	// The Nix system of the host, such as x86_64-linux.
+	System string `protobuf:"bytes,3,opt,name=system,proto3" json:"system,omitempty"`
+	// The names of the VMs that the selection leaves out.
+	Skipped []string `protobuf:"bytes,4,rep,name=skipped,proto3" json:"skipped,omitempty"`
+	// The nixosConfigurations that can't be evaluated, and are not known to be a selected VM.
+	Broken []*BrokenConfiguration `protobuf:"bytes,5,rep,name=broken,proto3" json:"broken,omitempty"`
+	// The settings that Blixard does not apply, such as nixConfig.substituters.
+	Ignored       []string `protobuf:"bytes,6,rep,name=ignored,proto3" json:"ignored,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FlakeSummary) Reset() {
+	*x = FlakeSummary{}
+	mi := &file_blixard_v1_flake_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FlakeSummary) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FlakeSummary) ProtoMessage() {}
+
+func (x *FlakeSummary) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_flake_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FlakeSummary.ProtoReflect.Descriptor instead.
+func (*FlakeSummary) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_flake_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *FlakeSummary) GetProject() string {
+	if x != nil {
+		return x.Project
+	}
+	return ""
+}
+
+func (x *FlakeSummary) GetRef() string {
+	if x != nil {
+		return x.Ref
+	}
+	return ""
+}
+
+func (x *FlakeSummary) GetSystem() string {
+	if x != nil {
+		return x.System
+	}
+	return ""
+}
+
+func (x *FlakeSummary) GetSkipped() []string {
 	if x != nil {
 		return x.Skipped
 	}
 	return nil
 }
 
-func (x *EvaluateFlakeResponse) GetUnreadable() []string {
+func (x *FlakeSummary) GetBroken() []*BrokenConfiguration {
 	if x != nil {
-		return x.Unreadable
+		return x.Broken
 	}
 	return nil
+}
+
+func (x *FlakeSummary) GetIgnored() []string {
+	if x != nil {
+		return x.Ignored
+	}
+	return nil
+}
+
+// BrokenConfiguration is an element of nixosConfigurations that can't be evaluated.
+type BrokenConfiguration struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// The error of Nix.
+	Error string `protobuf:"bytes,2,opt,name=error,proto3" json:"error,omitempty"`
+	// The configuration may be a VM, or contain VMs of any name.
+	MayHaveVms    bool `protobuf:"varint,3,opt,name=may_have_vms,json=mayHaveVms,proto3" json:"may_have_vms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *BrokenConfiguration) Reset() {
+	*x = BrokenConfiguration{}
+	mi := &file_blixard_v1_flake_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *BrokenConfiguration) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*BrokenConfiguration) ProtoMessage() {}
+
+func (x *BrokenConfiguration) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_flake_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use BrokenConfiguration.ProtoReflect.Descriptor instead.
+func (*BrokenConfiguration) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_flake_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *BrokenConfiguration) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *BrokenConfiguration) GetError() string {
+	if x != nil {
+		return x.Error
+	}
+	return ""
+}
+
+func (x *BrokenConfiguration) GetMayHaveVms() bool {
+	if x != nil {
+		return x.MayHaveVms
+	}
+	return false
 }
 
 // FlakeVM is a VM in a flake.
 type FlakeVM struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// With the options of blixard.vms. Without an attribute in the request, the reference is locked.
+	// With the options of blixard.vms. The flake has no store_path if the VM is for another system than the host's.
 	Spec *VMSpec `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
 	// The packages that the VM is built from, as "NAME VERSION". The result contains some of them.
-	// Empty with an attribute in the request.
 	BuildInputs []string `protobuf:"bytes,3,rep,name=build_inputs,json=buildInputs,proto3" json:"build_inputs,omitempty"`
 	// The option replicas of blixard.vms.
 	Replicas *uint32 `protobuf:"varint,4,opt,name=replicas,proto3,oneof" json:"replicas,omitempty"`
 	// The option dependsOn of blixard.vms. The names are those of other VMs in the flake.
-	DependsOn     []*Dependency `protobuf:"bytes,5,rep,name=depends_on,json=dependsOn,proto3" json:"depends_on,omitempty"`
+	DependsOn []*Dependency `protobuf:"bytes,5,rep,name=depends_on,json=dependsOn,proto3" json:"depends_on,omitempty"`
+	// The Nix system of the hosts that can run the VM.
+	System string `protobuf:"bytes,6,opt,name=system,proto3" json:"system,omitempty"`
+	// The options that the VM has in blixard.vms, as paths of attributes.
+	Options []string `protobuf:"bytes,7,rep,name=options,proto3" json:"options,omitempty"`
+	// The settings that Blixard does not apply, such as microvm.vms.web.autostart.
+	Ignored []string `protobuf:"bytes,8,rep,name=ignored,proto3" json:"ignored,omitempty"`
+	// The warnings of the evaluation, such as those of NixOS.
+	Warnings      []string `protobuf:"bytes,9,rep,name=warnings,proto3" json:"warnings,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *FlakeVM) Reset() {
 	*x = FlakeVM{}
-	mi := &file_blixard_v1_flake_proto_msgTypes[3]
+	mi := &file_blixard_v1_flake_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -243,7 +474,7 @@ func (x *FlakeVM) String() string {
 func (*FlakeVM) ProtoMessage() {}
 
 func (x *FlakeVM) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_flake_proto_msgTypes[3]
+	mi := &file_blixard_v1_flake_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -256,7 +487,7 @@ func (x *FlakeVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FlakeVM.ProtoReflect.Descriptor instead.
 func (*FlakeVM) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_flake_proto_rawDescGZIP(), []int{3}
+	return file_blixard_v1_flake_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *FlakeVM) GetName() string {
@@ -294,6 +525,327 @@ func (x *FlakeVM) GetDependsOn() []*Dependency {
 	return nil
 }
 
+func (x *FlakeVM) GetSystem() string {
+	if x != nil {
+		return x.System
+	}
+	return ""
+}
+
+func (x *FlakeVM) GetOptions() []string {
+	if x != nil {
+		return x.Options
+	}
+	return nil
+}
+
+func (x *FlakeVM) GetIgnored() []string {
+	if x != nil {
+		return x.Ignored
+	}
+	return nil
+}
+
+func (x *FlakeVM) GetWarnings() []string {
+	if x != nil {
+		return x.Warnings
+	}
+	return nil
+}
+
+type FindMissingPathsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name of the host; empty: the cluster chooses one, and the same one each time.
+	Node string `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
+	// Without a node, a host with these labels is preferred.
+	Require map[string]string `protobuf:"bytes,2,rep,name=require,proto3" json:"require,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// Paths in the Nix store. Divide a list that exceeds the size of a request.
+	Paths         []string `protobuf:"bytes,3,rep,name=paths,proto3" json:"paths,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FindMissingPathsRequest) Reset() {
+	*x = FindMissingPathsRequest{}
+	mi := &file_blixard_v1_flake_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FindMissingPathsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FindMissingPathsRequest) ProtoMessage() {}
+
+func (x *FindMissingPathsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_flake_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FindMissingPathsRequest.ProtoReflect.Descriptor instead.
+func (*FindMissingPathsRequest) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_flake_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *FindMissingPathsRequest) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
+func (x *FindMissingPathsRequest) GetRequire() map[string]string {
+	if x != nil {
+		return x.Require
+	}
+	return nil
+}
+
+func (x *FindMissingPathsRequest) GetPaths() []string {
+	if x != nil {
+		return x.Paths
+	}
+	return nil
+}
+
+type FindMissingPathsResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name of the host.
+	Node string `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
+	// In the order of the request.
+	MissingPaths  []string `protobuf:"bytes,2,rep,name=missing_paths,json=missingPaths,proto3" json:"missing_paths,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FindMissingPathsResponse) Reset() {
+	*x = FindMissingPathsResponse{}
+	mi := &file_blixard_v1_flake_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FindMissingPathsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FindMissingPathsResponse) ProtoMessage() {}
+
+func (x *FindMissingPathsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_flake_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FindMissingPathsResponse.ProtoReflect.Descriptor instead.
+func (*FindMissingPathsResponse) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_flake_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *FindMissingPathsResponse) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
+func (x *FindMissingPathsResponse) GetMissingPaths() []string {
+	if x != nil {
+		return x.MissingPaths
+	}
+	return nil
+}
+
+// UploadClosureRequest is first the header, and then the data.
+type UploadClosureRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Types that are valid to be assigned to Part:
+	//
+	//	*UploadClosureRequest_Header
+	//	*UploadClosureRequest_Data
+	Part          isUploadClosureRequest_Part `protobuf_oneof:"part"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *UploadClosureRequest) Reset() {
+	*x = UploadClosureRequest{}
+	mi := &file_blixard_v1_flake_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UploadClosureRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UploadClosureRequest) ProtoMessage() {}
+
+func (x *UploadClosureRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_flake_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UploadClosureRequest.ProtoReflect.Descriptor instead.
+func (*UploadClosureRequest) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_flake_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *UploadClosureRequest) GetPart() isUploadClosureRequest_Part {
+	if x != nil {
+		return x.Part
+	}
+	return nil
+}
+
+func (x *UploadClosureRequest) GetHeader() *UploadClosureHeader {
+	if x != nil {
+		if x, ok := x.Part.(*UploadClosureRequest_Header); ok {
+			return x.Header
+		}
+	}
+	return nil
+}
+
+func (x *UploadClosureRequest) GetData() []byte {
+	if x != nil {
+		if x, ok := x.Part.(*UploadClosureRequest_Data); ok {
+			return x.Data
+		}
+	}
+	return nil
+}
+
+type isUploadClosureRequest_Part interface {
+	isUploadClosureRequest_Part()
+}
+
+type UploadClosureRequest_Header struct {
+	Header *UploadClosureHeader `protobuf:"bytes,1,opt,name=header,proto3,oneof"`
+}
+
+type UploadClosureRequest_Data struct {
+	// The output of `nix-store --export` for the missing paths, compressed by zstd with a window of at most 8 MiB.
+	// The export may have no paths.
+	Data []byte `protobuf:"bytes,2,opt,name=data,proto3,oneof"`
+}
+
+func (*UploadClosureRequest_Header) isUploadClosureRequest_Part() {}
+
+func (*UploadClosureRequest_Data) isUploadClosureRequest_Part() {}
+
+// UploadClosureHeader names the target of an upload.
+type UploadClosureHeader struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name of the host.
+	Node string `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
+	// The path whose closure the data complete.
+	StorePath     string `protobuf:"bytes,2,opt,name=store_path,json=storePath,proto3" json:"store_path,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *UploadClosureHeader) Reset() {
+	*x = UploadClosureHeader{}
+	mi := &file_blixard_v1_flake_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UploadClosureHeader) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UploadClosureHeader) ProtoMessage() {}
+
+func (x *UploadClosureHeader) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_flake_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UploadClosureHeader.ProtoReflect.Descriptor instead.
+func (*UploadClosureHeader) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_flake_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *UploadClosureHeader) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
+func (x *UploadClosureHeader) GetStorePath() string {
+	if x != nil {
+		return x.StorePath
+	}
+	return ""
+}
+
+type UploadClosureResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *UploadClosureResponse) Reset() {
+	*x = UploadClosureResponse{}
+	mi := &file_blixard_v1_flake_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UploadClosureResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UploadClosureResponse) ProtoMessage() {}
+
+func (x *UploadClosureResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_flake_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UploadClosureResponse.ProtoReflect.Descriptor instead.
+func (*UploadClosureResponse) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_flake_proto_rawDescGZIP(), []int{11}
+}
+
 type EnsureHostKeyRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The name of the VM.
@@ -306,7 +858,7 @@ type EnsureHostKeyRequest struct {
 
 func (x *EnsureHostKeyRequest) Reset() {
 	*x = EnsureHostKeyRequest{}
-	mi := &file_blixard_v1_flake_proto_msgTypes[4]
+	mi := &file_blixard_v1_flake_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -318,7 +870,7 @@ func (x *EnsureHostKeyRequest) String() string {
 func (*EnsureHostKeyRequest) ProtoMessage() {}
 
 func (x *EnsureHostKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_flake_proto_msgTypes[4]
+	mi := &file_blixard_v1_flake_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -331,7 +883,7 @@ func (x *EnsureHostKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EnsureHostKeyRequest.ProtoReflect.Descriptor instead.
 func (*EnsureHostKeyRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_flake_proto_rawDescGZIP(), []int{4}
+	return file_blixard_v1_flake_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *EnsureHostKeyRequest) GetName() string {
@@ -363,7 +915,7 @@ type HostKey struct {
 
 func (x *HostKey) Reset() {
 	*x = HostKey{}
-	mi := &file_blixard_v1_flake_proto_msgTypes[5]
+	mi := &file_blixard_v1_flake_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -375,7 +927,7 @@ func (x *HostKey) String() string {
 func (*HostKey) ProtoMessage() {}
 
 func (x *HostKey) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_flake_proto_msgTypes[5]
+	mi := &file_blixard_v1_flake_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -388,7 +940,7 @@ func (x *HostKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostKey.ProtoReflect.Descriptor instead.
 func (*HostKey) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_flake_proto_rawDescGZIP(), []int{5}
+	return file_blixard_v1_flake_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *HostKey) GetName() string {
@@ -417,32 +969,78 @@ var File_blixard_v1_flake_proto protoreflect.FileDescriptor
 const file_blixard_v1_flake_proto_rawDesc = "" +
 	"\n" +
 	"\x16blixard/v1/flake.proto\x12\n" +
-	"blixard.v1\x1a\x15blixard/v1/spec.proto\"\xfb\x01\n" +
-	"\x14EvaluateFlakeRequest\x12'\n" +
-	"\x05flake\x18\x01 \x01(\v2\x11.blixard.v1.FlakeR\x05flake\x12G\n" +
-	"\arequire\x18\x02 \x03(\v2-.blixard.v1.EvaluateFlakeRequest.RequireEntryR\arequire\x125\n" +
-	"\tselection\x18\x14 \x01(\v2\x17.blixard.v1.VMSelectionR\tselection\x1a:\n" +
+	"blixard.v1\x1a\x15blixard/v1/spec.proto\"\xd1\x04\n" +
+	"\x14EvaluateFlakeRequest\x12\x10\n" +
+	"\x03ref\x18\x01 \x01(\tR\x03ref\x12G\n" +
+	"\arequire\x18\x02 \x03(\v2-.blixard.v1.EvaluateFlakeRequest.RequireEntryR\arequire\x12P\n" +
+	"\n" +
+	"attributes\x18\x03 \x03(\v20.blixard.v1.EvaluateFlakeRequest.AttributesEntryR\n" +
+	"attributes\x125\n" +
+	"\tselection\x18\x14 \x01(\v2\x17.blixard.v1.VMSelectionR\tselection\x12G\n" +
+	"\aimports\x18\x04 \x03(\v2-.blixard.v1.EvaluateFlakeRequest.ImportsEntryR\aimports\x12!\n" +
+	"\fonly_summary\x18\x05 \x01(\bR\vonlySummary\x12\x17\n" +
+	"\adry_run\x18\x06 \x01(\bR\x06dryRun\x1a:\n" +
 	"\fRequireEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"5\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a=\n" +
+	"\x0fAttributesEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1aU\n" +
+	"\fImportsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12/\n" +
+	"\x05value\x18\x02 \x01(\v2\x19.blixard.v1.ImportedPathsR\x05value:\x028\x01\"?\n" +
+	"\rImportedPaths\x12.\n" +
+	"\x05paths\x18\x01 \x03(\v2\x18.blixard.v1.ImportedPathR\x05paths\"5\n" +
 	"\vVMSelection\x12\x12\n" +
 	"\x04only\x18\x01 \x03(\tR\x04only\x12\x12\n" +
-	"\x04skip\x18\x02 \x03(\tR\x04skip\"\x90\x01\n" +
-	"\x15EvaluateFlakeResponse\x12\x18\n" +
-	"\aproject\x18\x01 \x01(\tR\aproject\x12#\n" +
-	"\x02vm\x18\x02 \x01(\v2\x13.blixard.v1.FlakeVMR\x02vm\x12\x18\n" +
-	"\askipped\x18\x14 \x03(\tR\askipped\x12\x1e\n" +
-	"\n" +
-	"unreadable\x18\x15 \x03(\tR\n" +
-	"unreadable\"\xcd\x01\n" +
+	"\x04skip\x18\x02 \x03(\tR\x04skip\"\x8c\x01\n" +
+	"\x15EvaluateFlakeResponse\x122\n" +
+	"\asummary\x18\x01 \x01(\v2\x18.blixard.v1.FlakeSummaryR\asummary\x12#\n" +
+	"\x02vm\x18\x02 \x01(\v2\x13.blixard.v1.FlakeVMR\x02vm\x12\x1a\n" +
+	"\bprogress\x18\x03 \x01(\tR\bprogress\"\xbf\x01\n" +
+	"\fFlakeSummary\x12\x18\n" +
+	"\aproject\x18\x01 \x01(\tR\aproject\x12\x10\n" +
+	"\x03ref\x18\x02 \x01(\tR\x03ref\x12\x16\n" +
+	"\x06system\x18\x03 \x01(\tR\x06system\x12\x18\n" +
+	"\askipped\x18\x04 \x03(\tR\askipped\x127\n" +
+	"\x06broken\x18\x05 \x03(\v2\x1f.blixard.v1.BrokenConfigurationR\x06broken\x12\x18\n" +
+	"\aignored\x18\x06 \x03(\tR\aignored\"a\n" +
+	"\x13BrokenConfiguration\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
+	"\x05error\x18\x02 \x01(\tR\x05error\x12 \n" +
+	"\fmay_have_vms\x18\x03 \x01(\bR\n" +
+	"mayHaveVms\"\xb5\x02\n" +
 	"\aFlakeVM\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12&\n" +
 	"\x04spec\x18\x02 \x01(\v2\x12.blixard.v1.VMSpecR\x04spec\x12!\n" +
 	"\fbuild_inputs\x18\x03 \x03(\tR\vbuildInputs\x12\x1f\n" +
 	"\breplicas\x18\x04 \x01(\rH\x00R\breplicas\x88\x01\x01\x125\n" +
 	"\n" +
-	"depends_on\x18\x05 \x03(\v2\x16.blixard.v1.DependencyR\tdependsOnB\v\n" +
-	"\t_replicas\"X\n" +
+	"depends_on\x18\x05 \x03(\v2\x16.blixard.v1.DependencyR\tdependsOn\x12\x16\n" +
+	"\x06system\x18\x06 \x01(\tR\x06system\x12\x18\n" +
+	"\aoptions\x18\a \x03(\tR\aoptions\x12\x18\n" +
+	"\aignored\x18\b \x03(\tR\aignored\x12\x1a\n" +
+	"\bwarnings\x18\t \x03(\tR\bwarningsB\v\n" +
+	"\t_replicas\"\xcb\x01\n" +
+	"\x17FindMissingPathsRequest\x12\x12\n" +
+	"\x04node\x18\x01 \x01(\tR\x04node\x12J\n" +
+	"\arequire\x18\x02 \x03(\v20.blixard.v1.FindMissingPathsRequest.RequireEntryR\arequire\x12\x14\n" +
+	"\x05paths\x18\x03 \x03(\tR\x05paths\x1a:\n" +
+	"\fRequireEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"S\n" +
+	"\x18FindMissingPathsResponse\x12\x12\n" +
+	"\x04node\x18\x01 \x01(\tR\x04node\x12#\n" +
+	"\rmissing_paths\x18\x02 \x03(\tR\fmissingPaths\"o\n" +
+	"\x14UploadClosureRequest\x129\n" +
+	"\x06header\x18\x01 \x01(\v2\x1f.blixard.v1.UploadClosureHeaderH\x00R\x06header\x12\x14\n" +
+	"\x04data\x18\x02 \x01(\fH\x00R\x04dataB\x06\n" +
+	"\x04part\"H\n" +
+	"\x13UploadClosureHeader\x12\x12\n" +
+	"\x04node\x18\x01 \x01(\tR\x04node\x12\x1d\n" +
+	"\n" +
+	"store_path\x18\x02 \x01(\tR\tstorePath\"\x17\n" +
+	"\x15UploadClosureResponse\"X\n" +
 	"\x14EnsureHostKeyRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12,\n" +
 	"\x12replace_public_key\x18\x02 \x01(\tR\x10replacePublicKey\"a\n" +
@@ -450,9 +1048,11 @@ const file_blixard_v1_flake_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1d\n" +
 	"\n" +
 	"public_key\x18\x02 \x01(\tR\tpublicKey\x12#\n" +
-	"\rage_recipient\x18\x03 \x01(\tR\fageRecipient2\xb3\x01\n" +
+	"\rage_recipient\x18\x03 \x01(\tR\fageRecipient2\xef\x02\n" +
 	"\fFlakeService\x12V\n" +
-	"\rEvaluateFlake\x12 .blixard.v1.EvaluateFlakeRequest\x1a!.blixard.v1.EvaluateFlakeResponse0\x01\x12K\n" +
+	"\rEvaluateFlake\x12 .blixard.v1.EvaluateFlakeRequest\x1a!.blixard.v1.EvaluateFlakeResponse0\x01\x12b\n" +
+	"\x10FindMissingPaths\x12#.blixard.v1.FindMissingPathsRequest\x1a$.blixard.v1.FindMissingPathsResponse\"\x03\x90\x02\x01\x12V\n" +
+	"\rUploadClosure\x12 .blixard.v1.UploadClosureRequest\x1a!.blixard.v1.UploadClosureResponse(\x01\x12K\n" +
 	"\rEnsureHostKey\x12 .blixard.v1.EnsureHostKeyRequest\x1a\x13.blixard.v1.HostKey\"\x03\x90\x02\x02B7Z5github.com/blixard/blixard/proto/blixard/v1;blixardv1b\x06proto3"
 
 var (
@@ -467,35 +1067,57 @@ func file_blixard_v1_flake_proto_rawDescGZIP() []byte {
 	return file_blixard_v1_flake_proto_rawDescData
 }
 
-var file_blixard_v1_flake_proto_msgTypes = make([]protoimpl.MessageInfo, 7)
+var file_blixard_v1_flake_proto_msgTypes = make([]protoimpl.MessageInfo, 18)
 var file_blixard_v1_flake_proto_goTypes = []any{
-	(*EvaluateFlakeRequest)(nil),  // 0: blixard.v1.EvaluateFlakeRequest
-	(*VMSelection)(nil),           // 1: blixard.v1.VMSelection
-	(*EvaluateFlakeResponse)(nil), // 2: blixard.v1.EvaluateFlakeResponse
-	(*FlakeVM)(nil),               // 3: blixard.v1.FlakeVM
-	(*EnsureHostKeyRequest)(nil),  // 4: blixard.v1.EnsureHostKeyRequest
-	(*HostKey)(nil),               // 5: blixard.v1.HostKey
-	nil,                           // 6: blixard.v1.EvaluateFlakeRequest.RequireEntry
-	(*Flake)(nil),                 // 7: blixard.v1.Flake
-	(*VMSpec)(nil),                // 8: blixard.v1.VMSpec
-	(*Dependency)(nil),            // 9: blixard.v1.Dependency
+	(*EvaluateFlakeRequest)(nil),     // 0: blixard.v1.EvaluateFlakeRequest
+	(*ImportedPaths)(nil),            // 1: blixard.v1.ImportedPaths
+	(*VMSelection)(nil),              // 2: blixard.v1.VMSelection
+	(*EvaluateFlakeResponse)(nil),    // 3: blixard.v1.EvaluateFlakeResponse
+	(*FlakeSummary)(nil),             // 4: blixard.v1.FlakeSummary
+	(*BrokenConfiguration)(nil),      // 5: blixard.v1.BrokenConfiguration
+	(*FlakeVM)(nil),                  // 6: blixard.v1.FlakeVM
+	(*FindMissingPathsRequest)(nil),  // 7: blixard.v1.FindMissingPathsRequest
+	(*FindMissingPathsResponse)(nil), // 8: blixard.v1.FindMissingPathsResponse
+	(*UploadClosureRequest)(nil),     // 9: blixard.v1.UploadClosureRequest
+	(*UploadClosureHeader)(nil),      // 10: blixard.v1.UploadClosureHeader
+	(*UploadClosureResponse)(nil),    // 11: blixard.v1.UploadClosureResponse
+	(*EnsureHostKeyRequest)(nil),     // 12: blixard.v1.EnsureHostKeyRequest
+	(*HostKey)(nil),                  // 13: blixard.v1.HostKey
+	nil,                              // 14: blixard.v1.EvaluateFlakeRequest.RequireEntry
+	nil,                              // 15: blixard.v1.EvaluateFlakeRequest.AttributesEntry
+	nil,                              // 16: blixard.v1.EvaluateFlakeRequest.ImportsEntry
+	nil,                              // 17: blixard.v1.FindMissingPathsRequest.RequireEntry
+	(*ImportedPath)(nil),             // 18: blixard.v1.ImportedPath
+	(*VMSpec)(nil),                   // 19: blixard.v1.VMSpec
+	(*Dependency)(nil),               // 20: blixard.v1.Dependency
 }
 var file_blixard_v1_flake_proto_depIdxs = []int32{
-	7, // 0: blixard.v1.EvaluateFlakeRequest.flake:type_name -> blixard.v1.Flake
-	6, // 1: blixard.v1.EvaluateFlakeRequest.require:type_name -> blixard.v1.EvaluateFlakeRequest.RequireEntry
-	1, // 2: blixard.v1.EvaluateFlakeRequest.selection:type_name -> blixard.v1.VMSelection
-	3, // 3: blixard.v1.EvaluateFlakeResponse.vm:type_name -> blixard.v1.FlakeVM
-	8, // 4: blixard.v1.FlakeVM.spec:type_name -> blixard.v1.VMSpec
-	9, // 5: blixard.v1.FlakeVM.depends_on:type_name -> blixard.v1.Dependency
-	0, // 6: blixard.v1.FlakeService.EvaluateFlake:input_type -> blixard.v1.EvaluateFlakeRequest
-	4, // 7: blixard.v1.FlakeService.EnsureHostKey:input_type -> blixard.v1.EnsureHostKeyRequest
-	2, // 8: blixard.v1.FlakeService.EvaluateFlake:output_type -> blixard.v1.EvaluateFlakeResponse
-	5, // 9: blixard.v1.FlakeService.EnsureHostKey:output_type -> blixard.v1.HostKey
-	8, // [8:10] is the sub-list for method output_type
-	6, // [6:8] is the sub-list for method input_type
-	6, // [6:6] is the sub-list for extension type_name
-	6, // [6:6] is the sub-list for extension extendee
-	0, // [0:6] is the sub-list for field type_name
+	14, // 0: blixard.v1.EvaluateFlakeRequest.require:type_name -> blixard.v1.EvaluateFlakeRequest.RequireEntry
+	15, // 1: blixard.v1.EvaluateFlakeRequest.attributes:type_name -> blixard.v1.EvaluateFlakeRequest.AttributesEntry
+	2,  // 2: blixard.v1.EvaluateFlakeRequest.selection:type_name -> blixard.v1.VMSelection
+	16, // 3: blixard.v1.EvaluateFlakeRequest.imports:type_name -> blixard.v1.EvaluateFlakeRequest.ImportsEntry
+	18, // 4: blixard.v1.ImportedPaths.paths:type_name -> blixard.v1.ImportedPath
+	4,  // 5: blixard.v1.EvaluateFlakeResponse.summary:type_name -> blixard.v1.FlakeSummary
+	6,  // 6: blixard.v1.EvaluateFlakeResponse.vm:type_name -> blixard.v1.FlakeVM
+	5,  // 7: blixard.v1.FlakeSummary.broken:type_name -> blixard.v1.BrokenConfiguration
+	19, // 8: blixard.v1.FlakeVM.spec:type_name -> blixard.v1.VMSpec
+	20, // 9: blixard.v1.FlakeVM.depends_on:type_name -> blixard.v1.Dependency
+	17, // 10: blixard.v1.FindMissingPathsRequest.require:type_name -> blixard.v1.FindMissingPathsRequest.RequireEntry
+	10, // 11: blixard.v1.UploadClosureRequest.header:type_name -> blixard.v1.UploadClosureHeader
+	1,  // 12: blixard.v1.EvaluateFlakeRequest.ImportsEntry.value:type_name -> blixard.v1.ImportedPaths
+	0,  // 13: blixard.v1.FlakeService.EvaluateFlake:input_type -> blixard.v1.EvaluateFlakeRequest
+	7,  // 14: blixard.v1.FlakeService.FindMissingPaths:input_type -> blixard.v1.FindMissingPathsRequest
+	9,  // 15: blixard.v1.FlakeService.UploadClosure:input_type -> blixard.v1.UploadClosureRequest
+	12, // 16: blixard.v1.FlakeService.EnsureHostKey:input_type -> blixard.v1.EnsureHostKeyRequest
+	3,  // 17: blixard.v1.FlakeService.EvaluateFlake:output_type -> blixard.v1.EvaluateFlakeResponse
+	8,  // 18: blixard.v1.FlakeService.FindMissingPaths:output_type -> blixard.v1.FindMissingPathsResponse
+	11, // 19: blixard.v1.FlakeService.UploadClosure:output_type -> blixard.v1.UploadClosureResponse
+	13, // 20: blixard.v1.FlakeService.EnsureHostKey:output_type -> blixard.v1.HostKey
+	17, // [17:21] is the sub-list for method output_type
+	13, // [13:17] is the sub-list for method input_type
+	13, // [13:13] is the sub-list for extension type_name
+	13, // [13:13] is the sub-list for extension extendee
+	0,  // [0:13] is the sub-list for field type_name
 }
 
 func init() { file_blixard_v1_flake_proto_init() }
@@ -504,14 +1126,18 @@ func file_blixard_v1_flake_proto_init() {
 		return
 	}
 	file_blixard_v1_spec_proto_init()
-	file_blixard_v1_flake_proto_msgTypes[3].OneofWrappers = []any{}
+	file_blixard_v1_flake_proto_msgTypes[6].OneofWrappers = []any{}
+	file_blixard_v1_flake_proto_msgTypes[9].OneofWrappers = []any{
+		(*UploadClosureRequest_Header)(nil),
+		(*UploadClosureRequest_Data)(nil),
+	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_v1_flake_proto_rawDesc), len(file_blixard_v1_flake_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   7,
+			NumMessages:   18,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -548,6 +548,8 @@ type NodeStatus struct {
 	Voter bool `protobuf:"varint,15,opt,name=voter,proto3" json:"voter,omitempty"`
 	// Sentences for people about what the host can run. Only GetNode returns them.
 	Details []string `protobuf:"bytes,16,rep,name=details,proto3" json:"details,omitempty"`
+	// The directories that have the same files on all hosts which list them.
+	SharedPaths []string `protobuf:"bytes,870,rep,name=shared_paths,json=sharedPaths,proto3" json:"shared_paths,omitempty"`
 	// How the host connects VMs to networks.
 	NetworkMode NetworkMode `protobuf:"varint,17,opt,name=network_mode,json=networkMode,proto3,enum=blixard.v1.NetworkMode" json:"network_mode,omitempty"`
 	// The names of the hosts that respond to the cluster, but that this host can't reach through
@@ -710,6 +712,13 @@ func (x *NodeStatus) GetVoter() bool {
 func (x *NodeStatus) GetDetails() []string {
 	if x != nil {
 		return x.Details
+	}
+	return nil
+}
+
+func (x *NodeStatus) GetSharedPaths() []string {
+	if x != nil {
+		return x.SharedPaths
 	}
 	return nil
 }
@@ -2339,11 +2348,13 @@ type LossVM struct {
 	Target string `protobuf:"bytes,4,opt,name=target,proto3" json:"target,omitempty"`
 	// The time from the loss until the VM is started, is suspended or ends. The boot of the guest follows.
 	Delay *durationpb.Duration `protobuf:"bytes,5,opt,name=delay,proto3" json:"delay,omitempty"`
-	// One word for programs: OneCopy, OnlyDirectory, NoInSyncCopy, Share, Policy, NoLease, NoImage, NoQuorum,
-	// Restored or NoHostFits. Empty: nothing keeps the VM from running.
+	// One word for programs: OneCopy, OnlyDirectory, NoInSyncCopy, Share, Policy, NoLease, NoImage, NoSystem,
+	// NoQuorum, Restored or NoHostFits. Empty: nothing keeps the VM from running.
 	Reason string `protobuf:"bytes,6,opt,name=reason,proto3" json:"reason,omitempty"`
 	// The reason as a clause for people.
-	Message       string `protobuf:"bytes,7,opt,name=message,proto3" json:"message,omitempty"`
+	Message string `protobuf:"bytes,7,opt,name=message,proto3" json:"message,omitempty"`
+	// With the reasons OneCopy, OnlyDirectory and Share: all that ties the VM to its host.
+	Ties          []*HostTie `protobuf:"bytes,8,rep,name=ties,proto3" json:"ties,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2425,6 +2436,13 @@ func (x *LossVM) GetMessage() string {
 		return x.Message
 	}
 	return ""
+}
+
+func (x *LossVM) GetTies() []*HostTie {
+	if x != nil {
+		return x.Ties
+	}
+	return nil
 }
 
 // LossAddress is the forecast for a floating address.
@@ -2942,7 +2960,7 @@ const file_blixard_v1_node_proto_rawDesc = "" +
 	"\tNodeDrain\x12\x1a\n" +
 	"\bparallel\x18\x01 \x01(\rR\bparallel\x12\x1d\n" +
 	"\n" +
-	"stop_local\x18\x02 \x01(\bR\tstopLocal\"\xfc\a\n" +
+	"stop_local\x18\x02 \x01(\bR\tstopLocal\"\xa0\b\n" +
 	"\n" +
 	"NodeStatus\x12+\n" +
 	"\x05phase\x18\x01 \x01(\x0e2\x15.blixard.v1.NodePhaseR\x05phase\x12\x18\n" +
@@ -2961,7 +2979,8 @@ const file_blixard_v1_node_proto_rawDesc = "" +
 	"\amessage\x18\r \x01(\tR\amessage\x12\x16\n" +
 	"\x06reason\x18\x0e \x01(\tR\x06reason\x12\x14\n" +
 	"\x05voter\x18\x0f \x01(\bR\x05voter\x12\x18\n" +
-	"\adetails\x18\x10 \x03(\tR\adetails\x12:\n" +
+	"\adetails\x18\x10 \x03(\tR\adetails\x12\"\n" +
+	"\fshared_paths\x18\xe6\x06 \x03(\tR\vsharedPaths\x12:\n" +
 	"\fnetwork_mode\x18\x11 \x01(\x0e2\x17.blixard.v1.NetworkModeR\vnetworkMode\x12+\n" +
 	"\x11unreachable_peers\x18\x12 \x03(\tR\x10unreachablePeers\x129\n" +
 	"\fnarrow_paths\x18< \x03(\v2\x16.blixard.v1.NarrowPathR\vnarrowPaths\x12\x1f\n" +
@@ -3111,7 +3130,7 @@ const file_blixard_v1_node_proto_rawDesc = "" +
 	"\fabsent_nodes\x18\n" +
 	" \x03(\tR\vabsentNodes\x12,\n" +
 	"\x12non_freezing_nodes\x18\v \x03(\tR\x10nonFreezingNodes\x12B\n" +
-	"\x0fmemory_excesses\x18\x96\x06 \x03(\v2\x18.blixard.v1.MemoryExcessR\x0ememoryExcesses\"\xda\x01\n" +
+	"\x0fmemory_excesses\x18\x96\x06 \x03(\v2\x18.blixard.v1.MemoryExcessR\x0ememoryExcesses\"\x83\x02\n" +
 	"\x06LossVM\x12\x0e\n" +
 	"\x02vm\x18\x01 \x01(\tR\x02vm\x121\n" +
 	"\aoutcome\x18\x02 \x01(\x0e2\x17.blixard.v1.LossOutcomeR\aoutcome\x12\x12\n" +
@@ -3119,7 +3138,8 @@ const file_blixard_v1_node_proto_rawDesc = "" +
 	"\x06target\x18\x04 \x01(\tR\x06target\x12/\n" +
 	"\x05delay\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\x05delay\x12\x16\n" +
 	"\x06reason\x18\x06 \x01(\tR\x06reason\x12\x18\n" +
-	"\amessage\x18\a \x01(\tR\amessage\"d\n" +
+	"\amessage\x18\a \x01(\tR\amessage\x12'\n" +
+	"\x04ties\x18\b \x03(\v2\x13.blixard.v1.HostTieR\x04ties\"d\n" +
 	"\vLossAddress\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x16\n" +
 	"\x06target\x18\x02 \x01(\tR\x06target\x12#\n" +
@@ -3268,6 +3288,7 @@ var file_blixard_v1_node_proto_goTypes = []any{
 	(Hypervisor)(0),                    // 44: blixard.v1.Hypervisor
 	(*MemoryExcess)(nil),               // 45: blixard.v1.MemoryExcess
 	(*durationpb.Duration)(nil),        // 46: google.protobuf.Duration
+	(*HostTie)(nil),                    // 47: blixard.v1.HostTie
 }
 var file_blixard_v1_node_proto_depIdxs = []int32{
 	37, // 0: blixard.v1.Node.labels:type_name -> blixard.v1.Node.LabelsEntry
@@ -3302,46 +3323,47 @@ var file_blixard_v1_node_proto_depIdxs = []int32{
 	45, // 29: blixard.v1.Loss.memory_excesses:type_name -> blixard.v1.MemoryExcess
 	3,  // 30: blixard.v1.LossVM.outcome:type_name -> blixard.v1.LossOutcome
 	46, // 31: blixard.v1.LossVM.delay:type_name -> google.protobuf.Duration
-	42, // 32: blixard.v1.ConfirmNodeOffRequest.unreachable_since:type_name -> google.protobuf.Timestamp
-	46, // 33: blixard.v1.ProfileNodeRequest.duration:type_name -> google.protobuf.Duration
-	42, // 34: blixard.v1.ReadStatsHistoryRequest.after_time:type_name -> google.protobuf.Timestamp
-	36, // 35: blixard.v1.StatsHistory.samples:type_name -> blixard.v1.StatsSample
-	46, // 36: blixard.v1.StatsHistory.interval:type_name -> google.protobuf.Duration
-	12, // 37: blixard.v1.StatsHistory.machine:type_name -> blixard.v1.NodeResources
-	42, // 38: blixard.v1.StatsSample.time:type_name -> google.protobuf.Timestamp
-	14, // 39: blixard.v1.NodeService.GetNode:input_type -> blixard.v1.GetNodeRequest
-	15, // 40: blixard.v1.NodeService.ListNodes:input_type -> blixard.v1.ListNodesRequest
-	17, // 41: blixard.v1.NodeService.UpdateNode:input_type -> blixard.v1.UpdateNodeRequest
-	18, // 42: blixard.v1.NodeService.CordonNode:input_type -> blixard.v1.CordonNodeRequest
-	19, // 43: blixard.v1.NodeService.UncordonNode:input_type -> blixard.v1.UncordonNodeRequest
-	20, // 44: blixard.v1.NodeService.AcceptNodeAddresses:input_type -> blixard.v1.AcceptNodeAddressesRequest
-	21, // 45: blixard.v1.NodeService.DrainNode:input_type -> blixard.v1.DrainNodeRequest
-	24, // 46: blixard.v1.NodeService.PlanNodeDrain:input_type -> blixard.v1.PlanNodeDrainRequest
-	26, // 47: blixard.v1.NodeService.RehearseLoss:input_type -> blixard.v1.RehearseLossRequest
-	31, // 48: blixard.v1.NodeService.ConfirmNodeOff:input_type -> blixard.v1.ConfirmNodeOffRequest
-	22, // 49: blixard.v1.NodeService.PromoteNode:input_type -> blixard.v1.PromoteNodeRequest
-	23, // 50: blixard.v1.NodeService.DemoteNode:input_type -> blixard.v1.DemoteNodeRequest
-	32, // 51: blixard.v1.NodeService.ProfileNode:input_type -> blixard.v1.ProfileNodeRequest
-	34, // 52: blixard.v1.NodeService.ReadStatsHistory:input_type -> blixard.v1.ReadStatsHistoryRequest
-	4,  // 53: blixard.v1.NodeService.GetNode:output_type -> blixard.v1.Node
-	16, // 54: blixard.v1.NodeService.ListNodes:output_type -> blixard.v1.ListNodesResponse
-	4,  // 55: blixard.v1.NodeService.UpdateNode:output_type -> blixard.v1.Node
-	4,  // 56: blixard.v1.NodeService.CordonNode:output_type -> blixard.v1.Node
-	4,  // 57: blixard.v1.NodeService.UncordonNode:output_type -> blixard.v1.Node
-	4,  // 58: blixard.v1.NodeService.AcceptNodeAddresses:output_type -> blixard.v1.Node
-	4,  // 59: blixard.v1.NodeService.DrainNode:output_type -> blixard.v1.Node
-	25, // 60: blixard.v1.NodeService.PlanNodeDrain:output_type -> blixard.v1.PlanNodeDrainResponse
-	27, // 61: blixard.v1.NodeService.RehearseLoss:output_type -> blixard.v1.RehearseLossResponse
-	4,  // 62: blixard.v1.NodeService.ConfirmNodeOff:output_type -> blixard.v1.Node
-	4,  // 63: blixard.v1.NodeService.PromoteNode:output_type -> blixard.v1.Node
-	4,  // 64: blixard.v1.NodeService.DemoteNode:output_type -> blixard.v1.Node
-	33, // 65: blixard.v1.NodeService.ProfileNode:output_type -> blixard.v1.ProfileNodeResponse
-	35, // 66: blixard.v1.NodeService.ReadStatsHistory:output_type -> blixard.v1.StatsHistory
-	53, // [53:67] is the sub-list for method output_type
-	39, // [39:53] is the sub-list for method input_type
-	39, // [39:39] is the sub-list for extension type_name
-	39, // [39:39] is the sub-list for extension extendee
-	0,  // [0:39] is the sub-list for field type_name
+	47, // 32: blixard.v1.LossVM.ties:type_name -> blixard.v1.HostTie
+	42, // 33: blixard.v1.ConfirmNodeOffRequest.unreachable_since:type_name -> google.protobuf.Timestamp
+	46, // 34: blixard.v1.ProfileNodeRequest.duration:type_name -> google.protobuf.Duration
+	42, // 35: blixard.v1.ReadStatsHistoryRequest.after_time:type_name -> google.protobuf.Timestamp
+	36, // 36: blixard.v1.StatsHistory.samples:type_name -> blixard.v1.StatsSample
+	46, // 37: blixard.v1.StatsHistory.interval:type_name -> google.protobuf.Duration
+	12, // 38: blixard.v1.StatsHistory.machine:type_name -> blixard.v1.NodeResources
+	42, // 39: blixard.v1.StatsSample.time:type_name -> google.protobuf.Timestamp
+	14, // 40: blixard.v1.NodeService.GetNode:input_type -> blixard.v1.GetNodeRequest
+	15, // 41: blixard.v1.NodeService.ListNodes:input_type -> blixard.v1.ListNodesRequest
+	17, // 42: blixard.v1.NodeService.UpdateNode:input_type -> blixard.v1.UpdateNodeRequest
+	18, // 43: blixard.v1.NodeService.CordonNode:input_type -> blixard.v1.CordonNodeRequest
+	19, // 44: blixard.v1.NodeService.UncordonNode:input_type -> blixard.v1.UncordonNodeRequest
+	20, // 45: blixard.v1.NodeService.AcceptNodeAddresses:input_type -> blixard.v1.AcceptNodeAddressesRequest
+	21, // 46: blixard.v1.NodeService.DrainNode:input_type -> blixard.v1.DrainNodeRequest
+	24, // 47: blixard.v1.NodeService.PlanNodeDrain:input_type -> blixard.v1.PlanNodeDrainRequest
+	26, // 48: blixard.v1.NodeService.RehearseLoss:input_type -> blixard.v1.RehearseLossRequest
+	31, // 49: blixard.v1.NodeService.ConfirmNodeOff:input_type -> blixard.v1.ConfirmNodeOffRequest
+	22, // 50: blixard.v1.NodeService.PromoteNode:input_type -> blixard.v1.PromoteNodeRequest
+	23, // 51: blixard.v1.NodeService.DemoteNode:input_type -> blixard.v1.DemoteNodeRequest
+	32, // 52: blixard.v1.NodeService.ProfileNode:input_type -> blixard.v1.ProfileNodeRequest
+	34, // 53: blixard.v1.NodeService.ReadStatsHistory:input_type -> blixard.v1.ReadStatsHistoryRequest
+	4,  // 54: blixard.v1.NodeService.GetNode:output_type -> blixard.v1.Node
+	16, // 55: blixard.v1.NodeService.ListNodes:output_type -> blixard.v1.ListNodesResponse
+	4,  // 56: blixard.v1.NodeService.UpdateNode:output_type -> blixard.v1.Node
+	4,  // 57: blixard.v1.NodeService.CordonNode:output_type -> blixard.v1.Node
+	4,  // 58: blixard.v1.NodeService.UncordonNode:output_type -> blixard.v1.Node
+	4,  // 59: blixard.v1.NodeService.AcceptNodeAddresses:output_type -> blixard.v1.Node
+	4,  // 60: blixard.v1.NodeService.DrainNode:output_type -> blixard.v1.Node
+	25, // 61: blixard.v1.NodeService.PlanNodeDrain:output_type -> blixard.v1.PlanNodeDrainResponse
+	27, // 62: blixard.v1.NodeService.RehearseLoss:output_type -> blixard.v1.RehearseLossResponse
+	4,  // 63: blixard.v1.NodeService.ConfirmNodeOff:output_type -> blixard.v1.Node
+	4,  // 64: blixard.v1.NodeService.PromoteNode:output_type -> blixard.v1.Node
+	4,  // 65: blixard.v1.NodeService.DemoteNode:output_type -> blixard.v1.Node
+	33, // 66: blixard.v1.NodeService.ProfileNode:output_type -> blixard.v1.ProfileNodeResponse
+	35, // 67: blixard.v1.NodeService.ReadStatsHistory:output_type -> blixard.v1.StatsHistory
+	54, // [54:68] is the sub-list for method output_type
+	40, // [40:54] is the sub-list for method input_type
+	40, // [40:40] is the sub-list for extension type_name
+	40, // [40:40] is the sub-list for extension extendee
+	0,  // [0:40] is the sub-list for field type_name
 }
 
 func init() { file_blixard_v1_node_proto_init() }

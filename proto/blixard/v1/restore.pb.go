@@ -97,9 +97,11 @@ type RestoreBackupRequest struct {
 	// A session (SessionService) that the caller renews. Its end cancels the restore. Required unless validate_only is set.
 	Session uint64 `protobuf:"varint,8,opt,name=session,proto3" json:"session,omitempty"`
 	// Send only the plan, and change nothing.
-	ValidateOnly  bool `protobuf:"varint,9,opt,name=validate_only,json=validateOnly,proto3" json:"validate_only,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	ValidateOnly bool `protobuf:"varint,9,opt,name=validate_only,json=validateOnly,proto3" json:"validate_only,omitempty"`
+	// As in CreateVMRequest.
+	ReuseOriginals []string `protobuf:"bytes,860,rep,name=reuse_originals,json=reuseOriginals,proto3" json:"reuse_originals,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *RestoreBackupRequest) Reset() {
@@ -193,6 +195,13 @@ func (x *RestoreBackupRequest) GetValidateOnly() bool {
 		return x.ValidateOnly
 	}
 	return false
+}
+
+func (x *RestoreBackupRequest) GetReuseOriginals() []string {
+	if x != nil {
+		return x.ReuseOriginals
+	}
+	return nil
 }
 
 type RestoreDiskRequest struct {
@@ -618,7 +627,7 @@ var File_blixard_v1_restore_proto protoreflect.FileDescriptor
 const file_blixard_v1_restore_proto_rawDesc = "" +
 	"\n" +
 	"\x18blixard/v1/restore.proto\x12\n" +
-	"blixard.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"\xb0\x02\n" +
+	"blixard.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"\xda\x02\n" +
 	"\x14RestoreBackupRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12+\n" +
 	"\x04kind\x18\x02 \x01(\x0e2\x17.blixard.v1.RestoreKindR\x04kind\x12.\n" +
@@ -629,7 +638,8 @@ const file_blixard_v1_restore_proto_rawDesc = "" +
 	"\bisolated\x18\x06 \x01(\bR\bisolated\x12\x12\n" +
 	"\x04node\x18\a \x01(\tR\x04node\x12\x18\n" +
 	"\asession\x18\b \x01(\x04R\asession\x12#\n" +
-	"\rvalidate_only\x18\t \x01(\bR\fvalidateOnly\"\x8f\x01\n" +
+	"\rvalidate_only\x18\t \x01(\bR\fvalidateOnly\x12(\n" +
+	"\x0freuse_originals\x18\xdc\x06 \x03(\tR\x0ereuseOriginals\"\x8f\x01\n" +
 	"\x12RestoreDiskRequest\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12\x16\n" +

@@ -26,6 +26,9 @@ func (x *MicrovmConfig) DiskMiB() uint64 { return x.GetDiskBytes() / MiB }
 // SizeMiB returns size_bytes in MiB.
 func (x *MicrovmVolume) SizeMiB() uint64 { return x.GetSizeBytes() / MiB }
 
+// IsShare reports whether the mount is a directory, and not an image.
+func (x *MicrovmMount) IsShare() bool { return x.GetKind() != MountKind_MOUNT_KIND_IMAGE }
+
 // SizeMiB returns size_bytes in MiB.
 func (x *ContainerImage) SizeMiB() uint64 { return x.GetSizeBytes() / MiB }
 

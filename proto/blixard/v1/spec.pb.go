@@ -465,6 +465,130 @@ func (OnUpdate) EnumDescriptor() ([]byte, []int) {
 	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{7}
 }
 
+// MountKind is how a guest gets a path of its host.
+type MountKind int32
+
+const (
+	MountKind_MOUNT_KIND_UNSPECIFIED MountKind = 0
+	// A directory, through virtiofs.
+	MountKind_MOUNT_KIND_VIRTIOFS MountKind = 1
+	// A directory, through 9p.
+	MountKind_MOUNT_KIND_9P MountKind = 2
+	// A file or a block device, as a disk.
+	MountKind_MOUNT_KIND_IMAGE MountKind = 3
+)
+
+// Enum value maps for MountKind.
+var (
+	MountKind_name = map[int32]string{
+		0: "MOUNT_KIND_UNSPECIFIED",
+		1: "MOUNT_KIND_VIRTIOFS",
+		2: "MOUNT_KIND_9P",
+		3: "MOUNT_KIND_IMAGE",
+	}
+	MountKind_value = map[string]int32{
+		"MOUNT_KIND_UNSPECIFIED": 0,
+		"MOUNT_KIND_VIRTIOFS":    1,
+		"MOUNT_KIND_9P":          2,
+		"MOUNT_KIND_IMAGE":       3,
+	}
+)
+
+func (x MountKind) Enum() *MountKind {
+	p := new(MountKind)
+	*p = x
+	return p
+}
+
+func (x MountKind) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (MountKind) Descriptor() protoreflect.EnumDescriptor {
+	return file_blixard_v1_spec_proto_enumTypes[8].Descriptor()
+}
+
+func (MountKind) Type() protoreflect.EnumType {
+	return &file_blixard_v1_spec_proto_enumTypes[8]
+}
+
+func (x MountKind) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use MountKind.Descriptor instead.
+func (MountKind) EnumDescriptor() ([]byte, []int) {
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{8}
+}
+
+// ImportObstacle is a reason for which a share or an image can't become a volume.
+type ImportObstacle int32
+
+const (
+	ImportObstacle_IMPORT_OBSTACLE_UNSPECIFIED ImportObstacle = 0
+	// The guest only reads it, so the host provides its content.
+	ImportObstacle_IMPORT_OBSTACLE_READ_ONLY ImportObstacle = 1
+	// The source contains another share or image of the VM, or is inside of one.
+	ImportObstacle_IMPORT_OBSTACLE_NESTED ImportObstacle = 2
+	// The VM has another share or volume with the same source.
+	ImportObstacle_IMPORT_OBSTACLE_MOUNTED_TWICE ImportObstacle = 3
+	// The guest sees other owners or attributes than the files have on the host.
+	ImportObstacle_IMPORT_OBSTACLE_MAPPED_OWNERS ImportObstacle = 4
+	// The source is below /dev.
+	ImportObstacle_IMPORT_OBSTACLE_DEVICE ImportObstacle = 5
+	// The image has a format such as qcow2.
+	ImportObstacle_IMPORT_OBSTACLE_NOT_RAW ImportObstacle = 6
+)
+
+// Enum value maps for ImportObstacle.
+var (
+	ImportObstacle_name = map[int32]string{
+		0: "IMPORT_OBSTACLE_UNSPECIFIED",
+		1: "IMPORT_OBSTACLE_READ_ONLY",
+		2: "IMPORT_OBSTACLE_NESTED",
+		3: "IMPORT_OBSTACLE_MOUNTED_TWICE",
+		4: "IMPORT_OBSTACLE_MAPPED_OWNERS",
+		5: "IMPORT_OBSTACLE_DEVICE",
+		6: "IMPORT_OBSTACLE_NOT_RAW",
+	}
+	ImportObstacle_value = map[string]int32{
+		"IMPORT_OBSTACLE_UNSPECIFIED":   0,
+		"IMPORT_OBSTACLE_READ_ONLY":     1,
+		"IMPORT_OBSTACLE_NESTED":        2,
+		"IMPORT_OBSTACLE_MOUNTED_TWICE": 3,
+		"IMPORT_OBSTACLE_MAPPED_OWNERS": 4,
+		"IMPORT_OBSTACLE_DEVICE":        5,
+		"IMPORT_OBSTACLE_NOT_RAW":       6,
+	}
+)
+
+func (x ImportObstacle) Enum() *ImportObstacle {
+	p := new(ImportObstacle)
+	*p = x
+	return p
+}
+
+func (x ImportObstacle) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (ImportObstacle) Descriptor() protoreflect.EnumDescriptor {
+	return file_blixard_v1_spec_proto_enumTypes[9].Descriptor()
+}
+
+func (ImportObstacle) Type() protoreflect.EnumType {
+	return &file_blixard_v1_spec_proto_enumTypes[9]
+}
+
+func (x ImportObstacle) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use ImportObstacle.Descriptor instead.
+func (ImportObstacle) EnumDescriptor() ([]byte, []int) {
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{9}
+}
+
 // Protocol is the protocol of a port.
 type Protocol int32
 
@@ -502,11 +626,11 @@ func (x Protocol) String() string {
 }
 
 func (Protocol) Descriptor() protoreflect.EnumDescriptor {
-	return file_blixard_v1_spec_proto_enumTypes[8].Descriptor()
+	return file_blixard_v1_spec_proto_enumTypes[10].Descriptor()
 }
 
 func (Protocol) Type() protoreflect.EnumType {
-	return &file_blixard_v1_spec_proto_enumTypes[8]
+	return &file_blixard_v1_spec_proto_enumTypes[10]
 }
 
 func (x Protocol) Number() protoreflect.EnumNumber {
@@ -515,7 +639,7 @@ func (x Protocol) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Protocol.Descriptor instead.
 func (Protocol) EnumDescriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{8}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{10}
 }
 
 // VMSpec describes a VM. A field that is not set has its default.
@@ -578,8 +702,8 @@ type VMSpec struct {
 	OnLeaseEnd OnLeaseEnd `protobuf:"varint,26,opt,name=on_lease_end,json=onLeaseEnd,proto3,enum=blixard.v1.OnLeaseEnd" json:"on_lease_end,omitempty"`
 	// How long the guest may take to shut down, at most 10 min (default 20 s, and 150 s for NixOS).
 	StopGrace *durationpb.Duration `protobuf:"bytes,21,opt,name=stop_grace,json=stopGrace,proto3" json:"stop_grace,omitempty"`
-	// The number of other hosts that also keep the built system, at most 16. Only with NixOS
-	// or a flake.
+	// The number of other hosts that also keep the built system, at most 16. One does even with 0, if there is another host
+	// with Nix. Only with NixOS or a flake.
 	Prebuild uint32 `protobuf:"varint,22,opt,name=prebuild,proto3" json:"prebuild,omitempty"`
 	// Delete the VM when it was stopped, or has ended and the restart policy does not start it
 	// again. Named volumes are kept.
@@ -605,6 +729,9 @@ type VMSpec struct {
 	// When the VM and the volumes that it writes are backed up: off, hourly, daily, weekly, a time such as 03:00 or
 	// sun 03:00, or an interval such as every 6h (default: the cluster's schedule). A change needs no restart.
 	Backup string `protobuf:"bytes,760,opt,name=backup,proto3" json:"backup,omitempty"`
+	// Whether the backups of a VM that Nix builds contain its built system (default true). Without the system, a restore
+	// needs the VM's source or a binary cache. A change needs no restart.
+	BackupSystem *bool `protobuf:"varint,761,opt,name=backup_system,json=backupSystem,proto3,oneof" json:"backup_system,omitempty"`
 	// What the VM waits for before it starts, for up to 5 min. At most 64. A restart on the same host does not wait.
 	// 'blixard deploy' adds the entries of depends_on. A change needs no restart.
 	StartAfter    []*Dependency `protobuf:"bytes,770,rep,name=start_after,json=startAfter,proto3" json:"start_after,omitempty"`
@@ -904,6 +1031,13 @@ func (x *VMSpec) GetBackup() string {
 		return x.Backup
 	}
 	return ""
+}
+
+func (x *VMSpec) GetBackupSystem() bool {
+	if x != nil && x.BackupSystem != nil {
+		return *x.BackupSystem
+	}
+	return false
 }
 
 func (x *VMSpec) GetStartAfter() []*Dependency {
@@ -2715,22 +2849,25 @@ func (x *Kernel) GetParams() []string {
 	return nil
 }
 
-// Flake is a flake that contains a microvm.nix VM.
+// Flake is a microvm.nix VM of an evaluated flake. Hosts only build its derivation. A spec file has ref and attribute, and
+// the command adds the other fields. Other programs get them from FlakeService.EvaluateFlake.
 type Flake struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Types that are valid to be assigned to From:
-	//
-	//	*Flake_Ref
-	//	*Flake_Packed
-	//	*Flake_Closure
-	From isFlake_From `protobuf_oneof:"from"`
-	// The name of a nixosConfiguration or of a package (default: the VM's name).
+	// The flake: a reference such as github:me/infra, or a directory. After the evaluation, a remote reference is locked,
+	// and a local one is absolute. Hosts never read it.
+	Ref string `protobuf:"bytes,1,opt,name=ref,proto3" json:"ref,omitempty"`
+	// The name of a nixosConfiguration or of a package, or a whole path of attributes (default: the VM's name).
 	Attribute string `protobuf:"bytes,3,opt,name=attribute,proto3" json:"attribute,omitempty"`
-	// The path of the runner, as evaluated. Required with closure; otherwise hosts ignore it.
+	// The path of the runner. The API requires it.
 	StorePath string `protobuf:"bytes,5,opt,name=store_path,json=storePath,proto3" json:"store_path,omitempty"`
-	// The result of FlakeService.EvaluateFlake. It provides hypervisor, vcpus and memory of the spec.
-	// The build fails if the flake has other values. Unset for a package that is a runner.
-	Config        *MicrovmConfig `protobuf:"bytes,6,opt,name=config,proto3" json:"config,omitempty"`
+	// The values of the flake. They provide hypervisor, vcpus and memory of the spec. Unset for a package that is a runner.
+	Config *MicrovmConfig `protobuf:"bytes,6,opt,name=config,proto3" json:"config,omitempty"`
+	// The path of the derivation that builds store_path. Empty if the client has built the runner.
+	Derivation string `protobuf:"bytes,7,opt,name=derivation,proto3" json:"derivation,omitempty"`
+	// The name of the host that has received or evaluated the derivation, or without one the runner. May be empty.
+	SourceNode string `protobuf:"bytes,8,opt,name=source_node,json=sourceNode,proto3" json:"source_node,omitempty"`
+	// The shares and images of the flake that have become disks of the VM.
+	Imports       []*ImportedPath `protobuf:"bytes,9,rep,name=imports,proto3" json:"imports,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2765,38 +2902,11 @@ func (*Flake) Descriptor() ([]byte, []int) {
 	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{18}
 }
 
-func (x *Flake) GetFrom() isFlake_From {
-	if x != nil {
-		return x.From
-	}
-	return nil
-}
-
 func (x *Flake) GetRef() string {
 	if x != nil {
-		if x, ok := x.From.(*Flake_Ref); ok {
-			return x.Ref
-		}
+		return x.Ref
 	}
 	return ""
-}
-
-func (x *Flake) GetPacked() *ImageRef {
-	if x != nil {
-		if x, ok := x.From.(*Flake_Packed); ok {
-			return x.Packed
-		}
-	}
-	return nil
-}
-
-func (x *Flake) GetClosure() *ImageRef {
-	if x != nil {
-		if x, ok := x.From.(*Flake_Closure); ok {
-			return x.Closure
-		}
-	}
-	return nil
 }
 
 func (x *Flake) GetAttribute() string {
@@ -2820,31 +2930,90 @@ func (x *Flake) GetConfig() *MicrovmConfig {
 	return nil
 }
 
-type isFlake_From interface {
-	isFlake_From()
+func (x *Flake) GetDerivation() string {
+	if x != nil {
+		return x.Derivation
+	}
+	return ""
 }
 
-type Flake_Ref struct {
-	// A reference such as github:me/infra, which every host can read.
-	Ref string `protobuf:"bytes,1,opt,name=ref,proto3,oneof"`
+func (x *Flake) GetSourceNode() string {
+	if x != nil {
+		return x.SourceNode
+	}
+	return ""
 }
 
-type Flake_Packed struct {
-	// A directory with a flake.nix as a tar file, at most 64 MiB.
-	Packed *ImageRef `protobuf:"bytes,2,opt,name=packed,proto3,oneof"`
+func (x *Flake) GetImports() []*ImportedPath {
+	if x != nil {
+		return x.Imports
+	}
+	return nil
 }
 
-type Flake_Closure struct {
-	// The runner at store_path with all dependencies: the output of nix-store --export,
-	// compressed with zstd. Hosts evaluate and build nothing.
-	Closure *ImageRef `protobuf:"bytes,4,opt,name=closure,proto3,oneof"`
+// ImportedPath is a share, or an image with an absolute path, that a disk of the VM has replaced.
+type ImportedPath struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The source of the share, or the path of the image.
+	Path string `protobuf:"bytes,1,opt,name=path,proto3" json:"path,omitempty"`
+	// The name of the disk.
+	Image string `protobuf:"bytes,2,opt,name=image,proto3" json:"image,omitempty"`
+	// The size of the disk.
+	SizeBytes     uint64 `protobuf:"varint,3,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
-func (*Flake_Ref) isFlake_From() {}
+func (x *ImportedPath) Reset() {
+	*x = ImportedPath{}
+	mi := &file_blixard_v1_spec_proto_msgTypes[19]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
 
-func (*Flake_Packed) isFlake_From() {}
+func (x *ImportedPath) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
 
-func (*Flake_Closure) isFlake_From() {}
+func (*ImportedPath) ProtoMessage() {}
+
+func (x *ImportedPath) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_spec_proto_msgTypes[19]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ImportedPath.ProtoReflect.Descriptor instead.
+func (*ImportedPath) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{19}
+}
+
+func (x *ImportedPath) GetPath() string {
+	if x != nil {
+		return x.Path
+	}
+	return ""
+}
+
+func (x *ImportedPath) GetImage() string {
+	if x != nil {
+		return x.Image
+	}
+	return ""
+}
+
+func (x *ImportedPath) GetSizeBytes() uint64 {
+	if x != nil {
+		return x.SizeBytes
+	}
+	return 0
+}
 
 // MicrovmConfig is the part of config.microvm that the cluster counts, places and limits a VM by.
 type MicrovmConfig struct {
@@ -2856,8 +3025,6 @@ type MicrovmConfig struct {
 	MemoryBytes uint64 `protobuf:"varint,3,opt,name=memory_bytes,json=memoryBytes,proto3" json:"memory_bytes,omitempty"`
 	// The size of the volumes that are created in the VM's directory.
 	DiskBytes uint64 `protobuf:"varint,4,opt,name=disk_bytes,json=diskBytes,proto3" json:"disk_bytes,omitempty"`
-	// Shares, volumes and credentials with an absolute path outside of the Nix store. The host must allow them.
-	HostPaths []string `protobuf:"bytes,5,rep,name=host_paths,json=hostPaths,proto3" json:"host_paths,omitempty"`
 	// Names of tap and macvtap interfaces. One VM of a host has a name.
 	HostInterfaces []string `protobuf:"bytes,6,rep,name=host_interfaces,json=hostInterfaces,proto3" json:"host_interfaces,omitempty"`
 	// Addresses of PCI devices. The host must offer them (serve --device).
@@ -2865,25 +3032,30 @@ type MicrovmConfig struct {
 	// The guest has no writable volume or share and no device of the host, so it can't change data there.
 	Stateless bool           `protobuf:"varint,20,opt,name=stateless,proto3" json:"stateless,omitempty"`
 	Ports     []*PortForward `protobuf:"bytes,8,rep,name=ports,proto3" json:"ports,omitempty"`
-	// The writable volumes with an absolute path. The VM does not start if one has disappeared.
-	HostVolumes []string `protobuf:"bytes,9,rep,name=host_volumes,json=hostVolumes,proto3" json:"host_volumes,omitempty"`
 	// microvm.interfaces is not empty. The VM then joins only the networks that its spec names.
 	HasInterfaces bool `protobuf:"varint,10,opt,name=has_interfaces,json=hasInterfaces,proto3" json:"has_interfaces,omitempty"`
 	// Interfaces that the host must have: the links of macvtap interfaces, and bridges.
 	HostLinks []string `protobuf:"bytes,11,rep,name=host_links,json=hostLinks,proto3" json:"host_links,omitempty"`
 	// An interface has the type bridge, so the host must have qemu-bridge-helper where NixOS installs it.
 	NeedsBridgeHelper bool `protobuf:"varint,12,opt,name=needs_bridge_helper,json=needsBridgeHelper,proto3" json:"needs_bridge_helper,omitempty"`
-	// The writable raw volumes that the runner creates in the VM's directory. They can have copies.
+	// The writable raw volumes that the runner creates in the VM's directory, and the imported ones. They can have copies.
 	Volumes []*MicrovmVolume `protobuf:"bytes,13,rep,name=volumes,proto3" json:"volumes,omitempty"`
-	// The other volumes, shares and storage options, except those in the Nix store. A VM with any of them can't have copies.
-	OtherStorage  []string `protobuf:"bytes,14,rep,name=other_storage,json=otherStorage,proto3" json:"other_storage,omitempty"`
+	// Storage that is in neither volumes nor mounts, such as devices, and other files in the VM's directory.
+	// A VM with any of it can't have copies.
+	OtherStorage []string `protobuf:"bytes,14,rep,name=other_storage,json=otherStorage,proto3" json:"other_storage,omitempty"`
+	// The shares, and the volumes with an absolute path, except those in the Nix store. The host must allow each absolute source.
+	Mounts []*MicrovmMount `protobuf:"bytes,15,rep,name=mounts,proto3" json:"mounts,omitempty"`
+	// The files of microvm.credentialFiles with an absolute path outside of the Nix store. The host must allow them.
+	HostCredentials []string `protobuf:"bytes,16,rep,name=host_credentials,json=hostCredentials,proto3" json:"host_credentials,omitempty"`
+	// The vsock address of a guest of QEMU, or 0. One VM of a host has an address.
+	VsockCid      uint32 `protobuf:"varint,17,opt,name=vsock_cid,json=vsockCid,proto3" json:"vsock_cid,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *MicrovmConfig) Reset() {
 	*x = MicrovmConfig{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[19]
+	mi := &file_blixard_v1_spec_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2895,7 +3067,7 @@ func (x *MicrovmConfig) String() string {
 func (*MicrovmConfig) ProtoMessage() {}
 
 func (x *MicrovmConfig) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[19]
+	mi := &file_blixard_v1_spec_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2908,7 +3080,7 @@ func (x *MicrovmConfig) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MicrovmConfig.ProtoReflect.Descriptor instead.
 func (*MicrovmConfig) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{19}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *MicrovmConfig) GetHypervisor() Hypervisor {
@@ -2939,13 +3111,6 @@ func (x *MicrovmConfig) GetDiskBytes() uint64 {
 	return 0
 }
 
-func (x *MicrovmConfig) GetHostPaths() []string {
-	if x != nil {
-		return x.HostPaths
-	}
-	return nil
-}
-
 func (x *MicrovmConfig) GetHostInterfaces() []string {
 	if x != nil {
 		return x.HostInterfaces
@@ -2970,13 +3135,6 @@ func (x *MicrovmConfig) GetStateless() bool {
 func (x *MicrovmConfig) GetPorts() []*PortForward {
 	if x != nil {
 		return x.Ports
-	}
-	return nil
-}
-
-func (x *MicrovmConfig) GetHostVolumes() []string {
-	if x != nil {
-		return x.HostVolumes
 	}
 	return nil
 }
@@ -3016,20 +3174,43 @@ func (x *MicrovmConfig) GetOtherStorage() []string {
 	return nil
 }
 
+func (x *MicrovmConfig) GetMounts() []*MicrovmMount {
+	if x != nil {
+		return x.Mounts
+	}
+	return nil
+}
+
+func (x *MicrovmConfig) GetHostCredentials() []string {
+	if x != nil {
+		return x.HostCredentials
+	}
+	return nil
+}
+
+func (x *MicrovmConfig) GetVsockCid() uint32 {
+	if x != nil {
+		return x.VsockCid
+	}
+	return 0
+}
+
 // MicrovmVolume is an element of microvm.volumes.
 type MicrovmVolume struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The name of its file.
 	Image string `protobuf:"bytes,1,opt,name=image,proto3" json:"image,omitempty"`
 	// The size of the volume.
-	SizeBytes     uint64 `protobuf:"varint,2,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
+	SizeBytes uint64 `protobuf:"varint,2,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
+	// The share or image that an import has replaced with this volume. Unset for a volume of the flake.
+	Origin        *MicrovmMount `protobuf:"bytes,3,opt,name=origin,proto3" json:"origin,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *MicrovmVolume) Reset() {
 	*x = MicrovmVolume{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[20]
+	mi := &file_blixard_v1_spec_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3041,7 +3222,7 @@ func (x *MicrovmVolume) String() string {
 func (*MicrovmVolume) ProtoMessage() {}
 
 func (x *MicrovmVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[20]
+	mi := &file_blixard_v1_spec_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3054,7 +3235,7 @@ func (x *MicrovmVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MicrovmVolume.ProtoReflect.Descriptor instead.
 func (*MicrovmVolume) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{20}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *MicrovmVolume) GetImage() string {
@@ -3069,6 +3250,94 @@ func (x *MicrovmVolume) GetSizeBytes() uint64 {
 		return x.SizeBytes
 	}
 	return 0
+}
+
+func (x *MicrovmVolume) GetOrigin() *MicrovmMount {
+	if x != nil {
+		return x.Origin
+	}
+	return nil
+}
+
+// MicrovmMount is an element of microvm.shares, or an element of microvm.volumes whose image has an absolute path.
+type MicrovmMount struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The path on the host, without a final slash. That of a share may be relative to the VM's directory.
+	Source string    `protobuf:"bytes,1,opt,name=source,proto3" json:"source,omitempty"`
+	Kind   MountKind `protobuf:"varint,2,opt,name=kind,proto3,enum=blixard.v1.MountKind" json:"kind,omitempty"`
+	// The path in the guest. Empty for an image that microvm.nix does not mount.
+	MountPoint string `protobuf:"bytes,3,opt,name=mount_point,json=mountPoint,proto3" json:"mount_point,omitempty"`
+	// The host does not let the guest write.
+	ReadOnly bool `protobuf:"varint,4,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"`
+	// Why the mount can't be imported as a volume. Unset if it can.
+	Obstacle      ImportObstacle `protobuf:"varint,5,opt,name=obstacle,proto3,enum=blixard.v1.ImportObstacle" json:"obstacle,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MicrovmMount) Reset() {
+	*x = MicrovmMount{}
+	mi := &file_blixard_v1_spec_proto_msgTypes[22]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MicrovmMount) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MicrovmMount) ProtoMessage() {}
+
+func (x *MicrovmMount) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_spec_proto_msgTypes[22]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MicrovmMount.ProtoReflect.Descriptor instead.
+func (*MicrovmMount) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{22}
+}
+
+func (x *MicrovmMount) GetSource() string {
+	if x != nil {
+		return x.Source
+	}
+	return ""
+}
+
+func (x *MicrovmMount) GetKind() MountKind {
+	if x != nil {
+		return x.Kind
+	}
+	return MountKind_MOUNT_KIND_UNSPECIFIED
+}
+
+func (x *MicrovmMount) GetMountPoint() string {
+	if x != nil {
+		return x.MountPoint
+	}
+	return ""
+}
+
+func (x *MicrovmMount) GetReadOnly() bool {
+	if x != nil {
+		return x.ReadOnly
+	}
+	return false
+}
+
+func (x *MicrovmMount) GetObstacle() ImportObstacle {
+	if x != nil {
+		return x.Obstacle
+	}
+	return ImportObstacle_IMPORT_OBSTACLE_UNSPECIFIED
 }
 
 // Interface is a network interface of a VM.
@@ -3099,7 +3368,7 @@ type Interface struct {
 
 func (x *Interface) Reset() {
 	*x = Interface{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[21]
+	mi := &file_blixard_v1_spec_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3111,7 +3380,7 @@ func (x *Interface) String() string {
 func (*Interface) ProtoMessage() {}
 
 func (x *Interface) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[21]
+	mi := &file_blixard_v1_spec_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3124,7 +3393,7 @@ func (x *Interface) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Interface.ProtoReflect.Descriptor instead.
 func (*Interface) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{21}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Interface) GetKind() isInterface_Kind {
@@ -3238,7 +3507,7 @@ type UserInterface struct {
 
 func (x *UserInterface) Reset() {
 	*x = UserInterface{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[22]
+	mi := &file_blixard_v1_spec_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3250,7 +3519,7 @@ func (x *UserInterface) String() string {
 func (*UserInterface) ProtoMessage() {}
 
 func (x *UserInterface) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[22]
+	mi := &file_blixard_v1_spec_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3263,7 +3532,7 @@ func (x *UserInterface) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserInterface.ProtoReflect.Descriptor instead.
 func (*UserInterface) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{22}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{24}
 }
 
 // TapInterface is an interface of the host.
@@ -3279,7 +3548,7 @@ type TapInterface struct {
 
 func (x *TapInterface) Reset() {
 	*x = TapInterface{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[23]
+	mi := &file_blixard_v1_spec_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3291,7 +3560,7 @@ func (x *TapInterface) String() string {
 func (*TapInterface) ProtoMessage() {}
 
 func (x *TapInterface) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[23]
+	mi := &file_blixard_v1_spec_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3304,7 +3573,7 @@ func (x *TapInterface) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TapInterface.ProtoReflect.Descriptor instead.
 func (*TapInterface) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{23}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *TapInterface) GetName() string {
@@ -3334,7 +3603,7 @@ type Bandwidth struct {
 
 func (x *Bandwidth) Reset() {
 	*x = Bandwidth{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[24]
+	mi := &file_blixard_v1_spec_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3346,7 +3615,7 @@ func (x *Bandwidth) String() string {
 func (*Bandwidth) ProtoMessage() {}
 
 func (x *Bandwidth) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[24]
+	mi := &file_blixard_v1_spec_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3359,7 +3628,7 @@ func (x *Bandwidth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Bandwidth.ProtoReflect.Descriptor instead.
 func (*Bandwidth) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{24}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Bandwidth) GetBytesPerSecond() uint64 {
@@ -3398,7 +3667,7 @@ type PortForward struct {
 
 func (x *PortForward) Reset() {
 	*x = PortForward{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[25]
+	mi := &file_blixard_v1_spec_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3410,7 +3679,7 @@ func (x *PortForward) String() string {
 func (*PortForward) ProtoMessage() {}
 
 func (x *PortForward) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[25]
+	mi := &file_blixard_v1_spec_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3423,7 +3692,7 @@ func (x *PortForward) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PortForward.ProtoReflect.Descriptor instead.
 func (*PortForward) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{25}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *PortForward) GetAddress() string {
@@ -3494,7 +3763,7 @@ type VolumeMount struct {
 
 func (x *VolumeMount) Reset() {
 	*x = VolumeMount{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[26]
+	mi := &file_blixard_v1_spec_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3506,7 +3775,7 @@ func (x *VolumeMount) String() string {
 func (*VolumeMount) ProtoMessage() {}
 
 func (x *VolumeMount) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[26]
+	mi := &file_blixard_v1_spec_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3519,7 +3788,7 @@ func (x *VolumeMount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeMount.ProtoReflect.Descriptor instead.
 func (*VolumeMount) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{26}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *VolumeMount) GetVolume() string {
@@ -3598,7 +3867,7 @@ type Share struct {
 
 func (x *Share) Reset() {
 	*x = Share{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[27]
+	mi := &file_blixard_v1_spec_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3610,7 +3879,7 @@ func (x *Share) String() string {
 func (*Share) ProtoMessage() {}
 
 func (x *Share) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[27]
+	mi := &file_blixard_v1_spec_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3623,7 +3892,7 @@ func (x *Share) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Share.ProtoReflect.Descriptor instead.
 func (*Share) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{27}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Share) GetTag() string {
@@ -3674,7 +3943,7 @@ type DeviceRequest struct {
 
 func (x *DeviceRequest) Reset() {
 	*x = DeviceRequest{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[28]
+	mi := &file_blixard_v1_spec_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3686,7 +3955,7 @@ func (x *DeviceRequest) String() string {
 func (*DeviceRequest) ProtoMessage() {}
 
 func (x *DeviceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[28]
+	mi := &file_blixard_v1_spec_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3699,7 +3968,7 @@ func (x *DeviceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeviceRequest.ProtoReflect.Descriptor instead.
 func (*DeviceRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{28}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *DeviceRequest) GetKind() string {
@@ -3746,7 +4015,7 @@ type Health struct {
 
 func (x *Health) Reset() {
 	*x = Health{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[29]
+	mi := &file_blixard_v1_spec_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3758,7 +4027,7 @@ func (x *Health) String() string {
 func (*Health) ProtoMessage() {}
 
 func (x *Health) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[29]
+	mi := &file_blixard_v1_spec_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3771,7 +4040,7 @@ func (x *Health) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Health.ProtoReflect.Descriptor instead.
 func (*Health) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{29}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Health) GetProbe() isHealth_Probe {
@@ -3912,7 +4181,7 @@ type ProcessProbe struct {
 
 func (x *ProcessProbe) Reset() {
 	*x = ProcessProbe{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[30]
+	mi := &file_blixard_v1_spec_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3924,7 +4193,7 @@ func (x *ProcessProbe) String() string {
 func (*ProcessProbe) ProtoMessage() {}
 
 func (x *ProcessProbe) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[30]
+	mi := &file_blixard_v1_spec_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3937,7 +4206,7 @@ func (x *ProcessProbe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProcessProbe.ProtoReflect.Descriptor instead.
 func (*ProcessProbe) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{30}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{32}
 }
 
 // AgentProbe succeeds when the agent in the guest answers. Not with process.
@@ -3949,7 +4218,7 @@ type AgentProbe struct {
 
 func (x *AgentProbe) Reset() {
 	*x = AgentProbe{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[31]
+	mi := &file_blixard_v1_spec_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3961,7 +4230,7 @@ func (x *AgentProbe) String() string {
 func (*AgentProbe) ProtoMessage() {}
 
 func (x *AgentProbe) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[31]
+	mi := &file_blixard_v1_spec_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3974,7 +4243,7 @@ func (x *AgentProbe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AgentProbe.ProtoReflect.Descriptor instead.
 func (*AgentProbe) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{31}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{33}
 }
 
 // CommandProbe succeeds when a command in the guest exits with 0. Not with process. As in Docker:
@@ -3991,7 +4260,7 @@ type CommandProbe struct {
 
 func (x *CommandProbe) Reset() {
 	*x = CommandProbe{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[32]
+	mi := &file_blixard_v1_spec_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4003,7 +4272,7 @@ func (x *CommandProbe) String() string {
 func (*CommandProbe) ProtoMessage() {}
 
 func (x *CommandProbe) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[32]
+	mi := &file_blixard_v1_spec_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4016,7 +4285,7 @@ func (x *CommandProbe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommandProbe.ProtoReflect.Descriptor instead.
 func (*CommandProbe) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{32}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *CommandProbe) GetArgv() []string {
@@ -4039,7 +4308,7 @@ type TCPProbe struct {
 
 func (x *TCPProbe) Reset() {
 	*x = TCPProbe{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[33]
+	mi := &file_blixard_v1_spec_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4051,7 +4320,7 @@ func (x *TCPProbe) String() string {
 func (*TCPProbe) ProtoMessage() {}
 
 func (x *TCPProbe) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[33]
+	mi := &file_blixard_v1_spec_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4064,7 +4333,7 @@ func (x *TCPProbe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TCPProbe.ProtoReflect.Descriptor instead.
 func (*TCPProbe) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{33}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *TCPProbe) GetHost() string {
@@ -4098,7 +4367,7 @@ type HTTPProbe struct {
 
 func (x *HTTPProbe) Reset() {
 	*x = HTTPProbe{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[34]
+	mi := &file_blixard_v1_spec_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4110,7 +4379,7 @@ func (x *HTTPProbe) String() string {
 func (*HTTPProbe) ProtoMessage() {}
 
 func (x *HTTPProbe) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[34]
+	mi := &file_blixard_v1_spec_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4123,7 +4392,7 @@ func (x *HTTPProbe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HTTPProbe.ProtoReflect.Descriptor instead.
 func (*HTTPProbe) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{34}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *HTTPProbe) GetHost() string {
@@ -4159,7 +4428,7 @@ var File_blixard_v1_spec_proto protoreflect.FileDescriptor
 const file_blixard_v1_spec_proto_rawDesc = "" +
 	"\n" +
 	"\x15blixard/v1/spec.proto\x12\n" +
-	"blixard.v1\x1a\x1egoogle/protobuf/duration.proto\"\x94\r\n" +
+	"blixard.v1\x1a\x1egoogle/protobuf/duration.proto\"\xd1\r\n" +
 	"\x06VMSpec\x126\n" +
 	"\n" +
 	"hypervisor\x18\x01 \x01(\x0e2\x16.blixard.v1.HypervisorR\n" +
@@ -4204,13 +4473,15 @@ const file_blixard_v1_spec_proto_rawDesc = "" +
 	"\asecrets\x18E \x03(\v2\x17.blixard.v1.SecretMountR\asecrets\x12\x18\n" +
 	"\aservice\x18F \x01(\tR\aservice\x12\x19\n" +
 	"\adomains\x18\xaa\x06 \x03(\tR\adomains\x12\x17\n" +
-	"\x06backup\x18\xf8\x05 \x01(\tR\x06backup\x128\n" +
+	"\x06backup\x18\xf8\x05 \x01(\tR\x06backup\x12)\n" +
+	"\rbackup_system\x18\xf9\x05 \x01(\bH\x01R\fbackupSystem\x88\x01\x01\x128\n" +
 	"\vstart_after\x18\x82\x06 \x03(\v2\x16.blixard.v1.DependencyR\n" +
 	"startAfter\x1a:\n" +
 	"\fRequireEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\b\n" +
-	"\x06source\"<\n" +
+	"\x06sourceB\x10\n" +
+	"\x0e_backup_system\"<\n" +
 	"\x03Pod\x125\n" +
 	"\n" +
 	"containers\x18\x01 \x03(\v2\x15.blixard.v1.ContainerR\n" +
@@ -4397,16 +4668,24 @@ const file_blixard_v1_spec_proto_rawDesc = "" +
 	"\x06source\":\n" +
 	"\x06Kernel\x12\x18\n" +
 	"\apackage\x18\x01 \x01(\tR\apackage\x12\x16\n" +
-	"\x06params\x18\x02 \x03(\tR\x06params\"\xf5\x01\n" +
-	"\x05Flake\x12\x12\n" +
-	"\x03ref\x18\x01 \x01(\tH\x00R\x03ref\x12.\n" +
-	"\x06packed\x18\x02 \x01(\v2\x14.blixard.v1.ImageRefH\x00R\x06packed\x120\n" +
-	"\aclosure\x18\x04 \x01(\v2\x14.blixard.v1.ImageRefH\x00R\aclosure\x12\x1c\n" +
+	"\x06params\x18\x02 \x03(\tR\x06params\"\xfe\x01\n" +
+	"\x05Flake\x12\x10\n" +
+	"\x03ref\x18\x01 \x01(\tR\x03ref\x12\x1c\n" +
 	"\tattribute\x18\x03 \x01(\tR\tattribute\x12\x1d\n" +
 	"\n" +
 	"store_path\x18\x05 \x01(\tR\tstorePath\x121\n" +
-	"\x06config\x18\x06 \x01(\v2\x19.blixard.v1.MicrovmConfigR\x06configB\x06\n" +
-	"\x04from\"\xc8\x04\n" +
+	"\x06config\x18\x06 \x01(\v2\x19.blixard.v1.MicrovmConfigR\x06config\x12\x1e\n" +
+	"\n" +
+	"derivation\x18\a \x01(\tR\n" +
+	"derivation\x12\x1f\n" +
+	"\vsource_node\x18\b \x01(\tR\n" +
+	"sourceNode\x122\n" +
+	"\aimports\x18\t \x03(\v2\x18.blixard.v1.ImportedPathR\aimports\"W\n" +
+	"\fImportedPath\x12\x12\n" +
+	"\x04path\x18\x01 \x01(\tR\x04path\x12\x14\n" +
+	"\x05image\x18\x02 \x01(\tR\x05image\x12\x1d\n" +
+	"\n" +
+	"size_bytes\x18\x03 \x01(\x04R\tsizeBytes\"\x80\x05\n" +
 	"\rMicrovmConfig\x126\n" +
 	"\n" +
 	"hypervisor\x18\x01 \x01(\x0e2\x16.blixard.v1.HypervisorR\n" +
@@ -4414,26 +4693,34 @@ const file_blixard_v1_spec_proto_rawDesc = "" +
 	"\x05vcpus\x18\x02 \x01(\rR\x05vcpus\x12!\n" +
 	"\fmemory_bytes\x18\x03 \x01(\x04R\vmemoryBytes\x12\x1d\n" +
 	"\n" +
-	"disk_bytes\x18\x04 \x01(\x04R\tdiskBytes\x12\x1d\n" +
-	"\n" +
-	"host_paths\x18\x05 \x03(\tR\thostPaths\x12'\n" +
+	"disk_bytes\x18\x04 \x01(\x04R\tdiskBytes\x12'\n" +
 	"\x0fhost_interfaces\x18\x06 \x03(\tR\x0ehostInterfaces\x12\x1f\n" +
 	"\vpci_devices\x18\a \x03(\tR\n" +
 	"pciDevices\x12\x1c\n" +
 	"\tstateless\x18\x14 \x01(\bR\tstateless\x12-\n" +
-	"\x05ports\x18\b \x03(\v2\x17.blixard.v1.PortForwardR\x05ports\x12!\n" +
-	"\fhost_volumes\x18\t \x03(\tR\vhostVolumes\x12%\n" +
+	"\x05ports\x18\b \x03(\v2\x17.blixard.v1.PortForwardR\x05ports\x12%\n" +
 	"\x0ehas_interfaces\x18\n" +
 	" \x01(\bR\rhasInterfaces\x12\x1d\n" +
 	"\n" +
 	"host_links\x18\v \x03(\tR\thostLinks\x12.\n" +
 	"\x13needs_bridge_helper\x18\f \x01(\bR\x11needsBridgeHelper\x123\n" +
 	"\avolumes\x18\r \x03(\v2\x19.blixard.v1.MicrovmVolumeR\avolumes\x12#\n" +
-	"\rother_storage\x18\x0e \x03(\tR\fotherStorage\"D\n" +
+	"\rother_storage\x18\x0e \x03(\tR\fotherStorage\x120\n" +
+	"\x06mounts\x18\x0f \x03(\v2\x18.blixard.v1.MicrovmMountR\x06mounts\x12)\n" +
+	"\x10host_credentials\x18\x10 \x03(\tR\x0fhostCredentials\x12\x1b\n" +
+	"\tvsock_cid\x18\x11 \x01(\rR\bvsockCid\"v\n" +
 	"\rMicrovmVolume\x12\x14\n" +
 	"\x05image\x18\x01 \x01(\tR\x05image\x12\x1d\n" +
 	"\n" +
-	"size_bytes\x18\x02 \x01(\x04R\tsizeBytes\"\xdf\x02\n" +
+	"size_bytes\x18\x02 \x01(\x04R\tsizeBytes\x120\n" +
+	"\x06origin\x18\x03 \x01(\v2\x18.blixard.v1.MicrovmMountR\x06origin\"\xc7\x01\n" +
+	"\fMicrovmMount\x12\x16\n" +
+	"\x06source\x18\x01 \x01(\tR\x06source\x12)\n" +
+	"\x04kind\x18\x02 \x01(\x0e2\x15.blixard.v1.MountKindR\x04kind\x12\x1f\n" +
+	"\vmount_point\x18\x03 \x01(\tR\n" +
+	"mountPoint\x12\x1b\n" +
+	"\tread_only\x18\x04 \x01(\bR\breadOnly\x126\n" +
+	"\bobstacle\x18\x05 \x01(\x0e2\x1a.blixard.v1.ImportObstacleR\bobstacle\"\xdf\x02\n" +
 	"\tInterface\x12/\n" +
 	"\x04user\x18\x01 \x01(\v2\x19.blixard.v1.UserInterfaceH\x00R\x04user\x12\x1a\n" +
 	"\anetwork\x18\x02 \x01(\tH\x00R\anetwork\x12,\n" +
@@ -4545,7 +4832,20 @@ const file_blixard_v1_spec_proto_rawDesc = "" +
 	"\bOnUpdate\x12\x19\n" +
 	"\x15ON_UPDATE_UNSPECIFIED\x10\x00\x12\x18\n" +
 	"\x14ON_UPDATE_NEXT_START\x10\x01\x12\x15\n" +
-	"\x11ON_UPDATE_RESTART\x10\x02*H\n" +
+	"\x11ON_UPDATE_RESTART\x10\x02*i\n" +
+	"\tMountKind\x12\x1a\n" +
+	"\x16MOUNT_KIND_UNSPECIFIED\x10\x00\x12\x17\n" +
+	"\x13MOUNT_KIND_VIRTIOFS\x10\x01\x12\x11\n" +
+	"\rMOUNT_KIND_9P\x10\x02\x12\x14\n" +
+	"\x10MOUNT_KIND_IMAGE\x10\x03*\xeb\x01\n" +
+	"\x0eImportObstacle\x12\x1f\n" +
+	"\x1bIMPORT_OBSTACLE_UNSPECIFIED\x10\x00\x12\x1d\n" +
+	"\x19IMPORT_OBSTACLE_READ_ONLY\x10\x01\x12\x1a\n" +
+	"\x16IMPORT_OBSTACLE_NESTED\x10\x02\x12!\n" +
+	"\x1dIMPORT_OBSTACLE_MOUNTED_TWICE\x10\x03\x12!\n" +
+	"\x1dIMPORT_OBSTACLE_MAPPED_OWNERS\x10\x04\x12\x1a\n" +
+	"\x16IMPORT_OBSTACLE_DEVICE\x10\x05\x12\x1b\n" +
+	"\x17IMPORT_OBSTACLE_NOT_RAW\x10\x06*H\n" +
 	"\bProtocol\x12\x18\n" +
 	"\x14PROTOCOL_UNSPECIFIED\x10\x00\x12\x10\n" +
 	"\fPROTOCOL_TCP\x10\x01\x12\x10\n" +
@@ -4563,8 +4863,8 @@ func file_blixard_v1_spec_proto_rawDescGZIP() []byte {
 	return file_blixard_v1_spec_proto_rawDescData
 }
 
-var file_blixard_v1_spec_proto_enumTypes = make([]protoimpl.EnumInfo, 9)
-var file_blixard_v1_spec_proto_msgTypes = make([]protoimpl.MessageInfo, 41)
+var file_blixard_v1_spec_proto_enumTypes = make([]protoimpl.EnumInfo, 11)
+var file_blixard_v1_spec_proto_msgTypes = make([]protoimpl.MessageInfo, 43)
 var file_blixard_v1_spec_proto_goTypes = []any{
 	(DependencyCondition)(0),    // 0: blixard.v1.DependencyCondition
 	(Hypervisor)(0),             // 1: blixard.v1.Hypervisor
@@ -4574,134 +4874,141 @@ var file_blixard_v1_spec_proto_goTypes = []any{
 	(OnHostLoss)(0),             // 5: blixard.v1.OnHostLoss
 	(OnLeaseEnd)(0),             // 6: blixard.v1.OnLeaseEnd
 	(OnUpdate)(0),               // 7: blixard.v1.OnUpdate
-	(Protocol)(0),               // 8: blixard.v1.Protocol
-	(*VMSpec)(nil),              // 9: blixard.v1.VMSpec
-	(*Pod)(nil),                 // 10: blixard.v1.Pod
-	(*Container)(nil),           // 11: blixard.v1.Container
-	(*Dependency)(nil),          // 12: blixard.v1.Dependency
-	(*SecretMount)(nil),         // 13: blixard.v1.SecretMount
-	(*ImageRef)(nil),            // 14: blixard.v1.ImageRef
-	(*ContainerImage)(nil),      // 15: blixard.v1.ContainerImage
-	(*MountedFiles)(nil),        // 16: blixard.v1.MountedFiles
-	(*Program)(nil),             // 17: blixard.v1.Program
-	(*GuestOptions)(nil),        // 18: blixard.v1.GuestOptions
-	(*BootImage)(nil),           // 19: blixard.v1.BootImage
-	(*Disk)(nil),                // 20: blixard.v1.Disk
-	(*DiskLimit)(nil),           // 21: blixard.v1.DiskLimit
-	(*Process)(nil),             // 22: blixard.v1.Process
-	(*Nixos)(nil),               // 23: blixard.v1.Nixos
-	(*NixosDisk)(nil),           // 24: blixard.v1.NixosDisk
-	(*NixosModule)(nil),         // 25: blixard.v1.NixosModule
-	(*Kernel)(nil),              // 26: blixard.v1.Kernel
-	(*Flake)(nil),               // 27: blixard.v1.Flake
-	(*MicrovmConfig)(nil),       // 28: blixard.v1.MicrovmConfig
-	(*MicrovmVolume)(nil),       // 29: blixard.v1.MicrovmVolume
-	(*Interface)(nil),           // 30: blixard.v1.Interface
-	(*UserInterface)(nil),       // 31: blixard.v1.UserInterface
-	(*TapInterface)(nil),        // 32: blixard.v1.TapInterface
-	(*Bandwidth)(nil),           // 33: blixard.v1.Bandwidth
-	(*PortForward)(nil),         // 34: blixard.v1.PortForward
-	(*VolumeMount)(nil),         // 35: blixard.v1.VolumeMount
-	(*Share)(nil),               // 36: blixard.v1.Share
-	(*DeviceRequest)(nil),       // 37: blixard.v1.DeviceRequest
-	(*Health)(nil),              // 38: blixard.v1.Health
-	(*ProcessProbe)(nil),        // 39: blixard.v1.ProcessProbe
-	(*AgentProbe)(nil),          // 40: blixard.v1.AgentProbe
-	(*CommandProbe)(nil),        // 41: blixard.v1.CommandProbe
-	(*TCPProbe)(nil),            // 42: blixard.v1.TCPProbe
-	(*HTTPProbe)(nil),           // 43: blixard.v1.HTTPProbe
-	nil,                         // 44: blixard.v1.VMSpec.RequireEntry
-	nil,                         // 45: blixard.v1.Container.LabelsEntry
-	nil,                         // 46: blixard.v1.Container.AnnotationsEntry
-	nil,                         // 47: blixard.v1.ContainerImage.EnvEntry
-	nil,                         // 48: blixard.v1.Program.EnvEntry
-	nil,                         // 49: blixard.v1.Process.EnvEntry
-	(*durationpb.Duration)(nil), // 50: google.protobuf.Duration
+	(MountKind)(0),              // 8: blixard.v1.MountKind
+	(ImportObstacle)(0),         // 9: blixard.v1.ImportObstacle
+	(Protocol)(0),               // 10: blixard.v1.Protocol
+	(*VMSpec)(nil),              // 11: blixard.v1.VMSpec
+	(*Pod)(nil),                 // 12: blixard.v1.Pod
+	(*Container)(nil),           // 13: blixard.v1.Container
+	(*Dependency)(nil),          // 14: blixard.v1.Dependency
+	(*SecretMount)(nil),         // 15: blixard.v1.SecretMount
+	(*ImageRef)(nil),            // 16: blixard.v1.ImageRef
+	(*ContainerImage)(nil),      // 17: blixard.v1.ContainerImage
+	(*MountedFiles)(nil),        // 18: blixard.v1.MountedFiles
+	(*Program)(nil),             // 19: blixard.v1.Program
+	(*GuestOptions)(nil),        // 20: blixard.v1.GuestOptions
+	(*BootImage)(nil),           // 21: blixard.v1.BootImage
+	(*Disk)(nil),                // 22: blixard.v1.Disk
+	(*DiskLimit)(nil),           // 23: blixard.v1.DiskLimit
+	(*Process)(nil),             // 24: blixard.v1.Process
+	(*Nixos)(nil),               // 25: blixard.v1.Nixos
+	(*NixosDisk)(nil),           // 26: blixard.v1.NixosDisk
+	(*NixosModule)(nil),         // 27: blixard.v1.NixosModule
+	(*Kernel)(nil),              // 28: blixard.v1.Kernel
+	(*Flake)(nil),               // 29: blixard.v1.Flake
+	(*ImportedPath)(nil),        // 30: blixard.v1.ImportedPath
+	(*MicrovmConfig)(nil),       // 31: blixard.v1.MicrovmConfig
+	(*MicrovmVolume)(nil),       // 32: blixard.v1.MicrovmVolume
+	(*MicrovmMount)(nil),        // 33: blixard.v1.MicrovmMount
+	(*Interface)(nil),           // 34: blixard.v1.Interface
+	(*UserInterface)(nil),       // 35: blixard.v1.UserInterface
+	(*TapInterface)(nil),        // 36: blixard.v1.TapInterface
+	(*Bandwidth)(nil),           // 37: blixard.v1.Bandwidth
+	(*PortForward)(nil),         // 38: blixard.v1.PortForward
+	(*VolumeMount)(nil),         // 39: blixard.v1.VolumeMount
+	(*Share)(nil),               // 40: blixard.v1.Share
+	(*DeviceRequest)(nil),       // 41: blixard.v1.DeviceRequest
+	(*Health)(nil),              // 42: blixard.v1.Health
+	(*ProcessProbe)(nil),        // 43: blixard.v1.ProcessProbe
+	(*AgentProbe)(nil),          // 44: blixard.v1.AgentProbe
+	(*CommandProbe)(nil),        // 45: blixard.v1.CommandProbe
+	(*TCPProbe)(nil),            // 46: blixard.v1.TCPProbe
+	(*HTTPProbe)(nil),           // 47: blixard.v1.HTTPProbe
+	nil,                         // 48: blixard.v1.VMSpec.RequireEntry
+	nil,                         // 49: blixard.v1.Container.LabelsEntry
+	nil,                         // 50: blixard.v1.Container.AnnotationsEntry
+	nil,                         // 51: blixard.v1.ContainerImage.EnvEntry
+	nil,                         // 52: blixard.v1.Program.EnvEntry
+	nil,                         // 53: blixard.v1.Process.EnvEntry
+	(*durationpb.Duration)(nil), // 54: google.protobuf.Duration
 }
 var file_blixard_v1_spec_proto_depIdxs = []int32{
 	1,  // 0: blixard.v1.VMSpec.hypervisor:type_name -> blixard.v1.Hypervisor
-	15, // 1: blixard.v1.VMSpec.image:type_name -> blixard.v1.ContainerImage
-	10, // 2: blixard.v1.VMSpec.pod:type_name -> blixard.v1.Pod
-	19, // 3: blixard.v1.VMSpec.boot:type_name -> blixard.v1.BootImage
-	22, // 4: blixard.v1.VMSpec.process:type_name -> blixard.v1.Process
-	23, // 5: blixard.v1.VMSpec.nixos:type_name -> blixard.v1.Nixos
-	27, // 6: blixard.v1.VMSpec.flake:type_name -> blixard.v1.Flake
-	30, // 7: blixard.v1.VMSpec.interfaces:type_name -> blixard.v1.Interface
-	35, // 8: blixard.v1.VMSpec.volumes:type_name -> blixard.v1.VolumeMount
-	36, // 9: blixard.v1.VMSpec.shares:type_name -> blixard.v1.Share
-	37, // 10: blixard.v1.VMSpec.devices:type_name -> blixard.v1.DeviceRequest
+	17, // 1: blixard.v1.VMSpec.image:type_name -> blixard.v1.ContainerImage
+	12, // 2: blixard.v1.VMSpec.pod:type_name -> blixard.v1.Pod
+	21, // 3: blixard.v1.VMSpec.boot:type_name -> blixard.v1.BootImage
+	24, // 4: blixard.v1.VMSpec.process:type_name -> blixard.v1.Process
+	25, // 5: blixard.v1.VMSpec.nixos:type_name -> blixard.v1.Nixos
+	29, // 6: blixard.v1.VMSpec.flake:type_name -> blixard.v1.Flake
+	34, // 7: blixard.v1.VMSpec.interfaces:type_name -> blixard.v1.Interface
+	39, // 8: blixard.v1.VMSpec.volumes:type_name -> blixard.v1.VolumeMount
+	40, // 9: blixard.v1.VMSpec.shares:type_name -> blixard.v1.Share
+	41, // 10: blixard.v1.VMSpec.devices:type_name -> blixard.v1.DeviceRequest
 	2,  // 11: blixard.v1.VMSpec.machine:type_name -> blixard.v1.Machine
 	3,  // 12: blixard.v1.VMSpec.template:type_name -> blixard.v1.TemplateUse
 	4,  // 13: blixard.v1.VMSpec.restart_policy:type_name -> blixard.v1.RestartPolicy
 	5,  // 14: blixard.v1.VMSpec.on_host_loss:type_name -> blixard.v1.OnHostLoss
 	7,  // 15: blixard.v1.VMSpec.on_update:type_name -> blixard.v1.OnUpdate
-	38, // 16: blixard.v1.VMSpec.health:type_name -> blixard.v1.Health
-	44, // 17: blixard.v1.VMSpec.require:type_name -> blixard.v1.VMSpec.RequireEntry
-	50, // 18: blixard.v1.VMSpec.lease:type_name -> google.protobuf.Duration
+	42, // 16: blixard.v1.VMSpec.health:type_name -> blixard.v1.Health
+	48, // 17: blixard.v1.VMSpec.require:type_name -> blixard.v1.VMSpec.RequireEntry
+	54, // 18: blixard.v1.VMSpec.lease:type_name -> google.protobuf.Duration
 	6,  // 19: blixard.v1.VMSpec.on_lease_end:type_name -> blixard.v1.OnLeaseEnd
-	50, // 20: blixard.v1.VMSpec.stop_grace:type_name -> google.protobuf.Duration
-	13, // 21: blixard.v1.VMSpec.secrets:type_name -> blixard.v1.SecretMount
-	12, // 22: blixard.v1.VMSpec.start_after:type_name -> blixard.v1.Dependency
-	11, // 23: blixard.v1.Pod.containers:type_name -> blixard.v1.Container
-	15, // 24: blixard.v1.Container.image:type_name -> blixard.v1.ContainerImage
-	17, // 25: blixard.v1.Container.program:type_name -> blixard.v1.Program
-	20, // 26: blixard.v1.Container.disks:type_name -> blixard.v1.Disk
-	30, // 27: blixard.v1.Container.interfaces:type_name -> blixard.v1.Interface
-	35, // 28: blixard.v1.Container.volumes:type_name -> blixard.v1.VolumeMount
-	36, // 29: blixard.v1.Container.shares:type_name -> blixard.v1.Share
-	13, // 30: blixard.v1.Container.secrets:type_name -> blixard.v1.SecretMount
+	54, // 20: blixard.v1.VMSpec.stop_grace:type_name -> google.protobuf.Duration
+	15, // 21: blixard.v1.VMSpec.secrets:type_name -> blixard.v1.SecretMount
+	14, // 22: blixard.v1.VMSpec.start_after:type_name -> blixard.v1.Dependency
+	13, // 23: blixard.v1.Pod.containers:type_name -> blixard.v1.Container
+	17, // 24: blixard.v1.Container.image:type_name -> blixard.v1.ContainerImage
+	19, // 25: blixard.v1.Container.program:type_name -> blixard.v1.Program
+	22, // 26: blixard.v1.Container.disks:type_name -> blixard.v1.Disk
+	34, // 27: blixard.v1.Container.interfaces:type_name -> blixard.v1.Interface
+	39, // 28: blixard.v1.Container.volumes:type_name -> blixard.v1.VolumeMount
+	40, // 29: blixard.v1.Container.shares:type_name -> blixard.v1.Share
+	15, // 30: blixard.v1.Container.secrets:type_name -> blixard.v1.SecretMount
 	4,  // 31: blixard.v1.Container.restart_policy:type_name -> blixard.v1.RestartPolicy
-	50, // 32: blixard.v1.Container.stop_grace:type_name -> google.protobuf.Duration
-	38, // 33: blixard.v1.Container.health:type_name -> blixard.v1.Health
-	12, // 34: blixard.v1.Container.start_after:type_name -> blixard.v1.Dependency
-	45, // 35: blixard.v1.Container.labels:type_name -> blixard.v1.Container.LabelsEntry
-	46, // 36: blixard.v1.Container.annotations:type_name -> blixard.v1.Container.AnnotationsEntry
+	54, // 32: blixard.v1.Container.stop_grace:type_name -> google.protobuf.Duration
+	42, // 33: blixard.v1.Container.health:type_name -> blixard.v1.Health
+	14, // 34: blixard.v1.Container.start_after:type_name -> blixard.v1.Dependency
+	49, // 35: blixard.v1.Container.labels:type_name -> blixard.v1.Container.LabelsEntry
+	50, // 36: blixard.v1.Container.annotations:type_name -> blixard.v1.Container.AnnotationsEntry
 	0,  // 37: blixard.v1.Dependency.condition:type_name -> blixard.v1.DependencyCondition
-	47, // 38: blixard.v1.ContainerImage.env:type_name -> blixard.v1.ContainerImage.EnvEntry
-	18, // 39: blixard.v1.ContainerImage.guest:type_name -> blixard.v1.GuestOptions
-	16, // 40: blixard.v1.ContainerImage.files:type_name -> blixard.v1.MountedFiles
-	14, // 41: blixard.v1.MountedFiles.source:type_name -> blixard.v1.ImageRef
-	48, // 42: blixard.v1.Program.env:type_name -> blixard.v1.Program.EnvEntry
-	18, // 43: blixard.v1.Program.guest:type_name -> blixard.v1.GuestOptions
-	14, // 44: blixard.v1.BootImage.kernel:type_name -> blixard.v1.ImageRef
-	14, // 45: blixard.v1.BootImage.initrd:type_name -> blixard.v1.ImageRef
-	20, // 46: blixard.v1.BootImage.disks:type_name -> blixard.v1.Disk
-	17, // 47: blixard.v1.BootImage.program:type_name -> blixard.v1.Program
-	11, // 48: blixard.v1.BootImage.containers:type_name -> blixard.v1.Container
-	14, // 49: blixard.v1.Disk.source:type_name -> blixard.v1.ImageRef
-	21, // 50: blixard.v1.Disk.limit:type_name -> blixard.v1.DiskLimit
-	49, // 51: blixard.v1.Process.env:type_name -> blixard.v1.Process.EnvEntry
-	24, // 52: blixard.v1.Nixos.disks:type_name -> blixard.v1.NixosDisk
-	25, // 53: blixard.v1.Nixos.modules:type_name -> blixard.v1.NixosModule
-	26, // 54: blixard.v1.Nixos.kernel:type_name -> blixard.v1.Kernel
-	14, // 55: blixard.v1.NixosModule.file:type_name -> blixard.v1.ImageRef
-	14, // 56: blixard.v1.Flake.packed:type_name -> blixard.v1.ImageRef
-	14, // 57: blixard.v1.Flake.closure:type_name -> blixard.v1.ImageRef
-	28, // 58: blixard.v1.Flake.config:type_name -> blixard.v1.MicrovmConfig
-	1,  // 59: blixard.v1.MicrovmConfig.hypervisor:type_name -> blixard.v1.Hypervisor
-	34, // 60: blixard.v1.MicrovmConfig.ports:type_name -> blixard.v1.PortForward
-	29, // 61: blixard.v1.MicrovmConfig.volumes:type_name -> blixard.v1.MicrovmVolume
-	31, // 62: blixard.v1.Interface.user:type_name -> blixard.v1.UserInterface
-	32, // 63: blixard.v1.Interface.tap:type_name -> blixard.v1.TapInterface
-	34, // 64: blixard.v1.Interface.ports:type_name -> blixard.v1.PortForward
-	33, // 65: blixard.v1.Interface.receive:type_name -> blixard.v1.Bandwidth
-	33, // 66: blixard.v1.Interface.send:type_name -> blixard.v1.Bandwidth
-	8,  // 67: blixard.v1.PortForward.protocol:type_name -> blixard.v1.Protocol
-	21, // 68: blixard.v1.VolumeMount.limit:type_name -> blixard.v1.DiskLimit
-	39, // 69: blixard.v1.Health.process:type_name -> blixard.v1.ProcessProbe
-	40, // 70: blixard.v1.Health.agent:type_name -> blixard.v1.AgentProbe
-	42, // 71: blixard.v1.Health.tcp:type_name -> blixard.v1.TCPProbe
-	43, // 72: blixard.v1.Health.http:type_name -> blixard.v1.HTTPProbe
-	41, // 73: blixard.v1.Health.command:type_name -> blixard.v1.CommandProbe
-	50, // 74: blixard.v1.Health.start_period:type_name -> google.protobuf.Duration
-	50, // 75: blixard.v1.Health.interval:type_name -> google.protobuf.Duration
-	50, // 76: blixard.v1.Health.timeout:type_name -> google.protobuf.Duration
-	50, // 77: blixard.v1.Health.start_interval:type_name -> google.protobuf.Duration
-	78, // [78:78] is the sub-list for method output_type
-	78, // [78:78] is the sub-list for method input_type
-	78, // [78:78] is the sub-list for extension type_name
-	78, // [78:78] is the sub-list for extension extendee
-	0,  // [0:78] is the sub-list for field type_name
+	51, // 38: blixard.v1.ContainerImage.env:type_name -> blixard.v1.ContainerImage.EnvEntry
+	20, // 39: blixard.v1.ContainerImage.guest:type_name -> blixard.v1.GuestOptions
+	18, // 40: blixard.v1.ContainerImage.files:type_name -> blixard.v1.MountedFiles
+	16, // 41: blixard.v1.MountedFiles.source:type_name -> blixard.v1.ImageRef
+	52, // 42: blixard.v1.Program.env:type_name -> blixard.v1.Program.EnvEntry
+	20, // 43: blixard.v1.Program.guest:type_name -> blixard.v1.GuestOptions
+	16, // 44: blixard.v1.BootImage.kernel:type_name -> blixard.v1.ImageRef
+	16, // 45: blixard.v1.BootImage.initrd:type_name -> blixard.v1.ImageRef
+	22, // 46: blixard.v1.BootImage.disks:type_name -> blixard.v1.Disk
+	19, // 47: blixard.v1.BootImage.program:type_name -> blixard.v1.Program
+	13, // 48: blixard.v1.BootImage.containers:type_name -> blixard.v1.Container
+	16, // 49: blixard.v1.Disk.source:type_name -> blixard.v1.ImageRef
+	23, // 50: blixard.v1.Disk.limit:type_name -> blixard.v1.DiskLimit
+	53, // 51: blixard.v1.Process.env:type_name -> blixard.v1.Process.EnvEntry
+	26, // 52: blixard.v1.Nixos.disks:type_name -> blixard.v1.NixosDisk
+	27, // 53: blixard.v1.Nixos.modules:type_name -> blixard.v1.NixosModule
+	28, // 54: blixard.v1.Nixos.kernel:type_name -> blixard.v1.Kernel
+	16, // 55: blixard.v1.NixosModule.file:type_name -> blixard.v1.ImageRef
+	31, // 56: blixard.v1.Flake.config:type_name -> blixard.v1.MicrovmConfig
+	30, // 57: blixard.v1.Flake.imports:type_name -> blixard.v1.ImportedPath
+	1,  // 58: blixard.v1.MicrovmConfig.hypervisor:type_name -> blixard.v1.Hypervisor
+	38, // 59: blixard.v1.MicrovmConfig.ports:type_name -> blixard.v1.PortForward
+	32, // 60: blixard.v1.MicrovmConfig.volumes:type_name -> blixard.v1.MicrovmVolume
+	33, // 61: blixard.v1.MicrovmConfig.mounts:type_name -> blixard.v1.MicrovmMount
+	33, // 62: blixard.v1.MicrovmVolume.origin:type_name -> blixard.v1.MicrovmMount
+	8,  // 63: blixard.v1.MicrovmMount.kind:type_name -> blixard.v1.MountKind
+	9,  // 64: blixard.v1.MicrovmMount.obstacle:type_name -> blixard.v1.ImportObstacle
+	35, // 65: blixard.v1.Interface.user:type_name -> blixard.v1.UserInterface
+	36, // 66: blixard.v1.Interface.tap:type_name -> blixard.v1.TapInterface
+	38, // 67: blixard.v1.Interface.ports:type_name -> blixard.v1.PortForward
+	37, // 68: blixard.v1.Interface.receive:type_name -> blixard.v1.Bandwidth
+	37, // 69: blixard.v1.Interface.send:type_name -> blixard.v1.Bandwidth
+	10, // 70: blixard.v1.PortForward.protocol:type_name -> blixard.v1.Protocol
+	23, // 71: blixard.v1.VolumeMount.limit:type_name -> blixard.v1.DiskLimit
+	43, // 72: blixard.v1.Health.process:type_name -> blixard.v1.ProcessProbe
+	44, // 73: blixard.v1.Health.agent:type_name -> blixard.v1.AgentProbe
+	46, // 74: blixard.v1.Health.tcp:type_name -> blixard.v1.TCPProbe
+	47, // 75: blixard.v1.Health.http:type_name -> blixard.v1.HTTPProbe
+	45, // 76: blixard.v1.Health.command:type_name -> blixard.v1.CommandProbe
+	54, // 77: blixard.v1.Health.start_period:type_name -> google.protobuf.Duration
+	54, // 78: blixard.v1.Health.interval:type_name -> google.protobuf.Duration
+	54, // 79: blixard.v1.Health.timeout:type_name -> google.protobuf.Duration
+	54, // 80: blixard.v1.Health.start_interval:type_name -> google.protobuf.Duration
+	81, // [81:81] is the sub-list for method output_type
+	81, // [81:81] is the sub-list for method input_type
+	81, // [81:81] is the sub-list for extension type_name
+	81, // [81:81] is the sub-list for extension extendee
+	0,  // [0:81] is the sub-list for field type_name
 }
 
 func init() { file_blixard_v1_spec_proto_init() }
@@ -4726,17 +5033,12 @@ func file_blixard_v1_spec_proto_init() {
 		(*NixosModule_File)(nil),
 		(*NixosModule_FlakePart)(nil),
 	}
-	file_blixard_v1_spec_proto_msgTypes[18].OneofWrappers = []any{
-		(*Flake_Ref)(nil),
-		(*Flake_Packed)(nil),
-		(*Flake_Closure)(nil),
-	}
-	file_blixard_v1_spec_proto_msgTypes[21].OneofWrappers = []any{
+	file_blixard_v1_spec_proto_msgTypes[23].OneofWrappers = []any{
 		(*Interface_User)(nil),
 		(*Interface_Network)(nil),
 		(*Interface_Tap)(nil),
 	}
-	file_blixard_v1_spec_proto_msgTypes[29].OneofWrappers = []any{
+	file_blixard_v1_spec_proto_msgTypes[31].OneofWrappers = []any{
 		(*Health_Process)(nil),
 		(*Health_Agent)(nil),
 		(*Health_Tcp)(nil),
@@ -4748,8 +5050,8 @@ func file_blixard_v1_spec_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_v1_spec_proto_rawDesc), len(file_blixard_v1_spec_proto_rawDesc)),
-			NumEnums:      9,
-			NumMessages:   41,
+			NumEnums:      11,
+			NumMessages:   43,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

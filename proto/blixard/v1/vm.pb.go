@@ -390,7 +390,8 @@ const (
 	// As VM_CONDITION_STARTED, and a guest that reports its boot has reached its default target. The
 	// wait fails if the boot has failed, or if the VM is in a crash loop.
 	VMCondition_VM_CONDITION_BOOTED VMCondition = 12
-	// No copy of the VM's data is catching up, or can do so now. VMStatus.copy_nodes shows the result.
+	// No copy of the VM's data is catching up, or can do so now. VMStatus.copy_nodes shows the result. If Nix builds
+	// a VM that can fail over, another host also has its system. The wait fails if no host can get that.
 	VMCondition_VM_CONDITION_COPIED VMCondition = 13
 )
 
@@ -717,6 +718,9 @@ type VMStatus struct {
 	CopyNodes []string `protobuf:"bytes,29,rep,name=copy_nodes,json=copyNodes,proto3" json:"copy_nodes,omitempty"`
 	// If its host were lost now, the VM would start on one of copy_nodes by itself.
 	SurvivesHostLoss bool `protobuf:"varint,30,opt,name=survives_host_loss,json=survivesHostLoss,proto3" json:"survives_host_loss,omitempty"`
+	// Why a started VM that should fail over would not, if its host were lost now: NoCopy, Waits, NoQuorum, NoHostFits,
+	// LongLease or NoSystem. It is set only for a VM with copies, and for one that Nix builds.
+	HostLossRisk string `protobuf:"bytes,32,opt,name=host_loss_risk,json=hostLossRisk,proto3" json:"host_loss_risk,omitempty"`
 	// The VM has ended by itself, and its restart policy does not start it again.
 	Finished bool `protobuf:"varint,41,opt,name=finished,proto3" json:"finished,omitempty"`
 	// The VM is a healthy replica of its service, and no stop or restart is requested.
@@ -727,7 +731,9 @@ type VMStatus struct {
 	MemoryExcess *MemoryExcess `protobuf:"bytes,790,opt,name=memory_excess,json=memoryExcess,proto3" json:"memory_excess,omitempty"`
 	// The phase is RUNNING, but the guest still boots, its health check has no result yet, or it is a replica that
 	// does not listen yet. A guest with its own kernel and without a health check gives no such sign.
-	Starting      bool `protobuf:"varint,820,opt,name=starting,proto3" json:"starting,omitempty"`
+	Starting bool `protobuf:"varint,820,opt,name=starting,proto3" json:"starting,omitempty"`
+	// The paths of Flake.imports whose copy is not complete yet. A rollback returns to them without any loss.
+	Importing     []string `protobuf:"bytes,861,rep,name=importing,proto3" json:"importing,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -979,6 +985,13 @@ func (x *VMStatus) GetSurvivesHostLoss() bool {
 	return false
 }
 
+func (x *VMStatus) GetHostLossRisk() string {
+	if x != nil {
+		return x.HostLossRisk
+	}
+	return ""
+}
+
 func (x *VMStatus) GetFinished() bool {
 	if x != nil {
 		return x.Finished
@@ -1012,6 +1025,13 @@ func (x *VMStatus) GetStarting() bool {
 		return x.Starting
 	}
 	return false
+}
+
+func (x *VMStatus) GetImporting() []string {
+	if x != nil {
+		return x.Importing
+	}
+	return nil
 }
 
 // MemoryExcess describes a VM that has used more memory than its reservation for several minutes, as its host measures it.
@@ -1662,7 +1682,7 @@ type VMBuild struct {
 	SizeBytes uint64 `protobuf:"varint,3,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
 	// Why the newest generation could not be built.
 	Message string `protobuf:"bytes,4,opt,name=message,proto3" json:"message,omitempty"`
-	// The names of the nodes that have the result.
+	// The names of at most 16 hosts that have the result: complete, protected from garbage collection, and synced to disk.
 	Nodes []string `protobuf:"bytes,5,rep,name=nodes,proto3" json:"nodes,omitempty"`
 	// The names of the other nodes that should have the result.
 	PrebuildNodes []string `protobuf:"bytes,6,rep,name=prebuild_nodes,json=prebuildNodes,proto3" json:"prebuild_nodes,omitempty"`
@@ -1880,7 +1900,7 @@ func (x *VMMigration) GetDowntime() *durationpb.Duration {
 type CreateVMRequest struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	RequestId string                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
-	// Letters, digits and the characters _ . -, at most 63. For NixOS, a DNS label in lower case.
+	// Letters, digits and the characters _ . -, at most 63. With a NixOS spec, a host name without dots.
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	// With an empty name: the server appends characters that make the name unique.
 	NamePrefix  string            `protobuf:"bytes,3,opt,name=name_prefix,json=namePrefix,proto3" json:"name_prefix,omitempty"`
@@ -1900,9 +1920,12 @@ type CreateVMRequest struct {
 	// Containers of a pod that start only after StartVM.
 	StoppedContainers []string `protobuf:"bytes,780,rep,name=stopped_containers,json=stoppedContainers,proto3" json:"stopped_containers,omitempty"`
 	// See VM.project. The rules are those of name. The unnamed volumes of the VM get it too.
-	Project       string `protobuf:"bytes,807,opt,name=project,proto3" json:"project,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Project string `protobuf:"bytes,807,opt,name=project,proto3" json:"project,omitempty"`
+	// Shares, images and directories of a take-over that the VM may use although they were imported into disks, and so are
+	// out of date. The VM keeps this permission. At most 64.
+	ReuseOriginals []string `protobuf:"bytes,860,rep,name=reuse_originals,json=reuseOriginals,proto3" json:"reuse_originals,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *CreateVMRequest) Reset() {
@@ -2024,6 +2047,13 @@ func (x *CreateVMRequest) GetProject() string {
 		return x.Project
 	}
 	return ""
+}
+
+func (x *CreateVMRequest) GetReuseOriginals() []string {
+	if x != nil {
+		return x.ReuseOriginals
+	}
+	return nil
 }
 
 type BatchCreateVMsRequest struct {
@@ -2252,6 +2282,168 @@ func (x *TakeOver) GetDirectory() string {
 	return ""
 }
 
+type InspectImportRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The VM that uses the path, or will be created with take_over.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// Set if the VM does not exist yet.
+	TakeOver *TakeOver `protobuf:"bytes,2,opt,name=take_over,json=takeOver,proto3" json:"take_over,omitempty"`
+	// As in ImportedPath. An absolute path must be in allow_paths of the host, or in /var/lib/microvms.
+	Path          string `protobuf:"bytes,3,opt,name=path,proto3" json:"path,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *InspectImportRequest) Reset() {
+	*x = InspectImportRequest{}
+	mi := &file_blixard_v1_vm_proto_msgTypes[18]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *InspectImportRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*InspectImportRequest) ProtoMessage() {}
+
+func (x *InspectImportRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_vm_proto_msgTypes[18]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use InspectImportRequest.ProtoReflect.Descriptor instead.
+func (*InspectImportRequest) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{18}
+}
+
+func (x *InspectImportRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *InspectImportRequest) GetTakeOver() *TakeOver {
+	if x != nil {
+		return x.TakeOver
+	}
+	return nil
+}
+
+func (x *InspectImportRequest) GetPath() string {
+	if x != nil {
+		return x.Path
+	}
+	return ""
+}
+
+// InspectImportResponse is sent every second while the host reads the path. Only the last one is complete.
+type InspectImportResponse struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Complete bool                   `protobuf:"varint,1,opt,name=complete,proto3" json:"complete,omitempty"`
+	// The name of the host.
+	Node string `protobuf:"bytes,2,opt,name=node,proto3" json:"node,omitempty"`
+	// The number of files and directories.
+	FileCount uint64 `protobuf:"varint,3,opt,name=file_count,json=fileCount,proto3" json:"file_count,omitempty"`
+	// The space that the data need in a disk.
+	DataBytes uint64 `protobuf:"varint,4,opt,name=data_bytes,json=dataBytes,proto3" json:"data_bytes,omitempty"`
+	// The smallest size of that disk.
+	MinSizeBytes uint64 `protobuf:"varint,5,opt,name=min_size_bytes,json=minSizeBytes,proto3" json:"min_size_bytes,omitempty"`
+	// A size with room to grow. For an image, the size of its file.
+	SuggestedSizeBytes uint64 `protobuf:"varint,6,opt,name=suggested_size_bytes,json=suggestedSizeBytes,proto3" json:"suggested_size_bytes,omitempty"`
+	// A sentence about a process that has a file open and does not belong to the VM; empty: none. It prevents the copy.
+	InUse         string `protobuf:"bytes,7,opt,name=in_use,json=inUse,proto3" json:"in_use,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *InspectImportResponse) Reset() {
+	*x = InspectImportResponse{}
+	mi := &file_blixard_v1_vm_proto_msgTypes[19]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *InspectImportResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*InspectImportResponse) ProtoMessage() {}
+
+func (x *InspectImportResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_vm_proto_msgTypes[19]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use InspectImportResponse.ProtoReflect.Descriptor instead.
+func (*InspectImportResponse) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{19}
+}
+
+func (x *InspectImportResponse) GetComplete() bool {
+	if x != nil {
+		return x.Complete
+	}
+	return false
+}
+
+func (x *InspectImportResponse) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
+func (x *InspectImportResponse) GetFileCount() uint64 {
+	if x != nil {
+		return x.FileCount
+	}
+	return 0
+}
+
+func (x *InspectImportResponse) GetDataBytes() uint64 {
+	if x != nil {
+		return x.DataBytes
+	}
+	return 0
+}
+
+func (x *InspectImportResponse) GetMinSizeBytes() uint64 {
+	if x != nil {
+		return x.MinSizeBytes
+	}
+	return 0
+}
+
+func (x *InspectImportResponse) GetSuggestedSizeBytes() uint64 {
+	if x != nil {
+		return x.SuggestedSizeBytes
+	}
+	return 0
+}
+
+func (x *InspectImportResponse) GetInUse() string {
+	if x != nil {
+		return x.InUse
+	}
+	return ""
+}
+
 type GetVMRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -2263,7 +2455,7 @@ type GetVMRequest struct {
 
 func (x *GetVMRequest) Reset() {
 	*x = GetVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[18]
+	mi := &file_blixard_v1_vm_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2275,7 +2467,7 @@ func (x *GetVMRequest) String() string {
 func (*GetVMRequest) ProtoMessage() {}
 
 func (x *GetVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[18]
+	mi := &file_blixard_v1_vm_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2288,7 +2480,7 @@ func (x *GetVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetVMRequest.ProtoReflect.Descriptor instead.
 func (*GetVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{18}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *GetVMRequest) GetName() string {
@@ -2329,7 +2521,7 @@ type ListVMsRequest struct {
 
 func (x *ListVMsRequest) Reset() {
 	*x = ListVMsRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[19]
+	mi := &file_blixard_v1_vm_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2341,7 +2533,7 @@ func (x *ListVMsRequest) String() string {
 func (*ListVMsRequest) ProtoMessage() {}
 
 func (x *ListVMsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[19]
+	mi := &file_blixard_v1_vm_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2354,7 +2546,7 @@ func (x *ListVMsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListVMsRequest.ProtoReflect.Descriptor instead.
 func (*ListVMsRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{19}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *ListVMsRequest) GetPageSize() uint32 {
@@ -2426,7 +2618,7 @@ type ListVMsResponse struct {
 
 func (x *ListVMsResponse) Reset() {
 	*x = ListVMsResponse{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[20]
+	mi := &file_blixard_v1_vm_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2438,7 +2630,7 @@ func (x *ListVMsResponse) String() string {
 func (*ListVMsResponse) ProtoMessage() {}
 
 func (x *ListVMsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[20]
+	mi := &file_blixard_v1_vm_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2451,7 +2643,7 @@ func (x *ListVMsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListVMsResponse.ProtoReflect.Descriptor instead.
 func (*ListVMsResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{20}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *ListVMsResponse) GetVms() []*VM {
@@ -2500,14 +2692,16 @@ type UpdateVMRequest struct {
 	// Containers that this update adds to a pod, and that start only after StartVM.
 	StoppedContainers []string `protobuf:"bytes,780,rep,name=stopped_containers,json=stoppedContainers,proto3" json:"stopped_containers,omitempty"`
 	// A VM without a project joins this one, whatever the mask is. FAILED_PRECONDITION: the VM has another one.
-	Project       string `protobuf:"bytes,807,opt,name=project,proto3" json:"project,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Project string `protobuf:"bytes,807,opt,name=project,proto3" json:"project,omitempty"`
+	// As in CreateVMRequest.
+	ReuseOriginals []string `protobuf:"bytes,860,rep,name=reuse_originals,json=reuseOriginals,proto3" json:"reuse_originals,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *UpdateVMRequest) Reset() {
 	*x = UpdateVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[21]
+	mi := &file_blixard_v1_vm_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2519,7 +2713,7 @@ func (x *UpdateVMRequest) String() string {
 func (*UpdateVMRequest) ProtoMessage() {}
 
 func (x *UpdateVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[21]
+	mi := &file_blixard_v1_vm_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2532,7 +2726,7 @@ func (x *UpdateVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateVMRequest.ProtoReflect.Descriptor instead.
 func (*UpdateVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{21}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *UpdateVMRequest) GetRequestId() string {
@@ -2633,6 +2827,13 @@ func (x *UpdateVMRequest) GetProject() string {
 	return ""
 }
 
+func (x *UpdateVMRequest) GetReuseOriginals() []string {
+	if x != nil {
+		return x.ReuseOriginals
+	}
+	return nil
+}
+
 type DeleteVMRequest struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	RequestId string                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
@@ -2653,7 +2854,7 @@ type DeleteVMRequest struct {
 
 func (x *DeleteVMRequest) Reset() {
 	*x = DeleteVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[22]
+	mi := &file_blixard_v1_vm_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2665,7 +2866,7 @@ func (x *DeleteVMRequest) String() string {
 func (*DeleteVMRequest) ProtoMessage() {}
 
 func (x *DeleteVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[22]
+	mi := &file_blixard_v1_vm_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2678,7 +2879,7 @@ func (x *DeleteVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteVMRequest.ProtoReflect.Descriptor instead.
 func (*DeleteVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{22}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *DeleteVMRequest) GetRequestId() string {
@@ -2754,7 +2955,7 @@ type StartVMRequest struct {
 
 func (x *StartVMRequest) Reset() {
 	*x = StartVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[23]
+	mi := &file_blixard_v1_vm_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2766,7 +2967,7 @@ func (x *StartVMRequest) String() string {
 func (*StartVMRequest) ProtoMessage() {}
 
 func (x *StartVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[23]
+	mi := &file_blixard_v1_vm_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2779,7 +2980,7 @@ func (x *StartVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartVMRequest.ProtoReflect.Descriptor instead.
 func (*StartVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{23}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *StartVMRequest) GetRequestId() string {
@@ -2839,7 +3040,7 @@ type StopVMRequest struct {
 
 func (x *StopVMRequest) Reset() {
 	*x = StopVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[24]
+	mi := &file_blixard_v1_vm_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2851,7 +3052,7 @@ func (x *StopVMRequest) String() string {
 func (*StopVMRequest) ProtoMessage() {}
 
 func (x *StopVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[24]
+	mi := &file_blixard_v1_vm_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2864,7 +3065,7 @@ func (x *StopVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StopVMRequest.ProtoReflect.Descriptor instead.
 func (*StopVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{24}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *StopVMRequest) GetRequestId() string {
@@ -2918,7 +3119,7 @@ type RestartVMRequest struct {
 
 func (x *RestartVMRequest) Reset() {
 	*x = RestartVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[25]
+	mi := &file_blixard_v1_vm_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2930,7 +3131,7 @@ func (x *RestartVMRequest) String() string {
 func (*RestartVMRequest) ProtoMessage() {}
 
 func (x *RestartVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[25]
+	mi := &file_blixard_v1_vm_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2943,7 +3144,7 @@ func (x *RestartVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestartVMRequest.ProtoReflect.Descriptor instead.
 func (*RestartVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{25}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *RestartVMRequest) GetRequestId() string {
@@ -3000,7 +3201,7 @@ type PauseVMRequest struct {
 
 func (x *PauseVMRequest) Reset() {
 	*x = PauseVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[26]
+	mi := &file_blixard_v1_vm_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3012,7 +3213,7 @@ func (x *PauseVMRequest) String() string {
 func (*PauseVMRequest) ProtoMessage() {}
 
 func (x *PauseVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[26]
+	mi := &file_blixard_v1_vm_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3025,7 +3226,7 @@ func (x *PauseVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseVMRequest.ProtoReflect.Descriptor instead.
 func (*PauseVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{26}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *PauseVMRequest) GetRequestId() string {
@@ -3068,7 +3269,7 @@ type ResumeVMRequest struct {
 
 func (x *ResumeVMRequest) Reset() {
 	*x = ResumeVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[27]
+	mi := &file_blixard_v1_vm_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3080,7 +3281,7 @@ func (x *ResumeVMRequest) String() string {
 func (*ResumeVMRequest) ProtoMessage() {}
 
 func (x *ResumeVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[27]
+	mi := &file_blixard_v1_vm_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3093,7 +3294,7 @@ func (x *ResumeVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeVMRequest.ProtoReflect.Descriptor instead.
 func (*ResumeVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{27}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *ResumeVMRequest) GetRequestId() string {
@@ -3135,14 +3336,16 @@ type RollbackVMRequest struct {
 	// Restart the VM when the spec is ready.
 	Restart bool `protobuf:"varint,6,opt,name=restart,proto3" json:"restart,omitempty"`
 	// Added to those of the VM.
-	Annotations   map[string]string `protobuf:"bytes,7,rep,name=annotations,proto3" json:"annotations,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Annotations map[string]string `protobuf:"bytes,7,rep,name=annotations,proto3" json:"annotations,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// As in CreateVMRequest.
+	ReuseOriginals []string `protobuf:"bytes,860,rep,name=reuse_originals,json=reuseOriginals,proto3" json:"reuse_originals,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *RollbackVMRequest) Reset() {
 	*x = RollbackVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[28]
+	mi := &file_blixard_v1_vm_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3154,7 +3357,7 @@ func (x *RollbackVMRequest) String() string {
 func (*RollbackVMRequest) ProtoMessage() {}
 
 func (x *RollbackVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[28]
+	mi := &file_blixard_v1_vm_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3167,7 +3370,7 @@ func (x *RollbackVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RollbackVMRequest.ProtoReflect.Descriptor instead.
 func (*RollbackVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{28}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *RollbackVMRequest) GetRequestId() string {
@@ -3219,6 +3422,13 @@ func (x *RollbackVMRequest) GetAnnotations() map[string]string {
 	return nil
 }
 
+func (x *RollbackVMRequest) GetReuseOriginals() []string {
+	if x != nil {
+		return x.ReuseOriginals
+	}
+	return nil
+}
+
 type BuildVMRequest struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	RequestId string                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
@@ -3237,7 +3447,7 @@ type BuildVMRequest struct {
 
 func (x *BuildVMRequest) Reset() {
 	*x = BuildVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[29]
+	mi := &file_blixard_v1_vm_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3249,7 +3459,7 @@ func (x *BuildVMRequest) String() string {
 func (*BuildVMRequest) ProtoMessage() {}
 
 func (x *BuildVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[29]
+	mi := &file_blixard_v1_vm_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3262,7 +3472,7 @@ func (x *BuildVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BuildVMRequest.ProtoReflect.Descriptor instead.
 func (*BuildVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{29}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *BuildVMRequest) GetRequestId() string {
@@ -3335,7 +3545,7 @@ type MigrateVMRequest struct {
 
 func (x *MigrateVMRequest) Reset() {
 	*x = MigrateVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[30]
+	mi := &file_blixard_v1_vm_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3347,7 +3557,7 @@ func (x *MigrateVMRequest) String() string {
 func (*MigrateVMRequest) ProtoMessage() {}
 
 func (x *MigrateVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[30]
+	mi := &file_blixard_v1_vm_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3360,7 +3570,7 @@ func (x *MigrateVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrateVMRequest.ProtoReflect.Descriptor instead.
 func (*MigrateVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{30}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *MigrateVMRequest) GetRequestId() string {
@@ -3433,7 +3643,7 @@ type CancelVMMigrationRequest struct {
 
 func (x *CancelVMMigrationRequest) Reset() {
 	*x = CancelVMMigrationRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[31]
+	mi := &file_blixard_v1_vm_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3445,7 +3655,7 @@ func (x *CancelVMMigrationRequest) String() string {
 func (*CancelVMMigrationRequest) ProtoMessage() {}
 
 func (x *CancelVMMigrationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[31]
+	mi := &file_blixard_v1_vm_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3458,7 +3668,7 @@ func (x *CancelVMMigrationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelVMMigrationRequest.ProtoReflect.Descriptor instead.
 func (*CancelVMMigrationRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{31}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *CancelVMMigrationRequest) GetRequestId() string {
@@ -3512,7 +3722,7 @@ type WaitVMRequest struct {
 
 func (x *WaitVMRequest) Reset() {
 	*x = WaitVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[32]
+	mi := &file_blixard_v1_vm_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3524,7 +3734,7 @@ func (x *WaitVMRequest) String() string {
 func (*WaitVMRequest) ProtoMessage() {}
 
 func (x *WaitVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[32]
+	mi := &file_blixard_v1_vm_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3537,7 +3747,7 @@ func (x *WaitVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitVMRequest.ProtoReflect.Descriptor instead.
 func (*WaitVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{32}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *WaitVMRequest) GetName() string {
@@ -3586,7 +3796,7 @@ type ListVMGenerationsRequest struct {
 
 func (x *ListVMGenerationsRequest) Reset() {
 	*x = ListVMGenerationsRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[33]
+	mi := &file_blixard_v1_vm_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3598,7 +3808,7 @@ func (x *ListVMGenerationsRequest) String() string {
 func (*ListVMGenerationsRequest) ProtoMessage() {}
 
 func (x *ListVMGenerationsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[33]
+	mi := &file_blixard_v1_vm_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3611,7 +3821,7 @@ func (x *ListVMGenerationsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListVMGenerationsRequest.ProtoReflect.Descriptor instead.
 func (*ListVMGenerationsRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{33}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *ListVMGenerationsRequest) GetName() string {
@@ -3638,7 +3848,7 @@ type ListVMGenerationsResponse struct {
 
 func (x *ListVMGenerationsResponse) Reset() {
 	*x = ListVMGenerationsResponse{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[34]
+	mi := &file_blixard_v1_vm_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3650,7 +3860,7 @@ func (x *ListVMGenerationsResponse) String() string {
 func (*ListVMGenerationsResponse) ProtoMessage() {}
 
 func (x *ListVMGenerationsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[34]
+	mi := &file_blixard_v1_vm_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3663,7 +3873,7 @@ func (x *ListVMGenerationsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListVMGenerationsResponse.ProtoReflect.Descriptor instead.
 func (*ListVMGenerationsResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{34}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *ListVMGenerationsResponse) GetGenerations() []*VMGeneration {
@@ -3695,7 +3905,7 @@ type VMGeneration struct {
 
 func (x *VMGeneration) Reset() {
 	*x = VMGeneration{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[35]
+	mi := &file_blixard_v1_vm_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3707,7 +3917,7 @@ func (x *VMGeneration) String() string {
 func (*VMGeneration) ProtoMessage() {}
 
 func (x *VMGeneration) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[35]
+	mi := &file_blixard_v1_vm_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3720,7 +3930,7 @@ func (x *VMGeneration) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMGeneration.ProtoReflect.Descriptor instead.
 func (*VMGeneration) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{35}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *VMGeneration) GetGeneration() uint32 {
@@ -3785,7 +3995,7 @@ type ExplainVMRequest struct {
 
 func (x *ExplainVMRequest) Reset() {
 	*x = ExplainVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[36]
+	mi := &file_blixard_v1_vm_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3797,7 +4007,7 @@ func (x *ExplainVMRequest) String() string {
 func (*ExplainVMRequest) ProtoMessage() {}
 
 func (x *ExplainVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[36]
+	mi := &file_blixard_v1_vm_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3810,7 +4020,7 @@ func (x *ExplainVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainVMRequest.ProtoReflect.Descriptor instead.
 func (*ExplainVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{36}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *ExplainVMRequest) GetName() string {
@@ -3839,13 +4049,14 @@ type ExplainVMResponse struct {
 	// A sentence that explains where the VM is, and why.
 	Summary       string              `protobuf:"bytes,1,opt,name=summary,proto3" json:"summary,omitempty"`
 	Verdicts      []*PlacementVerdict `protobuf:"bytes,2,rep,name=verdicts,proto3" json:"verdicts,omitempty"`
+	Ties          []*HostTie          `protobuf:"bytes,3,rep,name=ties,proto3" json:"ties,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ExplainVMResponse) Reset() {
 	*x = ExplainVMResponse{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[37]
+	mi := &file_blixard_v1_vm_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3857,7 +4068,7 @@ func (x *ExplainVMResponse) String() string {
 func (*ExplainVMResponse) ProtoMessage() {}
 
 func (x *ExplainVMResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[37]
+	mi := &file_blixard_v1_vm_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3870,7 +4081,7 @@ func (x *ExplainVMResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainVMResponse.ProtoReflect.Descriptor instead.
 func (*ExplainVMResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{37}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *ExplainVMResponse) GetSummary() string {
@@ -3885,6 +4096,96 @@ func (x *ExplainVMResponse) GetVerdicts() []*PlacementVerdict {
 		return x.Verdicts
 	}
 	return nil
+}
+
+func (x *ExplainVMResponse) GetTies() []*HostTie {
+	if x != nil {
+		return x.Ties
+	}
+	return nil
+}
+
+// HostTie is something that keeps a VM from starting on another host with its data.
+type HostTie struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name of the VM.
+	Vm string `protobuf:"bytes,1,opt,name=vm,proto3" json:"vm,omitempty"`
+	// One word for programs: LiveShare, Share, HostImage, ReadOnlyPath, Interface, Device, Directory, ReadOnlyVolume, Labels,
+	// OneCopy or NoPolicy.
+	Kind string `protobuf:"bytes,2,opt,name=kind,proto3" json:"kind,omitempty"`
+	// The path, the interface, the device, the volume or the labels. Empty for some kinds.
+	Subject string `protobuf:"bytes,3,opt,name=subject,proto3" json:"subject,omitempty"`
+	// 'blixard vm unshare' can turn the subject into a disk.
+	Importable bool `protobuf:"varint,4,opt,name=importable,proto3" json:"importable,omitempty"`
+	// What ends the tie, as a clause for people.
+	Advice        string `protobuf:"bytes,5,opt,name=advice,proto3" json:"advice,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HostTie) Reset() {
+	*x = HostTie{}
+	mi := &file_blixard_v1_vm_proto_msgTypes[40]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HostTie) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HostTie) ProtoMessage() {}
+
+func (x *HostTie) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_vm_proto_msgTypes[40]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HostTie.ProtoReflect.Descriptor instead.
+func (*HostTie) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{40}
+}
+
+func (x *HostTie) GetVm() string {
+	if x != nil {
+		return x.Vm
+	}
+	return ""
+}
+
+func (x *HostTie) GetKind() string {
+	if x != nil {
+		return x.Kind
+	}
+	return ""
+}
+
+func (x *HostTie) GetSubject() string {
+	if x != nil {
+		return x.Subject
+	}
+	return ""
+}
+
+func (x *HostTie) GetImportable() bool {
+	if x != nil {
+		return x.Importable
+	}
+	return false
+}
+
+func (x *HostTie) GetAdvice() string {
+	if x != nil {
+		return x.Advice
+	}
+	return ""
 }
 
 // PlacementVerdict shows whether a host can run a VM.
@@ -3908,7 +4209,7 @@ type PlacementVerdict struct {
 
 func (x *PlacementVerdict) Reset() {
 	*x = PlacementVerdict{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[38]
+	mi := &file_blixard_v1_vm_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3920,7 +4221,7 @@ func (x *PlacementVerdict) String() string {
 func (*PlacementVerdict) ProtoMessage() {}
 
 func (x *PlacementVerdict) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[38]
+	mi := &file_blixard_v1_vm_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3933,7 +4234,7 @@ func (x *PlacementVerdict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlacementVerdict.ProtoReflect.Descriptor instead.
 func (*PlacementVerdict) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{38}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *PlacementVerdict) GetNode() string {
@@ -3995,7 +4296,7 @@ type PlanVMsRequest struct {
 
 func (x *PlanVMsRequest) Reset() {
 	*x = PlanVMsRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[39]
+	mi := &file_blixard_v1_vm_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4007,7 +4308,7 @@ func (x *PlanVMsRequest) String() string {
 func (*PlanVMsRequest) ProtoMessage() {}
 
 func (x *PlanVMsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[39]
+	mi := &file_blixard_v1_vm_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4020,7 +4321,7 @@ func (x *PlanVMsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanVMsRequest.ProtoReflect.Descriptor instead.
 func (*PlanVMsRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{39}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *PlanVMsRequest) GetChanges() []*VMChange {
@@ -4069,7 +4370,7 @@ type VMChange struct {
 
 func (x *VMChange) Reset() {
 	*x = VMChange{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[40]
+	mi := &file_blixard_v1_vm_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4081,7 +4382,7 @@ func (x *VMChange) String() string {
 func (*VMChange) ProtoMessage() {}
 
 func (x *VMChange) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[40]
+	mi := &file_blixard_v1_vm_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4094,7 +4395,7 @@ func (x *VMChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMChange.ProtoReflect.Descriptor instead.
 func (*VMChange) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{40}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *VMChange) GetRequest() isVMChange_Request {
@@ -4207,14 +4508,16 @@ type PlanVMsResponse struct {
 	// In the order in which they were tried, each after the end of the one before. Only name, node and offline are set.
 	Moves []*MigrateVMRequest `protobuf:"bytes,2,rep,name=moves,proto3" json:"moves,omitempty"`
 	// One for each VM of PlanVMsRequest.group that would have a host and be started, by name.
-	HostLosses    []*HostLossForecast `protobuf:"bytes,3,rep,name=host_losses,json=hostLosses,proto3" json:"host_losses,omitempty"`
+	HostLosses []*HostLossForecast `protobuf:"bytes,3,rep,name=host_losses,json=hostLosses,proto3" json:"host_losses,omitempty"`
+	// What would tie each VM of the group to its host, also a stopped VM, and one whose change is refused.
+	Ties          []*HostTie `protobuf:"bytes,4,rep,name=ties,proto3" json:"ties,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *PlanVMsResponse) Reset() {
 	*x = PlanVMsResponse{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[41]
+	mi := &file_blixard_v1_vm_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4226,7 +4529,7 @@ func (x *PlanVMsResponse) String() string {
 func (*PlanVMsResponse) ProtoMessage() {}
 
 func (x *PlanVMsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[41]
+	mi := &file_blixard_v1_vm_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4239,7 +4542,7 @@ func (x *PlanVMsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanVMsResponse.ProtoReflect.Descriptor instead.
 func (*PlanVMsResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{41}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *PlanVMsResponse) GetOutcomes() []*VMOutcome {
@@ -4259,6 +4562,13 @@ func (x *PlanVMsResponse) GetMoves() []*MigrateVMRequest {
 func (x *PlanVMsResponse) GetHostLosses() []*HostLossForecast {
 	if x != nil {
 		return x.HostLosses
+	}
+	return nil
+}
+
+func (x *PlanVMsResponse) GetTies() []*HostTie {
+	if x != nil {
+		return x.Ties
 	}
 	return nil
 }
@@ -4284,7 +4594,7 @@ type HostLossForecast struct {
 
 func (x *HostLossForecast) Reset() {
 	*x = HostLossForecast{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[42]
+	mi := &file_blixard_v1_vm_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4296,7 +4606,7 @@ func (x *HostLossForecast) String() string {
 func (*HostLossForecast) ProtoMessage() {}
 
 func (x *HostLossForecast) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[42]
+	mi := &file_blixard_v1_vm_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4309,7 +4619,7 @@ func (x *HostLossForecast) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostLossForecast.ProtoReflect.Descriptor instead.
 func (*HostLossForecast) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{42}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *HostLossForecast) GetVm() string {
@@ -4373,7 +4683,7 @@ type VMOutcome struct {
 
 func (x *VMOutcome) Reset() {
 	*x = VMOutcome{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[43]
+	mi := &file_blixard_v1_vm_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4385,7 +4695,7 @@ func (x *VMOutcome) String() string {
 func (*VMOutcome) ProtoMessage() {}
 
 func (x *VMOutcome) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[43]
+	mi := &file_blixard_v1_vm_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4398,7 +4708,7 @@ func (x *VMOutcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMOutcome.ProtoReflect.Descriptor instead.
 func (*VMOutcome) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{43}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *VMOutcome) GetNode() string {
@@ -4463,7 +4773,7 @@ type StreamVMLogsRequest struct {
 
 func (x *StreamVMLogsRequest) Reset() {
 	*x = StreamVMLogsRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[44]
+	mi := &file_blixard_v1_vm_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4475,7 +4785,7 @@ func (x *StreamVMLogsRequest) String() string {
 func (*StreamVMLogsRequest) ProtoMessage() {}
 
 func (x *StreamVMLogsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[44]
+	mi := &file_blixard_v1_vm_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4488,7 +4798,7 @@ func (x *StreamVMLogsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamVMLogsRequest.ProtoReflect.Descriptor instead.
 func (*StreamVMLogsRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{44}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *StreamVMLogsRequest) GetName() string {
@@ -4562,7 +4872,7 @@ type StreamVMLogsResponse struct {
 
 func (x *StreamVMLogsResponse) Reset() {
 	*x = StreamVMLogsResponse{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[45]
+	mi := &file_blixard_v1_vm_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4574,7 +4884,7 @@ func (x *StreamVMLogsResponse) String() string {
 func (*StreamVMLogsResponse) ProtoMessage() {}
 
 func (x *StreamVMLogsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[45]
+	mi := &file_blixard_v1_vm_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4587,7 +4897,7 @@ func (x *StreamVMLogsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamVMLogsResponse.ProtoReflect.Descriptor instead.
 func (*StreamVMLogsResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{45}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *StreamVMLogsResponse) GetData() []byte {
@@ -4626,7 +4936,7 @@ type SavedTail struct {
 
 func (x *SavedTail) Reset() {
 	*x = SavedTail{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[46]
+	mi := &file_blixard_v1_vm_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4638,7 +4948,7 @@ func (x *SavedTail) String() string {
 func (*SavedTail) ProtoMessage() {}
 
 func (x *SavedTail) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[46]
+	mi := &file_blixard_v1_vm_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4651,7 +4961,7 @@ func (x *SavedTail) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SavedTail.ProtoReflect.Descriptor instead.
 func (*SavedTail) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{46}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *SavedTail) GetNode() string {
@@ -4710,7 +5020,7 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\n" +
 	"BootReport\x12+\n" +
 	"\x05state\x18\x01 \x01(\x0e2\x15.blixard.v1.BootStateR\x05state\x12!\n" +
-	"\ffailed_units\x18\x02 \x03(\tR\vfailedUnits\"\x99\f\n" +
+	"\ffailed_units\x18\x02 \x03(\tR\vfailedUnits\"\xde\f\n" +
 	"\bVMStatus\x12)\n" +
 	"\x05phase\x18\x01 \x01(\x0e2\x13.blixard.v1.VMPhaseR\x05phase\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x18\n" +
@@ -4752,13 +5062,15 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\x0eport_conflicts\x18\x1c \x03(\v2\x18.blixard.v1.PortConflictR\rportConflicts\x12\x1d\n" +
 	"\n" +
 	"copy_nodes\x18\x1d \x03(\tR\tcopyNodes\x12,\n" +
-	"\x12survives_host_loss\x18\x1e \x01(\bR\x10survivesHostLoss\x12\x1a\n" +
+	"\x12survives_host_loss\x18\x1e \x01(\bR\x10survivesHostLoss\x12$\n" +
+	"\x0ehost_loss_risk\x18  \x01(\tR\fhostLossRisk\x12\x1a\n" +
 	"\bfinished\x18) \x01(\bR\bfinished\x12\x1d\n" +
 	"\n" +
 	"in_service\x18F \x01(\bR\tinService\x12;\n" +
 	"\vsuspensions\x18\x1f \x01(\v2\x19.blixard.v1.VMSuspensionsR\vsuspensions\x12>\n" +
 	"\rmemory_excess\x18\x96\x06 \x01(\v2\x18.blixard.v1.MemoryExcessR\fmemoryExcess\x12\x1b\n" +
-	"\bstarting\x18\xb4\x06 \x01(\bR\bstartingB\f\n" +
+	"\bstarting\x18\xb4\x06 \x01(\bR\bstarting\x12\x1d\n" +
+	"\timporting\x18\xdd\x06 \x03(\tR\timportingB\f\n" +
 	"\n" +
 	"_exit_codeB\x0f\n" +
 	"\r_memory_bytes\"\x8b\x01\n" +
@@ -4835,7 +5147,7 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"sent_bytes\x18\t \x01(\x04R\tsentBytes\x12'\n" +
 	"\x0fremaining_bytes\x18\n" +
 	" \x01(\x04R\x0eremainingBytes\x125\n" +
-	"\bdowntime\x18\v \x01(\v2\x19.google.protobuf.DurationR\bdowntime\"\x9e\x05\n" +
+	"\bdowntime\x18\v \x01(\v2\x19.google.protobuf.DurationR\bdowntime\"\xc8\x05\n" +
 	"\x0fCreateVMRequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12\x12\n" +
@@ -4851,7 +5163,8 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\fawait_client\x18* \x01(\bR\vawaitClient\x12#\n" +
 	"\rbefore_upload\x18F \x01(\bR\fbeforeUpload\x12.\n" +
 	"\x12stopped_containers\x18\x8c\x06 \x03(\tR\x11stoppedContainers\x12\x19\n" +
-	"\aproject\x18\xa7\x06 \x01(\tR\aproject\x1a9\n" +
+	"\aproject\x18\xa7\x06 \x01(\tR\aproject\x12(\n" +
+	"\x0freuse_originals\x18\xdc\x06 \x03(\tR\x0ereuseOriginals\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
@@ -4872,7 +5185,21 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\x04code\x18\x04 \x01(\rR\x04code\"<\n" +
 	"\bTakeOver\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x1c\n" +
-	"\tdirectory\x18\x02 \x01(\tR\tdirectory\"8\n" +
+	"\tdirectory\x18\x02 \x01(\tR\tdirectory\"q\n" +
+	"\x14InspectImportRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x121\n" +
+	"\ttake_over\x18\x02 \x01(\v2\x14.blixard.v1.TakeOverR\btakeOver\x12\x12\n" +
+	"\x04path\x18\x03 \x01(\tR\x04path\"\xf4\x01\n" +
+	"\x15InspectImportResponse\x12\x1a\n" +
+	"\bcomplete\x18\x01 \x01(\bR\bcomplete\x12\x12\n" +
+	"\x04node\x18\x02 \x01(\tR\x04node\x12\x1d\n" +
+	"\n" +
+	"file_count\x18\x03 \x01(\x04R\tfileCount\x12\x1d\n" +
+	"\n" +
+	"data_bytes\x18\x04 \x01(\x04R\tdataBytes\x12$\n" +
+	"\x0emin_size_bytes\x18\x05 \x01(\x04R\fminSizeBytes\x120\n" +
+	"\x14suggested_size_bytes\x18\x06 \x01(\x04R\x12suggestedSizeBytes\x12\x15\n" +
+	"\x06in_use\x18\a \x01(\tR\x05inUse\"8\n" +
 	"\fGetVMRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05stale\x18\x02 \x01(\bR\x05stale\"\xd0\x02\n" +
@@ -4892,7 +5219,7 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\x0fListVMsResponse\x12 \n" +
 	"\x03vms\x18\x01 \x03(\v2\x0e.blixard.v1.VMR\x03vms\x12&\n" +
 	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\x12\x1a\n" +
-	"\brevision\x18\x03 \x01(\x04R\brevision\"\x99\x05\n" +
+	"\brevision\x18\x03 \x01(\x04R\brevision\"\xc3\x05\n" +
 	"\x0fUpdateVMRequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12\x12\n" +
@@ -4910,7 +5237,8 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\rresolve_image\x18G \x01(\bR\fresolveImage\x12!\n" +
 	"\fdetach_paths\x18H \x03(\tR\vdetachPaths\x12.\n" +
 	"\x12stopped_containers\x18\x8c\x06 \x03(\tR\x11stoppedContainers\x12\x19\n" +
-	"\aproject\x18\xa7\x06 \x01(\tR\aproject\x1a9\n" +
+	"\aproject\x18\xa7\x06 \x01(\tR\aproject\x12(\n" +
+	"\x0freuse_originals\x18\xdc\x06 \x03(\tR\x0ereuseOriginals\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
@@ -4965,7 +5293,7 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x03 \x01(\tR\x03uid\x12\x1a\n" +
-	"\brevision\x18\x04 \x01(\x04R\brevision\"\xc0\x02\n" +
+	"\brevision\x18\x04 \x01(\x04R\brevision\"\xea\x02\n" +
 	"\x11RollbackVMRequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12\x12\n" +
@@ -4976,7 +5304,8 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"generation\x18\x05 \x01(\rR\n" +
 	"generation\x12\x18\n" +
 	"\arestart\x18\x06 \x01(\bR\arestart\x12P\n" +
-	"\vannotations\x18\a \x03(\v2..blixard.v1.RollbackVMRequest.AnnotationsEntryR\vannotations\x1a>\n" +
+	"\vannotations\x18\a \x03(\v2..blixard.v1.RollbackVMRequest.AnnotationsEntryR\vannotations\x12(\n" +
+	"\x0freuse_originals\x18\xdc\x06 \x03(\tR\x0ereuseOriginals\x1a>\n" +
 	"\x10AnnotationsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xd3\x01\n" +
@@ -5031,10 +5360,19 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\x10ExplainVMRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05stale\x18\x02 \x01(\bR\x05stale\x12\x1b\n" +
-	"\tmax_hosts\x18\x03 \x01(\rR\bmaxHosts\"g\n" +
+	"\tmax_hosts\x18\x03 \x01(\rR\bmaxHosts\"\x90\x01\n" +
 	"\x11ExplainVMResponse\x12\x18\n" +
 	"\asummary\x18\x01 \x01(\tR\asummary\x128\n" +
-	"\bverdicts\x18\x02 \x03(\v2\x1c.blixard.v1.PlacementVerdictR\bverdicts\"\xb4\x01\n" +
+	"\bverdicts\x18\x02 \x03(\v2\x1c.blixard.v1.PlacementVerdictR\bverdicts\x12'\n" +
+	"\x04ties\x18\x03 \x03(\v2\x13.blixard.v1.HostTieR\x04ties\"\x7f\n" +
+	"\aHostTie\x12\x0e\n" +
+	"\x02vm\x18\x01 \x01(\tR\x02vm\x12\x12\n" +
+	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x18\n" +
+	"\asubject\x18\x03 \x01(\tR\asubject\x12\x1e\n" +
+	"\n" +
+	"importable\x18\x04 \x01(\bR\n" +
+	"importable\x12\x16\n" +
+	"\x06advice\x18\x05 \x01(\tR\x06advice\"\xb4\x01\n" +
 	"\x10PlacementVerdict\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x12\n" +
 	"\x04fits\x18\x02 \x01(\bR\x04fits\x12\x16\n" +
@@ -5054,12 +5392,13 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\x0ecreate_network\x18\x04 \x01(\v2 .blixard.v1.CreateNetworkRequestH\x00R\rcreateNetwork\x12F\n" +
 	"\rcreate_secret\x18\x05 \x01(\v2\x1f.blixard.v1.CreateSecretRequestH\x00R\fcreateSecret\x125\n" +
 	"\x06delete\x18\x06 \x01(\v2\x1b.blixard.v1.DeleteVMRequestH\x00R\x06deleteB\t\n" +
-	"\arequest\"\xb7\x01\n" +
+	"\arequest\"\xe0\x01\n" +
 	"\x0fPlanVMsResponse\x121\n" +
 	"\boutcomes\x18\x01 \x03(\v2\x15.blixard.v1.VMOutcomeR\boutcomes\x122\n" +
 	"\x05moves\x18\x02 \x03(\v2\x1c.blixard.v1.MigrateVMRequestR\x05moves\x12=\n" +
 	"\vhost_losses\x18\x03 \x03(\v2\x1c.blixard.v1.HostLossForecastR\n" +
-	"hostLosses\"\xa8\x01\n" +
+	"hostLosses\x12'\n" +
+	"\x04ties\x18\x04 \x03(\v2\x13.blixard.v1.HostTieR\x04ties\"\xa8\x01\n" +
 	"\x10HostLossForecast\x12\x0e\n" +
 	"\x02vm\x18\x01 \x01(\tR\x02vm\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\tR\x04node\x12\x16\n" +
@@ -5150,8 +5489,7 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\x12\x1e\n" +
 	"\x1aVM_CONDITION_NOT_MIGRATING\x10\v\x12\x17\n" +
 	"\x13VM_CONDITION_BOOTED\x10\f\x12\x17\n" +
-	"\x13VM_CONDITION_COPIED\x10\r2\xaf\n" +
-	"\n" +
+	"\x13VM_CONDITION_COPIED\x10\r2\x87\v\n" +
 	"\tVMService\x127\n" +
 	"\bCreateVM\x12\x1b.blixard.v1.CreateVMRequest\x1a\x0e.blixard.v1.VM\x12W\n" +
 	"\x0eBatchCreateVMs\x12!.blixard.v1.BatchCreateVMsRequest\x1a\".blixard.v1.BatchCreateVMsResponse\x126\n" +
@@ -5172,7 +5510,8 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\x06WaitVM\x12\x19.blixard.v1.WaitVMRequest\x1a\x0e.blixard.v1.VM\"\x03\x90\x02\x01\x12e\n" +
 	"\x11ListVMGenerations\x12$.blixard.v1.ListVMGenerationsRequest\x1a%.blixard.v1.ListVMGenerationsResponse\"\x03\x90\x02\x01\x12M\n" +
 	"\tExplainVM\x12\x1c.blixard.v1.ExplainVMRequest\x1a\x1d.blixard.v1.ExplainVMResponse\"\x03\x90\x02\x01\x12G\n" +
-	"\aPlanVMs\x12\x1a.blixard.v1.PlanVMsRequest\x1a\x1b.blixard.v1.PlanVMsResponse\"\x03\x90\x02\x01\x12S\n" +
+	"\aPlanVMs\x12\x1a.blixard.v1.PlanVMsRequest\x1a\x1b.blixard.v1.PlanVMsResponse\"\x03\x90\x02\x01\x12V\n" +
+	"\rInspectImport\x12 .blixard.v1.InspectImportRequest\x1a!.blixard.v1.InspectImportResponse0\x01\x12S\n" +
 	"\fStreamVMLogs\x12\x1f.blixard.v1.StreamVMLogsRequest\x1a .blixard.v1.StreamVMLogsResponse0\x01B7Z5github.com/blixard/blixard/proto/blixard/v1;blixardv1b\x06proto3"
 
 var (
@@ -5188,7 +5527,7 @@ func file_blixard_v1_vm_proto_rawDescGZIP() []byte {
 }
 
 var file_blixard_v1_vm_proto_enumTypes = make([]protoimpl.EnumInfo, 6)
-var file_blixard_v1_vm_proto_msgTypes = make([]protoimpl.MessageInfo, 55)
+var file_blixard_v1_vm_proto_msgTypes = make([]protoimpl.MessageInfo, 58)
 var file_blixard_v1_vm_proto_goTypes = []any{
 	(DesiredState)(0),                 // 0: blixard.v1.DesiredState
 	(VMPhase)(0),                      // 1: blixard.v1.VMPhase
@@ -5214,67 +5553,70 @@ var file_blixard_v1_vm_proto_goTypes = []any{
 	(*BatchCreateVMsResponse)(nil),    // 21: blixard.v1.BatchCreateVMsResponse
 	(*CreateVMResult)(nil),            // 22: blixard.v1.CreateVMResult
 	(*TakeOver)(nil),                  // 23: blixard.v1.TakeOver
-	(*GetVMRequest)(nil),              // 24: blixard.v1.GetVMRequest
-	(*ListVMsRequest)(nil),            // 25: blixard.v1.ListVMsRequest
-	(*ListVMsResponse)(nil),           // 26: blixard.v1.ListVMsResponse
-	(*UpdateVMRequest)(nil),           // 27: blixard.v1.UpdateVMRequest
-	(*DeleteVMRequest)(nil),           // 28: blixard.v1.DeleteVMRequest
-	(*StartVMRequest)(nil),            // 29: blixard.v1.StartVMRequest
-	(*StopVMRequest)(nil),             // 30: blixard.v1.StopVMRequest
-	(*RestartVMRequest)(nil),          // 31: blixard.v1.RestartVMRequest
-	(*PauseVMRequest)(nil),            // 32: blixard.v1.PauseVMRequest
-	(*ResumeVMRequest)(nil),           // 33: blixard.v1.ResumeVMRequest
-	(*RollbackVMRequest)(nil),         // 34: blixard.v1.RollbackVMRequest
-	(*BuildVMRequest)(nil),            // 35: blixard.v1.BuildVMRequest
-	(*MigrateVMRequest)(nil),          // 36: blixard.v1.MigrateVMRequest
-	(*CancelVMMigrationRequest)(nil),  // 37: blixard.v1.CancelVMMigrationRequest
-	(*WaitVMRequest)(nil),             // 38: blixard.v1.WaitVMRequest
-	(*ListVMGenerationsRequest)(nil),  // 39: blixard.v1.ListVMGenerationsRequest
-	(*ListVMGenerationsResponse)(nil), // 40: blixard.v1.ListVMGenerationsResponse
-	(*VMGeneration)(nil),              // 41: blixard.v1.VMGeneration
-	(*ExplainVMRequest)(nil),          // 42: blixard.v1.ExplainVMRequest
-	(*ExplainVMResponse)(nil),         // 43: blixard.v1.ExplainVMResponse
-	(*PlacementVerdict)(nil),          // 44: blixard.v1.PlacementVerdict
-	(*PlanVMsRequest)(nil),            // 45: blixard.v1.PlanVMsRequest
-	(*VMChange)(nil),                  // 46: blixard.v1.VMChange
-	(*PlanVMsResponse)(nil),           // 47: blixard.v1.PlanVMsResponse
-	(*HostLossForecast)(nil),          // 48: blixard.v1.HostLossForecast
-	(*VMOutcome)(nil),                 // 49: blixard.v1.VMOutcome
-	(*StreamVMLogsRequest)(nil),       // 50: blixard.v1.StreamVMLogsRequest
-	(*StreamVMLogsResponse)(nil),      // 51: blixard.v1.StreamVMLogsResponse
-	(*SavedTail)(nil),                 // 52: blixard.v1.SavedTail
-	nil,                               // 53: blixard.v1.VM.LabelsEntry
-	nil,                               // 54: blixard.v1.VM.AnnotationsEntry
-	nil,                               // 55: blixard.v1.CreateVMRequest.LabelsEntry
-	nil,                               // 56: blixard.v1.CreateVMRequest.AnnotationsEntry
-	nil,                               // 57: blixard.v1.ListVMsRequest.LabelsEntry
-	nil,                               // 58: blixard.v1.UpdateVMRequest.LabelsEntry
-	nil,                               // 59: blixard.v1.UpdateVMRequest.AnnotationsEntry
-	nil,                               // 60: blixard.v1.RollbackVMRequest.AnnotationsEntry
-	(*timestamppb.Timestamp)(nil),     // 61: google.protobuf.Timestamp
-	(*VMSpec)(nil),                    // 62: blixard.v1.VMSpec
-	(Hypervisor)(0),                   // 63: blixard.v1.Hypervisor
-	(*durationpb.Duration)(nil),       // 64: google.protobuf.Duration
-	(Protocol)(0),                     // 65: blixard.v1.Protocol
-	(*Replication)(nil),               // 66: blixard.v1.Replication
-	(*Error)(nil),                     // 67: blixard.v1.Error
-	(*CreateVolumeRequest)(nil),       // 68: blixard.v1.CreateVolumeRequest
-	(*CreateNetworkRequest)(nil),      // 69: blixard.v1.CreateNetworkRequest
-	(*CreateSecretRequest)(nil),       // 70: blixard.v1.CreateSecretRequest
+	(*InspectImportRequest)(nil),      // 24: blixard.v1.InspectImportRequest
+	(*InspectImportResponse)(nil),     // 25: blixard.v1.InspectImportResponse
+	(*GetVMRequest)(nil),              // 26: blixard.v1.GetVMRequest
+	(*ListVMsRequest)(nil),            // 27: blixard.v1.ListVMsRequest
+	(*ListVMsResponse)(nil),           // 28: blixard.v1.ListVMsResponse
+	(*UpdateVMRequest)(nil),           // 29: blixard.v1.UpdateVMRequest
+	(*DeleteVMRequest)(nil),           // 30: blixard.v1.DeleteVMRequest
+	(*StartVMRequest)(nil),            // 31: blixard.v1.StartVMRequest
+	(*StopVMRequest)(nil),             // 32: blixard.v1.StopVMRequest
+	(*RestartVMRequest)(nil),          // 33: blixard.v1.RestartVMRequest
+	(*PauseVMRequest)(nil),            // 34: blixard.v1.PauseVMRequest
+	(*ResumeVMRequest)(nil),           // 35: blixard.v1.ResumeVMRequest
+	(*RollbackVMRequest)(nil),         // 36: blixard.v1.RollbackVMRequest
+	(*BuildVMRequest)(nil),            // 37: blixard.v1.BuildVMRequest
+	(*MigrateVMRequest)(nil),          // 38: blixard.v1.MigrateVMRequest
+	(*CancelVMMigrationRequest)(nil),  // 39: blixard.v1.CancelVMMigrationRequest
+	(*WaitVMRequest)(nil),             // 40: blixard.v1.WaitVMRequest
+	(*ListVMGenerationsRequest)(nil),  // 41: blixard.v1.ListVMGenerationsRequest
+	(*ListVMGenerationsResponse)(nil), // 42: blixard.v1.ListVMGenerationsResponse
+	(*VMGeneration)(nil),              // 43: blixard.v1.VMGeneration
+	(*ExplainVMRequest)(nil),          // 44: blixard.v1.ExplainVMRequest
+	(*ExplainVMResponse)(nil),         // 45: blixard.v1.ExplainVMResponse
+	(*HostTie)(nil),                   // 46: blixard.v1.HostTie
+	(*PlacementVerdict)(nil),          // 47: blixard.v1.PlacementVerdict
+	(*PlanVMsRequest)(nil),            // 48: blixard.v1.PlanVMsRequest
+	(*VMChange)(nil),                  // 49: blixard.v1.VMChange
+	(*PlanVMsResponse)(nil),           // 50: blixard.v1.PlanVMsResponse
+	(*HostLossForecast)(nil),          // 51: blixard.v1.HostLossForecast
+	(*VMOutcome)(nil),                 // 52: blixard.v1.VMOutcome
+	(*StreamVMLogsRequest)(nil),       // 53: blixard.v1.StreamVMLogsRequest
+	(*StreamVMLogsResponse)(nil),      // 54: blixard.v1.StreamVMLogsResponse
+	(*SavedTail)(nil),                 // 55: blixard.v1.SavedTail
+	nil,                               // 56: blixard.v1.VM.LabelsEntry
+	nil,                               // 57: blixard.v1.VM.AnnotationsEntry
+	nil,                               // 58: blixard.v1.CreateVMRequest.LabelsEntry
+	nil,                               // 59: blixard.v1.CreateVMRequest.AnnotationsEntry
+	nil,                               // 60: blixard.v1.ListVMsRequest.LabelsEntry
+	nil,                               // 61: blixard.v1.UpdateVMRequest.LabelsEntry
+	nil,                               // 62: blixard.v1.UpdateVMRequest.AnnotationsEntry
+	nil,                               // 63: blixard.v1.RollbackVMRequest.AnnotationsEntry
+	(*timestamppb.Timestamp)(nil),     // 64: google.protobuf.Timestamp
+	(*VMSpec)(nil),                    // 65: blixard.v1.VMSpec
+	(Hypervisor)(0),                   // 66: blixard.v1.Hypervisor
+	(*durationpb.Duration)(nil),       // 67: google.protobuf.Duration
+	(Protocol)(0),                     // 68: blixard.v1.Protocol
+	(*Replication)(nil),               // 69: blixard.v1.Replication
+	(*Error)(nil),                     // 70: blixard.v1.Error
+	(*CreateVolumeRequest)(nil),       // 71: blixard.v1.CreateVolumeRequest
+	(*CreateNetworkRequest)(nil),      // 72: blixard.v1.CreateNetworkRequest
+	(*CreateSecretRequest)(nil),       // 73: blixard.v1.CreateSecretRequest
 }
 var file_blixard_v1_vm_proto_depIdxs = []int32{
-	53, // 0: blixard.v1.VM.labels:type_name -> blixard.v1.VM.LabelsEntry
-	54, // 1: blixard.v1.VM.annotations:type_name -> blixard.v1.VM.AnnotationsEntry
-	61, // 2: blixard.v1.VM.create_time:type_name -> google.protobuf.Timestamp
-	62, // 3: blixard.v1.VM.spec:type_name -> blixard.v1.VMSpec
-	62, // 4: blixard.v1.VM.effective_spec:type_name -> blixard.v1.VMSpec
+	56, // 0: blixard.v1.VM.labels:type_name -> blixard.v1.VM.LabelsEntry
+	57, // 1: blixard.v1.VM.annotations:type_name -> blixard.v1.VM.AnnotationsEntry
+	64, // 2: blixard.v1.VM.create_time:type_name -> google.protobuf.Timestamp
+	65, // 3: blixard.v1.VM.spec:type_name -> blixard.v1.VMSpec
+	65, // 4: blixard.v1.VM.effective_spec:type_name -> blixard.v1.VMSpec
 	0,  // 5: blixard.v1.VM.desired_state:type_name -> blixard.v1.DesiredState
 	8,  // 6: blixard.v1.VM.status:type_name -> blixard.v1.VMStatus
 	6,  // 7: blixard.v1.VM.containers:type_name -> blixard.v1.VM
 	3,  // 8: blixard.v1.BootReport.state:type_name -> blixard.v1.BootState
 	1,  // 9: blixard.v1.VMStatus.phase:type_name -> blixard.v1.VMPhase
-	61, // 10: blixard.v1.VMStatus.change_time:type_name -> google.protobuf.Timestamp
-	63, // 11: blixard.v1.VMStatus.hypervisor:type_name -> blixard.v1.Hypervisor
+	64, // 10: blixard.v1.VMStatus.change_time:type_name -> google.protobuf.Timestamp
+	66, // 11: blixard.v1.VMStatus.hypervisor:type_name -> blixard.v1.Hypervisor
 	11, // 12: blixard.v1.VMStatus.last_failure:type_name -> blixard.v1.VMFailure
 	2,  // 13: blixard.v1.VMStatus.health:type_name -> blixard.v1.HealthState
 	7,  // 14: blixard.v1.VMStatus.boot:type_name -> blixard.v1.BootReport
@@ -5287,100 +5629,105 @@ var file_blixard_v1_vm_proto_depIdxs = []int32{
 	13, // 21: blixard.v1.VMStatus.port_conflicts:type_name -> blixard.v1.PortConflict
 	10, // 22: blixard.v1.VMStatus.suspensions:type_name -> blixard.v1.VMSuspensions
 	9,  // 23: blixard.v1.VMStatus.memory_excess:type_name -> blixard.v1.MemoryExcess
-	64, // 24: blixard.v1.VMSuspensions.last:type_name -> google.protobuf.Duration
-	64, // 25: blixard.v1.VMSuspensions.longest:type_name -> google.protobuf.Duration
-	61, // 26: blixard.v1.VMFailure.time:type_name -> google.protobuf.Timestamp
-	65, // 27: blixard.v1.PortConflict.protocol:type_name -> blixard.v1.Protocol
-	66, // 28: blixard.v1.VMVolume.replication:type_name -> blixard.v1.Replication
-	66, // 29: blixard.v1.VMDisk.replication:type_name -> blixard.v1.Replication
+	67, // 24: blixard.v1.VMSuspensions.last:type_name -> google.protobuf.Duration
+	67, // 25: blixard.v1.VMSuspensions.longest:type_name -> google.protobuf.Duration
+	64, // 26: blixard.v1.VMFailure.time:type_name -> google.protobuf.Timestamp
+	68, // 27: blixard.v1.PortConflict.protocol:type_name -> blixard.v1.Protocol
+	69, // 28: blixard.v1.VMVolume.replication:type_name -> blixard.v1.Replication
+	69, // 29: blixard.v1.VMDisk.replication:type_name -> blixard.v1.Replication
 	4,  // 30: blixard.v1.VMMigration.state:type_name -> blixard.v1.MigrationState
-	61, // 31: blixard.v1.VMMigration.start_time:type_name -> google.protobuf.Timestamp
-	61, // 32: blixard.v1.VMMigration.end_time:type_name -> google.protobuf.Timestamp
-	64, // 33: blixard.v1.VMMigration.downtime:type_name -> google.protobuf.Duration
-	55, // 34: blixard.v1.CreateVMRequest.labels:type_name -> blixard.v1.CreateVMRequest.LabelsEntry
-	56, // 35: blixard.v1.CreateVMRequest.annotations:type_name -> blixard.v1.CreateVMRequest.AnnotationsEntry
-	62, // 36: blixard.v1.CreateVMRequest.spec:type_name -> blixard.v1.VMSpec
+	64, // 31: blixard.v1.VMMigration.start_time:type_name -> google.protobuf.Timestamp
+	64, // 32: blixard.v1.VMMigration.end_time:type_name -> google.protobuf.Timestamp
+	67, // 33: blixard.v1.VMMigration.downtime:type_name -> google.protobuf.Duration
+	58, // 34: blixard.v1.CreateVMRequest.labels:type_name -> blixard.v1.CreateVMRequest.LabelsEntry
+	59, // 35: blixard.v1.CreateVMRequest.annotations:type_name -> blixard.v1.CreateVMRequest.AnnotationsEntry
+	65, // 36: blixard.v1.CreateVMRequest.spec:type_name -> blixard.v1.VMSpec
 	23, // 37: blixard.v1.CreateVMRequest.take_over:type_name -> blixard.v1.TakeOver
 	19, // 38: blixard.v1.BatchCreateVMsRequest.requests:type_name -> blixard.v1.CreateVMRequest
 	22, // 39: blixard.v1.BatchCreateVMsResponse.results:type_name -> blixard.v1.CreateVMResult
 	6,  // 40: blixard.v1.CreateVMResult.vm:type_name -> blixard.v1.VM
-	67, // 41: blixard.v1.CreateVMResult.error:type_name -> blixard.v1.Error
-	57, // 42: blixard.v1.ListVMsRequest.labels:type_name -> blixard.v1.ListVMsRequest.LabelsEntry
-	6,  // 43: blixard.v1.ListVMsResponse.vms:type_name -> blixard.v1.VM
-	62, // 44: blixard.v1.UpdateVMRequest.spec:type_name -> blixard.v1.VMSpec
-	58, // 45: blixard.v1.UpdateVMRequest.labels:type_name -> blixard.v1.UpdateVMRequest.LabelsEntry
-	59, // 46: blixard.v1.UpdateVMRequest.annotations:type_name -> blixard.v1.UpdateVMRequest.AnnotationsEntry
-	64, // 47: blixard.v1.DeleteVMRequest.stop_grace:type_name -> google.protobuf.Duration
-	64, // 48: blixard.v1.StopVMRequest.stop_grace:type_name -> google.protobuf.Duration
-	64, // 49: blixard.v1.RestartVMRequest.stop_grace:type_name -> google.protobuf.Duration
-	60, // 50: blixard.v1.RollbackVMRequest.annotations:type_name -> blixard.v1.RollbackVMRequest.AnnotationsEntry
-	64, // 51: blixard.v1.MigrateVMRequest.timeout:type_name -> google.protobuf.Duration
-	5,  // 52: blixard.v1.WaitVMRequest.condition:type_name -> blixard.v1.VMCondition
-	64, // 53: blixard.v1.WaitVMRequest.timeout:type_name -> google.protobuf.Duration
-	41, // 54: blixard.v1.ListVMGenerationsResponse.generations:type_name -> blixard.v1.VMGeneration
-	62, // 55: blixard.v1.VMGeneration.spec:type_name -> blixard.v1.VMSpec
-	61, // 56: blixard.v1.VMGeneration.replace_time:type_name -> google.protobuf.Timestamp
-	17, // 57: blixard.v1.VMGeneration.build:type_name -> blixard.v1.VMBuild
-	62, // 58: blixard.v1.VMGeneration.effective_spec:type_name -> blixard.v1.VMSpec
-	44, // 59: blixard.v1.ExplainVMResponse.verdicts:type_name -> blixard.v1.PlacementVerdict
-	46, // 60: blixard.v1.PlanVMsRequest.changes:type_name -> blixard.v1.VMChange
-	19, // 61: blixard.v1.VMChange.create:type_name -> blixard.v1.CreateVMRequest
-	27, // 62: blixard.v1.VMChange.update:type_name -> blixard.v1.UpdateVMRequest
-	68, // 63: blixard.v1.VMChange.create_volume:type_name -> blixard.v1.CreateVolumeRequest
-	69, // 64: blixard.v1.VMChange.create_network:type_name -> blixard.v1.CreateNetworkRequest
-	70, // 65: blixard.v1.VMChange.create_secret:type_name -> blixard.v1.CreateSecretRequest
-	28, // 66: blixard.v1.VMChange.delete:type_name -> blixard.v1.DeleteVMRequest
-	49, // 67: blixard.v1.PlanVMsResponse.outcomes:type_name -> blixard.v1.VMOutcome
-	36, // 68: blixard.v1.PlanVMsResponse.moves:type_name -> blixard.v1.MigrateVMRequest
-	48, // 69: blixard.v1.PlanVMsResponse.host_losses:type_name -> blixard.v1.HostLossForecast
-	67, // 70: blixard.v1.VMOutcome.refusal:type_name -> blixard.v1.Error
-	52, // 71: blixard.v1.StreamVMLogsResponse.saved_tail:type_name -> blixard.v1.SavedTail
-	61, // 72: blixard.v1.SavedTail.save_time:type_name -> google.protobuf.Timestamp
-	19, // 73: blixard.v1.VMService.CreateVM:input_type -> blixard.v1.CreateVMRequest
-	20, // 74: blixard.v1.VMService.BatchCreateVMs:input_type -> blixard.v1.BatchCreateVMsRequest
-	24, // 75: blixard.v1.VMService.GetVM:input_type -> blixard.v1.GetVMRequest
-	25, // 76: blixard.v1.VMService.ListVMs:input_type -> blixard.v1.ListVMsRequest
-	27, // 77: blixard.v1.VMService.UpdateVM:input_type -> blixard.v1.UpdateVMRequest
-	28, // 78: blixard.v1.VMService.DeleteVM:input_type -> blixard.v1.DeleteVMRequest
-	29, // 79: blixard.v1.VMService.StartVM:input_type -> blixard.v1.StartVMRequest
-	30, // 80: blixard.v1.VMService.StopVM:input_type -> blixard.v1.StopVMRequest
-	31, // 81: blixard.v1.VMService.RestartVM:input_type -> blixard.v1.RestartVMRequest
-	32, // 82: blixard.v1.VMService.PauseVM:input_type -> blixard.v1.PauseVMRequest
-	33, // 83: blixard.v1.VMService.ResumeVM:input_type -> blixard.v1.ResumeVMRequest
-	34, // 84: blixard.v1.VMService.RollbackVM:input_type -> blixard.v1.RollbackVMRequest
-	35, // 85: blixard.v1.VMService.BuildVM:input_type -> blixard.v1.BuildVMRequest
-	36, // 86: blixard.v1.VMService.MigrateVM:input_type -> blixard.v1.MigrateVMRequest
-	37, // 87: blixard.v1.VMService.CancelVMMigration:input_type -> blixard.v1.CancelVMMigrationRequest
-	38, // 88: blixard.v1.VMService.WaitVM:input_type -> blixard.v1.WaitVMRequest
-	39, // 89: blixard.v1.VMService.ListVMGenerations:input_type -> blixard.v1.ListVMGenerationsRequest
-	42, // 90: blixard.v1.VMService.ExplainVM:input_type -> blixard.v1.ExplainVMRequest
-	45, // 91: blixard.v1.VMService.PlanVMs:input_type -> blixard.v1.PlanVMsRequest
-	50, // 92: blixard.v1.VMService.StreamVMLogs:input_type -> blixard.v1.StreamVMLogsRequest
-	6,  // 93: blixard.v1.VMService.CreateVM:output_type -> blixard.v1.VM
-	21, // 94: blixard.v1.VMService.BatchCreateVMs:output_type -> blixard.v1.BatchCreateVMsResponse
-	6,  // 95: blixard.v1.VMService.GetVM:output_type -> blixard.v1.VM
-	26, // 96: blixard.v1.VMService.ListVMs:output_type -> blixard.v1.ListVMsResponse
-	6,  // 97: blixard.v1.VMService.UpdateVM:output_type -> blixard.v1.VM
-	6,  // 98: blixard.v1.VMService.DeleteVM:output_type -> blixard.v1.VM
-	6,  // 99: blixard.v1.VMService.StartVM:output_type -> blixard.v1.VM
-	6,  // 100: blixard.v1.VMService.StopVM:output_type -> blixard.v1.VM
-	6,  // 101: blixard.v1.VMService.RestartVM:output_type -> blixard.v1.VM
-	6,  // 102: blixard.v1.VMService.PauseVM:output_type -> blixard.v1.VM
-	6,  // 103: blixard.v1.VMService.ResumeVM:output_type -> blixard.v1.VM
-	6,  // 104: blixard.v1.VMService.RollbackVM:output_type -> blixard.v1.VM
-	6,  // 105: blixard.v1.VMService.BuildVM:output_type -> blixard.v1.VM
-	6,  // 106: blixard.v1.VMService.MigrateVM:output_type -> blixard.v1.VM
-	6,  // 107: blixard.v1.VMService.CancelVMMigration:output_type -> blixard.v1.VM
-	6,  // 108: blixard.v1.VMService.WaitVM:output_type -> blixard.v1.VM
-	40, // 109: blixard.v1.VMService.ListVMGenerations:output_type -> blixard.v1.ListVMGenerationsResponse
-	43, // 110: blixard.v1.VMService.ExplainVM:output_type -> blixard.v1.ExplainVMResponse
-	47, // 111: blixard.v1.VMService.PlanVMs:output_type -> blixard.v1.PlanVMsResponse
-	51, // 112: blixard.v1.VMService.StreamVMLogs:output_type -> blixard.v1.StreamVMLogsResponse
-	93, // [93:113] is the sub-list for method output_type
-	73, // [73:93] is the sub-list for method input_type
-	73, // [73:73] is the sub-list for extension type_name
-	73, // [73:73] is the sub-list for extension extendee
-	0,  // [0:73] is the sub-list for field type_name
+	70, // 41: blixard.v1.CreateVMResult.error:type_name -> blixard.v1.Error
+	23, // 42: blixard.v1.InspectImportRequest.take_over:type_name -> blixard.v1.TakeOver
+	60, // 43: blixard.v1.ListVMsRequest.labels:type_name -> blixard.v1.ListVMsRequest.LabelsEntry
+	6,  // 44: blixard.v1.ListVMsResponse.vms:type_name -> blixard.v1.VM
+	65, // 45: blixard.v1.UpdateVMRequest.spec:type_name -> blixard.v1.VMSpec
+	61, // 46: blixard.v1.UpdateVMRequest.labels:type_name -> blixard.v1.UpdateVMRequest.LabelsEntry
+	62, // 47: blixard.v1.UpdateVMRequest.annotations:type_name -> blixard.v1.UpdateVMRequest.AnnotationsEntry
+	67, // 48: blixard.v1.DeleteVMRequest.stop_grace:type_name -> google.protobuf.Duration
+	67, // 49: blixard.v1.StopVMRequest.stop_grace:type_name -> google.protobuf.Duration
+	67, // 50: blixard.v1.RestartVMRequest.stop_grace:type_name -> google.protobuf.Duration
+	63, // 51: blixard.v1.RollbackVMRequest.annotations:type_name -> blixard.v1.RollbackVMRequest.AnnotationsEntry
+	67, // 52: blixard.v1.MigrateVMRequest.timeout:type_name -> google.protobuf.Duration
+	5,  // 53: blixard.v1.WaitVMRequest.condition:type_name -> blixard.v1.VMCondition
+	67, // 54: blixard.v1.WaitVMRequest.timeout:type_name -> google.protobuf.Duration
+	43, // 55: blixard.v1.ListVMGenerationsResponse.generations:type_name -> blixard.v1.VMGeneration
+	65, // 56: blixard.v1.VMGeneration.spec:type_name -> blixard.v1.VMSpec
+	64, // 57: blixard.v1.VMGeneration.replace_time:type_name -> google.protobuf.Timestamp
+	17, // 58: blixard.v1.VMGeneration.build:type_name -> blixard.v1.VMBuild
+	65, // 59: blixard.v1.VMGeneration.effective_spec:type_name -> blixard.v1.VMSpec
+	47, // 60: blixard.v1.ExplainVMResponse.verdicts:type_name -> blixard.v1.PlacementVerdict
+	46, // 61: blixard.v1.ExplainVMResponse.ties:type_name -> blixard.v1.HostTie
+	49, // 62: blixard.v1.PlanVMsRequest.changes:type_name -> blixard.v1.VMChange
+	19, // 63: blixard.v1.VMChange.create:type_name -> blixard.v1.CreateVMRequest
+	29, // 64: blixard.v1.VMChange.update:type_name -> blixard.v1.UpdateVMRequest
+	71, // 65: blixard.v1.VMChange.create_volume:type_name -> blixard.v1.CreateVolumeRequest
+	72, // 66: blixard.v1.VMChange.create_network:type_name -> blixard.v1.CreateNetworkRequest
+	73, // 67: blixard.v1.VMChange.create_secret:type_name -> blixard.v1.CreateSecretRequest
+	30, // 68: blixard.v1.VMChange.delete:type_name -> blixard.v1.DeleteVMRequest
+	52, // 69: blixard.v1.PlanVMsResponse.outcomes:type_name -> blixard.v1.VMOutcome
+	38, // 70: blixard.v1.PlanVMsResponse.moves:type_name -> blixard.v1.MigrateVMRequest
+	51, // 71: blixard.v1.PlanVMsResponse.host_losses:type_name -> blixard.v1.HostLossForecast
+	46, // 72: blixard.v1.PlanVMsResponse.ties:type_name -> blixard.v1.HostTie
+	70, // 73: blixard.v1.VMOutcome.refusal:type_name -> blixard.v1.Error
+	55, // 74: blixard.v1.StreamVMLogsResponse.saved_tail:type_name -> blixard.v1.SavedTail
+	64, // 75: blixard.v1.SavedTail.save_time:type_name -> google.protobuf.Timestamp
+	19, // 76: blixard.v1.VMService.CreateVM:input_type -> blixard.v1.CreateVMRequest
+	20, // 77: blixard.v1.VMService.BatchCreateVMs:input_type -> blixard.v1.BatchCreateVMsRequest
+	26, // 78: blixard.v1.VMService.GetVM:input_type -> blixard.v1.GetVMRequest
+	27, // 79: blixard.v1.VMService.ListVMs:input_type -> blixard.v1.ListVMsRequest
+	29, // 80: blixard.v1.VMService.UpdateVM:input_type -> blixard.v1.UpdateVMRequest
+	30, // 81: blixard.v1.VMService.DeleteVM:input_type -> blixard.v1.DeleteVMRequest
+	31, // 82: blixard.v1.VMService.StartVM:input_type -> blixard.v1.StartVMRequest
+	32, // 83: blixard.v1.VMService.StopVM:input_type -> blixard.v1.StopVMRequest
+	33, // 84: blixard.v1.VMService.RestartVM:input_type -> blixard.v1.RestartVMRequest
+	34, // 85: blixard.v1.VMService.PauseVM:input_type -> blixard.v1.PauseVMRequest
+	35, // 86: blixard.v1.VMService.ResumeVM:input_type -> blixard.v1.ResumeVMRequest
+	36, // 87: blixard.v1.VMService.RollbackVM:input_type -> blixard.v1.RollbackVMRequest
+	37, // 88: blixard.v1.VMService.BuildVM:input_type -> blixard.v1.BuildVMRequest
+	38, // 89: blixard.v1.VMService.MigrateVM:input_type -> blixard.v1.MigrateVMRequest
+	39, // 90: blixard.v1.VMService.CancelVMMigration:input_type -> blixard.v1.CancelVMMigrationRequest
+	40, // 91: blixard.v1.VMService.WaitVM:input_type -> blixard.v1.WaitVMRequest
+	41, // 92: blixard.v1.VMService.ListVMGenerations:input_type -> blixard.v1.ListVMGenerationsRequest
+	44, // 93: blixard.v1.VMService.ExplainVM:input_type -> blixard.v1.ExplainVMRequest
+	48, // 94: blixard.v1.VMService.PlanVMs:input_type -> blixard.v1.PlanVMsRequest
+	24, // 95: blixard.v1.VMService.InspectImport:input_type -> blixard.v1.InspectImportRequest
+	53, // 96: blixard.v1.VMService.StreamVMLogs:input_type -> blixard.v1.StreamVMLogsRequest
+	6,  // 97: blixard.v1.VMService.CreateVM:output_type -> blixard.v1.VM
+	21, // 98: blixard.v1.VMService.BatchCreateVMs:output_type -> blixard.v1.BatchCreateVMsResponse
+	6,  // 99: blixard.v1.VMService.GetVM:output_type -> blixard.v1.VM
+	28, // 100: blixard.v1.VMService.ListVMs:output_type -> blixard.v1.ListVMsResponse
+	6,  // 101: blixard.v1.VMService.UpdateVM:output_type -> blixard.v1.VM
+	6,  // 102: blixard.v1.VMService.DeleteVM:output_type -> blixard.v1.VM
+	6,  // 103: blixard.v1.VMService.StartVM:output_type -> blixard.v1.VM
+	6,  // 104: blixard.v1.VMService.StopVM:output_type -> blixard.v1.VM
+	6,  // 105: blixard.v1.VMService.RestartVM:output_type -> blixard.v1.VM
+	6,  // 106: blixard.v1.VMService.PauseVM:output_type -> blixard.v1.VM
+	6,  // 107: blixard.v1.VMService.ResumeVM:output_type -> blixard.v1.VM
+	6,  // 108: blixard.v1.VMService.RollbackVM:output_type -> blixard.v1.VM
+	6,  // 109: blixard.v1.VMService.BuildVM:output_type -> blixard.v1.VM
+	6,  // 110: blixard.v1.VMService.MigrateVM:output_type -> blixard.v1.VM
+	6,  // 111: blixard.v1.VMService.CancelVMMigration:output_type -> blixard.v1.VM
+	6,  // 112: blixard.v1.VMService.WaitVM:output_type -> blixard.v1.VM
+	42, // 113: blixard.v1.VMService.ListVMGenerations:output_type -> blixard.v1.ListVMGenerationsResponse
+	45, // 114: blixard.v1.VMService.ExplainVM:output_type -> blixard.v1.ExplainVMResponse
+	50, // 115: blixard.v1.VMService.PlanVMs:output_type -> blixard.v1.PlanVMsResponse
+	25, // 116: blixard.v1.VMService.InspectImport:output_type -> blixard.v1.InspectImportResponse
+	54, // 117: blixard.v1.VMService.StreamVMLogs:output_type -> blixard.v1.StreamVMLogsResponse
+	97, // [97:118] is the sub-list for method output_type
+	76, // [76:97] is the sub-list for method input_type
+	76, // [76:76] is the sub-list for extension type_name
+	76, // [76:76] is the sub-list for extension extendee
+	0,  // [0:76] is the sub-list for field type_name
 }
 
 func init() { file_blixard_v1_vm_proto_init() }
@@ -5395,8 +5742,8 @@ func file_blixard_v1_vm_proto_init() {
 	file_blixard_v1_volume_proto_init()
 	file_blixard_v1_vm_proto_msgTypes[2].OneofWrappers = []any{}
 	file_blixard_v1_vm_proto_msgTypes[5].OneofWrappers = []any{}
-	file_blixard_v1_vm_proto_msgTypes[29].OneofWrappers = []any{}
-	file_blixard_v1_vm_proto_msgTypes[40].OneofWrappers = []any{
+	file_blixard_v1_vm_proto_msgTypes[31].OneofWrappers = []any{}
+	file_blixard_v1_vm_proto_msgTypes[43].OneofWrappers = []any{
 		(*VMChange_Create)(nil),
 		(*VMChange_Update)(nil),
 		(*VMChange_CreateVolume)(nil),
@@ -5410,7 +5757,7 @@ func file_blixard_v1_vm_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_v1_vm_proto_rawDesc), len(file_blixard_v1_vm_proto_rawDesc)),
 			NumEnums:      6,
-			NumMessages:   55,
+			NumMessages:   58,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -1,4 +1,4 @@
-// Package populate copies data from a backup into the cluster: a volume to its host, or an image to this server.
+// Package populate copies data from a backup into the cluster: a volume or a Nix system to a host, or an image to this server.
 //
 // Each copy is atomic, and is verified before it counts. After a failure nothing has changed, so the caller can repeat it.
 package populate
@@ -7,8 +7,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 
 	"github.com/blixard/blixard/core/vmspec"
+	"github.com/blixard/blixard/nixflake/nixstore"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/backend"
@@ -70,4 +72,37 @@ func (f Populator) Image(ctx context.Context, listing *repository.Listing, image
 		return fmt.Errorf("copy the image %s: %w", image.Digest, err)
 	}
 	return nil
+}
+
+// System writes a Nix system into the store of a host, unless it is there. The host then keeps it for a day. progress is
+// called while the repository is read.
+func (f Populator) System(ctx context.Context, saved *logv1.SavedSystem, host *logv1.Node, progress func(done, total uint64)) error {
+	// An export without paths is enough for a host that has them all. A garbage collection may interrupt each later attempt.
+	err := f.Hosts.WriteClosure(ctx, host, saved.StorePath, strings.NewReader(nixstore.EmptyExport))
+	for attempt := 0; errors.Is(err, nixstore.ErrIncomplete) && attempt < nixstore.Attempts; attempt++ {
+		err = f.writeSystem(ctx, saved, host, progress)
+	}
+	if err != nil {
+		return fmt.Errorf("copy the system %.200s to %s: %w", saved.StorePath, host.Name, err)
+	}
+	return nil
+}
+
+func (f Populator) writeSystem(ctx context.Context, saved *logv1.SavedSystem, host *logv1.Node, progress func(done, total uint64)) error {
+	content := f.Repository.OpenSystem(ctx, saved)
+	defer content.Close()
+	return f.Hosts.WriteClosure(ctx, host, saved.StorePath, progressReader{content, saved.Bytes, progress})
+}
+
+// progressReader calls progress after each Read.
+type progressReader struct {
+	content    *repository.SystemReader
+	totalBytes uint64
+	progress   func(done, total uint64)
+}
+
+func (r progressReader) Read(buf []byte) (int, error) {
+	n, err := r.content.Read(buf)
+	r.progress(r.content.Progress(), r.totalBytes)
+	return n, err
 }

@@ -4,6 +4,7 @@
 //	RecoverCluster   copies the images and secrets.key to this node, and then takes the    steps.go
 //	                 steps of an ordinary restore, with the backups as the chosen disks
 //	Worker           populates one volume after the other, as hosts with enough space join     worker.go
+//	                 and writes the Nix systems into their stores                          systems.go
 //
 // The package stores nothing of its own. The cluster's state shows which steps are done, and which volumes still wait.
 // So a repeated call continues an interrupted one, and any server can continue the work of another.
@@ -183,6 +184,7 @@ func (s *Service) makePlan(ctx context.Context, from *source, selected selection
 		planned.planVolumes(backups)
 		planned.warnOfMissing(backups, slices.DeleteFunc(backup.Missing(planned.state, from.listing), isExcluded))
 		planned.warnOfShares()
+		planned.warnOfSystems(from.listing)
 	}
 	return planned, nil
 }

@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/blixard/blixard/core/cluster"
@@ -22,6 +23,8 @@ import (
 
 const (
 	pollInterval = time.Second
+	// systemsInterval is longer, because a look for lost systems reads each VM.
+	systemsInterval = 3 * time.Second
 	// reportInterval is the least time between two entries with the progress of a volume.
 	reportInterval = 5 * time.Second
 	// The delay after each failure of a volume doubles from firstRetryDelay to maxRetryDelay.
@@ -29,7 +32,8 @@ const (
 	maxRetryDelay   = 5 * time.Minute
 )
 
-// Worker populates the volumes that wait for the data of a backup. Each server of a restored cluster runs one.
+// Worker populates the volumes that wait for the data of a backup, and the Nix stores that lack the system of a VM.
+// Each server of a restored cluster runs one.
 //
 // Only the leader begins a copy, or the server that has the repository in a directory. That needs no lock, because
 // a host accepts one stream for a volume at a time, and none once the file exists.
@@ -49,18 +53,30 @@ type failure struct {
 	delay time.Duration
 }
 
+// again returns the record of the next failure.
+func (f failure) again() failure {
+	return failure{at: time.Now(), delay: min(max(2*f.delay, firstRetryDelay), maxRetryDelay)}
+}
+
 // Run works until ctx ends.
 func (w *Worker) Run(ctx context.Context) {
 	w.failures = map[string]failure{}
-	ticker := time.NewTicker(pollInterval)
-	defer ticker.Stop()
+	systems := &systemsWorker{Worker: w, tried: map[lostSystem]failure{}}
 
+	// A large volume must not delay the system of a VM without data.
+	var workers sync.WaitGroup
+	workers.Go(func() { w.repeat(ctx, pollInterval, w.populateNext) })
+	workers.Go(func() { w.repeat(ctx, systemsInterval, systems.populateDue) })
+	workers.Wait()
+}
+
+func (w *Worker) repeat(ctx context.Context, pause time.Duration, work func(context.Context)) {
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case <-ticker.C:
-			w.populateNext(gate.AsServer(ctx, w.Store.Identity()))
+		case <-time.After(pause):
+			work(gate.AsServer(ctx, w.Store.Identity()))
 		}
 	}
 }
@@ -134,8 +150,8 @@ func (w *Worker) populateVolume(ctx context.Context, view *cluster.State, volume
 }
 
 func (w *Worker) recordFailure(ctx context.Context, view *cluster.State, volume *logv1.ClusterVolume, cause error) {
-	delay := min(max(2*w.failures[volume.Uid].delay, firstRetryDelay), maxRetryDelay)
-	w.failures[volume.Uid] = failure{at: time.Now(), delay: delay}
+	w.failures[volume.Uid] = w.failures[volume.Uid].again()
+	delay := w.failures[volume.Uid].delay
 	w.Log.Warn("failed to fill a volume from its backup; trying again", "volume", volume.Name, "after", delay, "error", cause)
 
 	message := fmt.Sprintf("%.500s", cause)

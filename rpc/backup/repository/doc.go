@@ -1,15 +1,16 @@
 // Package repository stores backups in a repository of restic, and reads them back.
 //
-// A backup consists of snapshots of three kinds, which their first tag names:
+// A backup consists of snapshots of four kinds, which their first tag names:
 //
 //	blixard-backup    manifest.json; for the cluster also cluster.backup and secrets.key
 //	   │
 //	   ├─ by id ──────► blixard-volume    pieces/GROUP/NUMBER-SHA256, one file for each piece
+//	   ├─ by id ──────► blixard-system    system.export, a Nix closure for `nix-store --import`
 //	   └─ by digest ──► blixard-image     image
 //
 // The manifest is written last, so a backup exists completely or not at all, and nothing has to be changed or deleted to
 // complete it. Its summary is repeated in its tags, so that one command lists all backups. Backups share the snapshots
-// of images and of unchanged volumes. Snapshots with other tags belong to other programs, and are never touched.
+// of images, of systems and of unchanged volumes. Snapshots with other tags belong to other programs, and are never touched.
 //
 // # Pieces
 //

@@ -16,7 +16,7 @@ type Listing struct {
 	// Unreadable is the error of a damaged snapshot, or nil. Backups may then lack the newest one.
 	Unreadable error
 
-	// data has the time of each snapshot with pieces or with an image, by its id.
+	// data has the time of each snapshot with pieces, an image or a system, by its id.
 	data map[string]time.Time
 	// images has the newest snapshot of each digest.
 	images map[string]string
@@ -46,7 +46,7 @@ func newListing(snapshots []restic.Snapshot, unreadable error) *Listing {
 		}
 
 		switch snapshot.Tags[0] {
-		case volumeTag, partialTag:
+		case volumeTag, systemTag, partialTag:
 			l.data[snapshot.ID] = snapshot.Time
 		case imageTag:
 			l.data[snapshot.ID] = snapshot.Time
@@ -91,6 +91,9 @@ func (l *Listing) NewestVolume(clusterID, uid string) *logv1.SavedVolume {
 func (l *Listing) dataOf(backup *logv1.BackupSummary) (ids []string) {
 	for _, volume := range backup.Volumes {
 		ids = append(ids, volume.Snapshot)
+	}
+	for _, system := range backup.Systems {
+		ids = append(ids, system.Snapshot)
 	}
 	for _, digest := range backup.Images {
 		ids = append(ids, l.images[digest])

@@ -31,7 +31,7 @@ const summaryPrefix = "summary="
 // formatPrefix begins the tag with the [cluster.BackupFormat] of a backup.
 const formatPrefix = "format="
 
-// Commit completes the backup of a VM or a volume, whose volumes and images are stored. It sets the id in the summary.
+// Commit completes the backup of a VM or a volume, whose volumes, images and systems are stored. It sets the id in the summary.
 func (r *Repository) Commit(ctx context.Context, manifest *logv1.BackupManifest) error {
 	return r.commit(ctx, manifest, map[string][]byte{})
 }

@@ -15,6 +15,7 @@ const (
 	backupTag  = "blixard-backup"
 	volumeTag  = "blixard-volume"
 	imageTag   = "blixard-image"
+	systemTag  = "blixard-system"
 	partialTag = "blixard-partial"
 )
 

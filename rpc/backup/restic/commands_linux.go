@@ -136,8 +136,8 @@ func (c *Client) StoreDir(ctx context.Context, dir, parent string, tags ...strin
 	return stored, err
 }
 
-// StoreFile stores a file as a snapshot, from its current offset on. It takes no io.Reader, because restic would store a
-// pipe whose writer has crashed as a complete file.
+// StoreFile stores a file as a snapshot, from its current offset on. If the file is a pipe whose writer
+// crashes, restic still stores a snapshot, which looks complete.
 func (c *Client) StoreFile(ctx context.Context, file *os.File, name string, tags ...string) (Stored, error) {
 	return c.backup(ctx, command{args: []string{"--force", "--stdin", "--stdin-filename=" + name}, stdin: file}, tags)
 }

@@ -4,6 +4,7 @@
 //	plan.go       decides what each VM and volume becomes; duplicate.go adapts those that get another name
 //	rehearse.go   tries the plan on a fork of the state, which also chooses the hosts
 //	run.go        populates staged volumes, stops the VMs, puts the volumes in place, and starts the VMs
+//	system.go     writes the Nix systems into the store of a host
 //	disk.go       takes the last two steps for one orphaned or deleted disk, in place of a backup
 //
 // Only run.go changes the cluster, so most refusals come before any data are read. The staged volumes belong to

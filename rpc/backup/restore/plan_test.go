@@ -341,7 +341,7 @@ func TestIsolationRefusesWhatReachesOutside(t *testing.T) {
 		"are not known":               `flake { ref: "github:me/infra" }`,
 		"its own network interfaces":  flake(`has_interfaces: true`),
 		"forwards ports":              flake(`ports { host_port: 8080 guest_port: 80 }`),
-		"uses /srv/data on its host":  flake(`host_paths: "/srv/data"`),
+		"uses /srv/data on its host":  flake(`mounts {source: "/srv/data"}`),
 		"uses /srv/a.img on its host": `nixos { disks { path: "/srv/a.img" } }`,
 		"is not its own":              withDisk + `health { tcp { host: "192.0.2.1" port: 80 } }`,
 	} {

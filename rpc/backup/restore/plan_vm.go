@@ -27,6 +27,8 @@ type plannedVM struct {
 	// op lacks its disks.
 	op    *logv1.RestoredVM
 	disks []*plannedVolume
+	// system is nil unless the repository has the Nix system of the backup.
+	system *logv1.SavedSystem
 	// hostKey is nil if the VM keeps its SSH host key, or has none.
 	hostKey *hostkey.Key
 	// shareHost still has the directories that the VM used at its backup; empty: no such host.
@@ -68,11 +70,15 @@ func (p *plan) addVM(name string) error {
 		return err
 	}
 
-	if wanted := vm.op.Generation.Spec.Copies; p.isInPlace() && p.copyCountFor(wanted) < wanted {
+	copyCount := p.copyCountOfVM(vm)
+	if wanted := vm.op.Generation.Spec.Copies; p.isInPlace() && copyCount < wanted {
 		vm.op.Tags.Annotations = rollout.DeferCopies(vm.op.Tags.Annotations, wanted)
 	}
 	for _, spec := range vm.specs() {
-		spec.Copies = p.copyCountFor(spec.Copies)
+		spec.Copies = min(spec.Copies, copyCount)
+	}
+	if err := p.chooseSystem(vm); err != nil {
+		return err
 	}
 	p.adaptBuild(vm)
 	p.chooseHostKey(vm)
@@ -112,6 +118,7 @@ func (p *plan) readVM(backup *logv1.BackupSummary) (*plannedVM, error) {
 		Project:           saved.Project,
 		Tags:              p.tagsFor(saved.Tags),
 		DesiredContainers: saved.DesiredContainers,
+		ReuseOriginals:    p.req.ReuseOriginals,
 	}
 	return &plannedVM{backup: backup, saved: manifest, op: op}, nil
 }
@@ -145,6 +152,7 @@ func (p *plan) adaptInPlace(vm *plannedVM) error {
 		vm.starts = shouldRun(vm.present)
 		for _, spec := range vm.specs() {
 			spec.Backup = vm.present.Spec.Backup // as in a rollback
+			spec.BackupSystem = vm.present.Spec.BackupSystem
 		}
 		vm.keepPresentCopies()
 	}
@@ -161,18 +169,74 @@ func (p *plan) adaptInPlace(vm *plannedVM) error {
 	}
 	p.dropShares(vm, isNewShareOfUser)
 
-	if p.isFromThisCluster(vm) && record.IsTiedByShare(vm.saved.Vm) {
-		vm.shareHost = p.state.Node(vm.saved.Vm.ShareNodeId).GetName()
-	}
+	p.planShares(vm)
 
 	generation := vm.op.Generation
-	if paths := vmspec.DataPaths(generation.Spec, generation.Runner); len(paths) > 0 {
-		p.note("%s uses %s on its host, which no backup contains.", vm.op.Name, strings.Join(paths, ", "))
-	}
 	if vm.present != nil && !logv1.Equal(vm.present.Spec, generation.Spec) {
 		p.note("%s also gets the spec of its backup. 'blixard vm history %[1]s' keeps the present one.", vm.op.Name)
 	}
 	return nil
+}
+
+// planShares chooses a host that has the paths which a VM used at its backup, if one is known.
+func (p *plan) planShares(vm *plannedVM) {
+	generation := vm.op.Generation
+	paths := vmspec.DataPaths(generation.Spec, generation.Runner)
+	if len(paths) == 0 {
+		return
+	}
+	vm.op.ExistingPaths = paths
+	listed := strings.Join(paths, ", ")
+
+	host := p.hostWithPaths(vm, paths)
+	if host == nil {
+		p.note("%s uses %s on its host, which no backup contains. No host is known to have that, "+
+			"so the VM starts only after you have restored it there, or created it.", vm.op.Name, listed)
+		return
+	}
+	vm.shareHost = host.Name
+	vm.op.ShareNodeId = host.Id
+	p.note("%s uses %s on its host, which no backup contains.", vm.op.Name, listed)
+}
+
+// hostWithPaths returns a host that has the paths of a VM according to the cluster or to the user, or nil.
+func (p *plan) hostWithPaths(vm *plannedVM, paths []string) *logv1.Node {
+	isHost := func(node *logv1.Node) bool { return node.GetHost() != nil && !node.Lost }
+	if host := p.state.Node(vm.present.GetPlacement().GetNodeId()); isHost(host) {
+		return host
+	}
+
+	var former *logv1.Node
+	if host := p.state.Node(vm.saved.Vm.ShareNodeId); p.isFromThisCluster(vm) && host.GetHost() != nil {
+		former = host
+	}
+	if former != nil && record.IsTiedByShare(vm.saved.Vm) {
+		return former
+	}
+	if host := p.state.NodeByName(p.req.Node); isHost(host) {
+		return host
+	}
+	if host := p.state.HostWithSharedPaths(vm.op.Generation.Spec, paths); host != nil {
+		return host
+	}
+	if isHost(former) {
+		return former
+	}
+	return nil
+}
+
+// copyCountOfVM returns the number of copies for a restored VM, which needs hosts with its labels and its shared paths.
+func (p *plan) copyCountOfVM(vm *plannedVM) uint32 {
+	spec := vm.op.Generation.Spec
+	count := p.copyCountFor(spec.Copies)
+	possible := p.state.PossibleCopies(spec, p.state.Node(vm.op.ShareNodeId))
+	if count <= possible {
+		return count
+	}
+
+	p.note("%s had %d copies and gets %d, because too few hosts have its labels and its shared paths. "+
+		"When more have, deploy the project again, or use --copies of 'blixard vm update'.", vm.op.Name, spec.Copies, possible)
+	return possible
 }
 
 // dropShares removes some shares from the containers of a VM, with a note for each.
@@ -201,13 +265,17 @@ func (p *plan) keepsIdentity(vm *plannedVM) bool {
 
 // adaptBuild lets a VM that Nix builds run the system that has written its disks.
 func (p *plan) adaptBuild(vm *plannedVM) {
+	// The host of that name has not received the derivation.
+	for _, spec := range vm.specs() {
+		if flake := spec.GetFlake(); flake != nil && !p.isFromThisCluster(vm) {
+			flake.SourceNode = ""
+		}
+	}
+
 	generation := vm.op.Generation
 	runner := generation.Runner
 	if runner == nil {
 		return
-	}
-	if !p.isFromThisCluster(vm) {
-		runner.Nodes = nil
 	}
 	if generation.Spec.GetNixos() == nil || p.keepsIdentity(vm) {
 		return
@@ -215,6 +283,7 @@ func (p *plan) adaptBuild(vm *plannedVM) {
 
 	// The runner of a NixOS spec contains the VM's name, machine id and addresses. So another VM needs a new build, from the same inputs.
 	generation.Runner = nil
+	p.note("%s is a new VM, so its NixOS system is built again, from the inputs of the backup.", vm.op.Name)
 	if runner.Locked == "" {
 		return
 	}

@@ -116,6 +116,10 @@ func (p *plan) rehearseGroup(g *group, fork *cluster.State, to target) error {
 			p.note("%s will not start yet: %s.", name, why)
 		}
 	}
+
+	for _, vm := range g.vms {
+		p.chooseSystemHost(vm, fork)
+	}
 	return nil
 }
 

@@ -115,6 +115,12 @@ func (r *run) copyData(ctx context.Context) error {
 		}
 	}
 
+	for _, vm := range r.plan.vms {
+		if err := r.copySystem(ctx, vm); err != nil {
+			return err
+		}
+	}
+
 	// The images come after the volumes, because the cluster keeps an unused image only for an hour.
 	for i, image := range r.plan.images {
 		r.setStep(fmt.Sprintf("reading image %d of %d", i+1, len(r.plan.images)))

@@ -10,6 +10,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/deploy/rollout"
@@ -80,7 +81,8 @@ func validateService(s *specfile.Service, list *specfile.Errors) {
 	spec := withPlaceholders(s)
 	for {
 		refusal := resource.ValidateVM(anyName, s.Labels, spec)
-		if refusal == nil {
+		awaitsEvaluation := refusal.GetMessageKey() == text.FlakeMissing.Name && spec.GetFlake().GetRef() != ""
+		if refusal == nil || awaitsEvaluation {
 			return
 		}
 		mistake := s.Locate(refusal)

@@ -45,7 +45,7 @@ func (p *Plan) warnOfNewAccess(service string, old, spec *blixardv1.VMSpec) {
 	}
 
 	// The scripts are a part of the system, and a plan can't see them before the build. So each other system counts.
-	isSameSystem := proto.Equal(old.GetFlake(), spec.GetFlake()) && proto.Equal(old.GetNixos(), spec.GetNixos())
+	isSameSystem := vmspec.SameSystem(old.GetFlake(), spec.GetFlake()) && proto.Equal(old.GetNixos(), spec.GetNixos())
 	if isNix(spec) && !isSameSystem && !p.Options.Rollback {
 		addOnce(&p.Warnings, "%s is a NixOS VM, whose configuration can run scripts on its host, outside of the VM.", service)
 	}
@@ -95,8 +95,15 @@ func pathAccessOf(spec *blixardv1.VMSpec) (abilities []string) {
 			abilities = append(abilities, describePathAccess(disk.Path, disk.ReadOnly))
 		}
 	}
-	for _, hostPath := range spec.GetFlake().GetConfig().GetHostPaths() {
-		addOnce(&abilities, "can use %s on its host", hostPath)
+
+	config := spec.GetFlake().GetConfig()
+	for _, mount := range config.GetMounts() {
+		if path.IsAbs(mount.Source) {
+			addOnce(&abilities, "%s", describePathAccess(mount.Source, mount.ReadOnly))
+		}
+	}
+	for _, credential := range config.GetHostCredentials() {
+		addOnce(&abilities, "%s", describePathAccess(credential, true))
 	}
 	return abilities
 }

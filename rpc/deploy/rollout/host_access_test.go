@@ -61,7 +61,7 @@ func TestPlanWarnsOfNewAccessToTheHost(t *testing.T) {
 		"a flake":                    {after: plainFlake, want: "scripts"},
 		"an update of a flake":       {before: plainFlake, after: `flake {store_path: "b"}`, want: "scripts"},
 		"the same system":            {before: plainFlake, after: plainFlake + " vcpus: 2"},
-		"a path in a flake":          {before: plainFlake, after: `flake {config {host_paths: "/srv"}}`, want: "/srv"},
+		"a path in a flake":          {before: plainFlake, after: `flake {config {mounts {source: "/srv"}}}`, want: "/srv"},
 		"a device in a flake":        {before: plainFlake, after: `flake {config {pci_devices: "0000:01:00.0"}}`, want: "0000:01:00.0"},
 		"a macvtap in a flake":       {before: plainFlake, after: `flake {config {host_links: "eth0"}}`, want: "eth0"},
 	} {

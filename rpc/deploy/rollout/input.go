@@ -158,12 +158,12 @@ type Options struct {
 	Purge bool
 	// KeepDirectories exempts the volumes that stand for local directories from DeleteData. Compose never deletes those.
 	KeepDirectories bool
-	// CopyCount replaces the number of copies of each service with data, unless it is 0.
+	// CopyCount replaces the number of copies of each service with data, unless it is 0. A VM that can't have them is refused.
 	CopyCount uint32
 	// DefaultMemory replaces Growth.DefaultMemory of each service, unless it is zero.
 	DefaultMemory MemoryRange
-	// BuildHere means that the caller uploads the builds of flakes.
-	BuildHere bool
+	// ReuseOriginals are the imported paths that VMs may use again: see CreateVMRequest.
+	ReuseOriginals []string
 	// StartEnded also starts the VMs that were stopped or have ended.
 	StartEnded bool
 	// AllowFailedPrograms only reports a program that ends or is unhealthy, unless its service was up before or another one needs it.

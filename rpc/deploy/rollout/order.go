@@ -6,6 +6,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/blixard/blixard/core/copies"
 	"github.com/blixard/blixard/core/vmspec"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
@@ -210,10 +211,23 @@ func (p *Plan) scheduleCompletion(s *schedule, kept []*Change) {
 		}
 	}
 
-	replicated := filter(kept, func(c *Change) bool { return c.isInRelease() && c.copyCount() > 1 })
-	s.add(replicated, awaitCopied)
+	s.add(filter(kept, (*Change).awaitsCopies), awaitCopied)
 	unchangedAndDown := filter(kept, func(c *Change) bool { return c.Down && !c.isInRelease() })
 	s.add(unchangedAndDown, awaitStable)
+}
+
+// awaitsCopies reports whether a VM survives its host only once its data or its system have reached another one.
+func (c *Change) awaitsCopies() bool {
+	// An earlier deploy may have ended before the system was copied.
+	if c.Before.GetStatus().GetHostLossRisk() == string(copies.NoSystem) {
+		return true
+	}
+
+	needsOnlySystem := isNix(c.Spec) && !vmspec.WaitsForHost(c.Spec)
+	if needsOnlySystem && c.Amends() { // such as a new on_host_loss
+		return true
+	}
+	return c.isInRelease() && (c.copyCount() > 1 || needsOnlySystem)
 }
 
 // scheduleMoves spreads the VMs, one at a time. That comes last, because a VM with data needs its complete copies.

@@ -76,7 +76,7 @@ type Change struct {
 
 	// A temporary replica has both Create and Delete.
 	Create, Update, Restart, Delete bool
-	// Build means that a flake has another system, and NewImage that a container image is another one.
+	// Build means that a flake has another system or source, and NewImage that a container image is another one.
 	Build, NewImage bool
 	// Retag means that labels or annotations differ.
 	Retag bool
@@ -92,6 +92,8 @@ type Change struct {
 	Replaces []*Change
 	// Outcome is the forecast of the cluster. [Plan.Rehearse] sets it.
 	Outcome *blixardv1.VMOutcome
+	// Ties has what keeps the VM on its host after the deploy. [Plan.Rehearse] sets it.
+	Ties []*blixardv1.HostTie
 
 	group  *Group
 	wakes  bool   // the restart is the start of an ended VM
@@ -493,6 +495,9 @@ func (p *Plan) planSpec(c *Change) error {
 	if err := p.planMounts(c); err != nil {
 		return err
 	}
+	if err := p.checkImports(c); err != nil {
+		return err
+	}
 	p.warnOfSharing(c)
 	p.warnOfLeftVolumes(c)
 
@@ -574,7 +579,7 @@ func (p *Plan) chooseName(g *Group, replica int) (string, error) {
 func (p *Plan) compare(c *Change) {
 	vm := c.Before
 	if c.Spec.GetFlake().GetStorePath() != "" {
-		c.Build = p.needsBuild(vm, c.Spec.GetFlake())
+		c.Build = needsBuild(vm, c.Spec.GetFlake())
 		if !c.Build { // other parts of the flake may have changed
 			c.Spec.Source = vm.Spec.Source
 		}
@@ -590,16 +595,6 @@ func (p *Plan) compare(c *Change) {
 	changesOnlyRecord := !c.Update && c.record.DeferredCopies != deferredCopiesOf(vm)
 	c.Retag = len(c.tagMask()) > 0 || vm.Project != p.Project.Name || changesOnlyRecord
 	c.Restart = c.needsRestart() || c.wakes
-}
-
-// needsBuild reports whether a VM lacks the system of an evaluated flake.
-func (p *Plan) needsBuild(vm *blixardv1.VM, wanted *blixardv1.Flake) bool {
-	old := vm.Spec.GetFlake()
-	if old.GetStorePath() != wanted.StorePath || !proto.Equal(old.GetConfig(), wanted.Config) {
-		return true
-	}
-	isBuilt := old.GetClosure() != nil || vm.Status.GetBuild().GetPath() != ""
-	return p.Options.BuildHere && !isBuilt
 }
 
 // hasOtherImage reports whether a spec gives a VM, or one of its containers, another image.
@@ -870,6 +865,7 @@ func (p *Plan) Request(c *Change) proto.Message {
 	if c.Create {
 		req := &blixardv1.CreateVMRequest{Name: c.Name, Project: p.Project.Name, Spec: c.Spec, Labels: c.group.Labels, Annotations: annotations}
 		req.Stopped = c.staysStopped
+		req.ReuseOriginals = p.reusedBy(c, c.Spec)
 		req.StoppedContainers = c.stoppedContainers()
 		if c.record.Replica == 1 {
 			req.TakeOver = c.group.TakeOver
@@ -886,6 +882,8 @@ func (p *Plan) Request(c *Change) proto.Message {
 			Generation:  c.target,
 			Restart:     restarts,
 			Annotations: annotations,
+
+			ReuseOriginals: p.reusedBy(c, p.generation(vm, c.target).GetSpec()),
 		}
 	}
 
@@ -907,6 +905,7 @@ func (p *Plan) Request(c *Change) proto.Message {
 		req.UpdateMask = append(req.UpdateMask, "spec")
 		req.StoppedContainers = c.stoppedContainers()
 		req.ResolveImage = c.NewImage
+		req.ReuseOriginals = p.reusedBy(c, c.Spec)
 		req.Restart = restartsAtOnce || takesAway(vm.Spec, c.Spec)
 	}
 	return req
@@ -934,8 +933,8 @@ func (c *Change) adjustsLast() bool { return c.Adjust && !c.isInRelease() }
 // addAdjustment adds the fields of [Change.Adjust] to the first update of a VM.
 func (c *Change) addAdjustment(req *blixardv1.UpdateVMRequest) {
 	req.Revision = c.Before.Revision
-	req.Spec = &blixardv1.VMSpec{Backup: c.Spec.Backup, OnHostLoss: c.Spec.OnHostLoss, StartAfter: c.Spec.StartAfter}
-	req.UpdateMask = append(req.UpdateMask, backupPath, "spec.on_host_loss", "spec.start_after")
+	req.Spec = &blixardv1.VMSpec{Backup: c.Spec.Backup, BackupSystem: c.Spec.BackupSystem, OnHostLoss: c.Spec.OnHostLoss, StartAfter: c.Spec.StartAfter}
+	req.UpdateMask = append(req.UpdateMask, backupPath, "spec.backup_system", "spec.on_host_loss", "spec.start_after")
 }
 
 // removal returns the request that deletes a VM. last is the answer to the last change of that VM, or nil.

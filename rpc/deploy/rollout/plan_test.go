@@ -317,7 +317,8 @@ func TestRolloutChoosesCopiesAndOnHostLoss(t *testing.T) {
 		{3, 0, service("db", "a", "data"), "2 UNSPECIFIED"},
 		{3, 1, service("db", "a", "data"), "1 UNSPECIFIED"},
 		{3, 3, service("web", "a"), "0 REPLACE"},
-		{3, 2, shared, "0 UNSPECIFIED"},
+		{3, 0, shared, "0 UNSPECIFIED"},
+		{3, 2, shared, "2 UNSPECIFIED"}, // which the cluster refuses
 		{3, 0, pinned, "0 UNSPECIFIED"},
 	} {
 		p, _ := NewPlan(shop(c.service), &newFake(t, c.hosts).Cluster, Options{CopyCount: uint32(c.copyCount)})

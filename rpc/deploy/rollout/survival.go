@@ -7,7 +7,9 @@ import (
 	"strings"
 
 	"github.com/blixard/blixard/core/rehearse"
+	"github.com/blixard/blixard/core/vmspec"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 const (
@@ -25,6 +27,23 @@ func (p *Plan) countHosts(labels map[string]string) int {
 	return len(hosts)
 }
 
+// countSuitableHosts returns the number of hosts that have the labels of a VM and declare its paths as shared. If its own
+// host does not declare them, the VM can run only there.
+func (p *Plan) countSuitableHosts(c *Change) int {
+	paths := vmspec.DataPaths(c.Spec, nil)
+	lacksPath := func(n *blixardv1.Node) bool {
+		return slices.ContainsFunc(paths, func(path string) bool { return !bootspec.Within(path, n.Status.GetSharedPaths()) })
+	}
+	if own := named(p.cluster.Nodes, c.Before.GetStatus().GetNode()); own != nil && lacksPath(own) {
+		return 1
+	}
+
+	isSuitable := func(n *blixardv1.Node) bool {
+		return n.Status.GetHost() && !lacksLabels(n.Labels, c.Spec.Require) && !lacksPath(n)
+	}
+	return len(filter(p.cluster.Nodes, isSuitable))
+}
+
 // setSurvival sets copies and on_host_loss where the source has none. Only container images get them without Options.Copies.
 func (p *Plan) setSurvival(c *Change) {
 	p.chooseSurvival(c)
@@ -35,7 +54,8 @@ func (p *Plan) setSurvival(c *Change) {
 // deferred, or 0. Without that number, later deploys would take the lower one for the user's choice.
 func (p *Plan) settleCopies(c *Change) (deferred uint32) {
 	spec := c.Spec
-	if c.group.Spec.Copies != 0 {
+	// The cluster refuses the copies that a user asks for, if the VM can't have them.
+	if c.group.Spec.Copies != 0 || (p.Options.CopyCount > 1 && keepsData(spec)) {
 		return 0
 	}
 
@@ -55,8 +75,8 @@ func (p *Plan) settleCopies(c *Change) (deferred uint32) {
 	}
 
 	deferred = cmp.Or(p.Options.CopyCount, deferred)
-	if p.whyBound(c) == "" && spec.OnHostLoss != replace {
-		spec.Copies = max(spec.Copies, min(deferred, uint32(p.countHosts(spec.Require))))
+	if !p.isBound(c) && spec.OnHostLoss != replace {
+		spec.Copies = max(spec.Copies, min(deferred, uint32(p.countSuitableHosts(c))))
 	}
 	if spec.Copies >= deferred {
 		return 0
@@ -77,7 +97,19 @@ func (p *Plan) chooseSurvival(c *Change) {
 	if spec.Copies == 0 {
 		spec.Copies = old.GetCopies() // as the cluster does
 	}
-	if p.whyBound(c) != "" || spec.OnHostLoss == replace {
+
+	// A VM with data gets the number of the flag, even if the cluster then refuses it. Otherwise the deploy would succeed without copies.
+	wantedCopyCount := p.Options.CopyCount
+	followsFlag := (wantedCopyCount > 1 && keepsData(spec)) || (wantedCopyCount == 1 && writesDisks(spec))
+	if followsFlag {
+		if spec.OnHostLoss != replace {
+			spec.Copies = wantedCopyCount
+		} else if wantedCopyCount > 1 {
+			addOnce(&p.Notes, "%s gets no copies, because its on_host_loss is replace.", c.group.Name)
+		}
+		return
+	}
+	if p.isBound(c) || spec.OnHostLoss == replace {
 		return
 	}
 	if spec.Copies == 0 && writesDisks(spec) {
@@ -87,13 +119,11 @@ func (p *Plan) chooseSurvival(c *Change) {
 	}
 
 	// A VM with data survives through copies.
-	wantedCopyCount := p.Options.CopyCount
+	standardCopyCount := min(max(defaultCopyCount, p.cluster.DefaultCopyCount), uint32(p.countSuitableHosts(c)))
 	survivesByDefault := RunsImages(spec) && spec.OnHostLoss == 0 && p.countHosts(nil) >= quorumMachines
 	if writesDisks(spec) {
-		if wantedCopyCount != 0 {
-			spec.Copies = wantedCopyCount
-		} else if survivesByDefault && spec.Copies == 0 {
-			spec.Copies = max(defaultCopyCount, p.cluster.DefaultCopyCount)
+		if survivesByDefault && spec.Copies == 0 {
+			spec.Copies = standardCopyCount
 		}
 		return
 	}
@@ -114,7 +144,7 @@ func (p *Plan) chooseSurvival(c *Change) {
 
 	// An earlier spec has made the writable layer persistent, so the service can survive only through copies.
 	if RunsImages(spec) && c.copyCount() <= 1 {
-		spec.Copies = cmp.Or(wantedCopyCount, max(defaultCopyCount, p.cluster.DefaultCopyCount))
+		spec.Copies = cmp.Or(wantedCopyCount, standardCopyCount)
 	}
 }
 
@@ -134,38 +164,36 @@ func (p *Plan) copyCountOfVolumes(spec *blixardv1.VMSpec) (copyCount uint32) {
 	return copyCount
 }
 
-// whyBound returns why neither copies nor a new writable layer let a VM start on another host, or "". Such a VM
-// gets neither by default.
-func (p *Plan) whyBound(c *Change) string {
-	spec := c.Spec
-	config := c.Spec.GetFlake().GetConfig()
-	shares := flatten(spec).Shares
-	readOnly := find(flatten(spec).Volumes, func(m *blixardv1.VolumeMount) bool { return !writes(spec, m.Volume) })
+// keepsData reports whether the guest of a spec writes data that outlast it, to a disk or to a path of its host.
+func keepsData(spec *blixardv1.VMSpec) bool {
+	return writesDisks(spec) || len(vmspec.WrittenPaths(spec)) > 0
+}
 
-	switch {
-	case len(shares) > 0 && shares[0].User != "":
-		return fmt.Sprintf("it shares %s live; 'blixard vm unshare %s' copies that into a volume", shares[0].Source, c.Name)
-	case len(spec.Require) > 0 && p.countHosts(spec.Require) < 2:
-		return "no other host has the labels that it requires"
-	case spec.OnHostLoss == replace:
-		return ""
-	case len(shares) > 0:
-		return "it uses " + shares[0].Source + " of its host"
-	case len(config.GetOtherStorage()) > 0:
-		return "it uses " + config.OtherStorage[0] + ", which can't have copies"
-	case len(spec.Devices)+len(config.GetPciDevices()) > 0:
-		return "it uses a device of its host"
-	case readOnly != nil:
-		return "it only reads the volume " + readOnly.Volume + ", and a reader does not move to a copy"
+// isBound reports whether neither copies nor a new writable layer let a VM start on another host. Such a VM gets
+// neither by default.
+func (p *Plan) isBound(c *Change) bool {
+	spec := c.Spec
+	needsCertainHosts := len(spec.Require) > 0 || len(vmspec.DataPaths(spec, nil)) > 0
+	if needsCertainHosts && p.countSuitableHosts(c) < 2 {
+		return true
 	}
-	return ""
+
+	// A reader does not move to a copy.
+	isOnlyRead := func(m *blixardv1.VolumeMount) bool { return !writes(spec, m.Volume) }
+	if len(spec.Devices) > 0 || slices.ContainsFunc(flatten(spec).Volumes, isOnlyRead) {
+		return true
+	}
+	return len(vmspec.Ties(spec, nil, func(string) bool { return true })) > 0
 }
 
 func (c *Change) copyCount() uint32 {
 	return cmp.Or(c.Spec.Copies, c.Before.GetEffectiveSpec().GetCopies())
 }
 
-// noteSurvival puts the cluster's forecasts into words, with a note about each service that has one.
+// maxSeparateNotes is the number of services with the same forecast that get a note each.
+const maxSeparateNotes = 3
+
+// noteSurvival puts the cluster's forecasts into words. noteTies explains the services that are tied to their hosts.
 func (p *Plan) noteSurvival(forecasts []*blixardv1.HostLossForecast) {
 	keepsQuorum := func(f *blixardv1.HostLossForecast) bool { return f.Reason != string(rehearse.NoQuorum) }
 	if len(forecasts) > 0 && !slices.ContainsFunc(forecasts, keepsQuorum) {
@@ -181,20 +209,51 @@ func (p *Plan) noteSurvival(forecasts []*blixardv1.HostLossForecast) {
 	isLost := func(c *Change) bool { return byVM[c.Name].GetReason() != "" }
 
 	// A service is described by a VM that would be lost, or else by its first one.
+	var tied, predicates []string
+	names := map[string][]string{}
+	add := func(name, predicate string) {
+		addOnce(&predicates, "%s", predicate)
+		names[predicate] = append(names[predicate], name)
+	}
 	for _, g := range p.Groups {
 		lost := find(g.VMs, isLost)
 		first := find(g.VMs, func(c *Change) bool { return byVM[c.Name] != nil })
 		switch {
 		case g.Spec == nil:
+		case slices.ContainsFunc(g.VMs, (*Change).isRefused): // the forecast is that of the present VM
+		case lost != nil && len(lost.Ties) > 0:
+			tied = append(tied, g.Name)
 		case lost != nil:
-			p.Notes = append(p.Notes, lost.Name+" would not survive the loss of its host: "+p.explainLoss(lost, byVM[lost.Name])+".")
+			add(lost.Name, "would not survive the loss of its host: "+explainLoss(byVM[lost.Name]))
 		case first != nil:
-			note := g.Name + " survives the loss of a host: " + explainSurvival(first, byVM[first.Name])
+			predicate := "survives the loss of a host: " + explainSurvival(first, byVM[first.Name])
 			if name := p.lostDependency(g, isLost); name != "" {
-				note += "; but it needs " + name + ", and a start without that is 5 minutes late"
+				predicate += "; but it needs " + name + ", and a start without that is 5 minutes late"
 			}
-			p.Notes = append(p.Notes, note+".")
+			add(g.Name, predicate)
 		}
+	}
+
+	for _, predicate := range predicates {
+		p.noteEach(names[predicate], predicate)
+	}
+	switch {
+	case len(tied) == 1:
+		p.Notes = append(p.Notes, tied[0]+" would not survive the loss of its host.")
+	case len(tied) > 1:
+		p.Notes = append(p.Notes, listNames(tied)+" would not survive the loss of their hosts.")
+	}
+}
+
+func (c *Change) isRefused() bool { return c.Outcome.GetRefusal() != nil }
+
+// noteEach adds a sentence about each of some services, or one about many.
+func (p *Plan) noteEach(names []string, predicate string) {
+	if len(names) > maxSeparateNotes {
+		names = []string{"Each of " + listNames(names)}
+	}
+	for _, name := range names {
+		p.Notes = append(p.Notes, name+" "+predicate+".")
 	}
 }
 
@@ -219,17 +278,11 @@ func whyNoQuorum(forecast *blixardv1.HostLossForecast) string {
 	return "the servers would have no quorum, because there is no response from " + strings.Join(forecast.AbsentNodes, ", ")
 }
 
-// explainLoss returns the reason of a forecast, with the remedy that a deploy has for it.
-func (p *Plan) explainLoss(c *Change, forecast *blixardv1.HostLossForecast) string {
-	switch rehearse.Reason(forecast.Reason) {
-	case rehearse.NoQuorum:
+func explainLoss(forecast *blixardv1.HostLossForecast) string {
+	if rehearse.Reason(forecast.Reason) == rehearse.NoQuorum {
 		return whyNoQuorum(forecast)
-	case rehearse.OneCopy:
-		return cmp.Or(p.whyBound(c), "its disks have one copy; --copies 2 changes that")
-	case rehearse.OnlyDirectory:
-		return "its directory is only there; a VM that is created with on_host_loss: replace gives that up"
 	}
-	return cmp.Or(p.whyBound(c), forecast.Message)
+	return forecast.Message
 }
 
 func explainSurvival(c *Change, forecast *blixardv1.HostLossForecast) string {

@@ -13,6 +13,7 @@ import (
 	"go.yaml.in/yaml/v3"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/blixard/blixard/nixflake"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
@@ -241,6 +242,7 @@ func (f *projectReader) addService(doc *blixardv1.VMDocument, r *reader, dir str
 	for i := range service.References {
 		f.resolveReference(&service.References[i], dir)
 	}
+	f.resolveFlake(service, dir)
 	f.resolveShares(service, "shares", doc.Spec.Shares, dir)
 	for i, container := range doc.Spec.GetPod().GetContainers() {
 		f.resolveShares(service, fmt.Sprintf("pod.containers[%d].shares", i), container.Shares, dir)
@@ -251,10 +253,6 @@ func (f *projectReader) addService(doc *blixardv1.VMDocument, r *reader, dir str
 // resolveReference makes the path of a reference absolute. A plain name without such a file refers to the cluster.
 func (f *projectReader) resolveReference(ref *Reference, dir string) {
 	path := JoinPath(dir, ref.Text)
-	if filepath.Base(path) == "flake.nix" && ref.Field.Name() == "packed" { // stands for its directory
-		path = filepath.Dir(path)
-	}
-
 	_, err := f.machine.Stat(path)
 	if errors.Is(err, fs.ErrNotExist) && !strings.Contains(ref.Text, "/") {
 		ref.InCluster = true
@@ -262,6 +260,21 @@ func (f *projectReader) resolveReference(ref *Reference, dir string) {
 	}
 	ref.Text, err = f.machine.Resolve(path)
 	f.errors.Add(ref.Position, err)
+}
+
+// resolveFlake makes the reference of a local flake absolute.
+func (f *projectReader) resolveFlake(service *Service, dir string) {
+	flake := service.Spec.GetFlake()
+	ref, isLocal := nixflake.ParseLocalRef(flake.GetRef())
+	if !isLocal || flake.GetRef() == "" {
+		return
+	}
+
+	var err error
+	ref.Path, err = f.machine.Resolve(JoinPath(dir, ref.Path))
+	if !f.errors.Add(service.positionOf("flake.ref"), err) {
+		flake.Ref = ref.String()
+	}
 }
 
 // resolveShares makes the sources of the user's shares absolute. Other shares are paths of a host, which that host must allow.

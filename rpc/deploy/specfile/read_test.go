@@ -203,7 +203,7 @@ func TestReadRejectsMistakes(t *testing.T) {
 		`memoryBytes: "67108864"`:       "write memory: 64MiB",
 		"stop_grace_ms: 1500":           "write stop_grace: 1.5s",
 		"networks: []":                  "write interfaces",
-		"flake: {path: .}":              "write packed",
+		"flake: {path: .}":              "write ref",
 		"nixos: {volumes: []}":          "write disks",
 		"nixos: {networks: []}":         "move it: the top level has interfaces",
 		"image: {initrd: a}":            "image.initrd: unknown field; move it: boot has initrd",

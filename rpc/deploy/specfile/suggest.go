@@ -19,7 +19,8 @@ var synonyms = map[string]string{
 	"environment": "env",
 	"id":          "name",
 	"networks":    "interfaces",
-	"path":        "packed",
+	"packed":      "ref",
+	"path":        "ref",
 	"volumes":     "disks",
 }
 

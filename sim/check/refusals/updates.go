@@ -71,7 +71,7 @@ func (p *prediction) build(op *logv1.BuildVMOp) {
 	vm := p.changedVM(op.Name)
 	spec := vm.GetSpec()
 	p.must(text.NotBuiltByNix, spec.GetNixos() == nil && spec.GetFlake() == nil)
-	p.must(text.ClosureNotRebuilt, op.Refresh && spec.GetFlake().GetClosure() != nil)
+	p.must(text.FlakeNotRefreshed, op.Refresh && spec.GetFlake() != nil)
 	if vm != nil && op.Refresh {
 		p.replacedSpec(vm, spec)
 	}

@@ -59,6 +59,7 @@ func (p *prediction) createVM(op *logv1.CreateVMOp) {
 	if op.TakeOver != nil {
 		p.targetHost(op.TakeOver.Node)
 	}
+	p.must(text.ImportOfNewVM, op.TakeOver == nil && len(bootspec.Imports(op.Spec)) > 0)
 }
 
 // withDevices returns the written spec of a pod with the devices of its containers as those of the VM, and any other as it is.

@@ -98,16 +98,13 @@ func newFlakeSpec(version int) *blixardv1.VMSpec {
 	const diskBytes = 64 * blixardv1.MiB
 
 	spec := newSpec(version)
-	spec.Source = &blixardv1.VMSpec_Flake{Flake: &blixardv1.Flake{
-		From: &blixardv1.Flake_Ref{Ref: fmt.Sprint("github:me/forum/", version)},
-		Config: &blixardv1.MicrovmConfig{
-			Hypervisor:  blixardv1.Hypervisor_HYPERVISOR_QEMU,
-			Vcpus:       1,
-			MemoryBytes: spec.MemoryBytes,
-			DiskBytes:   diskBytes,
-			Volumes:     []*blixardv1.MicrovmVolume{{Image: "a.img", SizeBytes: diskBytes}},
-		},
-	}}
+	spec.Source = &blixardv1.VMSpec_Flake{Flake: world.NewFlake(fmt.Sprint("forum/", version), &blixardv1.MicrovmConfig{
+		Hypervisor:  blixardv1.Hypervisor_HYPERVISOR_QEMU,
+		Vcpus:       1,
+		MemoryBytes: spec.MemoryBytes,
+		DiskBytes:   diskBytes,
+		Volumes:     []*blixardv1.MicrovmVolume{{Image: "a.img", SizeBytes: diskBytes}},
+	})}
 	spec.MemoryBytes = 0 // the flake declares it
 	return spec
 }

@@ -118,7 +118,7 @@ func describeObserved(o core.Observed) string {
 	addIf(o.Routed != 0, "the routes of revision %d", o.Routed)
 	addIf(len(o.Reachable) > 0, "the machines %v have answered", o.Reachable)
 	addIf(o.Disk != 0, "the tested disk %s", diskConditions[o.Disk])
-	addIf(o.Prepared != nil, "%d prepared Nix runners", len(o.Prepared))
+	addIf(o.Roots != nil, "%d missing Nix roots", len(o.Roots.GetMissing()))
 	addIf(o.Kept != 0, "the snapshots of revision %d", o.Kept)
 	addIf(len(o.Missing) > 0, "the snapshots %v are missing", o.Missing)
 	addIf(o.Volumes != nil, "%d volumes at revision %d", len(o.Volumes.GetVolumes()), o.Volumes.GetRevision())

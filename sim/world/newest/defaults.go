@@ -2,6 +2,7 @@ package newest
 
 import (
 	"cmp"
+	"reflect"
 	"slices"
 
 	"github.com/blixard/blixard/core/vmspec"
@@ -15,7 +16,7 @@ func HasDefaults(written, spec *blixardv1.VMSpec) bool {
 	vcpus, memoryMiB := defaultSize(written)
 	hasSize := spec.Vcpus == vcpus && spec.MemoryMiB() == memoryMiB
 	hasPolicies := spec.OnUpdate == cmp.Or(written.OnUpdate, blixardv1.OnUpdate_ON_UPDATE_NEXT_START) &&
-		spec.Prebuild == written.Prebuild && spec.Backup == written.Backup
+		spec.Prebuild == written.Prebuild && spec.Backup == written.Backup && reflect.DeepEqual(spec.BackupSystem, written.BackupSystem)
 	return hasSize && hasPolicies && slices.EqualFunc(bootspec.Containers(written), bootspec.Containers(spec), hasContainerDefaults)
 }
 

@@ -16,6 +16,7 @@ import (
 // Builder is nix.Builder, or a fake of it.
 type Builder interface {
 	Build(context.Context, nix.Request) (*logv1.Runner, error)
+	Fetch(ctx context.Context, holder, storePath string, addresses []string) error
 	SetRoots(uid string, paths ...string) error
 	Roots() map[string][]string
 }
@@ -45,19 +46,26 @@ func pinnedLock(a *logv1.Assignment) *blixardv1.ImageRef {
 	return a.GetPins().GetLock()
 }
 
-// BuildVM builds a VM's microvm.nix runner with the pinned inputs, or takes the runner from an uploaded closure.
+// BuildVM gets a VM's microvm.nix runner: that of a flake from its derivation, and that of a NixOS spec from the pinned inputs.
 func (d *Driver) BuildVM(ctx context.Context, a *logv1.Assignment, log io.Writer) (*logv1.Runner, error) {
 	request := nix.Request{
-		UID:  a.Uid,
-		Name: a.Name,
-		Open: func(digest string) (io.ReadCloser, error) { return d.Store.Open(ctx, digest) },
-		Log:  log,
+		UID:       a.Uid,
+		Name:      a.Name,
+		Addresses: a.RunnerAddresses,
+		Log:       log,
 	}
 
-	if flake := a.Spec.GetFlake(); flake.GetClosure() != nil {
-		request.Closure = flake.GetClosure().Digest
+	if flake := a.Spec.GetFlake(); flake != nil {
 		request.Want = &logv1.Runner{StorePath: flake.StorePath}
-		return d.buildRunner(ctx, request)
+		request.Derivation = flake.Derivation
+		request.Source = a.SourceAddress
+
+		runner, err := d.buildRunner(ctx, request)
+		if errors.Is(err, nix.ErrUnavailable) {
+			err = fmt.Errorf("no host provides the system or its derivation, so deploy the VM again, "+
+				"with 'blixard deploy' or 'blixard vm update %s --flake REF': %w", a.Name, err)
+		}
+		return runner, err
 	}
 
 	pins, err := d.readPins(ctx, a)
@@ -69,9 +77,9 @@ func (d *Driver) BuildVM(ctx context.Context, a *logv1.Assignment, log io.Writer
 		return nil, err
 	}
 	request.Files = files
+	request.Open = func(digest string) (io.ReadCloser, error) { return d.Store.Open(ctx, digest) }
 	request.Fresh = a.Fresh
 	request.Want = a.Runner
-	request.Addresses = a.RunnerAddresses
 	return d.buildRunner(ctx, request)
 }
 

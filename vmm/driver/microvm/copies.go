@@ -10,7 +10,6 @@ import (
 	"strings"
 	"time"
 
-	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/durable"
 	"github.com/blixard/blixard/vmm/nix"
@@ -46,21 +45,6 @@ func (d *Driver) FormatImage(ctx context.Context, runner, dir, image string) err
 	cmd := exec.CommandContext(ctx, argv[0], argv[1:]...)
 	cmd.Dir = fmt.Sprintf("/proc/self/fd/%d", workDir.Fd())
 	return runAs(cmd, d.User)
-}
-
-// checkCopiedShares refuses copies for a runner with a share that the spec does not list, unless it is in the Nix store.
-func checkCopiedShares(spec *blixardv1.VMSpec, shares []nix.Share) error {
-	if spec.GetCopies() <= 1 {
-		return nil
-	}
-
-	for _, share := range shares {
-		isInVMDirectory := !filepath.IsAbs(share.Source)
-		if share.OnHost || isInVMDirectory {
-			return fmt.Errorf("the share %s can't have copies: use a volume in its place, or set copies to 1", share.Tag)
-		}
-	}
-	return nil
 }
 
 // noteServedDisks writes servedList. The result is the arguments that keep QEMU from reading a disk at its start.

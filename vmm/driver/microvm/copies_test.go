@@ -7,8 +7,6 @@ import (
 	"path/filepath"
 	"testing"
 
-	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
-	"github.com/blixard/blixard/vmm/nix"
 	"github.com/blixard/blixard/vmm/shim"
 )
 
@@ -34,13 +32,5 @@ func TestFormatRunsOnlyThePartOfOneVolumeAsTheUser(t *testing.T) {
 	files, _ := os.ReadDir(dir)
 	if content, _ := os.ReadFile(dir + "/a.img"); len(files) != 1 || string(content) != fmt.Sprintln(uid) {
 		t.Errorf("the files are %v, and a.img has %q", files, content)
-	}
-}
-
-func TestOnlySharesOfTheStoreAllowCopies(t *testing.T) {
-	for share, isAllowed := range map[nix.Share]bool{{Source: "/nix/store"}: true, {Source: "data"}: false, {Source: "/srv", OnHost: true}: false} {
-		if err := checkCopiedShares(&blixardv1.VMSpec{Copies: 2}, []nix.Share{share}); (err == nil) != isAllowed {
-			t.Errorf("%s: %v", share.Source, err)
-		}
 	}
 }

@@ -10,6 +10,8 @@
 // The hypervisor's user owns the working directory, which therefore has none of the daemon's files. The caller puts
 // the images with relative paths there. An image with copies is a FUSE file, which only the VM's processes see (copies.go).
 //
+// The host runs microvm-run with a changed last command, which works for each version of microvm.nix (script.go).
+//
 // A runner with QEMU gets a second QMP socket, and can then migrate and save its memory (migrate.go). Other runners are
 // controlled through their own socket (monitor.go).
 package microvm

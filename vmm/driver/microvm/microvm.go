@@ -108,7 +108,6 @@ func (d *Driver) PrepareCommand(ctx context.Context, b driver.Boot) (driver.Comm
 		cmp.Or(sharesErr, d.checkHostPaths(b.Assignment.Spec)),
 		nix.CheckFlushes(runner),
 		checkBridgeHelper(runner),
-		checkCopiedShares(b.Assignment.Spec, shares),
 	)
 	if err != nil {
 		return driver.Command{}, err
@@ -178,13 +177,16 @@ func (d *Driver) newCommand(b driver.Boot, runner string, shares []nix.Share) dr
 // copies, and the second QMP socket. An error lists all parts that have failed.
 func (d *Driver) addDevices(b driver.Boot, command *driver.Command, runner string) error {
 	agentArgs, agentErr := d.attachAgent(b.Dir, runner)
-	networkArgs, networkErr := addInterfaces(command, b.Dir, runner, b.NICs)
+	networkArgs, networkErr := interfaceArgs(b.Dir, runner, b.NICs)
 	emulationArgs, emulationErr := d.emulationArgs(b.Dir, runner)
 	copiesArgs, copiesErr := noteServedDisks(b)
 	if err := errors.Join(agentErr, networkErr, emulationErr, copiesErr); err != nil {
 		return err
 	}
 
+	if err := adaptScript(command, b.Dir, runner, b.NICs); err != nil {
+		return err
+	}
 	if !nix.TakesArgs(runner) {
 		return nil
 	}

@@ -111,7 +111,7 @@ func (mon *socketMonitor) bootedRunner() string {
 
 // hypervisorOf returns a runner's hypervisor, or UNSPECIFIED if Blixard has no driver for it.
 func hypervisorOf(runner string) blixardv1.Hypervisor {
-	name, _ := nix.Fact(runner, "hypervisor")
+	name, _ := nix.Hypervisor(runner)
 	enumName := "HYPERVISOR_" + strings.ToUpper(strings.ReplaceAll(name, "-", "_"))
 	return blixardv1.Hypervisor(blixardv1.Hypervisor_value[enumName])
 }
@@ -141,6 +141,9 @@ func (mon *socketMonitor) withControl(ctx context.Context, runner string, do con
 	for _, name := range sockets {
 		// A path through the descriptor is short enough for a socket address.
 		socket := fmt.Sprintf("/proc/self/fd/%d/%s", workDir.Fd(), name)
+		if filepath.IsAbs(name) {
+			socket = name
+		}
 		lastErr = callControl(ctx, hypervisor, socket, do)
 		if lastErr == nil {
 			break
@@ -157,7 +160,8 @@ func listAPISockets(workDir *os.File, runner string) ([]string, error) {
 		return nil, err
 	}
 
-	declared := filepath.Base(nix.APISocket(runner))
+	declaredPath := nix.APISocket(runner)
+	declared := filepath.Base(declaredPath)
 	isOfShare := map[string]bool{}
 	shares, _ := nix.Shares(runner) // the start has reported any error
 	for _, share := range shares {
@@ -174,6 +178,11 @@ func listAPISockets(workDir *os.File, runner string) ([]string, error) {
 		if name == declared || isCandidate {
 			sockets = append(sockets, name)
 		}
+	}
+
+	// Blixard's modules move each socket into the directory, but can't change a package that is a runner.
+	if len(sockets) == 0 && filepath.IsAbs(declaredPath) {
+		return []string{declaredPath}, nil
 	}
 	return sockets, nil
 }

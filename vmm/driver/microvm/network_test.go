@@ -23,7 +23,9 @@ func TestRunnersGetInterfacesAfterTheirOwn(t *testing.T) {
 	}
 	const firecracker = `run() { cat "$2"; }; run '--config-file' '%s' --api-sock s ${runtime_args:-}`
 	for _, c := range []struct{ hypervisor, script, want string }{
-		{"cloud-hypervisor", "exec echo --net tap=own ${runtime_args:-}\n", "--net tap=own --net tap=t0,mac=02:00:00:00:00:01\n"},
+		{"cloud-hypervisor", "exec echo --net tap=own ${runtime_args:-}\n", "--net tap=own tap=t0,mac=02:00:00:00:00:01\n"},
+		{"cloud-hypervisor", "exec echo '--net' 'fd=[3,4]' 'tap=b' '--rng' x", "--net fd=[3,4] tap=b tap=t0,mac=02:00:00:00:00:01 --rng x\n"},
+		{"cloud-hypervisor", "exec echo --watchdog\n", "--watchdog --net tap=t0,mac=02:00:00:00:00:01\n"},
 		{
 			"firecracker", strings.Replace(firecracker, "%s", config, 1),
 			`{"machine-config":{"mem_size_mib":1048576},"network-interfaces":[{"iface_id":"own"},` +
@@ -34,15 +36,17 @@ func TestRunnersGetInterfacesAfterTheirOwn(t *testing.T) {
 	} {
 		runner, err := os.MkdirTemp(store, "runner")
 		dir := driver.Dir{State: t.TempDir()}
-		script := filepath.Join(runner, "microvm-run")
-		if err := cmp.Or(err, os.MkdirAll(runner+"/share/microvm", 0o700), os.Mkdir(dir.WorkDir(), 0o700),
+		script := filepath.Join(runner, "bin", "microvm-run")
+		if err := cmp.Or(err, os.MkdirAll(runner+"/share/microvm", 0o700), os.Mkdir(runner+"/bin", 0o700), os.Mkdir(dir.WorkDir(), 0o700),
 			os.WriteFile(runner+"/share/microvm/hypervisor", []byte(c.hypervisor), 0o600),
 			os.WriteFile(script, []byte("#!/bin/sh -e\n"+c.script+"\n"), 0o600)); err != nil {
 			t.Fatal(err)
 		}
 		command := driver.Command{Argv: []string{script}}
 		var out []byte
-		if _, err = addInterfaces(&command, dir, runner, []network.NIC{{MAC: "02:00:00:00:00:01", Tap: "t0"}}); err == nil {
+		nics := []network.NIC{{MAC: "02:00:00:00:00:01", Tap: "t0"}}
+		_, argsErr := interfaceArgs(dir, runner, nics)
+		if err = cmp.Or(argsErr, adaptScript(&command, dir, runner, nics)); err == nil {
 			cmd := exec.Command(command.Argv[0], command.Argv[1:]...)
 			cmd.Dir = dir.WorkDir()
 			out, err = cmd.CombinedOutput()

@@ -77,7 +77,7 @@ func (c *Contract) Issued(a vmm.Action) {
 	case vmm.ReconcileVolumes:
 		c.volumeLists[a.Revision] = true
 		return
-	case vmm.Extend, vmm.Prepare, vmm.ProbeMachines, vmm.TestDisk:
+	case vmm.Extend, vmm.ReconcileRoots, vmm.ProbeMachines, vmm.TestDisk:
 		return
 	}
 

@@ -27,6 +27,8 @@ type Params struct {
 	Work    uint32        // blixard.work: memory pages to write and verify in a loop; at most 65536
 	Count   string        // blixard.count: serial of the disk on which the guest counts its heartbeats
 	Records string        // blixard.records: serial of the disk on which the guest stores the records of clients
+	Mount   string        // blixard.mount: file systems to mount: virtiofs:TAG:/etc,ext4:SERIAL:/var
+	Diary   string        // blixard.diary: the version with which the guest serves a diary from its files
 }
 
 // DefaultTick is the default time between heartbeats. Under emulation, a heartbeat uses as much CPU
@@ -86,6 +88,10 @@ func (p *Params) set(key, value string) error {
 		p.Count = value
 	case "blixard.records":
 		p.Records = value
+	case "blixard.mount":
+		p.Mount = value
+	case "blixard.diary":
+		p.Diary = value
 	default:
 		return p.Params.Set(key, value)
 	}
@@ -133,6 +139,8 @@ func (p Params) list() []param {
 		{"blixard.work", work},
 		{"blixard.count", p.Count},
 		{"blixard.records", p.Records},
+		{"blixard.mount", p.Mount},
+		{"blixard.diary", p.Diary},
 	}
 	for _, option := range optional {
 		if option.value != "" {

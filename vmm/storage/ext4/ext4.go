@@ -3,7 +3,7 @@
 // The layout of a file system lasts as long as its data, and the volume may move to any host. So the layout depends
 // on the size, and not on the host's mke2fs.conf. mke2fs chooses the size of the journal, the UUID and the hash seed.
 //
-// The host formats only a file that no guest has seen, and never reads a file system afterwards.
+// The host formats only a file that no guest has seen, and never reads a file system that a guest has had.
 package ext4
 
 import (
@@ -35,6 +35,10 @@ func FindMke2fs() (path string, ok bool) {
 
 // Format gives an empty file a size, and a file system that fills it. The file stays sparse.
 func Format(ctx context.Context, file *os.File, size int64) error {
+	return format(ctx, file, size, inodeCount(size))
+}
+
+func format(ctx context.Context, file *os.File, size, inodes int64) error {
 	program, ok := FindMke2fs()
 	if !ok {
 		return fmt.Errorf("the host lacks mke2fs, which creates the file system: %s", distro.Detect(os.DirFS("/")).Mke2fs)
@@ -45,7 +49,7 @@ func Format(ctx context.Context, file *os.File, size int64) error {
 
 	// mke2fs gets a descriptor, because it may outlive a killed daemon, whose successor uses the same path again.
 	cmd := exec.CommandContext(ctx, program, "-q", "-F", "-T", "default", "-O", features,
-		"-b", "4096", "-I", "256", "-N", strconv.FormatInt(inodeCount(size), 10), "-m", "0",
+		"-b", "4096", "-I", "256", "-N", strconv.FormatInt(inodes, 10), "-m", "0",
 		"-E", "lazy_itable_init=1,lazy_journal_init=1,root_owner=0:0", // the holes of the file are zeros already
 		"/proc/self/fd/3")
 	cmd.ExtraFiles = []*os.File{file}

@@ -162,7 +162,7 @@ export function sourceOf({ spec }: VM) {
     case "process":
       return plain(source.value.argv.join(" "));
     case "flake":
-      return source.value.from.case === "ref" ? plain(source.value.from.value) : "NixOS flake";
+      return source.value.ref ? plain(source.value.ref) : "NixOS flake";
     case "nixos":
       return "NixOS";
     default:

@@ -24,6 +24,7 @@ type choice struct {
 	What string `arg:"" name:"name" help:"Project, VM or volume, also a deleted one. Write project/NAME, vm/NAME or volume/NAME if several have the name." predictor:"vm"`
 	At   string `placeholder:"WHEN" help:"Use the last backup until yesterday, 3d, 2026-05-01 or '2026-05-01 14:30', or that with an id (default: the newest)."`
 	Node string `placeholder:"NODE" help:"Host for the data, unless their VM is on another one (default: any with enough space)." predictor:"node"`
+	cmdclient.ReuseFlag
 }
 
 const restoreKindPrefix = "RESTORE_KIND_"
@@ -34,7 +35,7 @@ func (c choice) request(cli *cmdclient.Client) (*blixardv1.RestoreBackupRequest,
 	}
 
 	// Any other name with a slash is VM/DISK.
-	req := &blixardv1.RestoreBackupRequest{Name: c.What, Node: c.Node}
+	req := &blixardv1.RestoreBackupRequest{Name: c.What, Node: c.Node, ReuseOriginals: c.Originals()}
 	prefix, name, hasSlash := strings.Cut(c.What, "/")
 	if kind := blixardv1.RestoreKind_value[restoreKindPrefix+strings.ToUpper(prefix)]; hasSlash && kind != 0 {
 		req.Kind = blixardv1.RestoreKind(kind)

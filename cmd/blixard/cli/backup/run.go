@@ -77,6 +77,12 @@ func awaitBackups(cli *cmdclient.Client, answer *blixardv1.BackupStatus) error {
 	if err := cli.Print(status, subjectTable(subjects)); err != nil {
 		return err
 	}
+	for _, subject := range subjects {
+		if paths := strings.Join(subject.UncoveredPaths, ", "); paths != "" {
+			fmt.Fprintf(cli.Err, "Warning: the backup of %s lacks its data in %s; 'blixard vm explain %[1]s' shows how to change that.\n",
+				subject.Name, output.OneLine(paths))
+		}
+	}
 	return explainFailures(subjects)
 }
 

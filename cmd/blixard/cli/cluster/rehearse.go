@@ -139,7 +139,7 @@ func checkLosses(losses []*blixardv1.Loss) error {
 
 // lossAdvice returns the remedies that apply to some losses which the cluster would not survive.
 func lossAdvice(fatal []*blixardv1.Loss) string {
-	var hasSingleCopy, hasProcess, hasVMWithQuorum bool
+	var hasSingleCopy, hasTie, lacksSystem, hasProcess, hasVMWithQuorum bool
 	var absent []string
 	for _, loss := range fatal {
 		absent = append(absent, loss.AbsentNodes...)
@@ -150,8 +150,14 @@ func lossAdvice(fatal []*blixardv1.Loss) string {
 			switch rehearse.Reason(vm.Reason) {
 			case rehearse.OnlyDirectory:
 				hasProcess = true
-			case rehearse.OneCopy:
-				hasSingleCopy = true
+			case rehearse.OneCopy, rehearse.Share:
+				if vm.Reason == string(rehearse.Share) || slices.ContainsFunc(vm.Ties, needsMoreThanCopies) {
+					hasTie = true
+				} else {
+					hasSingleCopy = true
+				}
+			case rehearse.NoSystem:
+				lacksSystem = true
 			}
 		}
 	}
@@ -160,8 +166,14 @@ func lossAdvice(fatal []*blixardv1.Loss) string {
 	if len(absent) > 0 {
 		advice = "bring back " + abbreviateNames(sortedSet(absent)) + "; " + advice
 	}
+	if lacksSystem {
+		advice += "; 'blixard vm build NAME --prebuild N' waits until N other hosts have the system of a VM"
+	}
 	if hasSingleCopy {
 		advice += "; 'blixard vm update NAME --copies 2' protects a VM's disks"
+	}
+	if hasTie {
+		advice += "; 'blixard vm explain NAME' shows how to free a VM that is tied to its host"
 	}
 	if hasProcess {
 		advice += "; a process starts elsewhere if its VM comes from 'blixard vm create --on-host-loss replace'"
@@ -170,6 +182,10 @@ func lossAdvice(fatal []*blixardv1.Loss) string {
 		advice += "; 'blixard vm update NAME --on-host-loss wait' accepts that it waits"
 	}
 	return advice
+}
+
+func needsMoreThanCopies(tie *blixardv1.HostTie) bool {
+	return vmspec.KindOfTie(tie) != vmspec.TieOneCopy
 }
 
 // lossTable lists each VM. The names are those of the started VMs that would not run.

@@ -2,8 +2,11 @@ package cmdclient
 
 import (
 	"fmt"
+	"slices"
 	"time"
 
+	"github.com/blixard/blixard/cmd/blixard/cli/output"
+	"github.com/blixard/blixard/core/vmspec"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
@@ -40,4 +43,43 @@ func (cli *Client) WarnWithoutFailover(copyCount uint32) {
 		fmt.Fprintln(cli.Err, "Warning: automatic failover needs three machines that are servers. "+
 			"A small one with 'blixard serve --role server' is enough as the third.")
 	}
+}
+
+// WarnOfTies tells the user which of the policies of a VM its shares, taps or devices prevent. isNew is set for a VM that
+// has just been created.
+func (cli *Client) WarnOfTies(vm *blixardv1.VM, isNew bool) {
+	spec := vm.GetEffectiveSpec()
+	if vmspec.HasBackupSchedule(spec) {
+		for _, use := range vmspec.WrittenPaths(spec) {
+			fmt.Fprintf(cli.Err, "Warning: the backups of %s don't contain %s.\n", vm.Name, output.OneLine(use.Path))
+		}
+	}
+
+	// Most VMs need no further call. The errors below are dropped, because the command's next call reports them.
+	if len(vmspec.Ties(spec, nil, func(string) bool { return false })) == 0 {
+		return
+	}
+	var effect string
+	switch {
+	case vm.Spec.GetOnHostLoss() == blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE:
+		effect = "stays on a lost host in spite of on_host_loss replace"
+	case isNew && spec.Copies == 0 && spec.GetProcess() == nil && cli.hasDefaultCopies():
+		effect = "gets no copies in spite of default-copies"
+	default:
+		return
+	}
+
+	explanation, _ := cli.API.VM.ExplainVM(cli.ctx, &blixardv1.ExplainVMRequest{Name: vm.Name, MaxHosts: 1})
+	ties := slices.DeleteFunc(explanation.GetTies(), func(tie *blixardv1.HostTie) bool {
+		return vmspec.KindOfTie(tie) == vmspec.TieOneCopy || vmspec.KindOfTie(tie) == vmspec.TieNoPolicy
+	})
+	for _, group := range vmspec.GroupByAdvice(ties) {
+		cause := vmspec.DescribeTies(group) + ": " + group[0].Advice
+		fmt.Fprintf(cli.Err, "Warning: %s %s, because of %s.\n", vm.Name, effect, output.OneLine(cause))
+	}
+}
+
+func (cli *Client) hasDefaultCopies() bool {
+	settings, _ := cli.API.Cluster.GetSettings(cli.ctx, &blixardv1.GetSettingsRequest{})
+	return settings.GetDefaultCopies() > 1
 }

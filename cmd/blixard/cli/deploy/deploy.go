@@ -51,11 +51,13 @@ type Cmd struct {
 	AllowPath []string `sep:"none" placeholder:"PATH" help:"Path outside the project's directory that the files may use. Repeatable." predictor:"file"`
 
 	TakeOver         string        `placeholder:"NODE[:DIR]" help:"Start new NixOS VMs on this host, with the files of DIR/NAME (default /var/lib/microvms)."`
-	BuildHere        bool          `help:"Evaluate and build the flake on this machine, and upload the results."`
-	Nix              string        `env:"BLIXARD_NIX" placeholder:"FILE" help:"The program nix for --build-here (default: found in PATH)." predictor:"file"`
+	Unshare          []string      `sep:"none" placeholder:"PATH" help:"With --take-over: copy this share or image of the host into a disk. Repeatable."`
+	BuildHere        bool          `help:"Build the VMs of a flake on this machine, and send the hosts the results."`
+	Nix              string        `env:"BLIXARD_NIX" placeholder:"FILE" help:"The program nix for a local flake or --build-here (default: found in PATH)." predictor:"file"`
 	BootCheck        bool          `negatable:"" default:"true" help:"Wait until each NixOS guest has reached the default target of systemd."`
 	BootTimeout      time.Duration `default:"5m" placeholder:"DURATION" help:"Time for the boot of one NixOS guest (default 5m)."`
 	AllowFailedUnits bool          `help:"Continue if a NixOS guest boots with units that have newly failed."`
+	cmdclient.ReuseFlag
 
 	// These are set by 'blixard compose'.
 	keepsDirectories bool
@@ -87,6 +89,8 @@ func (c *Cmd) checkFlags(flags *cmdclient.Flags) error {
 		return failure.Usagef("--only needs the name of a service")
 	case skipsWanted:
 		return failure.Usagef("--only and --skip name the same service: remove one of them")
+	case len(c.Unshare) > 0 && c.TakeOver == "":
+		return failure.Usagef("--unshare requires --take-over; for an existing VM, use 'blixard vm unshare'")
 	case c.ExitCode && !c.DryRun:
 		return failure.Usagef("--exit-code requires --dry-run")
 	case c.Rollback && deletes:
@@ -102,15 +106,14 @@ func (c *Cmd) checkFlags(flags *cmdclient.Flags) error {
 	return draft.CopiesFlag(&copyCount, "--copies", c.Copies)
 }
 
-func (c *Cmd) Run(ctx context.Context, flags *cmdclient.Flags, open cmdclient.Opener, openBuilder BuilderOpener) error {
+func (c *Cmd) Run(ctx context.Context, flags *cmdclient.Flags, open cmdclient.Opener) error {
 	if err := c.checkFlags(flags); err != nil {
 		return err
 	}
-	src, err := c.openSource(ctx, openBuilder)
+	src, err := c.openSource(ctx)
 	if err != nil {
 		return err
 	}
-	defer src.close()
 
 	cli, err := open()
 	if err != nil {
@@ -163,7 +166,9 @@ func (c *Cmd) deploy(ctx context.Context, cli *cmdclient.Client, src *source, lo
 		return err
 	}
 
-	if c.mayChange(src, description) && c.usesServices() {
+	// A plan without changes may have a VM whose derivation the cluster has lost.
+	repairsSource := !c.DryRun && slices.ContainsFunc(plan.Changes(), (*rollout.Change).NeedsSource)
+	if (c.mayChange(src, description) || repairsSource) && c.usesServices() {
 		if err := c.provide(cli, src, plan); err != nil {
 			return err
 		}
@@ -258,7 +263,7 @@ func (c *Cmd) propose(cli *cmdclient.Client, src *source, confirmed *blixardv1.D
 	}
 
 	if confirmed != nil {
-		fmt.Fprintln(textOutput(cli), "The plan, now that the cluster has all images:")
+		fmt.Fprintln(textOutput(cli), "The plan, now that the cluster has all "+src.uploadsNoun()+":")
 	}
 	c.printPlan(textOutput(cli), src, description)
 	if err := src.firstObstacle(plan); err != nil {

@@ -87,7 +87,6 @@ func (c *Cmd) rolloutOptions(src *source) rollout.Options {
 		Prune:               c.Prune,
 		DeleteData:          c.Volumes,
 		Purge:               c.Purge,
-		BuildHere:           c.BuildHere,
 		KeepDirectories:     c.keepsDirectories,
 		StartEnded:          c.up.isCompose || src.builtIn != nil,
 		AllowFailedPrograms: c.up.isCompose && !c.up.Wait,
@@ -96,6 +95,7 @@ func (c *Cmd) rolloutOptions(src *source) rollout.Options {
 		NoBootCheck:         !c.BootCheck,
 		AllowFailedUnits:    c.AllowFailedUnits,
 		BootTimeoutMs:       c.BootTimeout.Milliseconds(),
+		ReuseOriginals:      c.Originals(),
 	}
 	if c.Copies != nil {
 		options.CopyCount = *c.Copies

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"net/url"
 	"os"
 	"path/filepath"
 	"slices"
@@ -16,6 +17,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/draft"
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/nixflake"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/deploy"
 	"github.com/blixard/blixard/rpc/deploy/rollout"
@@ -31,11 +33,12 @@ type source struct {
 	// origin tells sources apart: see rollout.Owner.
 	origin string
 	files  *specfile.Project
-	flake  string  // a reference
-	nix    Builder // with --build-here
-	// unreadable is as in EvaluateFlakeResponse.
-	unreadable []string
-	builtIn    *BuiltIn // or nil
+	flake  string // a reference
+	// flakes has the flake of each service with one.
+	flakes map[string]*draft.Flake
+	// leftOut names the configurations of a flake that are broken, or for other hosts.
+	leftOut []string
+	builtIn *BuiltIn // or nil
 	// confirm returns an error unless the user accepts a plan.
 	confirm func(*cmdclient.Client, *blixardv1.DeployPlan) error
 }
@@ -47,19 +50,21 @@ func (src *source) noun() string {
 	return "file"
 }
 
-func (src *source) close() {
-	if src.nix != nil {
-		src.nix.Close()
+func (src *source) uploadsNoun() string {
+	if src.flake != "" {
+		return "derivations"
 	}
+	return "images"
 }
 
-// findFiles returns the files of the one source that the arguments name. A remote flake has none.
+// findFiles returns the files of the one source that the arguments name. A flake with a scheme or a query has none,
+// because its reference means more than a directory.
 func (c *Cmd) findFiles() ([]string, error) {
 	if len(c.File) > 0 {
 		return c.File, nil
 	}
 
-	path := cmp.Or(strings.TrimPrefix(c.Source, "path:"), ".")
+	path := cmp.Or(c.Source, ".")
 	info, err := os.Stat(path)
 	if err == nil {
 		if info.IsDir() {
@@ -68,8 +73,7 @@ func (c *Cmd) findFiles() ([]string, error) {
 		return []string{path}, nil
 	}
 
-	isRemoteFlake := strings.Contains(path, ":")
-	if isRemoteFlake {
+	if isReference := strings.ContainsAny(path, ":?"); isReference {
 		return nil, nil
 	}
 	if path == "down" || path == "rollback" {
@@ -125,7 +129,7 @@ func findInDirectory(dir string) ([]string, error) {
 }
 
 // openSource finds the source, and reads it as far as that needs no cluster.
-func (c *Cmd) openSource(ctx context.Context, openBuilder BuilderOpener) (*source, error) {
+func (c *Cmd) openSource(ctx context.Context) (*source, error) {
 	src := &source{project: &rollout.Project{Name: c.Project}, confirm: c.confirm}
 	namesOnlyProject := c.Project != "" && c.Source == "" && len(c.File) == 0
 	if namesOnlyProject && !c.usesServices() {
@@ -138,9 +142,9 @@ func (c *Cmd) openSource(ctx context.Context, openBuilder BuilderOpener) (*sourc
 	}
 
 	hasFlakeFile := slices.ContainsFunc(files, func(file string) bool { return filepath.Base(file) == flakeFile })
-	isRemoteFlake := len(files) == 0
-	if hasFlakeFile || isRemoteFlake {
-		err = c.openFlake(src, files, openBuilder)
+	isReference := len(files) == 0
+	if hasFlakeFile || isReference {
+		err = c.openFlake(src, files)
 	} else {
 		err = c.loadFiles(ctx, src, files)
 	}
@@ -150,12 +154,18 @@ func (c *Cmd) openSource(ctx context.Context, openBuilder BuilderOpener) (*sourc
 	return src, nil
 }
 
-// openFlake makes src a flake, which readFlake evaluates later. A remote flake has no files.
-func (c *Cmd) openFlake(src *source, files []string, openBuilder BuilderOpener) error {
+// openFlake makes src a flake, which readFlake evaluates later. A reference has no files.
+func (c *Cmd) openFlake(src *source, files []string) error {
 	switch len(files) {
 	case 0:
 		src.flake = c.Source
 		src.origin, _, _ = strings.Cut(c.Source, "?")
+		if local, isLocal := nixflake.ParseLocalRef(c.Source); isLocal {
+			query, _ := url.ParseQuery(local.Query) // Nix reports an error
+			src.origin = filepath.Join(project.RealPath(local.Path), query.Get("dir"), flakeFile)
+		} else if !strings.Contains(src.origin, ":") {
+			return failure.Usagef("%s is neither a directory nor a remote flake: write a directory as ./%[1]s", c.Source)
+		}
 	case 1:
 		src.flake = project.RealPath(filepath.Dir(files[0]))
 		src.origin = filepath.Join(src.flake, flakeFile)
@@ -167,21 +177,14 @@ func (c *Cmd) openFlake(src *source, files []string, openBuilder BuilderOpener) 
 	if hasFlagForFiles {
 		return failure.Usagef("--pull, --build, --profile, --env-file and --allow-path are not for flakes, and the source is %s", src.origin)
 	}
-
-	if !c.BuildHere {
-		return nil
-	}
-	var err error
-	src.nix, err = openBuilder(c.Nix)
-	return err
+	return nil
 }
 
 // loadFiles reads compose files or spec files into src.
 func (c *Cmd) loadFiles(ctx context.Context, src *source, files []string) error {
 	isSpec := project.IsSpecFile(files[0])
-	hasFlagForFlakes := c.BuildHere || c.TakeOver != ""
-	skipsBootCheckOfCompose := !c.BootCheck && !isSpec // a spec file may have NixOS guests
-	if hasFlagForFlakes || skipsBootCheckOfCompose {
+	hasFlagForNixOS := c.BuildHere || !c.BootCheck // a spec file may have such guests
+	if c.TakeOver != "" || (hasFlagForNixOS && !isSpec) {
 		return failure.Usagef("--build-here, --take-over and --no-boot-check are for flakes, and the source is %s", files[0])
 	}
 
@@ -205,10 +208,6 @@ func (c *Cmd) loadFiles(ctx context.Context, src *source, files []string) error 
 	src.files = loaded
 	src.project = deploy.ProjectOf(loaded)
 	return c.selectServices(loaded)
-}
-
-func (c *Cmd) selection() *blixardv1.VMSelection {
-	return &blixardv1.VMSelection{Only: c.Only, Skip: c.Skip}
 }
 
 // selects reports whether --only and --skip include a service.
@@ -242,10 +241,9 @@ func (c *Cmd) resolve(cli *cmdclient.Client, src *source) error {
 		proto.Merge(service.Spec, &blixardv1.VMSpec{Require: c.Require})
 	}
 	if src.files != nil {
-		if err := c.resolveFiles(cli, src.files, existing); err != nil {
+		if err := c.resolveFiles(cli, src, existing); err != nil {
 			return err
 		}
-		src.project = deploy.ProjectOf(src.files)
 	}
 
 	src.project.Skipped = c.skippedServices(src, names, existing)
@@ -283,7 +281,7 @@ func (src *source) checkReservedNames() error {
 func (c *Cmd) skippedServices(src *source, names []string, existing map[string]*blixardv1.VM) (skipped []string) {
 	for _, name := range names {
 		// A configuration that can't be evaluated and has no VM may be a host, and so not a service at all.
-		if slices.Contains(src.unreadable, name) && existing[name] == nil {
+		if slices.Contains(src.leftOut, name) && existing[name] == nil {
 			continue
 		}
 		if !c.selects(name) || slices.Contains(src.project.Skipped, name) {
@@ -324,7 +322,7 @@ func deployedServices(cli *cmdclient.Client, projectName string) (map[string]*bl
 
 // serviceNames returns the sorted names of all services, in the source or in the cluster.
 func (src *source) serviceNames(existing map[string]*blixardv1.VM) []string {
-	names := slices.Concat(src.project.Skipped, src.unreadable)
+	names := slices.Concat(src.project.Skipped, src.leftOut)
 	for name := range existing {
 		names = append(names, name)
 	}
@@ -351,9 +349,14 @@ func (c *Cmd) checkSelection(src *source, services []string) error {
 	return nil
 }
 
-// resolveFiles keeps the selected services of compose files or spec files, and completes their specs.
-func (c *Cmd) resolveFiles(cli *cmdclient.Client, files *specfile.Project, existing map[string]*blixardv1.VM) error {
+// resolveFiles makes the selected services of compose files or spec files the project, with complete specs.
+func (c *Cmd) resolveFiles(cli *cmdclient.Client, src *source, existing map[string]*blixardv1.VM) error {
+	files := src.files
 	files.Select(c.selects)
+	buildInputs, err := c.evaluateFlakesOfFiles(cli, src, existing)
+	if err != nil {
+		return err
+	}
 	if err := project.Resolve(cli, files, existing, c.imageOptions()); err != nil {
 		return err
 	}
@@ -361,7 +364,14 @@ func (c *Cmd) resolveFiles(cli *cmdclient.Client, files *specfile.Project, exist
 	// With --pull, the images come before the plan, because it must show a moved tag. A build runs the
 	// project's commands on this machine, so it waits for the question.
 	if c.Pull {
-		return project.PullAhead(cli, files, c.imageOptions())
+		if err := project.PullAhead(cli, files, c.imageOptions()); err != nil {
+			return err
+		}
+	}
+
+	src.project = deploy.ProjectOf(files)
+	for _, service := range src.project.Services {
+		service.BuildInputs = buildInputs[service.Name]
 	}
 	return nil
 }
@@ -398,101 +408,9 @@ func (c *Cmd) refreshedLater(src *source) (names []string) {
 // provide gives the cluster the images, files and builds of a plan.
 func (c *Cmd) provide(cli *cmdclient.Client, src *source, plan *rollout.Plan) error {
 	if src.files != nil {
-		return project.Provide(cli, src.files, c.imageOptions())
-	}
-	if src.nix == nil {
-		return nil
-	}
-
-	for _, group := range plan.Groups {
-		needsBuild := slices.ContainsFunc(group.VMs, func(change *rollout.Change) bool { return change.Build })
-		if !needsBuild {
-			continue
-		}
-		cli.RenewTimeout(cmdclient.BuildTimeout)
-		if err := src.nix.UploadClosure(cli, group.Name, group.Spec.GetFlake()); err != nil {
+		if err := project.Provide(cli, src.files, c.imageOptions()); err != nil {
 			return err
 		}
 	}
-	return nil
-}
-
-// readFlake evaluates a flake, and sets the project of its source.
-func (c *Cmd) readFlake(cli *cmdclient.Client, src *source) error {
-	flake, err := c.evaluateFlake(cli, src)
-	if err != nil {
-		return err
-	}
-	src.project.Name = cmp.Or(c.Project, flake.Project)
-	if err := c.checkFlake(src, flake); err != nil {
-		return err
-	}
-
-	src.project.Skipped = flake.Skipped
-	src.project.Partial = len(flake.Unreadable) > 0
-	src.unreadable = flake.Unreadable
-	for _, vm := range flake.Vms {
-		src.project.Services = append(src.project.Services, &rollout.Service{
-			Name:        vm.Name,
-			Spec:        vm.Spec,
-			Replicas:    vm.Replicas,
-			DependsOn:   rollout.DependenciesOf(vm),
-			BuildInputs: vm.BuildInputs,
-			TakeOver:    draft.ParseTakeOver(c.TakeOver, vm.Name),
-		})
-	}
-	return nil
-}
-
-// checkFlake returns an error if a flake is empty, or does not fit --project or --prune.
-func (c *Cmd) checkFlake(src *source, flake draft.EvaluatedFlake) error {
-	isEmpty := len(flake.Vms)+len(flake.Skipped)+len(flake.Unreadable) == 0
-	switch {
-	case flake.Project != "" && flake.Project != src.project.Name:
-		return failure.Usagef("--project is %s, and blixard.project of the flake is %q: leave out --project", c.Project, flake.Project)
-	case c.Prune && src.project.Name == "":
-		return &failure.Failure{
-			Code: failure.ExitUsage,
-			What: "--prune needs a name for the project",
-			Why:  "without one, a flake would delete the VMs of other flakes",
-			Next: `set blixard.project = "NAME" in the flake, or use --project NAME`,
-		}
-	case c.Prune && len(flake.Unreadable) > 0:
-		return &failure.Failure{
-			Code: failure.ExitError,
-			What: "--prune needs the names of all VMs in the flake",
-			Why:  "nixosConfigurations." + output.OneLine(flake.Unreadable[0]) + " can't be evaluated, and may contain VMs",
-			Next: "correct it, or leave out --prune; nothing was changed",
-		}
-	case isEmpty && flake.Project == "":
-		return &failure.Failure{
-			Code: failure.ExitNotFound,
-			What: "the flake " + src.flake + " has no VMs",
-			Next: "add them to blixard.vms, to microvm.vms of a host, or to nixosConfigurations with the module of microvm.nix",
-		}
-	}
-	return nil
-}
-
-// evaluateFlake evaluates a flake on this machine with --build-here, and otherwise uploads it to a host.
-func (c *Cmd) evaluateFlake(cli *cmdclient.Client, src *source) (draft.EvaluatedFlake, error) {
-	if src.nix != nil {
-		// Private inputs need the user's files and keys, so this Nix can't be confined as that of a host is.
-		warning := "Warning: with --build-here, " + output.OneLine(src.flake) + " can read all your files, and send them elsewhere."
-		if err := cli.RequireConsent("Evaluate this flake?", []string{warning}); err != nil {
-			return draft.EvaluatedFlake{}, err
-		}
-		return src.nix.EvaluateFlake(cli.Context(), src.flake, c.selection())
-	}
-
-	vm := draft.New("")
-	if err := vm.SetFlake("deploy", src.flake); err != nil {
-		return draft.EvaluatedFlake{}, err
-	}
-	if err := vm.ResolveImages(cli); err != nil {
-		return draft.EvaluatedFlake{}, err
-	}
-
-	request := &blixardv1.EvaluateFlakeRequest{Flake: vm.Spec.GetFlake(), Require: c.Require, Selection: c.selection()}
-	return draft.EvaluateFlake(cli, request)
+	return provideFlakes(cli, src, plan)
 }

@@ -40,7 +40,7 @@ type UpOptions struct {
 func (c *Cmd) Up(ctx context.Context, flags *cmdclient.Flags, open cmdclient.Opener, o UpOptions) error {
 	c.up = o
 	c.up.isCompose = true
-	return c.Run(ctx, flags, open, nil)
+	return c.Run(ctx, flags, open)
 }
 
 // DownOptions are the flags of 'blixard deploy' that [Down] supports.

@@ -35,7 +35,7 @@ func TestPastedTextReadsNothingLocal(t *testing.T) {
 		{"{name: a, image: {reference: a, files: [{source: .., mount_point: /a}]}}", "no such file"},
 		{"{name: a, image: a, shares: [{tag: a, source: FILE, mount_point: /a, user: '0'}]}", noFiles},
 		{"{name: a, nixos: {modules: [{file: FILE}]}}", noFiles},
-		{"{name: a, flake: {packed: .}}", "does not exist"},
+		{"{name: a, flake: {ref: .}}", "can't use local files"},
 		{"{kind: secret, name: a, file: FILE}", noFiles},
 		{"{kind: secret, name: a, environment: PRIVATE}", "not set"},
 		{service + "env_file: FILE}}", noFiles},

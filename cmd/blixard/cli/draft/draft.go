@@ -1,7 +1,7 @@
 package draft
 
 import (
-	"fmt"
+	"cmp"
 	"maps"
 	"strings"
 
@@ -11,6 +11,7 @@ import (
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/core/vmspec"
+	"github.com/blixard/blixard/nixflake"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/deploy/specfile"
@@ -26,13 +27,24 @@ type VM struct {
 	// Existing is the VM that the draft updates, or nil.
 	Existing *blixardv1.VM
 	// See UpdateVMRequest.
-	ResolveImage bool
-	DetachPaths  []string
+	ResolveImage   bool
+	DetachPaths    []string
+	ReuseOriginals []string
 	// VolumeBytes has the sizes of missing volumes by their names (default NewVolumeBytes).
 	VolumeBytes map[string]uint64
 
-	dir         string // the base of relative paths; empty for the working directory
-	hasNewFlake bool   // a flag has named the flake, so it must be evaluated
+	// DryRun keeps Prepare from sending a flake.
+	DryRun       bool
+	FlakeOptions FlakeOptions
+	// KeepsOptions is set if the command is not meant to apply the options of blixard.vms.
+	KeepsOptions bool
+	// Flake and BuildInputs are set when the flake of the spec is evaluated.
+	Flake       *Flake
+	BuildInputs []string
+
+	dir string // the base of relative paths; empty for the working directory
+	// evaluated is the flake from which the spec has its system, or nil if that is not known.
+	evaluated *blixardv1.Flake
 }
 
 // NewVolumeBytes is the default size of a volume.
@@ -50,8 +62,17 @@ func Of(vm *blixardv1.VM) *VM {
 	d.Labels = clone.GetLabels()
 	d.Spec = clone.GetSpec()
 	d.Existing = vm
+	d.evaluated = vm.GetSpec().GetFlake()
 	maps.Copy(d.Annotations, clone.GetAnnotations())
 	return d
+}
+
+// Replace makes the draft of a file an update of a VM, which may be nil. The VM keeps the shares that have become its disks.
+func (d *VM) Replace(vm *blixardv1.VM) {
+	d.Existing = vm
+	if flake := d.Spec.GetFlake(); flake != nil && len(flake.Imports) == 0 {
+		flake.Imports = proto.CloneOf(vm.GetSpec()).GetFlake().GetImports()
+	}
 }
 
 // Validate returns the first error that the cluster would find in a draft without reading its state.
@@ -73,45 +94,26 @@ func (d *VM) LocateRefusal(err error) error {
 	return d.Locate(apierr.PublicDetail(detail))
 }
 
-// SetFlake parses REF[#ATTR] as Nix does. A local directory is packed and uploaded; the hosts fetch
-// any other reference.
+// SetFlake parses REF[#ATTR] as Nix does. The VM keeps its imports.
 func (d *VM) SetFlake(flag, text string) error {
-	where, attribute, _ := strings.Cut(text, "#")
-	flake := &blixardv1.Flake{Attribute: attribute}
+	ref, attribute, _ := strings.Cut(text, "#")
+	flake := &blixardv1.Flake{Ref: cmp.Or(ref, "."), Attribute: attribute, Imports: d.Spec.GetFlake().GetImports()}
 	d.Spec.Source = &blixardv1.VMSpec_Flake{Flake: flake}
-	d.hasNewFlake = true
-
-	if path, isLocal := localFlake(where); isLocal {
-		flake.From = &blixardv1.Flake_Packed{Packed: d.Refer(flag, path, packedFlake)}
-		return nil
-	}
-	if hasScheme := strings.Contains(where, ":"); hasScheme {
-		flake.From = &blixardv1.Flake_Ref{Ref: where}
-		return nil
-	}
-
-	next := "write a directory as ./" + where
-	if strings.Contains(where, "/") {
-		next += ", or github:" + where
-	}
-	return &failure.Failure{
-		Code: failure.ExitUsage,
-		What: fmt.Sprintf("%s %s: this is neither a directory nor a remote flake", flag, text),
-		Next: next,
-	}
+	d.evaluated = nil
+	return checkFlakeRef(flag+" "+text, flake.Ref)
 }
 
-// localFlake returns the directory of a flake reference, and reports whether the reference is local.
-func localFlake(ref string) (string, bool) {
-	path, hasPathScheme := strings.CutPrefix(ref, "path:")
-	if path == "" {
-		return ".", true
+// checkFlakeRef refuses a reference that Nix would look up in the user's registry. place begins the error.
+func checkFlakeRef(place, ref string) error {
+	if _, isLocal := nixflake.ParseLocalRef(ref); isLocal || strings.Contains(ref, ":") {
+		return nil
 	}
 
-	firstElement, _, _ := strings.Cut(path, "/")
-	isAbsolute := firstElement == ""
-	isRelative := firstElement == "." || firstElement == ".."
-	return path, hasPathScheme || isAbsolute || isRelative
+	next := "write a directory as ./" + ref
+	if strings.Contains(ref, "/") {
+		next += ", or github:" + ref
+	}
+	return &failure.Failure{Code: failure.ExitUsage, What: place + ": this is neither a directory nor a remote flake", Next: next}
 }
 
 // SetIfGiven sets a field to the value of a flag, unless the flag is missing.

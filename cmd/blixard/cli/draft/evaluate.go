@@ -4,118 +4,205 @@ import (
 	"cmp"
 	"fmt"
 	"path/filepath"
+	"slices"
 	"strings"
+
+	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/cmd/blixard/cli/cmdclient"
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/core/text"
+	"github.com/blixard/blixard/core/vmspec"
+	"github.com/blixard/blixard/nixflake"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/deploy/rollout"
+	"github.com/blixard/blixard/rpc/resource"
 	"github.com/blixard/blixard/vmm/bootspec"
 )
 
-// EvaluatedFlake is the VMs of a flake, and its output blixard.project.
-type EvaluatedFlake struct {
-	Project string
-	Vms     []*blixardv1.FlakeVM
-	// See EvaluateFlakeResponse.
-	Skipped, Unreadable []string
-}
-
-// EvaluateFlake has a host evaluate a flake whose files are in the cluster.
-func EvaluateFlake(cli *cmdclient.Client, req *blixardv1.EvaluateFlakeRequest) (result EvaluatedFlake, err error) {
-	// A stream fails at once during an election. This read waits for a leader.
-	if _, err := cli.API.VM.ListVMs(cli.Context(), &blixardv1.ListVMsRequest{PageSize: 1}); err != nil {
-		return result, err
-	}
-
-	cli.ExtendTimeout(cmdclient.BuildTimeout)
-	progress := cli.NewProgress()
-	defer progress.Clear()
-	progress.Set("evaluating the flake")
-
-	stream, err := cli.API.Flake.EvaluateFlake(cli.Context(), req)
-	if err != nil {
-		return result, err
-	}
-	defer stream.Close()
-
-	for stream.Receive() {
-		part := stream.Msg()
-		if result.Project == "" {
-			result.Project = part.Project
-		}
-		result.Skipped = append(result.Skipped, part.Skipped...)
-		result.Unreadable = append(result.Unreadable, part.Unreadable...)
-		if part.Vm != nil {
-			result.Vms = append(result.Vms, part.Vm)
-		}
-	}
-	return result, NixFailure(stream.Err())
-}
-
-// NixFailure shortens the output of Nix in an error.
-func NixFailure(err error) error {
-	if err == nil || !strings.Contains(err.Error(), "\n") {
-		return err
-	}
-
-	const maxLines = 12
-	original := failure.AsFailure(err)
-	what, details, _ := strings.Cut(original.What, "\n")
-	return &failure.Failure{
-		Code: failure.ExitError,
-		What: output.OneLine(what),
-		Why:  output.ElideLines(details, maxLines),
-		Next: original.Next,
-	}
-}
-
-// Prepare uploads the files of a draft, and adds the values of a flake that the user has named.
+// Prepare uploads the files of a draft. It evaluates a flake that the user has named, and sends a host what the build needs.
 func Prepare(cli *cmdclient.Client, d *VM) error {
 	if err := d.ResolveImages(cli); err != nil {
 		return err
 	}
-	if !d.needsEvaluation() {
+	if err := EvaluateFlakes(cli, d); err != nil {
+		return err
+	}
+	if d.Flake == nil || d.DryRun {
 		return nil
 	}
-
-	flake := d.Spec.GetFlake()
-	flake.Config = nil
-	flake.StorePath = ""
 	if err := d.Validate(); err != nil {
 		return err
 	}
+	return d.provideFlake(cli)
+}
 
-	result, err := EvaluateFlake(cli, &blixardv1.EvaluateFlakeRequest{
-		Flake:   &blixardv1.Flake{From: flake.From, Attribute: cmp.Or(flake.Attribute, d.Name)},
-		Require: d.Spec.Require,
-	})
-	if err != nil {
-		return err
+// provideFlake sends the derivation of an evaluated flake to the host of the VM, unless the cluster has the system.
+func (d *VM) provideFlake(cli *cmdclient.Client) error {
+	flake := d.Spec.GetFlake()
+	if d.Existing == nil {
+		return d.Flake.Provide(cli, d.Name, d.Spec, []string{d.expectedHost(cli)})
 	}
-	if len(result.Vms) != 1 {
-		return fmt.Errorf("the evaluation has returned %d VMs instead of one", len(result.Vms))
+
+	// The server rejects a change of the kind of VM.
+	if !vmspec.NixBuilt(d.Existing.Spec) {
+		return nil
 	}
-	flake.Config = result.Vms[0].GetSpec().GetFlake().GetConfig()
+
+	// With the old origin, an update that changes nothing else makes no generation.
+	old := d.Existing.Spec.GetFlake()
+	if vmspec.SameSystem(old, flake) && !rollout.LacksSystem(d.Existing) {
+		flake.Derivation = old.Derivation
+		flake.SourceNode = old.SourceNode
+		return nil
+	}
+	return d.Flake.Provide(cli, d.Name, d.Spec, rollout.SourceHosts(d.Existing, flake))
+}
+
+// expectedHost returns the host that a new VM would get, or "". The creation reports the errors, and works with any source node.
+func (d *VM) expectedHost(cli *cmdclient.Client) string {
+	// A repeated request must be the same as the first, which may have created the VM.
+	if cli.Flags.RequestID != "" {
+		if vm, err := cli.GetVM(d.Name); err == nil {
+			return vm.Spec.GetFlake().GetSourceNode()
+		}
+	}
+	if d.TakeOver != nil {
+		return d.TakeOver.Node
+	}
+
+	create := &blixardv1.CreateVMRequest{Name: d.Name, Project: d.Project, Spec: d.Spec, ReuseOriginals: d.ReuseOriginals}
+	change := &blixardv1.VMChange{Request: &blixardv1.VMChange_Create{Create: create}}
+	plan, err := cli.API.VM.PlanVMs(cli.Context(), &blixardv1.PlanVMsRequest{Changes: []*blixardv1.VMChange{change}})
+	if err != nil || len(plan.Outcomes) != 1 {
+		return ""
+	}
+	return plan.Outcomes[0].Node
+}
+
+// EvaluateFlakes gives drafts the systems of their flakes, and sends no file. It leaves out the drafts that have the
+// system for their reference, attribute and imports.
+func EvaluateFlakes(cli *cmdclient.Client, drafts ...*VM) error {
+	// The VMs of one request are evaluated at the same time.
+	type batch struct{ ref, require string }
+	var order []batch
+	batches := map[batch][]*VM{}
+	for _, d := range drafts {
+		if !d.needsEvaluation() {
+			continue
+		}
+		ref, err := d.checkFlake()
+		if err != nil {
+			return err
+		}
+
+		key := batch{ref, output.Labels(d.Spec.Require)}
+		if batches[key] == nil {
+			order = append(order, key)
+		}
+		batches[key] = append(batches[key], d)
+	}
+
+	flakes := map[string]*Flake{}
+	for _, key := range order {
+		if flakes[key.ref] == nil {
+			flakes[key.ref] = NewFlake(key.ref, batches[key][0].FlakeOptions)
+		}
+		if err := evaluateBatch(cli, flakes[key.ref], batches[key]); err != nil {
+			return err
+		}
+	}
 	return nil
 }
 
-// needsEvaluation reports whether a draft has a flake whose values a host must read.
 func (d *VM) needsEvaluation() bool {
 	flake := d.Spec.GetFlake()
-	if flake == nil || flake.GetClosure() != nil {
-		return false
-	}
-	if d.Existing != nil && !d.hasNewFlake {
+	if flake.GetRef() == "" { // the spec must have the system itself
 		return false
 	}
 
-	old := d.Existing.GetSpec()
-	if old == nil {
-		return true
+	inputs := func(f *blixardv1.Flake) *blixardv1.Flake {
+		return &blixardv1.Flake{Ref: f.GetRef(), Attribute: f.GetAttribute(), Imports: f.GetImports()}
 	}
-	// The server rejects a change of the kind of VM, so an evaluation would only delay that.
-	return old.GetFlake() != nil || old.GetNixos() != nil
+	return !proto.Equal(inputs(flake), inputs(d.evaluated))
+}
+
+// checkFlake finds the mistakes that show before the evaluation, and returns the reference with an absolute path.
+func (d *VM) checkFlake() (string, error) {
+	flake := d.Spec.GetFlake()
+	flake.StorePath = ""
+	flake.Config = nil
+	if invalid := resource.ValidateVM(d.Name, d.Labels, d.Spec); invalid != nil && invalid.MessageKey != text.FlakeMissing.Name {
+		return "", d.Locate(invalid)
+	}
+	if strings.Contains(flake.Ref, "#") {
+		return "", d.Locate(&blixardv1.Error{Field: "spec.flake.ref", Message: "the reference has a '#'", Advice: "move the rest to flake.attribute"})
+	}
+
+	local, isLocal := nixflake.ParseLocalRef(flake.Ref)
+	if !isLocal {
+		return flake.Ref, checkFlakeRef("flake.ref "+flake.Ref, flake.Ref)
+	}
+	path := local.Path
+	if !filepath.IsAbs(path) {
+		path = filepath.Join(d.dir, path)
+	}
+	path, err := filepath.Abs(path)
+	if err != nil {
+		return "", fmt.Errorf("find the flake %s: %w", flake.Ref, err)
+	}
+	local.Path = path
+	return local.String(), nil
+}
+
+// evaluateBatch evaluates drafts that require the same labels.
+func evaluateBatch(cli *cmdclient.Client, flake *Flake, drafts []*VM) error {
+	req := &blixardv1.EvaluateFlakeRequest{
+		Require:    drafts[0].Spec.Require,
+		Attributes: map[string]string{},
+		Imports:    map[string]*blixardv1.ImportedPaths{},
+	}
+	for _, d := range drafts {
+		req.Attributes[d.Name] = d.Spec.GetFlake().Attribute
+		req.Imports[d.Name] = &blixardv1.ImportedPaths{Paths: d.Spec.GetFlake().Imports}
+	}
+	result, err := flake.Evaluate(cli, req)
+	if err != nil {
+		return err
+	}
+
+	for _, d := range drafts {
+		i := slices.IndexFunc(result.VMs, func(vm *blixardv1.FlakeVM) bool { return vm.Name == d.Name })
+		if i < 0 {
+			return fmt.Errorf("the evaluation has not returned the VM %s", d.Name)
+		}
+		vm := result.VMs[i]
+		if vm.Spec.GetFlake().StorePath == "" {
+			return OtherSystemError(vm)
+		}
+
+		changesOnlyImports := d.KeepsOptions || d.evaluated.GetRef() == d.Spec.GetFlake().Ref
+		if len(vm.Options) > 0 && !changesOnlyImports {
+			flake.Warn(cli, "Only 'blixard deploy' of the flake applies %s.", strings.Join(vm.Options, ", "))
+		}
+		flake.WarnAboutVM(cli, vm, d.Existing, d.TakeOver != nil)
+
+		d.Spec.Source = vm.Spec.Source
+		d.Flake = flake
+		d.BuildInputs = vm.BuildInputs
+		d.evaluated = proto.CloneOf(d.Spec.GetFlake())
+	}
+	return nil
+}
+
+// OtherSystemError returns the error for a VM that was not evaluated, because the hosts have another architecture.
+func OtherSystemError(vm *blixardv1.FlakeVM) *failure.Failure {
+	return &failure.Failure{
+		Code: failure.ExitConflict,
+		What: output.OneLine(fmt.Sprintf("the VM %s is for %s, and the hosts have another system", vm.Name, vm.System)),
+		Next: "require a label of suitable hosts with --require KEY=VALUE or blixard.vms.NAME.require; a deploy can also --skip the VM",
+	}
 }
 
 // ParseTakeOver returns the directory of a VM for --take-over NODE[:DIR], or nil.

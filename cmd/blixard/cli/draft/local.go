@@ -43,7 +43,9 @@ func WhyNotShareable(cli *cmdclient.Client, d *VM, share *blixardv1.Share) (why 
 
 	// Only the node can tell whether it accepts the share, so it validates a VM that has nothing else.
 	trial := &blixardv1.VMSpec{Source: d.Spec.Source, Shares: []*blixardv1.Share{share}}
-	_, err = cli.API.VM.CreateVM(cli.Context(), &blixardv1.CreateVMRequest{NamePrefix: "trial-", Spec: trial, ValidateOnly: true})
+	// The real request reports an imported path. Here it would turn the share into a copy of the outdated files.
+	request := &blixardv1.CreateVMRequest{NamePrefix: "trial-", Spec: trial, ValidateOnly: true, ReuseOriginals: []string{share.Source}}
+	_, err = cli.API.VM.CreateVM(cli.Context(), request)
 	if client.ErrorDetail(err).GetMessageKey() == text.ContainerMissing.Name { // a deploy plans before it pulls
 		return "", nil
 	}

@@ -14,20 +14,18 @@ import (
 
 // The fields that refer to files. The field decides how a local file is checked before its upload.
 const (
-	Kernel      protoreflect.FullName = "blixard.v1.BootImage.kernel"
-	Initrd      protoreflect.FullName = "blixard.v1.BootImage.initrd"
-	DiskSource  protoreflect.FullName = "blixard.v1.Disk.source"
-	Lock        protoreflect.FullName = "blixard.v1.Pins.lock"
-	Files       protoreflect.FullName = "blixard.v1.MountedFiles.source" // a file or a directory
-	moduleFile  protoreflect.FullName = "blixard.v1.NixosModule.file"
-	packedFlake protoreflect.FullName = "blixard.v1.Flake.packed" // may be a directory
+	Kernel     protoreflect.FullName = "blixard.v1.BootImage.kernel"
+	Initrd     protoreflect.FullName = "blixard.v1.BootImage.initrd"
+	DiskSource protoreflect.FullName = "blixard.v1.Disk.source"
+	Lock       protoreflect.FullName = "blixard.v1.Pins.lock"
+	Files      protoreflect.FullName = "blixard.v1.MountedFiles.source" // a file or a directory
+	moduleFile protoreflect.FullName = "blixard.v1.NixosModule.file"
 )
 
 // maxFileBytes limits the size of files. The cluster would reject a larger file only after the upload.
 var maxFileBytes = map[protoreflect.FullName]int64{
-	moduleFile:  1 << 20,
-	Lock:        1 << 20,
-	packedFlake: nixflake.MaxPacked,
+	moduleFile: nixflake.MaxArtifactBytes,
+	Lock:       1 << 20,
 }
 
 // Refer returns the value of a field for a flag that names a file. [VM.ResolveImages] fills it.

@@ -1,7 +1,6 @@
 package draft
 
 import (
-	"bytes"
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
@@ -13,7 +12,6 @@ import (
 	"path/filepath"
 	"strings"
 
-	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/nixflake"
 	"github.com/blixard/blixard/rpc/api/nixsyntax"
@@ -23,7 +21,17 @@ import (
 
 // RenderFlake writes the flake of a VM to dir. An empty uid stands for the name. parser may be nil.
 func (d *VM) RenderFlake(ctx context.Context, clusterID, uid string, pins nixflake.Pins, parser *nixsyntax.Parser, dir string) error {
-	contents, err := d.ReadLocally()
+	if d.Spec.GetFlake() != nil {
+		return &failure.Failure{
+			Code: failure.ExitUsage,
+			What: "the VM has a flake of its own, so there is none to write",
+			Next: "'nix build' builds that flake; 'blixard vm get " + d.Name + " --spec' shows the derivation of an existing VM",
+		}
+	}
+	if d.Spec.GetNixos() == nil {
+		return failure.Usagef("the VM is not built by Nix: render needs nixos in the spec")
+	}
+	contents, err := d.readLocally()
 	if err != nil {
 		return err
 	}
@@ -35,9 +43,6 @@ func (d *VM) RenderFlake(ctx context.Context, clusterID, uid string, pins nixfla
 		uid = d.Name
 	}
 	files, err := nixflake.Render(clusterID, nixflake.VM{Name: d.Name, UID: uid, Spec: d.Spec}, pins)
-	if errors.Is(err, nixflake.ErrSource) {
-		return failure.Usagef("the VM is not built by Nix: render needs nixos or flake in the spec")
-	}
 	if err != nil {
 		return err
 	}
@@ -65,9 +70,9 @@ func (d *VM) checkSyntax(ctx context.Context, parser *nixsyntax.Parser, files []
 	return err
 }
 
-// ReadLocally resolves the artifacts of a draft from local files, and returns their contents by
+// readLocally resolves the artifacts of a draft from local files, and returns their contents by
 // digest.
-func (d *VM) ReadLocally() (map[string][]byte, error) {
+func (d *VM) readLocally() (map[string][]byte, error) {
 	contents := map[string][]byte{}
 	for _, r := range d.refs() {
 		content, err := r.readLocal()
@@ -95,19 +100,12 @@ func (r ref) readLocal() ([]byte, error) {
 	}
 	defer f.Close()
 
-	content, err := io.ReadAll(io.LimitReader(f, nixflake.MaxPacked+1))
-	if err != nil {
-		return nil, err
-	}
-	if len(content) > nixflake.MaxPacked {
-		return nil, errors.New("the file is larger than " + output.Bytes(nixflake.MaxPacked))
-	}
-	return content, nil
+	return io.ReadAll(f) // openLocal limits the size of a module
 }
 
 // generatedNames are the top-level entries that 'vm render' and 'modules' write. They are replaced
 // as a whole, so a module that was removed from the spec also leaves the directory.
-var generatedNames = []string{"flake.nix", "flake.lock", "modules", nixflake.ModulesDir, nixflake.SourceDir,
+var generatedNames = []string{"flake.nix", "flake.lock", "modules", nixflake.ModulesDir,
 	"flake-module.nix", "checks-module.nix", "core", "profiles", "host"}
 
 // WriteFiles writes files to dir, which must be missing, empty, or the output of an earlier call.
@@ -117,17 +115,11 @@ func WriteFiles(dir string, files []nixflake.File, contents map[string][]byte) e
 	}
 
 	for _, file := range files {
-		var err error
-		path := filepath.Join(dir, filepath.FromSlash(file.Path))
-		switch {
-		case file.Unpack:
-			err = unpackTo(path, contents[file.Digest])
-		case file.Digest != "":
-			err = durable.WriteFileWithParents(path, contents[file.Digest], 0o644)
-		default:
-			err = durable.WriteFileWithParents(path, []byte(file.Text), 0o644)
+		content := []byte(file.Text)
+		if file.Digest != "" {
+			content = contents[file.Digest]
 		}
-		if err != nil {
+		if err := durable.WriteFileWithParents(filepath.Join(dir, filepath.FromSlash(file.Path)), content, 0o644); err != nil {
 			return fmt.Errorf("write %s of the flake: %w", file.Path, err)
 		}
 	}
@@ -155,16 +147,4 @@ func removeEarlierOutput(dir string) error {
 		}
 	}
 	return nil
-}
-
-// unpackTo writes the files of a packed flake to dir.
-func unpackTo(dir string, packed []byte) error {
-	return nixflake.Unpack(bytes.NewReader(packed), func(name string, executable bool, content []byte) error {
-		mode := fs.FileMode(0o644)
-		if executable {
-			mode = 0o755
-		}
-		path := filepath.Join(dir, filepath.FromSlash(name))
-		return durable.WriteFileWithParents(path, content, mode)
-	})
 }

@@ -55,7 +55,7 @@ func (r ref) resolve(cli *cmdclient.Client, resolveLocal localResolver) (*blixar
 	}
 
 	f, summary, err := r.openLocal()
-	if errors.Is(err, os.ErrNotExist) && r.Field != packedFlake {
+	if errors.Is(err, os.ErrNotExist) {
 		return r.findByName(cli)
 	}
 	if err != nil {

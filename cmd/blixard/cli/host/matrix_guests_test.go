@@ -41,6 +41,27 @@ func evaluateJSON(t *testing.T, result any, args ...string) {
 	}
 }
 
+// evaluatedGuest is the value of testdata/guests.nix.
+type evaluatedGuest struct {
+	Script, Derivation string
+	Problems           []string
+	Config             *nixflake.Config
+	Imports            []*blixardv1.ImportedPath
+}
+
+// evaluateGuest evaluates a guest of testdata/guests.nix with a version of microvm.nix. Each import has 8 MiB.
+func evaluateGuest(t *testing.T, pin, name string) (guest evaluatedGuest) {
+	t.Helper()
+	root, _ := filepath.Abs(repository)
+	evaluateJSON(t, &guest, "--impure", "--expr", fmt.Sprintf(
+		`import %[1]s/testdata/guests.nix { nixpkgs = builtins.storePath %s; microvm = builtins.storePath %s; modules = %[1]s/nixflake/modules; name = %[4]q; }`,
+		root, matrixInput(t, "nixpkgs"), matrixInput(t, pin), name))
+	for _, imported := range guest.Imports {
+		imported.SizeBytes = 8 * blixardv1.MiB
+	}
+	return guest
+}
+
 // The plan and the host read from the guests in testdata/guests.nix what their real runners do.
 func TestMatrixGuests(t *testing.T) {
 	for name, want := range map[string]struct {
@@ -64,26 +85,21 @@ func TestMatrixGuests(t *testing.T) {
 		"own-arguments": {
 			memoryMiB: 512, asksForKVM: true,
 			paths: []string{"/dev/zvol/tank/demo", "/srv/mail", "/run/secrets/token"}, hostShares: []string{"/srv/mail"},
-			otherStorage: []string{"/dev/zvol/tank/demo", "data", "/srv/mail", "extraArgsScript"}, hasDirectory: true,
+			otherStorage: []string{"extraArgsScript"}, hasDirectory: true,
 		},
-		"own-disks": {memoryMiB: 512, volumes: 1},
+		"own-disks":       {memoryMiB: 512, volumes: 1},
+		"named-interface": {memoryMiB: 512, asksForKVM: true},
+		"imports":         {memoryMiB: 512, asksForKVM: true, socket: ".7889b9afdff6ad7b.sock", volumes: 5, paths: []string{"/srv/media"}},
 		"images": {
 			memoryMiB: 512, asksForKVM: true, volumes: 3,
 			otherStorage: []string{"given.img"}, hasDirectory: true, replaced: []string{"overlay.img"},
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			root, _ := filepath.Abs(repository)
-			var guest struct {
-				Script   string
-				Problems []string
-				Config   *nixflake.Config
-			}
-			evaluateJSON(t, &guest, "--impure", "--expr", fmt.Sprintf(
-				`import %[1]s/testdata/guests.nix { nixpkgs = builtins.storePath %s; microvm = builtins.storePath %s; modules = %[1]s/nixflake/modules; name = %[4]q; }`,
-				root, matrixInput(t, "nixpkgs"), matrixInput(t, "microvm"), name))
-			config, err := guest.Config.Record()
-			if err != nil || len(guest.Problems) > 0 || config.MemoryMiB() != want.memoryMiB || !slices.Equal(config.HostPaths, want.paths) {
+			guest := evaluateGuest(t, "microvm", name)
+			config, err := guest.Config.Record(guest.Imports)
+			spec := &blixardv1.VMSpec{Source: &blixardv1.VMSpec_Flake{Flake: &blixardv1.Flake{Config: config}}}
+			if err != nil || len(guest.Problems) > 0 || config.MemoryMiB() != want.memoryMiB || !slices.Equal(bootspec.HostPaths(spec), want.paths) {
 				t.Errorf("%v, %q: %v", err, guest.Problems, config)
 			}
 
@@ -108,10 +124,11 @@ func TestMatrixGuests(t *testing.T) {
 				t.Errorf("the volumes are %v, and the other storage is %q", config.Volumes, config.OtherStorage)
 			}
 			for _, v := range config.Volumes {
-				checkFormat(t, runner, v.Image, v.SizeMiB())
+				if v.Origin == nil {
+					checkFormat(t, runner, v.Image, v.SizeMiB())
+				}
 			}
 
-			spec := &blixardv1.VMSpec{Source: &blixardv1.VMSpec_Flake{Flake: &blixardv1.Flake{Config: config}}}
 			if bootspec.HasDirectory(spec) != want.hasDirectory {
 				t.Errorf("the disks are %v", bootspec.OwnDisks(spec))
 			}

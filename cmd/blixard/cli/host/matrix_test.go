@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
@@ -13,7 +12,7 @@ import (
 	"google.golang.org/protobuf/encoding/prototext"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/blixard/blixard/nixflake"
+	"github.com/blixard/blixard/nixflake/eval"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/durable"
 )
@@ -58,58 +57,44 @@ func writeProjectFlake(t *testing.T) string {
 
 func TestMatrixProject(t *testing.T) {
 	dir := writeProjectFlake(t)
-	local, err := OpenBuilder(os.Getenv("BLIXARD_NIX"))
+	flake, err := eval.Evaluator{Run: eval.Local(os.Getenv("BLIXARD_NIX")), Jobs: 2}.Open(t.Context(), dir)
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer local.Close()
-	e, err := local.EvaluateFlake(t.Context(), dir, nil)
-	if err != nil || e.Project != "shop" || len(e.Vms) != 3 {
-		t.Fatalf("the project %q has %d VMs: %v", e.Project, len(e.Vms), err)
+	e, err := flake.Evaluate(t.Context(), eval.Query{System: "x86_64-linux"})
+	if err != nil || e.Summary.Project != "shop" || len(e.Summary.Broken) > 0 || len(e.VMs) != 3 {
+		t.Fatalf("%.2000v: %v", e, err)
 	}
-	if !slices.ContainsFunc(e.Vms[2].BuildInputs, func(p string) bool { return strings.HasPrefix(p, "nginx 1.") }) {
-		t.Errorf("web is built from %q", e.Vms[2].BuildInputs)
+	if !slices.ContainsFunc(e.VMs[2].BuildInputs, func(p string) bool { return strings.HasPrefix(p, "nginx 1.") }) {
+		t.Errorf("web is built from %q", e.VMs[2].BuildInputs)
 	}
 	healthyDB := &blixardv1.Dependency{Name: "db", Condition: blixardv1.DependencyCondition_DEPENDENCY_CONDITION_HEALTHY}
-	if got := e.Vms[2].DependsOn; len(got) != 1 || !proto.Equal(got[0], healthyDB) {
+	if got := e.VMs[2].DependsOn; len(got) != 1 || !proto.Equal(got[0], healthyDB) {
 		t.Errorf("web depends on %v", got)
-	}
-
-	// The flake that a host builds accepts the evaluated values.
-	mail := proto.CloneOf(e.Vms[1].Spec)
-	mail.GetFlake().From = &blixardv1.Flake_Ref{Ref: "path:" + dir}
-	files, err := nixflake.Render("c", nixflake.VM{Name: "mail", Spec: mail}, nixflake.Pins{})
-	if err != nil {
-		t.Fatal(err)
-	}
-	rendered := t.TempDir()
-	for _, f := range files {
-		putFile(t, filepath.Join(rendered, f.Path), f.Text)
-	}
-	if path := runMatrixNix(t, "eval", "--raw", "path:"+rendered+"#mail.outPath"); string(path) != mail.GetFlake().StorePath {
-		t.Errorf("a host would build %s, and the plan has %s", path, mail.GetFlake().StorePath)
 	}
 
 	for i, text := range []string{
 		`flake { attribute: "db" config { hypervisor: HYPERVISOR_FIRECRACKER vcpus: 1 memory_bytes: 0x30000000 disk_bytes: 0x80000000
 			volumes { image: "root.img" size_bytes: 0x80000000 } } }`,
 		`flake { attribute: "nixosConfigurations.host.config.microvm.vms.mail" config { hypervisor: HYPERVISOR_QEMU vcpus: 1 memory_bytes: 0x20000000
-			host_paths: "/srv/mail" other_storage: "/srv/mail" has_interfaces: true ports { host_port: 2525 guest_port: 25 protocol: PROTOCOL_TCP } } }`,
+			mounts { source: "/srv/mail" kind: MOUNT_KIND_VIRTIOFS mount_point: "/var/mail" } has_interfaces: true ports { host_port: 2525 guest_port: 25 protocol: PROTOCOL_TCP } } }`,
 		`flake { attribute: "web" config { hypervisor: HYPERVISOR_CLOUD_HYPERVISOR vcpus: 2 memory_bytes: 0x40000000 host_interfaces: ["vm-web", "vm-web2"]
 			has_interfaces: true stateless: true } }
 			copies: 2 backup: "hourly" domains: "shop.example.org"
 			require { key: "zone" value: "a" } health { tcp { host: "10.0.0.5" port: 80 } interval { seconds: 5 } }`,
 	} {
-		got := e.Vms[i].Spec
+		got := e.VMs[i].Spec
 		want := &blixardv1.VMSpec{}
-		got.GetFlake().From = nil
+		got.GetFlake().Ref = ""
+		got.GetFlake().Derivation = ""
 		got.GetFlake().StorePath = ""
 		if err := prototext.Unmarshal([]byte(text), want); err != nil || !proto.Equal(got, want) {
-			t.Errorf("%s has %v, want %v (%v)", e.Vms[i].Name, got, want, err)
+			t.Errorf("%s has %v, want %v (%v)", e.VMs[i].Name, got, want, err)
 		}
 	}
-	_, err = local.EvaluateFlake(t.Context(), dir+"#failing.typo", nil)
-	if want := "the evaluation of the VM typo failed: Failed assertions: - the port is missing"; err == nil || !strings.HasPrefix(err.Error(), want) {
+	typo := &blixardv1.EvaluateFlakeRequest{Attributes: map[string]string{"typo": "failing.typo"}}
+	_, err = flake.Evaluate(t.Context(), eval.Query{System: "x86_64-linux", Request: typo})
+	if want := "the evaluation of typo failed: Failed assertions: - the port is missing"; err == nil || !strings.HasPrefix(err.Error(), want) {
 		t.Errorf("%v, want %s", err, want)
 	}
 }

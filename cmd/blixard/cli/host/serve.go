@@ -49,7 +49,7 @@ type ServeCmd struct {
 	Allow        []string          `env:"BLIXARD_ALLOW" placeholder:"KIND" help:"${allow_help}"`
 	Init         bool              `env:"BLIXARD_INIT" hidden:"" help:"Create a cluster of only this node, unless the node is in one."`
 	AllowPath    []string          `env:"BLIXARD_ALLOW_PATHS" placeholder:"DIR" help:"Directory that VMs may share. Repeatable."`
-	SharedPath   []string          `env:"BLIXARD_SHARED_PATHS" placeholder:"DIR" help:"Directory that is one file system on all hosts that name it. Repeatable."`
+	SharedPath   []string          `env:"BLIXARD_SHARED_PATHS" placeholder:"DIR" help:"Directory with the same files on all hosts that name it; if VMs write it, one file system. Repeatable."`
 	AllowInput   []string          `env:"BLIXARD_ALLOW_INPUTS" placeholder:"PATH|HOST" help:"${allow_input_help}"`
 	Registry     []string          `env:"BLIXARD_REGISTRIES" placeholder:"HOST[:PORT]" help:"${registry_help}"`
 	LogLevel     string            `env:"BLIXARD_LOG_LEVEL" placeholder:"LEVEL" help:"Log level: debug, info, warn or error (default info)."`

@@ -8,7 +8,7 @@ import (
 
 type buildCmd struct {
 	Names    []string `arg:"" name:"name" help:"Names of VMs." predictor:"vm"`
-	Refresh  bool     `help:"Rebuild with the newest version of all flake inputs."`
+	Refresh  bool     `help:"Rebuild a NixOS spec with the present pins, and the newest version of other inputs."`
 	Prebuild *uint32  `placeholder:"N" help:"Number of additional hosts that keep the build ready."`
 	Now      bool     `help:"Restart the VMs with the new build."`
 }

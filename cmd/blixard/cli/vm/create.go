@@ -9,6 +9,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/cli/output/vmview"
 	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/core/vmspec"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
@@ -19,6 +20,7 @@ type createCmd struct {
 	File     []string `short:"f" sep:"none" placeholder:"FILE" help:"${create_file_help}" predictor:"file"`
 	DryRun   bool     `help:"Check the request, and change nothing."`
 	TakeOver string   `placeholder:"NODE[:DIR]" help:"With --flake: start on this host, with the files of DIR/NAME (default /var/lib/microvms)."`
+	Unshare  []string `sep:"none" placeholder:"PATH" help:"With --take-over: copy this share or image of the host into a disk. Repeatable."`
 
 	SourceFlags `group:"What the VM runs:"`
 	SpecFlags
@@ -55,14 +57,23 @@ func (c *createCmd) createAll(cli *cmdclient.Client, drafts []*draft.VM) error {
 		return err
 	}
 
-	prepare := func(name string) error { return draft.Prepare(cli, byName[name]) }
+	if err := draft.EvaluateFlakes(cli, drafts...); err != nil {
+		return err
+	}
+	if err := c.addImports(cli, drafts[0]); err != nil {
+		return err
+	}
+
+	prepare := func(name string) error { return c.prepare(cli, byName[name]) }
 	create := func(id, name string) (*blixardv1.VM, error) { return create(cli, id, byName[name], c.DryRun) }
 	if c.DryRun {
 		return validateVMs(cli, "created", names, prepare, create)
 	}
 
 	goal := func(vm *blixardv1.VM) []blixardv1.VMCondition {
+		const isNew = true
 		warnWithoutCPUWeights(cli, vm)
+		cli.WarnOfTies(vm, isNew)
 		return untilCopied(cli, vm, cmdclient.VMStarted)
 	}
 	if len(names) == 1 {
@@ -79,13 +90,50 @@ func (c *createCmd) createAll(cli *cmdclient.Client, drafts []*draft.VM) error {
 	return cli.CreateAll(names, request, explain, goal)
 }
 
-// untilCopied appends the wait for new copies of a VM's data to some conditions.
+// addImports gives an evaluated draft the system in which disks replace the paths of --unshare.
+func (c *createCmd) addImports(cli *cmdclient.Client, d *draft.VM) error {
+	if len(c.Unshare) == 0 {
+		return nil
+	}
+	if d.TakeOver == nil || d.Spec.GetFlake() == nil {
+		return failure.Usagef("--unshare requires --flake and --take-over; for an existing VM, use 'blixard vm unshare'")
+	}
+
+	importer := draft.Importer{Name: d.Name, Flake: d.Spec.GetFlake(), TakeOver: d.TakeOver}
+	imports, err := importer.Plan(cli, cmdclient.CleanPaths(c.Unshare))
+	if err != nil {
+		return err
+	}
+	draft.DescribeImports(cli.Err, d.Name, imports)
+
+	d.KeepsOptions = true // the first evaluation has warned
+	d.Spec.GetFlake().Imports = draft.WithImports(nil, imports)
+	return draft.EvaluateFlakes(cli, d)
+}
+
+// prepare uploads the files of a draft. A flake is sent only for a VM that the cluster accepts.
+func (c *createCmd) prepare(cli *cmdclient.Client, d *draft.VM) error {
+	d.DryRun = c.DryRun
+	isRepeated := cli.Flags.RequestID != "" // the VM may exist
+	if d.Flake != nil && !c.DryRun && !isRepeated {
+		const validateOnly = true
+		if _, err := create(cli, "", d, validateOnly); err != nil {
+			return err
+		}
+	}
+	return draft.Prepare(cli, d)
+}
+
+// untilCopied appends the wait for new copies of a VM's data and of its Nix system to some conditions.
 // A cluster that is too small for a failover causes a warning.
 func untilCopied(cli *cmdclient.Client, vm *blixardv1.VM, conditions ...blixardv1.VMCondition) []blixardv1.VMCondition {
-	if !vmview.HasCopies(vm) {
+	spec := vm.GetEffectiveSpec()
+	switch {
+	case vmview.HasCopies(vm):
+		cli.WarnWithoutFailover(spec.GetCopies())
+	case !vmspec.NixBuilt(spec) || vmspec.WaitsForHost(spec):
 		return conditions
 	}
-	cli.WarnWithoutFailover(vm.GetEffectiveSpec().GetCopies())
 	return append(conditions, cmdclient.VMCopied)
 }
 
@@ -109,6 +157,8 @@ func createRequest(requestID string, d *draft.VM) *blixardv1.CreateVMRequest {
 		Annotations: d.Annotations,
 		Spec:        d.Spec,
 		TakeOver:    d.TakeOver,
+
+		ReuseOriginals: d.ReuseOriginals,
 	}
 }
 
@@ -121,10 +171,16 @@ func (c *createCmd) readDrafts(t *output.Terminal) ([]*draft.VM, error) {
 	// These are the only flags that -f allows.
 	allowed := createCmd{File: c.File, DryRun: c.DryRun}
 	allowed.Pull = c.Pull
+	allowed.ReuseFlag = c.ReuseFlag
 	if !reflect.DeepEqual(allowed, *c) {
 		return nil, failure.Usagef("-f contains the whole VM, and can't be combined with a name or other flags")
 	}
-	return readAllSpecs(c.File, t)
+
+	drafts, err := readAllSpecs(c.File, t)
+	for _, d := range drafts {
+		d.ReuseOriginals = c.Originals()
+	}
+	return drafts, err
 }
 
 func readAllSpecs(files []string, t *output.Terminal) (all []*draft.VM, err error) {

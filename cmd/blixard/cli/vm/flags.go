@@ -44,11 +44,12 @@ type SpecFlags struct {
 	LabelFile []string `sep:"none" placeholder:"FILE" help:"File with one label per line. Repeatable." predictor:"file"`
 	Set       []string `sep:"none" placeholder:"KEY=VALUE" help:"${spec_set_help}"`
 
-	NetworkFlags   `group:"Networks:"`
-	StorageFlags   `group:"Storage:"`
-	PolicyFlags    `group:"Restarts and placement:"`
-	HealthFlags    `group:"Health:"`
-	ContainerFlags `group:"Only for container images:"`
+	NetworkFlags        `group:"Networks:"`
+	StorageFlags        `group:"Storage:"`
+	cmdclient.ReuseFlag `group:"Storage:"`
+	PolicyFlags         `group:"Restarts and placement:"`
+	HealthFlags         `group:"Health:"`
+	ContainerFlags      `group:"Only for container images:"`
 
 	// The work that apply leaves for complete.
 	localMounts []localMount
@@ -69,6 +70,7 @@ func (f *SpecFlags) apply(d *draft.VM) error {
 		f.applyLabels,
 		f.applyNetworks,
 		f.applyStorage,
+		f.applyReuse,
 		f.applyContainer, // after applyStorage, where --mount may add to --tmpfs
 		f.applyPolicies,
 		f.applyHealth,
@@ -81,6 +83,8 @@ func (f *SpecFlags) apply(d *draft.VM) error {
 	}
 	return nil
 }
+
+func (f *SpecFlags) applyReuse(d *draft.VM) error { return d.Reuse(f.Originals()) }
 
 // realChange is the value of the parameter validateOnly for a change that takes effect.
 const realChange = false

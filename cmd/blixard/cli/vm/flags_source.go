@@ -12,9 +12,10 @@ import (
 
 // SourceFlags select the system that a VM runs, in 'vm create' and 'vm update'. The source of run is its argument.
 type SourceFlags struct {
-	Image    string  `placeholder:"NAME" help:"Container image, such as nginx:1.29. Arguments after -- replace its command." predictor:"image"`
-	Flake    string  `placeholder:"REF[#ATTR]" help:"${spec_flake_help}"`
-	Prebuild *uint32 `placeholder:"N" help:"Number of additional hosts that keep the Nix build ready (default 0)."`
+	Image        string  `placeholder:"NAME" help:"Container image, such as nginx:1.29. Arguments after -- replace its command." predictor:"image"`
+	Flake        string  `placeholder:"REF[#ATTR]" help:"${spec_flake_help}"`
+	Prebuild     *uint32 `placeholder:"N" help:"Number of additional hosts that keep the Nix build ready (default 1)."`
+	BackupSystem *bool   `negatable:"" help:"Include the system that Nix has built in the backups (default true)."`
 	BootFlags
 	Process bool `help:"Run the program after -- without isolation instead of a VM."`
 }
@@ -39,6 +40,7 @@ func (f *SourceFlags) applySource(d *draft.VM, argv []string) error {
 	}
 
 	draft.SetIfGiven(&d.Spec.Prebuild, f.Prebuild)
+	d.Spec.BackupSystem = cmp.Or(f.BackupSystem, d.Spec.BackupSystem)
 
 	switch {
 	case f.Image != "":

@@ -16,12 +16,13 @@ type rollbackCmd struct {
 	Name string `arg:"" help:"Name of the VM." predictor:"vm"`
 	To   uint32 `placeholder:"GENERATION" help:"Generation shown by 'blixard vm history' (default: the previous one)."`
 	Now  bool   `help:"Restart the VM with that spec."`
+	cmdclient.ReuseFlag
 }
 
 func (c *rollbackCmd) Run(cli *cmdclient.Client) error {
 	return cli.ChangeVMs("rollback", []string{c.Name}, nil, func(id, name string) (*blixardv1.VM, error) {
 		old, _ := cli.GetVM(name) // the rollback reports an error
-		request := &blixardv1.RollbackVMRequest{RequestId: id, Name: name, Generation: c.To, Restart: c.Now}
+		request := &blixardv1.RollbackVMRequest{RequestId: id, Name: name, Generation: c.To, Restart: c.Now, ReuseOriginals: c.Originals()}
 		vm, err := cli.API.VM.RollbackVM(cli.Context(), request)
 		warnAboutNewRm(cli, old, vm)
 		reportWritableLayer(cli, old, vm, realChange)
@@ -123,10 +124,7 @@ func sourceText(spec *blixardv1.VMSpec) string {
 }
 
 func flakeText(flake *blixardv1.Flake) string {
-	from := flake.GetRef()
-	if packed := flake.GetPacked(); packed != nil {
-		from = "packed " + shortDigest(packed)
-	}
+	from := output.OneLine(flake.GetRef())
 	if attribute := flake.GetAttribute(); attribute != "" {
 		from += "#" + attribute
 	}

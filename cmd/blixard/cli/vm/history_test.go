@@ -19,7 +19,7 @@ func TestHistoryTable(t *testing.T) {
 		Status: &blixardv1.VMStatus{Node: "n1", Phase: blixardv1.VMPhase_VM_PHASE_RUNNING, Generation: 2, ReadyGeneration: 2}}
 	generations := []*blixardv1.VMGeneration{{Generation: 3, Spec: spec}, {
 		Generation: 2, Spec: &blixardv1.VMSpec{MemoryBytes: 512 << 20, Source: &blixardv1.VMSpec_Flake{Flake: &blixardv1.Flake{
-			Attribute: "web", From: &blixardv1.Flake_Packed{Packed: &blixardv1.ImageRef{Digest: strings.Repeat("a", 64)}}}}},
+			Attribute: "web", Ref: "/home/me/infra"}}},
 		Build: &blixardv1.VMBuild{Path: "/nix/store/abc-web", SizeBytes: 1 << 30}, ReplaceTime: timestamppb.New(now.Add(-time.Hour)),
 	}}
 	var b bytes.Buffer
@@ -29,7 +29,7 @@ func TestHistoryTable(t *testing.T) {
 	want := `
 GENERATION   STATE              WHAT                              MEMORY   SIZE      REPLACED   RUNNER
 3            newest, building   nixos webserver, 1 custom     1024Mi   -         -          -
-2            running            flake packed sha256:aaaaaaaaaaaa#web   512Mi    1.0 GiB   60m        /nix/store/abc-web
+2            running            flake /home/me/infra#web   512Mi    1.0 GiB   60m        /nix/store/abc-web
 'blixard vm rollback web [--to GENERATION]' restores an earlier spec.
 `
 	if strings.Join(strings.Fields(b.String()), " ") != strings.Join(strings.Fields(want), " ") {

@@ -25,7 +25,18 @@ import (
 )
 
 type unshareCmd struct {
-	Name string `arg:"" help:"Name of the VM." predictor:"vm"`
+	Name  string   `arg:"" help:"Name of the VM." predictor:"vm"`
+	Paths []string `arg:"" optional:"" name:"path" help:"For a flake: the sources of the shares and the images to copy (default: all writable ones, except shares below /run)."`
+
+	Flake  string         `placeholder:"REF" help:"Flake of the VM's present system (default: the one from which it was deployed)."`
+	Size   *specfile.Size `placeholder:"SIZE" help:"For a flake: size of each disk (default: twice the data, and at least 1GiB more). Also grows an imported disk."`
+	DryRun bool           `help:"Check the paths, and change nothing."`
+}
+
+func (*unshareCmd) Help() string {
+	return "The VM of a flake gets a disk at the mount point of each share, and of each image with an absolute path. " +
+		"The flake needs no change, and later deploys keep the disks. Name the paths if media or secrets should stay shares.\n\n" +
+		"A container gets volumes in place of the local directories that it shares live."
 }
 
 func isLiveShare(share *blixardv1.Share) bool { return share.User != "" }
@@ -66,8 +77,18 @@ func (c *unshareCmd) Run(cli *cmdclient.Client) error {
 	if err != nil {
 		return err
 	}
+	if vm.Spec.GetFlake() != nil {
+		return c.unshareFlake(cli, vm)
+	}
+
+	if len(c.Paths) > 0 || c.Flake != "" || c.Size != nil {
+		return failure.Usagef("paths, --flake and --size are for the VM of a flake, and %s is not one", c.Name)
+	}
 	if err := checkUnshare(cli, vm); err != nil {
 		return err
+	}
+	if c.DryRun {
+		return showValid(cli, vm, "changed")
 	}
 	if err := cli.Confirm("Stop " + c.Name + ", and copy its shared directories into volumes?"); err != nil {
 		return err

@@ -15,6 +15,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/core/access"
 	"github.com/blixard/blixard/core/vmspec"
+	"github.com/blixard/blixard/nixflake"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm/bootspec"
@@ -51,6 +52,9 @@ func (c *updateCmd) Run(cli *cmdclient.Client) error {
 		return err
 	}
 	if drafts != nil {
+		if err := evaluateFlakesOfFiles(cli, drafts, c.Originals()); err != nil {
+			return err
+		}
 		return c.updateAll(cli, drafts)
 	}
 
@@ -98,6 +102,7 @@ func (c *updateCmd) readDrafts(t *output.Terminal) ([]*draft.VM, error) {
 func (c *updateCmd) hasSpecFlags() bool {
 	without := updateCmd{Name: c.Name, File: c.File, DryRun: c.DryRun, Now: c.Now}
 	without.Pull = c.Pull
+	without.ReuseFlag = c.ReuseFlag
 	return !reflect.DeepEqual(without, *c)
 }
 
@@ -106,7 +111,7 @@ func (c *updateCmd) checkFlagsHaveChange() error {
 	if c.Name == "" {
 		return failure.Usagef("the name of the VM is missing: name the VM and what to change, or use -f FILE")
 	}
-	if c.hasSpecFlags() || c.Pull != nil {
+	if c.hasSpecFlags() || c.Pull != nil || len(c.ReuseOriginal) > 0 {
 		return nil
 	}
 
@@ -162,6 +167,9 @@ func (c *updateCmd) updateAll(cli *cmdclient.Client, drafts []*draft.VM) error {
 			warnWithoutCPUWeights(cli, vm)
 		}
 
+		const isNew = false
+		cli.WarnOfTies(vm, isNew)
+
 		oldCopyCount := byName[vm.Name].Existing.GetEffectiveSpec().GetCopies()
 		changesCopyCount := c.Copies != nil || vm.GetEffectiveSpec().GetCopies() != oldCopyCount
 		if !changesCopyCount {
@@ -177,8 +185,34 @@ func (c *updateCmd) completeUpdate(cli *cmdclient.Client, d *draft.VM) error {
 	return c.complete(cli, d, c.DryRun)
 }
 
+// evaluateFlakesOfFiles evaluates the flakes that the drafts of files name, with the imports of their VMs.
+func evaluateFlakesOfFiles(cli *cmdclient.Client, drafts []*draft.VM, reused []string) error {
+	for _, d := range drafts {
+		d.ReuseOriginals = reused
+		if d.Spec.GetFlake() == nil {
+			continue
+		}
+		vm, err := cli.GetVM(d.Name)
+		if err != nil {
+			return err
+		}
+		d.Replace(vm)
+
+		// With several VMs, the flag may be meant for another one than the importer.
+		if len(drafts) > 1 {
+			draft.WarnOfKeptImports(cli.Err, d.Name, draft.ReturnedPaths(vm, d.Spec.GetFlake(), reused), "update it alone")
+			continue
+		}
+		if err := d.Reuse(reused); err != nil {
+			return err
+		}
+	}
+	return draft.EvaluateFlakes(cli, drafts...)
+}
+
 // prepare uploads the files of a draft. The draft of a file also gets its VM and its image.
 func (c *updateCmd) prepare(cli *cmdclient.Client, d *draft.VM) error {
+	d.DryRun = c.DryRun
 	if err := draft.Prepare(cli, d); err != nil {
 		return err
 	}
@@ -246,6 +280,16 @@ func warnAboutNewKill(cli *cmdclient.Client, old, vm *blixardv1.VM) {
 	}
 }
 
+// warnAboutUnusedImports warns if the flake of a draft has dropped the path of a disk that the VM has imported.
+func warnAboutUnusedImports(cli *cmdclient.Client, d *draft.VM) {
+	for _, unused := range nixflake.UnusedImports(d.Spec.GetFlake()) {
+		if importedDisk(d.Existing.GetSpec(), unused.Path) != nil {
+			fmt.Fprintf(cli.Err, "Warning: %s no longer gets its disk %s, because the flake has dropped %s. The disk is kept, and returns with that path.\n",
+				d.Name, output.OneLine(unused.Image), output.OneLine(unused.Path))
+		}
+	}
+}
+
 // reportFewerCopies tells the user if a change has lowered the number of copies, which does not wait for the next start.
 func reportFewerCopies(cli *cmdclient.Client, old, vm *blixardv1.VM) {
 	if vmview.LowersCopyCount(old, vm) {
@@ -283,6 +327,8 @@ func update(cli *cmdclient.Client, requestID string, d *draft.VM, validateOnly, 
 		Restart:      restart,
 		ResolveImage: d.ResolveImage,
 		DetachPaths:  d.DetachPaths,
+
+		ReuseOriginals: d.ReuseOriginals,
 	})
 	if err != nil {
 		return nil, d.LocateRefusal(err)
@@ -300,6 +346,7 @@ func reportUpdate(cli *cmdclient.Client, d *draft.VM, vm *blixardv1.VM, validate
 		reportFewerCopies(cli, d.Existing, vm)
 	}
 	reportWritableLayer(cli, d.Existing, vm, validateOnly)
+	warnAboutUnusedImports(cli, d)
 
 	if d.ResolveImage && docker.ImageID(vm) == docker.ImageID(d.Existing) {
 		fmt.Fprintf(cli.Err, "The image of %s is unchanged: the cluster's %s is the one that it has.\n",

@@ -39,13 +39,13 @@ func parseArgs(t *testing.T, args ...string) *commands {
 }
 
 func TestFlakeFlagPacksLocalPaths(t *testing.T) {
-	for text, want := range map[string]struct{ ref, path, attribute string }{
-		".#web":                       {path: ".", attribute: "web"},
-		"./infra#web":                 {path: "./infra", attribute: "web"},
-		"../infra":                    {path: "../infra"},
-		"/srv/infra#a.b.c":            {path: "/srv/infra", attribute: "a.b.c"},
-		"path:./infra#web":            {path: "./infra", attribute: "web"},
-		"#web":                        {path: ".", attribute: "web"},
+	for text, want := range map[string]struct{ ref, attribute string }{
+		".#web":                       {ref: ".", attribute: "web"},
+		"./infra#web":                 {ref: "./infra", attribute: "web"},
+		"../infra":                    {ref: "../infra"},
+		"/srv/infra#a.b.c":            {ref: "/srv/infra", attribute: "a.b.c"},
+		"path:./infra#web":            {ref: "path:./infra", attribute: "web"},
+		"#web":                        {ref: ".", attribute: "web"},
 		"github:me/infra#web":         {ref: "github:me/infra", attribute: "web"},
 		"git+https://x/y?dir=z&rev=a": {ref: "git+https://x/y?dir=z&rev=a"},
 	} {
@@ -55,12 +55,8 @@ func TestFlakeFlagPacksLocalPaths(t *testing.T) {
 			continue
 		}
 		f := d.Spec.GetFlake()
-		path := ""
-		if len(d.References) == 1 && d.References[0].Field.Name() == "packed" && d.References[0].Target == f.GetPacked() {
-			path = d.References[0].Text
-		}
-		if f.GetRef() != want.ref || path != want.path || f.GetAttribute() != want.attribute || d.Spec.MemoryBytes != 1<<30 {
-			t.Errorf("%s: %v, packed %q", text, f, path)
+		if f.GetRef() != want.ref || f.GetAttribute() != want.attribute || d.Spec.MemoryBytes != 1<<30 {
+			t.Errorf("%s: %v", text, f)
 		}
 	}
 	for text, want := range map[string]string{"infra#web": "./infra", "me/infra": "github:me/infra"} {

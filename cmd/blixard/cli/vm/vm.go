@@ -18,7 +18,7 @@ type Cmd struct {
 	Migrate  migrateCmd  `cmd:"" help:"Move VMs to another host."`
 	Update   updateCmd   `cmd:"" help:"Change a VM's spec. Most changes take effect at the next start."`
 	Rollback rollbackCmd `cmd:"" help:"Return a VM to an earlier spec."`
-	Unshare  unshareCmd  `cmd:"" help:"Stop a VM, copy the host directories that it mounts into volumes, and start it again."`
+	Unshare  unshareCmd  `cmd:"" help:"Stop a VM, copy the paths of the host that it mounts into disks, and start it again."`
 	Build    buildCmd    `cmd:"" help:"Wait for the Nix build of VMs, or rebuild them."`
 	History  historyCmd  `cmd:"" help:"Show earlier specs of a VM."`
 	Diff     diffCmd     `cmd:"" help:"Compare the specs and packages of two generations of a VM."`
@@ -27,14 +27,14 @@ type Cmd struct {
 	Delete   deleteCmd   `cmd:"" aliases:"rm" help:"Delete VMs and their disks. Volumes are kept unless --volumes is set."`
 	Console  consoleCmd  `cmd:"" help:"Open the console of a VM. Ctrl-] closes it."`
 	Explain  explainCmd  `cmd:"" help:"Explain why a VM is on its host, or why it has none."`
-	Render   renderCmd   `cmd:"" help:"Write a VM's Nix flake to a directory (-o DIR). Works offline."`
+	Render   renderCmd   `cmd:"" help:"Write the flake of a NixOS spec to a directory (-o DIR). Works offline."`
 }
 
 // LongHelp has the help texts that don't fit in the line of their flag.
 var LongHelp = kong.Vars{
 	"create_file_help": "YAML file with one or more VM specs, or - for standard input. Repeatable.",
 	"update_file_help": "YAML file with complete new specs, or - for standard input. Repeatable.",
-	"spec_flake_help":  "Flake that defines the VM: a local directory (./infra#web) or a reference that every host can reach.",
+	"spec_flake_help":  "Flake that defines the VM: a directory (./infra#web), which needs Nix here, or a reference such as github:me/infra.",
 	"spec_health_help": "Health check: agent, process, tcp://[HOST]:PORT or http://[HOST]:PORT/PATH. Unhealthy VMs are restarted.",
 	"spec_volume_help": "Mount a volume, or a local file or directory. Without a container image, NAME[:ro] attaches a disk. Repeatable.",
 	"spec_set_help":    "Any field of a spec file, such as health.interval=5s. An empty value removes it. Repeatable.",

@@ -1376,16 +1376,107 @@ func (*WriteArtifactResponse) Descriptor() ([]byte, []int) {
 	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{24}
 }
 
-type ReadClosureRequest struct {
+type ListClosureRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	StorePath     string                 `protobuf:"bytes,1,opt,name=store_path,json=storePath,proto3" json:"store_path,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
+func (x *ListClosureRequest) Reset() {
+	*x = ListClosureRequest{}
+	mi := &file_blixard_host_v1_host_proto_msgTypes[25]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListClosureRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListClosureRequest) ProtoMessage() {}
+
+func (x *ListClosureRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_host_v1_host_proto_msgTypes[25]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListClosureRequest.ProtoReflect.Descriptor instead.
+func (*ListClosureRequest) Descriptor() ([]byte, []int) {
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{25}
+}
+
+func (x *ListClosureRequest) GetStorePath() string {
+	if x != nil {
+		return x.StorePath
+	}
+	return ""
+}
+
+// ListClosureResponse is the next part of the list.
+type ListClosureResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Paths         []string               `protobuf:"bytes,1,rep,name=paths,proto3" json:"paths,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListClosureResponse) Reset() {
+	*x = ListClosureResponse{}
+	mi := &file_blixard_host_v1_host_proto_msgTypes[26]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListClosureResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListClosureResponse) ProtoMessage() {}
+
+func (x *ListClosureResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_host_v1_host_proto_msgTypes[26]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListClosureResponse.ProtoReflect.Descriptor instead.
+func (*ListClosureResponse) Descriptor() ([]byte, []int) {
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{26}
+}
+
+func (x *ListClosureResponse) GetPaths() []string {
+	if x != nil {
+		return x.Paths
+	}
+	return nil
+}
+
+type ReadClosureRequest struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	StorePath string                 `protobuf:"bytes,1,opt,name=store_path,json=storePath,proto3" json:"store_path,omitempty"`
+	// Paths in the closure of store_path; empty: all.
+	Paths         []string `protobuf:"bytes,2,rep,name=paths,proto3" json:"paths,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
 func (x *ReadClosureRequest) Reset() {
 	*x = ReadClosureRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[25]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1397,7 +1488,7 @@ func (x *ReadClosureRequest) String() string {
 func (*ReadClosureRequest) ProtoMessage() {}
 
 func (x *ReadClosureRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[25]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1410,7 +1501,7 @@ func (x *ReadClosureRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadClosureRequest.ProtoReflect.Descriptor instead.
 func (*ReadClosureRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{25}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *ReadClosureRequest) GetStorePath() string {
@@ -1420,17 +1511,230 @@ func (x *ReadClosureRequest) GetStorePath() string {
 	return ""
 }
 
-type EvaluateFlakeRequest struct {
+func (x *ReadClosureRequest) GetPaths() []string {
+	if x != nil {
+		return x.Paths
+	}
+	return nil
+}
+
+type FindMissingPathsRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Flake         *v11.Flake             `protobuf:"bytes,1,opt,name=flake,proto3" json:"flake,omitempty"`
-	Selection     *v11.VMSelection       `protobuf:"bytes,3,opt,name=selection,proto3" json:"selection,omitempty"`
+	Paths         []string               `protobuf:"bytes,1,rep,name=paths,proto3" json:"paths,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FindMissingPathsRequest) Reset() {
+	*x = FindMissingPathsRequest{}
+	mi := &file_blixard_host_v1_host_proto_msgTypes[28]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FindMissingPathsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FindMissingPathsRequest) ProtoMessage() {}
+
+func (x *FindMissingPathsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_host_v1_host_proto_msgTypes[28]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FindMissingPathsRequest.ProtoReflect.Descriptor instead.
+func (*FindMissingPathsRequest) Descriptor() ([]byte, []int) {
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{28}
+}
+
+func (x *FindMissingPathsRequest) GetPaths() []string {
+	if x != nil {
+		return x.Paths
+	}
+	return nil
+}
+
+type FindMissingPathsResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	MissingPaths  []string               `protobuf:"bytes,1,rep,name=missing_paths,json=missingPaths,proto3" json:"missing_paths,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FindMissingPathsResponse) Reset() {
+	*x = FindMissingPathsResponse{}
+	mi := &file_blixard_host_v1_host_proto_msgTypes[29]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FindMissingPathsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FindMissingPathsResponse) ProtoMessage() {}
+
+func (x *FindMissingPathsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_host_v1_host_proto_msgTypes[29]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FindMissingPathsResponse.ProtoReflect.Descriptor instead.
+func (*FindMissingPathsResponse) Descriptor() ([]byte, []int) {
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{29}
+}
+
+func (x *FindMissingPathsResponse) GetMissingPaths() []string {
+	if x != nil {
+		return x.MissingPaths
+	}
+	return nil
+}
+
+// WriteClosureRequest is first the store path, and then data as from ReadClosure.
+type WriteClosureRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Types that are valid to be assigned to Part:
+	//
+	//	*WriteClosureRequest_StorePath
+	//	*WriteClosureRequest_Data
+	Part          isWriteClosureRequest_Part `protobuf_oneof:"part"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *WriteClosureRequest) Reset() {
+	*x = WriteClosureRequest{}
+	mi := &file_blixard_host_v1_host_proto_msgTypes[30]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *WriteClosureRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*WriteClosureRequest) ProtoMessage() {}
+
+func (x *WriteClosureRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_host_v1_host_proto_msgTypes[30]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use WriteClosureRequest.ProtoReflect.Descriptor instead.
+func (*WriteClosureRequest) Descriptor() ([]byte, []int) {
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{30}
+}
+
+func (x *WriteClosureRequest) GetPart() isWriteClosureRequest_Part {
+	if x != nil {
+		return x.Part
+	}
+	return nil
+}
+
+func (x *WriteClosureRequest) GetStorePath() string {
+	if x != nil {
+		if x, ok := x.Part.(*WriteClosureRequest_StorePath); ok {
+			return x.StorePath
+		}
+	}
+	return ""
+}
+
+func (x *WriteClosureRequest) GetData() []byte {
+	if x != nil {
+		if x, ok := x.Part.(*WriteClosureRequest_Data); ok {
+			return x.Data
+		}
+	}
+	return nil
+}
+
+type isWriteClosureRequest_Part interface {
+	isWriteClosureRequest_Part()
+}
+
+type WriteClosureRequest_StorePath struct {
+	StorePath string `protobuf:"bytes,1,opt,name=store_path,json=storePath,proto3,oneof"`
+}
+
+type WriteClosureRequest_Data struct {
+	Data []byte `protobuf:"bytes,2,opt,name=data,proto3,oneof"`
+}
+
+func (*WriteClosureRequest_StorePath) isWriteClosureRequest_Part() {}
+
+func (*WriteClosureRequest_Data) isWriteClosureRequest_Part() {}
+
+type WriteClosureResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *WriteClosureResponse) Reset() {
+	*x = WriteClosureResponse{}
+	mi := &file_blixard_host_v1_host_proto_msgTypes[31]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *WriteClosureResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*WriteClosureResponse) ProtoMessage() {}
+
+func (x *WriteClosureResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_host_v1_host_proto_msgTypes[31]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use WriteClosureResponse.ProtoReflect.Descriptor instead.
+func (*WriteClosureResponse) Descriptor() ([]byte, []int) {
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{31}
+}
+
+type EvaluateFlakeRequest struct {
+	state         protoimpl.MessageState    `protogen:"open.v1"`
+	Request       *v11.EvaluateFlakeRequest `protobuf:"bytes,1,opt,name=request,proto3" json:"request,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *EvaluateFlakeRequest) Reset() {
 	*x = EvaluateFlakeRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[26]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1442,7 +1746,7 @@ func (x *EvaluateFlakeRequest) String() string {
 func (*EvaluateFlakeRequest) ProtoMessage() {}
 
 func (x *EvaluateFlakeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[26]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1455,26 +1759,18 @@ func (x *EvaluateFlakeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EvaluateFlakeRequest.ProtoReflect.Descriptor instead.
 func (*EvaluateFlakeRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{26}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{32}
 }
 
-func (x *EvaluateFlakeRequest) GetFlake() *v11.Flake {
+func (x *EvaluateFlakeRequest) GetRequest() *v11.EvaluateFlakeRequest {
 	if x != nil {
-		return x.Flake
-	}
-	return nil
-}
-
-func (x *EvaluateFlakeRequest) GetSelection() *v11.VMSelection {
-	if x != nil {
-		return x.Selection
+		return x.Request
 	}
 	return nil
 }
 
 type EvaluateFlakeResponse struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// Unset in a heartbeat.
+	state         protoimpl.MessageState     `protogen:"open.v1"`
 	Result        *v11.EvaluateFlakeResponse `protobuf:"bytes,1,opt,name=result,proto3" json:"result,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1482,7 +1778,7 @@ type EvaluateFlakeResponse struct {
 
 func (x *EvaluateFlakeResponse) Reset() {
 	*x = EvaluateFlakeResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[27]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1494,7 +1790,7 @@ func (x *EvaluateFlakeResponse) String() string {
 func (*EvaluateFlakeResponse) ProtoMessage() {}
 
 func (x *EvaluateFlakeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[27]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1507,7 +1803,7 @@ func (x *EvaluateFlakeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EvaluateFlakeResponse.ProtoReflect.Descriptor instead.
 func (*EvaluateFlakeResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{27}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *EvaluateFlakeResponse) GetResult() *v11.EvaluateFlakeResponse {
@@ -1526,7 +1822,7 @@ type GetHostKeyRequest struct {
 
 func (x *GetHostKeyRequest) Reset() {
 	*x = GetHostKeyRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[28]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1538,7 +1834,7 @@ func (x *GetHostKeyRequest) String() string {
 func (*GetHostKeyRequest) ProtoMessage() {}
 
 func (x *GetHostKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[28]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1551,7 +1847,7 @@ func (x *GetHostKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetHostKeyRequest.ProtoReflect.Descriptor instead.
 func (*GetHostKeyRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{28}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *GetHostKeyRequest) GetVmUid() string {
@@ -1571,7 +1867,7 @@ type GetHostKeyResponse struct {
 
 func (x *GetHostKeyResponse) Reset() {
 	*x = GetHostKeyResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[29]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1583,7 +1879,7 @@ func (x *GetHostKeyResponse) String() string {
 func (*GetHostKeyResponse) ProtoMessage() {}
 
 func (x *GetHostKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[29]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1596,7 +1892,7 @@ func (x *GetHostKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetHostKeyResponse.ProtoReflect.Descriptor instead.
 func (*GetHostKeyResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{29}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *GetHostKeyResponse) GetPrivateKey() []byte {
@@ -1616,7 +1912,7 @@ type GetVMSecretRequest struct {
 
 func (x *GetVMSecretRequest) Reset() {
 	*x = GetVMSecretRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[30]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1628,7 +1924,7 @@ func (x *GetVMSecretRequest) String() string {
 func (*GetVMSecretRequest) ProtoMessage() {}
 
 func (x *GetVMSecretRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[30]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1641,7 +1937,7 @@ func (x *GetVMSecretRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetVMSecretRequest.ProtoReflect.Descriptor instead.
 func (*GetVMSecretRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{30}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *GetVMSecretRequest) GetVmUid() string {
@@ -1667,7 +1963,7 @@ type GetVMSecretResponse struct {
 
 func (x *GetVMSecretResponse) Reset() {
 	*x = GetVMSecretResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[31]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1679,7 +1975,7 @@ func (x *GetVMSecretResponse) String() string {
 func (*GetVMSecretResponse) ProtoMessage() {}
 
 func (x *GetVMSecretResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[31]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1692,7 +1988,7 @@ func (x *GetVMSecretResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetVMSecretResponse.ProtoReflect.Descriptor instead.
 func (*GetVMSecretResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{31}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *GetVMSecretResponse) GetValue() []byte {
@@ -1712,7 +2008,7 @@ type MergeKeyringsRequest struct {
 
 func (x *MergeKeyringsRequest) Reset() {
 	*x = MergeKeyringsRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[32]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1724,7 +2020,7 @@ func (x *MergeKeyringsRequest) String() string {
 func (*MergeKeyringsRequest) ProtoMessage() {}
 
 func (x *MergeKeyringsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[32]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1737,7 +2033,7 @@ func (x *MergeKeyringsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MergeKeyringsRequest.ProtoReflect.Descriptor instead.
 func (*MergeKeyringsRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{32}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *MergeKeyringsRequest) GetClusterId() string {
@@ -1764,7 +2060,7 @@ type MergeKeyringsResponse struct {
 
 func (x *MergeKeyringsResponse) Reset() {
 	*x = MergeKeyringsResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[33]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1776,7 +2072,7 @@ func (x *MergeKeyringsResponse) String() string {
 func (*MergeKeyringsResponse) ProtoMessage() {}
 
 func (x *MergeKeyringsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[33]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1789,7 +2085,7 @@ func (x *MergeKeyringsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MergeKeyringsResponse.ProtoReflect.Descriptor instead.
 func (*MergeKeyringsResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{33}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *MergeKeyringsResponse) GetSecrets() []string {
@@ -1808,7 +2104,7 @@ type ReadProfileRequest struct {
 
 func (x *ReadProfileRequest) Reset() {
 	*x = ReadProfileRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[34]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1820,7 +2116,7 @@ func (x *ReadProfileRequest) String() string {
 func (*ReadProfileRequest) ProtoMessage() {}
 
 func (x *ReadProfileRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[34]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1833,7 +2129,7 @@ func (x *ReadProfileRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadProfileRequest.ProtoReflect.Descriptor instead.
 func (*ReadProfileRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{34}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *ReadProfileRequest) GetRequest() *v11.ProfileNodeRequest {
@@ -1855,7 +2151,7 @@ type ReadStatsHistoryRequest struct {
 
 func (x *ReadStatsHistoryRequest) Reset() {
 	*x = ReadStatsHistoryRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[35]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1867,7 +2163,7 @@ func (x *ReadStatsHistoryRequest) String() string {
 func (*ReadStatsHistoryRequest) ProtoMessage() {}
 
 func (x *ReadStatsHistoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[35]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1880,7 +2176,7 @@ func (x *ReadStatsHistoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadStatsHistoryRequest.ProtoReflect.Descriptor instead.
 func (*ReadStatsHistoryRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{35}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *ReadStatsHistoryRequest) GetVmUid() string {
@@ -1906,7 +2202,7 @@ type ReadStatsHistoryResponse struct {
 
 func (x *ReadStatsHistoryResponse) Reset() {
 	*x = ReadStatsHistoryResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[36]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1918,7 +2214,7 @@ func (x *ReadStatsHistoryResponse) String() string {
 func (*ReadStatsHistoryResponse) ProtoMessage() {}
 
 func (x *ReadStatsHistoryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[36]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1931,7 +2227,7 @@ func (x *ReadStatsHistoryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadStatsHistoryResponse.ProtoReflect.Descriptor instead.
 func (*ReadStatsHistoryResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{36}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *ReadStatsHistoryResponse) GetHistory() *v11.StatsHistory {
@@ -1953,7 +2249,7 @@ type ConfirmRevocationsRequest struct {
 
 func (x *ConfirmRevocationsRequest) Reset() {
 	*x = ConfirmRevocationsRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[37]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1965,7 +2261,7 @@ func (x *ConfirmRevocationsRequest) String() string {
 func (*ConfirmRevocationsRequest) ProtoMessage() {}
 
 func (x *ConfirmRevocationsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[37]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1978,7 +2274,7 @@ func (x *ConfirmRevocationsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmRevocationsRequest.ProtoReflect.Descriptor instead.
 func (*ConfirmRevocationsRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{37}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *ConfirmRevocationsRequest) GetCaFingerprint() string {
@@ -2003,7 +2299,7 @@ type ConfirmRevocationsResponse struct {
 
 func (x *ConfirmRevocationsResponse) Reset() {
 	*x = ConfirmRevocationsResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[38]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2015,7 +2311,7 @@ func (x *ConfirmRevocationsResponse) String() string {
 func (*ConfirmRevocationsResponse) ProtoMessage() {}
 
 func (x *ConfirmRevocationsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[38]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2028,14 +2324,129 @@ func (x *ConfirmRevocationsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmRevocationsResponse.ProtoReflect.Descriptor instead.
 func (*ConfirmRevocationsResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{38}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{44}
+}
+
+type InspectImportRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// As in blixard.v1.ImportedPath.
+	Path string `protobuf:"bytes,1,opt,name=path,proto3" json:"path,omitempty"`
+	// The VM whose processes may have files open; empty: none.
+	VmUid string `protobuf:"bytes,2,opt,name=vm_uid,json=vmUid,proto3" json:"vm_uid,omitempty"`
+	// A relative path is in this directory of a take-over, or else in the directory volume with this uid.
+	TakeOver      string `protobuf:"bytes,3,opt,name=take_over,json=takeOver,proto3" json:"take_over,omitempty"`
+	DirectoryUid  string `protobuf:"bytes,4,opt,name=directory_uid,json=directoryUid,proto3" json:"directory_uid,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *InspectImportRequest) Reset() {
+	*x = InspectImportRequest{}
+	mi := &file_blixard_host_v1_host_proto_msgTypes[45]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *InspectImportRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*InspectImportRequest) ProtoMessage() {}
+
+func (x *InspectImportRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_host_v1_host_proto_msgTypes[45]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use InspectImportRequest.ProtoReflect.Descriptor instead.
+func (*InspectImportRequest) Descriptor() ([]byte, []int) {
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{45}
+}
+
+func (x *InspectImportRequest) GetPath() string {
+	if x != nil {
+		return x.Path
+	}
+	return ""
+}
+
+func (x *InspectImportRequest) GetVmUid() string {
+	if x != nil {
+		return x.VmUid
+	}
+	return ""
+}
+
+func (x *InspectImportRequest) GetTakeOver() string {
+	if x != nil {
+		return x.TakeOver
+	}
+	return ""
+}
+
+func (x *InspectImportRequest) GetDirectoryUid() string {
+	if x != nil {
+		return x.DirectoryUid
+	}
+	return ""
+}
+
+type InspectImportResponse struct {
+	state         protoimpl.MessageState     `protogen:"open.v1"`
+	State         *v11.InspectImportResponse `protobuf:"bytes,1,opt,name=state,proto3" json:"state,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *InspectImportResponse) Reset() {
+	*x = InspectImportResponse{}
+	mi := &file_blixard_host_v1_host_proto_msgTypes[46]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *InspectImportResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*InspectImportResponse) ProtoMessage() {}
+
+func (x *InspectImportResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_host_v1_host_proto_msgTypes[46]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use InspectImportResponse.ProtoReflect.Descriptor instead.
+func (*InspectImportResponse) Descriptor() ([]byte, []int) {
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{46}
+}
+
+func (x *InspectImportResponse) GetState() *v11.InspectImportResponse {
+	if x != nil {
+		return x.State
+	}
+	return nil
 }
 
 var File_blixard_host_v1_host_proto protoreflect.FileDescriptor
 
 const file_blixard_host_v1_host_proto_rawDesc = "" +
 	"\n" +
-	"\x1ablixard/host/v1/host.proto\x12\x0fblixard.host.v1\x1a\x1dblixard/host/v1/capture.proto\x1a\x19blixard/log/v1/disk.proto\x1a\x17blixard/log/v1/vm.proto\x1a\x1bblixard/log/v1/volume.proto\x1a\x16blixard/v1/flake.proto\x1a\x18blixard/v1/ingress.proto\x1a\x15blixard/v1/node.proto\x1a\x15blixard/v1/spec.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"7\n" +
+	"\x1ablixard/host/v1/host.proto\x12\x0fblixard.host.v1\x1a\x1dblixard/host/v1/capture.proto\x1a\x19blixard/log/v1/disk.proto\x1a\x17blixard/log/v1/vm.proto\x1a\x1bblixard/log/v1/volume.proto\x1a\x16blixard/v1/flake.proto\x1a\x18blixard/v1/ingress.proto\x1a\x15blixard/v1/node.proto\x1a\x15blixard/v1/spec.proto\x1a\x13blixard/v1/vm.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"7\n" +
 	"\x05Chunk\x12\x12\n" +
 	"\x04data\x18\x01 \x01(\fR\x04data\x12\x1a\n" +
 	"\bposition\x18\x02 \x01(\tR\bposition\"\xce\x01\n" +
@@ -2119,12 +2530,27 @@ const file_blixard_host_v1_host_proto_rawDesc = "" +
 	"\x04data\x18\x02 \x01(\fH\x00R\x04dataB\x06\n" +
 	"\x04part\"\x17\n" +
 	"\x15WriteArtifactResponse\"3\n" +
+	"\x12ListClosureRequest\x12\x1d\n" +
+	"\n" +
+	"store_path\x18\x01 \x01(\tR\tstorePath\"+\n" +
+	"\x13ListClosureResponse\x12\x14\n" +
+	"\x05paths\x18\x01 \x03(\tR\x05paths\"I\n" +
 	"\x12ReadClosureRequest\x12\x1d\n" +
 	"\n" +
-	"store_path\x18\x01 \x01(\tR\tstorePath\"v\n" +
-	"\x14EvaluateFlakeRequest\x12'\n" +
-	"\x05flake\x18\x01 \x01(\v2\x11.blixard.v1.FlakeR\x05flake\x125\n" +
-	"\tselection\x18\x03 \x01(\v2\x17.blixard.v1.VMSelectionR\tselection\"R\n" +
+	"store_path\x18\x01 \x01(\tR\tstorePath\x12\x14\n" +
+	"\x05paths\x18\x02 \x03(\tR\x05paths\"/\n" +
+	"\x17FindMissingPathsRequest\x12\x14\n" +
+	"\x05paths\x18\x01 \x03(\tR\x05paths\"?\n" +
+	"\x18FindMissingPathsResponse\x12#\n" +
+	"\rmissing_paths\x18\x01 \x03(\tR\fmissingPaths\"T\n" +
+	"\x13WriteClosureRequest\x12\x1f\n" +
+	"\n" +
+	"store_path\x18\x01 \x01(\tH\x00R\tstorePath\x12\x14\n" +
+	"\x04data\x18\x02 \x01(\fH\x00R\x04dataB\x06\n" +
+	"\x04part\"\x16\n" +
+	"\x14WriteClosureResponse\"R\n" +
+	"\x14EvaluateFlakeRequest\x12:\n" +
+	"\arequest\x18\x01 \x01(\v2 .blixard.v1.EvaluateFlakeRequestR\arequest\"R\n" +
 	"\x15EvaluateFlakeResponse\x129\n" +
 	"\x06result\x18\x01 \x01(\v2!.blixard.v1.EvaluateFlakeResponseR\x06result\"*\n" +
 	"\x11GetHostKeyRequest\x12\x15\n" +
@@ -2154,7 +2580,14 @@ const file_blixard_host_v1_host_proto_rawDesc = "" +
 	"\x19ConfirmRevocationsRequest\x12%\n" +
 	"\x0eca_fingerprint\x18\x01 \x01(\tR\rcaFingerprint\x12)\n" +
 	"\x10network_revision\x18\x02 \x01(\x04R\x0fnetworkRevision\"\x1c\n" +
-	"\x1aConfirmRevocationsResponse2\x90\x10\n" +
+	"\x1aConfirmRevocationsResponse\"\x83\x01\n" +
+	"\x14InspectImportRequest\x12\x12\n" +
+	"\x04path\x18\x01 \x01(\tR\x04path\x12\x15\n" +
+	"\x06vm_uid\x18\x02 \x01(\tR\x05vmUid\x12\x1b\n" +
+	"\ttake_over\x18\x03 \x01(\tR\btakeOver\x12#\n" +
+	"\rdirectory_uid\x18\x04 \x01(\tR\fdirectoryUid\"P\n" +
+	"\x15InspectImportResponse\x127\n" +
+	"\x05state\x18\x01 \x01(\v2!.blixard.v1.InspectImportResponseR\x05state2\x9b\x13\n" +
 	"\vHostService\x12D\n" +
 	"\aReadLog\x12\x1f.blixard.host.v1.ReadLogRequest\x1a\x16.blixard.host.v1.Chunk0\x01\x12R\n" +
 	"\tSaveTails\x12!.blixard.host.v1.SaveTailsRequest\x1a\".blixard.host.v1.SaveTailsResponse\x12W\n" +
@@ -2166,11 +2599,15 @@ const file_blixard_host_v1_host_proto_rawDesc = "" +
 	"\x11ListOrphanedDisks\x12).blixard.host.v1.ListOrphanedDisksRequest\x1a*.blixard.host.v1.ListOrphanedDisksResponse\"\x03\x90\x02\x01\x12a\n" +
 	"\x10ReadOrphanedDisk\x12(.blixard.host.v1.ReadOrphanedDiskRequest\x1a!.blixard.host.v1.ReadDiskResponse0\x01\x12j\n" +
 	"\x11AdoptOrphanedDisk\x12).blixard.host.v1.AdoptOrphanedDiskRequest\x1a*.blixard.host.v1.AdoptOrphanedDiskResponse\x12m\n" +
-	"\x12DeleteOrphanedDisk\x12*.blixard.host.v1.DeleteOrphanedDiskRequest\x1a+.blixard.host.v1.DeleteOrphanedDiskResponse\x12V\n" +
+	"\x12DeleteOrphanedDisk\x12*.blixard.host.v1.DeleteOrphanedDiskRequest\x1a+.blixard.host.v1.DeleteOrphanedDiskResponse\x12`\n" +
+	"\rInspectImport\x12%.blixard.host.v1.InspectImportRequest\x1a&.blixard.host.v1.InspectImportResponse0\x01\x12V\n" +
 	"\x10ReadMovingVolume\x12(.blixard.host.v1.ReadMovingVolumeRequest\x1a\x16.blixard.host.v1.Chunk0\x01\x12N\n" +
 	"\fReadArtifact\x12$.blixard.host.v1.ReadArtifactRequest\x1a\x16.blixard.host.v1.Chunk0\x01\x12`\n" +
-	"\rWriteArtifact\x12%.blixard.host.v1.WriteArtifactRequest\x1a&.blixard.host.v1.WriteArtifactResponse(\x01\x12L\n" +
-	"\vReadClosure\x12#.blixard.host.v1.ReadClosureRequest\x1a\x16.blixard.host.v1.Chunk0\x01\x12`\n" +
+	"\rWriteArtifact\x12%.blixard.host.v1.WriteArtifactRequest\x1a&.blixard.host.v1.WriteArtifactResponse(\x01\x12Z\n" +
+	"\vListClosure\x12#.blixard.host.v1.ListClosureRequest\x1a$.blixard.host.v1.ListClosureResponse0\x01\x12L\n" +
+	"\vReadClosure\x12#.blixard.host.v1.ReadClosureRequest\x1a\x16.blixard.host.v1.Chunk0\x01\x12l\n" +
+	"\x10FindMissingPaths\x12(.blixard.host.v1.FindMissingPathsRequest\x1a).blixard.host.v1.FindMissingPathsResponse\"\x03\x90\x02\x01\x12]\n" +
+	"\fWriteClosure\x12$.blixard.host.v1.WriteClosureRequest\x1a%.blixard.host.v1.WriteClosureResponse(\x01\x12`\n" +
 	"\rEvaluateFlake\x12%.blixard.host.v1.EvaluateFlakeRequest\x1a&.blixard.host.v1.EvaluateFlakeResponse0\x01\x12U\n" +
 	"\n" +
 	"GetHostKey\x12\".blixard.host.v1.GetHostKeyRequest\x1a#.blixard.host.v1.GetHostKeyResponse\x12X\n" +
@@ -2192,7 +2629,7 @@ func file_blixard_host_v1_host_proto_rawDescGZIP() []byte {
 	return file_blixard_host_v1_host_proto_rawDescData
 }
 
-var file_blixard_host_v1_host_proto_msgTypes = make([]protoimpl.MessageInfo, 40)
+var file_blixard_host_v1_host_proto_msgTypes = make([]protoimpl.MessageInfo, 48)
 var file_blixard_host_v1_host_proto_goTypes = []any{
 	(*Chunk)(nil),                      // 0: blixard.host.v1.Chunk
 	(*ReadLogRequest)(nil),             // 1: blixard.host.v1.ReadLogRequest
@@ -2219,99 +2656,115 @@ var file_blixard_host_v1_host_proto_goTypes = []any{
 	(*ReadArtifactRequest)(nil),        // 22: blixard.host.v1.ReadArtifactRequest
 	(*WriteArtifactRequest)(nil),       // 23: blixard.host.v1.WriteArtifactRequest
 	(*WriteArtifactResponse)(nil),      // 24: blixard.host.v1.WriteArtifactResponse
-	(*ReadClosureRequest)(nil),         // 25: blixard.host.v1.ReadClosureRequest
-	(*EvaluateFlakeRequest)(nil),       // 26: blixard.host.v1.EvaluateFlakeRequest
-	(*EvaluateFlakeResponse)(nil),      // 27: blixard.host.v1.EvaluateFlakeResponse
-	(*GetHostKeyRequest)(nil),          // 28: blixard.host.v1.GetHostKeyRequest
-	(*GetHostKeyResponse)(nil),         // 29: blixard.host.v1.GetHostKeyResponse
-	(*GetVMSecretRequest)(nil),         // 30: blixard.host.v1.GetVMSecretRequest
-	(*GetVMSecretResponse)(nil),        // 31: blixard.host.v1.GetVMSecretResponse
-	(*MergeKeyringsRequest)(nil),       // 32: blixard.host.v1.MergeKeyringsRequest
-	(*MergeKeyringsResponse)(nil),      // 33: blixard.host.v1.MergeKeyringsResponse
-	(*ReadProfileRequest)(nil),         // 34: blixard.host.v1.ReadProfileRequest
-	(*ReadStatsHistoryRequest)(nil),    // 35: blixard.host.v1.ReadStatsHistoryRequest
-	(*ReadStatsHistoryResponse)(nil),   // 36: blixard.host.v1.ReadStatsHistoryResponse
-	(*ConfirmRevocationsRequest)(nil),  // 37: blixard.host.v1.ConfirmRevocationsRequest
-	(*ConfirmRevocationsResponse)(nil), // 38: blixard.host.v1.ConfirmRevocationsResponse
-	nil,                                // 39: blixard.host.v1.InspectDomainsResponse.StatusesEntry
-	(*v1.Incarnation)(nil),             // 40: blixard.log.v1.Incarnation
-	(*timestamppb.Timestamp)(nil),      // 41: google.protobuf.Timestamp
-	(*v1.VolumeData)(nil),              // 42: blixard.log.v1.VolumeData
-	(*v1.OrphanedDisk)(nil),            // 43: blixard.log.v1.OrphanedDisk
-	(*v11.ImageRef)(nil),               // 44: blixard.v1.ImageRef
-	(*v11.Flake)(nil),                  // 45: blixard.v1.Flake
-	(*v11.VMSelection)(nil),            // 46: blixard.v1.VMSelection
-	(*v11.EvaluateFlakeResponse)(nil),  // 47: blixard.v1.EvaluateFlakeResponse
-	(*v11.ProfileNodeRequest)(nil),     // 48: blixard.v1.ProfileNodeRequest
-	(*v11.StatsHistory)(nil),           // 49: blixard.v1.StatsHistory
-	(*v11.DomainStatus)(nil),           // 50: blixard.v1.DomainStatus
-	(*CaptureDisksRequest)(nil),        // 51: blixard.host.v1.CaptureDisksRequest
-	(*CaptureDisksResponse)(nil),       // 52: blixard.host.v1.CaptureDisksResponse
+	(*ListClosureRequest)(nil),         // 25: blixard.host.v1.ListClosureRequest
+	(*ListClosureResponse)(nil),        // 26: blixard.host.v1.ListClosureResponse
+	(*ReadClosureRequest)(nil),         // 27: blixard.host.v1.ReadClosureRequest
+	(*FindMissingPathsRequest)(nil),    // 28: blixard.host.v1.FindMissingPathsRequest
+	(*FindMissingPathsResponse)(nil),   // 29: blixard.host.v1.FindMissingPathsResponse
+	(*WriteClosureRequest)(nil),        // 30: blixard.host.v1.WriteClosureRequest
+	(*WriteClosureResponse)(nil),       // 31: blixard.host.v1.WriteClosureResponse
+	(*EvaluateFlakeRequest)(nil),       // 32: blixard.host.v1.EvaluateFlakeRequest
+	(*EvaluateFlakeResponse)(nil),      // 33: blixard.host.v1.EvaluateFlakeResponse
+	(*GetHostKeyRequest)(nil),          // 34: blixard.host.v1.GetHostKeyRequest
+	(*GetHostKeyResponse)(nil),         // 35: blixard.host.v1.GetHostKeyResponse
+	(*GetVMSecretRequest)(nil),         // 36: blixard.host.v1.GetVMSecretRequest
+	(*GetVMSecretResponse)(nil),        // 37: blixard.host.v1.GetVMSecretResponse
+	(*MergeKeyringsRequest)(nil),       // 38: blixard.host.v1.MergeKeyringsRequest
+	(*MergeKeyringsResponse)(nil),      // 39: blixard.host.v1.MergeKeyringsResponse
+	(*ReadProfileRequest)(nil),         // 40: blixard.host.v1.ReadProfileRequest
+	(*ReadStatsHistoryRequest)(nil),    // 41: blixard.host.v1.ReadStatsHistoryRequest
+	(*ReadStatsHistoryResponse)(nil),   // 42: blixard.host.v1.ReadStatsHistoryResponse
+	(*ConfirmRevocationsRequest)(nil),  // 43: blixard.host.v1.ConfirmRevocationsRequest
+	(*ConfirmRevocationsResponse)(nil), // 44: blixard.host.v1.ConfirmRevocationsResponse
+	(*InspectImportRequest)(nil),       // 45: blixard.host.v1.InspectImportRequest
+	(*InspectImportResponse)(nil),      // 46: blixard.host.v1.InspectImportResponse
+	nil,                                // 47: blixard.host.v1.InspectDomainsResponse.StatusesEntry
+	(*v1.Incarnation)(nil),             // 48: blixard.log.v1.Incarnation
+	(*timestamppb.Timestamp)(nil),      // 49: google.protobuf.Timestamp
+	(*v1.VolumeData)(nil),              // 50: blixard.log.v1.VolumeData
+	(*v1.OrphanedDisk)(nil),            // 51: blixard.log.v1.OrphanedDisk
+	(*v11.ImageRef)(nil),               // 52: blixard.v1.ImageRef
+	(*v11.EvaluateFlakeRequest)(nil),   // 53: blixard.v1.EvaluateFlakeRequest
+	(*v11.EvaluateFlakeResponse)(nil),  // 54: blixard.v1.EvaluateFlakeResponse
+	(*v11.ProfileNodeRequest)(nil),     // 55: blixard.v1.ProfileNodeRequest
+	(*v11.StatsHistory)(nil),           // 56: blixard.v1.StatsHistory
+	(*v11.InspectImportResponse)(nil),  // 57: blixard.v1.InspectImportResponse
+	(*v11.DomainStatus)(nil),           // 58: blixard.v1.DomainStatus
+	(*CaptureDisksRequest)(nil),        // 59: blixard.host.v1.CaptureDisksRequest
+	(*CaptureDisksResponse)(nil),       // 60: blixard.host.v1.CaptureDisksResponse
 }
 var file_blixard_host_v1_host_proto_depIdxs = []int32{
 	3,  // 0: blixard.host.v1.SaveTailsRequest.updates:type_name -> blixard.host.v1.TailUpdate
-	40, // 1: blixard.host.v1.TailUpdate.incarnation:type_name -> blixard.log.v1.Incarnation
+	48, // 1: blixard.host.v1.TailUpdate.incarnation:type_name -> blixard.log.v1.Incarnation
 	7,  // 2: blixard.host.v1.ListTailsResponse.tails:type_name -> blixard.host.v1.Tail
-	40, // 3: blixard.host.v1.Tail.incarnation:type_name -> blixard.log.v1.Incarnation
-	41, // 4: blixard.host.v1.Tail.save_time:type_name -> google.protobuf.Timestamp
-	39, // 5: blixard.host.v1.InspectDomainsResponse.statuses:type_name -> blixard.host.v1.InspectDomainsResponse.StatusesEntry
-	42, // 6: blixard.host.v1.ReadDiskResponse.data:type_name -> blixard.log.v1.VolumeData
-	42, // 7: blixard.host.v1.WriteDiskRequest.data:type_name -> blixard.log.v1.VolumeData
-	43, // 8: blixard.host.v1.ListOrphanedDisksResponse.disks:type_name -> blixard.log.v1.OrphanedDisk
-	44, // 9: blixard.host.v1.WriteArtifactRequest.artifact:type_name -> blixard.v1.ImageRef
-	45, // 10: blixard.host.v1.EvaluateFlakeRequest.flake:type_name -> blixard.v1.Flake
-	46, // 11: blixard.host.v1.EvaluateFlakeRequest.selection:type_name -> blixard.v1.VMSelection
-	47, // 12: blixard.host.v1.EvaluateFlakeResponse.result:type_name -> blixard.v1.EvaluateFlakeResponse
-	48, // 13: blixard.host.v1.ReadProfileRequest.request:type_name -> blixard.v1.ProfileNodeRequest
-	41, // 14: blixard.host.v1.ReadStatsHistoryRequest.after_time:type_name -> google.protobuf.Timestamp
-	49, // 15: blixard.host.v1.ReadStatsHistoryResponse.history:type_name -> blixard.v1.StatsHistory
-	50, // 16: blixard.host.v1.InspectDomainsResponse.StatusesEntry.value:type_name -> blixard.v1.DomainStatus
+	48, // 3: blixard.host.v1.Tail.incarnation:type_name -> blixard.log.v1.Incarnation
+	49, // 4: blixard.host.v1.Tail.save_time:type_name -> google.protobuf.Timestamp
+	47, // 5: blixard.host.v1.InspectDomainsResponse.statuses:type_name -> blixard.host.v1.InspectDomainsResponse.StatusesEntry
+	50, // 6: blixard.host.v1.ReadDiskResponse.data:type_name -> blixard.log.v1.VolumeData
+	50, // 7: blixard.host.v1.WriteDiskRequest.data:type_name -> blixard.log.v1.VolumeData
+	51, // 8: blixard.host.v1.ListOrphanedDisksResponse.disks:type_name -> blixard.log.v1.OrphanedDisk
+	52, // 9: blixard.host.v1.WriteArtifactRequest.artifact:type_name -> blixard.v1.ImageRef
+	53, // 10: blixard.host.v1.EvaluateFlakeRequest.request:type_name -> blixard.v1.EvaluateFlakeRequest
+	54, // 11: blixard.host.v1.EvaluateFlakeResponse.result:type_name -> blixard.v1.EvaluateFlakeResponse
+	55, // 12: blixard.host.v1.ReadProfileRequest.request:type_name -> blixard.v1.ProfileNodeRequest
+	49, // 13: blixard.host.v1.ReadStatsHistoryRequest.after_time:type_name -> google.protobuf.Timestamp
+	56, // 14: blixard.host.v1.ReadStatsHistoryResponse.history:type_name -> blixard.v1.StatsHistory
+	57, // 15: blixard.host.v1.InspectImportResponse.state:type_name -> blixard.v1.InspectImportResponse
+	58, // 16: blixard.host.v1.InspectDomainsResponse.StatusesEntry.value:type_name -> blixard.v1.DomainStatus
 	1,  // 17: blixard.host.v1.HostService.ReadLog:input_type -> blixard.host.v1.ReadLogRequest
 	2,  // 18: blixard.host.v1.HostService.SaveTails:input_type -> blixard.host.v1.SaveTailsRequest
 	5,  // 19: blixard.host.v1.HostService.ListTails:input_type -> blixard.host.v1.ListTailsRequest
 	8,  // 20: blixard.host.v1.HostService.InspectDomains:input_type -> blixard.host.v1.InspectDomainsRequest
 	10, // 21: blixard.host.v1.HostService.ReadDisk:input_type -> blixard.host.v1.ReadDiskRequest
-	51, // 22: blixard.host.v1.HostService.CaptureDisks:input_type -> blixard.host.v1.CaptureDisksRequest
+	59, // 22: blixard.host.v1.HostService.CaptureDisks:input_type -> blixard.host.v1.CaptureDisksRequest
 	12, // 23: blixard.host.v1.HostService.WriteDisk:input_type -> blixard.host.v1.WriteDiskRequest
 	14, // 24: blixard.host.v1.HostService.ListOrphanedDisks:input_type -> blixard.host.v1.ListOrphanedDisksRequest
 	16, // 25: blixard.host.v1.HostService.ReadOrphanedDisk:input_type -> blixard.host.v1.ReadOrphanedDiskRequest
 	17, // 26: blixard.host.v1.HostService.AdoptOrphanedDisk:input_type -> blixard.host.v1.AdoptOrphanedDiskRequest
 	19, // 27: blixard.host.v1.HostService.DeleteOrphanedDisk:input_type -> blixard.host.v1.DeleteOrphanedDiskRequest
-	21, // 28: blixard.host.v1.HostService.ReadMovingVolume:input_type -> blixard.host.v1.ReadMovingVolumeRequest
-	22, // 29: blixard.host.v1.HostService.ReadArtifact:input_type -> blixard.host.v1.ReadArtifactRequest
-	23, // 30: blixard.host.v1.HostService.WriteArtifact:input_type -> blixard.host.v1.WriteArtifactRequest
-	25, // 31: blixard.host.v1.HostService.ReadClosure:input_type -> blixard.host.v1.ReadClosureRequest
-	26, // 32: blixard.host.v1.HostService.EvaluateFlake:input_type -> blixard.host.v1.EvaluateFlakeRequest
-	28, // 33: blixard.host.v1.HostService.GetHostKey:input_type -> blixard.host.v1.GetHostKeyRequest
-	30, // 34: blixard.host.v1.HostService.GetVMSecret:input_type -> blixard.host.v1.GetVMSecretRequest
-	32, // 35: blixard.host.v1.HostService.MergeKeyrings:input_type -> blixard.host.v1.MergeKeyringsRequest
-	37, // 36: blixard.host.v1.HostService.ConfirmRevocations:input_type -> blixard.host.v1.ConfirmRevocationsRequest
-	34, // 37: blixard.host.v1.HostService.ReadProfile:input_type -> blixard.host.v1.ReadProfileRequest
-	35, // 38: blixard.host.v1.HostService.ReadStatsHistory:input_type -> blixard.host.v1.ReadStatsHistoryRequest
-	0,  // 39: blixard.host.v1.HostService.ReadLog:output_type -> blixard.host.v1.Chunk
-	4,  // 40: blixard.host.v1.HostService.SaveTails:output_type -> blixard.host.v1.SaveTailsResponse
-	6,  // 41: blixard.host.v1.HostService.ListTails:output_type -> blixard.host.v1.ListTailsResponse
-	9,  // 42: blixard.host.v1.HostService.InspectDomains:output_type -> blixard.host.v1.InspectDomainsResponse
-	11, // 43: blixard.host.v1.HostService.ReadDisk:output_type -> blixard.host.v1.ReadDiskResponse
-	52, // 44: blixard.host.v1.HostService.CaptureDisks:output_type -> blixard.host.v1.CaptureDisksResponse
-	13, // 45: blixard.host.v1.HostService.WriteDisk:output_type -> blixard.host.v1.WriteDiskResponse
-	15, // 46: blixard.host.v1.HostService.ListOrphanedDisks:output_type -> blixard.host.v1.ListOrphanedDisksResponse
-	11, // 47: blixard.host.v1.HostService.ReadOrphanedDisk:output_type -> blixard.host.v1.ReadDiskResponse
-	18, // 48: blixard.host.v1.HostService.AdoptOrphanedDisk:output_type -> blixard.host.v1.AdoptOrphanedDiskResponse
-	20, // 49: blixard.host.v1.HostService.DeleteOrphanedDisk:output_type -> blixard.host.v1.DeleteOrphanedDiskResponse
-	0,  // 50: blixard.host.v1.HostService.ReadMovingVolume:output_type -> blixard.host.v1.Chunk
-	0,  // 51: blixard.host.v1.HostService.ReadArtifact:output_type -> blixard.host.v1.Chunk
-	24, // 52: blixard.host.v1.HostService.WriteArtifact:output_type -> blixard.host.v1.WriteArtifactResponse
-	0,  // 53: blixard.host.v1.HostService.ReadClosure:output_type -> blixard.host.v1.Chunk
-	27, // 54: blixard.host.v1.HostService.EvaluateFlake:output_type -> blixard.host.v1.EvaluateFlakeResponse
-	29, // 55: blixard.host.v1.HostService.GetHostKey:output_type -> blixard.host.v1.GetHostKeyResponse
-	31, // 56: blixard.host.v1.HostService.GetVMSecret:output_type -> blixard.host.v1.GetVMSecretResponse
-	33, // 57: blixard.host.v1.HostService.MergeKeyrings:output_type -> blixard.host.v1.MergeKeyringsResponse
-	38, // 58: blixard.host.v1.HostService.ConfirmRevocations:output_type -> blixard.host.v1.ConfirmRevocationsResponse
-	0,  // 59: blixard.host.v1.HostService.ReadProfile:output_type -> blixard.host.v1.Chunk
-	36, // 60: blixard.host.v1.HostService.ReadStatsHistory:output_type -> blixard.host.v1.ReadStatsHistoryResponse
-	39, // [39:61] is the sub-list for method output_type
-	17, // [17:39] is the sub-list for method input_type
+	45, // 28: blixard.host.v1.HostService.InspectImport:input_type -> blixard.host.v1.InspectImportRequest
+	21, // 29: blixard.host.v1.HostService.ReadMovingVolume:input_type -> blixard.host.v1.ReadMovingVolumeRequest
+	22, // 30: blixard.host.v1.HostService.ReadArtifact:input_type -> blixard.host.v1.ReadArtifactRequest
+	23, // 31: blixard.host.v1.HostService.WriteArtifact:input_type -> blixard.host.v1.WriteArtifactRequest
+	25, // 32: blixard.host.v1.HostService.ListClosure:input_type -> blixard.host.v1.ListClosureRequest
+	27, // 33: blixard.host.v1.HostService.ReadClosure:input_type -> blixard.host.v1.ReadClosureRequest
+	28, // 34: blixard.host.v1.HostService.FindMissingPaths:input_type -> blixard.host.v1.FindMissingPathsRequest
+	30, // 35: blixard.host.v1.HostService.WriteClosure:input_type -> blixard.host.v1.WriteClosureRequest
+	32, // 36: blixard.host.v1.HostService.EvaluateFlake:input_type -> blixard.host.v1.EvaluateFlakeRequest
+	34, // 37: blixard.host.v1.HostService.GetHostKey:input_type -> blixard.host.v1.GetHostKeyRequest
+	36, // 38: blixard.host.v1.HostService.GetVMSecret:input_type -> blixard.host.v1.GetVMSecretRequest
+	38, // 39: blixard.host.v1.HostService.MergeKeyrings:input_type -> blixard.host.v1.MergeKeyringsRequest
+	43, // 40: blixard.host.v1.HostService.ConfirmRevocations:input_type -> blixard.host.v1.ConfirmRevocationsRequest
+	40, // 41: blixard.host.v1.HostService.ReadProfile:input_type -> blixard.host.v1.ReadProfileRequest
+	41, // 42: blixard.host.v1.HostService.ReadStatsHistory:input_type -> blixard.host.v1.ReadStatsHistoryRequest
+	0,  // 43: blixard.host.v1.HostService.ReadLog:output_type -> blixard.host.v1.Chunk
+	4,  // 44: blixard.host.v1.HostService.SaveTails:output_type -> blixard.host.v1.SaveTailsResponse
+	6,  // 45: blixard.host.v1.HostService.ListTails:output_type -> blixard.host.v1.ListTailsResponse
+	9,  // 46: blixard.host.v1.HostService.InspectDomains:output_type -> blixard.host.v1.InspectDomainsResponse
+	11, // 47: blixard.host.v1.HostService.ReadDisk:output_type -> blixard.host.v1.ReadDiskResponse
+	60, // 48: blixard.host.v1.HostService.CaptureDisks:output_type -> blixard.host.v1.CaptureDisksResponse
+	13, // 49: blixard.host.v1.HostService.WriteDisk:output_type -> blixard.host.v1.WriteDiskResponse
+	15, // 50: blixard.host.v1.HostService.ListOrphanedDisks:output_type -> blixard.host.v1.ListOrphanedDisksResponse
+	11, // 51: blixard.host.v1.HostService.ReadOrphanedDisk:output_type -> blixard.host.v1.ReadDiskResponse
+	18, // 52: blixard.host.v1.HostService.AdoptOrphanedDisk:output_type -> blixard.host.v1.AdoptOrphanedDiskResponse
+	20, // 53: blixard.host.v1.HostService.DeleteOrphanedDisk:output_type -> blixard.host.v1.DeleteOrphanedDiskResponse
+	46, // 54: blixard.host.v1.HostService.InspectImport:output_type -> blixard.host.v1.InspectImportResponse
+	0,  // 55: blixard.host.v1.HostService.ReadMovingVolume:output_type -> blixard.host.v1.Chunk
+	0,  // 56: blixard.host.v1.HostService.ReadArtifact:output_type -> blixard.host.v1.Chunk
+	24, // 57: blixard.host.v1.HostService.WriteArtifact:output_type -> blixard.host.v1.WriteArtifactResponse
+	26, // 58: blixard.host.v1.HostService.ListClosure:output_type -> blixard.host.v1.ListClosureResponse
+	0,  // 59: blixard.host.v1.HostService.ReadClosure:output_type -> blixard.host.v1.Chunk
+	29, // 60: blixard.host.v1.HostService.FindMissingPaths:output_type -> blixard.host.v1.FindMissingPathsResponse
+	31, // 61: blixard.host.v1.HostService.WriteClosure:output_type -> blixard.host.v1.WriteClosureResponse
+	33, // 62: blixard.host.v1.HostService.EvaluateFlake:output_type -> blixard.host.v1.EvaluateFlakeResponse
+	35, // 63: blixard.host.v1.HostService.GetHostKey:output_type -> blixard.host.v1.GetHostKeyResponse
+	37, // 64: blixard.host.v1.HostService.GetVMSecret:output_type -> blixard.host.v1.GetVMSecretResponse
+	39, // 65: blixard.host.v1.HostService.MergeKeyrings:output_type -> blixard.host.v1.MergeKeyringsResponse
+	44, // 66: blixard.host.v1.HostService.ConfirmRevocations:output_type -> blixard.host.v1.ConfirmRevocationsResponse
+	0,  // 67: blixard.host.v1.HostService.ReadProfile:output_type -> blixard.host.v1.Chunk
+	42, // 68: blixard.host.v1.HostService.ReadStatsHistory:output_type -> blixard.host.v1.ReadStatsHistoryResponse
+	43, // [43:69] is the sub-list for method output_type
+	17, // [17:43] is the sub-list for method input_type
 	17, // [17:17] is the sub-list for extension type_name
 	17, // [17:17] is the sub-list for extension extendee
 	0,  // [0:17] is the sub-list for field type_name
@@ -2332,13 +2785,17 @@ func file_blixard_host_v1_host_proto_init() {
 		(*WriteArtifactRequest_Artifact)(nil),
 		(*WriteArtifactRequest_Data)(nil),
 	}
+	file_blixard_host_v1_host_proto_msgTypes[30].OneofWrappers = []any{
+		(*WriteClosureRequest_StorePath)(nil),
+		(*WriteClosureRequest_Data)(nil),
+	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_host_v1_host_proto_rawDesc), len(file_blixard_host_v1_host_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   40,
+			NumMessages:   48,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -28,9 +28,9 @@ type SubjectKind int32
 
 const (
 	SubjectKind_SUBJECT_KIND_UNSPECIFIED SubjectKind = 0
-	// The state, the file secrets.key, and the images that are in use.
+	// The state, the file secrets.key, and the images and the Nix systems that are in use.
 	SubjectKind_SUBJECT_KIND_CLUSTER SubjectKind = 1
-	// A VM with its images, and with its volumes at one moment.
+	// A VM with its images or its Nix system, and with its volumes at one moment.
 	SubjectKind_SUBJECT_KIND_VM SubjectKind = 2
 	// A volume that no backup of a VM covers.
 	SubjectKind_SUBJECT_KIND_VOLUME SubjectKind = 3
@@ -220,7 +220,7 @@ type BackupSummary struct {
 	Images []string `protobuf:"bytes,12,rep,name=images,proto3" json:"images,omitempty"`
 	// The bytes of volumes that the host has sent.
 	ReadBytes uint64 `protobuf:"varint,13,opt,name=read_bytes,json=readBytes,proto3" json:"read_bytes,omitempty"`
-	// The bytes of volumes and images that were new to the repository, before compression.
+	// The bytes of volumes, images and systems that were new to the repository, before compression.
 	AddedBytes uint64 `protobuf:"varint,14,opt,name=added_bytes,json=addedBytes,proto3" json:"added_bytes,omitempty"`
 	// From the start of the backup until its data were stored.
 	Duration *durationpb.Duration `protobuf:"bytes,15,opt,name=duration,proto3" json:"duration,omitempty"`
@@ -230,10 +230,12 @@ type BackupSummary struct {
 	WhyNotFrozen string `protobuf:"bytes,17,opt,name=why_not_frozen,json=whyNotFrozen,proto3" json:"why_not_frozen,omitempty"`
 	PausedMs     uint32 `protobuf:"varint,18,opt,name=paused_ms,json=pausedMs,proto3" json:"paused_ms,omitempty"`
 	WhyLongPause string `protobuf:"bytes,19,opt,name=why_long_pause,json=whyLongPause,proto3" json:"why_long_pause,omitempty"`
-	// The backup lacks an image, a secret or a host key that the cluster could not provide.
+	// The backup lacks an image, a system, a secret or a host key that the cluster could not provide.
 	Incomplete bool `protobuf:"varint,20,opt,name=incomplete,proto3" json:"incomplete,omitempty"`
 	// As BackupResult.missed_change.
-	MissedChange  bool `protobuf:"varint,21,opt,name=missed_change,json=missedChange,proto3" json:"missed_change,omitempty"`
+	MissedChange bool `protobuf:"varint,21,opt,name=missed_change,json=missedChange,proto3" json:"missed_change,omitempty"`
+	// The Nix systems that the backup has.
+	Systems       []*SavedSystem `protobuf:"bytes,22,rep,name=systems,proto3" json:"systems,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -415,6 +417,84 @@ func (x *BackupSummary) GetMissedChange() bool {
 	return false
 }
 
+func (x *BackupSummary) GetSystems() []*SavedSystem {
+	if x != nil {
+		return x.Systems
+	}
+	return nil
+}
+
+// SavedSystem is a runner with its whole closure, in the format of `nix-store --export`.
+type SavedSystem struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	StorePath string                 `protobuf:"bytes,1,opt,name=store_path,json=storePath,proto3" json:"store_path,omitempty"`
+	// The id of restic's snapshot with the export. Backups with the same store path share it.
+	Snapshot string `protobuf:"bytes,2,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
+	// The size and the SHA-256 of the export.
+	Bytes         uint64 `protobuf:"varint,3,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	Sha256        []byte `protobuf:"bytes,4,opt,name=sha256,proto3" json:"sha256,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SavedSystem) Reset() {
+	*x = SavedSystem{}
+	mi := &file_blixard_log_v1_backup_manifest_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SavedSystem) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SavedSystem) ProtoMessage() {}
+
+func (x *SavedSystem) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_backup_manifest_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SavedSystem.ProtoReflect.Descriptor instead.
+func (*SavedSystem) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_backup_manifest_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *SavedSystem) GetStorePath() string {
+	if x != nil {
+		return x.StorePath
+	}
+	return ""
+}
+
+func (x *SavedSystem) GetSnapshot() string {
+	if x != nil {
+		return x.Snapshot
+	}
+	return ""
+}
+
+func (x *SavedSystem) GetBytes() uint64 {
+	if x != nil {
+		return x.Bytes
+	}
+	return 0
+}
+
+func (x *SavedSystem) GetSha256() []byte {
+	if x != nil {
+		return x.Sha256
+	}
+	return nil
+}
+
 // SavedVolume is the content of one volume in a backup.
 type SavedVolume struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -441,7 +521,7 @@ type SavedVolume struct {
 
 func (x *SavedVolume) Reset() {
 	*x = SavedVolume{}
-	mi := &file_blixard_log_v1_backup_manifest_proto_msgTypes[2]
+	mi := &file_blixard_log_v1_backup_manifest_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -453,7 +533,7 @@ func (x *SavedVolume) String() string {
 func (*SavedVolume) ProtoMessage() {}
 
 func (x *SavedVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_backup_manifest_proto_msgTypes[2]
+	mi := &file_blixard_log_v1_backup_manifest_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -466,7 +546,7 @@ func (x *SavedVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SavedVolume.ProtoReflect.Descriptor instead.
 func (*SavedVolume) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_backup_manifest_proto_rawDescGZIP(), []int{2}
+	return file_blixard_log_v1_backup_manifest_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *SavedVolume) GetUid() string {
@@ -567,7 +647,7 @@ type BackupManifest struct {
 
 func (x *BackupManifest) Reset() {
 	*x = BackupManifest{}
-	mi := &file_blixard_log_v1_backup_manifest_proto_msgTypes[3]
+	mi := &file_blixard_log_v1_backup_manifest_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -579,7 +659,7 @@ func (x *BackupManifest) String() string {
 func (*BackupManifest) ProtoMessage() {}
 
 func (x *BackupManifest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_backup_manifest_proto_msgTypes[3]
+	mi := &file_blixard_log_v1_backup_manifest_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -592,7 +672,7 @@ func (x *BackupManifest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupManifest.ProtoReflect.Descriptor instead.
 func (*BackupManifest) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_backup_manifest_proto_rawDescGZIP(), []int{3}
+	return file_blixard_log_v1_backup_manifest_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *BackupManifest) GetSummary() *BackupSummary {
@@ -670,7 +750,7 @@ type SavedSecret struct {
 
 func (x *SavedSecret) Reset() {
 	*x = SavedSecret{}
-	mi := &file_blixard_log_v1_backup_manifest_proto_msgTypes[4]
+	mi := &file_blixard_log_v1_backup_manifest_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -682,7 +762,7 @@ func (x *SavedSecret) String() string {
 func (*SavedSecret) ProtoMessage() {}
 
 func (x *SavedSecret) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_backup_manifest_proto_msgTypes[4]
+	mi := &file_blixard_log_v1_backup_manifest_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -695,7 +775,7 @@ func (x *SavedSecret) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SavedSecret.ProtoReflect.Descriptor instead.
 func (*SavedSecret) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_backup_manifest_proto_rawDescGZIP(), []int{4}
+	return file_blixard_log_v1_backup_manifest_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *SavedSecret) GetRecord() *Secret {
@@ -726,7 +806,7 @@ const file_blixard_log_v1_backup_manifest_proto_rawDesc = "" +
 	"\x0fssh_known_hosts\x18\x06 \x01(\tR\rsshKnownHosts\x12\x1b\n" +
 	"\trest_user\x18\a \x01(\tR\brestUser\x12#\n" +
 	"\rrest_password\x18\b \x01(\tR\frestPassword\x12'\n" +
-	"\x0fca_certificates\x18\t \x01(\tR\x0ecaCertificates\"\xc2\x05\n" +
+	"\x0fca_certificates\x18\t \x01(\tR\x0ecaCertificates\"\xf9\x05\n" +
 	"\rBackupSummary\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12/\n" +
 	"\x04kind\x18\x02 \x01(\x0e2\x1b.blixard.log.v1.SubjectKindR\x04kind\x12\x12\n" +
@@ -756,7 +836,14 @@ const file_blixard_log_v1_backup_manifest_proto_rawDesc = "" +
 	"\n" +
 	"incomplete\x18\x14 \x01(\bR\n" +
 	"incomplete\x12#\n" +
-	"\rmissed_change\x18\x15 \x01(\bR\fmissedChange\"\xa8\x02\n" +
+	"\rmissed_change\x18\x15 \x01(\bR\fmissedChange\x125\n" +
+	"\asystems\x18\x16 \x03(\v2\x1b.blixard.log.v1.SavedSystemR\asystems\"v\n" +
+	"\vSavedSystem\x12\x1d\n" +
+	"\n" +
+	"store_path\x18\x01 \x01(\tR\tstorePath\x12\x1a\n" +
+	"\bsnapshot\x18\x02 \x01(\tR\bsnapshot\x12\x14\n" +
+	"\x05bytes\x18\x03 \x01(\x04R\x05bytes\x12\x16\n" +
+	"\x06sha256\x18\x04 \x01(\fR\x06sha256\"\xa8\x02\n" +
 	"\vSavedVolume\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
@@ -810,45 +897,47 @@ func file_blixard_log_v1_backup_manifest_proto_rawDescGZIP() []byte {
 }
 
 var file_blixard_log_v1_backup_manifest_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_blixard_log_v1_backup_manifest_proto_msgTypes = make([]protoimpl.MessageInfo, 7)
+var file_blixard_log_v1_backup_manifest_proto_msgTypes = make([]protoimpl.MessageInfo, 8)
 var file_blixard_log_v1_backup_manifest_proto_goTypes = []any{
 	(SubjectKind)(0),              // 0: blixard.log.v1.SubjectKind
 	(*RepositoryCredentials)(nil), // 1: blixard.log.v1.RepositoryCredentials
 	(*BackupSummary)(nil),         // 2: blixard.log.v1.BackupSummary
-	(*SavedVolume)(nil),           // 3: blixard.log.v1.SavedVolume
-	(*BackupManifest)(nil),        // 4: blixard.log.v1.BackupManifest
-	(*SavedSecret)(nil),           // 5: blixard.log.v1.SavedSecret
-	nil,                           // 6: blixard.log.v1.BackupManifest.ProjectVmsEntry
-	nil,                           // 7: blixard.log.v1.BackupManifest.ProjectVolumesEntry
-	(*timestamppb.Timestamp)(nil), // 8: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),   // 9: google.protobuf.Duration
-	(VolumeFormat)(0),             // 10: blixard.log.v1.VolumeFormat
-	(*VM)(nil),                    // 11: blixard.log.v1.VM
-	(*ClusterVolume)(nil),         // 12: blixard.log.v1.ClusterVolume
-	(*ArtifactRecord)(nil),        // 13: blixard.log.v1.ArtifactRecord
-	(*ClusterNetwork)(nil),        // 14: blixard.log.v1.ClusterNetwork
-	(*Secret)(nil),                // 15: blixard.log.v1.Secret
+	(*SavedSystem)(nil),           // 3: blixard.log.v1.SavedSystem
+	(*SavedVolume)(nil),           // 4: blixard.log.v1.SavedVolume
+	(*BackupManifest)(nil),        // 5: blixard.log.v1.BackupManifest
+	(*SavedSecret)(nil),           // 6: blixard.log.v1.SavedSecret
+	nil,                           // 7: blixard.log.v1.BackupManifest.ProjectVmsEntry
+	nil,                           // 8: blixard.log.v1.BackupManifest.ProjectVolumesEntry
+	(*timestamppb.Timestamp)(nil), // 9: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),   // 10: google.protobuf.Duration
+	(VolumeFormat)(0),             // 11: blixard.log.v1.VolumeFormat
+	(*VM)(nil),                    // 12: blixard.log.v1.VM
+	(*ClusterVolume)(nil),         // 13: blixard.log.v1.ClusterVolume
+	(*ArtifactRecord)(nil),        // 14: blixard.log.v1.ArtifactRecord
+	(*ClusterNetwork)(nil),        // 15: blixard.log.v1.ClusterNetwork
+	(*Secret)(nil),                // 16: blixard.log.v1.Secret
 }
 var file_blixard_log_v1_backup_manifest_proto_depIdxs = []int32{
 	0,  // 0: blixard.log.v1.BackupSummary.kind:type_name -> blixard.log.v1.SubjectKind
-	8,  // 1: blixard.log.v1.BackupSummary.time:type_name -> google.protobuf.Timestamp
-	3,  // 2: blixard.log.v1.BackupSummary.volumes:type_name -> blixard.log.v1.SavedVolume
-	9,  // 3: blixard.log.v1.BackupSummary.duration:type_name -> google.protobuf.Duration
-	10, // 4: blixard.log.v1.SavedVolume.format:type_name -> blixard.log.v1.VolumeFormat
-	2,  // 5: blixard.log.v1.BackupManifest.summary:type_name -> blixard.log.v1.BackupSummary
-	11, // 6: blixard.log.v1.BackupManifest.vm:type_name -> blixard.log.v1.VM
-	12, // 7: blixard.log.v1.BackupManifest.volumes:type_name -> blixard.log.v1.ClusterVolume
-	13, // 8: blixard.log.v1.BackupManifest.images:type_name -> blixard.log.v1.ArtifactRecord
-	14, // 9: blixard.log.v1.BackupManifest.networks:type_name -> blixard.log.v1.ClusterNetwork
-	5,  // 10: blixard.log.v1.BackupManifest.secrets:type_name -> blixard.log.v1.SavedSecret
-	6,  // 11: blixard.log.v1.BackupManifest.project_vms:type_name -> blixard.log.v1.BackupManifest.ProjectVmsEntry
-	7,  // 12: blixard.log.v1.BackupManifest.project_volumes:type_name -> blixard.log.v1.BackupManifest.ProjectVolumesEntry
-	15, // 13: blixard.log.v1.SavedSecret.record:type_name -> blixard.log.v1.Secret
-	14, // [14:14] is the sub-list for method output_type
-	14, // [14:14] is the sub-list for method input_type
-	14, // [14:14] is the sub-list for extension type_name
-	14, // [14:14] is the sub-list for extension extendee
-	0,  // [0:14] is the sub-list for field type_name
+	9,  // 1: blixard.log.v1.BackupSummary.time:type_name -> google.protobuf.Timestamp
+	4,  // 2: blixard.log.v1.BackupSummary.volumes:type_name -> blixard.log.v1.SavedVolume
+	10, // 3: blixard.log.v1.BackupSummary.duration:type_name -> google.protobuf.Duration
+	3,  // 4: blixard.log.v1.BackupSummary.systems:type_name -> blixard.log.v1.SavedSystem
+	11, // 5: blixard.log.v1.SavedVolume.format:type_name -> blixard.log.v1.VolumeFormat
+	2,  // 6: blixard.log.v1.BackupManifest.summary:type_name -> blixard.log.v1.BackupSummary
+	12, // 7: blixard.log.v1.BackupManifest.vm:type_name -> blixard.log.v1.VM
+	13, // 8: blixard.log.v1.BackupManifest.volumes:type_name -> blixard.log.v1.ClusterVolume
+	14, // 9: blixard.log.v1.BackupManifest.images:type_name -> blixard.log.v1.ArtifactRecord
+	15, // 10: blixard.log.v1.BackupManifest.networks:type_name -> blixard.log.v1.ClusterNetwork
+	6,  // 11: blixard.log.v1.BackupManifest.secrets:type_name -> blixard.log.v1.SavedSecret
+	7,  // 12: blixard.log.v1.BackupManifest.project_vms:type_name -> blixard.log.v1.BackupManifest.ProjectVmsEntry
+	8,  // 13: blixard.log.v1.BackupManifest.project_volumes:type_name -> blixard.log.v1.BackupManifest.ProjectVolumesEntry
+	16, // 14: blixard.log.v1.SavedSecret.record:type_name -> blixard.log.v1.Secret
+	15, // [15:15] is the sub-list for method output_type
+	15, // [15:15] is the sub-list for method input_type
+	15, // [15:15] is the sub-list for extension type_name
+	15, // [15:15] is the sub-list for extension extendee
+	0,  // [0:15] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_backup_manifest_proto_init() }
@@ -867,7 +956,7 @@ func file_blixard_log_v1_backup_manifest_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_log_v1_backup_manifest_proto_rawDesc), len(file_blixard_log_v1_backup_manifest_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   7,
+			NumMessages:   8,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -316,8 +316,16 @@ type RestoredVM struct {
 	Disks []*RestoredVolume `protobuf:"bytes,5,rep,name=disks,proto3" json:"disks,omitempty"`
 	// For a pod: the stopped and the finished containers stay so.
 	DesiredContainers []*DesiredContainer `protobuf:"bytes,780,rep,name=desired_containers,json=desiredContainers,proto3" json:"desired_containers,omitempty"`
+	// The host into whose store the Nix system of the generation was written; 0: none.
+	SystemNodeId uint64 `protobuf:"varint,6,opt,name=system_node_id,json=systemNodeId,proto3" json:"system_node_id,omitempty"`
 	// As VM.project.
-	Project       string `protobuf:"bytes,807,opt,name=project,proto3" json:"project,omitempty"`
+	Project string `protobuf:"bytes,807,opt,name=project,proto3" json:"project,omitempty"`
+	// As in CreateVMOp.
+	ReuseOriginals []string `protobuf:"bytes,860,rep,name=reuse_originals,json=reuseOriginals,proto3" json:"reuse_originals,omitempty"`
+	// The paths of its host that the VM used at its backup, for VM.existing_paths.
+	ExistingPaths []string `protobuf:"bytes,870,rep,name=existing_paths,json=existingPaths,proto3" json:"existing_paths,omitempty"`
+	// For a new VM: a host that has those paths; 0: none is known.
+	ShareNodeId   uint64 `protobuf:"varint,871,opt,name=share_node_id,json=shareNodeId,proto3" json:"share_node_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -394,11 +402,39 @@ func (x *RestoredVM) GetDesiredContainers() []*DesiredContainer {
 	return nil
 }
 
+func (x *RestoredVM) GetSystemNodeId() uint64 {
+	if x != nil {
+		return x.SystemNodeId
+	}
+	return 0
+}
+
 func (x *RestoredVM) GetProject() string {
 	if x != nil {
 		return x.Project
 	}
 	return ""
+}
+
+func (x *RestoredVM) GetReuseOriginals() []string {
+	if x != nil {
+		return x.ReuseOriginals
+	}
+	return nil
+}
+
+func (x *RestoredVM) GetExistingPaths() []string {
+	if x != nil {
+		return x.ExistingPaths
+	}
+	return nil
+}
+
+func (x *RestoredVM) GetShareNodeId() uint64 {
+	if x != nil {
+		return x.ShareNodeId
+	}
+	return 0
 }
 
 var File_blixard_log_v1_backup_restore_proto protoreflect.FileDescriptor
@@ -425,7 +461,7 @@ const file_blixard_log_v1_backup_restore_proto_rawDesc = "" +
 	"\freplaces_uid\x18\x03 \x01(\tR\vreplacesUid\x12.\n" +
 	"\x04spec\x18\x04 \x01(\v2\x1a.blixard.log.v1.VolumeSpecR\x04spec\x12(\n" +
 	"\x04tags\x18\x05 \x01(\v2\x14.blixard.log.v1.TagsR\x04tags\x12\x19\n" +
-	"\aproject\x18\xa7\x06 \x01(\tR\aproject\"\xbb\x02\n" +
+	"\aproject\x18\xa7\x06 \x01(\tR\aproject\"\xd8\x03\n" +
 	"\n" +
 	"RestoredVM\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
@@ -435,8 +471,12 @@ const file_blixard_log_v1_backup_restore_proto_rawDesc = "" +
 	"generation\x12(\n" +
 	"\x04tags\x18\x04 \x01(\v2\x14.blixard.log.v1.TagsR\x04tags\x124\n" +
 	"\x05disks\x18\x05 \x03(\v2\x1e.blixard.log.v1.RestoredVolumeR\x05disks\x12P\n" +
-	"\x12desired_containers\x18\x8c\x06 \x03(\v2 .blixard.log.v1.DesiredContainerR\x11desiredContainers\x12\x19\n" +
-	"\aproject\x18\xa7\x06 \x01(\tR\aprojectB7Z5github.com/blixard/blixard/proto/blixard/log/v1;logv1b\x06proto3"
+	"\x12desired_containers\x18\x8c\x06 \x03(\v2 .blixard.log.v1.DesiredContainerR\x11desiredContainers\x12$\n" +
+	"\x0esystem_node_id\x18\x06 \x01(\x04R\fsystemNodeId\x12\x19\n" +
+	"\aproject\x18\xa7\x06 \x01(\tR\aproject\x12(\n" +
+	"\x0freuse_originals\x18\xdc\x06 \x03(\tR\x0ereuseOriginals\x12&\n" +
+	"\x0eexisting_paths\x18\xe6\x06 \x03(\tR\rexistingPaths\x12#\n" +
+	"\rshare_node_id\x18\xe7\x06 \x01(\x04R\vshareNodeIdB7Z5github.com/blixard/blixard/proto/blixard/log/v1;logv1b\x06proto3"
 
 var (
 	file_blixard_log_v1_backup_restore_proto_rawDescOnce sync.Once

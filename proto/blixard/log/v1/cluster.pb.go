@@ -44,21 +44,24 @@ const (
 	Purpose_PURPOSE_LOG Purpose = 8
 	// Read or write the volume, disk or snapshot that a URL query names.
 	Purpose_PURPOSE_DISK Purpose = 9
+	// Write the Nix closure of a store path.
+	Purpose_PURPOSE_STORE Purpose = 10
 )
 
 // Enum value maps for Purpose.
 var (
 	Purpose_name = map[int32]string{
-		0: "PURPOSE_UNSPECIFIED",
-		1: "PURPOSE_IMAGE",
-		2: "PURPOSE_BUILD",
-		3: "PURPOSE_DIRECTORY",
-		4: "PURPOSE_MIGRATION",
-		5: "PURPOSE_EXEC",
-		6: "PURPOSE_COPY",
-		7: "PURPOSE_CONSOLE",
-		8: "PURPOSE_LOG",
-		9: "PURPOSE_DISK",
+		0:  "PURPOSE_UNSPECIFIED",
+		1:  "PURPOSE_IMAGE",
+		2:  "PURPOSE_BUILD",
+		3:  "PURPOSE_DIRECTORY",
+		4:  "PURPOSE_MIGRATION",
+		5:  "PURPOSE_EXEC",
+		6:  "PURPOSE_COPY",
+		7:  "PURPOSE_CONSOLE",
+		8:  "PURPOSE_LOG",
+		9:  "PURPOSE_DISK",
+		10: "PURPOSE_STORE",
 	}
 	Purpose_value = map[string]int32{
 		"PURPOSE_UNSPECIFIED": 0,
@@ -71,6 +74,7 @@ var (
 		"PURPOSE_CONSOLE":     7,
 		"PURPOSE_LOG":         8,
 		"PURPOSE_DISK":        9,
+		"PURPOSE_STORE":       10,
 	}
 )
 
@@ -1168,7 +1172,7 @@ const file_blixard_log_v1_cluster_proto_rawDesc = "" +
 	"\apurpose\x18\x03 \x01(\x0e2\x17.blixard.log.v1.PurposeR\apurpose\x12\x16\n" +
 	"\x06object\x18\x04 \x01(\tR\x06object\x12\x12\n" +
 	"\x04term\x18\x05 \x01(\x04R\x04term\x12\x1a\n" +
-	"\bdeadline\x18\x06 \x01(\x04R\bdeadline*\xd2\x01\n" +
+	"\bdeadline\x18\x06 \x01(\x04R\bdeadline*\xe5\x01\n" +
 	"\aPurpose\x12\x17\n" +
 	"\x13PURPOSE_UNSPECIFIED\x10\x00\x12\x11\n" +
 	"\rPURPOSE_IMAGE\x10\x01\x12\x11\n" +
@@ -1179,7 +1183,9 @@ const file_blixard_log_v1_cluster_proto_rawDesc = "" +
 	"\fPURPOSE_COPY\x10\x06\x12\x13\n" +
 	"\x0fPURPOSE_CONSOLE\x10\a\x12\x0f\n" +
 	"\vPURPOSE_LOG\x10\b\x12\x10\n" +
-	"\fPURPOSE_DISK\x10\t2\xdc\x03\n" +
+	"\fPURPOSE_DISK\x10\t\x12\x11\n" +
+	"\rPURPOSE_STORE\x10\n" +
+	"2\xdc\x03\n" +
 	"\rMemberService\x12d\n" +
 	"\x0eCheckAdmission\x12%.blixard.log.v1.CheckAdmissionRequest\x1a&.blixard.log.v1.CheckAdmissionResponse\"\x03\x90\x02\x01\x12P\n" +
 	"\tAddMember\x12 .blixard.log.v1.AddMemberRequest\x1a!.blixard.log.v1.AddMemberResponse\x12J\n" +

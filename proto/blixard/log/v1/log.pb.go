@@ -2085,8 +2085,10 @@ type CreateVMOp struct {
 	ShareNodeId uint64 `protobuf:"varint,771,opt,name=share_node_id,json=shareNodeId,proto3" json:"share_node_id,omitempty"`
 	// See CreateVMRequest.
 	StoppedContainers []string `protobuf:"bytes,780,rep,name=stopped_containers,json=stoppedContainers,proto3" json:"stopped_containers,omitempty"`
-	unknownFields     protoimpl.UnknownFields
-	sizeCache         protoimpl.SizeCache
+	// Added to VM.reused_originals.
+	ReuseOriginals []string `protobuf:"bytes,860,rep,name=reuse_originals,json=reuseOriginals,proto3" json:"reuse_originals,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *CreateVMOp) Reset() {
@@ -2189,6 +2191,13 @@ func (x *CreateVMOp) GetStoppedContainers() []string {
 	return nil
 }
 
+func (x *CreateVMOp) GetReuseOriginals() []string {
+	if x != nil {
+		return x.ReuseOriginals
+	}
+	return nil
+}
+
 type UpdateVMOp struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
 	Name           string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -2205,8 +2214,10 @@ type UpdateVMOp struct {
 	ResolveImage      bool     `protobuf:"varint,710,opt,name=resolve_image,json=resolveImage,proto3" json:"resolve_image,omitempty"`
 	DetachPaths       []string `protobuf:"bytes,711,rep,name=detach_paths,json=detachPaths,proto3" json:"detach_paths,omitempty"`
 	StoppedContainers []string `protobuf:"bytes,780,rep,name=stopped_containers,json=stoppedContainers,proto3" json:"stopped_containers,omitempty"`
-	unknownFields     protoimpl.UnknownFields
-	sizeCache         protoimpl.SizeCache
+	// As in CreateVMOp.
+	ReuseOriginals []string `protobuf:"bytes,860,rep,name=reuse_originals,json=reuseOriginals,proto3" json:"reuse_originals,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *UpdateVMOp) Reset() {
@@ -2316,11 +2327,20 @@ func (x *UpdateVMOp) GetStoppedContainers() []string {
 	return nil
 }
 
+func (x *UpdateVMOp) GetReuseOriginals() []string {
+	if x != nil {
+		return x.ReuseOriginals
+	}
+	return nil
+}
+
 type RollbackVMOp struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
 	Name           string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	SpecGeneration uint32                 `protobuf:"varint,2,opt,name=spec_generation,json=specGeneration,proto3" json:"spec_generation,omitempty"`
 	Restart        bool                   `protobuf:"varint,3,opt,name=restart,proto3" json:"restart,omitempty"`
+	// As in CreateVMOp.
+	ReuseOriginals []string `protobuf:"bytes,860,rep,name=reuse_originals,json=reuseOriginals,proto3" json:"reuse_originals,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -2374,6 +2394,13 @@ func (x *RollbackVMOp) GetRestart() bool {
 		return x.Restart
 	}
 	return false
+}
+
+func (x *RollbackVMOp) GetReuseOriginals() []string {
+	if x != nil {
+		return x.ReuseOriginals
+	}
+	return nil
 }
 
 type BuildVMOp struct {
@@ -4952,10 +4979,9 @@ type HostReportOp struct {
 	Epoch        uint64                 `protobuf:"varint,3,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	Observations []*Observation         `protobuf:"bytes,4,rep,name=observations,proto3" json:"observations,omitempty"`
 	// When set, replaces the host's facts.
-	Facts *HostFacts `protobuf:"bytes,5,opt,name=facts,proto3" json:"facts,omitempty"`
-	// Runners that the host has made ready for VMs that it does not run.
-	Prepared []*Prepared     `protobuf:"bytes,6,rep,name=prepared,proto3" json:"prepared,omitempty"`
-	Volumes  *InventoryDelta `protobuf:"bytes,120,opt,name=volumes,proto3" json:"volumes,omitempty"`
+	Facts   *HostFacts      `protobuf:"bytes,5,opt,name=facts,proto3" json:"facts,omitempty"`
+	Roots   *RootReport     `protobuf:"bytes,6,opt,name=roots,proto3" json:"roots,omitempty"`
+	Volumes *InventoryDelta `protobuf:"bytes,120,opt,name=volumes,proto3" json:"volumes,omitempty"`
 	// See Heartbeat.
 	SnapshotsKept    uint64   `protobuf:"varint,140,opt,name=snapshots_kept,json=snapshotsKept,proto3" json:"snapshots_kept,omitempty"`
 	SnapshotsMissing []string `protobuf:"bytes,141,rep,name=snapshots_missing,json=snapshotsMissing,proto3" json:"snapshots_missing,omitempty"`
@@ -5033,9 +5059,9 @@ func (x *HostReportOp) GetFacts() *HostFacts {
 	return nil
 }
 
-func (x *HostReportOp) GetPrepared() []*Prepared {
+func (x *HostReportOp) GetRoots() *RootReport {
 	if x != nil {
-		return x.Prepared
+		return x.Roots
 	}
 	return nil
 }
@@ -5145,28 +5171,31 @@ func (x *Correction) GetUid() string {
 	return ""
 }
 
-type Prepared struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Uid           string                 `protobuf:"bytes,1,opt,name=uid,proto3" json:"uid,omitempty"`
-	StorePath     string                 `protobuf:"bytes,2,opt,name=store_path,json=storePath,proto3" json:"store_path,omitempty"`
+// RootReport states which of its desired roots a host lacks. The host holds all others.
+type RootReport struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Grant.root_revision of the list.
+	Revision uint64 `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
+	// Sorted by path.
+	Missing       []*MissingRoot `protobuf:"bytes,2,rep,name=missing,proto3" json:"missing,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *Prepared) Reset() {
-	*x = Prepared{}
+func (x *RootReport) Reset() {
+	*x = RootReport{}
 	mi := &file_blixard_log_v1_log_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *Prepared) String() string {
+func (x *RootReport) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*Prepared) ProtoMessage() {}
+func (*RootReport) ProtoMessage() {}
 
-func (x *Prepared) ProtoReflect() protoreflect.Message {
+func (x *RootReport) ProtoReflect() protoreflect.Message {
 	mi := &file_blixard_log_v1_log_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -5178,21 +5207,75 @@ func (x *Prepared) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use Prepared.ProtoReflect.Descriptor instead.
-func (*Prepared) Descriptor() ([]byte, []int) {
+// Deprecated: Use RootReport.ProtoReflect.Descriptor instead.
+func (*RootReport) Descriptor() ([]byte, []int) {
 	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{54}
 }
 
-func (x *Prepared) GetUid() string {
+func (x *RootReport) GetRevision() uint64 {
 	if x != nil {
-		return x.Uid
+		return x.Revision
+	}
+	return 0
+}
+
+func (x *RootReport) GetMissing() []*MissingRoot {
+	if x != nil {
+		return x.Missing
+	}
+	return nil
+}
+
+// MissingRoot is a store path that a host should keep, and does not have.
+type MissingRoot struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	StorePath string                 `protobuf:"bytes,1,opt,name=store_path,json=storePath,proto3" json:"store_path,omitempty"`
+	// Set once several copies in a row have failed.
+	Error         string `protobuf:"bytes,2,opt,name=error,proto3" json:"error,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MissingRoot) Reset() {
+	*x = MissingRoot{}
+	mi := &file_blixard_log_v1_log_proto_msgTypes[55]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MissingRoot) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MissingRoot) ProtoMessage() {}
+
+func (x *MissingRoot) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_log_proto_msgTypes[55]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MissingRoot.ProtoReflect.Descriptor instead.
+func (*MissingRoot) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{55}
+}
+
+func (x *MissingRoot) GetStorePath() string {
+	if x != nil {
+		return x.StorePath
 	}
 	return ""
 }
 
-func (x *Prepared) GetStorePath() string {
+func (x *MissingRoot) GetError() string {
 	if x != nil {
-		return x.StorePath
+		return x.Error
 	}
 	return ""
 }
@@ -5221,7 +5304,7 @@ type Observation struct {
 	SpecGeneration  uint32 `protobuf:"varint,13,opt,name=spec_generation,json=specGeneration,proto3" json:"spec_generation,omitempty"`
 	BuiltGeneration uint32 `protobuf:"varint,14,opt,name=built_generation,json=builtGeneration,proto3" json:"built_generation,omitempty"`
 	BuildMessage    string `protobuf:"bytes,15,opt,name=build_message,json=buildMessage,proto3" json:"build_message,omitempty"`
-	// The runner of built_generation, without its nodes.
+	// The runner of built_generation.
 	Runner *Runner `protobuf:"bytes,16,opt,name=runner,proto3" json:"runner,omitempty"`
 	// The duration of the lease, in milliseconds; never shorter than the real one.
 	LeaseMs uint32 `protobuf:"varint,17,opt,name=lease_ms,json=leaseMs,proto3" json:"lease_ms,omitempty"`
@@ -5258,7 +5341,7 @@ type Observation struct {
 
 func (x *Observation) Reset() {
 	*x = Observation{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[55]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5270,7 +5353,7 @@ func (x *Observation) String() string {
 func (*Observation) ProtoMessage() {}
 
 func (x *Observation) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[55]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5283,7 +5366,7 @@ func (x *Observation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Observation.ProtoReflect.Descriptor instead.
 func (*Observation) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{55}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *Observation) GetUid() string {
@@ -5538,7 +5621,7 @@ type MigrationReport struct {
 
 func (x *MigrationReport) Reset() {
 	*x = MigrationReport{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[56]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5550,7 +5633,7 @@ func (x *MigrationReport) String() string {
 func (*MigrationReport) ProtoMessage() {}
 
 func (x *MigrationReport) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[56]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5563,7 +5646,7 @@ func (x *MigrationReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrationReport.ProtoReflect.Descriptor instead.
 func (*MigrationReport) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{56}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *MigrationReport) GetId() uint64 {
@@ -5614,7 +5697,7 @@ type SuspectOp struct {
 
 func (x *SuspectOp) Reset() {
 	*x = SuspectOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[57]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5626,7 +5709,7 @@ func (x *SuspectOp) String() string {
 func (*SuspectOp) ProtoMessage() {}
 
 func (x *SuspectOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[57]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5639,7 +5722,7 @@ func (x *SuspectOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SuspectOp.ProtoReflect.Descriptor instead.
 func (*SuspectOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{57}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *SuspectOp) GetNodeId() uint64 {
@@ -5704,7 +5787,7 @@ type RecordDuplicateNodeOp struct {
 
 func (x *RecordDuplicateNodeOp) Reset() {
 	*x = RecordDuplicateNodeOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[58]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5716,7 +5799,7 @@ func (x *RecordDuplicateNodeOp) String() string {
 func (*RecordDuplicateNodeOp) ProtoMessage() {}
 
 func (x *RecordDuplicateNodeOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[58]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5729,7 +5812,7 @@ func (x *RecordDuplicateNodeOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordDuplicateNodeOp.ProtoReflect.Descriptor instead.
 func (*RecordDuplicateNodeOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{58}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *RecordDuplicateNodeOp) GetNodeId() uint64 {
@@ -5772,7 +5855,7 @@ type FenceOp struct {
 
 func (x *FenceOp) Reset() {
 	*x = FenceOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[59]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5784,7 +5867,7 @@ func (x *FenceOp) String() string {
 func (*FenceOp) ProtoMessage() {}
 
 func (x *FenceOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[59]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5797,7 +5880,7 @@ func (x *FenceOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FenceOp.ProtoReflect.Descriptor instead.
 func (*FenceOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{59}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *FenceOp) GetNodeId() uint64 {
@@ -5856,7 +5939,7 @@ type AnnounceArtifactOp struct {
 
 func (x *AnnounceArtifactOp) Reset() {
 	*x = AnnounceArtifactOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[60]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5868,7 +5951,7 @@ func (x *AnnounceArtifactOp) String() string {
 func (*AnnounceArtifactOp) ProtoMessage() {}
 
 func (x *AnnounceArtifactOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[60]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5881,7 +5964,7 @@ func (x *AnnounceArtifactOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AnnounceArtifactOp.ProtoReflect.Descriptor instead.
 func (*AnnounceArtifactOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{60}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *AnnounceArtifactOp) GetDigest() string {
@@ -5929,7 +6012,7 @@ type TagImageOp struct {
 
 func (x *TagImageOp) Reset() {
 	*x = TagImageOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[61]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5941,7 +6024,7 @@ func (x *TagImageOp) String() string {
 func (*TagImageOp) ProtoMessage() {}
 
 func (x *TagImageOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[61]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5954,7 +6037,7 @@ func (x *TagImageOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TagImageOp.ProtoReflect.Descriptor instead.
 func (*TagImageOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{61}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *TagImageOp) GetDigest() string {
@@ -5983,7 +6066,7 @@ type AddContainerOp struct {
 
 func (x *AddContainerOp) Reset() {
 	*x = AddContainerOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[62]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5995,7 +6078,7 @@ func (x *AddContainerOp) String() string {
 func (*AddContainerOp) ProtoMessage() {}
 
 func (x *AddContainerOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[62]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6008,7 +6091,7 @@ func (x *AddContainerOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddContainerOp.ProtoReflect.Descriptor instead.
 func (*AddContainerOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{62}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *AddContainerOp) GetDigest() string {
@@ -6036,7 +6119,7 @@ type DeleteImageOp struct {
 
 func (x *DeleteImageOp) Reset() {
 	*x = DeleteImageOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[63]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6048,7 +6131,7 @@ func (x *DeleteImageOp) String() string {
 func (*DeleteImageOp) ProtoMessage() {}
 
 func (x *DeleteImageOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[63]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6061,7 +6144,7 @@ func (x *DeleteImageOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteImageOp.ProtoReflect.Descriptor instead.
 func (*DeleteImageOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{63}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *DeleteImageOp) GetName() string {
@@ -6082,7 +6165,7 @@ type SetKernelOp struct {
 
 func (x *SetKernelOp) Reset() {
 	*x = SetKernelOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[64]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6094,7 +6177,7 @@ func (x *SetKernelOp) String() string {
 func (*SetKernelOp) ProtoMessage() {}
 
 func (x *SetKernelOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[64]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6107,7 +6190,7 @@ func (x *SetKernelOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetKernelOp.ProtoReflect.Descriptor instead.
 func (*SetKernelOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{64}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *SetKernelOp) GetKernel() *GuestKernel {
@@ -6126,7 +6209,7 @@ type PruneArtifactsOp struct {
 
 func (x *PruneArtifactsOp) Reset() {
 	*x = PruneArtifactsOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[65]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6138,7 +6221,7 @@ func (x *PruneArtifactsOp) String() string {
 func (*PruneArtifactsOp) ProtoMessage() {}
 
 func (x *PruneArtifactsOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[65]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6151,21 +6234,23 @@ func (x *PruneArtifactsOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PruneArtifactsOp.ProtoReflect.Descriptor instead.
 func (*PruneArtifactsOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{65}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{66}
 }
 
 // PlaceOp continues placing pending VMs when one entry could not place them all.
 type PlaceOp struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Begin a new pass over all waiting work, because the leader has found some that can proceed.
-	Replan        bool `protobuf:"varint,1,opt,name=replan,proto3" json:"replan,omitempty"`
+	Replan bool `protobuf:"varint,1,opt,name=replan,proto3" json:"replan,omitempty"`
+	// The names of VMs that need other standbys.
+	StandbysOf    []string `protobuf:"bytes,2,rep,name=standbys_of,json=standbysOf,proto3" json:"standbys_of,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *PlaceOp) Reset() {
 	*x = PlaceOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[66]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6177,7 +6262,7 @@ func (x *PlaceOp) String() string {
 func (*PlaceOp) ProtoMessage() {}
 
 func (x *PlaceOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[66]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6190,7 +6275,7 @@ func (x *PlaceOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlaceOp.ProtoReflect.Descriptor instead.
 func (*PlaceOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{66}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *PlaceOp) GetReplan() bool {
@@ -6198,6 +6283,13 @@ func (x *PlaceOp) GetReplan() bool {
 		return x.Replan
 	}
 	return false
+}
+
+func (x *PlaceOp) GetStandbysOf() []string {
+	if x != nil {
+		return x.StandbysOf
+	}
+	return nil
 }
 
 // Error describes why an operation was refused, and what to do next.
@@ -6219,7 +6311,7 @@ type Error struct {
 
 func (x *Error) Reset() {
 	*x = Error{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[67]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6231,7 +6323,7 @@ func (x *Error) String() string {
 func (*Error) ProtoMessage() {}
 
 func (x *Error) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[67]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6244,7 +6336,7 @@ func (x *Error) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error.ProtoReflect.Descriptor instead.
 func (*Error) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{67}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *Error) GetCode() ErrorCode {
@@ -6316,7 +6408,7 @@ type Response struct {
 
 func (x *Response) Reset() {
 	*x = Response{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[68]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6328,7 +6420,7 @@ func (x *Response) String() string {
 func (*Response) ProtoMessage() {}
 
 func (x *Response) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[68]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6341,7 +6433,7 @@ func (x *Response) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Response.ProtoReflect.Descriptor instead.
 func (*Response) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{68}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *Response) GetError() *Error {
@@ -6577,7 +6669,7 @@ type History struct {
 
 func (x *History) Reset() {
 	*x = History{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[69]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6589,7 +6681,7 @@ func (x *History) String() string {
 func (*History) ProtoMessage() {}
 
 func (x *History) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[69]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6602,7 +6694,7 @@ func (x *History) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use History.ProtoReflect.Descriptor instead.
 func (*History) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{69}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *History) GetVm() string {
@@ -6636,7 +6728,7 @@ type DedupeRecord struct {
 
 func (x *DedupeRecord) Reset() {
 	*x = DedupeRecord{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[70]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6648,7 +6740,7 @@ func (x *DedupeRecord) String() string {
 func (*DedupeRecord) ProtoMessage() {}
 
 func (x *DedupeRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[70]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6661,7 +6753,7 @@ func (x *DedupeRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DedupeRecord.ProtoReflect.Descriptor instead.
 func (*DedupeRecord) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{70}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *DedupeRecord) GetKey() string {
@@ -6718,7 +6810,7 @@ type DedupeFloor struct {
 
 func (x *DedupeFloor) Reset() {
 	*x = DedupeFloor{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[71]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6730,7 +6822,7 @@ func (x *DedupeFloor) String() string {
 func (*DedupeFloor) ProtoMessage() {}
 
 func (x *DedupeFloor) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[71]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6743,7 +6835,7 @@ func (x *DedupeFloor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DedupeFloor.ProtoReflect.Descriptor instead.
 func (*DedupeFloor) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{71}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *DedupeFloor) GetPrincipal() string {
@@ -6780,7 +6872,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[72]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6792,7 +6884,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[72]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6805,7 +6897,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{72}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *Event) GetIndex() uint64 {
@@ -6911,7 +7003,7 @@ type Meta struct {
 
 func (x *Meta) Reset() {
 	*x = Meta{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[73]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6923,7 +7015,7 @@ func (x *Meta) String() string {
 func (*Meta) ProtoMessage() {}
 
 func (x *Meta) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[73]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6936,7 +7028,7 @@ func (x *Meta) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Meta.ProtoReflect.Descriptor instead.
 func (*Meta) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{73}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *Meta) GetClusterId() string {
@@ -7093,7 +7185,7 @@ type Recovery struct {
 
 func (x *Recovery) Reset() {
 	*x = Recovery{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[74]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7105,7 +7197,7 @@ func (x *Recovery) String() string {
 func (*Recovery) ProtoMessage() {}
 
 func (x *Recovery) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[74]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7118,7 +7210,7 @@ func (x *Recovery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Recovery.ProtoReflect.Descriptor instead.
 func (*Recovery) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{74}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *Recovery) GetReviewed() bool {
@@ -7174,7 +7266,7 @@ type KnownHistory struct {
 
 func (x *KnownHistory) Reset() {
 	*x = KnownHistory{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[75]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7186,7 +7278,7 @@ func (x *KnownHistory) String() string {
 func (*KnownHistory) ProtoMessage() {}
 
 func (x *KnownHistory) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[75]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7199,7 +7291,7 @@ func (x *KnownHistory) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KnownHistory.ProtoReflect.Descriptor instead.
 func (*KnownHistory) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{75}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *KnownHistory) GetGeneration() uint64 {
@@ -7235,7 +7327,7 @@ type BackupHeader struct {
 
 func (x *BackupHeader) Reset() {
 	*x = BackupHeader{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[76]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7247,7 +7339,7 @@ func (x *BackupHeader) String() string {
 func (*BackupHeader) ProtoMessage() {}
 
 func (x *BackupHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[76]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7260,7 +7352,7 @@ func (x *BackupHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupHeader.ProtoReflect.Descriptor instead.
 func (*BackupHeader) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{76}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *BackupHeader) GetClusterId() string {
@@ -7336,7 +7428,7 @@ type Snapshot struct {
 
 func (x *Snapshot) Reset() {
 	*x = Snapshot{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[77]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7348,7 +7440,7 @@ func (x *Snapshot) String() string {
 func (*Snapshot) ProtoMessage() {}
 
 func (x *Snapshot) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[77]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7361,7 +7453,7 @@ func (x *Snapshot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Snapshot.ProtoReflect.Descriptor instead.
 func (*Snapshot) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{77}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *Snapshot) GetRecords() []*Record {
@@ -7381,7 +7473,7 @@ type Record struct {
 
 func (x *Record) Reset() {
 	*x = Record{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[78]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7393,7 +7485,7 @@ func (x *Record) String() string {
 func (*Record) ProtoMessage() {}
 
 func (x *Record) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[78]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7406,7 +7498,7 @@ func (x *Record) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Record.ProtoReflect.Descriptor instead.
 func (*Record) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{78}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *Record) GetKey() []byte {
@@ -7437,7 +7529,7 @@ type TakeOver struct {
 
 func (x *TakeOver) Reset() {
 	*x = TakeOver{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[79]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7449,7 +7541,7 @@ func (x *TakeOver) String() string {
 func (*TakeOver) ProtoMessage() {}
 
 func (x *TakeOver) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[79]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7462,7 +7554,7 @@ func (x *TakeOver) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TakeOver.ProtoReflect.Descriptor instead.
 func (*TakeOver) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{79}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *TakeOver) GetNode() string {
@@ -7491,7 +7583,7 @@ type SetHostKeyOp struct {
 
 func (x *SetHostKeyOp) Reset() {
 	*x = SetHostKeyOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[80]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7503,7 +7595,7 @@ func (x *SetHostKeyOp) String() string {
 func (*SetHostKeyOp) ProtoMessage() {}
 
 func (x *SetHostKeyOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[80]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7516,7 +7608,7 @@ func (x *SetHostKeyOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetHostKeyOp.ProtoReflect.Descriptor instead.
 func (*SetHostKeyOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{80}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *SetHostKeyOp) GetKey() *HostKey {
@@ -7548,7 +7640,7 @@ type HostKey struct {
 
 func (x *HostKey) Reset() {
 	*x = HostKey{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[81]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7560,7 +7652,7 @@ func (x *HostKey) String() string {
 func (*HostKey) ProtoMessage() {}
 
 func (x *HostKey) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[81]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7573,7 +7665,7 @@ func (x *HostKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostKey.ProtoReflect.Descriptor instead.
 func (*HostKey) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{81}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *HostKey) GetVm() string {
@@ -7759,7 +7851,7 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\bsettings\x18\x03 \x01(\v2\x18.blixard.log.v1.SettingsR\bsettings\x12-\n" +
 	"\x04node\x18\x04 \x01(\v2\x19.blixard.log.v1.AddNodeOpR\x04node\x128\n" +
 	"\tauthority\x18\x90\x03 \x01(\v2\x19.blixard.log.v1.AuthorityR\tauthority\x12!\n" +
-	"\fnetwork_cidr\x18P \x01(\tR\vnetworkCidr\"\x81\x03\n" +
+	"\fnetwork_cidr\x18P \x01(\tR\vnetworkCidr\"\xab\x03\n" +
 	"\n" +
 	"CreateVMOp\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12&\n" +
@@ -7772,7 +7864,8 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\fawait_client\x18\x9b\x03 \x01(\bR\vawaitClient\x12$\n" +
 	"\rbefore_upload\x18\xbc\x05 \x01(\bR\fbeforeUpload\x12#\n" +
 	"\rshare_node_id\x18\x83\x06 \x01(\x04R\vshareNodeId\x12.\n" +
-	"\x12stopped_containers\x18\x8c\x06 \x03(\tR\x11stoppedContainers\"\xec\x02\n" +
+	"\x12stopped_containers\x18\x8c\x06 \x03(\tR\x11stoppedContainers\x12(\n" +
+	"\x0freuse_originals\x18\xdc\x06 \x03(\tR\x0ereuseOriginals\"\x96\x03\n" +
 	"\n" +
 	"UpdateVMOp\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12&\n" +
@@ -7785,11 +7878,13 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\x06fields\x18\xe7\x01 \x03(\tR\x06fields\x12$\n" +
 	"\rresolve_image\x18\xc6\x05 \x01(\bR\fresolveImage\x12\"\n" +
 	"\fdetach_paths\x18\xc7\x05 \x03(\tR\vdetachPaths\x12.\n" +
-	"\x12stopped_containers\x18\x8c\x06 \x03(\tR\x11stoppedContainers\"e\n" +
+	"\x12stopped_containers\x18\x8c\x06 \x03(\tR\x11stoppedContainers\x12(\n" +
+	"\x0freuse_originals\x18\xdc\x06 \x03(\tR\x0ereuseOriginals\"\x8f\x01\n" +
 	"\fRollbackVMOp\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12'\n" +
 	"\x0fspec_generation\x18\x02 \x01(\rR\x0especGeneration\x12\x18\n" +
-	"\arestart\x18\x03 \x01(\bR\arestart\"\x81\x01\n" +
+	"\arestart\x18\x03 \x01(\bR\arestart\x12(\n" +
+	"\x0freuse_originals\x18\xdc\x06 \x03(\tR\x0ereuseOriginals\"\x81\x01\n" +
 	"\tBuildVMOp\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\arefresh\x18\x02 \x01(\bR\arefresh\x12\x1f\n" +
@@ -7964,14 +8059,14 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x17\n" +
 	"\aboot_id\x18\x02 \x01(\tR\x06bootId\x12\x14\n" +
 	"\x05epoch\x18\x03 \x01(\x04R\x05epoch\x12/\n" +
-	"\x05facts\x18\x04 \x01(\v2\x19.blixard.log.v1.HostFactsR\x05facts\"\xb8\x04\n" +
+	"\x05facts\x18\x04 \x01(\v2\x19.blixard.log.v1.HostFactsR\x05facts\"\xb4\x04\n" +
 	"\fHostReportOp\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x17\n" +
 	"\aboot_id\x18\x02 \x01(\tR\x06bootId\x12\x14\n" +
 	"\x05epoch\x18\x03 \x01(\x04R\x05epoch\x12?\n" +
 	"\fobservations\x18\x04 \x03(\v2\x1b.blixard.log.v1.ObservationR\fobservations\x12/\n" +
-	"\x05facts\x18\x05 \x01(\v2\x19.blixard.log.v1.HostFactsR\x05facts\x124\n" +
-	"\bprepared\x18\x06 \x03(\v2\x18.blixard.log.v1.PreparedR\bprepared\x128\n" +
+	"\x05facts\x18\x05 \x01(\v2\x19.blixard.log.v1.HostFactsR\x05facts\x120\n" +
+	"\x05roots\x18\x06 \x01(\v2\x1a.blixard.log.v1.RootReportR\x05roots\x128\n" +
 	"\avolumes\x18x \x01(\v2\x1e.blixard.log.v1.InventoryDeltaR\avolumes\x12&\n" +
 	"\x0esnapshots_kept\x18\x8c\x01 \x01(\x04R\rsnapshotsKept\x12,\n" +
 	"\x11snapshots_missing\x18\x8d\x01 \x03(\tR\x10snapshotsMissing\x125\n" +
@@ -7985,11 +8080,15 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\vlogged_time\x18\x01 \x01(\x04R\n" +
 	"loggedTime\x12\x10\n" +
 	"\x03vms\x18\x02 \x01(\rR\x03vms\x12\x10\n" +
-	"\x03uid\x18\x03 \x01(\tR\x03uid\";\n" +
-	"\bPrepared\x12\x10\n" +
-	"\x03uid\x18\x01 \x01(\tR\x03uid\x12\x1d\n" +
+	"\x03uid\x18\x03 \x01(\tR\x03uid\"_\n" +
 	"\n" +
-	"store_path\x18\x02 \x01(\tR\tstorePath\"\x93\v\n" +
+	"RootReport\x12\x1a\n" +
+	"\brevision\x18\x01 \x01(\x04R\brevision\x125\n" +
+	"\amissing\x18\x02 \x03(\v2\x1b.blixard.log.v1.MissingRootR\amissing\"B\n" +
+	"\vMissingRoot\x12\x1d\n" +
+	"\n" +
+	"store_path\x18\x01 \x01(\tR\tstorePath\x12\x14\n" +
+	"\x05error\x18\x02 \x01(\tR\x05error\"\x93\v\n" +
 	"\vObservation\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12=\n" +
 	"\vincarnation\x18\x02 \x01(\v2\x1b.blixard.log.v1.IncarnationR\vincarnation\x12\x18\n" +
@@ -8071,9 +8170,11 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"B\n" +
 	"\vSetKernelOp\x123\n" +
 	"\x06kernel\x18\x01 \x01(\v2\x1b.blixard.log.v1.GuestKernelR\x06kernel\"\x12\n" +
-	"\x10PruneArtifactsOp\"!\n" +
+	"\x10PruneArtifactsOp\"B\n" +
 	"\aPlaceOp\x12\x16\n" +
-	"\x06replan\x18\x01 \x01(\bR\x06replan\"\xaa\x01\n" +
+	"\x06replan\x18\x01 \x01(\bR\x06replan\x12\x1f\n" +
+	"\vstandbys_of\x18\x02 \x03(\tR\n" +
+	"standbysOf\"\xaa\x01\n" +
 	"\x05Error\x12-\n" +
 	"\x04code\x18\x01 \x01(\x0e2\x19.blixard.log.v1.ErrorCodeR\x04code\x12\x18\n" +
 	"\amessage\x18\x02 \x01(\tR\amessage\x12\x16\n" +
@@ -8246,7 +8347,7 @@ func file_blixard_log_v1_log_proto_rawDescGZIP() []byte {
 }
 
 var file_blixard_log_v1_log_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_blixard_log_v1_log_proto_msgTypes = make([]protoimpl.MessageInfo, 84)
+var file_blixard_log_v1_log_proto_msgTypes = make([]protoimpl.MessageInfo, 85)
 var file_blixard_log_v1_log_proto_goTypes = []any{
 	(Kind)(0),                       // 0: blixard.log.v1.Kind
 	(MigrationStep)(0),              // 1: blixard.log.v1.MigrationStep
@@ -8305,102 +8406,103 @@ var file_blixard_log_v1_log_proto_goTypes = []any{
 	(*HostBootOp)(nil),              // 54: blixard.log.v1.HostBootOp
 	(*HostReportOp)(nil),            // 55: blixard.log.v1.HostReportOp
 	(*Correction)(nil),              // 56: blixard.log.v1.Correction
-	(*Prepared)(nil),                // 57: blixard.log.v1.Prepared
-	(*Observation)(nil),             // 58: blixard.log.v1.Observation
-	(*MigrationReport)(nil),         // 59: blixard.log.v1.MigrationReport
-	(*SuspectOp)(nil),               // 60: blixard.log.v1.SuspectOp
-	(*RecordDuplicateNodeOp)(nil),   // 61: blixard.log.v1.RecordDuplicateNodeOp
-	(*FenceOp)(nil),                 // 62: blixard.log.v1.FenceOp
-	(*AnnounceArtifactOp)(nil),      // 63: blixard.log.v1.AnnounceArtifactOp
-	(*TagImageOp)(nil),              // 64: blixard.log.v1.TagImageOp
-	(*AddContainerOp)(nil),          // 65: blixard.log.v1.AddContainerOp
-	(*DeleteImageOp)(nil),           // 66: blixard.log.v1.DeleteImageOp
-	(*SetKernelOp)(nil),             // 67: blixard.log.v1.SetKernelOp
-	(*PruneArtifactsOp)(nil),        // 68: blixard.log.v1.PruneArtifactsOp
-	(*PlaceOp)(nil),                 // 69: blixard.log.v1.PlaceOp
-	(*Error)(nil),                   // 70: blixard.log.v1.Error
-	(*Response)(nil),                // 71: blixard.log.v1.Response
-	(*History)(nil),                 // 72: blixard.log.v1.History
-	(*DedupeRecord)(nil),            // 73: blixard.log.v1.DedupeRecord
-	(*DedupeFloor)(nil),             // 74: blixard.log.v1.DedupeFloor
-	(*Event)(nil),                   // 75: blixard.log.v1.Event
-	(*Meta)(nil),                    // 76: blixard.log.v1.Meta
-	(*Recovery)(nil),                // 77: blixard.log.v1.Recovery
-	(*KnownHistory)(nil),            // 78: blixard.log.v1.KnownHistory
-	(*BackupHeader)(nil),            // 79: blixard.log.v1.BackupHeader
-	(*Snapshot)(nil),                // 80: blixard.log.v1.Snapshot
-	(*Record)(nil),                  // 81: blixard.log.v1.Record
-	(*TakeOver)(nil),                // 82: blixard.log.v1.TakeOver
-	(*SetHostKeyOp)(nil),            // 83: blixard.log.v1.SetHostKeyOp
-	(*HostKey)(nil),                 // 84: blixard.log.v1.HostKey
-	nil,                             // 85: blixard.log.v1.TagChange.LabelsEntry
-	nil,                             // 86: blixard.log.v1.TagChange.AnnotationsEntry
-	(*Credential)(nil),              // 87: blixard.log.v1.Credential
-	(*StageVolumesOp)(nil),          // 88: blixard.log.v1.StageVolumesOp
-	(*RestoreBackupOp)(nil),         // 89: blixard.log.v1.RestoreBackupOp
-	(*CreateTokenOp)(nil),           // 90: blixard.log.v1.CreateTokenOp
-	(*DeleteTokenOp)(nil),           // 91: blixard.log.v1.DeleteTokenOp
-	(*LoginOp)(nil),                 // 92: blixard.log.v1.LoginOp
-	(*SetRoleOp)(nil),               // 93: blixard.log.v1.SetRoleOp
-	(*DeleteUserOp)(nil),            // 94: blixard.log.v1.DeleteUserOp
-	(*SetAuthorityOp)(nil),          // 95: blixard.log.v1.SetAuthorityOp
-	(*SetAddressOp)(nil),            // 96: blixard.log.v1.SetAddressOp
-	(*RecordAuditEventOp)(nil),      // 97: blixard.log.v1.RecordAuditEventOp
-	(*PutSecretOp)(nil),             // 98: blixard.log.v1.PutSecretOp
-	(*ResealSecretOp)(nil),          // 99: blixard.log.v1.ResealSecretOp
-	(*DeleteSecretOp)(nil),          // 100: blixard.log.v1.DeleteSecretOp
-	(*EnableBackupsOp)(nil),         // 101: blixard.log.v1.EnableBackupsOp
-	(*DisableBackupsOp)(nil),        // 102: blixard.log.v1.DisableBackupsOp
-	(*RequestBackupsOp)(nil),        // 103: blixard.log.v1.RequestBackupsOp
-	(*RecordBackupOp)(nil),          // 104: blixard.log.v1.RecordBackupOp
-	(*SetVolumeBackupOp)(nil),       // 105: blixard.log.v1.SetVolumeBackupOp
-	(*SetWebhookOp)(nil),            // 106: blixard.log.v1.SetWebhookOp
-	(*SetDeliveredAlertsOp)(nil),    // 107: blixard.log.v1.SetDeliveredAlertsOp
-	(*ResealSettingOp)(nil),         // 108: blixard.log.v1.ResealSettingOp
-	(*AcceptBackupLossOp)(nil),      // 109: blixard.log.v1.AcceptBackupLossOp
-	(*Settings)(nil),                // 110: blixard.log.v1.Settings
-	(*Authority)(nil),               // 111: blixard.log.v1.Authority
-	(*v1.VMSpec)(nil),               // 112: blixard.v1.VMSpec
-	(*Pins)(nil),                    // 113: blixard.log.v1.Pins
-	(*PopulateSource)(nil),          // 114: blixard.log.v1.PopulateSource
-	(*NetworkSpec)(nil),             // 115: blixard.log.v1.NetworkSpec
-	(*PortRange)(nil),               // 116: blixard.log.v1.PortRange
-	(*VolumeSpec)(nil),              // 117: blixard.log.v1.VolumeSpec
-	(*HostFacts)(nil),               // 118: blixard.log.v1.HostFacts
-	(*InventoryDelta)(nil),          // 119: blixard.log.v1.InventoryDelta
-	(*Shutdown)(nil),                // 120: blixard.log.v1.Shutdown
-	(*HostNetwork)(nil),             // 121: blixard.log.v1.HostNetwork
-	(*Incarnation)(nil),             // 122: blixard.log.v1.Incarnation
-	(Phase)(0),                      // 123: blixard.log.v1.Phase
-	(LeaseClass)(0),                 // 124: blixard.log.v1.LeaseClass
-	(*Runner)(nil),                  // 125: blixard.log.v1.Runner
-	(HealthState)(0),                // 126: blixard.log.v1.HealthState
-	(*BootReport)(nil),              // 127: blixard.log.v1.BootReport
-	(*SnapshotResult)(nil),          // 128: blixard.log.v1.SnapshotResult
-	(*Failure)(nil),                 // 129: blixard.log.v1.Failure
-	(ReplicaState)(0),               // 130: blixard.log.v1.ReplicaState
-	(*Suspensions)(nil),             // 131: blixard.log.v1.Suspensions
-	(*ContainerStatus)(nil),         // 132: blixard.log.v1.ContainerStatus
-	(*MigrationProgress)(nil),       // 133: blixard.log.v1.MigrationProgress
-	(*ContainerConfig)(nil),         // 134: blixard.log.v1.ContainerConfig
-	(*GuestKernel)(nil),             // 135: blixard.log.v1.GuestKernel
-	(*VM)(nil),                      // 136: blixard.log.v1.VM
-	(*Node)(nil),                    // 137: blixard.log.v1.Node
-	(*ArtifactRecord)(nil),          // 138: blixard.log.v1.ArtifactRecord
-	(*ClusterNetwork)(nil),          // 139: blixard.log.v1.ClusterNetwork
-	(*FloatingAddress)(nil),         // 140: blixard.log.v1.FloatingAddress
-	(*ClusterVolume)(nil),           // 141: blixard.log.v1.ClusterVolume
-	(*VMSnapshot)(nil),              // 142: blixard.log.v1.VMSnapshot
-	(*Token)(nil),                   // 143: blixard.log.v1.Token
-	(*User)(nil),                    // 144: blixard.log.v1.User
-	(*Session)(nil),                 // 145: blixard.log.v1.Session
-	(*Secret)(nil),                  // 146: blixard.log.v1.Secret
-	(*Generation)(nil),              // 147: blixard.log.v1.Generation
-	(*timestamppb.Timestamp)(nil),   // 148: google.protobuf.Timestamp
+	(*RootReport)(nil),              // 57: blixard.log.v1.RootReport
+	(*MissingRoot)(nil),             // 58: blixard.log.v1.MissingRoot
+	(*Observation)(nil),             // 59: blixard.log.v1.Observation
+	(*MigrationReport)(nil),         // 60: blixard.log.v1.MigrationReport
+	(*SuspectOp)(nil),               // 61: blixard.log.v1.SuspectOp
+	(*RecordDuplicateNodeOp)(nil),   // 62: blixard.log.v1.RecordDuplicateNodeOp
+	(*FenceOp)(nil),                 // 63: blixard.log.v1.FenceOp
+	(*AnnounceArtifactOp)(nil),      // 64: blixard.log.v1.AnnounceArtifactOp
+	(*TagImageOp)(nil),              // 65: blixard.log.v1.TagImageOp
+	(*AddContainerOp)(nil),          // 66: blixard.log.v1.AddContainerOp
+	(*DeleteImageOp)(nil),           // 67: blixard.log.v1.DeleteImageOp
+	(*SetKernelOp)(nil),             // 68: blixard.log.v1.SetKernelOp
+	(*PruneArtifactsOp)(nil),        // 69: blixard.log.v1.PruneArtifactsOp
+	(*PlaceOp)(nil),                 // 70: blixard.log.v1.PlaceOp
+	(*Error)(nil),                   // 71: blixard.log.v1.Error
+	(*Response)(nil),                // 72: blixard.log.v1.Response
+	(*History)(nil),                 // 73: blixard.log.v1.History
+	(*DedupeRecord)(nil),            // 74: blixard.log.v1.DedupeRecord
+	(*DedupeFloor)(nil),             // 75: blixard.log.v1.DedupeFloor
+	(*Event)(nil),                   // 76: blixard.log.v1.Event
+	(*Meta)(nil),                    // 77: blixard.log.v1.Meta
+	(*Recovery)(nil),                // 78: blixard.log.v1.Recovery
+	(*KnownHistory)(nil),            // 79: blixard.log.v1.KnownHistory
+	(*BackupHeader)(nil),            // 80: blixard.log.v1.BackupHeader
+	(*Snapshot)(nil),                // 81: blixard.log.v1.Snapshot
+	(*Record)(nil),                  // 82: blixard.log.v1.Record
+	(*TakeOver)(nil),                // 83: blixard.log.v1.TakeOver
+	(*SetHostKeyOp)(nil),            // 84: blixard.log.v1.SetHostKeyOp
+	(*HostKey)(nil),                 // 85: blixard.log.v1.HostKey
+	nil,                             // 86: blixard.log.v1.TagChange.LabelsEntry
+	nil,                             // 87: blixard.log.v1.TagChange.AnnotationsEntry
+	(*Credential)(nil),              // 88: blixard.log.v1.Credential
+	(*StageVolumesOp)(nil),          // 89: blixard.log.v1.StageVolumesOp
+	(*RestoreBackupOp)(nil),         // 90: blixard.log.v1.RestoreBackupOp
+	(*CreateTokenOp)(nil),           // 91: blixard.log.v1.CreateTokenOp
+	(*DeleteTokenOp)(nil),           // 92: blixard.log.v1.DeleteTokenOp
+	(*LoginOp)(nil),                 // 93: blixard.log.v1.LoginOp
+	(*SetRoleOp)(nil),               // 94: blixard.log.v1.SetRoleOp
+	(*DeleteUserOp)(nil),            // 95: blixard.log.v1.DeleteUserOp
+	(*SetAuthorityOp)(nil),          // 96: blixard.log.v1.SetAuthorityOp
+	(*SetAddressOp)(nil),            // 97: blixard.log.v1.SetAddressOp
+	(*RecordAuditEventOp)(nil),      // 98: blixard.log.v1.RecordAuditEventOp
+	(*PutSecretOp)(nil),             // 99: blixard.log.v1.PutSecretOp
+	(*ResealSecretOp)(nil),          // 100: blixard.log.v1.ResealSecretOp
+	(*DeleteSecretOp)(nil),          // 101: blixard.log.v1.DeleteSecretOp
+	(*EnableBackupsOp)(nil),         // 102: blixard.log.v1.EnableBackupsOp
+	(*DisableBackupsOp)(nil),        // 103: blixard.log.v1.DisableBackupsOp
+	(*RequestBackupsOp)(nil),        // 104: blixard.log.v1.RequestBackupsOp
+	(*RecordBackupOp)(nil),          // 105: blixard.log.v1.RecordBackupOp
+	(*SetVolumeBackupOp)(nil),       // 106: blixard.log.v1.SetVolumeBackupOp
+	(*SetWebhookOp)(nil),            // 107: blixard.log.v1.SetWebhookOp
+	(*SetDeliveredAlertsOp)(nil),    // 108: blixard.log.v1.SetDeliveredAlertsOp
+	(*ResealSettingOp)(nil),         // 109: blixard.log.v1.ResealSettingOp
+	(*AcceptBackupLossOp)(nil),      // 110: blixard.log.v1.AcceptBackupLossOp
+	(*Settings)(nil),                // 111: blixard.log.v1.Settings
+	(*Authority)(nil),               // 112: blixard.log.v1.Authority
+	(*v1.VMSpec)(nil),               // 113: blixard.v1.VMSpec
+	(*Pins)(nil),                    // 114: blixard.log.v1.Pins
+	(*PopulateSource)(nil),          // 115: blixard.log.v1.PopulateSource
+	(*NetworkSpec)(nil),             // 116: blixard.log.v1.NetworkSpec
+	(*PortRange)(nil),               // 117: blixard.log.v1.PortRange
+	(*VolumeSpec)(nil),              // 118: blixard.log.v1.VolumeSpec
+	(*HostFacts)(nil),               // 119: blixard.log.v1.HostFacts
+	(*InventoryDelta)(nil),          // 120: blixard.log.v1.InventoryDelta
+	(*Shutdown)(nil),                // 121: blixard.log.v1.Shutdown
+	(*HostNetwork)(nil),             // 122: blixard.log.v1.HostNetwork
+	(*Incarnation)(nil),             // 123: blixard.log.v1.Incarnation
+	(Phase)(0),                      // 124: blixard.log.v1.Phase
+	(LeaseClass)(0),                 // 125: blixard.log.v1.LeaseClass
+	(*Runner)(nil),                  // 126: blixard.log.v1.Runner
+	(HealthState)(0),                // 127: blixard.log.v1.HealthState
+	(*BootReport)(nil),              // 128: blixard.log.v1.BootReport
+	(*SnapshotResult)(nil),          // 129: blixard.log.v1.SnapshotResult
+	(*Failure)(nil),                 // 130: blixard.log.v1.Failure
+	(ReplicaState)(0),               // 131: blixard.log.v1.ReplicaState
+	(*Suspensions)(nil),             // 132: blixard.log.v1.Suspensions
+	(*ContainerStatus)(nil),         // 133: blixard.log.v1.ContainerStatus
+	(*MigrationProgress)(nil),       // 134: blixard.log.v1.MigrationProgress
+	(*ContainerConfig)(nil),         // 135: blixard.log.v1.ContainerConfig
+	(*GuestKernel)(nil),             // 136: blixard.log.v1.GuestKernel
+	(*VM)(nil),                      // 137: blixard.log.v1.VM
+	(*Node)(nil),                    // 138: blixard.log.v1.Node
+	(*ArtifactRecord)(nil),          // 139: blixard.log.v1.ArtifactRecord
+	(*ClusterNetwork)(nil),          // 140: blixard.log.v1.ClusterNetwork
+	(*FloatingAddress)(nil),         // 141: blixard.log.v1.FloatingAddress
+	(*ClusterVolume)(nil),           // 142: blixard.log.v1.ClusterVolume
+	(*VMSnapshot)(nil),              // 143: blixard.log.v1.VMSnapshot
+	(*Token)(nil),                   // 144: blixard.log.v1.Token
+	(*User)(nil),                    // 145: blixard.log.v1.User
+	(*Session)(nil),                 // 146: blixard.log.v1.Session
+	(*Secret)(nil),                  // 147: blixard.log.v1.Secret
+	(*Generation)(nil),              // 148: blixard.log.v1.Generation
+	(*timestamppb.Timestamp)(nil),   // 149: google.protobuf.Timestamp
 }
 var file_blixard_log_v1_log_proto_depIdxs = []int32{
 	5,   // 0: blixard.log.v1.Command.tags:type_name -> blixard.log.v1.TagChange
-	87,  // 1: blixard.log.v1.Command.credential:type_name -> blixard.log.v1.Credential
+	88,  // 1: blixard.log.v1.Command.credential:type_name -> blixard.log.v1.Credential
 	8,   // 2: blixard.log.v1.Command.init:type_name -> blixard.log.v1.InitOp
 	9,   // 3: blixard.log.v1.Command.create_vm:type_name -> blixard.log.v1.CreateVMOp
 	21,  // 4: blixard.log.v1.Command.delete_vm:type_name -> blixard.log.v1.DeleteVMOp
@@ -8411,17 +8513,17 @@ var file_blixard_log_v1_log_proto_depIdxs = []int32{
 	49,  // 9: blixard.log.v1.Command.remove_node:type_name -> blixard.log.v1.RemoveNodeOp
 	54,  // 10: blixard.log.v1.Command.host_boot:type_name -> blixard.log.v1.HostBootOp
 	55,  // 11: blixard.log.v1.Command.host_report:type_name -> blixard.log.v1.HostReportOp
-	60,  // 12: blixard.log.v1.Command.suspect:type_name -> blixard.log.v1.SuspectOp
-	62,  // 13: blixard.log.v1.Command.fence:type_name -> blixard.log.v1.FenceOp
-	63,  // 14: blixard.log.v1.Command.announce_artifact:type_name -> blixard.log.v1.AnnounceArtifactOp
-	64,  // 15: blixard.log.v1.Command.tag_image:type_name -> blixard.log.v1.TagImageOp
-	68,  // 16: blixard.log.v1.Command.prune_artifacts:type_name -> blixard.log.v1.PruneArtifactsOp
-	69,  // 17: blixard.log.v1.Command.place:type_name -> blixard.log.v1.PlaceOp
+	61,  // 12: blixard.log.v1.Command.suspect:type_name -> blixard.log.v1.SuspectOp
+	63,  // 13: blixard.log.v1.Command.fence:type_name -> blixard.log.v1.FenceOp
+	64,  // 14: blixard.log.v1.Command.announce_artifact:type_name -> blixard.log.v1.AnnounceArtifactOp
+	65,  // 15: blixard.log.v1.Command.tag_image:type_name -> blixard.log.v1.TagImageOp
+	69,  // 16: blixard.log.v1.Command.prune_artifacts:type_name -> blixard.log.v1.PruneArtifactsOp
+	70,  // 17: blixard.log.v1.Command.place:type_name -> blixard.log.v1.PlaceOp
 	10,  // 18: blixard.log.v1.Command.update_vm:type_name -> blixard.log.v1.UpdateVMOp
 	11,  // 19: blixard.log.v1.Command.rollback_vm:type_name -> blixard.log.v1.RollbackVMOp
 	12,  // 20: blixard.log.v1.Command.build_vm:type_name -> blixard.log.v1.BuildVMOp
 	13,  // 21: blixard.log.v1.Command.set_pins:type_name -> blixard.log.v1.SetPinsOp
-	61,  // 22: blixard.log.v1.Command.record_duplicate_node:type_name -> blixard.log.v1.RecordDuplicateNodeOp
+	62,  // 22: blixard.log.v1.Command.record_duplicate_node:type_name -> blixard.log.v1.RecordDuplicateNodeOp
 	23,  // 23: blixard.log.v1.Command.pause:type_name -> blixard.log.v1.PauseOp
 	7,   // 24: blixard.log.v1.Command.max_cluster_version:type_name -> blixard.log.v1.MaxClusterVersionOp
 	4,   // 25: blixard.log.v1.Command.session_op:type_name -> blixard.log.v1.SessionOp
@@ -8453,112 +8555,113 @@ var file_blixard_log_v1_log_proto_depIdxs = []int32{
 	39,  // 51: blixard.log.v1.Command.repair_copies:type_name -> blixard.log.v1.RepairCopiesOp
 	37,  // 52: blixard.log.v1.Command.verify_volume:type_name -> blixard.log.v1.VerifyVolumeOp
 	38,  // 53: blixard.log.v1.Command.repair_volume:type_name -> blixard.log.v1.RepairVolumeOp
-	88,  // 54: blixard.log.v1.Command.stage_volumes:type_name -> blixard.log.v1.StageVolumesOp
-	89,  // 55: blixard.log.v1.Command.restore_backup:type_name -> blixard.log.v1.RestoreBackupOp
-	90,  // 56: blixard.log.v1.Command.create_token:type_name -> blixard.log.v1.CreateTokenOp
-	91,  // 57: blixard.log.v1.Command.delete_token:type_name -> blixard.log.v1.DeleteTokenOp
-	92,  // 58: blixard.log.v1.Command.login:type_name -> blixard.log.v1.LoginOp
-	93,  // 59: blixard.log.v1.Command.set_role:type_name -> blixard.log.v1.SetRoleOp
-	94,  // 60: blixard.log.v1.Command.delete_user:type_name -> blixard.log.v1.DeleteUserOp
-	95,  // 61: blixard.log.v1.Command.set_authority:type_name -> blixard.log.v1.SetAuthorityOp
-	96,  // 62: blixard.log.v1.Command.set_address:type_name -> blixard.log.v1.SetAddressOp
-	97,  // 63: blixard.log.v1.Command.record_audit_event:type_name -> blixard.log.v1.RecordAuditEventOp
+	89,  // 54: blixard.log.v1.Command.stage_volumes:type_name -> blixard.log.v1.StageVolumesOp
+	90,  // 55: blixard.log.v1.Command.restore_backup:type_name -> blixard.log.v1.RestoreBackupOp
+	91,  // 56: blixard.log.v1.Command.create_token:type_name -> blixard.log.v1.CreateTokenOp
+	92,  // 57: blixard.log.v1.Command.delete_token:type_name -> blixard.log.v1.DeleteTokenOp
+	93,  // 58: blixard.log.v1.Command.login:type_name -> blixard.log.v1.LoginOp
+	94,  // 59: blixard.log.v1.Command.set_role:type_name -> blixard.log.v1.SetRoleOp
+	95,  // 60: blixard.log.v1.Command.delete_user:type_name -> blixard.log.v1.DeleteUserOp
+	96,  // 61: blixard.log.v1.Command.set_authority:type_name -> blixard.log.v1.SetAuthorityOp
+	97,  // 62: blixard.log.v1.Command.set_address:type_name -> blixard.log.v1.SetAddressOp
+	98,  // 63: blixard.log.v1.Command.record_audit_event:type_name -> blixard.log.v1.RecordAuditEventOp
 	50,  // 64: blixard.log.v1.Command.set_voter:type_name -> blixard.log.v1.SetVoterOp
 	51,  // 65: blixard.log.v1.Command.absence:type_name -> blixard.log.v1.AbsenceOp
 	16,  // 66: blixard.log.v1.Command.accept_volumes:type_name -> blixard.log.v1.AcceptVolumesOp
 	18,  // 67: blixard.log.v1.Command.populate_volume:type_name -> blixard.log.v1.PopulateVolumeOp
-	83,  // 68: blixard.log.v1.Command.set_host_key:type_name -> blixard.log.v1.SetHostKeyOp
-	98,  // 69: blixard.log.v1.Command.put_secret:type_name -> blixard.log.v1.PutSecretOp
-	99,  // 70: blixard.log.v1.Command.reseal_secret:type_name -> blixard.log.v1.ResealSecretOp
-	100, // 71: blixard.log.v1.Command.delete_secret:type_name -> blixard.log.v1.DeleteSecretOp
-	101, // 72: blixard.log.v1.Command.enable_backups:type_name -> blixard.log.v1.EnableBackupsOp
-	102, // 73: blixard.log.v1.Command.disable_backups:type_name -> blixard.log.v1.DisableBackupsOp
-	103, // 74: blixard.log.v1.Command.request_backups:type_name -> blixard.log.v1.RequestBackupsOp
-	104, // 75: blixard.log.v1.Command.record_backup:type_name -> blixard.log.v1.RecordBackupOp
-	105, // 76: blixard.log.v1.Command.set_volume_backup:type_name -> blixard.log.v1.SetVolumeBackupOp
-	106, // 77: blixard.log.v1.Command.set_webhook:type_name -> blixard.log.v1.SetWebhookOp
-	107, // 78: blixard.log.v1.Command.set_delivered_alerts:type_name -> blixard.log.v1.SetDeliveredAlertsOp
-	108, // 79: blixard.log.v1.Command.reseal_setting:type_name -> blixard.log.v1.ResealSettingOp
-	109, // 80: blixard.log.v1.Command.accept_backup_loss:type_name -> blixard.log.v1.AcceptBackupLossOp
+	84,  // 68: blixard.log.v1.Command.set_host_key:type_name -> blixard.log.v1.SetHostKeyOp
+	99,  // 69: blixard.log.v1.Command.put_secret:type_name -> blixard.log.v1.PutSecretOp
+	100, // 70: blixard.log.v1.Command.reseal_secret:type_name -> blixard.log.v1.ResealSecretOp
+	101, // 71: blixard.log.v1.Command.delete_secret:type_name -> blixard.log.v1.DeleteSecretOp
+	102, // 72: blixard.log.v1.Command.enable_backups:type_name -> blixard.log.v1.EnableBackupsOp
+	103, // 73: blixard.log.v1.Command.disable_backups:type_name -> blixard.log.v1.DisableBackupsOp
+	104, // 74: blixard.log.v1.Command.request_backups:type_name -> blixard.log.v1.RequestBackupsOp
+	105, // 75: blixard.log.v1.Command.record_backup:type_name -> blixard.log.v1.RecordBackupOp
+	106, // 76: blixard.log.v1.Command.set_volume_backup:type_name -> blixard.log.v1.SetVolumeBackupOp
+	107, // 77: blixard.log.v1.Command.set_webhook:type_name -> blixard.log.v1.SetWebhookOp
+	108, // 78: blixard.log.v1.Command.set_delivered_alerts:type_name -> blixard.log.v1.SetDeliveredAlertsOp
+	109, // 79: blixard.log.v1.Command.reseal_setting:type_name -> blixard.log.v1.ResealSettingOp
+	110, // 80: blixard.log.v1.Command.accept_backup_loss:type_name -> blixard.log.v1.AcceptBackupLossOp
 	6,   // 81: blixard.log.v1.Command.patch_tags:type_name -> blixard.log.v1.PatchTagsOp
-	65,  // 82: blixard.log.v1.Command.add_container:type_name -> blixard.log.v1.AddContainerOp
-	66,  // 83: blixard.log.v1.Command.delete_image:type_name -> blixard.log.v1.DeleteImageOp
-	67,  // 84: blixard.log.v1.Command.set_kernel:type_name -> blixard.log.v1.SetKernelOp
-	85,  // 85: blixard.log.v1.TagChange.labels:type_name -> blixard.log.v1.TagChange.LabelsEntry
-	86,  // 86: blixard.log.v1.TagChange.annotations:type_name -> blixard.log.v1.TagChange.AnnotationsEntry
+	66,  // 82: blixard.log.v1.Command.add_container:type_name -> blixard.log.v1.AddContainerOp
+	67,  // 83: blixard.log.v1.Command.delete_image:type_name -> blixard.log.v1.DeleteImageOp
+	68,  // 84: blixard.log.v1.Command.set_kernel:type_name -> blixard.log.v1.SetKernelOp
+	86,  // 85: blixard.log.v1.TagChange.labels:type_name -> blixard.log.v1.TagChange.LabelsEntry
+	87,  // 86: blixard.log.v1.TagChange.annotations:type_name -> blixard.log.v1.TagChange.AnnotationsEntry
 	0,   // 87: blixard.log.v1.PatchTagsOp.kind:type_name -> blixard.log.v1.Kind
-	110, // 88: blixard.log.v1.InitOp.settings:type_name -> blixard.log.v1.Settings
+	111, // 88: blixard.log.v1.InitOp.settings:type_name -> blixard.log.v1.Settings
 	48,  // 89: blixard.log.v1.InitOp.node:type_name -> blixard.log.v1.AddNodeOp
-	111, // 90: blixard.log.v1.InitOp.authority:type_name -> blixard.log.v1.Authority
-	112, // 91: blixard.log.v1.CreateVMOp.spec:type_name -> blixard.v1.VMSpec
-	82,  // 92: blixard.log.v1.CreateVMOp.take_over:type_name -> blixard.log.v1.TakeOver
-	112, // 93: blixard.log.v1.UpdateVMOp.spec:type_name -> blixard.v1.VMSpec
-	113, // 94: blixard.log.v1.SetPinsOp.pins:type_name -> blixard.log.v1.Pins
+	112, // 90: blixard.log.v1.InitOp.authority:type_name -> blixard.log.v1.Authority
+	113, // 91: blixard.log.v1.CreateVMOp.spec:type_name -> blixard.v1.VMSpec
+	83,  // 92: blixard.log.v1.CreateVMOp.take_over:type_name -> blixard.log.v1.TakeOver
+	113, // 93: blixard.log.v1.UpdateVMOp.spec:type_name -> blixard.v1.VMSpec
+	114, // 94: blixard.log.v1.SetPinsOp.pins:type_name -> blixard.log.v1.Pins
 	48,  // 95: blixard.log.v1.RestoreOp.node:type_name -> blixard.log.v1.AddNodeOp
 	17,  // 96: blixard.log.v1.AcceptVolumesOp.choices:type_name -> blixard.log.v1.VolumeChoice
-	114, // 97: blixard.log.v1.VolumeChoice.populate_from:type_name -> blixard.log.v1.PopulateSource
+	115, // 97: blixard.log.v1.VolumeChoice.populate_from:type_name -> blixard.log.v1.PopulateSource
 	48,  // 98: blixard.log.v1.ReadmitOp.node:type_name -> blixard.log.v1.AddNodeOp
-	110, // 99: blixard.log.v1.SetSettingsOp.settings:type_name -> blixard.log.v1.Settings
-	115, // 100: blixard.log.v1.CreateNetworkOp.spec:type_name -> blixard.log.v1.NetworkSpec
-	116, // 101: blixard.log.v1.AllowHostPortsOp.ports:type_name -> blixard.log.v1.PortRange
-	117, // 102: blixard.log.v1.CreateVolumeOp.spec:type_name -> blixard.log.v1.VolumeSpec
-	112, // 103: blixard.log.v1.CreateVolumeOp.beside:type_name -> blixard.v1.VMSpec
-	118, // 104: blixard.log.v1.HostBootOp.facts:type_name -> blixard.log.v1.HostFacts
-	58,  // 105: blixard.log.v1.HostReportOp.observations:type_name -> blixard.log.v1.Observation
-	118, // 106: blixard.log.v1.HostReportOp.facts:type_name -> blixard.log.v1.HostFacts
-	57,  // 107: blixard.log.v1.HostReportOp.prepared:type_name -> blixard.log.v1.Prepared
-	119, // 108: blixard.log.v1.HostReportOp.volumes:type_name -> blixard.log.v1.InventoryDelta
-	120, // 109: blixard.log.v1.HostReportOp.shutdown:type_name -> blixard.log.v1.Shutdown
-	121, // 110: blixard.log.v1.HostReportOp.network:type_name -> blixard.log.v1.HostNetwork
+	111, // 99: blixard.log.v1.SetSettingsOp.settings:type_name -> blixard.log.v1.Settings
+	116, // 100: blixard.log.v1.CreateNetworkOp.spec:type_name -> blixard.log.v1.NetworkSpec
+	117, // 101: blixard.log.v1.AllowHostPortsOp.ports:type_name -> blixard.log.v1.PortRange
+	118, // 102: blixard.log.v1.CreateVolumeOp.spec:type_name -> blixard.log.v1.VolumeSpec
+	113, // 103: blixard.log.v1.CreateVolumeOp.beside:type_name -> blixard.v1.VMSpec
+	119, // 104: blixard.log.v1.HostBootOp.facts:type_name -> blixard.log.v1.HostFacts
+	59,  // 105: blixard.log.v1.HostReportOp.observations:type_name -> blixard.log.v1.Observation
+	119, // 106: blixard.log.v1.HostReportOp.facts:type_name -> blixard.log.v1.HostFacts
+	57,  // 107: blixard.log.v1.HostReportOp.roots:type_name -> blixard.log.v1.RootReport
+	120, // 108: blixard.log.v1.HostReportOp.volumes:type_name -> blixard.log.v1.InventoryDelta
+	121, // 109: blixard.log.v1.HostReportOp.shutdown:type_name -> blixard.log.v1.Shutdown
+	122, // 110: blixard.log.v1.HostReportOp.network:type_name -> blixard.log.v1.HostNetwork
 	56,  // 111: blixard.log.v1.HostReportOp.correction:type_name -> blixard.log.v1.Correction
-	122, // 112: blixard.log.v1.Observation.incarnation:type_name -> blixard.log.v1.Incarnation
-	123, // 113: blixard.log.v1.Observation.phase:type_name -> blixard.log.v1.Phase
-	124, // 114: blixard.log.v1.Observation.lease:type_name -> blixard.log.v1.LeaseClass
-	125, // 115: blixard.log.v1.Observation.runner:type_name -> blixard.log.v1.Runner
-	126, // 116: blixard.log.v1.Observation.health:type_name -> blixard.log.v1.HealthState
-	127, // 117: blixard.log.v1.Observation.boot:type_name -> blixard.log.v1.BootReport
-	128, // 118: blixard.log.v1.Observation.snapshots:type_name -> blixard.log.v1.SnapshotResult
-	129, // 119: blixard.log.v1.Observation.last_failure:type_name -> blixard.log.v1.Failure
-	59,  // 120: blixard.log.v1.Observation.migration:type_name -> blixard.log.v1.MigrationReport
-	130, // 121: blixard.log.v1.Observation.replica:type_name -> blixard.log.v1.ReplicaState
-	131, // 122: blixard.log.v1.Observation.suspensions:type_name -> blixard.log.v1.Suspensions
-	132, // 123: blixard.log.v1.Observation.containers:type_name -> blixard.log.v1.ContainerStatus
-	1,   // 124: blixard.log.v1.MigrationReport.step:type_name -> blixard.log.v1.MigrationStep
-	133, // 125: blixard.log.v1.MigrationReport.progress:type_name -> blixard.log.v1.MigrationProgress
-	134, // 126: blixard.log.v1.AddContainerOp.container:type_name -> blixard.log.v1.ContainerConfig
-	135, // 127: blixard.log.v1.SetKernelOp.kernel:type_name -> blixard.log.v1.GuestKernel
-	2,   // 128: blixard.log.v1.Error.code:type_name -> blixard.log.v1.ErrorCode
-	70,  // 129: blixard.log.v1.Response.error:type_name -> blixard.log.v1.Error
-	136, // 130: blixard.log.v1.Response.vm:type_name -> blixard.log.v1.VM
-	137, // 131: blixard.log.v1.Response.node:type_name -> blixard.log.v1.Node
-	138, // 132: blixard.log.v1.Response.artifact:type_name -> blixard.log.v1.ArtifactRecord
-	110, // 133: blixard.log.v1.Response.settings:type_name -> blixard.log.v1.Settings
-	139, // 134: blixard.log.v1.Response.network:type_name -> blixard.log.v1.ClusterNetwork
-	140, // 135: blixard.log.v1.Response.floating_address:type_name -> blixard.log.v1.FloatingAddress
-	141, // 136: blixard.log.v1.Response.volume:type_name -> blixard.log.v1.ClusterVolume
-	142, // 137: blixard.log.v1.Response.snapshot:type_name -> blixard.log.v1.VMSnapshot
-	143, // 138: blixard.log.v1.Response.token:type_name -> blixard.log.v1.Token
-	144, // 139: blixard.log.v1.Response.user:type_name -> blixard.log.v1.User
-	145, // 140: blixard.log.v1.Response.session:type_name -> blixard.log.v1.Session
-	135, // 141: blixard.log.v1.Response.kernel:type_name -> blixard.log.v1.GuestKernel
-	146, // 142: blixard.log.v1.Response.secret:type_name -> blixard.log.v1.Secret
-	147, // 143: blixard.log.v1.History.generations:type_name -> blixard.log.v1.Generation
-	71,  // 144: blixard.log.v1.DedupeRecord.response:type_name -> blixard.log.v1.Response
-	110, // 145: blixard.log.v1.Meta.settings:type_name -> blixard.log.v1.Settings
-	113, // 146: blixard.log.v1.Meta.pins:type_name -> blixard.log.v1.Pins
-	78,  // 147: blixard.log.v1.Meta.known:type_name -> blixard.log.v1.KnownHistory
-	77,  // 148: blixard.log.v1.Meta.recovery:type_name -> blixard.log.v1.Recovery
-	137, // 149: blixard.log.v1.Recovery.old_machines:type_name -> blixard.log.v1.Node
-	87,  // 150: blixard.log.v1.Recovery.restorer:type_name -> blixard.log.v1.Credential
-	148, // 151: blixard.log.v1.BackupHeader.create_time:type_name -> google.protobuf.Timestamp
-	137, // 152: blixard.log.v1.BackupHeader.nodes:type_name -> blixard.log.v1.Node
-	81,  // 153: blixard.log.v1.Snapshot.records:type_name -> blixard.log.v1.Record
-	84,  // 154: blixard.log.v1.SetHostKeyOp.key:type_name -> blixard.log.v1.HostKey
-	155, // [155:155] is the sub-list for method output_type
-	155, // [155:155] is the sub-list for method input_type
-	155, // [155:155] is the sub-list for extension type_name
-	155, // [155:155] is the sub-list for extension extendee
-	0,   // [0:155] is the sub-list for field type_name
+	58,  // 112: blixard.log.v1.RootReport.missing:type_name -> blixard.log.v1.MissingRoot
+	123, // 113: blixard.log.v1.Observation.incarnation:type_name -> blixard.log.v1.Incarnation
+	124, // 114: blixard.log.v1.Observation.phase:type_name -> blixard.log.v1.Phase
+	125, // 115: blixard.log.v1.Observation.lease:type_name -> blixard.log.v1.LeaseClass
+	126, // 116: blixard.log.v1.Observation.runner:type_name -> blixard.log.v1.Runner
+	127, // 117: blixard.log.v1.Observation.health:type_name -> blixard.log.v1.HealthState
+	128, // 118: blixard.log.v1.Observation.boot:type_name -> blixard.log.v1.BootReport
+	129, // 119: blixard.log.v1.Observation.snapshots:type_name -> blixard.log.v1.SnapshotResult
+	130, // 120: blixard.log.v1.Observation.last_failure:type_name -> blixard.log.v1.Failure
+	60,  // 121: blixard.log.v1.Observation.migration:type_name -> blixard.log.v1.MigrationReport
+	131, // 122: blixard.log.v1.Observation.replica:type_name -> blixard.log.v1.ReplicaState
+	132, // 123: blixard.log.v1.Observation.suspensions:type_name -> blixard.log.v1.Suspensions
+	133, // 124: blixard.log.v1.Observation.containers:type_name -> blixard.log.v1.ContainerStatus
+	1,   // 125: blixard.log.v1.MigrationReport.step:type_name -> blixard.log.v1.MigrationStep
+	134, // 126: blixard.log.v1.MigrationReport.progress:type_name -> blixard.log.v1.MigrationProgress
+	135, // 127: blixard.log.v1.AddContainerOp.container:type_name -> blixard.log.v1.ContainerConfig
+	136, // 128: blixard.log.v1.SetKernelOp.kernel:type_name -> blixard.log.v1.GuestKernel
+	2,   // 129: blixard.log.v1.Error.code:type_name -> blixard.log.v1.ErrorCode
+	71,  // 130: blixard.log.v1.Response.error:type_name -> blixard.log.v1.Error
+	137, // 131: blixard.log.v1.Response.vm:type_name -> blixard.log.v1.VM
+	138, // 132: blixard.log.v1.Response.node:type_name -> blixard.log.v1.Node
+	139, // 133: blixard.log.v1.Response.artifact:type_name -> blixard.log.v1.ArtifactRecord
+	111, // 134: blixard.log.v1.Response.settings:type_name -> blixard.log.v1.Settings
+	140, // 135: blixard.log.v1.Response.network:type_name -> blixard.log.v1.ClusterNetwork
+	141, // 136: blixard.log.v1.Response.floating_address:type_name -> blixard.log.v1.FloatingAddress
+	142, // 137: blixard.log.v1.Response.volume:type_name -> blixard.log.v1.ClusterVolume
+	143, // 138: blixard.log.v1.Response.snapshot:type_name -> blixard.log.v1.VMSnapshot
+	144, // 139: blixard.log.v1.Response.token:type_name -> blixard.log.v1.Token
+	145, // 140: blixard.log.v1.Response.user:type_name -> blixard.log.v1.User
+	146, // 141: blixard.log.v1.Response.session:type_name -> blixard.log.v1.Session
+	136, // 142: blixard.log.v1.Response.kernel:type_name -> blixard.log.v1.GuestKernel
+	147, // 143: blixard.log.v1.Response.secret:type_name -> blixard.log.v1.Secret
+	148, // 144: blixard.log.v1.History.generations:type_name -> blixard.log.v1.Generation
+	72,  // 145: blixard.log.v1.DedupeRecord.response:type_name -> blixard.log.v1.Response
+	111, // 146: blixard.log.v1.Meta.settings:type_name -> blixard.log.v1.Settings
+	114, // 147: blixard.log.v1.Meta.pins:type_name -> blixard.log.v1.Pins
+	79,  // 148: blixard.log.v1.Meta.known:type_name -> blixard.log.v1.KnownHistory
+	78,  // 149: blixard.log.v1.Meta.recovery:type_name -> blixard.log.v1.Recovery
+	138, // 150: blixard.log.v1.Recovery.old_machines:type_name -> blixard.log.v1.Node
+	88,  // 151: blixard.log.v1.Recovery.restorer:type_name -> blixard.log.v1.Credential
+	149, // 152: blixard.log.v1.BackupHeader.create_time:type_name -> google.protobuf.Timestamp
+	138, // 153: blixard.log.v1.BackupHeader.nodes:type_name -> blixard.log.v1.Node
+	82,  // 154: blixard.log.v1.Snapshot.records:type_name -> blixard.log.v1.Record
+	85,  // 155: blixard.log.v1.SetHostKeyOp.key:type_name -> blixard.log.v1.HostKey
+	156, // [156:156] is the sub-list for method output_type
+	156, // [156:156] is the sub-list for method input_type
+	156, // [156:156] is the sub-list for extension type_name
+	156, // [156:156] is the sub-list for extension extendee
+	0,   // [0:156] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_log_proto_init() }
@@ -8666,7 +8769,7 @@ func file_blixard_log_v1_log_proto_init() {
 	file_blixard_log_v1_log_proto_msgTypes[9].OneofWrappers = []any{}
 	file_blixard_log_v1_log_proto_msgTypes[18].OneofWrappers = []any{}
 	file_blixard_log_v1_log_proto_msgTypes[19].OneofWrappers = []any{}
-	file_blixard_log_v1_log_proto_msgTypes[68].OneofWrappers = []any{
+	file_blixard_log_v1_log_proto_msgTypes[69].OneofWrappers = []any{
 		(*Response_Vm)(nil),
 		(*Response_Node)(nil),
 		(*Response_Artifact)(nil),
@@ -8687,7 +8790,7 @@ func file_blixard_log_v1_log_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_log_v1_log_proto_rawDesc), len(file_blixard_log_v1_log_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   84,
+			NumMessages:   85,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -330,7 +330,7 @@ type HostFacts struct {
 	UnusableHypervisors []*UnusableHypervisor `protobuf:"bytes,10,rep,name=unusable_hypervisors,json=unusableHypervisors,proto3" json:"unusable_hypervisors,omitempty"`
 	// The daemon was started without the role server, so the host can't be promoted.
 	HostOnly bool `protobuf:"varint,440,opt,name=host_only,json=hostOnly,proto3" json:"host_only,omitempty"`
-	// The directories that are one file system on all hosts which list them, as their operator has declared; at most 64.
+	// The directories that have the same files on all hosts which list them, as their operator has declared; at most 64.
 	SharedPaths []string `protobuf:"bytes,184,rep,name=shared_paths,json=sharedPaths,proto3" json:"shared_paths,omitempty"`
 	// The host can freeze the cgroup of a VM, so the end of a lease suspends the VM instead of killing it.
 	Freezes bool `protobuf:"varint,11,opt,name=freezes,proto3" json:"freezes,omitempty"`
@@ -896,8 +896,8 @@ type HostState struct {
 	Sequence uint64 `protobuf:"varint,9,opt,name=sequence,proto3" json:"sequence,omitempty"`
 	// Correction.logged_time of the host's last correction; 0: none.
 	CorrectedAt uint64 `protobuf:"varint,445,opt,name=corrected_at,json=correctedAt,proto3" json:"corrected_at,omitempty"`
-	// Log index of the last change to the runners that it holds ready.
-	PrepareRevision uint64 `protobuf:"varint,11,opt,name=prepare_revision,json=prepareRevision,proto3" json:"prepare_revision,omitempty"`
+	// Log index of the last change to its desired roots.
+	RootRevision uint64 `protobuf:"varint,11,opt,name=root_revision,json=rootRevision,proto3" json:"root_revision,omitempty"`
 	// The newest boots that were refused leases, as "EVENT BOOT". The list prevents repeated events.
 	RefusedBoots []string `protobuf:"bytes,12,rep,name=refused_boots,json=refusedBoots,proto3" json:"refused_boots,omitempty"`
 	// The approximate time of the last contact with a suspect or fenced host.
@@ -1043,9 +1043,9 @@ func (x *HostState) GetCorrectedAt() uint64 {
 	return 0
 }
 
-func (x *HostState) GetPrepareRevision() uint64 {
+func (x *HostState) GetRootRevision() uint64 {
 	if x != nil {
-		return x.PrepareRevision
+		return x.RootRevision
 	}
 	return 0
 }
@@ -1794,7 +1794,7 @@ const file_blixard_log_v1_node_proto_rawDesc = "" +
 	"hypervisor\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\tR\aversion\x12\x10\n" +
 	"\x03kvm\x18\x03 \x01(\bR\x03kvm\x12>\n" +
-	"\fcapabilities\x18\x04 \x03(\x0e2\x1a.blixard.log.v1.CapabilityR\fcapabilities\"\xf8\t\n" +
+	"\fcapabilities\x18\x04 \x03(\x0e2\x1a.blixard.log.v1.CapabilityR\fcapabilities\"\xf2\t\n" +
 	"\tHostState\x12\x17\n" +
 	"\aboot_id\x18\x01 \x01(\tR\x06bootId\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12;\n" +
@@ -1806,8 +1806,8 @@ const file_blixard_log_v1_node_proto_rawDesc = "" +
 	"\tinstances\x18\a \x01(\rR\tinstances\x12\x1a\n" +
 	"\brevision\x18\b \x01(\x04R\brevision\x12\x1a\n" +
 	"\bsequence\x18\t \x01(\x04R\bsequence\x12\"\n" +
-	"\fcorrected_at\x18\xbd\x03 \x01(\x04R\vcorrectedAt\x12)\n" +
-	"\x10prepare_revision\x18\v \x01(\x04R\x0fprepareRevision\x12#\n" +
+	"\fcorrected_at\x18\xbd\x03 \x01(\x04R\vcorrectedAt\x12#\n" +
+	"\rroot_revision\x18\v \x01(\x04R\frootRevision\x12#\n" +
 	"\rrefused_boots\x18\f \x03(\tR\frefusedBoots\x12=\n" +
 	"\fsilent_since\x18\r \x01(\v2\x1a.google.protobuf.TimestampR\vsilentSince\x12+\n" +
 	"\x11liveness_revision\x18\x0e \x01(\x04R\x10livenessRevision\x12\x17\n" +

@@ -498,10 +498,10 @@ type Heartbeat struct {
 	ListTime uint64 `protobuf:"varint,16,opt,name=list_time,json=listTime,proto3" json:"list_time,omitempty"`
 	// The last difference that such a list has shown to this daemon; unset: none.
 	Correction *Correction `protobuf:"bytes,17,opt,name=correction,proto3" json:"correction,omitempty"`
-	// Revision of the list of runners to hold ready that the host has.
-	PrepareRevision uint64 `protobuf:"varint,9,opt,name=prepare_revision,json=prepareRevision,proto3" json:"prepare_revision,omitempty"`
-	// The runners that the host holds ready.
-	Prepared []*Prepared `protobuf:"bytes,10,rep,name=prepared,proto3" json:"prepared,omitempty"`
+	// Revision of the desired roots that the host has.
+	RootRevision uint64 `protobuf:"varint,9,opt,name=root_revision,json=rootRevision,proto3" json:"root_revision,omitempty"`
+	// Unset until the host has compared a list with its store.
+	Roots *RootReport `protobuf:"bytes,10,opt,name=roots,proto3" json:"roots,omitempty"`
 	// host:port of the host, which the recipient's state may not contain yet.
 	Address string `protobuf:"bytes,11,opt,name=address,proto3" json:"address,omitempty"`
 	// The Heartbeat only carries observations, so the leader neither confirms its leadership nor answers.
@@ -654,16 +654,16 @@ func (x *Heartbeat) GetCorrection() *Correction {
 	return nil
 }
 
-func (x *Heartbeat) GetPrepareRevision() uint64 {
+func (x *Heartbeat) GetRootRevision() uint64 {
 	if x != nil {
-		return x.PrepareRevision
+		return x.RootRevision
 	}
 	return 0
 }
 
-func (x *Heartbeat) GetPrepared() []*Prepared {
+func (x *Heartbeat) GetRoots() *RootReport {
 	if x != nil {
-		return x.Prepared
+		return x.Roots
 	}
 	return nil
 }
@@ -789,9 +789,9 @@ type Grant struct {
 	CaHash []byte `protobuf:"bytes,422,opt,name=ca_hash,json=caHash,proto3" json:"ca_hash,omitempty"`
 	// The leader, if the answering server is not the leader.
 	LeaderId uint64 `protobuf:"varint,13,opt,name=leader_id,json=leaderId,proto3" json:"leader_id,omitempty"`
-	// If this differs from the host's revision, preparations lists all runners to hold ready.
-	PrepareRevision uint64         `protobuf:"varint,14,opt,name=prepare_revision,json=prepareRevision,proto3" json:"prepare_revision,omitempty"`
-	Preparations    []*Preparation `protobuf:"bytes,15,rep,name=preparations,proto3" json:"preparations,omitempty"`
+	// If this differs from the host's revision, roots lists all store paths that it must keep. A push has only the revision.
+	RootRevision uint64         `protobuf:"varint,14,opt,name=root_revision,json=rootRevision,proto3" json:"root_revision,omitempty"`
+	Roots        []*DesiredRoot `protobuf:"bytes,15,rep,name=roots,proto3" json:"roots,omitempty"`
 	// The node was permanently removed from the cluster, and must stop its VMs.
 	Removed bool `protobuf:"varint,16,opt,name=removed,proto3" json:"removed,omitempty"`
 	// If this is later than the host's revision, volumes has the desired state of all its volumes. A push
@@ -976,16 +976,16 @@ func (x *Grant) GetLeaderId() uint64 {
 	return 0
 }
 
-func (x *Grant) GetPrepareRevision() uint64 {
+func (x *Grant) GetRootRevision() uint64 {
 	if x != nil {
-		return x.PrepareRevision
+		return x.RootRevision
 	}
 	return 0
 }
 
-func (x *Grant) GetPreparations() []*Preparation {
+func (x *Grant) GetRoots() []*DesiredRoot {
 	if x != nil {
-		return x.Preparations
+		return x.Roots
 	}
 	return nil
 }
@@ -1212,31 +1212,30 @@ func (x *MachineProbe) GetAddress() string {
 	return ""
 }
 
-// Preparation is a runner that a host holds ready for a VM that it does not run.
-type Preparation struct {
-	state  protoimpl.MessageState `protogen:"open.v1"`
-	Uid    string                 `protobuf:"bytes,1,opt,name=uid,proto3" json:"uid,omitempty"`
-	Runner *Runner                `protobuf:"bytes,2,opt,name=runner,proto3" json:"runner,omitempty"`
-	// host:port of hosts that have it.
-	Addresses     []string `protobuf:"bytes,3,rep,name=addresses,proto3" json:"addresses,omitempty"`
+// DesiredRoot is a path that a host must keep in its Nix store.
+type DesiredRoot struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	StorePath string                 `protobuf:"bytes,1,opt,name=store_path,json=storePath,proto3" json:"store_path,omitempty"`
+	// host:port of some responding hosts that hold it. Empty if the state lists the recipient as a holder.
+	Addresses     []string `protobuf:"bytes,2,rep,name=addresses,proto3" json:"addresses,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *Preparation) Reset() {
-	*x = Preparation{}
+func (x *DesiredRoot) Reset() {
+	*x = DesiredRoot{}
 	mi := &file_blixard_log_v1_peer_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *Preparation) String() string {
+func (x *DesiredRoot) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*Preparation) ProtoMessage() {}
+func (*DesiredRoot) ProtoMessage() {}
 
-func (x *Preparation) ProtoReflect() protoreflect.Message {
+func (x *DesiredRoot) ProtoReflect() protoreflect.Message {
 	mi := &file_blixard_log_v1_peer_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -1248,26 +1247,19 @@ func (x *Preparation) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use Preparation.ProtoReflect.Descriptor instead.
-func (*Preparation) Descriptor() ([]byte, []int) {
+// Deprecated: Use DesiredRoot.ProtoReflect.Descriptor instead.
+func (*DesiredRoot) Descriptor() ([]byte, []int) {
 	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{7}
 }
 
-func (x *Preparation) GetUid() string {
+func (x *DesiredRoot) GetStorePath() string {
 	if x != nil {
-		return x.Uid
+		return x.StorePath
 	}
 	return ""
 }
 
-func (x *Preparation) GetRunner() *Runner {
-	if x != nil {
-		return x.Runner
-	}
-	return nil
-}
-
-func (x *Preparation) GetAddresses() []string {
+func (x *DesiredRoot) GetAddresses() []string {
 	if x != nil {
 		return x.Addresses
 	}
@@ -1299,8 +1291,12 @@ type Assignment struct {
 	Pins             *Pins          `protobuf:"bytes,15,opt,name=pins,proto3" json:"pins,omitempty"`
 	// An existing build, possibly from another host. If set, the host skips the evaluation.
 	Runner *Runner `protobuf:"bytes,16,opt,name=runner,proto3" json:"runner,omitempty"`
-	// host:port of hosts that have the runner.
+	// As DesiredRoot.addresses, for the runner or for the store path of a flake that is not built.
 	RunnerAddresses []string `protobuf:"bytes,17,rep,name=runner_addresses,json=runnerAddresses,proto3" json:"runner_addresses,omitempty"`
+	// The same for the runner of fallback.
+	FallbackAddresses []string `protobuf:"bytes,21,rep,name=fallback_addresses,json=fallbackAddresses,proto3" json:"fallback_addresses,omitempty"`
+	// host:port of Flake.source_node; empty if that is this host, or has left the cluster.
+	SourceAddress string `protobuf:"bytes,22,opt,name=source_address,json=sourceAddress,proto3" json:"source_address,omitempty"`
 	// Build again, even if the same inputs were built before.
 	Fresh bool `protobuf:"varint,18,opt,name=fresh,proto3" json:"fresh,omitempty"`
 	// The newest generation that was built. The host starts it if the VM must start before this spec
@@ -1334,6 +1330,14 @@ type Assignment struct {
 	Deleted bool `protobuf:"varint,201,opt,name=deleted,proto3" json:"deleted,omitempty"`
 	// See VM.
 	TakeOver string `protobuf:"bytes,124,opt,name=take_over,json=takeOver,proto3" json:"take_over,omitempty"`
+	// See VM.
+	ExistingPaths []string `protobuf:"bytes,870,rep,name=existing_paths,json=existingPaths,proto3" json:"existing_paths,omitempty"`
+	// See VM.
+	Original string `protobuf:"bytes,872,opt,name=original,proto3" json:"original,omitempty"`
+	// See VM. While the list is not empty, the host starts no guest.
+	Importing []string `protobuf:"bytes,861,rep,name=importing,proto3" json:"importing,omitempty"`
+	// See VM.
+	ReusedOriginals []string `protobuf:"bytes,860,rep,name=reused_originals,json=reusedOriginals,proto3" json:"reused_originals,omitempty"`
 	// See VM.
 	DesiredContainers []*DesiredContainer `protobuf:"bytes,780,rep,name=desired_containers,json=desiredContainers,proto3" json:"desired_containers,omitempty"`
 	unknownFields     protoimpl.UnknownFields
@@ -1489,6 +1493,20 @@ func (x *Assignment) GetRunnerAddresses() []string {
 	return nil
 }
 
+func (x *Assignment) GetFallbackAddresses() []string {
+	if x != nil {
+		return x.FallbackAddresses
+	}
+	return nil
+}
+
+func (x *Assignment) GetSourceAddress() string {
+	if x != nil {
+		return x.SourceAddress
+	}
+	return ""
+}
+
 func (x *Assignment) GetFresh() bool {
 	if x != nil {
 		return x.Fresh
@@ -1592,6 +1610,34 @@ func (x *Assignment) GetTakeOver() string {
 		return x.TakeOver
 	}
 	return ""
+}
+
+func (x *Assignment) GetExistingPaths() []string {
+	if x != nil {
+		return x.ExistingPaths
+	}
+	return nil
+}
+
+func (x *Assignment) GetOriginal() string {
+	if x != nil {
+		return x.Original
+	}
+	return ""
+}
+
+func (x *Assignment) GetImporting() []string {
+	if x != nil {
+		return x.Importing
+	}
+	return nil
+}
+
+func (x *Assignment) GetReusedOriginals() []string {
+	if x != nil {
+		return x.ReusedOriginals
+	}
+	return nil
 }
 
 func (x *Assignment) GetDesiredContainers() []*DesiredContainer {
@@ -1989,7 +2035,7 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\tleader_id\x18\x03 \x01(\x04R\bleaderId\x12\x14\n" +
 	"\x05start\x18\x04 \x01(\x04R\x05start\x12\x16\n" +
 	"\x06active\x18\x05 \x01(\bR\x06active\x12\x19\n" +
-	"\bmay_stop\x18\x06 \x01(\bR\amayStop\"\xf0\b\n" +
+	"\bmay_stop\x18\x06 \x01(\bR\amayStop\"\xe6\b\n" +
 	"\tHeartbeat\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x17\n" +
 	"\aboot_id\x18\x02 \x01(\tR\x06bootId\x12\x14\n" +
@@ -2005,10 +2051,10 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\tlist_time\x18\x10 \x01(\x04R\blistTime\x12:\n" +
 	"\n" +
 	"correction\x18\x11 \x01(\v2\x1a.blixard.log.v1.CorrectionR\n" +
-	"correction\x12)\n" +
-	"\x10prepare_revision\x18\t \x01(\x04R\x0fprepareRevision\x124\n" +
-	"\bprepared\x18\n" +
-	" \x03(\v2\x18.blixard.log.v1.PreparedR\bprepared\x12\x18\n" +
+	"correction\x12#\n" +
+	"\rroot_revision\x18\t \x01(\x04R\frootRevision\x120\n" +
+	"\x05roots\x18\n" +
+	" \x01(\v2\x1a.blixard.log.v1.RootReportR\x05roots\x12\x18\n" +
 	"\aaddress\x18\v \x01(\tR\aaddress\x12\x1f\n" +
 	"\vstatus_only\x18\f \x01(\bR\n" +
 	"statusOnly\x12'\n" +
@@ -2022,7 +2068,7 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\x0enetwork_cursor\x18Q \x01(\v2\x1d.blixard.log.v1.NetworkCursorR\rnetworkCursor\x12'\n" +
 	"\x0frouted_revision\x18R \x01(\x04R\x0eroutedRevision\x12 \n" +
 	"\vwithdrawing\x18S \x03(\tR\vwithdrawing\x12\x1a\n" +
-	"\bstarting\x18T \x03(\tR\bstarting\"\x99\n" +
+	"\bstarting\x18T \x03(\tR\bstarting\"\x85\n" +
 	"\n" +
 	"\x05Grant\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x17\n" +
@@ -2043,9 +2089,9 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\vlogged_time\x18\xa5\x03 \x01(\x04R\n" +
 	"loggedTime\x12\x18\n" +
 	"\aca_hash\x18\xa6\x03 \x01(\fR\x06caHash\x12\x1b\n" +
-	"\tleader_id\x18\r \x01(\x04R\bleaderId\x12)\n" +
-	"\x10prepare_revision\x18\x0e \x01(\x04R\x0fprepareRevision\x12?\n" +
-	"\fpreparations\x18\x0f \x03(\v2\x1b.blixard.log.v1.PreparationR\fpreparations\x12\x18\n" +
+	"\tleader_id\x18\r \x01(\x04R\bleaderId\x12#\n" +
+	"\rroot_revision\x18\x0e \x01(\x04R\frootRevision\x121\n" +
+	"\x05roots\x18\x0f \x03(\v2\x1b.blixard.log.v1.DesiredRootR\x05roots\x12\x18\n" +
 	"\aremoved\x18\x10 \x01(\bR\aremoved\x12'\n" +
 	"\x0fvolume_revision\x18x \x01(\x04R\x0evolumeRevision\x127\n" +
 	"\avolumes\x18y \x03(\v2\x1d.blixard.log.v1.DesiredVolumeR\avolumes\x12'\n" +
@@ -2067,11 +2113,11 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\bextended\x18\x03 \x01(\bR\bextended\"A\n" +
 	"\fMachineProbe\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x18\n" +
-	"\aaddress\x18\x02 \x01(\tR\aaddress\"m\n" +
-	"\vPreparation\x12\x10\n" +
-	"\x03uid\x18\x01 \x01(\tR\x03uid\x12.\n" +
-	"\x06runner\x18\x02 \x01(\v2\x16.blixard.log.v1.RunnerR\x06runner\x12\x1c\n" +
-	"\taddresses\x18\x03 \x03(\tR\taddresses\"\xab\v\n" +
+	"\aaddress\x18\x02 \x01(\tR\aaddress\"J\n" +
+	"\vDesiredRoot\x12\x1d\n" +
+	"\n" +
+	"store_path\x18\x01 \x01(\tR\tstorePath\x12\x1c\n" +
+	"\taddresses\x18\x02 \x03(\tR\taddresses\"\x91\r\n" +
 	"\n" +
 	"Assignment\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12\x12\n" +
@@ -2093,7 +2139,9 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\x12restart_when_built\x18\x0e \x01(\bR\x10restartWhenBuilt\x12(\n" +
 	"\x04pins\x18\x0f \x01(\v2\x14.blixard.log.v1.PinsR\x04pins\x12.\n" +
 	"\x06runner\x18\x10 \x01(\v2\x16.blixard.log.v1.RunnerR\x06runner\x12)\n" +
-	"\x10runner_addresses\x18\x11 \x03(\tR\x0frunnerAddresses\x12\x14\n" +
+	"\x10runner_addresses\x18\x11 \x03(\tR\x0frunnerAddresses\x12-\n" +
+	"\x12fallback_addresses\x18\x15 \x03(\tR\x11fallbackAddresses\x12%\n" +
+	"\x0esource_address\x18\x16 \x01(\tR\rsourceAddress\x12\x14\n" +
 	"\x05fresh\x18\x12 \x01(\bR\x05fresh\x126\n" +
 	"\bfallback\x18\x13 \x01(\v2\x1a.blixard.log.v1.GenerationR\bfallback\x12?\n" +
 	"\rarriving_boot\x18> \x01(\v2\x1a.blixard.log.v1.BootReportR\farrivingBoot\x12\x16\n" +
@@ -2111,7 +2159,11 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\rpower_request\x18\x9a\x03 \x01(\v2\x1c.blixard.log.v1.PowerRequestR\fpowerRequest\x12\x19\n" +
 	"\aabandon\x18\xaf\x03 \x01(\bR\aabandon\x12\x19\n" +
 	"\adeleted\x18\xc9\x01 \x01(\bR\adeleted\x12\x1b\n" +
-	"\ttake_over\x18| \x01(\tR\btakeOver\x12P\n" +
+	"\ttake_over\x18| \x01(\tR\btakeOver\x12&\n" +
+	"\x0eexisting_paths\x18\xe6\x06 \x03(\tR\rexistingPaths\x12\x1b\n" +
+	"\boriginal\x18\xe8\x06 \x01(\tR\boriginal\x12\x1d\n" +
+	"\timporting\x18\xdd\x06 \x03(\tR\timporting\x12*\n" +
+	"\x10reused_originals\x18\xdc\x06 \x03(\tR\x0freusedOriginals\x12P\n" +
 	"\x12desired_containers\x18\x8c\x06 \x03(\v2 .blixard.log.v1.DesiredContainerR\x11desiredContainers\"\xe0\x01\n" +
 	"\rMigrationTask\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x121\n" +
@@ -2169,7 +2221,7 @@ var file_blixard_log_v1_peer_proto_goTypes = []any{
 	(*Grant)(nil),            // 5: blixard.log.v1.Grant
 	(*DependencyStatus)(nil), // 6: blixard.log.v1.DependencyStatus
 	(*MachineProbe)(nil),     // 7: blixard.log.v1.MachineProbe
-	(*Preparation)(nil),      // 8: blixard.log.v1.Preparation
+	(*DesiredRoot)(nil),      // 8: blixard.log.v1.DesiredRoot
 	(*Assignment)(nil),       // 9: blixard.log.v1.Assignment
 	(*MigrationTask)(nil),    // 10: blixard.log.v1.MigrationTask
 	(*VolumeConfig)(nil),     // 11: blixard.log.v1.VolumeConfig
@@ -2179,7 +2231,7 @@ var file_blixard_log_v1_peer_proto_goTypes = []any{
 	(*Observation)(nil),      // 15: blixard.log.v1.Observation
 	(*HostFacts)(nil),        // 16: blixard.log.v1.HostFacts
 	(*Correction)(nil),       // 17: blixard.log.v1.Correction
-	(*Prepared)(nil),         // 18: blixard.log.v1.Prepared
+	(*RootReport)(nil),       // 18: blixard.log.v1.RootReport
 	(*VolumeInventory)(nil),  // 19: blixard.log.v1.VolumeInventory
 	(*Shutdown)(nil),         // 20: blixard.log.v1.Shutdown
 	(*HostNetwork)(nil),      // 21: blixard.log.v1.HostNetwork
@@ -2189,13 +2241,13 @@ var file_blixard_log_v1_peer_proto_goTypes = []any{
 	(*KnownHistory)(nil),     // 25: blixard.log.v1.KnownHistory
 	(*NetworkPage)(nil),      // 26: blixard.log.v1.NetworkPage
 	(*v1.Dependency)(nil),    // 27: blixard.v1.Dependency
-	(*Runner)(nil),           // 28: blixard.log.v1.Runner
-	(*Incarnation)(nil),      // 29: blixard.log.v1.Incarnation
-	(*v1.VMSpec)(nil),        // 30: blixard.v1.VMSpec
-	(LeaseClass)(0),          // 31: blixard.log.v1.LeaseClass
-	(v1.Hypervisor)(0),       // 32: blixard.v1.Hypervisor
-	(*v1.ImageRef)(nil),      // 33: blixard.v1.ImageRef
-	(*Pins)(nil),             // 34: blixard.log.v1.Pins
+	(*Incarnation)(nil),      // 28: blixard.log.v1.Incarnation
+	(*v1.VMSpec)(nil),        // 29: blixard.v1.VMSpec
+	(LeaseClass)(0),          // 30: blixard.log.v1.LeaseClass
+	(v1.Hypervisor)(0),       // 31: blixard.v1.Hypervisor
+	(*v1.ImageRef)(nil),      // 32: blixard.v1.ImageRef
+	(*Pins)(nil),             // 33: blixard.log.v1.Pins
+	(*Runner)(nil),           // 34: blixard.log.v1.Runner
 	(*Generation)(nil),       // 35: blixard.log.v1.Generation
 	(*BootReport)(nil),       // 36: blixard.log.v1.BootReport
 	(*Device)(nil),           // 37: blixard.log.v1.Device
@@ -2216,7 +2268,7 @@ var file_blixard_log_v1_peer_proto_depIdxs = []int32{
 	15, // 6: blixard.log.v1.Heartbeat.observations:type_name -> blixard.log.v1.Observation
 	16, // 7: blixard.log.v1.Heartbeat.facts:type_name -> blixard.log.v1.HostFacts
 	17, // 8: blixard.log.v1.Heartbeat.correction:type_name -> blixard.log.v1.Correction
-	18, // 9: blixard.log.v1.Heartbeat.prepared:type_name -> blixard.log.v1.Prepared
+	18, // 9: blixard.log.v1.Heartbeat.roots:type_name -> blixard.log.v1.RootReport
 	19, // 10: blixard.log.v1.Heartbeat.volumes:type_name -> blixard.log.v1.VolumeInventory
 	20, // 11: blixard.log.v1.Heartbeat.shutdown:type_name -> blixard.log.v1.Shutdown
 	21, // 12: blixard.log.v1.Heartbeat.network:type_name -> blixard.log.v1.HostNetwork
@@ -2224,7 +2276,7 @@ var file_blixard_log_v1_peer_proto_depIdxs = []int32{
 	23, // 14: blixard.log.v1.Grant.settings:type_name -> blixard.log.v1.Settings
 	9,  // 15: blixard.log.v1.Grant.assignments:type_name -> blixard.log.v1.Assignment
 	14, // 16: blixard.log.v1.Grant.servers:type_name -> blixard.log.v1.Node
-	8,  // 17: blixard.log.v1.Grant.preparations:type_name -> blixard.log.v1.Preparation
+	8,  // 17: blixard.log.v1.Grant.roots:type_name -> blixard.log.v1.DesiredRoot
 	24, // 18: blixard.log.v1.Grant.volumes:type_name -> blixard.log.v1.DesiredVolume
 	25, // 19: blixard.log.v1.Grant.known:type_name -> blixard.log.v1.KnownHistory
 	20, // 20: blixard.log.v1.Grant.shutdown:type_name -> blixard.log.v1.Shutdown
@@ -2232,34 +2284,33 @@ var file_blixard_log_v1_peer_proto_depIdxs = []int32{
 	7,  // 22: blixard.log.v1.Grant.probes:type_name -> blixard.log.v1.MachineProbe
 	6,  // 23: blixard.log.v1.Grant.dependencies:type_name -> blixard.log.v1.DependencyStatus
 	27, // 24: blixard.log.v1.DependencyStatus.awaited:type_name -> blixard.v1.Dependency
-	28, // 25: blixard.log.v1.Preparation.runner:type_name -> blixard.log.v1.Runner
-	29, // 26: blixard.log.v1.Assignment.incarnation:type_name -> blixard.log.v1.Incarnation
-	30, // 27: blixard.log.v1.Assignment.spec:type_name -> blixard.v1.VMSpec
-	31, // 28: blixard.log.v1.Assignment.lease:type_name -> blixard.log.v1.LeaseClass
-	32, // 29: blixard.log.v1.Assignment.hypervisor:type_name -> blixard.v1.Hypervisor
-	33, // 30: blixard.log.v1.Assignment.artifacts:type_name -> blixard.v1.ImageRef
-	34, // 31: blixard.log.v1.Assignment.pins:type_name -> blixard.log.v1.Pins
-	28, // 32: blixard.log.v1.Assignment.runner:type_name -> blixard.log.v1.Runner
-	35, // 33: blixard.log.v1.Assignment.fallback:type_name -> blixard.log.v1.Generation
-	36, // 34: blixard.log.v1.Assignment.arriving_boot:type_name -> blixard.log.v1.BootReport
-	12, // 35: blixard.log.v1.Assignment.interfaces:type_name -> blixard.log.v1.InterfaceConfig
-	37, // 36: blixard.log.v1.Assignment.devices:type_name -> blixard.log.v1.Device
-	11, // 37: blixard.log.v1.Assignment.volumes:type_name -> blixard.log.v1.VolumeConfig
-	38, // 38: blixard.log.v1.Assignment.snapshots:type_name -> blixard.log.v1.SnapshotRequest
-	39, // 39: blixard.log.v1.Assignment.restore:type_name -> blixard.log.v1.RestoreFrom
-	10, // 40: blixard.log.v1.Assignment.migration:type_name -> blixard.log.v1.MigrationTask
-	40, // 41: blixard.log.v1.Assignment.power_request:type_name -> blixard.log.v1.PowerRequest
-	41, // 42: blixard.log.v1.Assignment.desired_containers:type_name -> blixard.log.v1.DesiredContainer
-	0,  // 43: blixard.log.v1.MigrationTask.role:type_name -> blixard.log.v1.MigrationRole
-	24, // 44: blixard.log.v1.VolumeConfig.volume:type_name -> blixard.log.v1.DesiredVolume
-	42, // 45: blixard.log.v1.VolumeConfig.limit:type_name -> blixard.v1.DiskLimit
-	24, // 46: blixard.log.v1.VolumeConfig.directory:type_name -> blixard.log.v1.DesiredVolume
-	43, // 47: blixard.log.v1.Forward.commands:type_name -> blixard.log.v1.Command
-	48, // [48:48] is the sub-list for method output_type
-	48, // [48:48] is the sub-list for method input_type
-	48, // [48:48] is the sub-list for extension type_name
-	48, // [48:48] is the sub-list for extension extendee
-	0,  // [0:48] is the sub-list for field type_name
+	28, // 25: blixard.log.v1.Assignment.incarnation:type_name -> blixard.log.v1.Incarnation
+	29, // 26: blixard.log.v1.Assignment.spec:type_name -> blixard.v1.VMSpec
+	30, // 27: blixard.log.v1.Assignment.lease:type_name -> blixard.log.v1.LeaseClass
+	31, // 28: blixard.log.v1.Assignment.hypervisor:type_name -> blixard.v1.Hypervisor
+	32, // 29: blixard.log.v1.Assignment.artifacts:type_name -> blixard.v1.ImageRef
+	33, // 30: blixard.log.v1.Assignment.pins:type_name -> blixard.log.v1.Pins
+	34, // 31: blixard.log.v1.Assignment.runner:type_name -> blixard.log.v1.Runner
+	35, // 32: blixard.log.v1.Assignment.fallback:type_name -> blixard.log.v1.Generation
+	36, // 33: blixard.log.v1.Assignment.arriving_boot:type_name -> blixard.log.v1.BootReport
+	12, // 34: blixard.log.v1.Assignment.interfaces:type_name -> blixard.log.v1.InterfaceConfig
+	37, // 35: blixard.log.v1.Assignment.devices:type_name -> blixard.log.v1.Device
+	11, // 36: blixard.log.v1.Assignment.volumes:type_name -> blixard.log.v1.VolumeConfig
+	38, // 37: blixard.log.v1.Assignment.snapshots:type_name -> blixard.log.v1.SnapshotRequest
+	39, // 38: blixard.log.v1.Assignment.restore:type_name -> blixard.log.v1.RestoreFrom
+	10, // 39: blixard.log.v1.Assignment.migration:type_name -> blixard.log.v1.MigrationTask
+	40, // 40: blixard.log.v1.Assignment.power_request:type_name -> blixard.log.v1.PowerRequest
+	41, // 41: blixard.log.v1.Assignment.desired_containers:type_name -> blixard.log.v1.DesiredContainer
+	0,  // 42: blixard.log.v1.MigrationTask.role:type_name -> blixard.log.v1.MigrationRole
+	24, // 43: blixard.log.v1.VolumeConfig.volume:type_name -> blixard.log.v1.DesiredVolume
+	42, // 44: blixard.log.v1.VolumeConfig.limit:type_name -> blixard.v1.DiskLimit
+	24, // 45: blixard.log.v1.VolumeConfig.directory:type_name -> blixard.log.v1.DesiredVolume
+	43, // 46: blixard.log.v1.Forward.commands:type_name -> blixard.log.v1.Command
+	47, // [47:47] is the sub-list for method output_type
+	47, // [47:47] is the sub-list for method input_type
+	47, // [47:47] is the sub-list for extension type_name
+	47, // [47:47] is the sub-list for extension extendee
+	0,  // [0:47] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_peer_proto_init() }

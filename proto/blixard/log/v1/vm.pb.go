@@ -1086,8 +1086,6 @@ type Runner struct {
 	Hypervisor v1.Hypervisor `protobuf:"varint,3,opt,name=hypervisor,proto3,enum=blixard.v1.Hypervisor" json:"hypervisor,omitempty"`
 	// The flake.lock of the build, when the spec and the pins left something open.
 	Locked string `protobuf:"bytes,4,opt,name=locked,proto3" json:"locked,omitempty"`
-	// The ids of hosts that have the runner. This is a hint: a host may have lost it.
-	Nodes []uint64 `protobuf:"varint,5,rep,packed,name=nodes,proto3" json:"nodes,omitempty"`
 	// Why the runner does not support live migration, as a clause about the VM; empty if it does.
 	Stays string `protobuf:"bytes,7,opt,name=stays,proto3" json:"stays,omitempty"`
 	// The packages in its closure, as sorted lines "NAME VERSION".
@@ -1158,13 +1156,6 @@ func (x *Runner) GetLocked() string {
 	return ""
 }
 
-func (x *Runner) GetNodes() []uint64 {
-	if x != nil {
-		return x.Nodes
-	}
-	return nil
-}
-
 func (x *Runner) GetStays() string {
 	if x != nil {
 		return x.Stays
@@ -1193,6 +1184,96 @@ func (x *Runner) GetNeedsKvm() bool {
 	return false
 }
 
+// StoreRoot is the record of a path that one host must keep in its Nix store, with all that the path depends on.
+type StoreRoot struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	NodeId uint64                 `protobuf:"varint,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
+	// A runner or a derivation.
+	StorePath string `protobuf:"bytes,2,opt,name=store_path,json=storePath,proto3" json:"store_path,omitempty"`
+	// The number of VMs and snapshots that need the path on this host. With 0, the host keeps it until others have it.
+	Users uint32 `protobuf:"varint,3,opt,name=users,proto3" json:"users,omitempty"`
+	// The host has reported that the path is complete, a GC root, and synced to its disk.
+	Held bool `protobuf:"varint,4,opt,name=held,proto3" json:"held,omitempty"`
+	// Why the host keeps failing to copy the path; empty: it does not.
+	Error string `protobuf:"bytes,5,opt,name=error,proto3" json:"error,omitempty"`
+	// The RootReports of earlier lists don't count for this record.
+	ListRevision  uint64 `protobuf:"varint,6,opt,name=list_revision,json=listRevision,proto3" json:"list_revision,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *StoreRoot) Reset() {
+	*x = StoreRoot{}
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StoreRoot) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StoreRoot) ProtoMessage() {}
+
+func (x *StoreRoot) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StoreRoot.ProtoReflect.Descriptor instead.
+func (*StoreRoot) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *StoreRoot) GetNodeId() uint64 {
+	if x != nil {
+		return x.NodeId
+	}
+	return 0
+}
+
+func (x *StoreRoot) GetStorePath() string {
+	if x != nil {
+		return x.StorePath
+	}
+	return ""
+}
+
+func (x *StoreRoot) GetUsers() uint32 {
+	if x != nil {
+		return x.Users
+	}
+	return 0
+}
+
+func (x *StoreRoot) GetHeld() bool {
+	if x != nil {
+		return x.Held
+	}
+	return false
+}
+
+func (x *StoreRoot) GetError() string {
+	if x != nil {
+		return x.Error
+	}
+	return ""
+}
+
+func (x *StoreRoot) GetListRevision() uint64 {
+	if x != nil {
+		return x.ListRevision
+	}
+	return 0
+}
+
 // Generation is a spec that a VM had.
 type Generation struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
@@ -1211,7 +1292,7 @@ type Generation struct {
 
 func (x *Generation) Reset() {
 	*x = Generation{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[8]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1223,7 +1304,7 @@ func (x *Generation) String() string {
 func (*Generation) ProtoMessage() {}
 
 func (x *Generation) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[8]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1236,7 +1317,7 @@ func (x *Generation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Generation.ProtoReflect.Descriptor instead.
 func (*Generation) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{8}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Generation) GetSpecGeneration() uint32 {
@@ -1310,7 +1391,7 @@ type RestoreFrom struct {
 
 func (x *RestoreFrom) Reset() {
 	*x = RestoreFrom{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[9]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1322,7 +1403,7 @@ func (x *RestoreFrom) String() string {
 func (*RestoreFrom) ProtoMessage() {}
 
 func (x *RestoreFrom) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[9]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1335,7 +1416,7 @@ func (x *RestoreFrom) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreFrom.ProtoReflect.Descriptor instead.
 func (*RestoreFrom) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{9}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *RestoreFrom) GetUid() string {
@@ -1400,7 +1481,7 @@ type Incarnation struct {
 
 func (x *Incarnation) Reset() {
 	*x = Incarnation{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[10]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1412,7 +1493,7 @@ func (x *Incarnation) String() string {
 func (*Incarnation) ProtoMessage() {}
 
 func (x *Incarnation) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[10]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1425,7 +1506,7 @@ func (x *Incarnation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Incarnation.ProtoReflect.Descriptor instead.
 func (*Incarnation) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{10}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Incarnation) GetGeneration() uint64 {
@@ -1495,7 +1576,7 @@ type Placement struct {
 
 func (x *Placement) Reset() {
 	*x = Placement{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[11]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1507,7 +1588,7 @@ func (x *Placement) String() string {
 func (*Placement) ProtoMessage() {}
 
 func (x *Placement) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[11]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1520,7 +1601,7 @@ func (x *Placement) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Placement.ProtoReflect.Descriptor instead.
 func (*Placement) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{11}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Placement) GetNodeId() uint64 {
@@ -1737,7 +1818,7 @@ type VMStatus struct {
 
 func (x *VMStatus) Reset() {
 	*x = VMStatus{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[12]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1749,7 +1830,7 @@ func (x *VMStatus) String() string {
 func (*VMStatus) ProtoMessage() {}
 
 func (x *VMStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[12]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1762,7 +1843,7 @@ func (x *VMStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMStatus.ProtoReflect.Descriptor instead.
 func (*VMStatus) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{12}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *VMStatus) GetPhase() Phase {
@@ -1955,7 +2036,7 @@ type DesiredContainer struct {
 
 func (x *DesiredContainer) Reset() {
 	*x = DesiredContainer{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[13]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1967,7 +2048,7 @@ func (x *DesiredContainer) String() string {
 func (*DesiredContainer) ProtoMessage() {}
 
 func (x *DesiredContainer) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[13]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1980,7 +2061,7 @@ func (x *DesiredContainer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DesiredContainer.ProtoReflect.Descriptor instead.
 func (*DesiredContainer) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{13}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *DesiredContainer) GetName() string {
@@ -2060,7 +2141,7 @@ type ContainerStatus struct {
 
 func (x *ContainerStatus) Reset() {
 	*x = ContainerStatus{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[14]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2072,7 +2153,7 @@ func (x *ContainerStatus) String() string {
 func (*ContainerStatus) ProtoMessage() {}
 
 func (x *ContainerStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[14]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2085,7 +2166,7 @@ func (x *ContainerStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContainerStatus.ProtoReflect.Descriptor instead.
 func (*ContainerStatus) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{14}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *ContainerStatus) GetName() string {
@@ -2200,7 +2281,7 @@ type Suspensions struct {
 
 func (x *Suspensions) Reset() {
 	*x = Suspensions{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[15]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2212,7 +2293,7 @@ func (x *Suspensions) String() string {
 func (*Suspensions) ProtoMessage() {}
 
 func (x *Suspensions) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[15]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2225,7 +2306,7 @@ func (x *Suspensions) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Suspensions.ProtoReflect.Descriptor instead.
 func (*Suspensions) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{15}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Suspensions) GetCount() uint32 {
@@ -2267,7 +2348,7 @@ type Failure struct {
 
 func (x *Failure) Reset() {
 	*x = Failure{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[16]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2279,7 +2360,7 @@ func (x *Failure) String() string {
 func (*Failure) ProtoMessage() {}
 
 func (x *Failure) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[16]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2292,7 +2373,7 @@ func (x *Failure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Failure.ProtoReflect.Descriptor instead.
 func (*Failure) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{16}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Failure) GetAttempt() uint32 {
@@ -2360,7 +2441,7 @@ type VM struct {
 	Runner *Runner `protobuf:"bytes,14,opt,name=runner,proto3" json:"runner,omitempty"`
 	// The VM is restarted as soon as the newest spec is built.
 	RestartWhenBuilt bool `protobuf:"varint,16,opt,name=restart_when_built,json=restartWhenBuilt,proto3" json:"restart_when_built,omitempty"`
-	// Hosts, besides its own, that hold its runner ready.
+	// Its standbys: the hosts besides its own that keep its systems, ascending.
 	PreparedNodes []uint64 `protobuf:"varint,17,rep,packed,name=prepared_nodes,json=preparedNodes,proto3" json:"prepared_nodes,omitempty"`
 	// A user has asked for a new build from the latest inputs.
 	Fresh bool `protobuf:"varint,18,opt,name=fresh,proto3" json:"fresh,omitempty"`
@@ -2412,8 +2493,19 @@ type VM struct {
 	ShareNodeId uint64 `protobuf:"varint,122,opt,name=share_node_id,json=shareNodeId,proto3" json:"share_node_id,omitempty"`
 	// All those directories are within HostFacts.shared_paths of that host, so other hosts may have them too.
 	UsesSharedPaths bool `protobuf:"varint,123,opt,name=uses_shared_paths,json=usesSharedPaths,proto3" json:"uses_shared_paths,omitempty"`
+	// Those of its shares and host images that the VM has used on another host, or before its backup; sorted. No host creates them.
+	ExistingPaths []string `protobuf:"bytes,870,rep,name=existing_paths,json=existingPaths,proto3" json:"existing_paths,omitempty"`
+	// The host that had existing_paths is gone or unknown, and the VM has not run since. So it may still try other hosts.
+	SeeksPaths bool `protobuf:"varint,871,opt,name=seeks_paths,json=seeksPaths,proto3" json:"seeks_paths,omitempty"`
+	// The directory of microvm.nix that the VM has taken over. Unlike take_over, it stays for the VM's life.
+	Original string `protobuf:"bytes,872,opt,name=original,proto3" json:"original,omitempty"`
 	// Until the VM has first run: the directory of microvm.nix that it takes over, on the host share_node_id.
 	TakeOver string `protobuf:"bytes,124,opt,name=take_over,json=takeOver,proto3" json:"take_over,omitempty"`
+	// The paths of Flake.imports that the host share_node_id is to copy. The list is emptied at once, when all their volumes
+	// exist. Until then no guest gets one of these volumes, so the originals are still the VM's data.
+	Importing []string `protobuf:"bytes,861,rep,name=importing,proto3" json:"importing,omitempty"`
+	// The paths that a user has allowed the VM to use although they overlap an imported one.
+	ReusedOriginals []string `protobuf:"bytes,860,rep,name=reused_originals,json=reusedOriginals,proto3" json:"reused_originals,omitempty"`
 	// Set from a restore of the VM or of the cluster until the VM next gets a host. Even with on_host_loss replace, that
 	// is the host of its disks.
 	AwaitsRestoredDisks bool `protobuf:"varint,131,opt,name=awaits_restored_disks,json=awaitsRestoredDisks,proto3" json:"awaits_restored_disks,omitempty"`
@@ -2427,7 +2519,7 @@ type VM struct {
 
 func (x *VM) Reset() {
 	*x = VM{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[17]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2439,7 +2531,7 @@ func (x *VM) String() string {
 func (*VM) ProtoMessage() {}
 
 func (x *VM) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[17]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2452,7 +2544,7 @@ func (x *VM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VM.ProtoReflect.Descriptor instead.
 func (*VM) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{17}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *VM) GetName() string {
@@ -2742,11 +2834,46 @@ func (x *VM) GetUsesSharedPaths() bool {
 	return false
 }
 
+func (x *VM) GetExistingPaths() []string {
+	if x != nil {
+		return x.ExistingPaths
+	}
+	return nil
+}
+
+func (x *VM) GetSeeksPaths() bool {
+	if x != nil {
+		return x.SeeksPaths
+	}
+	return false
+}
+
+func (x *VM) GetOriginal() string {
+	if x != nil {
+		return x.Original
+	}
+	return ""
+}
+
 func (x *VM) GetTakeOver() string {
 	if x != nil {
 		return x.TakeOver
 	}
 	return ""
+}
+
+func (x *VM) GetImporting() []string {
+	if x != nil {
+		return x.Importing
+	}
+	return nil
+}
+
+func (x *VM) GetReusedOriginals() []string {
+	if x != nil {
+		return x.ReusedOriginals
+	}
+	return nil
 }
 
 func (x *VM) GetAwaitsRestoredDisks() bool {
@@ -2788,7 +2915,7 @@ type PowerRequest struct {
 
 func (x *PowerRequest) Reset() {
 	*x = PowerRequest{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[18]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2800,7 +2927,7 @@ func (x *PowerRequest) String() string {
 func (*PowerRequest) ProtoMessage() {}
 
 func (x *PowerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[18]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2813,7 +2940,7 @@ func (x *PowerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PowerRequest.ProtoReflect.Descriptor instead.
 func (*PowerRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{18}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *PowerRequest) GetRevision() uint64 {
@@ -2856,7 +2983,7 @@ type HostLoss struct {
 
 func (x *HostLoss) Reset() {
 	*x = HostLoss{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[19]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2868,7 +2995,7 @@ func (x *HostLoss) String() string {
 func (*HostLoss) ProtoMessage() {}
 
 func (x *HostLoss) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[19]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2881,7 +3008,7 @@ func (x *HostLoss) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostLoss.ProtoReflect.Descriptor instead.
 func (*HostLoss) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{19}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *HostLoss) GetNode() string {
@@ -2912,7 +3039,7 @@ type StartFailure struct {
 
 func (x *StartFailure) Reset() {
 	*x = StartFailure{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[20]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2924,7 +3051,7 @@ func (x *StartFailure) String() string {
 func (*StartFailure) ProtoMessage() {}
 
 func (x *StartFailure) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[20]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2937,7 +3064,7 @@ func (x *StartFailure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartFailure.ProtoReflect.Descriptor instead.
 func (*StartFailure) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{20}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *StartFailure) GetNodeId() uint64 {
@@ -2981,7 +3108,7 @@ type Tags struct {
 
 func (x *Tags) Reset() {
 	*x = Tags{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[21]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2993,7 +3120,7 @@ func (x *Tags) String() string {
 func (*Tags) ProtoMessage() {}
 
 func (x *Tags) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[21]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3006,7 +3133,7 @@ func (x *Tags) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Tags.ProtoReflect.Descriptor instead.
 func (*Tags) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{21}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Tags) GetLabels() map[string]string {
@@ -3043,7 +3170,7 @@ type RestartMark struct {
 
 func (x *RestartMark) Reset() {
 	*x = RestartMark{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[22]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3055,7 +3182,7 @@ func (x *RestartMark) String() string {
 func (*RestartMark) ProtoMessage() {}
 
 func (x *RestartMark) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[22]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3068,7 +3195,7 @@ func (x *RestartMark) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestartMark.ProtoReflect.Descriptor instead.
 func (*RestartMark) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{22}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *RestartMark) GetIncarnation() uint64 {
@@ -3136,7 +3263,7 @@ type Migration struct {
 
 func (x *Migration) Reset() {
 	*x = Migration{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[23]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3148,7 +3275,7 @@ func (x *Migration) String() string {
 func (*Migration) ProtoMessage() {}
 
 func (x *Migration) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[23]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3161,7 +3288,7 @@ func (x *Migration) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Migration.ProtoReflect.Descriptor instead.
 func (*Migration) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{23}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Migration) GetId() uint64 {
@@ -3311,7 +3438,7 @@ type MigrationProgress struct {
 
 func (x *MigrationProgress) Reset() {
 	*x = MigrationProgress{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[24]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3323,7 +3450,7 @@ func (x *MigrationProgress) String() string {
 func (*MigrationProgress) ProtoMessage() {}
 
 func (x *MigrationProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[24]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3336,7 +3463,7 @@ func (x *MigrationProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrationProgress.ProtoReflect.Descriptor instead.
 func (*MigrationProgress) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{24}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *MigrationProgress) GetSentBytes() uint64 {
@@ -3377,7 +3504,7 @@ type Verdict struct {
 
 func (x *Verdict) Reset() {
 	*x = Verdict{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[25]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3389,7 +3516,7 @@ func (x *Verdict) String() string {
 func (*Verdict) ProtoMessage() {}
 
 func (x *Verdict) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[25]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3402,7 +3529,7 @@ func (x *Verdict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Verdict.ProtoReflect.Descriptor instead.
 func (*Verdict) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{25}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Verdict) GetNodeId() uint64 {
@@ -3461,7 +3588,7 @@ type Explanation struct {
 
 func (x *Explanation) Reset() {
 	*x = Explanation{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[26]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3473,7 +3600,7 @@ func (x *Explanation) String() string {
 func (*Explanation) ProtoMessage() {}
 
 func (x *Explanation) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[26]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3486,7 +3613,7 @@ func (x *Explanation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Explanation.ProtoReflect.Descriptor instead.
 func (*Explanation) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{26}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Explanation) GetVm() *VM {
@@ -3515,6 +3642,93 @@ func (x *Explanation) GetRevision() uint64 {
 		return x.Revision
 	}
 	return 0
+}
+
+// ImportRecord states that a path of a host was copied into disks, and is out of date. It outlives the VM and the node.
+type ImportRecord struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Path  string                 `protobuf:"bytes,1,opt,name=path,proto3" json:"path,omitempty"`
+	// The name of the host, which a machine keeps when it joins again.
+	Node  string                 `protobuf:"bytes,2,opt,name=node,proto3" json:"node,omitempty"`
+	Vm    string                 `protobuf:"bytes,3,opt,name=vm,proto3" json:"vm,omitempty"`
+	VmUid string                 `protobuf:"bytes,4,opt,name=vm_uid,json=vmUid,proto3" json:"vm_uid,omitempty"`
+	Time  *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=time,proto3" json:"time,omitempty"`
+	// The path is the directory of a take-over. It may contain shares that are used in place, so only another take-over is refused.
+	TakeOver      bool `protobuf:"varint,6,opt,name=take_over,json=takeOver,proto3" json:"take_over,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ImportRecord) Reset() {
+	*x = ImportRecord{}
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[28]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ImportRecord) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ImportRecord) ProtoMessage() {}
+
+func (x *ImportRecord) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[28]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ImportRecord.ProtoReflect.Descriptor instead.
+func (*ImportRecord) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{28}
+}
+
+func (x *ImportRecord) GetPath() string {
+	if x != nil {
+		return x.Path
+	}
+	return ""
+}
+
+func (x *ImportRecord) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
+func (x *ImportRecord) GetVm() string {
+	if x != nil {
+		return x.Vm
+	}
+	return ""
+}
+
+func (x *ImportRecord) GetVmUid() string {
+	if x != nil {
+		return x.VmUid
+	}
+	return ""
+}
+
+func (x *ImportRecord) GetTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Time
+	}
+	return nil
+}
+
+func (x *ImportRecord) GetTakeOver() bool {
+	if x != nil {
+		return x.TakeOver
+	}
+	return false
 }
 
 var File_blixard_log_v1_vm_proto protoreflect.FileDescriptor
@@ -3563,7 +3777,7 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"flakeParts\x12\x18\n" +
 	"\amicrovm\x18\x03 \x01(\tR\amicrovm\x12\x18\n" +
 	"\amodules\x18\x04 \x01(\tR\amodules\x12(\n" +
-	"\x04lock\x18\x05 \x01(\v2\x14.blixard.v1.ImageRefR\x04lock\"\xa2\x02\n" +
+	"\x04lock\x18\x05 \x01(\v2\x14.blixard.v1.ImageRefR\x04lock\"\x8c\x02\n" +
 	"\x06Runner\x12\x1d\n" +
 	"\n" +
 	"store_path\x18\x01 \x01(\tR\tstorePath\x12#\n" +
@@ -3572,13 +3786,20 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"hypervisor\x18\x03 \x01(\x0e2\x16.blixard.v1.HypervisorR\n" +
 	"hypervisor\x12\x16\n" +
 	"\x06locked\x18\x04 \x01(\tR\x06locked\x12\x14\n" +
-	"\x05nodes\x18\x05 \x03(\x04R\x05nodes\x12\x14\n" +
 	"\x05stays\x18\a \x01(\tR\x05stays\x12\x1a\n" +
 	"\bpackages\x18\b \x01(\tR\bpackages\x12\x1f\n" +
 	"\vhost_shares\x18\t \x03(\tR\n" +
 	"hostShares\x12\x1b\n" +
 	"\tneeds_kvm\x18\n" +
-	" \x01(\bR\bneedsKvm\"\xd0\x02\n" +
+	" \x01(\bR\bneedsKvm\"\xa8\x01\n" +
+	"\tStoreRoot\x12\x17\n" +
+	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x1d\n" +
+	"\n" +
+	"store_path\x18\x02 \x01(\tR\tstorePath\x12\x14\n" +
+	"\x05users\x18\x03 \x01(\rR\x05users\x12\x12\n" +
+	"\x04held\x18\x04 \x01(\bR\x04held\x12\x14\n" +
+	"\x05error\x18\x05 \x01(\tR\x05error\x12#\n" +
+	"\rlist_revision\x18\x06 \x01(\x04R\flistRevision\"\xd0\x02\n" +
 	"\n" +
 	"Generation\x12'\n" +
 	"\x0fspec_generation\x18\x01 \x01(\rR\x0especGeneration\x12&\n" +
@@ -3698,7 +3919,7 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x18\n" +
 	"\amessage\x18\x03 \x01(\tR\amessage\x12\x1b\n" +
 	"\texit_code\x18\x04 \x01(\x05R\bexitCode\x12.\n" +
-	"\x04time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\xd3\x0f\n" +
+	"\x04time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\x85\x11\n" +
 	"\x02VM\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x12&\n" +
@@ -3745,8 +3966,14 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\rpower_request\x18\x9a\x03 \x01(\v2\x1c.blixard.log.v1.PowerRequestR\fpowerRequest\x124\n" +
 	"\avolumes\x18x \x03(\v2\x1a.blixard.log.v1.VolumeHoldR\avolumes\x12\"\n" +
 	"\rshare_node_id\x18z \x01(\x04R\vshareNodeId\x12*\n" +
-	"\x11uses_shared_paths\x18{ \x01(\bR\x0fusesSharedPaths\x12\x1b\n" +
-	"\ttake_over\x18| \x01(\tR\btakeOver\x123\n" +
+	"\x11uses_shared_paths\x18{ \x01(\bR\x0fusesSharedPaths\x12&\n" +
+	"\x0eexisting_paths\x18\xe6\x06 \x03(\tR\rexistingPaths\x12 \n" +
+	"\vseeks_paths\x18\xe7\x06 \x01(\bR\n" +
+	"seeksPaths\x12\x1b\n" +
+	"\boriginal\x18\xe8\x06 \x01(\tR\boriginal\x12\x1b\n" +
+	"\ttake_over\x18| \x01(\tR\btakeOver\x12\x1d\n" +
+	"\timporting\x18\xdd\x06 \x03(\tR\timporting\x12*\n" +
+	"\x10reused_originals\x18\xdc\x06 \x03(\tR\x0freusedOriginals\x123\n" +
 	"\x15awaits_restored_disks\x18\x83\x01 \x01(\bR\x13awaitsRestoredDisks\x12P\n" +
 	"\x12desired_containers\x18\x8c\x06 \x03(\v2 .blixard.log.v1.DesiredContainerR\x11desiredContainers\x12\x19\n" +
 	"\aproject\x18\xa7\x06 \x01(\tR\aproject\"\xaf\x01\n" +
@@ -3819,7 +4046,14 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\x02vm\x18\x01 \x01(\v2\x12.blixard.log.v1.VMR\x02vm\x123\n" +
 	"\bverdicts\x18\x02 \x03(\v2\x17.blixard.log.v1.VerdictR\bverdicts\x12\x18\n" +
 	"\asummary\x18\x03 \x01(\tR\asummary\x12\x1a\n" +
-	"\brevision\x18\x04 \x01(\x04R\brevision*\x94\x04\n" +
+	"\brevision\x18\x04 \x01(\x04R\brevision\"\xaa\x01\n" +
+	"\fImportRecord\x12\x12\n" +
+	"\x04path\x18\x01 \x01(\tR\x04path\x12\x12\n" +
+	"\x04node\x18\x02 \x01(\tR\x04node\x12\x0e\n" +
+	"\x02vm\x18\x03 \x01(\tR\x02vm\x12\x15\n" +
+	"\x06vm_uid\x18\x04 \x01(\tR\x05vmUid\x12.\n" +
+	"\x04time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x12\x1b\n" +
+	"\ttake_over\x18\x06 \x01(\bR\btakeOver*\x94\x04\n" +
 	"\n" +
 	"Capability\x12\x1a\n" +
 	"\x16CAPABILITY_UNSPECIFIED\x10\x00\x12\x14\n" +
@@ -3906,7 +4140,7 @@ func file_blixard_log_v1_vm_proto_rawDescGZIP() []byte {
 }
 
 var file_blixard_log_v1_vm_proto_enumTypes = make([]protoimpl.EnumInfo, 7)
-var file_blixard_log_v1_vm_proto_msgTypes = make([]protoimpl.MessageInfo, 29)
+var file_blixard_log_v1_vm_proto_msgTypes = make([]protoimpl.MessageInfo, 31)
 var file_blixard_log_v1_vm_proto_goTypes = []any{
 	(Capability)(0),               // 0: blixard.log.v1.Capability
 	(LeaseClass)(0),               // 1: blixard.log.v1.LeaseClass
@@ -3923,102 +4157,105 @@ var file_blixard_log_v1_vm_proto_goTypes = []any{
 	(*Attachment)(nil),            // 12: blixard.log.v1.Attachment
 	(*Pins)(nil),                  // 13: blixard.log.v1.Pins
 	(*Runner)(nil),                // 14: blixard.log.v1.Runner
-	(*Generation)(nil),            // 15: blixard.log.v1.Generation
-	(*RestoreFrom)(nil),           // 16: blixard.log.v1.RestoreFrom
-	(*Incarnation)(nil),           // 17: blixard.log.v1.Incarnation
-	(*Placement)(nil),             // 18: blixard.log.v1.Placement
-	(*VMStatus)(nil),              // 19: blixard.log.v1.VMStatus
-	(*DesiredContainer)(nil),      // 20: blixard.log.v1.DesiredContainer
-	(*ContainerStatus)(nil),       // 21: blixard.log.v1.ContainerStatus
-	(*Suspensions)(nil),           // 22: blixard.log.v1.Suspensions
-	(*Failure)(nil),               // 23: blixard.log.v1.Failure
-	(*VM)(nil),                    // 24: blixard.log.v1.VM
-	(*PowerRequest)(nil),          // 25: blixard.log.v1.PowerRequest
-	(*HostLoss)(nil),              // 26: blixard.log.v1.HostLoss
-	(*StartFailure)(nil),          // 27: blixard.log.v1.StartFailure
-	(*Tags)(nil),                  // 28: blixard.log.v1.Tags
-	(*RestartMark)(nil),           // 29: blixard.log.v1.RestartMark
-	(*Migration)(nil),             // 30: blixard.log.v1.Migration
-	(*MigrationProgress)(nil),     // 31: blixard.log.v1.MigrationProgress
-	(*Verdict)(nil),               // 32: blixard.log.v1.Verdict
-	(*Explanation)(nil),           // 33: blixard.log.v1.Explanation
-	nil,                           // 34: blixard.log.v1.Tags.LabelsEntry
-	nil,                           // 35: blixard.log.v1.Tags.AnnotationsEntry
-	(v1.Protocol)(0),              // 36: blixard.v1.Protocol
-	(*v1.ImageRef)(nil),           // 37: blixard.v1.ImageRef
-	(v1.Hypervisor)(0),            // 38: blixard.v1.Hypervisor
-	(*v1.VMSpec)(nil),             // 39: blixard.v1.VMSpec
-	(*timestamppb.Timestamp)(nil), // 40: google.protobuf.Timestamp
-	(*Deletion)(nil),              // 41: blixard.log.v1.Deletion
-	(DeletionCause)(0),            // 42: blixard.log.v1.DeletionCause
+	(*StoreRoot)(nil),             // 15: blixard.log.v1.StoreRoot
+	(*Generation)(nil),            // 16: blixard.log.v1.Generation
+	(*RestoreFrom)(nil),           // 17: blixard.log.v1.RestoreFrom
+	(*Incarnation)(nil),           // 18: blixard.log.v1.Incarnation
+	(*Placement)(nil),             // 19: blixard.log.v1.Placement
+	(*VMStatus)(nil),              // 20: blixard.log.v1.VMStatus
+	(*DesiredContainer)(nil),      // 21: blixard.log.v1.DesiredContainer
+	(*ContainerStatus)(nil),       // 22: blixard.log.v1.ContainerStatus
+	(*Suspensions)(nil),           // 23: blixard.log.v1.Suspensions
+	(*Failure)(nil),               // 24: blixard.log.v1.Failure
+	(*VM)(nil),                    // 25: blixard.log.v1.VM
+	(*PowerRequest)(nil),          // 26: blixard.log.v1.PowerRequest
+	(*HostLoss)(nil),              // 27: blixard.log.v1.HostLoss
+	(*StartFailure)(nil),          // 28: blixard.log.v1.StartFailure
+	(*Tags)(nil),                  // 29: blixard.log.v1.Tags
+	(*RestartMark)(nil),           // 30: blixard.log.v1.RestartMark
+	(*Migration)(nil),             // 31: blixard.log.v1.Migration
+	(*MigrationProgress)(nil),     // 32: blixard.log.v1.MigrationProgress
+	(*Verdict)(nil),               // 33: blixard.log.v1.Verdict
+	(*Explanation)(nil),           // 34: blixard.log.v1.Explanation
+	(*ImportRecord)(nil),          // 35: blixard.log.v1.ImportRecord
+	nil,                           // 36: blixard.log.v1.Tags.LabelsEntry
+	nil,                           // 37: blixard.log.v1.Tags.AnnotationsEntry
+	(v1.Protocol)(0),              // 38: blixard.v1.Protocol
+	(*v1.ImageRef)(nil),           // 39: blixard.v1.ImageRef
+	(v1.Hypervisor)(0),            // 40: blixard.v1.Hypervisor
+	(*v1.VMSpec)(nil),             // 41: blixard.v1.VMSpec
+	(*timestamppb.Timestamp)(nil), // 42: google.protobuf.Timestamp
+	(*Deletion)(nil),              // 43: blixard.log.v1.Deletion
+	(DeletionCause)(0),            // 44: blixard.log.v1.DeletionCause
 }
 var file_blixard_log_v1_vm_proto_depIdxs = []int32{
 	5,  // 0: blixard.log.v1.BootReport.state:type_name -> blixard.log.v1.BootState
-	36, // 1: blixard.log.v1.PortConflict.protocol:type_name -> blixard.v1.Protocol
-	36, // 2: blixard.log.v1.HostPort.protocol:type_name -> blixard.v1.Protocol
-	37, // 3: blixard.log.v1.Pins.lock:type_name -> blixard.v1.ImageRef
-	38, // 4: blixard.log.v1.Runner.hypervisor:type_name -> blixard.v1.Hypervisor
-	39, // 5: blixard.log.v1.Generation.spec:type_name -> blixard.v1.VMSpec
+	38, // 1: blixard.log.v1.PortConflict.protocol:type_name -> blixard.v1.Protocol
+	38, // 2: blixard.log.v1.HostPort.protocol:type_name -> blixard.v1.Protocol
+	39, // 3: blixard.log.v1.Pins.lock:type_name -> blixard.v1.ImageRef
+	40, // 4: blixard.log.v1.Runner.hypervisor:type_name -> blixard.v1.Hypervisor
+	41, // 5: blixard.log.v1.Generation.spec:type_name -> blixard.v1.VMSpec
 	13, // 6: blixard.log.v1.Generation.pins:type_name -> blixard.log.v1.Pins
 	14, // 7: blixard.log.v1.Generation.runner:type_name -> blixard.log.v1.Runner
-	40, // 8: blixard.log.v1.Generation.create_time:type_name -> google.protobuf.Timestamp
-	39, // 9: blixard.log.v1.Generation.written_spec:type_name -> blixard.v1.VMSpec
-	41, // 10: blixard.log.v1.RestoreFrom.deletion:type_name -> blixard.log.v1.Deletion
-	17, // 11: blixard.log.v1.Placement.incarnation:type_name -> blixard.log.v1.Incarnation
+	42, // 8: blixard.log.v1.Generation.create_time:type_name -> google.protobuf.Timestamp
+	41, // 9: blixard.log.v1.Generation.written_spec:type_name -> blixard.v1.VMSpec
+	43, // 10: blixard.log.v1.RestoreFrom.deletion:type_name -> blixard.log.v1.Deletion
+	18, // 11: blixard.log.v1.Placement.incarnation:type_name -> blixard.log.v1.Incarnation
 	1,  // 12: blixard.log.v1.Placement.lease:type_name -> blixard.log.v1.LeaseClass
 	1,  // 13: blixard.log.v1.Placement.target_lease:type_name -> blixard.log.v1.LeaseClass
-	38, // 14: blixard.log.v1.Placement.hypervisor:type_name -> blixard.v1.Hypervisor
+	40, // 14: blixard.log.v1.Placement.hypervisor:type_name -> blixard.v1.Hypervisor
 	11, // 15: blixard.log.v1.Placement.ports:type_name -> blixard.log.v1.HostPort
 	7,  // 16: blixard.log.v1.Placement.devices:type_name -> blixard.log.v1.Device
 	9,  // 17: blixard.log.v1.Placement.arriving_boot:type_name -> blixard.log.v1.BootReport
 	2,  // 18: blixard.log.v1.VMStatus.phase:type_name -> blixard.log.v1.Phase
-	40, // 19: blixard.log.v1.VMStatus.change_time:type_name -> google.protobuf.Timestamp
+	42, // 19: blixard.log.v1.VMStatus.change_time:type_name -> google.protobuf.Timestamp
 	3,  // 20: blixard.log.v1.VMStatus.health:type_name -> blixard.log.v1.HealthState
 	9,  // 21: blixard.log.v1.VMStatus.boot:type_name -> blixard.log.v1.BootReport
-	23, // 22: blixard.log.v1.VMStatus.last_failure:type_name -> blixard.log.v1.Failure
+	24, // 22: blixard.log.v1.VMStatus.last_failure:type_name -> blixard.log.v1.Failure
 	4,  // 23: blixard.log.v1.VMStatus.replica:type_name -> blixard.log.v1.ReplicaState
-	22, // 24: blixard.log.v1.VMStatus.suspensions:type_name -> blixard.log.v1.Suspensions
-	21, // 25: blixard.log.v1.VMStatus.containers:type_name -> blixard.log.v1.ContainerStatus
+	23, // 24: blixard.log.v1.VMStatus.suspensions:type_name -> blixard.log.v1.Suspensions
+	22, // 25: blixard.log.v1.VMStatus.containers:type_name -> blixard.log.v1.ContainerStatus
 	2,  // 26: blixard.log.v1.ContainerStatus.phase:type_name -> blixard.log.v1.Phase
 	3,  // 27: blixard.log.v1.ContainerStatus.health:type_name -> blixard.log.v1.HealthState
 	4,  // 28: blixard.log.v1.ContainerStatus.replica:type_name -> blixard.log.v1.ReplicaState
-	23, // 29: blixard.log.v1.ContainerStatus.last_failure:type_name -> blixard.log.v1.Failure
-	40, // 30: blixard.log.v1.ContainerStatus.change_time:type_name -> google.protobuf.Timestamp
-	40, // 31: blixard.log.v1.Failure.time:type_name -> google.protobuf.Timestamp
-	39, // 32: blixard.log.v1.VM.spec:type_name -> blixard.v1.VMSpec
-	18, // 33: blixard.log.v1.VM.placement:type_name -> blixard.log.v1.Placement
-	19, // 34: blixard.log.v1.VM.status:type_name -> blixard.log.v1.VMStatus
-	40, // 35: blixard.log.v1.VM.create_time:type_name -> google.protobuf.Timestamp
+	24, // 29: blixard.log.v1.ContainerStatus.last_failure:type_name -> blixard.log.v1.Failure
+	42, // 30: blixard.log.v1.ContainerStatus.change_time:type_name -> google.protobuf.Timestamp
+	42, // 31: blixard.log.v1.Failure.time:type_name -> google.protobuf.Timestamp
+	41, // 32: blixard.log.v1.VM.spec:type_name -> blixard.v1.VMSpec
+	19, // 33: blixard.log.v1.VM.placement:type_name -> blixard.log.v1.Placement
+	20, // 34: blixard.log.v1.VM.status:type_name -> blixard.log.v1.VMStatus
+	42, // 35: blixard.log.v1.VM.create_time:type_name -> google.protobuf.Timestamp
 	13, // 36: blixard.log.v1.VM.pins:type_name -> blixard.log.v1.Pins
 	14, // 37: blixard.log.v1.VM.runner:type_name -> blixard.log.v1.Runner
 	12, // 38: blixard.log.v1.VM.attachments:type_name -> blixard.log.v1.Attachment
-	42, // 39: blixard.log.v1.VM.deletion_cause:type_name -> blixard.log.v1.DeletionCause
-	16, // 40: blixard.log.v1.VM.restore:type_name -> blixard.log.v1.RestoreFrom
-	30, // 41: blixard.log.v1.VM.migration:type_name -> blixard.log.v1.Migration
-	28, // 42: blixard.log.v1.VM.tags:type_name -> blixard.log.v1.Tags
-	39, // 43: blixard.log.v1.VM.written_spec:type_name -> blixard.v1.VMSpec
-	29, // 44: blixard.log.v1.VM.restart_mark:type_name -> blixard.log.v1.RestartMark
-	26, // 45: blixard.log.v1.VM.host_loss:type_name -> blixard.log.v1.HostLoss
-	27, // 46: blixard.log.v1.VM.start_failures:type_name -> blixard.log.v1.StartFailure
+	44, // 39: blixard.log.v1.VM.deletion_cause:type_name -> blixard.log.v1.DeletionCause
+	17, // 40: blixard.log.v1.VM.restore:type_name -> blixard.log.v1.RestoreFrom
+	31, // 41: blixard.log.v1.VM.migration:type_name -> blixard.log.v1.Migration
+	29, // 42: blixard.log.v1.VM.tags:type_name -> blixard.log.v1.Tags
+	41, // 43: blixard.log.v1.VM.written_spec:type_name -> blixard.v1.VMSpec
+	30, // 44: blixard.log.v1.VM.restart_mark:type_name -> blixard.log.v1.RestartMark
+	27, // 45: blixard.log.v1.VM.host_loss:type_name -> blixard.log.v1.HostLoss
+	28, // 46: blixard.log.v1.VM.start_failures:type_name -> blixard.log.v1.StartFailure
 	10, // 47: blixard.log.v1.VM.port_conflicts:type_name -> blixard.log.v1.PortConflict
-	25, // 48: blixard.log.v1.VM.power_request:type_name -> blixard.log.v1.PowerRequest
+	26, // 48: blixard.log.v1.VM.power_request:type_name -> blixard.log.v1.PowerRequest
 	8,  // 49: blixard.log.v1.VM.volumes:type_name -> blixard.log.v1.VolumeHold
-	20, // 50: blixard.log.v1.VM.desired_containers:type_name -> blixard.log.v1.DesiredContainer
-	40, // 51: blixard.log.v1.HostLoss.time:type_name -> google.protobuf.Timestamp
-	34, // 52: blixard.log.v1.Tags.labels:type_name -> blixard.log.v1.Tags.LabelsEntry
-	35, // 53: blixard.log.v1.Tags.annotations:type_name -> blixard.log.v1.Tags.AnnotationsEntry
+	21, // 50: blixard.log.v1.VM.desired_containers:type_name -> blixard.log.v1.DesiredContainer
+	42, // 51: blixard.log.v1.HostLoss.time:type_name -> google.protobuf.Timestamp
+	36, // 52: blixard.log.v1.Tags.labels:type_name -> blixard.log.v1.Tags.LabelsEntry
+	37, // 53: blixard.log.v1.Tags.annotations:type_name -> blixard.log.v1.Tags.AnnotationsEntry
 	6,  // 54: blixard.log.v1.Migration.state:type_name -> blixard.log.v1.MigrationState
-	18, // 55: blixard.log.v1.Migration.other:type_name -> blixard.log.v1.Placement
-	31, // 56: blixard.log.v1.Migration.progress:type_name -> blixard.log.v1.MigrationProgress
-	40, // 57: blixard.log.v1.Migration.start_time:type_name -> google.protobuf.Timestamp
-	40, // 58: blixard.log.v1.Migration.end_time:type_name -> google.protobuf.Timestamp
-	24, // 59: blixard.log.v1.Explanation.vm:type_name -> blixard.log.v1.VM
-	32, // 60: blixard.log.v1.Explanation.verdicts:type_name -> blixard.log.v1.Verdict
-	61, // [61:61] is the sub-list for method output_type
-	61, // [61:61] is the sub-list for method input_type
-	61, // [61:61] is the sub-list for extension type_name
-	61, // [61:61] is the sub-list for extension extendee
-	0,  // [0:61] is the sub-list for field type_name
+	19, // 55: blixard.log.v1.Migration.other:type_name -> blixard.log.v1.Placement
+	32, // 56: blixard.log.v1.Migration.progress:type_name -> blixard.log.v1.MigrationProgress
+	42, // 57: blixard.log.v1.Migration.start_time:type_name -> google.protobuf.Timestamp
+	42, // 58: blixard.log.v1.Migration.end_time:type_name -> google.protobuf.Timestamp
+	25, // 59: blixard.log.v1.Explanation.vm:type_name -> blixard.log.v1.VM
+	33, // 60: blixard.log.v1.Explanation.verdicts:type_name -> blixard.log.v1.Verdict
+	42, // 61: blixard.log.v1.ImportRecord.time:type_name -> google.protobuf.Timestamp
+	62, // [62:62] is the sub-list for method output_type
+	62, // [62:62] is the sub-list for method input_type
+	62, // [62:62] is the sub-list for extension type_name
+	62, // [62:62] is the sub-list for extension extendee
+	0,  // [0:62] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_vm_proto_init() }
@@ -4027,15 +4264,15 @@ func file_blixard_log_v1_vm_proto_init() {
 		return
 	}
 	file_blixard_log_v1_deletion_proto_init()
-	file_blixard_log_v1_vm_proto_msgTypes[13].OneofWrappers = []any{}
-	file_blixard_log_v1_vm_proto_msgTypes[18].OneofWrappers = []any{}
+	file_blixard_log_v1_vm_proto_msgTypes[14].OneofWrappers = []any{}
+	file_blixard_log_v1_vm_proto_msgTypes[19].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_log_v1_vm_proto_rawDesc), len(file_blixard_log_v1_vm_proto_rawDesc)),
 			NumEnums:      7,
-			NumMessages:   29,
+			NumMessages:   31,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

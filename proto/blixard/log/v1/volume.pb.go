@@ -671,7 +671,7 @@ type PendingVolume_Written struct {
 }
 
 type PendingVolume_TakeOver struct {
-	// A directory of microvm.nix on the volume's host.
+	// An original on the volume's host: the path of an import, or the directory of microvm.nix that contains the image.
 	TakeOver string `protobuf:"bytes,2,opt,name=take_over,json=takeOver,proto3,oneof"`
 }
 

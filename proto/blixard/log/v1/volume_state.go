@@ -24,9 +24,9 @@ func (v *ClusterVolume) SetBlank() { v.setPending(nil) }
 // SetWritten makes the volume pending until an upload or the start of a VM has written its file.
 func (v *ClusterVolume) SetWritten() { v.setPending(&PendingVolume_Written{Written: true}) }
 
-// SetTakeOver makes the volume pending until its host has copied it from a directory of microvm.nix.
-func (v *ClusterVolume) SetTakeOver(directory string) {
-	v.setPending(&PendingVolume_TakeOver{TakeOver: directory})
+// SetTakeOver makes the volume pending until its host has copied it from an imported path, or from a directory of microvm.nix.
+func (v *ClusterVolume) SetTakeOver(original string) {
+	v.setPending(&PendingVolume_TakeOver{TakeOver: original})
 }
 
 // SetPopulateFrom makes the volume pending until its host has the data of a backup.

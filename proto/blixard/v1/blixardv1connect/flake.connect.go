@@ -36,6 +36,12 @@ const (
 	// FlakeServiceEvaluateFlakeProcedure is the fully-qualified name of the FlakeService's
 	// EvaluateFlake RPC.
 	FlakeServiceEvaluateFlakeProcedure = "/blixard.v1.FlakeService/EvaluateFlake"
+	// FlakeServiceFindMissingPathsProcedure is the fully-qualified name of the FlakeService's
+	// FindMissingPaths RPC.
+	FlakeServiceFindMissingPathsProcedure = "/blixard.v1.FlakeService/FindMissingPaths"
+	// FlakeServiceUploadClosureProcedure is the fully-qualified name of the FlakeService's
+	// UploadClosure RPC.
+	FlakeServiceUploadClosureProcedure = "/blixard.v1.FlakeService/UploadClosure"
 	// FlakeServiceEnsureHostKeyProcedure is the fully-qualified name of the FlakeService's
 	// EnsureHostKey RPC.
 	FlakeServiceEnsureHostKeyProcedure = "/blixard.v1.FlakeService/EnsureHostKey"
@@ -43,9 +49,17 @@ const (
 
 // FlakeServiceClient is a client for the blixard.v1.FlakeService service.
 type FlakeServiceClient interface {
-	// EvaluateFlake returns the specs of the VMs in a flake. A host evaluates the flake, and builds no VM.
+	// EvaluateFlake returns the specs of the VMs in a remote flake. A host evaluates the flake, and builds no VM.
+	// The host keeps their derivations for a day.
 	// FAILED_PRECONDITION: no host has Nix, or the evaluation has failed.
 	EvaluateFlake(context.Context, *v1.EvaluateFlakeRequest) (*connect.ServerStreamForClient[v1.EvaluateFlakeResponse], error)
+	// FindMissingPaths returns the store paths that a host lacks, so that UploadClosure needs to send only those.
+	// FAILED_PRECONDITION: no host has Nix.
+	FindMissingPaths(context.Context, *v1.FindMissingPathsRequest) (*v1.FindMissingPathsResponse, error)
+	// UploadClosure completes a derivation or a built system in the Nix store of a host. The host protects it from
+	// garbage collection for a day, during which a spec can name that host as Flake.source_node.
+	// ABORTED: the host lacks a path that was not sent, for example after a garbage collection. Begin again with FindMissingPaths.
+	UploadClosure(context.Context) (*connect.ClientStreamForClientSimple[v1.UploadClosureRequest, v1.UploadClosureResponse], error)
 	// EnsureHostKey returns the public SSH host key for the name of a VM, and creates the key if
 	// necessary. The VM need not exist. The key is deleted with the VM.
 	EnsureHostKey(context.Context, *v1.EnsureHostKeyRequest) (*v1.HostKey, error)
@@ -68,6 +82,19 @@ func NewFlakeServiceClient(httpClient connect.HTTPClient, baseURL string, opts .
 			connect.WithSchema(flakeServiceMethods.ByName("EvaluateFlake")),
 			connect.WithClientOptions(opts...),
 		),
+		findMissingPaths: connect.NewClient[v1.FindMissingPathsRequest, v1.FindMissingPathsResponse](
+			httpClient,
+			baseURL+FlakeServiceFindMissingPathsProcedure,
+			connect.WithSchema(flakeServiceMethods.ByName("FindMissingPaths")),
+			connect.WithIdempotency(connect.IdempotencyNoSideEffects),
+			connect.WithClientOptions(opts...),
+		),
+		uploadClosure: connect.NewClient[v1.UploadClosureRequest, v1.UploadClosureResponse](
+			httpClient,
+			baseURL+FlakeServiceUploadClosureProcedure,
+			connect.WithSchema(flakeServiceMethods.ByName("UploadClosure")),
+			connect.WithClientOptions(opts...),
+		),
 		ensureHostKey: connect.NewClient[v1.EnsureHostKeyRequest, v1.HostKey](
 			httpClient,
 			baseURL+FlakeServiceEnsureHostKeyProcedure,
@@ -80,13 +107,29 @@ func NewFlakeServiceClient(httpClient connect.HTTPClient, baseURL string, opts .
 
 // flakeServiceClient implements FlakeServiceClient.
 type flakeServiceClient struct {
-	evaluateFlake *connect.Client[v1.EvaluateFlakeRequest, v1.EvaluateFlakeResponse]
-	ensureHostKey *connect.Client[v1.EnsureHostKeyRequest, v1.HostKey]
+	evaluateFlake    *connect.Client[v1.EvaluateFlakeRequest, v1.EvaluateFlakeResponse]
+	findMissingPaths *connect.Client[v1.FindMissingPathsRequest, v1.FindMissingPathsResponse]
+	uploadClosure    *connect.Client[v1.UploadClosureRequest, v1.UploadClosureResponse]
+	ensureHostKey    *connect.Client[v1.EnsureHostKeyRequest, v1.HostKey]
 }
 
 // EvaluateFlake calls blixard.v1.FlakeService.EvaluateFlake.
 func (c *flakeServiceClient) EvaluateFlake(ctx context.Context, req *v1.EvaluateFlakeRequest) (*connect.ServerStreamForClient[v1.EvaluateFlakeResponse], error) {
 	return c.evaluateFlake.CallServerStream(ctx, connect.NewRequest(req))
+}
+
+// FindMissingPaths calls blixard.v1.FlakeService.FindMissingPaths.
+func (c *flakeServiceClient) FindMissingPaths(ctx context.Context, req *v1.FindMissingPathsRequest) (*v1.FindMissingPathsResponse, error) {
+	response, err := c.findMissingPaths.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
+// UploadClosure calls blixard.v1.FlakeService.UploadClosure.
+func (c *flakeServiceClient) UploadClosure(ctx context.Context) (*connect.ClientStreamForClientSimple[v1.UploadClosureRequest, v1.UploadClosureResponse], error) {
+	return c.uploadClosure.CallClientStreamSimple(ctx)
 }
 
 // EnsureHostKey calls blixard.v1.FlakeService.EnsureHostKey.
@@ -100,9 +143,17 @@ func (c *flakeServiceClient) EnsureHostKey(ctx context.Context, req *v1.EnsureHo
 
 // FlakeServiceHandler is an implementation of the blixard.v1.FlakeService service.
 type FlakeServiceHandler interface {
-	// EvaluateFlake returns the specs of the VMs in a flake. A host evaluates the flake, and builds no VM.
+	// EvaluateFlake returns the specs of the VMs in a remote flake. A host evaluates the flake, and builds no VM.
+	// The host keeps their derivations for a day.
 	// FAILED_PRECONDITION: no host has Nix, or the evaluation has failed.
 	EvaluateFlake(context.Context, *v1.EvaluateFlakeRequest, *connect.ServerStream[v1.EvaluateFlakeResponse]) error
+	// FindMissingPaths returns the store paths that a host lacks, so that UploadClosure needs to send only those.
+	// FAILED_PRECONDITION: no host has Nix.
+	FindMissingPaths(context.Context, *v1.FindMissingPathsRequest) (*v1.FindMissingPathsResponse, error)
+	// UploadClosure completes a derivation or a built system in the Nix store of a host. The host protects it from
+	// garbage collection for a day, during which a spec can name that host as Flake.source_node.
+	// ABORTED: the host lacks a path that was not sent, for example after a garbage collection. Begin again with FindMissingPaths.
+	UploadClosure(context.Context, *connect.ClientStream[v1.UploadClosureRequest]) (*v1.UploadClosureResponse, error)
 	// EnsureHostKey returns the public SSH host key for the name of a VM, and creates the key if
 	// necessary. The VM need not exist. The key is deleted with the VM.
 	EnsureHostKey(context.Context, *v1.EnsureHostKeyRequest) (*v1.HostKey, error)
@@ -121,6 +172,19 @@ func NewFlakeServiceHandler(svc FlakeServiceHandler, opts ...connect.HandlerOpti
 		connect.WithSchema(flakeServiceMethods.ByName("EvaluateFlake")),
 		connect.WithHandlerOptions(opts...),
 	)
+	flakeServiceFindMissingPathsHandler := connect.NewUnaryHandlerSimple(
+		FlakeServiceFindMissingPathsProcedure,
+		svc.FindMissingPaths,
+		connect.WithSchema(flakeServiceMethods.ByName("FindMissingPaths")),
+		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
+		connect.WithHandlerOptions(opts...),
+	)
+	flakeServiceUploadClosureHandler := connect.NewClientStreamHandlerSimple(
+		FlakeServiceUploadClosureProcedure,
+		svc.UploadClosure,
+		connect.WithSchema(flakeServiceMethods.ByName("UploadClosure")),
+		connect.WithHandlerOptions(opts...),
+	)
 	flakeServiceEnsureHostKeyHandler := connect.NewUnaryHandlerSimple(
 		FlakeServiceEnsureHostKeyProcedure,
 		svc.EnsureHostKey,
@@ -132,6 +196,10 @@ func NewFlakeServiceHandler(svc FlakeServiceHandler, opts ...connect.HandlerOpti
 		switch r.URL.Path {
 		case FlakeServiceEvaluateFlakeProcedure:
 			flakeServiceEvaluateFlakeHandler.ServeHTTP(w, r)
+		case FlakeServiceFindMissingPathsProcedure:
+			flakeServiceFindMissingPathsHandler.ServeHTTP(w, r)
+		case FlakeServiceUploadClosureProcedure:
+			flakeServiceUploadClosureHandler.ServeHTTP(w, r)
 		case FlakeServiceEnsureHostKeyProcedure:
 			flakeServiceEnsureHostKeyHandler.ServeHTTP(w, r)
 		default:
@@ -145,6 +213,14 @@ type UnimplementedFlakeServiceHandler struct{}
 
 func (UnimplementedFlakeServiceHandler) EvaluateFlake(context.Context, *v1.EvaluateFlakeRequest, *connect.ServerStream[v1.EvaluateFlakeResponse]) error {
 	return connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.FlakeService.EvaluateFlake is not implemented"))
+}
+
+func (UnimplementedFlakeServiceHandler) FindMissingPaths(context.Context, *v1.FindMissingPathsRequest) (*v1.FindMissingPathsResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.FlakeService.FindMissingPaths is not implemented"))
+}
+
+func (UnimplementedFlakeServiceHandler) UploadClosure(context.Context, *connect.ClientStream[v1.UploadClosureRequest]) (*v1.UploadClosureResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.FlakeService.UploadClosure is not implemented"))
 }
 
 func (UnimplementedFlakeServiceHandler) EnsureHostKey(context.Context, *v1.EnsureHostKeyRequest) (*v1.HostKey, error) {

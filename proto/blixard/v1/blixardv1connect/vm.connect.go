@@ -74,6 +74,8 @@ const (
 	VMServiceExplainVMProcedure = "/blixard.v1.VMService/ExplainVM"
 	// VMServicePlanVMsProcedure is the fully-qualified name of the VMService's PlanVMs RPC.
 	VMServicePlanVMsProcedure = "/blixard.v1.VMService/PlanVMs"
+	// VMServiceInspectImportProcedure is the fully-qualified name of the VMService's InspectImport RPC.
+	VMServiceInspectImportProcedure = "/blixard.v1.VMService/InspectImport"
 	// VMServiceStreamVMLogsProcedure is the fully-qualified name of the VMService's StreamVMLogs RPC.
 	VMServiceStreamVMLogsProcedure = "/blixard.v1.VMService/StreamVMLogs"
 )
@@ -124,6 +126,9 @@ type VMServiceClient interface {
 	// PlanVMs returns what a series of changes would lead to now, and changes nothing. Each change
 	// finds the hosts as the earlier ones have left them.
 	PlanVMs(context.Context, *v1.PlanVMsRequest) (*v1.PlanVMsResponse, error)
+	// InspectImport has a host measure and check a share or an image that is to become a disk. It changes nothing.
+	// FAILED_PRECONDITION: the path can't be imported.
+	InspectImport(context.Context, *v1.InspectImportRequest) (*connect.ServerStreamForClient[v1.InspectImportResponse], error)
 	// StreamVMLogs streams a VM's console, or the log of its newest build.
 	StreamVMLogs(context.Context, *v1.StreamVMLogsRequest) (*connect.ServerStreamForClient[v1.StreamVMLogsResponse], error)
 }
@@ -259,6 +264,12 @@ func NewVMServiceClient(httpClient connect.HTTPClient, baseURL string, opts ...c
 			connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 			connect.WithClientOptions(opts...),
 		),
+		inspectImport: connect.NewClient[v1.InspectImportRequest, v1.InspectImportResponse](
+			httpClient,
+			baseURL+VMServiceInspectImportProcedure,
+			connect.WithSchema(vMServiceMethods.ByName("InspectImport")),
+			connect.WithClientOptions(opts...),
+		),
 		streamVMLogs: connect.NewClient[v1.StreamVMLogsRequest, v1.StreamVMLogsResponse](
 			httpClient,
 			baseURL+VMServiceStreamVMLogsProcedure,
@@ -289,6 +300,7 @@ type vMServiceClient struct {
 	listVMGenerations *connect.Client[v1.ListVMGenerationsRequest, v1.ListVMGenerationsResponse]
 	explainVM         *connect.Client[v1.ExplainVMRequest, v1.ExplainVMResponse]
 	planVMs           *connect.Client[v1.PlanVMsRequest, v1.PlanVMsResponse]
+	inspectImport     *connect.Client[v1.InspectImportRequest, v1.InspectImportResponse]
 	streamVMLogs      *connect.Client[v1.StreamVMLogsRequest, v1.StreamVMLogsResponse]
 }
 
@@ -463,6 +475,11 @@ func (c *vMServiceClient) PlanVMs(ctx context.Context, req *v1.PlanVMsRequest) (
 	return nil, err
 }
 
+// InspectImport calls blixard.v1.VMService.InspectImport.
+func (c *vMServiceClient) InspectImport(ctx context.Context, req *v1.InspectImportRequest) (*connect.ServerStreamForClient[v1.InspectImportResponse], error) {
+	return c.inspectImport.CallServerStream(ctx, connect.NewRequest(req))
+}
+
 // StreamVMLogs calls blixard.v1.VMService.StreamVMLogs.
 func (c *vMServiceClient) StreamVMLogs(ctx context.Context, req *v1.StreamVMLogsRequest) (*connect.ServerStreamForClient[v1.StreamVMLogsResponse], error) {
 	return c.streamVMLogs.CallServerStream(ctx, connect.NewRequest(req))
@@ -514,6 +531,9 @@ type VMServiceHandler interface {
 	// PlanVMs returns what a series of changes would lead to now, and changes nothing. Each change
 	// finds the hosts as the earlier ones have left them.
 	PlanVMs(context.Context, *v1.PlanVMsRequest) (*v1.PlanVMsResponse, error)
+	// InspectImport has a host measure and check a share or an image that is to become a disk. It changes nothing.
+	// FAILED_PRECONDITION: the path can't be imported.
+	InspectImport(context.Context, *v1.InspectImportRequest, *connect.ServerStream[v1.InspectImportResponse]) error
 	// StreamVMLogs streams a VM's console, or the log of its newest build.
 	StreamVMLogs(context.Context, *v1.StreamVMLogsRequest, *connect.ServerStream[v1.StreamVMLogsResponse]) error
 }
@@ -645,6 +665,12 @@ func NewVMServiceHandler(svc VMServiceHandler, opts ...connect.HandlerOption) (s
 		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 		connect.WithHandlerOptions(opts...),
 	)
+	vMServiceInspectImportHandler := connect.NewServerStreamHandlerSimple(
+		VMServiceInspectImportProcedure,
+		svc.InspectImport,
+		connect.WithSchema(vMServiceMethods.ByName("InspectImport")),
+		connect.WithHandlerOptions(opts...),
+	)
 	vMServiceStreamVMLogsHandler := connect.NewServerStreamHandlerSimple(
 		VMServiceStreamVMLogsProcedure,
 		svc.StreamVMLogs,
@@ -691,6 +717,8 @@ func NewVMServiceHandler(svc VMServiceHandler, opts ...connect.HandlerOption) (s
 			vMServiceExplainVMHandler.ServeHTTP(w, r)
 		case VMServicePlanVMsProcedure:
 			vMServicePlanVMsHandler.ServeHTTP(w, r)
+		case VMServiceInspectImportProcedure:
+			vMServiceInspectImportHandler.ServeHTTP(w, r)
 		case VMServiceStreamVMLogsProcedure:
 			vMServiceStreamVMLogsHandler.ServeHTTP(w, r)
 		default:
@@ -776,6 +804,10 @@ func (UnimplementedVMServiceHandler) ExplainVM(context.Context, *v1.ExplainVMReq
 
 func (UnimplementedVMServiceHandler) PlanVMs(context.Context, *v1.PlanVMsRequest) (*v1.PlanVMsResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.VMService.PlanVMs is not implemented"))
+}
+
+func (UnimplementedVMServiceHandler) InspectImport(context.Context, *v1.InspectImportRequest, *connect.ServerStream[v1.InspectImportResponse]) error {
+	return connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.VMService.InspectImport is not implemented"))
 }
 
 func (UnimplementedVMServiceHandler) StreamVMLogs(context.Context, *v1.StreamVMLogsRequest, *connect.ServerStream[v1.StreamVMLogsResponse]) error {

@@ -17,7 +17,7 @@ import (
 )
 
 // Resolve completes the specs of a project with local mounts, digests, free ports and the names of built images.
-// existing has one VM of each deployed service. Only flakes are uploaded, because a host evaluates them.
+// existing has one VM of each deployed service. The flakes must be evaluated. Nothing is uploaded.
 func Resolve(cli *cmdclient.Client, project *specfile.Project, existing map[string]*blixardv1.VM, o ImageOptions) error {
 	resume := cli.SuspendTimeout()
 	defer resume()
@@ -49,12 +49,6 @@ func Resolve(cli *cmdclient.Client, project *specfile.Project, existing map[stri
 			return err
 		}
 		progress.Clear()
-
-		if service.Spec.GetFlake() != nil {
-			if err := draft.Prepare(cli, vm); err != nil {
-				return err
-			}
-		}
 	}
 
 	project.Sort()

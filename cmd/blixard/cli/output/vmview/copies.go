@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
+	"github.com/blixard/blixard/core/copies"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/resource"
 	"github.com/blixard/blixard/vmm/bootspec"
@@ -200,6 +201,9 @@ func CopyProgress(vm *blixardv1.VM) string {
 	for _, data := range replicatedData(vm) {
 		parts = append(parts, data.title+" on "+CopiesText("no host", data.Replication))
 	}
+	if pending := pendingStandbys(vm); len(pending) > 0 {
+		parts = append(parts, "the system to "+strings.Join(pending, ", "))
+	}
 	return strings.Join(parts, "; ")
 }
 
@@ -215,13 +219,17 @@ func copyNotes(vm *blixardv1.VM) (notes []string) {
 	if needsRestart && !vm.Status.RestartPending {
 		notes = append(notes, RestartNote(vm.Name))
 	}
-	if HasCopies(vm) && vm.Status.Node != "" {
+	if (HasCopies(vm) && vm.Status.Node != "") || lacksSystemElsewhere(vm) {
 		notes = append(notes, HostLossNote(vm))
 	}
 	return notes
 }
 
-// HostLossNote returns what would happen to a VM with copies if its host were lost now.
+func lacksSystemElsewhere(vm *blixardv1.VM) bool {
+	return vm.GetStatus().GetHostLossRisk() == string(copies.NoSystem)
+}
+
+// HostLossNote returns what would happen to a VM with copies, or without a second copy of its system, if its host were lost now.
 func HostLossNote(vm *blixardv1.VM) string {
 	status := vm.GetStatus()
 	start := fmt.Sprintf("If %s is lost now, %s ", strings.TrimSpace("the host "+status.GetNode()), vm.GetName())
@@ -230,6 +238,8 @@ func HostLossNote(vm *blixardv1.VM) string {
 	switch {
 	case status.GetSurvivesHostLoss():
 		return start + "starts on " + others + " with all its data"
+	case lacksSystemElsewhere(vm):
+		return start + "does not start elsewhere, because no other host has its system (blixard vm explain " + vm.GetName() + ")"
 	case others == "":
 		return start + "waits for that host, because no other host has an in-sync copy of all its data"
 	case vm.GetEffectiveSpec().GetOnHostLoss() == blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT:

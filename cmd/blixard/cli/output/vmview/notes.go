@@ -283,11 +283,9 @@ func buildNotes(vm *blixardv1.VM) (notes []string) {
 func prebuildNotes(vm *blixardv1.VM) (notes []string) {
 	build := vm.GetStatus().GetBuild()
 	chosen := build.GetPrebuildNodes()
-	if len(chosen) > 0 {
+	if len(chosen) > 0 && build.GetPath() != "" {
 		note := "Prepared on " + strings.Join(chosen, ", ")
-		hasBuild := func(node string) bool { return slices.Contains(build.GetNodes(), node) }
-		pending := slices.DeleteFunc(slices.Clone(chosen), hasBuild)
-		if len(pending) > 0 {
+		if pending := pendingStandbys(vm); len(pending) > 0 {
 			note += "; pending on " + strings.Join(pending, ", ")
 		}
 		notes = append(notes, note)
@@ -299,6 +297,13 @@ func prebuildNotes(vm *blixardv1.VM) (notes []string) {
 			"'blixard vm explain %s' shows why", wanted, len(chosen), vm.GetName()))
 	}
 	return notes
+}
+
+// pendingStandbys returns the hosts that should have the build of a VM, and don't have it yet.
+func pendingStandbys(vm *blixardv1.VM) []string {
+	build := vm.GetStatus().GetBuild()
+	hasBuild := func(node string) bool { return slices.Contains(build.GetNodes(), node) }
+	return slices.DeleteFunc(slices.Clone(build.GetPrebuildNodes()), hasBuild)
 }
 
 // generationNotes explains why a VM does not run with its newest spec yet.

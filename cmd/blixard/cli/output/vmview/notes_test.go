@@ -27,7 +27,7 @@ func nixVM(phase logv1.Phase, runs, has uint32, change ...func(*logv1.VM)) *logv
 func TestBuildNotes(t *testing.T) {
 	const up = logv1.Phase_PHASE_RUNNING
 	with := func(v *logv1.VM) {
-		v.Runner = &logv1.Runner{StorePath: "/nix/store/abc-web", ClosureBytes: 3 << 30, Nodes: []uint64{1}}
+		v.Runner = &logv1.Runner{StorePath: "/nix/store/abc-web", ClosureBytes: 3 << 30}
 		v.PreparedNodes = []uint64{2}
 		v.Spec.Prebuild = 3
 	}
@@ -40,7 +40,11 @@ func TestBuildNotes(t *testing.T) {
 			v.Status.BuildMessage = "the build of x failed: error: attribute x missing\nerror: attribute x missing\n       at a.nix:1"
 		}),
 	} {
-		notes := strings.Join(buildNotes(resource.VM(v, nodeName)), "\n")
+		vm := resource.VM(v, nodeName)
+		if v.Runner != nil {
+			vm.Status.Build.Nodes = []string{"n1"}
+		}
+		notes := strings.Join(buildNotes(vm), "\n")
 		for w := range strings.SplitSeq(want, "|") {
 			if !strings.Contains(notes, w) || (want == "" && notes != "") {
 				t.Errorf("want %s\n got %s", w, notes)

@@ -122,13 +122,13 @@ func UsesNix(vm *blixardv1.VM) bool {
 // isBuilt reports whether the host has everything that the newest spec needs.
 func isBuilt(vm *blixardv1.VM) bool { return vm.GetStatus().GetReadyGeneration() >= vm.GetGeneration() }
 
-// NeedsBuild reports whether the host still has to build or fetch the Nix output of the newest spec.
+// NeedsBuild reports whether the host still has to build or fetch the Nix output of the newest spec, or to import its disks.
 func NeedsBuild(vm *blixardv1.VM) bool {
 	if !UsesNix(vm) || !ShouldRun(vm) {
 		return false
 	}
 	hasHost := vm.GetStatus().GetNode() != ""
-	return hasHost && !isBuilt(vm)
+	return hasHost && (!isBuilt(vm) || len(vm.Status.Importing) > 0)
 }
 
 // Progress returns the state of a VM for a progress line.

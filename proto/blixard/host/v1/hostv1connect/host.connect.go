@@ -61,6 +61,9 @@ const (
 	// HostServiceDeleteOrphanedDiskProcedure is the fully-qualified name of the HostService's
 	// DeleteOrphanedDisk RPC.
 	HostServiceDeleteOrphanedDiskProcedure = "/blixard.host.v1.HostService/DeleteOrphanedDisk"
+	// HostServiceInspectImportProcedure is the fully-qualified name of the HostService's InspectImport
+	// RPC.
+	HostServiceInspectImportProcedure = "/blixard.host.v1.HostService/InspectImport"
 	// HostServiceReadMovingVolumeProcedure is the fully-qualified name of the HostService's
 	// ReadMovingVolume RPC.
 	HostServiceReadMovingVolumeProcedure = "/blixard.host.v1.HostService/ReadMovingVolume"
@@ -70,8 +73,16 @@ const (
 	// HostServiceWriteArtifactProcedure is the fully-qualified name of the HostService's WriteArtifact
 	// RPC.
 	HostServiceWriteArtifactProcedure = "/blixard.host.v1.HostService/WriteArtifact"
+	// HostServiceListClosureProcedure is the fully-qualified name of the HostService's ListClosure RPC.
+	HostServiceListClosureProcedure = "/blixard.host.v1.HostService/ListClosure"
 	// HostServiceReadClosureProcedure is the fully-qualified name of the HostService's ReadClosure RPC.
 	HostServiceReadClosureProcedure = "/blixard.host.v1.HostService/ReadClosure"
+	// HostServiceFindMissingPathsProcedure is the fully-qualified name of the HostService's
+	// FindMissingPaths RPC.
+	HostServiceFindMissingPathsProcedure = "/blixard.host.v1.HostService/FindMissingPaths"
+	// HostServiceWriteClosureProcedure is the fully-qualified name of the HostService's WriteClosure
+	// RPC.
+	HostServiceWriteClosureProcedure = "/blixard.host.v1.HostService/WriteClosure"
 	// HostServiceEvaluateFlakeProcedure is the fully-qualified name of the HostService's EvaluateFlake
 	// RPC.
 	HostServiceEvaluateFlakeProcedure = "/blixard.host.v1.HostService/EvaluateFlake"
@@ -116,6 +127,8 @@ type HostServiceClient interface {
 	AdoptOrphanedDisk(context.Context, *v1.AdoptOrphanedDiskRequest) (*v1.AdoptOrphanedDiskResponse, error)
 	// DeleteOrphanedDisk deletes an orphaned disk.
 	DeleteOrphanedDisk(context.Context, *v1.DeleteOrphanedDiskRequest) (*v1.DeleteOrphanedDiskResponse, error)
+	// InspectImport measures and checks a path that is to become a disk.
+	InspectImport(context.Context, *v1.InspectImportRequest) (*connect.ServerStreamForClient[v1.InspectImportResponse], error)
 	// ReadMovingVolume streams a volume of a VM that has stopped for an offline migration. The target
 	// host may call it. The object is the migration.
 	ReadMovingVolume(context.Context, *v1.ReadMovingVolumeRequest) (*connect.ServerStreamForClient[v1.Chunk], error)
@@ -124,9 +137,16 @@ type HostServiceClient interface {
 	ReadArtifact(context.Context, *v1.ReadArtifactRequest) (*connect.ServerStreamForClient[v1.Chunk], error)
 	// WriteArtifact stores an artifact that the host may not fetch, because no VM needs it yet.
 	WriteArtifact(context.Context) (*connect.ClientStreamForClientSimple[v1.WriteArtifactRequest, v1.WriteArtifactResponse], error)
-	// ReadClosure streams a Nix build with its dependencies, in the format of `nix-store --export`. A
-	// host may call it for its VMs. The object is the store path.
+	// ListClosure streams the closure of a store path that this host keeps, with dependencies first. A host may call it
+	// for its VMs. The object is the store path.
+	ListClosure(context.Context, *v1.ListClosureRequest) (*connect.ServerStreamForClient[v1.ListClosureResponse], error)
+	// ReadClosure streams paths of such a closure, in the format of `nix-store --export`, compressed by zstd. A host may
+	// call it for its VMs. The object is the store path.
 	ReadClosure(context.Context, *v1.ReadClosureRequest) (*connect.ServerStreamForClient[v1.Chunk], error)
+	// FindMissingPaths returns the paths that are not in this host's Nix store.
+	FindMissingPaths(context.Context, *v1.FindMissingPathsRequest) (*v1.FindMissingPathsResponse, error)
+	// WriteClosure completes the closure of a store path, and keeps it for a day. The object is the store path.
+	WriteClosure(context.Context) (*connect.ClientStreamForClientSimple[v1.WriteClosureRequest, v1.WriteClosureResponse], error)
 	// EvaluateFlake streams the VMs of a flake.
 	EvaluateFlake(context.Context, *v1.EvaluateFlakeRequest) (*connect.ServerStreamForClient[v1.EvaluateFlakeResponse], error)
 	// GetHostKey returns the private SSH host key of a VM. Only the VM's host may call it, and only
@@ -224,6 +244,12 @@ func NewHostServiceClient(httpClient connect.HTTPClient, baseURL string, opts ..
 			connect.WithSchema(hostServiceMethods.ByName("DeleteOrphanedDisk")),
 			connect.WithClientOptions(opts...),
 		),
+		inspectImport: connect.NewClient[v1.InspectImportRequest, v1.InspectImportResponse](
+			httpClient,
+			baseURL+HostServiceInspectImportProcedure,
+			connect.WithSchema(hostServiceMethods.ByName("InspectImport")),
+			connect.WithClientOptions(opts...),
+		),
 		readMovingVolume: connect.NewClient[v1.ReadMovingVolumeRequest, v1.Chunk](
 			httpClient,
 			baseURL+HostServiceReadMovingVolumeProcedure,
@@ -242,10 +268,29 @@ func NewHostServiceClient(httpClient connect.HTTPClient, baseURL string, opts ..
 			connect.WithSchema(hostServiceMethods.ByName("WriteArtifact")),
 			connect.WithClientOptions(opts...),
 		),
+		listClosure: connect.NewClient[v1.ListClosureRequest, v1.ListClosureResponse](
+			httpClient,
+			baseURL+HostServiceListClosureProcedure,
+			connect.WithSchema(hostServiceMethods.ByName("ListClosure")),
+			connect.WithClientOptions(opts...),
+		),
 		readClosure: connect.NewClient[v1.ReadClosureRequest, v1.Chunk](
 			httpClient,
 			baseURL+HostServiceReadClosureProcedure,
 			connect.WithSchema(hostServiceMethods.ByName("ReadClosure")),
+			connect.WithClientOptions(opts...),
+		),
+		findMissingPaths: connect.NewClient[v1.FindMissingPathsRequest, v1.FindMissingPathsResponse](
+			httpClient,
+			baseURL+HostServiceFindMissingPathsProcedure,
+			connect.WithSchema(hostServiceMethods.ByName("FindMissingPaths")),
+			connect.WithIdempotency(connect.IdempotencyNoSideEffects),
+			connect.WithClientOptions(opts...),
+		),
+		writeClosure: connect.NewClient[v1.WriteClosureRequest, v1.WriteClosureResponse](
+			httpClient,
+			baseURL+HostServiceWriteClosureProcedure,
+			connect.WithSchema(hostServiceMethods.ByName("WriteClosure")),
 			connect.WithClientOptions(opts...),
 		),
 		evaluateFlake: connect.NewClient[v1.EvaluateFlakeRequest, v1.EvaluateFlakeResponse](
@@ -307,10 +352,14 @@ type hostServiceClient struct {
 	readOrphanedDisk   *connect.Client[v1.ReadOrphanedDiskRequest, v1.ReadDiskResponse]
 	adoptOrphanedDisk  *connect.Client[v1.AdoptOrphanedDiskRequest, v1.AdoptOrphanedDiskResponse]
 	deleteOrphanedDisk *connect.Client[v1.DeleteOrphanedDiskRequest, v1.DeleteOrphanedDiskResponse]
+	inspectImport      *connect.Client[v1.InspectImportRequest, v1.InspectImportResponse]
 	readMovingVolume   *connect.Client[v1.ReadMovingVolumeRequest, v1.Chunk]
 	readArtifact       *connect.Client[v1.ReadArtifactRequest, v1.Chunk]
 	writeArtifact      *connect.Client[v1.WriteArtifactRequest, v1.WriteArtifactResponse]
+	listClosure        *connect.Client[v1.ListClosureRequest, v1.ListClosureResponse]
 	readClosure        *connect.Client[v1.ReadClosureRequest, v1.Chunk]
+	findMissingPaths   *connect.Client[v1.FindMissingPathsRequest, v1.FindMissingPathsResponse]
+	writeClosure       *connect.Client[v1.WriteClosureRequest, v1.WriteClosureResponse]
 	evaluateFlake      *connect.Client[v1.EvaluateFlakeRequest, v1.EvaluateFlakeResponse]
 	getHostKey         *connect.Client[v1.GetHostKeyRequest, v1.GetHostKeyResponse]
 	getVMSecret        *connect.Client[v1.GetVMSecretRequest, v1.GetVMSecretResponse]
@@ -399,6 +448,11 @@ func (c *hostServiceClient) DeleteOrphanedDisk(ctx context.Context, req *v1.Dele
 	return nil, err
 }
 
+// InspectImport calls blixard.host.v1.HostService.InspectImport.
+func (c *hostServiceClient) InspectImport(ctx context.Context, req *v1.InspectImportRequest) (*connect.ServerStreamForClient[v1.InspectImportResponse], error) {
+	return c.inspectImport.CallServerStream(ctx, connect.NewRequest(req))
+}
+
 // ReadMovingVolume calls blixard.host.v1.HostService.ReadMovingVolume.
 func (c *hostServiceClient) ReadMovingVolume(ctx context.Context, req *v1.ReadMovingVolumeRequest) (*connect.ServerStreamForClient[v1.Chunk], error) {
 	return c.readMovingVolume.CallServerStream(ctx, connect.NewRequest(req))
@@ -414,9 +468,28 @@ func (c *hostServiceClient) WriteArtifact(ctx context.Context) (*connect.ClientS
 	return c.writeArtifact.CallClientStreamSimple(ctx)
 }
 
+// ListClosure calls blixard.host.v1.HostService.ListClosure.
+func (c *hostServiceClient) ListClosure(ctx context.Context, req *v1.ListClosureRequest) (*connect.ServerStreamForClient[v1.ListClosureResponse], error) {
+	return c.listClosure.CallServerStream(ctx, connect.NewRequest(req))
+}
+
 // ReadClosure calls blixard.host.v1.HostService.ReadClosure.
 func (c *hostServiceClient) ReadClosure(ctx context.Context, req *v1.ReadClosureRequest) (*connect.ServerStreamForClient[v1.Chunk], error) {
 	return c.readClosure.CallServerStream(ctx, connect.NewRequest(req))
+}
+
+// FindMissingPaths calls blixard.host.v1.HostService.FindMissingPaths.
+func (c *hostServiceClient) FindMissingPaths(ctx context.Context, req *v1.FindMissingPathsRequest) (*v1.FindMissingPathsResponse, error) {
+	response, err := c.findMissingPaths.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
+// WriteClosure calls blixard.host.v1.HostService.WriteClosure.
+func (c *hostServiceClient) WriteClosure(ctx context.Context) (*connect.ClientStreamForClientSimple[v1.WriteClosureRequest, v1.WriteClosureResponse], error) {
+	return c.writeClosure.CallClientStreamSimple(ctx)
 }
 
 // EvaluateFlake calls blixard.host.v1.HostService.EvaluateFlake.
@@ -498,6 +571,8 @@ type HostServiceHandler interface {
 	AdoptOrphanedDisk(context.Context, *v1.AdoptOrphanedDiskRequest) (*v1.AdoptOrphanedDiskResponse, error)
 	// DeleteOrphanedDisk deletes an orphaned disk.
 	DeleteOrphanedDisk(context.Context, *v1.DeleteOrphanedDiskRequest) (*v1.DeleteOrphanedDiskResponse, error)
+	// InspectImport measures and checks a path that is to become a disk.
+	InspectImport(context.Context, *v1.InspectImportRequest, *connect.ServerStream[v1.InspectImportResponse]) error
 	// ReadMovingVolume streams a volume of a VM that has stopped for an offline migration. The target
 	// host may call it. The object is the migration.
 	ReadMovingVolume(context.Context, *v1.ReadMovingVolumeRequest, *connect.ServerStream[v1.Chunk]) error
@@ -506,9 +581,16 @@ type HostServiceHandler interface {
 	ReadArtifact(context.Context, *v1.ReadArtifactRequest, *connect.ServerStream[v1.Chunk]) error
 	// WriteArtifact stores an artifact that the host may not fetch, because no VM needs it yet.
 	WriteArtifact(context.Context, *connect.ClientStream[v1.WriteArtifactRequest]) (*v1.WriteArtifactResponse, error)
-	// ReadClosure streams a Nix build with its dependencies, in the format of `nix-store --export`. A
-	// host may call it for its VMs. The object is the store path.
+	// ListClosure streams the closure of a store path that this host keeps, with dependencies first. A host may call it
+	// for its VMs. The object is the store path.
+	ListClosure(context.Context, *v1.ListClosureRequest, *connect.ServerStream[v1.ListClosureResponse]) error
+	// ReadClosure streams paths of such a closure, in the format of `nix-store --export`, compressed by zstd. A host may
+	// call it for its VMs. The object is the store path.
 	ReadClosure(context.Context, *v1.ReadClosureRequest, *connect.ServerStream[v1.Chunk]) error
+	// FindMissingPaths returns the paths that are not in this host's Nix store.
+	FindMissingPaths(context.Context, *v1.FindMissingPathsRequest) (*v1.FindMissingPathsResponse, error)
+	// WriteClosure completes the closure of a store path, and keeps it for a day. The object is the store path.
+	WriteClosure(context.Context, *connect.ClientStream[v1.WriteClosureRequest]) (*v1.WriteClosureResponse, error)
 	// EvaluateFlake streams the VMs of a flake.
 	EvaluateFlake(context.Context, *v1.EvaluateFlakeRequest, *connect.ServerStream[v1.EvaluateFlakeResponse]) error
 	// GetHostKey returns the private SSH host key of a VM. Only the VM's host may call it, and only
@@ -602,6 +684,12 @@ func NewHostServiceHandler(svc HostServiceHandler, opts ...connect.HandlerOption
 		connect.WithSchema(hostServiceMethods.ByName("DeleteOrphanedDisk")),
 		connect.WithHandlerOptions(opts...),
 	)
+	hostServiceInspectImportHandler := connect.NewServerStreamHandlerSimple(
+		HostServiceInspectImportProcedure,
+		svc.InspectImport,
+		connect.WithSchema(hostServiceMethods.ByName("InspectImport")),
+		connect.WithHandlerOptions(opts...),
+	)
 	hostServiceReadMovingVolumeHandler := connect.NewServerStreamHandlerSimple(
 		HostServiceReadMovingVolumeProcedure,
 		svc.ReadMovingVolume,
@@ -620,10 +708,29 @@ func NewHostServiceHandler(svc HostServiceHandler, opts ...connect.HandlerOption
 		connect.WithSchema(hostServiceMethods.ByName("WriteArtifact")),
 		connect.WithHandlerOptions(opts...),
 	)
+	hostServiceListClosureHandler := connect.NewServerStreamHandlerSimple(
+		HostServiceListClosureProcedure,
+		svc.ListClosure,
+		connect.WithSchema(hostServiceMethods.ByName("ListClosure")),
+		connect.WithHandlerOptions(opts...),
+	)
 	hostServiceReadClosureHandler := connect.NewServerStreamHandlerSimple(
 		HostServiceReadClosureProcedure,
 		svc.ReadClosure,
 		connect.WithSchema(hostServiceMethods.ByName("ReadClosure")),
+		connect.WithHandlerOptions(opts...),
+	)
+	hostServiceFindMissingPathsHandler := connect.NewUnaryHandlerSimple(
+		HostServiceFindMissingPathsProcedure,
+		svc.FindMissingPaths,
+		connect.WithSchema(hostServiceMethods.ByName("FindMissingPaths")),
+		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
+		connect.WithHandlerOptions(opts...),
+	)
+	hostServiceWriteClosureHandler := connect.NewClientStreamHandlerSimple(
+		HostServiceWriteClosureProcedure,
+		svc.WriteClosure,
+		connect.WithSchema(hostServiceMethods.ByName("WriteClosure")),
 		connect.WithHandlerOptions(opts...),
 	)
 	hostServiceEvaluateFlakeHandler := connect.NewServerStreamHandlerSimple(
@@ -693,14 +800,22 @@ func NewHostServiceHandler(svc HostServiceHandler, opts ...connect.HandlerOption
 			hostServiceAdoptOrphanedDiskHandler.ServeHTTP(w, r)
 		case HostServiceDeleteOrphanedDiskProcedure:
 			hostServiceDeleteOrphanedDiskHandler.ServeHTTP(w, r)
+		case HostServiceInspectImportProcedure:
+			hostServiceInspectImportHandler.ServeHTTP(w, r)
 		case HostServiceReadMovingVolumeProcedure:
 			hostServiceReadMovingVolumeHandler.ServeHTTP(w, r)
 		case HostServiceReadArtifactProcedure:
 			hostServiceReadArtifactHandler.ServeHTTP(w, r)
 		case HostServiceWriteArtifactProcedure:
 			hostServiceWriteArtifactHandler.ServeHTTP(w, r)
+		case HostServiceListClosureProcedure:
+			hostServiceListClosureHandler.ServeHTTP(w, r)
 		case HostServiceReadClosureProcedure:
 			hostServiceReadClosureHandler.ServeHTTP(w, r)
+		case HostServiceFindMissingPathsProcedure:
+			hostServiceFindMissingPathsHandler.ServeHTTP(w, r)
+		case HostServiceWriteClosureProcedure:
+			hostServiceWriteClosureHandler.ServeHTTP(w, r)
 		case HostServiceEvaluateFlakeProcedure:
 			hostServiceEvaluateFlakeHandler.ServeHTTP(w, r)
 		case HostServiceGetHostKeyProcedure:
@@ -768,6 +883,10 @@ func (UnimplementedHostServiceHandler) DeleteOrphanedDisk(context.Context, *v1.D
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.host.v1.HostService.DeleteOrphanedDisk is not implemented"))
 }
 
+func (UnimplementedHostServiceHandler) InspectImport(context.Context, *v1.InspectImportRequest, *connect.ServerStream[v1.InspectImportResponse]) error {
+	return connect.NewError(connect.CodeUnimplemented, errors.New("blixard.host.v1.HostService.InspectImport is not implemented"))
+}
+
 func (UnimplementedHostServiceHandler) ReadMovingVolume(context.Context, *v1.ReadMovingVolumeRequest, *connect.ServerStream[v1.Chunk]) error {
 	return connect.NewError(connect.CodeUnimplemented, errors.New("blixard.host.v1.HostService.ReadMovingVolume is not implemented"))
 }
@@ -780,8 +899,20 @@ func (UnimplementedHostServiceHandler) WriteArtifact(context.Context, *connect.C
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.host.v1.HostService.WriteArtifact is not implemented"))
 }
 
+func (UnimplementedHostServiceHandler) ListClosure(context.Context, *v1.ListClosureRequest, *connect.ServerStream[v1.ListClosureResponse]) error {
+	return connect.NewError(connect.CodeUnimplemented, errors.New("blixard.host.v1.HostService.ListClosure is not implemented"))
+}
+
 func (UnimplementedHostServiceHandler) ReadClosure(context.Context, *v1.ReadClosureRequest, *connect.ServerStream[v1.Chunk]) error {
 	return connect.NewError(connect.CodeUnimplemented, errors.New("blixard.host.v1.HostService.ReadClosure is not implemented"))
+}
+
+func (UnimplementedHostServiceHandler) FindMissingPaths(context.Context, *v1.FindMissingPathsRequest) (*v1.FindMissingPathsResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.host.v1.HostService.FindMissingPaths is not implemented"))
+}
+
+func (UnimplementedHostServiceHandler) WriteClosure(context.Context, *connect.ClientStream[v1.WriteClosureRequest]) (*v1.WriteClosureResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.host.v1.HostService.WriteClosure is not implemented"))
 }
 
 func (UnimplementedHostServiceHandler) EvaluateFlake(context.Context, *v1.EvaluateFlakeRequest, *connect.ServerStream[v1.EvaluateFlakeResponse]) error {

@@ -1,0 +1,112 @@
+package e2e
+
+import (
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/blixard/blixard/cmd/blixard/failure"
+)
+
+// These tests show what the commands read of a local flake, and what they send. Package nixflake/eval has the rules.
+
+func TestHostsGetOnlyWhatTheVMOfAFlakeNeeds(t *testing.T) {
+	t.Parallel()
+	c := startNixCluster(t, 1)
+	host := c.machine(c.Node(1))
+	dir := c.projectFlake(`blixard.project = "shop"; blixard.vms.web.priority = 3; nixosConfigurations.web = guest { };`, sleepingLines...)
+	putFile(t, dir+"/notes.txt", "tracked, and not used")
+	c.commit(dir)
+	putFile(t, dir+"/secret.key", "untracked")
+	hasFile := func(m *nixMachine, name string) bool {
+		return len(orPanic(filepath.Glob(filepath.Join(m.dir, "nix/store/*", name)))) > 0
+	}
+
+	c.mustPrint([]string{"web new"}, "deploy", "--dry-run", dir)
+	c.Must("vm", "create", "one", "--dry-run", "--flake", dir+"#web")
+	c.Fails(failure.ExitError, []string{"all files in", "-y"}, "deploy", "--dry-run", "path:"+dir)
+	if paths := host.storePaths(); len(paths) > 0 {
+		t.Errorf("after the plans, the host has %q", paths)
+	}
+
+	// The cache has the result, and the store no longer has the derivation.
+	c.client.collectGarbage()
+	c.Must("deploy", "-y", dir)
+	if hasFile(c.client, "secret.key") || hasFile(host, "secret.key") || hasFile(host, "notes.txt") || anyEvaluates(host.takeCalls()) {
+		t.Errorf("a store has a file that it should not, or the host has evaluated; the host has %q", host.storePaths())
+	}
+
+	// The other commands find the same system in the cache.
+	c.client.takeCalls()
+	c.mustPrint([]string{"Nothing to change."}, "deploy", "-y", dir)
+	c.Must("vm", "create", "one", "--flake", dir+"#web")
+	c.Must("vm", "update", "one", "--flake", dir+"#web")
+	putFile(t, dir+"/specs/two.blixard.yaml", "name: two\nflake: {ref: .., attribute: web}")
+	c.Must("vm", "create", "--dry-run", "-f", dir+"/specs/two.blixard.yaml")
+	c.Fails(failure.ExitUsage, []string{"--allow-path"}, "deploy", "-y", dir+"/specs")
+	c.Must("deploy", "-y", dir+"/specs", "--allow-path", dir)
+	if slices.ContainsFunc(c.client.takeCalls(), func(call string) bool { return strings.Contains(call, "--apply") }) {
+		t.Error("the client has evaluated again")
+	}
+	if got := c.countStarts("one", "two"); got != "one 1/1, two 1/1" || c.runnerPath("one") != c.runnerPath("web") || c.runnerPath("two") != c.runnerPath("web") {
+		t.Errorf("the generations and starts are %s, or the VMs have different systems", got)
+	}
+	c.Fails(failure.ExitConflict, []string{"nix flake update"}, "vm", "build", "one", "--refresh")
+}
+
+func TestBrokenConfigurationIsNoRemovedVM(t *testing.T) {
+	t.Parallel()
+	c := startNixCluster(t, 1)
+	const (
+		shop   = `blixard.project = "shop"; nixosConfigurations.web = guest { };`
+		mail   = `nixosConfigurations.host.config.microvm.vms.mail.config = guest { };`
+		laptop = `nixosConfigurations.laptop = throw "a typo";`
+	)
+	r := c.Run("deploy", "-y", "--prune", c.projectFlake(shop+mail+laptop, sleepingLines...))
+	if r.code != 0 || !strings.Contains(r.err, "Warning: nixosConfigurations.laptop is left out") {
+		t.Fatalf("want a success with a warning, got %s", r)
+	}
+
+	brokenHost := c.projectFlake(shop+`nixosConfigurations.host = throw "a typo";`, sleepingLines...)
+	c.Fails(failure.ExitError, []string{"mail is defined in nixosConfigurations.host", "a typo", "--skip mail"}, "deploy", "-y", "--prune", brokenHost)
+	c.mustPrint([]string{"Nothing to change."}, "deploy", "-y", "--prune", "--skip", "mail", brokenHost)
+
+	mayHaveMoved := c.projectFlake(shop+laptop, sleepingLines...)
+	c.Fails(failure.ExitError, []string{"may contain mail"}, "deploy", "-y", "--prune", mayHaveMoved)
+	if plan := c.Must("deploy", "--dry-run", mayHaveMoved); strings.Contains(plan, "no longer") {
+		t.Errorf("the plan:\n%s", plan)
+	}
+
+	c.Must("deploy", "-y", "--down", c.projectFlake(`blixard.project = "shop"; nixosConfigurations = throw "not needed";`))
+	if names := c.Must("vm", "list", "-o", "name"); names != "" {
+		t.Errorf("after --down: %q", names)
+	}
+}
+
+func TestRepeatedDeployReplacesLostDerivation(t *testing.T) {
+	t.Parallel()
+	c := startNixCluster(t, 1)
+	n := c.Node(1)
+
+	// The build fails until the test creates a file.
+	permit := filepath.Join(t.TempDir(), "permit")
+	dir := c.projectFlake(`nixosConfigurations.web = guest { };`, sleepingLines...)
+	putFile(t, dir+"/build.sh", "[ -e "+permit+" ] || exit 1\n"+string(orPanic(os.ReadFile(dir+"/build.sh"))))
+	c.commit(dir)
+	c.Fails(failure.ExitError, []string{"could not be built"}, "deploy", "-y", dir)
+
+	n.Kill()
+	c.machine(n).wipeStore()
+	putFile(t, permit, "")
+	n.Start().Await()
+	c.AwaitReady()
+	c.Must("deploy", "-y", dir)
+
+	// A project without a name is found through its flake.
+	c.Must("deploy", "-y", "--down", dir)
+	if names := c.Must("vm", "list", "-o", "name"); names != "" {
+		t.Errorf("after --down: %q", names)
+	}
+}

@@ -1,0 +1,426 @@
+package eval_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+
+	"github.com/blixard/blixard/nixflake/eval"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm/testtier"
+)
+
+const system = "x86_64-linux"
+
+// machine has a Nix store of its own, and a Git repository in dir/infra.
+type machine struct {
+	eval.Evaluator
+	t         *testing.T
+	dir, repo string
+	env       []string
+
+	mu sync.Mutex
+	// evaluated has the subjects of the evaluations that have run.
+	evaluated []string
+	// around replaces the run of each evaluation, unless it is nil.
+	around func(run func())
+}
+
+func newMachine(t *testing.T) *machine {
+	t.Parallel()
+	nix := testtier.Nix(t)
+	dir, err := filepath.EvalSymlinks(t.TempDir())
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = exec.Command("chmod", "-R", "u+w", dir).Run() }) // a store is read-only
+
+	m := &machine{t: t, dir: dir, repo: dir + "/infra", env: []string{
+		"PATH=" + filepath.Dir(nix) + ":" + os.Getenv("PATH"), "HOME=" + dir, "XDG_CACHE_HOME=" + dir + "/cache", "XDG_DATA_HOME=" + dir + "/data",
+		"NIX_CONF_DIR=" + dir, "NIX_USER_CONF_FILES=", "NIX_STORE_DIR=" + dir + "/store", "NIX_STATE_DIR=" + dir + "/state", "NIX_LOG_DIR=" + dir + "/log",
+		"NIX_CONFIG=experimental-features = nix-command flakes\nbuild-hook =\nsandbox = false\nsubstituters =\nflake-registry =\nbuild-users-group =",
+		"GIT_AUTHOR_NAME=a", "GIT_AUTHOR_EMAIL=a@b", "GIT_COMMITTER_NAME=a", "GIT_COMMITTER_EMAIL=a@b",
+	}}
+	m.Evaluator = eval.Evaluator{CacheDir: dir + "/answers", Jobs: 2}
+	m.Run = func(ctx context.Context, c eval.Command) (out string, err error) {
+		c.Env = slices.Concat(m.env, c.Env)
+		run := func() { out, err = eval.Local(nix)(ctx, c) }
+		subject, isEvaluation := strings.CutPrefix(c.What, "the evaluation of ")
+		if isEvaluation {
+			m.mu.Lock()
+			m.evaluated = append(m.evaluated, subject)
+			m.mu.Unlock()
+		}
+		if isEvaluation && m.around != nil {
+			m.around(run)
+		} else {
+			run()
+		}
+		return out, err
+	}
+
+	if err := os.Mkdir(m.repo, 0o755); err != nil {
+		t.Fatal(err)
+	}
+	m.sh("git init -qb main")
+	return m
+}
+
+// sh runs a script in the repository.
+func (m *machine) sh(script string) string {
+	m.t.Helper()
+	var stderr strings.Builder
+	cmd := exec.Command("sh", "-ec", script)
+	cmd.Dir = m.repo
+	cmd.Env = append(os.Environ(), m.env...)
+	cmd.Stderr = &stderr
+	out, err := cmd.Output()
+	if err != nil {
+		m.t.Fatalf("%s: %v\n%s", script, err, &stderr)
+	}
+	return strings.TrimSpace(string(out))
+}
+
+// writeFlake writes a flake.nix below the repository. In outputs, `vm DATA` is a stand-in for a NixOS system.
+func (m *machine) writeFlake(dir, head, outputs string) {
+	m.t.Helper()
+	text := `{ ` + head + ` outputs = { self, ... }@inputs: let
+		runnerFor = system: data: derivation { name = "runner"; builder = "/bin/sh"; inherit system data; };
+		runner = runnerFor "` + system + `";
+		vmFor = system: data: { config.microvm = { hypervisor = "qemu"; vcpu = 1; mem = 512; declaredRunner = runnerFor system data; }; };
+		vm = vmFor "` + system + `";
+	in { ` + outputs + ` }; }`
+
+	dir = filepath.Join(m.repo, dir)
+	if err := errors.Join(os.MkdirAll(dir, 0o755), os.WriteFile(dir+"/flake.nix", []byte(text), 0o644)); err != nil {
+		m.t.Fatal(err)
+	}
+}
+
+func (m *machine) commitFlake(outputs string) {
+	m.t.Helper()
+	m.writeFlake(".", "", outputs)
+	m.sh("git add .; git commit -qm flake")
+}
+
+func (m *machine) evaluate(ref string, req *blixardv1.EvaluateFlakeRequest) (*eval.Result, error) {
+	flake, err := m.Open(m.t.Context(), ref)
+	if err != nil {
+		return nil, err
+	}
+	return flake.Evaluate(m.t.Context(), eval.Query{System: system, Request: req})
+}
+
+func (m *machine) plan(ref string) *eval.Result {
+	m.t.Helper()
+	result, err := m.evaluate(ref, &blixardv1.EvaluateFlakeRequest{DryRun: true})
+	if err != nil {
+		m.t.Fatalf("%s: %v", ref, err)
+	}
+	return result
+}
+
+// wantEvaluated checks the evaluations since its last call.
+func (m *machine) wantEvaluated(when string, want ...string) {
+	m.t.Helper()
+	slices.Sort(m.evaluated)
+	if !slices.Equal(m.evaluated, want) {
+		m.t.Errorf("%s: evaluated %q, want %q", when, m.evaluated, want)
+	}
+	m.evaluated = nil
+}
+
+func (m *machine) storeHas(name string) bool {
+	return m.sh("mkdir -p ../store; find ../store -name "+name) != ""
+}
+
+func wantError(t *testing.T, err error, want string) {
+	t.Helper()
+	if err == nil || !strings.Contains(err.Error(), want) {
+		t.Errorf("got %v, want an error with %q", err, want)
+	}
+}
+
+func namesOf(result *eval.Result) (names []string) {
+	for _, vm := range result.VMs {
+		names = append(names, vm.Name)
+	}
+	return names
+}
+
+func TestDerivationIsThatOfNixBuild(t *testing.T) {
+	m := newMachine(t)
+	outputs := `nixosConfigurations.web = vm [ (self + /secrets.yaml) ./link (builtins.readFile ../file) (builtins.pathExists ../module/file)
+		self.shortRev or self.dirtyShortRev or "" self.lastModified ];`
+	m.writeFlake("my vms", "", strings.Replace(outputs, "self + /secrets.yaml", `self + "/secrets.yaml"`, 1))
+	m.writeFlake("vms", "", outputs)
+	m.sh(`git init -q ../module; (cd ../module; echo a >file; git add .; git commit -qm a)
+		git -c protocol.file.allow=always submodule -q add ../module module
+		echo a >file; mkdir vms/below; for dir in vms "my vms"; do echo a >"$dir/secrets.yaml"; ln -s ../file "$dir/link"; done
+		git add .; git commit -qm a; echo private >vms/secret.key; chmod 600 vms/secret.key`)
+
+	refs := []string{"%s/vms", "%s/my vms", "%s/vms/below", "%s/vms?submodules=1", "git+file://%s?dir=vms", "git+file://%s?dir=vms&ref=main"}
+	for _, state := range []string{"true", "echo dirty >file"} {
+		m.sh(state)
+		status := m.sh("git status --short")
+		for _, ref := range refs {
+			ref = fmt.Sprintf(ref, m.repo)
+			got := m.plan(ref).VMs[0].Spec.GetFlake().Derivation
+			if want := m.sh("nix path-info --derivation '" + ref + "#nixosConfigurations.web.config.microvm.declaredRunner'"); got != want {
+				t.Errorf("after %q, %s has the derivation %s, and Nix has %s", state, ref, got, want)
+			}
+		}
+		if m.storeHas("secret.key") || m.sh("git status --short") != status {
+			t.Errorf("after %q, the untracked key is in the store, or a file has changed", state)
+		}
+	}
+}
+
+func TestFlakeMayBeLarge(t *testing.T) {
+	m := newMachine(t)
+	m.sh("truncate -s 70M image")
+	m.commitFlake(`nixosConfigurations.web = vm "${self}/image";`)
+	m.plan(m.repo)
+}
+
+func TestVMsAreFoundInAllOutputs(t *testing.T) {
+	m := newMachine(t)
+	m.commitFlake(`
+		blixard = { project = "shop"; typo = 1; vms.declared = { systems.` + system + ` = vm 1; priority = 5; }; vms.package.replicas = 2; };
+		packages.` + system + ` = { package = runner 2; laptop = runner 3; foreign = runner 4; };
+		nixosConfigurations = {
+			"db.example.org" = vm (builtins.trace "warning: erofs is blacklisted" 5);
+			both = vm 6;
+			foreign = vmFor "aarch64-linux" 7;
+			pi = vmFor "aarch64-linux" (throw "it must not be evaluated");
+			laptop.config = { };
+			"me@host".config.microvm.vms = {
+				mail = { config = vm 8; restartIfChanged = false; };
+				both = { flake = self; autostart = false; };
+			};
+		};`)
+
+	result := m.plan(m.repo)
+	var got []string
+	for _, vm := range result.VMs {
+		flake := vm.Spec.GetFlake()
+		got = append(got, fmt.Sprint(flake.Attribute, " ", flake.StorePath != "", vm.Options, vm.Ignored, vm.Warnings))
+	}
+	want := []string{
+		`both true [] [microvm.vms.both.autostart] []`,
+		`"db.example.org" true [] [] [erofs is blacklisted]`,
+		`declared true [blixard.vms.declared.priority] [] []`,
+		`foreign true [] [] []`,
+		`nixosConfigurations."me@host".config.microvm.vms.mail true [] [microvm.vms.mail.restartIfChanged] []`,
+		`packages.x86_64-linux.package true [blixard.vms.package.replicas] [] []`,
+		`pi false [] [] []`,
+	}
+	if !slices.Equal(got, want) {
+		t.Errorf("got\n%s\nwant\n%s", strings.Join(got, "\n"), strings.Join(want, "\n"))
+	}
+	if summary := result.Summary; summary.Project != "shop" || !slices.Equal(summary.Ignored, []string{"blixard.typo"}) {
+		t.Errorf("the summary is %v", summary)
+	}
+
+	// A VM has the same system by its name and by its attribute, and is not evaluated again.
+	m.evaluated = nil
+	for _, vm := range result.VMs {
+		flake := vm.Spec.GetFlake()
+		for _, attribute := range []string{flake.Attribute, ""} {
+			one, err := m.evaluate(m.repo, &blixardv1.EvaluateFlakeRequest{Attributes: map[string]string{vm.Name: attribute}})
+			if err != nil || one.VMs[0].Spec.GetFlake().StorePath != flake.StorePath {
+				t.Errorf("%s with the attribute %q: %v, %v", vm.Name, attribute, one, err)
+			}
+			if attribute != "" {
+				m.wantEvaluated(attribute)
+			}
+			m.evaluated = nil
+		}
+	}
+	_, err := m.evaluate(m.repo, &blixardv1.EvaluateFlakeRequest{Attributes: map[string]string{"none": ""}})
+	wantError(t, err, "has no microVM none")
+}
+
+func TestEachVersionIsEvaluatedOnce(t *testing.T) {
+	m := newMachine(t)
+	m.commitFlake(`nixosConfigurations = { db = vm 1; web = vm self.rev or ""; host.config.microvm.vms.mail.config = vm 2; };`)
+	all := []string{"db", "host", "mail", "the flake", "web"}
+	first := m.plan(m.repo)
+	m.wantEvaluated("the first plan", all...)
+
+	m.sh("echo a >untracked; nix-store --gc")
+	m.plan(m.repo)
+	m.wantEvaluated("after a garbage collection")
+
+	onlyWeb := &blixardv1.EvaluateFlakeRequest{Selection: &blixardv1.VMSelection{Only: []string{"web"}}}
+	for _, want := range [][]string{{"web"}, nil} {
+		result, err := m.evaluate(m.repo, onlyWeb)
+		if err != nil || !slices.Equal(result.Summary.Skipped, []string{"db", "mail"}) {
+			t.Fatalf("%v, %v", result, err)
+		}
+		m.wantEvaluated("a derivation is needed", want...)
+		m.sh("nix-store --check-validity " + result.VMs[0].Spec.GetFlake().Derivation)
+	}
+
+	imports := map[string]*blixardv1.ImportedPaths{"db": {Paths: []*blixardv1.ImportedPath{{Path: "/srv", Image: "srv.img"}}}}
+	if _, err := m.evaluate(m.repo, &blixardv1.EvaluateFlakeRequest{DryRun: true, Imports: imports}); err != nil {
+		t.Fatal(err)
+	}
+	m.wantEvaluated("with an import", "db")
+
+	m.sh("git commit -q --allow-empty -m 'the same files'")
+	if second := m.plan(m.repo); second.VMs[2].Spec.GetFlake().StorePath == first.VMs[2].Spec.GetFlake().StorePath {
+		t.Error("web has the system of the earlier revision")
+	}
+	m.wantEvaluated("after a commit", all...)
+}
+
+func TestChangeDuringEvaluationDoesNotPoisonTheCache(t *testing.T) {
+	m := newMachine(t)
+	m.Jobs = 1
+	m.sh("echo right >file")
+	m.commitFlake(`nixosConfigurations.web = vm (builtins.readFile ./file);`)
+	want := m.sh("nix eval --raw .#nixosConfigurations.web.config.microvm.declaredRunner.drvPath")
+
+	m.around = func(run func()) {
+		m.sh("echo wrong >file")
+		run()
+	}
+	_, err := m.evaluate(m.repo, nil)
+	wantError(t, err, "has changed during the command")
+
+	m.sh("git checkout -q file")
+	m.around = func(run func()) {
+		m.sh("echo wrong >file")
+		run()
+		m.sh("git checkout -q file")
+	}
+	m.plan(m.repo)
+
+	m.around = nil
+	if got := m.plan(m.repo).VMs[0].Spec.GetFlake().Derivation; got != want {
+		t.Errorf("got %s, want %s", got, want)
+	}
+}
+
+func TestBrokenConfigurationsAreToldFromVMs(t *testing.T) {
+	m := newMachine(t)
+	m.commitFlake(`nixosConfigurations = let typo = rest: { config = throw "no such option"; extendModules = _: rest; }; in {
+		web = vm 1;
+		laptop = throw "a missing file";
+		desktop = typo { config = { }; };
+		pi = typo (vmFor "aarch64-linux" 2);
+		db = typo (vm 3);
+		mail = vm (throw "a failed assertion");
+	};`)
+	evaluate := func(only, skip string) (*eval.Result, error) {
+		selection := &blixardv1.VMSelection{Only: strings.Fields(only), Skip: strings.Fields(skip)}
+		return m.evaluate(m.repo, &blixardv1.EvaluateFlakeRequest{Selection: selection})
+	}
+
+	result, err := evaluate("", "db mail")
+	if err != nil {
+		t.Fatal(err)
+	}
+	var broken []string
+	for _, c := range result.Summary.Broken {
+		broken = append(broken, fmt.Sprint(c.Name, " ", c.MayHaveVms))
+	}
+	if want := []string{"db false", "desktop false", "laptop true", "pi false"}; !slices.Equal(broken, want) || !slices.Equal(namesOf(result), []string{"web"}) {
+		t.Errorf("the VMs are %q, and broken are %q; want %q", namesOf(result), broken, want)
+	}
+
+	for _, c := range []struct{ only, skip, want string }{
+		{skip: "mail", want: "no such option"},
+		{skip: "db", want: "a failed assertion"},
+		{only: "hosted", want: "a missing file"},
+	} {
+		_, err := evaluate(c.only, c.skip)
+		wantError(t, err, c.want)
+	}
+
+	// A failure may be transient.
+	m.evaluated = nil
+	if _, err := evaluate("", "db mail"); err != nil || !slices.Contains(m.evaluated, "laptop") || slices.Contains(m.evaluated, "web") {
+		t.Errorf("evaluated %q: %v", m.evaluated, err)
+	}
+}
+
+func TestNixConfigIsReportedAndNotApplied(t *testing.T) {
+	for name, acceptance := range map[string]string{
+		"nix.conf":       `printf '%s\n' 'experimental-features = flakes' 'accept-flake-config = true' >../nix.conf`,
+		"earlier answer": `mkdir -p ../data/nix; echo '{"max-call-depth": {"5": true}}' >../data/nix/trusted-settings.json`,
+	} {
+		t.Run(name, func(t *testing.T) {
+			m := newMachine(t)
+			m.writeFlake(".", "nixConfig.max-call-depth = 5;", `nixosConfigurations.web = vm (let f = n: if n == 0 then 0 else 1 + f (n - 1); in f 50);`)
+			m.sh("git add .; " + acceptance)
+			m.sh("nix eval .#nixosConfigurations.web.config.microvm.declaredRunner.drvPath 2>&1 | grep -q max-call-depth.exceeded")
+
+			if got := m.plan(m.repo).Summary.Ignored; !slices.Equal(got, []string{"nixConfig.max-call-depth"}) {
+				t.Errorf("reported %q", got)
+			}
+		})
+	}
+}
+
+func TestPrivateSourcesNeedConsentBeforeTheirCopy(t *testing.T) {
+	m := newMachine(t)
+	m.writeFlake("../middle", `inputs.keys = { url = "path:`+m.dir+`/keys"; flake = false; };`, `key = "${inputs.keys}/id.key";`)
+	m.writeFlake(".", `inputs.middle.url = "git+file://`+m.dir+`/middle";`, `nixosConfigurations.web = vm inputs.middle.key;`)
+	m.sh("mkdir ../keys; echo private >../keys/id.key; git add .; cd ../middle; git init -q; git add .; git commit -qm a")
+
+	var asked []string
+	errNo := errors.New("no")
+	m.Consent = func(_ string, sources []string) error {
+		asked = sources
+		return errNo
+	}
+	wantNoCopy := func(ref, refusal string, sources ...string) {
+		t.Helper()
+		asked = nil
+		_, err := m.evaluate(ref, nil)
+		wantError(t, err, refusal)
+		if !slices.Equal(asked, sources) || m.storeHas("*.key") {
+			t.Errorf("%s: asked for %q, want %q; the store has a key: %t", ref, asked, sources, m.storeHas("*.key"))
+		}
+	}
+
+	wantNoCopy(m.repo, "missing or outdated")
+	m.sh("test ! -e flake.lock; nix flake lock; nix-store --gc")
+	wantNoCopy(m.repo, "no", "the input git+file://"+m.dir+"/middle", "the input path:"+m.dir+"/keys")
+
+	m.sh("echo private >untracked.key; cp -r . ../plain; rm -r ../plain/.git")
+	wantNoCopy("path:"+m.repo, "no", "all files in "+m.repo+", which is read without Git")
+	wantNoCopy(m.dir+"/plain", "no", "all files in "+m.dir+"/plain, which is read without Git")
+
+	m.Consent = func(string, []string) error { return nil }
+	m.plan(m.repo)
+	if !m.storeHas("id.key") || m.storeHas("untracked.key") {
+		t.Error("with consent, the store must have the input, and no untracked file")
+	}
+}
+
+func TestUntrackedFlakeIsExplained(t *testing.T) {
+	m := newMachine(t)
+	m.sh("git commit -q --allow-empty -m a")
+	m.writeFlake(".", "", "")
+	_, err := m.evaluate(m.repo, nil)
+	wantError(t, err, "only tracked files")
+}
+
+func TestGitConfigurationRunsNoCommand(t *testing.T) {
+	m := newMachine(t)
+	m.sh(`echo '* filter=evil' >.gitattributes`)
+	m.commitFlake(`nixosConfigurations.web = vm 1;`)
+	m.sh(`echo >>flake.nix; for key in core.fsmonitor filter.evil.clean filter.evil.smudge; do git config $key "touch $PWD/../ran; cat"; done`)
+	m.plan(m.repo)
+	m.sh("test ! -e ../ran")
+}

@@ -1,0 +1,374 @@
+package eval
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"regexp"
+	"slices"
+	"strings"
+
+	"golang.org/x/sync/errgroup"
+
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+)
+
+// Query selects the VMs to evaluate.
+type Query struct {
+	// System is that of the hosts, such as x86_64-linux.
+	System string
+	// Request is as for a host. Its fields ref and require are not used. Unless it is a dry run, the store has all
+	// derivations of the result.
+	Request *blixardv1.EvaluateFlakeRequest
+}
+
+// Result is an evaluated flake.
+type Result struct {
+	Summary *blixardv1.FlakeSummary
+	// VMs are sorted by their names.
+	VMs []*blixardv1.FlakeVM
+}
+
+// evaluation is the state of one call of Evaluate.
+type evaluation struct {
+	*session
+	system  string
+	request *blixardv1.EvaluateFlakeRequest
+}
+
+// index is the answer of the function of that name.
+type index struct {
+	Project                           string
+	Declared, Configurations, Ignored []string
+}
+
+// kind tells whether a NixOS configuration is a VM, or hosts some.
+type kind struct {
+	IsGuest bool
+	Hosted  []string
+	// Ignored has FlakeVM.ignored by the names in Hosted.
+	Ignored map[string][]string
+}
+
+// Evaluate returns the VMs that a query selects. A selected VM that can't be evaluated is an error.
+func (f *Flake) Evaluate(ctx context.Context, q Query) (*Result, error) {
+	e := &evaluation{session: f.newSession(ctx), system: q.System, request: q.Request}
+	defer e.close()
+
+	summary := &blixardv1.FlakeSummary{Ref: f.ref, System: q.System}
+	for _, name := range f.nixConfig {
+		summary.Ignored = append(summary.Ignored, "nixConfig."+name)
+	}
+	result := &Result{Summary: summary}
+
+	var err error
+	switch {
+	case q.Request.GetOnlySummary():
+		summary.Project, err = ask[string](ctx, e.session, "the flake", question{Function: "project"})
+	case len(q.Request.GetAttributes()) > 0:
+		result.VMs, err = e.findNamed(ctx)
+	default:
+		err = e.findAll(ctx, result)
+	}
+	if err != nil {
+		return nil, err
+	}
+
+	slices.SortFunc(result.VMs, func(a, b *blixardv1.FlakeVM) int { return cmp.Compare(a.Name, b.Name) })
+	return result, nil
+}
+
+// each calls work for all names at once, and returns the results in their order. The first error ends the others.
+func each[T any](ctx context.Context, names []string, work func(context.Context, string) (T, error)) ([]T, error) {
+	const maxWaiting = 256 // a flake may have any number of names
+	group, ctx := errgroup.WithContext(ctx)
+	group.SetLimit(maxWaiting)
+
+	results := make([]T, len(names))
+	for i, name := range names {
+		group.Go(func() (err error) {
+			results[i], err = work(ctx, name)
+			return err
+		})
+	}
+	return results, group.Wait()
+}
+
+func (e *evaluation) selects(name string) bool {
+	selection := e.request.GetSelection()
+	isListed := len(selection.GetOnly()) == 0 || slices.Contains(selection.GetOnly(), name)
+	return isListed && !slices.Contains(selection.GetSkip(), name)
+}
+
+func (e *evaluation) readIndex(ctx context.Context) (index, error) {
+	return ask[index](ctx, e.session, "the flake", question{Function: "index"})
+}
+
+func classification(name string) question {
+	return question{Function: "classify", Argument: map[string]any{"name": name}}
+}
+
+func (e *evaluation) classify(ctx context.Context, name string) (kind, error) {
+	return ask[kind](ctx, e.session, "nixosConfigurations."+name, classification(name))
+}
+
+// topLevel is what a name in blixard.vms or nixosConfigurations stands for.
+type topLevel struct {
+	kind
+	// vm is set for a selected VM.
+	vm     *blixardv1.FlakeVM
+	broken *blixardv1.BrokenConfiguration
+}
+
+// readTopLevel evaluates a name as far as the selection needs it.
+func (e *evaluation) readTopLevel(ctx context.Context, name string, isDeclared bool) (found topLevel, err error) {
+	switch {
+	case e.selects(name):
+		found.kind, found.vm, err = e.describe(ctx, name, []string{name})
+	case isDeclared:
+		return topLevel{kind: kind{IsGuest: true}}, nil
+	default:
+		found.kind, err = e.classify(ctx, name)
+	}
+
+	_, isRefusal := errors.AsType[*Error](err)
+	if err == nil || isDeclared {
+		return found, err
+	}
+	if isRefusal || ctx.Err() != nil {
+		return found, err
+	}
+	return e.readBroken(ctx, name, err)
+}
+
+// readBroken finds out whether a configuration that has failed is a selected VM, and then returns that failure.
+func (e *evaluation) readBroken(ctx context.Context, name string, failure error) (topLevel, error) {
+	type brokenKind struct {
+		kind
+		System string
+	}
+	q := question{Function: "classifyBroken", Argument: map[string]any{"name": name}}
+	found, err := ask[brokenKind](ctx, e.session, "nixosConfigurations."+name, q)
+	if ctx.Err() != nil {
+		return topLevel{}, failure
+	}
+	if found.IsGuest && found.System == e.system && e.selects(name) {
+		return topLevel{}, failure
+	}
+
+	broken := &blixardv1.BrokenConfiguration{Name: name, Error: strings.ToValidUTF8(failure.Error(), "?"), MayHaveVms: err != nil}
+	return topLevel{kind: found.kind, broken: broken}, nil
+}
+
+// findAll adds all VMs of the flake to a result.
+func (e *evaluation) findAll(ctx context.Context, result *Result) error {
+	flake, err := e.readIndex(ctx)
+	if err != nil {
+		return err
+	}
+	summary := result.Summary
+	summary.Project = flake.Project
+	summary.Ignored = append(summary.Ignored, flake.Ignored...)
+
+	names := slices.Compact(slices.Sorted(slices.Values(slices.Concat(flake.Declared, flake.Configurations))))
+	entries, err := each(ctx, names, func(ctx context.Context, name string) (topLevel, error) {
+		return e.readTopLevel(ctx, name, slices.Contains(flake.Declared, name))
+	})
+	if err != nil {
+		return err
+	}
+
+	isGuest := map[string]bool{}
+	for i, entry := range entries {
+		isGuest[names[i]] = entry.IsGuest
+		if entry.vm != nil {
+			result.VMs = append(result.VMs, entry.vm)
+		} else if entry.IsGuest {
+			summary.Skipped = append(summary.Skipped, names[i])
+		}
+		if entry.broken != nil {
+			summary.Broken = append(summary.Broken, entry.broken)
+		}
+	}
+
+	// A host may list a VM of nixosConfigurations again, and blixard.vms may have only the options of a package.
+	paths := map[string][]string{}
+	for i, entry := range entries {
+		for _, vm := range result.VMs {
+			vm.Ignored = append(vm.Ignored, entry.Ignored[vm.Name]...)
+		}
+		for _, name := range entry.Hosted {
+			path := hostedPath(names[i], name)
+			if other := paths[name]; other != nil && e.selects(name) {
+				return &Error{
+					What: fmt.Sprintf("the flake has two VMs named %s: %s and %s", name, attributeOf(other), attributeOf(path)),
+					Next: fmt.Sprintf("add --skip %s, and create each with 'blixard vm create NAME --flake FLAKE#ATTRIBUTE'", name),
+				}
+			}
+			if !isGuest[name] {
+				paths[name] = path
+			}
+		}
+	}
+	for _, name := range flake.Declared {
+		if !isGuest[name] && paths[name] == nil {
+			paths[name] = e.packagePath(name)
+		}
+	}
+
+	if err := e.addVMsAt(ctx, result, paths); err != nil {
+		return err
+	}
+	return e.checkRequested(result)
+}
+
+func hostedPath(host, name string) []string {
+	return []string{"nixosConfigurations", host, "config", "microvm", "vms", name}
+}
+
+func (e *evaluation) packagePath(name string) []string { return []string{"packages", e.system, name} }
+
+// addVMsAt adds VMs to a result. paths has their attributes by their names.
+func (e *evaluation) addVMsAt(ctx context.Context, result *Result, paths map[string][]string) error {
+	var selected []string
+	for _, name := range slices.Sorted(maps.Keys(paths)) {
+		if e.selects(name) {
+			selected = append(selected, name)
+		} else {
+			result.Summary.Skipped = append(result.Summary.Skipped, name)
+		}
+	}
+	slices.Sort(result.Summary.Skipped)
+
+	vms, err := each(ctx, selected, func(ctx context.Context, name string) (*blixardv1.FlakeVM, error) {
+		_, vm, err := e.describe(ctx, name, paths[name])
+		if vm == nil && err == nil {
+			return nil, e.notFound(name)
+		}
+		return vm, err
+	})
+	result.VMs = append(result.VMs, vms...)
+	return err
+}
+
+// checkRequested returns the error of a broken configuration that may define a VM which the user has named.
+func (e *evaluation) checkRequested(result *Result) error {
+	for _, name := range e.request.GetSelection().GetOnly() {
+		isFound := slices.ContainsFunc(result.VMs, func(vm *blixardv1.FlakeVM) bool { return vm.Name == name })
+		if isFound || !e.selects(name) {
+			continue
+		}
+
+		var suspect *blixardv1.BrokenConfiguration
+		for _, broken := range result.Summary.Broken {
+			isFirstSuspect := suspect == nil && broken.MayHaveVms
+			if broken.Name == name || isFirstSuspect {
+				suspect = broken
+			}
+		}
+		if suspect != nil {
+			return errors.New(suspect.Error)
+		}
+	}
+	return nil
+}
+
+func (e *evaluation) notFound(attribute string) error {
+	return &Error{
+		What: fmt.Sprintf("the flake has no microVM %s for %s in blixard.vms, nixosConfigurations, microvm.vms or packages.%[2]s",
+			attribute, e.system),
+		Next: "correct the name; for one VM, --flake REF#ATTR names another attribute",
+	}
+}
+
+// findNamed returns the VMs of Request.attributes.
+func (e *evaluation) findNamed(ctx context.Context) ([]*blixardv1.FlakeVM, error) {
+	attributes := e.request.Attributes
+	return each(ctx, slices.Sorted(maps.Keys(attributes)), func(ctx context.Context, name string) (*blixardv1.FlakeVM, error) {
+		attribute := cmp.Or(attributes[name], attributeOf([]string{name}))
+		vm, err := e.findVM(ctx, name, pathOf(attribute))
+		if err != nil {
+			return nil, err
+		}
+		if vm == nil {
+			return nil, e.notFound(attribute)
+		}
+		vm.Spec.GetFlake().Attribute = attribute
+		return vm, nil
+	})
+}
+
+// findVM returns the VM at a path, or nil. A path of one element may be in each of the usual outputs.
+func (e *evaluation) findVM(ctx context.Context, name string, path []string) (*blixardv1.FlakeVM, error) {
+	_, vm, err := e.describe(ctx, name, path)
+	if vm != nil || err != nil || len(path) > 1 {
+		return vm, err
+	}
+
+	flake, err := e.readIndex(ctx)
+	if err != nil {
+		return nil, err
+	}
+	type candidate struct {
+		kind
+		err error // matters only if no other place has the VM
+	}
+	hosts, _ := each(ctx, flake.Configurations, func(ctx context.Context, host string) (c candidate, _ error) {
+		c.kind, c.err = e.classify(ctx, host)
+		return c, nil
+	})
+
+	var firstFailure error
+	for i, host := range hosts {
+		if slices.Contains(host.Hosted, path[0]) {
+			_, vm, err := e.describe(ctx, name, hostedPath(flake.Configurations[i], path[0]))
+			return vm, err
+		}
+		firstFailure = cmp.Or(firstFailure, host.err)
+	}
+
+	_, vm, err = e.describe(ctx, name, e.packagePath(path[0]))
+	if vm != nil || err != nil {
+		return vm, err
+	}
+	return nil, firstFailure
+}
+
+var (
+	plainPart = regexp.MustCompile(`^[A-Za-z0-9_+][A-Za-z0-9_+-]*$`)
+	anyPart   = regexp.MustCompile(`"[^"]*"|[^".]+`)
+)
+
+// attributeOf returns a path as Flake.attribute. As in Nix, a name with a dot has quotes.
+func attributeOf(path []string) string {
+	var parts []string
+	for _, part := range path {
+		if !plainPart.MatchString(part) {
+			part = `"` + part + `"`
+		}
+		parts = append(parts, part)
+	}
+	return strings.Join(parts, ".")
+}
+
+// pathOf is the inverse of attributeOf. The path is not empty.
+func pathOf(attribute string) (path []string) {
+	for _, part := range anyPart.FindAllString(attribute, -1) {
+		path = append(path, strings.Trim(part, `"`))
+	}
+	if path == nil {
+		return []string{attribute}
+	}
+	return path
+}
+
+// DefinedIn reports whether the VM at an attribute is an element of nixosConfigurations, or is hosted by it.
+func DefinedIn(attribute, configuration string) bool {
+	path := pathOf(attribute)
+	if len(path) == 1 {
+		return path[0] == configuration
+	}
+	return path[0] == "nixosConfigurations" && path[1] == configuration
+}

@@ -1,0 +1,127 @@
+package eval
+
+import (
+	"fmt"
+	"net/netip"
+	"net/url"
+	"os"
+	"path"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/blixard/blixard/nixflake"
+)
+
+// lockFile has the parts of a flake.lock that show where its inputs are. Nodes includes the inputs of inputs.
+type lockFile struct {
+	Nodes map[string]struct{ Locked, Original location }
+}
+
+type location struct{ Type, Path, URL, Host, Owner, Repo string }
+
+// privateInputs returns the sorted places of the inputs that are local or need the user's keys, without their versions.
+func (l lockFile) privateInputs() (list []string) {
+	for _, node := range l.Nodes {
+		// Nix fetches the original again if it finds the lock of an input outdated.
+		for _, at := range []location{node.Locked, node.Original} {
+			if name := at.privateName(); name != "" {
+				list = append(list, "the input "+name)
+			}
+		}
+	}
+	slices.Sort(list)
+	return slices.Compact(list)
+}
+
+// privateName returns a name for a location, or "" if the location looks public or is a part of its flake.
+func (at location) privateName() string {
+	switch at.Type {
+	case "", "indirect":
+		return ""
+	case "path":
+		if !path.IsAbs(at.Path) { // Nix does not let it leave the source of its flake
+			return ""
+		}
+		return "path:" + at.Path
+	case "github", "gitlab", "sourcehut":
+		if at.Host == "" {
+			return ""
+		}
+		return fmt.Sprintf("%s:%s/%s on %s", at.Type, at.Owner, at.Repo, at.Host)
+	}
+
+	address, err := url.Parse(at.URL)
+	if err != nil {
+		return at.Type + "+" + at.URL
+	}
+	isAnonymous := address.User == nil && slices.Contains([]string{"http", "https", "git"}, address.Scheme)
+	if isAnonymous && !isInternalHost(address.Hostname()) {
+		return ""
+	}
+	address.RawQuery = "" // it may have a token
+	return at.Type + "+" + address.Redacted()
+}
+
+// isInternalHost reports whether the name of a host shows that it is not on the internet.
+func isInternalHost(host string) bool {
+	if ip, err := netip.ParseAddr(host); err == nil {
+		isOfVPN := netip.MustParsePrefix("100.64.0.0/10").Contains(ip.Unmap())
+		return !ip.IsGlobalUnicast() || ip.IsPrivate() || isOfVPN
+	}
+
+	labels := strings.Split(strings.ToLower(strings.TrimSuffix(host, ".")), ".")
+	internalDomains := []string{"localhost", "local", "internal", "lan", "home", "arpa", "corp"}
+	return len(labels) == 1 || slices.Contains(internalDomains, labels[len(labels)-1])
+}
+
+// resolve returns a local reference with a real and absolute path. As in Nix, a bare path may also name the flake.nix or a
+// directory below the flake.
+func resolve(ref nixflake.LocalRef) (nixflake.LocalRef, error) {
+	absolute, err := filepath.Abs(ref.Path)
+	if err != nil {
+		return ref, fmt.Errorf("find the flake %s: %w", ref, err)
+	}
+	isFlakeFile := filepath.Base(absolute) == "flake.nix"
+	if isFlakeFile && ref.Scheme == "" {
+		absolute = filepath.Dir(absolute)
+	}
+	ref.Path, err = filepath.EvalSymlinks(absolute)
+	if err != nil {
+		return ref, &Error{
+			What: fmt.Sprintf("the flake %s is not on this machine: %v", absolute, err),
+			Next: "check the path; 'blixard vm update NAME --flake REF' gives a VM another flake",
+		}
+	}
+	if ref.Scheme != "" || strings.Contains("&"+ref.Query, "&dir=") {
+		return ref, nil
+	}
+
+	dir := findAbove(ref.Path, "flake.nix", ".git")
+	if dir == "" || !exists(filepath.Join(dir, "flake.nix")) {
+		return ref, &Error{What: ref.Path + " has no flake.nix", Next: "name the directory of the flake"}
+	}
+	ref.Path = dir
+	return ref, nil
+}
+
+// copiesAllFiles reports whether Nix reads a resolved reference without Git, so that it copies untracked files too.
+func copiesAllFiles(ref nixflake.LocalRef) bool {
+	isOutsideOfGit := ref.Scheme == "" && findAbove(ref.Path, ".git") == ""
+	return ref.Scheme == "path" || isOutsideOfGit
+}
+
+// findAbove returns dir or its nearest parent with one of the names, or "". As in Nix, the root does not count.
+func findAbove(dir string, names ...string) string {
+	for ; dir != filepath.Dir(dir); dir = filepath.Dir(dir) {
+		if slices.ContainsFunc(names, func(name string) bool { return exists(filepath.Join(dir, name)) }) {
+			return dir
+		}
+	}
+	return ""
+}
+
+func exists(path string) bool {
+	_, err := os.Lstat(path)
+	return err == nil
+}

@@ -1,0 +1,54 @@
+# Adds Blixard's modules to a NixOS system with microvm.nix. Each of `imports` has a path, which is a share's
+# source or an absolute image, and the image of the volume that replaces it.
+# This file uses only builtins, because a flake may have no nixpkgs.
+{ name, configuration, imports ? [ ] }:
+let
+  inherit (builtins) any concatMap concatStringsSep filter;
+  inherit (import ./mounts.nix) clean mountsOf;
+
+  additions = [
+    ./core/agent.nix
+    ./core/balloon.nix
+    ./core/boot-report.nix
+    ./core/dhcp.nix
+    ./core/firecracker.nix
+    ./core/host-key.nix
+    ./core/imports.nix
+    ./core/interface-name.nix
+    ./core/runner.nix
+  ];
+
+  # An import that is not possible is left out, and Config.Record reports it.
+  original = configuration.config;
+  resolve = { path, image, ... }:
+    let
+      isTaken = any (v: clean v.image == image) original.microvm.volumes or [ ];
+      isImportable = mount: mount.source == clean path && mount.obstacle == "" && ! isTaken;
+    in
+    map (mount: mount // { inherit image; }) (filter isImportable (mountsOf original.microvm));
+  imported = concatMap resolve imports;
+
+  importsModule.blixard.imports = map
+    (mount: {
+      inherit (mount) image;
+      path = mount.spelling;
+      mountPoint = mount.mount_point;
+      isShare = mount.kind != "image";
+      fileSystems = original.fileSystems or { };
+    })
+    imported;
+
+  extended =
+    if configuration ? extendModules then configuration.extendModules { modules = [ importsModule ] ++ additions; }
+    else if imported == [ ] then configuration
+    else refuse [ "its configuration has no extendModules, so a share can't become a volume: use nixpkgs.lib.nixosSystem" ];
+  inherit (extended.config) microvm;
+
+  refuse = reasons: throw "Blixard can't run the VM ${name}: ${concatStringsSep "; " reasons}";
+  reasons = import ./unsupported.nix microvm;
+in
+if reasons != [ ] then refuse reasons
+else {
+  runner = microvm.declaredRunner;
+  config = import ./config.nix { inherit microvm imported; };
+}

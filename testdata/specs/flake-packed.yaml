@@ -1,4 +1,0 @@
-# A directory with a flake, packed.
-name: packed
-flake:
-  packed: ../runner-flake

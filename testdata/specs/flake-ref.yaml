@@ -1,5 +1,0 @@
-# A user's flake.
-name: theirs
-flake:
-  ref: github:me/infra?dir=vms
-  attribute: web

@@ -1,0 +1,78 @@
+package executor
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+)
+
+func TestStartRequiresThePathsThatItMustNotCreate(t *testing.T) {
+	for name, test := range map[string]struct {
+		files                                      string // below the root; a directory ends with a slash
+		isShared, readOnly, isExisting, credential bool
+		refusal                                    string
+	}{
+		"a new share is created":               {},
+		"a share from another host":            {isExisting: true, refusal: "has used it before"},
+		"a share that the user has created":    {isExisting: true, files: "data/"},
+		"a missing credential":                 {credential: true, refusal: "credential"},
+		"a writable share needs the marker":    {isShared: true, files: "data/file", refusal: "may not be mounted"},
+		"a mounted path lacks the share":       {isShared: true, files: sharedMarker, refusal: "is missing on this host"},
+		"a mounted path":                       {isShared: true, files: "data/ " + sharedMarker},
+		"secrets that each host has decrypted": {isShared: true, readOnly: true, files: "data/db/token"},
+		"a read-only share of a mount point":   {isShared: true, readOnly: true, files: "data/db/", refusal: "missing or empty"},
+		"a read-only share that may be empty":  {isShared: true, readOnly: true, files: "data/ " + sharedMarker},
+		"a credential in a shared path":        {isShared: true, credential: true, files: "data"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			root := t.TempDir()
+			for file := range strings.FieldsSeq(test.files) {
+				dir, base := filepath.Split(root + "/" + file)
+				err := os.MkdirAll(dir, 0o700)
+				if base != "" {
+					err = errors.Join(err, os.WriteFile(dir+base, nil, 0o600))
+				}
+				if err != nil {
+					t.Fatal(err)
+				}
+			}
+
+			h := &Host{}
+			if test.isShared {
+				h.cfg.SharedPaths = []string{root}
+			}
+			path := root + "/data"
+			config := &blixardv1.MicrovmConfig{Mounts: []*blixardv1.MicrovmMount{{Source: path, ReadOnly: test.readOnly}}}
+			if test.credential {
+				config = &blixardv1.MicrovmConfig{HostCredentials: []string{path}}
+			}
+			assignment := flakeWith(config)
+			if test.isExisting {
+				assignment.ExistingPaths = []string{path}
+			}
+
+			err := h.checkPathsExist(assignment, nil)
+			if (err == nil) != (test.refusal == "") || (err != nil && !strings.Contains(err.Error(), test.refusal)) {
+				t.Errorf("the check has ended with %v, want %q", err, test.refusal)
+			}
+			if _, isLoss := errors.AsType[*missingDisks](err); isLoss {
+				t.Error("the host reports a missing disk, so the cluster tries no other host")
+			}
+		})
+	}
+}
+
+func TestShareOfAModuleMustBeSharedForCopies(t *testing.T) {
+	assignment := &logv1.Assignment{Spec: &blixardv1.VMSpec{Copies: 2, Shares: []*blixardv1.Share{{Source: "/srv/listed"}}}}
+	if err := (&Host{}).checkPathsExist(assignment, []string{"/srv/listed"}); err != nil {
+		t.Errorf("a host that has withdrawn a path refuses its VM: %v", err)
+	}
+	if err := (&Host{}).checkPathsExist(assignment, []string{"/srv/added"}); err == nil {
+		t.Error("a VM with copies starts with a share that no other host has")
+	}
+}

@@ -10,7 +10,7 @@ import (
 )
 
 // A fence ends the suspended VMs of a host, which could otherwise continue. So the leader first tries the fence in a
-// copy of the state, and proposes it only if that gets something done.
+// copy of the state, and proposes it only if that gets something done that a second copy without the fence does not.
 
 // ReturnGrace is how long the leader waits for silent hosts after other hosts, or the quorum, have returned, in nanoseconds.
 // The links of a switch that has rebooted come up one by one.
@@ -33,9 +33,7 @@ func (s *State) IsFenceAwaited(node *logv1.Node, now uint64, silence int64) bool
 		return false
 	}
 
-	trial := s.newTrial()
-	trial.meta.LoggedTime = max(trial.meta.LoggedTime, now)
-	trial.hideHostsReturnedAfter(node)
+	trial := s.newFenceTrial(node, now)
 
 	// The long fence needs the short one, and follows it at once if its window has passed.
 	hasLongWindowPassed := silence >= s.FenceWindowOf(node, true)
@@ -54,6 +52,13 @@ func (s *State) IsFenceAwaited(node *logv1.Node, now uint64, silence int64) bool
 	}
 	trial.repairCopies()
 
+	// A trial also takes the steps that are due anyway. Suppose that a user frees space on another host, and the leader
+	// tries the fence before its next RepairCopiesOp or PlaceOp. The trial then uses that space, although nothing has
+	// waited for the fence. So a step counts only if it is missing from a second trial, which has no fence.
+	unfenced := s.newFenceTrial(node, now)
+	unfenced.touchCopiesOn(node.Id)
+	unfenced.repairCopies()
+
 	// A VM may also wait for a volume that a stopped one holds there.
 	for _, volume := range volumes {
 		for user := range s.VolumeUses(volume.Uid) {
@@ -62,7 +67,17 @@ func (s *State) IsFenceAwaited(node *logv1.Node, now uint64, silence int64) bool
 			}
 		}
 	}
-	return slices.ContainsFunc(vms, trial.placesWaiting) || s.replacesCopy(trial, node, volumes, silence)
+
+	isPlacedByFence := func(vm *logv1.VM) bool { return trial.placesWaiting(vm) && !unfenced.placesWaiting(vm) }
+	return slices.ContainsFunc(vms, isPlacedByFence) || s.replacesCopy(trial, unfenced, node, volumes, silence)
+}
+
+// newFenceTrial returns a trial at the logged time now, in which the hosts that have just returned are no place to go.
+func (s *State) newFenceTrial(silent *logv1.Node, now uint64) *tx {
+	trial := s.newTrial()
+	trial.meta.LoggedTime = max(trial.meta.LoggedTime, now)
+	trial.hideHostsReturnedAfter(silent)
+	return trial
 }
 
 // tryFence applies the short or the long fence of a host in a trial.
@@ -137,7 +152,7 @@ func (s *State) awaitsRelease(vm *logv1.VM, node *logv1.Node) bool {
 	return isStopping || vm.Placement.Leaving || node.Drain != nil
 }
 
-// placesWaiting reports whether a VM lacks a host after a fence, and gets one.
+// placesWaiting reports whether a VM lacks a host in a trial, and gets one.
 func (tx *tx) placesWaiting(before *logv1.VM) bool {
 	vm := tx.VMByUID(before.Uid)
 	if vm == nil || !record.NeedsHost(vm) {
@@ -148,8 +163,9 @@ func (tx *tx) placesWaiting(before *logv1.VM) bool {
 	return tx.VMByUID(before.Uid).GetPlacement() != nil
 }
 
-// replacesCopy reports whether a further host gets a copy in a trial that has fenced a host. volumes have a file on the fenced one.
-func (s *State) replacesCopy(trial *tx, node *logv1.Node, volumes []*logv1.ClusterVolume, silence int64) bool {
+// replacesCopy reports whether a further host gets a copy in a trial that has fenced a host, and none does in the
+// unfenced trial. volumes have a file on the fenced host.
+func (s *State) replacesCopy(trial, unfenced *tx, node *logv1.Node, volumes []*logv1.ClusterVolume, silence int64) bool {
 	// The absence of a writer is counted only after its fence, when a mirror has been promoted.
 	absence := int64(s.Settings().GetCopyAbsenceMs()) * record.Millisecond
 	if silence >= absence {
@@ -167,10 +183,17 @@ func (s *State) replacesCopy(trial *tx, node *logv1.Node, volumes []*logv1.Clust
 		})
 	}
 
+	// The two trials may choose different hosts for the same copy, so the hosts are not compared. If a volume needs
+	// one more copy than it gets without the fence, the next call shows that, after the leader has planned the first.
 	return slices.ContainsFunc(volumes, func(before *logv1.ClusterVolume) bool {
-		return slices.ContainsFunc(trial.Volume(before.Name).GetCopies(), func(c *logv1.VolumeCopy) bool {
-			return c.NodeId != before.NodeId && copies.On(before, c.NodeId) == nil
-		})
+		return trial.hasAddedCopy(before) && !unfenced.hasAddedCopy(before)
+	})
+}
+
+// hasAddedCopy reports whether a volume has a copy in a trial on a host that had no file of it before.
+func (tx *tx) hasAddedCopy(before *logv1.ClusterVolume) bool {
+	return slices.ContainsFunc(tx.Volume(before.Name).GetCopies(), func(c *logv1.VolumeCopy) bool {
+		return c.NodeId != before.NodeId && copies.On(before, c.NodeId) == nil
 	})
 }
 

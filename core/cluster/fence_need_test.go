@@ -186,6 +186,51 @@ func TestAbsentWriterOfStoppedVMAwaitsFenceWhenItIsToBeReplaced(t *testing.T) {
 	s.wantFenceAwaited("ant", absence, true)
 }
 
+// Seed 6024888: another host could just take a copy, and the leader tried the fence before its next RepairCopiesOp.
+func TestCopyThatIsDueAnywayDoesNotAwaitFence(t *testing.T) {
+	s := copiesScene(t)
+	absence := int64(s.Settings().CopyAbsenceMs) * record.Millisecond
+	s.accept(&logv1.PowerOp{Name: "db"})
+	s.observe("db", fields{"Phase": logv1.Phase_PHASE_STOPPED})
+	s.suspect("ant", true)
+
+	s.known.tampered = true
+	for _, volume := range []*logv1.ClusterVolume{s.Volume("data"), s.diskOf("db", "root")} {
+		volume = proto.CloneOf(volume)
+		volume.Spec.CopyCount = 3
+		s.lastTx().putRecord(volumeKey(volume.Name), volume)
+	}
+	s.wantFenceAwaited("ant", 0, false)
+
+	// The third copy needs no fence, but the replacement of the writer still does.
+	s.apply(s.DueRepairs(s.Meta().LoggedTime))
+	wantEqual(t, len(s.Volume("data").Copies), 2)
+	s.wantFenceAwaited("ant", 0, false)
+	s.wantFenceAwaited("ant", absence, true)
+}
+
+// The silent host has only a mirror of the VM's volume, and the leader tries the fence before its next PlaceOp.
+func TestVMThatGetsHostAnywayDoesNotAwaitFence(t *testing.T) {
+	s := copiesScene(t)
+	s.accept(&logv1.DeleteVMOp{Name: "db"})
+	s.observe("db", fields{"Removed": true})
+	s.suspect("bee", true)
+	s.accept(&logv1.CordonOp{Name: "ant", Cordoned: true})
+
+	spec := specWithDisks()
+	spec.Volumes = []*blixardv1.VolumeMount{{Volume: "data"}}
+	spec.Copies = 2
+	spec.OnHostLoss = 0
+	s.addVM("next", spec)
+	s.wantHost("next", "")
+
+	s.editNode("ant", fields{"Cordoned": false})
+	s.wantFenceAwaited("bee", 0, false)
+
+	s.apply(&logv1.PlaceOp{})
+	s.wantHost("next", "ant")
+}
+
 func TestWindowOfCompleteShutdownIgnoresLeasesOfVMs(t *testing.T) {
 	s := webScene(t, statelessSpec())
 	s.changeFacts("ant", fields{"Restarting": true})

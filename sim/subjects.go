@@ -264,6 +264,7 @@ func Imports(c *Config) {
 	mix := c.Mix
 	mix.Tenants = 0
 	mix.Importers = 1
+	mix.BackupRestores = true
 	mix.Think = chance.Pick(chance.Stream(c.Seed, "importers"), time.Second, 3*time.Second)
 	mix.Safety = 180 * time.Second
 	mix.BuildFails = 0.1

@@ -107,7 +107,7 @@ func TestLimitsOfShares(t *testing.T) {
 		{`{"hypervisor":"HYPERVISOR_CLOUD_HYPERVISOR",` + image + `,` + share(1) + `}`, ""},
 		{`{"hypervisor":"HYPERVISOR_FIRECRACKER",` + image + `,` + share(1) + `}`, "spec.shares"},
 		{`{"process":{"argv":["/bin/true"]},` + share(1) + `}`, "spec.shares"},
-		{`{"flake":{},` + share(1) + `}`, "spec.shares"},
+		{`{"flake":{"storePath":"/nix/store/a-runner"},` + share(1) + `}`, "spec.shares"},
 		{`{` + image + `,"shares":[{"tag":"a","source":"/srv"},{"tag":"a","source":"/srv/b"}]}`, "spec.shares[1].tag"},
 		{`{` + image + `,"shares":[{"tag":"a,b","source":"/srv"}]}`, "spec.shares[0].tag"},
 		{`{` + image + `,"shares":[{"tag":"a","source":"srv"}]}`, "spec.shares[0].source"},

@@ -384,7 +384,8 @@ func (ck *capacityChecker) runnableSpecs(state *cluster.State, vm *logv1.VM) []*
 		hasEnded := slices.ContainsFunc(ck.ended[vm.Uid], func(ended *logv1.VM) bool { return ended.SpecGeneration > generation })
 		mayRun := running != 0 && isRunningOrBetween && !hasEnded
 
-		isFallback := needsFallback && earlier.Runner != nil && holdsDisksOf(vm, earlier.Spec)
+		isFallback := needsFallback && earlier.Runner != nil && holdsDisksOf(vm, earlier.Spec) &&
+			hasSameImports(vm, earlier.Spec) && hasOnlyPathsOfLastBuild(state.History(vm.Name), earlier)
 		if isFallback {
 			needsFallback = false
 		}
@@ -393,6 +394,41 @@ func (ck *capacityChecker) runnableSpecs(state *cluster.State, vm *logv1.VM) []*
 		}
 	}
 	return specs
+}
+
+// hasSameImports reports whether an earlier spec has the imported disks of a VM, and none of their originals.
+// No earlier spec may start during an import.
+func hasSameImports(vm *logv1.VM, earlier *blixardv1.VMSpec) bool {
+	if len(vm.Importing) > 0 {
+		return false
+	}
+
+	for _, use := range bootspec.DataUses(earlier, nil) {
+		for _, imported := range vm.Spec.GetFlake().GetImports() {
+			if bootspec.Overlap(imported.Path, use.Path) {
+				return false
+			}
+		}
+	}
+
+	present := bootspec.Imports(vm.Spec)
+	isMissing := func(volume *blixardv1.MicrovmVolume) bool {
+		return bootspec.OriginOf(earlier, volume.Image).GetSource() != volume.Origin.Source
+	}
+	return len(present) == len(bootspec.Imports(earlier)) && !slices.ContainsFunc(present, isMissing)
+}
+
+// hasOnlyPathsOfLastBuild reports whether the newest built generation of a history has each host path of an earlier one.
+func hasOnlyPathsOfLastBuild(history []*logv1.Generation, earlier *logv1.Generation) bool {
+	var tracked []string
+	for _, generation := range history {
+		if generation.Runner != nil {
+			tracked = vmspec.DataPaths(generation.Spec, generation.Runner)
+		}
+	}
+
+	isUntracked := func(path string) bool { return !slices.Contains(tracked, path) }
+	return !slices.ContainsFunc(vmspec.DataPaths(earlier.Spec, earlier.Runner), isUntracked)
 }
 
 // holdsDisksOf reports whether a VM still holds each own disk of an earlier spec, without which that spec can't start.

@@ -12,17 +12,27 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/check/fit"
 	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/sim/world/newest"
 )
 
 // rootsChecker checks that the runner of every guest, including incoming ones, is in the Nix store and
 // has a GC root. The host needs the runner to stop the guest. It also checks that the cluster keeps each system that it can name.
 type rootsChecker struct {
 	// harmed has the paths of which a fault has destroyed a copy. The cluster may have released another one meanwhile.
+	// A path leaves the set when it has two true holders again.
 	harmed map[string]bool
+	// built has the derivations whose build the cluster has ever recorded.
+	built map[string]bool
+	// hasNewEntry is true from an entry until the next followed state.
+	hasNewEntry bool
 }
 
 func (ck *rootsChecker) subscribe(w *env) {
 	ck.harmed = map[string]bool{}
+	ck.built = map[string]bool{}
+	w.onGap(ck.loadBuilds)
+	w.onEntry(ck.onEntry)
+	on(w, func(e world.StateFollowed) { ck.onState(w, e) })
 	on(w, func(e world.RootsChanged) { w.checkRoots(e.Machine) })
 	on(w, func(e world.StoreLost) { maps.Copy(ck.harmed, e.Machine.Nix.Paths) })
 	on(w, func(e world.RootReleased) { ck.onRelease(w, e) })
@@ -59,6 +69,81 @@ func namedPaths(state *cluster.State, vm *logv1.VM) []string {
 	return paths
 }
 
+func (ck *rootsChecker) recordBuild(spec *blixardv1.VMSpec, runner *logv1.Runner) {
+	if derivation := spec.GetFlake().GetDerivation(); derivation != "" && runner != nil {
+		ck.built[derivation] = true
+	}
+}
+
+func (ck *rootsChecker) loadBuilds(state *cluster.State) {
+	state.VMs("", func(vm *logv1.VM) bool {
+		ck.recordBuild(vm.Spec, vm.Runner)
+		for _, earlier := range state.History(vm.Name) {
+			ck.recordBuild(earlier.Spec, earlier.Runner)
+		}
+		return true
+	})
+	for snapshot := range state.Snapshots {
+		ck.recordBuild(snapshot.Spec, snapshot.Runner)
+	}
+}
+
+func (ck *rootsChecker) onEntry(_ *env, latest *newest.State) {
+	ck.hasNewEntry = true
+	for _, change := range latest.ChangedVMs {
+		ck.recordBuild(change.New.GetSpec(), change.New.GetRunner())
+	}
+}
+
+// onState checks the state after the last entry of a step. The earlier entries of the step have no state of their own.
+func (ck *rootsChecker) onState(w *env, e world.StateFollowed) {
+	isAfterEntry := ck.hasNewEntry && !e.Gap && e.State.Revision() == w.Newest.Index
+	ck.hasNewEntry = false
+	if !isAfterEntry {
+		return
+	}
+
+	maps.DeleteFunc(ck.harmed, func(path string, _ bool) bool { return w.hasTwoTrueHolders(e.State, path) })
+	for _, change := range w.Newest.ChangedVMs {
+		for _, earlier := range e.State.History(change.Name) {
+			ck.recordBuild(earlier.Spec, earlier.Runner)
+		}
+
+		isNewSpec := change.Old.GetUid() != change.New.GetUid() || change.Old.GetSpecGeneration() != change.New.GetSpecGeneration()
+		if vm := e.State.VM(change.Name); vm != nil && isNewSpec {
+			w.checkRootAtSource(e.State, vm)
+		}
+	}
+}
+
+// hasTwoTrueHolders reports whether the state lists at least two holders of a path, and each of them keeps it.
+func (w *env) hasTwoTrueHolders(state *cluster.State, path string) bool {
+	holders := state.Holders(path)
+	isLacking := func(id uint64) bool {
+		machine := w.ByID(id)
+		return machine == nil || machine.Generation != w.Generation || !machine.Nix.IsKept(path)
+	}
+	return len(holders) >= 2 && !slices.ContainsFunc(holders, isLacking)
+}
+
+// checkRootAtSource checks that the source node of a new spec must keep the upload, which may be the only copy.
+func (w *env) checkRootAtSource(state *cluster.State, vm *logv1.VM) {
+	name := vm.Spec.GetFlake().GetSourceNode()
+	path := record.SourcePath(vm.Spec)
+	if name == "" || !record.IsKeepable(path) {
+		return
+	}
+	source := state.NodeByName(name)
+	if source.GetHost() == nil || !slices.Contains(namedPaths(state, vm), path) {
+		return
+	}
+
+	w.checks["roots"]++
+	if state.Root(source.Id, path) == nil && len(state.Holders(path)) < 2 {
+		w.FailRun(SystemsAreKept, "index %d: %s has a new spec from %s, which has no root for %s", state.Revision(), vm.Name, name, path)
+	}
+}
+
 // onRelease judges a release by the newest list. An older list may lack what was requested since.
 func (ck *rootsChecker) onRelease(w *env, e world.RootReleased) {
 	leader := w.Leader()
@@ -82,7 +167,7 @@ func (ck *rootsChecker) onRelease(w *env, e world.RootReleased) {
 		}
 
 		// A VM names a derivation again when it has lost its build.
-		wasNamed := vm.SpecRevision <= e.Revision && !strings.HasSuffix(e.Path, ".drv")
+		wasNamed := vm.SpecRevision <= e.Revision && !ck.built[e.Path]
 		if wasNamed && !isElsewhere && !ck.harmed[e.Path] {
 			w.FailRun(SystemsAreKept, "%s releases the last copy of %s, which %s names", e.Machine.Name, e.Path, vm.Name)
 		}
@@ -96,6 +181,7 @@ func mayBeStandby(node *logv1.Node) bool {
 }
 
 // systemMismatches describes the named paths that some host of a healed world keeps, but not each one that should.
+// A required host that has a path in its store must keep it, even if no other host does.
 func (w *env) systemMismatches(state *cluster.State) (why []string) {
 	if !w.isFullyHealed() {
 		return nil
@@ -113,7 +199,9 @@ func (w *env) systemMismatches(state *cluster.State) (why []string) {
 	require := func(owner, path string, required []uint64, least int) {
 		keepers := slices.DeleteFunc(slices.Clone(hosts), func(id uint64) bool { return !keeps(id, path) })
 		isLacking := func(id uint64) bool { return slices.Contains(hosts, id) && !keeps(id, path) }
-		if len(keepers) > 0 && (len(keepers) < least || slices.ContainsFunc(required, isLacking)) {
+		isUnrooted := func(id uint64) bool { return isLacking(id) && w.ByID(id) != nil && w.ByID(id).Nix.Paths[path] }
+		needsCopies := len(keepers) > 0 && (len(keepers) < least || slices.ContainsFunc(required, isLacking))
+		if needsCopies || (record.IsKeepable(path) && slices.ContainsFunc(required, isUnrooted)) {
 			why = append(why, fmt.Sprintf("%s names %s, which the nodes %v keep; want %v, and at least %d", owner, path, keepers, required, least))
 		}
 	}

@@ -71,6 +71,7 @@ func (ck *sharesChecker) recordStart(w *env, g *world.Guest) {
 			continue
 		}
 
+		delete(ck.seeks, vm.Uid)
 		if ck.startedWith[vm.Uid] == nil {
 			ck.startedWith[vm.Uid] = map[string]*world.Machine{}
 		}
@@ -160,6 +161,8 @@ func (ck *sharesChecker) followHosts(w *env, accepted *logv1.Command) {
 	}
 
 	for _, change := range latest.ChangedVMs {
+		checkAddedPaths(w, change, accepted)
+
 		vm := change.New
 		isDropped := func(dir string, _ *world.Machine) bool { return !slices.Contains(sharedDirectories(vm), dir) }
 		maps.DeleteFunc(ck.startedWith[change.Old.GetUid()], isDropped)
@@ -201,6 +204,23 @@ func (ck *sharesChecker) followHosts(w *env, accepted *logv1.Command) {
 		if !declaresShares(ck.declared[from.id], vm) || !declaresShares(ck.declared[to.id], vm) {
 			w.FailRun(KeepsShares, "index %d: %s has used %v on %s, and is placed on %s",
 				latest.Index, vm.Name, sharedDirectories(vm), from.machine.Name, to.machine.Name)
+		}
+	}
+}
+
+// checkAddedPaths checks that a path becomes an existing one only by a restore from a backup, or when the VM leaves the
+// host of its shares. Otherwise no host would create a new share.
+func checkAddedPaths(w *env, change newest.VMChange, accepted *logv1.Command) {
+	oldHost := change.Old.GetShareNodeId()
+	hasLeftHost := oldHost != 0 && oldHost != change.New.GetShareNodeId()
+	isRestored := slices.ContainsFunc(accepted.GetRestoreBackup().GetVms(), func(vm *logv1.RestoredVM) bool { return vm.Name == change.Name })
+	if hasLeftHost || isRestored {
+		return
+	}
+
+	for _, path := range change.New.GetExistingPaths() {
+		if !slices.Contains(change.Old.GetExistingPaths(), path) {
+			w.FailRun(hasShares, "index %d: %s gets the existing path %s without a restore or a change of its host", w.Newest.Index, change.Name, path)
 		}
 	}
 }

@@ -124,7 +124,10 @@ func (r *backupRestore) plan(saved savedVM) {
 func (r *backupRestore) restoredVM(saved *logv1.VM) *logv1.RestoredVM {
 	generation := proto.CloneOf(&logv1.Generation{Spec: saved.Spec, WrittenSpec: saved.WrittenSpec, Pins: saved.Pins})
 	vm := &logv1.RestoredVM{Name: saved.Name, Generation: generation, Project: saved.Project, Tags: saved.Tags, DesiredContainers: saved.DesiredContainers}
-	vm.ReuseOriginals = vmspec.DataPaths(saved.Spec, nil) // the user wants the VM as it was
+	vm.ExistingPaths = vmspec.DataPaths(saved.Spec, saved.Runner)
+	if r.choice.IntN(2) == 0 { // otherwise the state must refuse a share that has been imported since
+		vm.ReuseOriginals = vmspec.DataPaths(saved.Spec, nil)
+	}
 	if r.op.Temporary {
 		vm.Name = fmt.Sprint(generatedPrefix, "check-", r.session)
 	}

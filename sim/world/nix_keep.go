@@ -78,7 +78,8 @@ func (m *Machine) receiveUpload(path string) {
 }
 
 // uploadAgain is the user who deploys a flake again after the faults, because no host of the cluster keeps its system any
-// more, or ever had it. The checker roots requires that only a fault causes that.
+// more, or ever had it. That could hide a bug, so the checker roots requires that the source node of a new spec gets a
+// root, and that no host releases the last copy without a fault.
 func (m *Machine) uploadAgain(spec *blixardv1.VMSpec) {
 	w := m.w
 	flake := spec.GetFlake()

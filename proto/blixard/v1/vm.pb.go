@@ -2345,10 +2345,11 @@ func (x *InspectImportRequest) GetPath() string {
 	return ""
 }
 
-// InspectImportResponse is sent every second while the host reads the path. Only the last one is complete.
+// InspectImportResponse is sent every second while the host reads the path.
 type InspectImportResponse struct {
-	state    protoimpl.MessageState `protogen:"open.v1"`
-	Complete bool                   `protobuf:"varint,1,opt,name=complete,proto3" json:"complete,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Set only in the last response. The others show the progress.
+	Complete bool `protobuf:"varint,1,opt,name=complete,proto3" json:"complete,omitempty"`
 	// The name of the host.
 	Node string `protobuf:"bytes,2,opt,name=node,proto3" json:"node,omitempty"`
 	// The number of files and directories.

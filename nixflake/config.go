@@ -61,7 +61,7 @@ func IsHostPath(name, store string) bool {
 }
 
 // Record returns the message for a spec, or nil if c is nil. imports are those of the evaluation, and
-// provide the sizes of their volumes. An import whose path the VM no longer has is not an error: see UnusedImports.
+// provide the sizes of their volumes. An import whose path the VM no longer has is not an error.
 func (c *Config) Record(imports []*blixardv1.ImportedPath) (*blixardv1.MicrovmConfig, error) {
 	if c == nil && len(imports) > 0 {
 		return nil, CheckImport(nil, imports[0].Path)
@@ -189,16 +189,6 @@ func WhyNotImportable(m *blixardv1.MicrovmMount) string {
 		return "it is not a raw image"
 	}
 	return "of a reason that this version of Blixard does not know"
-}
-
-// UnusedImports returns the imports of a flake whose share or image the flake no longer has.
-func UnusedImports(flake *blixardv1.Flake) (unused []*blixardv1.ImportedPath) {
-	for _, imported := range flake.GetImports() {
-		if !isImported(flake.Config, path.Clean(imported.Path)) {
-			unused = append(unused, imported)
-		}
-	}
-	return unused
 }
 
 func isImported(config *blixardv1.MicrovmConfig, source string) bool {

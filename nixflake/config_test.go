@@ -119,18 +119,14 @@ func TestImportBecomesVolumeOrIsReported(t *testing.T) {
 		if volume.Image != "a.img" || volume.SizeMiB() != 2 || config.DiskMiB() != 2 || volume.Origin.MountPoint != "/var" || config.Stateless {
 			t.Errorf("got %v", config)
 		}
-		if unused := nixflake.UnusedImports(&blixardv1.Flake{Config: config, Imports: imports}); len(unused) > 0 {
-			t.Errorf("%v is unused", unused)
-		}
 		if err := nixflake.CheckImport(config, "/srv/a/"); err != nil {
 			t.Error(err)
 		}
 	})
 	t.Run("a share that the flake has dropped", func(t *testing.T) {
 		config, err := configs[1].Record(imports)
-		unused := nixflake.UnusedImports(&blixardv1.Flake{Config: config, Imports: imports})
-		if err != nil || len(config.Volumes) > 0 || len(unused) != 1 {
-			t.Errorf("%v: %v, and %v is unused", err, config, unused)
+		if err != nil || len(config.Volumes) > 0 {
+			t.Errorf("%v: %v", err, config)
 		}
 		wantError(t, nixflake.CheckImport(config, "/srv/a"), "not a share or an image")
 		wantError(t, nixflake.CheckImport(config, "/nix/store/"), "Nix store can't become a volume")

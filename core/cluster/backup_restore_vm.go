@@ -148,6 +148,10 @@ func (tx *tx) revertToSavedVM(restored *logv1.RestoredVM, saved *logv1.Generatio
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.RestoreOfOtherVM, old.Name)
 	}
 
+	if refusal := checkRestoreSparesImports(old, restored.Disks); refusal != nil {
+		return refusal
+	}
+
 	// Without this check, the next spec would be refused, with a reason that does not name the restore.
 	for _, disk := range restored.Disks {
 		staged := tx.VolumeByUID(disk.StagedUid)

@@ -30,7 +30,7 @@ func TestUnsupportedFeatureIsRefused(t *testing.T) {
 		`{"hypervisor":"HYPERVISOR_FIRECRACKER","nixos":{},"interfaces":[{"user":{}}],` + share + `}`: {"no support for shares in Firecracker", "use QEMU, or remove this from the spec"},
 		`{"hypervisor":"HYPERVISOR_QEMU","process":{"argv":["/bin/true"]}}`:                           {"QEMU can't run this kind of VM", "use process"},
 		`{"health":{"agent":{}},"process":{"argv":["/bin/true"]}}`:                                    {"no support for agent in process", "no hypervisor supports all parts of this spec: remove some"},
-		`{"hypervisor":"HYPERVISOR_PROCESS","flake":{"storePath":"/nix/store/runner"}}`:                            {"process can't run this kind of VM", "use QEMU, cloud-hypervisor or Firecracker"},
+		`{"hypervisor":"HYPERVISOR_PROCESS","flake":{"storePath":"/nix/store/runner"}}`:               {"process can't run this kind of VM", "use QEMU, cloud-hypervisor or Firecracker"},
 	} {
 		err := vmspec.ValidateVM("web", specOf(t, spec))
 		if err.GetMessage() != want[0] || err.GetAdvice() != want[1] {

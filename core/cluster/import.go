@@ -206,6 +206,18 @@ func (s *State) checkNotBeingImported(vm *logv1.VM, used string, host *logv1.Nod
 	return nil
 }
 
+// checkRestoreSparesImports refuses the restore of a disk that a VM is still importing. Until the import is complete, that
+// disk counts as a mere copy of its original, so a spec without the import would delete the restored data.
+func checkRestoreSparesImports(vm *logv1.VM, disks []*logv1.RestoredVolume) *logv1.Response {
+	for _, disk := range disks {
+		origin := bootspec.OriginOf(vm.Spec, disk.Name)
+		if origin != nil && slices.Contains(vm.Importing, origin.Source) {
+			return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.ImportUnderWay, vm.Name, origin.Source)
+		}
+	}
+	return nil
+}
+
 // deleteAbandonedImports deletes the volumes that old was importing and vm lacks, once vm is stored. A later import of
 // the same path gets a volume with another uid, so it never finds the files of this attempt.
 func (tx *tx) deleteAbandonedImports(vm, old *logv1.VM) {

@@ -231,22 +231,6 @@ func TestDirectoryIsTakenOverOnlyOnce(t *testing.T) {
 	s.accept(takeOver)
 }
 
-func TestOldestRecordWithoutAVMIsForgotten(t *testing.T) {
-	s := importedScene(t)
-	s.retention.Originals = 3
-	for _, name := range []string{"first", "second"} {
-		spec := withImports(sharingFlake("/srv/"+name), "/srv/"+name)
-		s.accept(&logv1.CreateVMOp{Name: name, Spec: spec, TakeOver: &logv1.TakeOver{Node: "n2"}})
-		s.observe(name, fields{"Phase": logv1.Phase_PHASE_BUILDING})
-		s.deleteAndAck(name)
-	}
-
-	want := []string{originalKey(etcShare, "n2"), originalKey(varShare, "n2"), originalKey("/srv/second", "n2")}
-	if got := s.idx.Originals.Keys(); !slices.Equal(got, want) {
-		t.Errorf("got %q, want %q", got, want)
-	}
-}
-
 // withUnusedImports returns a later version of db's flake, which has other shares than the imported ones.
 func withUnusedImports(sources ...string) *blixardv1.VMSpec {
 	spec := sharingFlake(sources...)
@@ -314,6 +298,26 @@ func TestFallbackCreatesNoShareOfARemovedHost(t *testing.T) {
 	wantValues(t, s.VM("db").ExistingPaths, etcShare, varShare)
 }
 
+func TestVMFromARemovedHostGetsAnOriginalOnlyByName(t *testing.T) {
+	s := importedScene(t)
+	s.accept(sharingOn(s, "n3", "other", varShare))
+	s.observe("other")
+
+	// Without Nix on n1, only the host of the original remains.
+	facts := clone(s.node("n1").Host.Facts)
+	facts.Nix = false
+	s.reportFrom("n1", &logv1.HostReportOp{Facts: facts})
+	s.fence("n3", epochFenced, epochFencedLong)
+	s.accept(&logv1.RemoveNodeOp{Name: "n3", Lost: true})
+
+	s.accept(&logv1.PowerOp{Name: "other", Run: true, Restart: true})
+	s.wantHost("other", "")
+
+	s.accept(&logv1.UpdateVMOp{Name: "other", Spec: sharingFlake(varShare), ReuseOriginals: []string{varShare}})
+	s.accept(&logv1.PowerOp{Name: "other", Run: true, Restart: true})
+	s.wantHost("other", "n2")
+}
+
 func TestDiskOfAnEarlierImportReturnsOnlyByName(t *testing.T) {
 	s := importedScene(t)
 	s.returnToShares()
@@ -362,6 +366,26 @@ func TestRestoredImportOutdatesItsOriginalAgain(t *testing.T) {
 
 	wantEqual(t, s.importRecord(varShare, "n2").GetVm(), "db")
 	s.refuseWith(&logv1.RollbackVMOp{Name: "db"}, "is out of date")
+}
+
+func TestDiskIsNotRestoredDuringItsImport(t *testing.T) {
+	s := dbWithSharesScene(t)
+	s.stopVM("db")
+	restore := staging{s, s.openSession()}
+	disk := restore.stage("n2", "etc.img", 16)
+	s.reconcileVolumes("n2")
+
+	// The import would continue for var.img, and a rollback would then delete the restored etc.img.
+	s.beginImports()
+	importing := s.VM("db")
+	vm := &logv1.RestoredVM{
+		Name:       "db",
+		Uid:        importing.Uid,
+		Generation: &logv1.Generation{Spec: clone(importing.Spec), WrittenSpec: clone(importing.WrittenSpec)},
+		Disks:      []*logv1.RestoredVolume{disk},
+	}
+	op := &logv1.RestoreBackupOp{Vms: []*logv1.RestoredVM{vm}}
+	s.refuse(restore.inSession(op), codePrecondition, text.ImportUnderWay, "db", etcShare)
 }
 
 func TestPermissionForAnOriginalEndsWithItsUse(t *testing.T) {

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/blixard/blixard/core/placement"
+	"github.com/blixard/blixard/core/schedule"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -112,6 +113,41 @@ func (s *State) findOriginal(used string, host *logv1.Node, isTakeOver bool) *lo
 		}
 	}
 	return nil
+}
+
+// originalsToAvoid returns the originals that a VM without a host for its shares must not get.
+//
+// checkOriginals sees only a path that is new in a spec, but an old path also leads to other files on another host. Suppose
+// that web has /srv/data on n2, and db imports /srv/data on n1. If n2 is removed, web seeks that path, and would find it on n1.
+func (s *State) originalsToAvoid(vm *logv1.VM) (list []schedule.Original) {
+	add := func(used, original string, host *logv1.Node) {
+		avoided := schedule.Original{Host: host.GetId(), Path: used}
+		inner := max(used, original) // one begins with the other
+		if host.GetHost().GetFacts() == nil || placement.UnsharedPath(host, []string{inner}) == "" {
+			avoided.SharedPath = inner
+		}
+		if !slices.Contains(list, avoided) {
+			list = append(list, avoided)
+		}
+	}
+
+	for _, used := range s.dataPaths(vm) {
+		for original, uid := range overlapping(&s.idx.PathImporters, used) {
+			if uid != vm.Uid {
+				add(used, original, s.Node(s.VMByUID(uid).ShareNodeId))
+			}
+		}
+
+		if slices.Contains(vm.ReusedOriginals, used) {
+			continue
+		}
+		for original, node := range overlapping(&s.idx.Originals, used) {
+			if !s.importRecord(original, node).TakeOver {
+				add(used, original, s.NodeByName(node))
+			}
+		}
+	}
+	return list
 }
 
 // addReusedOriginals adds the paths that a request names to those that vm may use, or returns a refusal.
@@ -272,28 +308,9 @@ func (tx *tx) recordOriginal(record *logv1.ImportRecord, vm *logv1.VM) {
 	if record.TakeOver && present != nil && !present.TakeOver {
 		return
 	}
-	if present == nil && tx.idx.Originals.Len() >= tx.retention.Originals {
-		tx.forgetOldestOriginal()
-	}
 
 	record.Vm = vm.Name
 	record.VmUid = vm.Uid
 	record.Time = tx.wallTime()
 	tx.putRecord(importKey(record), record)
-}
-
-// forgetOldestOriginal deletes the oldest record whose VM is gone, if there is one. The host still refuses the path.
-func (tx *tx) forgetOldestOriginal() {
-	var oldest *logv1.ImportRecord
-	ascendRecords(tx.State, importPrefix, "", func(record *logv1.ImportRecord) bool {
-		isOlder := oldest == nil || record.Time.GetSeconds() < oldest.Time.GetSeconds()
-		if isOlder && tx.VMByUID(record.VmUid) == nil {
-			oldest = record
-		}
-		return true
-	})
-
-	if oldest != nil {
-		tx.deleteRecord(importKey(oldest))
-	}
 }

@@ -131,7 +131,10 @@ func (s *State) restoreShares(vm *logv1.VM, restored *logv1.RestoredVM) {
 
 // checkExistingPaths refuses a list from a backup that no VM could have had.
 func checkExistingPaths(paths []string) *logv1.Response {
-	const maxPaths, maxLength = 1024, 4096
+	const (
+		maxPaths  = 1024
+		maxLength = 4096
+	)
 	isInvalid := func(path string) bool { return !strings.HasPrefix(path, "/") || len(path) > maxLength }
 	if len(paths) > maxPaths || slices.ContainsFunc(paths, isInvalid) {
 		return &logv1.Response{Error: text.Invalid("vms.existing_paths", text.RestoreMalformed)}
@@ -163,6 +166,8 @@ func (s *State) HostWithSharedPaths(spec *blixardv1.VMSpec, paths []string) *log
 // addShareNeeds restricts a VM to the hosts that have the directories which it has used.
 func (s *State) addShareNeeds(need *schedule.Requirements, vm *logv1.VM) {
 	if vm.ShareNodeId == 0 {
+		need.Originals = s.originalsToAvoid(vm)
+
 		// Any other first host would tie the VM, and its copies could never take over.
 		if vm.Spec.GetCopies() > 1 {
 			need.SharedPaths = vmspec.DataPaths(vm.Spec, nil)

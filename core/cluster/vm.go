@@ -382,7 +382,7 @@ func (tx *tx) powerVM(op *logv1.PowerOp) *logv1.Response {
 	}
 
 	var requests vmRequests
-	if op.Run {
+	if op.Run || op.Restart {
 		requests |= toStart
 	}
 	if op.Container != "" {

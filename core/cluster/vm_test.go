@@ -48,6 +48,14 @@ func TestCreateNeedsFreeNameAndThreeRenewalsInLease(t *testing.T) {
 	s.refuse(again, codeExists, text.VMStillDeleting, "web", text.DeletionWaitsForHost.With("ant"))
 }
 
+func TestRestartIsRefusedDuringDeletion(t *testing.T) {
+	s := webScene(t, statefulSpec())
+	s.accept(&logv1.DeleteVMOp{Name: "web"})
+	for _, run := range []bool{false, true} {
+		s.refuse(&logv1.PowerOp{Name: "web", Run: run, Restart: true}, codePrecondition, text.VMDeleting, "web")
+	}
+}
+
 func TestDeleteWaitsForHost(t *testing.T) {
 	s := webScene(t, statefulSpec())
 	s.accept(updateCmd("web", statefulSpec(fields{"Priority": 2})))

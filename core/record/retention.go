@@ -35,8 +35,6 @@ type Limits struct {
 	FloatingAddresses int
 	// Evictions limits the finished ones of Authority.evictions.
 	Evictions int
-	// Originals limits the records of imports. Those of existing VMs are kept beyond it.
-	Originals int
 	// BatchBytes limits the entries in one message of Raft, and those that one step applies. FlushBytes limits the
 	// changed records in one write, so that they don't delay the next append.
 	BatchBytes, FlushBytes int
@@ -66,7 +64,6 @@ func CurrentLimits() Limits {
 		OtherBoots:        cmp.Or(override.OtherBoots, 8),
 		FloatingAddresses: cmp.Or(override.FloatingAddresses, 64),
 		Evictions:         cmp.Or(override.Evictions, 16),
-		Originals:         cmp.Or(override.Originals, 4096),
 		BatchBytes:        cmp.Or(override.BatchBytes, 1<<20),
 		FlushBytes:        cmp.Or(override.FlushBytes, 256<<10),
 	}

@@ -46,6 +46,7 @@ const (
 	DiskFiles
 	Hung
 	UnsharedPath
+	HasOriginal
 )
 
 // Obstacle is one reason why a VM cannot go to a host.
@@ -66,6 +67,7 @@ type Obstacle struct {
 	//	Shares                        why the host has no shares
 	//	Folder       the directory    the allowed directories
 	//	UnsharedPath the path
+	//	HasOriginal  the path
 	//	Hypervisors                   the accepted hypervisors
 	//	KVM                           the hypervisor
 	//	Lacks        the capability   the hypervisor
@@ -127,6 +129,8 @@ func (o Obstacle) Text() string {
 		return text.HostSharesOther.With(o.Have, o.Want)
 	case UnsharedPath:
 		return text.HostPathNotShared.With(o.Want)
+	case HasOriginal:
+		return text.HostHasOriginal.With(o.Want)
 	case Elsewhere:
 		if o.Have == "" {
 			return text.NoInSyncCopy.With(o.Want)
@@ -251,6 +255,11 @@ func appendDataObstacles(to []Obstacle, h *Host, need *Requirements) []Obstacle 
 	for _, path := range need.SharedPaths {
 		if !bootspec.Within(path, h.SharedPaths) {
 			to = append(to, Obstacle{Kind: UnsharedPath, Want: path})
+		}
+	}
+	for _, original := range need.Originals {
+		if original.isOn(h) {
+			to = append(to, Obstacle{Kind: HasOriginal, Want: original.Path})
 		}
 	}
 	for _, l := range need.Local {

@@ -6,6 +6,8 @@ import (
 	"iter"
 	"maps"
 	"slices"
+
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // Resources is an amount of CPU, memory and disk space.
@@ -182,6 +184,8 @@ type Requirements struct {
 	Directories []string
 	// SharedPaths lists the paths that must be within Host.SharedPaths, because the VM has used them on such a host.
 	SharedPaths []string
+	// Originals lists the imported files that the paths of the VM must not lead to.
+	Originals []Original
 	// Ports lists the host ports that are forwarded to the VM.
 	Ports []Port
 	// Interfaces are the names of the interfaces that it creates on its host.
@@ -206,6 +210,21 @@ type Requirements struct {
 	// These fields cause no Obstacle. They only let package placement skip hosts that the caller would reject.
 	MigrationClasses []string // each is among the host's placement.MigrationClasses
 	AvoidedZones     []string
+}
+
+// Original is a share or an image of a host that a VM has imported into a disk, or is importing.
+type Original struct {
+	Host uint64 // 0 if the host was removed
+	// Path is the path with which the VM to be placed would reach the files.
+	Path string
+	// SharedPath is set if each host that has this path within Host.SharedPaths also has the files.
+	SharedPath string
+}
+
+// isOn reports whether a host has the files.
+func (o Original) isOn(h *Host) bool {
+	isShared := o.SharedPath != "" && bootspec.Within(o.SharedPath, h.SharedPaths)
+	return o.Host == h.ID || isShared
 }
 
 // Local is a disk or volume on a specific host.
@@ -279,6 +298,7 @@ func (n *Requirements) equalsInOtherFields(m *Requirements) bool {
 		slices.Equal(n.Interfaces, m.Interfaces) &&
 		slices.Equal(n.Networks, m.Networks) &&
 		slices.Equal(n.SharedPaths, m.SharedPaths) &&
+		slices.Equal(n.Originals, m.Originals) &&
 		slices.Equal(n.Links, m.Links)
 }
 

@@ -34,6 +34,8 @@ var (
 		"the newer data are in that disk or its backups; to use the outdated files anyway, add %[5]s")
 	OwnOriginalImported = define("OwnOriginalImported", "%[1]s is out of date, because the VM %[2]s has imported it into a disk",
 		"to return to the files from before the import, add %[3]s")
+	HostHasOriginal = define("HostHasOriginal",
+		"has files in %[1]s that an import replaces with a disk (after the import, 'blixard vm update VM --reuse-original %[1]s' accepts them)", "")
 	OriginalElsewhere = define("OriginalElsewhere", "the files of %[1]s from before the import are on %[2]s, and the VM %[3]s has left that host",
 		"move the VM back with 'blixard vm migrate %[3]s --offline --to %[2]s'")
 	OriginalWithoutDirectory = define("OriginalWithoutDirectory", "the VM %[2]s has no directory with the files of %[1]s from before the import",

@@ -88,3 +88,13 @@ func AddReusedOriginals(present, requested []string) ([]string, *logv1.Error) {
 	}
 	return all, nil
 }
+
+// UnusedImports returns the imports of a spec whose share or image the flake no longer has.
+func UnusedImports(spec *blixardv1.VMSpec) (unused []*blixardv1.ImportedPath) {
+	for _, imported := range spec.GetFlake().GetImports() {
+		if bootspec.OriginOf(spec, imported.Image) == nil {
+			unused = append(unused, imported)
+		}
+	}
+	return unused
+}

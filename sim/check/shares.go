@@ -212,6 +212,10 @@ func (ck *sharesChecker) followHosts(w *env, accepted *logv1.Command) {
 // host of its shares. Otherwise no host would create a new share.
 func checkAddedPaths(w *env, change newest.VMChange, accepted *logv1.Command) {
 	oldHost := change.Old.GetShareNodeId()
+	if change.Old == nil { // a request can name the first host, and the same entry can place the VM on another one
+		oldHost = accepted.GetCreateVm().GetShareNodeId()
+	}
+
 	hasLeftHost := oldHost != 0 && oldHost != change.New.GetShareNodeId()
 	isRestored := slices.ContainsFunc(accepted.GetRestoreBackup().GetVms(), func(vm *logv1.RestoredVM) bool { return vm.Name == change.Name })
 	if hasLeftHost || isRestored {

@@ -26,6 +26,7 @@ import (
 //   - A spec gets a new number exactly if it has changed or is rebuilt.
 //   - A VM keeps its pins until its build changes, and then gets those of the cluster.
 //   - A restart is pending only if the request or the spec asks for one, or an earlier request that has taken a disk or a secret.
+//   - A return to the original of an import always asks for a restart.
 //   - A running VM loses a disk or a secret only with a restart.
 //   - A revert gives the VM the guest of its snapshot, keeps its policies, and changes the spec only if that is needed.
 //   - A rollback creates no disk, and gives the VM none that is lost or on another host.
@@ -209,7 +210,7 @@ func (ck *updatesChecker) checkGeneration(request *specRequest) {
 	request.require(vm.SpecGeneration == old.SpecGeneration+1, asWritten, "a new spec lacks the next number")
 
 	// The restart of an earlier request may stay pending, if the new spec also lacks a disk or a secret of the running one.
-	isAsked := request.restarts || vm.Spec.OnUpdate == blixardv1.OnUpdate_ON_UPDATE_RESTART
+	isAsked := request.restarts || vm.Spec.OnUpdate == blixardv1.OnUpdate_ON_UPDATE_RESTART || returnsToNamedOriginal(old, vm)
 	takesAway := newest.TakesAway(ck.reportedSpec(old), vm.Spec)
 	mayStayPending := old.RestartWhenBuilt && (takesAway || bootspec.IsPod(vm.Spec)) // the jobs of a pod await that restart
 	if isAsked || !mayStayPending {
@@ -221,6 +222,17 @@ func (ck *updatesChecker) checkGeneration(request *specRequest) {
 
 	ck.replaceSpec(old, request.restored)
 	request.image().CheckKeptWritableLayers(ck.history[old.Uid])
+}
+
+// returnsToNamedOriginal reports whether vm uses a path that a user has named, in place of a disk that old has imported
+// from it. docs/spec/nixos-existing.md: "If that VM has imported the path, it restarts with the share".
+func returnsToNamedOriginal(old, vm *logv1.VM) bool {
+	uses := bootspec.DataUses(vm.Spec, nil)
+	return slices.ContainsFunc(bootspec.Imports(old.Spec), func(volume *blixardv1.MicrovmVolume) bool {
+		original := volume.Origin.Source
+		isImported := !slices.Contains(old.Importing, original)
+		return isImported && slices.Contains(vm.ReusedOriginals, original) && bootspec.HasPath(uses, original)
+	})
 }
 
 // checkRevert checks the spec of a VM after a revert to a snapshot.

@@ -14,7 +14,10 @@ func TestEachNameOfAnOriginalIsChecked(t *testing.T) {
 	}
 	nixos := &blixardv1.VMSpec{Source: &blixardv1.VMSpec_Nixos{Nixos: &blixardv1.Nixos{}}, Service: "shop/db"}
 
-	const own, db = "/var/lib/microvms/db-1", "/var/lib/microvms/db"
+	const (
+		own = "/var/lib/microvms/db-1"
+		db  = "/var/lib/microvms/db"
+	)
 	for name, test := range map[string]struct {
 		spec     *blixardv1.VMSpec
 		original string

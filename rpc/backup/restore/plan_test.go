@@ -334,11 +334,11 @@ func TestDuplicateGetsNothingThatItsOriginalUses(t *testing.T) {
 
 func TestIsolationRefusesWhatReachesOutside(t *testing.T) {
 	flake := func(config string) string {
-		return `flake { ref: "github:me/infra" config { hypervisor: HYPERVISOR_QEMU vcpus: 1 memory_bytes: 0x10000000 ` + config + ` } }`
+		return `flake { store_path: "/nix/store/a-runner" config { hypervisor: HYPERVISOR_QEMU vcpus: 1 memory_bytes: 0x10000000 ` + config + ` } }`
 	}
 	for why, spec := range map[string]string{
 		"a process of its host":       `process { argv: "/bin/true" }`,
-		"are not known":               `flake { ref: "github:me/infra" }`,
+		"are not known":               `flake { store_path: "/nix/store/a-runner" }`,
 		"its own network interfaces":  flake(`has_interfaces: true`),
 		"forwards ports":              flake(`ports { host_port: 8080 guest_port: 80 }`),
 		"uses /srv/data on its host":  flake(`mounts {source: "/srv/data"}`),

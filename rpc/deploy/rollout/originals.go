@@ -3,7 +3,7 @@ package rollout
 import (
 	"slices"
 
-	"github.com/blixard/blixard/nixflake"
+	"github.com/blixard/blixard/core/vmspec"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/bootspec"
 )
@@ -26,7 +26,7 @@ func (p *Plan) checkImports(c *Change) error {
 			"%s has imported %s into a disk, which would be empty for the replica %s", c.group.Name, imports[0].Origin.Source, c.Name)
 	}
 
-	unused := nixflake.UnusedImports(c.Spec.GetFlake())
+	unused := vmspec.UnusedImports(c.Spec)
 	for _, volume := range bootspec.Imports(c.Before.GetSpec()) {
 		original := volume.Origin.Source
 		switch {

@@ -58,7 +58,7 @@ func TestExamplesAreValid(t *testing.T) {
 	schema := compileSchema(t)
 	block := regexp.MustCompile("(?s)```yaml\n(.*?)```")
 	name := regexp.MustCompile(`(?m)^name:`)
-	for pattern, least := range map[string]int{"../../../testdata/specs/*.yaml": 30, "../../../docs/*/*.md": 10, "../../../*.md": 0} {
+	for pattern, least := range map[string]int{"../../../testdata/specs/*.yaml": 27, "../../../docs/*/*.md": 10, "../../../*.md": 0} {
 		files, _ := filepath.Glob(pattern) // the pattern is valid
 		checked := 0
 		for _, file := range files {

@@ -168,7 +168,11 @@ func (in *inspection) measure(f *file) error {
 
 // checkAttributesFit returns an error unless ext4 can store the extended attributes of one file, which share a block.
 func checkAttributesFit(extended []extendedAttribute) error {
-	const headerBytes, entryBytes, alignment = 36, 16, 4
+	const (
+		headerBytes = 36
+		entryBytes  = 16
+		alignment   = 4
+	)
 
 	total := int64(headerBytes)
 	for _, attribute := range extended {

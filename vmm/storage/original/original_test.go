@@ -295,7 +295,7 @@ func TestInspectionFindsOtherUsers(t *testing.T) {
 			check(os.WriteFile(dir+"/sub/sleep", must(os.ReadFile(cmd.Path)), 0o700))
 			use(cmd, dir)
 			check(cmd.Start())
-			defer func() { _, _ = cmd.Process.Kill(), cmd.Wait() }()
+			defer func() { _ = errors.Join(cmd.Process.Kill(), cmd.Wait()) }()
 
 			if inUse := must(Inspect(t.Context(), dir, Options{})).InUse; !strings.Contains(inUse, fmt.Sprint("process ", cmd.Process.Pid)) {
 				t.Errorf("got %q", inUse)

@@ -109,7 +109,10 @@ func (c *unshareCmd) importPaths(cli *cmdclient.Client, vm *blixardv1.VM, paths 
 		return err
 	}
 
-	const validateOnly, restart = true, true
+	const (
+		validateOnly = true
+		restart      = true
+	)
 	valid, err := update(cli, "", d, validateOnly, restart)
 	if err != nil {
 		return err

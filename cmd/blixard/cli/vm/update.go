@@ -15,7 +15,6 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/core/access"
 	"github.com/blixard/blixard/core/vmspec"
-	"github.com/blixard/blixard/nixflake"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm/bootspec"
@@ -282,7 +281,7 @@ func warnAboutNewKill(cli *cmdclient.Client, old, vm *blixardv1.VM) {
 
 // warnAboutUnusedImports warns if the flake of a draft has dropped the path of a disk that the VM has imported.
 func warnAboutUnusedImports(cli *cmdclient.Client, d *draft.VM) {
-	for _, unused := range nixflake.UnusedImports(d.Spec.GetFlake()) {
+	for _, unused := range vmspec.UnusedImports(d.Spec) {
 		if importedDisk(d.Existing.GetSpec(), unused.Path) != nil {
 			fmt.Fprintf(cli.Err, "Warning: %s no longer gets its disk %s, because the flake has dropped %s. The disk is kept, and returns with that path.\n",
 				d.Name, output.OneLine(unused.Image), output.OneLine(unused.Path))

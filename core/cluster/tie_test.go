@@ -62,7 +62,8 @@ func (s *scene) wantCopyHosts(want ...string) {
 	for _, id := range copies.InSyncHosts(s.diskOf("db", "root")) {
 		got = append(got, s.nameOf(id))
 	}
-	if slices.Sort(got); !slices.Equal(got, want) {
+	slices.Sort(got)
+	if !slices.Equal(got, want) {
 		s.t.Fatalf("the in-sync copies are on %v, want %v", got, want)
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/vmm/storage/ext4"
 	"github.com/blixard/blixard/vmm/testtier"
 )
 
@@ -21,6 +22,12 @@ func (c *microvmHosts) flakeWithState(version string) (flake, data string) {
 			{ tag = "keys"; proto = "9p"; source = "%[1]s/keys"; mountPoint = "/keys"; readOnly = true; } ];
 		volumes = [ { image = "%[1]s/raw.img"; size = 1; fsType = "raw"; } ]; }; };`, data)
 	return c.projectFlake(db, "boots=no", ": "+version), data
+}
+
+func skipUnlessCanImport(t testing.TB) {
+	if err := ext4.CheckCanFill(); err != nil {
+		t.Skip(err)
+	}
 }
 
 func (c *microvmHosts) putState() {
@@ -37,6 +44,7 @@ func (c *microvmHosts) wantImported(t *testing.T, image, path, want string) {
 }
 
 func TestUnshareTurnsSharesAndImagesIntoDisks(t *testing.T) {
+	skipUnlessCanImport(t)
 	t.Parallel()
 	c := startMicrovmHosts(t, 1)
 	c.putState()
@@ -93,10 +101,10 @@ func TestUnshareTurnsSharesAndImagesIntoDisks(t *testing.T) {
 	alias := c.flakeWithShare("microvms/alias")
 	c.Fails(failure.ExitError, []string{"out of date", "blixard vm update db --reuse-original"}, "vm", "create", "db", "--flake", alias+"#db")
 	c.Must("vm", "update", "db", "--reuse-original", c.root+"/microvms/alias")
-	c.Must("vm", "restart", "db")
 }
 
 func TestTakeOverImportsChosenShares(t *testing.T) {
+	skipUnlessCanImport(t)
 	t.Parallel()
 	c := startMicrovmHosts(t, 2)
 	c.put("microvms/db/key", "of preStart")
@@ -127,6 +135,7 @@ func TestTakeOverImportsChosenShares(t *testing.T) {
 }
 
 func TestFailedImportReturnsToTheShares(t *testing.T) {
+	skipUnlessCanImport(t)
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	c := startMicrovmHosts(t, 1)
@@ -149,6 +158,7 @@ func TestFailedImportReturnsToTheShares(t *testing.T) {
 }
 
 func TestUnshareOfARelativeShare(t *testing.T) {
+	skipUnlessCanImport(t)
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	c := startMicrovmHosts(t, 1)
@@ -162,6 +172,7 @@ func TestUnshareOfARelativeShare(t *testing.T) {
 }
 
 func TestGuestKeepsItsFilesThroughUnshareAndAMove(t *testing.T) {
+	skipUnlessCanImport(t)
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	c := startMicrovmHosts(t, 3)

@@ -65,7 +65,7 @@ var partlyPredicted = []*text.Template{
 
 // busyRefusals has the reasons with which an operation under way excludes other requests (core/cluster/busy.go).
 var busyRefusals = []*text.Template{
-	text.VMDeleting, text.VMRestoring, text.VMSnapshotting, text.VMMoving, text.VMMoveIsEnding, text.VMLeaving,
+	text.VMDeleting, text.VMRestoring, text.VMSnapshotting, text.VMImporting, text.VMMoving, text.VMMoveIsEnding, text.VMLeaving,
 }
 
 func hasReasonIn(err *logv1.Error, reasons []*text.Template) bool {
@@ -103,7 +103,7 @@ func Check(before newest.Records, cmd *logv1.Command, err *logv1.Error) (promise
 // stopsOrDeletesVM reports whether a command stops a whole VM, or deletes one.
 func stopsOrDeletesVM(cmd *logv1.Command) bool {
 	if power := cmd.GetPower(); power != nil {
-		return !power.Run && power.Container == ""
+		return !power.Run && !power.Restart && power.Container == ""
 	}
 	return cmd.GetDeleteVm() != nil
 }

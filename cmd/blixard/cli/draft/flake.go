@@ -294,7 +294,7 @@ func (f *Flake) deliver(cli *cmdclient.Client, name, derivation string, spec *bl
 		if err != nil {
 			return "", fmt.Errorf("create a directory for the build of %s: %w", name, err)
 		}
-		defer os.RemoveAll(roots)
+		defer func() { _ = os.RemoveAll(roots) }() // a link that remains only delays a garbage collection
 
 		cli.RenewTimeout(cmdclient.BuildTimeout)
 		if err := eval.Local(f.nix).Build(cli.Context(), name, derivation, filepath.Join(roots, "result"), cli.Err); err != nil {

@@ -74,7 +74,7 @@ func (im Importer) inspect(cli *cmdclient.Client, original string) (*blixardv1.I
 	cli.ExtendTimeout(cmdclient.BuildTimeout)
 	progress := cli.NewProgress()
 	defer progress.Clear()
-	progress.Set("checking " + output.OneLine(original))
+	progress.Set("checking %s", output.OneLine(original))
 
 	stream, err := cli.API.VM.InspectImport(cli.Context(), &blixardv1.InspectImportRequest{Name: im.Name, TakeOver: im.TakeOver, Path: original})
 	if err != nil {
@@ -87,7 +87,7 @@ func (im Importer) inspect(cli *cmdclient.Client, original string) (*blixardv1.I
 		if survey.Complete {
 			return survey, nil
 		}
-		progress.Set(fmt.Sprintf("checking %s: %d files, %s", output.OneLine(original), survey.FileCount, output.Bytes(survey.DataBytes)))
+		progress.Set("checking %s: %d files, %s", output.OneLine(original), survey.FileCount, output.Bytes(survey.DataBytes))
 	}
 	return nil, cmp.Or(stream.Err(), errors.New("the answer of the host has ended early"))
 }

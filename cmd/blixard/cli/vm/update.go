@@ -334,6 +334,12 @@ func update(cli *cmdclient.Client, requestID string, d *draft.VM, validateOnly, 
 	}
 
 	reportUpdate(cli, d, vm, validateOnly)
+
+	// The permission is not a new spec, so the host would try again only after its delay, and a wait would end with the old refusal.
+	hasFailed := vmview.ShouldRun(vm) && vm.Status.GetPhase() == blixardv1.VMPhase_VM_PHASE_FAILED
+	if hasFailed && len(d.ReuseOriginals) > 0 && !validateOnly {
+		return cli.API.VM.RestartVM(cli.Context(), &blixardv1.RestartVMRequest{Name: vm.Name, Uid: vm.Uid})
+	}
 	return vm, nil
 }
 

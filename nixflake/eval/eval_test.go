@@ -353,6 +353,24 @@ func TestBrokenConfigurationsAreToldFromVMs(t *testing.T) {
 	}
 }
 
+func TestShadowedVMOfAHostIsReported(t *testing.T) {
+	m := newMachine(t)
+	m.commitFlake(`nixosConfigurations = { web = vm 1; host.config.microvm.vms.web.config = vm 2; };`)
+
+	vms := m.plan(m.repo).VMs
+	if len(vms) != 1 || !slices.Equal(vms[0].Ignored, []string{"microvm.vms.web.config"}) {
+		t.Errorf("got %v", vms)
+	}
+}
+
+func TestVMOfABrokenHostGetsTheErrorOfNix(t *testing.T) {
+	m := newMachine(t)
+	m.commitFlake(`blixard.vms.web.priority = 5; nixosConfigurations.host = throw "a missing file";`)
+
+	_, err := m.evaluate(m.repo, &blixardv1.EvaluateFlakeRequest{})
+	wantError(t, err, "a missing file")
+}
+
 func TestNixConfigIsReportedAndNotApplied(t *testing.T) {
 	for name, acceptance := range map[string]string{
 		"nix.conf":       `printf '%s\n' 'experimental-features = flakes' 'accept-flake-config = true' >../nix.conf`,

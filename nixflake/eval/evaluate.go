@@ -244,10 +244,16 @@ func (e *evaluation) addVMsAt(ctx context.Context, result *Result, paths map[str
 
 	vms, err := each(ctx, selected, func(ctx context.Context, name string) (*blixardv1.FlakeVM, error) {
 		_, vm, err := e.describe(ctx, name, paths[name])
-		if vm == nil && err == nil {
-			return nil, e.notFound(name)
+		if vm != nil || err != nil {
+			return vm, err
 		}
-		return vm, err
+
+		// blixard.vms has only the options of this VM, and a broken host may have the rest.
+		broken := result.Summary.Broken
+		if i := slices.IndexFunc(broken, (*blixardv1.BrokenConfiguration).GetMayHaveVms); i >= 0 {
+			return nil, errors.New(broken[i].Error)
+		}
+		return nil, e.notFound(name)
 	})
 	result.VMs = append(result.VMs, vms...)
 	return err

@@ -40,10 +40,13 @@ let
     (when (entry.updateFlake or null != null) "updateFlake")
   ]);
 
+  # If nixosConfigurations has a VM with the same name, that one is deployed.
+  shadowedIn = name: entry: when (configurations ? ${name} && entry.config or null != null) "microvm.vms.${name}.config";
+
   kindOf = configuration: {
     isGuest = isGuest configuration;
     hosted = attrNames (hostedBy configuration);
-    ignored = mapAttrs ignoredIn (hostedBy configuration);
+    ignored = mapAttrs (name: entry: ignoredIn name entry ++ shadowedIn name entry) (hostedBy configuration);
   };
 in
 {

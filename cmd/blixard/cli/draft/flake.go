@@ -85,18 +85,18 @@ func (f *Flake) Warn(cli *cmdclient.Client, format string, args ...any) {
 	}
 }
 
-// WarnAboutVM prints what Nix and Blixard have found in a VM that is new or gets another system. existing may be nil.
+// WarnAboutVM prints the settings of a VM that Blixard ignores, and the warnings of Nix for a new system. existing may be nil.
 func (f *Flake) WarnAboutVM(cli *cmdclient.Client, vm *blixardv1.FlakeVM, existing *blixardv1.VM, takesOver bool) {
-	if existing.GetSpec().GetFlake().GetStorePath() == vm.Spec.GetFlake().GetStorePath() {
-		return
-	}
-
 	for _, setting := range vm.Ignored {
 		// A take-over requires that the host module of microvm.nix no longer starts the VM.
 		isExpected := strings.HasSuffix(setting, ".autostart") && (takesOver || existing != nil)
 		if !isExpected {
 			f.Warn(cli, "Blixard does not apply %s, which concerns the host module of microvm.nix.", setting)
 		}
+	}
+
+	if existing.GetSpec().GetFlake().GetStorePath() == vm.Spec.GetFlake().GetStorePath() {
+		return
 	}
 	for _, warning := range vm.Warnings {
 		f.Warn(cli, "%s: %s", vm.Name, warning)

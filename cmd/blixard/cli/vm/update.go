@@ -171,7 +171,9 @@ func (c *updateCmd) updateAll(cli *cmdclient.Client, drafts []*draft.VM) error {
 
 		oldCopyCount := byName[vm.Name].Existing.GetEffectiveSpec().GetCopies()
 		changesCopyCount := c.Copies != nil || vm.GetEffectiveSpec().GetCopies() != oldCopyCount
-		if !changesCopyCount {
+
+		// Another host must also get a new system.
+		if !changesCopyCount && !vmspec.NixBuilt(vm.GetEffectiveSpec()) {
 			return upToDate(vm)
 		}
 		return untilCopied(cli, vm, upToDate(vm)...)

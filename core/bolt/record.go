@@ -9,7 +9,7 @@ import (
 
 const (
 	// version is the format that this program writes and reads: see docs/dev/compatibility.md.
-	version = 13
+	version = 14
 	// crcLen is the length of the checksum after every value.
 	crcLen = 4
 	// ownTable is the table byte in the checksums of our own bucket.

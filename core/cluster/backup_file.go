@@ -24,11 +24,11 @@ import (
 //
 // Messages are length-delimited. A backup contains the records of VMs, but not their disks or
 // memory.
-const BackupMagic = "blixard backup 8\n"
+const BackupMagic = "blixard backup 9\n"
 
 // BackupFormat is the number in BackupMagic. It also covers the manifests in a repository, which contain records
 // of the state: see docs/dev/compatibility.md.
-const BackupFormat = 8
+const BackupFormat = 9
 
 // ErrOlderBackup means that a backup has a format that this version no longer reads.
 var ErrOlderBackup = errors.New("the backup was written by an older version of Blixard")

@@ -192,7 +192,7 @@ func flakeVM(uid string, generation uint32) *logv1.Assignment {
 		Uid: uid, Name: "web", Incarnation: &logv1.Incarnation{Generation: 1, Index: 7}, RunGeneration: 1, SpecGeneration: generation,
 		Lease: logv1.LeaseClass_LEASE_CLASS_NONE, Hypervisor: blixardv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR,
 		Spec: &blixardv1.VMSpec{Source: &blixardv1.VMSpec_Flake{Flake: &blixardv1.Flake{
-			Ref: "github:me/infra", Attribute: fmt.Sprint("v", generation)}}},
+			Derivation: fmt.Sprint("v", generation)}}},
 	}
 }
 
@@ -358,7 +358,7 @@ func TestSlowBuildBlocksNoAction(t *testing.T) {
 	ended := make(chan string, 10)
 	s.mu.Lock()
 	s.before = func(ctx context.Context, o nix.Request) error {
-		began <- o.Files[0].Text
+		began <- o.Derivation
 		fmt.Fprintln(o.Log, "hard at work")
 		<-ctx.Done()
 		time.Sleep(100 * time.Millisecond) // a build may be slow to cancel
@@ -389,7 +389,7 @@ func TestSlowBuildBlocksNoAction(t *testing.T) {
 		t.Errorf("%+v", d)
 	}
 	<-ended
-	if text := <-began; !strings.Contains(text, `"v3"`) {
+	if text := <-began; text != "v3" {
 		t.Errorf("builds %s", text)
 	}
 	b.must(vmm.Stop, i, nil)
@@ -463,8 +463,8 @@ func TestKillCancelsBuildAndStart(t *testing.T) {
 	began := make(chan string, 10)
 	s.mu.Lock()
 	s.before = func(ctx context.Context, o nix.Request) error {
-		if !strings.Contains(o.Files[0].Text, `"v9"`) {
-			began <- o.Files[0].Text
+		if o.Derivation != "v9" {
+			began <- o.Derivation
 			<-ctx.Done()
 		}
 		return ctx.Err()
@@ -510,6 +510,7 @@ func TestFreshBuildIsNotRepeated(t *testing.T) {
 	s.useDefaultScripts(filepath.Join(t.TempDir(), "tap"))
 	i := newInstance("1-1", 1)
 	a := flakeVM("1-1", 2)
+	a.Spec = &blixardv1.VMSpec{Source: &blixardv1.VMSpec_Nixos{Nixos: &blixardv1.Nixos{}}} // a flake has no fresh builds
 	a.Fresh = true
 	s.before = func(_ context.Context, o nix.Request) error {
 		if o.Fresh {

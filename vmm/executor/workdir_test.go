@@ -156,6 +156,8 @@ func TestMissingImageOfTheHostIsNoticedWithoutTheRecordOfTheVM(t *testing.T) {
 	t.Parallel()
 	image := filepath.Join(t.TempDir(), "db.img")
 	r := newMarkingRunner(t, "", image)
+	r.cfg.AllowPaths = []string{filepath.Dir(image)}
+	r.reopenHost()
 	a := flakeWith(&blixardv1.MicrovmConfig{Mounts: []*blixardv1.MicrovmMount{{Source: image, Kind: blixardv1.MountKind_MOUNT_KIND_IMAGE}}})
 	r.wantMarks(a, image, "1")
 

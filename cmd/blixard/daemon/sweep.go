@@ -7,7 +7,7 @@ import "github.com/blixard/blixard/vmm/durable"
 var sweptDirs = []string{
 	".",
 	"tls",
-	"nix/runners/*",
+	"nix/roots/*",
 	hostDir,
 	hostDir + "/paths",
 	hostDir + "/vms/*",

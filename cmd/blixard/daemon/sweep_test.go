@@ -28,7 +28,7 @@ func TestStartDeletesOnlyAbandonedTemporaryFiles(t *testing.T) {
 		"host/vms/a":       false,
 		"host/vms/a/disks": false,
 		"host/volumes/a":   false,
-		"nix/runners/1":    false,
+		"nix/roots/1":      false,
 
 		// Guests choose the names in these directories.
 		"host/vms/a/vm":        true,

@@ -62,10 +62,6 @@ func TestClientWithoutHost(t *testing.T) {
 		newUser(t).Fails(failure.ExitNotRun, []string{"no cluster is selected", "blixard login"}, "run", "debian:12")
 	})
 
-	t.Run("a local build of a flake needs Linux", func(t *testing.T) {
-		newUser(t).Fails(failure.ExitError, []string{"--build-here needs Linux"}, "deploy", "--build-here", "github:example/shop")
-	})
-
 	t.Run("a user logs in and deploys", func(t *testing.T) {
 		c := startCluster(t, 1)
 		user := newUser(t)

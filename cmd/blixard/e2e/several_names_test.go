@@ -26,7 +26,7 @@ func TestCommandsOfSeveralNamesPrintOneTable(t *testing.T) {
 	tested := map[string]bool{
 		// These commands only read, or need other kinds of VMs.
 		"node stats": true, "vm build": true, "snapshot delete": true, "disk delete": true, "volume inspect": true,
-		"node label": true, "network allow": true, "node accept-address": true, // take one name, and several values
+		"node label": true, "network allow": true, "node accept-address": true, "vm unshare": true, // take one name, and several values
 		"address add": true, "address update": true, "address delete": true, // need hosts with a LAN
 		"image rm": true, "image delete": true, // print the lines of Docker
 		"cluster accept-disks": true, // needs a restored cluster

@@ -23,6 +23,14 @@ func (c *Cmd) flakeOptions() draft.FlakeOptions {
 // readFlake evaluates a flake, and sets the project of its source.
 func (c *Cmd) readFlake(cli *cmdclient.Client, src *source) error {
 	flake := draft.NewFlake(src.flake, c.flakeOptions())
+
+	// Nix copies the flake to its store, which is of no use if no host can build it.
+	if c.usesServices() {
+		if _, err := flake.System(cli, c.Require); err != nil {
+			return err
+		}
+	}
+
 	named, err := flake.Evaluate(cli, &blixardv1.EvaluateFlakeRequest{Require: c.Require, OnlySummary: true})
 	if err != nil {
 		return err

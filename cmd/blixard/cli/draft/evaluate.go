@@ -16,6 +16,7 @@ import (
 	"github.com/blixard/blixard/core/vmspec"
 	"github.com/blixard/blixard/nixflake"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/deploy/rollout"
 	"github.com/blixard/blixard/rpc/resource"
 	"github.com/blixard/blixard/vmm/bootspec"
@@ -43,11 +44,6 @@ func (d *VM) provideFlake(cli *cmdclient.Client) error {
 	flake := d.Spec.GetFlake()
 	if d.Existing == nil {
 		return d.Flake.Provide(cli, d.Name, d.Spec, []string{d.expectedHost(cli)})
-	}
-
-	// The server rejects a change of the kind of VM.
-	if !vmspec.NixBuilt(d.Existing.Spec) {
-		return nil
 	}
 
 	// With the old origin, an update that changes nothing else makes no generation.
@@ -130,6 +126,11 @@ func (d *VM) needsEvaluation() bool {
 
 // checkFlake finds the mistakes that show before the evaluation, and returns the reference with an absolute path.
 func (d *VM) checkFlake() (string, error) {
+	// The server would refuse this too, but only after the evaluation.
+	if d.Existing != nil && !vmspec.NixBuilt(d.Existing.Spec) {
+		return "", d.Locate(apierr.PublicDetail(text.Invalid("spec", text.KindChanged)))
+	}
+
 	flake := d.Spec.GetFlake()
 	flake.StorePath = ""
 	flake.Config = nil

@@ -45,7 +45,7 @@ func restartWithoutShare(s *sim.Story) {
 	s.MustDo(client.Create, "a", spec)
 	_, host := s.AwaitRunning("a")
 
-	s.Inject(fault.Isolate{Node: host.Number(), For: time.Hour})
+	s.Inject(fault.Isolate{Node: host.Number(), For: 2 * time.Minute})
 	awaitSuspect(s, host)
 	s.Submit(client.RemoveLostNode, host.Name, nil)
 	s.Until("the VM is released", 10*time.Minute, func() bool { return s.Newest.VMs["a"].Placement == nil })

@@ -263,7 +263,7 @@ var checkerBugs = []Mutant{
 	{Name: "ShareLeavesItsHost", What: "a VM continues with the same path on another host", Caught: []string{check.KeepsShares}, Story: moveWithShares},
 	{
 		Name: "LostShareIsCreated", What: "a VM starts with an empty directory after the removal of its host",
-		Caught: []string{check.CreatesNoUsedShare}, Story: restartWithoutShare,
+		Caught: []string{check.CreatesNoUsedShare}, Story: restartWithoutShare, Config: earlyFence,
 	},
 	// shims
 	{Name: "RebindToAnyPage", What: "a shim moves its timer to the lease page of another host", Caught: []string{check.ShimRules}},

@@ -3,8 +3,6 @@ package eval
 import (
 	"context"
 	"fmt"
-	"maps"
-	"slices"
 	"strings"
 
 	"github.com/blixard/blixard/nixflake"
@@ -118,15 +116,8 @@ func (d *describedVM) record(name, key string, flake *blixardv1.Flake) (*blixard
 		Ignored:     d.Ignored,
 		Warnings:    d.Warnings,
 	}
-	for _, option := range slices.Sorted(maps.Keys(d.Options)) {
-		value := d.Options[option]
-		path := "blixard.vms." + key + "." + option
-		if err := setOption(vm, option, value); err != nil {
-			return nil, &Error{What: fmt.Sprintf("%s: %v", path, err), Next: "correct the flake"}
-		}
-		if value != nil {
-			vm.Options = append(vm.Options, path)
-		}
+	if err := setOptions(vm, option{path: "blixard.vms." + key, value: d.Options}); err != nil {
+		return nil, err
 	}
 	if d.Derivation == "" {
 		return vm, nil

@@ -12,6 +12,9 @@ import (
 	"sync"
 	"testing"
 
+	"google.golang.org/protobuf/encoding/prototext"
+	"google.golang.org/protobuf/proto"
+
 	"github.com/blixard/blixard/nixflake/eval"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/testtier"
@@ -246,6 +249,48 @@ func TestVMsAreFoundInAllOutputs(t *testing.T) {
 	}
 	_, err := m.evaluate(m.repo, &blixardv1.EvaluateFlakeRequest{Attributes: map[string]string{"none": ""}})
 	wantError(t, err, "has no microVM none")
+}
+
+func TestOptionsBecomeFieldsOfTheSpec(t *testing.T) {
+	m := newMachine(t)
+	m.commitFlake(`nixosConfigurations.web = vm 1; blixard.vms.web = {
+		priority = -5; backupSystem = false; restartPolicy = "on-failure"; require.zone = "a"; copies = null;
+		interfaces = [ { ports = [ { guestPort = 53; protocol = "udp"; } ]; send.bytesPerSecond = 1099511627776; } ];
+		health = { agent = { }; tcp = null; interval = "1m30s"; };
+	};`)
+	const text = `priority: -5 backup_system: false restart_policy: RESTART_POLICY_ON_FAILURE require { key: "zone" value: "a" }
+		interfaces { ports { guest_port: 53 protocol: PROTOCOL_UDP } send { bytes_per_second: 1099511627776 } }
+		health { agent {} interval { seconds: 90 } }`
+
+	got := m.plan(m.repo).VMs[0].Spec
+	got.Source = nil
+	want := &blixardv1.VMSpec{}
+	if err := prototext.Unmarshal([]byte(text), want); err != nil || !proto.Equal(got, want) {
+		t.Errorf("got %v, want %v (%v)", got, want, err)
+	}
+}
+
+func TestWrongOptionIsNamed(t *testing.T) {
+	m := newMachine(t)
+	for _, c := range []struct{ definition, want string }{
+		{`vms.web.helth = null`, `vms.web.helth does not exist`},
+		{`vms.web.health.tcp.prot = 80`, `vms.web.health.tcp.prot does not exist`},
+		{`vms.web.interfaces = [ { } { ports = [ { host_port = 80; } ]; } ]`, `vms.web.interfaces[1].ports[0].host_port does not exist`},
+		{`vms.web.secrets = [ { variable = "A"; } ]`, `vms.web.secrets[0].variable does not exist`},
+		{`vms.web.secrets = [ { mode = 400; } ]`, `vms.web.secrets[0].mode must be a string`},
+		{`vms.web.secrets.smtp = { }`, `vms.web.secrets must be a list`},
+		{`vms.web.health.interval = 5`, `vms.web.health.interval must be a duration`},
+		{`vms.web.health = { agent = { }; tcp.port = 80; }`, `vms.web.health.tcp can't be combined with agent`},
+		{`vms.web.onHostLoss = "unspecified"`, `vms.web.onHostLoss must be "replace" or "wait"`},
+		{`vms.web.dependsOn.db = "up"`, `vms.web.dependsOn.db must be "completed" or`},
+		{`vms.web.copies = 4294967298`, `vms.web.copies must be smaller`},
+		{`vms.web = [ ]`, `vms.web must be an attribute set`},
+		{`project = 1`, `project must be a string`},
+	} {
+		m.commitFlake("nixosConfigurations.web = vm 1; blixard." + c.definition + ";")
+		_, err := m.evaluate(m.repo, nil)
+		wantError(t, err, "the option blixard."+c.want)
+	}
 }
 
 func TestEachVersionIsEvaluatedOnce(t *testing.T) {

@@ -2,12 +2,18 @@
 # of its own, which limits the memory. The file uses only builtins, because a flake may have no nixpkgs.
 outputs:
 let
-  inherit (builtins) attrNames concatLists elemAt foldl' head length mapAttrs tail;
+  inherit (builtins) attrNames concatLists elemAt foldl' head isAttrs isString length mapAttrs tail;
   first = list: if list == [ ] then null else if head list != null then head list else first (tail list);
   when = condition: value: if condition then [ value ] else [ ];
 
   configurations = outputs.nixosConfigurations or { };
-  declared = outputs.blixard.vms or { };
+
+  # Without Blixard's flake module, no types apply to this output. nixflake/eval/options.go checks the options of each VM.
+  checked = kind: isValid: path: value: if isValid value then value else throw "the option ${path} must be ${kind}";
+  checkedSet = checked "an attribute set" isAttrs;
+  blixard = checkedSet "blixard" outputs.blixard or { };
+  project = checked "a string" (name: name == null || isString name) "blixard.project" blixard.project or null;
+  declared = mapAttrs (name: checkedSet "blixard.vms.${name}") (checkedSet "blixard.vms" blixard.vms or { });
 
   isPackage = found: found.type or null == "derivation";
   isGuest = found: found ? config.microvm.declaredRunner && found.config.microvm.guest.enable or true;
@@ -50,13 +56,13 @@ let
   };
 in
 {
-  project = _: outputs.blixard.project or null;
+  project = _: project;
 
   index = _: {
-    project = outputs.blixard.project or null;
+    inherit project;
     declared = attrNames declared;
     configurations = attrNames configurations;
-    ignored = map (name: "blixard.${name}") (attrNames (removeAttrs outputs.blixard or { } [ "project" "vms" ]));
+    ignored = map (name: "blixard.${name}") (attrNames (removeAttrs blixard [ "project" "vms" ]));
   };
 
   # Returns whether a NixOS configuration is a VM, and the names of those that it hosts.

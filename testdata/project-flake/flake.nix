@@ -40,6 +40,8 @@
         backup = "hourly";
         domains = [ "shop.example.org" ];
         health = { tcp = { host = "10.0.0.5"; port = 80; }; interval = "5s"; };
+        interfaces = [ { ports = [ { hostPort = 53; guestPort = 53; protocol = "udp"; } ]; } ];
+        secrets = [ { secret = "smtp"; mode = "0400"; } ];
         networks = [ { type = "tap"; id = "vm-web"; mac = "02:00:00:00:00:01"; } { tap.id = "vm-web2"; } ];
         nixosModules = [
           { services.nginx.enable = true; sops.secrets.token.sopsFile = ./flake.nix; }

@@ -32,6 +32,7 @@ let
       enum = values: plain (concatStringsSep " or " (map show values));
       ints.between = least: most: plain "integer from ${toString least} to ${toString most}";
       ints.positive = plain "positive integer";
+      ints.u32 = plain "unsigned integer";
       lazyAttrsOf = types.attrsOf;
       listOf = wrapper "list of" [ "*" ];
       nullOr = wrapper "null or" [ ];

@@ -81,6 +81,7 @@ func TestMatrixProject(t *testing.T) {
 		`flake { attribute: "web" config { hypervisor: HYPERVISOR_CLOUD_HYPERVISOR vcpus: 2 memory_bytes: 0x40000000 host_interfaces: ["vm-web", "vm-web2"]
 			has_interfaces: true stateless: true } }
 			copies: 2 backup: "hourly" domains: "shop.example.org"
+			interfaces { ports { host_port: 53 guest_port: 53 protocol: PROTOCOL_UDP } } secrets { secret: "smtp" mode: "0400" }
 			require { key: "zone" value: "a" } health { tcp { host: "10.0.0.5" port: 80 } interval { seconds: 5 } }`,
 	} {
 		got := e.VMs[i].Spec
@@ -96,5 +97,22 @@ func TestMatrixProject(t *testing.T) {
 	_, err = flake.Evaluate(t.Context(), eval.Query{System: "x86_64-linux", Request: typo})
 	if want := "the evaluation of typo failed: Failed assertions: - the port is missing"; err == nil || !strings.HasPrefix(err.Error(), want) {
 		t.Errorf("%v, want %s", err, want)
+	}
+}
+
+func TestMatrixMisspeltOptionFailsInNix(t *testing.T) {
+	dir := writeProjectFlake(t)
+	flake, err := os.ReadFile(dir + "/flake.nix")
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	for option, key := range map[string]string{"health": "interval", "interfaces": "hostPort", "secrets": "mode"} {
+		putFile(t, dir+"/flake.nix", strings.Replace(string(flake), key+" =", "typo =", 1))
+		path := "blixard.vms.web." + option
+		out, err := exec.Command(os.Getenv("BLIXARD_NIX"), "eval", "--json", "path:"+dir+"#"+path).CombinedOutput()
+		if err == nil || !regexp.MustCompile(path+`.*typo' does not exist`).Match(out) {
+			t.Errorf("%s: %v\n%s", option, err, out)
+		}
 	}
 }

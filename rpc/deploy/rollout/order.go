@@ -24,11 +24,10 @@ const (
 	pause  // for UpdateConfig.DelayMs
 	commit // a later failure undoes nothing
 
-	inspect        // reads a VM after a failure
-	inspectSibling // reads another replica of the inspected VM
-	decide         // adds the tasks that recover the inspected VM
-	revert         // to the generation before the release
-	unstage        // gives a NixOS VM that was not restarted its spec back
+	inspect      // reads a VM after a failure, and decides about it
+	checkSibling // fails if a replica is down, before the recovery stops another one
+	revert       // to the generation before the release
+	unstage      // gives a NixOS VM that was not restarted its spec back
 
 	awaitSettled // no migration is under way
 	awaitBuilt

@@ -544,6 +544,9 @@ func TestRecoveryKeepsPendingReplicaWhileAnotherIsDown(t *testing.T) {
 			// A recovery that only reads leaves web-1 as it is.
 			step := r.Next(Result{})
 			for {
+				if wait, ok := step.Request.(*blixardv1.WaitVMRequest); ok {
+					step = r.Next(Result{VM: named(c.VMs, wait.Name)})
+				}
 				read, ok := step.Request.(*blixardv1.GetVMRequest)
 				if !ok {
 					break

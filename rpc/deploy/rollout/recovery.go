@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"strings"
 
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/mark"
@@ -144,41 +145,45 @@ func (r *Rollout) FailedVM() string {
 	return r.failed.Name
 }
 
+// Invariant: a recovery stops a replica that is up only if it has just read all other replicas, and none was down.
+// Suppose that web-1 serves with the new version, web-2 has failed and is rolled back, and web-3 has lost its host
+// meanwhile. The recovery can't know whether the service bears another restart, so the user decides about web-1.
+
+var errSiblingIsDown = &Error{What: "another replica is down"}
+
+// checkSiblings adds the tasks that must directly precede the stop of a VM. A VM that is not up serves no client, and needs none.
+func (r *Rollout) checkSiblings(s *schedule, c *Change) {
+	if !isUp(r.vms[c].seen) {
+		return
+	}
+	for _, other := range reject(c.group.VMs, (*Change).deletes) {
+		seen := r.vms[other].seen
+		exists := seen != nil && !isDeleted(seen)
+		if other != c && exists {
+			s.addOne(other, checkSibling)
+		}
+	}
+}
+
 // abandonService ends the recovery of a service, because it could stop the last replica that works.
 func (r *Rollout) abandonService(t task, err *Error) {
-	if t.verb == inspectSibling {
+	switch {
+	case err == errSiblingIsDown:
+		r.report(t.Change, "is down, so the rollback of its service stops.")
+	case t.verb == checkSibling:
 		r.report(t.Change, "can't be read, so it may be down: %v", err)
-	} else {
+	default:
 		r.report(t.Change, "is not back in its earlier state: %v", err)
 	}
 
 	r.tasks = slices.DeleteFunc(r.tasks, func(other task) bool {
 		isSibling := other.Change != nil && other.group.unit() == t.group.unit()
-		isUndecided := other.verb == inspect || other.verb == decide
-		if isSibling && isUndecided {
-			r.report(other.Change, "keeps its new spec; 'blixard deploy --rollback' changes that.")
+		isUnrecovered := other.verb == inspect || other.verb == revert || other.verb == remove
+		if isSibling && isUnrecovered {
+			r.leave(other.Change, "the rollback of its service has stopped")
 		}
 		return isSibling
 	})
-}
-
-// prepareDecision returns the tasks that follow the inspection of a VM.
-func (r *Rollout) prepareDecision(c *Change) []task {
-	s := &schedule{}
-
-	// The other replicas may have gone down or recovered since the rollout last saw them.
-	if r.isUpFromEarlierDeploy(c) {
-		for _, other := range reject(c.group.VMs, (*Change).deletes) {
-			seen := r.vms[other].seen
-			exists := seen != nil && !isDeleted(seen)
-			if other != c && exists {
-				s.addOne(other, inspectSibling)
-			}
-		}
-	}
-
-	s.addOne(c, decide)
-	return s.tasks
 }
 
 // recoverVM returns the tasks for a VM of a failed deploy, which was just read.
@@ -189,29 +194,21 @@ func (r *Rollout) recoverVM(c *Change) []task {
 		return tasks
 	}
 	if r.failed != nil && r.failed.group.unit().Update.NoRollback {
-		r.offerRollback(c, from)
+		r.leave(c, "the failed service has the failure action pause")
 		return nil
 	}
 
 	s := &schedule{}
-	isSurplus := c.isAddedReplica() && !writesData(c.Spec)
 	switch {
-	case isSurplus && r.servesForDownReplica(c):
-		r.report(c, "was not deleted, because another replica is down.")
-		return nil
-	case isSurplus:
+	case c.isAddedReplica() && !writesData(c.Spec):
+		r.checkSiblings(s, c)
 		s.addOne(c, remove, awaitGone)
 		return s.tasks
 	case from == nil || from.Generation == vm.seen.Generation:
 	// The VM has no earlier spec to return to.
 	case r.mayHaveWritten(c):
 		mark.Reach("deploys: a failed version may have changed data")
-		r.report(c, "was not rolled back, because the new version may have changed its data.")
-		r.offerRollback(c, from)
-	case r.servesForDownReplica(c):
-		r.report(c, "was not rolled back, because another replica is down.")
-		r.offerRollback(c, from)
-		return nil
+		r.leave(c, "the new version may have changed its data")
 	default:
 		return r.revertVM(c, from)
 	}
@@ -221,21 +218,6 @@ func (r *Rollout) recoverVM(c *Change) []task {
 		s.addOne(c, accept)
 	}
 	return s.tasks
-}
-
-// servesForDownReplica reports whether a VM is up with the spec of an earlier deploy, beside a replica that is down.
-// That deploy may have left both so (see abandonService), and this recovery has already dealt with the replicas that were down.
-func (r *Rollout) servesForDownReplica(c *Change) bool {
-	if !r.isUpFromEarlierDeploy(c) {
-		return false
-	}
-
-	return c.group.has(func(other *Change) bool { return !other.Delete && isDown(r.vms[other].seen) })
-}
-
-func (r *Rollout) isUpFromEarlierDeploy(c *Change) bool {
-	vm := r.vms[c]
-	return c.Pending && !vm.restarted && isUp(vm.seen)
 }
 
 // priorRecord returns the record of a VM before its pending release.
@@ -273,7 +255,7 @@ func (r *Rollout) tryUnstage(c *Change, from *blixardv1.VMGeneration) []task {
 	isOnlySubmitted := c.Update && vm.submitted && !vm.restarted
 	if isOnlySubmitted && started <= c.Before.Generation {
 		mark.Reach("deploys: a deploy fails on top of an unfinished one")
-		r.offerRollback(c, from)
+		r.leave(c, "an earlier deploy has left it with another version")
 		earlier := RecordOf(c.Before.Annotations)
 		earlier.Pending = vm.changed.Generation + 1
 		return r.unstageVM(c, c.Before.Spec, earlier)
@@ -297,6 +279,7 @@ func (r *Rollout) revertVM(c *Change, from *blixardv1.VMGeneration) []task {
 
 	s := &schedule{}
 	s.addOne(c, awaitSettled)
+	r.checkSiblings(s, c)
 	s.tasks = append(s.tasks, task{verb: revert, Change: c, request: request})
 	if restarts {
 		s.addOne(c, restart, awaitStable)
@@ -328,9 +311,36 @@ func (r *Rollout) unstageVM(c *Change, spec *blixardv1.VMSpec, record Record) []
 	return []task{{verb: unstage, Change: c, request: request}}
 }
 
-func (r *Rollout) offerRollback(c *Change, from *blixardv1.VMGeneration) {
-	if from != nil {
-		r.report(c, "returns to the last version that was up with 'blixard deploy --rollback', or alone with 'blixard vm rollback %s --to %d --now'.",
-			c.Name, from.Generation)
+// leave reports that the user decides about the rollback of a VM, unless there is nothing to return to.
+func (r *Rollout) leave(c *Change, reason string) {
+	switch {
+	case c.isAddedReplica():
+		r.report(c, "was not deleted, because %s.", reason)
+	case r.plan.generation(c.Before, c.record.From) != nil:
+		r.report(c, "was not rolled back, because %s.", reason)
+	default:
+		return
 	}
+	r.left = append(r.left, c)
+}
+
+// RollbackCommand returns the command line that completes the recovery of a failed rollout, or "". The command reads no
+// source, because that may be what is broken.
+func (r *Rollout) RollbackCommand() string {
+	// A rollback of the project also orders the restarts, and waits for the health of each replica.
+	name := r.plan.Project.Name
+	isRegrouped := slices.ContainsFunc(r.plan.Changes(), func(c *Change) bool { return c.isInRelease() && c.record.Regrouped })
+	if len(r.left) > 0 && name != "" && !isRegrouped {
+		return "blixard deploy --rollback --project " + name
+	}
+
+	var commands []string
+	for _, c := range r.left {
+		if c.isAddedReplica() {
+			commands = append(commands, "blixard vm delete "+c.Name)
+		} else {
+			commands = append(commands, fmt.Sprintf("blixard vm rollback %s --to %d --now", c.Name, c.record.From))
+		}
+	}
+	return strings.Join(commands, " && ")
 }

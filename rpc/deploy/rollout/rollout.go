@@ -63,7 +63,8 @@ type Rollout struct {
 	vms       map[*Change]*progress
 	events    []Event
 	failed    *Change
-	deletedMs *int64 // when the wait for deleted volumes began
+	left      []*Change // that the recovery has not rolled back
+	deletedMs *int64    // when the wait for deleted volumes began
 }
 
 // progress is what a rollout has seen of one VM.
@@ -127,7 +128,7 @@ func (r *Rollout) takeResult(res Result) bool {
 	case err != nil:
 		r.fail(t, err)
 	case t.verb == inspect:
-		r.tasks = append(r.prepareDecision(t.Change), r.tasks...)
+		r.tasks = append(r.recoverVM(t.Change), r.tasks...)
 	}
 	return true
 }
@@ -139,8 +140,6 @@ func (r *Rollout) beginTasks() (step Step) {
 		switch t := r.tasks[0]; {
 		case t.verb == commit:
 			r.committed = true
-		case t.verb == decide:
-			r.tasks = slices.Insert(r.tasks, 1, r.recoverVM(t.Change)...)
 		case t.verb == pause:
 			step.PauseMs = t.group.Update.DelayMs
 		case t.creates():
@@ -237,7 +236,7 @@ func (r *Rollout) request(t task) proto.Message {
 		return r.plan.acceptance(t.Change, uid)
 	case move:
 		return &blixardv1.MigrateVMRequest{Name: t.Name, Uid: uid, Node: t.Move.Node, Offline: t.Move.Offline}
-	case inspect, inspectSibling:
+	case inspect, checkSibling:
 		return &blixardv1.GetVMRequest{Name: t.Name}
 	case revert, unstage:
 		return t.request
@@ -290,6 +289,10 @@ func (r *Rollout) judge(t task, res Result) (bool, *Error) {
 	case awaitMoved:
 		if !res.TimedOut {
 			r.report(t.Change, "moved to %s", vm.seen.Status.Node)
+		}
+	case checkSibling:
+		if isDown(vm.seen) {
+			return false, errSiblingIsDown
 		}
 	case unstage:
 		r.report(t.Change, "was not restarted, and has its earlier spec again.")

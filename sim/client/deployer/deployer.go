@@ -302,7 +302,7 @@ func (d *Deploy) next(res rollout.Result) {
 	step := d.rollout.Next(res)
 	for _, event := range step.Events {
 		w.TraceText(nil, "deploy: "+event.VM+" "+event.Text)
-		if isAbandoned(event) {
+		if isAbandoned(event, res.VM) {
 			d.recoveryFailed = true
 		}
 	}

@@ -119,9 +119,15 @@ func (d *Deploy) checkRequest(view *cluster.State, cmd *logv1.Command) {
 	}
 }
 
-// isAbandoned reports whether an event tells the user that a replica does not come back.
-// A simulated read fails only for a VM that is gone.
-func isAbandoned(e rollout.Event) bool {
+// isAbandoned reports whether an event tells the user that a replica does not come back, or rightly that it is down.
+// read is the last answer, or nil. A simulated read fails only for a VM that is gone.
+func isAbandoned(e rollout.Event, read *blixardv1.VM) bool {
+	if strings.HasPrefix(e.Text, "is down") {
+		status := read.GetStatus()
+		isHealthy := status.GetPhase() == blixardv1.VMPhase_VM_PHASE_RUNNING && status.Health == blixardv1.HealthState_HEALTH_STATE_HEALTHY
+		serves := isHealthy && status.InService
+		return strings.HasPrefix(read.GetName(), Web) && !serves
+	}
 	return strings.HasPrefix(e.Text, "is not back") || strings.HasPrefix(e.Text, "can't be read")
 }
 

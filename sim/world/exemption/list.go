@@ -138,9 +138,9 @@ var (
 	})
 	FailedRollback = add(Exemption{
 		Name:     "FailedRollback",
-		Excuses:  "A failed deploy leaves the broken version, because the rollback of a replica has failed too.",
+		Excuses:  "A failed deploy leaves the broken version, because the rollback of a replica has failed too, or another replica is down.",
 		Page:     "spec/deploy.md",
-		Sentence: "If a replica does not come back, the others of its service stay as they are.",
+		Sentence: "If a replica is down, can't be read or does not come back, the rest of its service stays as it is.",
 	})
 	DeployOfStoppedVM = add(Exemption{
 		Name:     "DeployOfStoppedVM",

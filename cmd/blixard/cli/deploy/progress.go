@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/cmd/blixard/cli/cmdclient"
+	"github.com/blixard/blixard/cmd/blixard/cli/deploy/project"
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/cli/output/vmview"
 	"github.com/blixard/blixard/cmd/blixard/failure"
@@ -69,7 +70,19 @@ func execute(ctx context.Context, cli *cmdclient.Client, lock uint64, plan *roll
 	if name := run.FailedVM(); name != "" {
 		fmt.Fprintf(cli.Err, "The deploy has stopped at %s.\n", name)
 	}
-	return explainFailure(run)
+	f := explainFailure(run)
+	if command := run.RollbackCommand(); command != "" {
+		addAdvice(f, "'"+command+"' brings back the earlier version, and keeps the present data")
+	}
+	return f
+}
+
+// addAdvice adds a line to the next steps of a failure.
+func addAdvice(f *failure.Failure, advice string) {
+	if f.Next != "" {
+		f.Next += project.NextLine
+	}
+	f.Next += output.OneLine(advice)
 }
 
 // explainUnfinished returns the failure of a deploy that the same command can complete.

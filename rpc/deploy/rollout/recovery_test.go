@@ -1,0 +1,97 @@
+package rollout
+
+import (
+	"slices"
+	"testing"
+
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+)
+
+// breakage describes what goes wrong during a deploy.
+type breakage struct {
+	// unhealthy are the VMs that fail with their new specs.
+	unhealthy []string
+	// lost is a VM that goes down with the first rollback, or "".
+	lost string
+}
+
+// rollOut runs a rollout to its end, and returns it with the VMs that it has rolled back.
+func (c *fake) rollOut(project *Project, o Options, b breakage) (r *Rollout, rolledBack []string) {
+	c.t.Helper()
+	if c.Generations == nil {
+		c.Generations = map[string][]*blixardv1.VMGeneration{}
+	}
+	for _, vm := range c.VMs {
+		c.Generations[vm.Name] = append(c.Generations[vm.Name], &blixardv1.VMGeneration{Generation: vm.Generation, Spec: vm.Spec})
+	}
+	plan, err := NewPlan(project, &c.Cluster, o)
+	if err != nil {
+		c.t.Fatal(err)
+	}
+
+	r = New(plan)
+	var res Result
+	for req := r.Next(res).Request; req != nil; req = r.Next(res).Request {
+		res.NowMs += 1000
+		c.answer(req, &res)
+		switch req := req.(type) {
+		case *blixardv1.RestartVMRequest:
+			res.VM.Status.Health = blixardv1.HealthState_HEALTH_STATE_HEALTHY
+			if r.Failure == nil && slices.Contains(b.unhealthy, req.Name) {
+				res.VM.Status.Health = blixardv1.HealthState_HEALTH_STATE_UNHEALTHY
+			}
+		case *blixardv1.RollbackVMRequest:
+			rolledBack = append(rolledBack, req.Name)
+			res.VM.Spec = plan.generation(res.VM, req.Generation).Spec
+			res.VM.Annotations = req.Annotations
+			res.VM.Generation++
+			if b.lost != "" {
+				c.setDown(b.lost, true)
+			}
+		}
+	}
+	if (r.Failure != nil) != (len(b.unhealthy) > 0) {
+		c.t.Fatalf("%q are unhealthy, and the failure is %v", b.unhealthy, r.Failure)
+	}
+	return r, rolledBack
+}
+
+func TestRollbackStopsWhenAnotherReplicaIsDown(t *testing.T) {
+	for name, test := range map[string]struct {
+		breakage
+		parallelism uint32
+		want        []string
+		command     string
+	}{
+		"the others are up": {breakage: breakage{unhealthy: []string{"web-2"}}, want: []string{"web-2", "web-1"}},
+		"an untouched replica goes down": {
+			breakage: breakage{unhealthy: []string{"web-2"}, lost: "web-3"},
+			want:     []string{"web-2"},
+			command:  "blixard deploy --rollback --project shop",
+		},
+		"replicas that are down don't hold each other back": {
+			breakage:    breakage{unhealthy: []string{"web-1", "web-2"}},
+			parallelism: 2,
+			want:        []string{"web-1", "web-2"},
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			version := func(image string) *Project {
+				web := service("web", image)
+				web.Replicas = new(uint32(3))
+				web.Update.Parallelism = test.parallelism
+				return shop(web)
+			}
+			c := newFake(t, 1)
+			c.rollOut(version("w:1"), Options{}, breakage{})
+
+			r, got := c.rollOut(version("w:2"), Options{}, test.breakage)
+			if !slices.Equal(got, test.want) {
+				t.Errorf("rolled back %q, want %q", got, test.want)
+			}
+			if got := r.RollbackCommand(); got != test.command {
+				t.Errorf("the command is %q, want %q", got, test.command)
+			}
+		})
+	}
+}

@@ -23,7 +23,7 @@ var (
 		"backup", "backupSystem", "copies", "domains", "health", "interfaces", "onHostLoss", "onLeaseEnd",
 		"prebuild", "priority", "require", "restartPolicy", "secrets",
 	}
-	vmOptions = []string{dependsOn, "replicas"}
+	vmOptions = []string{dependsOn, "failureAction", "replicas"}
 
 	// refusedFields are no options, because the cluster refuses them in the VM of a flake.
 	refusedFields = []protoreflect.FullName{"blixard.v1.Interface.tap", "blixard.v1.Interface.user", "blixard.v1.SecretMount.variable"}

@@ -79,7 +79,7 @@ func convertService(s *specfile.Service) *rollout.Service {
 			Parallelism: s.Update.Parallelism,
 			DelayMs:     s.Update.Delay.Milliseconds(),
 			MonitorMs:   s.Update.Monitor.Milliseconds(),
-			NoRollback:  s.Update.NoRollback,
+			OnFailure:   s.Update.OnFailure,
 			StartFirst:  s.Update.StartFirst,
 		},
 	}

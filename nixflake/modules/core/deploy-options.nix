@@ -71,6 +71,10 @@ in
   dependsOn = optional (types.attrsOf (types.enum [ "started" "healthy" "completed" ])) ''
     Other VMs of the flake that start first, each with the state to wait for: `{ db = "healthy"; }`.
   '';
+  failureAction = optional (types.enum [ "rollback" "pause" ]) ''
+    With rollback, a failed deploy returns the VM to its earlier system even if it has data, which stay as they are.
+    With pause, a failure of this VM rolls no restarted VM back. By default, only VMs without data return.
+  '';
   require = optional (types.attrsOf types.str) "Labels that the VM's host must have.";
   priority = optional (types.ints.between (-1000) 1000) "VMs with a higher priority get a new host first.";
   restartPolicy = optional (types.enum [ "always" "on-failure" "never" ]) "After which ends the VM restarts (default always).";

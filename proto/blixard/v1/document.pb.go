@@ -26,9 +26,9 @@ const (
 type FailureAction int32
 
 const (
-	// Means FAILURE_ACTION_ROLLBACK.
+	// The changed VMs return to their earlier specs, unless they can write data.
 	FailureAction_FAILURE_ACTION_UNSPECIFIED FailureAction = 0
-	// The changed VMs return to their earlier specs.
+	// The changed VMs return to their earlier specs, even if they can write data. The data stay as they are.
 	FailureAction_FAILURE_ACTION_ROLLBACK FailureAction = 1
 	// The deploy ends, and leaves all VMs as they are.
 	FailureAction_FAILURE_ACTION_PAUSE FailureAction = 2
@@ -174,7 +174,7 @@ type UpdateConfig struct {
 	Delay *durationpb.Duration `protobuf:"bytes,2,opt,name=delay,proto3" json:"delay,omitempty"`
 	// How long an updated replica must stay healthy.
 	Monitor *durationpb.Duration `protobuf:"bytes,3,opt,name=monitor,proto3" json:"monitor,omitempty"`
-	// What the deploy does if an updated replica fails (default: rollback).
+	// What the deploy does if an updated replica fails.
 	FailureAction FailureAction `protobuf:"varint,4,opt,name=failure_action,json=failureAction,proto3,enum=blixard.v1.FailureAction" json:"failure_action,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

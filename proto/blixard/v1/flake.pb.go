@@ -455,7 +455,9 @@ type FlakeVM struct {
 	// The settings that Blixard does not apply, such as microvm.vms.web.autostart.
 	Ignored []string `protobuf:"bytes,8,rep,name=ignored,proto3" json:"ignored,omitempty"`
 	// The warnings of the evaluation, such as those of NixOS.
-	Warnings      []string `protobuf:"bytes,9,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	Warnings []string `protobuf:"bytes,9,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	// The option failureAction of blixard.vms.
+	FailureAction FailureAction `protobuf:"varint,20,opt,name=failure_action,json=failureAction,proto3,enum=blixard.v1.FailureAction" json:"failure_action,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -551,6 +553,13 @@ func (x *FlakeVM) GetWarnings() []string {
 		return x.Warnings
 	}
 	return nil
+}
+
+func (x *FlakeVM) GetFailureAction() FailureAction {
+	if x != nil {
+		return x.FailureAction
+	}
+	return FailureAction_FAILURE_ACTION_UNSPECIFIED
 }
 
 type FindMissingPathsRequest struct {
@@ -969,7 +978,7 @@ var File_blixard_v1_flake_proto protoreflect.FileDescriptor
 const file_blixard_v1_flake_proto_rawDesc = "" +
 	"\n" +
 	"\x16blixard/v1/flake.proto\x12\n" +
-	"blixard.v1\x1a\x15blixard/v1/spec.proto\"\xd1\x04\n" +
+	"blixard.v1\x1a\x19blixard/v1/document.proto\x1a\x15blixard/v1/spec.proto\"\xd1\x04\n" +
 	"\x14EvaluateFlakeRequest\x12\x10\n" +
 	"\x03ref\x18\x01 \x01(\tR\x03ref\x12G\n" +
 	"\arequire\x18\x02 \x03(\v2-.blixard.v1.EvaluateFlakeRequest.RequireEntryR\arequire\x12P\n" +
@@ -1009,7 +1018,7 @@ const file_blixard_v1_flake_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05error\x18\x02 \x01(\tR\x05error\x12 \n" +
 	"\fmay_have_vms\x18\x03 \x01(\bR\n" +
-	"mayHaveVms\"\xb5\x02\n" +
+	"mayHaveVms\"\xf7\x02\n" +
 	"\aFlakeVM\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12&\n" +
 	"\x04spec\x18\x02 \x01(\v2\x12.blixard.v1.VMSpecR\x04spec\x12!\n" +
@@ -1020,7 +1029,8 @@ const file_blixard_v1_flake_proto_rawDesc = "" +
 	"\x06system\x18\x06 \x01(\tR\x06system\x12\x18\n" +
 	"\aoptions\x18\a \x03(\tR\aoptions\x12\x18\n" +
 	"\aignored\x18\b \x03(\tR\aignored\x12\x1a\n" +
-	"\bwarnings\x18\t \x03(\tR\bwarningsB\v\n" +
+	"\bwarnings\x18\t \x03(\tR\bwarnings\x12@\n" +
+	"\x0efailure_action\x18\x14 \x01(\x0e2\x19.blixard.v1.FailureActionR\rfailureActionB\v\n" +
 	"\t_replicas\"\xcb\x01\n" +
 	"\x17FindMissingPathsRequest\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12J\n" +
@@ -1090,6 +1100,7 @@ var file_blixard_v1_flake_proto_goTypes = []any{
 	(*ImportedPath)(nil),             // 18: blixard.v1.ImportedPath
 	(*VMSpec)(nil),                   // 19: blixard.v1.VMSpec
 	(*Dependency)(nil),               // 20: blixard.v1.Dependency
+	(FailureAction)(0),               // 21: blixard.v1.FailureAction
 }
 var file_blixard_v1_flake_proto_depIdxs = []int32{
 	14, // 0: blixard.v1.EvaluateFlakeRequest.require:type_name -> blixard.v1.EvaluateFlakeRequest.RequireEntry
@@ -1102,22 +1113,23 @@ var file_blixard_v1_flake_proto_depIdxs = []int32{
 	5,  // 7: blixard.v1.FlakeSummary.broken:type_name -> blixard.v1.BrokenConfiguration
 	19, // 8: blixard.v1.FlakeVM.spec:type_name -> blixard.v1.VMSpec
 	20, // 9: blixard.v1.FlakeVM.depends_on:type_name -> blixard.v1.Dependency
-	17, // 10: blixard.v1.FindMissingPathsRequest.require:type_name -> blixard.v1.FindMissingPathsRequest.RequireEntry
-	10, // 11: blixard.v1.UploadClosureRequest.header:type_name -> blixard.v1.UploadClosureHeader
-	1,  // 12: blixard.v1.EvaluateFlakeRequest.ImportsEntry.value:type_name -> blixard.v1.ImportedPaths
-	0,  // 13: blixard.v1.FlakeService.EvaluateFlake:input_type -> blixard.v1.EvaluateFlakeRequest
-	7,  // 14: blixard.v1.FlakeService.FindMissingPaths:input_type -> blixard.v1.FindMissingPathsRequest
-	9,  // 15: blixard.v1.FlakeService.UploadClosure:input_type -> blixard.v1.UploadClosureRequest
-	12, // 16: blixard.v1.FlakeService.EnsureHostKey:input_type -> blixard.v1.EnsureHostKeyRequest
-	3,  // 17: blixard.v1.FlakeService.EvaluateFlake:output_type -> blixard.v1.EvaluateFlakeResponse
-	8,  // 18: blixard.v1.FlakeService.FindMissingPaths:output_type -> blixard.v1.FindMissingPathsResponse
-	11, // 19: blixard.v1.FlakeService.UploadClosure:output_type -> blixard.v1.UploadClosureResponse
-	13, // 20: blixard.v1.FlakeService.EnsureHostKey:output_type -> blixard.v1.HostKey
-	17, // [17:21] is the sub-list for method output_type
-	13, // [13:17] is the sub-list for method input_type
-	13, // [13:13] is the sub-list for extension type_name
-	13, // [13:13] is the sub-list for extension extendee
-	0,  // [0:13] is the sub-list for field type_name
+	21, // 10: blixard.v1.FlakeVM.failure_action:type_name -> blixard.v1.FailureAction
+	17, // 11: blixard.v1.FindMissingPathsRequest.require:type_name -> blixard.v1.FindMissingPathsRequest.RequireEntry
+	10, // 12: blixard.v1.UploadClosureRequest.header:type_name -> blixard.v1.UploadClosureHeader
+	1,  // 13: blixard.v1.EvaluateFlakeRequest.ImportsEntry.value:type_name -> blixard.v1.ImportedPaths
+	0,  // 14: blixard.v1.FlakeService.EvaluateFlake:input_type -> blixard.v1.EvaluateFlakeRequest
+	7,  // 15: blixard.v1.FlakeService.FindMissingPaths:input_type -> blixard.v1.FindMissingPathsRequest
+	9,  // 16: blixard.v1.FlakeService.UploadClosure:input_type -> blixard.v1.UploadClosureRequest
+	12, // 17: blixard.v1.FlakeService.EnsureHostKey:input_type -> blixard.v1.EnsureHostKeyRequest
+	3,  // 18: blixard.v1.FlakeService.EvaluateFlake:output_type -> blixard.v1.EvaluateFlakeResponse
+	8,  // 19: blixard.v1.FlakeService.FindMissingPaths:output_type -> blixard.v1.FindMissingPathsResponse
+	11, // 20: blixard.v1.FlakeService.UploadClosure:output_type -> blixard.v1.UploadClosureResponse
+	13, // 21: blixard.v1.FlakeService.EnsureHostKey:output_type -> blixard.v1.HostKey
+	18, // [18:22] is the sub-list for method output_type
+	14, // [14:18] is the sub-list for method input_type
+	14, // [14:14] is the sub-list for extension type_name
+	14, // [14:14] is the sub-list for extension extendee
+	0,  // [0:14] is the sub-list for field type_name
 }
 
 func init() { file_blixard_v1_flake_proto_init() }
@@ -1125,6 +1137,7 @@ func file_blixard_v1_flake_proto_init() {
 	if File_blixard_v1_flake_proto != nil {
 		return
 	}
+	file_blixard_v1_document_proto_init()
 	file_blixard_v1_spec_proto_init()
 	file_blixard_v1_flake_proto_msgTypes[6].OneofWrappers = []any{}
 	file_blixard_v1_flake_proto_msgTypes[9].OneofWrappers = []any{

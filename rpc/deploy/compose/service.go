@@ -393,6 +393,11 @@ func (c converter) convertPlacement() {
 	}
 }
 
+var failureActions = map[string]blixardv1.FailureAction{
+	"rollback": blixardv1.FailureAction_FAILURE_ACTION_ROLLBACK,
+	"pause":    blixardv1.FailureAction_FAILURE_ACTION_PAUSE,
+}
+
 func (c converter) convertUpdate() {
 	update := c.in.Deploy.UpdateConfig
 	if update == nil {
@@ -403,7 +408,7 @@ func (c converter) convertUpdate() {
 	c.out.Update = specfile.UpdateConfig{
 		Delay:      time.Duration(update.Delay),
 		Monitor:    time.Duration(update.Monitor),
-		NoRollback: update.FailureAction == "pause",
+		OnFailure:  failureActions[update.FailureAction],
 		StartFirst: update.Order == "start-first",
 	}
 	if update.Parallelism != nil {

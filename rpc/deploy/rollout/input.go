@@ -122,7 +122,7 @@ type Dependency struct {
 type UpdateConfig struct {
 	Parallelism        uint32 // 0 means 1
 	DelayMs, MonitorMs int64
-	NoRollback         bool
+	OnFailure          blixardv1.FailureAction
 	// StartFirst adds a replica for the time of the update.
 	StartFirst bool
 }

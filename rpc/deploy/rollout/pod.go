@@ -142,7 +142,6 @@ func (p *Plan) planPod(pod *Change) error {
 
 	for _, service := range g.PodServices {
 		g.DependsOn = append(g.DependsOn, g.outside(service.DependsOn)...)
-		g.Update.NoRollback = g.Update.NoRollback || service.Update.NoRollback
 	}
 
 	pod.Spec = proto.CloneOf(g.Spec)

@@ -193,7 +193,7 @@ func (r *Rollout) recoverVM(c *Change) []task {
 	if tasks := r.tryUnstage(c, from); tasks != nil {
 		return tasks
 	}
-	if r.failed != nil && r.failed.group.unit().Update.NoRollback {
+	if r.failed != nil && r.failed.group.unit().pausesOnFailure() {
 		r.leave(c, "the failed service has the failure action pause")
 		return nil
 	}
@@ -206,9 +206,11 @@ func (r *Rollout) recoverVM(c *Change) []task {
 		return s.tasks
 	case from == nil || from.Generation == vm.seen.Generation:
 	// The VM has no earlier spec to return to.
-	case r.mayHaveWritten(c):
+	case r.mayHaveWritten(c) && !c.group.rollsBackWithData():
 		mark.Reach("deploys: a failed version may have changed data")
 		r.leave(c, "the new version may have changed its data")
+	case checkKeepsStorage(c.Name, vm.seen.Spec, from.Spec) != nil:
+		r.report(c, "was not rolled back, because its data have moved between a live share and a volume.")
 	default:
 		return r.revertVM(c, from)
 	}
@@ -218,6 +220,21 @@ func (r *Rollout) recoverVM(c *Change) []task {
 		s.addOne(c, accept)
 	}
 	return s.tasks
+}
+
+// pausesOnFailure reports whether a service, or any service of a pod, asks that its failure rolls nothing back.
+func (g *Group) pausesOnFailure() bool {
+	return slices.ContainsFunc(g.Services(), func(service *Group) bool {
+		return service.Update.OnFailure == blixardv1.FailureAction_FAILURE_ACTION_PAUSE
+	})
+}
+
+// rollsBackWithData reports whether the source accepts the earlier version on the data of a failed one. A pod returns
+// as a whole, so one service can't accept that for another.
+func (g *Group) rollsBackWithData() bool {
+	return !slices.ContainsFunc(g.Services(), func(service *Group) bool {
+		return service.Update.OnFailure != blixardv1.FailureAction_FAILURE_ACTION_ROLLBACK
+	})
 }
 
 // priorRecord returns the record of a VM before its pending release.

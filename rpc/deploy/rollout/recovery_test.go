@@ -95,3 +95,34 @@ func TestRollbackStopsWhenAnotherReplicaIsDown(t *testing.T) {
 		})
 	}
 }
+
+const rollBack = blixardv1.FailureAction_FAILURE_ACTION_ROLLBACK
+
+func TestVMWithDataRollsBackOnlyOnRequest(t *testing.T) {
+	for action, want := range map[blixardv1.FailureAction]bool{0: false, rollBack: true, blixardv1.FailureAction_FAILURE_ACTION_PAUSE: false} {
+		c := newFake(t, 1)
+		c.rollOut(shop(service("db", "d:1", "data")), Options{}, breakage{})
+
+		db := service("db", "d:2", "data")
+		db.Update.OnFailure = action
+		r, rolledBack := c.rollOut(shop(db), Options{}, breakage{unhealthy: []string{"db"}})
+		if (len(rolledBack) == 1) != want || (r.RollbackCommand() == "") != want {
+			t.Errorf("%s: rolled back %q, and the command is %q", action, rolledBack, r.RollbackCommand())
+		}
+	}
+}
+
+func TestPodWithDataRollsBackOnlyIfAllServicesAsk(t *testing.T) {
+	db := service("db", "d:1", "data")
+	cron := service("cron", "c:1", "data")
+	for _, asking := range []*Service{cron, db} {
+		asking.Update.OnFailure = rollBack
+		plan, err := NewPlan(shop(db, cron), &newFake(t, 1).Cluster, Options{})
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got := plan.group("db").Pod.rollsBackWithData(); got != (asking == db) {
+			t.Errorf("after %s has asked, the pod rolls back: %t", asking.Name, got)
+		}
+	}
+}

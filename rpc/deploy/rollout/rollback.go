@@ -7,6 +7,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/core/vmspec"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/bootspec"
 	"github.com/blixard/blixard/vmm/mark"
 )
@@ -107,23 +108,12 @@ func (p *Plan) planEarlierContainers(pod *Change) {
 
 // planEarlierGeneration updates a VM to the generation that it had before its release.
 func (p *Plan) planEarlierGeneration(c *Change) error {
-	const advice = "deploy the earlier source instead"
 	from := p.generation(c.Before, c.record.From)
 	if from == nil {
-		return refuseFor(GenerationIsGone, advice, "the VM %s no longer has its generation %d", c.Name, c.record.From)
+		return refuseFor(GenerationIsGone, "deploy the earlier source instead", "the VM %s no longer has its generation %d", c.Name, c.record.From)
 	}
-	for _, container := range bootspec.Containers(c.Before.Spec) {
-		earlier, _ := bootspec.FindContainer(from.Spec, container.Name)
-		for _, share := range earlier.Spec.GetShares() {
-			if share.User != "" && isMounted(container.Spec.Volumes, share.MountPoint) {
-				return refuse(advice, "the VM %s would return to a live share, which lacks the newer data of its volume", c.Name)
-			}
-		}
-		for _, share := range container.Spec.Shares {
-			if share.User != "" && !share.ReadOnly && isMounted(earlier.Spec.GetVolumes(), share.MountPoint) {
-				return refuse("change the source instead", "the VM %s would return to a volume, which lacks the newer data of its live share", c.Name)
-			}
-		}
+	if err := checkKeepsStorage(c.Name, c.Before.Spec, from.Spec); err != nil {
+		return err
 	}
 
 	c.Update = true
@@ -131,6 +121,24 @@ func (p *Plan) planEarlierGeneration(c *Change) error {
 	c.target = from.Generation
 	if writesData(c.Before.Spec) {
 		p.Notes = append(p.Notes, c.Name+" keeps its data as the newer version has left them.")
+	}
+	return nil
+}
+
+// checkKeepsStorage refuses the return of a VM to a spec in which a mount has outdated data.
+func checkKeepsStorage(name string, present, from *blixardv1.VMSpec) error {
+	for _, container := range bootspec.Containers(present) {
+		earlier, _ := bootspec.FindContainer(from, container.Name)
+		for _, share := range earlier.Spec.GetShares() {
+			if share.User != "" && isMounted(container.Spec.Volumes, share.MountPoint) {
+				return refuse("deploy the earlier source instead", "the VM %s would return to a live share, which lacks the newer data of its volume", name)
+			}
+		}
+		for _, share := range container.Spec.Shares {
+			if share.User != "" && !share.ReadOnly && isMounted(earlier.Spec.GetVolumes(), share.MountPoint) {
+				return refuse("change the source instead", "the VM %s would return to a volume, which lacks the newer data of its live share", name)
+			}
+		}
 	}
 	return nil
 }

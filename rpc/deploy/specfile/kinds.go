@@ -232,7 +232,7 @@ func (f *projectReader) addService(doc *blixardv1.VMDocument, r *reader, dir str
 			Parallelism: update.GetParallelism(),
 			Delay:       update.GetDelay().AsDuration(),
 			Monitor:     update.GetMonitor().AsDuration(),
-			NoRollback:  update.GetFailureAction() == blixardv1.FailureAction_FAILURE_ACTION_PAUSE,
+			OnFailure:   update.GetFailureAction(),
 		},
 	}
 	for _, name := range slices.Sorted(maps.Keys(doc.DependsOn)) {

@@ -121,7 +121,7 @@ type UpdateConfig struct {
 	Delay       time.Duration // between two such groups
 	Monitor     time.Duration // how long an updated replica must stay healthy
 	StartFirst  bool          // a temporary, additional replica serves during the update
-	NoRollback  bool          // a failure ends the deploy, and leaves all VMs as they are
+	OnFailure   blixardv1.FailureAction
 }
 
 // Build describes how a program on the user's machine builds an image. Local paths are absolute.

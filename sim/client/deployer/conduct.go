@@ -106,7 +106,7 @@ func (d *Deploy) wrongRequest(view *cluster.State, cmd *logv1.Command) string {
 // isPaused reports whether the deploy has failed at a service with failure_action: pause.
 func (d *Deploy) isPaused() bool {
 	failed := d.rollout.FailedVM()
-	return d.usesSource() && d.Update.NoRollback && (strings.HasPrefix(failed, Web) || strings.HasPrefix(failed, Cache))
+	return d.usesSource() && d.Update.OnFailure == pause && (strings.HasPrefix(failed, Web) || strings.HasPrefix(failed, Cache))
 }
 
 func isNeededForRollback(view *cluster.State, secret string) bool {
@@ -149,10 +149,10 @@ func (d *Deploy) wrongRestart(view *cluster.State, vm *logv1.VM) string {
 	previous := d.conduct.restartedAt[service]
 	d.conduct.restartedAt[service] = now
 
-	pause := time.Duration(d.Update.DelayMs+d.Update.MonitorMs) * time.Millisecond
+	gap := time.Duration(d.Update.DelayMs+d.Update.MonitorMs) * time.Millisecond
 	hasTemporaryReplica := view.VM(fmt.Sprint(service, "-", replicas+1)) != nil
 	switch {
-	case previous != 0 && d.Update.Parallelism <= 1 && time.Duration(now-previous) < pause:
+	case previous != 0 && d.Update.Parallelism <= 1 && time.Duration(now-previous) < gap:
 		return "restarts the next replica before the monitor time and the delay have passed"
 	case service == Web && !d.isUpToDate(view, DB):
 		return "restarts a VM before its dependency"

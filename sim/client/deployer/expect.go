@@ -113,7 +113,7 @@ func (d *Deploy) checkRequest(view *cluster.State, cmd *logv1.Command) {
 	}
 
 	rolledBack := view.VM(cmd.GetRollbackVm().GetName())
-	rollsDataBack := rolledBack != nil && ServiceOf(rolledBack) != Web
+	rollsDataBack := rolledBack != nil && !d.rollsBack(ServiceOf(rolledBack))
 	if !d.Options.Rollback && rollsDataBack {
 		d.user.w.FailRun(KeepsData, "the deploy %d rolls %s back, which has data", d.LockSession, rolledBack.Name)
 	}
@@ -126,7 +126,7 @@ func isAbandoned(e rollout.Event, read *blixardv1.VM) bool {
 		status := read.GetStatus()
 		isHealthy := status.GetPhase() == blixardv1.VMPhase_VM_PHASE_RUNNING && status.Health == blixardv1.HealthState_HEALTH_STATE_HEALTHY
 		serves := isHealthy && status.InService
-		return strings.HasPrefix(read.GetName(), Web) && !serves
+		return read.GetName() == e.VM && !serves
 	}
 	return strings.HasPrefix(e.Text, "is not back") || strings.HasPrefix(e.Text, "can't be read")
 }
@@ -156,7 +156,7 @@ func (d *Deploy) checkResult(view *cluster.State) {
 	}
 }
 
-// checkUndone checks that a failed deploy has given no working replica of the web server the broken version.
+// checkUndone checks that a failed deploy has given no working VM the broken version, if its service rolls back.
 func (d *Deploy) checkUndone(view *cluster.State) {
 	if d.Options.Rollback {
 		return
@@ -164,7 +164,7 @@ func (d *Deploy) checkUndone(view *cluster.State) {
 
 	for _, change := range d.plan.Changes() {
 		vm := view.VM(change.Name)
-		if ServiceOf(vm) != Web {
+		if !d.rollsBack(ServiceOf(vm)) {
 			continue
 		}
 		wasGood := change.Before != nil && versionOf(change.Before.Spec) != BrokenVersion && !change.Pending
@@ -177,6 +177,8 @@ func (d *Deploy) checkUndone(view *cluster.State) {
 			d.user.w.Excuse(exemption.PausedDeploy)
 		case d.recoveryFailed:
 			d.user.w.Excuse(exemption.FailedRollback)
+		case ServiceOf(vm) != Web && d.leavesStopped(vm): // the deploy may fail after it has accepted that VM
+			d.user.w.Excuse(exemption.DeployOfStoppedVM)
 		default:
 			d.user.w.FailRun(Undone, "the deploy %d leaves %s with the broken version", d.LockSession, vm.Name)
 		}

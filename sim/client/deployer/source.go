@@ -29,6 +29,11 @@ const (
 	BrokenVersion = 4
 )
 
+const (
+	pause    = blixardv1.FailureAction_FAILURE_ACTION_PAUSE
+	rollBack = blixardv1.FailureAction_FAILURE_ACTION_ROLLBACK
+)
+
 var images = []string{"forum:0", "forum:1"}
 
 // Source is a project with replicas of a web server, their database with a volume and a secret, and a flake with a disk.
@@ -65,7 +70,7 @@ func DrawSource(r *rand.Rand, mayBreak bool) Source {
 		Cache:     chance.Pick(r, 0, 0, 1, newest),
 		Update: rollout.UpdateConfig{
 			StartFirst:  r.IntN(4) == 0,
-			NoRollback:  r.IntN(8) == 0,
+			OnFailure:   chance.Pick(r, pause, rollBack, rollBack, rollBack, 0, 0, 0, 0),
 			Parallelism: chance.Pick[uint32](r, 0, 0, 1, 2),
 			DelayMs:     chance.Pick[int64](r, 0, 0, 0, 8000),
 			MonitorMs:   chance.Pick[int64](r, 0, 0, 0, 10_000),
@@ -136,7 +141,11 @@ func (s Source) project() *rollout.Project {
 		s.entangle(project, db, web)
 	}
 	if s.Nix != 0 {
-		project.Services = append(project.Services, &rollout.Service{Name: Nix, Spec: newFlakeSpec(s.Nix)})
+		nix := &rollout.Service{Name: Nix, Spec: newFlakeSpec(s.Nix)}
+		if s.rollsBack(Nix) {
+			nix.Update.OnFailure = rollBack
+		}
+		project.Services = append(project.Services, nix)
 	}
 	if s.Sharing != (Sharing{}) {
 		s.addSharingServices(project)
@@ -150,6 +159,12 @@ func (s Source) project() *rollout.Project {
 		project.Services = slices.DeleteFunc(project.Services, func(service *rollout.Service) bool { return service.Name == s.Skipped })
 	}
 	return project
+}
+
+// rollsBack reports whether a failed deploy returns a service to its earlier version. The database never asks for that.
+func (s Source) rollsBack(service string) bool {
+	mayAsk := service == Cache || service == Nix
+	return service == Web || (mayAsk && s.Update.OnFailure == rollBack)
 }
 
 func (s Source) addCache(project *rollout.Project) {

@@ -287,6 +287,7 @@ func (c *Cmd) addFlakeVM(cli *cmdclient.Client, src *source, flake *draft.Flake,
 		Spec:        vm.Spec,
 		Replicas:    vm.Replicas,
 		DependsOn:   rollout.DependenciesOf(vm),
+		Update:      rollout.UpdateConfig{OnFailure: vm.FailureAction},
 		BuildInputs: vm.BuildInputs,
 		TakeOver:    draft.ParseTakeOver(c.TakeOver, vm.Name),
 	})

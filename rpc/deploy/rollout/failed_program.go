@@ -50,6 +50,9 @@ func (r *Rollout) continueWithout(c *Change, err *Error) {
 	r.events = append(r.events, Event{VM: c.Name, Text: text, Problem: true})
 
 	r.tasks = slices.DeleteFunc(r.tasks, func(t task) bool {
+		if t.verb == forgetBackup {
+			return t.Change == c.VM()
+		}
 		needsRunningVM := t.awaitsStart() || slices.Contains([]verb{awaitCopied, move, awaitMoved}, t.verb)
 		return t.Change == c && needsRunningVM && !t.isPrerequisite
 	})

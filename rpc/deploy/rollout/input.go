@@ -172,6 +172,9 @@ type Options struct {
 	NoDependencies bool
 	// RenewUnnamed replaces the unnamed volumes of services with RecreateAlways by empty ones.
 	RenewUnnamed bool
+	// Backup plans the backups that precede the rollout. Saved has their ids by the names of the VMs, once they exist.
+	Backup bool
+	Saved  map[string]string
 
 	NoBootCheck, AllowFailedUnits bool
 	// BootTimeoutMs limits the time from the start of a hypervisor until its guest has booted.

@@ -24,6 +24,8 @@ const (
 	pause  // for UpdateConfig.DelayMs
 	commit // a later failure undoes nothing
 
+	forgetBackup // clears Record.Backup
+
 	inspect      // reads a VM after a failure, and decides about it
 	checkSibling // fails if a replica is down, before the recovery stops another one
 	revert       // to the generation before the release
@@ -169,6 +171,7 @@ func (p *Plan) tasks() []task {
 	}
 	p.scheduleCompletion(s, reject(all, (*Change).deletes))
 	p.scheduleMoves(s)
+	p.scheduleBackupRelease(s, reject(all, (*Change).deletes))
 	return s.tasks
 }
 

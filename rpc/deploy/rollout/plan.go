@@ -33,6 +33,8 @@ type Plan struct {
 	OneOff *blixardv1.VMSpec
 	// OneOffContainer is the container for ExecVMStart.one_off, as VM/CONTAINER. Without one, the command needs a VM.
 	OneOffContainer string
+	// BackupVMs and BackupVolumes have the data that the caller must save for Options.Backup.
+	BackupVMs, BackupVolumes []string
 
 	sets     []*serviceSet
 	moved    []*Change // in the order of their moves
@@ -155,7 +157,7 @@ func NewPlan(project *Project, cluster *Cluster, o Options) (*Plan, error) {
 	default:
 		steps = []func() error{
 			p.planResources, p.regroup, p.namePods, p.planServices, p.planOneOff, p.planPods,
-			p.checkWriters, p.planDependencies, p.planRemovals,
+			p.checkWriters, p.planDependencies, p.planRemovals, p.planBackups,
 		}
 	}
 	for _, step := range steps {

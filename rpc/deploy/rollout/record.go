@@ -50,6 +50,8 @@ type Record struct {
 	TakeOver string `json:"takeOver,omitzero"`
 	// DeferredCopies is the number of copies that the VM had before a live share or a restore on fewer hosts, or 0.
 	DeferredCopies uint32 `json:"deferredCopies,omitzero"`
+	// Backup is the id of the backup from before the first deploy that has not succeeded, or "".
+	Backup string `json:"backup,omitzero"`
 	// Pending is the generation that no deploy has accepted yet, or 0. A user's later change ends that state.
 	Pending uint32 `json:"pending,omitzero"`
 	// With Pending: the release before this one, and the units that had failed then.
@@ -116,6 +118,7 @@ func AfterRestore(saved, present map[string]string) map[string]string {
 	}
 
 	record := RecordOf(saved).accepted()
+	record.Backup = ""
 	newest := record.Release
 	if other := RecordOf(present).Release; other.Number > 0 {
 		newest = other

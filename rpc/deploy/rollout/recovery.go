@@ -265,7 +265,9 @@ func (r *Rollout) tryUnstage(c *Change, from *blixardv1.VMGeneration) []task {
 	// The guest may also have started with the new spec by itself, after a crash.
 	hasRunNew := vm.restarted || status.GetRestartPending() || started > c.record.From
 	if from != nil && !hasRunNew {
-		return r.unstageVM(c, from.Spec, c.priorRecord())
+		prior := c.priorRecord()
+		prior.Backup = RecordOf(c.Before.Annotations).Backup // this deploy has not touched the data
+		return r.unstageVM(c, from.Spec, prior)
 	}
 
 	// The VM may run the spec of an unfinished earlier deploy. Then only the update of this deploy is undone.

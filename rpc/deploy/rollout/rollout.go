@@ -234,6 +234,8 @@ func (r *Rollout) request(t task) proto.Message {
 		return r.plan.removal(t.Change, changed)
 	case accept:
 		return r.plan.acceptance(t.Change, uid)
+	case forgetBackup:
+		return withoutBackup(r.vms[t.Change].seen)
 	case move:
 		return &blixardv1.MigrateVMRequest{Name: t.Name, Uid: uid, Node: t.Move.Node, Offline: t.Move.Offline}
 	case inspect, checkSibling:

@@ -1,7 +1,7 @@
 // Package deployer has the simulated users of 'blixard deploy'.
 //
 // A user runs deploy.Plan and package rpc/deploy/rollout, with the real handlers of the API. Only deploy.Execute is
-// replaced, because it sleeps. A read takes the leader's state, and no image is prefetched.
+// replaced, because it sleeps. A read takes the leader's state, no image is prefetched, and a backup is only an id.
 package deployer
 
 import (
@@ -153,6 +153,7 @@ func (u *randomUser) drawDeploy() *Deploy {
 		Options: rollout.Options{
 			Down:       kind == 0,
 			Rollback:   kind == 1 || kind == 2,
+			Backup:     kind >= 8,
 			Prune:      r.IntN(2) == 0,
 			DeleteData: kind%3 == 0 && r.IntN(3) == 0,
 			CopyCount:  uint32(r.IntN(3)),
@@ -173,6 +174,8 @@ func (u *User) lastGoodSource(fallback Source) Source {
 func (d *Deploy) hasSucceeded() bool { return d.Finished && d.Failure == nil }
 func (d *Deploy) usesSource() bool   { return !d.Options.Down && !d.Options.Rollback }
 
+func (d *Deploy) backupID() string { return fmt.Sprint("before-", d.LockSession) }
+
 // Begin starts a deploy. The deploy ends at once if another one has the lock.
 func (u *User) Begin(d *Deploy) {
 	d.user = u
@@ -186,6 +189,7 @@ func (u *User) Begin(d *Deploy) {
 			return
 		}
 		d.LockSession = op.Revision
+		d.Options.Saved = map[string]string{DB: d.backupID(), Nix: d.backupID()}
 		d.renewedAt = u.w.Now
 		d.read(func(view *cluster.State) { d.provide(d.preparations(view)) })
 	})

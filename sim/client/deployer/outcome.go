@@ -9,6 +9,7 @@ import (
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/deploy/rollout"
 	"github.com/blixard/blixard/sim/world/exemption"
 )
 
@@ -26,9 +27,36 @@ func (d *Deploy) checkOutcome(view *cluster.State) {
 		why = d.wrongAfterSuccess(view)
 	}
 
+	why = cmp.Or(why, d.wrongBackup(view, DB), d.wrongBackup(view, Nix))
 	if why != "" {
 		d.user.w.FailRun(promise, "after the deploy %d of %+v with %+v, %s", d.LockSession, d.Source, d.Options, why)
 	}
+}
+
+// wrongBackup checks that a VM names the backup from before its first failed deploy, until a deploy of it succeeds.
+func (d *Deploy) wrongBackup(view *cluster.State, name string) string {
+	old := d.conduct.before.VM(name)
+	vm := view.VM(name)
+	if old == nil || vm.GetUid() != old.Uid || vm.Deleting {
+		return ""
+	}
+
+	earlier := rollout.RecordOf(old.Tags.GetAnnotations())
+	got := rollout.RecordOf(vm.Tags.GetAnnotations()).Backup
+	want := earlier.Backup
+	isFirstBackup := d.Options.Backup && earlier.Backup == ""
+	keepsNewVersion := earlier.Pending == 0 && versionOf(vm.Spec) != versionOf(old.Spec)
+	switch {
+	case d.Failure == nil && d.usesSource() && !d.leavesAlone(name):
+		want = ""
+	case isFirstBackup && (keepsNewVersion || got != ""):
+		want = d.backupID()
+	}
+
+	if got != want {
+		return fmt.Sprintf("%s names the backup %q, want %q", name, got, want)
+	}
+	return ""
 }
 
 // previous returns the deploy before this one if that has succeeded for its whole source, or nil. No VM was pending then.

@@ -17,11 +17,7 @@ type runCmd struct {
 }
 
 func (c *runCmd) Run(cli *cmdclient.Client) error {
-	var status *blixardv1.BackupStatus
-	err := cli.RunChange(func(id string) (err error) {
-		status, err = cli.API.Backup.StartBackups(cli.Context(), &blixardv1.StartBackupsRequest{RequestId: id, Names: c.Names, ReadAll: c.ReadAll})
-		return err
-	})
+	status, err := startBackups(cli, &blixardv1.StartBackupsRequest{Names: c.Names, ReadAll: c.ReadAll})
 	if err != nil {
 		return err
 	}
@@ -38,6 +34,15 @@ func (c *runCmd) Run(cli *cmdclient.Client) error {
 		return nil
 	}
 	return checkNoneSkipped(status)
+}
+
+func startBackups(cli *cmdclient.Client, req *blixardv1.StartBackupsRequest) (status *blixardv1.BackupStatus, err error) {
+	err = cli.RunChange(func(id string) (err error) {
+		req.RequestId = id
+		status, err = cli.API.Backup.StartBackups(cli.Context(), req)
+		return err
+	})
+	return status, err
 }
 
 // checkNoneSkipped returns an error if a request for all backups has left a subject out.
@@ -62,13 +67,7 @@ func awaitBackups(cli *cmdclient.Client, answer *blixardv1.BackupStatus) error {
 		return cli.Print(answer, subjectTable(request.subjectsIn(answer)))
 	}
 
-	// A first backup can take hours.
-	resume := cli.SuspendTimeout()
-	defer resume()
-	get := func() (*blixardv1.BackupStatus, error) {
-		return cli.API.Backup.GetBackupStatus(cli.Context(), &blixardv1.GetBackupStatusRequest{})
-	}
-	status, err := cmdclient.NewWait("back up", "'blixard backup status' shows the progress", get, request.progress).Await(cli)
+	status, err := request.await(cli)
 	if err != nil {
 		return err
 	}
@@ -107,6 +106,17 @@ func newRequest(answer *blixardv1.BackupStatus) request {
 		}
 	}
 	return r
+}
+
+// await returns the status once an attempt has ended for each subject.
+func (r request) await(cli *cmdclient.Client) (*blixardv1.BackupStatus, error) {
+	// A first backup can take hours.
+	resume := cli.SuspendTimeout()
+	defer resume()
+	get := func() (*blixardv1.BackupStatus, error) {
+		return cli.API.Backup.GetBackupStatus(cli.Context(), &blixardv1.GetBackupStatusRequest{})
+	}
+	return cmdclient.NewWait("back up", "'blixard backup status' shows the progress", get, r.progress).Await(cli)
 }
 
 // isAnswered reports whether an attempt has begun after the request, and has ended.

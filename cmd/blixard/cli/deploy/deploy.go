@@ -31,6 +31,7 @@ type Cmd struct {
 
 	DryRun   bool `help:"Show the plan, and change no VM."`
 	ExitCode bool `help:"With --dry-run: exit with 9 if the deploy would change something."`
+	Backup   bool `help:"First back up the VMs with data that the deploy changes."`
 	Rollback bool `help:"Return the VMs that the last deploy has changed to their earlier specs."`
 	Down     bool `help:"Delete the project's VMs, networks and secrets. Volumes and disks are kept."`
 	Prune    bool `aliases:"remove-orphans" help:"Delete the VMs of services that are no longer in the source."`
@@ -95,6 +96,8 @@ func (c *Cmd) checkFlags(flags *cmdclient.Flags) error {
 		return failure.Usagef("--exit-code requires --dry-run")
 	case c.Rollback && deletes:
 		return failure.Usagef("--rollback can't be combined with --down, --volumes or --prune")
+	case c.Backup && !c.usesServices():
+		return failure.Usagef("--backup can't be combined with --down or --rollback: run 'blixard backup run PROJECT' first")
 	case c.Purge && !deletes:
 		return failure.Usagef("--purge requires --down, --volumes or --prune")
 	case !c.usesServices() && (selectsServices || adjustsServices):
@@ -121,6 +124,11 @@ func (c *Cmd) Run(ctx context.Context, flags *cmdclient.Flags, open cmdclient.Op
 	}
 	if err := cli.Require(access.Deploy); err != nil {
 		return err
+	}
+	if c.Backup {
+		if err := checkBackupsEnabled(cli); err != nil {
+			return err
+		}
 	}
 	cli.ExtendTimeout(cmdclient.BuildTimeout)
 	if src.flake != "" {
@@ -174,6 +182,13 @@ func (c *Cmd) deploy(ctx context.Context, cli *cmdclient.Client, src *source, lo
 		}
 		// The new images may declare volumes, and the cluster may have changed during the question and the builds.
 		plan, description, err = c.propose(cli, src, description)
+		if err != nil {
+			return err
+		}
+	}
+
+	if c.Backup && !c.DryRun {
+		plan, description, err = c.backUp(cli, src, plan, description)
 		if err != nil {
 			return err
 		}

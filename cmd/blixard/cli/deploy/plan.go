@@ -84,6 +84,8 @@ func (c *Cmd) rolloutOptions(src *source) rollout.Options {
 		Owner:               rollout.Owner{Source: src.origin},
 		Down:                c.Down,
 		Rollback:            c.Rollback,
+		Backup:              c.Backup,
+		Saved:               src.saved,
 		Prune:               c.Prune,
 		DeleteData:          c.Volumes,
 		Purge:               c.Purge,

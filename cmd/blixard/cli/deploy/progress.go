@@ -74,6 +74,7 @@ func execute(ctx context.Context, cli *cmdclient.Client, lock uint64, plan *roll
 	if command := run.RollbackCommand(); command != "" {
 		addAdvice(f, "'"+command+"' brings back the earlier version, and keeps the present data")
 	}
+	adviseRestores(cli, f, run.RestorePoints())
 	return f
 }
 

@@ -39,6 +39,8 @@ type source struct {
 	// leftOut names the configurations of a flake that are broken, or for other hosts.
 	leftOut []string
 	builtIn *BuiltIn // or nil
+	// saved has the ids of the backups that --backup has made, by the names of their VMs.
+	saved map[string]string
 	// confirm returns an error unless the user accepts a plan.
 	confirm func(*cmdclient.Client, *blixardv1.DeployPlan) error
 }

@@ -1,0 +1,90 @@
+package deploy
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/blixard/blixard/cmd/blixard/cli/backup"
+	"github.com/blixard/blixard/cmd/blixard/cli/cmdclient"
+	"github.com/blixard/blixard/cmd/blixard/cli/output"
+	"github.com/blixard/blixard/cmd/blixard/failure"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/deploy/rollout"
+)
+
+// listTimeout limits the reading of the repository, because the error of a deploy waits for it.
+const listTimeout = time.Minute
+
+func checkBackupsEnabled(cli *cmdclient.Client) error {
+	status, err := cli.API.Backup.GetBackupStatus(cli.Context(), &blixardv1.GetBackupStatusRequest{})
+	if err != nil || status.Enabled {
+		return err
+	}
+	return &failure.Failure{
+		Code: failure.ExitConflict,
+		What: "--backup requires backups, which are not enabled; nothing was changed",
+		Next: "run 'blixard backup enable TARGET', or leave out --backup",
+	}
+}
+
+// backUp saves the data that a plan puts at risk. It returns a new plan, because the backups may take hours.
+func (c *Cmd) backUp(cli *cmdclient.Client, src *source, plan *rollout.Plan, confirmed *blixardv1.DeployPlan) (*rollout.Plan, *blixardv1.DeployPlan, error) {
+	saved, err := backup.Save(cli, textOutput(cli), plan.BackupVMs, plan.BackupVolumes)
+	if err != nil {
+		f := failure.AsFailure(err)
+		f.What = "nothing was deployed: " + f.What
+		addAdvice(f, "without --backup, the deploy needs no new backup")
+		return nil, nil, f
+	}
+	src.saved = saved
+
+	next, description, err := c.propose(cli, src, confirmed)
+	if err != nil {
+		return nil, nil, err
+	}
+	if !slices.Equal(next.BackupVMs, plan.BackupVMs) || !slices.Equal(next.BackupVolumes, plan.BackupVolumes) {
+		return nil, nil, &failure.Failure{
+			Code: failure.ExitConflict,
+			What: "nothing was deployed: the project has changed during its backup",
+			Next: "repeat the command",
+		}
+	}
+	return next, description, nil
+}
+
+// adviseRestores adds the commands that restore VMs to the failure of a deploy.
+func adviseRestores(cli *cmdclient.Client, f *failure.Failure, points []rollout.RestorePoint) {
+	if len(points) == 0 {
+		return
+	}
+
+	// The retention may have removed the backup of an earlier deploy.
+	cli.RestartTimeout(listTimeout)
+	list, err := cli.API.Backup.ListBackups(cli.Context(), &blixardv1.ListBackupsRequest{})
+	if err != nil {
+		list = &blixardv1.ListBackupsResponse{Damage: failure.AsFailure(err).What}
+	}
+	for _, point := range points {
+		addAdvice(f, restoreAdvice(point, list))
+	}
+}
+
+func restoreAdvice(point rollout.RestorePoint, list *blixardv1.ListBackupsResponse) string {
+	command := fmt.Sprintf("blixard backup restore vm/%s --at %.8s", point.VM, point.BackupID)
+	if point.NeedsStart {
+		command += " && blixard start " + point.VM
+	}
+
+	advice := "'" + command + "' brings back the version and the data from before the first failure"
+	for _, stored := range list.Backups {
+		if stored.Id == point.BackupID {
+			return advice + ", saved " + output.Age(stored.Time) + " ago"
+		}
+	}
+
+	if list.Damage != "" {
+		return advice + ", but that backup can't be read now: " + list.Damage
+	}
+	return fmt.Sprintf("the backup %.8s from before the first failure no longer exists; 'blixard backup list %s' shows the others", point.BackupID, point.VM)
+}

@@ -1,0 +1,121 @@
+package rollout
+
+import (
+	"slices"
+
+	"github.com/blixard/blixard/core/backup/calendar"
+	"github.com/blixard/blixard/core/vmspec"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+)
+
+// With Options.Backup, the caller saves what Plan.BackupVMs and Plan.BackupVolumes name, sets Options.Saved, and plans
+// again. Each VM then stores the id of its backup together with its new spec.
+//
+// Invariant: no deploy replaces Record.Backup. Suppose that version 2 damages the data and fails, and that the deploy of
+// version 3 saves the damaged data and fails too. Only the first backup leads back to a state that has worked. A
+// rollback repairs no data, so the id stays until a deploy of the VM succeeds, or the VM is restored.
+
+// planBackups lists the data that the deploy puts at risk, or refuses a VM whose backup would lack some.
+func (p *Plan) planBackups() error {
+	if !p.Options.Backup {
+		return nil
+	}
+
+	for _, c := range p.Changes() {
+		isChanged := c.Update || c.startsProgram() || c.Delete
+		if !isChanged || isDeleted(c.Before) || c.record.OneOff {
+			continue
+		}
+		if err := p.planBackupOf(c); err != nil {
+			return err
+		}
+	}
+
+	for _, name := range p.BackupVMs {
+		addOnce(&p.Notes, "%s is backed up first.", name)
+	}
+	if len(p.BackupVMs)+len(p.BackupVolumes) == 0 && p.HasChanges() {
+		p.Notes = append(p.Notes, "--backup has no data to save.")
+	}
+	return nil
+}
+
+func (p *Plan) planBackupOf(c *Change) error {
+	if c.Spec.Backup == calendar.Off {
+		addOnce(&p.Notes, "%s is not backed up, because its backups are off.", c.Name)
+		return nil
+	}
+
+	// A new VM may also change existing data, as after --down.
+	old := c.Before.GetSpec()
+	for _, volume := range p.cluster.Volumes {
+		switch {
+		case !writes(old, volume.Name) && !writes(c.Spec, volume.Name):
+		case volume.Spec.GetBackup() == calendar.Off:
+			addOnce(&p.Notes, "The volume %s is not backed up, because its backups are off.", volume.Name)
+		default:
+			addOnce(&p.BackupVolumes, "%s", volume.Name)
+		}
+	}
+	if c.Create {
+		return nil
+	}
+
+	if paths := vmspec.WrittenPaths(c.Before.EffectiveSpec); len(paths) > 0 {
+		return refuse("move the data into a disk as 'blixard vm explain "+c.Name+"' shows, or save them yourself and leave out --backup",
+			"--backup can't save the data of %s in %s, because no backup contains the paths of a host", c.Name, paths[0].Path)
+	}
+	hasData := writesDisks(old) || old.GetProcess() != nil // a process has its directory
+	if !hasData {
+		return nil
+	}
+	if old.Backup == calendar.Off {
+		return refuse("first deploy only the new schedule, or leave out --backup", "--backup can't save %s, because its backups are still off", c.Name)
+	}
+	p.BackupVMs = append(p.BackupVMs, c.Name)
+
+	switch {
+	case c.record.Backup != "":
+	case c.Pending:
+		addOnce(&p.Notes, "The backup of %s will have the state that an unfinished deploy has left; 'blixard backup list %[1]s' shows earlier ones.", c.Name)
+	default:
+		c.record.Backup = p.Options.Saved[c.Name]
+	}
+	return nil
+}
+
+// scheduleBackupRelease adds the very last tasks of a rollout, because any earlier one may still fail.
+func (p *Plan) scheduleBackupRelease(s *schedule, kept []*Change) {
+	// Neither a rollback nor the preparation of a single command shows that the data work.
+	if p.hasSource() && p.Project.OneOff == nil {
+		s.add(filter(kept, func(c *Change) bool { return c.record.Backup != "" && c.getsSpec() }), forgetBackup)
+	}
+}
+
+// withoutBackup returns the request that removes the backup from the record of a VM.
+func withoutBackup(vm *blixardv1.VM) *blixardv1.UpdateVMRequest {
+	record := RecordOf(vm.Annotations)
+	record.Backup = ""
+	return &blixardv1.UpdateVMRequest{Name: vm.Name, Uid: vm.Uid, Annotations: record.annotate(nil), UpdateMask: recordMask()}
+}
+
+// RestorePoint is the backup that a VM got before the first of its failed deploys.
+type RestorePoint struct {
+	VM, BackupID string
+	// NeedsStart means that the failed version has ended. A restore starts only the VMs that it has stopped.
+	NeedsStart bool
+}
+
+// RestorePoints returns those of the VMs after a failure, each after its dependencies.
+func (r *Rollout) RestorePoints() (points []RestorePoint) {
+	changes := r.plan.Changes()
+	slices.SortStableFunc(changes, func(a, b *Change) int { return a.record.Order - b.record.Order })
+	for _, c := range changes {
+		seen := r.vms[c].seen
+		if id := RecordOf(seen.GetAnnotations()).Backup; id != "" && !c.group.Skipped && !isDeleted(seen) {
+			needsStart := shouldRun(seen) && seen.Status.GetFinished() && !c.group.Job
+			points = append(points, RestorePoint{VM: c.Name, BackupID: id, NeedsStart: needsStart})
+		}
+	}
+	return points
+}

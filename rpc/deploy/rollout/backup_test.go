@@ -1,0 +1,96 @@
+package rollout
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+)
+
+func savedAs(id string) Options { return Options{Backup: true, Saved: map[string]string{"db": id}} }
+
+func shopVersion(version int, action blixardv1.FailureAction) *Project {
+	db := service("db", fmt.Sprint("d:", version), "data")
+	db.Update.OnFailure = action
+	return shop(db, service("web", fmt.Sprint("w:", version)))
+}
+
+func TestFailedDeploysNameTheFirstBackup(t *testing.T) {
+	for name, test := range map[string]struct {
+		failing         string
+		action          blixardv1.FailureAction
+		rollsBackByHand bool
+	}{
+		"the VM stays broken":                  {failing: "db"},
+		"the VM is rolled back":                {failing: "db", action: rollBack},
+		"the user rolls back":                  {failing: "db", rollsBackByHand: true},
+		"the VM passes, and another one fails": {failing: "web"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			c := newFake(t, 1)
+			fail := func(version int, o Options, want string) {
+				t.Helper()
+				r, _ := c.rollOut(shopVersion(version, test.action), o, breakage{unhealthy: []string{test.failing}})
+				if got := r.RestorePoints(); !slices.Equal(got, []RestorePoint{{VM: "db", BackupID: want}}) {
+					t.Errorf("version %d names %v, want %s", version, got, want)
+				}
+				if test.rollsBackByHand {
+					c.rollOut(shop(), Options{Rollback: true}, breakage{})
+				}
+			}
+
+			c.rollOut(shopVersion(1, test.action), Options{}, breakage{})
+			fail(2, savedAs("first"), "first")
+			fail(3, savedAs("second"), "first")
+			fail(4, Options{}, "first")
+			c.rollOut(shopVersion(1, test.action), Options{}, breakage{})
+			fail(5, savedAs("third"), "third")
+		})
+	}
+}
+
+func TestBackupOfFailedVersionIsNoRestorePoint(t *testing.T) {
+	c := newFake(t, 1)
+	broken := breakage{unhealthy: []string{"db"}}
+	c.rollOut(shopVersion(1, 0), Options{}, breakage{})
+	c.rollOut(shopVersion(2, 0), Options{}, broken)
+	if r, _ := c.rollOut(shopVersion(3, 0), savedAs("late"), broken); len(r.RestorePoints()) > 0 {
+		t.Errorf("the deploy names %v", r.RestorePoints())
+	}
+}
+
+func TestBackupCoversTheDataOfChangedVMs(t *testing.T) {
+	optedOut := service("db", "d:2", "data")
+	optedOut.Spec.Backup = "off"
+	for name, test := range map[string]struct {
+		project *Project
+		want    string
+	}{
+		"both are updated":           {shopVersion(2, 0), "[db] [data]"},
+		"only web is updated":        {shop(service("db", "d:1", "data"), service("web", "w:2")), "[] []"},
+		"the database is pruned":     {shop(service("web", "w:1")), "[db] [data]"},
+		"the database has opted out": {shop(optedOut), "[] []"},
+	} {
+		c := newFake(t, 1)
+		c.rollOut(shopVersion(1, 0), Options{}, breakage{})
+		plan, err := NewPlan(test.project, &c.Cluster, Options{Backup: true, Prune: true})
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got := fmt.Sprint(plan.BackupVMs, plan.BackupVolumes); got != test.want {
+			t.Errorf("%s: the VMs and volumes are %s, want %s", name, got, test.want)
+		}
+	}
+}
+
+func TestBackupRefusesDataInAShare(t *testing.T) {
+	c := newFake(t, 1)
+	c.rollOut(shopVersion(1, 0), Options{}, breakage{})
+	named(c.VMs, "web").EffectiveSpec = &blixardv1.VMSpec{Shares: []*blixardv1.Share{{Source: "/srv/uploads"}}}
+	_, err := NewPlan(shopVersion(2, 0), &c.Cluster, Options{Backup: true})
+	if !strings.Contains(fmt.Sprint(err), "the data of web in /srv/uploads") {
+		t.Errorf("got %v", err)
+	}
+}

@@ -5,7 +5,9 @@ import (
 	"testing"
 	"time"
 
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/fault"
 	"github.com/blixard/blixard/sim/world"
@@ -92,4 +94,22 @@ func TestBootReportSurvivesLiveMove(t *testing.T) {
 	if st := s.View().VM("a").Status; st.Reason != "BootFailed" {
 		t.Errorf("after the move, the status is %v", st)
 	}
+}
+
+func TestFailedUnitRestartsNothing(t *testing.T) {
+	s := newStory(t, Config{})
+	await := func(reason vocab.VMReason) {
+		s.Until(string(reason), 5*time.Minute, func() bool { return vocab.ReasonOf(s.View().VM("a").GetStatus()) == reason })
+	}
+	s.MustDo(client.Create, "a", nixVM("{ }"))
+	await(vocab.Running)
+
+	s.Inject(fault.GuestBootChange{Node: 1, State: world.Number(logv1.BootState_BOOT_STATE_BOOTED)})
+	await(vocab.Degraded)
+	s.RunFor(5 * time.Minute)
+	if status := s.View().VM("a").Status; status.Attempt != 1 {
+		t.Errorf("the status is %v", status)
+	}
+	s.Heal()
+	s.CheckEnd()
 }

@@ -13,18 +13,21 @@ const bootOverdueAfter = 300 * second
 // describeBoot returns the status of a VM whose hypervisor runs. A report never causes an action, because
 // an emergency shell must stay available for repairs.
 func describeBoot(r *logv1.BootReport) (reason vocab.VMReason, message string) {
-	units := ""
+	problems := ""
 	if len(r.GetFailedUnits()) > 0 {
-		units = "; failed units: " + strings.Join(r.FailedUnits, ", ")
+		problems = "; failed units: " + strings.Join(r.FailedUnits, ", ")
+	}
+	if len(r.GetMissingAddresses()) > 0 {
+		problems += "; missing addresses: " + strings.Join(r.MissingAddresses, ", ")
 	}
 
 	switch {
 	case r.GetState() == logv1.BootState_BOOT_STATE_BOOTING:
-		return vocab.Booting, "the guest has not reached its default target yet"
+		return vocab.Booting, "the guest has not reached its default target yet, or still watches its units"
 	case r.GetState() == logv1.BootState_BOOT_STATE_FAILED:
-		return vocab.BootFailed, "the guest is in emergency mode, or can't reach its default target" + units
-	case units != "":
-		return vocab.Degraded, "the guest has booted" + units
+		return vocab.BootFailed, "the guest is in emergency mode, or can't reach its default target" + problems
+	case problems != "":
+		return vocab.Degraded, "the guest has booted" + problems
 	}
 	return vocab.Running, ""
 }

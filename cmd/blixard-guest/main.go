@@ -101,10 +101,19 @@ func runService() {
 	pid1.ServeAgent(&pid1.Console{File: os.Stderr}, params, &agent.Server{
 		Defaults: agent.Command{Env: []string{"PATH=" + os.Getenv("PATH")}},
 		Freezer:  pid1.FileSystems{},
-		Secrets:  agent.WriteSecrets,
+		Secrets:  writeServiceSecrets,
 		Restored: func(r agent.Restored) (time.Duration, error) {
 			r.Name = "" // the system's configuration sets the host name
 			return pid1.RefreshAfterRestore(r)
 		},
 	})
+}
+
+// writeServiceSecrets writes the secrets, and then the file for which blixard-secrets.service waits:
+// see nixflake/modules/core/boot-units.nix.
+func writeServiceSecrets(list []agent.Secret) error {
+	if err := agent.WriteSecrets(list); err != nil {
+		return err
+	}
+	return os.WriteFile("/run/blixard-secrets-ready", nil, 0o644)
 }

@@ -1,6 +1,9 @@
 package cluster
 
 import (
+	"slices"
+	"strings"
+
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -21,6 +24,20 @@ func (tx *tx) recordHealthChange(n *logv1.Node, vm *logv1.VM, o *logv1.Observati
 		tx.addContainerEvent(vocab.EventVMUnhealthy, vm, n, o.HealthMessage)
 	case isHealthy && wasUnhealthy:
 		tx.addContainerEvent(vocab.EventVMHealthy, vm, n, text.VMHealthy.With())
+	}
+}
+
+// recordFailedUnits adds an event when another unit of a guest fails, and when the last one recovers.
+func (tx *tx) recordFailedUnits(n *logv1.Node, vm *logv1.VM, o *logv1.Observation) {
+	known := vm.GetStatus().GetBoot().GetFailedUnits()
+	failed := o.Boot.GetFailedUnits()
+	works := o.Boot.GetState() == logv1.BootState_BOOT_STATE_BOOTED && o.Health != logv1.HealthState_HEALTH_STATE_UNHEALTHY
+
+	switch {
+	case slices.ContainsFunc(failed, func(unit string) bool { return !slices.Contains(known, unit) }):
+		tx.addEvent(vocab.EventVMUnhealthy, vm.Name, n.Name, text.UnitsFailed.With(strings.Join(failed, ", ")))
+	case works && len(known) > 0 && len(failed) == 0:
+		tx.addEvent(vocab.EventVMHealthy, vm.Name, n.Name, text.UnitsRecovered.With())
 	}
 }
 

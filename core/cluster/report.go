@@ -149,6 +149,7 @@ func (tx *tx) observeVM(node *logv1.Node, observed *logv1.Observation) {
 	status.LastFailure = tx.recordFailure(node, vm, observed)
 	status.Containers = tx.observeContainers(node, vm, observed)
 	tx.recordHealthChange(node, vm, observed)
+	tx.recordFailedUnits(node, vm, observed)
 	tx.recordDiskFull(node, vm, observed)
 	tx.recordContinuation(node, vm, observed)
 	tx.observeRunner(vm, node.Id, observed)

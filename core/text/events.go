@@ -52,6 +52,8 @@ var (
 	SnapshotTaken         = define("SnapshotTaken", "snapshot %[1]s, %[2]s MiB", "")
 	SpecGeneration        = define("SpecGeneration", "spec generation %[1]s", "")
 	TriedElsewhereBecause = define("TriedElsewhereBecause", "another host tries to start the VM: %[1]s", "")
+	UnitsFailed           = define("UnitsFailed", "failed units: %[1]s", "")
+	UnitsRecovered        = define("UnitsRecovered", "all units have recovered", "")
 	VMContinued           = define("VMContinued", "the VM has continued after a suspension of %[1]s, because its host has a lease again", "")
 	VMCrashLoop           = define("VMCrashLoop", "the VM has failed %[1]s times in a row, each time within a minute; the delay before each restart grows", "")
 	VMDeleted             = define("VMDeleted", "the VM and its disks are deleted", "")

@@ -53,9 +53,9 @@ const (
 	Waiting      VMReason = "Waiting"      // a dependency in start_after is not ready
 	Starting     VMReason = "Starting"     // the hypervisor has not reported yet that the VM runs
 	Restoring    VMReason = "Restoring"    // the VM resumes from a snapshot
-	Booting      VMReason = "Booting"      // the guest has not reached its default target yet
+	Booting      VMReason = "Booting"      // the guest has not reached its default target yet, or still watches its units
 	BootOverdue  VMReason = "BootOverdue"  // the guest has been booting for minutes
-	Degraded     VMReason = "Degraded"     // the guest has booted, and has failed units
+	Degraded     VMReason = "Degraded"     // the guest has booted, and has failed units or lacks its address
 	Running      VMReason = "Running"      // the VM runs, and has no known problem
 	Paused       VMReason = "Paused"       // a user has paused the VM
 	PauseFailed  VMReason = "PauseFailed"  // the hypervisor could not pause the guest

@@ -14,6 +14,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/rpc/backup"
 	"github.com/blixard/blixard/rpc/resource"
 )
@@ -125,6 +126,7 @@ func ofVMs(view *cluster.State) (alerts []*blixardv1.Alert) {
 			alerts = append(alerts, downAlert("VM", vm))
 			return true
 		}
+		alerts = append(alerts, ofGuest(vm)...)
 
 		// A pod runs even if its containers keep failing.
 		for _, reported := range vm.Status.GetContainers() {
@@ -135,6 +137,26 @@ func ofVMs(view *cluster.State) (alerts []*blixardv1.Alert) {
 		return true
 	})
 	return alerts
+}
+
+// ofGuest returns the problem that a running guest reports about itself.
+func ofGuest(vm *logv1.VM) []*blixardv1.Alert {
+	reason := vocab.ReasonOf(vm.Status)
+	hasProblem := reason == vocab.Degraded || reason == vocab.BootFailed
+	if !hasProblem || vm.Status.GetPhase() != logv1.Phase_PHASE_RUNNING {
+		return nil
+	}
+
+	advice := "see 'blixard logs " + vm.Name + "'"
+	if reason == vocab.Degraded && len(vm.Status.Boot.GetFailedUnits()) > 0 {
+		advice = "see 'blixard logs " + vm.Name + " --unit UNIT'"
+	}
+	return []*blixardv1.Alert{{
+		Type:    vmDegraded,
+		Subject: "vm/" + vm.Name,
+		Message: "the VM " + vm.Name + " is unhealthy: " + text.Sentence(vm.Status.Message),
+		Advice:  advice,
+	}}
 }
 
 func downAlert(noun string, vm *logv1.VM) *blixardv1.Alert {

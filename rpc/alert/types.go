@@ -10,6 +10,7 @@ const (
 	copyMissing   = "CopyMissing"
 	copyDiffers   = "CopyDiffers"
 	vmDown        = "VMDown"
+	vmDegraded    = "VMDegraded"
 	systemMissing = "SystemMissing"
 	bugFound      = "DecisionFailed"
 
@@ -32,6 +33,8 @@ var Types = map[string]Type{
 	diskFull: {0, "The disk of a host has less than 4 GiB free, or 5% if that is less. VMs whose disks grow may already be paused."},
 	vmDown:   {5 * time.Minute, "A started VM or a container of a pod does not run, or keeps crashing."},
 	bugFound: {0, "The leader has discarded a decision because of a bug in Blixard. A request has failed, or the work for one VM or volume is set aside."},
+
+	vmDegraded: {time.Minute, "A NixOS guest has failed units, lacks its address, or is in emergency mode."},
 
 	// By default, an absent copy is replaced after 10 minutes.
 	copyMissing: {15 * time.Minute, "A volume has fewer in-sync copies than it should."},

@@ -229,12 +229,12 @@ func (w waitedVM) hasBooted() (bool, *logv1.Error) {
 	return false, nil
 }
 
-// isHealthy reports whether the VM runs, and passes its health check if it has one.
+// isHealthy reports whether the VM runs, is not degraded, and passes its health check if it has one.
 func (w waitedVM) isHealthy() (bool, *logv1.Error) {
 	running, err := w.isRunning()
 	health := w.Status.GetHealth()
 	passes := health == logv1.HealthState_HEALTH_STATE_UNSPECIFIED || health == logv1.HealthState_HEALTH_STATE_HEALTHY
-	return running && passes, err
+	return running && passes && vocab.ReasonOf(w.Status) != vocab.Degraded, err
 }
 
 func (w waitedVM) isMigrating() bool {

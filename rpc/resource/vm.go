@@ -196,7 +196,11 @@ func convertBoot(st *logv1.VMStatus) *blixardv1.BootReport {
 	if st.GetBoot() == nil || st.Phase == logv1.Phase_PHASE_UNREACHABLE {
 		return nil
 	}
-	return &blixardv1.BootReport{State: blixardv1.BootState(st.Boot.State), FailedUnits: st.Boot.FailedUnits}
+	return &blixardv1.BootReport{
+		State:            blixardv1.BootState(st.Boot.State),
+		FailedUnits:      st.Boot.FailedUnits,
+		MissingAddresses: st.Boot.MissingAddresses,
+	}
 }
 
 func convertSuspensions(s *logv1.Suspensions) *blixardv1.VMSuspensions {

@@ -75,6 +75,12 @@ var vmEventRules = []eventRule[logv1.VM]{
 		},
 		types: anyEventOf(vocab.EventVMUnhealthy),
 	},
+	{
+		applies: func(old, now *logv1.VM) bool {
+			return len(now.GetStatus().GetBoot().GetFailedUnits()) > len(old.Status.GetBoot().GetFailedUnits())
+		},
+		types: anyEventOf(vocab.EventVMUnhealthy),
+	},
 }
 
 var nodeEventRules = []eventRule[logv1.Node]{

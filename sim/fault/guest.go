@@ -221,8 +221,8 @@ func (f GuestIll) inject(w *target) bool {
 	return true
 }
 
-// GuestBootChange makes a NixOS guest enter emergency mode, report a failed unit, or reboot within its
-// hypervisor. State is a BootState. The fault hits the first such guest from a machine on.
+// GuestBootChange makes a NixOS guest enter emergency mode, report a failed unit that may recover, or reboot
+// within its hypervisor. State is a BootState. The fault hits the first such guest from a machine on.
 type GuestBootChange struct{ Node, State world.Number }
 
 func (GuestBootChange) draw(d drawer) Fault {
@@ -245,6 +245,9 @@ func (f GuestBootChange) inject(w *target) bool {
 			}
 			if isReboot {
 				guest.FinishBootLater()
+			}
+			if report.State == logv1.BootState_BOOT_STATE_BOOTED {
+				guest.MayRecoverLater()
 			}
 			return true
 		}

@@ -40,6 +40,13 @@ func (g *Guest) FinishBootLater() {
 	})
 }
 
+// MayRecoverLater has the failed units of every second guest recover, in the time and under the conditions of a boot.
+func (g *Guest) MayRecoverLater() {
+	if chance.Scramble(g.Memory)%2 == 0 {
+		g.FinishBootLater()
+	}
+}
+
 // ReportBoot has a NixOS guest write a report to its console, and reports whether the guest runs and can do that.
 func (g *Guest) ReportBoot(r *logv1.BootReport) bool {
 	isNixOS := g.Boot != nil

@@ -2,6 +2,7 @@ package executor
 
 import (
 	"context"
+	"net/netip"
 	"sync"
 	"time"
 
@@ -19,18 +20,20 @@ type guestBoot struct {
 	// Console is the position in the log at which the attempt began. Earlier reports belong to other boots.
 	Console string            `json:"console"`
 	Report  *logv1.BootReport `json:"report"`
+	// Addresses are those that the host offers the guest by DHCP.
+	Addresses []string `json:"addresses,omitempty"`
 }
 
 const (
 	bootPoll = 500 * time.Millisecond
-	// Each new report becomes an entry in the cluster's log. After freeBootReports of them, the host reads
-	// the console only every slowBootPoll, until the guest stops changing its report.
-	freeBootReports = 8
+	// Each new report becomes an entry in the cluster's log. So a guest has a budget of freeBootReports,
+	// which regains one in each slowBootPoll.
+	freeBootReports = 32
 	slowBootPoll    = 30 * time.Second
 )
 
 // expectBoot records that a new attempt has not booted yet, if its guest reports that.
-func (r *record) expectBoot(dir driver.Dir) error {
+func (r *record) expectBoot(dir driver.Dir, interfaces []*logv1.InterfaceConfig) error {
 	if r.Nix == nil || !nix.ReportsBoot(r.Nix.Booted) {
 		return nil
 	}
@@ -43,7 +46,14 @@ func (r *record) expectBoot(dir driver.Dir) error {
 	if r.GuestBoot != nil { // from a snapshot
 		report = r.GuestBoot.Report
 	}
-	r.GuestBoot = &guestBoot{Console: end, Report: report}
+
+	var addresses []string
+	for _, config := range interfaces {
+		if prefix, err := netip.ParsePrefix(config.Address); err == nil && config.Bridge == "" {
+			addresses = append(addresses, prefix.Addr().String())
+		}
+	}
+	r.GuestBoot = &guestBoot{Console: end, Report: report, Addresses: addresses}
 	return r.writeFile(dir.State)
 }
 
@@ -56,7 +66,7 @@ func (r *record) setBoot(report *logv1.BootReport) bool {
 	if proto.Equal(report, r.GuestBoot.Report) {
 		return false
 	}
-	r.GuestBoot = &guestBoot{Console: r.GuestBoot.Console, Report: report}
+	r.GuestBoot = &guestBoot{Console: r.GuestBoot.Console, Report: report, Addresses: r.GuestBoot.Addresses}
 	return true
 }
 
@@ -98,7 +108,7 @@ func (v *vm) watchBoot(ctx context.Context) *bootWatcher {
 		return nil
 	}
 
-	watcher := &bootWatcher{reader: guestconn.NewBootReader(v.paths.Console, v.rec.GuestBoot.Console)}
+	watcher := &bootWatcher{reader: guestconn.NewBootReader(v.paths.Console, v.rec.GuestBoot.Console, v.rec.GuestBoot.Addresses)}
 	update := func() {
 		if !v.alive || v.bootWatcher != watcher {
 			return
@@ -128,25 +138,28 @@ func (w *bootWatcher) readNewest(ctx context.Context) *logv1.BootReport {
 	return w.newest
 }
 
-// poll calls changed after each new report, until ctx ends. The poll outlasts the boot, because a guest
-// can enter emergency mode later, and cloud-hypervisor reboots a guest in the same process.
+// poll calls changed after each new report, until ctx ends. The poll outlasts the boot, because units
+// can fail later, and cloud-hypervisor reboots a guest in the same process.
 func (w *bootWatcher) poll(ctx context.Context, changed func()) {
 	var last *logv1.BootReport
 	var delay time.Duration
-	changes := 0
+	var budget reportBudget
 	for sleep(ctx, delay) {
-		report := w.readNewest(ctx)
-		if !proto.Equal(report, last) {
-			last = report
-			changes++
-			changed()
-		} else if changes > freeBootReports { // the report has not changed during a slow poll
-			changes = 0
-		}
-
 		delay = bootPoll
-		if changes > freeBootReports {
-			delay = slowBootPoll
+		if report := w.readNewest(ctx); !proto.Equal(report, last) {
+			last = report
+			changed()
+			delay = budget.spend(time.Now())
 		}
 	}
+}
+
+// reportBudget limits how often a guest changes its report.
+type reportBudget struct{ fullAt time.Time }
+
+// spend counts a report, and returns the time until the next poll.
+func (b *reportBudget) spend(now time.Time) time.Duration {
+	debt := max(b.fullAt.Sub(now), 0) + slowBootPoll
+	b.fullAt = now.Add(debt)
+	return max(debt-freeBootReports*slowBootPoll, bootPoll)
 }

@@ -355,7 +355,7 @@ func (v *vm) prepareShim(action vmm.Action, command driver.Command) (shim.Start,
 	if err := v.markLogs(action); err != nil {
 		return shim.Start{}, err
 	}
-	if err := v.rec.expectBoot(v.paths); err != nil {
+	if err := v.rec.expectBoot(v.paths, action.Assignment.GetInterfaces()); err != nil {
 		return shim.Start{}, fmt.Errorf("prepare for the guest's boot report: %w", err)
 	}
 	if err := v.storePod(action.Assignment); err != nil {

@@ -29,7 +29,8 @@ var remedies = []struct{ reasons, advice string }{
 	{"Building", "Wait, or follow it with `blixard logs --build -f NAME`."},
 	{"BuildFailed Cancelled", "Read the message in `blixard vm get NAME`, and for Nix `blixard logs --build NAME`."},
 	{"Waiting", "Check the VM that it depends on. The wait ends after 5 minutes."},
-	{"BootOverdue Degraded BootFailed BootTimedOut Panicked", "Read the guest's messages with `blixard logs NAME`."},
+	{"Degraded", "Read the journal of a failed unit with `blixard logs NAME --unit UNIT`. For its address, a guest needs DHCP."},
+	{"BootOverdue BootFailed BootTimedOut Panicked", "Read the guest's messages with `blixard logs NAME`."},
 	{"PauseFailed ResumeFailed", "If it lasts, run `blixard restart NAME`."},
 	{"NotStarted NotMigrated NotArrived", "`blixard events` shows the cause."},
 

@@ -31,6 +31,9 @@ in
       '';
       systemd.services.blixard-agent = {
         description = "Blixard guest agent";
+        # switch-to-configuration runs as a child of the agent.
+        restartIfChanged = false;
+        unitConfig.X-StopOnRemoval = false;
         path = [ "/run/wrappers" "/run/current-system/sw" ];
         script = ''
           ${pkgs.coreutils}/bin/install /dev/blixard-agent "$RUNTIME_DIRECTORY/blixard-agent"

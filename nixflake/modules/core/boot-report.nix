@@ -1,4 +1,4 @@
-# The guest reports on its console whether it has booted, and `blixard deploy` waits for that.
+# The guest reports on its console whether it has booted and which units fail, and `blixard deploy` waits for that.
 # systemd.units."blixard-report-booted.service".enable = false turns the check off.
 { config, lib, options, pkgs, ... }:
 let
@@ -6,6 +6,9 @@ let
   report = import ./boot-units.nix;
   script = pkgs.writeText "blixard-report-boot" report.script;
   command = "${pkgs.runtimeShell} ${script}";
+
+  # A file, because a system that sets an option could not be evaluated without Blixard's modules.
+  watchSeconds = config.environment.etc."blixard/watch-seconds".text or "10";
 
   hasConsole = {
     qemu = microvm.qemu.serialConsole or true;
@@ -23,7 +26,11 @@ in
       blixard.runner.preStart = lib.mkIf (hasConsole && config.systemd.units."blixard-report-booted.service".enable) ''
         # The guest reports its boot if microvm-run contains this sentence.
       '';
-      systemd.units = report.units { inherit command; path = lib.makeBinPath [ config.systemd.package pkgs.coreutils ]; initrd = false; };
+      assertions = [{
+        assertion = builtins.match "[1-9][0-9]{0,2}\n?" (toString watchSeconds) != null;
+        message = ''environment.etc."blixard/watch-seconds".text must be a number from 1 to 999, such as "30".'';
+      }];
+      systemd.units = report.units { inherit command; path = lib.makeBinPath [ config.systemd.package pkgs.coreutils pkgs.iproute2 ]; initrd = false; };
       boot.initrd.systemd = {
         units = report.units { inherit command; path = "/bin"; initrd = true; };
         storePaths = [ script pkgs.runtimeShell ];

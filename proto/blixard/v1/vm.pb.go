@@ -233,7 +233,7 @@ const (
 	BootState_BOOT_STATE_UNSPECIFIED BootState = 0
 	// The guest has not reported the end of its boot yet.
 	BootState_BOOT_STATE_BOOTING BootState = 1
-	// systemd has reached its default target.
+	// systemd has reached its default target, and the guest has watched its units for a while.
 	BootState_BOOT_STATE_BOOTED BootState = 2
 	// systemd is in emergency or rescue mode, or has given up its default target.
 	BootState_BOOT_STATE_FAILED BootState = 3
@@ -366,7 +366,7 @@ const (
 	VMCondition_VM_CONDITION_UNSPECIFIED VMCondition = 0
 	// The VM runs.
 	VMCondition_VM_CONDITION_RUNNING VMCondition = 1
-	// The VM runs, and its health check succeeds if it has one.
+	// The VM runs and is not Degraded, and its health check succeeds if it has one.
 	VMCondition_VM_CONDITION_HEALTHY VMCondition = 2
 	// The VM is paused.
 	VMCondition_VM_CONDITION_PAUSED VMCondition = 3
@@ -612,10 +612,12 @@ func (x *VM) GetProject() string {
 type BootReport struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	State BootState              `protobuf:"varint,1,opt,name=state,proto3,enum=blixard.v1.BootState" json:"state,omitempty"`
-	// The units that had failed at the time of the report: at most 16 names of at most 128 bytes.
-	FailedUnits   []string `protobuf:"bytes,2,rep,name=failed_units,json=failedUnits,proto3" json:"failed_units,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	// The units that have failed, and have not recovered yet: at most 16 names of at most 128 bytes.
+	FailedUnits []string `protobuf:"bytes,2,rep,name=failed_units,json=failedUnits,proto3" json:"failed_units,omitempty"`
+	// The VM's IPv4 addresses on routed networks that the guest has not configured.
+	MissingAddresses []string `protobuf:"bytes,3,rep,name=missing_addresses,json=missingAddresses,proto3" json:"missing_addresses,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *BootReport) Reset() {
@@ -658,6 +660,13 @@ func (x *BootReport) GetState() BootState {
 func (x *BootReport) GetFailedUnits() []string {
 	if x != nil {
 		return x.FailedUnits
+	}
+	return nil
+}
+
+func (x *BootReport) GetMissingAddresses() []string {
+	if x != nil {
+		return x.MissingAddresses
 	}
 	return nil
 }
@@ -5017,11 +5026,12 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
 	"\x10AnnotationsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\\\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x89\x01\n" +
 	"\n" +
 	"BootReport\x12+\n" +
 	"\x05state\x18\x01 \x01(\x0e2\x15.blixard.v1.BootStateR\x05state\x12!\n" +
-	"\ffailed_units\x18\x02 \x03(\tR\vfailedUnits\"\xde\f\n" +
+	"\ffailed_units\x18\x02 \x03(\tR\vfailedUnits\x12+\n" +
+	"\x11missing_addresses\x18\x03 \x03(\tR\x10missingAddresses\"\xde\f\n" +
 	"\bVMStatus\x12)\n" +
 	"\x05phase\x18\x01 \x01(\x0e2\x13.blixard.v1.VMPhaseR\x05phase\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x18\n" +

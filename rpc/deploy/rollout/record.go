@@ -176,7 +176,7 @@ func hasFailed(vm *blixardv1.VM) bool {
 // isUp reports whether a VM runs, and has passed all its checks.
 func isUp(vm *blixardv1.VM) bool {
 	boot := vm.GetStatus().GetBoot()
-	hasBooted := boot == nil || boot.State == blixardv1.BootState_BOOT_STATE_BOOTED
+	hasBooted := boot == nil || (boot.State == blixardv1.BootState_BOOT_STATE_BOOTED && len(boot.MissingAddresses) == 0)
 	return isRunning(vm) && hasBooted && isServing(vm)
 }
 

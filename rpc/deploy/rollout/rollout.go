@@ -19,7 +19,9 @@ const (
 	defaultMonitorMs = 3000
 	// headStartMs limits the wait for a dependency that only has to start. The dependency may need the waiting service.
 	headStartMs = 15_000
-	pollMs      = 200
+	// addressWaitMs is how long a guest may lack its address after it has booted.
+	addressWaitMs = 30_000
+	pollMs        = 200
 )
 
 // Step is what the caller does next: report the events, wait for PauseMs, and send the request.
@@ -81,6 +83,7 @@ type progress struct {
 	runsMs      *int64 // the first sight of the hypervisor since then, or nil
 	upMs        *int64 // since when the start with the number upStart is up, or nil
 	upStart     uint32
+	offlineMs   *int64 // since when the booted guest lacks an address, or nil
 }
 
 // New returns a rollout before its first step. The rollout does not change the plan.
@@ -374,6 +377,7 @@ func (r *Rollout) judgeDeletion(volume string, res Result) bool {
 func (r *Rollout) judgeStart(t task, vm *progress, res Result) (bool, *Error) {
 	if res.TimedOut {
 		vm.upMs = nil
+		vm.offlineMs = nil
 		return false, r.checkBootTime(t, vm, res)
 	}
 
@@ -384,6 +388,9 @@ func (r *Rollout) judgeStart(t task, vm *progress, res Result) (bool, *Error) {
 		return !isProgramStarting || runningMs >= headStartMs, nil
 	}
 
+	if passed, err := r.judgeAddresses(t, vm, res.NowMs); !passed {
+		return false, err
+	}
 	if passed, err := r.judgeBooted(t, vm); !passed {
 		return false, err
 	}
@@ -428,6 +435,25 @@ func (t task) problem(what, why string) *Error {
 		return &Error{What: "container " + t.Name + " " + what, Why: why}
 	}
 	return &Error{What: "VM " + t.Name + " " + what, Why: why}
+}
+
+// judgeAddresses reports whether a guest that has booted has its addresses. An error means that its time is over.
+func (r *Rollout) judgeAddresses(t task, vm *progress, nowMs int64) (bool, *Error) {
+	missing := vm.seen.Status.Boot.GetMissingAddresses()
+	isChecked := isRunning(vm.seen) && !r.plan.Options.NoBootCheck && !vm.reverted
+	if len(missing) == 0 || !isChecked {
+		vm.offlineMs = nil
+		return true, nil
+	}
+
+	if vm.offlineMs == nil {
+		vm.offlineMs = &nowMs
+	}
+	if nowMs-*vm.offlineMs < addressWaitMs {
+		return false, nil
+	}
+	return false, t.problem("has booted, but has no network", "the guest has not configured its address "+strings.Join(missing, ", ")+
+		`; it needs DHCP (networking.useDHCP), or interfaces = [ { network = "none"; } ] in blixard.vms if it should have no network`)
 }
 
 // judgeBooted reports whether a VM that has booted serves, or has ended as it may. An error means that it will not.

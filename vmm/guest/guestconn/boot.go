@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"regexp"
+	"slices"
 	"strings"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -15,12 +16,13 @@ import (
 // A NixOS guest reports its boot on the console, which works without the agent and in the initrd:
 //
 //	blixard-boot: booting []
-//	blixard-boot: booted [grafana.service]
+//	blixard-boot: booted [grafana.service] [10.1.0.5]
 //	[   12.345678] blixard-boot: failed [var-lib.mount]
 //
+// The first list has the failed units, and the second, if there is one, all IPv4 addresses of the guest.
 // nixflake/modules/core/boot-units.nix writes these lines. A line with another prefix is a quotation,
 // such as the output of journalctl for an earlier boot.
-var bootLine = regexp.MustCompile(`(?:^|\[[ 0-9.TC]+\] )blixard-boot: (booting|booted|failed) \[([\w:.@\\ -]*)\]\r*$`)
+var bootLine = regexp.MustCompile(`(?:^|\[[ 0-9.TC]+\] )blixard-boot: (booting|booted|failed) \[([\w:.@\\ -]*)\]( \[[0-9. ]*\])?\r*$`)
 
 const (
 	maxBootLine    = 4096 // bytes
@@ -30,8 +32,8 @@ const (
 	maxBootRead = 2 * console.Keep
 )
 
-// parseBootLine returns the report in a line of the console, or nil.
-func parseBootLine(line []byte) *logv1.BootReport {
+// parseBootLine returns the report in a line of the console, or nil. The guest should have the addresses.
+func parseBootLine(line []byte, addresses []string) *logv1.BootReport {
 	if len(line) > maxBootLine || !bytes.Contains(line, []byte("blixard-boot: ")) {
 		return nil
 	}
@@ -41,6 +43,7 @@ func parseBootLine(line []byte) *logv1.BootReport {
 	}
 	state := string(match[1])
 	units := strings.Fields(string(match[2]))
+	slices.Sort(units)
 
 	stateNumber := logv1.BootState_value["BOOT_STATE_"+strings.ToUpper(state)]
 	report := &logv1.BootReport{State: logv1.BootState(stateNumber)}
@@ -50,20 +53,30 @@ func parseBootLine(line []byte) *logv1.BootReport {
 	for _, unit := range units {
 		report.FailedUnits = append(report.FailedUnits, unit[:min(len(unit), maxUnitName)])
 	}
+
+	if list := string(match[3]); list != "" {
+		configured := strings.Fields(strings.Trim(list, " []"))
+		for _, address := range addresses {
+			if !slices.Contains(configured, address) {
+				report.MissingAddresses = append(report.MissingAddresses, address)
+			}
+		}
+	}
 	return report
 }
 
 // BootReader finds the boot reports in a console log. A BootReader is not safe for concurrent use.
 type BootReader struct {
-	log      string
-	position string
-	line     []byte // the incomplete last line, cut after more than maxBootLine bytes
-	newest   *logv1.BootReport
+	log       string
+	position  string
+	addresses []string
+	line      []byte // the incomplete last line, cut after more than maxBootLine bytes
+	newest    *logv1.BootReport
 }
 
-// NewBootReader returns a reader of the output after a position: see console.End.
-func NewBootReader(log, position string) *BootReader {
-	return &BootReader{log: log, position: position}
+// NewBootReader returns a reader of the output after a position: see console.End. The guest should have the addresses.
+func NewBootReader(log, position string, addresses []string) *BootReader {
+	return &BootReader{log: log, position: position, addresses: addresses}
 }
 
 // Next reads the output since the last call, and returns the last report in it, or nil.
@@ -97,7 +110,7 @@ func (b bootLines) Write(p []byte) (int, error) {
 			break
 		}
 
-		if report := parseBootLine(b.line); report != nil {
+		if report := parseBootLine(b.line, b.addresses); report != nil {
 			b.newest = report
 		}
 		b.line = b.line[:0]

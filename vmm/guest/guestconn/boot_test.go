@@ -24,13 +24,16 @@ func TestBootReaderFindsOnlyNewCompleteReports(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer w.Close()
-	r := NewBootReader(log, end)
+	r := NewBootReader(log, end, []string{"10.1.0.5"})
 	for _, c := range []struct{ output, want string }{
 		{"", ""},
 		{"blixard-boot: boo", ""},
 		{"ted [a.service dev-a\\x2db.mount]\r\n", `BOOTED [a.service dev-a\x2db.mount]`},
 		{"login: [   12.345678] blixard-boot: failed []\r\n", "FAILED []"},
 		{"blixard-boot: booted []\nblixard-boot: booting []\n", "BOOTING []"},
+		{"blixard-boot: booted [b a] [172.17.0.1 10.1.0.5]\n", "BOOTED [a b]"},
+		{"blixard-boot: booted [] [10.1.0.50]\n", "BOOTED [] without 10.1.0.5"},
+		{"blixard-boot: booted [] []\n", "BOOTED [] without 10.1.0.5"},
 		{"Dec 24 10:00:00 web unknown: blixard-boot: booted []\n", ""},
 		{"blixard-boot: booted [a.ser[    1.000000] eth0: up\nvice]\n", ""},
 		{"blixard-boot: booted [\x1b[2J \xff]\n", ""},
@@ -45,6 +48,9 @@ func TestBootReaderFindsOnlyNewCompleteReports(t *testing.T) {
 		got := ""
 		if report != nil {
 			got = fmt.Sprint(strings.TrimPrefix(report.State.String(), "BOOT_STATE_"), " ", report.FailedUnits)
+		}
+		for _, address := range report.GetMissingAddresses() {
+			got += " without " + address
 		}
 		if got != c.want || err != nil {
 			t.Errorf("after %.80q: %q, want %q (%v)", c.output, got, c.want, err)

@@ -77,7 +77,7 @@ function guestState({ status }: VM) {
   if (status?.boot?.state === BootState.FAILED) return bootFailed;
   if (status?.health === HealthState.UNHEALTHY) return unhealthy;
   if (status?.starting) return status.reason === "Booting" ? booting : notReady;
-  if (status?.boot?.failedUnits.length) return degraded;
+  if (status?.boot?.failedUnits.length || status?.boot?.missingAddresses.length) return degraded;
   return undefined;
 }
 

@@ -51,6 +51,7 @@ function* notesOf(vm: VM): Generator<[Tone, string | undefined]> {
   const isSaidElsewhere = isStuck(vm) || status.reason === "Booting";
   if (!isUp(vm) && !isSaidElsewhere) yield [vmState(vm).tone, status.message];
   if (boot?.failedUnits.length) yield ["warn", `Failed units: ${boot.failedUnits.join(", ")}`];
+  if (boot?.missingAddresses.length) yield ["warn", `Missing addresses: ${boot.missingAddresses.join(", ")}`];
   if (move && isMoving(vm))
     yield ["busy", `The VM moves from ${move.from} to ${move.to}: ${bytes(move.sentBytes)} sent.`];
   if (move?.state === MigrationState.SWITCHED) yield ["idle", `The VM has moved. ${move.from} has yet to clean up.`];

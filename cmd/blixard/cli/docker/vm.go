@@ -85,7 +85,7 @@ func Status(vm *blixardv1.VM) string {
 
 // healthOf returns Docker's word for the health of a VM, or "" without a check.
 func healthOf(vm *blixardv1.VM) string {
-	health := vm.GetStatus().GetHealth()
+	health := vmview.Health(vm)
 	switch health {
 	case blixardv1.HealthState_HEALTH_STATE_UNSPECIFIED:
 		return ""

@@ -26,8 +26,9 @@ type LogsCmd struct {
 	Name    string `arg:"" optional:"" help:"Name of the VM." predictor:"vm"`
 	Project string `placeholder:"NAME" help:"Show the output of all VMs of this project instead."`
 	LogFlags
-	Starts bool `help:"Mark each start of the VM with a line. --follow then continues until the VM is deleted."`
-	Build  bool `help:"Show the log of the newest Nix build instead."`
+	Starts bool   `help:"Mark each start of the VM with a line. --follow then continues until the VM is deleted."`
+	Build  bool   `help:"Show the log of the newest Nix build instead."`
+	Unit   string `short:"u" placeholder:"UNIT" help:"Show the journal of this systemd unit instead. The VM must run."`
 
 	// Services limits Project to the VMs with these names: see ReplicasOf.
 	Services []string `kong:"-"`
@@ -54,6 +55,9 @@ func (c *LogsCmd) Run(cli *cmdclient.Client) error {
 		return err
 	}
 
+	if c.Unit != "" {
+		return c.showUnit(cli)
+	}
 	if c.Project != "" {
 		return c.showProject(cli)
 	}
@@ -73,6 +77,9 @@ func (c *LogsCmd) parseFlags() error {
 	}
 	if err := c.parseTail(); err != nil {
 		return err
+	}
+	if c.Unit != "" && (hasProject || c.readsStoredBytes()) {
+		return failure.Usagef("--unit can't be combined with --project, --build, --starts or a size in --tail")
 	}
 
 	needsTimes := c.Timestamps || c.Since != "" || c.Until != ""

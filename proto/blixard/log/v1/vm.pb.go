@@ -419,7 +419,7 @@ const (
 	BootState_BOOT_STATE_UNSPECIFIED BootState = 0
 	// The guest has not reported the end of its boot yet.
 	BootState_BOOT_STATE_BOOTING BootState = 1
-	// systemd has reached its default target.
+	// systemd has reached its default target, and the guest has watched its units for a while.
 	BootState_BOOT_STATE_BOOTED BootState = 2
 	// systemd is in emergency or rescue mode, or has given up its default target.
 	BootState_BOOT_STATE_FAILED BootState = 3
@@ -689,10 +689,12 @@ func (x *VolumeHold) GetOwnDisk() string {
 type BootReport struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	State BootState              `protobuf:"varint,1,opt,name=state,proto3,enum=blixard.log.v1.BootState" json:"state,omitempty"`
-	// The units that had failed at the time of the report: at most 16 names of at most 128 bytes.
-	FailedUnits   []string `protobuf:"bytes,2,rep,name=failed_units,json=failedUnits,proto3" json:"failed_units,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	// The units that have failed, and have not recovered yet: at most 16 names of at most 128 bytes.
+	FailedUnits []string `protobuf:"bytes,2,rep,name=failed_units,json=failedUnits,proto3" json:"failed_units,omitempty"`
+	// The VM's IPv4 addresses on routed networks that the guest has not configured.
+	MissingAddresses []string `protobuf:"bytes,3,rep,name=missing_addresses,json=missingAddresses,proto3" json:"missing_addresses,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *BootReport) Reset() {
@@ -735,6 +737,13 @@ func (x *BootReport) GetState() BootState {
 func (x *BootReport) GetFailedUnits() []string {
 	if x != nil {
 		return x.FailedUnits
+	}
+	return nil
+}
+
+func (x *BootReport) GetMissingAddresses() []string {
+	if x != nil {
+		return x.MissingAddresses
 	}
 	return nil
 }
@@ -3745,11 +3754,12 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x12\x1b\n" +
 	"\tread_only\x18\x03 \x01(\bR\breadOnly\x12\x18\n" +
 	"\aleaving\x18\x04 \x01(\bR\aleaving\x12\x19\n" +
-	"\bown_disk\x18\x05 \x01(\tR\aownDisk\"`\n" +
+	"\bown_disk\x18\x05 \x01(\tR\aownDisk\"\x8d\x01\n" +
 	"\n" +
 	"BootReport\x12/\n" +
 	"\x05state\x18\x01 \x01(\x0e2\x19.blixard.log.v1.BootStateR\x05state\x12!\n" +
-	"\ffailed_units\x18\x02 \x03(\tR\vfailedUnits\"\xbc\x01\n" +
+	"\ffailed_units\x18\x02 \x03(\tR\vfailedUnits\x12+\n" +
+	"\x11missing_addresses\x18\x03 \x03(\tR\x10missingAddresses\"\xbc\x01\n" +
 	"\fPortConflict\x12\x15\n" +
 	"\x06vm_uid\x18\x01 \x01(\tR\x05vmUid\x12\x12\n" +
 	"\x04port\x18\x02 \x01(\rR\x04port\x120\n" +

@@ -88,6 +88,9 @@ func reasonNote(vm *blixardv1.VM) statusNote {
 	if reason == vocab.BuildFailed && UsesNix(vm) {
 		note += " (blixard logs --build " + vm.GetName() + ")"
 	}
+	if reason == vocab.Degraded && len(status.GetBoot().GetFailedUnits()) > 0 {
+		note += " (blixard logs " + vm.GetName() + " --unit UNIT)"
+	}
 	if reason == vocab.OutOfMemory && !bootspec.IsContainerName(vm.GetName()) {
 		note += " (blixard vm resize " + vm.GetName() + " --memory SIZE)"
 	}

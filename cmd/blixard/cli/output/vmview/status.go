@@ -21,7 +21,7 @@ func ShouldPause(vm *blixardv1.VM) bool {
 }
 
 // Phase returns the phase of a VM as one word, such as "Running". A guest that reports its boot is
-// Booting, BootFailed or Degraded until it has booted without a failed unit. An unreachable VM may be Suspended.
+// Booting, BootFailed or Degraded unless it has booted and works. An unreachable VM may be Suspended.
 func Phase(vm *blixardv1.VM) string {
 	if reason := BootReason(vm); reason != "" {
 		return string(reason)
@@ -37,7 +37,7 @@ func IsSuspended(vm *blixardv1.VM) bool {
 	return vocab.ReasonOf(vm.GetStatus()) == vocab.Suspended
 }
 
-// BootReason returns Booting, BootFailed or Degraded for a running guest that has not booted without a failed unit, and else "".
+// BootReason returns Booting, BootFailed or Degraded for a running guest that reports such a state, and else "".
 func BootReason(vm *blixardv1.VM) vocab.VMReason {
 	if vm.GetStatus().GetPhase() != blixardv1.VMPhase_VM_PHASE_RUNNING {
 		return ""
@@ -49,10 +49,18 @@ func BootReason(vm *blixardv1.VM) vocab.VMReason {
 		return vocab.Booting
 	case boot.GetState() == blixardv1.BootState_BOOT_STATE_FAILED:
 		return vocab.BootFailed
-	case len(boot.GetFailedUnits()) > 0:
+	case len(boot.GetFailedUnits()) > 0, len(boot.GetMissingAddresses()) > 0:
 		return vocab.Degraded
 	}
 	return ""
+}
+
+// Health returns the result of a VM's health check, except that a degraded guest is always unhealthy.
+func Health(vm *blixardv1.VM) blixardv1.HealthState {
+	if BootReason(vm) == vocab.Degraded {
+		return blixardv1.HealthState_HEALTH_STATE_UNHEALTHY
+	}
+	return vm.GetStatus().GetHealth()
 }
 
 var healthNotes = map[blixardv1.HealthState]string{
@@ -71,7 +79,15 @@ func ProgramNote(vm *blixardv1.VM) string {
 		return " (no lease on " + status.GetNode() + ")"
 	}
 
-	note := healthNotes[status.GetHealth()]
+	note := healthNotes[Health(vm)]
+	if units := status.GetBoot().GetFailedUnits(); len(units) > 0 && BootReason(vm) == vocab.Degraded {
+		names := output.OneLine(units[0])
+		if len(units) > 1 {
+			names += fmt.Sprintf(" and %d more", len(units)-1)
+		}
+		note = " (unhealthy: " + names + ")"
+	}
+
 	last := status.GetLastFailure()
 	previousRunLackedMemory := vocab.ReasonOf(last) == vocab.OutOfMemory && last.GetStart()+1 == status.GetStartCount()
 	if previousRunLackedMemory && status.GetPhase() == blixardv1.VMPhase_VM_PHASE_RUNNING {
@@ -80,12 +96,12 @@ func ProgramNote(vm *blixardv1.VM) string {
 	return note
 }
 
-// healthText returns the HEALTH column: the result of the probes, or CrashLoop.
+// healthText returns the HEALTH column: the result of Health, or CrashLoop.
 func healthText(vm *blixardv1.VM) string {
 	if isCrashLooping(vm) || slices.ContainsFunc(vm.GetContainers(), isCrashLooping) {
 		return "CrashLoop"
 	}
-	return output.CamelCase(vm.GetStatus().GetHealth().String(), "HEALTH_STATE_")
+	return output.CamelCase(Health(vm).String(), "HEALTH_STATE_")
 }
 
 // isCrashLooping reports whether a VM that should run fails repeatedly. A VM without its disk only waits.

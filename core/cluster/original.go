@@ -310,7 +310,6 @@ func (tx *tx) recordOriginal(record *logv1.ImportRecord, vm *logv1.VM) {
 	}
 
 	record.Vm = vm.Name
-	record.VmUid = vm.Uid
 	record.Time = tx.wallTime()
 	tx.putRecord(importKey(record), record)
 }

@@ -849,12 +849,14 @@ type NodeDrainStatus struct {
 	StartTime *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=start_time,json=startTime,proto3" json:"start_time,omitempty"`
 	// The number of VMs that have moved so far.
 	MovedVms uint32 `protobuf:"varint,2,opt,name=moved_vms,json=movedVms,proto3" json:"moved_vms,omitempty"`
-	// No VM is left that can move.
+	// No VM, copy or Nix system is left that can move.
 	Done bool `protobuf:"varint,3,opt,name=done,proto3" json:"done,omitempty"`
 	// The VMs that are left, in the order in which they move. Only GetNode returns them.
 	Moves []*DrainMove `protobuf:"bytes,4,rep,name=moves,proto3" json:"moves,omitempty"`
 	// The copies of replicated volumes that the node still keeps. Only GetNode returns them.
-	Copies        []*DrainCopy `protobuf:"bytes,5,rep,name=copies,proto3" json:"copies,omitempty"`
+	Copies []*DrainCopy `protobuf:"bytes,5,rep,name=copies,proto3" json:"copies,omitempty"`
+	// The Nix systems of the node that other hosts have yet to copy. Only GetNode returns them.
+	Systems       []*DrainSystem `protobuf:"bytes,6,rep,name=systems,proto3" json:"systems,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -924,6 +926,77 @@ func (x *NodeDrainStatus) GetCopies() []*DrainCopy {
 	return nil
 }
 
+func (x *NodeDrainStatus) GetSystems() []*DrainSystem {
+	if x != nil {
+		return x.Systems
+	}
+	return nil
+}
+
+// DrainSystem is a Nix system that a drained node has, and that another host needs.
+type DrainSystem struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name of a VM with that system.
+	Vm string `protobuf:"bytes,1,opt,name=vm,proto3" json:"vm,omitempty"`
+	// The name of the other host.
+	Target string `protobuf:"bytes,2,opt,name=target,proto3" json:"target,omitempty"`
+	// Why that host keeps failing to copy the system; empty: the copy is under way.
+	Error         string `protobuf:"bytes,3,opt,name=error,proto3" json:"error,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DrainSystem) Reset() {
+	*x = DrainSystem{}
+	mi := &file_blixard_v1_node_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DrainSystem) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DrainSystem) ProtoMessage() {}
+
+func (x *DrainSystem) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_node_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DrainSystem.ProtoReflect.Descriptor instead.
+func (*DrainSystem) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *DrainSystem) GetVm() string {
+	if x != nil {
+		return x.Vm
+	}
+	return ""
+}
+
+func (x *DrainSystem) GetTarget() string {
+	if x != nil {
+		return x.Target
+	}
+	return ""
+}
+
+func (x *DrainSystem) GetError() string {
+	if x != nil {
+		return x.Error
+	}
+	return ""
+}
+
 // DrainCopy is a copy of a volume on a node that is drained. It is removed when its replacement is in sync.
 type DrainCopy struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -943,7 +1016,7 @@ type DrainCopy struct {
 
 func (x *DrainCopy) Reset() {
 	*x = DrainCopy{}
-	mi := &file_blixard_v1_node_proto_msgTypes[6]
+	mi := &file_blixard_v1_node_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -955,7 +1028,7 @@ func (x *DrainCopy) String() string {
 func (*DrainCopy) ProtoMessage() {}
 
 func (x *DrainCopy) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_node_proto_msgTypes[6]
+	mi := &file_blixard_v1_node_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -968,7 +1041,7 @@ func (x *DrainCopy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainCopy.ProtoReflect.Descriptor instead.
 func (*DrainCopy) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_node_proto_rawDescGZIP(), []int{6}
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *DrainCopy) GetVolume() string {
@@ -1026,7 +1099,7 @@ type DrainMove struct {
 
 func (x *DrainMove) Reset() {
 	*x = DrainMove{}
-	mi := &file_blixard_v1_node_proto_msgTypes[7]
+	mi := &file_blixard_v1_node_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1038,7 +1111,7 @@ func (x *DrainMove) String() string {
 func (*DrainMove) ProtoMessage() {}
 
 func (x *DrainMove) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_node_proto_msgTypes[7]
+	mi := &file_blixard_v1_node_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1051,7 +1124,7 @@ func (x *DrainMove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainMove.ProtoReflect.Descriptor instead.
 func (*DrainMove) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_node_proto_rawDescGZIP(), []int{7}
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *DrainMove) GetVm() string {
@@ -1111,7 +1184,7 @@ type NodeResources struct {
 
 func (x *NodeResources) Reset() {
 	*x = NodeResources{}
-	mi := &file_blixard_v1_node_proto_msgTypes[8]
+	mi := &file_blixard_v1_node_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1123,7 +1196,7 @@ func (x *NodeResources) String() string {
 func (*NodeResources) ProtoMessage() {}
 
 func (x *NodeResources) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_node_proto_msgTypes[8]
+	mi := &file_blixard_v1_node_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1136,7 +1209,7 @@ func (x *NodeResources) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeResources.ProtoReflect.Descriptor instead.
 func (*NodeResources) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_node_proto_rawDescGZIP(), []int{8}
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *NodeResources) GetVcpus() uint32 {
@@ -1174,7 +1247,7 @@ type NodeHypervisor struct {
 
 func (x *NodeHypervisor) Reset() {
 	*x = NodeHypervisor{}
-	mi := &file_blixard_v1_node_proto_msgTypes[9]
+	mi := &file_blixard_v1_node_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1186,7 +1259,7 @@ func (x *NodeHypervisor) String() string {
 func (*NodeHypervisor) ProtoMessage() {}
 
 func (x *NodeHypervisor) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_node_proto_msgTypes[9]
+	mi := &file_blixard_v1_node_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1199,7 +1272,7 @@ func (x *NodeHypervisor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeHypervisor.ProtoReflect.Descriptor instead.
 func (*NodeHypervisor) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_node_proto_rawDescGZIP(), []int{9}
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *NodeHypervisor) GetHypervisor() Hypervisor {
@@ -1234,7 +1307,7 @@ type GetNodeRequest struct {
 
 func (x *GetNodeRequest) Reset() {
 	*x = GetNodeRequest{}
-	mi := &file_blixard_v1_node_proto_msgTypes[10]
+	mi := &file_blixard_v1_node_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1246,7 +1319,7 @@ func (x *GetNodeRequest) String() string {
 func (*GetNodeRequest) ProtoMessage() {}
 
 func (x *GetNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_node_proto_msgTypes[10]
+	mi := &file_blixard_v1_node_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1259,7 +1332,7 @@ func (x *GetNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetNodeRequest.ProtoReflect.Descriptor instead.
 func (*GetNodeRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_node_proto_rawDescGZIP(), []int{10}
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *GetNodeRequest) GetName() string {
@@ -1291,7 +1364,7 @@ type ListNodesRequest struct {
 
 func (x *ListNodesRequest) Reset() {
 	*x = ListNodesRequest{}
-	mi := &file_blixard_v1_node_proto_msgTypes[11]
+	mi := &file_blixard_v1_node_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1303,7 +1376,7 @@ func (x *ListNodesRequest) String() string {
 func (*ListNodesRequest) ProtoMessage() {}
 
 func (x *ListNodesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_node_proto_msgTypes[11]
+	mi := &file_blixard_v1_node_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1316,7 +1389,7 @@ func (x *ListNodesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodesRequest.ProtoReflect.Descriptor instead.
 func (*ListNodesRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_node_proto_rawDescGZIP(), []int{11}
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ListNodesRequest) GetPageSize() uint32 {
@@ -1360,7 +1433,7 @@ type ListNodesResponse struct {
 
 func (x *ListNodesResponse) Reset() {
 	*x = ListNodesResponse{}
-	mi := &file_blixard_v1_node_proto_msgTypes[12]
+	mi := &file_blixard_v1_node_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1372,7 +1445,7 @@ func (x *ListNodesResponse) String() string {
 func (*ListNodesResponse) ProtoMessage() {}
 
 func (x *ListNodesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_node_proto_msgTypes[12]
+	mi := &file_blixard_v1_node_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1385,7 +1458,7 @@ func (x *ListNodesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodesResponse.ProtoReflect.Descriptor instead.
 func (*ListNodesResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_node_proto_rawDescGZIP(), []int{12}
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ListNodesResponse) GetNodes() []*Node {
@@ -1425,7 +1498,7 @@ type UpdateNodeRequest struct {
 
 func (x *UpdateNodeRequest) Reset() {
 	*x = UpdateNodeRequest{}
-	mi := &file_blixard_v1_node_proto_msgTypes[13]
+	mi := &file_blixard_v1_node_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1437,7 +1510,7 @@ func (x *UpdateNodeRequest) String() string {
 func (*UpdateNodeRequest) ProtoMessage() {}
 
 func (x *UpdateNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_node_proto_msgTypes[13]
+	mi := &file_blixard_v1_node_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1450,7 +1523,7 @@ func (x *UpdateNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateNodeRequest.ProtoReflect.Descriptor instead.
 func (*UpdateNodeRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_node_proto_rawDescGZIP(), []int{13}
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *UpdateNodeRequest) GetRequestId() string {
@@ -1514,7 +1587,7 @@ type CordonNodeRequest struct {
 
 func (x *CordonNodeRequest) Reset() {
 	*x = CordonNodeRequest{}
-	mi := &file_blixard_v1_node_proto_msgTypes[14]
+	mi := &file_blixard_v1_node_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1526,7 +1599,7 @@ func (x *CordonNodeRequest) String() string {
 func (*CordonNodeRequest) ProtoMessage() {}
 
 func (x *CordonNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_node_proto_msgTypes[14]
+	mi := &file_blixard_v1_node_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1539,7 +1612,7 @@ func (x *CordonNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CordonNodeRequest.ProtoReflect.Descriptor instead.
 func (*CordonNodeRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_node_proto_rawDescGZIP(), []int{14}
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *CordonNodeRequest) GetRequestId() string {
@@ -1582,7 +1655,7 @@ type UncordonNodeRequest struct {
 
 func (x *UncordonNodeRequest) Reset() {
 	*x = UncordonNodeRequest{}
-	mi := &file_blixard_v1_node_proto_msgTypes[15]
+	mi := &file_blixard_v1_node_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1594,7 +1667,7 @@ func (x *UncordonNodeRequest) String() string {
 func (*UncordonNodeRequest) ProtoMessage() {}
 
 func (x *UncordonNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_node_proto_msgTypes[15]
+	mi := &file_blixard_v1_node_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1607,7 +1680,7 @@ func (x *UncordonNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UncordonNodeRequest.ProtoReflect.Descriptor instead.
 func (*UncordonNodeRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_node_proto_rawDescGZIP(), []int{15}
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *UncordonNodeRequest) GetRequestId() string {
@@ -1652,7 +1725,7 @@ type AcceptNodeAddressesRequest struct {
 
 func (x *AcceptNodeAddressesRequest) Reset() {
 	*x = AcceptNodeAddressesRequest{}
-	mi := &file_blixard_v1_node_proto_msgTypes[16]
+	mi := &file_blixard_v1_node_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1664,7 +1737,7 @@ func (x *AcceptNodeAddressesRequest) String() string {
 func (*AcceptNodeAddressesRequest) ProtoMessage() {}
 
 func (x *AcceptNodeAddressesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_node_proto_msgTypes[16]
+	mi := &file_blixard_v1_node_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1677,7 +1750,7 @@ func (x *AcceptNodeAddressesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptNodeAddressesRequest.ProtoReflect.Descriptor instead.
 func (*AcceptNodeAddressesRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_node_proto_rawDescGZIP(), []int{16}
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *AcceptNodeAddressesRequest) GetRequestId() string {
@@ -1731,7 +1804,7 @@ type DrainNodeRequest struct {
 
 func (x *DrainNodeRequest) Reset() {
 	*x = DrainNodeRequest{}
-	mi := &file_blixard_v1_node_proto_msgTypes[17]
+	mi := &file_blixard_v1_node_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1743,7 +1816,7 @@ func (x *DrainNodeRequest) String() string {
 func (*DrainNodeRequest) ProtoMessage() {}
 
 func (x *DrainNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_node_proto_msgTypes[17]
+	mi := &file_blixard_v1_node_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1756,7 +1829,7 @@ func (x *DrainNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainNodeRequest.ProtoReflect.Descriptor instead.
 func (*DrainNodeRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_node_proto_rawDescGZIP(), []int{17}
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *DrainNodeRequest) GetRequestId() string {
@@ -1813,7 +1886,7 @@ type PromoteNodeRequest struct {
 
 func (x *PromoteNodeRequest) Reset() {
 	*x = PromoteNodeRequest{}
-	mi := &file_blixard_v1_node_proto_msgTypes[18]
+	mi := &file_blixard_v1_node_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1825,7 +1898,7 @@ func (x *PromoteNodeRequest) String() string {
 func (*PromoteNodeRequest) ProtoMessage() {}
 
 func (x *PromoteNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_node_proto_msgTypes[18]
+	mi := &file_blixard_v1_node_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1838,7 +1911,7 @@ func (x *PromoteNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PromoteNodeRequest.ProtoReflect.Descriptor instead.
 func (*PromoteNodeRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_node_proto_rawDescGZIP(), []int{18}
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *PromoteNodeRequest) GetRequestId() string {
@@ -1881,7 +1954,7 @@ type DemoteNodeRequest struct {
 
 func (x *DemoteNodeRequest) Reset() {
 	*x = DemoteNodeRequest{}
-	mi := &file_blixard_v1_node_proto_msgTypes[19]
+	mi := &file_blixard_v1_node_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1893,7 +1966,7 @@ func (x *DemoteNodeRequest) String() string {
 func (*DemoteNodeRequest) ProtoMessage() {}
 
 func (x *DemoteNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_node_proto_msgTypes[19]
+	mi := &file_blixard_v1_node_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1906,7 +1979,7 @@ func (x *DemoteNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DemoteNodeRequest.ProtoReflect.Descriptor instead.
 func (*DemoteNodeRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_node_proto_rawDescGZIP(), []int{19}
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *DemoteNodeRequest) GetRequestId() string {
@@ -1949,7 +2022,7 @@ type PlanNodeDrainRequest struct {
 
 func (x *PlanNodeDrainRequest) Reset() {
 	*x = PlanNodeDrainRequest{}
-	mi := &file_blixard_v1_node_proto_msgTypes[20]
+	mi := &file_blixard_v1_node_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1961,7 +2034,7 @@ func (x *PlanNodeDrainRequest) String() string {
 func (*PlanNodeDrainRequest) ProtoMessage() {}
 
 func (x *PlanNodeDrainRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_node_proto_msgTypes[20]
+	mi := &file_blixard_v1_node_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1974,7 +2047,7 @@ func (x *PlanNodeDrainRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanNodeDrainRequest.ProtoReflect.Descriptor instead.
 func (*PlanNodeDrainRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_node_proto_rawDescGZIP(), []int{20}
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *PlanNodeDrainRequest) GetNames() []string {
@@ -2002,7 +2075,7 @@ type PlanNodeDrainResponse struct {
 
 func (x *PlanNodeDrainResponse) Reset() {
 	*x = PlanNodeDrainResponse{}
-	mi := &file_blixard_v1_node_proto_msgTypes[21]
+	mi := &file_blixard_v1_node_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2014,7 +2087,7 @@ func (x *PlanNodeDrainResponse) String() string {
 func (*PlanNodeDrainResponse) ProtoMessage() {}
 
 func (x *PlanNodeDrainResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_node_proto_msgTypes[21]
+	mi := &file_blixard_v1_node_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2027,7 +2100,7 @@ func (x *PlanNodeDrainResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanNodeDrainResponse.ProtoReflect.Descriptor instead.
 func (*PlanNodeDrainResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_node_proto_rawDescGZIP(), []int{21}
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *PlanNodeDrainResponse) GetMoves() []*DrainMove {
@@ -2062,7 +2135,7 @@ type RehearseLossRequest struct {
 
 func (x *RehearseLossRequest) Reset() {
 	*x = RehearseLossRequest{}
-	mi := &file_blixard_v1_node_proto_msgTypes[22]
+	mi := &file_blixard_v1_node_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2074,7 +2147,7 @@ func (x *RehearseLossRequest) String() string {
 func (*RehearseLossRequest) ProtoMessage() {}
 
 func (x *RehearseLossRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_node_proto_msgTypes[22]
+	mi := &file_blixard_v1_node_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2087,7 +2160,7 @@ func (x *RehearseLossRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RehearseLossRequest.ProtoReflect.Descriptor instead.
 func (*RehearseLossRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_node_proto_rawDescGZIP(), []int{22}
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *RehearseLossRequest) GetNames() []string {
@@ -2139,7 +2212,7 @@ type RehearseLossResponse struct {
 
 func (x *RehearseLossResponse) Reset() {
 	*x = RehearseLossResponse{}
-	mi := &file_blixard_v1_node_proto_msgTypes[23]
+	mi := &file_blixard_v1_node_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2151,7 +2224,7 @@ func (x *RehearseLossResponse) String() string {
 func (*RehearseLossResponse) ProtoMessage() {}
 
 func (x *RehearseLossResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_node_proto_msgTypes[23]
+	mi := &file_blixard_v1_node_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2164,7 +2237,7 @@ func (x *RehearseLossResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RehearseLossResponse.ProtoReflect.Descriptor instead.
 func (*RehearseLossResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_node_proto_rawDescGZIP(), []int{23}
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *RehearseLossResponse) GetLosses() []*Loss {
@@ -2224,7 +2297,7 @@ type Loss struct {
 
 func (x *Loss) Reset() {
 	*x = Loss{}
-	mi := &file_blixard_v1_node_proto_msgTypes[24]
+	mi := &file_blixard_v1_node_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2236,7 +2309,7 @@ func (x *Loss) String() string {
 func (*Loss) ProtoMessage() {}
 
 func (x *Loss) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_node_proto_msgTypes[24]
+	mi := &file_blixard_v1_node_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2249,7 +2322,7 @@ func (x *Loss) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Loss.ProtoReflect.Descriptor instead.
 func (*Loss) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_node_proto_rawDescGZIP(), []int{24}
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Loss) GetName() string {
@@ -2361,7 +2434,7 @@ type LossVM struct {
 
 func (x *LossVM) Reset() {
 	*x = LossVM{}
-	mi := &file_blixard_v1_node_proto_msgTypes[25]
+	mi := &file_blixard_v1_node_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2373,7 +2446,7 @@ func (x *LossVM) String() string {
 func (*LossVM) ProtoMessage() {}
 
 func (x *LossVM) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_node_proto_msgTypes[25]
+	mi := &file_blixard_v1_node_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2386,7 +2459,7 @@ func (x *LossVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LossVM.ProtoReflect.Descriptor instead.
 func (*LossVM) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_node_proto_rawDescGZIP(), []int{25}
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *LossVM) GetVm() string {
@@ -2460,7 +2533,7 @@ type LossAddress struct {
 
 func (x *LossAddress) Reset() {
 	*x = LossAddress{}
-	mi := &file_blixard_v1_node_proto_msgTypes[26]
+	mi := &file_blixard_v1_node_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2472,7 +2545,7 @@ func (x *LossAddress) String() string {
 func (*LossAddress) ProtoMessage() {}
 
 func (x *LossAddress) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_node_proto_msgTypes[26]
+	mi := &file_blixard_v1_node_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2485,7 +2558,7 @@ func (x *LossAddress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LossAddress.ProtoReflect.Descriptor instead.
 func (*LossAddress) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_node_proto_rawDescGZIP(), []int{26}
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *LossAddress) GetAddress() string {
@@ -2524,7 +2597,7 @@ type ConfirmNodeOffRequest struct {
 
 func (x *ConfirmNodeOffRequest) Reset() {
 	*x = ConfirmNodeOffRequest{}
-	mi := &file_blixard_v1_node_proto_msgTypes[27]
+	mi := &file_blixard_v1_node_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2536,7 +2609,7 @@ func (x *ConfirmNodeOffRequest) String() string {
 func (*ConfirmNodeOffRequest) ProtoMessage() {}
 
 func (x *ConfirmNodeOffRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_node_proto_msgTypes[27]
+	mi := &file_blixard_v1_node_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2549,7 +2622,7 @@ func (x *ConfirmNodeOffRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmNodeOffRequest.ProtoReflect.Descriptor instead.
 func (*ConfirmNodeOffRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_node_proto_rawDescGZIP(), []int{27}
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *ConfirmNodeOffRequest) GetRequestId() string {
@@ -2600,7 +2673,7 @@ type ProfileNodeRequest struct {
 
 func (x *ProfileNodeRequest) Reset() {
 	*x = ProfileNodeRequest{}
-	mi := &file_blixard_v1_node_proto_msgTypes[28]
+	mi := &file_blixard_v1_node_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2612,7 +2685,7 @@ func (x *ProfileNodeRequest) String() string {
 func (*ProfileNodeRequest) ProtoMessage() {}
 
 func (x *ProfileNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_node_proto_msgTypes[28]
+	mi := &file_blixard_v1_node_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2625,7 +2698,7 @@ func (x *ProfileNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProfileNodeRequest.ProtoReflect.Descriptor instead.
 func (*ProfileNodeRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_node_proto_rawDescGZIP(), []int{28}
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *ProfileNodeRequest) GetName() string {
@@ -2659,7 +2732,7 @@ type ProfileNodeResponse struct {
 
 func (x *ProfileNodeResponse) Reset() {
 	*x = ProfileNodeResponse{}
-	mi := &file_blixard_v1_node_proto_msgTypes[29]
+	mi := &file_blixard_v1_node_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2671,7 +2744,7 @@ func (x *ProfileNodeResponse) String() string {
 func (*ProfileNodeResponse) ProtoMessage() {}
 
 func (x *ProfileNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_node_proto_msgTypes[29]
+	mi := &file_blixard_v1_node_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2684,7 +2757,7 @@ func (x *ProfileNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProfileNodeResponse.ProtoReflect.Descriptor instead.
 func (*ProfileNodeResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_node_proto_rawDescGZIP(), []int{29}
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *ProfileNodeResponse) GetData() []byte {
@@ -2708,7 +2781,7 @@ type ReadStatsHistoryRequest struct {
 
 func (x *ReadStatsHistoryRequest) Reset() {
 	*x = ReadStatsHistoryRequest{}
-	mi := &file_blixard_v1_node_proto_msgTypes[30]
+	mi := &file_blixard_v1_node_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2720,7 +2793,7 @@ func (x *ReadStatsHistoryRequest) String() string {
 func (*ReadStatsHistoryRequest) ProtoMessage() {}
 
 func (x *ReadStatsHistoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_node_proto_msgTypes[30]
+	mi := &file_blixard_v1_node_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2733,7 +2806,7 @@ func (x *ReadStatsHistoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadStatsHistoryRequest.ProtoReflect.Descriptor instead.
 func (*ReadStatsHistoryRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_node_proto_rawDescGZIP(), []int{30}
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *ReadStatsHistoryRequest) GetNode() string {
@@ -2773,7 +2846,7 @@ type StatsHistory struct {
 
 func (x *StatsHistory) Reset() {
 	*x = StatsHistory{}
-	mi := &file_blixard_v1_node_proto_msgTypes[31]
+	mi := &file_blixard_v1_node_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2785,7 +2858,7 @@ func (x *StatsHistory) String() string {
 func (*StatsHistory) ProtoMessage() {}
 
 func (x *StatsHistory) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_node_proto_msgTypes[31]
+	mi := &file_blixard_v1_node_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2798,7 +2871,7 @@ func (x *StatsHistory) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatsHistory.ProtoReflect.Descriptor instead.
 func (*StatsHistory) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_node_proto_rawDescGZIP(), []int{31}
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *StatsHistory) GetSamples() []*StatsSample {
@@ -2847,7 +2920,7 @@ type StatsSample struct {
 
 func (x *StatsSample) Reset() {
 	*x = StatsSample{}
-	mi := &file_blixard_v1_node_proto_msgTypes[32]
+	mi := &file_blixard_v1_node_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2859,7 +2932,7 @@ func (x *StatsSample) String() string {
 func (*StatsSample) ProtoMessage() {}
 
 func (x *StatsSample) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_node_proto_msgTypes[32]
+	mi := &file_blixard_v1_node_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2872,7 +2945,7 @@ func (x *StatsSample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatsSample.ProtoReflect.Descriptor instead.
 func (*StatsSample) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_node_proto_rawDescGZIP(), []int{32}
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *StatsSample) GetTime() *timestamppb.Timestamp {
@@ -2994,14 +3067,19 @@ const file_blixard_v1_node_proto_rawDesc = "" +
 	"\n" +
 	"NarrowPath\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x10\n" +
-	"\x03mtu\x18\x02 \x01(\rR\x03mtu\"\xd9\x01\n" +
+	"\x03mtu\x18\x02 \x01(\rR\x03mtu\"\x8c\x02\n" +
 	"\x0fNodeDrainStatus\x129\n" +
 	"\n" +
 	"start_time\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\tstartTime\x12\x1b\n" +
 	"\tmoved_vms\x18\x02 \x01(\rR\bmovedVms\x12\x12\n" +
 	"\x04done\x18\x03 \x01(\bR\x04done\x12+\n" +
 	"\x05moves\x18\x04 \x03(\v2\x15.blixard.v1.DrainMoveR\x05moves\x12-\n" +
-	"\x06copies\x18\x05 \x03(\v2\x15.blixard.v1.DrainCopyR\x06copies\"\x81\x01\n" +
+	"\x06copies\x18\x05 \x03(\v2\x15.blixard.v1.DrainCopyR\x06copies\x121\n" +
+	"\asystems\x18\x06 \x03(\v2\x17.blixard.v1.DrainSystemR\asystems\"K\n" +
+	"\vDrainSystem\x12\x0e\n" +
+	"\x02vm\x18\x01 \x01(\tR\x02vm\x12\x16\n" +
+	"\x06target\x18\x02 \x01(\tR\x06target\x12\x14\n" +
+	"\x05error\x18\x03 \x01(\tR\x05error\"\x81\x01\n" +
 	"\tDrainCopy\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x16\n" +
 	"\x06target\x18\x02 \x01(\tR\x06target\x12\x18\n" +
@@ -3239,7 +3317,7 @@ func file_blixard_v1_node_proto_rawDescGZIP() []byte {
 }
 
 var file_blixard_v1_node_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
-var file_blixard_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 38)
+var file_blixard_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 39)
 var file_blixard_v1_node_proto_goTypes = []any{
 	(NodePhase)(0),                     // 0: blixard.v1.NodePhase
 	(NetworkMode)(0),                   // 1: blixard.v1.NetworkMode
@@ -3251,119 +3329,121 @@ var file_blixard_v1_node_proto_goTypes = []any{
 	(*NodeStatus)(nil),                 // 7: blixard.v1.NodeStatus
 	(*NarrowPath)(nil),                 // 8: blixard.v1.NarrowPath
 	(*NodeDrainStatus)(nil),            // 9: blixard.v1.NodeDrainStatus
-	(*DrainCopy)(nil),                  // 10: blixard.v1.DrainCopy
-	(*DrainMove)(nil),                  // 11: blixard.v1.DrainMove
-	(*NodeResources)(nil),              // 12: blixard.v1.NodeResources
-	(*NodeHypervisor)(nil),             // 13: blixard.v1.NodeHypervisor
-	(*GetNodeRequest)(nil),             // 14: blixard.v1.GetNodeRequest
-	(*ListNodesRequest)(nil),           // 15: blixard.v1.ListNodesRequest
-	(*ListNodesResponse)(nil),          // 16: blixard.v1.ListNodesResponse
-	(*UpdateNodeRequest)(nil),          // 17: blixard.v1.UpdateNodeRequest
-	(*CordonNodeRequest)(nil),          // 18: blixard.v1.CordonNodeRequest
-	(*UncordonNodeRequest)(nil),        // 19: blixard.v1.UncordonNodeRequest
-	(*AcceptNodeAddressesRequest)(nil), // 20: blixard.v1.AcceptNodeAddressesRequest
-	(*DrainNodeRequest)(nil),           // 21: blixard.v1.DrainNodeRequest
-	(*PromoteNodeRequest)(nil),         // 22: blixard.v1.PromoteNodeRequest
-	(*DemoteNodeRequest)(nil),          // 23: blixard.v1.DemoteNodeRequest
-	(*PlanNodeDrainRequest)(nil),       // 24: blixard.v1.PlanNodeDrainRequest
-	(*PlanNodeDrainResponse)(nil),      // 25: blixard.v1.PlanNodeDrainResponse
-	(*RehearseLossRequest)(nil),        // 26: blixard.v1.RehearseLossRequest
-	(*RehearseLossResponse)(nil),       // 27: blixard.v1.RehearseLossResponse
-	(*Loss)(nil),                       // 28: blixard.v1.Loss
-	(*LossVM)(nil),                     // 29: blixard.v1.LossVM
-	(*LossAddress)(nil),                // 30: blixard.v1.LossAddress
-	(*ConfirmNodeOffRequest)(nil),      // 31: blixard.v1.ConfirmNodeOffRequest
-	(*ProfileNodeRequest)(nil),         // 32: blixard.v1.ProfileNodeRequest
-	(*ProfileNodeResponse)(nil),        // 33: blixard.v1.ProfileNodeResponse
-	(*ReadStatsHistoryRequest)(nil),    // 34: blixard.v1.ReadStatsHistoryRequest
-	(*StatsHistory)(nil),               // 35: blixard.v1.StatsHistory
-	(*StatsSample)(nil),                // 36: blixard.v1.StatsSample
-	nil,                                // 37: blixard.v1.Node.LabelsEntry
-	nil,                                // 38: blixard.v1.Node.AnnotationsEntry
-	nil,                                // 39: blixard.v1.ListNodesRequest.LabelsEntry
-	nil,                                // 40: blixard.v1.UpdateNodeRequest.LabelsEntry
-	nil,                                // 41: blixard.v1.UpdateNodeRequest.AnnotationsEntry
-	(*timestamppb.Timestamp)(nil),      // 42: google.protobuf.Timestamp
-	(*VMDevice)(nil),                   // 43: blixard.v1.VMDevice
-	(Hypervisor)(0),                    // 44: blixard.v1.Hypervisor
-	(*MemoryExcess)(nil),               // 45: blixard.v1.MemoryExcess
-	(*durationpb.Duration)(nil),        // 46: google.protobuf.Duration
-	(*HostTie)(nil),                    // 47: blixard.v1.HostTie
+	(*DrainSystem)(nil),                // 10: blixard.v1.DrainSystem
+	(*DrainCopy)(nil),                  // 11: blixard.v1.DrainCopy
+	(*DrainMove)(nil),                  // 12: blixard.v1.DrainMove
+	(*NodeResources)(nil),              // 13: blixard.v1.NodeResources
+	(*NodeHypervisor)(nil),             // 14: blixard.v1.NodeHypervisor
+	(*GetNodeRequest)(nil),             // 15: blixard.v1.GetNodeRequest
+	(*ListNodesRequest)(nil),           // 16: blixard.v1.ListNodesRequest
+	(*ListNodesResponse)(nil),          // 17: blixard.v1.ListNodesResponse
+	(*UpdateNodeRequest)(nil),          // 18: blixard.v1.UpdateNodeRequest
+	(*CordonNodeRequest)(nil),          // 19: blixard.v1.CordonNodeRequest
+	(*UncordonNodeRequest)(nil),        // 20: blixard.v1.UncordonNodeRequest
+	(*AcceptNodeAddressesRequest)(nil), // 21: blixard.v1.AcceptNodeAddressesRequest
+	(*DrainNodeRequest)(nil),           // 22: blixard.v1.DrainNodeRequest
+	(*PromoteNodeRequest)(nil),         // 23: blixard.v1.PromoteNodeRequest
+	(*DemoteNodeRequest)(nil),          // 24: blixard.v1.DemoteNodeRequest
+	(*PlanNodeDrainRequest)(nil),       // 25: blixard.v1.PlanNodeDrainRequest
+	(*PlanNodeDrainResponse)(nil),      // 26: blixard.v1.PlanNodeDrainResponse
+	(*RehearseLossRequest)(nil),        // 27: blixard.v1.RehearseLossRequest
+	(*RehearseLossResponse)(nil),       // 28: blixard.v1.RehearseLossResponse
+	(*Loss)(nil),                       // 29: blixard.v1.Loss
+	(*LossVM)(nil),                     // 30: blixard.v1.LossVM
+	(*LossAddress)(nil),                // 31: blixard.v1.LossAddress
+	(*ConfirmNodeOffRequest)(nil),      // 32: blixard.v1.ConfirmNodeOffRequest
+	(*ProfileNodeRequest)(nil),         // 33: blixard.v1.ProfileNodeRequest
+	(*ProfileNodeResponse)(nil),        // 34: blixard.v1.ProfileNodeResponse
+	(*ReadStatsHistoryRequest)(nil),    // 35: blixard.v1.ReadStatsHistoryRequest
+	(*StatsHistory)(nil),               // 36: blixard.v1.StatsHistory
+	(*StatsSample)(nil),                // 37: blixard.v1.StatsSample
+	nil,                                // 38: blixard.v1.Node.LabelsEntry
+	nil,                                // 39: blixard.v1.Node.AnnotationsEntry
+	nil,                                // 40: blixard.v1.ListNodesRequest.LabelsEntry
+	nil,                                // 41: blixard.v1.UpdateNodeRequest.LabelsEntry
+	nil,                                // 42: blixard.v1.UpdateNodeRequest.AnnotationsEntry
+	(*timestamppb.Timestamp)(nil),      // 43: google.protobuf.Timestamp
+	(*VMDevice)(nil),                   // 44: blixard.v1.VMDevice
+	(Hypervisor)(0),                    // 45: blixard.v1.Hypervisor
+	(*MemoryExcess)(nil),               // 46: blixard.v1.MemoryExcess
+	(*durationpb.Duration)(nil),        // 47: google.protobuf.Duration
+	(*HostTie)(nil),                    // 48: blixard.v1.HostTie
 }
 var file_blixard_v1_node_proto_depIdxs = []int32{
-	37, // 0: blixard.v1.Node.labels:type_name -> blixard.v1.Node.LabelsEntry
-	38, // 1: blixard.v1.Node.annotations:type_name -> blixard.v1.Node.AnnotationsEntry
-	42, // 2: blixard.v1.Node.create_time:type_name -> google.protobuf.Timestamp
+	38, // 0: blixard.v1.Node.labels:type_name -> blixard.v1.Node.LabelsEntry
+	39, // 1: blixard.v1.Node.annotations:type_name -> blixard.v1.Node.AnnotationsEntry
+	43, // 2: blixard.v1.Node.create_time:type_name -> google.protobuf.Timestamp
 	5,  // 3: blixard.v1.Node.spec:type_name -> blixard.v1.NodeSpec
 	7,  // 4: blixard.v1.Node.status:type_name -> blixard.v1.NodeStatus
 	6,  // 5: blixard.v1.NodeSpec.drain:type_name -> blixard.v1.NodeDrain
 	0,  // 6: blixard.v1.NodeStatus.phase:type_name -> blixard.v1.NodePhase
-	12, // 7: blixard.v1.NodeStatus.capacity:type_name -> blixard.v1.NodeResources
-	12, // 8: blixard.v1.NodeStatus.allocated:type_name -> blixard.v1.NodeResources
-	13, // 9: blixard.v1.NodeStatus.hypervisors:type_name -> blixard.v1.NodeHypervisor
-	43, // 10: blixard.v1.NodeStatus.devices:type_name -> blixard.v1.VMDevice
-	42, // 11: blixard.v1.NodeStatus.unreachable_since:type_name -> google.protobuf.Timestamp
+	13, // 7: blixard.v1.NodeStatus.capacity:type_name -> blixard.v1.NodeResources
+	13, // 8: blixard.v1.NodeStatus.allocated:type_name -> blixard.v1.NodeResources
+	14, // 9: blixard.v1.NodeStatus.hypervisors:type_name -> blixard.v1.NodeHypervisor
+	44, // 10: blixard.v1.NodeStatus.devices:type_name -> blixard.v1.VMDevice
+	43, // 11: blixard.v1.NodeStatus.unreachable_since:type_name -> google.protobuf.Timestamp
 	9,  // 12: blixard.v1.NodeStatus.drain:type_name -> blixard.v1.NodeDrainStatus
 	1,  // 13: blixard.v1.NodeStatus.network_mode:type_name -> blixard.v1.NetworkMode
 	8,  // 14: blixard.v1.NodeStatus.narrow_paths:type_name -> blixard.v1.NarrowPath
-	42, // 15: blixard.v1.NodeDrainStatus.start_time:type_name -> google.protobuf.Timestamp
-	11, // 16: blixard.v1.NodeDrainStatus.moves:type_name -> blixard.v1.DrainMove
-	10, // 17: blixard.v1.NodeDrainStatus.copies:type_name -> blixard.v1.DrainCopy
-	2,  // 18: blixard.v1.DrainMove.step:type_name -> blixard.v1.DrainStep
-	44, // 19: blixard.v1.NodeHypervisor.hypervisor:type_name -> blixard.v1.Hypervisor
-	39, // 20: blixard.v1.ListNodesRequest.labels:type_name -> blixard.v1.ListNodesRequest.LabelsEntry
-	4,  // 21: blixard.v1.ListNodesResponse.nodes:type_name -> blixard.v1.Node
-	40, // 22: blixard.v1.UpdateNodeRequest.labels:type_name -> blixard.v1.UpdateNodeRequest.LabelsEntry
-	41, // 23: blixard.v1.UpdateNodeRequest.annotations:type_name -> blixard.v1.UpdateNodeRequest.AnnotationsEntry
-	11, // 24: blixard.v1.PlanNodeDrainResponse.moves:type_name -> blixard.v1.DrainMove
-	10, // 25: blixard.v1.PlanNodeDrainResponse.copies:type_name -> blixard.v1.DrainCopy
-	28, // 26: blixard.v1.RehearseLossResponse.losses:type_name -> blixard.v1.Loss
-	29, // 27: blixard.v1.Loss.vms:type_name -> blixard.v1.LossVM
-	30, // 28: blixard.v1.Loss.addresses:type_name -> blixard.v1.LossAddress
-	45, // 29: blixard.v1.Loss.memory_excesses:type_name -> blixard.v1.MemoryExcess
-	3,  // 30: blixard.v1.LossVM.outcome:type_name -> blixard.v1.LossOutcome
-	46, // 31: blixard.v1.LossVM.delay:type_name -> google.protobuf.Duration
-	47, // 32: blixard.v1.LossVM.ties:type_name -> blixard.v1.HostTie
-	42, // 33: blixard.v1.ConfirmNodeOffRequest.unreachable_since:type_name -> google.protobuf.Timestamp
-	46, // 34: blixard.v1.ProfileNodeRequest.duration:type_name -> google.protobuf.Duration
-	42, // 35: blixard.v1.ReadStatsHistoryRequest.after_time:type_name -> google.protobuf.Timestamp
-	36, // 36: blixard.v1.StatsHistory.samples:type_name -> blixard.v1.StatsSample
-	46, // 37: blixard.v1.StatsHistory.interval:type_name -> google.protobuf.Duration
-	12, // 38: blixard.v1.StatsHistory.machine:type_name -> blixard.v1.NodeResources
-	42, // 39: blixard.v1.StatsSample.time:type_name -> google.protobuf.Timestamp
-	14, // 40: blixard.v1.NodeService.GetNode:input_type -> blixard.v1.GetNodeRequest
-	15, // 41: blixard.v1.NodeService.ListNodes:input_type -> blixard.v1.ListNodesRequest
-	17, // 42: blixard.v1.NodeService.UpdateNode:input_type -> blixard.v1.UpdateNodeRequest
-	18, // 43: blixard.v1.NodeService.CordonNode:input_type -> blixard.v1.CordonNodeRequest
-	19, // 44: blixard.v1.NodeService.UncordonNode:input_type -> blixard.v1.UncordonNodeRequest
-	20, // 45: blixard.v1.NodeService.AcceptNodeAddresses:input_type -> blixard.v1.AcceptNodeAddressesRequest
-	21, // 46: blixard.v1.NodeService.DrainNode:input_type -> blixard.v1.DrainNodeRequest
-	24, // 47: blixard.v1.NodeService.PlanNodeDrain:input_type -> blixard.v1.PlanNodeDrainRequest
-	26, // 48: blixard.v1.NodeService.RehearseLoss:input_type -> blixard.v1.RehearseLossRequest
-	31, // 49: blixard.v1.NodeService.ConfirmNodeOff:input_type -> blixard.v1.ConfirmNodeOffRequest
-	22, // 50: blixard.v1.NodeService.PromoteNode:input_type -> blixard.v1.PromoteNodeRequest
-	23, // 51: blixard.v1.NodeService.DemoteNode:input_type -> blixard.v1.DemoteNodeRequest
-	32, // 52: blixard.v1.NodeService.ProfileNode:input_type -> blixard.v1.ProfileNodeRequest
-	34, // 53: blixard.v1.NodeService.ReadStatsHistory:input_type -> blixard.v1.ReadStatsHistoryRequest
-	4,  // 54: blixard.v1.NodeService.GetNode:output_type -> blixard.v1.Node
-	16, // 55: blixard.v1.NodeService.ListNodes:output_type -> blixard.v1.ListNodesResponse
-	4,  // 56: blixard.v1.NodeService.UpdateNode:output_type -> blixard.v1.Node
-	4,  // 57: blixard.v1.NodeService.CordonNode:output_type -> blixard.v1.Node
-	4,  // 58: blixard.v1.NodeService.UncordonNode:output_type -> blixard.v1.Node
-	4,  // 59: blixard.v1.NodeService.AcceptNodeAddresses:output_type -> blixard.v1.Node
-	4,  // 60: blixard.v1.NodeService.DrainNode:output_type -> blixard.v1.Node
-	25, // 61: blixard.v1.NodeService.PlanNodeDrain:output_type -> blixard.v1.PlanNodeDrainResponse
-	27, // 62: blixard.v1.NodeService.RehearseLoss:output_type -> blixard.v1.RehearseLossResponse
-	4,  // 63: blixard.v1.NodeService.ConfirmNodeOff:output_type -> blixard.v1.Node
-	4,  // 64: blixard.v1.NodeService.PromoteNode:output_type -> blixard.v1.Node
-	4,  // 65: blixard.v1.NodeService.DemoteNode:output_type -> blixard.v1.Node
-	33, // 66: blixard.v1.NodeService.ProfileNode:output_type -> blixard.v1.ProfileNodeResponse
-	35, // 67: blixard.v1.NodeService.ReadStatsHistory:output_type -> blixard.v1.StatsHistory
-	54, // [54:68] is the sub-list for method output_type
-	40, // [40:54] is the sub-list for method input_type
-	40, // [40:40] is the sub-list for extension type_name
-	40, // [40:40] is the sub-list for extension extendee
-	0,  // [0:40] is the sub-list for field type_name
+	43, // 15: blixard.v1.NodeDrainStatus.start_time:type_name -> google.protobuf.Timestamp
+	12, // 16: blixard.v1.NodeDrainStatus.moves:type_name -> blixard.v1.DrainMove
+	11, // 17: blixard.v1.NodeDrainStatus.copies:type_name -> blixard.v1.DrainCopy
+	10, // 18: blixard.v1.NodeDrainStatus.systems:type_name -> blixard.v1.DrainSystem
+	2,  // 19: blixard.v1.DrainMove.step:type_name -> blixard.v1.DrainStep
+	45, // 20: blixard.v1.NodeHypervisor.hypervisor:type_name -> blixard.v1.Hypervisor
+	40, // 21: blixard.v1.ListNodesRequest.labels:type_name -> blixard.v1.ListNodesRequest.LabelsEntry
+	4,  // 22: blixard.v1.ListNodesResponse.nodes:type_name -> blixard.v1.Node
+	41, // 23: blixard.v1.UpdateNodeRequest.labels:type_name -> blixard.v1.UpdateNodeRequest.LabelsEntry
+	42, // 24: blixard.v1.UpdateNodeRequest.annotations:type_name -> blixard.v1.UpdateNodeRequest.AnnotationsEntry
+	12, // 25: blixard.v1.PlanNodeDrainResponse.moves:type_name -> blixard.v1.DrainMove
+	11, // 26: blixard.v1.PlanNodeDrainResponse.copies:type_name -> blixard.v1.DrainCopy
+	29, // 27: blixard.v1.RehearseLossResponse.losses:type_name -> blixard.v1.Loss
+	30, // 28: blixard.v1.Loss.vms:type_name -> blixard.v1.LossVM
+	31, // 29: blixard.v1.Loss.addresses:type_name -> blixard.v1.LossAddress
+	46, // 30: blixard.v1.Loss.memory_excesses:type_name -> blixard.v1.MemoryExcess
+	3,  // 31: blixard.v1.LossVM.outcome:type_name -> blixard.v1.LossOutcome
+	47, // 32: blixard.v1.LossVM.delay:type_name -> google.protobuf.Duration
+	48, // 33: blixard.v1.LossVM.ties:type_name -> blixard.v1.HostTie
+	43, // 34: blixard.v1.ConfirmNodeOffRequest.unreachable_since:type_name -> google.protobuf.Timestamp
+	47, // 35: blixard.v1.ProfileNodeRequest.duration:type_name -> google.protobuf.Duration
+	43, // 36: blixard.v1.ReadStatsHistoryRequest.after_time:type_name -> google.protobuf.Timestamp
+	37, // 37: blixard.v1.StatsHistory.samples:type_name -> blixard.v1.StatsSample
+	47, // 38: blixard.v1.StatsHistory.interval:type_name -> google.protobuf.Duration
+	13, // 39: blixard.v1.StatsHistory.machine:type_name -> blixard.v1.NodeResources
+	43, // 40: blixard.v1.StatsSample.time:type_name -> google.protobuf.Timestamp
+	15, // 41: blixard.v1.NodeService.GetNode:input_type -> blixard.v1.GetNodeRequest
+	16, // 42: blixard.v1.NodeService.ListNodes:input_type -> blixard.v1.ListNodesRequest
+	18, // 43: blixard.v1.NodeService.UpdateNode:input_type -> blixard.v1.UpdateNodeRequest
+	19, // 44: blixard.v1.NodeService.CordonNode:input_type -> blixard.v1.CordonNodeRequest
+	20, // 45: blixard.v1.NodeService.UncordonNode:input_type -> blixard.v1.UncordonNodeRequest
+	21, // 46: blixard.v1.NodeService.AcceptNodeAddresses:input_type -> blixard.v1.AcceptNodeAddressesRequest
+	22, // 47: blixard.v1.NodeService.DrainNode:input_type -> blixard.v1.DrainNodeRequest
+	25, // 48: blixard.v1.NodeService.PlanNodeDrain:input_type -> blixard.v1.PlanNodeDrainRequest
+	27, // 49: blixard.v1.NodeService.RehearseLoss:input_type -> blixard.v1.RehearseLossRequest
+	32, // 50: blixard.v1.NodeService.ConfirmNodeOff:input_type -> blixard.v1.ConfirmNodeOffRequest
+	23, // 51: blixard.v1.NodeService.PromoteNode:input_type -> blixard.v1.PromoteNodeRequest
+	24, // 52: blixard.v1.NodeService.DemoteNode:input_type -> blixard.v1.DemoteNodeRequest
+	33, // 53: blixard.v1.NodeService.ProfileNode:input_type -> blixard.v1.ProfileNodeRequest
+	35, // 54: blixard.v1.NodeService.ReadStatsHistory:input_type -> blixard.v1.ReadStatsHistoryRequest
+	4,  // 55: blixard.v1.NodeService.GetNode:output_type -> blixard.v1.Node
+	17, // 56: blixard.v1.NodeService.ListNodes:output_type -> blixard.v1.ListNodesResponse
+	4,  // 57: blixard.v1.NodeService.UpdateNode:output_type -> blixard.v1.Node
+	4,  // 58: blixard.v1.NodeService.CordonNode:output_type -> blixard.v1.Node
+	4,  // 59: blixard.v1.NodeService.UncordonNode:output_type -> blixard.v1.Node
+	4,  // 60: blixard.v1.NodeService.AcceptNodeAddresses:output_type -> blixard.v1.Node
+	4,  // 61: blixard.v1.NodeService.DrainNode:output_type -> blixard.v1.Node
+	26, // 62: blixard.v1.NodeService.PlanNodeDrain:output_type -> blixard.v1.PlanNodeDrainResponse
+	28, // 63: blixard.v1.NodeService.RehearseLoss:output_type -> blixard.v1.RehearseLossResponse
+	4,  // 64: blixard.v1.NodeService.ConfirmNodeOff:output_type -> blixard.v1.Node
+	4,  // 65: blixard.v1.NodeService.PromoteNode:output_type -> blixard.v1.Node
+	4,  // 66: blixard.v1.NodeService.DemoteNode:output_type -> blixard.v1.Node
+	34, // 67: blixard.v1.NodeService.ProfileNode:output_type -> blixard.v1.ProfileNodeResponse
+	36, // 68: blixard.v1.NodeService.ReadStatsHistory:output_type -> blixard.v1.StatsHistory
+	55, // [55:69] is the sub-list for method output_type
+	41, // [41:55] is the sub-list for method input_type
+	41, // [41:41] is the sub-list for extension type_name
+	41, // [41:41] is the sub-list for extension extendee
+	0,  // [0:41] is the sub-list for field type_name
 }
 
 func init() { file_blixard_v1_node_proto_init() }
@@ -3379,7 +3459,7 @@ func file_blixard_v1_node_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_v1_node_proto_rawDesc), len(file_blixard_v1_node_proto_rawDesc)),
 			NumEnums:      4,
-			NumMessages:   38,
+			NumMessages:   39,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -725,7 +725,8 @@ type VMStatus struct {
 	PortConflicts []*PortConflict `protobuf:"bytes,28,rep,name=port_conflicts,json=portConflicts,proto3" json:"port_conflicts,omitempty"`
 	// The names of the other hosts that have an in-sync copy of all the VM's data.
 	CopyNodes []string `protobuf:"bytes,29,rep,name=copy_nodes,json=copyNodes,proto3" json:"copy_nodes,omitempty"`
-	// If its host were lost now, the VM would start on one of copy_nodes by itself.
+	// If its host were lost now, the VM would start on one of copy_nodes by itself. Without GetVMRequest.rehearse, this
+	// field and host_loss_risk assume that no other VM takes the room there.
 	SurvivesHostLoss bool `protobuf:"varint,30,opt,name=survives_host_loss,json=survivesHostLoss,proto3" json:"survives_host_loss,omitempty"`
 	// Why a started VM that should fail over would not, if its host were lost now: NoCopy, Waits, NoQuorum, NoHostFits,
 	// LongLease or NoSystem. It is set only for a VM with copies, and for one that Nix builds.
@@ -2458,7 +2459,10 @@ type GetVMRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// Return the local state of the server, which may be out of date.
-	Stale         bool `protobuf:"varint,2,opt,name=stale,proto3" json:"stale,omitempty"`
+	Stale bool `protobuf:"varint,2,opt,name=stale,proto3" json:"stale,omitempty"`
+	// Let survives_host_loss and host_loss_risk count the room that the other VMs of the host would take. The call may then
+	// wait for half a second. In a large cluster, that part of the answer can be minutes old, or missing at first.
+	Rehearse      bool `protobuf:"varint,3,opt,name=rehearse,proto3" json:"rehearse,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2503,6 +2507,13 @@ func (x *GetVMRequest) GetName() string {
 func (x *GetVMRequest) GetStale() bool {
 	if x != nil {
 		return x.Stale
+	}
+	return false
+}
+
+func (x *GetVMRequest) GetRehearse() bool {
+	if x != nil {
+		return x.Rehearse
 	}
 	return false
 }
@@ -5210,10 +5221,11 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"data_bytes\x18\x04 \x01(\x04R\tdataBytes\x12$\n" +
 	"\x0emin_size_bytes\x18\x05 \x01(\x04R\fminSizeBytes\x120\n" +
 	"\x14suggested_size_bytes\x18\x06 \x01(\x04R\x12suggestedSizeBytes\x12\x15\n" +
-	"\x06in_use\x18\a \x01(\tR\x05inUse\"8\n" +
+	"\x06in_use\x18\a \x01(\tR\x05inUse\"T\n" +
 	"\fGetVMRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
-	"\x05stale\x18\x02 \x01(\bR\x05stale\"\xd0\x02\n" +
+	"\x05stale\x18\x02 \x01(\bR\x05stale\x12\x1a\n" +
+	"\brehearse\x18\x03 \x01(\bR\brehearse\"\xd0\x02\n" +
 	"\x0eListVMsRequest\x12\x1b\n" +
 	"\tpage_size\x18\x01 \x01(\rR\bpageSize\x12\x1d\n" +
 	"\n" +

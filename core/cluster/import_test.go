@@ -7,6 +7,7 @@ import (
 
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
+	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
@@ -342,10 +343,51 @@ func TestOtherSourceReplacesAnImportOnlyByName(t *testing.T) {
 	const moved = "/srv/moved/var"
 	s := importedScene(t)
 	update := &logv1.UpdateVMOp{Name: "db", Spec: withUnusedImports(moved), Restart: true}
-	s.refuseWith(update, "would get "+moved+" at /var")
+	s.refuseWith(update, "would get "+moved)
 
 	update.ReuseOriginals = []string{moved}
 	s.accept(update)
+}
+
+func TestShareAboveOrBelowAnImportReplacesItOnlyByName(t *testing.T) {
+	for _, mountPoint := range []string{"/", "/var/lib"} {
+		spec := withUnusedImports("/srv/moved")
+		spec.GetFlake().Config.Mounts[0].MountPoint = mountPoint
+		importedScene(t).refuseWith(&logv1.UpdateVMOp{Name: "db", Spec: spec, Restart: true}, "would get /srv/moved")
+	}
+	importedScene(t).accept(&logv1.UpdateVMOp{Name: "db", Spec: withUnusedImports("/srv/media"), Restart: true})
+}
+
+// dbWithVolumes returns a later version of db's flake, which declares volumes in place of the imported shares.
+func dbWithVolumes(images ...string) *blixardv1.VMSpec {
+	const size = 16 << 20
+	spec := withUnusedImports()
+	config := spec.GetFlake().Config
+	for _, image := range images {
+		config.Volumes = append(config.Volumes, &blixardv1.MicrovmVolume{Image: image, SizeBytes: size})
+		config.DiskBytes += size
+	}
+	return spec
+}
+
+func TestEmptyVolumeReplacesAnImportOnlyByName(t *testing.T) {
+	s := importedScene(t)
+	update := &logv1.UpdateVMOp{Name: "db", Spec: dbWithVolumes("etc.img", "new.img"), Restart: true}
+	s.refuseWith(update, "would get the volume new.img, and lose its disk var.img")
+
+	update.ReuseOriginals = []string{"new.img"}
+	s.accept(update)
+	s.observe("db")
+	s.accept(&logv1.RollbackVMOp{Name: "db", Restart: true})
+}
+
+func TestFlakeCanDeclareAnImportedDisk(t *testing.T) {
+	s := importedScene(t)
+	disk := s.ownVolume(s.VM("db"), "var.img")
+
+	s.accept(&logv1.UpdateVMOp{Name: "db", Spec: dbWithVolumes("etc.img", "var.img"), Restart: true})
+	wantEqual(t, record.OwnHold(s.VM("db"), "var.img").GetUid(), disk.Uid)
+	wantEqual(t, len(vmspec.UnusedImports(s.VM("db").Spec)), 0)
 }
 
 func TestRestoredImportOutdatesItsOriginalAgain(t *testing.T) {

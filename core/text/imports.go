@@ -17,8 +17,11 @@ var (
 		"'blixard vm unshare %[1]s %[3]s' imports the path again")
 	ImportSuperseded = define("ImportSuperseded", "the disk %[2]s is from an earlier import, and the VM %[1]s may have written newer data elsewhere",
 		"to continue with the data of that disk anyway, use 'blixard vm rollback' with %[3]s")
-	ImportMountPointTaken = define("ImportMountPointTaken", "the VM %[1]s would get %[2]s at %[3]s, in place of its disk with the data from %[4]s",
-		"to keep the disk, leave the source in the flake at %[4]s; to continue without these data, add %[5]s")
+	ImportMountPointTaken = define("ImportMountPointTaken", "the VM %[1]s would get %[2]s in place of its disk with the data from %[3]s",
+		"to keep the disk, leave the source in the flake at %[3]s; to continue without these data, add %[4]s")
+	ImportReplacedByVolume = define("ImportReplacedByVolume", "the VM %[1]s would get the volume %[2]s, and lose its disk %[3]s with the data from %[4]s",
+		"to keep the disk, leave %[4]s in the flake, or give the volume the image %[3]q, the size %[5]s, and no new label or fsType; "+
+			"to continue without these data, add %[6]s")
 	ImportHasWriter = define("ImportHasWriter", "%[1]s can't be imported, because the VM %[2]s writes to %[3]s and would continue with other data",
 		"remove that path from %[2]s, or delete %[2]s")
 	ImportHasReader = define("ImportHasReader", "%[1]s can't be imported, because the VM %[2]s reads %[3]s and would see no more changes",

@@ -89,10 +89,10 @@ func AddReusedOriginals(present, requested []string) ([]string, *logv1.Error) {
 	return all, nil
 }
 
-// UnusedImports returns the imports of a spec whose share or image the flake no longer has.
+// UnusedImports returns the imports of a spec whose disk the VM no longer gets, because the flake has dropped the path.
 func UnusedImports(spec *blixardv1.VMSpec) (unused []*blixardv1.ImportedPath) {
 	for _, imported := range spec.GetFlake().GetImports() {
-		if bootspec.OriginOf(spec, imported.Image) == nil {
+		if !bootspec.HasOwnDisk(spec, imported.Image) {
 			unused = append(unused, imported)
 		}
 	}

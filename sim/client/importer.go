@@ -91,10 +91,36 @@ func (c *client) drawImporterOp() proto.Message {
 		}
 	case draw < 16:
 		update.Spec = FlakeWithImports(0, shares, append(slices.Clone(imports), c.drawImports(shares)...)...)
+	case draw < 17:
+		update.Spec, update.ReuseOriginals = c.drawTidiedFlake(shares, imports)
 	default: // a build and a copy need some time
 		return &logv1.PowerOp{Name: name, Run: true, NewDisks: c.missingDisks(vm)}
 	}
 	return update
+}
+
+// drawTidiedFlake draws a flake with another source or a volume in place of its first share, and sometimes the permission for that.
+func (c *client) drawTidiedFlake(shares []string, imports []*blixardv1.ImportedPath) (spec *blixardv1.VMSpec, reused []string) {
+	const (
+		versionWithVolume = 2
+		size              = 64 * blixardv1.MiB
+	)
+
+	successor := "/srv/own/moved/" + path.Base(shares[0])
+	spec = FlakeWithImports(0, append([]string{successor}, shares[1:]...), imports...)
+	if c.choice.IntN(2) == 0 {
+		successor = "tidied.img"
+		spec = FlakeWithImports(versionWithVolume, shares[1:], imports...)
+		config := spec.GetFlake().Config
+		config.Volumes = append(config.Volumes, &blixardv1.MicrovmVolume{Image: successor, SizeBytes: size})
+		config.DiskBytes += size
+	}
+	spec.GetFlake().Imports = imports
+
+	if c.choice.IntN(3) == 0 {
+		reused = []string{successor}
+	}
+	return spec, reused
 }
 
 // drawImporterVM draws the creation of a VM. Without a take-over, its imports must be refused.

@@ -18,6 +18,16 @@ func Imports(spec *blixardv1.VMSpec) (list []*blixardv1.MicrovmVolume) {
 	return list
 }
 
+// DeclaredImages returns the volumes that a flake declares itself.
+func DeclaredImages(spec *blixardv1.VMSpec) (images []string) {
+	for _, volume := range spec.GetFlake().GetConfig().GetVolumes() {
+		if volume.GetOrigin() == nil {
+			images = append(images, path.Clean(volume.GetImage()))
+		}
+	}
+	return images
+}
+
 // OriginOf returns the share or the image that a disk of a spec has replaced, or nil.
 func OriginOf(spec *blixardv1.VMSpec, disk string) *blixardv1.MicrovmMount {
 	for _, volume := range Imports(spec) {

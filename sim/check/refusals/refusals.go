@@ -61,6 +61,7 @@ var partlyPredicted = []*text.Template{
 	text.ServiceIsPrivileged, text.SnapshotInUse, text.SnapshotLacksDisk, text.SpecVolumeNotFound, text.StartDoesNotFit,
 	text.UpdateDoesNotFit, text.VMStillDeleting, text.VolumeDeleting, text.VolumeLost, text.VolumeMoving, text.VolumeWritten,
 	text.VolumesApart, text.VMMoveIsEnding, text.VMLeaving,
+	text.ImportMountPointTaken, text.ImportReplacedByVolume, text.ImportSuperseded, text.ImportUnderWay,
 }
 
 // busyRefusals has the reasons with which an operation under way excludes other requests (core/cluster/busy.go).
@@ -122,6 +123,8 @@ func (p *prediction) misdescribesVM(err *logv1.Error) bool {
 		return vm.Migration.GetOther() == nil
 	case text.VMSnapshotting.Name:
 		return !p.isSnapshotted(vm)
+	case text.ImportUnderWay.Name:
+		return !slices.Contains(vm.Importing, err.Args[1])
 	case text.DiskIsPersistent.Name:
 		return vm.TakeOver == "" && !newest.HasPersistentDisk(p.Records, vm)
 	}

@@ -40,6 +40,7 @@ func (p *prediction) update(op *logv1.UpdateVMOp) {
 	p.lease(spec)
 	p.resolvedSpec(spec, vm)
 	p.replacedSpec(vm, withDevices(spec))
+	p.imports(vm, spec, op.ReuseOriginals)
 }
 
 func (p *prediction) rollback(op *logv1.RollbackVMOp) {
@@ -65,6 +66,7 @@ func (p *prediction) rollback(op *logv1.RollbackVMOp) {
 	p.must(text.DiskIsPersistent, false) // a rollback drops replace instead
 	p.lease(earlier.Spec)
 	p.replacedSpec(vm, earlier.Spec)
+	p.imports(vm, earlier.Spec, op.ReuseOriginals)
 }
 
 func (p *prediction) build(op *logv1.BuildVMOp) {

@@ -456,3 +456,12 @@ func TestTieOfAShareBelowRunIsNotForAnImport(t *testing.T) {
 	wantFields(t, ties[0], fields{"Importable": false, "Advice": text.Sentence(text.DeclareSharedPath.With("/run/agenix"))})
 	wantFields(t, ties[1], fields{"Importable": true, "Advice": text.Sentence(text.Unshare.With("db"))})
 }
+
+func TestExtraDriveIsAUseOfAnOriginal(t *testing.T) {
+	s := dbWithSharesScene(t)
+	writer := sharingOn(s, "n2", "writer")
+	writer.Spec.GetFlake().Config.OtherStorage = []string{varShare + "/extra.img"}
+	writer.Stopped = true
+	s.accept(writer)
+	s.refuseWith(&logv1.UpdateVMOp{Name: "db", Spec: dbWithImports(), Restart: true}, "the VM writer writes")
+}

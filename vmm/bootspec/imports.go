@@ -39,12 +39,17 @@ func OriginOf(spec *blixardv1.VMSpec, disk string) *blixardv1.MicrovmMount {
 }
 
 // DataUses returns the shares and images that a VM uses in place. Unlike PathUses, it has no credentials, and also the
-// shares with a relative path. runner is the build of the spec, or nil.
+// shares with a relative path and the extra drives of the hypervisor. runner is the build of the spec, or nil.
 func DataUses(spec *blixardv1.VMSpec, runner *logv1.Runner) []PathUse {
 	uses := slices.DeleteFunc(PathUses(spec, runner.GetHostShares()), func(use PathUse) bool { return use.Kind == CredentialPath })
 	for _, mount := range spec.GetFlake().GetConfig().GetMounts() {
 		if !path.IsAbs(mount.GetSource()) {
 			uses = append(uses, PathUse{Path: mount.GetSource(), ReadOnly: mount.GetReadOnly()})
+		}
+	}
+	for _, drive := range spec.GetFlake().GetConfig().GetOtherStorage() {
+		if IsDataPath(drive) {
+			uses = append(uses, PathUse{Path: drive, Kind: ImagePath})
 		}
 	}
 

@@ -22,6 +22,14 @@ type specsChecker struct {
 	newest       map[string]uint32 // spec generation, by uid
 	// restart is the newest generation, by uid, for which a restart was asked.
 	restart map[string]uint32
+	names   map[string]string // by uid
+	// restored has the systems that VMs get from backups. Nix may have built them for another uid.
+	restored map[restoredSystem]bool
+}
+
+type restoredSystem struct {
+	vm, path string
+	inputs   string // the store path of the spec without any uid
 }
 
 type specOf struct {
@@ -30,14 +38,20 @@ type specOf struct {
 }
 
 func (ck *specsChecker) subscribe(w *env) {
-	w.eachGeneration(func() { *ck = newSpecsChecker() })
+	ck.restored = map[restoredSystem]bool{}
+	on(w, func(e world.SystemChosen) {
+		ck.restored[restoredSystem{e.VM, e.Path, world.StorePath("", e.Spec)}] = true
+	})
+	w.eachGeneration(ck.reset)
 	w.onEntry(ck.onEntry)
 	on(w, func(e world.GuestStarted) { ck.onGuestStart(w, e.Guest) })
 	w.onGap(func(*cluster.State) { ck.loadState(w, &w.Newest) })
 }
 
-func newSpecsChecker() specsChecker {
-	return specsChecker{
+func (ck *specsChecker) reset() {
+	*ck = specsChecker{
+		restored:     ck.restored,
+		names:        map[string]string{},
 		byGeneration: map[specOf]*blixardv1.VMSpec{},
 		newest:       map[string]uint32{},
 		restart:      map[string]uint32{},
@@ -58,7 +72,7 @@ func (ck *specsChecker) onEntry(w *env, latest *newest.State) {
 
 // loadState resets the checker to a whole state.
 func (ck *specsChecker) loadState(w *env, latest *newest.State) {
-	*ck = newSpecsChecker()
+	ck.reset()
 	for _, vm := range world.SortedValues(latest.VMs) {
 		ck.checkVM(w, latest, vm)
 		ck.restart[vm.Uid] = vm.SpecGeneration
@@ -71,6 +85,12 @@ func (ck *specsChecker) forgetVM(uid string) {
 	}
 	delete(ck.newest, uid)
 	delete(ck.restart, uid)
+	delete(ck.names, uid)
+}
+
+// isRestored reports whether a backup has provided a path as the system of a VM with a spec.
+func (ck *specsChecker) isRestored(uid string, spec *blixardv1.VMSpec, path string) bool {
+	return ck.restored[restoredSystem{ck.names[uid], path, world.StorePath("", spec)}]
 }
 
 func (ck *specsChecker) checkVM(w *env, latest *newest.State, vm *logv1.VM) {
@@ -91,6 +111,7 @@ func (ck *specsChecker) checkVM(w *env, latest *newest.State, vm *logv1.VM) {
 		w.FailRun("a spec generation is one spec", "index %d: spec %d of %s was another", latest.Index, vm.SpecGeneration, vm.Name)
 	}
 	ck.byGeneration[at] = vm.Spec
+	ck.names[vm.Uid] = vm.Name
 	ck.newest[vm.Uid] = vm.SpecGeneration
 	if vm.RestartWhenBuilt {
 		ck.restart[vm.Uid] = vm.SpecGeneration
@@ -100,7 +121,7 @@ func (ck *specsChecker) checkVM(w *env, latest *newest.State, vm *logv1.VM) {
 		return
 	}
 	w.checks["specs"]++
-	if want := world.StorePath(vm.Uid, vm.Spec); vm.Runner.StorePath != want {
+	if want := world.StorePath(vm.Uid, vm.Spec); vm.Runner.StorePath != want && !ck.isRestored(vm.Uid, vm.Spec, vm.Runner.StorePath) {
 		w.FailRun("a build matches its spec", "index %d: spec %d of %s is recorded as %s, and Nix makes %s of it",
 			latest.Index, vm.SpecGeneration, vm.Name, vm.Runner.StorePath, want)
 	}
@@ -141,7 +162,7 @@ func (ck *specsChecker) onGuestStart(w *env, guest *world.Guest) {
 	}
 
 	w.checks["specs"]++
-	if want := world.StorePath(guest.Instance.UID, spec); guest.Runner != want {
+	if want := world.StorePath(guest.Instance.UID, spec); guest.Runner != want && !ck.isRestored(guest.Instance.UID, spec, guest.Runner) {
 		w.FailRun("a build matches its spec", "%s: %s runs %s as spec %d, and Nix makes %s of that",
 			guest.Machine.Name, guest.Instance, guest.Runner, guest.Dir.SpecGeneration, want)
 	}

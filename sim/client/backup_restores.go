@@ -133,12 +133,15 @@ func (r *backupRestore) restoredVM(saved *logv1.VM) *logv1.RestoredVM {
 	}
 
 	vm.Uid = r.w.Newest.VMs[vm.Name].GetUid()
-	if vm.Uid == saved.Uid {
-		generation.Runner = saved.Runner
-	}
 	if r.op.Temporary {
 		vmspec.EditContainers(generation.Spec, r.separate)
 		vmspec.EditContainers(generation.WrittenSpec, r.separate)
+	}
+
+	startsSavedSystem := backup.HasSystem(saved.Spec) && vmspec.SameBuild(saved.Spec, generation.Spec)
+	if vm.Uid == saved.Uid || startsSavedSystem {
+		generation.Runner = saved.Runner
+		world.Emit(r.w, world.SystemChosen{VM: vm.Name, Spec: saved.Spec, Path: saved.Runner.GetStorePath()})
 	}
 	return vm
 }

@@ -7,6 +7,7 @@ import (
 	"github.com/blixard/blixard/core/access"
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/seed/trace"
 	"github.com/blixard/blixard/sim/world/disk"
 	"github.com/blixard/blixard/vmm"
@@ -204,6 +205,12 @@ type (
 	}
 	// StoreLost precedes the loss of a machine's Nix store, or of its roots.
 	StoreLost struct{ Machine *Machine }
+	// SystemChosen is published when a restore is to give the VM with a name the system that its backup has for a spec.
+	SystemChosen struct {
+		VM   string
+		Spec *blixardv1.VMSpec
+		Path string
+	}
 	// SystemMissed has the uid of a VM whose host could not copy its system, and had to build it or give up.
 	SystemMissed struct{ UID string }
 	// OriginalCopied has a volume that a machine has filled from the share in its TakeOver.
@@ -345,6 +352,7 @@ func (RootsChanged) isEvent()     {}
 func (RootReleased) isEvent()     {}
 func (StoreLost) isEvent()        {}
 func (SystemMissed) isEvent()     {}
+func (SystemChosen) isEvent()     {}
 func (ShareCreated) isEvent()     {}
 func (GuestStarted) isEvent()     {}
 func (GuestDisplaced) isEvent()   {}

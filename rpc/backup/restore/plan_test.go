@@ -414,6 +414,39 @@ func TestNixosVMIsBuiltFromTheInputsOfItsBackup(t *testing.T) {
 	}
 }
 
+func TestNixosVMWithANewUIDStartsTheSystemOfItsBackup(t *testing.T) {
+	const (
+		tap   = `interfaces { tap {} }`
+		share = `shares { tag: "data" source: "/srv/data" mount_point: "/data" }`
+	)
+	for name, c := range map[string]struct {
+		spec, newName string
+		needsBuild    bool
+	}{
+		"a deleted VM":                     {spec: tap + share},
+		"a duplicate":                      {newName: "old"},
+		"a duplicate needs its own tap":    {spec: tap, newName: "old", needsBuild: true},
+		"a duplicate must not get a share": {spec: share, newName: "old", needsBuild: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := newScene(t)
+			s.addVM("db", `hypervisor: HYPERVISOR_QEMU nixos {} `+c.spec)
+			manifest := s.backUp("db")
+			manifest.Vm.Runner = &logv1.Runner{StorePath: "/nix/store/old"}
+			manifest.Summary.Systems = []*logv1.SavedSystem{{StorePath: "/nix/store/old"}}
+			s.do(`delete_vm { name: "db" }`)
+
+			p, err := s.tryPlan(fmt.Sprintf(`name: "db" new_name: %q`, c.newName))
+			if err != nil {
+				t.Fatal(err)
+			}
+			if vm := p.vms[0]; vm.startsSavedSystem() == c.needsBuild {
+				t.Errorf("the VM gets the runner %v", vm.op.Generation.Runner)
+			}
+		})
+	}
+}
+
 func TestVMKeepsItsPresentSchedule(t *testing.T) {
 	s := newScene(t)
 	s.addVM("db", withDisk+`backup: "hourly"`)

@@ -281,9 +281,16 @@ func (p *plan) adaptBuild(vm *plannedVM) {
 		return
 	}
 
-	// The runner of a NixOS spec contains the VM's name, machine id and addresses. So another VM needs a new build, from the same inputs.
+	why := p.whyBuiltAgain(vm)
+	if why == "" {
+		if !p.req.Isolated {
+			p.note("%s is a new VM with the system of its backup. Its next build gives it a machine id and MAC addresses of its own.", vm.op.Name)
+		}
+		return
+	}
+
 	generation.Runner = nil
-	p.note("%s is a new VM, so its NixOS system is built again, from the inputs of the backup.", vm.op.Name)
+	p.note("The NixOS system of %s is built again, from the inputs of the backup, because %s.", vm.op.Name, why)
 	if runner.Locked == "" {
 		return
 	}
@@ -291,6 +298,23 @@ func (p *plan) adaptBuild(vm *plannedVM) {
 		generation.Pins = &logv1.Pins{}
 	}
 	generation.Pins.Lock = p.needLockFile(runner.Locked)
+}
+
+// whyBuiltAgain returns why a NixOS spec with another uid can't start the system of its backup, or "". That system has the
+// shares of its spec, and a machine id, taps and MAC addresses that follow from the old uid.
+func (p *plan) whyBuiltAgain(vm *plannedVM) string {
+	spec := vm.op.Generation.Spec
+	hasTap := slices.ContainsFunc(spec.Interfaces, func(nic *blixardv1.Interface) bool { return nic.GetTap() != nil })
+
+	switch {
+	case vm.system == nil:
+		return "the backup has no system"
+	case !vmspec.SameBuild(vm.saved.Vm.Spec, spec):
+		return "it does not get all shares and interfaces of the backup"
+	case hasTap && !p.isInPlace(): // in place, the VM with the old uid is gone
+		return "its taps would collide with those of the original"
+	}
+	return ""
 }
 
 // chooseHostKey gives a VM the SSH host key of its backup, for which the secrets in its system may be encrypted.

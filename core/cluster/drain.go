@@ -328,7 +328,7 @@ func (tx *tx) drainNode(node *logv1.Node, capacity *room) {
 	tx.repairCopies()
 	isCopying := tx.hasCopyUnderWay(node.Id)
 
-	isDone := moving == 0 && !hasWaitingVMs && !isCopying
+	isDone := moving == 0 && !hasWaitingVMs && !isCopying && !tx.hasHandOverUnderWay(node)
 	if isDone != node.Drain.Done {
 		tx.setDrainDone(node.Id, isDone)
 	}

@@ -164,6 +164,38 @@ func TestFormerKeeperReleasesOnlyAfterTheHandOver(t *testing.T) {
 	s.wantNode("bee", fields{"Host.RootRevision": s.index})
 }
 
+func TestDrainWaitsForTheHandOverOfSystems(t *testing.T) {
+	s := keptScene(t, "cat")
+	s.accept(updateCmd("web", movableFlake("v2", "ant")))
+	s.build(2)
+	s.reportRoots("bee")
+	wantDone := func(isDone bool) {
+		t.Helper()
+		if isNeeded, _ := s.NeedsReplan(nil); isNeeded {
+			s.apply(&logv1.PlaceOp{Replan: true})
+		}
+		wantEqual(t, s.node("bee").Drain.Done, isDone)
+	}
+
+	// The next standby is not even chosen yet.
+	s.accept(&logv1.DrainOp{Name: "bee"})
+	wantDone(false)
+
+	// A rollback needs the earlier system too.
+	s.followHosts()
+	s.reportRoots("cat", &logv1.MissingRoot{StorePath: "/nix/store/v1"})
+	wantDone(false)
+
+	s.reportRoots("cat")
+	wantDone(true)
+}
+
+func TestDrainEndsIfNoHostCanTakeASystem(t *testing.T) {
+	s := keptScene(t)
+	s.accept(&logv1.DrainOp{Name: "bee"})
+	s.wantNode("bee", fields{"Drain.Done": true})
+}
+
 func TestStandbysFollowTheHosts(t *testing.T) {
 	s := newScene(t, "ant")
 	s.runVM("web", systemSpec())

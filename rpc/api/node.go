@@ -45,6 +45,7 @@ func (s nodeService) GetNode(ctx context.Context, req *blixardv1.GetNodeRequest)
 		const stopLocal = false // a running drain has its own setting
 		out.Status.Drain.Moves = resource.Each(view.DrainMoves(stopLocal, record), resource.DrainMove)
 		out.Status.Drain.Copies = resource.DrainCopies(view, record)
+		out.Status.Drain.Systems = resource.Each(view.HandOvers(record), resource.DrainSystem)
 	}
 	return out, nil
 }

@@ -15,6 +15,11 @@ func AddHolders(view *cluster.State, build *blixardv1.VMBuild) {
 	}
 }
 
+// DrainSystem converts a hand-over of a drained node.
+func DrainSystem(handOver cluster.HandOver) *blixardv1.DrainSystem {
+	return &blixardv1.DrainSystem{Vm: handOver.VM, Target: handOver.Target, Error: handOver.Error}
+}
+
 // SystemFulfils is the part of Fulfils that depends on which hosts have the Nix system of a VM.
 func SystemFulfils(view *cluster.State, vm *logv1.VM, condition blixardv1.VMCondition) (bool, *logv1.Error) {
 	awaitsAll := condition == blixardv1.VMCondition_VM_CONDITION_PREBUILT

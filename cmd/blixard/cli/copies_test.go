@@ -218,6 +218,44 @@ func TestDrainWaitsForCopies(t *testing.T) {
 	c.want("node drain n3", "the copy of data stays", "no VM to move")
 }
 
+func TestDrainWaitsForSystems(t *testing.T) {
+	c := newCopyCluster(t, 3)
+	for _, node := range c.nodes {
+		c.silent.Store(node.ID, true)
+	}
+	report := func(node int, op *logv1.HostReportOp) {
+		host := c.State.Node(c.nodes[node].ID).Host
+		op.NodeId = c.nodes[node].ID
+		op.BootId = host.BootId
+		op.Epoch = host.Epoch
+		op.Roots.Revision = host.RootRevision
+		c.Apply(&logv1.Command{Op: &logv1.Command_HostReport{HostReport: op}})
+	}
+	reportRoots := func(node int, missing ...*logv1.MissingRoot) {
+		c.Lock()
+		defer c.Unlock()
+		c.Apply(&logv1.Command{Op: &logv1.Command_Place{Place: &logv1.PlaceOp{StandbysOf: []string{"web"}}}})
+		report(node, &logv1.HostReportOp{Roots: &logv1.RootReport{Missing: missing}})
+	}
+
+	c.Lock()
+	spec := &blixardv1.VMSpec{
+		Source:     &blixardv1.VMSpec_Nixos{Nixos: &blixardv1.Nixos{}},
+		Interfaces: []*blixardv1.Interface{{Kind: blixardv1.OnNetwork("none")}},
+	}
+	c.Apply(&logv1.Command{Op: &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{Name: "web", Spec: spec}}})
+	built := c.ObserveRunning(c.State.VM("web"))
+	built.Runner = &logv1.Runner{StorePath: rpctest.StorePath}
+	report(0, &logv1.HostReportOp{Observations: []*logv1.Observation{built}, Roots: &logv1.RootReport{}})
+	c.Unlock()
+	reportRoots(1)
+
+	fail := func() { reportRoots(2, &logv1.MissingRoot{StorePath: rpctest.StorePath, Error: "no space"}) }
+	c.match(c.run(failure.ExitPartial, &trigger{text: "copying the systems of web to n3", do: fail}, "node drain n2"), "n3 can't copy it: no space")
+	reportRoots(2)
+	c.want("node drain n2", "!systems")
+}
+
 // The default timeout of a drain begins again only when its progress changes.
 func TestDrainShowsTheLastVerification(t *testing.T) {
 	c := newCopyCluster(t, 3)

@@ -84,7 +84,7 @@ func printDrains(cli *cmdclient.Client, names []string, drains map[string]*drain
 			table.Notes[0] = name + ": " + table.Notes[0]
 		}
 		results = append(results, output.Result{Message: drain.node, Table: table})
-		return checkDrained(drain.node)
+		return cmp.Or(checkDrained(drain.node), checkSystemsCopied(drain.node))
 	})
 
 	if err := cli.PrintAll(results); err != nil {
@@ -209,7 +209,7 @@ func pollDrain(cli *cmdclient.Client, name string, drain *drainState) {
 	drain.done = isDrainAtRest(node)
 }
 
-// isDrainAtRest reports whether a drain takes no further action for any VM or copy.
+// isDrainAtRest reports whether a drain takes no further action for any VM, copy or system.
 func isDrainAtRest(node *blixardv1.Node) bool {
 	drain := node.GetStatus().GetDrain()
 	for _, move := range drain.GetMoves() {
@@ -217,7 +217,7 @@ func isDrainAtRest(node *blixardv1.Node) bool {
 			return false
 		}
 	}
-	return !slices.ContainsFunc(drain.GetCopies(), (*blixardv1.DrainCopy).GetMoving)
+	return !slices.ContainsFunc(drain.GetCopies(), (*blixardv1.DrainCopy).GetMoving) && len(movingSystems(node)) == 0
 }
 
 // isFinalStep reports whether a drain takes no further action for a VM. A VM that fits on no other
@@ -263,7 +263,34 @@ func drainText(node *blixardv1.Node) string {
 	addClause("no other host for", vmsByStep[blixardv1.DrainStep_DRAIN_STEP_WAITS])
 	addClause("waiting for the health of", awaitedReplicas(node))
 	addClause("waiting for the copies of", movingCopies(node))
+	addClause("copying the systems of", movingSystems(node))
 	return text
+}
+
+// movingSystems returns the VM and the target of each Nix system that a drain waits for.
+func movingSystems(node *blixardv1.Node) (texts []string) {
+	for _, system := range node.GetStatus().GetDrain().GetSystems() {
+		if system.Error == "" {
+			texts = append(texts, system.Vm+" to "+system.Target)
+		}
+	}
+	return texts
+}
+
+// checkSystemsCopied returns an error if a host can't copy a Nix system from a node whose drain is at rest.
+func checkSystemsCopied(node *blixardv1.Node) error {
+	systems := node.GetStatus().GetDrain().GetSystems()
+	if len(systems) == 0 {
+		return nil
+	}
+
+	failed := systems[0]
+	return &failure.Failure{
+		Code: failure.ExitPartial,
+		What: fmt.Sprintf("%s still depends on %s for a Nix system", failed.Vm, node.Name),
+		Why:  failed.Target + " can't copy it: " + output.OneLine(failed.Error),
+		Next: fmt.Sprintf("keep %s on, repair the Nix store of %s, which keeps trying, and repeat the command", node.Name, failed.Target),
+	}
 }
 
 // movingCopies returns the volume and the progress of each copy that a drain moves.

@@ -112,7 +112,7 @@ func NewServer(cfg Config) *Server {
 	s.Repositories = backup.Repositories{Keys: s.Keys, Dir: cfg.BackupDir}
 	s.Recovery = &recovery.Worker{Store: store, Changes: changes, Hosts: s.Hosts, Repositories: s.Repositories, Log: cfg.Log}
 	s.Ingress = &ingress.Monitor{Store: store, Hosts: s.Hosts}
-	s.Notifier = alert.Notifier{Store: store, Changes: changes, Keys: s.Keys, Ingress: s.Ingress, Log: cfg.Log}
+	s.Notifier = alert.Notifier{Store: store, Changes: changes, Keys: s.Keys, Ingress: s.Ingress, Survey: cfg.Survey, Log: cfg.Log}
 	s.Images = api.NewImages(store, changes, s.Hosts, cfg.Host.Artifacts, cfg.Containers, cfg.Log)
 
 	s.Routes = s.routes(stopping, cfg, store, changes)

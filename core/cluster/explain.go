@@ -22,6 +22,11 @@ import (
 // for the placement, and the most important current condition. A deletion or an unresponsive host
 // replaces that reason. Failed starts on other hosts and a pending resize come last.
 func (s *State) Explain(name string, maxHosts int) (*logv1.Explanation, *logv1.Error) {
+	return s.ExplainWithForecast(name, maxHosts, s.HostLossRisk)
+}
+
+// ExplainWithForecast is Explain with a forecast that may also count the other VMs of the host.
+func (s *State) ExplainWithForecast(name string, maxHosts int, forecast func(*logv1.VM) copies.Risk) (*logv1.Explanation, *logv1.Error) {
 	vm := s.VM(name)
 	if vm == nil {
 		return nil, noVM(name).Error
@@ -47,10 +52,13 @@ func (s *State) Explain(name string, maxHosts int) (*logv1.Explanation, *logv1.E
 
 	view := s.copyView()
 	summary := s.explainPlacement(vm, fits, hosts)
-	risk := s.HostLossRisk(vm)
+	risk := forecast(vm)
 	summary += view.Describe(vm, risk)
 	if risk == copies.NoSystem {
 		summary += s.explainNoSystem(vm)
+	}
+	if risk == copies.NoHostFits && s.HostLossRisk(vm) == "" {
+		summary += "; after the loss of its host, other VMs would take the room that it needs (blixard rehearse --lose " + vm.Placement.GetNode() + ")"
 	}
 	summary += view.DescribeFaults(vm)
 	summary += s.explainTies(vm)

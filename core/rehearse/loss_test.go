@@ -137,7 +137,7 @@ func TestLossFollowsEachKindOfVM(t *testing.T) {
 	if l.Survives() || !l.Quorum || !slices.Equal(l.Critical, []string{"n1", "n2"}) {
 		t.Errorf("the loss is %+v", l)
 	}
-	if got := fmt.Sprint(Survey(s.state.ReadOnlyCopy())); got != "{[] [n3] [n3] [] [] 3 true}" {
+	if got := fmt.Sprint(Survey(s.state.ReadOnlyCopy())); !strings.HasPrefix(got, "{[] [n3] [n3] [] [] 3 true ") {
 		t.Errorf("the survey is %s", got)
 	}
 	if s.state.ReadOnlyCopy().Hash() != hash {

@@ -9,18 +9,18 @@ import (
 	corebackup "github.com/blixard/blixard/core/backup"
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/copies"
-	"github.com/blixard/blixard/core/index"
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/vocab"
+	"github.com/blixard/blixard/rpc/backend"
 	"github.com/blixard/blixard/rpc/backup"
 	"github.com/blixard/blixard/rpc/resource"
 )
 
 // Collect returns all problems in a state and in the certificates of its domains, however new they are. It reads each node, VM and volume.
-func Collect(view *cluster.State, certificates map[string]*blixardv1.DomainStatus, now time.Time) []*blixardv1.Alert {
+func Collect(view *cluster.State, forecast backend.Forecast, certificates map[string]*blixardv1.DomainStatus, now time.Time) []*blixardv1.Alert {
 	alerts := ofBugs(view)
 
 	// These share code with the decisions. Their panic would end each leader in turn, before it has reported a bug.
@@ -28,7 +28,7 @@ func Collect(view *cluster.State, certificates map[string]*blixardv1.DomainStatu
 		func() []*blixardv1.Alert { return ofNodes(view) },
 		func() []*blixardv1.Alert { return ofVMs(view) },
 		func() []*blixardv1.Alert { return ofCopies(view) },
-		func() []*blixardv1.Alert { return ofSystems(view) },
+		func() []*blixardv1.Alert { return ofFailovers(view, forecast) },
 		func() []*blixardv1.Alert { return OfBackups(view, now) },
 	} {
 		if bug := cluster.Catch("alerts", func() { alerts = append(alerts, collect()...) }); bug != nil {
@@ -230,21 +230,32 @@ func adviseOnMissingCopy(view *cluster.State, volume *logv1.ClusterVolume) strin
 	return advice
 }
 
-func ofSystems(view *cluster.State) (alerts []*blixardv1.Alert) {
-	for vm := range cluster.Find[*logv1.VM](view, "", index.BuiltByNix) {
-		// A VM that has never been built is down anyway, which has its own alert.
-		wasBuilt := vm.Runner != nil || vm.Status.GetSpecGeneration() != 0
-		if !wasBuilt || !view.ExpectsFailover(vm) || view.HostLossRisk(vm) != copies.NoSystem {
-			continue
-		}
-
+// ofFailovers returns the risks that no alert about a node or a copy covers.
+func ofFailovers(view *cluster.State, forecast backend.Forecast) (alerts []*blixardv1.Alert) {
+	add := func(alertType string, vm *logv1.VM, why string) {
 		alerts = append(alerts, &blixardv1.Alert{
-			Type:    systemMissing,
+			Type:    alertType,
 			Subject: "vm/" + vm.Name,
-			Message: "the VM " + vm.Name + " would not survive the loss of its host, because no other host has its system",
+			Message: "the VM " + vm.Name + " would not survive the loss of its host, because " + why,
 			Advice:  "'blixard vm explain " + vm.Name + "' shows why",
 		})
 	}
+
+	view.VMs("", func(vm *logv1.VM) bool {
+		// A VM that has never been built is down anyway, which has its own alert.
+		wasBuilt := vm.Runner != nil || vm.Status.GetSpecGeneration() != 0
+		if !wasBuilt || !view.ExpectsFailover(vm) {
+			return true
+		}
+
+		switch risk := forecast(vm); {
+		case risk == copies.NoSystem:
+			add(systemMissing, vm, "no other host has its system")
+		case risk == copies.NoHostFits && len(vm.CopyNodes) > 0:
+			add(noFailoverHost, vm, "no host with its copies could run it")
+		}
+		return true
+	})
 	return alerts
 }
 

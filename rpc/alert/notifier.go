@@ -28,6 +28,7 @@ type Notifier struct {
 	Changes *gate.Submitter
 	Keys    *hostapi.Keys
 	Ingress *ingress.Monitor
+	Survey  *backend.Survey
 	Log     *slog.Logger
 
 	// shared tracks the alerts of the state while this server leads.
@@ -97,7 +98,8 @@ func OfServer(status core.Status) []*blixardv1.Alert {
 func (n *Notifier) checkState(ctx context.Context, view *cluster.State) error {
 	now := time.Now()
 	webhook := view.AlertWebhook()
-	notification, delivered := n.shared.update(now, Collect(view, n.Ingress.Certificates(), now), webhook.Delivered)
+	alerts := Collect(view, n.Survey.Forecast(ctx, view), n.Ingress.Certificates(), now)
+	notification, delivered := n.shared.update(now, alerts, webhook.Delivered)
 	if notification == nil {
 		return nil
 	}

@@ -4,15 +4,16 @@ import "time"
 
 // The names of the types of alerts. Each kind of problem in package core/backup is a type too, with the prefix Backup.
 const (
-	noQuorum      = "NoQuorum"
-	hostLost      = "HostLost"
-	diskFull      = "DiskFull"
-	copyMissing   = "CopyMissing"
-	copyDiffers   = "CopyDiffers"
-	vmDown        = "VMDown"
-	vmDegraded    = "VMDegraded"
-	systemMissing = "SystemMissing"
-	bugFound      = "DecisionFailed"
+	noQuorum       = "NoQuorum"
+	hostLost       = "HostLost"
+	diskFull       = "DiskFull"
+	copyMissing    = "CopyMissing"
+	copyDiffers    = "CopyDiffers"
+	vmDown         = "VMDown"
+	vmDegraded     = "VMDegraded"
+	systemMissing  = "SystemMissing"
+	noFailoverHost = "NoFailoverHost"
+	bugFound       = "DecisionFailed"
 
 	certificateMissing  = "CertificateMissing"
 	certificateExpiring = "CertificateExpiring"
@@ -41,7 +42,8 @@ var Types = map[string]Type{
 	copyDiffers: {0, "A verification has found a damaged copy of a volume."},
 
 	// An update is copied in seconds, and a new standby gets a whole system in minutes.
-	systemMissing: {10 * time.Minute, "A Nix VM would not start on another host, because none has its built system or can copy it."},
+	systemMissing:  {10 * time.Minute, "A Nix VM would not start on another host, because none has its built system or can copy it."},
+	noFailoverHost: {15 * time.Minute, "A VM would not start on any host that has its copies, for example because other VMs would take the room."},
 
 	certificateMissing:  {15 * time.Minute, "A domain has no certificate."},
 	certificateExpiring: {0, "The certificate of a domain should have been renewed. The message says how many days are left."},

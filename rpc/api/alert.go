@@ -19,11 +19,14 @@ type alertService struct {
 	editor
 	keys    *hostapi.Keys
 	domains *ingress.Monitor
+	survey  *backend.Survey
 }
 
 // NewAlertService returns AlertService of the public API.
-func NewAlertService(store backend.Store, changes *gate.Submitter, keys *hostapi.Keys, domains *ingress.Monitor) blixardv1connect.AlertServiceHandler {
-	return alertService{editor{store, changes}, keys, domains}
+func NewAlertService(
+	store backend.Store, changes *gate.Submitter, keys *hostapi.Keys, domains *ingress.Monitor, survey *backend.Survey,
+) blixardv1connect.AlertServiceHandler {
+	return alertService{editor{store, changes}, keys, domains, survey}
 }
 
 func (s alertService) ListAlerts(ctx context.Context, _ *blixardv1.ListAlertsRequest) (*blixardv1.ListAlertsResponse, error) {
@@ -32,7 +35,7 @@ func (s alertService) ListAlerts(ctx context.Context, _ *blixardv1.ListAlertsReq
 		return nil, err
 	}
 
-	alerts := append(alert.OfServer(s.store.Status()), alert.Collect(view, s.domains.Certificates(), time.Now())...)
+	alerts := append(alert.OfServer(s.store.Status()), alert.Collect(view, s.survey.Forecast(ctx, view), s.domains.Certificates(), time.Now())...)
 	return &blixardv1.ListAlertsResponse{Alerts: alerts, HasWebhook: view.AlertWebhook() != nil}, nil
 }
 

@@ -34,13 +34,14 @@ type vmService struct {
 	hosts   *hostapi.Client
 	keys    Sealer
 	checkVM SpecCheck
+	survey  *backend.Survey
 }
 
 // NewVMService returns VMService of the public API. check may be nil.
 func NewVMService(
-	store backend.Store, changes *gate.Submitter, hosts *hostapi.Client, keys Sealer, check SpecCheck,
+	store backend.Store, changes *gate.Submitter, hosts *hostapi.Client, keys Sealer, check SpecCheck, survey *backend.Survey,
 ) blixardv1connect.VMServiceHandler {
-	return vmService{editor{store, changes}, hosts, keys, check}
+	return vmService{editor{store, changes}, hosts, keys, check, survey}
 }
 
 func (s vmService) CreateVM(ctx context.Context, req *blixardv1.CreateVMRequest) (*blixardv1.VM, error) {
@@ -116,7 +117,13 @@ func (s vmService) GetVM(ctx context.Context, req *blixardv1.GetVMRequest) (*bli
 		return nil, err
 	}
 
-	vm := s.convertVM(ctx, one.VM)
+	var vm *blixardv1.VM
+	if req.Rehearse {
+		view := s.localState(ctx)
+		vm = resource.VMAtRisk(view, one.VM, s.survey.Forecast(ctx, view)(one.VM))
+	} else {
+		vm = s.convertVM(ctx, one.VM)
+	}
 	if req.Stale {
 		showLocalSuspensions(s.store.Status(), vm)
 	}
@@ -398,7 +405,7 @@ func (s vmService) ExplainVM(ctx context.Context, req *blixardv1.ExplainVMReques
 	if err != nil {
 		return nil, err
 	}
-	out, refusal := view.Explain(vm.Name, int(req.MaxHosts))
+	out, refusal := view.ExplainWithForecast(vm.Name, int(req.MaxHosts), s.survey.Forecast(ctx, view))
 	if refusal != nil {
 		return nil, apierr.From(refusal)
 	}

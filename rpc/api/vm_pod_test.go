@@ -121,7 +121,7 @@ func TestFailedContainerShowsInItsPod(t *testing.T) {
 
 	s.Lock()
 	defer s.Unlock()
-	if alerts := fmt.Sprint(alert.Collect(s.State, nil, time.Now())); !strings.Contains(alerts, "vm/shop/job") {
+	if alerts := fmt.Sprint(alert.Collect(s.State, s.State.HostLossRisk, nil, time.Now())); !strings.Contains(alerts, "vm/shop/job") {
 		t.Errorf("the alerts are %s", alerts)
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/copies"
 	"github.com/blixard/blixard/core/rehearse"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -18,7 +19,7 @@ const (
 	surveyRest = 19
 )
 
-// Survey keeps the newest result of rehearse.Survey, for the status and the metrics. The cost of a survey grows
+// Survey keeps the newest result of rehearse.Survey, for the status and the forecasts. The cost of a survey grows
 // with the cluster, so it runs in the background, and only after a caller has asked. The zero value is ready for use.
 type Survey struct {
 	mu        sync.Mutex
@@ -58,6 +59,21 @@ func (s *Survey) Latest(ctx context.Context, view *cluster.State) *SurveyResult 
 		result.Age = time.Since(result.readAt)
 	}
 	return &result
+}
+
+// Forecast returns why a VM would not start on another host if its own were lost now, or "".
+type Forecast func(*logv1.VM) copies.Risk
+
+// Forecast returns the forecast for the VMs of a frozen state, which 'vm get', the metrics and the alerts share. It calls
+// Latest at most once. Until there is a result, it looks at each VM alone.
+func (s *Survey) Forecast(ctx context.Context, view *cluster.State) Forecast {
+	summary := sync.OnceValue(func() rehearse.Summary {
+		if result := s.Latest(ctx, view); result != nil {
+			return result.Summary
+		}
+		return rehearse.Summary{}
+	})
+	return func(vm *logv1.VM) copies.Risk { return rehearse.HostLossRisk(view, vm, summary) }
 }
 
 // start starts a survey if one is due. The result is not nil if the caller should wait for it.

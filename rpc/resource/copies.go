@@ -180,6 +180,11 @@ func isAbsent(host *logv1.Node) bool {
 
 // VMIn converts a VM of a state, with the copies of its data and of its system.
 func VMIn(view *cluster.State, vm *logv1.VM) *blixardv1.VM {
+	return VMAtRisk(view, vm, view.HostLossRisk(vm))
+}
+
+// VMAtRisk is VMIn with the forecast for the loss of the VM's host.
+func VMAtRisk(view *cluster.State, vm *logv1.VM, risk copies.Risk) *blixardv1.VM {
 	name := func(id uint64) string { return view.Node(id).GetName() }
 	out := VM(vm, name)
 
@@ -188,7 +193,6 @@ func VMIn(view *cluster.State, vm *logv1.VM) *blixardv1.VM {
 		status.Generation = vm.SpecGeneration
 	}
 	status.CopyNodes = Each(vm.CopyNodes, name)
-	risk := view.HostLossRisk(vm)
 	status.SurvivesHostLoss = risk == "" && len(vm.CopyNodes) > 0
 	if view.ExpectsFailover(vm) {
 		status.HostLossRisk = string(risk)

@@ -3,7 +3,9 @@ package cli
 import (
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
+	"time"
 )
 
 // writeProject writes a spec file with one document for each VM, and returns the command that shows its plan.
@@ -37,4 +39,31 @@ func TestDeployPlanRehearsesTheLossOfEachHost(t *testing.T) {
 
 	c.silence(2)
 	c.want(plan, "^No service would survive the loss of its host: .* no quorum, .* n3", "!survives")
+}
+
+func TestEachForecastCountsTheOtherVMsOfTheHost(t *testing.T) {
+	c := newCopyCluster(t, 3)
+	create := func(name, flags string) { c.want(strings.Replace(c.createVM(flags), " db ", " "+name+" ", 1)) }
+
+	// n1 runs first and second, and n2 has the copies of both, but room for only one of them.
+	c.want("node cordon n1 n3")
+	create("filler", "--memory 2200")
+	c.want("node uncordon n1")
+	create("first", "--memory 1200 --copies 2")
+	create("second", "--memory 1200 --copies 2")
+	c.want("rehearse --lose n1", "finds no host: second")
+
+	// On a busy machine, a call may end before the survey.
+	const maxTries = 40
+	for range maxTries {
+		if strings.Contains(c.want("vm get second -o json"), "NoHostFits") {
+			break
+		}
+		time.Sleep(250 * time.Millisecond)
+	}
+	c.want("vm get first", "first starts on n2")
+	c.want("vm get second", "second does not start by itself")
+	c.want("vm start second", "second does not start by itself")
+	c.want("vm explain second", "other VMs would take the room", "!can take over")
+	c.want("alert list", "VM second would not survive", "!VM first")
 }

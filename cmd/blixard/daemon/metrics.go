@@ -191,7 +191,7 @@ func (m *metrics) collectAll(out scrape) {
 			collectHosts(view, out.gauge)
 			collectRestore(view, out.gauge)
 			collectVMs(view, out.gauge)
-			collectCopies(view, out.gauge)
+			collectCopies(view, m.survey.Forecast(ctx, view), out.gauge)
 			collectBackups(view, out.gauge)
 			collectDomains(m.d.server.Ingress.Certificates(), out.gauge)
 			collectSurvey(m.survey.Latest(ctx, view), out.gauge)

@@ -7,6 +7,7 @@ import (
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/backend"
 	"github.com/blixard/blixard/rpc/resource"
 )
 
@@ -21,13 +22,13 @@ var (
 )
 
 // collectCopies reports how well the data in a server's copy of the state is protected.
-func collectCopies(view *cluster.State, gauge gaugeFunc) {
-	collectHostLossRisks(view, gauge)
+func collectCopies(view *cluster.State, forecast backend.Forecast, gauge gaugeFunc) {
+	collectHostLossRisks(view, forecast, gauge)
 	collectVolumes(view, gauge)
 }
 
 // collectHostLossRisks reports which VMs would start elsewhere with their data if their host were lost.
-func collectHostLossRisks(view *cluster.State, gauge gaugeFunc) {
+func collectHostLossRisks(view *cluster.State, forecast backend.Forecast, gauge gaugeFunc) {
 	var survivors, others float64
 	view.VMs("", func(vm *logv1.VM) bool {
 		hasData := needsItsData(vm) && isStarted(vm)
@@ -36,7 +37,7 @@ func collectHostLossRisks(view *cluster.State, gauge gaugeFunc) {
 			return true
 		}
 
-		risk := view.HostLossRisk(vm)
+		risk := forecast(vm)
 
 		// The other risks of a VM without data are those of each such VM, which blixard_critical_nodes counts.
 		isReported := risk == copies.NoSystem || (risk != "" && hasData)

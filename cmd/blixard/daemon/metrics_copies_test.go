@@ -42,7 +42,7 @@ func TestMetricsFollowCopies(t *testing.T) {
 	want := func(want series) {
 		t.Helper()
 		got := series{}
-		collectCopies(w.State, func(d *prometheus.Desc, v float64, labels ...string) {
+		collectCopies(w.State, w.State.HostLossRisk, func(d *prometheus.Desc, v float64, labels ...string) {
 			if v != 0 {
 				got[regexp.MustCompile(`blixard_(\w+)`).FindStringSubmatch(d.String())[1]+" "+strings.Join(labels, " ")] = v
 			}

@@ -13,6 +13,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/alert"
+	"github.com/blixard/blixard/rpc/backend"
 	"github.com/blixard/blixard/rpc/rpctest"
 )
 
@@ -62,12 +63,13 @@ func TestEachViewShowsAMissingSystem(t *testing.T) {
 		}
 		views["rehearse"] = rehearsed.Losses[0].Vms[0].Reason
 
-		collectHostLossRisks(w.State, func(d *prometheus.Desc, _ float64, labels ...string) {
+		forecast := new(backend.Survey).Forecast(t.Context(), w.State.ReadOnlyCopy())
+		collectHostLossRisks(w.State, forecast, func(d *prometheus.Desc, _ float64, labels ...string) {
 			if d == descAtRisk {
 				views["metric"] = labels[1]
 			}
 		})
-		if slices.ContainsFunc(alert.Collect(w.State, nil, time.Now()), func(a *blixardv1.Alert) bool { return a.Type == "SystemMissing" }) {
+		if slices.ContainsFunc(alert.Collect(w.State, forecast, nil, time.Now()), func(a *blixardv1.Alert) bool { return a.Type == "SystemMissing" }) {
 			views["alert"] = "NoSystem"
 		}
 

@@ -21,6 +21,20 @@ func (cli *Client) CopyProgress(before, now string) string {
 	return now
 }
 
+// Rehearsed returns a VM for an output that promises its failover. The forecast then counts the other VMs of its host.
+func (cli *Client) Rehearsed(vm *blixardv1.VM) *blixardv1.VM {
+	if !vm.GetStatus().GetSurvivesHostLoss() {
+		return vm
+	}
+
+	// The command has succeeded already, so an error only leaves the forecast for the VM alone.
+	now, err := cli.API.VM.GetVM(cli.ctx, &blixardv1.GetVMRequest{Name: vm.Name, Rehearse: true})
+	if err != nil || now.Uid != vm.Uid || now.Status.GetHostLossRisk() == "" {
+		return vm
+	}
+	return now
+}
+
 // WarnWithoutFailover prints a warning, at most once, if the cluster can't lose a machine in spite of copies.
 func (cli *Client) WarnWithoutFailover(copyCount uint32) {
 	if copyCount < 2 || cli.failoverChecked {

@@ -147,7 +147,12 @@ func (cli *Client) NewVMChange(what string, vm *blixardv1.VM, several bool, cond
 	if awaitsStart && vm.GetSpec().GetDeleteAfterEnd() {
 		return cli.startWithRm(w, vm, several)
 	}
-	return w.Change(func(bool) output.Result { return vmview.Result(w.last, several) })
+	return w.Change(func(bool) output.Result {
+		if !several { // a table of several VMs has no forecasts
+			w.last = cli.Rehearsed(w.last)
+		}
+		return vmview.Result(w.last, several)
+	})
 }
 
 // VMWait returns a wait for some conditions, one after the other. vm is the answer to the change.

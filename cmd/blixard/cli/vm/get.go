@@ -19,7 +19,7 @@ type getCmd struct {
 }
 
 func (c *getCmd) Run(cli *cmdclient.Client) error {
-	vm, err := cli.API.VM.GetVM(cli.Context(), &blixardv1.GetVMRequest{Name: c.Name, Stale: c.Stale})
+	vm, err := cli.API.VM.GetVM(cli.Context(), &blixardv1.GetVMRequest{Name: c.Name, Stale: c.Stale, Rehearse: !c.Spec})
 	if err != nil {
 		return err
 	}

@@ -228,6 +228,7 @@ func (c *RunCmd) draftVM() (*draft.VM, error) {
 
 // showDetached prints the name of a VM, and what happens when its host is lost.
 func showDetached(cli *cmdclient.Client, vm *blixardv1.VM) error {
+	vm = cli.Rehearsed(vm)
 	if cli.Format != output.FormatTable {
 		return showVM(cli, vm)
 	}

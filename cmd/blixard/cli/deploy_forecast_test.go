@@ -6,6 +6,9 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/blixard/blixard/cmd/blixard/failure"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
 // writeProject writes a spec file with one document for each VM, and returns the command that shows its plan.
@@ -66,4 +69,41 @@ func TestEachForecastCountsTheOtherVMsOfTheHost(t *testing.T) {
 	c.want("vm start second", "second does not start by itself")
 	c.want("vm explain second", "other VMs would take the room", "!can take over")
 	c.want("alert list", "VM second would not survive", "!VM first")
+}
+
+func TestDeployFailsWithoutTheCopiesThatItAsksFor(t *testing.T) {
+	c := newCopyCluster(t, 3)
+	file := filepath.Join(t.TempDir(), "shop.blixard.yaml")
+	content := "{kind: project, name: shop}\n---\n{name: db, interfaces: [{network: none}], " +
+		"boot: {kernel: 'sha256:" + c.AnnounceKernel().Digest + "', disks: [{name: root, size: 8MiB}]}}\n"
+	if err := os.WriteFile(file, []byte(content), 0o644); err != nil {
+		t.Fatal(err)
+	}
+	deploy := "deploy -y -f " + file
+
+	// The second deploy has nothing to change.
+	c.want("node cordon n2 n3")
+	for range 2 {
+		c.match(c.run(failure.ExitPartial, &trigger{}, deploy+" --copies 2"), "db lacks a copy", "should have 2 copies, and has 1")
+	}
+	c.want(deploy)
+
+	c.percent.Store(42)
+	c.want("node uncordon n2")
+	c.Lock()
+	volume := c.State.VM("db").Volumes[0].Volume
+	c.Apply(&logv1.Command{Op: &logv1.Command_RepairCopies{RepairCopies: &logv1.RepairCopiesOp{Volumes: []string{volume}}}})
+	c.Unlock()
+	c.wantProgress(deploy+" --copies 2", "42%")
+
+	c.want("node cordon n2")
+	c.match(c.run(failure.ExitPartial, &trigger{}, deploy+" --copies 2"), "n2 has its data, but could not run it")
+}
+
+func TestCreateFailsWithoutTheCopiesThatItAsksFor(t *testing.T) {
+	c := newCopyCluster(t, 3)
+	c.want("node cordon n2 n3")
+	for _, command := range []string{c.createVM("--copies 2"), "volume create data --size 8 --node n1 --copies 2"} {
+		c.match(c.run(failure.ExitPartial, &trigger{}, command), "lacks a copy")
+	}
 }

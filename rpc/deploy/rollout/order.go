@@ -213,7 +213,12 @@ func (p *Plan) scheduleCompletion(s *schedule, kept []*Change) {
 		}
 	}
 
-	s.add(filter(kept, (*Change).awaitsCopies), awaitCopied)
+	// A repeated deploy with --copies changes nothing, but must not end before those exist.
+	awaitsCopies := func(c *Change) bool {
+		isAsked := p.Options.CopyCount > 1 && c.group.Spec != nil
+		return c.awaitsCopies() || (isAsked && c.Before.GetStatus().GetHostLossRisk() == string(copies.NoCopy))
+	}
+	s.add(filter(kept, awaitsCopies), awaitCopied)
 	unchangedAndDown := filter(kept, func(c *Change) bool { return c.Down && !c.isInRelease() })
 	s.add(unchangedAndDown, awaitStable)
 }

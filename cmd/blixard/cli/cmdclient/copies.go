@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
+	"github.com/blixard/blixard/cmd/blixard/cli/output/vmview"
+	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/core/vmspec"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
@@ -19,6 +21,25 @@ func (cli *Client) CopyProgress(before, now string) string {
 		cli.ExtendTimeout(time.Since(cli.began).Round(time.Minute) + copyStepTimeout)
 	}
 	return now
+}
+
+// CheckCopies returns an error if a VM has not got the copies that its written spec asks for.
+func CheckCopies(vm *blixardv1.VM) error {
+	why := vmview.WhyVMLacksCopy(vm)
+	if vm.GetSpec().GetCopies() <= 1 || why == "" {
+		return nil
+	}
+	return CopiesFailure(vm.Name, why)
+}
+
+// CopiesFailure returns the error of a command that has applied its change, but has left a VM without a usable copy.
+func CopiesFailure(vm, why string) error {
+	return &failure.Failure{
+		Code: failure.ExitPartial,
+		What: "the change is applied, but " + vm + " lacks a copy that could take over",
+		Why:  why,
+		Next: "'blixard vm explain " + vm + "' shows what each host lacks; provide that, and the cluster does the rest; or ask for fewer copies",
+	}
 }
 
 // Rehearsed returns a VM for an output that promises its failover. The forecast then counts the other VMs of its host.

@@ -183,6 +183,9 @@ func (cli *Client) VMWait(what string, vm *blixardv1.VM, conditions ...blixardv1
 		if len(pending) > 0 && pending[0] == VMCopied {
 			return cli.CopyProgress(w.state, vmview.CopyProgress(w.last)), false, nil
 		}
+		if len(pending) == 0 && slices.Contains(conditions, VMCopied) {
+			return vmview.Progress(w.last), true, CheckCopies(w.last)
+		}
 		return vmview.Progress(w.last), len(pending) == 0, nil
 	}
 

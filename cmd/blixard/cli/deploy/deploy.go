@@ -14,6 +14,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/output/vmview"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/core/access"
+	"github.com/blixard/blixard/core/copies"
 	"github.com/blixard/blixard/core/vmspec"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/deploy/rollout"
@@ -234,7 +235,42 @@ func (c *Cmd) deploy(ctx context.Context, cli *cmdclient.Client, src *source, lo
 	if c.ExitCode && description.Changes {
 		return failure.ProgramExit(failure.ExitWouldChange)
 	}
+	if err := c.checkCopies(plan, description.Vms); err != nil {
+		return err
+	}
 	return c.awaitDomains(cli, plan)
+}
+
+// checkCopies returns an error if a deployed VM lacks the copies that --copies or its source asks for. The default number
+// is only a wish.
+func (c *Cmd) checkCopies(plan *rollout.Plan, deployed []*blixardv1.VM) error {
+	if c.DryRun || !c.usesServices() {
+		return nil
+	}
+
+	hasFlag := plan.Options.CopyCount > 1
+	needsCopies := map[string]bool{}
+	for _, group := range plan.Groups {
+		isSelected := group.Spec != nil
+		for _, change := range group.VMs {
+			needsCopies[change.Name] = isSelected && (hasFlag || group.Spec.Copies > 1)
+		}
+	}
+
+	for _, vm := range deployed {
+		if !needsCopies[vm.Name] {
+			continue
+		}
+		if err := cmdclient.CheckCopies(vm); err != nil {
+			return err
+		}
+
+		// Without the flag, a host that is cordoned for a while would fail each deploy.
+		if hasFlag && vmview.HasCopies(vm) && vm.Status.HostLossRisk == string(copies.NoHostFits) {
+			return cmdclient.CopiesFailure(vm.Name, strings.Join(vm.Status.CopyNodes, " or ")+" has its data, but could not run it now")
+		}
+	}
+	return nil
 }
 
 // awaitDomains waits until the selected services that run have their certificates, and answer.

@@ -425,6 +425,15 @@ func awaitCopiesAndShow(cli *cmdclient.Client, what string, volume *blixardv1.Vo
 	if err != nil {
 		return err
 	}
+
+	if why := vmview.WhyCopyIsMissing(ready.Name, ready.GetStatus().GetReplication()); why != "" {
+		return &failure.Failure{
+			Code: failure.ExitPartial,
+			What: "the change is applied, but the volume " + ready.Name + " lacks a copy",
+			Why:  why,
+			Next: "'blixard node list' shows the hosts; the cluster adds the copy as soon as one fits",
+		}
+	}
 	return showVolume(cli, ready)
 }
 

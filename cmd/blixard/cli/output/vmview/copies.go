@@ -186,6 +186,32 @@ func HasCopies(vm *blixardv1.VM) bool {
 	return slices.ContainsFunc(replicatedData(vm), func(r replicated) bool { return r.WantedCopies > 1 })
 }
 
+// WhyCopyIsMissing returns why a volume will not get all its copies without a change of the cluster, or "". The copy on an
+// absent host is not missing, because the cluster replaces it.
+func WhyCopyIsMissing(volume string, r *blixardv1.Replication) string {
+	for _, c := range r.GetCopies() {
+		if c.State == blixardv1.CopyState_COPY_STATE_FAILED {
+			return fmt.Sprintf("the copy of %s on %s has failed: %s", volume, c.Node, output.FirstLine(c.Message))
+		}
+	}
+
+	// A volume without any copy gets its hosts at the first start of its VM.
+	if count := len(r.GetCopies()); count > 0 && count < int(r.WantedCopies) {
+		return ShortageNote(volume, r)
+	}
+	return ""
+}
+
+// WhyVMLacksCopy is WhyCopyIsMissing for the disks and the volumes of a VM.
+func WhyVMLacksCopy(vm *blixardv1.VM) string {
+	for _, data := range replicatedData(vm) {
+		if why := WhyCopyIsMissing(data.volume, data.Replication); why != "" {
+			return why
+		}
+	}
+	return ""
+}
+
 // LowersCopyCount reports whether a disk or a volume of a VM should have fewer copies than before a change.
 func LowersCopyCount(old, vm *blixardv1.VM) bool {
 	before := map[string]uint32{}

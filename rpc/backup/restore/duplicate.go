@@ -168,15 +168,18 @@ func (p *plan) adviseOnInseparable(vm *logv1.VM) string {
 }
 
 // whyInseparable returns what a duplicate of a VM would share with the original or with its host, or "". A flake
-// declares such things in its own files, which a restore can't change.
+// or a NixOS module declares such things in its own files, which a restore can't change.
 func (p *plan) whyInseparable(vm *logv1.VM) string {
 	config := vm.Spec.GetFlake().GetConfig()
 	withoutShares := logv1.Shallow(vm.Spec)
 	withoutShares.Shares = nil
 
 	paths := bootspec.HostPaths(withoutShares)
-	if vm.Spec.GetFlake() != nil {
-		paths = append(paths, vmspec.DataPaths(withoutShares, vm.Runner)...)
+	for _, used := range vmspec.DataPaths(withoutShares, vm.Runner) {
+		isDropped := slices.ContainsFunc(vm.Spec.Shares, func(share *blixardv1.Share) bool { return share.Source == used })
+		if vmspec.NixBuilt(vm.Spec) && !isDropped {
+			paths = append(paths, used)
+		}
 	}
 
 	switch {

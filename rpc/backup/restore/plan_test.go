@@ -447,6 +447,17 @@ func TestNixosVMWithANewUIDStartsTheSystemOfItsBackup(t *testing.T) {
 	}
 }
 
+func TestDuplicateGetsNoShareOfAModule(t *testing.T) {
+	s := newScene(t)
+	s.addVM("db", `hypervisor: HYPERVISOR_QEMU nixos {} shares { tag: "data" source: "/srv/data" mount_point: "/data" }`)
+	runner := &logv1.Runner{StorePath: "/nix/store/old", HostShares: []string{"/srv/data"}}
+	s.backUp("db").Vm.Runner = runner
+	s.wantPlan(`name: "db" new_name: "old"`, "old@1")
+
+	runner.HostShares = append(runner.HostShares, "/srv/module")
+	s.wantRefusal(`name: "db" new_name: "old"`, "it uses /srv/module on its host")
+}
+
 func TestVMKeepsItsPresentSchedule(t *testing.T) {
 	s := newScene(t)
 	s.addVM("db", withDisk+`backup: "hourly"`)

@@ -63,8 +63,8 @@ func (h *Host) resolveOriginal(path, takeOver, directoryUID string) (string, err
 	allowed := isolate.AllowedPaths(h.cfg.AllowPaths)
 	resolved, err := filepath.EvalSymlinks(path)
 	switch {
-	case err == nil && h.mayTakeOver(resolved):
-		return resolved, nil
+	case err == nil && h.mayTakeOver(resolved): // a bare mount point would become an empty disk
+		return resolved, h.checkSharedPath(bootspec.PathUse{Path: path})
 	case err == nil:
 		return "", allowed.Refusal("the path to import", resolved)
 	case !allowed.Allows(path) && !bootspec.Within(path, []string{bootspec.MicrovmStateDir}):

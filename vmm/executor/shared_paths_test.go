@@ -76,3 +76,18 @@ func TestShareOfAModuleMustBeSharedForCopies(t *testing.T) {
 		t.Error("a VM with copies starts with a share that no other host has")
 	}
 }
+
+func TestImportNeedsItsSharedPathMounted(t *testing.T) {
+	shared := t.TempDir()
+	h := &Host{cfg: Config{AllowPaths: []string{shared}, SharedPaths: []string{shared}}}
+	if _, err := h.resolveOriginal(shared, "", ""); err == nil || !strings.Contains(err.Error(), "may not be mounted") {
+		t.Errorf("the import of a bare mount point has the error %v", err)
+	}
+
+	if err := os.WriteFile(filepath.Join(shared, sharedMarker), nil, 0o644); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := h.resolveOriginal(shared, "", ""); err != nil {
+		t.Error(err)
+	}
+}

@@ -103,6 +103,16 @@ func TestStandbyKeepsEachNamedSystem(t *testing.T) {
 	s.wantRoots("bee")
 }
 
+func TestUnbuiltUpdatesKeepTheLastBuiltSystem(t *testing.T) {
+	s := keptScene(t)
+	s.fence("ant", epochFenced) // bee has not reported yet which generation it starts
+	for _, version := range []string{"v2", "v3", "v4", "v5", "v6", "v7", "v8"} {
+		s.accept(updateCmd("web", movableFlake(version, "bee")))
+	}
+	wantEqual(t, s.assigned("bee", "web").Fallback.GetRunner().GetStorePath(), "/nix/store/v1")
+	wantEqual(t, s.Holds(s.id("bee"), "/nix/store/v1"), true)
+}
+
 func TestSnapshotKeepsItsSystem(t *testing.T) {
 	s := keptScene(t)
 	s.accept(&logv1.CreateSnapshotOp{Name: "before", Vm: "web"})

@@ -164,7 +164,7 @@ func TestUpdateAndRollback(t *testing.T) {
 	for i := range 9 {
 		vm = s.accept(updateCmd("web", inlineSpec("{ b = "+string(rune('0'+i))+"; }", 500))).GetVm()
 	}
-	if h := s.History("web"); len(h) != record.CurrentLimits().Generations+1 { // and the one that runs
+	if h := s.History("web"); len(h) != record.CurrentLimits().Generations+2 { // and the one that runs, and the last built one
 		t.Fatal(len(h))
 	}
 	s.accept(&logv1.DeleteVMOp{Name: "web"})

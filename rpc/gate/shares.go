@@ -136,9 +136,9 @@ func RunningSpecs(one *cluster.VMDetails) (specs []*blixardv1.VMSpec, complete b
 	}
 	specs = append(specs, one.VM.Spec)
 
-	// The history keeps the running generation beyond its limit, and may have dropped those after it.
-	exceedsLimit := len(one.History) > record.CurrentLimits().Generations
-	hasGap := exceedsLimit && running == one.History[0].SpecGeneration
+	// The history keeps the running and the last built generation beyond its limit, and may have dropped those after them.
+	beyondLimit := one.History[:max(0, len(one.History)-record.CurrentLimits().Generations)]
+	hasGap := slices.ContainsFunc(beyondLimit, func(earlier *logv1.Generation) bool { return earlier.SpecGeneration == running })
 	return specs, hasRunningSpec && !hasGap
 }
 

@@ -220,7 +220,7 @@ func (ck *updatesChecker) checkGeneration(request *specRequest) {
 		request.require(vm.RestartWhenBuilt, TakesWithRestart, "no restart is pending")
 	}
 
-	ck.replaceSpec(old, request.restored)
+	ck.replaceSpec(request.w, old, request.restored)
 	request.image().CheckKeptWritableLayers(ck.history[old.Uid])
 }
 
@@ -271,7 +271,7 @@ func (ck *updatesChecker) checkRevert(request *specRequest, snapshot *logv1.VMSn
 			}
 		}
 	}
-	ck.replaceSpec(old, request.restored)
+	ck.replaceSpec(request.w, old, request.restored)
 	request.image().CheckKeptWritableLayers(ck.history[old.Uid])
 }
 
@@ -288,7 +288,7 @@ func (ck *updatesChecker) checkSavedSpecs(w *env, op *logv1.RestoreBackupOp) {
 		request.require(hasSpecs && logv1.Equal(vm.Pins, saved.Pins), RestoresData, "the VM has another spec")
 		request.require(isAsRequested(vm.Uid, restored.Uid), RestoresData, "the VM has another uid")
 		if old != nil && vm.SpecGeneration != old.SpecGeneration {
-			ck.replaceSpec(old, -1)
+			ck.replaceSpec(w, old, -1)
 		}
 	}
 }
@@ -333,8 +333,8 @@ func withCopyCount(spec *blixardv1.VMSpec, copyCount uint32) *blixardv1.VMSpec {
 }
 
 // replaceSpec adds the replaced spec of a VM to its history, and removes the entry that a rollback has restored.
-// The running one stays.
-func (ck *updatesChecker) replaceSpec(old *logv1.VM, restored int) {
+// The running one and the newest built one stay.
+func (ck *updatesChecker) replaceSpec(w *env, old *logv1.VM, restored int) {
 	isRunning := func(g *logv1.Generation) bool {
 		return old.Placement != nil && !record.HasEnded(old) && g.SpecGeneration == old.Status.GetSpecGeneration()
 	}
@@ -345,11 +345,22 @@ func (ck *updatesChecker) replaceSpec(old *logv1.VM, restored int) {
 	}
 	history = append(history, &logv1.Generation{SpecGeneration: old.SpecGeneration, Spec: old.Spec, Pins: old.Pins, Runner: old.Runner})
 
+	// Only the records show whether a build was lost with its host.
+	var lastBuilt uint32
+	for _, generation := range history {
+		isStillBuilt := func(g *logv1.Generation) bool {
+			return g.SpecGeneration == generation.SpecGeneration && g.Runner != nil
+		}
+		if old.Runner == nil && slices.ContainsFunc(w.before.History(old.Name), isStillBuilt) {
+			lastBuilt = generation.SpecGeneration
+		}
+	}
+
 	limit := cmp.Or(record.OverriddenLimits().Generations, keptSpecs)
 	var kept []*logv1.Generation
 	for i, generation := range history {
 		isRecent := i >= len(history)-limit
-		if isRecent || isRunning(generation) {
+		if isRecent || isRunning(generation) || generation.SpecGeneration == lastBuilt {
 			kept = append(kept, generation)
 		}
 	}

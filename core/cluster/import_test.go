@@ -465,3 +465,13 @@ func TestExtraDriveIsAUseOfAnOriginal(t *testing.T) {
 	s.accept(writer)
 	s.refuseWith(&logv1.UpdateVMOp{Name: "db", Spec: dbWithImports(), Restart: true}, "the VM writer writes")
 }
+
+func TestNearlyFullHostTakesNothingOver(t *testing.T) {
+	s := dbWithSharesScene(t)
+	facts := clone(s.node("n2").Host.Facts)
+	facts.DiskShortage = &logv1.DiskShortage{FreeMib: 100, NeededMib: 300}
+	s.reportFrom("n2", &logv1.HostReportOp{Facts: facts})
+
+	takeOver := &logv1.TakeOver{Node: "n2", Directory: "/srv/web"}
+	s.refuseWith(&logv1.CreateVMOp{Name: "web", Spec: flakeListing("var.img"), TakeOver: takeOver}, "nearly full")
+}

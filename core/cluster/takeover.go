@@ -36,6 +36,11 @@ func (s *State) planTakeOver(vm *logv1.VM, own []*logv1.ClusterVolume, takeOver 
 		return refusal
 	}
 
+	// The new volumes are bound to the host at once, so the scheduler would take them for data that are there already.
+	if shortage := node.Host.Facts.GetDiskShortage(); shortage != nil {
+		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.TakeOverOnFullHost, node.Name, shortage.NeededMib)
+	}
+
 	vm.TakeOver = directory
 	vm.Original = directory
 	vm.ShareNodeId = node.Id

@@ -33,6 +33,9 @@ var (
 	TiedByImport = define("TiedByImport", "the VM imports %[1]s on %[2]s, and the copy is not complete yet", "")
 	PathImported = define("PathImported", "%[1]s was copied into the disk %[2]s, and is no longer used", "")
 
+	TakeOverOnFullHost = define("TakeOverOnFullHost", "the host %[1]s can't take over a VM, because its disk is nearly full",
+		"repeat the command when %[2]s MiB are free there")
+
 	OriginalImported = define("OriginalImported", "%[1]s on %[2]s is out of date, because the VM %[3]s has imported it into a disk on %[4]s",
 		"the newer data are in that disk or its backups; to use the outdated files anyway, add %[5]s")
 	OwnOriginalImported = define("OwnOriginalImported", "%[1]s is out of date, because the VM %[2]s has imported it into a disk",

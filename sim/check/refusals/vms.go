@@ -58,6 +58,10 @@ func (p *prediction) createVM(op *logv1.CreateVMOp) {
 	p.resolvedSpec(op.Spec, nil)
 	if op.TakeOver != nil {
 		p.targetHost(op.TakeOver.Node)
+		isFullTarget := func(n *logv1.Node) bool {
+			return n.Name == op.TakeOver.Node && n.Host.GetFacts().GetDiskShortage() != nil
+		}
+		p.must(text.TakeOverOnFullHost, p.anyNode(isFullTarget))
 	}
 	p.must(text.ImportOfNewVM, op.TakeOver == nil && len(bootspec.Imports(op.Spec)) > 0)
 }

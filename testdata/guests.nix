@@ -1,6 +1,6 @@
 # Guests as users write them, after Blixard has added its modules. TestMatrixGuests evaluates each.
 # TestMatrixPins evaluates those named pin-HYPERVISOR, also with old versions of microvm.nix.
-{ nixpkgs, microvm, modules, name }:
+{ nixpkgs, microvm, agenix, sops-nix, modules, name }:
 let
   lib = import "${nixpkgs}/lib";
   storeShare = { source = "/nix/store"; mountPoint = "/nix/.ro-store"; tag = "store"; proto = "virtiofs"; };
@@ -21,6 +21,17 @@ let
 
     no-erofs.module = { boot.blacklistedKernelModules = [ "erofs" ]; security.lockKernelModules = true; microvm.shares = [ storeShare ]; };
     no-erofs.facts = config: _: { "sshd has a key of its own" = ! hasOurKey config; };
+
+    # By default, both programs take the keys of sshd.
+    shared-keys.module = { config, ... }:
+      let directories = lib.unique (map dirOf (config.age.identityPaths ++ config.sops.age.sshKeyPaths)); in
+      {
+        imports = [ "${agenix}/modules/age.nix" "${sops-nix}/modules/sops" ];
+        services.openssh.enable = true;
+        microvm.shares = map (dir: { tag = baseNameOf dir; source = "/srv${dir}"; mountPoint = dir; }) directories;
+        fileSystems = lib.genAttrs directories (_: { neededForBoot = true; });
+      };
+    shared-keys.facts = config: _: { "sshd keeps the key in its share" = ! hasOurKey config; };
 
     emulated-cpu.module = { microvm.cpu = "max"; microvm.optimize.enable = false; boot.initrd.systemd.enable = false; };
     emulated-cpu.facts = config: _: { "the scripted initrd does not require the key" = ! config.fileSystems."/.host-key".neededForBoot; };

@@ -38,8 +38,11 @@ let
     })
     imported;
 
+  # A module that decides by the guest's settings reads them here, if the guest may derive them from that decision.
+  originalModule._module.args.blixardOriginal = original;
+
   extended =
-    if configuration ? extendModules then configuration.extendModules { modules = [ importsModule ] ++ additions; }
+    if configuration ? extendModules then configuration.extendModules { modules = [ importsModule originalModule ] ++ additions; }
     else if imported == [ ] then configuration
     else refuse [ "its configuration has no extendModules, so a share can't become a volume: use nixpkgs.lib.nixosSystem" ];
   inherit (extended.config) microvm;

@@ -8,13 +8,15 @@ let
   mountPoint = "/.host-key";
   key = "${mountPoint}/ssh_host_ed25519_key";
 
-  hasKey = ! lib.elem "erofs" config.boot.blacklistedKernelModules;
+  # A guest may derive its shares and file systems from the paths of its keys, and the blacklist depends on those.
+  original = config._module.args.blixardOriginal or config;
+  hasKey = ! lib.elem "erofs" original.boot.blacklistedKernelModules;
   systemdInitrd = config.boot.initrd.systemd.enable;
 
   # A VM that ran without Blixard has its keys there, and clients have accepted them.
   keepsOwnKeys = ! options ? blixard.vm && (
-    config.environment.persistence or { } != { }
-    || lib.any (m: lib.elem m.mountPoint [ "/" "/etc" "/etc/ssh" ]) (config.microvm.volumes ++ config.microvm.shares)
+    original.environment.persistence or { } != { }
+    || lib.any (m: lib.elem m.mountPoint [ "/" "/etc" "/etc/ssh" ]) (original.microvm.volumes ++ original.microvm.shares)
   );
 in
 {

@@ -17,7 +17,8 @@ let
   renamed = volume:
     let image = cfg.renamedImages.${builtins.unsafeDiscardStringContext volume.image} or null; in
     if image == null then volume else volume // { inherit image; autoCreate = false; };
-  keptShares = lib.filter (share: ! lib.elem share.source cfg.removedShares);
+  # A guest that shares the directory of each key must not get a share for the key of host-key.nix.
+  keptShares = own: lib.filter (share: ! lib.elem share.source cfg.removedShares) config._module.args.blixardOriginal.microvm.shares or own;
 
   internal = type: default: description: mkOption { inherit type default description; internal = true; };
 in

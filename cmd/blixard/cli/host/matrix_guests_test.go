@@ -54,8 +54,9 @@ func evaluateGuest(t *testing.T, pin, name string) (guest evaluatedGuest) {
 	t.Helper()
 	root, _ := filepath.Abs(repository)
 	evaluateJSON(t, &guest, "--impure", "--expr", fmt.Sprintf(
-		`import %[1]s/testdata/guests.nix { nixpkgs = builtins.storePath %s; microvm = builtins.storePath %s; modules = %[1]s/nixflake/modules; name = %[4]q; }`,
-		root, matrixInput(t, "nixpkgs"), matrixInput(t, pin), name))
+		`import %[1]s/testdata/guests.nix { nixpkgs = builtins.storePath %s; microvm = builtins.storePath %s;
+			agenix = builtins.storePath %s; sops-nix = builtins.storePath %s; modules = %[1]s/nixflake/modules; name = %[6]q; }`,
+		root, matrixInput(t, "nixpkgs"), matrixInput(t, pin), matrixInput(t, "agenix"), matrixInput(t, "sops-nix"), name))
 	for _, imported := range guest.Imports {
 		imported.SizeBytes = 8 * blixardv1.MiB
 	}
@@ -78,6 +79,7 @@ func TestMatrixGuests(t *testing.T) {
 		"forced-volumes":  {memoryMiB: 512, asksForKVM: true, volumes: 1},
 		"odd-firecracker": {memoryMiB: 512, socket: "control.socket", volumes: 1},
 		"no-erofs":        {memoryMiB: 512, asksForKVM: true},
+		"shared-keys":     {memoryMiB: 512, asksForKVM: true, paths: []string{"/srv/etc/ssh"}, hostShares: []string{"/srv/etc/ssh"}},
 		"emulated-cpu":    {memoryMiB: 512},
 		"uplinks":         {memoryMiB: 512, asksForKVM: true, links: []string{"eth1", "br0"}},
 		"hotplug":         {memoryMiB: 4096},

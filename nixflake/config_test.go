@@ -161,6 +161,8 @@ func TestUnsupportedOptionsAreNamed(t *testing.T) {
 		{`hypervisor = "firecracker"; vcpu = 34;`, "at most 32"},
 		{`hypervisor = "firecracker"; vcpu = 5;`, "an even number: microvm.nix can turn SMT off"},
 		{`storeOnDisk = true; volumes = builtins.genList (i: { image = toString i; }) 26;`, "drive letters for 26"},
+		{`hypervisor = "firecracker"; bootDisk = null; storeOnDisk = true;`, "ignore the guest's flushes"},
+		{`hypervisor = "firecracker"; bootDisk = null; storeOnDisk = true; vsock.cid = null;`, ""},
 		{`bootDisk = null;`, "nix flake update microvm"},
 		{`volumes = [ { image = "a/../../db.img"; } ];`, "may leave the VM's directory"},
 		{`shares = [ { source = builtins.storeDir + "/abc-source/site"; } ];`, "is not a dependency"},

@@ -31,6 +31,9 @@ else concatLists [
     "the extra settings of microvm.${hypervisor} change the memory or the vCPUs, which the cluster counts: use microvm.mem and microvm.vcpu")
   (when (hypervisor == "qemu" && microvm.mem or 0 == 2048 && microvm.qemu.machine or "microvm" == "microvm")
     "microvm.mem is 2048, at which QEMU's microvm machine hangs: use 2047 or 2049")
+  # Such a runner uses firectl, so the host can't change the cache of its drives. microvm.vsock came a week after the end of that.
+  (when (hypervisor == "firecracker" && microvm ? bootDisk && ! microvm ? vsock)
+    "its microvm.nix is from before 18 October 2023, and Firecracker would ignore the guest's flushes: ${update}")
   (when (hypervisor == "firecracker" && vcpu > 32)
     "microvm.vcpu is ${toString vcpu}, and Firecracker supports at most 32")
   (when (hypervisor == "firecracker" && vcpu > 1 && vcpu / 2 * 2 != vcpu && machine.smt or true)

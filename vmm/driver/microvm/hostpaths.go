@@ -49,7 +49,7 @@ func (d *Driver) checkHostPaths(spec *blixardv1.VMSpec) error {
 	return nil
 }
 
-// createDirectories creates the missing directories of shares and of volumes with an absolute path. The
+// createDirectories creates the missing directories of shares and of volumes. The
 // caller must have refused the start if one of them existed earlier.
 func (d *Driver) createDirectories(dir driver.Dir, shares []nix.Share, spec *blixardv1.VMSpec) error {
 	for _, share := range shares {
@@ -68,6 +68,13 @@ func (d *Driver) createDirectories(dir driver.Dir, shares []nix.Share, spec *bli
 	for _, volume := range bootspec.HostVolumes(spec) {
 		if err := d.createHostDirectory(filepath.Dir(volume)); err != nil {
 			return fmt.Errorf("create the directory for the volume %s: %w", volume, err)
+		}
+	}
+
+	// The runner creates a missing image, but not its directory.
+	for _, volume := range spec.GetFlake().GetConfig().GetVolumes() {
+		if err := d.createBelow(dir.WorkDir(), filepath.Dir(volume.Image)); err != nil {
+			return fmt.Errorf("create the directory for the volume %s: %w", volume.Image, err)
 		}
 	}
 	return nil

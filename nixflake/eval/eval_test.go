@@ -408,6 +408,70 @@ func TestShadowedVMOfAHostIsReported(t *testing.T) {
 	}
 }
 
+func TestOneNameOnSeveralHosts(t *testing.T) {
+	m := newMachine(t)
+	m.commitFlake(`nixosConfigurations = {
+		alpha.config.microvm.vms = { dev.config = vm 1; web.flake = self; };
+		beta.config.microvm.vms = { dev.config = vm 2; mail.config = vm 3; };
+		broken = throw "a typo";
+		web = vm 4;
+	};`)
+	short := strings.NewReplacer("nixosConfigurations.", "", ".config.microvm.vms.", "/")
+	from := func(host, name string) map[string]string {
+		return map[string]string{name: "nixosConfigurations." + host + ".config.microvm.vms." + name}
+	}
+
+	for name, c := range map[string]struct {
+		host, skip string
+		deployed   map[string]string
+		// want has the attribute and the ignored settings of each VM.
+		want, refusal string
+	}{
+		"a new VM needs a choice":         {refusal: "have a VM named dev: alpha, beta"},
+		"a skipped VM needs none":         {skip: "dev", want: "beta/mail[] web[]"},
+		"a host selects what it lists":    {host: "alpha", want: "alpha/dev[] web[]"},
+		"and nothing else":                {host: "beta", want: "beta/dev[] beta/mail[]"},
+		"an existing VM keeps its host":   {deployed: from("beta", "dev"), want: "beta/dev[alpha/dev] beta/mail[] web[]"},
+		"also if another one is named":    {host: "alpha", deployed: from("beta", "dev"), refusal: "dev was deployed from the host beta"},
+		"also if its host is broken":      {skip: "dev", deployed: from("broken", "mail"), refusal: "mail was deployed from the host broken"},
+		"also if its host has dropped it": {skip: "dev", deployed: from("alpha", "mail"), refusal: "mail was deployed from the host alpha"},
+		"a VM is not a host":              {host: "web", refusal: "has no microvm.vms"},
+		"an unknown host is refused":      {host: "gamma", refusal: "has no nixosConfigurations.gamma"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			selection := &blixardv1.VMSelection{Host: c.host, Skip: strings.Fields(c.skip), Deployed: c.deployed}
+			result, err := m.evaluate(m.repo, &blixardv1.EvaluateFlakeRequest{DryRun: true, Selection: selection})
+			if c.refusal != "" {
+				wantError(t, err, c.refusal)
+				return
+			}
+			if err != nil {
+				t.Fatal(err)
+			}
+
+			var vms []string
+			for _, vm := range result.VMs {
+				vms = append(vms, fmt.Sprint(vm.Spec.GetFlake().Attribute, vm.Ignored))
+			}
+			if got := short.Replace(strings.Join(vms, " ")); got != c.want {
+				t.Errorf("got %s, want %s", got, c.want)
+			}
+		})
+	}
+
+	_, err := m.evaluate(m.repo, &blixardv1.EvaluateFlakeRequest{Attributes: map[string]string{"dev": ""}})
+	wantError(t, err, "have a VM named dev: alpha, beta")
+}
+
+func TestFlakeWithoutVMsNamesItsRunners(t *testing.T) {
+	m := newMachine(t)
+	m.commitFlake(`packages.` + system + ` = { dev = runner 1 // { canShutdown = false; }; hello = runner 2; unfree = throw "no"; };`)
+
+	if got := m.plan(m.repo).Summary.Runners; !slices.Equal(got, []string{"dev"}) {
+		t.Errorf("got %q", got)
+	}
+}
+
 func TestVMOfABrokenHostGetsTheErrorOfNix(t *testing.T) {
 	m := newMachine(t)
 	m.commitFlake(`blixard.vms.web.priority = 5; nixosConfigurations.host = throw "a missing file";`)
@@ -469,6 +533,17 @@ func TestPrivateSourcesNeedConsentBeforeTheirCopy(t *testing.T) {
 	if !m.storeHas("id.key") || m.storeHas("untracked.key") {
 		t.Error("with consent, the store must have the input, and no untracked file")
 	}
+}
+
+func TestInputWithAnAccessTokenNeedsConsent(t *testing.T) {
+	m := newMachine(t)
+	m.sh(`echo 'access-tokens = example.org=a github.com=b' >../nix.conf
+		echo '{"nodes": {"keys": {"locked": {"type": "github", "owner": "me", "repo": "keys"}}}}' >flake.lock`)
+	m.commitFlake("")
+	m.Consent = func(_ string, sources []string) error { return fmt.Errorf("asked for %q", sources) }
+
+	_, err := m.evaluate(m.repo, nil)
+	wantError(t, err, `asked for ["the input github:me/keys, which Nix reads with your access token"]`)
 }
 
 func TestUntrackedFlakeIsExplained(t *testing.T) {

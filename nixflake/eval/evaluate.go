@@ -125,6 +125,8 @@ type topLevel struct {
 // readTopLevel evaluates a name as far as the selection needs it.
 func (e *evaluation) readTopLevel(ctx context.Context, name string, isDeclared bool) (found topLevel, err error) {
 	switch {
+	case name == e.request.GetSelection().GetHost():
+		found.kind, err = e.classify(ctx, name)
 	case e.selects(name):
 		found.kind, found.vm, err = e.describe(ctx, name, []string{name})
 	case isDeclared:
@@ -172,6 +174,13 @@ func (e *evaluation) findAll(ctx context.Context, result *Result) error {
 	summary.Project = flake.Project
 	summary.Ignored = append(summary.Ignored, flake.Ignored...)
 
+	if host := e.request.GetSelection().GetHost(); host != "" {
+		flake, err = e.narrowTo(ctx, flake, host)
+		if err != nil {
+			return err
+		}
+	}
+
 	names := slices.Compact(slices.Sorted(slices.Values(slices.Concat(flake.Declared, flake.Configurations))))
 	entries, err := each(ctx, names, func(ctx context.Context, name string) (topLevel, error) {
 		return e.readTopLevel(ctx, name, slices.Contains(flake.Declared, name))
@@ -194,23 +203,24 @@ func (e *evaluation) findAll(ctx context.Context, result *Result) error {
 	}
 
 	// A host may list a VM of nixosConfigurations again, and blixard.vms may have only the options of a package.
-	paths := map[string][]string{}
+	hostsOf := map[string][]string{}
 	for i, entry := range entries {
 		for _, vm := range result.VMs {
 			vm.Ignored = append(vm.Ignored, entry.Ignored[vm.Name]...)
 		}
 		for _, name := range entry.Hosted {
-			path := hostedPath(names[i], name)
-			if other := paths[name]; other != nil && e.selects(name) {
-				return &Error{
-					What: fmt.Sprintf("the flake has two VMs named %s: %s and %s", name, attributeOf(other), attributeOf(path)),
-					Next: fmt.Sprintf("add --skip %s, and create each with 'blixard vm create NAME --flake FLAKE#ATTRIBUTE'", name),
-				}
-			}
 			if !isGuest[name] {
-				paths[name] = path
+				hostsOf[name] = append(hostsOf[name], names[i])
 			}
 		}
+	}
+	paths := map[string][]string{}
+	for _, name := range slices.Sorted(maps.Keys(hostsOf)) {
+		host, err := e.chooseHost(name, hostsOf[name])
+		if err != nil {
+			return err
+		}
+		paths[name] = hostedPath(host, name)
 	}
 	for _, name := range flake.Declared {
 		if !isGuest[name] && paths[name] == nil {
@@ -221,7 +231,70 @@ func (e *evaluation) findAll(ctx context.Context, result *Result) error {
 	if err := e.addVMsAt(ctx, result, paths); err != nil {
 		return err
 	}
+	for _, vm := range result.VMs {
+		for _, host := range hostsOf[vm.Name] {
+			if other := hostedPath(host, vm.Name); !slices.Equal(other, paths[vm.Name]) {
+				vm.Ignored = append(vm.Ignored, attributeOf(other))
+			}
+		}
+	}
+
+	if len(result.VMs)+len(summary.Skipped) == 0 {
+		q := question{Function: "runners", Argument: map[string]any{"system": e.system}}
+		summary.Runners, _ = ask[[]string](ctx, e.session, "the packages", q) // they are only advice, and any package may be broken
+	}
 	return e.checkRequested(result)
+}
+
+// narrowTo reduces an index to a host and the VMs that it lists.
+func (e *evaluation) narrowTo(ctx context.Context, flake index, host string) (index, error) {
+	const next = "name a host after the '#', or select a VM with --only NAME"
+	if !slices.Contains(flake.Configurations, host) {
+		return index{}, &Error{What: "the flake has no nixosConfigurations." + host, Next: next}
+	}
+	found, err := e.classify(ctx, host)
+	if err != nil {
+		return index{}, err
+	}
+	if len(found.Hosted) == 0 {
+		return index{}, &Error{What: "nixosConfigurations." + host + " has no microvm.vms", Next: next}
+	}
+
+	isUnlisted := func(name string) bool { return !slices.Contains(found.Hosted, name) }
+	flake.Declared = slices.DeleteFunc(flake.Declared, isUnlisted)
+	flake.Configurations = append(slices.DeleteFunc(flake.Configurations, isUnlisted), host)
+	return flake, nil
+}
+
+// chooseHost returns which of the hosts that list a name defines the VM. Each of them has a VM with its own data, so an
+// existing VM stays with the host from which it was deployed.
+func (e *evaluation) chooseHost(name string, hosts []string) (string, error) {
+	selection := e.request.GetSelection()
+	if !e.selects(name) {
+		return hosts[0], nil
+	}
+
+	earlier := hostOf(selection.GetDeployed()[name])
+	switch {
+	case slices.Contains(hosts, earlier):
+		return earlier, nil
+	case earlier != "":
+		return "", &Error{
+			What: fmt.Sprintf("the VM %s was deployed from the host %s of the flake, and %s has a VM with the same name", name, earlier, hosts[0]),
+			Next: fmt.Sprintf("add --skip %s; 'blixard vm create OTHER-NAME --flake FLAKE#%s' adds that VM; "+
+				"if it is the same VM, run 'blixard vm update %[1]s --flake FLAKE#%[2]s'", name, attributeOf(hostedPath(hosts[0], name))),
+		}
+	case len(hosts) > 1:
+		return "", &Error{
+			What: severalHosts(name, hosts),
+			Next: fmt.Sprintf("deploy the VMs of one host with 'blixard deploy FLAKE#%s', or add --skip %s", hosts[0], name),
+		}
+	}
+	return hosts[0], nil
+}
+
+func severalHosts(name string, hosts []string) string {
+	return fmt.Sprintf("several hosts of the flake have a VM named %s: %s", name, strings.Join(hosts, ", "))
 }
 
 func hostedPath(host, name string) []string {
@@ -327,12 +400,19 @@ func (e *evaluation) findVM(ctx context.Context, name string, path []string) (*b
 	})
 
 	var firstFailure error
+	var listing []string
 	for i, host := range hosts {
 		if slices.Contains(host.Hosted, path[0]) {
-			_, vm, err := e.describe(ctx, name, hostedPath(flake.Configurations[i], path[0]))
-			return vm, err
+			listing = append(listing, flake.Configurations[i])
 		}
 		firstFailure = cmp.Or(firstFailure, host.err)
+	}
+	if len(listing) > 1 {
+		return nil, &Error{What: severalHosts(path[0], listing), Next: "use the whole attribute of one, such as " + attributeOf(hostedPath(listing[0], path[0]))}
+	}
+	if len(listing) == 1 {
+		_, vm, err := e.describe(ctx, name, hostedPath(listing[0], path[0]))
+		return vm, err
 	}
 
 	_, vm, err = e.describe(ctx, name, e.packagePath(path[0]))
@@ -368,6 +448,15 @@ func pathOf(attribute string) (path []string) {
 		return []string{attribute}
 	}
 	return path
+}
+
+// hostOf returns the element of nixosConfigurations whose microvm.vms has the VM at an attribute, or "".
+func hostOf(attribute string) string {
+	path := pathOf(attribute)
+	if len(path) < 2 || !slices.Equal(path, hostedPath(path[1], path[len(path)-1])) {
+		return ""
+	}
+	return path[1]
 }
 
 // DefinedIn reports whether the VM at an attribute is an element of nixosConfigurations, or is hosted by it.

@@ -36,7 +36,9 @@ type Flake struct {
 	version version
 	// nixConfig has the names of the settings that the flake asks for.
 	nixConfig []string
-	cache     cache
+	// tokenScopes is only for the consent.
+	tokenScopes []string
+	cache       cache
 }
 
 // version has the output of `nix flake metadata`.
@@ -81,6 +83,13 @@ func (e Evaluator) Open(ctx context.Context, ref string) (*Flake, error) {
 	if err != nil {
 		return nil, err
 	}
+	if e.Consent != nil {
+		f.tokenScopes, err = e.tokenScopes(ctx)
+		if err != nil {
+			return nil, err
+		}
+	}
+
 	var source tree
 	if err := e.runJSON(ctx, nixCommand("reading the flake", "flake", "prefetch", "--json", "--refresh", f.ref), &source); err != nil {
 		return nil, err
@@ -94,7 +103,7 @@ func (e Evaluator) Open(ctx context.Context, ref string) (*Flake, error) {
 		return nil, err
 	}
 	// The flake may have changed since the first question.
-	if err := f.askConsent(f.version.Locks.privateInputs()...); err != nil {
+	if err := f.askConsent(f.version.Locks.privateInputs(f.tokenScopes)...); err != nil {
 		return nil, err
 	}
 
@@ -178,7 +187,7 @@ func (f *Flake) checkInputs(ctx context.Context, source tree, answers cache) err
 		}
 	}
 	f.nixConfig = files.NixConfig
-	if err := f.askConsent(files.Lock.privateInputs()...); err != nil {
+	if err := f.askConsent(files.Lock.privateInputs(f.tokenScopes)...); err != nil {
 		return err
 	}
 

@@ -1,6 +1,7 @@
 package eval
 
 import (
+	"context"
 	"fmt"
 	"net/netip"
 	"net/url"
@@ -20,12 +21,28 @@ type lockFile struct {
 
 type location struct{ Type, Path, URL, Host, Owner, Repo string }
 
+// publicServers has the default host for each type of location that has an owner.
+var publicServers = map[string]string{"github": "github.com", "gitlab": "gitlab.com", "sourcehut": "git.sr.ht"}
+
+// tokenScopes returns the places for which Nix has an access token, such as github.com or github.com/me.
+func (e Evaluator) tokenScopes(ctx context.Context) (scopes []string, _ error) {
+	setting, err := e.Run(ctx, nixCommand("reading the settings of Nix", "config", "show", "access-tokens"))
+	if err != nil {
+		return nil, err
+	}
+	for entry := range strings.FieldsSeq(setting) {
+		scope, _, _ := strings.Cut(entry, "=")
+		scopes = append(scopes, scope)
+	}
+	return scopes, nil
+}
+
 // privateInputs returns the sorted places of the inputs that are local or need the user's keys, without their versions.
-func (l lockFile) privateInputs() (list []string) {
+func (l lockFile) privateInputs(tokenScopes []string) (list []string) {
 	for _, node := range l.Nodes {
 		// Nix fetches the original again if it finds the lock of an input outdated.
 		for _, at := range []location{node.Locked, node.Original} {
-			if name := at.privateName(); name != "" {
+			if name := at.privateName(tokenScopes); name != "" {
 				list = append(list, "the input "+name)
 			}
 		}
@@ -35,7 +52,7 @@ func (l lockFile) privateInputs() (list []string) {
 }
 
 // privateName returns a name for a location, or "" if the location looks public or is a part of its flake.
-func (at location) privateName() string {
+func (at location) privateName(tokenScopes []string) string {
 	switch at.Type {
 	case "", "indirect":
 		return ""
@@ -45,10 +62,18 @@ func (at location) privateName() string {
 		}
 		return "path:" + at.Path
 	case "github", "gitlab", "sourcehut":
-		if at.Host == "" {
-			return ""
+		name := fmt.Sprintf("%s:%s/%s", at.Type, at.Owner, at.Repo)
+		if at.Host != "" {
+			return name + " on " + at.Host
 		}
-		return fmt.Sprintf("%s:%s/%s on %s", at.Type, at.Owner, at.Repo, at.Host)
+
+		// Only the server knows whether a repository is private, but Nix can't read such a one without a token.
+		// Like Nix, this looks for a scope anywhere in the address.
+		address := publicServers[at.Type] + "/" + at.Owner + "/" + at.Repo
+		if slices.ContainsFunc(tokenScopes, func(scope string) bool { return strings.Contains(address, scope) }) {
+			return name + ", which Nix reads with your access token"
+		}
+		return ""
 	}
 
 	address, err := url.Parse(at.URL)

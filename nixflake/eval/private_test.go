@@ -6,6 +6,8 @@ func TestPrivateInputsAreRecognised(t *testing.T) {
 	for at, want := range map[location]string{
 		{Type: "github", Owner: "NixOS", Repo: "nixpkgs"}:               "",
 		{Type: "git", URL: "https://example.org/a"}:                     "",
+		{Type: "github", Owner: "me", Repo: "keys"}:                     "github:me/keys, which Nix reads with your access token",
+		{Type: "gitlab", Owner: "me", Repo: "keys"}:                     "",
 		{Type: "path", Path: "./modules"}:                               "",
 		{Type: "path", Path: "/home/me/keys"}:                           "path:/home/me/keys",
 		{Type: "git", URL: "ssh://git@example.org/a"}:                   "git+ssh://git@example.org/a",
@@ -17,7 +19,7 @@ func TestPrivateInputsAreRecognised(t *testing.T) {
 		{Type: "git", URL: "https://git.lan/a"}:                         "git+https://git.lan/a",
 		{Type: "gitlab", Owner: "a", Repo: "b", Host: "example.org"}:    "gitlab:a/b on example.org",
 	} {
-		if got := at.privateName(); got != want {
+		if got := at.privateName([]string{"github.com/me", "git.sr.ht"}); got != want {
 			t.Errorf("%+v: got %q, want %q", at, got, want)
 		}
 	}

@@ -2,7 +2,7 @@
 # of its own, which limits the memory. The file uses only builtins, because a flake may have no nixpkgs.
 outputs:
 let
-  inherit (builtins) attrNames concatLists elemAt foldl' head isAttrs isString length mapAttrs tail;
+  inherit (builtins) attrNames concatLists elemAt filter foldl' head isAttrs isString length mapAttrs tail tryEval;
   first = list: if list == [ ] then null else if head list != null then head list else first (tail list);
   when = condition: value: if condition then [ value ] else [ ];
 
@@ -64,6 +64,11 @@ in
     configurations = attrNames configurations;
     ignored = map (name: "blixard.${name}") (attrNames (removeAttrs blixard [ "project" "vms" ]));
   };
+
+  # Returns the names of the packages that are runners of microvm.nix.
+  runners = { system }:
+    let packages = outputs.packages.${system} or { }; in
+    filter (name: (tryEval (packages.${name} ? canShutdown)).value) (attrNames packages);
 
   # Returns whether a NixOS configuration is a VM, and the names of those that it hosts.
   classify = { name }: kindOf configurations.${name};

@@ -85,6 +85,31 @@ func TestBrokenConfigurationIsNoRemovedVM(t *testing.T) {
 	}
 }
 
+func TestDeployTakesTheVMsOfOneHost(t *testing.T) {
+	t.Parallel()
+	c := startNixCluster(t, 1)
+	dir := c.projectFlake(`blixard.project = "shop"; nixosConfigurations = {
+		alpha.config.microvm.vms = { dev.config = guest { }; mail.config = guest { }; };
+		beta.config.microvm.vms = { dev.config = guest { }; web.config = guest { }; };
+	};`, sleepingLines...)
+
+	c.Fails(failure.ExitError, []string{"alpha, beta", "FLAKE#alpha"}, "deploy", "-y", dir)
+	c.Must("deploy", "-y", dir+"#beta")
+	c.Fails(failure.ExitUsage, []string{"remove #alpha"}, "deploy", "-y", "--prune", dir+"#alpha")
+	c.Fails(failure.ExitError, []string{"from the host beta", "--skip dev"}, "deploy", "-y", dir+"#alpha")
+	if plan := c.Must("deploy", "-y", "--skip", "dev", dir+"#alpha"); strings.Contains(plan, "no longer") {
+		t.Errorf("the plan:\n%s", plan)
+	}
+	r := c.Run("deploy", "-y", "--prune", dir)
+	if !strings.Contains(r.out, "Nothing to change.") || !strings.Contains(r.err, "does not apply nixosConfigurations.alpha.config.microvm.vms.dev") {
+		t.Errorf("want no change, and a warning about the other definition; got %s", r)
+	}
+
+	// The refusal advises this for a definition that has moved.
+	c.Must("vm", "update", "dev", "--flake", dir+"#nixosConfigurations.alpha.config.microvm.vms.dev")
+	c.Must("deploy", "--dry-run", dir+"#alpha")
+}
+
 func TestRepeatedDeployReplacesLostDerivation(t *testing.T) {
 	t.Parallel()
 	c := startNixCluster(t, 1)

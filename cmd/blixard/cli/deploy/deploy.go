@@ -26,7 +26,7 @@ const freshRead = false
 
 // Cmd is 'blixard deploy'.
 type Cmd struct {
-	Source  string   `arg:"" optional:"" help:"Directory, file, or reference of a flake (default: this directory)." predictor:"file"`
+	Source  string   `arg:"" optional:"" help:"Directory, file, or reference of a flake; FLAKE#HOST selects the microvm.vms of one host (default: this directory)." predictor:"file"`
 	File    []string `short:"f" sep:"none" placeholder:"FILE" help:"Compose file, spec file or flake.nix. Repeatable." predictor:"file"`
 	Project string   `short:"p" placeholder:"NAME" help:"Name of the project (default: the name in the files or of the directory, or blixard.project of the flake)."`
 
@@ -61,6 +61,8 @@ type Cmd struct {
 	AllowFailedUnits bool          `help:"Continue if a NixOS guest boots with units that have newly failed."`
 	cmdclient.ReuseFlag
 
+	// flakeHost is the part of the argument after a '#'.
+	flakeHost string
 	// These are set by 'blixard compose'.
 	keepsDirectories bool
 	up               UpOptions
@@ -81,8 +83,8 @@ func (c *Cmd) checkFlags(flags *cmdclient.Flags) error {
 	switch {
 	case flags.RequestID != "" || !flags.Wait:
 		return failure.Usagef("deploy makes several changes in order, so it supports neither --request-id nor --no-wait; repeating it is safe")
-	case strings.Contains(c.Source, "#"):
-		return failure.Usagef("deploy takes a whole flake; use 'blixard vm create --flake %s' or 'blixard vm update' for one VM", c.Source)
+	case c.flakeHost != "" && (deletes || c.Rollback):
+		return failure.Usagef("--prune, --volumes, --down and --rollback apply to the whole flake: remove #%s", c.flakeHost)
 	case c.Source != "" && len(c.File) > 0:
 		return failure.Usagef("both %s and -f name a source: remove one of them", c.Source)
 	case c.BootTimeout <= 0:
@@ -111,6 +113,13 @@ func (c *Cmd) checkFlags(flags *cmdclient.Flags) error {
 }
 
 func (c *Cmd) Run(ctx context.Context, flags *cmdclient.Flags, open cmdclient.Opener) error {
+	if flake, host, hasHost := strings.Cut(c.Source, "#"); hasHost {
+		if flake == "" || host == "" {
+			return failure.Usagef("%s lacks a flake or a host: write it as in .#HOST", c.Source)
+		}
+		c.Source = flake
+		c.flakeHost = host
+	}
 	if err := c.checkFlags(flags); err != nil {
 		return err
 	}

@@ -46,19 +46,21 @@ func (c *Cmd) readFlake(cli *cmdclient.Client, src *source) error {
 		return c.listUnnamed(cli, src, flake, existing)
 	}
 
-	// A VM keeps the shares that have become its disks.
+	// A VM keeps its definition, and the shares that have become its disks.
+	selection := &blixardv1.VMSelection{Only: c.Only, Skip: c.Skip, Host: c.flakeHost, Deployed: map[string]string{}}
 	imports := map[string]*blixardv1.ImportedPaths{}
 	for _, name := range slices.Sorted(maps.Keys(existing)) {
 		vm := existing[name]
+		selection.Deployed[name] = vm.Spec.GetFlake().Attribute
 		imports[name] = &blixardv1.ImportedPaths{Paths: c.keptImports(cli, name, vm, vm.Spec.GetFlake())}
 	}
-	result, err := c.evaluateFlake(cli, flake, imports)
+	result, err := c.evaluateFlake(cli, flake, selection, imports)
 	if err != nil {
 		return err
 	}
 	hasNewImports, err := c.addImports(cli, result, existing, imports)
 	if err == nil && hasNewImports {
-		result, err = c.evaluateFlake(cli, flake, imports)
+		result, err = c.evaluateFlake(cli, flake, selection, imports)
 	}
 	if err != nil {
 		return err
@@ -71,6 +73,7 @@ func (c *Cmd) readFlake(cli *cmdclient.Client, src *source) error {
 	}
 
 	src.project.Skipped = result.Summary.Skipped
+	src.project.Partial = c.flakeHost != ""
 	for _, broken := range result.Summary.Broken {
 		src.leftOut = append(src.leftOut, broken.Name)
 		src.project.Partial = src.project.Partial || broken.MayHaveVms
@@ -160,8 +163,9 @@ func (c *Cmd) listUnnamed(cli *cmdclient.Client, src *source, flake *draft.Flake
 }
 
 // evaluateFlake evaluates the selected VMs, each for the system of the hosts that it requires. imports are by service.
-func (c *Cmd) evaluateFlake(cli *cmdclient.Client, flake *draft.Flake, imports map[string]*blixardv1.ImportedPaths) (*eval.Result, error) {
-	selection := &blixardv1.VMSelection{Only: c.Only, Skip: c.Skip}
+func (c *Cmd) evaluateFlake(
+	cli *cmdclient.Client, flake *draft.Flake, selection *blixardv1.VMSelection, imports map[string]*blixardv1.ImportedPaths,
+) (*eval.Result, error) {
 	result, err := flake.Evaluate(cli, &blixardv1.EvaluateFlakeRequest{Require: c.Require, Selection: selection, Imports: imports})
 	if err != nil {
 		return nil, err
@@ -246,6 +250,15 @@ func (c *Cmd) checkNotEmpty(src *source, result *eval.Result) error {
 		return nil
 	}
 
+	if len(summary.Runners) > 0 && summary.Project == "" {
+		return &failure.Failure{
+			Code: failure.ExitNotFound,
+			What: output.OneLine("the flake " + src.flake + " has its VMs only as packages: " + strings.Join(summary.Runners, ", ")),
+			Why:  "a package does not show the memory, the disks and the shares of its VM",
+			Next: output.OneLine("add the VM's system to nixosConfigurations, or run 'blixard vm create NAME --flake " +
+				src.flake + "#" + summary.Runners[0] + " --cpus N --memory SIZE' with the values of its configuration"),
+		}
+	}
 	for _, broken := range summary.Broken {
 		if broken.MayHaveVms && c.selects(broken.Name) {
 			return &failure.Failure{
@@ -262,8 +275,7 @@ func (c *Cmd) checkNotEmpty(src *source, result *eval.Result) error {
 	return &failure.Failure{
 		Code: failure.ExitNotFound,
 		What: "the flake " + src.flake + " has no VMs",
-		Next: "add them to blixard.vms, to microvm.vms of a host, or to nixosConfigurations with the module of microvm.nix; " +
-			"for a package that is a runner, use 'blixard vm create NAME --flake FLAKE#PACKAGE'",
+		Next: "add them to blixard.vms, to microvm.vms of a host, or to nixosConfigurations with the module of microvm.nix",
 	}
 }
 

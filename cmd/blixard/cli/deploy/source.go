@@ -69,6 +69,9 @@ func (c *Cmd) findFiles() ([]string, error) {
 	path := cmp.Or(c.Source, ".")
 	info, err := os.Stat(path)
 	if err == nil {
+		if info.IsDir() && c.flakeHost != "" {
+			return []string{filepath.Join(path, flakeFile)}, nil
+		}
 		if info.IsDir() {
 			return findInDirectory(path)
 		}
@@ -186,8 +189,8 @@ func (c *Cmd) openFlake(src *source, files []string) error {
 func (c *Cmd) loadFiles(ctx context.Context, src *source, files []string) error {
 	isSpec := project.IsSpecFile(files[0])
 	hasFlagForNixOS := c.BuildHere || !c.BootCheck // a spec file may have such guests
-	if c.TakeOver != "" || (hasFlagForNixOS && !isSpec) {
-		return failure.Usagef("--build-here, --take-over and --no-boot-check are for flakes, and the source is %s", files[0])
+	if c.TakeOver != "" || c.flakeHost != "" || (hasFlagForNixOS && !isSpec) {
+		return failure.Usagef("#HOST, --build-here, --take-over and --no-boot-check are for flakes, and the source is %s", files[0])
 	}
 
 	// All spec files of a directory are one source.

@@ -31,6 +31,9 @@ type Config struct {
 	VsockCID          uint32   `json:"vsock_cid"`
 	PCIDevices        []string `json:"pci_devices"`
 	Ports             []port   `json:"ports"`
+	SharesStore       bool     `json:"shares_store"`
+
+	Activation *blixardv1.MicrovmActivation `json:"activation"`
 }
 
 type volume struct {
@@ -89,6 +92,8 @@ func (c *Config) Record(imports []*blixardv1.ImportedPath) (*blixardv1.MicrovmCo
 		NeedsBridgeHelper: c.NeedsBridgeHelper,
 		VsockCid:          c.VsockCID,
 		PciDevices:        c.PCIDevices,
+		SharesStore:       c.SharesStore,
+		Activation:        c.Activation,
 	}
 	for _, v := range c.Volumes {
 		record.Volumes = append(record.Volumes, &blixardv1.MicrovmVolume{Image: v.Image, SizeBytes: inBytes(v.SizeMiB)})

@@ -1,7 +1,10 @@
 package nixflake
 
 import (
+	"fmt"
+	"io"
 	"maps"
+	"os"
 	"path"
 	"regexp"
 	"slices"
@@ -34,6 +37,32 @@ func Packages(storePaths []string) (list []string) {
 
 	slices.Sort(list)
 	return slices.Compact(list)
+}
+
+// guestListSuffix ends the name of the file that modules/core/packages.nix builds.
+const guestListSuffix = "-blixard-guest-packages"
+
+// InstalledPackages is Packages for the closure of a built runner, with the packages on its store disk.
+func InstalledPackages(closure []string) ([]string, error) {
+	const maxListBytes = 4 << 20
+
+	i := slices.IndexFunc(closure, func(storePath string) bool { return strings.HasSuffix(storePath, guestListSuffix) })
+	if i < 0 {
+		return Packages(closure), nil
+	}
+
+	// A flake can build anything under that name, such as a link to a file of this machine.
+	file, err := os.OpenInRoot(path.Split(closure[i]))
+	if err != nil {
+		return nil, fmt.Errorf("open the list of the guest's packages: %w", err)
+	}
+	defer file.Close()
+
+	list, err := io.ReadAll(io.LimitReader(file, maxListBytes))
+	if err != nil {
+		return nil, fmt.Errorf("read the list of the guest's packages: %w", err)
+	}
+	return Packages(append(strings.Fields(strings.ToValidUTF8(string(list), "")), closure...)), nil
 }
 
 // PackageChange is a package whose versions differ between two lists. A missing package has no versions.

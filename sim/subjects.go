@@ -257,6 +257,19 @@ func nixosSystems(c *Config) {
 	mix.Weights["GuestBootChange"] = 4
 }
 
+// switches has the faults of nixosSystems, and guests that activate one system after another.
+func switches(c *Config) {
+	nixosSystems(c)
+
+	mix := c.Mix
+	mix.Tenants = 0
+	mix.Switchers = 1
+	mix.Think = 2 * time.Second
+	mix.Safety = 240 * time.Second
+	mix.Weights["PowerLoss"] = 4
+	c.addSingleCrashes(crashpoint.Action[vmm.Switch])
+}
+
 // Imports has flakes whose shares become disks, while builds and copies fail, and their hosts crash or are lost.
 func Imports(c *Config) {
 	c.useTenants("system")

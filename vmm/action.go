@@ -104,12 +104,16 @@ const (
 	// TestDisk writes and syncs a block on the disk of the volumes, and then measures its free space. Observed.Disk has
 	// the result, which does not come while the disk hangs.
 	TestDisk
+	// Switch durably gives a live NixOS instance the assignment's spec generation and a GC root for its runner, and then
+	// sends Done. From then on the executor asks the guest to activate that system until it answers, also after a daemon
+	// restart: see Report.Switching. Switch succeeds without effect if the instance has that generation, or has exited.
+	Switch
 )
 
 var verbNames = [...]string{
 	"?", "Build", "Start", "Stop", "Kill", "Rebind", "Remove", "Extend", "ReconcileRoots", "Pause", "Resume",
 	"Probe", "Receive", "TakeOver", "Send", "CancelMigration", "ReconcileVolumes", "Snapshot", "KeepSnapshots", "Balloon", "Abandon",
-	"ProbeMachines", "StartContainer", "StopContainer", "TestDisk",
+	"ProbeMachines", "StartContainer", "StopContainer", "TestDisk", "Switch",
 }
 
 func (v Verb) String() string {
@@ -217,8 +221,12 @@ type Report struct {
 	RunGeneration uint32
 	// Restarts comes from the Start of the instance.
 	Restarts uint32
-	// SpecGeneration comes from the same assignment.
+	// SpecGeneration comes from the same assignment, or from that of the newest Switch.
 	SpecGeneration uint32
+	// Switching is set from a Switch until the live guest has answered that it runs the system. Boot is not BOOTED meanwhile.
+	Switching bool
+	// SwitchError is why the guest will not run the system of a Switch, or "". The value stays until another attempt starts.
+	SwitchError string
 	// StopGraceMs is the grace period in the spec of that assignment, in milliseconds.
 	StopGraceMs uint32
 	// Shutdown is set if the instance was alive at a Stop or Kill with Action.Shutdown. The value

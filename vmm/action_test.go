@@ -7,5 +7,5 @@ import (
 
 func TestEnumsPrintTheirNames(t *testing.T) {
 	wantEqual(t, fmt.Sprint(Build, Balloon, Alive, Loaded), "Build Balloon Alive Loaded")
-	wantEqual(t, (TestDisk + 1).String(), fmt.Sprintf("Verb(%d)", TestDisk+1))
+	wantEqual(t, (Switch + 1).String(), fmt.Sprintf("Verb(%d)", Switch+1))
 }

@@ -171,7 +171,7 @@ func (u *Unit) isRestartUpToPolicy() bool {
 	}
 
 	// A displaced VM restarts under any policy, but with the backoff of a failure, because it may grow again.
-	wasEndedByHost := u.exitRequested || u.Seen.HandedOver != 0 || u.lastExit.Reason == vocab.Displaced
+	wasEndedByHost := u.exitRequested || u.Seen.HandedOver != 0 || u.Seen.SwitchError != "" || u.lastExit.Reason == vocab.Displaced
 	return !wasEndedByHost && !u.lastExit.isBlameless()
 }
 

@@ -83,7 +83,7 @@ func resolveProbe(check *blixardv1.Health, interfaces []*logv1.InterfaceConfig) 
 	return check
 }
 
-// planHealth issues a Probe when one is due. A guest that is starting, paused or migrating is not
+// planHealth issues a Probe when one is due. A guest that is starting, switching, paused or migrating is not
 // probed.
 func (m *workload) planHealth(now int64, c Context) *Action {
 	check := m.healthCheck()
@@ -96,7 +96,7 @@ func (m *workload) planHealth(now int64, c Context) *Action {
 	}
 
 	mayPauseSoon := m.unit.Want.Paused || m.unit.isMigratingOut()
-	if !m.unit.isGuestRunning() || mayPauseSoon {
+	if !m.unit.isGuestRunning() || mayPauseSoon || m.unit.Seen.Switching {
 		m.health.probeID = 0 // ignore the result of a pending probe
 		return nil
 	}

@@ -138,7 +138,7 @@ func (u *Unit) planAlive(now int64, c Context) *Action {
 		return u.planStop(now, c)
 	case u.stopsForShutdown(c):
 		return u.planShutdown(now, c)
-	case u.whole.health.mustRestart:
+	case u.whole.health.mustRestart, u.Seen.SwitchError != "":
 		return u.planStop(now, c)
 	}
 
@@ -162,7 +162,9 @@ func (u *Unit) planAlive(now int64, c Context) *Action {
 
 // planRunning plans for a live instance that is to keep running. It returns the first action that is due.
 func (u *Unit) planRunning(now int64, c Context) *Action {
-	u.cancelWithdrawals()
+	if !u.isSwitchDue() {
+		u.cancelWithdrawals()
+	}
 	if action := u.planBuild(now, c); action != nil {
 		return action
 	}
@@ -201,6 +203,9 @@ func (u *Unit) planRunning(now int64, c Context) *Action {
 	if action := u.planSnapshot(c); action != nil {
 		return action
 	}
+	if u.isSwitchDue() {
+		return u.planSwitch(now, c)
+	}
 	if action := u.whole.planProbes(now, c); action != nil {
 		return action
 	}
@@ -229,6 +234,8 @@ func (u *Unit) setRunningStatus(now int64) {
 		u.setStatus(logv1.Phase_PHASE_PAUSED, cmp.Or(u.pause.reason, vocab.Resuming), u.pause.message)
 	case u.Want.Paused: // a Pause is due, or has failed
 		u.setStatus(logv1.Phase_PHASE_RUNNING, cmp.Or(u.pause.reason, vocab.Running), u.pause.message)
+	case u.Seen.Switching && u.isBooting():
+		u.setStatus(logv1.Phase_PHASE_RUNNING, vocab.Switching, "the guest is activating its new system; a restart of the VM ends a switch that hangs")
 	case u.isBootOverdue(now):
 		u.setStatus(logv1.Phase_PHASE_RUNNING, vocab.BootOverdue, "the guest has not reached its default target within 5 minutes")
 	case u.Seen.AwaitsAgent:
@@ -310,11 +317,11 @@ func (u *Unit) planAbsent(now int64, c Context) *Action {
 func (u *Unit) shouldRun() bool { return u.Want.GetRun() && !u.shouldRemove() }
 
 // needsRestart reports whether the live instance must be replaced. The user has requested either a
-// restart, or a switch to the newest spec once it is built.
+// restart, or the newest spec once it is built.
 func (u *Unit) needsRestart() bool {
 	isRequested := u.Want.RunGeneration > u.runGeneration
-	switchesSpec := u.Want.RestartWhenBuilt && u.specGeneration != u.Want.SpecGeneration
-	return isRequested || switchesSpec
+	awaitsNewestSpec := u.Want.RestartWhenBuilt && u.specGeneration != u.Want.SpecGeneration
+	return isRequested || (awaitsNewestSpec && !u.switchesInstead())
 }
 
 // newAction returns an action that does not block later actions.

@@ -10,6 +10,8 @@ import (
 type Runners struct {
 	// Booted is the runner of the newest attempt.
 	Booted string `json:"booted,omitempty"`
+	// Activated has the runners to which that attempt has switched, the newest last. Its processes may use any of them.
+	Activated []string `json:"activated,omitempty"`
 	// Current is the runner that was built last, for the spec of Generation.
 	Current    string `json:"current,omitempty"`
 	Generation uint32 `json:"generation,omitempty"`
@@ -37,12 +39,27 @@ func (r Runners) WithBooted(path string, generation uint32) Runners {
 		r = r.WithBuilt(path, generation)
 	}
 	r.Booted = path
+	r.Activated = nil
 	return r
+}
+
+// WithActivated returns r after a switch of the newest attempt to path.
+func (r Runners) WithActivated(path string) Runners {
+	r.Activated = append(slices.Clone(r.Activated), path)
+	return r
+}
+
+// Active returns the runner whose system the newest attempt runs.
+func (r Runners) Active() string {
+	if len(r.Activated) == 0 {
+		return r.Booted
+	}
+	return r.Activated[len(r.Activated)-1]
 }
 
 // Paths returns all paths, without duplicates.
 func (r Runners) Paths() (all []string) {
-	for _, path := range []string{r.Booted, r.Current} {
+	for _, path := range append([]string{r.Booted, r.Current}, r.Activated...) {
 		if path != "" && !slices.Contains(all, path) {
 			all = append(all, path)
 		}

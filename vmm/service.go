@@ -126,7 +126,7 @@ func (m *workload) planReplica(now int64, c Context) *Action {
 		return nil
 	}
 	if r.listens && r.check != nil {
-		r.takesClients = !r.hadListened || !m.unit.waitsUntil(now, r.listensAt+checkWait)
+		r.takesClients = r.takesClients || !r.hadListened || !m.unit.waitsUntil(now, r.listensAt+checkWait)
 	}
 	if r.listens || m.replicaState() == logv1.ReplicaState_REPLICA_STATE_SERVING {
 		return nil

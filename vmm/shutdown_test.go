@@ -68,7 +68,7 @@ func TestStopContinuesAfterCancelledShutdown(t *testing.T) {
 
 func TestShutdownInterruptsSnapshot(t *testing.T) {
 	r := runningRig(t)
-	r.Want.Snapshots = []*logv1.SnapshotRequest{{Uid: "3-60"}}
+	r.Want.Snapshots = []*logv1.SnapshotRequest{{Uid: "3-60", SpecGeneration: r.Want.SpecGeneration}}
 	r.wantActions(Snapshot)
 	r.shutdownAt = r.now
 	r.wantActions(Stop)

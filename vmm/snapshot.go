@@ -78,6 +78,12 @@ func (u *Unit) planSnapshot(c Context) *Action {
 			continue
 		}
 
+		// A revert would give the recorded system the data of a newer one.
+		if request.SpecGeneration != u.Seen.SpecGeneration {
+			u.recordSnapshot(&logv1.SnapshotResult{Uid: request.Uid, Message: "the VM got another spec before the snapshot was taken"})
+			continue
+		}
+
 		for m := range u.workloads {
 			m.health.probeID = 0 // a pending probe could fail because of the pause
 		}

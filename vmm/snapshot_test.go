@@ -42,7 +42,7 @@ func TestKeepListWants(t *testing.T) {
 func (r *rig) requestSnapshots(uids ...string) {
 	r.Want.Snapshots = nil
 	for _, uid := range uids {
-		r.Want.Snapshots = append(r.Want.Snapshots, &logv1.SnapshotRequest{Uid: uid})
+		r.Want.Snapshots = append(r.Want.Snapshots, &logv1.SnapshotRequest{Uid: uid, SpecGeneration: r.Want.SpecGeneration})
 	}
 }
 

@@ -59,6 +59,7 @@ type Unit struct {
 	exitForced      bool   // that exit needed a Kill
 	bootingSince    int64  // since when the guest reports that it boots, or 0
 	aliveAt         int64  // start of the boot timeout of the live attempt, or 0
+	switchRetryAt   int64  // earliest time of the next Switch
 	overdueAt       int64  // when Plan last noticed that the deadline for a report had passed, or 0
 	bootTimedOut    bool   // the attempt is being killed because it never became ready
 	wasFenced       bool   // the attempt is being killed because it was suspended in an epoch that has ended
@@ -131,6 +132,7 @@ func (u *Unit) Observe(now int64, r Report) {
 	if r.Liveness == Alive {
 		u.observeAlive(now, r)
 		u.observePod(now, r)
+		u.observeSwitch(now, r)
 	} else if !expectsInstance {
 		u.lease.requested = leaseBound{}
 	}

@@ -97,6 +97,7 @@ func (s *State) assignInstanceState(assignment *logv1.Assignment, vm *logv1.VM, 
 func (s *State) assignSpecAndInputs(assignment *logv1.Assignment, vm *logv1.VM, node uint64) {
 	assignment.SpecGeneration = vm.SpecGeneration
 	assignment.RestartWhenBuilt = vm.RestartWhenBuilt
+	assignment.SwitchFrom = vm.SwitchFrom
 	assignment.Pins = vm.Pins
 	assignment.Fresh = vm.Fresh
 	assignment.TakeOver = vm.TakeOver

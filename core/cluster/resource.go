@@ -279,6 +279,7 @@ func (s *State) mergeUpdate(op *logv1.UpdateVMOp, ifRevision uint64) (*logv1.Upd
 		SpecGeneration: op.SpecGeneration,
 		ValidateOnly:   op.ValidateOnly,
 		Restart:        op.Restart,
+		Switch:         op.Switch,
 		ResolveImage:   op.ResolveImage,
 		DetachPaths:    op.DetachPaths,
 		ReuseOriginals: op.ReuseOriginals,

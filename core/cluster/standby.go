@@ -223,6 +223,10 @@ func (s *State) hasRemainingHolder(path string, remains func(uint64) bool) bool 
 // that has run stays, because an older one may not understand the data that it has written.
 func (s *State) withoutLostBuilds(vm *logv1.VM, remains func(uint64) bool) (*logv1.VM, []*logv1.Generation) {
 	history := s.History(vm.Name)
+	if vm.SwitchFrom != 0 { // the guest may have activated the newest system before its host could report that
+		return vm, history
+	}
+
 	started := generationNumbered(history, vm.Status.GetSpecGeneration())
 	if !s.hasRemainingHolder(started.GetRunner().GetStorePath(), remains) {
 		return vm, history

@@ -48,6 +48,10 @@ func (tx *tx) updateVM(op *logv1.UpdateVMOp) *logv1.Response {
 		return resp
 	}
 
+	if op.Switch && !op.Restart {
+		return &logv1.Response{Error: text.Invalid("switch", text.SwitchWithoutRestart)}
+	}
+
 	unnamed := unnamedVolumes{tx: tx, vmName: vm.Name, vmUID: vm.Uid}
 	next, resp := tx.generationOfUpdate(vm, op, &unnamed)
 	if resp != nil {
@@ -58,6 +62,7 @@ func (tx *tx) updateVM(op *logv1.UpdateVMOp) *logv1.Response {
 		event:        vocab.EventVMUpdated,
 		validateOnly: op.ValidateOnly,
 		restart:      op.Restart || restartsOnUpdate(next.Spec),
+		switches:     op.Switch,
 		volumes:      unnamed.created,
 		stopped:      op.StoppedContainers,
 		reuse:        op.ReuseOriginals,
@@ -246,6 +251,7 @@ type change struct {
 	fresh         bool                   // build again, even if the same inputs were built before
 	otherRunner   bool                   // the next generation has another runner, even if its spec is the same
 	restart       bool                   // restart the VM as soon as the next spec is built
+	switches      bool                   // with restart: a running guest activates the next spec instead
 	volumes       []*logv1.ClusterVolume // of the next spec, and not stored yet
 	restore       *logv1.RestoreFrom     // the snapshot from which the next spec starts, or nil
 	stopped       []string               // the added containers that wait for a start
@@ -309,6 +315,9 @@ func (tx *tx) replaceSpec(old *logv1.VM, next *logv1.Generation, options change)
 		return resp
 	}
 	if resp := tx.requireRestart(vm, old); resp != nil {
+		return resp
+	}
+	if resp := tx.chooseSwitch(vm, old, options); resp != nil {
 		return resp
 	}
 	if options.validateOnly {
@@ -393,11 +402,17 @@ func (tx *tx) keepSpec(old *logv1.VM, next *logv1.Generation, options change) *l
 			return resp
 		}
 	}
+
+	requestsRestart := options.restart && old.Status.GetSpecGeneration() != old.SpecGeneration
+	if requestsRestart {
+		if resp := tx.chooseSwitch(vm, old, options); resp != nil {
+			return resp
+		}
+	}
 	if options.validateOnly {
 		return vmResponse(vm)
 	}
 
-	requestsRestart := options.restart && old.Status.GetSpecGeneration() != old.SpecGeneration
 	if requestsRestart && !old.RestartWhenBuilt {
 		vm.RestartWhenBuilt = true
 		tx.rerunFinished(vm)
@@ -565,6 +580,22 @@ func (s *State) requireRestart(vm, old *logv1.VM) *logv1.Response {
 	if taken != "" {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.ChangeNeedsRestart, vm.Name, taken)
 	}
+	return nil
+}
+
+// chooseSwitch sets vm.SwitchFrom for an update, or refuses a switch that the running guest can't make. The host
+// knows only the number of the spec that runs, so the specs are compared here.
+func (s *State) chooseSwitch(vm, old *logv1.VM, options change) *logv1.Response {
+	vm.SwitchFrom = 0
+	running := s.runningSpec(old)
+	if !options.switches || running == nil {
+		return nil
+	}
+
+	if why := vmspec.WhyNoSwitch(running, vm.Spec); why != "" {
+		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.CannotSwitch, vm.Name, why)
+	}
+	vm.SwitchFrom = old.Status.SpecGeneration
 	return nil
 }
 

@@ -113,12 +113,12 @@ func awaitsCleanup(snapshot *logv1.VMSnapshot) bool {
 // snapshotRequests returns the snapshots still to be taken of a VM, oldest first.
 func (s *State) snapshotRequests(vm *logv1.VM) (list []*logv1.SnapshotRequest) {
 	prefix := vm.Uid + "/"
-	s.idx.SnapshotRequests.Ascend(prefix, func(key string, _ string) bool {
-		timeAndUID, isOfVM := strings.CutPrefix(key, prefix) // see snapshotRequestKey
-		if !isOfVM {
+	s.idx.SnapshotRequests.Ascend(prefix, func(key, name string) bool {
+		if !strings.HasPrefix(key, prefix) { // see snapshotRequestKey
 			return false
 		}
-		list = append(list, &logv1.SnapshotRequest{Uid: timeAndUID[sortKeyBytes:]})
+		snapshot := s.Snapshot(name)
+		list = append(list, &logv1.SnapshotRequest{Uid: snapshot.Uid, SpecGeneration: snapshot.SpecGeneration})
 		return true
 	})
 	return list

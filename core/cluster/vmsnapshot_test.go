@@ -391,7 +391,7 @@ func TestSnapshotRecordsTheRunningSpec(t *testing.T) {
 			CreateTime: s.wallTime(), Revision: s.index, ChangeRevision: s.index,
 		})
 		s.wantEvents(event{"SnapshotRequested", "web", "ant", text.SnapshotRequested.With(name)})
-		requests = append(requests, &logv1.SnapshotRequest{Uid: p.Uid})
+		requests = append(requests, &logv1.SnapshotRequest{Uid: p.Uid, SpecGeneration: p.SpecGeneration})
 		wantList(t, s.wantAssigned("web").Snapshots, requests...)
 		resize(3 + i)
 	}
@@ -463,7 +463,7 @@ func TestSnapshotResultCountsOnceAndForItsOwnVM(t *testing.T) {
 	s.reportResults("web", takenResult(other), takenResult(far), takenResult(good))
 	s.wantEvent("SnapshotTaken", "web", "ant", text.SnapshotTaken.With("good", 70))
 	wantFields(t, s.Snapshot("good"), fields{"State": snapReady, "Image": takenResult(good).Image, "DiskMib": 70})
-	wantList(t, s.wantAssigned("web").Snapshots, &logv1.SnapshotRequest{Uid: bad.Uid})
+	wantList(t, s.wantAssigned("web").Snapshots, &logv1.SnapshotRequest{Uid: bad.Uid, SpecGeneration: bad.SpecGeneration})
 	wantPlaced()
 
 	s.reportResults("web", &logv1.SnapshotResult{Uid: good.Uid}, &logv1.SnapshotResult{Uid: bad.Uid, Message: "full"})

@@ -207,3 +207,17 @@ var (
 	WasRestarted     = define("WasRestarted", "the VM was restarted", "")
 	WasStopped       = define("WasStopped", "the VM was stopped", "")
 )
+
+// Why a NixOS guest must reboot for a spec.
+var (
+	SwitchNeedsFlake       = define("SwitchNeedsFlake", "only a NixOS configuration of a flake can switch", "")
+	SwitchNeedsSharedStore = define("SwitchNeedsSharedStore", "the guest has a store disk", "")
+	SwitchIsOff            = define("SwitchIsOff", "system.switch.enable or the agent is off", "")
+	SwitchWasOff           = define("SwitchWasOff", "the running system can't switch", "")
+	OtherKernel            = define("OtherKernel", "the kernel changes", "")
+	OtherDevices           = define("OtherDevices", "the hypervisor or its devices change", "")
+	OtherInitrd            = define("OtherInitrd", "the initrd changes", "")
+	OtherKernelParameters  = define("OtherKernelParameters", "the kernel's parameters change", "")
+	OtherInhibitors        = define("OtherInhibitors", "system.switch.inhibitors changes", "")
+	OtherStartSettings     = define("OtherStartSettings", "settings change that apply at a start", "")
+)

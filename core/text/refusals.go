@@ -299,6 +299,9 @@ var (
 		"use another volume: all volumes of a VM must be on one host")
 	ChangeNeedsRestart = define("ChangeNeedsRestart", "the change takes the %[2]s away from the running VM %[1]s",
 		"add --now (restart in the API) to restart the VM with the change, or stop it first")
+	SwitchWithoutRestart = define("SwitchWithoutRestart", "a switch takes the place of a restart, and the request has none", "also set restart")
+	CannotSwitch         = define("CannotSwitch", "the VM %[1]s can't switch to its newest spec, because %[2]s",
+		"deploy with --reboot, or use restart in the API")
 	SecretNamed          = define("SecretNamed", "secret %[1]s", "")
 	EarlierDiskElsewhere = define("EarlierDiskElsewhere", "the disk %[2]s has stayed on %[3]s, and the VM %[1]s has moved since",
 		"move the VM back with 'blixard vm migrate %[1]s --offline --to %[3]s', or give the disk up with 'blixard volume delete %[4]s'")

@@ -164,6 +164,11 @@ func checkConfigLists(config *blixardv1.MicrovmConfig) *logv1.Error {
 		images = append(images, volume.GetImage())
 	}
 
+	var activationValues []string
+	if a := config.Activation; a != nil {
+		activationValues = []string{a.Program, a.Kernel, a.Initrd, a.KernelParameters, a.Machine, a.Inhibitors}
+	}
+
 	fits := func(p string) bool { return len(p) <= maxHostPath }
 	return firstError(
 		checkConfigMounts(field+"mounts", config.Mounts),
@@ -174,6 +179,7 @@ func checkConfigLists(config *blixardv1.MicrovmConfig) *logv1.Error {
 		checkItems(field+"pci_devices", config.PciDevices, text.PCIAddressInvalid, resemblesPCIAddress),
 		checkConfigPorts(field+"ports", config.Ports),
 		checkItems(field+"volumes", images, text.PathInvalid, fits),
+		checkItems(field+"activation", activationValues, text.PathInvalid, fits),
 		checkItems(field+"other_storage", config.OtherStorage, text.PathInvalid, fits),
 	)
 }

@@ -43,6 +43,7 @@ in
   inherit hypervisor mounts imported;
   vcpus = microvm.vcpu;
   memory_mib = memory;
+  shares_store = ! microvm.storeOnDisk or true;
   disk_mib = foldl' (sum: v: if v.autoCreate or true then sum + v.size else sum) 0 images;
   stateless = ! writesFiles && devices == [ ] && extraStorage == [ ];
   volumes = map (v: { inherit (v) image; size_mib = v.size; }) (filter isCopyable images);

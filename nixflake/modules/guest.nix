@@ -15,7 +15,9 @@ let
     ./core/host-key.nix
     ./core/imports.nix
     ./core/interface-name.nix
+    ./core/packages.nix
     ./core/runner.nix
+    ./core/switch.nix
   ];
 
   # An import that is not possible is left out, and Config.Record reports it.
@@ -53,5 +55,5 @@ in
 if reasons != [ ] then refuse reasons
 else {
   runner = microvm.declaredRunner;
-  config = import ./config.nix { inherit microvm imported; };
+  config = import ./config.nix { inherit microvm imported; } // { activation = import ./activation.nix extended; };
 }

@@ -54,6 +54,8 @@ const (
 	Starting     VMReason = "Starting"     // the hypervisor has not reported yet that the VM runs
 	Restoring    VMReason = "Restoring"    // the VM resumes from a snapshot
 	Booting      VMReason = "Booting"      // the guest has not reached its default target yet, or still watches its units
+	Switching    VMReason = "Switching"    // the running guest activates another system
+	SwitchFailed VMReason = "SwitchFailed" // the guest has not activated a system, so the VM restarts with it
 	BootOverdue  VMReason = "BootOverdue"  // the guest has been booting for minutes
 	Degraded     VMReason = "Degraded"     // the guest has booted, and has failed units or lacks its address
 	Running      VMReason = "Running"      // the VM runs, and has no known problem

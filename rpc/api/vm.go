@@ -228,7 +228,7 @@ func (s vmService) updateCommand(ctx context.Context, req *blixardv1.UpdateVMReq
 	if len(req.UpdateMask) == 0 {
 		changesSpec = req.Spec != nil
 	}
-	changesVM := changesSpec || req.ResolveImage || len(req.DetachPaths) > 0 || len(req.ReuseOriginals) > 0
+	changesVM := changesSpec || req.Switch || req.ResolveImage || len(req.DetachPaths) > 0 || len(req.ReuseOriginals) > 0
 	if !changesVM && !validateOnly {
 		cmd := patchTags(logv1.Kind_KIND_VM, req.Name, tags)
 		cmd.Project = req.Project
@@ -245,6 +245,7 @@ func (s vmService) updateCommand(ctx context.Context, req *blixardv1.UpdateVMReq
 		Fields:       fields,
 		ValidateOnly: validateOnly,
 		Restart:      req.Restart,
+		Switch:       req.Switch,
 		ResolveImage: req.ResolveImage,
 		DetachPaths:  req.DetachPaths,
 

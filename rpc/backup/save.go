@@ -63,6 +63,8 @@ type draft struct {
 	warnings []string
 	// gap is why the backup lacks an image, a system, a secret or a host key, or nil.
 	gap error
+	// specGeneration is that of the saved VM, or 0.
+	specGeneration uint32
 }
 
 // Save makes one backup, with the records of a state. The result has the id, the sizes, read_all, missed_change and the warning.

@@ -262,7 +262,7 @@ func describeChanged(p *rollout.Plan, g *rollout.Group, t tally) (differences []
 	var effects []string
 	if len(t.changed) > 0 {
 		differences = diffVM(g, t.changed[0])
-		effects = append(effects, describeRestarts(g, t))
+		effects = append(effects, describeRestartsOrSwitches(g, t))
 	}
 
 	before := len(t.kept) + len(t.deleted)
@@ -298,6 +298,39 @@ func describeMoves(vms []*rollout.Change) string {
 		}
 	}
 	return "move " + strings.Join(moves, ", ")
+}
+
+// describeRestartsOrSwitches adds to describeRestarts whether NixOS guests switch, or why they don't.
+func describeRestartsOrSwitches(g *rollout.Group, t tally) string {
+	var rebooted []string
+	why := ""
+	for _, c := range t.restarted {
+		if !c.Switch {
+			rebooted = append(rebooted, c.Name)
+		}
+		if c.WhyReboot != "" {
+			why = ", because " + c.WhyReboot
+		}
+	}
+
+	turns := describeRestarts(g, t)
+	switch {
+	case len(rebooted) == len(t.restarted) && why == "":
+		return turns
+	case len(rebooted) == len(t.restarted):
+		return withVerb("restart", turns) + why
+	case len(rebooted) > 0:
+		return withVerb("switch", turns) + ", but restart " + strings.Join(rebooted, ", ") + why
+	}
+	return withVerb("switch", turns)
+}
+
+// withVerb returns a result of describeRestarts that begins with verb.
+func withVerb(verb, turns string) string {
+	if rest, hasVerb := strings.CutPrefix(turns, "restart"); hasVerb {
+		return verb + rest
+	}
+	return verb + " " + turns
 }
 
 // describeRestarts returns how the changed VMs of a service restart.
@@ -372,7 +405,7 @@ func diffFields(old, next *blixardv1.VMSpec) (list []string) {
 		to := newValues[field]
 		name := strings.TrimPrefix(field, "flake.config.")
 		name = strings.TrimPrefix(name, "image.")
-		isSource := strings.HasPrefix(name, "flake.") || name == "reference"
+		isSource := strings.HasPrefix(name, "flake.") || strings.HasPrefix(name, "activation.") || name == "reference"
 		if from == to || isSource || name == "recreations" {
 			continue
 		}

@@ -22,6 +22,8 @@ type Observer interface {
 	// Waiting gets the state of a VM after each part of a wait.
 	Waiting(*blixardv1.VM)
 	Copying(*blixardv1.PrefetchImageRequest, *blixardv1.PrefetchImageResponse)
+	// Preview shows what the built system of a NixOS VM changes. vm is its present state. An error fails the deploy.
+	Preview(change *rollout.Change, vm *blixardv1.VM) error
 	// Output gets the end of the log of a VM that has failed.
 	Output(vm string, log []byte, err error)
 }
@@ -63,6 +65,9 @@ func Execute(ctx context.Context, c *client.Client, lockSession uint64, r *rollo
 
 		var unknown error
 		res, unknown = send(stepCtx, c, step.Request, o)
+		if step.Preview != nil && res.Err == nil {
+			res.Err = o.Preview(step.Preview, res.VM)
+		}
 		if ctx.Err() != nil {
 			return &UnfinishedError{Cause: context.Cause(ctx)}
 		}

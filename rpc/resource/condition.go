@@ -161,7 +161,7 @@ func (w waitedVM) hasStarted() (bool, *logv1.Error) {
 	case w.inPhase(logv1.Phase_PHASE_PAUSED):
 		return w.Paused, nil
 	}
-	return w.inPhase(logv1.Phase_PHASE_RUNNING), nil
+	return w.inPhase(logv1.Phase_PHASE_RUNNING) && vocab.ReasonOf(status) != vocab.Switching, nil
 }
 
 // hasStartedUnlessRefused is hasStarted, but ends the wait if the host keeps refusing the start. The first failures

@@ -236,11 +236,13 @@ func (w *env) checkRoots(machine *world.Machine) {
 			return true
 		}
 		w.checks["roots"]++
-		if !machine.Nix.Paths[dir.Guest.Runner] {
-			w.FailRun("what runs keeps its root", "%s: %s of %s was collected", machine.Name, dir.Guest.Runner, dir.Guest.Instance)
-		}
-		if !slices.Contains(machine.Nix.Roots[uid], dir.Guest.Runner) {
-			w.FailRun("what runs keeps its root", "%s: no root holds %s of %s", machine.Name, dir.Guest.Runner, dir.Guest.Instance)
+		for _, runner := range append([]string{dir.Guest.Runner}, dir.Guest.Activated...) {
+			if !machine.Nix.Paths[runner] {
+				w.FailRun("what runs keeps its root", "%s: %s of %s was collected", machine.Name, runner, dir.Guest.Instance)
+			}
+			if !slices.Contains(machine.Nix.Roots[uid], runner) {
+				w.FailRun("what runs keeps its root", "%s: no root holds %s of %s", machine.Name, runner, dir.Guest.Instance)
+			}
 		}
 		return true
 	})

@@ -17,12 +17,15 @@ import (
 //   - A generation always means the same spec.
 //   - The recorded build and the running build of a generation are Nix's output for that spec.
 //   - A VM is stopped for a newer spec only on request, and after the build.
+//   - After a switch, no guest starts with an older spec.
 type specsChecker struct {
 	byGeneration map[specOf]*blixardv1.VMSpec
 	newest       map[string]uint32 // spec generation, by uid
 	// restart is the newest generation, by uid, for which a restart was asked.
 	restart map[string]uint32
-	names   map[string]string // by uid
+	// switched is the newest generation, by uid, that a guest has activated.
+	switched map[string]uint32
+	names    map[string]string // by uid
 	// restored has the systems that VMs get from backups. Nix may have built them for another uid.
 	restored map[restoredSystem]bool
 }
@@ -45,6 +48,7 @@ func (ck *specsChecker) subscribe(w *env) {
 	w.eachGeneration(ck.reset)
 	w.onEntry(ck.onEntry)
 	on(w, func(e world.GuestStarted) { ck.onGuestStart(w, e.Guest) })
+	on(w, func(e world.GuestSwitched) { ck.onGuestSwitch(w, e.Guest) })
 	w.onGap(func(*cluster.State) { ck.loadState(w, &w.Newest) })
 }
 
@@ -55,6 +59,7 @@ func (ck *specsChecker) reset() {
 		byGeneration: map[specOf]*blixardv1.VMSpec{},
 		newest:       map[string]uint32{},
 		restart:      map[string]uint32{},
+		switched:     map[string]uint32{},
 	}
 }
 
@@ -85,6 +90,7 @@ func (ck *specsChecker) forgetVM(uid string) {
 	}
 	delete(ck.newest, uid)
 	delete(ck.restart, uid)
+	delete(ck.switched, uid)
 	delete(ck.names, uid)
 }
 
@@ -162,15 +168,40 @@ func (ck *specsChecker) onGuestStart(w *env, guest *world.Guest) {
 	}
 
 	w.checks["specs"]++
-	if want := world.StorePath(guest.Instance.UID, spec); guest.Runner != want && !ck.isRestored(guest.Instance.UID, spec, guest.Runner) {
+	if switched := ck.switched[guest.Instance.UID]; guest.Dir.SpecGeneration < switched {
+		w.FailRun("no older system follows a switch", "%s: %s runs spec %d after a switch to %d",
+			guest.Machine.Name, guest.Instance, guest.Dir.SpecGeneration, switched)
+	}
+	if want := world.StorePath(guest.Instance.UID, spec); guest.System() != want && !ck.isRestored(guest.Instance.UID, spec, guest.System()) {
 		w.FailRun("a build matches its spec", "%s: %s runs %s as spec %d, and Nix makes %s of that",
-			guest.Machine.Name, guest.Instance, guest.Runner, guest.Dir.SpecGeneration, want)
+			guest.Machine.Name, guest.Instance, guest.System(), guest.Dir.SpecGeneration, want)
+	}
+}
+
+// onGuestSwitch checks that a guest has activated the system of its spec, and that this system suits the booted machine.
+func (ck *specsChecker) onGuestSwitch(w *env, guest *world.Guest) {
+	ck.onGuestStart(w, guest)
+	w.checkRoots(guest.Machine)
+	if guest.Instance.Generation == w.Generation { // a restored cluster may have an older spec
+		ck.switched[guest.Instance.UID] = guest.Dir.SpecGeneration
+	}
+
+	booted := guest.Dir.SizedBy.GetFlake()
+	now := guest.Spec.GetFlake()
+	hasSameKernel := booted.Config.GetActivation() != nil && booted.Config.Activation.Kernel == now.Config.GetActivation().GetKernel()
+	hasSameDevices := booted.Config.GetMemoryBytes() == now.Config.GetMemoryBytes() && len(booted.Imports) == len(now.Imports)
+	if !hasSameKernel || !hasSameDevices {
+		w.FailRun("a switch changes only the system", "%s: %s has booted %v, and has switched to %v", guest.Machine.Name, guest.Instance, booted, now)
 	}
 }
 
 // mayRestartForSpec reports whether a guest may be stopped for a newer spec. A restart must have
 // been requested, and any Nix build must be complete on this host.
 func (ck *specsChecker) mayRestartForSpec(vm *logv1.VM, d *world.Dir) bool {
+	// docs/spec/nix.md: "If the guest answers that it does not run the new system, the VM restarts with it."
+	if d.SwitchError != "" {
+		return true
+	}
 	if vm.SpecGeneration == d.SpecGeneration || ck.restart[vm.Uid] <= d.SpecGeneration {
 		return false
 	}

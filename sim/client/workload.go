@@ -36,6 +36,8 @@ type Workload struct {
 	Claims  []string
 	// Importers is the number of clients that turn the shares of flakes into disks.
 	Importers int
+	// Switchers is the number of clients that update flakes without a reboot.
+	Switchers int
 	// Meddlers is the number of clients that change what is in transition.
 	Meddlers int
 	// Deployers is the number of users who deploy one project: see package deployer. They need Files.
@@ -100,6 +102,7 @@ func (w *Workload) randomClients() (clients []func(*client)) {
 	add(w.Pods, (*client).usePods)
 	add(w.Tenants, (*client).useClaims)
 	add(w.Importers, (*client).useImports)
+	add(w.Switchers, (*client).useSwitches)
 	return clients
 }
 

@@ -52,7 +52,8 @@ func (g *Guest) ReportBoot(r *logv1.BootReport) bool {
 	isNixOS := g.Boot != nil
 	exists := g.Machine.On && g.isAlive()
 	isRunning := g.Ready && !g.Paused && g.Executes()
-	if !isNixOS || !exists || !isRunning {
+	isWatchOff := g.Switching && r.State == logv1.BootState_BOOT_STATE_BOOTED
+	if !isNixOS || !exists || !isRunning || isWatchOff {
 		return false
 	}
 

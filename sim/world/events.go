@@ -250,6 +250,9 @@ type (
 	TemplateSaved struct{ Machine *Machine }
 	// BootReported follows each change of Guest.Boot.
 	BootReported struct{ Guest *Guest }
+
+	// GuestSwitched is emitted when a NixOS guest has activated another system.
+	GuestSwitched struct{ Guest *Guest }
 	// TemplateLoaded follows GuestStarted for a guest that has started from a template.
 	TemplateLoaded struct {
 		Guest    *Guest
@@ -363,6 +366,7 @@ func (GuestTakenOver) isEvent()   {}
 func (ContainerStarted) isEvent() {}
 func (ContainerEnded) isEvent()   {}
 func (BootReported) isEvent()     {}
+func (GuestSwitched) isEvent()    {}
 func (TemplateSaved) isEvent()    {}
 func (TemplateLoaded) isEvent()   {}
 func (VolumeHandedOver) isEvent() {}

@@ -271,6 +271,8 @@ func (d *Daemon) executeAction(actions *actionQueue, a vmm.Action) {
 		d.pauseVM(a, dir)
 	case vmm.StartContainer, vmm.StopContainer:
 		d.sendContainerAction(a, dir)
+	case vmm.Switch:
+		d.switchVM(a, dir)
 	case vmm.Balloon:
 		d.balloonVM(a, dir)
 	case vmm.Snapshot:
@@ -442,6 +444,7 @@ func (d *Dir) forgetAttempt() {
 	d.Exit = nil
 	d.Reason = ""
 	d.shutdown = false
+	d.SwitchError = ""
 	d.HandedOver = 0
 }
 

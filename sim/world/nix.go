@@ -164,6 +164,9 @@ func describeRunner(path string, spec *blixardv1.VMSpec) *logv1.Runner {
 		runner.HostShares = append(runner.HostShares, share.Source)
 	}
 
+	if spec.GetFlake().GetConfig().GetSharesStore() {
+		runner.Stays = "the VM shares directories of its host"
+	}
 	if runner.Hypervisor != blixardv1.Hypervisor_HYPERVISOR_QEMU {
 		runner.Stays = "the runner does not support live migration"
 		runner.NeedsKvm = runner.Hypervisor != 0
@@ -210,6 +213,7 @@ func (d *Daemon) finishNixBuild(a vmm.Action, err string) {
 		d.endBuild(a.Instance.UID, errNoSystem)
 		return
 	}
+	dir.isBuildWiped = false
 	dir.Nix = dir.Nix.WithBuilt(runner.StorePath, a.Assignment.GetSpecGeneration())
 	m.Nix.SetRoots(dir.UID, dir.Nix.Paths()...)
 	if _, collects := m.w.DrawFailpoint("NixCollects", m.Place(), m.w.Rates.NixCollects, 0, 0); collects {

@@ -64,9 +64,13 @@ func (m *Machine) WipeNixStore() {
 	Emit(m.w, StoreLost{m})
 	m.Nix = newNixStore()
 	m.Dirs.Scan(func(uid string, dir *Dir) bool {
+		dir.isBuildWiped = true
 		if dir.HasProcess() && dir.Nix.Booted != "" {
-			m.Nix.Paths[dir.Nix.Booted] = true
-			m.Nix.SetRoots(uid, dir.Nix.Booted)
+			open := append([]string{dir.Nix.Booted}, dir.Nix.Activated...)
+			for _, path := range open {
+				m.Nix.Paths[path] = true
+			}
+			m.Nix.SetRoots(uid, open...)
 		}
 		return true
 	})

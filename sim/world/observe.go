@@ -123,6 +123,7 @@ func (m *Machine) buildReport(dir *Dir) vmm.Report {
 		StopGraceMs: dir.StopGraceMs,
 		Shutdown:    dir.shutdown,
 		Restarts:    dir.Restarts,
+		SwitchError: dir.SwitchError,
 	}
 	if dir.start != nil {
 		report.Instance = dir.start.Instance
@@ -181,6 +182,7 @@ func (g *Guest) describe(report *vmm.Report) {
 	report.DiskFull = report.Paused && g.DiskFull
 	report.FromTemplate = report.Ready && g.FromTemplate
 	report.Boot = g.recordedBoot
+	report.Switching = g.Switching
 	report.SustainedMiB = g.sustainedMiB
 
 	report.Incoming = g.Incoming

@@ -52,12 +52,14 @@ type Dir struct {
 	nextLease      *Lease
 	pendingMs      uint32 // see vmm.Report.PendingLeaseMs
 	RunGeneration  uint32 // run generation of the Start action
-	SpecGeneration uint32 // spec generation of that action
+	SpecGeneration uint32 // spec generation of that action, or of the newest Switch
 	Restarts       uint32 // as vmm.Report.Restarts
 	StopGraceMs    uint32 // grace period of that action
 	shutdown       bool   // see vmm.Report.Shutdown
 
-	Nix vmm.Runners
+	Nix          vmm.Runners
+	isBuildWiped bool   // a fault has deleted the store since the last build
+	SwitchError  string // as in vmm.Report
 	dirRestore
 	nets []*logv1.InterfaceConfig
 	// Pod has the containers of the newest start, without their states; nil for another VM.
@@ -185,6 +187,7 @@ type Guest struct {
 	guestHealth
 	guestFreezer
 	guestBoot
+	guestSwitch
 	guestAgent
 
 	ReadyAt        int64 // when it was up, by the clock of its machine

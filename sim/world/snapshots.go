@@ -120,12 +120,13 @@ func whyNoSnapshot(dir *Dir, a vmm.Action) string {
 func (g *Guest) newSnapshot(a vmm.Action) *Snapshot {
 	snapshot := &Snapshot{
 		UID:        a.Snapshot,
-		Runner:     g.Runner,
+		Runner:     g.Dir.Nix.Active(),
 		readOnly:   g.readOnlyData(),
 		memoryMiB:  g.MemoryMiB,
 		containers: slices.Clone(g.Containers),
 	}
-	if nixBuilt(a.Assignment) && a.Assignment.Hypervisor != blixardv1.Hypervisor_HYPERVISOR_QEMU {
+	lacksQEMU := nixBuilt(a.Assignment) && a.Assignment.Hypervisor != blixardv1.Hypervisor_HYPERVISOR_QEMU
+	if lacksQEMU || g.Spec.GetFlake().GetConfig().GetSharesStore() {
 		snapshot.WhyNoMemory = "the runner can't save memory"
 	}
 	return snapshot

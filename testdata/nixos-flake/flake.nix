@@ -9,9 +9,17 @@
     agenix = { url = "@agenix@"; flake = false; };
   };
 
-  outputs = { nixpkgs, microvm, agenix, ... }: {
-    nixosConfigurations.diary = nixpkgs.lib.nixosSystem {
-      modules = [ microvm.nixosModules.microvm "${agenix}/modules/age.nix" ./diary.nix ];
+  outputs = { nixpkgs, microvm, agenix, ... }:
+    let
+      inherit (nixpkgs) lib;
+      hasShop = (lib.importJSON ./settings.json).webPort != 0;
+    in
+    {
+      nixosConfigurations.diary = lib.nixosSystem {
+        modules = [ microvm.nixosModules.microvm "${agenix}/modules/age.nix" ./diary.nix ] ++ lib.optional hasShop ./shop.nix;
+      };
+      blixard.vms = lib.optionalAttrs hasShop {
+        diary = { interfaces = [ { network = "default"; } ]; failureAction = "rollback"; };
+      };
     };
-  };
 }

@@ -33,6 +33,7 @@
       blixard.modules = [ ({ inputs, ... }: { imports = [ "${inputs.sops-nix}/modules/sops" ]; }) ];
       blixard.vms.web = {
         vcpus = 2;
+        store = "shared";
         memory = 1024;
         require.zone = "a";
         copies = 2;
@@ -71,6 +72,16 @@
             { tag = "data"; source = "/srv/mail"; mountPoint = "/var/mail"; proto = "virtiofs"; }
           ];
         };
+      };
+
+      # Updates of web, for TestMatrixSwitches.
+      flake.updates = builtins.mapAttrs (_: module: inputs.self.nixosConfigurations.web.extendModules { modules = [ module ]; }) {
+        none = { };
+        nginx.services.nginx.serverTokens = true;
+        parameter.boot.kernelParams = [ "quiet" ];
+        module.boot.initrd.kernelModules = [ "dm_mod" ];
+        script.microvm.preStart = "echo hello";
+        off.system.switch.enable = false;
       };
 
       flake.failing.typo = nixos {

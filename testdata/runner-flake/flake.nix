@@ -22,7 +22,8 @@
       # A runner that boots nothing can't join a network. Blixard adds none to a guest with an interface of its own.
       bootsNothing = builtins.pathExists ./here && builtins.match ".*boots=no.*" (builtins.readFile ./here) != null;
       interfaces = if bootsNothing then [{ type = "user"; id = "own"; mac = "02:00:00:00:00:01"; }] else [ ];
-      guest = { packages ? [ ], microvm ? { }, boot ? "", lines ? "" }@arguments: {
+      guest = { packages ? [ ], microvm ? { }, boot ? "", lines ? "", switchProgram ? null }@arguments: {
+        config.blixard = { inherit switchProgram; };
         config.microvm = { hypervisor = "qemu"; vcpu = 1; mem = 192; inherit interfaces; } // microvm // {
           declaredRunner = runner {
             inherit boot lines;
@@ -34,7 +35,10 @@
           };
         };
         # Of Blixard's modules, only the imports have an effect: see nixflake/modules/guest.nix.
-        extendModules = { modules }: guest (arguments // { microvm = foldl' applyImport microvm (head modules).blixard.imports or [ ]; });
+        # A function is the module with which activation.nix asks for the runner without its system.
+        extendModules = { modules }:
+          if builtins.isFunction (head modules) then guest { inherit microvm; }
+          else guest (arguments // { microvm = foldl' applyImport microvm (head modules).blixard.imports or [ ]; });
       };
       applyImport = microvm: { path, image, mountPoint, isShare, ... }: microvm // (
         if isShare then {

@@ -78,17 +78,22 @@ func (h *Host) backupSource(ctx context.Context, req *hostv1.CaptureDisksRequest
 	if v == nil {
 		return nil, ErrNotRunning
 	}
-	if err := v.q.call(ctx, ErrNotRunning, func() error { return v.addToBackup(source) }); err != nil {
+	if err := v.q.call(ctx, ErrNotRunning, func() error { return v.addToBackup(source, req.SpecGeneration) }); err != nil {
 		return nil, err
 	}
 	return source, nil
 }
 
 // addToBackup makes the live instance, if there is one, the guest of a source.
-func (v *vm) addToBackup(source *backup.Source) error {
+func (v *vm) addToBackup(source *backup.Source, savedGeneration uint32) error {
 	v.checkExit()
 	if !v.alive {
 		return nil
+	}
+
+	// A restore would give the saved system the data of a newer one.
+	if v.rec.Nix != nil && savedGeneration != 0 && v.rec.SpecGeneration > savedGeneration {
+		return errors.New("the VM has got another system since the backup began: repeat the backup")
 	}
 	if err := v.checkCapturable(); err != nil {
 		return err

@@ -17,7 +17,7 @@ import (
 
 // guestBoot is the part of the record for a guest that reports its boot. A value is never modified.
 type guestBoot struct {
-	// Console is the position in the log at which the attempt began. Earlier reports belong to other boots.
+	// Console is the position in the log at which the attempt or its newest switch began. Earlier reports belong to other boots.
 	Console string            `json:"console"`
 	Report  *logv1.BootReport `json:"report"`
 	// Addresses are those that the host offers the guest by DHCP.
@@ -37,15 +37,6 @@ func (r *record) expectBoot(dir driver.Dir, interfaces []*logv1.InterfaceConfig)
 	if r.Nix == nil || !nix.ReportsBoot(r.Nix.Booted) {
 		return nil
 	}
-	end, err := console.End(dir.Console)
-	if err != nil {
-		return err
-	}
-
-	report := &logv1.BootReport{State: logv1.BootState_BOOT_STATE_BOOTING}
-	if r.GuestBoot != nil { // from a snapshot
-		report = r.GuestBoot.Report
-	}
 
 	var addresses []string
 	for _, config := range interfaces {
@@ -53,8 +44,25 @@ func (r *record) expectBoot(dir driver.Dir, interfaces []*logv1.InterfaceConfig)
 			addresses = append(addresses, prefix.Addr().String())
 		}
 	}
-	r.GuestBoot = &guestBoot{Console: end, Report: report, Addresses: addresses}
+
+	fromSnapshot := r.GuestBoot
+	if err := r.resetBoot(dir, addresses); err != nil {
+		return err
+	}
+	if fromSnapshot != nil {
+		r.setBoot(fromSnapshot.Report)
+	}
 	return r.writeFile(dir.State)
+}
+
+// resetBoot makes the guest count as booting, until it writes another report to its console.
+func (r *record) resetBoot(dir driver.Dir, addresses []string) error {
+	end, err := console.End(dir.Console)
+	if err != nil {
+		return err
+	}
+	r.GuestBoot = &guestBoot{Console: end, Report: &logv1.BootReport{State: logv1.BootState_BOOT_STATE_BOOTING}, Addresses: addresses}
+	return nil
 }
 
 // setBoot replaces the report of a guest that reports its boot, and reports whether that has changed
@@ -63,7 +71,10 @@ func (r *record) setBoot(report *logv1.BootReport) bool {
 	if r.GuestBoot == nil || report == nil {
 		return false
 	}
-	if proto.Equal(report, r.GuestBoot.Report) {
+
+	// The earlier system may report once more after a switch has begun.
+	mayBeStale := r.SwitchProgram != "" && report.State == logv1.BootState_BOOT_STATE_BOOTED
+	if mayBeStale || proto.Equal(report, r.GuestBoot.Report) {
 		return false
 	}
 	r.GuestBoot = &guestBoot{Console: r.GuestBoot.Console, Report: report, Addresses: r.GuestBoot.Addresses}
@@ -99,6 +110,7 @@ type bootWatcher struct {
 	mu     sync.Mutex
 	reader *guestconn.BootReader
 	newest *logv1.BootReport // nil before the first
+	stop   context.CancelFunc
 }
 
 // watchBoot records and reports each change of a live guest's boot until ctx ends. The result is nil if
@@ -108,7 +120,8 @@ func (v *vm) watchBoot(ctx context.Context) *bootWatcher {
 		return nil
 	}
 
-	watcher := &bootWatcher{reader: guestconn.NewBootReader(v.paths.Console, v.rec.GuestBoot.Console, v.rec.GuestBoot.Addresses)}
+	ctx, stop := context.WithCancel(ctx)
+	watcher := &bootWatcher{reader: guestconn.NewBootReader(v.paths.Console, v.rec.GuestBoot.Console, v.rec.GuestBoot.Addresses), stop: stop}
 	update := func() {
 		if !v.alive || v.bootWatcher != watcher {
 			return

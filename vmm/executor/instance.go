@@ -38,6 +38,7 @@ func (v *vm) watchInstance() {
 	v.watchSuspension(ctx)
 	v.h.workers.Go(func() { v.watchSockets(ctx) })
 	v.followContainers()
+	v.continueSwitch()
 }
 
 // openMonitor connects to the hypervisor, whose states then arrive at onGuestState.

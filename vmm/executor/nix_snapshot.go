@@ -33,7 +33,7 @@ func (v *vm) nixManifest(ctx context.Context) (*storage.Manifest, error) {
 	manifest := &storage.Manifest{
 		Instance:    v.rec.Instance,
 		Hypervisor:  v.rec.Hypervisor,
-		Runner:      v.rec.Nix.Booted,
+		Runner:      v.rec.Nix.Active(),
 		Shape:       v.rec.Shape,
 		WhyNoMemory: v.whyNoNixMemory(),
 	}

@@ -26,7 +26,7 @@ type record struct {
 	Instance      shim.Instance        `json:"instance"`
 	RunGeneration uint32               `json:"runGeneration"`
 	Hypervisor    blixardv1.Hypervisor `json:"hypervisor"`
-	// SpecGeneration identifies the spec that the instance was started with.
+	// SpecGeneration identifies the spec that the instance was started with, or has last begun to switch to.
 	SpecGeneration uint32       `json:"specGeneration,omitempty"`
 	Lease          leaseBinding `json:"lease"`
 
@@ -34,6 +34,10 @@ type record struct {
 	Nix *nixRunners `json:"nix,omitempty"`
 	// GuestBoot is set if the guest reports its boot.
 	GuestBoot *guestBoot `json:"guestBoot,omitempty"`
+	// SwitchProgram is set until the guest has answered that it runs the system of a switch: see switch.go.
+	SwitchProgram string `json:"switchProgram,omitempty"`
+	// SwitchError is as in vmm.Report.
+	SwitchError string `json:"switchError,omitempty"`
 
 	// Plugs is the number of taps that may exist: see package links.
 	Plugs int `json:"plugs,omitempty"`

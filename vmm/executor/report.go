@@ -34,6 +34,7 @@ func (v *vm) buildReport() vmm.Report {
 		StopGraceMs:    v.rec.StopGraceMs,
 		Shutdown:       v.rec.Shutdown,
 		Restarts:       v.rec.Restarts,
+		SwitchError:    v.rec.SwitchError,
 	}
 	if v.rec.GuestBoot != nil {
 		report.Boot = v.rec.GuestBoot.Report
@@ -63,6 +64,7 @@ func (v *vm) describeGuest(report *vmm.Report) {
 	report.DiskFull = report.Paused && v.diskFull
 
 	report.AwaitsAgent = v.awaitsAgent
+	report.Switching = v.rec.SwitchProgram != ""
 	report.Pod = v.pod
 	report.FromTemplate = v.rec.Template != ""
 	report.BootMiB = v.rec.BootMiB

@@ -65,7 +65,8 @@ func (v *vm) forgetCopiedVersionAfterBoot() error {
 	}
 
 	hasBooted := v.rec.GuestBoot != nil && v.rec.GuestBoot.Report.GetState() == logv1.BootState_BOOT_STATE_BOOTED
-	if !hasBooted && nix.ReportsBoot(v.rec.Nix.Booted) {
+	hasSwitched := len(v.rec.Nix.Activated) > 0 // which resets the report
+	if !hasBooted && !hasSwitched && nix.ReportsBoot(v.rec.Nix.Booted) {
 		return nil
 	}
 	return os.RemoveAll(v.copiedVersionFile())

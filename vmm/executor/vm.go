@@ -234,6 +234,8 @@ func (v *vm) dispatchAction(ctx context.Context, action vmm.Action) error {
 		return v.resumeGuest(ctx, action.Instance)
 	case vmm.Balloon:
 		return v.resizeMemory(ctx, action)
+	case vmm.Switch:
+		return v.beginSwitch(action)
 	case vmm.Kill:
 		v.recordShutdown(action)
 		return v.killInstance(ctx, action.Instance)

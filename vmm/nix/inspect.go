@@ -38,7 +38,10 @@ func (b *Builder) inspectRoot(ctx context.Context, dir, path string) (_ *heldPat
 	found := &heldPath{Path: path, dir: dir}
 	if hypervisor, err := checkRunner(path); err == nil {
 		found.Hypervisor = hypervisor
-		found.Packages = packagesOf(closure)
+		found.Packages, err = packagesOf(closure)
+		if err != nil {
+			return nil, err
+		}
 		found.ClosureBytes, err = b.store("the size of "+path, nil).Size(ctx, closure)
 		if err != nil {
 			return nil, err
@@ -103,11 +106,16 @@ var hypervisors = map[string]blixardv1.Hypervisor{
 const maxPackages = 64 << 10
 
 // packagesOf returns Runner.packages for a closure.
-func packagesOf(closure []string) string {
-	packages := strings.Join(nixflake.Packages(closure), "\n")
+func packagesOf(closure []string) (string, error) {
+	list, err := nixflake.InstalledPackages(closure)
+	if err != nil {
+		return "", err
+	}
+
+	packages := strings.Join(list, "\n")
 	if len(packages) > maxPackages {
 		lastLineEnd := strings.LastIndexByte(packages[:maxPackages], '\n')
-		packages = packages[:lastLineEnd]
+		packages = packages[:max(lastLineEnd, 0)]
 	}
-	return packages
+	return packages, nil
 }

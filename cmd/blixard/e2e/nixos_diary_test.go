@@ -41,6 +41,11 @@ type diarySettings struct {
 	State string `json:"state"`
 	// Gate is a file for which the build waits, or empty.
 	Gate string `json:"gate"`
+
+	// WebPort leads to nginx. Unless it is 0, a NixOS guest has shop.nix, which reads the other two.
+	WebPort      int    `json:"webPort"`
+	LatestKernel bool   `json:"latestKernel"`
+	Fault        string `json:"fault"`
 }
 
 // diaryGuest is what differs between the stand-in and NixOS.

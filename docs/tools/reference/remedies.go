@@ -29,6 +29,8 @@ var remedies = []struct{ reasons, advice string }{
 	{"Building", "Wait, or follow it with `blixard logs --build -f NAME`."},
 	{"BuildFailed Cancelled", "Read the message in `blixard vm get NAME`, and for Nix `blixard logs --build NAME`."},
 	{"Waiting", "Check the VM that it depends on. The wait ends after 5 minutes."},
+	{"Switching", "Wait, or follow it with `blixard logs -f NAME`. `blixard restart NAME` boots the new system."},
+	{"SwitchFailed", "Read the last failure in `blixard vm get NAME`. The VM runs its new system after the restart."},
 	{"Degraded", "Read the journal of a failed unit with `blixard logs NAME --unit UNIT`. For its address, a guest needs DHCP."},
 	{"BootOverdue BootFailed BootTimedOut Panicked", "Read the guest's messages with `blixard logs NAME`."},
 	{"PauseFailed ResumeFailed", "If it lasts, run `blixard restart NAME`."},

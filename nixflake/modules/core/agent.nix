@@ -31,7 +31,7 @@ in
       '';
       systemd.services.blixard-agent = {
         description = "Blixard guest agent";
-        # switch-to-configuration runs as a child of the agent.
+        # The host follows a switch through the agent.
         restartIfChanged = false;
         unitConfig.X-StopOnRemoval = false;
         path = [ "/run/wrappers" "/run/current-system/sw" ];

@@ -174,9 +174,9 @@
         [ "IgnoreOnIsolate=yes" "After=${first}" ]
         [ "ExecStart=-${command} failed" ];
     } // (if initrd then { } else {
-      # A restart of this unit begins a new watch, and has reported "booting" when systemctl returns.
+      # A restart of this unit begins a new watch, and has reported "booting" when systemctl returns. switch.nix relies on that.
       "blixard-report-booted.service" = unit "Boot report for Blixard (booted)" [ "default.target" ]
-        (endsAtShutdown ++ [ "IgnoreOnIsolate=yes" "After=${first} default.target" ])
+        (endsAtShutdown ++ [ "IgnoreOnIsolate=yes" "After=${first} default.target" "ConditionPathExists=!/run/blixard-switching" ])
         [
           "ExecStartPre=-${command} booting"
           "ExecStart=-${command} watch"

@@ -21,7 +21,7 @@ in
 {
   _class = "nixos";
 
-  imports = [ ./agent.nix ./balloon.nix ./boot-report.nix ./dhcp.nix ./firecracker.nix ./runner.nix ];
+  imports = [ ./agent.nix ./balloon.nix ./boot-report.nix ./dhcp.nix ./firecracker.nix ./packages.nix ./runner.nix ];
 
   options.blixard.vm = import ./options.nix { inherit lib; };
 

@@ -134,6 +134,15 @@ in
     description = "Disks that outlive a restart, each a `root` or a `data`.";
   };
 
+  store = mkOption {
+    type = types.enum [ "disk" "shared" ];
+    default = "disk";
+    description = ''
+      Where the guest has its Nix store. With `shared`, it reads the whole store of its host, and most updates need no
+      reboot. With `disk`, it sees only its own system and can move live. Firecracker supports only `disk`.
+    '';
+  };
+
   shares = mkOption {
     type = types.listOf (submodule {
       tag = mkOption {

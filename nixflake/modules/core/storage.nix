@@ -17,9 +17,12 @@ let
     };
   volumes = map volume cfg.volumes;
 
+  shares = cfg.shares
+    ++ lib.optional (cfg.store == "shared") { tag = "nix-store"; source = "/nix/store"; mountPoint = "/nix/.ro-store"; readOnly = true; };
+
   readOnly = lib.filter (v: v.data.readOnly or false && v.data.mountPoint or null != null) cfg.volumes;
   images = lib.sort lib.lessThan (lib.subtractLists [ ".agent.img" ".host-key.img" ] (map (v: v.image) config.microvm.volumes));
-  mounts = map (v: v.mountPoint) (lib.filter (v: v.mountPoint != null) volumes) ++ map (s: s.mountPoint) cfg.shares;
+  mounts = map (v: v.mountPoint) (lib.filter (v: v.mountPoint != null) volumes) ++ map (s: s.mountPoint) shares;
 
   isBelow = path: lib.any (m: m.mountPoint != null && ! m.readOnly && lib.hasPrefix "${m.mountPoint}/" path);
   # The top of a share keeps the owner that it has on the host.
@@ -37,7 +40,7 @@ in
         inherit (s) tag source mountPoint readOnly;
         proto = "virtiofs";
       })
-      cfg.shares;
+      shares;
 
     fileSystems = lib.listToAttrs (map
       (v: lib.nameValuePair v.data.mountPoint { options = [ "ro" "noload" ]; })
@@ -59,6 +62,10 @@ in
       {
         assertion = cfg.hypervisor == "firecracker" -> cfg.shares == [ ];
         message = "VM ${hostName}: Firecracker cannot share a folder of its host; use a volume, or another hypervisor.";
+      }
+      {
+        assertion = cfg.hypervisor == "firecracker" -> cfg.store == "disk";
+        message = "VM ${hostName}: Firecracker cannot share the store of its host; set store = \"disk\", or use another hypervisor.";
       }
       {
         assertion = lib.allUnique mounts;

@@ -171,7 +171,11 @@ type VMSelection struct {
 	// The names of the VMs to select; empty: all.
 	Only []string `protobuf:"bytes,1,rep,name=only,proto3" json:"only,omitempty"`
 	// The names of the VMs to leave out.
-	Skip          []string `protobuf:"bytes,2,rep,name=skip,proto3" json:"skip,omitempty"`
+	Skip []string `protobuf:"bytes,2,rep,name=skip,proto3" json:"skip,omitempty"`
+	// An element of nixosConfigurations. If it is set, the result knows only the VMs in its microvm.vms.
+	Host string `protobuf:"bytes,3,opt,name=host,proto3" json:"host,omitempty"`
+	// The attributes of existing VMs, by their names. They decide between hosts that have a VM with the same name.
+	Deployed      map[string]string `protobuf:"bytes,4,rep,name=deployed,proto3" json:"deployed,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -216,6 +220,20 @@ func (x *VMSelection) GetOnly() []string {
 func (x *VMSelection) GetSkip() []string {
 	if x != nil {
 		return x.Skip
+	}
+	return nil
+}
+
+func (x *VMSelection) GetHost() string {
+	if x != nil {
+		return x.Host
+	}
+	return ""
+}
+
+func (x *VMSelection) GetDeployed() map[string]string {
+	if x != nil {
+		return x.Deployed
 	}
 	return nil
 }
@@ -296,7 +314,9 @@ type FlakeSummary struct {
 	// The nixosConfigurations that can't be evaluated, and are not known to be a selected VM.
 	Broken []*BrokenConfiguration `protobuf:"bytes,5,rep,name=broken,proto3" json:"broken,omitempty"`
 	// The settings that Blixard does not apply, such as nixConfig.substituters.
-	Ignored       []string `protobuf:"bytes,6,rep,name=ignored,proto3" json:"ignored,omitempty"`
+	Ignored []string `protobuf:"bytes,6,rep,name=ignored,proto3" json:"ignored,omitempty"`
+	// Only for a flake without VMs: the names of its packages that are runners of microvm.nix.
+	Runners       []string `protobuf:"bytes,7,rep,name=runners,proto3" json:"runners,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -369,6 +389,13 @@ func (x *FlakeSummary) GetBroken() []*BrokenConfiguration {
 func (x *FlakeSummary) GetIgnored() []string {
 	if x != nil {
 		return x.Ignored
+	}
+	return nil
+}
+
+func (x *FlakeSummary) GetRunners() []string {
+	if x != nil {
+		return x.Runners
 	}
 	return nil
 }
@@ -999,21 +1026,27 @@ const file_blixard_v1_flake_proto_rawDesc = "" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12/\n" +
 	"\x05value\x18\x02 \x01(\v2\x19.blixard.v1.ImportedPathsR\x05value:\x028\x01\"?\n" +
 	"\rImportedPaths\x12.\n" +
-	"\x05paths\x18\x01 \x03(\v2\x18.blixard.v1.ImportedPathR\x05paths\"5\n" +
+	"\x05paths\x18\x01 \x03(\v2\x18.blixard.v1.ImportedPathR\x05paths\"\xc9\x01\n" +
 	"\vVMSelection\x12\x12\n" +
 	"\x04only\x18\x01 \x03(\tR\x04only\x12\x12\n" +
-	"\x04skip\x18\x02 \x03(\tR\x04skip\"\x8c\x01\n" +
+	"\x04skip\x18\x02 \x03(\tR\x04skip\x12\x12\n" +
+	"\x04host\x18\x03 \x01(\tR\x04host\x12A\n" +
+	"\bdeployed\x18\x04 \x03(\v2%.blixard.v1.VMSelection.DeployedEntryR\bdeployed\x1a;\n" +
+	"\rDeployedEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x8c\x01\n" +
 	"\x15EvaluateFlakeResponse\x122\n" +
 	"\asummary\x18\x01 \x01(\v2\x18.blixard.v1.FlakeSummaryR\asummary\x12#\n" +
 	"\x02vm\x18\x02 \x01(\v2\x13.blixard.v1.FlakeVMR\x02vm\x12\x1a\n" +
-	"\bprogress\x18\x03 \x01(\tR\bprogress\"\xbf\x01\n" +
+	"\bprogress\x18\x03 \x01(\tR\bprogress\"\xd9\x01\n" +
 	"\fFlakeSummary\x12\x18\n" +
 	"\aproject\x18\x01 \x01(\tR\aproject\x12\x10\n" +
 	"\x03ref\x18\x02 \x01(\tR\x03ref\x12\x16\n" +
 	"\x06system\x18\x03 \x01(\tR\x06system\x12\x18\n" +
 	"\askipped\x18\x04 \x03(\tR\askipped\x127\n" +
 	"\x06broken\x18\x05 \x03(\v2\x1f.blixard.v1.BrokenConfigurationR\x06broken\x12\x18\n" +
-	"\aignored\x18\x06 \x03(\tR\aignored\"a\n" +
+	"\aignored\x18\x06 \x03(\tR\aignored\x12\x18\n" +
+	"\arunners\x18\a \x03(\tR\arunners\"a\n" +
 	"\x13BrokenConfiguration\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05error\x18\x02 \x01(\tR\x05error\x12 \n" +
@@ -1077,7 +1110,7 @@ func file_blixard_v1_flake_proto_rawDescGZIP() []byte {
 	return file_blixard_v1_flake_proto_rawDescData
 }
 
-var file_blixard_v1_flake_proto_msgTypes = make([]protoimpl.MessageInfo, 18)
+var file_blixard_v1_flake_proto_msgTypes = make([]protoimpl.MessageInfo, 19)
 var file_blixard_v1_flake_proto_goTypes = []any{
 	(*EvaluateFlakeRequest)(nil),     // 0: blixard.v1.EvaluateFlakeRequest
 	(*ImportedPaths)(nil),            // 1: blixard.v1.ImportedPaths
@@ -1096,40 +1129,42 @@ var file_blixard_v1_flake_proto_goTypes = []any{
 	nil,                              // 14: blixard.v1.EvaluateFlakeRequest.RequireEntry
 	nil,                              // 15: blixard.v1.EvaluateFlakeRequest.AttributesEntry
 	nil,                              // 16: blixard.v1.EvaluateFlakeRequest.ImportsEntry
-	nil,                              // 17: blixard.v1.FindMissingPathsRequest.RequireEntry
-	(*ImportedPath)(nil),             // 18: blixard.v1.ImportedPath
-	(*VMSpec)(nil),                   // 19: blixard.v1.VMSpec
-	(*Dependency)(nil),               // 20: blixard.v1.Dependency
-	(FailureAction)(0),               // 21: blixard.v1.FailureAction
+	nil,                              // 17: blixard.v1.VMSelection.DeployedEntry
+	nil,                              // 18: blixard.v1.FindMissingPathsRequest.RequireEntry
+	(*ImportedPath)(nil),             // 19: blixard.v1.ImportedPath
+	(*VMSpec)(nil),                   // 20: blixard.v1.VMSpec
+	(*Dependency)(nil),               // 21: blixard.v1.Dependency
+	(FailureAction)(0),               // 22: blixard.v1.FailureAction
 }
 var file_blixard_v1_flake_proto_depIdxs = []int32{
 	14, // 0: blixard.v1.EvaluateFlakeRequest.require:type_name -> blixard.v1.EvaluateFlakeRequest.RequireEntry
 	15, // 1: blixard.v1.EvaluateFlakeRequest.attributes:type_name -> blixard.v1.EvaluateFlakeRequest.AttributesEntry
 	2,  // 2: blixard.v1.EvaluateFlakeRequest.selection:type_name -> blixard.v1.VMSelection
 	16, // 3: blixard.v1.EvaluateFlakeRequest.imports:type_name -> blixard.v1.EvaluateFlakeRequest.ImportsEntry
-	18, // 4: blixard.v1.ImportedPaths.paths:type_name -> blixard.v1.ImportedPath
-	4,  // 5: blixard.v1.EvaluateFlakeResponse.summary:type_name -> blixard.v1.FlakeSummary
-	6,  // 6: blixard.v1.EvaluateFlakeResponse.vm:type_name -> blixard.v1.FlakeVM
-	5,  // 7: blixard.v1.FlakeSummary.broken:type_name -> blixard.v1.BrokenConfiguration
-	19, // 8: blixard.v1.FlakeVM.spec:type_name -> blixard.v1.VMSpec
-	20, // 9: blixard.v1.FlakeVM.depends_on:type_name -> blixard.v1.Dependency
-	21, // 10: blixard.v1.FlakeVM.failure_action:type_name -> blixard.v1.FailureAction
-	17, // 11: blixard.v1.FindMissingPathsRequest.require:type_name -> blixard.v1.FindMissingPathsRequest.RequireEntry
-	10, // 12: blixard.v1.UploadClosureRequest.header:type_name -> blixard.v1.UploadClosureHeader
-	1,  // 13: blixard.v1.EvaluateFlakeRequest.ImportsEntry.value:type_name -> blixard.v1.ImportedPaths
-	0,  // 14: blixard.v1.FlakeService.EvaluateFlake:input_type -> blixard.v1.EvaluateFlakeRequest
-	7,  // 15: blixard.v1.FlakeService.FindMissingPaths:input_type -> blixard.v1.FindMissingPathsRequest
-	9,  // 16: blixard.v1.FlakeService.UploadClosure:input_type -> blixard.v1.UploadClosureRequest
-	12, // 17: blixard.v1.FlakeService.EnsureHostKey:input_type -> blixard.v1.EnsureHostKeyRequest
-	3,  // 18: blixard.v1.FlakeService.EvaluateFlake:output_type -> blixard.v1.EvaluateFlakeResponse
-	8,  // 19: blixard.v1.FlakeService.FindMissingPaths:output_type -> blixard.v1.FindMissingPathsResponse
-	11, // 20: blixard.v1.FlakeService.UploadClosure:output_type -> blixard.v1.UploadClosureResponse
-	13, // 21: blixard.v1.FlakeService.EnsureHostKey:output_type -> blixard.v1.HostKey
-	18, // [18:22] is the sub-list for method output_type
-	14, // [14:18] is the sub-list for method input_type
-	14, // [14:14] is the sub-list for extension type_name
-	14, // [14:14] is the sub-list for extension extendee
-	0,  // [0:14] is the sub-list for field type_name
+	19, // 4: blixard.v1.ImportedPaths.paths:type_name -> blixard.v1.ImportedPath
+	17, // 5: blixard.v1.VMSelection.deployed:type_name -> blixard.v1.VMSelection.DeployedEntry
+	4,  // 6: blixard.v1.EvaluateFlakeResponse.summary:type_name -> blixard.v1.FlakeSummary
+	6,  // 7: blixard.v1.EvaluateFlakeResponse.vm:type_name -> blixard.v1.FlakeVM
+	5,  // 8: blixard.v1.FlakeSummary.broken:type_name -> blixard.v1.BrokenConfiguration
+	20, // 9: blixard.v1.FlakeVM.spec:type_name -> blixard.v1.VMSpec
+	21, // 10: blixard.v1.FlakeVM.depends_on:type_name -> blixard.v1.Dependency
+	22, // 11: blixard.v1.FlakeVM.failure_action:type_name -> blixard.v1.FailureAction
+	18, // 12: blixard.v1.FindMissingPathsRequest.require:type_name -> blixard.v1.FindMissingPathsRequest.RequireEntry
+	10, // 13: blixard.v1.UploadClosureRequest.header:type_name -> blixard.v1.UploadClosureHeader
+	1,  // 14: blixard.v1.EvaluateFlakeRequest.ImportsEntry.value:type_name -> blixard.v1.ImportedPaths
+	0,  // 15: blixard.v1.FlakeService.EvaluateFlake:input_type -> blixard.v1.EvaluateFlakeRequest
+	7,  // 16: blixard.v1.FlakeService.FindMissingPaths:input_type -> blixard.v1.FindMissingPathsRequest
+	9,  // 17: blixard.v1.FlakeService.UploadClosure:input_type -> blixard.v1.UploadClosureRequest
+	12, // 18: blixard.v1.FlakeService.EnsureHostKey:input_type -> blixard.v1.EnsureHostKeyRequest
+	3,  // 19: blixard.v1.FlakeService.EvaluateFlake:output_type -> blixard.v1.EvaluateFlakeResponse
+	8,  // 20: blixard.v1.FlakeService.FindMissingPaths:output_type -> blixard.v1.FindMissingPathsResponse
+	11, // 21: blixard.v1.FlakeService.UploadClosure:output_type -> blixard.v1.UploadClosureResponse
+	13, // 22: blixard.v1.FlakeService.EnsureHostKey:output_type -> blixard.v1.HostKey
+	19, // [19:23] is the sub-list for method output_type
+	15, // [15:19] is the sub-list for method input_type
+	15, // [15:15] is the sub-list for extension type_name
+	15, // [15:15] is the sub-list for extension extendee
+	0,  // [0:15] is the sub-list for field type_name
 }
 
 func init() { file_blixard_v1_flake_proto_init() }
@@ -1150,7 +1185,7 @@ func file_blixard_v1_flake_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_v1_flake_proto_rawDesc), len(file_blixard_v1_flake_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   18,
+			NumMessages:   19,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -3048,7 +3048,11 @@ type MicrovmConfig struct {
 	// The files of microvm.credentialFiles with an absolute path outside of the Nix store. The host must allow them.
 	HostCredentials []string `protobuf:"bytes,16,rep,name=host_credentials,json=hostCredentials,proto3" json:"host_credentials,omitempty"`
 	// The vsock address of a guest of QEMU, or 0. One VM of a host has an address.
-	VsockCid      uint32 `protobuf:"varint,17,opt,name=vsock_cid,json=vsockCid,proto3" json:"vsock_cid,omitempty"`
+	VsockCid uint32 `protobuf:"varint,17,opt,name=vsock_cid,json=vsockCid,proto3" json:"vsock_cid,omitempty"`
+	// The guest mounts the Nix store of its host, instead of a disk with its own.
+	SharesStore bool `protobuf:"varint,18,opt,name=shares_store,json=sharesStore,proto3" json:"shares_store,omitempty"`
+	// Unset if a running guest can't activate this system.
+	Activation    *MicrovmActivation `protobuf:"bytes,19,opt,name=activation,proto3" json:"activation,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3195,6 +3199,112 @@ func (x *MicrovmConfig) GetVsockCid() uint32 {
 	return 0
 }
 
+func (x *MicrovmConfig) GetSharesStore() bool {
+	if x != nil {
+		return x.SharesStore
+	}
+	return false
+}
+
+func (x *MicrovmConfig) GetActivation() *MicrovmActivation {
+	if x != nil {
+		return x.Activation
+	}
+	return nil
+}
+
+// MicrovmActivation describes a switch to a system: its activation in a running guest. All fields except program are
+// digests of parts that only a boot can change, so they must equal those of the running system.
+type MicrovmActivation struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The store path of the script that activates the system in the guest.
+	Program string `protobuf:"bytes,1,opt,name=program,proto3" json:"program,omitempty"`
+	// The kernel.
+	Kernel string `protobuf:"bytes,2,opt,name=kernel,proto3" json:"kernel,omitempty"`
+	// The initrd.
+	Initrd string `protobuf:"bytes,3,opt,name=initrd,proto3" json:"initrd,omitempty"`
+	// The kernel's parameters, without init= and regInfo=.
+	KernelParameters string `protobuf:"bytes,4,opt,name=kernel_parameters,json=kernelParameters,proto3" json:"kernel_parameters,omitempty"`
+	// The rest of the runner: the hypervisor, its devices, and the scripts for the host.
+	Machine string `protobuf:"bytes,5,opt,name=machine,proto3" json:"machine,omitempty"`
+	// The option system.switch.inhibitors of NixOS.
+	Inhibitors    string `protobuf:"bytes,6,opt,name=inhibitors,proto3" json:"inhibitors,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MicrovmActivation) Reset() {
+	*x = MicrovmActivation{}
+	mi := &file_blixard_v1_spec_proto_msgTypes[21]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MicrovmActivation) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MicrovmActivation) ProtoMessage() {}
+
+func (x *MicrovmActivation) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_spec_proto_msgTypes[21]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MicrovmActivation.ProtoReflect.Descriptor instead.
+func (*MicrovmActivation) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{21}
+}
+
+func (x *MicrovmActivation) GetProgram() string {
+	if x != nil {
+		return x.Program
+	}
+	return ""
+}
+
+func (x *MicrovmActivation) GetKernel() string {
+	if x != nil {
+		return x.Kernel
+	}
+	return ""
+}
+
+func (x *MicrovmActivation) GetInitrd() string {
+	if x != nil {
+		return x.Initrd
+	}
+	return ""
+}
+
+func (x *MicrovmActivation) GetKernelParameters() string {
+	if x != nil {
+		return x.KernelParameters
+	}
+	return ""
+}
+
+func (x *MicrovmActivation) GetMachine() string {
+	if x != nil {
+		return x.Machine
+	}
+	return ""
+}
+
+func (x *MicrovmActivation) GetInhibitors() string {
+	if x != nil {
+		return x.Inhibitors
+	}
+	return ""
+}
+
 // MicrovmVolume is an element of microvm.volumes.
 type MicrovmVolume struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -3210,7 +3320,7 @@ type MicrovmVolume struct {
 
 func (x *MicrovmVolume) Reset() {
 	*x = MicrovmVolume{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[21]
+	mi := &file_blixard_v1_spec_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3222,7 +3332,7 @@ func (x *MicrovmVolume) String() string {
 func (*MicrovmVolume) ProtoMessage() {}
 
 func (x *MicrovmVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[21]
+	mi := &file_blixard_v1_spec_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3235,7 +3345,7 @@ func (x *MicrovmVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MicrovmVolume.ProtoReflect.Descriptor instead.
 func (*MicrovmVolume) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{21}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *MicrovmVolume) GetImage() string {
@@ -3277,7 +3387,7 @@ type MicrovmMount struct {
 
 func (x *MicrovmMount) Reset() {
 	*x = MicrovmMount{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[22]
+	mi := &file_blixard_v1_spec_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3289,7 +3399,7 @@ func (x *MicrovmMount) String() string {
 func (*MicrovmMount) ProtoMessage() {}
 
 func (x *MicrovmMount) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[22]
+	mi := &file_blixard_v1_spec_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3302,7 +3412,7 @@ func (x *MicrovmMount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MicrovmMount.ProtoReflect.Descriptor instead.
 func (*MicrovmMount) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{22}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *MicrovmMount) GetSource() string {
@@ -3368,7 +3478,7 @@ type Interface struct {
 
 func (x *Interface) Reset() {
 	*x = Interface{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[23]
+	mi := &file_blixard_v1_spec_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3380,7 +3490,7 @@ func (x *Interface) String() string {
 func (*Interface) ProtoMessage() {}
 
 func (x *Interface) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[23]
+	mi := &file_blixard_v1_spec_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3393,7 +3503,7 @@ func (x *Interface) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Interface.ProtoReflect.Descriptor instead.
 func (*Interface) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{23}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Interface) GetKind() isInterface_Kind {
@@ -3507,7 +3617,7 @@ type UserInterface struct {
 
 func (x *UserInterface) Reset() {
 	*x = UserInterface{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[24]
+	mi := &file_blixard_v1_spec_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3519,7 +3629,7 @@ func (x *UserInterface) String() string {
 func (*UserInterface) ProtoMessage() {}
 
 func (x *UserInterface) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[24]
+	mi := &file_blixard_v1_spec_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3532,7 +3642,7 @@ func (x *UserInterface) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserInterface.ProtoReflect.Descriptor instead.
 func (*UserInterface) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{24}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{25}
 }
 
 // TapInterface is an interface of the host.
@@ -3548,7 +3658,7 @@ type TapInterface struct {
 
 func (x *TapInterface) Reset() {
 	*x = TapInterface{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[25]
+	mi := &file_blixard_v1_spec_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3560,7 +3670,7 @@ func (x *TapInterface) String() string {
 func (*TapInterface) ProtoMessage() {}
 
 func (x *TapInterface) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[25]
+	mi := &file_blixard_v1_spec_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3573,7 +3683,7 @@ func (x *TapInterface) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TapInterface.ProtoReflect.Descriptor instead.
 func (*TapInterface) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{25}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *TapInterface) GetName() string {
@@ -3603,7 +3713,7 @@ type Bandwidth struct {
 
 func (x *Bandwidth) Reset() {
 	*x = Bandwidth{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[26]
+	mi := &file_blixard_v1_spec_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3615,7 +3725,7 @@ func (x *Bandwidth) String() string {
 func (*Bandwidth) ProtoMessage() {}
 
 func (x *Bandwidth) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[26]
+	mi := &file_blixard_v1_spec_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3628,7 +3738,7 @@ func (x *Bandwidth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Bandwidth.ProtoReflect.Descriptor instead.
 func (*Bandwidth) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{26}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Bandwidth) GetBytesPerSecond() uint64 {
@@ -3667,7 +3777,7 @@ type PortForward struct {
 
 func (x *PortForward) Reset() {
 	*x = PortForward{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[27]
+	mi := &file_blixard_v1_spec_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3679,7 +3789,7 @@ func (x *PortForward) String() string {
 func (*PortForward) ProtoMessage() {}
 
 func (x *PortForward) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[27]
+	mi := &file_blixard_v1_spec_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3692,7 +3802,7 @@ func (x *PortForward) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PortForward.ProtoReflect.Descriptor instead.
 func (*PortForward) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{27}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *PortForward) GetAddress() string {
@@ -3763,7 +3873,7 @@ type VolumeMount struct {
 
 func (x *VolumeMount) Reset() {
 	*x = VolumeMount{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[28]
+	mi := &file_blixard_v1_spec_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3775,7 +3885,7 @@ func (x *VolumeMount) String() string {
 func (*VolumeMount) ProtoMessage() {}
 
 func (x *VolumeMount) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[28]
+	mi := &file_blixard_v1_spec_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3788,7 +3898,7 @@ func (x *VolumeMount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeMount.ProtoReflect.Descriptor instead.
 func (*VolumeMount) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{28}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *VolumeMount) GetVolume() string {
@@ -3867,7 +3977,7 @@ type Share struct {
 
 func (x *Share) Reset() {
 	*x = Share{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[29]
+	mi := &file_blixard_v1_spec_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3879,7 +3989,7 @@ func (x *Share) String() string {
 func (*Share) ProtoMessage() {}
 
 func (x *Share) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[29]
+	mi := &file_blixard_v1_spec_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3892,7 +4002,7 @@ func (x *Share) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Share.ProtoReflect.Descriptor instead.
 func (*Share) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{29}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Share) GetTag() string {
@@ -3943,7 +4053,7 @@ type DeviceRequest struct {
 
 func (x *DeviceRequest) Reset() {
 	*x = DeviceRequest{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[30]
+	mi := &file_blixard_v1_spec_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3955,7 +4065,7 @@ func (x *DeviceRequest) String() string {
 func (*DeviceRequest) ProtoMessage() {}
 
 func (x *DeviceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[30]
+	mi := &file_blixard_v1_spec_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3968,7 +4078,7 @@ func (x *DeviceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeviceRequest.ProtoReflect.Descriptor instead.
 func (*DeviceRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{30}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *DeviceRequest) GetKind() string {
@@ -4015,7 +4125,7 @@ type Health struct {
 
 func (x *Health) Reset() {
 	*x = Health{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[31]
+	mi := &file_blixard_v1_spec_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4027,7 +4137,7 @@ func (x *Health) String() string {
 func (*Health) ProtoMessage() {}
 
 func (x *Health) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[31]
+	mi := &file_blixard_v1_spec_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4040,7 +4150,7 @@ func (x *Health) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Health.ProtoReflect.Descriptor instead.
 func (*Health) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{31}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Health) GetProbe() isHealth_Probe {
@@ -4181,7 +4291,7 @@ type ProcessProbe struct {
 
 func (x *ProcessProbe) Reset() {
 	*x = ProcessProbe{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[32]
+	mi := &file_blixard_v1_spec_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4193,7 +4303,7 @@ func (x *ProcessProbe) String() string {
 func (*ProcessProbe) ProtoMessage() {}
 
 func (x *ProcessProbe) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[32]
+	mi := &file_blixard_v1_spec_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4206,7 +4316,7 @@ func (x *ProcessProbe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProcessProbe.ProtoReflect.Descriptor instead.
 func (*ProcessProbe) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{32}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{33}
 }
 
 // AgentProbe succeeds when the agent in the guest answers. Not with process.
@@ -4218,7 +4328,7 @@ type AgentProbe struct {
 
 func (x *AgentProbe) Reset() {
 	*x = AgentProbe{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[33]
+	mi := &file_blixard_v1_spec_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4230,7 +4340,7 @@ func (x *AgentProbe) String() string {
 func (*AgentProbe) ProtoMessage() {}
 
 func (x *AgentProbe) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[33]
+	mi := &file_blixard_v1_spec_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4243,7 +4353,7 @@ func (x *AgentProbe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AgentProbe.ProtoReflect.Descriptor instead.
 func (*AgentProbe) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{33}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{34}
 }
 
 // CommandProbe succeeds when a command in the guest exits with 0. Not with process. As in Docker:
@@ -4260,7 +4370,7 @@ type CommandProbe struct {
 
 func (x *CommandProbe) Reset() {
 	*x = CommandProbe{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[34]
+	mi := &file_blixard_v1_spec_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4272,7 +4382,7 @@ func (x *CommandProbe) String() string {
 func (*CommandProbe) ProtoMessage() {}
 
 func (x *CommandProbe) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[34]
+	mi := &file_blixard_v1_spec_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4285,7 +4395,7 @@ func (x *CommandProbe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommandProbe.ProtoReflect.Descriptor instead.
 func (*CommandProbe) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{34}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *CommandProbe) GetArgv() []string {
@@ -4308,7 +4418,7 @@ type TCPProbe struct {
 
 func (x *TCPProbe) Reset() {
 	*x = TCPProbe{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[35]
+	mi := &file_blixard_v1_spec_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4320,7 +4430,7 @@ func (x *TCPProbe) String() string {
 func (*TCPProbe) ProtoMessage() {}
 
 func (x *TCPProbe) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[35]
+	mi := &file_blixard_v1_spec_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4333,7 +4443,7 @@ func (x *TCPProbe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TCPProbe.ProtoReflect.Descriptor instead.
 func (*TCPProbe) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{35}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *TCPProbe) GetHost() string {
@@ -4367,7 +4477,7 @@ type HTTPProbe struct {
 
 func (x *HTTPProbe) Reset() {
 	*x = HTTPProbe{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[36]
+	mi := &file_blixard_v1_spec_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4379,7 +4489,7 @@ func (x *HTTPProbe) String() string {
 func (*HTTPProbe) ProtoMessage() {}
 
 func (x *HTTPProbe) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[36]
+	mi := &file_blixard_v1_spec_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4392,7 +4502,7 @@ func (x *HTTPProbe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HTTPProbe.ProtoReflect.Descriptor instead.
 func (*HTTPProbe) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{36}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *HTTPProbe) GetHost() string {
@@ -4685,7 +4795,7 @@ const file_blixard_v1_spec_proto_rawDesc = "" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x14\n" +
 	"\x05image\x18\x02 \x01(\tR\x05image\x12\x1d\n" +
 	"\n" +
-	"size_bytes\x18\x03 \x01(\x04R\tsizeBytes\"\x80\x05\n" +
+	"size_bytes\x18\x03 \x01(\x04R\tsizeBytes\"\xe2\x05\n" +
 	"\rMicrovmConfig\x126\n" +
 	"\n" +
 	"hypervisor\x18\x01 \x01(\x0e2\x16.blixard.v1.HypervisorR\n" +
@@ -4708,7 +4818,20 @@ const file_blixard_v1_spec_proto_rawDesc = "" +
 	"\rother_storage\x18\x0e \x03(\tR\fotherStorage\x120\n" +
 	"\x06mounts\x18\x0f \x03(\v2\x18.blixard.v1.MicrovmMountR\x06mounts\x12)\n" +
 	"\x10host_credentials\x18\x10 \x03(\tR\x0fhostCredentials\x12\x1b\n" +
-	"\tvsock_cid\x18\x11 \x01(\rR\bvsockCid\"v\n" +
+	"\tvsock_cid\x18\x11 \x01(\rR\bvsockCid\x12!\n" +
+	"\fshares_store\x18\x12 \x01(\bR\vsharesStore\x12=\n" +
+	"\n" +
+	"activation\x18\x13 \x01(\v2\x1d.blixard.v1.MicrovmActivationR\n" +
+	"activation\"\xc4\x01\n" +
+	"\x11MicrovmActivation\x12\x18\n" +
+	"\aprogram\x18\x01 \x01(\tR\aprogram\x12\x16\n" +
+	"\x06kernel\x18\x02 \x01(\tR\x06kernel\x12\x16\n" +
+	"\x06initrd\x18\x03 \x01(\tR\x06initrd\x12+\n" +
+	"\x11kernel_parameters\x18\x04 \x01(\tR\x10kernelParameters\x12\x18\n" +
+	"\amachine\x18\x05 \x01(\tR\amachine\x12\x1e\n" +
+	"\n" +
+	"inhibitors\x18\x06 \x01(\tR\n" +
+	"inhibitors\"v\n" +
 	"\rMicrovmVolume\x12\x14\n" +
 	"\x05image\x18\x01 \x01(\tR\x05image\x12\x1d\n" +
 	"\n" +
@@ -4864,7 +4987,7 @@ func file_blixard_v1_spec_proto_rawDescGZIP() []byte {
 }
 
 var file_blixard_v1_spec_proto_enumTypes = make([]protoimpl.EnumInfo, 11)
-var file_blixard_v1_spec_proto_msgTypes = make([]protoimpl.MessageInfo, 43)
+var file_blixard_v1_spec_proto_msgTypes = make([]protoimpl.MessageInfo, 44)
 var file_blixard_v1_spec_proto_goTypes = []any{
 	(DependencyCondition)(0),    // 0: blixard.v1.DependencyCondition
 	(Hypervisor)(0),             // 1: blixard.v1.Hypervisor
@@ -4898,29 +5021,30 @@ var file_blixard_v1_spec_proto_goTypes = []any{
 	(*Flake)(nil),               // 29: blixard.v1.Flake
 	(*ImportedPath)(nil),        // 30: blixard.v1.ImportedPath
 	(*MicrovmConfig)(nil),       // 31: blixard.v1.MicrovmConfig
-	(*MicrovmVolume)(nil),       // 32: blixard.v1.MicrovmVolume
-	(*MicrovmMount)(nil),        // 33: blixard.v1.MicrovmMount
-	(*Interface)(nil),           // 34: blixard.v1.Interface
-	(*UserInterface)(nil),       // 35: blixard.v1.UserInterface
-	(*TapInterface)(nil),        // 36: blixard.v1.TapInterface
-	(*Bandwidth)(nil),           // 37: blixard.v1.Bandwidth
-	(*PortForward)(nil),         // 38: blixard.v1.PortForward
-	(*VolumeMount)(nil),         // 39: blixard.v1.VolumeMount
-	(*Share)(nil),               // 40: blixard.v1.Share
-	(*DeviceRequest)(nil),       // 41: blixard.v1.DeviceRequest
-	(*Health)(nil),              // 42: blixard.v1.Health
-	(*ProcessProbe)(nil),        // 43: blixard.v1.ProcessProbe
-	(*AgentProbe)(nil),          // 44: blixard.v1.AgentProbe
-	(*CommandProbe)(nil),        // 45: blixard.v1.CommandProbe
-	(*TCPProbe)(nil),            // 46: blixard.v1.TCPProbe
-	(*HTTPProbe)(nil),           // 47: blixard.v1.HTTPProbe
-	nil,                         // 48: blixard.v1.VMSpec.RequireEntry
-	nil,                         // 49: blixard.v1.Container.LabelsEntry
-	nil,                         // 50: blixard.v1.Container.AnnotationsEntry
-	nil,                         // 51: blixard.v1.ContainerImage.EnvEntry
-	nil,                         // 52: blixard.v1.Program.EnvEntry
-	nil,                         // 53: blixard.v1.Process.EnvEntry
-	(*durationpb.Duration)(nil), // 54: google.protobuf.Duration
+	(*MicrovmActivation)(nil),   // 32: blixard.v1.MicrovmActivation
+	(*MicrovmVolume)(nil),       // 33: blixard.v1.MicrovmVolume
+	(*MicrovmMount)(nil),        // 34: blixard.v1.MicrovmMount
+	(*Interface)(nil),           // 35: blixard.v1.Interface
+	(*UserInterface)(nil),       // 36: blixard.v1.UserInterface
+	(*TapInterface)(nil),        // 37: blixard.v1.TapInterface
+	(*Bandwidth)(nil),           // 38: blixard.v1.Bandwidth
+	(*PortForward)(nil),         // 39: blixard.v1.PortForward
+	(*VolumeMount)(nil),         // 40: blixard.v1.VolumeMount
+	(*Share)(nil),               // 41: blixard.v1.Share
+	(*DeviceRequest)(nil),       // 42: blixard.v1.DeviceRequest
+	(*Health)(nil),              // 43: blixard.v1.Health
+	(*ProcessProbe)(nil),        // 44: blixard.v1.ProcessProbe
+	(*AgentProbe)(nil),          // 45: blixard.v1.AgentProbe
+	(*CommandProbe)(nil),        // 46: blixard.v1.CommandProbe
+	(*TCPProbe)(nil),            // 47: blixard.v1.TCPProbe
+	(*HTTPProbe)(nil),           // 48: blixard.v1.HTTPProbe
+	nil,                         // 49: blixard.v1.VMSpec.RequireEntry
+	nil,                         // 50: blixard.v1.Container.LabelsEntry
+	nil,                         // 51: blixard.v1.Container.AnnotationsEntry
+	nil,                         // 52: blixard.v1.ContainerImage.EnvEntry
+	nil,                         // 53: blixard.v1.Program.EnvEntry
+	nil,                         // 54: blixard.v1.Process.EnvEntry
+	(*durationpb.Duration)(nil), // 55: google.protobuf.Duration
 }
 var file_blixard_v1_spec_proto_depIdxs = []int32{
 	1,  // 0: blixard.v1.VMSpec.hypervisor:type_name -> blixard.v1.Hypervisor
@@ -4930,42 +5054,42 @@ var file_blixard_v1_spec_proto_depIdxs = []int32{
 	24, // 4: blixard.v1.VMSpec.process:type_name -> blixard.v1.Process
 	25, // 5: blixard.v1.VMSpec.nixos:type_name -> blixard.v1.Nixos
 	29, // 6: blixard.v1.VMSpec.flake:type_name -> blixard.v1.Flake
-	34, // 7: blixard.v1.VMSpec.interfaces:type_name -> blixard.v1.Interface
-	39, // 8: blixard.v1.VMSpec.volumes:type_name -> blixard.v1.VolumeMount
-	40, // 9: blixard.v1.VMSpec.shares:type_name -> blixard.v1.Share
-	41, // 10: blixard.v1.VMSpec.devices:type_name -> blixard.v1.DeviceRequest
+	35, // 7: blixard.v1.VMSpec.interfaces:type_name -> blixard.v1.Interface
+	40, // 8: blixard.v1.VMSpec.volumes:type_name -> blixard.v1.VolumeMount
+	41, // 9: blixard.v1.VMSpec.shares:type_name -> blixard.v1.Share
+	42, // 10: blixard.v1.VMSpec.devices:type_name -> blixard.v1.DeviceRequest
 	2,  // 11: blixard.v1.VMSpec.machine:type_name -> blixard.v1.Machine
 	3,  // 12: blixard.v1.VMSpec.template:type_name -> blixard.v1.TemplateUse
 	4,  // 13: blixard.v1.VMSpec.restart_policy:type_name -> blixard.v1.RestartPolicy
 	5,  // 14: blixard.v1.VMSpec.on_host_loss:type_name -> blixard.v1.OnHostLoss
 	7,  // 15: blixard.v1.VMSpec.on_update:type_name -> blixard.v1.OnUpdate
-	42, // 16: blixard.v1.VMSpec.health:type_name -> blixard.v1.Health
-	48, // 17: blixard.v1.VMSpec.require:type_name -> blixard.v1.VMSpec.RequireEntry
-	54, // 18: blixard.v1.VMSpec.lease:type_name -> google.protobuf.Duration
+	43, // 16: blixard.v1.VMSpec.health:type_name -> blixard.v1.Health
+	49, // 17: blixard.v1.VMSpec.require:type_name -> blixard.v1.VMSpec.RequireEntry
+	55, // 18: blixard.v1.VMSpec.lease:type_name -> google.protobuf.Duration
 	6,  // 19: blixard.v1.VMSpec.on_lease_end:type_name -> blixard.v1.OnLeaseEnd
-	54, // 20: blixard.v1.VMSpec.stop_grace:type_name -> google.protobuf.Duration
+	55, // 20: blixard.v1.VMSpec.stop_grace:type_name -> google.protobuf.Duration
 	15, // 21: blixard.v1.VMSpec.secrets:type_name -> blixard.v1.SecretMount
 	14, // 22: blixard.v1.VMSpec.start_after:type_name -> blixard.v1.Dependency
 	13, // 23: blixard.v1.Pod.containers:type_name -> blixard.v1.Container
 	17, // 24: blixard.v1.Container.image:type_name -> blixard.v1.ContainerImage
 	19, // 25: blixard.v1.Container.program:type_name -> blixard.v1.Program
 	22, // 26: blixard.v1.Container.disks:type_name -> blixard.v1.Disk
-	34, // 27: blixard.v1.Container.interfaces:type_name -> blixard.v1.Interface
-	39, // 28: blixard.v1.Container.volumes:type_name -> blixard.v1.VolumeMount
-	40, // 29: blixard.v1.Container.shares:type_name -> blixard.v1.Share
+	35, // 27: blixard.v1.Container.interfaces:type_name -> blixard.v1.Interface
+	40, // 28: blixard.v1.Container.volumes:type_name -> blixard.v1.VolumeMount
+	41, // 29: blixard.v1.Container.shares:type_name -> blixard.v1.Share
 	15, // 30: blixard.v1.Container.secrets:type_name -> blixard.v1.SecretMount
 	4,  // 31: blixard.v1.Container.restart_policy:type_name -> blixard.v1.RestartPolicy
-	54, // 32: blixard.v1.Container.stop_grace:type_name -> google.protobuf.Duration
-	42, // 33: blixard.v1.Container.health:type_name -> blixard.v1.Health
+	55, // 32: blixard.v1.Container.stop_grace:type_name -> google.protobuf.Duration
+	43, // 33: blixard.v1.Container.health:type_name -> blixard.v1.Health
 	14, // 34: blixard.v1.Container.start_after:type_name -> blixard.v1.Dependency
-	49, // 35: blixard.v1.Container.labels:type_name -> blixard.v1.Container.LabelsEntry
-	50, // 36: blixard.v1.Container.annotations:type_name -> blixard.v1.Container.AnnotationsEntry
+	50, // 35: blixard.v1.Container.labels:type_name -> blixard.v1.Container.LabelsEntry
+	51, // 36: blixard.v1.Container.annotations:type_name -> blixard.v1.Container.AnnotationsEntry
 	0,  // 37: blixard.v1.Dependency.condition:type_name -> blixard.v1.DependencyCondition
-	51, // 38: blixard.v1.ContainerImage.env:type_name -> blixard.v1.ContainerImage.EnvEntry
+	52, // 38: blixard.v1.ContainerImage.env:type_name -> blixard.v1.ContainerImage.EnvEntry
 	20, // 39: blixard.v1.ContainerImage.guest:type_name -> blixard.v1.GuestOptions
 	18, // 40: blixard.v1.ContainerImage.files:type_name -> blixard.v1.MountedFiles
 	16, // 41: blixard.v1.MountedFiles.source:type_name -> blixard.v1.ImageRef
-	52, // 42: blixard.v1.Program.env:type_name -> blixard.v1.Program.EnvEntry
+	53, // 42: blixard.v1.Program.env:type_name -> blixard.v1.Program.EnvEntry
 	20, // 43: blixard.v1.Program.guest:type_name -> blixard.v1.GuestOptions
 	16, // 44: blixard.v1.BootImage.kernel:type_name -> blixard.v1.ImageRef
 	16, // 45: blixard.v1.BootImage.initrd:type_name -> blixard.v1.ImageRef
@@ -4974,7 +5098,7 @@ var file_blixard_v1_spec_proto_depIdxs = []int32{
 	13, // 48: blixard.v1.BootImage.containers:type_name -> blixard.v1.Container
 	16, // 49: blixard.v1.Disk.source:type_name -> blixard.v1.ImageRef
 	23, // 50: blixard.v1.Disk.limit:type_name -> blixard.v1.DiskLimit
-	53, // 51: blixard.v1.Process.env:type_name -> blixard.v1.Process.EnvEntry
+	54, // 51: blixard.v1.Process.env:type_name -> blixard.v1.Process.EnvEntry
 	26, // 52: blixard.v1.Nixos.disks:type_name -> blixard.v1.NixosDisk
 	27, // 53: blixard.v1.Nixos.modules:type_name -> blixard.v1.NixosModule
 	28, // 54: blixard.v1.Nixos.kernel:type_name -> blixard.v1.Kernel
@@ -4982,33 +5106,34 @@ var file_blixard_v1_spec_proto_depIdxs = []int32{
 	31, // 56: blixard.v1.Flake.config:type_name -> blixard.v1.MicrovmConfig
 	30, // 57: blixard.v1.Flake.imports:type_name -> blixard.v1.ImportedPath
 	1,  // 58: blixard.v1.MicrovmConfig.hypervisor:type_name -> blixard.v1.Hypervisor
-	38, // 59: blixard.v1.MicrovmConfig.ports:type_name -> blixard.v1.PortForward
-	32, // 60: blixard.v1.MicrovmConfig.volumes:type_name -> blixard.v1.MicrovmVolume
-	33, // 61: blixard.v1.MicrovmConfig.mounts:type_name -> blixard.v1.MicrovmMount
-	33, // 62: blixard.v1.MicrovmVolume.origin:type_name -> blixard.v1.MicrovmMount
-	8,  // 63: blixard.v1.MicrovmMount.kind:type_name -> blixard.v1.MountKind
-	9,  // 64: blixard.v1.MicrovmMount.obstacle:type_name -> blixard.v1.ImportObstacle
-	35, // 65: blixard.v1.Interface.user:type_name -> blixard.v1.UserInterface
-	36, // 66: blixard.v1.Interface.tap:type_name -> blixard.v1.TapInterface
-	38, // 67: blixard.v1.Interface.ports:type_name -> blixard.v1.PortForward
-	37, // 68: blixard.v1.Interface.receive:type_name -> blixard.v1.Bandwidth
-	37, // 69: blixard.v1.Interface.send:type_name -> blixard.v1.Bandwidth
-	10, // 70: blixard.v1.PortForward.protocol:type_name -> blixard.v1.Protocol
-	23, // 71: blixard.v1.VolumeMount.limit:type_name -> blixard.v1.DiskLimit
-	43, // 72: blixard.v1.Health.process:type_name -> blixard.v1.ProcessProbe
-	44, // 73: blixard.v1.Health.agent:type_name -> blixard.v1.AgentProbe
-	46, // 74: blixard.v1.Health.tcp:type_name -> blixard.v1.TCPProbe
-	47, // 75: blixard.v1.Health.http:type_name -> blixard.v1.HTTPProbe
-	45, // 76: blixard.v1.Health.command:type_name -> blixard.v1.CommandProbe
-	54, // 77: blixard.v1.Health.start_period:type_name -> google.protobuf.Duration
-	54, // 78: blixard.v1.Health.interval:type_name -> google.protobuf.Duration
-	54, // 79: blixard.v1.Health.timeout:type_name -> google.protobuf.Duration
-	54, // 80: blixard.v1.Health.start_interval:type_name -> google.protobuf.Duration
-	81, // [81:81] is the sub-list for method output_type
-	81, // [81:81] is the sub-list for method input_type
-	81, // [81:81] is the sub-list for extension type_name
-	81, // [81:81] is the sub-list for extension extendee
-	0,  // [0:81] is the sub-list for field type_name
+	39, // 59: blixard.v1.MicrovmConfig.ports:type_name -> blixard.v1.PortForward
+	33, // 60: blixard.v1.MicrovmConfig.volumes:type_name -> blixard.v1.MicrovmVolume
+	34, // 61: blixard.v1.MicrovmConfig.mounts:type_name -> blixard.v1.MicrovmMount
+	32, // 62: blixard.v1.MicrovmConfig.activation:type_name -> blixard.v1.MicrovmActivation
+	34, // 63: blixard.v1.MicrovmVolume.origin:type_name -> blixard.v1.MicrovmMount
+	8,  // 64: blixard.v1.MicrovmMount.kind:type_name -> blixard.v1.MountKind
+	9,  // 65: blixard.v1.MicrovmMount.obstacle:type_name -> blixard.v1.ImportObstacle
+	36, // 66: blixard.v1.Interface.user:type_name -> blixard.v1.UserInterface
+	37, // 67: blixard.v1.Interface.tap:type_name -> blixard.v1.TapInterface
+	39, // 68: blixard.v1.Interface.ports:type_name -> blixard.v1.PortForward
+	38, // 69: blixard.v1.Interface.receive:type_name -> blixard.v1.Bandwidth
+	38, // 70: blixard.v1.Interface.send:type_name -> blixard.v1.Bandwidth
+	10, // 71: blixard.v1.PortForward.protocol:type_name -> blixard.v1.Protocol
+	23, // 72: blixard.v1.VolumeMount.limit:type_name -> blixard.v1.DiskLimit
+	44, // 73: blixard.v1.Health.process:type_name -> blixard.v1.ProcessProbe
+	45, // 74: blixard.v1.Health.agent:type_name -> blixard.v1.AgentProbe
+	47, // 75: blixard.v1.Health.tcp:type_name -> blixard.v1.TCPProbe
+	48, // 76: blixard.v1.Health.http:type_name -> blixard.v1.HTTPProbe
+	46, // 77: blixard.v1.Health.command:type_name -> blixard.v1.CommandProbe
+	55, // 78: blixard.v1.Health.start_period:type_name -> google.protobuf.Duration
+	55, // 79: blixard.v1.Health.interval:type_name -> google.protobuf.Duration
+	55, // 80: blixard.v1.Health.timeout:type_name -> google.protobuf.Duration
+	55, // 81: blixard.v1.Health.start_interval:type_name -> google.protobuf.Duration
+	82, // [82:82] is the sub-list for method output_type
+	82, // [82:82] is the sub-list for method input_type
+	82, // [82:82] is the sub-list for extension type_name
+	82, // [82:82] is the sub-list for extension extendee
+	0,  // [0:82] is the sub-list for field type_name
 }
 
 func init() { file_blixard_v1_spec_proto_init() }
@@ -5033,12 +5158,12 @@ func file_blixard_v1_spec_proto_init() {
 		(*NixosModule_File)(nil),
 		(*NixosModule_FlakePart)(nil),
 	}
-	file_blixard_v1_spec_proto_msgTypes[23].OneofWrappers = []any{
+	file_blixard_v1_spec_proto_msgTypes[24].OneofWrappers = []any{
 		(*Interface_User)(nil),
 		(*Interface_Network)(nil),
 		(*Interface_Tap)(nil),
 	}
-	file_blixard_v1_spec_proto_msgTypes[31].OneofWrappers = []any{
+	file_blixard_v1_spec_proto_msgTypes[32].OneofWrappers = []any{
 		(*Health_Process)(nil),
 		(*Health_Agent)(nil),
 		(*Health_Tcp)(nil),
@@ -5051,7 +5176,7 @@ func file_blixard_v1_spec_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_v1_spec_proto_rawDesc), len(file_blixard_v1_spec_proto_rawDesc)),
 			NumEnums:      11,
-			NumMessages:   43,
+			NumMessages:   44,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -2705,6 +2705,10 @@ type UpdateVMRequest struct {
 	ValidateOnly bool `protobuf:"varint,9,opt,name=validate_only,json=validateOnly,proto3" json:"validate_only,omitempty"`
 	// Restart the VM when the new spec is ready.
 	Restart bool `protobuf:"varint,10,opt,name=restart,proto3" json:"restart,omitempty"`
+	// With restart: a booted NixOS guest activates the newest spec instead, without a reboot. The request needs no spec.
+	// Wait for VM_CONDITION_PREBUILT first, so that the VM survives its host during the switch.
+	// FAILED_PRECONDITION: the spec differs from the running one in a part that only a boot can change.
+	Switch bool `protobuf:"varint,11,opt,name=switch,proto3" json:"switch,omitempty"`
 	// Look up the name of the container image again, even if it has not changed. The VM then follows a moved tag.
 	ResolveImage bool `protobuf:"varint,71,opt,name=resolve_image,json=resolveImage,proto3" json:"resolve_image,omitempty"`
 	// Paths of unnamed volumes that the update may detach. Otherwise an update that leaves one unused is refused.
@@ -2816,6 +2820,13 @@ func (x *UpdateVMRequest) GetValidateOnly() bool {
 func (x *UpdateVMRequest) GetRestart() bool {
 	if x != nil {
 		return x.Restart
+	}
+	return false
+}
+
+func (x *UpdateVMRequest) GetSwitch() bool {
+	if x != nil {
+		return x.Switch
 	}
 	return false
 }
@@ -5242,7 +5253,7 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\x0fListVMsResponse\x12 \n" +
 	"\x03vms\x18\x01 \x03(\v2\x0e.blixard.v1.VMR\x03vms\x12&\n" +
 	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\x12\x1a\n" +
-	"\brevision\x18\x03 \x01(\x04R\brevision\"\xc3\x05\n" +
+	"\brevision\x18\x03 \x01(\x04R\brevision\"\xdb\x05\n" +
 	"\x0fUpdateVMRequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12\x12\n" +
@@ -5256,7 +5267,8 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"updateMask\x12#\n" +
 	"\rvalidate_only\x18\t \x01(\bR\fvalidateOnly\x12\x18\n" +
 	"\arestart\x18\n" +
-	" \x01(\bR\arestart\x12#\n" +
+	" \x01(\bR\arestart\x12\x16\n" +
+	"\x06switch\x18\v \x01(\bR\x06switch\x12#\n" +
 	"\rresolve_image\x18G \x01(\bR\fresolveImage\x12!\n" +
 	"\fdetach_paths\x18H \x03(\tR\vdetachPaths\x12.\n" +
 	"\x12stopped_containers\x18\x8c\x06 \x03(\tR\x11stoppedContainers\x12\x19\n" +

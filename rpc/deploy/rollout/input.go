@@ -170,6 +170,8 @@ type Options struct {
 	AllowFailedPrograms bool
 	// NoDependencies starts services without the skipped ones that they depend on.
 	NoDependencies bool
+	// Reboot restarts the changed NixOS VMs that could switch.
+	Reboot bool
 	// RenewUnnamed replaces the unnamed volumes of services with RecreateAlways by empty ones.
 	RenewUnnamed bool
 	// Backup plans the backups that precede the rollout. Saved has their ids by the names of the VMs, once they exist.

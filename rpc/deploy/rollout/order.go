@@ -20,9 +20,10 @@ const (
 	restart             // unless the last request has asked for that
 	accept              // ends the pending state
 	remove
-	move   // Change.Move
-	pause  // for UpdateConfig.DelayMs
-	commit // a later failure undoes nothing
+	move    // Change.Move
+	pause   // for UpdateConfig.DelayMs
+	commit  // a later failure undoes nothing
+	preview // see Step.Preview
 
 	forgetBackup // clears Record.Backup
 
@@ -33,6 +34,7 @@ const (
 
 	awaitSettled // no migration is under way
 	awaitBuilt
+	awaitPrebuilt
 	awaitStarted
 	awaitUp
 	awaitStable // up for the time of UpdateConfig.MonitorMs
@@ -196,7 +198,7 @@ func (p *Plan) schedulePreparation(s *schedule, all []*Change) {
 		return c.isStaged() || (isNix(c.Spec) && onlyRestarts)
 	})
 	s.add(filter(all, (*Change).isStaged), awaitSettled, submit)
-	s.add(building, awaitBuilt)
+	s.awaitBuilds(building)
 }
 
 // scheduleCompletion adds the last tasks of a rollout. kept are the VMs that it does not delete.
@@ -338,7 +340,7 @@ func (s *schedule) addRestarts(g *Group) {
 		building := filter(unstaged, func(c *Change) bool { return isNix(c.Spec) && c.Update })
 		s.add(batch, awaitSettled)
 		s.add(unstaged, submit)
-		s.add(building, awaitBuilt)
+		s.awaitBuilds(building)
 		s.add(batch, restart, awaitUp, awaitStable)
 		previous = batch
 	}

@@ -78,6 +78,9 @@ type Change struct {
 
 	// A temporary replica has both Create and Delete.
 	Create, Update, Restart, Delete bool
+	// Switch means that the restart needs no reboot. Otherwise WhyReboot may have the reason of a NixOS VM, as a clause.
+	Switch    bool
+	WhyReboot string
 	// Build means that a flake has another system or source, and NewImage that a container image is another one.
 	Build, NewImage bool
 	// Retag means that labels or annotations differ.
@@ -597,6 +600,7 @@ func (p *Plan) compare(c *Change) {
 	changesOnlyRecord := !c.Update && c.record.DeferredCopies != deferredCopiesOf(vm)
 	c.Retag = len(c.tagMask()) > 0 || vm.Project != p.Project.Name || changesOnlyRecord
 	c.Restart = c.needsRestart() || c.wakes
+	p.planSwitch(c)
 }
 
 // hasOtherImage reports whether a spec gives a VM, or one of its containers, another image.

@@ -32,6 +32,9 @@ type Step struct {
 	Request proto.Message
 	// Repeated means that the request continues the wait of the last step.
 	Repeated bool
+	// Preview is set for the GetVMRequest that follows the build of a NixOS VM. The caller may show what the
+	// new system changes, and returns an error if the guest rejects the switch to it.
+	Preview *Change
 }
 
 // Event is a line for the user. Text continues a sentence that begins with the name of the VM, or of a volume.
@@ -152,6 +155,9 @@ func (r *Rollout) beginTasks() (step Step) {
 			return step
 		case !r.isNeedless(t):
 			step.Request = r.request(t)
+			if t.verb == preview {
+				step.Preview = t.Change
+			}
 			r.sent = 1
 			return step
 		}
@@ -232,6 +238,9 @@ func (r *Rollout) request(t task) proto.Message {
 	case submit:
 		return r.plan.Request(t.Change)
 	case restart:
+		if t.Switch && r.Failure == nil {
+			return &blixardv1.UpdateVMRequest{Name: t.Name, Uid: uid, Revision: revision, Restart: true, Switch: true}
+		}
 		return &blixardv1.RestartVMRequest{Name: t.Name, Uid: uid, Revision: revision}
 	case remove:
 		return r.plan.removal(t.Change, changed)
@@ -241,7 +250,7 @@ func (r *Rollout) request(t task) proto.Message {
 		return withoutBackup(r.vms[t.Change].seen)
 	case move:
 		return &blixardv1.MigrateVMRequest{Name: t.Name, Uid: uid, Node: t.Move.Node, Offline: t.Move.Offline}
-	case inspect, checkSibling:
+	case inspect, checkSibling, preview:
 		return &blixardv1.GetVMRequest{Name: t.Name}
 	case revert, unstage:
 		return t.request
@@ -256,6 +265,8 @@ func (r *Rollout) conditionOf(await verb) blixardv1.VMCondition {
 		return blixardv1.VMCondition_VM_CONDITION_NOT_MIGRATING
 	case awaitBuilt:
 		return blixardv1.VMCondition_VM_CONDITION_BUILT
+	case awaitPrebuilt:
+		return blixardv1.VMCondition_VM_CONDITION_PREBUILT
 	case awaitGone:
 		return blixardv1.VMCondition_VM_CONDITION_DELETED
 	case awaitMoved:
@@ -425,7 +436,7 @@ func (r *Rollout) checkBootTime(t task, vm *progress, res Result) *Error {
 	runningMs := vm.runningForMs(res.NowMs)
 	timeoutMs := r.plan.Options.BootTimeoutMs
 	if status.Boot != nil && runningMs > timeoutMs {
-		return t.problem(fmt.Sprintf("has not booted within %gs (--boot-timeout)", float64(timeoutMs)/1000), status.Message)
+		return t.problem(fmt.Sprintf("has not %s within %gs (--boot-timeout)", t.bootVerb(vm.seen), float64(timeoutMs)/1000), status.Message)
 	}
 	return nil
 }
@@ -452,7 +463,7 @@ func (r *Rollout) judgeAddresses(t task, vm *progress, nowMs int64) (bool, *Erro
 	if nowMs-*vm.offlineMs < addressWaitMs {
 		return false, nil
 	}
-	return false, t.problem("has booted, but has no network", "the guest has not configured its address "+strings.Join(missing, ", ")+
+	return false, t.problem("has "+t.bootVerb(vm.seen)+", but has no network", "the guest has not configured its address "+strings.Join(missing, ", ")+
 		`; it needs DHCP (networking.useDHCP), or interfaces = [ { network = "none"; } ] in blixard.vms if it should have no network`)
 }
 
@@ -464,7 +475,7 @@ func (r *Rollout) judgeBooted(t task, vm *progress) (bool, *Error) {
 	units := reject(status.Boot.GetFailedUnits(), func(unit string) bool { return slices.Contains(t.record.FailedUnits, unit) })
 	acceptsUnits := r.plan.Options.NoBootCheck || r.plan.Options.AllowFailedUnits
 	if len(units) > 0 && t.isInRelease() && !acceptsUnits {
-		return false, t.problem("has booted, but units have failed", strings.Join(units, ", ")+" (--allow-failed-units accepts that)")
+		return false, t.problem("has "+t.bootVerb(vm.seen)+", but units have failed", strings.Join(units, ", ")+" (--allow-failed-units accepts that)")
 	}
 
 	switch {
@@ -509,9 +520,10 @@ func (r *Rollout) judgeStability(t task, vm *progress, nowMs int64) bool {
 	}
 
 	if r.vms[t.VM()].reverted {
-		r.report(t.Change, "was rolled back to generation %d, and %s", t.VM().record.From, r.describeStart(vm, "is "))
+		r.report(t.Change, "was rolled back to generation %d, and %s", t.VM().record.From, r.describeStart(t.Change, "is "))
 	} else {
-		r.report(t.Change, "%s", r.describeStart(vm, ""))
+		r.reportFailedSwitch(t.Change, vm.seen)
+		r.report(t.Change, "%s", r.describeStart(t.Change, ""))
 	}
 	return true
 }
@@ -543,7 +555,8 @@ func (r *Rollout) insertRestart(c *Change) {
 }
 
 // describeStart returns what is known about a VM that is up. The copula precedes an adjective.
-func (r *Rollout) describeStart(vm *progress, copula string) string {
+func (r *Rollout) describeStart(c *Change, copula string) string {
+	vm := r.vms[c]
 	status := vm.seen.Status
 	onHost := " on " + status.Node
 	seconds := (*vm.upMs - vm.requestedMs + 500) / 1000 // rounded
@@ -560,8 +573,8 @@ func (r *Rollout) describeStart(vm *progress, copula string) string {
 	case status.Boot == nil:
 		return "has started" + onHost + "; its boot can't be checked, because the guest lacks Blixard's NixOS module or a serial console."
 	case len(status.Boot.FailedUnits) > 0:
-		return "has booted" + onHost + "; failed units: " + strings.Join(status.Boot.FailedUnits, ", ")
+		return "has " + c.bootVerb(vm.seen) + onHost + "; failed units: " + strings.Join(status.Boot.FailedUnits, ", ")
 	default:
-		return "has booted" + onHost + "."
+		return "has " + c.bootVerb(vm.seen) + onHost + "."
 	}
 }

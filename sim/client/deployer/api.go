@@ -74,8 +74,8 @@ func (d *Deploy) waitVM(view *cluster.State, req *blixardv1.WaitVMRequest) rollo
 	name, _ := bootspec.SplitName(req.Name)
 	shown := view.VMDetails(name).VM
 	last := d.waits[req.Name]
-	dependsOnVolumes := req.Condition == blixardv1.VMCondition_VM_CONDITION_COPIED
-	if shown != nil && shown == last.vm && !dependsOnVolumes && proto.Equal(last.request, req) {
+	dependsOnOtherRecords := req.Condition == blixardv1.VMCondition_VM_CONDITION_COPIED || req.Condition == blixardv1.VMCondition_VM_CONDITION_PREBUILT
+	if shown != nil && shown == last.vm && !dependsOnOtherRecords && proto.Equal(last.request, req) {
 		return last.result
 	}
 

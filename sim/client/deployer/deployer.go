@@ -75,6 +75,7 @@ type User struct {
 // NewUser returns the user with a number.
 func NewUser(w *world.World, pool *client.Pool, number int) *User {
 	world.Observe(w, func(e world.GuestStarted) { breakGuest(w, e.Guest) })
+	world.Observe(w, func(e world.GuestSwitched) { breakGuest(w, e.Guest) })
 	u := &User{w: w, begin: pool.NewCaller(number, fmt.Sprint("deployer", number))}
 	world.Observe(w, func(world.ClusterLost) {
 		u.revision = 0
@@ -154,6 +155,7 @@ func (u *randomUser) drawDeploy() *Deploy {
 			Down:       kind == 0,
 			Rollback:   kind == 1 || kind == 2,
 			Backup:     kind >= 8,
+			Reboot:     kind == 3,
 			Prune:      r.IntN(2) == 0,
 			DeleteData: kind%3 == 0 && r.IntN(3) == 0,
 			CopyCount:  uint32(r.IntN(3)),

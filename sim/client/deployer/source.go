@@ -111,6 +111,9 @@ func newFlakeSpec(version int) *blixardv1.VMSpec {
 		Volumes:     []*blixardv1.MicrovmVolume{{Image: "a.img", SizeBytes: diskBytes}},
 	})}
 	spec.MemoryBytes = 0 // the flake declares it
+	if hasStoreDisk := version == 3; !hasStoreDisk {
+		world.AllowSwitches(spec.GetFlake(), "linux")
+	}
 	return spec
 }
 

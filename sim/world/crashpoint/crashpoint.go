@@ -76,6 +76,7 @@ func listPoints() {
 	add(SnapshotSaved, TemplateSaved)
 	addActions(vmm.Balloon)
 	addShimOutputs(shim.Freeze, shim.Thaw, shim.Announce)
+	addActions(vmm.Switch)
 }
 
 // classifyPoints sorts the listed points by when, and how often, a run passes them.
@@ -84,7 +85,7 @@ func classifyPoints() {
 	include(startPoints, Action[vmm.Start], Shim[shim.Lock], Shim[shim.Arm], Shim[shim.Fork], Shim[shim.Publish])
 
 	include(Rare, Volume, SnapshotSaved, TemplateSaved)
-	include(Rare, Action[vmm.Stop], Action[vmm.Kill], Action[vmm.Rebind], Action[vmm.Balloon])
+	include(Rare, Action[vmm.Stop], Action[vmm.Kill], Action[vmm.Rebind], Action[vmm.Balloon], Action[vmm.Switch])
 	include(Rare, Action[vmm.Snapshot], Action[vmm.KeepSnapshots])
 	include(Rare, Shim[shim.Signal], Shim[shim.Sweep], Shim[shim.Record], Shim[shim.Reply])
 	include(Rare, Shim[shim.Freeze], Shim[shim.Thaw], Shim[shim.Announce])

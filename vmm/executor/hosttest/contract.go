@@ -35,6 +35,8 @@ type history struct {
 	started map[shim.Instance]bool
 	// takenOver is the instance of the last TakeOver action.
 	takenOver shim.Instance
+	// switches holds the Switch actions.
+	switches []vmm.Action
 	// mustBeAbsent is set from a removal until the next Build, Send, Start or Receive.
 	mustBeAbsent bool
 	// files is the instance that owns the VM's files on this host, or zero.
@@ -90,6 +92,8 @@ func (c *Contract) Issued(a vmm.Action) {
 		h.mustBeAbsent = false
 	case vmm.TakeOver:
 		h.takenOver = a.Instance
+	case vmm.Switch:
+		h.switches = append(h.switches, a)
 	}
 
 	c.actions[a.ID] = a
@@ -421,8 +425,14 @@ func (c *Contract) checkStillAlive(previous, report vmm.Report, isSameDaemon boo
 	hasEarlierStage := report.Incoming != 0 && report.Incoming < previous.Incoming
 	hasGoneBack := hasBecomeIncoming || (isSameDaemon && hasEarlierStage)
 
+	isItsSwitch := func(a vmm.Action) bool {
+		return a.Instance == report.Instance && a.Assignment.SpecGeneration == report.SpecGeneration
+	}
+	hasSwitched := report.SpecGeneration > previous.SpecGeneration && slices.ContainsFunc(c.historyOf(report.Instance.UID).switches, isItsSwitch)
+	hasOtherSpec := previous.SpecGeneration != report.SpecGeneration && !hasSwitched
+
 	switch {
-	case previous.RunGeneration != report.RunGeneration || previous.SpecGeneration != report.SpecGeneration:
+	case previous.RunGeneration != report.RunGeneration || hasOtherSpec:
 		c.addViolation("%s was started with generation %d, spec %d, and now %d, %d",
 			report.Instance, previous.RunGeneration, previous.SpecGeneration, report.RunGeneration, report.SpecGeneration)
 	case hasGoneBack:

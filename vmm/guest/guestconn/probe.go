@@ -30,7 +30,7 @@ func (a *Agents) CheckHealth(ctx context.Context, health *blixardv1.Health, run,
 		return a.Ping(ctx, run)
 	case *blixardv1.Health_Command:
 		return a.WithConn(ctx, run, func(c *agent.Client) error {
-			return probeCommand(ctx, c.Container(container), probe.Command.Argv)
+			return runCommand(ctx, c.Container(container), probe.Command.Argv)
 		})
 	case *blixardv1.Health_Tcp:
 		return probeTCP(ctx, joinHostPort(probe.Tcp.Host, probe.Tcp.Port), dial)
@@ -55,7 +55,12 @@ func (a *Agents) ListSockets(ctx context.Context, run, container string) (socket
 // ErrNoCommand marks a check whose command the agent has not started, perhaps because the guest still boots.
 var ErrNoCommand = errors.New("the guest did not start the command")
 
-func probeCommand(ctx context.Context, c *agent.Client, argv []string) error {
+// RunCommand runs a program in the VM with a run directory. The error is an [*ExitError] if the program has failed.
+func (a *Agents) RunCommand(ctx context.Context, run string, argv []string) error {
+	return a.WithConn(ctx, run, func(c *agent.Client) error { return runCommand(ctx, c, argv) })
+}
+
+func runCommand(ctx context.Context, c *agent.Client, argv []string) error {
 	session, err := c.Exec(ctx, agent.Command{Argv: argv})
 	if err != nil {
 		return fmt.Errorf("%w: %w", ErrNoCommand, preferContextError(ctx, err))
@@ -77,20 +82,29 @@ func probeCommand(ctx context.Context, c *agent.Client, argv []string) error {
 	}
 
 	if exit.Code != 0 {
-		return exitError(exit, output)
+		return &ExitError{exit, output}
 	}
 	return nil
 }
 
-// exitError describes a command that has failed, with the agent's message or else with the end of its output.
-func exitError(exit agent.Exit, output tail) error {
-	details := exit.Message
-	if details == "" {
-		details = strings.TrimSpace(string(output))
-	}
-	text := fmt.Sprintf("the command ended with exit code %d: %s", exit.Code, agent.Printable(details))
-	return errors.New(strings.TrimSuffix(text, ": ")) // there may be no details
+// ExitError is the end of a command that has failed.
+type ExitError struct {
+	exit   agent.Exit
+	output tail
 }
+
+// Error has the agent's message, or else the end of the output.
+func (e *ExitError) Error() string {
+	details := e.exit.Message
+	if details == "" {
+		details = strings.TrimSpace(string(e.output))
+	}
+	text := fmt.Sprintf("the command ended with exit code %d: %s", e.exit.Code, agent.Printable(details))
+	return strings.TrimSuffix(text, ": ") // there may be no details
+}
+
+// WasKilled reports whether a signal has ended the command.
+func (e *ExitError) WasKilled() bool { return e.exit.Code > 128 }
 
 // tail keeps the end of a command's output.
 type tail []byte

@@ -54,7 +54,8 @@ type Cmd struct {
 
 	TakeOver         string        `placeholder:"NODE[:DIR]" help:"Start new NixOS VMs on this host, with the files of DIR/NAME (default /var/lib/microvms)."`
 	Unshare          []string      `sep:"none" placeholder:"PATH" help:"With --take-over: copy this share or image of the host into a disk. Repeatable."`
-	BuildHere        bool          `help:"Build the VMs of a flake on this machine, and send the hosts the results."`
+	BuildHere        bool          `help:"Build the VMs of a flake on this machine, and send the hosts the results. With --dry-run, show what they change."`
+	Reboot           bool          `help:"Restart each changed NixOS VM, even if it could switch without a reboot."`
 	Nix              string        `env:"BLIXARD_NIX" placeholder:"FILE" help:"The program nix for a local flake or --build-here (default: found in PATH)." predictor:"file"`
 	BootCheck        bool          `negatable:"" default:"true" help:"Wait until each NixOS guest has reached the default target of systemd."`
 	BootTimeout      time.Duration `default:"5m" placeholder:"DURATION" help:"Time for the boot of one NixOS guest (default 5m)."`
@@ -182,6 +183,12 @@ func (c *Cmd) deploy(ctx context.Context, cli *cmdclient.Client, src *source, lo
 	plan, description, err := c.propose(cli, src, nil)
 	if err != nil {
 		return err
+	}
+
+	if c.DryRun {
+		if err := c.previewBuilds(cli, src, plan, description); err != nil {
+			return err
+		}
 	}
 
 	// A plan without changes may have a VM whose derivation the cluster has lost.

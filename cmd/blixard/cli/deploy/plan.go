@@ -94,6 +94,7 @@ func (c *Cmd) rolloutOptions(src *source) rollout.Options {
 		AllowFailedPrograms: c.up.isCompose && !c.up.Wait,
 		NoDependencies:      c.up.NoDeps,
 		RenewUnnamed:        c.up.RenewAnonVolumes,
+		Reboot:              c.Reboot,
 		NoBootCheck:         !c.BootCheck,
 		AllowFailedUnits:    c.AllowFailedUnits,
 		BootTimeoutMs:       c.BootTimeout.Milliseconds(),

@@ -152,7 +152,7 @@ func (p *progress) BeginStep(req proto.Message, recovers bool) context.Context {
 // stepTimeout returns the time limit of the current step. vm is the VM that it waits for, or "".
 func (p *progress) stepTimeout(vm string) time.Duration {
 	limit := startTimeout + time.Duration(p.plan.Options.BootTimeoutMs)*time.Millisecond
-	isSlowCondition := p.condition == cmdclient.VMBuilt || p.condition == cmdclient.VMCopied
+	isSlowCondition := p.condition == cmdclient.VMBuilt || p.condition == blixardv1.VMCondition_VM_CONDITION_PREBUILT || p.condition == cmdclient.VMCopied
 
 	for _, group := range p.plan.Services() {
 		for _, change := range group.VMs {
@@ -223,8 +223,8 @@ func (p *progress) Output(vm string, log []byte, err error) {
 
 var (
 	errNoOutput = errors.New("the VM has no output")
-	// controlSequence matches the colors and cursor movements in the output of systemd.
-	controlSequence = regexp.MustCompile(`\x1b(\[[0-?]*[ -/]*[@-~]|M)`)
+	// controlSequence matches the colors, cursor movements and commands for the terminal in the output of systemd.
+	controlSequence = regexp.MustCompile(`\x1b(\[[0-?]*[ -/]*[@-~]|[\]P][^\x07\x1b\n]*(\x07|\x1b\\)|[78M])`)
 )
 
 // lastLines returns the last lines of a guest's output that have text, without control characters.

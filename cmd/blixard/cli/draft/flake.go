@@ -276,6 +276,15 @@ func (f *Flake) Provide(cli *cmdclient.Client, name string, spec *blixardv1.VMSp
 	return failed
 }
 
+// BuiltPackages returns the packages of a runner that Provide has built on this machine, as "NAME VERSION".
+func (f *Flake) BuiltPackages(cli *cmdclient.Client, runner string) ([]string, error) {
+	closure, err := f.store().Closure(cli.Context(), runner)
+	if err != nil {
+		return nil, err
+	}
+	return nixflake.InstalledPackages(closure)
+}
+
 func (f *Flake) store() nixstore.Store {
 	return nixstore.Local(filepath.Join(filepath.Dir(f.nix), "nix-store"))
 }

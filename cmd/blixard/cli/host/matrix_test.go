@@ -12,6 +12,8 @@ import (
 	"google.golang.org/protobuf/encoding/prototext"
 	"google.golang.org/protobuf/proto"
 
+	coretext "github.com/blixard/blixard/core/text"
+	"github.com/blixard/blixard/core/vmspec"
 	"github.com/blixard/blixard/nixflake/eval"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/durable"
@@ -77,9 +79,9 @@ func TestMatrixProject(t *testing.T) {
 		`flake { attribute: "db" config { hypervisor: HYPERVISOR_FIRECRACKER vcpus: 1 memory_bytes: 0x30000000 disk_bytes: 0x80000000
 			volumes { image: "root.img" size_bytes: 0x80000000 } } }`,
 		`flake { attribute: "nixosConfigurations.host.config.microvm.vms.mail" config { hypervisor: HYPERVISOR_QEMU vcpus: 1 memory_bytes: 0x20000000
-			mounts { source: "/srv/mail" kind: MOUNT_KIND_VIRTIOFS mount_point: "/var/mail" } has_interfaces: true ports { host_port: 2525 guest_port: 25 protocol: PROTOCOL_TCP } } }`,
+			mounts { source: "/srv/mail" kind: MOUNT_KIND_VIRTIOFS mount_point: "/var/mail" } shares_store: true has_interfaces: true ports { host_port: 2525 guest_port: 25 protocol: PROTOCOL_TCP } } }`,
 		`flake { attribute: "web" config { hypervisor: HYPERVISOR_CLOUD_HYPERVISOR vcpus: 2 memory_bytes: 0x40000000 host_interfaces: ["vm-web", "vm-web2"]
-			has_interfaces: true stateless: true } }
+			has_interfaces: true stateless: true shares_store: true } }
 			copies: 2 backup: "hourly" domains: "shop.example.org"
 			interfaces { ports { host_port: 53 guest_port: 53 protocol: PROTOCOL_UDP } } secrets { secret: "smtp" mode: "0400" }
 			require { key: "zone" value: "a" } health { tcp { host: "10.0.0.5" port: 80 } interval { seconds: 5 } }`,
@@ -89,6 +91,7 @@ func TestMatrixProject(t *testing.T) {
 		got.GetFlake().Ref = ""
 		got.GetFlake().Derivation = ""
 		got.GetFlake().StorePath = ""
+		got.GetFlake().Config.Activation = nil
 		if err := prototext.Unmarshal([]byte(text), want); err != nil || !proto.Equal(got, want) {
 			t.Errorf("%s has %v, want %v (%v)", e.VMs[i].Name, got, want, err)
 		}
@@ -113,6 +116,38 @@ func TestMatrixMisspeltOptionFailsInNix(t *testing.T) {
 		out, err := exec.Command(os.Getenv("BLIXARD_NIX"), "eval", "--json", "path:"+dir+"#"+path).CombinedOutput()
 		if err == nil || !regexp.MustCompile(path+`.*typo' does not exist`).Match(out) {
 			t.Errorf("%s: %v\n%s", option, err, out)
+		}
+	}
+}
+
+func TestMatrixSwitches(t *testing.T) {
+	flake, err := eval.Evaluator{Run: eval.Local(os.Getenv("BLIXARD_NIX")), Jobs: 1}.Open(t.Context(), writeProjectFlake(t))
+	if err != nil {
+		t.Fatal(err)
+	}
+	specOf := func(update string) *blixardv1.VMSpec {
+		request := &blixardv1.EvaluateFlakeRequest{Attributes: map[string]string{"web": "updates." + update}}
+		result, err := flake.Evaluate(t.Context(), eval.Query{System: "x86_64-linux", Request: request})
+		if err != nil {
+			t.Fatal(err)
+		}
+		return result.VMs[0].Spec
+	}
+
+	running := specOf("none")
+	for update, want := range map[string]string{
+		"nginx":     "",
+		"parameter": "the kernel's parameters change",
+		"module":    "the initrd changes",
+		"script":    "the hypervisor or its devices change",
+		"off":       "system.switch.enable or the agent is off",
+	} {
+		next := specOf(update)
+		if next.GetFlake().StorePath == running.GetFlake().StorePath {
+			t.Errorf("the update %s changes nothing", update)
+		}
+		if got := coretext.Sentence(vmspec.WhyNoSwitch(running, next)); got != want {
+			t.Errorf("the update %s needs a reboot because %q, want %q", update, got, want)
 		}
 	}
 }

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"os"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/blixard/blixard/cmd/blixard/cli/cmdclient"
@@ -157,26 +156,6 @@ func try(cli *cmdclient.Client, settings caddy.Settings) error {
 
 // runProgram starts the program of a temporary VM, and returns its exit code and the beginning of its output.
 func runProgram(cli *cmdclient.Client, temporary *blixardv1.VM) (code int32, log string, _ error) {
-	const maxLogBytes = 1 << 20
-	stream, err := cli.API.Guest.ExecVM(cli.Context())
-	if err != nil {
-		return 0, "", err
-	}
-	start := &blixardv1.ExecVMStart{Name: temporary.Name, Uid: temporary.Uid, Attach: true}
-	_ = stream.Send(&blixardv1.ExecVMRequest{Part: &blixardv1.ExecVMRequest_Start{Start: start}}) // Receive returns the cause
-	_ = stream.CloseRequest()
-
-	var text strings.Builder
-	for {
-		message, err := stream.Receive()
-		if err != nil {
-			return 0, "", err
-		}
-		if exit := message.GetExit(); exit != nil {
-			return exit.ExitCode, text.String() + exit.Message, nil
-		}
-		if text.Len() < maxLogBytes {
-			text.Write(message.GetStderr())
-		}
-	}
+	result, err := cli.RunProgram(cli.Context(), &blixardv1.ExecVMStart{Name: temporary.Name, Uid: temporary.Uid, Attach: true})
+	return result.Code, result.Stderr, err
 }

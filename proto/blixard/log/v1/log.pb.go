@@ -2216,8 +2216,10 @@ type UpdateVMOp struct {
 	StoppedContainers []string `protobuf:"bytes,780,rep,name=stopped_containers,json=stoppedContainers,proto3" json:"stopped_containers,omitempty"`
 	// As in CreateVMOp.
 	ReuseOriginals []string `protobuf:"bytes,860,rep,name=reuse_originals,json=reuseOriginals,proto3" json:"reuse_originals,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// With restart: see UpdateVMRequest.
+	Switch        bool `protobuf:"varint,7,opt,name=switch,proto3" json:"switch,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *UpdateVMOp) Reset() {
@@ -2332,6 +2334,13 @@ func (x *UpdateVMOp) GetReuseOriginals() []string {
 		return x.ReuseOriginals
 	}
 	return nil
+}
+
+func (x *UpdateVMOp) GetSwitch() bool {
+	if x != nil {
+		return x.Switch
+	}
+	return false
 }
 
 type RollbackVMOp struct {
@@ -7865,7 +7874,7 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\rbefore_upload\x18\xbc\x05 \x01(\bR\fbeforeUpload\x12#\n" +
 	"\rshare_node_id\x18\x83\x06 \x01(\x04R\vshareNodeId\x12.\n" +
 	"\x12stopped_containers\x18\x8c\x06 \x03(\tR\x11stoppedContainers\x12(\n" +
-	"\x0freuse_originals\x18\xdc\x06 \x03(\tR\x0ereuseOriginals\"\x96\x03\n" +
+	"\x0freuse_originals\x18\xdc\x06 \x03(\tR\x0ereuseOriginals\"\xae\x03\n" +
 	"\n" +
 	"UpdateVMOp\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12&\n" +
@@ -7879,7 +7888,8 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\rresolve_image\x18\xc6\x05 \x01(\bR\fresolveImage\x12\"\n" +
 	"\fdetach_paths\x18\xc7\x05 \x03(\tR\vdetachPaths\x12.\n" +
 	"\x12stopped_containers\x18\x8c\x06 \x03(\tR\x11stoppedContainers\x12(\n" +
-	"\x0freuse_originals\x18\xdc\x06 \x03(\tR\x0ereuseOriginals\"\x8f\x01\n" +
+	"\x0freuse_originals\x18\xdc\x06 \x03(\tR\x0ereuseOriginals\x12\x16\n" +
+	"\x06switch\x18\a \x01(\bR\x06switch\"\x8f\x01\n" +
 	"\fRollbackVMOp\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12'\n" +
 	"\x0fspec_generation\x18\x02 \x01(\rR\x0especGeneration\x12\x18\n" +

@@ -1340,8 +1340,10 @@ type Assignment struct {
 	ReusedOriginals []string `protobuf:"bytes,860,rep,name=reused_originals,json=reusedOriginals,proto3" json:"reused_originals,omitempty"`
 	// See VM.
 	DesiredContainers []*DesiredContainer `protobuf:"bytes,780,rep,name=desired_containers,json=desiredContainers,proto3" json:"desired_containers,omitempty"`
-	unknownFields     protoimpl.UnknownFields
-	sizeCache         protoimpl.SizeCache
+	// See VM.
+	SwitchFrom    uint32 `protobuf:"varint,23,opt,name=switch_from,json=switchFrom,proto3" json:"switch_from,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Assignment) Reset() {
@@ -1645,6 +1647,13 @@ func (x *Assignment) GetDesiredContainers() []*DesiredContainer {
 		return x.DesiredContainers
 	}
 	return nil
+}
+
+func (x *Assignment) GetSwitchFrom() uint32 {
+	if x != nil {
+		return x.SwitchFrom
+	}
+	return 0
 }
 
 // MigrationTask is what a host has to do for a live migration.
@@ -2117,7 +2126,7 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\vDesiredRoot\x12\x1d\n" +
 	"\n" +
 	"store_path\x18\x01 \x01(\tR\tstorePath\x12\x1c\n" +
-	"\taddresses\x18\x02 \x03(\tR\taddresses\"\x91\r\n" +
+	"\taddresses\x18\x02 \x03(\tR\taddresses\"\xb2\r\n" +
 	"\n" +
 	"Assignment\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12\x12\n" +
@@ -2164,7 +2173,9 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\boriginal\x18\xe8\x06 \x01(\tR\boriginal\x12\x1d\n" +
 	"\timporting\x18\xdd\x06 \x03(\tR\timporting\x12*\n" +
 	"\x10reused_originals\x18\xdc\x06 \x03(\tR\x0freusedOriginals\x12P\n" +
-	"\x12desired_containers\x18\x8c\x06 \x03(\v2 .blixard.log.v1.DesiredContainerR\x11desiredContainers\"\xe0\x01\n" +
+	"\x12desired_containers\x18\x8c\x06 \x03(\v2 .blixard.log.v1.DesiredContainerR\x11desiredContainers\x12\x1f\n" +
+	"\vswitch_from\x18\x17 \x01(\rR\n" +
+	"switchFrom\"\xe0\x01\n" +
 	"\rMigrationTask\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x121\n" +
 	"\x04role\x18\x02 \x01(\x0e2\x1d.blixard.log.v1.MigrationRoleR\x04role\x12 \n" +

@@ -1791,7 +1791,7 @@ type VMStatus struct {
 	ChangeTime *timestamppb.Timestamp `protobuf:"bytes,7,opt,name=change_time,json=changeTime,proto3" json:"change_time,omitempty"`
 	// The sequence of the host's report, for ordering.
 	Sequence uint64 `protobuf:"varint,8,opt,name=sequence,proto3" json:"sequence,omitempty"`
-	// Spec generation that the newest attempt was started with.
+	// Spec generation that the newest attempt was started with, or has last begun to switch to.
 	SpecGeneration uint32 `protobuf:"varint,9,opt,name=spec_generation,json=specGeneration,proto3" json:"spec_generation,omitempty"`
 	// Spec generation for which its host has everything ready.
 	BuiltGeneration uint32 `protobuf:"varint,10,opt,name=built_generation,json=builtGeneration,proto3" json:"built_generation,omitempty"`
@@ -2450,6 +2450,8 @@ type VM struct {
 	Runner *Runner `protobuf:"bytes,14,opt,name=runner,proto3" json:"runner,omitempty"`
 	// The VM is restarted as soon as the newest spec is built.
 	RestartWhenBuilt bool `protobuf:"varint,16,opt,name=restart_when_built,json=restartWhenBuilt,proto3" json:"restart_when_built,omitempty"`
+	// With restart_when_built: a booted guest with this spec generation switches to the newest one instead; 0: none does.
+	SwitchFrom uint32 `protobuf:"varint,20,opt,name=switch_from,json=switchFrom,proto3" json:"switch_from,omitempty"`
 	// Its standbys: the hosts besides its own that keep its systems, ascending.
 	PreparedNodes []uint64 `protobuf:"varint,17,rep,packed,name=prepared_nodes,json=preparedNodes,proto3" json:"prepared_nodes,omitempty"`
 	// A user has asked for a new build from the latest inputs.
@@ -2666,6 +2668,13 @@ func (x *VM) GetRestartWhenBuilt() bool {
 		return x.RestartWhenBuilt
 	}
 	return false
+}
+
+func (x *VM) GetSwitchFrom() uint32 {
+	if x != nil {
+		return x.SwitchFrom
+	}
+	return 0
 }
 
 func (x *VM) GetPreparedNodes() []uint64 {
@@ -3921,7 +3930,7 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x18\n" +
 	"\amessage\x18\x03 \x01(\tR\amessage\x12\x1b\n" +
 	"\texit_code\x18\x04 \x01(\x05R\bexitCode\x12.\n" +
-	"\x04time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\x85\x11\n" +
+	"\x04time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\xa6\x11\n" +
 	"\x02VM\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x12&\n" +
@@ -3941,7 +3950,9 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\x0fspec_generation\x18\f \x01(\rR\x0especGeneration\x12(\n" +
 	"\x04pins\x18\r \x01(\v2\x14.blixard.log.v1.PinsR\x04pins\x12.\n" +
 	"\x06runner\x18\x0e \x01(\v2\x16.blixard.log.v1.RunnerR\x06runner\x12,\n" +
-	"\x12restart_when_built\x18\x10 \x01(\bR\x10restartWhenBuilt\x12%\n" +
+	"\x12restart_when_built\x18\x10 \x01(\bR\x10restartWhenBuilt\x12\x1f\n" +
+	"\vswitch_from\x18\x14 \x01(\rR\n" +
+	"switchFrom\x12%\n" +
 	"\x0eprepared_nodes\x18\x11 \x03(\x04R\rpreparedNodes\x12\x14\n" +
 	"\x05fresh\x18\x12 \x01(\bR\x05fresh\x12\x16\n" +
 	"\x06paused\x18\x13 \x01(\bR\x06paused\x12<\n" +

@@ -245,34 +245,12 @@ func (e *exitError) Error() string { return e.stderr }
 
 // exec runs a shell script in the guest until its first failure, and returns the beginning of its output.
 func (p *probe) exec(ctx context.Context, script string) (string, error) {
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	stream, err := p.client.API.Guest.ExecVM(ctx)
+	result, err := p.client.RunProgram(ctx, &blixardv1.ExecVMStart{Name: p.name, Uid: p.vm.Uid, Argv: []string{"sh", "-ec", script}})
 	if err != nil {
 		return "", err
 	}
-	defer func() { _ = stream.CloseResponse() }()
-
-	// If one of these fails, Receive returns the cause.
-	start := &blixardv1.ExecVMStart{Name: p.name, Uid: p.vm.Uid, Argv: []string{"sh", "-ec", script}}
-	_ = stream.Send(&blixardv1.ExecVMRequest{Part: &blixardv1.ExecVMRequest_Start{Start: start}})
-	_ = stream.CloseRequest()
-
-	var stdout, stderr string
-	for {
-		part, err := stream.Receive()
-		if err != nil {
-			return "", err
-		}
-		stdout = output.Shorten(stdout+string(part.GetStdout()), maxOutput)
-		stderr = output.Shorten(stderr+string(part.GetStderr()), maxOutput)
-
-		exit := part.GetExit()
-		if exit.GetExitCode() != 0 {
-			return "", &exitError{code: exit.ExitCode, stderr: strings.TrimSpace(stderr + exit.Message)}
-		}
-		if exit != nil {
-			return stdout, nil
-		}
+	if result.Code != 0 {
+		return "", &exitError{code: result.Code, stderr: strings.TrimSpace(output.Shorten(result.Stderr, maxOutput))}
 	}
+	return output.Shorten(result.Stdout, maxOutput), nil
 }

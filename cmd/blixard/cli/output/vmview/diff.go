@@ -48,9 +48,9 @@ func DiffSpecs(from, to *blixardv1.VMSpec) (list []Difference) {
 	maps.Copy(both, after)
 
 	for _, field := range slices.Sorted(maps.Keys(both)) {
-		// The values that a flake sets are shown like those of a spec. Its other fields only locate the flake.
+		// The values that a flake sets are shown like those of a spec. Its other fields only locate the flake, or are digests.
 		name := strings.TrimPrefix(field, "flake.config.")
-		if strings.HasPrefix(name, "flake.") {
+		if strings.HasPrefix(name, "flake.") || strings.HasPrefix(name, "activation.") {
 			continue
 		}
 		if before[field] != after[field] {

@@ -37,7 +37,7 @@ func IsSuspended(vm *blixardv1.VM) bool {
 	return vocab.ReasonOf(vm.GetStatus()) == vocab.Suspended
 }
 
-// BootReason returns Booting, BootFailed or Degraded for a running guest that reports such a state, and else "".
+// BootReason returns Switching, Booting, BootFailed or Degraded for a running guest that reports such a state, and else "".
 func BootReason(vm *blixardv1.VM) vocab.VMReason {
 	if vm.GetStatus().GetPhase() != blixardv1.VMPhase_VM_PHASE_RUNNING {
 		return ""
@@ -45,6 +45,8 @@ func BootReason(vm *blixardv1.VM) vocab.VMReason {
 
 	boot := vm.GetStatus().GetBoot()
 	switch {
+	case vocab.ReasonOf(vm.Status) == vocab.Switching:
+		return vocab.Switching
 	case boot.GetState() == blixardv1.BootState_BOOT_STATE_BOOTING:
 		return vocab.Booting
 	case boot.GetState() == blixardv1.BootState_BOOT_STATE_FAILED:

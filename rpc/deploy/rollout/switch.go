@@ -1,0 +1,85 @@
+package rollout
+
+import (
+	"slices"
+	"strings"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/blixard/blixard/core/text"
+	"github.com/blixard/blixard/core/vmspec"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
+)
+
+// A switch is a restart that a NixOS guest makes without a reboot (vmm/switch.go). It has the same turn, checks and
+// recovery. The way back is always a reboot, because the new system may have broken the means to switch.
+
+// planSwitch decides whether a running NixOS guest switches to another spec, or why it reboots for that.
+func (p *Plan) planSwitch(c *Change) {
+	vm := c.Before
+	if p.Options.Reboot {
+		c.Restart = c.Restart || (shouldRun(vm) && hasIncompleteSwitch(vm))
+		return
+	}
+
+	getsOtherSpec := c.Update || vm.Status.GetGeneration() != vm.Generation
+	if !c.Restart || !getsOtherSpec || !isNix(c.Spec) || !isRunning(vm) {
+		return
+	}
+
+	why := vmspec.WhyNoSwitch(c.Running.GetSpec(), c.Spec)
+	switch {
+	case why != "":
+		c.WhyReboot = text.Sentence(why)
+	case hasIncompleteSwitch(vm): // NixOS would not repeat the steps that have failed
+		c.WhyReboot = "its last switch is not complete"
+	case vm.Status.Boot.GetState() != blixardv1.BootState_BOOT_STATE_BOOTED:
+		c.WhyReboot = "the guest has not reported a complete boot"
+	case takesAway(vm.Spec, c.Spec):
+		c.WhyReboot = "an earlier update has added a disk or a secret"
+	default:
+		c.Switch = true
+	}
+}
+
+// hasIncompleteSwitch reports whether a guest still switches, or has a failed unit of nixflake/modules/core/switch.nix.
+func hasIncompleteSwitch(vm *blixardv1.VM) bool {
+	isOfSwitch := func(unit string) bool { return strings.HasPrefix(unit, "blixard-switch-") }
+	return vocab.ReasonOf(vm.Status) == vocab.Switching || slices.ContainsFunc(vm.Status.GetBoot().GetFailedUnits(), isOfSwitch)
+}
+
+func (c *Change) switches() bool { return c.Switch }
+
+// awaitBuilds appends the waits for the builds of some NixOS VMs, and then shows what their systems change.
+func (s *schedule) awaitBuilds(vms []*Change) {
+	s.add(vms, awaitBuilt)
+	isUpdate := func(c *Change) bool { return c.Restart && c.target == 0 } // a rollback must depend on nothing more
+	s.add(filter(vms, isUpdate), preview)
+
+	// A system that has run is never replaced by an older one. So the VM survives its host only if a standby has it.
+	s.add(filter(vms, (*Change).switches), awaitPrebuilt)
+}
+
+// HasSameGuest reports whether a VM still runs the guest that it had at the time of the plan.
+func (c *Change) HasSameGuest(now *blixardv1.VM) bool {
+	before := c.Before.GetStatus()
+	return isRunning(now) && now.Status.Node == before.GetNode() && now.Status.StartCount == before.GetStartCount()
+}
+
+// bootVerb returns how a NixOS guest has got its system, as a participle.
+func (c *Change) bootVerb(now *blixardv1.VM) string {
+	if c.Switch && c.HasSameGuest(now) {
+		return "switched"
+	}
+	return "booted"
+}
+
+// reportFailedSwitch tells the user why a VM has restarted, although the plan had a switch.
+func (r *Rollout) reportFailedSwitch(c *Change, now *blixardv1.VM) {
+	failure := now.Status.LastFailure
+	isNew := !proto.Equal(failure, c.Before.GetStatus().GetLastFailure())
+	if c.Switch && isNew && vocab.ReasonOf(failure) == vocab.SwitchFailed {
+		r.report(c, "has not switched: %s", failure.Message)
+	}
+}

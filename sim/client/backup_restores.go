@@ -141,6 +141,8 @@ func (r *backupRestore) restoredVM(saved *logv1.VM) *logv1.RestoredVM {
 	startsSavedSystem := backup.HasSystem(saved.Spec) && vmspec.SameBuild(saved.Spec, generation.Spec)
 	if vm.Uid == saved.Uid || startsSavedSystem {
 		generation.Runner = saved.Runner
+	}
+	if vm.Uid != saved.Uid && startsSavedSystem {
 		world.Emit(r.w, world.SystemChosen{VM: vm.Name, Spec: saved.Spec, Path: saved.Runner.GetStorePath()})
 	}
 	return vm

@@ -59,7 +59,8 @@ type Deploy struct {
 	hosts          int // the number of hosts at the time of the plan
 	renewedAt      int64
 	stepBeganAt    int64
-	recoveryFailed bool
+	abandoned map[string]bool // the services whose rollback has stopped for a good reason
+	served map[string]bool // whether each VM served at its last read
 	waits          map[string]openWait // by the name in the request
 }
 
@@ -182,6 +183,8 @@ func (d *Deploy) backupID() string { return fmt.Sprint("before-", d.LockSession)
 func (u *User) Begin(d *Deploy) {
 	d.user = u
 	d.waits = map[string]openWait{}
+	d.abandoned = map[string]bool{}
+	d.served = map[string]bool{}
 	d.Options.BootTimeoutMs = 30_000
 
 	lock := client.NewOperation(&logv1.SessionOp{Lock: rollout.Lock(projectName)})
@@ -306,10 +309,10 @@ func (d *Deploy) next(res rollout.Result) {
 
 	res.NowMs = w.Now / int64(time.Millisecond)
 	step := d.rollout.Next(res)
-	for _, event := range step.Events {
+	for i, event := range step.Events {
 		w.TraceText(nil, "deploy: "+event.VM+" "+event.Text)
-		if isAbandoned(event, res.VM) {
-			d.recoveryFailed = true
+		if d.isAbandoned(event, step.Events[i+1:], res.VM) {
+			d.abandoned[ServiceOf(&logv1.VM{Name: event.VM})] = true
 		}
 	}
 	if !step.Repeated {
@@ -331,7 +334,9 @@ func (d *Deploy) perform(view *cluster.State, step rollout.Step) {
 	case *blixardv1.GetVolumeRequest:
 		d.next(rollout.Result{TimedOut: view.Volume(req.Name) != nil})
 	case *blixardv1.GetVMRequest:
-		d.next(d.getVM(view, req.Name))
+		res := d.getVM(view, req.Name)
+		d.served[req.Name] = serves(res.VM)
+		d.next(res)
 	case *blixardv1.WaitVMRequest:
 		res := d.waitVM(view, req)
 		if d.user.w.Now-d.stepBeganAt > waitLimit {

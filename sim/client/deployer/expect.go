@@ -121,14 +121,21 @@ func (d *Deploy) checkRequest(view *cluster.State, cmd *logv1.Command) {
 
 // isAbandoned reports whether an event tells the user that a replica does not come back, or rightly that it is down.
 // read is the last answer, or nil. A simulated read fails only for a VM that is gone.
-func isAbandoned(e rollout.Event, read *blixardv1.VM) bool {
+// The first of the later events names the replica that was about to stop.
+func (d *Deploy) isAbandoned(e rollout.Event, later []rollout.Event, read *blixardv1.VM) bool {
 	if strings.HasPrefix(e.Text, "is down") {
-		status := read.GetStatus()
-		isHealthy := status.GetPhase() == blixardv1.VMPhase_VM_PHASE_RUNNING && status.Health == blixardv1.HealthState_HEALTH_STATE_HEALTHY
-		serves := isHealthy && status.InService
-		return read.GetName() == e.VM && !serves
+		sparesServing := len(later) > 0 && d.served[later[0].VM]
+		shouldRun := read.GetDesiredState() == blixardv1.DesiredState_DESIRED_STATE_RUNNING
+		return read.GetName() == e.VM && shouldRun && !serves(read) && sparesServing
 	}
 	return strings.HasPrefix(e.Text, "is not back") || strings.HasPrefix(e.Text, "can't be read")
+}
+
+// serves reports whether a VM, which may be nil, is healthy and gets the requests of its service.
+func serves(vm *blixardv1.VM) bool {
+	status := vm.GetStatus()
+	isHealthy := status.GetPhase() == blixardv1.VMPhase_VM_PHASE_RUNNING && status.Health == blixardv1.HealthState_HEALTH_STATE_HEALTHY
+	return isHealthy && (vm.Spec.Service == "" || status.InService)
 }
 
 // leavesStopped reports whether the plan has shown a VM as stopped. The deploy does not try the version of such a VM.
@@ -175,9 +182,9 @@ func (d *Deploy) checkUndone(view *cluster.State) {
 		switch {
 		case d.isPaused():
 			d.user.w.Excuse(exemption.PausedDeploy)
-		case d.recoveryFailed:
+		case d.abandoned[ServiceOf(vm)]:
 			d.user.w.Excuse(exemption.FailedRollback)
-		case ServiceOf(vm) != Web && d.leavesStopped(vm): // the deploy may fail after it has accepted that VM
+		case ServiceOf(vm) != Web && d.leavesStopped(vm) && !d.isAtBrokenVM(): // the deploy may fail after it has accepted that VM
 			d.user.w.Excuse(exemption.DeployOfStoppedVM)
 		default:
 			d.user.w.FailRun(Undone, "the deploy %d leaves %s with the broken version", d.LockSession, vm.Name)

@@ -73,14 +73,18 @@ func (d *Deploy) previous() *Deploy {
 	return last
 }
 
+// isAtBrokenVM reports whether the broken version has ended a failed deploy.
+func (d *Deploy) isAtBrokenVM() bool {
+	version, _ := d.wanted(ServiceOf(&logv1.VM{Name: d.rollout.FailedVM()}))
+	return version == BrokenVersion && strings.HasSuffix(d.Failure.What, "is unhealthy")
+}
+
 // wrongAfterFailure checks that the web servers are as before, if a broken version has ended the deploy.
 func (d *Deploy) wrongAfterFailure(view *cluster.State) string {
-	version, _ := d.wanted(ServiceOf(&logv1.VM{Name: d.rollout.FailedVM()}))
-	isAtBrokenVM := version == BrokenVersion && strings.HasSuffix(d.Failure.What, "is unhealthy")
-	if !isAtBrokenVM || !d.usesSource() || d.previous() == nil {
+	if !d.isAtBrokenVM() || !d.usesSource() || d.previous() == nil {
 		return ""
 	}
-	if d.user.w.Excuses(exemption.PausedDeploy, d.isPaused()) || d.user.w.Excuses(exemption.FailedRollback, d.recoveryFailed) {
+	if d.user.w.Excuses(exemption.PausedDeploy, d.isPaused()) || d.user.w.Excuses(exemption.FailedRollback, d.abandoned[Web]) {
 		return ""
 	}
 	return wrongReturn(d.conduct.before, view, Web)

@@ -144,7 +144,7 @@ var (
 	})
 	DeployOfStoppedVM = add(Exemption{
 		Name:     "DeployOfStoppedVM",
-		Excuses:  "A deploy succeeds although a stopped VM has not run the new version.",
+		Excuses:  "A deploy accepts a version that a stopped VM has not run.",
 		Page:     "spec/deploy.md",
 		Sentence: "A VM that you have stopped stays stopped, and changes at its next start.",
 	})

@@ -2,6 +2,7 @@ package nixflake_test
 
 import (
 	"fmt"
+	"os"
 	"strings"
 	"testing"
 
@@ -28,5 +29,27 @@ func TestPackageChangesArePredictedFromBuildInputs(t *testing.T) {
 	const wantText = "[{bash [5.2p37] [5.3p3]} {curl [8.1] []} {openssl [3.5.1] [3.5.2]}]"
 	if got := fmt.Sprint(changes); got != wantText {
 		t.Errorf("changes: %s, want %s", got, wantText)
+	}
+}
+
+func TestInstalledPackagesIncludeThoseOfAStoreDisk(t *testing.T) {
+	store := t.TempDir()
+	hash := strings.Repeat("e", 32)
+	list := store + "/" + hash + "-blixard-guest-packages"
+	if err := os.WriteFile(list, []byte(hash+"-nginx-1.28.0\n"+hash+"-etc\n"), 0o444); err != nil {
+		t.Fatal(err)
+	}
+
+	got, err := nixflake.InstalledPackages([]string{store + "/" + hash + "-qemu-10.1", list})
+	if want := "nginx 1.28.0, qemu 10.1"; err != nil || strings.Join(got, ", ") != want {
+		t.Errorf("packages: %q, %v; want %s", got, err, want)
+	}
+
+	link := t.TempDir() + "/" + hash + "-blixard-guest-packages"
+	if err := os.Symlink(list, link); err != nil {
+		t.Fatal(err)
+	}
+	if got, err := nixflake.InstalledPackages([]string{link}); err == nil {
+		t.Errorf("a link out of the store gives %q, want an error", got)
 	}
 }

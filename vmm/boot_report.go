@@ -23,7 +23,7 @@ func describeBoot(r *logv1.BootReport) (reason vocab.VMReason, message string) {
 
 	switch {
 	case r.GetState() == logv1.BootState_BOOT_STATE_BOOTING:
-		return vocab.Booting, "the guest has not reached its default target yet, or still watches its units"
+		return vocab.Booting, "the guest has not reached its default target yet, or watches its units after a boot or a switch"
 	case r.GetState() == logv1.BootState_BOOT_STATE_FAILED:
 		return vocab.BootFailed, "the guest is in emergency mode, or can't reach its default target" + problems
 	case problems != "":

@@ -100,7 +100,7 @@ var (
 	PrebuildNeedsNix     = define("PrebuildNeedsNix", "only VMs that Nix builds can be prepared on other hosts", "remove it")
 	PrefixOutOfRange     = define("PrefixOutOfRange", "/%[1]s is out of range", "use /8 to /30")
 	ProbeNeedsNetwork    = define("ProbeNeedsNetwork",
-		"the host can't reach port %[1]s of a guest that is on no network", "add --network default, or give the probe the guest's address as its host")
+		"the host can't reach port %[1]s of a guest that is on no network", "give the VM an interface on the network default, or set the host of the probe (health.http.host or health.tcp.host) to the guest's address")
 	ProbeAddressInvalid = define("ProbeAddressInvalid",
 		"%[1]q is not an IP address",
 		"remove it: the probe then uses the VM's own address")

@@ -99,7 +99,12 @@ func (r *Rollout) resumeDisplaced(s *schedule) {
 
 func (r *Rollout) adviceAfterFailedStart(c *Change) string {
 	advice := "correct the source, and deploy again"
-	if !c.VM().isAddedReplica() {
+	units := c.newlyFailedUnits(r.vms[c].seen)
+	switch {
+	case c.VM().isAddedReplica():
+	case len(units) > 0: // the guest chooses the names, so they are not part of a command
+		advice += fmt.Sprintf("; 'blixard logs %s --unit UNIT' shows a unit's journal, which a rollback or a restore may lose", c.Name)
+	default:
 		advice += fmt.Sprintf("; 'blixard logs %s' shows all output", c.Name)
 	}
 	if len(r.plan.Groups) > 1 && !c.IsContainer() {

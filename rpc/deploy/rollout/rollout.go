@@ -467,12 +467,16 @@ func (r *Rollout) judgeAddresses(t task, vm *progress, nowMs int64) (bool, *Erro
 		`; it needs DHCP (networking.useDHCP), or interfaces = [ { network = "none"; } ] in blixard.vms if it should have no network`)
 }
 
+// newlyFailedUnits returns the failed units of a VM, which may be nil. Those from before the release are not its fault.
+func (c *Change) newlyFailedUnits(vm *blixardv1.VM) []string {
+	return reject(vm.GetStatus().GetBoot().GetFailedUnits(), func(unit string) bool { return slices.Contains(c.record.FailedUnits, unit) })
+}
+
 // judgeBooted reports whether a VM that has booted serves, or has ended as it may. An error means that it will not.
 func (r *Rollout) judgeBooted(t task, vm *progress) (bool, *Error) {
 	status := vm.seen.Status
 
-	// Units that had failed before the release are not its fault.
-	units := reject(status.Boot.GetFailedUnits(), func(unit string) bool { return slices.Contains(t.record.FailedUnits, unit) })
+	units := t.newlyFailedUnits(vm.seen)
 	acceptsUnits := r.plan.Options.NoBootCheck || r.plan.Options.AllowFailedUnits
 	if len(units) > 0 && t.isInRelease() && !acceptsUnits {
 		return false, t.problem("has "+t.bootVerb(vm.seen)+", but units have failed", strings.Join(units, ", ")+" (--allow-failed-units accepts that)")

@@ -3,6 +3,7 @@ package backup
 import (
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strings"
 
@@ -55,7 +56,14 @@ func writeSheet(cli *cmdclient.Client, path string) error {
 	}
 
 	fmt.Fprintf(cli.Err, "Store %s away from these machines. Nobody can read the backups without it.\n", path)
+	if isInGitTree(path) {
+		fmt.Fprintf(cli.Err, "Warning: %s is inside a Git repository, and contains the password. Move it before your next 'git add'.\n", path)
+	}
 	return nil
+}
+
+func isInGitTree(path string) bool {
+	return exec.Command("git", "-C", filepath.Dir(path), "rev-parse", "--show-toplevel").Run() == nil
 }
 
 // choosePath returns wanted, or else a numbered path beside it. An existing file may have the only password of older backups.

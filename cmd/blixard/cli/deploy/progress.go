@@ -114,9 +114,12 @@ func explainFailure(run *rollout.Rollout) *failure.Failure {
 
 	cause := failure.AsFailure(run.Failure.Cause)
 	what, why := cmdclient.SplitWaitFailure(client.ErrorDetail(run.Failure.Cause))
-	if why == "" {
+	switch {
+	case why == "":
 		what = cause.What
 		why = cause.Why
+	case cause.Next != "" && !strings.Contains(cause.Next, "blixard logs"):
+		f.Next = cause.Next // the host knows a remedy, which is not in the source
 	}
 	f.What = what
 	f.Why = output.ElideLines(why, causeLines)

@@ -93,7 +93,7 @@ func (t *Terminal) RequireConsent(question string, names []string) error {
 		return &failure.Failure{
 			Code: failure.ExitError,
 			What: "nothing was changed",
-			Why:  "a question requires a terminal",
+			Why:  fmt.Sprintf("the question %q requires a terminal", question),
 			Next: SkipQuestion,
 		}
 	}

@@ -75,5 +75,11 @@ func diffBuilds(from, to *blixardv1.VMGeneration) (packages []vmview.Difference,
 	case oldRunner == newRunner:
 		return nil, "Both generations have the same system."
 	}
-	return vmview.DiffPackages(from.Packages, to.Packages), "Runners: " + oldRunner + " → " + newRunner
+
+	packages = vmview.DiffPackages(from.Packages, to.Packages)
+	note = "Runners: " + oldRunner + " → " + newRunner
+	if len(packages) == 0 {
+		note = "The configuration differs, but no version of a package. " + note
+	}
+	return packages, note
 }

@@ -229,12 +229,15 @@ func (w waitedVM) hasBooted() (bool, *logv1.Error) {
 	return false, nil
 }
 
-// isHealthy reports whether the VM runs, is not degraded, and passes its health check if it has one.
+// isHealthy reports whether the VM has booted, is not degraded, and passes its health check if it has one.
 func (w waitedVM) isHealthy() (bool, *logv1.Error) {
 	running, err := w.isRunning()
 	health := w.Status.GetHealth()
 	passes := health == logv1.HealthState_HEALTH_STATE_UNSPECIFIED || health == logv1.HealthState_HEALTH_STATE_HEALTHY
-	return running && passes && vocab.ReasonOf(w.Status) != vocab.Degraded, err
+	boot := w.Status.GetBoot()
+	hasBooted := boot == nil || boot.State == logv1.BootState_BOOT_STATE_BOOTED
+	isUp := running && hasBooted && vocab.ReasonOf(w.Status) != vocab.Degraded
+	return isUp && passes, err
 }
 
 func (w waitedVM) isMigrating() bool {

@@ -92,6 +92,7 @@ func TestDeployRemembersFailure(t *testing.T) {
 	c.Must("vm", "rollback", "db1", "--to", "1", "--now")
 	c.mustPrint([]string{"db1 unchanged db2 unchanged Nothing to change."}, "deploy", "-y", good)
 	c.Fails(failure.ExitConflict, []string{"has not booted"}, "vm", "rollback", "db1", "--now")
+	c.Fails(failure.ExitError, []string{"units have failed", "grafana.service"}, "vm", "rollback", "db1", "--to", "2", "--now")
 }
 
 func TestDeployRejectsGuestThatNeverWasUp(t *testing.T) {

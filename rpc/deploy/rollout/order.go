@@ -309,9 +309,11 @@ func (s *schedule) addPod(pod *Change) {
 
 // addRestarts restarts the replicas of a service in batches.
 func (s *schedule) addRestarts(g *Group) {
-	// Replicas that are down come first, so that the last one that works is the last to stop.
+	// Replicas that are down come first, and then those with failed units, so that the last one that works is the last to stop.
 	isDown := func(c *Change) bool { return c.Down }
+	isDegraded := func(c *Change) bool { return len(c.Before.GetStatus().GetBoot().GetFailedUnits()) > 0 }
 	restarts := filter(g.VMs, func(c *Change) bool { return c.Restart && !c.wakes })
+	restarts = slices.Concat(filter(restarts, isDegraded), reject(restarts, isDegraded))
 	restarts = slices.Concat(filter(restarts, isDown), reject(restarts, isDown))
 
 	batchSize := int(max(g.Update.Parallelism, 1))

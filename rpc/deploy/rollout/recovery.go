@@ -99,10 +99,9 @@ func (r *Rollout) resumeDisplaced(s *schedule) {
 
 func (r *Rollout) adviceAfterFailedStart(c *Change) string {
 	advice := "correct the source, and deploy again"
-	units := c.newlyFailedUnits(r.vms[c].seen)
 	switch {
 	case c.VM().isAddedReplica():
-	case len(units) > 0: // the guest chooses the names, so they are not part of a command
+	case r.hasNewFailedUnit(c): // the guest chooses the names, so they are not part of a command
 		advice += fmt.Sprintf("; 'blixard logs %s --unit UNIT' shows a unit's journal, which a rollback or a restore may lose", c.Name)
 	default:
 		advice += fmt.Sprintf("; 'blixard logs %s' shows all output", c.Name)
@@ -170,6 +169,15 @@ func (r *Rollout) checkSiblings(s *schedule, c *Change) {
 	}
 }
 
+// holdsRecoveryBack reports whether a replica is down, or has a failed unit while the one that stops next has none.
+func (r *Rollout) holdsRecoveryBack(sibling *Change) bool {
+	stop := slices.IndexFunc(r.tasks, func(t task) bool { return t.verb != checkSibling })
+	isWorse := r.hasNewFailedUnit(sibling) && !r.hasNewFailedUnit(r.tasks[stop].Change)
+	return isDown(r.vms[sibling].seen) || isWorse
+}
+
+func (r *Rollout) hasNewFailedUnit(c *Change) bool { return len(c.newlyFailedUnits(r.vms[c].seen)) > 0 }
+
 // abandonService ends the recovery of a service, because it could stop the last replica that works.
 func (r *Rollout) abandonService(t task, err *Error) {
 	switch {
@@ -183,13 +191,15 @@ func (r *Rollout) abandonService(t task, err *Error) {
 
 	r.tasks = slices.DeleteFunc(r.tasks, func(other task) bool {
 		isSibling := other.Change != nil && other.group.unit() == t.group.unit()
-		isUnrecovered := other.verb == inspect || other.verb == revert || other.verb == remove
-		if isSibling && isUnrecovered {
+		if isSibling && other.undoes() {
 			r.leave(other.Change, "the rollback of its service has stopped")
 		}
 		return isSibling
 	})
 }
+
+// undoes reports whether the VM of a task in a recovery has the failed version until that task is done.
+func (t task) undoes() bool { return t.verb == inspect || t.verb == revert || t.verb == remove }
 
 // recoverVM returns the tasks for a VM of a failed deploy, which was just read.
 func (r *Rollout) recoverVM(c *Change) []task {
@@ -346,6 +356,16 @@ func (r *Rollout) leave(c *Change, reason string) {
 		return
 	}
 	r.left = append(r.left, c)
+}
+
+// AbandonRecovery ends a failed rollout whose caller can't go on. RollbackCommand then covers the VMs that it has not finished.
+func (r *Rollout) AbandonRecovery() {
+	for _, t := range r.tasks {
+		if t.undoes() {
+			r.leave(t.Change, "the rollback was interrupted")
+		}
+	}
+	r.tasks = nil
 }
 
 // RollbackCommand returns the command line that completes the recovery of a failed rollout, or "". The command reads no

@@ -13,6 +13,10 @@ type breakage struct {
 	unhealthy []string
 	// lost is a VM that goes down with the first rollback, or "".
 	lost string
+	// degraded is a VM in which a unit fails with the first rollback, or "".
+	degraded string
+	// interrupts ends the rollout at its failure.
+	interrupts bool
 }
 
 // rollOut runs a rollout to its end, and returns it with the VMs that it has rolled back.
@@ -32,6 +36,9 @@ func (c *fake) rollOut(project *Project, o Options, b breakage) (r *Rollout, rol
 	r = New(plan)
 	var res Result
 	for req := r.Next(res).Request; req != nil; req = r.Next(res).Request {
+		if b.interrupts && r.Failure != nil {
+			break
+		}
 		res.NowMs += 1000
 		c.answer(req, &res)
 		switch req := req.(type) {
@@ -48,12 +55,30 @@ func (c *fake) rollOut(project *Project, o Options, b breakage) (r *Rollout, rol
 			if b.lost != "" {
 				c.setDown(b.lost, true)
 			}
+			if b.degraded != "" {
+				c.failUnit(b.degraded)
+			}
 		}
 	}
 	if (r.Failure != nil) != (len(b.unhealthy) > 0) {
 		c.t.Fatalf("%q are unhealthy, and the failure is %v", b.unhealthy, r.Failure)
 	}
 	return r, rolledBack
+}
+
+func (c *fake) failUnit(vm string) {
+	named(c.VMs, vm).Status.Boot = &blixardv1.BootReport{State: blixardv1.BootState_BOOT_STATE_BOOTED, FailedUnits: []string{"acme.service"}}
+}
+
+func TestRollbackAcceptsAUnitThatHadAlreadyFailed(t *testing.T) {
+	c := newFake(t, 1)
+	c.rollOut(shop(service("web", "w:1")), Options{}, breakage{})
+	c.failUnit("web")
+	c.rollOut(shop(service("web", "w:2")), Options{}, breakage{})
+
+	if _, got := c.rollOut(&Project{Name: "shop"}, Options{Rollback: true}, breakage{}); len(got) != 1 {
+		t.Errorf("rolled back %q, want web", got)
+	}
 }
 
 func TestRollbackStopsWhenAnotherReplicaIsDown(t *testing.T) {
@@ -66,6 +91,11 @@ func TestRollbackStopsWhenAnotherReplicaIsDown(t *testing.T) {
 		"the others are up": {breakage: breakage{unhealthy: []string{"web-2"}}, want: []string{"web-2", "web-1"}},
 		"an untouched replica goes down": {
 			breakage: breakage{unhealthy: []string{"web-2"}, lost: "web-3"},
+			want:     []string{"web-2"},
+			command:  "blixard deploy --rollback --project shop",
+		},
+		"a unit of an untouched replica fails": {
+			breakage: breakage{unhealthy: []string{"web-2"}, degraded: "web-3"},
 			want:     []string{"web-2"},
 			command:  "blixard deploy --rollback --project shop",
 		},
@@ -124,5 +154,16 @@ func TestPodWithDataRollsBackOnlyIfAllServicesAsk(t *testing.T) {
 		if got := plan.group("db").Pod.rollsBackWithData(); got != (asking == db) {
 			t.Errorf("after %s has asked, the pod rolls back: %t", asking.Name, got)
 		}
+	}
+}
+
+func TestInterruptedRecoveryNamesTheWayBack(t *testing.T) {
+	c := newFake(t, 1)
+	c.rollOut(shop(service("web", "w:1")), Options{}, breakage{})
+
+	r, _ := c.rollOut(shop(service("web", "w:2")), Options{}, breakage{unhealthy: []string{"web"}, interrupts: true})
+	r.AbandonRecovery()
+	if got, want := r.RollbackCommand(), "blixard deploy --rollback --project shop"; got != want {
+		t.Errorf("the command is %q, want %q", got, want)
 	}
 }

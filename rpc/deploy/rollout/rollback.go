@@ -74,6 +74,9 @@ func (p *Plan) planRollbackOf(c *Change) error {
 	c.Restart = mayRestart && (c.Update || awaitsRestart)
 	c.Down = c.isInRelease() && isDown(vm)
 	c.record.From = 0
+	if c.Update && c.record.Pending == 0 {
+		c.record.FailedUnits = vm.Status.GetBoot().GetFailedUnits()
+	}
 	if c.group.IsPod() {
 		p.planEarlierContainers(c)
 	}

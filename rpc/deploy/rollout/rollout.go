@@ -307,7 +307,7 @@ func (r *Rollout) judge(t task, res Result) (bool, *Error) {
 			r.report(t.Change, "moved to %s", vm.seen.Status.Node)
 		}
 	case checkSibling:
-		if isDown(vm.seen) {
+		if r.holdsRecoveryBack(t.Change) {
 			return false, errSiblingIsDown
 		}
 	case unstage:
@@ -451,7 +451,8 @@ func (t task) problem(what, why string) *Error {
 // judgeAddresses reports whether a guest that has booted has its addresses. An error means that its time is over.
 func (r *Rollout) judgeAddresses(t task, vm *progress, nowMs int64) (bool, *Error) {
 	missing := vm.seen.Status.Boot.GetMissingAddresses()
-	isChecked := isRunning(vm.seen) && !r.plan.Options.NoBootCheck && !vm.reverted
+	isEarlierSystem := vm.reverted || r.plan.Options.Rollback
+	isChecked := isRunning(vm.seen) && !r.plan.Options.NoBootCheck && !isEarlierSystem
 	if len(missing) == 0 || !isChecked {
 		vm.offlineMs = nil
 		return true, nil

@@ -19,7 +19,8 @@ import (
 func (p *Plan) planSwitch(c *Change) {
 	vm := c.Before
 	if p.Options.Reboot {
-		c.Restart = c.Restart || (shouldRun(vm) && hasIncompleteSwitch(vm))
+		hasFailedCheck := isNix(c.Spec) && c.Pending && (isDown(vm) || len(c.newlyFailedUnits(vm)) > 0)
+		c.Restart = c.Restart || (shouldRun(vm) && (hasIncompleteSwitch(vm) || hasFailedCheck))
 		return
 	}
 

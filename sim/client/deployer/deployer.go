@@ -50,18 +50,18 @@ type Deploy struct {
 	// LacksRoom is set if the deploy has not begun, because a pod does not fit.
 	LacksRoom bool
 
-	user           *User
-	then           func()
-	plan           *rollout.Plan
-	rollout        *rollout.Rollout
-	conduct        conduct
-	changes        int
-	hosts          int // the number of hosts at the time of the plan
-	renewedAt      int64
-	stepBeganAt    int64
-	abandoned map[string]bool // the services whose rollback has stopped for a good reason
-	served map[string]bool // whether each VM served at its last read
-	waits          map[string]openWait // by the name in the request
+	user        *User
+	then        func()
+	plan        *rollout.Plan
+	rollout     *rollout.Rollout
+	conduct     conduct
+	changes     int
+	hosts       int // the number of hosts at the time of the plan
+	renewedAt   int64
+	stepBeganAt int64
+	abandoned   map[string]bool     // the services whose rollback has stopped for a good reason
+	served      map[string]bool     // whether each VM served at its last read
+	waits       map[string]openWait // by the name in the request
 }
 
 // User runs one deploy at a time.

@@ -3,6 +3,7 @@ package cmdclient
 import (
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"google.golang.org/protobuf/types/known/durationpb"
@@ -180,6 +181,11 @@ func (cli *Client) VMWait(what string, vm *blixardv1.VM, conditions ...blixardv1
 
 	w.done = func() (string, bool, error) {
 		cli.extendTimeoutFor(w.last)
+		if len(pending) == 0 && slices.Contains(conditions, blixardv1.VMCondition_VM_CONDITION_BOOTED) {
+			if err := checkUnits(vm, w.last); err != nil {
+				return vmview.Progress(w.last), true, err
+			}
+		}
 		if len(pending) > 0 && pending[0] == VMCopied {
 			return cli.CopyProgress(w.state, vmview.CopyProgress(w.last)), false, nil
 		}
@@ -198,6 +204,22 @@ func (cli *Client) VMWait(what string, vm *blixardv1.VM, conditions ...blixardv1
 	}
 	w.close = func() { build.close() }
 	return w
+}
+
+// checkUnits fails if a guest has booted with failed units that it did not have before.
+func checkUnits(before, after *blixardv1.VM) error {
+	units := slices.DeleteFunc(slices.Clone(after.GetStatus().GetBoot().GetFailedUnits()), func(unit string) bool {
+		return slices.Contains(before.GetStatus().GetBoot().GetFailedUnits(), unit)
+	})
+	if len(units) == 0 {
+		return nil
+	}
+	return &failure.Failure{
+		Code: failure.ExitError,
+		What: "VM " + after.Name + " has booted, but units have failed",
+		Why:  output.OneLine(strings.Join(units, ", ")),
+		Next: "'blixard logs " + after.Name + " --unit UNIT' shows a unit's journal",
+	}
 }
 
 // extendTimeoutFor gives a VM the time for its build, and for all of its grace period.

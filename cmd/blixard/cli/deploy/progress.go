@@ -64,13 +64,20 @@ func execute(ctx context.Context, cli *cmdclient.Client, lock uint64, plan *roll
 		return nil
 	}
 
-	if unfinished, ok := errors.AsType[*deploy.UnfinishedError](err); ok {
+	unfinished, isUnfinished := errors.AsType[*deploy.UnfinishedError](err)
+	if isUnfinished && run.Failure == nil {
 		return explainUnfinished(cli, unfinished)
 	}
 	if name := run.FailedVM(); name != "" {
 		fmt.Fprintf(cli.Err, "The deploy has stopped at %s.\n", name)
 	}
 	f := explainFailure(run)
+	if isUnfinished {
+		run.AbandonRecovery()
+		cause := explainUnfinished(cli, unfinished)
+		f.Code = cause.Code
+		fmt.Fprintf(cli.Err, "The rollback has not finished: %s.\n", cause.Why)
+	}
 	if command := run.RollbackCommand(); command != "" {
 		addAdvice(f, "'"+command+"' brings back the earlier version, and keeps the present data")
 	}

@@ -339,9 +339,17 @@ exec qemu-system-x86_64 -M q35 -m 16 -accel tcg -bios bios -nodefaults -display 
 			config := listedImage()
 			config.OtherStorage = []string{"bios"}
 			a := flakeWith(config)
+			a.SpecGeneration = 2
 			i := newInstance("1-1", 1)
 			b.buildRunner(i, a)
 			b.must(vmm.Start, i, a)
+
+			overtaken := captureOf("1-1.var.img")
+			overtaken.SpecGeneration = 1
+			err := b.h.CaptureDisks(t.Context(), overtaken, func(*hostv1.CaptureDisksResponse) error { return nil })
+			if !strings.Contains(fmt.Sprint(err), "another system") {
+				t.Errorf("a backup with an earlier system ends with %v, want a refusal", err)
+			}
 
 			first := b.backUp("1-1.var.img", savedVolume{}, nil)
 			second := b.backUp("1-1.var.img", first, nil)

@@ -79,7 +79,7 @@
         none = { };
         nginx.services.nginx.serverTokens = true;
         parameter.boot.kernelParams = [ "quiet" ];
-        module.boot.initrd.kernelModules = [ "dm_mod" ];
+        module.boot.initrd.kernelModules = [ "xfs" ];
         script.microvm.preStart = "echo hello";
         off.system.switch.enable = false;
       };

@@ -70,7 +70,7 @@ func TestDeployChangesOnlyWhatTheFlakeChanges(t *testing.T) {
 
 	newMail := strings.Replace(mail, `"nginx-1.28.0"`, `"nginx-1.28.1" "curl-8.1"`, 1)
 	second := c.projectFlake(shop+db+newMail, sleepingLines...)
-	c.mustPrint([]string{"db unchanged mail changed nginx 1.28.0 → 1.28.1 restart old no longer in the flake kept; --prune deletes it"}, "deploy", "-y", second)
+	c.mustPrint([]string{"db unchanged mail changed nginx 1.28.0 → 1.28.1 restart, because", "old no longer in the flake kept; --prune deletes it"}, "deploy", "-y", second)
 	expectStarts("db 1/1, mail 2/2, manual 1/1")
 	c.mustPrint([]string{"GENERATION 2 curl - 8.1 nginx 1.28.0 1.28.1 Runners:"}, "vm", "diff", "mail")
 	c.Fails(failure.ExitNotFound, []string{"no generation 9"}, "vm", "diff", "mail", "9")

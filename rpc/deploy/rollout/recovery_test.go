@@ -163,7 +163,8 @@ func TestInterruptedRecoveryNamesTheWayBack(t *testing.T) {
 
 	r, _ := c.rollOut(shop(service("web", "w:2")), Options{}, breakage{unhealthy: []string{"web"}, interrupts: true})
 	r.AbandonRecovery()
-	if got, want := r.RollbackCommand(), "blixard deploy --rollback --project shop"; got != want {
+	const want = "blixard deploy --rollback --project shop"
+	if got := r.RollbackCommand(); got != want {
 		t.Errorf("the command is %q, want %q", got, want)
 	}
 }

@@ -62,7 +62,9 @@ func (u *Unit) observeSwitch(now int64, r Report) {
 		u.whole.health.bootingAt = now // the start period begins after the switch
 	}
 
-	if r.SwitchError != "" && u.Seen.SwitchError == "" {
+	// A guest that shuts down can't finish its switch, and boots the new system next.
+	isStopping := u.stopDeadline != 0 || r.Shutdown
+	if r.SwitchError != "" && u.Seen.SwitchError == "" && !isStopping {
 		mark.Reach("nix: a VM restarts because its switch has failed")
 		failure := &Exit{Reason: vocab.SwitchFailed, Message: r.SwitchError}
 		u.status.lastFailure = failure.asFailure(r.Instance.Attempt)

@@ -77,6 +77,17 @@ func TestFailedSwitchEndsInARestartWithTheNewSpec(t *testing.T) {
 	wantEqual(t, vocab.ReasonOf(r.Observation().LastFailure), vocab.SwitchFailed)
 }
 
+func TestStopDuringASwitchIsNoFailure(t *testing.T) {
+	r := switchingRig(t)
+	r.restartVM()
+	r.wantActions(Stop)
+
+	r.report.SwitchError = "the guest runs /nix/store/old"
+	r.finishAction(Stop, "")
+	r.wantActions()
+	wantEqual(t, r.Observation().LastFailure.GetReason(), "")
+}
+
 func TestNextDaemonCompletesTheRestartAfterAFailedSwitch(t *testing.T) {
 	r := adoptedRig(t)
 	r.Want.Spec.RestartPolicy = restartNever

@@ -248,6 +248,10 @@ var checkerBugs = []Mutant{
 		Name: "ForecastWithoutSystem", What: "a rehearsal does not look at who has the system of a VM",
 		Caught: []string{check.ForecastIsSound}, Story: loseStoreOfStandby, Config: twoNixHosts,
 	},
+	{
+		Name: "SwitchDropsRoots", What: "only the last system that a guest has activated is a GC root",
+		Caught: []string{"what runs keeps its root"}, Harder: inProfile("switches"),
+	},
 	// routes
 	{
 		Name: "EndpointIsKept", What: "hosts are not told that a VM was deleted",
@@ -278,6 +282,10 @@ var checkerBugs = []Mutant{
 		Caught: []string{oneMoment}, Harder: sim.Snapshots,
 	},
 	// specs
+	{
+		Name: "SwitchIgnoresKernel", What: "a guest switches to a system with another kernel",
+		Caught: []string{"a switch changes only the system"}, Harder: inProfile("switches"),
+	},
 	{
 		Name: "RunnerKept", What: "an update keeps what was built of the spec before",
 		Caught: []string{builds}, Harder: sim.Updates,

@@ -67,7 +67,7 @@ func (at location) privateName(tokenScopes []string) string {
 			return name + " on " + at.Host
 		}
 
-		// Only the server knows whether a repository is private, but Nix can't read such a one without a token.
+		// The lock does not show whether a repository is private, but Nix needs a token to read a private one.
 		// Like Nix, this looks for a scope anywhere in the address.
 		address := publicServers[at.Type] + "/" + at.Owner + "/" + at.Repo
 		if slices.ContainsFunc(tokenScopes, func(scope string) bool { return strings.Contains(address, scope) }) {

@@ -79,7 +79,10 @@ var calmRows = []row{
 		}
 	}, true},
 	{"vm update, vm rollback", "==========", (*matrix).updateAndRollBack, false},
-	{"vm build", "==========", func(m *matrix) { m.Must("--timeout", "120s", "vm", "build", "flake", "--now") }, true},
+	{"vm build", "==========", func(m *matrix) {
+		m.Must("--timeout", "120s", "vm", "build", "flake")
+		m.Must("--timeout", "120s", "vm", "restart", "flake")
+	}, true},
 	{"vm migrate", "==========", (*matrix).migrateAll, true},
 	{"vm migrate --offline", "==========", (*matrix).migrateAllOffline, false},
 	{"node drain, node cordon, node uncordon", "==========", (*matrix).drainAll, false},

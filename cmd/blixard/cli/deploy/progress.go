@@ -126,7 +126,7 @@ func explainFailure(run *rollout.Rollout) *failure.Failure {
 		what = cause.What
 		why = cause.Why
 	case cause.Next != "" && !strings.Contains(cause.Next, "blixard logs"):
-		f.Next = cause.Next // the host knows a remedy, which is not in the source
+		f.Next = cause.Next // the remedy is on the host, and not in the source
 	}
 	f.What = what
 	f.Why = output.ElideLines(why, causeLines)

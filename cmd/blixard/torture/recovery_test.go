@@ -2,9 +2,11 @@ package torture_test
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
+	"os"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -189,7 +191,9 @@ func (m *tortureMachine) inventory() (entries []string) {
 		entries = append(entries, "process "+p.program())
 	}
 	for _, path := range listTree(m.DataDir) {
-		entries = append(entries, "data "+path)
+		if !m.isKeptForADay(path) {
+			entries = append(entries, "data "+path)
+		}
 	}
 	for _, path := range listTree(m.RunDir) {
 		entries = append(entries, "run "+hostDir.ReplaceAllString(path, "HOST"))
@@ -203,6 +207,30 @@ func (m *tortureMachine) inventory() (entries []string) {
 		return nil
 	})
 	return append(entries, strings.Split(m.network().Run("%s", networkState), "\n")...)
+}
+
+var nixRootFile = regexp.MustCompile(`^(nix/roots/[0-9]+)(/(root|root\.json|closure))?$`)
+
+// isKeptForADay reports whether a path of the data directory belongs to the GC root of a derivation that a client has
+// sent or a host has evaluated. No VM holds such a root, and it expires by itself (docs/spec/nix.md).
+func (m *tortureMachine) isKeptForADay(path string) bool {
+	match := nixRootFile.FindStringSubmatch(path)
+	if match == nil {
+		return false
+	}
+
+	var root struct {
+		Path      string
+		UIDs      []string
+		KeptUntil time.Time
+	}
+	encoded, err := os.ReadFile(filepath.Join(m.DataDir, match[1], "root.json"))
+	if err != nil || json.Unmarshal(encoded, &root) != nil {
+		return false
+	}
+	left := time.Until(root.KeptUntil)
+	expiresInTime := left > 0 && left <= 24*time.Hour
+	return strings.HasSuffix(root.Path, ".drv") && len(root.UIDs) == 0 && expiresInTime
 }
 
 // listTree returns the relative paths of all that is below a directory.

@@ -23,11 +23,19 @@ type rootsChecker struct {
 	harmed map[string]bool
 	// built has the derivations whose build the cluster has ever recorded.
 	built map[string]bool
+	// stale has the roots that the cluster had already dropped when a VM with their path was created. Their hosts had not heard of that yet.
+	stale map[staleRoot]bool
 	// hasNewEntry is true from an entry until the next followed state.
 	hasNewEntry bool
 }
 
+type staleRoot struct {
+	host      uint64
+	uid, path string
+}
+
 func (ck *rootsChecker) subscribe(w *env) {
+	ck.stale = map[staleRoot]bool{}
 	ck.harmed = map[string]bool{}
 	ck.built = map[string]bool{}
 	w.onGap(ck.loadBuilds)
@@ -97,6 +105,10 @@ func (ck *rootsChecker) onEntry(_ *env, latest *newest.State) {
 
 // onState checks the state after the last entry of a step. The earlier entries of the step have no state of their own.
 func (ck *rootsChecker) onState(w *env, e world.StateFollowed) {
+	if e.State.Revision() >= w.Newest.Index {
+		maps.DeleteFunc(ck.stale, func(root staleRoot, _ bool) bool { return e.State.Root(root.host, root.path) != nil })
+	}
+
 	isAfterEntry := ck.hasNewEntry && !e.Gap && e.State.Revision() == w.Newest.Index
 	ck.hasNewEntry = false
 	if !isAfterEntry {
@@ -105,6 +117,9 @@ func (ck *rootsChecker) onState(w *env, e world.StateFollowed) {
 
 	maps.DeleteFunc(ck.harmed, func(path string, _ bool) bool { return w.hasTwoTrueHolders(e.State, path) })
 	for _, change := range w.Newest.ChangedVMs {
+		if change.Old == nil && change.New != nil {
+			ck.findStaleRoots(w, e.State, change.New)
+		}
 		for _, earlier := range e.State.History(change.Name) {
 			ck.recordBuild(earlier.Spec, earlier.Runner)
 		}
@@ -112,6 +127,16 @@ func (ck *rootsChecker) onState(w *env, e world.StateFollowed) {
 		isNewSpec := change.Old.GetUid() != change.New.GetUid() || change.Old.GetSpecGeneration() != change.New.GetSpecGeneration()
 		if vm := e.State.VM(change.Name); vm != nil && isNewSpec {
 			w.checkRootAtSource(e.State, vm)
+		}
+	}
+}
+
+func (ck *rootsChecker) findStaleRoots(w *env, state *cluster.State, created *logv1.VM) {
+	for _, path := range pathsOf(created.Spec, created.Runner) {
+		for _, m := range w.Machines {
+			if m.Nix.IsKept(path) && state.Root(m.ID, path) == nil {
+				ck.stale[staleRoot{host: m.ID, uid: created.Uid, path: path}] = true
+			}
 		}
 	}
 }
@@ -167,7 +192,8 @@ func (ck *rootsChecker) onRelease(w *env, e world.RootReleased) {
 		}
 
 		// A VM names a derivation again when it has lost its build.
-		wasNamed := vm.SpecRevision <= e.Revision && !ck.built[e.Path]
+		wasDroppedEarlier := ck.stale[staleRoot{host: e.Machine.ID, uid: vm.Uid, path: e.Path}]
+		wasNamed := vm.SpecRevision <= e.Revision && !ck.built[e.Path] && !wasDroppedEarlier
 		if wasNamed && !isElsewhere && !ck.harmed[e.Path] {
 			w.FailRun(SystemsAreKept, "%s releases the last copy of %s, which %s names", e.Machine.Name, e.Path, vm.Name)
 		}

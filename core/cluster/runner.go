@@ -69,7 +69,8 @@ func (s *State) sourceAddress(spec *blixardv1.VMSpec, host uint64) string {
 	return source.Address
 }
 
-// hostsWithRunner returns the schedulable hosts among systemHosts, emptiest first.
+// hostsWithRunner returns the schedulable hosts among systemHosts: the VM's own standbys and then the others, each emptiest first.
+// The others hold the system for other VMs, which can change between a rehearsal and the loss.
 func (s *State) hostsWithRunner(vm *logv1.VM, need schedule.Requirements) []*schedule.Host {
 	var hosts []*schedule.Host
 	for _, id := range s.systemHosts(vm) {
@@ -78,6 +79,12 @@ func (s *State) hostsWithRunner(vm *logv1.VM, need schedule.Requirements) []*sch
 		}
 	}
 
-	slices.SortFunc(hosts, func(a, b *schedule.Host) int { return cmp.Compare(a.Key(), b.Key()) })
+	rank := func(h *schedule.Host) int {
+		if slices.Contains(vm.PreparedNodes, h.ID) {
+			return 0
+		}
+		return 1
+	}
+	slices.SortFunc(hosts, func(a, b *schedule.Host) int { return cmp.Or(rank(a)-rank(b), cmp.Compare(a.Key(), b.Key())) })
 	return hosts
 }

@@ -71,9 +71,8 @@ if [ -e "$out/share/supervisord.conf" ]; then
     chmod +x "$out/libexec/supervisord" "$out/bin/virtiofsd-run"
 fi
 [ -z "${cmdline:-}" ] || sed -i "s|-append \".*\"|-append '$cmdline'|" "$out/bin/microvm-run"
-# microvm.nix makes that script where the hypervisor has a socket.
 if [ "${boots:-yes}" = no ]; then
-    rm "$out/bin/microvm-shutdown"
+    sed -i 's/-qmp unix:[^ ]*//' "$out/bin/microvm-run"
     extraargs=no cpu=max
 fi
 [ -z "${cpu:-}" ] || sed -i "s/-enable-kvm -cpu [^ ]*/-cpu $cpu/" "$out/bin/microvm-run"

@@ -11,7 +11,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/blixard/blixard/vmm/shim"
-	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
 // Dir holds the paths of an instance.
@@ -75,6 +74,21 @@ func (d Dir) HasDirectoryVolume() bool {
 	return err == nil
 }
 
+// IsRunner reports whether a runner of microvm.nix has started the instance. Its hypervisor can reach no other
+// directory than WorkDir, and writes its own output to the console.
+func (d Dir) IsRunner() bool {
+	_, err := os.Lstat(filepath.Join(d.Run, WorkLink))
+	return err == nil
+}
+
+// SocketArg returns the path by which a running hypervisor reaches the socket at a path of the host.
+func (d Dir) SocketArg(socket string) string {
+	if d.IsRunner() {
+		return filepath.Base(socket)
+	}
+	return socket
+}
+
 // SocketPath returns where a hypervisor that is about to start must create a socket.
 func (d Dir) SocketPath(name string) string {
 	if d.User == nil {
@@ -93,7 +107,7 @@ func (d Dir) LiveSocketPath(name string) string {
 
 // OutgoingPath returns the socket on which the daemon accepts the hypervisor's migration stream.
 func (d Dir) OutgoingPath() string {
-	if hostfs.Exists(filepath.Join(d.Run, WorkLink)) {
+	if d.IsRunner() {
 		return filepath.Join(d.Run, WorkLink, OutgoingSocket)
 	}
 	return filepath.Join(d.Run, OutgoingSocket)

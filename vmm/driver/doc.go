@@ -9,7 +9,8 @@
 // process.
 //
 // A [Monitor] watches and controls one live instance. This connection needs only the instance's [Dir], so a
-// daemon can open one for a VM that an earlier daemon has started.
+// daemon can open one for a VM that an earlier daemon has started. Each [Hypervisor] has one monitor, which
+// serves images and the runners of microvm.nix alike.
 //
 // Everything else is optional, and found by a type assertion:
 //

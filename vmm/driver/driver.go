@@ -15,10 +15,16 @@ import (
 	"github.com/blixard/blixard/vmm/storage"
 )
 
-// Driver starts and monitors one kind of hypervisor.
+// Driver is one way to start a VM.
 type Driver interface {
 	// PrepareCommand returns the command for one start, and writes the files that it reads.
 	PrepareCommand(context.Context, Boot) (Command, error)
+}
+
+// Hypervisor is the driver of one kind of hypervisor. It monitors each instance of that kind, also one that a
+// runner of microvm.nix has started.
+type Hypervisor interface {
+	Driver
 	// OpenMonitor watches a live instance until the monitor connection is closed. The monitor calls onState with
 	// the guest's first state, and with later changes.
 	OpenMonitor(dir Dir, onState func(State)) Monitor
@@ -27,7 +33,7 @@ type Driver interface {
 // Monitor is a driver's connection to one live instance.
 type Monitor interface {
 	// RequestStop resumes a paused guest and presses the power button. The call does not wait for the
-	// guest to react.
+	// guest to react. The monitor presses again every ButtonRetry, also after an error.
 	RequestStop(context.Context, *shimclient.Shim) error
 	// Pause suspends the guest, and is idempotent.
 	Pause(context.Context) error
@@ -149,14 +155,11 @@ type DiskCounter interface {
 	DiskCounters(context.Context) (read, written uint64, err error)
 }
 
-// Control is the set of requests that every hypervisor supports on its socket. Monitors are built on
-// it. A hypervisor may hang, so callers need a deadline.
-type Control interface {
-	QueryState(context.Context) (State, error)
-	Pause(context.Context) error
-	Resume(context.Context) error
-	// Close ends the connection, if there is one.
-	Close()
+// Drive is a disk of a running guest, as its hypervisor reports it.
+type Drive struct {
+	Name     string // the hypervisor's own
+	Path     string // as the hypervisor has opened it
+	ReadOnly bool
 }
 
 // RequestTimeout limits a request to a local shim or hypervisor.

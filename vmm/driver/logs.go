@@ -1,6 +1,7 @@
 package driver
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -90,7 +91,7 @@ func (d Dir) CreatePipes(c Command) error {
 		if log.Pipe == "" {
 			continue
 		}
-		if err := createPipe(log.Pipe, d.User); err != nil {
+		if err := createPipe(log.Pipe, cmp.Or(d.User, c.User)); err != nil {
 			return fmt.Errorf("prepare a log of the hypervisor: %w", err)
 		}
 	}

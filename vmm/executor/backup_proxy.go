@@ -50,7 +50,7 @@ func (v *vm) lacksProxy(open storage.OpenVolume, format logv1.VolumeFormat) bool
 func (v *vm) usesProxies() bool {
 	canCapture := v.rec.Hypervisor == blixardv1.Hypervisor_HYPERVISOR_QEMU
 	if v.rec.Nix != nil {
-		canCapture = nix.TakesArgs(v.rec.Nix.Booted)
+		canCapture = nix.TakesArgs(v.rec.Nix.Booted) // any other runner may lack a socket
 	}
 	return !canCapture && v.h.canMountDisks() && !v.h.volumes.HasReflinks()
 }

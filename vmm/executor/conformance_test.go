@@ -36,7 +36,7 @@ import (
 //
 // Distributions rarely package cloud-hypervisor and Firecracker. Their rigs take the programs from the
 // directory BLIXARD_VMMS, need BLIXARD_KVM=yes or auto, and are skipped otherwise. The rigs named fake-*
-// run package fakevmm in their place.
+// run package fakevmm in their place. The rigs named *-runner start the same guest as microvm.nix would.
 
 // rig is one driver under test.
 type rig struct {
@@ -68,6 +68,7 @@ type scenario struct {
 var conformance = []scenario{
 	{"boot and console", nil, testBoot},
 	{"power button", []logv1.Capability{logv1.Capability_CAPABILITY_POWER_BUTTON}, testPowerButton},
+	{"stopped while booting", []logv1.Capability{logv1.Capability_CAPABILITY_POWER_BUTTON}, testStopWhileBooting},
 	{"deaf guest and kill", nil, testDeafGuest},
 	{"how guests end", nil, testExitReasons},
 	{"crash", nil, testCrash},
@@ -94,10 +95,17 @@ var conformance = []scenario{
 // q35Scenarios are the scenarios that depend on the machine type.
 var q35Scenarios = []string{"power button", "how guests end", "pause and resume", "snapshot and restore", "network"}
 
+// imageScenarios change the memory or the disks of an image's spec. Those of a runner are part of its build, and have
+// their own tests.
+var imageScenarios = []string{
+	"balloon", "snapshot and restore", "volume", "volumes of the cluster", "copies", "sync reaches the mirror",
+	"backup", "backup with copies", "power cut",
+}
+
 // slowQEMUScenarios are left to scripts/test-slow, because each emulated boot uses seconds of CPU. The fakes still
 // run them, and the tests in cmd/blixard/e2e have real guests with a balloon, snapshots and copies.
 var slowQEMUScenarios = []string{
-	"deaf guest and kill", "crash", "paused and stopped", "balloon", "snapshot and restore", "copies", "backup", "backup with copies",
+	"stopped while booting", "deaf guest and kill", "crash", "paused and stopped", "balloon", "snapshot and restore", "copies", "backup", "backup with copies",
 }
 
 func TestConformance(t *testing.T) {
@@ -117,6 +125,11 @@ func TestConformance(t *testing.T) {
 		{"fake-cloud-hypervisor", cloudRig, nil},
 		{"fake-firecracker", firecrackerRig, nil},
 		{"fake-firecracker-jailed", jailedRig, nil},
+		{"qemu-runner", asRunner(qemuRig), nil},
+		{"cloud-hypervisor-runner", asRunner(realRig(cloudKind, noJailer)), []string{"cloud-hypervisor"}},
+		{"firecracker-runner", asRunner(realRig(firecrackerKind, noJailer)), []string{"firecracker"}},
+		{"fake-cloud-hypervisor-runner", asRunner(cloudRig), nil},
+		{"fake-firecracker-runner", asRunner(firecrackerRig), nil},
 	} {
 		t.Run(d.name, func(t *testing.T) {
 			t.Parallel()
@@ -125,8 +138,14 @@ func TestConformance(t *testing.T) {
 				if d.name == "qemu-q35" && (!testtier.IsSlow() || !slices.Contains(q35Scenarios, s.name)) {
 					continue
 				}
+				if strings.HasSuffix(d.name, "-runner") && slices.Contains(imageScenarios, s.name) {
+					continue
+				}
 				t.Run(s.name, func(t *testing.T) {
 					if d.name == "qemu" && slices.Contains(slowQEMUScenarios, s.name) {
+						testtier.SkipUnlessSlow(t)
+					}
+					if d.name == "qemu-runner" && s.name != "power button" {
 						testtier.SkipUnlessSlow(t)
 					}
 					t.Parallel()
@@ -185,6 +204,21 @@ func testPowerButton(t *testing.T, r rig) {
 	r.must(vmm.Pause, i, a)
 	r.must(vmm.Kill, i, a)
 	r.must(vmm.Remove, i, nil)
+}
+
+// A guest that is stopped while it boots misses the first press, but still powers off.
+func testStopWhileBooting(t *testing.T, r rig) {
+	if r.socket == "" {
+		t.Skip("a process does not boot")
+	}
+	i := newInstance("c-early", 1)
+	a := r.vm(i.UID, "")
+	r.must(vmm.Start, i, a)
+	r.awaitReady(i)
+	r.must(vmm.Stop, i, a)
+	if e := r.awaitExit(i, vocab.Exited); e.Code != 0 {
+		t.Error(e)
+	}
 }
 
 func testDeafGuest(t *testing.T, r rig) {

@@ -14,7 +14,6 @@ import (
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/driver/cloudhv"
 	"github.com/blixard/blixard/vmm/driver/firecracker"
-	"github.com/blixard/blixard/vmm/driver/microvm"
 	"github.com/blixard/blixard/vmm/driver/process"
 	"github.com/blixard/blixard/vmm/driver/qemu"
 	"github.com/blixard/blixard/vmm/hypervisor"
@@ -45,11 +44,8 @@ func (h *Host) driverToStart(assignment *logv1.Assignment) (driver.Driver, error
 	return h.nix, nil
 }
 
-// driverOf returns a driver that can monitor an instance, even if its program is not installed.
-func (h *Host) driverOf(rec *record) driver.Driver {
-	if rec.Nix != nil {
-		return &microvm.Driver{Log: h.cfg.Log}
-	}
+// driverOf returns the driver that monitors an instance, even if its program is not installed.
+func (h *Host) driverOf(rec *record) driver.Hypervisor {
 	switch rec.Hypervisor {
 	case blixardv1.Hypervisor_HYPERVISOR_QEMU:
 		return qemu.New(qemu.Machine{KVM: h.hasKVM()}, h.cfg.Log)

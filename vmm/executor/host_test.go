@@ -91,6 +91,8 @@ type bench struct {
 	store  *artifact.Store
 	h      *Host
 	lastID uint64
+	// convert changes each action before it is sent, if it is set.
+	convert func(*vmm.Action)
 
 	mu       sync.Mutex
 	seen     []vmm.Observed
@@ -177,6 +179,9 @@ func (b *bench) openHost() {
 
 // sendAction passes an action to the host, without waiting.
 func (b *bench) sendAction(a vmm.Action) {
+	if b.convert != nil {
+		b.convert(&a)
+	}
 	a.Assignment = withOwnVolumes(a.Assignment)
 	b.mu.Lock()
 	b.contract.Issued(a)

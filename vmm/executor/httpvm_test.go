@@ -1,8 +1,6 @@
 package executor
 
 import (
-	"fmt"
-	"os"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -104,45 +102,6 @@ func TestFakeRejectsUnknownRequests(t *testing.T) {
 			t.Errorf("%+v", e)
 		}
 	}
-}
-
-// A Nix VM is paused through its runner's own socket.
-func TestNixVMPausesAndResumes(t *testing.T) {
-	t.Parallel()
-	b, s := nixBench(t)
-	self, err := os.Executable()
-	if err != nil {
-		t.Fatal(err)
-	}
-	fake := filepath.Join(t.TempDir(), fakevmm.Firecracker)
-	if err := os.Symlink(self, fake); err != nil {
-		t.Fatal(err)
-	}
-	const config = `{"boot-source":{"kernel_image_path":"k","boot_args":"reboot=k blixard.tick=50ms"},"drives":[],"machine-config":{"vcpu_count":1,"mem_size_mib":64}}`
-	s.script = map[string]string{
-		"share/microvm/hypervisor": "firecracker",
-		"microvm-run": fmt.Sprintf(`printf '\177ELF' > k; echo '%s' > c.json; rm -f a.sock; exec %s --id vm --api-sock a.sock --config-file c.json --log-path log --level Warning`,
-			config, fake),
-		"microvm-shutdown": "kill $MAINPID",
-	}
-	i := newInstance("1-1", 1)
-	b.buildRunner(i, flakeVM("1-1", 1))
-	b.must(vmm.Start, i, flakeVM("1-1", 1))
-	b.awaitReady(i)
-	r := rig{bench: b}
-	r.awaitTicks(i.UID, 2)
-	b.must(vmm.Pause, i, nil)
-	b.must(vmm.Pause, i, nil)
-	b.awaitReport("paused", i, func(v vmm.Report) bool { return v.Paused })
-	r.assertSilent(t, i.UID)
-	b.reopenHost()
-	b.awaitReport("paused, after the daemon", i, func(v vmm.Report) bool { return v.Ready && v.Paused })
-	ticks := r.lastTick(i.UID)
-	b.must(vmm.Resume, i, nil)
-	r.awaitTicks(i.UID, ticks+2)
-	b.must(vmm.Pause, i, nil)
-	b.must(vmm.Stop, i, nil)
-	b.awaitDown(i)
 }
 
 // On a host whose clock is not the TSC, Firecracker exits if it is to advance the clock of a guest.

@@ -113,7 +113,6 @@ func testNixGuestMigrates(t *testing.T, config *blixardv1.MicrovmConfig) {
 	}
 	s.script = map[string]string{
 		"share/microvm/hypervisor": "qemu\n",
-		"microvm-shutdown":         "kill $MAINPID",
 		"microvm-run": "# " + nix.ArgsEnv + `
 if [ ! -e 'data.img' ]; then
   truncate -s 16M data.img

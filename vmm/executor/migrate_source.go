@@ -9,6 +9,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
+	"github.com/blixard/blixard/vmm/driver/microvm"
 	"github.com/blixard/blixard/vmm/executor/migrate"
 	"github.com/blixard/blixard/vmm/network/router"
 	"github.com/blixard/blixard/vmm/shim"
@@ -121,6 +122,30 @@ func (v *vm) checkSendable(task *logv1.MigrationTask) (migrate.Migrator, error) 
 	return migrator, nil
 }
 
+// listDrivesFunc returns the hypervisor's names of the drives that a live migration copies. Any goroutine may call it.
+type listDrivesFunc func(context.Context) ([]string, error)
+
+// drivesToCopy returns the listDrivesFunc of the live instance.
+func (v *vm) drivesToCopy() listDrivesFunc {
+	if v.rec.Nix == nil {
+		drives := v.rec.WritableDrives
+		return func(context.Context) ([]string, error) { return drives, nil }
+	}
+
+	lister, canList := v.monitor.(migrate.DriveLister)
+	runner := v.rec.Nix.Booted
+	return func(ctx context.Context) ([]string, error) {
+		if !canList {
+			return nil, errors.New("the hypervisor does not list the guest's disks: move the VM with --offline")
+		}
+		drives, err := lister.ListDrives(ctx)
+		if err != nil {
+			return nil, err
+		}
+		return microvm.DrivesToCopy(v.paths, runner, drives)
+	}
+}
+
 // newSource returns the transfer of an outgoing migration. Its callbacks run outside of the VM's queue.
 func (v *vm) newSource(migrator migrate.Migrator, send *outgoingMigration, target MigrationStream) *migrate.Source {
 	shape := v.rec.Shape
@@ -138,7 +163,7 @@ func (v *vm) newSource(migrator migrate.Migrator, send *outgoingMigration, targe
 	return migrate.NewSource(migrator, migrate.Config{
 		Alive:      v.mayBeAlive,
 		Socket:     v.paths.OutgoingPath(),
-		Drives:     v.rec.WritableDrives,
+		ListDrives: v.drivesToCopy(),
 		OpenStream: openStream,
 		RecordOffer: func(ctx context.Context) error {
 			v.h.sendFlows(ctx, target)

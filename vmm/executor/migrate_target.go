@@ -227,12 +227,6 @@ func (v *vm) admitStream(stream MigrationStream) (migrate.Target, error) {
 	}
 	if stream.isMemory() {
 		v.receiving = true
-		return target, nil
-	}
-
-	// The monitor of a Nix VM checks its drives itself.
-	if v.rec.Nix == nil && !slices.Contains(v.rec.WritableDrives, stream.Disk) {
-		return nil, fmt.Errorf("the VM %s has no writable disk %.20q on this host", stream.UID, stream.Disk)
 	}
 	return target, nil
 }
@@ -259,7 +253,36 @@ func (v *vm) prepareForStream(ctx context.Context, target migrate.Target, stream
 	if stream.isMemory() {
 		return nil
 	}
+	if err := v.checkReceivesDrive(ctx, stream); err != nil {
+		return err
+	}
 	return target.ExportDisk(ctx, stream.Disk)
+}
+
+// checkReceivesDrive returns an error unless the source may write to the drive of a stream. The caller is outside of the
+// VM's queue.
+func (v *vm) checkReceivesDrive(ctx context.Context, stream MigrationStream) error {
+	lists := make(chan listDrivesFunc, 1)
+	err := v.q.call(ctx, ErrNotRunning, func() error {
+		if !v.alive {
+			return ErrNotRunning
+		}
+		lists <- v.drivesToCopy()
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+
+	listDrives := <-lists
+	drives, err := listDrives(ctx)
+	if err != nil {
+		return err
+	}
+	if !slices.Contains(drives, stream.Disk) {
+		return fmt.Errorf("the VM %s has no writable disk %.20q on this host", stream.UID, stream.Disk)
+	}
+	return nil
 }
 
 // relayIncoming connects an admitted stream to the hypervisor, until the stream ends or the host is closed. Any

@@ -91,7 +91,7 @@ func TestNixVMWithOtherSocketNameBecomesReady(t *testing.T) {
 	t.Parallel()
 	b, s := nixBench(t)
 	s.useDefaultScripts(filepath.Join(t.TempDir(), "tap"))
-	s.script["microvm-run"] = ": --api-sock control.socket \n" + apiScript("control.socket")
+	s.script["microvm-run"] = apiScript("control.socket")
 	i := newInstance("1-1", 1)
 	b.buildRunner(i, flakeVM("1-1", 1))
 	b.must(vmm.Start, i, flakeVM("1-1", 1))

@@ -56,11 +56,11 @@ func (v *vm) checkHasOnlyVolumes(ctx context.Context) error {
 		}
 	}
 
-	lister, canList := v.monitor.(migrate.DriveLister)
-	if !canList {
+	if _, canList := v.monitor.(migrate.DriveLister); !canList {
 		return nil
 	}
-	drives, err := lister.WritableDrives(ctx)
+	listDrives := v.drivesToCopy()
+	drives, err := listDrives(ctx)
 	if err != nil {
 		return err
 	}
@@ -75,7 +75,7 @@ func (v *vm) whyNoNixMemory() string {
 	if image := v.replacedImage(); image != "" {
 		return "the runner replaces " + image + " when it starts"
 	}
-	if _, canSave := v.monitor.(driver.Saver); !canSave {
+	if !nix.TakesArgs(v.rec.Nix.Booted) { // the others read and write snapshots by paths that the user microvm can't reach
 		return "only a runner with QEMU and Blixard's modules can save memory"
 	}
 	if v.rec.Shape == "" {

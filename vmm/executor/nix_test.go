@@ -9,13 +9,11 @@ import (
 	"net"
 	"net/http"
 	"os"
-	"os/signal"
 	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
-	"syscall"
 	"testing"
 	"time"
 
@@ -73,13 +71,15 @@ func (s *fakeNix) Build(ctx context.Context, o nix.Request) (*logv1.Runner, erro
 }
 
 func (s *fakeNix) writeRunner(path string) {
-	for name, text := range s.script {
+	files := map[string]string{"share/microvm/hypervisor": "qemu\n"}
+	maps.Copy(files, s.script)
+	for name, text := range files {
 		file := filepath.Join(path, "bin", name)
 		mode := os.FileMode(0o755)
 		if strings.HasPrefix(name, "share/") {
 			file = filepath.Join(path, name)
 			mode = 0o644
-		} else {
+		} else if !strings.HasPrefix(text, "#!") {
 			text = "#!/bin/sh\n" + text
 		}
 		if err := os.MkdirAll(filepath.Dir(file), 0o755); err != nil {
@@ -142,34 +142,37 @@ func (s *fakeNix) buildCount() int {
 	return len(s.requests)
 }
 
-// apiScript returns a script that serves Firecracker's API until it gets SIGUSR1.
+// apiScript returns a script that serves Firecracker's API until it gets Ctrl-Alt-Del.
 func apiScript(socket string) string {
-	return "BLIXARD_TEST_API=" + socket + " exec " + os.Args[0] + " 300.0331\n"
+	return "BLIXARD_TEST_API=" + socket + " exec " + os.Args[0] + " 300.0331 --api-sock " + socket + "\n"
 }
 
 // serveAPI is the fake hypervisor that apiScript starts.
 func serveAPI(socket string) {
-	os.Remove(socket)
 	l, err := net.Listen("unix", socket)
 	if err != nil {
 		panic(err)
 	}
 	fmt.Println("guest of", os.Getenv("BLIXARD_NAME"), "attempt", os.Getenv("BLIXARD_ATTEMPT"))
-	end := make(chan os.Signal, 1)
-	signal.Notify(end, syscall.SIGUSR1)
+	end := make(chan struct{}, 1)
 	var asked atomic.Int32
-	go http.Serve(l, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	server := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		state := "Not started"
 		if asked.Add(1) > 2 {
 			state = "Running"
 		}
 		fmt.Fprintf(w, `{"id":"x","state":%q}`, state)
-	}))
+		if r.URL.Path == "/actions" {
+			end <- struct{}{}
+		}
+	})}
+	go server.Serve(l)
 	<-end
+	server.Shutdown(context.Background())
 	fmt.Println("powered off")
 }
 
-// useDefaultScripts gives the next runner a tap, an API socket and a shutdown script.
+// useDefaultScripts gives the next runner a tap and an API socket.
 func (s *fakeNix) useDefaultScripts(mark string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -177,7 +180,6 @@ func (s *fakeNix) useDefaultScripts(mark string) {
 		"tap-up":                   "touch " + mark + "; echo tap up",
 		"tap-down":                 "rm -f " + mark + "; echo down >>" + mark + ".downs",
 		"microvm-run":              "echo run in $(basename $(pwd)) notify=$NOTIFY_SOCKET\n" + apiScript("web.sock"),
-		"microvm-shutdown":         "kill -USR1 $MAINPID; exec cat",
 		"share/microvm/hypervisor": "firecracker\n",
 	}
 }
@@ -558,12 +560,12 @@ func TestNixBootFailureIsExplained(t *testing.T) {
 func TestRunnerWithoutSocketBecomesReady(t *testing.T) {
 	t.Parallel()
 	b, s := nixBench(t)
-	s.script = map[string]string{"microvm-run": "exec sleep 300", "share/microvm/hypervisor": "kvmtool"}
+	s.script = map[string]string{"microvm-run": "exec sleep 300"}
 	i := newInstance("1-1", 1)
 	b.buildRunner(i, flakeVM("1-1", 1))
 	b.must(vmm.Start, i, flakeVM("1-1", 1))
 	b.awaitReady(i)
-	b.must(vmm.Stop, i, nil) // without a shutdown script, Stop sends SIGTERM
+	b.must(vmm.Stop, i, nil) // without a socket, Stop sends SIGTERM
 	b.awaitDown(i)
 }
 
@@ -580,9 +582,8 @@ func TestNixHypervisorRunsAsMicrovmUser(t *testing.T) {
 		t.Fatal(err)
 	}
 	s.script = map[string]string{
-		"tap-up":           "echo tap $(id -u)",
-		"microvm-run":      "touch mine && touch ../theirs || echo refused; echo run $(id -u):$(id -g), files: $([ $(ulimit -n) = $(ulimit -Hn) ] && echo all); cat",
-		"microvm-shutdown": "echo stop $(id -u); kill $MAINPID",
+		"tap-up":      "echo tap $(id -u)",
+		"microvm-run": "touch mine && touch ../theirs || echo refused; echo run $(id -u):$(id -g), files: $([ $(ulimit -n) = $(ulimit -Hn) ] && echo all); cat",
 	}
 	i := newInstance("1-1", 1)
 	b.buildRunner(i, flakeVM("1-1", 1))
@@ -591,7 +592,6 @@ func TestNixHypervisorRunsAsMicrovmUser(t *testing.T) {
 	b.awaitConsole("1-1", "refused\nrun 65534:65533, files: all\n")
 	b.must(vmm.Stop, i, nil)
 	b.awaitDown(i)
-	b.awaitConsole("1-1", "stop 65534\n")
 	if dir := b.h.newVM("1-1").paths.WorkDir(); !fileExists(filepath.Join(dir, "mine")) || fileExists(filepath.Join(dir, "..", "theirs")) {
 		t.Error("it may write where it should not, or not where it should")
 	}
@@ -654,25 +654,4 @@ func TestBuildFailsWithoutNix(t *testing.T) {
 	b.sendAction(vmm.Action{Verb: vmm.ReconcileRoots, Revision: 1, Roots: []*logv1.DesiredRoot{{StorePath: "/nix/store/a"}}})
 	b.awaitRoots(1, "a failed")
 	b.must(vmm.Remove, newInstance("1-1", 1), nil)
-}
-
-// Stop resumes a paused guest. A guest that ignores the button is reported as running.
-func TestStopResumesPausedNixGuest(t *testing.T) {
-	t.Parallel()
-	b, s := nixBench(t)
-	s.useDefaultScripts(filepath.Join(t.TempDir(), "tap"))
-	s.script["microvm-shutdown"] = "exec sleep 300"
-	i := newInstance("1-7", 1)
-	b.buildRunner(i, flakeVM("1-7", 1))
-	b.must(vmm.Start, i, flakeVM("1-7", 1))
-	b.awaitReady(i)
-	b.must(vmm.Pause, i, nil)
-	b.awaitReport("paused", i, func(r vmm.Report) bool { return r.Paused })
-	b.mu.Lock()
-	b.seen = nil
-	b.mu.Unlock()
-	b.must(vmm.Stop, i, nil)
-	b.awaitReport("going on", i, func(r vmm.Report) bool { return r.Ready && !r.Paused })
-	b.must(vmm.Kill, i, nil)
-	b.awaitDown(i)
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/bootspec"
 	"github.com/blixard/blixard/vmm/driver"
+	"github.com/blixard/blixard/vmm/driver/microvm"
 	"github.com/blixard/blixard/vmm/driver/qemu"
 	"github.com/blixard/blixard/vmm/durable"
 	"github.com/blixard/blixard/vmm/network"
@@ -169,6 +170,7 @@ func (v *vm) newRecord(drv driver.Driver, action vmm.Action) *record {
 	}
 	if isNixSpec(assignment.Spec) {
 		rec.Nix = runners.recordBoot(assignment)
+		rec.Hypervisor = microvm.HypervisorOf(rec.Nix.Booted) // the placement of a package may precede its build
 	}
 	return rec
 }

@@ -31,14 +31,21 @@ const BridgeHelper = "/run/wrappers/bin/qemu-bridge-helper"
 // UsesBridgeHelper reports whether a runner needs BridgeHelper.
 func UsesBridgeHelper(runner string) bool { return scriptContains(runner, "helper="+BridgeHelper) }
 
-var apiSocket = regexp.MustCompile(`(?:--api-sock(?:et)?'? '?|-qmp'? '?unix:)([^' ,]+)`)
+var apiSocket = regexp.MustCompile(`(?:--api-sock(?:et)?'? '?(?:path=)?|-qmp'? '?unix:)([^'\s,]+)`)
 
-// APISocket returns the path of the hypervisor's socket (microvm.socket), or "" if the script does not show one.
-func APISocket(runner string) string {
-	if m := apiSocket.FindSubmatch(readScript(runner)); m != nil {
-		return string(m[1])
+// FindAPISocket returns the position in a script of the path of the hypervisor's socket (microvm.socket). The range is
+// empty if the script does not show one.
+func FindAPISocket(script string) (start, end int) {
+	// A command of preStart may have the same option.
+	offset := 0
+	if command := findLastCommand(script); command != nil {
+		offset = command[0]
 	}
-	return ""
+
+	if m := apiSocket.FindStringSubmatchIndex(script[offset:]); m != nil {
+		return offset + m[2], offset + m[3]
+	}
+	return 0, 0
 }
 
 // ReportsBoot reports whether the guest of a runner reports its boot on the console. The module

@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"strings"
 
 	"golang.org/x/sys/unix"
 )
@@ -27,11 +28,30 @@ func Hypervisor(runner string) (string, error) {
 		return name, err
 	}
 
-	commands := hypervisorCommand.FindAllSubmatch(readScript(runner), -1)
-	if len(commands) == 0 {
+	script := Script(runner)
+	command := findLastCommand(script)
+	if command == nil {
 		return "", err
 	}
-	return string(commands[len(commands)-1][1]), nil
+	return script[command[2]:command[3]], nil
+}
+
+// findLastCommand returns the match of hypervisorCommand that starts the hypervisor, or nil.
+func findLastCommand(script string) []int {
+	commands := hypervisorCommand.FindAllStringSubmatchIndex(script, -1)
+	if len(commands) == 0 {
+		return nil
+	}
+	return commands[len(commands)-1]
+}
+
+// CutArguments returns a script up to the end of the hypervisor's program, and whether the script has such a command.
+func CutArguments(script string) (string, bool) {
+	command := findLastCommand(script)
+	if command == nil {
+		return "", false
+	}
+	return strings.TrimSuffix(script[:command[1]], " "), true // the match ends with a space or the closing quote
 }
 
 // checkScripts returns an error for a runner that leaves its interfaces, devices or shares to the host module of

@@ -107,14 +107,12 @@ func (l Log) validate() error {
 //	Before   one after the other; each must exit with 0      the shim's user
 //	Sidecars all at once, until the program ends             the shim's user
 //	Argv     when Sidecars have created all Sockets            User
-//	Stop     whenever the shim is asked to send a SIGTERM    User, with MAINPID
 //
 // If a sidecar ends before the program, the VM fails.
 //
 // Steps have the program's environment, directory and console, and end with it. The standard input
-// of Stop, and of a program without Stdin, is an open pipe without data. A step that fails or
+// of a program without Stdin is an open pipe without data. A step that fails or
 // exceeds Seconds ends the VM with the exit code StepFailed, and writes the reason to the console.
-// Without Stop, the program receives the SIGTERM.
 //
 // An init process runs the steps, also without a PID namespace. In that case, children of the
 // program can outlive a killed init.
@@ -122,7 +120,6 @@ type Steps struct {
 	Before   [][]string `json:"before,omitempty"`
 	Sidecars [][]string `json:"sidecars,omitempty"`
 	Sockets  []string   `json:"sockets,omitempty"` // absolute, or relative to Dir
-	Stop     []string   `json:"stop,omitempty"`
 	Seconds  uint32     `json:"seconds,omitempty"` // default: 60
 	// FinishSeconds is how long Sidecars may run after the end of the program. They get a SIGTERM at that time.
 	// If it is set, a sidecar that fails ends the program at once.
@@ -291,18 +288,15 @@ func (s *Steps) validate() error {
 		return errors.New("steps: at most 16 before, 64 beside, 64 sockets and 3600 seconds")
 	}
 
-	for _, argv := range slices.Concat([][]string{s.Stop}, s.Sidecars, s.Before) {
-		if len(argv) > 0 && !goodPath(argv[0]) {
+	for _, argv := range slices.Concat(s.Before, s.Sidecars) {
+		if len(argv) == 0 {
+			return errors.New("steps: the list of programs is empty")
+		}
+		if !goodPath(argv[0]) {
 			return errors.New("steps: argv[0] must be an absolute path")
 		}
 		if slices.ContainsFunc(argv, hasNUL) {
 			return errors.New("steps: argv has a NUL")
-		}
-	}
-	// Only Stop may be empty.
-	for _, argv := range slices.Concat(s.Before, s.Sidecars) {
-		if len(argv) == 0 {
-			return errors.New("steps: the list of programs is empty")
 		}
 	}
 

@@ -12,9 +12,6 @@ import (
 	"github.com/blixard/blixard/vmm/shim"
 )
 
-// NewControl returns the control for the API socket of a cloud-hypervisor.
-func NewControl(socket string) driver.Control { return control{httpvm.Client{Socket: socket}} }
-
 // control speaks cloud-hypervisor's API, version 1.
 type control struct{ httpvm.Client }
 
@@ -32,9 +29,8 @@ func (c control) QueryState(ctx context.Context) (driver.State, error) {
 
 func (c control) Pause(ctx context.Context) error  { return c.put(ctx, "vm.pause", nil) }
 func (c control) Resume(ctx context.Context) error { return c.put(ctx, "vm.resume", nil) }
-func (control) Close()                             {}
 
-// api is the control of an instance that this driver has started.
+// api is the control of an instance, with the files in its run directory.
 type api struct {
 	control
 	dir    driver.Dir

@@ -22,8 +22,8 @@ type Driver struct {
 }
 
 var (
-	_ driver.Driver   = (*Driver)(nil)
-	_ driver.Restorer = (*Driver)(nil)
+	_ driver.Hypervisor = (*Driver)(nil)
+	_ driver.Restorer   = (*Driver)(nil)
 )
 
 // eventsFile is the output of the event monitor, in a VM's run directory.
@@ -71,6 +71,14 @@ func (d *Driver) newCommand(b driver.Boot, argv []string) (driver.Command, error
 
 // pipedLog returns a log in the run directory that cloud-hypervisor writes through a FIFO.
 func pipedLog(dir driver.Dir, name string) shim.Log { return dir.WithPipe(dir.HypervisorLog(name)) }
+
+// EventLog returns the log from which the monitor learns of panics and resets. Whoever starts a cloud-hypervisor passes
+// it the FIFO at pipe as --event-monitor.
+func EventLog(dir driver.Dir, pipe string) shim.Log {
+	log := dir.HypervisorLog(eventsFile)
+	log.Pipe = pipe
+	return log
+}
 
 // baseArgv returns the command line of a cloud-hypervisor without a guest.
 func (d *Driver) baseArgv(dir driver.Dir) []string {

@@ -16,6 +16,7 @@
 //
 //   - An existing socket makes the start fail.
 //   - Pausing a paused guest, or resuming a running one, is rejected.
+//   - A guest that is booting misses a press of the power button.
 //   - The jailer really confines the program that it executes.
 //   - Firecracker exits on a reset, but not on a power-off, and has its real exit codes.
 //   - cloud-hypervisor reboots the guest in the same process, and logs resets and panics as events.

@@ -62,6 +62,7 @@ firecracker:
           fields:
             vcpu_count: {type: integer, required: true}
             mem_size_mib: {type: integer, required: true}
+            smt: {type: boolean}
         drives:
           type: array
           required: true
@@ -72,6 +73,7 @@ firecracker:
               path_on_host: {type: string}
               is_root_device: {type: boolean, required: true}
               is_read_only: {type: boolean}
+              io_engine: {type: string, enum: [Async]}
               cache_type: {type: string, enum: [Writeback], required: true}
               rate_limiter:
                 type: object

@@ -26,12 +26,14 @@ var machineOptions = []string{
 
 // setUpCloud creates the machine from cloud-hypervisor's command line. Without a kernel, a snapshot will be loaded.
 func (f *fake) setUpCloud(given options) {
-	f.socket = f.pathValue(given, "api-socket")
+	f.socket = strings.TrimPrefix(f.singleValue(given, "api-socket"), "path=")
 	f.requireValue(given, "seccomp", "true")
 	eventLog := f.pathValue(given, "event-monitor")
 
 	if given.has("kernel") {
-		f.checkMachineOptions(given)
+		if !isRunner() { // microvm.nix chooses the machine
+			f.checkMachineOptions(given)
+		}
 		vm := f.cloudMachine(given)
 		if err := checkELF(vm.Kernel); err != nil {
 			failBoot(err)
@@ -111,13 +113,17 @@ func (f *fake) cloudMachine(given options) machine {
 		Taps:    map[string]string{},
 		Balloon: len(given["balloon"]) > 0,
 	}
-	_, _ = fmt.Sscanf(f.singleValue(given, "memory"), "size=%dM", &vm.MemoryMiB) // already validated
+	_, _ = fmt.Sscanf(optionOf(f.singleValue(given, "memory"), "size"), "%dM", &vm.MemoryMiB) // already validated
 	if paths := given["initramfs"]; len(paths) > 0 {
 		vm.Initramfs = paths[0]
 		vm.Files = append(vm.Files, paths...)
 	}
 
 	for _, value := range given["disk"] {
+		if isRunner() {
+			vm.Drives = append(vm.Drives, runnerDrive(value))
+			continue
+		}
 		match := diskPattern.FindStringSubmatch(value)
 		if match == nil {
 			f.failViolation("--disk %q", value)
@@ -138,6 +144,21 @@ func (f *fake) cloudMachine(given options) machine {
 		vm.Taps[fmt.Sprintf("_net%d", i)] = match[1]
 	}
 	return vm
+}
+
+// runnerDrive converts a value of --disk in which microvm.nix has sorted the options.
+func runnerDrive(value string) drive {
+	return drive{Path: optionOf(value, "path"), Serial: optionOf(value, "serial"), ReadOnly: optionOf(value, "readonly") == "on"}
+}
+
+// optionOf returns the value of a key in a list such as a=1,b=2, or "".
+func optionOf(list, key string) string {
+	for option := range strings.SplitSeq(list, ",") {
+		if value, found := strings.CutPrefix(option, key+"="); found {
+			return value
+		}
+	}
+	return ""
 }
 
 // writeEvent logs an event like the event monitor: indented JSON and a blank line. Firecracker has no such log.

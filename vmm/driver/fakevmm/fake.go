@@ -45,13 +45,24 @@ const firecrackerVersion = "1.16.1"
 
 // IsReexec reports whether this process was started under the name of a fake.
 func IsReexec() bool {
-	name := filepath.Base(os.Args[0])
+	name := programName()
 	return name == CloudHypervisor || name == Firecracker || name == Jailer
+}
+
+// isRunner reports whether a runner of microvm.nix has started the fake. A runner renames its process.
+func isRunner() bool { return strings.HasPrefix(os.Args[0], "microvm@") }
+
+func programName() string {
+	if isRunner() {
+		program, _ := os.Executable() // an unknown program is not a fake
+		return filepath.Base(program)
+	}
+	return filepath.Base(os.Args[0])
 }
 
 // Main runs the fake that the program name selects, and does not return.
 func Main() {
-	f := &fake{vendor: filepath.Base(os.Args[0]), started: make(chan int, 1)}
+	f := &fake{vendor: programName(), started: make(chan int, 1)}
 	f.calls = loadCalls()[f.vendor]
 
 	// After "--", the option belongs to the program that the jailer executes.
@@ -146,9 +157,11 @@ func (f *fake) failViolation(format string, args ...any) {
 var knownOptions = map[string][]string{
 	CloudHypervisor: {
 		"api-socket", "event-monitor", "log-file", "seccomp", "cpus", "memory", "serial", "console",
-		"pvpanic", "kernel", "cmdline", "initramfs", "disk", "net", "fs", "balloon", "vsock",
+		"pvpanic", "kernel", "cmdline", "initramfs", "disk", "net", "fs", "balloon", "vsock", "watchdog", "platform",
 	},
-	Firecracker: {"id", "api-sock", "config-file", "log-path", "level", "start-time-us", "start-time-cpu-us", "parent-cpu-time-us"},
+	Firecracker: {
+		"id", "api-sock", "config-file", "log-path", "level", "start-time-us", "start-time-cpu-us", "parent-cpu-time-us", "enable-pci",
+	},
 }
 
 // options has the values of each option on a command line, by its name without "--".

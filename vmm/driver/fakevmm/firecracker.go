@@ -48,8 +48,8 @@ type firecrackerConfig struct {
 
 // setUpFirecracker creates the machine from Firecracker's configuration file.
 func (f *fake) setUpFirecracker(given options) {
-	if id := f.singleValue(given, "id"); !identifier.MatchString(id) {
-		f.failViolation("--id %s", id)
+	if !isRunner() && !identifier.MatchString(f.singleValue(given, "id")) {
+		f.failViolation("--id %s", given["id"])
 	}
 	f.checkJail(given)
 	f.socket = f.singleValue(given, "api-sock")
@@ -108,7 +108,7 @@ func (f *fake) firecrackerMachine(config firecrackerConfig) machine {
 	}
 
 	for _, entry := range config.Drives {
-		if !driveIDPattern.MatchString(entry.ID) {
+		if !isRunner() && !driveIDPattern.MatchString(entry.ID) { // only the API rejects the file names that microvm.nix uses
 			f.failViolation("drive_id %q", entry.ID)
 		}
 		vm.Drives = append(vm.Drives, drive{Path: entry.Path, ReadOnly: entry.ReadOnly})

@@ -67,6 +67,10 @@ func (f *fake) bootGuest(params testparams.Params) bool {
 		fmt.Printf("blixard-guest: net %s %s\n", nic.Device, nic.Addr)
 	}
 	f.writeMarks(params)
+	select {
+	case <-f.button: // pressed before the guest listened
+	default:
+	}
 	fmt.Printf("blixard-guest: up name=%s uid=%s attempt=%d\n", params.Name, params.UID, params.Attempt)
 
 	if code, exits := f.faultParam("exit"); exits {

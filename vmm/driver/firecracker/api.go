@@ -15,9 +15,6 @@ import (
 	"github.com/blixard/blixard/vmm/shim/vmdir"
 )
 
-// NewControl returns the control for the API socket of a Firecracker.
-func NewControl(socket string) driver.Control { return control{httpvm.Client{Socket: socket}} }
-
 // control speaks Firecracker's API.
 type control struct{ httpvm.Client }
 
@@ -44,7 +41,6 @@ func (c control) setState(ctx context.Context, state string) error {
 }
 
 func (c control) Pause(ctx context.Context) error { return c.setState(ctx, statePaused) }
-func (control) Close()                            {}
 
 func (c control) Resume(ctx context.Context) error {
 	if err := c.resetVsock(ctx); err != nil {
@@ -81,7 +77,7 @@ func (c control) SaveSnapshot(ctx context.Context, dir string) error {
 	}, nil)
 }
 
-// api is the control of an instance that this driver has started.
+// api is the control of an instance, with the files in its run directory.
 type api struct {
 	control
 	dir driver.Dir

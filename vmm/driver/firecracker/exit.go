@@ -41,11 +41,8 @@ var exitCodes = map[int]string{
 	157:                  "SIGILL",
 }
 
-// IsExitCode reports whether code is one of Firecracker's own exit codes.
-func IsExitCode(code int) bool { return exitCodes[code] != "" }
-
-// ExplainExit interprets Firecracker's exit, given the ends of the console and of its own log.
-func ExplainExit(e shim.Exit, ready bool, console, log string) *vmm.Exit {
+// explainCode interprets Firecracker's exit, given the ends of the console and of its own log.
+func explainCode(e shim.Exit, ready bool, console, log string) *vmm.Exit {
 	if e.Code == 0 {
 		if driver.ShowsPanic(console) {
 			return driver.PanicExit(console)
@@ -71,7 +68,7 @@ func ExplainExit(e shim.Exit, ready bool, console, log string) *vmm.Exit {
 	return exit
 }
 
-// ExplainExit adds what only an instance of this driver has: a jailer, and the report of a guest's program.
+// ExplainExit interprets the exit of Firecracker or of its jailer, and the report of a guest's program.
 func (a api) ExplainExit(e shim.Exit, ready bool, console string) *vmm.Exit {
 	log := driver.FileExcerpt(filepath.Join(a.dir.Run, httpvm.LogFile))
 	failure := jailerFailure(a.dir, e, log)
@@ -80,7 +77,7 @@ func (a api) ExplainExit(e shim.Exit, ready bool, console string) *vmm.Exit {
 		return &vmm.Exit{Code: int32(e.Code), Reason: vocab.BootFailed, Message: message}
 	}
 
-	exit := ExplainExit(e, ready, console, log)
+	exit := explainCode(e, ready, console, log)
 	if exit.Reason != vocab.Exited {
 		return exit
 	}

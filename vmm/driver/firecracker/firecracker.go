@@ -19,8 +19,8 @@ type Driver struct {
 }
 
 var (
-	_ driver.Driver   = (*Driver)(nil)
-	_ driver.Restorer = (*Driver)(nil)
+	_ driver.Hypervisor = (*Driver)(nil)
+	_ driver.Restorer   = (*Driver)(nil)
 )
 
 const (

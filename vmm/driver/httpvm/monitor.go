@@ -18,7 +18,11 @@ import (
 
 // API is the requests of one hypervisor, for one instance.
 type API interface {
-	driver.Control
+	// QueryState returns the guest's state.
+	QueryState(context.Context) (driver.State, error)
+	// Pause and Resume fail if the guest has that state already.
+	Pause(context.Context) error
+	Resume(context.Context) error
 	// PressButton asks the guest to shut down.
 	PressButton(context.Context) error
 	// SaveSnapshot writes the paused guest to a directory.
@@ -123,10 +127,7 @@ func (mon *Monitor) pollLoop(ctx context.Context, onState func(driver.State)) {
 // missed.
 func (mon *Monitor) mustPressAgain() bool {
 	lastPress := mon.pressed.Load()
-	if lastPress == nil || time.Since(*lastPress) <= driver.ButtonRetry {
-		return false
-	}
-	return time.Now().Before(mon.dir.BootDeadline(driver.APISocket))
+	return lastPress != nil && time.Since(*lastPress) > driver.ButtonRetry
 }
 
 // pollState reports the guest's state if it has changed, and returns the delay until the next poll.
@@ -193,6 +194,7 @@ func (mon *Monitor) Resume(ctx context.Context) error { return mon.changeState(c
 func (mon *Monitor) RequestStop(ctx context.Context, _ *shimclient.Shim) error {
 	ctx, cancel := context.WithTimeout(ctx, driver.RequestTimeout)
 	defer cancel()
+	mon.pressed.Store(new(time.Now())) // pollLoop presses for a hypervisor that starts too late for this call
 
 	state, err := mon.waitForGuest(ctx)
 	if err != nil {

@@ -4,7 +4,6 @@
 //	tap-up, macvtap-up, pci-setup    as root, if the runner has them
 //	the programs of virtiofsd-run    as root; the start waits for its sockets
 //	microvm-run                      as the user microvm, in the working directory
-//	microvm-shutdown                 on Stop, from the booted runner
 //	tap-down, macvtap-down           after the exit: see Teardown
 //
 // The hypervisor's user owns the working directory, which therefore has none of the daemon's files. The caller puts
@@ -12,6 +11,7 @@
 //
 // The host runs microvm-run with a changed last command, which works for each version of microvm.nix (script.go).
 //
-// A runner with QEMU gets a second QMP socket, and can then migrate and save its memory (migrate.go). Other runners are
-// controlled through their own socket (monitor.go).
+// The package only starts the process. It links the hypervisor's sockets into the run directory under their usual names
+// (sockets.go), and from there on the monitor of that hypervisor treats the instance like any other. So
+// microvm-shutdown is never run: it presses the button only once, which a booting guest misses.
 package microvm

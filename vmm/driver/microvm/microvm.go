@@ -23,7 +23,7 @@ import (
 	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
-// Driver runs microvm.nix runners. A Driver that only opens monitor connections needs no field except Log.
+// Driver starts microvm.nix runners.
 type Driver struct {
 	Log       *slog.Logger
 	ClusterID string
@@ -90,6 +90,13 @@ func groupsOf(account *user.User) []uint32 {
 		}
 	}
 	return groups
+}
+
+// HypervisorOf returns a runner's hypervisor, or UNSPECIFIED if Blixard has no driver for it.
+func HypervisorOf(runner string) blixardv1.Hypervisor {
+	name, _ := nix.Hypervisor(runner)
+	enumName := "HYPERVISOR_" + strings.ToUpper(strings.ReplaceAll(name, "-", "_"))
+	return blixardv1.Hypervisor(blixardv1.Hypervisor_value[enumName])
 }
 
 // PrepareCommand returns the command that starts the microvm.nix runner of a NixOS VM.
@@ -159,7 +166,7 @@ func (d *Driver) newCommand(b driver.Boot, runner string, shares []nix.Share) dr
 		"BLIXARD_UID=" + b.Instance.UID,
 		fmt.Sprintf("BLIXARD_ATTEMPT=%d", b.Instance.Attempt),
 	}
-	needsTerminal := hypervisorOf(runner) == blixardv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR
+	needsTerminal := HypervisorOf(runner) == blixardv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR
 
 	return driver.Command{
 		Argv:         []string{filepath.Join(runner, "bin", "microvm-run")},
@@ -174,7 +181,7 @@ func (d *Driver) newCommand(b driver.Boot, runner string, shares []nix.Share) dr
 }
 
 // addDevices adds to a command what depends on this host: the agent, the interfaces, emulation, the disks with
-// copies, and the second QMP socket. An error lists all parts that have failed.
+// copies, and the monitor's socket. An error lists all parts that have failed.
 func (d *Driver) addDevices(b driver.Boot, command *driver.Command, runner string) error {
 	agentArgs, agentErr := d.attachAgent(b.Dir, runner)
 	networkArgs, networkErr := interfaceArgs(b.Dir, runner, b.NICs)
@@ -187,11 +194,11 @@ func (d *Driver) addDevices(b driver.Boot, command *driver.Command, runner strin
 	if err := adaptScript(command, b.Dir, runner, b.NICs); err != nil {
 		return err
 	}
-	if !nix.TakesArgs(runner) {
-		return nil
-	}
 	if err := d.enableMigration(b, command, runner); err != nil {
 		return err
+	}
+	if !nix.TakesArgs(runner) {
+		return nil
 	}
 	args := slices.Concat(agentArgs, networkArgs, emulationArgs, copiesArgs, []string{qmpArgs})
 	command.Env = append(command.Env, nix.ArgsEnv+"="+strings.Join(args, " "))
@@ -205,9 +212,6 @@ func stepsOf(runner string, shares []nix.Share, servers *shim.Steps) *shim.Steps
 		steps = new(shim.Steps)
 	}
 
-	if path := filepath.Join(runner, "bin", "microvm-shutdown"); hostfs.Exists(path) {
-		steps.Stop = []string{path}
-	}
 	for _, name := range []string{"tap-up", "macvtap-up", "pci-setup"} {
 		if path := filepath.Join(runner, "bin", name); hostfs.Exists(path) {
 			steps.Before = append(steps.Before, []string{path})

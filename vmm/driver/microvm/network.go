@@ -23,7 +23,7 @@ func interfaceArgs(dir driver.Dir, runner string, nics []network.NIC) ([]string,
 		return nil, nil
 	}
 
-	if hypervisorOf(runner) != blixardv1.Hypervisor_HYPERVISOR_QEMU {
+	if HypervisorOf(runner) != blixardv1.Hypervisor_HYPERVISOR_QEMU {
 		isRootless := slices.ContainsFunc(nics, func(nic network.NIC) bool { return nic.Socket != "" })
 		if isRootless {
 			return nil, errors.New("without root, only QEMU can join a network: use --network none")

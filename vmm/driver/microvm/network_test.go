@@ -23,9 +23,9 @@ func TestRunnersGetInterfacesAfterTheirOwn(t *testing.T) {
 	}
 	const firecracker = `run() { cat "$2"; }; run '--config-file' '%s' --api-sock s ${runtime_args:-}`
 	for _, c := range []struct{ hypervisor, script, want string }{
-		{"cloud-hypervisor", "exec echo --net tap=own ${runtime_args:-}\n", "--net tap=own tap=t0,mac=02:00:00:00:00:01\n"},
-		{"cloud-hypervisor", "exec echo '--net' 'fd=[3,4]' 'tap=b' '--rng' x", "--net fd=[3,4] tap=b tap=t0,mac=02:00:00:00:00:01 --rng x\n"},
-		{"cloud-hypervisor", "exec echo --watchdog\n", "--watchdog --net tap=t0,mac=02:00:00:00:00:01\n"},
+		{"cloud-hypervisor", "exec echo --net tap=own ${runtime_args:-}\n", "--net tap=own tap=t0,mac=02:00:00:00:00:01 --event-monitor"},
+		{"cloud-hypervisor", "exec echo '--net' 'fd=[3,4]' 'tap=b' '--rng' x", "--net fd=[3,4] tap=b tap=t0,mac=02:00:00:00:00:01 --rng x --event-monitor"},
+		{"cloud-hypervisor", "exec echo --watchdog\n", "--watchdog --net tap=t0,mac=02:00:00:00:00:01 --event-monitor"},
 		{
 			"firecracker", strings.Replace(firecracker, "%s", config, 1),
 			`{"machine-config":{"mem_size_mib":1048576},"network-interfaces":[{"iface_id":"own"},` +
@@ -35,7 +35,7 @@ func TestRunnersGetInterfacesAfterTheirOwn(t *testing.T) {
 		{"qemu", "exec qemu", "accepts no arguments"},
 	} {
 		runner, err := os.MkdirTemp(store, "runner")
-		dir := driver.Dir{State: t.TempDir()}
+		dir := driver.Dir{Run: t.TempDir(), State: t.TempDir()}
 		script := filepath.Join(runner, "bin", "microvm-run")
 		if err := cmp.Or(err, os.MkdirAll(runner+"/share/microvm", 0o700), os.Mkdir(runner+"/bin", 0o700), os.Mkdir(dir.WorkDir(), 0o700),
 			os.WriteFile(runner+"/share/microvm/hypervisor", []byte(c.hypervisor), 0o600),

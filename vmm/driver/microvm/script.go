@@ -23,16 +23,7 @@ import (
 // adaptScript makes a command pass a changed text of its script to the script's interpreter, if anything has to change.
 func adaptScript(command *driver.Command, dir driver.Dir, runner string, nics []network.NIC) error {
 	original := strings.TrimSpace(nix.Script(runner))
-	script := original
-	var err error
-	switch hypervisorOf(runner) {
-	case blixardv1.Hypervisor_HYPERVISOR_QEMU:
-		script = adaptQEMU(script, runner)
-	case blixardv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR:
-		script, err = adaptCloudHypervisor(script, dir, runner, nics)
-	case blixardv1.Hypervisor_HYPERVISOR_FIRECRACKER:
-		script, err = adaptFirecracker(script, dir, runner, nics)
-	}
+	script, err := changeScript(original, command, dir, runner, nics)
 	if err != nil || script == original {
 		return err
 	}
@@ -45,6 +36,29 @@ func adaptScript(command *driver.Command, dir driver.Dir, runner string, nics []
 	}
 	command.Argv = append(strings.Fields(interpreter), "-c", script, path) // the path becomes $0
 	return nil
+}
+
+// changeScript adds the devices of this host to a script, and connects its hypervisor to the monitor.
+func changeScript(script string, command *driver.Command, dir driver.Dir, runner string, nics []network.NIC) (string, error) {
+	switch HypervisorOf(runner) {
+	case blixardv1.Hypervisor_HYPERVISOR_QEMU:
+		return connectQEMU(adaptQEMU(script, runner), dir, runner)
+
+	case blixardv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR:
+		script, err := adaptCloudHypervisor(script, dir, runner, nics)
+		if err != nil {
+			return "", err
+		}
+		return connectCloudHypervisor(script, command, dir)
+
+	case blixardv1.Hypervisor_HYPERVISOR_FIRECRACKER:
+		script, err := adaptFirecracker(script, dir, runner, nics)
+		if err != nil {
+			return "", err
+		}
+		return connectAPI(script, dir, "--api-sock")
+	}
+	return "", errors.New("the runner is for none of the supported hypervisors: set microvm.hypervisor to qemu, cloud-hypervisor or firecracker")
 }
 
 // balloonWithoutBus is how microvm.nix named QEMU's balloon until July 2026. QEMU reads it as a PCI device.

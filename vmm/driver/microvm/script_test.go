@@ -32,7 +32,8 @@ func TestOldRunnersGetWhatTheirVersionLacks(t *testing.T) {
 		},
 		"cloud-hypervisor without read-only volumes and vsock": {
 			"cloud-hypervisor --disk 'path=.agent.img' 'path=.host-key.img,readonly=on'",
-			"--disk path=.agent.img,readonly=on path=.host-key.img,readonly=on --vsock cid=3,socket=notify.vsock",
+			"--disk path=.agent.img,readonly=on path=.host-key.img,readonly=on --vsock cid=3,socket=notify.vsock" +
+				" --event-monitor path=.events.pipe --pvpanic --api-socket api",
 		},
 		"Firecracker without flushes, read-only volumes and vsock": {
 			"firecracker --config-file STORE/config.json",
@@ -54,7 +55,7 @@ func TestOldRunnersGetWhatTheirVersionLacks(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			dir := driver.Dir{State: t.TempDir()}
+			dir := driver.Dir{Run: t.TempDir(), State: t.TempDir()}
 			if err := os.Mkdir(dir.WorkDir(), 0o700); err != nil {
 				t.Fatal(err)
 			}

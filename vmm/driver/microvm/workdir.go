@@ -20,7 +20,7 @@ func linkWorkDir(dir driver.Dir) error {
 	}
 
 	sockets := []string{driver.QMPSocket, driver.IncomingSocket, driver.DiskSocket, driver.AgentSocket}
-	staleLinks := append(slices.Clone(sockets), driver.VsockSocket, driver.WorkLink)
+	staleLinks := append(slices.Clone(sockets), driver.APISocket, driver.VsockSocket, driver.WorkLink)
 	staleSockets := append(slices.Clone(sockets), driver.OutgoingSocket)
 	if err := hostfs.RemoveStale(dir.Run, staleLinks...); err != nil {
 		return err

@@ -2,9 +2,7 @@ package qemu
 
 import (
 	"context"
-	"time"
 
-	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/driver/qmp"
 	"github.com/blixard/blixard/vmm/shim/shimclient"
 )
@@ -14,6 +12,7 @@ func (mon *Monitor) RequestStop(ctx context.Context, _ *shimclient.Shim) error {
 	mon.mu.Lock()
 	mon.stopping = true
 	mon.mu.Unlock()
+	trySignal(mon.pressed)
 
 	return mon.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error {
 		state, err := control{c}.QueryState(ctx)
@@ -22,25 +21,28 @@ func (mon *Monitor) RequestStop(ctx context.Context, _ *shimclient.Shim) error {
 				return err
 			}
 		}
-		return mon.pressButton(ctx, c)
+
+		// microvm.nix adds a keyboard for these keys, which systemd also handles in emergency mode. They are not
+		// repeated, because a kernel whose init does not handle them resets at once.
+		if mon.dir.IsRunner() {
+			if err := c.SendKeys(ctx, "ctrl", "alt", "delete"); err != nil {
+				return err
+			}
+		}
+		return c.Powerdown(ctx)
 	})
 }
 
-// pressButton presses the power button, and schedules another press if the guest may be booting.
-func (mon *Monitor) pressButton(ctx context.Context, c *qmp.Client) error {
-	if mon.mayBeBooting() {
-		trySignal(mon.pressed)
-	}
-	return c.Powerdown(ctx)
-}
-
-// pressButtonAgain repeats a press that a booting guest may have missed.
+// pressButtonAgain repeats a press that a booting guest may have missed, and schedules the next one.
 func (mon *Monitor) pressButtonAgain(ctx context.Context, c *qmp.Client) {
 	ctx, cancel := context.WithTimeout(ctx, qmpTimeout)
 	defer cancel()
-	_ = mon.pressButton(ctx, c) // a failed press is also repeated
+	trySignal(mon.pressed)
+	_ = c.Powerdown(ctx) // a failed press is also repeated
 }
 
-func (mon *Monitor) mayBeBooting() bool {
-	return time.Now().Before(mon.dir.BootDeadline(driver.QMPSocket))
+func (mon *Monitor) isStopping() bool {
+	mon.mu.Lock()
+	defer mon.mu.Unlock()
+	return mon.stopping
 }

@@ -128,7 +128,7 @@ func (p *capture) addNodes(ctx context.Context, c *qmp.Client, disks []driver.Ca
 
 // isDisk reports whether a device shows the content of a volume.
 func (mon *Monitor) isDisk(disk qmp.Disk, wanted driver.CaptureDisk) bool {
-	if !mon.relativeSockets {
+	if !mon.dir.IsRunner() {
 		return disk.Serial == wanted.Name
 	}
 
@@ -139,7 +139,7 @@ func (mon *Monitor) isDisk(disk qmp.Disk, wanted driver.CaptureDisk) bool {
 
 // scratchDir returns a directory in which QEMU can open a file.
 func (mon *Monitor) scratchDir() string {
-	if mon.relativeSockets {
+	if mon.dir.IsRunner() {
 		return mon.dir.WorkDir()
 	}
 	return mon.dir.State
@@ -170,7 +170,7 @@ func (p *capture) attachScratch(ctx context.Context, c *qmp.Client, disk qmp.Cap
 	if err := p.monitor.dir.GrantFile(scratch.Name()); err != nil {
 		return err
 	}
-	return c.PrepareCapture(ctx, disk.Disk, p.monitor.socketArg(scratch.Name()))
+	return c.PrepareCapture(ctx, disk.Disk, p.monitor.dir.SocketArg(scratch.Name()))
 }
 
 func (p *capture) Take(ctx context.Context) error {

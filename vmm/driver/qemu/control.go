@@ -7,15 +7,6 @@ import (
 	"github.com/blixard/blixard/vmm/driver/qmp"
 )
 
-// DialControl connects to a QMP socket, for requests outside of a Monitor.
-func DialControl(ctx context.Context, socket string) (driver.Control, error) {
-	c, err := qmp.Dial(ctx, socket, nil)
-	if err != nil {
-		return nil, err
-	}
-	return control{c}, nil
-}
-
 type control struct{ client *qmp.Client }
 
 func (q control) QueryState(ctx context.Context) (driver.State, error) {
@@ -34,4 +25,3 @@ var guestStates = map[string]driver.State{
 
 func (q control) Pause(ctx context.Context) error  { return q.client.Execute(ctx, "stop", nil, nil) }
 func (q control) Resume(ctx context.Context) error { return q.client.Execute(ctx, "cont", nil, nil) }
-func (q control) Close()                           { _ = q.client.Close() }

@@ -26,7 +26,7 @@ func (mon *Monitor) ClassifyExit(e shim.Exit, ready bool) *vmm.Exit {
 		return exit
 	}
 	if mon.kvmFailed {
-		return kvmExit()
+		return &vmm.Exit{Code: 1, Reason: vocab.Crashed, Message: "KVM could not continue the guest (internal error)"}
 	}
 	if exit := qemuFailure(e, ready, driver.Excerpt(log)); exit != nil {
 		return exit
@@ -83,7 +83,9 @@ func (mon *Monitor) guestExit(code int) *vmm.Exit {
 	}
 
 	rebootShown := missedEvent && code == 0 && driver.ShowsReboot(console)
-	if hasReset || rebootShown {
+	wasAskedToReset := mon.stopping && mon.dir.IsRunner() // by the keys of RequestStop
+	hasRebooted := hasReset || rebootShown
+	if hasRebooted && !wasAskedToReset {
 		return &vmm.Exit{Reason: vocab.Rebooted, Message: "the guest rebooted"}
 	}
 
@@ -96,22 +98,12 @@ func (mon *Monitor) guestExit(code int) *vmm.Exit {
 	return &vmm.Exit{Reason: vocab.Exited, Message: "the guest powered off"}
 }
 
-// KVMExit returns the exit of a guest that KVM could not continue, or nil if KVM has not failed.
-func (mon *Monitor) KVMExit() *vmm.Exit {
-	mon.mu.Lock()
-	defer mon.mu.Unlock()
-	if !mon.kvmFailed {
-		return nil
-	}
-	return kvmExit()
-}
-
-func kvmExit() *vmm.Exit {
-	return &vmm.Exit{Code: 1, Reason: vocab.Crashed, Message: "KVM could not continue the guest (internal error)"}
-}
-
 // readLog returns the output of QEMU and its helper processes.
 func (mon *Monitor) readLog() string {
+	if mon.dir.IsRunner() {
+		return mon.dir.ConsoleTail()
+	}
+
 	const maxLogBytes = 8 << 20
 	log, _ := vmdir.ReadFile(filepath.Join(mon.dir.Run, logFile), maxLogBytes) // a missing log has no output
 	return string(log)

@@ -4,7 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"path/filepath"
+	"strconv"
+	"strings"
 
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/driver/qmp"
@@ -90,17 +91,9 @@ func (mon *Monitor) isSending() bool {
 	return mon.sending
 }
 
-// socketArg returns the path by which QEMU reaches a socket.
-func (mon *Monitor) socketArg(socket string) string {
-	if mon.relativeSockets {
-		return filepath.Base(socket)
-	}
-	return socket
-}
-
 // diskSocketArg returns the path at which QEMU must serve disks by NBD.
 func (mon *Monitor) diskSocketArg() string {
-	return mon.socketArg(mon.dir.LiveSocketPath(driver.DiskSocket))
+	return mon.dir.SocketArg(mon.dir.LiveSocketPath(driver.DiskSocket))
 }
 
 // BeginSend marks a migration as owned by this daemon, so that a reconnect to QEMU does not cancel it. The
@@ -126,7 +119,7 @@ func (mon *Monitor) SendTo(ctx context.Context, socket string) error {
 		return err
 	}
 	return mon.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error {
-		return c.SendTo(ctx, mon.socketArg(socket), qmp.Limits{})
+		return c.SendTo(ctx, mon.dir.SocketArg(socket), qmp.Limits{})
 	})
 }
 
@@ -184,9 +177,65 @@ func (mon *Monitor) EndSend(stays bool) {
 	}
 }
 
-// QueryVersion returns the version of the running QEMU, which may differ from the installed one.
+// QueryVersion returns the version of the running QEMU, which may differ from the installed one, and whether it uses
+// KVM. A QEMU that would lose writes during a migration is an error.
 func (mon *Monitor) QueryVersion(ctx context.Context) (string, error) {
-	return askQMP(ctx, mon, (*qmp.Client).Version)
+	var kvm struct {
+		Enabled bool `json:"enabled"`
+	}
+	if err := mon.Execute(ctx, "query-kvm", &kvm); err != nil {
+		return "", err
+	}
+	var memory struct {
+		Bytes uint64 `json:"base-memory"`
+	}
+	if err := mon.Execute(ctx, "query-memory-size-summary", &memory); err != nil {
+		return "", err
+	}
+	version, err := askQMP(ctx, mon, (*qmp.Client).Version)
+	if err != nil {
+		return "", err
+	}
+
+	triggersBug := !kvm.Enabled && memory.Bytes%dirtyBugMultiple == 0
+	if triggersBug && mayHaveDirtyBug(version) {
+		return "", fmt.Errorf("without KVM, QEMU %s would lose data of a guest with this memory size during a migration: "+
+			"use KVM, or QEMU 9.0 or newer", version)
+	}
+	return fmt.Sprintf("%s kvm=%t", version, kvm.Enabled), nil
+}
+
+// dirtyBugMultiple is in bytes. QEMU before 9.0 loses writes during a migration if an emulated
+// guest's memory is a multiple of it: see memoryArg.
+const dirtyBugMultiple = 64 * 4096
+
+// mayHaveDirtyBug reports whether a version of QEMU is older than 9.0, or unknown.
+func mayHaveDirtyBug(version string) bool {
+	digits, _, _ := strings.Cut(version, ".")
+	major, err := strconv.Atoi(digits)
+	return err != nil || major < 9
+}
+
+// ListDrives returns the drives that have a medium.
+func (mon *Monitor) ListDrives(ctx context.Context) ([]driver.Drive, error) {
+	var devices []struct {
+		Name     string `json:"device"`
+		Inserted *struct {
+			Path     string `json:"file"`
+			ReadOnly bool   `json:"ro"`
+		} `json:"inserted"`
+	}
+	if err := mon.Execute(ctx, "query-block", &devices); err != nil {
+		return nil, err
+	}
+
+	var drives []driver.Drive
+	for _, device := range devices {
+		if file := device.Inserted; file != nil {
+			drives = append(drives, driver.Drive{Name: device.Name, Path: file.Path, ReadOnly: file.ReadOnly})
+		}
+	}
+	return drives, nil
 }
 
 // RefreshState makes the monitor ask QEMU for the guest's state soon.
@@ -205,7 +254,7 @@ func (mon *Monitor) StartMirror(ctx context.Context, socket, drive string) error
 		return err
 	}
 	return mon.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error {
-		return c.Mirror(ctx, mon.socketArg(socket), drive)
+		return c.Mirror(ctx, mon.dir.SocketArg(socket), drive)
 	})
 }
 

@@ -20,13 +20,12 @@ type Monitor struct {
 	log              *slog.Logger
 	kvm              bool // false also if that is unknown
 	dir              driver.Dir
-	relativeSockets  bool // QEMU can reach sockets only in its working directory
 	onState          func(driver.State)
 	cancel           context.CancelFunc
 	done             chan struct{} // closed when connectLoop has returned
 	stateChanged     chan struct{} // the guest's state must be queried again
 	migrationChanged chan struct{} // the migration's status has changed
-	pressed          chan struct{} // the power button was pressed while the guest may be booting
+	pressed          chan struct{} // the power button must be pressed again soon
 
 	sparseBytes int64 // as last measured; used only in serveConn's goroutine
 
@@ -49,18 +48,14 @@ type Monitor struct {
 }
 
 var (
-	_ driver.Monitor     = (*Monitor)(nil)
-	_ driver.Saver       = (*Monitor)(nil)
-	_ driver.Ballooner   = (*Monitor)(nil)
-	_ driver.DiskCounter = (*Monitor)(nil)
-	_ migrate.Migrator   = (*Monitor)(nil)
-	_ migrate.Target     = (*Monitor)(nil)
+	_ driver.Monitor      = (*Monitor)(nil)
+	_ migrate.DriveLister = (*Monitor)(nil)
+	_ driver.Saver        = (*Monitor)(nil)
+	_ driver.Ballooner    = (*Monitor)(nil)
+	_ driver.DiskCounter  = (*Monitor)(nil)
+	_ migrate.Migrator    = (*Monitor)(nil)
+	_ migrate.Target      = (*Monitor)(nil)
 )
-
-// Attach monitors a QEMU that another driver has started, with sockets in its working directory.
-func Attach(dir driver.Dir, log *slog.Logger, onState func(driver.State)) *Monitor {
-	return openMonitor(&Monitor{dir: dir, log: log, relativeSockets: true, onState: onState})
-}
 
 // openMonitor completes mon, and connects in the background.
 func openMonitor(mon *Monitor) *Monitor {
@@ -145,6 +140,9 @@ func (mon *Monitor) watchGuest(ctx context.Context, c *qmp.Client) {
 	tick := time.NewTicker(monitorTick)
 	defer tick.Stop()
 	var nextPress <-chan time.Time
+	if mon.isStopping() { // since before this connection
+		trySignal(mon.pressed)
+	}
 
 	mon.sparseBytes = mon.measureSparseDisks()
 	boot := bootWatch{monitor: mon}
@@ -318,24 +316,6 @@ func (mon *Monitor) Resume(ctx context.Context) error {
 func (mon *Monitor) Close() {
 	mon.cancel()
 	<-mon.done
-}
-
-// ResumeIfPaused resumes the guest if it is paused. A QEMU that does not respond yet is not paused.
-func (mon *Monitor) ResumeIfPaused(ctx context.Context) error {
-	err := mon.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error {
-		state, err := control{c}.QueryState(ctx)
-		if err != nil {
-			return err
-		}
-		if !isPaused(state) {
-			return nil
-		}
-		return mon.resumeIfAllowed(ctx, c)
-	})
-	if errors.Is(err, errNoQMP) {
-		return nil
-	}
-	return err
 }
 
 func isPaused(state driver.State) bool { return state == driver.Paused || state == driver.OutOfSpace }

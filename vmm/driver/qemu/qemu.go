@@ -18,7 +18,7 @@ type Driver struct {
 }
 
 var (
-	_ driver.Driver      = (*Driver)(nil)
+	_ driver.Hypervisor  = (*Driver)(nil)
 	_ driver.Restorer    = (*Driver)(nil)
 	_ driver.Receiver    = (*Driver)(nil)
 	_ driver.TSCReporter = (*Driver)(nil)
@@ -92,8 +92,12 @@ func drivesToCopy(b driver.Boot) []string {
 	return drives
 }
 
-// OpenMonitor starts to watch and control a running QEMU through QMP. The result is a *Monitor.
+// OpenMonitor starts to watch and control a running QEMU through QMP. The result is a *Monitor, unless a runner has
+// started QEMU without a socket.
 func (d *Driver) OpenMonitor(dir driver.Dir, onState func(driver.State)) driver.Monitor {
+	if lacksSocket(dir) {
+		return openSocketless(dir, onState)
+	}
 	return openMonitor(&Monitor{dir: dir, log: d.log, kvm: d.machine.KVM, onState: onState})
 }
 

@@ -60,7 +60,7 @@ func (mon *Monitor) SaveMemory(ctx context.Context, dir string) error {
 	}
 
 	socket := filepath.Join(mon.dir.Run, saveSocket)
-	if mon.relativeSockets {
+	if mon.dir.IsRunner() {
 		socket = mon.dir.OutgoingPath()
 	}
 	listener, err := listenAfresh(socket)
@@ -73,7 +73,7 @@ func (mon *Monitor) SaveMemory(ctx context.Context, dir string) error {
 	}
 
 	err = mon.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error {
-		return c.SaveTo(ctx, mon.socketArg(socket))
+		return c.SaveTo(ctx, mon.dir.SocketArg(socket))
 	})
 	if err != nil {
 		return err

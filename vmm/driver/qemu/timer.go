@@ -2,6 +2,8 @@ package qemu
 
 import (
 	"context"
+	"os"
+	"path/filepath"
 	"strings"
 	"time"
 
@@ -30,7 +32,25 @@ func (b *bootWatch) armIfBooting(first driver.State) {
 	if b.monitor.kvm || first != driver.Running {
 		return
 	}
-	b.until = b.monitor.dir.BootDeadline(driver.QMPSocket)
+	b.until = bootDeadline(b.monitor.dir)
+}
+
+// bootWindow is how long a guest may be booting.
+const bootWindow = time.Minute
+
+// bootDeadline returns the time until which a guest may be booting, or zero if that is unknown. QEMU has created its
+// socket when it started.
+func bootDeadline(dir driver.Dir) time.Time {
+	info, err := os.Stat(filepath.Join(dir.Run, driver.QMPSocket))
+	if err != nil {
+		return time.Time{}
+	}
+
+	started := info.ModTime()
+	if started.After(time.Now()) { // the host's clock was set back
+		return time.Time{}
+	}
+	return started.Add(bootWindow)
 }
 
 // resetIfStuck resets the guest if this check and the previous one found it without a timer.

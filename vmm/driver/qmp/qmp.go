@@ -294,6 +294,15 @@ func (c *Client) Powerdown(ctx context.Context) error {
 	return c.Execute(ctx, "system_powerdown", nil, nil)
 }
 
+// SendKeys presses keys of the guest's keyboard together, by their QKeyCode. It has no effect without a keyboard.
+func (c *Client) SendKeys(ctx context.Context, codes ...string) error {
+	var keys []map[string]string
+	for _, code := range codes {
+		keys = append(keys, map[string]string{"type": "qcode", "data": code})
+	}
+	return c.Execute(ctx, "send-key", map[string]any{"keys": keys}, nil)
+}
+
 // Get reads a property of the QOM object at a path.
 func (c *Client) Get(ctx context.Context, path, property string, result any) error {
 	return c.Execute(ctx, "qom-get", map[string]string{"path": path, "property": property}, result)

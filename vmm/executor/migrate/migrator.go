@@ -1,6 +1,10 @@
 package migrate
 
-import "context"
+import (
+	"context"
+
+	"github.com/blixard/blixard/vmm/driver"
+)
 
 // Migrator is a driver's monitor whose guest can be the source of a live migration.
 type Migrator interface {
@@ -34,9 +38,10 @@ type Migrator interface {
 	CancelMigration(context.Context) error
 }
 
-// DriveLister is a Migrator that gets the drives to copy from its hypervisor.
+// DriveLister is a monitor that can ask its hypervisor for the guest's disks. The guest of a Nix runner migrates only
+// with such a monitor, because a module may have added disks that the spec does not list.
 type DriveLister interface {
-	WritableDrives(context.Context) ([]string, error)
+	ListDrives(context.Context) ([]driver.Drive, error)
 }
 
 // Target is a driver's monitor whose hypervisor can receive a guest.

@@ -17,8 +17,9 @@ var errNotMigrated = errors.New("the VM was not migrated, and continues to run o
 
 // Config connects a Source to its host. All functions are required.
 type Config struct {
-	Socket string   // the local socket that the hypervisor sends to
-	Drives []string // the drives to copy, unless the Migrator is a DriveLister
+	Socket string // the local socket that the hypervisor sends to
+	// ListDrives returns the drives to copy.
+	ListDrives func(context.Context) ([]string, error)
 	// OpenStream connects to the target, for a drive or, if drive is "", for the memory.
 	OpenStream func(ctx context.Context, drive string) (Stream, error)
 	// RecordOffer durably records that the guest may have left.
@@ -35,7 +36,8 @@ type Config struct {
 type Source struct {
 	migrator Migrator
 	cfg      Config
-	offered  bool // the switchover has begun
+	drives   []string // the result of cfg.ListDrives
+	offered  bool     // the switchover has begun
 	// switchedAt is when the hypervisor was told to hand the guest over, or zero.
 	switchedAt time.Time
 }
@@ -237,22 +239,20 @@ func (s *Source) startRelay(ctx context.Context, socket, drive string, connect f
 // mirrorDisks starts a mirror for each drive, and waits until all are in sync. The channel receives
 // an error when a mirror's connection ends, which is a failure until the mirrors are completed.
 func (s *Source) mirrorDisks(ctx context.Context) (<-chan error, error) {
-	if lister, ok := s.migrator.(DriveLister); ok {
-		var err error
-		s.cfg.Drives, err = lister.WritableDrives(ctx)
-		if err != nil {
-			return nil, err
-		}
+	drives, err := s.cfg.ListDrives(ctx)
+	if err != nil {
+		return nil, err
 	}
-	if len(s.cfg.Drives) == 0 {
+	s.drives = drives
+	if len(s.drives) == 0 {
 		return nil, nil
 	}
 
 	if err := s.migrator.RemoveMirrors(ctx); err != nil { // left over from an earlier attempt
 		return nil, err
 	}
-	broken := make(chan error, len(s.cfg.Drives))
-	for _, drive := range s.cfg.Drives {
+	broken := make(chan error, len(s.drives))
+	for _, drive := range s.drives {
 		if err := s.startMirror(ctx, drive, broken); err != nil {
 			return nil, fmt.Errorf("mirror the disk %s: %w", drive, err)
 		}
@@ -334,19 +334,19 @@ func (s *Source) mirrorsReady(ctx context.Context) (bool, error) {
 	}
 	s.cfg.OnProgress(progress)
 
-	hasAllDrives := len(mirrors) == len(s.cfg.Drives)
+	hasAllDrives := len(mirrors) == len(s.drives)
 	return hasAllDrives && ready == len(mirrors), nil
 }
 
 // finishDisks completes and removes the mirrors, while the guest is paused.
 func (s *Source) finishDisks(ctx context.Context) error {
-	if len(s.cfg.Drives) == 0 {
+	if len(s.drives) == 0 {
 		return nil
 	}
 
 	ctx, cancel := context.WithTimeout(ctx, switchoverTimeout)
 	defer cancel()
-	if err := s.migrator.CompleteMirrors(ctx, s.cfg.Drives); err != nil {
+	if err := s.migrator.CompleteMirrors(ctx, s.drives); err != nil {
 		return fmt.Errorf("the disks are not completely copied: %w", err)
 	}
 	return s.migrator.RemoveMirrors(ctx)

@@ -69,7 +69,8 @@ func (f *fakeMigrator) run(t *testing.T, offerErr error) error {
 	defer target.Close()
 
 	return NewSource(f, Config{
-		Socket: filepath.Join(dir, "out"),
+		Socket:     filepath.Join(dir, "out"),
+		ListDrives: func(context.Context) ([]string, error) { return nil, nil },
 		OpenStream: func(context.Context, string) (Stream, error) {
 			return net.DialUnix("unix", nil, target.Addr().(*net.UnixAddr))
 		},

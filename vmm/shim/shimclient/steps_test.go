@@ -62,8 +62,7 @@ func TestSteps(t *testing.T) {
 			Before:   [][]string{sh("echo one $(id -u); (sleep 300.0551 &)"), sh("sleep 0.2; echo two")},
 			Sidecars: [][]string{sh("sleep 0.3; echo beside $(id -u); " + listens("fs.sock")), sh(listens("fs2.sock"))},
 			Sockets:  []string{"fs.sock", "fs2.sock"},
-			Stop:     sh(`echo stop $(id -u); kill -USR1 "$MAINPID"; exec cat`),
-		}, `test -S fs.sock && test -S fs2.sock && echo main $(id -u); trap 'echo told; exit 5' USR1; while :; do sleep 0.05; done`)
+		}, `test -S fs.sock && test -S fs2.sock && echo main $(id -u); trap 'echo told; exit 5' TERM; while :; do sleep 0.05; done`)
 		user := os.Getuid()
 		if user == 0 {
 			user = 65534
@@ -82,7 +81,7 @@ func TestSteps(t *testing.T) {
 		if e.Reason != shim.ReasonKilled || e.Code != 5 || e.Asked != 15 {
 			h.Errorf("%+v", e)
 		}
-		want := fmt.Sprintf("one %d\ntwo\nbeside %d\nmain %d\nstop %d\ntold\n", os.Getuid(), os.Getuid(), user, user)
+		want := fmt.Sprintf("one %d\ntwo\nbeside %d\nmain %d\ntold\n", os.Getuid(), os.Getuid(), user)
 		if b, _ := os.ReadFile(console); string(b) != want {
 			h.Errorf("console\n%s\nwant\n%s", b, want)
 		}
@@ -198,7 +197,7 @@ func TestStepsKeepTheInputOpen(t *testing.T) {
 // A stop request also works before the program has started.
 func TestStepsCanBeStopped(t *testing.T) {
 	h := newHost(t)
-	start, console := stepped(h, false, shim.Steps{Before: [][]string{sh("echo here; sleep 300.0773")}, Stop: sh("echo never")}, "echo never")
+	start, console := stepped(h, false, shim.Steps{Before: [][]string{sh("echo here; sleep 300.0773")}}, "echo never")
 	s := h.spawn(start)
 	h.says(console, "here")
 	if err := s.Kill(h.ctx(), syscall.SIGTERM); err != nil {
@@ -221,7 +220,7 @@ func TestStepsDieWithTheShim(t *testing.T) {
 		h := newHost(t)
 		page := h.page(1, 6*time.Second)
 		start, console := stepped(h, true, shim.Steps{
-			Before: [][]string{sh("(setsid sleep 300.0884 &) ; echo here; " + script)}, Stop: sh("sleep 300.0884"),
+			Before: [][]string{sh("(setsid sleep 300.0884 &) ; echo here; " + script)},
 		}, "setsid sleep 300.0884 & exec sleep 300.0884")
 		start.Page = page.Path()
 		s := h.spawn(start)
@@ -241,8 +240,8 @@ func TestStepsDieWithTheShim(t *testing.T) {
 func TestBadSteps(t *testing.T) {
 	h := newHost(t)
 	for _, steps := range []shim.Steps{
-		{Before: [][]string{{}}}, {Before: [][]string{{"sh"}}}, {Sidecars: [][]string{{"sh"}}}, {Sidecars: [][]string{{"/bin/sh"}, {}}}, {Stop: []string{"sh"}},
-		{Stop: []string{"/bin/sh", "a\x00"}}, {Sockets: []string{""}}, {Seconds: 3601},
+		{Before: [][]string{{}}}, {Before: [][]string{{"sh"}}}, {Sidecars: [][]string{{"sh"}}}, {Sidecars: [][]string{{"/bin/sh"}, {}}},
+		{Before: [][]string{{"/bin/sh", "a\x00"}}}, {Sockets: []string{""}}, {Seconds: 3601},
 	} {
 		start := h.program("true")
 		start.Steps = &steps

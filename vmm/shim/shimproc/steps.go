@@ -28,7 +28,6 @@ type stepRunner struct {
 	signals chan os.Signal
 
 	main     int              // the pid of the program; 0 before its start, and reaped after its end
-	stop     int              // the pid of the step Stop; 0 while it does not run
 	sidecars map[int][]string // the commands of the running helpers, by pid
 }
 
@@ -138,7 +137,7 @@ func (s *stepRunner) awaitAfterHelper(argv []string, helperStatus shim.Status) s
 
 // runStep runs one step to its end, and returns nil if it succeeded.
 func (s *stepRunner) runStep(argv []string) *shim.Status {
-	pid, err := s.startStep(argv, nil, openNull)
+	pid, err := s.startStep(argv)
 	if err != nil {
 		return s.failureStatus(argv, err.Error())
 	}
@@ -176,7 +175,7 @@ func (s *stepRunner) startHelpers() *shim.Status {
 
 	s.sidecars = map[int][]string{}
 	for _, argv := range s.steps.Sidecars {
-		pid, err := s.startStep(argv, nil, openNull)
+		pid, err := s.startStep(argv)
 		if err != nil {
 			return s.failureStatus(argv, err.Error())
 		}
@@ -256,12 +255,9 @@ func (s *stepRunner) awaitChild(timer <-chan time.Time) (child *childExit, end *
 
 // recordReaped forgets a child that has ended, and returns the results of awaitChild.
 func (s *stepRunner) recordReaped(pid int, status shim.Status) (child *childExit, end *shim.Status) {
-	switch pid {
-	case s.main:
+	if pid == s.main {
 		s.main = reaped
 		return nil, &status
-	case s.stop:
-		s.stop = 0
 	}
 
 	helper := s.sidecars[pid]
@@ -269,7 +265,7 @@ func (s *stepRunner) recordReaped(pid int, status shim.Status) (child *childExit
 	return &childExit{pid: pid, status: status, helper: helper}, nil
 }
 
-// handleSignal forwards a signal to the program, or starts the step Stop.
+// handleSignal forwards a signal to the program.
 func (s *stepRunner) handleSignal(sig syscall.Signal) *shim.Status {
 	if sig == unix.SIGCHLD {
 		return nil // awaitChild reaps the child
@@ -283,25 +279,8 @@ func (s *stepRunner) handleSignal(sig syscall.Signal) *shim.Status {
 		return nil // there is no program to forward it to
 	}
 
-	if sig == unix.SIGTERM && len(s.steps.Stop) > 0 {
-		s.startStop()
-		return nil
-	}
 	_ = unix.Kill(s.main, sig) // not reaped yet, so the pid is valid
 	return nil
-}
-
-// startStop starts the step Stop, unless it is running. The program continues after a failure.
-func (s *stepRunner) startStop() {
-	if s.stop != 0 {
-		return
-	}
-
-	var err error
-	s.stop, err = s.startStep(s.steps.Stop, s.user, openIdlePipe, "MAINPID="+strconv.Itoa(s.main))
-	if err != nil {
-		s.reportFailure(s.steps.Stop, err.Error())
-	}
 }
 
 // startProgram starts the program, with the standard input of init.
@@ -312,32 +291,32 @@ func (s *stepRunner) startProgram(argv []string) (pid int, err error) {
 	}
 	defer closePath()
 
-	return forkProgram(s.user, s.nice, path, childArgv(argv), stepAttributes(nil))
+	return forkProgram(s.user, s.nice, path, childArgv(argv), stepAttributes())
 }
 
-// startStep starts a child other than the program. A nil user is that of init.
-func (s *stepRunner) startStep(argv []string, user *shim.User, openStdin func() (int, error), extraEnv ...string) (pid int, err error) {
+// startStep starts a child other than the program, as the user of init.
+func (s *stepRunner) startStep(argv []string) (pid int, err error) {
 	path, closePath, err := s.findExecutable(argv[0])
 	if err != nil {
 		return 0, err
 	}
 	defer closePath()
 
-	stdin, err := openStdin()
+	stdin, err := openNull()
 	if err != nil {
 		return 0, err
 	}
 	defer unix.Close(stdin)
 
-	attr := stepAttributes(extraEnv)
+	attr := stepAttributes()
 	attr.Files[0] = uintptr(stdin)
-	return forkAs(user, path, childArgv(argv), attr)
+	return forkAs(nil, path, childArgv(argv), attr)
 }
 
 // stepAttributes returns the attributes of a child that has the console of init, and ends when init does.
-func stepAttributes(extraEnv []string) *syscall.ProcAttr {
+func stepAttributes() *syscall.ProcAttr {
 	return &syscall.ProcAttr{
-		Env:   append(os.Environ(), extraEnv...),
+		Env:   os.Environ(),
 		Files: []uintptr{0, 1, 2},
 		Sys:   &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL},
 	}

@@ -119,7 +119,8 @@ func TestMatrixGuests(t *testing.T) {
 			if args := nix.KernelArgs(runner); guest.Config.Hypervisor == "qemu" && !strings.Contains(args, " init=") {
 				t.Errorf("the kernel arguments are %q", args)
 			}
-			if socket := nix.APISocket(runner); socket != cmp.Or(want.socket, "nixos.sock") || !nix.NeedsHostKey(runner) || !nix.StartsAgent(runner) {
+			start, end := nix.FindAPISocket(guest.Script)
+			if socket := guest.Script[start:end]; socket != cmp.Or(want.socket, "nixos.sock") || !nix.NeedsHostKey(runner) || !nix.StartsAgent(runner) {
 				t.Errorf("the socket is %q, or a disk is missing:\n%s", socket, guest.Script)
 			}
 			if len(config.Volumes) != want.volumes || !slices.Equal(config.OtherStorage, want.otherStorage) {

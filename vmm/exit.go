@@ -10,13 +10,14 @@ import (
 
 // ending is what the manager knew about an instance when the instance ended.
 type ending struct {
-	stopping     bool  // Stop or Kill was issued
-	killed       bool  // Kill was issued
-	bootTimedOut bool  // the instance was killed because it never became ready
-	wasFenced    bool  // the instance was killed because it could never continue
-	unhealthy    bool  // the instance was stopped for its health, and the VM is still to run
-	stable       bool  // the instance has run well for long enough to reset the failure count
-	readyAt      int64 // when the instance became ready, or 0
+	stopping     bool   // Stop or Kill was issued
+	killed       bool   // Kill was issued
+	graceMs      uint32 // the grace period after which Kill was issued, or 0
+	bootTimedOut bool   // the instance was killed because it never became ready
+	wasFenced    bool   // the instance was killed because it could never continue
+	unhealthy    bool   // the instance was stopped for its health, and the VM is still to run
+	stable       bool   // the instance has run well for long enough to reset the failure count
+	readyAt      int64  // when the instance became ready, or 0
 	health       health
 }
 
@@ -42,6 +43,7 @@ func (u *Unit) recordExit(now int64) {
 	isToRunAgain := end.bootTimedOut || end.unhealthy || end.wasFenced
 	u.exitRequested = end.stopping && !isToRunAgain
 	u.exitForced = u.exitRequested && end.killed
+	u.recordKill(exit, end)
 	if end.stable {
 		u.failures = 0
 	}
@@ -61,13 +63,38 @@ func (u *Unit) recordExit(now int64) {
 	}
 }
 
+// recordKill stores an exit for the cluster's events, if the guest was killed after its grace period or for its lease.
+func (u *Unit) recordKill(exit *Exit, end ending) {
+	// The guest may have powered off just before the Kill, and a lease may have ended before the start.
+	if exit.Code != codeSIGKILL {
+		return
+	}
+
+	kill := &logv1.Kill{Attempt: u.exitedAttempt}
+	switch {
+	case exit.Reason == vocab.Lapsed:
+	case end.graceMs > 0: // without a grace period, the user has asked for the kill
+		kill.GraceMs = end.graceMs
+	default:
+		return
+	}
+	u.status.lastKill = kill
+	u.status.killedIncarnation = u.Seen.Instance.Index
+}
+
 // currentEnding returns the facts that recordExit needs after resetInstanceState.
 func (u *Unit) currentEnding(now int64) ending {
 	unhealthy := u.whole.health.mustRestart && u.shouldRun()
 	ranLong := u.whole.readyAt != 0 && now-u.whole.readyAt >= stableRun
 	neverHealthy := unhealthy && !u.whole.health.everPassed
 
+	var graceMs uint32
+	if u.graceExpired {
+		graceMs = uint32(u.stopGrace / milli)
+	}
+
 	return ending{
+		graceMs:      graceMs,
 		stopping:     u.stopDeadline != 0,
 		killed:       u.killedAt != 0,
 		bootTimedOut: u.bootTimedOut,
@@ -88,6 +115,7 @@ func (u *Unit) resetInstanceState() {
 
 	u.stopDeadline = 0
 	u.killedAt = 0
+	u.graceExpired = false
 	u.shutdownRequested = false
 
 	for m := range u.workloads {

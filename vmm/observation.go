@@ -14,6 +14,9 @@ type status struct {
 	message     string
 	exitCode    int32
 	lastFailure *logv1.Failure // the newest failed attempt; replaced, never modified
+
+	lastKill          *logv1.Kill // see recordKill; replaced, never modified
+	killedIncarnation uint64      // the incarnation index of that instance
 }
 
 func (u *Unit) setStatus(phase logv1.Phase, reason vocab.VMReason, message string) {
@@ -61,6 +64,9 @@ func (u *Unit) Observation() *logv1.Observation {
 		Replica:       u.whole.replicaState(),
 		Snapshots:     u.snapshotResults(),
 		Restored:      u.restoredIndex,
+	}
+	if u.status.killedIncarnation == u.Want.GetIncarnation().GetIndex() { // the cluster forgets those of earlier ones
+		o.LastKill = u.status.lastKill
 	}
 	u.addGenerations(o)
 	u.addGuest(o)

@@ -318,6 +318,39 @@ func TestStopWithoutGraceStillPressesPowerButton(t *testing.T) {
 	r.wantActionsAfter(1, Kill)
 }
 
+func TestKillIsReportedUnlessItWasAskedFor(t *testing.T) {
+	killed := &Exit{Code: codeSIGKILL, Reason: vocab.Killed}
+	stopAndKill := func(r *rig, after int64, exit *Exit) {
+		r.stopVM()
+		r.wantActions(Stop)
+		r.wantActionsAfter(after, Kill)
+		r.endGuest(exit)
+	}
+	for name, c := range map[string]struct {
+		end  func(*rig)
+		want *logv1.Kill
+	}{
+		"after the grace period":   {func(r *rig) { stopAndKill(r, grace, killed) }, &logv1.Kill{Attempt: 1, GraceMs: uint32(grace / milli)}},
+		"at the end of the lease":  {func(r *rig) { r.endGuest(&Exit{Code: codeSIGKILL, Reason: vocab.Lapsed}) }, &logv1.Kill{Attempt: 1}},
+		"powered off just in time": {func(r *rig) { stopAndKill(r, grace, &Exit{Reason: vocab.Exited}) }, nil},
+		"by another program":       {func(r *rig) { r.endGuest(&Exit{Code: codeSIGKILL, Reason: vocab.Crashed}) }, nil},
+		"without a grace period": {func(r *rig) {
+			r.Want.Spec.StopGrace = nil
+			stopAndKill(r, 1, killed)
+		}, nil},
+	} {
+		t.Run(name, func(t *testing.T) {
+			r := runningRig(t)
+			c.end(r)
+			r.deliverReport()
+			r.recordExit(r.now)
+			if got := r.Observation().LastKill; !logv1.Equal(got, c.want) {
+				t.Errorf("got %v, want %v", got, c.want)
+			}
+		})
+	}
+}
+
 func TestStopWaitsForPendingStart(t *testing.T) {
 	r := builtRig(t)
 	r.report = reportOf(r.last[Start])

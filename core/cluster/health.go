@@ -83,6 +83,20 @@ func (tx *tx) recordFailure(node *logv1.Node, vm *logv1.VM, observed *logv1.Obse
 	return known
 }
 
+// recordKill adds an event if the host has killed another attempt since the status of vm.
+func (tx *tx) recordKill(node *logv1.Node, vm *logv1.VM, observed *logv1.Observation) {
+	kill := observed.LastKill
+	if kill == nil || kill.Attempt == vm.GetStatus().GetKilledAttempt() {
+		return
+	}
+
+	message := text.VMKilledAtLeaseEnd.With(kill.Attempt)
+	if kill.GraceMs > 0 {
+		message = text.VMKilledAfterGrace.With(kill.Attempt, text.Millis(kill.GraceMs))
+	}
+	tx.addEvent(vocab.EventVMKilled, vm.Name, node.Name, message)
+}
+
 // addEndEvents adds the events for an attempt that has ended without a request.
 func (tx *tx) addEndEvents(node *logv1.Node, vm *logv1.VM, failure *logv1.Failure) {
 	if record.IsCleanExit(vocab.ReasonOf(failure), failure.ExitCode) {

@@ -306,3 +306,20 @@ func TestExitWithZeroIsNotAFailure(t *testing.T) {
 	s.observe("web", fields{"LastFailure": &logv1.Failure{Attempt: 2, Reason: "Exited", Message: "exit code 3", ExitCode: 3}})
 	s.wantEvents(event{"VMFailed", "web", "ant", text.VMFailed.With(2, "Exited", "exit code 3")})
 }
+
+func TestEachKillHasOneEvent(t *testing.T) {
+	s := freezingScene(t)
+	afterGrace := fields{"LastKill": &logv1.Kill{Attempt: 1, GraceMs: 5000}}
+	s.observe("web", afterGrace)
+	s.wantEvents(event{"VMKilled", "web", "ant", text.VMKilledAfterGrace.With(1, "5s")})
+	s.observe("web", afterGrace, fields{"Attempt": 2})
+	s.wantEvents()
+
+	s.observe("web", fields{"LastKill": &logv1.Kill{Attempt: 2}})
+	s.wantEvents(event{"VMKilled", "web", "ant", text.VMKilledAtLeaseEnd.With(2)})
+
+	// The only observation after the kill of a deleted VM may be that of its removal.
+	s.request(&logv1.DeleteVMOp{Name: "web"})
+	s.observe("web", fields{"LastKill": &logv1.Kill{Attempt: 3, GraceMs: 5000}, "Removed": true})
+	s.wantEvent("VMKilled", "web", "ant", text.VMKilledAfterGrace.With(3, "5s"))
+}

@@ -135,7 +135,7 @@ func (tx *tx) observeVM(node *logv1.Node, observed *logv1.Observation) {
 	if observed.Removed {
 		mark.ReachIf(!isCurrent, "vms: a removal is acknowledged for an outdated assignment")
 		if isCurrent {
-			tx.releaseRemovedVM(node, vm)
+			tx.releaseRemovedVM(node, vm, observed)
 		}
 		return
 	}
@@ -148,6 +148,7 @@ func (tx *tx) observeVM(node *logv1.Node, observed *logv1.Observation) {
 	status := tx.observedStatus(vm, observed)
 	status.LastFailure = tx.recordFailure(node, vm, observed)
 	status.Containers = tx.observeContainers(node, vm, observed)
+	tx.recordKill(node, vm, observed)
 	tx.recordHealthChange(node, vm, observed)
 	tx.recordFailedUnits(node, vm, observed)
 	tx.recordDiskFull(node, vm, observed)
@@ -202,7 +203,12 @@ func (tx *tx) followStartedSpec(node *logv1.Node, vm *logv1.VM) {
 
 // releaseRemovedVM releases a VM whose removal its host has acknowledged. A VM whose removal was not requested
 // stays placed. The caller must store the modified node.
-func (tx *tx) releaseRemovedVM(node *logv1.Node, vm *logv1.VM) {
+func (tx *tx) releaseRemovedVM(node *logv1.Node, vm *logv1.VM, observed *logv1.Observation) {
+	// A host sends only its newest observation, and the removal follows a kill at once.
+	if vm.Deleting || vm.Placement.Leaving {
+		tx.recordKill(node, vm, observed)
+	}
+
 	switch {
 	case vm.Deleting:
 		tx.releasePlacement(vm, node, text.HostRemovedVM.With())
@@ -250,6 +256,8 @@ func (tx *tx) observedStatus(vm *logv1.VM, observed *logv1.Observation) *logv1.V
 		Attempt:  observed.Attempt,
 		ExitCode: observed.ExitCode,
 		Failures: observed.Failures,
+
+		KilledAttempt: observed.LastKill.GetAttempt(),
 
 		SpecGeneration:  observed.SpecGeneration,
 		BuiltGeneration: observed.BuiltGeneration,

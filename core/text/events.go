@@ -65,6 +65,8 @@ var (
 	VMHandedOver          = define("VMHandedOver", "the guest has stopped here permanently, so it can resume on the new host", "")
 	VMHealthy             = define("VMHealthy", "the health check succeeds again", "")
 	VMHeld                = define("VMHeld", "the VM is stopped and stays on its host, which is being drained", "")
+	VMKilledAfterGrace    = define("VMKilledAfterGrace", "attempt %[1]s did not power off within its grace period of %[2]s, and was killed", "")
+	VMKilledAtLeaseEnd    = define("VMKilledAtLeaseEnd", "attempt %[1]s was killed, because the lease of its host had ended", "")
 	VMMigrated            = define("VMMigrated", "the VM runs on %[1]s; it was paused for %[2]s ms", "")
 	VMMigratedOffline     = define("VMMigratedOffline", "the VM has started on %[1]s", "")
 	VMMigratingLive       = define("VMMigratingLive", "live to %[1]s", "")

@@ -30,6 +30,7 @@ const (
 	EventVMSuspended   EventType = "VMSuspended"   // the host gets no lease, so it freezes the VM, unless its machine is off
 	EventVMContinued   EventType = "VMContinued"   // the host has reported the end of a suspension
 	EventVMExited      EventType = "VMExited"      // an attempt has ended by itself with exit code 0
+	EventVMKilled      EventType = "VMKilled"      // the host has killed the guest after its grace period, or at the end of its lease
 	EventVMFailed      EventType = "VMFailed"
 	EventVMCrashLoop   EventType = "VMCrashLoop"
 	EventVMUnhealthy   EventType = "VMUnhealthy"

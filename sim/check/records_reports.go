@@ -93,6 +93,7 @@ func (e *recordsEntry) checkObservedStatus(old, vm *logv1.VM, observed *logv1.Ob
 		Attempt:            observed.Attempt,
 		ExitCode:           observed.ExitCode,
 		Failures:           observed.Failures,
+		KilledAttempt:      observed.LastKill.GetAttempt(),
 		Sequence:           observed.Sequence,
 		SpecGeneration:     observed.SpecGeneration,
 		BuiltGeneration:    observed.BuiltGeneration,

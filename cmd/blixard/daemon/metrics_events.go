@@ -31,7 +31,7 @@ type eventMetrics struct {
 // initialEventTypes are exported as 0 from the start, so that Prometheus sees their first occurrence
 // as an increase.
 var initialEventTypes = []vocab.EventType{
-	vocab.EventVMPlaced, vocab.EventVMReleased, vocab.EventVMFailed, vocab.EventVMCrashLoop, vocab.EventVMUnhealthy,
+	vocab.EventVMPlaced, vocab.EventVMReleased, vocab.EventVMFailed, vocab.EventVMKilled, vocab.EventVMCrashLoop, vocab.EventVMUnhealthy,
 	vocab.EventVMMigrating, vocab.EventVMMigrated, vocab.EventVMNotMigrated, vocab.EventVMMoving, vocab.EventVMSuspended, vocab.EventVMContinued,
 	vocab.EventHostSuspect, vocab.EventHostFenced, vocab.EventNodeDraining, vocab.EventNodeDrained,
 }

@@ -5334,6 +5334,8 @@ type Observation struct {
 	FromTemplate       bool   `protobuf:"varint,180,opt,name=from_template,json=fromTemplate,proto3" json:"from_template,omitempty"`
 	// The cluster fills in the time.
 	LastFailure *Failure `protobuf:"bytes,70,opt,name=last_failure,json=lastFailure,proto3" json:"last_failure,omitempty"`
+	// The newest kill of an instance of this incarnation. Each observation repeats it.
+	LastKill *Kill `protobuf:"bytes,71,opt,name=last_kill,json=lastKill,proto3" json:"last_kill,omitempty"`
 	// The host's progress in the migration of this assignment.
 	Migration *MigrationReport `protobuf:"bytes,100,opt,name=migration,proto3" json:"migration,omitempty"`
 	// The VM has never run on the host, and has no process there.
@@ -5570,6 +5572,13 @@ func (x *Observation) GetFromTemplate() bool {
 func (x *Observation) GetLastFailure() *Failure {
 	if x != nil {
 		return x.LastFailure
+	}
+	return nil
+}
+
+func (x *Observation) GetLastKill() *Kill {
+	if x != nil {
+		return x.LastKill
 	}
 	return nil
 }
@@ -8098,7 +8107,7 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\vMissingRoot\x12\x1d\n" +
 	"\n" +
 	"store_path\x18\x01 \x01(\tR\tstorePath\x12\x14\n" +
-	"\x05error\x18\x02 \x01(\tR\x05error\"\x93\v\n" +
+	"\x05error\x18\x02 \x01(\tR\x05error\"\xc6\v\n" +
 	"\vObservation\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12=\n" +
 	"\vincarnation\x18\x02 \x01(\v2\x1b.blixard.log.v1.IncarnationR\vincarnation\x12\x18\n" +
@@ -8129,7 +8138,8 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\x0ememory_message\x18\xa2\x01 \x01(\tR\rmemoryMessage\x121\n" +
 	"\x14sustained_memory_mib\x18\x96\x06 \x01(\x04R\x12sustainedMemoryMib\x12$\n" +
 	"\rfrom_template\x18\xb4\x01 \x01(\bR\ffromTemplate\x12:\n" +
-	"\flast_failure\x18F \x01(\v2\x17.blixard.log.v1.FailureR\vlastFailure\x12=\n" +
+	"\flast_failure\x18F \x01(\v2\x17.blixard.log.v1.FailureR\vlastFailure\x121\n" +
+	"\tlast_kill\x18G \x01(\v2\x14.blixard.log.v1.KillR\blastKill\x12=\n" +
 	"\tmigration\x18d \x01(\v2\x1f.blixard.log.v1.MigrationReportR\tmigration\x12\x1c\n" +
 	"\tnever_run\x18\xf0\x01 \x01(\bR\bneverRun\x12\x1b\n" +
 	"\bfinished\x18\xf5\x01 \x01(\bR\bfinished\x127\n" +
@@ -8490,25 +8500,26 @@ var file_blixard_log_v1_log_proto_goTypes = []any{
 	(*BootReport)(nil),              // 128: blixard.log.v1.BootReport
 	(*SnapshotResult)(nil),          // 129: blixard.log.v1.SnapshotResult
 	(*Failure)(nil),                 // 130: blixard.log.v1.Failure
-	(ReplicaState)(0),               // 131: blixard.log.v1.ReplicaState
-	(*Suspensions)(nil),             // 132: blixard.log.v1.Suspensions
-	(*ContainerStatus)(nil),         // 133: blixard.log.v1.ContainerStatus
-	(*MigrationProgress)(nil),       // 134: blixard.log.v1.MigrationProgress
-	(*ContainerConfig)(nil),         // 135: blixard.log.v1.ContainerConfig
-	(*GuestKernel)(nil),             // 136: blixard.log.v1.GuestKernel
-	(*VM)(nil),                      // 137: blixard.log.v1.VM
-	(*Node)(nil),                    // 138: blixard.log.v1.Node
-	(*ArtifactRecord)(nil),          // 139: blixard.log.v1.ArtifactRecord
-	(*ClusterNetwork)(nil),          // 140: blixard.log.v1.ClusterNetwork
-	(*FloatingAddress)(nil),         // 141: blixard.log.v1.FloatingAddress
-	(*ClusterVolume)(nil),           // 142: blixard.log.v1.ClusterVolume
-	(*VMSnapshot)(nil),              // 143: blixard.log.v1.VMSnapshot
-	(*Token)(nil),                   // 144: blixard.log.v1.Token
-	(*User)(nil),                    // 145: blixard.log.v1.User
-	(*Session)(nil),                 // 146: blixard.log.v1.Session
-	(*Secret)(nil),                  // 147: blixard.log.v1.Secret
-	(*Generation)(nil),              // 148: blixard.log.v1.Generation
-	(*timestamppb.Timestamp)(nil),   // 149: google.protobuf.Timestamp
+	(*Kill)(nil),                    // 131: blixard.log.v1.Kill
+	(ReplicaState)(0),               // 132: blixard.log.v1.ReplicaState
+	(*Suspensions)(nil),             // 133: blixard.log.v1.Suspensions
+	(*ContainerStatus)(nil),         // 134: blixard.log.v1.ContainerStatus
+	(*MigrationProgress)(nil),       // 135: blixard.log.v1.MigrationProgress
+	(*ContainerConfig)(nil),         // 136: blixard.log.v1.ContainerConfig
+	(*GuestKernel)(nil),             // 137: blixard.log.v1.GuestKernel
+	(*VM)(nil),                      // 138: blixard.log.v1.VM
+	(*Node)(nil),                    // 139: blixard.log.v1.Node
+	(*ArtifactRecord)(nil),          // 140: blixard.log.v1.ArtifactRecord
+	(*ClusterNetwork)(nil),          // 141: blixard.log.v1.ClusterNetwork
+	(*FloatingAddress)(nil),         // 142: blixard.log.v1.FloatingAddress
+	(*ClusterVolume)(nil),           // 143: blixard.log.v1.ClusterVolume
+	(*VMSnapshot)(nil),              // 144: blixard.log.v1.VMSnapshot
+	(*Token)(nil),                   // 145: blixard.log.v1.Token
+	(*User)(nil),                    // 146: blixard.log.v1.User
+	(*Session)(nil),                 // 147: blixard.log.v1.Session
+	(*Secret)(nil),                  // 148: blixard.log.v1.Secret
+	(*Generation)(nil),              // 149: blixard.log.v1.Generation
+	(*timestamppb.Timestamp)(nil),   // 150: google.protobuf.Timestamp
 }
 var file_blixard_log_v1_log_proto_depIdxs = []int32{
 	5,   // 0: blixard.log.v1.Command.tags:type_name -> blixard.log.v1.TagChange
@@ -8632,46 +8643,47 @@ var file_blixard_log_v1_log_proto_depIdxs = []int32{
 	128, // 118: blixard.log.v1.Observation.boot:type_name -> blixard.log.v1.BootReport
 	129, // 119: blixard.log.v1.Observation.snapshots:type_name -> blixard.log.v1.SnapshotResult
 	130, // 120: blixard.log.v1.Observation.last_failure:type_name -> blixard.log.v1.Failure
-	60,  // 121: blixard.log.v1.Observation.migration:type_name -> blixard.log.v1.MigrationReport
-	131, // 122: blixard.log.v1.Observation.replica:type_name -> blixard.log.v1.ReplicaState
-	132, // 123: blixard.log.v1.Observation.suspensions:type_name -> blixard.log.v1.Suspensions
-	133, // 124: blixard.log.v1.Observation.containers:type_name -> blixard.log.v1.ContainerStatus
-	1,   // 125: blixard.log.v1.MigrationReport.step:type_name -> blixard.log.v1.MigrationStep
-	134, // 126: blixard.log.v1.MigrationReport.progress:type_name -> blixard.log.v1.MigrationProgress
-	135, // 127: blixard.log.v1.AddContainerOp.container:type_name -> blixard.log.v1.ContainerConfig
-	136, // 128: blixard.log.v1.SetKernelOp.kernel:type_name -> blixard.log.v1.GuestKernel
-	2,   // 129: blixard.log.v1.Error.code:type_name -> blixard.log.v1.ErrorCode
-	71,  // 130: blixard.log.v1.Response.error:type_name -> blixard.log.v1.Error
-	137, // 131: blixard.log.v1.Response.vm:type_name -> blixard.log.v1.VM
-	138, // 132: blixard.log.v1.Response.node:type_name -> blixard.log.v1.Node
-	139, // 133: blixard.log.v1.Response.artifact:type_name -> blixard.log.v1.ArtifactRecord
-	111, // 134: blixard.log.v1.Response.settings:type_name -> blixard.log.v1.Settings
-	140, // 135: blixard.log.v1.Response.network:type_name -> blixard.log.v1.ClusterNetwork
-	141, // 136: blixard.log.v1.Response.floating_address:type_name -> blixard.log.v1.FloatingAddress
-	142, // 137: blixard.log.v1.Response.volume:type_name -> blixard.log.v1.ClusterVolume
-	143, // 138: blixard.log.v1.Response.snapshot:type_name -> blixard.log.v1.VMSnapshot
-	144, // 139: blixard.log.v1.Response.token:type_name -> blixard.log.v1.Token
-	145, // 140: blixard.log.v1.Response.user:type_name -> blixard.log.v1.User
-	146, // 141: blixard.log.v1.Response.session:type_name -> blixard.log.v1.Session
-	136, // 142: blixard.log.v1.Response.kernel:type_name -> blixard.log.v1.GuestKernel
-	147, // 143: blixard.log.v1.Response.secret:type_name -> blixard.log.v1.Secret
-	148, // 144: blixard.log.v1.History.generations:type_name -> blixard.log.v1.Generation
-	72,  // 145: blixard.log.v1.DedupeRecord.response:type_name -> blixard.log.v1.Response
-	111, // 146: blixard.log.v1.Meta.settings:type_name -> blixard.log.v1.Settings
-	114, // 147: blixard.log.v1.Meta.pins:type_name -> blixard.log.v1.Pins
-	79,  // 148: blixard.log.v1.Meta.known:type_name -> blixard.log.v1.KnownHistory
-	78,  // 149: blixard.log.v1.Meta.recovery:type_name -> blixard.log.v1.Recovery
-	138, // 150: blixard.log.v1.Recovery.old_machines:type_name -> blixard.log.v1.Node
-	88,  // 151: blixard.log.v1.Recovery.restorer:type_name -> blixard.log.v1.Credential
-	149, // 152: blixard.log.v1.BackupHeader.create_time:type_name -> google.protobuf.Timestamp
-	138, // 153: blixard.log.v1.BackupHeader.nodes:type_name -> blixard.log.v1.Node
-	82,  // 154: blixard.log.v1.Snapshot.records:type_name -> blixard.log.v1.Record
-	85,  // 155: blixard.log.v1.SetHostKeyOp.key:type_name -> blixard.log.v1.HostKey
-	156, // [156:156] is the sub-list for method output_type
-	156, // [156:156] is the sub-list for method input_type
-	156, // [156:156] is the sub-list for extension type_name
-	156, // [156:156] is the sub-list for extension extendee
-	0,   // [0:156] is the sub-list for field type_name
+	131, // 121: blixard.log.v1.Observation.last_kill:type_name -> blixard.log.v1.Kill
+	60,  // 122: blixard.log.v1.Observation.migration:type_name -> blixard.log.v1.MigrationReport
+	132, // 123: blixard.log.v1.Observation.replica:type_name -> blixard.log.v1.ReplicaState
+	133, // 124: blixard.log.v1.Observation.suspensions:type_name -> blixard.log.v1.Suspensions
+	134, // 125: blixard.log.v1.Observation.containers:type_name -> blixard.log.v1.ContainerStatus
+	1,   // 126: blixard.log.v1.MigrationReport.step:type_name -> blixard.log.v1.MigrationStep
+	135, // 127: blixard.log.v1.MigrationReport.progress:type_name -> blixard.log.v1.MigrationProgress
+	136, // 128: blixard.log.v1.AddContainerOp.container:type_name -> blixard.log.v1.ContainerConfig
+	137, // 129: blixard.log.v1.SetKernelOp.kernel:type_name -> blixard.log.v1.GuestKernel
+	2,   // 130: blixard.log.v1.Error.code:type_name -> blixard.log.v1.ErrorCode
+	71,  // 131: blixard.log.v1.Response.error:type_name -> blixard.log.v1.Error
+	138, // 132: blixard.log.v1.Response.vm:type_name -> blixard.log.v1.VM
+	139, // 133: blixard.log.v1.Response.node:type_name -> blixard.log.v1.Node
+	140, // 134: blixard.log.v1.Response.artifact:type_name -> blixard.log.v1.ArtifactRecord
+	111, // 135: blixard.log.v1.Response.settings:type_name -> blixard.log.v1.Settings
+	141, // 136: blixard.log.v1.Response.network:type_name -> blixard.log.v1.ClusterNetwork
+	142, // 137: blixard.log.v1.Response.floating_address:type_name -> blixard.log.v1.FloatingAddress
+	143, // 138: blixard.log.v1.Response.volume:type_name -> blixard.log.v1.ClusterVolume
+	144, // 139: blixard.log.v1.Response.snapshot:type_name -> blixard.log.v1.VMSnapshot
+	145, // 140: blixard.log.v1.Response.token:type_name -> blixard.log.v1.Token
+	146, // 141: blixard.log.v1.Response.user:type_name -> blixard.log.v1.User
+	147, // 142: blixard.log.v1.Response.session:type_name -> blixard.log.v1.Session
+	137, // 143: blixard.log.v1.Response.kernel:type_name -> blixard.log.v1.GuestKernel
+	148, // 144: blixard.log.v1.Response.secret:type_name -> blixard.log.v1.Secret
+	149, // 145: blixard.log.v1.History.generations:type_name -> blixard.log.v1.Generation
+	72,  // 146: blixard.log.v1.DedupeRecord.response:type_name -> blixard.log.v1.Response
+	111, // 147: blixard.log.v1.Meta.settings:type_name -> blixard.log.v1.Settings
+	114, // 148: blixard.log.v1.Meta.pins:type_name -> blixard.log.v1.Pins
+	79,  // 149: blixard.log.v1.Meta.known:type_name -> blixard.log.v1.KnownHistory
+	78,  // 150: blixard.log.v1.Meta.recovery:type_name -> blixard.log.v1.Recovery
+	139, // 151: blixard.log.v1.Recovery.old_machines:type_name -> blixard.log.v1.Node
+	88,  // 152: blixard.log.v1.Recovery.restorer:type_name -> blixard.log.v1.Credential
+	150, // 153: blixard.log.v1.BackupHeader.create_time:type_name -> google.protobuf.Timestamp
+	139, // 154: blixard.log.v1.BackupHeader.nodes:type_name -> blixard.log.v1.Node
+	82,  // 155: blixard.log.v1.Snapshot.records:type_name -> blixard.log.v1.Record
+	85,  // 156: blixard.log.v1.SetHostKeyOp.key:type_name -> blixard.log.v1.HostKey
+	157, // [157:157] is the sub-list for method output_type
+	157, // [157:157] is the sub-list for method input_type
+	157, // [157:157] is the sub-list for extension type_name
+	157, // [157:157] is the sub-list for extension extendee
+	0,   // [0:157] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_log_proto_init() }

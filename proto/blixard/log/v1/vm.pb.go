@@ -1804,6 +1804,8 @@ type VMStatus struct {
 	Boot *BootReport `protobuf:"bytes,62,opt,name=boot,proto3" json:"boot,omitempty"`
 	// The cause of the last unrequested restart.
 	LastFailure *Failure `protobuf:"bytes,70,opt,name=last_failure,json=lastFailure,proto3" json:"last_failure,omitempty"`
+	// Observation.last_kill.attempt, so that each kill has one event.
+	KilledAttempt uint32 `protobuf:"varint,71,opt,name=killed_attempt,json=killedAttempt,proto3" json:"killed_attempt,omitempty"`
 	// The memory with which the newest attempt started, and the part that the guest has now. The
 	// balloon holds the rest. 0: no balloon, or not reported yet.
 	BootedMemoryMib uint64 `protobuf:"varint,160,opt,name=booted_memory_mib,json=bootedMemoryMib,proto3" json:"booted_memory_mib,omitempty"`
@@ -1958,6 +1960,13 @@ func (x *VMStatus) GetLastFailure() *Failure {
 		return x.LastFailure
 	}
 	return nil
+}
+
+func (x *VMStatus) GetKilledAttempt() uint32 {
+	if x != nil {
+		return x.KilledAttempt
+	}
+	return 0
 }
 
 func (x *VMStatus) GetBootedMemoryMib() uint64 {
@@ -2420,6 +2429,60 @@ func (x *Failure) GetTime() *timestamppb.Timestamp {
 	return nil
 }
 
+// Kill is the end of a guest that could not shut down, although no user has asked for a kill.
+type Kill struct {
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Attempt uint32                 `protobuf:"varint,1,opt,name=attempt,proto3" json:"attempt,omitempty"`
+	// The grace period in which the guest has not powered off, or 0 if its lease has ended.
+	GraceMs       uint32 `protobuf:"varint,2,opt,name=grace_ms,json=graceMs,proto3" json:"grace_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Kill) Reset() {
+	*x = Kill{}
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[18]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Kill) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Kill) ProtoMessage() {}
+
+func (x *Kill) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[18]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Kill.ProtoReflect.Descriptor instead.
+func (*Kill) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{18}
+}
+
+func (x *Kill) GetAttempt() uint32 {
+	if x != nil {
+		return x.Attempt
+	}
+	return 0
+}
+
+func (x *Kill) GetGraceMs() uint32 {
+	if x != nil {
+		return x.GraceMs
+	}
+	return 0
+}
+
 // VM is the record of a virtual machine: its desired state, placement and status.
 type VM struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2530,7 +2593,7 @@ type VM struct {
 
 func (x *VM) Reset() {
 	*x = VM{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[18]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2542,7 +2605,7 @@ func (x *VM) String() string {
 func (*VM) ProtoMessage() {}
 
 func (x *VM) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[18]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2555,7 +2618,7 @@ func (x *VM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VM.ProtoReflect.Descriptor instead.
 func (*VM) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{18}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *VM) GetName() string {
@@ -2933,7 +2996,7 @@ type PowerRequest struct {
 
 func (x *PowerRequest) Reset() {
 	*x = PowerRequest{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[19]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2945,7 +3008,7 @@ func (x *PowerRequest) String() string {
 func (*PowerRequest) ProtoMessage() {}
 
 func (x *PowerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[19]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2958,7 +3021,7 @@ func (x *PowerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PowerRequest.ProtoReflect.Descriptor instead.
 func (*PowerRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{19}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *PowerRequest) GetRevision() uint64 {
@@ -3001,7 +3064,7 @@ type HostLoss struct {
 
 func (x *HostLoss) Reset() {
 	*x = HostLoss{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[20]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3013,7 +3076,7 @@ func (x *HostLoss) String() string {
 func (*HostLoss) ProtoMessage() {}
 
 func (x *HostLoss) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[20]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3026,7 +3089,7 @@ func (x *HostLoss) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostLoss.ProtoReflect.Descriptor instead.
 func (*HostLoss) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{20}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *HostLoss) GetNode() string {
@@ -3057,7 +3120,7 @@ type StartFailure struct {
 
 func (x *StartFailure) Reset() {
 	*x = StartFailure{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[21]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3069,7 +3132,7 @@ func (x *StartFailure) String() string {
 func (*StartFailure) ProtoMessage() {}
 
 func (x *StartFailure) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[21]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3082,7 +3145,7 @@ func (x *StartFailure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartFailure.ProtoReflect.Descriptor instead.
 func (*StartFailure) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{21}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *StartFailure) GetNodeId() uint64 {
@@ -3126,7 +3189,7 @@ type Tags struct {
 
 func (x *Tags) Reset() {
 	*x = Tags{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[22]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3138,7 +3201,7 @@ func (x *Tags) String() string {
 func (*Tags) ProtoMessage() {}
 
 func (x *Tags) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[22]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3151,7 +3214,7 @@ func (x *Tags) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Tags.ProtoReflect.Descriptor instead.
 func (*Tags) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{22}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Tags) GetLabels() map[string]string {
@@ -3188,7 +3251,7 @@ type RestartMark struct {
 
 func (x *RestartMark) Reset() {
 	*x = RestartMark{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[23]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3200,7 +3263,7 @@ func (x *RestartMark) String() string {
 func (*RestartMark) ProtoMessage() {}
 
 func (x *RestartMark) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[23]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3213,7 +3276,7 @@ func (x *RestartMark) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestartMark.ProtoReflect.Descriptor instead.
 func (*RestartMark) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{23}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *RestartMark) GetIncarnation() uint64 {
@@ -3281,7 +3344,7 @@ type Migration struct {
 
 func (x *Migration) Reset() {
 	*x = Migration{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[24]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3293,7 +3356,7 @@ func (x *Migration) String() string {
 func (*Migration) ProtoMessage() {}
 
 func (x *Migration) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[24]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3306,7 +3369,7 @@ func (x *Migration) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Migration.ProtoReflect.Descriptor instead.
 func (*Migration) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{24}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Migration) GetId() uint64 {
@@ -3456,7 +3519,7 @@ type MigrationProgress struct {
 
 func (x *MigrationProgress) Reset() {
 	*x = MigrationProgress{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[25]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3468,7 +3531,7 @@ func (x *MigrationProgress) String() string {
 func (*MigrationProgress) ProtoMessage() {}
 
 func (x *MigrationProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[25]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3481,7 +3544,7 @@ func (x *MigrationProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrationProgress.ProtoReflect.Descriptor instead.
 func (*MigrationProgress) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{25}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *MigrationProgress) GetSentBytes() uint64 {
@@ -3522,7 +3585,7 @@ type Verdict struct {
 
 func (x *Verdict) Reset() {
 	*x = Verdict{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[26]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3534,7 +3597,7 @@ func (x *Verdict) String() string {
 func (*Verdict) ProtoMessage() {}
 
 func (x *Verdict) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[26]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3547,7 +3610,7 @@ func (x *Verdict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Verdict.ProtoReflect.Descriptor instead.
 func (*Verdict) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{26}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Verdict) GetNodeId() uint64 {
@@ -3606,7 +3669,7 @@ type Explanation struct {
 
 func (x *Explanation) Reset() {
 	*x = Explanation{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[27]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3618,7 +3681,7 @@ func (x *Explanation) String() string {
 func (*Explanation) ProtoMessage() {}
 
 func (x *Explanation) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[27]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3631,7 +3694,7 @@ func (x *Explanation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Explanation.ProtoReflect.Descriptor instead.
 func (*Explanation) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{27}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Explanation) GetVm() *VM {
@@ -3678,7 +3741,7 @@ type ImportRecord struct {
 
 func (x *ImportRecord) Reset() {
 	*x = ImportRecord{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[28]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3690,7 +3753,7 @@ func (x *ImportRecord) String() string {
 func (*ImportRecord) ProtoMessage() {}
 
 func (x *ImportRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[28]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3703,7 +3766,7 @@ func (x *ImportRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportRecord.ProtoReflect.Descriptor instead.
 func (*ImportRecord) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{28}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *ImportRecord) GetPath() string {
@@ -3863,7 +3926,7 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"unless_run\x18\xf1\x01 \x01(\bR\tunlessRun\x12\x1d\n" +
 	"\tevacuated\x18\xae\x03 \x01(\bR\tevacuated\x12\x1d\n" +
 	"\tabandoned\x18\xaf\x03 \x01(\bR\tabandoned\x12?\n" +
-	"\rarriving_boot\x18? \x01(\v2\x1a.blixard.log.v1.BootReportR\farrivingBoot\"\x90\b\n" +
+	"\rarriving_boot\x18? \x01(\v2\x1a.blixard.log.v1.BootReportR\farrivingBoot\"\xb7\b\n" +
 	"\bVMStatus\x12+\n" +
 	"\x05phase\x18\x01 \x01(\x0e2\x15.blixard.log.v1.PhaseR\x05phase\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x18\n" +
@@ -3881,7 +3944,8 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\x06health\x18< \x01(\x0e2\x1b.blixard.log.v1.HealthStateR\x06health\x12%\n" +
 	"\x0ehealth_message\x18= \x01(\tR\rhealthMessage\x12.\n" +
 	"\x04boot\x18> \x01(\v2\x1a.blixard.log.v1.BootReportR\x04boot\x12:\n" +
-	"\flast_failure\x18F \x01(\v2\x17.blixard.log.v1.FailureR\vlastFailure\x12+\n" +
+	"\flast_failure\x18F \x01(\v2\x17.blixard.log.v1.FailureR\vlastFailure\x12%\n" +
+	"\x0ekilled_attempt\x18G \x01(\rR\rkilledAttempt\x12+\n" +
 	"\x11booted_memory_mib\x18\xa0\x01 \x01(\x04R\x0fbootedMemoryMib\x12\x1e\n" +
 	"\n" +
 	"memory_mib\x18\xa1\x01 \x01(\x04R\tmemoryMib\x12&\n" +
@@ -3930,7 +3994,10 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x18\n" +
 	"\amessage\x18\x03 \x01(\tR\amessage\x12\x1b\n" +
 	"\texit_code\x18\x04 \x01(\x05R\bexitCode\x12.\n" +
-	"\x04time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\xa6\x11\n" +
+	"\x04time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\";\n" +
+	"\x04Kill\x12\x18\n" +
+	"\aattempt\x18\x01 \x01(\rR\aattempt\x12\x19\n" +
+	"\bgrace_ms\x18\x02 \x01(\rR\agraceMs\"\xa6\x11\n" +
 	"\x02VM\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x12&\n" +
@@ -4152,7 +4219,7 @@ func file_blixard_log_v1_vm_proto_rawDescGZIP() []byte {
 }
 
 var file_blixard_log_v1_vm_proto_enumTypes = make([]protoimpl.EnumInfo, 7)
-var file_blixard_log_v1_vm_proto_msgTypes = make([]protoimpl.MessageInfo, 31)
+var file_blixard_log_v1_vm_proto_msgTypes = make([]protoimpl.MessageInfo, 32)
 var file_blixard_log_v1_vm_proto_goTypes = []any{
 	(Capability)(0),               // 0: blixard.log.v1.Capability
 	(LeaseClass)(0),               // 1: blixard.log.v1.LeaseClass
@@ -4179,48 +4246,49 @@ var file_blixard_log_v1_vm_proto_goTypes = []any{
 	(*ContainerStatus)(nil),       // 22: blixard.log.v1.ContainerStatus
 	(*Suspensions)(nil),           // 23: blixard.log.v1.Suspensions
 	(*Failure)(nil),               // 24: blixard.log.v1.Failure
-	(*VM)(nil),                    // 25: blixard.log.v1.VM
-	(*PowerRequest)(nil),          // 26: blixard.log.v1.PowerRequest
-	(*HostLoss)(nil),              // 27: blixard.log.v1.HostLoss
-	(*StartFailure)(nil),          // 28: blixard.log.v1.StartFailure
-	(*Tags)(nil),                  // 29: blixard.log.v1.Tags
-	(*RestartMark)(nil),           // 30: blixard.log.v1.RestartMark
-	(*Migration)(nil),             // 31: blixard.log.v1.Migration
-	(*MigrationProgress)(nil),     // 32: blixard.log.v1.MigrationProgress
-	(*Verdict)(nil),               // 33: blixard.log.v1.Verdict
-	(*Explanation)(nil),           // 34: blixard.log.v1.Explanation
-	(*ImportRecord)(nil),          // 35: blixard.log.v1.ImportRecord
-	nil,                           // 36: blixard.log.v1.Tags.LabelsEntry
-	nil,                           // 37: blixard.log.v1.Tags.AnnotationsEntry
-	(v1.Protocol)(0),              // 38: blixard.v1.Protocol
-	(*v1.ImageRef)(nil),           // 39: blixard.v1.ImageRef
-	(v1.Hypervisor)(0),            // 40: blixard.v1.Hypervisor
-	(*v1.VMSpec)(nil),             // 41: blixard.v1.VMSpec
-	(*timestamppb.Timestamp)(nil), // 42: google.protobuf.Timestamp
-	(*Deletion)(nil),              // 43: blixard.log.v1.Deletion
-	(DeletionCause)(0),            // 44: blixard.log.v1.DeletionCause
+	(*Kill)(nil),                  // 25: blixard.log.v1.Kill
+	(*VM)(nil),                    // 26: blixard.log.v1.VM
+	(*PowerRequest)(nil),          // 27: blixard.log.v1.PowerRequest
+	(*HostLoss)(nil),              // 28: blixard.log.v1.HostLoss
+	(*StartFailure)(nil),          // 29: blixard.log.v1.StartFailure
+	(*Tags)(nil),                  // 30: blixard.log.v1.Tags
+	(*RestartMark)(nil),           // 31: blixard.log.v1.RestartMark
+	(*Migration)(nil),             // 32: blixard.log.v1.Migration
+	(*MigrationProgress)(nil),     // 33: blixard.log.v1.MigrationProgress
+	(*Verdict)(nil),               // 34: blixard.log.v1.Verdict
+	(*Explanation)(nil),           // 35: blixard.log.v1.Explanation
+	(*ImportRecord)(nil),          // 36: blixard.log.v1.ImportRecord
+	nil,                           // 37: blixard.log.v1.Tags.LabelsEntry
+	nil,                           // 38: blixard.log.v1.Tags.AnnotationsEntry
+	(v1.Protocol)(0),              // 39: blixard.v1.Protocol
+	(*v1.ImageRef)(nil),           // 40: blixard.v1.ImageRef
+	(v1.Hypervisor)(0),            // 41: blixard.v1.Hypervisor
+	(*v1.VMSpec)(nil),             // 42: blixard.v1.VMSpec
+	(*timestamppb.Timestamp)(nil), // 43: google.protobuf.Timestamp
+	(*Deletion)(nil),              // 44: blixard.log.v1.Deletion
+	(DeletionCause)(0),            // 45: blixard.log.v1.DeletionCause
 }
 var file_blixard_log_v1_vm_proto_depIdxs = []int32{
 	5,  // 0: blixard.log.v1.BootReport.state:type_name -> blixard.log.v1.BootState
-	38, // 1: blixard.log.v1.PortConflict.protocol:type_name -> blixard.v1.Protocol
-	38, // 2: blixard.log.v1.HostPort.protocol:type_name -> blixard.v1.Protocol
-	39, // 3: blixard.log.v1.Pins.lock:type_name -> blixard.v1.ImageRef
-	40, // 4: blixard.log.v1.Runner.hypervisor:type_name -> blixard.v1.Hypervisor
-	41, // 5: blixard.log.v1.Generation.spec:type_name -> blixard.v1.VMSpec
+	39, // 1: blixard.log.v1.PortConflict.protocol:type_name -> blixard.v1.Protocol
+	39, // 2: blixard.log.v1.HostPort.protocol:type_name -> blixard.v1.Protocol
+	40, // 3: blixard.log.v1.Pins.lock:type_name -> blixard.v1.ImageRef
+	41, // 4: blixard.log.v1.Runner.hypervisor:type_name -> blixard.v1.Hypervisor
+	42, // 5: blixard.log.v1.Generation.spec:type_name -> blixard.v1.VMSpec
 	13, // 6: blixard.log.v1.Generation.pins:type_name -> blixard.log.v1.Pins
 	14, // 7: blixard.log.v1.Generation.runner:type_name -> blixard.log.v1.Runner
-	42, // 8: blixard.log.v1.Generation.create_time:type_name -> google.protobuf.Timestamp
-	41, // 9: blixard.log.v1.Generation.written_spec:type_name -> blixard.v1.VMSpec
-	43, // 10: blixard.log.v1.RestoreFrom.deletion:type_name -> blixard.log.v1.Deletion
+	43, // 8: blixard.log.v1.Generation.create_time:type_name -> google.protobuf.Timestamp
+	42, // 9: blixard.log.v1.Generation.written_spec:type_name -> blixard.v1.VMSpec
+	44, // 10: blixard.log.v1.RestoreFrom.deletion:type_name -> blixard.log.v1.Deletion
 	18, // 11: blixard.log.v1.Placement.incarnation:type_name -> blixard.log.v1.Incarnation
 	1,  // 12: blixard.log.v1.Placement.lease:type_name -> blixard.log.v1.LeaseClass
 	1,  // 13: blixard.log.v1.Placement.target_lease:type_name -> blixard.log.v1.LeaseClass
-	40, // 14: blixard.log.v1.Placement.hypervisor:type_name -> blixard.v1.Hypervisor
+	41, // 14: blixard.log.v1.Placement.hypervisor:type_name -> blixard.v1.Hypervisor
 	11, // 15: blixard.log.v1.Placement.ports:type_name -> blixard.log.v1.HostPort
 	7,  // 16: blixard.log.v1.Placement.devices:type_name -> blixard.log.v1.Device
 	9,  // 17: blixard.log.v1.Placement.arriving_boot:type_name -> blixard.log.v1.BootReport
 	2,  // 18: blixard.log.v1.VMStatus.phase:type_name -> blixard.log.v1.Phase
-	42, // 19: blixard.log.v1.VMStatus.change_time:type_name -> google.protobuf.Timestamp
+	43, // 19: blixard.log.v1.VMStatus.change_time:type_name -> google.protobuf.Timestamp
 	3,  // 20: blixard.log.v1.VMStatus.health:type_name -> blixard.log.v1.HealthState
 	9,  // 21: blixard.log.v1.VMStatus.boot:type_name -> blixard.log.v1.BootReport
 	24, // 22: blixard.log.v1.VMStatus.last_failure:type_name -> blixard.log.v1.Failure
@@ -4231,38 +4299,38 @@ var file_blixard_log_v1_vm_proto_depIdxs = []int32{
 	3,  // 27: blixard.log.v1.ContainerStatus.health:type_name -> blixard.log.v1.HealthState
 	4,  // 28: blixard.log.v1.ContainerStatus.replica:type_name -> blixard.log.v1.ReplicaState
 	24, // 29: blixard.log.v1.ContainerStatus.last_failure:type_name -> blixard.log.v1.Failure
-	42, // 30: blixard.log.v1.ContainerStatus.change_time:type_name -> google.protobuf.Timestamp
-	42, // 31: blixard.log.v1.Failure.time:type_name -> google.protobuf.Timestamp
-	41, // 32: blixard.log.v1.VM.spec:type_name -> blixard.v1.VMSpec
+	43, // 30: blixard.log.v1.ContainerStatus.change_time:type_name -> google.protobuf.Timestamp
+	43, // 31: blixard.log.v1.Failure.time:type_name -> google.protobuf.Timestamp
+	42, // 32: blixard.log.v1.VM.spec:type_name -> blixard.v1.VMSpec
 	19, // 33: blixard.log.v1.VM.placement:type_name -> blixard.log.v1.Placement
 	20, // 34: blixard.log.v1.VM.status:type_name -> blixard.log.v1.VMStatus
-	42, // 35: blixard.log.v1.VM.create_time:type_name -> google.protobuf.Timestamp
+	43, // 35: blixard.log.v1.VM.create_time:type_name -> google.protobuf.Timestamp
 	13, // 36: blixard.log.v1.VM.pins:type_name -> blixard.log.v1.Pins
 	14, // 37: blixard.log.v1.VM.runner:type_name -> blixard.log.v1.Runner
 	12, // 38: blixard.log.v1.VM.attachments:type_name -> blixard.log.v1.Attachment
-	44, // 39: blixard.log.v1.VM.deletion_cause:type_name -> blixard.log.v1.DeletionCause
+	45, // 39: blixard.log.v1.VM.deletion_cause:type_name -> blixard.log.v1.DeletionCause
 	17, // 40: blixard.log.v1.VM.restore:type_name -> blixard.log.v1.RestoreFrom
-	31, // 41: blixard.log.v1.VM.migration:type_name -> blixard.log.v1.Migration
-	29, // 42: blixard.log.v1.VM.tags:type_name -> blixard.log.v1.Tags
-	41, // 43: blixard.log.v1.VM.written_spec:type_name -> blixard.v1.VMSpec
-	30, // 44: blixard.log.v1.VM.restart_mark:type_name -> blixard.log.v1.RestartMark
-	27, // 45: blixard.log.v1.VM.host_loss:type_name -> blixard.log.v1.HostLoss
-	28, // 46: blixard.log.v1.VM.start_failures:type_name -> blixard.log.v1.StartFailure
+	32, // 41: blixard.log.v1.VM.migration:type_name -> blixard.log.v1.Migration
+	30, // 42: blixard.log.v1.VM.tags:type_name -> blixard.log.v1.Tags
+	42, // 43: blixard.log.v1.VM.written_spec:type_name -> blixard.v1.VMSpec
+	31, // 44: blixard.log.v1.VM.restart_mark:type_name -> blixard.log.v1.RestartMark
+	28, // 45: blixard.log.v1.VM.host_loss:type_name -> blixard.log.v1.HostLoss
+	29, // 46: blixard.log.v1.VM.start_failures:type_name -> blixard.log.v1.StartFailure
 	10, // 47: blixard.log.v1.VM.port_conflicts:type_name -> blixard.log.v1.PortConflict
-	26, // 48: blixard.log.v1.VM.power_request:type_name -> blixard.log.v1.PowerRequest
+	27, // 48: blixard.log.v1.VM.power_request:type_name -> blixard.log.v1.PowerRequest
 	8,  // 49: blixard.log.v1.VM.volumes:type_name -> blixard.log.v1.VolumeHold
 	21, // 50: blixard.log.v1.VM.desired_containers:type_name -> blixard.log.v1.DesiredContainer
-	42, // 51: blixard.log.v1.HostLoss.time:type_name -> google.protobuf.Timestamp
-	36, // 52: blixard.log.v1.Tags.labels:type_name -> blixard.log.v1.Tags.LabelsEntry
-	37, // 53: blixard.log.v1.Tags.annotations:type_name -> blixard.log.v1.Tags.AnnotationsEntry
+	43, // 51: blixard.log.v1.HostLoss.time:type_name -> google.protobuf.Timestamp
+	37, // 52: blixard.log.v1.Tags.labels:type_name -> blixard.log.v1.Tags.LabelsEntry
+	38, // 53: blixard.log.v1.Tags.annotations:type_name -> blixard.log.v1.Tags.AnnotationsEntry
 	6,  // 54: blixard.log.v1.Migration.state:type_name -> blixard.log.v1.MigrationState
 	19, // 55: blixard.log.v1.Migration.other:type_name -> blixard.log.v1.Placement
-	32, // 56: blixard.log.v1.Migration.progress:type_name -> blixard.log.v1.MigrationProgress
-	42, // 57: blixard.log.v1.Migration.start_time:type_name -> google.protobuf.Timestamp
-	42, // 58: blixard.log.v1.Migration.end_time:type_name -> google.protobuf.Timestamp
-	25, // 59: blixard.log.v1.Explanation.vm:type_name -> blixard.log.v1.VM
-	33, // 60: blixard.log.v1.Explanation.verdicts:type_name -> blixard.log.v1.Verdict
-	42, // 61: blixard.log.v1.ImportRecord.time:type_name -> google.protobuf.Timestamp
+	33, // 56: blixard.log.v1.Migration.progress:type_name -> blixard.log.v1.MigrationProgress
+	43, // 57: blixard.log.v1.Migration.start_time:type_name -> google.protobuf.Timestamp
+	43, // 58: blixard.log.v1.Migration.end_time:type_name -> google.protobuf.Timestamp
+	26, // 59: blixard.log.v1.Explanation.vm:type_name -> blixard.log.v1.VM
+	34, // 60: blixard.log.v1.Explanation.verdicts:type_name -> blixard.log.v1.Verdict
+	43, // 61: blixard.log.v1.ImportRecord.time:type_name -> google.protobuf.Timestamp
 	62, // [62:62] is the sub-list for method output_type
 	62, // [62:62] is the sub-list for method input_type
 	62, // [62:62] is the sub-list for extension type_name
@@ -4277,14 +4345,14 @@ func file_blixard_log_v1_vm_proto_init() {
 	}
 	file_blixard_log_v1_deletion_proto_init()
 	file_blixard_log_v1_vm_proto_msgTypes[14].OneofWrappers = []any{}
-	file_blixard_log_v1_vm_proto_msgTypes[19].OneofWrappers = []any{}
+	file_blixard_log_v1_vm_proto_msgTypes[20].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_log_v1_vm_proto_rawDesc), len(file_blixard_log_v1_vm_proto_rawDesc)),
 			NumEnums:      7,
-			NumMessages:   31,
+			NumMessages:   32,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

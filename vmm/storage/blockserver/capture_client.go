@@ -1,6 +1,7 @@
 package blockserver
 
 import (
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -29,29 +30,41 @@ type Capture struct {
 // PrepareCapture connects to the block server with a name from NewGuestName. disk is the file that it writes, and scratch
 // is all holes. The caller closes both after the capture.
 func (s *Supervisor) PrepareCapture(guest string, disk, scratch *os.File) (*Capture, error) {
+	socket, err := s.passSocket(context.Background(), guest, command{Capture: true}, int(scratch.Fd()))
+	if err != nil {
+		return nil, err
+	}
+	return &Capture{socket: socket, disk: disk, scratch: scratch}, nil
+}
+
+// passSocket sends a command with one end of a new socket, and with more descriptors, to the block server of a guest.
+// It returns the other end.
+func (s *Supervisor) passSocket(ctx context.Context, guest string, cmd command, more ...int) (*os.File, error) {
 	control, err := dialControl(filepath.Join(s.cfg.Dir, guest))
 	if err != nil {
 		return nil, fmt.Errorf("connect to the block server: %w", err)
 	}
 	defer control.Close()
+	stop := context.AfterFunc(ctx, func() { _ = control.Close() })
+	defer stop()
 
 	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0)
 	if err != nil {
 		return nil, os.NewSyscallError("socketpair", err)
 	}
 	defer unix.Close(pair[1])
-	capture := &Capture{socket: os.NewFile(uintptr(pair[0]), "the block server"), disk: disk, scratch: scratch}
+	socket := os.NewFile(uintptr(pair[0]), "the block server")
 
 	// The server drops the commands of a connection that has ended, so this one lasts until the server has ended it.
-	sendErr := sendPacket(control, command{Capture: true}, pair[1], int(scratch.Fd()))
+	sendErr := sendPacket(control, cmd, append([]int{pair[1]}, more...)...)
 	closeErr := control.CloseWrite()
 	control.SetReadDeadline(time.Now().Add(captureTimeout))
 	_, readErr := io.Copy(io.Discard, control)
 	if err := errors.Join(sendErr, closeErr, readErr); err != nil {
-		capture.Close()
+		_ = socket.Close()
 		return nil, fmt.Errorf("send a command to the block server: %w", err)
 	}
-	return capture, nil
+	return socket, nil
 }
 
 // Take fixes the content, and describes it without a uid. The guest's writes wait until the first Check.

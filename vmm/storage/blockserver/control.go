@@ -35,6 +35,8 @@ type command struct {
 	Stream bool `json:"stream,omitempty"`
 	// Capture passes a socket and a scratch file to a session or a proxy: see capture.go.
 	Capture bool `json:"capture,omitempty"`
+	// Sync passes a socket to a session, which writes a byte to it after a flush: see migration.go.
+	Sync bool `json:"sync,omitempty"`
 	// Close ends a session cleanly, or a receiver.
 	Close bool `json:"close,omitempty"`
 	// Fail is why the copy can't be opened.

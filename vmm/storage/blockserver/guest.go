@@ -141,6 +141,10 @@ func (s *replicationSession) serveRequests(hypervisor device) error {
 
 // serveRead answers a read in the cheapest way that is possible.
 func (s *replicationSession) serveRead(hypervisor device, request nbd.Request, scratch []byte, waiting waitingRequests) {
+	if s.isProbing() {
+		hypervisor.Reply(request, nbd.OK, make([]byte, request.Length))
+		return
+	}
 	s.awaitOpen()
 
 	socket, isSocket := hypervisor.(*nbdDevice)

@@ -32,6 +32,8 @@ type options struct {
 	User   *shim.User `json:"user,omitempty"` // nil: the daemon's, or nobody in place of root
 	// Source is the file of a proxy.
 	Source string `json:"source,omitempty"`
+	// ProbeMark is as in GuestDisk.
+	ProbeMark string `json:"probeMark,omitempty"`
 }
 
 func (o options) String() string {
@@ -95,6 +97,11 @@ func run(argument string) error {
 		return err
 	}
 
+	probeMark, err := openProbeMark(opts)
+	if err != nil {
+		return err
+	}
+
 	// The device comes first, because the shim starts the hypervisor as soon as the control socket exists.
 	hypervisor, err := openDevice(opts)
 	if err != nil {
@@ -115,7 +122,7 @@ func run(argument string) error {
 	case source != nil:
 		p.role = newProxy(p, source, opts.Size, hypervisor)
 	default:
-		p.role = newReplicationSession(p, opts.Size, hypervisor)
+		p.role = newReplicationSession(p, opts.Size, hypervisor, probeMark)
 	}
 
 	go p.acceptDaemons(control)
@@ -281,6 +288,12 @@ func (p *process) runCommand(cmd command, files []*os.File) {
 	hasCapture := cmd.Capture && len(files) == 2
 	if role, servesGuest := p.role.(guestRole); servesGuest && hasCapture {
 		go serveCapture(role, files[0], files[1])
+		return
+	}
+
+	hasSync := cmd.Sync && len(files) == 1
+	if session, isSession := p.role.(*replicationSession); isSession && hasSync {
+		go session.serveSync(files[0])
 		return
 	}
 

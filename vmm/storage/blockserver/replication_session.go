@@ -35,6 +35,7 @@ type replicationSession struct {
 	certificate tls.Certificate
 	file        *copyFile
 	syncWanted  chan struct{}
+	probeMark   *os.File // see isProbing
 
 	mu      sync.Mutex
 	changed sync.Cond       // the guest may be able to continue
@@ -62,10 +63,12 @@ type replicationSession struct {
 	healed     int                      // copies in the last report
 }
 
-// newReplicationSession returns a session that waits for its copy. hypervisor is nil without a guest.
-func newReplicationSession(p *process, size uint64, hypervisor device) *replicationSession {
+// newReplicationSession returns a session that waits for its copy. hypervisor is nil without a guest, and
+// probeMark may be nil.
+func newReplicationSession(p *process, size uint64, hypervisor device, probeMark *os.File) *replicationSession {
 	s := &replicationSession{
 		process:    p,
+		probeMark:  probeMark,
 		size:       size,
 		hasGuest:   hypervisor != nil,
 		syncWanted: make(chan struct{}, 1),

@@ -48,6 +48,7 @@ type rig struct {
 	t              testing.TB
 	writer, mirror *host
 	proxied        string // the source of startServer
+	probeMark      string // for startServer
 
 	mu       sync.Mutex
 	desired  *logv1.DesiredReplication // the writer's
@@ -265,7 +266,7 @@ func (r *rig) startServer(isFile bool) (g *guest, path string) {
 	g = &guest{t: r.t, name: NewGuestName()}
 	path = filepath.Join(r.writer.run, "disk")
 	var steps shim.Steps
-	check(r.t, r.writer.daemon.Load().AddStep(&steps, GuestDisk{g.name, path, isFile, r.mib << 20, r.writer.user, r.proxied}))
+	check(r.t, r.writer.daemon.Load().AddStep(&steps, GuestDisk{g.name, path, isFile, r.mib << 20, r.writer.user, r.proxied, r.probeMark}))
 	g.server = &exec.Cmd{Path: "/proc/self/exe", Args: steps.Sidecars[0]}
 	g.server.Stderr = os.Stderr
 	if steps.PrivateMounts {

@@ -131,6 +131,8 @@ type GuestDisk struct {
 	User   *shim.User // the hypervisor's, or nil
 	// Source is the file of a volume without copies, or "". With it, the process is a proxy, and needs no Want.
 	Source string
+	// ProbeMark is the path of an existing file, or "". Until that file is removed, reads return zeros: see migration.go.
+	ProbeMark string
 }
 
 // AddStep adds the block server of a disk to the steps of a shim.
@@ -146,12 +148,13 @@ func (s *Supervisor) AddStep(steps *shim.Steps, disk GuestDisk) error {
 	}
 
 	opts := options{
-		Control: filepath.Join(s.cfg.Dir, disk.Name),
-		Disk:    disk.Path,
-		IsFile:  disk.IsFile,
-		Size:    disk.Size,
-		User:    disk.User,
-		Source:  disk.Source,
+		Control:   filepath.Join(s.cfg.Dir, disk.Name),
+		Disk:      disk.Path,
+		IsFile:    disk.IsFile,
+		Size:      disk.Size,
+		User:      disk.User,
+		Source:    disk.Source,
+		ProbeMark: disk.ProbeMark,
 	}
 	program := "/" + Name
 	steps.Programs = map[string]shim.Process{program: vmdir.Identify(pid)} // the executable of this daemon

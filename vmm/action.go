@@ -279,6 +279,8 @@ type Report struct {
 	// The value survives the instance's exit and daemon restarts, until the instance is removed or
 	// another attempt starts. Resume, Pause, Send and CancelMigration fail or have no effect, and Stop kills.
 	HandedOver uint64
+	// PausedMs is for how long a live migration had paused the guest before HandedOver, or 0 if that is unknown.
+	PausedMs uint32
 }
 
 // Incoming is the progress of an instance that Receive started.

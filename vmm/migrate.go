@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm/mark"
 )
@@ -47,6 +48,12 @@ func (u *Unit) isHandedOver() bool {
 		return false
 	}
 	return u.isCurrent() && u.Seen.HandedOver == u.Want.Migration.Id
+}
+
+// mustEndBeforeSwitch reports whether the source has a process that must end before the target may run.
+// cloud-hypervisor has no state for a guest that has left: it is an ordinary paused one, which any resume would run.
+func (u *Unit) mustEndBeforeSwitch() bool {
+	return u.Seen.Liveness == Alive && u.Want.GetHypervisor() == blixardv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR
 }
 
 // isMigratingOut reports whether the guest is being sent to another host. Probes are unreliable
@@ -117,10 +124,13 @@ func (u *Unit) issueSend(now int64, c Context) *Action {
 }
 
 // planHandedOver plans for a source whose guest is permanently stopped. The instance is kept while
-// the migration lasts, and then killed.
+// the migration lasts, unless it must end before the switch, and then killed.
 func (u *Unit) planHandedOver(now int64, c Context) *Action {
 	if u.isHandedOver() && !u.shouldRemove() {
 		u.setStatus(logv1.Phase_PHASE_PAUSED, vocab.HandedOver, "the VM has stopped here, and resumes on another host")
+		if u.mustEndBeforeSwitch() {
+			return u.planKill(now, c)
+		}
 		return u.planRebind(now, c)
 	}
 
@@ -276,8 +286,11 @@ func (u *Unit) migrationReport() *logv1.MigrationReport {
 
 	report := &logv1.MigrationReport{Id: move.Id}
 	switch {
+	case u.isHandedOver() && u.mustEndBeforeSwitch():
+		return nil
 	case u.isHandedOver():
 		report.Step = logv1.MigrationStep_MIGRATION_STEP_HANDED_OVER
+		report.PausedMs = u.Seen.PausedMs
 	case u.migration.failedID == move.Id:
 		report.Step = logv1.MigrationStep_MIGRATION_STEP_FAILED
 		report.Message = u.migration.failure

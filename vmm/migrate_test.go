@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 const (
@@ -364,4 +365,19 @@ func TestOnlyLiveAssignedInstanceReportsProgress(t *testing.T) {
 			r.wantStep(0)
 		}
 	}
+}
+
+// The target may run only after the process of a cloud-hypervisor has ended.
+func TestCloudHypervisorEndsBeforeHandoverIsReported(t *testing.T) {
+	r := sendingRig(t)
+	r.Want.Hypervisor = blixardv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR
+	r.finishAction(Send, "")
+	r.report.Ready = false
+	r.report.HandedOver = migrationID
+	r.wantActions(Kill)
+	r.wantStep(0)
+
+	r.endGuest(nil)
+	r.wantNoMoreActions()
+	r.wantStep(stepHandedOver)
 }

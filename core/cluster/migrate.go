@@ -196,8 +196,8 @@ func (s *State) whyNotLive(vm *logv1.VM, to string) (why, advice string) {
 	if why, advice := vmspec.WhyNixNotLive(vm); why != "" {
 		return why, cmp.Or(advice, offlineAdvice)
 	}
-	if !s.hostCanMigrate(s.Node(source.NodeId), vm) {
-		return text.HostHypervisorCannot.With(kind.Name, source.Node), offlineAdvice
+	if why := whyHostCannotSend(s.Node(source.NodeId), kind, vm); why != "" {
+		return why, offlineAdvice
 	}
 
 	// The guest must use nothing of its host, and must run with the spec that the target will get.
@@ -216,20 +216,32 @@ func (s *State) whyNotLive(vm *logv1.VM, to string) (why, advice string) {
 	}
 
 	for _, hold := range vm.Volumes {
-		if hold.ReadOnly && !hold.Leaving {
+		if hold.Leaving {
+			continue // see whyVolumesStay
+		}
+		if hold.ReadOnly {
 			return text.ReadOnlyVolumeStays.With(hold.Volume), offlineAdvice
+		}
+		if kind.SendsOnlyMemory() && s.Volume(hold.Volume).GetReplication() == nil {
+			return text.DiskNeedsCopies.With(kind.Name, cmp.Or(hold.OwnDisk, hold.Volume)), offlineAdvice
 		}
 	}
 	return s.whyVolumesStay(vm)
 }
 
-// hostCanMigrate reports whether the hypervisor that runs a VM on a host supports migrations.
-func (s *State) hostCanMigrate(n *logv1.Node, vm *logv1.VM) bool {
-	fact := record.HypervisorFact(n, record.HypervisorOf(vm))
-	if fact == nil {
-		return vmspec.NixBuilt(vm.Spec) // a Nix runner includes its hypervisor
+// whyHostCannotSend returns why the hypervisor that runs a VM on a host does not support migrations, or "".
+func whyHostCannotSend(n *logv1.Node, kind *hypervisor.Kind, vm *logv1.VM) string {
+	const migrates = logv1.Capability_CAPABILITY_MIGRATE
+	fact := record.HypervisorFact(n, kind.Hypervisor)
+	switch {
+	case vmspec.NixBuilt(vm.Spec): // a Nix runner includes its hypervisor
+		return ""
+	case fact != nil && kind.IsTooOld(fact.Version, migrates):
+		return text.HostHypervisorIsOld.With(n.Name, kind.Name, fact.Version, kind.Since(migrates))
+	case !placement.CapabilitiesOf(fact).Has(hypervisor.Of(migrates)):
+		return text.HostHypervisorCannot.With(kind.Name, n.Name)
 	}
-	return placement.CapabilitiesOf(fact).Has(hypervisor.Of(logv1.Capability_CAPABILITY_MIGRATE))
+	return ""
 }
 
 // liveNeed returns the requirements for the target of a live migration: the VM's current resources,
@@ -554,7 +566,7 @@ func (tx *tx) observeMigration(node *logv1.Node, vm *logv1.VM, observed *logv1.O
 
 	case logv1.MigrationStep_MIGRATION_STEP_HANDED_OVER:
 		if !isHandedOver {
-			tx.recordHandOver(node, vm)
+			tx.recordHandOver(node, vm, report.PausedMs)
 		}
 	}
 }
@@ -578,7 +590,7 @@ func endsDowntime(vm *logv1.VM, observed *logv1.Observation) bool {
 // recordMigrationDowntime records that a migrated VM runs on its new host. The caller must store the modified vm.
 func (tx *tx) recordMigrationDowntime(target *logv1.Node, vm *logv1.VM) {
 	migration := clone(vm.Migration)
-	downtimeMs := (tx.meta.LoggedTime - migration.HandedOverAt) / record.Millisecond
+	downtimeMs := uint64(migration.PausedMs) + (tx.meta.LoggedTime-migration.HandedOverAt)/record.Millisecond
 	migration.DowntimeMs = uint32(max(downtimeMs, 1)) // 0 would mean that the VM has not resumed yet
 	vm.Migration = migration
 
@@ -591,10 +603,11 @@ func (tx *tx) recordMigrationDowntime(target *logv1.Node, vm *logv1.VM) {
 
 // recordHandOver records that the source of a migration has stopped the guest. The caller must store the
 // modified vm.
-func (tx *tx) recordHandOver(source *logv1.Node, vm *logv1.VM) {
+func (tx *tx) recordHandOver(source *logv1.Node, vm *logv1.VM, pausedMs uint32) {
 	migration := clone(vm.Migration)
 	migration.State = logv1.MigrationState_MIGRATION_STATE_HANDED_OVER
 	migration.HandedOverAt = tx.meta.LoggedTime
+	migration.PausedMs = pausedMs
 	migration.Message = text.SwitchingTo.With(migration.From, migration.To)
 	eventMessage := text.VMHandedOver.With()
 

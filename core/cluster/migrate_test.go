@@ -819,6 +819,15 @@ func TestRefusalOfLiveMigrationNamesAlternative(t *testing.T) {
 		s.refuseMoves(false, immobile{nil, text.HostHypervisorCannot.With("QEMU", "ant"), offline})
 	}
 
+	const cloud = blixardv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR
+	for version, why := range map[string]string{
+		"52.0": text.HostHypervisorIsOld.With("ant", "cloud-hypervisor", "52.0", "53"),
+		"53.0": text.DiskNeedsCopies.With("cloud-hypervisor", "data"),
+	} {
+		s.changeFacts("ant", fields{"Hypervisors": []*logv1.HypervisorFact{{Hypervisor: cloud, Version: version, Kvm: true}}})
+		s.refuseMoves(false, immobile{fields{"Placement.Hypervisor": cloud}, why, offline})
+	}
+
 	s = webScene(t, systemSpec("db.img"))
 	s.refuseMoves(false, []immobile{
 		{fields{"Fresh": true}, text.IsBeingBuilt.With(), text.WaitForBuild.With("web")},

@@ -48,8 +48,8 @@ func TestMigratableNixRunnerMigratesLive(t *testing.T) {
 	stays("the VM is being built", "shows when")
 	built(&logv1.Runner{StorePath: "/nix/store/2", Hypervisor: qemu, Stays: "it uses devices of its host"})
 	stays("it uses devices of its host", "--offline")
-	built(&logv1.Runner{StorePath: "/nix/store/3", Hypervisor: blixardv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR})
-	stays("cloud-hypervisor", "--offline") // the runner's hypervisor takes precedence
+	built(&logv1.Runner{StorePath: "/nix/store/3", Hypervisor: blixardv1.Hypervisor_HYPERVISOR_FIRECRACKER})
+	stays("Firecracker", "--offline") // the runner's hypervisor takes precedence
 	built(&logv1.Runner{StorePath: "/nix/store/4", Hypervisor: qemu})
 	holder := s.Node(s.VM("web").PreparedNodes[0])
 	s.reportRoots(holder.Name)
@@ -198,9 +198,9 @@ func TestPrebuildHostGetsNewAddressOfHolder(t *testing.T) {
 func TestRunnerHypervisorAppliesWithoutWrittenSpec(t *testing.T) {
 	s := webScene(t, systemSpec())
 	s.editVM("web", fields{"WrittenSpec": nil})
-	s.observe("web", fields{"Runner.StorePath": "/nix/store/other", "Runner.Hypervisor": blixardv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR})
-	if e := s.request(&logv1.MigrateVMOp{Name: "web"}).GetError(); !strings.Contains(e.GetMessage(), "cloud-hypervisor") {
-		t.Errorf("got %v, want a refusal that names cloud-hypervisor", e)
+	s.observe("web", fields{"Runner.StorePath": "/nix/store/other", "Runner.Hypervisor": blixardv1.Hypervisor_HYPERVISOR_FIRECRACKER})
+	if e := s.request(&logv1.MigrateVMOp{Name: "web"}).GetError(); !strings.Contains(e.GetMessage(), "Firecracker") {
+		t.Errorf("got %v, want a refusal that names Firecracker", e)
 	}
 }
 

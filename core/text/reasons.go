@@ -25,6 +25,7 @@ var (
 	DetachFirst      = define("DetachFirst", "detach the volume with 'blixard vm update %[1]s --detach-volume %[2]s --now'", "")
 	DevicesStay      = define("DevicesStay", "the VM uses PCI devices of %[1]s", "")
 	DidNotStartOn    = define("DidNotStartOn", "the VM did not start on %[1]s, so another host tries: %[2]s", "")
+	DiskNeedsCopies  = define("DiskNeedsCopies", "%[1]s can't copy the disks of a running guest, and %[2]s has no copies", "")
 	DiskChoices      = define("DiskChoices",
 		"'blixard disk list --orphaned' shows whether a host has kept it; "+
 			"'blixard vm start %[1]s --new-disks %[2]s' gives it up and starts the VM with an empty disk", "")
@@ -68,6 +69,7 @@ var (
 	HostHasNoSnapshot    = define("HostHasNoSnapshot", "does not have the snapshot from which the VM starts", "")
 	HostHasOtherLabel    = define("HostHasOtherLabel", "has the label %[1]s=%[2]s, not %[3]s", "")
 	HostHypervisorCannot = define("HostHypervisorCannot", "the %[1]s on its host %[2]s does not support this", "")
+	HostHypervisorIsOld  = define("HostHypervisorIsOld", "its host %[1]s has %[2]s %[3]s, and a live move needs version %[4]s", "")
 	HostHypervisorHasNo  = define("HostHypervisorHasNo", "has %[2]s, but without support for %[1]s", "")
 	HostHypervisorLacks  = define("HostHypervisorLacks", "the %[1]s on its host %[2]s does not support %[3]s", "")
 	HostIsDeletingIt     = define("HostIsDeletingIt", "the host %[1]s is deleting the volume", "")

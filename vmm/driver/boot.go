@@ -61,7 +61,7 @@ type Command struct {
 	Jailed bool
 	// Shape describes the machine for live migration, and is empty if the guest cannot migrate.
 	Shape string
-	// WritableDrives are QEMU's names of the drives that a live migration copies.
+	// WritableDrives are the hypervisor's names of the drives that a live migration has to copy.
 	WritableDrives []string
 	// BalloonMiB is the boot memory of a guest with a balloon, and otherwise 0.
 	BalloonMiB uint64

@@ -84,6 +84,12 @@ func (h *Host) serveDisks(rec *record, boot *driver.Boot) error {
 			return fmt.Errorf("the disk %s has copies, for which %s needs a daemon that runs as root, and %s: use QEMU on this host",
 				disk.Name, hypervisor.NameOf(rec.Hypervisor), fusedisk.Device)
 		}
+		mark, err := allowProbes(rec, boot.Dir)
+		if err != nil {
+			return fmt.Errorf("prepare the block server of the disk %s: %w", disk.Name, err)
+		}
+		served.ProbeMark = mark
+
 		if boot.Servers == nil {
 			boot.Servers = new(shim.Steps)
 		}

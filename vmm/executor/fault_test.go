@@ -6,7 +6,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-func killProcess(t *testing.T, pid int) {
+func killProcess(t testing.TB, pid int) {
 	t.Helper()
 	if err := unix.Kill(pid, unix.SIGKILL); err != nil {
 		t.Fatal(err)

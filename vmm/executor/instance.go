@@ -58,8 +58,8 @@ func (v *vm) openMonitor() {
 
 	// A guest that runs on another host must not be resumed here.
 	mayHaveLeft := v.recordLost || v.rec.Offered != 0 || v.rec.HandedOver != 0
-	if migrator, ok := v.monitor.(migrate.Migrator); ok && mayHaveLeft {
-		migrator.ForbidResume()
+	if origin, ok := v.monitor.(migrate.Origin); ok && mayHaveLeft {
+		origin.ForbidResume()
 	}
 	if counter, ok := v.monitor.(driver.DiskCounter); ok {
 		v.setDiskStats(counter.DiskCounters)
@@ -130,9 +130,9 @@ func (v *vm) onGuestState(state driver.State) {
 	}
 	if v.rec.Offered != 0 && v.sending == nil { // an earlier daemon began a switchover that did not complete
 		v.clearOffer()
-		if migrator, ok := v.monitor.(migrate.Migrator); ok {
+		if origin, ok := v.monitor.(migrate.Origin); ok {
 			const guestStays = true
-			migrator.EndSend(guestStays)
+			origin.EndSend(guestStays)
 		}
 		v.onGuestState(state)
 		return

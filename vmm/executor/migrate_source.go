@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -14,6 +15,7 @@ import (
 	"github.com/blixard/blixard/vmm/network/router"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/shimclient"
+	"github.com/blixard/blixard/vmm/storage"
 )
 
 // MigrationStream identifies one stream of a live migration: the guest's memory, or one disk.
@@ -45,6 +47,7 @@ type outgoingMigration struct {
 	cancel    context.CancelFunc
 	done      chan struct{} // closed when err is set
 	err       error
+	pausedAt  time.Time // when the transfer has paused the guest
 }
 
 const progressInterval = 2 * time.Second
@@ -74,7 +77,7 @@ func (v *vm) startSend(action vmm.Action) error {
 		return nil
 	}
 
-	migrator, err := v.checkSendable(task)
+	origin, err := v.checkSendable(task)
 	if err != nil {
 		return err
 	}
@@ -90,10 +93,10 @@ func (v *vm) startSend(action vmm.Action) error {
 	v.outgoing = vmm.Outgoing{Migration: task.Id}
 
 	target := MigrationStream{Node: task.PeerNodeId, Address: task.PeerAddress, UID: v.uid, Migration: task.Id}
-	source := v.newSource(migrator, send, target)
+	transfer := v.newTransfer(origin, send, target)
 	v.h.workers.Go(func() {
 		defer send.cancel()
-		send.err = source.Run(send.ctx)
+		send.err = transfer(send.ctx)
 		close(send.done)
 		v.q.push(func() { v.finishSend(send) })
 	})
@@ -101,12 +104,12 @@ func (v *vm) startSend(action vmm.Action) error {
 }
 
 // checkSendable returns the monitor that can send the live guest, or why the guest can't be sent.
-func (v *vm) checkSendable(task *logv1.MigrationTask) (migrate.Migrator, error) {
+func (v *vm) checkSendable(task *logv1.MigrationTask) (migrate.Origin, error) {
 	if err := v.checkOpenSizes(); err != nil {
 		return nil, fmt.Errorf("the VM can't be sent: %w", err)
 	}
 
-	migrator, canMigrate := v.monitor.(migrate.Migrator)
+	origin, canMigrate := v.monitor.(migrate.Origin)
 	switch {
 	case task.GetId() == 0 || task.GetPeerAddress() == "":
 		return nil, errors.New("the VM can't be sent, because the target host is not known")
@@ -119,7 +122,7 @@ func (v *vm) checkSendable(task *logv1.MigrationTask) (migrate.Migrator, error) 
 	case v.h.cfg.OpenMigration == nil:
 		return nil, errNoMigration
 	}
-	return migrator, nil
+	return origin, nil
 }
 
 // listDrivesFunc returns the hypervisor's names of the drives that a live migration copies. Any goroutine may call it.
@@ -146,11 +149,11 @@ func (v *vm) drivesToCopy() listDrivesFunc {
 	}
 }
 
-// newSource returns the transfer of an outgoing migration. Its callbacks run outside of the VM's queue.
-func (v *vm) newSource(migrator migrate.Migrator, send *outgoingMigration, target MigrationStream) *migrate.Source {
+// newTransfer returns the transfer of an outgoing migration. Its callbacks run outside of the VM's queue.
+func (v *vm) newTransfer(origin migrate.Origin, send *outgoingMigration, target MigrationStream) func(context.Context) error {
 	shape := v.rec.Shape
 	openStream := func(ctx context.Context, drive string) (migrate.Stream, error) {
-		version, err := migrator.QueryVersion(ctx)
+		version, err := origin.QueryVersion(ctx)
 		if err != nil {
 			return nil, err
 		}
@@ -160,7 +163,7 @@ func (v *vm) newSource(migrator migrate.Migrator, send *outgoingMigration, targe
 		return v.h.cfg.OpenMigration(ctx, stream)
 	}
 
-	return migrate.NewSource(migrator, migrate.Config{
+	cfg := migrate.Config{
 		Alive:      v.mayBeAlive,
 		Socket:     v.paths.OutgoingPath(),
 		ListDrives: v.drivesToCopy(),
@@ -171,7 +174,35 @@ func (v *vm) newSource(migrator migrate.Migrator, send *outgoingMigration, targe
 		},
 		OnProgress: v.progressReporter(send),
 		OnStep:     func(name string) { migrationStepHook(v.paths.Run, name) },
-	})
+	}
+
+	sender, isSender := origin.(migrate.Sender)
+	if !isSender {
+		return migrate.NewSource(origin.(migrate.Migrator), cfg).Run
+	}
+
+	volumes := slices.Clone(v.rec.Volumes)
+	recordOffer := cfg.RecordOffer
+	cfg.RecordOffer = func(ctx context.Context) error {
+		if err := v.h.syncCopies(ctx, volumes); err != nil {
+			return err
+		}
+		return recordOffer(ctx)
+	}
+	return func(ctx context.Context) error { return sender.Send(ctx, cfg) }
+}
+
+// syncCopies makes the writes of a paused guest durable on all in-sync copies of its volumes.
+func (h *Host) syncCopies(ctx context.Context, volumes []storage.OpenVolume) error {
+	for _, open := range volumes {
+		if open.Server == "" {
+			continue
+		}
+		if err := h.servers.Sync(ctx, open.Server); err != nil {
+			return fmt.Errorf("sync the disk %s: %w", open.Disk, err)
+		}
+	}
+	return nil
 }
 
 // sendFlows passes a guest's translated connections to the target. A failure does not end the migration.
@@ -190,6 +221,9 @@ func (v *vm) mayBeAlive() bool { return v.h.ctx.Err() == nil && !shimclient.Dead
 func (v *vm) progressReporter(send *outgoingMigration) func(migrate.Progress) {
 	var lastReport time.Time
 	return func(progress migrate.Progress) {
+		if progress.Phase == migrate.PreSwitchover && send.pausedAt.IsZero() {
+			send.pausedAt = time.Now()
+		}
 		if time.Since(lastReport) < progressInterval {
 			return
 		}
@@ -220,6 +254,7 @@ func (v *vm) recordOffer(ctx context.Context, send *outgoingMigration) error {
 		}
 
 		v.rec.Offered = send.migration
+		v.rec.PausedMs = uint32(time.Since(send.pausedAt).Milliseconds())
 		if err := v.rec.writeFile(v.paths.State); err != nil {
 			v.rec.Offered = 0
 			return err
@@ -252,7 +287,6 @@ func (v *vm) finishSend(send *outgoingMigration) {
 // recordHandover durably records that the guest has left, and only then reports it. A failed write
 // is retried every second, while the guest runs on neither host.
 func (v *vm) recordHandover(migration uint64) {
-	v.h.volumes.CloseReplicationSessions(v.uid) // so that the target's replication sessions compare nothing
 	v.checkExit()
 	if !v.alive || v.rec.HandedOver != 0 {
 		// An instance that has exited was reported as Down, and may be restarted here soon. So it must not
@@ -269,6 +303,10 @@ func (v *vm) recordHandover(migration uint64) {
 		v.retryHandover(migration)
 		return
 	}
+
+	// After this, the target's replication sessions compare nothing. The record comes first, because a guest without
+	// sessions can't continue here.
+	v.h.volumes.CloseReplicationSessions(v.uid)
 
 	v.outgoing = vmm.Outgoing{}
 	v.ready = true
@@ -294,6 +332,7 @@ func (v *vm) clearOffer() {
 		return
 	}
 	v.rec.Offered = 0
+	v.rec.PausedMs = 0
 	v.saveRecord()
 }
 

@@ -4,21 +4,24 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
 	"path/filepath"
 	"slices"
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/durable"
 	"github.com/blixard/blixard/vmm/executor/migrate"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/storage"
+	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
 // This file is the target side of a live migration. The hypervisor starts as usual, under this
-// host's lease, but waits for the guest (-S, -incoming). The record's Incoming flag forbids the
+// host's lease, but waits for the guest. The record's Incoming flag forbids the
 // guest to run. The flag is written before the hypervisor starts, and cleared before the guest
 // resumes.
 
@@ -58,7 +61,7 @@ func (v *vm) onIncomingState(state driver.State) {
 
 // completeLoad marks a guest that has arrived as Loaded, or kills it if its disks can't be synced.
 func (v *vm) completeLoad() {
-	if err := v.syncDisks(); err != nil {
+	if err := errors.Join(v.syncDisks(), endProbes(v.paths)); err != nil {
 		v.h.cfg.Log.Error("killing a guest that has arrived: failed to write its disks", "vm", v.rec.Instance, "err", err)
 		if err := v.killInstance(v.h.ctx, v.rec.Instance); err != nil {
 			v.h.cfg.Log.Error("failed to kill the guest", "vm", v.rec.Instance, "err", err)
@@ -69,6 +72,22 @@ func (v *vm) completeLoad() {
 	migrationStepHook(v.paths.Run, "synced")
 	v.incoming = vmm.Loaded
 }
+
+// probeMark is the blockserver.GuestDisk.ProbeMark of an incoming cloud-hypervisor, in its run directory.
+const probeMark = "probing"
+
+// allowProbes lets the hypervisor of a migration's target check the format of a disk with copies, if it does that.
+// The result is the GuestDisk.ProbeMark.
+func allowProbes(rec *record, dir driver.Dir) (string, error) {
+	if !rec.Incoming || rec.Hypervisor != blixardv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR {
+		return "", nil
+	}
+	path := filepath.Join(dir.Run, probeMark)
+	return path, os.WriteFile(path, nil, 0o600)
+}
+
+// endProbes makes all later reads of the hypervisor wait for the real data. It must succeed before the guest may run.
+func endProbes(dir driver.Dir) error { return hostfs.RemoveStale(dir.Run, probeMark) }
 
 // takeOver resumes a guest that has arrived, after durably clearing the incoming marks of its
 // volumes and record.
@@ -141,7 +160,7 @@ const flowsStream = "/flows"
 
 // Admit checks whether this host expects a migration stream with a guest's memory or disk. The
 // stream must come from the recorded source host, and the machines must be compatible. The returned
-// function relays the stream to QEMU until it ends. QEMU loads the guest, but does not run it.
+// function relays the stream to the hypervisor until it ends. That loads the guest, but does not run it.
 func (h *Host) Admit(ctx context.Context, stream MigrationStream) (func(context.Context, migrate.Stream) error, error) {
 	if err := storage.CheckUID(stream.UID); err != nil {
 		return nil, err
@@ -253,10 +272,14 @@ func (v *vm) prepareForStream(ctx context.Context, target migrate.Target, stream
 	if stream.isMemory() {
 		return nil
 	}
+	listener, takesDisks := target.(migrate.Listener)
+	if !takesDisks {
+		return errors.New("the hypervisor can't receive disks")
+	}
 	if err := v.checkReceivesDrive(ctx, stream); err != nil {
 		return err
 	}
-	return target.ExportDisk(ctx, stream.Disk)
+	return listener.ExportDisk(ctx, stream.Disk)
 }
 
 // checkReceivesDrive returns an error unless the source may write to the drive of a stream. The caller is outside of the
@@ -293,6 +316,10 @@ func (v *vm) relayIncoming(ctx context.Context, target migrate.Target, stream Mi
 	stopWatchingHost := context.AfterFunc(v.h.ctx, cancel)
 	defer stopWatchingHost()
 
+	if loader, ok := target.(migrate.Loader); ok {
+		return loader.Load(ctx, from)
+	}
+
 	socket := driver.DiskSocket
 	if stream.isMemory() {
 		socket = driver.IncomingSocket
@@ -305,7 +332,7 @@ func (v *vm) relayIncoming(ctx context.Context, target migrate.Target, stream Mi
 		return fmt.Errorf("the hypervisor does not accept the guest or its disks: %w", err)
 	}
 
-	defer target.RefreshState()
+	defer target.(migrate.Listener).RefreshState()
 	return migrate.Relay(ctx, to, from)
 }
 

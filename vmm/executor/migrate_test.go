@@ -70,7 +70,7 @@ const (
 
 func newMigrationFixture(t testing.TB, cmdline string, change ...func(*logv1.Assignment)) *migrationFixture {
 	t.Helper()
-	r := &migrationFixture{t: t, from: newGuestBench(t), to: newGuestBench(t), source: newInstance(migratingUID, 1), index: 100}
+	r := connectHosts(t, newGuestBench(t), newGuestBench(t))
 	image := r.from.imageVM(migratingUID, cmdline).Spec.GetBoot()
 	for _, a := range []*blixardv1.ImageRef{image.Kernel, image.Initrd} {
 		f, err := r.from.store.Open(t.Context(), a.Digest)
@@ -82,17 +82,28 @@ func newMigrationFixture(t testing.TB, cmdline string, change ...func(*logv1.Ass
 		}
 		f.Close()
 	}
-	r.from.h.cfg.OpenMigration = r.openMigration
-	r.from.cfg.OpenMigration = r.openMigration
-	migrationFixtures.Store(r, nil)
-	t.Cleanup(func() { migrationFixtures.Delete(r) })
 	r.a = r.from.imageVM(migratingUID, cmdline)
 	for _, f := range change {
 		f(r.a)
 	}
+	r.startSource()
+	return r
+}
+
+// connectHosts returns a fixture without a guest.
+func connectHosts(t testing.TB, from, to guestBench) *migrationFixture {
+	r := &migrationFixture{t: t, from: from, to: to, source: newInstance(migratingUID, 1), index: 100}
+	r.from.h.cfg.OpenMigration = r.openMigration
+	r.from.cfg.OpenMigration = r.openMigration
+	migrationFixtures.Store(r, nil)
+	t.Cleanup(func() { migrationFixtures.Delete(r) })
+	return r
+}
+
+func (r *migrationFixture) startSource() {
+	r.t.Helper()
 	r.from.must(vmm.Start, r.source, r.a)
 	r.from.awaitConsole(migratingUID, "tick 3 ")
-	return r
 }
 
 // atStep calls f when the migration first reaches a step.
@@ -233,7 +244,8 @@ func (r *migrationFixture) assertNoGaps() int {
 	all := parseTicks(r.t, r.bothConsoles())
 	for i := 1; i < len(all); i++ {
 		if all[i] != all[i-1]+1 {
-			r.t.Fatalf("after %d it said %d", all[i-1], all[i])
+			_, rest, _ := strings.Cut(r.bothConsoles(), fmt.Sprintf("tick %d ", all[i-1]))
+			r.t.Fatalf("after %d it said %d: %.600q", all[i-1], all[i], rest)
 		}
 	}
 	return len(all)

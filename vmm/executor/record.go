@@ -57,10 +57,12 @@ type record struct {
 	// Incoming marks a migration target, whose guest must not run here yet.
 	Incoming bool `json:"incoming,omitempty"`
 	// Offered is the migration by which the guest may have left, and HandedOver the migration by which
-	// it has left. QEMU's status resolves an offer. If QEMU exits first, the offer is void, because only
+	// it has left. The monitor's state resolves an offer. If the hypervisor exits first, the offer is void, because only
 	// HandedOver is ever reported.
 	Offered    uint64 `json:"offered,omitempty"`
 	HandedOver uint64 `json:"handedOver,omitempty"`
+	// PausedMs is for how long the guest had been paused at the offer.
+	PausedMs uint32 `json:"pausedMs,omitempty"`
 	// Shape describes the machine, which a migration target must match.
 	Shape string `json:"shape,omitempty"`
 	// Leaving lists the volumes that the target of the offline move in HandedOver may copy.

@@ -29,6 +29,7 @@ func (v *vm) buildReport() vmm.Report {
 		RunGeneration:  v.rec.RunGeneration,
 		SpecGeneration: v.rec.SpecGeneration,
 		HandedOver:     v.rec.HandedOver,
+		PausedMs:       v.rec.PausedMs,
 		Restored:       v.rec.Restored,
 		Arriving:       v.rec.Incoming,
 		StopGraceMs:    v.rec.StopGraceMs,

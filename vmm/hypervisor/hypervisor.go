@@ -86,7 +86,12 @@ type Kind struct {
 	since map[logv1.Capability]string
 	// why optionally explains a No, as a clause that follows Name.
 	why map[logv1.Capability]string
+	// sendsOnlyMemory is set if a live migration can't copy disks.
+	sendsOnlyMemory bool
 }
+
+// SendsOnlyMemory reports whether a live migration leaves the disks to the hosts. Each writable disk then needs copies.
+func (k *Kind) SendsOnlyMemory() bool { return k.sendsOnlyMemory }
 
 // Answer returns the hypervisor's support for c.
 func (k *Kind) Answer(c logv1.Capability) Answer { return k.answers[c] }
@@ -112,13 +117,17 @@ func (k *Kind) Can() Set { return k.can }
 // Since returns the first version that supports c, or "" if the version does not matter.
 func (k *Kind) Since(c logv1.Capability) string { return k.since[c] }
 
+// IsTooOld reports whether a version, such as 1.16.1, is older than the first that supports c.
+func (k *Kind) IsTooOld(version string, c logv1.Capability) bool {
+	since := k.since[c]
+	return since != "" && bootspec.CompareVersions(version, since) < 0
+}
+
 // CanAt returns the capabilities of a version, such as 1.16.1.
 func (k *Kind) CanAt(version string) Set {
 	can := k.can
 	for _, c := range k.can.List() {
-		since := k.since[c]
-		isTooOld := since != "" && bootspec.CompareVersions(version, since) < 0
-		if isTooOld {
+		if k.IsTooOld(version, c) {
 			can &^= Of(c)
 		}
 	}

@@ -54,17 +54,20 @@ var Table = withCapabilitySets([]Kind{
 		MaxVCPUs:   256,
 		Met:        "53.0 with nested KVM",
 		answers: map[logv1.Capability]Answer{
-			image: Yes, nixos: Yes, powerButton: Yes, pause: Yes, snapshot: Yes,
+			image: Yes, nixos: Yes, powerButton: Yes, pause: Yes, snapshot: Yes, migrate: Yes,
 			volumes: Yes, shares: Yes, networks: Yes, balloon: Yes, devices: Yes,
 			agent: Yes, console: Yes, copies: Yes,
 			hotplug: NotYet, templates: NotYet,
 		},
-		// Without the option image_type, a guest could change the format of its disk, and then read files of the host.
-		since: map[logv1.Capability]string{volumes: "51"},
+		since: map[logv1.Capability]string{
+			// Without the option image_type, a guest could change the format of its disk, and then read files of the host.
+			volumes: "51",
+			// Earlier versions pause a guest in the middle of its disk requests.
+			migrate: "53",
+		},
+		sendsOnlyMemory: true,
 		why: map[logv1.Capability]string{
-			emulation: "needs KVM",
-			// The target may run only after the source has stopped permanently.
-			migrate:     "can't keep the target paused until the cluster allows it to run",
+			emulation:   "needs KVM",
 			userNetwork: "has no user network",
 			machines:    "has only one machine type",
 			program:     "can't run programs (spec.process)",

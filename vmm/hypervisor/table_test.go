@@ -76,7 +76,7 @@ func TestCapabilitiesFollowVersion(t *testing.T) {
 		lacks   Set
 	}{
 		{fc, "1.9.1", Of(snapshot)}, {fc, "1.15.1", Of(snapshot)}, {fc, "1.16.0", 0}, {fc, "1.17.0-dev", 0}, {fc, "2.0.0", 0},
-		{ch, "50.2", Of(volumes)}, {ch, "51.0", 0}, {ch, "100.0.0", 0},
+		{ch, "50.2", Of(volumes, migrate)}, {ch, "51.0", Of(migrate)}, {ch, "53.0", 0}, {ch, "100.0.0", 0},
 	} {
 		if got := c.kind.Can() &^ c.kind.CanAt(c.version); got != c.lacks {
 			t.Errorf("%s %s lacks %v, want %v", c.kind.Name, c.version, got.List(), c.lacks.List())

@@ -54,6 +54,27 @@ func CutArguments(script string) (string, bool) {
 	return strings.TrimSuffix(script[:command[1]], " "), true // the match ends with a space or the closing quote
 }
 
+// shellWord matches a word as Nix's escapeShellArg writes it, and quotedPart the parts of such a word that need unquoting.
+var (
+	shellWord  = regexp.MustCompile(`(?:'[^']*'|\\.|[^\s'\\])+`)
+	quotedPart = regexp.MustCompile(`'([^']*)'|\\(.)`)
+)
+
+// Arguments returns the arguments of the hypervisor in a script, without those that the shell takes from variables.
+func Arguments(script string) (args []string) {
+	program, found := CutArguments(script)
+	if !found {
+		return nil
+	}
+
+	for _, word := range shellWord.FindAllString(script[len(program):], -1) {
+		if isVariable := strings.HasPrefix(strings.TrimPrefix(word, `"`), "$"); !isVariable {
+			args = append(args, quotedPart.ReplaceAllString(word, "$1$2"))
+		}
+	}
+	return args
+}
+
 // checkScripts returns an error for a runner that leaves its interfaces, devices or shares to the host module of
 // microvm.nix, as all did until December 2024. The module core/old-scripts.nix completes such a runner, but
 // can't change a package.

@@ -23,6 +23,7 @@ type Driver struct {
 
 var (
 	_ driver.Hypervisor = (*Driver)(nil)
+	_ driver.Receiver   = (*Driver)(nil)
 	_ driver.Restorer   = (*Driver)(nil)
 )
 
@@ -34,7 +35,8 @@ func New(program string, log *slog.Logger) *Driver { return &Driver{program, log
 
 // OpenMonitor starts to watch and control a running cloud-hypervisor through its HTTP API.
 func (d *Driver) OpenMonitor(dir driver.Dir, onState func(driver.State)) driver.Monitor {
-	return httpvm.Open("cloud-hypervisor", dir, newAPI(dir, d.log), onState)
+	api := &migratingAPI{api: newAPI(dir, d.log)}
+	return monitor{httpvm.Open("cloud-hypervisor", dir, api, onState), api}
 }
 
 // PrepareCommand returns the command line of cloud-hypervisor for a boot.
@@ -52,7 +54,7 @@ func (d *Driver) PrepareCommand(_ context.Context, b driver.Boot) (driver.Comman
 
 func (d *Driver) newCommand(b driver.Boot, argv []string) (driver.Command, error) {
 	dir := b.Dir
-	if err := httpvm.RemoveStale(dir, eventsFile); err != nil {
+	if err := httpvm.RemoveStale(dir, eventsFile, driver.IncomingSocket); err != nil {
 		return driver.Command{}, err
 	}
 
@@ -65,6 +67,9 @@ func (d *Driver) newCommand(b driver.Boot, argv []string) (driver.Command, error
 		Stdin:      dir.ConsoleInput(asTerminal),
 		Output:     dir.ConsoleLog(),
 		Logs:       append(b.VsockLogs(), pipedLog(dir, eventsFile), pipedLog(dir, httpvm.LogFile)),
+
+		Shape:          shapeOf(b),
+		WritableDrives: disksWithoutCopies(b),
 	}
 	return b.AddSteps(command), nil
 }

@@ -1,6 +1,7 @@
 package fakevmm
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"io"
@@ -26,7 +27,15 @@ func (f *fake) handleRequest(w http.ResponseWriter, r *http.Request) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 
+	isQuery := name == "GET /api/v1/vm.info" || name == "GET /api/v1/vmm.ping"
+	if f.stateBeforeSend != "" && !isQuery {
+		f.respond(w, refusalMigrating)
+		return
+	}
+
 	switch name {
+	case "GET /api/v1/vmm.ping":
+		writeJSON(w, map[string]string{"version": "53.0.0"})
 	case "GET /":
 		writeJSON(w, map[string]string{"app_name": "Firecracker", "id": "vm", "state": f.state, "vmm_version": firecrackerVersion})
 	case "GET /api/v1/vm.info":
@@ -87,6 +96,11 @@ func (f *fake) change(name string, body []byte) (refusal string) {
 		}
 		return refusal
 
+	case "PUT /api/v1/vm.send-migration":
+		return f.beginSend(body)
+	case "PUT /api/v1/vm.receive-migration":
+		return f.receive(body)
+
 	case "PUT /api/v1/vmm.shutdown":
 		f.exitSoon(0)
 	}
@@ -104,6 +118,9 @@ func (f *fake) respond(w http.ResponseWriter, refusal string) {
 		w.Header().Set("Content-Length", strconv.Itoa(len(body)))
 		w.WriteHeader(http.StatusBadRequest)
 		_, _ = w.Write(body) // fails only if the client has left
+	case refusal == refusalNotCreated:
+		w.WriteHeader(http.StatusNotFound)
+		writeJSON(w, []string{"Error from API", refusal})
 	default:
 		w.WriteHeader(http.StatusInternalServerError)
 		writeJSON(w, []string{"Error from API", refusal})
@@ -122,8 +139,8 @@ func (f *fake) serveInfo(w http.ResponseWriter) {
 
 	guestMiB := f.machine.MemoryMiB - f.machine.TakenMiB
 	writeJSON(w, map[string]any{
-		"config":             map[string]any{"payload": map[string]any{}},
-		"state":              f.state,
+		"config":             f.machine.cloudConfig(),
+		"state":              cmp.Or(f.stateBeforeSend, f.state),
 		"memory_actual_size": guestMiB << 20,
 	})
 }

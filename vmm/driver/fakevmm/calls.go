@@ -24,6 +24,8 @@
 //   - Loading requires the same version, no existing machine, and all disks and taps. The guest
 //     continues from the saved tick.
 //   - After a failed load, Firecracker exits, and cloud-hypervisor rejects further loads.
+//   - cloud-hypervisor sends a guest in the background, refuses most requests meanwhile, and resumes a guest that it has
+//     paused after any error. It does not send a changed page again. A target reads each disk, and runs a guest that was running.
 //
 // # Faults
 //
@@ -35,6 +37,7 @@
 //	fake.save=N       halfway through a save: 1 disk full, 2 crash, 3 hang
 //	fake.load=1       crash during a load
 //	fake.clockless=1  the snapshot lacks the host's time, so a load can't advance the guest's clock
+//	fake.refuse=1     the target of a migration refuses the guest's state
 //	fake.greedy=1     the guest ignores the balloon
 package fakevmm
 

@@ -107,6 +107,14 @@ cloud-hypervisor:
   PUT /api/v1/vm.restore:
     schema: RestoreConfig
     body: {type: object, fields: {source_url: {type: string, required: true}}}
+  GET /api/v1/vmm.ping:
+    answer: VmmPingResponse
+  PUT /api/v1/vm.send-migration:
+    schema: SendMigrationData
+    body: {type: object, fields: {destination_url: {type: string, required: true}}}
+  PUT /api/v1/vm.receive-migration:
+    schema: ReceiveMigrationData
+    body: {type: object, fields: {receiver_url: {type: string, required: true}}}
   PUT /api/v1/vm.pause: {}
   PUT /api/v1/vm.resume: {}
   PUT /api/v1/vm.power-button: {}

@@ -124,6 +124,10 @@ type fake struct {
 	state   string
 	button  chan struct{}
 
+	memory [memoryPages * pageBytes]byte
+	// stateBeforeSend is the state that vm.info reports during an outgoing migration, and otherwise "".
+	stateBeforeSend string
+
 	pendingExit *int // the code from exitSoon, or nil
 }
 

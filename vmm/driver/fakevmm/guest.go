@@ -2,6 +2,7 @@ package fakevmm
 
 import (
 	"crypto/rand"
+	"encoding/binary"
 	"fmt"
 	"os"
 	"slices"
@@ -67,6 +68,7 @@ func (f *fake) bootGuest(params testparams.Params) bool {
 		fmt.Printf("blixard-guest: net %s %s\n", nic.Device, nic.Addr)
 	}
 	f.writeMarks(params)
+	f.loadCount(params)
 	select {
 	case <-f.button: // pressed before the guest listened
 	default:
@@ -133,7 +135,7 @@ func (f *fake) tickUntilShutdown(params testparams.Params) {
 	for {
 		select {
 		case <-time.After(params.Tick):
-			f.tick()
+			f.tick(params)
 		case <-f.button:
 			if params.Behave.Kind == testparams.Deaf {
 				fmt.Printf("blixard-guest: %s, ignored\n", button)
@@ -146,13 +148,57 @@ func (f *fake) tickUntilShutdown(params testparams.Params) {
 	}
 }
 
-func (f *fake) tick() {
+func (f *fake) tick(params testparams.Params) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if f.state == stateRunning {
-		f.ticks++
-		fmt.Printf("tick %d \n", f.ticks)
+	if f.state != stateRunning {
+		return
 	}
+
+	f.ticks++
+	f.touchMemory()
+	if err := f.storeCount(params); err != nil {
+		fmt.Printf("blixard-guest: error: disk %s: %v\n", params.Count, err)
+	}
+	fmt.Printf("blixard-guest: tick %d name=%s\n", f.ticks, params.Name)
+}
+
+// loadCount continues the ticks from the number on the disk in blixard.count, if there is one.
+func (f *fake) loadCount(params testparams.Params) {
+	if params.Count == "" {
+		return
+	}
+	count, err := f.readCount(params)
+	if err != nil {
+		fmt.Printf("blixard-guest: error: disk %s: %v\n", params.Count, err)
+	}
+	fmt.Printf("blixard-guest: disk %s has counted to %d\n", params.Count, count)
+
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.ticks = count
+}
+
+func (f *fake) readCount(params testparams.Params) (int, error) {
+	var count [8]byte
+	_, err := f.drives[f.findDrive(params, params.Count)].ReadAt(count[:], 0)
+	return int(binary.LittleEndian.Uint64(count[:])), err
+}
+
+// storeCount syncs the tick to the disk in blixard.count, which must have the one before.
+func (f *fake) storeCount(params testparams.Params) error {
+	if params.Count == "" {
+		return nil
+	}
+	if stored, err := f.readCount(params); err != nil || stored != f.ticks-1 {
+		return fmt.Errorf("it has %d before the tick %d (%v)", stored, f.ticks, err)
+	}
+
+	disk := f.drives[f.findDrive(params, params.Count)]
+	if _, err := disk.WriteAt(binary.LittleEndian.AppendUint64(nil, uint64(f.ticks)), 0); err != nil {
+		return err
+	}
+	return disk.Sync()
 }
 
 // powerOff ends cloud-hypervisor. Under Firecracker it returns, because the guest resets instead.

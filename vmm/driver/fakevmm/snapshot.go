@@ -272,13 +272,17 @@ func (m machine) cloudConfig() vmConfig {
 	return config
 }
 
-// readCloudConfig reads a config.json, and checks that a rewrite has preserved the other fields.
+// readCloudConfig reads a config.json.
 func readCloudConfig(path string) (machine, error) {
 	var config vmConfig
 	if err := readJSON(path, anySize, &config); err != nil {
 		return machine{}, err
 	}
+	return config.machine()
+}
 
+// machine converts a configuration, and checks that a rewrite has preserved the other fields.
+func (config vmConfig) machine() (machine, error) {
 	keptDevices := config.Serial.Mode == "Tty" && config.Pvpanic
 	keptMemory := config.Memory.Size >= 1<<20
 	keptPayload := config.Payload.Firmware == nil

@@ -91,7 +91,7 @@ const (
 	// Timeout limits one request.
 	Timeout = 2 * time.Second
 
-	fastPoll  = 50 * time.Millisecond // while the guest's state is unknown
+	fastPoll  = 50 * time.Millisecond // while the guest's state is unknown, or the guest is expected
 	slowPoll  = 500 * time.Millisecond
 	startPoll = 20 * time.Millisecond // for a request that waits for the hypervisor to start
 )
@@ -144,7 +144,7 @@ func (mon *Monitor) pollState(ctx context.Context, onState func(driver.State)) t
 		onState(state)
 	}
 
-	if mon.lastState == driver.NotRunning {
+	if mon.lastState == driver.NotRunning || mon.lastState == driver.Waiting {
 		return fastPoll
 	}
 	return slowPoll
@@ -162,7 +162,7 @@ func (mon *Monitor) changeState(ctx context.Context, want driver.State) error {
 	if err != nil {
 		return fmt.Errorf("%s: %w", mon.name, err)
 	}
-	if state == driver.NotRunning {
+	if state != driver.Running && state != driver.Paused {
 		return fmt.Errorf("the guest of %s is not running", mon.name)
 	}
 

@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/blixard/blixard/vmm/driver"
+	"github.com/blixard/blixard/vmm/driver/cloudhv"
 	"github.com/blixard/blixard/vmm/driver/qemu"
 	"github.com/blixard/blixard/vmm/guest/tsc"
 	"github.com/blixard/blixard/vmm/nix"
@@ -43,7 +44,7 @@ func (d *Driver) enableMigration(b driver.Boot, command *driver.Command, runner 
 }
 
 // PrepareIncoming makes the hypervisor wait for a guest, and not run it automatically.
-func (d *Driver) PrepareIncoming(_ driver.Dir, c driver.Command) (driver.Command, error) {
+func (d *Driver) PrepareIncoming(dir driver.Dir, c driver.Command) (driver.Command, error) {
 	i := slices.IndexFunc(c.Env, func(variable string) bool { return strings.HasPrefix(variable, nix.ArgsEnv+"=") })
 	if i >= 0 {
 		c.Env[i] += incomingArgs
@@ -57,7 +58,7 @@ func (d *Driver) PrepareIncoming(_ driver.Dir, c driver.Command) (driver.Command
 		start, end := nix.FindAPISocket(script)
 		if bare, found := nix.CutArguments(script); found {
 			c.Argv[i] = bare + " --api-socket " + script[start:end] + eventsArgs + " --seccomp true"
-			return c, nil
+			return c, cloudhv.ExpectGuest(dir, nix.Arguments(script))
 		}
 	}
 	return c, errors.New("the VM's runner does not support live migration")

@@ -54,6 +54,7 @@ var (
 	_ driver.Ballooner    = (*Monitor)(nil)
 	_ driver.DiskCounter  = (*Monitor)(nil)
 	_ migrate.Migrator    = (*Monitor)(nil)
+	_ migrate.Listener    = (*Monitor)(nil)
 	_ migrate.Target      = (*Monitor)(nil)
 )
 

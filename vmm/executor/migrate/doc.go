@@ -17,5 +17,7 @@
 // switchover, and HandedOver before the cluster is informed. The target runs the guest only when the
 // cluster allows it.
 //
+// The monitor of cloud-hypervisor is a [Sender] and a [Loader] instead, with the same records: see package cloudhv.
+//
 // Both machines must have the same shape: see [CompareShapes].
 package migrate

@@ -14,7 +14,9 @@ import (
 const tscTolerance = 0.01
 
 // ShapeWith adds the version of the running hypervisor to a shape.
-func ShapeWith(version, shape string) string { return "qemu=" + strconv.Quote(version) + "\n" + shape }
+func ShapeWith(version, shape string) string {
+	return "version=" + strconv.Quote(version) + "\n" + shape
+}
 
 // CompareShapes returns an error with the first difference that prevents a migration.
 func CompareShapes(from, to string) error {

@@ -12,8 +12,8 @@ import (
 	"github.com/blixard/blixard/vmm/driver"
 )
 
-// errNotMigrated means that a migration failed, and the guest continues on this host.
-var errNotMigrated = errors.New("the VM was not migrated, and continues to run on this host")
+// ErrNotMigrated means that a migration failed, and the guest continues on this host.
+var ErrNotMigrated = errors.New("the VM was not migrated, and continues to run on this host")
 
 // Config connects a Source to its host. All functions are required.
 type Config struct {
@@ -65,7 +65,7 @@ var switchoverTimeout = 10 * time.Second
 // Any failure, or the end of ctx, leads to abort. The function returns only when the outcome is
 // certain:
 //   - nil: the guest was handed over, and must never run here again.
-//   - errNotMigrated: the guest continues here.
+//   - ErrNotMigrated: the guest continues here.
 //   - another error: Alive returned false, because the instance exited or the host is closing.
 func (s *Source) Run(ctx context.Context) (err error) {
 	defer func() { s.migrator.EndSend(err != nil) }()
@@ -369,7 +369,7 @@ func (s *Source) abort(ctx context.Context, cause error) error {
 			return nil
 		case progress.ended():
 			_ = s.migrator.RemoveMirrors(ctx) // the next attempt also does this
-			return fmt.Errorf("%w: %w", errNotMigrated, cause)
+			return fmt.Errorf("%w: %w", ErrNotMigrated, cause)
 		case s.mayCancel(progress):
 			_ = s.migrator.CancelMigration(ctx) // the next status query shows the result
 		}

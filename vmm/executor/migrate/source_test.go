@@ -101,7 +101,7 @@ func TestLastStepOfTransferIsNotCancelled(t *testing.T) {
 	err := f.run(t, nil)
 
 	const want = "send forbid offer switch stays=true"
-	if got := strings.Join(f.calls, " "); got != want || !errors.Is(err, errNotMigrated) {
+	if got := strings.Join(f.calls, " "); got != want || !errors.Is(err, ErrNotMigrated) {
 		t.Errorf("calls %q and error %v, want %q", got, err, want)
 	}
 }

@@ -5631,8 +5631,10 @@ type MigrationReport struct {
 	Id   uint64        `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
 	Step MigrationStep `protobuf:"varint,2,opt,name=step,proto3,enum=blixard.log.v1.MigrationStep" json:"step,omitempty"`
 	// With FAILED: the reason, for people.
-	Message       string             `protobuf:"bytes,3,opt,name=message,proto3" json:"message,omitempty"`
-	Progress      *MigrationProgress `protobuf:"bytes,4,opt,name=progress,proto3" json:"progress,omitempty"`
+	Message  string             `protobuf:"bytes,3,opt,name=message,proto3" json:"message,omitempty"`
+	Progress *MigrationProgress `protobuf:"bytes,4,opt,name=progress,proto3" json:"progress,omitempty"`
+	// With HANDED_OVER: for how long the guest had been paused before the hand-over.
+	PausedMs      uint32 `protobuf:"varint,5,opt,name=paused_ms,json=pausedMs,proto3" json:"paused_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5693,6 +5695,13 @@ func (x *MigrationReport) GetProgress() *MigrationProgress {
 		return x.Progress
 	}
 	return nil
+}
+
+func (x *MigrationReport) GetPausedMs() uint32 {
+	if x != nil {
+		return x.PausedMs
+	}
+	return 0
 }
 
 type SuspectOp struct {
@@ -8147,12 +8156,13 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\vsuspensions\x18\x12 \x01(\v2\x1b.blixard.log.v1.SuspensionsR\vsuspensions\x12@\n" +
 	"\n" +
 	"containers\x18\x8c\x06 \x03(\v2\x1f.blixard.log.v1.ContainerStatusR\n" +
-	"containers\"\xad\x01\n" +
+	"containers\"\xca\x01\n" +
 	"\x0fMigrationReport\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x121\n" +
 	"\x04step\x18\x02 \x01(\x0e2\x1d.blixard.log.v1.MigrationStepR\x04step\x12\x18\n" +
 	"\amessage\x18\x03 \x01(\tR\amessage\x12=\n" +
-	"\bprogress\x18\x04 \x01(\v2!.blixard.log.v1.MigrationProgressR\bprogress\"\xd3\x01\n" +
+	"\bprogress\x18\x04 \x01(\v2!.blixard.log.v1.MigrationProgressR\bprogress\x12\x1b\n" +
+	"\tpaused_ms\x18\x05 \x01(\rR\bpausedMs\"\xd3\x01\n" +
 	"\tSuspectOp\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x18\n" +

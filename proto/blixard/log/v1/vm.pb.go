@@ -3329,7 +3329,7 @@ type Migration struct {
 	EndTime   *timestamppb.Timestamp `protobuf:"bytes,14,opt,name=end_time,json=endTime,proto3" json:"end_time,omitempty"`
 	// Logged time at which a live one is given up, unless it has SWITCHED.
 	Deadline uint64 `protobuf:"varint,15,opt,name=deadline,proto3" json:"deadline,omitempty"`
-	// For a live migration that is DONE: the logged time between the reports of the hand-over and of
+	// For a live migration that is DONE: paused_ms, plus the logged time between the reports of the hand-over and of
 	// the running guest, in milliseconds.
 	DowntimeMs uint32 `protobuf:"varint,16,opt,name=downtime_ms,json=downtimeMs,proto3" json:"downtime_ms,omitempty"`
 	// Logged time at which it was handed over.
@@ -3337,7 +3337,9 @@ type Migration struct {
 	// Log index at which the assignment of other's host last changed.
 	AssignmentRevision uint64 `protobuf:"varint,18,opt,name=assignment_revision,json=assignmentRevision,proto3" json:"assignment_revision,omitempty"`
 	// In PREPARING: the target waits for the guest, and its copies are catching up.
-	Listening     bool `protobuf:"varint,380,opt,name=listening,proto3" json:"listening,omitempty"`
+	Listening bool `protobuf:"varint,380,opt,name=listening,proto3" json:"listening,omitempty"`
+	// MigrationReport.paused_ms of the hand-over.
+	PausedMs      uint32 `protobuf:"varint,19,opt,name=paused_ms,json=pausedMs,proto3" json:"paused_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3503,6 +3505,13 @@ func (x *Migration) GetListening() bool {
 		return x.Listening
 	}
 	return false
+}
+
+func (x *Migration) GetPausedMs() uint32 {
+	if x != nil {
+		return x.PausedMs
+	}
+	return 0
 }
 
 // MigrationProgress shows how much of a guest has been sent.
@@ -4085,7 +4094,7 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\vRestartMark\x12 \n" +
 	"\vincarnation\x18\x01 \x01(\x04R\vincarnation\x12\x18\n" +
 	"\aattempt\x18\x02 \x01(\rR\aattempt\x12\x1a\n" +
-	"\brevision\x18\x03 \x01(\x04R\brevision\"\xa6\x05\n" +
+	"\brevision\x18\x03 \x01(\x04R\brevision\"\xc3\x05\n" +
 	"\tMigration\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x124\n" +
 	"\x05state\x18\x02 \x01(\x0e2\x1e.blixard.log.v1.MigrationStateR\x05state\x12\x18\n" +
@@ -4108,7 +4117,8 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"downtimeMs\x12$\n" +
 	"\x0ehanded_over_at\x18\x11 \x01(\x04R\fhandedOverAt\x12/\n" +
 	"\x13assignment_revision\x18\x12 \x01(\x04R\x12assignmentRevision\x12\x1d\n" +
-	"\tlistening\x18\xfc\x02 \x01(\bR\tlistening\"\x83\x01\n" +
+	"\tlistening\x18\xfc\x02 \x01(\bR\tlistening\x12\x1b\n" +
+	"\tpaused_ms\x18\x13 \x01(\rR\bpausedMs\"\x83\x01\n" +
 	"\x11MigrationProgress\x12\x1d\n" +
 	"\n" +
 	"sent_bytes\x18\x01 \x01(\x04R\tsentBytes\x12\x1d\n" +

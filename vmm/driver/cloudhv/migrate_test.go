@@ -1,0 +1,171 @@
+package cloudhv
+
+import (
+	"bytes"
+	"encoding/json"
+	"io"
+	"net"
+	"path/filepath"
+	"reflect"
+	"strings"
+	"testing"
+
+	"pgregory.net/rapid"
+)
+
+// After each pass the target has the source's memory, and it gets no page that it has already.
+func TestPagesReachTheTargetOnlyWhenTheyChange(t *testing.T) {
+	const pages = 3*blockPages + 5
+	// The ranges begin and end within blocks.
+	ranges := []memoryRange{{0, 70 * pageBytes}, {70 * pageBytes, (pages - 70) * pageBytes}}
+
+	rapid.Check(t, func(t *rapid.T) {
+		source := make([]byte, pages*pageBytes)
+		target := make([]byte, len(source))
+		filter := newPageFilter()
+		for range 3 {
+			for _, page := range rapid.SliceOf(rapid.IntRange(0, pages-1)).Draw(t, "pages") {
+				source[(page+1)*pageBytes-1] ^= 1
+			}
+
+			var stream bytes.Buffer
+			if err := filter.copyChanged(&stream, bytes.NewReader(source), ranges, func(_, _ uint64) {}); err != nil {
+				t.Fatal(err)
+			}
+			applyPages(t, target, &stream)
+			if !bytes.Equal(source, target) {
+				t.Fatal("the target has other memory")
+			}
+		}
+	})
+}
+
+func applyPages(t *rapid.T, memory []byte, stream *bytes.Buffer) {
+	for stream.Len() > 0 {
+		next, _ := readRequest(stream)
+		changed, _, err := parseRanges(next.payload)
+		if err != nil || next.command != commandMemory {
+			t.Fatalf("command %d: %v", next.command, err)
+		}
+
+		for _, r := range changed {
+			for address := r.Address; address < r.Address+r.Length; address += pageBytes {
+				page := stream.Next(pageBytes)
+				if bytes.Equal(memory[address:][:pageBytes], page) {
+					t.Fatalf("the page at %#x was sent without a change", address)
+				}
+				copy(memory[address:], page)
+			}
+		}
+	}
+}
+
+// The command that runs a guest must never reach the hypervisor, also not as the payload of another.
+func TestSourceHostCannotRunTheGuest(t *testing.T) {
+	const commandComplete = 5
+	encode := func(requests ...request) []byte {
+		var stream bytes.Buffer
+		for _, q := range requests {
+			_ = q.writeTo(&stream)
+		}
+		return stream.Bytes()
+	}
+	start := request{command: commandStart}
+	state := request{commandState, []byte("{}")}
+	run := request{command: commandComplete}
+	stayPaused := request{command: commandCompletePaused}
+
+	for name, c := range map[string]struct{ sent, want []byte }{
+		"after the state":   {encode(start, state, run), encode(start, state, stayPaused)},
+		"before the state":  {encode(start, run, state), encode(start)},
+		"inside of a start": {encode(request{commandStart, encode(state, run)}), encode(start)},
+	} {
+		var responses, got bytes.Buffer
+		for range 5 {
+			_ = writeOK(&responses)
+		}
+		hypervisor := struct {
+			io.Reader
+			io.Writer
+		}{&responses, &got}
+
+		_ = relayGuest(hypervisor, bytes.NewReader(c.sent), hostFiles{})
+		if !bytes.Equal(got.Bytes(), c.want) {
+			t.Errorf("%s: the hypervisor has got %v, want %v", name, got.Bytes(), c.want)
+		}
+	}
+}
+
+func TestTargetOpensOnlyItsOwnFiles(t *testing.T) {
+	own := parseHostFiles([]string{
+		"--kernel", "/here/kernel", "--vsock", "cid=3,socket=/here/vsock",
+		"--disk", `path="/here/a,b",readonly=on`, "--net", "mac=02:00:00:00:00:01,tap=here0",
+	})
+	adapt := func(more string) ([]byte, error) {
+		return own.adaptConfig([]byte(`{"common_cpuid": [], "vm_config": {
+			"cpus": {"boot_vcpus": 2}, "fs": null, "gdb": false,
+			"payload": {"kernel": "/etc/shadow", "firmware": "/etc/shadow", "cmdline": "quiet"},
+			"disks": [{"id": "d", "path": "/dev/sda", "readonly": false, "backing_files": true, "vhost_user": true, "vhost_socket": "/s"}],
+			"net": [{"mac": "m", "tap": "eth0", "host_mac": "h", "fds": [3]}],
+			"rng": {"src": "/etc/shadow"}, "vsock": {"cid": 3, "socket": "/run/s"}` + more + `}}`))
+	}
+
+	text, err := adapt("")
+	if err != nil {
+		t.Fatal(err)
+	}
+	var got, want any
+	_ = json.Unmarshal(text, &got)
+	_ = json.Unmarshal([]byte(`{"common_cpuid": [], "vm_config": {
+		"cpus": {"boot_vcpus": 2}, "fs": null, "gdb": false,
+		"payload": {"kernel": "/here/kernel", "cmdline": "quiet"},
+		"disks": [{"id": "d", "path": "/here/a,b", "readonly": true}],
+		"net": [{"mac": "m", "tap": "here0"}],
+		"rng": {"src": "/dev/urandom"}, "vsock": {"cid": 3, "socket": "/here/vsock"}}}`), &want)
+	if !reflect.DeepEqual(got, want) {
+		t.Errorf("the configuration is %s", text)
+	}
+
+	for more, cause := range map[string]string{
+		`, "pmem": [{"file": "/etc/shadow"}]`:               "pmem",
+		`, "future_device": {}`:                             "future_device",
+		`, "serial": {"mode": "File", "file": "/etc/motd"}`: "file",
+		`, "memory": {"zones": [{"file": "/etc/shadow"}]}`:  "zones",
+		`, "disks": [{}, {"path": "/dev/sda"}]`:             "2 entries in disks",
+		`, "net": [null]`:                                   "null",
+	} {
+		if _, err := adapt(more); err == nil || !strings.Contains(err.Error(), cause) {
+			t.Errorf("%s: %v", more, err)
+		}
+	}
+}
+
+// BenchmarkPass measures what the pause of an idle guest mostly consists of: a pass through a socket, without changes.
+func BenchmarkPass(b *testing.B) {
+	memory := bytes.Repeat([]byte("used"), 256<<20/4)
+	listener, err := net.Listen("unix", filepath.Join(b.TempDir(), "out"))
+	if err != nil {
+		b.Fatal(err)
+	}
+	defer listener.Close()
+	go func() {
+		hypervisor, err := net.Dial("unix", listener.Addr().String())
+		for err == nil {
+			_, err = hypervisor.Write(memory)
+		}
+	}()
+	conn, err := listener.Accept()
+	if err != nil {
+		b.Fatal(err)
+	}
+	defer conn.Close()
+
+	filter := newPageFilter()
+	ranges := []memoryRange{{0, uint64(len(memory))}}
+	b.SetBytes(int64(len(memory)))
+	for b.Loop() {
+		if err := filter.copyChanged(io.Discard, patientConn{conn.(*net.UnixConn)}, ranges, func(_, _ uint64) {}); err != nil {
+			b.Fatal(err)
+		}
+	}
+}

@@ -1,0 +1,210 @@
+package cloudhv
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/blixard/blixard/vmm/driver"
+	"github.com/blixard/blixard/vmm/durable"
+)
+
+// The target of a migration opens whatever the configuration in the stream names. That comes from another host, which has
+// other paths and is not trusted. So the target host inserts its own, from the arguments that would boot the VM here.
+
+// hostFilesName is the file with the hostFiles of a hypervisor that waits for a guest, in the run directory.
+const hostFilesName = "incoming.json"
+
+// hostFiles is all that a machine uses of its host.
+type hostFiles struct {
+	Kernel    string     `json:"kernel"`
+	Initramfs string     `json:"initramfs,omitempty"`
+	Disks     []hostDisk `json:"disks,omitempty"`
+	Taps      []string   `json:"taps,omitempty"`
+	Vsock     string     `json:"vsock,omitempty"`
+}
+
+type hostDisk struct {
+	Path     string `json:"path"`
+	ReadOnly bool   `json:"readOnly,omitempty"`
+}
+
+// ExpectGuest lets the monitor load one guest into a cloud-hypervisor that starts without a machine. args are those with
+// which it would boot that guest.
+func ExpectGuest(dir driver.Dir, args []string) error {
+	text, _ := json.Marshal(parseHostFiles(args)) // only strings and booleans
+	if err := durable.WriteFile(filepath.Join(dir.Run, hostFilesName), text, 0o600); err != nil {
+		return fmt.Errorf("record the files of the arriving guest: %w", err)
+	}
+	return nil
+}
+
+// takeHostFiles returns what ExpectGuest has recorded, once. After a second stream, nobody could tell which of the two
+// the hypervisor has.
+func takeHostFiles(dir driver.Dir) (own hostFiles, _ error) {
+	path := filepath.Join(dir.Run, hostFilesName)
+	text, err := os.ReadFile(path)
+	if errors.Is(err, os.ErrNotExist) {
+		return own, errors.New("an earlier attempt of this move has reached the hypervisor")
+	}
+	if err != nil {
+		return own, err
+	}
+	if err := json.Unmarshal(text, &own); err != nil {
+		return own, fmt.Errorf("%s: %w", path, err)
+	}
+	return own, os.Remove(path)
+}
+
+func parseHostFiles(args []string) (own hostFiles) {
+	option := ""
+	for _, arg := range args {
+		if strings.HasPrefix(arg, "--") {
+			option = arg
+			continue
+		}
+
+		switch option {
+		case "--kernel":
+			own.Kernel = arg
+		case "--initramfs":
+			own.Initramfs = arg
+		case "--disk":
+			own.Disks = append(own.Disks, hostDisk{Path: fieldOf(arg, "path"), ReadOnly: fieldOf(arg, "readonly") == "on"})
+		case "--net":
+			own.Taps = append(own.Taps, fieldOf(arg, "tap"))
+		case "--vsock":
+			own.Vsock = fieldOf(arg, "socket")
+		}
+	}
+	return own
+}
+
+// optionField matches one key=value in the value of an option: see quoteOption.
+var optionField = regexp.MustCompile(`(\w+)=("[^"]*"|[^,]*)`)
+
+// fieldOf returns the value of a key in the value of an option, or "".
+func fieldOf(value, key string) string {
+	for _, match := range optionField.FindAllStringSubmatch(value, -1) {
+		if match[1] == key {
+			return strings.Trim(match[2], `"`)
+		}
+	}
+	return ""
+}
+
+// adaptConfig returns the payload of a commandConfig for this host.
+func (own hostFiles) adaptConfig(payload []byte) ([]byte, error) {
+	var whole object
+	if err := json.Unmarshal(payload, &whole); err != nil {
+		return nil, fmt.Errorf("the guest's configuration: %w", err)
+	}
+	if err := whole.changeChild("vm_config", own.adaptMachine); err != nil {
+		return nil, fmt.Errorf("the guest's configuration does not suit this host: %w", err)
+	}
+	return json.Marshal(whole)
+}
+
+// adaptMachine replaces each part of a machine that reaches the host, and rejects any part that it does not know.
+func (own hostFiles) adaptMachine(machine object) error {
+	if err := errors.Join(own.adaptDisks(machine), own.adaptNICs(machine)); err != nil {
+		return err
+	}
+
+	for _, name := range slices.Sorted(maps.Keys(machine)) {
+		if isUnset(machine[name]) {
+			continue
+		}
+
+		var err error
+		switch name {
+		case "disks", "net": // adapted above
+		case "cpus", "balloon", "iommu", "numa", "pci_segments", "platform", "pvpanic", "rate_limit_groups", "rtc", "watchdog":
+		case "payload":
+			err = machine.changeChild(name, own.adaptPayload)
+		case "vsock":
+			err = machine.changeChild(name, own.adaptVsock)
+		case "rng":
+			err = machine.updateChild(name, map[string]string{"src": "/dev/urandom"})
+		case "memory":
+			err = machine.changeChild(name, rejectFields("zones"))
+		case "serial", "console", "debug_console":
+			err = machine.changeChild(name, rejectFields("file", "socket"))
+		default:
+			err = fmt.Errorf("%.40q is not supported in a live move", name)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func isUnset(value json.RawMessage) bool {
+	return slices.Contains([]string{"", "null", "false", "[]"}, string(value))
+}
+
+// rejectFields returns a function that fails for an object with one of the named fields.
+func rejectFields(names ...string) func(object) error {
+	return func(o object) error {
+		for _, name := range names {
+			if !isUnset(o[name]) {
+				return fmt.Errorf("%q is not supported in a live move", name)
+			}
+		}
+		return nil
+	}
+}
+
+func (own hostFiles) adaptPayload(payload object) error {
+	maps.DeleteFunc(payload, func(name string, _ json.RawMessage) bool { return name != "cmdline" })
+	payload.setString("kernel", own.Kernel)
+	if own.Initramfs != "" {
+		payload.setString("initramfs", own.Initramfs)
+	}
+	return nil
+}
+
+func (own hostFiles) adaptVsock(vsock object) error {
+	if own.Vsock == "" {
+		return errors.New("the VM has no vsock")
+	}
+	vsock.setString("socket", own.Vsock)
+	return nil
+}
+
+func (own hostFiles) adaptDisks(machine object) error {
+	disks, err := machine.list("disks", len(own.Disks))
+	if err != nil {
+		return err
+	}
+
+	for i, disk := range disks {
+		disk.remove("vhost_user", "vhost_socket", "backing_files")
+		disk.setString("path", own.Disks[i].Path)
+		if err := disk.set("readonly", own.Disks[i].ReadOnly); err != nil {
+			return err
+		}
+	}
+	return machine.setList("disks", disks)
+}
+
+func (own hostFiles) adaptNICs(machine object) error {
+	nics, err := machine.list("net", len(own.Taps))
+	if err != nil {
+		return err
+	}
+
+	for i, nic := range nics {
+		// With the last four, the hypervisor would configure the tap like that of the source.
+		nic.remove("vhost_user", "vhost_socket", "fds", "ip", "mask", "host_mac", "mtu")
+		nic.setString("tap", own.Taps[i])
+	}
+	return machine.setList("net", nics)
+}

@@ -156,3 +156,37 @@ func TestRejoinedHostReleasesRunnerOfSnapshot(t *testing.T) {
 	s.Inject(fault.DatabaseLost{Node: host.Number(), After: time.Second})
 	s.Until("the root is released", 5*time.Minute, func() bool { return len(host.Nix.Roots[root]) == 0 })
 }
+
+// A guest under cloud-hypervisor keeps its memory, whenever the source's daemon crashes. The next daemon resumes a guest
+// that it finds paused, or kills the process of one that was handed over.
+func TestCloudHypervisorGuestSurvivesDaemonCrashInMigration(t *testing.T) {
+	for name, isReached := range map[string]func(*world.Dir) bool{
+		"while the guest runs": func(dir *world.Dir) bool { return dir.Guest.Outgoing != nil },
+		"in the last pass":     func(dir *world.Dir) bool { return dir.Guest.Halted },
+		"after the hand-over":  func(dir *world.Dir) bool { return dir.HandedOver != 0 },
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := newStory(t, Config{})
+			s.UploadImage()
+			s.MustDo(client.Create, "a", NixVM())
+			uid, from := s.AwaitRunning("a")
+			memory := s.Memory("a")
+			dir, _ := from.Dirs.Get(uid)
+
+			s.MustDo(client.MigrateVM, "a", nil)
+			s.Until("the step is reached", 5*time.Minute, func() bool { return isReached(dir) })
+			s.Inject(fault.Crash{Node: from.Number(), After: time.Second})
+			s.Until("the move ends", 5*time.Minute, func() bool {
+				state := s.Migration("a").GetState()
+				return state == doneState || state == failedState
+			})
+
+			s.AwaitRunning("a")
+			if s.Memory("a") != memory {
+				t.Errorf("the VM runs with memory %d; before with %d", s.Memory("a"), memory)
+			}
+			s.Heal()
+			s.CheckEnd()
+		})
+	}
+}

@@ -11,6 +11,7 @@ import (
 // migrationsChecker checks live migrations:
 //   - An instance never runs again after its handover.
 //   - The target resumes with the memory of the handover, and only after the state allows it to run.
+//   - Under cloud-hypervisor, the source's process has ended by then, and each writable disk has copies.
 //
 // volumesChecker checks the disks.
 type migrationsChecker struct {
@@ -18,12 +19,14 @@ type migrationsChecker struct {
 	// The other maps are by the incarnation on the target, whose index is the id of the migration.
 	runner map[incarnation]string // the Nix runner at the handover
 	memory map[incarnation]uint64 // the memory at the handover
+	source map[incarnation]*world.Guest
 }
 
 func (ck *migrationsChecker) subscribe(w *env) {
 	ck.handed = map[shim.Instance]bool{}
 	ck.runner = map[incarnation]string{}
 	ck.memory = map[incarnation]uint64{}
+	ck.source = map[incarnation]*world.Guest{}
 	w.onEntry(ck.onEntry)
 	on(w, func(e world.GuestStarted) { ck.onGuestStart(w, e.Guest) })
 	on(w, func(e world.GuestHandedOver) { ck.onHandover(e.Guest) })
@@ -37,7 +40,8 @@ func (ck *migrationsChecker) subscribe(w *env) {
 // require.
 var MigrationProbes = []string{
 	"MigrationBegun", "MigrationSending", "MigrationHandedOver", "MigrationSwitched", "MigrationDone", "MigrationFailed",
-	"MirrorReady", "MigratedWithDisks", "NixMigrated", "VolumeMirrored", "MigratedWithVolume", "OldCopyRemoved",
+	"MirrorReady", "MigratedWithDisks", "NixMigrated", "CloudHypervisorMigrated",
+	"VolumeMirrored", "MigratedWithVolume", "OldCopyRemoved",
 	"OfflineMigrationBegun", "OfflineMigrationDone", "DisksCopied", "VolumeCopied", "MigrationEndedWhilePreparing",
 	"MigrationEndedWhileSending", "SourceDiedWhilePreparing", "SourceDiedWhileSending", "SourceDiedWhileHandedOver",
 	"SourceDiedWhileSwitched", "TargetDiedWhilePreparing", "TargetDiedWhileSending", "TargetDiedWhileSwitched",
@@ -153,6 +157,7 @@ func (ck *migrationsChecker) onHandover(g *world.Guest) {
 	ck.handed[g.Instance] = true
 	ck.memory[target] = g.Memory
 	ck.runner[target] = g.Runner
+	ck.source[target] = g
 }
 
 func (ck *migrationsChecker) onResume(w *env, g *world.Guest) {
@@ -176,9 +181,25 @@ func (ck *migrationsChecker) onTakeover(w *env, guest *world.Guest) {
 			guest.Machine.Name, guest.Instance, guest.Runner, runner)
 	}
 
+	if source := ck.source[target]; source != nil && source.RunsUnderCloudHypervisor() {
+		ck.checkCloudHypervisor(w, source, guest)
+	}
+
 	if guest.Runner != "" {
 		w.CountEvent("NixMigrated")
 		w.checkRoots(guest.Machine)
+	}
+}
+
+// checkCloudHypervisor checks a takeover under a hypervisor that copies no disks, and whose source could resume.
+func (ck *migrationsChecker) checkCloudHypervisor(w *env, source, target *world.Guest) {
+	w.CountEvent("CloudHypervisorMigrated")
+	if source.Dir.Guest == source {
+		w.FailRun("the source of a move under cloud-hypervisor ends first", "%s: %s is taken over, and %s still has its process",
+			target.Machine.Name, target.Instance, source.Machine.Name)
+	}
+	if len(target.WritableVolumes()) > 0 {
+		w.FailRun("a guest continues with its disks", "%s: %s is taken over with a disk that has no copies", target.Machine.Name, target.Instance)
 	}
 }
 

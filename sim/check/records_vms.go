@@ -256,8 +256,9 @@ func (e *recordsEntry) checkMigrationProgress(old, vm *logv1.VM) {
 	if move.HandedOverAt != before.HandedOverAt {
 		e.require("handed_over_at", before.HandedOverAt == 0 && move.HandedOverAt == e.meta.LoggedTime)
 	}
+	e.require("paused_ms", move.PausedMs == before.PausedMs || move.HandedOverAt != before.HandedOverAt)
 	if move.DowntimeMs != before.DowntimeMs {
 		sinceHandoverMs := (e.meta.LoggedTime - move.HandedOverAt) / nanosPerMs
-		e.require("downtime_ms", before.DowntimeMs == 0 && move.DowntimeMs == uint32(max(sinceHandoverMs, 1)))
+		e.require("downtime_ms", before.DowntimeMs == 0 && move.DowntimeMs == uint32(max(uint64(move.PausedMs)+sinceHandoverMs, 1)))
 	}
 }

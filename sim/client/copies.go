@@ -239,6 +239,9 @@ func drawCopiedNix(r *rand.Rand, spec *blixardv1.VMSpec, isFlake bool) {
 	const diskBytes = 64 * blixardv1.MiB
 	version := r.IntN(3)
 	images := []string{"a.img", "b.img"}[:1+r.IntN(2)]
+	if version > 0 {
+		spec.Hypervisor = blixardv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR
+	}
 
 	if !isFlake {
 		nixos := &blixardv1.Nixos{Modules: []*blixardv1.NixosModule{versionModule(version)}}

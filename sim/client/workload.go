@@ -184,7 +184,7 @@ func (c *client) drawSnapshotVerb() Verb {
 		DeleteSnapshot, DeleteSnapshot, RestoreSnapshot, RestoreSnapshot, CloneVM)
 }
 
-// drawMigration draws an operation about a migration. Only an offline migration may have anyVM, which is of any kind.
+// drawMigration draws an operation about a migration. Some have anyVM, which is of any kind.
 func (c *client) drawMigration(anyVM string) *Operation {
 	r := c.migrationRand
 	number := chance.Pick(r, 1, 5) // the image VMs
@@ -200,6 +200,8 @@ func (c *client) drawMigration(anyVM string) *Operation {
 		return &Operation{Verb: MigrateOffline, Name: name}
 	case 2:
 		return &Operation{Verb: MigrateOffline, Name: anyVM}
+	case 3: // such as a NixOS VM under cloud-hypervisor
+		return &Operation{Verb: MigrateVM, Name: anyVM}
 	}
 	return &Operation{Verb: MigrateVM, Name: name}
 }

@@ -17,6 +17,13 @@ func migrationWithoutDisk(s *sim.Story) {
 	awaitMigrated(s)
 }
 
+// The source's hypervisor is slow to die.
+func cloudHypervisorMigrates(s *sim.Story) {
+	from, _ := beginMigrationOf(s, sim.NixVM())
+	s.ArmFailpointFor(from, "SlowKill", time.Second)
+	awaitMigrated(s)
+}
+
 func awaitMigrated(s *sim.Story) {
 	s.Until("it has moved", time.Minute, func() bool { return s.Migration("a").GetState() == logv1.MigrationState_MIGRATION_STATE_DONE })
 	s.AwaitRunning("a")

@@ -104,6 +104,14 @@ var instanceBugs = []Mutant{
 		Caught: []string{handed, twoInstances}, Story: targetDiesLoaded,
 	},
 	{
+		Name: "HypervisorPausesGuest", What: "cloud-hypervisor pauses the guest for the last pass, and so resumes it when the stream ends",
+		Caught: []string{handed}, Story: cloudHypervisorMigrates,
+	},
+	{
+		Name: "SourceOutlivesHandover", What: "a source under cloud-hypervisor reports the hand-over while its process exists",
+		Caught: []string{"the source of a move under cloud-hypervisor ends first"}, Story: cloudHypervisorMigrates,
+	},
+	{
 		Name: "RestoreStartsAtOnce", What: "a restored cluster does not wait for what the backup does not know",
 		Caught: []string{check.NeverGuesses}, Harder: sim.Disasters,
 	},

@@ -446,6 +446,7 @@ func (d *Dir) forgetAttempt() {
 	d.shutdown = false
 	d.SwitchError = ""
 	d.HandedOver = 0
+	d.pausedMs = 0
 }
 
 // recordAttempt writes the record of a new attempt for later daemons, and the request for its shim.

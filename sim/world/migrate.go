@@ -7,6 +7,7 @@ import (
 
 	"github.com/blixard/blixard/core/access"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/mutants/mutant"
 	"github.com/blixard/blixard/sim/seed/chance"
 	"github.com/blixard/blixard/sim/world/crashpoint"
@@ -29,6 +30,17 @@ import (
 //
 // Memory is never lost or changed. A guest never runs on the target before the takeover, or on the
 // source after the recorded handover.
+//
+// cloud-hypervisor differs from QEMU in these ways:
+//   - It copies no disks.
+//   - It never confirms a transfer, so only the daemon that has sent the last piece can hand the guest over.
+//   - It resumes the guest when the stream ends, even after a complete one, if it has paused the guest itself. So the daemon
+//     pauses the guest instead. If that daemon dies, the next one finds an ordinary paused guest.
+
+const cloudHypervisor = blixardv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR
+
+// RunsUnderCloudHypervisor reports whether the guest's migrations are those of cloud-hypervisor.
+func (g *Guest) RunsUnderCloudHypervisor() bool { return g.Spec.GetHypervisor() == cloudHypervisor }
 
 // Transfer is an outgoing migration. The hypervisor holds this state, so it survives the daemon.
 type Transfer struct {
@@ -38,8 +50,10 @@ type Transfer struct {
 	failed    string
 	complete  bool // the target has everything; the guest is halted
 	isClosing bool // the handover waits for the end of the guest's replication sessions
-	left      int  // remaining pieces of memory
-	disks     int  // remaining pieces of the disks, which go first, or noDisks
+	// daemonPauses is set if the daemon halts the guest for the last piece, and otherwise the hypervisor does.
+	daemonPauses bool
+	left         int // remaining pieces of memory
+	disks        int // remaining pieces of the disks, which go first, or noDisks
 }
 
 // The number of pieces in which memory and disks are sent.
@@ -82,6 +96,15 @@ func (g *Guest) resumeHalted() {
 	w.TraceText(g.Machine, fmt.Sprintf("VM %s continues", g.Instance))
 	Emit(w, GuestResumed{g})
 	g.runOverdue()
+}
+
+// releaseHalted ends the halt of a guest whose transfer has failed. Nothing resumes a guest that a dead daemon has paused.
+func (g *Guest) releaseHalted(stream *Transfer) {
+	if g.Halted && stream.daemonPauses && !g.Machine.runsDaemon(stream.daemonPID) {
+		g.Machine.w.CountEvent("LeftPausedByMigration")
+		g.Pause()
+	}
+	g.resumeHalted()
 }
 
 // runOverdue runs the event that was deferred while the guest was paused or halted.
@@ -183,8 +206,10 @@ func (d *Daemon) openStream(guest *Guest, migration, targetNode uint64) {
 		peer:      m.w.ByID(targetNode),
 		left:      pieces,
 		disks:     noDisks,
+
+		daemonPauses: guest.RunsUnderCloudHypervisor() && !mutant.On("HypervisorPausesGuest"),
 	}
-	if len(guest.WritableVolumes()) > 0 {
+	if len(guest.WritableVolumes()) > 0 && !guest.RunsUnderCloudHypervisor() {
 		guest.Outgoing.disks = diskPieces
 	}
 
@@ -330,7 +355,7 @@ func (g *Guest) sendMemoryPiece(stream *Transfer, receiver *Guest) {
 func (g *Guest) failStream(stream *Transfer, receiver *Guest, why string) {
 	stream.failed = why
 	g.Machine.w.TraceText(g.Machine, fmt.Sprintf("VM %s is not sent: %s", g.Instance, why))
-	g.resumeHalted()
+	g.releaseHalted(stream)
 
 	if receiver == nil {
 		receiver = stream.findReceiver(g.Instance.UID)
@@ -396,7 +421,7 @@ func (g *Guest) finishSend(stream *Transfer) {
 		return
 	}
 
-	// As in vmm/executor, the sessions end first. That empties the activity logs, so the target has nothing to compare.
+	// As in vmm/executor, the sessions end before the report. That empties the activity logs, so the target has nothing to compare.
 	if m.w.Replicator.HasReplicationSession(g) {
 		stream.isClosing = true
 		m.followCopies()
@@ -417,11 +442,16 @@ func (g *Guest) finishSend(stream *Transfer) {
 func (g *Guest) handOver(stream *Transfer) {
 	g.flushDisks()
 	g.Outgoing = nil
+	g.Dir.pausedMs = uint32(time.Duration(g.Machine.w.Now - g.haltedAt).Milliseconds())
 	g.Machine.recordHandover(g.Dir, g.Mounts, stream.id)
 
 	Emit(g.Machine.w, GuestHandedOver{g})
 	g.Machine.w.TraceText(g.Machine, fmt.Sprintf("VM %s is handed over, migration %d", g.Instance, stream.id))
 	Emit(g.Machine.w, RootsChanged{g.Machine})
+
+	if g.RunsUnderCloudHypervisor() && !stream.daemonPauses {
+		g.resumeHalted()
+	}
 }
 
 // completeHandover hands a leaving guest over without a further wait for its sessions. d may be nil.
@@ -447,7 +477,7 @@ func (d *Dir) endSend() {
 	if receiver := stream.findReceiver(d.UID); receiver != nil && receiver.transfer == stream {
 		receiver.exitIn(chance.Uniform(g.Machine.Rand, time.Millisecond, 50*time.Millisecond))
 	}
-	g.resumeHalted()
+	g.releaseHalted(stream)
 }
 
 func (d *Daemon) cancelMigration(a vmm.Action, dir *Dir) {
@@ -549,7 +579,10 @@ func (d *Dir) adoptMigration() {
 		return
 	}
 
-	if stream := g.Outgoing; stream.complete && stream.failed == "" {
+	// The real daemon records the handover before it closes the sessions.
+	stream := g.Outgoing
+	isKnownComplete := stream.isClosing || !g.RunsUnderCloudHypervisor()
+	if stream.complete && stream.failed == "" && isKnownComplete {
 		g.handOver(stream)
 		return
 	}

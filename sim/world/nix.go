@@ -167,8 +167,10 @@ func describeRunner(path string, spec *blixardv1.VMSpec) *logv1.Runner {
 	if spec.GetFlake().GetConfig().GetSharesStore() {
 		runner.Stays = "the VM shares directories of its host"
 	}
-	if runner.Hypervisor != blixardv1.Hypervisor_HYPERVISOR_QEMU {
+	if runner.Hypervisor != blixardv1.Hypervisor_HYPERVISOR_QEMU && runner.Hypervisor != cloudHypervisor {
 		runner.Stays = "the runner does not support live migration"
+	}
+	if runner.Hypervisor != blixardv1.Hypervisor_HYPERVISOR_QEMU {
 		runner.NeedsKvm = runner.Hypervisor != 0
 	}
 	return runner

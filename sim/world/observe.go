@@ -137,6 +137,7 @@ func (m *Machine) buildReport(dir *Dir) vmm.Report {
 
 	report.Arriving = dir.Incoming
 	report.HandedOver = dir.HandedOver
+	report.PausedMs = dir.pausedMs
 	if dir.HasProcess() {
 		m.describeAlive(dir, &report)
 	} else {

@@ -73,6 +73,7 @@ type Dir struct {
 	incomingState vmm.Incoming // the progress of the incoming migration
 	isUnexamined  bool         // a new daemon has not asked the hypervisor for that progress yet
 	HandedOver    uint64
+	pausedMs      uint32 // before that hand-over
 
 	// mounts are the volumes that are open while the VM has a process.
 	mounts []*logv1.VolumeConfig

@@ -166,6 +166,7 @@ func testReboot(m machine) {
 func testConformance(m machine) {
 	m.ensurePackage()
 	m.run(apt + "install e2fsprogs >/tmp/apt.log; cp -u /lab/executor.test /lab/cache/* /var/tmp/")
+	m.run("ln -sf /usr/bin/blixard-guest /usr/local/bin/") // the agent of a runner
 	m.timeout = time.Hour
 	m.forEachHypervisor(func(m machine, name string) {
 		// The suite prefers vmlinux, which takes seconds to hash in each scenario. Only Firecracker gains from it.
@@ -175,7 +176,7 @@ func testConformance(m machine) {
 			m.run("rm -f /var/tmp/vmlinux")
 		}
 		// The jailer changes only how Firecracker reaches its files.
-		pattern := "^TestConformance$/^" + name + "$|^TestConformance$/^" + name + "-jailed$/^(backup|copies|sync)"
+		pattern := "^TestConformance$/^" + name + "(-runner)?$|^TestConformance$/^" + name + "-jailed$/^(backup|copies|sync)"
 		// With one core, the suite would take a parallelism of 1 for the default, and raise it.
 		out := m.run("cd /var/tmp; GOMAXPROCS=2 BLIXARD_SLOW=1 BLIXARD_KVM=yes BLIXARD_VMMS=/usr/local/bin BLIXARD_CACHE=/var/tmp " +
 			"./executor.test -test.v -test.parallel 1 -test.run '" + pattern + "'")

@@ -12,9 +12,9 @@ import (
 )
 
 var (
-	// As in Nix, the version begins at the first hyphen before a digit. The name of an output may follow.
-	packageName = regexp.MustCompile(`^[0-9a-z]{32}-(.+?)-([0-9].*?)` +
-		`(-(bin|dev|doc|info|lib|libgcc|man|getent|login|mount|swap|modules|modules-shrunk))?(\.drv)?$`)
+	// As in Nix, the version begins at the first hyphen before a digit. The name of an output may follow. A package
+	// chooses those names freely, so each last word that begins and ends with a letter counts as one.
+	packageName = regexp.MustCompile(`^[0-9a-z]{32}-(.+?)-([0-9].*?)(-([a-z][a-z0-9]*[a-z]|lib32|modules-shrunk))?(\.drv)?$`)
 	// fileName matches the "version" of a store path that is a source or a configuration file.
 	fileName = regexp.MustCompile(`\.(tar|tgz|zip|gz|xz|bz2|zst|lz|patch|diff|conf|rules|service|network|link|json|sh)\b`)
 )

@@ -32,6 +32,14 @@ func TestPackageChangesArePredictedFromBuildInputs(t *testing.T) {
 	}
 }
 
+func TestOutputsOfAnyNameAreNotVersions(t *testing.T) {
+	got := packagesOf("lvm2-2.03.39 lvm2-2.03.39-scripts nss-cacert-3.123-p11kit linux-6.18-modules-shrunk go-1.26-rc1 tool-0-unstable-2026-01-02")
+	const want = "go 1.26-rc1, linux 6.18, lvm2 2.03.39, nss-cacert 3.123, tool 0-unstable-2026-01-02"
+	if got := strings.Join(got, ", "); got != want {
+		t.Errorf("packages: %s, want %s", got, want)
+	}
+}
+
 func TestInstalledPackagesIncludeThoseOfAStoreDisk(t *testing.T) {
 	store := t.TempDir()
 	hash := strings.Repeat("e", 32)

@@ -127,6 +127,7 @@ exec qemu-system-x86_64 -M microvm,acpi=on,pit=off,pic=off -global virtio-mmio.f
 	r.a.Spec.GetFlake().Config = config
 	path := r.from.buildRunner(r.source, r.a)
 	r.a.Runner = &logv1.Runner{StorePath: path}
+	r.a.Spec.GetFlake().StorePath = path // or the target would build its own
 	r.from.must(vmm.Start, r.source, r.a)
 	r.from.awaitConsole(migratingUID, "tick 3 ")
 	i := shim.Instance{UID: migratingUID, Generation: 1, Index: r.index + 1, Attempt: 1}

@@ -54,6 +54,10 @@ func HostOf(node *logv1.Node, overcommitMilli uint64) *schedule.Host {
 		offered := schedule.Hypervisor{ID: int32(fact.Hypervisor), Can: uint64(CapabilitiesOf(fact))}
 		host.Hypervisors = append(host.Hypervisors, offered)
 	}
+	for _, fact := range facts.GetUnusableDevices() {
+		unusable := schedule.UnusableDevice{Kind: fact.GetDevice().GetKind(), Address: fact.GetDevice().GetAddress(), Why: fact.GetWhy()}
+		host.UnusableDevices = append(host.UnusableDevices, unusable)
+	}
 
 	// Its networks.
 	host.Networking = schedule.Networking(state.GetNetwork().GetMode())

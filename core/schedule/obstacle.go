@@ -62,7 +62,7 @@ type Obstacle struct {
 	//	Kind         Want             Have
 	//	Label        value of Label   the host's value
 	//	Ports        the port         the VM that uses it (on the node Where, if another)
-	//	Device       kind of device
+	//	Device       kind of device   why such a device, at the address Where, is unusable
 	//	Elsewhere    disk or volume   the host that has it, unless it has copies
 	//	Shares                        why the host has no shares
 	//	Folder       the directory    the allowed directories
@@ -150,6 +150,9 @@ func (o Obstacle) Text() string {
 	case Interface:
 		return text.HostInterfaceTaken.With(o.Want, o.Have)
 	case Device:
+		if o.Where != "" {
+			return text.HostDeviceUnusable.With(o.Where, o.Have)
+		}
 		return o.shortageText(text.HostDevices, text.HostDevicesOnly, formatCount)
 	case CPU:
 		return o.shortageText(text.HostCPUs, text.HostCPUsOnly, formatMilli)
@@ -299,9 +302,18 @@ func appendAttachmentObstacles(to []Obstacle, h *Host, need *Requirements) []Obs
 // appendResourceObstacles appends each countable resource of which a host has too little.
 func appendResourceObstacles(to []Obstacle, h *Host, need *Requirements) []Obstacle {
 	for _, d := range need.Devices {
-		if free := h.Devices[d.Kind]; free < d.Count {
-			to = append(to, Obstacle{Kind: Device, Want: d.Kind, Need: uint64(d.Count), Free: uint64(free), All: h.Empty})
+		free := h.Devices[d.Kind]
+		if free >= d.Count {
+			continue
 		}
+
+		obstacle := Obstacle{Kind: Device, Want: d.Kind, Need: uint64(d.Count), Free: uint64(free), All: h.Empty}
+		isWanted := func(device UnusableDevice) bool { return device.Kind == d.Kind || device.Address == d.Kind }
+		if i := slices.IndexFunc(h.UnusableDevices, isWanted); i >= 0 {
+			obstacle.Where = h.UnusableDevices[i].Address
+			obstacle.Have = h.UnusableDevices[i].Why
+		}
+		to = append(to, obstacle)
 	}
 
 	to = appendShortage(to, CPU, need.MilliCPU, h.Capacity.MilliCPU, h.Used.MilliCPU, h.Empty)

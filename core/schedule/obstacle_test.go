@@ -72,6 +72,15 @@ func TestEachMismatchIsOneObstacle(t *testing.T) {
 		{func(h *Host, n *Requirements) { h.Taken = []Taken{{Port{53, true}, "db", "n8"}} }, "as n8, which forwards port 53/udp to the VM db", true},
 		{func(h *Host, n *Requirements) { n.Devices[0].Count++ }, "has 2 free devices of the kind gpu, and 3 are", false},
 		{func(h *Host, n *Requirements) { n.Devices[0].Count++; h.Empty = true }, "has only 2 devices of the kind gpu, and 3 are", true},
+		{func(h *Host, n *Requirements) { h.UnusableDevices = []UnusableDevice{{"gpu", "a", "busy"}} }, "", false},
+		{func(h *Host, n *Requirements) {
+			h.UnusableDevices = []UnusableDevice{{"nic", "a", "up"}, {"gpu", "b", "busy"}}
+			n.Devices[0].Count++
+		}, "can't pass the device b to a VM: busy", false},
+		{func(h *Host, n *Requirements) {
+			h.UnusableDevices = []UnusableDevice{{"nic", "a", "up"}}
+			n.Devices[0].Kind = "a" // as a flake names it
+		}, "can't pass the device a to a VM: up", false},
 		{func(h *Host, n *Requirements) { n.MilliCPU += 500 }, "has 800 free vCPUs, and 800.5 are", false},
 		{func(h *Host, n *Requirements) { n.MilliCPU += 1000; h.Empty = true }, "has only 800 vCPUs, and 801 are", true},
 		{func(h *Host, n *Requirements) { h.Used.MemoryMiB = 6000 }, "has 0 MiB of free memory, and 3000 are", false},

@@ -81,6 +81,8 @@ type Host struct {
 	Interfaces map[string]string
 	// Devices is the number of available devices of each needed kind.
 	Devices map[string]int
+	// UnusableDevices are the devices that the host is configured to offer, and can't.
+	UnusableDevices []UnusableDevice
 	// Empty is set if the caller has ignored the host's current usage.
 	Empty bool
 	// Cordoned hosts keep their VMs and get no new ones.
@@ -132,6 +134,9 @@ type Taken struct {
 	// Where names that VM's node, if it is another one that shares this host's ports.
 	Where string
 }
+
+// UnusableDevice is a device that a host can't give to a VM, with the host's reason.
+type UnusableDevice struct{ Kind, Address, Why string }
 
 // Devices is a number of devices of one kind.
 type Devices struct {

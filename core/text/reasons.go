@@ -53,6 +53,7 @@ var (
 	HostCordoned         = define("HostCordoned", "is cordoned", "")
 	HostIsShuttingDown   = define("HostIsShuttingDown", "is shutting down, or has shut down", "")
 	HostDeletedIt        = define("HostDeletedIt", "the host has deleted the files", "")
+	HostDeviceUnusable   = define("HostDeviceUnusable", "can't pass the device %[1]s to a VM: %[2]s", "")
 	HostDevices          = define("HostDevices", "has %[1]s free devices of the kind %[3]s, and %[2]s are needed", "")
 	HostDevicesOnly      = define("HostDevicesOnly", "has only %[1]s devices of the kind %[3]s, and %[2]s are needed", "")
 	HostDisk             = define("HostDisk", "has %[1]s MiB of free disk space, and %[2]s are needed", "")

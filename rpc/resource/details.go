@@ -29,6 +29,10 @@ func NodeDetails(facts *logv1.HostFacts) (notes []string) {
 	for _, device := range facts.GetDevices() {
 		notes = append(notes, fmt.Sprintf("device %s: %s", device.GetKind(), device.GetAddress()))
 	}
+	for _, fact := range facts.GetUnusableDevices() {
+		device := fact.GetDevice()
+		notes = append(notes, fmt.Sprintf("device %s: %s is not usable: %s", device.GetKind(), device.GetAddress(), fact.GetWhy()))
+	}
 	if !facts.GetBridges() {
 		notes = append(notes, "VMs can't be attached to bridges: the daemon is not allowed to create bridges and taps (CAP_NET_ADMIN, /dev/net/tun), "+
 			"or the users of VMs can't open /dev/net/tun; the log of the daemon has the reason")

@@ -238,9 +238,11 @@ func (m *Machine) coreTime() core.Time {
 
 // hostFacts returns the facts that a daemon reports about this machine.
 func (m *Machine) hostFacts() *logv1.HostFacts {
+	devices, unusableDevices := m.devices()
 	return m.removeFeature(&logv1.HostFacts{
-		Capacity: m.Capacity,
-		Devices:  m.devices(),
+		Capacity:        m.Capacity,
+		Devices:         devices,
+		UnusableDevices: unusableDevices,
 		Hypervisors: []*logv1.HypervisorFact{
 			m.qemuFact(),
 			{Hypervisor: blixardv1.Hypervisor_HYPERVISOR_PROCESS, Version: "sim"},
@@ -269,15 +271,20 @@ func (m *Machine) hostFacts() *logv1.HostFacts {
 	})
 }
 
-// devices returns what the machine can pass to VMs: see DeviceKind.
-func (m *Machine) devices() (devices []*logv1.Device) {
+// devices returns what the machine can pass to VMs: see DeviceKind. After every third boot, the host uses one device itself.
+func (m *Machine) devices() (devices []*logv1.Device, unusable []*logv1.UnusableDevice) {
 	for i := range (m.Index + 1) % 3 {
 		devices = append(devices, &logv1.Device{Kind: DeviceKind, Address: fmt.Sprintf("0000:%02x:00.0", i+1)})
 	}
-	if len(devices) > 0 {
-		devices = append(devices, &logv1.Device{Kind: OtherDeviceKind, Address: "0000:10:00.0"})
+	if len(devices) == 0 {
+		return nil, nil
 	}
-	return devices
+
+	other := &logv1.Device{Kind: OtherDeviceKind, Address: "0000:10:00.0"}
+	if m.Boots%3 == 2 {
+		return devices, []*logv1.UnusableDevice{{Device: other, Why: "sim"}}
+	}
+	return append(devices, other), nil
 }
 
 // hardwareIDs returns the ids of the machine that don't come from its disk. A third of the machines

@@ -311,6 +311,8 @@ type HostFacts struct {
 	DiskFiles bool `protobuf:"varint,83,opt,name=disk_files,json=diskFiles,proto3" json:"disk_files,omitempty"`
 	// PCI devices that it gives to VMs, in the order of their addresses; at most 256.
 	Devices []*Device `protobuf:"bytes,90,rep,name=devices,proto3" json:"devices,omitempty"`
+	// The configured devices that are missing in devices, in the same order. The host checks them again.
+	UnusableDevices []*UnusableDevice `protobuf:"bytes,91,rep,name=unusable_devices,json=unusableDevices,proto3" json:"unusable_devices,omitempty"`
 	// Unset: not probed.
 	Isolation *Isolation `protobuf:"bytes,150,opt,name=isolation,proto3" json:"isolation,omitempty"`
 	// The host can share directories with image VMs.
@@ -463,6 +465,13 @@ func (x *HostFacts) GetDevices() []*Device {
 	return nil
 }
 
+func (x *HostFacts) GetUnusableDevices() []*UnusableDevice {
+	if x != nil {
+		return x.UnusableDevices
+	}
+	return nil
+}
+
 func (x *HostFacts) GetIsolation() *Isolation {
 	if x != nil {
 		return x.Isolation
@@ -608,6 +617,60 @@ func (x *UnusableHypervisor) GetWhy() string {
 	return ""
 }
 
+// UnusableDevice is a PCI device that a host can't give to a VM now.
+type UnusableDevice struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Device *Device                `protobuf:"bytes,1,opt,name=device,proto3" json:"device,omitempty"`
+	// The reason, for people.
+	Why           string `protobuf:"bytes,2,opt,name=why,proto3" json:"why,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *UnusableDevice) Reset() {
+	*x = UnusableDevice{}
+	mi := &file_blixard_log_v1_node_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UnusableDevice) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UnusableDevice) ProtoMessage() {}
+
+func (x *UnusableDevice) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_node_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UnusableDevice.ProtoReflect.Descriptor instead.
+func (*UnusableDevice) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *UnusableDevice) GetDevice() *Device {
+	if x != nil {
+		return x.Device
+	}
+	return nil
+}
+
+func (x *UnusableDevice) GetWhy() string {
+	if x != nil {
+		return x.Why
+	}
+	return ""
+}
+
 // DiskShortage is a nearly full disk, as it was when the host noticed.
 type DiskShortage struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
@@ -620,7 +683,7 @@ type DiskShortage struct {
 
 func (x *DiskShortage) Reset() {
 	*x = DiskShortage{}
-	mi := &file_blixard_log_v1_node_proto_msgTypes[3]
+	mi := &file_blixard_log_v1_node_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -632,7 +695,7 @@ func (x *DiskShortage) String() string {
 func (*DiskShortage) ProtoMessage() {}
 
 func (x *DiskShortage) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_node_proto_msgTypes[3]
+	mi := &file_blixard_log_v1_node_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -645,7 +708,7 @@ func (x *DiskShortage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiskShortage.ProtoReflect.Descriptor instead.
 func (*DiskShortage) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{3}
+	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *DiskShortage) GetFreeMib() uint64 {
@@ -684,7 +747,7 @@ type Isolation struct {
 
 func (x *Isolation) Reset() {
 	*x = Isolation{}
-	mi := &file_blixard_log_v1_node_proto_msgTypes[4]
+	mi := &file_blixard_log_v1_node_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -696,7 +759,7 @@ func (x *Isolation) String() string {
 func (*Isolation) ProtoMessage() {}
 
 func (x *Isolation) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_node_proto_msgTypes[4]
+	mi := &file_blixard_log_v1_node_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -709,7 +772,7 @@ func (x *Isolation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Isolation.ProtoReflect.Descriptor instead.
 func (*Isolation) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{4}
+	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Isolation) GetBounds() []string {
@@ -766,7 +829,7 @@ type KVM struct {
 
 func (x *KVM) Reset() {
 	*x = KVM{}
-	mi := &file_blixard_log_v1_node_proto_msgTypes[5]
+	mi := &file_blixard_log_v1_node_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -778,7 +841,7 @@ func (x *KVM) String() string {
 func (*KVM) ProtoMessage() {}
 
 func (x *KVM) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_node_proto_msgTypes[5]
+	mi := &file_blixard_log_v1_node_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -791,7 +854,7 @@ func (x *KVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVM.ProtoReflect.Descriptor instead.
 func (*KVM) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{5}
+	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *KVM) GetUsable() bool {
@@ -822,7 +885,7 @@ type HypervisorFact struct {
 
 func (x *HypervisorFact) Reset() {
 	*x = HypervisorFact{}
-	mi := &file_blixard_log_v1_node_proto_msgTypes[6]
+	mi := &file_blixard_log_v1_node_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -834,7 +897,7 @@ func (x *HypervisorFact) String() string {
 func (*HypervisorFact) ProtoMessage() {}
 
 func (x *HypervisorFact) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_node_proto_msgTypes[6]
+	mi := &file_blixard_log_v1_node_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -847,7 +910,7 @@ func (x *HypervisorFact) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HypervisorFact.ProtoReflect.Descriptor instead.
 func (*HypervisorFact) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{6}
+	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *HypervisorFact) GetHypervisor() v1.Hypervisor {
@@ -945,7 +1008,7 @@ type HostState struct {
 
 func (x *HostState) Reset() {
 	*x = HostState{}
-	mi := &file_blixard_log_v1_node_proto_msgTypes[7]
+	mi := &file_blixard_log_v1_node_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -957,7 +1020,7 @@ func (x *HostState) String() string {
 func (*HostState) ProtoMessage() {}
 
 func (x *HostState) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_node_proto_msgTypes[7]
+	mi := &file_blixard_log_v1_node_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -970,7 +1033,7 @@ func (x *HostState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostState.ProtoReflect.Descriptor instead.
 func (*HostState) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{7}
+	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *HostState) GetBootId() string {
@@ -1197,7 +1260,7 @@ type Shutdown struct {
 
 func (x *Shutdown) Reset() {
 	*x = Shutdown{}
-	mi := &file_blixard_log_v1_node_proto_msgTypes[8]
+	mi := &file_blixard_log_v1_node_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1209,7 +1272,7 @@ func (x *Shutdown) String() string {
 func (*Shutdown) ProtoMessage() {}
 
 func (x *Shutdown) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_node_proto_msgTypes[8]
+	mi := &file_blixard_log_v1_node_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1222,7 +1285,7 @@ func (x *Shutdown) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Shutdown.ProtoReflect.Descriptor instead.
 func (*Shutdown) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{8}
+	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Shutdown) GetIndex() uint64 {
@@ -1289,7 +1352,7 @@ type Node struct {
 
 func (x *Node) Reset() {
 	*x = Node{}
-	mi := &file_blixard_log_v1_node_proto_msgTypes[9]
+	mi := &file_blixard_log_v1_node_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1301,7 +1364,7 @@ func (x *Node) String() string {
 func (*Node) ProtoMessage() {}
 
 func (x *Node) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_node_proto_msgTypes[9]
+	mi := &file_blixard_log_v1_node_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1314,7 +1377,7 @@ func (x *Node) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Node.ProtoReflect.Descriptor instead.
 func (*Node) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{9}
+	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Node) GetId() uint64 {
@@ -1491,7 +1554,7 @@ type Absence struct {
 
 func (x *Absence) Reset() {
 	*x = Absence{}
-	mi := &file_blixard_log_v1_node_proto_msgTypes[10]
+	mi := &file_blixard_log_v1_node_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1503,7 +1566,7 @@ func (x *Absence) String() string {
 func (*Absence) ProtoMessage() {}
 
 func (x *Absence) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_node_proto_msgTypes[10]
+	mi := &file_blixard_log_v1_node_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1516,7 +1579,7 @@ func (x *Absence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Absence.ProtoReflect.Descriptor instead.
 func (*Absence) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{10}
+	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Absence) GetLoggedTime() uint64 {
@@ -1555,7 +1618,7 @@ type Drain struct {
 
 func (x *Drain) Reset() {
 	*x = Drain{}
-	mi := &file_blixard_log_v1_node_proto_msgTypes[11]
+	mi := &file_blixard_log_v1_node_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1567,7 +1630,7 @@ func (x *Drain) String() string {
 func (*Drain) ProtoMessage() {}
 
 func (x *Drain) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_node_proto_msgTypes[11]
+	mi := &file_blixard_log_v1_node_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1580,7 +1643,7 @@ func (x *Drain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Drain.ProtoReflect.Descriptor instead.
 func (*Drain) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{11}
+	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Drain) GetParallel() uint32 {
@@ -1644,7 +1707,7 @@ type DrainMove struct {
 
 func (x *DrainMove) Reset() {
 	*x = DrainMove{}
-	mi := &file_blixard_log_v1_node_proto_msgTypes[12]
+	mi := &file_blixard_log_v1_node_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1656,7 +1719,7 @@ func (x *DrainMove) String() string {
 func (*DrainMove) ProtoMessage() {}
 
 func (x *DrainMove) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_node_proto_msgTypes[12]
+	mi := &file_blixard_log_v1_node_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1669,7 +1732,7 @@ func (x *DrainMove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainMove.ProtoReflect.Descriptor instead.
 func (*DrainMove) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{12}
+	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *DrainMove) GetVm() string {
@@ -1725,7 +1788,7 @@ const file_blixard_log_v1_node_proto_rawDesc = "" +
 	"memory_mib\x18\x02 \x01(\x04R\tmemoryMib\x12\x19\n" +
 	"\bdisk_mib\x18\x03 \x01(\x04R\adiskMib\x12\x1e\n" +
 	"\n" +
-	"growth_mib\x18\x96\x06 \x01(\x04R\tgrowthMib\"\xc6\b\n" +
+	"growth_mib\x18\x96\x06 \x01(\x04R\tgrowthMib\"\x91\t\n" +
 	"\tHostFacts\x125\n" +
 	"\bcapacity\x18\x01 \x01(\v2\x19.blixard.log.v1.ResourcesR\bcapacity\x12@\n" +
 	"\vhypervisors\x18\x02 \x03(\v2\x1e.blixard.log.v1.HypervisorFactR\vhypervisors\x12=\n" +
@@ -1742,7 +1805,8 @@ const file_blixard_log_v1_node_proto_rawDesc = "" +
 	"\rbridge_helper\x18R \x01(\bR\fbridgeHelper\x12\x1d\n" +
 	"\n" +
 	"disk_files\x18S \x01(\bR\tdiskFiles\x120\n" +
-	"\adevices\x18Z \x03(\v2\x16.blixard.log.v1.DeviceR\adevices\x128\n" +
+	"\adevices\x18Z \x03(\v2\x16.blixard.log.v1.DeviceR\adevices\x12I\n" +
+	"\x10unusable_devices\x18[ \x03(\v2\x1e.blixard.log.v1.UnusableDeviceR\x0funusableDevices\x128\n" +
 	"\tisolation\x18\x96\x01 \x01(\v2\x19.blixard.log.v1.IsolationR\tisolation\x12\x17\n" +
 	"\x06shares\x18\xb4\x01 \x01(\bR\x06shares\x12\x1e\n" +
 	"\n" +
@@ -1771,6 +1835,9 @@ const file_blixard_log_v1_node_proto_rawDesc = "" +
 	"\n" +
 	"hypervisor\x18\x01 \x01(\x0e2\x16.blixard.v1.HypervisorR\n" +
 	"hypervisor\x12\x10\n" +
+	"\x03why\x18\x02 \x01(\tR\x03why\"R\n" +
+	"\x0eUnusableDevice\x12.\n" +
+	"\x06device\x18\x01 \x01(\v2\x16.blixard.log.v1.DeviceR\x06device\x12\x10\n" +
 	"\x03why\x18\x02 \x01(\tR\x03why\"H\n" +
 	"\fDiskShortage\x12\x19\n" +
 	"\bfree_mib\x18\x01 \x01(\x04R\afreeMib\x12\x1d\n" +
@@ -1913,7 +1980,7 @@ func file_blixard_log_v1_node_proto_rawDescGZIP() []byte {
 }
 
 var file_blixard_log_v1_node_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_blixard_log_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
+var file_blixard_log_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
 var file_blixard_log_v1_node_proto_goTypes = []any{
 	(EpochState)(0),               // 0: blixard.log.v1.EpochState
 	(ServerState)(0),              // 1: blixard.log.v1.ServerState
@@ -1921,59 +1988,62 @@ var file_blixard_log_v1_node_proto_goTypes = []any{
 	(*Resources)(nil),             // 3: blixard.log.v1.Resources
 	(*HostFacts)(nil),             // 4: blixard.log.v1.HostFacts
 	(*UnusableHypervisor)(nil),    // 5: blixard.log.v1.UnusableHypervisor
-	(*DiskShortage)(nil),          // 6: blixard.log.v1.DiskShortage
-	(*Isolation)(nil),             // 7: blixard.log.v1.Isolation
-	(*KVM)(nil),                   // 8: blixard.log.v1.KVM
-	(*HypervisorFact)(nil),        // 9: blixard.log.v1.HypervisorFact
-	(*HostState)(nil),             // 10: blixard.log.v1.HostState
-	(*Shutdown)(nil),              // 11: blixard.log.v1.Shutdown
-	(*Node)(nil),                  // 12: blixard.log.v1.Node
-	(*Absence)(nil),               // 13: blixard.log.v1.Absence
-	(*Drain)(nil),                 // 14: blixard.log.v1.Drain
-	(*DrainMove)(nil),             // 15: blixard.log.v1.DrainMove
-	nil,                           // 16: blixard.log.v1.HostFacts.LabelsEntry
-	(*Device)(nil),                // 17: blixard.log.v1.Device
-	(v1.Hypervisor)(0),            // 18: blixard.v1.Hypervisor
-	(Capability)(0),               // 19: blixard.log.v1.Capability
-	(*timestamppb.Timestamp)(nil), // 20: google.protobuf.Timestamp
-	(*VolumeReport)(nil),          // 21: blixard.log.v1.VolumeReport
-	(*HostNetwork)(nil),           // 22: blixard.log.v1.HostNetwork
-	(*Tags)(nil),                  // 23: blixard.log.v1.Tags
+	(*UnusableDevice)(nil),        // 6: blixard.log.v1.UnusableDevice
+	(*DiskShortage)(nil),          // 7: blixard.log.v1.DiskShortage
+	(*Isolation)(nil),             // 8: blixard.log.v1.Isolation
+	(*KVM)(nil),                   // 9: blixard.log.v1.KVM
+	(*HypervisorFact)(nil),        // 10: blixard.log.v1.HypervisorFact
+	(*HostState)(nil),             // 11: blixard.log.v1.HostState
+	(*Shutdown)(nil),              // 12: blixard.log.v1.Shutdown
+	(*Node)(nil),                  // 13: blixard.log.v1.Node
+	(*Absence)(nil),               // 14: blixard.log.v1.Absence
+	(*Drain)(nil),                 // 15: blixard.log.v1.Drain
+	(*DrainMove)(nil),             // 16: blixard.log.v1.DrainMove
+	nil,                           // 17: blixard.log.v1.HostFacts.LabelsEntry
+	(*Device)(nil),                // 18: blixard.log.v1.Device
+	(v1.Hypervisor)(0),            // 19: blixard.v1.Hypervisor
+	(Capability)(0),               // 20: blixard.log.v1.Capability
+	(*timestamppb.Timestamp)(nil), // 21: google.protobuf.Timestamp
+	(*VolumeReport)(nil),          // 22: blixard.log.v1.VolumeReport
+	(*HostNetwork)(nil),           // 23: blixard.log.v1.HostNetwork
+	(*Tags)(nil),                  // 24: blixard.log.v1.Tags
 }
 var file_blixard_log_v1_node_proto_depIdxs = []int32{
 	3,  // 0: blixard.log.v1.HostFacts.capacity:type_name -> blixard.log.v1.Resources
-	9,  // 1: blixard.log.v1.HostFacts.hypervisors:type_name -> blixard.log.v1.HypervisorFact
-	16, // 2: blixard.log.v1.HostFacts.labels:type_name -> blixard.log.v1.HostFacts.LabelsEntry
-	8,  // 3: blixard.log.v1.HostFacts.kvm:type_name -> blixard.log.v1.KVM
-	17, // 4: blixard.log.v1.HostFacts.devices:type_name -> blixard.log.v1.Device
-	7,  // 5: blixard.log.v1.HostFacts.isolation:type_name -> blixard.log.v1.Isolation
-	6,  // 6: blixard.log.v1.HostFacts.disk_shortage:type_name -> blixard.log.v1.DiskShortage
-	5,  // 7: blixard.log.v1.HostFacts.unusable_hypervisors:type_name -> blixard.log.v1.UnusableHypervisor
-	18, // 8: blixard.log.v1.UnusableHypervisor.hypervisor:type_name -> blixard.v1.Hypervisor
-	18, // 9: blixard.log.v1.HypervisorFact.hypervisor:type_name -> blixard.v1.Hypervisor
-	19, // 10: blixard.log.v1.HypervisorFact.capabilities:type_name -> blixard.log.v1.Capability
-	0,  // 11: blixard.log.v1.HostState.epoch_state:type_name -> blixard.log.v1.EpochState
-	4,  // 12: blixard.log.v1.HostState.facts:type_name -> blixard.log.v1.HostFacts
-	3,  // 13: blixard.log.v1.HostState.allocated:type_name -> blixard.log.v1.Resources
-	20, // 14: blixard.log.v1.HostState.silent_since:type_name -> google.protobuf.Timestamp
-	20, // 15: blixard.log.v1.HostState.window_start:type_name -> google.protobuf.Timestamp
-	21, // 16: blixard.log.v1.HostState.orphan_volumes:type_name -> blixard.log.v1.VolumeReport
-	11, // 17: blixard.log.v1.HostState.shutdown:type_name -> blixard.log.v1.Shutdown
-	22, // 18: blixard.log.v1.HostState.network:type_name -> blixard.log.v1.HostNetwork
-	1,  // 19: blixard.log.v1.Node.server:type_name -> blixard.log.v1.ServerState
-	10, // 20: blixard.log.v1.Node.host:type_name -> blixard.log.v1.HostState
-	20, // 21: blixard.log.v1.Node.create_time:type_name -> google.protobuf.Timestamp
-	14, // 22: blixard.log.v1.Node.drain:type_name -> blixard.log.v1.Drain
-	23, // 23: blixard.log.v1.Node.tags:type_name -> blixard.log.v1.Tags
-	13, // 24: blixard.log.v1.Node.absence:type_name -> blixard.log.v1.Absence
-	20, // 25: blixard.log.v1.Absence.time:type_name -> google.protobuf.Timestamp
-	20, // 26: blixard.log.v1.Drain.start_time:type_name -> google.protobuf.Timestamp
-	2,  // 27: blixard.log.v1.DrainMove.step:type_name -> blixard.log.v1.DrainStep
-	28, // [28:28] is the sub-list for method output_type
-	28, // [28:28] is the sub-list for method input_type
-	28, // [28:28] is the sub-list for extension type_name
-	28, // [28:28] is the sub-list for extension extendee
-	0,  // [0:28] is the sub-list for field type_name
+	10, // 1: blixard.log.v1.HostFacts.hypervisors:type_name -> blixard.log.v1.HypervisorFact
+	17, // 2: blixard.log.v1.HostFacts.labels:type_name -> blixard.log.v1.HostFacts.LabelsEntry
+	9,  // 3: blixard.log.v1.HostFacts.kvm:type_name -> blixard.log.v1.KVM
+	18, // 4: blixard.log.v1.HostFacts.devices:type_name -> blixard.log.v1.Device
+	6,  // 5: blixard.log.v1.HostFacts.unusable_devices:type_name -> blixard.log.v1.UnusableDevice
+	8,  // 6: blixard.log.v1.HostFacts.isolation:type_name -> blixard.log.v1.Isolation
+	7,  // 7: blixard.log.v1.HostFacts.disk_shortage:type_name -> blixard.log.v1.DiskShortage
+	5,  // 8: blixard.log.v1.HostFacts.unusable_hypervisors:type_name -> blixard.log.v1.UnusableHypervisor
+	19, // 9: blixard.log.v1.UnusableHypervisor.hypervisor:type_name -> blixard.v1.Hypervisor
+	18, // 10: blixard.log.v1.UnusableDevice.device:type_name -> blixard.log.v1.Device
+	19, // 11: blixard.log.v1.HypervisorFact.hypervisor:type_name -> blixard.v1.Hypervisor
+	20, // 12: blixard.log.v1.HypervisorFact.capabilities:type_name -> blixard.log.v1.Capability
+	0,  // 13: blixard.log.v1.HostState.epoch_state:type_name -> blixard.log.v1.EpochState
+	4,  // 14: blixard.log.v1.HostState.facts:type_name -> blixard.log.v1.HostFacts
+	3,  // 15: blixard.log.v1.HostState.allocated:type_name -> blixard.log.v1.Resources
+	21, // 16: blixard.log.v1.HostState.silent_since:type_name -> google.protobuf.Timestamp
+	21, // 17: blixard.log.v1.HostState.window_start:type_name -> google.protobuf.Timestamp
+	22, // 18: blixard.log.v1.HostState.orphan_volumes:type_name -> blixard.log.v1.VolumeReport
+	12, // 19: blixard.log.v1.HostState.shutdown:type_name -> blixard.log.v1.Shutdown
+	23, // 20: blixard.log.v1.HostState.network:type_name -> blixard.log.v1.HostNetwork
+	1,  // 21: blixard.log.v1.Node.server:type_name -> blixard.log.v1.ServerState
+	11, // 22: blixard.log.v1.Node.host:type_name -> blixard.log.v1.HostState
+	21, // 23: blixard.log.v1.Node.create_time:type_name -> google.protobuf.Timestamp
+	15, // 24: blixard.log.v1.Node.drain:type_name -> blixard.log.v1.Drain
+	24, // 25: blixard.log.v1.Node.tags:type_name -> blixard.log.v1.Tags
+	14, // 26: blixard.log.v1.Node.absence:type_name -> blixard.log.v1.Absence
+	21, // 27: blixard.log.v1.Absence.time:type_name -> google.protobuf.Timestamp
+	21, // 28: blixard.log.v1.Drain.start_time:type_name -> google.protobuf.Timestamp
+	2,  // 29: blixard.log.v1.DrainMove.step:type_name -> blixard.log.v1.DrainStep
+	30, // [30:30] is the sub-list for method output_type
+	30, // [30:30] is the sub-list for method input_type
+	30, // [30:30] is the sub-list for extension type_name
+	30, // [30:30] is the sub-list for extension extendee
+	0,  // [0:30] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_node_proto_init() }
@@ -1990,7 +2060,7 @@ func file_blixard_log_v1_node_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_log_v1_node_proto_rawDesc), len(file_blixard_log_v1_node_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   14,
+			NumMessages:   15,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -59,7 +59,7 @@ type Config struct {
 	Capacity *logv1.Resources
 	// Labels of this host.
 	Labels map[string]string
-	// Devices can be passed through, each to one VM. Unusable devices are logged and not reported.
+	// Devices can be passed through, each to one VM. The facts tell which are usable.
 	Devices []*logv1.Device
 	// Version of the daemon.
 	Version string

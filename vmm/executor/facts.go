@@ -20,6 +20,7 @@ import (
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/driver/microvm"
+	"github.com/blixard/blixard/vmm/executor/vfio"
 	"github.com/blixard/blixard/vmm/shim/shimclient"
 	"github.com/blixard/blixard/vmm/storage"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
@@ -42,9 +43,6 @@ func (h *Host) discoverFacts() error {
 	if err != nil {
 		return err
 	}
-	h.devices = hostBus.UsableDevices(h.cfg.Devices, func(device *logv1.Device, why error) {
-		h.cfg.Log.Warn("a device can't be passed through to VMs", "kind", device.Kind, "address", device.Address, "why", why)
-	})
 
 	h.orphans.MakeRoom(0)
 	h.facts = &logv1.HostFacts{
@@ -56,12 +54,13 @@ func (h *Host) discoverFacts() error {
 		AllowPaths:   h.cfg.AllowPaths,
 		SharedPaths:  h.cfg.SharedPaths,
 		PortSpace:    portSpace(h.bootID),
-		Devices:      h.devices,
 		Nix:          h.cfg.Nix != nil,
 		DiskFiles:    h.canMountDisks(),
 		DiskShortage: storage.MeasureShortage(h.paths.statesDir(), nil),
 	}
 	h.findLinks(h.facts)
+	h.pci = vfio.HostBus()
+	h.recordDevices(h.facts, h.pci.Unusable(addressesOf(h.cfg.Devices)))
 	h.facts.Isolation, err = h.setUpIsolation()
 	if err != nil {
 		return err

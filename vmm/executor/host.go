@@ -16,6 +16,7 @@ import (
 	"github.com/blixard/blixard/vmm/driver/microvm"
 	"github.com/blixard/blixard/vmm/executor/isolate"
 	"github.com/blixard/blixard/vmm/executor/isolate/cgroup"
+	"github.com/blixard/blixard/vmm/executor/vfio"
 	"github.com/blixard/blixard/vmm/guest/guestconn"
 	"github.com/blixard/blixard/vmm/network/caddy"
 	"github.com/blixard/blixard/vmm/network/links"
@@ -31,8 +32,8 @@ type Host struct {
 	cfg              Config
 	paths            layout
 	lock             *hostLock
-	bootID           string          // the kernel's boot id
-	devices          []*logv1.Device // available for passthrough
+	bootID           string // the kernel's boot id
+	pci              *vfio.Bus
 	nix              *microvm.Driver // nil without Nix
 	hasPIDNamespaces bool
 	freezes          bool // new instances can be suspended
@@ -260,6 +261,7 @@ func (h *Host) startWorkers() {
 	h.workers.Go(h.hostQueue.runLoop)
 	h.workers.Go(h.watchFacts)
 	h.workers.Go(h.watchDisk)
+	h.workers.Go(h.watchDevices)
 	h.workers.Go(h.retestTools)
 	h.workers.Go(func() { h.templates.Run(h.ctx, h.paths.templatesInUse) })
 

@@ -22,12 +22,11 @@ import (
 type images struct {
 	store     *artifact.Store
 	volumes   *storage.Volumes
-	devices   []*logv1.Device // available for passthrough
 	virtiofsd *virtiofsd
 }
 
 func (h *Host) images() images {
-	return images{store: h.cfg.Store, volumes: h.volumes, devices: h.devices, virtiofsd: h.testedTools().virtiofsd}
+	return images{store: h.cfg.Store, volumes: h.volumes, virtiofsd: h.testedTools().virtiofsd}
 }
 
 // RequiredArtifacts returns the kernel, initrd and disk sources. The spec is validated again,
@@ -124,6 +123,7 @@ func (m images) prepareBoot(ctx context.Context, dir driver.Dir, assignment *log
 		VCPUs:      max(assignment.Spec.Vcpus, 1),
 		MemoryMiB:  assignment.Spec.MemoryMiB(),
 		Image:      image,
+		Devices:    addressesOf(assignment.GetDevices()),
 		Dir:        dir,
 		Assignment: assignment,
 	}
@@ -144,10 +144,6 @@ func (m images) prepareBoot(ctx context.Context, dir driver.Dir, assignment *log
 	}
 
 	boot.Disks, err = m.prepareDisks(ctx, dir.State, assignment, instance.UID)
-	if err != nil {
-		return driver.Boot{}, err
-	}
-	boot.Devices, err = deviceAddresses(m.devices, assignment)
 	if err != nil {
 		return driver.Boot{}, err
 	}

@@ -3,96 +3,127 @@ package executor
 import (
 	"errors"
 	"fmt"
+	"io/fs"
 	"os"
-	"path/filepath"
 	"slices"
 	"strings"
+	"time"
 
 	"golang.org/x/sys/unix"
+	"google.golang.org/protobuf/proto"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/driver"
+	"github.com/blixard/blixard/vmm/nix"
+	"github.com/blixard/blixard/vmm/shim/shimproc"
 )
 
-// PCI devices are passed through to one VM with VFIO. The IOMMU confines a device's writes to that
-// guest. See Documentation/driver-api/vfio.rst in Linux.
+// deviceCheckInterval is how often the configured PCI devices are checked.
+const deviceCheckInterval = 5 * time.Second
 
-// pciBus holds the directories of the PCI devices in sysfs, and of the VFIO group files.
-type pciBus struct{ devices, vfioFiles string }
-
-// hostBus is the bus of this machine.
-var hostBus = pciBus{devices: driver.PCIDevices, vfioFiles: "/dev/vfio"}
-
-// UsableDevices returns the devices in list that can be passed through, sorted by address. The
-// callback gets each other device with the reason. An IOMMU group goes to one VM as a whole, so only
-// its first device is usable.
-func (b pciBus) UsableDevices(list []*logv1.Device, reject func(*logv1.Device, error)) []*logv1.Device {
-	list = slices.Clone(list)
-	slices.SortFunc(list, func(x, y *logv1.Device) int { return strings.Compare(x.Address, y.Address) })
-
-	var usable []*logv1.Device
-	firstOfGroup := map[string]string{}
-	for _, device := range list {
-		group, err := b.iommuGroup(device.Address)
-		if err != nil {
-			reject(device, err)
-			continue
-		}
-		if first := firstOfGroup[group]; first != "" {
-			reject(device, fmt.Errorf("the device is in the same IOMMU group (%s) as %s, and a group can only be passed to one VM as a whole: "+
-				"configure only one of them", group, first))
-			continue
-		}
-
-		firstOfGroup[group] = device.Address
-		usable = append(usable, device)
+// watchDevices reports when the host begins or ceases to use a PCI device. A check may wait for a device, so it holds no lock of the host.
+func (h *Host) watchDevices() {
+	if len(h.cfg.Devices) == 0 {
+		return
 	}
-	return usable
+	h.runEvery(deviceCheckInterval, func() {
+		reasons := h.pci.Unusable(addressesOf(h.cfg.Devices))
+		h.updateFacts(func(facts *logv1.HostFacts) { h.recordDevices(facts, reasons) })
+	})
 }
 
-// iommuGroup returns a device's IOMMU group, or why the device cannot be passed through.
-func (b pciBus) iommuGroup(address string) (string, error) {
-	dir := filepath.Join(b.devices, address)
-	if _, err := os.Stat(dir); err != nil {
-		return "", fmt.Errorf("the device does not exist; 'lspci -D' lists the devices: %w", err)
+// recordDevices lists the configured devices in facts, and logs each new reason why one is unusable. reasons are by address.
+func (h *Host) recordDevices(facts *logv1.HostFacts, reasons map[string]error) {
+	known := facts.UnusableDevices
+	facts.Devices = nil
+	facts.UnusableDevices = nil
+
+	byAddress := func(x, y *logv1.Device) int { return strings.Compare(x.Address, y.Address) }
+	for _, device := range slices.SortedFunc(slices.Values(h.cfg.Devices), byAddress) {
+		why := reasons[device.Address]
+		if why == nil {
+			facts.Devices = append(facts.Devices, device)
+			continue
+		}
+
+		unusable := &logv1.UnusableDevice{Device: device, Why: why.Error()}
+		facts.UnusableDevices = append(facts.UnusableDevices, unusable)
+		if !slices.ContainsFunc(known, func(old *logv1.UnusableDevice) bool { return proto.Equal(old, unusable) }) {
+			h.cfg.Log.Warn("a device can't be passed through to VMs", "kind", device.Kind, "address", device.Address, "why", why)
+		}
+	}
+}
+
+func addressesOf(devices []*logv1.Device) (addresses []string) {
+	for _, device := range devices {
+		addresses = append(addresses, device.Address)
+	}
+	return addresses
+}
+
+// takeDevices takes the PCI devices of an assignment from the host, and lets the user of a command open them.
+func (h *Host) takeDevices(assignment *logv1.Assignment, command *driver.Command) error {
+	addresses := addressesOf(assignment.GetDevices())
+	if err := checkRunnerDevices(assignment, addresses); err != nil {
+		return err
+	}
+	if len(addresses) == 0 {
+		return nil
 	}
 
-	driverName := "no driver"
-	if driverDir, err := os.Readlink(filepath.Join(dir, "driver")); err == nil {
-		driverName = filepath.Base(driverDir)
-	} else if !errors.Is(err, os.ErrNotExist) {
-		return "", err
+	offered := addressesOf(h.cfg.Devices)
+	for _, address := range addresses {
+		if !slices.Contains(offered, address) {
+			return fmt.Errorf("this host does not offer the device %.40q to VMs: add it to the daemon's settings (serve --device)", address)
+		}
 	}
-	if driverName != "vfio-pci" {
-		return "", fmt.Errorf("the device uses %s instead of vfio-pci: run 'driverctl set-override %s vfio-pci', or change the driver at boot",
-			driverName, address)
+	if err := checkMemoryLock(assignment.GetSpec().MemoryMiB()); err != nil {
+		return err
 	}
 
-	groupDir, err := os.Readlink(filepath.Join(dir, "iommu_group"))
+	files, err := h.pci.Take(addresses)
 	if err != nil {
-		return "", fmt.Errorf("the device is not in an IOMMU group, so it can't be isolated: "+
-			"enable the IOMMU in the firmware and with intel_iommu=on: %w", err)
+		return err
 	}
-	group := filepath.Base(groupDir)
-
-	groupFile := filepath.Join(b.vfioFiles, group)
-	if err := unix.Access(groupFile, unix.R_OK|unix.W_OK); err != nil {
-		return "", fmt.Errorf("%s: %w: allow the user of the daemon to open it", groupFile, err)
+	for _, file := range files {
+		if command.User != nil && shimproc.Denies(file, command.User, unix.R_OK|unix.W_OK) {
+			command.User.Devices = append(command.User.Devices, file)
+		}
 	}
-	return group, nil
+	return nil
 }
 
-// deviceAddresses returns the addresses of an assignment's devices. A device that this host does not
-// offer is an error.
-func deviceAddresses(offered []*logv1.Device, assignment *logv1.Assignment) ([]string, error) {
-	var addresses []string
-	for _, wanted := range assignment.GetDevices() {
-		isWanted := func(device *logv1.Device) bool { return device.Address == wanted.Address }
-		if !slices.ContainsFunc(offered, isWanted) {
-			return nil, fmt.Errorf("this host does not pass the device %.40q through to VMs: "+
-				"the device is not in the daemon's configuration, or can't be used (see the daemon's log)", wanted.Address)
-		}
-		addresses = append(addresses, wanted.Address)
+// checkRunnerDevices refuses a runner of microvm.nix that uses other PCI devices than those which the cluster has reserved.
+func checkRunnerDevices(assignment *logv1.Assignment, reserved []string) error {
+	if !isNixSpec(assignment.GetSpec()) {
+		return nil
 	}
-	return addresses, nil
+	list, err := nix.Fact(assignment.GetRunner().GetStorePath(), "pci-devices")
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+
+	for _, address := range strings.Fields(list) {
+		if !slices.Contains(reserved, address) {
+			return fmt.Errorf("the runner uses the PCI device %.40q, which the cluster has not reserved, because a package does not declare its devices: "+
+				"use the VM's NixOS configuration instead of its runner", address)
+		}
+	}
+	return nil
+}
+
+// checkMemoryLock returns an error if a hypervisor can't lock the memory of its guest, which DMA requires. The shim raises the
+// limit as far as it may.
+func checkMemoryLock(memoryMiB uint64) error {
+	var limit unix.Rlimit
+	if err := unix.Getrlimit(unix.RLIMIT_MEMLOCK, &limit); err != nil {
+		return os.NewSyscallError("getrlimit", err)
+	}
+
+	limitMiB := limit.Max >> 20
+	if os.Geteuid() == 0 || limitMiB > memoryMiB {
+		return nil
+	}
+	return fmt.Errorf("a PCI device locks all %d MiB of the VM's memory, and the daemon may lock only %d MiB: "+
+		"raise its hard limit (memlock in limits.conf, or LimitMEMLOCK of user@.service), or run it as root", memoryMiB, limitMiB)
 }

@@ -1,80 +1,57 @@
 package executor
 
 import (
-	"os"
-	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/vocab"
+	"github.com/blixard/blixard/vmm"
 )
 
-// Passthrough requires vfio-pci and a separate IOMMU group. Each rejected device has a reason.
-func TestUsableDevicesRequireVFIO(t *testing.T) {
-	root := t.TempDir()
-	b := pciBus{filepath.Join(root, "devices"), filepath.Join(root, "vfio")}
-	must := func(err error) {
-		t.Helper()
-		if err != nil {
-			t.Fatal(err)
-		}
-	}
-	must(os.MkdirAll(b.vfioFiles, 0o755))
-	add := func(address, driver, group string, file bool) {
-		dir := filepath.Join(b.devices, address)
-		must(os.MkdirAll(dir, 0o755))
-		if driver != "" {
-			must(os.Symlink("../../../bus/pci/drivers/"+driver, filepath.Join(dir, "driver")))
-		}
-		if group != "" {
-			must(os.Symlink("../../../kernel/iommu_groups/"+group, filepath.Join(dir, "iommu_group")))
-		}
-		if file {
-			must(os.WriteFile(filepath.Join(b.vfioFiles, group), nil, 0o600))
-		}
-	}
-	add("0000:01:00.0", "vfio-pci", "7", true)
-	add("0000:01:00.1", "vfio-pci", "7", true)
-	add("0000:02:00.0", "nvidia", "8", true)
-	add("0000:03:00.0", "", "9", true)
-	add("0000:04:00.0", "vfio-pci", "", false)
-	add("0000:05:00.0", "vfio-pci", "11", false)
-	add("0000:07:00.0", "vfio-pci", "13", true)
-	var list []*logv1.Device
-	for _, a := range []string{"0000:07:00.0", "0000:06:00.0", "0000:05:00.0", "0000:04:00.0", "0000:03:00.0", "0000:02:00.0", "0000:01:00.1", "0000:01:00.0"} {
-		list = append(list, &logv1.Device{Kind: "gpu", Address: a})
-	}
-	why := map[string]string{}
-	var usable []string
-	for _, d := range b.UsableDevices(list, func(d *logv1.Device, err error) { why[d.Address] = err.Error() }) {
-		usable = append(usable, d.Address)
-	}
-	if want := []string{"0000:01:00.0", "0000:07:00.0"}; !slices.Equal(usable, want) {
-		t.Errorf("able: %v, want %v", usable, want)
-	}
-	for address, want := range map[string]string{
-		"0000:01:00.1": "in the same IOMMU group (7) as 0000:01:00.0", "0000:02:00.0": "the device uses nvidia instead", "0000:03:00.0": "the device uses no driver instead",
-		"0000:04:00.0": "not in an IOMMU group", "0000:05:00.0": "allow the user of the daemon to open it", "0000:06:00.0": "does not exist",
-	} {
-		if !strings.Contains(why[address], want) {
-			t.Errorf("%s: %q does not say %q", address, why[address], want)
-		}
+// missingDevice is in a PCI domain that no machine has.
+var missingDevice = &logv1.Device{Kind: "gpu", Address: "fffe:01:00.0"}
+
+func TestFactsExplainUnusableDevice(t *testing.T) {
+	t.Parallel()
+	b := newBench(t, func(c *Config) { c.Devices = []*logv1.Device{missingDevice} })
+
+	facts := b.awaitObserved("the facts", func(o vmm.Observed) bool { return o.Facts != nil }).Facts
+	if len(facts.Devices) != 0 || len(facts.UnusableDevices) != 1 || !strings.Contains(facts.UnusableDevices[0].Why, "does not exist") {
+		t.Errorf("got the devices %v, and the unusable ones %v", facts.Devices, facts.UnusableDevices)
 	}
 }
 
-func TestOnlyConfiguredDevicesArePassedThrough(t *testing.T) {
-	owned := []*logv1.Device{{Kind: "gpu", Address: "0000:01:00.0"}, {Kind: "nic", Address: "0000:02:00.0"}}
-	a := &logv1.Assignment{Devices: owned}
-	list, err := deviceAddresses(owned, a)
-	if err != nil || !slices.Equal(list, []string{"0000:01:00.0", "0000:02:00.0"}) {
-		t.Fatal(list, err)
-	}
-	// A host passes through only configured devices, regardless of the assignment.
-	if _, err := deviceAddresses(owned[:1], a); err == nil || !strings.Contains(err.Error(), "does not pass the device") {
-		t.Error(err)
-	}
-	if _, err := deviceAddresses(owned, &logv1.Assignment{Devices: []*logv1.Device{{Address: "0000:01:00.0,x"}}}); err == nil {
-		t.Error("a strange address was taken")
+func TestStartChecksDevices(t *testing.T) {
+	t.Parallel()
+	missing := []*logv1.Device{missingDevice}
+	for _, c := range []struct {
+		name, want        string
+		offered, reserved []*logv1.Device
+	}{
+		{name: "not reserved", offered: missing, want: "which the cluster has not reserved"},
+		{name: "not offered", reserved: missing, want: "does not offer the device"},
+		{name: "unusable", offered: missing, reserved: missing, want: "does not exist"},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			builder := newFakeNix(t)
+			builder.script = map[string]string{
+				"microvm-run":               "exit 0",
+				"share/microvm/hypervisor":  "qemu\n",
+				"share/microvm/pci-devices": missingDevice.Address + "\n",
+			}
+			b := newBench(t, func(config *Config) {
+				config.Nix = builder
+				config.Devices = c.offered
+			})
+
+			instance := newInstance("1-7", 1)
+			assignment := flakeVM("1-7", 1)
+			assignment.Devices = c.reserved
+			_ = b.doVerb(vmm.Start, instance, assignment) // the exit has the error
+			if exit := b.awaitExit(instance, vocab.StartFailed); !strings.Contains(exit.Message, c.want) {
+				t.Errorf("got %q, want %q", exit.Message, c.want)
+			}
+		})
 	}
 }

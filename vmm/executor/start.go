@@ -371,6 +371,9 @@ func (v *vm) prepareShim(action vmm.Action, command driver.Command) (shim.Start,
 		needsTaps := v.rec.Plugs > 0
 		command.User = v.h.withAccess(*v.rec.User, command.Argv[0], needsTaps)
 	}
+	if err := v.h.takeDevices(action.Assignment, &command); err != nil {
+		return shim.Start{}, err
+	}
 
 	if err := v.dirWithUser().CreatePipes(command); err != nil {
 		return shim.Start{}, fmt.Errorf("create the pipes of the hypervisor: %w", err)

@@ -102,12 +102,10 @@ func (h *Host) withAccess(user shim.User, program string, needsTaps bool) *shim.
 }
 
 // userFor returns the user for an assignment's hypervisor, or nil if it gets no dedicated user. Nix
-// VMs have the microvm user, plain programs run as the daemon, and PCI passthrough needs root.
+// VMs have the microvm user, and plain programs run as the daemon.
 func (v *vm) userFor(a *logv1.Assignment, previous *shim.User) (*shim.User, error) {
 	isImageVM := a.GetSpec().GetBoot() != nil
-	needsRoot := len(a.GetSpec().GetDevices()) > 0
-	canHaveUser := isImageVM && !needsRoot
-	if v.h.users == nil || !canHaveUser {
+	if v.h.users == nil || !isImageVM {
 		return nil, nil
 	}
 	return v.h.users.Assign(v.uid, previous)

@@ -75,7 +75,7 @@ func Arguments(script string) (args []string) {
 	return args
 }
 
-// checkScripts returns an error for a runner that leaves its interfaces, devices or shares to the host module of
+// checkScripts returns an error for a runner that leaves its interfaces or shares to the host module of
 // microvm.nix, as all did until December 2024. The module core/old-scripts.nix completes such a runner, but
 // can't change a package.
 func checkScripts(runner string) error {
@@ -89,7 +89,7 @@ func checkScripts(runner string) error {
 	}
 
 	for _, need := range []struct{ fact, script string }{
-		{"tap-interfaces", "tap-up"}, {"macvtap-interfaces", "macvtap-up"}, {"pci-devices", "pci-setup"}, {"virtiofs", "virtiofsd-run"},
+		{"tap-interfaces", "tap-up"}, {"macvtap-interfaces", "macvtap-up"}, {"virtiofs", "virtiofsd-run"},
 	} {
 		if exists("share", "microvm", need.fact) && !exists("bin", need.script) {
 			return fmt.Errorf("%w for this host: it has no bin/%s, because its microvm.nix is from before December 2024: "+

@@ -55,7 +55,7 @@ type Config struct {
 	Capacity CapacityConfig    `toml:"capacity"`
 	Labels   map[string]string `toml:"labels"`
 	// Devices are the PCI addresses of devices that VMs can have, by their kinds:
-	// gpu = ["0000:65:00.0"]. They must be bound to vfio-pci.
+	// gpu = ["0000:65:00.0"]. The daemon binds them to vfio-pci if the host does not use them.
 	Devices map[string][]string `toml:"devices"`
 	// Cgroup is the parent of the VMs' cgroups: a cgroup2 directory without processes. The default is
 	// the cgroup that systemd has delegated, or the root. "none" disables cgroups.

@@ -1,4 +1,4 @@
-# Until December 2024, microvm.nix's host module created the interfaces, bound the PCI devices and ran virtiofsd.
+# Until December 2024, microvm.nix's host module created the interfaces and ran virtiofsd.
 # A runner of such a version gets the scripts that later runners have.
 { config, lib, options, pkgs, ... }:
 let
@@ -8,7 +8,6 @@ let
 
   taps = lib.filter (i: i.type == "tap") microvm.interfaces;
   macvtaps = lib.filter (i: i.type == "macvtap") microvm.interfaces;
-  pciDevices = lib.filter (d: d.bus == "pci") microvm.devices;
   shares = lib.filter (s: s.proto == "virtiofs") microvm.shares;
 
   deleteInterface = { id, ... }: ''
@@ -34,18 +33,6 @@ let
       '')
       macvtaps;
     macvtap-down = lib.concatMapStrings deleteInterface macvtaps;
-
-    pci-setup = lib.concatMapStrings
-      ({ path, ... }: ''
-        ${pkgs.kmod}/bin/modprobe vfio-pci
-        cd /sys/bus/pci/devices/${quote path}
-        [ ! -e driver ] || echo ${quote path} >driver/unbind
-        echo vfio-pci >driver_override
-        echo ${quote path} >/sys/bus/pci/drivers_probe
-        group=$(${pkgs.coreutils}/bin/readlink iommu_group)
-        ${pkgs.coreutils}/bin/chown microvm:kvm "/dev/vfio/''${group##*/}"
-      '')
-      pciDevices;
 
     # The script ends with the first virtiofsd, so that the host notices a failure.
     virtiofsd-run = lib.optionalString (shares != [ ]) ''

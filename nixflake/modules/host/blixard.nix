@@ -13,6 +13,7 @@ let
   allowed = lib.partition (path: lib.hasPrefix "/dev/" "${path}/") cfg.settings.allow_paths;
   allowedDevices = allowed.right;
   allowedDirectories = allowed.wrong;
+  offersPCIDevices = cfg.settings.devices or { } != { };
   # libvirt and the host module of microvm.nix install the same helper.
   needsBridgeHelper = ! config.virtualisation.libvirtd.enable && ! config.microvm.host.enable or false;
 in
@@ -123,7 +124,8 @@ in
     };
     environment.etc."qemu/bridge.conf" = lib.mkIf needsBridgeHelper { text = lib.mkDefault "allow all\n"; };
 
-    boot.kernelModules = [ "tun" "tap" "vhost_net" "macvtap" "loop" ];
+    boot.kernelModules = [ "tun" "tap" "vhost_net" "macvtap" "loop" ]
+      ++ lib.optional offersPCIDevices "vfio-pci"; # DeviceAllow knows only the drivers that are loaded
     nix.settings.experimental-features = [ "nix-command" "flakes" ];
 
     networking.firewall.allowedTCPPorts = lib.mkIf cfg.openFirewall [ port ];
@@ -209,10 +211,11 @@ in
           "/dev/vhost-net rw"
           "/dev/vhost-vsock rw"
           "/dev/vfio/vfio rw"
-          "char-vfio rw"
+          "char-vfio rwm"
           "char-macvtap rw"
           "char-usb_device rw"
-        ] ++ lib.optional (allowedDevices != [ ]) "block-* rwm"; # the node of a volume may appear later
+        ] ++ lib.optional (allowedDevices != [ ]) "block-* rwm" # the node of a volume may appear later
+        ++ lib.optional offersPCIDevices "block-* r"; # to check whether the host uses a disk
       };
     };
   };

@@ -1,7 +1,7 @@
 // Package microvm builds and runs the runners of microvm.nix, with any hypervisor. The shim's steps
 // replace the systemd units of microvm.nix's host module:
 //
-//	tap-up, macvtap-up, pci-setup    as root, if the runner has them
+//	tap-up, macvtap-up               as root, if the runner has them
 //	the programs of virtiofsd-run    as root; the start waits for its sockets
 //	microvm-run                      as the user microvm, in the working directory
 //	tap-down, macvtap-down           after the exit: see Teardown

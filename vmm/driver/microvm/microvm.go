@@ -212,7 +212,7 @@ func stepsOf(runner string, shares []nix.Share, servers *shim.Steps) *shim.Steps
 		steps = new(shim.Steps)
 	}
 
-	for _, name := range []string{"tap-up", "macvtap-up", "pci-setup"} {
+	for _, name := range []string{"tap-up", "macvtap-up"} {
 		if path := filepath.Join(runner, "bin", name); hostfs.Exists(path) {
 			steps.Before = append(steps.Before, []string{path})
 		}

@@ -62,7 +62,7 @@ func Main(args []string) int {
 		}
 	}
 
-	raiseFileLimit() // a hypervisor needs several files for each device, and a shell allows only 1024
+	raiseLimits() // a hypervisor needs several files for each device, and locks its memory for a PCI device
 	return shimMain(args)
 }
 

@@ -37,7 +37,7 @@ type ServeCmd struct {
 	Memory       specfile.Size     `env:"BLIXARD_MEMORY" placeholder:"SIZE" help:"Memory available to VMs, such as 64GiB (default: all except a reserve)."`
 	Disk         specfile.Size     `env:"BLIXARD_DISK" placeholder:"SIZE" help:"Disk space available to VMs, such as 64GiB (default: the free space)."`
 	Label        map[string]string `env:"BLIXARD_LABELS" mapsep:"," placeholder:"KEY=VALUE" help:"Label that VMs can require. Repeatable."`
-	Device       []string          `env:"BLIXARD_DEVICES" placeholder:"KIND=ADDRESS" help:"PCI device for VMs, bound to vfio-pci (gpu=0000:65:00.0). Repeatable."`
+	Device       []string          `env:"BLIXARD_DEVICES" placeholder:"KIND=ADDRESS" help:"PCI device that VMs may take from the host (gpu=0000:65:00.0). Repeatable."`
 	Cgroup       string            `env:"BLIXARD_CGROUP" placeholder:"DIR" help:"${cgroup_help}"`
 	TemplateDir  string            `env:"BLIXARD_TEMPLATE_DIR" placeholder:"DIR" help:"Directory of templates (default: in the data directory)."`
 	GuestNice    *int              `env:"BLIXARD_GUEST_NICE" placeholder:"0-19" help:"How much lower the CPU priority of guests is (default 5)."`

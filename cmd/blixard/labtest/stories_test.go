@@ -29,6 +29,7 @@ func TestMachines(t *testing.T) {
 		{"upgrade", testUpgrade},
 		{"power-cut", testPowerCut},
 		{"reboot", testReboot},
+		{"devices", testDevices},
 		{"user-down", testDownWithoutSession},
 		{"user-cgroups", testUserCgroups},
 		{"suspension", testSuspension},

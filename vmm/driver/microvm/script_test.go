@@ -35,6 +35,10 @@ func TestOldRunnersGetWhatTheirVersionLacks(t *testing.T) {
 			"--disk path=.agent.img,readonly=on path=.host-key.img,readonly=on --vsock cid=3,socket=notify.vsock" +
 				" --event-monitor path=.events.pipe --pvpanic --api-socket api",
 		},
+		"cloud-hypervisor without a panic device": {
+			"hash-cloud-hypervisor-33.0/cloud-hypervisor --vsock cid=3,socket=notify.vsock",
+			"--vsock cid=3,socket=notify.vsock --event-monitor path=.events.pipe --api-socket api",
+		},
 		"Firecracker without flushes, read-only volumes and vsock": {
 			"firecracker --config-file STORE/config.json",
 			`{"drives":[{"cache_type":"Writeback","path_on_host":"db.img"},` +
@@ -51,6 +55,8 @@ func TestOldRunnersGetWhatTheirVersionLacks(t *testing.T) {
 				"bin/qemu-system-x86_64": echo,
 				"bin/cloud-hypervisor":   echo,
 				"bin/firecracker":        {Data: []byte("#!/bin/sh\ncat \"$2\"\n"), Mode: 0o755},
+
+				"bin/hash-cloud-hypervisor-33.0/cloud-hypervisor": echo,
 			})
 			if err != nil {
 				t.Fatal(err)

@@ -71,6 +71,10 @@ const (
 	eventsArgs = " --event-monitor path=" + eventsPipe
 )
 
+// withoutPanicDevice matches the store path of a cloud-hypervisor before version 34, which rejects --pvpanic. The panic of its
+// guest is a reset with the kernel's message on the console.
+var withoutPanicDevice = regexp.MustCompile(`-cloud-hypervisor[a-z-]*-([12]?\d|3[0-3])\.[\d.]+/`)
+
 // connectCloudHypervisor links the socket of a script, and adds the event monitor. Without that, a guest could panic and
 // boot again within one process, and the host would never notice.
 func connectCloudHypervisor(script string, command *driver.Command, dir driver.Dir) (string, error) {
@@ -86,7 +90,7 @@ func connectCloudHypervisor(script string, command *driver.Command, dir driver.D
 	command.Logs = append(command.Logs, events)
 
 	script += eventsArgs
-	if !strings.Contains(script, "--pvpanic") {
+	if !strings.Contains(script, "--pvpanic") && !withoutPanicDevice.MatchString(script) {
 		script += " --pvpanic"
 	}
 	return connectAPI(script, dir, "--api-socket")

@@ -465,8 +465,10 @@ type NodeDrain struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The number of VMs that move at a time.
 	Parallel uint32 `protobuf:"varint,1,opt,name=parallel,proto3" json:"parallel,omitempty"`
-	// VMs that cannot move are stopped.
-	StopLocal     bool `protobuf:"varint,2,opt,name=stop_local,json=stopLocal,proto3" json:"stop_local,omitempty"`
+	// VMs with local data that cannot move live are stopped.
+	StopLocal bool `protobuf:"varint,2,opt,name=stop_local,json=stopLocal,proto3" json:"stop_local,omitempty"`
+	// VMs that need a restart stay.
+	LiveOnly      bool `protobuf:"varint,3,opt,name=live_only,json=liveOnly,proto3" json:"live_only,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -511,6 +513,13 @@ func (x *NodeDrain) GetParallel() uint32 {
 func (x *NodeDrain) GetStopLocal() bool {
 	if x != nil {
 		return x.StopLocal
+	}
+	return false
+}
+
+func (x *NodeDrain) GetLiveOnly() bool {
+	if x != nil {
+		return x.LiveOnly
 	}
 	return false
 }
@@ -1093,8 +1102,10 @@ type DrainMove struct {
 	Message string `protobuf:"bytes,5,opt,name=message,proto3" json:"message,omitempty"`
 	// The replica that must be in service before the drain stops this VM; empty: none.
 	AwaitedReplica string `protobuf:"bytes,6,opt,name=awaited_replica,json=awaitedReplica,proto3" json:"awaited_replica,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// The VM can't move while it runs, so it leaves only with a restart. The message has the reason.
+	NeedsRestart  bool `protobuf:"varint,7,opt,name=needs_restart,json=needsRestart,proto3" json:"needs_restart,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *DrainMove) Reset() {
@@ -1167,6 +1178,13 @@ func (x *DrainMove) GetAwaitedReplica() string {
 		return x.AwaitedReplica
 	}
 	return ""
+}
+
+func (x *DrainMove) GetNeedsRestart() bool {
+	if x != nil {
+		return x.NeedsRestart
+	}
+	return false
 }
 
 // NodeResources are resources of a host.
@@ -1796,8 +1814,10 @@ type DrainNodeRequest struct {
 	Revision  uint64                 `protobuf:"varint,4,opt,name=revision,proto3" json:"revision,omitempty"`
 	// The number of VMs that move at a time, 1 to 1000 (default 2).
 	Parallel uint32 `protobuf:"varint,5,opt,name=parallel,proto3" json:"parallel,omitempty"`
-	// Stop the VMs that cannot move.
-	StopLocal     bool `protobuf:"varint,6,opt,name=stop_local,json=stopLocal,proto3" json:"stop_local,omitempty"`
+	// Stop the VMs with local data that cannot move live, instead of copying their disks or letting them run.
+	StopLocal bool `protobuf:"varint,6,opt,name=stop_local,json=stopLocal,proto3" json:"stop_local,omitempty"`
+	// Restart no VM on another host. The VMs that need that stay, until a request without live_only.
+	LiveOnly      bool `protobuf:"varint,7,opt,name=live_only,json=liveOnly,proto3" json:"live_only,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1870,6 +1890,13 @@ func (x *DrainNodeRequest) GetParallel() uint32 {
 func (x *DrainNodeRequest) GetStopLocal() bool {
 	if x != nil {
 		return x.StopLocal
+	}
+	return false
+}
+
+func (x *DrainNodeRequest) GetLiveOnly() bool {
+	if x != nil {
+		return x.LiveOnly
 	}
 	return false
 }
@@ -3029,11 +3056,12 @@ const file_blixard_v1_node_proto_rawDesc = "" +
 	"\bNodeSpec\x12\x1a\n" +
 	"\bcordoned\x18\x01 \x01(\bR\bcordoned\x12+\n" +
 	"\x05drain\x18\x02 \x01(\v2\x15.blixard.v1.NodeDrainR\x05drain\x12\x18\n" +
-	"\ademoted\x18\x03 \x01(\bR\ademoted\"F\n" +
+	"\ademoted\x18\x03 \x01(\bR\ademoted\"c\n" +
 	"\tNodeDrain\x12\x1a\n" +
 	"\bparallel\x18\x01 \x01(\rR\bparallel\x12\x1d\n" +
 	"\n" +
-	"stop_local\x18\x02 \x01(\bR\tstopLocal\"\xa0\b\n" +
+	"stop_local\x18\x02 \x01(\bR\tstopLocal\x12\x1b\n" +
+	"\tlive_only\x18\x03 \x01(\bR\bliveOnly\"\xa0\b\n" +
 	"\n" +
 	"NodeStatus\x12+\n" +
 	"\x05phase\x18\x01 \x01(\x0e2\x15.blixard.v1.NodePhaseR\x05phase\x12\x18\n" +
@@ -3085,14 +3113,15 @@ const file_blixard_v1_node_proto_rawDesc = "" +
 	"\x06target\x18\x02 \x01(\tR\x06target\x12\x18\n" +
 	"\apercent\x18\x03 \x01(\rR\apercent\x12\x16\n" +
 	"\x06moving\x18\x04 \x01(\bR\x06moving\x12\x12\n" +
-	"\x04node\x18\x05 \x01(\tR\x04node\"\xb5\x01\n" +
+	"\x04node\x18\x05 \x01(\tR\x04node\"\xda\x01\n" +
 	"\tDrainMove\x12\x0e\n" +
 	"\x02vm\x18\x01 \x01(\tR\x02vm\x12)\n" +
 	"\x04step\x18\x02 \x01(\x0e2\x15.blixard.v1.DrainStepR\x04step\x12\x12\n" +
 	"\x04node\x18\x03 \x01(\tR\x04node\x12\x16\n" +
 	"\x06target\x18\x04 \x01(\tR\x06target\x12\x18\n" +
 	"\amessage\x18\x05 \x01(\tR\amessage\x12'\n" +
-	"\x0fawaited_replica\x18\x06 \x01(\tR\x0eawaitedReplica\"g\n" +
+	"\x0fawaited_replica\x18\x06 \x01(\tR\x0eawaitedReplica\x12#\n" +
+	"\rneeds_restart\x18\a \x01(\bR\fneedsRestart\"g\n" +
 	"\rNodeResources\x12\x14\n" +
 	"\x05vcpus\x18\x01 \x01(\rR\x05vcpus\x12!\n" +
 	"\fmemory_bytes\x18\x02 \x01(\x04R\vmemoryBytes\x12\x1d\n" +
@@ -3154,7 +3183,7 @@ const file_blixard_v1_node_proto_rawDesc = "" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x03 \x01(\tR\x03uid\x12\x1a\n" +
 	"\brevision\x18\x04 \x01(\x04R\brevision\x12\x1c\n" +
-	"\taddresses\x18\x05 \x03(\tR\taddresses\"\xae\x01\n" +
+	"\taddresses\x18\x05 \x03(\tR\taddresses\"\xcb\x01\n" +
 	"\x10DrainNodeRequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12\x12\n" +
@@ -3163,7 +3192,8 @@ const file_blixard_v1_node_proto_rawDesc = "" +
 	"\brevision\x18\x04 \x01(\x04R\brevision\x12\x1a\n" +
 	"\bparallel\x18\x05 \x01(\rR\bparallel\x12\x1d\n" +
 	"\n" +
-	"stop_local\x18\x06 \x01(\bR\tstopLocal\"u\n" +
+	"stop_local\x18\x06 \x01(\bR\tstopLocal\x12\x1b\n" +
+	"\tlive_only\x18\a \x01(\bR\bliveOnly\"u\n" +
 	"\x12PromoteNodeRequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12\x12\n" +

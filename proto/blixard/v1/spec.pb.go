@@ -681,6 +681,10 @@ type VMSpec struct {
 	Devices []*DeviceRequest `protobuf:"bytes,11,rep,name=devices,proto3" json:"devices,omitempty"`
 	// The type of machine that QEMU emulates. Only with image or boot.
 	Machine Machine `protobuf:"varint,12,opt,name=machine,proto3,enum=blixard.v1.Machine" json:"machine,omitempty"`
+	// The CPU that the guest sees under QEMU (default: that of its host). The value is a model with its version, and
+	// optional mitigations: Skylake-Server-v4,+ssbd,+md-clear. The VM runs only on hosts that support both, and moves
+	// live between them although their CPUs differ. The field replaces microvm.cpu. A change takes effect at the next start.
+	CpuModel string `protobuf:"bytes,27,opt,name=cpu_model,json=cpuModel,proto3" json:"cpu_model,omitempty"`
 	// Whether the VM may start from a template. Only container images under QEMU have templates.
 	Template TemplateUse `protobuf:"varint,13,opt,name=template,proto3,enum=blixard.v1.TemplateUse" json:"template,omitempty"`
 	// When Blixard starts the VM again after its end.
@@ -898,6 +902,13 @@ func (x *VMSpec) GetMachine() Machine {
 		return x.Machine
 	}
 	return Machine_MACHINE_UNSPECIFIED
+}
+
+func (x *VMSpec) GetCpuModel() string {
+	if x != nil {
+		return x.CpuModel
+	}
+	return ""
 }
 
 func (x *VMSpec) GetTemplate() TemplateUse {
@@ -4538,7 +4549,7 @@ var File_blixard_v1_spec_proto protoreflect.FileDescriptor
 const file_blixard_v1_spec_proto_rawDesc = "" +
 	"\n" +
 	"\x15blixard/v1/spec.proto\x12\n" +
-	"blixard.v1\x1a\x1egoogle/protobuf/duration.proto\"\xd1\r\n" +
+	"blixard.v1\x1a\x1egoogle/protobuf/duration.proto\"\xee\r\n" +
 	"\x06VMSpec\x126\n" +
 	"\n" +
 	"hypervisor\x18\x01 \x01(\x0e2\x16.blixard.v1.HypervisorR\n" +
@@ -4560,7 +4571,8 @@ const file_blixard_v1_spec_proto_rawDesc = "" +
 	"\x06shares\x18\n" +
 	" \x03(\v2\x11.blixard.v1.ShareR\x06shares\x123\n" +
 	"\adevices\x18\v \x03(\v2\x19.blixard.v1.DeviceRequestR\adevices\x12-\n" +
-	"\amachine\x18\f \x01(\x0e2\x13.blixard.v1.MachineR\amachine\x123\n" +
+	"\amachine\x18\f \x01(\x0e2\x13.blixard.v1.MachineR\amachine\x12\x1b\n" +
+	"\tcpu_model\x18\x1b \x01(\tR\bcpuModel\x123\n" +
 	"\btemplate\x18\r \x01(\x0e2\x17.blixard.v1.TemplateUseR\btemplate\x12@\n" +
 	"\x0erestart_policy\x18\x0e \x01(\x0e2\x19.blixard.v1.RestartPolicyR\rrestartPolicy\x128\n" +
 	"\fon_host_loss\x18\x0f \x01(\x0e2\x16.blixard.v1.OnHostLossR\n" +

@@ -4454,6 +4454,7 @@ type DrainOp struct {
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	Parallel      uint32                 `protobuf:"varint,2,opt,name=parallel,proto3" json:"parallel,omitempty"`
 	StopLocal     bool                   `protobuf:"varint,3,opt,name=stop_local,json=stopLocal,proto3" json:"stop_local,omitempty"`
+	LiveOnly      bool                   `protobuf:"varint,4,opt,name=live_only,json=liveOnly,proto3" json:"live_only,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4505,6 +4506,13 @@ func (x *DrainOp) GetParallel() uint32 {
 func (x *DrainOp) GetStopLocal() bool {
 	if x != nil {
 		return x.StopLocal
+	}
+	return false
+}
+
+func (x *DrainOp) GetLiveOnly() bool {
+	if x != nil {
+		return x.LiveOnly
 	}
 	return false
 }
@@ -8048,12 +8056,13 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\bcordoned\x18\x02 \x01(\bR\bcordoned\"E\n" +
 	"\x11AcceptAddressesOp\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1c\n" +
-	"\taddresses\x18\x02 \x03(\tR\taddresses\"X\n" +
+	"\taddresses\x18\x02 \x03(\tR\taddresses\"u\n" +
 	"\aDrainOp\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
 	"\bparallel\x18\x02 \x01(\rR\bparallel\x12\x1d\n" +
 	"\n" +
-	"stop_local\x18\x03 \x01(\bR\tstopLocal\"\xdb\x01\n" +
+	"stop_local\x18\x03 \x01(\bR\tstopLocal\x12\x1b\n" +
+	"\tlive_only\x18\x04 \x01(\bR\bliveOnly\"\xdb\x01\n" +
 	"\tAddNodeOp\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x16\n" +

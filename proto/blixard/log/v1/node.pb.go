@@ -154,7 +154,7 @@ const (
 	DrainStep_DRAIN_STEP_NEXT DrainStep = 2
 	// The VM keeps running until another host can take it.
 	DrainStep_DRAIN_STEP_WAITS DrainStep = 3
-	// The VM is bound to its host, and is not moved.
+	// The VM is not moved: it is bound to its host, or needs a restart that the drain does not allow.
 	DrainStep_DRAIN_STEP_STAYS DrainStep = 4
 	// The VM is bound to its host, and is being stopped or will be.
 	DrainStep_DRAIN_STEP_STOPPING DrainStep = 5
@@ -339,7 +339,9 @@ type HostFacts struct {
 	// Why it can't; empty: it can, or not probed.
 	FreezesWhy string `protobuf:"bytes,12,opt,name=freezes_why,json=freezesWhy,proto3" json:"freezes_why,omitempty"`
 	// The daemon is about to stop, the machine shuts down, or the quorum is about to stop. The host's VMs get a longer lease for that.
-	Restarting    bool `protobuf:"varint,13,opt,name=restarting,proto3" json:"restarting,omitempty"`
+	Restarting bool `protobuf:"varint,13,opt,name=restarting,proto3" json:"restarting,omitempty"`
+	// Unset: not probed.
+	Cpu           *HostCPU `protobuf:"bytes,14,opt,name=cpu,proto3" json:"cpu,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -563,6 +565,86 @@ func (x *HostFacts) GetRestarting() bool {
 	return false
 }
 
+func (x *HostFacts) GetCpu() *HostCPU {
+	if x != nil {
+		return x.Cpu
+	}
+	return nil
+}
+
+// HostCPU describes the CPUs that a host can show its guests.
+type HostCPU struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// A hash of the model, the stepping and the flags of the host's own CPU.
+	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	// As in /proc/cpuinfo, such as GenuineIntel.
+	Vendor string `protobuf:"bytes,2,opt,name=vendor,proto3" json:"vendor,omitempty"`
+	// The models that the host's QEMU can run, those with the most features first. Empty without QEMU.
+	Models []string `protobuf:"bytes,3,rep,name=models,proto3" json:"models,omitempty"`
+	// The mitigations that it can add to a model.
+	Mitigations   []string `protobuf:"bytes,4,rep,name=mitigations,proto3" json:"mitigations,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HostCPU) Reset() {
+	*x = HostCPU{}
+	mi := &file_blixard_log_v1_node_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HostCPU) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HostCPU) ProtoMessage() {}
+
+func (x *HostCPU) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_node_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HostCPU.ProtoReflect.Descriptor instead.
+func (*HostCPU) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *HostCPU) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *HostCPU) GetVendor() string {
+	if x != nil {
+		return x.Vendor
+	}
+	return ""
+}
+
+func (x *HostCPU) GetModels() []string {
+	if x != nil {
+		return x.Models
+	}
+	return nil
+}
+
+func (x *HostCPU) GetMitigations() []string {
+	if x != nil {
+		return x.Mitigations
+	}
+	return nil
+}
+
 // UnusableHypervisor is a hypervisor that a host can't use now.
 type UnusableHypervisor struct {
 	state      protoimpl.MessageState `protogen:"open.v1"`
@@ -575,7 +657,7 @@ type UnusableHypervisor struct {
 
 func (x *UnusableHypervisor) Reset() {
 	*x = UnusableHypervisor{}
-	mi := &file_blixard_log_v1_node_proto_msgTypes[2]
+	mi := &file_blixard_log_v1_node_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -587,7 +669,7 @@ func (x *UnusableHypervisor) String() string {
 func (*UnusableHypervisor) ProtoMessage() {}
 
 func (x *UnusableHypervisor) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_node_proto_msgTypes[2]
+	mi := &file_blixard_log_v1_node_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -600,7 +682,7 @@ func (x *UnusableHypervisor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnusableHypervisor.ProtoReflect.Descriptor instead.
 func (*UnusableHypervisor) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{2}
+	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *UnusableHypervisor) GetHypervisor() v1.Hypervisor {
@@ -629,7 +711,7 @@ type UnusableDevice struct {
 
 func (x *UnusableDevice) Reset() {
 	*x = UnusableDevice{}
-	mi := &file_blixard_log_v1_node_proto_msgTypes[3]
+	mi := &file_blixard_log_v1_node_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -641,7 +723,7 @@ func (x *UnusableDevice) String() string {
 func (*UnusableDevice) ProtoMessage() {}
 
 func (x *UnusableDevice) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_node_proto_msgTypes[3]
+	mi := &file_blixard_log_v1_node_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -654,7 +736,7 @@ func (x *UnusableDevice) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnusableDevice.ProtoReflect.Descriptor instead.
 func (*UnusableDevice) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{3}
+	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *UnusableDevice) GetDevice() *Device {
@@ -683,7 +765,7 @@ type DiskShortage struct {
 
 func (x *DiskShortage) Reset() {
 	*x = DiskShortage{}
-	mi := &file_blixard_log_v1_node_proto_msgTypes[4]
+	mi := &file_blixard_log_v1_node_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -695,7 +777,7 @@ func (x *DiskShortage) String() string {
 func (*DiskShortage) ProtoMessage() {}
 
 func (x *DiskShortage) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_node_proto_msgTypes[4]
+	mi := &file_blixard_log_v1_node_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -708,7 +790,7 @@ func (x *DiskShortage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiskShortage.ProtoReflect.Descriptor instead.
 func (*DiskShortage) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{4}
+	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *DiskShortage) GetFreeMib() uint64 {
@@ -747,7 +829,7 @@ type Isolation struct {
 
 func (x *Isolation) Reset() {
 	*x = Isolation{}
-	mi := &file_blixard_log_v1_node_proto_msgTypes[5]
+	mi := &file_blixard_log_v1_node_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -759,7 +841,7 @@ func (x *Isolation) String() string {
 func (*Isolation) ProtoMessage() {}
 
 func (x *Isolation) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_node_proto_msgTypes[5]
+	mi := &file_blixard_log_v1_node_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -772,7 +854,7 @@ func (x *Isolation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Isolation.ProtoReflect.Descriptor instead.
 func (*Isolation) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{5}
+	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Isolation) GetBounds() []string {
@@ -829,7 +911,7 @@ type KVM struct {
 
 func (x *KVM) Reset() {
 	*x = KVM{}
-	mi := &file_blixard_log_v1_node_proto_msgTypes[6]
+	mi := &file_blixard_log_v1_node_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -841,7 +923,7 @@ func (x *KVM) String() string {
 func (*KVM) ProtoMessage() {}
 
 func (x *KVM) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_node_proto_msgTypes[6]
+	mi := &file_blixard_log_v1_node_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -854,7 +936,7 @@ func (x *KVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVM.ProtoReflect.Descriptor instead.
 func (*KVM) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{6}
+	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *KVM) GetUsable() bool {
@@ -885,7 +967,7 @@ type HypervisorFact struct {
 
 func (x *HypervisorFact) Reset() {
 	*x = HypervisorFact{}
-	mi := &file_blixard_log_v1_node_proto_msgTypes[7]
+	mi := &file_blixard_log_v1_node_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -897,7 +979,7 @@ func (x *HypervisorFact) String() string {
 func (*HypervisorFact) ProtoMessage() {}
 
 func (x *HypervisorFact) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_node_proto_msgTypes[7]
+	mi := &file_blixard_log_v1_node_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -910,7 +992,7 @@ func (x *HypervisorFact) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HypervisorFact.ProtoReflect.Descriptor instead.
 func (*HypervisorFact) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{7}
+	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *HypervisorFact) GetHypervisor() v1.Hypervisor {
@@ -1008,7 +1090,7 @@ type HostState struct {
 
 func (x *HostState) Reset() {
 	*x = HostState{}
-	mi := &file_blixard_log_v1_node_proto_msgTypes[8]
+	mi := &file_blixard_log_v1_node_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1020,7 +1102,7 @@ func (x *HostState) String() string {
 func (*HostState) ProtoMessage() {}
 
 func (x *HostState) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_node_proto_msgTypes[8]
+	mi := &file_blixard_log_v1_node_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1033,7 +1115,7 @@ func (x *HostState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostState.ProtoReflect.Descriptor instead.
 func (*HostState) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{8}
+	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *HostState) GetBootId() string {
@@ -1260,7 +1342,7 @@ type Shutdown struct {
 
 func (x *Shutdown) Reset() {
 	*x = Shutdown{}
-	mi := &file_blixard_log_v1_node_proto_msgTypes[9]
+	mi := &file_blixard_log_v1_node_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1272,7 +1354,7 @@ func (x *Shutdown) String() string {
 func (*Shutdown) ProtoMessage() {}
 
 func (x *Shutdown) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_node_proto_msgTypes[9]
+	mi := &file_blixard_log_v1_node_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1285,7 +1367,7 @@ func (x *Shutdown) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Shutdown.ProtoReflect.Descriptor instead.
 func (*Shutdown) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{9}
+	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Shutdown) GetIndex() uint64 {
@@ -1352,7 +1434,7 @@ type Node struct {
 
 func (x *Node) Reset() {
 	*x = Node{}
-	mi := &file_blixard_log_v1_node_proto_msgTypes[10]
+	mi := &file_blixard_log_v1_node_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1364,7 +1446,7 @@ func (x *Node) String() string {
 func (*Node) ProtoMessage() {}
 
 func (x *Node) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_node_proto_msgTypes[10]
+	mi := &file_blixard_log_v1_node_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1377,7 +1459,7 @@ func (x *Node) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Node.ProtoReflect.Descriptor instead.
 func (*Node) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{10}
+	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Node) GetId() uint64 {
@@ -1554,7 +1636,7 @@ type Absence struct {
 
 func (x *Absence) Reset() {
 	*x = Absence{}
-	mi := &file_blixard_log_v1_node_proto_msgTypes[11]
+	mi := &file_blixard_log_v1_node_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1566,7 +1648,7 @@ func (x *Absence) String() string {
 func (*Absence) ProtoMessage() {}
 
 func (x *Absence) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_node_proto_msgTypes[11]
+	mi := &file_blixard_log_v1_node_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1579,7 +1661,7 @@ func (x *Absence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Absence.ProtoReflect.Descriptor instead.
 func (*Absence) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{11}
+	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Absence) GetLoggedTime() uint64 {
@@ -1609,16 +1691,18 @@ type Drain struct {
 	Moved uint32 `protobuf:"varint,4,opt,name=moved,proto3" json:"moved,omitempty"`
 	// No movable VM is left.
 	Done bool `protobuf:"varint,5,opt,name=done,proto3" json:"done,omitempty"`
-	// Log index of the request. A VM whose live migration failed after it is stopped and started
-	// elsewhere.
-	Begun         uint64 `protobuf:"varint,100,opt,name=begun,proto3" json:"begun,omitempty"`
+	// Log index of the request. A VM whose migration failed after it is stopped and started
+	// elsewhere, unless it is bound to its host.
+	Begun uint64 `protobuf:"varint,100,opt,name=begun,proto3" json:"begun,omitempty"`
+	// No VM is restarted on another host.
+	LiveOnly      bool `protobuf:"varint,6,opt,name=live_only,json=liveOnly,proto3" json:"live_only,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Drain) Reset() {
 	*x = Drain{}
-	mi := &file_blixard_log_v1_node_proto_msgTypes[12]
+	mi := &file_blixard_log_v1_node_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1630,7 +1714,7 @@ func (x *Drain) String() string {
 func (*Drain) ProtoMessage() {}
 
 func (x *Drain) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_node_proto_msgTypes[12]
+	mi := &file_blixard_log_v1_node_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1643,7 +1727,7 @@ func (x *Drain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Drain.ProtoReflect.Descriptor instead.
 func (*Drain) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{12}
+	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Drain) GetParallel() uint32 {
@@ -1688,6 +1772,13 @@ func (x *Drain) GetBegun() uint64 {
 	return 0
 }
 
+func (x *Drain) GetLiveOnly() bool {
+	if x != nil {
+		return x.LiveOnly
+	}
+	return false
+}
+
 // DrainMove is one VM of a node that is drained.
 type DrainMove struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1701,13 +1792,15 @@ type DrainMove struct {
 	From string `protobuf:"bytes,70,opt,name=from,proto3" json:"from,omitempty"`
 	// The replica that must be in service before the drain stops this VM; empty: none.
 	AwaitedReplica string `protobuf:"bytes,5,opt,name=awaited_replica,json=awaitedReplica,proto3" json:"awaited_replica,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// The VM is to run, and can leave only with a restart.
+	NeedsRestart  bool `protobuf:"varint,6,opt,name=needs_restart,json=needsRestart,proto3" json:"needs_restart,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *DrainMove) Reset() {
 	*x = DrainMove{}
-	mi := &file_blixard_log_v1_node_proto_msgTypes[13]
+	mi := &file_blixard_log_v1_node_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1719,7 +1812,7 @@ func (x *DrainMove) String() string {
 func (*DrainMove) ProtoMessage() {}
 
 func (x *DrainMove) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_node_proto_msgTypes[13]
+	mi := &file_blixard_log_v1_node_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1732,7 +1825,7 @@ func (x *DrainMove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainMove.ProtoReflect.Descriptor instead.
 func (*DrainMove) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{13}
+	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *DrainMove) GetVm() string {
@@ -1777,6 +1870,13 @@ func (x *DrainMove) GetAwaitedReplica() string {
 	return ""
 }
 
+func (x *DrainMove) GetNeedsRestart() bool {
+	if x != nil {
+		return x.NeedsRestart
+	}
+	return false
+}
+
 var File_blixard_log_v1_node_proto protoreflect.FileDescriptor
 
 const file_blixard_log_v1_node_proto_rawDesc = "" +
@@ -1788,7 +1888,7 @@ const file_blixard_log_v1_node_proto_rawDesc = "" +
 	"memory_mib\x18\x02 \x01(\x04R\tmemoryMib\x12\x19\n" +
 	"\bdisk_mib\x18\x03 \x01(\x04R\adiskMib\x12\x1e\n" +
 	"\n" +
-	"growth_mib\x18\x96\x06 \x01(\x04R\tgrowthMib\"\x91\t\n" +
+	"growth_mib\x18\x96\x06 \x01(\x04R\tgrowthMib\"\xbc\t\n" +
 	"\tHostFacts\x125\n" +
 	"\bcapacity\x18\x01 \x01(\v2\x19.blixard.log.v1.ResourcesR\bcapacity\x12@\n" +
 	"\vhypervisors\x18\x02 \x03(\v2\x1e.blixard.log.v1.HypervisorFactR\vhypervisors\x12=\n" +
@@ -1827,10 +1927,16 @@ const file_blixard_log_v1_node_proto_rawDesc = "" +
 	"freezesWhy\x12\x1e\n" +
 	"\n" +
 	"restarting\x18\r \x01(\bR\n" +
-	"restarting\x1a9\n" +
+	"restarting\x12)\n" +
+	"\x03cpu\x18\x0e \x01(\v2\x17.blixard.log.v1.HostCPUR\x03cpu\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"^\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"k\n" +
+	"\aHostCPU\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12\x16\n" +
+	"\x06vendor\x18\x02 \x01(\tR\x06vendor\x12\x16\n" +
+	"\x06models\x18\x03 \x03(\tR\x06models\x12 \n" +
+	"\vmitigations\x18\x04 \x03(\tR\vmitigations\"^\n" +
 	"\x12UnusableHypervisor\x126\n" +
 	"\n" +
 	"hypervisor\x18\x01 \x01(\x0e2\x16.blixard.v1.HypervisorR\n" +
@@ -1927,7 +2033,7 @@ const file_blixard_log_v1_node_proto_rawDesc = "" +
 	"\aAbsence\x12\x1f\n" +
 	"\vlogged_time\x18\x01 \x01(\x04R\n" +
 	"loggedTime\x12.\n" +
-	"\x04time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\xbd\x01\n" +
+	"\x04time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\xda\x01\n" +
 	"\x05Drain\x12\x1a\n" +
 	"\bparallel\x18\x01 \x01(\rR\bparallel\x12\x1d\n" +
 	"\n" +
@@ -1936,14 +2042,16 @@ const file_blixard_log_v1_node_proto_rawDesc = "" +
 	"start_time\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\tstartTime\x12\x14\n" +
 	"\x05moved\x18\x04 \x01(\rR\x05moved\x12\x12\n" +
 	"\x04done\x18\x05 \x01(\bR\x04done\x12\x14\n" +
-	"\x05begun\x18d \x01(\x04R\x05begun\"\xb5\x01\n" +
+	"\x05begun\x18d \x01(\x04R\x05begun\x12\x1b\n" +
+	"\tlive_only\x18\x06 \x01(\bR\bliveOnly\"\xda\x01\n" +
 	"\tDrainMove\x12\x0e\n" +
 	"\x02vm\x18\x01 \x01(\tR\x02vm\x12-\n" +
 	"\x04step\x18\x02 \x01(\x0e2\x19.blixard.log.v1.DrainStepR\x04step\x12\x12\n" +
 	"\x04node\x18\x03 \x01(\tR\x04node\x12\x18\n" +
 	"\amessage\x18\x04 \x01(\tR\amessage\x12\x12\n" +
 	"\x04from\x18F \x01(\tR\x04from\x12'\n" +
-	"\x0fawaited_replica\x18\x05 \x01(\tR\x0eawaitedReplica*\x8b\x01\n" +
+	"\x0fawaited_replica\x18\x05 \x01(\tR\x0eawaitedReplica\x12#\n" +
+	"\rneeds_restart\x18\x06 \x01(\bR\fneedsRestart*\x8b\x01\n" +
 	"\n" +
 	"EpochState\x12\x1b\n" +
 	"\x17EPOCH_STATE_UNSPECIFIED\x10\x00\x12\x16\n" +
@@ -1980,70 +2088,72 @@ func file_blixard_log_v1_node_proto_rawDescGZIP() []byte {
 }
 
 var file_blixard_log_v1_node_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_blixard_log_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
+var file_blixard_log_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 16)
 var file_blixard_log_v1_node_proto_goTypes = []any{
 	(EpochState)(0),               // 0: blixard.log.v1.EpochState
 	(ServerState)(0),              // 1: blixard.log.v1.ServerState
 	(DrainStep)(0),                // 2: blixard.log.v1.DrainStep
 	(*Resources)(nil),             // 3: blixard.log.v1.Resources
 	(*HostFacts)(nil),             // 4: blixard.log.v1.HostFacts
-	(*UnusableHypervisor)(nil),    // 5: blixard.log.v1.UnusableHypervisor
-	(*UnusableDevice)(nil),        // 6: blixard.log.v1.UnusableDevice
-	(*DiskShortage)(nil),          // 7: blixard.log.v1.DiskShortage
-	(*Isolation)(nil),             // 8: blixard.log.v1.Isolation
-	(*KVM)(nil),                   // 9: blixard.log.v1.KVM
-	(*HypervisorFact)(nil),        // 10: blixard.log.v1.HypervisorFact
-	(*HostState)(nil),             // 11: blixard.log.v1.HostState
-	(*Shutdown)(nil),              // 12: blixard.log.v1.Shutdown
-	(*Node)(nil),                  // 13: blixard.log.v1.Node
-	(*Absence)(nil),               // 14: blixard.log.v1.Absence
-	(*Drain)(nil),                 // 15: blixard.log.v1.Drain
-	(*DrainMove)(nil),             // 16: blixard.log.v1.DrainMove
-	nil,                           // 17: blixard.log.v1.HostFacts.LabelsEntry
-	(*Device)(nil),                // 18: blixard.log.v1.Device
-	(v1.Hypervisor)(0),            // 19: blixard.v1.Hypervisor
-	(Capability)(0),               // 20: blixard.log.v1.Capability
-	(*timestamppb.Timestamp)(nil), // 21: google.protobuf.Timestamp
-	(*VolumeReport)(nil),          // 22: blixard.log.v1.VolumeReport
-	(*HostNetwork)(nil),           // 23: blixard.log.v1.HostNetwork
-	(*Tags)(nil),                  // 24: blixard.log.v1.Tags
+	(*HostCPU)(nil),               // 5: blixard.log.v1.HostCPU
+	(*UnusableHypervisor)(nil),    // 6: blixard.log.v1.UnusableHypervisor
+	(*UnusableDevice)(nil),        // 7: blixard.log.v1.UnusableDevice
+	(*DiskShortage)(nil),          // 8: blixard.log.v1.DiskShortage
+	(*Isolation)(nil),             // 9: blixard.log.v1.Isolation
+	(*KVM)(nil),                   // 10: blixard.log.v1.KVM
+	(*HypervisorFact)(nil),        // 11: blixard.log.v1.HypervisorFact
+	(*HostState)(nil),             // 12: blixard.log.v1.HostState
+	(*Shutdown)(nil),              // 13: blixard.log.v1.Shutdown
+	(*Node)(nil),                  // 14: blixard.log.v1.Node
+	(*Absence)(nil),               // 15: blixard.log.v1.Absence
+	(*Drain)(nil),                 // 16: blixard.log.v1.Drain
+	(*DrainMove)(nil),             // 17: blixard.log.v1.DrainMove
+	nil,                           // 18: blixard.log.v1.HostFacts.LabelsEntry
+	(*Device)(nil),                // 19: blixard.log.v1.Device
+	(v1.Hypervisor)(0),            // 20: blixard.v1.Hypervisor
+	(Capability)(0),               // 21: blixard.log.v1.Capability
+	(*timestamppb.Timestamp)(nil), // 22: google.protobuf.Timestamp
+	(*VolumeReport)(nil),          // 23: blixard.log.v1.VolumeReport
+	(*HostNetwork)(nil),           // 24: blixard.log.v1.HostNetwork
+	(*Tags)(nil),                  // 25: blixard.log.v1.Tags
 }
 var file_blixard_log_v1_node_proto_depIdxs = []int32{
 	3,  // 0: blixard.log.v1.HostFacts.capacity:type_name -> blixard.log.v1.Resources
-	10, // 1: blixard.log.v1.HostFacts.hypervisors:type_name -> blixard.log.v1.HypervisorFact
-	17, // 2: blixard.log.v1.HostFacts.labels:type_name -> blixard.log.v1.HostFacts.LabelsEntry
-	9,  // 3: blixard.log.v1.HostFacts.kvm:type_name -> blixard.log.v1.KVM
-	18, // 4: blixard.log.v1.HostFacts.devices:type_name -> blixard.log.v1.Device
-	6,  // 5: blixard.log.v1.HostFacts.unusable_devices:type_name -> blixard.log.v1.UnusableDevice
-	8,  // 6: blixard.log.v1.HostFacts.isolation:type_name -> blixard.log.v1.Isolation
-	7,  // 7: blixard.log.v1.HostFacts.disk_shortage:type_name -> blixard.log.v1.DiskShortage
-	5,  // 8: blixard.log.v1.HostFacts.unusable_hypervisors:type_name -> blixard.log.v1.UnusableHypervisor
-	19, // 9: blixard.log.v1.UnusableHypervisor.hypervisor:type_name -> blixard.v1.Hypervisor
-	18, // 10: blixard.log.v1.UnusableDevice.device:type_name -> blixard.log.v1.Device
-	19, // 11: blixard.log.v1.HypervisorFact.hypervisor:type_name -> blixard.v1.Hypervisor
-	20, // 12: blixard.log.v1.HypervisorFact.capabilities:type_name -> blixard.log.v1.Capability
-	0,  // 13: blixard.log.v1.HostState.epoch_state:type_name -> blixard.log.v1.EpochState
-	4,  // 14: blixard.log.v1.HostState.facts:type_name -> blixard.log.v1.HostFacts
-	3,  // 15: blixard.log.v1.HostState.allocated:type_name -> blixard.log.v1.Resources
-	21, // 16: blixard.log.v1.HostState.silent_since:type_name -> google.protobuf.Timestamp
-	21, // 17: blixard.log.v1.HostState.window_start:type_name -> google.protobuf.Timestamp
-	22, // 18: blixard.log.v1.HostState.orphan_volumes:type_name -> blixard.log.v1.VolumeReport
-	12, // 19: blixard.log.v1.HostState.shutdown:type_name -> blixard.log.v1.Shutdown
-	23, // 20: blixard.log.v1.HostState.network:type_name -> blixard.log.v1.HostNetwork
-	1,  // 21: blixard.log.v1.Node.server:type_name -> blixard.log.v1.ServerState
-	11, // 22: blixard.log.v1.Node.host:type_name -> blixard.log.v1.HostState
-	21, // 23: blixard.log.v1.Node.create_time:type_name -> google.protobuf.Timestamp
-	15, // 24: blixard.log.v1.Node.drain:type_name -> blixard.log.v1.Drain
-	24, // 25: blixard.log.v1.Node.tags:type_name -> blixard.log.v1.Tags
-	14, // 26: blixard.log.v1.Node.absence:type_name -> blixard.log.v1.Absence
-	21, // 27: blixard.log.v1.Absence.time:type_name -> google.protobuf.Timestamp
-	21, // 28: blixard.log.v1.Drain.start_time:type_name -> google.protobuf.Timestamp
-	2,  // 29: blixard.log.v1.DrainMove.step:type_name -> blixard.log.v1.DrainStep
-	30, // [30:30] is the sub-list for method output_type
-	30, // [30:30] is the sub-list for method input_type
-	30, // [30:30] is the sub-list for extension type_name
-	30, // [30:30] is the sub-list for extension extendee
-	0,  // [0:30] is the sub-list for field type_name
+	11, // 1: blixard.log.v1.HostFacts.hypervisors:type_name -> blixard.log.v1.HypervisorFact
+	18, // 2: blixard.log.v1.HostFacts.labels:type_name -> blixard.log.v1.HostFacts.LabelsEntry
+	10, // 3: blixard.log.v1.HostFacts.kvm:type_name -> blixard.log.v1.KVM
+	19, // 4: blixard.log.v1.HostFacts.devices:type_name -> blixard.log.v1.Device
+	7,  // 5: blixard.log.v1.HostFacts.unusable_devices:type_name -> blixard.log.v1.UnusableDevice
+	9,  // 6: blixard.log.v1.HostFacts.isolation:type_name -> blixard.log.v1.Isolation
+	8,  // 7: blixard.log.v1.HostFacts.disk_shortage:type_name -> blixard.log.v1.DiskShortage
+	6,  // 8: blixard.log.v1.HostFacts.unusable_hypervisors:type_name -> blixard.log.v1.UnusableHypervisor
+	5,  // 9: blixard.log.v1.HostFacts.cpu:type_name -> blixard.log.v1.HostCPU
+	20, // 10: blixard.log.v1.UnusableHypervisor.hypervisor:type_name -> blixard.v1.Hypervisor
+	19, // 11: blixard.log.v1.UnusableDevice.device:type_name -> blixard.log.v1.Device
+	20, // 12: blixard.log.v1.HypervisorFact.hypervisor:type_name -> blixard.v1.Hypervisor
+	21, // 13: blixard.log.v1.HypervisorFact.capabilities:type_name -> blixard.log.v1.Capability
+	0,  // 14: blixard.log.v1.HostState.epoch_state:type_name -> blixard.log.v1.EpochState
+	4,  // 15: blixard.log.v1.HostState.facts:type_name -> blixard.log.v1.HostFacts
+	3,  // 16: blixard.log.v1.HostState.allocated:type_name -> blixard.log.v1.Resources
+	22, // 17: blixard.log.v1.HostState.silent_since:type_name -> google.protobuf.Timestamp
+	22, // 18: blixard.log.v1.HostState.window_start:type_name -> google.protobuf.Timestamp
+	23, // 19: blixard.log.v1.HostState.orphan_volumes:type_name -> blixard.log.v1.VolumeReport
+	13, // 20: blixard.log.v1.HostState.shutdown:type_name -> blixard.log.v1.Shutdown
+	24, // 21: blixard.log.v1.HostState.network:type_name -> blixard.log.v1.HostNetwork
+	1,  // 22: blixard.log.v1.Node.server:type_name -> blixard.log.v1.ServerState
+	12, // 23: blixard.log.v1.Node.host:type_name -> blixard.log.v1.HostState
+	22, // 24: blixard.log.v1.Node.create_time:type_name -> google.protobuf.Timestamp
+	16, // 25: blixard.log.v1.Node.drain:type_name -> blixard.log.v1.Drain
+	25, // 26: blixard.log.v1.Node.tags:type_name -> blixard.log.v1.Tags
+	15, // 27: blixard.log.v1.Node.absence:type_name -> blixard.log.v1.Absence
+	22, // 28: blixard.log.v1.Absence.time:type_name -> google.protobuf.Timestamp
+	22, // 29: blixard.log.v1.Drain.start_time:type_name -> google.protobuf.Timestamp
+	2,  // 30: blixard.log.v1.DrainMove.step:type_name -> blixard.log.v1.DrainStep
+	31, // [31:31] is the sub-list for method output_type
+	31, // [31:31] is the sub-list for method input_type
+	31, // [31:31] is the sub-list for extension type_name
+	31, // [31:31] is the sub-list for extension extendee
+	0,  // [0:31] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_node_proto_init() }
@@ -2060,7 +2170,7 @@ func file_blixard_log_v1_node_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_log_v1_node_proto_rawDesc), len(file_blixard_log_v1_node_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   15,
+			NumMessages:   16,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

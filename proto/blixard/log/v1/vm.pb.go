@@ -69,6 +69,8 @@ const (
 	Capability_CAPABILITY_CONSOLE Capability = 19
 	// Writes volumes that have copies on other hosts.
 	Capability_CAPABILITY_COPIES Capability = 20
+	// Shows the guest another CPU than the host's (VMSpec.cpu_model).
+	Capability_CAPABILITY_CPU_MODELS Capability = 21
 )
 
 // Enum value maps for Capability.
@@ -95,6 +97,7 @@ var (
 		18: "CAPABILITY_AGENT",
 		19: "CAPABILITY_CONSOLE",
 		20: "CAPABILITY_COPIES",
+		21: "CAPABILITY_CPU_MODELS",
 	}
 	Capability_value = map[string]int32{
 		"CAPABILITY_UNSPECIFIED":   0,
@@ -118,6 +121,7 @@ var (
 		"CAPABILITY_AGENT":         18,
 		"CAPABILITY_CONSOLE":       19,
 		"CAPABILITY_COPIES":        20,
+		"CAPABILITY_CPU_MODELS":    21,
 	}
 )
 
@@ -4142,7 +4146,7 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\x04node\x18\x02 \x01(\tR\x04node\x12\x0e\n" +
 	"\x02vm\x18\x03 \x01(\tR\x02vm\x12.\n" +
 	"\x04time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x12\x1b\n" +
-	"\ttake_over\x18\x06 \x01(\bR\btakeOver*\x94\x04\n" +
+	"\ttake_over\x18\x06 \x01(\bR\btakeOver*\xaf\x04\n" +
 	"\n" +
 	"Capability\x12\x1a\n" +
 	"\x16CAPABILITY_UNSPECIFIED\x10\x00\x12\x14\n" +
@@ -4166,7 +4170,8 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\x14CAPABILITY_TEMPLATES\x10\x11\x12\x14\n" +
 	"\x10CAPABILITY_AGENT\x10\x12\x12\x16\n" +
 	"\x12CAPABILITY_CONSOLE\x10\x13\x12\x15\n" +
-	"\x11CAPABILITY_COPIES\x10\x14*l\n" +
+	"\x11CAPABILITY_COPIES\x10\x14\x12\x19\n" +
+	"\x15CAPABILITY_CPU_MODELS\x10\x15*l\n" +
 	"\n" +
 	"LeaseClass\x12\x1b\n" +
 	"\x17LEASE_CLASS_UNSPECIFIED\x10\x00\x12\x14\n" +

@@ -86,7 +86,8 @@ type NodeServiceClient interface {
 	// NodeStatus.unaccepted_addresses. Only admins may call it. FAILED_PRECONDITION: the node does not
 	// report one of them.
 	AcceptNodeAddresses(context.Context, *v1.AcceptNodeAddressesRequest) (*v1.Node, error)
-	// DrainNode moves a node's VMs to other hosts, a few at a time.
+	// DrainNode moves a node's VMs to other hosts, a few at a time. A VM that can't move live is restarted:
+	// PlanNodeDrain lists those.
 	DrainNode(context.Context, *v1.DrainNodeRequest) (*v1.Node, error)
 	// PlanNodeDrain returns what would happen to each VM if nodes were drained together.
 	PlanNodeDrain(context.Context, *v1.PlanNodeDrainRequest) (*v1.PlanNodeDrainResponse, error)
@@ -369,7 +370,8 @@ type NodeServiceHandler interface {
 	// NodeStatus.unaccepted_addresses. Only admins may call it. FAILED_PRECONDITION: the node does not
 	// report one of them.
 	AcceptNodeAddresses(context.Context, *v1.AcceptNodeAddressesRequest) (*v1.Node, error)
-	// DrainNode moves a node's VMs to other hosts, a few at a time.
+	// DrainNode moves a node's VMs to other hosts, a few at a time. A VM that can't move live is restarted:
+	// PlanNodeDrain lists those.
 	DrainNode(context.Context, *v1.DrainNodeRequest) (*v1.Node, error)
 	// PlanNodeDrain returns what would happen to each VM if nodes were drained together.
 	PlanNodeDrain(context.Context, *v1.PlanNodeDrainRequest) (*v1.PlanNodeDrainResponse, error)

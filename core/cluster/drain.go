@@ -23,8 +23,13 @@ import (
 //	  │
 //	  ├──► migrating live, if possible (migrate.go); tried only once
 //	  │
-//	  └──► staying: bound to its host and unable to migrate live;
-//	       held (stopped) if the drain has stop_local
+//	  ├──► migrating offline with its disks (migrate_disks.go): bound to its host
+//	  │    and unable to migrate live; tried only once
+//	  │
+//	  └──► staying: bound to its host, and unable to migrate;
+//	       held (stopped) if the drain has stop_local, which also replaces the offline move
+//
+// A drain with live_only restarts no VM on another host, so a client can ask its user first.
 //
 // A VM is told to leave only if another host has capacity for it, after counting the VMs that are
 // already leaving. Otherwise it keeps running, and is reconsidered whenever resources are freed.
@@ -37,6 +42,9 @@ const (
 	// defaultParallel is low, because each move may stop a VM and copy a Nix closure.
 	defaultParallel = 2
 	maxParallel     = 1000
+
+	// The offline move of a drain gets the usual time, and this much more for each MiB of its disks.
+	offlineMsPerMiB = 100
 )
 
 // isBeingEmptied reports whether a node is drained or shuts down.
@@ -91,6 +99,7 @@ func (tx *tx) startDrain(op *logv1.DrainOp) *logv1.Response {
 	if op.StopLocal {
 		drain.StopLocal = true
 	}
+	drain.LiveOnly = op.LiveOnly
 
 	if isNew {
 		tx.addEvent(vocab.EventNodeDraining, "", old.Name, text.NodeDraining.With(drain.Parallel))
@@ -372,15 +381,25 @@ func (tx *tx) tryDeparture(node *logv1.Node, vm *logv1.VM, capacity *room) depar
 		return departureStarted
 	}
 
-	// The replicas of a service stop one at a time, so that the drain doesn't interrupt the service.
 	isBoundToHost := record.WaitsForHost(vm)
-	wouldStop := node.Drain.StopLocal || !isBoundToHost
+	takesDisksAlong := !node.Drain.StopLocal && tx.canDrainOffline(node, vm)
+	wouldRestart := takesDisksAlong || !isBoundToHost
+	if wouldRestart && vm.Run && node.Drain.LiveOnly {
+		mark.Reach("drains: a VM needs a restart that the drain does not allow")
+		return departureDeferred
+	}
+
+	// The replicas of a service stop one at a time, so that the drain doesn't interrupt the service.
+	wouldStop := node.Drain.StopLocal || wouldRestart
 	if wouldStop && tx.awaitsReplica(vm) {
 		mark.Reach("drains: a replica waits for another one of its service")
 		return departureDeferred
 	}
 
-	// A VM that is bound to its host can only leave by a live migration.
+	// A VM that is bound to its host can only leave with its disks.
+	if takesDisksAlong && tx.drainOffline(vm, capacity) {
+		return departureStarted
+	}
 	if isBoundToHost {
 		if node.Drain.StopLocal {
 			tx.holdStopped(node, vm)
@@ -439,25 +458,62 @@ func (tx *tx) drainLive(node *logv1.Node, vm *logv1.VM, capacity *room) bool {
 
 // canDrainLive reports whether the drain of a node may migrate a VM live, if it finds a target.
 func (s *State) canDrainLive(node *logv1.Node, vm *logv1.VM) bool {
-	// Each drain tries only once, so that a migration which always fails can't keep it from finishing.
-	last := vm.GetMigration()
-	isFromThisDrain := node.GetDrain() != nil && last.GetId() >= node.Drain.Begun
-	if isFromThisDrain && last.GetState() == logv1.MigrationState_MIGRATION_STATE_FAILED {
+	return s.drainMayMigrate(node, vm, &logv1.MigrateVMOp{})
+}
+
+// drainOffline starts an offline move of a VM with its disks if a host fits, and reports whether it did.
+func (tx *tx) drainOffline(vm *logv1.VM, capacity *room) bool {
+	target := tx.offlineTarget(capacity, vm, nil)
+	if target == nil {
+		return false
+	}
+	mark.Reach("drains: a VM moves offline with its disks")
+
+	// No user has chosen a limit, and one that is too short would stop the VM in vain.
+	timeoutMs := uint64(defaultMigrationMs)
+	for _, volume := range tx.HeldVolumes(vm) {
+		timeoutMs += volume.GetSpec().GetSizeMib() * offlineMsPerMiB
+	}
+	tx.startLiveMigration(vm, target, &logv1.MigrateVMOp{Offline: true, TimeoutMs: uint32(min(timeoutMs, maxMigrationMs))})
+	return true
+}
+
+// canDrainOffline reports whether the drain of a node may stop a VM and copy its disks, if it finds a target.
+func (s *State) canDrainOffline(node *logv1.Node, vm *logv1.VM) bool {
+	if !record.WaitsForHost(vm) || !movesWithDisks(vm) || isDown(vm) {
+		return false
+	}
+	return s.drainMayMigrate(node, vm, &logv1.MigrateVMOp{Offline: true}) && !s.isAboutToBeLive(vm)
+}
+
+// isAboutToBeLive reports whether a VM can't migrate live only because it is still starting. A drain waits for that,
+// because the guest may just have arrived from another host, with all its memory.
+func (s *State) isAboutToBeLive(vm *logv1.VM) bool {
+	if vm.Status.GetPhase() != logv1.Phase_PHASE_STARTING {
 		return false
 	}
 
-	const isOffline = false
-	if why, _ := s.whyNotMigratable(vm, isOffline, ""); why != "" {
-		return false
-	}
-	if s.checkNotBusy(vm, toMove) != nil {
-		return false
-	}
-	why, _ := s.whyNotLive(vm, "")
+	started := logv1.Shallow(vm)
+	started.Status = logv1.Shallow(vm.Status)
+	started.Status.Phase = logv1.Phase_PHASE_RUNNING
+	why, _ := s.whyNotLive(started, "")
 	return why == ""
 }
 
-// drainStep returns a drain's next step for a VM on a node, ignoring the capacity of other hosts.
+// drainMayMigrate reports whether the drain of a node may move a VM as op would, if it finds a target.
+func (s *State) drainMayMigrate(node *logv1.Node, vm *logv1.VM, op *logv1.MigrateVMOp) bool {
+	// Each drain tries only once, so that a migration which always fails can't keep it from finishing.
+	return !hasFailedInDrain(node, vm) && s.checkMovable(vm, op) == nil
+}
+
+// hasFailedInDrain reports whether a migration of a VM has failed during the drain of a node.
+func hasFailedInDrain(node *logv1.Node, vm *logv1.VM) bool {
+	last := vm.GetMigration()
+	isFromThisDrain := node.GetDrain() != nil && last.GetId() >= node.Drain.Begun
+	return isFromThisDrain && last.GetState() == logv1.MigrationState_MIGRATION_STATE_FAILED
+}
+
+// drainStep returns a drain's next step for a VM on a node, ignoring live_only and the capacity of other hosts.
 func (s *State) drainStep(node *logv1.Node, vm *logv1.VM, stopLocal bool) logv1.DrainStep {
 	isMoving := isBeingRemoved(vm) || vm.GetMigration().GetOther() != nil
 	if isMoving {
@@ -472,6 +528,9 @@ func (s *State) drainStep(node *logv1.Node, vm *logv1.VM, stopLocal bool) logv1.
 	}
 
 	if !isBoundToHost || s.canDrainLive(node, vm) {
+		return logv1.DrainStep_DRAIN_STEP_NEXT
+	}
+	if !stopLocal && s.canDrainOffline(node, vm) {
 		return logv1.DrainStep_DRAIN_STEP_NEXT
 	}
 

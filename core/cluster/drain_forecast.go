@@ -16,9 +16,9 @@ import (
 // DrainMoves predicts the outcome for each VM if nodes are drained together, without changing the
 // state. The VMs of each node are listed in the order in which they leave.
 //
-// Each VM is first tried for a live migration, then for a restart on another host. A VM that is
-// bound to its host stays instead, or stops with stopLocal. Every predicted move claims capacity, so
-// later VMs may have to wait.
+// Each VM is first tried for a live migration, then for a restart on another host, as in a drain without live_only.
+// A VM that is bound to its host takes its disks along or stays, or stops with stopLocal. Every predicted move claims
+// capacity, so later VMs may have to wait.
 func (s *State) DrainMoves(stopLocal bool, nodes ...*logv1.Node) (moves []*logv1.DrainMove) {
 	var drained []uint64
 	for _, node := range nodes {
@@ -49,6 +49,22 @@ func (s *State) DrainMoves(stopLocal bool, nodes ...*logv1.Node) (moves []*logv1
 	return moves
 }
 
+// DrainProgress is DrainMoves for the running drain of a node, with its own options.
+func (s *State) DrainProgress(node *logv1.Node) []*logv1.DrainMove {
+	moves := s.DrainMoves(node.Drain.StopLocal, node)
+	if !node.Drain.LiveOnly {
+		return moves
+	}
+
+	for i, move := range moves {
+		if move.NeedsRestart {
+			message := fmt.Sprintf("this drain restarts no VM; after 'blixard node drain --yes %s', %s", node.Name, move.Message)
+			moves[i] = &logv1.DrainMove{Vm: move.Vm, From: move.From, Step: logv1.DrainStep_DRAIN_STEP_STAYS, NeedsRestart: true, Message: message}
+		}
+	}
+	return moves
+}
+
 // A drainForecast predicts the drain of one node. The forecasts of nodes that are drained together share
 // capacity and stopped.
 type drainForecast struct {
@@ -68,23 +84,28 @@ func (f *drainForecast) predictMove(vm *logv1.VM) *logv1.DrainMove {
 
 	whyNoTarget := ""
 	isNextToMove := move.Step == logv1.DrainStep_DRAIN_STEP_NEXT && vm.Run
-	if isNextToMove && s.canDrainLive(f.node, vm) {
+	canMoveLive := isNextToMove && s.canDrainLive(f.node, vm)
+	if canMoveLive {
 		if target := s.liveTarget(f.capacity, vm, nil); target != nil {
 			move.Node = target.Name
 			move.Message = fmt.Sprintf("the VM would move to %s while running", target.Name) + f.silence
 			return move
 		}
 
-		// A live migration was the only way to move a VM that is bound to its host.
-		if record.WaitsForHost(vm) {
-			whyUnfit := func(target *logv1.Node) string { return s.whyUnfitTarget(vm, f.node, target) }
-			whyNoTarget = f.capacity.whyNoHost(vm, s.liveNeed(vm), whyUnfit)
-			move.Step = logv1.DrainStep_DRAIN_STEP_STAYS
-			if f.stopLocal {
-				move.Step = logv1.DrainStep_DRAIN_STEP_STOPPING
-			}
-		}
+		whyUnfit := func(target *logv1.Node) string { return s.whyUnfitTarget(vm, f.node, target) }
+		whyNoTarget = f.capacity.whyNoHost(vm, s.liveNeed(vm), whyUnfit)
 	}
+
+	// A VM that is bound to its host can only leave with its disks.
+	isBoundToHost := record.WaitsForHost(vm)
+	switch {
+	case !isNextToMove || !isBoundToHost:
+	case f.stopLocal:
+		move.Step = logv1.DrainStep_DRAIN_STEP_STOPPING
+	case !s.canDrainOffline(f.node, vm):
+		move.Step = logv1.DrainStep_DRAIN_STEP_STAYS
+	}
+	move.NeedsRestart = move.Step == logv1.DrainStep_DRAIN_STEP_NEXT && vm.Run
 
 	// A VM that waits for a broken replica blocks the drain. That is not so on an unresponsive host,
 	// because a fence releases the VM anyway.
@@ -103,9 +124,18 @@ func (f *drainForecast) predictMove(vm *logv1.VM) *logv1.DrainMove {
 	case logv1.DrainStep_DRAIN_STEP_MOVING:
 		move.Node, move.Message = s.describeMoveUnderWay(vm, f.node, f.silence)
 	case logv1.DrainStep_DRAIN_STEP_NEXT:
-		f.predictRestart(move, vm)
+		if isBoundToHost {
+			f.predictOfflineMove(move, vm, whyNoTarget)
+		} else {
+			f.predictRestart(move, vm, whyNoTarget)
+		}
 	default:
 		move.Message = f.describeStay(vm, move.Step, whyNoTarget)
+	}
+
+	// Without any target, the VM lacks a host rather than a restart. It may move live once there is one.
+	if canMoveLive && move.Node == "" {
+		move.NeedsRestart = false
 	}
 
 	// The later replicas of the service may have to wait for this one.
@@ -120,8 +150,8 @@ func (f *drainForecast) predictMove(vm *logv1.VM) *logv1.DrainMove {
 }
 
 // predictRestart completes the move of a VM that leaves without a live migration. If no host fits, the step
-// becomes DRAIN_STEP_WAITS.
-func (f *drainForecast) predictRestart(move *logv1.DrainMove, vm *logv1.VM) {
+// becomes DRAIN_STEP_WAITS. whyNoTarget is as for describeStay.
+func (f *drainForecast) predictRestart(move *logv1.DrainMove, vm *logv1.VM, whyNoTarget string) {
 	if !vm.Run {
 		move.Message = "the VM is stopped, and gets a new host when it is started" + f.silence
 		return
@@ -135,7 +165,26 @@ func (f *drainForecast) predictRestart(move *logv1.DrainMove, vm *logv1.VM) {
 		return
 	}
 	move.Node = target.Name
-	move.Message = "the VM would be stopped, and started on " + target.Name + f.silence
+	move.Message = "the VM would be stopped, and started on " + target.Name + f.notLiveClause(vm, whyNoTarget) + f.silence
+}
+
+// predictOfflineMove completes the move of a VM that is stopped, and takes its disks along. If no host fits, the step
+// becomes DRAIN_STEP_STAYS. whyNoTarget is as for describeStay.
+func (f *drainForecast) predictOfflineMove(move *logv1.DrainMove, vm *logv1.VM, whyNoTarget string) {
+	s := f.state
+	if target := s.offlineTarget(f.capacity, vm, nil); target != nil {
+		move.Node = target.Name
+		move.Message = "the VM would be stopped while its disks are copied, and started on " + target.Name +
+			f.notLiveClause(vm, whyNoTarget) + f.silence
+		return
+	}
+
+	move.Step = logv1.DrainStep_DRAIN_STEP_STAYS
+	move.Message = f.describeStay(vm, move.Step, whyNoTarget)
+	if whyNoTarget == "" {
+		whyUnfit := func(target *logv1.Node) string { return s.whyUnfitForDisks(vm, target) }
+		move.Message += "; no host can take it with its disks: " + f.capacity.whyNoHost(vm, s.offlineNeed(vm), whyUnfit)
+	}
 }
 
 // describeStay returns the message for a VM that remains on the node. whyNoTarget is the reason why its live
@@ -148,11 +197,11 @@ func (f *drainForecast) describeStay(vm *logv1.VM, step logv1.DrainStep, whyNoTa
 		if !record.IsTiedByShare(vm) { // a share ties the VM whatever on_host_loss is
 			cause += " (on_host_loss: wait)"
 		}
-		return cause + ", so it continues to run there; --stop-local stops it" + f.state.notLiveClause(vm, whyNoTarget)
+		return cause + ", so it continues to run there; --stop-local stops it" + f.notLiveClause(vm, whyNoTarget)
 
 	case logv1.DrainStep_DRAIN_STEP_STOPPING:
 		effect := fmt.Sprintf(", so it is stopped until 'blixard node uncordon %s'", f.node.Name)
-		return cause + effect + f.state.notLiveClause(vm, whyNoTarget) + f.silence
+		return cause + effect + f.notLiveClause(vm, whyNoTarget) + f.silence
 
 	case logv1.DrainStep_DRAIN_STEP_STOPPED:
 		if record.HasFinished(vm) {
@@ -191,10 +240,13 @@ func stopsVM(step logv1.DrainStep) bool {
 
 // notLiveClause returns a clause to append to a plan, with the reason why a VM can't migrate live,
 // or "". A non-empty why is used as that reason.
-func (s *State) notLiveClause(vm *logv1.VM, why string) string {
+func (f *drainForecast) notLiveClause(vm *logv1.VM, why string) string {
 	isToRun := vm.Run && !vm.Placement.GetHeld()
 	if why == "" && isToRun {
-		why, _ = s.whyNotLive(vm, "")
+		if hasFailedInDrain(f.node, vm) {
+			return "; its move has failed: " + vm.Migration.Message
+		}
+		why, _ = f.state.whyNotLive(vm, "")
 	}
 	if why == "" {
 		return ""

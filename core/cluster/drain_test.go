@@ -32,6 +32,7 @@ func (s *scene) wantPlan(host string, stopLocal bool, want ...planned) {
 	got := s.DrainMoves(stopLocal, s.NodeByName(host))
 	wantEqual(s.t, len(got), len(want))
 	for i, p := range want {
+		got[i].NeedsRestart = false // see wantOnlyMove
 		wantProto(s.t, got[i], &logv1.DrainMove{Vm: p.vm, Step: p.step, From: host, Node: p.to, Message: text.Sentence(p.message)})
 	}
 }
@@ -101,7 +102,7 @@ func TestDrainMovesVMsByPriorityWithinItsLimit(t *testing.T) {
 		planned{"pinned", stepWaits, "", "bee " + text.HostHasOtherLabel.With("host", "bee", "ant")},
 		planned{"web", stepMoving, "bee", "the VM is moving to bee while running"},
 		planned{"old", stepMoving, "", "the VM is being stopped there"},
-		planned{"young", stepNext, "bee", "the VM would be stopped, and started on bee"})
+		planned{"young", stepNext, "bee", "the VM would be stopped, and started on bee" + notLive(text.IsNotRunning.With("pending"))})
 	s.wantPlan("bee", false, planned{"web", stepMoving, "", "what is left of it there is being deleted"})
 	s.advanceTo(switched)
 	s.wantPlan("bee", false, planned{"web", stepMoving, "", text.SourceCleansUp.With("ant")})
@@ -196,7 +197,9 @@ func TestDrainResumesWhenVMCanMigrate(t *testing.T) {
 func TestPlanDependsOnStateOfVM(t *testing.T) {
 	base := webScene(t, statelessSpec())
 	base.observe("web", fields{"Phase": vmStopped})
-	moves := planned{"web", stepNext, "bee", "the VM would be stopped, and started on bee"}
+	restarts := planned{"web", stepNext, "bee", "the VM would be stopped, and started on bee"}
+	moves := restarts
+	moves.message += notLive(text.IsNotRunning.With("stopped"))
 	ended := planned{"web", stepStopped, "", "the VM has ended, and its restart policy does not start it again"}
 	held := planned{"web", stepStopped, "", "the disks keep the VM on its host, and it is stopped"}
 	for _, c := range []struct {
@@ -206,7 +209,7 @@ func TestPlanDependsOnStateOfVM(t *testing.T) {
 		{nil, moves},
 		{fields{"FinishedRun": 1}, ended},
 		{fields{"FinishedRun": 1, "RunGeneration": 2}, moves},
-		{fields{"Placement.Held": true}, moves},
+		{fields{"Placement.Held": true}, restarts},
 		{fields{"FinishedRun": 1, "Run": false}, planned{"web", stepNext, "", "the VM is stopped, and gets a new host when it is started"}},
 		{fields{"Deleting": true}, planned{"web", stepMoving, "", "the VM is being deleted"}},
 		{fields{"Spec.OnHostLoss": wait}, planned{"web", stepStays, "", staysOnHost + notLive(text.IsNotRunning.With("stopped"))}},

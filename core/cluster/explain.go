@@ -230,13 +230,15 @@ func (s *State) explainDrainOf(vm *logv1.VM, node *logv1.Node) string {
 		return fmt.Sprintf("this host is drained, and the VM stays stopped there until 'blixard node uncordon %s'", node.GetName())
 	}
 
-	const stopLocal = false // it only matters for VMs that can't leave
-	willLeave := node.GetDrain() != nil && s.drainStep(node, vm, stopLocal) == logv1.DrainStep_DRAIN_STEP_NEXT
+	willLeave := node.GetDrain() != nil && s.drainStep(node, vm, node.Drain.StopLocal) == logv1.DrainStep_DRAIN_STEP_NEXT
 	if !willLeave {
 		return ""
 	}
 
 	why := "this host is being drained; the VM leaves when it is next and another host has enough free resources"
+	if node.Drain.LiveOnly && vm.Run {
+		why += fmt.Sprintf("; if it can't move while running, only 'blixard node drain --yes %s' restarts it", node.Name)
+	}
 	if awaited := network.AwaitedReplica(vm, s.otherReplicas(vm)); awaited != nil {
 		why += "; " + text.DrainAwaitsReplica.With(awaited.Name)
 	}

@@ -126,34 +126,48 @@ func stoppedMoveAdvice(vm *logv1.VM, to string) string {
 	return text.MoveStopped.With(vm.Name)
 }
 
-// migrateWithDisks begins an offline move that takes the volumes along. A nil target means any host.
-func (tx *tx) migrateWithDisks(vm *logv1.VM, to *logv1.Node, op *logv1.MigrateVMOp) *logv1.Response {
+// offlineNeed returns the requirements for the target of an offline move that takes the volumes along.
+func (s *State) offlineNeed(vm *logv1.VM) schedule.Requirements {
 	// The volumes move too, so the VM is not tied to their host, and the target needs space for them.
-	need := placement.NeedOf(tx.vmNeed(vm), vm.Placement)
+	need := placement.NeedOf(s.vmNeed(vm), vm.Placement)
 	need.Local = nil
-	need.DiskMiB += tx.volumesSize(vm)
+	need.DiskMiB += s.volumesSize(vm)
 
 	// The placement keeps its hypervisor. A Nix runner includes its own.
 	kind := hypervisor.Get(record.HypervisorOf(vm))
 	if kind != nil && !vmspec.NixBuilt(vm.Spec) {
 		need.Accept = []schedule.HypervisorOption{placement.ChoiceOf(kind)}
 	}
+	return need
+}
 
-	whyUnfit := func(node *logv1.Node) string {
-		return cmp.Or(tx.whyCopyConflicts(vm, node), tx.whyReaderBlocksCopy(vm, node))
-	}
+// whyUnfitForDisks returns why a host can't be the target of such a move, ignoring capacity, or "".
+func (s *State) whyUnfitForDisks(vm *logv1.VM, to *logv1.Node) string {
+	return cmp.Or(s.whyCopyConflicts(vm, to), s.whyReaderBlocksCopy(vm, to))
+}
+
+// offlineTarget chooses the target of such a move, and claims its capacity in r. If to is not nil, only that
+// host is considered. The result is nil if no host fits.
+func (s *State) offlineTarget(r *room, vm *logv1.VM, to *logv1.Node) *logv1.Node {
+	need := s.offlineNeed(vm)
 	fits := func(id uint64) bool {
 		isAllowed := to == nil || id == to.Id
-		return isAllowed && whyUnfit(tx.Node(id)) == ""
+		return isAllowed && s.whyUnfitForDisks(vm, s.Node(id)) == ""
 	}
 
-	room := tx.newRoom(vm.Placement.NodeId)
-	target := room.claimCopyHost(vm, need, fits)
-	if target == nil {
-		target = room.claimTarget(vm, need, to, fits)
+	if target := r.claimCopyHost(vm, need, fits); target != nil {
+		return target
 	}
+	return r.claimTarget(vm, need, to, fits)
+}
+
+// migrateWithDisks begins an offline move that takes the volumes along. A nil target means any host.
+func (tx *tx) migrateWithDisks(vm *logv1.VM, to *logv1.Node, op *logv1.MigrateVMOp) *logv1.Response {
+	room := tx.newRoom(vm.Placement.NodeId)
+	target := tx.offlineTarget(room, vm, to)
 	if target == nil {
-		return tx.refuseNoTarget(vm, to, room, need, whyUnfit, "")
+		whyUnfit := func(node *logv1.Node) string { return tx.whyUnfitForDisks(vm, node) }
+		return tx.refuseNoTarget(vm, to, room, tx.offlineNeed(vm), whyUnfit, "")
 	}
 
 	// The move stores the placement that besideVolumes has given to a VM without a host.

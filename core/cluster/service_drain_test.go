@@ -9,10 +9,9 @@ import (
 	"github.com/blixard/blixard/proto/vocab"
 )
 
-const (
-	stepBlocked   = logv1.DrainStep_DRAIN_STEP_BLOCKED
-	restartsOnBee = "the VM would be stopped, and started on bee"
-)
+const stepBlocked = logv1.DrainStep_DRAIN_STEP_BLOCKED
+
+var restartsOnBee = "the VM would be stopped, and started on bee" + notLive(text.RunsOlderSpec.With())
 
 var (
 	asDownReplica     = fields{"Replica": logv1.ReplicaState_REPLICA_STATE_DOWN}

@@ -70,8 +70,9 @@ func TestReplicasAreSpreadOverHostsAndZones(t *testing.T) {
 		s.addVM(want[0], replicaSpec("web"))
 		s.wantHost(want[0], want[1])
 	}
+	why := notLive(text.IsNotRunning.With("pending"))
 	s.wantPlan("cat", false, planned{"load", stepWaits, "", s.DrainMoves(false, s.NodeByName("cat"))[0].Message},
-		planned{"web-2", stepNext, "ant", "the VM would be stopped, and started on ant"}, planned{"web-4", stepNext, "bee", "the VM would be stopped, and started on bee"})
+		planned{"web-2", stepNext, "ant", "the VM would be stopped, and started on ant" + why}, planned{"web-4", stepNext, "bee", "the VM would be stopped, and started on bee" + why})
 }
 
 func TestReplicaStaysInServiceUntilItsNextStart(t *testing.T) {

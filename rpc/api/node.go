@@ -42,8 +42,7 @@ func (s nodeService) GetNode(ctx context.Context, req *blixardv1.GetNodeRequest)
 	out := withoutStalePhase(s.store.Status(), resource.Node(view, record))
 	out.Status.Details = append(resource.NodeDetails(record.GetHost().GetFacts()), resource.NetworkDetails(view, record)...)
 	if out.Status.Drain != nil {
-		const stopLocal = false // a running drain has its own setting
-		out.Status.Drain.Moves = resource.Each(view.DrainMoves(stopLocal, record), resource.DrainMove)
+		out.Status.Drain.Moves = resource.Each(view.DrainProgress(record), resource.DrainMove)
 		out.Status.Drain.Copies = resource.DrainCopies(view, record)
 		out.Status.Drain.Systems = resource.Each(view.HandOvers(record), resource.DrainSystem)
 	}
@@ -90,7 +89,7 @@ func (s nodeService) AcceptNodeAddresses(ctx context.Context, req *blixardv1.Acc
 }
 
 func (s nodeService) DrainNode(ctx context.Context, req *blixardv1.DrainNodeRequest) (*blixardv1.Node, error) {
-	op := &logv1.DrainOp{Name: req.Name, Parallel: req.Parallel, StopLocal: req.StopLocal}
+	op := &logv1.DrainOp{Name: req.Name, Parallel: req.Parallel, StopLocal: req.StopLocal, LiveOnly: req.LiveOnly}
 	return s.changeNode(ctx, req, &logv1.Command{Op: &logv1.Command_Drain{Drain: op}})
 }
 

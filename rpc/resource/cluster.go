@@ -185,6 +185,7 @@ func DrainMove(m *logv1.DrainMove) *blixardv1.DrainMove {
 		Target:         m.Node,
 		Message:        m.Message,
 		AwaitedReplica: m.AwaitedReplica,
+		NeedsRestart:   m.NeedsRestart,
 	}
 }
 

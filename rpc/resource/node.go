@@ -34,7 +34,7 @@ func Node(view *cluster.State, n *logv1.Node) *blixardv1.Node {
 	}
 
 	if drain := n.Drain; drain != nil {
-		out.Spec.Drain = &blixardv1.NodeDrain{Parallel: drain.Parallel, StopLocal: drain.StopLocal}
+		out.Spec.Drain = &blixardv1.NodeDrain{Parallel: drain.Parallel, StopLocal: drain.StopLocal, LiveOnly: drain.LiveOnly}
 		out.Status.Drain = &blixardv1.NodeDrainStatus{StartTime: drain.StartTime, MovedVms: drain.Moved, Done: drain.Done}
 	}
 	if cluster.IsServer(n) && view.Settings() != nil { // a host has no state

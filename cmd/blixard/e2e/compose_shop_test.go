@@ -57,7 +57,7 @@ func TestComposeShopServesThroughRolloutsDrainsAndPowerCut(t *testing.T) {
 	drained := map[*Node]bool{}
 	for _, n := range []*Node{s.HostOf("proxy"), s.HostOf("db"), s.awaitHolder(floatingAddresses[0])} {
 		if !drained[n] {
-			s.servesDuring("the drain of "+n.Name, order, func() { s.runLong(true, "node", "drain", n.Name) })
+			s.servesDuring("the drain of "+n.Name, order, func() { s.runLong(true, "node", "drain", "--yes", n.Name) })
 			s.Must("node", "uncordon", n.Name)
 		}
 		drained[n] = true

@@ -194,7 +194,7 @@ func TestDamagedCopyRottenByte(t *testing.T) {
 	t.Log("a drain keeps the only good version, although no user has asked for a comparison")
 	drained := g.mirror
 	overwrite(g.fileOn(g.writer), coldOffset, "w")
-	g.Must("--timeout", "4m", "node", "drain", drained.Name)
+	g.Must("--timeout", "4m", "node", "drain", "--yes", drained.Name)
 	g.awaitStatus("the new copy", func(s *blixardv1.VMStatus) bool {
 		return hasTwoCopies(s) && s.CopyNodes[0] != drained.Name
 	})

@@ -184,7 +184,7 @@ var specFields = map[string][]string{
 var otherFields = []string{
 	"hypervisor", "vcpus", "memory_bytes", "restart_policy", "on_host_loss", "on_lease_end", "require", "lease", "stop_grace", "priority",
 	"on_update", "prebuild", "health", "interfaces", "devices", "machine", "template", "delete_after_end", "max_restarts", "cpu_shares", "secrets", "service", "domains", "backup", "start_after",
-	"memory_reservation_bytes", "vcpu_reservation", "backup_system",
+	"memory_reservation_bytes", "vcpu_reservation", "backup_system", "cpu_model",
 }
 
 func TestDiskMatrix(t *testing.T) {
@@ -618,7 +618,7 @@ func (m *matrix) migrateAllOffline() {
 // drainAll drains each host, and restores it.
 func (m *matrix) drainAll() {
 	for _, n := range m.nodes {
-		m.Run("--timeout", "20s", "node", "drain", n.Name)
+		m.Run("--timeout", "20s", "node", "drain", "--yes", n.Name)
 		m.Must("node", "uncordon", n.Name)
 		m.Must("node", "cordon", n.Name)
 		m.Must("node", "uncordon", n.Name)

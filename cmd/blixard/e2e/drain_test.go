@@ -4,6 +4,8 @@ import (
 	"context"
 	"fmt"
 	"maps"
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"syscall"
@@ -23,11 +25,12 @@ func TestDrainSurvivesLeaderCrash(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, shortLease)
 	c.Must("node", "cordon", "n2", "n3")
+	c.Must("node", "label", "n1", "only=here")
 	moves := []string{"a", "b", "c", "d", "e"}
 	for _, name := range append(moves, "keep") {
 		more := []string{"--on-host-loss", "replace"}
 		if name == "keep" {
-			more = []string{"--on-host-loss", "wait"}
+			more = []string{"--on-host-loss", "wait", "--require", "only=here"}
 		}
 		c.Must(createTicker(name, more...)...)
 	}
@@ -49,7 +52,7 @@ func TestDrainSurvivesLeaderCrash(t *testing.T) {
 	// The command that starts the drain is interrupted, and a new leader completes the drain.
 	cancelled, cancel := context.WithCancel(testContext(t))
 	defer cancel()
-	cmd := c.Command(cancelled, "node", "drain", "n1", "--parallel", "1")
+	cmd := c.Command(cancelled, "node", "drain", "--yes", "n1", "--parallel", "1")
 	var says strings.Builder
 	cmd.Stderr = &says
 	if err := cmd.Start(); err != nil {
@@ -82,7 +85,7 @@ func TestDrainSurvivesLeaderCrash(t *testing.T) {
 	leader.Kill()
 	leader.Start().Await()
 
-	r := c.Fails(failure.ExitPartial, []string{"n1 still runs keep", "--stop-local"}, "node", "drain", "n1")
+	r := c.Fails(failure.ExitPartial, []string{"n1 still runs keep", "--stop-local"}, "node", "drain", "--yes", "n1")
 	if !strings.Contains(r.out, "5 of 5 moved") || !strings.Contains(r.out, "Drained") {
 		t.Errorf("drained, it says:\n%s", r.out)
 	}
@@ -106,12 +109,12 @@ func TestDrainSurvivesLeaderCrash(t *testing.T) {
 	if again := c.Must("events"); strings.Count(again, "NodeDrained") != 1 {
 		t.Errorf("one drain has ended, and the events are\n%s", again)
 	}
-	c.Fails(failure.ExitPartial, nil, "node", "drain", "n1")
+	c.Fails(failure.ExitPartial, nil, "node", "drain", "--yes", "n1")
 	if again := c.Must("events"); strings.Count(again, "NodeDrained") != 1 {
 		t.Errorf("asked for twice, its end is told of twice:\n%s", again)
 	}
 
-	c.Must("node", "drain", "n1", "--stop-local")
+	c.Must("node", "drain", "--yes", "n1", "--stop-local")
 	if n := len(c.Named("n1").RunningVMs()); n != 0 {
 		t.Errorf("%d VMs run on a drained node", n)
 	}
@@ -134,7 +137,7 @@ func TestDrainSurvivesLeaderCrash(t *testing.T) {
 	if _, node := c.VM("fresh"); node != "n1" {
 		t.Errorf("the emptiest host is n1, and a new VM goes to %s", node)
 	}
-	c.Fails(failure.ExitNotFound, []string{`no node named "n9"`}, "node", "drain", "n9")
+	c.Fails(failure.ExitNotFound, []string{`no node named "n9"`}, "node", "drain", "--yes", "n9")
 }
 
 // A VM that no other host can take continues to run, and moves as soon as one can. The command does
@@ -150,7 +153,7 @@ func TestDrainEndsWhenNothingCanMove(t *testing.T) {
 	big("b")
 	vm, _ := c.VM("a")
 	pid := c.Named(host).PIDOf(vm)
-	c.Fails(failure.ExitPartial, []string{host + " still runs a", "no other host can run a", "has 1096 MiB of free memory, and 3000 are needed", "node uncordon " + host}, "node", "drain", host)
+	c.Fails(failure.ExitPartial, []string{host + " still runs a", "no other host can run a", "has 1096 MiB of free memory, and 3000 are needed", "node uncordon " + host}, "node", "drain", "--yes", host)
 	if out := c.Must("node", "get", host); !strings.Contains(out, "has 1096 MiB of free memory, and 3000 are needed") || !strings.Contains(out, "Draining") {
 		t.Errorf("node get:\n%s", out)
 	}
@@ -180,9 +183,9 @@ func TestDrainOfSeveralNodesMovesVMsOnce(t *testing.T) {
 		t.Errorf("the dry run of two:\n%s", dry)
 	}
 	c.Fails(failure.ExitNotFound, []string{`no node named "n9"`}, "node", "drain", "n1", "n9", "--dry-run")
-	c.Fails(failure.ExitUsage, []string{"--parallel 0 is out of range"}, "node", "drain", "n1", "--parallel", "0")
+	c.Fails(failure.ExitUsage, []string{"--parallel 0 is out of range"}, "node", "drain", "--yes", "n1", "--parallel", "0")
 
-	out := c.Must("node", "drain", "n2", "n1", "n2")
+	out := c.Must("node", "drain", "--yes", "n2", "n1", "n2")
 	if strings.Count(out, "2 of 2 moved") != 2 {
 		t.Errorf("two nodes were drained:\n%s", out)
 	}
@@ -196,12 +199,47 @@ func TestDrainOfSeveralNodesMovesVMsOnce(t *testing.T) {
 	}
 
 	// The VMs of the last node have no target, and the output lists them.
-	r := c.Fails(failure.ExitPartial, []string{"n3 still runs a, b, c, d"}, "node", "drain", "n3")
+	r := c.Fails(failure.ExitPartial, []string{"n3 still runs a, b, c, d"}, "node", "drain", "--yes", "n3")
 	if !strings.Contains(r.out, "0 of 4 moved; no other host for a, b, c, d") {
 		t.Errorf("what is left is not listed: %s", r.out)
 	}
-	r = c.Run("node", "drain", "n1", "n3")
+	r = c.Run("node", "drain", "--yes", "n1", "n3")
 	if r.code != failure.ExitPartial || !strings.Contains(r.out, "Drained") || !strings.Contains(r.err, "n3 still runs a, b, c, d") {
 		t.Errorf("one of two is empty: %v", r)
+	}
+}
+
+// A drain changes nothing until its user has agreed to the restarts. A VM with data then takes them along.
+func TestDrainRestartsAfterOneConsent(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 2)
+	c.Must("node", "cordon", "n2")
+	c.Must(createTicker("web")...)
+	c.Must(createTicker("db", "--on-host-loss", "wait")...)
+	c.Must("node", "uncordon", "n2")
+	dataFile := func() string {
+		vm, _ := c.VM("db")
+		return filepath.Join(c.HostOf("db").DataDir, "host", "vms", vm.Uid, "vm", "data")
+	}
+	putFile(t, dataFile(), "rows")
+
+	c.Fails(failure.ExitError, []string{
+		"The drain restarts 2 VMs",
+		"web: the VM would be stopped, and started on n2; the VM can't move while running: ",
+		"db: the VM would be stopped while its disks are copied, and started on n2",
+		"nothing was changed",
+	}, "node", "drain", "n1")
+	if out := c.Must("node", "list"); strings.Contains(out, "Drain") || strings.Contains(out, "Cordoned") {
+		t.Errorf("without consent, the nodes are\n%s", out)
+	}
+
+	c.expectOutput("2 of 2 moved", "node", "drain", "--yes", "n1")
+	for _, name := range []string{"web", "db"} {
+		c.Await(name, time.Minute, "runs on n2", func(vm *logv1.VM, node string) bool {
+			return node == "n2" && vm.GetStatus().GetPhase() == logv1.Phase_PHASE_RUNNING
+		})
+	}
+	if data, err := os.ReadFile(dataFile()); string(data) != "rows" {
+		t.Errorf("db has %q: %v", data, err)
 	}
 }

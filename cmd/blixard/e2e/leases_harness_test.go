@@ -99,7 +99,7 @@ func (c *leaseCluster) gather() {
 	// The third host goes first, so that the mirror's copies have no place to go.
 	others := []*Node{c.third, c.mirror}
 	for _, n := range others {
-		c.Must("--no-wait", "node", "drain", n.Name)
+		c.Must("--no-wait", "node", "drain", "--yes", n.Name)
 	}
 	c.awaitHolder(floatingAddresses[0], others...)
 	if hasWebElsewhere {

@@ -132,7 +132,7 @@ func TestFollowedLogOutlivesDaemonAndMove(t *testing.T) {
 	host.Kill()
 	host.Start().Await()
 	until(last + 30)
-	c.Must("node", "drain", host.Name)
+	c.Must("node", "drain", "--yes", host.Name)
 	for lines.Scan() && lines.Text() != "tick 1" {
 	}
 	last = 1

@@ -70,11 +70,11 @@ func TestTenVMs(t *testing.T) {
 	time.Sleep(2 * time.Second)
 	step("none goes to it when it is back", func(on string) bool { return on != lost.Name })
 	for _, name := range others {
-		node("drain", name)
+		node("drain", "--yes", name)
 	}
 	step("drains took all ten to one node", func(on string) bool { return on == lost.Name })
 	node("uncordon", others...)
-	node("drain", lost.Name)
+	node("drain", "--yes", lost.Name)
 	step("a drain took all ten away", func(on string) bool { return on != lost.Name })
 	running := map[string]string{}
 	for _, n := range c.nodes {

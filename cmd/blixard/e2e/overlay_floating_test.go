@@ -72,7 +72,7 @@ func TestOverlayFloatingAddressIsHandedOver(t *testing.T) {
 	}
 
 	drained := o.awaitHolder(address)
-	o.Must("node", "drain", drained.Name)
+	o.Must("node", "drain", "--yes", drained.Name)
 	holder := o.awaitHolder(address, drained)
 	o.Must("node", "uncordon", drained.Name)
 
@@ -121,7 +121,7 @@ func BenchmarkOverlayFloatingDrain(b *testing.B) {
 	for b.Loop() {
 		holder := o.awaitHolder(address)
 		k.gap.Store(0)
-		o.Must("node", "drain", holder.Name)
+		o.Must("node", "drain", "--yes", holder.Name)
 		o.awaitHolder(address, holder)
 		o.Must("node", "uncordon", holder.Name)
 		time.Sleep(time.Second)

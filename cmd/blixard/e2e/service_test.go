@@ -95,7 +95,7 @@ func TestServiceAnswersThroughStopsWithAndWithoutRoot(t *testing.T) {
 			if !strings.Contains(output, "would be stopped, and started on") {
 				t.Errorf("the plan announces no restart:\n%s", output)
 			}
-			t.Log(output, o.Must("node", "drain", host, "--timeout", "5m"))
+			t.Log(output, o.Must("node", "drain", "--yes", host, "--timeout", "5m"))
 			if !o.hasReplicaInService("web-1", "web-2") {
 				t.Error("the drain has restarted both replicas together")
 			}

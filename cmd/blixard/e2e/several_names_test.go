@@ -34,7 +34,7 @@ func TestCommandsOfSeveralNamesPrintOneTable(t *testing.T) {
 	}
 	for _, step := range []struct{ command, names string }{
 		{"vm stop", "a b"}, {"vm start", "a b"}, {"vm restart", "a b"}, {"vm pause", "a b"}, {"vm resume", "a b"}, {"vm migrate --offline", "a b"},
-		{"node cordon", "n1 n2"}, {"node uncordon", "n1 n2"}, {"node drain --no-wait", "n1 n2"}, {"node uncordon", "n1 n2"},
+		{"node cordon", "n1 n2"}, {"node uncordon", "n1 n2"}, {"node drain --no-wait --yes", "n1 n2"}, {"node uncordon", "n1 n2"},
 		{"vm delete", "a b"}, {"volume delete", "a b"}, {"network delete", "a b"},
 		{"volume rm", "c d"}, {"network rm", "c d"}, {"secret delete", "a b"},
 	} {

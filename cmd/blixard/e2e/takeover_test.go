@@ -207,7 +207,7 @@ func TestTakenOverDirectorySurvivesMoveDrainAndLoss(t *testing.T) {
 	if left := c.Must("disk", "list", "--orphaned", "-o", "name"); left != "" || fileExists(filepath.Join(c.Node(2).DataDir, "host", "vms", vm.Uid)) {
 		t.Errorf("n2 still has files of the VM; orphaned: %q", left)
 	}
-	c.Must("node", "drain", "n3", "--stop-local")
+	c.Must("node", "drain", "--yes", "n3", "--stop-local")
 	c.Must("node", "uncordon", "n3")
 	expectData(c.Node(3))
 	c.Node(3).Lose()

@@ -35,7 +35,7 @@ func (s *strike) describeResult(r result) (hasSucceeded bool) {
 }
 
 func drain(s *strike) {
-	s.try(s.fault.Length, "node", "drain", s.victim().Name)
+	s.try(s.fault.Length, "node", "drain", "--yes", s.victim().Name)
 	s.insist("node", "uncordon", s.victim().Name)
 }
 
@@ -126,7 +126,7 @@ func demote(s *strike) {
 func replaceMember(s *strike) {
 	m := s.victim()
 	s.describe("%s", m.Name)
-	if !s.insist("node", "drain", m.Name) || !s.insist("node", "remove", "-y", m.Name) {
+	if !s.insist("node", "drain", "--yes", m.Name) || !s.insist("node", "remove", "-y", m.Name) {
 		return
 	}
 	s.last()

@@ -22,7 +22,7 @@ const drainTimeout = time.Hour
 type nodeDrainCmd struct {
 	Names     []string `arg:"" name:"name" help:"Names of nodes." predictor:"node"`
 	Parallel  *uint32  `placeholder:"2" help:"Number of VMs to move at the same time (default 2)."`
-	StopLocal bool     `help:"Stop VMs that cannot be moved because of their disks, until 'blixard node uncordon'."`
+	StopLocal bool     `help:"Stop VMs with local data that cannot move live, until 'blixard node uncordon'."`
 	DryRun    bool     `help:"Show where each VM and copy would move, as 'blixard rehearse --drain' does."`
 }
 
@@ -33,6 +33,11 @@ func (c *nodeDrainCmd) Run(cli *cmdclient.Client) error {
 	names := sortedSet(c.Names)
 	if c.DryRun {
 		return printDrainPlan(cli, names, c.StopLocal)
+	}
+
+	mayRestart, err := c.askForRestarts(cli, names)
+	if err != nil {
+		return err
 	}
 
 	// Cordon all nodes first, so that no VM moves from one of them to another.
@@ -46,7 +51,7 @@ func (c *nodeDrainCmd) Run(cli *cmdclient.Client) error {
 	}
 
 	drain := func(id, name string) (*blixardv1.Node, error) {
-		request := &blixardv1.DrainNodeRequest{RequestId: id, Name: name, StopLocal: c.StopLocal}
+		request := &blixardv1.DrainNodeRequest{RequestId: id, Name: name, StopLocal: c.StopLocal, LiveOnly: !mayRestart}
 		if c.Parallel != nil {
 			request.Parallel = *c.Parallel
 		}
@@ -61,6 +66,32 @@ func (c *nodeDrainCmd) Run(cli *cmdclient.Client) error {
 
 	cli.ExtendTimeout(drainTimeout)
 	return printDrains(cli, names, awaitDrains(cli, names))
+}
+
+// askForRestarts lists the VMs that can leave the nodes only with a restart, and requires one consent for all. It reports
+// whether the drains may restart VMs. Without such a VM nobody is asked, so a failed live move must not end in a restart.
+func (c *nodeDrainCmd) askForRestarts(cli *cmdclient.Client, names []string) (bool, error) {
+	plan, err := cli.API.Node.PlanNodeDrain(cli.Context(), &blixardv1.PlanNodeDrainRequest{Names: names, StopLocal: c.StopLocal})
+	if err != nil {
+		return false, err
+	}
+
+	var lines []string
+	for _, move := range plan.GetMoves() {
+		if move.NeedsRestart {
+			lines = append(lines, fmt.Sprintf("  %s: %s", move.Vm, move.Message))
+		}
+	}
+	if len(lines) == 0 {
+		return cli.Yes, nil
+	}
+
+	heading := "The drain restarts " + output.Count(len(lines), "VM") + ", and may restart others that fail to move live:"
+	lines = slices.Insert(lines, 0, heading)
+	if cli.Yes { // RequireConsent then prints nothing
+		fmt.Fprintln(cli.Err, strings.Join(lines, "\n"))
+	}
+	return true, cli.RequireConsent("Drain "+abbreviateNames(names)+"?", lines)
 }
 
 // sortedSet returns the names in order, each once.
@@ -352,13 +383,17 @@ func drainNotes(node *blixardv1.Node) (notes []string) {
 
 // checkDrained returns an error with the VMs that a drain has left running.
 func checkDrained(node *blixardv1.Node) error {
-	var staying, waiting, blocked []string
+	var staying, waiting, blocked, notAllowed []string
 	var brokenReplica string // that blocks the first VM
 	var whyWaiting string    // of the first VM that waits
 	for _, move := range node.GetStatus().GetDrain().GetMoves() {
 		switch move.GetStep() {
 		case blixardv1.DrainStep_DRAIN_STEP_STAYS:
-			staying = append(staying, move.GetVm())
+			if move.GetNeedsRestart() && node.GetSpec().GetDrain().GetLiveOnly() {
+				notAllowed = append(notAllowed, move.GetVm())
+			} else {
+				staying = append(staying, move.GetVm())
+			}
 		case blixardv1.DrainStep_DRAIN_STEP_BLOCKED:
 			blocked = append(blocked, move.GetVm())
 			brokenReplica = cmp.Or(brokenReplica, move.GetAwaitedReplica())
@@ -368,7 +403,7 @@ func checkDrained(node *blixardv1.Node) error {
 		}
 	}
 
-	running := slices.Concat(blocked, waiting, staying)
+	running := slices.Concat(notAllowed, blocked, waiting, staying)
 	if len(running) == 0 {
 		return nil
 	}
@@ -376,6 +411,10 @@ func checkDrained(node *blixardv1.Node) error {
 	name := node.GetName()
 	f := &failure.Failure{Code: failure.ExitPartial, What: name + " still runs " + abbreviateNames(running)}
 	switch {
+	case len(notAllowed) > 0:
+		f.Why = abbreviateNames(notAllowed) + " can leave only with a restart, which was not foreseen when the drain began"
+		f.Next = fmt.Sprintf("blixard node drain %s asks for that restart", name)
+
 	case len(blocked) > 0:
 		f.Why = fmt.Sprintf("the drain stops %s only while the other replicas of its service are healthy, and %s is broken", blocked[0], brokenReplica)
 		f.Next = fmt.Sprintf("repair the replica ('blixard vm explain %[1]s'), or run 'blixard vm stop %[1]s': "+
@@ -390,7 +429,7 @@ func checkDrained(node *blixardv1.Node) error {
 			"'blixard node uncordon %s' ends the drain", name)
 
 	default:
-		f.Why = "their disks keep them on this host, and they can't move while running (blixard node drain " + name + " --dry-run shows the reason)"
+		f.Why = "their disks keep them on this host, and can't be moved (blixard node drain " + name + " --dry-run shows the reason)"
 		f.Next = fmt.Sprintf("blixard node drain %s --stop-local stops them there, until blixard node uncordon %s", name, name)
 	}
 	return f

@@ -27,7 +27,7 @@ type NodeCmd struct {
 	Stats    nodeStatsCmd      `cmd:"" help:"Show live resource usage of nodes."`
 	Cordon   nodeCordonCmd     `cmd:"" help:"Stop placing new VMs on nodes. Their VMs stay."`
 	Uncordon nodeUncordonCmd   `cmd:"" help:"End a cordon or a drain. VMs that a drain has stopped start again; moved VMs stay."`
-	Drain    nodeDrainCmd      `cmd:"" help:"Move all VMs to other nodes. The drain continues if this command ends."`
+	Drain    nodeDrainCmd      `cmd:"" help:"Move all VMs to other nodes, and ask before restarts. The drain continues if this command ends."`
 	Off      nodeConfirmOffCmd `cmd:"" name:"confirm-off" help:"Confirm that a machine is off, so that VMs with copies or no data restart elsewhere at once."`
 	Label    nodeLabelCmd      `cmd:"" help:"Change the labels of a node. VMs that run there stay."`
 	Accept   nodeAcceptCmd     `cmd:"" name:"accept-address" help:"Confirm new addresses of a node, so that all hosts close them to their guests."`

@@ -31,6 +31,7 @@ func (s *State) specNeed(spec *blixardv1.VMSpec) schedule.Requirements {
 			DiskMiB:   readOnlyDiskMiB(spec),
 		},
 		Require:      spec.GetRequire(),
+		CPUModel:     spec.GetCpuModel(),
 		Nix:          vmspec.NixBuilt(spec),
 		Interfaces:   vmspec.HostInterfaces(spec),
 		Devices:      record.NeededDevices(spec),

@@ -50,6 +50,8 @@ func HostOf(node *logv1.Node, overcommitMilli uint64) *schedule.Host {
 	// How it can run guests.
 	host.Nix = facts.GetNix()
 	host.NoKVM = facts.GetKvm() != nil && !facts.Kvm.Usable
+	host.CPUModels = facts.GetCpu().GetModels()
+	host.Mitigations = facts.GetCpu().GetMitigations()
 	for _, fact := range facts.GetHypervisors() {
 		offered := schedule.Hypervisor{ID: int32(fact.Hypervisor), Can: uint64(CapabilitiesOf(fact))}
 		host.Hypervisors = append(host.Hypervisors, offered)
@@ -145,7 +147,7 @@ func NeedOf(need schedule.Requirements, p *logv1.Placement) schedule.Requirement
 	return need
 }
 
-// WhyIncompatible returns the difference in hypervisor version, KVM or networking that prevents a live
+// WhyIncompatible returns the difference in hypervisor version, KVM, CPU or networking that prevents a live
 // migration between two hosts, or "". Versions don't matter for a Nix runner, which includes its hypervisor.
 func WhyIncompatible(vm *logv1.VM, from, to *logv1.Node) string {
 	// A guest on a tap uses offloads that a socket lacks.
@@ -174,7 +176,7 @@ func WhyIncompatible(vm *logv1.VM, from, to *logv1.Node) string {
 	if bothReported && sourceKVM.Usable != targetKVM.Usable {
 		return text.KVMDiffers.With(from.Name)
 	}
-	return ""
+	return whyCPUsDiffer(vm, from, to)
 }
 
 // MigrationClasses returns names for the properties of a host that WhyIncompatible compares.
@@ -182,6 +184,7 @@ func MigrationClasses(n *logv1.Node) []string {
 	// A host that has not reported on KVM is in both classes of it.
 	kvm := n.Host.Facts.GetKvm()
 	classes := []string{networkClass(n), kvmClass(kvm.GetUsable()), kvmClass(kvm == nil || kvm.Usable)}
+	classes = append(classes, cpuClass(n), cpuVendorClass(n))
 	for _, h := range n.Host.Facts.GetHypervisors() {
 		classes = append(classes, hypervisorClass(h))
 	}
@@ -203,6 +206,13 @@ func NeededMigrationClasses(vm *logv1.VM, from *logv1.Node) (classes []string) {
 	comparesKVM := fact != nil || ownHypervisor
 	if kvm := from.Host.Facts.GetKvm(); kvm != nil && comparesKVM {
 		classes = append(classes, kvmClass(kvm.Usable))
+	}
+
+	if comparesKVM && usesKVM(from) {
+		classes = append(classes, cpuVendorClass(from))
+		if vm.Spec.GetCpuModel() == "" {
+			classes = append(classes, cpuClass(from))
+		}
 	}
 	return classes
 }

@@ -47,6 +47,9 @@ const (
 	Hung
 	UnsharedPath
 	HasOriginal
+	NoCPUModels
+	CPUModel
+	CPUFlag
 )
 
 // Obstacle is one reason why a VM cannot go to a host.
@@ -74,6 +77,8 @@ type Obstacle struct {
 	//	Rootless     what needs root
 	//	CutOff       the network
 	//	Link         the interface
+	//	CPUModel     the model
+	//	CPUFlag      the flag
 	Label, Want, Have, Where string
 }
 
@@ -100,6 +105,12 @@ func (o Obstacle) Text() string {
 		return text.HostHasNoKVM.With(o.Have)
 	case Lacks:
 		return text.HostHypervisorHasNo.With(o.Want, o.Have)
+	case NoCPUModels:
+		return text.HostHasNoCPUModels.With()
+	case CPUModel:
+		return text.HostLacksCPUModel.With(o.Want)
+	case CPUFlag:
+		return text.HostLacksCPUFlag.With(o.Want)
 	case Nix:
 		return text.HostHasNoNix.With()
 	case Label:
@@ -194,6 +205,9 @@ func Obstacles(to []Obstacle, h *Host, need Requirements) []Obstacle {
 
 	if _, ok := chooseHypervisor(h, need); !ok {
 		to = appendHypervisorObstacles(to, h, need)
+	}
+	if need.CPUModel != "" {
+		to = appendCPUObstacle(to, h, bootspec.ParseCPU(need.CPUModel))
 	}
 	if need.Nix && !h.Nix {
 		to = append(to, Obstacle{Kind: Nix})
@@ -326,7 +340,7 @@ func appendResourceObstacles(to []Obstacle, h *Host, need *Requirements) []Obsta
 func (o Obstacle) IsUnresolvable() bool {
 	switch o.Kind {
 	case Hypervisors, KVM, Lacks, Nix, Label, Bridges, Shares, Folder, Ports, Interface,
-		NoNetworking, Rootless, Link, BridgeHelper, DiskFiles:
+		NoNetworking, Rootless, Link, BridgeHelper, DiskFiles, NoCPUModels, CPUModel, CPUFlag:
 		return true
 	case CPU, Memory, Disk, Device:
 		return o.All
@@ -361,6 +375,23 @@ func appendHypervisorObstacles(to []Obstacle, h *Host, need Requirements) []Obst
 
 	if len(to) == before {
 		to = append(to, Obstacle{Kind: Hypervisors, Have: joinOr(names)})
+	}
+	return to
+}
+
+// appendCPUObstacle appends the first part of a CPU that a host does not support.
+func appendCPUObstacle(to []Obstacle, h *Host, cpu bootspec.CPU) []Obstacle {
+	if len(h.CPUModels) == 0 {
+		return append(to, Obstacle{Kind: NoCPUModels})
+	}
+	if !slices.Contains(h.CPUModels, cpu.Model) {
+		return append(to, Obstacle{Kind: CPUModel, Want: cpu.Model})
+	}
+
+	for _, flag := range cpu.Mitigations {
+		if !slices.Contains(h.Mitigations, flag) {
+			return append(to, Obstacle{Kind: CPUFlag, Want: flag})
+		}
 	}
 	return to
 }

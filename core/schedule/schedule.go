@@ -53,6 +53,8 @@ type Host struct {
 	Overcommits bool
 	// NoKVM is set if hardware virtualisation is unusable.
 	NoKVM bool
+	// CPUModels and Mitigations list the CPUs that the host can show a guest.
+	CPUModels, Mitigations []string
 	// Nix is set if the host can build NixOS systems.
 	Nix bool
 	// Bridges is set if the host can attach VMs to bridges.
@@ -175,6 +177,8 @@ type Requirements struct {
 	Accept []HypervisorOption
 	// Wants lists the capabilities that the hypervisor must have.
 	Wants []Capability
+	// CPUModel is the value of VMSpec.cpu_model.
+	CPUModel string
 	// Nix is set if Nix builds the VM. The build includes the hypervisor, so the host need not have it.
 	Nix bool
 	// Bridges is set if the VM is attached to a bridge.
@@ -293,6 +297,7 @@ func (n *Requirements) includesListsOf(m *Requirements) bool {
 func (n *Requirements) equalsInOtherFields(m *Requirements) bool {
 	return n.Nix == m.Nix &&
 		n.Only == m.Only &&
+		n.CPUModel == m.CPUModel &&
 		n.Limits == m.Limits &&
 		n.BridgeHelper == m.BridgeHelper &&
 		n.DiskFiles == m.DiskFiles &&

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -57,6 +58,9 @@ func visitRequired(s *blixardv1.VMSpec, add func(c logv1.Capability, field strin
 
 	if s.GetMachine() != 0 {
 		add(logv1.Capability_CAPABILITY_MACHINE_TYPES, "spec.machine")
+	}
+	if s.GetCpuModel() != "" {
+		add(logv1.Capability_CAPABILITY_CPU_MODELS, "spec.cpu_model")
 	}
 	if s.GetHealth().GetAgent() != nil {
 		add(logv1.Capability_CAPABILITY_AGENT, "spec.health.agent")
@@ -113,6 +117,9 @@ func checkHypervisor(s *blixardv1.VMSpec) *logv1.Error {
 	if s.GetMachine() != 0 && s.GetBoot() == nil {
 		return text.Invalid("spec.machine", text.MachineNeedsQEMU)
 	}
+	if err := checkCPUModel(s.GetCpuModel()); err != nil {
+		return err
+	}
 
 	chosen := s.GetHypervisor()
 	if chosen == blixardv1.Hypervisor_HYPERVISOR_UNSPECIFIED && s.GetNixos() != nil {
@@ -134,6 +141,24 @@ func checkHypervisor(s *blixardv1.VMSpec) *logv1.Error {
 		return nil
 	}
 	return firstUnsupported(s, []*hypervisor.Kind{kind}, able)
+}
+
+// checkCPUModel checks the form of cpu_model. Only the hosts know which models exist.
+func checkCPUModel(value string) *logv1.Error {
+	if value == "" {
+		return nil
+	}
+
+	cpu := bootspec.ParseCPU(value)
+	if !bootspec.IsVersionedCPUModel(cpu.Model) {
+		return text.Invalid("spec.cpu_model", text.CPUModelMalformed, fmt.Sprintf("%.60q", cpu.Model))
+	}
+	for i, flag := range cpu.Mitigations {
+		if !slices.Contains(bootspec.Mitigations, flag) || slices.Contains(cpu.Mitigations[:i], flag) {
+			return text.Invalid("spec.cpu_model", text.CPUFlagNoMitigation, fmt.Sprintf("%.60q", flag), strings.Join(bootspec.Mitigations, ", "))
+		}
+	}
+	return nil
 }
 
 // firstUnsupported returns an error for the required capability that rules out the last of the candidates, which

@@ -25,6 +25,12 @@ func NodeDetails(facts *logv1.HostFacts) (notes []string) {
 		notes = append(notes, fmt.Sprintf("KVM is %s: %s", how, kvm.GetWhy()))
 	}
 	notes = append(notes, hypervisorNotes(facts)...)
+	if models := facts.GetCpu().GetModels(); len(models) > 0 {
+		notes = append(notes, "CPU models for --cpu-model: "+strings.Join(models, ", "))
+	}
+	if flags := facts.GetCpu().GetMitigations(); len(flags) > 0 {
+		notes = append(notes, "mitigations for --cpu-model: +"+strings.Join(flags, ",+"))
+	}
 
 	for _, device := range facts.GetDevices() {
 		notes = append(notes, fmt.Sprintf("device %s: %s", device.GetKind(), device.GetAddress()))

@@ -27,6 +27,7 @@ type Boot struct {
 	Servers     *shim.Steps // the block servers of the replicated disks, or nil
 	Dir         Dir
 	Q35         bool   // QEMU: a PC with PCI
+	CPUModel    string // QEMU: as VMSpec.cpu_model
 	Program     bool   // the guest runs the program of a container image
 	Token       string // of container.Config
 	AwaitClient bool   // of container.Config

@@ -2,6 +2,7 @@ package driver
 
 import (
 	"os"
+	"slices"
 	"strings"
 
 	"github.com/blixard/blixard/vmm/storage/hostfs"
@@ -10,23 +11,24 @@ import (
 // CPUModel returns a hash of the host's CPU model and flags, which -cpu max exposes to a guest under
 // KVM.
 func CPUModel() string {
-	cpuinfo, err := os.ReadFile("/proc/cpuinfo")
-	if err != nil {
-		return "unknown"
-	}
+	const hexDigits = 16
+	return hostfs.ShortHash(hexDigits, readCPUInfo("vendor_id", "cpu family", "model", "stepping", "flags")...)
+}
 
+// CPUVendor returns the vendor of the host's CPU, such as GenuineIntel, or "".
+func CPUVendor() string { return strings.Join(readCPUInfo("vendor_id"), "") }
+
+// readCPUInfo returns the values that some keys have for the first CPU in /proc/cpuinfo.
+func readCPUInfo(keys ...string) (values []string) {
+	cpuinfo, _ := os.ReadFile("/proc/cpuinfo") // two unknown CPUs count as equal
 	firstCPU, _, _ := strings.Cut(string(cpuinfo), "\n\n")
-	var values []string
 	for line := range strings.SplitSeq(firstCPU, "\n") {
 		key, value, _ := strings.Cut(line, ":")
-		switch strings.TrimSpace(key) {
-		case "vendor_id", "cpu family", "model", "stepping", "flags":
+		if slices.Contains(keys, strings.TrimSpace(key)) {
 			values = append(values, strings.TrimSpace(value))
 		}
 	}
-
-	const hexDigits = 16
-	return hostfs.ShortHash(hexDigits, values...)
+	return values
 }
 
 // KVMMachineName adds the host's CPU model to a machine name, because a guest under KVM depends on

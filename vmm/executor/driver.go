@@ -110,6 +110,7 @@ func (h *Host) findHypervisor(ctx context.Context, kind hypervisor.Kind, useKVM 
 		if found.err == nil {
 			machine.Version = found.version
 			found.driver = qemu.New(machine, h.cfg.Log)
+			found.cpus, found.cpusErr = machine.QueryCPUs(ctx)
 		}
 
 	case blixardv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR:

@@ -118,6 +118,7 @@ func (m images) prepareBoot(ctx context.Context, dir driver.Dir, assignment *log
 	image := assignment.GetSpec().GetBoot()
 	boot := driver.Boot{
 		Q35:        driver.UsesQ35(assignment.Spec),
+		CPUModel:   assignment.Spec.CpuModel,
 		Name:       assignment.Name,
 		Instance:   instance,
 		VCPUs:      max(assignment.Spec.Vcpus, 1),

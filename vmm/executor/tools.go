@@ -12,6 +12,7 @@ import (
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/driver/firecracker"
 	"github.com/blixard/blixard/vmm/driver/kvm"
+	"github.com/blixard/blixard/vmm/driver/qemu"
 	"github.com/blixard/blixard/vmm/hypervisor"
 )
 
@@ -38,6 +39,9 @@ type installedHypervisor struct {
 	// Firecracker has its jailer, or the reason why it runs without.
 	jailer    *firecracker.Jailer
 	jailerWhy string
+	// QEMU has its CPU models, or the reason why they are unknown.
+	cpus    qemu.CPUs
+	cpusErr error
 }
 
 // isReplaced reports whether the program has changed since its test, as after an upgrade.
@@ -177,9 +181,9 @@ func (h *Host) retestKVM(next *tools) {
 	next.kvmRetry = time.Now().Add(delay)
 }
 
-// needsRetest reports whether the hypervisor or its jailer was unusable at the last test, or was replaced since.
+// needsRetest reports whether a part of the last test has failed, or the hypervisor was replaced since.
 func (i installedHypervisor) needsRetest() bool {
-	return i.driver == nil || i.jailerWhy != "" || i.isReplaced()
+	return i.driver == nil || i.jailerWhy != "" || i.cpusErr != nil || i.isReplaced()
 }
 
 // retestHypervisor looks for a hypervisor, and logs what is new.
@@ -188,6 +192,7 @@ func (h *Host) retestHypervisor(kind hypervisor.Kind, old installedHypervisor, u
 	defer cancel()
 	found := h.findHypervisor(ctx, kind, useKVM)
 	h.logIfNew(kind.Name+" is not available", old.err, found.err)
+	h.logIfNew("this host can't run VMs with a CPU model", old.cpusErr, found.cpusErr)
 
 	// A test without a result does not replace a driver that has worked.
 	if old.driver != nil && errors.Is(found.err, driver.ErrNoAnswer) {
@@ -231,6 +236,9 @@ func (h *Host) describeTools(tested *tools, facts *logv1.HostFacts) {
 	if jailed.jailer != nil {
 		facts.Isolation.Jailer = jailed.jailer.Version
 	}
+
+	cpus := tested.hypervisors[blixardv1.Hypervisor_HYPERVISOR_QEMU].cpus
+	facts.Cpu = &logv1.HostCPU{Id: driver.CPUModel(), Vendor: driver.CPUVendor(), Models: cpus.Models, Mitigations: cpus.Mitigations}
 
 	h.describeHypervisors(tested, facts)
 }

@@ -22,6 +22,7 @@ const (
 	balloon     = logv1.Capability_CAPABILITY_BALLOON
 	devices     = logv1.Capability_CAPABILITY_DEVICES
 	machines    = logv1.Capability_CAPABILITY_MACHINE_TYPES
+	cpuModels   = logv1.Capability_CAPABILITY_CPU_MODELS
 	templates   = logv1.Capability_CAPABILITY_TEMPLATES
 	agent       = logv1.Capability_CAPABILITY_AGENT
 	copies      = logv1.Capability_CAPABILITY_COPIES
@@ -40,7 +41,7 @@ var Table = withCapabilitySets([]Kind{
 		answers: map[logv1.Capability]Answer{
 			image: Yes, nixos: Yes, emulation: Yes, powerButton: Yes, pause: Yes, snapshot: Yes, migrate: Yes,
 			volumes: Yes, shares: Yes, networks: Yes, userNetwork: Yes, balloon: Yes, devices: Yes,
-			machines: Yes, templates: Yes, agent: Yes, console: Yes, copies: Yes,
+			machines: Yes, cpuModels: Yes, templates: Yes, agent: Yes, console: Yes, copies: Yes,
 			hotplug: NotYet,
 		},
 		why: map[logv1.Capability]string{
@@ -70,6 +71,7 @@ var Table = withCapabilitySets([]Kind{
 			emulation:   "needs KVM",
 			userNetwork: "has no user network",
 			machines:    "has only one machine type",
+			cpuModels:   "has no named CPU models",
 			program:     "can't run programs (spec.process)",
 		},
 	},
@@ -91,6 +93,7 @@ var Table = withCapabilitySets([]Kind{
 			shares:      "can't share directories of its host",
 			userNetwork: "has no user network",
 			machines:    "has only one machine type",
+			cpuModels:   "has no named CPU models",
 			hotplug:     "can't change the devices of a running guest",
 			devices:     "can't use PCI devices of its host",
 			program:     "can't run programs (spec.process)",
@@ -107,6 +110,7 @@ var Table = withCapabilitySets([]Kind{
 		why: map[logv1.Capability]string{
 			balloon:   "runs a program, which has no balloon",
 			machines:  "runs a program, which has no machine type",
+			cpuModels: "runs a program, which uses the CPU of its host",
 			templates: "runs a program, which doesn't boot",
 			copies:    "runs a program, which has no disks",
 			agent:     "runs a program, which has no agent",

@@ -675,6 +675,7 @@ func bootedPart(spec *blixardv1.VMSpec) *blixardv1.VMSpec {
 		Health:      spec.Health,
 		Service:     spec.Service,
 		Hypervisor:  spec.Hypervisor,
+		CpuModel:    spec.CpuModel,
 		Vcpus:       spec.Vcpus,
 		MemoryBytes: spec.MemoryBytes,
 	}

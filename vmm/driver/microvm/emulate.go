@@ -46,6 +46,18 @@ func (d *Driver) emulationArgs(dir driver.Dir, runner string) ([]string, error) 
 	return args, nil
 }
 
+// cpuArgs returns the arguments for a VMSpec.cpu_model. QEMU uses the last -cpu, so they must follow emulationArgs.
+func cpuArgs(runner, model string) ([]string, error) {
+	switch {
+	case model == "":
+		return nil, nil
+	case !nix.TakesArgs(runner):
+		return nil, errors.New("the runner accepts no QEMU arguments, which cpu_model requires: " +
+			"remove cpu_model, or use the VM's NixOS configuration with QEMU instead of its runner")
+	}
+	return []string{"-cpu", qemu.CPUArg(model)}, nil
+}
+
 // writeTimerConfig writes emulationConfig, with qemu.TimerArgs before the runner's own kernel arguments. The result
 // is false if either part is unknown, or if the file's syntax does not allow the arguments.
 func writeTimerConfig(dir driver.Dir, runner string) (bool, error) {

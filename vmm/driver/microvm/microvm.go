@@ -186,8 +186,9 @@ func (d *Driver) addDevices(b driver.Boot, command *driver.Command, runner strin
 	agentArgs, agentErr := d.attachAgent(b.Dir, runner)
 	networkArgs, networkErr := interfaceArgs(b.Dir, runner, b.NICs)
 	emulationArgs, emulationErr := d.emulationArgs(b.Dir, runner)
+	modelArgs, modelErr := cpuArgs(runner, b.Assignment.Spec.GetCpuModel())
 	copiesArgs, copiesErr := noteServedDisks(b)
-	if err := errors.Join(agentErr, networkErr, emulationErr, copiesErr); err != nil {
+	if err := errors.Join(agentErr, networkErr, emulationErr, modelErr, copiesErr); err != nil {
 		return err
 	}
 
@@ -200,7 +201,7 @@ func (d *Driver) addDevices(b driver.Boot, command *driver.Command, runner strin
 	if !nix.TakesArgs(runner) {
 		return nil
 	}
-	args := slices.Concat(agentArgs, networkArgs, emulationArgs, copiesArgs, []string{qmpArgs})
+	args := slices.Concat(agentArgs, networkArgs, emulationArgs, modelArgs, copiesArgs, []string{qmpArgs})
 	command.Env = append(command.Env, nix.ArgsEnv+"="+strings.Join(args, " "))
 	return nil
 }

@@ -38,7 +38,7 @@ func (d *Driver) enableMigration(b driver.Boot, command *driver.Command, runner 
 		return nil
 	}
 
-	entries := append(qemu.InterfaceShapes(b.NICs), runnerShape(runner, d.HasKVM()))
+	entries := append(qemu.InterfaceShapes(b.NICs), runnerShape(runner, b.Assignment.Spec.GetCpuModel(), d.HasKVM()))
 	command.Shape = strings.Join(entries, "\n")
 	return nil
 }
@@ -65,12 +65,13 @@ func (d *Driver) PrepareIncoming(dir driver.Dir, c driver.Command) (driver.Comma
 }
 
 // runnerShape returns the shape of a Nix runner on this host.
-func runnerShape(runner string, kvm bool) string {
+func runnerShape(runner, cpuModel string, kvm bool) string {
+	shape := fmt.Sprintf("runner=%s\ncpu=%q", runner, qemu.GuestCPU(cpuModel, kvm))
 	if kvm {
-		return fmt.Sprintf("runner=%s\ncpu=%q", runner, driver.CPUModel())
+		return shape
 	}
 	khz, _ := tsc.KHz() // two unknown frequencies count as equal
-	return fmt.Sprintf("runner=%s\ntsc=%d", runner, khz)
+	return fmt.Sprintf("%s\ntsc=%d", shape, khz)
 }
 
 // DrivesToCopy returns the names of those drives of a running guest that another host lacks: writable files in the

@@ -97,10 +97,6 @@ func (m Machine) buildArgv(b driver.Boot) ([]string, error) {
 
 // baseArgv returns the command line for the machine, with the devices that a spec does not list.
 func (m Machine) baseArgv(b driver.Boot) []string {
-	cpu := emulatedCPU
-	if m.KVM {
-		cpu = "max"
-	}
 	consolePipe := escapeCommas(b.Dir.WithPipe(b.Dir.ConsoleLog()).Pipe)
 
 	argv := []string{
@@ -109,7 +105,7 @@ func (m Machine) baseArgv(b driver.Boot) []string {
 		"-nodefaults", "-no-user-config", "-display", "none", "-no-reboot",
 		"-M", machineArg(b) + sharedMemory(b),
 		"-accel", m.accelerator(),
-		"-cpu", cpu,
+		"-cpu", m.cpuArg(b),
 		"-smp", fmt.Sprint(b.VCPUs),
 		"-m", m.memoryArg(b),
 		"-qmp", "unix:" + listenAt(b.Dir, driver.QMPSocket),

@@ -72,10 +72,9 @@ func (m Machine) shapeOf(b driver.Boot) string {
 		"memory=" + m.memoryArg(b),
 		fmt.Sprintf("balloon=%t", m.balloonMiB(b) > 0),
 		"accel=" + m.accelerator(),
+		"cpu=" + strconv.Quote(GuestCPU(b.CPUModel, m.KVM)),
 	}
-	if m.KVM {
-		entries = append(entries, "cpu="+strconv.Quote(driver.CPUModel()))
-	} else {
+	if !m.KVM {
 		entries = append(entries, "tsc="+fmt.Sprint(m.TSCKHz))
 	}
 

@@ -22,7 +22,7 @@ import (
 
 const saveSocket = "save"
 
-// MachineName returns the machine type and the accelerator, because device state differs between KVM
+// MachineName returns the machine type, the CPU and the accelerator, because device state differs between KVM
 // and emulation. The microvm type has no version, so QEMU's version must also match. Raise the
 // number whenever all VMs get another device.
 func (d *Driver) MachineName(spec *blixardv1.VMSpec) string {
@@ -30,10 +30,7 @@ func (d *Driver) MachineName(spec *blixardv1.VMSpec) string {
 	if driver.UsesQ35(spec) {
 		name = "q35"
 	}
-	if d.machine.KVM {
-		return driver.KVMMachineName(name)
-	}
-	return name + ", tcg"
+	return name + ", " + d.machine.accelerator() + ", processor " + GuestCPU(spec.GetCpuModel(), d.machine.KVM)
 }
 
 // TSCFrequency returns the host's TSC frequency as a shape entry, or "" under KVM.

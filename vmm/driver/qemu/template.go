@@ -79,6 +79,7 @@ func placeholdersOf(b driver.Boot) driver.Boot {
 	placeholders := driver.Boot{
 		Name:      "template",
 		VCPUs:     b.VCPUs,
+		CPUModel:  b.CPUModel,
 		MemoryMiB: b.MemoryMiB,
 		Kernel:    b.Kernel,
 		Initrd:    b.Initrd,

@@ -36,6 +36,7 @@ type SpecFlags struct {
 	CPUShares  *uint32  `name:"cpu-shares" short:"c" placeholder:"N" help:"Weight of each vCPU while VMs compete for CPU time (default 1024)."`
 	Device     []string `placeholder:"KIND[=COUNT]" help:"PCI devices of the host to pass through. Repeatable."`
 	Hypervisor string   `placeholder:"NAME" help:"qemu, cloud-hypervisor, firecracker or process (default: any that supports the spec)."`
+	CPUModel   *string  `name:"cpu-model" placeholder:"MODEL" help:"QEMU CPU model, such as EPYC-v3,+ibpb, for live moves between different CPUs (default: the host's)."`
 	Machine    string   `placeholder:"TYPE" help:"QEMU machine type: microvm (default, boots fastest) or q35 (default with PCI devices)."`
 
 	EnvFlags
@@ -209,6 +210,7 @@ func (f *SizeFlags) applyMemory(spec *blixardv1.VMSpec) error {
 
 func (f *SpecFlags) applyHardware(d *draft.VM) error {
 	draft.SetIfGiven(&d.Spec.CpuShares, f.CPUShares)
+	draft.SetIfGiven(&d.Spec.CpuModel, f.CPUModel)
 	if err := parseList(&d.Spec.Devices, f.Device, parseDevice); err != nil {
 		return err
 	}

@@ -311,6 +311,7 @@ func drawMix(r *rand.Rand) Mix {
 	mix.drawRates(seed)
 	mix.drawWorkload(seed)
 	mix.MixedFeatures = chance.Stream(seed, "uneven").IntN(4) == 0
+	mix.MixedCPUs = chance.Stream(seed, "cpus").IntN(3) == 0
 	mix.WithoutFreezer = chance.Pick(chance.Stream(seed, "freezers"), 0, 0, 0, 1, 2, 3)
 	return mix
 }

@@ -339,6 +339,7 @@ func (e desiredStateEntry) wrongInNode(old, now *logv1.Node) string {
 		wantDrain = &logv1.Drain{
 			Parallel:  cmp.Or(op.Parallel, now.Drain.GetParallel()),
 			StopLocal: op.StopLocal || old.Drain.GetStopLocal(),
+			LiveOnly:  op.LiveOnly,
 		}
 	}
 
@@ -352,6 +353,8 @@ func (e desiredStateEntry) wrongInNode(old, now *logv1.Node) string {
 		return "the cordon"
 	case now.Drain.GetParallel() != wantDrain.GetParallel() || now.Drain.GetStopLocal() != wantDrain.GetStopLocal():
 		return "the drain"
+	case now.Drain.GetLiveOnly() != wantDrain.GetLiveOnly():
+		return "the consent to restarts"
 	case isMarkedOff && !isOffConfirmed:
 		return "the confirmation"
 	}

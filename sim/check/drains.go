@@ -8,6 +8,7 @@ import (
 	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/check/fit"
+	"github.com/blixard/blixard/sim/world"
 	"github.com/blixard/blixard/sim/world/exemption"
 	"github.com/blixard/blixard/sim/world/newest"
 )
@@ -15,7 +16,8 @@ import (
 // drainsChecker checks when VMs leave their hosts:
 //   - A drain moves a VM only to another host with enough free resources, and within its parallel
 //     limit.
-//   - A drain never moves a VM with on_host_loss wait.
+//   - A drain moves a VM with on_host_loss wait only with its disks.
+//   - A drain with live_only restarts no VM, and one with stop_local copies no disks of a stopped guest.
 //   - An offline migration needs no drain, but must not separate any VM from its disks.
 //   - A drain is reported as done only if no VM is leaving, and none that can move is left.
 //   - At rest, a drained host has no VM that could move, and runs none that should be stopped,
@@ -24,6 +26,7 @@ type drainsChecker struct{}
 
 func (ck *drainsChecker) subscribe(w *env) {
 	w.onEntry(ck.onEntry)
+	on(w, func(e world.EntryApplied) { ck.checkOfflineMoves(w, e.Changes) })
 }
 
 const (
@@ -60,6 +63,34 @@ func (ck *drainsChecker) onEntry(w *env, latest *newest.State) {
 	}
 }
 
+// checkOfflineMoves checks the offline moves with disks that an entry has begun without a user's request.
+func (ck *drainsChecker) checkOfflineMoves(w *env, entry []cluster.Change) {
+	latest := &w.Newest
+	for _, change := range latest.ChangedVMs {
+		if !w.isMovedOfflineByDrain(change, entry) {
+			continue
+		}
+
+		vm := change.New
+		drain := latest.Nodes[vm.Placement.NodeId].GetDrain()
+		if drain == nil || drain.LiveOnly || drain.StopLocal {
+			w.FailRun(drainMayMove, "index %d: %s moves offline, and the drain of its host is %v", latest.Index, vm.Name, drain)
+		}
+	}
+}
+
+// isMovedOfflineByDrain reports whether a change begins an offline move with disks that no user has requested.
+func (w *env) isMovedOfflineByDrain(change newest.VMChange, entry []cluster.Change) bool {
+	move := change.New.GetMigration()
+	isNew := move.GetId() == w.Newest.Index && change.Old.GetMigration().GetId() != move.GetId()
+	if !isNew || !move.Offline || move.Other == nil {
+		return false
+	}
+
+	cmd, _ := w.requestOf(entry)
+	return cmd.GetMigrateVm().GetName() != change.Name
+}
+
 // hasLeavingVM reports whether a VM without a migration is leaving a node.
 func hasLeavingVM(latest *newest.State, node uint64) bool {
 	for _, name := range latest.VMsOn(node) {
@@ -91,6 +122,8 @@ func (ck *drainsChecker) checkDeparture(w *env, latest *newest.State, vm *logv1.
 		w.FailRun(drainMayMove, "index %d: %s leaves %s, which is not drained", latest.Index, vm.Name, placement.Node)
 	case staysOnHost(vm):
 		w.FailRun(drainMayMove, "index %d: %s leaves %s, for which it waits", latest.Index, vm.Name, placement.Node)
+	case vm.Run && node.Drain.LiveOnly:
+		w.FailRun(drainMayMove, "index %d: %s is restarted, which the drain of %s does not allow", latest.Index, vm.Name, placement.Node)
 	case vm.Run && !hasRoomElsewhere(latest, vm):
 		w.FailRun(drainMayMove, "index %d: %s is stopped on %s, and no other host has enough free resources",
 			latest.Index, vm.Name, placement.Node)
@@ -138,11 +171,19 @@ func (w *env) drainMismatch(state *cluster.State, vm *logv1.VM) string {
 		}
 	case !vm.Run:
 		return "is stopped, and has not left its host, which is drained"
+	case drain.LiveOnly && awaitsConsent(state, vm):
 	case !w.fitsNowhere(state, vm, eventually):
 		explanation, _ := state.Explain(vm.Name, 0)
 		return fmt.Sprintf("has not left %s, which is drained, and another host has room: %v", placement.Node, explanation.Verdicts)
 	}
 	return ""
+}
+
+// awaitsConsent reports whether the drain tells its user that a VM stays, because it needs a restart.
+func awaitsConsent(state *cluster.State, vm *logv1.VM) bool {
+	return slices.ContainsFunc(state.DrainProgress(state.Node(vm.Placement.NodeId)), func(move *logv1.DrainMove) bool {
+		return move.Vm == vm.Name && move.NeedsRestart && move.Step == logv1.DrainStep_DRAIN_STEP_STAYS
+	})
 }
 
 // isBlockedByReplica reports whether the drain tells its user that a broken replica blocks a VM, and is right.

@@ -212,7 +212,7 @@ func hasRequestedValues(cmd *logv1.Command, resp *logv1.Response) bool {
 	case *logv1.AcceptAddressesOp:
 		return !slices.ContainsFunc(op.Addresses, func(address string) bool { return slices.Contains(node.UnacceptedAddresses, address) })
 	case *logv1.DrainOp:
-		return node.Cordoned && node.Drain != nil
+		return node.Cordoned && node.Drain != nil && node.Drain.LiveOnly == op.LiveOnly
 
 	case *logv1.CreateVolumeOp:
 		return volume.Name == op.Name &&

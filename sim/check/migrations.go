@@ -2,6 +2,7 @@ package check
 
 import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/check/fit"
 	"github.com/blixard/blixard/sim/world"
 	"github.com/blixard/blixard/sim/world/exemption"
 	"github.com/blixard/blixard/sim/world/newest"
@@ -228,11 +229,16 @@ func (ck *migrationsChecker) onGuestStart(w *env, guest *world.Guest) {
 	}
 }
 
-// checkTarget checks that a live migration of an image begins only between equal versions of QEMU.
+// checkTarget checks that a live migration keeps the guest's CPU, and that one of an image begins only between equal
+// versions of QEMU.
 func (ck *migrationsChecker) checkTarget(w *env, latest *newest.State, vm *logv1.VM) {
 	migration := vm.GetMigration()
 	beginsLive := migration.GetId() == latest.Index && !migration.Offline
-	if !beginsLive || vm.Spec.GetBoot() == nil {
+	if !beginsLive {
+		return
+	}
+	ck.checkCPUs(w, latest, vm)
+	if vm.Spec.GetBoot() == nil {
 		return
 	}
 
@@ -243,5 +249,22 @@ func (ck *migrationsChecker) checkTarget(w *env, latest *newest.State, vm *logv1
 	to := version(migration.Other)
 	if from != to {
 		w.FailRun("a VM is placed where it may be", "index %d: %s moves live from QEMU %s to QEMU %s", latest.Index, vm.Name, from, to)
+	}
+}
+
+// checkCPUs checks the CPUs of the hosts of a live migration that has just begun.
+func (ck *migrationsChecker) checkCPUs(w *env, latest *newest.State, vm *logv1.VM) {
+	source := latest.Nodes[vm.Placement.NodeId]
+	target := latest.Nodes[vm.Migration.Other.NodeId]
+	from := source.Host.Facts.GetCpu()
+	to := target.Host.Facts.GetCpu()
+	if from.GetId() == to.GetId() || !source.Host.Facts.GetKvm().GetUsable() {
+		return
+	}
+
+	w.CountEvent("MigrationToOtherCPU")
+	if vm.Spec.CpuModel == "" || !fit.HasCPU(target, vm.Spec) || from.GetVendor() != to.GetVendor() {
+		w.FailRun("a VM is placed where it may be", "index %d: %s with the CPU model %q moves live from the CPU %v to %v",
+			latest.Index, vm.Name, vm.Spec.CpuModel, from, to)
 	}
 }

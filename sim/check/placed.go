@@ -88,7 +88,7 @@ func (w *env) whyUnsuitable(node *logv1.Node, vm *logv1.VM, placement *logv1.Pla
 	case !hasActiveEpoch(node) || host.GetEpoch() != placement.Epoch:
 		return "has no epoch, or another one"
 	case !fit.HasFeatures(node, vm):
-		return "lacks the Nix, bridges, KVM or hypervisor for it"
+		return "lacks the Nix, bridges, KVM, CPU or hypervisor for it"
 	case host.GetFacts().GetDiskShortage() != nil && !w.Excuses(exemption.DataOnFullHost, w.hadDataOn(vm, node.Id)):
 		return "has a nearly full disk"
 	}

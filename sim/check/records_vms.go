@@ -228,8 +228,12 @@ func (e *recordsEntry) checkNewMigration(old, vm *logv1.VM) {
 	}
 
 	timeoutMs := uint64(defaultMoveTimeoutMs)
-	if op := e.accepted.GetMigrateVm(); op.GetName() == vm.Name && op.TimeoutMs != 0 {
-		timeoutMs = uint64(op.TimeoutMs)
+	if op := e.accepted.GetMigrateVm(); op.GetName() == vm.Name {
+		timeoutMs = cmp.Or(uint64(op.TimeoutMs), timeoutMs)
+	} else if move.Offline { // a drain adds a minute for each 600 MiB
+		for _, hold := range vm.Volumes {
+			timeoutMs += e.before.Volume(hold.Volume).GetSpec().GetSizeMib() * 100
+		}
 	}
 	const target = "the target of a move"
 	e.require(target, move.To == move.Other.Node && move.Other.Incarnation.GetIndex() == move.Id)

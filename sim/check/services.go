@@ -95,7 +95,7 @@ func otherReplicas(latest *newest.State, vm *logv1.VM) (list []*logv1.VM) {
 	return list
 }
 
-func (ck *servicesChecker) onEntry(world.EntryApplied) {
+func (ck *servicesChecker) onEntry(e world.EntryApplied) {
 	for id, node := range ck.Newest.Nodes { // any order: each node has its own key
 		if node.GetHost().GetShutdown().GetComplete() {
 			ck.shutDownAt[id] = ck.Newest.Index
@@ -108,6 +108,9 @@ func (ck *servicesChecker) onEntry(world.EntryApplied) {
 		}
 		for _, container := range record.Containers(change.New) {
 			ck.checkContainer(change, container)
+			if ck.isMovedOfflineByDrain(change, e.Changes) {
+				ck.checkDrained(container)
+			}
 		}
 	}
 }

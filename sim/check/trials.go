@@ -136,7 +136,7 @@ func drawNodeOps(r *rand.Rand, node string) []proto.Message {
 		&logv1.RemoveNodeOp{Name: node},
 		&logv1.RemoveNodeOp{Name: node, Lost: true, Evict: toss(r), Off: toss(r)},
 		&logv1.CordonOp{Name: node, Cordoned: toss(r)},
-		&logv1.DrainOp{Name: node, StopLocal: toss(r), Parallel: r.Uint32N(3)},
+		&logv1.DrainOp{Name: node, StopLocal: toss(r), LiveOnly: toss(r), Parallel: r.Uint32N(3)},
 		&logv1.ConfirmOffOp{Name: node},
 	}
 }

@@ -27,6 +27,9 @@ func MakeNixMigratable(spec *blixardv1.VMSpec, name string) {
 	}
 
 	useQEMUOfNix(spec)
+	if lot(spec.CpuShares).oneIn(2) { // see MarkSpec
+		spec.CpuModel = world.CPUModels[0]
+	}
 	if lastDigit(name) == 2 {
 		spec.OnHostLoss = blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT
 		nixos.Disks = []*blixardv1.NixosDisk{{Path: "a.img", SizeBytes: 64 * blixardv1.MiB}}
@@ -158,6 +161,9 @@ func DrawSpec(r *rand.Rand, name string, leaseMs uint32, workload *Workload) *bl
 	drawRouted(spec, name, mark)
 	drawService(spec, name, mark)
 	drawReservations(spec, mark, workload.Reservations)
+	if spec.Hypervisor == blixardv1.Hypervisor_HYPERVISOR_QEMU && mark.salted(108).oneIn(3) {
+		spec.CpuModel = world.CPUModels[mark.salted(109).below(len(world.CPUModels))]
+	}
 	if mark.salted(74).oneIn(6) {
 		spec.OnLeaseEnd = blixardv1.OnLeaseEnd_ON_LEASE_END_KILL
 	}

@@ -61,6 +61,10 @@ func (w *env) compareDrain(node *logv1.Node, plan []*logv1.DrainMove) {
 		if leaves != shouldLeave || (shouldBeHeld && !placement.Held) {
 			w.FailRun(drainAsPlanned, "the dry run has %v, and the placement is %v", move, placement)
 		}
+		isRestarted := placement.GetLeaving() || (vm.GetMigration().GetOther() != nil && vm.Migration.Offline)
+		if shouldLeave && vm.Run && isRestarted != move.NeedsRestart {
+			w.FailRun(drainAsPlanned, "the dry run has %v, and the move is %v", move, vm.Migration)
+		}
 		if shouldLeave {
 			return
 		}

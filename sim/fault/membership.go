@@ -304,8 +304,8 @@ func (f Cordoned) inject(w *target) bool {
 	})
 }
 
-// Drained drains a host, Parallel VMs at a time. If Local is 1, VMs that can't move are stopped. The
-// host is uncordoned after For, unless that is 0.
+// Drained drains a host, Parallel VMs at a time. If Local is 1, VMs that can't move are stopped. If it is 2, no VM
+// may be restarted. The host is uncordoned after For, unless that is 0.
 type Drained struct {
 	Node            world.Number
 	Parallel, Local int
@@ -313,7 +313,7 @@ type Drained struct {
 }
 
 func (Drained) draw(d drawer) Fault {
-	f := Drained{d.drawNode(), 1 + d.IntN(3), d.IntN(2), d.drawDuration()}
+	f := Drained{d.drawNode(), 1 + d.IntN(3), d.IntN(3), d.drawDuration()}
 	if d.IntN(4) == 0 {
 		f.For = 0
 	}
@@ -329,7 +329,7 @@ func (f Drained) inject(w *target) bool {
 	operator := w.clients.Operator(m)
 	name := m.NodeName
 	return operator.StartTask(func() {
-		drain := &logv1.DrainOp{Name: name, Parallel: uint32(f.Parallel), StopLocal: f.Local == 1}
+		drain := &logv1.DrainOp{Name: name, Parallel: uint32(f.Parallel), StopLocal: f.Local == 1, LiveOnly: f.Local == 2}
 		operator.RunOp(&client.Operation{Verb: client.Drain, Name: name, Drain: drain}, func(*client.Operation) {
 			if f.For == 0 {
 				operator.EndTask()

@@ -47,6 +47,8 @@ type Hardware struct {
 	Small bool
 	// MixedFeatures makes most machines lack one of Nix, root (for bridges and taps), KVM and QEMU.
 	MixedFeatures bool
+	// MixedCPUs gives the machines CPUs of three generations and two vendors.
+	MixedCPUs bool
 	// Uncontained makes every other machine unable to contain the children of a process VM.
 	Uncontained bool
 	// WithoutFreezer, if set, makes every n-th machine unable to suspend a VM.

@@ -31,6 +31,8 @@ func (m *Machine) removeFeature(f *logv1.HostFacts) *logv1.HostFacts {
 		f.Hypervisors[0].Kvm = false
 	case "QEMU":
 		f.Hypervisors = f.Hypervisors[1:]
+		f.Cpu.Models = nil
+		f.Cpu.Mitigations = nil
 		f.UnusableHypervisors = []*logv1.UnusableHypervisor{{Hypervisor: blixardv1.Hypervisor_HYPERVISOR_QEMU, Why: "sim"}}
 	}
 	return f

@@ -259,6 +259,7 @@ func (m *Machine) hostFacts() *logv1.HostFacts {
 		SharedPaths:  m.SharedPaths(),
 		PortSpace:    m.PortSpace(),
 		Kvm:          &logv1.KVM{Usable: true, Why: "sim"},
+		Cpu:          m.cpu(),
 		DiskShortage: m.diskShortage(),
 		Links:        []string{"br0", "eth0"}[m.Index%2:],
 		BridgeHelper: m.Index%3 > 0,

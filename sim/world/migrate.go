@@ -316,6 +316,8 @@ func (g *Guest) drawStreamError(stream *Transfer, receiver *Guest) string {
 		return "the disk does not fit there"
 	case receiver.Runner != g.Runner:
 		return "there is another build of it there"
+	case receiver.VisibleCPU() != g.VisibleCPU():
+		return "the machines differ"
 	}
 	return ""
 }

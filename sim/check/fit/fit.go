@@ -6,6 +6,7 @@ import (
 	"cmp"
 	"math"
 	"slices"
+	"strings"
 
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/vmspec"
@@ -39,9 +40,21 @@ func HasLabels(n *logv1.Node, vm *logv1.VM) bool {
 	return true
 }
 
-// HasFeatures reports whether a host has the Nix, bridges, KVM and hypervisor that a VM needs.
+// HasCPU reports whether a host supports the CPU model of a spec, with all its flags.
+func HasCPU(node *logv1.Node, spec *blixardv1.VMSpec) bool {
+	if spec.GetCpuModel() == "" {
+		return true
+	}
+
+	cpu := node.GetHost().GetFacts().GetCpu()
+	parts := strings.Split(spec.CpuModel, ",+")
+	isMissing := func(flag string) bool { return !slices.Contains(cpu.GetMitigations(), flag) }
+	return slices.Contains(cpu.GetModels(), parts[0]) && !slices.ContainsFunc(parts[1:], isMissing)
+}
+
+// HasFeatures reports whether a host has the Nix, bridges, KVM, CPU and hypervisor that a VM needs.
 func HasFeatures(node *logv1.Node, vm *logv1.VM) bool {
-	if !canAttach(node, vm) {
+	if !canAttach(node, vm) || !HasCPU(node, vm.Spec) {
 		return false
 	}
 

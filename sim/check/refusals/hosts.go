@@ -22,9 +22,9 @@ func (p *prediction) hasFree(node *logv1.Node, spec *blixardv1.VMSpec, own *logv
 	return fit.HasFree(withoutOwn, p.Meta().Settings, fit.SizeOf(spec))
 }
 
-// cannotFit reports whether a host lacks the vCPUs, the memory or a label for a spec.
+// cannotFit reports whether a host lacks the vCPUs, the memory, the CPU model or a label for a spec.
 func (p *prediction) cannotFit(n *logv1.Node, spec *blixardv1.VMSpec, own *logv1.Placement) bool {
-	return !p.hasFree(n, spec, own) || !fit.HasLabels(n, &logv1.VM{Spec: spec})
+	return !p.hasFree(n, spec, own) || !fit.HasLabels(n, &logv1.VM{Spec: spec}) || !fit.HasCPU(n, spec)
 }
 
 // freeMiB returns the disk space of a node that nothing reserves. The node may be nil.

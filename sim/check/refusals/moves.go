@@ -79,7 +79,7 @@ func (p *prediction) targetOfMove(op *logv1.MigrateVMOp, vm *logv1.VM, from *log
 			return false
 		}
 		hasRoom := vm.Deallocated || p.hasFree(node, vm.Spec, nil)
-		return hasRoom && fit.HasLabels(node, vm)
+		return hasRoom && fit.HasLabels(node, vm) && fit.HasCPU(node, vm.Spec)
 	}
 
 	if op.To != "" {

@@ -7,27 +7,19 @@ import (
 	"github.com/blixard/blixard/vmm/testtier"
 )
 
-// checkKeepsCPUModel checks that the guest roamer has the CPU Westmere-v1, also after a drain and a restore of its memory.
+const westmere = `model name\s*: Westmere`
+
+// checkKeepsCPUModel checks that the guest roamer has the CPU Westmere-v1, also after a drain.
 func checkKeepsCPUModel(c *Cluster) {
 	c.t.Helper()
-	hasModel := func() { c.expectOutput(`model name\s*: Westmere`, "exec", "roamer", "cat", "/proc/cpuinfo") }
 	r := watchRoamer(c)
-	hasModel()
+	c.expectOutput(westmere, "exec", "roamer", "cat", "/proc/cpuinfo")
 
 	// The guest can move live, so the drain needs no consent.
 	to := r.otherHost()
 	c.Must("node", "drain", c.HostOf("roamer").Name)
 	r.awaitCounting(to)
-	hasModel()
-
-	bootID := c.Must("exec", "roamer", "cat", "/proc/sys/kernel/random/boot_id")
-	c.Must("snapshot", "create", "roamer", "before")
-	c.Must("vm", "update", "roamer", "--now", "--cpu-model", "Nehalem-v1")
-	c.AwaitOutput("Nehalem Class", "exec", "roamer", "cat", "/proc/cpuinfo")
-
-	c.Must("snapshot", "restore", "--yes", "before")
-	c.AwaitOutput(bootID, "exec", "roamer", "cat", "/proc/sys/kernel/random/boot_id")
-	hasModel()
+	c.expectOutput(westmere, "exec", "roamer", "cat", "/proc/cpuinfo")
 }
 
 func TestGuestKeepsItsCPUModel(t *testing.T) {
@@ -39,6 +31,15 @@ func TestGuestKeepsItsCPUModel(t *testing.T) {
 	c.expectOutput(`CPU models for --cpu-model: .*Westmere-v1`, "node", "get", "n1")
 	c.Must(create("roamer", "--cpu-model", "Westmere-v1", "--disk", roamDisk, "--cmdline", roamCmdline)...)
 	checkKeepsCPUModel(c)
+
+	// A snapshot returns with its own model, which its memory needs.
+	bootID := c.Must("exec", "roamer", "cat", "/proc/sys/kernel/random/boot_id")
+	c.Must("snapshot", "create", "roamer", "before")
+	c.Must("vm", "update", "roamer", "--now", "--cpu-model", "Nehalem-v1")
+	c.AwaitOutput("Nehalem Class", "exec", "roamer", "cat", "/proc/cpuinfo")
+	c.Must("snapshot", "restore", "--yes", "before")
+	c.AwaitOutput(bootID, "exec", "roamer", "cat", "/proc/sys/kernel/random/boot_id")
+	c.expectOutput(westmere, "exec", "roamer", "cat", "/proc/cpuinfo")
 
 	const xeonPhi = "KnightsMill-v1" // which QEMU can't emulate
 	c.Fails(failure.ExitConflict, []string{"does not support the CPU model " + xeonPhi}, "vm", "update", "roamer", "--cpu-model", xeonPhi)

@@ -382,7 +382,15 @@ func (tx *tx) tryDeparture(node *logv1.Node, vm *logv1.VM, capacity *room) depar
 	}
 
 	isBoundToHost := record.WaitsForHost(vm)
+	if isBoundToHost && tx.isAboutToBeLive(node, vm) {
+		return departureDeferred
+	}
+
 	takesDisksAlong := !node.Drain.StopLocal && tx.canDrainOffline(node, vm)
+	if takesDisksAlong && node.Drain.LiveOnly {
+		// Without a target, consent would change nothing. The trial has its own room, because the VM won't move.
+		takesDisksAlong = tx.offlineTarget(tx.newRoom(), vm, nil) != nil
+	}
 	wouldRestart := takesDisksAlong || !isBoundToHost
 	if wouldRestart && vm.Run && node.Drain.LiveOnly {
 		mark.Reach("drains: a VM needs a restart that the drain does not allow")
@@ -483,12 +491,12 @@ func (s *State) canDrainOffline(node *logv1.Node, vm *logv1.VM) bool {
 	if !record.WaitsForHost(vm) || !movesWithDisks(vm) || isDown(vm) {
 		return false
 	}
-	return s.drainMayMigrate(node, vm, &logv1.MigrateVMOp{Offline: true}) && !s.isAboutToBeLive(vm)
+	return s.drainMayMigrate(node, vm, &logv1.MigrateVMOp{Offline: true}) && !s.isAboutToBeLive(node, vm)
 }
 
-// isAboutToBeLive reports whether a VM can't migrate live only because it is still starting. A drain waits for that,
-// because the guest may just have arrived from another host, with all its memory.
-func (s *State) isAboutToBeLive(vm *logv1.VM) bool {
+// isAboutToBeLive reports whether a VM can't migrate live only because it is still starting. A drain waits for that
+// before it copies disks, because the guest may just have arrived from another host, with all its memory.
+func (s *State) isAboutToBeLive(node *logv1.Node, vm *logv1.VM) bool {
 	if vm.Status.GetPhase() != logv1.Phase_PHASE_STARTING {
 		return false
 	}
@@ -496,8 +504,7 @@ func (s *State) isAboutToBeLive(vm *logv1.VM) bool {
 	started := logv1.Shallow(vm)
 	started.Status = logv1.Shallow(vm.Status)
 	started.Status.Phase = logv1.Phase_PHASE_RUNNING
-	why, _ := s.whyNotLive(started, "")
-	return why == ""
+	return s.canDrainLive(node, started)
 }
 
 // drainMayMigrate reports whether the drain of a node may move a VM as op would, if it finds a target.
@@ -530,7 +537,7 @@ func (s *State) drainStep(node *logv1.Node, vm *logv1.VM, stopLocal bool) logv1.
 	if !isBoundToHost || s.canDrainLive(node, vm) {
 		return logv1.DrainStep_DRAIN_STEP_NEXT
 	}
-	if !stopLocal && s.canDrainOffline(node, vm) {
+	if !stopLocal && (s.canDrainOffline(node, vm) || s.isAboutToBeLive(node, vm)) {
 		return logv1.DrainStep_DRAIN_STEP_NEXT
 	}
 

@@ -102,6 +102,9 @@ func (f *drainForecast) predictMove(vm *logv1.VM) *logv1.DrainMove {
 	case !isNextToMove || !isBoundToHost:
 	case f.stopLocal:
 		move.Step = logv1.DrainStep_DRAIN_STEP_STOPPING
+	case s.isAboutToBeLive(f.node, vm):
+		move.Message = "the VM is starting, and the drain waits until it can move while running"
+		return move
 	case !s.canDrainOffline(f.node, vm):
 		move.Step = logv1.DrainStep_DRAIN_STEP_STAYS
 	}
@@ -180,6 +183,7 @@ func (f *drainForecast) predictOfflineMove(move *logv1.DrainMove, vm *logv1.VM, 
 	}
 
 	move.Step = logv1.DrainStep_DRAIN_STEP_STAYS
+	move.NeedsRestart = false
 	move.Message = f.describeStay(vm, move.Step, whyNoTarget)
 	if whyNoTarget == "" {
 		whyUnfit := func(target *logv1.Node) string { return s.whyUnfitForDisks(vm, target) }

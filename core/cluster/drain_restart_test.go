@@ -36,6 +36,39 @@ func TestDrainCopiesDisksOfVMThatCannotMoveLive(t *testing.T) {
 	s.wantNode("ant", fields{"Drain.Done": true, "Drain.Moved": 1})
 }
 
+func TestDrainRestartsVMsUnlessRequestHasLiveOnly(t *testing.T) {
+	s := webScene(t, createOp("web", 64, open).GetCreateVm().Spec)
+	s.accept(&logv1.DrainOp{Name: "ant"})
+	s.wantVM("web", fields{"Migration.Offline": true, "Migration.To": "bee"})
+}
+
+func TestVMWithDisksAndNoTargetAwaitsNoConsent(t *testing.T) {
+	s := newScene(t, "ant")
+	s.runVM("web", createOp("web", 64, open).GetCreateVm().Spec)
+	wantOnlyMove(t, s.DrainMoves(false, s.node("ant")), stepStays, false, "no host can take it with its disks")
+
+	s.accept(&logv1.DrainOp{Name: "ant", LiveOnly: true})
+	s.wantNode("ant", fields{"Drain.Done": true})
+
+	s.addHost("bee")
+	s.wantVM("web", fields{"Migration": nil})
+	wantOnlyMove(t, s.DrainProgress(s.node("ant")), stepStays, true, "blixard node drain --yes ant")
+}
+
+func TestDrainWaitsForStartOfVMWithDisks(t *testing.T) {
+	s := webScene(t, withDisks(open, "data"))
+	s.reportInventory("ant", 9)
+	s.observe("web", fields{"Phase": vmStarting})
+
+	s.accept(&logv1.DrainOp{Name: "ant"})
+	s.wantVM("web", fields{"Migration": nil})
+	s.wantNode("ant", fields{"Drain.Done": false})
+	wantOnlyMove(t, s.DrainProgress(s.node("ant")), stepNext, false, "is starting")
+
+	s.observe("web")
+	s.wantVM("web", fields{"Migration.Offline": false, "Migration.To": "bee"})
+}
+
 func TestDrainTriesOfflineMoveOnce(t *testing.T) {
 	s := webScene(t, createOp("web", 64, open).GetCreateVm().Spec)
 	s.accept(&logv1.DrainOp{Name: "ant"})

@@ -43,7 +43,7 @@ func desiredStateOf(record proto.Message) proto.Message {
 		if r.Host == nil || r.Lost { // a lost node has only waited for its VMs
 			return nil
 		}
-		drain := &logv1.Drain{Parallel: r.Drain.GetParallel()}
+		drain := &logv1.Drain{Parallel: r.Drain.GetParallel(), LiveOnly: r.Drain.GetLiveOnly()}
 		return &logv1.Node{Id: r.Id, Key: r.Key, Cordoned: r.Cordoned, Tags: r.Tags, Drain: drain}
 	case *logv1.ClusterVolume:
 		desired := &logv1.ClusterVolume{Spec: r.Spec, Owner: r.Owner, Tags: r.Tags}

@@ -4,9 +4,12 @@ import (
 	"fmt"
 	"slices"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/check/fit"
 	"github.com/blixard/blixard/sim/world"
 	"github.com/blixard/blixard/sim/world/exemption"
@@ -171,19 +174,50 @@ func (w *env) drainMismatch(state *cluster.State, vm *logv1.VM) string {
 		}
 	case !vm.Run:
 		return "is stopped, and has not left its host, which is drained"
-	case drain.LiveOnly && awaitsConsent(state, vm):
-	case !w.fitsNowhere(state, vm, eventually):
+	case w.fitsNowhere(state, vm, eventually):
+	case drain.LiveOnly && !w.mustMoveLive(state, vm):
+		w.Excuse(exemption.RestartWithoutConsent)
+	default:
 		explanation, _ := state.Explain(vm.Name, 0)
 		return fmt.Sprintf("has not left %s, which is drained, and another host has room: %v", placement.Node, explanation.Verdicts)
 	}
 	return ""
 }
 
-// awaitsConsent reports whether the drain tells its user that a VM stays, because it needs a restart.
-func awaitsConsent(state *cluster.State, vm *logv1.VM) bool {
-	return slices.ContainsFunc(state.DrainProgress(state.Node(vm.Placement.NodeId)), func(move *logv1.DrainMove) bool {
-		return move.Vm == vm.Name && move.NeedsRestart && move.Step == logv1.DrainStep_DRAIN_STEP_STAYS
-	})
+// mustMoveLive reports whether nothing can keep a drain from moving a VM live. It judges only the plain case: a running
+// guest of an image under QEMU, which has no volumes and nothing of its host, and fits on a host of the same kind.
+func (w *env) mustMoveLive(state *cluster.State, vm *logv1.VM) bool {
+	placement := vm.Placement
+	source := state.Node(placement.NodeId)
+	move := vm.GetMigration()
+	hasFailed := move.GetState() == logv1.MigrationState_MIGRATION_STATE_FAILED && move.GetId() >= source.Drain.Begun
+
+	isImage := vm.Spec.GetBoot() != nil && placement.Hypervisor == blixardv1.Hypervisor_HYPERVISOR_QEMU
+	isRunning := vm.Status.GetPhase() == logv1.Phase_PHASE_RUNNING && !vm.Paused && vm.Status.GetSpecGeneration() == vm.SpecGeneration
+	usesHost := len(vm.Volumes) > 0 || len(vm.Spec.AttachedShares()) > 0 || len(placement.Devices) > 0 || len(placement.Ports) > 0
+	if hasFailed || !isImage || !isRunning || usesHost {
+		return false
+	}
+
+	needs := needsOf(state, vm, rightNow)
+	for node := range state.Nodes {
+		if !w.isCandidate(node, rightNow) || !areOfSameKind(source.Host, node.Host) {
+			continue
+		}
+		if needs.areMetBy(node, state.Settings()) && w.suits(state, node, vm) {
+			return true
+		}
+	}
+	return false
+}
+
+// areOfSameKind reports whether two hosts have the same hypervisors, CPU, KVM and network mode.
+func areOfSameKind(a, b *logv1.HostState) bool {
+	isSame := func(x, y *logv1.HypervisorFact) bool { return proto.Equal(x, y) }
+	return slices.EqualFunc(a.Facts.GetHypervisors(), b.Facts.GetHypervisors(), isSame) &&
+		proto.Equal(a.Facts.GetCpu(), b.Facts.GetCpu()) &&
+		a.Facts.GetKvm().GetUsable() == b.Facts.GetKvm().GetUsable() &&
+		a.GetNetwork().GetMode() == b.GetNetwork().GetMode()
 }
 
 // isBlockedByReplica reports whether the drain tells its user that a broken replica blocks a VM, and is right.

@@ -218,6 +218,9 @@ func (e *recordsEntry) checkMigration(old, vm *logv1.VM) {
 // defaultMoveTimeoutMs is the timeout of a migration whose request names none.
 const defaultMoveTimeoutMs = 600_000
 
+// maxMoveTimeoutMs is the longest timeout of a migration.
+const maxMoveTimeoutMs = 86_400_000
+
 func (e *recordsEntry) checkNewMigration(old, vm *logv1.VM) {
 	move := vm.Migration
 	e.require("the origin of a move", move.Id == e.meta.Applied && move.Principal == e.cmd.GetPrincipal())
@@ -234,6 +237,7 @@ func (e *recordsEntry) checkNewMigration(old, vm *logv1.VM) {
 		for _, hold := range vm.Volumes {
 			timeoutMs += e.before.Volume(hold.Volume).GetSpec().GetSizeMib() * 100
 		}
+		timeoutMs = min(timeoutMs, maxMoveTimeoutMs)
 	}
 	const target = "the target of a move"
 	e.require(target, move.To == move.Other.Node && move.Other.Incarnation.GetIndex() == move.Id)

@@ -329,6 +329,12 @@ var (
 		Page:     "spec/networks.md",
 		Sentence: "A broken replica blocks the restart of the healthy ones.",
 	})
+	RestartWithoutConsent = add(Exemption{
+		Name:     "RestartWithoutConsent",
+		Excuses:  "A drain with live_only leaves a VM that fits on another host, but may be unable to move live.",
+		Page:     "spec/migration.md",
+		Sentence: "With `live_only`, a VM that can't move live keeps running on its host.",
+	})
 	CloseMemoryScores = add(Exemption{
 		Name:     "CloseMemoryScores",
 		Excuses:  "A full host restarts a VM although another one is slightly further above its reservation.",

@@ -90,6 +90,7 @@ func (s *State) hostsForCopy(vm *logv1.VM, mib uint64, avoidedZones []string) it
 		if vmMayFollow {
 			need = s.specNeed(vm.Spec)
 			s.addShareNeeds(&need, vm)
+			need.Mounts = nil // an outage of a file server must not decide where the copies stay
 		}
 		need.DiskMiB = mib
 		need.AvoidedZones = avoidedZones

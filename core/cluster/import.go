@@ -130,60 +130,6 @@ func refuseUnlistedImports(vm *logv1.VM, unlisted []*blixardv1.MicrovmVolume) *l
 	return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.ImportSuperseded, vm.Name, unlisted[0].Image, flags)
 }
 
-// checkImportsNotReplaced refuses a spec that drops an imported disk of old and has other storage in its place, unless a
-// user has named that storage. Otherwise a flake that is tidied up after the import would give the guest an empty directory.
-func checkImportsNotReplaced(vm, old *logv1.VM) *logv1.Response {
-	const code = logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION
-	for _, imported := range bootspec.Imports(old.Spec) {
-		origin := imported.Origin
-		if hasDataOfImport(vm.Spec, imported) {
-			continue
-		}
-
-		for _, mount := range vm.Spec.GetFlake().GetConfig().GetMounts() {
-			source := path.Clean(mount.Source)
-			takesItsPlace := mayOverlapInGuest(mount, origin) && !hasMount(old.Spec, mount) && source != origin.Source
-			if takesItsPlace && !slices.Contains(vm.ReusedOriginals, source) {
-				return refuse(code, text.ImportMountPointTaken, vm.Name, source, origin.Source, text.ReuseFlags.With(source))
-			}
-		}
-
-		// Each new image counts, because the guest's own fileSystems can mount it anywhere.
-		for _, image := range bootspec.DeclaredImages(vm.Spec) {
-			isNew := !bootspec.HasOwnDisk(old.Spec, image) && !slices.Contains(bootspec.DeclaredImages(old.Spec), image)
-			if isNew && !slices.Contains(vm.ReusedOriginals, image) {
-				return refuse(code, text.ImportReplacedByVolume,
-					vm.Name, image, imported.Image, origin.Source, imported.SizeBytes/blixardv1.MiB, text.ReuseFlags.With(image))
-			}
-		}
-	}
-	return nil
-}
-
-// hasDataOfImport reports whether a spec has an imported disk, or in its place the original or another import of that.
-func hasDataOfImport(spec *blixardv1.VMSpec, imported *blixardv1.MicrovmVolume) bool {
-	return bootspec.HasOwnDisk(spec, imported.Image) || hasMount(spec, imported.Origin)
-}
-
-// hasMount reports whether a flake has a source at a mount point, imported or not.
-func hasMount(spec *blixardv1.VMSpec, mount *blixardv1.MicrovmMount) bool {
-	mounts := slices.Clone(spec.GetFlake().GetConfig().GetMounts())
-	for _, imported := range bootspec.Imports(spec) {
-		mounts = append(mounts, imported.Origin)
-	}
-	return slices.ContainsFunc(mounts, func(other *blixardv1.MicrovmMount) bool {
-		return other.Source == mount.Source && other.MountPoint == mount.MountPoint
-	})
-}
-
-// mayOverlapInGuest reports whether one mount may be at or below another. The guest mounts an image without a mount point itself.
-func mayOverlapInGuest(a, b *blixardv1.MicrovmMount) bool {
-	if a.MountPoint == "" || b.MountPoint == "" {
-		return true
-	}
-	return bootspec.Overlap(path.Clean(a.MountPoint), path.Clean(b.MountPoint))
-}
-
 // HostOfOriginals returns the host from which a VM would import its shares, or nil.
 func (s *State) HostOfOriginals(vm *logv1.VM) *logv1.Node {
 	return s.Node(cmp.Or(vm.ShareNodeId, s.hostOfVMOrItsData(vm)))

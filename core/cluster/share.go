@@ -13,6 +13,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/vocab"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // The same path has other data on each host. So a VM with a share, or with a disk at a path of its host, stays on
@@ -178,6 +179,7 @@ func (s *State) addShareNeeds(need *schedule.Requirements, vm *logv1.VM) {
 	path := s.tyingPath(vm)
 	if path == "" {
 		need.SharedPaths = s.dataPaths(vm)
+		need.Mounts = bootspec.PathUses(vm.Spec, vm.Runner.GetHostShares())
 		return
 	}
 

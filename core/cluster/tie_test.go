@@ -249,3 +249,25 @@ func TestBackupScheduleIsRefusedIfAllDataAreInShares(t *testing.T) {
 	s.refuseInvalid(&logv1.CreateVMOp{Name: "web", Spec: spec}, "spec.backup")
 	s.refuseInvalid(updateCmd("db", spec), "spec.backup")
 }
+
+func TestUnmountedSharedPathPreventsTheFailoverAndMovesNoCopy(t *testing.T) {
+	s := pathScene(t, "bee", "dog")
+	s.runWithCopies(diskBesideShare(2))
+	couldRunOnDog := func() bool { return s.couldRun(s.VM("db"), s.node("dog")) }
+	s.declare("cat", "/srv")
+
+	// A reader needs no marker.
+	s.changeFacts("dog", fields{"UnmarkedPaths": []string{"/srv"}})
+	wantEqual(t, couldRunOnDog(), false)
+	reader := clone(s.VM("db"))
+	reader.Spec.Shares[0].ReadOnly = true
+	wantEqual(t, s.couldRun(reader, s.node("dog")), true)
+	s.changeFacts("dog", fields{"EmptyPaths": []string{"/srv"}})
+	wantEqual(t, s.couldRun(reader, s.node("dog")), false)
+
+	s.settleCopies()
+	s.wantCopyHosts("bee", "dog")
+
+	s.changeFacts("dog", fields{"UnmarkedPaths": []string{}, "EmptyPaths": []string{}})
+	wantEqual(t, couldRunOnDog(), true)
+}

@@ -351,7 +351,7 @@ func (s *State) planOriginals(vm, old *logv1.VM, created []*logv1.ClusterVolume,
 	if restoresDisks { // the user has asked for other data
 		return nil
 	}
-	return checkImportsNotReplaced(vm, old)
+	return s.checkDataNotReplaced(vm, old)
 }
 
 // checkSpecSuitsVM refuses a spec that conflicts with the existing disks of a VM, or with its host.

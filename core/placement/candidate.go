@@ -73,6 +73,8 @@ func HostOf(node *logv1.Node, overcommitMilli uint64) *schedule.Host {
 	host.SharesWhy = facts.GetSharesWhy()
 	host.Directories = facts.GetAllowPaths()
 	host.SharedPaths = facts.GetSharedPaths()
+	host.UnmarkedPaths = facts.GetUnmarkedPaths()
+	host.EmptyPaths = facts.GetEmptyPaths()
 	return &host
 }
 

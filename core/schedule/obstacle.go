@@ -50,6 +50,7 @@ const (
 	NoCPUModels
 	CPUModel
 	CPUFlag
+	UnmountedPath
 )
 
 // Obstacle is one reason why a VM cannot go to a host.
@@ -71,6 +72,7 @@ type Obstacle struct {
 	//	Folder       the directory    the allowed directories
 	//	UnsharedPath the path
 	//	HasOriginal  the path
+	//	UnmountedPath the path
 	//	Hypervisors                   the accepted hypervisors
 	//	KVM                           the hypervisor
 	//	Lacks        the capability   the hypervisor
@@ -140,6 +142,8 @@ func (o Obstacle) Text() string {
 		return text.HostSharesOther.With(o.Have, o.Want)
 	case UnsharedPath:
 		return text.HostPathNotShared.With(o.Want)
+	case UnmountedPath:
+		return text.HostPathNotMounted.With(o.Want)
 	case HasOriginal:
 		return text.HostHasOriginal.With(o.Want)
 	case Elsewhere:
@@ -272,6 +276,12 @@ func appendDataObstacles(to []Obstacle, h *Host, need *Requirements) []Obstacle 
 	for _, path := range need.SharedPaths {
 		if !bootspec.Within(path, h.SharedPaths) {
 			to = append(to, Obstacle{Kind: UnsharedPath, Want: path})
+		}
+	}
+	for _, use := range need.Mounts {
+		lacksMarker := !use.IsProvidedByHost() && bootspec.Within(use.Path, h.UnmarkedPaths)
+		if lacksMarker || bootspec.Within(use.Path, h.EmptyPaths) {
+			to = append(to, Obstacle{Kind: UnmountedPath, Want: use.Path})
 		}
 	}
 	for _, original := range need.Originals {

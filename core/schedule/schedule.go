@@ -77,6 +77,8 @@ type Host struct {
 	Directories []string
 	// SharedPaths lists the directories that have the same files on all hosts which list them.
 	SharedPaths []string
+	// UnmarkedPaths and EmptyPaths are as in HostFacts.
+	UnmarkedPaths, EmptyPaths []string
 	// Taken lists the needed ports that other VMs use.
 	Taken []Taken
 	// Interfaces are the names of other VMs, by the names of their interfaces on the host.
@@ -193,6 +195,8 @@ type Requirements struct {
 	Directories []string
 	// SharedPaths lists the paths that must be within Host.SharedPaths, because the VM has used them on such a host.
 	SharedPaths []string
+	// Mounts lists the shared paths that must be usable now. The place of a copy does not depend on that.
+	Mounts []bootspec.PathUse
 	// Originals lists the imported files that the paths of the VM must not lead to.
 	Originals []Original
 	// Ports lists the host ports that are forwarded to the VM.
@@ -308,6 +312,7 @@ func (n *Requirements) equalsInOtherFields(m *Requirements) bool {
 		slices.Equal(n.Interfaces, m.Interfaces) &&
 		slices.Equal(n.Networks, m.Networks) &&
 		slices.Equal(n.SharedPaths, m.SharedPaths) &&
+		slices.Equal(n.Mounts, m.Mounts) &&
 		slices.Equal(n.Originals, m.Originals) &&
 		slices.Equal(n.Links, m.Links)
 }

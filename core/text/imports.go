@@ -22,6 +22,9 @@ var (
 	ImportReplacedByVolume = define("ImportReplacedByVolume", "the VM %[1]s would get the volume %[2]s, and lose its disk %[3]s with the data from %[4]s",
 		"to keep the disk, leave %[4]s in the flake, or give the volume the image %[3]q, the size %[5]s, and no new label or fsType; "+
 			"to continue without these data, add %[6]s")
+	DataReplaced = define("DataReplaced", "the VM %[1]s would get %[2]s, which is new, and no longer has its data in %[3]s",
+		"to keep the data, leave %[3]s in the source under that name ('blixard vm unshare %[1]s' turns the share of a flake into a disk); "+
+			"to continue without these data, add %[4]s")
 	ImportHasWriter = define("ImportHasWriter", "%[1]s can't be imported, because the VM %[2]s writes to %[3]s and would continue with other data",
 		"remove that path from %[2]s, or delete %[2]s")
 	ImportHasReader = define("ImportHasReader", "%[1]s can't be imported, because the VM %[2]s reads %[3]s and would see no more changes",

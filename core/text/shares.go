@@ -5,6 +5,8 @@ var (
 	PathNamed         = define("PathNamed", "path %[1]s", "")
 	HostPathNotShared = define("HostPathNotShared",
 		"may have other data in %[1]s ('blixard serve --shared-path %[1]s' declares that it has the same files)", "")
+	HostPathNotMounted = define("HostPathNotMounted",
+		"may not have mounted %[1]s, because its shared path lacks the file .blixard-shared or does not respond", "")
 	TiedByShare      = define("TiedByShare", "the VM uses %[1]s on %[2]s, and the same path on another host has other data", "")
 	TiedByTakeOver   = define("TiedByTakeOver", "the VM takes over %[1]s on %[2]s, and has not run there yet", "")
 	ShareHostRemoved = define("ShareHostRemoved",

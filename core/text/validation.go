@@ -36,6 +36,8 @@ var (
 	DurationZero       = define("DurationZero", "the duration is 0", "use at least 1ms, or remove the field to get its default")
 	FlakeMissing       = define("FlakeMissing", "the flake has not been evaluated",
 		"in a spec file, add ref, such as github:me/infra or ./infra; other programs call FlakeService.EvaluateFlake")
+	FlakeRefHasSecret = define("FlakeRefHasSecret", "the reference of the flake has a password or a token, which the cluster would store and show",
+		"remove it, and give it to the Nix of your machine in a netrc file or in access-tokens; then use --build-here, or a local checkout")
 	FlakeRefInvalid = define("FlakeRefInvalid",
 		"%[1]q is not a flake reference that every host can use",
 		"use one such as github:me/infra or git+https://example.org/infra, without '#'; Blixard's commands evaluate a local flake themselves")

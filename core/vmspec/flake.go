@@ -50,6 +50,9 @@ func checkFlake(s *blixardv1.VMSpec) *logv1.Error {
 	}
 
 	// Only people and clients read the reference, so it may also be a path of another machine.
+	if err := CheckFlakeHasNoSecret(field+".ref", flake.Ref); err != nil {
+		return err
+	}
 	if len(flake.Ref) > maxFlakeRef || strings.ContainsFunc(flake.Ref, isControl) {
 		return text.Invalid(field+".ref", text.FlakeRefInvalid, flake.Ref)
 	}
@@ -81,6 +84,10 @@ func SameSystem(a, b *blixardv1.Flake) bool { return logv1.Equal(withoutOrigin(a
 
 // checkFlakeRef checks a reference of the form SCHEME:REST. Schemes that name something local to one machine are refused.
 func checkFlakeRef(field, ref string) *logv1.Error {
+	if err := CheckFlakeHasNoSecret(field, ref); err != nil { // the other errors quote the reference
+		return err
+	}
+
 	refRune := func(r rune) bool { return visibleRune(r) && !strings.ContainsRune("\"'`\\#${}<>", r) }
 	if !isToken(ref, maxFlakeRef, refRune) {
 		return text.Invalid(field, text.FlakeRefInvalid, ref)
@@ -91,6 +98,32 @@ func checkFlakeRef(field, ref string) *logv1.Error {
 	isLocal := scheme == "path" || scheme == "file" || scheme == "flake" || strings.HasSuffix(scheme, "+file")
 	if !hasScheme || isLocal {
 		return text.Invalid(field, text.FlakeRefInvalid, ref)
+	}
+	return nil
+}
+
+// secretKeyWords are the parts of names by which a query is recognized to have a credential.
+var secretKeyWords = []string{"token", "secret", "pass", "pwd", "key", "sig", "auth", "credential", "jwt"}
+
+// CheckFlakeHasNoSecret refuses a reference with a credential, because the spec, its history and the events show the
+// reference to each reader. The error does not quote it. A user name counts too, except for SSH, because it may be a token.
+func CheckFlakeHasNoSecret(field, ref string) *logv1.Error {
+	location, query, _ := strings.Cut(ref, "?")
+	scheme, rest, _ := strings.Cut(location, "://")
+	authority, _, _ := strings.Cut(rest, "/")
+	user, _, hasUser := strings.Cut(authority, "@")
+	hasSecret := hasUser && (strings.Contains(user, ":") || !strings.HasSuffix(scheme, "ssh"))
+
+	for parameter := range strings.SplitSeq(strings.ToLower(query), "&") {
+		key, _, _ := strings.Cut(parameter, "=")
+		verifiesCommits := key == "keytype" || strings.HasPrefix(key, "publickey")
+		if !verifiesCommits && slices.ContainsFunc(secretKeyWords, func(word string) bool { return strings.Contains(key, word) }) {
+			hasSecret = true
+		}
+	}
+
+	if hasSecret {
+		return text.Invalid(field, text.FlakeRefHasSecret)
 	}
 	return nil
 }

@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/blixard/blixard/core/text"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/bootspec"
 )
@@ -169,6 +170,25 @@ func TestHostsEvaluateOnlyRemoteFlakes(t *testing.T) {
 	for _, ref := range []string{"path:/etc", "/etc", ".", "file:///etc", "flake:nixpkgs", "nixpkgs", "git+file:///etc", "--impure", "github:a/b#c"} {
 		if ValidateRemoteFlake(ref, nil) == nil {
 			t.Errorf("%s is accepted", ref)
+		}
+	}
+}
+
+func TestFlakeReferenceHasNoSecret(t *testing.T) {
+	for ref, isRefused := range map[string]bool{
+		"git+https://me:hunter2@example.org/a":                  true,
+		"git+https://hunter2@example.org/a":                     true,
+		"git+ssh://me:hunter2@example.org/a":                    true,
+		"https://example.org/a.tar.gz?private_token=hunter2":    true,
+		"https://example.org/{a}?dir=b&X-Amz-Signature=hunter2": true,
+		"git+ssh://git@example.org/a?ref=token":                 false,
+		"git+https://example.org/@me/a?keytype=a&publicKey=b":   false,
+	} {
+		spec := &blixardv1.VMSpec{Source: &blixardv1.VMSpec_Flake{Flake: &blixardv1.Flake{Ref: ref, StorePath: "/nix/store/runner"}}}
+		for _, err := range []*logv1.Error{ValidateRemoteFlake(ref, nil), ValidateVM("web", spec)} {
+			if (err != nil) != isRefused || strings.Contains(err.String(), "hunter2") {
+				t.Errorf("%s has the error %v", ref, err)
+			}
 		}
 	}
 }

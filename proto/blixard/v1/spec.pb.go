@@ -2970,7 +2970,10 @@ type ImportedPath struct {
 	// The name of the disk.
 	Image string `protobuf:"bytes,2,opt,name=image,proto3" json:"image,omitempty"`
 	// The size of the disk.
-	SizeBytes     uint64 `protobuf:"varint,3,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
+	SizeBytes uint64 `protobuf:"varint,3,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
+	// The file_count of InspectImport when the import was planned, or 0. The host refuses to copy a directory that has
+	// lost all its files since then, because its file system may not be mounted.
+	FileCount     uint64 `protobuf:"varint,4,opt,name=file_count,json=fileCount,proto3" json:"file_count,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3022,6 +3025,13 @@ func (x *ImportedPath) GetImage() string {
 func (x *ImportedPath) GetSizeBytes() uint64 {
 	if x != nil {
 		return x.SizeBytes
+	}
+	return 0
+}
+
+func (x *ImportedPath) GetFileCount() uint64 {
+	if x != nil {
+		return x.FileCount
 	}
 	return 0
 }
@@ -4802,12 +4812,14 @@ const file_blixard_v1_spec_proto_rawDesc = "" +
 	"derivation\x12\x1f\n" +
 	"\vsource_node\x18\b \x01(\tR\n" +
 	"sourceNode\x122\n" +
-	"\aimports\x18\t \x03(\v2\x18.blixard.v1.ImportedPathR\aimports\"W\n" +
+	"\aimports\x18\t \x03(\v2\x18.blixard.v1.ImportedPathR\aimports\"v\n" +
 	"\fImportedPath\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x14\n" +
 	"\x05image\x18\x02 \x01(\tR\x05image\x12\x1d\n" +
 	"\n" +
-	"size_bytes\x18\x03 \x01(\x04R\tsizeBytes\"\xe2\x05\n" +
+	"size_bytes\x18\x03 \x01(\x04R\tsizeBytes\x12\x1d\n" +
+	"\n" +
+	"file_count\x18\x04 \x01(\x04R\tfileCount\"\xe2\x05\n" +
 	"\rMicrovmConfig\x126\n" +
 	"\n" +
 	"hypervisor\x18\x01 \x01(\x0e2\x16.blixard.v1.HypervisorR\n" +

@@ -27,10 +27,12 @@ type CaptureDisksRequest struct {
 	Volumes []*CaptureVolume `protobuf:"bytes,1,rep,name=volumes,proto3" json:"volumes,omitempty"`
 	// Sends also the pieces that are known to be unchanged.
 	ReadAll bool `protobuf:"varint,2,opt,name=read_all,json=readAll,proto3" json:"read_all,omitempty"`
-	// The spec generation that the backup of a VM has, or 0. The capture fails if a NixOS guest runs a later one by now.
+	// The spec generation that the backup of a VM has, or 0. The capture fails if the VM has started a later one by now.
 	SpecGeneration uint32 `protobuf:"varint,3,opt,name=spec_generation,json=specGeneration,proto3" json:"spec_generation,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// The uid of that VM.
+	VmUid         string `protobuf:"bytes,4,opt,name=vm_uid,json=vmUid,proto3" json:"vm_uid,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *CaptureDisksRequest) Reset() {
@@ -82,6 +84,13 @@ func (x *CaptureDisksRequest) GetSpecGeneration() uint32 {
 		return x.SpecGeneration
 	}
 	return 0
+}
+
+func (x *CaptureDisksRequest) GetVmUid() string {
+	if x != nil {
+		return x.VmUid
+	}
+	return ""
 }
 
 type CaptureVolume struct {
@@ -505,11 +514,12 @@ var File_blixard_host_v1_capture_proto protoreflect.FileDescriptor
 
 const file_blixard_host_v1_capture_proto_rawDesc = "" +
 	"\n" +
-	"\x1dblixard/host/v1/capture.proto\x12\x0fblixard.host.v1\"\x93\x01\n" +
+	"\x1dblixard/host/v1/capture.proto\x12\x0fblixard.host.v1\"\xaa\x01\n" +
 	"\x13CaptureDisksRequest\x128\n" +
 	"\avolumes\x18\x01 \x03(\v2\x1e.blixard.host.v1.CaptureVolumeR\avolumes\x12\x19\n" +
 	"\bread_all\x18\x02 \x01(\bR\areadAll\x12'\n" +
-	"\x0fspec_generation\x18\x03 \x01(\rR\x0especGeneration\"D\n" +
+	"\x0fspec_generation\x18\x03 \x01(\rR\x0especGeneration\x12\x15\n" +
+	"\x06vm_uid\x18\x04 \x01(\tR\x05vmUid\"D\n" +
 	"\rCaptureVolume\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12!\n" +
 	"\fparent_token\x18\x02 \x01(\tR\vparentToken\"\xfc\x01\n" +

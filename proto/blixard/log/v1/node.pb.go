@@ -334,6 +334,10 @@ type HostFacts struct {
 	HostOnly bool `protobuf:"varint,440,opt,name=host_only,json=hostOnly,proto3" json:"host_only,omitempty"`
 	// The directories that have the same files on all hosts which list them, as their operator has declared; at most 64.
 	SharedPaths []string `protobuf:"bytes,184,rep,name=shared_paths,json=sharedPaths,proto3" json:"shared_paths,omitempty"`
+	// Those of shared_paths that lack the file .blixard-shared now, or don't respond. No VM that writes there can start.
+	UnmarkedPaths []string `protobuf:"bytes,185,rep,name=unmarked_paths,json=unmarkedPaths,proto3" json:"unmarked_paths,omitempty"`
+	// Those of unmarked_paths that have no file at all, or don't respond. No VM that uses them can start.
+	EmptyPaths []string `protobuf:"bytes,186,rep,name=empty_paths,json=emptyPaths,proto3" json:"empty_paths,omitempty"`
 	// The host can freeze the cgroup of a VM, so the end of a lease suspends the VM instead of killing it.
 	Freezes bool `protobuf:"varint,11,opt,name=freezes,proto3" json:"freezes,omitempty"`
 	// Why it can't; empty: it can, or not probed.
@@ -540,6 +544,20 @@ func (x *HostFacts) GetHostOnly() bool {
 func (x *HostFacts) GetSharedPaths() []string {
 	if x != nil {
 		return x.SharedPaths
+	}
+	return nil
+}
+
+func (x *HostFacts) GetUnmarkedPaths() []string {
+	if x != nil {
+		return x.UnmarkedPaths
+	}
+	return nil
+}
+
+func (x *HostFacts) GetEmptyPaths() []string {
+	if x != nil {
+		return x.EmptyPaths
 	}
 	return nil
 }
@@ -1888,7 +1906,8 @@ const file_blixard_log_v1_node_proto_rawDesc = "" +
 	"memory_mib\x18\x02 \x01(\x04R\tmemoryMib\x12\x19\n" +
 	"\bdisk_mib\x18\x03 \x01(\x04R\adiskMib\x12\x1e\n" +
 	"\n" +
-	"growth_mib\x18\x96\x06 \x01(\x04R\tgrowthMib\"\xbc\t\n" +
+	"growth_mib\x18\x96\x06 \x01(\x04R\tgrowthMib\"\x86\n" +
+	"\n" +
 	"\tHostFacts\x125\n" +
 	"\bcapacity\x18\x01 \x01(\v2\x19.blixard.log.v1.ResourcesR\bcapacity\x12@\n" +
 	"\vhypervisors\x18\x02 \x03(\v2\x1e.blixard.log.v1.HypervisorFactR\vhypervisors\x12=\n" +
@@ -1921,7 +1940,10 @@ const file_blixard_log_v1_node_proto_rawDesc = "" +
 	"\x14unusable_hypervisors\x18\n" +
 	" \x03(\v2\".blixard.log.v1.UnusableHypervisorR\x13unusableHypervisors\x12\x1c\n" +
 	"\thost_only\x18\xb8\x03 \x01(\bR\bhostOnly\x12\"\n" +
-	"\fshared_paths\x18\xb8\x01 \x03(\tR\vsharedPaths\x12\x18\n" +
+	"\fshared_paths\x18\xb8\x01 \x03(\tR\vsharedPaths\x12&\n" +
+	"\x0eunmarked_paths\x18\xb9\x01 \x03(\tR\runmarkedPaths\x12 \n" +
+	"\vempty_paths\x18\xba\x01 \x03(\tR\n" +
+	"emptyPaths\x12\x18\n" +
 	"\afreezes\x18\v \x01(\bR\afreezes\x12\x1f\n" +
 	"\vfreezes_why\x18\f \x01(\tR\n" +
 	"freezesWhy\x12\x1e\n" +

@@ -63,7 +63,8 @@ type draft struct {
 	warnings []string
 	// gap is why the backup lacks an image, a system, a secret or a host key, or nil.
 	gap error
-	// specGeneration is that of the saved VM, or 0.
+	// vmUID and specGeneration are those of the saved VM, or zero.
+	vmUID          string
 	specGeneration uint32
 }
 

@@ -28,6 +28,7 @@ func (d *draft) addRecords(ctx context.Context, subject backup.Subject) (images 
 		d.summary.Kind = logv1.SubjectKind_SUBJECT_KIND_VM
 		d.addIdentity(subject, subject.VM)
 		vm := d.asBuilt(subject.VM)
+		d.vmUID = vm.Uid
 		d.specGeneration = max(vm.SpecGeneration, vm.Status.GetSpecGeneration())
 		for _, image := range record.InputArtifacts(vm.Spec, vm.Pins) {
 			images = append(images, image.Digest)

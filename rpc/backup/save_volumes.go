@@ -63,7 +63,7 @@ type capture struct {
 }
 
 func (c *capture) run(ctx context.Context, host *logv1.Node, volumes []*logv1.ClusterVolume) error {
-	req := &hostv1.CaptureDisksRequest{ReadAll: c.readAll, SpecGeneration: c.specGeneration}
+	req := &hostv1.CaptureDisksRequest{ReadAll: c.readAll, VmUid: c.vmUID, SpecGeneration: c.specGeneration}
 	for _, volume := range volumes {
 		token, err := c.loadParent(ctx, volume.Uid)
 		if err != nil {

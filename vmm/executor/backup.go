@@ -71,29 +71,42 @@ func (h *Host) backupSource(ctx context.Context, req *hostv1.CaptureDisksRequest
 		return nil, fmt.Errorf("the volumes have no common moment, because both the VMs %s and %s write to them", writers[0], writers[1])
 	}
 	if len(writers) == 0 {
-		return source, nil
+		return source, h.checkEndedGeneration(ctx, req)
 	}
 
 	v := h.findVM(writers[0])
 	if v == nil {
 		return nil, ErrNotRunning
 	}
-	if err := v.q.call(ctx, ErrNotRunning, func() error { return v.addToBackup(source, req.SpecGeneration) }); err != nil {
+	if err := v.q.call(ctx, ErrNotRunning, func() error { return v.addToBackup(source, req) }); err != nil {
 		return nil, err
 	}
 	return source, nil
 }
 
-// addToBackup makes the live instance, if there is one, the guest of a source.
-func (v *vm) addToBackup(source *backup.Source, savedGeneration uint32) error {
-	v.checkExit()
-	if !v.alive {
+// checkEndedGeneration is checkGeneration for a VM that has no volume open. Its last instance may have written them, and failed.
+func (h *Host) checkEndedGeneration(ctx context.Context, req *hostv1.CaptureDisksRequest) error {
+	v := h.findVM(req.VmUid)
+	if v == nil {
 		return nil
 	}
+	return v.q.call(ctx, nil, func() error { return v.checkGeneration(req) })
+}
 
-	// A restore would give the saved system the data of a newer one.
-	if v.rec.Nix != nil && savedGeneration != 0 && v.rec.SpecGeneration > savedGeneration {
-		return errors.New("the VM has got another system since the backup began: repeat the backup")
+// checkGeneration fails if the VM of a backup has started a later spec than the saved one. A restore would give the saved
+// version the data of a newer one.
+func (v *vm) checkGeneration(req *hostv1.CaptureDisksRequest) error {
+	if v.uid == req.VmUid && v.rec != nil && v.rec.SpecGeneration > req.SpecGeneration {
+		return errors.New("the VM has got another version since the backup began: repeat the backup")
+	}
+	return nil
+}
+
+// addToBackup makes the live instance, if there is one, the guest of a source.
+func (v *vm) addToBackup(source *backup.Source, req *hostv1.CaptureDisksRequest) error {
+	v.checkExit()
+	if err := v.checkGeneration(req); err != nil || !v.alive {
+		return err
 	}
 	if err := v.checkCapturable(); err != nil {
 		return err

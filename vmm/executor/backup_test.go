@@ -345,9 +345,10 @@ exec qemu-system-x86_64 -M q35 -m 16 -accel tcg -bios bios -nodefaults -display 
 			b.must(vmm.Start, i, a)
 
 			overtaken := captureOf("1-1.var.img")
+			overtaken.VmUid = a.Uid
 			overtaken.SpecGeneration = 1
 			err := b.h.CaptureDisks(t.Context(), overtaken, func(*hostv1.CaptureDisksResponse) error { return nil })
-			if !strings.Contains(fmt.Sprint(err), "another system") {
+			if !strings.Contains(fmt.Sprint(err), "another version") {
 				t.Errorf("a backup with an earlier system ends with %v, want a refusal", err)
 			}
 

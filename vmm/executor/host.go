@@ -260,6 +260,7 @@ func (h *Host) startWorkers() {
 	h.workers.Go(h.leaseQueue.runLoop)
 	h.workers.Go(h.hostQueue.runLoop)
 	h.workers.Go(h.watchFacts)
+	h.workers.Go(h.watchSharedPaths)
 	h.workers.Go(h.watchDisk)
 	h.workers.Go(h.watchDevices)
 	h.workers.Go(h.retestTools)

@@ -170,7 +170,23 @@ func (v *vm) surveyOriginal(ctx context.Context, assignment *logv1.Assignment, d
 	if isImage != disk.survey.IsImage {
 		return errors.New("a share must be a directory, and an image a regular file")
 	}
+	if err := checkStillHasFiles(assignment, disk); err != nil {
+		return err
+	}
 	return checkNotInUse(disk.survey)
+}
+
+// checkStillHasFiles refuses a directory that has lost all its files since the user confirmed the import. It may be a bare
+// mount point, which only has the directories that systemd-tmpfiles creates.
+func checkStillHasFiles(assignment *logv1.Assignment, disk *importedDisk) error {
+	for _, planned := range assignment.Spec.GetFlake().GetImports() {
+		hasShrunk := planned.Path == disk.volume.TakeOver && uint64(disk.survey.Files) < planned.FileCount
+		if hasShrunk && !containsFile(disk.path) {
+			return abi.WithRemedy(fmt.Errorf("it had %d files and directories when the import was planned, and has no file now", planned.FileCount),
+				"mount its file system; if it is meant to be empty, put any file into it")
+		}
+	}
+	return nil
 }
 
 func checkNotInUse(survey original.Survey) error {

@@ -1,12 +1,14 @@
 package executor
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
 	"slices"
+	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/bootspec"
@@ -107,4 +109,78 @@ func checkExists(use bootspec.PathUse, why string) error {
 		remedy += ", or create a new image with truncate and mkfs"
 	}
 	return abi.WithRemedy(fmt.Errorf("%s is missing on this host, and %s", use.Path, why), remedy)
+}
+
+// A host looks at its shared paths once in each sharedPathInterval. A path that hangs for sharedPathTimeout counts as empty.
+const (
+	sharedPathInterval = time.Second
+	sharedPathTimeout  = 5 * time.Second
+)
+
+// sharedPathState is what a host finds in a shared path.
+type sharedPathState struct{ isMarked, hasFiles bool }
+
+func inspectSharedPath(path string) sharedPathState {
+	_, err := os.Lstat(filepath.Join(path, sharedMarker))
+	return sharedPathState{isMarked: err == nil, hasFiles: err == nil || containsFile(path)}
+}
+
+// sharedPathProbe inspects one path, with at most one goroutine that may hang on its file system.
+type sharedPathProbe struct {
+	inspect func() sharedPathState
+	// result is nil unless an inspection is under way.
+	result chan sharedPathState
+}
+
+// state returns the result of an inspection, or that of an empty path if there is none when timeout fires.
+func (p *sharedPathProbe) state(timeout <-chan struct{}) sharedPathState {
+	if p.result == nil {
+		result := make(chan sharedPathState, 1)
+		p.result = result
+		go func() { result <- p.inspect() }() // Close must not wait for a hung mount
+	}
+
+	select {
+	case state := <-p.result:
+		p.result = nil
+		return state
+	case <-timeout:
+		return sharedPathState{}
+	}
+}
+
+// watchSharedPaths reports the shared paths with which checkSharedPath would refuse a start, until the host is closed.
+func (h *Host) watchSharedPaths() {
+	if len(h.cfg.SharedPaths) == 0 {
+		return
+	}
+	var probes []*sharedPathProbe
+	for _, path := range h.cfg.SharedPaths {
+		probes = append(probes, &sharedPathProbe{inspect: func() sharedPathState { return inspectSharedPath(path) }})
+	}
+
+	report := func() {
+		var unmarked, empty []string
+		for i, path := range h.cfg.SharedPaths {
+			ctx, cancel := context.WithTimeout(h.ctx, sharedPathTimeout)
+			state := probes[i].state(ctx.Done())
+			cancel()
+
+			if !state.isMarked {
+				unmarked = append(unmarked, path)
+			}
+			if !state.hasFiles {
+				empty = append(empty, path)
+			}
+		}
+
+		if h.ctx.Err() == nil {
+			h.updateFacts(func(facts *logv1.HostFacts) {
+				facts.UnmarkedPaths = unmarked
+				facts.EmptyPaths = empty
+			})
+		}
+	}
+	report()
+	h.runEvery(sharedPathInterval, report)
 }

@@ -2,10 +2,12 @@ package executor
 
 import (
 	"errors"
+	"io"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -89,5 +91,77 @@ func TestImportNeedsItsSharedPathMounted(t *testing.T) {
 	}
 	if _, err := h.resolveOriginal(shared, "", ""); err != nil {
 		t.Error(err)
+	}
+}
+
+func TestImportRefusesADirectoryThatHasLostItsFiles(t *testing.T) {
+	dir := t.TempDir()
+	disk := &importedDisk{volume: &logv1.DesiredVolume{TakeOver: dir, Disk: "var.img"}, path: dir}
+	assignment := flakeWith(&blixardv1.MicrovmConfig{Volumes: []*blixardv1.MicrovmVolume{
+		{Image: "var.img", SizeBytes: 1 << 20, Origin: &blixardv1.MicrovmMount{Source: dir, Kind: blixardv1.MountKind_MOUNT_KIND_9P}},
+	}})
+	v := &vm{h: &Host{cfg: Config{StateDir: t.TempDir()}}}
+	survey := func(plannedFiles uint64) error {
+		assignment.Spec.GetFlake().Imports = []*blixardv1.ImportedPath{{Path: dir, Image: "var.img", FileCount: plannedFiles}}
+		return v.surveyOriginal(t.Context(), assignment, disk, io.Discard)
+	}
+
+	if err := os.Mkdir(dir+"/lib", 0o755); err != nil {
+		t.Fatal(err)
+	}
+	if err := survey(2); err != nil {
+		t.Errorf("a directory that has always been empty: %v", err)
+	}
+	if err := survey(900); err == nil || !strings.Contains(err.Error(), "has no file now") {
+		t.Errorf("a bare mount point: %v", err)
+	}
+	if err := errors.Join(os.WriteFile(dir+"/lib/db", nil, 0o600), survey(900)); err != nil {
+		t.Errorf("a directory with fewer files: %v", err)
+	}
+}
+
+func TestHostReportsUnusableSharedPaths(t *testing.T) {
+	t.Parallel()
+	shared := t.TempDir()
+	b := newBench(t, func(c *Config) { c.SharedPaths = []string{shared} })
+
+	for _, step := range []struct {
+		file            string
+		unmarked, empty int
+	}{{unmarked: 1, empty: 1}, {file: "token", unmarked: 1}, {file: sharedMarker}} {
+		if step.file != "" {
+			if err := os.WriteFile(filepath.Join(shared, step.file), nil, 0o600); err != nil {
+				t.Fatal(err)
+			}
+		}
+		for deadline := time.Now().Add(time.Minute); ; time.Sleep(10 * time.Millisecond) {
+			b.h.factsMu.Lock()
+			facts := b.h.facts
+			b.h.factsMu.Unlock()
+			if len(facts.UnmarkedPaths) == step.unmarked && len(facts.EmptyPaths) == step.empty {
+				break
+			}
+			if time.Now().After(deadline) {
+				t.Fatalf("with the file %q, the unmarked paths are %q, and the empty ones %q", step.file, facts.UnmarkedPaths, facts.EmptyPaths)
+			}
+		}
+	}
+}
+
+func TestHungSharedPathCountsAsEmpty(t *testing.T) {
+	answers := make(chan sharedPathState)
+	probe := &sharedPathProbe{inspect: func() sharedPathState { return <-answers }}
+	expired := make(chan struct{})
+	close(expired)
+	for range 2 {
+		if got := probe.state(expired); got.hasFiles {
+			t.Errorf("a hung path has the state %+v", got)
+		}
+	}
+
+	// Only one inspection waits, so it gets this answer.
+	answers <- sharedPathState{isMarked: true, hasFiles: true}
+	if got := probe.state(nil); !got.isMarked {
+		t.Errorf("a path that responds again has the state %+v", got)
 	}
 }

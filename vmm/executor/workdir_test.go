@@ -230,3 +230,36 @@ func TestRunnerDoesNotFollowALinkOutOfItsDirectory(t *testing.T) {
 	}
 	r.wantRefusal(flakeWith(nil), "leaves the directory")
 }
+
+func TestPackageWithAnImageOfTheHostIsRefused(t *testing.T) {
+	t.Parallel()
+	image := filepath.Join(t.TempDir(), "var.img")
+	_, err := newMarkingRunner(t, "", image).run(flakeWith(nil))
+	if err == nil || !strings.Contains(err.Error(), "which the spec does not show") || fileExists(image) {
+		t.Errorf("the start has ended with %v; the image exists: %t", err, fileExists(image))
+	}
+}
+
+func TestBackupRefusesTheDataOfALaterVersion(t *testing.T) {
+	t.Parallel()
+	r := newMarkingRunner(t, "", "var.img")
+	a := flakeWith(listedImage())
+	a.SpecGeneration = 2
+	if _, err := r.run(a); err != nil {
+		t.Fatal(err)
+	}
+
+	// The instance has ended, and could as well have been a container.
+	v := r.h.findVM(a.Uid)
+	if err := v.q.call(t.Context(), ErrNotRunning, func() error { v.rec.Nix = nil; return nil }); err != nil {
+		t.Fatal(err)
+	}
+	for saved, isRefused := range map[uint32]bool{1: true, 2: false} {
+		req := captureOf(a.Volumes[0].Volume.Uid)
+		req.VmUid = a.Uid
+		req.SpecGeneration = saved
+		if _, err := r.h.backupSource(t.Context(), req); (err != nil) != isRefused {
+			t.Errorf("a backup of generation %d has the error %v", saved, err)
+		}
+	}
+}

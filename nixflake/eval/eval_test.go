@@ -398,13 +398,47 @@ func TestBrokenConfigurationsAreToldFromVMs(t *testing.T) {
 	}
 }
 
-func TestShadowedVMOfAHostIsReported(t *testing.T) {
+func TestOneNameOnAHostAndAtTheTopLevel(t *testing.T) {
 	m := newMachine(t)
-	m.commitFlake(`nixosConfigurations = { web = vm 1; host.config.microvm.vms.web.config = vm 2; };`)
+	// Like a result of nixosSystem, each has a function of its own. No VM is evaluated, because they are for other hosts.
+	m.commitFlake(`nixosConfigurations = let system = n: vmFor "aarch64-linux" (throw "evaluated") // { extendModules = _: n; }; in {
+		alpha.config.microvm.vms.web.config = system 1;
+		beta.config.microvm.vms.web.evaluatedConfig = system 2;
+		gamma.config.microvm.vms.web.flake.nixosConfigurations.web = system 3;
+		own.config.microvm.vms.web.flake = self;
+		same.config.microvm.vms.web.evaluatedConfig = self.nixosConfigurations.web;
+		web = system 4;
+	};`)
+	short := strings.NewReplacer("nixosConfigurations.", "", ".config.microvm.vms.", "/")
+	from := func(host string) string { return "nixosConfigurations." + host + ".config.microvm.vms.web" }
 
-	vms := m.plan(m.repo).VMs
-	if len(vms) != 1 || !slices.Equal(vms[0].Ignored, []string{"microvm.vms.web.config"}) {
-		t.Errorf("got %v", vms)
+	for name, c := range map[string]struct{ host, deployed, want, refusal string }{
+		"the other systems are reported":      {want: "web[alpha/web beta/web gamma/web]"},
+		"a host selects its own":              {host: "beta", want: "beta/web[]"},
+		"also from another flake":             {host: "gamma", want: "gamma/web[]"},
+		"a host may list the same system":     {host: "own", want: "web[]"},
+		"an existing VM keeps its host":       {deployed: from("beta"), want: "beta/web[alpha/web gamma/web own/web same/web]"},
+		"its system may move to the top":      {deployed: from("same"), want: "web[alpha/web beta/web gamma/web]"},
+		"its host may not drop it":            {deployed: from("gone"), refusal: "web was deployed from the host gone"},
+		"a VM of the top level does not move": {host: "alpha", deployed: "web", refusal: "web was deployed from web"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			selection := &blixardv1.VMSelection{Host: c.host}
+			if c.deployed != "" {
+				selection.Deployed = map[string]string{"web": c.deployed}
+			}
+			result, err := m.evaluate(m.repo, &blixardv1.EvaluateFlakeRequest{DryRun: true, Selection: selection})
+			if c.refusal != "" {
+				wantError(t, err, c.refusal)
+				return
+			}
+			if err != nil || len(result.VMs) != 1 {
+				t.Fatal(result, err)
+			}
+			if got := short.Replace(fmt.Sprint(result.VMs[0].Spec.GetFlake().Attribute, result.VMs[0].Ignored)); got != c.want {
+				t.Errorf("got %s, want %s", got, c.want)
+			}
+		})
 	}
 }
 

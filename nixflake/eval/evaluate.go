@@ -48,6 +48,8 @@ type index struct {
 type kind struct {
 	IsGuest bool
 	Hosted  []string
+	// Namesakes are those of Hosted for whose name the flake has another system at its top level.
+	Namesakes []string
 	// Ignored has FlakeVM.ignored by the names in Hosted.
 	Ignored map[string][]string
 }
@@ -189,8 +191,25 @@ func (e *evaluation) findAll(ctx context.Context, result *Result) error {
 		return err
 	}
 
-	isGuest := map[string]bool{}
+	kinds := map[string]kind{}
 	for i, entry := range entries {
+		kinds[names[i]] = entry.kind
+	}
+
+	isGuest := map[string]bool{}
+	var overruled []string
+	for i, entry := range entries {
+		if entry.vm != nil {
+			isHosted, err := e.prefersHosted(names[i], kinds)
+			if err != nil {
+				return err
+			}
+			if isHosted {
+				overruled = append(overruled, names[i])
+				continue
+			}
+		}
+
 		isGuest[names[i]] = entry.IsGuest
 		if entry.vm != nil {
 			result.VMs = append(result.VMs, entry.vm)
@@ -207,6 +226,9 @@ func (e *evaluation) findAll(ctx context.Context, result *Result) error {
 	for i, entry := range entries {
 		for _, vm := range result.VMs {
 			vm.Ignored = append(vm.Ignored, entry.Ignored[vm.Name]...)
+			if slices.Contains(entry.Namesakes, vm.Name) {
+				vm.Ignored = append(vm.Ignored, attributeOf(hostedPath(names[i], vm.Name)))
+			}
 		}
 		for _, name := range entry.Hosted {
 			if !isGuest[name] {
@@ -232,6 +254,9 @@ func (e *evaluation) findAll(ctx context.Context, result *Result) error {
 		return err
 	}
 	for _, vm := range result.VMs {
+		if slices.Contains(overruled, vm.Name) {
+			vm.Warnings = append(vm.Warnings, "the system is that of "+vm.Spec.GetFlake().Attribute+", although the flake has another one with this name")
+		}
 		for _, host := range hostsOf[vm.Name] {
 			if other := hostedPath(host, vm.Name); !slices.Equal(other, paths[vm.Name]) {
 				vm.Ignored = append(vm.Ignored, attributeOf(other))
@@ -264,6 +289,33 @@ func (e *evaluation) narrowTo(ctx context.Context, flake index, host string) (in
 	flake.Declared = slices.DeleteFunc(flake.Declared, isUnlisted)
 	flake.Configurations = append(slices.DeleteFunc(flake.Configurations, isUnlisted), host)
 	return flake, nil
+}
+
+// prefersHosted reports whether the microvm.vms of a host define a VM, although the top level of the flake has one with
+// its name. As in chooseHost, an existing VM never gets the other definition. kinds has the configurations by their names.
+func (e *evaluation) prefersHosted(name string, kinds map[string]kind) (bool, error) {
+	selection := e.request.GetSelection()
+	attribute, exists := selection.GetDeployed()[name]
+	earlier := hostOf(attribute)
+	refuse := func(origin, other string) (bool, error) {
+		return false, &Error{
+			What: fmt.Sprintf("the VM %s was deployed from %s, and the flake has another VM with the same name in %s", name, origin, other),
+			Next: fmt.Sprintf("add --skip %s; if it is the same VM, run 'blixard vm update %[1]s --flake FLAKE#%s'", name, other),
+		}
+	}
+
+	switch selected := selection.GetHost(); {
+	case earlier != "" && slices.Contains(kinds[earlier].Hosted, name):
+		return slices.Contains(kinds[earlier].Namesakes, name), nil
+	case !slices.Contains(kinds[selected].Namesakes, name):
+		if earlier != "" {
+			return refuse("the host "+earlier, attributeOf([]string{name}))
+		}
+		return false, nil
+	case exists:
+		return refuse(cmp.Or(attribute, name), attributeOf(hostedPath(selected, name)))
+	}
+	return true, nil
 }
 
 // chooseHost returns which of the hosts that list a name defines the VM. Each of them has a VM with its own data, so an

@@ -8,6 +8,7 @@ import (
 	"os"
 	"path"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -76,17 +77,18 @@ func (at location) privateName(tokenScopes []string) string {
 		return ""
 	}
 
-	address, err := url.Parse(at.URL)
-	if err != nil {
-		return at.Type + "+" + at.URL
+	if address, err := url.Parse(at.URL); err == nil {
+		isAnonymous := address.User == nil && slices.Contains([]string{"http", "https", "git"}, address.Scheme)
+		if isAnonymous && !isInternalHost(address.Hostname()) {
+			return ""
+		}
 	}
-	isAnonymous := address.User == nil && slices.Contains([]string{"http", "https", "git"}, address.Scheme)
-	if isAnonymous && !isInternalHost(address.Hostname()) {
-		return ""
-	}
-	address.RawQuery = "" // it may have a token
-	return at.Type + "+" + address.Redacted()
+	place, _, _ := strings.Cut(at.URL, "?") // the query may have a token
+	return at.Type + "+" + credential.ReplaceAllString(place, "${1}${2}xxxxx@")
 }
+
+// credential matches the beginning of a URL with a password, or with a user of HTTP, which may be a token.
+var credential = regexp.MustCompile(`^(?:(https?://)|([^/]*//[^/:]*:))[^/]*@`)
 
 // isInternalHost reports whether the name of a host shows that it is not on the internet.
 func isInternalHost(host string) bool {

@@ -2,7 +2,7 @@
 # of its own, which limits the memory. The file uses only builtins, because a flake may have no nixpkgs.
 outputs:
 let
-  inherit (builtins) attrNames concatLists elemAt filter foldl' head isAttrs isString length mapAttrs tail tryEval;
+  inherit (builtins) attrNames concatLists elemAt filter foldl' head intersectAttrs isAttrs isString length mapAttrs tail tryEval;
   first = list: if list == [ ] then null else if head list != null then head list else first (tail list);
   when = condition: value: if condition then [ value ] else [ ];
 
@@ -19,15 +19,17 @@ let
   isGuest = found: found ? config.microvm.declaredRunner && found.config.microvm.guest.enable or true;
   hostedBy = configuration: if isGuest configuration then { } else configuration.config.microvm.vms or { };
 
+  # An element of microvm.vms has its system in one of three options.
+  systemsIn = name: entry: [
+    entry.evaluatedConfig or null
+    entry.config or null
+    entry.flake.nixosConfigurations.${name} or null
+  ];
+
   # Returns a NixOS system with microvm.nix, a package, or null.
   vmIn = name: found:
     if isPackage found || isGuest found then found
-    # An element of microvm.vms has its system in one of three options.
-    else first (map (s: if isGuest s then s else null) [
-      found.evaluatedConfig or null
-      found.config or null
-      found.flake.nixosConfigurations.${name} or null
-    ]);
+    else first (map (s: if isGuest s then s else null) (systemsIn name found));
 
   # Returns the system of the hosts that can run a VM. With microvm.cpu, the hypervisor emulates the guest's.
   hostSystemOf = vm:
@@ -46,13 +48,23 @@ let
     (when (entry.updateFlake or null != null) "updateFlake")
   ]);
 
-  # If nixosConfigurations has a VM with the same name, that one is deployed.
-  shadowedIn = name: entry: when (configurations ? ${name} && entry.config or null != null) "microvm.vms.${name}.config";
+  # Returns whether two NixOS systems come from one call of nixosSystem, and evaluates neither. In Nix, a function in an
+  # attribute set is equal only to itself.
+  isSameSystem = a: b:
+    let identity = intersectAttrs { extendModules = null; }; in
+    if a ? extendModules then identity a == identity b
+    else a.config.microvm.declaredRunner or null == b.config.microvm.declaredRunner or null;
 
-  kindOf = configuration: {
+  # Returns whether the flake has another system with the name of an element of microvm.vms.
+  hasNamesake = name: entry:
+    let hosted = first (systemsIn name entry); in
+    hosted != null && (if configurations ? ${name} then ! isSameSystem hosted configurations.${name} else declared ? ${name}.systems);
+
+  kindOf = configuration: let hosted = hostedBy configuration; in {
     isGuest = isGuest configuration;
-    hosted = attrNames (hostedBy configuration);
-    ignored = mapAttrs (name: entry: ignoredIn name entry ++ shadowedIn name entry) (hostedBy configuration);
+    hosted = attrNames hosted;
+    namesakes = filter (name: hasNamesake name hosted.${name}) (attrNames hosted);
+    ignored = mapAttrs ignoredIn hosted;
   };
 in
 {
@@ -82,6 +94,7 @@ in
     in
     kindOf configuration // {
       ignored = { };
+      namesakes = [ ];
       system = if isGuest configuration then hostSystemOf configuration else null;
     };
 

@@ -41,6 +41,13 @@
         fi
       done < <(systemctl list-units --state=failed,auto-restart --plain --full --no-legend)
 
+      # systemd never starts a unit that it can't load, so such a unit is only inactive.
+      while read -r unit _; do
+        if [[ $(systemctl show --property=WantedBy,RequiredBy --value -- "$unit") = *.* ]]; then
+          failed_at[$unit]=$now
+        fi
+      done < <(systemctl list-units --state=bad-setting,error --plain --full --no-legend)
+
       for unit in "''${!failed_at[@]}"; do
         local age=$((now - ''${failed_at[$unit]}))
         ((age > 0)) || continue

@@ -54,10 +54,16 @@ let
       ${system}/bin/switch-to-configuration test 2>&1 | tee ${log}
       code=''${PIPESTATUS[0]}
 
-      # 4 means that units have failed, perhaps before the switch. The report lists those, but not these failures with the same code.
-      unlisted='Failed to (reload|run activate script|restart sysinit-reactivation)'
-      if [ "$code" = 4 ] && ! [[ $(<${log}) =~ $unlisted ]]; then
-        exit 0
+      # 4 means that units have failed, perhaps before the switch. The report lists those, but not the other failures with this code.
+      # A unit whose start was refused, or whose dependency has failed, is only inactive.
+      if [ "$code" = 4 ]; then
+        code=0
+        while read -r failed to job unit _; do
+          case "$failed $to $job $unit" in
+            "Failed to reload "* | "Failed to run activate" | "Failed to restart sysinit-reactivation"*) code=4 ;;
+            "Failed to start "*.* | "Failed to restart "*.*) [ "$(systemctl is-active -- "''${unit%:}")" != inactive ] || code=4 ;;
+          esac
+        done <${log}
       fi
       exit "$code"
       ;;

@@ -127,7 +127,10 @@ func TestDeployRollsBackEachKindOfFailedBoot(t *testing.T) {
 	c.Fails(failure.ExitError, []string{"grafana.service", "--allow-failed-units", back}, "deploy", "-y", flake("degraded", ""))
 
 	c.mustPrint([]string{"failed units: grafana.service", "a n1 Degraded"}, "deploy", "-y", flake("degraded", ""), "--allow-failed-units")
-	c.Must("deploy", "-y", flake("degraded", "mem = 128;")) // the unit has failed before
+	c.Fails(failure.ExitError, []string{"grafana.service", "was rolled back"}, "deploy", "-y", flake("degraded", "mem = 128;")) // it may be meant as a repair
+	if r := c.Run("vm", "rollback", "a", "--now"); r.code != 0 || !strings.Contains(r.err, "still fail: grafana.service") {
+		t.Errorf("the rollback ends with %s", r)
+	}
 }
 
 func TestDeployPlansHostsAndLeavesOutVMs(t *testing.T) {

@@ -45,6 +45,7 @@ func TestSystemdReportsItsBootToDeploy(t *testing.T) {
 		{"busy", false, "[Unit]\nDefaultDependencies=no\n[Service]\nType=oneshot\nExecStart=/bin/sleep 1d", "multi-user.target.wants", 0, "busy has booted on n1."},
 		{"degraded", false, oneshot, "multi-user.target.wants", failure.ExitError, "test.service (--allow-failed-units"},
 		{"restarting", false, restarted + "WorkingDirectory=/missing\nExecStart=/bin/sleep 1d", "multi-user.target.wants", failure.ExitError, "units have failed"},
+		{"unloadable", false, "[Service]\nType=simple", "multi-user.target.wants", failure.ExitError, "test.service (--allow-failed-units"},
 		{"dies", false, diesAfterFiveSeconds, "multi-user.target.wants", failure.ExitError, "test.service (--allow-failed-units"},
 		{"job", false, "[Unit]\nSuccessAction=reboot\n[Service]\nExecStart=/bin/sleep 7", "multi-user.target.wants", 0, "job has "},
 		{"offline", false, "[Unit]\nAfter=dhcp.service\n[Service]\nExecStart=/bin/ip address flush dev eth0", "multi-user.target.wants", failure.ExitError, "has no network"},
@@ -90,6 +91,7 @@ func TestUnitsAreWatchedAfterTheBoot(t *testing.T) {
 		guest.File{Path: "etc/blixard/watch-seconds", Data: []byte("8")},
 		unitFile("test", "[Unit]\nWants=agent.service\nRequires=blixard-secrets.service\nAfter=blixard-secrets.service\n"+
 			"[Service]\nExecStart=/bin/sh -ec 'busybox cat /run/secrets/word; echo; exec sleep 1d'"),
+		unitFile("slow", "[Service]\nExecStart=/bin/sh -c 'sleep 20; exit 1'"),
 		unitFile("late", "[Unit]\nStartLimitIntervalSec=0\n[Service]\nRestart=always\nRestartSec=0\n"+
 			"ExecStart=/bin/sh -c '[ -e /repaired ] && exec sleep 1d; sleep 3; exit 1'")))
 	outputs := guestLine("web", "guest", "") + `blixard.vms.web.secrets = [ { secret = "word"; } ];`
@@ -120,6 +122,10 @@ func TestUnitsAreWatchedAfterTheBoot(t *testing.T) {
 	c.mustPrint([]string{"VMUnhealthy", "failed units: late.service", "all units have recovered"}, "events")
 
 	watchAgain(vocab.Running) // the journal still has the earlier failures
+
+	// The default watch would end before this unit fails.
+	c.Must("exec", "web", "sh", "-c", "echo 35 >/etc/blixard/watch-seconds && systemctl start slow")
+	watchAgain(vocab.Degraded)
 	c.expectStarts("web 1/1", "web")
 }
 

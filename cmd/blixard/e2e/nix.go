@@ -192,10 +192,14 @@ func (c *nixCluster) copyRunnerFlake(version string, more []string) (dir string)
 	return dir
 }
 
-// commit commits all files of a directory, which becomes a Git repository if necessary.
+// commit commits all files of a directory, which becomes a Git repository if necessary. All of them have the same first
+// commit, so they count as checkouts of one flake.
 func (c *nixCluster) commit(dir string) {
 	c.t.Helper()
-	const script = `cd "$0"; git init -q -b main; git add -A; git -c user.name=test -c user.email=test@example.com commit -q --allow-empty -m change`
+	const script = `cd "$0"; git init -q -b main
+		commit() { git -c user.name=test -c user.email=test@example.com commit -q --allow-empty -m change; }
+		git rev-parse -q --verify HEAD >/dev/null || (export GIT_AUTHOR_DATE='@1 +0000' GIT_COMMITTER_DATE='@1 +0000'; commit)
+		git add -A; commit`
 	c.client.run("sh", "-ec", script, dir)
 }
 

@@ -7,10 +7,12 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"google.golang.org/protobuf/encoding/protojson"
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/storage/blockserver/fusedisk"
 	"github.com/blixard/blixard/vmm/testtier"
@@ -94,17 +96,20 @@ func TestCopiesBesideSharedPathsSurviveTheirHost(t *testing.T) {
 			orPanic(0, os.RemoveAll(c.machine(node).path(c.secrets)))
 		}
 	}
+	c.AwaitOutput("could not run it now", "vm", "explain", "db")
+	c.mustPrint([]string{"may not have mounted " + c.secrets}, "rehearse", "--lose", lost.Name)
 	lost.Lose()
-	c.AwaitOutput("is missing or empty", "events")
-	c.AwaitOutput("did not start on", "vm", "explain", "db")
-	c.AwaitOutput("is missing or empty", "vm", "get", "db")
+	c.AwaitOutput("Unreachable", "node", "list")
+	c.AwaitOutput("may not have mounted", "vm", "explain", "db")
 	for _, node := range others {
 		if fileExists(c.machine(node).path(c.secrets)) {
 			t.Errorf("%s has created the share", node.Name)
 		}
 		c.putSecrets(node)
 	}
-	c.AwaitOutput("Running", "vm", "get", "db")
+	c.Await("db", time.Minute, "fails over", func(v *logv1.VM, _ string) bool {
+		return v.Placement.GetNode() != lost.Name && v.Status.GetPhase() == logv1.Phase_PHASE_RUNNING
+	})
 }
 
 func TestRestoredVMReturnsToItsShare(t *testing.T) {

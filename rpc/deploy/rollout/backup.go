@@ -84,11 +84,12 @@ func (p *Plan) planBackupOf(c *Change) error {
 	return nil
 }
 
-// scheduleBackupRelease adds the very last tasks of a rollout, because any earlier one may still fail.
-func (p *Plan) scheduleBackupRelease(s *schedule, kept []*Change) {
+// releaseBackup adds the task that ends the restore point of a VM whose version has proved to work. It must not wait for
+// the end of the rollout: after an interruption, a failure weeks later would still advise that backup.
+func (p *Plan) releaseBackup(s *schedule, c *Change) {
 	// Neither a rollback nor the preparation of a single command shows that the data work.
-	if p.hasSource() && p.Project.OneOff == nil {
-		s.add(filter(kept, func(c *Change) bool { return c.record.Backup != "" && c.getsSpec() }), forgetBackup)
+	if p.hasSource() && p.Project.OneOff == nil && c.record.Backup != "" && c.getsSpec() {
+		s.addOne(c, forgetBackup)
 	}
 }
 
@@ -102,20 +103,29 @@ func withoutBackup(vm *blixardv1.VM) *blixardv1.UpdateVMRequest {
 // RestorePoint is the backup that a VM got before the first of its failed deploys.
 type RestorePoint struct {
 	VM, BackupID string
+	// NewerID is the backup that this deploy has made, if that is another one. The VM may have worked for weeks between the two.
+	NewerID string
 	// NeedsStart means that the failed version has ended. A restore starts only the VMs that it has stopped.
 	NeedsStart bool
 }
 
-// RestorePoints returns those of the VMs after a failure, each after its dependencies.
+// RestorePoints returns those of the VMs that a failed rollout or an unfinished earlier one has changed, each after its dependencies.
 func (r *Rollout) RestorePoints() (points []RestorePoint) {
 	changes := r.plan.Changes()
 	slices.SortStableFunc(changes, func(a, b *Change) int { return a.record.Order - b.record.Order })
 	for _, c := range changes {
-		seen := r.vms[c].seen
-		if id := RecordOf(seen.GetAnnotations()).Backup; id != "" && !c.group.Skipped && !isDeleted(seen) {
-			needsStart := shouldRun(seen) && seen.Status.GetFinished() && !c.group.Job
-			points = append(points, RestorePoint{VM: c.Name, BackupID: id, NeedsStart: needsStart})
+		vm := r.vms[c]
+		id := RecordOf(vm.seen.GetAnnotations()).Backup
+		isAffected := (vm.submitted && !vm.unstaged) || c.Pending || r.hasFailedAt(c)
+		if id == "" || !isAffected || c.group.Skipped || isDeleted(vm.seen) {
+			continue
 		}
+
+		point := RestorePoint{VM: c.Name, BackupID: id, NeedsStart: shouldRun(vm.seen) && vm.seen.Status.GetFinished() && !c.group.Job}
+		if saved := r.plan.Options.Saved[c.Name]; saved != id {
+			point.NewerID = saved
+		}
+		points = append(points, point)
 	}
 	return points
 }

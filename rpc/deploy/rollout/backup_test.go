@@ -30,11 +30,12 @@ func TestFailedDeploysNameTheFirstBackup(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			c := newFake(t, 1)
-			fail := func(version int, o Options, want string) {
+			fail := func(version int, o Options, first, newer string) {
 				t.Helper()
+				want := RestorePoint{VM: "db", BackupID: first, NewerID: newer}
 				r, _ := c.rollOut(shopVersion(version, test.action), o, breakage{unhealthy: []string{test.failing}})
-				if got := r.RestorePoints(); !slices.Equal(got, []RestorePoint{{VM: "db", BackupID: want}}) {
-					t.Errorf("version %d names %v, want %s", version, got, want)
+				if got := r.RestorePoints(); !slices.Equal(got, []RestorePoint{want}) {
+					t.Errorf("version %d names %v, want %v", version, got, want)
 				}
 				if test.rollsBackByHand {
 					c.rollOut(shop(), Options{Rollback: true}, breakage{})
@@ -42,11 +43,11 @@ func TestFailedDeploysNameTheFirstBackup(t *testing.T) {
 			}
 
 			c.rollOut(shopVersion(1, test.action), Options{}, breakage{})
-			fail(2, savedAs("first"), "first")
-			fail(3, savedAs("second"), "first")
-			fail(4, Options{}, "first")
+			fail(2, savedAs("first"), "first", "")
+			fail(3, savedAs("second"), "first", "second")
+			fail(4, Options{}, "first", "")
 			c.rollOut(shopVersion(1, test.action), Options{}, breakage{})
-			fail(5, savedAs("third"), "third")
+			fail(5, savedAs("third"), "third", "")
 		})
 	}
 }
@@ -92,5 +93,27 @@ func TestBackupRefusesDataInAShare(t *testing.T) {
 	_, err := NewPlan(shopVersion(2, 0), &c.Cluster, Options{Backup: true})
 	if !strings.Contains(fmt.Sprint(err), "the data of web in /srv/uploads") {
 		t.Errorf("got %v", err)
+	}
+}
+
+func TestUntouchedVMHasNoRestorePoint(t *testing.T) {
+	c := newFake(t, 1)
+	c.rollOut(shopVersion(1, rollBack), Options{}, breakage{})
+	c.rollOut(shopVersion(2, rollBack), savedAs("old"), breakage{unhealthy: []string{"db"}})
+
+	project := shopVersion(1, rollBack)
+	project.Services[1] = service("web", "w:3")
+	if r, _ := c.rollOut(project, Options{}, breakage{unhealthy: []string{"web"}}); len(r.RestorePoints()) > 0 {
+		t.Errorf("the deploy names %v", r.RestorePoints())
+	}
+}
+
+func TestRestorePointEndsBeforeTheWaitForCopies(t *testing.T) {
+	c := newFake(t, 3)
+	c.rollOut(shopVersion(1, 0), Options{}, breakage{})
+
+	tasks := c.plan(shopVersion(2, 0), savedAs("first")).tasks()
+	if forgets, waits := firstTask(tasks, forgetBackup), firstTask(tasks, awaitCopied); forgets < 0 || forgets > waits {
+		t.Errorf("the backup is forgotten in task %d, and the wait is task %d", forgets, waits)
 	}
 }

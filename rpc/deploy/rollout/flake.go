@@ -1,6 +1,9 @@
 package rollout
 
 import (
+	"fmt"
+	"slices"
+
 	"github.com/blixard/blixard/core/vmspec"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
@@ -46,4 +49,38 @@ func needsBuild(vm *blixardv1.VM, wanted *blixardv1.Flake) bool {
 
 	hasOtherSource := wanted.SourceNode != "" && wanted.SourceNode != old.GetSourceNode()
 	return LacksSystem(vm) && (hasOtherSource || wanted.Derivation != old.GetDerivation())
+}
+
+// checkSameFlake refuses to delete a VM without a project, or to give it another system, if another flake has deployed it.
+// Only its name connects such a VM with the source, and many flakes have a VM named web.
+func (p *Plan) checkSameFlake() error {
+	for _, c := range p.Changes() {
+		old := c.Before.GetSpec().GetFlake()
+		if old == nil || c.Before.Project != "" || slices.Contains(p.Options.Named, c.group.Name) {
+			continue
+		}
+
+		owner := RecordOf(c.Before.Annotations).Owner
+		isHarmless := !c.Delete && old.StorePath == c.Spec.GetFlake().GetStorePath()
+		if isHarmless || owner.mayHaveSourceOf(p.Options.Owner) {
+			continue
+		}
+
+		next := fmt.Sprintf("if it is the same VM, deploy it once with --only %s; otherwise rename it in this flake, or add --skip %[1]s", c.group.Name)
+		switch {
+		case p.Options.Down:
+			next = "use that source, or run 'blixard vm delete " + c.Name + "'"
+		case p.Options.Rollback:
+			next = "use that source, or run 'blixard vm rollback " + c.Name + " --now'"
+		}
+		return refuse(next, "the VM %s has no project, and was deployed from %s, which may be another flake", c.Name, owner.Source)
+	}
+	return nil
+}
+
+func (o Owner) mayHaveSourceOf(other Owner) bool {
+	if o.Source == "" || other.Source == "" || o.Source == other.Source {
+		return true
+	}
+	return o.Repository != "" && o.Repository == other.Repository
 }

@@ -42,3 +42,30 @@ func TestOriginOfFlakeMattersOnlyWithoutItsSystem(t *testing.T) {
 		})
 	}
 }
+
+func TestFlakeWithoutAProjectTakesNoVMOfAnotherOne(t *testing.T) {
+	other := Owner{Source: "/b", Repository: "b"}
+	for name, test := range map[string]struct {
+		system, project string
+		options         Options
+		isRefused       bool
+	}{
+		"another flake":                 {system: "2", options: Options{Owner: other}, isRefused: true},
+		"another flake with a project":  {system: "2", project: "shop", options: Options{Owner: other}, isRefused: true},
+		"another flake is taken down":   {system: "1", options: Options{Owner: other, Down: true}, isRefused: true},
+		"a flake of unknown repository": {system: "2", options: Options{Owner: Owner{Source: "/b"}}, isRefused: true},
+		"the user names the VM":         {system: "2", options: Options{Owner: other, Named: []string{"web"}}},
+		"the same system":               {system: "1", options: Options{Owner: other}},
+		"another checkout":              {system: "2", options: Options{Owner: Owner{User: "bob", Source: "/b", Repository: "a"}}},
+		"the same directory":            {system: "2", options: Options{Owner: Owner{Source: "/a"}}},
+	} {
+		c := newFake(t, 1)
+		c.rollOut(statelessWeb("1"), Options{Owner: Owner{Source: "/a", Repository: "a"}}, breakage{})
+
+		project := statelessWeb(test.system)
+		project.Name = test.project
+		if _, err := NewPlan(project, &c.Cluster, test.options); (err != nil) != test.isRefused {
+			t.Errorf("%s: the plan has the error %v", name, err)
+		}
+	}
+}

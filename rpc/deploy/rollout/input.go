@@ -150,6 +150,8 @@ type Options struct {
 	Owner
 	// Down deletes the project, and Rollback undoes its last deploy. Both ignore Project.Services.
 	Down, Rollback bool
+	// Named has the services that the user has selected by their names.
+	Named []string
 	// Prune deletes the VMs of services that the project no longer has.
 	Prune bool
 	// DeleteData deletes the disks of deleted VMs, and the volumes that the project no longer has.

@@ -167,13 +167,18 @@ func (p *Plan) tasks() []task {
 	}
 	s.awaitStarting()
 
+	// A VM may have failed since its own check, for example because of the new version of a later one.
+	if released := filter(all, (*Change).isInRelease); len(released) > 1 {
+		mayBeGone := func(c *Change) bool { return c.Delete || c.group.Job || c.Spec.GetDeleteAfterEnd() }
+		s.add(reject(released, mayBeGone), awaitUp)
+	}
+
 	s.tasks = append(s.tasks, task{verb: commit})
 	for _, g := range slices.Backward(groups) {
 		s.add(reject(filter(g.VMs, (*Change).deletes), s.isReplaced), remove, awaitGone)
 	}
 	p.scheduleCompletion(s, reject(all, (*Change).deletes))
 	p.scheduleMoves(s)
-	p.scheduleBackupRelease(s, reject(all, (*Change).deletes))
 	return s.tasks
 }
 
@@ -205,7 +210,15 @@ func (p *Plan) schedulePreparation(s *schedule, all []*Change) {
 func (p *Plan) scheduleCompletion(s *schedule, kept []*Change) {
 	needsRecord := func(c *Change) bool { return c.isInRelease() || c.Amends() || c.hasNewRelease() }
 	s.add(filter(kept, (*Change).adjustsLast), awaitSettled)
-	s.add(filter(kept, needsRecord), accept)
+	isUnchangedAndDown := func(c *Change) bool { return c.Down && !c.isInRelease() }
+	for _, c := range kept {
+		if needsRecord(c) {
+			s.addOne(c, accept)
+		}
+		if !isUnchangedAndDown(c) {
+			p.releaseBackup(s, c)
+		}
+	}
 
 	// The next deploy may need the name of a deleted volume.
 	s.send(p.Cleanup...)
@@ -221,8 +234,10 @@ func (p *Plan) scheduleCompletion(s *schedule, kept []*Change) {
 		return c.awaitsCopies() || (isAsked && c.Before.GetStatus().GetHostLossRisk() == string(copies.NoCopy))
 	}
 	s.add(filter(kept, awaitsCopies), awaitCopied)
-	unchangedAndDown := filter(kept, func(c *Change) bool { return c.Down && !c.isInRelease() })
-	s.add(unchangedAndDown, awaitStable)
+	for _, c := range filter(kept, isUnchangedAndDown) {
+		s.addOne(c, awaitStable)
+		p.releaseBackup(s, c)
+	}
 }
 
 // awaitsCopies reports whether a VM survives its host only once its data or its system have reached another one.

@@ -36,3 +36,32 @@ func TestUpdateWithoutRestartWaitsForAMove(t *testing.T) {
 		})
 	}
 }
+
+func firstTask(tasks []task, v verb) int {
+	return slices.IndexFunc(tasks, func(t task) bool { return t.verb == v })
+}
+
+// statelessWeb returns a project without a name, whose only VM starts elsewhere after the loss of its host.
+func statelessWeb(system string) *Project {
+	web := flakeWithConfig("web", &blixardv1.MicrovmConfig{Stateless: true})
+	web.Spec.GetFlake().StorePath += system
+	web.Spec.OnHostLoss = replace
+	return &Project{Services: []*Service{web}}
+}
+
+func TestRebootWaitsForTheStandbys(t *testing.T) {
+	c := newFake(t, 3)
+	c.rollOut(statelessWeb("1"), Options{}, breakage{})
+	c.VMs[0].Status.Build = &blixardv1.VMBuild{Nodes: []string{"n1", "n2"}, PrebuildNodes: []string{"n2", "n3"}}
+
+	tasks := c.plan(statelessWeb("2"), Options{Reboot: true}).tasks()
+	if waits := firstTask(tasks, awaitPrebuilt); waits < 0 || waits > firstTask(tasks, restart) {
+		t.Errorf("the wait is task %d, and the restart task %d", waits, firstTask(tasks, restart))
+	}
+	c.rollOut(statelessWeb("2"), Options{Reboot: true}, breakage{})
+	c.wantEvent("without waiting for n3")
+
+	if firstTask(c.plan(statelessWeb("2"), Options{Rollback: true}).tasks(), awaitPrebuilt) >= 0 {
+		t.Error("the way back waits for the standbys")
+	}
+}

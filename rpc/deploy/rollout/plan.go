@@ -163,7 +163,7 @@ func NewPlan(project *Project, cluster *Cluster, o Options) (*Plan, error) {
 			p.checkWriters, p.planDependencies, p.planRemovals, p.planBackups,
 		}
 	}
-	for _, step := range steps {
+	for _, step := range append(steps, p.checkSameFlake) {
 		if err := step(); err != nil {
 			return nil, err
 		}

@@ -18,6 +18,8 @@ import (
 type fake struct {
 	Cluster
 	t *testing.T
+	// events has the lines of all calls of rollOut.
+	events []Event
 }
 
 func newFake(t *testing.T, hosts int) *fake {
@@ -273,7 +275,7 @@ func TestRolloutKeepsUnnamedVolumesByPath(t *testing.T) {
 
 func TestRolloutChangesOnlyItsProject(t *testing.T) {
 	c := newFake(t, 1)
-	ann := Options{Owner: Owner{"ann", "/a"}}
+	ann := Options{Owner: Owner{User: "ann", Source: "/a"}}
 	c.expect(shop(service("web", "w:1")), ann, "+data +web up:web")
 	blog := shop(service("web", "w:1", "data"))
 	blog.Name = "blog"
@@ -283,7 +285,7 @@ func TestRolloutChangesOnlyItsProject(t *testing.T) {
 		!strings.Contains(got, "In the network default, the name web") {
 		t.Errorf("the warnings: %s", got)
 	}
-	for owner, want := range map[Owner]int{ann.Owner: 0, {"bob", "/a"}: 1, {"ann", "/b"}: 1} {
+	for owner, want := range map[Owner]int{ann.Owner: 0, {User: "bob", Source: "/a"}: 1, {User: "ann", Source: "/b"}: 1} {
 		if p, _ := NewPlan(shop(), &c.Cluster, Options{Owner: owner, Down: true}); len(p.Warnings) != want {
 			t.Errorf("%v gets the warnings %q", owner, p.Warnings)
 		}

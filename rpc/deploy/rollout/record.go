@@ -15,6 +15,8 @@ import (
 type Owner struct {
 	User   string `json:"user,omitzero"`
 	Source string `json:"source,omitzero"`
+	// Repository is the same for all checkouts and revisions of a flake. It is empty if that is unknown.
+	Repository string `json:"repository,omitzero"`
 }
 
 // Release is the part of a deploy that concerns one VM.

@@ -101,7 +101,7 @@ func (r *Rollout) adviceAfterFailedStart(c *Change) string {
 	advice := "correct the source, and deploy again"
 	switch {
 	case c.VM().isAddedReplica():
-	case r.hasNewFailedUnit(c): // the guest chooses the names, so they are not part of a command
+	case len(r.vms[c].seen.GetStatus().GetBoot().GetFailedUnits()) > 0: // the guest chooses the names, so they are not part of a command
 		advice += fmt.Sprintf("; 'blixard logs %s --unit UNIT' shows a unit's journal, which a rollback or a restore may lose", c.Name)
 	default:
 		advice += fmt.Sprintf("; 'blixard logs %s' shows all output", c.Name)

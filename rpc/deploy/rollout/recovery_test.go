@@ -2,6 +2,7 @@ package rollout
 
 import (
 	"slices"
+	"strings"
 	"testing"
 
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -15,6 +16,10 @@ type breakage struct {
 	lost string
 	// degraded is a VM in which a unit fails with the first rollback, or "".
 	degraded string
+	// later is a VM that becomes unhealthy with the restart of another one, or "".
+	later string
+	// fails is set if the rollout must fail although no VM is unhealthy.
+	fails bool
 	// interrupts ends the rollout at its failure.
 	interrupts bool
 }
@@ -35,8 +40,11 @@ func (c *fake) rollOut(project *Project, o Options, b breakage) (r *Rollout, rol
 
 	r = New(plan)
 	var res Result
-	for req := r.Next(res).Request; req != nil; req = r.Next(res).Request {
-		if b.interrupts && r.Failure != nil {
+	for {
+		step := r.Next(res)
+		c.events = append(c.events, step.Events...)
+		req := step.Request
+		if req == nil || (b.interrupts && r.Failure != nil) {
 			break
 		}
 		res.NowMs += 1000
@@ -46,6 +54,9 @@ func (c *fake) rollOut(project *Project, o Options, b breakage) (r *Rollout, rol
 			res.VM.Status.Health = blixardv1.HealthState_HEALTH_STATE_HEALTHY
 			if r.Failure == nil && slices.Contains(b.unhealthy, req.Name) {
 				res.VM.Status.Health = blixardv1.HealthState_HEALTH_STATE_UNHEALTHY
+			}
+			if r.Failure == nil && b.later != "" && b.later != req.Name {
+				named(c.VMs, b.later).Status.Health = blixardv1.HealthState_HEALTH_STATE_UNHEALTHY
 			}
 		case *blixardv1.RollbackVMRequest:
 			rolledBack = append(rolledBack, req.Name)
@@ -60,7 +71,7 @@ func (c *fake) rollOut(project *Project, o Options, b breakage) (r *Rollout, rol
 			}
 		}
 	}
-	if (r.Failure != nil) != (len(b.unhealthy) > 0) {
+	if (r.Failure != nil) != (len(b.unhealthy) > 0 || b.fails) {
 		c.t.Fatalf("%q are unhealthy, and the failure is %v", b.unhealthy, r.Failure)
 	}
 	return r, rolledBack
@@ -74,11 +85,46 @@ func TestRollbackAcceptsAUnitThatHadAlreadyFailed(t *testing.T) {
 	c := newFake(t, 1)
 	c.rollOut(shop(service("web", "w:1")), Options{}, breakage{})
 	c.failUnit("web")
-	c.rollOut(shop(service("web", "w:2")), Options{}, breakage{})
+	c.rollOut(shop(service("web", "w:2")), Options{AllowFailedUnits: true}, breakage{})
 
 	if _, got := c.rollOut(&Project{Name: "shop"}, Options{Rollback: true}, breakage{}); len(got) != 1 {
 		t.Errorf("rolled back %q, want web", got)
 	}
+}
+
+func (c *fake) wantEvent(part string) {
+	c.t.Helper()
+	if !slices.ContainsFunc(c.events, func(e Event) bool { return strings.Contains(e.Text, part) }) {
+		c.t.Errorf("no event has %q: %v", part, c.events)
+	}
+}
+
+func TestRepairThatLeavesItsUnitFailedIsRolledBack(t *testing.T) {
+	c := newFake(t, 1)
+	c.rollOut(shop(service("web", "w:1")), Options{}, breakage{})
+	c.failUnit("web")
+
+	c.rollOut(shop(service("web", "w:2")), Options{}, breakage{fails: true})
+	c.wantEvent("was rolled back to generation 1")
+}
+
+func TestVMThatFailsAfterItsCheckFailsTheDeploy(t *testing.T) {
+	c := newFake(t, 1)
+	c.rollOut(shopVersion(1, 0), Options{}, breakage{})
+
+	if r, _ := c.rollOut(shopVersion(2, 0), Options{}, breakage{later: "db", fails: true}); r.FailedVM() != "db" {
+		t.Errorf("the deploy has failed at %q", r.FailedVM())
+	}
+}
+
+func TestRollbackReportsAMissingAddress(t *testing.T) {
+	c := newFake(t, 1)
+	c.rollOut(statelessWeb("1"), Options{}, breakage{})
+	c.rollOut(statelessWeb("2"), Options{}, breakage{})
+
+	c.VMs[0].Status.Boot = &blixardv1.BootReport{State: blixardv1.BootState_BOOT_STATE_BOOTED, MissingAddresses: []string{"10.0.0.2"}}
+	c.rollOut(statelessWeb("2"), Options{Rollback: true}, breakage{})
+	c.wantEvent("missing addresses: 10.0.0.2")
 }
 
 func TestRollbackStopsWhenAnotherReplicaIsDown(t *testing.T) {

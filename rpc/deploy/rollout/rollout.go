@@ -1,6 +1,7 @@
 package rollout
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -80,6 +81,7 @@ type progress struct {
 	submitted bool // the rollout has changed the VM
 	restarted bool // the rollout has requested a restart
 	reverted  bool // the recovery has rolled the VM back
+	unstaged  bool // the recovery has given the VM its spec back before a restart
 	isDone    bool // the VM has passed its checks, or is gone
 
 	requestedMs int64  // the time of the last request
@@ -113,6 +115,9 @@ func (r *Rollout) Next(res Result) Step {
 	r.events = nil
 	return step
 }
+
+// IsCommitted reports whether all VMs have passed their checks, so that a failure undoes nothing.
+func (r *Rollout) IsCommitted() bool { return r.committed }
 
 // takeResult records the result of the tasks in progress, and reports whether they have ended.
 func (r *Rollout) takeResult(res Result) bool {
@@ -310,7 +315,12 @@ func (r *Rollout) judge(t task, res Result) (bool, *Error) {
 		if r.holdsRecoveryBack(t.Change) {
 			return false, errSiblingIsDown
 		}
+	case awaitPrebuilt:
+		if !res.TimedOut {
+			r.reportMissingStandbys(t.Change, vm.seen)
+		}
 	case unstage:
+		vm.unstaged = true
 		r.report(t.Change, "was not restarted, and has its earlier spec again.")
 	case remove:
 		vm.changed = res.VM
@@ -451,8 +461,7 @@ func (t task) problem(what, why string) *Error {
 // judgeAddresses reports whether a guest that has booted has its addresses. An error means that its time is over.
 func (r *Rollout) judgeAddresses(t task, vm *progress, nowMs int64) (bool, *Error) {
 	missing := vm.seen.Status.Boot.GetMissingAddresses()
-	isEarlierSystem := vm.reverted || r.plan.Options.Rollback
-	isChecked := isRunning(vm.seen) && !r.plan.Options.NoBootCheck && !isEarlierSystem
+	isChecked := isRunning(vm.seen) && !r.plan.Options.NoBootCheck && !r.hasEarlierSystem(vm)
 	if len(missing) == 0 || !isChecked {
 		vm.offlineMs = nil
 		return true, nil
@@ -468,7 +477,10 @@ func (r *Rollout) judgeAddresses(t task, vm *progress, nowMs int64) (bool, *Erro
 		`; it needs DHCP (networking.useDHCP), or interfaces = [ { network = "none"; } ] in blixard.vms if it should have no network`)
 }
 
-// newlyFailedUnits returns the failed units of a VM, which may be nil. Those from before the release are not its fault.
+// hasEarlierSystem reports whether a VM is on its way back. The faults that the earlier system has had must not block that.
+func (r *Rollout) hasEarlierSystem(vm *progress) bool { return vm.reverted || r.plan.Options.Rollback }
+
+// newlyFailedUnits returns the failed units of a VM, which may be nil, without those from before the release.
 func (c *Change) newlyFailedUnits(vm *blixardv1.VM) []string {
 	return reject(vm.GetStatus().GetBoot().GetFailedUnits(), func(unit string) bool { return slices.Contains(c.record.FailedUnits, unit) })
 }
@@ -477,7 +489,11 @@ func (c *Change) newlyFailedUnits(vm *blixardv1.VM) []string {
 func (r *Rollout) judgeBooted(t task, vm *progress) (bool, *Error) {
 	status := vm.seen.Status
 
+	// A unit that has failed before also counts for a new system, because the deploy may be meant to repair it.
 	units := t.newlyFailedUnits(vm.seen)
+	if (t.Starts() || t.Pending) && !r.hasEarlierSystem(vm) {
+		units = status.Boot.GetFailedUnits()
+	}
 	acceptsUnits := r.plan.Options.NoBootCheck || r.plan.Options.AllowFailedUnits
 	if len(units) > 0 && t.isInRelease() && !acceptsUnits {
 		return false, t.problem("has "+t.bootVerb(vm.seen)+", but units have failed", strings.Join(units, ", ")+" (--allow-failed-units accepts that)")
@@ -577,9 +593,14 @@ func (r *Rollout) describeStart(c *Change, copula string) string {
 		return "has started" + onHost + "; its boot was not checked."
 	case status.Boot == nil:
 		return "has started" + onHost + "; its boot can't be checked, because the guest lacks Blixard's NixOS module or a serial console."
-	case len(status.Boot.FailedUnits) > 0:
-		return "has " + c.bootVerb(vm.seen) + onHost + "; failed units: " + strings.Join(status.Boot.FailedUnits, ", ")
-	default:
-		return "has " + c.bootVerb(vm.seen) + onHost + "."
 	}
+
+	var faults string
+	if units := status.Boot.FailedUnits; len(units) > 0 {
+		faults += "; failed units: " + strings.Join(units, ", ")
+	}
+	if addresses := status.Boot.MissingAddresses; len(addresses) > 0 {
+		faults += "; missing addresses: " + strings.Join(addresses, ", ")
+	}
+	return "has " + c.bootVerb(vm.seen) + onHost + cmp.Or(faults, ".")
 }

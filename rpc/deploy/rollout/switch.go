@@ -19,7 +19,7 @@ import (
 func (p *Plan) planSwitch(c *Change) {
 	vm := c.Before
 	if p.Options.Reboot {
-		hasFailedCheck := isNix(c.Spec) && c.Pending && (isDown(vm) || len(c.newlyFailedUnits(vm)) > 0)
+		hasFailedCheck := isNix(c.Spec) && c.Pending && (isDown(vm) || len(vm.Status.GetBoot().GetFailedUnits()) > 0)
 		c.Restart = c.Restart || (shouldRun(vm) && (hasIncompleteSwitch(vm) || hasFailedCheck))
 		return
 	}
@@ -50,7 +50,13 @@ func hasIncompleteSwitch(vm *blixardv1.VM) bool {
 	return vocab.ReasonOf(vm.Status) == vocab.Switching || slices.ContainsFunc(vm.Status.GetBoot().GetFailedUnits(), isOfSwitch)
 }
 
-func (c *Change) switches() bool { return c.Switch }
+// mayFailOver reports whether a NixOS VM is meant to start elsewhere after the loss of its host.
+func (c *Change) mayFailOver() bool { return c.copyCount() > 1 || !vmspec.WaitsForHost(c.Spec) }
+
+// needsStandby reports whether the standbys must have a new system before it runs. A rollback has no source, and does not wait.
+func (c *Change) needsStandby() bool {
+	return c.Switch || (c.Restart && c.group.Spec != nil && c.mayFailOver())
+}
 
 // awaitBuilds appends the waits for the builds of some NixOS VMs, and then shows what their systems change.
 func (s *schedule) awaitBuilds(vms []*Change) {
@@ -59,7 +65,25 @@ func (s *schedule) awaitBuilds(vms []*Change) {
 	s.add(filter(vms, isUpdate), preview)
 
 	// A system that has run is never replaced by an older one. So the VM survives its host only if a standby has it.
-	s.add(filter(vms, (*Change).switches), awaitPrebuilt)
+	s.add(filter(vms, (*Change).needsStandby), awaitPrebuilt)
+}
+
+// reportMissingStandbys names the hosts for which the wait for the standbys has not waited, because they don't respond.
+func (r *Rollout) reportMissingStandbys(c *Change, now *blixardv1.VM) {
+	build := now.Status.GetBuild()
+	holders := reject(build.GetNodes(), func(node string) bool { return node == now.Status.Node })
+	missing := reject(build.GetPrebuildNodes(), func(node string) bool { return slices.Contains(holders, node) })
+
+	var line string
+	switch {
+	case len(missing) > 0:
+		line = "gets its new system without waiting for " + listNames(missing) + ", which can't receive it now."
+	case len(holders) == 0 && c.mayFailOver() && r.plan.countHosts(nil) > 1:
+		line = "gets its new system although no other host can receive it now, so it would not survive the loss of its host."
+	default:
+		return
+	}
+	r.events = append(r.events, Event{VM: c.Name, Text: line, Problem: true})
 }
 
 // HasSameGuest reports whether a VM still runs the guest that it had at the time of the plan.

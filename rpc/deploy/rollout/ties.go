@@ -49,6 +49,23 @@ func (c *Change) lacksOnlyCopies() bool { return len(c.Ties) == 1 && isOneCopy(c
 
 func (c *Change) takesOver() bool { return c.Create && c.group.TakeOver != nil }
 
+// staysTied reports whether a VM that keeps running has a tie that Options.CopyCount does not end.
+func (c *Change) staysTied() bool {
+	remains := func(tie *blixardv1.HostTie) bool {
+		return !isOneCopy(tie) && vmspec.KindOfTie(tie) != vmspec.TieNoPolicy
+	}
+	return !c.Delete && !c.group.Job && slices.ContainsFunc(c.Ties, remains)
+}
+
+// TiedInSpiteOfCopies returns a VM that Options.CopyCount should let survive its host, and that can't, or nil. The cluster
+// refuses copies for such a VM, but one without data gets none.
+func (p *Plan) TiedInSpiteOfCopies() *Change {
+	if p.Options.CopyCount <= 1 {
+		return nil
+	}
+	return find(p.Changes(), (*Change).staysTied)
+}
+
 // adviseCopies returns the flags that give copies to the services which lack nothing else.
 func (p *Plan) adviseCopies() string {
 	var services []string
@@ -58,7 +75,7 @@ func (p *Plan) adviseCopies() string {
 			switch vm := c.VM(); {
 			case vm.lacksOnlyCopies():
 				addOnce(&services, "%s", g.Name)
-			case len(vm.Ties) > 0 && keepsData(vm.Spec):
+			case len(vm.Ties) > 0 && keepsData(vm.Spec), vm.staysTied():
 				isAnyRefused = true
 			}
 		}

@@ -101,3 +101,14 @@ func TestAdviceOfAPlanWorksInItsSituation(t *testing.T) {
 		}
 	}
 }
+
+func TestCopiesFlagFindsATiedVMWithoutData(t *testing.T) {
+	project := shop(flakeWithConfig("proxy", &blixardv1.MicrovmConfig{Stateless: true, HostInterfaces: []string{"vm-proxy"}}))
+	for copyCount, isFound := range map[uint32]bool{0: false, 2: true} {
+		p := newFake(t, 3).plan(project, Options{CopyCount: copyCount})
+		p.setTies([]*blixardv1.HostTie{{Vm: "proxy", Kind: string(vmspec.TieInterface), Subject: "vm-proxy"}})
+		if got := p.TiedInSpiteOfCopies(); (got != nil) != isFound {
+			t.Errorf("with %d copies, the result is %v", copyCount, got)
+		}
+	}
+}

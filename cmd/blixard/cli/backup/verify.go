@@ -152,6 +152,10 @@ func (w *bootWatch) observe(vm *blixardv1.VM, now time.Time) bool {
 	case now.Sub(w.runningSince) >= settleTime:
 		w.success = fmt.Sprintf("has run for %s, but has no health check", settleTime)
 	}
+
+	if addresses := status.GetBoot().GetMissingAddresses(); w.success != "" && len(addresses) > 0 {
+		w.success += "; the guest has not configured its address " + strings.Join(addresses, ", ")
+	}
 	return w.problem != "" || w.success != ""
 }
 

@@ -72,3 +72,15 @@ func TestPodPassesOnlyWhenEachContainerHas(t *testing.T) {
 		t.Errorf("with that result: %+v", watch)
 	}
 }
+
+func TestBootWatchReportsAMissingAddress(t *testing.T) {
+	vm := &blixardv1.VM{DesiredState: blixardv1.DesiredState_DESIRED_STATE_RUNNING, Status: &blixardv1.VMStatus{
+		Phase:  blixardv1.VMPhase_VM_PHASE_RUNNING,
+		Health: blixardv1.HealthState_HEALTH_STATE_HEALTHY,
+		Boot:   &blixardv1.BootReport{State: blixardv1.BootState_BOOT_STATE_BOOTED, MissingAddresses: []string{"10.0.0.2"}},
+	}}
+	var w bootWatch
+	if !w.observe(vm, time.Now()) || !strings.Contains(w.success, "10.0.0.2") {
+		t.Errorf("the verdict is %+v", w)
+	}
+}

@@ -4,7 +4,7 @@ import "path"
 
 // ReuseFlag is the flag of each command that can give a VM a path of its host.
 type ReuseFlag struct {
-	ReuseOriginal []string `sep:"none" placeholder:"PATH" help:"Use this path of the host although it was imported into a disk, and is out of date. Repeatable."`
+	ReuseOriginal []string `sep:"none" placeholder:"PATH" help:"Use this path although an import has outdated it, or this new image or share in place of other data. Repeatable."`
 }
 
 // Originals returns the paths of the flag in their shortest form.

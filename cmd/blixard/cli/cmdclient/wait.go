@@ -75,8 +75,8 @@ const (
 // while no server answers or the cluster has no leader.
 func (cli *Client) awaitAll(all []*poller) {
 	progress := cli.NewProgress()
+	defer closeAll(all) // it may print warnings
 	defer progress.Clear()
-	defer closeAll(all)
 
 	start := time.Now()
 	for interval := firstPollInterval; ; interval = min(interval*3/2, maxPollInterval) {

@@ -2,6 +2,7 @@ package cmdclient
 
 import (
 	"fmt"
+	"io"
 	"slices"
 	"strings"
 	"time"
@@ -202,7 +203,12 @@ func (cli *Client) VMWait(what string, vm *blixardv1.VM, conditions ...blixardv1
 		}
 		return build.progressSuffix()
 	}
-	w.close = func() { build.close() }
+	w.close = func() {
+		build.close()
+		if len(pending) == 0 && slices.Contains(conditions, blixardv1.VMCondition_VM_CONDITION_BOOTED) && checkUnits(vm, w.last) == nil {
+			warnOfBootFaults(cli.Err, w.last)
+		}
+	}
 	return w
 }
 
@@ -219,6 +225,17 @@ func checkUnits(before, after *blixardv1.VM) error {
 		What: "VM " + after.Name + " has booted, but units have failed",
 		Why:  output.OneLine(strings.Join(units, ", ")),
 		Next: "'blixard logs " + after.Name + " --unit UNIT' shows a unit's journal",
+	}
+}
+
+// warnOfBootFaults prints the faults of a booted guest for which the command does not fail.
+func warnOfBootFaults(w io.Writer, vm *blixardv1.VM) {
+	boot := vm.GetStatus().GetBoot()
+	if units := boot.GetFailedUnits(); len(units) > 0 {
+		fmt.Fprintf(w, "Warning: these units of %s still fail: %s.\n", vm.Name, output.OneLine(strings.Join(units, ", ")))
+	}
+	if addresses := boot.GetMissingAddresses(); len(addresses) > 0 {
+		fmt.Fprintf(w, "Warning: %s has booted, but has not configured its address %s.\n", vm.Name, output.OneLine(strings.Join(addresses, ", ")))
 	}
 }
 

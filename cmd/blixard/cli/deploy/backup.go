@@ -66,19 +66,30 @@ func adviseRestores(cli *cmdclient.Client, f *failure.Failure, points []rollout.
 		list = &blixardv1.ListBackupsResponse{Damage: failure.AsFailure(err).What}
 	}
 	for _, point := range points {
-		addAdvice(f, restoreAdvice(point, list))
+		for _, advice := range restoreAdvice(point, list) {
+			addAdvice(f, advice)
+		}
 	}
 }
 
-func restoreAdvice(point rollout.RestorePoint, list *blixardv1.ListBackupsResponse) string {
-	command := fmt.Sprintf("blixard backup restore vm/%s --at %.8s", point.VM, point.BackupID)
+// restoreAdvice returns a line for each backup of a restore point. The one that loses less data comes first.
+func restoreAdvice(point rollout.RestorePoint, list *blixardv1.ListBackupsResponse) (lines []string) {
+	if point.NewerID != "" {
+		lines = append(lines, adviseOnBackup(point, point.NewerID, "this deploy", list))
+	}
+	return append(lines, adviseOnBackup(point, point.BackupID, "the first failure", list))
+}
+
+// adviseOnBackup returns the line for the backup with an id, which has preceded an event.
+func adviseOnBackup(point rollout.RestorePoint, id, event string, list *blixardv1.ListBackupsResponse) string {
+	command := fmt.Sprintf("blixard backup restore vm/%s --at %.8s", point.VM, id)
 	if point.NeedsStart {
 		command += " && blixard start " + point.VM
 	}
 
-	advice := "'" + command + "' brings back the version and the data from before the first failure"
+	advice := "'" + command + "' brings back the version and the data from before " + event
 	for _, stored := range list.Backups {
-		if stored.Id == point.BackupID {
+		if stored.Id == id {
 			return advice + ", saved " + output.Age(stored.Time) + " ago"
 		}
 	}
@@ -86,5 +97,5 @@ func restoreAdvice(point rollout.RestorePoint, list *blixardv1.ListBackupsRespon
 	if list.Damage != "" {
 		return advice + ", but that backup can't be read now: " + list.Damage
 	}
-	return fmt.Sprintf("the backup %.8s from before the first failure no longer exists; 'blixard backup list %s' shows the others", point.BackupID, point.VM)
+	return fmt.Sprintf("the backup %.8s from before %s no longer exists; 'blixard backup list %s' shows the others", id, event, point.VM)
 }

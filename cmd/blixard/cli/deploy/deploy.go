@@ -11,6 +11,7 @@ import (
 
 	"github.com/blixard/blixard/cmd/blixard/cli/cmdclient"
 	"github.com/blixard/blixard/cmd/blixard/cli/draft"
+	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/cli/output/vmview"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/core/access"
@@ -59,7 +60,7 @@ type Cmd struct {
 	Nix              string        `env:"BLIXARD_NIX" placeholder:"FILE" help:"The program nix for a local flake or --build-here (default: found in PATH)." predictor:"file"`
 	BootCheck        bool          `negatable:"" default:"true" help:"Wait until each NixOS guest has reached the default target of systemd."`
 	BootTimeout      time.Duration `default:"5m" placeholder:"DURATION" help:"Time for the boot of one NixOS guest (default 5m)."`
-	AllowFailedUnits bool          `help:"Continue if a NixOS guest boots with units that have newly failed."`
+	AllowFailedUnits bool          `help:"Continue if a NixOS guest boots with failed units."`
 	cmdclient.ReuseFlag
 
 	// flakeHost is the part of the argument after a '#'.
@@ -114,6 +115,9 @@ func (c *Cmd) checkFlags(flags *cmdclient.Flags) error {
 }
 
 func (c *Cmd) Run(ctx context.Context, flags *cmdclient.Flags, open cmdclient.Opener) error {
+	if err := draft.CheckFlakeRef(c.Source); err != nil {
+		return err
+	}
 	if flake, host, hasHost := strings.Cut(c.Source, "#"); hasHost {
 		if flake == "" || host == "" {
 			return failure.Usagef("%s lacks a flake or a host: write it as in .#HOST", c.Source)
@@ -262,6 +266,15 @@ func (c *Cmd) deploy(ctx context.Context, cli *cmdclient.Client, src *source, lo
 func (c *Cmd) checkCopies(plan *rollout.Plan, deployed []*blixardv1.VM) error {
 	if c.DryRun || !c.usesServices() {
 		return nil
+	}
+
+	if tied := plan.TiedInSpiteOfCopies(); tied != nil {
+		return &failure.Failure{
+			Code: failure.ExitPartial,
+			What: "the change is applied, but " + tied.Name + " would not survive the loss of its host in spite of --copies",
+			Why:  output.OneLine("it is tied to its host by " + vmspec.DescribeTies(tied.Ties[:1])),
+			Next: output.OneLine(tied.Ties[0].Advice) + "; or leave the service out of the deploy with --copies",
+		}
 	}
 
 	hasFlag := plan.Options.CopyCount > 1

@@ -81,7 +81,8 @@ func (c *Cmd) planWhenIdle(cli *cmdclient.Client, src *source) (*rollout.Plan, e
 
 func (c *Cmd) rolloutOptions(src *source) rollout.Options {
 	options := rollout.Options{
-		Owner:               rollout.Owner{Source: src.origin},
+		Owner:               rollout.Owner{Source: src.origin, Repository: src.repository},
+		Named:               c.Only,
 		Down:                c.Down,
 		Rollback:            c.Rollback,
 		Backup:              c.Backup,

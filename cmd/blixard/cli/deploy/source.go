@@ -6,7 +6,9 @@ import (
 	"fmt"
 	"net/url"
 	"os"
+	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -30,10 +32,10 @@ const flakeFile = "flake.nix"
 // source is what a deploy has read. At most one of files and flake is set.
 type source struct {
 	project *rollout.Project
-	// origin tells sources apart: see rollout.Owner.
-	origin string
-	files  *specfile.Project
-	flake  string // a reference
+	// origin and repository tell sources apart: see rollout.Owner.
+	origin, repository string
+	files              *specfile.Project
+	flake              string // a reference
 	// flakes has the flake of each service with one.
 	flakes map[string]*draft.Flake
 	// leftOut names the configurations of a flake that are broken, or for other hosts.
@@ -150,6 +152,7 @@ func (c *Cmd) openSource(ctx context.Context) (*source, error) {
 	isReference := len(files) == 0
 	if hasFlakeFile || isReference {
 		err = c.openFlake(src, files)
+		src.repository = repositoryOf(ctx, src.origin)
 	} else {
 		err = c.loadFiles(ctx, src, files)
 	}
@@ -184,6 +187,29 @@ func (c *Cmd) openFlake(src *source, files []string) error {
 	}
 	return nil
 }
+
+// repositoryOf returns rollout.Owner.Repository for the origin of a flake. That of a checkout is the first commit of its
+// history, and the flake's directory in it.
+func repositoryOf(ctx context.Context, origin string) string {
+	if !filepath.IsAbs(origin) {
+		return forgeRepository.FindString(origin)
+	}
+
+	git := func(args ...string) string {
+		cmd := exec.CommandContext(ctx, "git", args...)
+		cmd.Dir = filepath.Dir(origin)
+		out, _ := cmd.Output() // without Git or a commit, the repository is unknown
+		return strings.TrimSpace(string(out))
+	}
+	first := git("rev-list", "--first-parent", "--max-parents=0", "HEAD", "--")
+	if first == "" {
+		return ""
+	}
+	return fmt.Sprintf("%.16s/%s", first, git("rev-parse", "--show-prefix"))
+}
+
+// forgeRepository matches a reference such as github:me/infra/main without its branch or revision.
+var forgeRepository = regexp.MustCompile(`^(github|gitlab|sourcehut):[^/]+/[^/]+`)
 
 // loadFiles reads compose files or spec files into src.
 func (c *Cmd) loadFiles(ctx context.Context, src *source, files []string) error {

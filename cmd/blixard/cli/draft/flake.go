@@ -18,6 +18,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/cmdclient"
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/core/vmspec"
 	"github.com/blixard/blixard/nixflake"
 	"github.com/blixard/blixard/nixflake/eval"
 	"github.com/blixard/blixard/nixflake/nixstore"
@@ -49,6 +50,14 @@ type Flake struct {
 // NewFlake returns the flake of a reference without an attribute. Nothing is read yet.
 func NewFlake(ref string, options FlakeOptions) *Flake {
 	return &Flake{ref: ref, options: options, systems: map[string]string{}}
+}
+
+// CheckFlakeRef refuses a reference with a password or a token, before any error or log can quote it.
+func CheckFlakeRef(ref string) error {
+	if refusal := vmspec.CheckFlakeHasNoSecret("", ref); refusal != nil {
+		return &failure.Failure{Code: failure.ExitUsage, What: refusal.Message, Next: refusal.Advice}
+	}
+	return nil
 }
 
 func (f *Flake) isEvaluatedHere() bool {
@@ -104,6 +113,9 @@ func (f *Flake) WarnAboutVM(cli *cmdclient.Client, vm *blixardv1.FlakeVM, existi
 }
 
 func (f *Flake) evaluate(cli *cmdclient.Client, req *blixardv1.EvaluateFlakeRequest) (*eval.Result, error) {
+	if err := CheckFlakeRef(f.ref); err != nil {
+		return nil, err
+	}
 	cli.ExtendTimeout(cmdclient.BuildTimeout)
 	f.status = newStatusLine(cli)
 	defer f.status.Clear()

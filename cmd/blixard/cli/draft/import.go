@@ -65,7 +65,8 @@ func (im Importer) Plan(cli *cmdclient.Client, paths []string) (imports []Import
 
 		image := diskNameFor(original, taken)
 		taken = append(taken, image)
-		imports = append(imports, Import{&blixardv1.ImportedPath{Path: original, Image: image, SizeBytes: size}, survey})
+		planned := &blixardv1.ImportedPath{Path: original, Image: image, SizeBytes: size, FileCount: survey.FileCount}
+		imports = append(imports, Import{planned, survey})
 	}
 	return imports, nil
 }

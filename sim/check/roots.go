@@ -12,6 +12,7 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/check/fit"
 	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/sim/world/exemption"
 	"github.com/blixard/blixard/sim/world/newest"
 )
 
@@ -25,6 +26,8 @@ type rootsChecker struct {
 	built map[string]bool
 	// stale has the roots that the cluster had already dropped when a VM with their path was created. Their hosts had not heard of that yet.
 	stale map[staleRoot]bool
+	// dropped has the paths that machines kept without a root in the last followed state. Its keys have no uid.
+	dropped map[staleRoot]bool
 	// hasNewEntry is true from an entry until the next followed state.
 	hasNewEntry bool
 }
@@ -36,6 +39,7 @@ type staleRoot struct {
 
 func (ck *rootsChecker) subscribe(w *env) {
 	ck.stale = map[staleRoot]bool{}
+	ck.dropped = map[staleRoot]bool{}
 	ck.harmed = map[string]bool{}
 	ck.built = map[string]bool{}
 	w.onGap(ck.loadBuilds)
@@ -107,6 +111,7 @@ func (ck *rootsChecker) onEntry(_ *env, latest *newest.State) {
 func (ck *rootsChecker) onState(w *env, e world.StateFollowed) {
 	if e.State.Revision() >= w.Newest.Index {
 		maps.DeleteFunc(ck.stale, func(root staleRoot, _ bool) bool { return e.State.Root(root.host, root.path) != nil })
+		defer ck.findDroppedRoots(w, e.State)
 	}
 
 	isAfterEntry := ck.hasNewEntry && !e.Gap && e.State.Revision() == w.Newest.Index
@@ -131,10 +136,22 @@ func (ck *rootsChecker) onState(w *env, e world.StateFollowed) {
 	}
 }
 
+func (ck *rootsChecker) findDroppedRoots(w *env, state *cluster.State) {
+	clear(ck.dropped)
+	for _, m := range w.Machines {
+		for owner := range m.Nix.Roots { // any order: the result is a set
+			if path, isKept := strings.CutPrefix(owner, world.KeptPrefix); isKept && state.Root(m.ID, path) == nil {
+				ck.dropped[staleRoot{host: m.ID, path: path}] = true
+			}
+		}
+	}
+}
+
+// findStaleRoots notes the roots of a new VM that were dropped before its entry. That entry itself must not drop any.
 func (ck *rootsChecker) findStaleRoots(w *env, state *cluster.State, created *logv1.VM) {
 	for _, path := range pathsOf(created.Spec, created.Runner) {
 		for _, m := range w.Machines {
-			if m.Nix.IsKept(path) && state.Root(m.ID, path) == nil {
+			if ck.dropped[staleRoot{host: m.ID, path: path}] && state.Root(m.ID, path) == nil {
 				ck.stale[staleRoot{host: m.ID, uid: created.Uid, path: path}] = true
 			}
 		}
@@ -193,8 +210,9 @@ func (ck *rootsChecker) onRelease(w *env, e world.RootReleased) {
 
 		// A VM names a derivation again when it has lost its build.
 		wasDroppedEarlier := ck.stale[staleRoot{host: e.Machine.ID, uid: vm.Uid, path: e.Path}]
-		wasNamed := vm.SpecRevision <= e.Revision && !ck.built[e.Path] && !wasDroppedEarlier
-		if wasNamed && !isElsewhere && !ck.harmed[e.Path] {
+		wasNamed := vm.SpecRevision <= e.Revision && !ck.built[e.Path]
+		isLost := wasNamed && !isElsewhere && !ck.harmed[e.Path]
+		if isLost && !w.Excuses(exemption.RootDroppedBeforeVM, wasDroppedEarlier) {
 			w.FailRun(SystemsAreKept, "%s releases the last copy of %s, which %s names", e.Machine.Name, e.Path, vm.Name)
 		}
 		return true

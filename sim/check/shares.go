@@ -297,5 +297,10 @@ func hasSharesOn(host *logv1.Node, vm *logv1.VM) bool {
 	if vm.ShareNodeId == 0 { // a VM with copies begins on a host from which it can fail over
 		return declares || vm.Spec.Copies <= 1
 	}
+
+	isUnmounted := func(dir string) bool { return bootspec.Within(dir, host.Host.GetFacts().GetEmptyPaths()) }
+	if vm.UsesSharedPaths && slices.ContainsFunc(sharedDirectories(vm), isUnmounted) {
+		return false
+	}
 	return vm.ShareNodeId == host.Id || (vm.UsesSharedPaths && declares)
 }

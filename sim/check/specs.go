@@ -1,6 +1,8 @@
 package check
 
 import (
+	"slices"
+
 	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/core/cluster"
@@ -25,14 +27,15 @@ type specsChecker struct {
 	restart map[string]uint32
 	// switched is the newest generation, by uid, that a guest has activated.
 	switched map[string]uint32
-	names    map[string]string // by uid
-	// restored has the systems that VMs get from backups. Nix may have built them for another uid.
-	restored map[restoredSystem]bool
+	// offered has the systems that restores have asked for, by the names of their VMs. Nix has built them for another uid.
+	offered map[string][]restoredSystem
+	// restored has those that a VM has got, by its uid.
+	restored map[string][]restoredSystem
 }
 
 type restoredSystem struct {
-	vm, path string
-	inputs   string // the store path of the spec without any uid
+	path   string
+	inputs string // the store path of the spec without any uid
 }
 
 type specOf struct {
@@ -41,10 +44,12 @@ type specOf struct {
 }
 
 func (ck *specsChecker) subscribe(w *env) {
-	ck.restored = map[restoredSystem]bool{}
+	ck.offered = map[string][]restoredSystem{}
+	ck.restored = map[string][]restoredSystem{}
 	on(w, func(e world.SystemChosen) {
-		ck.restored[restoredSystem{e.VM, e.Path, world.StorePath("", e.Spec)}] = true
+		ck.offered[e.VM] = append(ck.offered[e.VM], restoredSystem{e.Path, world.StorePath("", e.Spec)})
 	})
+	on(w, func(e world.EntryApplied) { ck.onRestore(w, w.access.acceptedCommand(e.Changes).GetRestoreBackup()) })
 	w.eachGeneration(ck.reset)
 	w.onEntry(ck.onEntry)
 	on(w, func(e world.GuestStarted) { ck.onGuestStart(w, e.Guest) })
@@ -55,7 +60,7 @@ func (ck *specsChecker) subscribe(w *env) {
 func (ck *specsChecker) reset() {
 	*ck = specsChecker{
 		restored:     ck.restored,
-		names:        map[string]string{},
+		offered:      ck.offered,
 		byGeneration: map[specOf]*blixardv1.VMSpec{},
 		newest:       map[string]uint32{},
 		restart:      map[string]uint32{},
@@ -75,10 +80,30 @@ func (ck *specsChecker) onEntry(w *env, latest *newest.State) {
 	}
 }
 
+// onRestore notes the systems that an applied restore, which may be nil, has given to its VMs.
+func (ck *specsChecker) onRestore(w *env, op *logv1.RestoreBackupOp) {
+	for _, restored := range op.GetVms() {
+		if vm := w.Newest.VMs[restored.Name]; vm != nil {
+			ck.bindRestored(vm, restored.Generation.GetRunner().GetStorePath())
+		}
+	}
+}
+
+func (ck *specsChecker) bindRestored(vm *logv1.VM, path string) {
+	for _, system := range ck.offered[vm.Name] {
+		if system.path == path && !slices.Contains(ck.restored[vm.Uid], system) {
+			ck.restored[vm.Uid] = append(ck.restored[vm.Uid], system)
+		}
+	}
+}
+
 // loadState resets the checker to a whole state.
 func (ck *specsChecker) loadState(w *env, latest *newest.State) {
 	ck.reset()
 	for _, vm := range world.SortedValues(latest.VMs) {
+		if vm.Runner != nil { // a missed entry may have restored it
+			ck.bindRestored(vm, vm.Runner.StorePath)
+		}
 		ck.checkVM(w, latest, vm)
 		ck.restart[vm.Uid] = vm.SpecGeneration
 	}
@@ -91,12 +116,11 @@ func (ck *specsChecker) forgetVM(uid string) {
 	delete(ck.newest, uid)
 	delete(ck.restart, uid)
 	delete(ck.switched, uid)
-	delete(ck.names, uid)
 }
 
 // isRestored reports whether a backup has provided a path as the system of a VM with a spec.
 func (ck *specsChecker) isRestored(uid string, spec *blixardv1.VMSpec, path string) bool {
-	return ck.restored[restoredSystem{ck.names[uid], path, world.StorePath("", spec)}]
+	return slices.Contains(ck.restored[uid], restoredSystem{path, world.StorePath("", spec)})
 }
 
 func (ck *specsChecker) checkVM(w *env, latest *newest.State, vm *logv1.VM) {
@@ -117,7 +141,6 @@ func (ck *specsChecker) checkVM(w *env, latest *newest.State, vm *logv1.VM) {
 		w.FailRun("a spec generation is one spec", "index %d: spec %d of %s was another", latest.Index, vm.SpecGeneration, vm.Name)
 	}
 	ck.byGeneration[at] = vm.Spec
-	ck.names[vm.Uid] = vm.Name
 	ck.newest[vm.Uid] = vm.SpecGeneration
 	if vm.RestartWhenBuilt {
 		ck.restart[vm.Uid] = vm.SpecGeneration

@@ -64,6 +64,7 @@ type Machine struct {
 
 	directories         []string // that VMs share, outside of the shared paths
 	withdrawsSharedPath bool     // see drawSharedPaths
+	unmountedUntil      int64    // see unmountSharedPaths
 
 	softwareOf int // the index of the machine whose software was cloned, or 0
 
@@ -263,12 +264,15 @@ func (m *Machine) hostFacts() *logv1.HostFacts {
 		DiskShortage: m.diskShortage(),
 		Links:        []string{"br0", "eth0"}[m.Index%2:],
 		BridgeHelper: m.Index%3 > 0,
-		DiskFiles:    m.HoldsForks(),
-		DiskHangs:    m.hasNoticedHang(),
-		Freezes:      m.CanFreeze(),
-		FreezesWhy:   m.freezesWhy(),
-		Isolation:    m.isolation(),
-		HostOnly:     !m.Server && m.Index%3 == 0,
+
+		UnmarkedPaths: m.unmountedPaths(),
+		EmptyPaths:    m.unmountedPaths(),
+		DiskFiles:     m.HoldsForks(),
+		DiskHangs:     m.hasNoticedHang(),
+		Freezes:       m.CanFreeze(),
+		FreezesWhy:    m.freezesWhy(),
+		Isolation:     m.isolation(),
+		HostOnly:      !m.Server && m.Index%3 == 0,
 	})
 }
 

@@ -22,7 +22,7 @@ import (
 // hang. A machine never starts a guest whose shares it can't serve.
 //
 // A daemon may start without the declaration of /srv/1 (SharedPathWithdrawn), and a shared path may not be mounted at the
-// start of a VM (SharedPathUnmounted). A machine has its other directories only once a start or an operator has created them.
+// start of a VM, and for some seconds after it (SharedPathUnmounted). A machine has its other directories only once a start or an operator has created them.
 //
 // In worlds with shares, machines differ:
 //   - n2, n5, ... have no virtiofsd.
@@ -68,6 +68,22 @@ func (m *Machine) drawSharedPaths() {
 	_, m.withdrawsSharedPath = m.w.DrawFailpoint("SharedPathWithdrawn", m.Place(), m.w.Rates.ShareFails/2, 0, 0)
 }
 
+// unmountSharedPaths begins an outage of the shared paths. The daemon reports its beginning and its end.
+func (m *Machine) unmountSharedPaths() {
+	const outage = int64(8 * time.Second)
+	m.unmountedUntil = m.w.Now + outage
+	m.w.RunLater(0, m.ReportFacts)
+	m.w.RunLater(outage, m.ReportFacts)
+}
+
+// unmountedPaths returns the shared paths that are empty now.
+func (m *Machine) unmountedPaths() []string {
+	if m.w.Now < m.unmountedUntil {
+		return m.SharedPaths()
+	}
+	return nil
+}
+
 // providePaths creates the missing shares of a start, or returns why the start is refused.
 func (m *Machine) providePaths(assignment *logv1.Assignment) (err string) {
 	for _, use := range bootspec.PathUses(assignment.Spec, nil) {
@@ -75,6 +91,9 @@ func (m *Machine) providePaths(assignment *logv1.Assignment) (err string) {
 		case use.Kind == bootspec.LivePath:
 		case bootspec.Within(use.Path, m.SharedPaths()):
 			if _, isUnmounted := m.w.DrawFailpoint("SharedPathUnmounted", m.Place(), m.w.Rates.ShareFails, 0, 0); isUnmounted {
+				m.unmountSharedPaths()
+			}
+			if m.unmountedPaths() != nil {
 				return "the shared path of " + use.Path + " may not be mounted"
 			}
 		case slices.Contains(m.directories, use.Path):

@@ -24,6 +24,8 @@ type conduct struct {
 	before *cluster.State
 	// restartedAt has the time of the last update with a restart, by service.
 	restartedAt map[string]int64
+	// hasRunNew has the uids of the VMs in which a guest has run the version that this deploy has given them.
+	hasRunNew map[string]bool
 }
 
 // replicaOf returns the number in the name of a VM, or else 1.

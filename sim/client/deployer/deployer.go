@@ -82,6 +82,8 @@ func NewUser(w *world.World, pool *client.Pool, number int) *User {
 		u.revision = 0
 		u.planned = nil
 	})
+	world.Observe(w, func(e world.GuestStarted) { u.noteGuest(e.Guest) })
+	world.Observe(w, func(e world.GuestSwitched) { u.noteGuest(e.Guest) })
 	world.Observe(w, func(e Planned) { u.planned = append(u.planned, e.Deploy) })
 	return u
 }
@@ -285,7 +287,7 @@ func (d *Deploy) startRollout(view *cluster.State) {
 	}
 
 	d.hosts = view.HostCount()
-	d.conduct = conduct{before: view, restartedAt: map[string]int64{}}
+	d.conduct = conduct{before: view, restartedAt: map[string]int64{}, hasRunNew: map[string]bool{}}
 	world.Emit(w, Planned{Deploy: d})
 	d.rollout = rollout.New(plan)
 	d.next(rollout.Result{})

@@ -179,12 +179,13 @@ func (d *Deploy) checkUndone(view *cluster.State) {
 			continue
 		}
 
+		isAccepted := rollout.RecordOf(vm.Tags.GetAnnotations()).Pending == 0
 		switch {
 		case d.isPaused():
 			d.user.w.Excuse(exemption.PausedDeploy)
 		case d.abandoned[ServiceOf(vm)]:
 			d.user.w.Excuse(exemption.FailedRollback)
-		case ServiceOf(vm) != Web && d.leavesStopped(vm) && !d.isAtBrokenVM(): // the deploy may fail after it has accepted that VM
+		case ServiceOf(vm) != Web && d.leavesStopped(vm) && isAccepted && !d.isAtBrokenVM(): // the deploy may fail after it has accepted that VM
 			d.user.w.Excuse(exemption.DeployOfStoppedVM)
 		default:
 			d.user.w.FailRun(Undone, "the deploy %d leaves %s with the broken version", d.LockSession, vm.Name)

@@ -10,6 +10,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/deploy/rollout"
+	"github.com/blixard/blixard/sim/world"
 	"github.com/blixard/blixard/sim/world/exemption"
 )
 
@@ -33,6 +34,22 @@ func (d *Deploy) checkOutcome(view *cluster.State) {
 	}
 }
 
+// noteGuest records a guest that runs a spec from the newest deploy.
+func (u *User) noteGuest(guest *world.Guest) {
+	if len(u.planned) == 0 {
+		return
+	}
+
+	d := u.planned[len(u.planned)-1]
+	old := d.conduct.before.VMByUID(guest.Instance.UID)
+	if old == nil || !IsOfProject(old) || guest.Dir.SpecGeneration <= old.SpecGeneration {
+		return
+	}
+	if want, _ := d.wanted(ServiceOf(old)); versionOf(guest.Spec) == want && want != versionOf(old.Spec) {
+		d.conduct.hasRunNew[old.Uid] = true
+	}
+}
+
 // wrongBackup checks that a VM names the backup from before its first failed deploy, until a deploy of it succeeds.
 func (d *Deploy) wrongBackup(view *cluster.State, name string) string {
 	old := d.conduct.before.VM(name)
@@ -43,14 +60,22 @@ func (d *Deploy) wrongBackup(view *cluster.State, name string) string {
 
 	earlier := rollout.RecordOf(old.Tags.GetAnnotations())
 	got := rollout.RecordOf(vm.Tags.GetAnnotations()).Backup
+	wasPending := earlier.Pending != 0 && old.SpecGeneration <= earlier.Pending
+	isFirstBackup := d.Options.Backup && earlier.Backup == "" && !wasPending
+	hasNewVersion := d.conduct.hasRunNew[vm.Uid] || versionOf(vm.Spec) != versionOf(old.Spec)
+	provesVersion := d.usesSource() && !d.leavesAlone(name)
+	isAccepted := d.rollout.IsCommitted() && rollout.RecordOf(vm.Tags.GetAnnotations()).Pending == 0
+
 	want := earlier.Backup
-	isFirstBackup := d.Options.Backup && earlier.Backup == ""
-	keepsNewVersion := earlier.Pending == 0 && versionOf(vm.Spec) != versionOf(old.Spec)
 	switch {
-	case d.Failure == nil && d.usesSource() && !d.leavesAlone(name):
+	case provesVersion && d.Failure == nil:
 		want = ""
-	case isFirstBackup && (keepsNewVersion || got != ""):
+	case provesVersion && isAccepted && got == "": // a later step has failed, such as the wait for copies
+		return ""
+	case isFirstBackup && hasNewVersion:
 		want = d.backupID()
+	case isFirstBackup && slices.Contains(d.plan.BackupVMs, name) && got == d.backupID(): // the deploy may have only requested a restart
+		return ""
 	}
 
 	if got != want {

@@ -449,6 +449,12 @@ var (
 		Page:     "spec/promises.md",
 		Sentence: "The copies of a volume don't catch up while a VM has it open read-only.",
 	})
+	RootDroppedBeforeVM = add(Exemption{
+		Name:     "RootDroppedBeforeVM",
+		Excuses:  "A host releases the last copy of a path that a new VM names, because the cluster had dropped that root before the VM's entry.",
+		Page:     "spec/nix.md",
+		Sentence: "A new VM does not take back the release of a path on a host that it does not need.",
+	})
 )
 
 // These exemptions excuse open faults of Blixard. Delete each with its repair.

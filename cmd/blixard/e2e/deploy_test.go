@@ -141,8 +141,9 @@ func TestDeployLocksRemoteFlakesAndUploadsLocalBuilds(t *testing.T) {
 
 	c.takeCalls(c.Node(1))
 	local := c.projectFlake(strings.Replace(web, "1.28.0", "1.28.1", 1), sleepingLines...)
+	c.Fails(failure.ExitConflict, []string{"may be another flake", "--only web"}, "deploy", "-y", local, "--build-here")
 	for _, want := range []string{"nginx 1.28.0 → 1.28.1", "Nothing to change."} {
-		c.mustPrint([]string{want}, "deploy", "-y", local, "--build-here")
+		c.mustPrint([]string{want}, "deploy", "-y", local, "--build-here", "--only", "web")
 	}
 	if calls := c.takeCalls(c.Node(1)); !onlyCopies(calls) || !slices.Contains(calls, "nix-store --import") {
 		t.Errorf("the host has run %q", calls)

@@ -72,12 +72,13 @@ func adviseRestores(cli *cmdclient.Client, f *failure.Failure, points []rollout.
 	}
 }
 
-// restoreAdvice returns a line for each backup of a restore point. The one that loses less data comes first.
-func restoreAdvice(point rollout.RestorePoint, list *blixardv1.ListBackupsResponse) (lines []string) {
-	if point.NewerID != "" {
-		lines = append(lines, adviseOnBackup(point, point.NewerID, "this deploy", list))
+// restoreAdvice returns a line for each backup of a restore point. The newer one comes last, because it may have a failed version.
+func restoreAdvice(point rollout.RestorePoint, list *blixardv1.ListBackupsResponse) []string {
+	first := adviseOnBackup(point, point.BackupID, "the first failure", list)
+	if point.NewerID == "" {
+		return []string{first}
 	}
-	return append(lines, adviseOnBackup(point, point.BackupID, "the first failure", list))
+	return []string{first, "if " + point.VM + " has worked since then, " + adviseOnBackup(point, point.NewerID, "this deploy", list)}
 }
 
 // adviseOnBackup returns the line for the backup with an id, which has preceded an event.

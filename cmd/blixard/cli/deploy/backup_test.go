@@ -25,7 +25,7 @@ func TestNewerBackupIsAdvisedToo(t *testing.T) {
 	point := rollout.RestorePoint{VM: "db", BackupID: "0123456789", NewerID: "abcdef0123"}
 	list := &blixardv1.ListBackupsResponse{Backups: []*blixardv1.Backup{{Id: point.NewerID, Name: "db"}}}
 	got := restoreAdvice(point, list)
-	if len(got) != 2 || !strings.Contains(got[0], "--at abcdef01'") || !strings.Contains(got[1], "no longer exists") {
+	if len(got) != 2 || !strings.Contains(got[1], "--at abcdef01'") || !strings.Contains(got[0], "no longer exists") {
 		t.Errorf("got %q", got)
 	}
 }

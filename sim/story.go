@@ -321,6 +321,7 @@ func NixVM() *blixardv1.VMSpec {
 func MigratableNixVM() *blixardv1.VMSpec {
 	s := NixVM()
 	client.MakeNixMigratable(s, "vm2")
+	s.CpuModel = "" // a story may choose another hypervisor
 	return s
 }
 

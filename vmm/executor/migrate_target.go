@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"path/filepath"
 	"slices"
 	"time"
@@ -83,7 +82,7 @@ func allowProbes(rec *record, dir driver.Dir) (string, error) {
 		return "", nil
 	}
 	path := filepath.Join(dir.Run, probeMark)
-	return path, os.WriteFile(path, nil, 0o600)
+	return path, durable.WriteFile(path, nil, 0o600)
 }
 
 // endProbes makes all later reads of the hypervisor wait for the real data. It must succeed before the guest may run.

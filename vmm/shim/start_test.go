@@ -77,8 +77,7 @@ func TestStartRejectsInvalidFields(t *testing.T) {
 		{`"steps":{"seconds":%s}`, []string{"3600"}, []string{"3601"}, "steps: at most"},
 		{`"steps":{"before":[["%s"]]}`, paths, badPaths, "steps: argv[0]"},
 		{`"steps":{"sidecars":[["%s"]]}`, paths, badPaths, "steps: argv[0]"},
-		{`"steps":{"stop":["%s"]}`, paths, badPaths, "steps: argv[0]"},
-		{`"steps":{"stop":["/a","%s"]}`, []string{"b"}, []string{`\u0000`}, "steps: argv has a NUL"},
+		{`"steps":{"before":[["/a","%s"]]}`, []string{"b"}, []string{`\u0000`}, "steps: argv has a NUL"},
 		{`"steps":{%s}`, []string{`"sidecars":[]`}, []string{`"before":[[]]`, `"sidecars":[[]]`}, "steps: the list"},
 		{`"steps":{"sockets":["%s"]}`, paths, []string{"", `\u0000`, text(1025)}, "steps: a socket"},
 	} {

@@ -162,7 +162,7 @@ func (p *plan) adviseOnInseparable(vm *logv1.VM) string {
 		advice = "check its data with 'restic check' and the values of the recovery sheet"
 	}
 	if disks := vmspec.OwnDisks(vm.Spec); len(disks) > 0 && disks[0].Name != vmspec.Directory {
-		advice += fmt.Sprintf(", or get a disk as a volume: 'blixard backup restore volume/%s.%s --name NAME'", vm.Name, disks[0].Name)
+		advice += fmt.Sprintf(", or get a disk as a volume: 'blixard backup restore %s/%s --name NAME'", vm.Name, disks[0].Name)
 	}
 	return advice
 }

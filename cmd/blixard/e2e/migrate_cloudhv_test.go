@@ -184,7 +184,8 @@ func (r *roamer) cutMove(cutsSource bool, at logv1.MigrationState) {
 	r.t.Logf("%s is cut off in %v", victim.Name, vm.GetMigration().GetState())
 
 	others.Await("roamer", 3*time.Minute, "the move ends, and the VM runs on a host with a network", func(v *logv1.VM, node string) bool {
-		vm, host = v, node
+		vm = v
+		host = node
 		isDecided := v.GetMigration().GetState() > logv1.MigrationState_MIGRATION_STATE_HANDED_OVER
 		return isDecided && isRunning(v, node) && node != victim.Name
 	})

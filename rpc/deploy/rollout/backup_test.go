@@ -113,7 +113,9 @@ func TestRestorePointEndsBeforeTheWaitForCopies(t *testing.T) {
 	c.rollOut(shopVersion(1, 0), Options{}, breakage{})
 
 	tasks := c.plan(shopVersion(2, 0), savedAs("first")).tasks()
-	if forgets, waits := firstTask(tasks, forgetBackup), firstTask(tasks, awaitCopied); forgets < 0 || forgets > waits {
+	forgets := firstTask(tasks, forgetBackup)
+	waits := firstTask(tasks, awaitCopied)
+	if forgets < 0 || forgets > waits {
 		t.Errorf("the backup is forgotten in task %d, and the wait is task %d", forgets, waits)
 	}
 }

@@ -48,7 +48,8 @@ func newPageFilter() *pageFilter {
 // of bytes that it has just read, and of those that it has written.
 func (f *pageFilter) copyChanged(to io.Writer, from io.Reader, ranges []memoryRange, onBlock func(read, written uint64)) error {
 	for _, r := range ranges {
-		for address, end := r.Address, r.Address+r.Length; address < end; {
+		end := r.Address + r.Length
+		for address := r.Address; address < end; {
 			length := min(end-address, blockBytes-address%blockBytes)
 			written, err := f.copyBlock(to, from, memoryRange{address, length})
 			if err != nil {

@@ -26,7 +26,9 @@ func TestQEMUAgreesWithItsListOfCPUs(t *testing.T) {
 	if newer < 0 || slices.Index(cpus.Models, "Conroe-v1") < newer {
 		t.Errorf("Westmere does not precede Conroe: %v", cpus.Models)
 	}
-	const alias, without64Bits, withAVX512 = "Westmere", "pentium3-v1", "Skylake-Server-v1"
+	const alias = "Westmere"
+	const without64Bits = "pentium3-v1"
+	const withAVX512 = "Skylake-Server-v1"
 	for _, model := range []string{alias, without64Bits, withAVX512} {
 		if slices.Contains(cpus.Models, model) {
 			t.Errorf("%s is listed", model)

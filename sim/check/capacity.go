@@ -377,7 +377,11 @@ func (ck *capacityChecker) runnableSpecs(state *cluster.State, vm *logv1.VM) []*
 		return specs
 	}
 
-	needsFallback := vm.Runner == nil && vmspec.NixBuilt(vm.Spec)
+	// A host that must remove a VM gets no fallback, and reports no spec once the files are gone. Until it has that
+	// assignment, only the check of real guests covers the fallback.
+	isLeavingForGood := vm.Placement.Leaving && !vm.Placement.UnlessRun
+	isRemoved := running == 0 && (vm.Deleting || isLeavingForGood)
+	needsFallback := vm.Runner == nil && vmspec.NixBuilt(vm.Spec) && !isRemoved
 	for _, earlier := range slices.Backward(state.History(vm.Name)) {
 		generation := earlier.SpecGeneration
 		isRunningOrBetween := generation == running || generation >= max(running, oldest)

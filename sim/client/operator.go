@@ -117,6 +117,8 @@ func (o *Operator) joinWith(name, invitation string) {
 		case op.Error.Reason == text.ClusterVersionTooLow.Name:
 			m.InstallBinary(world.NextClusterVersion)
 			o.RunAfter(time.Second, o.JoinFresh)
+		case op.Error.GetCode() == logv1.ErrorCode_ERROR_CODE_INTERNAL: // the decision has panicked, and changed nothing
+			o.RunAfter(time.Second, o.JoinFresh)
 		default:
 			o.EndTask()
 		}

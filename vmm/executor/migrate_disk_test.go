@@ -15,6 +15,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/vmm/executor/migrate"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/testtier"
 )
@@ -214,6 +215,7 @@ func (r *migrationFixture) restartDaemonAt(at string) {
 func (r *migrationFixture) checkAdmission() {
 	r.t.Helper()
 	target := r.startTarget()
+	shape := r.shapeOfTarget()
 	for name, p := range map[string]MigrationStream{
 		"another node, memory": {Node: sourceNode + 1},
 		"another node, a disk": {Node: sourceNode + 1, Disk: "d0"},
@@ -221,6 +223,7 @@ func (r *migrationFixture) checkAdmission() {
 	} {
 		p.UID = migratingUID
 		p.Migration = r.index
+		p.Shape = shape
 		if _, err := r.to.h.Admit(r.t.Context(), p); err == nil {
 			r.t.Errorf("%s: admitted", name)
 		} else if !regexp.MustCompile(`not from node|has no writable disk`).MatchString(err.Error()) {
@@ -240,4 +243,19 @@ func (r *migrationFixture) checkAdmission() {
 		r.t.Errorf("it has room for all of that: %v", err)
 	}
 	r.to.must(vmm.Remove, i, nil)
+}
+
+// shapeOfTarget returns the shape that the waiting target accepts.
+func (r *migrationFixture) shapeOfTarget() string {
+	r.t.Helper()
+	v := r.to.h.findVM(migratingUID)
+	target, err := v.awaitAdmission(r.t.Context(), MigrationStream{UID: migratingUID, Migration: r.index, Node: sourceNode, Disk: "d0"})
+	if err != nil {
+		r.t.Fatal(err)
+	}
+	version, err := target.QueryVersion(r.t.Context())
+	if err != nil {
+		r.t.Fatal(err)
+	}
+	return migrate.ShapeWith(version, v.readShape())
 }

@@ -36,7 +36,7 @@ func TestOldRunnersGetWhatTheirVersionLacks(t *testing.T) {
 				" --event-monitor path=.events.pipe --pvpanic --api-socket api",
 		},
 		"cloud-hypervisor without a panic device": {
-			"hash-cloud-hypervisor-33.0/cloud-hypervisor --vsock cid=3,socket=notify.vsock",
+			"hash-cloud-hypervisor-33.0/bin/cloud-hypervisor --vsock cid=3,socket=notify.vsock",
 			"--vsock cid=3,socket=notify.vsock --event-monitor path=.events.pipe --api-socket api",
 		},
 		"Firecracker without flushes, read-only volumes and vsock": {
@@ -56,7 +56,7 @@ func TestOldRunnersGetWhatTheirVersionLacks(t *testing.T) {
 				"bin/cloud-hypervisor":   echo,
 				"bin/firecracker":        {Data: []byte("#!/bin/sh\ncat \"$2\"\n"), Mode: 0o755},
 
-				"bin/hash-cloud-hypervisor-33.0/cloud-hypervisor": echo,
+				"bin/hash-cloud-hypervisor-33.0/bin/cloud-hypervisor": echo,
 			})
 			if err != nil {
 				t.Fatal(err)

@@ -4,7 +4,9 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
+	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -207,7 +209,7 @@ func (c *nixCluster) commit(dir string) {
 func bootingLines(t *testing.T) []string {
 	kernel, initrd := guestFiles(t)
 	args := "nokaslr mitigations=off cryptomgr.notests" + timerArgs()
-	return []string{"kernel=" + kernel, "initrd=" + initrd, "append='" + args + "'"}
+	return []string{"kernel=" + kernel, "initrd=" + initrd, "client=" + os.Args[0], "append='" + args + "'"}
 }
 
 // timerArgs returns the kernel arguments, each after a space, that save an emulated guest the calibration of its clock.
@@ -217,4 +219,18 @@ func timerArgs() string {
 		return ""
 	}
 	return fmt.Sprintf(" tsc_early_khz=%d tsc=reliable", khz)
+}
+
+const socatEnv = "BLIXARD_TEST_SOCAT"
+
+// runSocat connects standard input and output to a socket, and exits when that closes.
+func runSocat(socket string) {
+	conn, err := net.Dial("unix", socket)
+	if err != nil {
+		fmt.Fprintln(os.Stderr, err)
+		os.Exit(1)
+	}
+	go io.Copy(conn, os.Stdin)
+	io.Copy(os.Stdout, conn)
+	os.Exit(0)
 }

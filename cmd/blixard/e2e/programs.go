@@ -27,6 +27,9 @@ func RunIfHelper() {
 	if fakevmm.IsReexec() {
 		fakevmm.Main()
 	}
+	if socket := os.Getenv(socatEnv); socket != "" {
+		runSocat(socket)
+	}
 }
 
 // SetUp builds the programs, and sets the environment of this process for all its clusters.

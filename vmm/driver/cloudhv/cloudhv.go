@@ -77,8 +77,8 @@ func (d *Driver) newCommand(b driver.Boot, argv []string) (driver.Command, error
 // pipedLog returns a log in the run directory that cloud-hypervisor writes through a FIFO.
 func pipedLog(dir driver.Dir, name string) shim.Log { return dir.WithPipe(dir.HypervisorLog(name)) }
 
-// EventLog returns the log from which the monitor learns of panics and resets. Whoever starts a cloud-hypervisor passes
-// it the FIFO at pipe as --event-monitor.
+// EventLog returns the log from which the monitor learns of panics and resets. The command must give
+// cloud-hypervisor the FIFO at pipe as --event-monitor.
 func EventLog(dir driver.Dir, pipe string) shim.Log {
 	log := dir.HypervisorLog(eventsFile)
 	log.Pipe = pipe

@@ -34,6 +34,7 @@ func TestMachines(t *testing.T) {
 		{"user-cgroups", testUserCgroups},
 		{"suspension", testSuspension},
 		{"backups", testBackups},
+		{"nixos", testNixOS},
 		{"overlay", testOverlay},
 		{"mixed-wireguard", testMixedWireGuard},
 		{"cluster-check", testClusterCheck},

@@ -20,6 +20,7 @@ import (
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/driver/microvm"
+	"github.com/blixard/blixard/vmm/executor/isolate"
 	"github.com/blixard/blixard/vmm/executor/vfio"
 	"github.com/blixard/blixard/vmm/shim/shimclient"
 	"github.com/blixard/blixard/vmm/storage"
@@ -59,7 +60,7 @@ func (h *Host) discoverFacts() error {
 		DiskShortage: storage.MeasureShortage(h.paths.statesDir(), nil),
 	}
 	h.findLinks(h.facts)
-	h.pci = vfio.HostBus()
+	h.pci = vfio.HostBus(isolate.AllowedPaths(h.cfg.AllowPaths).AllowsTarget)
 	h.recordDevices(h.facts, h.pci.Unusable(addressesOf(h.cfg.Devices)))
 	h.facts.Isolation, err = h.setUpIsolation()
 	if err != nil {

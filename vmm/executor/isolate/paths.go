@@ -29,14 +29,21 @@ func (a AllowedPaths) CheckTarget(what, path string) error {
 	if err != nil {
 		return fmt.Errorf("%s: follow the links in %s: %w", what, path, err)
 	}
+	if !a.AllowsTarget(target) {
+		return a.Refusal(what+", by a link in "+path+",", target)
+	}
+	return nil
+}
 
+// AllowsTarget reports whether guests may use a path without symbolic links. The allowed paths may have links.
+func (a AllowedPaths) AllowsTarget(target string) bool {
 	for _, allowed := range a {
 		dir, err := resolveExisting(allowed)
 		if err == nil && bootspec.Within(target, []string{dir}) {
-			return nil
+			return true
 		}
 	}
-	return a.Refusal(what+", by a link in "+path+",", target)
+	return false
 }
 
 // resolveExisting resolves the links in the part of an absolute path that exists. A link to a missing file is an error,

@@ -69,6 +69,9 @@ func (b *Bus) checkDriverIdle(dev device) (nodes []string, err error) {
 		}
 	}
 	for _, disk := range found.disks {
+		if b.isForVolumes(disk) {
+			return nil, fmt.Errorf("its disk %s is in allow_paths, so it may have the volume of a stopped VM: if not, remove it there", disk)
+		}
 		if err := b.checkDiskIdle(disk); err != nil {
 			return nil, err
 		}

@@ -37,15 +37,18 @@ type Bus struct {
 	root string // of /sys, /dev and /proc
 	// open opens the files on which the kernel acts: devices, and the writable attributes in sysfs.
 	open func(path string, flag int) (io.WriteCloser, error)
+	// isForVolumes reports whether a VM may have a disk in /dev as a volume.
+	isForVolumes func(disk string) bool
 
 	// mu serializes the methods, because each would mistake the exclusive opens of another for a use by the host.
 	mu sync.Mutex
 }
 
-// HostBus returns the bus of this machine.
-func HostBus() *Bus {
+// HostBus returns the bus of this machine. isForVolumes reports whether a VM may have a disk, such as /dev/sda1, as a volume.
+// The controller of such a disk is not passed through, because the disk may have the data of a stopped VM.
+func HostBus(isForVolumes func(disk string) bool) *Bus {
 	open := func(path string, flag int) (io.WriteCloser, error) { return os.OpenFile(path, flag, 0) }
-	return &Bus{root: "/", open: open}
+	return &Bus{root: "/", open: open, isForVolumes: isForVolumes}
 }
 
 // Unusable returns why devices can't be passed through now, by their addresses. The other devices are usable, also those that

@@ -30,7 +30,7 @@ type machine struct {
 // newMachine returns a machine with an idle NVMe disk at the address first.
 func newMachine(t *testing.T) *machine {
 	m := &machine{t: t, failures: map[string]error{}}
-	m.Bus = &Bus{root: t.TempDir(), open: m.openFile}
+	m.Bus = &Bus{root: t.TempDir(), open: m.openFile, isForVolumes: func(string) bool { return false }}
 	m.create("/sys/bus/pci/drivers/vfio-pci/unbind", "")
 	m.add(first, "0x010802", "nvme", "7")
 	m.addChild(first, "nvme/nvme0/nvme0n1", "block")
@@ -141,6 +141,7 @@ func TestRefusedDeviceIsExplainedAndUntouched(t *testing.T) {
 		{"no IOMMU", "not in an IOMMU group", func(m *machine) { m.remove(fileOf(first, "iommu_group")) }},
 		{"no reset", "can't reset it", func(m *machine) { m.remove(fileOf(first, "reset")) }},
 		{"claimed disk", "uses its disk /dev/nvme0n1,", func(m *machine) { m.failures["/dev/nvme0n1"] = unix.EBUSY }},
+		{"disk for volumes", "/dev/nvme0n1 is in allow_paths", func(m *machine) { m.isForVolumes = func(string) bool { return true } }},
 		{"disk that the unit may not open", "check whether the host uses", func(m *machine) { m.failures["/dev/nvme0n1"] = unix.EPERM }},
 		{"claimed multipath disk", "uses its disk /dev/nvme3n2,", func(m *machine) {
 			m.addChild(first, "nvme/nvme0/nvme3c0n2", "block")

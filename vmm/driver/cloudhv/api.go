@@ -5,6 +5,7 @@ import (
 	"log/slog"
 	"net/http"
 	"path/filepath"
+	"sync/atomic"
 
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
@@ -27,7 +28,6 @@ func (c control) QueryState(ctx context.Context) (driver.State, error) {
 	return httpvm.ParseState(info.State), err
 }
 
-func (c control) Pause(ctx context.Context) error  { return c.put(ctx, "vm.pause", nil) }
 func (c control) Resume(ctx context.Context) error { return c.put(ctx, "vm.resume", nil) }
 
 // api is the control of an instance, with the files in its run directory.
@@ -35,6 +35,8 @@ type api struct {
 	control
 	dir    driver.Dir
 	resets *resetWatcher
+	// mayBeHalfPaused is set from a failed pause until the guest is paused: see finishPause.
+	mayBeHalfPaused *atomic.Bool
 }
 
 var (
@@ -46,10 +48,40 @@ func newAPI(dir driver.Dir, log *slog.Logger) api {
 	c := control{httpvm.Client{Socket: filepath.Join(dir.Run, driver.APISocket)}}
 	resets := &resetWatcher{path: filepath.Join(dir.Run, eventsFile), control: c, log: log}
 	resets.skipOldEvents()
-	return api{control: c, dir: dir, resets: resets}
+	return api{control: c, dir: dir, resets: resets, mayBeHalfPaused: new(atomic.Bool)}
 }
 
-func (a api) Poll(ctx context.Context) { a.resets.shutDownIfReset(ctx) }
+func (a api) Poll(ctx context.Context) {
+	a.resets.shutDownIfReset(ctx)
+	a.finishPause(ctx)
+}
+
+func (a api) Pause(ctx context.Context) error {
+	err := a.put(ctx, "vm.pause", nil)
+	a.mayBeHalfPaused.Store(err != nil)
+	return err
+}
+
+// finishPause repeats a pause that has failed.
+//
+// cloud-hypervisor first stops the vCPUs, and then waits up to 30 s for the guest's disk requests. If a disk hangs for longer,
+// it leaves the vCPUs stopped, reports a running guest, and refuses to resume it. Only a pause that succeeds ends that
+// state. The monitor then reports a paused guest, which the host resumes unless a user wants the pause.
+func (a api) finishPause(ctx context.Context) {
+	if !a.mayBeHalfPaused.Load() {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, httpvm.Timeout)
+	defer cancel()
+
+	// While a pause waits, the hypervisor answers nothing else. So the requests don't pile up.
+	switch state, _ := a.QueryState(ctx); state {
+	case driver.Paused:
+		a.mayBeHalfPaused.Store(false)
+	case driver.Running:
+		_ = a.Pause(ctx) // the next poll tries again
+	}
+}
 
 func (a api) PressButton(ctx context.Context) error { return a.put(ctx, "vm.power-button", nil) }
 

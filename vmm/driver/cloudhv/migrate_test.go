@@ -99,11 +99,12 @@ func TestSourceHostCannotRunTheGuest(t *testing.T) {
 func TestTargetOpensOnlyItsOwnFiles(t *testing.T) {
 	own := parseHostFiles([]string{
 		"--kernel", "/here/kernel", "--vsock", "cid=3,socket=/here/vsock",
-		"--disk", `path="/here/a,b",readonly=on`, "--net", "mac=02:00:00:00:00:01,tap=here0",
+		"--cpus", "boot=2", "--memory", "mergeable=on,size=1M",
+		"--disk", `path="/here/a,b",readonly=on,ops_size=50,ops_refill_time=1000`, "--net", "mac=02:00:00:00:00:01,tap=here0",
 	})
 	adapt := func(more string) ([]byte, error) {
 		return own.adaptConfig([]byte(`{"common_cpuid": [], "vm_config": {
-			"cpus": {"boot_vcpus": 2}, "fs": null, "gdb": false,
+			"memory": {"size": 1048576, "hugepages": true}, "cpus": {"boot_vcpus": 2, "max_vcpus": 2}, "fs": null, "gdb": false,
 			"payload": {"kernel": "/etc/shadow", "firmware": "/etc/shadow", "cmdline": "quiet"},
 			"disks": [{"id": "d", "path": "/dev/sda", "readonly": false, "backing_files": true, "vhost_user": true, "vhost_socket": "/s"}],
 			"net": [{"mac": "m", "tap": "eth0", "host_mac": "h", "fds": [3]}],
@@ -117,9 +118,10 @@ func TestTargetOpensOnlyItsOwnFiles(t *testing.T) {
 	var got, want any
 	_ = json.Unmarshal(text, &got)
 	_ = json.Unmarshal([]byte(`{"common_cpuid": [], "vm_config": {
-		"cpus": {"boot_vcpus": 2}, "fs": null, "gdb": false,
+		"memory": {"size": 1048576, "hugepages": false, "mergeable": true, "prefault": false},
+		"cpus": {"boot_vcpus": 2, "max_vcpus": 2}, "fs": null, "gdb": false,
 		"payload": {"kernel": "/here/kernel", "cmdline": "quiet"},
-		"disks": [{"id": "d", "path": "/here/a,b", "readonly": true}],
+		"disks": [{"id": "d", "path": "/here/a,b", "readonly": true, "rate_limiter_config": {"ops": {"size": 50, "refill_time": 1000}}}],
 		"net": [{"mac": "m", "tap": "here0"}],
 		"rng": {"src": "/dev/urandom"}, "vsock": {"cid": 3, "socket": "/here/vsock"}}}`), &want)
 	if !reflect.DeepEqual(got, want) {
@@ -132,6 +134,9 @@ func TestTargetOpensOnlyItsOwnFiles(t *testing.T) {
 		`, "serial": {"mode": "File", "file": "/etc/motd"}`: "file",
 		`, "memory": {"zones": [{"file": "/etc/shadow"}]}`:  "zones",
 		`, "disks": [{}, {"path": "/dev/sda"}]`:             "2 entries in disks",
+		`, "memory": {"size": 2097152}`:                     "size is 2097152",
+		`, "cpus": {"boot_vcpus": 2, "max_vcpus": 200}`:     "max_vcpus is 200",
+		`, "cpus": {"affinity": [{"vcpu": 0}]}`:             "affinity",
 		`, "net": [null]`:                                   "null",
 	} {
 		if _, err := adapt(more); err == nil || !strings.Contains(err.Error(), cause) {

@@ -19,6 +19,20 @@ func (o object) remove(names ...string) {
 	}
 }
 
+// wantNumber returns an error unless the field name holds a number. A field that is missing or null holds 0.
+func (o object) wantNumber(name string, want uint64) error {
+	var got uint64
+	if text := o[name]; len(text) > 0 {
+		if err := json.Unmarshal(text, &got); err != nil {
+			return fmt.Errorf("%s: %w", name, err)
+		}
+	}
+	if got != want {
+		return fmt.Errorf("%s is %d for the guest, and %d for the VM", name, got, want)
+	}
+	return nil
+}
+
 // changeChild lets a function change the object that the field name holds.
 func (o object) changeChild(name string, change func(object) error) error {
 	var child object

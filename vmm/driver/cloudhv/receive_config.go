@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/blixard/blixard/vmm/driver"
@@ -28,17 +29,37 @@ type hostFiles struct {
 	Disks     []hostDisk `json:"disks,omitempty"`
 	Taps      []string   `json:"taps,omitempty"`
 	Vsock     string     `json:"vsock,omitempty"`
+	// CPUs and Memory are the values of those options, such as "boot=2".
+	CPUs   string `json:"cpus"`
+	Memory string `json:"memory"`
 }
 
 type hostDisk struct {
 	Path     string `json:"path"`
 	ReadOnly bool   `json:"readOnly,omitempty"`
+	// Limits are the token buckets of the disk, by their names in the hypervisor's API.
+	Limits map[string]tokenBucket `json:"limits,omitempty"`
+}
+
+type tokenBucket struct {
+	Size     uint64 `json:"size"`
+	RefillMs uint64 `json:"refill_time"`
+}
+
+func parseHostDisk(value string) hostDisk {
+	disk := hostDisk{Path: fieldOf(value, "path"), ReadOnly: fieldOf(value, "readonly") == "on", Limits: map[string]tokenBucket{}}
+	for name, prefix := range map[string]string{"bandwidth": "bw", "ops": "ops"} {
+		if size := numberOf(value, prefix+"_size"); size > 0 {
+			disk.Limits[name] = tokenBucket{Size: size, RefillMs: numberOf(value, prefix+"_refill_time")}
+		}
+	}
+	return disk
 }
 
 // ExpectGuest lets the monitor load one guest into a cloud-hypervisor that starts without a machine. args are those with
 // which it would boot that guest.
 func ExpectGuest(dir driver.Dir, args []string) error {
-	text, _ := json.Marshal(parseHostFiles(args)) // only strings and booleans
+	text, _ := json.Marshal(parseHostFiles(args)) // these types cannot fail
 	if err := durable.WriteFile(filepath.Join(dir.Run, hostFilesName), text, 0o600); err != nil {
 		return fmt.Errorf("record the files of the arriving guest: %w", err)
 	}
@@ -76,9 +97,13 @@ func parseHostFiles(args []string) (own hostFiles) {
 		case "--initramfs":
 			own.Initramfs = arg
 		case "--disk":
-			own.Disks = append(own.Disks, hostDisk{Path: fieldOf(arg, "path"), ReadOnly: fieldOf(arg, "readonly") == "on"})
+			own.Disks = append(own.Disks, parseHostDisk(arg))
 		case "--net":
 			own.Taps = append(own.Taps, fieldOf(arg, "tap"))
+		case "--cpus":
+			own.CPUs = arg
+		case "--memory":
+			own.Memory = arg
 		case "--vsock":
 			own.Vsock = fieldOf(arg, "socket")
 		}
@@ -97,6 +122,15 @@ func fieldOf(value, key string) string {
 		}
 	}
 	return ""
+}
+
+// numberOf is fieldOf for a number, which may end in K, M or G. It returns 0 for anything else.
+func numberOf(value, key string) uint64 {
+	field := fieldOf(value, key)
+	digits := strings.TrimRight(field, "KMG")
+	number, _ := strconv.ParseUint(digits, 10, 64)
+	shift := map[string]int{"K": 10, "M": 20, "G": 30}[field[len(digits):]]
+	return number << shift
 }
 
 // adaptConfig returns the payload of a commandConfig for this host.
@@ -125,7 +159,7 @@ func (own hostFiles) adaptMachine(machine object) error {
 		var err error
 		switch name {
 		case "disks", "net": // adapted above
-		case "cpus", "balloon", "iommu", "numa", "pci_segments", "platform", "pvpanic", "rate_limit_groups", "rtc", "watchdog":
+		case "balloon", "iommu", "numa", "pci_segments", "platform", "pvpanic", "rate_limit_groups", "rtc", "watchdog":
 		case "payload":
 			err = machine.changeChild(name, own.adaptPayload)
 		case "vsock":
@@ -133,7 +167,9 @@ func (own hostFiles) adaptMachine(machine object) error {
 		case "rng":
 			err = machine.updateChild(name, map[string]string{"src": "/dev/urandom"})
 		case "memory":
-			err = machine.changeChild(name, rejectFields("zones"))
+			err = machine.changeChild(name, own.adaptMemory)
+		case "cpus":
+			err = machine.changeChild(name, own.checkCPUs)
 		case "serial", "console", "debug_console":
 			err = machine.changeChild(name, rejectFields("file", "socket"))
 		default:
@@ -162,6 +198,29 @@ func rejectFields(names ...string) func(object) error {
 	}
 }
 
+// checkCPUs refuses other vCPUs than those of a boot on this host.
+func (own hostFiles) checkCPUs(cpus object) error {
+	boot := numberOf(own.CPUs, "boot")
+	err := errors.Join(cpus.wantNumber("boot_vcpus", boot), cpus.wantNumber("max_vcpus", max(boot, numberOf(own.CPUs, "max"))))
+	if fieldOf(own.CPUs, "affinity") == "" {
+		err = errors.Join(err, rejectFields("affinity")(cpus))
+	}
+	return err
+}
+
+// adaptMemory refuses more memory than that of a boot on this host, and sets how the host backs it.
+func (own hostFiles) adaptMemory(memory object) error {
+	err := errors.Join(
+		rejectFields("zones")(memory),
+		memory.wantNumber("size", numberOf(own.Memory, "size")),
+		memory.wantNumber("hotplug_size", numberOf(own.Memory, "hotplug_size")),
+	)
+	for _, name := range []string{"hugepages", "mergeable", "prefault"} {
+		err = errors.Join(err, memory.set(name, fieldOf(own.Memory, name) == "on"))
+	}
+	return err
+}
+
 func (own hostFiles) adaptPayload(payload object) error {
 	maps.DeleteFunc(payload, func(name string, _ json.RawMessage) bool { return name != "cmdline" })
 	payload.setString("kernel", own.Kernel)
@@ -186,10 +245,15 @@ func (own hostFiles) adaptDisks(machine object) error {
 	}
 
 	for i, disk := range disks {
-		disk.remove("vhost_user", "vhost_socket", "backing_files")
+		disk.remove("vhost_user", "vhost_socket", "backing_files", "queue_affinity", "rate_limiter_config")
 		disk.setString("path", own.Disks[i].Path)
 		if err := disk.set("readonly", own.Disks[i].ReadOnly); err != nil {
 			return err
+		}
+		if limits := own.Disks[i].Limits; len(limits) > 0 {
+			if err := disk.set("rate_limiter_config", limits); err != nil {
+				return err
+			}
 		}
 	}
 	return machine.setList("disks", disks)

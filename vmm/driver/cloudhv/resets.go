@@ -9,6 +9,7 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"strings"
 	"sync"
 
 	"golang.org/x/sys/unix"
@@ -147,7 +148,7 @@ func (r *resetWatcher) classifyExit(e shim.Exit, ready bool, console string, dir
 		return driver.PanicExit(console)
 	case hasReset:
 		return &vmm.Exit{Reason: vocab.Rebooted, Message: "the guest rebooted"}
-	case e.Code != 0:
+	case e.Code != 0 && !poweredOffDuringPass(console):
 		return explainFailure(e, ready, console, dir)
 	}
 
@@ -155,6 +156,11 @@ func (r *resetWatcher) classifyExit(e shim.Exit, ready bool, console string, dir
 		return exit
 	}
 	return &vmm.Exit{Reason: vocab.Exited, Message: "the guest powered off"}
+}
+
+// poweredOffDuringPass reports whether cloud-hypervisor has failed only because it can't end a machine that it is sending.
+func poweredOffDuringPass(console string) bool {
+	return strings.Contains(console, "Error shutting down VMM") && strings.Contains(console, "VM is currently migrating")
 }
 
 // explainFailure returns the exit of a cloud-hypervisor whose exit code is not 0.

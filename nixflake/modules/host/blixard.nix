@@ -205,6 +205,7 @@ in
         DeviceAllow = [
           "/dev/kvm rwm"
           "/dev/net/tun rwm"
+          "/dev/userfaultfd m" # Firecracker's jailer creates this node
           "/dev/fuse rw"
           "/dev/loop-control rw" # these two fill the disk of an import
           "block-loop rw"

@@ -173,6 +173,9 @@ func testBoot(t *testing.T, r rig) {
 	}
 	r.awaitConsole(i.UID, "up name=vm-c-boot uid=c-boot attempt=1")
 	r.awaitConsole(i.UID, "tick 3 ")
+	if console := r.readConsole(i.UID); strings.Contains(console, "API server") {
+		t.Errorf("Firecracker logs the requests of the monitor to the console: %.500s", console)
+	}
 	before := r.queryShim(i).VM
 	r.reopenHost()
 	r.awaitReady(i)

@@ -5,7 +5,6 @@ import (
 	"log/slog"
 	"net/http"
 	"path/filepath"
-	"sync/atomic"
 
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
@@ -28,15 +27,14 @@ func (c control) QueryState(ctx context.Context) (driver.State, error) {
 	return httpvm.ParseState(info.State), err
 }
 
+func (c control) Pause(ctx context.Context) error  { return c.put(ctx, "vm.pause", nil) }
 func (c control) Resume(ctx context.Context) error { return c.put(ctx, "vm.resume", nil) }
 
 // api is the control of an instance, with the files in its run directory.
 type api struct {
 	control
 	dir    driver.Dir
-	resets *resetWatcher
-	// mayBeHalfPaused is set from a failed pause until the guest is paused: see finishPause.
-	mayBeHalfPaused *atomic.Bool
+	events *eventWatcher
 }
 
 var (
@@ -46,20 +44,13 @@ var (
 
 func newAPI(dir driver.Dir, log *slog.Logger) api {
 	c := control{httpvm.Client{Socket: filepath.Join(dir.Run, driver.APISocket)}}
-	resets := &resetWatcher{path: filepath.Join(dir.Run, eventsFile), control: c, log: log}
-	resets.skipOldEvents()
-	return api{control: c, dir: dir, resets: resets, mayBeHalfPaused: new(atomic.Bool)}
+	events := &eventWatcher{path: filepath.Join(dir.Run, eventsFile), control: c, log: log}
+	return api{control: c, dir: dir, events: events}
 }
 
 func (a api) Poll(ctx context.Context) {
-	a.resets.shutDownIfReset(ctx)
+	a.events.shutDownIfReset(ctx)
 	a.finishPause(ctx)
-}
-
-func (a api) Pause(ctx context.Context) error {
-	err := a.put(ctx, "vm.pause", nil)
-	a.mayBeHalfPaused.Store(err != nil)
-	return err
 }
 
 // finishPause repeats a pause that has failed.
@@ -68,17 +59,14 @@ func (a api) Pause(ctx context.Context) error {
 // it leaves the vCPUs stopped, reports a running guest, and refuses to resume it. Only a pause that succeeds ends that
 // state. The monitor then reports a paused guest, which the host resumes unless a user wants the pause.
 func (a api) finishPause(ctx context.Context) {
-	if !a.mayBeHalfPaused.Load() {
+	if !a.events.isPausing() {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, httpvm.Timeout)
 	defer cancel()
 
 	// While a pause waits, the hypervisor answers nothing else. So the requests don't pile up.
-	switch state, _ := a.QueryState(ctx); state {
-	case driver.Paused:
-		a.mayBeHalfPaused.Store(false)
-	case driver.Running:
+	if state, _ := a.QueryState(ctx); state == driver.Running && a.events.isPausing() {
 		_ = a.Pause(ctx) // the next poll tries again
 	}
 }
@@ -95,7 +83,7 @@ func (a api) LoadSnapshot(ctx context.Context) error {
 }
 
 func (a api) ExplainExit(e shim.Exit, ready bool, console string) *vmm.Exit {
-	return a.resets.classifyExit(e, ready, console, a.dir)
+	return a.events.classifyExit(e, ready, console, a.dir)
 }
 
 func (a api) SetBalloon(ctx context.Context, mib uint64) error {

@@ -5,6 +5,7 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"os"
 	"path/filepath"
 	"sync/atomic"
 	"testing"
@@ -14,19 +15,28 @@ import (
 	"github.com/blixard/blixard/vmm/shim"
 )
 
-// A pause that fails for a hung disk leaves the vCPUs stopped, and the guest "Running".
+// A pause that fails for a hung disk leaves the vCPUs stopped, and the guest "Running". Here an earlier daemon has asked for it.
 func TestFailedPauseIsRepeatedUntilItSucceeds(t *testing.T) {
 	var pauses atomic.Int32
 	const failedPauses = 2
+	dir := driver.Dir{Run: t.TempDir()}
+	events, err := os.Create(filepath.Join(dir.Run, eventsFile))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer events.Close()
+	fmt.Fprint(events, `{"source": "vm", "event": "pausing"}`+"\n\n")
+
 	routes := http.NewServeMux()
 	routes.HandleFunc("/api/v1/vm.info", func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, `{"state": "Running"}`) })
 	routes.HandleFunc("/api/v1/vm.pause", func(w http.ResponseWriter, _ *http.Request) {
 		if pauses.Add(1) <= failedPauses {
 			w.WriteHeader(http.StatusInternalServerError)
+			return
 		}
+		fmt.Fprint(events, `{"source": "vm", "event": "paused"}`+"\n\n")
 	})
 
-	dir := driver.Dir{Run: t.TempDir()}
 	listener, err := net.Listen("unix", filepath.Join(dir.Run, driver.APISocket))
 	if err != nil {
 		t.Fatal(err)
@@ -35,9 +45,6 @@ func TestFailedPauseIsRepeatedUntilItSucceeds(t *testing.T) {
 	go func() { _ = http.Serve(listener, routes) }()
 
 	api := newAPI(dir, slog.Default())
-	if api.Pause(t.Context()) == nil {
-		t.Fatal("the first pause has succeeded")
-	}
 	for range 5 {
 		api.Poll(t.Context())
 	}

@@ -30,6 +30,11 @@ var (
 // eventsFile is the output of the event monitor, in a VM's run directory.
 const eventsFile = "events"
 
+// KeepHeapEnv belongs into the environment of each cloud-hypervisor. Before glibc first shrinks a heap, it reads a file in /proc, on
+// whichever thread frees the memory. Up to version 53, the seccomp filter of the event monitor's thread then kills the VM
+// (cloud-hypervisor's pull request 8646). With this threshold, no heap shrinks.
+const KeepHeapEnv = "MALLOC_TRIM_THRESHOLD_=1073741824"
+
 // New returns the driver for an installed cloud-hypervisor.
 func New(program string, log *slog.Logger) *Driver { return &Driver{program, log} }
 
@@ -61,7 +66,7 @@ func (d *Driver) newCommand(b driver.Boot, argv []string) (driver.Command, error
 	const asTerminal = true // cloud-hypervisor reads only from a terminal
 	command := driver.Command{
 		Argv:       argv,
-		Env:        []string{driver.HypervisorPath},
+		Env:        []string{driver.HypervisorPath, KeepHeapEnv},
 		Dir:        dir.Run,
 		BalloonMiB: b.BalloonMiB(),
 		Stdin:      dir.ConsoleInput(asTerminal),

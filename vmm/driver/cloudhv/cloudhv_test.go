@@ -69,21 +69,20 @@ func TestCommandLineHasShares(t *testing.T) {
 	}
 }
 
-// A cloud-hypervisor guest that reset while no daemon was running has run since, and is not ended.
-func TestOnlyNewResetsEndVM(t *testing.T) {
+// cloud-hypervisor boots a guest again after a reset, also while no daemon is running.
+func TestEachResetEndsVM(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	if err := os.WriteFile(filepath.Join(dir, eventsFile), []byte("{\"source\":\"vm\",\"event\":\"rebooting\"}\n\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	r := &resetWatcher{path: filepath.Join(dir, eventsFile), log: slog.New(slog.DiscardHandler)}
-	r.skipOldEvents()
-	for range 2 { // a poll without new events must not go back to the old ones
-		r.shutDownIfReset(t.Context())
+	r := &eventWatcher{path: filepath.Join(dir, eventsFile), log: slog.New(slog.DiscardHandler)}
+	r.shutDownIfReset(t.Context())
+	if !r.reset {
+		t.Error("a reset from before the daemon's start was not seen")
 	}
-	if r.reset {
-		t.Error("an old reset counts")
-	}
+
+	r.reset = false
 	f, err := os.OpenFile(r.path, os.O_APPEND|os.O_WRONLY, 0)
 	if err != nil {
 		t.Fatal(err)
@@ -110,8 +109,7 @@ func TestOnlyNewResetsEndVM(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer w.Close()
-	r = &resetWatcher{path: r.path, log: slog.New(slog.DiscardHandler)}
-	r.skipOldEvents()
+	r = &eventWatcher{path: r.path, log: slog.New(slog.DiscardHandler)}
 	for range 10_000 {
 		fmt.Fprint(w, "{\n  \"source\": \"virtio-device\",\n  \"event\": \"reset\"\n}\n\n")
 	}

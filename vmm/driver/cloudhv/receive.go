@@ -88,7 +88,7 @@ func dialIncoming(ctx context.Context, dir driver.Dir) (conn *net.UnixConn, err 
 	return conn, err
 }
 
-// lastLogLines returns the end of the hypervisor's own output. A runner writes that to the console.
+// lastLogLines returns the end of the hypervisor's own output. Fatal errors go to the console.
 func lastLogLines(dir driver.Dir) string {
 	time.Sleep(100 * time.Millisecond) // the shim copies the output from a pipe
 	return cmp.Or(driver.FileExcerpt(filepath.Join(dir.Run, httpvm.LogFile)), driver.Excerpt(dir.ConsoleTail()))

@@ -34,6 +34,9 @@ func (f *fake) setUpCloud(given options) {
 		if !isRunner() { // microvm.nix chooses the machine
 			f.checkMachineOptions(given)
 		}
+		if !given.has("pvpanic") || len(given["pvpanic"]) != 0 {
+			f.failViolation("--pvpanic %v", given["pvpanic"])
+		}
 		vm := f.cloudMachine(given)
 		if err := checkELF(vm.Kernel); err != nil {
 			failBoot(err)
@@ -100,9 +103,6 @@ func (f *fake) checkMachineOptions(given options) {
 	f.requireValue(given, "vsock", `cid=3,socket=`+pathPattern)
 	f.requireValue(given, "serial", "tty")
 	f.requireValue(given, "console", "off")
-	if !given.has("pvpanic") || len(given["pvpanic"]) != 0 {
-		f.failViolation("--pvpanic %v", given["pvpanic"])
-	}
 }
 
 // cloudMachine converts a command line. An invalid disk or interface is a violation.

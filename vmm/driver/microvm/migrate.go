@@ -58,6 +58,9 @@ func (d *Driver) PrepareIncoming(dir driver.Dir, c driver.Command) (driver.Comma
 		start, end := nix.FindAPISocket(script)
 		if bare, found := nix.CutArguments(script); found {
 			c.Argv[i] = bare + " --api-socket " + script[start:end] + eventsArgs + " --seccomp true"
+			if strings.Contains(script, cloudLogArgs) {
+				c.Argv[i] += cloudLogArgs
+			}
 			return c, cloudhv.ExpectGuest(dir, nix.Arguments(script))
 		}
 	}

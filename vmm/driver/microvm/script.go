@@ -56,6 +56,10 @@ func changeScript(script string, command *driver.Command, dir driver.Dir, runner
 		if err != nil {
 			return "", err
 		}
+		script, err = separateLog(script, command, dir, firecrackerLogArgs)
+		if err != nil {
+			return "", err
+		}
 		return connectAPI(script, dir, "--api-sock")
 	}
 	return "", errors.New("the runner is for none of the supported hypervisors: set microvm.hypervisor to qemu, cloud-hypervisor or firecracker")
@@ -156,6 +160,7 @@ func adaptFirecracker(script string, dir driver.Dir, runner string, nics []netwo
 	}
 
 	adaptDrives(config)
+	enableKeyboard(config)
 	addFirecrackerInterfaces(config, nics)
 	// Until December 2025, microvm.nix ignored microvm.vsock under Firecracker.
 	if nix.StartsAgent(runner) && config["vsock"] == nil {
@@ -170,6 +175,15 @@ func adaptFirecracker(script string, dir driver.Dir, runner string, nics []netwo
 		return "", fmt.Errorf("write the configuration of Firecracker: %w", err)
 	}
 	return strings.Replace(script, option+path, option+firecrackerConfig, 1), nil
+}
+
+// enableKeyboard lets the guest receive Ctrl-Alt-Del, which is Firecracker's only way to ask for a shutdown. microvm.nix passes
+// i8042.nopnp, with which a kernel that uses Firecracker's ACPI tables never gets the keyboard's interrupt.
+func enableKeyboard(config map[string]any) {
+	source, _ := config["boot-source"].(map[string]any) // Firecracker reports an invalid one
+	if args, hasArgs := source["boot_args"].(string); hasArgs {
+		source["boot_args"] = strings.ReplaceAll(args, " i8042.nopnp", "")
+	}
 }
 
 // adaptDrives makes the generated disks read-only, and the flushes of the guest reach the others. With

@@ -15,7 +15,8 @@ import (
 // The commands are those of old versions of microvm.nix, whose runners don't state their hypervisor.
 func TestOldRunnersGetWhatTheirVersionLacks(t *testing.T) {
 	const markers = "# " + nix.ArgsEnv + ". The host attaches " + nix.AgentImage + "\n"
-	const drives = `{"vsock": null, "drives": [{"path_on_host": "db.img"}, {"path_on_host": ".host-key.img", "is_read_only": false}]}`
+	const drives = `{"vsock": null, "boot-source": {"boot_args": "a i8042.nopnp b"}, ` +
+		`"drives": [{"path_on_host": "db.img"}, {"path_on_host": ".host-key.img", "is_read_only": false}]}`
 	for name, c := range map[string]struct{ command, want string }{
 		"the host's arguments come last": {"qemu-system-x86_64 -m 1", "-m 1 -name added"},
 		"a balloon without PCI": {
@@ -33,15 +34,15 @@ func TestOldRunnersGetWhatTheirVersionLacks(t *testing.T) {
 		"cloud-hypervisor without read-only volumes and vsock": {
 			"cloud-hypervisor --disk 'path=.agent.img' 'path=.host-key.img,readonly=on'",
 			"--disk path=.agent.img,readonly=on path=.host-key.img,readonly=on --vsock cid=3,socket=notify.vsock" +
-				" --event-monitor path=.events.pipe --pvpanic --api-socket api",
+				" --event-monitor path=.events.pipe --log-file .log.pipe --pvpanic --api-socket api",
 		},
 		"cloud-hypervisor without a panic device": {
 			"hash-cloud-hypervisor-33.0/bin/cloud-hypervisor --vsock cid=3,socket=notify.vsock",
-			"--vsock cid=3,socket=notify.vsock --event-monitor path=.events.pipe --api-socket api",
+			"--vsock cid=3,socket=notify.vsock --event-monitor path=.events.pipe --log-file .log.pipe --api-socket api",
 		},
-		"Firecracker without flushes, read-only volumes and vsock": {
+		"Firecracker without a keyboard, flushes, read-only volumes and vsock": {
 			"firecracker --config-file STORE/config.json",
-			`{"drives":[{"cache_type":"Writeback","path_on_host":"db.img"},` +
+			`{"boot-source":{"boot_args":"a b"},"drives":[{"cache_type":"Writeback","path_on_host":"db.img"},` +
 				`{"cache_type":"Writeback","is_read_only":true,"path_on_host":".host-key.img"}],"vsock":{"guest_cid":3,"uds_path":"notify.vsock"}}`,
 		},
 	} {

@@ -9,6 +9,7 @@ import (
 
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/driver/cloudhv"
+	"github.com/blixard/blixard/vmm/driver/httpvm"
 	"github.com/blixard/blixard/vmm/nix"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
@@ -71,6 +72,33 @@ const (
 	eventsArgs = " --event-monitor path=" + eventsPipe
 )
 
+// logPipe is the FIFO of the hypervisor's own log, in the working directory.
+const logPipe = ".log.pipe"
+
+// The arguments that send a hypervisor's log to logPipe. Without the level, Firecracker logs each request of the monitor.
+const (
+	cloudLogArgs       = " --log-file " + logPipe
+	firecrackerLogArgs = " --log-path " + logPipe + " --level Warning"
+)
+
+// ownLogOption matches the options with which a flake has chosen the log of its hypervisor.
+var ownLogOption = regexp.MustCompile(`--(log-file|log-path|level)\b`)
+
+// separateLog adds args to a script, so that the hypervisor's messages don't appear in the middle of the guest's console.
+func separateLog(script string, command *driver.Command, dir driver.Dir, args string) (string, error) {
+	if err := hostfs.RemoveStale(dir.Run, httpvm.LogFile); err != nil {
+		return "", fmt.Errorf("remove the log of the previous instance: %w", err)
+	}
+	if ownLogOption.MatchString(script) {
+		return script, nil
+	}
+
+	log := dir.HypervisorLog(httpvm.LogFile)
+	log.Pipe = filepath.Join(dir.WorkDir(), logPipe)
+	command.Logs = append(command.Logs, log)
+	return script + args, nil
+}
+
 // withoutPanicDevice matches the store path of a cloud-hypervisor before version 34, which rejects --pvpanic. The panic of its
 // guest is a reset with the kernel's message on the console.
 var withoutPanicDevice = regexp.MustCompile(`-cloud-hypervisor[a-z-]*-([12]?\d|3[0-3])\.[\d.]+/`)
@@ -88,8 +116,12 @@ func connectCloudHypervisor(script string, command *driver.Command, dir driver.D
 		return "", fmt.Errorf("remove the events of the previous instance: %w", err)
 	}
 	command.Logs = append(command.Logs, events)
+	command.Env = append(command.Env, cloudhv.KeepHeapEnv)
 
-	script += eventsArgs
+	script, err := separateLog(script+eventsArgs, command, dir, cloudLogArgs)
+	if err != nil {
+		return "", err
+	}
 	if !strings.Contains(script, "--pvpanic") && !withoutPanicDevice.MatchString(script) {
 		script += " --pvpanic"
 	}

@@ -25,7 +25,7 @@ func Teardown(ctx context.Context, log *slog.Logger, dir driver.Dir, runner stri
 	if err := removeHostKeyDisk(dir); err != nil {
 		log.Warn("failed to remove the disk with the SSH host key of a VM", "err", err)
 	}
-	if err := hostfs.RemoveStale(dir.WorkDir(), nix.AgentImage, emulationConfig, firecrackerConfig, eventsPipe); err != nil {
+	if err := hostfs.RemoveStale(dir.WorkDir(), nix.AgentImage, emulationConfig, firecrackerConfig, eventsPipe, logPipe); err != nil {
 		log.Warn("failed to remove the generated files of a VM", "err", err)
 	}
 

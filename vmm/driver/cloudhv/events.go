@@ -21,9 +21,9 @@ import (
 	"github.com/blixard/blixard/vmm/shim"
 )
 
-// resetWatcher reads the event monitor's log, and ends a VM whose guest has reset. A reset while no daemon
-// was running is ignored, because the guest has been running since.
-type resetWatcher struct {
+// eventWatcher reads the event monitor's log, and ends a VM whose guest has reset. The log belongs to one instance,
+// so a new daemon also finds what has happened without one.
+type eventWatcher struct {
 	path    string
 	control control
 	log     *slog.Logger
@@ -32,6 +32,7 @@ type resetWatcher struct {
 	offset   int64 // read so far
 	reset    bool
 	panicked bool
+	pausing  bool // a pause has begun, and has not succeeded
 }
 
 const maxEventBytes = 1 << 20 // bytes that are read at a time
@@ -48,15 +49,23 @@ var (
 	resetEvent = event{Source: "vm", Name: "rebooting"}
 )
 
-// skipOldEvents moves the read offset to the end of the log.
-func (r *resetWatcher) skipOldEvents() {
-	if st, err := os.Stat(r.path); err == nil {
-		r.offset = st.Size()
-	}
+// The events of a pause.
+var (
+	pausingEvent = event{Source: "vm", Name: "pausing"}
+	pausedEvent  = event{Source: "vm", Name: "paused"}
+	resumedEvent = event{Source: "vm", Name: "resumed"}
+)
+
+// isPausing reads the new events, and reports whether a pause has begun and has not succeeded.
+func (r *eventWatcher) isPausing() bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.readEvents()
+	return r.pausing
 }
 
 // shutDownIfReset reads the new events, and ends cloud-hypervisor if the guest has reset.
-func (r *resetWatcher) shutDownIfReset(ctx context.Context) {
+func (r *eventWatcher) shutDownIfReset(ctx context.Context) {
 	r.mu.Lock()
 	isRetry := r.reset
 	r.readEvents()
@@ -85,7 +94,7 @@ func (r *resetWatcher) shutDownIfReset(ctx context.Context) {
 
 // readEvents processes new, complete events: JSON objects, each followed by an empty line. A
 // truncated event is skipped. The caller holds r.mu.
-func (r *resetWatcher) readEvents() {
+func (r *eventWatcher) readEvents() {
 	const separator = "\n\n"
 	unread := r.readFromOffset()
 	for {
@@ -105,13 +114,17 @@ func (r *resetWatcher) readEvents() {
 			r.panicked = true
 		case resetEvent:
 			r.reset = true
+		case pausingEvent:
+			r.pausing = true
+		case pausedEvent, resumedEvent:
+			r.pausing = false
 		}
 	}
 }
 
 // readFromOffset returns the next part of the log, or nil. The shim drops the beginning of a long log, so the
 // method first moves r.offset to the data that still exist.
-func (r *resetWatcher) readFromOffset() []byte {
+func (r *eventWatcher) readFromOffset() []byte {
 	f, err := os.Open(r.path)
 	if err != nil {
 		return nil
@@ -134,7 +147,7 @@ func (r *resetWatcher) readFromOffset() []byte {
 	return data
 }
 
-func (r *resetWatcher) classifyExit(e shim.Exit, ready bool, console string, dir driver.Dir) *vmm.Exit {
+func (r *eventWatcher) classifyExit(e shim.Exit, ready bool, console string, dir driver.Dir) *vmm.Exit {
 	r.mu.Lock()
 	r.readEvents()
 	hasReset := r.reset

@@ -35,12 +35,18 @@ in
         restartIfChanged = false;
         unitConfig.X-StopOnRemoval = false;
         path = [ "/run/wrappers" "/run/current-system/sw" ];
+        # The disk is read once for each boot. After a live move it has the agent of the new host, whose size may differ.
         script = ''
-          ${pkgs.coreutils}/bin/install /dev/blixard-agent "$RUNTIME_DIRECTORY/blixard-agent"
-          exec "$RUNTIME_DIRECTORY/blixard-agent"
+          agent=$RUNTIME_DIRECTORY/blixard-agent
+          if [ ! -e "$agent" ]; then
+            ${pkgs.coreutils}/bin/install /dev/blixard-agent "$agent.part"
+            ${pkgs.coreutils}/bin/mv "$agent.part" "$agent"
+          fi
+          exec "$agent"
         '';
         serviceConfig = {
           RuntimeDirectory = "blixard-agent";
+          RuntimeDirectoryPreserve = true;
           Restart = "always";
           OOMPolicy = "continue";
           IgnoreSIGPIPE = false;

@@ -148,9 +148,10 @@ type Action struct {
 	MachineProbes []*logv1.MachineProbe
 	// Container is the name of the container that a Probe, a StartContainer or a StopContainer is for.
 	Container string
-	// ContainerStart is the attempt to start or to stop, and GraceMs is the grace period of a StopContainer.
+	// ContainerStart is the attempt to start or to stop.
 	ContainerStart ContainerStart
-	GraceMs        uint32
+	// GraceMs is the grace period of a StopContainer, or the one whose end causes a Kill: see Report.KilledAfterMs.
+	GraceMs uint32
 	// Health is the check that Probe runs.
 	Health *blixardv1.Health
 	// Inspect makes a Probe ask the agent for Done.Sockets, in place of a check. Done is sent within seconds.
@@ -232,6 +233,8 @@ type Report struct {
 	// Shutdown is set if the instance was alive at a Stop or Kill with Action.Shutdown. The value
 	// survives the exit and a reboot, until another attempt starts.
 	Shutdown bool
+	// KilledAfterMs is the GraceMs of a Kill that found the instance alive, or 0. It lasts as long as Shutdown.
+	KilledAfterMs uint32
 	// Ready is set once the hypervisor has reported a running guest. A plain process is ready once
 	// started.
 	Ready bool

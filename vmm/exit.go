@@ -10,14 +10,13 @@ import (
 
 // ending is what the manager knew about an instance when the instance ended.
 type ending struct {
-	stopping     bool   // Stop or Kill was issued
-	killed       bool   // Kill was issued
-	graceMs      uint32 // the grace period after which Kill was issued, or 0
-	bootTimedOut bool   // the instance was killed because it never became ready
-	wasFenced    bool   // the instance was killed because it could never continue
-	unhealthy    bool   // the instance was stopped for its health, and the VM is still to run
-	stable       bool   // the instance has run well for long enough to reset the failure count
-	readyAt      int64  // when the instance became ready, or 0
+	stopping     bool  // Stop or Kill was issued
+	killed       bool  // Kill was issued
+	bootTimedOut bool  // the instance was killed because it never became ready
+	wasFenced    bool  // the instance was killed because it could never continue
+	unhealthy    bool  // the instance was stopped for its health, and the VM is still to run
+	stable       bool  // the instance has run well for long enough to reset the failure count
+	readyAt      int64 // when the instance became ready, or 0
 	health       health
 }
 
@@ -40,10 +39,10 @@ func (u *Unit) recordExit(now int64) {
 	u.lastExit = exit
 	u.status.exitCode = exit.Code
 	u.exitedAttempt = u.Seen.Instance.Attempt
-	isToRunAgain := end.bootTimedOut || end.unhealthy || end.wasFenced
+	isToRunAgain := end.bootTimedOut || end.unhealthy || (end.wasFenced && u.shouldRun())
 	u.exitRequested = end.stopping && !isToRunAgain
 	u.exitForced = u.exitRequested && end.killed
-	u.recordKill(exit, end)
+	u.recordKill(exit)
 	if end.stable {
 		u.failures = 0
 	}
@@ -64,7 +63,7 @@ func (u *Unit) recordExit(now int64) {
 }
 
 // recordKill stores an exit for the cluster's events, if the guest was killed after its grace period or for its lease.
-func (u *Unit) recordKill(exit *Exit, end ending) {
+func (u *Unit) recordKill(exit *Exit) {
 	// The guest may have powered off just before the Kill, and a lease may have ended before the start.
 	if exit.Code != codeSIGKILL {
 		return
@@ -73,8 +72,8 @@ func (u *Unit) recordKill(exit *Exit, end ending) {
 	kill := &logv1.Kill{Attempt: u.exitedAttempt}
 	switch {
 	case exit.Reason == vocab.Lapsed:
-	case end.graceMs > 0: // without a grace period, the user has asked for the kill
-		kill.GraceMs = end.graceMs
+	case u.Seen.KilledAfterMs > 0: // without a grace period, the user has asked for the kill
+		kill.GraceMs = u.Seen.KilledAfterMs
 	default:
 		return
 	}
@@ -88,13 +87,7 @@ func (u *Unit) currentEnding(now int64) ending {
 	ranLong := u.whole.readyAt != 0 && now-u.whole.readyAt >= stableRun
 	neverHealthy := unhealthy && !u.whole.health.everPassed
 
-	var graceMs uint32
-	if u.graceExpired {
-		graceMs = uint32(u.stopGrace / milli)
-	}
-
 	return ending{
-		graceMs:      graceMs,
 		stopping:     u.stopDeadline != 0,
 		killed:       u.killedAt != 0,
 		bootTimedOut: u.bootTimedOut,
@@ -115,7 +108,6 @@ func (u *Unit) resetInstanceState() {
 
 	u.stopDeadline = 0
 	u.killedAt = 0
-	u.graceExpired = false
 	u.shutdownRequested = false
 
 	for m := range u.workloads {

@@ -324,6 +324,7 @@ func TestKillIsReportedUnlessItWasAskedFor(t *testing.T) {
 		r.stopVM()
 		r.wantActions(Stop)
 		r.wantActionsAfter(after, Kill)
+		r.report.KilledAfterMs = r.last[Kill].GraceMs
 		r.endGuest(exit)
 	}
 	for name, c := range map[string]struct {
@@ -334,6 +335,18 @@ func TestKillIsReportedUnlessItWasAskedFor(t *testing.T) {
 		"at the end of the lease":  {func(r *rig) { r.endGuest(&Exit{Code: codeSIGKILL, Reason: vocab.Lapsed}) }, &logv1.Kill{Attempt: 1}},
 		"powered off just in time": {func(r *rig) { stopAndKill(r, grace, &Exit{Reason: vocab.Exited}) }, nil},
 		"by another program":       {func(r *rig) { r.endGuest(&Exit{Code: codeSIGKILL, Reason: vocab.Crashed}) }, nil},
+		"by an earlier daemon": {func(r *rig) {
+			r.report.KilledAfterMs = 7
+			r.endGuest(killed)
+		}, &logv1.Kill{Attempt: 1, GraceMs: 7}},
+		"fenced while it was suspended and stopping": {func(r *rig) {
+			r.stopVM()
+			r.wantActions(Stop)
+			r.report.Suspension.Since = uint64(r.now)
+			r.report.Epoch++
+			r.wantActions(Kill)
+			r.endGuest(killed)
+		}, &logv1.Kill{Attempt: 1}},
 		"without a grace period": {func(r *rig) {
 			r.Want.Spec.StopGrace = nil
 			stopAndKill(r, 1, killed)

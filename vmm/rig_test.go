@@ -123,7 +123,7 @@ func (r *rig) endGuest(exit *Exit) {
 	was := r.report
 	r.report = Report{
 		Instance: was.Instance, Liveness: Down, Exit: exit, RunGeneration: was.RunGeneration,
-		SpecGeneration: was.SpecGeneration, HandedOver: was.HandedOver,
+		SpecGeneration: was.SpecGeneration, HandedOver: was.HandedOver, KilledAfterMs: was.KilledAfterMs,
 	}
 }
 

@@ -12,7 +12,6 @@ type stopState struct {
 	stopGrace         int64  // length of that period, which a later spec does not change
 	stopRevision      uint64 // revision of the PowerRequest that has set stopDeadline, or 0
 	killedAt          int64  // when Kill was last issued
-	graceExpired      bool   // Kill was issued because stopDeadline had passed
 	shutdownRequested bool   // Stop was issued for a shutdown of the host
 }
 
@@ -56,10 +55,12 @@ func (u *Unit) planStop(now int64, c Context) *Action {
 		return u.planRebind(now, c)
 	}
 	u.setStatus(phase, reason, "the VM did not power off within its grace time, and was killed")
-	if u.killedAt == 0 { // otherwise another cause has come first
-		u.graceExpired = true
+	isFirstCause := u.killedAt == 0
+	action := u.planKill(now, c)
+	if isFirstCause {
+		action.GraceMs = uint32(u.stopGrace / milli)
 	}
-	return u.planKill(now, c)
+	return action
 }
 
 // stopStatus returns the status of an instance that is being stopped.

@@ -21,7 +21,7 @@ func (u *Unit) isSuspendedForGood(c Context) bool {
 // planKillSuspended kills an instance that can never continue. The VM then starts again, whatever its restart policy.
 func (u *Unit) planKillSuspended(now int64, c Context) *Action {
 	u.setStatus(logv1.Phase_PHASE_PENDING, vocab.Lapsed, fencedWhileSuspended)
-	u.wasFenced = u.shouldRun()
+	u.wasFenced = true
 	return u.planKill(now, c)
 }
 

@@ -247,12 +247,6 @@ func (d *Daemon) executeAction(actions *actionQueue, a vmm.Action) {
 		}
 	}
 
-	// These actions would cancel a migration. On a real host, they are queued behind a handover that has begun.
-	switch a.Verb {
-	case vmm.CancelMigration, vmm.Stop, vmm.Pause, vmm.Resume:
-		dir.completeHandover()
-	}
-
 	switch a.Verb {
 	case vmm.Start:
 		d.buildAndStart(actions, a, dir)
@@ -265,7 +259,7 @@ func (d *Daemon) executeAction(actions *actionQueue, a vmm.Action) {
 	case vmm.CancelMigration:
 		d.cancelMigration(a, dir)
 	case vmm.Stop:
-		dir.recordShutdown(a)
+		dir.recordCause(a)
 		d.stopVM(a, dir)
 	case vmm.Pause, vmm.Resume:
 		d.pauseVM(a, dir)
@@ -278,7 +272,7 @@ func (d *Daemon) executeAction(actions *actionQueue, a vmm.Action) {
 	case vmm.Snapshot:
 		d.takeSnapshot(actions, a, dir)
 	case vmm.Kill:
-		dir.recordShutdown(a)
+		dir.recordCause(a)
 		d.killVM(actions, a, dir)
 	case vmm.Rebind:
 		d.rebindLease(a, dir)
@@ -444,6 +438,7 @@ func (d *Dir) forgetAttempt() {
 	d.Exit = nil
 	d.Reason = ""
 	d.shutdown = false
+	d.killedAfterMs = 0
 	d.SwitchError = ""
 	d.HandedOver = 0
 	d.pausedMs = 0

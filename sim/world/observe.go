@@ -124,6 +124,8 @@ func (m *Machine) buildReport(dir *Dir) vmm.Report {
 		Shutdown:    dir.shutdown,
 		Restarts:    dir.Restarts,
 		SwitchError: dir.SwitchError,
+
+		KilledAfterMs: dir.killedAfterMs,
 	}
 	if dir.start != nil {
 		report.Instance = dir.start.Instance

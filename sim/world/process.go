@@ -56,6 +56,7 @@ type Dir struct {
 	Restarts       uint32 // as vmm.Report.Restarts
 	StopGraceMs    uint32 // grace period of that action
 	shutdown       bool   // see vmm.Report.Shutdown
+	killedAfterMs  uint32 // see vmm.Report.KilledAfterMs
 
 	Nix          vmm.Runners
 	isBuildWiped bool   // a fault has deleted the store since the last build

@@ -56,11 +56,18 @@ func (m *Machine) HasShutDown() bool {
 	return m.ShuttingDown && daemonResponds && m.Daemon.Node.Status().Shutdown.Done
 }
 
-// recordShutdown records that a shutdown ends the live instance, as the executor does for Stop and Kill.
-func (d *Dir) recordShutdown(a vmm.Action) {
-	if d != nil && a.Shutdown && d.HasProcess() {
+// recordCause records why a Stop or a Kill ends the live instance, as the executor does.
+func (d *Dir) recordCause(a vmm.Action) {
+	if d == nil || !d.HasProcess() {
+		return
+	}
+
+	if a.Shutdown {
 		d.shutdown = true
 		d.AskedToStop = a.Instance
+	}
+	if a.GraceMs > 0 {
+		d.killedAfterMs = a.GraceMs
 	}
 }
 

@@ -108,6 +108,8 @@ type record struct {
 
 	// Shutdown is set if a shutdown of the host ends the instance.
 	Shutdown bool `json:"shutdown,omitempty"`
+	// KilledAfterMs is the grace period after which the host has killed the instance, or 0.
+	KilledAfterMs uint32 `json:"killedAfterMs,omitempty"`
 	// Exit is how the instance ended, once that is known.
 	Exit *vmm.Exit `json:"exit,omitempty"`
 	// Boot is the host's boot id at the start, and is cleared when the exit is recorded.

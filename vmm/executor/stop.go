@@ -15,16 +15,20 @@ import (
 	"github.com/blixard/blixard/vmm/shim/shimclient"
 )
 
-// recordShutdown records that a shutdown of the host ends the live instance. A later daemon then
-// does not apply the restart policy to its exit.
-func (v *vm) recordShutdown(action vmm.Action) {
+// recordCause records why a Stop or a Kill ends the live instance. A later daemon then does not apply the restart policy
+// to the exit in a shutdown of the host, and still reports the end of a grace period.
+func (v *vm) recordCause(action vmm.Action) {
 	v.checkExit()
-	if !action.Shutdown || !v.isAliveAs(action.Instance) {
+	if !v.isAliveAs(action.Instance) {
 		return
 	}
 
-	if !v.rec.Shutdown {
+	if action.Shutdown && !v.rec.Shutdown {
 		v.rec.Shutdown = true
+		v.saveRecord()
+	}
+	if action.GraceMs > 0 {
+		v.rec.KilledAfterMs = action.GraceMs
 		v.saveRecord()
 	}
 }

@@ -226,7 +226,7 @@ func (v *vm) dispatchAction(ctx context.Context, action vmm.Action) error {
 	case vmm.CancelMigration:
 		return v.cancelSend(action.Instance)
 	case vmm.Stop:
-		v.recordShutdown(action)
+		v.recordCause(action)
 		return v.stopGuest(ctx, action)
 	case vmm.Pause:
 		return v.pauseGuest(ctx, action.Instance)
@@ -237,7 +237,7 @@ func (v *vm) dispatchAction(ctx context.Context, action vmm.Action) error {
 	case vmm.Switch:
 		return v.beginSwitch(action)
 	case vmm.Kill:
-		v.recordShutdown(action)
+		v.recordCause(action)
 		return v.killInstance(ctx, action.Instance)
 	case vmm.Rebind:
 		return v.rebindLease(ctx, action)

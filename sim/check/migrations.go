@@ -11,6 +11,7 @@ import (
 
 // migrationsChecker checks live migrations:
 //   - An instance never runs again after its handover.
+//   - Its writes to disks with copies are synced by then. The guest doesn't reboot, so it relies on those that it has not flushed.
 //   - The target resumes with the memory of the handover, and only after the state allows it to run.
 //   - Under cloud-hypervisor, the source's process has ended by then, and each writable disk has copies.
 //
@@ -30,7 +31,7 @@ func (ck *migrationsChecker) subscribe(w *env) {
 	ck.source = map[incarnation]*world.Guest{}
 	w.onEntry(ck.onEntry)
 	on(w, func(e world.GuestStarted) { ck.onGuestStart(w, e.Guest) })
-	on(w, func(e world.GuestHandedOver) { ck.onHandover(e.Guest) })
+	on(w, func(e world.GuestHandedOver) { ck.onHandover(w, e.Guest) })
 	on(w, func(e world.GuestResumed) { ck.onResume(w, e.Guest) })
 	on(w, func(e world.GuestTakenOver) { ck.onTakeover(w, e.Guest) })
 	on(w, func(e world.DaemonStopping) { ck.onDaemonCrash(w, e.Machine) })
@@ -153,7 +154,17 @@ func (ck *migrationsChecker) hasReservation(g *world.Guest, vm *logv1.VM) bool {
 	return false
 }
 
-func (ck *migrationsChecker) onHandover(g *world.Guest) {
+func (ck *migrationsChecker) onHandover(w *env, g *world.Guest) {
+	for _, mount := range g.Mounts {
+		file := g.Machine.Volumes[mount.Volume.Uid]
+		if file == nil || file.Blocks == nil {
+			continue
+		}
+		if session := file.Blocks.Session; session != nil && !session.HasAcknowledgedAll() {
+			w.FailRun("a guest is handed over with all its writes", "%s: VM %s has unsynced writes to %s", g.Machine.Name, g.Instance, file.Name)
+		}
+	}
+
 	target := incarnation{g.Instance.UID, g.Dir.HandedOver}
 	ck.handed[g.Instance] = true
 	ck.memory[target] = g.Memory

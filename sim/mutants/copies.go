@@ -54,8 +54,9 @@ type copiedVM struct {
 }
 
 // startCopiedVM returns when the writer has just proposed to add the mirror.
-func startCopiedVM(s *sim.Story) copiedVM {
-	spec := sim.ImageVM()
+func startCopiedVM(s *sim.Story) copiedVM { return startWithCopy(s, sim.ImageVM()) }
+
+func startWithCopy(s *sim.Story, spec *blixardv1.VMSpec) copiedVM {
 	spec.OnHostLoss = blixardv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED
 	spec.Copies = 2
 	s.UploadImage()
@@ -73,6 +74,20 @@ func startCopiedVM(s *sim.Story) copiedVM {
 		return file.Blocks.Report().Change.GetKind() == logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_ADD
 	})
 	return c
+}
+
+// A guest under cloud-hypervisor writes to a disk with copies, and moves live several times.
+func cloudHypervisorMigratesWithCopies(s *sim.Story) {
+	spec := sim.ImageVM()
+	spec.Hypervisor = blixardv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR
+	c := startWithCopy(s, spec)
+	for range 5 {
+		s.Wait(10 * time.Second)
+		c.awaitInSync()
+		s.AwaitRunning("a")
+		startMigration(s)
+		awaitMigrated(s)
+	}
 }
 
 func (c copiedVM) volume() *logv1.ClusterVolume { return world.SortedValues(c.Newest.Volumes)[0] }

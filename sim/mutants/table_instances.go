@@ -108,6 +108,10 @@ var instanceBugs = []Mutant{
 		Caught: []string{handed}, Story: cloudHypervisorMigrates,
 	},
 	{
+		Name: "HandoverUnsynced", What: "a source under cloud-hypervisor hands a guest over without a sync of its disks",
+		Caught: []string{"a guest is handed over with all its writes"}, Story: cloudHypervisorMigratesWithCopies, Config: twoHosts,
+	},
+	{
 		Name: "SourceOutlivesHandover", What: "a source under cloud-hypervisor reports the hand-over while its process exists",
 		Caught: []string{"the source of a move under cloud-hypervisor ends first"}, Story: cloudHypervisorMigrates,
 	},

@@ -32,7 +32,7 @@ import (
 // source after the recorded handover.
 //
 // cloud-hypervisor differs from QEMU in these ways:
-//   - It copies no disks.
+//   - It copies no disks, and doesn't flush them. The daemon syncs them after the last piece.
 //   - It never confirms a transfer, so only the daemon that has sent the last piece can hand the guest over.
 //   - It resumes the guest when the stream ends, even after a complete one, if it has paused the guest itself. So the daemon
 //     pauses the guest instead. If that daemon dies, the next one finds an ordinary paused guest.
@@ -49,7 +49,6 @@ type Transfer struct {
 	peer      *Machine
 	failed    string
 	complete  bool // the target has everything; the guest is halted
-	isClosing bool // the handover waits for the end of the guest's replication sessions
 	// daemonPauses is set if the daemon halts the guest for the last piece, and otherwise the hypervisor does.
 	daemonPauses bool
 	left         int // remaining pieces of memory
@@ -71,9 +70,6 @@ func (g *Guest) MayRunCode() bool { return g.Incoming == 0 && !g.Halted && !g.aw
 
 // belongsElsewhere reports whether a guest has been handed over, or has not been taken over yet.
 func (g *Guest) belongsElsewhere() bool { return g.Dir.HandedOver != 0 || g.Incoming != 0 }
-
-// IsLeaving reports whether the source of a complete transfer closes the guest's replication sessions, and will then hand it over.
-func (g *Guest) IsLeaving() bool { return g.Outgoing != nil && g.Outgoing.isClosing }
 
 // haltForMigration stops a guest until resumeHalted.
 func (g *Guest) haltForMigration() {
@@ -334,8 +330,8 @@ func (g *Guest) sendDiskPiece(stream *Transfer, receiver *Guest) {
 }
 
 func (g *Guest) sendMemoryPiece(stream *Transfer, receiver *Guest) {
-	// A hypervisor flushes its disks before the last piece.
-	if stream.left == 1 && g.Machine.w.Replicator.IsWaiting(g) {
+	// QEMU flushes its disks before the last piece.
+	if stream.left == 1 && !g.RunsUnderCloudHypervisor() && g.Machine.w.Replicator.IsWaiting(g) {
 		g.schedulePiece(stream)
 		return
 	}
@@ -423,14 +419,13 @@ func (g *Guest) finishSend(stream *Transfer) {
 		return
 	}
 
-	// As in vmm/executor, the sessions end before the report. That empties the activity logs, so the target has nothing to compare.
-	if m.w.Replicator.HasReplicationSession(g) {
-		stream.isClosing = true
-		m.followCopies()
-		m.w.RunLater(int64(10*time.Millisecond), func() { g.finishSend(stream) })
+	mustSync := g.RunsUnderCloudHypervisor() && !mutant.On("HandoverUnsynced")
+	if mustSync && m.w.Replicator.IsWaiting(g) {
+		g.awaitSync(stream)
 		return
 	}
 
+	// The guest's replication sessions close after the record. A real daemon delays its report for that, unless it restarts.
 	if m.crashesAt(crashpoint.HandOver.Before) {
 		return
 	}
@@ -438,6 +433,21 @@ func (g *Guest) finishSend(stream *Transfer) {
 	if m.crashesAt(crashpoint.HandOver.After) {
 		return
 	}
+	m.NotifyChange(g.Dir)
+}
+
+// awaitSync repeats finishSend, or resumes the guest on the source if its disks have not answered in time.
+func (g *Guest) awaitSync(stream *Transfer) {
+	const syncTimeout = 15 * time.Second
+	m := g.Machine
+	if time.Duration(m.w.Now-g.haltedAt) < syncTimeout {
+		m.w.RunLater(int64(10*time.Millisecond), func() { g.finishSend(stream) })
+		return
+	}
+
+	stream.complete = false
+	stream.failed = "the disks were not synced in time"
+	g.resumeHalted()
 	m.NotifyChange(g.Dir)
 }
 
@@ -453,17 +463,6 @@ func (g *Guest) handOver(stream *Transfer) {
 
 	if g.RunsUnderCloudHypervisor() && !stream.daemonPauses {
 		g.resumeHalted()
-	}
-}
-
-// completeHandover hands a leaving guest over without a further wait for its sessions. d may be nil.
-func (d *Dir) completeHandover() {
-	if d == nil || d.Guest == nil {
-		return
-	}
-	if g := d.Guest; g.IsLeaving() && g.isAlive() {
-		g.handOver(g.Outgoing)
-		g.Machine.NotifyChange(d)
 	}
 }
 
@@ -581,10 +580,8 @@ func (d *Dir) adoptMigration() {
 		return
 	}
 
-	// The real daemon records the handover before it closes the sessions.
 	stream := g.Outgoing
-	isKnownComplete := stream.isClosing || !g.RunsUnderCloudHypervisor()
-	if stream.complete && stream.failed == "" && isKnownComplete {
+	if stream.complete && stream.failed == "" && !g.RunsUnderCloudHypervisor() {
 		g.handOver(stream)
 		return
 	}

@@ -126,13 +126,14 @@ func (s *ReplicationSession) Drain() bool {
 		return s.IsOpen
 	}
 
-	if !s.hasAcknowledgedAll() && len(s.flushes) == 0 {
+	if !s.HasAcknowledgedAll() && len(s.flushes) == 0 {
 		s.call(s.flush)
 	}
-	return s.hasAcknowledgedAll()
+	return s.HasAcknowledgedAll()
 }
 
-func (s *ReplicationSession) hasAcknowledgedAll() bool { return s.written == s.view.forgotten }
+// HasAcknowledgedAll reports whether a flush has confirmed each write of the guest.
+func (s *ReplicationSession) HasAcknowledgedAll() bool { return s.written == s.view.forgotten }
 
 // Stall returns how long the guest has waited for its oldest flush, or for the permission to write.
 func (s *ReplicationSession) Stall() time.Duration {

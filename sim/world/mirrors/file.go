@@ -82,7 +82,7 @@ func (f *file) guest() *world.Guest {
 	}
 
 	guest := f.user.Guest
-	runsElsewhere := guest.Incoming != 0 || guest.IsLeaving() || f.user.HandedOver != 0
+	runsElsewhere := guest.Incoming != 0 || f.user.HandedOver != 0
 	writesFile := func(c *logv1.VolumeConfig) bool { return c.Volume.Uid == f.volume.UID && !c.ReadOnly }
 	if runsElsewhere || !slices.ContainsFunc(guest.Mounts, writesFile) {
 		return nil

@@ -35,6 +35,9 @@ func startVMMCluster(t *testing.T, program string, change ...func(*options)) (c 
 		dir = installFake(t, program)
 	}
 	c = startCluster(t, 3, append(change, func(o *options) {
+		if hasRealVMMs() { // three daemons on a machine of the lab stall for longer than the usual leases
+			o.settings = &logv1.Settings{LeaseMs: 30_000, RenewMs: 3000}
+		}
 		o.change = func(_ int, n *Node) {
 			n.Env = append(n.Env, "PATH="+dir+":"+os.Getenv("PATH"))
 			n.Flags = append(n.Flags, "--kvm", "yes")

@@ -48,6 +48,14 @@ func testNixOS(m machine) {
 		if matches("(?i)kill|panic", m.run("blixard events --vm greeter | tail -n 4")) {
 			m.t.Error("the guest has not ended by itself")
 		}
+
+		if hypervisor == "firecracker" { // which has no power-off of its own
+			m.run("blixard --timeout 10m vm start greeter")
+			m.await("", "blixard exec greeter true")
+			guest := m.run(listGuests)
+			m.run("blixard exec greeter systemctl --no-block poweroff")
+			m.await("", "test ! -e /proc/"+guest)
+		}
 	})
 }
 

@@ -22,6 +22,7 @@ const (
 	maxSectors  = 16
 	maxBytes    = maxSectors * sectorBytes
 	regionBytes = 2 * sectorBytes
+	maxLogged   = 4
 )
 
 // mirror is the workload of a copy. Each process acts as the daemon, which prepares the files, and then as a receiver.
@@ -76,7 +77,7 @@ func (m *mirror) runProcess() error {
 	m.checkRecovered(label)
 
 	// A receiver outlives a stream that has failed.
-	config := replica.Config{Block: sectorBytes, Chunk: sectorBytes, Region: regionBytes}
+	config := replica.Config{Block: sectorBytes, Chunk: sectorBytes, Region: regionBytes, MaxLogged: maxLogged}
 	receiver := replica.NewReceiver(config, observedFile{file, m}, label)
 	for range 3 {
 		err = m.runStream(receiver)
@@ -103,7 +104,7 @@ func (m *mirror) endReplication() error {
 	var next *logv1.CopyLabel
 	err := blockserver.UpdateLabel(m.process, copyDir, func(label *logv1.CopyLabel) (*logv1.CopyLabel, error) {
 		m.checkRecovered(proto.CloneOf(label))
-		next = replica.MarkChanged(label, replica.Config{Size: maxBytes, Region: regionBytes})
+		next = replica.MarkChanged(label, replica.Config{Size: maxBytes, Region: regionBytes, MaxLogged: maxLogged})
 		m.labels = append(m.labels, next)
 		m.key = nil
 		return next, blockserver.RemoveKey(m.process, copyDir)
@@ -155,7 +156,10 @@ func (m *mirror) checkRecovered(label *logv1.CopyLabel) {
 }
 
 func isLogged(log *logv1.ActivityLog, sector int) bool {
-	region := sector * sectorBytes / regionBytes
+	if log.GetRegionBytes() == 0 {
+		return false
+	}
+	region := sector * sectorBytes / int(log.RegionBytes)
 	bitmap := log.GetBitmap()
 	return region/8 < len(bitmap) && bitmap[region/8]&(1<<(region%8)) != 0
 }

@@ -33,6 +33,8 @@ type Copy struct {
 	file      file
 	receiver  *replica.Receiver // nil: none runs
 	busyUntil int64             // the disk takes the next message at this time
+	// mergesRegions makes the activity log of this copy crowded at its second region.
+	mergesRegions bool
 }
 
 // NewCopy returns a copy with durable content.
@@ -44,6 +46,8 @@ func NewCopy(host Host, ledger *Ledger, label *logv1.CopyLabel, sectors int, con
 		Sectors: sectors,
 		Key:     newKey(host),
 	}
+	// Half of the copies merge, so logs with regions of different sizes meet. A cold region must stay out of all logs.
+	c.mergesRegions = ledger.ColdSectors == 0 && c.Key[0]%2 == 0
 	c.file = file{
 		owner:          c,
 		history:        newHistory(content),
@@ -85,6 +89,9 @@ func (c *Copy) Replace(content Content) {
 func (c *Copy) config() replica.Config {
 	sized := config
 	sized.Size = uint64(c.file.sectors * SectorBytes)
+	if c.mergesRegions {
+		sized.MaxLogged = 1
+	}
 	return sized
 }
 
@@ -159,7 +166,7 @@ func (c *Copy) accept(s *stream) bool {
 		return false
 	}
 	if c.receiver == nil {
-		c.receiver = replica.NewReceiver(config, &c.file, c.Label)
+		c.receiver = replica.NewReceiver(c.config(), &c.file, c.Label)
 	}
 
 	var err error

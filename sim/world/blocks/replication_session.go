@@ -28,6 +28,7 @@ var config = replica.Config{
 	Chunk:       2 * SectorBytes,
 	Region:      RegionSectors * SectorBytes,
 	Run:         2,
+	MaxLogged:   MaxSectors / RegionSectors,
 	Window:      2,
 	Backlog:     400,
 	MinUnsynced: 600,

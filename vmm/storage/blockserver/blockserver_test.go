@@ -472,7 +472,7 @@ func FuzzStream(f *testing.F) {
 		if ack, err := readAck(bytes.NewReader(data)); err == nil && len(ack.Data) > replica.MaxFetch {
 			t.Fatalf("an answer has %d bytes", len(ack.Data))
 		}
-		config := replica.Config{Block: 16, Chunk: 64, Region: 256}
+		config := replica.Config{Block: 16, Chunk: 64, Region: 256, MaxLogged: 4}
 		stream, _, err := replica.NewReceiver(config, make(memoryFile, 1000), &logv1.CopyLabel{}).Accept(nil, 1000)
 		for messages := (messageReader{r: bytes.NewReader(data)}); err == nil; {
 			var m replica.Message

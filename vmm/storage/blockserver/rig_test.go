@@ -285,14 +285,32 @@ func (r *rig) startServer(isFile bool) (g *guest, path string) {
 // startGuest connects to a new block server.
 func (r *rig) startGuest() *guest {
 	g, socket := r.startServer(false)
+	g.connect(socket)
+	return g
+}
+
+// connect opens the default export of an NBD server.
+func (g *guest) connect(socket string) {
 	var err error
 	g.conn, err = net.Dial("unix", socket)
-	check(r.t, err)
-	r.t.Cleanup(func() { g.conn.Close() })
-	g.conn.Write([]byte("\x00\x00\x00\x03IHAVEOPT\x00\x00\x00\x07\x00\x00\x00\x00"))
-	_, err = io.ReadFull(g.conn, make([]byte, 18+(20+12)+(20+14)+20))
-	check(r.t, err)
-	return g
+	check(g.t, err)
+	g.t.Cleanup(func() { g.conn.Close() })
+
+	read := func(length uint32) []byte {
+		data := make([]byte, length)
+		_, err := io.ReadFull(g.conn, data)
+		check(g.t, err)
+		return data
+	}
+	read(18) // the greeting
+	g.conn.Write([]byte("\x00\x00\x00\x03IHAVEOPT\x00\x00\x00\x07\x00\x00\x00\x06\x00\x00\x00\x00\x00\x00"))
+
+	const replyAck = 1
+	for kind := uint32(0); kind != replyAck; {
+		header := read(20)
+		kind = be.Uint32(header[12:])
+		read(be.Uint32(header[16:]))
+	}
 }
 
 func (r *rig) activate(g *guest) *guest {

@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"math/bits"
 	"slices"
 
 	"google.golang.org/protobuf/proto"
@@ -54,9 +55,9 @@ func isLogged(log *logv1.ActivityLog, offset, length uint64) bool {
 	return true
 }
 
-// withRange returns a log that also has a range. region is the size of the regions if the log, which may be nil, has none.
-func withRange(log *logv1.ActivityLog, offset, length, region uint64) *logv1.ActivityLog {
-	next := &logv1.ActivityLog{RegionBytes: region}
+// withRange returns a log that has a range, and each byte of another log, which may be nil.
+func withRange(log *logv1.ActivityLog, offset, length uint64, config Config) *logv1.ActivityLog {
+	next := &logv1.ActivityLog{RegionBytes: config.Region}
 	proto.Merge(next, log) // the size of the regions in log takes precedence
 
 	// The bitmap is bounded, so a large volume needs larger regions.
@@ -67,7 +68,19 @@ func withRange(log *logv1.ActivityLog, offset, length, region uint64) *logv1.Act
 	for i := offset / next.RegionBytes; i*next.RegionBytes < offset+length; i++ {
 		next.Bitmap = addRegion(next.Bitmap, i)
 	}
+
+	// Each new region costs a sync, so a crowded log gets larger ones. An untrusted writer may have sent the largest.
+	for countRegions(next) > config.MaxLogged && 2*next.RegionBytes <= maxRegionBytes {
+		doubleRegions(next)
+	}
 	return next
+}
+
+func countRegions(log *logv1.ActivityLog) (count int) {
+	for _, b := range log.Bitmap {
+		count += bits.OnesCount8(b)
+	}
+	return count
 }
 
 // doubleRegions merges each pair of neighbouring regions.

@@ -30,10 +30,10 @@ type checkpoints struct {
 	nextLogSince int64
 }
 
-func (c *checkpoints) noteWrite(offset, length, region uint64) {
+func (c *checkpoints) noteWrite(offset, length uint64, config Config) {
 	c.isNeeded = true
 	if c.nextLog != nil && !isLogged(c.nextLog, offset, length) {
-		c.nextLog = withRange(c.nextLog, offset, length, region)
+		c.nextLog = withRange(c.nextLog, offset, length, config)
 	}
 }
 

@@ -5,8 +5,10 @@ type Config struct {
 	Size   uint64 // of the volume
 	Block  uint64 // the unit in which a disk fails to read
 	Chunk  uint64 // the unit of comparing and catching up
-	Region uint64 // the unit of the activity log, unless the volume is too large for that
+	Region uint64 // the smallest unit of the activity log
 	Run    uint64 // chunks in one message of a catch-up or a scrub, 1 to 64
+	// MaxLogged is the most regions in an activity log, at least 1. A log that needs more doubles their size.
+	MaxLogged int
 	// Window is the number of messages of a catch-up that may be unanswered.
 	Window int
 	// Backlog is the size of the unanswered messages in a stream above which writes must wait. It bounds the memory.
@@ -25,6 +27,7 @@ func DefaultConfig(size uint64) Config {
 		Chunk:       64 << 10,
 		Region:      4 << 20,
 		Run:         16,
+		MaxLogged:   512,
 		Window:      4,
 		Backlog:     16 << 20,
 		MinUnsynced: 1 << 20,

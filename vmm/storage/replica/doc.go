@@ -39,5 +39,24 @@
 // A scrub finds the remaining differences. Two copies can't vote, so it overwrites nothing until a user has chosen a
 // version (scrub.go). A block that can't be read needs no choice, and comes from another copy (fetch.go).
 //
+// # Scattered writes
+//
+// The first write to a region waits for a sync of the label. With regions of a fixed size, random writes to a large
+// volume would each pay that. So a log has at most [Config.MaxLogged] regions, and merges neighbours when it needs more.
+// The syncs for a burst of writes are then bounded, however many requests the hypervisor has in flight.
+// The next log starts with small regions again, and grows by the same rule in memory until it replaces this one.
+//
+// Invariant: at each moment, the stored log of a copy covers each byte that has changed there after log.since.
+//
+//   - A copy changes a range only after StoreLabel has returned with a log that covers it (logRange). Suppose that the
+//     power fails during that store. The old label then remains, or the new one, and the range is unchanged under both.
+//   - A merge only adds bytes to a log. The size of the regions is stored atomically with the bitmap, so no crash
+//     pairs a bitmap with another size.
+//   - A log loses bytes only when one with a later start replaces it, and all copies have that checkpoint.
+//   - The copies need not agree on the size, because a session reconciles the union of both logs, in bytes.
+//
+// No flush relies on the log. The price of a merge is that the next crash has more to compare, and that the writer's
+// version wins in more places.
+//
 // The package has no clock, goroutines or I/O of its own. The types are not safe for concurrent use.
 package replica

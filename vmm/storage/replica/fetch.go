@@ -182,11 +182,11 @@ func (w *Writer) acceptsOutdatedBlocks() bool {
 
 // noteChange precedes a change of the local file that no mirror gets as a write.
 func (w *Writer) noteChange(offset, length uint64) error {
-	if err := w.logRange(offset, length, w.config.Region); err != nil {
+	if err := w.logRange(offset, length, w.config); err != nil {
 		return err
 	}
 	if w.hasOpened {
-		w.checkpoints.noteWrite(offset, length, w.config.Region)
+		w.checkpoints.noteWrite(offset, length, w.config)
 	}
 	for _, l := range w.links {
 		l.unknown.add(offset, length)

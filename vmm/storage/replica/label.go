@@ -65,7 +65,7 @@ func NewLabel(desired *logv1.DesiredReplication) *logv1.CopyLabel {
 // The next session then reconciles all of it with each mirror.
 func MarkChanged(label *logv1.CopyLabel, config Config) *logv1.CopyLabel {
 	next := proto.CloneOf(label)
-	next.Log = withRange(label.Log, 0, config.Size, config.Region)
+	next.Log = withRange(label.Log, 0, config.Size, config)
 	return next
 }
 
@@ -115,9 +115,9 @@ func (s *labelStore) relabel(change func(*logv1.CopyLabel)) error {
 }
 
 // logRange returns when the stored activity log has a range. The range may change only afterwards.
-func (s *labelStore) logRange(offset, length, region uint64) error {
+func (s *labelStore) logRange(offset, length uint64, config Config) error {
 	if isLogged(s.label.Log, offset, length) && !s.isUnsure {
 		return nil
 	}
-	return s.relabel(func(label *logv1.CopyLabel) { label.Log = withRange(label.Log, offset, length, region) })
+	return s.relabel(func(label *logv1.CopyLabel) { label.Log = withRange(label.Log, offset, length, config) })
 }

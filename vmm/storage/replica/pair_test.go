@@ -27,7 +27,10 @@ type memoryCopy struct {
 	saved         []string // "OFFSET:DATA"
 	read, written int      // bytes
 	failedReads   int
-	writeErr      error // returned after a write has taken effect
+	stores        int // of the label
+	// unlogged has the offsets of the writes that the stored activity log did not cover at their time.
+	unlogged []uint64
+	writeErr error // returned after a write has taken effect
 }
 
 func (c *memoryCopy) Size() (uint64, error) { return uint64(len(c.data)), nil }
@@ -46,6 +49,9 @@ func (c *memoryCopy) Write(offset, length uint64, data []byte) error {
 	if data == nil {
 		data = make([]byte, length)
 	}
+	if !isLogged(c.label.Log, offset, length) {
+		c.unlogged = append(c.unlogged, offset)
+	}
 	c.written += copy(c.data[offset:], data)
 	return c.writeErr
 }
@@ -60,7 +66,12 @@ func (c *memoryCopy) Grow(size uint64) error {
 	return nil
 }
 
-func (c *memoryCopy) StoreLabel(l *logv1.CopyLabel) error  { c.label = l; return nil }
+func (c *memoryCopy) StoreLabel(label *logv1.CopyLabel) error {
+	c.label = label
+	c.stores++
+	return nil
+}
+
 func (c *memoryCopy) LoadLabel() (*logv1.CopyLabel, error) { return c.label, nil }
 func (*memoryCopy) Sync() error                            { return nil }
 func (*memoryCopy) DropCache(uint64, uint64)               {}
@@ -104,7 +115,7 @@ type pair struct {
 }
 
 // smallConfig has blocks of 1 byte, chunks of 2 and regions of 4.
-var smallConfig = Config{Block: 1, Chunk: 2, Region: 4, Run: 2, Window: 2, Backlog: 1e6, MinUnsynced: 1e6, MaxUnsynced: 1e6, HasGuest: true}
+var smallConfig = Config{Block: 1, Chunk: 2, Region: 4, MaxLogged: 100, Run: 2, Window: 2, Backlog: 1e6, MinUnsynced: 1e6, MaxUnsynced: 1e6, HasGuest: true}
 
 // newPair returns two in-sync copies with some content, after the clean end of a session.
 func newPair(t *testing.T, config Config, content string) *pair {
@@ -130,6 +141,7 @@ func (p *pair) forgetCounts() {
 	for _, c := range []*memoryCopy{p.own, p.mirror} {
 		c.read = 0
 		c.written = 0
+		c.stores = 0
 	}
 }
 

@@ -197,7 +197,7 @@ func (s *Stream) write(m Message) error {
 
 	// The log must have a range before it changes. See Repair for the exception.
 	if m.Kind != Repair {
-		if err := r.logRange(m.Offset, m.Length, r.config.Region); err != nil {
+		if err := r.logRange(m.Offset, m.Length, r.config); err != nil {
 			return err
 		}
 	}

@@ -228,10 +228,10 @@ func (w *Writer) Write(offset, length uint64, data []byte) error {
 
 	// The activity log must have the range before the file changes.
 	isNewRegion := !isLogged(w.label.Log, offset, length)
-	if err := w.logRange(offset, length, w.config.Region); err != nil {
+	if err := w.logRange(offset, length, w.config); err != nil {
 		return err
 	}
-	w.checkpoints.noteWrite(offset, length, w.config.Region)
+	w.checkpoints.noteWrite(offset, length, w.config)
 	w.outdateFetches(offset, length)
 	w.own.written += max(uint64(len(data)), w.config.Block)
 

@@ -6,8 +6,6 @@ import (
 	"strings"
 	"testing"
 
-	"pgregory.net/rapid"
-
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -608,23 +606,6 @@ func TestLabelForgetsRemovedCopy(t *testing.T) {
 	if inSyncCopies := p.own.label.InSyncCopies; len(inSyncCopies) != 1 {
 		t.Errorf("the label lists %v, want only the writer", inSyncCopies)
 	}
-}
-
-func TestActivityLogKeepsEachRangeWhateverTheSize(t *testing.T) {
-	rapid.Check(t, func(t *rapid.T) {
-		var log *logv1.ActivityLog
-		offsets := rapid.SliceOfN(rapid.Uint64Range(0, 4<<40), 1, 8).Draw(t, "offsets")
-		length := rapid.Uint64Range(1, 64*mib).Draw(t, "length")
-		for _, offset := range offsets {
-			log = withRange(log, offset, length, 4*mib)
-		}
-
-		for _, offset := range offsets {
-			if !isLogged(log, offset, length) || !isValidLog(log) {
-				t.Fatalf("the log lacks the range at %d, or has %d bytes", offset, len(log.Bitmap))
-			}
-		}
-	})
 }
 
 func TestMirrorThatClaimsToBeNewerUnderAGuestIsDropped(t *testing.T) {

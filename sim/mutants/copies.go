@@ -78,8 +78,8 @@ func startWithCopy(s *sim.Story, spec *blixardv1.VMSpec) copiedVM {
 
 // A guest under cloud-hypervisor writes to a disk with copies, and moves live several times.
 func cloudHypervisorMigratesWithCopies(s *sim.Story) {
-	spec := sim.ImageVM()
-	spec.Hypervisor = blixardv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR
+	spec := sim.NixVM()
+	spec.GetNixos().Disks = []*blixardv1.NixosDisk{{Path: "a.img", SizeBytes: 64 * blixardv1.MiB}}
 	c := startWithCopy(s, spec)
 	for range 5 {
 		s.Wait(10 * time.Second)

@@ -110,7 +110,7 @@ func connectLaptop(m machine, server string) laptop {
 		program: filepath.Join(dir, "blixard"),
 		env: []string{
 			"BLIXARD_TOKEN=" + token, "BLIXARD_SERVER=" + entrance, "BLIXARD_NIX=" + testtier.Nix(m.t),
-			"BLIXARD_TIMEOUT=" + (2 * commandTimeout).String(), "XDG_STATE_HOME=" + dir,
+			"BLIXARD_TIMEOUT=" + (2 * commandTimeout).String(), "XDG_STATE_HOME=" + m.t.TempDir(),
 		},
 	}
 }

@@ -19,6 +19,12 @@
           system.stateVersion = "25.11";
           nix.enable = false;
           networking.firewall.enable = false;
+          # Each of these takes many seconds with nested KVM.
+          services.logrotate.enable = false;
+          security.enableWrappers = false;
+          systemd.oomd.enable = false;
+          systemd.services."serial-getty@ttyS0".enable = false;
+          boot.kernelParams = [ "systemd.show_status=error" ];
 
           microvm.hypervisor = "@hypervisor@";
           microvm.volumes = [ { image = "var.img"; mountPoint = "/var"; size = 64; } ];

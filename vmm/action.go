@@ -180,6 +180,9 @@ type Action struct {
 	Shutdown bool
 }
 
+// StopsVM reports whether a Stop or a Kill is for a VM that is not to run again: see Report.Stopped.
+func (a Action) StopsVM() bool { return a.Assignment != nil && !a.Assignment.Run }
+
 // Lease is one lease page of a host's epoch. All VMs with the same lease length share a page.
 type Lease struct {
 	// Length is in milliseconds, and identifies the page.
@@ -233,6 +236,8 @@ type Report struct {
 	// Shutdown is set if the instance was alive at a Stop or Kill with Action.Shutdown. The value
 	// survives the exit and a reboot, until another attempt starts.
 	Shutdown bool
+	// Stopped is set if the instance was alive at a Stop or Kill whose assignment did not let the VM run. It lasts as long as Shutdown.
+	Stopped bool
 	// KilledAfterMs is the GraceMs of a Kill that found the instance alive, or 0. It lasts as long as Shutdown.
 	KilledAfterMs uint32
 	// Ready is set once the hypervisor has reported a running guest. A plain process is ready once

@@ -88,8 +88,8 @@ func (u *Unit) currentEnding(now int64) ending {
 	neverHealthy := unhealthy && !u.whole.health.everPassed
 
 	return ending{
-		stopping:     u.stopDeadline != 0,
-		killed:       u.killedAt != 0,
+		stopping:     u.stopDeadline != 0 || u.Seen.Stopped,
+		killed:       u.killedAt != 0 || u.Seen.KilledAfterMs != 0,
 		bootTimedOut: u.bootTimedOut,
 		wasFenced:    u.wasFenced,
 		unhealthy:    unhealthy,

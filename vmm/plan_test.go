@@ -364,6 +364,20 @@ func TestKillIsReportedUnlessItWasAskedFor(t *testing.T) {
 	}
 }
 
+// The daemon that has stopped the VM is gone, so only the report shows that the exit was requested.
+func TestStopOfEarlierDaemonIsNoFailure(t *testing.T) {
+	r := adoptedRig(t)
+	r.stopVM()
+	r.endGuest(&Exit{Code: codeSIGKILL, Reason: vocab.Killed})
+	r.report.Stopped = true
+	r.report.KilledAfterMs = 1000
+	r.wantNoMoreActions()
+
+	if got := r.Observation(); got.LastFailure != nil || !strings.Contains(got.Message, "killed") {
+		t.Errorf("got %v, want no failure, and a message about the kill", got)
+	}
+}
+
 func TestStopWaitsForPendingStart(t *testing.T) {
 	r := builtRig(t)
 	r.report = reportOf(r.last[Start])

@@ -438,6 +438,7 @@ func (d *Dir) forgetAttempt() {
 	d.Exit = nil
 	d.Reason = ""
 	d.shutdown = false
+	d.stopped = false
 	d.killedAfterMs = 0
 	d.SwitchError = ""
 	d.HandedOver = 0

@@ -125,6 +125,7 @@ func (m *Machine) buildReport(dir *Dir) vmm.Report {
 		Restarts:    dir.Restarts,
 		SwitchError: dir.SwitchError,
 
+		Stopped:       dir.stopped,
 		KilledAfterMs: dir.killedAfterMs,
 	}
 	if dir.start != nil {

@@ -56,6 +56,7 @@ type Dir struct {
 	Restarts       uint32 // as vmm.Report.Restarts
 	StopGraceMs    uint32 // grace period of that action
 	shutdown       bool   // see vmm.Report.Shutdown
+	stopped        bool   // see vmm.Report.Stopped
 	killedAfterMs  uint32 // see vmm.Report.KilledAfterMs
 
 	Nix          vmm.Runners

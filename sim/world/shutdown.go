@@ -66,9 +66,8 @@ func (d *Dir) recordCause(a vmm.Action) {
 		d.shutdown = true
 		d.AskedToStop = a.Instance
 	}
-	if a.GraceMs > 0 {
-		d.killedAfterMs = a.GraceMs
-	}
+	d.stopped = d.stopped || a.StopsVM()
+	d.killedAfterMs = max(d.killedAfterMs, a.GraceMs)
 }
 
 // RestartAsPlanned does what 'systemctl restart' does: the daemon prepares its VMs and ends, and the next one starts after a delay.

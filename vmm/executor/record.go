@@ -108,6 +108,8 @@ type record struct {
 
 	// Shutdown is set if a shutdown of the host ends the instance.
 	Shutdown bool `json:"shutdown,omitempty"`
+	// Stopped is set if the instance is ended because its VM is not to run.
+	Stopped bool `json:"stopped,omitempty"`
 	// KilledAfterMs is the grace period after which the host has killed the instance, or 0.
 	KilledAfterMs uint32 `json:"killedAfterMs,omitempty"`
 	// Exit is how the instance ended, once that is known.

@@ -34,6 +34,7 @@ func (v *vm) buildReport() vmm.Report {
 		Arriving:       v.rec.Incoming,
 		StopGraceMs:    v.rec.StopGraceMs,
 		Shutdown:       v.rec.Shutdown,
+		Stopped:        v.rec.Stopped,
 		KilledAfterMs:  v.rec.KilledAfterMs,
 		Restarts:       v.rec.Restarts,
 		SwitchError:    v.rec.SwitchError,

@@ -16,19 +16,17 @@ import (
 )
 
 // recordCause records why a Stop or a Kill ends the live instance. A later daemon then does not apply the restart policy
-// to the exit in a shutdown of the host, and still reports the end of a grace period.
+// to the exit in a shutdown of the host, does not report a user's stop as a failure, and still reports the end of a grace period.
 func (v *vm) recordCause(action vmm.Action) {
 	v.checkExit()
 	if !v.isAliveAs(action.Instance) {
 		return
 	}
 
-	if action.Shutdown && !v.rec.Shutdown {
-		v.rec.Shutdown = true
-		v.saveRecord()
-	}
-	if action.GraceMs > 0 {
-		v.rec.KilledAfterMs = action.GraceMs
+	v.rec.Shutdown = v.rec.Shutdown || action.Shutdown
+	v.rec.Stopped = v.rec.Stopped || action.StopsVM()
+	v.rec.KilledAfterMs = max(v.rec.KilledAfterMs, action.GraceMs)
+	if action.Shutdown || action.StopsVM() || action.GraceMs > 0 {
 		v.saveRecord()
 	}
 }

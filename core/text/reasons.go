@@ -47,7 +47,7 @@ var (
 	HasOldCopy          = define("HasOldCopy", "has not yet deleted its old copy of the volume %[1]s", "")
 	HasOrphanedVolume   = define("HasOrphanedVolume", "has the orphaned disk %[2]s of %[1]s, which must be adopted or deleted first", "")
 	HeldByDrain         = define("HeldByDrain",
-		"the host %[1]s is drained, and the VM's disks keep it there: 'blixard node uncordon %[1]s' starts it again", "")
+		"the host %[1]s is drained, and the VM's local data keep it there: 'blixard node uncordon %[1]s' starts it again", "")
 	HostCPUs             = define("HostCPUs", "has %[1]s free vCPUs, and %[2]s are needed", "")
 	HostCPUsOnly         = define("HostCPUsOnly", "has only %[1]s vCPUs, and %[2]s are needed", "")
 	HostCordoned         = define("HostCordoned", "is cordoned", "")

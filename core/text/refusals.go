@@ -244,7 +244,7 @@ var (
 	UIDDiffers       = define("UIDDiffers", "%[1]s was deleted and created again: the uid is %[2]s, not %[3]s", "read it again")
 	UpdateDoesNotFit = define("UpdateDoesNotFit",
 		"the host %[1]s of the VM %[2]s can't run the new spec: it %[3]s",
-		"use a smaller spec, or free resources on this host")
+		"use a smaller spec, or free resources on this host; 'blixard node get %[1]s' shows what it has")
 	StartDoesNotFit = define("StartDoesNotFit",
 		"the host %[1]s can't start the VM %[2]s: it %[3]s",
 		"stop another VM there, or change this one: 'blixard vm update %[2]s'")

@@ -41,7 +41,7 @@ var remedies = []struct{ reasons, advice string }{
 	{"Displaced", "Raise the VM's memory reservation, or move VMs to other hosts."},
 	{"OriginalOn", "Stop and disable the service that `blixard vm get NAME` names."},
 	{"Crashed StartFailed", "Read the message in `blixard vm get NAME`, and run `blixard doctor` on the host."},
-	{"Killed ShareLost Interrupted HostRestarted", "If you didn't expect that, read the host's log with `journalctl -u blixard`."},
+	{"Killed ShareLost Interrupted HostRestarted", "If you didn't expect that, read `blixard events --vm NAME`, and the host's log with `journalctl -u blixard`."},
 	{"Unhealthy", "Read `blixard logs NAME`. A program that starts slowly may need a longer start period."},
 	{"PortTaken", "Stop that program, or publish another port."},
 	{"CopyLost", "Check the disk of the host. `blixard volume get VOLUME` shows each copy."},

@@ -429,7 +429,7 @@ func checkDrained(node *blixardv1.Node) error {
 			"'blixard node uncordon %s' ends the drain", name)
 
 	default:
-		f.Why = "their disks keep them on this host, and can't be moved (blixard node drain " + name + " --dry-run shows the reason)"
+		f.Why = "their disks, directories or devices keep them on this host (blixard node drain " + name + " --dry-run shows the reason)"
 		f.Next = fmt.Sprintf("blixard node drain %s --stop-local stops them there, until blixard node uncordon %s", name, name)
 	}
 	return f

@@ -50,8 +50,7 @@ func testNixOS(m machine) {
 		}
 
 		if hypervisor == "firecracker" { // which has no power-off of its own
-			m.run("blixard --timeout 10m vm start greeter")
-			m.await("", "blixard exec greeter true")
+			m.run("blixard vm start greeter; until blixard exec greeter true; do sleep 20; done") // takes longer than await waits
 			guest := m.run(listGuests)
 			m.run("blixard exec greeter systemctl --no-block poweroff")
 			m.await("", "test ! -e /proc/"+guest)

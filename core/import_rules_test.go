@@ -41,7 +41,7 @@ var forbiddenImports = []struct{ from, to, except, reason string }{
 		reason: "the simulator runs only the parts of the API that need no I/O",
 	},
 	{
-		from:   "cmd/blixard cmd/blixard/* cmd/blixard-guest cmd/blixard-shim",
+		from:   "cmd/blixard cmd/blixard/* cmd/blixard-disk cmd/blixard-guest cmd/blixard-shim",
 		to:     "sim sim/*",
 		reason: "production has no simulator and no planted bugs",
 	},

@@ -147,7 +147,7 @@ func TestTableMatchesPlantedBugs(t *testing.T) {
 // the names in a program would prove nothing: without the build tag, the compiler drops them.
 func TestProductionHasNoPlantedBugs(t *testing.T) {
 	const module = "github.com/blixard/blixard/"
-	for program, want := range map[string]bool{"blixard": false, "blixard-guest": false, "blixard-shim": false, "blixard-sim": true} {
+	for program, want := range map[string]bool{"blixard": false, "blixard-disk": false, "blixard-guest": false, "blixard-shim": false, "blixard-sim": true} {
 		out, err := exec.Command("go", "list", "-deps", module+"cmd/"+program).CombinedOutput()
 		if err != nil {
 			t.Fatalf("go list: %v\n%s", err, out)

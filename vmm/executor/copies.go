@@ -18,6 +18,7 @@ import (
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/hypervisor"
 	"github.com/blixard/blixard/vmm/shim"
+	"github.com/blixard/blixard/vmm/shim/shimclient"
 	"github.com/blixard/blixard/vmm/storage/blockserver"
 	"github.com/blixard/blixard/vmm/storage/blockserver/fusedisk"
 )
@@ -38,6 +39,7 @@ func (h *Host) startSupervisor() error {
 
 	cfg := blockserver.Config{
 		Dir:     h.paths.serversDir(),
+		Program: shimclient.FindInstalled(blockserver.Name),
 		Cgroup:  h.cfg.Spawner.Cgroup,
 		Log:     h.cfg.Log,
 		Changed: queueRefresh,

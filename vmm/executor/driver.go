@@ -183,10 +183,6 @@ func (h *Host) testJail(ctx context.Context, jailer *firecracker.Jailer, program
 	if err != nil {
 		return err
 	}
-	cmd, err := h.cfg.Spawner.Command(ctx, argv)
-	if err != nil {
-		return err
-	}
-	_, err = driver.RunTest(ctx, cmd)
+	_, err = driver.RunTest(ctx, h.cfg.Spawner.Command(ctx, argv))
 	return err
 }

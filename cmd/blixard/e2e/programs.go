@@ -62,7 +62,8 @@ func SetUp(buildFlags ...string) (tearDown func(), err error) {
 }
 
 func buildPrograms(dir string, flags []string) error {
-	programs := []string{"github.com/blixard/blixard/cmd/blixard", "github.com/blixard/blixard/cmd/blixard-shim"}
+	const commands = "github.com/blixard/blixard/cmd/"
+	programs := []string{commands + "blixard", commands + "blixard-shim", commands + "blixard-disk"}
 	build := exec.Command("go", slices.Concat([]string{"build", "-ldflags=-w", "-o", dir + "/"}, flags, programs)...)
 	agent := exec.Command("go", "build", "-trimpath", "-buildvcs=false", "-ldflags=-s -w -buildid=", "-o", dir+"/", "github.com/blixard/blixard/cmd/blixard-guest")
 	agent.Env = append(os.Environ(), "CGO_ENABLED=0") // an initrd has no C library

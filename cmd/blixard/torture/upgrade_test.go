@@ -60,7 +60,10 @@ func (r *tortureRun) requirePreviousVersion() {
 
 // install replaces each program by a rename, as dpkg does. Running processes keep their old files.
 func (m *tortureMachine) install(from string) {
-	for _, name := range []string{daemonProgram, shimProgram, "blixard-guest"} {
+	for _, name := range []string{daemonProgram, shimProgram, blockServerProgram, "blixard-guest"} {
+		if _, err := os.Stat(filepath.Join(from, name)); err != nil && name == blockServerProgram {
+			continue // an older version has none
+		}
 		to := filepath.Join(filepath.Dir(m.Program), name)
 		e2e.MustRunTools(m.t, `cp "$1" "$2.new" && mv "$2.new" "$2"`, filepath.Join(from, name), to)
 	}

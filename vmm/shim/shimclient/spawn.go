@@ -69,11 +69,7 @@ func (s Spawner) Spawn(ctx context.Context, dir string, start shim.Start) (*Shim
 		return nil, err
 	}
 
-	binary, err := s.findBinary()
-	if err != nil {
-		return nil, err
-	}
-	cmd, ready, err := s.startShim(binary, dir)
+	cmd, ready, err := s.startShim(s.findBinary(), dir)
 	if err != nil {
 		return nil, err
 	}
@@ -100,14 +96,10 @@ func (s Spawner) Spawn(ctx context.Context, dir string, start shim.Start) (*Shim
 }
 
 // Command returns the command for an argv that begins with shim.Self, to run it outside of a VM.
-func (s Spawner) Command(ctx context.Context, argv []string) (*exec.Cmd, error) {
-	binary, err := s.findBinary()
-	if err != nil {
-		return nil, err
-	}
-	cmd := exec.CommandContext(ctx, binary, argv[1:]...)
+func (s Spawner) Command(ctx context.Context, argv []string) *exec.Cmd {
+	cmd := exec.CommandContext(ctx, s.findBinary(), argv[1:]...)
 	cmd.Args[0] = shimproc.Name
-	return cmd, nil
+	return cmd
 }
 
 // connectStarted connects to a shim that has started its VM. If the shim has already ended, the result has no
@@ -230,31 +222,36 @@ var errorsByCode = map[int]error{
 	shim.CodeExec:   ErrExec,
 }
 
-func (s Spawner) findBinary() (string, error) {
+func (s Spawner) findBinary() string {
 	if s.Binary != "" {
-		return s.Binary, nil
+		return s.Binary
 	}
 	if path := os.Getenv("BLIXARD_SHIM"); path != "" {
-		return path, nil
+		return path
 	}
 
-	self, err := os.Executable()
-	if err != nil {
-		return "", fmt.Errorf("find %s: %w", shimproc.Name, err)
-	}
-	here := filepath.Dir(self)
-	candidates := []string{
-		filepath.Join(here, shimproc.Name),
-		filepath.Join(here, "..", "libexec", "blixard", shimproc.Name),
-	}
-	for _, path := range candidates {
-		if isExecutable(path) {
-			return path, nil
-		}
+	if path := FindInstalled(shimproc.Name); path != "" {
+		return path
 	}
 
 	// Not os.Executable: that file may have been replaced by an upgrade.
-	return "/proc/self/exe", nil
+	return "/proc/self/exe"
+}
+
+// FindInstalled returns the path of a program beside the daemon, or in ../libexec/blixard from there, or else "".
+func FindInstalled(name string) string {
+	self, err := os.Executable()
+	if err != nil {
+		return ""
+	}
+
+	here := filepath.Dir(self)
+	for _, path := range []string{filepath.Join(here, name), filepath.Join(here, "..", "libexec", "blixard", name)} {
+		if isExecutable(path) {
+			return path
+		}
+	}
+	return ""
 }
 
 func isExecutable(path string) bool {

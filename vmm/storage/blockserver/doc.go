@@ -7,7 +7,8 @@
 // Other hypervisors get a file instead of NBD: see package fusedisk. A session also keeps the content of one moment for
 // a backup: see capture.go. A proxy does only that, for a volume without copies.
 //
-// Each process has one copy of one volume, and is the daemon's executable under the name blixard-disk.
+// Each process has one copy of one volume, and is the program blixard-disk. Where that is not installed, or an upgrade
+// has replaced it under a running daemon, the process is the daemon's executable under that name.
 // The [Supervisor] passes the descriptors of the copy over a control socket. Locks on the disk and the label admit one process at a time.
 //
 //	role                     started by       user                ends

@@ -30,6 +30,8 @@ import (
 type Config struct {
 	// Dir has the control sockets. Only the daemon's user can write to it.
 	Dir string
+	// Program is the path of blixard-disk. If it is empty, the daemon's executable serves, with more memory.
+	Program string
 	// Cgroup and User are for the processes without a guest. Both are optional. For root, the default user is 65534.
 	Cgroup string
 	User   *shim.User
@@ -83,6 +85,7 @@ type failure struct {
 // Supervisor keeps the block servers of a host running, and connects them with the cluster.
 type Supervisor struct {
 	cfg        Config
+	program    program
 	ctx        context.Context
 	cancel     context.CancelFunc
 	running    sync.WaitGroup
@@ -99,6 +102,7 @@ type Supervisor struct {
 func NewSupervisor(cfg Config) (*Supervisor, error) {
 	s := &Supervisor{
 		cfg:              cfg,
+		program:          findProgram(cfg.Program),
 		stopTimeout:      stopTimeout,
 		handshakeTimeout: handshakeTimeout,
 		workers:          map[string]*worker{},
@@ -156,9 +160,12 @@ func (s *Supervisor) AddStep(steps *shim.Steps, disk GuestDisk) error {
 		Source:    disk.Source,
 		ProbeMark: disk.ProbeMark,
 	}
-	program := "/" + Name
-	steps.Programs = map[string]shim.Process{program: vmdir.Identify(pid)} // the executable of this daemon
-	steps.Sidecars = append(steps.Sidecars, []string{program, opts.String()})
+	path := s.program.path
+	if !s.program.isUsable() {
+		path = "/" + Name
+		steps.Programs = map[string]shim.Process{path: vmdir.Identify(pid)} // the executable of this daemon
+	}
+	steps.Sidecars = append(steps.Sidecars, []string{path, opts.String()})
 	steps.Sockets = append(steps.Sockets, opts.Control)
 	steps.FinishSeconds = uint32(closeTimeout/time.Second) + 1
 	if disk.IsFile {

@@ -195,7 +195,7 @@ func (w *worker) spawn() (*net.UnixConn, error) {
 	}
 }
 
-// execute starts the executable of this daemon as a block server, in a Unix session of its own.
+// execute starts a block server, in a Unix session of its own.
 func (w *worker) execute(stderr *os.File) (*exec.Cmd, error) {
 	opts := options{Control: w.socket, IsMirror: w.want.isMirror(), User: w.s.cfg.User}
 	cmd := &exec.Cmd{
@@ -205,6 +205,9 @@ func (w *worker) execute(stderr *os.File) (*exec.Cmd, error) {
 		Dir:         "/",
 		Stderr:      stderr,
 		SysProcAttr: &syscall.SysProcAttr{Setsid: true},
+	}
+	if w.s.program.isUsable() {
+		cmd.Path = w.s.program.path
 	}
 
 	if w.s.cfg.Cgroup != "" {

@@ -246,7 +246,9 @@ type Report struct {
 	// Boot is the newest report of a live guest about its current boot, or nil if the guest does not
 	// report. A guest that was taken over begins with Assignment.ArrivingBoot.
 	Boot *logv1.BootReport
-	// AwaitsAgent is set while the kernel of a container image's guest boots. It changes only the shown status.
+	// Kernel is Assignment.Kernel of the instance.
+	Kernel string
+	// AwaitsAgent is set for an instance that boots a kernel for containers, until its agent responds. The value survives the exit.
 	AwaitsAgent bool
 	// Pod is set for a live instance that has containers.
 	Pod *Pod

@@ -23,6 +23,7 @@ func (b *backoff) resetBackoff() { *b = backoff{} }
 // recordFailedAttempt stores the newest exit as the last failure, and begins the backoff.
 func (u *Unit) recordFailedAttempt(now int64) {
 	u.status.lastFailure = u.lastExit.asFailure(u.exitedAttempt)
+	u.status.lastFailure.UnbootedKernel = u.unbootedKernel()
 	u.failWithBackoff(now, u.lastExit.Reason, u.lastExit.Message)
 }
 

@@ -36,14 +36,15 @@ type failedBuilds struct {
 	retryAt int64
 }
 
-// spec identifies the subject of a Build: one spec generation of one incarnation.
+// spec identifies the subject of a Build: one spec generation of one incarnation, with its present kernel.
 type spec struct {
 	index      uint64
 	generation uint32
+	kernel     string
 }
 
 func (u *Unit) assignedSpec() spec {
-	return spec{index: u.Want.GetIncarnation().GetIndex(), generation: u.Want.GetSpecGeneration()}
+	return spec{index: u.Want.GetIncarnation().GetIndex(), generation: u.Want.GetSpecGeneration(), kernel: u.Want.GetKernel()}
 }
 
 // isBuilt reports whether the newest successful Build was for the assigned spec.

@@ -142,6 +142,8 @@ func (u *Unit) explainExit(end ending) *Exit {
 			Reason:  vocab.BootTimedOut,
 			Message: "the VM did not become ready within two minutes of its start, and was killed; its console may show the reason",
 		}
+	case exit.Reason == vocab.Rebooted && u.isTryingKernel(): // as after a triple fault
+		exit = &Exit{Code: 1, Reason: vocab.BootFailed, Message: "the guest was reset before its agent had started"}
 	}
 
 	mark.ReachIf(exit.Reason == vocab.Displaced, "memory: the kernel ends a VM because its host is short of memory")

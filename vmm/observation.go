@@ -80,6 +80,8 @@ func (u *Unit) addGenerations(o *logv1.Observation) {
 	// in response, and an action is lost if the daemon crashes.
 	if u.Seen.Liveness != Absent && u.Seen.Instance.Index == u.Want.GetIncarnation().GetIndex() {
 		o.SpecGeneration = u.Seen.SpecGeneration
+		o.Kernel = u.Seen.Kernel
+		o.KernelBooted = u.Seen.Kernel != "" && !u.Seen.AwaitsAgent
 	}
 
 	switch {

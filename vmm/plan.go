@@ -213,11 +213,16 @@ func (u *Unit) planRunning(now int64, c Context) *Action {
 }
 
 // hasBootTimedOut reports whether the live instance was not ready within bootTimeout, even if it is ready now.
+// An instance with a new kernel is ready only when its agent has responded.
 func (u *Unit) hasBootTimedOut(now int64) bool {
 	if u.bootTimedOut {
 		return true
 	}
-	return !u.Seen.Ready && u.isReportOverdue(now, u.aliveAt+bootTimeout)
+	return !u.hasComeUp() && u.isReportOverdue(now, u.aliveAt+bootTimeout)
+}
+
+func (u *Unit) hasComeUp() bool {
+	return u.Seen.Ready && !u.isTryingKernel()
 }
 
 // setRunningStatus sets the status of a live instance that is to keep running.
@@ -238,7 +243,7 @@ func (u *Unit) setRunningStatus(now int64) {
 		u.setStatus(logv1.Phase_PHASE_RUNNING, vocab.Switching, "the guest is activating its new system; a restart of the VM ends a switch that hangs")
 	case u.isBootOverdue(now):
 		u.setStatus(logv1.Phase_PHASE_RUNNING, vocab.BootOverdue, "the guest has not reached its default target within 5 minutes")
-	case u.Seen.AwaitsAgent:
+	case u.Seen.AwaitsAgent && u.Seen.Pod == nil: // each container of a pod has a status of its own
 		u.setStatus(logv1.Phase_PHASE_RUNNING, vocab.Booting, "the guest is booting")
 	default:
 		reason, message := describeBoot(u.Seen.Boot)

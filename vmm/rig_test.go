@@ -108,7 +108,7 @@ func reportOf(a *Action) Report {
 	w := a.Assignment
 	return Report{
 		Instance: a.Instance, Liveness: Alive, Lease: w.Lease, LeaseMs: w.LeaseMs, Epoch: a.Host.Epoch,
-		RunGeneration: w.RunGeneration, SpecGeneration: w.SpecGeneration,
+		RunGeneration: w.RunGeneration, SpecGeneration: w.SpecGeneration, Kernel: w.Kernel,
 	}
 }
 
@@ -124,6 +124,7 @@ func (r *rig) endGuest(exit *Exit) {
 	r.report = Report{
 		Instance: was.Instance, Liveness: Down, Exit: exit, RunGeneration: was.RunGeneration,
 		SpecGeneration: was.SpecGeneration, HandedOver: was.HandedOver, KilledAfterMs: was.KilledAfterMs,
+		Kernel: was.Kernel, AwaitsAgent: was.AwaitsAgent,
 	}
 }
 

@@ -79,8 +79,8 @@ func (u *Unit) planSnapshot(c Context) *Action {
 		}
 
 		// A revert would give the recorded system the data of a newer one.
-		if request.SpecGeneration != u.Seen.SpecGeneration {
-			u.recordSnapshot(&logv1.SnapshotResult{Uid: request.Uid, Message: "the VM got another spec before the snapshot was taken"})
+		if request.SpecGeneration != u.Seen.SpecGeneration || request.Kernel != u.Seen.Kernel {
+			u.recordSnapshot(&logv1.SnapshotResult{Uid: request.Uid, Message: "the VM got another spec or kernel before the snapshot was taken"})
 			continue
 		}
 

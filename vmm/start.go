@@ -197,8 +197,9 @@ func (u *Unit) finishStart(now int64, d Done, cancelled bool) {
 // planCancelStart cancels the pending Start of a fallback spec, if the VM must not run any more. The
 // Start may have to build the spec. The Kill is repeated, because it cancels only a build that has begun.
 func (u *Unit) planCancelStart(now int64, c Context) *Action {
-	startedSpec := spec{index: u.incarnation, generation: u.specGeneration}
-	mayBeBuilding := u.pendingVerb == Start && u.build.builtSpec != startedSpec
+	built := u.build.builtSpec
+	startsBuiltSpec := built.index == u.incarnation && built.generation == u.specGeneration
+	mayBeBuilding := u.pendingVerb == Start && !startsBuiltSpec
 	if !mayBeBuilding {
 		return nil
 	}

@@ -110,7 +110,7 @@ func TestSnapshotOfTheSpecBeforeASwitchFails(t *testing.T) {
 	r := switchingRig(t)
 	r.Want.Snapshots = []*logv1.SnapshotRequest{{Uid: "3-60", SpecGeneration: r.Want.SwitchFrom}}
 	r.wantActions()
-	wantEqual(t, r.Observation().Snapshots[0].Message, "the VM got another spec before the snapshot was taken")
+	wantEqual(t, r.Observation().Snapshots[0].Message, "the VM got another spec or kernel before the snapshot was taken")
 }
 
 func TestActivatedRunnersStayRootedUntilTheNextBoot(t *testing.T) {

@@ -149,7 +149,7 @@ func (u *Unit) observeAlive(now int64, r Report) {
 	// instance is ready, because an instance that exits may not be ready for a moment.
 	isFirstReport := u.aliveAt == 0
 	hasTakenOver := u.Seen.Incoming != 0 && r.Incoming == 0
-	if isFirstReport || hasTakenOver || u.Seen.Ready {
+	if isFirstReport || hasTakenOver || u.hasComeUp() {
 		u.aliveAt = now
 	}
 

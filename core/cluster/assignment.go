@@ -7,6 +7,7 @@ import (
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // Assignments returns a host's newest revision, and its assignments that changed in (from, to]. If
@@ -96,6 +97,8 @@ func (s *State) assignInstanceState(assignment *logv1.Assignment, vm *logv1.VM, 
 // assignment.Migration must be set already.
 func (s *State) assignSpecAndInputs(assignment *logv1.Assignment, vm *logv1.VM, node uint64) {
 	assignment.SpecGeneration = vm.SpecGeneration
+	assignment.Kernel = bootspec.KernelIDOf(vm.Spec)
+	assignment.HasFallbackKernel = vm.FallbackKernel != nil
 	assignment.RestartWhenBuilt = vm.RestartWhenBuilt
 	assignment.SwitchFrom = vm.SwitchFrom
 	assignment.Pins = vm.Pins

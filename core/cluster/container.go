@@ -24,7 +24,7 @@ import (
 const placeholderName = "a"
 
 // resolveImages returns spec with the files of its container images and a kernel in place of their names. An existing VM
-// keeps its kernel. op is nil for a new VM. The missing volumes of the images are added to unnamed, unless that is nil.
+// keeps its kernel until a user starts it. op is nil for a new VM. The missing volumes of the images are added to unnamed, unless that is nil.
 func (s *State) resolveImages(spec *blixardv1.VMSpec, op *logv1.UpdateVMOp, unnamed *unnamedVolumes) (*blixardv1.VMSpec, *logv1.Response) {
 	var old *logv1.VM
 	if op != nil {
@@ -36,6 +36,9 @@ func (s *State) resolveImages(spec *blixardv1.VMSpec, op *logv1.UpdateVMOp, unna
 	formsOrSplitsPod := old != nil && bootspec.IsPod(old.Spec) != bootspec.IsPod(spec)
 	if becomesPlain || formsOrSplitsPod {
 		return nil, &logv1.Response{Error: text.Invalid("spec", text.KindChanged)}
+	}
+	if resp := s.checkKernelVersion(spec, old); resp != nil {
+		return nil, resp
 	}
 	if !vmspec.NamesImages(spec) {
 		return spec, nil
@@ -78,7 +81,7 @@ func (s *State) resolveContainer(container bootspec.Container, old *logv1.VM, op
 	if image.GetContainer() == nil {
 		return nil, text.FailedPrecondition("spec.image.reference", text.ContainerMissing, wanted.Reference)
 	}
-	kernel := s.kernelForContainer(old)
+	kernel := s.kernelForContainer(container.Spec, old)
 	if kernel == nil {
 		return nil, text.FailedPrecondition("spec.image", text.GuestKernelMissing)
 	}

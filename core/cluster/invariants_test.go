@@ -16,6 +16,7 @@ import (
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // These invariants hold after every entry. scene.apply checks them.
@@ -147,6 +148,11 @@ func (s *scene) checkUserFields(cmd *logv1.Command, is *logv1.VM) string {
 			was.Run = false
 			was.Deleting = true
 		}
+		if was.FallbackKernel != nil && is.KernelFailure != nil {
+			was = copyVM(was)
+			was.Spec = vmspec.WithKernelOf(was.Spec, is.Spec.GetBoot())
+			was.WrittenSpec = vmspec.WithKernelOf(was.WrittenSpec, is.Spec.GetBoot())
+		}
 	case *logv1.Command_Fence:
 		if !is.Run { // the VM was stopped because its disks were lost
 			return ""
@@ -228,6 +234,9 @@ func (s *scene) checkReferences() string {
 	}
 	s.VMs("", func(vm *logv1.VM) bool {
 		add(vm.Spec, vm.Pins)
+		for _, file := range bootspec.KernelFiles(vm.FallbackKernel) {
+			uses[file.Digest]++
+		}
 		for _, g := range s.History(vm.Name) {
 			add(g.Spec, g.Pins)
 		}

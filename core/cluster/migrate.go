@@ -213,6 +213,8 @@ func (s *State) whyNotLive(vm *logv1.VM, to string) (why, advice string) {
 		return text.IsNotRunning.With(record.DescribePhase(status.GetPhase())), text.WaitOr.With(offlineAdvice)
 	case status.SpecGeneration != vm.SpecGeneration && s.generationBeforeResize(vm) == nil:
 		return text.RunsOlderSpec.With(), text.RestartFirst.With(vm.Name)
+	case isChangingKernel(vm, vm.Spec):
+		return text.ChangesKernel.With(), text.WaitOr.With(offlineAdvice)
 	}
 
 	for _, hold := range vm.Volumes {

@@ -48,9 +48,10 @@ func (s *State) specNeed(spec *blixardv1.VMSpec) schedule.Requirements {
 }
 
 // readOnlyDiskMiB returns the disk space that a spec needs besides its volumes. A writable disk is a volume.
+// The modules count as little as their kernel: all VMs of a host share them, and a start may replace them.
 func readOnlyDiskMiB(spec *blixardv1.VMSpec) (mib uint64) {
 	for _, disk := range spec.GetBoot().GetDisks() {
-		if disk.GetReadOnly() {
+		if disk.GetReadOnly() && !bootspec.IsModulesDisk(spec.GetBoot(), disk) {
 			mib += disk.SizeMiB()
 		}
 	}

@@ -31,7 +31,7 @@ open      PowerOp.name PowerOp.container PauseOp.name MigrateVMOp.name CancelMig
 
 # Hosts and container images are shared. To wait for a VM does not affect it.
 open      CordonOp.name DrainOp.name MigrateVMOp.to CreateVolumeOp.host CreateVolumeOp.beside RecoverVolumeOp.from RepairVolumeOp.from
-open      VMSpec.require VMSpec.cpu_model ContainerImage.reference Dependency.name
+open      VMSpec.require VMSpec.cpu_model VMSpec.kernel_version ContainerImage.reference Dependency.name
 
 # A stopped VM keeps its addresses, ports are reserved at each address, and only admins probe the address of another VM.
 open      Interface.address Interface.mac PortForward.address TCPProbe.host HTTPProbe.host

@@ -154,6 +154,9 @@ func (tx *tx) observeVM(node *logv1.Node, observed *logv1.Observation) {
 	tx.recordDiskFull(node, vm, observed)
 	tx.recordContinuation(node, vm, observed)
 	tx.observeRunner(vm, node.Id, observed)
+	if fallsBack := tx.observeKernel(node, vm, observed, status); fallsBack {
+		isCurrent = false // the failed boot does not finish the run
+	}
 
 	// Resources are released only when the host shows that the VM no longer uses them.
 	startedNewestSpec := observed.SpecGeneration == vm.SpecGeneration && vm.Status.GetSpecGeneration() != vm.SpecGeneration
@@ -262,6 +265,7 @@ func (tx *tx) observedStatus(vm *logv1.VM, observed *logv1.Observation) *logv1.V
 		SpecGeneration:  observed.SpecGeneration,
 		BuiltGeneration: observed.BuiltGeneration,
 		BuildMessage:    observed.BuildMessage,
+		Kernel:          observed.Kernel,
 
 		Health:        observed.Health,
 		HealthMessage: observed.HealthMessage,

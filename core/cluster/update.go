@@ -58,10 +58,12 @@ func (tx *tx) updateVM(op *logv1.UpdateVMOp) *logv1.Response {
 		return resp
 	}
 
+	restarts := op.Restart || restartsOnUpdate(next.Spec)
 	return tx.replaceSpec(vm, next, change{
 		event:        vocab.EventVMUpdated,
 		validateOnly: op.ValidateOnly,
-		restart:      op.Restart || restartsOnUpdate(next.Spec),
+		restart:      restarts,
+		takesKernel:  restarts,
 		switches:     op.Switch,
 		volumes:      unnamed.created,
 		stopped:      op.StoppedContainers,
@@ -252,6 +254,7 @@ type change struct {
 	otherRunner   bool                   // the next generation has another runner, even if its spec is the same
 	restart       bool                   // restart the VM as soon as the next spec is built
 	switches      bool                   // with restart: a running guest activates the next spec instead
+	takesKernel   bool                   // with restart: the VM gets the current kernel, and not that of the next spec
 	volumes       []*logv1.ClusterVolume // of the next spec, and not stored yet
 	restore       *logv1.RestoreFrom     // the snapshot from which the next spec starts, or nil
 	stopped       []string               // the added containers that wait for a start
@@ -327,8 +330,12 @@ func (tx *tx) replaceSpec(old *logv1.VM, next *logv1.Generation, options change)
 	tx.storeVolumeCopyCounts(vm, edits, created)
 	tx.settleDiskKinds(vm)
 	tx.outdateRestoredOriginals(vm, old)
+	tx.updateFallbackKernel(vm, old.Spec)
 	tx.moveSpecToHistory(old, vm, next.SpecGeneration)
 	tx.addEvent(options.event, vm.Name, vm.Placement.GetNode(), text.SpecGeneration.With(vm.SpecGeneration))
+	if options.takesKernel {
+		tx.takeWantedKernel(vm)
+	}
 	tx.storeUpdated(vm)
 	tx.deleteAbandonedImports(vm, old)
 	return vmResponse(vm)
@@ -416,6 +423,9 @@ func (tx *tx) keepSpec(old *logv1.VM, next *logv1.Generation, options change) *l
 	if requestsRestart && !old.RestartWhenBuilt {
 		vm.RestartWhenBuilt = true
 		tx.rerunFinished(vm)
+		if options.takesKernel {
+			tx.takeWantedKernel(vm)
+		}
 	}
 	if concernsHost {
 		tx.settleDiskKinds(vm)

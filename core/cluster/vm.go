@@ -330,6 +330,7 @@ func (tx *tx) markVMDeleting(vm *logv1.VM, op *logv1.DeleteVMOp) {
 // dropVM deletes the record of a VM that has no placement, and releases its artifacts and volumes.
 func (tx *tx) dropVM(vm *logv1.VM) {
 	tx.addReferences(record.InputArtifacts(vm.Spec, vm.Pins), -1)
+	tx.addReferences(bootspec.KernelFiles(vm.FallbackKernel), -1)
 	tx.setHistory(vm.Name, nil)
 
 	// The record goes first, because a volume is deleted only if no VM holds it.
@@ -417,6 +418,9 @@ func (tx *tx) changePower(vm *logv1.VM, op *logv1.PowerOp) *logv1.Response {
 		tx.giveUpLostShare(vm)
 	}
 	tx.recordPowerRequest(vm, op)
+	if op.Run && !op.KeepKernel {
+		tx.takeWantedKernel(vm)
+	}
 
 	// A stop or restart ends the guest on both hosts of a migration.
 	if record.IsMigrating(vm) {

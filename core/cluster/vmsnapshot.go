@@ -118,7 +118,11 @@ func (s *State) snapshotRequests(vm *logv1.VM) (list []*logv1.SnapshotRequest) {
 			return false
 		}
 		snapshot := s.Snapshot(name)
-		list = append(list, &logv1.SnapshotRequest{Uid: snapshot.Uid, SpecGeneration: snapshot.SpecGeneration})
+		list = append(list, &logv1.SnapshotRequest{
+			Uid:            snapshot.Uid,
+			SpecGeneration: snapshot.SpecGeneration,
+			Kernel:         bootspec.KernelIDOf(snapshot.Spec),
+		})
 		return true
 	})
 	return list
@@ -162,6 +166,10 @@ func (tx *tx) createSnapshot(op *logv1.CreateSnapshotOp) *logv1.Response {
 	spec, resp := tx.specForSnapshot(vm)
 	if resp != nil {
 		return resp
+	}
+
+	if isChangingKernel(vm, spec) {
+		return refuseSnapshotOf(vm, text.ChangesKernel.With(), text.WaitUntilRunning.With())
 	}
 
 	node := copyNode(tx.Node(vm.Placement.NodeId))

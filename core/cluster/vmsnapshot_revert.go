@@ -8,10 +8,12 @@ import (
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/proto/vocab"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // The memory and the disks of a snapshot fit only the guest that has written them. So a revert includes a rollback to
 // that guest, if the VM has another one now. The policies of the VM and the sizes of its disks stay as they are.
+// A VM with containers also gets the kernel of the snapshot, which no generation needs to have.
 
 // generationOf returns the generation that a VM needs for a revert, or nil if it has the guest of the snapshot.
 func (s *State) generationOf(vm *logv1.VM, snapshot *logv1.VMSnapshot) (*logv1.Generation, *logv1.Response) {
@@ -65,7 +67,10 @@ func hasGuestOfSnapshot(generation *logv1.Generation, snapshot *logv1.VMSnapshot
 
 // startFrom stores a placed VM with the request to start from a snapshot, or returns a refusal. next is the result of generationOf.
 func (tx *tx) startFrom(vm *logv1.VM, from *logv1.RestoreFrom, next *logv1.Generation) *logv1.Response {
+	saved := tx.Snapshot(from.Name).Spec.GetBoot()
 	if next != nil {
+		next.Spec = vmspec.WithKernelOf(next.Spec, saved)
+		next.WrittenSpec = vmspec.WithKernelOf(next.WrittenSpec, saved)
 		return tx.replaceSpec(vm, next, change{event: vocab.EventVMRolledBack, restart: true, restore: from})
 	}
 
@@ -75,6 +80,7 @@ func (tx *tx) startFrom(vm *logv1.VM, from *logv1.RestoreFrom, next *logv1.Gener
 	}
 
 	tx.requestRestore(vm, from)
+	tx.switchKernel(vm, bootspec.KernelOf(saved))
 	tx.putVMAndHost(vm, tx.reaccount(vm))
 	return vmResponse(vm)
 }

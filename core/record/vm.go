@@ -133,6 +133,17 @@ func InputArtifacts(spec *blixardv1.VMSpec, pins *logv1.Pins) []*blixardv1.Image
 	return list
 }
 
+// IsTryingKernel reports whether the newest attempt of a VM has a new kernel, which has not booted yet.
+func IsTryingKernel(vm *logv1.VM) bool {
+	return vm.FallbackKernel != nil && vm.Status.GetKernel() == bootspec.KernelIDOf(vm.Spec)
+}
+
+// AwaitsFallbackKernel reports whether a VM has returned to its previous kernel, and has not been started with that yet.
+func AwaitsFallbackKernel(vm *logv1.VM) bool {
+	failed := vm.KernelFailure.GetKernel()
+	return failed != "" && failed == vm.Status.GetKernel() && failed != bootspec.KernelIDOf(vm.Spec)
+}
+
 // ImageMounts returns the volumes that a VM has because of its image.
 func ImageMounts(vm *logv1.VM) (mounts []*blixardv1.VolumeMount) {
 	for _, m := range vm.GetSpec().GetVolumes() {

@@ -9,7 +9,7 @@ var (
 	RestoreLacksData    = define("RestoreLacksData", "no host has the restored data for %[1]s", "run the restore again")
 	RestoreMalformed    = define("RestoreMalformed", "the VMs, specs and disks of the restore do not fit each other", "choose another backup with --at")
 	RestoreNeedsSession = define("RestoreNeedsSession", "a restore requires a session", "create one with SessionService.CreateSession")
-	RestoreOfOtherVM    = define("RestoreOfOtherVM", "the backup is of an earlier VM named %[1]s, whose source, image or kernel the present one can't get",
+	RestoreOfOtherVM    = define("RestoreOfOtherVM", "the backup is of an earlier VM named %[1]s, whose source or image the present one can't get",
 		"delete the present VM first; or restore only the volumes, or beside it with --name")
 	RestoreOnOtherHost = define("RestoreOnOtherHost", "the restored data are for %[1]s, but the VM %[2]s or one of its volumes is on %[3]s",
 		"restore beside the original with --name, or move the VM: 'blixard vm migrate %[2]s --offline --to %[1]s'")

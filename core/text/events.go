@@ -25,7 +25,7 @@ var (
 	HostLapsed           = define("HostLapsed", "the host responds, but the answers of the servers do not reach it, so its lease has ended; no new VMs are placed here", "")
 	HostSuspect          = define("HostSuspect", "the host does not respond; no new VMs are placed here", "")
 	ImageDeleted         = define("ImageDeleted", "image %[1]s", "")
-	KernelSet            = define("KernelSet", "new VMs with container images boot the kernel %[1]s", "")
+	KernelSet            = define("KernelSet", "VMs with container images get the kernel %[1]s and its agent when a user starts them", "")
 	ClusterVersionRaised = define("ClusterVersionRaised", "all members support cluster version %[1]s", "")
 	NetworkCreated       = define("NetworkCreated", "network %[1]s, %[2]s", "")
 	NetworkDeleted       = define("NetworkDeleted", "network %[1]s", "")

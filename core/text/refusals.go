@@ -59,10 +59,11 @@ var (
 		"choose another kernel first: 'blixard kernel set'")
 	ImageNotFound = define("ImageNotFound", "no image is named %[1]s", "'blixard image list' shows the existing ones")
 	Initialised   = define("Initialised", "the cluster is initialised already", "")
-	KernelChanged = define("KernelChanged", "an update can't change the kernel, initrd or modules of a VM with a container image", "create another VM")
-	KindChanged   = define("KindChanged", "an update can't change the kind of a VM", "create another VM")
-	LastServer    = define("LastServer", "%[1]s is the last server", "add a machine with 'blixard node invite --role server' first")
-	LeaseTooLong  = define("LeaseTooLong",
+	KernelChanged = define("KernelChanged", "an update can't change the kernel, initrd or modules of a VM with a container image",
+		"set kernel_version to a version of 'blixard kernel list', or create another VM")
+	KindChanged  = define("KindChanged", "an update can't change the kind of a VM", "create another VM")
+	LastServer   = define("LastServer", "%[1]s is the last server", "add a machine with 'blixard node invite --role server' first")
+	LeaseTooLong = define("LeaseTooLong",
 		"a lease of %[1]s is longer than the cluster's limit of %[2]s",
 		"use a shorter lease, or raise the limit: 'blixard cluster settings set --max-vm-lease %[1]s'")
 	LeaseTooShort = define("LeaseTooShort",

@@ -137,7 +137,7 @@ func WithImage(spec *blixardv1.VMSpec, root *blixardv1.ImageRef, config *logv1.C
 	}
 	addFiles(boot, container.GetFiles())
 	if modules := kernel.GetModules(); modules != nil {
-		boot.Disks = append(boot.Disks, &blixardv1.Disk{Name: bootspec.ModulesDisk, Source: modules, ReadOnly: true})
+		boot.Disks = append(boot.Disks, modulesDisk(modules))
 	}
 
 	out := logv1.Shallow(spec)
@@ -146,6 +146,74 @@ func WithImage(spec *blixardv1.VMSpec, root *blixardv1.ImageRef, config *logv1.C
 	out.MemoryReservationBytes = guestReservationMiB(spec) * blixardv1.MiB
 	out.Health = inheritHealth(spec.Health, config.GetHealth())
 	return out
+}
+
+// WithKernelOf returns a copy of a spec with the kernel, the initrd and the modules of another image, if the spec has the files
+// for containers. Any other spec is returned as it is, such as a written one that names images.
+func WithKernelOf(spec *blixardv1.VMSpec, from *blixardv1.BootImage) *blixardv1.VMSpec {
+	if !bootspec.HasPrograms(spec.GetBoot()) {
+		return spec
+	}
+
+	boot := logv1.Shallow(spec.GetBoot())
+	boot.Kernel = from.GetKernel()
+	boot.Initrd = from.GetInitrd()
+	boot.Disks = slices.Clone(boot.Disks)
+
+	// The disk keeps its position, because the memory of a snapshot depends on the order of the disks.
+	at := slices.IndexFunc(boot.Disks, func(disk *blixardv1.Disk) bool { return bootspec.IsModulesDisk(boot, disk) })
+	if at < 0 {
+		at = modulesPosition(boot)
+	} else {
+		boot.Disks = slices.Delete(boot.Disks, at, at+1)
+	}
+	if modules := findDisk(from, bootspec.ModulesDisk); modules != nil {
+		boot.Disks = slices.Insert(boot.Disks, at, modules)
+	}
+
+	out := logv1.Shallow(spec)
+	out.Source = &blixardv1.VMSpec_Boot{Boot: boot}
+	return out
+}
+
+// KernelImage returns an image that has only the files of a kernel.
+func KernelImage(kernel *logv1.GuestKernel) *blixardv1.BootImage {
+	image := &blixardv1.BootImage{Kernel: kernel.Kernel, Initrd: kernel.Initrd}
+	if kernel.Modules != nil {
+		image.Disks = []*blixardv1.Disk{modulesDisk(kernel.Modules)}
+	}
+	return image
+}
+
+func modulesDisk(modules *blixardv1.ImageRef) *blixardv1.Disk {
+	return &blixardv1.Disk{Name: bootspec.ModulesDisk, Source: modules, ReadOnly: true}
+}
+
+// modulesPosition returns the position that Resolve gives the modules among the disks of an image that lacks them.
+func modulesPosition(boot *blixardv1.BootImage) int {
+	if len(boot.Containers) > 0 {
+		return min(1, len(boot.Disks)) // after the writable layers
+	}
+	return len(boot.Disks)
+}
+
+// checkKernelVersion checks the form of kernel_version. Only the cluster knows which versions exist.
+func checkKernelVersion(spec *blixardv1.VMSpec) *logv1.Error {
+	const field = "spec.kernel_version"
+	switch {
+	case spec.KernelVersion == "":
+		return nil
+	case !NamesImages(spec) && !bootspec.HasPrograms(spec.GetBoot()):
+		return text.Invalid(field, text.KernelVersionMisused)
+	case !isKernelWord(spec.KernelVersion):
+		return text.Invalid(field, text.WordInvalid, spec.KernelVersion)
+	}
+	return nil
+}
+
+// isKernelWord reports whether a string can be the version or the distribution of a kernel.
+func isKernelWord(s string) bool {
+	return isToken(s, maxLabel, func(r rune) bool { return labelRune(r) || r == '+' || r == '~' })
 }
 
 // programOf returns the program of a container. The values of the spec take precedence over those of the image.
@@ -381,9 +449,11 @@ func checkGuestMounts(s *blixardv1.VMSpec) *logv1.Error {
 
 // ValidateKernel checks a kernel for VMs with container images.
 func ValidateKernel(kernel *logv1.GuestKernel) *logv1.Error {
-	versionRune := func(r rune) bool { return labelRune(r) || r == '+' || r == '~' }
-	if !isToken(kernel.GetVersion(), maxLabel, versionRune) {
+	if !isKernelWord(kernel.GetVersion()) {
 		return text.Invalid("kernel.version", text.WordInvalid, kernel.GetVersion())
+	}
+	if name := kernel.GetDistribution(); name != "" && !isKernelWord(name) {
+		return text.Invalid("kernel.distribution", text.WordInvalid, name)
 	}
 
 	if err := ValidateArtifact("kernel.kernel", kernel.GetKernel().GetDigest(), kernel.GetKernel().GetSizeBytes()); err != nil {

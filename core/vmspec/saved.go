@@ -48,12 +48,9 @@ func MayRevert(present, saved *blixardv1.VMSpec) bool {
 		return false
 	}
 
-	// A container never changes its kernel, and each of its writable layers belongs to one image.
-	if isContainer(saved) {
-		hasSameKernel := logv1.Equal(bootspec.KernelOf(present.GetBoot()), bootspec.KernelOf(saved.GetBoot()))
-		if confusesLayers(present, saved) || !hasSameKernel {
-			return false
-		}
+	// Each writable layer of a container belongs to one image.
+	if isContainer(saved) && confusesLayers(present, saved) {
+		return false
 	}
 
 	// The host keeps such a disk under its name, and would not notice another source.

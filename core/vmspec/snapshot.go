@@ -34,7 +34,7 @@ func SnapshotMiB(spec *blixardv1.VMSpec) uint64 {
 }
 
 // FitsSnapshot reports whether a spec describes the same guest as the spec saved with a snapshot. The two may differ
-// in their policies, their service and published ports, the sizes of their disks, and their writable layers.
+// in their policies, their service and published ports, the sizes of their disks, their writable layers, and the kernel of containers.
 func FitsSnapshot(spec, saved *blixardv1.VMSpec) bool {
 	guest := func(s *blixardv1.VMSpec) *blixardv1.VMSpec {
 		s = proto.CloneOf(s)
@@ -53,7 +53,7 @@ func FitsSnapshot(spec, saved *blixardv1.VMSpec) bool {
 		})
 		return s
 	}
-	return SameGuest(guest(spec), guest(saved))
+	return SameGuest(guest(WithKernelOf(spec, saved.GetBoot())), guest(saved))
 }
 
 // SameEndpoints reports whether two specs have the same interfaces, domains and service. These belong together,
@@ -73,6 +73,7 @@ func copyPolicies(to, from *blixardv1.VMSpec) {
 	to.Copies = from.Copies
 	to.CpuShares = from.CpuShares
 	to.DeleteAfterEnd = from.DeleteAfterEnd
+	to.KernelVersion = from.KernelVersion
 	to.Lease = from.Lease
 	to.MaxRestarts = from.MaxRestarts
 	to.OnLeaseEnd = from.OnLeaseEnd

@@ -59,6 +59,9 @@ func ValidateVM(name string, spec *blixardv1.VMSpec) *logv1.Error {
 	if err := checkVariables(spec); err != nil {
 		return err
 	}
+	if err := checkKernelVersion(spec); err != nil {
+		return err
+	}
 
 	// The later checks depend on the configuration of a flake, which only its evaluation provides.
 	if flake := spec.GetFlake(); flake != nil && flake.StorePath == "" {

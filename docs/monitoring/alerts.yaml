@@ -81,6 +81,19 @@ groups:
         annotations:
           summary: "{{ $labels.vm }} fails repeatedly"
           description: "'blixard vm get {{ $labels.vm }}' shows how it ended, and 'blixard logs {{ $labels.vm }}' shows its last output."
+      - alert: BlixardKernelFailed
+        expr: max by (vm) (blixard_vm_kernel_failed) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.vm }} has returned to its previous kernel"
+          description: "The new kernel did not boot. 'blixard vm get {{ $labels.vm }}' shows why."
+      - alert: BlixardKernelOutdated
+        expr: time() - min(blixard_vm_kernel_outdated_timestamp_seconds) > 30 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: "VMs have lacked the current kernel or agent for 30 days"
+          description: "'blixard kernel outdated' lists them, and 'blixard kernel upgrade' restarts them."
       - alert: BlixardFull
         expr: >-
           max(sum by (instance) (blixard_host_allocated_vcpus) / sum by (instance) (blixard_host_capacity_vcpus)) > 0.9

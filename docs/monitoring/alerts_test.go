@@ -57,6 +57,13 @@ func TestAlertsFire(t *testing.T) {
 		{"VMs fit nowhere", func(w scraped) { w.setOnUpNodes(`blixard_vms_waiting{reason="NoHostFits"}`, "2x120") }, []string{"BlixardVMsWaiting"}},
 		{"a restore waits", func(w scraped) { w.setOnUpNodes(`blixard_restore_unfinished`, "1x120") }, []string{"BlixardRestoreUnfinished"}},
 		{"a VM crashes", func(w scraped) { w.setOnAllNodes(`blixard_vm_consecutive_failures{vm="web",node="n1"}`, "0+1x120") }, []string{"BlixardVMCrashLoop"}},
+		{"a new kernel fails", func(w scraped) { w.setOnUpNodes(`blixard_vm_kernel_failed{vm="web"}`, "1x120") }, []string{"BlixardKernelFailed"}},
+		{"a VM is outdated for a day", func(w scraped) {
+			w.setOnUpNodes(`blixard_vm_kernel_outdated_timestamp_seconds{vm="web"}`, "-86400x120")
+		}, nil},
+		{"a VM is outdated for 30 days", func(w scraped) {
+			w.setOnUpNodes(`blixard_vm_kernel_outdated_timestamp_seconds{vm="web"}`, "-2592000x120")
+		}, []string{"BlixardKernelOutdated"}},
 		{"the cluster is full", func(w scraped) { w.setOnUpNodes(`blixard_host_allocated_vcpus{node="n1"}`, "7.9x120") }, []string{"BlixardFull"}},
 		{"requests are slow", func(w scraped) {
 			w.setOnAllNodes(`blixard_request_duration_seconds_bucket{method="CreateVM",code="ok",le="2"}`, "0x120")

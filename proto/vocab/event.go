@@ -15,7 +15,9 @@ const (
 	EventVMResumeRequested  EventType = "VMResumeRequested"
 	EventVMUpdated          EventType = "VMUpdated"
 	EventVMRolledBack       EventType = "VMRolledBack"
-	EventVMRefreshed        EventType = "VMRefreshed" // the VM is built again from the same spec
+	EventVMRefreshed        EventType = "VMRefreshed"     // the VM is built again from the same spec
+	EventVMKernelChanged    EventType = "VMKernelChanged" // a start that a user has asked for takes another kernel or agent
+	EventVMKernelFailed     EventType = "VMKernelFailed"  // the new kernel did not boot, and the VM returns to its previous one
 	EventVMDeleted          EventType = "VMDeleted"
 )
 

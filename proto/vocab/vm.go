@@ -21,6 +21,7 @@ const (
 	Placed             VMReason = "Placed"             // the VM has a host, which has not reported on it yet
 	Released           VMReason = "Released"           // the VM has left its host, and the cluster has not looked for the next one yet
 	NotStarted         VMReason = "NotStarted"         // the start failed on one host, and another host tries it
+	KernelFailed       VMReason = "KernelFailed"       // a new kernel did not boot, and the VM starts again with its previous one
 	NoHostFits         VMReason = "NoHostFits"         // no host has enough free resources now
 	NoHostCan          VMReason = "NoHostCan"          // no host could run the VM, even if it were empty
 	SetAside           VMReason = "SetAside"           // a bug in Blixard prevents the placement of the VM

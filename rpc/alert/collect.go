@@ -27,6 +27,7 @@ func Collect(view *cluster.State, forecast backend.Forecast, certificates map[st
 	for _, collect := range []func() []*blixardv1.Alert{
 		func() []*blixardv1.Alert { return ofNodes(view) },
 		func() []*blixardv1.Alert { return ofVMs(view) },
+		func() []*blixardv1.Alert { return ofKernels(view, now) },
 		func() []*blixardv1.Alert { return ofCopies(view) },
 		func() []*blixardv1.Alert { return ofFailovers(view, forecast) },
 		func() []*blixardv1.Alert { return OfBackups(view, now) },

@@ -15,6 +15,9 @@ const (
 	noFailoverHost = "NoFailoverHost"
 	bugFound       = "DecisionFailed"
 
+	kernelFailed   = "KernelFailed"
+	kernelOutdated = "KernelOutdated"
+
 	certificateMissing  = "CertificateMissing"
 	certificateExpiring = "CertificateExpiring"
 )
@@ -36,6 +39,9 @@ var Types = map[string]Type{
 	bugFound: {0, "The leader has discarded a decision because of a bug in Blixard. A request has failed, or the work for one VM or volume is set aside."},
 
 	vmDegraded: {time.Minute, "A NixOS guest has failed units, lacks its address, or is in emergency mode."},
+
+	kernelFailed:   {time.Minute, "A new kernel or agent did not boot, so a VM has returned to its previous one."},
+	kernelOutdated: {0, "VMs that are not pinned have lacked the current kernel or agent for 30 days."},
 
 	// By default, an absent copy is replaced after 10 minutes.
 	copyMissing: {15 * time.Minute, "A volume has fewer in-sync copies than it should."},

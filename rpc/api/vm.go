@@ -315,7 +315,14 @@ func (s vmService) RestartVM(ctx context.Context, req *blixardv1.RestartVMReques
 	if err != nil {
 		return nil, err
 	}
-	op := &logv1.PowerOp{Run: true, Restart: true, StopGraceMs: grace, AwaitClient: req.AwaitClient}
+	op := &logv1.PowerOp{
+		Run:            true,
+		Restart:        true,
+		StopGraceMs:    grace,
+		AwaitClient:    req.AwaitClient,
+		KeepKernel:     req.KeepKernel,
+		KeepContainers: req.KeepContainers,
+	}
 	return s.changePower(ctx, req, op)
 }
 

@@ -138,3 +138,28 @@ func TestViewerSeesNoVariableOfContainer(t *testing.T) {
 		}
 	}
 }
+
+func TestOutdatedVMIsAnAlertAfterThirtyDays(t *testing.T) {
+	s := newPodScene(t)
+	file := s.AnnounceKernel()
+	s.Lock()
+	kernel := &logv1.GuestKernel{Version: "7", Kernel: file, Initrd: file, Modules: file}
+	s.Apply(&logv1.Command{Op: &logv1.Command_SetKernel{SetKernel: &logv1.SetKernelOp{Kernel: kernel}}})
+	s.Unlock()
+
+	pod := s.must(s.admin.API.VM.GetVM(t.Context(), &blixardv1.GetVMRequest{Name: "shop"}))
+	since := pod.Status.Kernel.GetOutdatedTime().AsTime()
+	isAlertAfter := func(days time.Duration) bool {
+		alerts := alert.Collect(s.State, s.State.HostLossRisk, nil, since.Add(days*24*time.Hour))
+		return strings.Contains(fmt.Sprint(alerts), "30 days: shop")
+	}
+	if isAlertAfter(29) || !isAlertAfter(30) {
+		t.Errorf("the alert after 29 days: %t, and after 30: %t", isAlertAfter(29), isAlertAfter(30))
+	}
+
+	pin := &blixardv1.UpdateVMRequest{Name: "shop", Spec: &blixardv1.VMSpec{KernelVersion: "6"}, UpdateMask: []string{"spec.kernel_version"}}
+	s.must(s.admin.API.VM.UpdateVM(t.Context(), pin))
+	if isAlertAfter(30) {
+		t.Error("a pinned VM is an alert")
+	}
+}

@@ -152,7 +152,7 @@ func (w waitedVM) hasStarted() (bool, *logv1.Error) {
 	}
 
 	switch {
-	case !w.isObserved() || w.Restore != nil:
+	case !w.isObserved() || w.Restore != nil || record.AwaitsFallbackKernel(w.VM):
 		return false, nil
 	case w.hasFailedPermanently():
 		return w.failWaitBecause("failed and will not be restarted", status.Message, "blixard logs NAME")
@@ -160,6 +160,8 @@ func (w waitedVM) hasStarted() (bool, *logv1.Error) {
 		return status.Attempt > 0 && !w.restartsAlways(), nil
 	case w.inPhase(logv1.Phase_PHASE_PAUSED):
 		return w.Paused, nil
+	case record.IsTryingKernel(w.VM): // the VM may yet start again, with its previous kernel
+		return false, nil
 	}
 	return w.inPhase(logv1.Phase_PHASE_RUNNING) && vocab.ReasonOf(status) != vocab.Switching, nil
 }

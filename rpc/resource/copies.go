@@ -199,6 +199,11 @@ func VMAtRisk(view *cluster.State, vm *logv1.VM, risk copies.Risk) *blixardv1.VM
 	}
 	AddHolders(view, status.Build)
 
+	status.Kernel = view.KernelStatus(vm)
+	for _, container := range out.Containers {
+		container.Status.Kernel = status.Kernel
+	}
+
 	for _, held := range status.Volumes {
 		held.Replication = Replication(view, view.VolumeByUID(held.Uid))
 	}

@@ -58,11 +58,12 @@ func ContainerRecord(c *blixardv1.ContainerConfig) *logv1.ContainerConfig {
 // GuestKernel converts a kernel for VMs with container images.
 func GuestKernel(k *logv1.GuestKernel) *blixardv1.GuestKernel {
 	return &blixardv1.GuestKernel{
-		Version:    k.Version,
-		Kernel:     k.Kernel,
-		Initrd:     k.Initrd,
-		Modules:    k.Modules,
-		CreateTime: k.CreateTime,
-		Pinned:     k.Pinned,
+		Version:      k.Version,
+		Kernel:       k.Kernel,
+		Initrd:       k.Initrd,
+		Modules:      k.Modules,
+		CreateTime:   k.CreateTime,
+		Pinned:       k.Pinned,
+		Distribution: k.Distribution,
 	}
 }

@@ -9,6 +9,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // artifactsChecker checks the reference counts of artifacts, including references from earlier specs.
@@ -87,6 +88,9 @@ func countReferences(state *cluster.State) referenceCounts {
 	counts := referenceCounts{}
 	state.VMs("", func(vm *logv1.VM) bool {
 		counts.add(vm.Spec, vm.Pins)
+		for _, file := range bootspec.KernelFiles(vm.FallbackKernel) {
+			counts[file.Digest]++
+		}
 		for _, earlier := range state.History(vm.Name) {
 			counts.add(earlier.Spec, earlier.Pins)
 		}

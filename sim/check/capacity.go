@@ -455,10 +455,10 @@ func foundMiB(latest *newest.State, node uint64) (mib uint64) {
 	return mib
 }
 
-// readOnlyMiB returns the size of the disks of a spec that are not volumes.
+// readOnlyMiB returns the size of the disks of a spec that are not volumes, without the modules of the cluster's kernel.
 func readOnlyMiB(s *blixardv1.VMSpec) (mib uint64) {
 	for _, d := range s.GetBoot().GetDisks() {
-		if d.ReadOnly {
+		if d.ReadOnly && !bootspec.IsModulesDisk(s.GetBoot(), d) {
 			mib += d.SizeMiB()
 		}
 	}

@@ -97,9 +97,10 @@ func (w *env) mayKillAtOnce(machine *world.Machine, dir *world.Dir, kill vmm.Act
 const bootTimeout = 2 * time.Minute
 
 // hasBootTimedOut reports whether the start of a guest began at least bootTimeout ago, and its daemon can't have seen it ready.
+// A guest whose new kernel hangs is not ready.
 func hasBootTimedOut(guest *world.Guest) bool {
 	now := guest.Machine.BootTime()
 	age := time.Duration(now - guest.Dir.SpawnedAt)
-	isSeenReady := guest.Ready && now-guest.ReadyAt > observationDelay
+	isSeenReady := guest.Ready && !guest.Dir.AwaitsAgent && now-guest.ReadyAt > observationDelay
 	return age >= bootTimeout && !isSeenReady
 }

@@ -16,7 +16,7 @@ import (
 // imagesChecker checks that a tag names one container image. Only a complete pull moves the tag, and only a
 // user removes it.
 //
-// A VM gets the image that its tag names at its creation, and keeps its kernel. updatesChecker checks the images of later generations.
+// A VM gets the image that its tag names at its creation. updatesChecker checks the images of later generations.
 type imagesChecker struct {
 	images map[string]*logv1.ArtifactRecord // container images, by digest
 }
@@ -103,7 +103,7 @@ func (ck *imagesChecker) checkTag(w *env, latest *newest.State, tag, digest stri
 	}
 }
 
-// checkVM checks the image and the kernel of a changed VM that runs a container image.
+// checkVM checks the image of a changed VM that runs a container image.
 func (ck *imagesChecker) checkVM(w *env, latest *newest.State, change newest.VMChange) {
 	w.checks["images"]++
 	boot := change.New.Spec.GetBoot()
@@ -123,7 +123,7 @@ func (ck *imagesChecker) checkVM(w *env, latest *newest.State, change newest.VMC
 	oldBoot := change.Old.Spec.GetBoot()
 	isSameGeneration := change.Old.SpecGeneration == change.New.SpecGeneration
 	changesImageSilently := root != bootspec.RootOf(oldBoot).Source.Digest && isSameGeneration
-	if changesImageSilently || boot.Kernel.Digest != oldBoot.Kernel.Digest {
+	if changesImageSilently {
 		w.FailRun(KeepsImage, "index %d: %s booted %v, and now boots %v", latest.Index, change.Name, oldBoot, boot)
 	}
 }

@@ -108,6 +108,7 @@ func (e *recordsEntry) checkObservedStatus(old, vm *logv1.VM, observed *logv1.Ob
 		FromTemplate:       observed.FromTemplate,
 		Suspensions:        observed.Suspensions,
 		AssignmentRevision: observed.AssignmentRevision,
+		Kernel:             observed.Kernel,
 
 		// These are not plain copies.
 		Containers:  status.Containers,
@@ -127,7 +128,8 @@ func (e *recordsEntry) checkObservedStatus(old, vm *logv1.VM, observed *logv1.Ob
 	// If the cluster has stopped the VM, it may show its own reason.
 	isRequestedAway := vm.Deleting || vm.Placement.Leaving || vm.Migration.GetOffline()
 	isStoppedWhileWanted := vm.Run && observed.Phase == logv1.Phase_PHASE_STOPPED
-	if !isRequestedAway && !isStoppedWhileWanted {
+	fallsBack := old.FallbackKernel != nil && vm.KernelFailure != nil && vm.Placement.Starts > old.Placement.Starts
+	if !isRequestedAway && !isStoppedWhileWanted && !fallsBack {
 		isAsObserved := status.Phase == observed.Phase && status.Reason == observed.Reason && status.Message == observed.Message
 		e.require("the phase, reason or message", isAsObserved)
 	}

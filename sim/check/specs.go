@@ -157,8 +157,9 @@ func (ck *specsChecker) checkVM(w *env, latest *newest.State, vm *logv1.VM) {
 }
 
 // sameSpec compares specs without Prebuild and the others that change without a new generation, and
-// without disks: a rollback keeps those that were added.
+// without disks: a rollback keeps those that were added. The kernel of containers has kernelsChecker.
 func sameSpec(a, b *blixardv1.VMSpec) bool {
+	a = withKernelOf(a, b)
 	if a.GetBoot() != nil && b.GetBoot() != nil {
 		a = proto.CloneOf(a)
 		b = proto.CloneOf(b)
@@ -172,6 +173,14 @@ func sameSpec(a, b *blixardv1.VMSpec) bool {
 		b.Prebuild = 0
 	}
 	return logv1.Equal(generationPart(a), generationPart(b))
+}
+
+// withKernelOf returns a spec with the kernel of another one, if both have containers.
+func withKernelOf(spec, other *blixardv1.VMSpec) *blixardv1.VMSpec {
+	if !bootspec.HasPrograms(other.GetBoot()) {
+		return spec
+	}
+	return vmspec.WithKernelOf(spec, other.GetBoot())
 }
 
 // generationPart returns a spec without the fields whose update creates no generation (docs/spec/vms.md).

@@ -147,7 +147,7 @@ func (r *specRequest) checkUpdate(op *logv1.UpdateVMOp) {
 	wantCopyCount := cmp.Or(r.now.WrittenSpec.Copies, r.old.Spec.Copies)
 	r.require(r.now.Spec.Copies == wantCopyCount, asWritten, "the copies are wrong")
 	r.require(isAsRequested(r.old.SpecGeneration, op.SpecGeneration), asWritten, "the condition is ignored")
-	r.require(hasUpdate(r.old.WrittenSpec, r.now.WrittenSpec, op), asWritten, "the written spec is wrong")
+	r.require(hasUpdate(r.old.WrittenSpec, r.writtenSpecBeforeRestart(op), op), asWritten, "the written spec is wrong")
 	r.image().CheckUpdate(op, r.w.images.resolveTag)
 
 	r.restarts = op.Restart
@@ -155,6 +155,18 @@ func (r *specRequest) checkUpdate(op *logv1.UpdateVMOp) {
 	if changesBuild {
 		r.pins = r.w.Newest.Meta.Pins
 	}
+}
+
+// writtenSpecBeforeRestart returns the written spec after an update, without the kernel that its restart has taken. Only a
+// plain spec names the kernel.
+func (r *specRequest) writtenSpecBeforeRestart(op *logv1.UpdateVMOp) *blixardv1.VMSpec {
+	if bootspec.KernelIDOf(r.old.Spec) == bootspec.KernelIDOf(r.now.Spec) { // kernelsChecker checks the cause of a change
+		return r.now.WrittenSpec
+	}
+	if op.Merge && !slices.Contains(op.Fields, "*") {
+		return withKernelOf(r.now.WrittenSpec, r.old.WrittenSpec)
+	}
+	return withKernelOf(r.now.WrittenSpec, op.Spec)
 }
 
 func (r *specRequest) checkBuild(op *logv1.BuildVMOp) {
@@ -189,6 +201,7 @@ func (r *specRequest) checkRestoredSpec(op *logv1.RollbackVMOp, history []*logv1
 	want.OnHostLoss = onHostLossAfterReturn(r.w.before, r.old, want.OnHostLoss)
 	r.require(r.now.Spec.Backup == r.old.Spec.Backup, rollsBack, "the backup schedule has changed")
 	r.require(reflect.DeepEqual(r.now.Spec.BackupSystem, r.old.Spec.BackupSystem), rollsBack, "backup_system has changed")
+	r.require(bootspec.KernelIDOf(want) == bootspec.KernelIDOf(r.now.Spec), rollsBack, "the kernel is wrong")
 	r.require(sameSpec(want, r.now.Spec) && want.OnHostLoss == r.now.Spec.OnHostLoss, rollsBack, "the spec is wrong")
 
 	r.pins = earlier.Pins
@@ -202,7 +215,11 @@ func (ck *updatesChecker) checkGeneration(request *specRequest) {
 
 	// A build changes at most Prebuild, which needs no new generation. Nor do the fields outside generationPart.
 	_, isBuild := request.op.(*logv1.BuildVMOp)
-	isEqual := isBuild || (logv1.Equal(generationPart(old.Spec), generationPart(vm.Spec)) && logv1.Equal(old.Pins, vm.Pins))
+	oldSpec := old.Spec
+	if _, isUpdate := request.op.(*logv1.UpdateVMOp); isUpdate { // its restart may take another kernel
+		oldSpec = withKernelOf(oldSpec, vm.Spec)
+	}
+	isEqual := isBuild || (logv1.Equal(generationPart(oldSpec), generationPart(vm.Spec)) && logv1.Equal(old.Pins, vm.Pins))
 	if isEqual && !request.rebuilds {
 		request.require(vm.SpecGeneration == old.SpecGeneration, asWritten, "an equal spec has a new number")
 		return
@@ -242,6 +259,7 @@ func (ck *updatesChecker) checkRevert(request *specRequest, snapshot *logv1.VMSn
 	vm := request.now
 
 	w.checks["updates"]++
+	request.require(bootspec.KernelIDOf(vm.Spec) == bootspec.KernelIDOf(snapshot.Spec), RevertsGuest, "the VM has another kernel")
 	if old.SpecGeneration == snapshot.SpecGeneration || newest.HasGuestOf(old, snapshot) {
 		request.require(vm.SpecGeneration == old.SpecGeneration, RevertsGuest, "the spec has changed without need")
 		return

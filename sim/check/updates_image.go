@@ -18,7 +18,7 @@ import (
 
 // The promises.
 const (
-	KeepsImage  = "a VM keeps its image and its kernel"
+	KeepsImage  = "a VM keeps its image"
 	keepsLayer  = "a writable layer stays with its image until the next successful update"
 	keepsVolume = "each VOLUME path has a volume"
 )

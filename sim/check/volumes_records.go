@@ -242,6 +242,10 @@ func checkSpecKeepsDisks(w *env, change newest.VMChange, accepted *logv1.Command
 			continue // a pod names the disk after its image
 		}
 
+		if bootspec.IsModulesDisk(boot, disk) {
+			continue // it goes with its kernel
+		}
+
 		mayShrink := isImage && disk.Name == "root" // another image may be smaller
 		isKept := slices.ContainsFunc(change.New.Spec.GetBoot().GetDisks(), func(next *blixardv1.Disk) bool {
 			return next.Name == disk.Name && (mayShrink || next.SizeMiB() >= disk.SizeMiB())

@@ -29,7 +29,7 @@ func (c *client) drawContainerOp(name string) proto.Message {
 	r := c.choice
 	tag := chance.Pick(r, "app:1", "app:2")
 	vm := c.w.Newest.VMs[name]
-	draw := r.IntN(52)
+	draw := r.IntN(56)
 
 	if secondStep := c.pulled; secondStep != nil {
 		c.pulled = nil
@@ -41,6 +41,8 @@ func (c *client) drawContainerOp(name string) proto.Message {
 		return c.beginPull(tag)
 	case draw < 8:
 		return &logv1.SetKernelOp{Kernel: c.drawKernel()}
+	case draw >= 53:
+		return &logv1.SetKernelOp{Kernel: &logv1.GuestKernel{Version: c.drawKernelVersion()}}
 	case draw < 10:
 		return &logv1.DeleteImageOp{Name: chance.Pick(r, "app:2", "sha256:"+imageFile(0).Digest)}
 
@@ -62,9 +64,12 @@ func (c *client) drawContainerOp(name string) proto.Message {
 	case draw < 37:
 		return c.drawContainerSnapshotOp(vm)
 	case draw < 40:
-		return &logv1.PowerOp{Name: name, Run: true, Restart: true}
+		return &logv1.PowerOp{Name: name, Run: true, Restart: true, KeepKernel: r.IntN(6) == 0, KeepContainers: r.IntN(3) == 0}
 	case draw < 49:
 		return drawImageUpdate(r, name, tag)
+	case draw == 52:
+		spec := &blixardv1.VMSpec{KernelVersion: chance.Pick(r, "", c.drawKernelVersion())}
+		return &logv1.UpdateVMOp{Name: name, Merge: true, Fields: []string{"kernel_version"}, Spec: spec, Restart: r.IntN(2) == 0}
 	}
 
 	restart := r.IntN(2) == 0
@@ -78,9 +83,22 @@ func (c *client) drawKernel() *logv1.GuestKernel {
 	return &logv1.GuestKernel{
 		Version: fmt.Sprint("6.", r.IntN(20)),
 		Kernel:  file,
-		Initrd:  file,
+		Initrd:  c.workload.drawFile(r),
 		Modules: chance.Pick(r, nil, File(FileName(0))),
+
+		Distribution: chance.Pick(r, "debian", "debian", "debian", "fedora"),
 	}
+}
+
+// drawKernelVersion returns the version of a stored kernel, or "".
+func (c *client) drawKernelVersion() string {
+	versions := []string{""}
+	if view := c.w.View(); view != nil {
+		for _, kernel := range view.Kernels() {
+			versions = append(versions, kernel.Version)
+		}
+	}
+	return chance.Pick(c.choice, versions...)
 }
 
 // drawImageUpdate draws an update of a VM to the image with a tag.

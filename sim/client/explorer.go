@@ -92,6 +92,7 @@ var vocabulary = map[protoreflect.FullName][]string{
 	"blixard.log.v1.DeleteFloatingAddressOp.address": {"192.168.7.210", "192.168.7.211", lan.PrinterAddress},
 	"blixard.log.v1.AcceptAddressesOp.addresses":     {world.ClaimedAddress},
 	"cpu_model":                        world.CPUModels,
+	"kernel_version":                   {"6.1"},
 	"name_prefix":                      {generatedPrefix},
 	"store_path":                       {"/nix/store/a", "/nix/store/b"},
 	"host_links":                       {"br0", "eth0"},

@@ -160,6 +160,19 @@ var checkerBugs = []Mutant{
 		Name: "TagOnBothImages", What: "a pull leaves the tag on the older image, too",
 		Caught: []string{oneImage}, Harder: sim.Containers,
 	},
+	// kernels
+	{
+		Name: "FailoverTakesKernel", What: "a VM gets the current kernel whenever it gets a host",
+		Caught: []string{check.KeepsKernel}, Harder: sim.Containers,
+	},
+	{
+		Name: "StartKeepsKernel", What: "a start or a restart by a user does not take the current kernel",
+		Caught: []string{check.TakesKernel}, Harder: sim.Containers,
+	},
+	{
+		Name: "KernelTrialEndsEarly", What: "a new kernel counts as booted as soon as its hypervisor has started",
+		Caught: []string{check.FallsBack}, Harder: sim.Containers,
+	},
 	// leaders
 	{
 		Name: "VoteForgotten", What: "a server that starts ignores its stored vote",

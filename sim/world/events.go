@@ -253,6 +253,13 @@ type (
 
 	// GuestSwitched is emitted when a NixOS guest has activated another system.
 	GuestSwitched struct{ Guest *Guest }
+	// KernelBooted is emitted when the agent of a guest with containers has responded.
+	KernelBooted struct{ Guest *Guest }
+	// MemoryLoaded is emitted when a guest gets saved or migrated memory, in which Kernel runs.
+	MemoryLoaded struct {
+		Guest  *Guest
+		Kernel string
+	}
 	// TemplateLoaded follows GuestStarted for a guest that has started from a template.
 	TemplateLoaded struct {
 		Guest    *Guest
@@ -367,6 +374,8 @@ func (ContainerStarted) isEvent() {}
 func (ContainerEnded) isEvent()   {}
 func (BootReported) isEvent()     {}
 func (GuestSwitched) isEvent()    {}
+func (KernelBooted) isEvent()     {}
+func (MemoryLoaded) isEvent()     {}
 func (TemplateSaved) isEvent()    {}
 func (TemplateLoaded) isEvent()   {}
 func (VolumeHandedOver) isEvent() {}

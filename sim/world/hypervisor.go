@@ -464,6 +464,7 @@ func (m *Machine) recordAttempt(dir *Dir, a vmm.Action) {
 	dir.spec = spec
 	dir.recordBootMemory(a)
 	dir.recordPod(a.Assignment)
+	dir.recordKernel(a)
 
 	dir.start = &shim.Start{
 		Version:  shim.StartVersion,

@@ -249,5 +249,6 @@ func (w *World) handleReady(e queued) {
 	guest.Ready = true
 	guest.ReadyAt = e.m.BootTime()
 	guest.FinishBootLater()
+	guest.startKernelAgent()
 	e.m.NotifyChange(guest.Dir)
 }

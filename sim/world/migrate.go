@@ -406,6 +406,7 @@ func (g *Guest) copyMemoryOf(source *Guest) {
 	g.Greedy = source.Greedy
 	g.Boot = source.Boot
 	g.loadContainers(source.Containers)
+	Emit(g.Machine.w, MemoryLoaded{g, source.Dir.Kernel})
 }
 
 // finishSend makes the source's adapter record the handover.

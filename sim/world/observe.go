@@ -132,6 +132,8 @@ func (m *Machine) buildReport(dir *Dir) vmm.Report {
 		report.Instance = dir.start.Instance
 		report.RunGeneration = dir.RunGeneration
 		report.SpecGeneration = dir.SpecGeneration
+		report.Kernel = dir.assignedKernel
+		report.AwaitsAgent = dir.AwaitsAgent
 	}
 	if !exists {
 		report.Liveness = vmm.Absent

@@ -63,6 +63,7 @@ type Dir struct {
 	isBuildWiped bool   // a fault has deleted the store since the last build
 	SwitchError  string // as in vmm.Report
 	dirRestore
+	dirKernel
 	nets []*logv1.InterfaceConfig
 	// Pod has the containers of the newest start, without their states; nil for another VM.
 	Pod *vmm.Pod
@@ -607,6 +608,9 @@ func (w *World) addRunning(g *Guest) {
 func (g *Guest) scheduleBoot() {
 	m := g.Machine
 	w := m.w
+	if panics := g.drawKernelFaults(); panics {
+		return
+	}
 	if early, ok := w.DrawFailpoint("EarlyExit", m.Place(), w.Rates.EarlyExit, 0, 2*time.Second); ok {
 		g.exitIn(int64(early))
 		return

@@ -32,6 +32,7 @@ type Snapshot struct {
 	readOnly     map[string]uint64 // by disk: the content of the read-only volumes, in place of Disk
 	memoryMiB    uint64            // after ballooning
 	containers   []Container
+	kernel       string // that runs in the memory
 }
 
 // snapshotSave is a Snapshot under way.
@@ -124,6 +125,7 @@ func (g *Guest) newSnapshot(a vmm.Action) *Snapshot {
 		readOnly:   g.readOnlyData(),
 		memoryMiB:  g.MemoryMiB,
 		containers: slices.Clone(g.Containers),
+		kernel:     g.Dir.Kernel,
 	}
 	lacksQEMU := nixBuilt(a.Assignment) && a.Assignment.Hypervisor != blixardv1.Hypervisor_HYPERVISOR_QEMU
 	if lacksQEMU || g.Spec.GetFlake().GetConfig().GetSharesStore() {
@@ -300,6 +302,7 @@ func (g *Guest) startLoad() {
 	m := g.Machine
 	g.MemoryMiB = g.Dir.FromSnapshot.memoryMiB
 	g.loadContainers(g.Dir.FromSnapshot.containers)
+	Emit(m.w, MemoryLoaded{g, g.Dir.FromSnapshot.kernel})
 	g.AwaitsResume = true
 	g.Paused = true
 	g.snapshotMemory = g.Dir.FromSnapshot.Memory

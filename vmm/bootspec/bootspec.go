@@ -1,6 +1,8 @@
 package bootspec
 
 import (
+	"crypto/sha256"
+	"encoding/hex"
 	"slices"
 	"strconv"
 	"strings"
@@ -36,20 +38,45 @@ func SharedDisks(i *blixardv1.BootImage) (list []*blixardv1.Disk) {
 // KernelOf returns the files of the kernel that a VM with a program boots.
 func KernelOf(i *blixardv1.BootImage) *logv1.GuestKernel {
 	k := &logv1.GuestKernel{Kernel: i.GetKernel(), Initrd: i.GetInitrd()}
-	for _, d := range SharedDisks(i) {
-		if d.Name == ModulesDisk {
+	for _, d := range i.GetDisks() {
+		if IsModulesDisk(i, d) {
 			k.Modules = d.Source
 		}
 	}
 	return k
 }
 
-// KernelFiles returns the artifacts of a kernel.
+// IsModulesDisk reports whether a disk has the modules of the kernel that a VM with a program boots.
+func IsModulesDisk(i *blixardv1.BootImage, d *blixardv1.Disk) bool {
+	return HasPrograms(i) && d.GetName() == ModulesDisk && d.Source != nil && d.ReadOnly
+}
+
+// KernelFiles returns the artifacts of a kernel, which may be nil.
 func KernelFiles(k *logv1.GuestKernel) []*blixardv1.ImageRef {
+	if k == nil {
+		return nil
+	}
 	if k.Modules == nil {
 		return []*blixardv1.ImageRef{k.Kernel, k.Initrd}
 	}
 	return []*blixardv1.ImageRef{k.Kernel, k.Initrd, k.Modules}
+}
+
+// KernelID returns a short name for the files of a kernel, which include the agent. The result is "" for nil.
+func KernelID(k *logv1.GuestKernel) string {
+	if k == nil {
+		return ""
+	}
+	sum := sha256.Sum256([]byte(k.Kernel.GetDigest() + k.Initrd.GetDigest() + k.Modules.GetDigest()))
+	return hex.EncodeToString(sum[:8])
+}
+
+// KernelIDOf returns the KernelID of an effective spec with containers, and "" for any other spec.
+func KernelIDOf(spec *blixardv1.VMSpec) string {
+	if !HasPrograms(spec.GetBoot()) {
+		return ""
+	}
+	return KernelID(KernelOf(spec.GetBoot()))
 }
 
 // WritableLayerMiB returns the size of an image's writable layers. The files grow as the guest writes, so

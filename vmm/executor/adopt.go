@@ -183,6 +183,7 @@ func (v *vm) adoptShim() bool {
 func (v *vm) recoverExit(wasSpawned bool) {
 	if wasSpawned {
 		v.rec.Exit = v.readExit()
+		v.noteProgramExit()
 		v.rec.Boot = ""
 		return
 	}

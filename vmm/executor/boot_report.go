@@ -81,20 +81,31 @@ func (r *record) setBoot(report *logv1.BootReport) bool {
 	return true
 }
 
-// awaitAgent sets awaitsAgent until the agent responds, if a new guest boots a container image. A pod needs no such
-// report, because each of its containers has a status.
+// awaitsAgent reports whether the instance boots a kernel for containers, and its agent has not responded yet.
+func (r *record) awaitsAgent() bool {
+	hasBootedBefore := r.Resumed || r.Template != ""
+	return r.Token != "" && !hasBootedBefore && !r.AgentUp
+}
+
+// noteProgramExit sets AgentUp if the agent has reported the end of its guest. A short program may end before the
+// host has reached the agent.
+func (v *vm) noteProgramExit() {
+	if v.rec.awaitsAgent() && v.paths.ProgramExit() != nil {
+		v.rec.AgentUp = true
+	}
+}
+
+// awaitAgent sets AgentUp as soon as the agent of a booting guest responds.
 func (v *vm) awaitAgent() {
-	isContainer := v.rec.Token != "" && v.pod == nil
-	hasBootedBefore := v.rec.Resumed || v.rec.Template != ""
-	if !isContainer || hasBootedBefore {
+	if !v.rec.awaitsAgent() {
 		return
 	}
 
-	v.awaitsAgent = true
 	ctx := v.exited
 	report := func() {
 		if ctx.Err() == nil {
-			v.awaitsAgent = false
+			v.rec.AgentUp = true
+			v.saveRecord()
 			v.sendReport()
 		}
 	}

@@ -26,6 +26,7 @@ func (v *vm) checkExit() {
 	}
 
 	v.rec.Exit = v.readExit()
+	v.noteProgramExit()
 	if v.ready {
 		v.rec.NeverRan = false
 	}

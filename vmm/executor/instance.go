@@ -160,7 +160,7 @@ func (v *vm) applyGuestState(state driver.State) {
 		return
 	}
 
-	if isNewGuest := !v.startedAt.IsZero(); isNewGuest {
+	if !v.ready {
 		v.awaitAgent()
 	}
 	v.reportBootTime()
@@ -205,7 +205,6 @@ func (v *vm) stopWatching() {
 		v.stopDelivery = nil
 	}
 
-	v.awaitsAgent = false
 	v.unfollowContainers()
 	v.setDiskStats(nil)
 	if v.monitor != nil {

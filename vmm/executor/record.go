@@ -30,6 +30,10 @@ type record struct {
 	SpecGeneration uint32       `json:"specGeneration,omitempty"`
 	Lease          leaseBinding `json:"lease"`
 
+	// Kernel is as in vmm.Report. AgentUp is set once the agent of a guest that has booted that kernel has responded.
+	Kernel  string `json:"kernel,omitempty"`
+	AgentUp bool   `json:"agentUp,omitempty"`
+
 	// Nix holds the runners of a Nix VM. A VM that was built but never started has attempt 0.
 	Nix *nixRunners `json:"nix,omitempty"`
 	// GuestBoot is set if the guest reports its boot.

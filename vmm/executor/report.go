@@ -28,6 +28,8 @@ func (v *vm) buildReport() vmm.Report {
 		Instance:       v.rec.Instance,
 		RunGeneration:  v.rec.RunGeneration,
 		SpecGeneration: v.rec.SpecGeneration,
+		Kernel:         v.rec.Kernel,
+		AwaitsAgent:    v.rec.awaitsAgent(),
 		HandedOver:     v.rec.HandedOver,
 		PausedMs:       v.rec.PausedMs,
 		Restored:       v.rec.Restored,
@@ -66,7 +68,6 @@ func (v *vm) describeGuest(report *vmm.Report) {
 	report.Paused = report.Ready && v.paused
 	report.DiskFull = report.Paused && v.diskFull
 
-	report.AwaitsAgent = v.awaitsAgent
 	report.Switching = v.rec.SwitchProgram != ""
 	report.Pod = v.pod
 	report.FromTemplate = v.rec.Template != ""

@@ -141,6 +141,7 @@ func (v *vm) newRecord(drv driver.Driver, action vmm.Action) *record {
 		Name:           assignment.Name,
 		RunGeneration:  assignment.RunGeneration,
 		SpecGeneration: assignment.SpecGeneration,
+		Kernel:         assignment.Kernel,
 		Hypervisor:     assignment.Hypervisor,
 		Lease:          v.leaseFor(action),
 		Volumes:        storage.VolumesOf(assignment),

@@ -42,7 +42,6 @@ type vm struct {
 	unwatch     context.CancelFunc // nil unless the instance is watched
 	exited      context.Context    // ends with the processes of the watched instance
 	bootWatcher *bootWatcher       // nil if the guest does not report its boot
-	awaitsAgent bool               // see awaitAgent
 
 	// Containers: see pod.go.
 	pod      *vmm.Pod           // of the newest instance; nil unless that is a pod

@@ -78,7 +78,7 @@ type rootCmd struct {
 	Disk       storage.DiskCmd     `cmd:"" group:"Resources:" help:"Show the disks of VMs, and restore deleted or orphaned ones."`
 	Snapshot   storage.SnapshotCmd `cmd:"" group:"Resources:" help:"Manage VM snapshots (memory and disks)."`
 	Image      storage.ImageCmd    `cmd:"" group:"Resources:" help:"Manage container images and other files that VMs boot from."`
-	Kernel     storage.KernelCmd   `cmd:"" group:"Resources:" help:"Choose the kernel for VMs with container images."`
+	Kernel     storage.KernelCmd   `cmd:"" group:"Resources:" help:"Choose and upgrade the kernel of VMs with container images."`
 	Network    cluster.NetworkCmd  `cmd:"" group:"Resources:" help:"Manage networks that VMs attach to."`
 	Address    cluster.AddressCmd  `cmd:"" group:"Resources:" help:"Manage floating addresses: they move to another host when theirs is lost."`
 	Web        webcmd.Cmd          `cmd:"" group:"Clusters:" help:"Open the web console in your browser."`

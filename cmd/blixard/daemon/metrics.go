@@ -82,6 +82,10 @@ var (
 	descWaiting      = newDesc("vms_waiting", "VMs that should run but have no host, by reason.", "reason")
 	descFailing      = newDesc("vm_consecutive_failures", "Consecutive failures of a VM. VMs without failures are not listed.", "vm", "node")
 
+	descOutdated = newDesc("vm_kernel_outdated_timestamp_seconds",
+		"Since when a started VM lacks the current kernel or agent. Other VMs, and pinned ones, are not listed.", "vm")
+	descKernelFailed = newDesc("vm_kernel_failed", "1 if a VM has returned to its previous kernel, because the new one did not boot. Other VMs are not listed.", "vm")
+
 	descCapacityVcpus   = newDesc("host_capacity_vcpus", "vCPUs that a host offers to VMs, multiplied by the overcommit.", "node")
 	descCapacityMemory  = newDesc("host_capacity_memory_bytes", "Memory that a host offers to VMs.", "node")
 	descCapacityDisk    = newDesc("host_capacity_disk_bytes", "Disk space that a host offers to VMs.", "node")
@@ -191,6 +195,7 @@ func (m *metrics) collectAll(out scrape) {
 			collectHosts(view, out.gauge)
 			collectRestore(view, out.gauge)
 			collectVMs(view, out.gauge)
+			collectKernels(view, out.gauge)
 			collectCopies(view, m.survey.Forecast(ctx, view), out.gauge)
 			collectBackups(view, out.gauge)
 			collectDomains(m.d.server.Ingress.Certificates(), out.gauge)
@@ -287,6 +292,20 @@ func collectVMs(view *cluster.State, gauge gaugeFunc) {
 	for reason, n := range waiting {
 		gauge(descWaiting, float64(n), string(reason))
 	}
+}
+
+// collectKernels reports the VMs that lack the current kernel.
+func collectKernels(view *cluster.State, gauge gaugeFunc) {
+	view.VMs("", func(vm *logv1.VM) bool {
+		kernel := view.KernelStatus(vm)
+		if since := kernel.GetOutdatedTime(); since != nil && vm.Spec.KernelVersion == "" {
+			gauge(descOutdated, float64(since.Seconds), vm.Name)
+		}
+		if kernel.GetFailure() != "" && vm.Run {
+			gauge(descKernelFailed, 1, vm.Name)
+		}
+		return true
+	})
 }
 
 // hostState returns the value of the label "state" for a host.

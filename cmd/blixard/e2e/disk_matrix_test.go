@@ -148,7 +148,8 @@ var harmless = map[string]string{
 	"image pull": "adds an artifact", "image import": "adds an artifact", "image inspect": "reads", "image delete": "is refused for an image in use", "image prune": "as image delete",
 	"node accept-address": "is about networks",
 	"doctor":              "reads", "debug profile": "reads", "node restart": "restarts the daemon: see daemons killed", "shutdown": "stops VMs: see vm stop",
-	"kernel list": "reads", "kernel set": "is for new VMs", "down": "stops VMs and their daemon: see vm stop and daemons killed",
+	"kernel list": "reads", "kernel set": "changes no VM", "kernel outdated": "reads", "kernel upgrade": "is vm restart",
+	"down":           "stops VMs and their daemon: see vm stop and daemons killed",
 	"network create": "has no disks", "network get": "reads", "network list": "reads", "network delete": "has no disks",
 	"address update": "has no disks",
 	"network allow":  "has no disks", "address add": "has no disks", "address list": "reads", "address delete": "has no disks",
@@ -184,7 +185,7 @@ var specFields = map[string][]string{
 var otherFields = []string{
 	"hypervisor", "vcpus", "memory_bytes", "restart_policy", "on_host_loss", "on_lease_end", "require", "lease", "stop_grace", "priority",
 	"on_update", "prebuild", "health", "interfaces", "devices", "machine", "template", "delete_after_end", "max_restarts", "cpu_shares", "secrets", "service", "domains", "backup", "start_after",
-	"memory_reservation_bytes", "vcpu_reservation", "backup_system", "cpu_model",
+	"memory_reservation_bytes", "vcpu_reservation", "backup_system", "cpu_model", "kernel_version",
 }
 
 func TestDiskMatrix(t *testing.T) {

@@ -33,6 +33,7 @@ var remedies = []struct{ reasons, advice string }{
 	{"SwitchFailed", "Read the last failure in `blixard vm get NAME`. The VM runs its new system after the restart."},
 	{"Degraded", "Read the journal of a failed unit with `blixard logs NAME --unit UNIT`. For its address, a guest needs DHCP."},
 	{"BootOverdue BootFailed BootTimedOut Panicked", "Read the guest's messages with `blixard logs NAME`."},
+	{"KernelFailed", "Wait for the start with the previous kernel. `blixard logs NAME` shows why the new one did not boot."},
 	{"PauseFailed ResumeFailed", "If it lasts, run `blixard restart NAME`."},
 	{"NotStarted NotMigrated NotArrived", "`blixard events` shows the cause."},
 

@@ -1377,8 +1377,10 @@ type GuestKernel struct {
 	// A file system with the modules that guests load on demand.
 	Modules    *ImageRef              `protobuf:"bytes,50,opt,name=modules,proto3" json:"modules,omitempty"`
 	CreateTime *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=create_time,json=createTime,proto3" json:"create_time,omitempty"`
-	// SetKernel has chosen this kernel. New VMs get it even if the cluster has a newer one.
-	Pinned        bool `protobuf:"varint,5,opt,name=pinned,proto3" json:"pinned,omitempty"`
+	// SetKernel has chosen this kernel. It stays the current one even if the cluster has a newer one.
+	Pinned bool `protobuf:"varint,5,opt,name=pinned,proto3" json:"pinned,omitempty"`
+	// The Linux distribution of the server that has stored the kernel, such as debian.
+	Distribution  string `protobuf:"bytes,6,opt,name=distribution,proto3" json:"distribution,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1453,6 +1455,13 @@ func (x *GuestKernel) GetPinned() bool {
 		return x.Pinned
 	}
 	return false
+}
+
+func (x *GuestKernel) GetDistribution() string {
+	if x != nil {
+		return x.Distribution
+	}
+	return ""
 }
 
 type ListKernelsRequest struct {
@@ -1547,7 +1556,7 @@ func (x *ListKernelsResponse) GetKernels() []*GuestKernel {
 type SetKernelRequest struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	RequestId string                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
-	// Empty: always the newest kernel.
+	// Empty: always the newest kernel of the distribution that the current one has.
 	Version       string `protobuf:"bytes,2,opt,name=version,proto3" json:"version,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1822,7 +1831,7 @@ const file_blixard_v1_image_proto_rawDesc = "" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x03 \x01(\tR\x03uid\x12\x1a\n" +
-	"\brevision\x18\x04 \x01(\x04R\brevision\"\x88\x02\n" +
+	"\brevision\x18\x04 \x01(\x04R\brevision\"\xac\x02\n" +
 	"\vGuestKernel\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\tR\aversion\x12,\n" +
 	"\x06kernel\x18\x02 \x01(\v2\x14.blixard.v1.ImageRefR\x06kernel\x12,\n" +
@@ -1830,7 +1839,8 @@ const file_blixard_v1_image_proto_rawDesc = "" +
 	"\amodules\x182 \x01(\v2\x14.blixard.v1.ImageRefR\amodules\x12;\n" +
 	"\vcreate_time\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
 	"createTime\x12\x16\n" +
-	"\x06pinned\x18\x05 \x01(\bR\x06pinned\"*\n" +
+	"\x06pinned\x18\x05 \x01(\bR\x06pinned\x12\"\n" +
+	"\fdistribution\x18\x06 \x01(\tR\fdistribution\"*\n" +
 	"\x12ListKernelsRequest\x12\x14\n" +
 	"\x05stale\x18\x01 \x01(\bR\x05stale\"H\n" +
 	"\x13ListKernelsResponse\x121\n" +

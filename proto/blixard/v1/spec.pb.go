@@ -685,6 +685,9 @@ type VMSpec struct {
 	// optional mitigations: Skylake-Server-v4,+ssbd,+md-clear. The VM runs only on hosts that support both, and moves
 	// live between them although their CPUs differ. The field replaces microvm.cpu. A change takes effect at the next start.
 	CpuModel string `protobuf:"bytes,27,opt,name=cpu_model,json=cpuModel,proto3" json:"cpu_model,omitempty"`
+	// Pins a VM with container images to a version of ImageService.ListKernels (default: each start that a user asks for
+	// takes the current kernel and agent). A VM that has this version keeps its agent too. A change takes effect at the next such start.
+	KernelVersion string `protobuf:"bytes,880,opt,name=kernel_version,json=kernelVersion,proto3" json:"kernel_version,omitempty"`
 	// Whether the VM may start from a template. Only container images under QEMU have templates.
 	Template TemplateUse `protobuf:"varint,13,opt,name=template,proto3,enum=blixard.v1.TemplateUse" json:"template,omitempty"`
 	// When Blixard starts the VM again after its end.
@@ -907,6 +910,13 @@ func (x *VMSpec) GetMachine() Machine {
 func (x *VMSpec) GetCpuModel() string {
 	if x != nil {
 		return x.CpuModel
+	}
+	return ""
+}
+
+func (x *VMSpec) GetKernelVersion() string {
+	if x != nil {
+		return x.KernelVersion
 	}
 	return ""
 }
@@ -4559,7 +4569,7 @@ var File_blixard_v1_spec_proto protoreflect.FileDescriptor
 const file_blixard_v1_spec_proto_rawDesc = "" +
 	"\n" +
 	"\x15blixard/v1/spec.proto\x12\n" +
-	"blixard.v1\x1a\x1egoogle/protobuf/duration.proto\"\xee\r\n" +
+	"blixard.v1\x1a\x1egoogle/protobuf/duration.proto\"\x96\x0e\n" +
 	"\x06VMSpec\x126\n" +
 	"\n" +
 	"hypervisor\x18\x01 \x01(\x0e2\x16.blixard.v1.HypervisorR\n" +
@@ -4582,7 +4592,8 @@ const file_blixard_v1_spec_proto_rawDesc = "" +
 	" \x03(\v2\x11.blixard.v1.ShareR\x06shares\x123\n" +
 	"\adevices\x18\v \x03(\v2\x19.blixard.v1.DeviceRequestR\adevices\x12-\n" +
 	"\amachine\x18\f \x01(\x0e2\x13.blixard.v1.MachineR\amachine\x12\x1b\n" +
-	"\tcpu_model\x18\x1b \x01(\tR\bcpuModel\x123\n" +
+	"\tcpu_model\x18\x1b \x01(\tR\bcpuModel\x12&\n" +
+	"\x0ekernel_version\x18\xf0\x06 \x01(\tR\rkernelVersion\x123\n" +
 	"\btemplate\x18\r \x01(\x0e2\x17.blixard.v1.TemplateUseR\btemplate\x12@\n" +
 	"\x0erestart_policy\x18\x0e \x01(\x0e2\x19.blixard.v1.RestartPolicyR\rrestartPolicy\x128\n" +
 	"\fon_host_loss\x18\x0f \x01(\x0e2\x16.blixard.v1.OnHostLossR\n" +

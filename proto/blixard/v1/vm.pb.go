@@ -743,7 +743,9 @@ type VMStatus struct {
 	// does not listen yet. A guest with its own kernel and without a health check gives no such sign.
 	Starting bool `protobuf:"varint,820,opt,name=starting,proto3" json:"starting,omitempty"`
 	// The paths of Flake.imports whose copy is not complete yet. A rollback returns to them without any loss.
-	Importing     []string `protobuf:"bytes,861,rep,name=importing,proto3" json:"importing,omitempty"`
+	Importing []string `protobuf:"bytes,861,rep,name=importing,proto3" json:"importing,omitempty"`
+	// Set for a VM that boots one of the cluster's kernels, as those with container images do.
+	Kernel        *VMKernel `protobuf:"bytes,880,opt,name=kernel,proto3" json:"kernel,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1044,6 +1046,77 @@ func (x *VMStatus) GetImporting() []string {
 	return nil
 }
 
+func (x *VMStatus) GetKernel() *VMKernel {
+	if x != nil {
+		return x.Kernel
+	}
+	return nil
+}
+
+// VMKernel is the kernel of a VM with container images, together with Blixard's agent.
+type VMKernel struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// As in GuestKernel; empty: the cluster does not know the version.
+	Version string `protobuf:"bytes,1,opt,name=version,proto3" json:"version,omitempty"`
+	// Since when the cluster has another current kernel or agent; unset: the VM has the current ones, or is not started.
+	OutdatedTime *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=outdated_time,json=outdatedTime,proto3" json:"outdated_time,omitempty"`
+	// Why a new kernel did not boot, so that the VM has returned to this one; empty: there is no such problem.
+	Failure       string `protobuf:"bytes,3,opt,name=failure,proto3" json:"failure,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *VMKernel) Reset() {
+	*x = VMKernel{}
+	mi := &file_blixard_v1_vm_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *VMKernel) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*VMKernel) ProtoMessage() {}
+
+func (x *VMKernel) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_vm_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use VMKernel.ProtoReflect.Descriptor instead.
+func (*VMKernel) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *VMKernel) GetVersion() string {
+	if x != nil {
+		return x.Version
+	}
+	return ""
+}
+
+func (x *VMKernel) GetOutdatedTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.OutdatedTime
+	}
+	return nil
+}
+
+func (x *VMKernel) GetFailure() string {
+	if x != nil {
+		return x.Failure
+	}
+	return ""
+}
+
 // MemoryExcess describes a VM that has used more memory than its reservation for several minutes, as its host measures it.
 type MemoryExcess struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1061,7 +1134,7 @@ type MemoryExcess struct {
 
 func (x *MemoryExcess) Reset() {
 	*x = MemoryExcess{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[3]
+	mi := &file_blixard_v1_vm_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1073,7 +1146,7 @@ func (x *MemoryExcess) String() string {
 func (*MemoryExcess) ProtoMessage() {}
 
 func (x *MemoryExcess) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[3]
+	mi := &file_blixard_v1_vm_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1086,7 +1159,7 @@ func (x *MemoryExcess) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemoryExcess.ProtoReflect.Descriptor instead.
 func (*MemoryExcess) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{3}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *MemoryExcess) GetVm() string {
@@ -1132,7 +1205,7 @@ type VMSuspensions struct {
 
 func (x *VMSuspensions) Reset() {
 	*x = VMSuspensions{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[4]
+	mi := &file_blixard_v1_vm_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1144,7 +1217,7 @@ func (x *VMSuspensions) String() string {
 func (*VMSuspensions) ProtoMessage() {}
 
 func (x *VMSuspensions) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[4]
+	mi := &file_blixard_v1_vm_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1157,7 +1230,7 @@ func (x *VMSuspensions) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMSuspensions.ProtoReflect.Descriptor instead.
 func (*VMSuspensions) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{4}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *VMSuspensions) GetCount() uint32 {
@@ -1200,7 +1273,7 @@ type VMFailure struct {
 
 func (x *VMFailure) Reset() {
 	*x = VMFailure{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[5]
+	mi := &file_blixard_v1_vm_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1212,7 +1285,7 @@ func (x *VMFailure) String() string {
 func (*VMFailure) ProtoMessage() {}
 
 func (x *VMFailure) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[5]
+	mi := &file_blixard_v1_vm_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1225,7 +1298,7 @@ func (x *VMFailure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMFailure.ProtoReflect.Descriptor instead.
 func (*VMFailure) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{5}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *VMFailure) GetStart() uint32 {
@@ -1284,7 +1357,7 @@ type VMInterface struct {
 
 func (x *VMInterface) Reset() {
 	*x = VMInterface{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[6]
+	mi := &file_blixard_v1_vm_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1296,7 +1369,7 @@ func (x *VMInterface) String() string {
 func (*VMInterface) ProtoMessage() {}
 
 func (x *VMInterface) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[6]
+	mi := &file_blixard_v1_vm_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1309,7 +1382,7 @@ func (x *VMInterface) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMInterface.ProtoReflect.Descriptor instead.
 func (*VMInterface) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{6}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *VMInterface) GetNetwork() string {
@@ -1370,7 +1443,7 @@ type PortConflict struct {
 
 func (x *PortConflict) Reset() {
 	*x = PortConflict{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[7]
+	mi := &file_blixard_v1_vm_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1382,7 +1455,7 @@ func (x *PortConflict) String() string {
 func (*PortConflict) ProtoMessage() {}
 
 func (x *PortConflict) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[7]
+	mi := &file_blixard_v1_vm_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1395,7 +1468,7 @@ func (x *PortConflict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PortConflict.ProtoReflect.Descriptor instead.
 func (*PortConflict) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{7}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *PortConflict) GetNode() string {
@@ -1446,7 +1519,7 @@ type VMVolume struct {
 
 func (x *VMVolume) Reset() {
 	*x = VMVolume{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[8]
+	mi := &file_blixard_v1_vm_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1458,7 +1531,7 @@ func (x *VMVolume) String() string {
 func (*VMVolume) ProtoMessage() {}
 
 func (x *VMVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[8]
+	mi := &file_blixard_v1_vm_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1471,7 +1544,7 @@ func (x *VMVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMVolume.ProtoReflect.Descriptor instead.
 func (*VMVolume) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{8}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *VMVolume) GetVolume() string {
@@ -1542,7 +1615,7 @@ type VMDisk struct {
 
 func (x *VMDisk) Reset() {
 	*x = VMDisk{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[9]
+	mi := &file_blixard_v1_vm_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1554,7 +1627,7 @@ func (x *VMDisk) String() string {
 func (*VMDisk) ProtoMessage() {}
 
 func (x *VMDisk) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[9]
+	mi := &file_blixard_v1_vm_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1567,7 +1640,7 @@ func (x *VMDisk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMDisk.ProtoReflect.Descriptor instead.
 func (*VMDisk) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{9}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *VMDisk) GetName() string {
@@ -1639,7 +1712,7 @@ type VMDevice struct {
 
 func (x *VMDevice) Reset() {
 	*x = VMDevice{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[10]
+	mi := &file_blixard_v1_vm_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1651,7 +1724,7 @@ func (x *VMDevice) String() string {
 func (*VMDevice) ProtoMessage() {}
 
 func (x *VMDevice) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[10]
+	mi := &file_blixard_v1_vm_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1664,7 +1737,7 @@ func (x *VMDevice) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMDevice.ProtoReflect.Descriptor instead.
 func (*VMDevice) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{10}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *VMDevice) GetKind() string {
@@ -1702,7 +1775,7 @@ type VMBuild struct {
 
 func (x *VMBuild) Reset() {
 	*x = VMBuild{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[11]
+	mi := &file_blixard_v1_vm_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1714,7 +1787,7 @@ func (x *VMBuild) String() string {
 func (*VMBuild) ProtoMessage() {}
 
 func (x *VMBuild) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[11]
+	mi := &file_blixard_v1_vm_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1727,7 +1800,7 @@ func (x *VMBuild) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMBuild.ProtoReflect.Descriptor instead.
 func (*VMBuild) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{11}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *VMBuild) GetGeneration() uint32 {
@@ -1802,7 +1875,7 @@ type VMMigration struct {
 
 func (x *VMMigration) Reset() {
 	*x = VMMigration{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[12]
+	mi := &file_blixard_v1_vm_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1814,7 +1887,7 @@ func (x *VMMigration) String() string {
 func (*VMMigration) ProtoMessage() {}
 
 func (x *VMMigration) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[12]
+	mi := &file_blixard_v1_vm_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1827,7 +1900,7 @@ func (x *VMMigration) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMMigration.ProtoReflect.Descriptor instead.
 func (*VMMigration) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{12}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *VMMigration) GetId() uint64 {
@@ -1940,7 +2013,7 @@ type CreateVMRequest struct {
 
 func (x *CreateVMRequest) Reset() {
 	*x = CreateVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[13]
+	mi := &file_blixard_v1_vm_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1952,7 +2025,7 @@ func (x *CreateVMRequest) String() string {
 func (*CreateVMRequest) ProtoMessage() {}
 
 func (x *CreateVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[13]
+	mi := &file_blixard_v1_vm_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1965,7 +2038,7 @@ func (x *CreateVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateVMRequest.ProtoReflect.Descriptor instead.
 func (*CreateVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{13}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *CreateVMRequest) GetRequestId() string {
@@ -2078,7 +2151,7 @@ type BatchCreateVMsRequest struct {
 
 func (x *BatchCreateVMsRequest) Reset() {
 	*x = BatchCreateVMsRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[14]
+	mi := &file_blixard_v1_vm_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2090,7 +2163,7 @@ func (x *BatchCreateVMsRequest) String() string {
 func (*BatchCreateVMsRequest) ProtoMessage() {}
 
 func (x *BatchCreateVMsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[14]
+	mi := &file_blixard_v1_vm_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2103,7 +2176,7 @@ func (x *BatchCreateVMsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchCreateVMsRequest.ProtoReflect.Descriptor instead.
 func (*BatchCreateVMsRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{14}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *BatchCreateVMsRequest) GetRequestId() string {
@@ -2130,7 +2203,7 @@ type BatchCreateVMsResponse struct {
 
 func (x *BatchCreateVMsResponse) Reset() {
 	*x = BatchCreateVMsResponse{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[15]
+	mi := &file_blixard_v1_vm_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2142,7 +2215,7 @@ func (x *BatchCreateVMsResponse) String() string {
 func (*BatchCreateVMsResponse) ProtoMessage() {}
 
 func (x *BatchCreateVMsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[15]
+	mi := &file_blixard_v1_vm_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2155,7 +2228,7 @@ func (x *BatchCreateVMsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchCreateVMsResponse.ProtoReflect.Descriptor instead.
 func (*BatchCreateVMsResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{15}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *BatchCreateVMsResponse) GetResults() []*CreateVMResult {
@@ -2180,7 +2253,7 @@ type CreateVMResult struct {
 
 func (x *CreateVMResult) Reset() {
 	*x = CreateVMResult{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[16]
+	mi := &file_blixard_v1_vm_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2192,7 +2265,7 @@ func (x *CreateVMResult) String() string {
 func (*CreateVMResult) ProtoMessage() {}
 
 func (x *CreateVMResult) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[16]
+	mi := &file_blixard_v1_vm_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2205,7 +2278,7 @@ func (x *CreateVMResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateVMResult.ProtoReflect.Descriptor instead.
 func (*CreateVMResult) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{16}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *CreateVMResult) GetRequestId() string {
@@ -2250,7 +2323,7 @@ type TakeOver struct {
 
 func (x *TakeOver) Reset() {
 	*x = TakeOver{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[17]
+	mi := &file_blixard_v1_vm_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2262,7 +2335,7 @@ func (x *TakeOver) String() string {
 func (*TakeOver) ProtoMessage() {}
 
 func (x *TakeOver) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[17]
+	mi := &file_blixard_v1_vm_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2275,7 +2348,7 @@ func (x *TakeOver) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TakeOver.ProtoReflect.Descriptor instead.
 func (*TakeOver) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{17}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *TakeOver) GetNode() string {
@@ -2306,7 +2379,7 @@ type InspectImportRequest struct {
 
 func (x *InspectImportRequest) Reset() {
 	*x = InspectImportRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[18]
+	mi := &file_blixard_v1_vm_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2318,7 +2391,7 @@ func (x *InspectImportRequest) String() string {
 func (*InspectImportRequest) ProtoMessage() {}
 
 func (x *InspectImportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[18]
+	mi := &file_blixard_v1_vm_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2331,7 +2404,7 @@ func (x *InspectImportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InspectImportRequest.ProtoReflect.Descriptor instead.
 func (*InspectImportRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{18}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *InspectImportRequest) GetName() string {
@@ -2378,7 +2451,7 @@ type InspectImportResponse struct {
 
 func (x *InspectImportResponse) Reset() {
 	*x = InspectImportResponse{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[19]
+	mi := &file_blixard_v1_vm_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2390,7 +2463,7 @@ func (x *InspectImportResponse) String() string {
 func (*InspectImportResponse) ProtoMessage() {}
 
 func (x *InspectImportResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[19]
+	mi := &file_blixard_v1_vm_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2403,7 +2476,7 @@ func (x *InspectImportResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InspectImportResponse.ProtoReflect.Descriptor instead.
 func (*InspectImportResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{19}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *InspectImportResponse) GetComplete() bool {
@@ -2469,7 +2542,7 @@ type GetVMRequest struct {
 
 func (x *GetVMRequest) Reset() {
 	*x = GetVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[20]
+	mi := &file_blixard_v1_vm_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2481,7 +2554,7 @@ func (x *GetVMRequest) String() string {
 func (*GetVMRequest) ProtoMessage() {}
 
 func (x *GetVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[20]
+	mi := &file_blixard_v1_vm_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2494,7 +2567,7 @@ func (x *GetVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetVMRequest.ProtoReflect.Descriptor instead.
 func (*GetVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{20}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *GetVMRequest) GetName() string {
@@ -2542,7 +2615,7 @@ type ListVMsRequest struct {
 
 func (x *ListVMsRequest) Reset() {
 	*x = ListVMsRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[21]
+	mi := &file_blixard_v1_vm_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2554,7 +2627,7 @@ func (x *ListVMsRequest) String() string {
 func (*ListVMsRequest) ProtoMessage() {}
 
 func (x *ListVMsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[21]
+	mi := &file_blixard_v1_vm_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2567,7 +2640,7 @@ func (x *ListVMsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListVMsRequest.ProtoReflect.Descriptor instead.
 func (*ListVMsRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{21}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *ListVMsRequest) GetPageSize() uint32 {
@@ -2639,7 +2712,7 @@ type ListVMsResponse struct {
 
 func (x *ListVMsResponse) Reset() {
 	*x = ListVMsResponse{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[22]
+	mi := &file_blixard_v1_vm_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2651,7 +2724,7 @@ func (x *ListVMsResponse) String() string {
 func (*ListVMsResponse) ProtoMessage() {}
 
 func (x *ListVMsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[22]
+	mi := &file_blixard_v1_vm_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2664,7 +2737,7 @@ func (x *ListVMsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListVMsResponse.ProtoReflect.Descriptor instead.
 func (*ListVMsResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{22}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *ListVMsResponse) GetVms() []*VM {
@@ -2726,7 +2799,7 @@ type UpdateVMRequest struct {
 
 func (x *UpdateVMRequest) Reset() {
 	*x = UpdateVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[23]
+	mi := &file_blixard_v1_vm_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2738,7 +2811,7 @@ func (x *UpdateVMRequest) String() string {
 func (*UpdateVMRequest) ProtoMessage() {}
 
 func (x *UpdateVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[23]
+	mi := &file_blixard_v1_vm_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2751,7 +2824,7 @@ func (x *UpdateVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateVMRequest.ProtoReflect.Descriptor instead.
 func (*UpdateVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{23}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *UpdateVMRequest) GetRequestId() string {
@@ -2886,7 +2959,7 @@ type DeleteVMRequest struct {
 
 func (x *DeleteVMRequest) Reset() {
 	*x = DeleteVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[24]
+	mi := &file_blixard_v1_vm_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2898,7 +2971,7 @@ func (x *DeleteVMRequest) String() string {
 func (*DeleteVMRequest) ProtoMessage() {}
 
 func (x *DeleteVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[24]
+	mi := &file_blixard_v1_vm_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2911,7 +2984,7 @@ func (x *DeleteVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteVMRequest.ProtoReflect.Descriptor instead.
 func (*DeleteVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{24}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *DeleteVMRequest) GetRequestId() string {
@@ -2987,7 +3060,7 @@ type StartVMRequest struct {
 
 func (x *StartVMRequest) Reset() {
 	*x = StartVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[25]
+	mi := &file_blixard_v1_vm_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2999,7 +3072,7 @@ func (x *StartVMRequest) String() string {
 func (*StartVMRequest) ProtoMessage() {}
 
 func (x *StartVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[25]
+	mi := &file_blixard_v1_vm_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3012,7 +3085,7 @@ func (x *StartVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartVMRequest.ProtoReflect.Descriptor instead.
 func (*StartVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{25}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *StartVMRequest) GetRequestId() string {
@@ -3072,7 +3145,7 @@ type StopVMRequest struct {
 
 func (x *StopVMRequest) Reset() {
 	*x = StopVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[26]
+	mi := &file_blixard_v1_vm_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3084,7 +3157,7 @@ func (x *StopVMRequest) String() string {
 func (*StopVMRequest) ProtoMessage() {}
 
 func (x *StopVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[26]
+	mi := &file_blixard_v1_vm_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3097,7 +3170,7 @@ func (x *StopVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StopVMRequest.ProtoReflect.Descriptor instead.
 func (*StopVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{26}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *StopVMRequest) GetRequestId() string {
@@ -3144,14 +3217,18 @@ type RestartVMRequest struct {
 	// As in StopVMRequest.
 	StopGrace *durationpb.Duration `protobuf:"bytes,41,opt,name=stop_grace,json=stopGrace,proto3" json:"stop_grace,omitempty"`
 	// As in StartVMRequest.
-	AwaitClient   bool `protobuf:"varint,42,opt,name=await_client,json=awaitClient,proto3" json:"await_client,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	AwaitClient bool `protobuf:"varint,42,opt,name=await_client,json=awaitClient,proto3" json:"await_client,omitempty"`
+	// A VM with container images keeps its kernel and its agent, and does not get the current ones.
+	KeepKernel bool `protobuf:"varint,880,opt,name=keep_kernel,json=keepKernel,proto3" json:"keep_kernel,omitempty"`
+	// The stopped and the finished containers of a pod are not started.
+	KeepContainers bool `protobuf:"varint,881,opt,name=keep_containers,json=keepContainers,proto3" json:"keep_containers,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *RestartVMRequest) Reset() {
 	*x = RestartVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[27]
+	mi := &file_blixard_v1_vm_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3163,7 +3240,7 @@ func (x *RestartVMRequest) String() string {
 func (*RestartVMRequest) ProtoMessage() {}
 
 func (x *RestartVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[27]
+	mi := &file_blixard_v1_vm_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3176,7 +3253,7 @@ func (x *RestartVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestartVMRequest.ProtoReflect.Descriptor instead.
 func (*RestartVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{27}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *RestartVMRequest) GetRequestId() string {
@@ -3221,6 +3298,20 @@ func (x *RestartVMRequest) GetAwaitClient() bool {
 	return false
 }
 
+func (x *RestartVMRequest) GetKeepKernel() bool {
+	if x != nil {
+		return x.KeepKernel
+	}
+	return false
+}
+
+func (x *RestartVMRequest) GetKeepContainers() bool {
+	if x != nil {
+		return x.KeepContainers
+	}
+	return false
+}
+
 type PauseVMRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	RequestId     string                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
@@ -3233,7 +3324,7 @@ type PauseVMRequest struct {
 
 func (x *PauseVMRequest) Reset() {
 	*x = PauseVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[28]
+	mi := &file_blixard_v1_vm_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3245,7 +3336,7 @@ func (x *PauseVMRequest) String() string {
 func (*PauseVMRequest) ProtoMessage() {}
 
 func (x *PauseVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[28]
+	mi := &file_blixard_v1_vm_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3258,7 +3349,7 @@ func (x *PauseVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseVMRequest.ProtoReflect.Descriptor instead.
 func (*PauseVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{28}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *PauseVMRequest) GetRequestId() string {
@@ -3301,7 +3392,7 @@ type ResumeVMRequest struct {
 
 func (x *ResumeVMRequest) Reset() {
 	*x = ResumeVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[29]
+	mi := &file_blixard_v1_vm_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3313,7 +3404,7 @@ func (x *ResumeVMRequest) String() string {
 func (*ResumeVMRequest) ProtoMessage() {}
 
 func (x *ResumeVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[29]
+	mi := &file_blixard_v1_vm_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3326,7 +3417,7 @@ func (x *ResumeVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeVMRequest.ProtoReflect.Descriptor instead.
 func (*ResumeVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{29}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *ResumeVMRequest) GetRequestId() string {
@@ -3377,7 +3468,7 @@ type RollbackVMRequest struct {
 
 func (x *RollbackVMRequest) Reset() {
 	*x = RollbackVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[30]
+	mi := &file_blixard_v1_vm_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3389,7 +3480,7 @@ func (x *RollbackVMRequest) String() string {
 func (*RollbackVMRequest) ProtoMessage() {}
 
 func (x *RollbackVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[30]
+	mi := &file_blixard_v1_vm_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3402,7 +3493,7 @@ func (x *RollbackVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RollbackVMRequest.ProtoReflect.Descriptor instead.
 func (*RollbackVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{30}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *RollbackVMRequest) GetRequestId() string {
@@ -3479,7 +3570,7 @@ type BuildVMRequest struct {
 
 func (x *BuildVMRequest) Reset() {
 	*x = BuildVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[31]
+	mi := &file_blixard_v1_vm_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3491,7 +3582,7 @@ func (x *BuildVMRequest) String() string {
 func (*BuildVMRequest) ProtoMessage() {}
 
 func (x *BuildVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[31]
+	mi := &file_blixard_v1_vm_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3504,7 +3595,7 @@ func (x *BuildVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BuildVMRequest.ProtoReflect.Descriptor instead.
 func (*BuildVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{31}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *BuildVMRequest) GetRequestId() string {
@@ -3577,7 +3668,7 @@ type MigrateVMRequest struct {
 
 func (x *MigrateVMRequest) Reset() {
 	*x = MigrateVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[32]
+	mi := &file_blixard_v1_vm_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3589,7 +3680,7 @@ func (x *MigrateVMRequest) String() string {
 func (*MigrateVMRequest) ProtoMessage() {}
 
 func (x *MigrateVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[32]
+	mi := &file_blixard_v1_vm_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3602,7 +3693,7 @@ func (x *MigrateVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrateVMRequest.ProtoReflect.Descriptor instead.
 func (*MigrateVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{32}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *MigrateVMRequest) GetRequestId() string {
@@ -3675,7 +3766,7 @@ type CancelVMMigrationRequest struct {
 
 func (x *CancelVMMigrationRequest) Reset() {
 	*x = CancelVMMigrationRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[33]
+	mi := &file_blixard_v1_vm_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3687,7 +3778,7 @@ func (x *CancelVMMigrationRequest) String() string {
 func (*CancelVMMigrationRequest) ProtoMessage() {}
 
 func (x *CancelVMMigrationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[33]
+	mi := &file_blixard_v1_vm_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3700,7 +3791,7 @@ func (x *CancelVMMigrationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelVMMigrationRequest.ProtoReflect.Descriptor instead.
 func (*CancelVMMigrationRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{33}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *CancelVMMigrationRequest) GetRequestId() string {
@@ -3754,7 +3845,7 @@ type WaitVMRequest struct {
 
 func (x *WaitVMRequest) Reset() {
 	*x = WaitVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[34]
+	mi := &file_blixard_v1_vm_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3766,7 +3857,7 @@ func (x *WaitVMRequest) String() string {
 func (*WaitVMRequest) ProtoMessage() {}
 
 func (x *WaitVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[34]
+	mi := &file_blixard_v1_vm_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3779,7 +3870,7 @@ func (x *WaitVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitVMRequest.ProtoReflect.Descriptor instead.
 func (*WaitVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{34}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *WaitVMRequest) GetName() string {
@@ -3828,7 +3919,7 @@ type ListVMGenerationsRequest struct {
 
 func (x *ListVMGenerationsRequest) Reset() {
 	*x = ListVMGenerationsRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[35]
+	mi := &file_blixard_v1_vm_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3840,7 +3931,7 @@ func (x *ListVMGenerationsRequest) String() string {
 func (*ListVMGenerationsRequest) ProtoMessage() {}
 
 func (x *ListVMGenerationsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[35]
+	mi := &file_blixard_v1_vm_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3853,7 +3944,7 @@ func (x *ListVMGenerationsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListVMGenerationsRequest.ProtoReflect.Descriptor instead.
 func (*ListVMGenerationsRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{35}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *ListVMGenerationsRequest) GetName() string {
@@ -3880,7 +3971,7 @@ type ListVMGenerationsResponse struct {
 
 func (x *ListVMGenerationsResponse) Reset() {
 	*x = ListVMGenerationsResponse{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[36]
+	mi := &file_blixard_v1_vm_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3892,7 +3983,7 @@ func (x *ListVMGenerationsResponse) String() string {
 func (*ListVMGenerationsResponse) ProtoMessage() {}
 
 func (x *ListVMGenerationsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[36]
+	mi := &file_blixard_v1_vm_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3905,7 +3996,7 @@ func (x *ListVMGenerationsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListVMGenerationsResponse.ProtoReflect.Descriptor instead.
 func (*ListVMGenerationsResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{36}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *ListVMGenerationsResponse) GetGenerations() []*VMGeneration {
@@ -3937,7 +4028,7 @@ type VMGeneration struct {
 
 func (x *VMGeneration) Reset() {
 	*x = VMGeneration{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[37]
+	mi := &file_blixard_v1_vm_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3949,7 +4040,7 @@ func (x *VMGeneration) String() string {
 func (*VMGeneration) ProtoMessage() {}
 
 func (x *VMGeneration) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[37]
+	mi := &file_blixard_v1_vm_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3962,7 +4053,7 @@ func (x *VMGeneration) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMGeneration.ProtoReflect.Descriptor instead.
 func (*VMGeneration) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{37}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *VMGeneration) GetGeneration() uint32 {
@@ -4027,7 +4118,7 @@ type ExplainVMRequest struct {
 
 func (x *ExplainVMRequest) Reset() {
 	*x = ExplainVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[38]
+	mi := &file_blixard_v1_vm_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4039,7 +4130,7 @@ func (x *ExplainVMRequest) String() string {
 func (*ExplainVMRequest) ProtoMessage() {}
 
 func (x *ExplainVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[38]
+	mi := &file_blixard_v1_vm_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4052,7 +4143,7 @@ func (x *ExplainVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainVMRequest.ProtoReflect.Descriptor instead.
 func (*ExplainVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{38}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *ExplainVMRequest) GetName() string {
@@ -4088,7 +4179,7 @@ type ExplainVMResponse struct {
 
 func (x *ExplainVMResponse) Reset() {
 	*x = ExplainVMResponse{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[39]
+	mi := &file_blixard_v1_vm_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4100,7 +4191,7 @@ func (x *ExplainVMResponse) String() string {
 func (*ExplainVMResponse) ProtoMessage() {}
 
 func (x *ExplainVMResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[39]
+	mi := &file_blixard_v1_vm_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4113,7 +4204,7 @@ func (x *ExplainVMResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainVMResponse.ProtoReflect.Descriptor instead.
 func (*ExplainVMResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{39}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *ExplainVMResponse) GetSummary() string {
@@ -4157,7 +4248,7 @@ type HostTie struct {
 
 func (x *HostTie) Reset() {
 	*x = HostTie{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[40]
+	mi := &file_blixard_v1_vm_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4169,7 +4260,7 @@ func (x *HostTie) String() string {
 func (*HostTie) ProtoMessage() {}
 
 func (x *HostTie) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[40]
+	mi := &file_blixard_v1_vm_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4182,7 +4273,7 @@ func (x *HostTie) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostTie.ProtoReflect.Descriptor instead.
 func (*HostTie) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{40}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *HostTie) GetVm() string {
@@ -4241,7 +4332,7 @@ type PlacementVerdict struct {
 
 func (x *PlacementVerdict) Reset() {
 	*x = PlacementVerdict{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[41]
+	mi := &file_blixard_v1_vm_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4253,7 +4344,7 @@ func (x *PlacementVerdict) String() string {
 func (*PlacementVerdict) ProtoMessage() {}
 
 func (x *PlacementVerdict) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[41]
+	mi := &file_blixard_v1_vm_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4266,7 +4357,7 @@ func (x *PlacementVerdict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlacementVerdict.ProtoReflect.Descriptor instead.
 func (*PlacementVerdict) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{41}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *PlacementVerdict) GetNode() string {
@@ -4328,7 +4419,7 @@ type PlanVMsRequest struct {
 
 func (x *PlanVMsRequest) Reset() {
 	*x = PlanVMsRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[42]
+	mi := &file_blixard_v1_vm_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4340,7 +4431,7 @@ func (x *PlanVMsRequest) String() string {
 func (*PlanVMsRequest) ProtoMessage() {}
 
 func (x *PlanVMsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[42]
+	mi := &file_blixard_v1_vm_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4353,7 +4444,7 @@ func (x *PlanVMsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanVMsRequest.ProtoReflect.Descriptor instead.
 func (*PlanVMsRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{42}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *PlanVMsRequest) GetChanges() []*VMChange {
@@ -4402,7 +4493,7 @@ type VMChange struct {
 
 func (x *VMChange) Reset() {
 	*x = VMChange{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[43]
+	mi := &file_blixard_v1_vm_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4414,7 +4505,7 @@ func (x *VMChange) String() string {
 func (*VMChange) ProtoMessage() {}
 
 func (x *VMChange) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[43]
+	mi := &file_blixard_v1_vm_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4427,7 +4518,7 @@ func (x *VMChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMChange.ProtoReflect.Descriptor instead.
 func (*VMChange) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{43}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *VMChange) GetRequest() isVMChange_Request {
@@ -4549,7 +4640,7 @@ type PlanVMsResponse struct {
 
 func (x *PlanVMsResponse) Reset() {
 	*x = PlanVMsResponse{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[44]
+	mi := &file_blixard_v1_vm_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4561,7 +4652,7 @@ func (x *PlanVMsResponse) String() string {
 func (*PlanVMsResponse) ProtoMessage() {}
 
 func (x *PlanVMsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[44]
+	mi := &file_blixard_v1_vm_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4574,7 +4665,7 @@ func (x *PlanVMsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanVMsResponse.ProtoReflect.Descriptor instead.
 func (*PlanVMsResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{44}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *PlanVMsResponse) GetOutcomes() []*VMOutcome {
@@ -4626,7 +4717,7 @@ type HostLossForecast struct {
 
 func (x *HostLossForecast) Reset() {
 	*x = HostLossForecast{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[45]
+	mi := &file_blixard_v1_vm_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4638,7 +4729,7 @@ func (x *HostLossForecast) String() string {
 func (*HostLossForecast) ProtoMessage() {}
 
 func (x *HostLossForecast) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[45]
+	mi := &file_blixard_v1_vm_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4651,7 +4742,7 @@ func (x *HostLossForecast) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostLossForecast.ProtoReflect.Descriptor instead.
 func (*HostLossForecast) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{45}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *HostLossForecast) GetVm() string {
@@ -4715,7 +4806,7 @@ type VMOutcome struct {
 
 func (x *VMOutcome) Reset() {
 	*x = VMOutcome{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[46]
+	mi := &file_blixard_v1_vm_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4727,7 +4818,7 @@ func (x *VMOutcome) String() string {
 func (*VMOutcome) ProtoMessage() {}
 
 func (x *VMOutcome) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[46]
+	mi := &file_blixard_v1_vm_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4740,7 +4831,7 @@ func (x *VMOutcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMOutcome.ProtoReflect.Descriptor instead.
 func (*VMOutcome) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{46}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *VMOutcome) GetNode() string {
@@ -4805,7 +4896,7 @@ type StreamVMLogsRequest struct {
 
 func (x *StreamVMLogsRequest) Reset() {
 	*x = StreamVMLogsRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[47]
+	mi := &file_blixard_v1_vm_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4817,7 +4908,7 @@ func (x *StreamVMLogsRequest) String() string {
 func (*StreamVMLogsRequest) ProtoMessage() {}
 
 func (x *StreamVMLogsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[47]
+	mi := &file_blixard_v1_vm_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4830,7 +4921,7 @@ func (x *StreamVMLogsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamVMLogsRequest.ProtoReflect.Descriptor instead.
 func (*StreamVMLogsRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{47}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *StreamVMLogsRequest) GetName() string {
@@ -4904,7 +4995,7 @@ type StreamVMLogsResponse struct {
 
 func (x *StreamVMLogsResponse) Reset() {
 	*x = StreamVMLogsResponse{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[48]
+	mi := &file_blixard_v1_vm_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4916,7 +5007,7 @@ func (x *StreamVMLogsResponse) String() string {
 func (*StreamVMLogsResponse) ProtoMessage() {}
 
 func (x *StreamVMLogsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[48]
+	mi := &file_blixard_v1_vm_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4929,7 +5020,7 @@ func (x *StreamVMLogsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamVMLogsResponse.ProtoReflect.Descriptor instead.
 func (*StreamVMLogsResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{48}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *StreamVMLogsResponse) GetData() []byte {
@@ -4968,7 +5059,7 @@ type SavedTail struct {
 
 func (x *SavedTail) Reset() {
 	*x = SavedTail{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[49]
+	mi := &file_blixard_v1_vm_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4980,7 +5071,7 @@ func (x *SavedTail) String() string {
 func (*SavedTail) ProtoMessage() {}
 
 func (x *SavedTail) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[49]
+	mi := &file_blixard_v1_vm_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4993,7 +5084,7 @@ func (x *SavedTail) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SavedTail.ProtoReflect.Descriptor instead.
 func (*SavedTail) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{49}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *SavedTail) GetNode() string {
@@ -5053,7 +5144,7 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"BootReport\x12+\n" +
 	"\x05state\x18\x01 \x01(\x0e2\x15.blixard.v1.BootStateR\x05state\x12!\n" +
 	"\ffailed_units\x18\x02 \x03(\tR\vfailedUnits\x12+\n" +
-	"\x11missing_addresses\x18\x03 \x03(\tR\x10missingAddresses\"\xde\f\n" +
+	"\x11missing_addresses\x18\x03 \x03(\tR\x10missingAddresses\"\x8d\r\n" +
 	"\bVMStatus\x12)\n" +
 	"\x05phase\x18\x01 \x01(\x0e2\x13.blixard.v1.VMPhaseR\x05phase\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x18\n" +
@@ -5103,10 +5194,15 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\vsuspensions\x18\x1f \x01(\v2\x19.blixard.v1.VMSuspensionsR\vsuspensions\x12>\n" +
 	"\rmemory_excess\x18\x96\x06 \x01(\v2\x18.blixard.v1.MemoryExcessR\fmemoryExcess\x12\x1b\n" +
 	"\bstarting\x18\xb4\x06 \x01(\bR\bstarting\x12\x1d\n" +
-	"\timporting\x18\xdd\x06 \x03(\tR\timportingB\f\n" +
+	"\timporting\x18\xdd\x06 \x03(\tR\timporting\x12-\n" +
+	"\x06kernel\x18\xf0\x06 \x01(\v2\x14.blixard.v1.VMKernelR\x06kernelB\f\n" +
 	"\n" +
 	"_exit_codeB\x0f\n" +
-	"\r_memory_bytes\"\x8b\x01\n" +
+	"\r_memory_bytes\"\x7f\n" +
+	"\bVMKernel\x12\x18\n" +
+	"\aversion\x18\x01 \x01(\tR\aversion\x12?\n" +
+	"\routdated_time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\foutdatedTime\x12\x18\n" +
+	"\afailure\x18\x03 \x01(\tR\afailure\"\x8b\x01\n" +
 	"\fMemoryExcess\x12\x0e\n" +
 	"\x02vm\x18\x01 \x01(\tR\x02vm\x12\x1d\n" +
 	"\n" +
@@ -5307,7 +5403,7 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\x03uid\x18\x03 \x01(\tR\x03uid\x12\x1a\n" +
 	"\brevision\x18\x04 \x01(\x04R\brevision\x128\n" +
 	"\n" +
-	"stop_grace\x18) \x01(\v2\x19.google.protobuf.DurationR\tstopGrace\"\xd0\x01\n" +
+	"stop_grace\x18) \x01(\v2\x19.google.protobuf.DurationR\tstopGrace\"\x9c\x02\n" +
 	"\x10RestartVMRequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12\x12\n" +
@@ -5316,7 +5412,10 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\brevision\x18\x04 \x01(\x04R\brevision\x128\n" +
 	"\n" +
 	"stop_grace\x18) \x01(\v2\x19.google.protobuf.DurationR\tstopGrace\x12!\n" +
-	"\fawait_client\x18* \x01(\bR\vawaitClient\"q\n" +
+	"\fawait_client\x18* \x01(\bR\vawaitClient\x12 \n" +
+	"\vkeep_kernel\x18\xf0\x06 \x01(\bR\n" +
+	"keepKernel\x12(\n" +
+	"\x0fkeep_containers\x18\xf1\x06 \x01(\bR\x0ekeepContainers\"q\n" +
 	"\x0ePauseVMRequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12\x12\n" +
@@ -5562,7 +5661,7 @@ func file_blixard_v1_vm_proto_rawDescGZIP() []byte {
 }
 
 var file_blixard_v1_vm_proto_enumTypes = make([]protoimpl.EnumInfo, 6)
-var file_blixard_v1_vm_proto_msgTypes = make([]protoimpl.MessageInfo, 58)
+var file_blixard_v1_vm_proto_msgTypes = make([]protoimpl.MessageInfo, 59)
 var file_blixard_v1_vm_proto_goTypes = []any{
 	(DesiredState)(0),                 // 0: blixard.v1.DesiredState
 	(VMPhase)(0),                      // 1: blixard.v1.VMPhase
@@ -5573,196 +5672,199 @@ var file_blixard_v1_vm_proto_goTypes = []any{
 	(*VM)(nil),                        // 6: blixard.v1.VM
 	(*BootReport)(nil),                // 7: blixard.v1.BootReport
 	(*VMStatus)(nil),                  // 8: blixard.v1.VMStatus
-	(*MemoryExcess)(nil),              // 9: blixard.v1.MemoryExcess
-	(*VMSuspensions)(nil),             // 10: blixard.v1.VMSuspensions
-	(*VMFailure)(nil),                 // 11: blixard.v1.VMFailure
-	(*VMInterface)(nil),               // 12: blixard.v1.VMInterface
-	(*PortConflict)(nil),              // 13: blixard.v1.PortConflict
-	(*VMVolume)(nil),                  // 14: blixard.v1.VMVolume
-	(*VMDisk)(nil),                    // 15: blixard.v1.VMDisk
-	(*VMDevice)(nil),                  // 16: blixard.v1.VMDevice
-	(*VMBuild)(nil),                   // 17: blixard.v1.VMBuild
-	(*VMMigration)(nil),               // 18: blixard.v1.VMMigration
-	(*CreateVMRequest)(nil),           // 19: blixard.v1.CreateVMRequest
-	(*BatchCreateVMsRequest)(nil),     // 20: blixard.v1.BatchCreateVMsRequest
-	(*BatchCreateVMsResponse)(nil),    // 21: blixard.v1.BatchCreateVMsResponse
-	(*CreateVMResult)(nil),            // 22: blixard.v1.CreateVMResult
-	(*TakeOver)(nil),                  // 23: blixard.v1.TakeOver
-	(*InspectImportRequest)(nil),      // 24: blixard.v1.InspectImportRequest
-	(*InspectImportResponse)(nil),     // 25: blixard.v1.InspectImportResponse
-	(*GetVMRequest)(nil),              // 26: blixard.v1.GetVMRequest
-	(*ListVMsRequest)(nil),            // 27: blixard.v1.ListVMsRequest
-	(*ListVMsResponse)(nil),           // 28: blixard.v1.ListVMsResponse
-	(*UpdateVMRequest)(nil),           // 29: blixard.v1.UpdateVMRequest
-	(*DeleteVMRequest)(nil),           // 30: blixard.v1.DeleteVMRequest
-	(*StartVMRequest)(nil),            // 31: blixard.v1.StartVMRequest
-	(*StopVMRequest)(nil),             // 32: blixard.v1.StopVMRequest
-	(*RestartVMRequest)(nil),          // 33: blixard.v1.RestartVMRequest
-	(*PauseVMRequest)(nil),            // 34: blixard.v1.PauseVMRequest
-	(*ResumeVMRequest)(nil),           // 35: blixard.v1.ResumeVMRequest
-	(*RollbackVMRequest)(nil),         // 36: blixard.v1.RollbackVMRequest
-	(*BuildVMRequest)(nil),            // 37: blixard.v1.BuildVMRequest
-	(*MigrateVMRequest)(nil),          // 38: blixard.v1.MigrateVMRequest
-	(*CancelVMMigrationRequest)(nil),  // 39: blixard.v1.CancelVMMigrationRequest
-	(*WaitVMRequest)(nil),             // 40: blixard.v1.WaitVMRequest
-	(*ListVMGenerationsRequest)(nil),  // 41: blixard.v1.ListVMGenerationsRequest
-	(*ListVMGenerationsResponse)(nil), // 42: blixard.v1.ListVMGenerationsResponse
-	(*VMGeneration)(nil),              // 43: blixard.v1.VMGeneration
-	(*ExplainVMRequest)(nil),          // 44: blixard.v1.ExplainVMRequest
-	(*ExplainVMResponse)(nil),         // 45: blixard.v1.ExplainVMResponse
-	(*HostTie)(nil),                   // 46: blixard.v1.HostTie
-	(*PlacementVerdict)(nil),          // 47: blixard.v1.PlacementVerdict
-	(*PlanVMsRequest)(nil),            // 48: blixard.v1.PlanVMsRequest
-	(*VMChange)(nil),                  // 49: blixard.v1.VMChange
-	(*PlanVMsResponse)(nil),           // 50: blixard.v1.PlanVMsResponse
-	(*HostLossForecast)(nil),          // 51: blixard.v1.HostLossForecast
-	(*VMOutcome)(nil),                 // 52: blixard.v1.VMOutcome
-	(*StreamVMLogsRequest)(nil),       // 53: blixard.v1.StreamVMLogsRequest
-	(*StreamVMLogsResponse)(nil),      // 54: blixard.v1.StreamVMLogsResponse
-	(*SavedTail)(nil),                 // 55: blixard.v1.SavedTail
-	nil,                               // 56: blixard.v1.VM.LabelsEntry
-	nil,                               // 57: blixard.v1.VM.AnnotationsEntry
-	nil,                               // 58: blixard.v1.CreateVMRequest.LabelsEntry
-	nil,                               // 59: blixard.v1.CreateVMRequest.AnnotationsEntry
-	nil,                               // 60: blixard.v1.ListVMsRequest.LabelsEntry
-	nil,                               // 61: blixard.v1.UpdateVMRequest.LabelsEntry
-	nil,                               // 62: blixard.v1.UpdateVMRequest.AnnotationsEntry
-	nil,                               // 63: blixard.v1.RollbackVMRequest.AnnotationsEntry
-	(*timestamppb.Timestamp)(nil),     // 64: google.protobuf.Timestamp
-	(*VMSpec)(nil),                    // 65: blixard.v1.VMSpec
-	(Hypervisor)(0),                   // 66: blixard.v1.Hypervisor
-	(*durationpb.Duration)(nil),       // 67: google.protobuf.Duration
-	(Protocol)(0),                     // 68: blixard.v1.Protocol
-	(*Replication)(nil),               // 69: blixard.v1.Replication
-	(*Error)(nil),                     // 70: blixard.v1.Error
-	(*CreateVolumeRequest)(nil),       // 71: blixard.v1.CreateVolumeRequest
-	(*CreateNetworkRequest)(nil),      // 72: blixard.v1.CreateNetworkRequest
-	(*CreateSecretRequest)(nil),       // 73: blixard.v1.CreateSecretRequest
+	(*VMKernel)(nil),                  // 9: blixard.v1.VMKernel
+	(*MemoryExcess)(nil),              // 10: blixard.v1.MemoryExcess
+	(*VMSuspensions)(nil),             // 11: blixard.v1.VMSuspensions
+	(*VMFailure)(nil),                 // 12: blixard.v1.VMFailure
+	(*VMInterface)(nil),               // 13: blixard.v1.VMInterface
+	(*PortConflict)(nil),              // 14: blixard.v1.PortConflict
+	(*VMVolume)(nil),                  // 15: blixard.v1.VMVolume
+	(*VMDisk)(nil),                    // 16: blixard.v1.VMDisk
+	(*VMDevice)(nil),                  // 17: blixard.v1.VMDevice
+	(*VMBuild)(nil),                   // 18: blixard.v1.VMBuild
+	(*VMMigration)(nil),               // 19: blixard.v1.VMMigration
+	(*CreateVMRequest)(nil),           // 20: blixard.v1.CreateVMRequest
+	(*BatchCreateVMsRequest)(nil),     // 21: blixard.v1.BatchCreateVMsRequest
+	(*BatchCreateVMsResponse)(nil),    // 22: blixard.v1.BatchCreateVMsResponse
+	(*CreateVMResult)(nil),            // 23: blixard.v1.CreateVMResult
+	(*TakeOver)(nil),                  // 24: blixard.v1.TakeOver
+	(*InspectImportRequest)(nil),      // 25: blixard.v1.InspectImportRequest
+	(*InspectImportResponse)(nil),     // 26: blixard.v1.InspectImportResponse
+	(*GetVMRequest)(nil),              // 27: blixard.v1.GetVMRequest
+	(*ListVMsRequest)(nil),            // 28: blixard.v1.ListVMsRequest
+	(*ListVMsResponse)(nil),           // 29: blixard.v1.ListVMsResponse
+	(*UpdateVMRequest)(nil),           // 30: blixard.v1.UpdateVMRequest
+	(*DeleteVMRequest)(nil),           // 31: blixard.v1.DeleteVMRequest
+	(*StartVMRequest)(nil),            // 32: blixard.v1.StartVMRequest
+	(*StopVMRequest)(nil),             // 33: blixard.v1.StopVMRequest
+	(*RestartVMRequest)(nil),          // 34: blixard.v1.RestartVMRequest
+	(*PauseVMRequest)(nil),            // 35: blixard.v1.PauseVMRequest
+	(*ResumeVMRequest)(nil),           // 36: blixard.v1.ResumeVMRequest
+	(*RollbackVMRequest)(nil),         // 37: blixard.v1.RollbackVMRequest
+	(*BuildVMRequest)(nil),            // 38: blixard.v1.BuildVMRequest
+	(*MigrateVMRequest)(nil),          // 39: blixard.v1.MigrateVMRequest
+	(*CancelVMMigrationRequest)(nil),  // 40: blixard.v1.CancelVMMigrationRequest
+	(*WaitVMRequest)(nil),             // 41: blixard.v1.WaitVMRequest
+	(*ListVMGenerationsRequest)(nil),  // 42: blixard.v1.ListVMGenerationsRequest
+	(*ListVMGenerationsResponse)(nil), // 43: blixard.v1.ListVMGenerationsResponse
+	(*VMGeneration)(nil),              // 44: blixard.v1.VMGeneration
+	(*ExplainVMRequest)(nil),          // 45: blixard.v1.ExplainVMRequest
+	(*ExplainVMResponse)(nil),         // 46: blixard.v1.ExplainVMResponse
+	(*HostTie)(nil),                   // 47: blixard.v1.HostTie
+	(*PlacementVerdict)(nil),          // 48: blixard.v1.PlacementVerdict
+	(*PlanVMsRequest)(nil),            // 49: blixard.v1.PlanVMsRequest
+	(*VMChange)(nil),                  // 50: blixard.v1.VMChange
+	(*PlanVMsResponse)(nil),           // 51: blixard.v1.PlanVMsResponse
+	(*HostLossForecast)(nil),          // 52: blixard.v1.HostLossForecast
+	(*VMOutcome)(nil),                 // 53: blixard.v1.VMOutcome
+	(*StreamVMLogsRequest)(nil),       // 54: blixard.v1.StreamVMLogsRequest
+	(*StreamVMLogsResponse)(nil),      // 55: blixard.v1.StreamVMLogsResponse
+	(*SavedTail)(nil),                 // 56: blixard.v1.SavedTail
+	nil,                               // 57: blixard.v1.VM.LabelsEntry
+	nil,                               // 58: blixard.v1.VM.AnnotationsEntry
+	nil,                               // 59: blixard.v1.CreateVMRequest.LabelsEntry
+	nil,                               // 60: blixard.v1.CreateVMRequest.AnnotationsEntry
+	nil,                               // 61: blixard.v1.ListVMsRequest.LabelsEntry
+	nil,                               // 62: blixard.v1.UpdateVMRequest.LabelsEntry
+	nil,                               // 63: blixard.v1.UpdateVMRequest.AnnotationsEntry
+	nil,                               // 64: blixard.v1.RollbackVMRequest.AnnotationsEntry
+	(*timestamppb.Timestamp)(nil),     // 65: google.protobuf.Timestamp
+	(*VMSpec)(nil),                    // 66: blixard.v1.VMSpec
+	(Hypervisor)(0),                   // 67: blixard.v1.Hypervisor
+	(*durationpb.Duration)(nil),       // 68: google.protobuf.Duration
+	(Protocol)(0),                     // 69: blixard.v1.Protocol
+	(*Replication)(nil),               // 70: blixard.v1.Replication
+	(*Error)(nil),                     // 71: blixard.v1.Error
+	(*CreateVolumeRequest)(nil),       // 72: blixard.v1.CreateVolumeRequest
+	(*CreateNetworkRequest)(nil),      // 73: blixard.v1.CreateNetworkRequest
+	(*CreateSecretRequest)(nil),       // 74: blixard.v1.CreateSecretRequest
 }
 var file_blixard_v1_vm_proto_depIdxs = []int32{
-	56, // 0: blixard.v1.VM.labels:type_name -> blixard.v1.VM.LabelsEntry
-	57, // 1: blixard.v1.VM.annotations:type_name -> blixard.v1.VM.AnnotationsEntry
-	64, // 2: blixard.v1.VM.create_time:type_name -> google.protobuf.Timestamp
-	65, // 3: blixard.v1.VM.spec:type_name -> blixard.v1.VMSpec
-	65, // 4: blixard.v1.VM.effective_spec:type_name -> blixard.v1.VMSpec
+	57, // 0: blixard.v1.VM.labels:type_name -> blixard.v1.VM.LabelsEntry
+	58, // 1: blixard.v1.VM.annotations:type_name -> blixard.v1.VM.AnnotationsEntry
+	65, // 2: blixard.v1.VM.create_time:type_name -> google.protobuf.Timestamp
+	66, // 3: blixard.v1.VM.spec:type_name -> blixard.v1.VMSpec
+	66, // 4: blixard.v1.VM.effective_spec:type_name -> blixard.v1.VMSpec
 	0,  // 5: blixard.v1.VM.desired_state:type_name -> blixard.v1.DesiredState
 	8,  // 6: blixard.v1.VM.status:type_name -> blixard.v1.VMStatus
 	6,  // 7: blixard.v1.VM.containers:type_name -> blixard.v1.VM
 	3,  // 8: blixard.v1.BootReport.state:type_name -> blixard.v1.BootState
 	1,  // 9: blixard.v1.VMStatus.phase:type_name -> blixard.v1.VMPhase
-	64, // 10: blixard.v1.VMStatus.change_time:type_name -> google.protobuf.Timestamp
-	66, // 11: blixard.v1.VMStatus.hypervisor:type_name -> blixard.v1.Hypervisor
-	11, // 12: blixard.v1.VMStatus.last_failure:type_name -> blixard.v1.VMFailure
+	65, // 10: blixard.v1.VMStatus.change_time:type_name -> google.protobuf.Timestamp
+	67, // 11: blixard.v1.VMStatus.hypervisor:type_name -> blixard.v1.Hypervisor
+	12, // 12: blixard.v1.VMStatus.last_failure:type_name -> blixard.v1.VMFailure
 	2,  // 13: blixard.v1.VMStatus.health:type_name -> blixard.v1.HealthState
 	7,  // 14: blixard.v1.VMStatus.boot:type_name -> blixard.v1.BootReport
-	12, // 15: blixard.v1.VMStatus.interfaces:type_name -> blixard.v1.VMInterface
-	14, // 16: blixard.v1.VMStatus.volumes:type_name -> blixard.v1.VMVolume
-	16, // 17: blixard.v1.VMStatus.devices:type_name -> blixard.v1.VMDevice
-	18, // 18: blixard.v1.VMStatus.migration:type_name -> blixard.v1.VMMigration
-	17, // 19: blixard.v1.VMStatus.build:type_name -> blixard.v1.VMBuild
-	15, // 20: blixard.v1.VMStatus.disks:type_name -> blixard.v1.VMDisk
-	13, // 21: blixard.v1.VMStatus.port_conflicts:type_name -> blixard.v1.PortConflict
-	10, // 22: blixard.v1.VMStatus.suspensions:type_name -> blixard.v1.VMSuspensions
-	9,  // 23: blixard.v1.VMStatus.memory_excess:type_name -> blixard.v1.MemoryExcess
-	67, // 24: blixard.v1.VMSuspensions.last:type_name -> google.protobuf.Duration
-	67, // 25: blixard.v1.VMSuspensions.longest:type_name -> google.protobuf.Duration
-	64, // 26: blixard.v1.VMFailure.time:type_name -> google.protobuf.Timestamp
-	68, // 27: blixard.v1.PortConflict.protocol:type_name -> blixard.v1.Protocol
-	69, // 28: blixard.v1.VMVolume.replication:type_name -> blixard.v1.Replication
-	69, // 29: blixard.v1.VMDisk.replication:type_name -> blixard.v1.Replication
-	4,  // 30: blixard.v1.VMMigration.state:type_name -> blixard.v1.MigrationState
-	64, // 31: blixard.v1.VMMigration.start_time:type_name -> google.protobuf.Timestamp
-	64, // 32: blixard.v1.VMMigration.end_time:type_name -> google.protobuf.Timestamp
-	67, // 33: blixard.v1.VMMigration.downtime:type_name -> google.protobuf.Duration
-	58, // 34: blixard.v1.CreateVMRequest.labels:type_name -> blixard.v1.CreateVMRequest.LabelsEntry
-	59, // 35: blixard.v1.CreateVMRequest.annotations:type_name -> blixard.v1.CreateVMRequest.AnnotationsEntry
-	65, // 36: blixard.v1.CreateVMRequest.spec:type_name -> blixard.v1.VMSpec
-	23, // 37: blixard.v1.CreateVMRequest.take_over:type_name -> blixard.v1.TakeOver
-	19, // 38: blixard.v1.BatchCreateVMsRequest.requests:type_name -> blixard.v1.CreateVMRequest
-	22, // 39: blixard.v1.BatchCreateVMsResponse.results:type_name -> blixard.v1.CreateVMResult
-	6,  // 40: blixard.v1.CreateVMResult.vm:type_name -> blixard.v1.VM
-	70, // 41: blixard.v1.CreateVMResult.error:type_name -> blixard.v1.Error
-	23, // 42: blixard.v1.InspectImportRequest.take_over:type_name -> blixard.v1.TakeOver
-	60, // 43: blixard.v1.ListVMsRequest.labels:type_name -> blixard.v1.ListVMsRequest.LabelsEntry
-	6,  // 44: blixard.v1.ListVMsResponse.vms:type_name -> blixard.v1.VM
-	65, // 45: blixard.v1.UpdateVMRequest.spec:type_name -> blixard.v1.VMSpec
-	61, // 46: blixard.v1.UpdateVMRequest.labels:type_name -> blixard.v1.UpdateVMRequest.LabelsEntry
-	62, // 47: blixard.v1.UpdateVMRequest.annotations:type_name -> blixard.v1.UpdateVMRequest.AnnotationsEntry
-	67, // 48: blixard.v1.DeleteVMRequest.stop_grace:type_name -> google.protobuf.Duration
-	67, // 49: blixard.v1.StopVMRequest.stop_grace:type_name -> google.protobuf.Duration
-	67, // 50: blixard.v1.RestartVMRequest.stop_grace:type_name -> google.protobuf.Duration
-	63, // 51: blixard.v1.RollbackVMRequest.annotations:type_name -> blixard.v1.RollbackVMRequest.AnnotationsEntry
-	67, // 52: blixard.v1.MigrateVMRequest.timeout:type_name -> google.protobuf.Duration
-	5,  // 53: blixard.v1.WaitVMRequest.condition:type_name -> blixard.v1.VMCondition
-	67, // 54: blixard.v1.WaitVMRequest.timeout:type_name -> google.protobuf.Duration
-	43, // 55: blixard.v1.ListVMGenerationsResponse.generations:type_name -> blixard.v1.VMGeneration
-	65, // 56: blixard.v1.VMGeneration.spec:type_name -> blixard.v1.VMSpec
-	64, // 57: blixard.v1.VMGeneration.replace_time:type_name -> google.protobuf.Timestamp
-	17, // 58: blixard.v1.VMGeneration.build:type_name -> blixard.v1.VMBuild
-	65, // 59: blixard.v1.VMGeneration.effective_spec:type_name -> blixard.v1.VMSpec
-	47, // 60: blixard.v1.ExplainVMResponse.verdicts:type_name -> blixard.v1.PlacementVerdict
-	46, // 61: blixard.v1.ExplainVMResponse.ties:type_name -> blixard.v1.HostTie
-	49, // 62: blixard.v1.PlanVMsRequest.changes:type_name -> blixard.v1.VMChange
-	19, // 63: blixard.v1.VMChange.create:type_name -> blixard.v1.CreateVMRequest
-	29, // 64: blixard.v1.VMChange.update:type_name -> blixard.v1.UpdateVMRequest
-	71, // 65: blixard.v1.VMChange.create_volume:type_name -> blixard.v1.CreateVolumeRequest
-	72, // 66: blixard.v1.VMChange.create_network:type_name -> blixard.v1.CreateNetworkRequest
-	73, // 67: blixard.v1.VMChange.create_secret:type_name -> blixard.v1.CreateSecretRequest
-	30, // 68: blixard.v1.VMChange.delete:type_name -> blixard.v1.DeleteVMRequest
-	52, // 69: blixard.v1.PlanVMsResponse.outcomes:type_name -> blixard.v1.VMOutcome
-	38, // 70: blixard.v1.PlanVMsResponse.moves:type_name -> blixard.v1.MigrateVMRequest
-	51, // 71: blixard.v1.PlanVMsResponse.host_losses:type_name -> blixard.v1.HostLossForecast
-	46, // 72: blixard.v1.PlanVMsResponse.ties:type_name -> blixard.v1.HostTie
-	70, // 73: blixard.v1.VMOutcome.refusal:type_name -> blixard.v1.Error
-	55, // 74: blixard.v1.StreamVMLogsResponse.saved_tail:type_name -> blixard.v1.SavedTail
-	64, // 75: blixard.v1.SavedTail.save_time:type_name -> google.protobuf.Timestamp
-	19, // 76: blixard.v1.VMService.CreateVM:input_type -> blixard.v1.CreateVMRequest
-	20, // 77: blixard.v1.VMService.BatchCreateVMs:input_type -> blixard.v1.BatchCreateVMsRequest
-	26, // 78: blixard.v1.VMService.GetVM:input_type -> blixard.v1.GetVMRequest
-	27, // 79: blixard.v1.VMService.ListVMs:input_type -> blixard.v1.ListVMsRequest
-	29, // 80: blixard.v1.VMService.UpdateVM:input_type -> blixard.v1.UpdateVMRequest
-	30, // 81: blixard.v1.VMService.DeleteVM:input_type -> blixard.v1.DeleteVMRequest
-	31, // 82: blixard.v1.VMService.StartVM:input_type -> blixard.v1.StartVMRequest
-	32, // 83: blixard.v1.VMService.StopVM:input_type -> blixard.v1.StopVMRequest
-	33, // 84: blixard.v1.VMService.RestartVM:input_type -> blixard.v1.RestartVMRequest
-	34, // 85: blixard.v1.VMService.PauseVM:input_type -> blixard.v1.PauseVMRequest
-	35, // 86: blixard.v1.VMService.ResumeVM:input_type -> blixard.v1.ResumeVMRequest
-	36, // 87: blixard.v1.VMService.RollbackVM:input_type -> blixard.v1.RollbackVMRequest
-	37, // 88: blixard.v1.VMService.BuildVM:input_type -> blixard.v1.BuildVMRequest
-	38, // 89: blixard.v1.VMService.MigrateVM:input_type -> blixard.v1.MigrateVMRequest
-	39, // 90: blixard.v1.VMService.CancelVMMigration:input_type -> blixard.v1.CancelVMMigrationRequest
-	40, // 91: blixard.v1.VMService.WaitVM:input_type -> blixard.v1.WaitVMRequest
-	41, // 92: blixard.v1.VMService.ListVMGenerations:input_type -> blixard.v1.ListVMGenerationsRequest
-	44, // 93: blixard.v1.VMService.ExplainVM:input_type -> blixard.v1.ExplainVMRequest
-	48, // 94: blixard.v1.VMService.PlanVMs:input_type -> blixard.v1.PlanVMsRequest
-	24, // 95: blixard.v1.VMService.InspectImport:input_type -> blixard.v1.InspectImportRequest
-	53, // 96: blixard.v1.VMService.StreamVMLogs:input_type -> blixard.v1.StreamVMLogsRequest
-	6,  // 97: blixard.v1.VMService.CreateVM:output_type -> blixard.v1.VM
-	21, // 98: blixard.v1.VMService.BatchCreateVMs:output_type -> blixard.v1.BatchCreateVMsResponse
-	6,  // 99: blixard.v1.VMService.GetVM:output_type -> blixard.v1.VM
-	28, // 100: blixard.v1.VMService.ListVMs:output_type -> blixard.v1.ListVMsResponse
-	6,  // 101: blixard.v1.VMService.UpdateVM:output_type -> blixard.v1.VM
-	6,  // 102: blixard.v1.VMService.DeleteVM:output_type -> blixard.v1.VM
-	6,  // 103: blixard.v1.VMService.StartVM:output_type -> blixard.v1.VM
-	6,  // 104: blixard.v1.VMService.StopVM:output_type -> blixard.v1.VM
-	6,  // 105: blixard.v1.VMService.RestartVM:output_type -> blixard.v1.VM
-	6,  // 106: blixard.v1.VMService.PauseVM:output_type -> blixard.v1.VM
-	6,  // 107: blixard.v1.VMService.ResumeVM:output_type -> blixard.v1.VM
-	6,  // 108: blixard.v1.VMService.RollbackVM:output_type -> blixard.v1.VM
-	6,  // 109: blixard.v1.VMService.BuildVM:output_type -> blixard.v1.VM
-	6,  // 110: blixard.v1.VMService.MigrateVM:output_type -> blixard.v1.VM
-	6,  // 111: blixard.v1.VMService.CancelVMMigration:output_type -> blixard.v1.VM
-	6,  // 112: blixard.v1.VMService.WaitVM:output_type -> blixard.v1.VM
-	42, // 113: blixard.v1.VMService.ListVMGenerations:output_type -> blixard.v1.ListVMGenerationsResponse
-	45, // 114: blixard.v1.VMService.ExplainVM:output_type -> blixard.v1.ExplainVMResponse
-	50, // 115: blixard.v1.VMService.PlanVMs:output_type -> blixard.v1.PlanVMsResponse
-	25, // 116: blixard.v1.VMService.InspectImport:output_type -> blixard.v1.InspectImportResponse
-	54, // 117: blixard.v1.VMService.StreamVMLogs:output_type -> blixard.v1.StreamVMLogsResponse
-	97, // [97:118] is the sub-list for method output_type
-	76, // [76:97] is the sub-list for method input_type
-	76, // [76:76] is the sub-list for extension type_name
-	76, // [76:76] is the sub-list for extension extendee
-	0,  // [0:76] is the sub-list for field type_name
+	13, // 15: blixard.v1.VMStatus.interfaces:type_name -> blixard.v1.VMInterface
+	15, // 16: blixard.v1.VMStatus.volumes:type_name -> blixard.v1.VMVolume
+	17, // 17: blixard.v1.VMStatus.devices:type_name -> blixard.v1.VMDevice
+	19, // 18: blixard.v1.VMStatus.migration:type_name -> blixard.v1.VMMigration
+	18, // 19: blixard.v1.VMStatus.build:type_name -> blixard.v1.VMBuild
+	16, // 20: blixard.v1.VMStatus.disks:type_name -> blixard.v1.VMDisk
+	14, // 21: blixard.v1.VMStatus.port_conflicts:type_name -> blixard.v1.PortConflict
+	11, // 22: blixard.v1.VMStatus.suspensions:type_name -> blixard.v1.VMSuspensions
+	10, // 23: blixard.v1.VMStatus.memory_excess:type_name -> blixard.v1.MemoryExcess
+	9,  // 24: blixard.v1.VMStatus.kernel:type_name -> blixard.v1.VMKernel
+	65, // 25: blixard.v1.VMKernel.outdated_time:type_name -> google.protobuf.Timestamp
+	68, // 26: blixard.v1.VMSuspensions.last:type_name -> google.protobuf.Duration
+	68, // 27: blixard.v1.VMSuspensions.longest:type_name -> google.protobuf.Duration
+	65, // 28: blixard.v1.VMFailure.time:type_name -> google.protobuf.Timestamp
+	69, // 29: blixard.v1.PortConflict.protocol:type_name -> blixard.v1.Protocol
+	70, // 30: blixard.v1.VMVolume.replication:type_name -> blixard.v1.Replication
+	70, // 31: blixard.v1.VMDisk.replication:type_name -> blixard.v1.Replication
+	4,  // 32: blixard.v1.VMMigration.state:type_name -> blixard.v1.MigrationState
+	65, // 33: blixard.v1.VMMigration.start_time:type_name -> google.protobuf.Timestamp
+	65, // 34: blixard.v1.VMMigration.end_time:type_name -> google.protobuf.Timestamp
+	68, // 35: blixard.v1.VMMigration.downtime:type_name -> google.protobuf.Duration
+	59, // 36: blixard.v1.CreateVMRequest.labels:type_name -> blixard.v1.CreateVMRequest.LabelsEntry
+	60, // 37: blixard.v1.CreateVMRequest.annotations:type_name -> blixard.v1.CreateVMRequest.AnnotationsEntry
+	66, // 38: blixard.v1.CreateVMRequest.spec:type_name -> blixard.v1.VMSpec
+	24, // 39: blixard.v1.CreateVMRequest.take_over:type_name -> blixard.v1.TakeOver
+	20, // 40: blixard.v1.BatchCreateVMsRequest.requests:type_name -> blixard.v1.CreateVMRequest
+	23, // 41: blixard.v1.BatchCreateVMsResponse.results:type_name -> blixard.v1.CreateVMResult
+	6,  // 42: blixard.v1.CreateVMResult.vm:type_name -> blixard.v1.VM
+	71, // 43: blixard.v1.CreateVMResult.error:type_name -> blixard.v1.Error
+	24, // 44: blixard.v1.InspectImportRequest.take_over:type_name -> blixard.v1.TakeOver
+	61, // 45: blixard.v1.ListVMsRequest.labels:type_name -> blixard.v1.ListVMsRequest.LabelsEntry
+	6,  // 46: blixard.v1.ListVMsResponse.vms:type_name -> blixard.v1.VM
+	66, // 47: blixard.v1.UpdateVMRequest.spec:type_name -> blixard.v1.VMSpec
+	62, // 48: blixard.v1.UpdateVMRequest.labels:type_name -> blixard.v1.UpdateVMRequest.LabelsEntry
+	63, // 49: blixard.v1.UpdateVMRequest.annotations:type_name -> blixard.v1.UpdateVMRequest.AnnotationsEntry
+	68, // 50: blixard.v1.DeleteVMRequest.stop_grace:type_name -> google.protobuf.Duration
+	68, // 51: blixard.v1.StopVMRequest.stop_grace:type_name -> google.protobuf.Duration
+	68, // 52: blixard.v1.RestartVMRequest.stop_grace:type_name -> google.protobuf.Duration
+	64, // 53: blixard.v1.RollbackVMRequest.annotations:type_name -> blixard.v1.RollbackVMRequest.AnnotationsEntry
+	68, // 54: blixard.v1.MigrateVMRequest.timeout:type_name -> google.protobuf.Duration
+	5,  // 55: blixard.v1.WaitVMRequest.condition:type_name -> blixard.v1.VMCondition
+	68, // 56: blixard.v1.WaitVMRequest.timeout:type_name -> google.protobuf.Duration
+	44, // 57: blixard.v1.ListVMGenerationsResponse.generations:type_name -> blixard.v1.VMGeneration
+	66, // 58: blixard.v1.VMGeneration.spec:type_name -> blixard.v1.VMSpec
+	65, // 59: blixard.v1.VMGeneration.replace_time:type_name -> google.protobuf.Timestamp
+	18, // 60: blixard.v1.VMGeneration.build:type_name -> blixard.v1.VMBuild
+	66, // 61: blixard.v1.VMGeneration.effective_spec:type_name -> blixard.v1.VMSpec
+	48, // 62: blixard.v1.ExplainVMResponse.verdicts:type_name -> blixard.v1.PlacementVerdict
+	47, // 63: blixard.v1.ExplainVMResponse.ties:type_name -> blixard.v1.HostTie
+	50, // 64: blixard.v1.PlanVMsRequest.changes:type_name -> blixard.v1.VMChange
+	20, // 65: blixard.v1.VMChange.create:type_name -> blixard.v1.CreateVMRequest
+	30, // 66: blixard.v1.VMChange.update:type_name -> blixard.v1.UpdateVMRequest
+	72, // 67: blixard.v1.VMChange.create_volume:type_name -> blixard.v1.CreateVolumeRequest
+	73, // 68: blixard.v1.VMChange.create_network:type_name -> blixard.v1.CreateNetworkRequest
+	74, // 69: blixard.v1.VMChange.create_secret:type_name -> blixard.v1.CreateSecretRequest
+	31, // 70: blixard.v1.VMChange.delete:type_name -> blixard.v1.DeleteVMRequest
+	53, // 71: blixard.v1.PlanVMsResponse.outcomes:type_name -> blixard.v1.VMOutcome
+	39, // 72: blixard.v1.PlanVMsResponse.moves:type_name -> blixard.v1.MigrateVMRequest
+	52, // 73: blixard.v1.PlanVMsResponse.host_losses:type_name -> blixard.v1.HostLossForecast
+	47, // 74: blixard.v1.PlanVMsResponse.ties:type_name -> blixard.v1.HostTie
+	71, // 75: blixard.v1.VMOutcome.refusal:type_name -> blixard.v1.Error
+	56, // 76: blixard.v1.StreamVMLogsResponse.saved_tail:type_name -> blixard.v1.SavedTail
+	65, // 77: blixard.v1.SavedTail.save_time:type_name -> google.protobuf.Timestamp
+	20, // 78: blixard.v1.VMService.CreateVM:input_type -> blixard.v1.CreateVMRequest
+	21, // 79: blixard.v1.VMService.BatchCreateVMs:input_type -> blixard.v1.BatchCreateVMsRequest
+	27, // 80: blixard.v1.VMService.GetVM:input_type -> blixard.v1.GetVMRequest
+	28, // 81: blixard.v1.VMService.ListVMs:input_type -> blixard.v1.ListVMsRequest
+	30, // 82: blixard.v1.VMService.UpdateVM:input_type -> blixard.v1.UpdateVMRequest
+	31, // 83: blixard.v1.VMService.DeleteVM:input_type -> blixard.v1.DeleteVMRequest
+	32, // 84: blixard.v1.VMService.StartVM:input_type -> blixard.v1.StartVMRequest
+	33, // 85: blixard.v1.VMService.StopVM:input_type -> blixard.v1.StopVMRequest
+	34, // 86: blixard.v1.VMService.RestartVM:input_type -> blixard.v1.RestartVMRequest
+	35, // 87: blixard.v1.VMService.PauseVM:input_type -> blixard.v1.PauseVMRequest
+	36, // 88: blixard.v1.VMService.ResumeVM:input_type -> blixard.v1.ResumeVMRequest
+	37, // 89: blixard.v1.VMService.RollbackVM:input_type -> blixard.v1.RollbackVMRequest
+	38, // 90: blixard.v1.VMService.BuildVM:input_type -> blixard.v1.BuildVMRequest
+	39, // 91: blixard.v1.VMService.MigrateVM:input_type -> blixard.v1.MigrateVMRequest
+	40, // 92: blixard.v1.VMService.CancelVMMigration:input_type -> blixard.v1.CancelVMMigrationRequest
+	41, // 93: blixard.v1.VMService.WaitVM:input_type -> blixard.v1.WaitVMRequest
+	42, // 94: blixard.v1.VMService.ListVMGenerations:input_type -> blixard.v1.ListVMGenerationsRequest
+	45, // 95: blixard.v1.VMService.ExplainVM:input_type -> blixard.v1.ExplainVMRequest
+	49, // 96: blixard.v1.VMService.PlanVMs:input_type -> blixard.v1.PlanVMsRequest
+	25, // 97: blixard.v1.VMService.InspectImport:input_type -> blixard.v1.InspectImportRequest
+	54, // 98: blixard.v1.VMService.StreamVMLogs:input_type -> blixard.v1.StreamVMLogsRequest
+	6,  // 99: blixard.v1.VMService.CreateVM:output_type -> blixard.v1.VM
+	22, // 100: blixard.v1.VMService.BatchCreateVMs:output_type -> blixard.v1.BatchCreateVMsResponse
+	6,  // 101: blixard.v1.VMService.GetVM:output_type -> blixard.v1.VM
+	29, // 102: blixard.v1.VMService.ListVMs:output_type -> blixard.v1.ListVMsResponse
+	6,  // 103: blixard.v1.VMService.UpdateVM:output_type -> blixard.v1.VM
+	6,  // 104: blixard.v1.VMService.DeleteVM:output_type -> blixard.v1.VM
+	6,  // 105: blixard.v1.VMService.StartVM:output_type -> blixard.v1.VM
+	6,  // 106: blixard.v1.VMService.StopVM:output_type -> blixard.v1.VM
+	6,  // 107: blixard.v1.VMService.RestartVM:output_type -> blixard.v1.VM
+	6,  // 108: blixard.v1.VMService.PauseVM:output_type -> blixard.v1.VM
+	6,  // 109: blixard.v1.VMService.ResumeVM:output_type -> blixard.v1.VM
+	6,  // 110: blixard.v1.VMService.RollbackVM:output_type -> blixard.v1.VM
+	6,  // 111: blixard.v1.VMService.BuildVM:output_type -> blixard.v1.VM
+	6,  // 112: blixard.v1.VMService.MigrateVM:output_type -> blixard.v1.VM
+	6,  // 113: blixard.v1.VMService.CancelVMMigration:output_type -> blixard.v1.VM
+	6,  // 114: blixard.v1.VMService.WaitVM:output_type -> blixard.v1.VM
+	43, // 115: blixard.v1.VMService.ListVMGenerations:output_type -> blixard.v1.ListVMGenerationsResponse
+	46, // 116: blixard.v1.VMService.ExplainVM:output_type -> blixard.v1.ExplainVMResponse
+	51, // 117: blixard.v1.VMService.PlanVMs:output_type -> blixard.v1.PlanVMsResponse
+	26, // 118: blixard.v1.VMService.InspectImport:output_type -> blixard.v1.InspectImportResponse
+	55, // 119: blixard.v1.VMService.StreamVMLogs:output_type -> blixard.v1.StreamVMLogsResponse
+	99, // [99:120] is the sub-list for method output_type
+	78, // [78:99] is the sub-list for method input_type
+	78, // [78:78] is the sub-list for extension type_name
+	78, // [78:78] is the sub-list for extension extendee
+	0,  // [0:78] is the sub-list for field type_name
 }
 
 func init() { file_blixard_v1_vm_proto_init() }
@@ -5776,9 +5878,9 @@ func file_blixard_v1_vm_proto_init() {
 	file_blixard_v1_spec_proto_init()
 	file_blixard_v1_volume_proto_init()
 	file_blixard_v1_vm_proto_msgTypes[2].OneofWrappers = []any{}
-	file_blixard_v1_vm_proto_msgTypes[5].OneofWrappers = []any{}
-	file_blixard_v1_vm_proto_msgTypes[31].OneofWrappers = []any{}
-	file_blixard_v1_vm_proto_msgTypes[43].OneofWrappers = []any{
+	file_blixard_v1_vm_proto_msgTypes[6].OneofWrappers = []any{}
+	file_blixard_v1_vm_proto_msgTypes[32].OneofWrappers = []any{}
+	file_blixard_v1_vm_proto_msgTypes[44].OneofWrappers = []any{
 		(*VMChange_Create)(nil),
 		(*VMChange_Update)(nil),
 		(*VMChange_CreateVolume)(nil),
@@ -5792,7 +5894,7 @@ func file_blixard_v1_vm_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_v1_vm_proto_rawDesc), len(file_blixard_v1_vm_proto_rawDesc)),
 			NumEnums:      6,
-			NumMessages:   58,
+			NumMessages:   59,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

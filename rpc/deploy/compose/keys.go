@@ -39,7 +39,7 @@ const (
 // Keys has all keys of the compose specification. Any other key is refused.
 var Keys = []KeyGroup{
 	{Keys: "name version include"},
-	{Parent: extension, Keys: "backup copies cpu_model default_memory hypervisor on_host_loss on_lease_end pod size"},
+	{Parent: extension, Keys: "backup copies cpu_model default_memory hypervisor kernel_version on_host_loss on_lease_end pod size"},
 	{Parent: service, Keys: "image pull_policy platform command entrypoint environment env_file user group_add working_dir stdin_open tty init"},
 	{Parent: service, Keys: "hostname domainname container_name expose links network_mode mac_address extra_hosts dns dns_opt dns_search"},
 	{Parent: service, Keys: "healthcheck depends_on restart stop_signal stop_grace_period labels label_file annotations extends profiles scale"},
@@ -54,7 +54,7 @@ var Keys = []KeyGroup{
 		Keys: "mode replicas labels placement.constraints placement.preferences restart_policy.condition restart_policy.max_attempts"},
 	{Parent: service + ".deploy.resources", Keys: "limits.cpus limits.memory limits.pids reservations.cpus reservations.memory"},
 	{Parent: service + ".deploy.update_config", Keys: "parallelism delay monitor failure_action order"},
-	{Parent: service + "." + extension, Keys: "backup copies cpu_model domains hypervisor live on_host_loss on_lease_end pod size"},
+	{Parent: service + "." + extension, Keys: "backup copies cpu_model domains hypervisor kernel_version live on_host_loss on_lease_end pod size"},
 	{Parent: "volumes.*", Keys: "name external labels driver x-blixard.size x-blixard.copies x-blixard.backup x-blixard.per_replica"},
 	{Parent: "networks.*", Keys: "name external labels driver internal attachable enable_ipv4 enable_ipv6 ipam.driver ipam.config.subnet ipam.config.gateway"},
 	{Parent: "secrets.*", Keys: "name external labels file environment"},
@@ -105,6 +105,7 @@ var ExtensionHelp = map[string]struct{ Example, Description string }{
 	"default_memory": {"256m-4g", "The memory reservation and limit of the services that set none (default 128m-2g)."},
 	"domains":        {"[shop.example.com]", "Public names at which the ingress serves the service with HTTPS. Write NAME:PORT if it has several ports."},
 	"hypervisor":     {"qemu", "qemu, cloud-hypervisor or firecracker (default: one on the host that can run the VM)."},
+	"kernel_version": {"6.1.0-18-amd64", "Pin the service to a version of 'blixard kernel list' (default: each restart takes the current kernel)."},
 	"live": {"[/media]", "Mounts of local paths, by their targets, that are shared with the host instead of copied. " +
 		"Deploy on the server that has the files. The service stays there, and has no copies."},
 	"on_host_loss": {"replace", "'wait' for a lost host, or 'replace' the VM on another host, if necessary with empty disks. " +

@@ -246,7 +246,10 @@ func (r *Rollout) request(t task) proto.Message {
 		if t.Switch && r.Failure == nil {
 			return &blixardv1.UpdateVMRequest{Name: t.Name, Uid: uid, Revision: revision, Restart: true, Switch: true}
 		}
-		return &blixardv1.RestartVMRequest{Name: t.Name, Uid: uid, Revision: revision}
+
+		// A rollback has given the VM the kernel with which the earlier spec ran, and a newer one may be what has failed.
+		returns := r.hasEarlierSystem(r.vms[t.VM()])
+		return &blixardv1.RestartVMRequest{Name: t.Name, Uid: uid, Revision: revision, KeepKernel: returns}
 	case remove:
 		return r.plan.removal(t.Change, changed)
 	case accept:
@@ -545,6 +548,9 @@ func (r *Rollout) judgeStability(t task, vm *progress, nowMs int64) bool {
 	} else {
 		r.reportFailedSwitch(t.Change, vm.seen)
 		r.report(t.Change, "%s", r.describeStart(t.Change, ""))
+	}
+	if failure := status.Kernel.GetFailure(); failure != "" {
+		r.events = append(r.events, Event{VM: t.Name, Text: "is not patched: " + failure, Problem: true})
 	}
 	return true
 }

@@ -64,6 +64,20 @@ func (p *prediction) setKernel(kernel *logv1.GuestKernel) {
 	p.must(text.GuestKernelNotFound, !slices.ContainsFunc(p.kernels(), isChosen))
 }
 
+// pinnedKernel has the refusal for a new kernel_version that neither the cluster nor the VM has.
+func (p *prediction) pinnedKernel(version string, old *logv1.VM) {
+	if version == "" || version == old.GetSpec().GetKernelVersion() {
+		return
+	}
+
+	isStored := func(kernel *logv1.GuestKernel) bool { return kernel.Version == version }
+	isOfVM := func(entry *logv1.OutdatedKernel) bool {
+		return entry.Version == version && entry.Id == bootspec.KernelIDOf(old.GetSpec())
+	}
+	outdated := newest.Named[*logv1.GuestKernels](p.Records, "").GetOutdated()
+	p.must(text.GuestKernelNotFound, !slices.ContainsFunc(p.kernels(), isStored) && !slices.ContainsFunc(outdated, isOfVM))
+}
+
 func (p *prediction) file(digest string) *logv1.ArtifactRecord {
 	return newest.Named[*logv1.ArtifactRecord](p.Records, digest)
 }

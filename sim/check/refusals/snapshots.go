@@ -51,6 +51,14 @@ func (p *prediction) createSnapshot(op *logv1.CreateSnapshotOp) {
 	p.must(text.CannotSnapshot, runsOlder && !p.anyEarlier(vm, isRunningAndSupported))
 	p.must(text.CannotSnapshot, runsOlder && vm.RestartWhenBuilt && bootspec.IsPod(vm.Spec))
 
+	// The memory must be that of the kernel which the snapshot records.
+	reported := vm.Status.Kernel
+	p.must(text.CannotSnapshot, !runsOlder && reported != "" && reported != bootspec.KernelIDOf(vm.Spec))
+	p.must(text.CannotSnapshot, vm.FallbackKernel != nil && (reported == "" || reported == bootspec.KernelIDOf(vm.Spec)))
+	p.must(text.CannotSnapshot, runsOlder && reported != "" && p.anyEarlier(vm, func(g *logv1.Generation) bool {
+		return g.SpecGeneration == vm.Status.SpecGeneration && bootspec.KernelIDOf(g.Spec) != reported
+	}))
+
 	host := p.Node(vm.Placement.GetNodeId())
 	p.must(text.NoRoomForSnapshot, !runsOlder && p.snapshotMiB(vm.Spec) > freeMiB(host))
 }

@@ -118,6 +118,9 @@ func (p *prediction) resolvedSpec(spec *blixardv1.VMSpec, old *logv1.VM) {
 	isBeforeUpload := creation.GetValidateOnly() && creation.BeforeUpload
 	isMissing := func(file *blixardv1.ImageRef) bool { return !isBeforeUpload && p.lacksFile(file) }
 
+	if old != nil || vmspec.NamesImages(spec) {
+		p.pinnedKernel(spec.GetKernelVersion(), old)
+	}
 	for _, file := range record.SpecArtifacts(spec) {
 		p.must(text.ArtifactMissing, isMissing(file))
 	}

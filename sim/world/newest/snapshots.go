@@ -17,9 +17,11 @@ func HasGuestOf(vm *logv1.VM, snapshot *logv1.VMSnapshot) bool {
 	return HasSystemOf(vm, snapshot) && slices.Equal(record.WritableLayers(vm.Spec), record.WritableLayers(snapshot.Spec))
 }
 
-// HasSystemOf is like HasGuestOf, but ignores the writable layer.
+// HasSystemOf is like HasGuestOf, but ignores the writable layer. Both ignore the kernel of containers, which a revert
+// replaces without a new generation.
 func HasSystemOf(vm *logv1.VM, snapshot *logv1.VMSnapshot) bool {
-	return vm.Runner.GetStorePath() == snapshot.Runner.GetStorePath() && logv1.Equal(guestOf(vm.Spec), guestOf(snapshot.Spec))
+	spec := vmspec.WithKernelOf(vm.Spec, snapshot.Spec.GetBoot())
+	return vm.Runner.GetStorePath() == snapshot.Runner.GetStorePath() && logv1.Equal(guestOf(spec), guestOf(snapshot.Spec))
 }
 
 // CanRevertTo reports whether an earlier generation of a VM has the system, the ports, the domains and the service of a snapshot.

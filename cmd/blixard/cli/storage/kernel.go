@@ -9,7 +9,10 @@ import (
 // KernelCmd is 'blixard kernel'.
 type KernelCmd struct {
 	List kernelListCmd `cmd:"" aliases:"ls" help:"List the kernels for VMs with container images."`
-	Set  kernelSetCmd  `cmd:"" help:"Choose the kernel for new VMs with container images."`
+	Set  kernelSetCmd  `cmd:"" help:"Choose the current kernel, which a VM gets when you create, start or restart it."`
+
+	Outdated kernelOutdatedCmd `cmd:"" help:"List the started VMs that lack the current kernel or agent."`
+	Upgrade  kernelUpgradeCmd  `cmd:"" help:"Restart the outdated VMs one at a time, and stop at the first that is not healthy."`
 }
 
 type kernelListCmd struct{}
@@ -40,7 +43,7 @@ func (c *kernelSetCmd) Run(cli *cmdclient.Client) error {
 }
 
 func kernelTable(kernels ...*blixardv1.GuestKernel) output.Table {
-	table := output.Table{Head: []string{"VERSION", "NEW VMS", "KERNEL", "INITRD", "AGE"}}
+	table := output.Table{Head: []string{"VERSION", "DISTRIBUTION", "CURRENT", "KERNEL", "INITRD", "AGE"}}
 	for i, kernel := range kernels {
 		used := ""
 		if kernel.GetPinned() {
@@ -50,6 +53,7 @@ func kernelTable(kernels ...*blixardv1.GuestKernel) output.Table {
 		}
 		table.AddRow(kernel.GetVersion(),
 			kernel.GetVersion(),
+			kernel.GetDistribution(),
 			used,
 			output.Bytes(kernel.GetKernel().GetSizeBytes()),
 			output.Bytes(kernel.GetInitrd().GetSizeBytes()),

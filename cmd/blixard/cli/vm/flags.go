@@ -33,11 +33,12 @@ import (
 // [SpecFlags.complete] then adds what only the cluster can tell, such as free ports.
 type SpecFlags struct {
 	SizeFlags
-	CPUShares  *uint32  `name:"cpu-shares" short:"c" placeholder:"N" help:"Weight of each vCPU while VMs compete for CPU time (default 1024)."`
-	Device     []string `placeholder:"KIND[=COUNT]" help:"PCI devices of the host to pass through. Repeatable."`
-	Hypervisor string   `placeholder:"NAME" help:"qemu, cloud-hypervisor, firecracker or process (default: any that supports the spec)."`
-	CPUModel   *string  `name:"cpu-model" placeholder:"MODEL" help:"QEMU CPU model, such as EPYC-v3,+ibpb, for live moves between different CPUs (default: the host's)."`
-	Machine    string   `placeholder:"TYPE" help:"QEMU machine type: microvm (default, boots fastest) or q35 (default with PCI devices)."`
+	CPUShares     *uint32  `name:"cpu-shares" short:"c" placeholder:"N" help:"Weight of each vCPU while VMs compete for CPU time (default 1024)."`
+	Device        []string `placeholder:"KIND[=COUNT]" help:"PCI devices of the host to pass through. Repeatable."`
+	Hypervisor    string   `placeholder:"NAME" help:"qemu, cloud-hypervisor, firecracker or process (default: any that supports the spec)."`
+	CPUModel      *string  `name:"cpu-model" placeholder:"MODEL" help:"QEMU CPU model, such as EPYC-v3,+ibpb, for live moves between different CPUs (default: the host's)."`
+	KernelVersion *string  `placeholder:"VERSION" help:"Pin a container image to a version of 'blixard kernel list' (default, and if empty: each start takes the current one)."`
+	Machine       string   `placeholder:"TYPE" help:"QEMU machine type: microvm (default, boots fastest) or q35 (default with PCI devices)."`
 
 	EnvFlags
 	Secret    []string `sep:"none" placeholder:"NAME[,OPTIONS]" help:"${spec_secret_help}" predictor:"secret"`
@@ -211,6 +212,7 @@ func (f *SizeFlags) applyMemory(spec *blixardv1.VMSpec) error {
 func (f *SpecFlags) applyHardware(d *draft.VM) error {
 	draft.SetIfGiven(&d.Spec.CpuShares, f.CPUShares)
 	draft.SetIfGiven(&d.Spec.CpuModel, f.CPUModel)
+	draft.SetIfGiven(&d.Spec.KernelVersion, f.KernelVersion)
 	if err := parseList(&d.Spec.Devices, f.Device, parseDevice); err != nil {
 		return err
 	}

@@ -12,6 +12,7 @@ import (
 
 	"github.com/blixard/blixard/cmd/blixard/cli/cmdclient"
 	"github.com/blixard/blixard/cmd/blixard/cli/docker"
+	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/cli/output/vmview"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/core/text"
@@ -223,6 +224,9 @@ func startChange(cli *cmdclient.Client, what string, vm *blixardv1.VM, several, 
 		}
 
 		now, _ := cli.GetVM(vm.Name) // the hosts report their ports only after the request
+		if failure := now.GetStatus().GetKernel().GetFailure(); failure != "" {
+			fmt.Fprintf(cli.Err, "Warning: %s is not patched: %s\n", vm.Name, output.OneLine(failure))
+		}
 		if several {
 			warnAboutNetwork(cli, now, vm.Name+": ")
 		} else if !cli.Format.IsTable() { // the table of one VM has these notes

@@ -312,115 +312,19 @@ func (x *ContainerConfig) GetExposedPorts() []string {
 	return nil
 }
 
-// GuestKernel is a kernel for VMs with container images.
-type GuestKernel struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// As uname -r prints it.
-	Version string       `protobuf:"bytes,1,opt,name=version,proto3" json:"version,omitempty"`
-	Kernel  *v1.ImageRef `protobuf:"bytes,2,opt,name=kernel,proto3" json:"kernel,omitempty"`
-	// Has the kernel's modules and the agent.
-	Initrd *v1.ImageRef `protobuf:"bytes,3,opt,name=initrd,proto3" json:"initrd,omitempty"`
-	// An EROFS file system with the modules that guests load on demand. Optional.
-	Modules *v1.ImageRef `protobuf:"bytes,500,opt,name=modules,proto3" json:"modules,omitempty"`
-	// SHA-256 of the agent.
-	Agent      string                 `protobuf:"bytes,4,opt,name=agent,proto3" json:"agent,omitempty"`
-	CreateTime *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=create_time,json=createTime,proto3" json:"create_time,omitempty"`
-	// A user has chosen this kernel, so it stays the first one.
-	Pinned        bool `protobuf:"varint,6,opt,name=pinned,proto3" json:"pinned,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *GuestKernel) Reset() {
-	*x = GuestKernel{}
-	mi := &file_blixard_log_v1_artifact_proto_msgTypes[2]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *GuestKernel) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*GuestKernel) ProtoMessage() {}
-
-func (x *GuestKernel) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_artifact_proto_msgTypes[2]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use GuestKernel.ProtoReflect.Descriptor instead.
-func (*GuestKernel) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_artifact_proto_rawDescGZIP(), []int{2}
-}
-
-func (x *GuestKernel) GetVersion() string {
-	if x != nil {
-		return x.Version
-	}
-	return ""
-}
-
-func (x *GuestKernel) GetKernel() *v1.ImageRef {
-	if x != nil {
-		return x.Kernel
-	}
-	return nil
-}
-
-func (x *GuestKernel) GetInitrd() *v1.ImageRef {
-	if x != nil {
-		return x.Initrd
-	}
-	return nil
-}
-
-func (x *GuestKernel) GetModules() *v1.ImageRef {
-	if x != nil {
-		return x.Modules
-	}
-	return nil
-}
-
-func (x *GuestKernel) GetAgent() string {
-	if x != nil {
-		return x.Agent
-	}
-	return ""
-}
-
-func (x *GuestKernel) GetCreateTime() *timestamppb.Timestamp {
-	if x != nil {
-		return x.CreateTime
-	}
-	return nil
-}
-
-func (x *GuestKernel) GetPinned() bool {
-	if x != nil {
-		return x.Pinned
-	}
-	return false
-}
-
-// GuestKernels lists the kernels of the cluster. New VMs get the first one.
+// GuestKernels lists the kernels of the cluster. The first one is the current kernel.
 type GuestKernels struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Kernels       []*GuestKernel         `protobuf:"bytes,1,rep,name=kernels,proto3" json:"kernels,omitempty"`
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Kernels []*GuestKernel         `protobuf:"bytes,1,rep,name=kernels,proto3" json:"kernels,omitempty"`
+	// The other kernels that VMs may have, also those that are no longer stored. The oldest entry comes first.
+	Outdated      []*OutdatedKernel `protobuf:"bytes,2,rep,name=outdated,proto3" json:"outdated,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *GuestKernels) Reset() {
 	*x = GuestKernels{}
-	mi := &file_blixard_log_v1_artifact_proto_msgTypes[3]
+	mi := &file_blixard_log_v1_artifact_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -432,7 +336,7 @@ func (x *GuestKernels) String() string {
 func (*GuestKernels) ProtoMessage() {}
 
 func (x *GuestKernels) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_artifact_proto_msgTypes[3]
+	mi := &file_blixard_log_v1_artifact_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -445,12 +349,82 @@ func (x *GuestKernels) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GuestKernels.ProtoReflect.Descriptor instead.
 func (*GuestKernels) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_artifact_proto_rawDescGZIP(), []int{3}
+	return file_blixard_log_v1_artifact_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *GuestKernels) GetKernels() []*GuestKernel {
 	if x != nil {
 		return x.Kernels
+	}
+	return nil
+}
+
+func (x *GuestKernels) GetOutdated() []*OutdatedKernel {
+	if x != nil {
+		return x.Outdated
+	}
+	return nil
+}
+
+// OutdatedKernel is a kernel that is not the current one.
+type OutdatedKernel struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// See bootspec.KernelID.
+	Id      string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	Version string `protobuf:"bytes,2,opt,name=version,proto3" json:"version,omitempty"`
+	// Since when another kernel is the current one.
+	Time          *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=time,proto3" json:"time,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *OutdatedKernel) Reset() {
+	*x = OutdatedKernel{}
+	mi := &file_blixard_log_v1_artifact_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *OutdatedKernel) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*OutdatedKernel) ProtoMessage() {}
+
+func (x *OutdatedKernel) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_artifact_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use OutdatedKernel.ProtoReflect.Descriptor instead.
+func (*OutdatedKernel) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_artifact_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *OutdatedKernel) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *OutdatedKernel) GetVersion() string {
+	if x != nil {
+		return x.Version
+	}
+	return ""
+}
+
+func (x *OutdatedKernel) GetTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Time
 	}
 	return nil
 }
@@ -500,18 +474,14 @@ const file_blixard_log_v1_artifact_proto_rawDesc = "" +
 	"\rexposed_ports\x18\x9a\x03 \x03(\tR\fexposedPorts\x1a6\n" +
 	"\bEnvEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x9f\x02\n" +
-	"\vGuestKernel\x12\x18\n" +
-	"\aversion\x18\x01 \x01(\tR\aversion\x12,\n" +
-	"\x06kernel\x18\x02 \x01(\v2\x14.blixard.v1.ImageRefR\x06kernel\x12,\n" +
-	"\x06initrd\x18\x03 \x01(\v2\x14.blixard.v1.ImageRefR\x06initrd\x12/\n" +
-	"\amodules\x18\xf4\x03 \x01(\v2\x14.blixard.v1.ImageRefR\amodules\x12\x14\n" +
-	"\x05agent\x18\x04 \x01(\tR\x05agent\x12;\n" +
-	"\vcreate_time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
-	"createTime\x12\x16\n" +
-	"\x06pinned\x18\x06 \x01(\bR\x06pinned\"E\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x81\x01\n" +
 	"\fGuestKernels\x125\n" +
-	"\akernels\x18\x01 \x03(\v2\x1b.blixard.log.v1.GuestKernelR\akernelsB7Z5github.com/blixard/blixard/proto/blixard/log/v1;logv1b\x06proto3"
+	"\akernels\x18\x01 \x03(\v2\x1b.blixard.log.v1.GuestKernelR\akernels\x12:\n" +
+	"\boutdated\x18\x02 \x03(\v2\x1e.blixard.log.v1.OutdatedKernelR\boutdated\"j\n" +
+	"\x0eOutdatedKernel\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12\x18\n" +
+	"\aversion\x18\x02 \x01(\tR\aversion\x12.\n" +
+	"\x04time\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x04timeB7Z5github.com/blixard/blixard/proto/blixard/log/v1;logv1b\x06proto3"
 
 var (
 	file_blixard_log_v1_artifact_proto_rawDescOnce sync.Once
@@ -529,30 +499,28 @@ var file_blixard_log_v1_artifact_proto_msgTypes = make([]protoimpl.MessageInfo, 
 var file_blixard_log_v1_artifact_proto_goTypes = []any{
 	(*ArtifactRecord)(nil),        // 0: blixard.log.v1.ArtifactRecord
 	(*ContainerConfig)(nil),       // 1: blixard.log.v1.ContainerConfig
-	(*GuestKernel)(nil),           // 2: blixard.log.v1.GuestKernel
-	(*GuestKernels)(nil),          // 3: blixard.log.v1.GuestKernels
+	(*GuestKernels)(nil),          // 2: blixard.log.v1.GuestKernels
+	(*OutdatedKernel)(nil),        // 3: blixard.log.v1.OutdatedKernel
 	nil,                           // 4: blixard.log.v1.ContainerConfig.EnvEntry
 	(*timestamppb.Timestamp)(nil), // 5: google.protobuf.Timestamp
 	(*Tags)(nil),                  // 6: blixard.log.v1.Tags
 	(*v1.Health)(nil),             // 7: blixard.v1.Health
-	(*v1.ImageRef)(nil),           // 8: blixard.v1.ImageRef
+	(*GuestKernel)(nil),           // 8: blixard.log.v1.GuestKernel
 }
 var file_blixard_log_v1_artifact_proto_depIdxs = []int32{
-	5,  // 0: blixard.log.v1.ArtifactRecord.create_time:type_name -> google.protobuf.Timestamp
-	6,  // 1: blixard.log.v1.ArtifactRecord.tags:type_name -> blixard.log.v1.Tags
-	1,  // 2: blixard.log.v1.ArtifactRecord.container:type_name -> blixard.log.v1.ContainerConfig
-	4,  // 3: blixard.log.v1.ContainerConfig.env:type_name -> blixard.log.v1.ContainerConfig.EnvEntry
-	7,  // 4: blixard.log.v1.ContainerConfig.health:type_name -> blixard.v1.Health
-	8,  // 5: blixard.log.v1.GuestKernel.kernel:type_name -> blixard.v1.ImageRef
-	8,  // 6: blixard.log.v1.GuestKernel.initrd:type_name -> blixard.v1.ImageRef
-	8,  // 7: blixard.log.v1.GuestKernel.modules:type_name -> blixard.v1.ImageRef
-	5,  // 8: blixard.log.v1.GuestKernel.create_time:type_name -> google.protobuf.Timestamp
-	2,  // 9: blixard.log.v1.GuestKernels.kernels:type_name -> blixard.log.v1.GuestKernel
-	10, // [10:10] is the sub-list for method output_type
-	10, // [10:10] is the sub-list for method input_type
-	10, // [10:10] is the sub-list for extension type_name
-	10, // [10:10] is the sub-list for extension extendee
-	0,  // [0:10] is the sub-list for field type_name
+	5, // 0: blixard.log.v1.ArtifactRecord.create_time:type_name -> google.protobuf.Timestamp
+	6, // 1: blixard.log.v1.ArtifactRecord.tags:type_name -> blixard.log.v1.Tags
+	1, // 2: blixard.log.v1.ArtifactRecord.container:type_name -> blixard.log.v1.ContainerConfig
+	4, // 3: blixard.log.v1.ContainerConfig.env:type_name -> blixard.log.v1.ContainerConfig.EnvEntry
+	7, // 4: blixard.log.v1.ContainerConfig.health:type_name -> blixard.v1.Health
+	8, // 5: blixard.log.v1.GuestKernels.kernels:type_name -> blixard.log.v1.GuestKernel
+	3, // 6: blixard.log.v1.GuestKernels.outdated:type_name -> blixard.log.v1.OutdatedKernel
+	5, // 7: blixard.log.v1.OutdatedKernel.time:type_name -> google.protobuf.Timestamp
+	8, // [8:8] is the sub-list for method output_type
+	8, // [8:8] is the sub-list for method input_type
+	8, // [8:8] is the sub-list for extension type_name
+	8, // [8:8] is the sub-list for extension extendee
+	0, // [0:8] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_artifact_proto_init() }

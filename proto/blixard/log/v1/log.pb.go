@@ -3036,9 +3036,12 @@ type PowerOp struct {
 	StopGraceMs *uint32 `protobuf:"varint,410,opt,name=stop_grace_ms,json=stopGraceMs,proto3,oneof" json:"stop_grace_ms,omitempty"`
 	AwaitClient bool    `protobuf:"varint,411,opt,name=await_client,json=awaitClient,proto3" json:"await_client,omitempty"`
 	// The request is only for this container of a pod.
-	Container     string `protobuf:"bytes,780,opt,name=container,proto3" json:"container,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Container string `protobuf:"bytes,780,opt,name=container,proto3" json:"container,omitempty"`
+	// See RestartVMRequest.
+	KeepKernel     bool `protobuf:"varint,880,opt,name=keep_kernel,json=keepKernel,proto3" json:"keep_kernel,omitempty"`
+	KeepContainers bool `protobuf:"varint,881,opt,name=keep_containers,json=keepContainers,proto3" json:"keep_containers,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *PowerOp) Reset() {
@@ -3118,6 +3121,20 @@ func (x *PowerOp) GetContainer() string {
 		return x.Container
 	}
 	return ""
+}
+
+func (x *PowerOp) GetKeepKernel() bool {
+	if x != nil {
+		return x.KeepKernel
+	}
+	return false
+}
+
+func (x *PowerOp) GetKeepContainers() bool {
+	if x != nil {
+		return x.KeepContainers
+	}
+	return false
 }
 
 type PauseOp struct {
@@ -5352,8 +5369,12 @@ type Observation struct {
 	Finished bool         `protobuf:"varint,245,opt,name=finished,proto3" json:"finished,omitempty"`
 	Replica  ReplicaState `protobuf:"varint,710,opt,name=replica,proto3,enum=blixard.log.v1.ReplicaState" json:"replica,omitempty"`
 	// The suspensions of the instance that have ended; unset: none.
-	Suspensions   *Suspensions       `protobuf:"bytes,18,opt,name=suspensions,proto3" json:"suspensions,omitempty"`
-	Containers    []*ContainerStatus `protobuf:"bytes,780,rep,name=containers,proto3" json:"containers,omitempty"`
+	Suspensions *Suspensions       `protobuf:"bytes,18,opt,name=suspensions,proto3" json:"suspensions,omitempty"`
+	Containers  []*ContainerStatus `protobuf:"bytes,780,rep,name=containers,proto3" json:"containers,omitempty"`
+	// See VMStatus.
+	Kernel string `protobuf:"bytes,880,opt,name=kernel,proto3" json:"kernel,omitempty"`
+	// The agent of the newest attempt has responded, or its guest did not have to boot.
+	KernelBooted  bool `protobuf:"varint,881,opt,name=kernel_booted,json=kernelBooted,proto3" json:"kernel_booted,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5631,6 +5652,20 @@ func (x *Observation) GetContainers() []*ContainerStatus {
 		return x.Containers
 	}
 	return nil
+}
+
+func (x *Observation) GetKernel() string {
+	if x != nil {
+		return x.Kernel
+	}
+	return ""
+}
+
+func (x *Observation) GetKernelBooted() bool {
+	if x != nil {
+		return x.KernelBooted
+	}
+	return false
 }
 
 type MigrationReport struct {
@@ -7966,7 +8001,7 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\n" +
 	"keep_disks\x18\xd0\x05 \x01(\bR\tkeepDisks\x12\x15\n" +
 	"\x05purge\x18\xd1\x05 \x01(\bR\x05purgeB\x10\n" +
-	"\x0e_stop_grace_ms\"\xe6\x01\n" +
+	"\x0e_stop_grace_ms\"\xb2\x02\n" +
 	"\aPowerOp\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03run\x18\x02 \x01(\bR\x03run\x12\x18\n" +
@@ -7974,7 +8009,10 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\tnew_disks\x18\xc8\x01 \x03(\tR\bnewDisks\x12(\n" +
 	"\rstop_grace_ms\x18\x9a\x03 \x01(\rH\x00R\vstopGraceMs\x88\x01\x01\x12\"\n" +
 	"\fawait_client\x18\x9b\x03 \x01(\bR\vawaitClient\x12\x1d\n" +
-	"\tcontainer\x18\x8c\x06 \x01(\tR\tcontainerB\x10\n" +
+	"\tcontainer\x18\x8c\x06 \x01(\tR\tcontainer\x12 \n" +
+	"\vkeep_kernel\x18\xf0\x06 \x01(\bR\n" +
+	"keepKernel\x12(\n" +
+	"\x0fkeep_containers\x18\xf1\x06 \x01(\bR\x0ekeepContainersB\x10\n" +
 	"\x0e_stop_grace_ms\"5\n" +
 	"\aPauseOp\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
@@ -8125,7 +8163,7 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\vMissingRoot\x12\x1d\n" +
 	"\n" +
 	"store_path\x18\x01 \x01(\tR\tstorePath\x12\x14\n" +
-	"\x05error\x18\x02 \x01(\tR\x05error\"\xc6\v\n" +
+	"\x05error\x18\x02 \x01(\tR\x05error\"\x85\f\n" +
 	"\vObservation\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12=\n" +
 	"\vincarnation\x18\x02 \x01(\v2\x1b.blixard.log.v1.IncarnationR\vincarnation\x12\x18\n" +
@@ -8165,7 +8203,9 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\vsuspensions\x18\x12 \x01(\v2\x1b.blixard.log.v1.SuspensionsR\vsuspensions\x12@\n" +
 	"\n" +
 	"containers\x18\x8c\x06 \x03(\v2\x1f.blixard.log.v1.ContainerStatusR\n" +
-	"containers\"\xca\x01\n" +
+	"containers\x12\x17\n" +
+	"\x06kernel\x18\xf0\x06 \x01(\tR\x06kernel\x12$\n" +
+	"\rkernel_booted\x18\xf1\x06 \x01(\bR\fkernelBooted\"\xca\x01\n" +
 	"\x0fMigrationReport\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x121\n" +
 	"\x04step\x18\x02 \x01(\x0e2\x1d.blixard.log.v1.MigrationStepR\x04step\x12\x18\n" +

@@ -1341,9 +1341,13 @@ type Assignment struct {
 	// See VM.
 	DesiredContainers []*DesiredContainer `protobuf:"bytes,780,rep,name=desired_containers,json=desiredContainers,proto3" json:"desired_containers,omitempty"`
 	// See VM.
-	SwitchFrom    uint32 `protobuf:"varint,23,opt,name=switch_from,json=switchFrom,proto3" json:"switch_from,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	SwitchFrom uint32 `protobuf:"varint,23,opt,name=switch_from,json=switchFrom,proto3" json:"switch_from,omitempty"`
+	// bootspec.KernelID of a spec with containers. The kernel can change without a new spec_generation.
+	Kernel string `protobuf:"bytes,880,opt,name=kernel,proto3" json:"kernel,omitempty"`
+	// The VM has a fallback kernel, so the host ends a boot whose agent does not respond.
+	HasFallbackKernel bool `protobuf:"varint,881,opt,name=has_fallback_kernel,json=hasFallbackKernel,proto3" json:"has_fallback_kernel,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *Assignment) Reset() {
@@ -1654,6 +1658,20 @@ func (x *Assignment) GetSwitchFrom() uint32 {
 		return x.SwitchFrom
 	}
 	return 0
+}
+
+func (x *Assignment) GetKernel() string {
+	if x != nil {
+		return x.Kernel
+	}
+	return ""
+}
+
+func (x *Assignment) GetHasFallbackKernel() bool {
+	if x != nil {
+		return x.HasFallbackKernel
+	}
+	return false
 }
 
 // MigrationTask is what a host has to do for a live migration.
@@ -2126,7 +2144,7 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\vDesiredRoot\x12\x1d\n" +
 	"\n" +
 	"store_path\x18\x01 \x01(\tR\tstorePath\x12\x1c\n" +
-	"\taddresses\x18\x02 \x03(\tR\taddresses\"\xb2\r\n" +
+	"\taddresses\x18\x02 \x03(\tR\taddresses\"\xfc\r\n" +
 	"\n" +
 	"Assignment\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12\x12\n" +
@@ -2175,7 +2193,9 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\x10reused_originals\x18\xdc\x06 \x03(\tR\x0freusedOriginals\x12P\n" +
 	"\x12desired_containers\x18\x8c\x06 \x03(\v2 .blixard.log.v1.DesiredContainerR\x11desiredContainers\x12\x1f\n" +
 	"\vswitch_from\x18\x17 \x01(\rR\n" +
-	"switchFrom\"\xe0\x01\n" +
+	"switchFrom\x12\x17\n" +
+	"\x06kernel\x18\xf0\x06 \x01(\tR\x06kernel\x12/\n" +
+	"\x13has_fallback_kernel\x18\xf1\x06 \x01(\bR\x11hasFallbackKernel\"\xe0\x01\n" +
 	"\rMigrationTask\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x121\n" +
 	"\x04role\x18\x02 \x01(\x0e2\x1d.blixard.log.v1.MigrationRoleR\x04role\x12 \n" +

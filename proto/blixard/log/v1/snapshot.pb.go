@@ -493,8 +493,10 @@ type SnapshotRequest struct {
 	Uid   string                 `protobuf:"bytes,1,opt,name=uid,proto3" json:"uid,omitempty"`
 	// VMSnapshot.spec_generation. The snapshot fails if the guest runs another one by now.
 	SpecGeneration uint32 `protobuf:"varint,2,opt,name=spec_generation,json=specGeneration,proto3" json:"spec_generation,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// The same for Assignment.kernel.
+	Kernel        string `protobuf:"bytes,3,opt,name=kernel,proto3" json:"kernel,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *SnapshotRequest) Reset() {
@@ -539,6 +541,13 @@ func (x *SnapshotRequest) GetSpecGeneration() uint32 {
 		return x.SpecGeneration
 	}
 	return 0
+}
+
+func (x *SnapshotRequest) GetKernel() string {
+	if x != nil {
+		return x.Kernel
+	}
+	return ""
 }
 
 // SnapshotResult is the outcome of a SnapshotRequest. A failed one has no image.
@@ -649,10 +658,11 @@ const file_blixard_log_v1_snapshot_proto_rawDesc = "" +
 	"\aversion\x18\x03 \x01(\tR\aversion\x12\x18\n" +
 	"\amachine\x18\x04 \x01(\tR\amachine\x12\x1b\n" +
 	"\tpaused_ms\x18\x05 \x01(\rR\bpausedMs\x12\"\n" +
-	"\rwhy_no_memory\x18\x1e \x01(\tR\vwhyNoMemory\"L\n" +
+	"\rwhy_no_memory\x18\x1e \x01(\tR\vwhyNoMemory\"d\n" +
 	"\x0fSnapshotRequest\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12'\n" +
-	"\x0fspec_generation\x18\x02 \x01(\rR\x0especGeneration\"q\n" +
+	"\x0fspec_generation\x18\x02 \x01(\rR\x0especGeneration\x12\x16\n" +
+	"\x06kernel\x18\x03 \x01(\tR\x06kernel\"q\n" +
 	"\x0eSnapshotResult\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x123\n" +
 	"\x05image\x18\x02 \x01(\v2\x1d.blixard.log.v1.SnapshotImageR\x05image\x12\x18\n" +

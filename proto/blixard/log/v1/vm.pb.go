@@ -1088,6 +1088,168 @@ func (x *Pins) GetLock() *v1.ImageRef {
 	return nil
 }
 
+// GuestKernel is a kernel for VMs with container images.
+type GuestKernel struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// As uname -r prints it.
+	Version string       `protobuf:"bytes,1,opt,name=version,proto3" json:"version,omitempty"`
+	Kernel  *v1.ImageRef `protobuf:"bytes,2,opt,name=kernel,proto3" json:"kernel,omitempty"`
+	// Has the kernel's modules and the agent.
+	Initrd *v1.ImageRef `protobuf:"bytes,3,opt,name=initrd,proto3" json:"initrd,omitempty"`
+	// An EROFS file system with the modules that guests load on demand. Optional.
+	Modules *v1.ImageRef `protobuf:"bytes,500,opt,name=modules,proto3" json:"modules,omitempty"`
+	// SHA-256 of the agent.
+	Agent      string                 `protobuf:"bytes,4,opt,name=agent,proto3" json:"agent,omitempty"`
+	CreateTime *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=create_time,json=createTime,proto3" json:"create_time,omitempty"`
+	// A user has chosen this kernel, so it stays the first one.
+	Pinned bool `protobuf:"varint,6,opt,name=pinned,proto3" json:"pinned,omitempty"`
+	// The ID in os-release(5) of the server that has stored the kernel, such as debian; empty: unknown.
+	Distribution  string `protobuf:"bytes,7,opt,name=distribution,proto3" json:"distribution,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GuestKernel) Reset() {
+	*x = GuestKernel{}
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GuestKernel) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GuestKernel) ProtoMessage() {}
+
+func (x *GuestKernel) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GuestKernel.ProtoReflect.Descriptor instead.
+func (*GuestKernel) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *GuestKernel) GetVersion() string {
+	if x != nil {
+		return x.Version
+	}
+	return ""
+}
+
+func (x *GuestKernel) GetKernel() *v1.ImageRef {
+	if x != nil {
+		return x.Kernel
+	}
+	return nil
+}
+
+func (x *GuestKernel) GetInitrd() *v1.ImageRef {
+	if x != nil {
+		return x.Initrd
+	}
+	return nil
+}
+
+func (x *GuestKernel) GetModules() *v1.ImageRef {
+	if x != nil {
+		return x.Modules
+	}
+	return nil
+}
+
+func (x *GuestKernel) GetAgent() string {
+	if x != nil {
+		return x.Agent
+	}
+	return ""
+}
+
+func (x *GuestKernel) GetCreateTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.CreateTime
+	}
+	return nil
+}
+
+func (x *GuestKernel) GetPinned() bool {
+	if x != nil {
+		return x.Pinned
+	}
+	return false
+}
+
+func (x *GuestKernel) GetDistribution() string {
+	if x != nil {
+		return x.Distribution
+	}
+	return ""
+}
+
+// KernelFailure is a new kernel that did not boot in a VM.
+type KernelFailure struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// See bootspec.KernelID.
+	Kernel string `protobuf:"bytes,1,opt,name=kernel,proto3" json:"kernel,omitempty"`
+	// How the attempt has ended.
+	Message       string `protobuf:"bytes,2,opt,name=message,proto3" json:"message,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KernelFailure) Reset() {
+	*x = KernelFailure{}
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KernelFailure) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KernelFailure) ProtoMessage() {}
+
+func (x *KernelFailure) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KernelFailure.ProtoReflect.Descriptor instead.
+func (*KernelFailure) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *KernelFailure) GetKernel() string {
+	if x != nil {
+		return x.Kernel
+	}
+	return ""
+}
+
+func (x *KernelFailure) GetMessage() string {
+	if x != nil {
+		return x.Message
+	}
+	return ""
+}
+
 // Runner is what Nix built for one spec of one VM.
 type Runner struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1113,7 +1275,7 @@ type Runner struct {
 
 func (x *Runner) Reset() {
 	*x = Runner{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[7]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1125,7 +1287,7 @@ func (x *Runner) String() string {
 func (*Runner) ProtoMessage() {}
 
 func (x *Runner) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[7]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1138,7 +1300,7 @@ func (x *Runner) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Runner.ProtoReflect.Descriptor instead.
 func (*Runner) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{7}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Runner) GetStorePath() string {
@@ -1217,7 +1379,7 @@ type StoreRoot struct {
 
 func (x *StoreRoot) Reset() {
 	*x = StoreRoot{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[8]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1229,7 +1391,7 @@ func (x *StoreRoot) String() string {
 func (*StoreRoot) ProtoMessage() {}
 
 func (x *StoreRoot) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[8]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1242,7 +1404,7 @@ func (x *StoreRoot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreRoot.ProtoReflect.Descriptor instead.
 func (*StoreRoot) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{8}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *StoreRoot) GetNodeId() uint64 {
@@ -1305,7 +1467,7 @@ type Generation struct {
 
 func (x *Generation) Reset() {
 	*x = Generation{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[9]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1317,7 +1479,7 @@ func (x *Generation) String() string {
 func (*Generation) ProtoMessage() {}
 
 func (x *Generation) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[9]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1330,7 +1492,7 @@ func (x *Generation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Generation.ProtoReflect.Descriptor instead.
 func (*Generation) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{9}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Generation) GetSpecGeneration() uint32 {
@@ -1404,7 +1566,7 @@ type RestoreFrom struct {
 
 func (x *RestoreFrom) Reset() {
 	*x = RestoreFrom{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[10]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1416,7 +1578,7 @@ func (x *RestoreFrom) String() string {
 func (*RestoreFrom) ProtoMessage() {}
 
 func (x *RestoreFrom) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[10]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1429,7 +1591,7 @@ func (x *RestoreFrom) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreFrom.ProtoReflect.Descriptor instead.
 func (*RestoreFrom) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{10}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *RestoreFrom) GetUid() string {
@@ -1494,7 +1656,7 @@ type Incarnation struct {
 
 func (x *Incarnation) Reset() {
 	*x = Incarnation{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[11]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1506,7 +1668,7 @@ func (x *Incarnation) String() string {
 func (*Incarnation) ProtoMessage() {}
 
 func (x *Incarnation) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[11]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1519,7 +1681,7 @@ func (x *Incarnation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Incarnation.ProtoReflect.Descriptor instead.
 func (*Incarnation) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{11}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Incarnation) GetGeneration() uint64 {
@@ -1589,7 +1751,7 @@ type Placement struct {
 
 func (x *Placement) Reset() {
 	*x = Placement{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[12]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1601,7 +1763,7 @@ func (x *Placement) String() string {
 func (*Placement) ProtoMessage() {}
 
 func (x *Placement) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[12]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1614,7 +1776,7 @@ func (x *Placement) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Placement.ProtoReflect.Descriptor instead.
 func (*Placement) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{12}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Placement) GetNodeId() uint64 {
@@ -1826,14 +1988,16 @@ type VMStatus struct {
 	// The suspensions of the instance that have ended; unset: none.
 	Suspensions *Suspensions `protobuf:"bytes,12,opt,name=suspensions,proto3" json:"suspensions,omitempty"`
 	// The containers of a pod, by the spec of the newest attempt.
-	Containers    []*ContainerStatus `protobuf:"bytes,780,rep,name=containers,proto3" json:"containers,omitempty"`
+	Containers []*ContainerStatus `protobuf:"bytes,780,rep,name=containers,proto3" json:"containers,omitempty"`
+	// Assignment.kernel of the newest attempt.
+	Kernel        string `protobuf:"bytes,880,opt,name=kernel,proto3" json:"kernel,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *VMStatus) Reset() {
 	*x = VMStatus{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[13]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1845,7 +2009,7 @@ func (x *VMStatus) String() string {
 func (*VMStatus) ProtoMessage() {}
 
 func (x *VMStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[13]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1858,7 +2022,7 @@ func (x *VMStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMStatus.ProtoReflect.Descriptor instead.
 func (*VMStatus) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{13}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *VMStatus) GetPhase() Phase {
@@ -2036,6 +2200,13 @@ func (x *VMStatus) GetContainers() []*ContainerStatus {
 	return nil
 }
 
+func (x *VMStatus) GetKernel() string {
+	if x != nil {
+		return x.Kernel
+	}
+	return ""
+}
+
 // DesiredContainer is the desired state of one container of a pod.
 type DesiredContainer struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2058,7 +2229,7 @@ type DesiredContainer struct {
 
 func (x *DesiredContainer) Reset() {
 	*x = DesiredContainer{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[14]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2070,7 +2241,7 @@ func (x *DesiredContainer) String() string {
 func (*DesiredContainer) ProtoMessage() {}
 
 func (x *DesiredContainer) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[14]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2083,7 +2254,7 @@ func (x *DesiredContainer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DesiredContainer.ProtoReflect.Descriptor instead.
 func (*DesiredContainer) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{14}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *DesiredContainer) GetName() string {
@@ -2163,7 +2334,7 @@ type ContainerStatus struct {
 
 func (x *ContainerStatus) Reset() {
 	*x = ContainerStatus{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[15]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2175,7 +2346,7 @@ func (x *ContainerStatus) String() string {
 func (*ContainerStatus) ProtoMessage() {}
 
 func (x *ContainerStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[15]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2188,7 +2359,7 @@ func (x *ContainerStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContainerStatus.ProtoReflect.Descriptor instead.
 func (*ContainerStatus) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{15}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *ContainerStatus) GetName() string {
@@ -2303,7 +2474,7 @@ type Suspensions struct {
 
 func (x *Suspensions) Reset() {
 	*x = Suspensions{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[16]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2315,7 +2486,7 @@ func (x *Suspensions) String() string {
 func (*Suspensions) ProtoMessage() {}
 
 func (x *Suspensions) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[16]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2328,7 +2499,7 @@ func (x *Suspensions) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Suspensions.ProtoReflect.Descriptor instead.
 func (*Suspensions) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{16}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Suspensions) GetCount() uint32 {
@@ -2363,14 +2534,16 @@ type Failure struct {
 	Message  string `protobuf:"bytes,3,opt,name=message,proto3" json:"message,omitempty"`
 	ExitCode int32  `protobuf:"varint,4,opt,name=exit_code,json=exitCode,proto3" json:"exit_code,omitempty"`
 	// When the report was applied.
-	Time          *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=time,proto3" json:"time,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Time *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=time,proto3" json:"time,omitempty"`
+	// Assignment.kernel of the attempt, if its guest has failed before its agent responded.
+	UnbootedKernel string `protobuf:"bytes,6,opt,name=unbooted_kernel,json=unbootedKernel,proto3" json:"unbooted_kernel,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *Failure) Reset() {
 	*x = Failure{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[17]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2382,7 +2555,7 @@ func (x *Failure) String() string {
 func (*Failure) ProtoMessage() {}
 
 func (x *Failure) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[17]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2395,7 +2568,7 @@ func (x *Failure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Failure.ProtoReflect.Descriptor instead.
 func (*Failure) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{17}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Failure) GetAttempt() uint32 {
@@ -2433,6 +2606,13 @@ func (x *Failure) GetTime() *timestamppb.Timestamp {
 	return nil
 }
 
+func (x *Failure) GetUnbootedKernel() string {
+	if x != nil {
+		return x.UnbootedKernel
+	}
+	return ""
+}
+
 // Kill is the end of a guest that could not shut down, although no user has asked for a kill.
 type Kill struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
@@ -2445,7 +2625,7 @@ type Kill struct {
 
 func (x *Kill) Reset() {
 	*x = Kill{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[18]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2457,7 +2637,7 @@ func (x *Kill) String() string {
 func (*Kill) ProtoMessage() {}
 
 func (x *Kill) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[18]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2470,7 +2650,7 @@ func (x *Kill) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Kill.ProtoReflect.Descriptor instead.
 func (*Kill) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{18}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Kill) GetAttempt() uint32 {
@@ -2590,14 +2770,18 @@ type VM struct {
 	// One for each container of a pod.
 	DesiredContainers []*DesiredContainer `protobuf:"bytes,780,rep,name=desired_containers,json=desiredContainers,proto3" json:"desired_containers,omitempty"`
 	// Empty: none. Once set, it never changes. See package access.
-	Project       string `protobuf:"bytes,807,opt,name=project,proto3" json:"project,omitempty"`
+	Project string `protobuf:"bytes,807,opt,name=project,proto3" json:"project,omitempty"`
+	// While the kernel in spec has not booted in this VM: the files of the one that the VM had before.
+	FallbackKernel *GuestKernel `protobuf:"bytes,880,opt,name=fallback_kernel,json=fallbackKernel,proto3" json:"fallback_kernel,omitempty"`
+	// Why the VM has returned to its fallback kernel. The next start by a user clears it.
+	KernelFailure *KernelFailure `protobuf:"bytes,881,opt,name=kernel_failure,json=kernelFailure,proto3" json:"kernel_failure,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *VM) Reset() {
 	*x = VM{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[19]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2609,7 +2793,7 @@ func (x *VM) String() string {
 func (*VM) ProtoMessage() {}
 
 func (x *VM) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[19]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2622,7 +2806,7 @@ func (x *VM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VM.ProtoReflect.Descriptor instead.
 func (*VM) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{19}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *VM) GetName() string {
@@ -2982,6 +3166,20 @@ func (x *VM) GetProject() string {
 	return ""
 }
 
+func (x *VM) GetFallbackKernel() *GuestKernel {
+	if x != nil {
+		return x.FallbackKernel
+	}
+	return nil
+}
+
+func (x *VM) GetKernelFailure() *KernelFailure {
+	if x != nil {
+		return x.KernelFailure
+	}
+	return nil
+}
+
 // PowerRequest has the options of one request to start, stop, restart or delete a VM. They affect only
 // the instance that the request ends, and the one that it starts.
 type PowerRequest struct {
@@ -3000,7 +3198,7 @@ type PowerRequest struct {
 
 func (x *PowerRequest) Reset() {
 	*x = PowerRequest{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[20]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3012,7 +3210,7 @@ func (x *PowerRequest) String() string {
 func (*PowerRequest) ProtoMessage() {}
 
 func (x *PowerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[20]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3025,7 +3223,7 @@ func (x *PowerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PowerRequest.ProtoReflect.Descriptor instead.
 func (*PowerRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{20}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *PowerRequest) GetRevision() uint64 {
@@ -3068,7 +3266,7 @@ type HostLoss struct {
 
 func (x *HostLoss) Reset() {
 	*x = HostLoss{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[21]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3080,7 +3278,7 @@ func (x *HostLoss) String() string {
 func (*HostLoss) ProtoMessage() {}
 
 func (x *HostLoss) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[21]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3093,7 +3291,7 @@ func (x *HostLoss) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostLoss.ProtoReflect.Descriptor instead.
 func (*HostLoss) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{21}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *HostLoss) GetNode() string {
@@ -3124,7 +3322,7 @@ type StartFailure struct {
 
 func (x *StartFailure) Reset() {
 	*x = StartFailure{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[22]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3136,7 +3334,7 @@ func (x *StartFailure) String() string {
 func (*StartFailure) ProtoMessage() {}
 
 func (x *StartFailure) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[22]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3149,7 +3347,7 @@ func (x *StartFailure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartFailure.ProtoReflect.Descriptor instead.
 func (*StartFailure) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{22}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *StartFailure) GetNodeId() uint64 {
@@ -3193,7 +3391,7 @@ type Tags struct {
 
 func (x *Tags) Reset() {
 	*x = Tags{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[23]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3205,7 +3403,7 @@ func (x *Tags) String() string {
 func (*Tags) ProtoMessage() {}
 
 func (x *Tags) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[23]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3218,7 +3416,7 @@ func (x *Tags) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Tags.ProtoReflect.Descriptor instead.
 func (*Tags) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{23}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Tags) GetLabels() map[string]string {
@@ -3255,7 +3453,7 @@ type RestartMark struct {
 
 func (x *RestartMark) Reset() {
 	*x = RestartMark{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[24]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3267,7 +3465,7 @@ func (x *RestartMark) String() string {
 func (*RestartMark) ProtoMessage() {}
 
 func (x *RestartMark) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[24]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3280,7 +3478,7 @@ func (x *RestartMark) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestartMark.ProtoReflect.Descriptor instead.
 func (*RestartMark) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{24}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *RestartMark) GetIncarnation() uint64 {
@@ -3350,7 +3548,7 @@ type Migration struct {
 
 func (x *Migration) Reset() {
 	*x = Migration{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[25]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3362,7 +3560,7 @@ func (x *Migration) String() string {
 func (*Migration) ProtoMessage() {}
 
 func (x *Migration) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[25]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3375,7 +3573,7 @@ func (x *Migration) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Migration.ProtoReflect.Descriptor instead.
 func (*Migration) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{25}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Migration) GetId() uint64 {
@@ -3532,7 +3730,7 @@ type MigrationProgress struct {
 
 func (x *MigrationProgress) Reset() {
 	*x = MigrationProgress{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[26]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3544,7 +3742,7 @@ func (x *MigrationProgress) String() string {
 func (*MigrationProgress) ProtoMessage() {}
 
 func (x *MigrationProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[26]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3557,7 +3755,7 @@ func (x *MigrationProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrationProgress.ProtoReflect.Descriptor instead.
 func (*MigrationProgress) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{26}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *MigrationProgress) GetSentBytes() uint64 {
@@ -3598,7 +3796,7 @@ type Verdict struct {
 
 func (x *Verdict) Reset() {
 	*x = Verdict{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[27]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3610,7 +3808,7 @@ func (x *Verdict) String() string {
 func (*Verdict) ProtoMessage() {}
 
 func (x *Verdict) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[27]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3623,7 +3821,7 @@ func (x *Verdict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Verdict.ProtoReflect.Descriptor instead.
 func (*Verdict) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{27}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Verdict) GetNodeId() uint64 {
@@ -3682,7 +3880,7 @@ type Explanation struct {
 
 func (x *Explanation) Reset() {
 	*x = Explanation{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[28]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3694,7 +3892,7 @@ func (x *Explanation) String() string {
 func (*Explanation) ProtoMessage() {}
 
 func (x *Explanation) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[28]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3707,7 +3905,7 @@ func (x *Explanation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Explanation.ProtoReflect.Descriptor instead.
 func (*Explanation) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{28}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Explanation) GetVm() *VM {
@@ -3754,7 +3952,7 @@ type ImportRecord struct {
 
 func (x *ImportRecord) Reset() {
 	*x = ImportRecord{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[29]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3766,7 +3964,7 @@ func (x *ImportRecord) String() string {
 func (*ImportRecord) ProtoMessage() {}
 
 func (x *ImportRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[29]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3779,7 +3977,7 @@ func (x *ImportRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportRecord.ProtoReflect.Descriptor instead.
 func (*ImportRecord) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{29}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *ImportRecord) GetPath() string {
@@ -3864,7 +4062,20 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"flakeParts\x12\x18\n" +
 	"\amicrovm\x18\x03 \x01(\tR\amicrovm\x12\x18\n" +
 	"\amodules\x18\x04 \x01(\tR\amodules\x12(\n" +
-	"\x04lock\x18\x05 \x01(\v2\x14.blixard.v1.ImageRefR\x04lock\"\x8c\x02\n" +
+	"\x04lock\x18\x05 \x01(\v2\x14.blixard.v1.ImageRefR\x04lock\"\xc3\x02\n" +
+	"\vGuestKernel\x12\x18\n" +
+	"\aversion\x18\x01 \x01(\tR\aversion\x12,\n" +
+	"\x06kernel\x18\x02 \x01(\v2\x14.blixard.v1.ImageRefR\x06kernel\x12,\n" +
+	"\x06initrd\x18\x03 \x01(\v2\x14.blixard.v1.ImageRefR\x06initrd\x12/\n" +
+	"\amodules\x18\xf4\x03 \x01(\v2\x14.blixard.v1.ImageRefR\amodules\x12\x14\n" +
+	"\x05agent\x18\x04 \x01(\tR\x05agent\x12;\n" +
+	"\vcreate_time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
+	"createTime\x12\x16\n" +
+	"\x06pinned\x18\x06 \x01(\bR\x06pinned\x12\"\n" +
+	"\fdistribution\x18\a \x01(\tR\fdistribution\"A\n" +
+	"\rKernelFailure\x12\x16\n" +
+	"\x06kernel\x18\x01 \x01(\tR\x06kernel\x12\x18\n" +
+	"\amessage\x18\x02 \x01(\tR\amessage\"\x8c\x02\n" +
 	"\x06Runner\x12\x1d\n" +
 	"\n" +
 	"store_path\x18\x01 \x01(\tR\tstorePath\x12#\n" +
@@ -3939,7 +4150,7 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"unless_run\x18\xf1\x01 \x01(\bR\tunlessRun\x12\x1d\n" +
 	"\tevacuated\x18\xae\x03 \x01(\bR\tevacuated\x12\x1d\n" +
 	"\tabandoned\x18\xaf\x03 \x01(\bR\tabandoned\x12?\n" +
-	"\rarriving_boot\x18? \x01(\v2\x1a.blixard.log.v1.BootReportR\farrivingBoot\"\xb7\b\n" +
+	"\rarriving_boot\x18? \x01(\v2\x1a.blixard.log.v1.BootReportR\farrivingBoot\"\xd0\b\n" +
 	"\bVMStatus\x12+\n" +
 	"\x05phase\x18\x01 \x01(\x0e2\x15.blixard.log.v1.PhaseR\x05phase\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x18\n" +
@@ -3970,7 +4181,8 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\vsuspensions\x18\f \x01(\v2\x1b.blixard.log.v1.SuspensionsR\vsuspensions\x12@\n" +
 	"\n" +
 	"containers\x18\x8c\x06 \x03(\v2\x1f.blixard.log.v1.ContainerStatusR\n" +
-	"containers\"\x89\x02\n" +
+	"containers\x12\x17\n" +
+	"\x06kernel\x18\xf0\x06 \x01(\tR\x06kernel\"\x89\x02\n" +
 	"\x10DesiredContainer\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\astopped\x18\x02 \x01(\bR\astopped\x12%\n" +
@@ -4001,16 +4213,17 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\x05count\x18\x01 \x01(\rR\x05count\x12\x17\n" +
 	"\alast_ms\x18\x02 \x01(\x04R\x06lastMs\x12\x1d\n" +
 	"\n" +
-	"longest_ms\x18\x03 \x01(\x04R\tlongestMs\"\xa2\x01\n" +
+	"longest_ms\x18\x03 \x01(\x04R\tlongestMs\"\xcb\x01\n" +
 	"\aFailure\x12\x18\n" +
 	"\aattempt\x18\x01 \x01(\rR\aattempt\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x18\n" +
 	"\amessage\x18\x03 \x01(\tR\amessage\x12\x1b\n" +
 	"\texit_code\x18\x04 \x01(\x05R\bexitCode\x12.\n" +
-	"\x04time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\";\n" +
+	"\x04time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x12'\n" +
+	"\x0funbooted_kernel\x18\x06 \x01(\tR\x0eunbootedKernel\";\n" +
 	"\x04Kill\x12\x18\n" +
 	"\aattempt\x18\x01 \x01(\rR\aattempt\x12\x19\n" +
-	"\bgrace_ms\x18\x02 \x01(\rR\agraceMs\"\xa6\x11\n" +
+	"\bgrace_ms\x18\x02 \x01(\rR\agraceMs\"\xb4\x12\n" +
 	"\x02VM\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x12&\n" +
@@ -4069,7 +4282,9 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\x10reused_originals\x18\xdc\x06 \x03(\tR\x0freusedOriginals\x123\n" +
 	"\x15awaits_restored_disks\x18\x83\x01 \x01(\bR\x13awaitsRestoredDisks\x12P\n" +
 	"\x12desired_containers\x18\x8c\x06 \x03(\v2 .blixard.log.v1.DesiredContainerR\x11desiredContainers\x12\x19\n" +
-	"\aproject\x18\xa7\x06 \x01(\tR\aproject\"\xaf\x01\n" +
+	"\aproject\x18\xa7\x06 \x01(\tR\aproject\x12E\n" +
+	"\x0ffallback_kernel\x18\xf0\x06 \x01(\v2\x1b.blixard.log.v1.GuestKernelR\x0efallbackKernel\x12E\n" +
+	"\x0ekernel_failure\x18\xf1\x06 \x01(\v2\x1d.blixard.log.v1.KernelFailureR\rkernelFailure\"\xaf\x01\n" +
 	"\fPowerRequest\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12%\n" +
 	"\x0erun_generation\x18\x02 \x01(\rR\rrunGeneration\x12'\n" +
@@ -4234,7 +4449,7 @@ func file_blixard_log_v1_vm_proto_rawDescGZIP() []byte {
 }
 
 var file_blixard_log_v1_vm_proto_enumTypes = make([]protoimpl.EnumInfo, 7)
-var file_blixard_log_v1_vm_proto_msgTypes = make([]protoimpl.MessageInfo, 32)
+var file_blixard_log_v1_vm_proto_msgTypes = make([]protoimpl.MessageInfo, 34)
 var file_blixard_log_v1_vm_proto_goTypes = []any{
 	(Capability)(0),               // 0: blixard.log.v1.Capability
 	(LeaseClass)(0),               // 1: blixard.log.v1.LeaseClass
@@ -4250,107 +4465,115 @@ var file_blixard_log_v1_vm_proto_goTypes = []any{
 	(*HostPort)(nil),              // 11: blixard.log.v1.HostPort
 	(*Attachment)(nil),            // 12: blixard.log.v1.Attachment
 	(*Pins)(nil),                  // 13: blixard.log.v1.Pins
-	(*Runner)(nil),                // 14: blixard.log.v1.Runner
-	(*StoreRoot)(nil),             // 15: blixard.log.v1.StoreRoot
-	(*Generation)(nil),            // 16: blixard.log.v1.Generation
-	(*RestoreFrom)(nil),           // 17: blixard.log.v1.RestoreFrom
-	(*Incarnation)(nil),           // 18: blixard.log.v1.Incarnation
-	(*Placement)(nil),             // 19: blixard.log.v1.Placement
-	(*VMStatus)(nil),              // 20: blixard.log.v1.VMStatus
-	(*DesiredContainer)(nil),      // 21: blixard.log.v1.DesiredContainer
-	(*ContainerStatus)(nil),       // 22: blixard.log.v1.ContainerStatus
-	(*Suspensions)(nil),           // 23: blixard.log.v1.Suspensions
-	(*Failure)(nil),               // 24: blixard.log.v1.Failure
-	(*Kill)(nil),                  // 25: blixard.log.v1.Kill
-	(*VM)(nil),                    // 26: blixard.log.v1.VM
-	(*PowerRequest)(nil),          // 27: blixard.log.v1.PowerRequest
-	(*HostLoss)(nil),              // 28: blixard.log.v1.HostLoss
-	(*StartFailure)(nil),          // 29: blixard.log.v1.StartFailure
-	(*Tags)(nil),                  // 30: blixard.log.v1.Tags
-	(*RestartMark)(nil),           // 31: blixard.log.v1.RestartMark
-	(*Migration)(nil),             // 32: blixard.log.v1.Migration
-	(*MigrationProgress)(nil),     // 33: blixard.log.v1.MigrationProgress
-	(*Verdict)(nil),               // 34: blixard.log.v1.Verdict
-	(*Explanation)(nil),           // 35: blixard.log.v1.Explanation
-	(*ImportRecord)(nil),          // 36: blixard.log.v1.ImportRecord
-	nil,                           // 37: blixard.log.v1.Tags.LabelsEntry
-	nil,                           // 38: blixard.log.v1.Tags.AnnotationsEntry
-	(v1.Protocol)(0),              // 39: blixard.v1.Protocol
-	(*v1.ImageRef)(nil),           // 40: blixard.v1.ImageRef
-	(v1.Hypervisor)(0),            // 41: blixard.v1.Hypervisor
-	(*v1.VMSpec)(nil),             // 42: blixard.v1.VMSpec
+	(*GuestKernel)(nil),           // 14: blixard.log.v1.GuestKernel
+	(*KernelFailure)(nil),         // 15: blixard.log.v1.KernelFailure
+	(*Runner)(nil),                // 16: blixard.log.v1.Runner
+	(*StoreRoot)(nil),             // 17: blixard.log.v1.StoreRoot
+	(*Generation)(nil),            // 18: blixard.log.v1.Generation
+	(*RestoreFrom)(nil),           // 19: blixard.log.v1.RestoreFrom
+	(*Incarnation)(nil),           // 20: blixard.log.v1.Incarnation
+	(*Placement)(nil),             // 21: blixard.log.v1.Placement
+	(*VMStatus)(nil),              // 22: blixard.log.v1.VMStatus
+	(*DesiredContainer)(nil),      // 23: blixard.log.v1.DesiredContainer
+	(*ContainerStatus)(nil),       // 24: blixard.log.v1.ContainerStatus
+	(*Suspensions)(nil),           // 25: blixard.log.v1.Suspensions
+	(*Failure)(nil),               // 26: blixard.log.v1.Failure
+	(*Kill)(nil),                  // 27: blixard.log.v1.Kill
+	(*VM)(nil),                    // 28: blixard.log.v1.VM
+	(*PowerRequest)(nil),          // 29: blixard.log.v1.PowerRequest
+	(*HostLoss)(nil),              // 30: blixard.log.v1.HostLoss
+	(*StartFailure)(nil),          // 31: blixard.log.v1.StartFailure
+	(*Tags)(nil),                  // 32: blixard.log.v1.Tags
+	(*RestartMark)(nil),           // 33: blixard.log.v1.RestartMark
+	(*Migration)(nil),             // 34: blixard.log.v1.Migration
+	(*MigrationProgress)(nil),     // 35: blixard.log.v1.MigrationProgress
+	(*Verdict)(nil),               // 36: blixard.log.v1.Verdict
+	(*Explanation)(nil),           // 37: blixard.log.v1.Explanation
+	(*ImportRecord)(nil),          // 38: blixard.log.v1.ImportRecord
+	nil,                           // 39: blixard.log.v1.Tags.LabelsEntry
+	nil,                           // 40: blixard.log.v1.Tags.AnnotationsEntry
+	(v1.Protocol)(0),              // 41: blixard.v1.Protocol
+	(*v1.ImageRef)(nil),           // 42: blixard.v1.ImageRef
 	(*timestamppb.Timestamp)(nil), // 43: google.protobuf.Timestamp
-	(*Deletion)(nil),              // 44: blixard.log.v1.Deletion
-	(DeletionCause)(0),            // 45: blixard.log.v1.DeletionCause
+	(v1.Hypervisor)(0),            // 44: blixard.v1.Hypervisor
+	(*v1.VMSpec)(nil),             // 45: blixard.v1.VMSpec
+	(*Deletion)(nil),              // 46: blixard.log.v1.Deletion
+	(DeletionCause)(0),            // 47: blixard.log.v1.DeletionCause
 }
 var file_blixard_log_v1_vm_proto_depIdxs = []int32{
 	5,  // 0: blixard.log.v1.BootReport.state:type_name -> blixard.log.v1.BootState
-	39, // 1: blixard.log.v1.PortConflict.protocol:type_name -> blixard.v1.Protocol
-	39, // 2: blixard.log.v1.HostPort.protocol:type_name -> blixard.v1.Protocol
-	40, // 3: blixard.log.v1.Pins.lock:type_name -> blixard.v1.ImageRef
-	41, // 4: blixard.log.v1.Runner.hypervisor:type_name -> blixard.v1.Hypervisor
-	42, // 5: blixard.log.v1.Generation.spec:type_name -> blixard.v1.VMSpec
-	13, // 6: blixard.log.v1.Generation.pins:type_name -> blixard.log.v1.Pins
-	14, // 7: blixard.log.v1.Generation.runner:type_name -> blixard.log.v1.Runner
-	43, // 8: blixard.log.v1.Generation.create_time:type_name -> google.protobuf.Timestamp
-	42, // 9: blixard.log.v1.Generation.written_spec:type_name -> blixard.v1.VMSpec
-	44, // 10: blixard.log.v1.RestoreFrom.deletion:type_name -> blixard.log.v1.Deletion
-	18, // 11: blixard.log.v1.Placement.incarnation:type_name -> blixard.log.v1.Incarnation
-	1,  // 12: blixard.log.v1.Placement.lease:type_name -> blixard.log.v1.LeaseClass
-	1,  // 13: blixard.log.v1.Placement.target_lease:type_name -> blixard.log.v1.LeaseClass
-	41, // 14: blixard.log.v1.Placement.hypervisor:type_name -> blixard.v1.Hypervisor
-	11, // 15: blixard.log.v1.Placement.ports:type_name -> blixard.log.v1.HostPort
-	7,  // 16: blixard.log.v1.Placement.devices:type_name -> blixard.log.v1.Device
-	9,  // 17: blixard.log.v1.Placement.arriving_boot:type_name -> blixard.log.v1.BootReport
-	2,  // 18: blixard.log.v1.VMStatus.phase:type_name -> blixard.log.v1.Phase
-	43, // 19: blixard.log.v1.VMStatus.change_time:type_name -> google.protobuf.Timestamp
-	3,  // 20: blixard.log.v1.VMStatus.health:type_name -> blixard.log.v1.HealthState
-	9,  // 21: blixard.log.v1.VMStatus.boot:type_name -> blixard.log.v1.BootReport
-	24, // 22: blixard.log.v1.VMStatus.last_failure:type_name -> blixard.log.v1.Failure
-	4,  // 23: blixard.log.v1.VMStatus.replica:type_name -> blixard.log.v1.ReplicaState
-	23, // 24: blixard.log.v1.VMStatus.suspensions:type_name -> blixard.log.v1.Suspensions
-	22, // 25: blixard.log.v1.VMStatus.containers:type_name -> blixard.log.v1.ContainerStatus
-	2,  // 26: blixard.log.v1.ContainerStatus.phase:type_name -> blixard.log.v1.Phase
-	3,  // 27: blixard.log.v1.ContainerStatus.health:type_name -> blixard.log.v1.HealthState
-	4,  // 28: blixard.log.v1.ContainerStatus.replica:type_name -> blixard.log.v1.ReplicaState
-	24, // 29: blixard.log.v1.ContainerStatus.last_failure:type_name -> blixard.log.v1.Failure
-	43, // 30: blixard.log.v1.ContainerStatus.change_time:type_name -> google.protobuf.Timestamp
-	43, // 31: blixard.log.v1.Failure.time:type_name -> google.protobuf.Timestamp
-	42, // 32: blixard.log.v1.VM.spec:type_name -> blixard.v1.VMSpec
-	19, // 33: blixard.log.v1.VM.placement:type_name -> blixard.log.v1.Placement
-	20, // 34: blixard.log.v1.VM.status:type_name -> blixard.log.v1.VMStatus
-	43, // 35: blixard.log.v1.VM.create_time:type_name -> google.protobuf.Timestamp
-	13, // 36: blixard.log.v1.VM.pins:type_name -> blixard.log.v1.Pins
-	14, // 37: blixard.log.v1.VM.runner:type_name -> blixard.log.v1.Runner
-	12, // 38: blixard.log.v1.VM.attachments:type_name -> blixard.log.v1.Attachment
-	45, // 39: blixard.log.v1.VM.deletion_cause:type_name -> blixard.log.v1.DeletionCause
-	17, // 40: blixard.log.v1.VM.restore:type_name -> blixard.log.v1.RestoreFrom
-	32, // 41: blixard.log.v1.VM.migration:type_name -> blixard.log.v1.Migration
-	30, // 42: blixard.log.v1.VM.tags:type_name -> blixard.log.v1.Tags
-	42, // 43: blixard.log.v1.VM.written_spec:type_name -> blixard.v1.VMSpec
-	31, // 44: blixard.log.v1.VM.restart_mark:type_name -> blixard.log.v1.RestartMark
-	28, // 45: blixard.log.v1.VM.host_loss:type_name -> blixard.log.v1.HostLoss
-	29, // 46: blixard.log.v1.VM.start_failures:type_name -> blixard.log.v1.StartFailure
-	10, // 47: blixard.log.v1.VM.port_conflicts:type_name -> blixard.log.v1.PortConflict
-	27, // 48: blixard.log.v1.VM.power_request:type_name -> blixard.log.v1.PowerRequest
-	8,  // 49: blixard.log.v1.VM.volumes:type_name -> blixard.log.v1.VolumeHold
-	21, // 50: blixard.log.v1.VM.desired_containers:type_name -> blixard.log.v1.DesiredContainer
-	43, // 51: blixard.log.v1.HostLoss.time:type_name -> google.protobuf.Timestamp
-	37, // 52: blixard.log.v1.Tags.labels:type_name -> blixard.log.v1.Tags.LabelsEntry
-	38, // 53: blixard.log.v1.Tags.annotations:type_name -> blixard.log.v1.Tags.AnnotationsEntry
-	6,  // 54: blixard.log.v1.Migration.state:type_name -> blixard.log.v1.MigrationState
-	19, // 55: blixard.log.v1.Migration.other:type_name -> blixard.log.v1.Placement
-	33, // 56: blixard.log.v1.Migration.progress:type_name -> blixard.log.v1.MigrationProgress
-	43, // 57: blixard.log.v1.Migration.start_time:type_name -> google.protobuf.Timestamp
-	43, // 58: blixard.log.v1.Migration.end_time:type_name -> google.protobuf.Timestamp
-	26, // 59: blixard.log.v1.Explanation.vm:type_name -> blixard.log.v1.VM
-	34, // 60: blixard.log.v1.Explanation.verdicts:type_name -> blixard.log.v1.Verdict
-	43, // 61: blixard.log.v1.ImportRecord.time:type_name -> google.protobuf.Timestamp
-	62, // [62:62] is the sub-list for method output_type
-	62, // [62:62] is the sub-list for method input_type
-	62, // [62:62] is the sub-list for extension type_name
-	62, // [62:62] is the sub-list for extension extendee
-	0,  // [0:62] is the sub-list for field type_name
+	41, // 1: blixard.log.v1.PortConflict.protocol:type_name -> blixard.v1.Protocol
+	41, // 2: blixard.log.v1.HostPort.protocol:type_name -> blixard.v1.Protocol
+	42, // 3: blixard.log.v1.Pins.lock:type_name -> blixard.v1.ImageRef
+	42, // 4: blixard.log.v1.GuestKernel.kernel:type_name -> blixard.v1.ImageRef
+	42, // 5: blixard.log.v1.GuestKernel.initrd:type_name -> blixard.v1.ImageRef
+	42, // 6: blixard.log.v1.GuestKernel.modules:type_name -> blixard.v1.ImageRef
+	43, // 7: blixard.log.v1.GuestKernel.create_time:type_name -> google.protobuf.Timestamp
+	44, // 8: blixard.log.v1.Runner.hypervisor:type_name -> blixard.v1.Hypervisor
+	45, // 9: blixard.log.v1.Generation.spec:type_name -> blixard.v1.VMSpec
+	13, // 10: blixard.log.v1.Generation.pins:type_name -> blixard.log.v1.Pins
+	16, // 11: blixard.log.v1.Generation.runner:type_name -> blixard.log.v1.Runner
+	43, // 12: blixard.log.v1.Generation.create_time:type_name -> google.protobuf.Timestamp
+	45, // 13: blixard.log.v1.Generation.written_spec:type_name -> blixard.v1.VMSpec
+	46, // 14: blixard.log.v1.RestoreFrom.deletion:type_name -> blixard.log.v1.Deletion
+	20, // 15: blixard.log.v1.Placement.incarnation:type_name -> blixard.log.v1.Incarnation
+	1,  // 16: blixard.log.v1.Placement.lease:type_name -> blixard.log.v1.LeaseClass
+	1,  // 17: blixard.log.v1.Placement.target_lease:type_name -> blixard.log.v1.LeaseClass
+	44, // 18: blixard.log.v1.Placement.hypervisor:type_name -> blixard.v1.Hypervisor
+	11, // 19: blixard.log.v1.Placement.ports:type_name -> blixard.log.v1.HostPort
+	7,  // 20: blixard.log.v1.Placement.devices:type_name -> blixard.log.v1.Device
+	9,  // 21: blixard.log.v1.Placement.arriving_boot:type_name -> blixard.log.v1.BootReport
+	2,  // 22: blixard.log.v1.VMStatus.phase:type_name -> blixard.log.v1.Phase
+	43, // 23: blixard.log.v1.VMStatus.change_time:type_name -> google.protobuf.Timestamp
+	3,  // 24: blixard.log.v1.VMStatus.health:type_name -> blixard.log.v1.HealthState
+	9,  // 25: blixard.log.v1.VMStatus.boot:type_name -> blixard.log.v1.BootReport
+	26, // 26: blixard.log.v1.VMStatus.last_failure:type_name -> blixard.log.v1.Failure
+	4,  // 27: blixard.log.v1.VMStatus.replica:type_name -> blixard.log.v1.ReplicaState
+	25, // 28: blixard.log.v1.VMStatus.suspensions:type_name -> blixard.log.v1.Suspensions
+	24, // 29: blixard.log.v1.VMStatus.containers:type_name -> blixard.log.v1.ContainerStatus
+	2,  // 30: blixard.log.v1.ContainerStatus.phase:type_name -> blixard.log.v1.Phase
+	3,  // 31: blixard.log.v1.ContainerStatus.health:type_name -> blixard.log.v1.HealthState
+	4,  // 32: blixard.log.v1.ContainerStatus.replica:type_name -> blixard.log.v1.ReplicaState
+	26, // 33: blixard.log.v1.ContainerStatus.last_failure:type_name -> blixard.log.v1.Failure
+	43, // 34: blixard.log.v1.ContainerStatus.change_time:type_name -> google.protobuf.Timestamp
+	43, // 35: blixard.log.v1.Failure.time:type_name -> google.protobuf.Timestamp
+	45, // 36: blixard.log.v1.VM.spec:type_name -> blixard.v1.VMSpec
+	21, // 37: blixard.log.v1.VM.placement:type_name -> blixard.log.v1.Placement
+	22, // 38: blixard.log.v1.VM.status:type_name -> blixard.log.v1.VMStatus
+	43, // 39: blixard.log.v1.VM.create_time:type_name -> google.protobuf.Timestamp
+	13, // 40: blixard.log.v1.VM.pins:type_name -> blixard.log.v1.Pins
+	16, // 41: blixard.log.v1.VM.runner:type_name -> blixard.log.v1.Runner
+	12, // 42: blixard.log.v1.VM.attachments:type_name -> blixard.log.v1.Attachment
+	47, // 43: blixard.log.v1.VM.deletion_cause:type_name -> blixard.log.v1.DeletionCause
+	19, // 44: blixard.log.v1.VM.restore:type_name -> blixard.log.v1.RestoreFrom
+	34, // 45: blixard.log.v1.VM.migration:type_name -> blixard.log.v1.Migration
+	32, // 46: blixard.log.v1.VM.tags:type_name -> blixard.log.v1.Tags
+	45, // 47: blixard.log.v1.VM.written_spec:type_name -> blixard.v1.VMSpec
+	33, // 48: blixard.log.v1.VM.restart_mark:type_name -> blixard.log.v1.RestartMark
+	30, // 49: blixard.log.v1.VM.host_loss:type_name -> blixard.log.v1.HostLoss
+	31, // 50: blixard.log.v1.VM.start_failures:type_name -> blixard.log.v1.StartFailure
+	10, // 51: blixard.log.v1.VM.port_conflicts:type_name -> blixard.log.v1.PortConflict
+	29, // 52: blixard.log.v1.VM.power_request:type_name -> blixard.log.v1.PowerRequest
+	8,  // 53: blixard.log.v1.VM.volumes:type_name -> blixard.log.v1.VolumeHold
+	23, // 54: blixard.log.v1.VM.desired_containers:type_name -> blixard.log.v1.DesiredContainer
+	14, // 55: blixard.log.v1.VM.fallback_kernel:type_name -> blixard.log.v1.GuestKernel
+	15, // 56: blixard.log.v1.VM.kernel_failure:type_name -> blixard.log.v1.KernelFailure
+	43, // 57: blixard.log.v1.HostLoss.time:type_name -> google.protobuf.Timestamp
+	39, // 58: blixard.log.v1.Tags.labels:type_name -> blixard.log.v1.Tags.LabelsEntry
+	40, // 59: blixard.log.v1.Tags.annotations:type_name -> blixard.log.v1.Tags.AnnotationsEntry
+	6,  // 60: blixard.log.v1.Migration.state:type_name -> blixard.log.v1.MigrationState
+	21, // 61: blixard.log.v1.Migration.other:type_name -> blixard.log.v1.Placement
+	35, // 62: blixard.log.v1.Migration.progress:type_name -> blixard.log.v1.MigrationProgress
+	43, // 63: blixard.log.v1.Migration.start_time:type_name -> google.protobuf.Timestamp
+	43, // 64: blixard.log.v1.Migration.end_time:type_name -> google.protobuf.Timestamp
+	28, // 65: blixard.log.v1.Explanation.vm:type_name -> blixard.log.v1.VM
+	36, // 66: blixard.log.v1.Explanation.verdicts:type_name -> blixard.log.v1.Verdict
+	43, // 67: blixard.log.v1.ImportRecord.time:type_name -> google.protobuf.Timestamp
+	68, // [68:68] is the sub-list for method output_type
+	68, // [68:68] is the sub-list for method input_type
+	68, // [68:68] is the sub-list for extension type_name
+	68, // [68:68] is the sub-list for extension extendee
+	0,  // [0:68] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_vm_proto_init() }
@@ -4359,15 +4582,15 @@ func file_blixard_log_v1_vm_proto_init() {
 		return
 	}
 	file_blixard_log_v1_deletion_proto_init()
-	file_blixard_log_v1_vm_proto_msgTypes[14].OneofWrappers = []any{}
-	file_blixard_log_v1_vm_proto_msgTypes[20].OneofWrappers = []any{}
+	file_blixard_log_v1_vm_proto_msgTypes[16].OneofWrappers = []any{}
+	file_blixard_log_v1_vm_proto_msgTypes[22].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_log_v1_vm_proto_rawDesc), len(file_blixard_log_v1_vm_proto_rawDesc)),
 			NumEnums:      7,
-			NumMessages:   32,
+			NumMessages:   34,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -87,9 +87,9 @@ type ImageServiceClient interface {
 	// DeleteImage deletes an image, or only a name of an image with several.
 	// FAILED_PRECONDITION: a VM uses the image.
 	DeleteImage(context.Context, *v1.DeleteImageRequest) (*v1.Image, error)
-	// ListKernels returns the kernels for VMs with container images. New VMs get the first one.
+	// ListKernels returns the kernels for VMs with container images. The first one is the current kernel.
 	ListKernels(context.Context, *v1.ListKernelsRequest) (*v1.ListKernelsResponse, error)
-	// SetKernel chooses the kernel for new VMs with container images.
+	// SetKernel chooses the current kernel. A VM gets it when a user creates, starts or restarts the VM.
 	SetKernel(context.Context, *v1.SetKernelRequest) (*v1.GuestKernel, error)
 }
 
@@ -294,9 +294,9 @@ type ImageServiceHandler interface {
 	// DeleteImage deletes an image, or only a name of an image with several.
 	// FAILED_PRECONDITION: a VM uses the image.
 	DeleteImage(context.Context, *v1.DeleteImageRequest) (*v1.Image, error)
-	// ListKernels returns the kernels for VMs with container images. New VMs get the first one.
+	// ListKernels returns the kernels for VMs with container images. The first one is the current kernel.
 	ListKernels(context.Context, *v1.ListKernelsRequest) (*v1.ListKernelsResponse, error)
-	// SetKernel chooses the kernel for new VMs with container images.
+	// SetKernel chooses the current kernel. A VM gets it when a user creates, starts or restarts the VM.
 	SetKernel(context.Context, *v1.SetKernelRequest) (*v1.GuestKernel, error)
 }
 

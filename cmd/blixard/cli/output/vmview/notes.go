@@ -61,6 +61,10 @@ func statusNotes(vm *blixardv1.VM) []statusNote {
 		notes = append(notes, statusNote{"Unhealthy", output.FirstLine(status.GetHealthMessage())})
 	}
 
+	if failure := status.GetKernel().GetFailure(); failure != "" {
+		notes = append(notes, statusNote{string(vocab.KernelFailed), output.OneLine(failure)})
+	}
+
 	if isCrashLooping(vm) {
 		text := fmt.Sprintf("the VM has failed %d times in a row, the last time %s; "+
 			"the delay before each restart grows (blixard logs %s)",

@@ -1,0 +1,295 @@
+package storage
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"connectrpc.com/connect"
+
+	"github.com/blixard/blixard/cmd/blixard/cli/cmdclient"
+	"github.com/blixard/blixard/cmd/blixard/cli/output"
+	"github.com/blixard/blixard/cmd/blixard/cli/output/vmview"
+	"github.com/blixard/blixard/cmd/blixard/failure"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+)
+
+const (
+	// upgradeTimeout is the time for one VM: its stop, a boot that hangs, the next boot, and its health check.
+	upgradeTimeout = 15 * time.Minute
+	// upgradeMonitor is how long a restarted VM must stay healthy before the next one stops.
+	upgradeMonitor = 3 * time.Second
+)
+
+type kernelOutdatedCmd struct{}
+
+func (c *kernelOutdatedCmd) Run(cli *cmdclient.Client) error {
+	list, err := cli.ListVMs(nil, false)
+	if err != nil {
+		return err
+	}
+	list.Vms = slices.DeleteFunc(list.Vms, func(vm *blixardv1.VM) bool { return !isOutdated(vm) })
+
+	table := output.Table{Head: []string{"NAME", "NODE", "KERNEL", "OUTDATED FOR", "NOTE"}}
+	for _, vm := range list.Vms {
+		kernel := vm.Status.Kernel
+		note := cmp.Or(output.OneLine(kernel.Failure), whyNoUpgrade(vm))
+		table.AddRow(vm.Name, vm.Name, vm.Status.Node, cmp.Or(kernel.Version, "unknown"), output.Age(kernel.OutdatedTime), note)
+	}
+	return cli.Print(list, table)
+}
+
+func isOutdated(vm *blixardv1.VM) bool { return vm.GetStatus().GetKernel().GetOutdatedTime() != nil }
+
+func isPinned(vm *blixardv1.VM) bool { return vm.GetSpec().GetKernelVersion() != "" }
+
+// whyNoUpgrade returns why 'kernel upgrade' leaves an outdated VM alone, or "".
+func whyNoUpgrade(vm *blixardv1.VM) string {
+	switch {
+	case isPinned(vm):
+		return "is pinned"
+	case vm.Spec.DeleteAfterEnd:
+		return "is temporary"
+	}
+	return whyNotHealthy(vm)
+}
+
+// whyNotHealthy returns what is wrong with a started VM or with one of its containers, or "". A guest that is still starting
+// has no problem yet.
+func whyNotHealthy(vm *blixardv1.VM) string {
+	status := vm.Status
+	switch {
+	case status.Phase != blixardv1.VMPhase_VM_PHASE_RUNNING:
+		return "is " + strings.ToLower(vmview.Phase(vm))
+	case status.Health == blixardv1.HealthState_HEALTH_STATE_UNHEALTHY:
+		return "is unhealthy: " + output.OneLine(status.HealthMessage)
+	}
+
+	for _, container := range vm.Containers {
+		if vmview.ShouldRun(container) && container.Status.Phase == blixardv1.VMPhase_VM_PHASE_FAILED {
+			return "has the failed container " + container.Name
+		}
+	}
+	return ""
+}
+
+type kernelUpgradeCmd struct {
+	Names []string `arg:"" optional:"" name:"name" help:"Names of VMs (default: all that are outdated and not pinned)." predictor:"vm"`
+}
+
+func (c *kernelUpgradeCmd) Run(cli *cmdclient.Client) error {
+	if !cli.Flags.Wait || cli.Flags.RequestID != "" {
+		return failure.Usagef("'kernel upgrade' waits for each of several restarts, so it supports neither --no-wait nor --request-id")
+	}
+	list, err := cli.ListVMs(nil, false)
+	if err != nil {
+		return err
+	}
+	names, err := c.selectVMs(list.Vms)
+	if err != nil {
+		return err
+	}
+
+	if len(names) > 0 {
+		question := fmt.Sprintf("Restart %s, one at a time: %s?", output.Count(len(names), "VM"), strings.Join(names, ", "))
+		if err := cli.Confirm(question); err != nil {
+			return err
+		}
+	}
+
+	u := &kernelUpgrade{cli: cli, all: list.Vms}
+	for _, name := range cmdclient.NewStartOrder(cli.Context(), cli.API, names).Names {
+		cli.RenewTimeout(upgradeTimeout)
+		if err := u.upgrade(name); err != nil {
+			return err
+		}
+	}
+	return u.finish()
+}
+
+// selectVMs returns the names of the VMs to restart.
+func (c *kernelUpgradeCmd) selectVMs(all []*blixardv1.VM) (names []string, _ error) {
+	for _, name := range c.Names {
+		if !slices.Contains(cmdclient.Names(all), name) {
+			return nil, &failure.Failure{Code: failure.ExitNotFound, What: "no VM is named " + name, Next: "blixard kernel outdated"}
+		}
+	}
+
+	for _, vm := range all {
+		isChosen := slices.Contains(c.Names, vm.Name) || (len(c.Names) == 0 && !isPinned(vm))
+		if isChosen && isOutdated(vm) {
+			names = append(names, vm.Name)
+		}
+	}
+	return names, nil
+}
+
+// kernelUpgrade is the progress of 'kernel upgrade'.
+type kernelUpgrade struct {
+	cli      *cmdclient.Client
+	all      []*blixardv1.VM // at the beginning of the command
+	upgraded []*blixardv1.VM
+	skipped  []string
+}
+
+// upgrade restarts a VM, and waits until it is healthy with the current kernel. It skips a VM that can't be restarted now.
+func (u *kernelUpgrade) upgrade(name string) error {
+	cli := u.cli
+	vm, err := u.findVM(name)
+	if err != nil || !isOutdated(vm) { // another user may have stopped, restarted or deleted it
+		return err
+	}
+
+	why := whyNoUpgrade(vm)
+	if why == "" {
+		why, err = u.whyNeeded(vm)
+		if err != nil {
+			return err
+		}
+	}
+	if why != "" {
+		fmt.Fprintf(cli.Err, "%s %s, so it is not restarted.\n", name, why)
+		u.skipped = append(u.skipped, name)
+		return nil
+	}
+
+	// With the revision, the request fails if a user has stopped the VM in the meantime.
+	request := &blixardv1.RestartVMRequest{Name: name, Uid: vm.Uid, Revision: vm.Revision, KeepContainers: true}
+	vm, err = cli.API.VM.RestartVM(cli.Context(), request)
+	if err != nil {
+		return err
+	}
+	vm, err = u.awaitHealthy(vm)
+	if err != nil {
+		return err
+	}
+
+	fmt.Fprintf(cli.Err, "%s is healthy with the kernel %s and the current agent.\n", name, vm.Status.Kernel.GetVersion())
+	u.upgraded = append(u.upgraded, vm)
+	return nil
+}
+
+// findVM returns a VM, or nil if it does not exist.
+func (u *kernelUpgrade) findVM(name string) (*blixardv1.VM, error) {
+	vm, err := u.cli.GetVM(name)
+	if connect.CodeOf(err) == connect.CodeNotFound {
+		return nil, nil
+	}
+	return vm, err
+}
+
+// whyNeeded returns why the services of a VM can't spare it now, or "".
+func (u *kernelUpgrade) whyNeeded(vm *blixardv1.VM) (string, error) {
+	services := servicesOf(vm)
+	isShared := func(service string) bool { return slices.Contains(services, service) }
+	for _, other := range u.all {
+		if other.Name == vm.Name || !slices.ContainsFunc(servicesOf(other), isShared) {
+			continue
+		}
+
+		replica, err := u.findVM(other.Name)
+		if err != nil {
+			return "", err
+		}
+		if vmview.ShouldRun(replica) && (whyNotHealthy(replica) != "" || replica.Status.Starting) {
+			return "serves in place of the replica " + replica.Name + ", which is not healthy", nil
+		}
+	}
+	return "", nil
+}
+
+// servicesOf returns the services of which a VM or its containers are replicas.
+func servicesOf(vm *blixardv1.VM) (services []string) {
+	for _, part := range slices.Concat([]*blixardv1.VM{vm}, vm.Containers) {
+		if service := part.Spec.GetService(); service != "" {
+			services = append(services, service)
+		}
+	}
+	return services
+}
+
+// awaitHealthy waits until a VM has been healthy for upgradeMonitor. restarted is the answer to its restart.
+func (u *kernelUpgrade) awaitHealthy(restarted *blixardv1.VM) (*blixardv1.VM, error) {
+	var healthySince time.Time
+	get := func() (*blixardv1.VM, error) { return u.cli.GetVM(restarted.Name) }
+	done := func(vm *blixardv1.VM) (string, bool, error) {
+		if problem := problemAfterRestart(restarted, vm); problem != "" {
+			return "", false, upgradeFailure(restarted, problem)
+		}
+
+		isUp := vm.Status.ObservedRevision >= restarted.Revision && whyNotHealthy(vm) == "" && !vm.Status.Starting
+		switch {
+		case !isUp:
+			healthySince = time.Time{}
+			return vmview.Progress(vm), false, nil
+		case isOutdated(vm):
+			return "", false, &failure.Failure{
+				Code: failure.ExitError,
+				What: "the VM " + vm.Name + " has restarted with its old kernel, so no further VM was restarted",
+				Why:  "no responding node has the files of the current kernel, or the current kernel has just changed",
+				Next: "see 'blixard node list', and run 'blixard kernel upgrade' again",
+			}
+		case healthySince.IsZero():
+			healthySince = time.Now()
+		}
+		return vmview.Progress(vm), time.Since(healthySince) >= upgradeMonitor, nil
+	}
+
+	next := fmt.Sprintf("see 'blixard vm get %s', and run 'blixard kernel upgrade' again", restarted.Name)
+	return cmdclient.NewWait("restart "+restarted.Name, next, get, done).Await(u.cli)
+}
+
+// problemAfterRestart returns why a VM, which may be nil, has not come back from its restart, or "" while it still may.
+func problemAfterRestart(restarted, vm *blixardv1.VM) string {
+	if vm.GetUid() != restarted.Uid || vm.DesiredState != blixardv1.DesiredState_DESIRED_STATE_RUNNING {
+		return "a user has stopped, paused or deleted it"
+	}
+	status := vm.Status
+	if failure := status.Kernel.GetFailure(); failure != "" {
+		return failure
+	}
+
+	// Until then, the status is that of the old instance.
+	if status.ObservedRevision < restarted.Revision && status.Phase != blixardv1.VMPhase_VM_PHASE_FAILED {
+		return ""
+	}
+	for _, part := range slices.Concat([]*blixardv1.VM{vm}, vm.Containers) {
+		switch status := part.Status; {
+		case part != vm && status.Phase == blixardv1.VMPhase_VM_PHASE_STOPPED: // a stopped container, or a completed job
+		case status.Health == blixardv1.HealthState_HEALTH_STATE_UNHEALTHY:
+			return part.Name + " is unhealthy: " + status.HealthMessage
+		case status.FailureCount > 0, status.Finished:
+			return part.Name + " has ended: " + cmp.Or(status.LastFailure.GetMessage(), status.Message)
+		}
+	}
+	return ""
+}
+
+func upgradeFailure(vm *blixardv1.VM, problem string) error {
+	return &failure.Failure{
+		Code: failure.ExitError,
+		What: "the upgrade of " + vm.Name + " has failed, so no further VM was restarted",
+		Why:  output.OneLine(problem),
+		Next: fmt.Sprintf("see 'blixard logs %s'; to return to a kernel of 'blixard kernel list', run "+
+			"'blixard kernel set VERSION' and 'blixard vm restart %[1]s'", vm.Name),
+	}
+}
+
+// finish prints the VMs that were upgraded, and returns an error if others were skipped.
+func (u *kernelUpgrade) finish() error {
+	summary := "Restarted " + output.Count(len(u.upgraded), "VM") + ".\n"
+	if err := u.cli.PrintText(&blixardv1.ListVMsResponse{Vms: u.upgraded}, "upgraded", summary); err != nil {
+		return err
+	}
+	if len(u.skipped) == 0 {
+		return nil
+	}
+
+	return &failure.Failure{
+		Code: failure.ExitPartial,
+		What: "these VMs are still outdated: " + strings.Join(u.skipped, ", "),
+		Next: "run 'blixard kernel upgrade' again when they are healthy; 'blixard vm restart NAME' restarts a VM in any state",
+	}
+}

@@ -1,0 +1,66 @@
+package world
+
+import (
+	"time"
+
+	"github.com/blixard/blixard/proto/vocab"
+	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/vmm/bootspec"
+)
+
+// A guest with containers boots the kernel in the spec of its start, and its agent responds as soon as it is ready. Each
+// fault of a boot also hits a new kernel. Two more hit only such a kernel:
+//   - The kernel panics (KernelPanics).
+//   - The hypervisor runs, but the agent never responds (AgentHangs).
+
+// newKernelFaults is how many times more likely than a failed build each of these faults is, because new kernels are rare.
+const newKernelFaults = 2
+
+// dirKernel is what the record of an attempt has about its kernel.
+type dirKernel struct {
+	// Kernel is the bootspec.KernelID of the files that the attempt has got, or "" if it has no containers.
+	Kernel string
+	// AwaitsAgent is as in vmm.Report.
+	AwaitsAgent bool
+
+	assignedKernel string // Assignment.kernel
+	isNewKernel    bool
+	agentHangs     bool
+}
+
+func (d *Dir) recordKernel(a vmm.Action) {
+	resumes := a.Verb == vmm.Receive || a.Restore.GetMemory()
+	d.dirKernel = dirKernel{
+		Kernel:         bootspec.KernelIDOf(a.Assignment.GetSpec()),
+		assignedKernel: a.Assignment.GetKernel(),
+		isNewKernel:    a.Assignment.GetHasFallbackKernel(),
+	}
+	d.AwaitsAgent = d.Kernel != "" && !resumes
+}
+
+// drawKernelFaults reports whether the kernel of a booting guest panics, and otherwise decides whether its agent hangs.
+func (g *Guest) drawKernelFaults() (panics bool) {
+	dir := g.Dir
+	if !dir.AwaitsAgent || !dir.isNewKernel {
+		return false
+	}
+
+	m := g.Machine
+	rate := newKernelFaults * m.w.Rates.BuildFails
+	if after, ok := m.w.DrawFailpoint("KernelPanics", m.Place(), rate, 0, 2*time.Second); ok {
+		dir.Reason = vocab.Panicked
+		g.Exits = true
+		g.scheduleAt(m.w.Now+int64(after), queued{kind: evExit, n: 1})
+		return true
+	}
+	_, dir.agentHangs = m.w.DrawFailpoint("AgentHangs", m.Place(), rate, 0, 0)
+	return false
+}
+
+// startKernelAgent lets the agent of a ready guest respond.
+func (g *Guest) startKernelAgent() {
+	if g.Dir.Kernel != "" && !g.Dir.agentHangs {
+		g.Dir.AwaitsAgent = false
+		Emit(g.Machine.w, KernelBooted{g})
+	}
+}

@@ -35,9 +35,11 @@ type Containers struct {
 	Puller *oci.Puller
 	// Dir has the files of images that are being converted.
 	Dir string
-	// Kernel returns a kernel of this machine with the agent, after a test boot. The result is nil if that
-	// version with that digest of the agent is not wanted.
-	Kernel func(ctx context.Context, wanted func(version, agent string) bool) (*hostkernel.Packed, error)
+	// Kernel returns a kernel of this machine with the agent, after a test boot. The search begins with the version first,
+	// or for "" with the running kernel. The result is nil if it reaches a version that is not wanted with that digest of the agent.
+	Kernel func(ctx context.Context, first string, wanted func(version, agent string) bool) (*hostkernel.Packed, error)
+	// Distribution is that of this machine, such as debian.
+	Distribution string
 }
 
 // reservedDiskBytes is the disk space that images must leave free.

@@ -90,12 +90,12 @@ func TestContainerImages(t *testing.T) {
 	a := &rpctest.Node{}
 	dir := t.TempDir()
 	kernels := 0
-	a.Containers = &api.Containers{Puller: &oci.Puller{Registries: []string{"127.0.0.1"}, Architecture: "amd64"}, Dir: dir, Kernel: func(_ context.Context, wanted func(version, agent string) bool) (*hostkernel.Packed, error) {
+	a.Containers = &api.Containers{Puller: &oci.Puller{Registries: []string{"127.0.0.1"}, Architecture: "amd64"}, Dir: dir, Kernel: func(_ context.Context, _ string, wanted func(version, agent string) bool) (*hostkernel.Packed, error) {
 		if !wanted("6.1", strings.Repeat("a", 64)) {
 			return nil, nil
 		}
 		kernels++
-		return &hostkernel.Packed{Version: "6.1", Kernel: []byte("kernel"), Initrd: []byte("initrd"), Agent: strings.Repeat("a", 64)}, nil
+		return &hostkernel.Packed{Version: "6.1", Kernel: fileWith(t, "kernel"), Initrd: fileWith(t, "initrd"), Agent: strings.Repeat("a", 64)}, nil
 	}}
 	rpctest.StartCluster(t, rpctest.NoTLS, a)
 	c := rpctest.Dial(t, nil, a)
@@ -172,4 +172,16 @@ func TestContainerImages(t *testing.T) {
 	if left, err := os.ReadDir(dir); err != nil || len(left) > 0 {
 		t.Errorf("files are left: %v, %v", left, err)
 	}
+}
+
+// fileWith returns an open file with a content.
+func fileWith(t *testing.T, content string) *os.File {
+	file, err := os.CreateTemp(t.TempDir(), "")
+	if err == nil {
+		_, err = file.WriteString(content)
+	}
+	if err != nil {
+		t.Error(err)
+	}
+	return file
 }

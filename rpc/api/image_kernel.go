@@ -1,11 +1,10 @@
 package api
 
 import (
-	"bytes"
+	"cmp"
 	"context"
-	"crypto/sha256"
-	"encoding/hex"
 	"errors"
+	"os"
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -87,10 +86,26 @@ func (s *Images) ensureKernel(ctx context.Context, report func(step string)) err
 	return nil
 }
 
-// offerKernel tests and stores the kernel of this machine, if the cluster needs it.
+// offerKernel tests and stores the running kernel of this machine, if the cluster needs it. The current kernel may be
+// another one, for example after a pin. It then gets the agent of this machine, if it is installed here.
 func (s *Images) offerKernel(ctx context.Context, stored []*logv1.GuestKernel, report func(step string)) error {
-	kernel, err := s.containers.Kernel(ctx, func(version, agent string) bool {
-		wanted := needsKernel(stored, version, agent)
+	runningErr := s.storeIfNeeded(ctx, stored, "", report, func(string) bool { return true })
+
+	view, err := s.store.State(ctx, backend.Stale)
+	if err != nil || runningErr != nil || len(view.Kernels()) == 0 {
+		return cmp.Or(runningErr, err)
+	}
+	current := view.Kernels()[0].Version
+	return s.storeIfNeeded(ctx, view.Kernels(), current, report, func(version string) bool { return version == current })
+}
+
+// storeIfNeeded searches the kernels of this machine from the version first on, and stores one that is eligible and needed.
+func (s *Images) storeIfNeeded(
+	ctx context.Context, stored []*logv1.GuestKernel, first string, report func(step string), isEligible func(version string) bool,
+) error {
+	kernel, err := s.containers.Kernel(ctx, first, func(version, agent string) bool {
+		offered := &logv1.GuestKernel{Version: version, Agent: agent, Distribution: s.containers.Distribution}
+		wanted := isEligible(version) && needsKernel(stored, offered)
 		if wanted {
 			report("testing the kernel " + version)
 		}
@@ -99,34 +114,39 @@ func (s *Images) offerKernel(ctx context.Context, stored []*logv1.GuestKernel, r
 	if kernel == nil {
 		return err
 	}
+
+	defer kernel.Close()
 	return s.storeKernel(ctx, kernel)
 }
 
 // kernelRetry is the delay before a kernel is offered again whose test has failed, perhaps on a busy machine.
 const kernelRetry = 15 * time.Minute
 
-// needsKernel reports whether a kernel is newer than all stored ones, or replaces one with another agent.
-func needsKernel(stored []*logv1.GuestKernel, version, agent string) bool {
+// needsKernel reports whether a kernel is newer than all stored ones of its distribution, or replaces one with another agent.
+func needsKernel(stored []*logv1.GuestKernel, offered *logv1.GuestKernel) bool {
 	newest := true
 	for _, k := range stored {
-		if k.Version == version {
-			return k.Agent != agent
+		isAlike := k.Distribution == "" || k.Distribution == offered.Distribution
+		if k.Version == offered.Version {
+			return isAlike && k.Agent != offered.Agent
 		}
-		newest = newest && bootspec.CompareVersions(version, k.Version) > 0
+		if isAlike && bootspec.CompareVersions(offered.Version, k.Version) < 0 {
+			newest = false
+		}
 	}
 	return newest
 }
 
 func (s *Images) storeKernel(ctx context.Context, packed *hostkernel.Packed) error {
-	kernel, err := s.storeBytes(ctx, packed.Kernel)
+	kernel, err := s.storeWholeFile(ctx, packed.Kernel)
 	if err != nil {
 		return err
 	}
-	initrd, err := s.storeBytes(ctx, packed.Initrd)
+	initrd, err := s.storeWholeFile(ctx, packed.Initrd)
 	if err != nil {
 		return err
 	}
-	modules, err := s.storeBytes(ctx, packed.Modules)
+	modules, err := s.storeWholeFile(ctx, packed.Modules)
 	if err != nil {
 		return err
 	}
@@ -138,17 +158,22 @@ func (s *Images) storeKernel(ctx context.Context, packed *hostkernel.Packed) err
 			Kernel:  kernel,
 			Initrd:  initrd,
 			Modules: modules,
+
+			Distribution: s.containers.Distribution,
 		},
 	}
 	_, err = s.changes.Submit(ctx, "", &logv1.Command{Op: &logv1.Command_SetKernel{SetKernel: op}})
 	return err
 }
 
-// storeBytes is storeFile for data in memory, and returns nil for nil.
-func (s *Images) storeBytes(ctx context.Context, data []byte) (*blixardv1.ImageRef, error) {
-	if data == nil {
+// storeWholeFile is storeFile for a file whose digest is not known yet, and returns nil for nil.
+func (s *Images) storeWholeFile(ctx context.Context, file *os.File) (*blixardv1.ImageRef, error) {
+	if file == nil {
 		return nil, nil
 	}
-	sum := sha256.Sum256(data)
-	return s.storeFile(ctx, bytes.NewReader(data), hex.EncodeToString(sum[:]), uint64(len(data)))
+	digest, size, err := hashAndRewind(file)
+	if err != nil {
+		return nil, err
+	}
+	return s.storeFile(ctx, file, digest, size)
 }

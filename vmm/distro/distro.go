@@ -2,6 +2,7 @@
 package distro
 
 import (
+	"cmp"
 	"io/fs"
 	"strings"
 )
@@ -50,6 +51,9 @@ func Detect(root fs.FS) Advice {
 		Clock:  "install chrony",
 	}
 }
+
+// ID returns the name of the distribution whose files are below root, such as debian. As in os-release(5), the default is linux.
+func ID(root fs.FS) string { return cmp.Or(readOSRelease(root)["ID"], "linux") }
 
 // readOSRelease returns the variables of os-release(5), or none if the file can't be read.
 func readOSRelease(root fs.FS) map[string]string {

@@ -3,6 +3,7 @@ package driver
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -144,15 +145,9 @@ func runUnpackJob(packed *os.File, size int64, out io.Writer) error {
 
 // unpackKernel reads a bzImage of size bytes from the first file, and writes its ELF kernel to the second.
 func unpackKernel(size int64, _ io.Reader, files []*os.File) (none struct{}, _ error) {
-	packed := make([]byte, size)
-	if _, err := files[0].ReadAt(packed, 0); err != nil {
-		return none, err
-	}
-	unpacked, err := guest.Vmlinux(packed)
-	if err != nil {
+	err := guest.Vmlinux(files[1], io.NewSectionReader(files[0], 0, size))
+	if errors.Is(err, guest.ErrKernel) {
 		return none, fmt.Errorf("this hypervisor boots only ELF kernels: %w; use a vmlinux", err)
 	}
-
-	_, err = files[1].Write(unpacked)
 	return none, err
 }

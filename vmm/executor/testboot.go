@@ -2,6 +2,7 @@ package executor
 
 import (
 	"context"
+	"os"
 
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/driver/qemu"
@@ -11,7 +12,7 @@ import (
 
 // BootKernel boots a kernel under QEMU, with an initrd whose agent powers off at once, and returns the
 // output of the console. The host is nil on a node that runs no VMs: the guest is then emulated.
-func (h *Host) BootKernel(ctx context.Context, kernel, initrd []byte) (string, error) {
+func (h *Host) BootKernel(ctx context.Context, kernel, initrd *os.File) (string, error) {
 	machine := h.testMachine()
 	return machine.TestBoot(ctx, h.testUser(machine.Program), kernel, initrd)
 }

@@ -1,6 +1,7 @@
 package guest
 
 import (
+	"bufio"
 	"bytes"
 	"compress/bzip2"
 	"compress/gzip"
@@ -14,21 +15,21 @@ import (
 	"github.com/ulikunitz/xz/lzma"
 )
 
-// maxUnpacked limits the memory for a damaged or hostile file, in bytes.
+// maxUnpacked limits the result for a damaged or hostile file, in bytes.
 const maxUnpacked = 256 << 20
 
 // compressions are the formats that Linux supports for its image and its modules, by their first bytes.
 var compressions = []struct {
 	name, magic string
-	unpack      func([]byte) ([]byte, error)
+	newReader   func(io.Reader) (io.Reader, error)
 }{
-	{"gzip", gzipMagic, streamed(gzipReader)},
-	{"bzip2", "BZh", streamed(bzip2Reader)},
-	{"lzma", "\x5d\x00\x00", streamed(lzmaReader)},
-	{"xz", "\xfd7zXZ\x00", streamed(xzReader)},
-	{"lzo", lzopMagic, decodeLZO},
-	{"lz4", "\x02\x21\x4c\x18", streamed(lz4Reader)}, // the legacy format
-	{"zstd", "\x28\xb5\x2f\xfd", decodeZstd},
+	{"gzip", gzipMagic, gzipReader},
+	{"bzip2", "BZh", bzip2Reader},
+	{"lzma", "\x5d\x00\x00", lzmaReader},
+	{"xz", "\xfd7zXZ\x00", xzReader},
+	{"lzo", lzopMagic, newLZOReader},
+	{"lz4", "\x02\x21\x4c\x18", lz4Reader}, // the legacy format
+	{"zstd", "\x28\xb5\x2f\xfd", zstdReader},
 }
 
 const (
@@ -36,51 +37,52 @@ const (
 	elfMagic  = "\x7fELF"
 )
 
-// unpackELF returns the ELF file in data, which may be compressed.
-func unpackELF(data []byte) ([]byte, error) {
-	data, err := decompress(data)
-	if err != nil {
-		return nil, err
-	}
-	if !bytes.HasPrefix(data, []byte(elfMagic)) {
-		return nil, errors.New("not an ELF file, plain or compressed with gzip, bzip2, lzma, xz, lzo, lz4 or zstd")
-	}
-	return data, nil
-}
-
-// decompress unpacks data in one of the known formats, and returns other data unchanged.
-func decompress(data []byte) ([]byte, error) {
-	for _, format := range compressions {
-		if !bytes.HasPrefix(data, []byte(format.magic)) {
-			continue
-		}
-		unpacked, err := format.unpack(data)
-		if err != nil {
-			return nil, fmt.Errorf("unpack %s: %w", format.name, err)
-		}
-		return unpacked, nil
-	}
-	return data, nil
-}
-
 var (
 	errDamaged  = errors.New("the data are damaged")
 	errTooLarge = fmt.Errorf("the result has more than %d MiB", maxUnpacked>>20)
+	errNotELF   = errors.New("not an ELF file, plain or compressed with gzip, bzip2, lzma, xz, lzo, lz4 or zstd")
 )
 
-// streamed turns the constructor of a decompressing reader into a function for a whole file.
-func streamed(newReader func(io.Reader) (io.Reader, error)) func([]byte) ([]byte, error) {
-	return func(data []byte) ([]byte, error) {
-		r, err := newReader(bytes.NewReader(data))
+// unpackELF writes the ELF file in r, which may be compressed, to w. After an error, w may have a part of the file.
+func unpackELF(w io.Writer, r io.Reader) error {
+	packed := bufio.NewReader(r)
+	for _, format := range compressions {
+		if !startsWith(packed, format.magic) {
+			continue
+		}
+
+		unpacked, err := format.newReader(packed)
+		if err == nil {
+			err = copyELF(w, unpacked)
+		}
 		if err != nil {
-			return nil, err
+			return fmt.Errorf("unpack %s: %w", format.name, err)
 		}
-		data, err = io.ReadAll(io.LimitReader(r, maxUnpacked+1))
-		if len(data) > maxUnpacked {
-			return nil, errTooLarge
-		}
-		return data, err
+		return nil
 	}
+	return copyELF(w, packed)
+}
+
+func startsWith(r *bufio.Reader, magic string) bool {
+	head, _ := r.Peek(len(magic)) // a shorter head does not match
+	return string(head) == magic
+}
+
+// copyELF copies a file of at most maxUnpacked bytes, if it is an ELF file.
+func copyELF(w io.Writer, r io.Reader) error {
+	var magic bytes.Buffer
+	if _, err := io.CopyN(&magic, r, int64(len(elfMagic))); err != nil && !errors.Is(err, io.EOF) {
+		return err
+	}
+	if magic.String() != elfMagic {
+		return errNotELF
+	}
+
+	size, err := io.Copy(w, io.LimitReader(io.MultiReader(&magic, r), maxUnpacked+1))
+	if size > maxUnpacked {
+		return errTooLarge
+	}
+	return err
 }
 
 func gzipReader(r io.Reader) (io.Reader, error)  { return gzip.NewReader(r) }
@@ -92,11 +94,7 @@ func lzmaReader(r io.Reader) (io.Reader, error) {
 	return lzma.ReaderConfig{DictCap: maxUnpacked}.NewReader(r)
 }
 
-func decodeZstd(data []byte) ([]byte, error) {
-	d, err := zstd.NewReader(nil, zstd.WithDecoderMaxMemory(maxUnpacked), zstd.WithDecoderConcurrency(1))
-	if err != nil {
-		return nil, err
-	}
-	defer d.Close()
-	return d.DecodeAll(data, nil)
+// zstdReader returns a decoder without goroutines, which therefore need not be closed.
+func zstdReader(r io.Reader) (io.Reader, error) {
+	return zstd.NewReader(r, zstd.WithDecoderMaxMemory(maxUnpacked), zstd.WithDecoderConcurrency(1))
 }

@@ -18,7 +18,6 @@
 package guest
 
 import (
-	"bytes"
 	"errors"
 	"fmt"
 	"io"
@@ -76,8 +75,8 @@ func Write(w io.Writer, files []File) error {
 		return fmt.Errorf("pack initramfs: %w", err)
 	}
 
-	var archive bytes.Buffer
-	cw := cpio.NewWriter(&archive)
+	archive := &countingWriter{w: w}
+	cw := cpio.NewWriter(archive)
 	for i, f := range all {
 		if err := cw.WriteHeader(cpioHeader(f, i+1)); err != nil {
 			return fmt.Errorf("pack initramfs: %s: %w", f.Path, err)
@@ -90,11 +89,22 @@ func Write(w io.Writer, files []File) error {
 		return fmt.Errorf("pack initramfs: %w", err)
 	}
 
-	archive.Write(Padding(int64(archive.Len())))
-	if _, err := archive.WriteTo(w); err != nil {
+	if _, err := w.Write(Padding(archive.size)); err != nil {
 		return fmt.Errorf("pack initramfs: %w", err)
 	}
 	return nil
+}
+
+// countingWriter counts the bytes that it passes on.
+type countingWriter struct {
+	w    io.Writer
+	size int64
+}
+
+func (c *countingWriter) Write(p []byte) (int, error) {
+	n, err := c.w.Write(p)
+	c.size += int64(n)
+	return n, err
 }
 
 func (f File) isDir() bool { return strings.HasSuffix(f.Path, "/") }

@@ -1,6 +1,7 @@
 package guest
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -136,9 +137,15 @@ func canonicalName(name string) string { return strings.ReplaceAll(name, "-", "_
 
 // ReadModule returns the content of a module's file, not compressed.
 func ReadModule(dir fs.FS, p string) ([]byte, error) {
-	data, err := fs.ReadFile(dir, p)
+	file, err := dir.Open(p)
 	if err != nil {
 		return nil, err
 	}
-	return unpackELF(data)
+	defer file.Close()
+
+	var module bytes.Buffer
+	if err := unpackELF(&module, file); err != nil {
+		return nil, err
+	}
+	return module.Bytes(), nil
 }

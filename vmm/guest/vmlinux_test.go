@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/binary"
 	"errors"
+	"io"
 	"os"
 	"strings"
 	"testing"
@@ -32,6 +33,12 @@ func compressedCode(t testing.TB, format string) []byte {
 	return data
 }
 
+func vmlinux(image []byte) ([]byte, error) {
+	var kernel bytes.Buffer
+	err := Vmlinux(&kernel, bytes.NewReader(image))
+	return kernel.Bytes(), err
+}
+
 func withSize(p []byte, n int) []byte { return binary.LittleEndian.AppendUint32(p, uint32(n)) }
 
 func TestVmlinuxUnpacksEachCompressionWithoutPrograms(t *testing.T) {
@@ -41,10 +48,10 @@ func TestVmlinuxUnpacksEachCompressionWithoutPrograms(t *testing.T) {
 		payloads[format] = withSize(compressedCode(t, format), len(code))
 	}
 	for format, p := range payloads {
-		if got, err := Vmlinux(bzImage(p)); err != nil || string(got) != code {
+		if got, err := vmlinux(bzImage(p)); err != nil || string(got) != code {
 			t.Errorf("%s: %d bytes, %v; want %d", format, len(got), err, len(code))
 		}
-		if _, err := Vmlinux(bzImage(p[:len(p)/2])); format != "plain" && !errors.Is(err, ErrKernel) {
+		if _, err := vmlinux(bzImage(p[:len(p)/2])); format != "plain" && !errors.Is(err, ErrKernel) {
 			t.Errorf("half of %s: %v", format, err)
 		}
 	}
@@ -66,9 +73,19 @@ func TestVmlinuxRejectsInvalidImages(t *testing.T) {
 		"lz4 back by none": bzImage(lz4(9, 0x10, 'h', 0, 0)),
 		"lz4 unended":      bzImage(lz4(9, 0xf0, 255)),
 	} {
-		if _, err := Vmlinux(image); !errors.Is(err, ErrKernel) {
+		if _, err := vmlinux(image); !errors.Is(err, ErrKernel) {
 			t.Errorf("%s: %v", name, err)
 		}
+	}
+}
+
+// A caller stores the packed kernel after ErrKernel, which must not hide a full disk.
+func TestVmlinuxReturnsErrorOfWriter(t *testing.T) {
+	_, closed := io.Pipe()
+	closed.Close()
+	err := Vmlinux(closed, bytes.NewReader(bzImage(compressedCode(t, "gz"))))
+	if !errors.Is(err, io.ErrClosedPipe) || errors.Is(err, ErrKernel) {
+		t.Errorf("got %v, want only the error of the writer", err)
 	}
 }
 
@@ -76,5 +93,5 @@ func FuzzVmlinux(f *testing.F) {
 	for _, format := range []string{"lzo", "lz4"} {
 		f.Add(compressedCode(f, format))
 	}
-	f.Fuzz(func(t *testing.T, payload []byte) { _, _ = Vmlinux(bzImage(withSize(payload, 0))) })
+	f.Fuzz(func(t *testing.T, payload []byte) { _, _ = vmlinux(bzImage(withSize(payload, 0))) })
 }

@@ -81,10 +81,11 @@ func unpackKernel(o options) error {
 	if err != nil {
 		return err
 	}
-	elf, err := guest.Vmlinux(image)
-	if err != nil {
+	var unpacked bytes.Buffer
+	if err := guest.Vmlinux(&unpacked, bytes.NewReader(image)); err != nil {
 		return fmt.Errorf("%s: %w", o.vmlinuz, err)
 	}
+	elf := unpacked.Bytes()
 	fmt.Printf("%s: %d bytes, sha256 %x\n", o.vmlinux, len(elf), sha256.Sum256(elf))
 	return durable.WriteFile(o.vmlinux, elf, 0o644)
 }

@@ -39,7 +39,7 @@ func newCopyCluster(t *testing.T, hosts int) *copyCluster {
 func newMixedCopyCluster(t *testing.T, hosts, servers int) *copyCluster {
 	t.Parallel()
 	c := &copyCluster{t: t}
-	noKernel := func(context.Context, func(string, string) bool) (*hostkernel.Packed, error) { return nil, nil }
+	noKernel := func(context.Context, string, func(string, string) bool) (*hostkernel.Packed, error) { return nil, nil }
 	for i := range hosts {
 		node := &rpctest.Node{HostOnly: i >= servers, Log: slog.New(slog.DiscardHandler), Containers: &api.Containers{Kernel: noKernel}}
 		c.nodes = append(c.nodes, node)

@@ -2,6 +2,7 @@ package daemon
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"debug/elf"
 	"errors"
@@ -27,10 +28,15 @@ func (d *daemon) containerConfig() *api.Containers {
 	c := d.cfg
 	return &api.Containers{
 		Puller: &oci.Puller{Registries: c.Registries, Architecture: runtime.GOARCH},
-		Dir:    filepath.Join(c.DataDir, "images"),
+		Dir:    d.imagesDir(),
 		Kernel: d.findKernel,
+
+		Distribution: distro.ID(os.DirFS("/")),
 	}
 }
+
+// imagesDir returns the directory for the temporary files of images and kernels.
+func (d *daemon) imagesDir() string { return filepath.Join(d.cfg.DataDir, "images") }
 
 // AgentPath returns the path of the program that runs in guests. The file is next to blixard, or in ../libexec/blixard.
 func AgentPath() string {
@@ -77,17 +83,22 @@ func (e *AgentError) Error() string { return e.Problem + ": " + e.Remedy }
 
 // FindKernel is [hostkernel.Find] for this machine.
 func FindKernel(accept func(*hostkernel.Kernel) error) (*hostkernel.Kernel, error) {
+	return findKernelFrom("", accept)
+}
+
+// findKernelFrom is FindKernel for a search that begins with a version, or for "" with the running kernel.
+func findKernelFrom(version string, accept func(*hostkernel.Kernel) error) (*hostkernel.Kernel, error) {
 	var name unix.Utsname
 	if err := unix.Uname(&name); err != nil {
 		return nil, fmt.Errorf("read the version of the running kernel: %w", err)
 	}
-	release := unix.ByteSliceToString(name.Release[:])
+	release := cmp.Or(version, unix.ByteSliceToString(name.Release[:]))
 	return hostkernel.Find(os.DirFS("/"), release, accept, SetupCache())
 }
 
 // findKernel packs a kernel of this machine with the guest agent, and verifies it with a test boot. The result is
 // nil, without an error, if the search reaches a kernel that is not wanted.
-func (d *daemon) findKernel(ctx context.Context, wanted func(version, agent string) bool) (*hostkernel.Packed, error) {
+func (d *daemon) findKernel(ctx context.Context, first string, wanted func(version, agent string) bool) (*hostkernel.Packed, error) {
 	agent, err := ReadAgent()
 	if err != nil {
 		return nil, err
@@ -103,23 +114,24 @@ func (d *daemon) findKernel(ctx context.Context, wanted func(version, agent stri
 		if !wanted(kernel.Version, hostkernel.AgentDigest(agent)) {
 			return nil
 		}
-		packed, err := kernel.Pack(agent)
+		packed, err := kernel.Pack(d.imagesDir(), agent)
 		if err != nil {
 			return err
 		}
 
 		console, err := host.BootKernel(ctx, packed.Kernel, packed.Initrd)
 		lacksQEMU = errors.Is(err, exec.ErrNotFound)
-		if err != nil {
-			return err
+		if err == nil {
+			err = hostkernel.CheckConsole(console)
 		}
-		if err := hostkernel.CheckConsole(console); err != nil {
+		if err != nil {
+			packed.Close()
 			return err
 		}
 		tested = packed
 		return nil
 	}
-	_, err = FindKernel(test)
+	_, err = findKernelFrom(first, test)
 
 	// Without QEMU no kernel passes the test, so the remedy is not another kernel.
 	if missing, ok := errors.AsType[*hostkernel.NotFoundError](err); ok && lacksQEMU {

@@ -102,9 +102,12 @@ func (d *Driver) readPins(ctx context.Context, a *logv1.Assignment) (nixflake.Pi
 	}
 	defer file.Close()
 
-	text, err := io.ReadAll(file)
+	text, err := io.ReadAll(io.LimitReader(file, nixflake.MaxArtifactBytes+1))
 	if err != nil {
 		return nixflake.Pins{}, fmt.Errorf("read the pinned flake.lock: %w", err)
+	}
+	if len(text) > nixflake.MaxArtifactBytes {
+		return nixflake.Pins{}, fmt.Errorf("the pinned flake.lock has more than %d bytes", nixflake.MaxArtifactBytes)
 	}
 	pins.Lock = string(text)
 	return pins, nil

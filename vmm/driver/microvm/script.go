@@ -13,6 +13,7 @@ import (
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/network"
 	"github.com/blixard/blixard/vmm/nix"
+	"github.com/blixard/blixard/vmm/shim/vmdir"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
@@ -223,7 +224,8 @@ func readStoreConfig(path, store string) (map[string]any, error) {
 		return nil, fmt.Errorf("the configuration %.200q of Firecracker is not a file in the Nix store", path)
 	}
 
-	text, err := os.ReadFile(resolved)
+	const maxConfigBytes = 1 << 20 // a flake chooses the file
+	text, err := vmdir.ReadFile(resolved, maxConfigBytes)
 	if err != nil {
 		return nil, fmt.Errorf("read %s: %w", resolved, err)
 	}

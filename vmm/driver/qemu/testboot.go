@@ -8,8 +8,6 @@ import (
 	"os/exec"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/executor/isolate"
 	"github.com/blixard/blixard/vmm/shim"
@@ -21,8 +19,8 @@ const testBootTimeout = 2 * time.Minute
 var errBootHangs = fmt.Errorf("the guest did not power off within %s", testBootTimeout)
 
 // TestBoot boots a kernel as user, which may be nil, and returns the output of the console. The initrd
-// must power the guest off.
-func (m Machine) TestBoot(ctx context.Context, user *shim.User, kernel, initrd []byte) (string, error) {
+// must power the guest off, and the user must have the permission to read both files.
+func (m Machine) TestBoot(ctx context.Context, user *shim.User, kernel, initrd *os.File) (string, error) {
 	console, err := m.bootOnce(ctx, user, kernel, initrd)
 	if errors.Is(err, errBootHangs) && !m.KVM { // see bootWatch
 		return m.bootOnce(ctx, user, kernel, initrd)
@@ -30,7 +28,7 @@ func (m Machine) TestBoot(ctx context.Context, user *shim.User, kernel, initrd [
 	return console, err
 }
 
-func (m Machine) bootOnce(ctx context.Context, user *shim.User, kernel, initrd []byte) (string, error) {
+func (m Machine) bootOnce(ctx context.Context, user *shim.User, kernel, initrd *os.File) (string, error) {
 	cmdline, err := m.kernelCmdline(driver.Boot{Name: "test"})
 	if err != nil {
 		return "", err
@@ -48,14 +46,7 @@ func (m Machine) bootOnce(ctx context.Context, user *shim.User, kernel, initrd [
 		"-kernel", pathOfFD(firstExtraFD),
 		"-initrd", pathOfFD(firstExtraFD+1),
 		"-append", cmdline)
-	for _, content := range [][]byte{kernel, initrd} {
-		file, err := fileInMemory(content)
-		if err != nil {
-			return "", fmt.Errorf("pass the kernel and the initrd to QEMU: %w", err)
-		}
-		defer file.Close()
-		cmd.ExtraFiles = append(cmd.ExtraFiles, file)
-	}
+	cmd.ExtraFiles = []*os.File{kernel, initrd}
 
 	out, err := isolate.OutputAs(user, cmd)
 	console := string(out)
@@ -66,19 +57,4 @@ func (m Machine) bootOnce(ctx context.Context, user *shim.User, kernel, initrd [
 		return console, fmt.Errorf("QEMU: %w: %s", err, driver.LastLines(console, 1, 300))
 	}
 	return console, err
-}
-
-// fileInMemory returns a file without a path that has the given content.
-func fileInMemory(content []byte) (*os.File, error) {
-	fd, err := unix.MemfdCreate("test-boot", unix.MFD_CLOEXEC)
-	if err != nil {
-		return nil, err
-	}
-
-	file := os.NewFile(uintptr(fd), "test-boot")
-	if _, err := file.Write(content); err != nil {
-		_ = file.Close()
-		return nil, err
-	}
-	return file, nil
 }

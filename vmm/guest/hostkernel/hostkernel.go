@@ -13,12 +13,13 @@
 package hostkernel
 
 import (
-	"bytes"
 	"crypto/sha256"
 	"encoding/hex"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
+	"os"
 	"path"
 	"slices"
 	"strings"
@@ -195,53 +196,96 @@ func (k *Kernel) checkUsable() error {
 	return nil
 }
 
-// Packed is a kernel and an initrd, ready to boot.
+// Packed is a kernel and an initrd, ready to boot. The files have no names, and end with Close.
 type Packed struct {
 	Version        string
-	Kernel, Initrd []byte
-	Modules        []byte // the file system with the modules that guests load on demand
-	Agent          string // SHA-256 of the agent in Initrd
+	Kernel, Initrd *os.File
+	Modules        *os.File // the file system with the modules that guests load on demand
+	Agent          string   // SHA-256 of the agent in Initrd
 }
 
-// Pack reads the kernel, and packs its modules and an agent into an initrd.
-func (k *Kernel) Pack(agent []byte) (*Packed, error) {
-	image, err := fs.ReadFile(k.root, k.image)
-	if err != nil {
-		return nil, fmt.Errorf("read the kernel %s: %w", k.Version, err)
+// Close frees the space of the files. The receiver may be nil.
+func (p *Packed) Close() {
+	if p == nil {
+		return
 	}
+	for _, file := range []*os.File{p.Kernel, p.Initrd, p.Modules} {
+		_ = file.Close() // no data has to last, and the file may be nil
+	}
+}
 
-	// An ELF kernel boots faster. An image that can't be unpacked is booted as it is.
-	elf, err := guest.Vmlinux(image)
-	if err == nil {
-		image = elf
-	} else if !errors.Is(err, guest.ErrKernel) {
-		return nil, fmt.Errorf("unpack the kernel %s: %w", k.Version, err)
+// Pack unpacks the kernel, and packs its modules and an agent into an initrd. The results are temporary files in dir,
+// because they have hundreds of megabytes together.
+func (k *Kernel) Pack(dir string, agent []byte) (*Packed, error) {
+	packed := &Packed{Version: k.Version, Agent: AgentDigest(agent)}
+	if err := k.fill(packed, dir, agent); err != nil {
+		packed.Close()
+		return nil, fmt.Errorf("pack the kernel %s: %w", k.Version, err)
+	}
+	return packed, nil
+}
+
+func (k *Kernel) fill(packed *Packed, dir string, agent []byte) (err error) {
+	for _, file := range []**os.File{&packed.Kernel, &packed.Initrd, &packed.Modules} {
+		*file, err = createUnnamed(dir)
+		if err != nil {
+			return err
+		}
+	}
+	if err := k.writeImage(packed.Kernel); err != nil {
+		return err
 	}
 
 	modules, err := fs.Sub(k.root, k.modules)
 	if err != nil {
-		return nil, fmt.Errorf("open the modules of the kernel %s: %w", k.Version, err)
+		return err
 	}
 	list, err := guest.FindModules(modules)
 	if err != nil && !errors.Is(err, guest.ErrNoModules) { // all may be in the kernel
-		return nil, fmt.Errorf("kernel %s: %w", k.Version, err)
+		return err
 	}
-	var initrd bytes.Buffer
-	if err := guest.Write(&initrd, guest.Files(agent, list)); err != nil {
+	if err := guest.Write(packed.Initrd, guest.Files(agent, list)); err != nil {
+		return err
+	}
+	return packModules(packed.Modules, modules)
+}
+
+// createUnnamed creates a file that a crash does not leave behind. The user of a test boot may read it.
+func createUnnamed(dir string) (*os.File, error) {
+	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, err
 	}
-
-	disk, err := packModules(modules)
+	file, err := os.CreateTemp(dir, "kernel-")
 	if err != nil {
-		return nil, fmt.Errorf("kernel %s: %w", k.Version, err)
+		return nil, err
 	}
-	return &Packed{
-		Version: k.Version,
-		Kernel:  image,
-		Initrd:  initrd.Bytes(),
-		Modules: disk,
-		Agent:   AgentDigest(agent),
-	}, nil
+	return file, errors.Join(os.Remove(file.Name()), file.Chmod(0o644))
+}
+
+// writeImage writes the kernel to an empty file. An ELF kernel boots faster, and an image that can't be unpacked is
+// booted as it is.
+func (k *Kernel) writeImage(out *os.File) error {
+	err := k.readImage(func(image io.Reader) error { return guest.Vmlinux(out, image) })
+	if !errors.Is(err, guest.ErrKernel) {
+		return err
+	}
+
+	if err := out.Truncate(0); err != nil {
+		return err
+	}
+	return k.readImage(func(image io.Reader) error {
+		_, err := io.Copy(io.NewOffsetWriter(out, 0), image)
+		return err
+	})
+}
+
+func (k *Kernel) readImage(read func(io.Reader) error) error {
+	image, err := k.root.Open(k.image)
+	if err != nil {
+		return err
+	}
+	defer image.Close()
+	return read(image)
 }
 
 // CheckConsole returns an error unless the console of a test boot shows that the agent has started,

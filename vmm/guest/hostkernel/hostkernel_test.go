@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"compress/gzip"
 	"errors"
+	"io"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -101,16 +102,40 @@ func TestPackBuildsELFKernelAndInitrd(t *testing.T) {
 	if err != nil {
 		t.Skipf("no kernel: run scripts/setup (%v)", err)
 	}
-	p, err := k.Pack([]byte("agent"))
-	if err != nil {
-		t.Fatal(err)
-	}
+	p := pack(t, k)
 	if !strings.HasPrefix(string(p.Kernel), "\x7fELF") || !strings.Contains(string(p.Initrd), "erofs.ko") || p.Agent != AgentDigest([]byte("agent")) {
 		t.Errorf("a kernel of %d bytes and an initrd of %d", len(p.Kernel), len(p.Initrd))
 	}
 	if !bytes.Contains(p.Modules, []byte("\nalias rtnl-link-veth veth\n")) || bytes.Contains(p.Modules, []byte("drivers/net/ethernet/intel")) {
 		t.Error("the modules lack veth, or have drivers for hardware")
 	}
+}
+
+// packedContent is a Packed with the content of its files.
+type packedContent struct {
+	Kernel, Initrd, Modules []byte
+	Agent                   string
+}
+
+func pack(t *testing.T, k *Kernel) packedContent {
+	dir := t.TempDir()
+	p, err := k.Pack(dir, []byte("agent"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer p.Close()
+	if names, _ := os.ReadDir(dir); len(names) > 0 {
+		t.Errorf("a crash would leave %v behind", names)
+	}
+
+	read := func(file *os.File) []byte {
+		content, err := io.ReadAll(io.NewSectionReader(file, 0, 1<<30))
+		if err != nil {
+			t.Fatal(err)
+		}
+		return content
+	}
+	return packedContent{Kernel: read(p.Kernel), Initrd: read(p.Initrd), Modules: read(p.Modules), Agent: p.Agent}
 }
 
 func acceptAll(*Kernel) error { return nil }
@@ -148,10 +173,7 @@ func TestLinkedModulesArePackedWithTheirDependencies(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	p, err := k.Pack([]byte("agent"))
-	if err != nil {
-		t.Fatal(err)
-	}
+	p := pack(t, k)
 	if netfs := bytes.Index(p.Initrd, []byte("netfs.ko")); netfs < 0 || netfs > bytes.Index(p.Initrd, []byte("erofs.ko")) {
 		t.Error("netfs is not loaded before erofs")
 	}

@@ -37,18 +37,17 @@ type moduleDisk struct {
 // moduleAlias is one line of modules.alias.
 type moduleAlias struct{ pattern, module string }
 
-// packModules returns an EROFS file system with the modules in a directory, except drivers for hardware.
-func packModules(dir fs.FS) ([]byte, error) {
+// packModules writes an EROFS file system with the modules in a directory, except drivers for hardware.
+func packModules(out erofs.File, dir fs.FS) error {
 	paths, err := guest.ModulePaths(dir, ".")
 	if err != nil {
-		return nil, err
+		return err
 	}
 
-	var file memoryFile
 	disk := &moduleDisk{
 		dir:    dir,
 		paths:  paths,
-		writer: erofs.NewWriter(&file),
+		writer: erofs.NewWriter(out),
 		root:   newDirectory(),
 		needs:  map[string][]string{},
 	}
@@ -57,15 +56,14 @@ func packModules(dir fs.FS) ([]byte, error) {
 			continue
 		}
 		if err := disk.addModule(name); err != nil {
-			return nil, fmt.Errorf("module %s: %w", name, err)
+			return fmt.Errorf("module %s: %w", name, err)
 		}
 	}
 
 	if err := disk.addIndexes(); err != nil {
-		return nil, err
+		return err
 	}
-	err = disk.writer.Finish(disk.root, [16]byte{})
-	return file, err
+	return disk.writer.Finish(disk.root, [16]byte{})
 }
 
 func drivesHardware(modulePath string) bool {
@@ -224,30 +222,4 @@ func (d *moduleDisk) addFile(name string, data []byte) error {
 	extent, err := d.writer.Write(bytes.NewReader(data))
 	dir.Entries[path.Base(name)] = &erofs.Inode{Mode: erofs.TypeRegular | 0o644, Data: extent}
 	return err
-}
-
-// memoryFile holds an EROFS image in memory while it is written.
-type memoryFile []byte
-
-func (f *memoryFile) ReadAt(p []byte, at int64) (int, error) {
-	return bytes.NewReader(*f).ReadAt(p, at)
-}
-
-func (f *memoryFile) WriteAt(p []byte, at int64) (int, error) {
-	end := at + int64(len(p))
-	err := f.Truncate(max(int64(len(*f)), end))
-	return copy((*f)[at:], p), err
-}
-
-func (f *memoryFile) Truncate(size int64) error {
-	if int(size) > cap(*f) {
-		*f = slices.Grow(*f, int(size)) // doubles
-	}
-
-	oldSize := len(*f)
-	*f = (*f)[:size]
-	if len(*f) > oldSize {
-		clear((*f)[oldSize:]) // may have data from before an earlier Truncate
-	}
-	return nil
 }

@@ -30,7 +30,7 @@ func startPatchedCluster(t *testing.T) *patchedCluster {
 	// The daemon takes the agent from its own directory. The users of VMs must reach that.
 	p := &patchedCluster{cache: t.TempDir(), programs: orPanic(os.MkdirTemp(bin, "patched-"))}
 	t.Cleanup(func() { os.RemoveAll(p.programs) })
-	for _, name := range []string{"blixard", "blixard-shim", "blixard-guest"} {
+	for _, name := range []string{"blixard", "blixard-shim", "blixard-disk", "blixard-guest"} {
 		if err := errors.Join(os.Chmod(p.programs, 0o755), os.Link(filepath.Join(bin, name), filepath.Join(p.programs, name))); err != nil {
 			t.Fatal(err)
 		}
@@ -198,8 +198,8 @@ func TestProjectGetsCurrentKernel(t *testing.T) {
 	t.Log("a recreation takes the new kernel, and the upgrade of a pod starts no stopped container")
 	p.upgradeServer("2")
 	p.Must(compose("up", "-d", "--force-recreate", "web")...)
-	p.wantBuild("shop-web-1", "2")
-	p.wantBuild("shop-web-2", "2")
+	p.wantBuild("web-1", "2")
+	p.wantBuild("web-2", "2")
 	p.Prints([]string{"Restarted 1 VM"}, "kernel", "upgrade")
 	p.Prints([]string{"#2 SMP"}, compose("exec", "-T", "app", "uname", "-v")...)
 	if running := p.Must(compose("ps")...); strings.Contains(running, "side") {
@@ -208,10 +208,10 @@ func TestProjectGetsCurrentKernel(t *testing.T) {
 
 	t.Log("a kernel that boots, and breaks the program, reaches only one replica")
 	p.upgradeServer("3")
-	p.Fails(failure.ExitError, []string{"upgrade of shop-web-1", "unhealthy"}, "kernel", "upgrade", "shop-web-1", "shop-web-2")
-	p.wantBuild("shop-web-2", "2")
-	p.Fails(failure.ExitPartial, []string{"shop-web-2"}, "kernel", "upgrade", "shop-web-2")
-	p.wantBuild("shop-web-2", "2")
+	p.Fails(failure.ExitError, []string{"upgrade of web-1", "unhealthy"}, "kernel", "upgrade", "web-1", "web-2")
+	p.wantBuild("web-2", "2")
+	p.Fails(failure.ExitPartial, []string{"web-2"}, "kernel", "upgrade", "web-2")
+	p.wantBuild("web-2", "2")
 }
 
 // These are the steps of docs/guides/maintenance.md, with an import in place of the pull.

@@ -29,12 +29,12 @@ func SuitsTemplate(a Action) bool {
 	if spec.GetTemplate() == blixardv1.TemplateUse_TEMPLATE_USE_OFF {
 		return false
 	}
-	if spec.GetBoot().GetProgram() == nil || spec.GetBoot().GetCmdline() != "" {
+	if !bootspec.HasPrograms(spec.GetBoot()) || spec.GetBoot().GetCmdline() != "" {
 		return false
 	}
 
-	// A guest from a template returns no memory, so it would never be within its reservation again.
-	if bootspec.GrowthMiB(spec) > 0 {
+	// The ingress faces the internet with the keys of all domains, so it shares no memory.
+	if a.Assignment.GetProject() == bootspec.IngressProject {
 		return false
 	}
 
@@ -48,11 +48,13 @@ type TemplateKey struct {
 	Hypervisor     string   // identifies the program
 	Host           string   // the CPU and the kernel of the host
 	Machine        []string // the command line, with the size of the memory and the placeholders
+	// OfProjects keeps the VMs that any editor can create from sharing memory with those of projects.
+	OfProjects bool
 }
 
 // Name returns the name of the template.
 func (k TemplateKey) Name() string {
-	sum := sha256.Sum256(fmt.Appendf(nil, "%q", k))
+	sum := sha256.Sum256(fmt.Appendf(nil, "%#v", k))
 	return fmt.Sprintf("%.16x", sum)
 }
 

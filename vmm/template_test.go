@@ -6,6 +6,7 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 func TestOnlyPlainStartsOfContainerImagesUseTemplates(t *testing.T) {
@@ -18,6 +19,7 @@ func TestOnlyPlainStartsOfContainerImagesUseTemplates(t *testing.T) {
 			a.Assignment.Hypervisor = blixardv1.Hypervisor_HYPERVISOR_FIRECRACKER
 		},
 		"off":        func(_ *Action, s *blixardv1.VMSpec) { s.Template = blixardv1.TemplateUse_TEMPLATE_USE_OFF },
+		"ingress":    func(a *Action, _ *blixardv1.VMSpec) { a.Assignment.Project = bootspec.IngressProject },
 		"own kernel": func(_ *Action, s *blixardv1.VMSpec) { s.GetBoot().Program = nil },
 		"arguments":  func(_ *Action, s *blixardv1.VMSpec) { s.GetBoot().Cmdline = "quiet" },
 		"share":      func(_ *Action, s *blixardv1.VMSpec) { s.Shares = []*blixardv1.Share{{}} },
@@ -29,6 +31,19 @@ func TestOnlyPlainStartsOfContainerImagesUseTemplates(t *testing.T) {
 		change(&a, s)
 		if SuitsTemplate(a) != (name == "") {
 			t.Errorf("%q: Suits is %t", name, SuitsTemplate(a))
+		}
+	}
+}
+
+func TestServicesAndPodsUseTemplates(t *testing.T) {
+	for name, boot := range map[string]*blixardv1.BootImage{
+		"a service": {Program: &blixardv1.Program{}},
+		"a pod":     {Containers: []*blixardv1.Container{{Name: "web"}}},
+	} {
+		spec := &blixardv1.VMSpec{MemoryBytes: 2 << 30, MemoryReservationBytes: 256 << 20, Source: &blixardv1.VMSpec_Boot{Boot: boot}}
+		assignment := &logv1.Assignment{Hypervisor: blixardv1.Hypervisor_HYPERVISOR_QEMU, Spec: spec, Project: "shop"}
+		if !SuitsTemplate(Action{Verb: Start, Assignment: assignment}) {
+			t.Errorf("%s boots", name)
 		}
 	}
 }

@@ -37,6 +37,7 @@ func (s *State) assignmentFor(vm *logv1.VM, node uint64) *logv1.Assignment {
 	assignment := &logv1.Assignment{
 		Uid:           vm.Uid,
 		Name:          vm.Name,
+		Project:       vm.Project,
 		Incarnation:   placed.Incarnation,
 		Revision:      vm.AssignmentRevision,
 		Spec:          vm.Spec,

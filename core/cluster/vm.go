@@ -215,7 +215,6 @@ func (s *State) withDefaults(spec *blixardv1.VMSpec) *blixardv1.VMSpec {
 	if bootspec.IsPod(spec) {
 		spec.RestartPolicy = blixardv1.RestartPolicy_RESTART_POLICY_ALWAYS
 		spec.StopGrace = cmp.Or(spec.StopGrace, blixardv1.Milliseconds(vmspec.DefaultStopGraceMs))
-		spec.Template = blixardv1.TemplateUse_TEMPLATE_USE_OFF
 	}
 	vmspec.EditContainers(spec, s.completeContainer)
 	vmspec.CompleteMachine(spec)

@@ -5,7 +5,6 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
-	"github.com/blixard/blixard/sim/check/fit"
 	"github.com/blixard/blixard/sim/world"
 )
 
@@ -35,6 +34,10 @@ func (ck *templateChecker) onLoad(w *env, e world.TemplateLoaded) {
 	if has != needs {
 		w.FailRun(ownTemplate, "%s starts from a template with %s, and needs %s", e.Guest.Instance, has, needs)
 	}
+	isForProjects := e.Template.Origin.Project != ""
+	if hasProject := assignment.Project != ""; hasProject != isForProjects {
+		w.FailRun(ownTemplate, "%s of the project %q starts from a template for %q", e.Guest.Instance, assignment.Project, e.Template.Origin.Project)
+	}
 	if requiresBoot(assignment.Spec) {
 		w.FailRun(ownTemplate, "%s starts from a template, and its spec requires a boot", e.Guest.Instance)
 	}
@@ -42,11 +45,7 @@ func (ck *templateChecker) onLoad(w *env, e world.TemplateLoaded) {
 
 // requiresBoot reports whether a spec rules out a start from a template.
 func requiresBoot(spec *blixardv1.VMSpec) bool {
-	if size := fit.SizeOf(spec); size.ReservedMiB < size.FullMiB {
-		return true
-	}
-
-	isContainer := spec.GetBoot().GetProgram() != nil
+	isContainer := spec.GetBoot().GetProgram() != nil || len(spec.GetBoot().GetContainers()) > 0
 	usesHost := len(spec.Shares) > 0 || len(spec.Devices) > 0
 	return spec.Template == blixardv1.TemplateUse_TEMPLATE_USE_OFF || usesHost || !isContainer
 }

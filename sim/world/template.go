@@ -65,9 +65,10 @@ func templateName(assignment *logv1.Assignment) string {
 	hardware := fmt.Sprint(spec.Vcpus, spec.MemoryMiB(), disks, len(assignment.Interfaces))
 
 	key := vmm.TemplateKey{
-		Kernel:  boot.Kernel.GetDigest(),
-		Initrd:  boot.Initrd.GetDigest(),
-		Machine: []string{hardware},
+		Kernel:     boot.Kernel.GetDigest(),
+		Initrd:     boot.Initrd.GetDigest(),
+		Machine:    []string{hardware},
+		OfProjects: assignment.Project != "",
 	}
 	return key.Name()
 }

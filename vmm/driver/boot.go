@@ -32,7 +32,7 @@ type Boot struct {
 	Token       string // of container.Config
 	AwaitClient bool   // of container.Config
 	KeepClock   bool   // a restore must not advance the guest's clock: see ErrNoClock
-	Template    bool   // QEMU: the guest's memory is the file of a template
+	Template    bool   // QEMU: the ends of the guest's memory are those of a template
 }
 
 // Share is one shared directory of a boot.
@@ -53,7 +53,7 @@ type Command struct {
 	User         *shim.User
 	Steps        *shim.Steps
 	// Inherit is the memory of a template.
-	Inherit shim.File
+	Inherit []shim.File
 	// KernelArgs are set if the driver has moved them from Argv to a file.
 	KernelArgs string
 	// ConfigFiles are the files that the driver has written for the hypervisor to read.

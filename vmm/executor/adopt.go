@@ -109,7 +109,7 @@ func (v *vm) adoptInstance() {
 		// Without a record, the guest's right to run is unknown. So a QEMU with -incoming counts as a
 		// migration target, and a stopped guest is not resumed.
 		rec = &record{Instance: shim.Instance{UID: v.uid}}
-		rec.Incoming = hasStartFile && slices.Contains(start.Argv, "-incoming") && start.Inherit.Path == ""
+		rec.Incoming = hasStartFile && slices.Contains(start.Argv, "-incoming") && len(start.Inherit) == 0
 	}
 
 	// The record is written before the start file. If they differ, the recorded attempt never started,

@@ -5,6 +5,7 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/vmm/driver/qemu"
 	"github.com/blixard/blixard/vmm/executor/isolate"
 	"github.com/blixard/blixard/vmm/executor/isolate/cgroup"
 )
@@ -79,7 +80,7 @@ func (v *vm) prepareCgroup(action vmm.Action) (string, error) {
 
 	// The first VM that touches a page of a template also pays for that page of the sealed copy.
 	if v.rec.Template != "" && v.h.testMachine().SealsTemplates() {
-		limits.MemoryBytes += action.Assignment.Spec.MemoryBytes
+		limits.MemoryBytes += qemu.TemplateBytes(action.Assignment.Spec.MemoryMiB())
 	}
 
 	attempt := fmt.Sprintf("%d.%d.%d", action.Instance.Generation, action.Instance.Index, action.Instance.Attempt)

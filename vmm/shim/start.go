@@ -33,8 +33,8 @@ type Start struct {
 	Console Log `json:"console,omitzero"`
 	// Logs are those that the program opens itself.
 	Logs []Log `json:"logs,omitempty"`
-	// Inherit is a file that the program gets for reading, as the descriptor InheritedFD.
-	Inherit File `json:"inherit,omitzero"`
+	// Inherit are files that the program gets for reading, as the descriptors from InheritedFD on.
+	Inherit []File `json:"inheritedFiles,omitempty"`
 	// Locks are directories with disks that the program writes. The shim locks them like its own directory, and the
 	// program inherits the locks. The start fails if another process holds one.
 	Locks []string `json:"locks,omitempty"`
@@ -51,7 +51,7 @@ type Start struct {
 	Steps *Steps `json:"steps,omitempty"`
 }
 
-// InheritedFD is the descriptor of Start.Inherit.
+// InheritedFD is the first descriptor of Start.Inherit.
 const InheritedFD = 63
 
 // File is an open file of another process. The numbers identify it, because a path in /proc may be reused.
@@ -241,7 +241,9 @@ func (s Start) validatePaths() error {
 		{"dir", s.Dir},
 		{"cgroup", s.Cgroup},
 		{"stdin", s.Stdin.Pipe},
-		{"inherit", s.Inherit.Path},
+	}
+	for _, file := range s.Inherit {
+		optional = append(optional, struct{ name, path string }{"an inherited file", file.Path})
 	}
 	for _, field := range optional {
 		if !goodOptionalPath(field.path) {

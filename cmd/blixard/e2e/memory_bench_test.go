@@ -54,12 +54,14 @@ func BenchmarkIdleServices(b *testing.B) {
 	blixard := newBlixardEngine(b)
 	for b.Loop() {
 		compose := map[*engine]string{docker: docker.composeUp("nginx", file), blixard: blixard.composeUp("nginx", file)}
+		time.Sleep(time.Minute) // the services have booted, and the host creates their template
+		orPanic(0, blixard.runScript("BLIXARD_TIMEOUT=30m "+compose[blixard]+" up -d --force-recreate"))
 		time.Sleep(5 * time.Minute)
 
 		for name, e := range map[string]*engine{"docker": docker, "blixard": blixard} {
 			runningMiB := machineMiB()
 			orPanic(0, e.runScript(compose[e]+" down"))
-			time.Sleep(5 * time.Second)
+			time.Sleep(70 * time.Second) // the host releases a template a minute after its last VM
 			b.ReportMetric((runningMiB-machineMiB())/float64(*idleServices), name+"-MiB/service")
 		}
 	}

@@ -27,6 +27,7 @@ func checkMemoryReturns(t *testing.T, mib float64, use, release string) {
 	m := newLocal(t)
 	m.env = append(m.env, "BLIXARD_TIMEOUT=1h")
 	m.runIdle("a", startRegistry(t).Image("debian:12"), "-m", "2g", "--memory-reservation", "128m", "--shm-size", "2g")
+	m.restartFromTemplate("a") // the harder case, in which a part of the memory is a file
 	pid := 0
 	for _, state := range m.node.RunningVMs() {
 		pid = state.VM.PID

@@ -22,7 +22,7 @@ func (c *Cluster) isFromTemplate(name string) bool {
 func (c *Cluster) restartFromTemplate(name string) {
 	c.t.Helper()
 	c.Eventually(bootTimeout, name+" starts from a template", func() error {
-		c.Must("exec", name, "true")
+		c.Must("exec", name, "sh", "-c", "true")
 		if c.isFromTemplate(name) {
 			return nil
 		}
@@ -217,5 +217,40 @@ func TestStartFromTemplateSurvivesFaults(t *testing.T) {
 	})
 	if c.isFromTemplate("a") || fileExists(own) {
 		t.Error("the template of another machine was used or kept")
+	}
+}
+
+func TestServicesAndPodsStartFromTemplatesOfProjects(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
+	t.Parallel()
+	c := upForImages(t, 1, ownTemplates)
+	c.Must("image", "import", smallImage("1").writeLayout(t), "small")
+	dir := newWorkDir(t) + "/shop"
+	writeSmallServices(t, dir, "web mem_reservation: 32m", `own x-blixard: {template: "off"}`, "a", "b x-blixard: {pod: a}")
+	c.Must("deploy", dir)
+
+	c.restartFromTemplate("web")
+	c.Must("vm", "restart", "own")
+	if c.isFromTemplate("own") {
+		t.Error("a service with template: off has started from a template")
+	}
+
+	c.Eventually(bootTimeout, "the pod starts from a template", func() error {
+		time.Sleep(5 * time.Second)
+		c.Must("vm", "restart", "a-pod")
+		c.Must("exec", "a-pod/b", "env")
+		if !c.isFromTemplate("a-pod") {
+			return errors.New("the pod has booted")
+		}
+		return nil
+	})
+	c.Must("restart", "a-pod/b")
+	c.expectOutput(`^a\n$`, "exec", "a-pod/a", "cat", "/etc/hostname")
+
+	// This VM has the machine of web, and no project.
+	web, _ := c.VM("web")
+	c.Must("run", "-d", "--name", "alone", "-m", "64m", "--cpus", fmt.Sprint(web.Spec.Vcpus), "small")
+	if c.isFromTemplate("alone") {
+		t.Error("a VM without a project has started from the template of a service")
 	}
 }

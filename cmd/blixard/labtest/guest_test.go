@@ -29,7 +29,7 @@ func testTemplate(m machine) {
 	const (
 		run      = "blixard run -d -m 256m --stop-timeout 1s --hypervisor qemu --name "
 		bootID   = " cat /proc/sys/kernel/random/boot_id"
-		checksum = "cksum </proc/%s/fd/63"
+		checksum = "cat /proc/%s/fd/6[34] | cksum"
 	)
 	m.ensureImage()
 	m.run(run + "first busybox:1 sleep 1000000")

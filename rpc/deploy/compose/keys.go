@@ -39,7 +39,7 @@ const (
 // Keys has all keys of the compose specification. Any other key is refused.
 var Keys = []KeyGroup{
 	{Keys: "name version include"},
-	{Parent: extension, Keys: "backup copies cpu_model default_memory hypervisor kernel_version on_host_loss on_lease_end pod size"},
+	{Parent: extension, Keys: "backup copies cpu_model default_memory hypervisor kernel_version on_host_loss on_lease_end pod size template"},
 	{Parent: service, Keys: "image pull_policy platform command entrypoint environment env_file user group_add working_dir stdin_open tty init"},
 	{Parent: service, Keys: "hostname domainname container_name expose links network_mode mac_address extra_hosts dns dns_opt dns_search"},
 	{Parent: service, Keys: "healthcheck depends_on restart stop_signal stop_grace_period labels label_file annotations extends profiles scale"},
@@ -54,7 +54,7 @@ var Keys = []KeyGroup{
 		Keys: "mode replicas labels placement.constraints placement.preferences restart_policy.condition restart_policy.max_attempts"},
 	{Parent: service + ".deploy.resources", Keys: "limits.cpus limits.memory limits.pids reservations.cpus reservations.memory"},
 	{Parent: service + ".deploy.update_config", Keys: "parallelism delay monitor failure_action order"},
-	{Parent: service + "." + extension, Keys: "backup copies cpu_model domains hypervisor kernel_version live on_host_loss on_lease_end pod size"},
+	{Parent: service + "." + extension, Keys: "backup copies cpu_model domains hypervisor kernel_version live on_host_loss on_lease_end pod size template"},
 	{Parent: "volumes.*", Keys: "name external labels driver x-blixard.size x-blixard.copies x-blixard.backup x-blixard.per_replica"},
 	{Parent: "networks.*", Keys: "name external labels driver internal attachable enable_ipv4 enable_ipv6 ipam.driver ipam.config.subnet ipam.config.gateway"},
 	{Parent: "secrets.*", Keys: "name external labels file environment"},
@@ -114,6 +114,7 @@ var ExtensionHelp = map[string]struct{ Example, Description string }{
 	"per_replica":  {"true", "Give each replica a volume of its own. The first replica keeps the existing volume."},
 	"pod":          {"web", "Run in the same VM as this service, which saves the memory of one kernel."},
 	"size":         {"50GiB", "The size of a volume, or how much a service can write outside of its volumes (default 20GiB)."},
+	"template":     {`"off"`, "'off' makes the VM boot its own kernel, instead of sharing the memory of a template with other services (default auto)."},
 }
 
 // keyGroups has the group of each path in Keys, and nil for each parent of one. Paths begin with a dot.

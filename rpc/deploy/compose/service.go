@@ -86,7 +86,7 @@ func (s scope) convertService(in types.ServiceConfig) *specfile.Service {
 
 // convertExtension applies the x-blixard of a scope.
 func (c converter) convertExtension(from scope, extensions types.Extensions) {
-	from.readExtension(extensions, c.spec, "backup", "copies", "cpu_model", "hypervisor", "kernel_version", "on_host_loss", "on_lease_end")
+	from.readExtension(extensions, c.spec, "backup", "copies", "cpu_model", "hypervisor", "kernel_version", "on_host_loss", "on_lease_end", "template")
 	from.readExtension(extensions, c.image, "size")
 	c.convertPod(from, extensions)
 }

@@ -81,6 +81,9 @@ func (m Machine) buildArgv(b driver.Boot) ([]string, error) {
 	}
 
 	argv := append(m.baseArgv(b), devices...)
+	if !b.Template {
+		argv = append(argv, m.memoryBlockArgs(b, nil)...)
+	}
 	for _, address := range b.Devices {
 		argv = append(argv, "-device", "vfio-pci,host="+address)
 	}
@@ -134,7 +137,7 @@ func (m Machine) baseArgv(b driver.Boot) []string {
 		argv = append(argv, "-sandbox", sandbox)
 	}
 	if m.balloonMiB(b) > 0 {
-		argv = append(argv, "-device", balloonDevice(b))
+		argv = append(argv, "-device", VirtioDevice(b.Q35, "balloon")+",deflate-on-oom=on,free-page-reporting=on")
 	}
 	return argv
 }
@@ -203,20 +206,6 @@ func outputPort(b driver.Boot, id, name string, to shim.Log) []string {
 		"-chardev", "file,id=" + id + ",append=on,path=" + escapeCommas(b.Dir.WithPipe(to).Pipe),
 		"-device", "virtserialport,bus=vs.0,chardev=" + id + ",name=" + name,
 	}
-}
-
-// memoryArg returns the size option for the guest's memory, with two extra pages under emulation.
-//
-// The pages avoid a bug in QEMU before 9.0. A migration loses writes of an emulated CPU if the
-// memory is a multiple of 64 pages. See the commit "physmem: Fix migration dirty bitmap coherency
-// with TCG memory access".
-func (m Machine) memoryArg(b driver.Boot) string {
-	const pageKiB = 4
-	kib := b.MemoryMiB * 1024
-	if !m.KVM {
-		kib += 2 * pageKiB
-	}
-	return fmt.Sprintf("size=%dK", kib)
 }
 
 // maxVirtioDevices is the limit of microvm. The q35 machine has more slots.

@@ -3,19 +3,8 @@ package qemu
 import (
 	"context"
 
-	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/driver/qmp"
 )
-
-// balloonDevice returns the value of -device for the balloon. QEMU can't discard the pages of a template, and would
-// log an error for each report.
-func balloonDevice(b driver.Boot) string {
-	device := VirtioDevice(b.Q35, "balloon") + ",deflate-on-oom=on"
-	if b.Template {
-		return device
-	}
-	return device + ",free-page-reporting=on"
-}
 
 // SetGuestMemory asks QEMU's balloon to leave keep MiB to the guest.
 func (mon *Monitor) SetGuestMemory(ctx context.Context, keep, _ uint64) error {

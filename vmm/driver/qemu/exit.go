@@ -106,7 +106,7 @@ func (mon *Monitor) readLog() string {
 
 	const maxLogBytes = 8 << 20
 	log, _ := vmdir.ReadFile(filepath.Join(mon.dir.Run, logFile), maxLogBytes) // a missing log has no output
-	return string(log)
+	return withoutDiscardErrors(string(log))
 }
 
 func (mon *Monitor) logTail() string { return driver.Excerpt(mon.readLog()) }

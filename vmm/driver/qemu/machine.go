@@ -74,6 +74,9 @@ func (m Machine) shapeOf(b driver.Boot) string {
 		"accel=" + m.accelerator(),
 		"cpu=" + strconv.Quote(GuestCPU(b.CPUModel, m.KVM)),
 	}
+	if blocks := m.memoryBlocks(b); blocks != nil {
+		entries = append(entries, fmt.Sprintf("blocks=%v", blocks))
+	}
 	if !m.KVM {
 		entries = append(entries, "tsc="+fmt.Sprint(m.TSCKHz))
 	}

@@ -206,7 +206,7 @@ func (mon *Monitor) QueryVersion(ctx context.Context) (string, error) {
 }
 
 // dirtyBugMultiple is in bytes. QEMU before 9.0 loses writes during a migration if an emulated
-// guest's memory is a multiple of it: see memoryArg.
+// guest's memory is a multiple of it: see memoryKiB.
 const dirtyBugMultiple = 64 * 4096
 
 // mayHaveDirtyBug reports whether a version of QEMU is older than 9.0, or unknown.

@@ -26,7 +26,7 @@ const saveSocket = "save"
 // and emulation. The microvm type has no version, so QEMU's version must also match. Raise the
 // number whenever all VMs get another device.
 func (d *Driver) MachineName(spec *blixardv1.VMSpec) string {
-	name := "microvm 2"
+	name := "microvm 3"
 	if driver.UsesQ35(spec) {
 		name = "q35"
 	}

@@ -24,20 +24,16 @@ import (
 	"github.com/blixard/blixard/vmm/storage/templates"
 )
 
-// maxSealedMiB limits the memory of a VM with a sealed template. The kernel fills each hole of the sealed copy that a
-// guest touches, so the copy can grow to that size.
-const maxSealedMiB = 2560
-
 // SealsTemplates reports whether QEMU opens the file of a private memory for writing. A balloon would punch holes into it.
 func (m Machine) SealsTemplates() bool { return bootspec.CompareVersions(m.Version, "8.2") < 0 }
 
 // TemplateFor returns the template of a boot, and whether it can have one. The template's own guest runs as user, which may be nil.
 func (m Machine) TemplateFor(b driver.Boot, user *shim.User) (templates.Recipe, bool) {
-	if m.SealsTemplates() && b.MemoryMiB > maxSealedMiB {
+	placeholders := placeholdersOf(b)
+	if !hasMemoryBlocks(placeholders) {
 		return templates.Recipe{}, false
 	}
 
-	placeholders := placeholdersOf(b)
 	argv, err := m.stableArgv(placeholders)
 	if err != nil {
 		return templates.Recipe{}, false
@@ -54,14 +50,15 @@ func (m Machine) TemplateFor(b driver.Boot, user *shim.User) (templates.Recipe, 
 	key := vmm.TemplateKey{
 		Kernel:     b.Image.GetKernel().GetDigest(),
 		Initrd:     b.Image.GetInitrd().GetDigest(),
-		Machine:    argv,
+		Machine:    append(argv, m.memoryBlockArgs(placeholders, nil)...),
+		OfProjects: b.Assignment.GetProject() != "",
 		Hypervisor: fmt.Sprintln(m.Version, program.Size(), program.ModTime().UnixNano()),
 		Host:       driver.CPUModel() + unix.ByteSliceToString(host.Release[:]),
 	}
-	bootGuest := func(ctx context.Context, memory *os.File) ([]byte, error) {
+	bootGuest := func(ctx context.Context, memory templates.Parts) ([]byte, error) {
 		return m.bootTemplate(ctx, placeholders, user, memory)
 	}
-	return templates.Recipe{Name: key.Name(), Sealed: m.SealsTemplates(), Boot: bootGuest}, true
+	return templates.Recipe{Name: key.Name(), Sealed: m.SealsTemplates(), SecondAt: topOffset(b), Boot: bootGuest}, true
 }
 
 // stableArgv returns a command line for the key of a template. Each daemon has its own paths and its own
@@ -112,25 +109,6 @@ func placeholderNIC(index int, nic network.NIC) network.NIC {
 	return placeholder
 }
 
-// fileMemoryArgs returns the arguments that map a file as the guest's memory. The memory has QEMU's default name, so
-// a snapshot or a migration of the guest needs no template.
-func (m Machine) fileMemoryArgs(b driver.Boot, fd int, options string) []string {
-	return []string{
-		"-object", fmt.Sprintf("memory-backend-file,id=microvm.ram,%s,mem-path=%s,%s", m.memoryArg(b), pathOfFD(fd), options),
-		"-M", "memory-backend=microvm.ram",
-	}
-}
-
-// templateMemoryArgs maps the memory of a template, which the guest's writes must not reach.
-func (m Machine) templateMemoryArgs(b driver.Boot) []string {
-	if m.SealsTemplates() {
-		return m.fileMemoryArgs(b, shim.InheritedFD, "share=off")
-	}
-	return m.fileMemoryArgs(b, shim.InheritedFD, "share=off,readonly=on,rom=off")
-}
-
-func pathOfFD(fd int) string { return "/proc/self/fd/" + strconv.Itoa(fd) }
-
 // PrepareFromTemplate is like PrepareCommand, but QEMU waits for LoadTemplate. The method also writes driver.IdentityFile.
 func (d *Driver) PrepareFromTemplate(ctx context.Context, b driver.Boot, t *templates.Template) (driver.Command, error) {
 	b.Kernel = "" // the template's memory already has the kernel
@@ -167,7 +145,7 @@ func (mon *Monitor) LoadTemplate(ctx context.Context, t *templates.Template, con
 		return err
 	}
 
-	// The template's state lacks the memory, which QEMU has mapped from the file.
+	// The template's state lacks the ends of the memory, which QEMU has mapped from the file.
 	if err := c.SkipFileMemory(ctx, true); err != nil {
 		return err
 	}

@@ -109,8 +109,8 @@ func (g *templateGuest) close() {
 	}
 }
 
-// buildArgv returns the command line of a QEMU that boots b into the file memory, and opens all that it needs.
-func (g *templateGuest) buildArgv(m Machine, b driver.Boot, memory *os.File) ([]string, error) {
+// buildArgv returns the command line of a QEMU that boots b with the ends of its memory in two files, and opens all that it needs.
+func (g *templateGuest) buildArgv(m Machine, b driver.Boot, memory templates.Parts) ([]string, error) {
 	b, err := g.passBootFiles(b)
 	if err != nil {
 		return nil, err
@@ -124,12 +124,16 @@ func (g *templateGuest) buildArgv(m Machine, b driver.Boot, memory *os.File) ([]
 		return nil, err
 	}
 
-	duplicate, err := unix.FcntlInt(memory.Fd(), unix.F_DUPFD_CLOEXEC, 0)
-	if err != nil {
-		return nil, err
+	files := map[string]string{}
+	for i, block := range []string{bottomBlock, topBlock} {
+		duplicate, err := unix.FcntlInt(memory[i].Fd(), unix.F_DUPFD_CLOEXEC, 0)
+		if err != nil {
+			return nil, err
+		}
+		_, childFD := g.pass(duplicate)
+		files[block] = mapFD(childFD, "share=on")
 	}
-	_, memoryFD := g.pass(duplicate)
-	return append(argv, m.fileMemoryArgs(b, memoryFD, "share=on")...), nil
+	return append(argv, m.memoryBlockArgs(b, files)...), nil
 }
 
 // passBootFiles gives QEMU the kernel, the initrd and an empty file for each disk. The result is b with their paths.
@@ -216,7 +220,7 @@ func splitBackend(value string) (kind, id string) {
 }
 
 // bootTemplate boots a guest with placeholders in memory, and returns the state of its devices.
-func (m Machine) bootTemplate(ctx context.Context, b driver.Boot, user *shim.User, memory *os.File) ([]byte, error) {
+func (m Machine) bootTemplate(ctx context.Context, b driver.Boot, user *shim.User, memory templates.Parts) ([]byte, error) {
 	guest := new(templateGuest)
 	defer guest.close()
 	argv, err := guest.buildArgv(m, b, memory)
@@ -273,7 +277,7 @@ func (g *templateGuest) saveWhenReady(ctx context.Context, disks int) ([]byte, e
 		}
 	}
 
-	// The memory is already in the template's file.
+	// The ends of the memory are already in the template's files.
 	if err := c.SkipFileMemory(ctx, true); err != nil {
 		return nil, err
 	}

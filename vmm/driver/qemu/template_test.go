@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"os"
@@ -15,6 +16,7 @@ import (
 	"testing"
 	"time"
 
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/network"
@@ -58,6 +60,7 @@ func TestTemplateNameHasMachineAndNothingOfVM(t *testing.T) {
 		"disk":      func() { b.Disks = append(b.Disks, storage.Disk{}) },
 		"interface": func() { b.NICs = append(b.NICs, network.NIC{}) },
 		"tap":       func() { b.NICs[0].Tap = "tap7" },
+		"project":   func() { b.Assignment = &logv1.Assignment{Project: "shop"} },
 		"MTU":       func() { b.NICs[0].GuestConfig.Network = "default" },
 	} {
 		before := name()
@@ -76,23 +79,33 @@ func TestHostileBalloonCannotChangeTemplate(t *testing.T) {
 	}
 	log := slog.New(slog.DiscardHandler)
 	m := Machine{Program: program, Version: version}
-	b := driver.Boot{VCPUs: 1, MemoryMiB: 4}
-	content := bytes.Repeat([]byte{0xaa}, 5<<20)
+	b := driver.Boot{VCPUs: 1, MemoryMiB: 16, Program: true}
+	const (
+		victimInBottom = 3 << 20
+		victimInTop    = 13 << 20
+	)
+	content := bytes.Repeat([]byte{0xaa}, 10<<20)
 	isIntact := func(path string) bool {
 		now, _ := os.ReadFile(path)
-		return bytes.HasPrefix(now, content)
+		return bytes.Equal(now, content)
 	}
-	plain := filepath.Join(t.TempDir(), "memory")
-	os.WriteFile(plain, content, 0o600)
-	inflateBalloon(t, program, plain, m.fileMemoryArgs(b, shim.InheritedFD, "share=off"))
-	if isIntact(plain) {
+
+	plain := []shim.File{{Path: filepath.Join(t.TempDir(), "bottom")}, {Path: filepath.Join(t.TempDir(), "top")}}
+	for _, file := range plain {
+		os.WriteFile(file.Path, content, 0o600)
+	}
+	unprotected := Machine{Version: "7.2"}.templateMemoryArgs(b)
+	inflateBalloon(t, program, plain, unprotected, victimInBottom)
+	inflateBalloon(t, program, plain, unprotected, victimInTop)
+	if isIntact(plain[0].Path) || isIntact(plain[1].Path) {
 		t.Fatal("the attack has not changed an unprotected file, so this test proves nothing")
 	}
 
 	recipe, _ := m.TemplateFor(b, nil)
-	recipe.Boot = func(_ context.Context, memory *os.File) ([]byte, error) {
-		_, err := memory.Write(content)
-		return nil, err
+	recipe.Boot = func(_ context.Context, memory templates.Parts) ([]byte, error) {
+		_, bottomErr := memory[0].Write(content)
+		_, topErr := memory[1].Write(content)
+		return nil, errors.Join(bottomErr, topErr)
 	}
 	store := templates.NewStore(t.TempDir()+"/templates", log)
 	var running sync.WaitGroup
@@ -105,23 +118,51 @@ func TestHostileBalloonCannotChangeTemplate(t *testing.T) {
 		}
 	}
 	defer open.Close()
-	inflateBalloon(t, program, open.Memory.Path, m.templateMemoryArgs(b))
-	if !isIntact(open.Memory.Path) {
-		t.Errorf("a balloon has changed the template under QEMU %s", version)
+	for i, victim := range []int{victimInBottom, victimInTop} {
+		path := open.Memory[i].Path
+		before, _ := os.ReadFile(path)
+		inflateBalloon(t, program, open.Memory, m.templateMemoryArgs(b), victim)
+		if after, _ := os.ReadFile(path); len(after) == 0 || !bytes.Equal(before, after) {
+			t.Errorf("a balloon has changed part %d of the template under QEMU %s", i, version)
+		}
+	}
+}
+
+// Under emulation, QEMU before 9.0 corrupts a guest in a live move if any block is a multiple of 64 pages.
+func TestMemoryBlocksHaveTheWholeMemoryAndOddSizes(t *testing.T) {
+	for _, m := range []Machine{{KVM: true}, {KVM: false}} {
+		for mib := uint64(16); mib <= maxTemplateMiB; mib++ {
+			b := driver.Boot{MemoryMiB: mib, Program: true}
+
+			var offsetKiB uint64
+			for _, block := range m.memoryBlocks(b) {
+				isMisaligned := block.name == middleBlock && offsetKiB%2048 != 0
+				if block.kib<<10%dirtyBugMultiple == 0 || block.kib > mib<<10 || isMisaligned {
+					t.Fatalf("%d MiB have the blocks %v", mib, m.memoryBlocks(b))
+				}
+				offsetKiB += block.kib
+			}
+			if offsetKiB != m.memoryKiB(b) {
+				t.Fatalf("the blocks of %d MiB have %d KiB", mib, offsetKiB)
+			}
+		}
 	}
 }
 
 // inflateBalloon plays a driver that gives away a page that is in use. QEMU's test protocol reads and writes
 // the guest's memory. For the registers, see Virtio 1.2, section 4.2.4.
-func inflateBalloon(t *testing.T, program, memory string, args []string) {
-	f, err := os.Open(memory)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer f.Close()
+func inflateBalloon(t *testing.T, program string, memory []shim.File, args []string, victim int) {
 	cmd := exec.Command(program, slices.Concat(args, strings.Fields(
-		"-M microvm -accel tcg -S -nodefaults -display none -qtest stdio -qtest-log none -device virtio-balloon-device,bus=virtio-mmio-bus.0"))...)
-	cmd.ExtraFiles = append(make([]*os.File, shim.InheritedFD-3), f)
+		"-M microvm -m size=16392K -accel tcg -S -nodefaults -display none -qtest stdio -qtest-log none -device virtio-balloon-device,bus=virtio-mmio-bus.0"))...)
+	cmd.ExtraFiles = make([]*os.File, shim.InheritedFD-3)
+	for _, part := range memory {
+		f, err := os.Open(part.Path)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer f.Close()
+		cmd.ExtraFiles = append(cmd.ExtraFiles, f)
+	}
 	cmd.Stderr = t.Output()
 	in, _ := cmd.StdinPipe()
 	out, _ := cmd.StdoutPipe()
@@ -142,7 +183,6 @@ func inflateBalloon(t *testing.T, program, memory string, args []string) {
 		device = 0xfeb00000
 		queue  = 0x200000
 		list   = 0x210000
-		victim = 0x300000
 	)
 	send("memset", queue, 8192, 0)
 	for _, write := range [][2]int{

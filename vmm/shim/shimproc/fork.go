@@ -75,12 +75,12 @@ func (p *process) startVM(state shim.State) error {
 		defer unix.Close(fd)
 	}
 
-	if start.Inherit.Path != "" {
-		if err := openInherited(start.Inherit); err != nil {
+	for i, file := range start.Inherit {
+		if err := openInherited(file, shim.InheritedFD+i); err != nil {
 			p.vm.abortStart()
-			return fmt.Errorf("open %s: %w", start.Inherit.Path, err)
+			return fmt.Errorf("open %s: %w", file.Path, err)
 		}
-		defer unix.Close(shim.InheritedFD)
+		defer unix.Close(shim.InheritedFD + i)
 	}
 
 	if start.Cgroup != "" {
@@ -163,8 +163,8 @@ func lockForProgram(dir string) (int, error) {
 	return unix.FcntlInt(uintptr(fd), unix.F_DUPFD, inheritedLock)
 }
 
-// openInherited opens a file as shim.InheritedFD.
-func openInherited(f shim.File) error {
+// openInherited opens a file as the descriptor target.
+func openInherited(f shim.File, target int) error {
 	fd, err := unix.Open(f.Path, unix.O_RDONLY|unix.O_NONBLOCK|unix.O_NOCTTY|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return err
@@ -180,16 +180,16 @@ func openInherited(f shim.File) error {
 
 	// A descriptor with this number and without close-on-exec is not the shim's own. The shell that has started the
 	// daemon has left it open.
-	if flags, err := unix.FcntlInt(shim.InheritedFD, unix.F_GETFD, 0); err == nil && flags == 0 {
-		_ = unix.Close(shim.InheritedFD)
+	if flags, err := unix.FcntlInt(uintptr(target), unix.F_GETFD, 0); err == nil && flags == 0 {
+		_ = unix.Close(target)
 	}
 
-	// F_DUPFD takes the lowest free number from InheritedFD on, so it never replaces a descriptor.
-	copied, err := unix.FcntlInt(uintptr(fd), unix.F_DUPFD, shim.InheritedFD)
+	// F_DUPFD takes the lowest free number from target on, so it never replaces a descriptor.
+	copied, err := unix.FcntlInt(uintptr(fd), unix.F_DUPFD, target)
 	if err != nil {
 		return err
 	}
-	if copied != shim.InheritedFD {
+	if copied != target {
 		_ = unix.Close(copied)
 		return unix.EBUSY
 	}

@@ -15,12 +15,24 @@ import (
 	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
+// Parts are the two parts of a template's memory, each as a file.
+type Parts [2]*os.File
+
+// close may be called for missing parts. The files were only read, or are in memory.
+func (p Parts) close() {
+	for _, file := range p {
+		_ = file.Close()
+	}
+}
+
 // Template is an open template.
 type Template struct {
-	Name   string
-	State  []byte    // of the devices
-	Memory shim.File // valid until Close
-	memory *os.File
+	Name  string
+	State []byte // of the devices, and of the memory between the parts
+	// Memory has a file for each part, and is valid until Close. A sealed file begins with its part.
+	// Otherwise both are the whole file of the template.
+	Memory []shim.File
+	parts  Parts
 	// checked describes the file of a loaded template after its last use, at which it had the right checksum.
 	checked os.FileInfo
 }
@@ -28,35 +40,38 @@ type Template struct {
 // Close releases the template, which may be nil.
 func (t *Template) Close() {
 	if t != nil {
-		_ = t.memory.Close() // the descriptor was only read, or is of a file in memory
+		t.parts.close()
 	}
 }
 
-// newTemplate returns a template with its own descriptor of the memory.
-func newTemplate(name string, memory *os.File, state []byte) (*Template, error) {
+// newTemplate returns a template with its own descriptors of the parts.
+func newTemplate(name string, parts Parts, state []byte) (*Template, error) {
 	self, err := os.Readlink("/proc/self") // the pid there may be that of an outer namespace
 	if err != nil {
 		return nil, err
 	}
-	var stat unix.Stat_t
-	if err := unix.Fstat(int(memory.Fd()), &stat); err != nil {
-		return nil, err
-	}
 
-	fd, err := unix.FcntlInt(memory.Fd(), unix.F_DUPFD_CLOEXEC, 0)
-	if err != nil {
-		return nil, err
+	t := &Template{Name: name, State: state}
+	for i, part := range parts {
+		var stat unix.Stat_t
+		if err := unix.Fstat(int(part.Fd()), &stat); err != nil {
+			t.Close()
+			return nil, err
+		}
+		fd, err := unix.FcntlInt(part.Fd(), unix.F_DUPFD_CLOEXEC, 0)
+		if err != nil {
+			t.Close()
+			return nil, err
+		}
+
+		t.parts[i] = os.NewFile(uintptr(fd), name)
+		t.Memory = append(t.Memory, shim.File{Path: fmt.Sprintf("/proc/%s/fd/%d", self, fd), Device: stat.Dev, Inode: stat.Ino})
 	}
-	return &Template{
-		Name:   name,
-		State:  state,
-		Memory: shim.File{Path: fmt.Sprintf("/proc/%s/fd/%d", self, fd), Device: stat.Dev, Inode: stat.Ino},
-		memory: os.NewFile(uintptr(fd), name),
-	}, nil
+	return t, nil
 }
 
-// MaxState limits the state of the devices, in bytes.
-const MaxState = 16 << 20
+// MaxState limits Template.State, in bytes.
+const MaxState = 128 << 20
 
 // The trailer of a file has the size of the memory, and the checksum of all that precedes the checksum.
 const (
@@ -67,12 +82,37 @@ const (
 
 var errDamaged = errors.New("the file is damaged")
 
-func newMemory() (*os.File, error) {
-	fd, err := unix.MemfdCreate("template", unix.MFD_CLOEXEC|unix.MFD_ALLOW_SEALING)
-	if err != nil {
-		return nil, os.NewSyscallError("memfd_create", err)
+// newParts returns empty files in memory.
+func newParts() (parts Parts, _ error) {
+	for i := range parts {
+		fd, err := unix.MemfdCreate("template", unix.MFD_CLOEXEC|unix.MFD_ALLOW_SEALING)
+		if err != nil {
+			parts.close()
+			return Parts{}, os.NewSyscallError("memfd_create", err)
+		}
+		parts[i] = os.NewFile(uintptr(fd), "template")
 	}
-	return os.NewFile(uintptr(fd), "template"), nil
+	return parts, nil
+}
+
+// copyShifted makes to end with the content of from, moved by shift bytes. With a negative shift, which must be
+// a multiple of 1 MiB, the start of from is left out. Holes stay holes.
+func copyShifted(ctx context.Context, to, from *os.File, shift int64) error {
+	info, err := from.Stat()
+	if err != nil {
+		return err
+	}
+	if err := to.Truncate(info.Size() + shift); err != nil {
+		return err
+	}
+
+	return hostfs.EachBlock(ctx, from, info.Size(), func(at int64, block []byte) error {
+		if at+shift < 0 {
+			return nil
+		}
+		_, err := to.WriteAt(block, at+shift)
+		return err
+	})
 }
 
 // checksum returns the checksum of the first size bytes of a file, and copies them unless to is nil.
@@ -100,7 +140,11 @@ func checksum(ctx context.Context, from *os.File, size int64, to *os.File) (uint
 }
 
 // writeFile durably creates the file of a template. After a crash, the file is complete or absent.
-func writeFile(ctx context.Context, path string, memory *os.File, state []byte) error {
+func writeFile(ctx context.Context, path string, parts Parts, secondAt int64, state []byte) error {
+	memory := parts[0]
+	if err := copyShifted(ctx, memory, parts[1], secondAt); err != nil {
+		return err
+	}
 	info, err := memory.Stat()
 	if err != nil {
 		return err
@@ -147,38 +191,46 @@ func readFile(ctx context.Context, path string) (*Template, error) {
 	if err != nil {
 		return nil, err
 	}
-	return newTemplate("", file, state)
+	return newTemplate("", Parts{file, file}, state)
 }
 
-// readSealedCopy is like readFile, but the memory of the template is a copy of the file that can't be changed.
-// The copy is for a hypervisor that opens the memory for writing.
-func readSealedCopy(ctx context.Context, path string) (*Template, error) {
+// readSealedCopy is like readFile, but each part of the template is a copy that can't be changed. The copies are for
+// a hypervisor that opens the memory for writing, and maps each file from its start.
+func readSealedCopy(ctx context.Context, path string, secondAt int64) (*Template, error) {
 	file, err := os.Open(path)
 	if err != nil {
 		return nil, err
 	}
 	defer file.Close()
 
-	copied, err := newMemory()
+	parts, err := newParts()
 	if err != nil {
 		return nil, err
 	}
-	defer copied.Close() // the template has its own descriptor
+	defer parts.close() // the template has its own descriptors
 
-	state, err := readVerified(ctx, file, copied)
+	state, err := readVerified(ctx, file, parts[0])
 	if err != nil {
+		return nil, err
+	}
+	if err := copyShifted(ctx, parts[1], parts[0], -secondAt); err != nil {
+		return nil, fmt.Errorf("copy the second part of the memory: %w", err)
+	}
+	if err := parts[0].Truncate(secondAt); err != nil {
 		return nil, err
 	}
 
 	const allSeals = unix.F_SEAL_WRITE | unix.F_SEAL_SHRINK | unix.F_SEAL_GROW | unix.F_SEAL_SEAL
-	if _, err := unix.FcntlInt(copied.Fd(), unix.F_ADD_SEALS, allSeals); err != nil {
-		return nil, os.NewSyscallError("seal the memory", err)
+	for _, part := range parts {
+		if _, err := unix.FcntlInt(part.Fd(), unix.F_ADD_SEALS, allSeals); err != nil {
+			return nil, os.NewSyscallError("seal the memory", err)
+		}
 	}
-	return newTemplate("", copied, state)
+	return newTemplate("", parts, state)
 }
 
 // readVerified checks the file of a template, and returns the state of the devices. If copyTo is not nil, it gets a
-// copy of the file.
+// copy of the memory.
 func readVerified(ctx context.Context, file, copyTo *os.File) (state []byte, _ error) {
 	info, err := file.Stat()
 	if err != nil {
@@ -206,6 +258,9 @@ func readVerified(ctx context.Context, file, copyTo *os.File) (state []byte, _ e
 	}
 	if stateErr != nil || sum != storedSum {
 		return nil, errDamaged
+	}
+	if copyTo != nil {
+		return state, copyTo.Truncate(memoryBytes)
 	}
 	return state, nil
 }

@@ -2,7 +2,7 @@
 //
 // A template is one file, which gets its name when it is complete:
 //
-//	memory (sparse) | state of the devices | size of the memory (8 bytes) | checksum (4)
+//	memory in two parts (sparse) | state of the devices | size of the memory (8 bytes) | checksum (4)
 //
 // The files are a cache, and several daemons may share their directory. A VM keeps its template open, so a
 // deletion at any time affects only later starts.
@@ -33,8 +33,10 @@ type Recipe struct {
 	Name string
 	// Sealed is set for a hypervisor that opens the memory for writing. Such a hypervisor gets a sealed copy.
 	Sealed bool
-	// Boot runs a guest whose memory is the given file, and returns the state of its devices.
-	Boot func(ctx context.Context, memory *os.File) (state []byte, err error)
+	// SecondAt is the offset of the second part in the file: a multiple of 1 MiB, and at least the size of the first.
+	SecondAt int64
+	// Boot runs a guest that has the given files in its memory, and returns its other state after it has ended.
+	Boot func(ctx context.Context, memory Parts) (state []byte, err error)
 }
 
 // Store is a directory of templates. Any goroutine may call its methods.
@@ -153,7 +155,7 @@ func (s *Store) open(ctx context.Context, recipe Recipe) (*Template, error) {
 	loaded := s.loaded[recipe.Name]
 	if loaded == nil {
 		if recipe.Sealed {
-			loaded, err = readSealedCopy(ctx, path)
+			loaded, err = readSealedCopy(ctx, path, recipe.SecondAt)
 		} else {
 			loaded, err = readFile(ctx, path)
 		}
@@ -163,7 +165,7 @@ func (s *Store) open(ctx context.Context, recipe Recipe) (*Template, error) {
 		s.loaded[recipe.Name] = loaded
 	}
 	loaded.checked = info
-	return newTemplate(recipe.Name, loaded.memory, loaded.State)
+	return newTemplate(recipe.Name, loaded.parts, loaded.State)
 }
 
 // hasChanged reports whether the file of a loaded template was modified since its last use. Guests can map that file.
@@ -288,18 +290,18 @@ func (s *Store) create(ctx context.Context, recipe Recipe) error {
 		return err
 	}
 
-	memory, err := newMemory() // a full disk would crash a guest whose memory is a file there
+	memory, err := newParts() // a full disk would crash a guest whose memory is a file there
 	if err != nil {
 		return err
 	}
-	defer memory.Close()
+	defer memory.close()
 
 	begin := time.Now()
 	state, err := recipe.Boot(ctx, memory)
 	if err != nil {
 		return fmt.Errorf("boot its guest: %w", err)
 	}
-	if err := writeFile(ctx, s.pathOf(recipe.Name), memory, state); err != nil {
+	if err := writeFile(ctx, s.pathOf(recipe.Name), memory, recipe.SecondAt, state); err != nil {
 		return err
 	}
 	s.log.Info("created a template", "template", recipe.Name, "took", time.Since(begin))

@@ -14,9 +14,10 @@ import (
 func newTestStore(t *testing.T, sealed bool) (*Store, Recipe) {
 	s := NewStore(t.TempDir()+"/templates", slog.New(slog.DiscardHandler))
 	t.Cleanup(func() { s.unloadAll(nil) })
-	r := Recipe{Name: strings.Repeat("a", 32), Sealed: sealed, Boot: func(_ context.Context, memory *os.File) ([]byte, error) {
-		_, err := memory.WriteString("memory")
-		return []byte("state"), errors.Join(err, memory.Truncate(1<<20))
+	r := Recipe{Name: strings.Repeat("a", 32), Sealed: sealed, SecondAt: 1 << 20, Boot: func(_ context.Context, memory Parts) ([]byte, error) {
+		_, firstErr := memory[0].WriteString("memory")
+		_, secondErr := memory[1].WriteString("second")
+		return []byte("state"), errors.Join(firstErr, secondErr, memory[1].Truncate(1<<20))
 	}}
 	if err := s.create(t.Context(), r); err != nil {
 		t.Fatal(err)
@@ -34,14 +35,27 @@ func TestOpenTemplateSurvivesItsDeletion(t *testing.T) {
 		if first := s.Open(t.Context(), r); first != nil || s.Open(t.Context(), r) != nil || len(s.wanted) != 1 {
 			t.Errorf("an unused template was kept, or queued %d times", len(s.wanted))
 		}
-		if memory, err := os.ReadFile(open.Memory.Path); !bytes.HasPrefix(memory, []byte("memory")) || string(open.State) != "state" {
+		if memory, err := os.ReadFile(open.Memory[0].Path); !bytes.HasPrefix(memory, []byte("memory")) || string(open.State) != "state" {
 			t.Errorf("memory %.10q, state %q: %v", memory, open.State, err)
 		}
 	}
 }
 
+func TestSecondPartIsWhereTheHypervisorMapsIt(t *testing.T) {
+	for sealed, offset := range map[bool]int{true: 0, false: 1 << 20} {
+		s, r := newTestStore(t, sealed)
+		open := s.Open(t.Context(), r)
+		defer open.Close()
+
+		second, err := os.ReadFile(open.Memory[1].Path)
+		if err != nil || len(second) < offset+1<<20 || !bytes.HasPrefix(second[offset:], []byte("second")) {
+			t.Errorf("with sealed=%t, the file has %d bytes, and lacks the part at %d: %v", sealed, len(second), offset, err)
+		}
+	}
+}
+
 func TestDamagedTemplateIsReplaced(t *testing.T) {
-	for _, at := range []int64{0, 1 << 19, 1 << 20, 1<<20 + 6, 1 << 21} {
+	for _, at := range []int64{0, 1 << 19, 1 << 20, 2 << 20, 2<<20 + 6, 3 << 20} {
 		s, r := newTestStore(t, true)
 		os.Chmod(s.pathOf(r.Name), 0o600)
 		f, _ := os.OpenFile(s.pathOf(r.Name), os.O_WRONLY, 0)

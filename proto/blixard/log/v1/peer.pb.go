@@ -1273,9 +1273,11 @@ type Assignment struct {
 	Name        string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	Incarnation *Incarnation           `protobuf:"bytes,3,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
 	// Log index of the last change.
-	Revision uint64     `protobuf:"varint,4,opt,name=revision,proto3" json:"revision,omitempty"`
-	Spec     *v1.VMSpec `protobuf:"bytes,5,opt,name=spec,proto3" json:"spec,omitempty"`
-	Run      bool       `protobuf:"varint,6,opt,name=run,proto3" json:"run,omitempty"`
+	Revision uint64 `protobuf:"varint,4,opt,name=revision,proto3" json:"revision,omitempty"`
+	// See VM.
+	Project string     `protobuf:"bytes,807,opt,name=project,proto3" json:"project,omitempty"`
+	Spec    *v1.VMSpec `protobuf:"bytes,5,opt,name=spec,proto3" json:"spec,omitempty"`
+	Run     bool       `protobuf:"varint,6,opt,name=run,proto3" json:"run,omitempty"`
 	// VM.run_generation plus Placement.starts.
 	RunGeneration uint32 `protobuf:"varint,7,opt,name=run_generation,json=runGeneration,proto3" json:"run_generation,omitempty"`
 	// The host must stop the VM, remove it and acknowledge.
@@ -1406,6 +1408,13 @@ func (x *Assignment) GetRevision() uint64 {
 		return x.Revision
 	}
 	return 0
+}
+
+func (x *Assignment) GetProject() string {
+	if x != nil {
+		return x.Project
+	}
+	return ""
 }
 
 func (x *Assignment) GetSpec() *v1.VMSpec {
@@ -2144,13 +2153,14 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\vDesiredRoot\x12\x1d\n" +
 	"\n" +
 	"store_path\x18\x01 \x01(\tR\tstorePath\x12\x1c\n" +
-	"\taddresses\x18\x02 \x03(\tR\taddresses\"\xfc\r\n" +
+	"\taddresses\x18\x02 \x03(\tR\taddresses\"\x97\x0e\n" +
 	"\n" +
 	"Assignment\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12=\n" +
 	"\vincarnation\x18\x03 \x01(\v2\x1b.blixard.log.v1.IncarnationR\vincarnation\x12\x1a\n" +
-	"\brevision\x18\x04 \x01(\x04R\brevision\x12&\n" +
+	"\brevision\x18\x04 \x01(\x04R\brevision\x12\x19\n" +
+	"\aproject\x18\xa7\x06 \x01(\tR\aproject\x12&\n" +
 	"\x04spec\x18\x05 \x01(\v2\x12.blixard.v1.VMSpecR\x04spec\x12\x10\n" +
 	"\x03run\x18\x06 \x01(\bR\x03run\x12%\n" +
 	"\x0erun_generation\x18\a \x01(\rR\rrunGeneration\x12\x16\n" +

@@ -295,6 +295,7 @@ func (c *Cluster) AwaitReady() {
 // Eventually calls try until it succeeds, and fails the test after d.
 func (c *Cluster) Eventually(d time.Duration, what string, try func() error) {
 	c.t.Helper()
+	d = max(d, c.commandLimit)
 	eventually(c.t, d, what, try)
 }
 

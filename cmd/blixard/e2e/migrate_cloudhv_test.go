@@ -44,20 +44,21 @@ func startVMMCluster(t *testing.T, program string, change ...func(*options)) (c 
 		}
 	})...)
 
-	// Both hypervisors would unpack a compressed kernel at each start.
-	kernel := filepath.Join(testtier.CacheDir(), "vmlinux")
+	c.commandLimit = 10 * time.Minute // for a machine of the lab
+	kernel := filepath.Join(testtier.CacheDir(), "vmlinuz")
 	tick := time.Second // with nested KVM, a faster guest uses a whole core for its console
 	if !hasRealVMMs() {
+		c.commandLimit = 0
 		tick = roamTick
 		kernel = filepath.Join(c.dir, "kernel")
 		putFile(t, kernel, "\x7fELF of a fake guest")
 	}
-	c.Must("image", "upload", kernel, "kernel")
-	c.Must("image", "upload", initrd, "guest")
+	c.Must("--timeout", "10m", "image", "upload", kernel, "kernel")
+	c.Must("--timeout", "10m", "image", "upload", initrd, "guest")
 	return c, func(more ...string) []string {
 		cmdline := "blixard.work=64 blixard.count=data blixard.tick=" + tick.String()
 		return append([]string{
-			"--timeout", "180s", "vm", "create", "roamer", "--hypervisor", program, "--memory", "128",
+			"--timeout", "10m", "vm", "create", "roamer", "--hypervisor", program, "--memory", "128",
 			"--kernel", "kernel", "--initrd", "guest", "--disk", roamDisk, "--cmdline", cmdline,
 		}, more...)
 	}

@@ -117,9 +117,15 @@ func checkRequestedKernel(w *env, cmd *logv1.Command, old, vm *logv1.VM) {
 	if mustTake && has != bootspec.KernelID(stored[0]) {
 		w.FailRun(TakesKernel, "index %d: %s has %s after %v, and the current kernel is %v", w.Newest.Index, vm.Name, has, cmd, stored[0])
 	}
-	if has != had {
-		w.CountEvent("KernelTaken")
+	if has == had {
+		return
 	}
+
+	mayTake := vm.Restore == nil && len(stored) > 0 && isReachable(w.before, stored[0])
+	if !mayTake || has != bootspec.KernelID(stored[0]) {
+		w.FailRun(KeepsKernel, "index %d: %s changes from %s to %s, which it may not take after %v", w.Newest.Index, vm.Name, had, has, cmd)
+	}
+	w.CountEvent("KernelTaken")
 }
 
 func kernelsIn(state newest.Records) []*logv1.GuestKernel {
@@ -144,6 +150,8 @@ func (ck *kernelsChecker) checkUnattended(w *env, old, vm *logv1.VM) {
 	switch {
 	case has != had && !hasFailed:
 		w.FailRun(KeepsKernel, "index %d: %s changes from %s to %s without a request", w.Newest.Index, vm.Name, had, has)
+	case has != had && has != bootspec.KernelID(old.FallbackKernel):
+		w.FailRun(KeepsKernel, "index %d: %s falls back from %s to %s, which is not its fallback", w.Newest.Index, vm.Name, had, has)
 	case has != had:
 		w.CountEvent("KernelFallback")
 	case hasFailed && ck.working[vm.Uid] && !ck.booted[bootedKernel{vm.Uid, had}] && vm.Restore == nil && old.Restore == nil:

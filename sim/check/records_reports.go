@@ -8,7 +8,9 @@ import (
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text/texttest"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/sim/world/newest"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // This file has the rules of the audit "records" for the reports of hosts.
@@ -128,8 +130,13 @@ func (e *recordsEntry) checkObservedStatus(old, vm *logv1.VM, observed *logv1.Ob
 	// If the cluster has stopped the VM, it may show its own reason.
 	isRequestedAway := vm.Deleting || vm.Placement.Leaving || vm.Migration.GetOffline()
 	isStoppedWhileWanted := vm.Run && observed.Phase == logv1.Phase_PHASE_STOPPED
-	fallsBack := old.FallbackKernel != nil && vm.KernelFailure != nil && vm.Placement.Starts > old.Placement.Starts
-	if !isRequestedAway && !isStoppedWhileWanted && !fallsBack {
+	fallsBack := old.FallbackKernel != nil && bootspec.KernelIDOf(vm.Spec) == bootspec.KernelID(old.FallbackKernel)
+	isRepeated := fallsBack && vm.Run && observed.Phase == logv1.Phase_PHASE_FAILED
+	switch {
+	case isRequestedAway || isStoppedWhileWanted:
+	case isRepeated:
+		e.require("the status of a fallback", status.Phase == logv1.Phase_PHASE_PENDING && vocab.ReasonOf(status) == vocab.KernelFailed)
+	default:
 		isAsObserved := status.Phase == observed.Phase && status.Reason == observed.Reason && status.Message == observed.Message
 		e.require("the phase, reason or message", isAsObserved)
 	}

@@ -39,6 +39,9 @@ func (v *vm) watchInstance() {
 	v.h.workers.Go(func() { v.watchSockets(ctx) })
 	v.followContainers()
 	v.continueSwitch()
+	if v.ready { // an adopted guest that is suspended: see adoptSuspension
+		v.awaitAgent()
+	}
 }
 
 // openMonitor connects to the hypervisor, whose states then arrive at onGuestState.

@@ -142,6 +142,7 @@ func (p *plan) restoreCommand(op *logv1.RestoreBackupOp, session uint64) *logv1.
 	return &logv1.Command{Session: session, Op: &logv1.Command_RestoreBackup{RestoreBackup: op}}
 }
 
+// startCommand starts a VM with the kernel that it has, because the current one may be the reason for the restore.
 func startCommand(vm string) *logv1.Command {
-	return &logv1.Command{Op: &logv1.Command_Power{Power: &logv1.PowerOp{Name: vm, Run: true}}}
+	return &logv1.Command{Op: &logv1.Command_Power{Power: &logv1.PowerOp{Name: vm, Run: true, KeepKernel: true}}}
 }

@@ -33,6 +33,11 @@ func SuitsTemplate(a Action) bool {
 		return false
 	}
 
+	// Only a whole boot shows whether a new kernel and agent work.
+	if a.Assignment.GetHasFallbackKernel() {
+		return false
+	}
+
 	// The ingress faces the internet with the keys of all domains, so it shares no memory.
 	if a.Assignment.GetProject() == bootspec.IngressProject {
 		return false

@@ -6,6 +6,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // templateChecker checks that a guest starts only from a template with its kernel and its machine, and only if its
@@ -38,8 +39,8 @@ func (ck *templateChecker) onLoad(w *env, e world.TemplateLoaded) {
 	if hasProject := assignment.Project != ""; hasProject != isForProjects {
 		w.FailRun(ownTemplate, "%s of the project %q starts from a template for %q", e.Guest.Instance, assignment.Project, e.Template.Origin.Project)
 	}
-	if requiresBoot(assignment.Spec) {
-		w.FailRun(ownTemplate, "%s starts from a template, and its spec requires a boot", e.Guest.Instance)
+	if requiresBoot(assignment.Spec) || assignment.Project == bootspec.IngressProject || assignment.HasFallbackKernel {
+		w.FailRun(ownTemplate, "%s starts from a template, and must boot", e.Guest.Instance)
 	}
 }
 

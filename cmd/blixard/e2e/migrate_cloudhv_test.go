@@ -46,20 +46,19 @@ func startVMMCluster(t *testing.T, program string, change ...func(*options)) (c 
 
 	c.commandLimit = 10 * time.Minute // for a machine of the lab
 	kernel := filepath.Join(testtier.CacheDir(), "vmlinuz")
-	tick := time.Second // with nested KVM, a faster guest uses a whole core for its console
+	load := "blixard.tick=1s" // with nested KVM, a busier guest leaves no CPU time for the daemons
 	if !hasRealVMMs() {
 		c.commandLimit = 0
-		tick = roamTick
+		load = "blixard.work=64 blixard.tick=" + roamTick.String()
 		kernel = filepath.Join(c.dir, "kernel")
 		putFile(t, kernel, "\x7fELF of a fake guest")
 	}
 	c.Must("--timeout", "10m", "image", "upload", kernel, "kernel")
 	c.Must("--timeout", "10m", "image", "upload", initrd, "guest")
 	return c, func(more ...string) []string {
-		cmdline := "blixard.work=64 blixard.count=data blixard.tick=" + tick.String()
 		return append([]string{
 			"--timeout", "10m", "vm", "create", "roamer", "--hypervisor", program, "--memory", "128",
-			"--kernel", "kernel", "--initrd", "guest", "--disk", roamDisk, "--cmdline", cmdline,
+			"--kernel", "kernel", "--initrd", "guest", "--disk", roamDisk, "--cmdline", "blixard.count=data " + load,
 		}, more...)
 	}
 }

@@ -217,6 +217,11 @@ func talkTo(t testing.TB, address string) *talker {
 func talkOver(t testing.TB, conn net.Conn) *talker {
 	k := &talker{conn: conn, err: make(chan error, 1)}
 	t.Cleanup(func() { conn.Close() })
+	pause := 20 * time.Millisecond
+	if hasRealVMMs() {
+		pause = time.Second // with nested KVM, each packet takes many milliseconds
+	}
+
 	go func() {
 		buf := make([]byte, 8)
 		for last := time.Now(); ; {
@@ -234,7 +239,7 @@ func talkOver(t testing.TB, conn net.Conn) *talker {
 			k.gap.Store(max(k.gap.Load(), int64(now.Sub(last))))
 			last = now
 			k.echoed.Add(1)
-			time.Sleep(20 * time.Millisecond)
+			time.Sleep(pause)
 		}
 	}()
 	return k

@@ -33,11 +33,6 @@ func SuitsTemplate(a Action) bool {
 		return false
 	}
 
-	// Only a whole boot shows whether a new kernel and agent work.
-	if a.Assignment.GetHasFallbackKernel() {
-		return false
-	}
-
 	// The ingress faces the internet with the keys of all domains, so it shares no memory.
 	if a.Assignment.GetProject() == bootspec.IngressProject {
 		return false
@@ -69,7 +64,7 @@ const (
 	MaxTemplateIdle = 7 * 24 * 3600 * 1_000_000_000 // nanoseconds
 )
 
-// TemplateUse is the time of the last start from a template, or else of its creation.
+// TemplateUse is the last time at which a VM from a template has run, or else the time of its creation.
 type TemplateUse struct {
 	Name string
 	At   int64

@@ -20,7 +20,6 @@ func TestOnlyPlainStartsOfContainerImagesUseTemplates(t *testing.T) {
 		},
 		"off":        func(_ *Action, s *blixardv1.VMSpec) { s.Template = blixardv1.TemplateUse_TEMPLATE_USE_OFF },
 		"ingress":    func(a *Action, _ *blixardv1.VMSpec) { a.Assignment.Project = bootspec.IngressProject },
-		"new kernel": func(a *Action, _ *blixardv1.VMSpec) { a.Assignment.HasFallbackKernel = true },
 		"own kernel": func(_ *Action, s *blixardv1.VMSpec) { s.GetBoot().Program = nil },
 		"arguments":  func(_ *Action, s *blixardv1.VMSpec) { s.GetBoot().Cmdline = "quiet" },
 		"share":      func(_ *Action, s *blixardv1.VMSpec) { s.Shares = []*blixardv1.Share{{}} },

@@ -35,12 +35,19 @@ func (ck *templateChecker) onLoad(w *env, e world.TemplateLoaded) {
 	if has != needs {
 		w.FailRun(ownTemplate, "%s starts from a template with %s, and needs %s", e.Guest.Instance, has, needs)
 	}
+	if requiresBoot(assignment.Spec) || assignment.Project == bootspec.IngressProject {
+		w.FailRun(ownTemplate, "%s starts from a template, and must boot", e.Guest.Instance)
+	}
+
+	// A host knows the project only from its assignment, so that must agree with the cluster's record.
+	vm := w.Newest.VMs[assignment.Name]
+	isCurrent := vm.GetUid() == assignment.Uid && vm.GetAssignmentRevision() == assignment.Revision
+	if isCurrent && vm.Project != assignment.Project {
+		w.FailRun(ownTemplate, "%s of the project %q is assigned as one of %q", e.Guest.Instance, vm.Project, assignment.Project)
+	}
 	isForProjects := e.Template.Origin.Project != ""
 	if hasProject := assignment.Project != ""; hasProject != isForProjects {
 		w.FailRun(ownTemplate, "%s of the project %q starts from a template for %q", e.Guest.Instance, assignment.Project, e.Template.Origin.Project)
-	}
-	if requiresBoot(assignment.Spec) || assignment.Project == bootspec.IngressProject || assignment.HasFallbackKernel {
-		w.FailRun(ownTemplate, "%s starts from a template, and must boot", e.Guest.Instance)
 	}
 }
 

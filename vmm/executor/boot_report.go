@@ -82,9 +82,9 @@ func (r *record) setBoot(report *logv1.BootReport) bool {
 }
 
 // awaitsAgent reports whether the instance boots a kernel for containers, and its agent has not responded yet.
+// A start from a template counts as a boot, because the agent still has to mount the VM's disks.
 func (r *record) awaitsAgent() bool {
-	hasBootedBefore := r.Resumed || r.Template != ""
-	return r.Token != "" && !hasBootedBefore && !r.AgentUp
+	return r.Token != "" && !r.Resumed && !r.AgentUp
 }
 
 // noteProgramExit sets AgentUp if the agent has reported the end of its guest. A short program may end before the

@@ -60,6 +60,8 @@ const (
 	// sweepInterval is how long the memory of a template stays loaded without a VM, at most. A sealed copy is
 	// larger than all else that an idle node has.
 	sweepInterval = time.Minute
+	// markInterval is long, because the next start after a mark reads the whole file again (see hasChanged).
+	markInterval = 24 * time.Hour
 	// queueTimeout is longer than any wait in Store.wanted.
 	queueTimeout = time.Hour
 	// minFreeBytes must be free before a template is created.
@@ -219,7 +221,9 @@ func (s *Store) Run(ctx context.Context, inUse func() map[string]bool) {
 		case <-ctx.Done():
 			return
 		case <-time.After(sweepInterval):
-			s.unloadAll(inUse())
+			used := inUse()
+			s.markUsed(used)
+			s.unloadAll(used)
 		case recipe := <-s.wanted:
 			s.createQueued(ctx, recipe)
 		}
@@ -236,6 +240,21 @@ func (s *Store) createQueued(ctx context.Context, recipe Recipe) {
 	if err != nil && ctx.Err() == nil {
 		s.log.Warn("failed to create a template: VMs boot their kernel", "template", recipe.Name, "err", err)
 		s.blocked[recipe.Name] = time.Now().Add(retryDelay)
+	}
+}
+
+// markUsed keeps templates from expiring while their VMs run, because a restart after a crash should find them.
+func (s *Store) markUsed(names map[string]bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for name := range names {
+		info, err := os.Stat(s.pathOf(name))
+		if err != nil || time.Since(info.ModTime()) < markInterval {
+			continue
+		}
+		if err := os.Chtimes(s.pathOf(name), time.Time{}, time.Now()); err != nil {
+			s.log.Warn("failed to mark a template as used", "err", err)
+		}
 	}
 }
 

@@ -41,6 +41,18 @@ func TestOpenTemplateSurvivesItsDeletion(t *testing.T) {
 	}
 }
 
+func TestTemplateOfRunningVMDoesNotExpire(t *testing.T) {
+	s, r := newTestStore(t, false)
+	os.Chtimes(s.pathOf(r.Name), time.Time{}, time.Unix(1, 0))
+
+	s.markUsed(map[string]bool{r.Name: true})
+	s.deleteUnused()
+
+	if _, err := os.Stat(s.pathOf(r.Name)); err != nil {
+		t.Errorf("the template was deleted: %v", err)
+	}
+}
+
 func TestSecondPartIsWhereTheHypervisorMapsIt(t *testing.T) {
 	for sealed, offset := range map[bool]int{true: 0, false: 1 << 20} {
 		s, r := newTestStore(t, sealed)

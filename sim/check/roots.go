@@ -28,6 +28,8 @@ type rootsChecker struct {
 	stale map[staleRoot]bool
 	// dropped has the paths that machines kept without a root in the last followed state. Its keys have no uid.
 	dropped map[staleRoot]bool
+	// releasedIn has the generation of the cluster in which a host has last released a path. Its keys have no uid.
+	releasedIn map[staleRoot]uint64
 	// hasNewEntry is true from an entry until the next followed state.
 	hasNewEntry bool
 }
@@ -40,6 +42,7 @@ type staleRoot struct {
 func (ck *rootsChecker) subscribe(w *env) {
 	ck.stale = map[staleRoot]bool{}
 	ck.dropped = map[staleRoot]bool{}
+	ck.releasedIn = map[staleRoot]uint64{}
 	ck.harmed = map[string]bool{}
 	ck.built = map[string]bool{}
 	w.onGap(ck.loadBuilds)
@@ -188,6 +191,7 @@ func (w *env) checkRootAtSource(state *cluster.State, vm *logv1.VM) {
 
 // onRelease judges a release by the newest list. An older list may lack what was requested since.
 func (ck *rootsChecker) onRelease(w *env, e world.RootReleased) {
+	ck.releasedIn[staleRoot{host: e.Machine.ID, path: e.Path}] = e.Machine.Generation
 	leader := w.Leader()
 	if leader == nil || e.Machine.Generation != w.Generation {
 		return
@@ -211,11 +215,21 @@ func (ck *rootsChecker) onRelease(w *env, e world.RootReleased) {
 		// A VM names a derivation again when it has lost its build.
 		wasDroppedEarlier := ck.stale[staleRoot{host: e.Machine.ID, uid: vm.Uid, path: e.Path}]
 		wasNamed := vm.SpecRevision <= e.Revision && !ck.built[e.Path]
-		isLost := wasNamed && !isElsewhere && !ck.harmed[e.Path]
+		isHarmed := ck.harmed[e.Path] || ck.hasHolderFromBeforeRestore(w, state, e.Path)
+		isLost := wasNamed && !isElsewhere && !isHarmed
 		if isLost && !w.Excuses(exemption.RootDroppedBeforeVM, wasDroppedEarlier) {
 			w.FailRun(SystemsAreKept, "%s releases the last copy of %s, which %s names", e.Machine.Name, e.Path, vm.Name)
 		}
 		return true
+	})
+}
+
+// hasHolderFromBeforeRestore reports whether a restored state lists a holder that has released the path since the backup.
+// That happens if a user deletes a VM, and the restore brings the VM back. For the cluster, a fault has destroyed that copy.
+func (ck *rootsChecker) hasHolderFromBeforeRestore(w *env, state *cluster.State, path string) bool {
+	return slices.ContainsFunc(state.Holders(path), func(host uint64) bool {
+		generation, hasReleased := ck.releasedIn[staleRoot{host: host, path: path}]
+		return hasReleased && generation < w.Generation
 	})
 }
 

@@ -28,7 +28,9 @@ func (ck *undisturbedChecker) onAction(w *env, machine *world.Machine, action vm
 
 	guest := dir.Guest
 	endsGuest := isOneOf(action.Verb, vmm.Stop, vmm.Kill) && guest.Instance == action.Instance
-	isUp := guest.Ready && !guest.Dying && dir.HandedOver == 0
+	// A guest whose agent never responds has not booted its new kernel, and the host ends it after the boot's time limit.
+	hasBooted := guest.Ready && !dir.AwaitsAgent
+	isUp := hasBooted && !guest.Dying && dir.HandedOver == 0
 	if !endsGuest || !isUp {
 		return
 	}

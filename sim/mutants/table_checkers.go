@@ -323,6 +323,10 @@ var checkerBugs = []Mutant{
 		Name: "TemplateOfAnotherMachine", What: "the name of a template lacks the command line of its machine",
 		Caught: []string{ownTemplate}, Harder: sim.Templates,
 	},
+	{
+		Name: "TemplateOfProjectsShared", What: "a VM without a project gets the template of a project",
+		Caught: []string{ownTemplate}, Harder: sim.Templates,
+	},
 	// texts
 	{
 		Name: "EventSwapsNames", What: "an event has the name of the host in place of that of the VM",

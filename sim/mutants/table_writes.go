@@ -39,6 +39,10 @@ var writeBugs = []Mutant{
 		Name: "WriteBeforeLog", What: "a mirror changes a region before its activity log has it",
 		Caught: []string{files.Marked}, Harder: onBlockFiles,
 	},
+	{
+		Name: "MergeDropsRegions", What: "a crowded activity log loses regions when it doubles their size",
+		Caught: []string{files.Marked}, Harder: onBlockFiles,
+	},
 	{Name: "AnswerBeforeDrop", What: "a flush is answered before the Drop of a silent copy commits", Caught: losesWrites, Harder: brokenStreams},
 	{Name: "AddBeforeFlush", What: "a copy is proposed as in sync before it is flushed", Caught: losesWrites, Harder: brokenStreams},
 	{

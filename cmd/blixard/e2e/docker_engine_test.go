@@ -111,11 +111,7 @@ func newEngine(t testing.TB, program string, serve func(http.Handler) string) *e
 }
 
 func newBlixardEngine(t testing.TB) *engine {
-	return newBlixardEngineOf(t, filepath.Join(bin, "blixard"))
-}
-
-func newBlixardEngineOf(t testing.TB, program string) *engine {
-	e := newEngine(t, program, func(h http.Handler) string {
+	e := newEngine(t, filepath.Join(bin, "blixard"), func(h http.Handler) string {
 		server := httptest.NewServer(h)
 		t.Cleanup(server.Close)
 		return server.Listener.Addr().String()

@@ -39,15 +39,15 @@ func (f failoverTimes) String() string {
 func BenchmarkPowerCut(b *testing.B) {
 	for _, subject := range []struct {
 		name, vm string
-		flags    []string
+		boots    bool
 	}{
 		{name: "postgres", vm: databaseVM},
 		{name: "template", vm: webVM},
-		{name: "boot", vm: webVM, flags: []string{"--template", "off"}},
+		{name: "boot", vm: webVM, boots: true},
 	} {
 		b.Run(subject.name, func(b *testing.B) {
 			c := startLeaseCluster(b, subject.vm)
-			c.webFlags = subject.flags
+			c.bootsWeb = subject.boots
 
 			seconds := map[string][]float64{}
 			for b.Loop() {

@@ -22,11 +22,12 @@ import (
 )
 
 // leaseCluster is three machines with the default settings, and a client that uses their floating address.
-// All its VMs run on one host, the writer. The VM db is PostgreSQL with two copies, and web is nginx without data.
+// All its VMs run on one host, the writer. The VM db is PostgreSQL with two copies, and web is a compose service without data.
 type leaseCluster struct {
 	*database
-	vms      []string
-	webFlags []string
+	vms []string
+	// bootsWeb keeps web from starting from a template.
+	bootsWeb bool
 	// isMeasuring keeps the client of db from connecting again, because its attempts would delay a recovery.
 	isMeasuring atomic.Bool
 }
@@ -113,9 +114,15 @@ func (c *leaseCluster) gather() {
 
 func (c *leaseCluster) runWeb() {
 	c.t.Helper()
-	command := []string{"run", "-d", "--name", webVM, "--on-host-loss", "replace", "--copies", "1", "-p", "80:80", "-m", "256m"}
-	c.Must(slices.Concat(command, c.webFlags, []string{imageOfVM[webVM]})...)
-	if len(c.webFlags) == 0 {
+	keys := `image: nginx, ports: ["80:80"], restart: always`
+	if c.bootsWeb {
+		keys += `, x-blixard: {template: "off"}`
+	}
+	dir := c.t.TempDir() + "/site"
+	putFile(c.t, dir+"/compose.yaml", "services: {web: {"+keys+"}}\n")
+	c.Must("deploy", dir)
+
+	if !c.bootsWeb {
 		c.restartFromTemplate(webVM)
 	}
 	c.awaitAnswer(webVM)

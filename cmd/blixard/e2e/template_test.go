@@ -254,3 +254,42 @@ func TestServicesAndPodsStartFromTemplatesOfProjects(t *testing.T) {
 		t.Error("a VM without a project has started from the template of a service")
 	}
 }
+
+// The kernel's own objects can use the whole memory of a guest, and not only the part that its template has.
+func TestServiceFromTemplateHasManySocketsAndFiles(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
+	t.Parallel()
+	m := newLocal(t)
+	m.env = append(m.env, "BLIXARD_TIMEOUT=1h")
+	m.commandLimit = time.Hour
+	m.runIdle("a", startRegistry(t).Image("debian:12"), "-m", "2g", "--memory-reservation", "128m", "--ulimit", "nofile=60000",
+		"--tmpfs", "/files:size=1g,nr_inodes=2m")
+	m.restartFromTemplate("a")
+
+	// Each listener gets 5,000 connections, because the search for a free port slows down as the ports run out.
+	const sockets = `use Socket; my @open;
+		for my $port (7001..7005) {
+			my $address = sockaddr_in($port, INADDR_LOOPBACK);
+			socket(my $listener, AF_INET, SOCK_STREAM, 0) or die $!;
+			bind($listener, $address) && listen($listener, 128) or die $!;
+			for (1..5000) {
+				socket(my $client, AF_INET, SOCK_STREAM, 0) or die $!;
+				connect($client, $address) or die $!;
+				accept(my $server, $listener) or die $!;
+				syswrite($client, "x") or die $!;
+				push @open, $client, $server;
+			}
+		}
+		print scalar @open`
+	const files = `for my $dir (1..1000) {
+			mkdir "/files/$dir" or die $!;
+			for (1..1000) { sysopen(my $file, "/files/$dir/$_", 0101) or die $!; $count++ }
+		}
+		print $count`
+
+	for _, load := range []struct{ script, count string }{{sockets, "50000"}, {files, "1000000"}} {
+		began := time.Now()
+		m.expectOutput("^"+load.count+"$", "exec", "a", "perl", "-e", load.script)
+		t.Logf("%s in %.0f s", load.count, time.Since(began).Seconds())
+	}
+}

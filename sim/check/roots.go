@@ -30,6 +30,8 @@ type rootsChecker struct {
 	dropped map[staleRoot]bool
 	// releasedIn has the generation of the cluster in which a host has last released a path. Its keys have no uid.
 	releasedIn map[staleRoot]uint64
+	// droppedAtRestore is dropped in the first state after the latest restore. It is nil until that state is followed.
+	droppedAtRestore map[staleRoot]bool
 	// hasNewEntry is true from an entry until the next followed state.
 	hasNewEntry bool
 }
@@ -50,6 +52,7 @@ func (ck *rootsChecker) subscribe(w *env) {
 	on(w, func(e world.StateFollowed) { ck.onState(w, e) })
 	on(w, func(e world.RootsChanged) { w.checkRoots(e.Machine) })
 	on(w, func(e world.StoreLost) { maps.Copy(ck.harmed, e.Machine.Nix.Paths) })
+	on(w, func(world.ClusterRestored) { ck.droppedAtRestore = nil })
 	on(w, func(e world.RootReleased) { ck.onRelease(w, e) })
 }
 
@@ -148,6 +151,10 @@ func (ck *rootsChecker) findDroppedRoots(w *env, state *cluster.State) {
 			}
 		}
 	}
+
+	if ck.droppedAtRestore == nil {
+		ck.droppedAtRestore = maps.Clone(ck.dropped)
+	}
 }
 
 // findStaleRoots notes the roots of a new VM that were dropped before its entry. That entry itself must not drop any.
@@ -215,9 +222,13 @@ func (ck *rootsChecker) onRelease(w *env, e world.RootReleased) {
 		// A VM names a derivation again when it has lost its build.
 		wasDroppedEarlier := ck.stale[staleRoot{host: e.Machine.ID, uid: vm.Uid, path: e.Path}]
 		wasNamed := vm.SpecRevision <= e.Revision && !ck.built[e.Path]
-		isHarmed := ck.harmed[e.Path] || ck.hasHolderFromBeforeRestore(w, state, e.Path)
-		isLost := wasNamed && !isElsewhere && !isHarmed
-		if isLost && !w.Excuses(exemption.RootDroppedBeforeVM, wasDroppedEarlier) {
+		isLost := wasNamed && !isElsewhere && !ck.harmed[e.Path]
+		if !isLost || w.Excuses(exemption.RootDroppedBeforeVM, wasDroppedEarlier) {
+			return true
+		}
+
+		wasDroppedInBackup := ck.droppedAtRestore[staleRoot{host: e.Machine.ID, path: e.Path}]
+		if !w.Excuses(exemption.RootDroppedBeforeRestore, wasDroppedInBackup && ck.hasHolderFromBeforeRestore(w, state, e.Path)) {
 			w.FailRun(SystemsAreKept, "%s releases the last copy of %s, which %s names", e.Machine.Name, e.Path, vm.Name)
 		}
 		return true
@@ -225,7 +236,7 @@ func (ck *rootsChecker) onRelease(w *env, e world.RootReleased) {
 }
 
 // hasHolderFromBeforeRestore reports whether a restored state lists a holder that has released the path since the backup.
-// That happens if a user deletes a VM, and the restore brings the VM back. For the cluster, a fault has destroyed that copy.
+// That happens if a user deletes a VM, and the restore brings the VM back.
 func (ck *rootsChecker) hasHolderFromBeforeRestore(w *env, state *cluster.State, path string) bool {
 	return slices.ContainsFunc(state.Holders(path), func(host uint64) bool {
 		generation, hasReleased := ck.releasedIn[staleRoot{host: host, path: path}]

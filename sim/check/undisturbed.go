@@ -28,9 +28,7 @@ func (ck *undisturbedChecker) onAction(w *env, machine *world.Machine, action vm
 
 	guest := dir.Guest
 	endsGuest := isOneOf(action.Verb, vmm.Stop, vmm.Kill) && guest.Instance == action.Instance
-	// A guest whose agent never responds has not booted its new kernel, and the host ends it after the boot's time limit.
-	hasBooted := guest.Ready && !dir.AwaitsAgent
-	isUp := hasBooted && !guest.Dying && dir.HandedOver == 0
+	isUp := guest.Ready && !guest.Dying && dir.HandedOver == 0
 	if !endsGuest || !isUp {
 		return
 	}
@@ -40,7 +38,10 @@ func (ck *undisturbedChecker) onAction(w *env, machine *world.Machine, action vm
 		return
 	}
 
-	isExcused := w.mayNotContinue(dir, action) || w.Excuses(exemption.KillForDamagedDisk, w.damage.hasDamagedDisk(guest))
+	hasHungAgent := dir.AwaitsAgent && hasBootTimedOut(guest)
+	isExcused := w.mayNotContinue(dir, action) ||
+		w.Excuses(exemption.KillForDamagedDisk, w.damage.hasDamagedDisk(guest)) ||
+		w.Excuses(exemption.KillAfterBootTimeout, action.Verb == vmm.Kill && hasHungAgent)
 	if !isExcused {
 		w.FailRun("no VM is ended that should run",
 			"%s issues %s for the VM %s (%s), which should run there at index %d. No restart is due, and it is not unhealthy (%d failed probes in a row).",

@@ -82,7 +82,7 @@ func (r *record) setBoot(report *logv1.BootReport) bool {
 }
 
 // awaitsAgent reports whether the instance boots a kernel for containers, and its agent has not responded yet.
-// A start from a template counts as a boot, because the agent still has to mount the VM's disks.
+// A start from a template counts as a boot, because the agent has not met the VM's disks and interfaces yet.
 func (r *record) awaitsAgent() bool {
 	return r.Token != "" && !r.Resumed && !r.AgentUp
 }

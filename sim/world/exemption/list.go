@@ -455,6 +455,12 @@ var (
 		Page:     "spec/nix.md",
 		Sentence: "A new VM does not take back the release of a path on a host that it does not need.",
 	})
+	RootDroppedBeforeRestore = add(Exemption{
+		Name:     "RootDroppedBeforeRestore",
+		Excuses:  "A host releases the last copy of a path that the restored state no longer lists there, because the listed holders have released it since.",
+		Page:     "spec/nix.md",
+		Sentence: "A restore of the cluster's state does not take back a release either.",
+	})
 )
 
 // These exemptions excuse open faults of Blixard. Delete each with its repair.

@@ -97,6 +97,12 @@ func (u *Unit) needsBuildWhileRunning() bool {
 }
 
 func (u *Unit) issueBuild(c Context) *Action {
+	// The VM may return to the kernel that is built. Without another Build, its spec would count as new at each start, and
+	// so never get a backoff.
+	if u.build.builtSpec.kernel != u.Want.Kernel {
+		u.build.builtSpec = spec{}
+	}
+
 	a := u.newAction(c, Build)
 	a.Import = len(u.Want.Importing) > 0 && !u.MayHaveProcess()
 	u.build.imports = a.Import

@@ -37,6 +37,13 @@ func TestNewKernelThatHangsIsKilled(t *testing.T) {
 	wantEqual(t, r.Observation().LastFailure.UnbootedKernel, "new")
 }
 
+func TestWithdrawnKernelThatHangsIsKilled(t *testing.T) {
+	r := newKernelRig(t)
+	r.Want.Kernel = "old"
+	r.Want.HasFallbackKernel = false
+	r.wantActionsAfter(bootTimeout+catchUpTime, Kill)
+}
+
 func TestSlowAgentIsAwaitedWithoutAFallback(t *testing.T) {
 	r := newKernelRig(t)
 	r.Want.HasFallbackKernel = false
@@ -65,4 +72,43 @@ func TestOnlyFailuresOfTheGuestBlameItsKernel(t *testing.T) {
 			wantEqual(t, r.Observation().KernelBooted, !test.awaitsAgent)
 		})
 	}
+}
+
+func TestFailedStartBlamesItsKernel(t *testing.T) {
+	t.Run("with a record of the attempt", func(t *testing.T) {
+		r := newKernelRig(t)
+		r.endGuest(&Exit{Code: 1, Reason: vocab.StartFailed})
+		r.wantActions()
+		wantEqual(t, r.Observation().LastFailure.GetUnbootedKernel(), "new")
+	})
+
+	t.Run("without a record", func(t *testing.T) {
+		r := newRig(t)
+		r.Want.Kernel = "new"
+		r.wantActions(Build)
+		r.finishAction(Build, "")
+		r.wantActions(Start)
+		r.finishAction(Start, "not a kernel")
+		wantEqual(t, r.Observation().LastFailure.GetUnbootedKernel(), "new")
+	})
+}
+
+func TestFallbackKernelIsBuiltAgainAndHasABackoff(t *testing.T) {
+	r := runningRig(t)
+	old := r.Want.Kernel
+	r.Want.Kernel = "new"
+	r.restartVM()
+	r.wantActions(Build)
+	r.finishAction(Build, "no node has the file")
+	wantEqual(t, r.Observation().BuildMessage, "no node has the file")
+
+	r.Want.Kernel = old
+	wantEqual(t, r.Observation().BuildMessage, "")
+	r.wantActions(Build)
+	r.finishAction(Build, "")
+	r.wantActions(Stop)
+	r.endGuest(powerOff)
+	r.wantActions(Start)
+	r.finishAction(Start, "no space left on device")
+	r.wantActions()
 }

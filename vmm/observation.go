@@ -57,7 +57,6 @@ func (u *Unit) Observation() *logv1.Observation {
 
 		Lease:         lease.class,
 		LeaseMs:       lease.ms,
-		BuildMessage:  u.build.failed.message,
 		Health:        u.whole.health.state,
 		HealthMessage: u.whole.health.message,
 		Migration:     u.migrationReport(),
@@ -67,6 +66,9 @@ func (u *Unit) Observation() *logv1.Observation {
 	}
 	if u.status.killedIncarnation == u.Want.GetIncarnation().GetIndex() { // the cluster forgets those of earlier ones
 		o.LastKill = u.status.lastKill
+	}
+	if u.build.spec.kernel == u.Want.GetKernel() { // the cluster would blame the assigned kernel
+		o.BuildMessage = u.build.failed.message
 	}
 	u.addGenerations(o)
 	u.addGuest(o)

@@ -159,6 +159,7 @@ func (u *Unit) beginAttempt(c Context, verb Verb, assignment *logv1.Assignment) 
 	u.incarnation = assignment.Incarnation.GetIndex()
 	u.runGeneration = assignment.RunGeneration
 	u.specGeneration = assignment.SpecGeneration
+	u.startKernel = assignment.Kernel
 	u.lease.newest = leaseBound{class: assignment.Lease, ms: assignment.LeaseMs}
 	u.lease.requested = u.lease.newest
 

@@ -51,6 +51,7 @@ type Unit struct {
 	fallbackRun     uint32 // run generation that last started the fallback spec
 	incarnation     uint64 // incarnation index of the newest attempt
 	specGeneration  uint32 // spec generation of that attempt
+	startKernel     string // Assignment.kernel of that attempt, if this daemon has issued it
 	reportDeadline  int64  // deadline for its first report; 0 once reported
 	exitedAttempt   uint32 // newest attempt whose exit was recorded
 	removed         bool   // a Remove succeeded, and no files appeared since

@@ -43,10 +43,10 @@ func (s *State) outdatedKernel(id string) *logv1.OutdatedKernel {
 	return nil
 }
 
-// kernelVersion returns the version for a bootspec.KernelID, or "" if the cluster does not know that kernel.
+// kernelVersion returns the release for a bootspec.KernelID, or "" if the cluster does not know that kernel.
 func (s *State) kernelVersion(id string) string {
 	if current := s.storedKernel(""); bootspec.KernelID(current) == id {
-		return current.GetVersion()
+		return bootspec.ReleaseOf(current.GetVersion())
 	}
 	return s.outdatedKernel(id).GetVersion()
 }
@@ -105,8 +105,21 @@ func (tx *tx) withKernel(kernels []*logv1.GuestKernel, added *logv1.GuestKernel)
 	added.CreateTime = tx.wallTime()
 	added.Pinned = replaced >= 0 && kernels[replaced].Pinned
 
+	// The new agent may boot and then break a program, so a user must be able to return to the present one.
+	replacesCurrent := replaced == 0 && bootspec.KernelID(kernels[0]) != bootspec.KernelID(added)
+	if replacesCurrent {
+		previous := kernels[0]
+		kernels = slices.DeleteFunc(kernels, hasReplacedAgent)
+		previous.Version = bootspec.ReplacedVersion(previous)
+		previous.Pinned = false
+	}
+
 	kernels = slices.DeleteFunc(kernels, hasSameVersion)
 	return append(kernels, added), nil
+}
+
+func hasReplacedAgent(kernel *logv1.GuestKernel) bool {
+	return kernel.Version != bootspec.ReleaseOf(kernel.Version)
 }
 
 // pinKernel makes the kernel with a version the only pinned one, or returns a refusal. An empty version removes the pin.
@@ -171,7 +184,7 @@ func (tx *tx) outdatedAfter(next []*logv1.GuestKernel) []*logv1.OutdatedKernel {
 	for _, kernel := range slices.Concat(tx.Kernels(), next) {
 		id := bootspec.KernelID(kernel)
 		if !slices.ContainsFunc(outdated, func(entry *logv1.OutdatedKernel) bool { return entry.Id == id }) {
-			outdated = append(outdated, &logv1.OutdatedKernel{Id: id, Version: kernel.Version, Time: tx.wallTime()})
+			outdated = append(outdated, &logv1.OutdatedKernel{Id: id, Version: bootspec.ReleaseOf(kernel.Version), Time: tx.wallTime()})
 		}
 	}
 

@@ -446,6 +446,7 @@ func (tx *tx) holdStopped(node *logv1.Node, vm *logv1.VM) {
 	}
 	vm = copyVM(vm)
 	vm.Placement.Held = true
+	tx.withdrawKernel(vm)
 	tx.putRecord(vmKey(vm.Name), vm)
 	tx.addEvent(vocab.EventVMHeld, vm.Name, node.Name, text.VMHeld.With())
 }

@@ -238,6 +238,9 @@ func (tx *tx) carryOverVMs(node *logv1.Node, isReboot bool) {
 				tx.setTargetLease(vm, placed, node)
 			})
 		}
+		if isReboot && !record.IsMigrationStandbyOn(vm, node.Id) {
+			tx.withdrawKernel(vm)
+		}
 
 		// The migration of a standby has ended, so only its removal is left.
 		hasStatusFromHost := !record.IsMigrationStandbyOn(vm, node.Id) && !vm.Deleting && !record.HasFinished(vm)

@@ -131,6 +131,15 @@ func (s *scene) checkUserFields(cmd *logv1.Command, is *logv1.VM) string {
 	if _, name := record.SubjectOf(cmd); was == nil || was.Uid != is.Uid || name == is.Name {
 		return ""
 	}
+
+	hasLeftHost := is.Placement.GetIncarnation().GetIndex() != was.Placement.GetIncarnation().GetIndex()
+	hasCause := is.KernelFailure != nil || is.Placement.GetHeld() || cmd.GetHostBoot() != nil || hasLeftHost
+	hasFallenBack := was.FallbackKernel != nil && is.FallbackKernel == nil && bootspec.KernelIDOf(is.Spec) == bootspec.KernelID(was.FallbackKernel)
+	if hasCause && hasFallenBack {
+		was = copyVM(was)
+		was.Spec = vmspec.WithKernelOf(was.Spec, is.Spec.GetBoot())
+		was.WrittenSpec = vmspec.WithKernelOf(was.WrittenSpec, is.Spec.GetBoot())
+	}
 	switch op := cmd.GetOp().(type) {
 	case *logv1.Command_Restore, *logv1.Command_SessionOp, *logv1.Command_PruneArtifacts, *logv1.Command_RestoreSnapshot:
 		return ""
@@ -147,11 +156,6 @@ func (s *scene) checkUserFields(cmd *logv1.Command, is *logv1.VM) string {
 			was = copyVM(was)
 			was.Run = false
 			was.Deleting = true
-		}
-		if was.FallbackKernel != nil && is.KernelFailure != nil {
-			was = copyVM(was)
-			was.Spec = vmspec.WithKernelOf(was.Spec, is.Spec.GetBoot())
-			was.WrittenSpec = vmspec.WithKernelOf(was.WrittenSpec, is.Spec.GetBoot())
 		}
 	case *logv1.Command_Fence:
 		if !is.Run { // the VM was stopped because its disks were lost

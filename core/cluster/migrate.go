@@ -720,6 +720,9 @@ func (tx *tx) switchOver(op *logv1.SwitchoverOp) *logv1.Response {
 
 	vm.Migration = migration
 	vm.HostLoss = nil
+	if migration.Offline { // the guest boots on the target
+		tx.withdrawKernel(vm)
+	}
 	vm.Status = tx.switchedStatus(vm, to)
 	tx.addEvent(vocab.EventVMSwitched, vm.Name, to.Name, text.VMSwitched.With(to.Name, from.Name))
 

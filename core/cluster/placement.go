@@ -593,6 +593,7 @@ func (tx *tx) releasePlacement(vm *logv1.VM, node *logv1.Node, why string) {
 	if isUnresponsive(node) {
 		tx.forgetLostBuilds(vm, node.Id)
 	}
+	tx.withdrawKernel(vm)
 	vm.HostLoss = lossOf(vm, node)
 	vm.Placement = nil
 	vm.Deallocated = !vm.Run || record.HasFinished(vm)

@@ -118,8 +118,8 @@ func (tx *tx) splitPower(vm *logv1.VM, op *logv1.PowerOp) (desiredContainers []*
 	desiredContainers = slices.Clone(vm.DesiredContainers)
 	if op.Container == "" {
 		// A stop and a start of the whole pod leave each container as it was, unless nothing would run then.
-		startsAll := (op.Restart && !op.KeepContainers) || (op.Run && !slices.ContainsFunc(desiredContainers, isToRun))
-		if startsAll {
+		startsAll := op.Restart || (op.Run && !slices.ContainsFunc(desiredContainers, isToRun))
+		if startsAll && !op.KeepContainers {
 			for i, desired := range desiredContainers {
 				desiredContainers[i] = tx.nextRun(desired, op.StopGraceMs)
 			}

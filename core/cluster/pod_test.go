@@ -92,6 +92,17 @@ func TestOnlyRestartOfPodStartsAllContainers(t *testing.T) {
 	s.wantToRun("web", "cron", "job")
 }
 
+func TestRestartThatKeepsContainersRepeatsNoJob(t *testing.T) {
+	s := podScene(t)
+	restart := &logv1.PowerOp{Name: "pod", Run: true, Restart: true, KeepContainers: true}
+	s.accept(restart)
+	s.wantToRun("web", "cron")
+
+	s.observePod(map[string]fields{"web": asFinished, "cron": asFinished, "job": asFinished})
+	s.accept(restart)
+	s.wantToRun()
+}
+
 func TestRestartOfContainerLeavesItsVMAlone(t *testing.T) {
 	s := podScene(t)
 	s.accept(&logv1.PowerOp{Name: "pod", Container: "web", Run: true, Restart: true})

@@ -215,6 +215,7 @@ func (tx *tx) resetVM(vm *logv1.VM) {
 		mark.ReachIf(vm.Restore != nil, "restores: the state was saved during a revert")
 		vm.Restore = nil
 	}
+	tx.withdrawKernel(vm)
 
 	switch {
 	case record.NeedsHost(vm):

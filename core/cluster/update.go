@@ -336,6 +336,12 @@ func (tx *tx) replaceSpec(old *logv1.VM, next *logv1.Generation, options change)
 	if options.takesKernel {
 		tx.takeWantedKernel(vm)
 	}
+
+	// An update for the next start cancels the restart that an earlier update still awaits.
+	cancelsRestart := awaitsNewestSpec(old, old.Status.GetSpecGeneration()) && !vm.RestartWhenBuilt
+	if cancelsRestart && options.event == vocab.EventVMUpdated && !record.AwaitsRequestedRestart(old) {
+		tx.withdrawKernel(vm)
+	}
 	tx.storeUpdated(vm)
 	tx.deleteAbandonedImports(vm, old)
 	return vmResponse(vm)

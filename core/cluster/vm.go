@@ -416,6 +416,9 @@ func (tx *tx) changePower(vm *logv1.VM, op *logv1.PowerOp) *logv1.Response {
 		}
 		tx.giveUpLostShare(vm)
 	}
+	if !op.Run {
+		tx.withdrawKernel(vm)
+	}
 	tx.recordPowerRequest(vm, op)
 	if op.Run && !op.KeepKernel {
 		tx.takeWantedKernel(vm)

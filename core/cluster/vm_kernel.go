@@ -21,7 +21,8 @@ import (
 // a restore the one of that time. The VM keeps the kernel that it had as its fallback, until the new one has booted:
 //
 //	spec: A ──► a user restarts ──► spec: B, fallback: A ──► the agent responds ──► spec: B
-//	                                         └─────────────► the boot fails ──────► spec: A, and an alert
+//	                                         ├─► the download, the start or the boot fails ──► spec: A, and an alert
+//	                                         └─► a stop, or the loss of the host ────────────► spec: A
 //
 // A start changes the kernel in place. A new generation would push the user's specs out of the history, and a rollback
 // would undo only the kernel. So hosts report the kernel of an instance beside its generation.
@@ -149,9 +150,25 @@ func (tx *tx) setFallbackKernel(vm *logv1.VM, kernel *logv1.GuestKernel) {
 	vm.FallbackKernel = kernel
 }
 
+// withdrawKernel gives a VM its fallback, because the start that was to try the new kernel is cancelled or interrupted. The
+// next start may be unattended, and must boot what has worked. The caller must store the modified vm.
+func (tx *tx) withdrawKernel(vm *logv1.VM) {
+	// The next start of a stopped VM is a user's, and the memory of a snapshot fits only its own kernel.
+	if vm.FallbackKernel == nil || !vm.Run || vm.Restore != nil {
+		return
+	}
+
+	tx.switchKernel(vm, vm.FallbackKernel)
+	tx.addEvent(vocab.EventVMKernelChanged, vm.Name, vm.Placement.GetNode(), text.KernelWithdrawn.With())
+}
+
 // observeKernel ends the trial of a VM's new kernel if the observation has its result, and reports whether the VM returns to
 // its fallback. status is the VM's next one. The caller must store the modified vm.
 func (tx *tx) observeKernel(node *logv1.Node, vm *logv1.VM, observed *logv1.Observation, status *logv1.VMStatus) (fallsBack bool) {
+	if isEndedByWithdrawnKernel(vm, observed, status) {
+		vm.Placement.Starts++
+		return true
+	}
 	if vm.FallbackKernel == nil && vm.KernelFailure == nil {
 		return false
 	}
@@ -163,6 +180,12 @@ func (tx *tx) observeKernel(node *logv1.Node, vm *logv1.VM, observed *logv1.Obse
 			vm.KernelFailure = nil
 		}
 		return false
+	}
+
+	// The host has not begun the start that the user has asked for, so it does that with the fallback.
+	if why := whyKernelIsNotFetched(vm, observed); why != "" {
+		tx.returnToFallback(node, vm, why, status)
+		return true
 	}
 
 	// Each observation repeats the last failure, which may be from an earlier try of the same kernel.
@@ -178,19 +201,54 @@ func (tx *tx) observeKernel(node *logv1.Node, vm *logv1.VM, observed *logv1.Obse
 		return false
 	}
 
-	vm.KernelFailure = &logv1.KernelFailure{Kernel: id, Message: record.FirstLine(failure.Message)}
+	// The start that the user has asked for is repeated, whatever the restart policy is.
+	tx.returnToFallback(node, vm, failure.Message, status)
+	vm.Placement.Starts++
+	return true
+}
+
+// isEndedByWithdrawnKernel reports whether a VM would stay down because of a kernel that it no longer has. Its host may have
+// begun the start before the assignment with the fallback arrived.
+func isEndedByWithdrawnKernel(vm *logv1.VM, observed *logv1.Observation, status *logv1.VMStatus) bool {
+	if !vm.Run || vm.Restore != nil || vm.FallbackKernel != nil || !observed.Finished {
+		return false
+	}
+
+	unbooted := status.LastFailure.GetUnbootedKernel()
+	isNew := !logv1.Equal(status.LastFailure, vm.Status.GetLastFailure())
+	return isNew && unbooted != "" && unbooted != bootspec.KernelIDOf(vm.Spec)
+}
+
+// whyKernelIsNotFetched returns the error of a host that can't get the files of a VM with a new kernel, or "".
+func whyKernelIsNotFetched(vm *logv1.VM, observed *logv1.Observation) string {
+	// The error names no kernel, so only a report about the newest assignment counts.
+	isCurrent := observed.AssignmentRevision >= vm.AssignmentRevision
+	if !isCurrent || vm.FallbackKernel == nil || vm.Restore != nil {
+		return ""
+	}
+
+	switch {
+	case vocab.ReasonOf(observed) == vocab.BuildFailed:
+		return cmp.Or(observed.Message, observed.Reason)
+	case observed.Kernel != bootspec.KernelIDOf(vm.Spec): // the old guest still runs
+		return observed.BuildMessage
+	}
+	return ""
+}
+
+// returnToFallback records why the new kernel of a VM has failed, and gives the VM its fallback. The caller must store the
+// modified vm and status.
+func (tx *tx) returnToFallback(node *logv1.Node, vm *logv1.VM, why string, status *logv1.VMStatus) {
+	vm.KernelFailure = &logv1.KernelFailure{Kernel: bootspec.KernelIDOf(vm.Spec), Message: record.FirstLine(why)}
 	message := tx.describeKernelFailure(vm.KernelFailure)
 	tx.addEvent(vocab.EventVMKernelFailed, vm.Name, node.Name, message)
 	tx.switchKernel(vm, vm.FallbackKernel)
 
-	// The start that the user has asked for is repeated, whatever the restart policy is.
-	vm.Placement.Starts++
 	if vm.Run && status.Phase == logv1.Phase_PHASE_FAILED {
 		status.Phase = logv1.Phase_PHASE_PENDING
 		status.Reason = string(vocab.KernelFailed)
 		status.Message = message
 	}
-	return true
 }
 
 func (s *State) describeKernelFailure(failure *logv1.KernelFailure) string {

@@ -107,6 +107,31 @@ func TestPinnedVMKeepsItsKernelAndAgent(t *testing.T) {
 	wantProto(t, s.addVM("new", pinned("6.1")).Spec.GetBoot().Kernel, fileNamed("e"))
 }
 
+func TestUserReturnsToReplacedAgent(t *testing.T) {
+	s := kernelScene(t)
+	s.accept(restartApp())
+	s.reportBoot(5)
+	s.storeKernel("6.2", "e", "debian")
+	s.accept(restartApp())
+	s.reportBoot(6)
+
+	replaced := s.Kernels()[1].Version
+	s.accept(&logv1.SetKernelOp{Kernel: &logv1.GuestKernel{Version: replaced}})
+	s.accept(restartApp())
+	s.wantKernel("d")
+	s.reportBoot(7)
+	wantProto(t, s.KernelStatus(s.VM("app")), &blixardv1.VMKernel{Version: "6.2"})
+
+	// Only the newest replaced agent is kept, so agents don't displace the older releases.
+	s.accept(&logv1.SetKernelOp{Kernel: &logv1.GuestKernel{}})
+	s.storeKernel("6.2", "f", "debian")
+	var files []string
+	for _, kernel := range s.Kernels() {
+		files = append(files, kernel.Initrd.Digest[:1])
+	}
+	wantValues(t, files, "f", "e", "b")
+}
+
 func TestVMReturnsFromKernelThatDoesNotBoot(t *testing.T) {
 	s := kernelScene(t, fields{"RestartPolicy": blixardv1.RestartPolicy_RESTART_POLICY_NEVER, "DeleteAfterEnd": true})
 	s.accept(restartApp())
@@ -128,6 +153,117 @@ func TestVMReturnsFromKernelThatDoesNotBoot(t *testing.T) {
 	// The failure ends when the VM is no longer to get that kernel.
 	s.storeKernel("6.7", "e", "debian")
 	wantEqual(t, s.KernelStatus(s.VM("app")).Failure, "")
+}
+
+func TestVMReturnsFromKernelThatIsNotFetched(t *testing.T) {
+	for name, observed := range map[string]fields{
+		"without a guest":      {"Phase": logv1.Phase_PHASE_FAILED, "Reason": "BuildFailed", "Message": "no node has the file"},
+		"beside the old guest": {"BuildMessage": "no node has the file"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := kernelScene(t)
+			before := s.VM("app").AssignmentRevision
+			s.accept(restartApp())
+			requested := s.VM("app").RunGeneration
+
+			// An error from before the restart is not about the new kernel.
+			s.observe("app", observed, fields{"AssignmentRevision": before})
+			s.wantKernel("d")
+
+			s.observe("app", observed)
+			s.wantKernel("b")
+			wantFields(t, s.wantAssigned("app"), fields{"Run": true, "RunGeneration": requested})
+			if failure := s.KernelStatus(s.VM("app")).Failure; !strings.Contains(failure, "no node has the file") {
+				t.Errorf("the failure is %q", failure)
+			}
+		})
+	}
+}
+
+func TestInterruptedRestartLeavesNoUntriedKernel(t *testing.T) {
+	withCPUs := func(n int) *blixardv1.VMSpec { return edited(referenceSpec("web"), fields{"Vcpus": n}) }
+	for name, interrupt := range map[string]func(*scene) *scene{
+		"a stop": func(s *scene) *scene {
+			s.accept(&logv1.PowerOp{Name: "app"})
+			return s
+		},
+		"a failover": func(s *scene) *scene {
+			s.fence(s.VM("app").Placement.Node, epochFenced)
+			return s
+		},
+		"an update for the next start": func(s *scene) *scene {
+			s.accept(updateCmd("app", withCPUs(1)))
+			return s
+		},
+		"the restore of the cluster": func(s *scene) *scene { return s.restored() },
+	} {
+		t.Run(name, func(t *testing.T) {
+			policy := fields{"OnHostLoss": blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE}
+			s := kernelScene(t, policy)
+			s.accept(&logv1.UpdateVMOp{Name: "app", Spec: edited(withCPUs(2), policy), Restart: true})
+			s.wantKernel("d")
+
+			s = interrupt(s)
+			s.wantKernel("b")
+			s.wantVM("app", fields{"FallbackKernel": nil, "KernelFailure": nil})
+		})
+	}
+}
+
+func TestVMReturnsFromKernelThatWasWithdrawnTooLate(t *testing.T) {
+	s := kernelScene(t, fields{"RestartPolicy": blixardv1.RestartPolicy_RESTART_POLICY_NEVER})
+	s.accept(restartApp())
+	requested := s.VM("app").RunGeneration
+	withdrawn := bootspec.KernelIDOf(s.VM("app").Spec)
+	s.observe("app", fields{"BuildMessage": "no node has the file"})
+	s.wantKernel("b")
+
+	// The host's second download succeeds before the assignment with the fallback arrives.
+	failure := &logv1.Failure{Attempt: 5, Reason: "Panicked", UnbootedKernel: withdrawn}
+	s.observe("app", fields{"Attempt": 5, "Kernel": withdrawn, "Phase": logv1.Phase_PHASE_FAILED, "Finished": true, "LastFailure": failure})
+	wantFields(t, s.wantAssigned("app"), fields{"Run": true, "RunGeneration": requested + 1})
+}
+
+func TestUpdateLeavesKernelOfAwaitedRestart(t *testing.T) {
+	withCPUs := func(n int) *blixardv1.VMSpec { return edited(referenceSpec("web"), fields{"Vcpus": n}) }
+	s := kernelScene(t)
+	s.accept(&logv1.UpdateVMOp{Name: "app", Spec: withCPUs(2), Restart: true})
+	s.accept(restartApp())
+	s.accept(updateCmd("app", withCPUs(1)))
+	s.wantKernel("d")
+}
+
+func TestPowerCutLeavesNoUntriedKernel(t *testing.T) {
+	s := kernelScene(t, fields{"OnHostLoss": blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT})
+	host := s.VM("app").Placement.Node
+	s.accept(restartApp())
+
+	// A new epoch of the same boot ends no guest, so the trial continues.
+	s.fence(host, epochFenced)
+	s.bootAs(host, s.node(host).Host.BootId, "m")
+	s.wantKernel("d")
+
+	s.fence(host, epochFenced)
+	s.bootAs(host, "second", "m")
+	s.wantKernel("b")
+}
+
+func TestRestoreOfBackupReturnsToItsKernel(t *testing.T) {
+	s := kernelScene(t)
+	saved := s.VM("app")
+	s.accept(restartApp())
+	s.reportBoot(5)
+	s.stopVM("app")
+
+	restore := staging{s, s.openSession()}
+	vm := &logv1.RestoredVM{Name: "app", Uid: saved.Uid, Generation: &logv1.Generation{Spec: saved.Spec, WrittenSpec: saved.WrittenSpec}}
+	for _, disk := range s.OwnVolumes(saved) {
+		vm.Disks = append(vm.Disks, restore.stage(saved.Placement.Node, disk.Disk, disk.Spec.SizeMib))
+	}
+	s.reconcileVolumes(saved.Placement.Node)
+	s.accept(restore.inSession(&logv1.RestoreBackupOp{Vms: []*logv1.RestoredVM{vm}}))
+	s.accept(&logv1.PowerOp{Name: "app", Run: true, KeepKernel: true})
+	s.wantKernel("b")
 }
 
 func TestKernelIsNotBlamedIfItsFallbackFailsToo(t *testing.T) {

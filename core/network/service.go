@@ -81,10 +81,5 @@ func hasRestartPending(vm *logv1.VM) bool {
 	if vm.RestartWhenBuilt && status.SpecGeneration != vm.SpecGeneration {
 		return true
 	}
-
-	restart := vm.RestartMark
-	if restart.GetIncarnation() != vm.Placement.Incarnation.GetIndex() {
-		return false
-	}
-	return status.Attempt <= restart.GetAttempt() || status.AssignmentRevision < restart.GetRevision()
+	return record.AwaitsRequestedRestart(vm)
 }

@@ -20,6 +20,15 @@ func NewPowerRequest(vm *logv1.VM, revision uint64, stopGraceMs *uint32, awaitCl
 	}
 }
 
+// AwaitsRequestedRestart reports whether the host of a VM has not reported the start for a user's restart yet.
+func AwaitsRequestedRestart(vm *logv1.VM) bool {
+	restart := vm.RestartMark
+	if restart == nil || restart.Incarnation != vm.Placement.GetIncarnation().GetIndex() {
+		return false
+	}
+	return vm.Status.GetAttempt() <= restart.Attempt || vm.Status.GetAssignmentRevision() < restart.Revision
+}
+
 // LimitGrace returns the nearest valid value for the grace period of a request, which may be nil.
 func LimitGrace(ms *uint32) *uint32 {
 	if ms == nil {

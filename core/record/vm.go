@@ -141,7 +141,14 @@ func IsTryingKernel(vm *logv1.VM) bool {
 // AwaitsFallbackKernel reports whether a VM has returned to its previous kernel, and has not been started with that yet.
 func AwaitsFallbackKernel(vm *logv1.VM) bool {
 	failed := vm.KernelFailure.GetKernel()
-	return failed != "" && failed == vm.Status.GetKernel() && failed != bootspec.KernelIDOf(vm.Spec)
+	if failed == "" || failed == bootspec.KernelIDOf(vm.Spec) {
+		return false
+	}
+
+	// The status keeps the kernel of an earlier attempt if a start has failed early.
+	failure := vm.Status.GetLastFailure()
+	hasJustFailed := failure.GetUnbootedKernel() == failed && failure.Attempt == vm.Status.Attempt
+	return hasJustFailed || failed == vm.Status.GetKernel()
 }
 
 // ImageMounts returns the volumes that a VM has because of its image.

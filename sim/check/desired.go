@@ -278,7 +278,11 @@ func (e desiredStateEntry) wrongInRunOrSpec(op proto.Message, old, now *logv1.VM
 		return ""
 	case *logv1.UpdateVMOp, *logv1.RollbackVMOp, *logv1.BuildVMOp, *logv1.RestoreBackupOp: // updatesChecker checks the new spec
 	default:
-		if now.SpecGeneration != old.SpecGeneration || !isSameMessage(now.WrittenSpec, old.WrittenSpec) {
+		written := old.WrittenSpec
+		if old.FallbackKernel != nil && now.FallbackKernel == nil { // a plain spec names the kernel, which kernelsChecker checks
+			written = withKernelOf(written, now.WrittenSpec)
+		}
+		if now.SpecGeneration != old.SpecGeneration || !isSameMessage(now.WrittenSpec, written) {
 			return "the spec"
 		}
 	}

@@ -5,10 +5,13 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/world"
 	"github.com/blixard/blixard/sim/world/exemption"
 	"github.com/blixard/blixard/sim/world/newest"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // checkRestoredDesiredState compares the first records of a restored cluster with those from which its backup was written.
@@ -18,6 +21,10 @@ func checkRestoredDesiredState(w *world.World, saved, restored newest.Records) {
 		got := desiredStateOf(restored.Get(key))
 		if want != nil && !proto.Equal(want, got) && !w.Excuses(exemption.RestoreEndsWork, endsWithRestore(saved, key)) {
 			w.FailRun(RestoresDesiredState, "the backup has %q with %v, and the restored cluster %v", key, want, got)
+		}
+
+		if vm, isVM := restored.Get(key).(*logv1.VM); isVM && isTrialInterruptedByRestore(vm) {
+			w.FailRun(DropsUntried, "%s keeps an untried kernel after the restore", vm.Name)
 		}
 	}
 }
@@ -31,8 +38,8 @@ func desiredStateOf(record proto.Message) proto.Message {
 		}
 		return &logv1.VM{
 			Uid:         r.Uid,
-			Spec:        r.Spec,
-			WrittenSpec: r.WrittenSpec,
+			Spec:        withKernelAfterRestore(r.Spec, r),
+			WrittenSpec: withKernelAfterRestore(r.WrittenSpec, r),
 			Run:         r.Run,
 			Paused:      r.Paused,
 			Pins:        r.Pins,
@@ -66,6 +73,19 @@ func desiredStateOf(record proto.Message) proto.Message {
 		return r
 	}
 	return nil
+}
+
+// withKernelAfterRestore returns a spec of a VM with the kernel for its next start. A restore interrupts the trial of a new kernel.
+func withKernelAfterRestore(spec *blixardv1.VMSpec, vm *logv1.VM) *blixardv1.VMSpec {
+	kernel := bootspec.KernelOf(spec.GetBoot())
+	if isTrialInterruptedByRestore(vm) {
+		kernel = vm.FallbackKernel
+	}
+	return vmspec.WithKernelOf(spec, vmspec.KernelImage(kernel))
+}
+
+func isTrialInterruptedByRestore(vm *logv1.VM) bool {
+	return vm.GetFallbackKernel() != nil && vm.Run && !vm.Restore.GetClone()
 }
 
 // endsWithRestore reports whether a record has only waited for the end of a VM, a session or a lost host.

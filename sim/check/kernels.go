@@ -8,15 +8,18 @@ import (
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/sim/world"
 	"github.com/blixard/blixard/sim/world/newest"
+	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // kernelsChecker checks which kernel a VM with containers boots (docs/spec/images.md):
 //   - Only a user's request about a VM gives it another kernel, and so does the failed boot of a new one.
-//   - A start or a restart by a user gives it the current kernel, unless it is pinned.
-//   - A VM whose new kernel fails returns to the one that it has run with.
+//   - A start or a restart by a user gives it the current kernel, or that of its pin.
+//   - A VM whose new kernel fails to download, to start or to boot returns to the one that it has run with.
+//   - So does a VM whose start is cancelled or interrupted before the new kernel has booted.
 //   - Saved or migrated memory continues with the files of its own kernel.
 //   - The current kernel changes its distribution only by a pin.
 type kernelsChecker struct {
@@ -24,6 +27,10 @@ type kernelsChecker struct {
 	working map[string]bool
 	// booted has the kernels whose agents have responded. It outlasts gaps, because it follows the guests.
 	booted map[bootedKernel]bool
+	// notFetched has the kernels of the Builds that have failed.
+	notFetched map[bootedKernel]bool
+	// starts has the newest Start of each VM, by uid.
+	starts map[string]vmm.Action
 }
 
 type bootedKernel struct{ uid, kernel string }
@@ -32,6 +39,8 @@ type bootedKernel struct{ uid, kernel string }
 const (
 	KeepsKernel      = "an unattended start boots the kernel that a VM has"
 	TakesKernel      = "a user's start takes the current kernel"
+	TakesPin         = "a pinned VM gets its pin"
+	DropsUntried     = "an interrupted start leaves no untried kernel"
 	FallsBack        = "a VM returns from a kernel that does not boot"
 	ResumesOwnKernel = "memory continues with its own kernel"
 	keepsFamily      = "a kernel of another distribution needs a pin"
@@ -39,10 +48,20 @@ const (
 
 func (ck *kernelsChecker) subscribe(w *env) {
 	ck.booted = map[bootedKernel]bool{}
+	ck.notFetched = map[bootedKernel]bool{}
+	ck.starts = map[string]vmm.Action{}
 	w.eachGeneration(func() { ck.working = map[string]bool{} })
 	w.onGap(func(*cluster.State) { ck.working = map[string]bool{} })
 
 	on(w, func(e world.KernelBooted) { ck.booted[bootedKernel{e.Guest.Instance.UID, e.Guest.Dir.Kernel}] = true })
+	on(w, func(e world.FetchFailed) {
+		ck.notFetched[bootedKernel{e.Action.Instance.UID, e.Action.Assignment.Kernel}] = true
+	})
+	on(w, func(e world.ActionIssued) {
+		if e.Action.Verb == vmm.Start {
+			ck.starts[e.Action.Instance.UID] = e.Action
+		}
+	})
 	on(w, func(e world.MemoryLoaded) {
 		if has := e.Guest.Dir.Kernel; has != e.Kernel {
 			w.FailRun(ResumesOwnKernel, "%s: %s has the files of %s, and the memory of %s", e.Guest.Machine.Name, e.Guest.Instance, has, e.Kernel)
@@ -61,11 +80,20 @@ func (ck *kernelsChecker) onEntry(w *env, entry []cluster.Change) {
 	}
 
 	for _, change := range w.Newest.ChangedVMs {
+		if change.Old == nil && cmd.GetCreateVm() != nil {
+			checkFirstKernel(w, change.New)
+		}
 		if change.Old.GetUid() != change.New.GetUid() || !bootspec.HasPrograms(change.New.GetSpec().GetBoot()) {
 			continue
 		}
 
 		w.checks["kernels"]++
+		ck.checkNotFailedForKernel(w, change.Old, change.New)
+		if isInterrupted(w, cmd, change.Old, change.New) {
+			checkWithdrawn(w, change.Old, change.New)
+			continue
+		}
+
 		isRequested := cmd != nil && (resp.GetVm().GetUid() == change.New.Uid || restoreOf(cmd, change.Name) != nil)
 		if isRequested {
 			checkRequestedKernel(w, cmd, change.Old, change.New)
@@ -81,6 +109,129 @@ func checkDistribution(w *env, current *logv1.GuestKernel) {
 	if len(before) > 0 && before[0].Distribution != "" && current.Distribution != before[0].Distribution {
 		w.FailRun(keepsFamily, "index %d: the current kernel was %v, and is %v", w.Newest.Index, before[0], current)
 	}
+}
+
+// checkFirstKernel checks that a new VM has the current kernel, or that of its pin.
+func checkFirstKernel(w *env, vm *logv1.VM) {
+	if !vmspec.NamesImages(vm.GetWrittenSpec()) {
+		return
+	}
+
+	pin := vm.Spec.KernelVersion
+	promise := TakesKernel
+	if pin != "" {
+		promise = TakesPin
+	}
+	if want := kernelOfVersion(w.before, pin); bootspec.KernelIDOf(vm.Spec) != bootspec.KernelID(want) {
+		w.FailRun(promise, "index %d: the new VM %s has %s, and not %v", w.Newest.Index, vm.Name, bootspec.KernelIDOf(vm.Spec), want)
+	}
+}
+
+// isInterrupted reports whether an entry ends the start with which a VM was to try a new kernel.
+func isInterrupted(w *env, cmd *logv1.Command, old, vm *logv1.VM) bool {
+	if old.FallbackKernel == nil || !old.Run || vm.Restore != nil {
+		return false
+	}
+
+	// A stop during a revert leaves the kernel of the snapshot, which has booted before.
+	isStopped := cmd.GetPower() != nil && !vm.Run && old.Restore == nil
+
+	awaitedRestart := old.RestartWhenBuilt && old.Status.GetSpecGeneration() != old.SpecGeneration
+	isCancelled := cmd.GetUpdateVm() != nil && awaitedRestart && !vm.RestartWhenBuilt && !record.AwaitsRequestedRestart(old)
+	if isStopped || isCancelled {
+		return true
+	}
+	if !vm.Run || old.Placement == nil {
+		return false
+	}
+
+	// The target of a live migration continues the instance, and all other placements begin with a boot.
+	isSwitchover := vm.Placement != nil && placedAt(vm) == old.Migration.GetOther().GetIncarnation().GetIndex() && !old.Migration.GetOffline()
+	hasLeftHost := placedAt(vm) != placedAt(old) && !isSwitchover
+	isHeld := vm.Placement.GetHeld() && !old.Placement.Held
+	host := old.Placement.NodeId
+	hasRebooted := w.before.Node(host).GetHost().GetBootId() != w.Newest.Nodes[host].GetHost().GetBootId()
+	return hasLeftHost || isHeld || hasRebooted
+}
+
+// checkWithdrawn checks that a VM has its fallback after an interruption.
+func checkWithdrawn(w *env, old, vm *logv1.VM) {
+	has := bootspec.KernelIDOf(vm.Spec)
+	if has != bootspec.KernelID(old.FallbackKernel) {
+		w.FailRun(DropsUntried, "index %d: %s has %s, and not its fallback %v", w.Newest.Index, vm.Name, has, old.FallbackKernel)
+	}
+	w.CountEvent("KernelWithdrawn")
+}
+
+// checkNotFailedForKernel checks that a VM with a fallback does not stay failed, or without its restart, because of its new kernel.
+func (ck *kernelsChecker) checkNotFailedForKernel(w *env, old, vm *logv1.VM) {
+	status := vm.Status
+	isNewReport := status.GetSequence() != old.Status.GetSequence() && status.GetAssignmentRevision() >= old.AssignmentRevision
+	if !isNewReport || vm.FallbackKernel == nil || vm.Restore != nil || record.HasFinished(old) {
+		return
+	}
+
+	has := bootspec.KernelIDOf(vm.Spec)
+	start := ck.starts[vm.Uid]
+	isNewestStart := start.Instance.Index == placedAt(vm) && start.Instance.Attempt == status.Attempt
+	hasTried := isNewestStart && start.Assignment.GetKernel() == has && start.Assignment.HasFallbackKernel && start.Restore == nil
+	isNewFailure := status.Phase == logv1.Phase_PHASE_FAILED && status.Attempt != old.Status.GetLastFailure().GetAttempt()
+	hasFailed := isNewFailure && isOneOf(vocab.ReasonOf(status), vocab.StartFailed, vocab.Panicked, vocab.BootTimedOut)
+	hasBooted := ck.booted[bootedKernel{vm.Uid, has}]
+
+	if lacksFiles(status, has) || (hasTried && hasFailed && !hasBooted) {
+		w.FailRun(FallsBack, "index %d: %s has a fallback, and keeps %s with the status %v", w.Newest.Index, vm.Name, has, status)
+	}
+}
+
+// lacksFiles reports whether the host of a VM has failed to fetch a spec with a kernel.
+func lacksFiles(status *logv1.VMStatus, kernel string) bool {
+	runsOtherKernel := status.GetKernel() != kernel
+	return vocab.ReasonOf(status) == vocab.BuildFailed || (runsOtherKernel && status.GetBuildMessage() != "")
+}
+
+// checkPinnedKernel checks the kernel of a pinned VM after a user's start.
+func checkPinnedKernel(w *env, had string, vm *logv1.VM) {
+	pin := vm.Spec.KernelVersion
+	stored := kernelOfVersion(w.before, pin)
+	canTake := stored != nil && isReachable(w.before, stored) && vm.Restore == nil
+
+	// A VM that has the version keeps its agent too.
+	release := releaseOf(w.before, had)
+	want := had
+	if isClusterKernel := vmspec.NamesImages(vm.WrittenSpec) || release != ""; isClusterKernel && canTake && release != pin {
+		want = bootspec.KernelID(stored)
+	}
+
+	if has := bootspec.KernelIDOf(vm.Spec); has != want {
+		w.FailRun(TakesPin, "index %d: %s is pinned to %s, had %s, and has %s instead of %s", w.Newest.Index, vm.Name, pin, had, has, want)
+	}
+	if want != had {
+		w.CountEvent("KernelPinTaken")
+	}
+}
+
+// kernelOfVersion returns a stored kernel, or nil. The version "" stands for the current one.
+func kernelOfVersion(state newest.Records, version string) *logv1.GuestKernel {
+	for _, kernel := range kernelsIn(state) {
+		if version == "" || kernel.Version == version {
+			return kernel
+		}
+	}
+	return nil
+}
+
+// releaseOf returns the release of the kernel with an id, or "" if the cluster has no record of it.
+func releaseOf(state newest.Records, id string) string {
+	if current := kernelOfVersion(state, ""); bootspec.KernelID(current) == id {
+		return bootspec.ReleaseOf(current.Version)
+	}
+	for _, entry := range newest.Named[*logv1.GuestKernels](state, "").GetOutdated() {
+		if entry.Id == id {
+			return entry.Version
+		}
+	}
+	return ""
 }
 
 // checkRequestedKernel checks the kernel of a VM after a user's request about it.
@@ -104,15 +255,12 @@ func checkRequestedKernel(w *env, cmd *logv1.Command, old, vm *logv1.VM) {
 		return
 	}
 
-	stored := kernelsIn(w.before)
-	if pin := vm.Spec.KernelVersion; pin != "" {
-		isPinned := func(k *logv1.GuestKernel) bool { return k.Version == pin && bootspec.KernelID(k) == has }
-		if has != had && !slices.ContainsFunc(stored, isPinned) {
-			w.FailRun(KeepsKernel, "index %d: %s is pinned to %s, and changes from %s to %s", w.Newest.Index, vm.Name, pin, had, has)
-		}
+	if vm.Spec.KernelVersion != "" {
+		checkPinnedKernel(w, had, vm)
 		return
 	}
 
+	stored := kernelsIn(w.before)
 	mustTake := vmspec.NamesImages(vm.WrittenSpec) && vm.Restore == nil && len(stored) > 0 && isReachable(w.before, stored[0])
 	if mustTake && has != bootspec.KernelID(stored[0]) {
 		w.FailRun(TakesKernel, "index %d: %s has %s after %v, and the current kernel is %v", w.Newest.Index, vm.Name, has, cmd, stored[0])
@@ -147,12 +295,16 @@ func (ck *kernelsChecker) checkUnattended(w *env, old, vm *logv1.VM) {
 	failure := vm.Status.GetLastFailure()
 	hasFailed := failure.GetUnbootedKernel() == had && !logv1.Equal(failure, old.Status.GetLastFailure())
 
+	isReport := vm.Status.GetSequence() != old.Status.GetSequence()
+	isNotFetched := isReport && ck.notFetched[bootedKernel{vm.Uid, had}] && vm.KernelFailure.GetKernel() == had
+
 	switch {
-	case has != had && !hasFailed:
+	case has != had && !hasFailed && !isNotFetched:
 		w.FailRun(KeepsKernel, "index %d: %s changes from %s to %s without a request", w.Newest.Index, vm.Name, had, has)
 	case has != had && has != bootspec.KernelID(old.FallbackKernel):
 		w.FailRun(KeepsKernel, "index %d: %s falls back from %s to %s, which is not its fallback", w.Newest.Index, vm.Name, had, has)
 	case has != had:
+		delete(ck.notFetched, bootedKernel{vm.Uid, had}) // a failed download justifies one fallback
 		w.CountEvent("KernelFallback")
 	case hasFailed && ck.working[vm.Uid] && !ck.booted[bootedKernel{vm.Uid, had}] && vm.Restore == nil && old.Restore == nil:
 		w.FailRun(FallsBack, "index %d: %s has run before, and keeps %s, which has never booted", w.Newest.Index, vm.Name, had)

@@ -60,7 +60,9 @@ func isChangeJustified(op proto.Message, pod *logv1.VM, old, now *logv1.DesiredC
 		isForPod := op.Container == ""
 		startsAll := isForPod && op.Run && !slices.ContainsFunc(pod.DesiredContainers, shouldRun)
 		switch {
-		case startsAll, op.Restart && isForPod && !op.KeepContainers:
+		case isForPod && op.KeepContainers:
+			return isKept
+		case startsAll, op.Restart && isForPod:
 			return isNewRun
 		case op.Container == now.Name:
 			return isNewRun || !op.Restart

@@ -178,6 +178,9 @@ func (c *client) drawContainer(tag string) *blixardv1.VMSpec {
 	if r.IntN(2) == 0 {
 		spec.Health = drawCommandCheck(r)
 	}
+	if r.IntN(6) == 0 {
+		spec.KernelVersion = c.drawKernelVersion()
+	}
 	return spec
 }
 

@@ -163,7 +163,7 @@ var checkerBugs = []Mutant{
 	// kernels
 	{
 		Name: "FailoverTakesKernel", What: "a VM gets the current kernel whenever it gets a host",
-		Caught: []string{check.KeepsKernel}, Harder: sim.Containers,
+		Caught: []string{check.KeepsKernel}, Story: loseHostOfOutdatedVM, Config: twoHosts,
 	},
 	{
 		Name: "StartKeepsKernel", What: "a start or a restart by a user does not take the current kernel",
@@ -171,7 +171,23 @@ var checkerBugs = []Mutant{
 	},
 	{
 		Name: "KernelTrialEndsEarly", What: "a new kernel counts as booted as soon as its hypervisor has started",
-		Caught: []string{check.FallsBack}, Harder: sim.Containers,
+		Caught: []string{check.FallsBack}, Story: failNewKernel, Config: twoHosts,
+	},
+	{
+		Name: "UnloadedKernelStays", What: "a failed start does not count against a new kernel",
+		Caught: []string{check.FallsBack}, Story: failNewKernel, Config: twoHosts,
+	},
+	{
+		Name: "UnfetchedKernelStays", What: "a failed download does not count against a new kernel",
+		Caught: []string{check.FallsBack}, Story: failNewKernel, Config: twoHosts,
+	},
+	{
+		Name: "UntriedKernelStays", What: "a VM keeps its new kernel after an interrupted start",
+		Caught: []string{check.DropsUntried}, Story: cutPowerDuringRestart, Config: twoHosts,
+	},
+	{
+		Name: "PinIsIgnored", What: "a pinned VM keeps whatever kernel it has",
+		Caught: []string{check.TakesPin}, Story: pinOtherKernel, Config: twoHosts,
 	},
 	// leaders
 	{

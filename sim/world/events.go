@@ -253,6 +253,8 @@ type (
 
 	// GuestSwitched is emitted when a NixOS guest has activated another system.
 	GuestSwitched struct{ Guest *Guest }
+	// FetchFailed is emitted when a Build has failed by itself, and not in Nix.
+	FetchFailed struct{ Action vmm.Action }
 	// KernelBooted is emitted when the agent of a guest with containers has responded.
 	KernelBooted struct{ Guest *Guest }
 	// MemoryLoaded is emitted when a guest gets saved or migrated memory, in which Kernel runs.
@@ -374,6 +376,7 @@ func (ContainerStarted) isEvent() {}
 func (ContainerEnded) isEvent()   {}
 func (BootReported) isEvent()     {}
 func (GuestSwitched) isEvent()    {}
+func (FetchFailed) isEvent()      {}
 func (KernelBooted) isEvent()     {}
 func (MemoryLoaded) isEvent()     {}
 func (TemplateSaved) isEvent()    {}

@@ -49,7 +49,7 @@ var FailpointNames = slices.Concat([]string{
 	"PortTaken", "PortBusy", "KillFails", "RemoveFails", "RemoveSlow", "VolumeGone", "VolumeShrinks", "VolumeBack", "ImportBreaks", "CopyGone", "SessionKilled",
 	"ShimStalls", "FreezeFails", "ThawFails", "SlowFreeze",
 	"AgentLosesRequest", "ContainerFails", "ContainerSick",
-	"DecisionPanics", "SwitchFails", "KernelPanics", "AgentHangs",
+	"DecisionPanics", "SwitchFails", "KernelPanics", "AgentHangs", "KernelNotFetched", "KernelRejected", "KernelNotLoaded",
 }, blocks.Failpoints, crashpoint.Names)
 
 func (f Failpoint) String() string {

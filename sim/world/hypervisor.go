@@ -200,7 +200,7 @@ func (d *Daemon) finishBuild(result buildResult) {
 	}
 
 	if err := d.fetchImages(a.Assignment); err != "" {
-		d.endBuild(uid, err)
+		d.endFetch(a, err)
 		return
 	}
 
@@ -213,10 +213,22 @@ func (d *Daemon) finishBuild(result buildResult) {
 	}
 
 	if _, fails := w.DrawFailpoint("BuildFails", d.Machine.Place(), w.Rates.BuildFails, 0, 0); fails {
-		d.endBuild(uid, "the build failed: out of luck")
+		d.endFetch(a, "the build failed: out of luck")
 		return
 	}
-	d.endBuild(uid, d.populateVolumes(a))
+	if d.Machine.failsWithNewKernel("KernelNotFetched", a) {
+		d.endFetch(a, "no node has sent the kernel")
+		return
+	}
+	d.endFetch(a, d.populateVolumes(a))
+}
+
+// endFetch ends a Build that has not come as far as Nix, or needs none.
+func (d *Daemon) endFetch(a vmm.Action, err string) {
+	if err != "" {
+		Emit(d.Machine.w, FetchFailed{a})
+	}
+	d.endBuild(a.Instance.UID, err)
 }
 
 // runNextAction executes the oldest action of a VM, between its crash points.
@@ -415,6 +427,8 @@ func (d *Daemon) checkStart(a vmm.Action, dir *Dir) (proceeds bool, err string) 
 		return false, "the files of " + dir.start.Instance.String() + " must be removed first"
 	case m.IsDiskFull() && !m.hasOwnDisk(a.Assignment):
 		return false, "no space left on device"
+	case m.failsWithNewKernel("KernelRejected", a):
+		return false, "the kernel has an unknown format"
 	}
 	return true, ""
 }
@@ -497,6 +511,9 @@ func (d *Daemon) failForMissingDisks(a vmm.Action, dir *Dir) bool {
 func (d *Daemon) acquireResources(dir *Dir, a vmm.Action) (reason vocab.VMReason, err string) {
 	if err := d.Machine.openPorts(a.Assignment.GetSpec()); err != "" {
 		return vocab.PortTaken, err
+	}
+	if d.Machine.failsWithNewKernel("KernelNotLoaded", a) {
+		return vocab.StartFailed, "the hypervisor can't load the kernel"
 	}
 	if err := d.restoreDisks(dir, a); err != "" {
 		return vocab.StartFailed, err

@@ -9,11 +9,13 @@ import (
 )
 
 // A guest with containers boots the kernel in the spec of its start, and its agent responds as soon as it is ready. Each
-// fault of a boot also hits a new kernel. Two more hit only such a kernel:
+// fault of a boot also hits a new kernel. These hit only such a kernel:
+//   - The host can't fetch its files (KernelNotFetched).
+//   - The Start fails, before or after the attempt is recorded (KernelRejected, KernelNotLoaded).
 //   - The kernel panics (KernelPanics).
 //   - The hypervisor runs, but the agent never responds (AgentHangs).
 
-// newKernelFaults is how many times more likely than a failed build each of these faults is, because new kernels are rare.
+// newKernelFaults is how many times more likely than a failed build a panic or a hang is, because new kernels are rare.
 const newKernelFaults = 2
 
 // dirKernel is what the record of an attempt has about its kernel.
@@ -36,6 +38,15 @@ func (d *Dir) recordKernel(a vmm.Action) {
 		isNewKernel:    a.Assignment.GetHasFallbackKernel(),
 	}
 	d.AwaitsAgent = d.Kernel != "" && !resumes
+}
+
+// failsWithNewKernel reports whether a failpoint fails an action whose VM has a new kernel.
+func (m *Machine) failsWithNewKernel(failpoint string, a vmm.Action) bool {
+	if !a.Assignment.GetHasFallbackKernel() {
+		return false
+	}
+	_, fails := m.w.DrawFailpoint(failpoint, m.Place(), m.w.Rates.BuildFails, 0, 0)
+	return fails
 }
 
 // drawKernelFaults reports whether the kernel of a booting guest panics, and otherwise decides whether its agent hangs.

@@ -94,13 +94,33 @@ func WritableLayerMiB(i *blixardv1.BootImage) (mib uint64) {
 	return mib
 }
 
-// CompareVersions compares two versions by their numbers, and then as text. The result is as for cmp.Compare.
+// replacedMark separates the release of a kernel from the name of its replaced agent.
+const replacedMark = "+agent-"
+
+// ReplacedVersion returns the version under which a kernel stays stored after its release has got another agent.
+func ReplacedVersion(k *logv1.GuestKernel) string {
+	return ReleaseOf(k.Version) + replacedMark + KernelID(k)[:6]
+}
+
+// ReleaseOf returns the version of a stored kernel as uname -r prints it.
+func ReleaseOf(version string) string {
+	release, _, _ := strings.Cut(version, replacedMark)
+	return release
+}
+
+// CompareVersions compares two versions by their numbers, and then as text. A ReplacedVersion is older than its release. The
+// result is as for cmp.Compare.
 func CompareVersions(a, b string) int {
-	byNumbers := slices.Compare(numbersIn(a), numbersIn(b))
+	releaseA := ReleaseOf(a)
+	releaseB := ReleaseOf(b)
+	byNumbers := slices.Compare(numbersIn(releaseA), numbersIn(releaseB))
 	if byNumbers != 0 {
 		return byNumbers
 	}
-	return strings.Compare(a, b)
+	if releaseA == releaseB {
+		return strings.Compare(b, a)
+	}
+	return strings.Compare(releaseA, releaseB)
 }
 
 // numbersIn returns the numbers in a version: 6, 1, 0 and 18 for "6.1.0-18-cloud".

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"net/url"
 	"os"
@@ -223,17 +224,21 @@ const maxLocked = 1 << 20
 
 // readNewLock returns the lock file that the build used, or "" if it equals the request's own.
 func (j *job) readNewLock(flake string) (string, error) {
-	lock, err := os.ReadFile(filepath.Join(flake, lockFile))
+	file, err := os.Open(filepath.Join(flake, lockFile))
 	if errors.Is(err, fs.ErrNotExist) {
 		return "", nil // no inputs at all
 	}
 	if err != nil {
 		return "", fmt.Errorf("read the lock: %w", err)
 	}
+	defer file.Close()
 
+	lock, err := io.ReadAll(io.LimitReader(file, maxLocked+1))
+	if err != nil {
+		return "", fmt.Errorf("read the lock: %w", err)
+	}
 	if len(lock) > maxLocked {
-		return "", fmt.Errorf("the flake.lock has %d KiB, and the limit is %d: the inputs of the flake have too many inputs",
-			len(lock)>>10, maxLocked>>10)
+		return "", fmt.Errorf("the flake.lock has more than %d KiB: the inputs of the flake have too many inputs", maxLocked>>10)
 	}
 	if string(lock) == j.given {
 		return "", nil

@@ -10,6 +10,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"strings"
 	"sync"
@@ -577,6 +578,23 @@ func TestLockPinsInputsUntilFresh(t *testing.T) {
 }
 
 // The test also logs the times of a cold, a warm and a cached build.
+func TestHugeLockIsNotReadWhole(t *testing.T) {
+	const size = 256 << 20
+	flake := t.TempDir()
+	path := filepath.Join(flake, lockFile)
+	if err := errors.Join(os.WriteFile(path, nil, 0o600), os.Truncate(path, size)); err != nil {
+		t.Fatal(err)
+	}
+
+	var before, after runtime.MemStats
+	runtime.ReadMemStats(&before)
+	_, err := new(job).readNewLock(flake)
+	runtime.ReadMemStats(&after)
+	if allocated := after.TotalAlloc - before.TotalAlloc; err == nil || allocated >= size {
+		t.Errorf("the read has allocated %d MiB, and the error is %v", allocated>>20, err)
+	}
+}
+
 func TestCachedBuildRunsNoProcess(t *testing.T) {
 	h := newHost(t)
 	b := h.openBuilder()

@@ -6,6 +6,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -149,7 +150,7 @@ func TestRestartBringsCurrentKernelOrReturns(t *testing.T) {
 	}
 	p.installAgent(orPanic(os.ReadFile(badAgent)))
 	p.upgradeServer("3")
-	p.Fails(failure.ExitError, []string{"upgrade of pinned", "6.3 did not boot", "panicked"}, "kernel", "upgrade")
+	p.Fails(failure.ExitError, []string{"upgrade of pinned", "6.3 did not boot", "panicked"}, "kernel", "upgrade", "pinned", "web")
 	p.Await("pinned", bootTimeout, "runs again", func(vm *logv1.VM, _ string) bool { return vm.Status.Reason == "Running" })
 	p.wantBuild("pinned", "2")
 	p.wantOutdated("pinned", "web")
@@ -178,7 +179,7 @@ services:
     mem_limit: 64m
     healthcheck: {test: 'uname -v | grep -qv "#3 "', interval: 1s, retries: 2, start_period: 20s, timeout: 20s}
     deploy: {replicas: 2}
-  app: {image: IMAGE, command: [sleep, infinity], init: true, mem_limit: 64m, container_name: app}
+  app: {image: IMAGE, command: [sleep, infinity], init: true, mem_limit: 64m, container_name: app, restart: always}
   side: {image: IMAGE, command: [sleep, infinity], init: true, mem_limit: 64m, x-blixard: {pod: app}}
 `
 
@@ -208,10 +209,76 @@ func TestProjectGetsCurrentKernel(t *testing.T) {
 
 	t.Log("a kernel that boots, and breaks the program, reaches only one replica")
 	p.upgradeServer("3")
-	p.Fails(failure.ExitError, []string{"upgrade of web-1", "unhealthy"}, "kernel", "upgrade", "web-1", "web-2")
+	wayBack := "'blixard kernel set 6.2' and 'blixard vm restart web-1'"
+	p.Fails(failure.ExitError, []string{"upgrade of web-1", "unhealthy", wayBack}, "kernel", "upgrade", "web-1", "web-2")
 	p.wantBuild("web-2", "2")
 	p.Fails(failure.ExitPartial, []string{"web-2"}, "kernel", "upgrade", "web-2")
 	p.wantBuild("web-2", "2")
+}
+
+// The new agent responds, and the program is unhealthy afterwards. A file that the restart removes stands in for the agent's bug.
+func TestUserReturnsFromAgentThatBreaksProgram(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
+	t.Parallel()
+	image := startRegistry(t).Image("debian")
+	p := startPatchedCluster(t)
+	p.Must("run", "-d", "--name", "job", "-m", "64m", "--init", "--template", "off",
+		"--health-cmd", "test ! -e /broken || test -e /dev/shm/old", "--health-interval", "1s", "--health-retries", "2", "--health-timeout", "20s",
+		image, "sleep", "infinity")
+	p.Must("exec", "job", "touch", "/dev/shm/old", "/broken")
+	initrd := func() string {
+		return orPanic(p.Client().API.VM.GetVM(t.Context(), &blixardv1.GetVMRequest{Name: "job"})).EffectiveSpec.GetBoot().Initrd.Digest
+	}
+	before := initrd()
+
+	p.installAgent(append(orPanic(os.ReadFile(filepath.Join(bin, "blixard-guest"))), "patched"...))
+	p.Node(1).Stop()
+	p.Node(1).Start().Await()
+	p.Eventually(bootTimeout, "the server has stored its agent", func() error {
+		if list := p.Run("kernel", "list"); !strings.Contains(list.out, "+agent-") {
+			return errors.New(list.out)
+		}
+		return nil
+	})
+
+	t.Log("the upgrade does not repeat a program that may be a job")
+	p.Fails(failure.ExitPartial, []string{"may be running a job", "'blixard kernel upgrade job'"}, "kernel", "upgrade")
+	p.Must("exec", "job", "test", "-e", "/dev/shm/old")
+
+	t.Log("the commands in the error bring the previous agent back")
+	failed := p.Run("kernel", "upgrade", "job")
+	version := regexp.MustCompile(`'blixard kernel set (\S+)' and 'blixard vm restart job'`).FindStringSubmatch(failed.err)
+	if version == nil || initrd() == before {
+		t.Fatal(failed)
+	}
+	p.Must("kernel", "set", version[1])
+	p.Must("vm", "restart", "job")
+	p.wantOutdated()
+	if now := initrd(); now != before {
+		t.Errorf("the VM has the initrd %s, want %s", now, before)
+	}
+}
+
+func TestBackupIsRestoredWithItsKernel(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
+	t.Parallel()
+	image := startRegistry(t).Image("debian")
+	p := startPatchedCluster(t)
+	p.env = append(p.env, "BLIXARD_TIMEOUT=10m")
+	p.Must("run", "-d", "--name", "db", "-m", "64m", "--init", "--template", "off", "--restart", "always", "-v", "data:/data", image, "sleep", "infinity")
+	p.Must("exec", "db", "sh", "-c", "echo good >/data/orders; sync")
+	p.enableBackups()
+	saved := p.newestBackup("db").Id
+
+	p.upgradeServer("2")
+	p.Must("restart", "db")
+	p.wantBuild("db", "2")
+	p.Must("exec", "db", "sh", "-c", "echo broken >/data/orders")
+
+	p.Must("backup", "restore", "db", "--at", saved)
+	p.wantBuild("db", "1")
+	p.Prints([]string{"good"}, "exec", "db", "cat", "/data/orders")
+	p.wantOutdated("db")
 }
 
 // These are the steps of docs/guides/maintenance.md, with an import in place of the pull.

@@ -1,13 +1,13 @@
 package microvm
 
 import (
-	"bytes"
 	"context"
 	"fmt"
 	"log/slog"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"syscall"
 	"time"
 
@@ -58,7 +58,7 @@ func runScript(ctx context.Context, dir driver.Dir, program string) error {
 
 // runAs runs a command of a Nix runner as a user, or with nil as the daemon's. An error has the last lines of the output.
 func runAs(cmd *exec.Cmd, user *shim.User) error {
-	var out bytes.Buffer
+	var out outputTail
 	cmd.Env = []string{runnerPath}
 	cmd.Stdout = &out
 	cmd.Stderr = &out
@@ -71,7 +71,17 @@ func runAs(cmd *exec.Cmd, user *shim.User) error {
 		cmd.SysProcAttr.Credential = &syscall.Credential{Uid: user.UID, Gid: user.GID}
 	}
 	if err := cmd.Run(); err != nil {
-		return fmt.Errorf("%s: %w: %s", cmd.Path, err, driver.LastLines(out.String(), 3, 300))
+		return fmt.Errorf("%s: %w: %s", cmd.Path, err, driver.LastLines(string(out.text), 3, 300))
 	}
 	return nil
+}
+
+// outputTail keeps the end of a script's output, because the flake decides how much the script prints.
+type outputTail struct{ text []byte }
+
+func (t *outputTail) Write(p []byte) (int, error) {
+	const maxBytes = 4096
+	t.text = append(t.text, p...)
+	t.text = slices.Delete(t.text, 0, max(0, len(t.text)-maxBytes))
+	return len(p), nil
 }

@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"net/rpc"
 	"os"
@@ -149,10 +150,14 @@ func awaitRouter(ctx context.Context, dir string, cmd *exec.Cmd) (*process, erro
 // lastWords returns the end of a router's log.
 func lastWords(dir string) []byte {
 	const maxBytes = 4096
-	log, _ := os.ReadFile(filepath.Join(dir, logFile))
-	if len(log) > maxBytes {
-		log = log[len(log)-maxBytes:]
+	file, err := os.Open(filepath.Join(dir, logFile))
+	if err != nil {
+		return nil
 	}
+	defer file.Close()
+
+	_, _ = file.Seek(-maxBytes, io.SeekEnd) // a shorter log is read from its start
+	log, _ := io.ReadAll(io.LimitReader(file, maxBytes))
 	return bytes.TrimSpace(log)
 }
 

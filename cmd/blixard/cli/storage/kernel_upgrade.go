@@ -14,6 +14,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/output/vmview"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 const (
@@ -35,7 +36,7 @@ func (c *kernelOutdatedCmd) Run(cli *cmdclient.Client) error {
 	table := output.Table{Head: []string{"NAME", "NODE", "KERNEL", "OUTDATED FOR", "NOTE"}}
 	for _, vm := range list.Vms {
 		kernel := vm.Status.Kernel
-		note := cmp.Or(output.OneLine(kernel.Failure), whyNoUpgrade(vm))
+		note := cmp.Or(output.OneLine(kernel.Failure), whyNoUpgrade(vm, false).why)
 		table.AddRow(vm.Name, vm.Name, vm.Status.Node, cmp.Or(kernel.Version, "unknown"), output.Age(kernel.OutdatedTime), note)
 	}
 	return cli.Print(list, table)
@@ -45,15 +46,38 @@ func isOutdated(vm *blixardv1.VM) bool { return vm.GetStatus().GetKernel().GetOu
 
 func isPinned(vm *blixardv1.VM) bool { return vm.GetSpec().GetKernelVersion() != "" }
 
-// whyNoUpgrade returns why 'kernel upgrade' leaves an outdated VM alone, or "".
-func whyNoUpgrade(vm *blixardv1.VM) string {
+// obstacle is why 'kernel upgrade' leaves an outdated VM alone, and the remedy. NAME in next stands for the VM.
+type obstacle struct{ why, next string }
+
+const awaitHealth = "run 'blixard kernel upgrade NAME' when all replicas are healthy, or 'blixard vm restart NAME' now"
+
+// whyNoUpgrade returns the obstacle that a VM itself has, or the zero value. isNamed is set if the user has named the VM.
+func whyNoUpgrade(vm *blixardv1.VM, isNamed bool) obstacle {
 	switch {
 	case isPinned(vm):
-		return "is pinned"
+		return obstacle{"is pinned", "remove the kernel_version of NAME, and run 'blixard vm restart NAME'"}
 	case vm.Spec.DeleteAfterEnd:
-		return "is temporary"
+		return obstacle{"is temporary", "let NAME end, or run 'blixard vm restart NAME'"}
+	case whyNotHealthy(vm) != "":
+		return obstacle{whyNotHealthy(vm), awaitHealth}
+	case mayRunJob(vm) && !isNamed:
+		return obstacle{"may be running a job (the restart policy is not 'always')", "if the programs may start again, run 'blixard kernel upgrade NAME'"}
 	}
-	return whyNotHealthy(vm)
+	return obstacle{}
+}
+
+// mayRunJob reports whether a VM has a program that has not finished, and whose restart policy allows it to.
+func mayRunJob(vm *blixardv1.VM) bool {
+	programs := vm.Containers
+	if len(programs) == 0 {
+		programs = []*blixardv1.VM{vm}
+	}
+
+	return slices.ContainsFunc(programs, func(program *blixardv1.VM) bool {
+		policy := program.GetEffectiveSpec().GetRestartPolicy()
+		mayFinish := policy == blixardv1.RestartPolicy_RESTART_POLICY_NEVER || policy == blixardv1.RestartPolicy_RESTART_POLICY_ON_FAILURE
+		return mayFinish && vmview.ShouldRun(program) && !program.Status.Finished
+	})
 }
 
 // whyNotHealthy returns what is wrong with a started VM or with one of its containers, or "". A guest that is still starting
@@ -76,7 +100,7 @@ func whyNotHealthy(vm *blixardv1.VM) string {
 }
 
 type kernelUpgradeCmd struct {
-	Names []string `arg:"" optional:"" name:"name" help:"Names of VMs (default: all that are outdated and not pinned)." predictor:"vm"`
+	Names []string `arg:"" optional:"" name:"name" help:"Names of VMs (default: all that are outdated, not pinned, and have the restart policy always)." predictor:"vm"`
 }
 
 func (c *kernelUpgradeCmd) Run(cli *cmdclient.Client) error {
@@ -99,7 +123,7 @@ func (c *kernelUpgradeCmd) Run(cli *cmdclient.Client) error {
 		}
 	}
 
-	u := &kernelUpgrade{cli: cli, all: list.Vms}
+	u := &kernelUpgrade{cli: cli, all: list.Vms, areNamed: len(c.Names) > 0}
 	for _, name := range cmdclient.NewStartOrder(cli.Context(), cli.API, names).Names {
 		cli.RenewTimeout(upgradeTimeout)
 		if err := u.upgrade(name); err != nil {
@@ -132,6 +156,8 @@ type kernelUpgrade struct {
 	all      []*blixardv1.VM // at the beginning of the command
 	upgraded []*blixardv1.VM
 	skipped  []string
+	remedies []string // obstacle.next for each of skipped
+	areNamed bool     // the user has named the VMs
 }
 
 // upgrade restarts a VM, and waits until it is healthy with the current kernel. It skips a VM that can't be restarted now.
@@ -142,26 +168,28 @@ func (u *kernelUpgrade) upgrade(name string) error {
 		return err
 	}
 
-	why := whyNoUpgrade(vm)
-	if why == "" {
-		why, err = u.whyNeeded(vm)
+	blocked := whyNoUpgrade(vm, u.areNamed)
+	if blocked.why == "" {
+		blocked.next = awaitHealth
+		blocked.why, err = u.whyNeeded(vm)
 		if err != nil {
 			return err
 		}
 	}
-	if why != "" {
-		fmt.Fprintf(cli.Err, "%s %s, so it is not restarted.\n", name, why)
+	if blocked.why != "" {
+		fmt.Fprintf(cli.Err, "%s %s, so it is not restarted.\n", name, blocked.why)
 		u.skipped = append(u.skipped, name)
+		u.remedies = append(u.remedies, blocked.next)
 		return nil
 	}
 
 	// With the revision, the request fails if a user has stopped the VM in the meantime.
 	request := &blixardv1.RestartVMRequest{Name: name, Uid: vm.Uid, Revision: vm.Revision, KeepContainers: true}
-	vm, err = cli.API.VM.RestartVM(cli.Context(), request)
+	restarted, err := cli.API.VM.RestartVM(cli.Context(), request)
 	if err != nil {
 		return err
 	}
-	vm, err = u.awaitHealthy(vm)
+	vm, err = u.awaitHealthy(vm, restarted)
 	if err != nil {
 		return err
 	}
@@ -210,13 +238,13 @@ func servicesOf(vm *blixardv1.VM) (services []string) {
 	return services
 }
 
-// awaitHealthy waits until a VM has been healthy for upgradeMonitor. restarted is the answer to its restart.
-func (u *kernelUpgrade) awaitHealthy(restarted *blixardv1.VM) (*blixardv1.VM, error) {
+// awaitHealthy waits until a VM has been healthy for upgradeMonitor. restarted is the answer to the restart of before.
+func (u *kernelUpgrade) awaitHealthy(before, restarted *blixardv1.VM) (*blixardv1.VM, error) {
 	var healthySince time.Time
 	get := func() (*blixardv1.VM, error) { return u.cli.GetVM(restarted.Name) }
 	done := func(vm *blixardv1.VM) (string, bool, error) {
 		if problem := problemAfterRestart(restarted, vm); problem != "" {
-			return "", false, upgradeFailure(restarted, problem)
+			return "", false, u.upgradeFailure(before, vm, problem)
 		}
 
 		isUp := vm.Status.ObservedRevision >= restarted.Revision && whyNotHealthy(vm) == "" && !vm.Status.Starting
@@ -228,8 +256,8 @@ func (u *kernelUpgrade) awaitHealthy(restarted *blixardv1.VM) (*blixardv1.VM, er
 			return "", false, &failure.Failure{
 				Code: failure.ExitError,
 				What: "the VM " + vm.Name + " has restarted with its old kernel, so no further VM was restarted",
-				Why:  "no responding node has the files of the current kernel, or the current kernel has just changed",
-				Next: "see 'blixard node list', and run 'blixard kernel upgrade' again",
+				Why:  "no responding node has the files of the current kernel, its host was lost during the restart, or the current kernel has just changed",
+				Next: "see 'blixard node list', and run 'blixard kernel upgrade " + vm.Name + "' again",
 			}
 		case healthySince.IsZero():
 			healthySince = time.Now()
@@ -243,7 +271,7 @@ func (u *kernelUpgrade) awaitHealthy(restarted *blixardv1.VM) (*blixardv1.VM, er
 
 // problemAfterRestart returns why a VM, which may be nil, has not come back from its restart, or "" while it still may.
 func problemAfterRestart(restarted, vm *blixardv1.VM) string {
-	if vm.GetUid() != restarted.Uid || vm.DesiredState != blixardv1.DesiredState_DESIRED_STATE_RUNNING {
+	if isTakenAway(restarted, vm) {
 		return "a user has stopped, paused or deleted it"
 	}
 	status := vm.Status
@@ -267,14 +295,53 @@ func problemAfterRestart(restarted, vm *blixardv1.VM) string {
 	return ""
 }
 
-func upgradeFailure(vm *blixardv1.VM, problem string) error {
+// upgradeFailure returns the error for a VM that was before, and is now, which may be nil.
+func (u *kernelUpgrade) upgradeFailure(before, now *blixardv1.VM, problem string) error {
+	name := before.Name
+	var next string
+	switch {
+	case isTakenAway(before, now):
+		next = "run 'blixard kernel upgrade' again"
+	case now.Status.Kernel.GetFailure() != "":
+		next = fmt.Sprintf("see 'blixard logs %s'; 'blixard kernel upgrade %[1]s' tries again", name)
+	default:
+		next = fmt.Sprintf("see 'blixard logs %s'; %s", name, u.wayBack(before))
+	}
+
 	return &failure.Failure{
 		Code: failure.ExitError,
-		What: "the upgrade of " + vm.Name + " has failed, so no further VM was restarted",
+		What: "the upgrade of " + name + " has failed, so no further VM was restarted",
 		Why:  output.OneLine(problem),
-		Next: fmt.Sprintf("see 'blixard logs %s'; to return to a kernel of 'blixard kernel list', run "+
-			"'blixard kernel set VERSION' and 'blixard vm restart %[1]s'", vm.Name),
+		Next: next,
 	}
+}
+
+// wayBack returns the commands that give a VM an earlier kernel. before is the VM before its restart.
+func (u *kernelUpgrade) wayBack(before *blixardv1.VM) string {
+	list, err := u.cli.API.Image.ListKernels(u.cli.Context(), &blixardv1.ListKernelsRequest{})
+	if err != nil {
+		return "'blixard kernel list' shows the kernels that 'blixard kernel set' can return to"
+	}
+
+	const commands = "run 'blixard kernel set %s' and 'blixard vm restart %s'"
+	had := bootspec.KernelOf(before.EffectiveSpec.GetBoot())
+	others := list.Kernels[min(1, len(list.Kernels)):]
+	for _, kernel := range others {
+		if kernel.Kernel.GetDigest() == had.Kernel.GetDigest() && kernel.Initrd.GetDigest() == had.Initrd.GetDigest() {
+			return fmt.Sprintf("to return to its previous kernel and agent, "+commands, kernel.Version, before.Name)
+		}
+	}
+
+	const gone = "its previous kernel and agent are no longer stored"
+	if len(others) == 0 {
+		return gone
+	}
+	return fmt.Sprintf(gone+"; to try others, "+commands, others[0].Version, before.Name)
+}
+
+// isTakenAway reports whether a user has stopped, paused or deleted a VM. now may be nil.
+func isTakenAway(before, now *blixardv1.VM) bool {
+	return now.GetUid() != before.Uid || now.DesiredState != blixardv1.DesiredState_DESIRED_STATE_RUNNING
 }
 
 // finish prints the VMs that were upgraded, and returns an error if others were skipped.
@@ -287,9 +354,24 @@ func (u *kernelUpgrade) finish() error {
 		return nil
 	}
 
+	// VMs with the same remedy share one sentence.
+	var next []string
+	for i, remedy := range u.remedies {
+		if slices.Index(u.remedies, remedy) < i {
+			continue
+		}
+		var names []string
+		for j, name := range u.skipped {
+			if u.remedies[j] == remedy {
+				names = append(names, name)
+			}
+		}
+		next = append(next, strings.ReplaceAll(remedy, "NAME", strings.Join(names, " ")))
+	}
+
 	return &failure.Failure{
 		Code: failure.ExitPartial,
 		What: "these VMs are still outdated: " + strings.Join(u.skipped, ", "),
-		Next: "run 'blixard kernel upgrade' again when they are healthy; 'blixard vm restart NAME' restarts a VM in any state",
+		Next: strings.Join(next, "; "),
 	}
 }

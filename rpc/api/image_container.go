@@ -146,7 +146,7 @@ func pullError(name string, err error) error {
 		return apierr.FailedPrecondition("the image "+name+" is at an address that is not public",
 			"if you trust the registry, start this node with 'blixard serve --registry HOST'")
 	case errors.Is(err, oci.ErrInvalid), errors.Is(err, oci.ErrLimit):
-		return apierr.Invalid("", fmt.Sprintf("%s: %v", name, err), "use another image")
+		return apierr.Invalid("", fmt.Sprintf("%s: %v", name, err), "use another image, from a registry or from 'docker save'")
 	case errors.Is(err, oci.ErrTemporary):
 		return apierr.FailedPrecondition(fmt.Sprintf("the image %s could not be downloaded: %v", name, err), "try again")
 	case errors.As(err, new(*tls.CertificateVerificationError)):

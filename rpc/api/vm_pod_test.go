@@ -149,8 +149,8 @@ func TestOutdatedVMIsAnAlertAfterThirtyDays(t *testing.T) {
 
 	pod := s.must(s.admin.API.VM.GetVM(t.Context(), &blixardv1.GetVMRequest{Name: "shop"}))
 	since := pod.Status.Kernel.GetOutdatedTime().AsTime()
-	isAlertAfter := func(days time.Duration) bool {
-		alerts := alert.Collect(s.State, s.State.HostLossRisk, nil, since.Add(days*24*time.Hour))
+	isAlertAfter := func(days int) bool {
+		alerts := alert.Collect(s.State, s.State.HostLossRisk, nil, since.AddDate(0, 0, days))
 		return strings.Contains(fmt.Sprint(alerts), "30 days: shop")
 	}
 	if isAlertAfter(29) || !isAlertAfter(30) {

@@ -33,11 +33,21 @@ func (c *kernelOutdatedCmd) Run(cli *cmdclient.Client) error {
 	}
 	list.Vms = slices.DeleteFunc(list.Vms, func(vm *blixardv1.VM) bool { return !isOutdated(vm) })
 
+	stored, err := cli.API.Image.ListKernels(cli.Context(), &blixardv1.ListKernelsRequest{})
+	if err != nil {
+		return err
+	}
+
 	table := output.Table{Head: []string{"NAME", "NODE", "KERNEL", "OUTDATED FOR", "NOTE"}}
 	for _, vm := range list.Vms {
 		kernel := vm.Status.Kernel
+		version := cmp.Or(kernel.Version, "unknown")
+		if len(stored.Kernels) > 0 && version == bootspec.ReleaseOf(stored.Kernels[0].Version) {
+			version += " (other agent)"
+		}
+
 		note := cmp.Or(output.OneLine(kernel.Failure), whyNoUpgrade(vm, false).why)
-		table.AddRow(vm.Name, vm.Name, vm.Status.Node, cmp.Or(kernel.Version, "unknown"), output.Age(kernel.OutdatedTime), note)
+		table.AddRow(vm.Name, vm.Name, vm.Status.Node, version, output.Age(kernel.OutdatedTime), note)
 	}
 	return cli.Print(list, table)
 }
@@ -55,7 +65,7 @@ const awaitHealth = "run 'blixard kernel upgrade NAME' when all replicas are hea
 func whyNoUpgrade(vm *blixardv1.VM, isNamed bool) obstacle {
 	switch {
 	case isPinned(vm):
-		return obstacle{"is pinned", "remove the kernel_version of NAME, and run 'blixard vm restart NAME'"}
+		return obstacle{"is pinned", "remove the pin of NAME in its compose file or with 'blixard vm update VM --kernel-version=', and run 'blixard vm restart NAME'"}
 	case vm.Spec.DeleteAfterEnd:
 		return obstacle{"is temporary", "let NAME end, or run 'blixard vm restart NAME'"}
 	case whyNotHealthy(vm) != "":

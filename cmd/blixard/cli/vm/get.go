@@ -27,10 +27,15 @@ func (c *getCmd) Run(cli *cmdclient.Client) error {
 	if c.Spec {
 		return printSpecFile(cli, vm)
 	}
+
+	var notes []string
 	if vm.GetStatus().GetFromTemplate() {
-		return showVM(cli, vm, "Started from a template")
+		notes = append(notes, "Started from a template")
 	}
-	return showVM(cli, vm)
+	if vm.GetStatus().GetKernel().GetOutdatedTime() != nil {
+		notes = append(notes, "The kernel or the agent is outdated: see 'blixard kernel outdated'")
+	}
+	return showVM(cli, vm, notes...)
 }
 
 // printSpecFile prints a VM as a file for 'vm create -f' and 'vm update -f'.

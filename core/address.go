@@ -88,6 +88,9 @@ type contact struct {
 	answeredAt          int64 // its last answer to this server as the leader
 	nextAbsenceProposal int64
 
+	slowDisk      *logv1.SlowDisk // the last report about its disk, until slowDiskUntil
+	slowDiskUntil int64
+
 	stoppingUntil int64 // contactTimeout after its last Hello, if that has announced a stop; otherwise 0
 }
 

@@ -58,6 +58,7 @@
 //	node.go                       Step
 //	disk.go, log.go               the layout of the disk, and batches
 //	server.go, snapshot.go        Raft, and the installation of its entries
+//	election.go, slow_disk.go     elections beside slow disks, and the reports of such disks
 //	decide.go                     the leader's queue, and the entries that it makes of it
 //	voters.go, cluster_version.go changes of the Raft configuration, and upgrades
 //	sender.go, address.go         who may send a message; servers that move or are cloned

@@ -428,6 +428,8 @@ type Status struct {
 	Quorum bool
 	// Servers is the last known list of servers.
 	Servers []*logv1.Node
+	// SlowDisks has the voters whose writes are slow, as far as this server knows. It must not be modified.
+	SlowDisks []*logv1.SlowDisk
 	// Wait is set for a server whose new address is not recorded yet.
 	Wait Wait
 	// LeaderTime is set on the leader, which issues tickets, and on hosts without a state, which check them.
@@ -496,6 +498,7 @@ func (s *server) fillStatus(status *Status) {
 	status.Quorum = status.Leader != 0
 
 	status.Servers = s.serverList()
+	status.SlowDisks = s.slowDisks()
 	status.Wait = s.starts.wait
 
 	// The id of a node is the index of its admission. Before that entry, the state lacks the node anyway.

@@ -24,6 +24,8 @@ type server struct {
 	ready  *raft.Ready // waits for the batch in flight
 
 	writeStartedAt int64 // of the batch in flight
+	overtakenAt    int64 // when a quorum without this leader had last stored the entries that it still wrote
+	writeTimes     writeTimes
 
 	// Raft snapshots.
 	pendingState *cluster.State    // replaces state when the batch in flight is durable
@@ -51,6 +53,7 @@ type server struct {
 	lastLeader    uint64
 	batchBytes    int // record.Limits.BatchBytes
 	leadership    leadership
+	candidacy     candidacy
 	mayStop       bool   // the leader's last answer to the announcement of a stop
 	campaignTicks int    // remaining ticks of campaigning after the leader's process exited
 	exitedTerm    uint64 // in which that process has led
@@ -156,8 +159,7 @@ func (s *server) raftConfig() *raft.Config {
 func (s *server) tick() {
 	s.tickStart()
 	if !s.isWaiting() {
-		s.raft.Tick()
-		s.tickCampaign()
+		s.tickElection()
 		s.callAbsentHosts()
 	}
 	if s.leaderID() != 0 {
@@ -167,8 +169,9 @@ func (s *server) tick() {
 	s.clients.expireAndRetry(s.Node)
 	s.rounds.expireAndRetry(s)
 	s.watches.answerExpired(s)
+	s.probeSlowDisk()
+	s.leadDuringSlowWrite()
 	if s.leading != nil {
-		s.leading.leadDuringSlowWrite()
 		s.leading.tick()
 	}
 }
@@ -199,6 +202,10 @@ func (s *server) stepRaft(in Receive) {
 		return
 	}
 
+	if s.isLatePreVote(m) {
+		return
+	}
+
 	if envelope.Address != "" {
 		s.peerAddresses[envelope.From] = envelope.Address
 	}
@@ -215,6 +222,8 @@ func (s *server) stepRaft(in Receive) {
 	_ = s.raft.Step(m)
 
 	s.noteContact(envelope, m)
+	s.noteVoteResponse(m)
+	s.noteSlowDisks(envelope, m)
 	if m.GetType() == raftpb.MsgHeartbeat {
 		s.answerDuringSlowWrite(m)
 	}
@@ -248,48 +257,6 @@ func (s *server) noteContact(envelope *logv1.Envelope, m *raftpb.Message) {
 	isFromCurrentLeader := isFromLeader(m) && m.GetTerm() == s.raft.BasicStatus().GetTerm()
 	if isFromCurrentLeader && envelope.Address != "" {
 		s.useAddress(envelope.From, envelope.Address)
-	}
-}
-
-// handlePeerLost starts an early election if the leader's process has exited. The first follower
-// campaigns immediately. Because it may lack the last entry, the others follow, one per tick.
-func (s *server) handlePeerLost(peer uint64) {
-	if s.leaderID() != peer || s.leading != nil {
-		return
-	}
-	_ = s.raft.ForgetLeader() // if this or a campaign fails, the election timeout still follows
-
-	voters := slices.Clone(s.state.Meta().GetVoters())
-	followers := slices.DeleteFunc(voters, func(id uint64) bool { return id == peer })
-	rank := slices.Index(followers, s.id.ID)
-	if rank < 0 {
-		return
-	}
-
-	s.campaignTicks = earlyCampaignTicks + rank
-	s.exitedTerm = s.raft.BasicStatus().GetTerm()
-	if rank == 0 {
-		_ = s.raft.Campaign()
-	}
-}
-
-// earlyCampaignTicks is how long a follower repeats its campaign. The others refuse to vote until
-// they have also noticed the loss of the leader.
-const earlyCampaignTicks = 5
-
-// tickCampaign repeats an early campaign until there is a leader.
-func (s *server) tickCampaign() {
-	if s.campaignTicks == 0 {
-		return
-	}
-	s.campaignTicks--
-
-	if s.leaderID() != 0 || s.leading != nil {
-		s.campaignTicks = 0
-		return
-	}
-	if s.campaignTicks < earlyCampaignTicks { // the delay for this follower's rank is over
-		_ = s.raft.Campaign()
 	}
 }
 
@@ -435,6 +402,7 @@ func (s *server) handleWrote(seq uint64) error {
 	}
 
 	w.busy = false
+	s.writeTimes.add(s.now.Boot, s.now.Boot-s.writeStartedAt)
 	s.starts.durable = true
 	w.durableIndex = w.flushedIndex
 
@@ -474,6 +442,7 @@ func (s *server) finishReady(rd *raft.Ready) error {
 
 	s.updateRole(rd.SoftState)
 	for _, m := range rd.Messages {
+		s.noteVoteRequest(m)
 		s.sendRaft(m)
 	}
 	for _, readState := range rd.ReadStates {
@@ -593,6 +562,9 @@ func (s *server) sendRaft(m *raftpb.Message) {
 	}
 	if needsStart(m) {
 		outgoing.Envelope.ToStart = s.lastStart(to)
+	}
+	if m.GetType() == raftpb.MsgHeartbeat || m.GetType() == raftpb.MsgHeartbeatResp {
+		outgoing.Envelope.SlowDisks = s.slowDisks()
 	}
 
 	if m.GetType() == raftpb.MsgSnap {

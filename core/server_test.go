@@ -45,8 +45,8 @@ func TestLeaderSendsAppendsDuringItsWrite(t *testing.T) {
 	r.expect(r.step(Request{ID: 31, Command: cordonCommand(1)}).recipients(raftpb.MsgApp), peerID)
 
 	// All work during a write shares the next batch.
-	r.step(Request{ID: 32, Command: cordonCommand(2)}).step(Request{ID: 33, Command: cordonCommand(3)}).wait(flushEvery).tick()
-	r.receiveFrom(thirdID, raftpb.MsgPreVote, &raftpb.Message{}).expectNone(r.acknowledge(peerID, r.lastIndex()+1).answered())
+	r.step(Request{ID: 32, Command: cordonCommand(2)}).step(Request{ID: 33, Command: cordonCommand(3)})
+	r.receiveFrom(thirdID, raftpb.MsgPreVote, &raftpb.Message{}).wait(flushEvery).tick().expectNone(r.acknowledge(peerID, r.lastIndex()+1).answered())
 	r.step(r.finishWrite()).expect([]any{r.answered(), len(r.entries), r.recipients(raftpb.MsgPreVoteResp)}, 31, 2, thirdID)
 }
 

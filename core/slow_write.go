@@ -36,6 +36,9 @@ const (
 	hungWrite = 10 * second
 	// overtakenWrite replaces hungWrite for a leader whose followers have stored the entries that it still writes.
 	overtakenWrite = 3 * second
+	// overtakenFactor lengthens overtakenWrite to a multiple of the followers' time, because a successor with such a disk would be
+	// no faster. A write with a checkpoint of the database has up to three syncs.
+	overtakenFactor = 4
 )
 
 // rollCall is a leader's request for a response from each voter. At most one is open at a time.
@@ -78,43 +81,71 @@ func (s *server) answerDuringSlowWrite(raftHeartbeat *raftpb.Message) {
 	})
 }
 
-// leadDuringSlowWrite sends the Raft heartbeats of one tick, with a roll call for the hosts' heartbeats that wait.
-func (l *leader) leadDuringSlowWrite() {
-	if !l.isWriteSlow(l.slowWriteLimit()) || l.Leads() == 0 {
+// leadDuringSlowWrite sends a leader's Raft heartbeats of one tick, with a roll call for the hosts' heartbeats that wait.
+func (s *server) leadDuringSlowWrite() {
+	if !s.writer.busy || s.leaderID() != s.id.ID || !s.isVoteDurable() {
+		return
+	}
+	s.noteOvertaking()
+	if !s.isWriteSlow(s.slowWriteLimit()) {
 		return
 	}
 
-	if len(l.rollCall.heartbeats) == 0 {
-		l.rollCall = rollCall{count: l.rollCall.count + 1, heartbeats: l.rounds.queuedHeartbeats(), responders: map[uint64]bool{}}
+	// The winner of an election takes up its duties after its first write, and until then only keeps its followers.
+	hasDuties := s.Leads() != 0
+	var rollCallID []byte
+	if hasDuties {
+		rollCallID = s.leading.openRollCall()
 	}
 
 	// The Raft heartbeats have no commit index, because that depends on the progress of each follower.
-	meta := l.state.Meta()
+	meta := s.state.Meta()
 	for _, id := range slices.Concat(meta.Voters, meta.Learners) {
-		if id == l.id.ID {
+		if id == s.id.ID {
 			continue
 		}
-		l.sendRaft(&raftpb.Message{
+		s.sendRaft(&raftpb.Message{
 			Type:    raftpb.MsgHeartbeat.Enum(),
-			From:    new(l.id.ID),
+			From:    new(s.id.ID),
 			To:      &id,
-			Term:    new(l.term),
-			Context: l.rollCallID(),
+			Term:    new(s.raft.BasicStatus().GetTerm()),
+			Context: rollCallID,
 		})
 	}
-	l.countResponder(l.id.ID)
+
+	if hasDuties {
+		s.leading.countResponder(s.id.ID)
+	}
 }
 
+// noteOvertaking records when the followers have committed the entries that this leader still writes.
+func (s *server) noteOvertaking() {
+	if !s.isOvertaken() && s.raft.BasicStatus().GetCommit() > s.log.lastIndex() {
+		s.overtakenAt = s.now.Boot
+	}
+}
+
+func (s *server) isOvertaken() bool { return s.overtakenAt > s.writeStartedAt }
+
 // slowWriteLimit returns how long a write may take before this leader lets another server take over.
-func (l *leader) slowWriteLimit() int64 {
+func (s *server) slowWriteLimit() int64 {
 	switch {
-	case len(l.state.Meta().GetVoters()) == 1:
+	case len(s.state.Meta().GetVoters()) == 1:
 		return math.MaxInt64
-	case l.raft.BasicStatus().GetCommit() > l.log.lastIndex():
-		return overtakenWrite
+	case s.isOvertaken():
+		followersNeeded := s.overtakenAt - s.writeStartedAt
+		return min(max(overtakenWrite, overtakenFactor*followersNeeded), hungWrite)
 	default:
 		return hungWrite
 	}
+}
+
+// openRollCall returns the id of the open roll call. If there is none, it begins one for the heartbeats that wait.
+func (l *leader) openRollCall() []byte {
+	if len(l.rollCall.heartbeats) == 0 {
+		l.rollCall = rollCall{count: l.rollCall.count + 1, heartbeats: l.rounds.queuedHeartbeats(), responders: map[uint64]bool{}}
+	}
+	return l.rollCallID()
 }
 
 // rollCallID returns the id of the newest roll call. Ids are unique, because only one process leads in a term.

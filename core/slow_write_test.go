@@ -95,20 +95,23 @@ func TestOnlyVoterRenewsWhileItsDiskHangs(t *testing.T) {
 	r.expect(r.sendHeartbeat(hostHeartbeat()).tick().grantedNonces(), 55)
 }
 
-func TestLeaderWithHungDiskStopsItsHeartbeats(t *testing.T) {
+func TestLeaderResignsOnlyForAFasterDisk(t *testing.T) {
 	type hang struct {
-		followersHaveEntry bool
-		limit              int64
+		followersNeed int64 // 0: their writes don't end either
+		limit         int64
 	}
 	runCases(t, map[string]hang{
-		"the other disks may be as slow": {false, hungWrite},
-		"the other disks are faster":     {true, overtakenWrite},
+		"the other disks hang too":      {0, hungWrite},
+		"the other disks are fast":      {slowWrite, overtakenWrite},
+		"the other disks are slow":      {2 * second, 8 * second},
+		"the other disks are very slow": {5 * second, hungWrite},
 	}, func(r *rig, c hang) {
-		r.lead().stallLeader()
-		if c.followersHaveEntry {
-			r.acknowledge(peerID, r.lastIndex()+1).acknowledge(thirdID, r.lastIndex()+1)
+		begun := r.lead().now
+		r.stallLeader()
+		if c.followersNeed != 0 {
+			r.wait(c.followersNeed-slowWrite).acknowledge(peerID, r.lastIndex()+1).acknowledge(thirdID, r.lastIndex()+1).tick()
 		}
-		r.expect(r.wait(c.limit-slowWrite-1).tick().recipients(raftpb.MsgHeartbeat), peerID, thirdID)
+		r.expect(r.wait(begun+c.limit-r.now-1).tick().recipients(raftpb.MsgHeartbeat), peerID, thirdID)
 		r.expectNone(r.wait(1).tick().sent(raftpb.MsgHeartbeat))
 	})
 }

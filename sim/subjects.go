@@ -90,7 +90,7 @@ func consensus(c *Config) {
 	mix.Every = 2 * time.Second
 	mix.Longest = 5 * time.Second
 	mix.Weights = map[string]int{"Isolate": 2, "OneWay": 2, "Clog": 2, "ReusedID": 3, "SlowCommit": 2}
-	for _, name := range []string{"Crash", "PowerLoss", "Pause", "Split", "Bridge", "DiskSlow", "DiskStall", "DiskError", "Echo", "Reproposal"} {
+	for _, name := range []string{"Crash", "PowerLoss", "Pause", "Split", "Bridge", "DiskSlow", "SyncsSlow", "DiskStall", "DiskError", "Echo", "Reproposal"} {
 		mix.Weights[name] = r.IntN(3)
 	}
 

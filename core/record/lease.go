@@ -22,6 +22,20 @@ const FenceGracePeriod = 23_800 * Millisecond
 // MaxHostsOfDefaultLease is the number of hosts that send about as many heartbeats with the default lease as 10,000 with the cautious one.
 const MaxHostsOfDefaultLease = 2_500
 
+// SlowWriteMs is the time for a write from which an election may outlast the default lease.
+const SlowWriteMs = 200
+
+// LeaseMsForWrites returns the shortest lease that outlasts an election among servers that need writeMs for each write. With one
+// split vote, an election takes two timeouts and up to six writes in a row, and a host can wait for about two thirds of its lease.
+func LeaseMsForWrites(writeMs uint32) uint32 { return 6_000 + 10*min(writeMs, 60_000) }
+
+// AdvisedLeaseMs returns a round lease that still suits disks which become a quarter slower than writeMs.
+func AdvisedLeaseMs(writeMs uint32) uint32 {
+	const step = 5_000
+	leaseMs := LeaseMsForWrites(writeMs + writeMs/4)
+	return (leaseMs + step - 1) / step * step
+}
+
 // Suspends reports whether the end of its lease suspends a VM on a host. Otherwise the VM is killed.
 func Suspends(spec *blixardv1.VMSpec, host *logv1.HostFacts) bool {
 	return host.GetFreezes() && spec.GetOnLeaseEnd() != blixardv1.OnLeaseEnd_ON_LEASE_END_KILL

@@ -78,7 +78,7 @@ func (n *Notifier) check(ctx context.Context) error {
 		n.shared = tracker{}
 		return nil
 	}
-	return n.checkState(ctx, view)
+	return n.checkState(ctx, view, status)
 }
 
 // OfServer returns the alerts that only a server itself can raise.
@@ -95,10 +95,11 @@ func OfServer(status core.Status) []*blixardv1.Alert {
 	}}
 }
 
-func (n *Notifier) checkState(ctx context.Context, view *cluster.State) error {
+func (n *Notifier) checkState(ctx context.Context, view *cluster.State, status core.Status) error {
 	now := time.Now()
 	webhook := view.AlertWebhook()
 	alerts := Collect(view, n.Survey.Forecast(ctx, view), n.Ingress.Certificates(), now)
+	alerts = append(alerts, OfSlowDisks(view, status)...)
 	notification, delivered := n.shared.update(now, alerts, webhook.Delivered)
 	if notification == nil {
 		return nil

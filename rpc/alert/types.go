@@ -7,6 +7,7 @@ const (
 	noQuorum       = "NoQuorum"
 	hostLost       = "HostLost"
 	diskFull       = "DiskFull"
+	diskSlow       = "DiskSlow"
 	copyMissing    = "CopyMissing"
 	copyDiffers    = "CopyDiffers"
 	vmDown         = "VMDown"
@@ -35,6 +36,7 @@ var Types = map[string]Type{
 	noQuorum: {time.Minute, "A server can't reach a majority of the servers. Each such server sends the alert."},
 	hostLost: {time.Minute, "A node does not respond."},
 	diskFull: {0, "The disk of a host has less than 4 GiB free, or 5% if that is less. VMs whose disks grow may already be paused."},
+	diskSlow: {time.Minute, "A voting server writes so slowly that an election could outlast the lease. The advice names a lease that suits its disk."},
 	vmDown:   {5 * time.Minute, "A started VM or a container of a pod does not run, or keeps crashing."},
 	bugFound: {0, "The leader has discarded a decision because of a bug in Blixard. A request has failed, or the work for one VM or volume is set aside."},
 

@@ -2,6 +2,7 @@ package api
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -35,7 +36,9 @@ func (s alertService) ListAlerts(ctx context.Context, _ *blixardv1.ListAlertsReq
 		return nil, err
 	}
 
-	alerts := append(alert.OfServer(s.store.Status()), alert.Collect(view, s.survey.Forecast(ctx, view), s.domains.Certificates(), time.Now())...)
+	status := s.store.Status()
+	ofState := alert.Collect(view, s.survey.Forecast(ctx, view), s.domains.Certificates(), time.Now())
+	alerts := slices.Concat(alert.OfServer(status), alert.OfSlowDisks(view, status), ofState)
 	return &blixardv1.ListAlertsResponse{Alerts: alerts, HasWebhook: view.AlertWebhook() != nil}, nil
 }
 

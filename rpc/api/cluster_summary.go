@@ -30,8 +30,21 @@ func clusterSummary(st core.Status, nodes []*logv1.Node) string {
 
 	voters := countVoters(nodes)
 	return fmt.Sprintf("There is no quorum: %d of %d voting servers must run and reach each other. "+
-		"Check the network between them, and start the missing servers. Until then, nothing can be changed, and VMs are suspended or killed when their leases end.",
-		voters/2+1, voters)
+		"Check the network between them and their disks, and start the missing servers. "+
+		"Until then, nothing can be changed, and VMs are suspended or killed when their leases end.",
+		voters/2+1, voters) + describeSlowDisks(st, nodes)
+}
+
+// describeSlowDisks returns a sentence for each slow disk, with a space before it.
+func describeSlowDisks(st core.Status, nodes []*logv1.Node) (sentences string) {
+	for _, disk := range st.SlowDisks {
+		for _, node := range nodes {
+			if node.Id == disk.NodeId {
+				sentences += fmt.Sprintf(" The disk of %s takes %d ms for a write, which prolongs an election.", node.Name, disk.WriteMs)
+			}
+		}
+	}
+	return sentences
 }
 
 // describeLease returns the summary of a host, which has no state of the cluster.

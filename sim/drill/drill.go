@@ -31,6 +31,7 @@ var drills = map[string]func(*env, *rand.Rand){
 	"restart":  drillRestart,
 	"settings": drillSettings,
 	"planned":  drillPlanned,
+	"syncs":    drillSlowSyncs,
 	"teardown": drillTeardown,
 
 	BadBlock:   drillBadBlock,
@@ -100,7 +101,7 @@ func Run(name string, of *world.World, clients *client.Pool, faults *fault.Injec
 	w.CountEvent("Drill" + strings.ToUpper(name[:1]) + name[1:])
 	w.TraceText(nil, "drill: "+name)
 
-	disturbsMachine := slices.Contains([]string{"election", "failover", "planned", "restart", "outage", Laggard, Blackout, Overload, Recovery}, name)
+	disturbsMachine := slices.Contains([]string{"election", "failover", "planned", "restart", "outage", "syncs", Laggard, Blackout, Overload, Recovery}, name)
 	if !disturbsMachine {
 		w.expectNoBlame()
 	}

@@ -35,7 +35,7 @@ func drillElection(w *env, r *rand.Rand) {
 	if len(w.Newest.Meta.Voters) < 3 {
 		return
 	}
-	w.useDefaultLease()
+	w.useLease(record.DefaultLeaseMs)
 
 	for range electionsPerDrill {
 		w.RunFor(time.Duration(chance.Uniform(r, 0, defaultLease)))
@@ -67,7 +67,7 @@ func drillElection(w *env, r *rand.Rand) {
 // drillPlanned restarts the daemon of a node as planned, and then reboots a machine in order, under the default lease.
 // No guest may be suspended, not even on that machine.
 func drillPlanned(w *env, r *rand.Rand) {
-	w.useDefaultLease()
+	w.useLease(record.DefaultLeaseMs)
 
 	if m := w.chooseDispensable(r); m != nil {
 		what := "the planned restart of " + m.Name
@@ -120,14 +120,19 @@ func (w *env) keepsQuorumWithout(m *world.Machine) bool {
 	return len(voters) >= 3 || !slices.Contains(voters, m.ID)
 }
 
-// useDefaultLease gives the cluster the default lease and renewal.
-func (w *env) useDefaultLease() {
+// useLease gives the cluster a lease, and the usual renewal for that.
+func (w *env) useLease(leaseMs uint32) {
 	settings := w.Newest.Meta.Settings
-	if toDuration(settings.LeaseMs) == defaultLease && toDuration(settings.RenewMs) == defaultRenewal {
+	renewMs := record.UsualRenewMs(leaseMs)
+	if settings.LeaseMs == leaseMs && settings.RenewMs == renewMs {
 		return
 	}
 
-	w.faults.Apply(fault.Settle{Lease: defaultLease, Renew: defaultRenewal})
+	change := fault.Settle{Lease: toDuration(leaseMs), Renew: toDuration(renewMs)}
+	if settings.LongLeaseMs <= leaseMs {
+		change.Long = 2 * change.Lease
+	}
+	w.faults.Apply(change)
 	w.RunFor(w.realDuration(settings.RenewMs) + roundTrips)
 	w.awaitRecovery("a change of the settings")
 }
@@ -148,8 +153,10 @@ type leaseWatch struct {
 	includesGuests bool
 	// needsTimeout is set if the leader is gone, and its followers notice that only by their election timeout.
 	needsTimeout bool
-	term         uint64 // of the leader before the disturbance
-	first        string // describes the suspension, or is ""
+	// minLeaseMs is the shortest lease that must outlast the disturbance.
+	minLeaseMs uint32
+	term       uint64 // of the leader before the disturbance
+	first      string // describes the suspension, or is ""
 }
 
 // watchLeases begins to watch for suspensions. The cluster must have a leader.
@@ -158,7 +165,7 @@ func (w *env) watchLeases(disturbed *world.Machine) *leaseWatch {
 	begun := w.Now
 	settings := w.Newest.Meta.Settings
 	note := func(m *world.Machine, leaseMs uint32, what string) {
-		if watch.first == "" && !w.Excuses(exemption.TightLease, isTight(settings, leaseMs)) {
+		if watch.first == "" && leaseMs >= watch.minLeaseMs && !w.Excuses(exemption.TightLease, isTight(settings, leaseMs)) {
 			watch.first = fmt.Sprintf("%s: %s, %v", m.Name, what, time.Duration(w.Now-begun))
 		}
 	}

@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/sim/world/disk"
 )
 
 // DiskSlow makes a disk Times slower.
@@ -25,6 +26,39 @@ func (f DiskSlow) inject(w *target) bool {
 	d := m.Disk
 	d.Slow = float64(f.Times)
 	w.undoAfter(f, f.For, func() { d.Slow = 0 })
+	return true
+}
+
+// SyncsSlow adds Delay to each write of a node's database, or with All to those of all nodes. It stands for cheap hardware, so
+// it outlasts other faults.
+type SyncsSlow struct {
+	Node  world.Number
+	All   bool
+	Delay time.Duration
+	For   time.Duration
+}
+
+func (SyncsSlow) draw(d drawer) Fault {
+	return SyncsSlow{d.drawNode(), d.IntN(2) == 0, d.drawBetween(200*time.Millisecond, 2*time.Second), 4 * d.drawDuration()}
+}
+
+func (f SyncsSlow) inject(w *target) bool {
+	var disks []*disk.Disk
+	for _, m := range w.Machines {
+		if (f.All || m == w.MachineAt(f.Node)) && m.Disk.SyncDelay == 0 {
+			m.Disk.SyncDelay = int64(f.Delay)
+			disks = append(disks, m.Disk)
+		}
+	}
+	if len(disks) == 0 {
+		return false
+	}
+
+	w.undoAfter(f, f.For, func() {
+		for _, d := range disks {
+			d.SyncDelay = 0
+		}
+	})
 	return true
 }
 

@@ -66,6 +66,7 @@ func (p *Packet) Input() core.Receive {
 	received.MaxClusterVersion = sent.MaxClusterVersion
 	received.Address = sent.Address
 	received.ToStart = sent.ToStart
+	received.SlowDisks = sent.SlowDisks
 
 	copyInto(&own.m, p.Msg.Raft)
 	return core.Receive{Envelope: received, Raft: &own.m}

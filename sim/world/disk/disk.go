@@ -31,6 +31,7 @@ type Disk struct {
 
 	// Faults in effect.
 	Slow         float64 // latency factor; 0 means 1
+	SyncDelay    int64   // is added to each latency, with up to a tenth more
 	StalledUntil int64   // nothing becomes durable before this real time
 	Broken       bool    // the next write fails
 	Full         bool    // every write fails
@@ -64,6 +65,9 @@ func (d *Disk) Queue(now int64, b core.Batch) int64 {
 	latency += chance.Exponential(d.Rand, 500*time.Microsecond, 200*time.Millisecond)
 	if d.Slow > 1 {
 		latency = int64(float64(latency) * d.Slow)
+	}
+	if d.SyncDelay > 0 {
+		latency += d.SyncDelay + d.Rand.Int64N(d.SyncDelay/10+1)
 	}
 
 	d.Pending = append(d.Pending, b)

@@ -1,4 +1,4 @@
-// Package doctor checks whether this machine has what VMs need. The checks change nothing, and need no running node.
+// Package doctor checks whether this machine has what VMs need. The checks leave nothing changed, and need no running node.
 package doctor
 
 import (
@@ -55,6 +55,7 @@ func Examine(ctx context.Context, m *local.Machine) *blixardv1.MachineReport {
 	add("port", d.checkPort(ctx))
 	add("clock", checkClock())
 	add("disk", checkDisk(d.Config.DataDir))
+	add("sync", checkSync(d.Config.DataDir))
 	return report
 }
 

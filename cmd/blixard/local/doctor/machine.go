@@ -243,24 +243,11 @@ const (
 )
 
 func checkDisk(dataDir string) *check {
-	stat := nearestFileSystem(dataDir)
+	var stat unix.Statfs_t
+	_ = unix.Statfs(nearestDirectory(dataDir), &stat) // a file system that doesn't answer counts as full
 	freeBytes := stat.Bavail * uint64(stat.Bsize)
 	inMemory := stat.Type == unix.TMPFS_MAGIC
 	return judgeDisk(dataDir, freeBytes, inMemory)
-}
-
-// nearestFileSystem describes the file system of dir, or of its nearest existing parent, because only the first start
-// creates the data directory.
-func nearestFileSystem(dir string) unix.Statfs_t {
-	for {
-		var stat unix.Statfs_t
-		err := unix.Statfs(dir, &stat)
-		parent := filepath.Dir(dir)
-		if err == nil || parent == dir {
-			return stat
-		}
-		dir = parent
-	}
 }
 
 func judgeDisk(dataDir string, freeBytes uint64, inMemory bool) *check {

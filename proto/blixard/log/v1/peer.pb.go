@@ -98,7 +98,9 @@ type Envelope struct {
 	// the sender yet.
 	Address string `protobuf:"bytes,11,opt,name=address,proto3" json:"address,omitempty"`
 	// In the messages of a leader or candidate: the recipient's Node.start at the end of the sender's log.
-	ToStart       uint64 `protobuf:"varint,22,opt,name=to_start,json=toStart,proto3" json:"to_start,omitempty"`
+	ToStart uint64 `protobuf:"varint,22,opt,name=to_start,json=toStart,proto3" json:"to_start,omitempty"`
+	// In Raft heartbeats and their responses: the slow disks that the sender knows of.
+	SlowDisks     []*SlowDisk `protobuf:"bytes,23,rep,name=slow_disks,json=slowDisks,proto3" json:"slow_disks,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -250,6 +252,13 @@ func (x *Envelope) GetToStart() uint64 {
 	return 0
 }
 
+func (x *Envelope) GetSlowDisks() []*SlowDisk {
+	if x != nil {
+		return x.SlowDisks
+	}
+	return nil
+}
+
 type isEnvelope_Body interface {
 	isEnvelope_Body()
 }
@@ -291,6 +300,60 @@ func (*Envelope_Hello) isEnvelope_Body() {}
 
 func (*Envelope_ServerList) isEnvelope_Body() {}
 
+// SlowDisk describes a voter whose writes are slow enough to prolong an election.
+type SlowDisk struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	NodeId uint64                 `protobuf:"varint,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
+	// The median of its last writes.
+	WriteMs       uint32 `protobuf:"varint,2,opt,name=write_ms,json=writeMs,proto3" json:"write_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SlowDisk) Reset() {
+	*x = SlowDisk{}
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SlowDisk) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SlowDisk) ProtoMessage() {}
+
+func (x *SlowDisk) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SlowDisk.ProtoReflect.Descriptor instead.
+func (*SlowDisk) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *SlowDisk) GetNodeId() uint64 {
+	if x != nil {
+		return x.NodeId
+	}
+	return 0
+}
+
+func (x *SlowDisk) GetWriteMs() uint32 {
+	if x != nil {
+		return x.WriteMs
+	}
+	return 0
+}
+
 // Hello asks a server for its ServerList. From a server, it also asks the leader to record a start.
 type Hello struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -312,7 +375,7 @@ type Hello struct {
 
 func (x *Hello) Reset() {
 	*x = Hello{}
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[1]
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -324,7 +387,7 @@ func (x *Hello) String() string {
 func (*Hello) ProtoMessage() {}
 
 func (x *Hello) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[1]
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -337,7 +400,7 @@ func (x *Hello) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Hello.ProtoReflect.Descriptor instead.
 func (*Hello) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{1}
+	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *Hello) GetAddress() string {
@@ -402,7 +465,7 @@ type ServerList struct {
 
 func (x *ServerList) Reset() {
 	*x = ServerList{}
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[2]
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -414,7 +477,7 @@ func (x *ServerList) String() string {
 func (*ServerList) ProtoMessage() {}
 
 func (x *ServerList) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[2]
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -427,7 +490,7 @@ func (x *ServerList) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServerList.ProtoReflect.Descriptor instead.
 func (*ServerList) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{2}
+	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *ServerList) GetServers() []*Node {
@@ -535,7 +598,7 @@ type Heartbeat struct {
 
 func (x *Heartbeat) Reset() {
 	*x = Heartbeat{}
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[3]
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -547,7 +610,7 @@ func (x *Heartbeat) String() string {
 func (*Heartbeat) ProtoMessage() {}
 
 func (x *Heartbeat) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[3]
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -560,7 +623,7 @@ func (x *Heartbeat) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Heartbeat.ProtoReflect.Descriptor instead.
 func (*Heartbeat) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{3}
+	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *Heartbeat) GetNodeId() uint64 {
@@ -829,7 +892,7 @@ type Grant struct {
 
 func (x *Grant) Reset() {
 	*x = Grant{}
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[4]
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -841,7 +904,7 @@ func (x *Grant) String() string {
 func (*Grant) ProtoMessage() {}
 
 func (x *Grant) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[4]
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -854,7 +917,7 @@ func (x *Grant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Grant.ProtoReflect.Descriptor instead.
 func (*Grant) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{4}
+	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Grant) GetNodeId() uint64 {
@@ -1109,7 +1172,7 @@ type DependencyStatus struct {
 
 func (x *DependencyStatus) Reset() {
 	*x = DependencyStatus{}
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[5]
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1121,7 +1184,7 @@ func (x *DependencyStatus) String() string {
 func (*DependencyStatus) ProtoMessage() {}
 
 func (x *DependencyStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[5]
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1134,7 +1197,7 @@ func (x *DependencyStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DependencyStatus.ProtoReflect.Descriptor instead.
 func (*DependencyStatus) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{5}
+	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *DependencyStatus) GetUid() string {
@@ -1170,7 +1233,7 @@ type MachineProbe struct {
 
 func (x *MachineProbe) Reset() {
 	*x = MachineProbe{}
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[6]
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1182,7 +1245,7 @@ func (x *MachineProbe) String() string {
 func (*MachineProbe) ProtoMessage() {}
 
 func (x *MachineProbe) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[6]
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1195,7 +1258,7 @@ func (x *MachineProbe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MachineProbe.ProtoReflect.Descriptor instead.
 func (*MachineProbe) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{6}
+	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *MachineProbe) GetNodeId() uint64 {
@@ -1224,7 +1287,7 @@ type DesiredRoot struct {
 
 func (x *DesiredRoot) Reset() {
 	*x = DesiredRoot{}
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[7]
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1236,7 +1299,7 @@ func (x *DesiredRoot) String() string {
 func (*DesiredRoot) ProtoMessage() {}
 
 func (x *DesiredRoot) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[7]
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1249,7 +1312,7 @@ func (x *DesiredRoot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DesiredRoot.ProtoReflect.Descriptor instead.
 func (*DesiredRoot) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{7}
+	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *DesiredRoot) GetStorePath() string {
@@ -1354,7 +1417,7 @@ type Assignment struct {
 
 func (x *Assignment) Reset() {
 	*x = Assignment{}
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[8]
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1366,7 +1429,7 @@ func (x *Assignment) String() string {
 func (*Assignment) ProtoMessage() {}
 
 func (x *Assignment) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[8]
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1379,7 +1442,7 @@ func (x *Assignment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Assignment.ProtoReflect.Descriptor instead.
 func (*Assignment) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{8}
+	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Assignment) GetUid() string {
@@ -1705,7 +1768,7 @@ type MigrationTask struct {
 
 func (x *MigrationTask) Reset() {
 	*x = MigrationTask{}
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[9]
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1717,7 +1780,7 @@ func (x *MigrationTask) String() string {
 func (*MigrationTask) ProtoMessage() {}
 
 func (x *MigrationTask) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[9]
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1730,7 +1793,7 @@ func (x *MigrationTask) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrationTask.ProtoReflect.Descriptor instead.
 func (*MigrationTask) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{9}
+	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *MigrationTask) GetId() uint64 {
@@ -1800,7 +1863,7 @@ type VolumeConfig struct {
 
 func (x *VolumeConfig) Reset() {
 	*x = VolumeConfig{}
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[10]
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1812,7 +1875,7 @@ func (x *VolumeConfig) String() string {
 func (*VolumeConfig) ProtoMessage() {}
 
 func (x *VolumeConfig) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[10]
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1825,7 +1888,7 @@ func (x *VolumeConfig) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeConfig.ProtoReflect.Descriptor instead.
 func (*VolumeConfig) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{10}
+	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *VolumeConfig) GetVolume() *DesiredVolume {
@@ -1894,7 +1957,7 @@ type InterfaceConfig struct {
 
 func (x *InterfaceConfig) Reset() {
 	*x = InterfaceConfig{}
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[11]
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1906,7 +1969,7 @@ func (x *InterfaceConfig) String() string {
 func (*InterfaceConfig) ProtoMessage() {}
 
 func (x *InterfaceConfig) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[11]
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1919,7 +1982,7 @@ func (x *InterfaceConfig) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InterfaceConfig.ProtoReflect.Descriptor instead.
 func (*InterfaceConfig) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{11}
+	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *InterfaceConfig) GetMac() string {
@@ -1996,7 +2059,7 @@ type Forward struct {
 
 func (x *Forward) Reset() {
 	*x = Forward{}
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[12]
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2008,7 +2071,7 @@ func (x *Forward) String() string {
 func (*Forward) ProtoMessage() {}
 
 func (x *Forward) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[12]
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2021,7 +2084,7 @@ func (x *Forward) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Forward.ProtoReflect.Descriptor instead.
 func (*Forward) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{12}
+	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Forward) GetCommands() []*Command {
@@ -2035,7 +2098,7 @@ var File_blixard_log_v1_peer_proto protoreflect.FileDescriptor
 
 const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\n" +
-	"\x19blixard/log/v1/peer.proto\x12\x0eblixard.log.v1\x1a\x1cblixard/log/v1/cluster.proto\x1a\x18blixard/log/v1/log.proto\x1a\x1cblixard/log/v1/network.proto\x1a\x19blixard/log/v1/node.proto\x1a\x1dblixard/log/v1/snapshot.proto\x1a\x17blixard/log/v1/vm.proto\x1a\x1bblixard/log/v1/volume.proto\x1a\x15blixard/v1/spec.proto\"\x99\x04\n" +
+	"\x19blixard/log/v1/peer.proto\x12\x0eblixard.log.v1\x1a\x1cblixard/log/v1/cluster.proto\x1a\x18blixard/log/v1/log.proto\x1a\x1cblixard/log/v1/network.proto\x1a\x19blixard/log/v1/node.proto\x1a\x1dblixard/log/v1/snapshot.proto\x1a\x17blixard/log/v1/vm.proto\x1a\x1bblixard/log/v1/volume.proto\x1a\x15blixard/v1/spec.proto\"\xd2\x04\n" +
 	"\bEnvelope\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x1e\n" +
@@ -2055,8 +2118,13 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\x13max_cluster_version\x18\n" +
 	" \x01(\rR\x11maxClusterVersion\x12\x18\n" +
 	"\aaddress\x18\v \x01(\tR\aaddress\x12\x19\n" +
-	"\bto_start\x18\x16 \x01(\x04R\atoStartB\x06\n" +
-	"\x04body\"\xb8\x01\n" +
+	"\bto_start\x18\x16 \x01(\x04R\atoStart\x127\n" +
+	"\n" +
+	"slow_disks\x18\x17 \x03(\v2\x18.blixard.log.v1.SlowDiskR\tslowDisksB\x06\n" +
+	"\x04body\">\n" +
+	"\bSlowDisk\x12\x17\n" +
+	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x19\n" +
+	"\bwrite_ms\x18\x02 \x01(\rR\awriteMs\"\xb8\x01\n" +
 	"\x05Hello\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x16\n" +
 	"\x06starts\x18\x02 \x03(\x04R\x06starts\x12\x1a\n" +
@@ -2252,106 +2320,108 @@ func file_blixard_log_v1_peer_proto_rawDescGZIP() []byte {
 }
 
 var file_blixard_log_v1_peer_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_blixard_log_v1_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 13)
+var file_blixard_log_v1_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
 var file_blixard_log_v1_peer_proto_goTypes = []any{
 	(MigrationRole)(0),       // 0: blixard.log.v1.MigrationRole
 	(*Envelope)(nil),         // 1: blixard.log.v1.Envelope
-	(*Hello)(nil),            // 2: blixard.log.v1.Hello
-	(*ServerList)(nil),       // 3: blixard.log.v1.ServerList
-	(*Heartbeat)(nil),        // 4: blixard.log.v1.Heartbeat
-	(*Grant)(nil),            // 5: blixard.log.v1.Grant
-	(*DependencyStatus)(nil), // 6: blixard.log.v1.DependencyStatus
-	(*MachineProbe)(nil),     // 7: blixard.log.v1.MachineProbe
-	(*DesiredRoot)(nil),      // 8: blixard.log.v1.DesiredRoot
-	(*Assignment)(nil),       // 9: blixard.log.v1.Assignment
-	(*MigrationTask)(nil),    // 10: blixard.log.v1.MigrationTask
-	(*VolumeConfig)(nil),     // 11: blixard.log.v1.VolumeConfig
-	(*InterfaceConfig)(nil),  // 12: blixard.log.v1.InterfaceConfig
-	(*Forward)(nil),          // 13: blixard.log.v1.Forward
-	(*Node)(nil),             // 14: blixard.log.v1.Node
-	(*Observation)(nil),      // 15: blixard.log.v1.Observation
-	(*HostFacts)(nil),        // 16: blixard.log.v1.HostFacts
-	(*Correction)(nil),       // 17: blixard.log.v1.Correction
-	(*RootReport)(nil),       // 18: blixard.log.v1.RootReport
-	(*VolumeInventory)(nil),  // 19: blixard.log.v1.VolumeInventory
-	(*Shutdown)(nil),         // 20: blixard.log.v1.Shutdown
-	(*HostNetwork)(nil),      // 21: blixard.log.v1.HostNetwork
-	(*NetworkCursor)(nil),    // 22: blixard.log.v1.NetworkCursor
-	(*Settings)(nil),         // 23: blixard.log.v1.Settings
-	(*DesiredVolume)(nil),    // 24: blixard.log.v1.DesiredVolume
-	(*KnownHistory)(nil),     // 25: blixard.log.v1.KnownHistory
-	(*NetworkPage)(nil),      // 26: blixard.log.v1.NetworkPage
-	(*v1.Dependency)(nil),    // 27: blixard.v1.Dependency
-	(*Incarnation)(nil),      // 28: blixard.log.v1.Incarnation
-	(*v1.VMSpec)(nil),        // 29: blixard.v1.VMSpec
-	(LeaseClass)(0),          // 30: blixard.log.v1.LeaseClass
-	(v1.Hypervisor)(0),       // 31: blixard.v1.Hypervisor
-	(*v1.ImageRef)(nil),      // 32: blixard.v1.ImageRef
-	(*Pins)(nil),             // 33: blixard.log.v1.Pins
-	(*Runner)(nil),           // 34: blixard.log.v1.Runner
-	(*Generation)(nil),       // 35: blixard.log.v1.Generation
-	(*BootReport)(nil),       // 36: blixard.log.v1.BootReport
-	(*Device)(nil),           // 37: blixard.log.v1.Device
-	(*SnapshotRequest)(nil),  // 38: blixard.log.v1.SnapshotRequest
-	(*RestoreFrom)(nil),      // 39: blixard.log.v1.RestoreFrom
-	(*PowerRequest)(nil),     // 40: blixard.log.v1.PowerRequest
-	(*DesiredContainer)(nil), // 41: blixard.log.v1.DesiredContainer
-	(*v1.DiskLimit)(nil),     // 42: blixard.v1.DiskLimit
-	(*Command)(nil),          // 43: blixard.log.v1.Command
+	(*SlowDisk)(nil),         // 2: blixard.log.v1.SlowDisk
+	(*Hello)(nil),            // 3: blixard.log.v1.Hello
+	(*ServerList)(nil),       // 4: blixard.log.v1.ServerList
+	(*Heartbeat)(nil),        // 5: blixard.log.v1.Heartbeat
+	(*Grant)(nil),            // 6: blixard.log.v1.Grant
+	(*DependencyStatus)(nil), // 7: blixard.log.v1.DependencyStatus
+	(*MachineProbe)(nil),     // 8: blixard.log.v1.MachineProbe
+	(*DesiredRoot)(nil),      // 9: blixard.log.v1.DesiredRoot
+	(*Assignment)(nil),       // 10: blixard.log.v1.Assignment
+	(*MigrationTask)(nil),    // 11: blixard.log.v1.MigrationTask
+	(*VolumeConfig)(nil),     // 12: blixard.log.v1.VolumeConfig
+	(*InterfaceConfig)(nil),  // 13: blixard.log.v1.InterfaceConfig
+	(*Forward)(nil),          // 14: blixard.log.v1.Forward
+	(*Node)(nil),             // 15: blixard.log.v1.Node
+	(*Observation)(nil),      // 16: blixard.log.v1.Observation
+	(*HostFacts)(nil),        // 17: blixard.log.v1.HostFacts
+	(*Correction)(nil),       // 18: blixard.log.v1.Correction
+	(*RootReport)(nil),       // 19: blixard.log.v1.RootReport
+	(*VolumeInventory)(nil),  // 20: blixard.log.v1.VolumeInventory
+	(*Shutdown)(nil),         // 21: blixard.log.v1.Shutdown
+	(*HostNetwork)(nil),      // 22: blixard.log.v1.HostNetwork
+	(*NetworkCursor)(nil),    // 23: blixard.log.v1.NetworkCursor
+	(*Settings)(nil),         // 24: blixard.log.v1.Settings
+	(*DesiredVolume)(nil),    // 25: blixard.log.v1.DesiredVolume
+	(*KnownHistory)(nil),     // 26: blixard.log.v1.KnownHistory
+	(*NetworkPage)(nil),      // 27: blixard.log.v1.NetworkPage
+	(*v1.Dependency)(nil),    // 28: blixard.v1.Dependency
+	(*Incarnation)(nil),      // 29: blixard.log.v1.Incarnation
+	(*v1.VMSpec)(nil),        // 30: blixard.v1.VMSpec
+	(LeaseClass)(0),          // 31: blixard.log.v1.LeaseClass
+	(v1.Hypervisor)(0),       // 32: blixard.v1.Hypervisor
+	(*v1.ImageRef)(nil),      // 33: blixard.v1.ImageRef
+	(*Pins)(nil),             // 34: blixard.log.v1.Pins
+	(*Runner)(nil),           // 35: blixard.log.v1.Runner
+	(*Generation)(nil),       // 36: blixard.log.v1.Generation
+	(*BootReport)(nil),       // 37: blixard.log.v1.BootReport
+	(*Device)(nil),           // 38: blixard.log.v1.Device
+	(*SnapshotRequest)(nil),  // 39: blixard.log.v1.SnapshotRequest
+	(*RestoreFrom)(nil),      // 40: blixard.log.v1.RestoreFrom
+	(*PowerRequest)(nil),     // 41: blixard.log.v1.PowerRequest
+	(*DesiredContainer)(nil), // 42: blixard.log.v1.DesiredContainer
+	(*v1.DiskLimit)(nil),     // 43: blixard.v1.DiskLimit
+	(*Command)(nil),          // 44: blixard.log.v1.Command
 }
 var file_blixard_log_v1_peer_proto_depIdxs = []int32{
-	4,  // 0: blixard.log.v1.Envelope.heartbeat:type_name -> blixard.log.v1.Heartbeat
-	5,  // 1: blixard.log.v1.Envelope.grant:type_name -> blixard.log.v1.Grant
-	13, // 2: blixard.log.v1.Envelope.forward:type_name -> blixard.log.v1.Forward
-	2,  // 3: blixard.log.v1.Envelope.hello:type_name -> blixard.log.v1.Hello
-	3,  // 4: blixard.log.v1.Envelope.server_list:type_name -> blixard.log.v1.ServerList
-	14, // 5: blixard.log.v1.ServerList.servers:type_name -> blixard.log.v1.Node
-	15, // 6: blixard.log.v1.Heartbeat.observations:type_name -> blixard.log.v1.Observation
-	16, // 7: blixard.log.v1.Heartbeat.facts:type_name -> blixard.log.v1.HostFacts
-	17, // 8: blixard.log.v1.Heartbeat.correction:type_name -> blixard.log.v1.Correction
-	18, // 9: blixard.log.v1.Heartbeat.roots:type_name -> blixard.log.v1.RootReport
-	19, // 10: blixard.log.v1.Heartbeat.volumes:type_name -> blixard.log.v1.VolumeInventory
-	20, // 11: blixard.log.v1.Heartbeat.shutdown:type_name -> blixard.log.v1.Shutdown
-	21, // 12: blixard.log.v1.Heartbeat.network:type_name -> blixard.log.v1.HostNetwork
-	22, // 13: blixard.log.v1.Heartbeat.network_cursor:type_name -> blixard.log.v1.NetworkCursor
-	23, // 14: blixard.log.v1.Grant.settings:type_name -> blixard.log.v1.Settings
-	9,  // 15: blixard.log.v1.Grant.assignments:type_name -> blixard.log.v1.Assignment
-	14, // 16: blixard.log.v1.Grant.servers:type_name -> blixard.log.v1.Node
-	8,  // 17: blixard.log.v1.Grant.roots:type_name -> blixard.log.v1.DesiredRoot
-	24, // 18: blixard.log.v1.Grant.volumes:type_name -> blixard.log.v1.DesiredVolume
-	25, // 19: blixard.log.v1.Grant.known:type_name -> blixard.log.v1.KnownHistory
-	20, // 20: blixard.log.v1.Grant.shutdown:type_name -> blixard.log.v1.Shutdown
-	26, // 21: blixard.log.v1.Grant.network:type_name -> blixard.log.v1.NetworkPage
-	7,  // 22: blixard.log.v1.Grant.probes:type_name -> blixard.log.v1.MachineProbe
-	6,  // 23: blixard.log.v1.Grant.dependencies:type_name -> blixard.log.v1.DependencyStatus
-	27, // 24: blixard.log.v1.DependencyStatus.awaited:type_name -> blixard.v1.Dependency
-	28, // 25: blixard.log.v1.Assignment.incarnation:type_name -> blixard.log.v1.Incarnation
-	29, // 26: blixard.log.v1.Assignment.spec:type_name -> blixard.v1.VMSpec
-	30, // 27: blixard.log.v1.Assignment.lease:type_name -> blixard.log.v1.LeaseClass
-	31, // 28: blixard.log.v1.Assignment.hypervisor:type_name -> blixard.v1.Hypervisor
-	32, // 29: blixard.log.v1.Assignment.artifacts:type_name -> blixard.v1.ImageRef
-	33, // 30: blixard.log.v1.Assignment.pins:type_name -> blixard.log.v1.Pins
-	34, // 31: blixard.log.v1.Assignment.runner:type_name -> blixard.log.v1.Runner
-	35, // 32: blixard.log.v1.Assignment.fallback:type_name -> blixard.log.v1.Generation
-	36, // 33: blixard.log.v1.Assignment.arriving_boot:type_name -> blixard.log.v1.BootReport
-	12, // 34: blixard.log.v1.Assignment.interfaces:type_name -> blixard.log.v1.InterfaceConfig
-	37, // 35: blixard.log.v1.Assignment.devices:type_name -> blixard.log.v1.Device
-	11, // 36: blixard.log.v1.Assignment.volumes:type_name -> blixard.log.v1.VolumeConfig
-	38, // 37: blixard.log.v1.Assignment.snapshots:type_name -> blixard.log.v1.SnapshotRequest
-	39, // 38: blixard.log.v1.Assignment.restore:type_name -> blixard.log.v1.RestoreFrom
-	10, // 39: blixard.log.v1.Assignment.migration:type_name -> blixard.log.v1.MigrationTask
-	40, // 40: blixard.log.v1.Assignment.power_request:type_name -> blixard.log.v1.PowerRequest
-	41, // 41: blixard.log.v1.Assignment.desired_containers:type_name -> blixard.log.v1.DesiredContainer
-	0,  // 42: blixard.log.v1.MigrationTask.role:type_name -> blixard.log.v1.MigrationRole
-	24, // 43: blixard.log.v1.VolumeConfig.volume:type_name -> blixard.log.v1.DesiredVolume
-	42, // 44: blixard.log.v1.VolumeConfig.limit:type_name -> blixard.v1.DiskLimit
-	24, // 45: blixard.log.v1.VolumeConfig.directory:type_name -> blixard.log.v1.DesiredVolume
-	43, // 46: blixard.log.v1.Forward.commands:type_name -> blixard.log.v1.Command
-	47, // [47:47] is the sub-list for method output_type
-	47, // [47:47] is the sub-list for method input_type
-	47, // [47:47] is the sub-list for extension type_name
-	47, // [47:47] is the sub-list for extension extendee
-	0,  // [0:47] is the sub-list for field type_name
+	5,  // 0: blixard.log.v1.Envelope.heartbeat:type_name -> blixard.log.v1.Heartbeat
+	6,  // 1: blixard.log.v1.Envelope.grant:type_name -> blixard.log.v1.Grant
+	14, // 2: blixard.log.v1.Envelope.forward:type_name -> blixard.log.v1.Forward
+	3,  // 3: blixard.log.v1.Envelope.hello:type_name -> blixard.log.v1.Hello
+	4,  // 4: blixard.log.v1.Envelope.server_list:type_name -> blixard.log.v1.ServerList
+	2,  // 5: blixard.log.v1.Envelope.slow_disks:type_name -> blixard.log.v1.SlowDisk
+	15, // 6: blixard.log.v1.ServerList.servers:type_name -> blixard.log.v1.Node
+	16, // 7: blixard.log.v1.Heartbeat.observations:type_name -> blixard.log.v1.Observation
+	17, // 8: blixard.log.v1.Heartbeat.facts:type_name -> blixard.log.v1.HostFacts
+	18, // 9: blixard.log.v1.Heartbeat.correction:type_name -> blixard.log.v1.Correction
+	19, // 10: blixard.log.v1.Heartbeat.roots:type_name -> blixard.log.v1.RootReport
+	20, // 11: blixard.log.v1.Heartbeat.volumes:type_name -> blixard.log.v1.VolumeInventory
+	21, // 12: blixard.log.v1.Heartbeat.shutdown:type_name -> blixard.log.v1.Shutdown
+	22, // 13: blixard.log.v1.Heartbeat.network:type_name -> blixard.log.v1.HostNetwork
+	23, // 14: blixard.log.v1.Heartbeat.network_cursor:type_name -> blixard.log.v1.NetworkCursor
+	24, // 15: blixard.log.v1.Grant.settings:type_name -> blixard.log.v1.Settings
+	10, // 16: blixard.log.v1.Grant.assignments:type_name -> blixard.log.v1.Assignment
+	15, // 17: blixard.log.v1.Grant.servers:type_name -> blixard.log.v1.Node
+	9,  // 18: blixard.log.v1.Grant.roots:type_name -> blixard.log.v1.DesiredRoot
+	25, // 19: blixard.log.v1.Grant.volumes:type_name -> blixard.log.v1.DesiredVolume
+	26, // 20: blixard.log.v1.Grant.known:type_name -> blixard.log.v1.KnownHistory
+	21, // 21: blixard.log.v1.Grant.shutdown:type_name -> blixard.log.v1.Shutdown
+	27, // 22: blixard.log.v1.Grant.network:type_name -> blixard.log.v1.NetworkPage
+	8,  // 23: blixard.log.v1.Grant.probes:type_name -> blixard.log.v1.MachineProbe
+	7,  // 24: blixard.log.v1.Grant.dependencies:type_name -> blixard.log.v1.DependencyStatus
+	28, // 25: blixard.log.v1.DependencyStatus.awaited:type_name -> blixard.v1.Dependency
+	29, // 26: blixard.log.v1.Assignment.incarnation:type_name -> blixard.log.v1.Incarnation
+	30, // 27: blixard.log.v1.Assignment.spec:type_name -> blixard.v1.VMSpec
+	31, // 28: blixard.log.v1.Assignment.lease:type_name -> blixard.log.v1.LeaseClass
+	32, // 29: blixard.log.v1.Assignment.hypervisor:type_name -> blixard.v1.Hypervisor
+	33, // 30: blixard.log.v1.Assignment.artifacts:type_name -> blixard.v1.ImageRef
+	34, // 31: blixard.log.v1.Assignment.pins:type_name -> blixard.log.v1.Pins
+	35, // 32: blixard.log.v1.Assignment.runner:type_name -> blixard.log.v1.Runner
+	36, // 33: blixard.log.v1.Assignment.fallback:type_name -> blixard.log.v1.Generation
+	37, // 34: blixard.log.v1.Assignment.arriving_boot:type_name -> blixard.log.v1.BootReport
+	13, // 35: blixard.log.v1.Assignment.interfaces:type_name -> blixard.log.v1.InterfaceConfig
+	38, // 36: blixard.log.v1.Assignment.devices:type_name -> blixard.log.v1.Device
+	12, // 37: blixard.log.v1.Assignment.volumes:type_name -> blixard.log.v1.VolumeConfig
+	39, // 38: blixard.log.v1.Assignment.snapshots:type_name -> blixard.log.v1.SnapshotRequest
+	40, // 39: blixard.log.v1.Assignment.restore:type_name -> blixard.log.v1.RestoreFrom
+	11, // 40: blixard.log.v1.Assignment.migration:type_name -> blixard.log.v1.MigrationTask
+	41, // 41: blixard.log.v1.Assignment.power_request:type_name -> blixard.log.v1.PowerRequest
+	42, // 42: blixard.log.v1.Assignment.desired_containers:type_name -> blixard.log.v1.DesiredContainer
+	0,  // 43: blixard.log.v1.MigrationTask.role:type_name -> blixard.log.v1.MigrationRole
+	25, // 44: blixard.log.v1.VolumeConfig.volume:type_name -> blixard.log.v1.DesiredVolume
+	43, // 45: blixard.log.v1.VolumeConfig.limit:type_name -> blixard.v1.DiskLimit
+	25, // 46: blixard.log.v1.VolumeConfig.directory:type_name -> blixard.log.v1.DesiredVolume
+	44, // 47: blixard.log.v1.Forward.commands:type_name -> blixard.log.v1.Command
+	48, // [48:48] is the sub-list for method output_type
+	48, // [48:48] is the sub-list for method input_type
+	48, // [48:48] is the sub-list for extension type_name
+	48, // [48:48] is the sub-list for extension extendee
+	0,  // [0:48] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_peer_proto_init() }
@@ -2380,7 +2450,7 @@ func file_blixard_log_v1_peer_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_log_v1_peer_proto_rawDesc), len(file_blixard_log_v1_peer_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   13,
+			NumMessages:   14,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

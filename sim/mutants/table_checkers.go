@@ -113,6 +113,10 @@ var checkerBugs = []Mutant{
 		Name: "FenceIsLate", What: "a host is fenced after twice its window",
 		Caught: []string{"a failover takes one lease"}, Harder: drilled("failover"),
 	},
+	{
+		Name: "ElectionIgnoresDisks", What: "the election timeout runs while a vote is written",
+		Caught: []string{"servers with slow disks elect a leader", "an election or a planned restart suspends nothing"}, Harder: drilled("syncs"),
+	},
 	// effects
 	{
 		Name: "DryRunCreates", What: "a creation with validate_only creates the VM",

@@ -218,6 +218,9 @@ func (s *server) activeLeader() uint64 {
 // leader announces it too: the others may lack its address, or may have replaced it. The same Hello announces a stop.
 func (s *server) tickStart() {
 	st := &s.starts
+	if !st.durable { // the others get no Hello yet, so their silence shows nothing
+		st.confirmAt = s.now.Boot + contactTimeout
+	}
 	isMoveConfirmed := s.cfg.Moved && s.now.Boot >= st.confirmAt
 	if s.isStartRecorded() || isMoveConfirmed {
 		st.wait = 0

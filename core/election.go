@@ -13,10 +13,10 @@ import (
 // A vote needs two writes in a row: the candidate stores its term, and then a voter stores its vote. With disks that take a
 // second for each, the election timeout would end every attempt before its result. So Raft's clock stops while a vote is under way:
 //   - on any server whose term or vote is not durable yet;
-//   - on a candidate, for up to hungWrite, while a quorum has granted its pre-vote and has not rejected the vote. Those servers
-//     are running, so their answers will come.
+//   - on a candidate, while a quorum has granted its pre-vote and has not rejected the vote. One of those servers may have
+//     crashed since, so the wait is limited: see voteWait. With fast disks, the first attempt has practically none.
 //
-// Suppose that n2 times out at 0 s and wins the pre-vote, and that n3 needs 2 s for a write. n2 stores its term, and asks n3 for
+// Suppose that n2 times out at 0 s and wins the pre-vote, and that n3 is known to need 2 s for a write. n2 stores its term, and asks n3 for
 // its vote. Raft alone would begin another term after 1 to 2 s, and ignore the answer. Instead n2 repeats its request at each
 // tick, which replaces a lost message, and keeps the faster voters of a larger cluster from campaigning. At 2 s, n3 has stored its
 // vote, and n2 leads.
@@ -35,6 +35,10 @@ type candidacy struct {
 
 // tickElection advances Raft's clock, unless a vote is under way.
 func (s *server) tickElection() {
+	if s.leaderID() != 0 {
+		s.voteAttempts = 0
+	}
+
 	isVoting := !s.isVoteDurable() || s.awaitsVotes()
 	if !isVoting {
 		s.raft.Tick()
@@ -59,7 +63,7 @@ func (s *server) isVoteDurable() bool {
 
 // awaitsVotes reports whether this server is a candidate that may still win its term.
 func (s *server) awaitsVotes() bool {
-	if len(s.candidacy.requests) == 0 || s.now.Boot-s.candidacy.sentAt >= hungWrite {
+	if len(s.candidacy.requests) == 0 || s.now.Boot-s.candidacy.sentAt >= s.voteWait() {
 		return false
 	}
 
@@ -67,6 +71,19 @@ func (s *server) awaitsVotes() bool {
 	isCandidate := status.RaftState == raft.StateCandidate && status.GetTerm() == s.candidacy.term
 	hasQuorum := 2*(1+len(s.candidacy.supporters)) > len(s.state.Meta().GetVoters())
 	return isCandidate && hasQuorum
+}
+
+// voteWait returns how long a candidate waits for votes before its election timeout begins.
+func (s *server) voteWait() int64 {
+	// A disk may have become slow since its last write, so each failed attempt lengthens the wait.
+	const waitPerFailure = 2 * second
+	afterFailures := int64(max(s.voteAttempts-1, 0)) * waitPerFailure
+
+	slowestMs := s.writeTimes.lastMs[0]
+	for _, disk := range s.slowDisks() {
+		slowestMs = max(slowestMs, disk.WriteMs)
+	}
+	return min(max(writeMargin*int64(slowestMs)*milli, afterFailures), hungWrite)
 }
 
 // isLatePreVote reports whether a message is a pre-vote whose answer would wait for a slow write. Such a message is dropped.
@@ -78,17 +95,34 @@ func (s *server) isLatePreVote(m *raftpb.Message) bool {
 
 // noteVoteRequest keeps a message that Raft has sent, if it asks for a vote. The term of the message must be durable.
 func (s *server) noteVoteRequest(m *raftpb.Message) {
-	if m.GetType() == raftpb.MsgVote && m.GetTerm() == s.candidacy.term {
-		s.candidacy.sentAt = s.now.Boot
-		s.candidacy.requests = append(s.candidacy.requests, m)
+	if m.GetType() != raftpb.MsgVote {
+		return
 	}
+
+	// The successor in a transfer of the leadership skips the pre-vote.
+	if m.GetTerm() > s.candidacy.term {
+		s.candidacy = candidacy{term: m.GetTerm(), supporters: map[uint64]bool{}}
+		for _, id := range s.state.Meta().GetVoters() {
+			s.candidacy.supporters[id] = true
+		}
+		delete(s.candidacy.supporters, s.id.ID)
+	}
+	if m.GetTerm() != s.candidacy.term {
+		return
+	}
+
+	if len(s.candidacy.requests) == 0 {
+		s.candidacy.sentAt = s.now.Boot
+		s.voteAttempts++
+	}
+	s.candidacy.requests = append(s.candidacy.requests, m)
 }
 
 // noteVoteResponse updates the supporters with a message. A granted pre-vote has the term that the candidate has asked for.
 func (s *server) noteVoteResponse(m *raftpb.Message) {
 	grantsPreVote := m.GetType() == raftpb.MsgPreVoteResp && !m.GetReject()
 	rejectsVote := m.GetType() == raftpb.MsgVoteResp && m.GetReject()
-	if grantsPreVote && m.GetTerm() > s.candidacy.term {
+	if grantsPreVote && m.GetTerm() > s.candidacy.term && m.GetTerm() <= s.raft.BasicStatus().GetTerm()+1 {
 		s.candidacy = candidacy{term: m.GetTerm(), supporters: map[uint64]bool{}}
 	}
 

@@ -32,6 +32,12 @@ func (r *rig) askForVotes() *rig {
 	return r.campaign().receiveFrom(peerID, raftpb.MsgPreVoteResp, &raftpb.Message{Term: new(uint64(diskTerm + 1))})
 }
 
+// askForVotesSlowly is askForVotes with a disk that takes 2 s to store the term.
+func (r *rig) askForVotesSlowly() *rig {
+	r.slowDisk = true
+	return r.askForVotes().wait(2 * second).finishSlowWrite()
+}
+
 func (r *rig) finishSlowWrite() *rig {
 	r.slowDisk = false
 	return r.step(r.finishWrite())
@@ -49,7 +55,7 @@ func TestCandidateWaitsForItsOwnDisk(t *testing.T) {
 }
 
 func TestCandidateWaitsForSlowVoter(t *testing.T) {
-	r := newRig(t).openWithDefaultTimeout().askForVotes()
+	r := newRig(t).openWithDefaultTimeout().askForVotesSlowly()
 	r.expect(r.sentDuring(electionTimeouts, raftpb.MsgVote), electionTimeouts)
 
 	r.receiveFrom(peerID, raftpb.MsgVoteResp, &raftpb.Message{})
@@ -57,9 +63,32 @@ func TestCandidateWaitsForSlowVoter(t *testing.T) {
 }
 
 func TestCandidateWaitsForItsSupportersAfterARivalHasRejectedIt(t *testing.T) {
-	r := newRig(t).openWithDefaultTimeout().askForVotes()
+	r := newRig(t).openWithDefaultTimeout().askForVotesSlowly()
 	r.receiveFrom(thirdID, raftpb.MsgVoteResp, &raftpb.Message{Reject: new(true)})
 	r.expect(r.sentDuring(electionTimeouts, raftpb.MsgPreVote), 0)
+}
+
+func TestCandidateAmongFastDisksWaitsOnlyAfterAFailure(t *testing.T) {
+	r := newRig(t).openWithDefaultTimeout().askForVotes()
+	r.expect(r.sentDuring(electionTimeouts/2, raftpb.MsgPreVote) > 0, true)
+
+	r.receiveFrom(peerID, raftpb.MsgPreVoteResp, &raftpb.Message{Term: new(uint64(diskTerm + 2))})
+	r.expect(r.sentDuring(electionTimeouts/2, raftpb.MsgPreVote), 0)
+}
+
+func TestSuccessorWaitsForSlowVoter(t *testing.T) {
+	r := newRig(t).openWithDefaultTimeout()
+	r.cutOff = true
+	r.slowDisk = true
+	r.receiveFrom(peerID, raftpb.MsgTimeoutNow, &raftpb.Message{}).wait(2 * second).finishSlowWrite()
+	r.expect(r.sentDuring(electionTimeouts, raftpb.MsgVote), electionTimeouts)
+}
+
+func TestWinnerWhoseDiskHangsKeepsNoFollowers(t *testing.T) {
+	r := newRig(t).openWithDefaultTimeout().askForVotes()
+	r.slowDisk = true
+	r.receiveFrom(peerID, raftpb.MsgVoteResp, &raftpb.Message{})
+	r.expect(r.sentDuring(electionTimeouts, raftpb.MsgHeartbeat), 0)
 }
 
 func TestCandidateCampaignsAgain(t *testing.T) {
@@ -67,7 +96,7 @@ func TestCandidateCampaignsAgain(t *testing.T) {
 		"after a split vote": func(r *rig) { r.receiveFrom(peerID, raftpb.MsgVoteResp, &raftpb.Message{Reject: new(true)}) },
 		"without an answer":  func(r *rig) { r.wait(hungWrite) },
 	}, func(r *rig, end func(*rig)) {
-		end(r.openWithDefaultTimeout().askForVotes())
+		end(r.openWithDefaultTimeout().askForVotesSlowly())
 		r.expect(r.sentDuring(electionTimeouts, raftpb.MsgPreVote) > 0, true)
 	})
 }
@@ -98,7 +127,7 @@ func TestSlowVoterDoesNotAnswerRivalsAtTheSameTime(t *testing.T) {
 }
 
 func TestWinnerKeepsItsFollowersDuringItsFirstWrite(t *testing.T) {
-	r := newRig(t).openWithDefaultTimeout().askForVotes()
+	r := newRig(t).openWithDefaultTimeout().askForVotesSlowly()
 	r.slowDisk = true
 	r.cutOff = false
 	r.receiveFrom(peerID, raftpb.MsgVoteResp, &raftpb.Message{})

@@ -54,6 +54,7 @@ type server struct {
 	batchBytes    int // record.Limits.BatchBytes
 	leadership    leadership
 	candidacy     candidacy
+	voteAttempts  int    // of this server since it has last had a leader
 	mayStop       bool   // the leader's last answer to the announcement of a stop
 	campaignTicks int    // remaining ticks of campaigning after the leader's process exited
 	exitedTerm    uint64 // in which that process has led

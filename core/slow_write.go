@@ -36,9 +36,9 @@ const (
 	hungWrite = 10 * second
 	// overtakenWrite replaces hungWrite for a leader whose followers have stored the entries that it still writes.
 	overtakenWrite = 3 * second
-	// overtakenFactor lengthens overtakenWrite to a multiple of the followers' time, because a successor with such a disk would be
-	// no faster. A write with a checkpoint of the database has up to three syncs.
-	overtakenFactor = 4
+	// writeMargin is how many times longer than another write one may take on a disk of the same speed. A write with a
+	// checkpoint of the database has up to three syncs.
+	writeMargin = 4
 )
 
 // rollCall is a leader's request for a response from each voter. At most one is open at a time.
@@ -132,9 +132,11 @@ func (s *server) slowWriteLimit() int64 {
 	switch {
 	case len(s.state.Meta().GetVoters()) == 1:
 		return math.MaxInt64
-	case s.isOvertaken():
+	case s.Leads() == 0: // no lease is renewed during the first write of a term, which follows that of the vote
+		return min(writeMargin*int64(s.writeTimes.lastMs[0])*milli, hungWrite)
+	case s.isOvertaken(): // a successor whose disk is as slow would be no gain
 		followersNeeded := s.overtakenAt - s.writeStartedAt
-		return min(max(overtakenWrite, overtakenFactor*followersNeeded), hungWrite)
+		return min(max(overtakenWrite, writeMargin*followersNeeded), hungWrite)
 	default:
 		return hungWrite
 	}

@@ -35,7 +35,8 @@ func drillSlowSyncs(w *env, r *rand.Rand) {
 
 	delay := time.Duration(chance.Uniform(r, 300*time.Millisecond, 2*time.Second)).Truncate(time.Millisecond)
 	leaseMs := record.AdvisedLeaseMs(uint32(delay.Milliseconds()))
-	if r.IntN(2) == 0 {
+	takesAdvice := r.IntN(2) == 0
+	if takesAdvice {
 		w.useLease(leaseMs)
 	} else {
 		w.useLease(record.DefaultLeaseMs)
@@ -65,8 +66,9 @@ func drillSlowSyncs(w *env, r *rand.Rand) {
 	w.RunFor(toDuration(w.Newest.Meta.Settings.LeaseMs))
 	w.expect(electsLeader, slowElectionLimit, "the cluster has no leader after "+what, func() bool { return w.Leader() != nil })
 	w.checkers.Count("drills")
-	if watch.first != "" && w.Newest.Meta.Settings.LeaseMs == leaseMs {
-		w.FailRun(suspendsNothing, "%s after %s\n%s", watch.first, what, w.DescribeNodes())
+	if takesAdvice && w.Newest.Meta.Settings.LeaseMs == leaseMs { // the lease in the spec of a VM may have prevented the change
+		w.CountEvent("DrillAdvisedLease")
+		watch.expectNoSuspension(w, what)
 	}
 
 	for _, m := range slow {

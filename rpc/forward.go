@@ -87,6 +87,13 @@ func rewriteForServer(r *httputil.ProxyRequest, scheme string) {
 	r.Out.Header.Set(gate.LocalUserHeader, gate.CallerOf(r.In.Context()).Credential.LocalUser)
 }
 
+// rewriteInCallersName turns the request of a caller into one that another server handles with the rights of that caller.
+func rewriteInCallersName(r *httputil.ProxyRequest, scheme string) {
+	rewriteForServer(r, scheme)
+	r.Out.Header.Del(gate.LocalUserHeader)
+	gate.ForwardCaller(r.In.Context(), r.Out.Header)
+}
+
 // reportNoServer responds to a request that the proxy could not complete.
 func reportNoServer(w http.ResponseWriter, r *http.Request, cause error) {
 	refusal := apierr.Unavailable(fmt.Sprintf("this host is not a server, and can't reach one: %v", cause),
@@ -100,7 +107,7 @@ func reportNoServer(w http.ResponseWriter, r *http.Request, cause error) {
 // close the body when the response begins, and the transport would treat its connection as broken.
 // HTTP/2 is full duplex and needs no wait.
 type serverTransport struct {
-	store        backend.Store
+	addresses    func() []string // of the servers to try
 	duplex       http.RoundTripper
 	http1, http2 *http.Transport
 	cursor       client.Cursor
@@ -113,15 +120,15 @@ func newServerTransport(store backend.Store, g *gate.Gate, tls *mtls.TLS) *serve
 	http2.Protocols.SetUnencryptedHTTP2(true)
 
 	return &serverTransport{
-		store:  store,
-		duplex: g.Transport(client.DuplexTransport(tls)),
-		http1:  client.Transport(tls),
-		http2:  http2,
+		addresses: func() []string { return backend.ServerAddresses(store.Status()) },
+		duplex:    g.Transport(client.DuplexTransport(tls)),
+		http1:     client.Transport(tls),
+		http2:     http2,
 	}
 }
 
 func (t *serverTransport) RoundTrip(r *http.Request) (*http.Response, error) {
-	addresses := backend.ServerAddresses(t.store.Status())
+	addresses := t.addresses()
 	if len(addresses) == 0 {
 		return nil, errors.New("no address of a server is known")
 	}

@@ -43,10 +43,8 @@ func forwardToRepository(store backend.Store, g *gate.Gate, tls *mtls.TLS, log *
 			FlushInterval: -1, // flush after each write, because a response may be a stream
 			ErrorLog:      slog.NewLogLogger(log.Handler(), slog.LevelDebug),
 			Rewrite: func(r *httputil.ProxyRequest) {
-				rewriteForServer(r, tls.Scheme())
+				rewriteInCallersName(r, tls.Scheme())
 				r.Out.URL.Host = owner.Address
-				r.Out.Header.Del(gate.LocalUserHeader)
-				gate.ForwardCaller(r.In.Context(), r.Out.Header)
 				r.Out.Header.Set(forwardedHeader, "true")
 			},
 			ErrorHandler: func(w http.ResponseWriter, r *http.Request, cause error) {

@@ -95,6 +95,9 @@ func (s *Server) routes(stopping context.Context, cfg Config, store backend.Stor
 
 	// A request passes these wrappers from the last to the first.
 	handler := nameServers(store, mux)
+	if cfg.Containers == nil {
+		handler = forwardImages(store, s.Gate, cfg.TLS, cfg.Log, handler)
+	}
 	handler = forwardToRepository(store, s.Gate, cfg.TLS, cfg.Log, handler)
 	handler = forwardToServer(store, s.Gate, cfg.TLS, cfg.Log, handler)
 	return rejectOversized(handler)

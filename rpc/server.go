@@ -27,7 +27,7 @@ type Config struct {
 	Membership api.Membership
 	Host       hostapi.Host
 	Guests     api.Guests
-	// Containers may be nil on a node that stores no container images.
+	// Containers is nil on a node that converts no container images. Such a server passes them on to another one.
 	Containers *api.Containers
 	// CheckVM may be nil.
 	CheckVM api.SpecCheck

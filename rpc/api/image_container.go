@@ -11,7 +11,6 @@ import (
 	"io"
 	"net"
 	"os"
-	"runtime"
 	"slices"
 
 	"connectrpc.com/connect"
@@ -159,7 +158,7 @@ func pullError(name string, err error) error {
 		return apierr.Refuse(logv1.ErrorCode_ERROR_CODE_EXHAUSTED, "", "this server has no space for the image "+name, "free some of its disk space")
 	}
 	return apierr.FailedPrecondition(fmt.Sprintf("the image %s could not be stored: %v", name, err),
-		"check that this is a complete container image for linux/"+runtime.GOARCH)
+		"check that this is a complete container image for linux/"+oci.Architecture)
 }
 
 func (s imageService) ImportImage(
@@ -210,7 +209,7 @@ func (s imageService) importImages(
 		message, err := chunk.Receive(stream)
 		return message.GetData(), err
 	})
-	opened, err := oci.Import(ctx, received, archive, runtime.GOARCH, limits)
+	opened, err := oci.Import(ctx, received, archive, limits)
 	if err != nil {
 		return nil, cmp.Or(received.Err(), pullError("archive", err))
 	}

@@ -90,7 +90,7 @@ func TestContainerImages(t *testing.T) {
 	a := &rpctest.Node{}
 	dir := t.TempDir()
 	kernels := 0
-	a.Containers = &api.Containers{Puller: &oci.Puller{Registries: []string{"127.0.0.1"}, Architecture: "amd64"}, Dir: dir, Kernel: func(_ context.Context, _ string, wanted func(version, agent string) bool) (*hostkernel.Packed, error) {
+	a.Containers = &api.Containers{Puller: &oci.Puller{Registries: []string{"127.0.0.1"}}, Dir: dir, Kernel: func(_ context.Context, _ string, wanted func(version, agent string) bool) (*hostkernel.Packed, error) {
 		if !wanted("6.1", strings.Repeat("a", 64)) {
 			return nil, nil
 		}
@@ -184,4 +184,62 @@ func fileWith(t *testing.T, content string) *os.File {
 		t.Error(err)
 	}
 	return file
+}
+
+// A server without Containers stands for one on arm64.
+func TestServerWithoutKernelPassesImagesOn(t *testing.T) {
+	r := httptest.NewServer(registry.New(registry.Logger(log.New(io.Discard, "", 0))))
+	defer r.Close()
+	reference := pushImage(t, r.Listener.Addr().String()+"/app:1", "one")
+
+	vote := &rpctest.Node{}
+	converter := &rpctest.Node{Containers: containersWithKernel(t)}
+	rpctest.StartCluster(t, rpctest.NoTLS, vote, converter)
+	rpctest.StartReplicator(t, vote)
+
+	image, progress, err := pullImage(t, rpctest.Dial(t, nil, vote), &blixardv1.PullImageRequest{Reference: reference})
+	if err != nil || len(progress) == 0 {
+		t.Fatalf("the pull has sent %d steps, and ended with %v", len(progress), err)
+	}
+	if _, ok := converter.Artifacts.Has(image.GetUid()); !ok {
+		t.Error("the other server does not store the image")
+	}
+}
+
+func TestImagesAreRefusedIfNoServerHasAKernel(t *testing.T) {
+	first := &rpctest.Node{}
+	rpctest.StartCluster(t, rpctest.NoTLS, first, &rpctest.Node{})
+
+	_, _, err := pullImage(t, rpctest.Dial(t, nil, first), &blixardv1.PullImageRequest{Reference: "app"})
+	if connect.CodeOf(err) != connect.CodeFailedPrecondition || !strings.Contains(err.Error(), "a server on x86-64") {
+		t.Errorf("the error is %v", err)
+	}
+}
+
+// pushImage writes an image with some data to a registry, and returns the reference.
+func pushImage(t *testing.T, reference, data string) string {
+	t.Helper()
+	ref, err := name.ParseReference(reference)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := remote.Write(ref, containerImage(t, "app", data)); err != nil {
+		t.Fatal(err)
+	}
+	return reference
+}
+
+// containersWithKernel returns the configuration of a server that has a kernel, and may pull from the loopback.
+func containersWithKernel(t *testing.T) *api.Containers {
+	agent := strings.Repeat("a", 64)
+	return &api.Containers{
+		Puller: &oci.Puller{Registries: []string{"127.0.0.1"}},
+		Dir:    t.TempDir(),
+		Kernel: func(_ context.Context, _ string, wanted func(version, agent string) bool) (*hostkernel.Packed, error) {
+			if !wanted("6.1", agent) {
+				return nil, nil
+			}
+			return &hostkernel.Packed{Version: "6.1", Kernel: fileWith(t, "kernel"), Initrd: fileWith(t, "initrd"), Agent: agent}, nil
+		},
+	}
 }

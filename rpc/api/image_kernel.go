@@ -48,7 +48,8 @@ func ignoreStep(string) {}
 // offers the kernel of its machine once, so servers with different agents don't replace it in turns.
 func (s *Images) ensureKernel(ctx context.Context, report func(step string)) error {
 	if s.containers == nil {
-		return apierr.FailedPrecondition("this node cannot store container images", "ask another node")
+		return apierr.FailedPrecondition("container images need a server on x86-64, which provides the kernel of their VMs",
+			"add such a machine with 'blixard node invite', or make a host a server with 'blixard node promote NODE'")
 	}
 
 	s.kernelMu.Lock()

@@ -118,21 +118,17 @@ type Builder struct {
 	running sync.WaitGroup
 }
 
-// systems has the Nix system of each supported GOARCH.
-var systems = map[string]string{"amd64": "x86_64-linux", "arm64": "aarch64-linux"}
+// hostSystem is the Nix system of all hosts and guests.
+const hostSystem = "x86_64-linux"
 
 // Open locks the directory, locates Nix, and loads the roots of an earlier Builder. The error wraps ErrNoNix if this
 // host can't build.
 func Open(cfg Config) (*Builder, error) {
-	system, ok := systems[runtime.GOARCH]
-	if !ok {
-		return nil, fmt.Errorf("%w: Blixard does not support NixOS VMs on %s", ErrNoNix, runtime.GOARCH)
-	}
 	if !filepath.IsAbs(cfg.Dir) {
 		return nil, fmt.Errorf("nix: the builder's directory must be an absolute path, not %q", cfg.Dir)
 	}
 
-	b := newBuilder(cfg.withDefaults(), system)
+	b := newBuilder(cfg.withDefaults(), hostSystem)
 	for _, dir := range []string{b.workRoot(), b.rootsDir(), b.homeDir()} {
 		if err := os.MkdirAll(dir, 0o700); err != nil {
 			return nil, fmt.Errorf("open the builder: %w", err)

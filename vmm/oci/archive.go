@@ -16,17 +16,17 @@ import (
 )
 
 // readArchive returns the images in an uncompressed archive, which must stay open while they are used.
-func readArchive(f io.ReadSeeker, at io.ReaderAt, architecture string) ([]*Image, error) {
+func readArchive(f io.ReadSeeker, at io.ReaderAt) ([]*Image, error) {
 	a := archive{at: at, files: map[string]section{}}
 	if err := a.indexFiles(f); err != nil {
 		return nil, err
 	}
 
 	if _, ok := a.files["index.json"]; ok {
-		return a.readLayout(architecture)
+		return a.readLayout()
 	}
 	if _, ok := a.files["manifest.json"]; ok {
-		return a.readDocker(architecture)
+		return a.readDocker()
 	}
 	return nil, fmt.Errorf("%w: the archive has neither manifest.json (docker save) nor index.json (OCI image layout)", ErrInvalid)
 }
@@ -45,9 +45,9 @@ const (
 )
 
 // checkImageCount rejects an archive without images, or with too many.
-func checkImageCount(count int, architecture string) error {
+func checkImageCount(count int) error {
 	if count == 0 {
-		return fmt.Errorf("%w: the archive has no image for linux/%s", ErrInvalid, architecture)
+		return fmt.Errorf("%w: the archive has no image for linux/%s", ErrInvalid, Architecture)
 	}
 	if count > maxArchiveImages {
 		return fmt.Errorf("%w: the archive has more than %d images", ErrLimit, maxArchiveImages)
@@ -139,7 +139,7 @@ func (a archive) decodeJSON(name string, to any) error {
 }
 
 // readDocker reads an archive of 'docker save'.
-func (a archive) readDocker(architecture string) ([]*Image, error) {
+func (a archive) readDocker() ([]*Image, error) {
 	var manifests []struct {
 		Config   string
 		RepoTags []string
@@ -148,7 +148,7 @@ func (a archive) readDocker(architecture string) ([]*Image, error) {
 	if err := a.decodeJSON("manifest.json", &manifests); err != nil {
 		return nil, err
 	}
-	if err := checkImageCount(len(manifests), architecture); err != nil {
+	if err := checkImageCount(len(manifests)); err != nil {
 		return nil, err
 	}
 
@@ -158,7 +158,7 @@ func (a archive) readDocker(architecture string) ([]*Image, error) {
 		if err != nil {
 			return nil, err
 		}
-		image, err := newImage(config, architecture)
+		image, err := newImage(config)
 		if err != nil {
 			return nil, err
 		}
@@ -217,14 +217,14 @@ func blobPath(d v1.Hash) string { return "blobs/" + d.Algorithm + "/" + d.Hex }
 const maxIndexDepth = 3
 
 // readLayout reads an OCI image layout.
-func (a archive) readLayout(architecture string) ([]*Image, error) {
+func (a archive) readLayout() ([]*Image, error) {
 	var index v1.IndexManifest
 	if err := a.decodeJSON("index.json", &index); err != nil {
 		return nil, err
 	}
 
-	entries := fittingEntries(index, architecture)
-	if err := checkImageCount(len(entries), architecture); err != nil {
+	entries := fittingEntries(index)
+	if err := checkImageCount(len(entries)); err != nil {
 		return nil, err
 	}
 
@@ -232,7 +232,7 @@ func (a archive) readLayout(architecture string) ([]*Image, error) {
 	var images []*Image
 	byManifest := map[string]*Image{}
 	for _, entry := range entries {
-		image, err := a.readEntry(entry, architecture)
+		image, err := a.readEntry(entry)
 		if err != nil {
 			return nil, err
 		}
@@ -247,7 +247,7 @@ func (a archive) readLayout(architecture string) ([]*Image, error) {
 }
 
 // readEntry reads the image of an entry of index.json.
-func (a archive) readEntry(entry v1.Descriptor, architecture string) (*Image, error) {
+func (a archive) readEntry(entry v1.Descriptor) (*Image, error) {
 	// An entry leads to the manifest or to another index. The outermost entry with a name names the image.
 	var references []string
 	for depth := 0; ; depth++ {
@@ -264,15 +264,15 @@ func (a archive) readEntry(entry v1.Descriptor, architecture string) (*Image, er
 			if err := json.Unmarshal(content, &index); err != nil {
 				return nil, fmt.Errorf("%w: an index: %w", ErrInvalid, err)
 			}
-			fitting := fittingEntries(index, architecture)
+			fitting := fittingEntries(index)
 			if len(fitting) != 1 || depth == maxIndexDepth {
-				return nil, fmt.Errorf("%w: an index has %d images for linux/%s, and should have one", ErrInvalid, len(fitting), architecture)
+				return nil, fmt.Errorf("%w: an index has %d images for linux/%s, and should have one", ErrInvalid, len(fitting), Architecture)
 			}
 			entry = fitting[0]
 			continue
 		}
 
-		image, err := a.readManifest(content, architecture)
+		image, err := a.readManifest(content)
 		if err != nil {
 			return nil, err
 		}
@@ -294,29 +294,29 @@ func referencesOf(entry v1.Descriptor) []string {
 	return nil
 }
 
-// fittingEntries returns the entries of an index for which fitsHost is true.
-func fittingEntries(index v1.IndexManifest, architecture string) []v1.Descriptor {
+// fittingEntries returns the entries of an index for which fitsGuests is true.
+func fittingEntries(index v1.IndexManifest) []v1.Descriptor {
 	var fitting []v1.Descriptor
 	for _, entry := range index.Manifests {
-		if fitsHost(entry, architecture) {
+		if fitsGuests(entry) {
 			fitting = append(fitting, entry)
 		}
 	}
 	return fitting
 }
 
-// fitsHost reports whether an entry of an index may lead to an image for Linux on an architecture.
-func fitsHost(d v1.Descriptor, architecture string) bool {
+// fitsGuests reports whether an entry of an index may lead to an image that guests can run.
+func fitsGuests(d v1.Descriptor) bool {
 	if !d.MediaType.IsImage() && !d.MediaType.IsIndex() {
 		return false
 	}
 	if d.Platform == nil || d.Platform.OS == "" {
 		return true // newImage checks the platform in the configuration
 	}
-	return d.Platform.OS == "linux" && d.Platform.Architecture == architecture
+	return d.Platform.OS == "linux" && d.Platform.Architecture == Architecture
 }
 
-func (a archive) readManifest(content []byte, architecture string) (*Image, error) {
+func (a archive) readManifest(content []byte) (*Image, error) {
 	var manifest v1.Manifest
 	if err := json.Unmarshal(content, &manifest); err != nil {
 		return nil, fmt.Errorf("%w: its manifest: %w", ErrInvalid, err)
@@ -326,7 +326,7 @@ func (a archive) readManifest(content []byte, architecture string) (*Image, erro
 	if err != nil {
 		return nil, err
 	}
-	image, err := newImage(config, architecture)
+	image, err := newImage(config)
 	if err != nil {
 		return nil, err
 	}

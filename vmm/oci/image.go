@@ -70,17 +70,20 @@ type layer struct {
 	open   func(ctx context.Context) (io.ReadCloser, error)
 }
 
+// Architecture is the only architecture of guests, whichever machine reads their images.
+const Architecture = "amd64"
+
 // newImage reads the configuration of an image.
-func newImage(config []byte, architecture string) (*Image, error) {
+func newImage(config []byte) (*Image, error) {
 	var file v1.ConfigFile
 	if err := json.Unmarshal(config, &file); err != nil {
 		return nil, fmt.Errorf("%w: its configuration: %w", ErrInvalid, err)
 	}
 
 	isOtherOS := file.OS != "" && file.OS != "linux"
-	isOtherArchitecture := file.Architecture != "" && file.Architecture != architecture
+	isOtherArchitecture := file.Architecture != "" && file.Architecture != Architecture
 	if isOtherOS || isOtherArchitecture {
-		return nil, fmt.Errorf("%w here: it is for %s/%s, and this host is linux/%s", ErrInvalid, file.OS, file.Architecture, architecture)
+		return nil, fmt.Errorf("%w here: it is for %s/%s, and all guests are linux/%s", ErrInvalid, file.OS, file.Architecture, Architecture)
 	}
 
 	health, err := readHealth(config)
@@ -96,7 +99,7 @@ func newImage(config []byte, architecture string) (*Image, error) {
 	return &Image{
 		ID: hex.EncodeToString(sum[:]),
 		Config: Config{
-			Architecture: architecture,
+			Architecture: Architecture,
 			Entrypoint:   file.Config.Entrypoint,
 			Command:      file.Config.Cmd,
 			Env:          parseEnv(file.Config.Env),

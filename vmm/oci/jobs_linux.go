@@ -30,8 +30,7 @@ func init() {
 }
 
 type importRequest struct {
-	Architecture string
-	MaxBytes     int64
+	MaxBytes int64
 }
 
 // archivedImage is an image with the positions of its layers in the uncompressed archive.
@@ -47,16 +46,16 @@ type archivedLayer struct {
 
 // Import returns the images in an archive of 'docker save', or in one with an OCI image layout: at least one, in the
 // order of the archive. The archive is decompressed into the empty file scratch, which must stay open while they are used.
-func Import(ctx context.Context, r io.Reader, scratch *os.File, architecture string, limits Limits) ([]*Image, error) {
+func Import(ctx context.Context, r io.Reader, scratch *os.File, limits Limits) ([]*Image, error) {
 	feed := func(w io.Writer) error {
 		_, err := io.Copy(w, r)
 		return err
 	}
-	found, err := importJob.Run(ctx, importRequest{Architecture: architecture, MaxBytes: limits.Bytes}, feed, scratch)
+	found, err := importJob.Run(ctx, importRequest{MaxBytes: limits.Bytes}, feed, scratch)
 	if err != nil {
 		return nil, err
 	}
-	if err := checkImageCount(len(found), architecture); err != nil { // the job is not trusted
+	if err := checkImageCount(len(found)); err != nil { // the job is not trusted
 		return nil, err
 	}
 
@@ -88,7 +87,7 @@ func unpackArchive(request importRequest, input io.Reader, files []*os.File) (fo
 		return nil, ErrLimit
 	}
 
-	images, err := readArchive(scratch, scratch, request.Architecture)
+	images, err := readArchive(scratch, scratch)
 	if err != nil {
 		return nil, err
 	}

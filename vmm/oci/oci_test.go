@@ -130,7 +130,7 @@ func createFile(t *testing.T) *os.File {
 }
 
 func openBytes(t *testing.T, b []byte) (*Image, error) {
-	images, err := Import(t.Context(), bytes.NewReader(b), createFile(t), "amd64", DefaultLimits)
+	images, err := Import(t.Context(), bytes.NewReader(b), createFile(t), DefaultLimits)
 	if err != nil {
 		return nil, err
 	}
@@ -287,7 +287,7 @@ func TestLayoutHasSeveralImagesWithSeveralNames(t *testing.T) {
 	}
 
 	r := bytes.NewReader(tarOf(t, dir))
-	images, err := Import(t.Context(), r, createFile(t), "amd64", DefaultLimits)
+	images, err := Import(t.Context(), r, createFile(t), DefaultLimits)
 	got := ""
 	for _, image := range images {
 		got += strings.Join(image.References, " ") + ";"
@@ -330,7 +330,7 @@ func TestHugeConfigurationIsNotRead(t *testing.T) {
 		fmt.Fprintf(w, `{"schemaVersion":2,"config":{"size":%d,"digest":"sha256:%064d"}}`, int64(1)<<40, 0)
 	}))
 	defer s.Close()
-	p := &Puller{Registries: []string{"127.0.0.1"}, Architecture: "amd64"}
+	p := &Puller{Registries: []string{"127.0.0.1"}}
 	if _, err := p.Pull(t.Context(), s.Listener.Addr().String()+"/app", "", nil); !errors.Is(err, ErrLimit) {
 		t.Errorf("the error is %v", err)
 	}
@@ -350,16 +350,20 @@ func TestPullChoosesArchitecture(t *testing.T) {
 		index = mutate.AppendManifests(index, mutate.IndexAddendum{Add: img, Descriptor: v1.Descriptor{Platform: &v1.Platform{OS: "linux", Architecture: architecture}}})
 	}
 	want, err := img.Digest()
-	if err := errors.Join(err, remote.WriteIndex(repository.Tag("both"), index), remote.Write(repository.Tag("amd64"), img)); err != nil {
+	foreign := mutate.RemoveManifests(index, func(d v1.Descriptor) bool { return d.Digest == want })
+	if err := remote.WriteIndex(repository.Tag("foreign"), foreign); err != nil {
 		t.Fatal(err)
 	}
-	p := &Puller{Registries: []string{"127.0.0.1"}, Architecture: "amd64"}
+	arm, armErr := mutate.ConfigFile(empty.Image, &v1.ConfigFile{OS: "linux", Architecture: "arm64"})
+	if err := errors.Join(err, armErr, remote.WriteIndex(repository.Tag("both"), index), remote.Write(repository.Tag("arm64"), arm)); err != nil {
+		t.Fatal(err)
+	}
+	p := &Puller{Registries: []string{"127.0.0.1"}}
 	if i, err := p.Pull(t.Context(), repository.Name()+":both", "", nil); err != nil || i.ManifestDigest != want.Hex {
 		t.Errorf("the image is %+v: %v", i, err)
 	}
-	p.Architecture = "riscv64"
-	for _, tag := range []string{":both", ":amd64"} {
-		if _, err := p.Pull(t.Context(), repository.Name()+tag, "", nil); err == nil || !strings.Contains(err.Error(), "linux/riscv64") {
+	for _, tag := range []string{":foreign", ":arm64"} {
+		if _, err := p.Pull(t.Context(), repository.Name()+tag, "", nil); err == nil || !strings.Contains(err.Error(), "linux/amd64") {
 			t.Errorf("%s: the error is %v", tag, err)
 		}
 	}
@@ -477,7 +481,7 @@ func TestPullEnforcesAddressAndIdleLimits(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	p := &Puller{Registries: []string{"127.0.0.1"}, Architecture: "amd64"}
+	p := &Puller{Registries: []string{"127.0.0.1"}}
 	read := int64(0)
 	i, err := p.Pull(t.Context(), ref.Name(), "", func(done int64) { read = done })
 	if err != nil {
@@ -493,7 +497,7 @@ func TestPullEnforcesAddressAndIdleLimits(t *testing.T) {
 	if _, err := p.Pull(t.Context(), host+"/me/other", "", nil); !errors.Is(err, ErrNotFound) {
 		t.Errorf("an image that does not exist: %v", err)
 	}
-	if _, err := (&Puller{Architecture: "amd64"}).Pull(t.Context(), ref.Name(), "", nil); !errors.Is(err, ErrAddress) {
+	if _, err := (&Puller{}).Pull(t.Context(), ref.Name(), "", nil); !errors.Is(err, ErrAddress) {
 		t.Errorf("a registry on loopback that nobody has named: %v", err)
 	}
 
@@ -503,7 +507,7 @@ func TestPullEnforcesAddressAndIdleLimits(t *testing.T) {
 	}
 	redirects = false
 	stops = false
-	slow := &Puller{Registries: []string{host}, Architecture: "amd64", Idle: 500 * time.Millisecond}
+	slow := &Puller{Registries: []string{host}, Idle: 500 * time.Millisecond}
 	if i, err = slow.Pull(t.Context(), ref.Name(), "", func(int64) {}); err != nil {
 		t.Fatal(err)
 	}
@@ -529,7 +533,7 @@ func FuzzOpen(f *testing.F) {
 
 		// The fuzzer can't observe a child process.
 		r := bytes.NewReader(b.Bytes())
-		if images, err := readArchive(r, r, "amd64"); err == nil {
+		if images, err := readArchive(r, r); err == nil {
 			_ = images[0].convert(t.Context(), createFile(t), Limits{Bytes: 1 << 20, Files: 100})
 		}
 	})

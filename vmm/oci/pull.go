@@ -27,8 +27,7 @@ import (
 type Puller struct {
 	// Registries are HOST or HOST:PORT of registries that may have any address, and may use HTTP
 	// without TLS.
-	Registries   egress.Allowed
-	Architecture string
+	Registries egress.Allowed
 	// Idle is how long a registry may send nothing (default 1 min).
 	Idle time.Duration
 
@@ -64,7 +63,7 @@ func (p *Puller) Pull(ctx context.Context, reference, token string, progress fun
 		remote.WithContext(idle.ctx),
 		remote.WithTransport(p.http),
 		remote.WithAuth(auth),
-		remote.WithPlatform(v1.Platform{OS: "linux", Architecture: p.Architecture}),
+		remote.WithPlatform(v1.Platform{OS: "linux", Architecture: Architecture}),
 	)
 	if err != nil {
 		return nil, idle.explainError(err)
@@ -131,7 +130,7 @@ func (p *Puller) readImage(source v1.Image) (*Image, error) {
 	if err != nil {
 		return nil, err
 	}
-	image, err := newImage(config, p.Architecture)
+	image, err := newImage(config)
 	if err != nil {
 		return nil, err
 	}
@@ -240,5 +239,5 @@ func (p *Puller) WithLoopback(reference string) *Puller {
 	if !loopback.Contains(ref.Context().RegistryStr()) {
 		return p // a public registry must not redirect to the loopback
 	}
-	return &Puller{Registries: append(loopback, p.Registries...), Architecture: p.Architecture, Idle: p.Idle}
+	return &Puller{Registries: append(loopback, p.Registries...), Idle: p.Idle}
 }

@@ -59,7 +59,7 @@ func FetchToken(ctx context.Context, reference string) (string, error) {
 
 // Download writes an image as an archive for Open. Download runs on the machine of the user, with the
 // credentials of 'docker login' or 'podman login'.
-func Download(ctx context.Context, reference, architecture string, w io.Writer) error {
+func Download(ctx context.Context, reference string, w io.Writer) error {
 	ref, err := name.ParseReference(reference)
 	if err != nil {
 		return err
@@ -68,7 +68,7 @@ func Download(ctx context.Context, reference, architecture string, w io.Writer) 
 	image, err := remote.Image(ref,
 		remote.WithContext(ctx),
 		remote.WithAuthFromKeychain(authn.DefaultKeychain),
-		remote.WithPlatform(v1.Platform{OS: "linux", Architecture: architecture}),
+		remote.WithPlatform(v1.Platform{OS: "linux", Architecture: Architecture}),
 	)
 	if err != nil {
 		return explainRegistryError(err)

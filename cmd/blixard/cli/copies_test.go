@@ -5,7 +5,6 @@ import (
 	"context"
 	"log/slog"
 	"regexp"
-	"runtime"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -157,7 +156,7 @@ func TestCreateVMWaitsForCopiesAndShowsThem(t *testing.T) {
 func (c *copyCluster) addImage(volumes ...string) {
 	ref := c.AnnounceKernel()
 	file := &blixardv1.ImageRef{Digest: ref.Digest, SizeBytes: ref.SizeBytes}
-	image := &logv1.ContainerConfig{References: []string{"postgres:17"}, Architecture: runtime.GOARCH, Command: []string{"postgres"}, Volumes: volumes}
+	image := &logv1.ContainerConfig{References: []string{"postgres:17"}, Architecture: "amd64", Command: []string{"postgres"}, Volumes: volumes}
 	for _, cmd := range []*logv1.Command{
 		{Op: &logv1.Command_SetKernel{SetKernel: &logv1.SetKernelOp{Kernel: &logv1.GuestKernel{Version: "6.1", Agent: ref.Digest, Kernel: file, Initrd: file}}}},
 		{Op: &logv1.Command_AddContainer{AddContainer: &logv1.AddContainerOp{Digest: ref.Digest, Container: image}}},

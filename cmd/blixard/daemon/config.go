@@ -10,6 +10,7 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"strings"
 
@@ -21,6 +22,7 @@ import (
 	"github.com/blixard/blixard/vmm/driver/kvm"
 	"github.com/blixard/blixard/vmm/executor"
 	"github.com/blixard/blixard/vmm/executor/isolate"
+	"github.com/blixard/blixard/vmm/oci"
 )
 
 // Config is the local configuration of a daemon. Settings that all nodes must agree on are in the
@@ -103,6 +105,9 @@ const (
 	roleServer = "server"
 	roleHost   = "host"
 )
+
+// CanRunGuests is true if this program has the architecture of guests. With any other one, a node can only be a server.
+const CanRunGuests = runtime.GOARCH == oci.Architecture
 
 // defaultGuestNice gives a guest a third of the weight of other processes. With 10, guests on a busy machine failed to boot in time.
 const defaultGuestNice = 5
@@ -190,7 +195,10 @@ func (c *Config) Defaults() error {
 	c.Log.Level = cmp.Or(c.Log.Level, "info")
 	c.Log.Format = cmp.Or(c.Log.Format, "text")
 	if len(c.Roles) == 0 {
-		c.Roles = []string{roleServer, roleHost}
+		c.Roles = []string{roleServer}
+		if CanRunGuests {
+			c.Roles = append(c.Roles, roleHost)
+		}
 	}
 	return nil
 }

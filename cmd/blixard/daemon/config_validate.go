@@ -7,6 +7,7 @@ import (
 	"net"
 	"path/filepath"
 	"regexp"
+	"runtime"
 	"slices"
 	"strings"
 	"time"
@@ -44,6 +45,14 @@ func (c *Config) Validate() error {
 	for _, role := range c.Roles {
 		if role != roleServer && role != roleHost {
 			return failure.Usagef("role %q: want server or host", role)
+		}
+	}
+	if c.hasRole(roleHost) && !CanRunGuests {
+		return &failure.Failure{
+			Code: failure.ExitUsage,
+			What: "this machine can't have the role host",
+			Why:  "guests need x86-64, and this machine is " + runtime.GOARCH,
+			Next: "remove host from --role, or from roles in the configuration; the node is then a server without VMs",
 		}
 	}
 

@@ -103,7 +103,7 @@ func RunDaemon(ctx context.Context, cfg *Config, stderr io.Writer) error {
 		log.Info("this node is not in a cluster yet: run 'blixard cluster init' to create one, or 'blixard cluster join TOKEN' to join one")
 	}
 	systemd.sendState("READY=1")
-	if d.self.Server && d.live.Load() != nil {
+	if CanRunGuests && d.self.Server && d.live.Load() != nil {
 		go d.server.Images.RefreshKernel(ctx)
 	}
 

@@ -11,7 +11,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"runtime"
 
 	"golang.org/x/sys/unix"
 
@@ -23,11 +22,16 @@ import (
 	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
-// containerConfig returns the configuration for storing container images.
+// containerConfig returns the configuration for storing container images. The result is nil on a machine that
+// can't run guests, because neither its kernel nor its test boot would suit them.
 func (d *daemon) containerConfig() *api.Containers {
+	if !CanRunGuests {
+		return nil
+	}
+
 	c := d.cfg
 	return &api.Containers{
-		Puller: &oci.Puller{Registries: c.Registries, Architecture: runtime.GOARCH},
+		Puller: &oci.Puller{Registries: c.Registries},
 		Dir:    d.imagesDir(),
 		Kernel: d.findKernel,
 

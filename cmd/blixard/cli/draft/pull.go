@@ -65,23 +65,20 @@ func pullWithLogin(cli *cmdclient.Client, request *blixardv1.PullImageRequest, r
 	return nil, refusal
 }
 
-// GuestArchitecture is the only architecture of guests.
-const GuestArchitecture = "amd64"
-
 // CheckPlatform rejects a value of --platform that guests can't run.
 func CheckPlatform(flag string) error {
 	if flag == "" || flag == "linux" {
 		return nil
 	}
 	architecture := strings.TrimPrefix(flag, "linux/")
-	if architecture == GuestArchitecture || architecture == "x86_64" {
+	if architecture == oci.Architecture || architecture == "x86_64" {
 		return nil
 	}
 
 	return &failure.Failure{
 		Code: failure.ExitUsage,
 		What: "--platform " + flag + " is not supported",
-		Why:  "all guests are linux/" + GuestArchitecture,
+		Why:  "all guests are linux/" + oci.Architecture,
 	}
 }
 
@@ -93,7 +90,7 @@ func pullHere(cli *cmdclient.Client, name string) (*blixardv1.Image, error) {
 	r, w := io.Pipe()
 	defer r.Close()
 	go func() {
-		err := oci.Download(ctx, name, GuestArchitecture, w)
+		err := oci.Download(ctx, name, w)
 		if err != nil {
 			err = downloadFailure(name, err)
 		}

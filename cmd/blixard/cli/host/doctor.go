@@ -6,6 +6,7 @@ import (
 
 	"github.com/blixard/blixard/cmd/blixard/cli/cmdclient"
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
+	"github.com/blixard/blixard/cmd/blixard/daemon"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/cmd/blixard/local/doctor"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -43,9 +44,14 @@ func (c *DoctorCmd) Run(ctx context.Context, g *cmdclient.Flags, t *output.Termi
 	if len(failed) == 0 {
 		return nil
 	}
+
+	what := "this machine can't run VMs with container images"
+	if !daemon.CanRunGuests {
+		what = "this machine can't be a server"
+	}
 	return &failure.Failure{
 		Code: failure.ExitError,
-		What: "this machine can't run VMs with container images",
+		What: what,
 		Why:  "failed checks: " + strings.Join(failed, ", "),
 	}
 }

@@ -32,7 +32,7 @@ type ServeCmd struct {
 	Advertise    string            `env:"BLIXARD_ADVERTISE" placeholder:"HOST:PORT" help:"${advertise_help}"`
 	Moved        bool              `env:"BLIXARD_MOVED" help:"Confirm that this server has a new address and is not a clone, if the others have no quorum."`
 	MovedServers []string          `env:"BLIXARD_MOVED_SERVERS" placeholder:"HOST:PORT" help:"New addresses of the servers, if they have moved too."`
-	Role         []string          `env:"BLIXARD_ROLES" placeholder:"ROLE" help:"server, host or both (default both)."`
+	Role         []string          `env:"BLIXARD_ROLES" placeholder:"ROLE" help:"server, host or both (default both; on arm64, server)."`
 	Vcpus        uint32            `env:"BLIXARD_VCPUS" placeholder:"N" help:"vCPUs available to VMs (default: all)."`
 	Memory       specfile.Size     `env:"BLIXARD_MEMORY" placeholder:"SIZE" help:"Memory available to VMs, such as 64GiB (default: all except a reserve)."`
 	Disk         specfile.Size     `env:"BLIXARD_DISK" placeholder:"SIZE" help:"Disk space available to VMs, such as 64GiB (default: the free space)."`

@@ -5,7 +5,9 @@ import (
 	"context"
 	"fmt"
 	"os"
+	"runtime"
 
+	"github.com/blixard/blixard/cmd/blixard/daemon"
 	"github.com/blixard/blixard/cmd/blixard/local"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
@@ -36,18 +38,23 @@ func Examine(ctx context.Context, m *local.Machine) *blixardv1.MachineReport {
 	}
 
 	add("config", d.checkConfig())
-	add("kvm", d.checkKVM())
-	add("qemu", checkQEMU(ctx))
-	add("agent", checkAgent())
-	add("kernel", d.checkKernel())
-	add("mke2fs", checkMke2fs())
-	add("nix", d.checkNix())
-	add("restic", checkRestic())
-	add("cgroups", d.checkCgroups())
-	add("freezer", d.checkFreezer(ctx))
-	add("network", d.checkNetwork(ctx))
-	add("firewall", d.checkForwarding())
-	add("published", d.checkPublished(ctx))
+	if daemon.CanRunGuests {
+		add("kvm", d.checkKVM())
+		add("qemu", checkQEMU(ctx))
+		add("agent", checkAgent())
+		add("kernel", d.checkKernel())
+		add("mke2fs", checkMke2fs())
+		add("nix", d.checkNix())
+		add("restic", checkRestic())
+		add("cgroups", d.checkCgroups())
+		add("freezer", d.checkFreezer(ctx))
+		add("network", d.checkNetwork(ctx))
+		add("firewall", d.checkForwarding())
+		add("published", d.checkPublished(ctx))
+	} else {
+		add("role", ok("this %s machine can be a server, and runs no VMs", runtime.GOARCH))
+		add("restic", checkRestic())
+	}
 	add("service", d.checkService(ctx))
 	if d.ofRoot {
 		add("access", checkAccess())

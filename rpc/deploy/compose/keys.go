@@ -100,7 +100,7 @@ var Keys = []KeyGroup{
 var ExtensionHelp = map[string]struct{ Example, Description string }{
 	"backup": {"hourly", "When the data is backed up: off, hourly, daily, weekly, a time such as '03:00' or 'sun 03:00', " +
 		"or an interval such as 'every 6h' (default: the cluster's schedule)."},
-	"copies":         {"3", "The number of hosts that keep the data, 1 to 3 (default on three or more hosts: 2 for a service with a volume)."},
+	"copies":         {"3", "The number of hosts that keep the data, 1 to 3 (default on three or more machines: 2 for a service with a volume)."},
 	"cpu_model":      {"EPYC-v3,+ibpb", "QEMU's CPU model, for live moves between hosts with different CPUs (default: the host's CPU)."},
 	"default_memory": {"256m-4g", "The memory reservation and limit of the services that set none (default 128m-2g)."},
 	"domains":        {"[shop.example.com]", "Public names at which the ingress serves the service with HTTPS. Write NAME:PORT if it has several ports."},

@@ -331,6 +331,35 @@ func TestRolloutChoosesCopiesAndOnHostLoss(t *testing.T) {
 	}
 }
 
+func TestServicesSurviveByDefaultWithTwoHostsAndAThirdVote(t *testing.T) {
+	for name, test := range map[string]struct {
+		hosts, serversWithoutVMs int
+		survives                 bool
+	}{
+		"two hosts have no quorum after a loss": {hosts: 2},
+		"two hosts and a vote":                  {hosts: 2, serversWithoutVMs: 1, survives: true},
+		"one host has no place for a copy":      {hosts: 1, serversWithoutVMs: 2},
+	} {
+		t.Run(name, func(t *testing.T) {
+			c := newFake(t, test.hosts)
+			for range test.serversWithoutVMs {
+				c.Nodes = append(c.Nodes, &blixardv1.Node{Status: &blixardv1.NodeStatus{Server: true}})
+			}
+
+			p, err := NewPlan(shop(service("db", "d:1", "data"), service("web", "w:1")), &c.Cluster, Options{})
+			if err != nil {
+				t.Fatal(err)
+			}
+			if db := p.Changes()[0].Spec; (db.Copies == 2) != test.survives {
+				t.Errorf("the service with data gets %d copies", db.Copies)
+			}
+			if web := p.Changes()[1].Spec; (web.OnHostLoss == replace) != test.survives {
+				t.Errorf("the service without data gets %v", web.OnHostLoss)
+			}
+		})
+	}
+}
+
 func TestRolloutFollowsDefaultCopiesOfCluster(t *testing.T) {
 	c := newFake(t, 3)
 	c.DefaultCopyCount = 3

@@ -27,6 +27,18 @@ func (p *Plan) countHosts(labels map[string]string) int {
 	return len(hosts)
 }
 
+// canFailOver reports whether the cluster has enough machines to run a VM elsewhere after the loss of its host. The
+// third one may be a server without VMs, because only its vote is needed.
+func (p *Plan) canFailOver() bool {
+	hosts := p.countHosts(nil)
+	if hosts >= quorumMachines {
+		return true
+	}
+
+	servers := filter(p.cluster.Nodes, func(n *blixardv1.Node) bool { return n.Status.GetServer() })
+	return hosts > 1 && len(servers) >= quorumMachines
+}
+
 // countSuitableHosts returns the number of hosts that have the labels of a VM and declare its paths as shared. If its own
 // host does not declare them, the VM can run only there.
 func (p *Plan) countSuitableHosts(c *Change) int {
@@ -120,7 +132,7 @@ func (p *Plan) chooseSurvival(c *Change) {
 
 	// A VM with data survives through copies.
 	standardCopyCount := min(max(defaultCopyCount, p.cluster.DefaultCopyCount), uint32(p.countSuitableHosts(c)))
-	survivesByDefault := RunsImages(spec) && spec.OnHostLoss == 0 && p.countHosts(nil) >= quorumMachines
+	survivesByDefault := RunsImages(spec) && spec.OnHostLoss == 0 && p.canFailOver()
 	if writesDisks(spec) {
 		if survivesByDefault && spec.Copies == 0 {
 			spec.Copies = standardCopyCount

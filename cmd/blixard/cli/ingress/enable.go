@@ -31,7 +31,7 @@ type enableCmd struct {
 	Image  *string        `placeholder:"IMAGE" help:"Image with sh and Caddy 2.6 or newer (default caddy:2.11)." predictor:"image"`
 	CPUs   *uint32        `name:"cpus" placeholder:"N" help:"Number of vCPUs (default 1)."`
 	Memory *specfile.Size `placeholder:"SIZE" help:"Memory for Caddy (default 512m)."`
-	Copies *uint32        `placeholder:"N" help:"Number of hosts that keep the certificates (default 2 on three hosts)."`
+	Copies *uint32        `placeholder:"N" help:"Number of hosts that keep the certificates (default 2 on three machines)."`
 	DryRun bool           `help:"Show the plan, and change nothing."`
 }
 

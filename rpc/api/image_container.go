@@ -31,7 +31,8 @@ import (
 
 // Containers is what a node needs to store container images.
 type Containers struct {
-	Puller *oci.Puller
+	Puller  *oci.Puller
+	Mirrors oci.Mirrors
 	// Dir has the files of images that are being converted.
 	Dir string
 	// Kernel returns a kernel of this machine with the agent, after a test boot. The search begins with the version first,
@@ -79,10 +80,9 @@ func (s imageService) pullImage(
 		return nil, err
 	}
 
-	progress.reportStep("asking the registry for " + reference)
-	pulled, err := s.pullerFor(ctx, reference).Pull(ctx, reference, req.Token, progress.reportBytes)
+	pulled, source, err := s.openRemoteImage(ctx, reference, req.Token, progress)
 	if err != nil {
-		return nil, pullError(reference, err)
+		return nil, pullError(source, err)
 	}
 
 	// An upload can claim the digest of any manifest.
@@ -93,7 +93,34 @@ func (s imageService) pullImage(
 
 	progress.totalBytes = pulled.Size
 	image, err := s.storeContainer(ctx, pulled, containerConfig(pulled, []string{reference}))
-	return image, pullError(reference, err)
+	return image, pullError(source, err)
+}
+
+// openRemoteImage reads the manifest of an image from the mirror of its registry, or else from the registry. source is
+// the reference at which the layers will be read, or which the error is about.
+func (s imageService) openRemoteImage(
+	ctx context.Context, reference, token string, progress *pullProgress,
+) (_ *oci.Image, source string, _ error) {
+	// A token is for the registry alone, and a client sends it only after a pull without one has failed.
+	var mirrorErr error
+	if mirrored := s.containers.Mirrors.Locate(reference); mirrored != "" && token == "" {
+		progress.reportStep("asking the mirror for " + mirrored)
+		image, err := s.containers.Puller.Pull(ctx, mirrored, "", progress.reportBytes)
+
+		// A forbidden address is a mistake in the configuration, which the registry would hide.
+		if err == nil || errors.Is(err, oci.ErrAddress) || ctx.Err() != nil {
+			return image, mirrored, err
+		}
+		s.log.Warn("the mirror has not provided an image; asking its registry", "image", mirrored, "err", err)
+		mirrorErr = err
+	}
+
+	progress.reportStep("asking the registry for " + reference)
+	image, err := s.pullerFor(ctx, reference).Pull(ctx, reference, token, progress.reportBytes)
+	if err != nil && mirrorErr != nil {
+		err = fmt.Errorf("%w; its mirror has failed before: %s", err, mirrorErr.Error())
+	}
+	return image, reference, err
 }
 
 // pullerFor returns the puller for a caller. A local caller who may reach the host may also use a registry at its
@@ -140,7 +167,10 @@ func pullError(name string, err error) error {
 		return err
 	case errors.Is(err, oci.ErrNotFound):
 		return apierr.NotFound("the registry does not have the image "+name+", or requires a login",
-			"check the name; for a private image, run 'docker login' or 'podman login' first")
+			"check the name; for a private image, run 'blixard login REGISTRY -u USER' first")
+	case errors.Is(err, oci.ErrRateLimit):
+		return apierr.FailedPrecondition(fmt.Sprintf("the image %s could not be downloaded: %v", name, err),
+			"try again later; 'blixard login REGISTRY -u USER' often raises the limit, and a mirror avoids it: see docs/guides/images.md")
 	case errors.Is(err, oci.ErrAddress):
 		return apierr.FailedPrecondition("the image "+name+" is at an address that is not public",
 			"if you trust the registry, start this node with 'blixard serve --registry HOST'")

@@ -59,6 +59,9 @@ func ParseToken(text string) (*Token, error) {
 	return token, nil
 }
 
+// HasToken reports whether a text contains the beginning of a token of any version.
+func HasToken(text string) bool { return anyTokenPrefix.MatchString(text) }
+
 var errDamagedToken = errors.New("the token is incomplete or damaged")
 
 // String returns the token as users copy it.

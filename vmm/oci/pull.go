@@ -38,6 +38,9 @@ type Puller struct {
 // ErrNotFound is returned if a registry does not have an image, or denies access to it.
 var ErrNotFound = errors.New("the registry does not have the image, or requires a login")
 
+// ErrRateLimit marks the errors of a registry that has answered with HTTP 429.
+var ErrRateLimit = errors.New("the rate limit of the registry is reached")
+
 // ErrTemporary marks the errors of a pull that may not occur again.
 var ErrTemporary = errors.New("the download was interrupted")
 
@@ -194,7 +197,7 @@ func explainRegistryError(err error) error {
 		status = refused.StatusCode
 	}
 
-	unavailable := status == http.StatusTooManyRequests || status >= http.StatusInternalServerError
+	unavailable := status >= http.StatusInternalServerError
 	disconnected := errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, syscall.ECONNRESET)
 	if unavailable || disconnected {
 		return fmt.Errorf("%w: %w", ErrTemporary, err)
@@ -204,7 +207,16 @@ func explainRegistryError(err error) error {
 	case http.StatusNotFound, http.StatusUnauthorized, http.StatusForbidden:
 		return ErrNotFound
 	}
-	return err
+	return explainRateLimit(err)
+}
+
+// explainRateLimit marks the error of a rate limit, and returns others unchanged.
+func explainRateLimit(err error) error {
+	refused, ok := errors.AsType[*transport.Error](err)
+	if !ok || refused.StatusCode != http.StatusTooManyRequests {
+		return err
+	}
+	return fmt.Errorf("%w: %w", ErrRateLimit, refused)
 }
 
 // idleReader reads a layer, resets the idle timer, and reports the progress.

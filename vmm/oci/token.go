@@ -20,7 +20,7 @@ import (
 // ErrNoTokens is the error of a registry that requires the password with each request.
 var ErrNoTokens = errors.New("the registry does not issue tokens")
 
-// FetchToken exchanges the credentials of 'docker login' or 'podman login' for a token that can only
+// FetchToken exchanges the user's [Login] for a token that can only
 // pull from the repository of an image. The token is empty if the user has no credentials, or the
 // registry needs none. FetchToken runs on the machine of the user.
 func FetchToken(ctx context.Context, reference string) (string, error) {
@@ -30,7 +30,7 @@ func FetchToken(ctx context.Context, reference string) (string, error) {
 	}
 
 	repository := ref.Context()
-	credentials, err := authn.Resolve(ctx, authn.DefaultKeychain, repository)
+	credentials, err := authn.Resolve(ctx, userLogins, repository)
 	if err != nil {
 		return "", fmt.Errorf("look up the credentials: %w", err)
 	}
@@ -40,7 +40,7 @@ func FetchToken(ctx context.Context, reference string) (string, error) {
 
 	challenge, err := transport.Ping(ctx, repository.Registry, http.DefaultTransport)
 	if err != nil {
-		return "", fmt.Errorf("ask the registry how to log in: %w", err)
+		return "", fmt.Errorf("ask the registry how to log in: %w", explainRateLimit(err))
 	}
 	if challenge.Scheme == "" { // the registry requires no login
 		return "", nil
@@ -52,13 +52,12 @@ func FetchToken(ctx context.Context, reference string) (string, error) {
 	scopes := []string{repository.Scope(transport.PullScope)}
 	token, err := transport.Exchange(ctx, repository.Registry, credentials, http.DefaultTransport, scopes, challenge)
 	if err != nil {
-		return "", fmt.Errorf("request a token: %w", err)
+		return "", fmt.Errorf("request a token: %w", explainRateLimit(err))
 	}
 	return cmp.Or(token.AccessToken, token.Token), nil // a registry may use either field
 }
 
-// Download writes an image as an archive for Open. Download runs on the machine of the user, with the
-// credentials of 'docker login' or 'podman login'.
+// Download writes an image as an archive for Open. Download runs on the machine of the user, with their [Login].
 func Download(ctx context.Context, reference string, w io.Writer) error {
 	ref, err := name.ParseReference(reference)
 	if err != nil {
@@ -67,7 +66,7 @@ func Download(ctx context.Context, reference string, w io.Writer) error {
 
 	image, err := remote.Image(ref,
 		remote.WithContext(ctx),
-		remote.WithAuthFromKeychain(authn.DefaultKeychain),
+		remote.WithAuthFromKeychain(userLogins),
 		remote.WithPlatform(v1.Platform{OS: "linux", Architecture: Architecture}),
 	)
 	if err != nil {

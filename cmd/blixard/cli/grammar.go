@@ -94,7 +94,8 @@ type rootCmd struct {
 	Rehearse   cluster.RehearseCmd `cmd:"" group:"Clusters:" help:"Show what would happen to the VMs if nodes were lost or drained. Changes nothing."`
 	Debug      cluster.DebugCmd    `cmd:"" group:"Clusters:" help:"Find out where the daemon of a node spends its time and memory."`
 
-	Login    cluster.LoginCmd   `cmd:"" group:"Access:" help:"Use an invitation to get access to a cluster from this machine."`
+	Login    cluster.LoginCmd   `cmd:"" group:"Access:" help:"Log in to a cluster with an invitation, or to a registry."`
+	Logout   cluster.LogoutCmd  `cmd:"" group:"Access:" help:"Remove the login for a registry."`
 	Contexts cluster.ContextCmd `cmd:"" name:"context" group:"Access:" help:"Choose between the clusters that you have logged in to."`
 	User     cluster.UserCmd    `cmd:"" group:"Access:" help:"Invite users, and manage their roles."`
 	Token    cluster.TokenCmd   `cmd:"" group:"Access:" help:"Manage API tokens and open invitations."`

@@ -77,6 +77,8 @@ type Config struct {
 	// Registries are HOST or HOST:PORT of registries that may have any address, and may lack TLS.
 	// Others must have a public one.
 	Registries []string `toml:"registries"`
+	// RegistryMirrors are asked for an image before its own registry.
+	RegistryMirrors oci.Mirrors `toml:"registry_mirrors"`
 	// AllowPaths are the directories that may contain shares, and NixOS volumes with an absolute path.
 	// By default, no directory is allowed.
 	AllowPaths []string `toml:"allow_paths"`

@@ -39,7 +39,7 @@ func TestRunDirWithVMsIsFoundInAnotherEnvironment(t *testing.T) {
 func TestPackagedConfigHasAllSettings(t *testing.T) {
 	text, err := os.ReadFile("../packaging/blixard.toml")
 	var cfg Config
-	if err := errors.Join(err, ParseConfig(regexp.MustCompile(`(?m)^#(\w)`).ReplaceAll(text, []byte("$1")), &cfg)); err != nil {
+	if err := errors.Join(err, ParseConfig(regexp.MustCompile(`(?m)^#([\w"])`).ReplaceAll(text, []byte("$1")), &cfg)); err != nil {
 		t.Fatal(err)
 	}
 	var check func(v reflect.Value)

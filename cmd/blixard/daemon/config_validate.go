@@ -68,6 +68,9 @@ func (c *Config) Validate() error {
 	if err := validatePaths("--shared-path (shared_paths)", c.SharedPaths); err != nil {
 		return err
 	}
+	if err := c.RegistryMirrors.Validate(); err != nil {
+		return failure.Usagef("--registry-mirror (registry_mirrors): %v", err)
+	}
 	if err := c.Nix.validate(); err != nil {
 		return err
 	}

@@ -31,9 +31,10 @@ func (d *daemon) containerConfig() *api.Containers {
 
 	c := d.cfg
 	return &api.Containers{
-		Puller: &oci.Puller{Registries: c.Registries},
-		Dir:    d.imagesDir(),
-		Kernel: d.findKernel,
+		Puller:  &oci.Puller{Registries: c.Registries},
+		Mirrors: c.RegistryMirrors,
+		Dir:     d.imagesDir(),
+		Kernel:  d.findKernel,
 
 		Distribution: distro.ID(os.DirFS("/")),
 	}

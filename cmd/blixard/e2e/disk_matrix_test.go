@@ -132,7 +132,7 @@ var disasters = []row{
 var harmless = map[string]string{
 	"serve": "runs a node: see daemons killed", "dev-cluster": "runs nodes", "events": "reads", "modules": "writes modules", "sim": "simulates", "version": "reads", "completion": "prints code", "schema": "prints a schema",
 	"cluster init": "has no VMs yet", "cluster join": "has no VMs yet", "cluster status": "reads",
-	"login": "is about access", "context list": "is about access", "context use": "is about access", "context trust": "is about access", "context delete": "is about access", "auth can-i": "is about access", "auth verify": "is about access", "node invite": "is about access", "cluster ca show": "is about access", "cluster ca replace": "is about access",
+	"login": "is about access", "logout": "is about access", "context list": "is about access", "context use": "is about access", "context trust": "is about access", "context delete": "is about access", "auth can-i": "is about access", "auth verify": "is about access", "node invite": "is about access", "cluster ca show": "is about access", "cluster ca replace": "is about access",
 	"user invite": "is about access", "user list": "is about access", "user set-role": "is about access", "user remove": "is about access", "token create": "is about access", "token list": "is about access", "token revoke": "is about access",
 	"cluster pins show": "reads", "cluster pins set": "is for builds", "cluster settings show": "reads", "cluster settings set": "changes leases",
 	"node promote": "changes votes", "node demote": "changes votes", "cluster ca fingerprint": "reads", "rehearse": "reads",

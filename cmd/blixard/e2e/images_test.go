@@ -146,7 +146,7 @@ func checkPrivatePull(t *testing.T, c *Cluster, r *Registry) {
 			t.Fatal(err)
 		}
 	}
-	c.Fails(failure.ExitNotFound, []string{"docker login"}, "image", "pull", host+"/private")
+	c.Fails(failure.ExitNotFound, []string{"blixard login"}, "image", "pull", host+"/private")
 	logIn("wrong")
 	c.Fails(failure.ExitError, []string{"cannot log in"}, "image", "pull", host+"/private")
 	logIn("right")
@@ -156,7 +156,7 @@ func checkPrivatePull(t *testing.T, c *Cluster, r *Registry) {
 	c.Must("image", "pull", host+"/private:basic")
 	c.expectOutput("/basic", "image", "inspect", host+"/private:basic")
 	logIn("wrong")
-	c.Fails(failure.ExitNotFound, []string{"docker login"}, "image", "pull", host+"/private:basic")
+	c.Fails(failure.ExitNotFound, []string{"blixard login"}, "image", "pull", host+"/private:basic")
 	filepath.WalkDir(c.dir, func(path string, _ fs.DirEntry, _ error) error {
 		if data, _ := os.ReadFile(path); bytes.Contains(data, []byte(token)) {
 			t.Errorf("%s contains the token", path)

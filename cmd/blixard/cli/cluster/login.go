@@ -16,14 +16,30 @@ import (
 	"github.com/blixard/blixard/rpc/mtls"
 )
 
-// LoginCmd is 'blixard login', which spends the invitation of a user.
+// LoginCmd is 'blixard login', which spends the invitation of a user, or logs in to a registry as Docker does.
 type LoginCmd struct {
-	Token string `arg:"" help:"Token from 'blixard user invite', or - for standard input."`
-	Name  string `placeholder:"NAME" help:"Name of the new context (default USER@CLUSTER)."`
+	Target string `arg:"" optional:"" name:"token-or-registry" help:"Token from 'blixard user invite', or - for standard input. With -u: a registry (default docker.io)."`
+	Name   string `placeholder:"NAME" help:"Name of the new context (default USER@CLUSTER)."`
+	registryFlags
 }
 
 func (c *LoginCmd) Run(ctx context.Context, g *cmdclient.Flags, t *output.Terminal) error {
-	token, err := ReadToken(t, c.Token, loginCommand)
+	// A flag selects the registry, so that a damaged token is never taken for the name of one.
+	if c.registryFlags != (registryFlags{}) {
+		return c.logInToRegistry(ctx, g, t)
+	}
+	if c.Target != "-" && !mtls.HasToken(c.Target) {
+		return &failure.Failure{
+			Code: failure.ExitUsage,
+			What: "the command needs the token of an invitation, or a user name for a registry",
+			Next: "copy the whole line of the invitation; for a registry, run 'blixard login REGISTRY -u USER'",
+		}
+	}
+	return c.useInvitation(ctx, g, t)
+}
+
+func (c *LoginCmd) useInvitation(ctx context.Context, g *cmdclient.Flags, t *output.Terminal) error {
+	token, err := ReadToken(t, c.Target, loginCommand)
 	if err != nil {
 		return err
 	}

@@ -55,11 +55,14 @@ func pullWithLogin(cli *cmdclient.Client, request *blixardv1.PullImageRequest, r
 	}
 
 	if loginErr != nil && connect.CodeOf(refusal) == connect.CodeNotFound {
+		if errors.Is(loginErr, oci.ErrRateLimit) {
+			return nil, downloadFailure(name, loginErr)
+		}
 		return nil, &failure.Failure{
 			Code: failure.ExitError,
 			What: "cannot log in to the registry of " + name,
 			Why:  loginErr.Error(),
-			Next: "run 'docker login' or 'podman login' again",
+			Next: "run 'blixard login REGISTRY -u USER' again",
 		}
 	}
 	return nil, refusal
@@ -106,10 +109,13 @@ func pullHere(cli *cmdclient.Client, name string) (*blixardv1.Image, error) {
 
 func downloadFailure(name string, err error) error {
 	f := &failure.Failure{Code: failure.ExitError, What: "cannot download " + name, Why: output.OneLine(err.Error())}
-	if errors.Is(err, oci.ErrNotFound) {
+	switch {
+	case errors.Is(err, oci.ErrNotFound):
 		f.Code = failure.ExitNotFound
-		f.Next = "check the name, or run 'docker login' or 'podman login' again"
-	} else if errors.Is(err, oci.ErrTemporary) {
+		f.Next = "check the name, or run 'blixard login REGISTRY -u USER' again"
+	case errors.Is(err, oci.ErrRateLimit):
+		f.Next = "try again later"
+	case errors.Is(err, oci.ErrTemporary):
 		f.Next = "try again"
 	}
 	return f

@@ -52,6 +52,7 @@ type ServeCmd struct {
 	SharedPath   []string          `env:"BLIXARD_SHARED_PATHS" placeholder:"DIR" help:"Directory with the same files on all hosts that name it; if VMs write it, one file system. Repeatable."`
 	AllowInput   []string          `env:"BLIXARD_ALLOW_INPUTS" placeholder:"PATH|HOST" help:"${allow_input_help}"`
 	Registry     []string          `env:"BLIXARD_REGISTRIES" placeholder:"HOST[:PORT]" help:"${registry_help}"`
+	Mirror       map[string]string `name:"registry-mirror" env:"BLIXARD_REGISTRY_MIRRORS" mapsep:"," placeholder:"REGISTRY=HOST" help:"${mirror_help}"`
 	LogLevel     string            `env:"BLIXARD_LOG_LEVEL" placeholder:"LEVEL" help:"Log level: debug, info, warn or error (default info)."`
 	LogFormat    string            `env:"BLIXARD_LOG_FORMAT" placeholder:"FORMAT" help:"Log format: text or json (default text)."`
 }
@@ -70,6 +71,7 @@ var LongHelp = kong.Vars{
 	"allow_help":        "VMs that may run programs on this host: process, nix or both (default: neither).",
 	"allow_input_help":  "Path or internal server that flakes may use as an input, or any. Repeatable.",
 	"registry_help":     "Registry that may have a private address, and may lack TLS. Repeatable.",
+	"mirror_help":       "Mirror to ask before a registry (docker.io=mirror.example.org). Repeatable.",
 }
 
 // BeforeReset gives this machine's node the environment of its service, before kong reads the environment.
@@ -166,6 +168,13 @@ func (c *ServeCmd) extendCollections(cfg *daemon.Config) {
 		maps.Copy(labels, cfg.Labels)
 		maps.Copy(labels, c.Label)
 		cfg.Labels = labels
+	}
+
+	if len(c.Mirror) > 0 {
+		mirrors := map[string]string{}
+		maps.Copy(mirrors, cfg.RegistryMirrors)
+		maps.Copy(mirrors, c.Mirror)
+		cfg.RegistryMirrors = mirrors
 	}
 
 	for _, device := range c.Device {

@@ -3,6 +3,7 @@ package e2e
 import (
 	"archive/tar"
 	"bytes"
+	"cmp"
 	_ "embed"
 	"io"
 	"maps"
@@ -31,6 +32,8 @@ type testImage struct {
 	programs map[string]string // executable files in that layer, by their paths
 	entries  []tar.Header      // other files in that layer, without content
 	config   v1.Config
+
+	architecture string // empty: amd64
 }
 
 // testImages resemble the official images with these names.
@@ -178,7 +181,8 @@ func (i testImage) buildImage(t testing.TB) v1.Image {
 	if !slices.ContainsFunc(i.config.Env, func(e string) bool { return strings.HasPrefix(e, "PATH=") }) {
 		i.config.Env = append([]string{"PATH=" + imagePath}, i.config.Env...)
 	}
-	image := orPanic(mutate.ConfigFile(empty.Image, &v1.ConfigFile{OS: "linux", Architecture: "amd64", Config: i.config, RootFS: v1.RootFS{Type: "layers"}}))
+	config := &v1.ConfigFile{OS: "linux", Architecture: cmp.Or(i.architecture, "amd64"), Config: i.config, RootFS: v1.RootFS{Type: "layers"}}
+	image := orPanic(mutate.ConfigFile(empty.Image, config))
 	return orPanic(mutate.AppendLayers(image, layers...))
 }
 

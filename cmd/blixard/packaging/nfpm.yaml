@@ -1,9 +1,10 @@
 # The .deb and the .rpm. scripts/package runs nfpm in a directory with the tree "usr" and this directory.
+# For arm64, it first removes the lines that end with the comment "for VMs".
 name: blixard
 version: ${VERSION}
 version_schema: none
 release: "1"
-arch: amd64
+arch: ${ARCH}
 section: admin
 priority: optional
 maintainer: The Blixard authors <blixard@users.noreply.github.com>
@@ -30,13 +31,13 @@ overrides:
   deb:
     depends:
       - ca-certificates
-      - e2fsprogs
-      - qemu-system-x86
+      - e2fsprogs # for VMs
+      - qemu-system-x86 # for VMs
       - systemd
       # Guests boot a kernel of their host. The generic kernel is first, because the host may boot it too.
-      - linux-image-amd64 | linux-image-cloud-amd64 | linux-image-generic | linux-image
+      - linux-image-amd64 | linux-image-cloud-amd64 | linux-image-generic | linux-image # for VMs
     recommends: [libpam-systemd, restic, openssh-client]
-    suggests: [virtiofsd, nix-bin]
+    suggests: [virtiofsd, nix-bin] # for VMs
   rpm:
     depends: [ca-certificates, e2fsprogs, /usr/bin/qemu-system-x86_64, systemd, kernel]
     recommends: [restic, openssh-clients]

@@ -714,6 +714,7 @@ func Suspending(c *Config) {
 	for _, name := range []string{"Clog", "Freeze", "ShimPause", "ShimKill", "PowerLoss", "Reboot", "Settle", "Drained", "Suspend"} {
 		mix.Weights[name] = r.IntN(2)
 	}
+	mix.Weights["FreezerBroken"] = chance.Pick(chance.Stream(c.Seed, "broken freezers"), 0, 4)
 
 	if r.IntN(2) == 0 {
 		var points []string

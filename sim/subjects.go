@@ -32,6 +32,11 @@ func aboutServers(subject func(*Config)) func(seed uint64) Config {
 
 		// One fault that the subject has not thought of.
 		c.Mix.Weights[chance.Pick(r, fault.Names...)] += 2
+
+		// Any subject has retries and round trips, so a quarter of its seeds have a kind of fault that lasts.
+		if r.IntN(4) == 0 {
+			c.Mix.Weights[chance.Pick(r, "Broken", "Broken", "BadLink", "BadLink", "FreezerBroken")] += 2
+		}
 		return c
 	}
 }

@@ -37,7 +37,7 @@ var kinds = []drawable{
 	Outage{}, AllCrash{}, Unanswered{}, Restart{}, Lag{}, GuestsGrow{},
 	BlockPorts{}, ClaimAddress{},
 	SlowCommit{}, Comeback{}, ReusedID{}, NixWipe{},
-	SyncsSlow{},
+	SyncsSlow{}, FreezerBroken{}, Broken{}, BadLink{},
 }
 
 // Names has the names of kinds, in the same order.

@@ -54,6 +54,19 @@ func extensionReadLate(s *sim.Story) {
 	s.Wait(2 * time.Minute)
 }
 
+// A host is cut off, and each attempt to freeze its VM fails. The timer must end the VM before the failover.
+func freezerStaysBroken(s *sim.Story) {
+	host := s.Machines[3]
+	guest := runOnHost(s, host, "a", sim.ReplaceVM())
+	s.Inject(fault.FreezerBroken{Node: host.Number(), Failpoint: "FreezeFails", For: time.Hour})
+	s.Inject(fault.Isolate{Node: host.Number(), For: time.Minute})
+
+	s.Until("the guest has ended", 10*time.Second, func() bool { return !guest.MayRunCode() })
+	require(s, "the guest was never suspended", guest.Suspensions == 0)
+	s.Wait(time.Minute)
+	s.AwaitRunning("a")
+}
+
 // A host is fenced for the sake of one VM, and returns after the long lease of another one has ended too.
 func fencedWhileSuspended(s *sim.Story) {
 	host := s.Machines[3]

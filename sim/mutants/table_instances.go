@@ -92,6 +92,10 @@ var instanceBugs = []Mutant{
 		Caught: []string{check.UnderTimer}, Story: switchReboots,
 	},
 	{
+		Name: "FailedFreezeCounts", What: "the shim counts a failed freeze as done",
+		Caught: []string{check.UnderTimer}, Story: freezerStaysBroken, Config: oneMoreHost, Few: true,
+	},
+	{
 		Name: "OldEpochExtended", What: "a Grant also extends the pages of earlier epochs",
 		Caught: []string{check.ContinuesInTime, twoInstances}, Story: killFailsAfterFailover, Config: oneMoreHost,
 	},

@@ -67,6 +67,8 @@ func (f Failpoint) String() string {
 type failpoints struct {
 	armed map[failpointKey][]armed
 	seen  map[failpointKey]*instant
+	// lasting counts the faults that make a failpoint affect each operation.
+	lasting map[failpointKey]int
 }
 
 type failpointKey struct {
@@ -98,6 +100,23 @@ func (w *World) Arm(at int64, f Failpoint) {
 	})
 }
 
+// KeepFailing makes a failpoint affect each operation at a place, until repair is called. The failpoint must have no length.
+func (w *World) KeepFailing(name string, at Place) (repair func()) {
+	points := &w.failpoints
+	if points.lasting == nil {
+		points.lasting = map[failpointKey]int{}
+	}
+
+	key := failpointKey{name, at}
+	points.lasting[key]++
+	return func() {
+		points.lasting[key]--
+		if points.lasting[key] == 0 {
+			delete(points.lasting, key)
+		}
+	}
+}
+
 // countPass counts an operation, and returns how many with the same key preceded it at this instant.
 func (s *failpoints) countPass(k failpointKey, now int64) int {
 	if s.seen == nil {
@@ -117,9 +136,15 @@ func (s *failpoints) countPass(k failpointKey, now int64) int {
 }
 
 // DrawFailpoint reports whether the named failpoint affects the current operation, and returns its
-// duration. An armed failpoint takes precedence. Without a script, the failpoint has probability p and a
-// duration in [lo, hi]. A healed world has no failpoints.
+// duration. A lasting failpoint takes precedence, and then an armed one. Without a script, the failpoint has
+// probability p and a duration in [lo, hi]. A healed world has no failpoints.
 func (w *World) DrawFailpoint(name string, at Place, p float64, lo, hi time.Duration) (time.Duration, bool) {
+	// No FailpointFired is emitted, because a transcript has the lasting fault, and must not also arm each failure.
+	if w.failpoints.lasting[failpointKey{name, at}] > 0 {
+		w.CountEvent(name)
+		return 0, true
+	}
+
 	hasArmed := len(w.failpoints.armed) > 0
 	if w.Phase == Healed || (p <= 0 && !hasArmed) {
 		return 0, false

@@ -1,10 +1,12 @@
 package world
 
 import (
+	"math/rand/v2"
 	"time"
 
 	"go.etcd.io/raft/v3/raftpb"
 
+	"github.com/blixard/blixard/sim/seed/chance"
 	"github.com/blixard/blixard/sim/world/lan"
 )
 
@@ -21,6 +23,8 @@ type Network struct {
 	Clog map[Link]int64 // nothing arrives before this time
 	// Lag has the additional delay of the messages to a machine, by its index.
 	Lag map[int]time.Duration
+	// Bad has the machines behind a bad link, by their indexes.
+	Bad map[int]BadLink
 	// Throttled has the bandwidth limits, by machine index.
 	Throttled map[int]*Pipe
 	// Echo has the delay after which the messages of a machine are repeated, by its index.
@@ -43,6 +47,7 @@ func newNetwork() *Network {
 		Cut:       map[Link]int{},
 		Clog:      map[Link]int64{},
 		Lag:       map[int]time.Duration{},
+		Bad:       map[int]BadLink{},
 		Throttled: map[int]*Pipe{},
 		Echo:      map[int]time.Duration{},
 		Caches:    lan.Caches{},
@@ -54,6 +59,24 @@ func (n *Network) IsCut(from, to int) bool { return n.Cut[Link{from, to}] > 0 }
 
 // IsConnected reports whether two machines reach each other.
 func (n *Network) IsConnected(a, b int) bool { return !n.IsCut(a, b) && !n.IsCut(b, a) }
+
+// BadLink describes what happens to each packet from and to one machine. The zero value is a good link.
+type BadLink struct {
+	// Latency is the mean additional delay. The jitter is half of it, in both directions.
+	Latency     time.Duration
+	LossPercent int
+}
+
+// DrawDelay returns the additional nanoseconds of one packet.
+func (l BadLink) DrawDelay(r *rand.Rand) int64 {
+	if l.Latency == 0 {
+		return 0
+	}
+	return chance.Uniform(r, l.Latency/2, l.Latency*3/2)
+}
+
+// DrawLoss reports whether one packet is lost.
+func (l BadLink) DrawLoss(r *rand.Rand) bool { return l.LossPercent > 0 && r.IntN(100) < l.LossPercent }
 
 // Pipe is a link with limited bandwidth, which is busy until free.
 type Pipe struct{ PerSecond, free int64 }

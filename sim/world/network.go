@@ -59,7 +59,8 @@ func (w *World) transmitPacket(from, to *Machine, p *Packet) bool {
 	}
 
 	way := Place{Number(from.Index), Number(to.Index)}
-	if _, lost := w.DrawFailpoint("Drop", way, w.Rates.Drop, 0, 0); lost {
+	_, isDropped := w.DrawFailpoint("Drop", way, w.Rates.Drop, 0, 0)
+	if isDropped || w.Net.Bad[from.Index].DrawLoss(w.networkRand) || w.Net.Bad[to.Index].DrawLoss(w.networkRand) {
 		Emit(w, PacketSent{from, to, p, w.Now, "dropped"})
 		return false
 	}
@@ -89,6 +90,8 @@ func (w *World) drawLatency(way Place) int64 {
 	usual := w.Rates.Latency
 	latency := chance.Uniform(w.networkRand, usual/2, usual)
 	latency += chance.Exponential(w.networkRand, usual, 100*usual)
+	latency += w.Net.Bad[int(way.From)].DrawDelay(w.networkRand)
+	latency += w.Net.Bad[int(way.To)].DrawDelay(w.networkRand)
 	if extra, isLate := w.DrawFailpoint("Late", way, w.Rates.Late, 100*time.Millisecond, w.Rates.Lateness); isLate {
 		latency += int64(extra)
 	}

@@ -29,6 +29,8 @@ type Host interface {
 	Find(*logv1.CopyPeer) *Copy
 	// Reaches reports whether bytes pass between this host and the receiver of another one now.
 	Reaches(Host) bool
+	// DrawLinkDelay returns the nanoseconds that a bad link of this host adds to the way of some bytes.
+	DrawLinkDelay() int64
 	// Changed follows each change of Copy.Report or Copy.Error.
 	Changed()
 }

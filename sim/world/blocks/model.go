@@ -69,6 +69,7 @@ type host struct {
 func (m *model) BootTime() int64    { return m.now }
 func (m *model) Random() *rand.Rand { return m.rand }
 func (*host) MayWrite() bool        { return true }
+func (*host) DrawLinkDelay() int64  { return 0 }
 
 func (m *model) RunLater(after int64, f func()) {
 	i, _ := slices.BinarySearchFunc(m.queue, m.now+after+1, func(c call, at int64) int { return int(c.at - at) })

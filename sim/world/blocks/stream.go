@@ -39,7 +39,13 @@ func (s *stream) isOpen() bool { return s.session.streamTo(s.peer.Ref) == s }
 func (s *stream) delay() int64 {
 	host := s.session.copy.Host
 	late, _ := host.Draw("BlocksLate", 10*time.Millisecond, 8*time.Second)
-	return int64(late) + chance.Uniform(host.Random(), 100*time.Microsecond, 20*time.Millisecond)
+	delay := int64(late) + chance.Uniform(host.Random(), 100*time.Microsecond, 20*time.Millisecond)
+
+	delay += host.DrawLinkDelay()
+	if s.target != nil {
+		delay += s.target.Host.DrawLinkDelay()
+	}
+	return delay
 }
 
 // diskTime returns how long the mirror's disk still works on the last message.

@@ -302,6 +302,17 @@ func (f *file) Reaches(other blocks.Host) bool {
 	return !isPaused && !to.IsDiskHung() && f.machine.ProbeSucceeds(to)
 }
 
+func (f *file) DrawLinkDelay() int64 {
+	const retransmission = int64(200 * time.Millisecond) // TCP turns a loss into a delay
+
+	link := f.w.Net.Bad[f.machine.Index]
+	delay := link.DrawDelay(f.rand)
+	if link.DrawLoss(f.rand) {
+		delay += retransmission
+	}
+	return delay
+}
+
 func (f *file) Changed() {
 	daemon := f.machine.Daemon
 	if daemon == nil || f.reporting {

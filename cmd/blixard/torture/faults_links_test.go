@@ -6,14 +6,19 @@ import (
 	"time"
 )
 
-// drop makes the switch drop the frames that match any of some rules, while the fault lasts. Each fault has a table
-// of its own, and the rules name ports, so they outlast a power cut of a machine.
+// drop calls beginDropping for as long as the fault lasts.
 func (s *strike) drop(rules ...string) {
-	table := fmt.Sprint("bridge fault", s.fault.Seed)
-	s.rig.LAN.Run("nft -f - <<END\ntable %s {\nchain frames {\ntype filter hook forward priority 0\n%s drop\n}\n}\nEND",
-		table, strings.Join(rules, " drop\n"))
+	stop := s.beginDropping(fmt.Sprint("fault", s.fault.Seed), rules...)
 	s.last()
-	s.rig.LAN.Run("nft delete table %s", table)
+	stop()
+}
+
+// beginDropping makes the switch drop the frames that match any of some rules. Each fault has a table
+// of its own, and the rules name ports, so they outlast a power cut of a machine.
+func (r *tortureRun) beginDropping(table string, rules ...string) (stop func()) {
+	r.rig.LAN.Run("nft -f - <<END\ntable bridge %s {\nchain frames {\ntype filter hook forward priority 0\n%s drop\n}\n}\nEND",
+		table, strings.Join(rules, " drop\n"))
+	return func() { r.rig.LAN.Run("nft delete table bridge %s", table) }
 }
 
 // framesFrom and framesTo return parts of rules.
@@ -67,9 +72,13 @@ func cutAllLinks(s *strike) {
 func lossyLink(s *strike) {
 	percent := pick(s.random, []int{2, 10, 30})
 	s.describe("%s loses %d%% of its frames", s.victim().Name, percent)
+	s.drop(lossRules(s.victim(), percent)...)
+}
 
+// lossRules match a random share of the frames from and to a machine.
+func lossRules(m *tortureMachine, percent int) []string {
 	sometimes := fmt.Sprintf("numgen random mod 100 < %d", percent)
-	s.drop(framesFrom(s.victim())+sometimes, framesTo(s.victim())+sometimes)
+	return []string{framesFrom(m) + sometimes, framesTo(m) + sometimes}
 }
 
 // slowLink limits the link of a machine in each direction, until the fault ends or the machine boots again.

@@ -45,6 +45,9 @@ var (
 	torturePlants  = flag.String("plant", "", "build the programs with these bugs, separated by commas")
 	tortureTimeout = flag.Duration("heal-timeout", 15*time.Minute, "how long the cluster may need to heal")
 	tortureOut     = flag.String("out", "", "the directory for the page and the logs")
+
+	tortureSlowDisks = flag.Duration("slow-disks", 0, "how much longer each sync takes, through all storms")
+	tortureBadLink   = flag.Duration("bad-link", 0, "the delay of one machine's link, with jitter and losses, through all storms")
 )
 
 // tortureRun is a cluster with the default settings, its clients, and all that they have observed.
@@ -55,11 +58,15 @@ type tortureRun struct {
 	// ctx ends at Ctrl-C.
 	ctx   context.Context
 	start time.Time
+	seed  uint64
 	out   string
 	// path is PATH for all that start a hypervisor.
 	path string
 	// commandEnv is added to the environment of commands.
 	commandEnv []string
+
+	// syncs is nil without --slow-disks.
+	syncs *testtier.SlowSyncs
 
 	machines []*tortureMachine
 	// api reaches each node, also one that is cut off.
@@ -97,6 +104,9 @@ func TestTorture(t *testing.T) {
 	r := &tortureRun{t: t, ctx: ctx, start: time.Now(), out: *tortureOut}
 	context.AfterFunc(ctx, r.closeConnections)
 	storms, nodes := r.plan()
+	if *tortureSlowDisks > 0 {
+		r.syncs = testtier.WatchSyncs(t)
+	}
 	r.startCluster(nodes)
 
 	var verdicts []torture.Verdict
@@ -115,7 +125,9 @@ func TestTorture(t *testing.T) {
 		return
 	}
 
+	endLastingFaults := r.beginLastingFaults()
 	isHealthy := r.runStorms(storms) && r.awaitHealth("after the last fault") && r.await("the end of the upgrade", r.checkUpgraded)
+	endLastingFaults()
 	stopClients()
 	r.saveState()
 	if ctx.Err() != nil || t.Failed() {
@@ -142,12 +154,12 @@ func (r *tortureRun) plan() (storms []torture.Storm, nodes int) {
 		mostNodes   = 5
 	)
 
-	seed := cmp.Or(*tortureSeed, 1+rand.Uint64N(1_000_000))
-	nodes = cmp.Or(*tortureNodes, fewestNodes+int(seed%(mostNodes-fewestNodes+1)))
+	r.seed = cmp.Or(*tortureSeed, 1+rand.Uint64N(1_000_000))
+	nodes = cmp.Or(*tortureNodes, fewestNodes+int(r.seed%(mostNodes-fewestNodes+1)))
 	if nodes < fewestNodes || nodes > mostNodes {
 		r.t.Fatalf("--nodes is %d, and must be from %d to %d", nodes, fewestNodes, mostNodes)
 	}
-	r.record.Command = fmt.Sprintf("scripts/torture --minutes %g --seed %d --nodes %d", *tortureMinutes, seed, nodes)
+	r.record.Command = fmt.Sprintf("scripts/torture --minutes %g --seed %d --nodes %d", *tortureMinutes, r.seed, nodes)
 
 	var exposingKinds []string
 	for _, plant := range orPanic(torture.FindPlants(*torturePlants)) { // buildPrograms has found them
@@ -157,12 +169,12 @@ func (r *tortureRun) plan() (storms []torture.Storm, nodes int) {
 	names := cmp.Or(*tortureKinds, strings.Join(exposingKinds, ","))
 
 	flag.Visit(func(f *flag.Flag) {
-		if slices.Contains([]string{"faults", "subjects", "plant"}, f.Name) {
+		if slices.Contains([]string{"faults", "subjects", "plant", "slow-disks", "bad-link"}, f.Name) {
 			r.record.Command += fmt.Sprintf(" --%s %s", f.Name, f.Value)
 		}
 	})
 	r.say("%s", r.record.Command)
-	return torture.Schedule(seed, tortureLength(), chooseKinds(r.t, names)), nodes
+	return torture.Schedule(r.seed, tortureLength(), chooseKinds(r.t, names)), nodes
 }
 
 func tortureLength() time.Duration { return time.Duration(*tortureMinutes * float64(time.Minute)) }

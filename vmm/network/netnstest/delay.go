@@ -2,6 +2,7 @@ package netnstest
 
 import (
 	"fmt"
+	"math/rand/v2"
 	"os"
 	"slices"
 	"time"
@@ -26,6 +27,11 @@ END`
 // Delay holds back each frame to a machine for a time, and keeps their order. It needs nft, and works without netem,
 // which many kernels lack. It fails if the machine has no link, or has a delay already. undo loses the frames that wait.
 func (l LAN) Delay(number int, delay time.Duration) (undo func(), err error) {
+	return l.DelayBetween(number, delay, delay)
+}
+
+// DelayBetween is like Delay, with jitter: each frame gets a random delay, and may also wait for the frame before it.
+func (l LAN) DelayBetween(number int, least, most time.Duration) (undo func(), err error) {
 	name := fmt.Sprint("delay", number)
 	tap, err := l.openTap(name)
 	if err != nil {
@@ -36,7 +42,7 @@ func (l LAN) Delay(number int, delay time.Duration) (undo func(), err error) {
 		return nil, err
 	}
 
-	go echoLater(tap, delay)
+	go echoLater(tap, least, most)
 	return func() {
 		l.Run("nft delete table netdev %s", name)
 		_ = tap.Close()
@@ -67,7 +73,7 @@ func (n *Namespace) openTap(name string) (tap *os.File, err error) {
 }
 
 // echoLater writes each frame of a tap back to it, until the tap is closed.
-func echoLater(tap *os.File, delay time.Duration) {
+func echoLater(tap *os.File, least, most time.Duration) {
 	const mostWaitingFrames = 10_000
 	type frame struct {
 		due  time.Time
@@ -89,6 +95,7 @@ func echoLater(tap *os.File, delay time.Duration) {
 		if err != nil {
 			return
 		}
+		delay := least + rand.N(most-least+1)
 		waiting <- frame{time.Now().Add(delay), slices.Clone(buffer[:size])}
 	}
 }

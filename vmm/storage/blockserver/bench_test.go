@@ -14,6 +14,7 @@ import (
 
 	"github.com/blixard/blixard/vmm/storage/blockserver/nbd"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 const benchMiB = 4096
@@ -96,9 +97,9 @@ var syncDelay = flag.Duration("sync-delay", 2*time.Millisecond, "what the benchm
 func BenchmarkScatteredWrites(b *testing.B) {
 	syncs := delaySyncs(b, *syncDelay)
 	measure := func(b *testing.B, g *guest) {
-		before := syncs.count.Load()
+		before := syncs.Delayed()
 		g.scatter(b.Loop)
-		b.ReportMetric(float64(syncs.count.Load()-before)/float64(b.N), "syncs/op")
+		b.ReportMetric(float64(syncs.Delayed()-before)/float64(b.N), "syncs/op")
 	}
 
 	b.Run("two-copies", func(b *testing.B) {
@@ -165,4 +166,11 @@ func BenchmarkStartAfterScatteredWrites(b *testing.B) {
 			b.ReportMetric(float64(waited)/float64(b.N), "ns/op")
 		})
 	}
+}
+
+// delaySyncs makes each sync take longer until the end of a benchmark.
+func delaySyncs(b *testing.B, delay time.Duration) *testtier.SlowSyncs {
+	syncs := testtier.WatchSyncs(b)
+	b.Cleanup(syncs.Delay(delay))
+	return syncs
 }

@@ -17,6 +17,7 @@ type rounds struct {
 	seed      uint64
 	count     uint64 // of the attempts of all rounds
 	first     uint64 // the first attempt of the current round
+	term      uint64 // of the newest attempt
 	waiting   ask    // for the next round
 	inFlight  ask    // in the current round
 	startedAt int64
@@ -66,10 +67,11 @@ func (r *rounds) isOfCurrentRound(id []byte) bool {
 
 // maybeStart starts a round for the waiting requests, unless one is in flight.
 func (r *rounds) maybeStart(s *server) {
-	if r.waiting.isEmpty() || !r.inFlight.isEmpty() {
+	if !r.inFlight.isEmpty() {
+		r.repeatInNewTerm(s)
 		return
 	}
-	if s.leaderID() == 0 || !s.hasCurrentCommit() {
+	if r.waiting.isEmpty() || s.leaderID() == 0 || !s.hasCurrentCommit() {
 		return
 	}
 
@@ -77,6 +79,20 @@ func (r *rounds) maybeStart(s *server) {
 	r.waiting = ask{}
 	r.first = r.count + 1
 	r.sendReadIndex(s)
+}
+
+// repeatInNewTerm repeats the round in flight if it went to an earlier leader. Suppose that a follower has a read
+// in flight when the leader loses its power, and wins the election. The heartbeats of all hosts then wait behind that
+// round, and their leases have less time left than roundRetry.
+func (r *rounds) repeatInNewTerm(s *server) {
+	if len(r.inFlight.reads) == 0 {
+		return // heartbeats don't outlast their term: see dropGrants
+	}
+
+	isOfEarlierTerm := r.term != s.raft.BasicStatus().GetTerm()
+	if isOfEarlierTerm && s.leaderID() != 0 && s.hasCurrentCommit() {
+		r.sendReadIndex(s)
+	}
 }
 
 // hasCurrentCommit reports whether this server is a follower, or has committed an entry in its term
@@ -93,6 +109,7 @@ func (s *server) hasCurrentCommit() bool {
 
 func (r *rounds) sendReadIndex(s *server) {
 	r.count++
+	r.term = s.raft.BasicStatus().GetTerm()
 	r.startedAt = s.now.Boot
 	s.raft.ReadIndex(r.requestContext())
 }

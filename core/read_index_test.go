@@ -58,6 +58,21 @@ func TestLostRoundIsRepeated(t *testing.T) {
 	r.expect(r.confirmRound(r.replicate().tick().askedRound(), diskRevision).answered(), 31)
 }
 
+// The heartbeats of hosts wait behind the round in flight, and the election has used up most of their leases.
+func TestNewLeaderRepeatsRoundThatItsPredecessorHasLost(t *testing.T) {
+	r := newRig(t).follow()
+	r.step(Request{ID: 31}).askedRound()
+	r.expect(r.campaign().commit().answered(), 31)
+	r.expect(r.answerTo(hostHeartbeat()).Granted, true)
+}
+
+func TestFollowerRepeatsRoundAtNewLeader(t *testing.T) {
+	r := newRig(t).follow()
+	r.step(Request{ID: 31}).askedRound()
+	r.receiveFrom(peerID, raftpb.MsgHeartbeat, &raftpb.Message{Term: proto.Uint64(leaderTerm + 1)})
+	r.expect(r.recipients(raftpb.MsgReadIndex), peerID)
+}
+
 func TestAnswerToEarlierProcessConfirmsNothing(t *testing.T) {
 	r := newRig(t).follow()
 	old := r.step(Request{ID: 31}).askedRound()

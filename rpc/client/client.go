@@ -40,7 +40,8 @@ type Client struct {
 	http     *http.Transport
 	duplex   *http.Transport
 
-	// ResponseTimeout is how long one of several servers may take to respond (default 5 s).
+	// ResponseTimeout is how long one of several servers may take to respond (default 5 s). After most
+	// servers were too slow for a unary call, its further attempts get four times as long.
 	ResponseTimeout time.Duration
 	// UploadTimeout is how long a server may accept no data of an upload (default 15 s).
 	UploadTimeout time.Duration

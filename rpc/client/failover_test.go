@@ -62,6 +62,21 @@ func TestClientSkipsUnresponsiveServer(t *testing.T) {
 	}
 }
 
+// With slow disks, each server needs longer than ResponseTimeout for a change.
+func TestClientWaitsLongerIfMostServersAreSlow(t *testing.T) {
+	t.Parallel()
+	nodes := []*rpctest.Node{{}, {}, {}}
+	world := rpctest.StartCluster(t, rpctest.NoTLS, nodes...)
+	world.QuorumDelay.Store(int64(1100 * time.Millisecond))
+
+	c := client.Dial([]string{nodes[0].Address, nodes[1].Address, nodes[2].Address}, nil)
+	defer c.Close()
+	c.ResponseTimeout = time.Second
+	if _, err := c.API.VM.CreateVM(t.Context(), &blixardv1.CreateVMRequest{Name: "web", Spec: rpctest.PublicSpec()}); err != nil {
+		t.Error(err)
+	}
+}
+
 func TestClientReportsReadThatWaitsForQuorum(t *testing.T) {
 	t.Parallel()
 	n := &rpctest.Node{}

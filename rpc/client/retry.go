@@ -23,6 +23,10 @@ const (
 	maxRetryPause   = 500 * time.Millisecond
 )
 
+// slowClusterFactor multiplies Client.ResponseTimeout for a call for which most servers were too slow. With syncs
+// of 2 s, a change takes longer than the default at any server.
+const slowClusterFactor = 4
+
 // retryInterceptor adds a default deadline, a request id and retries to unary calls.
 func (c *Client) retryInterceptor(next connect.UnaryFunc) connect.UnaryFunc {
 	return func(ctx context.Context, req connect.AnyRequest) (connect.AnyResponse, error) {
@@ -59,9 +63,15 @@ func (c *Client) callWithRetries(ctx context.Context, next connect.UnaryFunc, re
 	history := attempts{isMutation: isMutation, lastContact: began}
 	for pause := firstRetryPause; ; pause = min(2*pause, maxRetryPause) {
 		at := c.cursor.at.Load()
-		resp, err := c.callOnce(ctx, next, req)
+		attemptBegan := time.Now()
+		resp, err := c.callOnce(ctx, next, req, c.attemptTimeout(history.slowAttempts))
 		if err == nil {
 			return resp, nil
+		}
+
+		// A server gives up shortly before the client would, so a slow attempt need not end with a timeout.
+		if time.Since(attemptBegan) > c.ResponseTimeout*3/4 {
+			history.slowAttempts++
 		}
 
 		// A refusal is more useful than the deadline, which a server may notice before the client does.
@@ -91,6 +101,15 @@ func (c *Client) callWithRetries(ctx context.Context, next connect.UnaryFunc, re
 	}
 }
 
+// attemptTimeout returns how long one of several servers may take. A working cluster has a majority that responds.
+// So if most servers were too slow, the cluster is slow, and a change of the server only discards the work so far.
+func (c *Client) attemptTimeout(slowAttempts int) time.Duration {
+	if 2*slowAttempts > len(c.servers.get()) {
+		return slowClusterFactor * c.ResponseTimeout
+	}
+	return c.ResponseTimeout
+}
+
 // reportDelay calls Delayed if a call has waited for a noticeable time.
 func (c *Client) reportDelay(waited time.Duration, err error) {
 	if c.Delayed != nil && waited > noticeableDelay {
@@ -108,6 +127,8 @@ type attempts struct {
 	// lastRefusal is the last error that a server has sent.
 	lastRefusal error
 	tlsFailures int
+	// slowAttempts have used most of Client.ResponseTimeout.
+	slowAttempts int
 }
 
 // record adds an attempt that has failed with an error for which isRetryable is true.
@@ -155,12 +176,12 @@ func (a *attempts) markUnexecuted(err error) error {
 
 // callOnce makes one attempt. With several servers, the attempt has its own timeout, so that time
 // remains for the others.
-func (c *Client) callOnce(ctx context.Context, next connect.UnaryFunc, req connect.AnyRequest) (connect.AnyResponse, error) {
+func (c *Client) callOnce(ctx context.Context, next connect.UnaryFunc, req connect.AnyRequest, timeout time.Duration) (connect.AnyResponse, error) {
 	attemptCtx := ctx
 	hasOwnTimeout := len(c.servers.get()) > 1 && !waitsForOneServer[req.Spec().Procedure]
 	if hasOwnTimeout {
 		var cancel context.CancelFunc
-		attemptCtx, cancel = context.WithTimeout(ctx, c.ResponseTimeout)
+		attemptCtx, cancel = context.WithTimeout(ctx, timeout)
 		defer cancel()
 	}
 

@@ -32,6 +32,8 @@ const (
 	ObjectHeader = "Blixard-Object"
 	// ticketTimeout bounds the wait for a ticket, which may include an election.
 	ticketTimeout = 8 * time.Second
+	// firstTicketAttempt is how long a server may take at first, so that one that hangs leaves time for the others.
+	firstTicketAttempt = 2 * time.Second
 	// ticketRetryStep is how much the pause grows with each failed attempt to get a ticket.
 	ticketRetryStep = 20 * time.Millisecond
 )
@@ -118,14 +120,21 @@ func (g *Gate) IssueTicket(ctx context.Context, callerKey string, req *logv1.Iss
 // servers in turn, until one issues or denies the ticket, or ctx ends.
 func (g *Gate) requestTicket(ctx context.Context, use access.TicketUse, address string) (*logv1.IssueTicketResponse, error) {
 	req := &logv1.IssueTicketRequest{HolderKey: use.Holder, TargetAddress: address, Purpose: use.Purpose, Object: use.Object}
+	timeout := firstTicketAttempt
 	for attempt := 0; ; attempt++ {
-		issued, err := g.askForTicket(ctx, req, attempt)
+		began := time.Now()
+		issued, err := g.askForTicket(ctx, req, attempt, timeout)
 		if err == nil {
 			return issued, nil
 		}
 		if apierr.IsDenial(err) {
 			detail, _ := apierr.Refused(err)
 			return nil, apierr.From(detail)
+		}
+
+		// The read of a leader waits for its writes, so with a slow disk each attempt would end too early.
+		if time.Since(began) > timeout/2 {
+			timeout *= 2
 		}
 
 		select {
@@ -137,8 +146,8 @@ func (g *Gate) requestTicket(ctx context.Context, use access.TicketUse, address 
 }
 
 // askForTicket asks one server. The first attempt goes to the presumed leader.
-func (g *Gate) askForTicket(ctx context.Context, req *logv1.IssueTicketRequest, attempt int) (*logv1.IssueTicketResponse, error) {
-	ctx, cancel := context.WithTimeout(ctx, backend.DecisionTimeout/2)
+func (g *Gate) askForTicket(ctx context.Context, req *logv1.IssueTicketRequest, attempt int, timeout time.Duration) (*logv1.IssueTicketResponse, error) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 
 	status := g.store.Status()
@@ -172,7 +181,7 @@ func (g *Gate) WithTicket(r *http.Request) (*http.Request, error) {
 	// A server without a quorum will probably get no ticket, so it does not wait for an election.
 	timeout := ticketTimeout
 	if status.Identity.Server && !status.Quorum {
-		timeout = backend.DecisionTimeout / 2
+		timeout = firstTicketAttempt
 	}
 	ctx, cancel := context.WithTimeout(r.Context(), timeout)
 	defer cancel()
@@ -244,7 +253,7 @@ func (g *Gate) verifyTicket(ctx context.Context, caller Caller) (*logv1.Ticket, 
 
 // renewTicket replaces the ticket of an open request at a host. Without a leader, the old ticket stays.
 func (g *Gate) renewTicket(ctx context.Context, caller *Caller) error {
-	ctx, cancel := context.WithTimeout(ctx, backend.DecisionTimeout)
+	ctx, cancel := context.WithTimeout(ctx, ticketTimeout)
 	defer cancel()
 
 	issued, err := g.requestTicket(ctx, caller.use, caller.address)

@@ -194,6 +194,21 @@ func TestServerNeedsATicketWhileTheHostHasALease(t *testing.T) {
 	}
 }
 
+// A linearizable read waits for the writes of the leader.
+func TestHostGetsTicketFromLeaderWithSlowDisk(t *testing.T) {
+	b := newTicketFixture(t, true)
+	b.QuorumDelay.Store(int64(2100 * time.Millisecond))
+
+	r, err := http.NewRequestWithContext(t.Context(), http.MethodGet, "https://"+b.first.Address+hostv1connect.HostServiceReadClosureProcedure, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	r.Header.Set(gate.ObjectHeader, rpctest.StorePath)
+	if _, err := b.second.Server.Gate.WithTicket(r); err != nil {
+		t.Error(err)
+	}
+}
+
 func TestHostDownloadsOnlyTheImagesOfItsVMs(t *testing.T) {
 	b := newTicketFixture(t, false)
 	for _, n := range []*rpctest.Node{b.first, b.second} {

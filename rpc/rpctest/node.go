@@ -59,6 +59,10 @@ type Node struct {
 
 // Do, Read, One, Await and Status implement backend.Node.
 func (n *Node) Do(ctx context.Context, cmds ...*logv1.Command) (responses []*logv1.Response, err error) {
+	if err := n.awaitQuorum(ctx); err != nil {
+		return nil, err
+	}
+
 	n.Lock()
 	defer n.Unlock()
 	if err := ctx.Err(); err != nil {
@@ -68,6 +72,21 @@ func (n *Node) Do(ctx context.Context, cmds ...*logv1.Command) (responses []*log
 		responses = append(responses, n.respond(cmd))
 	}
 	return responses, nil
+}
+
+// awaitQuorum waits for World.QuorumDelay.
+func (n *Node) awaitQuorum(ctx context.Context) error {
+	delay := time.Duration(n.QuorumDelay.Load())
+	if delay == 0 {
+		return nil
+	}
+
+	select {
+	case <-ctx.Done():
+		return ctx.Err()
+	case <-time.After(delay):
+		return nil
+	}
 }
 
 func (n *Node) respond(cmd *logv1.Command) *logv1.Response {
@@ -88,7 +107,13 @@ func (n *Node) respond(cmd *logv1.Command) *logv1.Response {
 	return &logv1.Response{Revision: n.index, Error: &logv1.Error{Code: code, Message: "refused by the test"}}
 }
 
-func (n *Node) Read(_ context.Context, stale bool) (*cluster.State, error) {
+func (n *Node) Read(ctx context.Context, stale bool) (*cluster.State, error) {
+	if !stale {
+		if err := n.awaitQuorum(ctx); err != nil {
+			return nil, err
+		}
+	}
+
 	n.Lock()
 	defer n.Unlock()
 	if n.Down && !stale {

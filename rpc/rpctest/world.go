@@ -35,6 +35,8 @@ type World struct {
 	IsDropping atomic.Bool
 	// HoldsVerifications keeps each verification at 42 percent.
 	HoldsVerifications atomic.Bool
+	// QuorumDelay is the time.Duration of each change and each linearizable read, as on servers with slow disks.
+	QuorumDelay atomic.Int64
 
 	sync.Mutex
 	State *cluster.State

@@ -127,7 +127,9 @@ func (w *Worker) populateVolume(ctx context.Context, view *cluster.State, volume
 	if i < 0 {
 		return fmt.Errorf("%w: the backup %.8s lacks the volume", restic.ErrDamaged, volume.GetPending().GetPopulateFrom().BackupId)
 	}
-	if err := w.report(ctx, &logv1.PopulateVolumeOp{Uid: volume.Uid}); err != nil {
+
+	// The copy can't begin without this entry, so it gets the time of any request, and not only that of a report.
+	if err := w.submit(ctx, &logv1.PopulateVolumeOp{Uid: volume.Uid}); err != nil {
 		return err
 	}
 
@@ -167,9 +169,14 @@ func (w *Worker) recordFailure(ctx context.Context, view *cluster.State, volume 
 	_ = w.report(ctx, &logv1.PopulateVolumeOp{Uid: volume.Uid, Error: strings.ToValidUTF8(message, "?")}) // the next attempt reports again
 }
 
+// report is like submit, but does not wait for an election or a slow disk.
 func (w *Worker) report(ctx context.Context, op *logv1.PopulateVolumeOp) error {
 	ctx, cancel := context.WithTimeout(ctx, backend.DecisionTimeout)
 	defer cancel()
+	return w.submit(ctx, op)
+}
+
+func (w *Worker) submit(ctx context.Context, op *logv1.PopulateVolumeOp) error {
 	_, err := w.Changes.Submit(ctx, "", &logv1.Command{Op: &logv1.Command_PopulateVolume{PopulateVolume: op}})
 	return err
 }

@@ -165,5 +165,9 @@ type Drive struct {
 // RequestTimeout limits a request to a local shim or hypervisor.
 const RequestTimeout = 3 * time.Second
 
+// PauseTimeout limits a pause. QEMU flushes each disk of the guest before it answers, and one flush may take several
+// syncs, also on a mirror.
+const PauseTimeout = 10 * time.Second
+
 // StallTimeout is how long a save or load may make no progress.
 var StallTimeout = 20 * time.Second

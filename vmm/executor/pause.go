@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 
+	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/shim"
 )
 
@@ -29,12 +30,19 @@ func (v *vm) pauseGuest(ctx context.Context, instance shim.Instance) error {
 		return errNotOwner
 	}
 
-	if err := withRequestTimeout(ctx, v.monitor.Pause); err != nil {
+	if err := v.requestPause(ctx); err != nil {
 		return fmt.Errorf("pause the VM: %w", err)
 	}
 	v.paused = true
 	v.diskFull = false
 	return nil
+}
+
+// requestPause asks the hypervisor to pause the guest.
+func (v *vm) requestPause(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, driver.PauseTimeout)
+	defer cancel()
+	return v.monitor.Pause(ctx)
 }
 
 // resumeGuest executes a Resume.

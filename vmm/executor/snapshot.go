@@ -123,7 +123,7 @@ func (v *vm) whilePaused(ctx context.Context, save func() error) error {
 	// The guest is resumed even after a failure, because a request without a response may have paused it.
 	ctx = context.WithoutCancel(ctx)
 	defer v.resumeAfterSave(ctx)
-	if err := withRequestTimeout(ctx, v.monitor.Pause); err != nil {
+	if err := v.requestPause(ctx); err != nil {
 		return fmt.Errorf("pause the VM: %w", err)
 	}
 	v.paused = true

@@ -236,7 +236,11 @@ func trySignal(c chan struct{}) {
 
 // withQMP calls do with the QMP connection. The wait for a connection and the call share qmpTimeout.
 func (mon *Monitor) withQMP(ctx context.Context, do func(context.Context, *qmp.Client) error) error {
-	ctx, cancel := context.WithTimeout(ctx, qmpTimeout)
+	return mon.withQMPWithin(ctx, qmpTimeout, do)
+}
+
+func (mon *Monitor) withQMPWithin(ctx context.Context, timeout time.Duration, do func(context.Context, *qmp.Client) error) error {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	c, err := mon.waitForClient(ctx)
 	if err != nil {
@@ -298,7 +302,7 @@ func (mon *Monitor) DiskCounters(ctx context.Context) (read, written uint64, err
 // Pause stops the guest's vCPUs through QMP, and records that the pause was requested.
 func (mon *Monitor) Pause(ctx context.Context) error {
 	mon.setPauseRequested(true)
-	return mon.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error { return control{c}.Pause(ctx) })
+	return mon.withQMPWithin(ctx, driver.PauseTimeout, func(ctx context.Context, c *qmp.Client) error { return control{c}.Pause(ctx) })
 }
 
 func (mon *Monitor) setPauseRequested(requested bool) {
@@ -328,7 +332,8 @@ func (mon *Monitor) Execute(ctx context.Context, command string, result any) err
 
 // reportState returns the guest's state, and passes it to onState unless it is driver.NotRunning.
 func (mon *Monitor) reportState(ctx context.Context, c *qmp.Client) (driver.State, error) {
-	ctx, cancel := context.WithTimeout(ctx, qmpTimeout)
+	// The event of a pause precedes the flush, so this query may wait behind it. A timeout would end the connection.
+	ctx, cancel := context.WithTimeout(ctx, driver.PauseTimeout)
 	defer cancel()
 
 	state, err := mon.queryState(ctx, c)

@@ -45,6 +45,47 @@ func TestHungQMPTimesOut(t *testing.T) {
 	mon.Close()
 }
 
+// QEMU reports the stop of the vCPUs, and then flushes the disks. It answers no command until that is done.
+func TestPauseWaitsForSlowFlush(t *testing.T) {
+	dir := drivertest.SocketDir(t)
+	l, err := net.Listen("unix", filepath.Join(dir, driver.QMPSocket))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer l.Close()
+	go func() {
+		c, err := l.Accept()
+		if err != nil {
+			return
+		}
+		defer c.Close()
+
+		fmt.Fprintln(c, `{"QMP":{}}`)
+		lines := bufio.NewScanner(c)
+		for id := 1; lines.Scan(); id++ {
+			answer := `{}`
+			switch command := lines.Text(); {
+			case strings.Contains(command, `"stop"`):
+				fmt.Fprintln(c, `{"event":"STOP"}`)
+				time.Sleep(qmpTimeout + 500*time.Millisecond)
+			case strings.Contains(command, "query-status"):
+				answer = `{"status":"running"}`
+			case strings.Contains(command, "query-jobs"), strings.Contains(command, "query-named-block-nodes"):
+				answer = "[]"
+			}
+			fmt.Fprintf(c, `{"return":%s,"id":%d}`+"\n", answer, id)
+		}
+	}()
+
+	running := make(chan struct{}, 1)
+	mon := New(Machine{}, slog.New(slog.DiscardHandler)).OpenMonitor(driver.Dir{Run: dir}, func(driver.State) { trySignal(running) })
+	defer mon.Close()
+	<-running
+	if err := mon.Pause(t.Context()); err != nil {
+		t.Error(err)
+	}
+}
+
 func TestGuestResumesAfterFullDisk(t *testing.T) {
 	defer func(d time.Duration) { monitorTick = d }(monitorTick)
 	monitorTick = 20 * time.Millisecond

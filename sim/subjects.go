@@ -233,6 +233,7 @@ func failingShims(c *Config) {
 	mix.Every = 12 * time.Second
 	mix.Longest = 20 * time.Second
 	mix.Weights = map[string]int{"Outage": 3, "AllCrash": 8, "ShimPause": 1}
+	mix.Weights["FreezerBroken"] = chance.Pick(chance.Stream(c.Seed, "broken freezers"), 0, 4)
 }
 
 // restarts has guests that crash and reboot under each policy, while their daemons restart too.

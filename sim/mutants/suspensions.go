@@ -61,7 +61,7 @@ func freezerStaysBroken(s *sim.Story) {
 	s.Inject(fault.FreezerBroken{Node: host.Number(), Failpoint: "FreezeFails", For: time.Hour})
 	s.Inject(fault.Isolate{Node: host.Number(), For: time.Minute})
 
-	s.Until("the guest has ended", 10*time.Second, func() bool { return !guest.MayRunCode() })
+	s.Until("the guest has ended", 10*time.Second, func() bool { return guest.Dir.Guest != guest })
 	require(s, "the guest was never suspended", guest.Suspensions == 0)
 	s.Wait(time.Minute)
 	s.AwaitRunning("a")

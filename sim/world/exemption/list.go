@@ -237,7 +237,7 @@ var (
 		Name:     "ColdRegionWasWritten",
 		Excuses:  "A block is overwritten without being saved, shortly after a revert or a repair has written its region.",
 		Page:     "spec/promises.md",
-		Sentence: "In such a region the writer's version wins, also if it has rotted.",
+		Sentence: "In a recent region the writer's version wins, also if it has rotted.",
 	})
 	LeaseEndsInCrash = add(Exemption{
 		Name:     "LeaseEndsInCrash",

@@ -1,7 +1,6 @@
 package executor
 
 import (
-	"bufio"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -22,6 +21,7 @@ import (
 	"github.com/blixard/blixard/vmm/driver/microvm"
 	"github.com/blixard/blixard/vmm/executor/isolate"
 	"github.com/blixard/blixard/vmm/executor/vfio"
+	"github.com/blixard/blixard/vmm/meminfo"
 	"github.com/blixard/blixard/vmm/shim/shimclient"
 	"github.com/blixard/blixard/vmm/storage"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
@@ -155,11 +155,11 @@ func (h *Host) measureCapacity() (*logv1.Resources, error) {
 	}
 
 	if found.MemoryMib == 0 {
-		total, err := readMeminfoMiB("MemTotal")
+		machine, err := meminfo.Read()
 		if err != nil {
 			return nil, err
 		}
-		found.MemoryMib = vmm.DefaultCapacityMiB(total)
+		found.MemoryMib = vmm.DefaultCapacityMiB(machine.TotalBytes >> 20)
 	}
 
 	if found.DiskMib == 0 {
@@ -170,22 +170,6 @@ func (h *Host) measureCapacity() (*logv1.Resources, error) {
 		found.DiskMib = free
 	}
 	return found, nil
-}
-
-func readMeminfoMiB(field string) (uint64, error) {
-	f, err := os.Open("/proc/meminfo")
-	if err != nil {
-		return 0, fmt.Errorf("this machine's memory: %w", err)
-	}
-	defer f.Close()
-
-	for lines := bufio.NewScanner(f); lines.Scan(); {
-		var kib uint64
-		if n, _ := fmt.Sscanf(lines.Text(), field+": %d kB", &kib); n == 1 {
-			return kib >> 10, nil
-		}
-	}
-	return 0, errors.New("this machine's memory: /proc/meminfo has no " + field)
 }
 
 // diskMiB returns the disk capacity for VMs: 95% of the free space plus the files of VMs, volumes and

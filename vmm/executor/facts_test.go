@@ -13,6 +13,7 @@ import (
 	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver/kvm"
+	"github.com/blixard/blixard/vmm/meminfo"
 )
 
 // A hypervisor that fails to start, hangs or is not allowed is left out of the facts.
@@ -144,10 +145,11 @@ func TestGuestSurvivesFailedTestOfItsHypervisor(t *testing.T) {
 }
 
 func TestHostKeepsPartOfItsMemory(t *testing.T) {
-	total, err := readMeminfoMiB("MemTotal")
+	machine, err := meminfo.Read()
 	if err != nil {
 		t.Fatal(err)
 	}
+	total := machine.TotalBytes >> 20
 	for configured, want := range map[uint64]uint64{0: total - total/16 - max(total/32, 384), 700: 700} {
 		h := &Host{cfg: Config{Capacity: &logv1.Resources{MemoryMib: configured, DiskMib: 1}}}
 		if got, err := h.measureCapacity(); got.GetMemoryMib() != want {

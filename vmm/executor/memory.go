@@ -14,6 +14,7 @@ import (
 	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/bootspec"
+	"github.com/blixard/blixard/vmm/meminfo"
 )
 
 // This file passes the decisions of vmm/memory.go to the kernel.
@@ -46,13 +47,13 @@ func (h *Host) setUpMemoryLimiter() error {
 	if !bootspec.Overcommits(h.facts) {
 		return nil
 	}
-	machineMiB, err := readMeminfoMiB("MemTotal")
+	machine, err := meminfo.Read()
 	if err != nil {
 		return err
 	}
 
 	lockOwnCode()
-	h.memory = &memoryLimiter{h: h, machineMiB: machineMiB, capacityMiB: h.facts.Capacity.MemoryMib, mayLowerScores: mayLowerScores()}
+	h.memory = &memoryLimiter{h: h, machineMiB: machine.TotalBytes >> 20, capacityMiB: h.facts.Capacity.MemoryMib, mayLowerScores: mayLowerScores()}
 	return nil
 }
 
@@ -97,10 +98,11 @@ func (l *memoryLimiter) run() {
 func (l *memoryLimiter) measureOthersMiB() uint64 {
 	// The memory of a VM that grows or ends between two readings must not count for other programs.
 	beforeBytes := l.h.cgroups.ResidentBytes()
-	freeMiB, err := readMeminfoMiB("MemAvailable")
+	machine, err := meminfo.Read()
 	if err != nil {
 		return 0
 	}
+	freeMiB := machine.AvailableBytes >> 20
 	vmsMiB := max(beforeBytes, l.h.cgroups.ResidentBytes()) >> 20
 	return l.machineMiB - min(freeMiB+vmsMiB, l.machineMiB)
 }

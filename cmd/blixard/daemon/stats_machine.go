@@ -11,6 +11,7 @@ import (
 
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/executor"
+	"github.com/blixard/blixard/vmm/meminfo"
 )
 
 const kib = 1 << 10
@@ -24,12 +25,12 @@ func measureMachine(dataDir string) measurement {
 		now.diskUsedBytes = (disk.Blocks - disk.Bfree) * uint64(disk.Bsize)
 	}
 
-	memory := readCounters("/proc/meminfo")
+	memory, _ := meminfo.Read() // zero after an error
 	paging := readCounters("/proc/vmstat")
-	now.machine.MemoryBytes = memory["MemTotal:"] * kib
+	now.machine.MemoryBytes = memory.TotalBytes
 	usage := executor.Usage{
 		UID:          machineUID,
-		MemoryBytes:  (memory["MemTotal:"] - memory["MemAvailable:"]) * kib,
+		MemoryBytes:  memory.TotalBytes - memory.AvailableBytes,
 		ReadBytes:    paging["pgpgin"] * kib,
 		WrittenBytes: paging["pgpgout"] * kib,
 	}

@@ -23,6 +23,7 @@ import (
 	"github.com/blixard/blixard/nixflake/eval"
 	"github.com/blixard/blixard/nixflake/nixstore"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm/meminfo"
 )
 
 // FlakeOptions are the user's choices for a flake.
@@ -236,12 +237,8 @@ func evaluationJobs() int {
 	const bytesPerJob = 1 << 30  // a NixOS system needs about 0.7 GB
 	available := uint64(4 << 30) // without /proc, as on macOS
 
-	meminfo, _ := os.ReadFile("/proc/meminfo") // the default stays
-	if _, rest, ok := strings.Cut(string(meminfo), "MemAvailable:"); ok {
-		var kib uint64
-		if _, err := fmt.Sscan(rest, &kib); err == nil {
-			available = kib << 10
-		}
+	if memory, err := meminfo.Read(); err == nil {
+		available = memory.AvailableBytes
 	}
 
 	// A container, as in CI, may have less than its machine.

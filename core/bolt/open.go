@@ -32,7 +32,7 @@ type Options struct {
 	LockWait time.Duration
 
 	// Reserve is disk space that the file holds for its next transactions, in bytes.
-	// The reserve is useless on file systems that write changes elsewhere, such as btrfs and ZFS.
+	// The reserve is useless on ZFS, which writes each change elsewhere, and on btrfs after a snapshot.
 	Reserve int64
 
 	// Machine is nil, except in the simulator.
@@ -236,6 +236,7 @@ func createDatabase(machine *Env, path string) error {
 	}
 	defer func() { _ = files.Remove(name) }() // a leftover does no harm
 
+	overwriteInPlace(f)
 	if err := formatDatabase(machine, f); err != nil {
 		return err
 	}

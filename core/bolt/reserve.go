@@ -5,6 +5,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/blixard/blixard/vmm/durable/vfs"
 )
 
 // leastReserve is the smallest reserve that is of use, in bytes.
@@ -45,5 +47,16 @@ func (d *Disk) reserveSpace() {
 			return // the space is reserved, or the file system can't reserve any
 		}
 		d.reserveIsShort = true
+	}
+}
+
+// overwriteInPlace turns off copy-on-write for an empty file, as chattr +C does. Otherwise each write on btrfs needs free
+// space, also within the reserve. The file loses the checksums of btrfs, but its records have their own.
+// Other file systems reject the flag.
+func overwriteInPlace(f vfs.File) {
+	const noCopyOnWrite = 0x00800000 // FS_NOCOW_FL
+	flags, err := unix.IoctlGetUint32(int(f.Fd()), unix.FS_IOC_GETFLAGS)
+	if err == nil {
+		_ = unix.IoctlSetPointerInt(int(f.Fd()), unix.FS_IOC_SETFLAGS, int(flags|noCopyOnWrite))
 	}
 }

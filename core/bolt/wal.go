@@ -57,6 +57,7 @@ func createWAL(machine *Env, path string) (wal, error) {
 		return wal{}, err
 	}
 	discard := func(cause error) (wal, error) { return wal{}, errors.Join(cause, f.Close(), machine.FS.Remove(path)) }
+	overwriteInPlace(f)
 
 	// One large write would be cached as one folio, which each sync must scan.
 	w := wal{file: f, content: unusedSectors(machine.WALBytes / sectorSize)}

@@ -54,11 +54,25 @@ func (l layout) createDirs(bootID string) error {
 		return err
 	}
 
-	if err := os.RemoveAll(l.garbageDir()); err != nil {
+	if err := l.emptyGarbage(); err != nil {
 		return fmt.Errorf("empty the garbage: %w", err)
 	}
 	for _, dir := range []string{l.runsDir(), l.leasesDir(), l.statesDir(), l.garbageDir()} {
 		if err := durable.MkdirAll(dir, 0o700); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// emptyGarbage keeps the directory itself, because a full XFS could not create it again.
+func (l layout) emptyGarbage() error {
+	entries, err := os.ReadDir(l.garbageDir())
+	if err != nil && !errors.Is(err, os.ErrNotExist) {
+		return err
+	}
+	for _, entry := range entries {
+		if err := os.RemoveAll(filepath.Join(l.garbageDir(), entry.Name())); err != nil {
 			return err
 		}
 	}

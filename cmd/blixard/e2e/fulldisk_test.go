@@ -119,6 +119,36 @@ func TestFullDiskKillsNoVM(t *testing.T) {
 	c.Must("vm", "delete", "-y", "web")
 }
 
+// On each file system, the reserve lets a user delete a VM, also if the daemon has restarted on the full disk.
+func TestVMCanBeDeletedOnFullFileSystem(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
+	for _, kind := range testtier.FileSystems {
+		t.Run(kind, func(t *testing.T) {
+			t.Parallel()
+			c := newCluster(t)
+			n := c.Add()
+			testtier.MountSmall(t, kind, n.DataDir)
+			n.Start().Await()
+			c.Must("cluster", "init")
+			c.AwaitReady()
+			vm := c.createOnNode(1, "web")
+			pid := n.PIDOf(vm)
+
+			// Together, these requests are larger than the write-ahead log.
+			for i := range 50 {
+				testtier.Fill(t, n.DataDir)
+				c.Must("vm", "create", fmt.Sprint("vm", i), "--process", "--no-wait", "--require", "no=where", "--", "/bin/true", strings.Repeat("y", 30_000))
+			}
+
+			n.Kill()
+			testtier.Fill(t, n.DataDir)
+			n.Start().Await()
+			c.checkUndisturbed(n, vm, pid, time.Second)
+			c.Must("vm", "delete", "-y", "web")
+		})
+	}
+}
+
 // The emptiest host has a nearly full disk: no new VM is placed there, and the commands say why.
 func TestFullHostGetsNoVMs(t *testing.T) {
 	t.Parallel()

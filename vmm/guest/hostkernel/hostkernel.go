@@ -46,7 +46,7 @@ type NotFoundError struct {
 	Rejected []string
 	// Denied is set if this user may not read one of these kernels.
 	Denied bool
-	// Advice tells the user how to install what is missing.
+	// Advice tells the user how to get a usable kernel.
 	Advice string
 }
 
@@ -56,6 +56,9 @@ func (e *NotFoundError) Error() string {
 	}
 	return "this host has no kernel for container images"
 }
+
+// deniedAdvice is for distributions such as Ubuntu, where only root can read a kernel. Another package would not help there.
+const deniedAdvice = "run 'sudo chmod a+r /boot/vmlinuz-*', or use Blixard with sudo"
 
 // Find returns the first kernel below root that has the needed modules, and that accept returns no
 // error for. Find tries the kernel of the release, then the others from the newest to the oldest.
@@ -73,6 +76,7 @@ func Find(root fs.FS, release string, accept func(*Kernel) error, caches ...stri
 		notFound.Rejected = append(notFound.Rejected, kernel.Version+" "+why.Error())
 		if errors.Is(why, fs.ErrPermission) {
 			notFound.Denied = true
+			notFound.Advice = deniedAdvice
 		}
 	}
 	return nil, notFound

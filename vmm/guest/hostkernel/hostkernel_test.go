@@ -6,6 +6,7 @@ import (
 	"errors"
 	"io"
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -87,6 +88,40 @@ func TestFindWithoutKernelNamesPackage(t *testing.T) {
 	}
 	if _, err := Find(fstest.MapFS{}, "", acceptAll); !errors.As(err, &missing) || missing.Advice == "" || len(missing.Rejected) > 0 {
 		t.Errorf("%v", err)
+	}
+}
+
+// rootOnlyBoot denies opening the files in /boot, as Ubuntu does for a normal user.
+type rootOnlyBoot struct{ fstest.MapFS }
+
+func (r rootOnlyBoot) Open(name string) (fs.File, error) {
+	if strings.HasPrefix(name, "boot/") {
+		return nil, &fs.PathError{Op: "open", Path: name, Err: fs.ErrPermission}
+	}
+	return r.MapFS.Open(name)
+}
+
+// Ubuntu builds ext4 and virtio into its kernel, and compresses the modules with zstd.
+func TestKernelOfUbuntu(t *testing.T) {
+	const version = "6.8.0-138-generic"
+	const modules = "lib/modules/" + version
+	files := fakeTree("boot/vmlinuz-"+version, modules+"/kernel/fs/overlayfs/overlay.ko.zst", modules+"/kernel/fs/erofs/erofs.ko.zst")
+	files[modules+"/modules.builtin"] = &fstest.MapFile{Data: []byte("kernel/fs/ext4/ext4.ko\nkernel/drivers/block/virtio_blk.ko\n")}
+	files["etc/os-release"] = &fstest.MapFile{Data: []byte("ID=ubuntu\nID_LIKE=debian\n")}
+
+	if _, err := Find(files, version, acceptAll); err != nil {
+		t.Errorf("for root: %v", err)
+	}
+
+	_, err := Find(rootOnlyBoot{files}, version, acceptAll)
+	if missing, ok := errors.AsType[*NotFoundError](err); !ok || !strings.Contains(missing.Advice, "chmod") {
+		t.Errorf("for a user: %#v", err)
+	}
+
+	maps.Copy(files, fakeTree(append(moduleFiles("cache/kernel-6.1.0-1/modules", ""), "cache/kernel-6.1.0-1/vmlinuz")...))
+	files["cache/kernel-version"] = &fstest.MapFile{Data: []byte("6.1.0-1\n")}
+	if k, err := Find(rootOnlyBoot{files}, version, acceptAll, "/cache"); err != nil || k.Version != "6.1.0-1" {
+		t.Errorf("for a user who has run scripts/setup: %+v, %v", k, err)
 	}
 }
 

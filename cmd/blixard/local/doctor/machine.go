@@ -107,12 +107,10 @@ func (d doctor) checkKernel() *check {
 		return ok("guests can boot Linux %s", k.Version)
 	case !isMissing:
 		return failed(err.Error(), "run 'blixard kernel list' to see whether the cluster has a kernel")
-	case !missing.Denied:
-		return failed(err.Error(), missing.Advice)
-	case d.ofRoot:
+	case missing.Denied && d.ofRoot:
 		return warning("only root can read the kernels", "run 'sudo blixard doctor' to check them")
 	}
-	return failed(err.Error(), "run 'sudo chmod a+r /boot/vmlinuz-*', or use Blixard with sudo")
+	return failed(err.Error(), missing.Advice)
 }
 
 func (d doctor) checkNix() *check {

@@ -360,6 +360,12 @@ func isListening(path string) bool {
 
 // lock keeps other commands from starting or stopping the node until the file is closed.
 func (m *Machine) lock(ctx context.Context) (*os.File, error) {
+	// A node whose disk is not mounted would look like a new one.
+	if !exists(m.databaseFile()) {
+		if err := m.Service.mount(ctx, m.Node.DataDir); err != nil {
+			return nil, err
+		}
+	}
 	if err := durable.MkdirAll(m.Node.DataDir, 0o700); err != nil {
 		return nil, fmt.Errorf("create the data directory: %w", err)
 	}

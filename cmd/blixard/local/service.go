@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/blixard/blixard/cmd/blixard/daemon"
+	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/cmd/blixard/packaging"
 	"github.com/blixard/blixard/vmm/durable"
 )
@@ -230,9 +231,87 @@ func (s *Service) hasPackagedUnit(name string) bool {
 	return exists("/usr/lib/systemd/"+manager+"/"+name) || exists("/usr/local/lib/systemd/"+manager+"/"+name)
 }
 
+// requireMounts makes both units wait for the mounts of the node's directories. A disk with the option nofail may appear
+// late or never, and the node would then start without its data. The systemd of a user can't wait for a mount.
+func (s *Service) requireMounts(config *daemon.Config) error {
+	if s.user != nil {
+		return nil
+	}
+
+	dirs := otherDirectories(config)
+	for _, unit := range []string{packaging.DaemonUnit, packaging.GuestsUnit} {
+		dropIn := filepath.Join(s.unitDir(), unit+".d", "blixard-mounts.conf")
+		if len(dirs) == 0 {
+			if err := os.RemoveAll(dropIn); err != nil {
+				return err
+			}
+			continue
+		}
+
+		if err := durable.MkdirAll(filepath.Dir(dropIn), 0o755); err != nil {
+			return err
+		}
+		if err := durable.WriteFile(dropIn, []byte(packaging.MountsDropIn(dirs)), 0o644); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// mount lets the systemd of the machine mount what a directory is on. For any other service, it does nothing.
+func (s *Service) mount(ctx context.Context, dir string) error {
+	if s == nil || s.user != nil {
+		return nil
+	}
+
+	// An empty transient unit pulls the mounts in, whose names only systemd knows.
+	_, err := s.run(ctx, "systemd-run", "--quiet", "--collect", "--service-type=oneshot", "--property=RequiresMountsFor="+strconv.Quote(dir), "true")
+	if err != nil {
+		return &failure.Failure{
+			Code: failure.ExitError,
+			What: "the file system of the data directory " + dir + " can't be mounted",
+			Why:  err.Error(),
+			Next: "connect the disk or correct /etc/fstab; 'journalctl -b -p warning' shows the cause",
+		}
+	}
+	return nil
+}
+
+// otherDirectories returns the directories of a node that are not in [packaging.DataDir]. systemd follows no
+// symbolic links, so their targets are included.
+func otherDirectories(config *daemon.Config) []string {
+	var dirs []string
+	for _, dir := range []string{config.DataDir, config.CacheDir, config.TemplateDir} {
+		if !filepath.IsAbs(dir) {
+			continue
+		}
+		dirs = append(dirs, filepath.Clean(dir))
+		if target, err := filepath.EvalSymlinks(dir); err == nil {
+			dirs = append(dirs, target)
+		}
+	}
+
+	slices.Sort(dirs)
+	isCovered := func(dir string) bool { return strings.HasPrefix(dir+"/", packaging.DataDir+"/") }
+	return slices.DeleteFunc(slices.Compact(dirs), isCovered)
+}
+
+// WaitsForMountOf reports whether the daemon starts only after the mount of a directory, as far as a command can
+// arrange that.
+func (s *Service) WaitsForMountOf(ctx context.Context, dir string) bool {
+	if s.user != nil || s.isDeclared() {
+		return true
+	}
+	dirs, _ := s.run(ctx, "systemctl", "show", "--value", "--property=RequiresMountsFor", packaging.DaemonUnit)
+	return strings.Contains(dirs, filepath.Clean(dir))
+}
+
 // start starts the service, now and at each boot.
-func (s *Service) start(ctx context.Context) error {
+func (s *Service) start(ctx context.Context, config *daemon.Config) error {
 	if !s.isDeclared() {
+		if err := s.requireMounts(config); err != nil {
+			return fmt.Errorf("make the service wait for its mounts: %w", err)
+		}
 		if err := s.installUnits(ctx); err != nil {
 			return err
 		}

@@ -162,7 +162,7 @@ func (m *Machine) launchDaemon(ctx context.Context) error {
 		return m.Node.Start()
 	}
 
-	err := m.Service.start(ctx)
+	err := m.Service.start(ctx, &m.Config)
 	m.configure() // the service may have another run directory than this command
 	return err
 }

@@ -15,6 +15,9 @@ const (
 	GuestsUnit = "blixard-guests.service"
 )
 
+// DataDir is the directory for whose mount the units of the system wait.
+const DataDir = "/var/lib/blixard"
+
 //go:embed systemd
 var files embed.FS
 
@@ -27,6 +30,7 @@ func Units(program string, user bool) map[string]string {
 	}
 	if user {
 		changes = append(changes, "multi-user.target", "default.target")
+		changes = append(changes, "RequiresMountsFor="+DataDir+"\n", "")
 	}
 	replacer := strings.NewReplacer(changes...)
 
@@ -36,6 +40,16 @@ func Units(program string, user bool) map[string]string {
 		units[name] = replacer.Replace(string(text))
 	}
 	return units
+}
+
+// MountsDropIn returns the text of a drop-in with which a unit also waits for the mounts of other directories.
+func MountsDropIn(dirs []string) string {
+	var text strings.Builder
+	text.WriteString("# Written by Blixard from its configuration, at each start by a command.\n[Unit]\n")
+	for _, dir := range dirs {
+		text.WriteString("RequiresMountsFor=" + quoteForSystemd(dir) + "\n")
+	}
+	return text.String()
 }
 
 // quoteForSystemd returns a path as one word of a command line in a unit; see systemd.syntax(7).

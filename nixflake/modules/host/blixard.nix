@@ -13,6 +13,12 @@ let
   allowed = lib.partition (path: lib.hasPrefix "/dev/" "${path}/") cfg.settings.allow_paths;
   allowedDevices = allowed.right;
   allowedDirectories = allowed.wrong;
+  # A disk with the option nofail may appear late or never, and the node would then start without its data.
+  ownDirectories = lib.filter (dir: dir != null) [
+    (cfg.settings.data_dir or null)
+    (cfg.settings.cache_dir or null)
+    (cfg.settings.template_dir or null)
+  ];
   offersPCIDevices = cfg.settings.devices or { } != { };
   # libvirt and the host module of microvm.nix install the same helper.
   needsBridgeHelper = ! config.virtualisation.libvirtd.enable && ! config.microvm.host.enable or false;
@@ -134,7 +140,7 @@ in
     networking.firewall.trustedInterfaces = [ (if config.networking.nftables.enable then "blx*" else "blx+") ];
     # A guest could otherwise give its host addresses and routes.
     networking.dhcpcd.denyInterfaces = [ "blx*" ];
-    networking.networkmanager.unmanaged = [ "interface-name:blx*" ];
+    networking.networkmanager.unmanaged = [ "interface-name:blx*" "interface-name:blf*" ];
     # All taps have the MAC address of the guests' gateway, which udev must not replace.
     systemd.network.links."80-blixard" = { matchConfig.OriginalName = "blx*"; linkConfig.MACAddressPolicy = "none"; };
 
@@ -147,6 +153,7 @@ in
     systemd.services.blixard-guests = {
       inherit (config.systemd.services.blixard) path;
       environment.NIX_REMOTE = "daemon";
+      unitConfig.RequiresMountsFor = ownDirectories;
       restartIfChanged = false;
       stopIfChanged = false;
     };
@@ -171,6 +178,7 @@ in
     systemd.services.blixard = {
       wantedBy = [ "multi-user.target" ];
       after = [ "nix-daemon.socket" ];
+      unitConfig.RequiresMountsFor = ownDirectories;
       restartTriggers = [ configFile ];
       stopIfChanged = false;
       # The scripts of a runner use these, and a build is a child of the daemon.
@@ -191,7 +199,7 @@ in
         UMask = "0027";
 
         ProtectSystem = "strict";
-        ReadWritePaths = map (path: "-${path}") allowedDirectories;
+        ReadWritePaths = map (path: "-${path}") (allowedDirectories ++ ownDirectories);
         ProtectHome = "read-only"; # ssh reads the keys of root
         PrivateTmp = true;
         ProtectClock = true;

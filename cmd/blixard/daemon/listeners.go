@@ -69,6 +69,9 @@ func (d *daemon) openInitialPort() (net.Listener, error) {
 		return d.reopenPort()
 	}
 
+	if problem, remedy := d.judgeAddress(cmp.Or(d.cfg.Advertise, d.cfg.Listen)); problem != "" {
+		return nil, &failure.Failure{Code: failure.ExitUsage, What: problem, Next: "correct listen or advertise: " + remedy}
+	}
 	port, err := d.listenAt(d.cfg.Listen)
 	if err != nil {
 		return nil, listenError(d.cfg.Listen, err)

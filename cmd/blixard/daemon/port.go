@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"net/netip"
 	"os"
 	"path/filepath"
 	"strings"
@@ -48,16 +49,13 @@ func currentAddress(content string) string {
 		return address
 	}
 
-	ip := routeAddress(strings.TrimSpace(server))
-	if ip == nil {
-		return address
-	}
+	all, _ := links.ListNodeAddresses() // without the list, nothing is detected
+	detected, isFound := all.OnRoute(strings.TrimSpace(server))
 	wasIPv6 := strings.Contains(host, ":")
-	isIPv6 := ip.To4() == nil
-	if isIPv6 != wasIPv6 {
+	if !isFound || detected.IP.Is6() != wasIPv6 {
 		return address
 	}
-	return net.JoinHostPort(ip.String(), port)
+	return net.JoinHostPort(detected.IP.String(), port)
 }
 
 // machineHas reports whether a socket of this machine can be bound to an IP address.
@@ -143,15 +141,22 @@ func (d *daemon) openPort(advertise, server string) error {
 
 	originLine := ""
 	if advertise == "" {
-		ip := machineAddress(server)
-		if ip == nil {
-			return failedPrecondition("this machine has no address that other machines can reach", "set --advertise HOST:PORT")
+		detected, err := DetectAddress(server)
+		if err != nil {
+			return err
 		}
-		advertise = net.JoinHostPort(ip.String(), client.DefaultPort)
-		originLine = strings.TrimSpace(detectedMark+" "+server) + "\n"
+		advertise = net.JoinHostPort(detected.IP.String(), client.DefaultPort)
+
+		// A VPN may start after the daemon, which must not move to another interface in the meantime.
+		if !detected.IsOnTunnel {
+			originLine = strings.TrimSpace(detectedMark+" "+server) + "\n"
+		}
 	}
 	if err := refuseFloating(advertise, nil); err != nil {
 		return err
+	}
+	if problem, remedy := d.judgeAddress(advertise); problem != "" {
+		return failedPrecondition(problem, remedy)
 	}
 
 	port, err := d.listenFor(advertise)
@@ -292,45 +297,39 @@ func (d *daemon) relayTargets() []string {
 	return nil
 }
 
-// routeAddress returns the source address of the route to a server, or of the default route, or nil.
-// No packet is sent.
-func routeAddress(server string) net.IP {
-	// These addresses are reserved for documentation, so the default route leads to them.
-	const anyIPv4 = "192.0.2.1:9"
-	const anyIPv6 = "[2001:db8::1]:9"
-
-	for _, destination := range []string{server, anyIPv4, anyIPv6} {
-		conn, err := net.Dial("udp", destination)
-		if err != nil {
-			continue
-		}
-		conn.Close()
-
-		source := conn.LocalAddr().(*net.UDPAddr).IP
-		if !links.IsFloating(source) {
-			return source
-		}
+// DetectAddress returns the address that a node of this machine gets if no user chooses one. server is the address of a
+// server that the node joins, or empty.
+func DetectAddress(server string) (links.NodeAddress, error) {
+	all, err := links.ListNodeAddresses()
+	if err != nil {
+		return links.NodeAddress{}, err
 	}
-	return nil
+	detected, isFound := all.Detect(server)
+	if !isFound {
+		return detected, failedPrecondition("this machine has no lasting address that other machines can reach", "set --advertise HOST:PORT")
+	}
+	return detected, nil
 }
 
-// machineAddress returns routeAddress, or else any address of this machine.
-func machineAddress(server string) net.IP {
-	if ip := routeAddress(server); ip != nil {
-		return ip
-	}
+// AddressFlaw returns the IP address in HOST:PORT, and why it may not last. A DNS name has no flaw.
+func AddressFlaw(address string) (netip.Addr, links.Flaw) {
+	ip, _ := netip.ParseAddr(network.HostOf(address)) // invalid for a name
+	all, _ := links.ListNodeAddresses()               // without the list, only the address itself is judged
+	return ip, all.FlawOf(ip)
+}
 
-	addresses, _ := net.InterfaceAddrs() // the caller reports that there is none
-	for _, address := range addresses {
-		subnet, ok := address.(*net.IPNet)
-		if !ok {
-			continue
-		}
-		if subnet.IP.IsGlobalUnicast() && !links.IsFloating(subnet.IP) {
-			return subnet.IP
-		}
+// judgeAddress returns why no node may have an address, and the remedy. For an acceptable address both are empty,
+// and a lesser flaw is logged.
+func (d *daemon) judgeAddress(address string) (problem, remedy string) {
+	ip, flaw := AddressFlaw(address)
+	problem, remedy = flaw.Explain(ip)
+	if flaw.IsFatal() {
+		return "a node can't advertise this address: " + problem, remedy
 	}
-	return nil
+	if flaw != links.NoFlaw {
+		d.log.Warn("the address of this node may not last", "why", problem, "next", remedy)
+	}
+	return "", ""
 }
 
 // checkAddress refuses a floating address, and a node without a port unless the cluster has no other node.

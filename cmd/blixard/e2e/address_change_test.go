@@ -7,6 +7,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/blixard/blixard/cmd/blixard/failure"
 )
 
 func TestServersMoveAndCloneIsRefused(t *testing.T) {
@@ -67,4 +69,12 @@ func TestServersMoveAndCloneIsRefused(t *testing.T) {
 	awaitStatus(host, addresses...)
 	c.AwaitReady()
 	c.Must(createTicker("web")...)
+}
+
+func TestAddressThatWontLastIsRefused(t *testing.T) {
+	t.Parallel()
+	c := newLocal(t).Cluster
+	c.Must("cluster", "init")
+	c.Fails(failure.ExitConflict, []string{"link-local", "use a permanent address"}, "node", "invite", "--advertise", "169.254.3.4:7946")
+	c.invite("--advertise", freeAddress(t))
 }

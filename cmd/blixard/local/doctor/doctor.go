@@ -59,6 +59,7 @@ func Examine(ctx context.Context, m *local.Machine) *blixardv1.MachineReport {
 	if d.ofRoot {
 		add("access", checkAccess())
 	}
+	add("address", d.checkAddress(ctx))
 	add("port", d.checkPort(ctx))
 	add("clock", checkClock())
 	add("disk", checkDisk(d.Config.DataDir))

@@ -23,13 +23,13 @@ func TestEachProblemHasRemedy(t *testing.T) {
 		t.Fatal(err)
 	}
 	for name, value := range map[string]string{"PATH": t.TempDir(), "BLIXARD_CONFIG": config, "BLIXARD_KVM": "no", "BLIXARD_CGROUP": "none",
-		"BLIXARD_NETWORK_MODE": "rootless", "BLIXARD_LISTEN": used.Addr().String()} {
+		"BLIXARD_NETWORK_MODE": "rootless", "BLIXARD_LISTEN": used.Addr().String(), "BLIXARD_ADVERTISE": "169.254.3.4:7946"} {
 		t.Setenv(name, value)
 	}
 	want := map[string]string{
 		"config": "FAILED colour", "kvm": "WARNING turn KVM off", "qemu": "FAILED not installed", "agent": "FAILED is missing",
 		"cgroups": "WARNING no limits", "service": "WARNING not a service", "network": "OK rootless", "port": "FAILED another program",
-		"freezer": "WARNING kills a VM",
+		"freezer": "WARNING kills a VM", "address": "FAILED link-local",
 	}
 	for _, c := range Examine(t.Context(), local.NewMachine(t.TempDir(), t.TempDir(), local.Output{Messages: io.Discard})).Checks {
 		result, text, _ := strings.Cut(want[c.Name], " ")

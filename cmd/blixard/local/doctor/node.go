@@ -14,6 +14,7 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/client"
 	"github.com/blixard/blixard/rpc/socket"
+	"github.com/blixard/blixard/vmm/network/links"
 )
 
 func (d doctor) checkConfig() *check {
@@ -49,6 +50,8 @@ func (d doctor) checkService(ctx context.Context) *check {
 		return warning(unit+" runs, but does not start at boot", restart)
 	case !d.Service.StopsGuests(ctx):
 		return warning(packaging.GuestsUnit+" is off, so VMs don't run, or lose power at a shutdown", restart)
+	case !d.Service.WaitsForMountOf(ctx, d.Config.DataDir):
+		return warning(unit+" may start before "+d.Config.DataDir+" is mounted", restart)
 	}
 	return ok("%s runs, and starts at boot", unit)
 }
@@ -58,6 +61,27 @@ func checkAccess() *check {
 		return warning("you can use the node of this machine only with sudo", "run 'sudo usermod -aG "+socket.Group+" $USER', and log in again")
 	}
 	return ok("you can use the node of this machine")
+}
+
+// checkAddress checks that the address will last which the node has, or would get with its first port.
+func (d doctor) checkAddress(ctx context.Context) *check {
+	address := cmp.Or(d.publishedAddress(ctx), d.Setting("BLIXARD_ADVERTISE", d.Config.Advertise), d.Setting("BLIXARD_LISTEN", d.Config.Listen))
+	if address == daemon.NoPort {
+		detected, err := daemon.DetectAddress("")
+		if err != nil {
+			return ok("none found; only other machines need one")
+		}
+		address = net.JoinHostPort(detected.IP.String(), client.DefaultPort)
+	}
+
+	ip, flaw := daemon.AddressFlaw(address)
+	switch {
+	case flaw.IsFatal():
+		return failed(flaw.Explain(ip))
+	case flaw != links.NoFlaw:
+		return warning(flaw.Explain(ip))
+	}
+	return ok("%s", address)
 }
 
 // checkPort checks the port that the node has, or would open for other machines.

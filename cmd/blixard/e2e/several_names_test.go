@@ -30,6 +30,7 @@ func TestCommandsOfSeveralNamesPrintOneTable(t *testing.T) {
 		"address add": true, "address update": true, "address delete": true, // need hosts with a LAN
 		"image rm": true, "image delete": true, // print the lines of Docker
 		"cluster accept-disks": true, // needs a restored cluster
+		"kernel upgrade":       true, // needs VMs with outdated kernels
 		"backup run":           true, // see TestBackupOfSeveralNamesPrintsOneTable
 	}
 	for _, step := range []struct{ command, names string }{

@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"slices"
 	"testing"
 	"time"
 
@@ -212,7 +213,7 @@ func TestInterruptedDrainLeavesOneInstance(t *testing.T) {
 }
 
 // Seed 4004076: the source was killed while it closed its replication session, so the target had too much to compare, and dropped that copy.
-func TestReplicationSessionEndsBeforeHandover(t *testing.T) {
+func TestReplicationSessionEndsBeforeHandoverIsReported(t *testing.T) {
 	s := newStory(t, Config{})
 	s.UploadImage()
 	spec := diskVM()
@@ -221,12 +222,23 @@ func TestReplicationSessionEndsBeforeHandover(t *testing.T) {
 	_, from := s.AwaitRunning("a")
 	s.Wait(time.Minute)
 
-	hasClosedInTime := false
-	world.Observe(s.World, func(e mirrors.SessionEnded) { hasClosedInTime = e.Err == nil && !s.HandedOver(from, "a") })
+	var ends []error
+	world.Observe(s.World, func(e mirrors.SessionEnded) {
+		ends = append(ends, e.Err)
+		if state := s.Newest.VMs["a"].GetMigration().GetState(); state != sendingState {
+			t.Errorf("the session ends in the state %v, after the report of the hand-over", state)
+		}
+	})
 	s.StartMigration("a")
-	s.Until("the handover", time.Minute, func() bool { return s.HandedOver(from, "a") })
-	if !hasClosedInTime {
-		t.Error("the guest is handed over before the clean end of its session")
-	}
 	s.awaitMigration("a", doneState)
+	if len(ends) != 1 || ends[0] != nil {
+		t.Errorf("sessions have ended with %v, want one clean end", ends)
+	}
+
+	for range 100 {
+		if copies := s.View().VM("a").CopyNodes; !slices.Contains(copies, from.ID) {
+			t.Fatalf("the in-sync copies are on %v, and not on the source %d", copies, from.ID)
+		}
+		s.Wait(100 * time.Millisecond)
+	}
 }

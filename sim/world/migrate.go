@@ -426,12 +426,28 @@ func (g *Guest) finishSend(stream *Transfer) {
 		return
 	}
 
-	// The guest's replication sessions close after the record. A real daemon delays its report for that, unless it restarts.
 	if m.crashesAt(crashpoint.HandOver.Before) {
 		return
 	}
 	g.handOver(stream)
 	if m.crashesAt(crashpoint.HandOver.After) {
+		return
+	}
+	g.reportHandover(stream, m.w.Now+int64(sessionCloseWait))
+}
+
+// sessionCloseWait is the longest time for which the report of a hand-over waits.
+const sessionCloseWait = 2 * time.Second
+
+// reportHandover reports when the guest's replication sessions have ended, as vmm/executor does, or at a deadline. Their clean
+// end empties the activity logs, so the target has nothing to compare.
+func (g *Guest) reportHandover(stream *Transfer, deadline int64) {
+	m := g.Machine
+	m.followCopies()
+
+	mayWait := g.isAlive() && m.runsDaemon(stream.daemonPID) && m.w.Now < deadline
+	if mayWait && m.w.Replicator.HasReplicationSession(g) {
+		m.w.RunLater(int64(10*time.Millisecond), func() { g.reportHandover(stream, deadline) })
 		return
 	}
 	m.NotifyChange(g.Dir)

@@ -102,6 +102,8 @@ type Replicator interface {
 	Follow(*Machine)
 	// IsWaiting flushes the disks of a guest, and reports whether one is not open or has not answered yet.
 	IsWaiting(*Guest) bool
+	// HasReplicationSession reports whether a block server runs for a guest.
+	HasReplicationSession(*Guest) bool
 }
 
 // followCopies calls Replicator.Follow. A world that runs no VM needs no Replicator.

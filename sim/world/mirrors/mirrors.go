@@ -344,3 +344,8 @@ func (k *keeper) IsWaiting(g *world.Guest) (waits bool) {
 	}
 	return waits
 }
+
+// HasReplicationSession reports whether a block server runs for a simulated guest, even one that is closing.
+func (k *keeper) HasReplicationSession(g *world.Guest) bool {
+	return slices.ContainsFunc(k.files[g.Machine], func(f *file) bool { return f.served == g && f.volume.Blocks.Session != nil })
+}

@@ -90,6 +90,7 @@ groups:
           description: "The new kernel did not boot. 'blixard vm get {{ $labels.vm }}' shows why."
       - alert: BlixardKernelOutdated
         expr: time() - min(blixard_vm_kernel_outdated_timestamp_seconds) > 30 * 86400
+        for: 5m
         labels: {severity: warning}
         annotations:
           summary: "VMs have lacked the current kernel or agent for 30 days"

@@ -148,7 +148,8 @@ func (s *State) awaitsRelease(vm *logv1.VM, node *logv1.Node) bool {
 	}
 
 	// The host may start an ended VM again until it has confirmed the stop, so the VM still has its ports and volumes.
-	isStopping := !record.HasEnded(vm) || !vm.Deallocated
+	// The phase doesn't show that: a stopped VM is pending while its disks move, and stays so if its host then falls silent.
+	isStopping := !vm.Deallocated
 	return isStopping || vm.Placement.Leaving || node.Drain != nil
 }
 

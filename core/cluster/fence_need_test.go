@@ -100,6 +100,16 @@ func TestVolumeOfStoppedVMAwaitsFenceWhenAnotherVMNeedsIt(t *testing.T) {
 	s.wantFenceAwaited("ant", 0, true)
 }
 
+// Seed 6064032: the host of a stopped VM fell silent while the disks were moving.
+func TestConfirmedStopAwaitsNoFenceWhateverThePhase(t *testing.T) {
+	s := copiesScene(t)
+	s.accept(&logv1.PowerOp{Name: "db"})
+	s.observe("db", fields{"Phase": logv1.Phase_PHASE_STOPPED})
+	s.observe("db", fields{"Phase": logv1.Phase_PHASE_PENDING, "Reason": "Moving"})
+	s.suspect("ant", true)
+	s.wantFenceAwaited("ant", 0, false)
+}
+
 func TestReturnedHostCountsAfterTheGrace(t *testing.T) {
 	s := webScene(t, statelessSpec())
 	s.suspect("ant", true)

@@ -16,7 +16,7 @@ import (
 //   - on a candidate, while a quorum has granted its pre-vote and has not rejected the vote. One of those servers may have
 //     crashed since, so the wait is limited: see voteWait. With fast disks, the first attempt has practically none.
 //
-// Suppose that n2 times out at 0 s and wins the pre-vote, and that n3 is known to need 2 s for a write. n2 stores its term, and asks n3 for
+// Suppose that n2 times out at 0 s and wins the pre-vote, and that n3 has reported 2 s for a write. n2 stores its term, and asks n3 for
 // its vote. Raft alone would begin another term after 1 to 2 s, and ignore the answer. Instead n2 repeats its request at each
 // tick, which replaces a lost message, and keeps the faster voters of a larger cluster from campaigning. At 2 s, n3 has stored its
 // vote, and n2 leads.
@@ -122,15 +122,23 @@ func (s *server) noteVoteRequest(m *raftpb.Message) {
 func (s *server) noteVoteResponse(m *raftpb.Message) {
 	grantsPreVote := m.GetType() == raftpb.MsgPreVoteResp && !m.GetReject()
 	rejectsVote := m.GetType() == raftpb.MsgVoteResp && m.GetReject()
-	if grantsPreVote && m.GetTerm() > s.candidacy.term && m.GetTerm() <= s.raft.BasicStatus().GetTerm()+1 {
+	if !grantsPreVote && !rejectsVote {
+		return
+	}
+
+	// This server can't have asked for a later term than its next one.
+	isNewAttempt := m.GetTerm() > s.candidacy.term && m.GetTerm() <= s.raft.BasicStatus().GetTerm()+1
+	if grantsPreVote && isNewAttempt {
 		s.candidacy = candidacy{term: m.GetTerm(), supporters: map[uint64]bool{}}
 	}
 
-	switch {
-	case s.candidacy.supporters == nil || m.GetTerm() != s.candidacy.term:
-	case grantsPreVote:
+	isOfCandidacy := s.candidacy.supporters != nil && m.GetTerm() == s.candidacy.term
+	if !isOfCandidacy {
+		return
+	}
+	if grantsPreVote {
 		s.candidacy.supporters[m.GetFrom()] = true
-	case rejectsVote:
+	} else {
 		delete(s.candidacy.supporters, m.GetFrom())
 	}
 }

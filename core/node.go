@@ -428,7 +428,7 @@ type Status struct {
 	Quorum bool
 	// Servers is the last known list of servers.
 	Servers []*logv1.Node
-	// SlowDisks has the voters whose writes are slow, as far as this server knows. It must not be modified.
+	// SlowDisks lists the voters that have recently reported slow writes. It must not be modified.
 	SlowDisks []*logv1.SlowDisk
 	// Wait is set for a server whose new address is not recorded yet.
 	Wait Wait

@@ -49,7 +49,7 @@ func (s *server) probeSlowDisk() {
 	}
 }
 
-// slowDisks returns the voters whose disks are known to be slow, in the order of their ids.
+// slowDisks returns the voters that have recently reported slow writes, in the order of their ids.
 func (s *server) slowDisks() (disks []*logv1.SlowDisk) {
 	for _, id := range s.state.Meta().GetVoters() {
 		if id == s.id.ID {

@@ -43,7 +43,7 @@ func (s *State) outdatedKernel(id string) *logv1.OutdatedKernel {
 	return nil
 }
 
-// kernelVersion returns the release for a bootspec.KernelID, or "" if the cluster does not know that kernel.
+// kernelVersion returns the release for a bootspec.KernelID, or "" if the cluster has no record of that kernel.
 func (s *State) kernelVersion(id string) string {
 	if current := s.storedKernel(""); bootspec.KernelID(current) == id {
 		return bootspec.ReleaseOf(current.GetVersion())

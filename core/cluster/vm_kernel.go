@@ -210,7 +210,9 @@ func (tx *tx) observeKernel(node *logv1.Node, vm *logv1.VM, observed *logv1.Obse
 // isEndedByWithdrawnKernel reports whether a VM would stay down because of a kernel that it no longer has. Its host may have
 // begun the start before the assignment with the fallback arrived.
 func isEndedByWithdrawnKernel(vm *logv1.VM, observed *logv1.Observation, status *logv1.VMStatus) bool {
-	if !vm.Run || vm.Restore != nil || vm.FallbackKernel != nil || !observed.Finished {
+	staysDown := vm.Run && observed.Finished
+	awaitsOtherStart := vm.Restore != nil || vm.FallbackKernel != nil
+	if !staysDown || awaitsOtherStart {
 		return false
 	}
 

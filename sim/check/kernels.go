@@ -167,7 +167,8 @@ func checkWithdrawn(w *env, old, vm *logv1.VM) {
 func (ck *kernelsChecker) checkNotFailedForKernel(w *env, old, vm *logv1.VM) {
 	status := vm.Status
 	isNewReport := status.GetSequence() != old.Status.GetSequence() && status.GetAssignmentRevision() >= old.AssignmentRevision
-	if !isNewReport || vm.FallbackKernel == nil || vm.Restore != nil || record.HasFinished(old) {
+	mayFallBack := vm.FallbackKernel != nil && vm.Restore == nil && !record.HasFinished(old)
+	if !isNewReport || !mayFallBack {
 		return
 	}
 
@@ -178,8 +179,9 @@ func (ck *kernelsChecker) checkNotFailedForKernel(w *env, old, vm *logv1.VM) {
 	isNewFailure := status.Phase == logv1.Phase_PHASE_FAILED && status.Attempt != old.Status.GetLastFailure().GetAttempt()
 	hasFailed := isNewFailure && isOneOf(vocab.ReasonOf(status), vocab.StartFailed, vocab.Panicked, vocab.BootTimedOut)
 	hasBooted := ck.booted[bootedKernel{vm.Uid, has}]
+	hasFailedToBoot := hasTried && hasFailed && !hasBooted
 
-	if lacksFiles(status, has) || (hasTried && hasFailed && !hasBooted) {
+	if lacksFiles(status, has) || hasFailedToBoot {
 		w.FailRun(FallsBack, "index %d: %s has a fallback, and keeps %s with the status %v", w.Newest.Index, vm.Name, has, status)
 	}
 }
@@ -198,8 +200,11 @@ func checkPinnedKernel(w *env, had string, vm *logv1.VM) {
 
 	// A VM that has the version keeps its agent too.
 	release := releaseOf(w.before, had)
+	isClusterKernel := vmspec.NamesImages(vm.WrittenSpec) || release != ""
+	lacksPin := isClusterKernel && release != pin
+
 	want := had
-	if isClusterKernel := vmspec.NamesImages(vm.WrittenSpec) || release != ""; isClusterKernel && canTake && release != pin {
+	if lacksPin && canTake {
 		want = bootspec.KernelID(stored)
 	}
 

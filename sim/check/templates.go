@@ -39,7 +39,7 @@ func (ck *templateChecker) onLoad(w *env, e world.TemplateLoaded) {
 		w.FailRun(ownTemplate, "%s starts from a template, and must boot", e.Guest.Instance)
 	}
 
-	// A host knows the project only from its assignment, so that must agree with the cluster's record.
+	// A host reads the project only from its assignment, so the assignment must agree with the cluster's record.
 	vm := w.Newest.VMs[assignment.Name]
 	isCurrent := vm.GetUid() == assignment.Uid && vm.GetAssignmentRevision() == assignment.Revision
 	if isCurrent && vm.Project != assignment.Project {

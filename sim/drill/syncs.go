@@ -15,7 +15,7 @@ import (
 
 const (
 	keepsLeader     = "a slow disk deposes no leader"
-	reportsSlowDisk = "each server knows the slow disks"
+	reportsSlowDisk = "each server reports the slow disks"
 	electsLeader    = "servers with slow disks elect a leader"
 
 	// slowDiskNoticeLimit is the time for a first write, and two probes of the disk.
@@ -57,7 +57,7 @@ func drillSlowSyncs(w *env, r *rand.Rand) {
 
 	watch := w.watchLeases(leader)
 	watch.minLeaseMs = leaseMs
-	w.expectSlowDisksKnown(slow)
+	w.expectSlowDisksReported(slow)
 	if !w.IsOver() && leader.Daemon.Node.Leads() != watch.term {
 		w.FailRun(keepsLeader, "%s no longer leads, with writes of %v\n%s", leader.Name, delay, w.DescribeNodes())
 	}
@@ -95,8 +95,8 @@ func (w *env) disturbSlowLeader(r *rand.Rand, leader *world.Machine, delay time.
 	return fmt.Sprintf("the loss of the leader %s, with writes of %v", leader.Name, delay)
 }
 
-// expectSlowDisksKnown fails the run unless each voter soon reports these machines as slow.
-func (w *env) expectSlowDisksKnown(slow []*world.Machine) {
+// expectSlowDisksReported fails the run unless each voter soon reports these machines as slow.
+func (w *env) expectSlowDisksReported(slow []*world.Machine) {
 	w.causeWrite()
 	w.expect(reportsSlowDisk, slowDiskNoticeLimit, "a voter does not report the slow disks", func() bool {
 		for _, voter := range w.voters() {

@@ -264,7 +264,7 @@ func (s *Service) mount(ctx context.Context, dir string) error {
 		return nil
 	}
 
-	// An empty transient unit pulls the mounts in, whose names only systemd knows.
+	// An empty transient unit pulls the mounts in, because only systemd can resolve their names.
 	_, err := s.run(ctx, "systemd-run", "--quiet", "--collect", "--service-type=oneshot", "--property=RequiresMountsFor="+strconv.Quote(dir), "true")
 	if err != nil {
 		return &failure.Failure{

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/blixard/blixard/core"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/rpc/mtls"
 )
 
@@ -114,11 +115,43 @@ func (p *Peers) Send(m core.Message) {
 
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	isRunning := p.self.ClusterID != "" && p.ctx.Err() == nil
-	hasDestination := m.Address != "" && m.To != p.self.ID
-	if isRunning && hasDestination {
+	if p.canSend(m.To, m.Address) {
 		p.peerFor(m).queue.push(m)
 	}
+}
+
+// KeepOpen opens the connection of each lane to a node, or keeps it from becoming idle. It doesn't block.
+//
+// Two followers exchange no messages until their leader is lost. The election and the first renewal would then wait for
+// six handshakes in a row, of three round trips each, and between distant servers that outlasts a lease.
+func (p *Peers) KeepOpen(node *logv1.Node) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if !p.canSend(node.Id, node.Address) {
+		return
+	}
+
+	// The recipient drops an envelope without a cluster.
+	empty := core.Message{Envelope: &logv1.Envelope{From: p.self.ID}}
+	for _, l := range []lane{raftHeartbeatLane, leaseLane, logLane} {
+		r := route{id: node.Id, lane: l}
+		o := p.out[r]
+		if o == nil {
+			o = p.startPeer(r, node.Address, node.Key)
+		}
+
+		// Only a real message replaces a connection, because it may have a newer address.
+		if o.address == node.Address && o.key == node.Key {
+			o.queue.push(empty)
+		}
+	}
+}
+
+// canSend reports whether a message to a node can leave. The caller holds mu.
+func (p *Peers) canSend(to uint64, address string) bool {
+	isRunning := p.self.ClusterID != "" && p.ctx.Err() == nil
+	hasDestination := address != "" && to != p.self.ID
+	return isRunning && hasDestination
 }
 
 // peerFor returns the peer that sends a message, and starts one if needed. The caller holds mu.
@@ -135,7 +168,12 @@ func (p *Peers) peerFor(m core.Message) *peer {
 		existing.cancel() // the node has another address or key now
 	}
 
-	started := newPeer(p, r, m.Address, m.Key)
+	return p.startPeer(r, m.Address, m.Key)
+}
+
+// startPeer starts the peer for a route. The caller holds mu.
+func (p *Peers) startPeer(r route, address, key string) *peer {
+	started := newPeer(p, r, address, key)
 	p.out[r] = started
 	p.wg.Go(started.sendLoop)
 	return started

@@ -371,3 +371,25 @@ func TestClosedPeersEndNewConnections(t *testing.T) {
 		t.Errorf("the error is %v, want the end of the connection", err)
 	}
 }
+
+func TestKeepOpenConnectsEachLaneAndDeliversNothing(t *testing.T) {
+	a := newEnd(t, 1, "127.0.0.1:0", nil)
+	b := newEnd(t, 2, "127.0.0.1:0", nil)
+	countConnections := func() int {
+		b.mu.Lock()
+		defer b.mu.Unlock()
+		return len(b.in)
+	}
+
+	a.KeepOpen(&logv1.Node{Id: b.id, Address: b.address})
+	for deadline := time.Now().Add(time.Minute); countConnections() < 3; time.Sleep(time.Millisecond) {
+		if time.Now().After(deadline) {
+			t.Fatalf("%d connections are open, want 3", countConnections())
+		}
+	}
+
+	a.Send(a.messageTo(b, 7))
+	if nonce := nonceOf(b.nextInput(t)); nonce != 7 {
+		t.Errorf("the first input has the nonce %d, want 7", nonce)
+	}
+}

@@ -90,10 +90,23 @@ func newLiveNode(d *daemon, id core.Identity, image core.DiskContents, in *loop.
 	d.startLoop(ctx, live, id)
 	d.startWorkers(ctx, live, id)
 	live.working.Go(func() { d.shutdown.followShutdown(ctx, in, shuttingDown) })
+	if id.Server {
+		live.working.Go(func() { d.keepServersConnected(ctx, live.loop) })
+	}
 	if hasNewAddress {
 		live.working.Go(func() { d.logWait(ctx, live.loop) })
 	}
 	return live, nil
+}
+
+// keepServersConnected keeps the connections to all other servers open for the next election, until ctx ends.
+func (d *daemon) keepServersConnected(ctx context.Context, l *nodeLoop) {
+	const interval = 5 * time.Second
+	for sleep(ctx, interval) {
+		for _, server := range l.status.Load().Servers {
+			d.peers.KeepOpen(server)
+		}
+	}
 }
 
 // openNode creates the core.Node from the content of the database.

@@ -442,6 +442,19 @@ func TestAllServersMoveWithConfirmation(t *testing.T) {
 	}
 }
 
+// The others get no Hello until the start is durable, so they could not have refused a clone.
+func TestMovedServerWaitsForRefusalsAfterItsFirstWrite(t *testing.T) {
+	s := newAddressCluster(t, 3)
+	s.stop("a")
+	s.stop("b")
+	moved := s.start(s.stop("c"), Config{Address: "x", Moved: true})
+	moved.stalled = true
+	s.run(2 * contactTimeout)
+	if moved.node.Status().Wait == 0 {
+		t.Error("the server takes part before it has announced its start")
+	}
+}
+
 func TestOnlyNodeMovesWithoutConfirmation(t *testing.T) {
 	s := newAddressCluster(t, 1)
 	s.expectMember(s.start(s.stop("a"), Config{Address: "x"}))

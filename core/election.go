@@ -79,10 +79,7 @@ func (s *server) voteWait() int64 {
 	const waitPerFailure = 2 * second
 	afterFailures := int64(max(s.voteAttempts-1, 0)) * waitPerFailure
 
-	slowestMs := s.writeTimes.lastMs[0]
-	for _, disk := range s.slowDisks() {
-		slowestMs = max(slowestMs, disk.WriteMs)
-	}
+	slowestMs := max(s.writeTimes.lastMs[0], slowestWriteMs(s.slowDisks()))
 	return min(max(writeMargin*int64(slowestMs)*milli, afterFailures), hungWrite)
 }
 

@@ -536,7 +536,7 @@ func (s *server) answerAddress(heartbeat *logv1.Heartbeat) string {
 }
 
 func (s *server) sendGrant(to uint64, address string, grant *logv1.Grant) {
-	envelope := &logv1.Envelope{Body: &logv1.Envelope_Grant{Grant: grant}}
+	envelope := &logv1.Envelope{Body: &logv1.Envelope_Grant{Grant: grant}, SlowDisks: s.slowDisks()}
 	s.sendMessage(Message{To: to, Address: address, Envelope: envelope})
 }
 

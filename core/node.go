@@ -94,6 +94,8 @@ type Node struct {
 	nextHello       int64
 	shutdown        shutdown
 	restartBegunAt  int64 // when this process learned that it will stop, or 0
+	// grantedSlowDisks came with the last Grant.
+	grantedSlowDisks []*logv1.SlowDisk
 
 	// State of the current step.
 	now      Time
@@ -290,6 +292,7 @@ func (n *Node) handleMessage(in Receive) {
 		}
 	case *logv1.Envelope_Grant:
 		if n.host != nil {
+			n.grantedSlowDisks = envelope.SlowDisks
 			n.host.handleGrant(envelope.From, body.Grant)
 		}
 	}

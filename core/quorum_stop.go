@@ -72,8 +72,8 @@ func (n *Node) awaitsOtherHosts(begunAt int64) bool {
 
 	// After an election's time without a leader, the quorum is gone already.
 	leaderGap := n.now.Boot - max(s.leadership.seenAt, s.leadership.startedAt)
-	mayGetAnswer := s.leaderID() != 0 || leaderGap <= maxLeaderGap
-	return mayGetAnswer && n.now.Boot-begunAt < restartTimeout
+	mayGetAnswer := s.leaderID() != 0 || leaderGap <= n.allowForWrites(maxLeaderGap)
+	return mayGetAnswer && n.now.Boot-begunAt < n.allowForWrites(restartTimeout)
 }
 
 // quorumStops reports whether voters are about to stop, and leave less than a majority.

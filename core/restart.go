@@ -60,7 +60,7 @@ func (n *Node) restartStatus() RestartStatus {
 	}
 
 	h := n.host
-	isTooLate := n.now.Boot-n.restartBegunAt >= restartTimeout
+	isTooLate := n.now.Boot-n.restartBegunAt >= n.allowForWrites(restartTimeout)
 	if h == nil || isTooLate {
 		return RestartStatus{Ready: true}
 	}

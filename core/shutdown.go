@@ -77,7 +77,7 @@ func (n *Node) handOver() {
 
 	hasSuccessor := n.server.leading.transferLeadership()
 	if hasSuccessor {
-		n.shutdown.handoverAt = n.now.Boot + answerTimeout
+		n.shutdown.handoverAt = n.now.Boot + n.allowForWrites(answerTimeout)
 	}
 }
 
@@ -102,7 +102,7 @@ func (n *Node) awaitsHandover() bool {
 	if n.Leads() == 0 {
 		return false
 	}
-	inTime := n.now.Boot-n.shutdown.begunAt < answerTimeout
+	inTime := n.now.Boot-n.shutdown.begunAt < n.allowForWrites(answerTimeout)
 	return inTime && len(n.server.state.Meta().GetVoters()) > 1
 }
 
@@ -120,8 +120,8 @@ func (h *host) runningVMs() (names []string) {
 
 // awaitsCluster reports whether a host without guests still has changes for a cluster that responds.
 func (h *host) awaitsCluster() bool {
-	responds := h.now.Boot-max(h.grantedHeartbeatAt, h.shutdown.begunAt) < answerTimeout
-	inTime := h.shutdown.endedAt == 0 || h.now.Boot-h.shutdown.endedAt < lastReportsTimeout
+	responds := h.now.Boot-max(h.grantedHeartbeatAt, h.shutdown.begunAt) < h.allowForWrites(answerTimeout)
+	inTime := h.shutdown.endedAt == 0 || h.now.Boot-h.shutdown.endedAt < h.allowForWrites(lastReportsTimeout)
 	return h.hasShutdownChanges() && (responds && inTime)
 }
 

@@ -10,7 +10,8 @@ import (
 )
 
 // Each server measures its own writes. The responses to Raft heartbeats bring the result to the leader, and its Raft heartbeats
-// pass it on, so any server can raise the alert. Nothing is stored, and no decision depends on it.
+// pass it on, so any server can raise the alert. Grants bring it to the hosts. Nothing is stored, and only a node's own waits
+// depend on it: for votes, and before a planned stop. No lease and no fence does.
 
 const (
 	// diskProbeInterval is the time between the writes that show an idle server whether its disk is still slow.
@@ -78,4 +79,21 @@ func (s *server) noteSlowDisks(envelope *logv1.Envelope, m *raftpb.Message) {
 			peer.slowDiskUntil = s.now.Boot + slowDiskMemory
 		}
 	}
+}
+
+// slowestWriteMs returns the time for a write of the slowest voter, or 0 if no disk is slow.
+func slowestWriteMs(disks []*logv1.SlowDisk) (slowestMs uint32) {
+	for _, disk := range disks {
+		slowestMs = max(slowestMs, disk.GetWriteMs())
+	}
+	return slowestMs
+}
+
+// allowForWrites lengthens a time limit that contains a few writes of the servers. With fast disks it returns the limit itself.
+func (n *Node) allowForWrites(limit int64) int64 {
+	disks := n.grantedSlowDisks
+	if n.server != nil {
+		disks = n.server.slowDisks()
+	}
+	return limit + min(writeMargin*int64(slowestWriteMs(disks))*milli, hungWrite)
 }

@@ -55,3 +55,17 @@ func TestOnlyALeaderReportsTheDisksOfOthers(t *testing.T) {
 	follower := newRig(t).follow()
 	follower.expect(report(follower, raftpb.MsgHeartbeat), peerID, 300, thirdID, 400)
 }
+
+func TestShutdownOfALeaderWaitsForASlowSuccessor(t *testing.T) {
+	r := newRig(t).lead()
+	report := r.raftFrom(peerID, raftpb.MsgHeartbeatResp, &raftpb.Message{})
+	report.Envelope.SlowDisks = []*logv1.SlowDisk{{NodeId: peerID, WriteMs: 1000}}
+	r.step(report).step(Shutdown{})
+
+	if r.wait(answerTimeout + 3*second).tick().node.Status().Shutdown.Done {
+		t.Error("the leader has not waited for the writes of an election")
+	}
+	if !r.wait(second).tick().node.Status().Shutdown.Done {
+		t.Error("the leader waits for more than four writes")
+	}
+}

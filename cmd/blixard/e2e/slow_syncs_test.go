@@ -6,12 +6,15 @@ import (
 	"os"
 	"os/exec"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
 	"testing"
 	"time"
 
+	"github.com/blixard/blixard/core/record"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/testtier"
 )
 
@@ -143,4 +146,84 @@ func TestDoctorMeasuresSlowDisk(t *testing.T) {
 	if !regexp.MustCompile(`sync +warning .*--lease 20s`).Match(out) {
 		t.Errorf("doctor advises no lease:\n%s", out)
 	}
+}
+
+// The longer lease for a restart needs an entry in the log, and then a write on the host.
+func TestDaemonRestartsOnSlowDisksWithoutSuspension(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
+	skipUnlessSuspends(t)
+	skipWithoutStrace(t)
+	t.Parallel()
+
+	const delay = 2 * time.Second
+	c := startCluster(t, 3, func(o *options) { o.settings = nil })
+	leader := c.Leader()
+	follower := c.Node(c.otherIndex(leader))
+	c.createOnNode(c.indexOf(follower), "web")
+	web := c.instancesOn(follower, "web")[0]
+
+	for _, n := range c.nodes {
+		n.delaySyncs(delay)
+	}
+	c.Must("node", "cordon", leader.Name) // an idle server does not notice its disk
+	c.awaitAdvisedLease(follower)
+
+	// The entry for the lease must wait for the write of another one.
+	go c.Run("node", "uncordon", leader.Name)
+	time.Sleep(delay / 4)
+
+	begun := time.Now()
+	follower.Signal(syscall.SIGTERM)
+	eventually(t, time.Minute, "the end of the daemon", func() error {
+		if follower.Alive() {
+			return errors.New("the daemon runs")
+		}
+		return nil
+	})
+	t.Logf("the daemon has ended after %v", time.Since(begun))
+
+	follower.Wrapper = slices.Concat([]string{"strace", "--daemonize"}, delayArgs(delay), follower.Wrapper)
+	follower.Start().Await()
+	t.Logf("the next daemon has answered after %v", time.Since(begun))
+
+	time.Sleep(record.RestartLeaseMs * time.Millisecond)
+	if suspension := web.awaitSuspended(false); suspension.Count > 0 {
+		t.Errorf("the VM has stood for %v", time.Duration(suspension.Total))
+	}
+}
+
+// Each frame takes 25 to 75 ms on its way to a machine, so a round trip takes about 100 ms.
+func TestDistantServersElectALeader(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
+	skipWithoutTools(t, "nft")
+	t.Parallel()
+
+	r := newRig(t, 3)
+	r.startWithAdmins(&logv1.Settings{})
+	r.requireFreezers()
+	for _, n := range r.nodes {
+		t.Cleanup(orPanic(r.lan.DelayBetween(r.indexOf(n), 25*time.Millisecond, 75*time.Millisecond)))
+	}
+
+	leader := r.Leader()
+	follower := r.Node(r.otherIndex(leader))
+	r.createOnNode(r.indexOf(follower), "web")
+	web := r.instancesOn(follower, "web")[0]
+
+	time.Sleep(5 * record.DefaultLeaseMs * time.Millisecond)
+	if suspension := web.awaitSuspended(false); suspension.Count > 0 {
+		t.Errorf("the VM has stood for %v without a fault", time.Duration(suspension.Total))
+	}
+	if now := r.Leader(); now != leader {
+		t.Fatalf("%s has replaced %s as the leader, without a fault", now.Name, leader.Name)
+	}
+
+	begun := time.Now()
+	r.lan.Unplug(r.indexOf(leader))
+	r.withoutNode(leader).Must("node", "cordon", leader.Name, "--timeout", "1m")
+	t.Logf("the next write has taken %v", time.Since(begun))
+
+	// A split vote may outlast the lease, so the VM only has to continue.
+	time.Sleep(record.DefaultLeaseMs * time.Millisecond)
+	t.Logf("the VM has stood for %v", time.Duration(web.awaitSuspended(false).Total))
 }

@@ -149,7 +149,8 @@ func (d *DevCluster) Start(ctx context.Context) ([]*blixardv1.Node, error) {
 		n.printLogTail(d.out.Messages)
 	}
 	if errors.Is(ctx.Err(), context.DeadlineExceeded) {
-		err = &failure.Failure{Code: failure.ExitTimeout, What: "the cluster did not start", Why: err.Error()}
+		err = &failure.Failure{Code: failure.ExitTimeout, What: "the cluster did not start", Why: err.Error(),
+			Next: "on a slow disk, try again with a longer --timeout"}
 	}
 	return nil, err
 }

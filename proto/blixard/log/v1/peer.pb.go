@@ -99,7 +99,7 @@ type Envelope struct {
 	Address string `protobuf:"bytes,11,opt,name=address,proto3" json:"address,omitempty"`
 	// In the messages of a leader or candidate: the recipient's Node.start at the end of the sender's log.
 	ToStart uint64 `protobuf:"varint,22,opt,name=to_start,json=toStart,proto3" json:"to_start,omitempty"`
-	// In Raft heartbeats and their responses: the sender's own slow disk, and those reported to it.
+	// In Raft heartbeats, their responses and Grants: the sender's own slow disk, and those reported to it.
 	SlowDisks     []*SlowDisk `protobuf:"bytes,23,rep,name=slow_disks,json=slowDisks,proto3" json:"slow_disks,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

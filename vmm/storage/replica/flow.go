@@ -15,7 +15,7 @@ const (
 	// maxFlushes bounds the syncs that a mirror may have to do before it answers the next flush.
 	maxFlushes = 3
 	// maxNewRegions does the same for the syncs of its activity log, which cost more than the bytes of a small write show.
-	maxNewRegions = 8
+	maxNewRegions = 4
 )
 
 // load is an amount of work for a mirror's disk, in bytes.

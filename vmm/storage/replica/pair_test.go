@@ -98,6 +98,7 @@ type pair struct {
 
 	// The mirror handles so many bytes a second, if speed is not 0. Each message takes at least messageTime.
 	speed, messageTime int64
+	syncTime           int64 // of the mirror's disk, if not 0
 	busyUntil          int64
 	isOwnDiskBusy      bool // no sync of the writer ends
 	isCut              bool
@@ -255,10 +256,27 @@ func (p *pair) deliver() {
 }
 
 func (p *pair) doneAt(m Message) int64 {
+	if p.syncTime != 0 {
+		return p.busyUntil + p.syncTime*p.countSyncs(m)
+	}
 	if p.speed == 0 {
 		return p.busyUntil + p.messageTime
 	}
 	return p.busyUntil + max(p.messageTime, int64(len(m.Data))*second/p.speed)
+}
+
+// countSyncs returns how often the mirror syncs its file or its label for a message.
+func (p *pair) countSyncs(m Message) int64 {
+	isFlush := m.Kind == Flush || m.Kind == FlushWhole
+	switch {
+	case isFlush && len(m.Data) > 0:
+		return 2
+	case isFlush:
+		return 1
+	case m.Kind == Write && !isLogged(p.mirror.label.Log, m.Offset, m.Length):
+		return 1
+	}
+	return 0
 }
 
 func (p *pair) handleNext() {

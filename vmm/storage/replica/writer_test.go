@@ -655,6 +655,21 @@ func TestScatteredWritesKeepASlowMirrorInSync(t *testing.T) {
 	p.wantChanges("OPEN")
 }
 
+func TestMirrorWithSlowSyncsStaysInSync(t *testing.T) {
+	p := newPair(t, smallConfig, strings.Repeat("o", 400))
+	p.start()
+	p.syncTime = 3 * tick
+
+	// The guest does not wait for its flushes, as with several processes.
+	for region := range 100 {
+		p.write(4*region, "n")
+		p.writer.Flush(uint64(region + 1))
+	}
+	p.await("the last flush", func() bool { return p.flushes == 100 })
+
+	p.wantChanges("OPEN")
+}
+
 // The mirror got a log in a history that the writer has lost, and has never been in sync.
 func TestLogOfALostHistoryIsNotBelieved(t *testing.T) {
 	p := newPair(t, smallConfig, old)

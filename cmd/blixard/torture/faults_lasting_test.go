@@ -2,16 +2,24 @@ package torture_test
 
 import (
 	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"syscall"
 	"time"
 
+	"github.com/blixard/blixard/cmd/blixard/e2e"
 	"github.com/blixard/blixard/cmd/blixard/torture"
 	"github.com/blixard/blixard/vmm/network/netnstest"
+	"github.com/blixard/blixard/vmm/shim"
 )
 
 // The faults in this file are what a cheap machine is like. So they last through all storms, and the cluster must
 // heal while they last.
 
-// beginLastingFaults begins the faults of --slow-disks and --bad-link. end records them.
+// beginLastingFaults begins the faults of --slow-disks, --bad-link and --broken-freezers. end records them.
 func (r *tortureRun) beginLastingFaults() (end func()) {
 	var ends []func()
 	begin := func(kind, detail string, undo func()) {
@@ -31,6 +39,9 @@ func (r *tortureRun) beginLastingFaults() (end func()) {
 		m := r.machines[r.seed%uint64(len(r.machines))]
 		detail := fmt.Sprintf("the frames to %s take about %v, and it loses %d%% of its frames", m.Name, delay, badLinkLossPercent)
 		begin("bad-link", detail, r.spoilLink(m, delay))
+	}
+	if *tortureFreezers {
+		begin("broken-freezers", "each freeze of a VM fails", r.breakFreezers())
 	}
 
 	return func() {
@@ -90,4 +101,53 @@ func (r *tortureRun) spoilLink(m *tortureMachine, delay time.Duration) (undo fun
 			r.addProblem("--bad-link could not delay the link of %s", m.Name)
 		}
 	}
+}
+
+// breakFreezers lets each write of a shim to its cgroup.freeze fail, with one strace for each shim.
+func (r *tortureRun) breakFreezers() (undo func()) {
+	e2e.SkipWithoutTools(r.t, "strace")
+	log := filepath.Join(r.out, "freezers.log")
+	tracers := map[shim.Process]*exec.Cmd{}
+
+	stopWatching := r.repeat(restartDelay/4, func() {
+		for _, m := range r.machines {
+			for _, process := range m.processesOf(shimProgram) {
+				freezer := openFreezerOf(process.PID)
+				if freezer == "" || tracers[process.Process] != nil {
+					continue
+				}
+
+				tracer := exec.Command("strace", "--follow-forks", "-qq", "--output-append-mode", "--output", log, "--signal=none",
+					"--trace=write", "--inject=write:error=EIO", "--trace-path", freezer, "--attach", strconv.Itoa(process.PID))
+				orPanic(0, tracer.Start())
+				tracers[process.Process] = tracer
+			}
+		}
+	})
+
+	return func() {
+		stopWatching()
+		for _, tracer := range tracers {
+			_ = tracer.Process.Signal(syscall.SIGTERM) // most have ended with their shims
+			_ = tracer.Wait()
+		}
+
+		calls, _ := os.ReadFile(log) // without a file, no freeze has failed
+		failed := strings.Count(string(calls), "(INJECTED)")
+		r.say("broken-freezers has failed %d freezes", failed)
+		if failed == 0 && r.ctx.Err() == nil {
+			r.addProblem("--broken-freezers has failed no freeze: add a fault that ends a lease, such as isolate")
+		}
+	}
+}
+
+// openFreezerOf returns the path of the cgroup.freeze that a process has opened, or "".
+func openFreezerOf(pid int) string {
+	for _, descriptor := range orPanic(filepath.Glob(fmt.Sprintf("/proc/%d/fd/*", pid))) {
+		path, _ := os.Readlink(descriptor) // it may have been closed meanwhile
+		if filepath.Base(path) == "cgroup.freeze" {
+			return path
+		}
+	}
+	return ""
 }

@@ -23,13 +23,19 @@ type Plant struct {
 	file, code, bug string
 }
 
-// Plants has a bug for each judge.
+// Plants has at least one bug for each judge.
 var Plants = []Plant{
 	{
 		Name: "shim-does-not-freeze", Judge: InstancesJudge, Faults: "isolate",
 		file: "vmm/shim/shimproc/process.go",
 		code: "p.vm.setFrozen(true)",
 		bug:  "p.vm.setFrozen(false)",
+	},
+	{
+		Name: "shim-ignores-failed-freeze", Judge: InstancesJudge, Faults: "isolate", // with --broken-freezers
+		file: "vmm/shim/shimproc/fork.go",
+		code: `return os.NewSyscallError("write cgroup.freeze", err)`,
+		bug:  "_ = err; return nil",
 	},
 	{
 		Name: "executor-keeps-cgroups", Judge: RecoveryJudge, Faults: "kill-shim",

@@ -48,6 +48,7 @@ var (
 
 	tortureSlowDisks = flag.Duration("slow-disks", 0, "how much longer each sync takes, through all storms")
 	tortureBadLink   = flag.Duration("bad-link", 0, "the delay of one machine's link, with jitter and losses, through all storms")
+	tortureFreezers  = flag.Bool("broken-freezers", false, "each freeze of a VM fails, through all storms")
 )
 
 // tortureRun is a cluster with the default settings, its clients, and all that they have observed.
@@ -169,8 +170,8 @@ func (r *tortureRun) plan() (storms []torture.Storm, nodes int) {
 	names := cmp.Or(*tortureKinds, strings.Join(exposingKinds, ","))
 
 	flag.Visit(func(f *flag.Flag) {
-		if slices.Contains([]string{"faults", "subjects", "plant", "slow-disks", "bad-link"}, f.Name) {
-			r.record.Command += fmt.Sprintf(" --%s %s", f.Name, f.Value)
+		if slices.Contains([]string{"faults", "subjects", "plant", "slow-disks", "bad-link", "broken-freezers"}, f.Name) {
+			r.record.Command += fmt.Sprintf(" --%s=%s", f.Name, f.Value)
 		}
 	})
 	r.say("%s", r.record.Command)

@@ -31,16 +31,16 @@ import (
 // A node with Config.Listen = NoPort opens a port when it invites a machine or a user, or joins a
 // cluster. The file DATA/address then has its address, and later starts open the port again.
 
-// detectedMark begins the second line of the file, if no user has chosen the address. The server
-// whose route has given the address may follow.
+// detectedMark begins the second line of the file, if no user has chosen the address. The name of the
+// address's interface follows.
 const detectedMark = "detected"
 
-// currentAddress returns the address for the content of the file. A detected address is detected
-// again if the machine no longer has it, and has a route of the same family. Otherwise the machine
-// may still be waiting for DHCP.
+// currentAddress returns the address for the content of the file. If the machine no longer has a detected
+// address, another one of the same interface and family replaces it. Other interfaces don't count, because
+// this one may only be late, as a VPN is.
 func currentAddress(content string) string {
 	address, origin, _ := strings.Cut(strings.TrimSpace(content), "\n")
-	server, wasDetected := strings.CutPrefix(origin, detectedMark)
+	link, wasDetected := strings.CutPrefix(origin, detectedMark)
 	host, port, _ := net.SplitHostPort(address)
 	if !wasDetected || net.ParseIP(host) == nil {
 		return address
@@ -50,9 +50,9 @@ func currentAddress(content string) string {
 	}
 
 	all, _ := links.ListNodeAddresses() // without the list, nothing is detected
-	detected, isFound := all.OnRoute(strings.TrimSpace(server))
-	wasIPv6 := strings.Contains(host, ":")
-	if !isFound || detected.IP.Is6() != wasIPv6 {
+	isIPv6 := strings.Contains(host, ":")
+	detected, isFound := all.OnLink(strings.TrimSpace(link), isIPv6)
+	if !isFound {
 		return address
 	}
 	return net.JoinHostPort(detected.IP.String(), port)
@@ -146,11 +146,7 @@ func (d *daemon) openPort(advertise, server string) error {
 			return err
 		}
 		advertise = net.JoinHostPort(detected.IP.String(), client.DefaultPort)
-
-		// A VPN may start after the daemon, which must not move to another interface in the meantime.
-		if !detected.IsOnTunnel {
-			originLine = strings.TrimSpace(detectedMark+" "+server) + "\n"
-		}
+		originLine = detectedMark + " " + detected.Link + "\n"
 	}
 	if err := refuseFloating(advertise, nil); err != nil {
 		return err
@@ -252,6 +248,9 @@ func (d *daemon) reopenPort() (net.Listener, error) {
 			Why:  err.Error(),
 			Next: "write this node's HOST:PORT into the file; 'blixard node list -o wide' on another node shows it",
 		}
+	}
+	if problem, remedy := d.judgeAddress(d.self.Address); problem != "" {
+		return nil, &failure.Failure{Code: failure.ExitError, What: problem, Next: "in " + d.addressFile() + ", " + remedy}
 	}
 
 	port, err := d.listenFor(d.self.Address)

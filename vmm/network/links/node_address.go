@@ -65,11 +65,11 @@ func (f Flaw) Explain(ip netip.Addr) (problem, remedy string) {
 type NodeAddress struct {
 	IP   netip.Addr
 	Flaw Flaw
-	// IsOnTunnel is set for the address of a VPN or of another point-to-point link, which may appear late in a boot.
-	IsOnTunnel bool
+	// Link is the name of the address's interface.
+	Link string
 
-	subnet    netip.Prefix
-	linkIndex int
+	isOnTunnel bool // on a VPN or another point-to-point link
+	subnet     netip.Prefix
 }
 
 // NodeAddresses are all addresses of this machine.
@@ -96,9 +96,9 @@ func ListNodeAddresses() (NodeAddresses, error) {
 		list = append(list, NodeAddress{
 			IP:         addressOf(a),
 			Flaw:       flawOf(a, all[i], all),
-			IsOnTunnel: all[i].Attrs().Flags&net.FlagPointToPoint != 0,
+			isOnTunnel: all[i].Attrs().Flags&net.FlagPointToPoint != 0,
 			subnet:     netip.PrefixFrom(addressOf(a), bits),
-			linkIndex:  a.LinkIndex,
+			Link:       all[i].Attrs().Name,
 		})
 	}
 	return list, nil
@@ -153,22 +153,22 @@ func (list NodeAddresses) find(ip netip.Addr) (NodeAddress, bool) {
 	return list[i], true
 }
 
-// Detect returns the address for a node: the result of OnRoute, or else the best address of any interface.
+// Detect returns the address for a node: the result of onRoute, or else the best address of any interface.
 func (list NodeAddresses) Detect(server string) (NodeAddress, bool) {
-	if a, isFound := list.OnRoute(server); isFound {
+	if a, isFound := list.onRoute(server); isFound {
 		return a, true
 	}
 
 	isUsable := func(a NodeAddress) bool { return a.IP.IsGlobalUnicast() && a.Flaw <= Leased }
-	if a, isFound := list.best(func(a NodeAddress) bool { return isUsable(a) && !a.IsOnTunnel }); isFound {
+	if a, isFound := list.best(func(a NodeAddress) bool { return isUsable(a) && !a.isOnTunnel }); isFound {
 		return a, true
 	}
 	return list.best(isUsable)
 }
 
-// OnRoute returns an address on the route to a server (HOST:PORT, or empty), or else on the default route.
+// onRoute returns an address on the route to a server (HOST:PORT, or empty), or else on the default route.
 // No packet is sent.
-func (list NodeAddresses) OnRoute(server string) (NodeAddress, bool) {
+func (list NodeAddresses) onRoute(server string) (NodeAddress, bool) {
 	if a, isFound := list.towards(server); isFound {
 		return a, true
 	}
@@ -176,7 +176,7 @@ func (list NodeAddresses) OnRoute(server string) (NodeAddress, bool) {
 	// These addresses are reserved for documentation, so the default route leads to them. If that is the route of a
 	// VPN, it leads to a provider, and not to the other machines.
 	for _, anywhere := range []string{"192.0.2.1:9", "[2001:db8::1]:9"} {
-		if a, isFound := list.towards(anywhere); isFound && !a.IsOnTunnel {
+		if a, isFound := list.towards(anywhere); isFound && !a.isOnTunnel {
 			return a, true
 		}
 	}
@@ -196,20 +196,25 @@ func (list NodeAddresses) towards(destination string) (NodeAddress, bool) {
 		return NodeAddress{}, false
 	}
 
-	// The route shows that a bridge is not local after all, as in a container whose uplink is a veth.
-	lasts := func(a NodeAddress) bool { return a.Flaw <= Leased || a.Flaw == OnLocalBridge }
-	if lasts(source) {
+	if source.lasts() {
 		return source, true
 	}
 
-	isSibling := func(a NodeAddress) bool {
-		return lasts(a) && a.linkIndex == source.linkIndex && a.IP.Is4() == source.IP.Is4()
-	}
-	if a, isFound := list.best(func(a NodeAddress) bool { return isSibling(a) && source.subnet.Contains(a.IP) }); isFound {
+	isInSubnet := func(a NodeAddress) bool { return a.lasts() && a.Link == source.Link && source.subnet.Contains(a.IP) }
+	if a, isFound := list.best(isInSubnet); isFound {
 		return a, true
 	}
-	return list.best(isSibling)
+	return list.OnLink(source.Link, source.IP.Is6())
 }
+
+// OnLink returns the best lasting address of one family on the interface with a name.
+func (list NodeAddresses) OnLink(link string, isIPv6 bool) (NodeAddress, bool) {
+	return list.best(func(a NodeAddress) bool { return a.lasts() && a.Link == link && a.IP.Is6() == isIPv6 })
+}
+
+// lasts reports whether an address suits a node, if a route has led to its interface. That route shows that a bridge
+// is not local after all, as in a container whose uplink is a veth.
+func (a NodeAddress) lasts() bool { return a.Flaw <= Leased || a.Flaw == OnLocalBridge }
 
 // best returns the first of the accepted addresses with the least flaw.
 func (list NodeAddresses) best(accept func(NodeAddress) bool) (best NodeAddress, isFound bool) {

@@ -141,6 +141,7 @@ in
     # A guest could otherwise give its host addresses and routes.
     networking.dhcpcd.denyInterfaces = [ "blx*" ];
     networking.networkmanager.unmanaged = [ "interface-name:blx*" "interface-name:blf*" ];
+    systemd.network.networks."10-blixard" = { matchConfig.Name = "blx* blf*"; linkConfig.Unmanaged = true; };
     # All taps have the MAC address of the guests' gateway, which udev must not replace.
     systemd.network.links."80-blixard" = { matchConfig.OriginalName = "blx*"; linkConfig.MACAddressPolicy = "none"; };
 

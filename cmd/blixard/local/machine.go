@@ -261,6 +261,9 @@ func (m *Machine) FindOrStart(ctx context.Context, demand cmdclient.Demand) (str
 		if exists(m.databaseFile()) {
 			return "", m.noDaemonError()
 		}
+		if m.Service != nil && m.Service.IsEnabled(ctx) {
+			return "", m.noDataError()
+		}
 		return "", noClusterError()
 	}
 
@@ -282,6 +285,16 @@ func (m *Machine) noDaemonError() error {
 		What: "the daemon of this machine is not running",
 		Why:  fmt.Sprintf("%s has the data of a node, but no daemon listens on %s", m.Node.DataDir, m.Node.socketPath()),
 		Next: "start its service, or 'blixard serve' with the same flags as before; then repeat the command",
+	}
+}
+
+// noDataError returns the error for a machine that starts a node at boot, but lacks its data.
+func (m *Machine) noDataError() error {
+	return &failure.Failure{
+		Code: failure.ExitError,
+		What: "the node of this machine has no data in " + m.Node.DataDir,
+		Why:  "its service is enabled, so the disk with that directory may not be mounted",
+		Next: "mount the disk, and run 'blixard node restart'; if the data are gone, 'blixard cluster init' or 'blixard cluster join' starts a new node",
 	}
 }
 

@@ -277,8 +277,8 @@ func (s *Service) mount(ctx context.Context, dir string) error {
 	return nil
 }
 
-// otherDirectories returns the directories of a node that are not in [packaging.DataDir]. systemd follows no
-// symbolic links, so their targets are included.
+// otherDirectories returns the directories of a node, except [packaging.DataDir], for which the units wait anyway.
+// A directory below that may have a disk of its own. systemd follows no symbolic links, so their targets are included.
 func otherDirectories(config *daemon.Config) []string {
 	var dirs []string
 	for _, dir := range []string{config.DataDir, config.CacheDir, config.TemplateDir} {
@@ -292,7 +292,7 @@ func otherDirectories(config *daemon.Config) []string {
 	}
 
 	slices.Sort(dirs)
-	isCovered := func(dir string) bool { return strings.HasPrefix(dir+"/", packaging.DataDir+"/") }
+	isCovered := func(dir string) bool { return dir == packaging.DataDir || dir == packaging.DataDir+"/cache" }
 	return slices.DeleteFunc(slices.Compact(dirs), isCovered)
 }
 
@@ -303,7 +303,8 @@ func (s *Service) WaitsForMountOf(ctx context.Context, dir string) bool {
 		return true
 	}
 	dirs, _ := s.run(ctx, "systemctl", "show", "--value", "--property=RequiresMountsFor", packaging.DaemonUnit)
-	return strings.Contains(dirs, filepath.Clean(dir))
+	dir = filepath.Clean(dir)
+	return slices.Contains(strings.Fields(dirs), dir) || strings.Contains(dirs, strconv.Quote(dir))
 }
 
 // start starts the service, now and at each boot.

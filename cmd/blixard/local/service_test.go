@@ -26,6 +26,7 @@ func TestServiceWaitsForEachDirectoryOfTheNode(t *testing.T) {
 	}{
 		"the default":     {daemon.Config{DataDir: "/var/lib/blixard"}, nil},
 		"a similar name":  {daemon.Config{DataDir: "/var/lib/blixard2/"}, []string{"/var/lib/blixard2"}},
+		"a subdirectory":  {daemon.Config{DataDir: "/var/lib/blixard/data"}, []string{"/var/lib/blixard/data"}},
 		"templates":       {daemon.Config{DataDir: "/var/lib/blixard", TemplateDir: "/mnt/fast"}, []string{"/mnt/fast"}},
 		"a symbolic link": {daemon.Config{DataDir: link}, []string{disk, link}},
 	} {

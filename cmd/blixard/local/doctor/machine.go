@@ -137,10 +137,13 @@ func checkMke2fs() *check {
 
 func checkRestic() *check {
 	path, err := exec.LookPath("restic")
-	if err != nil {
+	switch {
+	case err == nil:
+		return ok("%s", path)
+	case daemon.CanRunGuests:
 		return ok("not installed; only servers need it, for backups")
 	}
-	return ok("%s", path)
+	return warning("restic is not installed, so backups fail while this server leads", "install the package restic")
 }
 
 func (d doctor) checkCgroups() *check {

@@ -382,11 +382,15 @@ func provideBuild(cli *cmdclient.Client, service *specfile.Service, o ImageOptio
 	tool := builder{program: program, dir: dir, log: output.FilterEscapes(cli.Err, output.ColorEscapes)}
 	archive, err := tool.buildArchive(cli.Context(), service.Build, o.PullBases)
 	if err != nil {
+		next := "correct the error in the output above, and deploy again"
+		if runtime.GOOS == "linux" && runtime.GOARCH != "amd64" {
+			next += "; after an 'exec format error', install qemu-user-static, because the image is for x86-64"
+		}
 		return &failure.Failure{
 			Code: failure.ExitError,
 			What: "cannot build the image of " + service.Name,
 			Why:  program + ": " + err.Error(),
-			Next: "correct the error in the output above, and deploy again",
+			Next: next,
 		}
 	}
 	defer archive.Close()

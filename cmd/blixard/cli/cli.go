@@ -42,7 +42,7 @@ func Run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 	}
 
 	args = prepareHelp(parser, args)
-	t := &output.Terminal{In: stdin, Out: stdout, Err: stderr}
+	t := &output.Terminal{In: stdin, Out: stdout, Err: stderr, Done: ctx.Done()}
 	parsed, err := parser.Parse(args)
 	if exitCode >= 0 {
 		return exitCode

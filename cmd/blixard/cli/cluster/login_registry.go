@@ -5,10 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"os"
 	"strings"
-
-	"golang.org/x/term"
 
 	"github.com/blixard/blixard/cmd/blixard/cli/cmdclient"
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
@@ -56,25 +53,19 @@ func (c *LoginCmd) logInToRegistry(ctx context.Context, g *cmdclient.Flags, t *o
 }
 
 func (f registryFlags) readPassword(t *output.Terminal) (string, error) {
-	var password []byte
-	var err error
 	switch {
 	case f.Password != "":
 		return f.Password, nil
 	case f.PasswordStdin:
-		password, err = io.ReadAll(io.LimitReader(t.In, maxPasswordBytes))
+		password, err := io.ReadAll(io.LimitReader(t.In, maxPasswordBytes))
+		if err != nil {
+			return "", fmt.Errorf("read the password: %w", err)
+		}
+		return strings.TrimRight(string(password), "\r\n"), nil
 	case t.IsInteractive():
-		fmt.Fprint(t.Err, "Password: ")
-		password, err = term.ReadPassword(int(t.In.(*os.File).Fd()))
-		fmt.Fprintln(t.Err)
-	default:
-		return "", failure.Usagef("there is no terminal to ask for the password: add --password-stdin")
+		return t.AskSecret("Password: ")
 	}
-
-	if err != nil {
-		return "", fmt.Errorf("read the password: %w", err)
-	}
-	return strings.TrimRight(string(password), "\r\n"), nil
+	return "", failure.Usagef("there is no terminal to ask for the password: add --password-stdin")
 }
 
 func loginFailure(login oci.Login, err error) error {

@@ -74,7 +74,7 @@ var errPaused = &failure.Failure{
 
 // ask returns the words of an answer, or errPaused if the user leaves the dialogue.
 func ask(cli *cmdclient.Client, question string) ([]string, error) {
-	words, err := cli.Ask(cli.CommandContext(), question+"\n> ")
+	words, err := cli.Ask(question + "\n> ")
 	if err != nil || isAnswer(words, "quit") {
 		return nil, errPaused
 	}

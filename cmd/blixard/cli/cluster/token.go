@@ -116,16 +116,25 @@ const (
 	loginCommand = "blixard login"
 )
 
+// findTokenLine returns the first line with a token, or else the last line. 'ssh -t' and 2>&1 add other lines.
+func findTokenLine(in io.Reader) (line string) {
+	const maxInputBytes = 64 << 10
+	lines := bufio.NewScanner(io.LimitReader(in, maxInputBytes))
+	for !strings.Contains(line, mtls.TokenPrefix) && lines.Scan() {
+		line = lines.Text()
+	}
+	return line
+}
+
 // ReadToken returns the token in an argument, or in standard input for "-". Both may have the whole
 // line of the invitation, which must then be one for command.
 func ReadToken(t *output.Terminal, arg, command string) (*mtls.Token, error) {
 	line := arg
 	if arg == "-" {
-		// 'ssh -t' and 2>&1 add other lines.
-		const maxInputBytes = 64 << 10
-		lines := bufio.NewScanner(io.LimitReader(t.In, maxInputBytes))
-		for !strings.Contains(line, mtls.TokenPrefix) && lines.Scan() {
-			line = lines.Text()
+		var err error
+		line, err = t.AwaitInput(func() (string, error) { return findTokenLine(t.In), nil })
+		if err != nil {
+			return nil, err
 		}
 	}
 

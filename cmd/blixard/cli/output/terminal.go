@@ -2,7 +2,7 @@ package output
 
 import (
 	"bufio"
-	"context"
+	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -22,6 +22,8 @@ type Terminal struct {
 	Quiet    bool // no progress is shown
 	// OnAnswer is called when the user has answered a question; it may be nil.
 	OnAnswer func()
+	// Done is closed by a signal such as Ctrl-C, which ends the wait for an answer. It may be nil.
+	Done <-chan struct{}
 }
 
 // IsTerminal reports whether a reader or a writer is a terminal device.
@@ -47,9 +49,9 @@ func (t *Terminal) Confirm(what string) error {
 	}
 
 	fmt.Fprintf(t.Err, "%s [y/N] ", what)
-	line, _ := bufio.NewReader(t.In).ReadString('\n') // the end of the input also ends the answer
-	if t.OnAnswer != nil {
-		t.OnAnswer()
+	line, err := t.AwaitInput(t.readLine)
+	if errors.Is(err, errInterrupted) { // the end of the input only ends the answer
+		return err
 	}
 
 	answer := strings.ToLower(strings.TrimSpace(line))
@@ -59,28 +61,56 @@ func (t *Terminal) Confirm(what string) error {
 	return &failure.Failure{Code: failure.ExitError, What: "nothing was changed", Next: SkipQuestion}
 }
 
-// Ask prints a prompt, and returns the words of the next line. It fails when the input or ctx ends.
-func (t *Terminal) Ask(ctx context.Context, prompt string) ([]string, error) {
+// Ask prints a prompt, and returns the words of the next line. It fails at the end of the input, and after an interruption.
+func (t *Terminal) Ask(prompt string) ([]string, error) {
 	fmt.Fprint(t.Err, prompt)
+	line, err := t.AwaitInput(t.readLine)
+	return strings.Fields(line), err
+}
 
-	var line string
-	read := make(chan error, 1)
+// AskSecret is like Ask, but returns the whole line, and doesn't show it. In must be a terminal.
+func (t *Terminal) AskSecret(prompt string) (string, error) {
+	fd := int(t.In.(*os.File).Fd())
+	before, err := term.GetState(fd)
+	if err != nil {
+		return "", fmt.Errorf("hide the input: %w", err)
+	}
+	defer func() { _ = term.Restore(fd, before) }() // an interruption leaves the echo off
+
+	fmt.Fprint(t.Err, prompt)
+	return t.AwaitInput(func() (string, error) {
+		line, err := term.ReadPassword(fd)
+		fmt.Fprintln(t.Err)
+		return string(line), err
+	})
+}
+
+var errInterrupted = &failure.Failure{Code: failure.ExitInterrupted, What: "interrupted; nothing was changed"}
+
+// AwaitInput returns the result of a function that reads In, or an error as soon as the command is interrupted.
+// The function then continues until the process ends.
+func (t *Terminal) AwaitInput(read func() (string, error)) (string, error) {
+	var input string
+	ended := make(chan error, 1)
 	go func() {
 		var err error
-		line, err = bufio.NewReader(t.In).ReadString('\n')
-		read <- err
+		input, err = read()
+		ended <- err
 	}()
 
 	select {
-	case <-ctx.Done():
-		return nil, ctx.Err()
-	case err := <-read:
+	case <-t.Done:
+		fmt.Fprintln(t.Err)
+		return "", errInterrupted
+	case err := <-ended:
 		if t.OnAnswer != nil {
 			t.OnAnswer()
 		}
-		return strings.Fields(line), err
+		return input, err
 	}
 }
+
+func (t *Terminal) readLine() (string, error) { return bufio.NewReader(t.In).ReadString('\n') }
 
 // RequireConsent lists some names and asks a question about them. Unlike Confirm, it fails if the user can't answer.
 func (t *Terminal) RequireConsent(question string, names []string) error {

@@ -7,8 +7,6 @@ import (
 	"os"
 	"strings"
 
-	"golang.org/x/term"
-
 	"github.com/blixard/blixard/cmd/blixard/cli/cmdclient"
 	"github.com/blixard/blixard/cmd/blixard/cli/docker"
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
@@ -105,10 +103,9 @@ func (c *secretCreateCmd) readValue(t *output.Terminal) ([]byte, error) {
 
 // readFrom asks for the value if in is a terminal, and otherwise reads all of in.
 func (c *secretCreateCmd) readFrom(t *output.Terminal, in io.Reader) ([]byte, error) {
-	if output.IsTerminal(in) {
-		fmt.Fprintf(t.Err, "Value of %s: ", c.Name)
-		defer fmt.Fprintln(t.Err)
-		return term.ReadPassword(int(in.(*os.File).Fd()))
+	if in == t.In && output.IsTerminal(in) {
+		value, err := t.AskSecret("Value of " + c.Name + ": ")
+		return []byte(value), err
 	}
 
 	// With one byte more than the limit, a value that is too long is rejected instead of being cut off.

@@ -62,10 +62,13 @@ func CheckAddress(field, address string) error {
 	return nil
 }
 
-// isHostPort reports whether an address has a host and a port other than 0.
+// isHostPort reports whether an address has one host, unlike 0.0.0.0, and a port other than 0.
 func isHostPort(address string) bool {
 	host, portText, err := net.SplitHostPort(address)
 	if err != nil || host == "" {
+		return false
+	}
+	if ip := net.ParseIP(host); ip.IsUnspecified() || ip.IsMulticast() {
 		return false
 	}
 	port, err := strconv.ParseUint(portText, 10, 16)

@@ -170,10 +170,10 @@ func pullError(name string, err error) error {
 			"check the name; for a private image, run 'blixard login REGISTRY -u USER' first")
 	case errors.Is(err, oci.ErrRateLimit):
 		return apierr.FailedPrecondition(fmt.Sprintf("the image %s could not be downloaded: %v", name, err),
-			"try again later; 'blixard login REGISTRY -u USER' often raises the limit, and a mirror avoids it: see docs/guides/images.md")
+			"try again later; 'blixard login REGISTRY -u USER' often raises the limit, and a working mirror avoids it: see docs/guides/images.md")
 	case errors.Is(err, oci.ErrAddress):
 		return apierr.FailedPrecondition("the image "+name+" is at an address that is not public",
-			"if you trust the registry, start this node with 'blixard serve --registry HOST'")
+			"if you trust this registry or mirror, add its HOST:PORT to 'registries' in blixard.toml (--registry) on each server")
 	case errors.Is(err, oci.ErrInvalid), errors.Is(err, oci.ErrLimit):
 		return apierr.Invalid("", fmt.Sprintf("%s: %v", name, err), "use another image, from a registry or from 'docker save'")
 	case errors.Is(err, oci.ErrTemporary):

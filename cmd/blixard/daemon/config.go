@@ -255,6 +255,9 @@ func (c *Config) networkModeAt(address string) executor.NetworkMode {
 	return executor.NetworkAuto
 }
 
+// IsHost reports whether the node runs VMs. The configuration may still lack its defaults.
+func (c *Config) IsHost() bool { return CanRunGuests && (len(c.Roles) == 0 || c.hasRole(roleHost)) }
+
 func (c *Config) hasRole(role string) bool { return slices.Contains(c.Roles, role) }
 
 func (c *Config) guestNice() int {

@@ -410,7 +410,7 @@ func (m *Machine) lockExisting(ctx context.Context, verb, manually string) (*os.
 	f := &failure.Failure{
 		Code: failure.ExitConflict,
 		What: "there is no local cluster to " + verb,
-		Why:  "'blixard run' has not started one on this machine",
+		Why:  "this command only manages a node that 'blixard cluster init', 'cluster join' or 'run' has started",
 		Next: "to " + verb + " a node that 'blixard serve' has started, " + manually,
 	}
 	rootHasNode := !errors.Is(unix.Access(SystemSocket, unix.F_OK), unix.ENOENT)

@@ -31,6 +31,9 @@ func (*alertListCmd) Run(cli *cmdclient.Client) error {
 	for _, alert := range list.Alerts {
 		table.AddRow(alert.Subject, alert.Type, alert.Subject, alert.Message, alert.Advice)
 	}
+	if len(list.Alerts) > 0 && cli.Format != output.FormatWide {
+		table.Notes = append(table.Notes, "'blixard alert list -o wide' shows what to do about each.")
+	}
 	if !list.HasWebhook {
 		table.Notes = append(table.Notes, NoWebhookNote)
 	}

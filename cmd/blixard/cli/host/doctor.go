@@ -17,7 +17,8 @@ type DoctorCmd struct{}
 
 // Help returns the detailed help text.
 func (c *DoctorCmd) Help() string {
-	return "The command changes nothing. The exit code is 1 if a check has failed, and 0 if there are only warnings."
+	return "The command examines the data directory and the other settings in blixard.toml, or in the file that $BLIXARD_CONFIG names. " +
+		"It changes nothing. The exit code is 1 if a check has failed, and 0 if there are only warnings."
 }
 
 func (c *DoctorCmd) Run(ctx context.Context, g *cmdclient.Flags, t *output.Terminal) error {

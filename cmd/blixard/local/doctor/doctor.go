@@ -7,7 +7,6 @@ import (
 	"os"
 	"runtime"
 
-	"github.com/blixard/blixard/cmd/blixard/daemon"
 	"github.com/blixard/blixard/cmd/blixard/local"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
@@ -38,14 +37,14 @@ func Examine(ctx context.Context, m *local.Machine) *blixardv1.MachineReport {
 	}
 
 	add("config", d.checkConfig())
-	if daemon.CanRunGuests {
+	if d.Config.IsHost() {
 		add("kvm", d.checkKVM())
 		add("qemu", checkQEMU(ctx))
 		add("agent", checkAgent())
 		add("kernel", d.checkKernel())
 		add("mke2fs", checkMke2fs())
 		add("nix", d.checkNix())
-		add("restic", checkRestic())
+		add("restic", d.checkRestic())
 		add("cgroups", d.checkCgroups())
 		add("freezer", d.checkFreezer(ctx))
 		add("network", d.checkNetwork(ctx))
@@ -53,7 +52,7 @@ func Examine(ctx context.Context, m *local.Machine) *blixardv1.MachineReport {
 		add("published", d.checkPublished(ctx))
 	} else {
 		add("role", ok("this %s machine can be a server, and runs no VMs", runtime.GOARCH))
-		add("restic", checkRestic())
+		add("restic", d.checkRestic())
 	}
 	add("service", d.checkService(ctx))
 	if d.ofRoot {

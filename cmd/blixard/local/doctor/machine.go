@@ -135,12 +135,12 @@ func checkMke2fs() *check {
 	return ok("%s", path)
 }
 
-func checkRestic() *check {
+func (d doctor) checkRestic() *check {
 	path, err := exec.LookPath("restic")
 	switch {
 	case err == nil:
 		return ok("%s", path)
-	case daemon.CanRunGuests:
+	case d.Config.IsHost():
 		return ok("not installed; only servers need it, for backups")
 	}
 	return warning("restic is not installed, so backups fail while this server leads", "install the package restic")

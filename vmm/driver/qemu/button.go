@@ -28,6 +28,8 @@ func (mon *Monitor) RequestStop(ctx context.Context, _ *shimclient.Shim) error {
 			if err := c.SendKeys(ctx, "ctrl", "alt", "delete"); err != nil {
 				return err
 			}
+			_ = c.Powerdown(ctx) // the keys may already have ended QEMU, and otherwise a failed press is repeated
+			return nil
 		}
 		return c.Powerdown(ctx)
 	})

@@ -68,6 +68,7 @@ func TestCheckLock(t *testing.T) {
 func TestCheckLockAgreesWithNix(t *testing.T) {
 	nix := testtier.Nix(t)
 	dir := t.TempDir()
+	t.Cleanup(func() { _ = exec.Command("chmod", "-R", "u+w", dir).Run() }) // a store is read-only
 	write := func(name, text string) string {
 		path := filepath.Join(dir, name)
 		if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {

@@ -504,6 +504,7 @@ func (b *bench) queryShim(i shim.Instance) shim.State {
 }
 
 func TestVMRunsOnlyWhileLeased(t *testing.T) {
+	testtier.SkipWithoutNamespaces(t)
 	t.Parallel()
 	b := newBench(t)
 	a := scriptVM("1-1", `while :; do sleep 0.05; done`)

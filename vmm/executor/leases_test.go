@@ -67,6 +67,7 @@ func TestRestartedHostReportsUnansweredRebind(t *testing.T) {
 }
 
 func TestUnansweredRebindToLooserClassKeepsLongerLease(t *testing.T) {
+	testtier.SkipWithoutNamespaces(t)
 	t.Parallel()
 	b := newBench(t)
 	i := newInstance("1-1", 1)

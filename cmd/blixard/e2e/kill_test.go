@@ -242,6 +242,7 @@ func TestKilledVMRestartsWithBackoff(t *testing.T) {
 
 // The VM of a lost host moves, but not before the fence window has passed.
 func TestLoseHostWaitsForWindow(t *testing.T) {
+	testtier.SkipWithoutNamespaces(t)
 	t.Parallel()
 	c := startCluster(t, 3, shortLease)
 	loseHost(t, c, c.Node(c.otherIndex(c.Leader())), shortLeaseTime, shortWindow)
@@ -249,6 +250,7 @@ func TestLoseHostWaitsForWindow(t *testing.T) {
 
 // If the lost host was the leader, the new leader counts the window from its election.
 func TestLoseLeaderWaitsForWindow(t *testing.T) {
+	testtier.SkipWithoutNamespaces(t)
 	t.Parallel()
 	c := startCluster(t, 3, shortLease)
 	loseHost(t, c, c.Leader(), shortLeaseTime, shortWindow)
@@ -306,6 +308,7 @@ func checkNoVMFiles(n *Node) error {
 
 // The daemon is killed and the shim is stopped, so nothing suspends the VM, and only the kernel's timer can end it.
 func TestKernelTimerAloneKillsVM(t *testing.T) {
+	testtier.SkipWithoutNamespaces(t)
 	t.Parallel()
 	c := startCluster(t, 3, shortLease)
 	host := c.Node(c.otherIndex(c.Leader()))
@@ -333,6 +336,7 @@ func TestKernelTimerAloneKillsVM(t *testing.T) {
 // A stopped shim cannot extend its deadline, even though its daemon runs. The VM ends and is
 // restarted.
 func TestStoppedShimEndsAtDeadline(t *testing.T) {
+	testtier.SkipWithoutNamespaces(t)
 	t.Parallel()
 	c := startCluster(t, 3, shortLease)
 	vm := c.createOnNode(1, "web")
@@ -439,6 +443,7 @@ func TestStoppedDaemonLosesItsVM(t *testing.T) {
 
 // The daemon is stopped past its lease. A VM with on_lease_end kill ends, and restarts there or elsewhere.
 func TestVMRestartsAfterShortDaemonStop(t *testing.T) {
+	testtier.SkipWithoutNamespaces(t)
 	t.Parallel()
 	c := startCluster(t, 3, shortLease)
 	host := c.Node(c.otherIndex(c.Leader()))

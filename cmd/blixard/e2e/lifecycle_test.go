@@ -17,6 +17,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/client"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 // ticker holds the flags for a process VM that prints a line every 50 ms.
@@ -325,6 +326,7 @@ func TestVMSurvivesDaemonRestart(t *testing.T) {
 }
 
 func TestLoseHostMovesVM(t *testing.T) {
+	testtier.SkipWithoutNamespaces(t)
 	t.Parallel()
 	c := startCluster(t, 3, shortLease)
 	c.Must(createTicker("web", "--on-host-loss", "replace")...)

@@ -138,6 +138,7 @@ func TestGuestOnStatelessHostsIsReachedWithTickets(t *testing.T) {
 }
 
 func TestEvictionRevokesARespondingHost(t *testing.T) {
+	testtier.SkipWithoutNamespaces(t)
 	t.Parallel()
 	c := startCluster(t, 3, shortLease, oneServer)
 	c.Must(createTicker("web")...)

@@ -8,9 +8,11 @@ import (
 	"time"
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 func TestWatchSurvivesServerCrash(t *testing.T) {
+	testtier.SkipWithoutNamespaces(t)
 	t.Parallel()
 	c := startCluster(t, 3)
 	ctx, cancel := context.WithCancel(t.Context())

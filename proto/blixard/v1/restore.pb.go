@@ -622,6 +622,249 @@ func (x *RestoreProgress) GetTotalBytes() uint64 {
 	return 0
 }
 
+type GetProjectFilesRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name of the project. It may have been deleted since its backup.
+	Project string `protobuf:"bytes,1,opt,name=project,proto3" json:"project,omitempty"`
+	// Use the newest backup that is not later than this (default: the newest).
+	Time *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=time,proto3" json:"time,omitempty"`
+	// Use the backup with this id, or beginning of an id.
+	BackupId string `protobuf:"bytes,3,opt,name=backup_id,json=backupId,proto3" json:"backup_id,omitempty"`
+	// Return the files of the last deploy, and read no backup.
+	Deployed      bool `protobuf:"varint,4,opt,name=deployed,proto3" json:"deployed,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetProjectFilesRequest) Reset() {
+	*x = GetProjectFilesRequest{}
+	mi := &file_blixard_v1_restore_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetProjectFilesRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetProjectFilesRequest) ProtoMessage() {}
+
+func (x *GetProjectFilesRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_restore_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetProjectFilesRequest.ProtoReflect.Descriptor instead.
+func (*GetProjectFilesRequest) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_restore_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *GetProjectFilesRequest) GetProject() string {
+	if x != nil {
+		return x.Project
+	}
+	return ""
+}
+
+func (x *GetProjectFilesRequest) GetTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Time
+	}
+	return nil
+}
+
+func (x *GetProjectFilesRequest) GetBackupId() string {
+	if x != nil {
+		return x.BackupId
+	}
+	return ""
+}
+
+func (x *GetProjectFilesRequest) GetDeployed() bool {
+	if x != nil {
+		return x.Deployed
+	}
+	return false
+}
+
+type GetProjectFilesResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Files []*ProjectFile         `protobuf:"bytes,1,rep,name=files,proto3" json:"files,omitempty"`
+	// Backup.id of the backup that has the files; empty with deployed.
+	BackupId string `protobuf:"bytes,2,opt,name=backup_id,json=backupId,proto3" json:"backup_id,omitempty"`
+	// The time of that backup, or of the deploy.
+	Time          *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=time,proto3" json:"time,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetProjectFilesResponse) Reset() {
+	*x = GetProjectFilesResponse{}
+	mi := &file_blixard_v1_restore_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetProjectFilesResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetProjectFilesResponse) ProtoMessage() {}
+
+func (x *GetProjectFilesResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_restore_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetProjectFilesResponse.ProtoReflect.Descriptor instead.
+func (*GetProjectFilesResponse) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_restore_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *GetProjectFilesResponse) GetFiles() []*ProjectFile {
+	if x != nil {
+		return x.Files
+	}
+	return nil
+}
+
+func (x *GetProjectFilesResponse) GetBackupId() string {
+	if x != nil {
+		return x.BackupId
+	}
+	return ""
+}
+
+func (x *GetProjectFilesResponse) GetTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Time
+	}
+	return nil
+}
+
+// ProjectFiles are the files that a deploy has read. In binary form, they are the value of a secret of the project.
+type ProjectFiles struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// In the order in which they were read.
+	Files         []*ProjectFile `protobuf:"bytes,1,rep,name=files,proto3" json:"files,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ProjectFiles) Reset() {
+	*x = ProjectFiles{}
+	mi := &file_blixard_v1_restore_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ProjectFiles) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ProjectFiles) ProtoMessage() {}
+
+func (x *ProjectFiles) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_restore_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ProjectFiles.ProtoReflect.Descriptor instead.
+func (*ProjectFiles) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_restore_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *ProjectFiles) GetFiles() []*ProjectFile {
+	if x != nil {
+		return x.Files
+	}
+	return nil
+}
+
+// ProjectFile is a compose file, a spec file, or a file with variables or labels.
+type ProjectFile struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Relative to the directory of the project, or absolute if the file was outside of it.
+	Path    string `protobuf:"bytes,1,opt,name=path,proto3" json:"path,omitempty"`
+	Content []byte `protobuf:"bytes,2,opt,name=content,proto3" json:"content,omitempty"`
+	// The deploy has named or found the file itself. Any other file has variables, or another file refers to it.
+	Main          bool `protobuf:"varint,3,opt,name=main,proto3" json:"main,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ProjectFile) Reset() {
+	*x = ProjectFile{}
+	mi := &file_blixard_v1_restore_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ProjectFile) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ProjectFile) ProtoMessage() {}
+
+func (x *ProjectFile) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_restore_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ProjectFile.ProtoReflect.Descriptor instead.
+func (*ProjectFile) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_restore_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *ProjectFile) GetPath() string {
+	if x != nil {
+		return x.Path
+	}
+	return ""
+}
+
+func (x *ProjectFile) GetContent() []byte {
+	if x != nil {
+		return x.Content
+	}
+	return nil
+}
+
+func (x *ProjectFile) GetMain() bool {
+	if x != nil {
+		return x.Main
+	}
+	return false
+}
+
 var File_blixard_v1_restore_proto protoreflect.FileDescriptor
 
 const file_blixard_v1_restore_proto_rawDesc = "" +
@@ -671,15 +914,31 @@ const file_blixard_v1_restore_proto_rawDesc = "" +
 	"\n" +
 	"done_bytes\x18\x02 \x01(\x04R\tdoneBytes\x12\x1f\n" +
 	"\vtotal_bytes\x18\x03 \x01(\x04R\n" +
-	"totalBytes*s\n" +
+	"totalBytes\"\x9b\x01\n" +
+	"\x16GetProjectFilesRequest\x12\x18\n" +
+	"\aproject\x18\x01 \x01(\tR\aproject\x12.\n" +
+	"\x04time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x12\x1b\n" +
+	"\tbackup_id\x18\x03 \x01(\tR\bbackupId\x12\x1a\n" +
+	"\bdeployed\x18\x04 \x01(\bR\bdeployed\"\x95\x01\n" +
+	"\x17GetProjectFilesResponse\x12-\n" +
+	"\x05files\x18\x01 \x03(\v2\x17.blixard.v1.ProjectFileR\x05files\x12\x1b\n" +
+	"\tbackup_id\x18\x02 \x01(\tR\bbackupId\x12.\n" +
+	"\x04time\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"=\n" +
+	"\fProjectFiles\x12-\n" +
+	"\x05files\x18\x01 \x03(\v2\x17.blixard.v1.ProjectFileR\x05files\"O\n" +
+	"\vProjectFile\x12\x12\n" +
+	"\x04path\x18\x01 \x01(\tR\x04path\x12\x18\n" +
+	"\acontent\x18\x02 \x01(\fR\acontent\x12\x12\n" +
+	"\x04main\x18\x03 \x01(\bR\x04main*s\n" +
 	"\vRestoreKind\x12\x1c\n" +
 	"\x18RESTORE_KIND_UNSPECIFIED\x10\x00\x12\x18\n" +
 	"\x14RESTORE_KIND_PROJECT\x10\x01\x12\x13\n" +
 	"\x0fRESTORE_KIND_VM\x10\x02\x12\x17\n" +
-	"\x13RESTORE_KIND_VOLUME\x10\x032\xbc\x01\n" +
+	"\x13RESTORE_KIND_VOLUME\x10\x032\x98\x02\n" +
 	"\x0eRestoreService\x12V\n" +
 	"\rRestoreBackup\x12 .blixard.v1.RestoreBackupRequest\x1a!.blixard.v1.RestoreBackupResponse0\x01\x12R\n" +
-	"\vRestoreDisk\x12\x1e.blixard.v1.RestoreDiskRequest\x1a!.blixard.v1.RestoreBackupResponse0\x01B7Z5github.com/blixard/blixard/proto/blixard/v1;blixardv1b\x06proto3"
+	"\vRestoreDisk\x12\x1e.blixard.v1.RestoreDiskRequest\x1a!.blixard.v1.RestoreBackupResponse0\x01\x12Z\n" +
+	"\x0fGetProjectFiles\x12\".blixard.v1.GetProjectFilesRequest\x1a#.blixard.v1.GetProjectFilesResponseB7Z5github.com/blixard/blixard/proto/blixard/v1;blixardv1b\x06proto3"
 
 var (
 	file_blixard_v1_restore_proto_rawDescOnce sync.Once
@@ -694,35 +953,45 @@ func file_blixard_v1_restore_proto_rawDescGZIP() []byte {
 }
 
 var file_blixard_v1_restore_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_blixard_v1_restore_proto_msgTypes = make([]protoimpl.MessageInfo, 6)
+var file_blixard_v1_restore_proto_msgTypes = make([]protoimpl.MessageInfo, 10)
 var file_blixard_v1_restore_proto_goTypes = []any{
-	(RestoreKind)(0),              // 0: blixard.v1.RestoreKind
-	(*RestoreBackupRequest)(nil),  // 1: blixard.v1.RestoreBackupRequest
-	(*RestoreDiskRequest)(nil),    // 2: blixard.v1.RestoreDiskRequest
-	(*RestoreBackupResponse)(nil), // 3: blixard.v1.RestoreBackupResponse
-	(*RestorePlan)(nil),           // 4: blixard.v1.RestorePlan
-	(*RestoreItem)(nil),           // 5: blixard.v1.RestoreItem
-	(*RestoreProgress)(nil),       // 6: blixard.v1.RestoreProgress
-	(*timestamppb.Timestamp)(nil), // 7: google.protobuf.Timestamp
+	(RestoreKind)(0),                // 0: blixard.v1.RestoreKind
+	(*RestoreBackupRequest)(nil),    // 1: blixard.v1.RestoreBackupRequest
+	(*RestoreDiskRequest)(nil),      // 2: blixard.v1.RestoreDiskRequest
+	(*RestoreBackupResponse)(nil),   // 3: blixard.v1.RestoreBackupResponse
+	(*RestorePlan)(nil),             // 4: blixard.v1.RestorePlan
+	(*RestoreItem)(nil),             // 5: blixard.v1.RestoreItem
+	(*RestoreProgress)(nil),         // 6: blixard.v1.RestoreProgress
+	(*GetProjectFilesRequest)(nil),  // 7: blixard.v1.GetProjectFilesRequest
+	(*GetProjectFilesResponse)(nil), // 8: blixard.v1.GetProjectFilesResponse
+	(*ProjectFiles)(nil),            // 9: blixard.v1.ProjectFiles
+	(*ProjectFile)(nil),             // 10: blixard.v1.ProjectFile
+	(*timestamppb.Timestamp)(nil),   // 11: google.protobuf.Timestamp
 }
 var file_blixard_v1_restore_proto_depIdxs = []int32{
 	0,  // 0: blixard.v1.RestoreBackupRequest.kind:type_name -> blixard.v1.RestoreKind
-	7,  // 1: blixard.v1.RestoreBackupRequest.time:type_name -> google.protobuf.Timestamp
+	11, // 1: blixard.v1.RestoreBackupRequest.time:type_name -> google.protobuf.Timestamp
 	4,  // 2: blixard.v1.RestoreBackupResponse.plan:type_name -> blixard.v1.RestorePlan
 	6,  // 3: blixard.v1.RestoreBackupResponse.progress:type_name -> blixard.v1.RestoreProgress
 	0,  // 4: blixard.v1.RestorePlan.kind:type_name -> blixard.v1.RestoreKind
 	5,  // 5: blixard.v1.RestorePlan.items:type_name -> blixard.v1.RestoreItem
 	0,  // 6: blixard.v1.RestoreItem.kind:type_name -> blixard.v1.RestoreKind
-	7,  // 7: blixard.v1.RestoreItem.backup_time:type_name -> google.protobuf.Timestamp
-	1,  // 8: blixard.v1.RestoreService.RestoreBackup:input_type -> blixard.v1.RestoreBackupRequest
-	2,  // 9: blixard.v1.RestoreService.RestoreDisk:input_type -> blixard.v1.RestoreDiskRequest
-	3,  // 10: blixard.v1.RestoreService.RestoreBackup:output_type -> blixard.v1.RestoreBackupResponse
-	3,  // 11: blixard.v1.RestoreService.RestoreDisk:output_type -> blixard.v1.RestoreBackupResponse
-	10, // [10:12] is the sub-list for method output_type
-	8,  // [8:10] is the sub-list for method input_type
-	8,  // [8:8] is the sub-list for extension type_name
-	8,  // [8:8] is the sub-list for extension extendee
-	0,  // [0:8] is the sub-list for field type_name
+	11, // 7: blixard.v1.RestoreItem.backup_time:type_name -> google.protobuf.Timestamp
+	11, // 8: blixard.v1.GetProjectFilesRequest.time:type_name -> google.protobuf.Timestamp
+	10, // 9: blixard.v1.GetProjectFilesResponse.files:type_name -> blixard.v1.ProjectFile
+	11, // 10: blixard.v1.GetProjectFilesResponse.time:type_name -> google.protobuf.Timestamp
+	10, // 11: blixard.v1.ProjectFiles.files:type_name -> blixard.v1.ProjectFile
+	1,  // 12: blixard.v1.RestoreService.RestoreBackup:input_type -> blixard.v1.RestoreBackupRequest
+	2,  // 13: blixard.v1.RestoreService.RestoreDisk:input_type -> blixard.v1.RestoreDiskRequest
+	7,  // 14: blixard.v1.RestoreService.GetProjectFiles:input_type -> blixard.v1.GetProjectFilesRequest
+	3,  // 15: blixard.v1.RestoreService.RestoreBackup:output_type -> blixard.v1.RestoreBackupResponse
+	3,  // 16: blixard.v1.RestoreService.RestoreDisk:output_type -> blixard.v1.RestoreBackupResponse
+	8,  // 17: blixard.v1.RestoreService.GetProjectFiles:output_type -> blixard.v1.GetProjectFilesResponse
+	15, // [15:18] is the sub-list for method output_type
+	12, // [12:15] is the sub-list for method input_type
+	12, // [12:12] is the sub-list for extension type_name
+	12, // [12:12] is the sub-list for extension extendee
+	0,  // [0:12] is the sub-list for field type_name
 }
 
 func init() { file_blixard_v1_restore_proto_init() }
@@ -740,7 +1009,7 @@ func file_blixard_v1_restore_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_v1_restore_proto_rawDesc), len(file_blixard_v1_restore_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   6,
+			NumMessages:   10,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

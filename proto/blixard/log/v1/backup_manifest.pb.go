@@ -7,6 +7,7 @@
 package logv1
 
 import (
+	v1 "github.com/blixard/blixard/proto/blixard/v1"
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	durationpb "google.golang.org/protobuf/types/known/durationpb"
@@ -641,8 +642,10 @@ type BackupManifest struct {
 	// The uids of the VMs and the named volumes of summary.project that backups covered, by their names.
 	ProjectVms     map[string]string `protobuf:"bytes,10,rep,name=project_vms,json=projectVms,proto3" json:"project_vms,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	ProjectVolumes map[string]string `protobuf:"bytes,11,rep,name=project_volumes,json=projectVolumes,proto3" json:"project_volumes,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// The files from which summary.project was deployed; unset: the cluster had none.
+	ProjectFiles  *v1.ProjectFiles `protobuf:"bytes,12,opt,name=project_files,json=projectFiles,proto3" json:"project_files,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *BackupManifest) Reset() {
@@ -738,6 +741,13 @@ func (x *BackupManifest) GetProjectVolumes() map[string]string {
 	return nil
 }
 
+func (x *BackupManifest) GetProjectFiles() *v1.ProjectFiles {
+	if x != nil {
+		return x.ProjectFiles
+	}
+	return nil
+}
+
 // SavedSecret is a secret with its value.
 type SavedSecret struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -796,7 +806,7 @@ var File_blixard_log_v1_backup_manifest_proto protoreflect.FileDescriptor
 
 const file_blixard_log_v1_backup_manifest_proto_rawDesc = "" +
 	"\n" +
-	"$blixard/log/v1/backup_manifest.proto\x12\x0eblixard.log.v1\x1a\x1dblixard/log/v1/artifact.proto\x1a\x1cblixard/log/v1/network.proto\x1a\x1bblixard/log/v1/secret.proto\x1a\x17blixard/log/v1/vm.proto\x1a\x1bblixard/log/v1/volume.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xe5\x02\n" +
+	"$blixard/log/v1/backup_manifest.proto\x12\x0eblixard.log.v1\x1a\x1dblixard/log/v1/artifact.proto\x1a\x1cblixard/log/v1/network.proto\x1a\x1bblixard/log/v1/secret.proto\x1a\x17blixard/log/v1/vm.proto\x1a\x1bblixard/log/v1/volume.proto\x1a\x18blixard/v1/restore.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xe5\x02\n" +
 	"\x15RepositoryCredentials\x12\x1a\n" +
 	"\bpassword\x18\x01 \x01(\tR\bpassword\x12'\n" +
 	"\x10s3_access_key_id\x18\x02 \x01(\tR\rs3AccessKeyId\x12/\n" +
@@ -856,7 +866,7 @@ const file_blixard_log_v1_backup_manifest_proto_rawDesc = "" +
 	"data_bytes\x18\b \x01(\x04R\tdataBytes\x12\x1a\n" +
 	"\btracking\x18\t \x01(\tR\btracking\x12\x14\n" +
 	"\x05bytes\x18\n" +
-	" \x01(\x04R\x05bytes\"\x9c\x05\n" +
+	" \x01(\x04R\x05bytes\"\xdb\x05\n" +
 	"\x0eBackupManifest\x127\n" +
 	"\asummary\x18\x01 \x01(\v2\x1d.blixard.log.v1.BackupSummaryR\asummary\x12\"\n" +
 	"\x02vm\x18\x02 \x01(\v2\x12.blixard.log.v1.VMR\x02vm\x127\n" +
@@ -868,7 +878,8 @@ const file_blixard_log_v1_backup_manifest_proto_rawDesc = "" +
 	"\vproject_vms\x18\n" +
 	" \x03(\v2..blixard.log.v1.BackupManifest.ProjectVmsEntryR\n" +
 	"projectVms\x12[\n" +
-	"\x0fproject_volumes\x18\v \x03(\v22.blixard.log.v1.BackupManifest.ProjectVolumesEntryR\x0eprojectVolumes\x1a=\n" +
+	"\x0fproject_volumes\x18\v \x03(\v22.blixard.log.v1.BackupManifest.ProjectVolumesEntryR\x0eprojectVolumes\x12=\n" +
+	"\rproject_files\x18\f \x01(\v2\x18.blixard.v1.ProjectFilesR\fprojectFiles\x1a=\n" +
 	"\x0fProjectVmsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1aA\n" +
@@ -915,7 +926,8 @@ var file_blixard_log_v1_backup_manifest_proto_goTypes = []any{
 	(*ClusterVolume)(nil),         // 13: blixard.log.v1.ClusterVolume
 	(*ArtifactRecord)(nil),        // 14: blixard.log.v1.ArtifactRecord
 	(*ClusterNetwork)(nil),        // 15: blixard.log.v1.ClusterNetwork
-	(*Secret)(nil),                // 16: blixard.log.v1.Secret
+	(*v1.ProjectFiles)(nil),       // 16: blixard.v1.ProjectFiles
+	(*Secret)(nil),                // 17: blixard.log.v1.Secret
 }
 var file_blixard_log_v1_backup_manifest_proto_depIdxs = []int32{
 	0,  // 0: blixard.log.v1.BackupSummary.kind:type_name -> blixard.log.v1.SubjectKind
@@ -932,12 +944,13 @@ var file_blixard_log_v1_backup_manifest_proto_depIdxs = []int32{
 	6,  // 11: blixard.log.v1.BackupManifest.secrets:type_name -> blixard.log.v1.SavedSecret
 	7,  // 12: blixard.log.v1.BackupManifest.project_vms:type_name -> blixard.log.v1.BackupManifest.ProjectVmsEntry
 	8,  // 13: blixard.log.v1.BackupManifest.project_volumes:type_name -> blixard.log.v1.BackupManifest.ProjectVolumesEntry
-	16, // 14: blixard.log.v1.SavedSecret.record:type_name -> blixard.log.v1.Secret
-	15, // [15:15] is the sub-list for method output_type
-	15, // [15:15] is the sub-list for method input_type
-	15, // [15:15] is the sub-list for extension type_name
-	15, // [15:15] is the sub-list for extension extendee
-	0,  // [0:15] is the sub-list for field type_name
+	16, // 14: blixard.log.v1.BackupManifest.project_files:type_name -> blixard.v1.ProjectFiles
+	17, // 15: blixard.log.v1.SavedSecret.record:type_name -> blixard.log.v1.Secret
+	16, // [16:16] is the sub-list for method output_type
+	16, // [16:16] is the sub-list for method input_type
+	16, // [16:16] is the sub-list for extension type_name
+	16, // [16:16] is the sub-list for extension extendee
+	0,  // [0:16] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_backup_manifest_proto_init() }

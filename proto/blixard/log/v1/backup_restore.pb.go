@@ -92,7 +92,10 @@ type StagedVolume struct {
 	SizeMib uint64                 `protobuf:"varint,1,opt,name=size_mib,json=sizeMib,proto3" json:"size_mib,omitempty"`
 	Format  VolumeFormat           `protobuf:"varint,2,opt,name=format,proto3,enum=blixard.log.v1.VolumeFormat" json:"format,omitempty"`
 	// The volume reserves only a part of its size, as named volumes and writable layers do.
-	Sparse        bool `protobuf:"varint,3,opt,name=sparse,proto3" json:"sparse,omitempty"`
+	Sparse bool `protobuf:"varint,3,opt,name=sparse,proto3" json:"sparse,omitempty"`
+	// With a key, the volume outlives its session once it is populated. An operation that names its host takes over
+	// such a volume with the same key, size and format, in place of a new one.
+	Key           *RestoreKey `protobuf:"bytes,4,opt,name=key,proto3" json:"key,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -146,6 +149,13 @@ func (x *StagedVolume) GetSparse() bool {
 		return x.Sparse
 	}
 	return false
+}
+
+func (x *StagedVolume) GetKey() *RestoreKey {
+	if x != nil {
+		return x.Key
+	}
+	return nil
 }
 
 // RestoreBackupOp puts staged volumes in the place of others, and gives VMs the specs of their backups. It changes all
@@ -441,15 +451,16 @@ var File_blixard_log_v1_backup_restore_proto protoreflect.FileDescriptor
 
 const file_blixard_log_v1_backup_restore_proto_rawDesc = "" +
 	"\n" +
-	"#blixard/log/v1/backup_restore.proto\x12\x0eblixard.log.v1\x1a\x17blixard/log/v1/vm.proto\x1a\x1bblixard/log/v1/volume.proto\x1a\x15blixard/v1/spec.proto\"\x88\x01\n" +
+	"#blixard/log/v1/backup_restore.proto\x12\x0eblixard.log.v1\x1a\x1cblixard/log/v1/session.proto\x1a\x17blixard/log/v1/vm.proto\x1a\x1bblixard/log/v1/volume.proto\x1a\x15blixard/v1/spec.proto\"\x88\x01\n" +
 	"\x0eStageVolumesOp\x126\n" +
 	"\avolumes\x18\x01 \x03(\v2\x1c.blixard.log.v1.StagedVolumeR\avolumes\x12\x12\n" +
 	"\x04host\x18\x02 \x01(\tR\x04host\x12*\n" +
-	"\x06beside\x18\x03 \x01(\v2\x12.blixard.v1.VMSpecR\x06beside\"w\n" +
+	"\x06beside\x18\x03 \x01(\v2\x12.blixard.v1.VMSpecR\x06beside\"\xa5\x01\n" +
 	"\fStagedVolume\x12\x19\n" +
 	"\bsize_mib\x18\x01 \x01(\x04R\asizeMib\x124\n" +
 	"\x06format\x18\x02 \x01(\x0e2\x1c.blixard.log.v1.VolumeFormatR\x06format\x12\x16\n" +
-	"\x06sparse\x18\x03 \x01(\bR\x06sparse\"\x97\x01\n" +
+	"\x06sparse\x18\x03 \x01(\bR\x06sparse\x12,\n" +
+	"\x03key\x18\x04 \x01(\v2\x1a.blixard.log.v1.RestoreKeyR\x03key\"\x97\x01\n" +
 	"\x0fRestoreBackupOp\x128\n" +
 	"\avolumes\x18\x01 \x03(\v2\x1e.blixard.log.v1.RestoredVolumeR\avolumes\x12,\n" +
 	"\x03vms\x18\x02 \x03(\v2\x1a.blixard.log.v1.RestoredVMR\x03vms\x12\x1c\n" +
@@ -499,28 +510,30 @@ var file_blixard_log_v1_backup_restore_proto_goTypes = []any{
 	(*RestoredVM)(nil),       // 4: blixard.log.v1.RestoredVM
 	(*v1.VMSpec)(nil),        // 5: blixard.v1.VMSpec
 	(VolumeFormat)(0),        // 6: blixard.log.v1.VolumeFormat
-	(*VolumeSpec)(nil),       // 7: blixard.log.v1.VolumeSpec
-	(*Tags)(nil),             // 8: blixard.log.v1.Tags
-	(*Generation)(nil),       // 9: blixard.log.v1.Generation
-	(*DesiredContainer)(nil), // 10: blixard.log.v1.DesiredContainer
+	(*RestoreKey)(nil),       // 7: blixard.log.v1.RestoreKey
+	(*VolumeSpec)(nil),       // 8: blixard.log.v1.VolumeSpec
+	(*Tags)(nil),             // 9: blixard.log.v1.Tags
+	(*Generation)(nil),       // 10: blixard.log.v1.Generation
+	(*DesiredContainer)(nil), // 11: blixard.log.v1.DesiredContainer
 }
 var file_blixard_log_v1_backup_restore_proto_depIdxs = []int32{
 	1,  // 0: blixard.log.v1.StageVolumesOp.volumes:type_name -> blixard.log.v1.StagedVolume
 	5,  // 1: blixard.log.v1.StageVolumesOp.beside:type_name -> blixard.v1.VMSpec
 	6,  // 2: blixard.log.v1.StagedVolume.format:type_name -> blixard.log.v1.VolumeFormat
-	3,  // 3: blixard.log.v1.RestoreBackupOp.volumes:type_name -> blixard.log.v1.RestoredVolume
-	4,  // 4: blixard.log.v1.RestoreBackupOp.vms:type_name -> blixard.log.v1.RestoredVM
-	7,  // 5: blixard.log.v1.RestoredVolume.spec:type_name -> blixard.log.v1.VolumeSpec
-	8,  // 6: blixard.log.v1.RestoredVolume.tags:type_name -> blixard.log.v1.Tags
-	9,  // 7: blixard.log.v1.RestoredVM.generation:type_name -> blixard.log.v1.Generation
-	8,  // 8: blixard.log.v1.RestoredVM.tags:type_name -> blixard.log.v1.Tags
-	3,  // 9: blixard.log.v1.RestoredVM.disks:type_name -> blixard.log.v1.RestoredVolume
-	10, // 10: blixard.log.v1.RestoredVM.desired_containers:type_name -> blixard.log.v1.DesiredContainer
-	11, // [11:11] is the sub-list for method output_type
-	11, // [11:11] is the sub-list for method input_type
-	11, // [11:11] is the sub-list for extension type_name
-	11, // [11:11] is the sub-list for extension extendee
-	0,  // [0:11] is the sub-list for field type_name
+	7,  // 3: blixard.log.v1.StagedVolume.key:type_name -> blixard.log.v1.RestoreKey
+	3,  // 4: blixard.log.v1.RestoreBackupOp.volumes:type_name -> blixard.log.v1.RestoredVolume
+	4,  // 5: blixard.log.v1.RestoreBackupOp.vms:type_name -> blixard.log.v1.RestoredVM
+	8,  // 6: blixard.log.v1.RestoredVolume.spec:type_name -> blixard.log.v1.VolumeSpec
+	9,  // 7: blixard.log.v1.RestoredVolume.tags:type_name -> blixard.log.v1.Tags
+	10, // 8: blixard.log.v1.RestoredVM.generation:type_name -> blixard.log.v1.Generation
+	9,  // 9: blixard.log.v1.RestoredVM.tags:type_name -> blixard.log.v1.Tags
+	3,  // 10: blixard.log.v1.RestoredVM.disks:type_name -> blixard.log.v1.RestoredVolume
+	11, // 11: blixard.log.v1.RestoredVM.desired_containers:type_name -> blixard.log.v1.DesiredContainer
+	12, // [12:12] is the sub-list for method output_type
+	12, // [12:12] is the sub-list for method input_type
+	12, // [12:12] is the sub-list for extension type_name
+	12, // [12:12] is the sub-list for extension extendee
+	0,  // [0:12] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_backup_restore_proto_init() }
@@ -528,6 +541,7 @@ func file_blixard_log_v1_backup_restore_proto_init() {
 	if File_blixard_log_v1_backup_restore_proto != nil {
 		return
 	}
+	file_blixard_log_v1_session_proto_init()
 	file_blixard_log_v1_vm_proto_init()
 	file_blixard_log_v1_volume_proto_init()
 	type x struct{}

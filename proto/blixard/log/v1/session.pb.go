@@ -36,7 +36,9 @@ type Session struct {
 	// The principal that created the session.
 	Owner string `protobuf:"bytes,400,opt,name=owner,proto3" json:"owner,omitempty"`
 	// See SessionOp.
-	Lock          string `protobuf:"bytes,5,opt,name=lock,proto3" json:"lock,omitempty"`
+	Lock string `protobuf:"bytes,5,opt,name=lock,proto3" json:"lock,omitempty"`
+	// With ended: the logged time until which the populated items with a restore_key are kept.
+	KeepUntil     uint64 `protobuf:"varint,6,opt,name=keep_until,json=keepUntil,proto3" json:"keep_until,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -113,16 +115,25 @@ func (x *Session) GetLock() string {
 	return ""
 }
 
+func (x *Session) GetKeepUntil() uint64 {
+	if x != nil {
+		return x.KeepUntil
+	}
+	return 0
+}
+
 // SessionItem is one thing that ends with its session. One of the names is set.
 type SessionItem struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// A VM from a temporary restore.
-	Vm            string `protobuf:"bytes,1,opt,name=vm,proto3" json:"vm,omitempty"`
-	Snapshot      string `protobuf:"bytes,2,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
-	Volume        string `protobuf:"bytes,3,opt,name=volume,proto3" json:"volume,omitempty"`
-	Network       string `protobuf:"bytes,770,opt,name=network,proto3" json:"network,omitempty"`
-	Secret        string `protobuf:"bytes,772,opt,name=secret,proto3" json:"secret,omitempty"`
-	Uid           string `protobuf:"bytes,4,opt,name=uid,proto3" json:"uid,omitempty"`
+	Vm       string `protobuf:"bytes,1,opt,name=vm,proto3" json:"vm,omitempty"`
+	Snapshot string `protobuf:"bytes,2,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
+	Volume   string `protobuf:"bytes,3,opt,name=volume,proto3" json:"volume,omitempty"`
+	Network  string `protobuf:"bytes,770,opt,name=network,proto3" json:"network,omitempty"`
+	Secret   string `protobuf:"bytes,772,opt,name=secret,proto3" json:"secret,omitempty"`
+	Uid      string `protobuf:"bytes,4,opt,name=uid,proto3" json:"uid,omitempty"`
+	// For a staged volume that a repeated restore may reuse.
+	RestoreKey    *RestoreKey `protobuf:"bytes,5,opt,name=restore_key,json=restoreKey,proto3" json:"restore_key,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -199,25 +210,95 @@ func (x *SessionItem) GetUid() string {
 	return ""
 }
 
+func (x *SessionItem) GetRestoreKey() *RestoreKey {
+	if x != nil {
+		return x.RestoreKey
+	}
+	return nil
+}
+
+// RestoreKey identifies a staged volume among those of earlier attempts of the same restore.
+type RestoreKey struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// What the volume is to become: the name of a volume, or VM/DISK.
+	Target string `protobuf:"bytes,1,opt,name=target,proto3" json:"target,omitempty"`
+	// As SavedVolume.index_sha256.
+	Content       []byte `protobuf:"bytes,2,opt,name=content,proto3" json:"content,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RestoreKey) Reset() {
+	*x = RestoreKey{}
+	mi := &file_blixard_log_v1_session_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RestoreKey) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RestoreKey) ProtoMessage() {}
+
+func (x *RestoreKey) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_session_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RestoreKey.ProtoReflect.Descriptor instead.
+func (*RestoreKey) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_session_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *RestoreKey) GetTarget() string {
+	if x != nil {
+		return x.Target
+	}
+	return ""
+}
+
+func (x *RestoreKey) GetContent() []byte {
+	if x != nil {
+		return x.Content
+	}
+	return nil
+}
+
 var File_blixard_log_v1_session_proto protoreflect.FileDescriptor
 
 const file_blixard_log_v1_session_proto_rawDesc = "" +
 	"\n" +
-	"\x1cblixard/log/v1/session.proto\x12\x0eblixard.log.v1\"\xa9\x01\n" +
+	"\x1cblixard/log/v1/session.proto\x12\x0eblixard.log.v1\"\xc8\x01\n" +
 	"\aSession\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x1a\n" +
 	"\bdeadline\x18\x02 \x01(\x04R\bdeadline\x121\n" +
 	"\x05items\x18\x03 \x03(\v2\x1b.blixard.log.v1.SessionItemR\x05items\x12\x14\n" +
 	"\x05ended\x18\x04 \x01(\bR\x05ended\x12\x15\n" +
 	"\x05owner\x18\x90\x03 \x01(\tR\x05owner\x12\x12\n" +
-	"\x04lock\x18\x05 \x01(\tR\x04lock\"\x97\x01\n" +
+	"\x04lock\x18\x05 \x01(\tR\x04lock\x12\x1d\n" +
+	"\n" +
+	"keep_until\x18\x06 \x01(\x04R\tkeepUntil\"\xd4\x01\n" +
 	"\vSessionItem\x12\x0e\n" +
 	"\x02vm\x18\x01 \x01(\tR\x02vm\x12\x1a\n" +
 	"\bsnapshot\x18\x02 \x01(\tR\bsnapshot\x12\x16\n" +
 	"\x06volume\x18\x03 \x01(\tR\x06volume\x12\x19\n" +
 	"\anetwork\x18\x82\x06 \x01(\tR\anetwork\x12\x17\n" +
 	"\x06secret\x18\x84\x06 \x01(\tR\x06secret\x12\x10\n" +
-	"\x03uid\x18\x04 \x01(\tR\x03uidB7Z5github.com/blixard/blixard/proto/blixard/log/v1;logv1b\x06proto3"
+	"\x03uid\x18\x04 \x01(\tR\x03uid\x12;\n" +
+	"\vrestore_key\x18\x05 \x01(\v2\x1a.blixard.log.v1.RestoreKeyR\n" +
+	"restoreKey\">\n" +
+	"\n" +
+	"RestoreKey\x12\x16\n" +
+	"\x06target\x18\x01 \x01(\tR\x06target\x12\x18\n" +
+	"\acontent\x18\x02 \x01(\fR\acontentB7Z5github.com/blixard/blixard/proto/blixard/log/v1;logv1b\x06proto3"
 
 var (
 	file_blixard_log_v1_session_proto_rawDescOnce sync.Once
@@ -231,18 +312,20 @@ func file_blixard_log_v1_session_proto_rawDescGZIP() []byte {
 	return file_blixard_log_v1_session_proto_rawDescData
 }
 
-var file_blixard_log_v1_session_proto_msgTypes = make([]protoimpl.MessageInfo, 2)
+var file_blixard_log_v1_session_proto_msgTypes = make([]protoimpl.MessageInfo, 3)
 var file_blixard_log_v1_session_proto_goTypes = []any{
 	(*Session)(nil),     // 0: blixard.log.v1.Session
 	(*SessionItem)(nil), // 1: blixard.log.v1.SessionItem
+	(*RestoreKey)(nil),  // 2: blixard.log.v1.RestoreKey
 }
 var file_blixard_log_v1_session_proto_depIdxs = []int32{
 	1, // 0: blixard.log.v1.Session.items:type_name -> blixard.log.v1.SessionItem
-	1, // [1:1] is the sub-list for method output_type
-	1, // [1:1] is the sub-list for method input_type
-	1, // [1:1] is the sub-list for extension type_name
-	1, // [1:1] is the sub-list for extension extendee
-	0, // [0:1] is the sub-list for field type_name
+	2, // 1: blixard.log.v1.SessionItem.restore_key:type_name -> blixard.log.v1.RestoreKey
+	2, // [2:2] is the sub-list for method output_type
+	2, // [2:2] is the sub-list for method input_type
+	2, // [2:2] is the sub-list for extension type_name
+	2, // [2:2] is the sub-list for extension extendee
+	0, // [0:2] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_session_proto_init() }
@@ -256,7 +339,7 @@ func file_blixard_log_v1_session_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_log_v1_session_proto_rawDesc), len(file_blixard_log_v1_session_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   2,
+			NumMessages:   3,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -39,6 +39,9 @@ const (
 	// RestoreServiceRestoreDiskProcedure is the fully-qualified name of the RestoreService's
 	// RestoreDisk RPC.
 	RestoreServiceRestoreDiskProcedure = "/blixard.v1.RestoreService/RestoreDisk"
+	// RestoreServiceGetProjectFilesProcedure is the fully-qualified name of the RestoreService's
+	// GetProjectFiles RPC.
+	RestoreServiceGetProjectFilesProcedure = "/blixard.v1.RestoreService/GetProjectFiles"
 )
 
 // RestoreServiceClient is a client for the blixard.v1.RestoreService service.
@@ -50,6 +53,9 @@ type RestoreServiceClient interface {
 	// RestoreDisk does the same for one existing volume or disk of a VM, with the data of an orphaned or deleted disk on any host.
 	// From the start of the copy, that disk is an orphaned one, which never expires.
 	RestoreDisk(context.Context, *v1.RestoreDiskRequest) (*connect.ServerStreamForClient[v1.RestoreBackupResponse], error)
+	// GetProjectFiles returns the compose files or spec files of a project, with their files of variables. They often
+	// contain passwords, so each call leaves the event DataExported.
+	GetProjectFiles(context.Context, *v1.GetProjectFilesRequest) (*v1.GetProjectFilesResponse, error)
 }
 
 // NewRestoreServiceClient constructs a client for the blixard.v1.RestoreService service. By
@@ -75,13 +81,20 @@ func NewRestoreServiceClient(httpClient connect.HTTPClient, baseURL string, opts
 			connect.WithSchema(restoreServiceMethods.ByName("RestoreDisk")),
 			connect.WithClientOptions(opts...),
 		),
+		getProjectFiles: connect.NewClient[v1.GetProjectFilesRequest, v1.GetProjectFilesResponse](
+			httpClient,
+			baseURL+RestoreServiceGetProjectFilesProcedure,
+			connect.WithSchema(restoreServiceMethods.ByName("GetProjectFiles")),
+			connect.WithClientOptions(opts...),
+		),
 	}
 }
 
 // restoreServiceClient implements RestoreServiceClient.
 type restoreServiceClient struct {
-	restoreBackup *connect.Client[v1.RestoreBackupRequest, v1.RestoreBackupResponse]
-	restoreDisk   *connect.Client[v1.RestoreDiskRequest, v1.RestoreBackupResponse]
+	restoreBackup   *connect.Client[v1.RestoreBackupRequest, v1.RestoreBackupResponse]
+	restoreDisk     *connect.Client[v1.RestoreDiskRequest, v1.RestoreBackupResponse]
+	getProjectFiles *connect.Client[v1.GetProjectFilesRequest, v1.GetProjectFilesResponse]
 }
 
 // RestoreBackup calls blixard.v1.RestoreService.RestoreBackup.
@@ -94,6 +107,15 @@ func (c *restoreServiceClient) RestoreDisk(ctx context.Context, req *v1.RestoreD
 	return c.restoreDisk.CallServerStream(ctx, connect.NewRequest(req))
 }
 
+// GetProjectFiles calls blixard.v1.RestoreService.GetProjectFiles.
+func (c *restoreServiceClient) GetProjectFiles(ctx context.Context, req *v1.GetProjectFilesRequest) (*v1.GetProjectFilesResponse, error) {
+	response, err := c.getProjectFiles.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
 // RestoreServiceHandler is an implementation of the blixard.v1.RestoreService service.
 type RestoreServiceHandler interface {
 	// RestoreBackup sends its plan, and then its progress. All data are first written to new volumes. Only then are
@@ -103,6 +125,9 @@ type RestoreServiceHandler interface {
 	// RestoreDisk does the same for one existing volume or disk of a VM, with the data of an orphaned or deleted disk on any host.
 	// From the start of the copy, that disk is an orphaned one, which never expires.
 	RestoreDisk(context.Context, *v1.RestoreDiskRequest, *connect.ServerStream[v1.RestoreBackupResponse]) error
+	// GetProjectFiles returns the compose files or spec files of a project, with their files of variables. They often
+	// contain passwords, so each call leaves the event DataExported.
+	GetProjectFiles(context.Context, *v1.GetProjectFilesRequest) (*v1.GetProjectFilesResponse, error)
 }
 
 // NewRestoreServiceHandler builds an HTTP handler from the service implementation. It returns the
@@ -124,12 +149,20 @@ func NewRestoreServiceHandler(svc RestoreServiceHandler, opts ...connect.Handler
 		connect.WithSchema(restoreServiceMethods.ByName("RestoreDisk")),
 		connect.WithHandlerOptions(opts...),
 	)
+	restoreServiceGetProjectFilesHandler := connect.NewUnaryHandlerSimple(
+		RestoreServiceGetProjectFilesProcedure,
+		svc.GetProjectFiles,
+		connect.WithSchema(restoreServiceMethods.ByName("GetProjectFiles")),
+		connect.WithHandlerOptions(opts...),
+	)
 	return "/blixard.v1.RestoreService/", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch r.URL.Path {
 		case RestoreServiceRestoreBackupProcedure:
 			restoreServiceRestoreBackupHandler.ServeHTTP(w, r)
 		case RestoreServiceRestoreDiskProcedure:
 			restoreServiceRestoreDiskHandler.ServeHTTP(w, r)
+		case RestoreServiceGetProjectFilesProcedure:
+			restoreServiceGetProjectFilesHandler.ServeHTTP(w, r)
 		default:
 			http.NotFound(w, r)
 		}
@@ -145,4 +178,8 @@ func (UnimplementedRestoreServiceHandler) RestoreBackup(context.Context, *v1.Res
 
 func (UnimplementedRestoreServiceHandler) RestoreDisk(context.Context, *v1.RestoreDiskRequest, *connect.ServerStream[v1.RestoreBackupResponse]) error {
 	return connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.RestoreService.RestoreDisk is not implemented"))
+}
+
+func (UnimplementedRestoreServiceHandler) GetProjectFiles(context.Context, *v1.GetProjectFilesRequest) (*v1.GetProjectFilesResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.RestoreService.GetProjectFiles is not implemented"))
 }

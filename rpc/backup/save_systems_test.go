@@ -62,7 +62,10 @@ func (s *saveScene) list() *repository.Listing {
 }
 
 func (s *saveScene) readSystem(saved *logv1.SavedSystem) (string, error) {
-	reader := s.Repository.OpenSystem(s.t.Context(), saved)
+	reader, err := s.Repository.OpenSystem(s.t.Context(), saved, func(uint64) {})
+	if err != nil {
+		return "", err
+	}
 	defer reader.Close()
 	content, err := io.ReadAll(reader)
 	return string(content), err

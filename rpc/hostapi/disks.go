@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"sync"
 	"time"
 
 	"connectrpc.com/connect"
@@ -114,12 +115,16 @@ func (s service) WriteDisk(ctx context.Context, stream *connect.ClientStream[hos
 // receiveDiskPart returns the next message of WriteDisk. Only a commit ends the data, so the end of the stream is an
 // error. Otherwise a sender that has failed would leave a truncated disk that looks complete.
 func receiveDiskPart(ctx context.Context, stream *connect.ClientStream[hostv1.WriteDiskRequest]) (*hostv1.WriteDiskRequest, error) {
-	limitRead(ctx, diskStalled)
-	part, err := chunk.Receive(stream)
-	if err == io.EOF {
-		return nil, io.ErrUnexpectedEOF
+	for {
+		limitRead(ctx, diskStalled)
+		part, err := chunk.Receive(stream)
+		if err == io.EOF {
+			return nil, io.ErrUnexpectedEOF
+		}
+		if err != nil || part.Part != nil { // an empty message only shows that the sender is waiting for its source
+			return part, err
+		}
 	}
-	return part, err
 }
 
 // WriteDisk fills a new volume of a host with the data that next returns before io.EOF.
@@ -146,6 +151,27 @@ func (c *Client) WriteDisk(ctx context.Context, host *logv1.Node, volumeUID stri
 	}
 }
 
+// awaitPart returns the result of next, and sends an empty message after each interval until then. A restore may wait for
+// longer than diskStalled, because a slow line carries many other pieces together with the next one.
+func awaitPart(next func() (*logv1.VolumeData, error), send func(*hostv1.WriteDiskRequest) error, interval time.Duration) (*logv1.VolumeData, error) {
+	arrived := make(chan struct{})
+	var sender sync.WaitGroup
+	defer sender.Wait()
+	defer close(arrived)
+
+	sender.Go(func() {
+		for {
+			select {
+			case <-arrived:
+				return
+			case <-time.After(interval):
+				_ = send(&hostv1.WriteDiskRequest{}) // the next part fails too
+			}
+		}
+	})
+	return next()
+}
+
 // sendDisk sends the uid of a volume, its data, and a commit. The result is the error of next, after which no commit is
 // sent. An error of send only stops the sending, because the response has its cause.
 func sendDisk(send func(*hostv1.WriteDiskRequest) error, volumeUID string, next func() (*logv1.VolumeData, error)) error {
@@ -155,7 +181,7 @@ func sendDisk(send func(*hostv1.WriteDiskRequest) error, volumeUID string, next 
 			return nil
 		}
 
-		data, err := next()
+		data, err := awaitPart(next, send, diskStalled/4)
 		switch {
 		case errors.Is(err, io.EOF):
 			part.Part = &hostv1.WriteDiskRequest_Commit{Commit: true}

@@ -7,7 +7,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"strings"
+	"sync"
+	"time"
 
 	"github.com/blixard/blixard/core/vmspec"
 	"github.com/blixard/blixard/nixflake/nixstore"
@@ -27,7 +30,7 @@ type Populator struct {
 }
 
 // Volume populates the volume with a uid, and returns when the state shows its file. The volume must wait for an upload on
-// its host, and must be at least as large as the saved one. progress is called for each chunk, with bytes of data.
+// its host, and must be at least as large as the saved one. progress is called regularly by another goroutine, with bytes of data.
 func (f Populator) Volume(ctx context.Context, saved *logv1.SavedVolume, uid string, progress func(done, total uint64)) error {
 	view, err := f.Store.State(ctx, backend.Linearizable)
 	if err != nil {
@@ -40,11 +43,9 @@ func (f Populator) Volume(ctx context.Context, saved *logv1.SavedVolume, uid str
 
 	reader := f.Repository.OpenVolume(ctx, saved)
 	defer reader.Close()
-	next := func() (*logv1.VolumeData, error) {
-		progress(reader.Progress(), saved.DataBytes)
-		return reader.Next()
-	}
-	if err := f.Hosts.WriteDisk(ctx, host, uid, next); err != nil {
+	stop := repeat(func() { progress(reader.Progress(), saved.DataBytes) })
+	defer stop()
+	if err := f.Hosts.WriteDisk(ctx, host, uid, reader.Next); err != nil {
 		return err
 	}
 
@@ -52,8 +53,31 @@ func (f Populator) Volume(ctx context.Context, saved *logv1.SavedVolume, uid str
 	return err
 }
 
-// Image stores an image on this server, unless it is there. It does not announce the image to the cluster.
-func (f Populator) Image(ctx context.Context, listing *repository.Listing, image *logv1.ArtifactRecord) error {
+// repeat calls report several times a second. No call is under way when stop returns.
+func repeat(report func()) (stop func()) {
+	const interval = 250 * time.Millisecond
+
+	stopped := make(chan struct{})
+	var reporter sync.WaitGroup
+	reporter.Go(func() {
+		for {
+			select {
+			case <-stopped:
+				return
+			case <-time.After(interval):
+				report()
+			}
+		}
+	})
+	return func() {
+		close(stopped)
+		reporter.Wait()
+	}
+}
+
+// Image stores an image on this server, unless it is there. It does not announce the image to the cluster. progress is
+// called while the repository is read.
+func (f Populator) Image(ctx context.Context, listing *repository.Listing, image *logv1.ArtifactRecord, progress func(done, total uint64)) error {
 	// The digest becomes the name of a file, and comes from the repository.
 	if err := apierr.From(vmspec.ValidateDigest("digest", image.Digest)); err != nil {
 		return err
@@ -62,13 +86,14 @@ func (f Populator) Image(ctx context.Context, listing *repository.Listing, image
 		return nil
 	}
 
-	content, err := f.Repository.OpenImage(ctx, listing, image.Digest)
+	meter := &meter{total: image.Size, progress: progress}
+	content, err := f.Repository.OpenImage(ctx, listing, image.Digest, image.Size, meter.reach)
 	if err != nil {
 		return fmt.Errorf("read the image %s: %w", image.Digest, err)
 	}
 	defer content.Close()
 
-	if err := f.Artifacts.Put(ctx, content, image.Digest, image.Size); err != nil {
+	if err := f.Artifacts.Put(ctx, io.TeeReader(content, meter), image.Digest, image.Size); err != nil {
 		return fmt.Errorf("copy the image %s: %w", image.Digest, err)
 	}
 	return nil
@@ -89,20 +114,30 @@ func (f Populator) System(ctx context.Context, saved *logv1.SavedSystem, host *l
 }
 
 func (f Populator) writeSystem(ctx context.Context, saved *logv1.SavedSystem, host *logv1.Node, progress func(done, total uint64)) error {
-	content := f.Repository.OpenSystem(ctx, saved)
+	meter := &meter{total: saved.Bytes, progress: progress}
+	content, err := f.Repository.OpenSystem(ctx, saved, meter.reach)
+	if err != nil {
+		return err
+	}
 	defer content.Close()
-	return f.Hosts.WriteClosure(ctx, host, saved.StorePath, progressReader{content, saved.Bytes, progress})
+
+	return f.Hosts.WriteClosure(ctx, host, saved.StorePath, io.TeeReader(content, meter))
 }
 
-// progressReader calls progress after each Read.
-type progressReader struct {
-	content    *repository.SystemReader
-	totalBytes uint64
-	progress   func(done, total uint64)
+// meter reports the progress of a file, which is first fetched and then copied, or else streamed. It reports the total only
+// when all bytes were copied, and so were checked.
+type meter struct {
+	total, fetched, copied uint64
+	progress               func(done, total uint64)
 }
 
-func (r progressReader) Read(buf []byte) (int, error) {
-	n, err := r.content.Read(buf)
-	r.progress(r.content.Progress(), r.totalBytes)
-	return n, err
+func (m *meter) reach(fetched uint64) {
+	m.fetched = min(fetched, max(m.total, 1)-1)
+	m.progress(m.fetched, m.total)
+}
+
+func (m *meter) Write(data []byte) (int, error) {
+	m.copied += uint64(len(data))
+	m.progress(max(m.fetched, m.copied), m.total)
+	return len(data), nil
 }

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"google.golang.org/protobuf/proto"
 
@@ -87,8 +88,15 @@ func (r *run) copyImages(ctx context.Context) error {
 			continue
 		}
 
-		r.announce(fmt.Sprintf("copying the image %d of %d (%d MiB)", i+1, len(images), image.Size>>20))
-		err := populator.Image(ctx, r.source.listing, image)
+		step := fmt.Sprintf("copying the image %d of %d (%d MiB)", i+1, len(images), image.Size>>20)
+		r.announce(step)
+		announcedAt := time.Now()
+		err := populator.Image(ctx, r.source.listing, image, func(done, total uint64) {
+			if time.Since(announcedAt) >= reportInterval {
+				r.announce(fmt.Sprintf("%s: %d%%", step, 100*done/max(total, 1)))
+				announcedAt = time.Now()
+			}
+		})
 		if errors.Is(err, restic.ErrDamaged) { // one image must not keep all other VMs down
 			r.warn(fmt.Sprintf("push or pull the image %s again: %v", nameOf(image), err))
 		} else if err != nil {

@@ -25,4 +25,9 @@
 //
 // Two checks keep a placeholder from being taken for data. restic must report that it has skipped each one, and a reader
 // compares each piece with the hash in its name, and the list of all names with the hash in the manifest.
+//
+// # Reading
+//
+// 'restic dump' sends one request for each piece, and waits for its answer. 'restic restore' is many times faster on a line
+// with latency, but can only write files. So a reader lets it restore a batch of pieces at a time into a temporary directory.
 package repository

@@ -59,7 +59,7 @@ func create(t *testing.T, target backuptest.Target) *fixture {
 	return f
 }
 
-func must(t *testing.T, err error) {
+func must(t testing.TB, err error) {
 	t.Helper()
 	if err != nil {
 		t.Fatal(err)

@@ -26,12 +26,16 @@ func (r *Repository) WriteImage(ctx context.Context, digest string, file *os.Fil
 	return stored.AddedBytes, err
 }
 
-// OpenImage streams an image. If the content has another digest, Read returns an error instead of io.EOF.
-func (r *Repository) OpenImage(ctx context.Context, listing *Listing, digest string) (io.ReadCloser, error) {
+// OpenImage fetches an image with a size in bytes, and calls progress meanwhile with the bytes that have arrived. If the
+// content has another digest, Read returns an error instead of io.EOF.
+func (r *Repository) OpenImage(ctx context.Context, listing *Listing, digest string, size uint64, progress func(uint64)) (io.ReadCloser, error) {
 	if !listing.HasImage(digest) {
 		return nil, restic.Damagedf("the image %.12s is missing", digest)
 	}
-	content := r.restic.Dump(ctx, listing.images[digest], "/"+imageFile)
+	content, err := r.openFile(ctx, listing.images[digest], imageFile, size, progress)
+	if err != nil {
+		return nil, err
+	}
 	return &imageReader{ReadCloser: content, digest: digest, sum: sha256.New()}, nil
 }
 

@@ -51,7 +51,7 @@ func TestPruneKeepsWhatIsNeeded(t *testing.T) {
 	wantData(t, f.list(), shared.Snapshot, listing.images[kernel])
 
 	f.wantContent(shared, "ac")
-	image, err := f.OpenImage(t.Context(), listing, kernel)
+	image, err := f.OpenImage(t.Context(), listing, kernel, uint64(len("kernel")), func(uint64) {})
 	must(t, err)
 	defer image.Close()
 	if content, err := io.ReadAll(image); string(content) != "kernel" || err != nil {

@@ -34,6 +34,8 @@ type Config struct {
 type Repository struct {
 	restic  *restic.Client
 	scratch *scratch
+	// batchPieces is the function of that name. Tests replace it.
+	batchPieces func(freeBytes uint64) uint64
 }
 
 // Open checks the configuration, but does not contact the target. The caller must close the repository.
@@ -55,7 +57,7 @@ func Open(config Config) (*Repository, error) {
 	if err != nil {
 		return nil, errors.Join(err, scratch.remove())
 	}
-	return &Repository{restic: client, scratch: scratch}, nil
+	return &Repository{restic: client, scratch: scratch, batchPieces: batchPieces}, nil
 }
 
 // LowerPriority makes restic yield to other programs, for work that no person waits for. It must precede all other calls.

@@ -107,10 +107,13 @@ type SystemReader struct {
 	isChecked bool
 }
 
-// OpenSystem returns a reader, which the caller must close.
-func (r *Repository) OpenSystem(ctx context.Context, saved *logv1.SavedSystem) *SystemReader {
-	dump := r.restic.Dump(ctx, saved.Snapshot, "/"+systemFile)
-	return &SystemReader{Closer: dump, saved: saved, content: bufio.NewReaderSize(dump, 2*withheldBytes), sum: sha256.New()}
+// OpenSystem fetches a system, and calls progress meanwhile with the bytes that have arrived. The caller must close the reader.
+func (r *Repository) OpenSystem(ctx context.Context, saved *logv1.SavedSystem, progress func(uint64)) (*SystemReader, error) {
+	file, err := r.openFile(ctx, saved.Snapshot, systemFile, saved.Bytes, progress)
+	if err != nil {
+		return nil, err
+	}
+	return &SystemReader{Closer: file, saved: saved, content: bufio.NewReaderSize(file, 2*withheldBytes), sum: sha256.New()}, nil
 }
 
 // Progress returns how many of SavedSystem.bytes were read. Any goroutine may call it.

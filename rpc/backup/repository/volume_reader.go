@@ -1,7 +1,6 @@
 package repository
 
 import (
-	"archive/tar"
 	"bytes"
 	"context"
 	"io"
@@ -15,17 +14,20 @@ import (
 
 // VolumeReader returns the content of a saved volume in the form that a host's WriteDisk takes.
 type VolumeReader struct {
-	next      func() (*logv1.VolumeData, bool)
-	stop      func()
-	err       error
-	readBytes atomic.Uint64
+	volume *logv1.SavedVolume
+	next   func() (*logv1.VolumeData, bool)
+	stop   func()
+	err    error
+	// fetchedBytes is an estimate of what restic has written, and readBytes counts the pieces that were checked.
+	fetchedBytes, readBytes atomic.Uint64
 }
 
-// OpenVolume returns a reader, which the caller must close. It writes nothing to the repository, and stages nothing.
+// OpenVolume returns a reader, which the caller must close. It writes nothing to the repository. Its temporary files
+// use at most 3 GiB, and at most an eighth of the free space unless that is less than 24 MiB.
 func (r *Repository) OpenVolume(ctx context.Context, volume *logv1.SavedVolume) *VolumeReader {
-	reader := &VolumeReader{}
+	reader := &VolumeReader{volume: volume}
 	reader.next, reader.stop = iter.Pull(func(yield func(*logv1.VolumeData) bool) {
-		reader.err = r.sendVolume(ctx, volume, &reader.readBytes, func(part *logv1.VolumeData) error {
+		reader.err = r.sendVolume(ctx, reader, func(part *logv1.VolumeData) error {
 			if !yield(part) {
 				return io.ErrClosedPipe
 			}
@@ -36,7 +38,7 @@ func (r *Repository) OpenVolume(ctx context.Context, volume *logv1.SavedVolume) 
 }
 
 // Next returns the header of a raw disk, its chunks, its end, and then io.EOF. The end comes only if all pieces
-// match the manifest.
+// match the manifest. On a slow line, a call may wait for minutes.
 func (v *VolumeReader) Next() (*logv1.VolumeData, error) {
 	if part, ok := v.next(); ok {
 		return part, nil
@@ -48,43 +50,54 @@ func (v *VolumeReader) Next() (*logv1.VolumeData, error) {
 }
 
 // Progress returns how many of SavedVolume.data_bytes were read. Any goroutine may call it.
-func (v *VolumeReader) Progress() uint64 { return v.readBytes.Load() }
+func (v *VolumeReader) Progress() uint64 {
+	return min(max(v.fetchedBytes.Load(), v.readBytes.Load()), v.volume.DataBytes)
+}
 
 // Close ends restic. It must not be called during Next.
 func (v *VolumeReader) Close() { v.stop() }
 
-func (r *Repository) sendVolume(ctx context.Context, volume *logv1.SavedVolume, readBytes *atomic.Uint64, send func(*logv1.VolumeData) error) error {
+func (r *Repository) sendVolume(ctx context.Context, reader *VolumeReader, send func(*logv1.VolumeData) error) error {
+	volume := reader.volume
 	if volume.Bytes == 0 || volume.Bytes > maxVolumeBytes {
 		return restic.Damagedf("the backup has a volume of %d bytes", volume.Bytes)
 	}
 
-	archive := r.restic.Dump(ctx, volume.Snapshot, "/"+piecesDir)
-	defer archive.Close()
-
-	disk := &archivedDisk{
-		volume:    volume,
-		files:     tar.NewReader(archive),
-		index:     Index{snapshot: volume.Snapshot, bytes: volume.Bytes},
-		data:      make([]byte, 0, PieceBytes),
-		readBytes: readBytes,
+	batches, index, err := r.startBatches(ctx, volume, &reader.fetchedBytes)
+	if err != nil {
+		return err
 	}
+	defer batches.close()
+	if !index.hasLastPiece() {
+		return restic.Damagedf("the snapshot %.8s lacks the last piece", volume.Snapshot)
+	}
+
+	disk := &fetchedDisk{ahead: index.pieces, data: make([]byte, 0, PieceBytes), read: func(p piece, data []byte) error {
+		if err := batches.read(ctx, p, data); err != nil {
+			return err
+		}
+		reader.readBytes.Add(p.length)
+		return nil
+	}}
 	return storage.SendRaw(ctx, disk, int64(volume.Bytes), send)
 }
 
-// archivedDisk is a [storage.RawDisk] that reads a tar archive of pieces.
-type archivedDisk struct {
-	volume *logv1.SavedVolume
-	files  *tar.Reader
-	// index has the pieces so far. The last one has the content data, and begins at offset.
-	index     Index
-	data      []byte
-	offset    int64
-	readBytes *atomic.Uint64
+// fetchedDisk is a [storage.RawDisk] that reads the pieces of a complete index.
+type fetchedDisk struct {
+	read func(p piece, data []byte) error
+	// data is the content of the last piece that was read, and begins at offset. ahead has the pieces after it.
+	data   []byte
+	offset int64
+	ahead  []piece
 }
 
-func (d *archivedDisk) SkipHole(offset int64) (int64, error) {
+func (d *fetchedDisk) SkipHole(offset int64) (int64, error) {
 	for offset >= d.offset+int64(len(d.data)) {
-		if err := d.readEntry(); err != nil {
+		next := d.ahead[0]
+		d.ahead = d.ahead[1:]
+		d.offset = int64(next.number * PieceBytes)
+		d.data = d.data[:next.length]
+		if err := d.read(next, d.data); err != nil {
 			return 0, err
 		}
 	}
@@ -92,39 +105,6 @@ func (d *archivedDisk) SkipHole(offset int64) (int64, error) {
 }
 
 // ReadAt reads from the piece that SkipHole has found.
-func (d *archivedDisk) ReadAt(buf []byte, offset int64) (int, error) {
+func (d *fetchedDisk) ReadAt(buf []byte, offset int64) (int, error) {
 	return bytes.NewReader(d.data).ReadAt(buf, offset-d.offset)
-}
-
-func (d *archivedDisk) readEntry() error {
-	entry, err := d.files.Next()
-	if err == io.EOF {
-		return restic.Damagedf("the snapshot %.8s lacks the last piece", d.volume.Snapshot)
-	}
-	if err != nil {
-		return err
-	}
-	if entry.Typeflag == tar.TypeDir {
-		return nil
-	}
-
-	named, err := d.index.addFile(entry.Name)
-	if err != nil {
-		return err
-	}
-	d.offset = int64(named.number * PieceBytes)
-	d.data = d.data[:min(entry.Size, PieceBytes)]
-	if _, err := io.ReadFull(d.files, d.data); err != nil {
-		return err
-	}
-	if newPiece(named.number, d.data) != named {
-		return restic.Damagedf("piece %d of the snapshot %.8s does not match its hash", named.number, d.volume.Snapshot)
-	}
-	d.readBytes.Add(named.length)
-
-	// A missing piece looks like zeros, so only the whole index shows it.
-	if d.index.hasLastPiece() {
-		return d.index.verify(d.volume)
-	}
-	return nil
 }

@@ -80,6 +80,8 @@ var symptoms = []struct {
 	pattern string
 }{
 	{ErrNotInstalled, `executable file not found`},
+	// A restore has refused a link or a device, which no backup of Blixard has.
+	{ErrDamaged, `(symlink|mknod|mkfifo).*not permitted`},
 	{ErrWrongPassword, `wrong password`},
 	{ErrLocked, `already locked`},
 	// OpenSSH's server has no code for a full disk.
@@ -92,7 +94,8 @@ var symptoms = []struct {
 	{ErrNoRepository, `(unable to open config file|<config/).*` + absent},
 	{ErrDamaged, `Load\(<(data|index)/.*(` + absent + `|EOF|too short)|ciphertext verification failed|invalid data returned|` +
 		`not found in (the )?(repository|index|snapshot)|no matching ID found|failed to (find|load) snapshot|could not load snapshot |` +
-		`repository contains errors|hash does not match|is damaged`},
+		`repository contains errors|hash does not match|is damaged|unknown blob|wrong data returned|` +
+		`(load.?<snapshot/|StreamPack|creating restorer failed).*(` + absent + `|EOF|too short)`},
 }
 
 // diagnose returns the cause of a failure, with the last message that shows it, or nil if no message is known.

@@ -25,6 +25,8 @@ type command struct {
 	stdout io.Writer
 	// warning is a part of a message that fails the command even if restic exits with 0.
 	warning string
+	// onlyPlainFiles is for a command that creates the files of a snapshot: see allowOnlyPlainFiles.
+	onlyPlainFiles bool
 }
 
 // Command returns a process of restic with the credentials of the client. Tests use it to examine a repository.
@@ -64,7 +66,7 @@ func (c *Client) run(ctx context.Context, cmd command) error {
 	process.Cancel = func() error { return process.Process.Signal(os.Interrupt) }
 	process.WaitDelay = 5 * time.Second
 
-	exit := runOnThread(process, func(pid int) {
+	exit := runOnThread(process, cmd.onlyPlainFiles, func(pid int) {
 		if c.Priority != nil {
 			c.Priority.apply(pid)
 		}
@@ -89,16 +91,31 @@ func (c *Client) run(ctx context.Context, cmd command) error {
 	return nil
 }
 
-// runOnThread runs a process, and keeps the thread meanwhile, because Pdeathsig fires when that thread ends.
-func runOnThread(process *exec.Cmd, started func(pid int)) error {
-	runtime.LockOSThread()
-	defer runtime.UnlockOSThread()
-
-	if err := process.Start(); err != nil {
-		return err
+// runOnThread runs a process from a thread that lives as long, because Pdeathsig fires when that thread ends.
+func runOnThread(process *exec.Cmd, onlyPlainFiles bool, started func(pid int)) error {
+	run := func() error {
+		if onlyPlainFiles {
+			if err := allowOnlyPlainFiles(); err != nil {
+				return err
+			}
+		}
+		if err := process.Start(); err != nil {
+			return err
+		}
+		started(process.Process.Pid)
+		return process.Wait()
 	}
-	started(process.Process.Pid)
-	return process.Wait()
+
+	exit := make(chan error)
+	go func() {
+		// A thread can't drop its filter. It stays locked, so that it ends with this goroutine.
+		runtime.LockOSThread()
+		if !onlyPlainFiles {
+			defer runtime.UnlockOSThread()
+		}
+		exit <- run()
+	}()
+	return <-exit
 }
 
 // Priority is restic's share of the CPU. The kernel divides the CPU among cgroups first, or else among sessions, so

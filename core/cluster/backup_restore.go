@@ -16,7 +16,7 @@ import (
 //
 //	StageVolumesOp ──► a server populates the staged volumes ──► RestoreBackupOp
 //	                      │                                         gives them their names, and orphans the old volumes
-//	                      └──► the session ends, and they are deleted
+//	                      └──► the session ends, and they are deleted, or kept for the next attempt
 //
 // No file is overwritten, because a staged volume keeps its uid. restore.go has the restore of a whole cluster.
 
@@ -32,6 +32,13 @@ func (tx *tx) stageVolumes(op *logv1.StageVolumesOp) *logv1.Response {
 		spec := &logv1.VolumeSpec{SizeMib: wanted.SizeMib, Format: wanted.Format}
 		if err := validateStagedSpec(spec); err != nil {
 			return &logv1.Response{Error: err}
+		}
+
+		isUsable := func(kept *logv1.ClusterVolume) bool { return kept.Node == op.Host && !slices.Contains(volumes, kept) }
+		kept := tx.KeptVolumesFor(wanted)
+		if position := slices.IndexFunc(kept, isUsable); position >= 0 {
+			volumes = append(volumes, kept[position])
+			continue
 		}
 
 		// The name has the form that is reserved for own disks, so no spec can mount it.
@@ -52,12 +59,18 @@ func (tx *tx) stageVolumes(op *logv1.StageVolumesOp) *logv1.Response {
 	}
 
 	node = copyNode(node)
-	for _, volume := range volumes {
-		tx.bindVolume(volume, node)
-		tx.putRecord(volumeKey(volume.Name), volume)
-		tx.addSessionItem(&logv1.SessionItem{Volume: volume.Name, Uid: volume.Uid})
+	for i, volume := range volumes {
+		if volume.IsCreated() {
+			tx.takeKept(volume.Uid)
+		} else {
+			tx.bindVolume(volume, node)
+			tx.putRecord(volumeKey(volume.Name), volume)
+		}
+		tx.addSessionItem(&logv1.SessionItem{Volume: volume.Name, Uid: volume.Uid, RestoreKey: op.Volumes[i].Key})
 	}
 	tx.putRecord(nodeKey(node.Id), node)
+
+	tx.dropSuperseded(op)
 	return sessionResponse(tx.Session(tx.cmd.Session))
 }
 
@@ -178,17 +191,40 @@ func (s *State) AssumeReadyFor(op *logv1.RestoreBackupOp, session uint64) {
 	}
 
 	for _, vm := range s.VMsAffectedBy(op) {
-		vm = copyVM(vm)
-		vm.Run = false
-		if vm.Placement != nil {
-			node := copyNode(s.Node(vm.Placement.NodeId))
-			deallocateIfStaysDown(vm, node)
-			tx.putRecord(nodeKey(node.Id), node)
-		}
-		vm.Deallocated = true
-		tx.putRecord(vmKey(vm.Name), vm)
+		tx.assumeStopped(vm)
 	}
 	tx.settleReservations()
+}
+
+// AssumeDisplaced changes a Fork as if hosts had confirmed the stop of some VMs, and the deletion of others.
+func (s *State) AssumeDisplaced(stopped, deleted []*logv1.VM) {
+	s.meta = logv1.Shallow(s.meta)
+	tx := &tx{State: s, index: s.meta.Applied, cmd: &logv1.Command{}}
+
+	for _, vm := range slices.Concat(stopped, deleted) {
+		tx.assumeStopped(vm)
+	}
+	for _, old := range deleted {
+		tx.deleteVM(&logv1.DeleteVMOp{Name: old.Name})
+		if vm := s.VM(old.Name); vm.GetPlacement() != nil {
+			node := copyNode(s.Node(vm.Placement.NodeId))
+			tx.releasePlacement(vm, node, text.WasDeleted.With())
+			tx.putRecord(nodeKey(node.Id), node)
+		}
+	}
+	tx.settleReservations()
+}
+
+func (tx *tx) assumeStopped(vm *logv1.VM) {
+	vm = copyVM(vm)
+	vm.Run = false
+	if vm.Placement != nil {
+		node := copyNode(tx.Node(vm.Placement.NodeId))
+		deallocateIfStaysDown(vm, node)
+		tx.putRecord(nodeKey(node.Id), node)
+	}
+	vm.Deallocated = true
+	tx.putRecord(vmKey(vm.Name), vm)
 }
 
 // restoreParts restores the volumes and then the VMs. After a refusal, the state is partly changed.
@@ -269,9 +305,8 @@ func (tx *tx) takeStaged(uid, name string) (*logv1.ClusterVolume, *logv1.Respons
 
 	// Without these checks, an empty disk could take the place of data.
 	staged := tx.VolumeByUID(uid)
-	isPopulated := staged.IsCreated() && staged.Status.Phase == logv1.VolumePhase_VOLUME_PHASE_READY
-	if position < 0 || !staged.IsStaged() || !isPopulated {
-		mark.ReachIf(staged.IsStaged() && !isPopulated, "restores: a staged volume lacks its data")
+	if position < 0 || !isPopulated(staged) {
+		mark.ReachIf(staged.IsStaged() && !isPopulated(staged), "restores: a staged volume lacks its data")
 		return nil, refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.RestoreLacksData, name)
 	}
 

@@ -8,6 +8,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // staging is a scene in which a user has the session of a restore.
@@ -162,10 +163,19 @@ func TestContainerGetsTheImageOfItsBackup(t *testing.T) {
 	s.accept(restore())
 	wantProto(t, s.VM("box").Spec, saved.Spec)
 
-	// A new VM has the same number for its writable layer, so its rollback would put the restored layer over another image.
+	// A new VM has the same number for its writable layer, which belongs to another image there.
 	s.accept(&logv1.DeleteVMOp{Name: "box"})
 	s.accept(create)
 	s.refuse(restore(), codePrecondition, text.RestoreOfOtherVM, "box")
+
+	// The backup's own layer takes its place. A rollback would put that over the other image.
+	withLayer := restore()
+	layer := s.stage("ant", bootspec.WritableLayerDisk, bootspec.WritableLayerMiB(saved.Spec.GetBoot()))
+	withLayer.GetRestoreBackup().Vms[0].Disks = []*logv1.RestoredVolume{layer}
+	s.reconcileVolumes("ant")
+	s.accept(withLayer)
+	wantProto(t, s.VM("box").Spec, saved.Spec)
+	wantEqual(t, len(s.History("box")), 0)
 }
 
 func TestStagedVolumeEndsWithItsSession(t *testing.T) {

@@ -8,6 +8,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm/bootspec"
 	"github.com/blixard/blixard/vmm/mark"
@@ -142,9 +143,8 @@ func (tx *tx) revertToSavedVM(restored *logv1.RestoredVM, saved *logv1.Generatio
 		return refuse(logv1.ErrorCode_ERROR_CODE_CONFLICT, text.RestoreOutdated, restored.Name)
 	}
 
-	// The earlier specs count too, because a rollback would give them the restored disks.
-	conflicts := func(earlier *logv1.Generation) bool { return !vmspec.MayRevert(earlier.Spec, saved.Spec) }
-	if !vmspec.MayRevert(old.Spec, saved.Spec) || slices.ContainsFunc(tx.History(old.Name), conflicts) {
+	isLayer := func(disk *logv1.RestoredVolume) bool { return disk.Name == bootspec.WritableLayerDisk }
+	if !tx.MayRestoreInto(old, saved.Spec, slices.ContainsFunc(restored.Disks, isLayer)) {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.RestoreOfOtherVM, old.Name)
 	}
 
@@ -180,7 +180,25 @@ func (tx *tx) revertToSavedVM(restored *logv1.RestoredVM, saved *logv1.Generatio
 	if resp.Error != nil {
 		return resp
 	}
+
+	// A rollback to such a spec would put the restored writable layer over another image.
+	isForeign := func(earlier *logv1.Generation) bool { return !vmspec.MayShareHistory(earlier.Spec, saved.Spec) }
+	if history := tx.History(old.Name); slices.ContainsFunc(history, isForeign) {
+		tx.setHistory(old.Name, slices.DeleteFunc(slices.Clone(history), isForeign))
+	}
 	return nil
+}
+
+// MayRestoreInto reports whether a VM can get the effective spec of a backup, which may be that of an earlier VM with its
+// name. hasLayer reports whether that backup has the disk with the writable layers.
+func (s *State) MayRestoreInto(vm *logv1.VM, saved *blixardv1.VMSpec, hasLayer bool) bool {
+	conflicts := func(earlier *logv1.Generation) bool {
+		keepsForeignLayer := !hasLayer && !vmspec.MayShareHistory(earlier.Spec, saved)
+		return keepsForeignLayer || !vmspec.MayRevert(earlier.Spec, saved)
+	}
+
+	// The earlier specs count too, because a rollback would give them the restored disks.
+	return !conflicts(&logv1.Generation{Spec: vm.Spec}) && !slices.ContainsFunc(s.History(vm.Name), conflicts)
 }
 
 // orphanAddedDisks orphans the own disks that a VM has got after its backup.

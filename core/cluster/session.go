@@ -14,6 +14,7 @@ import (
 //
 //	a temporary VM, a snapshot       is deleted
 //	a volume, a network, a secret    is deleted, unless a VM uses it by then
+//	a populated volume of a restore  is deleted later: see backup_restore_kept.go
 //
 // A session ends on request, or after sessionTTL of logged time without a renewal. A killed client
 // therefore leaves nothing behind. If an item can't be removed yet, the session's record stays and
@@ -162,12 +163,22 @@ func (s *State) expiredSession(loggedTime uint64) *logv1.Session {
 // endSession removes the items of a session, the newest first.
 func (tx *tx) endSession(old *logv1.Session) {
 	session := clone(old)
+	if !session.Ended {
+		session.KeepUntil = tx.meta.LoggedTime + tx.retention.StagedAge
+	}
 
 	// The temporary VMs use the other items, which would therefore count as permanent.
 	areVMsGone := tx.deleteTemporaryVMs(session)
 
 	var remaining []*logv1.SessionItem
+	keptCount := 0
 	for _, item := range slices.Backward(session.Items) {
+		if tx.keepsItem(session, item) {
+			remaining = append(remaining, item)
+			keptCount++
+			continue
+		}
+
 		isDone := areVMsGone && tx.removeItem(item)
 		if !isDone {
 			remaining = append(remaining, item)
@@ -183,6 +194,12 @@ func (tx *tx) endSession(old *logv1.Session) {
 	session.Items = remaining
 	session.Ended = true
 	session.Deadline = tx.meta.LoggedTime + sessionRetry
+	switch keptCount {
+	case 0:
+		session.KeepUntil = 0
+	case len(remaining):
+		session.Deadline = session.KeepUntil
+	}
 	tx.putRecord(sessionKey(session.Id), session)
 }
 

@@ -17,6 +17,8 @@ type Limits struct {
 	EventAge   uint64
 	// ArtifactAge is how long an artifact that nothing needs is kept, in nanoseconds of logged time. An upload and a create must fit.
 	ArtifactAge uint64
+	// StagedAge is how long the finished volumes of an interrupted restore are kept, in nanoseconds of logged time.
+	StagedAge uint64
 	// PerEntry limits the waiting VMs and the unused files that one entry looks at.
 	PerEntry int
 	// Repairs limits the volumes of one RepairCopiesOp.
@@ -52,6 +54,7 @@ func CurrentLimits() Limits {
 		EventBytes:        cmp.Or(override.EventBytes, 8<<20),
 		EventAge:          cmp.Or(override.EventAge, 7*24*3600*Second),
 		ArtifactAge:       cmp.Or(override.ArtifactAge, 3600*Second),
+		StagedAge:         cmp.Or(override.StagedAge, 24*3600*Second),
 		PerEntry:          cmp.Or(override.PerEntry, 128),
 		Repairs:           cmp.Or(override.Repairs, 64),
 		Drains:            cmp.Or(override.Drains, 8),

@@ -48,14 +48,9 @@ func MayRevert(present, saved *blixardv1.VMSpec) bool {
 		return false
 	}
 
-	// Each writable layer of a container belongs to one image.
-	if isContainer(saved) && confusesLayers(present, saved) {
-		return false
-	}
-
 	// The host keeps such a disk under its name, and would not notice another source.
 	for _, disk := range saved.GetBoot().GetDisks() {
-		isKeptByName := disk.ReadOnly && !slices.Contains(bootspec.SharedDisks(saved.GetBoot()), disk)
+		isKeptByName := disk.ReadOnly && !followsSource(saved, disk)
 		differs := func(other *blixardv1.Disk) bool {
 			return other.Name == disk.Name && other.Source.GetDigest() != disk.Source.GetDigest()
 		}
@@ -65,6 +60,10 @@ func MayRevert(present, saved *blixardv1.VMSpec) bool {
 	}
 	return true
 }
+
+// MayShareHistory reports whether two effective specs can be generations of one VM. Each writable layer belongs to one
+// image, but each new VM begins with the same number for it. So the backup of an earlier VM may use that number otherwise.
+func MayShareHistory(a, b *blixardv1.VMSpec) bool { return !confusesLayers(a, b) }
 
 // hasSameKind reports whether two specs have the same kind of source.
 func hasSameKind(a, b *blixardv1.VMSpec) bool {

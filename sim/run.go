@@ -34,7 +34,11 @@ type Simulation struct {
 // New returns a simulation whose machines are off. The caller must close the simulation.
 func New(cfg Config) *Simulation {
 	cfg.setDefaults()
-	record.OverrideLimits(cfg.Mix.Limits)
+
+	// Each run must last until the volumes of its interrupted restores are gone.
+	limits := cfg.Mix.Limits
+	limits.StagedAge = 15 * record.Second
+	record.OverrideLimits(limits)
 
 	w := world.New(cfg.world())
 	mirrors.Attach(w)

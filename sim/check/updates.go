@@ -308,6 +308,15 @@ func (ck *updatesChecker) checkSavedSpecs(w *env, op *logv1.RestoreBackupOp) {
 		if old != nil && vm.SpecGeneration != old.SpecGeneration {
 			ck.replaceSpec(w, old, -1)
 		}
+
+		// No rollback may put the restored writable layer over another image.
+		ck.history[vm.Uid] = slices.DeleteFunc(ck.history[vm.Uid], func(earlier *logv1.Generation) bool {
+			return slices.ContainsFunc(record.Containers(vm), func(container *logv1.VM) bool {
+				other := vmspec.ContainerSpec(earlier.Spec, record.ContainerName(container))
+				hasSameLayer := other.GetBoot().GetProgram() != nil && layerOf(other) == layerOf(container.Spec)
+				return hasSameLayer && imageOf(other) != imageOf(container.Spec)
+			})
+		})
 	}
 }
 

@@ -28,17 +28,18 @@ type volumesChecker struct {
 	replaced map[string][]lastWrite // by diskKey: the volumes that a VM has left on lost hosts since its last start
 
 	// These maps are by the uid of a volume.
-	completeCopyID  map[string]uint64 // the newest migration that has completed a copy
-	lostCopyID      map[string]uint64 // the newest copy of an own disk that was shown as lost
-	deleted         map[string]bool   // by a user
-	purged          map[string]bool   // by a user who has waived the trash; also has the uids of such VMs
-	gaveUp          map[string]bool   // its owner has let it go, so its files may be orphaned
-	superseded      map[string]bool   // it was left on a lost host, and its VM has started on another
-	destroyed       map[string]bool   // a fault has taken a file
-	predatesRestore map[string]bool   // a restored cluster has had to locate it
-	unreported      map[string]bool   // its clone was deleted before its host had reported the file
-	sessionOf       map[string]uint64 // of a staged or temporary volume
-	firstUID        map[string]string // the uid before a restore or a renewal has put another file under the same name
+	completeCopyID  map[string]uint64            // the newest migration that has completed a copy
+	lostCopyID      map[string]uint64            // the newest copy of an own disk that was shown as lost
+	deleted         map[string]bool              // by a user
+	purged          map[string]bool              // by a user who has waived the trash; also has the uids of such VMs
+	gaveUp          map[string]bool              // its owner has let it go, so its files may be orphaned
+	superseded      map[string]bool              // it was left on a lost host, and its VM has started on another
+	destroyed       map[string]bool              // a fault has taken a file
+	predatesRestore map[string]bool              // a restored cluster has had to locate it
+	unreported      map[string]bool              // its clone was deleted before its host had reported the file
+	sessionOf       map[string]uint64            // of a staged or temporary volume
+	stagedWith      map[string]*logv1.RestoreKey // by the uid of a staged volume
+	firstUID        map[string]string            // the uid before a restore or a renewal has put another file under the same name
 
 	withVolumes map[string]bool        // uids of VMs that were deleted with --volumes
 	ran         map[shim.Instance]bool // incarnations whose guest has run, with attempt 0
@@ -100,6 +101,7 @@ func (ck *volumesChecker) subscribe(w *env) {
 		predatesRestore: map[string]bool{},
 		unreported:      map[string]bool{},
 		sessionOf:       map[string]uint64{},
+		stagedWith:      map[string]*logv1.RestoreKey{},
 		firstUID:        map[string]string{},
 		withVolumes:     map[string]bool{},
 		ran:             map[shim.Instance]bool{},
@@ -109,6 +111,7 @@ func (ck *volumesChecker) subscribe(w *env) {
 		deletedOnTwin: map[*world.Volume]bool{},
 	}
 
+	on(w, func(e world.EntryApplied) { ck.followReuse(w, e) })
 	on(w, func(e world.EntryApplied) { ck.onEntry(w, &w.Newest, w.access.acceptedCommand(e.Changes)) })
 	on(w, func(e world.MachineCloned) { ck.originals[e.Clone] = e.Clone.CloneOf })
 	on(w, func(e world.GuestStarted) { ck.onGuestStart(w, e.Guest) })

@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/world"
 	"github.com/blixard/blixard/sim/world/newest"
 	"github.com/blixard/blixard/vmm/bootspec"
 )
@@ -13,6 +14,7 @@ import (
 //   - A guest then finds those data, and no longer the replaced ones.
 //   - The replaced volumes have no record. They are not marked as deleted, so their hosts must keep the files.
 //   - Only the staged and the temporary volumes of a session are deleted at its end.
+//   - A restore takes over a volume of an earlier one only for the same target and the same content.
 
 // RestoresData is the promise of these rules.
 const RestoresData = "a restore puts the data of its backup in place"
@@ -40,6 +42,30 @@ func (ck *volumesChecker) followRestores(w *env, latest *newest.State, accepted 
 		for _, disk := range restored.Disks {
 			ck.onRestored(w, op, vm.GetName()+"."+disk.Name+"."+vm.GetUid(), disk.StagedUid)
 		}
+	}
+}
+
+// followReuse checks the volumes that a session has taken over from another one.
+func (ck *volumesChecker) followReuse(w *env, e world.EntryApplied) {
+	accepted := w.access.acceptedCommand(e.Changes)
+	op := accepted.GetStageVolumes()
+	if op == nil {
+		return
+	}
+
+	var items []*logv1.SessionItem
+	for _, change := range e.Changes {
+		if session, _ := change.Record.(*logv1.Session); session.GetId() == accepted.Session {
+			items = session.Items
+		}
+	}
+	for i, item := range items[len(items)-len(op.Volumes):] {
+		earlier, isReused := ck.stagedWith[item.Uid]
+		if isReused && (earlier == nil || !logv1.Equal(earlier, op.Volumes[i].Key)) {
+			w.FailRun(RestoresData, "index %d: %s was staged for {%v}, and is reused for {%v}", w.Newest.Index, item.Uid, earlier, op.Volumes[i].Key)
+		}
+		ck.stagedWith[item.Uid] = op.Volumes[i].Key
+		ck.sessionOf[item.Uid] = accepted.Session
 	}
 }
 

@@ -116,6 +116,9 @@ func (r *backupRestore) plan(saved savedVM) {
 
 		r.staged = append(r.staged, restored)
 		wanted := &logv1.StagedVolume{SizeMib: volume.Spec.SizeMib, Format: volume.Spec.Format, Sparse: volume.OvercommitMilli != 0}
+		if !r.op.Temporary {
+			wanted.Key = &logv1.RestoreKey{Target: vm.Name + "/" + restored.Name, Content: fmt.Append(nil, volume.Uid, saved.vm.SpecGeneration)}
+		}
 		r.stage.Volumes = append(r.stage.Volumes, wanted)
 	}
 }

@@ -15,6 +15,10 @@ func (p *prediction) stageVolumes(op *logv1.StageVolumesOp) {
 
 	var mib uint64
 	for _, wanted := range op.Volumes {
+		if p.hasPopulated(wanted, op.Host) {
+			continue
+		}
+
 		staged := &logv1.ClusterVolume{}
 		if wanted.Sparse {
 			staged.OvercommitMilli = p.Meta().Settings.DiskOvercommitMilli
@@ -31,6 +35,16 @@ func (p *prediction) stageVolumes(op *logv1.StageVolumesOp) {
 	p.must(text.VolumeHostUnready, host.GetHost().GetFacts() == nil)
 	p.must(text.RestoreHostSilent, !hasLease(host))
 	p.must(text.NotEnoughDisk, mib > freeMiB(host))
+}
+
+// hasPopulated reports whether an earlier restore has left the wanted data on a host, where they need no further space.
+func (p *prediction) hasPopulated(wanted *logv1.StagedVolume, host string) bool {
+	hasData := func(item *logv1.SessionItem) bool {
+		volume := p.Volume(item.Volume)
+		isReady := volume.GetStatus().GetPhase() == logv1.VolumePhase_VOLUME_PHASE_READY
+		return isReady && volume.Node == host && logv1.Equal(item.RestoreKey, wanted.Key)
+	}
+	return wanted.Key != nil && newest.Any(p.Records, func(s *logv1.Session) bool { return slices.ContainsFunc(s.Items, hasData) })
 }
 
 func (p *prediction) restoreBackup(op *logv1.RestoreBackupOp) {

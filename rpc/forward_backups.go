@@ -17,8 +17,9 @@ import (
 
 // readsRepository has the procedures that must run on a server that reaches the backups.
 var readsRepository = map[string]bool{
-	blixardv1connect.BackupServiceListBackupsProcedure:    true,
-	blixardv1connect.RestoreServiceRestoreBackupProcedure: true,
+	blixardv1connect.BackupServiceListBackupsProcedure:      true,
+	blixardv1connect.RestoreServiceRestoreBackupProcedure:   true,
+	blixardv1connect.RestoreServiceGetProjectFilesProcedure: true,
 }
 
 // forwardedHeader prevents a loop between two servers while one of them has older settings.

@@ -13,6 +13,7 @@ import (
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/hostkey"
 )
@@ -33,13 +34,16 @@ func (d *draft) addRecords(ctx context.Context, subject backup.Subject) (images 
 		for _, image := range record.InputArtifacts(vm.Spec, vm.Pins) {
 			images = append(images, image.Digest)
 		}
+		if err := d.addProjectFiles(ctx); err != nil {
+			return nil, err
+		}
 		return images, d.addVM(ctx, vm)
 
 	case backup.KindVolume:
 		d.summary.Kind = logv1.SubjectKind_SUBJECT_KIND_VOLUME
 		d.addIdentity(subject, subject.Volumes[0])
 		d.manifest.Volumes = subject.Volumes
-		return nil, nil
+		return nil, d.addProjectFiles(ctx)
 	}
 	panic(fmt.Sprintf("%s is not the subject of a backup", subject))
 }
@@ -79,6 +83,30 @@ func (d *draft) addIdentity(subject backup.Subject, owned vmspec.ProjectResource
 			}
 		}
 	}
+}
+
+// addProjectFiles adds the files from which the subject's project was deployed, if the cluster has them.
+func (d *draft) addProjectFiles(ctx context.Context) error {
+	if d.summary.Project == "" {
+		return nil
+	}
+	secrets := d.view.ProjectFiles(d.summary.Project)
+	if len(secrets) == 0 {
+		return nil
+	}
+
+	newest := secrets[0]
+	value, ok, err := d.open(ctx, "the files of the project "+newest.Project, "blixard deploy", hostkey.SecretLabel(newest.Name), newest.Encrypted)
+	if !ok {
+		return err
+	}
+	files := &blixardv1.ProjectFiles{}
+	if proto.Unmarshal(value, files) != nil {
+		d.warnf("the backup lacks the files of the project, because the secret %s was not written by a deploy", newest.Name)
+		return nil
+	}
+	d.manifest.ProjectFiles = files
+	return nil
 }
 
 func (d *draft) addVM(ctx context.Context, vm *logv1.VM) error {

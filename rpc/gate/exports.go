@@ -42,6 +42,8 @@ func ExportOf(path string, request any) *logv1.RecordAuditEventOp {
 		return &logv1.RecordAuditEventOp{Kind: logv1.AuditKind_AUDIT_KIND_EXPORT_STATE}
 	case *blixardv1.GetRecoverySheetRequest:
 		return &logv1.RecordAuditEventOp{Kind: logv1.AuditKind_AUDIT_KIND_EXPORT_SHEET}
+	case *blixardv1.GetProjectFilesRequest:
+		return &logv1.RecordAuditEventOp{Kind: logv1.AuditKind_AUDIT_KIND_EXPORT_OTHER, Name: Method(path) + " for " + Truncate(req.Project)}
 	case *blixardv1.DownloadImageRequest:
 		return &logv1.RecordAuditEventOp{Kind: logv1.AuditKind_AUDIT_KIND_EXPORT_IMAGE, Name: Truncate(req.Name)}
 	case *blixardv1.ReadDiskRequest:

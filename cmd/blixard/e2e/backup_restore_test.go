@@ -139,6 +139,9 @@ func TestFailedBackupRestoreChangesNothing(t *testing.T) {
 	c.Await("db", 3*time.Minute, "is stopping", phaseIs(logv1.Phase_PHASE_STOPPING))
 	orPanic(0, killed.Process.Kill())
 	_ = killed.Wait()
+	plan := c.Must("backup", "restore", "db", "--dry-run")
+	_, giveUp, _ := strings.Cut(plan, "To give that copy up: blixard ")
+	c.Must(append(strings.Fields(giveUp), "-y")...)
 	expectOldData(2)
 
 	// The largest file of the repository has the random data.

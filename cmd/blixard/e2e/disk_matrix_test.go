@@ -136,6 +136,7 @@ var harmless = map[string]string{
 	"user invite": "is about access", "user list": "is about access", "user set-role": "is about access", "user remove": "is about access", "token create": "is about access", "token list": "is about access", "token revoke": "is about access",
 	"cluster pins show": "reads", "cluster pins set": "is for builds", "cluster settings show": "reads", "cluster settings set": "changes leases",
 	"node promote": "changes votes", "node demote": "changes votes", "cluster ca fingerprint": "reads", "rehearse": "reads",
+	"backup files":  "reads",
 	"backup verify": "writes only volumes of its own: see TestBackupRestoreAndVerifyOfAComposeProject",
 	"cluster check": "writes only volumes of its own: see TestClusterCheckPublishesNoSecrets",
 	"backup enable": "reads: see backup restore", "backup run": "as backup enable", "backup disable": "has no disks", "backup status": "reads", "backup list": "reads", "backup sheet": "reads",

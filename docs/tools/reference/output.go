@@ -26,6 +26,7 @@ var printed = map[string]proto.Message{
 	"backup accept-loss":     &blixardv1.BackupStatus{},
 	"backup disable":         &blixardv1.BackupStatus{},
 	"backup enable":          &blixardv1.BackupStatus{},
+	"backup files":           &blixardv1.GetProjectFilesResponse{},
 	"backup list":            &blixardv1.ListBackupsResponse{},
 	"backup run":             &blixardv1.BackupStatus{},
 	"backup sheet":           &blixardv1.RecoverySheet{},

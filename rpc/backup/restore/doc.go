@@ -2,10 +2,13 @@
 //
 //	choose.go     finds the backups for a name and a time
 //	plan.go       decides what each VM and volume becomes; duplicate.go adapts those that get another name
+//	displace.go   finds the VMs that later deploys have put in the place of those of the backup
+//	kept.go       reuses the volumes that an interrupted restore has read
 //	rehearse.go   tries the plan on a fork of the state, which also chooses the hosts
 //	run.go        populates staged volumes, stops the VMs, puts the volumes in place, and starts the VMs
 //	system.go     writes the Nix systems into the store of a host
 //	disk.go       takes the last two steps for one orphaned or deleted disk, in place of a backup
+//	files.go      returns and restores the files from which a project was deployed
 //
 // Only run.go changes the cluster, so most refusals come before any data are read. The staged volumes belong to
 // the caller's session. A restore that ends early therefore leaves the VMs and the volumes as they were.

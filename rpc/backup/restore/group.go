@@ -59,11 +59,7 @@ func (g *group) stage(to target, host string, beside *blixardv1.VMSpec) error {
 	volumes := g.allVolumes()
 	op := &logv1.StageVolumesOp{Host: host, Beside: beside}
 	for _, volume := range volumes {
-		op.Volumes = append(op.Volumes, &logv1.StagedVolume{
-			SizeMib: max(volume.record.Spec.GetSizeMib(), volume.saved.GetSizeMib()), // a volume grows only at the next start
-			Format:  volume.record.Spec.GetFormat(),
-			Sparse:  volume.record.OvercommitMilli != 0,
-		})
+		op.Volumes = append(op.Volumes, volume.staged())
 	}
 
 	resp, err := to.submit(&logv1.Command{Session: to.session, Op: &logv1.Command_StageVolumes{StageVolumes: op}})
@@ -75,6 +71,16 @@ func (g *group) stage(to target, host string, beside *blixardv1.VMSpec) error {
 		volumes[i].op.StagedUid = item.Uid
 	}
 	return nil
+}
+
+// staged returns the request for the staged volume that receives the data.
+func (v *plannedVolume) staged() *logv1.StagedVolume {
+	return &logv1.StagedVolume{
+		SizeMib: max(v.record.Spec.GetSizeMib(), v.saved.GetSizeMib()), // a volume grows only at the next start
+		Format:  v.record.Spec.GetFormat(),
+		Sparse:  v.record.OvercommitMilli != 0,
+		Key:     v.key,
+	}
 }
 
 // operations returns the operations that put the staged volumes in place. The first one makes all replacements at
@@ -106,14 +112,22 @@ func (g *group) operations() []*logv1.RestoreBackupOp {
 
 // affectedVMs returns the VMs of a state that must be stopped while the group is put in place, in the order of their starts.
 func (g *group) affectedVMs(state *cluster.State) []*logv1.VM {
-	vms := state.VMsAffectedBy(g.operations()[0])
+	return inStartOrder(state.VMsAffectedBy(g.operations()[0]))
+}
+
+// inStartOrder sorts VMs so that each follows its dependencies, and returns them.
+func inStartOrder(vms []*logv1.VM) []*logv1.VM {
 	slices.SortStableFunc(vms, func(a, b *logv1.VM) int { return cmp.Compare(startOrder(a), startOrder(b)) })
 	return vms
 }
 
 // runningVMs returns those of affectedVMs that the restore stops, and starts again.
 func (g *group) runningVMs(state *cluster.State) []*logv1.VM {
-	return slices.DeleteFunc(g.affectedVMs(state), func(vm *logv1.VM) bool { return !shouldRun(vm) })
+	return onlyRunning(g.affectedVMs(state))
+}
+
+func onlyRunning(vms []*logv1.VM) []*logv1.VM {
+	return slices.DeleteFunc(slices.Clone(vms), func(vm *logv1.VM) bool { return !shouldRun(vm) })
 }
 
 // namesToStart returns the VMs that run after the restore: those that it has stopped, and the new ones that ran at their backups.
@@ -126,8 +140,7 @@ func (g *group) namesToStart(stopped []*logv1.VM) []string {
 	}
 
 	// A VM does not wait for a dependency that is still stopped.
-	slices.SortStableFunc(vms, func(a, b *logv1.VM) int { return cmp.Compare(startOrder(a), startOrder(b)) })
-	return namesOfVMs(vms)
+	return namesOfVMs(inStartOrder(vms))
 }
 
 func namesOfVMs(vms []*logv1.VM) (names []string) {

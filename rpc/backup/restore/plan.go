@@ -11,9 +11,7 @@ import (
 	corebackup "github.com/blixard/blixard/core/backup"
 	"github.com/blixard/blixard/core/backup/calendar"
 	"github.com/blixard/blixard/core/cluster"
-	"github.com/blixard/blixard/core/index"
 	"github.com/blixard/blixard/core/record"
-	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/apierr"
@@ -34,7 +32,9 @@ type plan struct {
 	needs
 	// groups divides the VMs and the volumes by the hosts that they need. The rehearsal sets it.
 	groups []*group
-	notes  []string
+	// deleted and retired are the VMs of state that the restore displaces. The retired ones are only stopped.
+	deleted, retired []*logv1.VM
+	notes            []string
 }
 
 // sources are the inputs of a plan.
@@ -59,10 +59,12 @@ type plannedVolume struct {
 	// op gets its staged_uid in the rehearsal, and again in the real restore.
 	op   *logv1.RestoredVolume
 	host string
+	// key is nil unless the staged volume survives an interruption.
+	key *logv1.RestoreKey
 }
 
-// newPlan returns the rehearsed plan for a request, or a refusal.
-func newPlan(from sources, req *blixardv1.RestoreBackupRequest) (*plan, error) {
+// chooseBackups returns a plan that has only the kind of a request, and the backups that it may use.
+func chooseBackups(from sources, req *blixardv1.RestoreBackupRequest) (*plan, error) {
 	// The damaged backup may be the one that the user means.
 	if damage := from.listing.Unreadable; damage != nil && len(req.BackupIds) == 0 {
 		return nil, apierr.FailedPrecondition("a backup can't be read, and may be the newest one: "+damage.Error(),
@@ -82,10 +84,20 @@ func newPlan(from sources, req *blixardv1.RestoreBackupRequest) (*plan, error) {
 	if err != nil {
 		return nil, err
 	}
+	return &plan{sources: from, req: req, kind: kind, backups: parts}, nil
+}
 
-	p := &plan{sources: from, req: req, kind: kind, backups: parts}
+// newPlan returns the rehearsed plan for a request, or a refusal.
+func newPlan(from sources, req *blixardv1.RestoreBackupRequest) (*plan, error) {
+	p, err := chooseBackups(from, req)
+	if err != nil {
+		return nil, err
+	}
 	vms, volumes, err := p.projectResources()
 	if err != nil {
+		return nil, err
+	}
+	if err := p.displace(vms); err != nil {
 		return nil, err
 	}
 
@@ -110,6 +122,7 @@ func newPlan(from sources, req *blixardv1.RestoreBackupRequest) (*plan, error) {
 	}
 
 	slices.SortStableFunc(p.vms, func(a, b *plannedVM) int { return cmp.Compare(startOrder(a.saved.Vm), startOrder(b.saved.Vm)) })
+	p.setKeys()
 	return p, p.rehearse()
 }
 
@@ -154,12 +167,6 @@ func (p *plan) projectResources() (vms, volumes []string, _ error) {
 	if err != nil {
 		return nil, nil, err
 	}
-	for vm := range cluster.Find[*logv1.VM](p.state, "", index.OfProject(p.req.Name)) {
-		isDeployed := vmspec.DeployedProject(vm) != ""
-		if p.isInPlace() && isDeployed && newest.ProjectVms[vm.Name] == "" {
-			p.note("The VM %s is newer than the backup or has opted out, and stays as it is.", vm.Name)
-		}
-	}
 	if len(newest.ProjectVms) == 0 {
 		p.note("The project had only volumes at this backup. An earlier one may have its VMs: choose it with --at.")
 	}
@@ -181,7 +188,19 @@ func (p *plan) backupOfResource(kind blixardv1.RestoreKind, name string) *logv1.
 		}
 		return backup.Uid == p.project.ProjectVms[name]
 	}
-	return p.backups.where(isInProject).find(kind, name)
+	if backup := p.backups.where(isInProject).find(kind, name); backup != nil || kind != kindVM {
+		return backup
+	}
+	return p.backups.where(p.isOfPredecessor).find(kind, name)
+}
+
+// isOfPredecessor reports whether a backup can stand in for a VM that a deploy has created again, and that has no backup
+// yet. That requires the same data: all volumes of the backup, except a writable layer, are still those of the project.
+func (p *plan) isOfPredecessor(backup *logv1.BackupSummary) bool {
+	isGone := func(saved *logv1.SavedVolume) bool {
+		return !isWritableLayer(saved) && saved.Uid != p.project.ProjectVolumes[saved.Name]
+	}
+	return backup.Project == p.req.Name && !slices.ContainsFunc(backup.Volumes, isGone)
 }
 
 // lacksBackup handles a VM or a volume that should have a backup. A restore continues without it, but a check must not pass.
@@ -378,7 +397,7 @@ func (p *plan) public() *blixardv1.RestorePlan {
 		})
 	}
 
-	out.RestartedVms = namesOfVMs(p.runningVMs(p.state))
+	out.RestartedVms = namesOfVMs(p.withoutDisplaced(p.runningVMs(p.state)))
 	for _, network := range p.networks {
 		out.Networks = append(out.Networks, network.Name)
 	}

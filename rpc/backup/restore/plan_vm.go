@@ -142,7 +142,7 @@ func (vm *plannedVM) keepPresentCopies() {
 
 // adaptInPlace prepares a VM that keeps its name.
 func (p *plan) adaptInPlace(vm *plannedVM) error {
-	vm.present = p.state.VM(vm.op.Name)
+	vm.present = p.presentVM(vm.op.Name)
 	vm.starts = shouldRun(vm.saved.Vm)
 	if vm.present != nil {
 		if err := checkSameProject("VM "+vm.op.Name, vm.present, vm.saved.Vm); err != nil {
@@ -172,7 +172,11 @@ func (p *plan) adaptInPlace(vm *plannedVM) error {
 	p.planShares(vm)
 
 	generation := vm.op.Generation
-	if vm.present != nil && !logv1.Equal(vm.present.Spec, generation.Spec) {
+	switch {
+	case vm.present == nil || logv1.Equal(vm.present.Spec, generation.Spec):
+	case !vmspec.MayShareHistory(vm.present.Spec, generation.Spec):
+		p.note("%s also gets the spec of its backup. Only a deploy or an update brings the present one back.", vm.op.Name)
+	default:
 		p.note("%s also gets the spec of its backup. 'blixard vm history %[1]s' keeps the present one.", vm.op.Name)
 	}
 	return nil

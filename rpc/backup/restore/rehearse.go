@@ -16,11 +16,16 @@ import (
 // rehearse applies the commands of a plan to a fork of the state, and returns the first refusal. Each group is started
 // there before the next one gets its host, so that the data don't gather on a host that can't run all their VMs.
 func (p *plan) rehearse() error {
-	if err := checkMayStop(p.runningVMs(p.state)); err != nil {
+	if err := checkMayStop(onlyRunning(p.vmsToStop(p.state))); err != nil {
+		return err
+	}
+
+	if err := p.checkHostsConfirm(); err != nil {
 		return err
 	}
 
 	fork := p.state.Fork()
+	fork.AssumeDisplaced(p.retired, p.deleted)
 	to, err := targetOfFork(fork)
 	if err != nil {
 		return err
@@ -49,7 +54,22 @@ func (p *plan) rehearse() error {
 	if err != nil {
 		return err
 	}
-	return p.stageAll(onlyStaged)
+	if err := p.stageAll(onlyStaged); err != nil {
+		return p.withKeptVolumes(err)
+	}
+	p.noteKeptVolumes()
+	return nil
+}
+
+// checkHostsConfirm refuses to displace a VM whose host could not confirm that.
+func (p *plan) checkHostsConfirm() error {
+	for _, vm := range slices.Concat(p.deleted, p.retired) {
+		if host := p.state.Node(vm.Placement.GetNodeId()); host != nil && !record.Responds(host) {
+			return apierr.FailedPrecondition("the restore must stop "+vm.Name+", but its host "+host.Name+" does not respond",
+				"if that host is gone, run 'blixard node remove "+host.Name+" --lost'; or restore beside the original with --name")
+		}
+	}
+	return nil
 }
 
 // checkMayStop refuses to stop a VM that would be deleted then.
@@ -156,12 +176,8 @@ func (p *plan) chooseHost(g *group, fork *cluster.State, to target) error {
 		beside = users[0].Spec
 	}
 
-	// A host that can run the VM now is preferred, but space is enough.
-	wanted := cmp.Or(tied, p.req.Node)
-	if err := g.stage(to, wanted, beside); err != nil {
-		if err := g.stage(to, wanted, nil); err != nil {
-			return err
-		}
+	if err := g.stageOnBestHost(fork, to, cmp.Or(tied, p.req.Node), beside); err != nil {
+		return p.withKeptVolumes(err)
 	}
 
 	host := fork.VolumeByUID(volumes[0].op.StagedUid).Node
@@ -172,6 +188,20 @@ func (p *plan) chooseHost(g *group, fork *cluster.State, to target) error {
 		vm.host = host
 	}
 	return nil
+}
+
+// stageOnBestHost stages the volumes of a group on the wanted host, or on any if that is "".
+func (g *group) stageOnBestHost(fork *cluster.State, to target, wanted string, beside *blixardv1.VMSpec) error {
+	kept := g.hostWithKeptVolume(fork)
+	if wanted == "" && kept != "" && g.stage(to, kept, nil) == nil {
+		return nil
+	}
+
+	// A host that can run the VM now is preferred, but space is enough.
+	if g.stage(to, wanted, beside) == nil {
+		return nil
+	}
+	return g.stage(to, wanted, nil)
 }
 
 // errHostNotReleased returns the refusal for a host that was removed as lost. Its VMs and volumes stay there until a fence.

@@ -37,9 +37,19 @@ type run struct {
 	progress atomic.Pointer[blixardv1.RestoreProgress]
 	// stopped are the VMs that the restore has told to stop, in the order of their starts.
 	stopped []*logv1.VM
+	// gone names the displaced VMs that the restore has deleted.
+	gone []string
 }
 
 func (r *run) setStep(step string) { r.progress.Store(&blixardv1.RestoreProgress{Step: step}) }
+
+// beginStep is setStep for a step with data. The result reports its progress in bytes.
+func (r *run) beginStep(step string) func(done, total uint64) {
+	r.setStep(step)
+	return func(done, total uint64) {
+		r.progress.Store(&blixardv1.RestoreProgress{Step: step, DoneBytes: done, TotalBytes: total})
+	}
+}
 
 // execute restores all that the plan has. Its error tells what has changed.
 func (r *run) execute(ctx context.Context) error {
@@ -52,9 +62,14 @@ func (r *run) execute(ctx context.Context) error {
 	if err := r.stopVMs(ctx); err != nil {
 		return r.fail(steady, err, nothingReplaced)
 	}
+	if err := r.deleteDisplaced(steady); err != nil {
+		return r.fail(steady, err, nothingReplaced)
+	}
 	if outcome, err := r.putInPlace(steady); err != nil {
 		return r.fail(steady, err, outcome)
 	}
+	r.stopped = r.plan.withoutDisplaced(r.stopped)
+	filesErr := r.restoreFiles(steady)
 
 	if r.plan.req.Isolated {
 		return nil
@@ -62,11 +77,17 @@ func (r *run) execute(ctx context.Context) error {
 	if down, err := r.startVMs(steady, r.plan.namesToStart(r.stopped)); err != nil {
 		return explain(steady, err, "all data were restored, but "+down+" did not start")
 	}
+	if filesErr != nil {
+		return explain(steady, filesErr, "all data were restored, but not the cluster's copy of the project's files")
+	}
 	return nil
 }
 
 // fail starts the VMs that the restore has stopped, and returns its error.
 func (r *run) fail(ctx context.Context, cause error, outcome string) error {
+	if len(r.gone) > 0 {
+		outcome += ", but " + strings.Join(r.gone, ", ") + " had been deleted for the restore"
+	}
 	if down, err := r.startVMs(ctx, namesOfVMs(r.stopped)); err != nil {
 		outcome += ", and " + down + " did not start again"
 	}
@@ -109,8 +130,9 @@ func (r *run) copyData(ctx context.Context) error {
 	if err := r.plan.stageAll(to); err != nil {
 		return err
 	}
-	for _, volume := range r.plan.allVolumes() {
-		if err := r.copyVolume(ctx, volume); err != nil {
+	volumes := r.plan.allVolumes()
+	for i, volume := range volumes {
+		if err := r.copyVolume(ctx, volume, fmt.Sprintf("%d of %d", i+1, len(volumes))); err != nil {
 			return err
 		}
 	}
@@ -123,8 +145,8 @@ func (r *run) copyData(ctx context.Context) error {
 
 	// The images come after the volumes, because the cluster keeps an unused image only for an hour.
 	for i, image := range r.plan.images {
-		r.setStep(fmt.Sprintf("reading image %d of %d", i+1, len(r.plan.images)))
-		if err := r.copyImage(ctx, image); err != nil {
+		progress := r.beginStep(fmt.Sprintf("reading image %d of %d", i+1, len(r.plan.images)))
+		if err := r.copyImage(ctx, image, progress); err != nil {
 			return err
 		}
 	}
@@ -140,24 +162,29 @@ func (r *run) copyData(ctx context.Context) error {
 	return r.plan.createNeeds(to)
 }
 
-func (r *run) copyVolume(ctx context.Context, volume *plannedVolume) error {
+// copyVolume populates a staged volume, unless an earlier attempt has done that. position is its place among all, for people.
+func (r *run) copyVolume(ctx context.Context, volume *plannedVolume, position string) error {
 	if volume.orphan != nil {
 		return r.copyOrphan(ctx, volume.orphan, volume.op.StagedUid)
+	}
+
+	view, err := r.Store.State(ctx, backend.Linearizable)
+	if err != nil {
+		return err
+	}
+	if view.VolumeByUID(volume.op.StagedUid).IsCreated() {
+		return nil
 	}
 
 	step := "reading the volume " + volume.record.Name
 	if volume.record.Owner != "" {
 		step = "reading the disk " + volume.record.Disk + " of " + volume.backup.Name
 	}
-
-	r.setStep(step)
-	return r.populator.Volume(ctx, volume.saved, volume.op.StagedUid, func(done, total uint64) {
-		r.progress.Store(&blixardv1.RestoreProgress{Step: step, DoneBytes: done, TotalBytes: total})
-	})
+	return r.populator.Volume(ctx, volume.saved, volume.op.StagedUid, r.beginStep(step+" ("+position+")"))
 }
 
 // copyImage stores an image on this server, and announces it.
-func (r *run) copyImage(ctx context.Context, image *logv1.ArtifactRecord) error {
+func (r *run) copyImage(ctx context.Context, image *logv1.ArtifactRecord, progress func(done, total uint64)) error {
 	lock, isLockFile := r.plan.lockFiles[image.Digest]
 	_, isStored := r.Artifacts.Has(image.Digest)
 
@@ -166,9 +193,9 @@ func (r *run) copyImage(ctx context.Context, image *logv1.ArtifactRecord) error 
 	case isLockFile:
 		err = r.Artifacts.Put(ctx, strings.NewReader(lock), image.Digest, image.Size)
 	case isStored && r.plan.req.Isolated: // the check of a backup must not rely on what the cluster still has
-		err = r.checkImage(ctx, image.Digest)
+		err = r.checkImage(ctx, image, progress)
 	default:
-		err = r.populator.Image(ctx, r.plan.listing, image)
+		err = r.populator.Image(ctx, r.plan.listing, image, progress)
 	}
 	if err != nil {
 		return err
@@ -181,8 +208,8 @@ func (r *run) copyImage(ctx context.Context, image *logv1.ArtifactRecord) error 
 }
 
 // checkImage reads an image from the repository, which compares its digest.
-func (r *run) checkImage(ctx context.Context, digest string) error {
-	content, err := r.populator.Repository.OpenImage(ctx, r.plan.listing, digest)
+func (r *run) checkImage(ctx context.Context, image *logv1.ArtifactRecord, progress func(done, total uint64)) error {
+	content, err := r.populator.Repository.OpenImage(ctx, r.plan.listing, image.Digest, image.Size, func(done uint64) { progress(done, image.Size) })
 	if err != nil {
 		return err
 	}
@@ -199,7 +226,8 @@ func (r *run) stopVMs(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	running := r.plan.runningVMs(view)
+	affected := r.plan.vmsToStop(view)
+	running := onlyRunning(affected)
 	if err := checkMayStop(running); err != nil {
 		return err
 	}
@@ -213,7 +241,7 @@ func (r *run) stopVMs(ctx context.Context) error {
 		}
 	}
 
-	for _, vm := range r.plan.affectedVMs(view) {
+	for _, vm := range affected {
 		if err := r.awaitStop(ctx, vm); err != nil {
 			return err
 		}

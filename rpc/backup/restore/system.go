@@ -11,7 +11,6 @@ import (
 	"github.com/blixard/blixard/core/index"
 	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/apierr"
 )
 
@@ -81,14 +80,13 @@ func (r *run) copySystem(ctx context.Context, vm *plannedVM) error {
 	if vm.system == nil {
 		return nil
 	}
-	step := "reading the system of " + vm.backup.Name
-	r.setStep(step)
+	progress := r.beginStep("reading the system of " + vm.backup.Name)
 
 	wasRead := false
 	if host := r.plan.state.Node(vm.op.SystemNodeId); host != nil {
 		err := r.populator.System(ctx, vm.system, host, func(done, total uint64) {
 			wasRead = done == total
-			r.progress.Store(&blixardv1.RestoreProgress{Step: step, DoneBytes: done, TotalBytes: total})
+			progress(done, total)
 		})
 		if err != nil {
 			return err
@@ -99,7 +97,10 @@ func (r *run) copySystem(ctx context.Context, vm *plannedVM) error {
 	}
 
 	// The check of a backup must not rely on what the cluster still has.
-	content := r.populator.Repository.OpenSystem(ctx, vm.system)
+	content, err := r.populator.Repository.OpenSystem(ctx, vm.system, func(done uint64) { progress(done, vm.system.Bytes) })
+	if err != nil {
+		return fmt.Errorf("read the system %s: %w", vm.system.StorePath, err)
+	}
 	defer content.Close()
 	if _, err := io.Copy(io.Discard, content); err != nil {
 		return fmt.Errorf("read the system %s: %w", vm.system.StorePath, err)

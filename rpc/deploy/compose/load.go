@@ -42,6 +42,7 @@ type mapping = map[string]any
 type reader struct {
 	*specfile.Project
 	machine   specfile.Machine
+	mainFiles []string
 	model     *types.Project
 	documents []document
 	malformed map[string]error // the syntax errors of files, by their relative paths
@@ -56,6 +57,7 @@ func newReader(m specfile.Machine, dir string) *reader {
 // Load returns the project that compose files describe. The error is [specfile.Errors].
 func Load(ctx context.Context, m specfile.Machine, o Options) (*specfile.Project, error) {
 	r := newReader(m, filepath.Dir(o.Files[0]))
+	r.mainFiles = o.Files
 	restoreLogger := r.captureWarnings()
 	defer restoreLogger()
 
@@ -185,6 +187,9 @@ func (r *reader) readVariables(file types.EnvFile, others, env types.Mapping) er
 	if err != nil {
 		return err
 	}
+	const isMain = false
+	r.AddSource(file.Path, content, isMain)
+
 	if file.Format != "raw" {
 		return dotenv.ParseWithFormat(bytes.NewReader(content), r.Relative(file.Path), others, env.Resolve, file.Format)
 	}

@@ -26,6 +26,7 @@ type document struct {
 func (r *reader) readDocuments(path string) ([]byte, error) {
 	file := r.Relative(path)
 	content, err := r.machine.ReadFile(path)
+	r.AddSource(path, content, slices.Contains(r.mainFiles, path))
 	r.malformed[file] = specfile.SyntaxError(file, content)
 
 	decoder := yaml.NewDecoder(bytes.NewReader(content))

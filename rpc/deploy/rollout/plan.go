@@ -825,7 +825,11 @@ func competes(a, b *blixardv1.VMSpec) bool {
 			return true
 		}
 	}
+	return SharesDomainOrPort(a, b)
+}
 
+// SharesDomainOrPort reports whether two specs have the same domain or published port.
+func SharesDomainOrPort(a, b *blixardv1.VMSpec) bool {
 	for _, name := range vmspec.DomainNames(a) {
 		if slices.Contains(vmspec.DomainNames(b), name) {
 			return true

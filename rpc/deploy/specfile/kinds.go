@@ -99,6 +99,9 @@ func (f *projectReader) readFile(path string) {
 	file := f.Relative(path)
 	content, err := f.machine.ReadFile(path)
 	f.errors.Add(Position{File: file}, err)
+	const isMain = true
+	f.AddSource(path, content, isMain)
+
 	docs, err := parseDocuments(file, content)
 	f.errors.Add(Position{}, err)
 

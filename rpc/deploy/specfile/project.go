@@ -2,6 +2,8 @@ package specfile
 
 import (
 	"io/fs"
+	"slices"
+	"strings"
 	"time"
 
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -24,10 +26,20 @@ type Project struct {
 	Paths []string
 	// SecretPaths are those of Paths that have the value of a secret of a compose file.
 	SecretPaths []string
+	// Sources are the files that define the project, with its files of variables and labels, for its backups.
+	Sources []*blixardv1.ProjectFile
 	// Notes are sentences for the plan, such as keys that have no effect in a VM.
 	Notes []string
 	// Warnings are sentences for the plan that require a confirmation.
 	Warnings []string
+}
+
+// AddSource adds a file with an absolute path to Sources, unless it is there. isMain is for a file that the user has chosen.
+func (f *Project) AddSource(path string, content []byte, isMain bool) {
+	name := strings.ToValidUTF8(f.Relative(path), "?")
+	if !slices.ContainsFunc(f.Sources, func(file *blixardv1.ProjectFile) bool { return file.Path == name }) {
+		f.Sources = append(f.Sources, &blixardv1.ProjectFile{Path: name, Content: content, Main: isMain})
+	}
 }
 
 // Service returns the service with a name, or nil. The project may be nil.

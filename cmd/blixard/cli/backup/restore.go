@@ -273,6 +273,8 @@ func planTable(plan *blixardv1.RestorePlan) output.Table {
 	return table
 }
 
+const keptAdvice = "the volumes that were read completely from a backup are kept for a day"
+
 // explainInterruption returns the error for a restore that has ended without the server's verdict. plan is nil if it had not begun.
 func explainInterruption(cli *cmdclient.Client, plan *blixardv1.RestorePlan, err error) error {
 	hasVerdict := client.ErrorDetail(err) != nil && failure.AsFailure(err).Code == failure.ExitConflict
@@ -285,14 +287,14 @@ func explainInterruption(cli *cmdclient.Client, plan *blixardv1.RestorePlan, err
 		Code: cause.Code,
 		What: "the restore was interrupted; the data are as before, unless 'blixard events' shows DataRestored",
 		Why:  cause.What,
-		Next: "run the command again",
+		Next: "run the command again; " + keptAdvice,
 	}
 	if cli.CommandContext().Err() != nil {
 		interrupted.Code = failure.ExitInterrupted
 		interrupted.Why = ""
 	}
 	if vms := plan.RestartedVms; len(vms) > 0 {
-		interrupted.Next = "run 'blixard start " + strings.Join(vms, " ") + "' in case of a stop, and then the command again"
+		interrupted.Next = "run 'blixard start " + strings.Join(vms, " ") + "' in case of a stop, and then the command again; " + keptAdvice
 	}
 	return interrupted
 }

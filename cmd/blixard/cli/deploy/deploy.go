@@ -242,6 +242,7 @@ func (c *Cmd) deploy(ctx context.Context, cli *cmdclient.Client, src *source, lo
 		if plan.MovesDataToTrash() {
 			cli.MentionTrash()
 		}
+		c.recordFiles(cli, src, lock)
 	}
 
 	if c.up.oneOff != nil {

@@ -1,0 +1,116 @@
+package deploy
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/blixard/blixard/cmd/blixard/cli/cmdclient"
+	"github.com/blixard/blixard/cmd/blixard/cli/output"
+	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/core/vmspec"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/client"
+	"github.com/blixard/blixard/rpc/deploy/rollout"
+)
+
+// The cluster keeps the files of a project's last successful deploy in a secret, from which they get into its backups.
+// The files of the deploy before stay too, because a rollback returns to them.
+
+// recordFiles updates those secrets after a successful deploy, rollback or --down. lock is the session of the deploy.
+// A failure is only a warning, because the project runs as the user has asked.
+func (c *Cmd) recordFiles(cli *cmdclient.Client, src *source, lock uint64) {
+	if src.project.Name == "" || src.builtIn != nil || c.up.oneOff != nil {
+		return
+	}
+
+	cli.RenewTimeout(cmdclient.BuildTimeout)
+	if err := c.updateFileSecrets(client.IfSession(cli.Context(), lock), cli, src); err != nil {
+		fmt.Fprintf(cli.Err, "Warning: the cluster's copy of the project's files is outdated until you repeat the command: %s\n",
+			output.OneLine(failure.AsFailure(err).What))
+	}
+}
+
+func (c *Cmd) updateFileSecrets(ctx context.Context, cli *cmdclient.Client, src *source) error {
+	project := src.project.Name
+	number, err := lastDeploy(cli, project)
+	if err != nil {
+		return err
+	}
+	stored, err := fileSecrets(cli, project)
+	if err != nil {
+		return err
+	}
+	numberOf := func(secret *blixardv1.Secret) uint32 { return vmspec.FilesNumber(secret.Annotations) }
+
+	// A rollback keeps the number of the deploy that it undoes.
+	if c.Rollback {
+		if len(stored) < 2 || numberOf(stored[0]) != number {
+			return nil
+		}
+		return deleteSecrets(ctx, cli, stored[:1])
+	}
+	if c.Down || src.files == nil || number == 0 {
+		return deleteSecrets(ctx, cli, stored)
+	}
+
+	encoded, err := proto.Marshal(&blixardv1.ProjectFiles{Files: src.files.Sources})
+	if err != nil {
+		return err
+	}
+	if len(encoded) > vmspec.MaxSecretBytes {
+		fmt.Fprintf(cli.Err, "The backups will lack the files of the project, because they have more than %s.\n", output.Bytes(vmspec.MaxSecretBytes))
+		return deleteSecrets(ctx, cli, stored)
+	}
+	if _, err := cli.API.Secret.CreateSecret(ctx, rollout.FilesSecret(project, number, encoded)); err != nil {
+		return err
+	}
+
+	stored = slices.DeleteFunc(stored, func(secret *blixardv1.Secret) bool { return numberOf(secret) == number })
+	if previous := slices.IndexFunc(stored, func(secret *blixardv1.Secret) bool { return numberOf(secret) < number }); previous >= 0 {
+		stored = slices.Delete(stored, previous, previous+1)
+	}
+	return deleteSecrets(ctx, cli, stored)
+}
+
+// lastDeploy returns the number of a project's last deploy that has changed a VM, or 0 if the project has no VMs.
+func lastDeploy(cli *cmdclient.Client, project string) (number uint32, _ error) {
+	list, err := cli.ListProject(project, freshRead)
+	if err != nil {
+		return 0, err
+	}
+	for _, vm := range list.Vms {
+		if rollout.IsInProject(vm, project) {
+			number = max(number, rollout.RecordOf(vm.Annotations).Number)
+		}
+	}
+	return number, nil
+}
+
+// fileSecrets returns the secrets with the files of a project, the newest first.
+func fileSecrets(cli *cmdclient.Client, project string) ([]*blixardv1.Secret, error) {
+	list, err := cli.API.Secret.ListSecrets(cli.Context(), &blixardv1.ListSecretsRequest{})
+	if err != nil {
+		return nil, err
+	}
+
+	secrets := slices.DeleteFunc(list.Secrets, func(secret *blixardv1.Secret) bool {
+		return secret.Project != project || vmspec.FilesNumber(secret.Annotations) == 0
+	})
+	slices.SortFunc(secrets, func(a, b *blixardv1.Secret) int {
+		return cmp.Compare(vmspec.FilesNumber(b.Annotations), vmspec.FilesNumber(a.Annotations))
+	})
+	return secrets, nil
+}
+
+func deleteSecrets(ctx context.Context, cli *cmdclient.Client, secrets []*blixardv1.Secret) error {
+	for _, secret := range secrets {
+		if _, err := cli.API.Secret.DeleteSecret(ctx, &blixardv1.DeleteSecretRequest{Name: secret.Name, Uid: secret.Uid}); err != nil {
+			return err
+		}
+	}
+	return nil
+}

@@ -696,7 +696,8 @@ func (x *GetProjectFilesRequest) GetDeployed() bool {
 
 type GetProjectFilesResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	Files []*ProjectFile         `protobuf:"bytes,1,rep,name=files,proto3" json:"files,omitempty"`
+	// As in ProjectFiles.
+	Files []*ProjectFile `protobuf:"bytes,1,rep,name=files,proto3" json:"files,omitempty"`
 	// Backup.id of the backup that has the files; empty with deployed.
 	BackupId string `protobuf:"bytes,2,opt,name=backup_id,json=backupId,proto3" json:"backup_id,omitempty"`
 	// The time of that backup, or of the deploy.
@@ -806,7 +807,8 @@ func (x *ProjectFiles) GetFiles() []*ProjectFile {
 type ProjectFile struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Relative to the directory of the project, or absolute if the file was outside of it.
-	Path    string `protobuf:"bytes,1,opt,name=path,proto3" json:"path,omitempty"`
+	Path string `protobuf:"bytes,1,opt,name=path,proto3" json:"path,omitempty"`
+	// The file as it was read, without interpolation.
 	Content []byte `protobuf:"bytes,2,opt,name=content,proto3" json:"content,omitempty"`
 	// The deploy has named or found the file itself. Any other file has variables, or another file refers to it.
 	Main          bool `protobuf:"varint,3,opt,name=main,proto3" json:"main,omitempty"`

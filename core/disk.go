@@ -134,9 +134,10 @@ func (id Identity) asServer(version uint32) *logv1.AddNodeOp {
 type Restoring struct {
 	// MaxClusterVersion is the highest cluster version that the node supports.
 	MaxClusterVersion uint32
-	// LocalUser and Proof are those of RestoreOp.
+	// LocalUser, Proof and Trial are those of RestoreOp.
 	LocalUser string
 	Proof     []byte
+	Trial     *logv1.TrialStart
 }
 
 // Restore returns the identity and first batch of the node that starts a cluster's next generation
@@ -156,6 +157,7 @@ func Restore(id Identity, backup *cluster.State, options Restoring, now Time) (I
 		Node:      id.asServer(options.MaxClusterVersion),
 		LocalUser: options.LocalUser,
 		Proof:     options.Proof,
+		Trial:     options.Trial,
 	}
 	cmd := &logv1.Command{LoggedTime: backupMeta.LoggedTime, WallTime: now.Wall, Op: &logv1.Command_Restore{Restore: op}}
 	resp := backup.Apply(index, term, cmd)
@@ -163,7 +165,7 @@ func Restore(id Identity, backup *cluster.State, options Restoring, now Time) (I
 		return id, Batch{}, Refusal{resp.Error}
 	}
 
-	id.ClusterID = backupMeta.ClusterId
+	id.ClusterID = backup.Meta().ClusterId
 	if id.ID == 0 {
 		id.ID = index // the id of a node is the index of its admission
 	}

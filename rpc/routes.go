@@ -149,6 +149,7 @@ func (s *Server) addPublicServices(mux *http.ServeMux, cfg Config, store backend
 		Store:     store,
 		Changes:   changes,
 		Restore:   cfg.Membership.Restore,
+		Trials:    cfg.Membership,
 		Cluster:   clusterService,
 		Artifacts: cfg.Host.Artifacts,
 		Keys:      s.Keys,

@@ -18,7 +18,7 @@ const (
 	Overdue ProblemKind = "Overdue"
 	// MissedChange lasts until the next backup of the subject, which reads each piece again, finds no such change.
 	MissedChange ProblemKind = "MissedChange"
-	// OtherWriter means that the last pruning has found the backups of another living cluster or generation.
+	// OtherWriter lasts from a pruning that finds backups of another cluster or generation until an admin confirms its end.
 	OtherWriter ProblemKind = "OtherWriter"
 	// Missing lasts until the backups that have vanished from the repository return, or an admin gives them up.
 	Missing ProblemKind = "Missing"
@@ -97,13 +97,13 @@ func problemsOf(s State, subject Subject, clock Clock) (problems []Problem) {
 		add(MissedChange, work+" has found a change that was not tracked; the newest backup has it, but earlier ones may lack it",
 			"check the host's disk, and that no other program writes the files of volumes; then run 'blixard backup run'")
 	}
-	if other := status.GetSaved().GetOtherWriter(); other != nil {
+	if other := BlockingWriter(s); other != nil && subject.Kind == KindPruning {
 		writer := "the cluster " + other.ClusterId
 		if other.ClusterId == s.Meta().GetClusterId() {
 			writer = fmt.Sprintf("another generation of this cluster (%d)", other.Generation)
 		}
-		add(OtherWriter, writer+" also writes to the repository, so no backup is pruned",
-			"turn its machines off, and the pruning resumes 8 days after its last backup; or "+newRepositoryAdvice)
+		add(OtherWriter, writer+" has written to the repository, so no backup is pruned",
+			"switch its machines off, and run 'blixard backup resume-pruning'; or "+newRepositoryAdvice)
 	}
 	return problems
 }

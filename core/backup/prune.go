@@ -2,27 +2,24 @@ package backup
 
 import (
 	"cmp"
-	"math"
 	"slices"
 
 	"github.com/blixard/blixard/core/backup/calendar"
+	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/bootspec"
 	"github.com/blixard/blixard/vmm/mark"
 )
 
-// maxSilence is how long a writer counts as living after its last backup. It exceeds the longest schedule.
-const maxSilence = calendar.Week + calendar.Day
-
 // Prune returns the ids of the backups that the retention does not keep. stored has all backups of the
-// repository, in any order. If another cluster or generation still writes there, Prune returns that writer instead,
+// repository, in any order. If another cluster or generation has written there, Prune returns that writer instead,
 // and the caller must delete nothing, not even unused data.
 //
 // The retention applies to each uid of a VM or a volume separately, and a backup stays if one of them keeps it. Only
 // backups of this generation and of its ancestors are removed.
 func Prune(s State, stored []*logv1.BackupSummary, clock Clock) (remove []string, other *logv1.BackupWriter) {
 	meta := s.Meta()
-	if other := otherWriter(meta, stored, clock); other != nil {
+	if other := otherWriter(s, stored); other != nil {
 		mark.Reach("backups: pruning finds another writer in the repository")
 		return nil, other
 	}
@@ -58,33 +55,9 @@ func Lineage(meta *logv1.Meta, stored []*logv1.BackupSummary) []*logv1.BackupSum
 	return own
 }
 
-func isOfGeneration(meta *logv1.Meta, b *logv1.BackupSummary) bool {
-	return b.ClusterId == meta.ClusterId && b.Generation == meta.Generation
-}
-
 func isOfLineage(meta *logv1.Meta, b *logv1.BackupSummary) bool {
 	isAncestor := slices.ContainsFunc(meta.Known, func(k *logv1.KnownHistory) bool { return k.Generation == b.Generation })
-	return b.ClusterId == meta.ClusterId && (b.Generation == meta.Generation || isAncestor)
-}
-
-// otherWriter returns a cluster or generation that has written recently, and later than this generation, or nil. A
-// predecessor whose machines are off has written all its backups before the first one of this generation.
-func otherWriter(meta *logv1.Meta, stored []*logv1.BackupSummary, clock Clock) (other *logv1.BackupWriter) {
-	oldestOwn := int64(math.MaxInt64)
-	for _, b := range stored {
-		if isOfGeneration(meta, b) {
-			oldestOwn = min(oldestOwn, b.Time.GetSeconds())
-		}
-	}
-
-	newest := max(oldestOwn, clock.Now-maxSilence)
-	for _, b := range stored {
-		if !isOfGeneration(meta, b) && b.Time.GetSeconds() >= newest {
-			newest = b.Time.GetSeconds()
-			other = &logv1.BackupWriter{ClusterId: b.ClusterId, Generation: b.Generation, Time: b.Time}
-		}
-	}
-	return other
+	return b.ClusterId == record.OriginID(meta) && (b.Generation == meta.Generation || isAncestor)
 }
 
 // A series has the backups of one uid, the newest first.

@@ -20,14 +20,15 @@ type shelf struct {
 	t         *testing.T
 	retention *logv1.BackupRetention
 	backups   []*logv1.BackupSummary
+	ended     []*logv1.BackupWriter
 }
 
 func (s *shelf) Meta() *logv1.Meta {
-	return &logv1.Meta{ClusterId: "ours", Generation: 2, Known: []*logv1.KnownHistory{{Generation: 1}}}
+	return &logv1.Meta{ClusterId: "ours", Generation: 2, Known: []*logv1.KnownHistory{{Generation: 1, Revision: 10}}}
 }
 
 func (s *shelf) BackupConfig() *logv1.BackupConfig {
-	return &logv1.BackupConfig{Settings: &logv1.BackupSettings{Retention: s.retention}}
+	return &logv1.BackupConfig{Settings: &logv1.BackupSettings{Retention: s.retention}, EndedWriters: s.ended}
 }
 
 func (s *shelf) VMByUID(string) *logv1.VM { return nil }
@@ -125,29 +126,34 @@ func TestPruneOrdersByTheLogAndNotByClocks(t *testing.T) {
 }
 
 func TestPruneBesideOtherWriters(t *testing.T) {
+	const longAgo = -4000
 	for _, c := range []struct {
-		name, cluster string
-		generation    uint64
-		written, now  int
-		isAlarm       bool
-		want          string
+		name, cluster        string
+		generation, revision uint64
+		written              int
+		confirmed            uint64 // the revision up to which an admin has confirmed the end
+		isAlarm              bool
+		want                 string
 	}{
-		{"a dead predecessor is pruned", "ours", 1, 1, 4, false, "Jan4"},
-		{"a living predecessor", "ours", 1, 3, 4, true, "Jan2 Jan4 Jan3"},
-		{"a living successor", "ours", 3, 3, 4, true, "Jan2 Jan4 Jan3"},
-		{"another living cluster", "theirs", 2, 3, 4, true, "Jan2 Jan4 Jan3"},
-		{"a silent successor keeps its backups", "ours", 3, 3, 12, false, "Jan4 Jan3"},
-		{"a dead cluster keeps its backups", "theirs", 1, 1, 4, false, "Jan4 Jan1"},
+		{"a predecessor up to the restored state", "ours", 1, 10, 1, 0, false, "Jan4"},
+		{"the same with a clock that was ahead", "ours", 1, 10, 3, 0, false, "Jan4"},
+		{"a predecessor after that state", "ours", 1, 11, 1, 0, true, "Jan2 Jan4 Jan1"},
+		{"a predecessor that has ended", "ours", 1, 11, 1, 11, false, "Jan4"},
+		{"a successor", "ours", 3, 5, 3, 0, true, "Jan2 Jan4 Jan3"},
+		{"another cluster whose clock is years behind", "theirs", 2, 5, longAgo, 0, true, "Jan2 Jan4 " + day(longAgo).Format("Jan2")},
+		{"a cluster that has ended keeps its backups", "theirs", 1, 5, 1, 5, false, "Jan4 Jan1"},
+		{"a cluster that writes after the confirmation", "theirs", 1, 6, 1, 5, true, "Jan2 Jan4 Jan1"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			s := &shelf{t: t}
+			s := &shelf{t: t, ended: []*logv1.BackupWriter{{ClusterId: c.cluster, Generation: c.generation, Revision: c.confirmed}}}
 			s.add(day(2), "living")
 			s.add(day(4), "living")
 			other := s.add(day(c.written), "living")
 			other.ClusterId = c.cluster
 			other.Generation = c.generation
+			other.Revision = c.revision
 
-			if got := s.prune(day(c.now)); (got != nil) != c.isAlarm {
+			if got := s.prune(day(400)); (got != nil) != c.isAlarm {
 				t.Errorf("the other writer is %v", got)
 			}
 			s.want(c.want)

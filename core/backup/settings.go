@@ -16,10 +16,10 @@ func DefaultRetention() *logv1.BackupRetention {
 	return &logv1.BackupRetention{Hours: 24, Daily: 7, Weekly: 4, Monthly: 6}
 }
 
-// IsEnabled reports whether the cluster takes backups.
+// IsEnabled reports whether the cluster takes backups. A trial restore never does, because it has the repository of the real cluster.
 func IsEnabled(s State) bool {
 	config := s.BackupConfig()
-	return config != nil && !config.Disabled
+	return config != nil && !config.Disabled && s.Meta().GetTrial() == nil
 }
 
 // ValidateSettings returns why no cluster accepts the settings, or nil. Only the server and the time zone are optional.

@@ -69,6 +69,8 @@ func (tx *tx) applyCommand() *logv1.Response {
 
 // applyConsequences does the work that the operation has enabled, in the same entry.
 func (tx *tx) applyConsequences() {
+	tx.noteTrialData()
+
 	// Unplaced VMs get capacity before the drains, because they are down while the drained VMs still run.
 	tx.placePending()
 	tx.repairCopies()

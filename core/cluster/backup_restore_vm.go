@@ -85,6 +85,13 @@ func (s *State) checkedGeneration(restored *logv1.RestoredVM) (*logv1.Generation
 		return nil, refusal
 	}
 
+	if s.IsTrial() { // so that another backup can replace a damaged one
+		original := &logv1.VM{Name: restored.Name, Spec: saved.Spec}
+		saved = clone(saved)
+		isolateSpec(saved.Spec, original)
+		isolateSpec(saved.WrittenSpec, original)
+	}
+
 	return &logv1.Generation{
 		Spec:        s.withDefaults(vmspec.AsRequest(saved.Spec)),
 		WrittenSpec: saved.WrittenSpec,

@@ -69,7 +69,9 @@ func (tx *tx) enableBackups(op *logv1.EnableBackupsOp) *logv1.Response {
 	// The work that is under way may use a target or credentials that the admin has just replaced.
 	tx.endBackupSession()
 	tx.putRecord(backupConfigKey, config)
-	tx.addEvent(vocab.EventBackupsEnabled, "", "", text.BackupsEnabled.With(op.Settings.Schedule, op.Settings.Target))
+	if !tx.IsTrial() { // a trial only reads the repository
+		tx.addEvent(vocab.EventBackupsEnabled, "", "", text.BackupsEnabled.With(op.Settings.Schedule, op.Settings.Target))
+	}
 	return nil
 }
 
@@ -153,6 +155,8 @@ func (s *State) requestedUIDs(op *logv1.RequestBackupsOp) (uids []string, _ *log
 	switch {
 	case len(names) > maxRequestedBackups:
 		return nil, &logv1.Response{Error: text.Invalid("vms", text.TooMany, len(names), maxRequestedBackups)}
+	case s.IsTrial():
+		return nil, refuse(code, text.TrialOnlyReads)
 	case !backup.IsEnabled(s):
 		return nil, refuse(code, text.BackupsNotEnabled)
 	case s.AwaitsConfirmation():

@@ -250,7 +250,7 @@ func TestRightsForBackupsAndAlerts(t *testing.T) {
 	for want, ops := range map[access.Right][]proto.Message{
 		access.Operate:    {&logv1.RequestBackupsOp{}},
 		access.Edit:       {&logv1.SetVolumeBackupOp{Name: "data"}},
-		access.Administer: {enableOp("second"), &logv1.DisableBackupsOp{}, &logv1.AcceptBackupLossOp{}, &logv1.SetWebhookOp{}},
+		access.Administer: {enableOp("second"), &logv1.DisableBackupsOp{}, &logv1.AcceptBackupLossOp{}, &logv1.SetWebhookOp{}, &logv1.ResumePruningOp{}},
 		access.AsServer:   {&logv1.RecordBackupOp{}, &logv1.SessionOp{Lock: backup.Lock}, &logv1.SetDeliveredAlertsOp{}, &logv1.ResealSettingOp{}},
 	} {
 		for _, op := range ops {

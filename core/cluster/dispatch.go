@@ -208,6 +208,8 @@ func (tx *tx) dispatchBackupOp() (_ *logv1.Response, ok bool) {
 		return tx.requestBackups(op.RequestBackups), true
 	case *logv1.Command_AcceptBackupLoss:
 		return tx.acceptBackupLoss(op.AcceptBackupLoss), true
+	case *logv1.Command_ResumePruning:
+		return tx.resumePruning(op.ResumePruning), true
 	case *logv1.Command_RecordBackup:
 		return tx.recordBackup(op.RecordBackup), true
 	case *logv1.Command_SetVolumeBackup:

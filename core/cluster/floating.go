@@ -50,6 +50,9 @@ func floatingResponse(f *logv1.FloatingAddress) *logv1.Response {
 }
 
 func (tx *tx) addFloatingAddress(address, service string) *logv1.Response {
+	if refusal := tx.refuseInTrial(text.TrialRefusesAddress); refusal != nil {
+		return refusal
+	}
 	if err := vmspec.ValidateService("service", service); err != nil {
 		return &logv1.Response{Error: err}
 	}

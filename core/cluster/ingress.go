@@ -19,10 +19,10 @@ func (s *State) Ingress() *logv1.VM {
 // Claims is network.Index.Claims.
 func (s *State) Claims(domains ...string) []network.Claim { return s.addresses.Claims(domains...) }
 
-// IngressAddresses returns the floating addresses that follow the ingress.
+// IngressAddresses returns the floating addresses that follow the ingress, and have a host.
 func (s *State) IngressAddresses() (list []string) {
 	for _, floating := range s.FloatingAddresses() {
-		if floating.Verified && network.FollowedService(floating) == bootspec.IngressService {
+		if s.hasHolder(floating.Address) && network.FollowedService(floating) == bootspec.IngressService {
 			list = append(list, floating.Address)
 		}
 	}

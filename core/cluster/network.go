@@ -11,6 +11,7 @@ import (
 
 	"github.com/blixard/blixard/core/index"
 	"github.com/blixard/blixard/core/network"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -33,7 +34,7 @@ func (s *State) Addresses() *network.Index { return &s.addresses }
 
 // NetworkView returns the parts of a state that ranges, addresses and ports must not collide with.
 func (s *State) NetworkView() network.View {
-	return network.View{ClusterID: s.meta.ClusterId, Node: s.Node, Owners: &s.addresses}
+	return network.View{ClusterID: record.OriginID(s.meta), Node: s.Node, Owners: &s.addresses}
 }
 
 func networkKey(name string) string { return networkPrefix + name }
@@ -49,6 +50,9 @@ func networkResponse(n *logv1.ClusterNetwork) *logv1.Response {
 func (tx *tx) createNetwork(op *logv1.CreateNetworkOp) *logv1.Response {
 	if tx.Network(op.Name) != nil {
 		return refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.NetworkExists, op.Name)
+	}
+	if tx.IsTrial() && !op.Spec.GetInternal() {
+		return tx.refuseInTrial(text.TrialRefusesNetwork)
 	}
 
 	view := tx.NetworkView()
@@ -123,6 +127,11 @@ func (tx *tx) deleteNetwork(op *logv1.DeleteNetworkOp) *logv1.Response {
 // attachInterfaces gives the interfaces in the VM's spec their addresses, and checks its published ports. The caller
 // must store the modified vm.
 func (s *State) attachInterfaces(vm *logv1.VM, caller *logv1.Credential) *logv1.Response {
+	// Each new spec and each start of a stopped VM passes here.
+	if refusal := s.checkTrialAllows(vm); refusal != nil {
+		return refusal
+	}
+
 	rules := network.PortRules{
 		Network:       s.Network,
 		Node:          s.Node,

@@ -100,6 +100,11 @@ func (s *State) hostForVolumesOf(vm *logv1.VM) *logv1.Node {
 		return nil
 	}
 
+	// A trial also tests the data of a VM that it can't start.
+	if s.IsTrial() && !record.NeedsHost(vm) {
+		return s.hostForTriedVolumes(vm)
+	}
+
 	// Such a VM waits until its user restarts it without the old directories. Its volumes must be ready for that.
 	hasLostShare := s.hasLostShare(vm)
 	if hasLostShare {
@@ -182,6 +187,7 @@ func (tx *tx) beginPopulating(old *logv1.ClusterVolume, uid string, source *logv
 	volume.SetPopulateFrom(clone(source))
 	volume.Spec.SizeMib = max(volume.Spec.SizeMib, source.SizeMib) // the backup may be newer than the record
 	volume.Status.Message = text.PopulateWaits.With()
+	volume.IsTried = tx.IsTrial()
 
 	tx.passHoldsOn(old, volume)
 	tx.putRecord(volumeKey(volume.Name), volume)

@@ -48,6 +48,9 @@ func (s *State) whyRestoreBlocks(vm *logv1.VM) (reason vocab.VMReason, message s
 	if s.IsBlockedByRestore(vm) {
 		return vocab.RestoreUnconfirmed, text.RestoreUnconfirmed.With()
 	}
+	if why := s.WhyNotIsolated(vm); why != "" { // a take-over or the build of a clone is added after the check of the spec
+		return vocab.NoHostFits, text.TrialKeepsDown.With(why)
+	}
 
 	volume := s.unlocatedVolumeOf(vm)
 	if volume == nil {

@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 
@@ -77,9 +78,13 @@ func (tx *tx) restoreCluster(op *logv1.RestoreOp) *logv1.Response {
 	tx.addEvent(vocab.EventClusterRestored, "", op.Node.GetName(), text.ClusterRestored.With(tx.meta.Generation, backupRevision))
 
 	resp := tx.admitRestorer(op)
-	if resp.Error == nil {
-		tx.suspendAccess(op)
+	if resp.Error != nil {
+		return resp
 	}
+	if op.Trial != nil {
+		return cmp.Or(tx.beginTrial(op.Trial, resp.GetNode()), resp)
+	}
+	tx.suspendAccess(op)
 	return resp
 }
 

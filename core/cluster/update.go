@@ -775,7 +775,7 @@ func (s *State) fallbackAmong(vm *logv1.VM, history []*logv1.Generation) *logv1.
 		if !containsPaths(tracked, vmspec.DataPaths(earlier.Spec, earlier.Runner)) {
 			continue
 		}
-		if s.checkNoImageIsHidden(vm, earlier.Spec) == nil {
+		if s.checkNoImageIsHidden(vm, earlier.Spec) == nil && s.mayFallBackTo(vm, earlier) {
 			return earlier
 		}
 	}

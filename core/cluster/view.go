@@ -32,7 +32,8 @@ func (s *State) VM(name string) *logv1.VM { return getRecord[*logv1.VM](s, vmKey
 // WithDerivedStatus returns a VM as clients should see it. If the host does not respond, the last status may be
 // outdated, so an active VM is shown as unreachable.
 func (s *State) WithDerivedStatus(vm *logv1.VM) *logv1.VM {
-	if conflicts := s.addresses.Conflicts(vm); len(conflicts) > 0 {
+	conflicts := append(s.addresses.Conflicts(vm), s.portsAtOldAddresses(vm)...)
+	if len(conflicts) > 0 {
 		vm = copyVM(vm)
 		vm.PortConflicts = conflicts
 	}

@@ -18,6 +18,9 @@ func (s *State) AlertWebhook() *logv1.AlertWebhook {
 }
 
 func (tx *tx) setWebhook(op *logv1.SetWebhookOp) *logv1.Response {
+	if refusal := tx.refuseInTrial(text.TrialRefusesWebhook); refusal != nil {
+		return refusal
+	}
 	if err := tx.checkSealedSetting("url", op.EncryptedUrl); err != nil {
 		return &logv1.Response{Error: err}
 	}

@@ -431,6 +431,10 @@ func concernsAny(conflict *logv1.PortConflict, forwards []*blixardv1.PortForward
 func DescribeConflicts(list []*logv1.PortConflict) (clauses string) {
 	for _, c := range list {
 		port := vmspec.FormatPorts(&logv1.PortRange{Port: c.Port, Protocol: c.Protocol})
+		if c.MissingAddress != "" {
+			clauses += fmt.Sprintf("; no host offers port %s, because none has the address %s", port, c.MissingAddress)
+			continue
+		}
 		clauses += fmt.Sprintf("; the host %s does not offer port %s, because %s uses it there", c.Node, port, c.Program)
 	}
 	return clauses

@@ -5,6 +5,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -33,7 +34,7 @@ func (s TableSource) Page(from *logv1.NetworkCursor, maxRows int) *logv1.Network
 		Revision: now,
 		Config: &logv1.NetworkConfig{
 			Cidr:     s.DefaultNetwork.GetCidr(),
-			Cidr6:    Prefix6(s.Meta.ClusterId).String(),
+			Cidr6:    Prefix6(record.OriginID(s.Meta)).String(),
 			BlockLan: s.Meta.Settings.GetBlockLan(),
 		},
 	}

@@ -8,6 +8,7 @@ var (
 	BackupsDisabled = define("BackupsDisabled", "backups are disabled", "")
 	BackupsMissing  = define("BackupsMissing", "backups have vanished from the repository: %[1]s", "")
 	BackupsGivenUp  = define("BackupsGivenUp", "missing backups are given up: %[1]s", "")
+	PruningResumed  = define("PruningResumed", "generation %[2]s of the cluster %[1]s is confirmed to write no more backups", "")
 	WebhookSet      = define("WebhookSet", "alerts have a new webhook", "")
 	WebhookRemoved  = define("WebhookRemoved", "alerts have no webhook", "")
 

@@ -110,6 +110,12 @@ func (t *Template) With(args ...any) string {
 	return b.String()
 }
 
+// Matches reports whether a string of the state begins with a marker of the template.
+func (t *Template) Matches(s string) bool {
+	rest, hasName := strings.CutPrefix(s, string(begin)+t.Name)
+	return hasName && strings.IndexAny(rest, string([]byte{next, end})) == 0
+}
+
 // formatArgument returns an argument as it is stored: valid UTF-8, of bounded length, and without stray separators.
 func formatArgument(a any) string {
 	s, isString := a.(string)

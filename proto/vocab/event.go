@@ -191,6 +191,7 @@ const (
 	EventBackupsDisabled      EventType = "BackupsDisabled"
 	EventBackupsMissing       EventType = "BackupsMissing" // backups have vanished from the repository
 	EventBackupsGivenUp       EventType = "BackupsGivenUp" // an admin has accepted their loss
+	EventPruningResumed       EventType = "PruningResumed" // an admin has confirmed that another writer of the repository has ended
 	EventWebhookChanged       EventType = "WebhookChanged"
 	EventPinsSet              EventType = "PinsSet"
 	EventKernelSet            EventType = "KernelSet"

@@ -16,6 +16,8 @@ const (
 	noFailoverHost = "NoFailoverHost"
 	bugFound       = "DecisionFailed"
 
+	superseded = "Superseded"
+
 	kernelFailed   = "KernelFailed"
 	kernelOutdated = "KernelOutdated"
 
@@ -42,6 +44,8 @@ var Types = map[string]Type{
 
 	vmDegraded: {time.Minute, "A NixOS guest has failed units, lacks its address, or is in emergency mode."},
 
+	superseded: {0, "The cluster was restored on another machine, so a server shuts down its VMs. Each such server sends the alert once, and never resolves it."},
+
 	kernelFailed:   {time.Minute, "A new kernel or agent did not boot, so a VM has returned to its previous one."},
 	kernelOutdated: {0, "VMs that are not pinned have lacked the current kernel or agent for 30 days."},
 
@@ -60,7 +64,7 @@ var Types = map[string]Type{
 	"BackupOverdue":      {0, "A backup is late by 6 hours, or by a whole period of its schedule."},
 	"BackupMissedChange": {0, "A complete read of a volume has found a change that may be missing from earlier backups."},
 	"BackupMissing":      {0, "Backups have vanished from the repository. Nothing is pruned until they return, or you give them up."},
-	"BackupOtherWriter":  {0, "Another cluster writes to the repository, so nothing is pruned."},
+	"BackupOtherWriter":  {0, "Another cluster has written to the repository. Nothing is pruned until you run `blixard backup resume-pruning`."},
 	"BackupExposed":      {0, "A server that had access to the repository was evicted, so you need a new repository."},
 	"BackupNoServer":     {0, "The server with the repository's directory has left, so you need a new repository."},
 }

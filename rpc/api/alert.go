@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/blixard/v1/blixardv1connect"
@@ -64,6 +65,14 @@ func (s alertService) testAndSeal(ctx context.Context, url string) ([]byte, erro
 	if !alert.IsWebhookURL(url) {
 		return nil, apierr.Invalid("url", "the webhook is not a valid URL", "use a URL that begins with https:// or http://")
 	}
+	view, err := s.store.State(ctx, backend.Stale)
+	if err != nil {
+		return nil, err
+	}
+	if view.IsTrial() { // the test below is a call too
+		return nil, apierr.From(text.FailedPrecondition("", text.TrialRefusesWebhook))
+	}
+
 	encrypted, err := s.keys.SealWebhook(ctx, url)
 	if err != nil {
 		return nil, err

@@ -8,6 +8,7 @@ import (
 
 	corebackup "github.com/blixard/blixard/core/backup"
 	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -163,6 +164,9 @@ func (s backupService) GetRecoverySheet(ctx context.Context, _ *blixardv1.GetRec
 	view, err := s.stateWithBackups(ctx)
 	if err != nil {
 		return nil, err
+	}
+	if view.IsTrial() { // its sheet would have the wrong cluster
+		return nil, apierr.From(text.FailedPrecondition("", text.TrialOnlyReads))
 	}
 	credentials, err := s.repositories.Credentials(ctx, view.BackupConfig())
 	if err != nil {

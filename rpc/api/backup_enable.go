@@ -12,6 +12,7 @@ import (
 	corebackup "github.com/blixard/blixard/core/backup"
 	"github.com/blixard/blixard/core/backup/calendar"
 	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/apierr"
@@ -38,6 +39,9 @@ func (s backupService) EnableBackups(ctx context.Context, req *blixardv1.EnableB
 	view, err := s.store.State(ctx, backend.Linearizable)
 	if err != nil {
 		return nil, err
+	}
+	if view.IsTrial() {
+		return nil, apierr.From(text.FailedPrecondition("", text.TrialOnlyReads))
 	}
 	settings, err := s.mergeSettings(view, req.Settings)
 	if err != nil {

@@ -23,6 +23,7 @@ func backupStatus(view *cluster.State) *blixardv1.BackupStatus {
 		Alerts:           alert.OfBackups(view, now),
 		RefusesDeletions: pruning.GetRefusesDeletions(),
 		PruningWarning:   pruning.GetWarning(),
+		OtherWriter:      otherWriter(view),
 		HasWebhook:       view.AlertWebhook() != nil,
 		Revision:         view.Revision(),
 	}
@@ -52,6 +53,9 @@ func backupStatus(view *cluster.State) *blixardv1.BackupStatus {
 func summarizeBackups(view *cluster.State) (string, []*blixardv1.Alert) {
 	const maxAlerts = 3
 
+	if view.IsTrial() {
+		return "A trial makes no backups.", nil
+	}
 	if !corebackup.IsEnabled(view) {
 		return "Backups are off: see 'blixard backup enable --help'.", nil
 	}

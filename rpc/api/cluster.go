@@ -40,6 +40,10 @@ type Membership interface {
 	// Restore starts the next generation of a cluster on this node, and takes ownership of backup.
 	// localUser is the id of the restoring user.
 	Restore(ctx context.Context, backup *cluster.State, localUser string) error
+	// CheckTrial returns why this node can't begin a trial restore, or nil.
+	CheckTrial() error
+	// BeginTrial starts a trial restore on this node, and takes ownership of backup. start is when the user asked for it.
+	BeginTrial(ctx context.Context, backup *cluster.State, start time.Time) error
 	// TakeProof implements hostapi.ProofHandler.
 	TakeProof(proof []byte, server string) bool
 	// UnrestoredNodes describes each responding node that still belongs to an earlier generation of
@@ -183,6 +187,9 @@ func (s clusterService) describeCluster(req *blixardv1.GetClusterRequest) *blixa
 	status.Message = clusterSummary(st, summarized) + describeSuspendedVMs(st)
 	if step := describeRestore(state); step != "" {
 		status.Message += " " + step
+	}
+	if !brief {
+		status.Message += describeMisfits(state)
 	}
 
 	for _, n := range nodes {

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"connectrpc.com/connect"
 
@@ -104,6 +105,15 @@ func (s clusterService) GetRestore(ctx context.Context, _ *blixardv1.GetRestoreR
 		unpopulated := &blixardv1.WaitingVolume{Name: view.ShownVolumeName(volume), Message: text.Sentence(volume.Status.Message)}
 		out.UnpopulatedVolumes = append(out.UnpopulatedVolumes, unpopulated)
 	}
+
+	if view.IsTrial() {
+		out.Trial = reportTrial(view, time.Now())
+		return out, nil
+	}
+	out.MisfitsPending = view.AwaitsHostFacts()
+	for _, misfit := range view.Misfits() {
+		out.Misfits = append(out.Misfits, &blixardv1.Misfit{Subject: misfit.Subject, Message: misfit.Message, Advice: misfit.Advice})
+	}
 	return out, nil
 }
 
@@ -133,6 +143,8 @@ func describeWaiting(view *cluster.State, unlocated cluster.UnlocatedVolume) *bl
 func describeRestore(view *cluster.State) string {
 	const restored = "The cluster was restored from a backup. "
 	switch {
+	case view.IsTrial():
+		return "This cluster is a trial of the backups of " + view.Meta().Trial.OriginClusterId + ": 'blixard cluster restore' shows the result."
 	case view.AwaitsReview():
 		return restored + "Its users, tokens and nodes wait for 'blixard cluster review-access', and its VMs for 'blixard cluster confirm-off'."
 	case view.AwaitsConfirmation():
@@ -143,6 +155,18 @@ func describeRestore(view *cluster.State) string {
 		return restored + describeUnpopulated(view)
 	}
 	return ""
+}
+
+// describeMisfits returns a sentence about what certainly does not fit the machines of a restored cluster, or "".
+func describeMisfits(view *cluster.State) string {
+	if view.IsTrial() {
+		return ""
+	}
+	certain := slices.DeleteFunc(view.Misfits(), func(misfit cluster.Misfit) bool { return misfit.IsDoubt })
+	if len(certain) == 0 {
+		return ""
+	}
+	return fmt.Sprintf(" Parts of the restored cluster don't fit its machines (%d): 'blixard cluster restore' lists them.", len(certain))
 }
 
 // describeUnpopulated returns sentences about the volumes that wait for the data of a backup. The state must have one.

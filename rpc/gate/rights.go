@@ -64,6 +64,7 @@ var methodRights = invertRights(map[access.Right][]string{
 		"CreateNetwork", "UpdateNetwork", "AllowHostPorts", "DeleteNetwork", "AddAddress", "UpdateAddress", "DeleteAddress",
 		"EnableBackups", "DisableBackups", "AcceptBackupLoss", "GetRecoverySheet", "RestoreBackup", "RestoreDisk", "SetWebhook", "AcceptNodeAddresses",
 		"GetProjectFiles",
+		"ResumePruning",
 		"CreateToken", "ListTokens", "DeleteToken", "ListUsers", "SetUserRole", "DeleteUser", "ReplaceAuthority", "VerifyRevocations",
 	},
 })

@@ -56,7 +56,7 @@ func PortRangeRecord(r *blixardv1.PortRange) *logv1.PortRange {
 }
 
 func portConflict(c *logv1.PortConflict) *blixardv1.PortConflict {
-	return &blixardv1.PortConflict{Node: c.Node, Port: c.Port, Protocol: c.Protocol, Program: c.Program}
+	return &blixardv1.PortConflict{Node: c.Node, Port: c.Port, Protocol: c.Protocol, Program: c.Program, MissingAddress: c.MissingAddress}
 }
 
 // unreachablePeers returns the names of the hosts that n can't reach, although both respond to the cluster.

@@ -196,6 +196,12 @@ func (n *Node) Init(context.Context, core.BootstrapConfig) error {
 
 func (n *Node) Restore(context.Context, *cluster.State, string) error { return nil }
 
+// CheckTrial accepts each trial.
+func (n *Node) CheckTrial() error { return nil }
+
+// BeginTrial does nothing.
+func (n *Node) BeginTrial(context.Context, *cluster.State, time.Time) error { return nil }
+
 func (n *Node) TakeProof([]byte, string) bool { return false }
 
 func (n *Node) UnrestoredNodes(context.Context, *cluster.State) []string { return nil }

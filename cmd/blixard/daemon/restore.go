@@ -25,6 +25,10 @@ func (d *daemon) Restore(ctx context.Context, backup *cluster.State, localUser s
 	defer d.lifecycleMu.Unlock()
 	defer d.leaving.Store(false) // checkRestore may set it
 
+	// The state of a trial stays one, so it may replace a trial that has lost its quorum.
+	if err := d.checkNoTrial(); err != nil && !backup.IsTrial() {
+		return err
+	}
 	id, old, err := d.checkRestore(backup)
 	if err != nil {
 		return err

@@ -22,6 +22,8 @@ import (
 //  2. It stops the node. The old cluster gets no report, because it would start the VMs on its other hosts.
 //  3. It shuts down the guests, and verifies that no process of a VM and no block server is left.
 //
+// A server that a proof has superseded also sends an alert (superseded_alert.go).
+//
 // The daemon then serves only a join, a rejoin or a restore, as in behind.go.
 
 // supersededMessage begins the status of such a node.
@@ -91,6 +93,7 @@ func (d *daemon) supersedeAndUnlock(id core.Identity, server string) {
 	}
 
 	d.log.Error(supersededMessage+": the node ends its VMs, and keeps their disks", "next", d.rejoinAdvice(server))
+	go d.announceSuperseded(id, server, d.takeWebhook())
 	if err := d.supersede(id, server); err != nil {
 		d.log.Error("failed to end the VMs of the old cluster permanently, so they may run twice", "error", err)
 	}
@@ -115,11 +118,12 @@ func (d *daemon) supersede(id core.Identity, server string) error {
 	return nil
 }
 
-// rejoinAdvice returns both ways forward. Each backup has the key that signs a proof, so server may belong to a thief.
+// rejoinAdvice returns both ways forward. The restore may have been a mistake. Each backup has the key that signs a proof, so
+// server may also belong to a thief.
 func (d *daemon) rejoinAdvice(server string) string {
-	return "if one of your admins has restored the cluster at " + server + ", run 'blixard cluster rejoin " + server + "' on this machine; " +
-		"if none has, a backup was stolen: block the thief in the firewall, delete " + d.supersededFile() + ", restart the daemon, " +
-		"and run 'blixard cluster ca replace' on a server"
+	return "to continue with the restored cluster, run 'blixard cluster rejoin " + server + "' on this machine; " +
+		"to keep the old cluster, switch off or block the machine at " + server + ", and then on each superseded node delete " + d.supersededFile() +
+		" and restart the daemon; if none of your admins has restored it, a backup was stolen: also run 'blixard cluster ca replace' on a server"
 }
 
 // showSuperseded sets the status of the daemon. The port stays open, so that the machine doesn't seem to be off.

@@ -28,6 +28,7 @@ var printed = map[string]proto.Message{
 	"backup enable":          &blixardv1.BackupStatus{},
 	"backup files":           &blixardv1.GetProjectFilesResponse{},
 	"backup list":            &blixardv1.ListBackupsResponse{},
+	"backup resume-pruning":  &blixardv1.BackupStatus{},
 	"backup run":             &blixardv1.BackupStatus{},
 	"backup sheet":           &blixardv1.RecoverySheet{},
 	"backup status":          &blixardv1.BackupStatus{},

@@ -439,6 +439,8 @@ type BackupStatus struct {
 	RefusesDeletions bool `protobuf:"varint,6,opt,name=refuses_deletions,json=refusesDeletions,proto3" json:"refuses_deletions,omitempty"`
 	// The cluster has a webhook for its alerts.
 	HasWebhook bool `protobuf:"varint,7,opt,name=has_webhook,json=hasWebhook,proto3" json:"has_webhook,omitempty"`
+	// The writer for which the pruning waits; unset: none.
+	OtherWriter *BackupWriter `protobuf:"bytes,910,opt,name=other_writer,json=otherWriter,proto3" json:"other_writer,omitempty"`
 	// The revision of the status. In the answer to a change, the revision of that change.
 	Revision uint64 `protobuf:"varint,8,opt,name=revision,proto3" json:"revision,omitempty"`
 	// What the last pruning has left undone, for people; empty: nothing.
@@ -524,6 +526,13 @@ func (x *BackupStatus) GetHasWebhook() bool {
 		return x.HasWebhook
 	}
 	return false
+}
+
+func (x *BackupStatus) GetOtherWriter() *BackupWriter {
+	if x != nil {
+		return x.OtherWriter
+	}
+	return nil
 }
 
 func (x *BackupStatus) GetRevision() uint64 {
@@ -1086,6 +1095,141 @@ func (x *StartBackupsRequest) GetReadAll() bool {
 	return false
 }
 
+type ResumePruningRequest struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	RequestId string                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	// The cluster of BackupStatus.other_writer.
+	ClusterId string `protobuf:"bytes,2,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	// The generation of that writer.
+	Generation uint64 `protobuf:"varint,3,opt,name=generation,proto3" json:"generation,omitempty"`
+	// The revision of that writer. Later backups are not covered.
+	Revision      uint64 `protobuf:"varint,4,opt,name=revision,proto3" json:"revision,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ResumePruningRequest) Reset() {
+	*x = ResumePruningRequest{}
+	mi := &file_blixard_v1_backup_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ResumePruningRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ResumePruningRequest) ProtoMessage() {}
+
+func (x *ResumePruningRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_backup_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ResumePruningRequest.ProtoReflect.Descriptor instead.
+func (*ResumePruningRequest) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_backup_proto_rawDescGZIP(), []int{11}
+}
+
+func (x *ResumePruningRequest) GetRequestId() string {
+	if x != nil {
+		return x.RequestId
+	}
+	return ""
+}
+
+func (x *ResumePruningRequest) GetClusterId() string {
+	if x != nil {
+		return x.ClusterId
+	}
+	return ""
+}
+
+func (x *ResumePruningRequest) GetGeneration() uint64 {
+	if x != nil {
+		return x.Generation
+	}
+	return 0
+}
+
+func (x *ResumePruningRequest) GetRevision() uint64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+// BackupWriter is a generation of a cluster that has written to a repository.
+type BackupWriter struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The id of the cluster.
+	ClusterId string `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	// As Cluster.generation.
+	Generation uint64 `protobuf:"varint,2,opt,name=generation,proto3" json:"generation,omitempty"`
+	// The revision of the cluster's state at its newest backup.
+	Revision      uint64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *BackupWriter) Reset() {
+	*x = BackupWriter{}
+	mi := &file_blixard_v1_backup_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *BackupWriter) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*BackupWriter) ProtoMessage() {}
+
+func (x *BackupWriter) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_backup_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use BackupWriter.ProtoReflect.Descriptor instead.
+func (*BackupWriter) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_backup_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *BackupWriter) GetClusterId() string {
+	if x != nil {
+		return x.ClusterId
+	}
+	return ""
+}
+
+func (x *BackupWriter) GetGeneration() uint64 {
+	if x != nil {
+		return x.Generation
+	}
+	return 0
+}
+
+func (x *BackupWriter) GetRevision() uint64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
 type AcceptBackupLossRequest struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	RequestId string                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
@@ -1097,7 +1241,7 @@ type AcceptBackupLossRequest struct {
 
 func (x *AcceptBackupLossRequest) Reset() {
 	*x = AcceptBackupLossRequest{}
-	mi := &file_blixard_v1_backup_proto_msgTypes[11]
+	mi := &file_blixard_v1_backup_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1109,7 +1253,7 @@ func (x *AcceptBackupLossRequest) String() string {
 func (*AcceptBackupLossRequest) ProtoMessage() {}
 
 func (x *AcceptBackupLossRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_backup_proto_msgTypes[11]
+	mi := &file_blixard_v1_backup_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1122,7 +1266,7 @@ func (x *AcceptBackupLossRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptBackupLossRequest.ProtoReflect.Descriptor instead.
 func (*AcceptBackupLossRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_backup_proto_rawDescGZIP(), []int{11}
+	return file_blixard_v1_backup_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *AcceptBackupLossRequest) GetRequestId() string {
@@ -1149,7 +1293,7 @@ type GetBackupStatusRequest struct {
 
 func (x *GetBackupStatusRequest) Reset() {
 	*x = GetBackupStatusRequest{}
-	mi := &file_blixard_v1_backup_proto_msgTypes[12]
+	mi := &file_blixard_v1_backup_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1161,7 +1305,7 @@ func (x *GetBackupStatusRequest) String() string {
 func (*GetBackupStatusRequest) ProtoMessage() {}
 
 func (x *GetBackupStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_backup_proto_msgTypes[12]
+	mi := &file_blixard_v1_backup_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1174,7 +1318,7 @@ func (x *GetBackupStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetBackupStatusRequest.ProtoReflect.Descriptor instead.
 func (*GetBackupStatusRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_backup_proto_rawDescGZIP(), []int{12}
+	return file_blixard_v1_backup_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *GetBackupStatusRequest) GetStale() bool {
@@ -1194,7 +1338,7 @@ type ListBackupsRequest struct {
 
 func (x *ListBackupsRequest) Reset() {
 	*x = ListBackupsRequest{}
-	mi := &file_blixard_v1_backup_proto_msgTypes[13]
+	mi := &file_blixard_v1_backup_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1206,7 +1350,7 @@ func (x *ListBackupsRequest) String() string {
 func (*ListBackupsRequest) ProtoMessage() {}
 
 func (x *ListBackupsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_backup_proto_msgTypes[13]
+	mi := &file_blixard_v1_backup_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1219,7 +1363,7 @@ func (x *ListBackupsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListBackupsRequest.ProtoReflect.Descriptor instead.
 func (*ListBackupsRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_backup_proto_rawDescGZIP(), []int{13}
+	return file_blixard_v1_backup_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *ListBackupsRequest) GetName() string {
@@ -1242,7 +1386,7 @@ type ListBackupsResponse struct {
 
 func (x *ListBackupsResponse) Reset() {
 	*x = ListBackupsResponse{}
-	mi := &file_blixard_v1_backup_proto_msgTypes[14]
+	mi := &file_blixard_v1_backup_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1254,7 +1398,7 @@ func (x *ListBackupsResponse) String() string {
 func (*ListBackupsResponse) ProtoMessage() {}
 
 func (x *ListBackupsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_backup_proto_msgTypes[14]
+	mi := &file_blixard_v1_backup_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1267,7 +1411,7 @@ func (x *ListBackupsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListBackupsResponse.ProtoReflect.Descriptor instead.
 func (*ListBackupsResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_backup_proto_rawDescGZIP(), []int{14}
+	return file_blixard_v1_backup_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ListBackupsResponse) GetBackups() []*Backup {
@@ -1299,7 +1443,7 @@ type GetRecoverySheetRequest struct {
 
 func (x *GetRecoverySheetRequest) Reset() {
 	*x = GetRecoverySheetRequest{}
-	mi := &file_blixard_v1_backup_proto_msgTypes[15]
+	mi := &file_blixard_v1_backup_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1311,7 +1455,7 @@ func (x *GetRecoverySheetRequest) String() string {
 func (*GetRecoverySheetRequest) ProtoMessage() {}
 
 func (x *GetRecoverySheetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_backup_proto_msgTypes[15]
+	mi := &file_blixard_v1_backup_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1324,7 +1468,7 @@ func (x *GetRecoverySheetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRecoverySheetRequest.ProtoReflect.Descriptor instead.
 func (*GetRecoverySheetRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_backup_proto_rawDescGZIP(), []int{15}
+	return file_blixard_v1_backup_proto_rawDescGZIP(), []int{17}
 }
 
 var File_blixard_v1_backup_proto protoreflect.FileDescriptor
@@ -1364,7 +1508,7 @@ const file_blixard_v1_backup_proto_rawDesc = "" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x16\n" +
 	"\x06target\x18\x02 \x01(\tR\x06target\x12\x16\n" +
 	"\x06server\x18\x03 \x01(\tR\x06server\x12?\n" +
-	"\vcredentials\x18\x04 \x01(\v2\x1d.blixard.v1.BackupCredentialsR\vcredentials\"\xf3\x02\n" +
+	"\vcredentials\x18\x04 \x01(\v2\x1d.blixard.v1.BackupCredentialsR\vcredentials\"\xb1\x03\n" +
 	"\fBackupStatus\x12\x18\n" +
 	"\aenabled\x18\x01 \x01(\bR\aenabled\x126\n" +
 	"\bsettings\x18\x02 \x01(\v2\x1a.blixard.v1.BackupSettingsR\bsettings\x125\n" +
@@ -1373,7 +1517,8 @@ const file_blixard_v1_backup_proto_rawDesc = "" +
 	"\x06alerts\x18\x05 \x03(\v2\x11.blixard.v1.AlertR\x06alerts\x12+\n" +
 	"\x11refuses_deletions\x18\x06 \x01(\bR\x10refusesDeletions\x12\x1f\n" +
 	"\vhas_webhook\x18\a \x01(\bR\n" +
-	"hasWebhook\x12\x1a\n" +
+	"hasWebhook\x12<\n" +
+	"\fother_writer\x18\x8e\a \x01(\v2\x18.blixard.v1.BackupWriterR\votherWriter\x12\x1a\n" +
 	"\brevision\x18\b \x01(\x04R\brevision\x12'\n" +
 	"\x0fpruning_warning\x18\t \x01(\tR\x0epruningWarning\"\x9d\x03\n" +
 	"\rBackupSubject\x12*\n" +
@@ -1429,7 +1574,23 @@ const file_blixard_v1_backup_proto_rawDesc = "" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12\x14\n" +
 	"\x05names\x18\x02 \x03(\tR\x05names\x12\x19\n" +
-	"\bread_all\x18\x03 \x01(\bR\areadAll\"]\n" +
+	"\bread_all\x18\x03 \x01(\bR\areadAll\"\x90\x01\n" +
+	"\x14ResumePruningRequest\x12\x1d\n" +
+	"\n" +
+	"request_id\x18\x01 \x01(\tR\trequestId\x12\x1d\n" +
+	"\n" +
+	"cluster_id\x18\x02 \x01(\tR\tclusterId\x12\x1e\n" +
+	"\n" +
+	"generation\x18\x03 \x01(\x04R\n" +
+	"generation\x12\x1a\n" +
+	"\brevision\x18\x04 \x01(\x04R\brevision\"i\n" +
+	"\fBackupWriter\x12\x1d\n" +
+	"\n" +
+	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x1e\n" +
+	"\n" +
+	"generation\x18\x02 \x01(\x04R\n" +
+	"generation\x12\x1a\n" +
+	"\brevision\x18\x03 \x01(\x04R\brevision\"]\n" +
 	"\x17AcceptBackupLossRequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12#\n" +
@@ -1448,12 +1609,13 @@ const file_blixard_v1_backup_proto_rawDesc = "" +
 	"\x17BACKUP_KIND_UNSPECIFIED\x10\x00\x12\x17\n" +
 	"\x13BACKUP_KIND_CLUSTER\x10\x01\x12\x12\n" +
 	"\x0eBACKUP_KIND_VM\x10\x02\x12\x16\n" +
-	"\x12BACKUP_KIND_VOLUME\x10\x032\xc8\x04\n" +
+	"\x12BACKUP_KIND_VOLUME\x10\x032\x95\x05\n" +
 	"\rBackupService\x12K\n" +
 	"\rEnableBackups\x12 .blixard.v1.EnableBackupsRequest\x1a\x18.blixard.v1.BackupStatus\x12M\n" +
 	"\x0eDisableBackups\x12!.blixard.v1.DisableBackupsRequest\x1a\x18.blixard.v1.BackupStatus\x12I\n" +
 	"\fStartBackups\x12\x1f.blixard.v1.StartBackupsRequest\x1a\x18.blixard.v1.BackupStatus\x12Q\n" +
-	"\x10AcceptBackupLoss\x12#.blixard.v1.AcceptBackupLossRequest\x1a\x18.blixard.v1.BackupStatus\x12T\n" +
+	"\x10AcceptBackupLoss\x12#.blixard.v1.AcceptBackupLossRequest\x1a\x18.blixard.v1.BackupStatus\x12K\n" +
+	"\rResumePruning\x12 .blixard.v1.ResumePruningRequest\x1a\x18.blixard.v1.BackupStatus\x12T\n" +
 	"\x0fGetBackupStatus\x12\".blixard.v1.GetBackupStatusRequest\x1a\x18.blixard.v1.BackupStatus\"\x03\x90\x02\x01\x12S\n" +
 	"\vListBackups\x12\x1e.blixard.v1.ListBackupsRequest\x1a\x1f.blixard.v1.ListBackupsResponse\"\x03\x90\x02\x01\x12R\n" +
 	"\x10GetRecoverySheet\x12#.blixard.v1.GetRecoverySheetRequest\x1a\x19.blixard.v1.RecoverySheetB7Z5github.com/blixard/blixard/proto/blixard/v1;blixardv1b\x06proto3"
@@ -1471,7 +1633,7 @@ func file_blixard_v1_backup_proto_rawDescGZIP() []byte {
 }
 
 var file_blixard_v1_backup_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_blixard_v1_backup_proto_msgTypes = make([]protoimpl.MessageInfo, 16)
+var file_blixard_v1_backup_proto_msgTypes = make([]protoimpl.MessageInfo, 18)
 var file_blixard_v1_backup_proto_goTypes = []any{
 	(BackupKind)(0),                 // 0: blixard.v1.BackupKind
 	(*BackupSettings)(nil),          // 1: blixard.v1.BackupSettings
@@ -1485,52 +1647,57 @@ var file_blixard_v1_backup_proto_goTypes = []any{
 	(*EnableBackupsRequest)(nil),    // 9: blixard.v1.EnableBackupsRequest
 	(*DisableBackupsRequest)(nil),   // 10: blixard.v1.DisableBackupsRequest
 	(*StartBackupsRequest)(nil),     // 11: blixard.v1.StartBackupsRequest
-	(*AcceptBackupLossRequest)(nil), // 12: blixard.v1.AcceptBackupLossRequest
-	(*GetBackupStatusRequest)(nil),  // 13: blixard.v1.GetBackupStatusRequest
-	(*ListBackupsRequest)(nil),      // 14: blixard.v1.ListBackupsRequest
-	(*ListBackupsResponse)(nil),     // 15: blixard.v1.ListBackupsResponse
-	(*GetRecoverySheetRequest)(nil), // 16: blixard.v1.GetRecoverySheetRequest
-	(*Alert)(nil),                   // 17: blixard.v1.Alert
-	(*timestamppb.Timestamp)(nil),   // 18: google.protobuf.Timestamp
+	(*ResumePruningRequest)(nil),    // 12: blixard.v1.ResumePruningRequest
+	(*BackupWriter)(nil),            // 13: blixard.v1.BackupWriter
+	(*AcceptBackupLossRequest)(nil), // 14: blixard.v1.AcceptBackupLossRequest
+	(*GetBackupStatusRequest)(nil),  // 15: blixard.v1.GetBackupStatusRequest
+	(*ListBackupsRequest)(nil),      // 16: blixard.v1.ListBackupsRequest
+	(*ListBackupsResponse)(nil),     // 17: blixard.v1.ListBackupsResponse
+	(*GetRecoverySheetRequest)(nil), // 18: blixard.v1.GetRecoverySheetRequest
+	(*Alert)(nil),                   // 19: blixard.v1.Alert
+	(*timestamppb.Timestamp)(nil),   // 20: google.protobuf.Timestamp
 }
 var file_blixard_v1_backup_proto_depIdxs = []int32{
 	2,  // 0: blixard.v1.BackupSettings.retention:type_name -> blixard.v1.BackupRetention
 	3,  // 1: blixard.v1.RecoverySheet.credentials:type_name -> blixard.v1.BackupCredentials
 	1,  // 2: blixard.v1.BackupStatus.settings:type_name -> blixard.v1.BackupSettings
 	6,  // 3: blixard.v1.BackupStatus.subjects:type_name -> blixard.v1.BackupSubject
-	17, // 4: blixard.v1.BackupStatus.alerts:type_name -> blixard.v1.Alert
-	0,  // 5: blixard.v1.BackupSubject.kind:type_name -> blixard.v1.BackupKind
-	18, // 6: blixard.v1.BackupSubject.due_time:type_name -> google.protobuf.Timestamp
-	7,  // 7: blixard.v1.BackupSubject.running:type_name -> blixard.v1.BackupAttempt
-	7,  // 8: blixard.v1.BackupSubject.saved:type_name -> blixard.v1.BackupAttempt
-	7,  // 9: blixard.v1.BackupSubject.failed:type_name -> blixard.v1.BackupAttempt
-	18, // 10: blixard.v1.BackupAttempt.start_time:type_name -> google.protobuf.Timestamp
-	18, // 11: blixard.v1.BackupAttempt.end_time:type_name -> google.protobuf.Timestamp
-	0,  // 12: blixard.v1.Backup.kind:type_name -> blixard.v1.BackupKind
-	18, // 13: blixard.v1.Backup.time:type_name -> google.protobuf.Timestamp
-	1,  // 14: blixard.v1.EnableBackupsRequest.settings:type_name -> blixard.v1.BackupSettings
-	3,  // 15: blixard.v1.EnableBackupsRequest.credentials:type_name -> blixard.v1.BackupCredentials
-	8,  // 16: blixard.v1.ListBackupsResponse.backups:type_name -> blixard.v1.Backup
-	8,  // 17: blixard.v1.ListBackupsResponse.missing:type_name -> blixard.v1.Backup
-	9,  // 18: blixard.v1.BackupService.EnableBackups:input_type -> blixard.v1.EnableBackupsRequest
-	10, // 19: blixard.v1.BackupService.DisableBackups:input_type -> blixard.v1.DisableBackupsRequest
-	11, // 20: blixard.v1.BackupService.StartBackups:input_type -> blixard.v1.StartBackupsRequest
-	12, // 21: blixard.v1.BackupService.AcceptBackupLoss:input_type -> blixard.v1.AcceptBackupLossRequest
-	13, // 22: blixard.v1.BackupService.GetBackupStatus:input_type -> blixard.v1.GetBackupStatusRequest
-	14, // 23: blixard.v1.BackupService.ListBackups:input_type -> blixard.v1.ListBackupsRequest
-	16, // 24: blixard.v1.BackupService.GetRecoverySheet:input_type -> blixard.v1.GetRecoverySheetRequest
-	5,  // 25: blixard.v1.BackupService.EnableBackups:output_type -> blixard.v1.BackupStatus
-	5,  // 26: blixard.v1.BackupService.DisableBackups:output_type -> blixard.v1.BackupStatus
-	5,  // 27: blixard.v1.BackupService.StartBackups:output_type -> blixard.v1.BackupStatus
-	5,  // 28: blixard.v1.BackupService.AcceptBackupLoss:output_type -> blixard.v1.BackupStatus
-	5,  // 29: blixard.v1.BackupService.GetBackupStatus:output_type -> blixard.v1.BackupStatus
-	15, // 30: blixard.v1.BackupService.ListBackups:output_type -> blixard.v1.ListBackupsResponse
-	4,  // 31: blixard.v1.BackupService.GetRecoverySheet:output_type -> blixard.v1.RecoverySheet
-	25, // [25:32] is the sub-list for method output_type
-	18, // [18:25] is the sub-list for method input_type
-	18, // [18:18] is the sub-list for extension type_name
-	18, // [18:18] is the sub-list for extension extendee
-	0,  // [0:18] is the sub-list for field type_name
+	19, // 4: blixard.v1.BackupStatus.alerts:type_name -> blixard.v1.Alert
+	13, // 5: blixard.v1.BackupStatus.other_writer:type_name -> blixard.v1.BackupWriter
+	0,  // 6: blixard.v1.BackupSubject.kind:type_name -> blixard.v1.BackupKind
+	20, // 7: blixard.v1.BackupSubject.due_time:type_name -> google.protobuf.Timestamp
+	7,  // 8: blixard.v1.BackupSubject.running:type_name -> blixard.v1.BackupAttempt
+	7,  // 9: blixard.v1.BackupSubject.saved:type_name -> blixard.v1.BackupAttempt
+	7,  // 10: blixard.v1.BackupSubject.failed:type_name -> blixard.v1.BackupAttempt
+	20, // 11: blixard.v1.BackupAttempt.start_time:type_name -> google.protobuf.Timestamp
+	20, // 12: blixard.v1.BackupAttempt.end_time:type_name -> google.protobuf.Timestamp
+	0,  // 13: blixard.v1.Backup.kind:type_name -> blixard.v1.BackupKind
+	20, // 14: blixard.v1.Backup.time:type_name -> google.protobuf.Timestamp
+	1,  // 15: blixard.v1.EnableBackupsRequest.settings:type_name -> blixard.v1.BackupSettings
+	3,  // 16: blixard.v1.EnableBackupsRequest.credentials:type_name -> blixard.v1.BackupCredentials
+	8,  // 17: blixard.v1.ListBackupsResponse.backups:type_name -> blixard.v1.Backup
+	8,  // 18: blixard.v1.ListBackupsResponse.missing:type_name -> blixard.v1.Backup
+	9,  // 19: blixard.v1.BackupService.EnableBackups:input_type -> blixard.v1.EnableBackupsRequest
+	10, // 20: blixard.v1.BackupService.DisableBackups:input_type -> blixard.v1.DisableBackupsRequest
+	11, // 21: blixard.v1.BackupService.StartBackups:input_type -> blixard.v1.StartBackupsRequest
+	14, // 22: blixard.v1.BackupService.AcceptBackupLoss:input_type -> blixard.v1.AcceptBackupLossRequest
+	12, // 23: blixard.v1.BackupService.ResumePruning:input_type -> blixard.v1.ResumePruningRequest
+	15, // 24: blixard.v1.BackupService.GetBackupStatus:input_type -> blixard.v1.GetBackupStatusRequest
+	16, // 25: blixard.v1.BackupService.ListBackups:input_type -> blixard.v1.ListBackupsRequest
+	18, // 26: blixard.v1.BackupService.GetRecoverySheet:input_type -> blixard.v1.GetRecoverySheetRequest
+	5,  // 27: blixard.v1.BackupService.EnableBackups:output_type -> blixard.v1.BackupStatus
+	5,  // 28: blixard.v1.BackupService.DisableBackups:output_type -> blixard.v1.BackupStatus
+	5,  // 29: blixard.v1.BackupService.StartBackups:output_type -> blixard.v1.BackupStatus
+	5,  // 30: blixard.v1.BackupService.AcceptBackupLoss:output_type -> blixard.v1.BackupStatus
+	5,  // 31: blixard.v1.BackupService.ResumePruning:output_type -> blixard.v1.BackupStatus
+	5,  // 32: blixard.v1.BackupService.GetBackupStatus:output_type -> blixard.v1.BackupStatus
+	17, // 33: blixard.v1.BackupService.ListBackups:output_type -> blixard.v1.ListBackupsResponse
+	4,  // 34: blixard.v1.BackupService.GetRecoverySheet:output_type -> blixard.v1.RecoverySheet
+	27, // [27:35] is the sub-list for method output_type
+	19, // [19:27] is the sub-list for method input_type
+	19, // [19:19] is the sub-list for extension type_name
+	19, // [19:19] is the sub-list for extension extendee
+	0,  // [0:19] is the sub-list for field type_name
 }
 
 func init() { file_blixard_v1_backup_proto_init() }
@@ -1546,7 +1713,7 @@ func file_blixard_v1_backup_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_v1_backup_proto_rawDesc), len(file_blixard_v1_backup_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   16,
+			NumMessages:   18,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -23,6 +23,66 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+// TrialResult is what a trial restore has shown about a volume or a VM.
+type TrialResult int32
+
+const (
+	TrialResult_TRIAL_RESULT_UNSPECIFIED TrialResult = 0
+	// The result is not known yet.
+	TrialResult_TRIAL_RESULT_WAITING TrialResult = 1
+	// The volume has its data, or the VM works.
+	TrialResult_TRIAL_RESULT_BACK TrialResult = 2
+	// The VM did not run at its backup or can't be isolated, or the volume had no data.
+	TrialResult_TRIAL_RESULT_SKIPPED TrialResult = 3
+	// The volume or the VM has not come back.
+	TrialResult_TRIAL_RESULT_FAILED TrialResult = 4
+)
+
+// Enum value maps for TrialResult.
+var (
+	TrialResult_name = map[int32]string{
+		0: "TRIAL_RESULT_UNSPECIFIED",
+		1: "TRIAL_RESULT_WAITING",
+		2: "TRIAL_RESULT_BACK",
+		3: "TRIAL_RESULT_SKIPPED",
+		4: "TRIAL_RESULT_FAILED",
+	}
+	TrialResult_value = map[string]int32{
+		"TRIAL_RESULT_UNSPECIFIED": 0,
+		"TRIAL_RESULT_WAITING":     1,
+		"TRIAL_RESULT_BACK":        2,
+		"TRIAL_RESULT_SKIPPED":     3,
+		"TRIAL_RESULT_FAILED":      4,
+	}
+)
+
+func (x TrialResult) Enum() *TrialResult {
+	p := new(TrialResult)
+	*p = x
+	return p
+}
+
+func (x TrialResult) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (TrialResult) Descriptor() protoreflect.EnumDescriptor {
+	return file_blixard_v1_cluster_proto_enumTypes[0].Descriptor()
+}
+
+func (TrialResult) Type() protoreflect.EnumType {
+	return &file_blixard_v1_cluster_proto_enumTypes[0]
+}
+
+func (x TrialResult) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use TrialResult.Descriptor instead.
+func (TrialResult) EnumDescriptor() ([]byte, []int) {
+	return file_blixard_v1_cluster_proto_rawDescGZIP(), []int{0}
+}
+
 // Cluster is one node's view of its cluster.
 type Cluster struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1575,8 +1635,14 @@ type Restore struct {
 	WaitingVolumes []*WaitingVolume `protobuf:"bytes,7,rep,name=waiting_volumes,json=waitingVolumes,proto3" json:"waiting_volumes,omitempty"`
 	// The volumes that are still to get their data from a backup. Each message has the progress.
 	UnpopulatedVolumes []*WaitingVolume `protobuf:"bytes,780,rep,name=unpopulated_volumes,json=unpopulatedVolumes,proto3" json:"unpopulated_volumes,omitempty"`
-	unknownFields      protoimpl.UnknownFields
-	sizeCache          protoimpl.SizeCache
+	// What the backup has, and the present machines don't provide.
+	Misfits []*Misfit `protobuf:"bytes,910,rep,name=misfits,proto3" json:"misfits,omitempty"`
+	// A new host has not reported its properties yet, so misfits is empty.
+	MisfitsPending bool `protobuf:"varint,911,opt,name=misfits_pending,json=misfitsPending,proto3" json:"misfits_pending,omitempty"`
+	// Set if the cluster is a trial restore.
+	Trial         *TrialReport `protobuf:"bytes,912,opt,name=trial,proto3" json:"trial,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Restore) Reset() {
@@ -1665,6 +1731,245 @@ func (x *Restore) GetUnpopulatedVolumes() []*WaitingVolume {
 	return nil
 }
 
+func (x *Restore) GetMisfits() []*Misfit {
+	if x != nil {
+		return x.Misfits
+	}
+	return nil
+}
+
+func (x *Restore) GetMisfitsPending() bool {
+	if x != nil {
+		return x.MisfitsPending
+	}
+	return false
+}
+
+func (x *Restore) GetTrial() *TrialReport {
+	if x != nil {
+		return x.Trial
+	}
+	return nil
+}
+
+// Misfit is a part of a restored cluster that does not fit its machines.
+type Misfit struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The resource, such as vm/web or address/192.168.1.50.
+	Subject string `protobuf:"bytes,1,opt,name=subject,proto3" json:"subject,omitempty"`
+	// What does not fit, as a clause for people.
+	Message string `protobuf:"bytes,2,opt,name=message,proto3" json:"message,omitempty"`
+	// The next step, as a clause for people.
+	Advice        string `protobuf:"bytes,3,opt,name=advice,proto3" json:"advice,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Misfit) Reset() {
+	*x = Misfit{}
+	mi := &file_blixard_v1_cluster_proto_msgTypes[22]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Misfit) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Misfit) ProtoMessage() {}
+
+func (x *Misfit) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_cluster_proto_msgTypes[22]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Misfit.ProtoReflect.Descriptor instead.
+func (*Misfit) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_cluster_proto_rawDescGZIP(), []int{22}
+}
+
+func (x *Misfit) GetSubject() string {
+	if x != nil {
+		return x.Subject
+	}
+	return ""
+}
+
+func (x *Misfit) GetMessage() string {
+	if x != nil {
+		return x.Message
+	}
+	return ""
+}
+
+func (x *Misfit) GetAdvice() string {
+	if x != nil {
+		return x.Advice
+	}
+	return ""
+}
+
+// TrialReport is the present result of a trial restore.
+type TrialReport struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The id of the cluster whose backups are tried.
+	OriginClusterId string `protobuf:"bytes,1,opt,name=origin_cluster_id,json=originClusterId,proto3" json:"origin_cluster_id,omitempty"`
+	// When the trial began.
+	StartTime *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=start_time,json=startTime,proto3" json:"start_time,omitempty"`
+	// The time until the last volume had its data; unset: one still waits, or none has a backup.
+	DataDuration *durationpb.Duration `protobuf:"bytes,3,opt,name=data_duration,json=dataDuration,proto3" json:"data_duration,omitempty"`
+	// The volumes, and then the VMs of the backup.
+	Items []*TrialItem `protobuf:"bytes,4,rep,name=items,proto3" json:"items,omitempty"`
+	// What the VMs have lost for the trial, such as their shares, as clauses for people.
+	Changes       []string `protobuf:"bytes,5,rep,name=changes,proto3" json:"changes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TrialReport) Reset() {
+	*x = TrialReport{}
+	mi := &file_blixard_v1_cluster_proto_msgTypes[23]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TrialReport) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TrialReport) ProtoMessage() {}
+
+func (x *TrialReport) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_cluster_proto_msgTypes[23]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TrialReport.ProtoReflect.Descriptor instead.
+func (*TrialReport) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_cluster_proto_rawDescGZIP(), []int{23}
+}
+
+func (x *TrialReport) GetOriginClusterId() string {
+	if x != nil {
+		return x.OriginClusterId
+	}
+	return ""
+}
+
+func (x *TrialReport) GetStartTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.StartTime
+	}
+	return nil
+}
+
+func (x *TrialReport) GetDataDuration() *durationpb.Duration {
+	if x != nil {
+		return x.DataDuration
+	}
+	return nil
+}
+
+func (x *TrialReport) GetItems() []*TrialItem {
+	if x != nil {
+		return x.Items
+	}
+	return nil
+}
+
+func (x *TrialReport) GetChanges() []string {
+	if x != nil {
+		return x.Changes
+	}
+	return nil
+}
+
+// TrialItem is a volume or a VM in a TrialReport.
+type TrialItem struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The resource, such as volume/data or vm/web.
+	Subject string      `protobuf:"bytes,1,opt,name=subject,proto3" json:"subject,omitempty"`
+	Result  TrialResult `protobuf:"varint,2,opt,name=result,proto3,enum=blixard.v1.TrialResult" json:"result,omitempty"`
+	// The details, as a clause for people.
+	Message string `protobuf:"bytes,3,opt,name=message,proto3" json:"message,omitempty"`
+	// For a VM that is back: the time from the start of the trial until the VM got its present phase.
+	Duration      *durationpb.Duration `protobuf:"bytes,4,opt,name=duration,proto3" json:"duration,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TrialItem) Reset() {
+	*x = TrialItem{}
+	mi := &file_blixard_v1_cluster_proto_msgTypes[24]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TrialItem) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TrialItem) ProtoMessage() {}
+
+func (x *TrialItem) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_cluster_proto_msgTypes[24]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TrialItem.ProtoReflect.Descriptor instead.
+func (*TrialItem) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_cluster_proto_rawDescGZIP(), []int{24}
+}
+
+func (x *TrialItem) GetSubject() string {
+	if x != nil {
+		return x.Subject
+	}
+	return ""
+}
+
+func (x *TrialItem) GetResult() TrialResult {
+	if x != nil {
+		return x.Result
+	}
+	return TrialResult_TRIAL_RESULT_UNSPECIFIED
+}
+
+func (x *TrialItem) GetMessage() string {
+	if x != nil {
+		return x.Message
+	}
+	return ""
+}
+
+func (x *TrialItem) GetDuration() *durationpb.Duration {
+	if x != nil {
+		return x.Duration
+	}
+	return nil
+}
+
 // OldMachine is a node of a backup that has not rejoined the restored cluster.
 type OldMachine struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1680,7 +1985,7 @@ type OldMachine struct {
 
 func (x *OldMachine) Reset() {
 	*x = OldMachine{}
-	mi := &file_blixard_v1_cluster_proto_msgTypes[22]
+	mi := &file_blixard_v1_cluster_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1692,7 +1997,7 @@ func (x *OldMachine) String() string {
 func (*OldMachine) ProtoMessage() {}
 
 func (x *OldMachine) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_cluster_proto_msgTypes[22]
+	mi := &file_blixard_v1_cluster_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1705,7 +2010,7 @@ func (x *OldMachine) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OldMachine.ProtoReflect.Descriptor instead.
 func (*OldMachine) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_cluster_proto_rawDescGZIP(), []int{22}
+	return file_blixard_v1_cluster_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *OldMachine) GetUid() string {
@@ -1751,7 +2056,7 @@ type WaitingVolume struct {
 
 func (x *WaitingVolume) Reset() {
 	*x = WaitingVolume{}
-	mi := &file_blixard_v1_cluster_proto_msgTypes[23]
+	mi := &file_blixard_v1_cluster_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1763,7 +2068,7 @@ func (x *WaitingVolume) String() string {
 func (*WaitingVolume) ProtoMessage() {}
 
 func (x *WaitingVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_cluster_proto_msgTypes[23]
+	mi := &file_blixard_v1_cluster_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1776,7 +2081,7 @@ func (x *WaitingVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitingVolume.ProtoReflect.Descriptor instead.
 func (*WaitingVolume) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_cluster_proto_rawDescGZIP(), []int{23}
+	return file_blixard_v1_cluster_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *WaitingVolume) GetName() string {
@@ -1819,7 +2124,7 @@ type FoundDisk struct {
 
 func (x *FoundDisk) Reset() {
 	*x = FoundDisk{}
-	mi := &file_blixard_v1_cluster_proto_msgTypes[24]
+	mi := &file_blixard_v1_cluster_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1831,7 +2136,7 @@ func (x *FoundDisk) String() string {
 func (*FoundDisk) ProtoMessage() {}
 
 func (x *FoundDisk) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_cluster_proto_msgTypes[24]
+	mi := &file_blixard_v1_cluster_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1844,7 +2149,7 @@ func (x *FoundDisk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FoundDisk.ProtoReflect.Descriptor instead.
 func (*FoundDisk) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_cluster_proto_rawDescGZIP(), []int{24}
+	return file_blixard_v1_cluster_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *FoundDisk) GetId() string {
@@ -1891,7 +2196,7 @@ type ReviewAccessRequest struct {
 
 func (x *ReviewAccessRequest) Reset() {
 	*x = ReviewAccessRequest{}
-	mi := &file_blixard_v1_cluster_proto_msgTypes[25]
+	mi := &file_blixard_v1_cluster_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1903,7 +2208,7 @@ func (x *ReviewAccessRequest) String() string {
 func (*ReviewAccessRequest) ProtoMessage() {}
 
 func (x *ReviewAccessRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_cluster_proto_msgTypes[25]
+	mi := &file_blixard_v1_cluster_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1916,7 +2221,7 @@ func (x *ReviewAccessRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReviewAccessRequest.ProtoReflect.Descriptor instead.
 func (*ReviewAccessRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_cluster_proto_rawDescGZIP(), []int{25}
+	return file_blixard_v1_cluster_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *ReviewAccessRequest) GetRequestId() string {
@@ -1934,7 +2239,7 @@ type ReviewAccessResponse struct {
 
 func (x *ReviewAccessResponse) Reset() {
 	*x = ReviewAccessResponse{}
-	mi := &file_blixard_v1_cluster_proto_msgTypes[26]
+	mi := &file_blixard_v1_cluster_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1946,7 +2251,7 @@ func (x *ReviewAccessResponse) String() string {
 func (*ReviewAccessResponse) ProtoMessage() {}
 
 func (x *ReviewAccessResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_cluster_proto_msgTypes[26]
+	mi := &file_blixard_v1_cluster_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1959,7 +2264,7 @@ func (x *ReviewAccessResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReviewAccessResponse.ProtoReflect.Descriptor instead.
 func (*ReviewAccessResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_cluster_proto_rawDescGZIP(), []int{26}
+	return file_blixard_v1_cluster_proto_rawDescGZIP(), []int{29}
 }
 
 type ConfirmClusterOffRequest struct {
@@ -1978,7 +2283,7 @@ type ConfirmClusterOffRequest struct {
 
 func (x *ConfirmClusterOffRequest) Reset() {
 	*x = ConfirmClusterOffRequest{}
-	mi := &file_blixard_v1_cluster_proto_msgTypes[27]
+	mi := &file_blixard_v1_cluster_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1990,7 +2295,7 @@ func (x *ConfirmClusterOffRequest) String() string {
 func (*ConfirmClusterOffRequest) ProtoMessage() {}
 
 func (x *ConfirmClusterOffRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_cluster_proto_msgTypes[27]
+	mi := &file_blixard_v1_cluster_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2003,7 +2308,7 @@ func (x *ConfirmClusterOffRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmClusterOffRequest.ProtoReflect.Descriptor instead.
 func (*ConfirmClusterOffRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_cluster_proto_rawDescGZIP(), []int{27}
+	return file_blixard_v1_cluster_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *ConfirmClusterOffRequest) GetRequestId() string {
@@ -2042,7 +2347,7 @@ type ConfirmClusterOffResponse struct {
 
 func (x *ConfirmClusterOffResponse) Reset() {
 	*x = ConfirmClusterOffResponse{}
-	mi := &file_blixard_v1_cluster_proto_msgTypes[28]
+	mi := &file_blixard_v1_cluster_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2054,7 +2359,7 @@ func (x *ConfirmClusterOffResponse) String() string {
 func (*ConfirmClusterOffResponse) ProtoMessage() {}
 
 func (x *ConfirmClusterOffResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_cluster_proto_msgTypes[28]
+	mi := &file_blixard_v1_cluster_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2067,7 +2372,7 @@ func (x *ConfirmClusterOffResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmClusterOffResponse.ProtoReflect.Descriptor instead.
 func (*ConfirmClusterOffResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_cluster_proto_rawDescGZIP(), []int{28}
+	return file_blixard_v1_cluster_proto_rawDescGZIP(), []int{31}
 }
 
 type AcceptDisksRequest struct {
@@ -2080,7 +2385,7 @@ type AcceptDisksRequest struct {
 
 func (x *AcceptDisksRequest) Reset() {
 	*x = AcceptDisksRequest{}
-	mi := &file_blixard_v1_cluster_proto_msgTypes[29]
+	mi := &file_blixard_v1_cluster_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2092,7 +2397,7 @@ func (x *AcceptDisksRequest) String() string {
 func (*AcceptDisksRequest) ProtoMessage() {}
 
 func (x *AcceptDisksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_cluster_proto_msgTypes[29]
+	mi := &file_blixard_v1_cluster_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2105,7 +2410,7 @@ func (x *AcceptDisksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptDisksRequest.ProtoReflect.Descriptor instead.
 func (*AcceptDisksRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_cluster_proto_rawDescGZIP(), []int{29}
+	return file_blixard_v1_cluster_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *AcceptDisksRequest) GetRequestId() string {
@@ -2137,7 +2442,7 @@ type DiskChoice struct {
 
 func (x *DiskChoice) Reset() {
 	*x = DiskChoice{}
-	mi := &file_blixard_v1_cluster_proto_msgTypes[30]
+	mi := &file_blixard_v1_cluster_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2149,7 +2454,7 @@ func (x *DiskChoice) String() string {
 func (*DiskChoice) ProtoMessage() {}
 
 func (x *DiskChoice) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_cluster_proto_msgTypes[30]
+	mi := &file_blixard_v1_cluster_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2162,7 +2467,7 @@ func (x *DiskChoice) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiskChoice.ProtoReflect.Descriptor instead.
 func (*DiskChoice) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_cluster_proto_rawDescGZIP(), []int{30}
+	return file_blixard_v1_cluster_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *DiskChoice) GetName() string {
@@ -2194,7 +2499,7 @@ type AcceptDisksResponse struct {
 
 func (x *AcceptDisksResponse) Reset() {
 	*x = AcceptDisksResponse{}
-	mi := &file_blixard_v1_cluster_proto_msgTypes[31]
+	mi := &file_blixard_v1_cluster_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2206,7 +2511,7 @@ func (x *AcceptDisksResponse) String() string {
 func (*AcceptDisksResponse) ProtoMessage() {}
 
 func (x *AcceptDisksResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_cluster_proto_msgTypes[31]
+	mi := &file_blixard_v1_cluster_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2219,7 +2524,7 @@ func (x *AcceptDisksResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptDisksResponse.ProtoReflect.Descriptor instead.
 func (*AcceptDisksResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_cluster_proto_rawDescGZIP(), []int{31}
+	return file_blixard_v1_cluster_proto_rawDescGZIP(), []int{34}
 }
 
 var File_blixard_v1_cluster_proto protoreflect.FileDescriptor
@@ -2350,7 +2655,7 @@ const file_blixard_v1_cluster_proto_rawDesc = "" +
 	"\x14RejoinClusterRequest\x12\x16\n" +
 	"\x06server\x18\x01 \x01(\tR\x06server\x12%\n" +
 	"\x0eca_fingerprint\x18\x14 \x01(\tR\rcaFingerprint\"\x13\n" +
-	"\x11GetRestoreRequest\"\x8e\x03\n" +
+	"\x11GetRestoreRequest\"\x97\x04\n" +
 	"\aRestore\x12+\n" +
 	"\x11backup_generation\x18\x01 \x01(\x04R\x10backupGeneration\x12'\n" +
 	"\x0fbackup_revision\x18\x02 \x01(\x04R\x0ebackupRevision\x12\x1a\n" +
@@ -2359,7 +2664,26 @@ const file_blixard_v1_cluster_proto_rawDesc = "" +
 	"\fold_machines\x18\x05 \x03(\v2\x16.blixard.v1.OldMachineR\voldMachines\x12'\n" +
 	"\x0freporting_hosts\x18\x06 \x03(\tR\x0ereportingHosts\x12B\n" +
 	"\x0fwaiting_volumes\x18\a \x03(\v2\x19.blixard.v1.WaitingVolumeR\x0ewaitingVolumes\x12K\n" +
-	"\x13unpopulated_volumes\x18\x8c\x06 \x03(\v2\x19.blixard.v1.WaitingVolumeR\x12unpopulatedVolumes\"d\n" +
+	"\x13unpopulated_volumes\x18\x8c\x06 \x03(\v2\x19.blixard.v1.WaitingVolumeR\x12unpopulatedVolumes\x12-\n" +
+	"\amisfits\x18\x8e\a \x03(\v2\x12.blixard.v1.MisfitR\amisfits\x12(\n" +
+	"\x0fmisfits_pending\x18\x8f\a \x01(\bR\x0emisfitsPending\x12.\n" +
+	"\x05trial\x18\x90\a \x01(\v2\x17.blixard.v1.TrialReportR\x05trial\"T\n" +
+	"\x06Misfit\x12\x18\n" +
+	"\asubject\x18\x01 \x01(\tR\asubject\x12\x18\n" +
+	"\amessage\x18\x02 \x01(\tR\amessage\x12\x16\n" +
+	"\x06advice\x18\x03 \x01(\tR\x06advice\"\xfb\x01\n" +
+	"\vTrialReport\x12*\n" +
+	"\x11origin_cluster_id\x18\x01 \x01(\tR\x0foriginClusterId\x129\n" +
+	"\n" +
+	"start_time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\tstartTime\x12>\n" +
+	"\rdata_duration\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\fdataDuration\x12+\n" +
+	"\x05items\x18\x04 \x03(\v2\x15.blixard.v1.TrialItemR\x05items\x12\x18\n" +
+	"\achanges\x18\x05 \x03(\tR\achanges\"\xa7\x01\n" +
+	"\tTrialItem\x12\x18\n" +
+	"\asubject\x18\x01 \x01(\tR\asubject\x12/\n" +
+	"\x06result\x18\x02 \x01(\x0e2\x17.blixard.v1.TrialResultR\x06result\x12\x18\n" +
+	"\amessage\x18\x03 \x01(\tR\amessage\x125\n" +
+	"\bduration\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\bduration\"d\n" +
 	"\n" +
 	"OldMachine\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12\x12\n" +
@@ -2400,7 +2724,13 @@ const file_blixard_v1_cluster_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x17\n" +
 	"\adisk_id\x18\x02 \x01(\tR\x06diskId\x12\x14\n" +
 	"\x05empty\x18\x03 \x01(\bR\x05empty\"\x15\n" +
-	"\x13AcceptDisksResponse2\xcf\t\n" +
+	"\x13AcceptDisksResponse*\x8f\x01\n" +
+	"\vTrialResult\x12\x1c\n" +
+	"\x18TRIAL_RESULT_UNSPECIFIED\x10\x00\x12\x18\n" +
+	"\x14TRIAL_RESULT_WAITING\x10\x01\x12\x15\n" +
+	"\x11TRIAL_RESULT_BACK\x10\x02\x12\x18\n" +
+	"\x14TRIAL_RESULT_SKIPPED\x10\x03\x12\x17\n" +
+	"\x13TRIAL_RESULT_FAILED\x10\x042\xcf\t\n" +
 	"\x0eClusterService\x12E\n" +
 	"\n" +
 	"GetCluster\x12\x1d.blixard.v1.GetClusterRequest\x1a\x13.blixard.v1.Cluster\"\x03\x90\x02\x01\x12S\n" +
@@ -2434,115 +2764,127 @@ func file_blixard_v1_cluster_proto_rawDescGZIP() []byte {
 	return file_blixard_v1_cluster_proto_rawDescData
 }
 
-var file_blixard_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 32)
+var file_blixard_v1_cluster_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
+var file_blixard_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 35)
 var file_blixard_v1_cluster_proto_goTypes = []any{
-	(*Cluster)(nil),                   // 0: blixard.v1.Cluster
-	(*ClusterStatus)(nil),             // 1: blixard.v1.ClusterStatus
-	(*Settings)(nil),                  // 2: blixard.v1.Settings
-	(*Pins)(nil),                      // 3: blixard.v1.Pins
-	(*GetClusterRequest)(nil),         // 4: blixard.v1.GetClusterRequest
-	(*GetRevisionRequest)(nil),        // 5: blixard.v1.GetRevisionRequest
-	(*GetRevisionResponse)(nil),       // 6: blixard.v1.GetRevisionResponse
-	(*CreateClusterRequest)(nil),      // 7: blixard.v1.CreateClusterRequest
-	(*JoinClusterRequest)(nil),        // 8: blixard.v1.JoinClusterRequest
-	(*RemoveNodeRequest)(nil),         // 9: blixard.v1.RemoveNodeRequest
-	(*GetSettingsRequest)(nil),        // 10: blixard.v1.GetSettingsRequest
-	(*UpdateSettingsRequest)(nil),     // 11: blixard.v1.UpdateSettingsRequest
-	(*GetPinsRequest)(nil),            // 12: blixard.v1.GetPinsRequest
-	(*SetPinsRequest)(nil),            // 13: blixard.v1.SetPinsRequest
-	(*BackupClusterRequest)(nil),      // 14: blixard.v1.BackupClusterRequest
-	(*BackupClusterResponse)(nil),     // 15: blixard.v1.BackupClusterResponse
-	(*ClusterBackup)(nil),             // 16: blixard.v1.ClusterBackup
-	(*RestoreClusterRequest)(nil),     // 17: blixard.v1.RestoreClusterRequest
-	(*RestoreClusterResponse)(nil),    // 18: blixard.v1.RestoreClusterResponse
-	(*RejoinClusterRequest)(nil),      // 19: blixard.v1.RejoinClusterRequest
-	(*GetRestoreRequest)(nil),         // 20: blixard.v1.GetRestoreRequest
-	(*Restore)(nil),                   // 21: blixard.v1.Restore
-	(*OldMachine)(nil),                // 22: blixard.v1.OldMachine
-	(*WaitingVolume)(nil),             // 23: blixard.v1.WaitingVolume
-	(*FoundDisk)(nil),                 // 24: blixard.v1.FoundDisk
-	(*ReviewAccessRequest)(nil),       // 25: blixard.v1.ReviewAccessRequest
-	(*ReviewAccessResponse)(nil),      // 26: blixard.v1.ReviewAccessResponse
-	(*ConfirmClusterOffRequest)(nil),  // 27: blixard.v1.ConfirmClusterOffRequest
-	(*ConfirmClusterOffResponse)(nil), // 28: blixard.v1.ConfirmClusterOffResponse
-	(*AcceptDisksRequest)(nil),        // 29: blixard.v1.AcceptDisksRequest
-	(*DiskChoice)(nil),                // 30: blixard.v1.DiskChoice
-	(*AcceptDisksResponse)(nil),       // 31: blixard.v1.AcceptDisksResponse
-	(*Node)(nil),                      // 32: blixard.v1.Node
-	(*timestamppb.Timestamp)(nil),     // 33: google.protobuf.Timestamp
-	(*Alert)(nil),                     // 34: blixard.v1.Alert
-	(*durationpb.Duration)(nil),       // 35: google.protobuf.Duration
-	(*ImageRef)(nil),                  // 36: blixard.v1.ImageRef
+	(TrialResult)(0),                  // 0: blixard.v1.TrialResult
+	(*Cluster)(nil),                   // 1: blixard.v1.Cluster
+	(*ClusterStatus)(nil),             // 2: blixard.v1.ClusterStatus
+	(*Settings)(nil),                  // 3: blixard.v1.Settings
+	(*Pins)(nil),                      // 4: blixard.v1.Pins
+	(*GetClusterRequest)(nil),         // 5: blixard.v1.GetClusterRequest
+	(*GetRevisionRequest)(nil),        // 6: blixard.v1.GetRevisionRequest
+	(*GetRevisionResponse)(nil),       // 7: blixard.v1.GetRevisionResponse
+	(*CreateClusterRequest)(nil),      // 8: blixard.v1.CreateClusterRequest
+	(*JoinClusterRequest)(nil),        // 9: blixard.v1.JoinClusterRequest
+	(*RemoveNodeRequest)(nil),         // 10: blixard.v1.RemoveNodeRequest
+	(*GetSettingsRequest)(nil),        // 11: blixard.v1.GetSettingsRequest
+	(*UpdateSettingsRequest)(nil),     // 12: blixard.v1.UpdateSettingsRequest
+	(*GetPinsRequest)(nil),            // 13: blixard.v1.GetPinsRequest
+	(*SetPinsRequest)(nil),            // 14: blixard.v1.SetPinsRequest
+	(*BackupClusterRequest)(nil),      // 15: blixard.v1.BackupClusterRequest
+	(*BackupClusterResponse)(nil),     // 16: blixard.v1.BackupClusterResponse
+	(*ClusterBackup)(nil),             // 17: blixard.v1.ClusterBackup
+	(*RestoreClusterRequest)(nil),     // 18: blixard.v1.RestoreClusterRequest
+	(*RestoreClusterResponse)(nil),    // 19: blixard.v1.RestoreClusterResponse
+	(*RejoinClusterRequest)(nil),      // 20: blixard.v1.RejoinClusterRequest
+	(*GetRestoreRequest)(nil),         // 21: blixard.v1.GetRestoreRequest
+	(*Restore)(nil),                   // 22: blixard.v1.Restore
+	(*Misfit)(nil),                    // 23: blixard.v1.Misfit
+	(*TrialReport)(nil),               // 24: blixard.v1.TrialReport
+	(*TrialItem)(nil),                 // 25: blixard.v1.TrialItem
+	(*OldMachine)(nil),                // 26: blixard.v1.OldMachine
+	(*WaitingVolume)(nil),             // 27: blixard.v1.WaitingVolume
+	(*FoundDisk)(nil),                 // 28: blixard.v1.FoundDisk
+	(*ReviewAccessRequest)(nil),       // 29: blixard.v1.ReviewAccessRequest
+	(*ReviewAccessResponse)(nil),      // 30: blixard.v1.ReviewAccessResponse
+	(*ConfirmClusterOffRequest)(nil),  // 31: blixard.v1.ConfirmClusterOffRequest
+	(*ConfirmClusterOffResponse)(nil), // 32: blixard.v1.ConfirmClusterOffResponse
+	(*AcceptDisksRequest)(nil),        // 33: blixard.v1.AcceptDisksRequest
+	(*DiskChoice)(nil),                // 34: blixard.v1.DiskChoice
+	(*AcceptDisksResponse)(nil),       // 35: blixard.v1.AcceptDisksResponse
+	(*Node)(nil),                      // 36: blixard.v1.Node
+	(*timestamppb.Timestamp)(nil),     // 37: google.protobuf.Timestamp
+	(*Alert)(nil),                     // 38: blixard.v1.Alert
+	(*durationpb.Duration)(nil),       // 39: google.protobuf.Duration
+	(*ImageRef)(nil),                  // 40: blixard.v1.ImageRef
 }
 var file_blixard_v1_cluster_proto_depIdxs = []int32{
-	1,  // 0: blixard.v1.Cluster.status:type_name -> blixard.v1.ClusterStatus
-	32, // 1: blixard.v1.ClusterStatus.nodes:type_name -> blixard.v1.Node
-	33, // 2: blixard.v1.ClusterStatus.certificate_expire_time:type_name -> google.protobuf.Timestamp
-	33, // 3: blixard.v1.ClusterStatus.ca_expire_time:type_name -> google.protobuf.Timestamp
-	34, // 4: blixard.v1.ClusterStatus.backup_alerts:type_name -> blixard.v1.Alert
-	35, // 5: blixard.v1.Settings.renew:type_name -> google.protobuf.Duration
-	35, // 6: blixard.v1.Settings.lease:type_name -> google.protobuf.Duration
-	35, // 7: blixard.v1.Settings.long_lease:type_name -> google.protobuf.Duration
-	35, // 8: blixard.v1.Settings.kill_time:type_name -> google.protobuf.Duration
-	35, // 9: blixard.v1.Settings.request_retention:type_name -> google.protobuf.Duration
-	35, // 10: blixard.v1.Settings.failover_delay:type_name -> google.protobuf.Duration
-	35, // 11: blixard.v1.Settings.long_lease_delay:type_name -> google.protobuf.Duration
-	35, // 12: blixard.v1.Settings.max_vm_lease:type_name -> google.protobuf.Duration
-	35, // 13: blixard.v1.Settings.copy_absence:type_name -> google.protobuf.Duration
-	35, // 14: blixard.v1.Settings.verify_interval:type_name -> google.protobuf.Duration
-	35, // 15: blixard.v1.Settings.server_absence:type_name -> google.protobuf.Duration
-	35, // 16: blixard.v1.Settings.trash_requested:type_name -> google.protobuf.Duration
-	35, // 17: blixard.v1.Settings.trash_inferred:type_name -> google.protobuf.Duration
-	36, // 18: blixard.v1.Pins.lock:type_name -> blixard.v1.ImageRef
-	2,  // 19: blixard.v1.CreateClusterRequest.settings:type_name -> blixard.v1.Settings
-	33, // 20: blixard.v1.RemoveNodeRequest.unreachable_since:type_name -> google.protobuf.Timestamp
-	2,  // 21: blixard.v1.UpdateSettingsRequest.settings:type_name -> blixard.v1.Settings
-	3,  // 22: blixard.v1.SetPinsRequest.pins:type_name -> blixard.v1.Pins
-	33, // 23: blixard.v1.ClusterBackup.create_time:type_name -> google.protobuf.Timestamp
-	0,  // 24: blixard.v1.RestoreClusterResponse.cluster:type_name -> blixard.v1.Cluster
-	22, // 25: blixard.v1.Restore.old_machines:type_name -> blixard.v1.OldMachine
-	23, // 26: blixard.v1.Restore.waiting_volumes:type_name -> blixard.v1.WaitingVolume
-	23, // 27: blixard.v1.Restore.unpopulated_volumes:type_name -> blixard.v1.WaitingVolume
-	24, // 28: blixard.v1.WaitingVolume.found:type_name -> blixard.v1.FoundDisk
-	33, // 29: blixard.v1.FoundDisk.write_time:type_name -> google.protobuf.Timestamp
-	30, // 30: blixard.v1.AcceptDisksRequest.choices:type_name -> blixard.v1.DiskChoice
-	4,  // 31: blixard.v1.ClusterService.GetCluster:input_type -> blixard.v1.GetClusterRequest
-	5,  // 32: blixard.v1.ClusterService.GetRevision:input_type -> blixard.v1.GetRevisionRequest
-	7,  // 33: blixard.v1.ClusterService.CreateCluster:input_type -> blixard.v1.CreateClusterRequest
-	8,  // 34: blixard.v1.ClusterService.JoinCluster:input_type -> blixard.v1.JoinClusterRequest
-	9,  // 35: blixard.v1.ClusterService.RemoveNode:input_type -> blixard.v1.RemoveNodeRequest
-	10, // 36: blixard.v1.ClusterService.GetSettings:input_type -> blixard.v1.GetSettingsRequest
-	11, // 37: blixard.v1.ClusterService.UpdateSettings:input_type -> blixard.v1.UpdateSettingsRequest
-	12, // 38: blixard.v1.ClusterService.GetPins:input_type -> blixard.v1.GetPinsRequest
-	13, // 39: blixard.v1.ClusterService.SetPins:input_type -> blixard.v1.SetPinsRequest
-	14, // 40: blixard.v1.ClusterService.BackupCluster:input_type -> blixard.v1.BackupClusterRequest
-	17, // 41: blixard.v1.ClusterService.RestoreCluster:input_type -> blixard.v1.RestoreClusterRequest
-	20, // 42: blixard.v1.ClusterService.GetRestore:input_type -> blixard.v1.GetRestoreRequest
-	25, // 43: blixard.v1.ClusterService.ReviewAccess:input_type -> blixard.v1.ReviewAccessRequest
-	19, // 44: blixard.v1.ClusterService.RejoinCluster:input_type -> blixard.v1.RejoinClusterRequest
-	27, // 45: blixard.v1.ClusterService.ConfirmClusterOff:input_type -> blixard.v1.ConfirmClusterOffRequest
-	29, // 46: blixard.v1.ClusterService.AcceptDisks:input_type -> blixard.v1.AcceptDisksRequest
-	0,  // 47: blixard.v1.ClusterService.GetCluster:output_type -> blixard.v1.Cluster
-	6,  // 48: blixard.v1.ClusterService.GetRevision:output_type -> blixard.v1.GetRevisionResponse
-	0,  // 49: blixard.v1.ClusterService.CreateCluster:output_type -> blixard.v1.Cluster
-	0,  // 50: blixard.v1.ClusterService.JoinCluster:output_type -> blixard.v1.Cluster
-	32, // 51: blixard.v1.ClusterService.RemoveNode:output_type -> blixard.v1.Node
-	2,  // 52: blixard.v1.ClusterService.GetSettings:output_type -> blixard.v1.Settings
-	2,  // 53: blixard.v1.ClusterService.UpdateSettings:output_type -> blixard.v1.Settings
-	3,  // 54: blixard.v1.ClusterService.GetPins:output_type -> blixard.v1.Pins
-	3,  // 55: blixard.v1.ClusterService.SetPins:output_type -> blixard.v1.Pins
-	15, // 56: blixard.v1.ClusterService.BackupCluster:output_type -> blixard.v1.BackupClusterResponse
-	18, // 57: blixard.v1.ClusterService.RestoreCluster:output_type -> blixard.v1.RestoreClusterResponse
-	21, // 58: blixard.v1.ClusterService.GetRestore:output_type -> blixard.v1.Restore
-	26, // 59: blixard.v1.ClusterService.ReviewAccess:output_type -> blixard.v1.ReviewAccessResponse
-	0,  // 60: blixard.v1.ClusterService.RejoinCluster:output_type -> blixard.v1.Cluster
-	28, // 61: blixard.v1.ClusterService.ConfirmClusterOff:output_type -> blixard.v1.ConfirmClusterOffResponse
-	31, // 62: blixard.v1.ClusterService.AcceptDisks:output_type -> blixard.v1.AcceptDisksResponse
-	47, // [47:63] is the sub-list for method output_type
-	31, // [31:47] is the sub-list for method input_type
-	31, // [31:31] is the sub-list for extension type_name
-	31, // [31:31] is the sub-list for extension extendee
-	0,  // [0:31] is the sub-list for field type_name
+	2,  // 0: blixard.v1.Cluster.status:type_name -> blixard.v1.ClusterStatus
+	36, // 1: blixard.v1.ClusterStatus.nodes:type_name -> blixard.v1.Node
+	37, // 2: blixard.v1.ClusterStatus.certificate_expire_time:type_name -> google.protobuf.Timestamp
+	37, // 3: blixard.v1.ClusterStatus.ca_expire_time:type_name -> google.protobuf.Timestamp
+	38, // 4: blixard.v1.ClusterStatus.backup_alerts:type_name -> blixard.v1.Alert
+	39, // 5: blixard.v1.Settings.renew:type_name -> google.protobuf.Duration
+	39, // 6: blixard.v1.Settings.lease:type_name -> google.protobuf.Duration
+	39, // 7: blixard.v1.Settings.long_lease:type_name -> google.protobuf.Duration
+	39, // 8: blixard.v1.Settings.kill_time:type_name -> google.protobuf.Duration
+	39, // 9: blixard.v1.Settings.request_retention:type_name -> google.protobuf.Duration
+	39, // 10: blixard.v1.Settings.failover_delay:type_name -> google.protobuf.Duration
+	39, // 11: blixard.v1.Settings.long_lease_delay:type_name -> google.protobuf.Duration
+	39, // 12: blixard.v1.Settings.max_vm_lease:type_name -> google.protobuf.Duration
+	39, // 13: blixard.v1.Settings.copy_absence:type_name -> google.protobuf.Duration
+	39, // 14: blixard.v1.Settings.verify_interval:type_name -> google.protobuf.Duration
+	39, // 15: blixard.v1.Settings.server_absence:type_name -> google.protobuf.Duration
+	39, // 16: blixard.v1.Settings.trash_requested:type_name -> google.protobuf.Duration
+	39, // 17: blixard.v1.Settings.trash_inferred:type_name -> google.protobuf.Duration
+	40, // 18: blixard.v1.Pins.lock:type_name -> blixard.v1.ImageRef
+	3,  // 19: blixard.v1.CreateClusterRequest.settings:type_name -> blixard.v1.Settings
+	37, // 20: blixard.v1.RemoveNodeRequest.unreachable_since:type_name -> google.protobuf.Timestamp
+	3,  // 21: blixard.v1.UpdateSettingsRequest.settings:type_name -> blixard.v1.Settings
+	4,  // 22: blixard.v1.SetPinsRequest.pins:type_name -> blixard.v1.Pins
+	37, // 23: blixard.v1.ClusterBackup.create_time:type_name -> google.protobuf.Timestamp
+	1,  // 24: blixard.v1.RestoreClusterResponse.cluster:type_name -> blixard.v1.Cluster
+	26, // 25: blixard.v1.Restore.old_machines:type_name -> blixard.v1.OldMachine
+	27, // 26: blixard.v1.Restore.waiting_volumes:type_name -> blixard.v1.WaitingVolume
+	27, // 27: blixard.v1.Restore.unpopulated_volumes:type_name -> blixard.v1.WaitingVolume
+	23, // 28: blixard.v1.Restore.misfits:type_name -> blixard.v1.Misfit
+	24, // 29: blixard.v1.Restore.trial:type_name -> blixard.v1.TrialReport
+	37, // 30: blixard.v1.TrialReport.start_time:type_name -> google.protobuf.Timestamp
+	39, // 31: blixard.v1.TrialReport.data_duration:type_name -> google.protobuf.Duration
+	25, // 32: blixard.v1.TrialReport.items:type_name -> blixard.v1.TrialItem
+	0,  // 33: blixard.v1.TrialItem.result:type_name -> blixard.v1.TrialResult
+	39, // 34: blixard.v1.TrialItem.duration:type_name -> google.protobuf.Duration
+	28, // 35: blixard.v1.WaitingVolume.found:type_name -> blixard.v1.FoundDisk
+	37, // 36: blixard.v1.FoundDisk.write_time:type_name -> google.protobuf.Timestamp
+	34, // 37: blixard.v1.AcceptDisksRequest.choices:type_name -> blixard.v1.DiskChoice
+	5,  // 38: blixard.v1.ClusterService.GetCluster:input_type -> blixard.v1.GetClusterRequest
+	6,  // 39: blixard.v1.ClusterService.GetRevision:input_type -> blixard.v1.GetRevisionRequest
+	8,  // 40: blixard.v1.ClusterService.CreateCluster:input_type -> blixard.v1.CreateClusterRequest
+	9,  // 41: blixard.v1.ClusterService.JoinCluster:input_type -> blixard.v1.JoinClusterRequest
+	10, // 42: blixard.v1.ClusterService.RemoveNode:input_type -> blixard.v1.RemoveNodeRequest
+	11, // 43: blixard.v1.ClusterService.GetSettings:input_type -> blixard.v1.GetSettingsRequest
+	12, // 44: blixard.v1.ClusterService.UpdateSettings:input_type -> blixard.v1.UpdateSettingsRequest
+	13, // 45: blixard.v1.ClusterService.GetPins:input_type -> blixard.v1.GetPinsRequest
+	14, // 46: blixard.v1.ClusterService.SetPins:input_type -> blixard.v1.SetPinsRequest
+	15, // 47: blixard.v1.ClusterService.BackupCluster:input_type -> blixard.v1.BackupClusterRequest
+	18, // 48: blixard.v1.ClusterService.RestoreCluster:input_type -> blixard.v1.RestoreClusterRequest
+	21, // 49: blixard.v1.ClusterService.GetRestore:input_type -> blixard.v1.GetRestoreRequest
+	29, // 50: blixard.v1.ClusterService.ReviewAccess:input_type -> blixard.v1.ReviewAccessRequest
+	20, // 51: blixard.v1.ClusterService.RejoinCluster:input_type -> blixard.v1.RejoinClusterRequest
+	31, // 52: blixard.v1.ClusterService.ConfirmClusterOff:input_type -> blixard.v1.ConfirmClusterOffRequest
+	33, // 53: blixard.v1.ClusterService.AcceptDisks:input_type -> blixard.v1.AcceptDisksRequest
+	1,  // 54: blixard.v1.ClusterService.GetCluster:output_type -> blixard.v1.Cluster
+	7,  // 55: blixard.v1.ClusterService.GetRevision:output_type -> blixard.v1.GetRevisionResponse
+	1,  // 56: blixard.v1.ClusterService.CreateCluster:output_type -> blixard.v1.Cluster
+	1,  // 57: blixard.v1.ClusterService.JoinCluster:output_type -> blixard.v1.Cluster
+	36, // 58: blixard.v1.ClusterService.RemoveNode:output_type -> blixard.v1.Node
+	3,  // 59: blixard.v1.ClusterService.GetSettings:output_type -> blixard.v1.Settings
+	3,  // 60: blixard.v1.ClusterService.UpdateSettings:output_type -> blixard.v1.Settings
+	4,  // 61: blixard.v1.ClusterService.GetPins:output_type -> blixard.v1.Pins
+	4,  // 62: blixard.v1.ClusterService.SetPins:output_type -> blixard.v1.Pins
+	16, // 63: blixard.v1.ClusterService.BackupCluster:output_type -> blixard.v1.BackupClusterResponse
+	19, // 64: blixard.v1.ClusterService.RestoreCluster:output_type -> blixard.v1.RestoreClusterResponse
+	22, // 65: blixard.v1.ClusterService.GetRestore:output_type -> blixard.v1.Restore
+	30, // 66: blixard.v1.ClusterService.ReviewAccess:output_type -> blixard.v1.ReviewAccessResponse
+	1,  // 67: blixard.v1.ClusterService.RejoinCluster:output_type -> blixard.v1.Cluster
+	32, // 68: blixard.v1.ClusterService.ConfirmClusterOff:output_type -> blixard.v1.ConfirmClusterOffResponse
+	35, // 69: blixard.v1.ClusterService.AcceptDisks:output_type -> blixard.v1.AcceptDisksResponse
+	54, // [54:70] is the sub-list for method output_type
+	38, // [38:54] is the sub-list for method input_type
+	38, // [38:38] is the sub-list for extension type_name
+	38, // [38:38] is the sub-list for extension extendee
+	0,  // [0:38] is the sub-list for field type_name
 }
 
 func init() { file_blixard_v1_cluster_proto_init() }
@@ -2559,13 +2901,14 @@ func file_blixard_v1_cluster_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_v1_cluster_proto_rawDesc), len(file_blixard_v1_cluster_proto_rawDesc)),
-			NumEnums:      0,
-			NumMessages:   32,
+			NumEnums:      1,
+			NumMessages:   35,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
 		GoTypes:           file_blixard_v1_cluster_proto_goTypes,
 		DependencyIndexes: file_blixard_v1_cluster_proto_depIdxs,
+		EnumInfos:         file_blixard_v1_cluster_proto_enumTypes,
 		MessageInfos:      file_blixard_v1_cluster_proto_msgTypes,
 	}.Build()
 	File_blixard_v1_cluster_proto = out.File

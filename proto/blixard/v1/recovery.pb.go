@@ -31,7 +31,9 @@ type PlanRecoveryRequest struct {
 	// Use a state of this generation; 0: of the one that has saved its state last.
 	Generation uint64 `protobuf:"varint,3,opt,name=generation,proto3" json:"generation,omitempty"`
 	// As in RecoverClusterRequest.
-	StateOnly     bool `protobuf:"varint,4,opt,name=state_only,json=stateOnly,proto3" json:"state_only,omitempty"`
+	StateOnly bool `protobuf:"varint,4,opt,name=state_only,json=stateOnly,proto3" json:"state_only,omitempty"`
+	// As in RecoverClusterRequest.
+	Trial         bool `protobuf:"varint,910,opt,name=trial,proto3" json:"trial,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -90,6 +92,13 @@ func (x *PlanRecoveryRequest) GetGeneration() uint64 {
 func (x *PlanRecoveryRequest) GetStateOnly() bool {
 	if x != nil {
 		return x.StateOnly
+	}
+	return false
+}
+
+func (x *PlanRecoveryRequest) GetTrial() bool {
+	if x != nil {
+		return x.Trial
 	}
 	return false
 }
@@ -275,7 +284,10 @@ type RecoverClusterRequest struct {
 	BackupIds []string `protobuf:"bytes,2,rep,name=backup_ids,json=backupIds,proto3" json:"backup_ids,omitempty"`
 	// Restore only the state, the images and secrets.key, and confirm nothing. The steps after
 	// ClusterService.RestoreCluster remain, so surviving hosts can rejoin with their disks.
-	StateOnly     bool `protobuf:"varint,3,opt,name=state_only,json=stateOnly,proto3" json:"state_only,omitempty"`
+	StateOnly bool `protobuf:"varint,3,opt,name=state_only,json=stateOnly,proto3" json:"state_only,omitempty"`
+	// Start a separate cluster with isolated guests, which only reads the repository and contacts no old machine. The node
+	// needs an empty data directory. Nothing is confirmed or reviewed, and Restore.trial has the result. Not with state_only.
+	Trial         bool `protobuf:"varint,910,opt,name=trial,proto3" json:"trial,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -327,6 +339,13 @@ func (x *RecoverClusterRequest) GetBackupIds() []string {
 func (x *RecoverClusterRequest) GetStateOnly() bool {
 	if x != nil {
 		return x.StateOnly
+	}
+	return false
+}
+
+func (x *RecoverClusterRequest) GetTrial() bool {
+	if x != nil {
+		return x.Trial
 	}
 	return false
 }
@@ -421,7 +440,7 @@ var File_blixard_v1_recovery_proto protoreflect.FileDescriptor
 const file_blixard_v1_recovery_proto_rawDesc = "" +
 	"\n" +
 	"\x19blixard/v1/recovery.proto\x12\n" +
-	"blixard.v1\x1a\x18blixard/v1/cluster.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xa7\x01\n" +
+	"blixard.v1\x1a\x18blixard/v1/cluster.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xbe\x01\n" +
 	"\x13PlanRecoveryRequest\x12\x14\n" +
 	"\x05sheet\x18\x01 \x01(\tR\x05sheet\x12;\n" +
 	"\vbefore_time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
@@ -430,7 +449,8 @@ const file_blixard_v1_recovery_proto_rawDesc = "" +
 	"generation\x18\x03 \x01(\x04R\n" +
 	"generation\x12\x1d\n" +
 	"\n" +
-	"state_only\x18\x04 \x01(\bR\tstateOnly\"\x9e\x02\n" +
+	"state_only\x18\x04 \x01(\bR\tstateOnly\x12\x15\n" +
+	"\x05trial\x18\x8e\a \x01(\bR\x05trial\"\x9e\x02\n" +
 	"\fRecoveryPlan\x123\n" +
 	"\acluster\x18\x01 \x01(\v2\x19.blixard.v1.ClusterBackupR\acluster\x125\n" +
 	"\avolumes\x18\x02 \x03(\v2\x1b.blixard.v1.RecoveredVolumeR\avolumes\x129\n" +
@@ -446,13 +466,14 @@ const file_blixard_v1_recovery_proto_rawDesc = "" +
 	"size_bytes\x18\x02 \x01(\x04R\tsizeBytes\x12;\n" +
 	"\vbackup_time\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
 	"backupTime\x12\x14\n" +
-	"\x05empty\x18\x04 \x01(\bR\x05empty\"k\n" +
+	"\x05empty\x18\x04 \x01(\bR\x05empty\"\x82\x01\n" +
 	"\x15RecoverClusterRequest\x12\x14\n" +
 	"\x05sheet\x18\x01 \x01(\tR\x05sheet\x12\x1d\n" +
 	"\n" +
 	"backup_ids\x18\x02 \x03(\tR\tbackupIds\x12\x1d\n" +
 	"\n" +
-	"state_only\x18\x03 \x01(\bR\tstateOnly\"T\n" +
+	"state_only\x18\x03 \x01(\bR\tstateOnly\x12\x15\n" +
+	"\x05trial\x18\x8e\a \x01(\bR\x05trial\"T\n" +
 	"\x16RecoverClusterResponse\x12\x14\n" +
 	"\x04step\x18\x01 \x01(\tH\x00R\x04step\x12\x1a\n" +
 	"\awarning\x18\x02 \x01(\tH\x00R\awarningB\b\n" +

@@ -1436,9 +1436,11 @@ type PortConflict struct {
 	Port     uint32   `protobuf:"varint,2,opt,name=port,proto3" json:"port,omitempty"`
 	Protocol Protocol `protobuf:"varint,3,opt,name=protocol,proto3,enum=blixard.v1.Protocol" json:"protocol,omitempty"`
 	// For people, such as "nginx (pid 812)".
-	Program       string `protobuf:"bytes,4,opt,name=program,proto3" json:"program,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Program string `protobuf:"bytes,4,opt,name=program,proto3" json:"program,omitempty"`
+	// In place of node and program: the port is published at this address, which no host of the restored cluster has.
+	MissingAddress string `protobuf:"bytes,910,opt,name=missing_address,json=missingAddress,proto3" json:"missing_address,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *PortConflict) Reset() {
@@ -1495,6 +1497,13 @@ func (x *PortConflict) GetProtocol() Protocol {
 func (x *PortConflict) GetProgram() string {
 	if x != nil {
 		return x.Program
+	}
+	return ""
+}
+
+func (x *PortConflict) GetMissingAddress() string {
+	if x != nil {
+		return x.MissingAddress
 	}
 	return ""
 }
@@ -5227,12 +5236,13 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\x03mac\x18\x03 \x01(\tR\x03mac\x12\x1a\n" +
 	"\baddress6\x18\x04 \x01(\tR\baddress6\x12'\n" +
 	"\x0fservice_address\x18\x05 \x01(\tR\x0eserviceAddress\x12)\n" +
-	"\x10service_address6\x18\x06 \x01(\tR\x0fserviceAddress6\"\x82\x01\n" +
+	"\x10service_address6\x18\x06 \x01(\tR\x0fserviceAddress6\"\xac\x01\n" +
 	"\fPortConflict\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x12\n" +
 	"\x04port\x18\x02 \x01(\rR\x04port\x120\n" +
 	"\bprotocol\x18\x03 \x01(\x0e2\x14.blixard.v1.ProtocolR\bprotocol\x12\x18\n" +
-	"\aprogram\x18\x04 \x01(\tR\aprogram\"\xc4\x01\n" +
+	"\aprogram\x18\x04 \x01(\tR\aprogram\x12(\n" +
+	"\x0fmissing_address\x18\x8e\a \x01(\tR\x0emissingAddress\"\xc4\x01\n" +
 	"\bVMVolume\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x12\x1b\n" +

@@ -9,8 +9,8 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// Each restore begins a generation, which writes to the same repository. Usually one follows the other. But a trial of the
-// sheet begins one too, beside the real cluster, and nothing in the repository shows which of them is the real one.
+// Each restore begins a generation, which writes to the same repository. Usually one follows the other. But a restore by
+// mistake begins one beside the real cluster, and nothing in the repository shows which of them is the real one.
 
 // chooseState returns the last state of a generation among the backups of one cluster, or nil. With generation 0, that is
 // the generation which has saved its state last, and each other one gets a warning.
@@ -31,7 +31,7 @@ func chooseState(backups []*logv1.BackupSummary, generation uint64) (chosen *log
 	chosen = newestFirst[0]
 	for _, other := range newestFirst[1:] {
 		warnings = append(warnings, fmt.Sprintf("the cluster was restored before, and these data are from its generation %d. "+
-			"If that was only a trial, use --generation %d, which %s has last saved at %s UTC",
+			"If that was a mistake, use --generation %d, which %s has last saved at %s UTC",
 			chosen.Generation, other.Generation, other.Server, other.Time.AsTime().Format(time.DateTime)))
 	}
 	return chosen, warnings

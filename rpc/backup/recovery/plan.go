@@ -10,6 +10,7 @@ import (
 	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/backup/restic"
 	"github.com/blixard/blixard/rpc/resource"
 )
 
@@ -98,6 +99,14 @@ func (p *plan) warnOfShares() {
 		}
 		return true
 	})
+}
+
+// warnOfDirectory names the new place of backups that were in a directory of an old server.
+func (p *plan) warnOfDirectory(location string) {
+	if target, err := restic.ParseTarget(location); err == nil && target.Kind == restic.Directory {
+		p.warnings = append(p.warnings, "the next backups go to the directory "+target.String()+" of this machine. "+
+			"If that is only a copy on its own disk, move them with 'blixard backup enable TARGET'")
+	}
 }
 
 func (p *plan) oldMachines() []*logv1.Node {

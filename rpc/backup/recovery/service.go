@@ -6,6 +6,8 @@
 //	Worker           populates one volume after the other, as hosts with enough space join     worker.go
 //	                 and writes the Nix systems into their stores                          systems.go
 //
+// Both calls also serve a trial, which is a separate cluster beside the real one (trial.go).
+//
 // The package stores nothing of its own. The cluster's state shows which steps are done, and which volumes still wait.
 // So a repeated call continues an interrupted one, and any server can continue the work of another.
 package recovery
@@ -43,6 +45,7 @@ type Service struct {
 	Changes *gate.Submitter
 	// Restore starts the next generation of a cluster on this node, and takes ownership of the state.
 	Restore func(ctx context.Context, state *cluster.State, localUser string) error
+	Trials  Trials
 	// Cluster has the steps that follow each restore.
 	Cluster   blixardv1connect.ClusterServiceHandler
 	Artifacts hostapi.Artifacts
@@ -68,7 +71,7 @@ func (s *Service) PlanRecovery(ctx context.Context, req *blixardv1.PlanRecoveryR
 	isInTime := func(backup *logv1.BackupSummary) bool {
 		return req.BeforeTime == nil || !backup.Time.AsTime().After(req.BeforeTime.AsTime())
 	}
-	planned, err := s.makePlan(ctx, from, selection{allows: isInTime, generation: req.Generation, isStateOnly: req.StateOnly})
+	planned, err := s.makePlan(ctx, from, selection{allows: isInTime, generation: req.Generation, isStateOnly: req.StateOnly, isTrial: req.Trial})
 	if err != nil {
 		return nil, withAdvice(err)
 	}
@@ -76,13 +79,18 @@ func (s *Service) PlanRecovery(ctx context.Context, req *blixardv1.PlanRecoveryR
 		return nil, apierr.FailedPrecondition("a volume can't get its newest data: "+corebackup.DescribeMissing(planned.missing[0]),
 			"put the files back into snapshots/ of the repository; or repeat the command with '--at today' to see the remaining backups")
 	}
-	return planned.describe(), nil
+
+	described := planned.describe()
+	if req.Trial { // no machine must be off, and nobody gets access
+		return &blixardv1.RecoveryPlan{Cluster: described.Cluster, Volumes: described.Volumes, BackupIds: described.BackupIds, Warnings: described.Warnings}, nil
+	}
+	return described, nil
 }
 
 func (s *Service) RecoverCluster(
 	ctx context.Context, req *blixardv1.RecoverClusterRequest, stream *connect.ServerStream[blixardv1.RecoverClusterResponse],
 ) error {
-	run := &run{Service: s, send: stream.Send, isStateOnly: req.StateOnly}
+	run := &run{Service: s, send: stream.Send, isStateOnly: req.StateOnly, isTrial: req.Trial, start: time.Now()}
 	run.announce("reading the repository")
 	from, err := s.openSource(ctx, req.Sheet)
 	if err != nil {
@@ -96,7 +104,7 @@ func (s *Service) RecoverCluster(
 	}
 	allows := func(backup *logv1.BackupSummary) bool { return isConfirmed[backup.Id] }
 	run.source = from
-	run.plan, err = s.makePlan(ctx, from, selection{allows: allows, isStateOnly: req.StateOnly})
+	run.plan, err = s.makePlan(ctx, from, selection{allows: allows, isStateOnly: req.StateOnly, isTrial: req.Trial})
 	if err != nil {
 		return withAdvice(err)
 	}
@@ -142,6 +150,7 @@ type selection struct {
 	allows      func(*logv1.BackupSummary) bool
 	generation  uint64
 	isStateOnly bool
+	isTrial     bool
 }
 
 // makePlan chooses the newest of the selected backups.
@@ -151,7 +160,7 @@ func (s *Service) makePlan(ctx context.Context, from *source, selected selection
 	}
 	backups := slices.DeleteFunc(slices.Clone(from.listing.Backups), isExcluded)
 
-	state, err := s.unfinishedRestore(ctx, from.sheet.ClusterId)
+	state, err := s.stateToContinue(ctx, from.sheet.ClusterId, selected)
 	if err != nil {
 		return nil, err
 	}
@@ -183,8 +192,11 @@ func (s *Service) makePlan(ctx context.Context, from *source, selected selection
 	if !selected.isStateOnly {
 		planned.planVolumes(backups)
 		planned.warnOfMissing(backups, slices.DeleteFunc(backup.Missing(planned.state, from.listing), isExcluded))
-		planned.warnOfShares()
 		planned.warnOfSystems(from.listing)
+	}
+	if !selected.isStateOnly && !selected.isTrial {
+		planned.warnOfShares()
+		planned.warnOfDirectory(from.sheet.Target)
 	}
 	return planned, nil
 }

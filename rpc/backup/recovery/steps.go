@@ -28,6 +28,8 @@ type run struct {
 	source      *source
 	plan        *plan
 	isStateOnly bool
+	isTrial     bool
+	start       time.Time
 	// send fails only if the client has left, which also ends the context.
 	send func(*blixardv1.RecoverClusterResponse) error
 }
@@ -52,13 +54,13 @@ func (r *run) takeSteps(ctx context.Context) error {
 		if err := r.Keyring.AddSecrets(saved.keyring); err != nil {
 			return err
 		}
-		if err := r.Restore(ctx, r.plan.state, gate.CallerOf(ctx).Credential.LocalUser); err != nil {
+		if err := r.restoreState(ctx); err != nil {
 			return err
 		}
 	}
 
 	// The cluster begins to write backups with the confirmation, so it must have the sheet's target before.
-	steps := []func(context.Context, *cluster.State) error{r.adoptTarget}
+	steps := []func(context.Context, *cluster.State) error{r.adoptTarget, r.endOldWriters}
 	if !r.isStateOnly {
 		steps = append(steps, r.confirmOff, r.removeOldNodes, r.acceptBackups)
 	}
@@ -70,6 +72,33 @@ func (r *run) takeSteps(ctx context.Context) error {
 			return err
 		}
 		if err := step(ctx, view); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (r *run) restoreState(ctx context.Context) error {
+	if r.isTrial {
+		return r.Trials.BeginTrial(ctx, r.plan.state, r.start)
+	}
+	return r.Restore(ctx, r.plan.state, gate.CallerOf(ctx).Credential.LocalUser)
+}
+
+// endOldWriters lets the pruning pass the backups that the old cluster has made after the restored state. The user confirms
+// that its machines are off, and a further backup would show that they are not.
+func (r *run) endOldWriters(ctx context.Context, view *cluster.State) error {
+	if r.isTrial {
+		return nil
+	}
+
+	for _, writer := range corebackup.Writers(corebackup.Lineage(view.Meta(), r.source.listing.Backups)) {
+		if writer.Generation == view.Meta().Generation || corebackup.HasEnded(view, writer) {
+			continue
+		}
+
+		op := &logv1.ResumePruningOp{ClusterId: writer.ClusterId, Generation: writer.Generation, Revision: writer.Revision}
+		if _, err := r.Changes.Submit(ctx, "", &logv1.Command{Op: &logv1.Command_ResumePruning{ResumePruning: op}}); err != nil {
 			return err
 		}
 	}

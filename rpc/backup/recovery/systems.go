@@ -89,7 +89,7 @@ func (w *systemsWorker) populate(ctx context.Context, view *cluster.State, syste
 
 	populator := populate.Populator{Hosts: w.Hosts, Repository: repo}
 	for _, system := range systems {
-		saved := listing.System(view.Meta().ClusterId, system.storePath)
+		saved := listing.System(record.OriginID(view.Meta()), system.storePath)
 		if saved == nil {
 			continue
 		}
@@ -108,7 +108,7 @@ func (p *plan) warnOfSystems(listing *repository.Listing) {
 	var names []string
 	p.state.VMs("", func(vm *logv1.VM) bool {
 		path, isBuilt := p.state.StartingSystem(vm)
-		if isBuilt && !vm.Deleting && listing.System(p.state.Meta().ClusterId, path) == nil {
+		if isBuilt && !vm.Deleting && listing.System(record.OriginID(p.state.Meta()), path) == nil {
 			names = append(names, vm.Name)
 		}
 		return true

@@ -5,7 +5,6 @@ import (
 	"crypto/sha256"
 	"fmt"
 	"maps"
-	"net/netip"
 	"path"
 	"slices"
 	"strings"
@@ -14,6 +13,7 @@ import (
 
 	"github.com/blixard/blixard/core/backup/calendar"
 	"github.com/blixard/blixard/core/record"
+	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -149,7 +149,7 @@ func (p *plan) adaptContainer(name string, container bootspec.Container, origina
 		entry.Annotations = tags.Annotations
 	}
 
-	if !redirectProbe(spec.Health, original) {
+	if !record.RedirectProbe(spec.Health, original) {
 		p.note("%s does not get the health check, which calls an address that is not its own.", bootspec.JoinName(name, container.Name))
 		spec.Health = nil
 	}
@@ -167,46 +167,12 @@ func (p *plan) adviseOnInseparable(vm *logv1.VM) string {
 	return advice
 }
 
-// whyInseparable returns what a duplicate of a VM would share with the original or with its host, or "". A flake
-// or a NixOS module declares such things in its own files, which a restore can't change.
+// whyInseparable returns why a VM can't be restored apart from its original, or "".
 func (p *plan) whyInseparable(vm *logv1.VM) string {
-	config := vm.Spec.GetFlake().GetConfig()
-	withoutShares := logv1.Shallow(vm.Spec)
-	withoutShares.Shares = nil
-
-	paths := bootspec.HostPaths(withoutShares)
-	for _, used := range vmspec.DataPaths(withoutShares, vm.Runner) {
-		isDropped := slices.ContainsFunc(vm.Spec.Shares, func(share *blixardv1.Share) bool { return share.Source == used })
-		if vmspec.NixBuilt(vm.Spec) && !isDropped {
-			paths = append(paths, used)
-		}
+	if p.req.Isolated {
+		return text.Sentence(record.WhyNotIsolable(vm))
 	}
-
-	switch {
-	case len(paths) > 0:
-		return "it uses " + paths[0] + " on its host"
-	case len(config.GetPciDevices()) > 0:
-		return "its flake uses a device of the host"
-	case len(config.GetPorts()) > 0:
-		return "its flake forwards ports of the host"
-	case len(config.GetHostInterfaces()) > 0 || len(config.GetHostLinks()) > 0:
-		return "its flake uses network interfaces of the host"
-	case !p.req.Isolated:
-		return ""
-	case vm.Spec.GetProcess() != nil:
-		return "it is a process of its host"
-	case vm.Spec.GetFlake() != nil && config == nil:
-		return "the interfaces and shares of its runner are not known"
-	case config.GetHasInterfaces():
-		return "its flake declares its own network interfaces"
-	case slices.ContainsFunc(record.Containers(vm), probesElsewhere):
-		return "its health check calls an address that is not its own"
-	}
-	return ""
-}
-
-func probesElsewhere(container *logv1.VM) bool {
-	return !redirectProbe(proto.CloneOf(container.Spec.Health), container)
+	return text.Sentence(record.WhyInseparable(vm))
 }
 
 // noteDropped tells the user which devices, ports and service a duplicate does not get.
@@ -303,32 +269,4 @@ func keepOldName(spec *blixardv1.VMSpec, name string) {
 	if program := spec.GetBoot().GetProgram(); program != nil {
 		program.Guest = withHostname(program.Guest)
 	}
-}
-
-// redirectProbe lets a health check, which may be nil, call the duplicate in place of the original. It reports whether that is possible.
-func redirectProbe(health *blixardv1.Health, original *logv1.VM) (ok bool) {
-	ok = true
-	if tcp := health.GetTcp(); tcp != nil {
-		tcp.Port, ok = guestPortAt(original, tcp.Host, tcp.Port)
-		tcp.Host = ""
-	}
-	if http := health.GetHttp(); http != nil {
-		http.Port, ok = guestPortAt(original, http.Host, http.Port)
-		http.Host = ""
-	}
-	return ok
-}
-
-// guestPortAt returns the port of a guest at which a connection to an address arrives. ok is false if it may arrive elsewhere.
-func guestPortAt(vm *logv1.VM, host string, port uint32) (guestPort uint32, ok bool) {
-	hasAddress := func(a *logv1.Attachment) bool { return a.Address == host || a.Address6 == host }
-	if host == "" || slices.ContainsFunc(vm.Attachments, hasAddress) {
-		return port, true
-	}
-
-	address, err := netip.ParseAddr(host)
-	if err != nil || !address.IsLoopback() {
-		return 0, false
-	}
-	return vmspec.ForwardedPort(vm.Spec, address, port)
 }

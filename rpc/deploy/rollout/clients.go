@@ -110,7 +110,10 @@ func (p *Plan) describeClients(name string, spec *blixardv1.VMSpec, ports []*bli
 // describeFollower returns a sentence about a floating address that follows a service, or could follow it, or "".
 func (p *Plan) describeFollower(service string) string {
 	following := func(service string) *blixardv1.Address {
-		return find(p.cluster.Addresses, func(a *blixardv1.Address) bool { return cmp.Or(a.Service, bootspec.IngressService) == service })
+		return find(p.cluster.Addresses, func(a *blixardv1.Address) bool {
+			lacksHost := a.Status != nil && a.Status.Node == ""
+			return !lacksHost && cmp.Or(a.Service, bootspec.IngressService) == service
+		})
 	}
 	if follower := following(service); follower != nil {
 		return fmt.Sprintf(" The address %s follows it.", follower.Address)

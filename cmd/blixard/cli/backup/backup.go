@@ -25,6 +25,8 @@ type Cmd struct {
 	AcceptLoss acceptLossCmd `cmd:"" help:"Give up the backups that have vanished from the repository, so that pruning continues."`
 	Sheet      sheetCmd      `cmd:"" help:"Write the recovery sheet again."`
 	Disable    disableCmd    `cmd:"" help:"Make no more backups. The existing ones can still be restored."`
+
+	ResumePruning resumePruningCmd `cmd:"" help:"Let the pruning continue after another cluster has written to the repository."`
 }
 
 // repositoryTimeout is the time limit of a call that opens the repository. restic retries for minutes before it fails.

@@ -29,6 +29,13 @@ func needsUser(r *blixardv1.Restore) bool {
 // ContinueRestore leads the user through the remaining steps of a restore. Without a user, it only prints their
 // commands: each step states a fact that Blixard can't check, so -y takes none of them.
 func ContinueRestore(cli *cmdclient.Client) error {
+	restore, err := GetRestore(cli)
+	if err != nil {
+		return err
+	}
+	if restore.Trial != nil && restore.Reviewed && restore.Confirmed {
+		return awaitTrial(cli)
+	}
 	if cli.Yes || !cli.IsInteractive() {
 		return printProgress(cli)
 	}
@@ -91,7 +98,7 @@ var errUnknownAnswer = &failure.Failure{
 
 // printProgress prints the commands for the remaining steps of a restore.
 func printProgress(cli *cmdclient.Client) error {
-	restore, err := GetRestore(cli)
+	restore, err := getRestoreWithMisfits(cli)
 	if err != nil {
 		return err
 	}
@@ -99,6 +106,7 @@ func printProgress(cli *cmdclient.Client) error {
 		return cli.PrintData(restore)
 	}
 
+	defer printMisfits(cli.Out, restore)
 	if IsComplete(restore) {
 		fmt.Fprintln(cli.Out, "The restore is complete. 'blixard vm list' shows the VMs. Take a new backup, unless 'blixard backup status' shows one.")
 		printRemovals(cli.Out, restore)

@@ -24,10 +24,22 @@ func RestoreFromSheet(cli *cmdclient.Client, req *blixardv1.PlanRecoveryRequest)
 	if err := printRecoveryPlan(cli.Err, plan); err != nil {
 		return err
 	}
+	if req.Trial {
+		return runTrial(cli, req, plan)
+	}
+
+	if plan.Cluster != nil || len(plan.Volumes) > 0 {
+		fmt.Fprintln(cli.Err, "All changes after these backups are lost.")
+	}
 	question := "Shut down the guests of this machine, and restore this state?"
 	if !req.StateOnly {
 		printConfirmedFacts(cli.Err, plan)
 		question = "Are the old machines off, and shall these data be used?"
+	}
+
+	if plan.Cluster != nil {
+		fmt.Fprintln(cli.Err, "This replaces the cluster: its machines shut down their VMs when this one reaches them.")
+		fmt.Fprintln(cli.Err, "For a fire drill, answer no and repeat the command with --trial, which leaves the real cluster alone.")
 	}
 
 	if !cli.CanConfirm() {
@@ -117,7 +129,7 @@ func printRecoveryPlan(w io.Writer, plan *blixardv1.RecoveryPlan) error {
 		if err := table.Print(w, narrowTable); err != nil {
 			return err
 		}
-		fmt.Fprint(w, "\nAll changes after these backups are lost.\n")
+		fmt.Fprintln(w)
 	}
 
 	for _, warning := range plan.Warnings {

@@ -36,6 +36,7 @@ type RestoreCmd struct {
 	At         string `placeholder:"TIME" help:"With a sheet, use the last backups up to this time, such as yesterday."`
 	Generation uint64 `placeholder:"N" help:"With a sheet, use this generation of a cluster that was restored before."`
 	StateOnly  bool   `help:"With a sheet, restore only the state, so that surviving hosts can rejoin."`
+	Trial      bool   `help:"With a sheet, only try the restore on a spare machine, in isolation. The real cluster keeps running."`
 }
 
 func (c *RestoreCmd) LocalNode() cmdclient.Demand {
@@ -52,6 +53,9 @@ func (c *RestoreCmd) Run(cli *cmdclient.Client) error {
 
 	if text := readSheet(c.File); text != "" {
 		return c.restoreSheet(cli, text)
+	}
+	if c.Trial {
+		return failure.Usagef("--trial needs a readable recovery sheet")
 	}
 	if c.At != "" || c.Generation != 0 || c.StateOnly {
 		return failure.Usagef("--at, --generation and --state-only need a readable recovery sheet")
@@ -126,7 +130,7 @@ func (c *RestoreCmd) restoreSheet(cli *cmdclient.Client, text string) error {
 		return failure.Usagef("--at needs a time, because a cluster is restored from many backups")
 	}
 
-	req := &blixardv1.PlanRecoveryRequest{Sheet: text, Generation: c.Generation, StateOnly: c.StateOnly}
+	req := &blixardv1.PlanRecoveryRequest{Sheet: text, Generation: c.Generation, StateOnly: c.StateOnly, Trial: c.Trial}
 	if !at.IsZero() {
 		req.BeforeTime = timestamppb.New(at)
 	}

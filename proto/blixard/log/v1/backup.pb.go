@@ -198,7 +198,9 @@ type BackupConfig struct {
 	// When backups were last enabled, or got another repository or schedule.
 	ChangeTime *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=change_time,json=changeTime,proto3" json:"change_time,omitempty"`
 	// The newest request for all subjects that existed then.
-	Request       *BackupRequest `protobuf:"bytes,7,opt,name=request,proto3" json:"request,omitempty"`
+	Request *BackupRequest `protobuf:"bytes,7,opt,name=request,proto3" json:"request,omitempty"`
+	// The other clusters and generations that an admin has confirmed to write no more, each once.
+	EndedWriters  []*BackupWriter `protobuf:"bytes,910,rep,name=ended_writers,json=endedWriters,proto3" json:"ended_writers,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -278,6 +280,13 @@ func (x *BackupConfig) GetChangeTime() *timestamppb.Timestamp {
 func (x *BackupConfig) GetRequest() *BackupRequest {
 	if x != nil {
 		return x.Request
+	}
+	return nil
+}
+
+func (x *BackupConfig) GetEndedWriters() []*BackupWriter {
+	if x != nil {
+		return x.EndedWriters
 	}
 	return nil
 }
@@ -618,7 +627,7 @@ type BackupResult struct {
 	Removed uint32 `protobuf:"varint,13,opt,name=removed,proto3" json:"removed,omitempty"`
 	// Of the pruning: the repository refuses deletions, which is not a failure.
 	RefusesDeletions bool `protobuf:"varint,14,opt,name=refuses_deletions,json=refusesDeletions,proto3" json:"refuses_deletions,omitempty"`
-	// Of the pruning: nothing was removed, because another cluster or generation writes to the repository.
+	// Of the pruning: nothing was removed, because another cluster or generation has written to the repository.
 	OtherWriter   *BackupWriter `protobuf:"bytes,15,opt,name=other_writer,json=otherWriter,proto3" json:"other_writer,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -764,8 +773,8 @@ type BackupWriter struct {
 	state      protoimpl.MessageState `protogen:"open.v1"`
 	ClusterId  string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
 	Generation uint64                 `protobuf:"varint,2,opt,name=generation,proto3" json:"generation,omitempty"`
-	// The time of its newest backup.
-	Time          *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=time,proto3" json:"time,omitempty"`
+	// BackupSummary.revision of its newest backup.
+	Revision      uint64 `protobuf:"varint,4,opt,name=revision,proto3" json:"revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -814,11 +823,72 @@ func (x *BackupWriter) GetGeneration() uint64 {
 	return 0
 }
 
-func (x *BackupWriter) GetTime() *timestamppb.Timestamp {
+func (x *BackupWriter) GetRevision() uint64 {
 	if x != nil {
-		return x.Time
+		return x.Revision
 	}
-	return nil
+	return 0
+}
+
+// ResumePruningOp adds a writer to BackupConfig.ended_writers. The fields are those of BackupWriter.
+type ResumePruningOp struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	ClusterId     string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	Generation    uint64                 `protobuf:"varint,2,opt,name=generation,proto3" json:"generation,omitempty"`
+	Revision      uint64                 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ResumePruningOp) Reset() {
+	*x = ResumePruningOp{}
+	mi := &file_blixard_log_v1_backup_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ResumePruningOp) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ResumePruningOp) ProtoMessage() {}
+
+func (x *ResumePruningOp) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_backup_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ResumePruningOp.ProtoReflect.Descriptor instead.
+func (*ResumePruningOp) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_backup_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *ResumePruningOp) GetClusterId() string {
+	if x != nil {
+		return x.ClusterId
+	}
+	return ""
+}
+
+func (x *ResumePruningOp) GetGeneration() uint64 {
+	if x != nil {
+		return x.Generation
+	}
+	return 0
+}
+
+func (x *ResumePruningOp) GetRevision() uint64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
 }
 
 // BackupActivity is the progress of an attempt.
@@ -835,7 +905,7 @@ type BackupActivity struct {
 
 func (x *BackupActivity) Reset() {
 	*x = BackupActivity{}
-	mi := &file_blixard_log_v1_backup_proto_msgTypes[9]
+	mi := &file_blixard_log_v1_backup_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -847,7 +917,7 @@ func (x *BackupActivity) String() string {
 func (*BackupActivity) ProtoMessage() {}
 
 func (x *BackupActivity) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_backup_proto_msgTypes[9]
+	mi := &file_blixard_log_v1_backup_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -860,7 +930,7 @@ func (x *BackupActivity) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupActivity.ProtoReflect.Descriptor instead.
 func (*BackupActivity) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_backup_proto_rawDescGZIP(), []int{9}
+	return file_blixard_log_v1_backup_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *BackupActivity) GetSession() uint64 {
@@ -904,7 +974,7 @@ type EnableBackupsOp struct {
 
 func (x *EnableBackupsOp) Reset() {
 	*x = EnableBackupsOp{}
-	mi := &file_blixard_log_v1_backup_proto_msgTypes[10]
+	mi := &file_blixard_log_v1_backup_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -916,7 +986,7 @@ func (x *EnableBackupsOp) String() string {
 func (*EnableBackupsOp) ProtoMessage() {}
 
 func (x *EnableBackupsOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_backup_proto_msgTypes[10]
+	mi := &file_blixard_log_v1_backup_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -929,7 +999,7 @@ func (x *EnableBackupsOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EnableBackupsOp.ProtoReflect.Descriptor instead.
 func (*EnableBackupsOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_backup_proto_rawDescGZIP(), []int{10}
+	return file_blixard_log_v1_backup_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *EnableBackupsOp) GetSettings() *BackupSettings {
@@ -955,7 +1025,7 @@ type DisableBackupsOp struct {
 
 func (x *DisableBackupsOp) Reset() {
 	*x = DisableBackupsOp{}
-	mi := &file_blixard_log_v1_backup_proto_msgTypes[11]
+	mi := &file_blixard_log_v1_backup_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -967,7 +1037,7 @@ func (x *DisableBackupsOp) String() string {
 func (*DisableBackupsOp) ProtoMessage() {}
 
 func (x *DisableBackupsOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_backup_proto_msgTypes[11]
+	mi := &file_blixard_log_v1_backup_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -980,7 +1050,7 @@ func (x *DisableBackupsOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DisableBackupsOp.ProtoReflect.Descriptor instead.
 func (*DisableBackupsOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_backup_proto_rawDescGZIP(), []int{11}
+	return file_blixard_log_v1_backup_proto_rawDescGZIP(), []int{12}
 }
 
 // RequestBackupsOp makes backups due now. Without any name, it stands for all subjects and the pruning.
@@ -997,7 +1067,7 @@ type RequestBackupsOp struct {
 
 func (x *RequestBackupsOp) Reset() {
 	*x = RequestBackupsOp{}
-	mi := &file_blixard_log_v1_backup_proto_msgTypes[12]
+	mi := &file_blixard_log_v1_backup_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1009,7 +1079,7 @@ func (x *RequestBackupsOp) String() string {
 func (*RequestBackupsOp) ProtoMessage() {}
 
 func (x *RequestBackupsOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_backup_proto_msgTypes[12]
+	mi := &file_blixard_log_v1_backup_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1022,7 +1092,7 @@ func (x *RequestBackupsOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RequestBackupsOp.ProtoReflect.Descriptor instead.
 func (*RequestBackupsOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_backup_proto_rawDescGZIP(), []int{12}
+	return file_blixard_log_v1_backup_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *RequestBackupsOp) GetVms() []string {
@@ -1064,7 +1134,7 @@ type RecordBackupOp struct {
 
 func (x *RecordBackupOp) Reset() {
 	*x = RecordBackupOp{}
-	mi := &file_blixard_log_v1_backup_proto_msgTypes[13]
+	mi := &file_blixard_log_v1_backup_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1076,7 +1146,7 @@ func (x *RecordBackupOp) String() string {
 func (*RecordBackupOp) ProtoMessage() {}
 
 func (x *RecordBackupOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_backup_proto_msgTypes[13]
+	mi := &file_blixard_log_v1_backup_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1089,7 +1159,7 @@ func (x *RecordBackupOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordBackupOp.ProtoReflect.Descriptor instead.
 func (*RecordBackupOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_backup_proto_rawDescGZIP(), []int{13}
+	return file_blixard_log_v1_backup_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *RecordBackupOp) GetUid() string {
@@ -1138,7 +1208,7 @@ type AcceptBackupLossOp struct {
 
 func (x *AcceptBackupLossOp) Reset() {
 	*x = AcceptBackupLossOp{}
-	mi := &file_blixard_log_v1_backup_proto_msgTypes[14]
+	mi := &file_blixard_log_v1_backup_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1150,7 +1220,7 @@ func (x *AcceptBackupLossOp) String() string {
 func (*AcceptBackupLossOp) ProtoMessage() {}
 
 func (x *AcceptBackupLossOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_backup_proto_msgTypes[14]
+	mi := &file_blixard_log_v1_backup_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1163,7 +1233,7 @@ func (x *AcceptBackupLossOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptBackupLossOp.ProtoReflect.Descriptor instead.
 func (*AcceptBackupLossOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_backup_proto_rawDescGZIP(), []int{14}
+	return file_blixard_log_v1_backup_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *AcceptBackupLossOp) GetSeenRevision() uint64 {
@@ -1184,7 +1254,7 @@ type SetVolumeBackupOp struct {
 
 func (x *SetVolumeBackupOp) Reset() {
 	*x = SetVolumeBackupOp{}
-	mi := &file_blixard_log_v1_backup_proto_msgTypes[15]
+	mi := &file_blixard_log_v1_backup_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1196,7 +1266,7 @@ func (x *SetVolumeBackupOp) String() string {
 func (*SetVolumeBackupOp) ProtoMessage() {}
 
 func (x *SetVolumeBackupOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_backup_proto_msgTypes[15]
+	mi := &file_blixard_log_v1_backup_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1209,7 +1279,7 @@ func (x *SetVolumeBackupOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetVolumeBackupOp.ProtoReflect.Descriptor instead.
 func (*SetVolumeBackupOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_backup_proto_rawDescGZIP(), []int{15}
+	return file_blixard_log_v1_backup_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *SetVolumeBackupOp) GetName() string {
@@ -1241,7 +1311,7 @@ type AlertWebhook struct {
 
 func (x *AlertWebhook) Reset() {
 	*x = AlertWebhook{}
-	mi := &file_blixard_log_v1_backup_proto_msgTypes[16]
+	mi := &file_blixard_log_v1_backup_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1253,7 +1323,7 @@ func (x *AlertWebhook) String() string {
 func (*AlertWebhook) ProtoMessage() {}
 
 func (x *AlertWebhook) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_backup_proto_msgTypes[16]
+	mi := &file_blixard_log_v1_backup_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1266,7 +1336,7 @@ func (x *AlertWebhook) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AlertWebhook.ProtoReflect.Descriptor instead.
 func (*AlertWebhook) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_backup_proto_rawDescGZIP(), []int{16}
+	return file_blixard_log_v1_backup_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *AlertWebhook) GetEncryptedUrl() []byte {
@@ -1301,7 +1371,7 @@ type SetWebhookOp struct {
 
 func (x *SetWebhookOp) Reset() {
 	*x = SetWebhookOp{}
-	mi := &file_blixard_log_v1_backup_proto_msgTypes[17]
+	mi := &file_blixard_log_v1_backup_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1313,7 +1383,7 @@ func (x *SetWebhookOp) String() string {
 func (*SetWebhookOp) ProtoMessage() {}
 
 func (x *SetWebhookOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_backup_proto_msgTypes[17]
+	mi := &file_blixard_log_v1_backup_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1326,7 +1396,7 @@ func (x *SetWebhookOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetWebhookOp.ProtoReflect.Descriptor instead.
 func (*SetWebhookOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_backup_proto_rawDescGZIP(), []int{17}
+	return file_blixard_log_v1_backup_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *SetWebhookOp) GetEncryptedUrl() []byte {
@@ -1349,7 +1419,7 @@ type SetDeliveredAlertsOp struct {
 
 func (x *SetDeliveredAlertsOp) Reset() {
 	*x = SetDeliveredAlertsOp{}
-	mi := &file_blixard_log_v1_backup_proto_msgTypes[18]
+	mi := &file_blixard_log_v1_backup_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1361,7 +1431,7 @@ func (x *SetDeliveredAlertsOp) String() string {
 func (*SetDeliveredAlertsOp) ProtoMessage() {}
 
 func (x *SetDeliveredAlertsOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_backup_proto_msgTypes[18]
+	mi := &file_blixard_log_v1_backup_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1374,7 +1444,7 @@ func (x *SetDeliveredAlertsOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetDeliveredAlertsOp.ProtoReflect.Descriptor instead.
 func (*SetDeliveredAlertsOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_backup_proto_rawDescGZIP(), []int{18}
+	return file_blixard_log_v1_backup_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *SetDeliveredAlertsOp) GetKeys() []string {
@@ -1403,7 +1473,7 @@ type ResealSettingOp struct {
 
 func (x *ResealSettingOp) Reset() {
 	*x = ResealSettingOp{}
-	mi := &file_blixard_log_v1_backup_proto_msgTypes[19]
+	mi := &file_blixard_log_v1_backup_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1415,7 +1485,7 @@ func (x *ResealSettingOp) String() string {
 func (*ResealSettingOp) ProtoMessage() {}
 
 func (x *ResealSettingOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_backup_proto_msgTypes[19]
+	mi := &file_blixard_log_v1_backup_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1428,7 +1498,7 @@ func (x *ResealSettingOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResealSettingOp.ProtoReflect.Descriptor instead.
 func (*ResealSettingOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_backup_proto_rawDescGZIP(), []int{19}
+	return file_blixard_log_v1_backup_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *ResealSettingOp) GetEncrypted() []byte {
@@ -1461,7 +1531,7 @@ const file_blixard_log_v1_backup_proto_rawDesc = "" +
 	"\x05hours\x18\x01 \x01(\rR\x05hours\x12\x14\n" +
 	"\x05daily\x18\x02 \x01(\rR\x05daily\x12\x16\n" +
 	"\x06weekly\x18\x03 \x01(\rR\x06weekly\x12\x18\n" +
-	"\amonthly\x18\x04 \x01(\rR\amonthly\"\xe1\x02\n" +
+	"\amonthly\x18\x04 \x01(\rR\amonthly\"\xa5\x03\n" +
 	"\fBackupConfig\x12:\n" +
 	"\bsettings\x18\x01 \x01(\v2\x1e.blixard.log.v1.BackupSettingsR\bsettings\x123\n" +
 	"\x15encrypted_credentials\x18\x02 \x01(\fR\x14encryptedCredentials\x12\x1a\n" +
@@ -1471,7 +1541,8 @@ const file_blixard_log_v1_backup_proto_rawDesc = "" +
 	"\x13repository_revision\x18\x05 \x01(\x04R\x12repositoryRevision\x12;\n" +
 	"\vchange_time\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
 	"changeTime\x127\n" +
-	"\arequest\x18\a \x01(\v2\x1d.blixard.log.v1.BackupRequestR\arequest\"v\n" +
+	"\arequest\x18\a \x01(\v2\x1d.blixard.log.v1.BackupRequestR\arequest\x12B\n" +
+	"\rended_writers\x18\x8e\a \x03(\v2\x1c.blixard.log.v1.BackupWriterR\fendedWriters\"v\n" +
 	"\rBackupRequest\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12.\n" +
 	"\x04time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x12\x19\n" +
@@ -1514,14 +1585,21 @@ const file_blixard_log_v1_backup_proto_rawDesc = "" +
 	"\awarning\x18\f \x01(\tR\awarning\x12\x18\n" +
 	"\aremoved\x18\r \x01(\rR\aremoved\x12+\n" +
 	"\x11refuses_deletions\x18\x0e \x01(\bR\x10refusesDeletions\x12?\n" +
-	"\fother_writer\x18\x0f \x01(\v2\x1c.blixard.log.v1.BackupWriterR\votherWriter\"}\n" +
+	"\fother_writer\x18\x0f \x01(\v2\x1c.blixard.log.v1.BackupWriterR\votherWriter\"i\n" +
 	"\fBackupWriter\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x1e\n" +
 	"\n" +
 	"generation\x18\x02 \x01(\x04R\n" +
-	"generation\x12.\n" +
-	"\x04time\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\x9c\x01\n" +
+	"generation\x12\x1a\n" +
+	"\brevision\x18\x04 \x01(\x04R\brevision\"l\n" +
+	"\x0fResumePruningOp\x12\x1d\n" +
+	"\n" +
+	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x1e\n" +
+	"\n" +
+	"generation\x18\x02 \x01(\x04R\n" +
+	"generation\x12\x1a\n" +
+	"\brevision\x18\x03 \x01(\x04R\brevision\"\x9c\x01\n" +
 	"\x0eBackupActivity\x12\x18\n" +
 	"\asession\x18\x01 \x01(\x04R\asession\x12\x16\n" +
 	"\x06server\x18\x02 \x01(\tR\x06server\x129\n" +
@@ -1573,7 +1651,7 @@ func file_blixard_log_v1_backup_proto_rawDescGZIP() []byte {
 	return file_blixard_log_v1_backup_proto_rawDescData
 }
 
-var file_blixard_log_v1_backup_proto_msgTypes = make([]protoimpl.MessageInfo, 20)
+var file_blixard_log_v1_backup_proto_msgTypes = make([]protoimpl.MessageInfo, 21)
 var file_blixard_log_v1_backup_proto_goTypes = []any{
 	(*BackupSettings)(nil),        // 0: blixard.log.v1.BackupSettings
 	(*BackupRetention)(nil),       // 1: blixard.log.v1.BackupRetention
@@ -1584,42 +1662,43 @@ var file_blixard_log_v1_backup_proto_goTypes = []any{
 	(*InventoryChange)(nil),       // 6: blixard.log.v1.InventoryChange
 	(*BackupResult)(nil),          // 7: blixard.log.v1.BackupResult
 	(*BackupWriter)(nil),          // 8: blixard.log.v1.BackupWriter
-	(*BackupActivity)(nil),        // 9: blixard.log.v1.BackupActivity
-	(*EnableBackupsOp)(nil),       // 10: blixard.log.v1.EnableBackupsOp
-	(*DisableBackupsOp)(nil),      // 11: blixard.log.v1.DisableBackupsOp
-	(*RequestBackupsOp)(nil),      // 12: blixard.log.v1.RequestBackupsOp
-	(*RecordBackupOp)(nil),        // 13: blixard.log.v1.RecordBackupOp
-	(*AcceptBackupLossOp)(nil),    // 14: blixard.log.v1.AcceptBackupLossOp
-	(*SetVolumeBackupOp)(nil),     // 15: blixard.log.v1.SetVolumeBackupOp
-	(*AlertWebhook)(nil),          // 16: blixard.log.v1.AlertWebhook
-	(*SetWebhookOp)(nil),          // 17: blixard.log.v1.SetWebhookOp
-	(*SetDeliveredAlertsOp)(nil),  // 18: blixard.log.v1.SetDeliveredAlertsOp
-	(*ResealSettingOp)(nil),       // 19: blixard.log.v1.ResealSettingOp
-	(*timestamppb.Timestamp)(nil), // 20: google.protobuf.Timestamp
-	(*BackupSummary)(nil),         // 21: blixard.log.v1.BackupSummary
+	(*ResumePruningOp)(nil),       // 9: blixard.log.v1.ResumePruningOp
+	(*BackupActivity)(nil),        // 10: blixard.log.v1.BackupActivity
+	(*EnableBackupsOp)(nil),       // 11: blixard.log.v1.EnableBackupsOp
+	(*DisableBackupsOp)(nil),      // 12: blixard.log.v1.DisableBackupsOp
+	(*RequestBackupsOp)(nil),      // 13: blixard.log.v1.RequestBackupsOp
+	(*RecordBackupOp)(nil),        // 14: blixard.log.v1.RecordBackupOp
+	(*AcceptBackupLossOp)(nil),    // 15: blixard.log.v1.AcceptBackupLossOp
+	(*SetVolumeBackupOp)(nil),     // 16: blixard.log.v1.SetVolumeBackupOp
+	(*AlertWebhook)(nil),          // 17: blixard.log.v1.AlertWebhook
+	(*SetWebhookOp)(nil),          // 18: blixard.log.v1.SetWebhookOp
+	(*SetDeliveredAlertsOp)(nil),  // 19: blixard.log.v1.SetDeliveredAlertsOp
+	(*ResealSettingOp)(nil),       // 20: blixard.log.v1.ResealSettingOp
+	(*timestamppb.Timestamp)(nil), // 21: google.protobuf.Timestamp
+	(*BackupSummary)(nil),         // 22: blixard.log.v1.BackupSummary
 }
 var file_blixard_log_v1_backup_proto_depIdxs = []int32{
 	1,  // 0: blixard.log.v1.BackupSettings.retention:type_name -> blixard.log.v1.BackupRetention
 	0,  // 1: blixard.log.v1.BackupConfig.settings:type_name -> blixard.log.v1.BackupSettings
-	20, // 2: blixard.log.v1.BackupConfig.change_time:type_name -> google.protobuf.Timestamp
+	21, // 2: blixard.log.v1.BackupConfig.change_time:type_name -> google.protobuf.Timestamp
 	3,  // 3: blixard.log.v1.BackupConfig.request:type_name -> blixard.log.v1.BackupRequest
-	20, // 4: blixard.log.v1.BackupRequest.time:type_name -> google.protobuf.Timestamp
-	7,  // 5: blixard.log.v1.BackupStatus.saved:type_name -> blixard.log.v1.BackupResult
-	7,  // 6: blixard.log.v1.BackupStatus.failed:type_name -> blixard.log.v1.BackupResult
-	20, // 7: blixard.log.v1.BackupStatus.read_all_time:type_name -> google.protobuf.Timestamp
-	3,  // 8: blixard.log.v1.BackupStatus.request:type_name -> blixard.log.v1.BackupRequest
-	20, // 9: blixard.log.v1.BackupStatus.change_time:type_name -> google.protobuf.Timestamp
-	9,  // 10: blixard.log.v1.BackupStatus.activity:type_name -> blixard.log.v1.BackupActivity
-	21, // 11: blixard.log.v1.ExpectedBackup.summary:type_name -> blixard.log.v1.BackupSummary
-	21, // 12: blixard.log.v1.InventoryChange.found:type_name -> blixard.log.v1.BackupSummary
-	20, // 13: blixard.log.v1.BackupResult.start_time:type_name -> google.protobuf.Timestamp
-	20, // 14: blixard.log.v1.BackupResult.end_time:type_name -> google.protobuf.Timestamp
-	8,  // 15: blixard.log.v1.BackupResult.other_writer:type_name -> blixard.log.v1.BackupWriter
-	20, // 16: blixard.log.v1.BackupWriter.time:type_name -> google.protobuf.Timestamp
-	20, // 17: blixard.log.v1.BackupActivity.start_time:type_name -> google.protobuf.Timestamp
+	8,  // 4: blixard.log.v1.BackupConfig.ended_writers:type_name -> blixard.log.v1.BackupWriter
+	21, // 5: blixard.log.v1.BackupRequest.time:type_name -> google.protobuf.Timestamp
+	7,  // 6: blixard.log.v1.BackupStatus.saved:type_name -> blixard.log.v1.BackupResult
+	7,  // 7: blixard.log.v1.BackupStatus.failed:type_name -> blixard.log.v1.BackupResult
+	21, // 8: blixard.log.v1.BackupStatus.read_all_time:type_name -> google.protobuf.Timestamp
+	3,  // 9: blixard.log.v1.BackupStatus.request:type_name -> blixard.log.v1.BackupRequest
+	21, // 10: blixard.log.v1.BackupStatus.change_time:type_name -> google.protobuf.Timestamp
+	10, // 11: blixard.log.v1.BackupStatus.activity:type_name -> blixard.log.v1.BackupActivity
+	22, // 12: blixard.log.v1.ExpectedBackup.summary:type_name -> blixard.log.v1.BackupSummary
+	22, // 13: blixard.log.v1.InventoryChange.found:type_name -> blixard.log.v1.BackupSummary
+	21, // 14: blixard.log.v1.BackupResult.start_time:type_name -> google.protobuf.Timestamp
+	21, // 15: blixard.log.v1.BackupResult.end_time:type_name -> google.protobuf.Timestamp
+	8,  // 16: blixard.log.v1.BackupResult.other_writer:type_name -> blixard.log.v1.BackupWriter
+	21, // 17: blixard.log.v1.BackupActivity.start_time:type_name -> google.protobuf.Timestamp
 	0,  // 18: blixard.log.v1.EnableBackupsOp.settings:type_name -> blixard.log.v1.BackupSettings
 	7,  // 19: blixard.log.v1.RecordBackupOp.result:type_name -> blixard.log.v1.BackupResult
-	9,  // 20: blixard.log.v1.RecordBackupOp.activity:type_name -> blixard.log.v1.BackupActivity
+	10, // 20: blixard.log.v1.RecordBackupOp.activity:type_name -> blixard.log.v1.BackupActivity
 	6,  // 21: blixard.log.v1.RecordBackupOp.inventory:type_name -> blixard.log.v1.InventoryChange
 	22, // [22:22] is the sub-list for method output_type
 	22, // [22:22] is the sub-list for method input_type
@@ -1640,7 +1719,7 @@ func file_blixard_log_v1_backup_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_log_v1_backup_proto_rawDesc), len(file_blixard_log_v1_backup_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   20,
+			NumMessages:   21,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

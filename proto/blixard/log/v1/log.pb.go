@@ -359,6 +359,7 @@ type Command struct {
 	//	*Command_SetDeliveredAlerts
 	//	*Command_ResealSetting
 	//	*Command_AcceptBackupLoss
+	//	*Command_ResumePruning
 	//	*Command_PatchTags
 	//	*Command_AddContainer
 	//	*Command_DeleteImage
@@ -1200,6 +1201,15 @@ func (x *Command) GetAcceptBackupLoss() *AcceptBackupLossOp {
 	return nil
 }
 
+func (x *Command) GetResumePruning() *ResumePruningOp {
+	if x != nil {
+		if x, ok := x.Op.(*Command_ResumePruning); ok {
+			return x.ResumePruning
+		}
+	}
+	return nil
+}
+
 func (x *Command) GetPatchTags() *PatchTagsOp {
 	if x != nil {
 		if x, ok := x.Op.(*Command_PatchTags); ok {
@@ -1556,6 +1566,10 @@ type Command_AcceptBackupLoss struct {
 	AcceptBackupLoss *AcceptBackupLossOp `protobuf:"bytes,768,opt,name=accept_backup_loss,json=acceptBackupLoss,proto3,oneof"`
 }
 
+type Command_ResumePruning struct {
+	ResumePruning *ResumePruningOp `protobuf:"bytes,910,opt,name=resume_pruning,json=resumePruning,proto3,oneof"`
+}
+
 type Command_PatchTags struct {
 	PatchTags *PatchTagsOp `protobuf:"bytes,230,opt,name=patch_tags,json=patchTags,proto3,oneof"`
 }
@@ -1729,6 +1743,8 @@ func (*Command_SetDeliveredAlerts) isCommand_Op() {}
 func (*Command_ResealSetting) isCommand_Op() {}
 
 func (*Command_AcceptBackupLoss) isCommand_Op() {}
+
+func (*Command_ResumePruning) isCommand_Op() {}
 
 func (*Command_PatchTags) isCommand_Op() {}
 
@@ -2535,7 +2551,9 @@ type RestoreOp struct {
 	// Credential.local_user of the restoring user.
 	LocalUser string `protobuf:"bytes,4,opt,name=local_user,json=localUser,proto3" json:"local_user,omitempty"`
 	// See Recovery.
-	Proof         []byte `protobuf:"bytes,5,opt,name=proof,proto3" json:"proof,omitempty"`
+	Proof []byte `protobuf:"bytes,5,opt,name=proof,proto3" json:"proof,omitempty"`
+	// Set for a trial restore, which has neither node_id nor proof.
+	Trial         *TrialStart `protobuf:"bytes,910,opt,name=trial,proto3" json:"trial,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2598,6 +2616,84 @@ func (x *RestoreOp) GetProof() []byte {
 	return nil
 }
 
+func (x *RestoreOp) GetTrial() *TrialStart {
+	if x != nil {
+		return x.Trial
+	}
+	return nil
+}
+
+// TrialStart has the identity that a trial restore gets in place of that of its backup.
+type TrialStart struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	ClusterId string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	// As in Authority.
+	CaCertificate []byte `protobuf:"bytes,2,opt,name=ca_certificate,json=caCertificate,proto3" json:"ca_certificate,omitempty"`
+	CaPrivateKey  []byte `protobuf:"bytes,3,opt,name=ca_private_key,json=caPrivateKey,proto3" json:"ca_private_key,omitempty"`
+	// See Trial.
+	StartTime     *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=start_time,json=startTime,proto3" json:"start_time,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TrialStart) Reset() {
+	*x = TrialStart{}
+	mi := &file_blixard_log_v1_log_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TrialStart) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TrialStart) ProtoMessage() {}
+
+func (x *TrialStart) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_log_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TrialStart.ProtoReflect.Descriptor instead.
+func (*TrialStart) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *TrialStart) GetClusterId() string {
+	if x != nil {
+		return x.ClusterId
+	}
+	return ""
+}
+
+func (x *TrialStart) GetCaCertificate() []byte {
+	if x != nil {
+		return x.CaCertificate
+	}
+	return nil
+}
+
+func (x *TrialStart) GetCaPrivateKey() []byte {
+	if x != nil {
+		return x.CaPrivateKey
+	}
+	return nil
+}
+
+func (x *TrialStart) GetStartTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.StartTime
+	}
+	return nil
+}
+
 // ReviewAccessOp lets the users, tokens and nodes of a restored backup work again, except those that were removed before.
 type ReviewAccessOp struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -2607,7 +2703,7 @@ type ReviewAccessOp struct {
 
 func (x *ReviewAccessOp) Reset() {
 	*x = ReviewAccessOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[12]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2619,7 +2715,7 @@ func (x *ReviewAccessOp) String() string {
 func (*ReviewAccessOp) ProtoMessage() {}
 
 func (x *ReviewAccessOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[12]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2632,7 +2728,7 @@ func (x *ReviewAccessOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReviewAccessOp.ProtoReflect.Descriptor instead.
 func (*ReviewAccessOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{12}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{13}
 }
 
 // AcceptVolumesOp ends the locating of some volumes of a restored cluster. It changes all of them or none.
@@ -2645,7 +2741,7 @@ type AcceptVolumesOp struct {
 
 func (x *AcceptVolumesOp) Reset() {
 	*x = AcceptVolumesOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[13]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2657,7 +2753,7 @@ func (x *AcceptVolumesOp) String() string {
 func (*AcceptVolumesOp) ProtoMessage() {}
 
 func (x *AcceptVolumesOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[13]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2670,7 +2766,7 @@ func (x *AcceptVolumesOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptVolumesOp.ProtoReflect.Descriptor instead.
 func (*AcceptVolumesOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{13}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *AcceptVolumesOp) GetChoices() []*VolumeChoice {
@@ -2698,7 +2794,7 @@ type VolumeChoice struct {
 
 func (x *VolumeChoice) Reset() {
 	*x = VolumeChoice{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[14]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2710,7 +2806,7 @@ func (x *VolumeChoice) String() string {
 func (*VolumeChoice) ProtoMessage() {}
 
 func (x *VolumeChoice) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[14]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2723,7 +2819,7 @@ func (x *VolumeChoice) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeChoice.ProtoReflect.Descriptor instead.
 func (*VolumeChoice) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{14}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *VolumeChoice) GetName() string {
@@ -2782,7 +2878,7 @@ type PopulateVolumeOp struct {
 
 func (x *PopulateVolumeOp) Reset() {
 	*x = PopulateVolumeOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[15]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2794,7 +2890,7 @@ func (x *PopulateVolumeOp) String() string {
 func (*PopulateVolumeOp) ProtoMessage() {}
 
 func (x *PopulateVolumeOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[15]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2807,7 +2903,7 @@ func (x *PopulateVolumeOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PopulateVolumeOp.ProtoReflect.Descriptor instead.
 func (*PopulateVolumeOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{15}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *PopulateVolumeOp) GetUid() string {
@@ -2844,7 +2940,7 @@ type ReadmitOp struct {
 
 func (x *ReadmitOp) Reset() {
 	*x = ReadmitOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[16]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2856,7 +2952,7 @@ func (x *ReadmitOp) String() string {
 func (*ReadmitOp) ProtoMessage() {}
 
 func (x *ReadmitOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[16]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2869,7 +2965,7 @@ func (x *ReadmitOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadmitOp.ProtoReflect.Descriptor instead.
 func (*ReadmitOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{16}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *ReadmitOp) GetNodeId() uint64 {
@@ -2903,7 +2999,7 @@ type SetSettingsOp struct {
 
 func (x *SetSettingsOp) Reset() {
 	*x = SetSettingsOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[17]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2915,7 +3011,7 @@ func (x *SetSettingsOp) String() string {
 func (*SetSettingsOp) ProtoMessage() {}
 
 func (x *SetSettingsOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[17]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2928,7 +3024,7 @@ func (x *SetSettingsOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetSettingsOp.ProtoReflect.Descriptor instead.
 func (*SetSettingsOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{17}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *SetSettingsOp) GetSettings() *Settings {
@@ -2955,7 +3051,7 @@ type DeleteVMOp struct {
 
 func (x *DeleteVMOp) Reset() {
 	*x = DeleteVMOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[18]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2967,7 +3063,7 @@ func (x *DeleteVMOp) String() string {
 func (*DeleteVMOp) ProtoMessage() {}
 
 func (x *DeleteVMOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[18]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2980,7 +3076,7 @@ func (x *DeleteVMOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteVMOp.ProtoReflect.Descriptor instead.
 func (*DeleteVMOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{18}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *DeleteVMOp) GetName() string {
@@ -3046,7 +3142,7 @@ type PowerOp struct {
 
 func (x *PowerOp) Reset() {
 	*x = PowerOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[19]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3058,7 +3154,7 @@ func (x *PowerOp) String() string {
 func (*PowerOp) ProtoMessage() {}
 
 func (x *PowerOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[19]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3071,7 +3167,7 @@ func (x *PowerOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PowerOp.ProtoReflect.Descriptor instead.
 func (*PowerOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{19}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *PowerOp) GetName() string {
@@ -3147,7 +3243,7 @@ type PauseOp struct {
 
 func (x *PauseOp) Reset() {
 	*x = PauseOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[20]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3159,7 +3255,7 @@ func (x *PauseOp) String() string {
 func (*PauseOp) ProtoMessage() {}
 
 func (x *PauseOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[20]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3172,7 +3268,7 @@ func (x *PauseOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseOp.ProtoReflect.Descriptor instead.
 func (*PauseOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{20}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *PauseOp) GetName() string {
@@ -3202,7 +3298,7 @@ type MigrateVMOp struct {
 
 func (x *MigrateVMOp) Reset() {
 	*x = MigrateVMOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[21]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3214,7 +3310,7 @@ func (x *MigrateVMOp) String() string {
 func (*MigrateVMOp) ProtoMessage() {}
 
 func (x *MigrateVMOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[21]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3227,7 +3323,7 @@ func (x *MigrateVMOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrateVMOp.ProtoReflect.Descriptor instead.
 func (*MigrateVMOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{21}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *MigrateVMOp) GetName() string {
@@ -3279,7 +3375,7 @@ type CancelMigrationOp struct {
 
 func (x *CancelMigrationOp) Reset() {
 	*x = CancelMigrationOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[22]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3291,7 +3387,7 @@ func (x *CancelMigrationOp) String() string {
 func (*CancelMigrationOp) ProtoMessage() {}
 
 func (x *CancelMigrationOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[22]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3304,7 +3400,7 @@ func (x *CancelMigrationOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelMigrationOp.ProtoReflect.Descriptor instead.
 func (*CancelMigrationOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{22}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *CancelMigrationOp) GetName() string {
@@ -3345,7 +3441,7 @@ type SwitchoverOp struct {
 
 func (x *SwitchoverOp) Reset() {
 	*x = SwitchoverOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[23]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3357,7 +3453,7 @@ func (x *SwitchoverOp) String() string {
 func (*SwitchoverOp) ProtoMessage() {}
 
 func (x *SwitchoverOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[23]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3370,7 +3466,7 @@ func (x *SwitchoverOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SwitchoverOp.ProtoReflect.Descriptor instead.
 func (*SwitchoverOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{23}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *SwitchoverOp) GetName() string {
@@ -3418,7 +3514,7 @@ type CreateNetworkOp struct {
 
 func (x *CreateNetworkOp) Reset() {
 	*x = CreateNetworkOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[24]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3430,7 +3526,7 @@ func (x *CreateNetworkOp) String() string {
 func (*CreateNetworkOp) ProtoMessage() {}
 
 func (x *CreateNetworkOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[24]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3443,7 +3539,7 @@ func (x *CreateNetworkOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateNetworkOp.ProtoReflect.Descriptor instead.
 func (*CreateNetworkOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{24}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *CreateNetworkOp) GetName() string {
@@ -3469,7 +3565,7 @@ type DeleteNetworkOp struct {
 
 func (x *DeleteNetworkOp) Reset() {
 	*x = DeleteNetworkOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[25]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3481,7 +3577,7 @@ func (x *DeleteNetworkOp) String() string {
 func (*DeleteNetworkOp) ProtoMessage() {}
 
 func (x *DeleteNetworkOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[25]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3494,7 +3590,7 @@ func (x *DeleteNetworkOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteNetworkOp.ProtoReflect.Descriptor instead.
 func (*DeleteNetworkOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{25}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *DeleteNetworkOp) GetName() string {
@@ -3516,7 +3612,7 @@ type AllowHostPortsOp struct {
 
 func (x *AllowHostPortsOp) Reset() {
 	*x = AllowHostPortsOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[26]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3528,7 +3624,7 @@ func (x *AllowHostPortsOp) String() string {
 func (*AllowHostPortsOp) ProtoMessage() {}
 
 func (x *AllowHostPortsOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[26]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3541,7 +3637,7 @@ func (x *AllowHostPortsOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AllowHostPortsOp.ProtoReflect.Descriptor instead.
 func (*AllowHostPortsOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{26}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *AllowHostPortsOp) GetName() string {
@@ -3576,7 +3672,7 @@ type AddFloatingAddressOp struct {
 
 func (x *AddFloatingAddressOp) Reset() {
 	*x = AddFloatingAddressOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[27]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3588,7 +3684,7 @@ func (x *AddFloatingAddressOp) String() string {
 func (*AddFloatingAddressOp) ProtoMessage() {}
 
 func (x *AddFloatingAddressOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[27]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3601,7 +3697,7 @@ func (x *AddFloatingAddressOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddFloatingAddressOp.ProtoReflect.Descriptor instead.
 func (*AddFloatingAddressOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{27}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *AddFloatingAddressOp) GetAddress() string {
@@ -3629,7 +3725,7 @@ type UpdateFloatingAddressOp struct {
 
 func (x *UpdateFloatingAddressOp) Reset() {
 	*x = UpdateFloatingAddressOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[28]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3641,7 +3737,7 @@ func (x *UpdateFloatingAddressOp) String() string {
 func (*UpdateFloatingAddressOp) ProtoMessage() {}
 
 func (x *UpdateFloatingAddressOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[28]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3654,7 +3750,7 @@ func (x *UpdateFloatingAddressOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateFloatingAddressOp.ProtoReflect.Descriptor instead.
 func (*UpdateFloatingAddressOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{28}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *UpdateFloatingAddressOp) GetAddress() string {
@@ -3680,7 +3776,7 @@ type DeleteFloatingAddressOp struct {
 
 func (x *DeleteFloatingAddressOp) Reset() {
 	*x = DeleteFloatingAddressOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[29]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3692,7 +3788,7 @@ func (x *DeleteFloatingAddressOp) String() string {
 func (*DeleteFloatingAddressOp) ProtoMessage() {}
 
 func (x *DeleteFloatingAddressOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[29]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3705,7 +3801,7 @@ func (x *DeleteFloatingAddressOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteFloatingAddressOp.ProtoReflect.Descriptor instead.
 func (*DeleteFloatingAddressOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{29}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *DeleteFloatingAddressOp) GetAddress() string {
@@ -3730,7 +3826,7 @@ type CreateVolumeOp struct {
 
 func (x *CreateVolumeOp) Reset() {
 	*x = CreateVolumeOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[30]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3742,7 +3838,7 @@ func (x *CreateVolumeOp) String() string {
 func (*CreateVolumeOp) ProtoMessage() {}
 
 func (x *CreateVolumeOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[30]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3755,7 +3851,7 @@ func (x *CreateVolumeOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateVolumeOp.ProtoReflect.Descriptor instead.
 func (*CreateVolumeOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{30}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *CreateVolumeOp) GetName() string {
@@ -3803,7 +3899,7 @@ type GrowVolumeOp struct {
 
 func (x *GrowVolumeOp) Reset() {
 	*x = GrowVolumeOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[31]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3815,7 +3911,7 @@ func (x *GrowVolumeOp) String() string {
 func (*GrowVolumeOp) ProtoMessage() {}
 
 func (x *GrowVolumeOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[31]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3828,7 +3924,7 @@ func (x *GrowVolumeOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GrowVolumeOp.ProtoReflect.Descriptor instead.
 func (*GrowVolumeOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{31}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *GrowVolumeOp) GetName() string {
@@ -3856,7 +3952,7 @@ type SetCopyCountOp struct {
 
 func (x *SetCopyCountOp) Reset() {
 	*x = SetCopyCountOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[32]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3868,7 +3964,7 @@ func (x *SetCopyCountOp) String() string {
 func (*SetCopyCountOp) ProtoMessage() {}
 
 func (x *SetCopyCountOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[32]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3881,7 +3977,7 @@ func (x *SetCopyCountOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetCopyCountOp.ProtoReflect.Descriptor instead.
 func (*SetCopyCountOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{32}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *SetCopyCountOp) GetName() string {
@@ -3911,7 +4007,7 @@ type RecoverVolumeOp struct {
 
 func (x *RecoverVolumeOp) Reset() {
 	*x = RecoverVolumeOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[33]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3923,7 +4019,7 @@ func (x *RecoverVolumeOp) String() string {
 func (*RecoverVolumeOp) ProtoMessage() {}
 
 func (x *RecoverVolumeOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[33]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3936,7 +4032,7 @@ func (x *RecoverVolumeOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoverVolumeOp.ProtoReflect.Descriptor instead.
 func (*RecoverVolumeOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{33}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *RecoverVolumeOp) GetName() string {
@@ -3963,7 +4059,7 @@ type VerifyVolumeOp struct {
 
 func (x *VerifyVolumeOp) Reset() {
 	*x = VerifyVolumeOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[34]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3975,7 +4071,7 @@ func (x *VerifyVolumeOp) String() string {
 func (*VerifyVolumeOp) ProtoMessage() {}
 
 func (x *VerifyVolumeOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[34]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3988,7 +4084,7 @@ func (x *VerifyVolumeOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyVolumeOp.ProtoReflect.Descriptor instead.
 func (*VerifyVolumeOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{34}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *VerifyVolumeOp) GetName() string {
@@ -4010,7 +4106,7 @@ type RepairVolumeOp struct {
 
 func (x *RepairVolumeOp) Reset() {
 	*x = RepairVolumeOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[35]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4022,7 +4118,7 @@ func (x *RepairVolumeOp) String() string {
 func (*RepairVolumeOp) ProtoMessage() {}
 
 func (x *RepairVolumeOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[35]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4035,7 +4131,7 @@ func (x *RepairVolumeOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RepairVolumeOp.ProtoReflect.Descriptor instead.
 func (*RepairVolumeOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{35}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *RepairVolumeOp) GetName() string {
@@ -4063,7 +4159,7 @@ type RepairCopiesOp struct {
 
 func (x *RepairCopiesOp) Reset() {
 	*x = RepairCopiesOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[36]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4075,7 +4171,7 @@ func (x *RepairCopiesOp) String() string {
 func (*RepairCopiesOp) ProtoMessage() {}
 
 func (x *RepairCopiesOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[36]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4088,7 +4184,7 @@ func (x *RepairCopiesOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RepairCopiesOp.ProtoReflect.Descriptor instead.
 func (*RepairCopiesOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{36}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *RepairCopiesOp) GetVolumes() []string {
@@ -4110,7 +4206,7 @@ type DeleteVolumeOp struct {
 
 func (x *DeleteVolumeOp) Reset() {
 	*x = DeleteVolumeOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[37]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4122,7 +4218,7 @@ func (x *DeleteVolumeOp) String() string {
 func (*DeleteVolumeOp) ProtoMessage() {}
 
 func (x *DeleteVolumeOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[37]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4135,7 +4231,7 @@ func (x *DeleteVolumeOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteVolumeOp.ProtoReflect.Descriptor instead.
 func (*DeleteVolumeOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{37}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *DeleteVolumeOp) GetName() string {
@@ -4169,7 +4265,7 @@ type CreateSnapshotOp struct {
 
 func (x *CreateSnapshotOp) Reset() {
 	*x = CreateSnapshotOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[38]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4181,7 +4277,7 @@ func (x *CreateSnapshotOp) String() string {
 func (*CreateSnapshotOp) ProtoMessage() {}
 
 func (x *CreateSnapshotOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[38]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4194,7 +4290,7 @@ func (x *CreateSnapshotOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateSnapshotOp.ProtoReflect.Descriptor instead.
 func (*CreateSnapshotOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{38}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *CreateSnapshotOp) GetName() string {
@@ -4220,7 +4316,7 @@ type DeleteSnapshotOp struct {
 
 func (x *DeleteSnapshotOp) Reset() {
 	*x = DeleteSnapshotOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[39]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4232,7 +4328,7 @@ func (x *DeleteSnapshotOp) String() string {
 func (*DeleteSnapshotOp) ProtoMessage() {}
 
 func (x *DeleteSnapshotOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[39]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4245,7 +4341,7 @@ func (x *DeleteSnapshotOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteSnapshotOp.ProtoReflect.Descriptor instead.
 func (*DeleteSnapshotOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{39}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *DeleteSnapshotOp) GetName() string {
@@ -4264,7 +4360,7 @@ type RestoreSnapshotOp struct {
 
 func (x *RestoreSnapshotOp) Reset() {
 	*x = RestoreSnapshotOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[40]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4276,7 +4372,7 @@ func (x *RestoreSnapshotOp) String() string {
 func (*RestoreSnapshotOp) ProtoMessage() {}
 
 func (x *RestoreSnapshotOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[40]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4289,7 +4385,7 @@ func (x *RestoreSnapshotOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreSnapshotOp.ProtoReflect.Descriptor instead.
 func (*RestoreSnapshotOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{40}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *RestoreSnapshotOp) GetName() string {
@@ -4310,7 +4406,7 @@ type CloneSnapshotOp struct {
 
 func (x *CloneSnapshotOp) Reset() {
 	*x = CloneSnapshotOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[41]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4322,7 +4418,7 @@ func (x *CloneSnapshotOp) String() string {
 func (*CloneSnapshotOp) ProtoMessage() {}
 
 func (x *CloneSnapshotOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[41]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4335,7 +4431,7 @@ func (x *CloneSnapshotOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloneSnapshotOp.ProtoReflect.Descriptor instead.
 func (*CloneSnapshotOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{41}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *CloneSnapshotOp) GetName() string {
@@ -4370,7 +4466,7 @@ type CordonOp struct {
 
 func (x *CordonOp) Reset() {
 	*x = CordonOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[42]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4382,7 +4478,7 @@ func (x *CordonOp) String() string {
 func (*CordonOp) ProtoMessage() {}
 
 func (x *CordonOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[42]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4395,7 +4491,7 @@ func (x *CordonOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CordonOp.ProtoReflect.Descriptor instead.
 func (*CordonOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{42}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *CordonOp) GetName() string {
@@ -4424,7 +4520,7 @@ type AcceptAddressesOp struct {
 
 func (x *AcceptAddressesOp) Reset() {
 	*x = AcceptAddressesOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[43]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4436,7 +4532,7 @@ func (x *AcceptAddressesOp) String() string {
 func (*AcceptAddressesOp) ProtoMessage() {}
 
 func (x *AcceptAddressesOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[43]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4449,7 +4545,7 @@ func (x *AcceptAddressesOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptAddressesOp.ProtoReflect.Descriptor instead.
 func (*AcceptAddressesOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{43}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *AcceptAddressesOp) GetName() string {
@@ -4478,7 +4574,7 @@ type DrainOp struct {
 
 func (x *DrainOp) Reset() {
 	*x = DrainOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[44]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4490,7 +4586,7 @@ func (x *DrainOp) String() string {
 func (*DrainOp) ProtoMessage() {}
 
 func (x *DrainOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[44]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4503,7 +4599,7 @@ func (x *DrainOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainOp.ProtoReflect.Descriptor instead.
 func (*DrainOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{44}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *DrainOp) GetName() string {
@@ -4554,7 +4650,7 @@ type AddNodeOp struct {
 
 func (x *AddNodeOp) Reset() {
 	*x = AddNodeOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[45]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4566,7 +4662,7 @@ func (x *AddNodeOp) String() string {
 func (*AddNodeOp) ProtoMessage() {}
 
 func (x *AddNodeOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[45]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4579,7 +4675,7 @@ func (x *AddNodeOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddNodeOp.ProtoReflect.Descriptor instead.
 func (*AddNodeOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{45}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *AddNodeOp) GetName() string {
@@ -4655,7 +4751,7 @@ type RemoveNodeOp struct {
 
 func (x *RemoveNodeOp) Reset() {
 	*x = RemoveNodeOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[46]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4667,7 +4763,7 @@ func (x *RemoveNodeOp) String() string {
 func (*RemoveNodeOp) ProtoMessage() {}
 
 func (x *RemoveNodeOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[46]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4680,7 +4776,7 @@ func (x *RemoveNodeOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeOp.ProtoReflect.Descriptor instead.
 func (*RemoveNodeOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{46}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *RemoveNodeOp) GetName() string {
@@ -4730,7 +4826,7 @@ type SetVoterOp struct {
 
 func (x *SetVoterOp) Reset() {
 	*x = SetVoterOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[47]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4742,7 +4838,7 @@ func (x *SetVoterOp) String() string {
 func (*SetVoterOp) ProtoMessage() {}
 
 func (x *SetVoterOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[47]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4755,7 +4851,7 @@ func (x *SetVoterOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetVoterOp.ProtoReflect.Descriptor instead.
 func (*SetVoterOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{47}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *SetVoterOp) GetName() string {
@@ -4783,7 +4879,7 @@ type AbsenceOp struct {
 
 func (x *AbsenceOp) Reset() {
 	*x = AbsenceOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[48]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4795,7 +4891,7 @@ func (x *AbsenceOp) String() string {
 func (*AbsenceOp) ProtoMessage() {}
 
 func (x *AbsenceOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[48]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4808,7 +4904,7 @@ func (x *AbsenceOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AbsenceOp.ProtoReflect.Descriptor instead.
 func (*AbsenceOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{48}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *AbsenceOp) GetNodeId() uint64 {
@@ -4838,7 +4934,7 @@ type ConfirmOldOffOp struct {
 
 func (x *ConfirmOldOffOp) Reset() {
 	*x = ConfirmOldOffOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[49]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4850,7 +4946,7 @@ func (x *ConfirmOldOffOp) String() string {
 func (*ConfirmOldOffOp) ProtoMessage() {}
 
 func (x *ConfirmOldOffOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[49]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4863,7 +4959,7 @@ func (x *ConfirmOldOffOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmOldOffOp.ProtoReflect.Descriptor instead.
 func (*ConfirmOldOffOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{49}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *ConfirmOldOffOp) GetNodeIds() []uint64 {
@@ -4892,7 +4988,7 @@ type ConfirmOffOp struct {
 
 func (x *ConfirmOffOp) Reset() {
 	*x = ConfirmOffOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[50]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4904,7 +5000,7 @@ func (x *ConfirmOffOp) String() string {
 func (*ConfirmOffOp) ProtoMessage() {}
 
 func (x *ConfirmOffOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[50]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4917,7 +5013,7 @@ func (x *ConfirmOffOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmOffOp.ProtoReflect.Descriptor instead.
 func (*ConfirmOffOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{50}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *ConfirmOffOp) GetName() string {
@@ -4948,7 +5044,7 @@ type HostBootOp struct {
 
 func (x *HostBootOp) Reset() {
 	*x = HostBootOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[51]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4960,7 +5056,7 @@ func (x *HostBootOp) String() string {
 func (*HostBootOp) ProtoMessage() {}
 
 func (x *HostBootOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[51]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4973,7 +5069,7 @@ func (x *HostBootOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostBootOp.ProtoReflect.Descriptor instead.
 func (*HostBootOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{51}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *HostBootOp) GetNodeId() uint64 {
@@ -5030,7 +5126,7 @@ type HostReportOp struct {
 
 func (x *HostReportOp) Reset() {
 	*x = HostReportOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[52]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5042,7 +5138,7 @@ func (x *HostReportOp) String() string {
 func (*HostReportOp) ProtoMessage() {}
 
 func (x *HostReportOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[52]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5055,7 +5151,7 @@ func (x *HostReportOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostReportOp.ProtoReflect.Descriptor instead.
 func (*HostReportOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{52}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *HostReportOp) GetNodeId() uint64 {
@@ -5156,7 +5252,7 @@ type Correction struct {
 
 func (x *Correction) Reset() {
 	*x = Correction{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[53]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5168,7 +5264,7 @@ func (x *Correction) String() string {
 func (*Correction) ProtoMessage() {}
 
 func (x *Correction) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[53]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5181,7 +5277,7 @@ func (x *Correction) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Correction.ProtoReflect.Descriptor instead.
 func (*Correction) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{53}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *Correction) GetLoggedTime() uint64 {
@@ -5218,7 +5314,7 @@ type RootReport struct {
 
 func (x *RootReport) Reset() {
 	*x = RootReport{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[54]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5230,7 +5326,7 @@ func (x *RootReport) String() string {
 func (*RootReport) ProtoMessage() {}
 
 func (x *RootReport) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[54]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5243,7 +5339,7 @@ func (x *RootReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RootReport.ProtoReflect.Descriptor instead.
 func (*RootReport) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{54}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *RootReport) GetRevision() uint64 {
@@ -5272,7 +5368,7 @@ type MissingRoot struct {
 
 func (x *MissingRoot) Reset() {
 	*x = MissingRoot{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[55]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5284,7 +5380,7 @@ func (x *MissingRoot) String() string {
 func (*MissingRoot) ProtoMessage() {}
 
 func (x *MissingRoot) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[55]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5297,7 +5393,7 @@ func (x *MissingRoot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MissingRoot.ProtoReflect.Descriptor instead.
 func (*MissingRoot) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{55}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *MissingRoot) GetStorePath() string {
@@ -5381,7 +5477,7 @@ type Observation struct {
 
 func (x *Observation) Reset() {
 	*x = Observation{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[56]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5393,7 +5489,7 @@ func (x *Observation) String() string {
 func (*Observation) ProtoMessage() {}
 
 func (x *Observation) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[56]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5406,7 +5502,7 @@ func (x *Observation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Observation.ProtoReflect.Descriptor instead.
 func (*Observation) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{56}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *Observation) GetUid() string {
@@ -5684,7 +5780,7 @@ type MigrationReport struct {
 
 func (x *MigrationReport) Reset() {
 	*x = MigrationReport{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[57]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5696,7 +5792,7 @@ func (x *MigrationReport) String() string {
 func (*MigrationReport) ProtoMessage() {}
 
 func (x *MigrationReport) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[57]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5709,7 +5805,7 @@ func (x *MigrationReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrationReport.ProtoReflect.Descriptor instead.
 func (*MigrationReport) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{57}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *MigrationReport) GetId() uint64 {
@@ -5767,7 +5863,7 @@ type SuspectOp struct {
 
 func (x *SuspectOp) Reset() {
 	*x = SuspectOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[58]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5779,7 +5875,7 @@ func (x *SuspectOp) String() string {
 func (*SuspectOp) ProtoMessage() {}
 
 func (x *SuspectOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[58]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5792,7 +5888,7 @@ func (x *SuspectOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SuspectOp.ProtoReflect.Descriptor instead.
 func (*SuspectOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{58}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *SuspectOp) GetNodeId() uint64 {
@@ -5857,7 +5953,7 @@ type RecordDuplicateNodeOp struct {
 
 func (x *RecordDuplicateNodeOp) Reset() {
 	*x = RecordDuplicateNodeOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[59]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5869,7 +5965,7 @@ func (x *RecordDuplicateNodeOp) String() string {
 func (*RecordDuplicateNodeOp) ProtoMessage() {}
 
 func (x *RecordDuplicateNodeOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[59]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5882,7 +5978,7 @@ func (x *RecordDuplicateNodeOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordDuplicateNodeOp.ProtoReflect.Descriptor instead.
 func (*RecordDuplicateNodeOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{59}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *RecordDuplicateNodeOp) GetNodeId() uint64 {
@@ -5925,7 +6021,7 @@ type FenceOp struct {
 
 func (x *FenceOp) Reset() {
 	*x = FenceOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[60]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5937,7 +6033,7 @@ func (x *FenceOp) String() string {
 func (*FenceOp) ProtoMessage() {}
 
 func (x *FenceOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[60]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5950,7 +6046,7 @@ func (x *FenceOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FenceOp.ProtoReflect.Descriptor instead.
 func (*FenceOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{60}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *FenceOp) GetNodeId() uint64 {
@@ -6009,7 +6105,7 @@ type AnnounceArtifactOp struct {
 
 func (x *AnnounceArtifactOp) Reset() {
 	*x = AnnounceArtifactOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[61]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6021,7 +6117,7 @@ func (x *AnnounceArtifactOp) String() string {
 func (*AnnounceArtifactOp) ProtoMessage() {}
 
 func (x *AnnounceArtifactOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[61]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6034,7 +6130,7 @@ func (x *AnnounceArtifactOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AnnounceArtifactOp.ProtoReflect.Descriptor instead.
 func (*AnnounceArtifactOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{61}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *AnnounceArtifactOp) GetDigest() string {
@@ -6082,7 +6178,7 @@ type TagImageOp struct {
 
 func (x *TagImageOp) Reset() {
 	*x = TagImageOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[62]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6094,7 +6190,7 @@ func (x *TagImageOp) String() string {
 func (*TagImageOp) ProtoMessage() {}
 
 func (x *TagImageOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[62]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6107,7 +6203,7 @@ func (x *TagImageOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TagImageOp.ProtoReflect.Descriptor instead.
 func (*TagImageOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{62}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *TagImageOp) GetDigest() string {
@@ -6136,7 +6232,7 @@ type AddContainerOp struct {
 
 func (x *AddContainerOp) Reset() {
 	*x = AddContainerOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[63]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6148,7 +6244,7 @@ func (x *AddContainerOp) String() string {
 func (*AddContainerOp) ProtoMessage() {}
 
 func (x *AddContainerOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[63]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6161,7 +6257,7 @@ func (x *AddContainerOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddContainerOp.ProtoReflect.Descriptor instead.
 func (*AddContainerOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{63}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *AddContainerOp) GetDigest() string {
@@ -6189,7 +6285,7 @@ type DeleteImageOp struct {
 
 func (x *DeleteImageOp) Reset() {
 	*x = DeleteImageOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[64]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6201,7 +6297,7 @@ func (x *DeleteImageOp) String() string {
 func (*DeleteImageOp) ProtoMessage() {}
 
 func (x *DeleteImageOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[64]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6214,7 +6310,7 @@ func (x *DeleteImageOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteImageOp.ProtoReflect.Descriptor instead.
 func (*DeleteImageOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{64}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *DeleteImageOp) GetName() string {
@@ -6235,7 +6331,7 @@ type SetKernelOp struct {
 
 func (x *SetKernelOp) Reset() {
 	*x = SetKernelOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[65]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6247,7 +6343,7 @@ func (x *SetKernelOp) String() string {
 func (*SetKernelOp) ProtoMessage() {}
 
 func (x *SetKernelOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[65]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6260,7 +6356,7 @@ func (x *SetKernelOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetKernelOp.ProtoReflect.Descriptor instead.
 func (*SetKernelOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{65}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *SetKernelOp) GetKernel() *GuestKernel {
@@ -6279,7 +6375,7 @@ type PruneArtifactsOp struct {
 
 func (x *PruneArtifactsOp) Reset() {
 	*x = PruneArtifactsOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[66]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6291,7 +6387,7 @@ func (x *PruneArtifactsOp) String() string {
 func (*PruneArtifactsOp) ProtoMessage() {}
 
 func (x *PruneArtifactsOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[66]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6304,7 +6400,7 @@ func (x *PruneArtifactsOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PruneArtifactsOp.ProtoReflect.Descriptor instead.
 func (*PruneArtifactsOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{66}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{67}
 }
 
 // PlaceOp continues placing pending VMs when one entry could not place them all.
@@ -6320,7 +6416,7 @@ type PlaceOp struct {
 
 func (x *PlaceOp) Reset() {
 	*x = PlaceOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[67]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6332,7 +6428,7 @@ func (x *PlaceOp) String() string {
 func (*PlaceOp) ProtoMessage() {}
 
 func (x *PlaceOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[67]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6345,7 +6441,7 @@ func (x *PlaceOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlaceOp.ProtoReflect.Descriptor instead.
 func (*PlaceOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{67}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *PlaceOp) GetReplan() bool {
@@ -6381,7 +6477,7 @@ type Error struct {
 
 func (x *Error) Reset() {
 	*x = Error{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[68]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6393,7 +6489,7 @@ func (x *Error) String() string {
 func (*Error) ProtoMessage() {}
 
 func (x *Error) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[68]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6406,7 +6502,7 @@ func (x *Error) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error.ProtoReflect.Descriptor instead.
 func (*Error) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{68}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *Error) GetCode() ErrorCode {
@@ -6478,7 +6574,7 @@ type Response struct {
 
 func (x *Response) Reset() {
 	*x = Response{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[69]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6490,7 +6586,7 @@ func (x *Response) String() string {
 func (*Response) ProtoMessage() {}
 
 func (x *Response) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[69]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6503,7 +6599,7 @@ func (x *Response) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Response.ProtoReflect.Descriptor instead.
 func (*Response) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{69}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *Response) GetError() *Error {
@@ -6739,7 +6835,7 @@ type History struct {
 
 func (x *History) Reset() {
 	*x = History{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[70]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6751,7 +6847,7 @@ func (x *History) String() string {
 func (*History) ProtoMessage() {}
 
 func (x *History) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[70]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6764,7 +6860,7 @@ func (x *History) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use History.ProtoReflect.Descriptor instead.
 func (*History) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{70}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *History) GetVm() string {
@@ -6798,7 +6894,7 @@ type DedupeRecord struct {
 
 func (x *DedupeRecord) Reset() {
 	*x = DedupeRecord{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[71]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6810,7 +6906,7 @@ func (x *DedupeRecord) String() string {
 func (*DedupeRecord) ProtoMessage() {}
 
 func (x *DedupeRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[71]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6823,7 +6919,7 @@ func (x *DedupeRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DedupeRecord.ProtoReflect.Descriptor instead.
 func (*DedupeRecord) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{71}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *DedupeRecord) GetKey() string {
@@ -6880,7 +6976,7 @@ type DedupeFloor struct {
 
 func (x *DedupeFloor) Reset() {
 	*x = DedupeFloor{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[72]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6892,7 +6988,7 @@ func (x *DedupeFloor) String() string {
 func (*DedupeFloor) ProtoMessage() {}
 
 func (x *DedupeFloor) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[72]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6905,7 +7001,7 @@ func (x *DedupeFloor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DedupeFloor.ProtoReflect.Descriptor instead.
 func (*DedupeFloor) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{72}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *DedupeFloor) GetPrincipal() string {
@@ -6942,7 +7038,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[73]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6954,7 +7050,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[73]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6967,7 +7063,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{73}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *Event) GetIndex() uint64 {
@@ -7066,14 +7162,16 @@ type Meta struct {
 	// The number of votes that standby servers may take: see Node.standby.
 	VoterVacancies uint32 `protobuf:"varint,440,opt,name=voter_vacancies,json=voterVacancies,proto3" json:"voter_vacancies,omitempty"`
 	// Set in a restored cluster.
-	Recovery      *Recovery `protobuf:"bytes,17,opt,name=recovery,proto3" json:"recovery,omitempty"`
+	Recovery *Recovery `protobuf:"bytes,17,opt,name=recovery,proto3" json:"recovery,omitempty"`
+	// Set in a trial restore. No operation removes it, and a backup of the state has it too.
+	Trial         *Trial `protobuf:"bytes,910,opt,name=trial,proto3" json:"trial,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Meta) Reset() {
 	*x = Meta{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[74]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7085,7 +7183,7 @@ func (x *Meta) String() string {
 func (*Meta) ProtoMessage() {}
 
 func (x *Meta) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[74]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7098,7 +7196,7 @@ func (x *Meta) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Meta.ProtoReflect.Descriptor instead.
 func (*Meta) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{74}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *Meta) GetClusterId() string {
@@ -7234,6 +7332,86 @@ func (x *Meta) GetRecovery() *Recovery {
 	return nil
 }
 
+func (x *Meta) GetTrial() *Trial {
+	if x != nil {
+		return x.Trial
+	}
+	return nil
+}
+
+// Trial marks a cluster that only tries the backups of another one, which may still run.
+type Trial struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The id of the cluster whose backups are tried.
+	OriginClusterId string `protobuf:"bytes,1,opt,name=origin_cluster_id,json=originClusterId,proto3" json:"origin_cluster_id,omitempty"`
+	// When the user asked for the trial.
+	StartTime *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=start_time,json=startTime,proto3" json:"start_time,omitempty"`
+	// When the last volume with a backup got its data; unset: not yet.
+	DataTime *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=data_time,json=dataTime,proto3" json:"data_time,omitempty"`
+	// What the VMs of the backup have lost for the trial, as markers of package text. At most 65.
+	Changes       []string `protobuf:"bytes,4,rep,name=changes,proto3" json:"changes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Trial) Reset() {
+	*x = Trial{}
+	mi := &file_blixard_log_v1_log_proto_msgTypes[76]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Trial) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Trial) ProtoMessage() {}
+
+func (x *Trial) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_log_proto_msgTypes[76]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Trial.ProtoReflect.Descriptor instead.
+func (*Trial) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{76}
+}
+
+func (x *Trial) GetOriginClusterId() string {
+	if x != nil {
+		return x.OriginClusterId
+	}
+	return ""
+}
+
+func (x *Trial) GetStartTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.StartTime
+	}
+	return nil
+}
+
+func (x *Trial) GetDataTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.DataTime
+	}
+	return nil
+}
+
+func (x *Trial) GetChanges() []string {
+	if x != nil {
+		return x.Changes
+	}
+	return nil
+}
+
 // Recovery has the steps that follow the newest restore of a cluster. No timer takes any of them.
 type Recovery struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -7255,7 +7433,7 @@ type Recovery struct {
 
 func (x *Recovery) Reset() {
 	*x = Recovery{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[75]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7267,7 +7445,7 @@ func (x *Recovery) String() string {
 func (*Recovery) ProtoMessage() {}
 
 func (x *Recovery) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[75]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7280,7 +7458,7 @@ func (x *Recovery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Recovery.ProtoReflect.Descriptor instead.
 func (*Recovery) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{75}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *Recovery) GetReviewed() bool {
@@ -7336,7 +7514,7 @@ type KnownHistory struct {
 
 func (x *KnownHistory) Reset() {
 	*x = KnownHistory{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[76]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7348,7 +7526,7 @@ func (x *KnownHistory) String() string {
 func (*KnownHistory) ProtoMessage() {}
 
 func (x *KnownHistory) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[76]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7361,7 +7539,7 @@ func (x *KnownHistory) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KnownHistory.ProtoReflect.Descriptor instead.
 func (*KnownHistory) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{76}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *KnownHistory) GetGeneration() uint64 {
@@ -7397,7 +7575,7 @@ type BackupHeader struct {
 
 func (x *BackupHeader) Reset() {
 	*x = BackupHeader{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[77]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7409,7 +7587,7 @@ func (x *BackupHeader) String() string {
 func (*BackupHeader) ProtoMessage() {}
 
 func (x *BackupHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[77]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7422,7 +7600,7 @@ func (x *BackupHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupHeader.ProtoReflect.Descriptor instead.
 func (*BackupHeader) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{77}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *BackupHeader) GetClusterId() string {
@@ -7498,7 +7676,7 @@ type Snapshot struct {
 
 func (x *Snapshot) Reset() {
 	*x = Snapshot{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[78]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7510,7 +7688,7 @@ func (x *Snapshot) String() string {
 func (*Snapshot) ProtoMessage() {}
 
 func (x *Snapshot) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[78]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7523,7 +7701,7 @@ func (x *Snapshot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Snapshot.ProtoReflect.Descriptor instead.
 func (*Snapshot) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{78}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *Snapshot) GetRecords() []*Record {
@@ -7543,7 +7721,7 @@ type Record struct {
 
 func (x *Record) Reset() {
 	*x = Record{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[79]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7555,7 +7733,7 @@ func (x *Record) String() string {
 func (*Record) ProtoMessage() {}
 
 func (x *Record) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[79]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7568,7 +7746,7 @@ func (x *Record) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Record.ProtoReflect.Descriptor instead.
 func (*Record) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{79}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *Record) GetKey() []byte {
@@ -7599,7 +7777,7 @@ type TakeOver struct {
 
 func (x *TakeOver) Reset() {
 	*x = TakeOver{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[80]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7611,7 +7789,7 @@ func (x *TakeOver) String() string {
 func (*TakeOver) ProtoMessage() {}
 
 func (x *TakeOver) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[80]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7624,7 +7802,7 @@ func (x *TakeOver) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TakeOver.ProtoReflect.Descriptor instead.
 func (*TakeOver) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{80}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *TakeOver) GetNode() string {
@@ -7653,7 +7831,7 @@ type SetHostKeyOp struct {
 
 func (x *SetHostKeyOp) Reset() {
 	*x = SetHostKeyOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[81]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7665,7 +7843,7 @@ func (x *SetHostKeyOp) String() string {
 func (*SetHostKeyOp) ProtoMessage() {}
 
 func (x *SetHostKeyOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[81]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7678,7 +7856,7 @@ func (x *SetHostKeyOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetHostKeyOp.ProtoReflect.Descriptor instead.
 func (*SetHostKeyOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{81}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *SetHostKeyOp) GetKey() *HostKey {
@@ -7710,7 +7888,7 @@ type HostKey struct {
 
 func (x *HostKey) Reset() {
 	*x = HostKey{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[82]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7722,7 +7900,7 @@ func (x *HostKey) String() string {
 func (*HostKey) ProtoMessage() {}
 
 func (x *HostKey) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[82]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7735,7 +7913,7 @@ func (x *HostKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostKey.ProtoReflect.Descriptor instead.
 func (*HostKey) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{82}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *HostKey) GetVm() string {
@@ -7770,7 +7948,7 @@ var File_blixard_log_v1_log_proto protoreflect.FileDescriptor
 
 const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\n" +
-	"\x18blixard/log/v1/log.proto\x12\x0eblixard.log.v1\x1a\x1bblixard/log/v1/access.proto\x1a\x1dblixard/log/v1/artifact.proto\x1a\x1bblixard/log/v1/backup.proto\x1a#blixard/log/v1/backup_restore.proto\x1a\x1cblixard/log/v1/cluster.proto\x1a\x1cblixard/log/v1/network.proto\x1a\x19blixard/log/v1/node.proto\x1a\x1bblixard/log/v1/secret.proto\x1a\x1cblixard/log/v1/session.proto\x1a\x1dblixard/log/v1/snapshot.proto\x1a\x17blixard/log/v1/vm.proto\x1a\x1bblixard/log/v1/volume.proto\x1a\x15blixard/v1/spec.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x840\n" +
+	"\x18blixard/log/v1/log.proto\x12\x0eblixard.log.v1\x1a\x1bblixard/log/v1/access.proto\x1a\x1dblixard/log/v1/artifact.proto\x1a\x1bblixard/log/v1/backup.proto\x1a#blixard/log/v1/backup_restore.proto\x1a\x1cblixard/log/v1/cluster.proto\x1a\x1cblixard/log/v1/network.proto\x1a\x19blixard/log/v1/node.proto\x1a\x1bblixard/log/v1/secret.proto\x1a\x1cblixard/log/v1/session.proto\x1a\x1dblixard/log/v1/snapshot.proto\x1a\x17blixard/log/v1/vm.proto\x1a\x1bblixard/log/v1/volume.proto\x1a\x15blixard/v1/spec.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xcf0\n" +
 	"\aCommand\x12\x1f\n" +
 	"\vlogged_time\x18\x01 \x01(\x04R\n" +
 	"loggedTime\x12\x1b\n" +
@@ -7883,7 +8061,8 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"setWebhook\x12Y\n" +
 	"\x14set_delivered_alerts\x18\xfe\x05 \x01(\v2$.blixard.log.v1.SetDeliveredAlertsOpH\x00R\x12setDeliveredAlerts\x12I\n" +
 	"\x0ereseal_setting\x18\xff\x05 \x01(\v2\x1f.blixard.log.v1.ResealSettingOpH\x00R\rresealSetting\x12S\n" +
-	"\x12accept_backup_loss\x18\x80\x06 \x01(\v2\".blixard.log.v1.AcceptBackupLossOpH\x00R\x10acceptBackupLoss\x12=\n" +
+	"\x12accept_backup_loss\x18\x80\x06 \x01(\v2\".blixard.log.v1.AcceptBackupLossOpH\x00R\x10acceptBackupLoss\x12I\n" +
+	"\x0eresume_pruning\x18\x8e\a \x01(\v2\x1f.blixard.log.v1.ResumePruningOpH\x00R\rresumePruning\x12=\n" +
 	"\n" +
 	"patch_tags\x18\xe6\x01 \x01(\v2\x1b.blixard.log.v1.PatchTagsOpH\x00R\tpatchTags\x12F\n" +
 	"\radd_container\x18\xfa\x01 \x01(\v2\x1e.blixard.log.v1.AddContainerOpH\x00R\faddContainer\x12C\n" +
@@ -7963,13 +8142,22 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\arestart\x18\x04 \x01(\bR\arestartB\v\n" +
 	"\t_prebuild\"5\n" +
 	"\tSetPinsOp\x12(\n" +
-	"\x04pins\x18\x01 \x01(\v2\x14.blixard.log.v1.PinsR\x04pins\"\x88\x01\n" +
+	"\x04pins\x18\x01 \x01(\v2\x14.blixard.log.v1.PinsR\x04pins\"\xbb\x01\n" +
 	"\tRestoreOp\x12-\n" +
 	"\x04node\x18\x01 \x01(\v2\x19.blixard.log.v1.AddNodeOpR\x04node\x12\x17\n" +
 	"\anode_id\x18\x03 \x01(\x04R\x06nodeId\x12\x1d\n" +
 	"\n" +
 	"local_user\x18\x04 \x01(\tR\tlocalUser\x12\x14\n" +
-	"\x05proof\x18\x05 \x01(\fR\x05proof\"\x10\n" +
+	"\x05proof\x18\x05 \x01(\fR\x05proof\x121\n" +
+	"\x05trial\x18\x8e\a \x01(\v2\x1a.blixard.log.v1.TrialStartR\x05trial\"\xb3\x01\n" +
+	"\n" +
+	"TrialStart\x12\x1d\n" +
+	"\n" +
+	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12%\n" +
+	"\x0eca_certificate\x18\x02 \x01(\fR\rcaCertificate\x12$\n" +
+	"\x0eca_private_key\x18\x03 \x01(\fR\fcaPrivateKey\x129\n" +
+	"\n" +
+	"start_time\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\tstartTime\"\x10\n" +
 	"\x0eReviewAccessOp\"I\n" +
 	"\x0fAcceptVolumesOp\x126\n" +
 	"\achoices\x18\x01 \x03(\v2\x1c.blixard.log.v1.VolumeChoiceR\achoices\"\xc2\x01\n" +
@@ -8303,7 +8491,7 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\tprincipal\x18\a \x01(\tR\tprincipal\x12\x16\n" +
 	"\x06vm_uid\x18\xe6\x01 \x01(\tR\x05vmUid\x12 \n" +
 	"\vlogged_time\x18\xe7\x01 \x01(\x04R\n" +
-	"loggedTime\"\xb8\x05\n" +
+	"loggedTime\"\xe6\x05\n" +
 	"\x04Meta\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x1e\n" +
@@ -8332,7 +8520,14 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\x05known\x18\xc8\x01 \x03(\v2\x1c.blixard.log.v1.KnownHistoryR\x05known\x12)\n" +
 	"\x10network_revision\x18P \x01(\x04R\x0fnetworkRevision\x12(\n" +
 	"\x0fvoter_vacancies\x18\xb8\x03 \x01(\rR\x0evoterVacancies\x124\n" +
-	"\brecovery\x18\x11 \x01(\v2\x18.blixard.log.v1.RecoveryR\brecovery\"\xf0\x01\n" +
+	"\brecovery\x18\x11 \x01(\v2\x18.blixard.log.v1.RecoveryR\brecovery\x12,\n" +
+	"\x05trial\x18\x8e\a \x01(\v2\x15.blixard.log.v1.TrialR\x05trial\"\xc1\x01\n" +
+	"\x05Trial\x12*\n" +
+	"\x11origin_cluster_id\x18\x01 \x01(\tR\x0foriginClusterId\x129\n" +
+	"\n" +
+	"start_time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\tstartTime\x127\n" +
+	"\tdata_time\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\bdataTime\x12\x18\n" +
+	"\achanges\x18\x04 \x03(\tR\achanges\"\xf0\x01\n" +
 	"\bRecovery\x12\x1a\n" +
 	"\breviewed\x18\x01 \x01(\bR\breviewed\x12\x1c\n" +
 	"\tconfirmed\x18\x02 \x01(\bR\tconfirmed\x12#\n" +
@@ -8426,7 +8621,7 @@ func file_blixard_log_v1_log_proto_rawDescGZIP() []byte {
 }
 
 var file_blixard_log_v1_log_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_blixard_log_v1_log_proto_msgTypes = make([]protoimpl.MessageInfo, 85)
+var file_blixard_log_v1_log_proto_msgTypes = make([]protoimpl.MessageInfo, 87)
 var file_blixard_log_v1_log_proto_goTypes = []any{
 	(Kind)(0),                       // 0: blixard.log.v1.Kind
 	(MigrationStep)(0),              // 1: blixard.log.v1.MigrationStep
@@ -8443,306 +8638,315 @@ var file_blixard_log_v1_log_proto_goTypes = []any{
 	(*BuildVMOp)(nil),               // 12: blixard.log.v1.BuildVMOp
 	(*SetPinsOp)(nil),               // 13: blixard.log.v1.SetPinsOp
 	(*RestoreOp)(nil),               // 14: blixard.log.v1.RestoreOp
-	(*ReviewAccessOp)(nil),          // 15: blixard.log.v1.ReviewAccessOp
-	(*AcceptVolumesOp)(nil),         // 16: blixard.log.v1.AcceptVolumesOp
-	(*VolumeChoice)(nil),            // 17: blixard.log.v1.VolumeChoice
-	(*PopulateVolumeOp)(nil),        // 18: blixard.log.v1.PopulateVolumeOp
-	(*ReadmitOp)(nil),               // 19: blixard.log.v1.ReadmitOp
-	(*SetSettingsOp)(nil),           // 20: blixard.log.v1.SetSettingsOp
-	(*DeleteVMOp)(nil),              // 21: blixard.log.v1.DeleteVMOp
-	(*PowerOp)(nil),                 // 22: blixard.log.v1.PowerOp
-	(*PauseOp)(nil),                 // 23: blixard.log.v1.PauseOp
-	(*MigrateVMOp)(nil),             // 24: blixard.log.v1.MigrateVMOp
-	(*CancelMigrationOp)(nil),       // 25: blixard.log.v1.CancelMigrationOp
-	(*SwitchoverOp)(nil),            // 26: blixard.log.v1.SwitchoverOp
-	(*CreateNetworkOp)(nil),         // 27: blixard.log.v1.CreateNetworkOp
-	(*DeleteNetworkOp)(nil),         // 28: blixard.log.v1.DeleteNetworkOp
-	(*AllowHostPortsOp)(nil),        // 29: blixard.log.v1.AllowHostPortsOp
-	(*AddFloatingAddressOp)(nil),    // 30: blixard.log.v1.AddFloatingAddressOp
-	(*UpdateFloatingAddressOp)(nil), // 31: blixard.log.v1.UpdateFloatingAddressOp
-	(*DeleteFloatingAddressOp)(nil), // 32: blixard.log.v1.DeleteFloatingAddressOp
-	(*CreateVolumeOp)(nil),          // 33: blixard.log.v1.CreateVolumeOp
-	(*GrowVolumeOp)(nil),            // 34: blixard.log.v1.GrowVolumeOp
-	(*SetCopyCountOp)(nil),          // 35: blixard.log.v1.SetCopyCountOp
-	(*RecoverVolumeOp)(nil),         // 36: blixard.log.v1.RecoverVolumeOp
-	(*VerifyVolumeOp)(nil),          // 37: blixard.log.v1.VerifyVolumeOp
-	(*RepairVolumeOp)(nil),          // 38: blixard.log.v1.RepairVolumeOp
-	(*RepairCopiesOp)(nil),          // 39: blixard.log.v1.RepairCopiesOp
-	(*DeleteVolumeOp)(nil),          // 40: blixard.log.v1.DeleteVolumeOp
-	(*CreateSnapshotOp)(nil),        // 41: blixard.log.v1.CreateSnapshotOp
-	(*DeleteSnapshotOp)(nil),        // 42: blixard.log.v1.DeleteSnapshotOp
-	(*RestoreSnapshotOp)(nil),       // 43: blixard.log.v1.RestoreSnapshotOp
-	(*CloneSnapshotOp)(nil),         // 44: blixard.log.v1.CloneSnapshotOp
-	(*CordonOp)(nil),                // 45: blixard.log.v1.CordonOp
-	(*AcceptAddressesOp)(nil),       // 46: blixard.log.v1.AcceptAddressesOp
-	(*DrainOp)(nil),                 // 47: blixard.log.v1.DrainOp
-	(*AddNodeOp)(nil),               // 48: blixard.log.v1.AddNodeOp
-	(*RemoveNodeOp)(nil),            // 49: blixard.log.v1.RemoveNodeOp
-	(*SetVoterOp)(nil),              // 50: blixard.log.v1.SetVoterOp
-	(*AbsenceOp)(nil),               // 51: blixard.log.v1.AbsenceOp
-	(*ConfirmOldOffOp)(nil),         // 52: blixard.log.v1.ConfirmOldOffOp
-	(*ConfirmOffOp)(nil),            // 53: blixard.log.v1.ConfirmOffOp
-	(*HostBootOp)(nil),              // 54: blixard.log.v1.HostBootOp
-	(*HostReportOp)(nil),            // 55: blixard.log.v1.HostReportOp
-	(*Correction)(nil),              // 56: blixard.log.v1.Correction
-	(*RootReport)(nil),              // 57: blixard.log.v1.RootReport
-	(*MissingRoot)(nil),             // 58: blixard.log.v1.MissingRoot
-	(*Observation)(nil),             // 59: blixard.log.v1.Observation
-	(*MigrationReport)(nil),         // 60: blixard.log.v1.MigrationReport
-	(*SuspectOp)(nil),               // 61: blixard.log.v1.SuspectOp
-	(*RecordDuplicateNodeOp)(nil),   // 62: blixard.log.v1.RecordDuplicateNodeOp
-	(*FenceOp)(nil),                 // 63: blixard.log.v1.FenceOp
-	(*AnnounceArtifactOp)(nil),      // 64: blixard.log.v1.AnnounceArtifactOp
-	(*TagImageOp)(nil),              // 65: blixard.log.v1.TagImageOp
-	(*AddContainerOp)(nil),          // 66: blixard.log.v1.AddContainerOp
-	(*DeleteImageOp)(nil),           // 67: blixard.log.v1.DeleteImageOp
-	(*SetKernelOp)(nil),             // 68: blixard.log.v1.SetKernelOp
-	(*PruneArtifactsOp)(nil),        // 69: blixard.log.v1.PruneArtifactsOp
-	(*PlaceOp)(nil),                 // 70: blixard.log.v1.PlaceOp
-	(*Error)(nil),                   // 71: blixard.log.v1.Error
-	(*Response)(nil),                // 72: blixard.log.v1.Response
-	(*History)(nil),                 // 73: blixard.log.v1.History
-	(*DedupeRecord)(nil),            // 74: blixard.log.v1.DedupeRecord
-	(*DedupeFloor)(nil),             // 75: blixard.log.v1.DedupeFloor
-	(*Event)(nil),                   // 76: blixard.log.v1.Event
-	(*Meta)(nil),                    // 77: blixard.log.v1.Meta
-	(*Recovery)(nil),                // 78: blixard.log.v1.Recovery
-	(*KnownHistory)(nil),            // 79: blixard.log.v1.KnownHistory
-	(*BackupHeader)(nil),            // 80: blixard.log.v1.BackupHeader
-	(*Snapshot)(nil),                // 81: blixard.log.v1.Snapshot
-	(*Record)(nil),                  // 82: blixard.log.v1.Record
-	(*TakeOver)(nil),                // 83: blixard.log.v1.TakeOver
-	(*SetHostKeyOp)(nil),            // 84: blixard.log.v1.SetHostKeyOp
-	(*HostKey)(nil),                 // 85: blixard.log.v1.HostKey
-	nil,                             // 86: blixard.log.v1.TagChange.LabelsEntry
-	nil,                             // 87: blixard.log.v1.TagChange.AnnotationsEntry
-	(*Credential)(nil),              // 88: blixard.log.v1.Credential
-	(*StageVolumesOp)(nil),          // 89: blixard.log.v1.StageVolumesOp
-	(*RestoreBackupOp)(nil),         // 90: blixard.log.v1.RestoreBackupOp
-	(*CreateTokenOp)(nil),           // 91: blixard.log.v1.CreateTokenOp
-	(*DeleteTokenOp)(nil),           // 92: blixard.log.v1.DeleteTokenOp
-	(*LoginOp)(nil),                 // 93: blixard.log.v1.LoginOp
-	(*SetRoleOp)(nil),               // 94: blixard.log.v1.SetRoleOp
-	(*DeleteUserOp)(nil),            // 95: blixard.log.v1.DeleteUserOp
-	(*SetAuthorityOp)(nil),          // 96: blixard.log.v1.SetAuthorityOp
-	(*SetAddressOp)(nil),            // 97: blixard.log.v1.SetAddressOp
-	(*RecordAuditEventOp)(nil),      // 98: blixard.log.v1.RecordAuditEventOp
-	(*PutSecretOp)(nil),             // 99: blixard.log.v1.PutSecretOp
-	(*ResealSecretOp)(nil),          // 100: blixard.log.v1.ResealSecretOp
-	(*DeleteSecretOp)(nil),          // 101: blixard.log.v1.DeleteSecretOp
-	(*EnableBackupsOp)(nil),         // 102: blixard.log.v1.EnableBackupsOp
-	(*DisableBackupsOp)(nil),        // 103: blixard.log.v1.DisableBackupsOp
-	(*RequestBackupsOp)(nil),        // 104: blixard.log.v1.RequestBackupsOp
-	(*RecordBackupOp)(nil),          // 105: blixard.log.v1.RecordBackupOp
-	(*SetVolumeBackupOp)(nil),       // 106: blixard.log.v1.SetVolumeBackupOp
-	(*SetWebhookOp)(nil),            // 107: blixard.log.v1.SetWebhookOp
-	(*SetDeliveredAlertsOp)(nil),    // 108: blixard.log.v1.SetDeliveredAlertsOp
-	(*ResealSettingOp)(nil),         // 109: blixard.log.v1.ResealSettingOp
-	(*AcceptBackupLossOp)(nil),      // 110: blixard.log.v1.AcceptBackupLossOp
-	(*Settings)(nil),                // 111: blixard.log.v1.Settings
-	(*Authority)(nil),               // 112: blixard.log.v1.Authority
-	(*v1.VMSpec)(nil),               // 113: blixard.v1.VMSpec
-	(*Pins)(nil),                    // 114: blixard.log.v1.Pins
-	(*PopulateSource)(nil),          // 115: blixard.log.v1.PopulateSource
-	(*NetworkSpec)(nil),             // 116: blixard.log.v1.NetworkSpec
-	(*PortRange)(nil),               // 117: blixard.log.v1.PortRange
-	(*VolumeSpec)(nil),              // 118: blixard.log.v1.VolumeSpec
-	(*HostFacts)(nil),               // 119: blixard.log.v1.HostFacts
-	(*InventoryDelta)(nil),          // 120: blixard.log.v1.InventoryDelta
-	(*Shutdown)(nil),                // 121: blixard.log.v1.Shutdown
-	(*HostNetwork)(nil),             // 122: blixard.log.v1.HostNetwork
-	(*Incarnation)(nil),             // 123: blixard.log.v1.Incarnation
-	(Phase)(0),                      // 124: blixard.log.v1.Phase
-	(LeaseClass)(0),                 // 125: blixard.log.v1.LeaseClass
-	(*Runner)(nil),                  // 126: blixard.log.v1.Runner
-	(HealthState)(0),                // 127: blixard.log.v1.HealthState
-	(*BootReport)(nil),              // 128: blixard.log.v1.BootReport
-	(*SnapshotResult)(nil),          // 129: blixard.log.v1.SnapshotResult
-	(*Failure)(nil),                 // 130: blixard.log.v1.Failure
-	(*Kill)(nil),                    // 131: blixard.log.v1.Kill
-	(ReplicaState)(0),               // 132: blixard.log.v1.ReplicaState
-	(*Suspensions)(nil),             // 133: blixard.log.v1.Suspensions
-	(*ContainerStatus)(nil),         // 134: blixard.log.v1.ContainerStatus
-	(*MigrationProgress)(nil),       // 135: blixard.log.v1.MigrationProgress
-	(*ContainerConfig)(nil),         // 136: blixard.log.v1.ContainerConfig
-	(*GuestKernel)(nil),             // 137: blixard.log.v1.GuestKernel
-	(*VM)(nil),                      // 138: blixard.log.v1.VM
-	(*Node)(nil),                    // 139: blixard.log.v1.Node
-	(*ArtifactRecord)(nil),          // 140: blixard.log.v1.ArtifactRecord
-	(*ClusterNetwork)(nil),          // 141: blixard.log.v1.ClusterNetwork
-	(*FloatingAddress)(nil),         // 142: blixard.log.v1.FloatingAddress
-	(*ClusterVolume)(nil),           // 143: blixard.log.v1.ClusterVolume
-	(*VMSnapshot)(nil),              // 144: blixard.log.v1.VMSnapshot
-	(*Token)(nil),                   // 145: blixard.log.v1.Token
-	(*User)(nil),                    // 146: blixard.log.v1.User
-	(*Session)(nil),                 // 147: blixard.log.v1.Session
-	(*Secret)(nil),                  // 148: blixard.log.v1.Secret
-	(*Generation)(nil),              // 149: blixard.log.v1.Generation
-	(*timestamppb.Timestamp)(nil),   // 150: google.protobuf.Timestamp
+	(*TrialStart)(nil),              // 15: blixard.log.v1.TrialStart
+	(*ReviewAccessOp)(nil),          // 16: blixard.log.v1.ReviewAccessOp
+	(*AcceptVolumesOp)(nil),         // 17: blixard.log.v1.AcceptVolumesOp
+	(*VolumeChoice)(nil),            // 18: blixard.log.v1.VolumeChoice
+	(*PopulateVolumeOp)(nil),        // 19: blixard.log.v1.PopulateVolumeOp
+	(*ReadmitOp)(nil),               // 20: blixard.log.v1.ReadmitOp
+	(*SetSettingsOp)(nil),           // 21: blixard.log.v1.SetSettingsOp
+	(*DeleteVMOp)(nil),              // 22: blixard.log.v1.DeleteVMOp
+	(*PowerOp)(nil),                 // 23: blixard.log.v1.PowerOp
+	(*PauseOp)(nil),                 // 24: blixard.log.v1.PauseOp
+	(*MigrateVMOp)(nil),             // 25: blixard.log.v1.MigrateVMOp
+	(*CancelMigrationOp)(nil),       // 26: blixard.log.v1.CancelMigrationOp
+	(*SwitchoverOp)(nil),            // 27: blixard.log.v1.SwitchoverOp
+	(*CreateNetworkOp)(nil),         // 28: blixard.log.v1.CreateNetworkOp
+	(*DeleteNetworkOp)(nil),         // 29: blixard.log.v1.DeleteNetworkOp
+	(*AllowHostPortsOp)(nil),        // 30: blixard.log.v1.AllowHostPortsOp
+	(*AddFloatingAddressOp)(nil),    // 31: blixard.log.v1.AddFloatingAddressOp
+	(*UpdateFloatingAddressOp)(nil), // 32: blixard.log.v1.UpdateFloatingAddressOp
+	(*DeleteFloatingAddressOp)(nil), // 33: blixard.log.v1.DeleteFloatingAddressOp
+	(*CreateVolumeOp)(nil),          // 34: blixard.log.v1.CreateVolumeOp
+	(*GrowVolumeOp)(nil),            // 35: blixard.log.v1.GrowVolumeOp
+	(*SetCopyCountOp)(nil),          // 36: blixard.log.v1.SetCopyCountOp
+	(*RecoverVolumeOp)(nil),         // 37: blixard.log.v1.RecoverVolumeOp
+	(*VerifyVolumeOp)(nil),          // 38: blixard.log.v1.VerifyVolumeOp
+	(*RepairVolumeOp)(nil),          // 39: blixard.log.v1.RepairVolumeOp
+	(*RepairCopiesOp)(nil),          // 40: blixard.log.v1.RepairCopiesOp
+	(*DeleteVolumeOp)(nil),          // 41: blixard.log.v1.DeleteVolumeOp
+	(*CreateSnapshotOp)(nil),        // 42: blixard.log.v1.CreateSnapshotOp
+	(*DeleteSnapshotOp)(nil),        // 43: blixard.log.v1.DeleteSnapshotOp
+	(*RestoreSnapshotOp)(nil),       // 44: blixard.log.v1.RestoreSnapshotOp
+	(*CloneSnapshotOp)(nil),         // 45: blixard.log.v1.CloneSnapshotOp
+	(*CordonOp)(nil),                // 46: blixard.log.v1.CordonOp
+	(*AcceptAddressesOp)(nil),       // 47: blixard.log.v1.AcceptAddressesOp
+	(*DrainOp)(nil),                 // 48: blixard.log.v1.DrainOp
+	(*AddNodeOp)(nil),               // 49: blixard.log.v1.AddNodeOp
+	(*RemoveNodeOp)(nil),            // 50: blixard.log.v1.RemoveNodeOp
+	(*SetVoterOp)(nil),              // 51: blixard.log.v1.SetVoterOp
+	(*AbsenceOp)(nil),               // 52: blixard.log.v1.AbsenceOp
+	(*ConfirmOldOffOp)(nil),         // 53: blixard.log.v1.ConfirmOldOffOp
+	(*ConfirmOffOp)(nil),            // 54: blixard.log.v1.ConfirmOffOp
+	(*HostBootOp)(nil),              // 55: blixard.log.v1.HostBootOp
+	(*HostReportOp)(nil),            // 56: blixard.log.v1.HostReportOp
+	(*Correction)(nil),              // 57: blixard.log.v1.Correction
+	(*RootReport)(nil),              // 58: blixard.log.v1.RootReport
+	(*MissingRoot)(nil),             // 59: blixard.log.v1.MissingRoot
+	(*Observation)(nil),             // 60: blixard.log.v1.Observation
+	(*MigrationReport)(nil),         // 61: blixard.log.v1.MigrationReport
+	(*SuspectOp)(nil),               // 62: blixard.log.v1.SuspectOp
+	(*RecordDuplicateNodeOp)(nil),   // 63: blixard.log.v1.RecordDuplicateNodeOp
+	(*FenceOp)(nil),                 // 64: blixard.log.v1.FenceOp
+	(*AnnounceArtifactOp)(nil),      // 65: blixard.log.v1.AnnounceArtifactOp
+	(*TagImageOp)(nil),              // 66: blixard.log.v1.TagImageOp
+	(*AddContainerOp)(nil),          // 67: blixard.log.v1.AddContainerOp
+	(*DeleteImageOp)(nil),           // 68: blixard.log.v1.DeleteImageOp
+	(*SetKernelOp)(nil),             // 69: blixard.log.v1.SetKernelOp
+	(*PruneArtifactsOp)(nil),        // 70: blixard.log.v1.PruneArtifactsOp
+	(*PlaceOp)(nil),                 // 71: blixard.log.v1.PlaceOp
+	(*Error)(nil),                   // 72: blixard.log.v1.Error
+	(*Response)(nil),                // 73: blixard.log.v1.Response
+	(*History)(nil),                 // 74: blixard.log.v1.History
+	(*DedupeRecord)(nil),            // 75: blixard.log.v1.DedupeRecord
+	(*DedupeFloor)(nil),             // 76: blixard.log.v1.DedupeFloor
+	(*Event)(nil),                   // 77: blixard.log.v1.Event
+	(*Meta)(nil),                    // 78: blixard.log.v1.Meta
+	(*Trial)(nil),                   // 79: blixard.log.v1.Trial
+	(*Recovery)(nil),                // 80: blixard.log.v1.Recovery
+	(*KnownHistory)(nil),            // 81: blixard.log.v1.KnownHistory
+	(*BackupHeader)(nil),            // 82: blixard.log.v1.BackupHeader
+	(*Snapshot)(nil),                // 83: blixard.log.v1.Snapshot
+	(*Record)(nil),                  // 84: blixard.log.v1.Record
+	(*TakeOver)(nil),                // 85: blixard.log.v1.TakeOver
+	(*SetHostKeyOp)(nil),            // 86: blixard.log.v1.SetHostKeyOp
+	(*HostKey)(nil),                 // 87: blixard.log.v1.HostKey
+	nil,                             // 88: blixard.log.v1.TagChange.LabelsEntry
+	nil,                             // 89: blixard.log.v1.TagChange.AnnotationsEntry
+	(*Credential)(nil),              // 90: blixard.log.v1.Credential
+	(*StageVolumesOp)(nil),          // 91: blixard.log.v1.StageVolumesOp
+	(*RestoreBackupOp)(nil),         // 92: blixard.log.v1.RestoreBackupOp
+	(*CreateTokenOp)(nil),           // 93: blixard.log.v1.CreateTokenOp
+	(*DeleteTokenOp)(nil),           // 94: blixard.log.v1.DeleteTokenOp
+	(*LoginOp)(nil),                 // 95: blixard.log.v1.LoginOp
+	(*SetRoleOp)(nil),               // 96: blixard.log.v1.SetRoleOp
+	(*DeleteUserOp)(nil),            // 97: blixard.log.v1.DeleteUserOp
+	(*SetAuthorityOp)(nil),          // 98: blixard.log.v1.SetAuthorityOp
+	(*SetAddressOp)(nil),            // 99: blixard.log.v1.SetAddressOp
+	(*RecordAuditEventOp)(nil),      // 100: blixard.log.v1.RecordAuditEventOp
+	(*PutSecretOp)(nil),             // 101: blixard.log.v1.PutSecretOp
+	(*ResealSecretOp)(nil),          // 102: blixard.log.v1.ResealSecretOp
+	(*DeleteSecretOp)(nil),          // 103: blixard.log.v1.DeleteSecretOp
+	(*EnableBackupsOp)(nil),         // 104: blixard.log.v1.EnableBackupsOp
+	(*DisableBackupsOp)(nil),        // 105: blixard.log.v1.DisableBackupsOp
+	(*RequestBackupsOp)(nil),        // 106: blixard.log.v1.RequestBackupsOp
+	(*RecordBackupOp)(nil),          // 107: blixard.log.v1.RecordBackupOp
+	(*SetVolumeBackupOp)(nil),       // 108: blixard.log.v1.SetVolumeBackupOp
+	(*SetWebhookOp)(nil),            // 109: blixard.log.v1.SetWebhookOp
+	(*SetDeliveredAlertsOp)(nil),    // 110: blixard.log.v1.SetDeliveredAlertsOp
+	(*ResealSettingOp)(nil),         // 111: blixard.log.v1.ResealSettingOp
+	(*AcceptBackupLossOp)(nil),      // 112: blixard.log.v1.AcceptBackupLossOp
+	(*ResumePruningOp)(nil),         // 113: blixard.log.v1.ResumePruningOp
+	(*Settings)(nil),                // 114: blixard.log.v1.Settings
+	(*Authority)(nil),               // 115: blixard.log.v1.Authority
+	(*v1.VMSpec)(nil),               // 116: blixard.v1.VMSpec
+	(*Pins)(nil),                    // 117: blixard.log.v1.Pins
+	(*timestamppb.Timestamp)(nil),   // 118: google.protobuf.Timestamp
+	(*PopulateSource)(nil),          // 119: blixard.log.v1.PopulateSource
+	(*NetworkSpec)(nil),             // 120: blixard.log.v1.NetworkSpec
+	(*PortRange)(nil),               // 121: blixard.log.v1.PortRange
+	(*VolumeSpec)(nil),              // 122: blixard.log.v1.VolumeSpec
+	(*HostFacts)(nil),               // 123: blixard.log.v1.HostFacts
+	(*InventoryDelta)(nil),          // 124: blixard.log.v1.InventoryDelta
+	(*Shutdown)(nil),                // 125: blixard.log.v1.Shutdown
+	(*HostNetwork)(nil),             // 126: blixard.log.v1.HostNetwork
+	(*Incarnation)(nil),             // 127: blixard.log.v1.Incarnation
+	(Phase)(0),                      // 128: blixard.log.v1.Phase
+	(LeaseClass)(0),                 // 129: blixard.log.v1.LeaseClass
+	(*Runner)(nil),                  // 130: blixard.log.v1.Runner
+	(HealthState)(0),                // 131: blixard.log.v1.HealthState
+	(*BootReport)(nil),              // 132: blixard.log.v1.BootReport
+	(*SnapshotResult)(nil),          // 133: blixard.log.v1.SnapshotResult
+	(*Failure)(nil),                 // 134: blixard.log.v1.Failure
+	(*Kill)(nil),                    // 135: blixard.log.v1.Kill
+	(ReplicaState)(0),               // 136: blixard.log.v1.ReplicaState
+	(*Suspensions)(nil),             // 137: blixard.log.v1.Suspensions
+	(*ContainerStatus)(nil),         // 138: blixard.log.v1.ContainerStatus
+	(*MigrationProgress)(nil),       // 139: blixard.log.v1.MigrationProgress
+	(*ContainerConfig)(nil),         // 140: blixard.log.v1.ContainerConfig
+	(*GuestKernel)(nil),             // 141: blixard.log.v1.GuestKernel
+	(*VM)(nil),                      // 142: blixard.log.v1.VM
+	(*Node)(nil),                    // 143: blixard.log.v1.Node
+	(*ArtifactRecord)(nil),          // 144: blixard.log.v1.ArtifactRecord
+	(*ClusterNetwork)(nil),          // 145: blixard.log.v1.ClusterNetwork
+	(*FloatingAddress)(nil),         // 146: blixard.log.v1.FloatingAddress
+	(*ClusterVolume)(nil),           // 147: blixard.log.v1.ClusterVolume
+	(*VMSnapshot)(nil),              // 148: blixard.log.v1.VMSnapshot
+	(*Token)(nil),                   // 149: blixard.log.v1.Token
+	(*User)(nil),                    // 150: blixard.log.v1.User
+	(*Session)(nil),                 // 151: blixard.log.v1.Session
+	(*Secret)(nil),                  // 152: blixard.log.v1.Secret
+	(*Generation)(nil),              // 153: blixard.log.v1.Generation
 }
 var file_blixard_log_v1_log_proto_depIdxs = []int32{
 	5,   // 0: blixard.log.v1.Command.tags:type_name -> blixard.log.v1.TagChange
-	88,  // 1: blixard.log.v1.Command.credential:type_name -> blixard.log.v1.Credential
+	90,  // 1: blixard.log.v1.Command.credential:type_name -> blixard.log.v1.Credential
 	8,   // 2: blixard.log.v1.Command.init:type_name -> blixard.log.v1.InitOp
 	9,   // 3: blixard.log.v1.Command.create_vm:type_name -> blixard.log.v1.CreateVMOp
-	21,  // 4: blixard.log.v1.Command.delete_vm:type_name -> blixard.log.v1.DeleteVMOp
-	22,  // 5: blixard.log.v1.Command.power:type_name -> blixard.log.v1.PowerOp
-	45,  // 6: blixard.log.v1.Command.cordon:type_name -> blixard.log.v1.CordonOp
-	46,  // 7: blixard.log.v1.Command.accept_addresses:type_name -> blixard.log.v1.AcceptAddressesOp
-	48,  // 8: blixard.log.v1.Command.add_node:type_name -> blixard.log.v1.AddNodeOp
-	49,  // 9: blixard.log.v1.Command.remove_node:type_name -> blixard.log.v1.RemoveNodeOp
-	54,  // 10: blixard.log.v1.Command.host_boot:type_name -> blixard.log.v1.HostBootOp
-	55,  // 11: blixard.log.v1.Command.host_report:type_name -> blixard.log.v1.HostReportOp
-	61,  // 12: blixard.log.v1.Command.suspect:type_name -> blixard.log.v1.SuspectOp
-	63,  // 13: blixard.log.v1.Command.fence:type_name -> blixard.log.v1.FenceOp
-	64,  // 14: blixard.log.v1.Command.announce_artifact:type_name -> blixard.log.v1.AnnounceArtifactOp
-	65,  // 15: blixard.log.v1.Command.tag_image:type_name -> blixard.log.v1.TagImageOp
-	69,  // 16: blixard.log.v1.Command.prune_artifacts:type_name -> blixard.log.v1.PruneArtifactsOp
-	70,  // 17: blixard.log.v1.Command.place:type_name -> blixard.log.v1.PlaceOp
+	22,  // 4: blixard.log.v1.Command.delete_vm:type_name -> blixard.log.v1.DeleteVMOp
+	23,  // 5: blixard.log.v1.Command.power:type_name -> blixard.log.v1.PowerOp
+	46,  // 6: blixard.log.v1.Command.cordon:type_name -> blixard.log.v1.CordonOp
+	47,  // 7: blixard.log.v1.Command.accept_addresses:type_name -> blixard.log.v1.AcceptAddressesOp
+	49,  // 8: blixard.log.v1.Command.add_node:type_name -> blixard.log.v1.AddNodeOp
+	50,  // 9: blixard.log.v1.Command.remove_node:type_name -> blixard.log.v1.RemoveNodeOp
+	55,  // 10: blixard.log.v1.Command.host_boot:type_name -> blixard.log.v1.HostBootOp
+	56,  // 11: blixard.log.v1.Command.host_report:type_name -> blixard.log.v1.HostReportOp
+	62,  // 12: blixard.log.v1.Command.suspect:type_name -> blixard.log.v1.SuspectOp
+	64,  // 13: blixard.log.v1.Command.fence:type_name -> blixard.log.v1.FenceOp
+	65,  // 14: blixard.log.v1.Command.announce_artifact:type_name -> blixard.log.v1.AnnounceArtifactOp
+	66,  // 15: blixard.log.v1.Command.tag_image:type_name -> blixard.log.v1.TagImageOp
+	70,  // 16: blixard.log.v1.Command.prune_artifacts:type_name -> blixard.log.v1.PruneArtifactsOp
+	71,  // 17: blixard.log.v1.Command.place:type_name -> blixard.log.v1.PlaceOp
 	10,  // 18: blixard.log.v1.Command.update_vm:type_name -> blixard.log.v1.UpdateVMOp
 	11,  // 19: blixard.log.v1.Command.rollback_vm:type_name -> blixard.log.v1.RollbackVMOp
 	12,  // 20: blixard.log.v1.Command.build_vm:type_name -> blixard.log.v1.BuildVMOp
 	13,  // 21: blixard.log.v1.Command.set_pins:type_name -> blixard.log.v1.SetPinsOp
-	62,  // 22: blixard.log.v1.Command.record_duplicate_node:type_name -> blixard.log.v1.RecordDuplicateNodeOp
-	23,  // 23: blixard.log.v1.Command.pause:type_name -> blixard.log.v1.PauseOp
+	63,  // 22: blixard.log.v1.Command.record_duplicate_node:type_name -> blixard.log.v1.RecordDuplicateNodeOp
+	24,  // 23: blixard.log.v1.Command.pause:type_name -> blixard.log.v1.PauseOp
 	7,   // 24: blixard.log.v1.Command.max_cluster_version:type_name -> blixard.log.v1.MaxClusterVersionOp
 	4,   // 25: blixard.log.v1.Command.session_op:type_name -> blixard.log.v1.SessionOp
-	20,  // 26: blixard.log.v1.Command.set_settings:type_name -> blixard.log.v1.SetSettingsOp
-	47,  // 27: blixard.log.v1.Command.drain:type_name -> blixard.log.v1.DrainOp
-	27,  // 28: blixard.log.v1.Command.create_network:type_name -> blixard.log.v1.CreateNetworkOp
-	28,  // 29: blixard.log.v1.Command.delete_network:type_name -> blixard.log.v1.DeleteNetworkOp
-	29,  // 30: blixard.log.v1.Command.allow_host_ports:type_name -> blixard.log.v1.AllowHostPortsOp
-	30,  // 31: blixard.log.v1.Command.add_floating_address:type_name -> blixard.log.v1.AddFloatingAddressOp
-	32,  // 32: blixard.log.v1.Command.delete_floating_address:type_name -> blixard.log.v1.DeleteFloatingAddressOp
-	31,  // 33: blixard.log.v1.Command.update_floating_address:type_name -> blixard.log.v1.UpdateFloatingAddressOp
-	41,  // 34: blixard.log.v1.Command.create_snapshot:type_name -> blixard.log.v1.CreateSnapshotOp
-	42,  // 35: blixard.log.v1.Command.delete_snapshot:type_name -> blixard.log.v1.DeleteSnapshotOp
-	43,  // 36: blixard.log.v1.Command.restore_snapshot:type_name -> blixard.log.v1.RestoreSnapshotOp
-	44,  // 37: blixard.log.v1.Command.clone_snapshot:type_name -> blixard.log.v1.CloneSnapshotOp
+	21,  // 26: blixard.log.v1.Command.set_settings:type_name -> blixard.log.v1.SetSettingsOp
+	48,  // 27: blixard.log.v1.Command.drain:type_name -> blixard.log.v1.DrainOp
+	28,  // 28: blixard.log.v1.Command.create_network:type_name -> blixard.log.v1.CreateNetworkOp
+	29,  // 29: blixard.log.v1.Command.delete_network:type_name -> blixard.log.v1.DeleteNetworkOp
+	30,  // 30: blixard.log.v1.Command.allow_host_ports:type_name -> blixard.log.v1.AllowHostPortsOp
+	31,  // 31: blixard.log.v1.Command.add_floating_address:type_name -> blixard.log.v1.AddFloatingAddressOp
+	33,  // 32: blixard.log.v1.Command.delete_floating_address:type_name -> blixard.log.v1.DeleteFloatingAddressOp
+	32,  // 33: blixard.log.v1.Command.update_floating_address:type_name -> blixard.log.v1.UpdateFloatingAddressOp
+	42,  // 34: blixard.log.v1.Command.create_snapshot:type_name -> blixard.log.v1.CreateSnapshotOp
+	43,  // 35: blixard.log.v1.Command.delete_snapshot:type_name -> blixard.log.v1.DeleteSnapshotOp
+	44,  // 36: blixard.log.v1.Command.restore_snapshot:type_name -> blixard.log.v1.RestoreSnapshotOp
+	45,  // 37: blixard.log.v1.Command.clone_snapshot:type_name -> blixard.log.v1.CloneSnapshotOp
 	14,  // 38: blixard.log.v1.Command.restore:type_name -> blixard.log.v1.RestoreOp
-	15,  // 39: blixard.log.v1.Command.review_access:type_name -> blixard.log.v1.ReviewAccessOp
-	19,  // 40: blixard.log.v1.Command.readmit:type_name -> blixard.log.v1.ReadmitOp
-	53,  // 41: blixard.log.v1.Command.confirm_off:type_name -> blixard.log.v1.ConfirmOffOp
-	52,  // 42: blixard.log.v1.Command.confirm_old_off:type_name -> blixard.log.v1.ConfirmOldOffOp
-	24,  // 43: blixard.log.v1.Command.migrate_vm:type_name -> blixard.log.v1.MigrateVMOp
-	25,  // 44: blixard.log.v1.Command.cancel_migration:type_name -> blixard.log.v1.CancelMigrationOp
-	26,  // 45: blixard.log.v1.Command.switchover:type_name -> blixard.log.v1.SwitchoverOp
-	33,  // 46: blixard.log.v1.Command.create_volume:type_name -> blixard.log.v1.CreateVolumeOp
-	34,  // 47: blixard.log.v1.Command.grow_volume:type_name -> blixard.log.v1.GrowVolumeOp
-	40,  // 48: blixard.log.v1.Command.delete_volume:type_name -> blixard.log.v1.DeleteVolumeOp
-	35,  // 49: blixard.log.v1.Command.set_copy_count:type_name -> blixard.log.v1.SetCopyCountOp
-	36,  // 50: blixard.log.v1.Command.recover_volume:type_name -> blixard.log.v1.RecoverVolumeOp
-	39,  // 51: blixard.log.v1.Command.repair_copies:type_name -> blixard.log.v1.RepairCopiesOp
-	37,  // 52: blixard.log.v1.Command.verify_volume:type_name -> blixard.log.v1.VerifyVolumeOp
-	38,  // 53: blixard.log.v1.Command.repair_volume:type_name -> blixard.log.v1.RepairVolumeOp
-	89,  // 54: blixard.log.v1.Command.stage_volumes:type_name -> blixard.log.v1.StageVolumesOp
-	90,  // 55: blixard.log.v1.Command.restore_backup:type_name -> blixard.log.v1.RestoreBackupOp
-	91,  // 56: blixard.log.v1.Command.create_token:type_name -> blixard.log.v1.CreateTokenOp
-	92,  // 57: blixard.log.v1.Command.delete_token:type_name -> blixard.log.v1.DeleteTokenOp
-	93,  // 58: blixard.log.v1.Command.login:type_name -> blixard.log.v1.LoginOp
-	94,  // 59: blixard.log.v1.Command.set_role:type_name -> blixard.log.v1.SetRoleOp
-	95,  // 60: blixard.log.v1.Command.delete_user:type_name -> blixard.log.v1.DeleteUserOp
-	96,  // 61: blixard.log.v1.Command.set_authority:type_name -> blixard.log.v1.SetAuthorityOp
-	97,  // 62: blixard.log.v1.Command.set_address:type_name -> blixard.log.v1.SetAddressOp
-	98,  // 63: blixard.log.v1.Command.record_audit_event:type_name -> blixard.log.v1.RecordAuditEventOp
-	50,  // 64: blixard.log.v1.Command.set_voter:type_name -> blixard.log.v1.SetVoterOp
-	51,  // 65: blixard.log.v1.Command.absence:type_name -> blixard.log.v1.AbsenceOp
-	16,  // 66: blixard.log.v1.Command.accept_volumes:type_name -> blixard.log.v1.AcceptVolumesOp
-	18,  // 67: blixard.log.v1.Command.populate_volume:type_name -> blixard.log.v1.PopulateVolumeOp
-	84,  // 68: blixard.log.v1.Command.set_host_key:type_name -> blixard.log.v1.SetHostKeyOp
-	99,  // 69: blixard.log.v1.Command.put_secret:type_name -> blixard.log.v1.PutSecretOp
-	100, // 70: blixard.log.v1.Command.reseal_secret:type_name -> blixard.log.v1.ResealSecretOp
-	101, // 71: blixard.log.v1.Command.delete_secret:type_name -> blixard.log.v1.DeleteSecretOp
-	102, // 72: blixard.log.v1.Command.enable_backups:type_name -> blixard.log.v1.EnableBackupsOp
-	103, // 73: blixard.log.v1.Command.disable_backups:type_name -> blixard.log.v1.DisableBackupsOp
-	104, // 74: blixard.log.v1.Command.request_backups:type_name -> blixard.log.v1.RequestBackupsOp
-	105, // 75: blixard.log.v1.Command.record_backup:type_name -> blixard.log.v1.RecordBackupOp
-	106, // 76: blixard.log.v1.Command.set_volume_backup:type_name -> blixard.log.v1.SetVolumeBackupOp
-	107, // 77: blixard.log.v1.Command.set_webhook:type_name -> blixard.log.v1.SetWebhookOp
-	108, // 78: blixard.log.v1.Command.set_delivered_alerts:type_name -> blixard.log.v1.SetDeliveredAlertsOp
-	109, // 79: blixard.log.v1.Command.reseal_setting:type_name -> blixard.log.v1.ResealSettingOp
-	110, // 80: blixard.log.v1.Command.accept_backup_loss:type_name -> blixard.log.v1.AcceptBackupLossOp
-	6,   // 81: blixard.log.v1.Command.patch_tags:type_name -> blixard.log.v1.PatchTagsOp
-	66,  // 82: blixard.log.v1.Command.add_container:type_name -> blixard.log.v1.AddContainerOp
-	67,  // 83: blixard.log.v1.Command.delete_image:type_name -> blixard.log.v1.DeleteImageOp
-	68,  // 84: blixard.log.v1.Command.set_kernel:type_name -> blixard.log.v1.SetKernelOp
-	86,  // 85: blixard.log.v1.TagChange.labels:type_name -> blixard.log.v1.TagChange.LabelsEntry
-	87,  // 86: blixard.log.v1.TagChange.annotations:type_name -> blixard.log.v1.TagChange.AnnotationsEntry
-	0,   // 87: blixard.log.v1.PatchTagsOp.kind:type_name -> blixard.log.v1.Kind
-	111, // 88: blixard.log.v1.InitOp.settings:type_name -> blixard.log.v1.Settings
-	48,  // 89: blixard.log.v1.InitOp.node:type_name -> blixard.log.v1.AddNodeOp
-	112, // 90: blixard.log.v1.InitOp.authority:type_name -> blixard.log.v1.Authority
-	113, // 91: blixard.log.v1.CreateVMOp.spec:type_name -> blixard.v1.VMSpec
-	83,  // 92: blixard.log.v1.CreateVMOp.take_over:type_name -> blixard.log.v1.TakeOver
-	113, // 93: blixard.log.v1.UpdateVMOp.spec:type_name -> blixard.v1.VMSpec
-	114, // 94: blixard.log.v1.SetPinsOp.pins:type_name -> blixard.log.v1.Pins
-	48,  // 95: blixard.log.v1.RestoreOp.node:type_name -> blixard.log.v1.AddNodeOp
-	17,  // 96: blixard.log.v1.AcceptVolumesOp.choices:type_name -> blixard.log.v1.VolumeChoice
-	115, // 97: blixard.log.v1.VolumeChoice.populate_from:type_name -> blixard.log.v1.PopulateSource
-	48,  // 98: blixard.log.v1.ReadmitOp.node:type_name -> blixard.log.v1.AddNodeOp
-	111, // 99: blixard.log.v1.SetSettingsOp.settings:type_name -> blixard.log.v1.Settings
-	116, // 100: blixard.log.v1.CreateNetworkOp.spec:type_name -> blixard.log.v1.NetworkSpec
-	117, // 101: blixard.log.v1.AllowHostPortsOp.ports:type_name -> blixard.log.v1.PortRange
-	118, // 102: blixard.log.v1.CreateVolumeOp.spec:type_name -> blixard.log.v1.VolumeSpec
-	113, // 103: blixard.log.v1.CreateVolumeOp.beside:type_name -> blixard.v1.VMSpec
-	119, // 104: blixard.log.v1.HostBootOp.facts:type_name -> blixard.log.v1.HostFacts
-	59,  // 105: blixard.log.v1.HostReportOp.observations:type_name -> blixard.log.v1.Observation
-	119, // 106: blixard.log.v1.HostReportOp.facts:type_name -> blixard.log.v1.HostFacts
-	57,  // 107: blixard.log.v1.HostReportOp.roots:type_name -> blixard.log.v1.RootReport
-	120, // 108: blixard.log.v1.HostReportOp.volumes:type_name -> blixard.log.v1.InventoryDelta
-	121, // 109: blixard.log.v1.HostReportOp.shutdown:type_name -> blixard.log.v1.Shutdown
-	122, // 110: blixard.log.v1.HostReportOp.network:type_name -> blixard.log.v1.HostNetwork
-	56,  // 111: blixard.log.v1.HostReportOp.correction:type_name -> blixard.log.v1.Correction
-	58,  // 112: blixard.log.v1.RootReport.missing:type_name -> blixard.log.v1.MissingRoot
-	123, // 113: blixard.log.v1.Observation.incarnation:type_name -> blixard.log.v1.Incarnation
-	124, // 114: blixard.log.v1.Observation.phase:type_name -> blixard.log.v1.Phase
-	125, // 115: blixard.log.v1.Observation.lease:type_name -> blixard.log.v1.LeaseClass
-	126, // 116: blixard.log.v1.Observation.runner:type_name -> blixard.log.v1.Runner
-	127, // 117: blixard.log.v1.Observation.health:type_name -> blixard.log.v1.HealthState
-	128, // 118: blixard.log.v1.Observation.boot:type_name -> blixard.log.v1.BootReport
-	129, // 119: blixard.log.v1.Observation.snapshots:type_name -> blixard.log.v1.SnapshotResult
-	130, // 120: blixard.log.v1.Observation.last_failure:type_name -> blixard.log.v1.Failure
-	131, // 121: blixard.log.v1.Observation.last_kill:type_name -> blixard.log.v1.Kill
-	60,  // 122: blixard.log.v1.Observation.migration:type_name -> blixard.log.v1.MigrationReport
-	132, // 123: blixard.log.v1.Observation.replica:type_name -> blixard.log.v1.ReplicaState
-	133, // 124: blixard.log.v1.Observation.suspensions:type_name -> blixard.log.v1.Suspensions
-	134, // 125: blixard.log.v1.Observation.containers:type_name -> blixard.log.v1.ContainerStatus
-	1,   // 126: blixard.log.v1.MigrationReport.step:type_name -> blixard.log.v1.MigrationStep
-	135, // 127: blixard.log.v1.MigrationReport.progress:type_name -> blixard.log.v1.MigrationProgress
-	136, // 128: blixard.log.v1.AddContainerOp.container:type_name -> blixard.log.v1.ContainerConfig
-	137, // 129: blixard.log.v1.SetKernelOp.kernel:type_name -> blixard.log.v1.GuestKernel
-	2,   // 130: blixard.log.v1.Error.code:type_name -> blixard.log.v1.ErrorCode
-	71,  // 131: blixard.log.v1.Response.error:type_name -> blixard.log.v1.Error
-	138, // 132: blixard.log.v1.Response.vm:type_name -> blixard.log.v1.VM
-	139, // 133: blixard.log.v1.Response.node:type_name -> blixard.log.v1.Node
-	140, // 134: blixard.log.v1.Response.artifact:type_name -> blixard.log.v1.ArtifactRecord
-	111, // 135: blixard.log.v1.Response.settings:type_name -> blixard.log.v1.Settings
-	141, // 136: blixard.log.v1.Response.network:type_name -> blixard.log.v1.ClusterNetwork
-	142, // 137: blixard.log.v1.Response.floating_address:type_name -> blixard.log.v1.FloatingAddress
-	143, // 138: blixard.log.v1.Response.volume:type_name -> blixard.log.v1.ClusterVolume
-	144, // 139: blixard.log.v1.Response.snapshot:type_name -> blixard.log.v1.VMSnapshot
-	145, // 140: blixard.log.v1.Response.token:type_name -> blixard.log.v1.Token
-	146, // 141: blixard.log.v1.Response.user:type_name -> blixard.log.v1.User
-	147, // 142: blixard.log.v1.Response.session:type_name -> blixard.log.v1.Session
-	137, // 143: blixard.log.v1.Response.kernel:type_name -> blixard.log.v1.GuestKernel
-	148, // 144: blixard.log.v1.Response.secret:type_name -> blixard.log.v1.Secret
-	149, // 145: blixard.log.v1.History.generations:type_name -> blixard.log.v1.Generation
-	72,  // 146: blixard.log.v1.DedupeRecord.response:type_name -> blixard.log.v1.Response
-	111, // 147: blixard.log.v1.Meta.settings:type_name -> blixard.log.v1.Settings
-	114, // 148: blixard.log.v1.Meta.pins:type_name -> blixard.log.v1.Pins
-	79,  // 149: blixard.log.v1.Meta.known:type_name -> blixard.log.v1.KnownHistory
-	78,  // 150: blixard.log.v1.Meta.recovery:type_name -> blixard.log.v1.Recovery
-	139, // 151: blixard.log.v1.Recovery.old_machines:type_name -> blixard.log.v1.Node
-	88,  // 152: blixard.log.v1.Recovery.restorer:type_name -> blixard.log.v1.Credential
-	150, // 153: blixard.log.v1.BackupHeader.create_time:type_name -> google.protobuf.Timestamp
-	139, // 154: blixard.log.v1.BackupHeader.nodes:type_name -> blixard.log.v1.Node
-	82,  // 155: blixard.log.v1.Snapshot.records:type_name -> blixard.log.v1.Record
-	85,  // 156: blixard.log.v1.SetHostKeyOp.key:type_name -> blixard.log.v1.HostKey
-	157, // [157:157] is the sub-list for method output_type
-	157, // [157:157] is the sub-list for method input_type
-	157, // [157:157] is the sub-list for extension type_name
-	157, // [157:157] is the sub-list for extension extendee
-	0,   // [0:157] is the sub-list for field type_name
+	16,  // 39: blixard.log.v1.Command.review_access:type_name -> blixard.log.v1.ReviewAccessOp
+	20,  // 40: blixard.log.v1.Command.readmit:type_name -> blixard.log.v1.ReadmitOp
+	54,  // 41: blixard.log.v1.Command.confirm_off:type_name -> blixard.log.v1.ConfirmOffOp
+	53,  // 42: blixard.log.v1.Command.confirm_old_off:type_name -> blixard.log.v1.ConfirmOldOffOp
+	25,  // 43: blixard.log.v1.Command.migrate_vm:type_name -> blixard.log.v1.MigrateVMOp
+	26,  // 44: blixard.log.v1.Command.cancel_migration:type_name -> blixard.log.v1.CancelMigrationOp
+	27,  // 45: blixard.log.v1.Command.switchover:type_name -> blixard.log.v1.SwitchoverOp
+	34,  // 46: blixard.log.v1.Command.create_volume:type_name -> blixard.log.v1.CreateVolumeOp
+	35,  // 47: blixard.log.v1.Command.grow_volume:type_name -> blixard.log.v1.GrowVolumeOp
+	41,  // 48: blixard.log.v1.Command.delete_volume:type_name -> blixard.log.v1.DeleteVolumeOp
+	36,  // 49: blixard.log.v1.Command.set_copy_count:type_name -> blixard.log.v1.SetCopyCountOp
+	37,  // 50: blixard.log.v1.Command.recover_volume:type_name -> blixard.log.v1.RecoverVolumeOp
+	40,  // 51: blixard.log.v1.Command.repair_copies:type_name -> blixard.log.v1.RepairCopiesOp
+	38,  // 52: blixard.log.v1.Command.verify_volume:type_name -> blixard.log.v1.VerifyVolumeOp
+	39,  // 53: blixard.log.v1.Command.repair_volume:type_name -> blixard.log.v1.RepairVolumeOp
+	91,  // 54: blixard.log.v1.Command.stage_volumes:type_name -> blixard.log.v1.StageVolumesOp
+	92,  // 55: blixard.log.v1.Command.restore_backup:type_name -> blixard.log.v1.RestoreBackupOp
+	93,  // 56: blixard.log.v1.Command.create_token:type_name -> blixard.log.v1.CreateTokenOp
+	94,  // 57: blixard.log.v1.Command.delete_token:type_name -> blixard.log.v1.DeleteTokenOp
+	95,  // 58: blixard.log.v1.Command.login:type_name -> blixard.log.v1.LoginOp
+	96,  // 59: blixard.log.v1.Command.set_role:type_name -> blixard.log.v1.SetRoleOp
+	97,  // 60: blixard.log.v1.Command.delete_user:type_name -> blixard.log.v1.DeleteUserOp
+	98,  // 61: blixard.log.v1.Command.set_authority:type_name -> blixard.log.v1.SetAuthorityOp
+	99,  // 62: blixard.log.v1.Command.set_address:type_name -> blixard.log.v1.SetAddressOp
+	100, // 63: blixard.log.v1.Command.record_audit_event:type_name -> blixard.log.v1.RecordAuditEventOp
+	51,  // 64: blixard.log.v1.Command.set_voter:type_name -> blixard.log.v1.SetVoterOp
+	52,  // 65: blixard.log.v1.Command.absence:type_name -> blixard.log.v1.AbsenceOp
+	17,  // 66: blixard.log.v1.Command.accept_volumes:type_name -> blixard.log.v1.AcceptVolumesOp
+	19,  // 67: blixard.log.v1.Command.populate_volume:type_name -> blixard.log.v1.PopulateVolumeOp
+	86,  // 68: blixard.log.v1.Command.set_host_key:type_name -> blixard.log.v1.SetHostKeyOp
+	101, // 69: blixard.log.v1.Command.put_secret:type_name -> blixard.log.v1.PutSecretOp
+	102, // 70: blixard.log.v1.Command.reseal_secret:type_name -> blixard.log.v1.ResealSecretOp
+	103, // 71: blixard.log.v1.Command.delete_secret:type_name -> blixard.log.v1.DeleteSecretOp
+	104, // 72: blixard.log.v1.Command.enable_backups:type_name -> blixard.log.v1.EnableBackupsOp
+	105, // 73: blixard.log.v1.Command.disable_backups:type_name -> blixard.log.v1.DisableBackupsOp
+	106, // 74: blixard.log.v1.Command.request_backups:type_name -> blixard.log.v1.RequestBackupsOp
+	107, // 75: blixard.log.v1.Command.record_backup:type_name -> blixard.log.v1.RecordBackupOp
+	108, // 76: blixard.log.v1.Command.set_volume_backup:type_name -> blixard.log.v1.SetVolumeBackupOp
+	109, // 77: blixard.log.v1.Command.set_webhook:type_name -> blixard.log.v1.SetWebhookOp
+	110, // 78: blixard.log.v1.Command.set_delivered_alerts:type_name -> blixard.log.v1.SetDeliveredAlertsOp
+	111, // 79: blixard.log.v1.Command.reseal_setting:type_name -> blixard.log.v1.ResealSettingOp
+	112, // 80: blixard.log.v1.Command.accept_backup_loss:type_name -> blixard.log.v1.AcceptBackupLossOp
+	113, // 81: blixard.log.v1.Command.resume_pruning:type_name -> blixard.log.v1.ResumePruningOp
+	6,   // 82: blixard.log.v1.Command.patch_tags:type_name -> blixard.log.v1.PatchTagsOp
+	67,  // 83: blixard.log.v1.Command.add_container:type_name -> blixard.log.v1.AddContainerOp
+	68,  // 84: blixard.log.v1.Command.delete_image:type_name -> blixard.log.v1.DeleteImageOp
+	69,  // 85: blixard.log.v1.Command.set_kernel:type_name -> blixard.log.v1.SetKernelOp
+	88,  // 86: blixard.log.v1.TagChange.labels:type_name -> blixard.log.v1.TagChange.LabelsEntry
+	89,  // 87: blixard.log.v1.TagChange.annotations:type_name -> blixard.log.v1.TagChange.AnnotationsEntry
+	0,   // 88: blixard.log.v1.PatchTagsOp.kind:type_name -> blixard.log.v1.Kind
+	114, // 89: blixard.log.v1.InitOp.settings:type_name -> blixard.log.v1.Settings
+	49,  // 90: blixard.log.v1.InitOp.node:type_name -> blixard.log.v1.AddNodeOp
+	115, // 91: blixard.log.v1.InitOp.authority:type_name -> blixard.log.v1.Authority
+	116, // 92: blixard.log.v1.CreateVMOp.spec:type_name -> blixard.v1.VMSpec
+	85,  // 93: blixard.log.v1.CreateVMOp.take_over:type_name -> blixard.log.v1.TakeOver
+	116, // 94: blixard.log.v1.UpdateVMOp.spec:type_name -> blixard.v1.VMSpec
+	117, // 95: blixard.log.v1.SetPinsOp.pins:type_name -> blixard.log.v1.Pins
+	49,  // 96: blixard.log.v1.RestoreOp.node:type_name -> blixard.log.v1.AddNodeOp
+	15,  // 97: blixard.log.v1.RestoreOp.trial:type_name -> blixard.log.v1.TrialStart
+	118, // 98: blixard.log.v1.TrialStart.start_time:type_name -> google.protobuf.Timestamp
+	18,  // 99: blixard.log.v1.AcceptVolumesOp.choices:type_name -> blixard.log.v1.VolumeChoice
+	119, // 100: blixard.log.v1.VolumeChoice.populate_from:type_name -> blixard.log.v1.PopulateSource
+	49,  // 101: blixard.log.v1.ReadmitOp.node:type_name -> blixard.log.v1.AddNodeOp
+	114, // 102: blixard.log.v1.SetSettingsOp.settings:type_name -> blixard.log.v1.Settings
+	120, // 103: blixard.log.v1.CreateNetworkOp.spec:type_name -> blixard.log.v1.NetworkSpec
+	121, // 104: blixard.log.v1.AllowHostPortsOp.ports:type_name -> blixard.log.v1.PortRange
+	122, // 105: blixard.log.v1.CreateVolumeOp.spec:type_name -> blixard.log.v1.VolumeSpec
+	116, // 106: blixard.log.v1.CreateVolumeOp.beside:type_name -> blixard.v1.VMSpec
+	123, // 107: blixard.log.v1.HostBootOp.facts:type_name -> blixard.log.v1.HostFacts
+	60,  // 108: blixard.log.v1.HostReportOp.observations:type_name -> blixard.log.v1.Observation
+	123, // 109: blixard.log.v1.HostReportOp.facts:type_name -> blixard.log.v1.HostFacts
+	58,  // 110: blixard.log.v1.HostReportOp.roots:type_name -> blixard.log.v1.RootReport
+	124, // 111: blixard.log.v1.HostReportOp.volumes:type_name -> blixard.log.v1.InventoryDelta
+	125, // 112: blixard.log.v1.HostReportOp.shutdown:type_name -> blixard.log.v1.Shutdown
+	126, // 113: blixard.log.v1.HostReportOp.network:type_name -> blixard.log.v1.HostNetwork
+	57,  // 114: blixard.log.v1.HostReportOp.correction:type_name -> blixard.log.v1.Correction
+	59,  // 115: blixard.log.v1.RootReport.missing:type_name -> blixard.log.v1.MissingRoot
+	127, // 116: blixard.log.v1.Observation.incarnation:type_name -> blixard.log.v1.Incarnation
+	128, // 117: blixard.log.v1.Observation.phase:type_name -> blixard.log.v1.Phase
+	129, // 118: blixard.log.v1.Observation.lease:type_name -> blixard.log.v1.LeaseClass
+	130, // 119: blixard.log.v1.Observation.runner:type_name -> blixard.log.v1.Runner
+	131, // 120: blixard.log.v1.Observation.health:type_name -> blixard.log.v1.HealthState
+	132, // 121: blixard.log.v1.Observation.boot:type_name -> blixard.log.v1.BootReport
+	133, // 122: blixard.log.v1.Observation.snapshots:type_name -> blixard.log.v1.SnapshotResult
+	134, // 123: blixard.log.v1.Observation.last_failure:type_name -> blixard.log.v1.Failure
+	135, // 124: blixard.log.v1.Observation.last_kill:type_name -> blixard.log.v1.Kill
+	61,  // 125: blixard.log.v1.Observation.migration:type_name -> blixard.log.v1.MigrationReport
+	136, // 126: blixard.log.v1.Observation.replica:type_name -> blixard.log.v1.ReplicaState
+	137, // 127: blixard.log.v1.Observation.suspensions:type_name -> blixard.log.v1.Suspensions
+	138, // 128: blixard.log.v1.Observation.containers:type_name -> blixard.log.v1.ContainerStatus
+	1,   // 129: blixard.log.v1.MigrationReport.step:type_name -> blixard.log.v1.MigrationStep
+	139, // 130: blixard.log.v1.MigrationReport.progress:type_name -> blixard.log.v1.MigrationProgress
+	140, // 131: blixard.log.v1.AddContainerOp.container:type_name -> blixard.log.v1.ContainerConfig
+	141, // 132: blixard.log.v1.SetKernelOp.kernel:type_name -> blixard.log.v1.GuestKernel
+	2,   // 133: blixard.log.v1.Error.code:type_name -> blixard.log.v1.ErrorCode
+	72,  // 134: blixard.log.v1.Response.error:type_name -> blixard.log.v1.Error
+	142, // 135: blixard.log.v1.Response.vm:type_name -> blixard.log.v1.VM
+	143, // 136: blixard.log.v1.Response.node:type_name -> blixard.log.v1.Node
+	144, // 137: blixard.log.v1.Response.artifact:type_name -> blixard.log.v1.ArtifactRecord
+	114, // 138: blixard.log.v1.Response.settings:type_name -> blixard.log.v1.Settings
+	145, // 139: blixard.log.v1.Response.network:type_name -> blixard.log.v1.ClusterNetwork
+	146, // 140: blixard.log.v1.Response.floating_address:type_name -> blixard.log.v1.FloatingAddress
+	147, // 141: blixard.log.v1.Response.volume:type_name -> blixard.log.v1.ClusterVolume
+	148, // 142: blixard.log.v1.Response.snapshot:type_name -> blixard.log.v1.VMSnapshot
+	149, // 143: blixard.log.v1.Response.token:type_name -> blixard.log.v1.Token
+	150, // 144: blixard.log.v1.Response.user:type_name -> blixard.log.v1.User
+	151, // 145: blixard.log.v1.Response.session:type_name -> blixard.log.v1.Session
+	141, // 146: blixard.log.v1.Response.kernel:type_name -> blixard.log.v1.GuestKernel
+	152, // 147: blixard.log.v1.Response.secret:type_name -> blixard.log.v1.Secret
+	153, // 148: blixard.log.v1.History.generations:type_name -> blixard.log.v1.Generation
+	73,  // 149: blixard.log.v1.DedupeRecord.response:type_name -> blixard.log.v1.Response
+	114, // 150: blixard.log.v1.Meta.settings:type_name -> blixard.log.v1.Settings
+	117, // 151: blixard.log.v1.Meta.pins:type_name -> blixard.log.v1.Pins
+	81,  // 152: blixard.log.v1.Meta.known:type_name -> blixard.log.v1.KnownHistory
+	80,  // 153: blixard.log.v1.Meta.recovery:type_name -> blixard.log.v1.Recovery
+	79,  // 154: blixard.log.v1.Meta.trial:type_name -> blixard.log.v1.Trial
+	118, // 155: blixard.log.v1.Trial.start_time:type_name -> google.protobuf.Timestamp
+	118, // 156: blixard.log.v1.Trial.data_time:type_name -> google.protobuf.Timestamp
+	143, // 157: blixard.log.v1.Recovery.old_machines:type_name -> blixard.log.v1.Node
+	90,  // 158: blixard.log.v1.Recovery.restorer:type_name -> blixard.log.v1.Credential
+	118, // 159: blixard.log.v1.BackupHeader.create_time:type_name -> google.protobuf.Timestamp
+	143, // 160: blixard.log.v1.BackupHeader.nodes:type_name -> blixard.log.v1.Node
+	84,  // 161: blixard.log.v1.Snapshot.records:type_name -> blixard.log.v1.Record
+	87,  // 162: blixard.log.v1.SetHostKeyOp.key:type_name -> blixard.log.v1.HostKey
+	163, // [163:163] is the sub-list for method output_type
+	163, // [163:163] is the sub-list for method input_type
+	163, // [163:163] is the sub-list for extension type_name
+	163, // [163:163] is the sub-list for extension extendee
+	0,   // [0:163] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_log_proto_init() }
@@ -8842,15 +9046,16 @@ func file_blixard_log_v1_log_proto_init() {
 		(*Command_SetDeliveredAlerts)(nil),
 		(*Command_ResealSetting)(nil),
 		(*Command_AcceptBackupLoss)(nil),
+		(*Command_ResumePruning)(nil),
 		(*Command_PatchTags)(nil),
 		(*Command_AddContainer)(nil),
 		(*Command_DeleteImage)(nil),
 		(*Command_SetKernel)(nil),
 	}
 	file_blixard_log_v1_log_proto_msgTypes[9].OneofWrappers = []any{}
-	file_blixard_log_v1_log_proto_msgTypes[18].OneofWrappers = []any{}
 	file_blixard_log_v1_log_proto_msgTypes[19].OneofWrappers = []any{}
-	file_blixard_log_v1_log_proto_msgTypes[69].OneofWrappers = []any{
+	file_blixard_log_v1_log_proto_msgTypes[20].OneofWrappers = []any{}
+	file_blixard_log_v1_log_proto_msgTypes[70].OneofWrappers = []any{
 		(*Response_Vm)(nil),
 		(*Response_Node)(nil),
 		(*Response_Artifact)(nil),
@@ -8871,7 +9076,7 @@ func file_blixard_log_v1_log_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_log_v1_log_proto_rawDesc), len(file_blixard_log_v1_log_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   85,
+			NumMessages:   87,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -764,9 +764,11 @@ type PortConflict struct {
 	// The name of the host. Only in VM.port_conflicts.
 	Node string `protobuf:"bytes,5,opt,name=node,proto3" json:"node,omitempty"`
 	// The socket of the program, or 0. Only between a router and its daemon, which looks up the program.
-	SocketInode   uint32 `protobuf:"varint,6,opt,name=socket_inode,json=socketInode,proto3" json:"socket_inode,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	SocketInode uint32 `protobuf:"varint,6,opt,name=socket_inode,json=socketInode,proto3" json:"socket_inode,omitempty"`
+	// In place of node and program: the port is published at this address, which no host has. Only in VM.port_conflicts.
+	MissingAddress string `protobuf:"bytes,910,opt,name=missing_address,json=missingAddress,proto3" json:"missing_address,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *PortConflict) Reset() {
@@ -839,6 +841,13 @@ func (x *PortConflict) GetSocketInode() uint32 {
 		return x.SocketInode
 	}
 	return 0
+}
+
+func (x *PortConflict) GetMissingAddress() string {
+	if x != nil {
+		return x.MissingAddress
+	}
+	return ""
 }
 
 // HostPort is a port of a host.
@@ -4034,14 +4043,15 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"BootReport\x12/\n" +
 	"\x05state\x18\x01 \x01(\x0e2\x19.blixard.log.v1.BootStateR\x05state\x12!\n" +
 	"\ffailed_units\x18\x02 \x03(\tR\vfailedUnits\x12+\n" +
-	"\x11missing_addresses\x18\x03 \x03(\tR\x10missingAddresses\"\xbc\x01\n" +
+	"\x11missing_addresses\x18\x03 \x03(\tR\x10missingAddresses\"\xe6\x01\n" +
 	"\fPortConflict\x12\x15\n" +
 	"\x06vm_uid\x18\x01 \x01(\tR\x05vmUid\x12\x12\n" +
 	"\x04port\x18\x02 \x01(\rR\x04port\x120\n" +
 	"\bprotocol\x18\x03 \x01(\x0e2\x14.blixard.v1.ProtocolR\bprotocol\x12\x18\n" +
 	"\aprogram\x18\x04 \x01(\tR\aprogram\x12\x12\n" +
 	"\x04node\x18\x05 \x01(\tR\x04node\x12!\n" +
-	"\fsocket_inode\x18\x06 \x01(\rR\vsocketInode\"P\n" +
+	"\fsocket_inode\x18\x06 \x01(\rR\vsocketInode\x12(\n" +
+	"\x0fmissing_address\x18\x8e\a \x01(\tR\x0emissingAddress\"P\n" +
 	"\bHostPort\x12\x12\n" +
 	"\x04port\x18\x01 \x01(\rR\x04port\x120\n" +
 	"\bprotocol\x18\x02 \x01(\x0e2\x14.blixard.v1.ProtocolR\bprotocol\"\xa2\x02\n" +

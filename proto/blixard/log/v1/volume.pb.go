@@ -320,7 +320,9 @@ type ClusterVolume struct {
 	// With owner: on_host_loss may replace the disk, which has no mirrors. It is set only at the creation, and may be cleared later.
 	Ephemeral bool `protobuf:"varint,31,opt,name=ephemeral,proto3" json:"ephemeral,omitempty"`
 	// As VM.project. Empty with owner, because an own disk is a part of its VM.
-	Project       string `protobuf:"bytes,807,opt,name=project,proto3" json:"project,omitempty"`
+	Project string `protobuf:"bytes,807,opt,name=project,proto3" json:"project,omitempty"`
+	// A trial restore has chosen a backup for the volume.
+	IsTried       bool `protobuf:"varint,910,opt,name=is_tried,json=isTried,proto3" json:"is_tried,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -550,6 +552,13 @@ func (x *ClusterVolume) GetProject() string {
 		return x.Project
 	}
 	return ""
+}
+
+func (x *ClusterVolume) GetIsTried() bool {
+	if x != nil {
+		return x.IsTried
+	}
+	return false
 }
 
 type isClusterVolume_State interface {
@@ -2141,7 +2150,7 @@ const file_blixard_log_v1_volume_proto_rawDesc = "" +
 	"\x06format\x18\x02 \x01(\x0e2\x1c.blixard.log.v1.VolumeFormatR\x06format\x12\x1d\n" +
 	"\n" +
 	"copy_count\x18\x03 \x01(\rR\tcopyCount\x12\x17\n" +
-	"\x06backup\x18\xf8\x05 \x01(\tR\x06backup\"\xa4\b\n" +
+	"\x06backup\x18\xf8\x05 \x01(\tR\x06backup\"\xc0\b\n" +
 	"\rClusterVolume\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x12.\n" +
@@ -2170,7 +2179,8 @@ const file_blixard_log_v1_volume_proto_rawDesc = "" +
 	"\x05epoch\x18\x14 \x01(\v2\x1b.blixard.log.v1.IncarnationR\x05epoch\x12\x12\n" +
 	"\x04idle\x18\x1e \x01(\bR\x04idle\x12\x1c\n" +
 	"\tephemeral\x18\x1f \x01(\bR\tephemeral\x12\x19\n" +
-	"\aproject\x18\xa7\x06 \x01(\tR\aprojectB\a\n" +
+	"\aproject\x18\xa7\x06 \x01(\tR\aproject\x12\x1a\n" +
+	"\bis_tried\x18\x8e\a \x01(\bR\aisTriedB\a\n" +
 	"\x05state\"\x9c\x01\n" +
 	"\rPendingVolume\x12\x1a\n" +
 	"\awritten\x18\x01 \x01(\bH\x00R\awritten\x12\x1d\n" +

@@ -45,6 +45,9 @@ const (
 	// BackupServiceAcceptBackupLossProcedure is the fully-qualified name of the BackupService's
 	// AcceptBackupLoss RPC.
 	BackupServiceAcceptBackupLossProcedure = "/blixard.v1.BackupService/AcceptBackupLoss"
+	// BackupServiceResumePruningProcedure is the fully-qualified name of the BackupService's
+	// ResumePruning RPC.
+	BackupServiceResumePruningProcedure = "/blixard.v1.BackupService/ResumePruning"
 	// BackupServiceGetBackupStatusProcedure is the fully-qualified name of the BackupService's
 	// GetBackupStatus RPC.
 	BackupServiceGetBackupStatusProcedure = "/blixard.v1.BackupService/GetBackupStatus"
@@ -68,6 +71,9 @@ type BackupServiceClient interface {
 	// AcceptBackupLoss gives up the backups of the alert BackupMissing. The pruning then removes what is left of their data.
 	// FAILED_PRECONDITION: no backup is recorded as missing.
 	AcceptBackupLoss(context.Context, *v1.AcceptBackupLossRequest) (*v1.BackupStatus, error)
+	// ResumePruning confirms that the writer of the alert BackupOtherWriter has ended. Its next backup stops the pruning again.
+	// FAILED_PRECONDITION: backups are not enabled.
+	ResumePruning(context.Context, *v1.ResumePruningRequest) (*v1.BackupStatus, error)
 	// GetBackupStatus returns the newest result for each subject. It does not read the repository.
 	GetBackupStatus(context.Context, *v1.GetBackupStatusRequest) (*v1.BackupStatus, error)
 	// ListBackups returns the complete backups in the repository, oldest first.
@@ -111,6 +117,12 @@ func NewBackupServiceClient(httpClient connect.HTTPClient, baseURL string, opts 
 			connect.WithSchema(backupServiceMethods.ByName("AcceptBackupLoss")),
 			connect.WithClientOptions(opts...),
 		),
+		resumePruning: connect.NewClient[v1.ResumePruningRequest, v1.BackupStatus](
+			httpClient,
+			baseURL+BackupServiceResumePruningProcedure,
+			connect.WithSchema(backupServiceMethods.ByName("ResumePruning")),
+			connect.WithClientOptions(opts...),
+		),
 		getBackupStatus: connect.NewClient[v1.GetBackupStatusRequest, v1.BackupStatus](
 			httpClient,
 			baseURL+BackupServiceGetBackupStatusProcedure,
@@ -140,6 +152,7 @@ type backupServiceClient struct {
 	disableBackups   *connect.Client[v1.DisableBackupsRequest, v1.BackupStatus]
 	startBackups     *connect.Client[v1.StartBackupsRequest, v1.BackupStatus]
 	acceptBackupLoss *connect.Client[v1.AcceptBackupLossRequest, v1.BackupStatus]
+	resumePruning    *connect.Client[v1.ResumePruningRequest, v1.BackupStatus]
 	getBackupStatus  *connect.Client[v1.GetBackupStatusRequest, v1.BackupStatus]
 	listBackups      *connect.Client[v1.ListBackupsRequest, v1.ListBackupsResponse]
 	getRecoverySheet *connect.Client[v1.GetRecoverySheetRequest, v1.RecoverySheet]
@@ -175,6 +188,15 @@ func (c *backupServiceClient) StartBackups(ctx context.Context, req *v1.StartBac
 // AcceptBackupLoss calls blixard.v1.BackupService.AcceptBackupLoss.
 func (c *backupServiceClient) AcceptBackupLoss(ctx context.Context, req *v1.AcceptBackupLossRequest) (*v1.BackupStatus, error) {
 	response, err := c.acceptBackupLoss.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
+// ResumePruning calls blixard.v1.BackupService.ResumePruning.
+func (c *backupServiceClient) ResumePruning(ctx context.Context, req *v1.ResumePruningRequest) (*v1.BackupStatus, error) {
+	response, err := c.resumePruning.CallUnary(ctx, connect.NewRequest(req))
 	if response != nil {
 		return response.Msg, err
 	}
@@ -220,6 +242,9 @@ type BackupServiceHandler interface {
 	// AcceptBackupLoss gives up the backups of the alert BackupMissing. The pruning then removes what is left of their data.
 	// FAILED_PRECONDITION: no backup is recorded as missing.
 	AcceptBackupLoss(context.Context, *v1.AcceptBackupLossRequest) (*v1.BackupStatus, error)
+	// ResumePruning confirms that the writer of the alert BackupOtherWriter has ended. Its next backup stops the pruning again.
+	// FAILED_PRECONDITION: backups are not enabled.
+	ResumePruning(context.Context, *v1.ResumePruningRequest) (*v1.BackupStatus, error)
 	// GetBackupStatus returns the newest result for each subject. It does not read the repository.
 	GetBackupStatus(context.Context, *v1.GetBackupStatusRequest) (*v1.BackupStatus, error)
 	// ListBackups returns the complete backups in the repository, oldest first.
@@ -259,6 +284,12 @@ func NewBackupServiceHandler(svc BackupServiceHandler, opts ...connect.HandlerOp
 		connect.WithSchema(backupServiceMethods.ByName("AcceptBackupLoss")),
 		connect.WithHandlerOptions(opts...),
 	)
+	backupServiceResumePruningHandler := connect.NewUnaryHandlerSimple(
+		BackupServiceResumePruningProcedure,
+		svc.ResumePruning,
+		connect.WithSchema(backupServiceMethods.ByName("ResumePruning")),
+		connect.WithHandlerOptions(opts...),
+	)
 	backupServiceGetBackupStatusHandler := connect.NewUnaryHandlerSimple(
 		BackupServiceGetBackupStatusProcedure,
 		svc.GetBackupStatus,
@@ -289,6 +320,8 @@ func NewBackupServiceHandler(svc BackupServiceHandler, opts ...connect.HandlerOp
 			backupServiceStartBackupsHandler.ServeHTTP(w, r)
 		case BackupServiceAcceptBackupLossProcedure:
 			backupServiceAcceptBackupLossHandler.ServeHTTP(w, r)
+		case BackupServiceResumePruningProcedure:
+			backupServiceResumePruningHandler.ServeHTTP(w, r)
 		case BackupServiceGetBackupStatusProcedure:
 			backupServiceGetBackupStatusHandler.ServeHTTP(w, r)
 		case BackupServiceListBackupsProcedure:
@@ -318,6 +351,10 @@ func (UnimplementedBackupServiceHandler) StartBackups(context.Context, *v1.Start
 
 func (UnimplementedBackupServiceHandler) AcceptBackupLoss(context.Context, *v1.AcceptBackupLossRequest) (*v1.BackupStatus, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.BackupService.AcceptBackupLoss is not implemented"))
+}
+
+func (UnimplementedBackupServiceHandler) ResumePruning(context.Context, *v1.ResumePruningRequest) (*v1.BackupStatus, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.BackupService.ResumePruning is not implemented"))
 }
 
 func (UnimplementedBackupServiceHandler) GetBackupStatus(context.Context, *v1.GetBackupStatusRequest) (*v1.BackupStatus, error) {

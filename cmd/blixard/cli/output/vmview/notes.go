@@ -238,6 +238,11 @@ func joinsNetworkByDefault(spec *blixardv1.VMSpec) bool {
 // PortConflicts returns a line for each host that does not offer a published port of a VM.
 func PortConflicts(vm *blixardv1.VM) (notes []string) {
 	for _, c := range vm.GetStatus().GetPortConflicts() {
+		if c.MissingAddress != "" {
+			notes = append(notes, fmt.Sprintf("no host offers port %d/%s, because none has the address %s",
+				c.Port, specfile.ProtocolName(c.Protocol), c.MissingAddress))
+			continue
+		}
 		notes = append(notes, fmt.Sprintf("the host %s does not offer port %d/%s, because %s uses it there",
 			c.Node, c.Port, specfile.ProtocolName(c.Protocol), c.Program))
 	}

@@ -114,7 +114,7 @@ func (w *env) checkersInOrder() []checker {
 		&promptChecker{}, &servicesChecker{}, &domainsChecker{}, &dependenciesChecker{}, &podsChecker{}, &fencesChecker{}, &w.backups,
 	}
 	if !w.skipsCostly {
-		checkers = append(checkers, &plansChecker{}, &forecastsChecker{}, &deltasChecker{})
+		checkers = append(checkers, &plansChecker{}, &forecastsChecker{}, &deltasChecker{}, &trialsChecker{})
 	}
 	if w.hasFaultyBuilds() {
 		return slices.DeleteFunc(checkers, expectsAllTasks)

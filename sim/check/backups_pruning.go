@@ -7,7 +7,6 @@ import (
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/client/backups"
-	"github.com/blixard/blixard/sim/world/exemption"
 	"github.com/blixard/blixard/vmm/bootspec"
 )
 
@@ -15,7 +14,7 @@ import (
 const (
 	LastBackupKept    = "the last backup of a volume is kept"
 	LossIsNoticed     = "a backup that has vanished is reported as missing"
-	PrunesAlone       = "pruning stops exactly for another living writer"
+	PrunesAlone       = "pruning stops exactly for a writer that is not known to have ended"
 	RestoreComesFirst = "backups wait for the restore of the cluster"
 )
 
@@ -77,19 +76,28 @@ func hasSuccessor(left []*logv1.BackupSummary, removed *logv1.BackupSummary, uid
 	})
 }
 
-// checkOtherWriter requires the alarm exactly if a backup of another generation is as new as one of this generation.
-func checkOtherWriter(w *env, e backups.Pruned) {
-	const livingSeconds = 8 * 24 * 60 * 60
-	generation := e.State.Meta().Generation
-	isShared := slices.ContainsFunc(e.Listed, func(other *logv1.BackupSummary) bool {
-		precedes := func(b *logv1.BackupSummary) bool {
-			return b.Generation == generation && b.Time.Seconds <= other.Time.Seconds
-		}
-		isLaterWriter := other.Generation != generation && slices.ContainsFunc(e.Listed, precedes)
-		return isLaterWriter && !w.Excuses(exemption.OtherWriterLooksOld, e.Clock.Now-other.Time.Seconds > livingSeconds)
-	})
+// isUnaccounted reports whether a backup is from another writer, and later than both a restored state and an admin's confirmation.
+// checkBackupSettings checks that the state has exactly the confirmations that were given.
+func isUnaccounted(state *cluster.State, b *logv1.BackupSummary) bool {
+	meta := state.Meta()
+	covers := func(id string, generation, revision uint64) bool {
+		return b.ClusterId == id && b.Generation == generation && b.Revision <= revision
+	}
 
+	isAccounted := b.ClusterId == meta.ClusterId && b.Generation == meta.Generation
+	for _, known := range meta.Known {
+		isAccounted = isAccounted || covers(meta.ClusterId, known.Generation, known.Revision)
+	}
+	for _, ended := range state.BackupConfig().GetEndedWriters() {
+		isAccounted = isAccounted || covers(ended.ClusterId, ended.Generation, ended.Revision)
+	}
+	return !isAccounted
+}
+
+// checkOtherWriter requires the alarm exactly if a backup is unaccounted for, whatever its time is.
+func checkOtherWriter(w *env, e backups.Pruned) {
+	isShared := slices.ContainsFunc(e.Listed, func(b *logv1.BackupSummary) bool { return isUnaccounted(e.State, b) })
 	if isShared != (e.OtherWriter != nil) || (isShared && len(e.Removed) > 0) {
-		w.FailRun(PrunesAlone, "another writer lives: %v; the pruning has found %v, and removed %d backups", isShared, e.OtherWriter, len(e.Removed))
+		w.FailRun(PrunesAlone, "another writer may live: %v; the pruning has found %v, and removed %d backups", isShared, e.OtherWriter, len(e.Removed))
 	}
 }

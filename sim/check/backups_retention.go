@@ -43,14 +43,15 @@ func tryRetention(w *env, r *rand.Rand, state *cluster.State, listed []*logv1.Ba
 	t.config.Settings.Retention = retention
 	t.drawPast(r, []*logv1.BackupSummary{chance.Pick(r, listed...), chance.Pick(r, listed...), chance.Pick(r, listed...)})
 
-	// Another cluster "counts as living for 8 days after a backup that is newer than the oldest one of this generation".
+	// After a backup of another cluster, "the pruning waits for an admin, whatever the clocks say".
 	foreign := proto.CloneOf(chance.Pick(r, t.stored...))
 	foreign.Id = "foreign"
 	foreign.ClusterId = "other"
 	foreign.Time = timestamppb.New(t.now.Add(-time.Duration(r.IntN(40))*day - time.Hour))
-	isLiving := t.now.Sub(t.timeOf(foreign)) < 8*day && slices.ContainsFunc(t.stored, func(b *logv1.BackupSummary) bool {
-		return b.Generation == state.Meta().Generation && b.Time.Seconds <= foreign.Time.Seconds
-	})
+	foreign.Revision = 1 + r.Uint64N(3)
+	confirmed := &logv1.BackupWriter{ClusterId: foreign.ClusterId, Generation: foreign.Generation, Revision: r.Uint64N(6)}
+	t.config.EndedWriters = []*logv1.BackupWriter{confirmed}
+	isLiving := foreign.Revision > confirmed.Revision
 
 	all := append(slices.Clone(t.stored), foreign)
 	r.Shuffle(len(all), func(i, j int) { all[i], all[j] = all[j], all[i] })

@@ -2,6 +2,8 @@ package check
 
 import (
 	"bytes"
+	"fmt"
+	"maps"
 
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -14,6 +16,7 @@ func checkBackupSettings(w *env, cmd *logv1.Command, entry []cluster.Change) {
 	config := newest.Named[*logv1.BackupConfig](w.before, "")
 	webhook := newest.Named[*logv1.AlertWebhook](w.before, "")
 	wantConfig := requestedConfig(config, cmd)
+	wantEnded := requestedEnds(config, cmd)
 	wantWebhook := requestedWebhook(webhook, cmd, w.Newest.Index)
 
 	for _, change := range entry {
@@ -27,6 +30,9 @@ func checkBackupSettings(w *env, cmd *logv1.Command, entry []cluster.Change) {
 
 	if !logv1.Equal(requestedConfig(config, nil), wantConfig) {
 		w.FailRun(ChangesOnRequest, "index %d: the backups have %v, want %v", w.Newest.Index, config, wantConfig)
+	}
+	if got := endedRevisions(config); !maps.Equal(got, wantEnded) {
+		w.FailRun(ChangesOnRequest, "index %d: the ended writers are %v, want %v", w.Newest.Index, got, wantEnded)
 	}
 	if !logv1.Equal(webhook, wantWebhook) {
 		w.FailRun(ChangesOnRequest, "index %d: the webhook is %v, want %v", w.Newest.Index, webhook, wantWebhook)
@@ -69,4 +75,27 @@ func resealed(old []byte, cmd *logv1.Command) []byte {
 		return op.Encrypted
 	}
 	return old
+}
+
+// endedRevisions returns BackupConfig.ended_writers by cluster and generation. config may be nil.
+func endedRevisions(config *logv1.BackupConfig) map[string]uint64 {
+	revisions := map[string]uint64{}
+	for _, writer := range config.GetEndedWriters() {
+		revisions[fmt.Sprint(writer.ClusterId, "/", writer.Generation)] = writer.Revision
+	}
+	return revisions
+}
+
+// requestedEnds returns endedRevisions as it must be after a command. Another repository has none.
+func requestedEnds(old *logv1.BackupConfig, cmd *logv1.Command) map[string]uint64 {
+	if op := cmd.GetEnableBackups(); op != nil && op.Settings.GetRepositoryId() != old.GetSettings().GetRepositoryId() {
+		return nil
+	}
+
+	want := endedRevisions(old)
+	if op := cmd.GetResumePruning(); op != nil {
+		key := fmt.Sprint(op.ClusterId, "/", op.Generation)
+		want[key] = max(want[key], op.Revision)
+	}
+	return want
 }

@@ -146,6 +146,7 @@ var requestEvents = map[string]vocab.EventType{
 	"set_pins":                vocab.EventPinsSet,
 	"enable_backups":          vocab.EventBackupsEnabled,
 	"accept_backup_loss":      vocab.EventBackupsGivenUp,
+	"resume_pruning":          vocab.EventPruningResumed,
 	"create_network":          vocab.EventNetworkCreated,
 	"delete_network":          vocab.EventNetworkDeleted,
 	"create_volume":           vocab.EventVolumeCreated,

@@ -28,6 +28,9 @@ func (p *prediction) scheduleOp(op proto.Message) {
 			return b.MissingRevision != 0 && b.MissingRevision <= op.SeenRevision
 		}
 		p.must(text.NoBackupMissing, !newest.Any(p.Records, wasSeen))
+	case *logv1.ResumePruningOp:
+		config := newest.Named[*logv1.BackupConfig](p.Records, "")
+		p.must(text.BackupsNotEnabled, config == nil || config.Disabled)
 	case *logv1.RecordBackupOp:
 		p.must(text.BackupWithoutLock, p.Session(p.cmd.IfSession).GetLock() != backup.Lock)
 	case *logv1.SetVolumeBackupOp:

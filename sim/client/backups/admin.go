@@ -44,6 +44,10 @@ func (s *System) drawOp(state *cluster.State) proto.Message {
 		return s.drawEnable()
 	}
 
+	if writer := backup.BlockingWriter(state); writer != nil && s.rand.IntN(2) == 0 {
+		return &logv1.ResumePruningOp{ClusterId: writer.ClusterId, Generation: writer.Generation, Revision: writer.Revision}
+	}
+
 	switch s.rand.IntN(20) {
 	case 0:
 		return s.drawEnable()

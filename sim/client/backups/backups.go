@@ -221,13 +221,17 @@ func (s *System) hideBackup(repository string) {
 
 // writeAsRival adds the backup of a cluster that was restored from this one, which still lives.
 func (s *System) writeAsRival(state *cluster.State) {
+	const year = 365 * 24 * 60 * 60
+	clockError := chance.Pick[int64](s.rand, 0, -year, year)
+
 	id := repositoryOf(state)
 	s.repositories[id] = append(s.repositories[id], &logv1.BackupSummary{
 		Id:         s.w.UniqueName("rival"),
 		Kind:       logv1.SubjectKind_SUBJECT_KIND_CLUSTER,
-		Time:       &timestamppb.Timestamp{Seconds: (clock.Epoch + s.w.Now) / record.Second},
+		Time:       &timestamppb.Timestamp{Seconds: (clock.Epoch+s.w.Now)/record.Second + clockError},
 		ClusterId:  state.Meta().ClusterId,
 		Generation: RivalGeneration,
+		Revision:   state.Revision(),
 	})
 }
 

@@ -185,6 +185,8 @@ func storageRequestFor(op proto.Message) proto.Message {
 		return &blixardv1.StartBackupsRequest{}
 	case *logv1.AcceptBackupLossOp:
 		return &blixardv1.AcceptBackupLossRequest{}
+	case *logv1.ResumePruningOp:
+		return &blixardv1.ResumePruningRequest{}
 	case *logv1.DisableBackupsOp:
 		return &blixardv1.DisableBackupsRequest{}
 	}

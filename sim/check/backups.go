@@ -199,18 +199,6 @@ func (ck *backupsChecker) readClocks(w *env) {
 	}
 }
 
-// hasCloseClocks reports whether two clocks have differed by so little that one believes the times of the other. That
-// may delay a backup and its report by up to an hour (docs/spec/backup.md), which is longer than a run.
-func (ck *backupsChecker) hasCloseClocks(w *env) bool {
-	slices.Sort(ck.wallOffsets)
-	for i := 1; i < len(ck.wallOffsets); i++ {
-		if ck.wallOffsets[i]-ck.wallOffsets[i-1] <= int64(time.Hour)+w.Now {
-			return true
-		}
-	}
-	return false
-}
-
 func (ck *backupsChecker) checkReports(w *env, m *world.Machine, state *cluster.State) {
 	const rounding = int64(2 * time.Second) // the cluster counts whole seconds
 	problems := backup.Problems(state, ck.system.ClockOf(m))
@@ -227,11 +215,18 @@ func (ck *backupsChecker) checkReports(w *env, m *world.Machine, state *cluster.
 
 		// A backup is due after one period, and overdue after another one.
 		since := w.Now - 2*duty.period() - rounding
-		isNew := max(ck.configuredAt, ck.changedAt[duty.uid], ck.changedAt[duty.writer.GetUid()]) > since
-		if isNew || ck.countSince(state, duty.uid, since) > 0 {
+		changedAt := max(ck.configuredAt, ck.changedAt[duty.uid], ck.changedAt[duty.writer.GetUid()])
+		if changedAt > since || ck.countSince(state, duty.uid, since) > 0 {
 			continue
 		}
-		if !slices.ContainsFunc(problems, duty.isMissing) && !w.Excuses(exemption.ClockWasAhead, ck.hasCloseClocks(w)) {
+		if slices.ContainsFunc(problems, duty.isMissing) {
+			continue
+		}
+
+		// By the clock of this server, the two periods end as much later as a stored time is ahead.
+		delayedSince := since - ck.leadOver(w, m)
+		isDelayed := changedAt > delayedSince || ck.countSince(state, duty.uid, delayedSince) > 0
+		if !w.Excuses(exemption.ClockWasAhead, isDelayed && believedTime(w, m, state, duty) > m.Clock.WallTime(since)) {
 			w.FailRun(BackupReported, "%s (%s, %s) has no backup since %v, and %s does not report that; its status is %v",
 				duty.name, duty.uid, duty.schedule, time.Duration(since), m.Name, state.BackupStatus(duty.uid))
 		}
@@ -257,8 +252,9 @@ func (ck *backupsChecker) checkHealed(w *env) {
 	defer ck.system.Stop()
 
 	healedAt := w.Now
-	for !w.IsOver() && !w.Excuses(exemption.ClockWasAhead, ck.hasCloseClocks(w)) {
-		missing := ck.missingSince(w, healedAt)
+	postponed := map[string]bool{} // by uid
+	for !w.IsOver() {
+		missing := ck.missingSince(w, healedAt, postponed)
 		if len(missing) == 0 {
 			ck.checkRate(w)
 			return
@@ -270,8 +266,9 @@ func (ck *backupsChecker) checkHealed(w *env) {
 	}
 }
 
-// missingSince returns the names of all that could be saved, and has not been since a real time.
-func (ck *backupsChecker) missingSince(w *env, since int64) (names []string) {
+// missingSince returns the names of all that could be saved, and has not been since a real time. It leaves out the
+// uids that a wrong clock has postponed beyond the end of the wait, and adds those to the set.
+func (ck *backupsChecker) missingSince(w *env, since int64, postponed map[string]bool) (names []string) {
 	state := w.View()
 	if state == nil {
 		return []string{"all, without a leader"}
@@ -283,7 +280,12 @@ func (ck *backupsChecker) missingSince(w *env, since int64) (names []string) {
 	for _, duty := range backupDuties(w, state) {
 		subject, _ := backup.SubjectOf(state, duty.uid)
 		isPossible := ck.system.CanRead(subject.Volumes)
-		if duty.period() != 0 && isPossible && ck.countSince(state, duty.uid, since) == 0 {
+		if duty.period() == 0 || !isPossible || ck.countSince(state, duty.uid, since) > 0 {
+			continue
+		}
+
+		postponed[duty.uid] = postponed[duty.uid] || ck.isPostponed(w, state, duty, since+int64(w.convergenceLimit()))
+		if !w.Excuses(exemption.ClockWasAhead, postponed[duty.uid]) {
 			names = append(names, duty.name+" ("+duty.uid+")")
 		}
 	}

@@ -461,19 +461,9 @@ var (
 		Page:     "spec/nix.md",
 		Sentence: "A restore of the cluster's state does not take back a release either.",
 	})
-)
-
-// These exemptions excuse open faults of Blixard. Delete each with its repair.
-var (
-	OtherWriterLooksOld = add(Exemption{
-		Name:     "OtherWriterLooksOld",
-		Excuses:  "The pruning misses a living writer, because a wrong clock makes its backups look more than 8 days old.",
-		Page:     "spec/backup.md",
-		Sentence: "Another cluster or generation counts as living for 8 days after a backup that is newer than the oldest one of this generation.",
-	})
 	ClockWasAhead = add(Exemption{
 		Name:     "ClockWasAhead",
-		Excuses:  "A due backup neither happens nor is reported, after two clocks have differed by less than an hour.",
+		Excuses:  "A backup or its report is late by at most the lead of a clock, which has stored a time for that subject.",
 		Page:     "spec/backup.md",
 		Sentence: "So a clock that was ahead delays a backup and its report by at most an hour.",
 	})
